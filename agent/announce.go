@@ -13,6 +13,7 @@ import (
 	"lictor/agent/encryption"
 	"lictor/agent/identity"
 	"lictor/agent/members"
+	"lictor/agent/server"
 	"lictor/agent/telemetry"
 	"lictor/gossip"
 	"lictor/version"
@@ -83,6 +84,7 @@ func (n *announcer) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
 	t.TLS = s.HasCA && s.HasCert
 	if kind == gossip.LAN {
 		t.WANPort, t.ElectionTimeout = uint16(max(cfg.Ports.SerfWAN, 0)), electionTimeout(cfg)
+		t.Backups = server.BackupSettings(cfg.Server.Backup).Encryption()
 	}
 	return t
 }

@@ -97,6 +97,9 @@ func (a *Agent) ForceLeave(ctx context.Context, token, node string, prune, wan b
 		if err != nil {
 			return err
 		}
+		if err := a.role.MayRemoveFromWAN(ctx, token, node); err != nil {
+			return err
+		}
 		pools = []*gossip.Pool{pool}
 	} else if a.wan != nil {
 		pools = append(pools, a.wan)

@@ -39,6 +39,9 @@ func (a *Agent) Reload(_ context.Context, req wire.ReloadRequest) (*wire.ReloadR
 		a.log.Error("reload refused", "error", err)
 		return nil, err
 	}
+	if req.AllowLowerSecurity || r.next.RunTime.AllowLowerSecurity {
+		a.role.AllowLowerSecurity()
+	}
 	for _, w := range r.report.Warnings {
 		a.log.Warn(w)
 	}

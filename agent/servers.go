@@ -58,8 +58,10 @@ type role interface {
 	// run starts the tasks of the role.
 	run()
 	Notice(serf.Event)
+	MayRemoveFromWAN(ctx context.Context, token, member string) error
 
 	Reload(server.Reloadable) error
+	AllowLowerSecurity()
 	WouldRefuse(*tlsutil.Configurator) (refused, plaintext []netip.Addr)
 	Recheck()
 	RenewConns()

@@ -1,13 +1,6 @@
 package members
 
-import (
-	"slices"
-	"strings"
-
-	"github.com/hashicorp/serf/serf"
-
-	"lictor/rpc/wire"
-)
+import "strings"
 
 // Protections is a set of the access control settings that guard a server's data. Every server has all the data and can
 // become the leader, so a datacenter is only as well protected as its weakest server.
@@ -65,6 +58,9 @@ func ProtectionsSetBy(isSet func(key string) bool) (p Protections) {
 // Includes reports whether p has all protections of other.
 func (p Protections) Includes(other Protections) bool { return p&other == other }
 
+// IsPrimary reports whether a server with p enforces access control with the tokens of its own datacenter.
+func (p Protections) IsPrimary() bool { return p.Includes(Enforcing) && !p.Includes(Secondary) }
+
 // String returns one letter for each protection.
 func (p Protections) String() string {
 	var letters []byte
@@ -103,23 +99,4 @@ func (t Tags) Lacks() Protections {
 		return 0
 	}
 	return AllProtections &^ t.Has()
-}
-
-// Unprotected returns the live servers of a datacenter that lack a protection which one of its enforcing servers has. While no
-// server enforces, access control is only being tried out, and the servers may differ.
-func Unprotected(lan []serf.Member) (list []wire.UnprotectedServer) {
-	servers := slices.DeleteFunc(Servers(lan), func(s Member) bool { return !s.Alive() })
-	var wanted Protections
-	for _, s := range servers {
-		if s.Has().Includes(Enforcing) {
-			wanted |= s.Has()
-		}
-	}
-	for _, s := range servers {
-		if missing := wanted & s.Lacks(); missing != 0 {
-			list = append(list, wire.UnprotectedServer{Node: s.Name, Lacks: missing.Lines()})
-		}
-	}
-	slices.SortFunc(list, func(a, b wire.UnprotectedServer) int { return strings.Compare(a.Node, b.Node) })
-	return list
 }

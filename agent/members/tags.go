@@ -71,6 +71,7 @@ type Tags struct {
 	ACLs         bool // access control is on
 	// Protections is 0 if the server does not announce them: see Has and Lacks.
 	Protections Protections
+	Backups     BackupEncryption
 	Expect      int  // bootstrap_expect
 	TLS         bool // the server has a certificate and a CA for RPC
 	// LogFormat is the newest format of log entries that the server reads; it is 0 if the server announces
@@ -93,6 +94,7 @@ const (
 	electionTag    = "lictor_elect"
 	comparedTag    = "lictor_state"
 	protectionsTag = "lictor_acl"
+	backupsTag     = "lictor_bak"
 	failingSinkTag = "lictor_audit"
 	adoptionKeyTag = "lictor_key"
 )
@@ -117,6 +119,7 @@ func ParseTags(m map[string]string) Tags {
 		RPCPort: parsePort(m["port"]), WANPort: parsePort(m["wan_join_port"]),
 		RaftProtocol: m["raft_vsn"], Bootstrap: m["bootstrap"] == "1", TLS: m["use_tls"] == "1",
 		ACLs: slices.Contains(aclsOn, m["acls"]), Protections: ParseProtections(m[protectionsTag]),
+		Backups: parseBackupEncryption(m[backupsTag]),
 	}
 	t.Encryption, _ = ParseEncryption(m[EncryptionTag])
 	t.CallsFrom, _ = netip.ParseAddr(m[callsFromTag])
@@ -169,6 +172,7 @@ func (t Tags) Map() map[string]string {
 	add("acls", "0", !t.ACLs)
 	add("acls", "1", t.ACLs)
 	add(protectionsTag, t.Protections.String(), t.Protections != 0)
+	add(backupsTag, backupEncryptionTags[t.Backups], t.Backups != NoBackups)
 	m["ft_fs"], m["ft_si"] = "1", "1" // features that Consul's agents look for
 	add("wan_join_port", strconv.Itoa(int(t.WANPort)), t.WANPort > 0)
 	add("bootstrap", "1", t.Bootstrap)
@@ -226,7 +230,7 @@ func IsReserved(name string) bool {
 
 // Replace returns the next tags of an agent whose current tags are old. The result has the tags of t, and those tags in old that
 // an operator has set. If the result exceeds the size limit, full is true, and Replace drops optional tags until the rest fits,
-// in this order: FailingSink, AdoptionKey, AlsoFrom, Encryption, ElectionTimeout and Cluster.
+// in this order: FailingSink, AdoptionKey, Backups, AlsoFrom, Encryption, ElectionTimeout and Cluster.
 func (t Tags) Replace(old map[string]string) (m map[string]string, full bool) {
 	m = t.Map()
 	for name, value := range old {
@@ -234,7 +238,7 @@ func (t Tags) Replace(old map[string]string) (m map[string]string, full bool) {
 			m[name] = value
 		}
 	}
-	for _, optional := range []string{failingSinkTag, adoptionKeyTag, alsoFromTag, EncryptionTag, electionTag, clusterTag} {
+	for _, optional := range []string{failingSinkTag, adoptionKeyTag, backupsTag, alsoFromTag, EncryptionTag, electionTag, clusterTag} {
 		if !fits(m) {
 			delete(m, optional)
 			full = true

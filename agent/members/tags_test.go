@@ -116,10 +116,10 @@ func TestUnprotected(t *testing.T) {
 	failed := server("failed", false, 0)
 	failed.Status = serf.StatusFailed
 	others := []serf.Member{server("open", false, 0), server("reports", true, report), server("consul", true, 0), failed}
-	if got := members.Unprotected(others); len(got) > 0 {
+	if got := members.Unprotected(others, nil); len(got) > 0 {
 		t.Errorf("no server enforces: %v", got)
 	}
-	got := fmt.Sprint(members.Unprotected(append(others, server("closed", true, enforce))))
+	got := fmt.Sprint(members.Unprotected(append(others, server("closed", true, enforce)), nil))
 	if want := `[{open [acl.enabled = true acl.default_policy = "deny"]} {reports [acl.mode = "enforce"]}]`; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}

@@ -3,8 +3,10 @@ package server
 import (
 	"context"
 	"net"
+	"slices"
 	"strings"
 
+	"lictor/agent/acl"
 	"lictor/agent/members"
 	"lictor/agent/server/access/admission"
 	"lictor/rpc"
@@ -20,6 +22,7 @@ func (s *Server) openGate(cfg *Config) {
 	s.gate = admission.New(admission.Config{
 		NodeID: cfg.NodeID, DataDir: log.dataDir, Before: log.lastRunProtections, Has: log.configuredProtections,
 		Raft: s.Raft, ServerMembers: cfg.ServerMembers, Log: cfg.Log,
+		CopiesEnforcedTokens: func() (copies, known bool) { return s.Access.CopiesEnforcedTokens() }, // s.Access exists before Run
 		Ask: func(ctx context.Context, addr string) (status wire.NodeStatus, err error) {
 			err = router.CallServer(ctx, dc, addr, wire.MethodInternalAgentInfo, &wire.DCSpecificRequest{Datacenter: dc}, &status)
 			return status, err
@@ -47,12 +50,28 @@ func (s *Server) acceptRaft(conn net.Conn, _ rpc.Peer) {
 	s.Raft.Accept(conn)
 }
 
-// warnOfUnprotected logs the servers of this datacenter whose access control is weaker than that of the other servers.
+// warnOfUnprotected logs the servers of this datacenter that protect its data less than other servers do.
 func (s *Server) warnOfUnprotected() {
-	for _, weaker := range members.Unprotected(s.cfg.ServerMembers()) {
+	_, plan := s.log.FSM.State().SecurePlan(nil)
+	for _, weaker := range members.Unprotected(s.cfg.ServerMembers(), plan) {
 		if s.warnings.Allow("unprotected", weaker.Node) {
-			s.cfg.Log.Warn("a server has less access control than the others",
+			s.cfg.Log.Warn("a server has less access control than the others, or less encryption",
 				"server", weaker.Node, "lacks", strings.Join(weaker.Lacks, ", "))
 		}
 	}
+}
+
+// MayRemoveFromWAN returns an error if a member of the WAN pool belongs to a stricter datacenter, which denies the token the
+// right to force it out. A datacenter without a live server is not asked: the command exists to remove such a datacenter.
+func (s *Server) MayRemoveFromWAN(ctx context.Context, token, member string) error {
+	servers := members.Servers(s.cfg.WAN.ServerMembers())
+	i := slices.IndexFunc(servers, func(m members.Member) bool { return m.Name == member })
+	if i < 0 {
+		return nil
+	}
+	dc := servers[i].Datacenter
+	if !slices.ContainsFunc(servers, func(m members.Member) bool { return m.Alive() && m.Datacenter == dc }) {
+		return nil
+	}
+	return s.Access.RequireIn(ctx, []string{dc}, token, acl.Operator, acl.Write)
 }

@@ -138,7 +138,7 @@ func (s *Server) startRaft(cfg *Config) error {
 	sc.Raft, sc.FSM, sc.Restored = s.Raft, machine, s.Leader.Restored
 	sc.Authorize, sc.RemoteToken, sc.Relay = s.Access.Authorize, s.Access.RemoteToken, s.calls.Relay
 	sc.Servers = func(dc string) []string { return members.Revoked(s.WasRevoked).ServerAddrs(s.cfg.Router, dc) }
-	sc.CAKey = s.caKeyForBackup
+	sc.CAKey, sc.ServerMembers, sc.NoAccessControl = s.caKeyForBackup, cfg.ServerMembers, !cfg.ACL.Enabled
 	s.snapshots = snapshots.New(sc)
 	s.snapshots.Backups.Use(cfg.Backup)
 
@@ -305,6 +305,9 @@ func (s *Server) Reload(r Reloadable) error {
 	s.SetRequestLimits(r.Requests)
 	return nil
 }
+
+// AllowLowerSecurity tells the server that the operator has confirmed its present settings, with lictor reload -allow-lower-security.
+func (s *Server) AllowLowerSecurity() { s.snapshots.Backups.AllowLowerSecurity() }
 
 // The longest times to wait for another server to become the leader, and for the others to remove a server that leaves.
 const (

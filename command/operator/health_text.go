@@ -318,7 +318,7 @@ func backupText(b *wire.BackupTrouble, now time.Time) []string {
 		"Why: " + cli.Escape(cmp.Or(b.Error, "see the log of the leader"))}
 }
 
-// unprotectedText returns a line for each server with less access control than the others.
+// unprotectedText returns a line for each server with less protection than the others.
 func unprotectedText(servers []wire.UnprotectedServer) (lines []string) {
 	for _, s := range servers {
 		lines = append(lines,

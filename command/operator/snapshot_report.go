@@ -25,6 +25,9 @@ func restoreNotes(answer http.Header) (notes []string) {
 		notes = append(notes, "Still valid, although not in the snapshot: "+kindsText(r.Kept)+".")
 	}
 	switch {
+	case r.Unguarded:
+		notes = append(notes, "Warning: the snapshot has tokens, and this cluster has no access control. "+
+			"Anybody who reaches it can read all data, and the secrets of the tokens. Set acl.enabled = true on the servers.")
 	case r.ACL == wire.ACLKept:
 		notes = append(notes,
 			"The cluster has kept its own tokens and policies. To replace them with those of the snapshot, restore it with -acl.")

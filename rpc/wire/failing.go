@@ -19,7 +19,7 @@ type Failing struct {
 	Lost *Losses `json:",omitempty"`
 	// Backup is nil if backups are off, or if the last good one is recent.
 	Backup *BackupTrouble `json:",omitempty"`
-	// Unprotected has the servers with weaker access control than the other servers.
+	// Unprotected has the servers that protect the data less than other servers do.
 	Unprotected []UnprotectedServer `json:",omitempty"`
 	// AuditSinks has the agents that refuse all requests, because they cannot write their audit log.
 	AuditSinks []FailingSink `json:",omitempty"`

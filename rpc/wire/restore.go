@@ -13,6 +13,8 @@ type RestoreReport struct {
 	LeftOut map[string]int `json:",omitempty"`
 	// Kept counts the objects of access control that the cluster still has although the snapshot lacks them.
 	Kept map[string]int `json:",omitempty"`
+	// Unguarded says that the tokens of the snapshot were restored into a cluster without access control.
+	Unguarded bool `json:",omitempty"`
 	// OtherCA says that the snapshot has CAs, and the cluster has none of them.
 	OtherCA bool `json:",omitempty"`
 }

@@ -238,6 +238,12 @@ func TestWeakerServerIsRefused(t *testing.T) {
 		wantRefusal(t, a, 0, line)
 		wantNoData(t, a)
 	}
+	// This one starts alone, because it seems stricter to the others.
+	mistyped := g.AddServer("mistyped")
+	g.byHand(mistyped, smallLog, harness.Keys{"primary_datacenter": "dcl"}, fullACL(harness.Keys{"down_policy": "allow"}))
+	harness.Must(t, mistyped.Launch())
+	wantRefusal(t, mistyped, 0, `primary_datacenter = "dc1"`)
+	wantNoData(t, mistyped)
 	for _, a := range []*harness.Agent{g.first, second} {
 		var peers []string
 		if harness.Must(t, a.GetJSON("/v1/status/peers", &peers)); len(peers) != 1 {
@@ -314,7 +320,7 @@ func TestServerComesBackWithLessAccessControl(t *testing.T) {
 	c.Token(harness.RootToken)
 	reload(mode("enforce"), s1)
 	health(`s3 permits what the other servers refuse. Its configuration lacks: acl.mode = "enforce"`)
-	harness.WantLog(t, s1, 0, `a server has less access control than the others: server=s3`)
+	harness.WantLog(t, s1, 0, `a server has less access control than the others.*server=s3`)
 	stop(s3)
 	reload(mode("enforce"), s2)
 	awaitEnforcing(t, s1, s2)
@@ -479,6 +485,9 @@ func TestWeakerMemberOpensNothing(t *testing.T) {
 			}
 			if a.Datacenter == "dc1" {
 				requests = append(requests, [2]string{"PUT", "/v1/agent/force-leave/gone"})
+			}
+			if a.Server && a != area {
+				requests = append(requests, [2]string{"PUT", "/v1/agent/force-leave/s1.dc1?wan&prune"})
 			}
 			if a != area {
 				requests = append(requests, [2]string{"POST", "/v1/operator/keyring"}, [2]string{"PUT", "/v1/operator/keyring/rotate"},

@@ -9,6 +9,7 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/members"
 	"lictor/rpc"
+	"lictor/rpc/wire"
 )
 
 // Some operations concern all datacenters: the steps of lictor secure, and access to the gossip keys. For these, a datacenter
@@ -55,4 +56,18 @@ func (e *Control) stricterDatacenters() (names []string) {
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
+}
+
+// CopiesEnforcedTokens reports whether this datacenter replicates the tokens of a primary datacenter that enforces access control.
+// known is false while gossip has no server of the primary datacenter.
+func (e *Control) CopiesEnforcedTokens() (copies, known bool) {
+	if !e.Secondary() || !e.cfg.Settings.ReplicateTokens {
+		return false, true
+	}
+	for _, s := range members.Servers(e.calls.AllServers()) {
+		if s.Status != serf.StatusLeft && wire.SameName(s.Datacenter, e.cfg.Settings.PrimaryDatacenter) {
+			copies, known = copies || !s.Lacks().Includes(members.Enforcing), true
+		}
+	}
+	return copies, known
 }

@@ -72,14 +72,15 @@ func (e *API) healthFailing(
 	}
 	reply.Failing = *wire.NewFailing(seen, setServicesOfNodes, countInstances)
 
-	// The rest of the reply is not about checks: lost servers, servers with too little access control, failing audit sinks,
+	// The rest of the reply is not about checks: lost servers, servers with too little protection, failing audit sinks,
 	// and backups. The caller learns only about the nodes that it may read.
 	allLost := len(lost.Servers)
 	lost.Servers = slices.DeleteFunc(lost.Servers, func(l wire.LostServer) bool { return !a.May(acl.Node, l.Node, acl.Read) })
 	reply.ResultsFilteredByACLs = hidChecks || len(lost.Servers) < allLost
 	reply.SetLost(lost.Losses)
 	lan := e.cfg.Members()
-	reply.Unprotected = slices.DeleteFunc(members.Unprotected(lan), func(s wire.UnprotectedServer) bool {
+	_, plan := s.SecurePlan(nil)
+	reply.Unprotected = slices.DeleteFunc(members.Unprotected(lan, plan), func(s wire.UnprotectedServer) bool {
 		return !a.May(acl.Node, s.Node, acl.Read)
 	})
 	sinks := members.FailingSinks(lan)

@@ -75,8 +75,8 @@ var errStays = errors.New("it answers, and does not say that it leaves")
 // are not servers.
 //
 // It refuses a server that is incompatible, whose certificate was just revoked, or that does not confirm its ID over RPC. A
-// server that is new to the cluster is also refused if it has less access control than the others, or belongs to another
-// cluster. For an incompatible server and for missing access control, addServer logs the reason once and returns nil, because a
+// server that is new to the cluster is also refused if it protects the data less than the others, or belongs to another
+// cluster. For an incompatible server and for a missing setting, addServer logs the reason once and returns nil, because a
 // retry would not help.
 func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 	if !s.RPCAddr.IsValid() {
@@ -103,8 +103,7 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 		return err
 	}
 	if !listed {
-		if missing := m.missingProtections(s, status); missing != 0 {
-			lines := strings.Join(missing.Lines(), ", ")
+		if lines := strings.Join(m.missingSettings(s, status), ", "); lines != "" {
 			if m.noteRefusal(s.Name, lines) {
 				m.log.Error("not adding a server to the cluster, because it has less access control than the others",
 					"member", s.Name, "lacks", lines)
@@ -189,27 +188,6 @@ func (m *memberSync) identify(ctx context.Context, s members.Member) (wire.NodeS
 			s.Name, s.ID, s.RPCAddr, status.ID)
 	}
 	return status, nil
-}
-
-// missingProtections returns the protections that a server lacks, and that all live servers of the cluster have. A protection
-// is a setting of access control that guards a server's data: see members.Protections. A server of Lictor also checks this
-// itself (see package admission), but a server of Consul does not. A protection does not count as missing if the operator has
-// turned it off on a server that was in the cluster before.
-func (m *memberSync) missingProtections(s members.Member, status wire.NodeStatus) members.Protections {
-	missing := s.Lacks()
-	if status.Access != nil {
-		missing &^= members.ParseProtections(status.Access.Lowered)
-	}
-	compared := false
-	for _, other := range m.gossipServers() {
-		if _, listed := m.cfg.Raft.Server(other.ID); listed && other.Alive() {
-			missing, compared = missing&other.Has(), true
-		}
-	}
-	if !compared {
-		return 0
-	}
-	return missing
 }
 
 // incompatibility returns why a server cannot be in this cluster, or "" if it can.

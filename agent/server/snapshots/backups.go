@@ -14,7 +14,7 @@ import (
 func (s *Snapshots) newBackups() *backup.Backups {
 	return backup.New(backup.Config{
 		Datacenter: s.cfg.Datacenter, Node: s.cfg.Node, TempDir: s.cfg.DataDir, MaxState: s.cfg.MaxState,
-		State: s.cfg.FSM.State, Log: s.cfg.Log.Named("backup"),
+		State: s.cfg.FSM.State, Log: s.cfg.Log.Named("backup"), ServerMembers: s.cfg.ServerMembers,
 		Save: func(ctx context.Context) (uint64, io.ReadCloser, error) {
 			const stale = false
 			resp, saved, err := s.save(ctx, stale)

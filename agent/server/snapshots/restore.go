@@ -78,6 +78,10 @@ func (s *Snapshots) restore(ctx context.Context, in io.Reader, withACL bool) (_ 
 	if err := s.cfg.Raft.Restore(ctx, &a.Meta, writeMerged, s.cfg.Restored); err != nil {
 		return nil, fmt.Errorf("restore the snapshot: %w", err)
 	}
+	hasRestoredTokens := report.ACL == wire.ACLRestored || report.ACL == wire.ACLLocalRestored
+	if report.Unguarded = hasRestoredTokens && s.cfg.NoAccessControl; report.Unguarded {
+		s.log.Warn("the restored snapshot has tokens, and this server lacks acl.enabled = true: anybody can read their secrets")
+	}
 	if len(report.LeftOut) > 0 {
 		s.log.Warn("the restore has left out a part of the snapshot", "left_out", report.LeftOut)
 	}

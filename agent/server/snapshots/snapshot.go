@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
 	"lictor/agent/server/access"
@@ -45,12 +46,16 @@ type Config struct {
 	Restored func()
 	// Authorize returns what the holder of a token may do. The default permits everything.
 	Authorize func(ctx context.Context, token string) (*acl.Caller, error)
+	// NoAccessControl is true unless acl.enabled is.
+	NoAccessControl bool
 	// RemoteToken is access.Control.RemoteToken. The default sends all tokens to other datacenters.
 	RemoteToken func(ctx context.Context, secret string) (token string, withheld bool, err error)
 	// Relay is call.Methods.Relay. It may be nil.
 	Relay func() (addr string, valid context.Context)
 	// CAKey is that of backup.Config. No snapshot has the key.
 	CAKey func() (backup.CAKey, error)
+	// ServerMembers is that of backup.Config.
+	ServerMembers func() []serf.Member
 	// DataDir is the folder in which a restore unpacks its archive. If it is "", the
 	// restore uses the system's folder for temporary files.
 	DataDir string

@@ -88,7 +88,7 @@ type Backups struct {
 	Target   string    // where that backup is stored, and to which key it is encrypted
 
 	Error string // the error of the last attempt, or ""
-	Held  bool   // the last attempt has found the backups of another cluster
+	Held  bool   // the leader makes no backups on purpose, and Error says why
 }
 
 // Backups returns the leader's note. If the note is empty, the leader starts anew, and deletes no earlier backup.

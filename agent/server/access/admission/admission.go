@@ -3,7 +3,8 @@
 // access control (see members.Protections). There are three rules:
 //
 //   - A server does not start without a protection that it had before, unless its configuration turns it off explicitly.
-//   - A server without data needs each protection that any other server has.
+//   - A server without data needs each protection that any other server has. In a primary datacenter, it must not name
+//     another primary one.
 //   - A server with data needs each protection that a majority of its cluster has, unless its operator has turned it off.
 //     The cluster may have got the protection while this server was down.
 //
@@ -48,7 +49,9 @@ type Config struct {
 	ServerMembers func() []serf.Member // returns the servers of the LAN pool
 	// Ask asks the server at addr for its status.
 	Ask func(ctx context.Context, addr string) (wire.NodeStatus, error)
-	Log hclog.Logger
+	// CopiesEnforcedTokens returns the present value for that field of the Record, if it is known.
+	CopiesEnforcedTokens func() (copies, known bool)
+	Log                  hclog.Logger
 }
 
 // Gate compares the protections of this server with those of the other servers. It is safe for concurrent use.
@@ -122,6 +125,7 @@ func (g *Gate) Run(ctx context.Context) error {
 			return err
 		}
 		g.update(g.pruneLowered)
+		g.update(g.noteCopies)
 		select {
 		case <-ctx.Done():
 			return nil
@@ -198,6 +202,12 @@ func (g *Gate) compare(ctx context.Context) error {
 		return nil
 	}
 
+	if isNew && record.Has.Includes(members.Secondary) {
+		if err := g.checkSecondary(ctx); err != nil {
+			return err
+		}
+	}
+
 	// The gossip tags often suffice to admit this server. They never suffice to refuse it, because anybody with the gossip key can
 	// forge them. The suspects are the servers that may have a protection that this server lacks.
 	others := g.others()
@@ -247,6 +257,26 @@ func (g *Gate) askSuspects(ctx context.Context, suspects []otherServer, otherCou
 		return errUnanswered
 	}
 	return nil // too few servers have answered to decide; this server runs on, and the next comparison asks again
+}
+
+// checkSecondary returns an error if all servers with data say that their datacenter is the primary one. It is for a new server
+// that names another primary datacenter. Such a server only seems stricter: it would accept the tokens of that datacenter, or apply
+// its down policy to everybody.
+func (g *Gate) checkSecondary(ctx context.Context) error {
+	withData := slices.DeleteFunc(g.others(), func(s otherServer) bool { return s.member == nil || s.member.Cluster == wire.NoCluster })
+	if slices.ContainsFunc(withData, func(s otherServer) bool { return !s.member.Has().IsPrimary() }) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	for _, s := range withData { // as in compare, the gossip tags alone refuse nobody
+		if has, _ := g.protectionsOf(ctx, s); has.IsPrimary() {
+			return fmt.Errorf("this server has another primary_datacenter than its cluster (%s), so it gets no data and no vote. "+
+				"Set primary_datacenter = %q. If the cluster is to become a secondary datacenter, change its running servers first",
+				s.name, s.member.Datacenter)
+		}
+	}
+	return nil
 }
 
 // admit ends the comparison, unless this server has no data yet. A new server must also be compared with the servers that it meets
@@ -320,5 +350,13 @@ func (g *Gate) pruneLowered(r Record) Record {
 		othersMayHave |= members.AllProtections &^ s.member.Lacks()
 	}
 	r.Lowered &= othersMayHave
+	return r
+}
+
+// noteCopies updates r.CopiesEnforcedTokens. The last value stays while the primary datacenter is not known.
+func (g *Gate) noteCopies(r Record) Record {
+	if copies, known := g.cfg.CopiesEnforcedTokens(); known {
+		r.CopiesEnforcedTokens = copies
+	}
 	return r
 }

@@ -40,6 +40,7 @@ type other struct {
 	consul    bool // it does not know the question, and announces only whether it has access control
 	silent    bool // it does not answer
 	forged    bool // gossip says that it has all protections
+	isNew     bool // it has no data
 	notGossip bool // only the Raft configuration has it
 }
 
@@ -75,6 +76,9 @@ func (c *cluster) members() (list []serf.Member) {
 		if o.consul {
 			tags.Protections = 0
 		}
+		if o.isNew {
+			tags.Cluster = wire.NoCluster
+		}
 		if o.forged {
 			tags.ACLs, tags.Protections = true, all
 		}
@@ -104,6 +108,7 @@ func (c *cluster) ask(ctx context.Context, at string) (wire.NodeStatus, error) {
 func (c *cluster) gate(dir string, before admission.Record, has members.Protections) *admission.Gate {
 	return admission.New(admission.Config{
 		NodeID: "self", DataDir: dir, Before: before, Has: has, Raft: c, ServerMembers: c.members, Ask: c.ask, Log: hclog.NewNullLogger(),
+		CopiesEnforcedTokens: func() (copies, known bool) { return false, false },
 	})
 }
 
@@ -256,5 +261,28 @@ func TestMissingLineStopsTheStart(t *testing.T) {
 	}
 	if err := (admission.Record{Has: all}).Permits(admission.Settings{Has: standard | members.KeyListPolicy | members.NoBootstrap, Written: all &^ members.ClosedWhileDown}); err != nil {
 		t.Errorf("the datacenter becomes the primary one: %v", err)
+	}
+}
+
+// A server names a primary datacenter, and its cluster does not.
+func TestOtherPrimaryDatacenter(t *testing.T) {
+	primary, secondary := other{has: standard}, other{has: standard | members.Secondary}
+	for name, c := range map[string]struct {
+		cluster
+		refused bool
+	}{
+		"new":                                 {cluster{false, []other{primary, primary}}, true},
+		"new, beside one with the same slip":  {cluster{false, []other{primary, {has: secondary.has, isNew: true}}}, true},
+		"new, while the cluster changes over": {cluster{false, []other{primary, secondary}}, false},
+		"new, and so are the others":          {cluster{false, []other{{has: standard, isNew: true}}}, false},
+		"new, and servers of Consul":          {cluster{false, []other{{has: standard, consul: true}}}, false},
+		"new, and only gossip says so":        {cluster{false, []other{{has: standard, silent: true}}}, false},
+		"back, and the first to change over":  {cluster{true, []other{primary, primary}}, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			if err := runOnce(t, c.gate("", admission.Record{}, secondary.has)); (err != nil) != c.refused {
+				t.Errorf("%s: %v", name, err)
+			}
+		})
 	}
 }

@@ -37,10 +37,15 @@ type Record struct {
 	Has members.Protections
 	// Lowered has the protections that the operator has turned off here, and that other servers may still have.
 	Lowered members.Protections
+	// CopiesEnforcedTokens is true if the server replicates the tokens of a primary datacenter that enforces access control.
+	CopiesEnforcedTokens bool
 }
 
 // storedRecord is a Record in its file.
-type storedRecord struct{ Has, Lowered string }
+type storedRecord struct {
+	Has, Lowered         string
+	CopiesEnforcedTokens bool `json:",omitempty"`
+}
 
 // recordFile returns the file of the record. It is in the folder of the Raft log, so that it is moved and deleted with the data.
 func recordFile(dataDir string) string { return filepath.Join(dataDir, "raft", "access-control.json") }
@@ -53,11 +58,11 @@ func ReadRecord(dataDir string, s Settings) (r Record, found bool) {
 	if err != nil || json.Unmarshal(text, &stored) != nil {
 		return Record{Lowered: s.turnsOff()}, false
 	}
-	return Record{members.ParseProtections(stored.Has), members.ParseProtections(stored.Lowered)}, true
+	return Record{members.ParseProtections(stored.Has), members.ParseProtections(stored.Lowered), stored.CopiesEnforcedTokens}, true
 }
 
 func (r Record) write(dataDir string) error {
-	text, err := json.Marshal(storedRecord{r.Has.String(), r.Lowered.String()})
+	text, err := json.Marshal(storedRecord{r.Has.String(), r.Lowered.String(), r.CopiesEnforcedTokens})
 	if err != nil {
 		return err
 	}
@@ -67,15 +72,16 @@ func (r Record) write(dataDir string) error {
 // with returns the record of a server that continues with the protections in has. Each protection that the server had and
 // no longer has counts as lowered.
 func (r Record) with(has members.Protections) Record {
-	return Record{Has: has, Lowered: (r.Lowered | r.Has) &^ has}
+	r.Has, r.Lowered = has, (r.Lowered|r.Has)&^has
+	return r
 }
 
 // Permits returns an error if a server with this record must not start with the settings, because they omit a protection without
 // turning it off explicitly. There is one exception: a server that has not enforced access control in its last run, as in report
-// mode, may start without any acl block.
+// mode, may start without any acl block, unless its tokens are enforced in the primary datacenter.
 func (r Record) Permits(s Settings) error {
 	wasEnforcing, hasNoAccessControl := r.Has.Includes(members.Enforcing), s.Has == 0
-	leavesReportMode := !wasEnforcing && hasNoAccessControl
+	leavesReportMode := !wasEnforcing && !r.CopiesEnforcedTokens && hasNoAccessControl
 	missing := r.Has &^ s.Has &^ s.turnsOff()
 	if missing == 0 || leavesReportMode {
 		return nil

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
@@ -76,7 +77,9 @@ type Config struct {
 	// Others returns the other servers. Ask sends a request with Local set to one of them.
 	Others func() []Server
 	Ask    func(ctx context.Context, addr string, req *wire.SnapshotRequest) (io.ReadCloser, error)
-	Log    hclog.Logger
+	// ServerMembers returns the servers of the LAN pool. It may be nil.
+	ServerMembers func() []serf.Member
+	Log           hclog.Logger
 }
 
 // Times of the leader's duty.
@@ -92,10 +95,11 @@ type Backups struct {
 	open func(context.Context, Settings) (store, error)
 	busy chan struct{} // has a value while a call of detach runs
 
-	mu       sync.Mutex // guards the fields below
-	settings Settings
-	since    time.Time          // when these settings took effect
-	restart  context.CancelFunc // cancels the current round of Lead; nil until Lead has run
+	mu         sync.Mutex // guards the fields below
+	settings   Settings
+	since      time.Time          // when these settings took effect
+	restart    context.CancelFunc // cancels the current round of Lead; nil until Lead has run
+	mayLackKey bool               // see AllowLowerSecurity
 }
 
 // New returns Backups that are off. It starts no goroutine.
@@ -118,6 +122,7 @@ func (b *Backups) Use(s Settings) {
 		return
 	}
 	b.settings, b.since = s, time.Now()
+	b.mayLackKey = b.mayLackKey && s.EncryptTo == ""
 	if b.restart != nil {
 		b.restart()
 	}
@@ -220,7 +225,8 @@ func (b *Backups) note(ctx context.Context, edit func(*state.Backups)) error {
 }
 
 func (b *Backups) noteFailure(ctx context.Context, cause error) {
-	err := b.note(ctx, func(n *state.Backups) { n.Error, n.Held = cause.Error(), errors.Is(cause, errHeld) })
+	isOnPurpose := errors.Is(cause, errHeld) || errors.Is(cause, errLessEncrypted)
+	err := b.note(ctx, func(n *state.Backups) { n.Error, n.Held = cause.Error(), isOnPurpose })
 	if err != nil && ctx.Err() == nil {
 		b.cfg.Log.Warn("could not note why there is no backup", "error", err)
 	}
@@ -249,6 +255,9 @@ var errHeld = errors.New("this cluster is new, and makes no backups beside those
 
 // attempt makes one backup, and then deletes old ones.
 func (b *Backups) attempt(ctx context.Context, s Settings, n state.Backups, ca CAKey) error {
+	if err := b.checkEncryption(s, n); err != nil {
+		return err
+	}
 	limit := max(attemptTime, s.Interval)
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%s has not taken the backup within %s", s.place(), limit))
 	defer cancel()

@@ -31,8 +31,8 @@ func (b *Backups) status() (n state.Backups, age time.Duration) {
 }
 
 // Trouble returns nil if backups are off, or if the last good one is not older than two intervals. But if backups are held, it
-// reports that at once, whatever their age. They are held if the leader must not write its note yet (errNoNote), or if a new
-// cluster has found the backups of another cluster (errHeld).
+// reports that at once, whatever their age. They are held if the leader must not write its note yet (errNoNote), if a new
+// cluster has found the backups of another cluster (errHeld), or if the leader lacks their encryption (errLessEncrypted).
 func (b *Backups) Trouble() *wire.BackupTrouble {
 	n, age := b.status()
 	withinTwoIntervals := age/2 <= n.Interval
