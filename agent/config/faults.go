@@ -56,6 +56,7 @@ type problems struct {
 	empty           []string         // the sources that contain nothing
 	guesses         map[string]guess // cache for unknownKey, by parent object and key
 	unknown         []unknown        // keys that judgeUnknown judges when all sources are read
+	strays          []stray          // keys that judgeStrays judges when all sources are read
 	auditErrs       []error          // mistakes that do not matter if the audit log is turned off; see judgeAudit
 }
 

@@ -91,6 +91,7 @@ func load(f Flags, e env) (*Config, error) {
 	}
 	p.judgeUnknown(user)
 	p.judgeAudit(user)
+	p.judgeStrays(user)
 	p.fillLegacyTLS(user)
 	p.fillOldKeys(user)
 	// An empty "encrypt" must not replace the gossip key that the agent got from its cluster.
@@ -190,6 +191,7 @@ func (p *problems) foldText(root *treeNode, name, format string, data []byte) {
 	case src == nil:
 		p.empty = append(p.empty, name)
 	default:
+		p.noteStrays(schema(), src, "", 0)
 		p.fold(root, src)
 	}
 }

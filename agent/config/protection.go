@@ -53,7 +53,8 @@ func (f *field) hasDistinctiveName() bool {
 
 // fits reports whether n has the kind of value that f wants.
 func (f *field) fits(n *treeNode) bool {
-	if n.kind == kinds[f.kind].node {
+	switch {
+	case n.kind == kinds[f.kind].node, n.kind == intNode && f.kind == kindFloat, n.kind == stringNode && f.kind == kindOneOrList:
 		return true
 	}
 	return f.isBlock() && n.isListOrObject()

@@ -261,6 +261,7 @@ func (s *slips) tryAll() {
 	if isOdd := len(s.field.path)%2 == 1; isOdd == (s.format == "hcl") {
 		s.misspellings()
 		s.wrongPlaces()
+		s.lateBraces()
 		s.reloadWithout()
 	}
 }
@@ -365,6 +366,33 @@ func (s *slips) wrongPlaces() {
 			holder(document, strings.TrimPrefix(place.path+"."+f.name(), "."))[f.name()] = value
 			s.refusedOrObeyed(document)
 		}
+	}
+}
+
+// lateBraces moves the key, with the blocks around it, into blocks whose keys the schema does not know or does not judge.
+func (s *slips) lateBraces() {
+	if s.field.quiet { // "segment" and "partition" are common in metadata and in config entries
+		return
+	}
+	top, _, _ := strings.Cut(s.field.path, ".")
+	value := settings{s.field.path: s.sample.value}.document()[top]
+	_, isText := value.(string)
+	for _, place := range []string{"node_meta", "service.meta", "service.connect", "reporting", "retry_join_ec2"} {
+		document := s.withoutKey()
+		holder(document, place+"."+top)[top] = value
+		if mayBeMetadata := isText && strings.HasSuffix(place, "meta"); mayBeMetadata {
+			s.refusedOrNamed(document, place+"."+top)
+		} else {
+			s.refusedOrObeyed(document)
+		}
+	}
+}
+
+// refusedOrNamed fails if the agent starts with the document, and no warning has the text.
+func (s *slips) refusedOrNamed(document map[string]any, text string) {
+	s.Helper()
+	if c, err := s.load(document); err == nil && !strings.Contains(fmt.Sprint(c.Warnings), text) {
+		s.Errorf("the agent starts without the protection:\n%s\nno warning has %q: %q", s.text(document), text, c.Warnings)
 	}
 }
 

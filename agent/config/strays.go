@@ -1,0 +1,122 @@
+package config
+
+import (
+	"cmp"
+	"encoding/base64"
+	"reflect"
+	"slices"
+	"strings"
+)
+
+// A closing brace that comes too late moves the next settings into the block before them. judgeUnknown finds that in most
+// blocks. It does not see maps, free-form blocks, and blocks that the agent drops. So this file searches each source before
+// anything is dropped.
+
+// stray is a protecting key that is nested too deeply.
+type stray struct {
+	meant *field
+	path  string // as it is written
+	value *treeNode
+	// mayBeData is set if the key may be the user's own data, such as a text in node_meta.
+	mayBeData bool
+}
+
+// noteStrays records the strays in n, the value at path. f is the innermost key around n that the schema has, and depth is the
+// number of other keys between f and n.
+func (p *problems) noteStrays(f *field, n *treeNode, path string, depth int) {
+	hasKnownKeys := depth == 0
+	if f.kind == kindObjectMap {
+		hasKnownKeys = depth == 1
+	}
+	for _, object := range n.items() {
+		for _, key := range object.keys {
+			name, value, path := strings.ToLower(key), object.obj[key], strings.TrimPrefix(path+"."+key, ".")
+			if child := f.children[name]; child != nil && hasKnownKeys {
+				p.noteStrays(child, value, path, 0)
+				continue
+			}
+			before := len(p.strays)
+			for _, meant := range f.outerKeys(name, depth) {
+				p.noteStray(stray{meant, path, value, f.mayHaveData(meant, value, depth)})
+			}
+			if len(p.strays) == before {
+				p.noteStrays(f, value, path, depth+1)
+			}
+		}
+	}
+}
+
+// outerKeys returns the keys with this name in f and in the blocks around f. It returns none if the name is likely to have
+// another meaning at this depth in f.
+func (f *field) outerKeys(name string, depth int) (keys []*field) {
+	// These blocks have the TLS settings of other programs, such as Vault and gateways.
+	hasOwnTLS := isBelow(f.path, []string{"connect.ca_config", "config_entries", "snapshot_agent"})
+	if hasOwnTLS && slices.Contains([]string{"ca_file", "ca_path", "cert_file", "key_file", "tls_min_version"}, name) {
+		return nil
+	}
+	directlyInFreeForm := f.kind == kindAny && depth == 0
+	for block := f; block != nil; block = block.parent {
+		if key := block.children[name]; key != nil && (key.isBlock() || key.hasDistinctiveName() || directlyInFreeForm) {
+			keys = append(keys, key)
+		}
+	}
+	return keys
+}
+
+// mayHaveData reports whether a value in f may be the user's own data, although it has the name of the key meant.
+func (f *field) mayHaveData(meant *field, value *treeNode, depth int) bool {
+	switch {
+	case meant.own, meant.path == "encrypt", f.parent.isProtected():
+		return false
+	case f.kind == kindMap:
+		return value.kind == stringNode // Consul refuses other values
+	}
+	return f.kind == kindAny && depth > 0 // such as the configuration of a proxy
+}
+
+// noteStray records s if it is a protecting key with a suitable value. If s is a block, it records such keys in s.
+func (p *problems) noteStray(s stray) {
+	f := s.meant
+	switch {
+	case f == nil, f.quiet, f.later, s.value.isEmpty():
+	case f.isBlock():
+		for _, object := range s.value.items() {
+			for _, key := range object.keys {
+				p.noteStray(stray{f.child(key), s.path + "." + key, object.obj[key], s.mayBeData})
+			}
+		}
+	case f.path == "encrypt" && !isGossipKey(s.value.str):
+	case f.protects && f.fits(s.value):
+		s.value = clone(s.value) // problems.check may convert the original
+		p.strays = append(p.strays, s)
+	}
+}
+
+func isGossipKey(text string) bool {
+	raw, err := base64.StdEncoding.DecodeString(text)
+	return err == nil && slices.Contains([]int{16, 24, 32}, len(raw))
+}
+
+// judgeStrays adds an error for each stray. If the key may be data, or is also set in its right place, it adds only a warning.
+// user has the settings of all sources.
+func (p *problems) judgeStrays(user *treeNode) {
+	if len(p.errs) > 0 { // these errors may be about the same keys
+		return
+	}
+	for _, s := range p.strays {
+		const text = "%s: key %.128q does not set %q (is a closing brace in the wrong place?)"
+		set := user.get(s.meant.path)
+		if isTopLevel := s.meant.parent == schema(); isTopLevel { // the TLS keys may also be set in a stanza
+			for _, namesake := range protectingKeys()[s.meant.name()] {
+				set = cmp.Or(set, user.get(namesake.path))
+			}
+		}
+		switch {
+		case isTurnedOff(s.meant, user), set != nil && reflect.DeepEqual(set.raw(nil), s.value.raw(nil)):
+		case s.mayBeData, set != nil:
+			p.warnOnce("stray "+s.path, text, s.value.place, s.path, s.meant.path)
+		default:
+			p.errorf(text+": the agent would run without this protection; move the key, or remove it", s.value.place, s.path, s.meant.path)
+		}
+	}
+}
