@@ -381,8 +381,8 @@ func (b *builder) http(h *HTTP) {
 }
 
 // notPlainPath matches text that cannot occur in a decoded request path: a wildcard, a query string, a percent escape,
-// trailing white space, or a second path.
-var notPlainPath = regexp.MustCompile(`[*?]|%[0-9A-Fa-f]{2}|\s$|[,\s]/`)
+// trailing white space, a second path, or a placeholder from the documentation of a route.
+var notPlainPath = regexp.MustCompile(`[*?]|%[0-9A-Fa-f]{2}|\s$|[,;|\s]/|/(:\w+|\{\w+\}|<\w+>|\.\.\.)(/|$)`)
 
 // checkBlockedPaths adds an error for each entry of block_endpoints that can never match a request.
 // httpapi.CheckBlocked compares the other entries with the routes.
@@ -395,7 +395,7 @@ func (b *builder) checkBlockedPaths(paths []string) {
 			b.errorf("%s would block nothing, because it does not begin with a slash; write it like \"/v1/kv\"", at)
 		case notPlainPath.MatchString(path):
 			b.errorf("%s would block nothing; write the beginning of one path, like \"/v1/kv\", without *, ?, "+
-				"%%-escapes and spaces around it",
+				"placeholders, %%-escapes and spaces around it",
 				at)
 		}
 	}

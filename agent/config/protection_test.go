@@ -118,7 +118,8 @@ func protectionSamples(t *testing.T) map[string]protectionSample {
 
 		"http_config.block_endpoints": {value: []any{"/v1/kv"}, void: []any{
 			[]any{"v1/kv"}, []any{" /v1/kv"}, []any{"/v1/kv "}, []any{"/v1/kv/*"}, []any{"/v1/kv?recurse"}, []any{"/v1/kv/a%20b"},
-			[]any{"/v1/kv,/v1/txn"}, []any{"http://localhost:8500/v1/kv"}, []any{"/v1/txn", "kv"}}},
+			[]any{"/v1/kv,/v1/txn"}, []any{"http://localhost:8500/v1/kv"}, []any{"/v1/txn", "kv"},
+			[]any{"/v1/kv/:key"}, []any{"/v1/kv/{key}"}, []any{"/v1/kv/<key>"}, []any{"/v1/kv/..."}, []any{"/v1/kv/|/v1/txn"}, []any{"/v1/kv/;/v1/txn"}}},
 		"http_config.response_headers": {
 			value: map[string]any{"X-Frame-Options": "DENY"}, void: []any{map[string]any{"X-Frame-Options:": "DENY"}}},
 		"http_config.allow_write_http_from": network,
