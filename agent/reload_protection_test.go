@@ -44,6 +44,7 @@ func reloadSamples(t *testing.T, n *node) map[string]reloadSample {
 		"encrypt_verify_incoming": {value: true, needs: encrypted, holds: strict},
 		"encrypt_verify_outgoing": {value: true, needs: encrypted, holds: strict},
 		"encrypt_rotate_interval": {value: "720h"},
+		"discard_check_output":    {value: true},
 		"acl.tokens.dns":          {value: "secret"},
 
 		"limits.http_max_conns_per_client": {value: 9},

@@ -276,7 +276,7 @@ dns_config.cache_max_age d R
 dns_config.prefer_namespace b quiet
 check_update_interval d =5m
 check_output_max_size i =4096 1..
-discard_check_output b R
+discard_check_output b R P keep
 enable_script_checks b P
 enable_local_script_checks b P
 disable_remote_exec b quiet
