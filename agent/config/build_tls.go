@@ -52,6 +52,9 @@ func (b *builder) stanza(prefix string) tlsutil.Stanza {
 		b.errorOnce(version, "%s must be one of TLS_AUTO, TLSv1_0, TLSv1_1, TLSv1_2, TLSv1_3", b.keyAt(version))
 	}
 	s.MinVersion = known
+	if b.str(version) == "" && b.str("tls.defaults.tls_min_version") == "TLSv1_3" {
+		b.warnf("%s is empty, which means TLSv1_2; to inherit TLSv1_3, remove the key", b.keyAt(version))
+	}
 	if known == "TLSv1_0" || known == "TLSv1_1" {
 		b.warnOnce(version, "%s: versions below TLSv1_2 are not secure", b.keyAt(version))
 	}

@@ -179,6 +179,7 @@ func (c *Config) Follow() (*Config, error) {
 func (p *problems) fold(root, src *treeNode) {
 	p.checkObject(schema(), src, "", false)
 	p.renameKeys(src)
+	p.warnOfEmptied(schema(), root, src)
 	merge(schema(), root, src)
 }
 

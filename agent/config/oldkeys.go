@@ -74,15 +74,15 @@ func (p *problems) fillLegacyTLS(n *treeNode) {
 				v.place, l.old, l.now)
 			continue
 		}
-		if now := n.get(l.now); now != nil {
-			if now.kind == boolNode && now.boolean != v.boolean {
-				p.warnf("%s: key %q is ignored, because %q is set at %s", v.place, l.old, l.now, now.place)
-			}
-			continue
-		}
 		v = clone(v)
 		if l.old == "tls_min_version" {
 			v.str = cmp.Or(map[string]string{"tls10": "TLSv1_0", "tls11": "TLSv1_1", "tls12": "TLSv1_2", "tls13": "TLSv1_3"}[v.str], v.str)
+		}
+		if now := n.get(l.now); now != nil {
+			if !v.isEmpty() && now.text() != v.text() {
+				p.warnf("%s: key %q is ignored, because %q is set at %s", v.place, l.old, l.now, now.place)
+			}
+			continue
 		}
 		v.oldKey = l.old
 		n.put(l.now, v)

@@ -264,6 +264,7 @@ func (s *slips) tryAll() {
 		s.misspellings()
 		s.wrongPlaces()
 		s.lateBraces()
+		s.emptiedLater()
 		s.reloadWithout()
 	}
 }
@@ -390,6 +391,23 @@ func (s *slips) lateBraces() {
 	}
 }
 
+// emptiedLater gives the key an empty value in a later source, as a template with an unset variable does.
+func (s *slips) emptiedLater() {
+	var empty any
+	switch s.sample.value.(type) {
+	case string:
+		empty = ""
+	case []any:
+		empty = []any{}
+	default:
+		return
+	}
+	c, err := s.load(s.withValue(s.sample.value), settings{s.field.path: empty}.document())
+	if err == nil && !sameEffect(c, s.meant) && !strings.Contains(fmt.Sprint(c.Warnings), "removes the value") {
+		s.Errorf("a later source removes the protection, with the warnings %q", c.Warnings)
+	}
+}
+
 // refusedOrNamed fails if the agent starts with the document, and no warning has the text.
 func (s *slips) refusedOrNamed(document map[string]any, text string) {
 	s.Helper()
@@ -457,9 +475,13 @@ func (s *slips) withoutKey() map[string]any {
 	return document
 }
 
-func (s *slips) load(document map[string]any) (*Config, error) {
+func (s *slips) load(documents ...map[string]any) (*Config, error) {
 	s.tried++
-	return load(Flags{HCL: []string{s.text(document), fmt.Sprintf("data_dir = %q", s.dir)}}, testEnv()) // -hcl takes JSON, too
+	texts := []string{fmt.Sprintf("data_dir = %q", s.dir)}
+	for _, document := range documents {
+		texts = append(texts, s.text(document))
+	}
+	return load(Flags{HCL: texts}, testEnv()) // -hcl takes JSON, too
 }
 
 func (s *slips) text(document map[string]any) string {
@@ -596,6 +618,28 @@ func TestFileModeAsANumber(t *testing.T) {
 			t.Errorf("the mode %s: %v", text, err)
 		case c.builder.str("unix_sockets.mode") != want:
 			t.Errorf("the mode %s is read as %s", text, c.builder.str("unix_sockets.mode"))
+		}
+	}
+}
+
+// Consul starts with these files, too. One setting cancels another, and a warning must say so.
+func TestCancelledProtections(t *testing.T) {
+	const sink = `audit { enabled = true sink "a" { path = "/a" %s } }`
+	for _, row := range []struct{ first, second, want string }{
+		{`tls_min_version = "tls13"`, `tls { defaults { tls_min_version = "TLSv1_2" } }`, `"tls_min_version" is ignored`},
+		{`tls_min_version = "tls13"`, `tls { defaults { tls_min_version = "TLSv1_3" } }`, ""},
+		{`ca_file = "a"`, `tls { defaults { ca_file = "" } }`, `"ca_file" is ignored`},
+		{`ca_file = ""`, `tls { defaults { ca_file = "a" } }`, ""},
+		{`tls_min_version = "tls13"`, `tls { https { tls_min_version = "" } }`, "is empty, which means TLSv1_2"},
+		{fmt.Sprintf(sink, `delivery_guarantee = "enforced"`), fmt.Sprintf(sink, ""), `removes the value of "audit.sink.delivery_guarantee"`},
+		{`addresses { http = "127.0.0.1" }`, `addresses { dns = "" }`, ""},
+	} {
+		c, err := loadText(t, "a.hcl", row.first, "-hcl", row.second)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !strings.Contains(fmt.Sprint(c.Warnings), row.want) || row.want == "" && len(c.Warnings) > 0 {
+			t.Errorf("%q: %q", row, c.Warnings)
 		}
 	}
 }

@@ -90,3 +90,21 @@ func (n *treeNode) protects(path string) bool {
 	inItem := func(item *treeNode) bool { return item.protects(path) }
 	return schema().hasProtectedPath(path) || slices.ContainsFunc(n.keys, inKey) || slices.ContainsFunc(n.list, inItem)
 }
+
+// warnOfEmptied warns about each protecting value in earlier that the source later removes. An empty string replaces a value, as
+// in Consul, but it often comes from a template with an unset variable. f is the schema of both objects.
+func (p *problems) warnOfEmptied(f *field, earlier, later *treeNode) {
+	for _, key := range earlier.keys {
+		child, before, after := f.child(key), earlier.obj[key], later.obj[key]
+		if isSink := f.path == "audit.sink" && f.kind == kindObject; isSink && after == nil {
+			after = newString("", later.place) // a sink replaces the whole sink of the same name
+		}
+		switch {
+		case child == nil, after == nil, child.later:
+		case child.isBlock():
+			p.warnOfEmptied(child, before, after)
+		case child.protects && after.kind == stringNode && after.isEmpty() && !before.isEmpty():
+			p.warnf("%s: an empty or missing value removes the value of %q that is set at %s", after.place, child.path, before.place)
+		}
+	}
+}
