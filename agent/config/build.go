@@ -354,7 +354,7 @@ func (b *builder) requestLimits(l *RequestLimits) {
 		if l.ReadRate == 0 {
 			rate = "limits.request_limits.write_rate"
 		}
-		b.warnf("%s has no effect, because %q is not set; set that to %q", b.keyAt(rate), requestLimitsMode, RequestsEnforcing)
+		b.unprotectedf("%s has no effect, because %q is not set; set that to %q", b.keyAt(rate), requestLimitsMode, RequestsEnforcing)
 	}
 }
 

@@ -56,8 +56,12 @@ func (b *builder) acl(a *ACL, n Node) {
 	a.Mode, a.DownPolicy = cmp.Or(a.Mode, ACLEnforce), cmp.Or(a.DownPolicy, b.defaults.stringAt("acl.down_policy"))
 	switch {
 	case !a.Enabled:
+		report := b.warnf
+		if n.Server && !b.isSet(aclEnabled) { // a client agent may take access control from its servers
+			report = b.unprotectedf
+		}
 		if a.DefaultPolicy == "deny" {
-			b.warnf("%s has no effect, because \"acl.enabled\" is not true", b.keyAt(aclDefaultPolicy))
+			report("%s has no effect, because \"acl.enabled\" is not true", b.keyAt(aclDefaultPolicy))
 		}
 		return
 	case a.DefaultPolicy == "allow":

@@ -18,7 +18,7 @@ import (
 // audit returns the sinks of the audit log, by name, or nil if it is off.
 func (b *builder) audit() []audit.Sink {
 	if b.isSet("audit.sink") && !b.isSet("audit.enabled") {
-		b.warnf(`%s has no effect, because "audit.enabled" is not set`, b.keyAt("audit.sink"))
+		b.unprotectedf(`%s has no effect, because "audit.enabled" is not set`, b.keyAt("audit.sink"))
 	}
 	if !b.boolean("audit.enabled", false) {
 		return nil

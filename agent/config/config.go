@@ -67,6 +67,8 @@ type Config struct {
 	// Missing lists what an agent would also need to start on this machine. Only LoadPaths sets it; Load returns these
 	// problems as errors.
 	Missing []string
+	// Unprotected has those of the Warnings that are about a protection that has no effect until another key is set.
+	Unprotected []string
 	// Outdated lists the lines in the user's files that are weaker than the cluster's decision (lictor secure), each
 	// with the suggested change. These lines have no effect.
 	Outdated []string

@@ -50,6 +50,7 @@ type problems struct {
 	faultsAreErrors bool // the validate command reads the files
 	forRegistration bool // a command reads definitions to register them: unknown keys are errors
 	warnings        []string
+	unprotected     []string         // see Config.Unprotected
 	reported        map[string]bool  // keys for warnOnce and errorOnce
 	unread          bool             // a source could not be read, so other keys may seem to be missing
 	outdated        []string         // see Config.Outdated
@@ -72,6 +73,13 @@ func (p *problems) errorf(format string, args ...any) {
 
 func (p *problems) warnf(format string, args ...any) {
 	p.warnings = append(p.warnings, fmt.Sprintf(format, args...))
+}
+
+// unprotectedf adds a warning about a protection that has no effect until another key is set. The agent starts, because
+// Consul gives the settings the same meaning. The validate command fails, unless it checks only a part of the files.
+func (p *problems) unprotectedf(format string, args ...any) {
+	p.warnf(format, args...)
+	p.unprotected = append(p.unprotected, fmt.Sprintf(format, args...))
 }
 
 // warnOnce adds a warning, but only one for each key.

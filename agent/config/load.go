@@ -163,7 +163,7 @@ func (p *problems) finish(src sources) (*Config, error) {
 	}
 	c.RunTime.Files, c.RunTime.Dirs = src.files, src.dirs
 	c.faults, c.Faults = p.faults, faultTexts(p.faults)
-	c.Warnings, c.Outdated, c.Missing = p.warnings, p.outdated, b.missing
+	c.Warnings, c.Outdated, c.Missing, c.Unprotected = p.warnings, p.outdated, b.missing, p.unprotected
 	c.settings, c.builder = b.flatten(), b
 	return c, nil
 }

@@ -553,7 +553,7 @@ func sameEffect(a, b *Config) bool {
 		return false
 	}
 	effect := func(c Config) Config {
-		c.settings, c.builder, c.faults, c.Faults, c.Warnings = nil, nil, nil, nil, nil
+		c.settings, c.builder, c.faults, c.Faults, c.Warnings, c.Unprotected = nil, nil, nil, nil, nil, nil
 		c.HTTP.BlockEndpoints = append([]string{}, c.HTTP.BlockEndpoints...) // nil is the same as empty
 		return c
 	}

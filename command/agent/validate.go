@@ -2,6 +2,7 @@ package agent
 
 import (
 	"flag"
+	"slices"
 	"strings"
 
 	"github.com/posener/complete"
@@ -19,7 +20,8 @@ var validateCommand = &cli.Command{
 	About: "Reads configuration files and folders as the agent does. It also finds errors that would otherwise show only when the " +
 		"agent starts: " +
 		"certificates and keys that do not match, gossip keys of a wrong length, and addresses that this machine does not have.\n" +
-		"The exit status is 1 if the files have an error, and 2 if the agent needs more settings to start on this machine. " +
+		"The exit status is 1 if the files have an error, and 2 if the agent needs more settings to start on this machine, " +
+		"or for a protection to take effect. " +
 		"Files that name the addresses of another machine give a warning.",
 	Positional: complete.PredictFiles("*"),
 	Takes:      cli.AnyNumber,
@@ -53,6 +55,10 @@ var validateCommand = &cli.Command{
 				more, err = httpapi.CheckBlocked(cfg.HTTP.BlockEndpoints, cfg.HTTP.UIPath)
 				warnings = append(warnings, more...)
 			}
+			unprotected := err == nil && len(cfg.Unprotected) > 0 && !*partial
+			if unprotected { // the error names them
+				warnings = slices.DeleteFunc(warnings, func(w string) bool { return slices.Contains(cfg.Unprotected, w) })
+			}
 			if !*quiet {
 				for _, w := range warnings {
 					in.UI.Warn("==> WARNING: " + w)
@@ -60,6 +66,11 @@ var validateCommand = &cli.Command{
 			}
 			if err != nil {
 				return in.Fail("Config validation failed: %s", err)
+			}
+			if unprotected {
+				in.Fail("Config validation failed: an agent would run without a protection that the files ask for: "+
+					"%s\nIf flags or other files have the missing settings, give -partial.", strings.Join(cfg.Unprotected, "\n"))
+				return 2
 			}
 			// The files have no error. They may still lack settings that an agent needs to start (cfg.Missing), or name the
 			// addresses of another machine.

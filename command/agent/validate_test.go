@@ -47,3 +47,29 @@ func TestValidateOfWhatWouldNotStart(t *testing.T) {
 		}
 	}
 }
+
+// An agent starts with these files, as Consul does. Only a part of a configuration may be like them.
+func TestValidateOfProtectionsWithoutEffect(t *testing.T) {
+	t.Parallel()
+	for settings, status := range map[string]int{
+		`server = true acl { default_policy = "deny" }`:                        2,
+		`server = true acl_default_policy = "deny"`:                            2,
+		`{"server": true, "acl": {"enabled": null, "default_policy": "deny"}}`: 2,
+		`audit { sink "a" { path = "/dev/stdout" } }`:                          2,
+		`server = true limits { request_limits { write_rate = 5 } }`:           2,
+		`server = true acl { enabled = false default_policy = "deny" }`:        0,
+		`acl { default_policy = "deny" }`:                                      0,
+	} {
+		dir := t.TempDir()
+		for name, text := range map[string]string{"a.hcl": settings, "b.hcl": `bind_addr = "127.0.0.1" data_dir = "` + filepath.ToSlash(dir) + `"`} {
+			if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for command, want := range map[string]int{"validate": status, "validate -partial": 0} {
+			if got := clitest.Run(t, nil, nil, append(clitest.Words(command), dir)...); got.Status != want || strings.Count(got.ErrOut, "has no effect") != 1 {
+				t.Errorf("%s of %s: %+v", command, settings, got)
+			}
+		}
+	}
+}
