@@ -46,6 +46,9 @@ func (b *builder) stanza(prefix string) tlsutil.Stanza {
 	var s tlsutil.Stanza
 	b.read("tls.defaults", &s)
 	b.read(strings.TrimSuffix(prefix, "."), &s)
+	if user := b.sources.user; user.has(prefix+"ca_path") && user.inheritsCAFile(prefix) {
+		b.unprotectedf(`%s has no effect, because the inherited "ca_file" takes precedence; write ca_file = "" beside it`, b.keyAt(prefix+"ca_path"))
+	}
 	version := from("tls_min_version")
 	known, ok := tlsVersions[b.str(version)]
 	if !ok {
@@ -91,6 +94,12 @@ func (b *builder) stanza(prefix string) tlsutil.Stanza {
 		b.errorOnce(set, "%s is set, but \"%s\" is not", b.keyAt(set), missing)
 	}
 	return s
+}
+
+// inheritsCAFile reports whether the stanza with this prefix takes ca_file from tls.defaults. As in Consul, the stanza's own
+// ca_path then has no effect.
+func (n *treeNode) inheritsCAFile(prefix string) bool {
+	return n.get(prefix+"ca_file") == nil && n.has("tls.defaults.ca_file")
 }
 
 // suites parses a list of cipher suites. It leaves out those that are not supported, but it is an

@@ -643,3 +643,26 @@ func TestCancelledProtections(t *testing.T) {
 		}
 	}
 }
+
+// As in Consul, ca_file takes precedence over ca_path, even if it is inherited. HTTPS would then accept the certificate of any agent.
+func TestInheritedCAFileHidesCAPath(t *testing.T) {
+	dir := t.TempDir()
+	read := func(https string) *Config {
+		c, err := loadText(t, "a.hcl", `ca_file = "agents" tls { https { verify_incoming = true `+https+` } }`, "-data-dir", dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return c
+	}
+	old := read(`ca_file = "operators"`)
+	for https, want := range map[string]int{`ca_path = "operators"`: 1, `ca_path = "operators" ca_file = ""`: 0} {
+		next := read(https)
+		c, changed, _, err := Reloaded(old, next)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if lines := Weakened(old, c, changed); len(lines) != want || len(next.Unprotected) != want {
+			t.Errorf("%s: a reload says %q, and validate says %q", https, lines, next.Unprotected)
+		}
+	}
+}

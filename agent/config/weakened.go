@@ -65,7 +65,9 @@ func (f *field) defaultIsWeaker(old, next *Config) bool {
 // inheritsCA reports whether the protocol of a tls stanza has no CA of its own, and so verifies its peers with the CA
 // in tls.defaults. It returns false for the internal RPC of a member, for which the cluster's CA is the right one.
 func inheritsCA(stanza string, c *Config) bool {
-	if settings := c.builder.sources.user; settings.has(stanza+".ca_file") || settings.has(stanza+".ca_path") {
+	settings := c.builder.sources.user
+	usesOwnPath := settings.has(stanza+".ca_path") && !settings.inheritsCAFile(stanza+".")
+	if settings.has(stanza+".ca_file") || usesOwnPath {
 		return false
 	}
 	switch stanza {
