@@ -65,6 +65,9 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 	case p.forRegistration:
 		p.errorf("%s%s", u, u.hint)
 		return ""
+	case parent.isCheck() && value.boolean && slices.Contains([]string{"tls", "ssl", "usetls", "usessl"}, strings.ReplaceAll(u.key, "_", "")):
+		p.faultf(runsWithout, `%s (for TLS, write "tcp_use_tls", "grpc_use_tls", or a URL with https)`, u)
+		return ""
 	case meant.mistyped && parent.inService() && meant.sibling:
 		p.faultf("reads it as that key", "%s%s", u, u.hint)
 		return strings.TrimPrefix(meant.path, prefix)

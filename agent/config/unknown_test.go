@@ -167,3 +167,16 @@ func TestKeysOfEarlierReleases(t *testing.T) {
 		t.Errorf("%+v, %v", c, err)
 	}
 }
+
+// The check would connect in plaintext, so validate and a reload refuse the key. The service stays in the catalog.
+func TestUnknownKeyThatAsksACheckForTLS(t *testing.T) {
+	for line, faults := range map[string]int{"use_tls = true": 1, "UseTLS = true": 1, "tls = true": 1, "use_ssl = true": 1, "use_tls = false": 0} {
+		c, err := loadText(t, "a.hcl", `service { name = "a" check { tcp = "localhost:1" interval = "9s" `+line+` } }`)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(c.Faults) != faults || len(c.Services) != 1 {
+			t.Errorf("%s: faults %q, %d services", line, c.Faults, len(c.Services))
+		}
+	}
+}
