@@ -9,9 +9,11 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"lictor/agent/acl"
 	"lictor/agent/encryption/proof"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
@@ -305,5 +307,34 @@ func TestClientSendsItsToken(t *testing.T) {
 	}
 	if b := <-received; !bytes.Contains(b, []byte("t0ken")) {
 		t.Errorf("the request is %q", b)
+	}
+}
+
+func TestAnswersEndWithTheTokenOfAMonitor(t *testing.T) {
+	t.Parallel()
+	ln, err := Listen(t.Context(), "127.0.0.1:0", true, SocketOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var checks atomic.Int32
+	permits := func(context.Context, string, acl.Permission) error {
+		switch checks.Add(1) {
+		case 1:
+			return nil
+		case 2:
+			return wire.ErrNoLeader // says nothing about the token
+		}
+		return wire.ErrACLNotFound
+	}
+	serve(t, Config{Backend: newFake(t), Permits: permits}, strangers{ln})
+	c, err := Dial(t.Context(), ln.Addr().String(), Options{Token: "secret"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	ended := make(chan error, 1)
+	go func() { ended <- c.Monitor(t.Context(), "INFO", false, func(string) {}) }()
+	if err := receive(t, "end of the stream", ended); !errors.Is(err, ErrStreamEnded) || checks.Load() != 3 {
+		t.Errorf("after %d checks of the token: %v", checks.Load(), err)
 	}
 }

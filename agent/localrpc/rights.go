@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"lictor/agent/acl"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -25,6 +26,19 @@ func (c *session) mayRun(ctx context.Context, head *requestHeader, need access, 
 		return c.s.backend.MayRead(ctx, head.token(), need == readAgent)
 	}
 	return refusal
+}
+
+// hangUpWhenRefused ends the connection when the token that has opened a stream loses the right to it. The protocol has no record
+// that ends a single stream. hangUpWhenRefused also returns when ctx ends.
+func (c *session) hangUpWhenRefused(ctx context.Context, head *requestHeader) {
+	right, _ := rightFor(head.Command, nil)
+	for sleep.For(ctx, acl.RecheckEvery) {
+		if err := c.s.permits(ctx, head.token(), right); wire.RefusedByACLs(err) {
+			c.s.warn("connection closed: the token has lost its right", "command", head.Command, "from", c.caller.Name, "err", err)
+			c.hangUp()
+			return
+		}
+	}
 }
 
 // rightFor returns the permission that an untrusted caller's token needs for a command. It is the same as on the HTTP

@@ -119,8 +119,12 @@ func monitor(_ context.Context, c *session, h *requestHeader, req *monitorReques
 	if err != nil {
 		return nil, err
 	}
+	onlyByToken := !c.trusted
 	c.streams.start(h, func(ctx context.Context, send func(any) error) {
 		defer lines.Close()
+		if onlyByToken {
+			c.streams.done.Go(func() { c.hangUpWhenRefused(ctx, h) })
+		}
 		sendLines(ctx, lines, send)
 	})
 	return nil, nil
