@@ -16,13 +16,16 @@ import (
 // Stamp identifies the caller's rights: the rules, the default policy and the mode. It is the same on all agents that
 // decide alike, and is never 0. It takes the same time for any number of rules.
 func (c *Caller) Stamp() uint64 {
-	const always, reportMode = 1, 2
+	const always, reportMode, unknownToken = 1, 2, 1 << 63
 	stamp := uint64(always)
 	if c.rules != nil {
 		stamp |= c.rules.digest << 2
 	}
 	if c.Observe != nil {
 		stamp |= reportMode
+		if c.Unknown { // a deleted token may keep the same rules, but RequireOwn refuses it
+			stamp ^= unknownToken
+		}
 	}
 	return stamp
 }

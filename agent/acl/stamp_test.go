@@ -18,6 +18,9 @@ func TestStamp(t *testing.T) {
 	base := with(func(*acl.Rule) {})
 	var report acl.Report
 	report.Start()
+	if known := report.Watch(base); known.Stamp() == known.AsUnknown().Stamp() {
+		t.Error("in report mode, a deleted token keeps its stamp")
+	}
 	for name, row := range map[string]struct {
 		caller *acl.Caller
 		same   bool

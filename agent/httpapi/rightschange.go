@@ -110,6 +110,9 @@ func (a *API) decideAgain(w http.ResponseWriter, r *request) error {
 	for _, name := range []string{seesNothing, filteredHeader, "X-Cache", "Age"} {
 		w.Header().Del(name)
 	}
+	if err := a.permit(r.Request, r.row, r.credential); err != nil {
+		return err
+	}
 	r.q = r.q.without("index", "hash", "cached")
 	return a.authorized(w, r)
 }
@@ -127,7 +130,7 @@ func (a *API) awaitNewRights(r *request, stamp uint64) bool {
 	lookup := func(context.Context) (*acl.Caller, error) { return a.caller(r) }
 	for acl.AwaitChange(r.Context(), stamp, lookup) {
 		c, err := a.caller(r)
-		if !r.row.stream || wire.RefusedByACLs(a.authorize(r)) {
+		if !r.row.stream || a.tokenIsRefused(r) {
 			return true
 		}
 		if err == nil {
@@ -135,6 +138,12 @@ func (a *API) awaitNewRights(r *request, stamp uint64) bool {
 		}
 	}
 	return false
+}
+
+// tokenIsRefused reports whether the token of a request fails one of the two conditions of its route. In report mode, only the first
+// condition can fail: see acceptToken.
+func (a *API) tokenIsRefused(r *request) bool {
+	return wire.RefusedByACLs(a.permit(r.Request, r.row, r.credential)) || wire.RefusedByACLs(a.authorize(r))
 }
 
 // checkRightsUnchanged returns errNewRights if a request has waited, and its answer may have been made with rights that the token
