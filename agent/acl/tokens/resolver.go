@@ -101,6 +101,8 @@ type cacheEntry struct {
 	until   time.Time // when the servers must be asked again
 	expires time.Time // when the token expires, which may be before until; zero for never
 	used    time.Time
+
+	recovery bool // caller has the rights of the recovery token
 }
 
 // NewResolver returns a resolver that does not know any token yet. The caller calls Run.
@@ -204,7 +206,7 @@ func (r *Resolver) Last(secret string) *acl.Caller {
 }
 
 // cached returns the cache entry of a token, or nil. The entry is fresh if its TTL has not passed. cached removes the entry if the
-// token has expired.
+// token has expired, or if it has the rights of a recovery token that has been replaced.
 func (r *Resolver) cached(secret string) (entry *cacheEntry, fresh bool) {
 	now := time.Now()
 	r.mu.Lock()
@@ -213,7 +215,9 @@ func (r *Resolver) cached(secret string) (entry *cacheEntry, fresh bool) {
 	if entry == nil {
 		return nil, false
 	}
-	if !entry.expires.IsZero() && !now.Before(entry.expires) {
+	expired := !entry.expires.IsZero() && !now.Before(entry.expires)
+	replaced := entry.recovery && !r.IsRecovery(secret)
+	if expired || replaced {
 		r.dropLocked(secret)
 		return nil, false
 	}
@@ -231,7 +235,7 @@ func (r *Resolver) ask(ctx context.Context, secret, from string, recovery bool) 
 	defer metrics.MeasureSince([]string{"acl", "ResolveToken"}, time.Now())
 	begun := time.Now() // the rights are at least as new as this
 	grant, from, err := r.grant(ctx, secret, from)
-	entry, ttl := &cacheEntry{from: from, used: begun}, r.cfg.TokenTTL
+	entry, ttl := &cacheEntry{from: from, used: begun, recovery: recovery}, r.cfg.TokenTTL
 	switch {
 	case err == nil:
 		entry.caller, err = r.caller(grant, recovery)

@@ -700,3 +700,25 @@ func TestMemoryOfKnownTokens(t *testing.T) {
 		}
 	})
 }
+
+// The cached rights of a recovery token end when the agent gets another one. No server is needed for that.
+func TestAnswersEndWithTheRecoveryToken(t *testing.T) {
+	for _, serversDown := range []bool{false, true} {
+		t.Run(fmt.Sprint("servers down: ", serversDown), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, slots := newServers(), &tokens.Slots{}
+				r := newResolver(t, s, func(c *tokens.ResolverConfig) { c.Slots = slots })
+				set(t, slots, tokens.Recovery, "old")
+				resolve(t, r, "old")
+				s.with(func() { s.hang = serversDown })
+				set(t, slots, tokens.Recovery, "new")
+				for _, pause := range []time.Duration{0, time.Hour} {
+					time.Sleep(pause)
+					if c, err := r.Resolve(t.Context(), "old"); err == nil && c.May(acl.Agent, "n1", acl.Write) {
+						t.Errorf("the old token operates the agent after %s", pause)
+					}
+				}
+			})
+		})
+	}
+}
