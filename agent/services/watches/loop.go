@@ -64,8 +64,10 @@ func (l *Loop) Run(ctx context.Context, changed func(version Version, data []byt
 			continue
 		}
 		failures = 0
-		if reported != nil && version == known {
-			continue // the server's time limit has passed without a change
+		// If the rights of the token change, the data may change while its version stays the same. So the data is compared, except for
+		// events: their query returns only the new ones.
+		if reported != nil && version == known && l.unordered {
+			continue
 		}
 		if version.Index < known.Index && !l.unordered {
 			known = Version{} // an old snapshot was restored: start again

@@ -81,3 +81,25 @@ func TestWatchBackoffIsCapped(t *testing.T) {
 		}
 	}
 }
+
+// Other rights give other data with the same index. For events, the same index means that there is no new one.
+func TestAnswersEndInAWatchWithTheSameIndex(t *testing.T) {
+	for kind, want := range map[string]int{"nodes": 2, "event": 1} {
+		answers := [][]string{{"a"}, {}, {}}
+		ctx, cancel := context.WithCancel(t.Context())
+		w := NewLoop(Query{Type: kind}, nil, nil)
+		w.read = func(context.Context, Version) (any, Version, error) {
+			if len(answers) == 0 {
+				cancel()
+				return nil, Version{}, ctx.Err()
+			}
+			data := answers[0]
+			answers = answers[1:]
+			return data, Version{Index: 5}, nil
+		}
+		runs := 0
+		if err := w.Run(ctx, func(Version, []byte) error { runs++; return nil }); err != nil || runs != want {
+			t.Errorf("%s: the handler ran %d times, want %d; error: %v", kind, runs, want, err)
+		}
+	}
+}

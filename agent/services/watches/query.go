@@ -115,7 +115,11 @@ func readKeyPrefix(q Query, c *api.Client, opts *api.QueryOptions) (any, Version
 }
 
 func readServices(_ Query, c *api.Client, opts *api.QueryOptions) (any, Version, error) {
-	return indexed(c.Catalog().Services(opts))
+	services, meta, err := c.Catalog().Services(opts)
+	for _, tags := range services {
+		slices.Sort(tags) // servers of Consul send the tags in any order, which would look like a change
+	}
+	return indexed(services, meta, err)
 }
 
 func readNodes(_ Query, c *api.Client, opts *api.QueryOptions) (any, Version, error) {
