@@ -7,6 +7,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -44,13 +45,35 @@ type replicator[T any] struct {
 	// batch is the maximum number of objects in a reply and in a log entry. Policies can be large.
 	batch int
 	id    func(*T) string
-	// version returns a text that changes whenever the object changes.
+	// version returns a text that changes whenever the object changes. The field Hash is not enough, because it joins names without
+	// a separator: the service identity web:dc1 has the same hash as the node identity web:dc1.
 	version func(*T) string
 	// check returns an error if the answer to list must not be used.
 	check  func([]*T) error
 	local  func(*state.Store) []*T
 	write  func(ctx context.Context, s *state.Store, objects []*T) error
 	delete func(ctx context.Context, ids []string) error
+}
+
+// identitiesVersion returns a text that differs for different identities. It skips nil entries, which the store drops.
+func identitiesVersion(ids *wire.ACLIdentities) string {
+	var b strings.Builder
+	for _, s := range ids.ServiceIdentities {
+		if s != nil {
+			fmt.Fprintf(&b, "service %q %q", s.ServiceName, s.Datacenters)
+		}
+	}
+	for _, n := range ids.NodeIdentities {
+		if n != nil {
+			fmt.Fprintf(&b, "node %q %q", n.NodeName, n.Datacenter)
+		}
+	}
+	for _, p := range ids.TemplatedPolicies {
+		if p != nil {
+			fmt.Fprintf(&b, "template %q %q", p.TemplateName, p.Datacenters) // with these, the hash determines the variable
+		}
+	}
+	return b.String()
 }
 
 // replicate runs the replication until ctx ends.
@@ -291,7 +314,7 @@ func (e *Control) policyReplicator() replicator[wire.ACLPolicy] {
 	return replicator[wire.ACLPolicy]{
 		kind: "policies", list: wire.MethodACLPolicyList, batchRead: wire.MethodACLPolicyBatchRead, batch: 32,
 		id:      func(p *wire.ACLPolicy) string { return p.ID },
-		version: func(p *wire.ACLPolicy) string { return string(p.Hash) },
+		version: func(p *wire.ACLPolicy) string { return string(p.Hash) + strings.Join(p.Datacenters, ",") },
 		check: func(list []*wire.ACLPolicy) error {
 			if slices.ContainsFunc(list, func(p *wire.ACLPolicy) bool { return p.ID == wire.ACLManagementPolicy }) {
 				return nil
@@ -335,7 +358,7 @@ func (e *Control) roleReplicator() replicator[wire.ACLRole] {
 	return replicator[wire.ACLRole]{
 		kind: "roles", list: wire.MethodACLRoleList, batch: 256,
 		id:      func(r *wire.ACLRole) string { return r.ID },
-		version: func(r *wire.ACLRole) string { return string(r.Hash) },
+		version: func(r *wire.ACLRole) string { return string(r.Hash) + identitiesVersion(&r.ACLIdentities) },
 		check:   func([]*wire.ACLRole) error { return nil },
 		local:   func(s *state.Store) []*wire.ACLRole { _, list := s.ACLRoles(nil, ""); return list },
 		write: func(ctx context.Context, s *state.Store, objects []*wire.ACLRole) error {
@@ -379,7 +402,7 @@ func (e *Control) tokenReplicator() replicator[wire.ACLToken] {
 			if t.ExpirationTime != nil {
 				ends = t.ExpirationTime.UTC().String()
 			}
-			return t.CreateTime.UTC().String() + ends + t.Name + string(t.Hash)
+			return t.CreateTime.UTC().String() + ends + t.Name + string(t.Hash) + identitiesVersion(&t.ACLIdentities)
 		},
 		check: func(list []*wire.ACLToken) error {
 			if len(list) == 0 {
