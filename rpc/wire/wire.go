@@ -29,7 +29,8 @@ type QueryOptions struct {
 	// From is the address of the program that sent the request to an agent (see WriteRequest.From).
 	From string `json:"-" codec:"From,omitempty"`
 	// KnownRights is QueryMeta.Rights of the answer that has MinQueryIndex, or 0. A blocking query does not wait if the caller
-	// has other rights by now. Only agents of Lictor know this field.
+	// has other rights by now. For a prepared query, it belongs to the answer in the caller's cache. Only agents of Lictor know this
+	// field.
 	KnownRights uint64 `json:"-" codec:",omitempty"`
 	// HeadStart is how long one server may take to answer before other servers are asked
 	// too. If it is 0, only one is asked. It is not sent.

@@ -21,6 +21,9 @@ func (c *Cache) unrefreshed(ctx context.Context, e *cacheEntry, read Read,
 	confirmAfter time.Duration) (*Answer, time.Duration, bool, error) {
 	o := read.Req.Options()
 	old, age := c.last(e)
+	if old != nil {
+		o.KnownRights = old.Meta.Rights
+	}
 	if old != nil && youngEnough(o, age) {
 		if read.SameForAll || confirmAfter == 0 {
 			return old, age, true, nil

@@ -105,7 +105,11 @@ func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 	}
 	remote := *req
 	remote.Token = token
-	return e.failover(ctx, q, &remote, reply)
+	err = e.failover(ctx, q, &remote, reply)
+	if wire.OtherRights(req.KnownRights, a.Stamp()) {
+		return nil // after an error, the caller's cache would keep the instances that the old rights have shown
+	}
+	return err
 }
 
 // executeRemoteQuery runs a query for a server of another datacenter. It looks for instances only in this datacenter.
