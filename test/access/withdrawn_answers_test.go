@@ -7,12 +7,18 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/cookiejar"
 	"net/url"
+	"regexp"
 	"strings"
+	"sync"
 	"sync/atomic"
+	"time"
 
+	"github.com/hashicorp/consul/api"
 	"github.com/miekg/dns"
 
+	"lictor/agent/services/watches"
 	"lictor/test/harness"
 )
 
@@ -24,6 +30,7 @@ type askedAt struct {
 	server bool
 	dc     string // "" for the agent's own
 	west   bool   // the answer comes from dc2
+	north  bool   // the answer comes from dc3
 }
 
 type answerWay struct {
@@ -31,18 +38,21 @@ type answerWay struct {
 	// open gets an answer that has the word "vault". ended returns nil once that answer has ended.
 	open func(asker) (ended func() error, err error)
 
-	local    bool // the agent decides and answers itself
-	dns      bool
-	query    bool // of a prepared query
-	failover bool // the prepared query is in dc1, and finds its instances in dc2
-	eastOnly bool
+	local      bool // the agent decides and answers itself
+	dns        bool
+	query      bool // of a prepared query
+	failover   bool // the prepared query is in dc1, and finds its instances in dc2
+	eastOnly   bool
+	ownDC      bool // it cannot be asked about another datacenter
+	loggedIn   bool // a page of a visitor who has logged in with the token
+	needsToken bool // the caller must have a token of its own
 }
 
 func (way answerWay) existsAt(at askedAt) bool {
 	switch {
 	case way.failover, way.eastOnly:
-		return !at.west
-	case way.local:
+		return !at.west && !at.north
+	case way.local, way.ownDC:
 		return at.dc == ""
 	}
 	return true
@@ -50,6 +60,8 @@ func (way answerWay) existsAt(at askedAt) bool {
 
 var answerWays = []answerWay{
 	{name: "live page", open: livePage("/ui/nodes?live")}, // first, because it pauses before it begins to wait
+	{name: "live page after a login", loggedIn: true, needsToken: true, open: afterLogin(livePage("/ui/nodes?live"))},
+	{name: "watch of a service", open: watched(watches.Query{Type: "service", Service: "db"})},
 	{name: "plain", open: repeated("/v1/health/service/db", "")},
 	{name: "stale", open: repeated("/v1/catalog/nodes?stale", "")},
 	{name: "waiting for a list", open: waiting("/v1/catalog/service/db", 1)},
@@ -76,12 +88,34 @@ var answerWays = []answerWay{
 	{name: "stream of the metrics", local: true, open: endless("/v1/agent/metrics/stream")},
 }
 
+// moreAnswerWays use the same mechanisms as answerWays, on other routes.
+var moreAnswerWays = []answerWay{
+	{name: "page after a login", loggedIn: true, needsToken: true, open: afterLogin(repeated("/ui/keys", ""))},
+	{name: "watch of a key", open: watched(watches.Query{Type: "key", Key: "vault"})},
+	{name: "watch of a prefix", open: watched(watches.Query{Type: "keyprefix", Prefix: "v"})},
+	{name: "watch of the services", open: watched(watches.Query{Type: "services"})},
+	{name: "watch of the nodes", open: watched(watches.Query{Type: "nodes"})},
+	{name: "watch of checks", open: watched(watches.Query{Type: "checks", Service: "db"})},
+	{name: "watch of events", local: true, open: watched(watches.Query{Type: "event"})},
+	{name: "watch of a service of the agent", local: true, open: watched(watches.Query{Type: "agent_service", ServiceID: "vault"})},
+	{name: "waiting for the names of keys", open: waiting("/v1/kv/v?keys", 1)},
+	{name: "waiting, consistent and shared", open: waiting("/v1/kv/vault-large?consistent", 2)},
+	{name: "waiting for the services of a node", open: waiting("/v1/catalog/node-services/vault", 1)},
+	{name: "waiting for the checks of a node", open: waiting("/v1/health/node/vault", 1)},
+	{name: "waiting for sessions", open: waiting("/v1/session/list", 1)},
+	{name: "waiting for a role", needsToken: true, open: waiting("/v1/acl/role/name/vault", 1)},
+	{name: "waiting with a filter", open: waiting("/v1/health/service/db?filter=Service.Port==1", 1)},
+	{name: "cached services", open: repeated("/v1/catalog/services?cached", "")},
+	{name: "DNS reverse", dns: true, ownDC: true, open: resolved("1.0.0.10.in-addr.arpa.", dns.TypePTR)},
+}
+
 // asker sends the requests of one caller to one place, until ctx ends.
 type asker struct {
-	ctx    context.Context
-	client *http.Client
-	at     askedAt
-	token  string
+	ctx     context.Context
+	client  *http.Client
+	at      askedAt
+	token   string
+	logouts *[]func() error // afterLogin adds the way to end its session
 }
 
 var (
@@ -210,7 +244,7 @@ func endless(path string) func(asker) (func() error, error) {
 	}
 }
 
-// livePage follows a page. Its visitor has not logged in, and so has the agent's default token.
+// livePage follows a page. A visitor who has not logged in has the agent's default token.
 func livePage(path string) func(asker) (func() error, error) {
 	return func(a asker) (func() error, error) {
 		resp, err := a.send(path, "", nil)
@@ -242,10 +276,88 @@ func livePage(path string) func(asker) (func() error, error) {
 	}
 }
 
+var formToken = regexp.MustCompile(`name="form_token" value="(\w+)"`)
+
+// afterLogin logs in to the pages with the token, and then opens an answer with only the cookie.
+func afterLogin(open func(asker) (func() error, error)) func(asker) (func() error, error) {
+	return func(a asker) (func() error, error) {
+		jar, _ := cookiejar.New(nil)
+		a.client = &http.Client{Transport: a.client.Transport, Jar: jar}
+		page, err := a.submit("/ui/access", url.Values{"token": {a.token}})
+		if err != nil {
+			return nil, err
+		}
+		form := formToken.FindStringSubmatch(page)
+		if form == nil {
+			return nil, errors.New("the page has no form to log out")
+		}
+		a.token = ""
+		*a.logouts = append(*a.logouts, func() error {
+			_, err := a.submit("/ui/access/logout", url.Values{"form_token": {form[1]}})
+			return err
+		})
+		return open(a)
+	}
+}
+
+// submit sends a form, and returns the page that follows.
+func (a asker) submit(path string, form url.Values) (string, error) {
+	resp, err := a.client.PostForm("http://"+a.at.agent.Addr(harness.HTTPPort)+path, form)
+	if err != nil {
+		return "", err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return "", fmt.Errorf("%s: status %d", path, resp.StatusCode)
+	}
+	page, err := io.ReadAll(resp.Body)
+	return string(page), err
+}
+
+// watched runs the loop that the command "watch" and the watches of an agent share. The answer has ended when the handler has got
+// data without the word "vault", or when the query is refused.
+func watched(q watches.Query) func(asker) (func() error, error) {
+	return func(a asker) (func() error, error) {
+		client, err := api.NewClient(&api.Config{Address: a.at.agent.Addr(harness.HTTPPort), HttpClient: a.client, Datacenter: a.at.dc, Token: a.token})
+		if err != nil {
+			return nil, err
+		}
+		ctx, cancel := context.WithCancelCause(a.ctx)
+		loop := watches.NewLoop(q, client, func(err error, _ time.Duration) { cancel(err) })
+		shown := make(chan struct{})
+		show := sync.OnceFunc(func() { close(shown) })
+		errHidden := wantShown(false, nil)
+		go loop.Run(ctx, func(_ watches.Version, data []byte) error {
+			if strings.Contains(string(data), "vault") {
+				show()
+			} else {
+				cancel(errHidden)
+			}
+			return nil
+		})
+		select {
+		case <-shown:
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+		return func() error {
+			err := context.Cause(ctx)
+			status, _ := errors.AsType[api.StatusError](err)
+			if err == errHidden || status.Code == http.StatusForbidden || status.Code == http.StatusNotFound {
+				return nil
+			}
+			return wantHidden(true, err)
+		}, nil
+	}
+}
+
 func resolved(name string, qtype uint16) func(asker) (func() error, error) {
 	return func(a asker) (func() error, error) {
 		get := func() (bool, error) {
 			q := new(dns.Msg).SetQuestion(strings.TrimSuffix(name+"."+a.at.dc, ".")+".consul.", qtype)
+			if dns.IsFqdn(name) {
+				q.SetQuestion(name, qtype)
+			}
 			m, _, err := new(dns.Client).ExchangeContext(a.ctx, q, a.at.agent.Addr("8600"))
 			if err != nil {
 				return false, err
