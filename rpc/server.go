@@ -66,6 +66,7 @@ type Server struct {
 	logLimit loglimit.Limiter // limits log lines that peers can cause
 	counters *trafficCounters
 	budget   *Budget // memory for requests and answers
+	waiting  *Budget // the part of budget that requests may hold while they wait
 	// finishing ends when Finish is called. The server then accepts nothing new.
 	finishing context.Context
 	endAccept context.CancelFunc
@@ -103,6 +104,7 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	s.finishing, s.endAccept = context.WithCancel(context.Background())
 	s.SetLimits(cfg.Limits)
 	s.budget = NewBudget(s.limits().PeerMemory, s.limits().TotalMemory)
+	s.waiting = NewBudget(s.limits().PeerMemory/2, s.limits().TotalMemory/2)
 	return s, nil
 }
 

@@ -78,6 +78,13 @@ func (b *Budget) nextFree() <-chan struct{} {
 // need less. The limits on connections and streams bound the sum.
 const freeBytes = 8 << 10
 
+// freeLookupBytes is like freeBytes, for tokenLookups. It is enough for the longest secret that an agent looks up.
+const freeLookupBytes = 32 << 10
+
+// tokenLookups are the methods with which an agent finds the rights of a token. If a full budget refused them, the agent would apply
+// acl.down_policy, and any caller could bring that about.
+var tokenLookups = []string{wire.MethodACLTokenRead, wire.MethodACLPolicyResolve, wire.MethodACLRoleResolve}
+
 // Reservation is the memory that one request has reserved in a Budget. Only one goroutine
 // may use it at a time.
 type Reservation struct {

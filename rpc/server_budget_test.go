@@ -304,3 +304,24 @@ func TestBudgetForNewcomers(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// An agent that cannot look up a token applies acl.down_policy. Its callers must not bring that about by filling the memory.
+func TestTokenLookupsNeedNoFreeMemory(t *testing.T) {
+	lookups := []string{wire.MethodACLTokenRead, wire.MethodACLPolicyResolve, wire.MethodACLRoleResolve}
+	tbl := table()
+	for _, method := range lookups {
+		tbl[method] = rpc.Row{Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error { return nil }}
+	}
+	_, target := serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{PeerMemory: 1}})
+	p := pool(t, nil)
+	longest := strings.Repeat("x", 4<<10) // agents look up no longer secret
+	req := &wire.ACLTokenReadRequest{TokenID: longest, TokenIDType: "secret", QueryOptions: wire.QueryOptions{Token: longest}}
+	for _, method := range lookups {
+		if err := p.Call(withTimeout(t), target, method, req, nil); err != nil {
+			t.Errorf("%s: %v", method, err)
+		}
+		if err := p.Call(withTimeout(t), target, method, map[string]any{"List": emptyMaps(1024)}, nil); err == nil {
+			t.Errorf("%s takes any memory", method)
+		}
+	}
+}

@@ -61,6 +61,13 @@ func (c *Call) Reply(v any) error {
 	return c.conv.flush()
 }
 
+// AdmitWait returns an error if the request must not wait for a change, because waiting requests hold half of the memory for
+// requests. The other half stays free for calls that end soon. Without an error, the handler must call done after its wait.
+func (c *Call) AdmitWait() (done func(), err error) {
+	held := &Reservation{Budget: c.conv.s.waiting, Peer: c.conv.request.Peer}
+	return held.Release, held.Cover(c.conv.w.scan.memory())
+}
+
 // UntilGone returns a context for a handler that may wait for a long time. The context
 // ends when ctx ends, when the server calls Finish, or when the caller closes its stream
 // or connection. The handler must call stop before it returns. It may call Reply before

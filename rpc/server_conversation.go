@@ -234,6 +234,9 @@ func (c *conversation) admitBody(r *request) error {
 		return c.tooLarge(r)
 	}
 	need, limit := c.w.scan.memory(), c.request.limit()
+	if need <= freeLookupBytes && slices.Contains(tokenLookups, r.name) {
+		return nil
+	}
 	err := c.request.Cover(need)
 	if err != nil && need > limit { // the request can never fit, and wire.ErrBusy would make the caller retry
 		return fmt.Errorf("%w: the request for %s needs more than the %d MiB of memory that its sender may take",

@@ -250,3 +250,35 @@ func inDataDir(t *testing.T, a *harness.Agent) string {
 	}
 	return ""
 }
+
+// Blocking queries need no rights, and hold their memory for minutes. They leave room for the writes of the same agent.
+func TestWaitingReadsLeaveMemoryForWrites(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	s, pool, target := memoryServer(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	var ended atomic.Int64
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	defer cancel()
+	// The server counts about half a MiB for each query, and an agent has at most 128 MiB.
+	const sent = 300
+	query := map[string]any{
+		"Datacenter": "dc1", "Key": "k", "MinQueryIndex": 1 << 40, "MaxQueryTime": 10 * time.Minute, "Junk": make([]struct{}, 1000),
+	}
+	for range sent {
+		calls.Go(func() {
+			pool.Call(ctx, target, "KVS.Get", query, nil)
+			ended.Add(1)
+		})
+	}
+	harness.Await(t, "the queries to wait or to be refused", func() error {
+		waiting, err := gauge(s, "rpc.queries_blocking")
+		if err == nil && (waiting == 0 || waiting+ended.Load() < sent) {
+			err = fmt.Errorf("%d wait, and %d have ended", waiting, ended.Load())
+		}
+		return err
+	})
+	write := &wire.KVSRequest{Datacenter: "dc1", Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "large", Value: make([]byte, 512<<10)}}
+	harness.Must(t, pool.Call(ctx, target, "KVS.Apply", write, nil))
+}

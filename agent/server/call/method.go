@@ -110,6 +110,11 @@ func unary[Req, Reply any](ms *Methods, name string, right Right, run Func[Req, 
 			ctx = ms.ForItself(ctx, c.Peer, req)
 			waits := blocks(req)
 			if waits {
+				done, err := c.AdmitWait()
+				if err != nil {
+					return err
+				}
+				defer done()
 				var stop func()
 				ctx, stop = c.UntilGone(ctx)
 				defer stop()
