@@ -16,6 +16,7 @@ import (
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/filter"
 )
 
 // nested returns maps that are nested levels deep.
@@ -230,5 +231,25 @@ func TestEchoesInErrorsMeanNothing(t *testing.T) {
 				t.Errorf("%s: the caller gets %v, want %v", name, err, sent)
 			}
 		}
+	}
+}
+
+// The error about a filter repeats the caller's text. If an agent believed that text, it would move all its callers to another server.
+func TestEchoOfAFilterIsNotRepeated(t *testing.T) {
+	t.Parallel()
+	var runs atomic.Int64
+	tbl := table()
+	tbl[wire.MethodTxnRead] = rpc.Row{Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error {
+		runs.Add(1)
+		_, err := filter.List("Text matches `(raft is already shutdown`", []echo{})
+		return err
+	}}
+	_, target := serve(t, rpc.ServerConfig{Table: tbl})
+	p := pool(t, nil)
+	router := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
+	router.SetServers("dc1", []rpc.Target{target})
+	p.IgnoreSilence()
+	if err := router.Call(withTimeout(t), wire.MethodTxnRead, nil, nil, rpc.CallOptions{}); err == nil || runs.Load() != 1 {
+		t.Errorf("the handler ran %d times, and the error is %v", runs.Load(), err)
 	}
 }

@@ -92,6 +92,8 @@ const (
 	ErrTooLarge Error = "too large for the servers"
 	// ErrOverLimit means that a part of a request exceeds a limit that no setting raises, such as that for metadata.
 	ErrOverLimit Error = "a limit is exceeded"
+	// ErrBadFilter begins the error for an invalid filter. The rest of the error may repeat any text of the filter.
+	ErrBadFilter Error = "Failed to create boolean expression evaluator"
 	// ErrQueryNotFound means that no prepared query has the name or ID.
 	ErrQueryNotFound Error = "Query not found"
 	// ErrNoIntention means that no intention has the ID, or is between the two services.

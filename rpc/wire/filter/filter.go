@@ -45,7 +45,7 @@ var errFilterTime = fmt.Errorf("filter: the expression takes longer than %s; use
 
 // filterError returns the error for an invalid expression, with Consul's text.
 func filterError(err error) error {
-	return fmt.Errorf("Failed to create boolean expression evaluator: %w", err)
+	return fmt.Errorf("%w: %w", wire.ErrBadFilter, err)
 }
 
 // stringLiteral matches a string in an expression, in backquotes or in double quotes.
