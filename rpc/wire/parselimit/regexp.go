@@ -24,6 +24,9 @@ var (
 	errWideClasses = fmt.Errorf("regular expressions have more than %d classes of Unicode characters", maxWideClasses)
 	errSteps       = fmt.Errorf("regular expressions repeat more than %d characters: use smaller numbers in {}", maxExtraSteps)
 	ignoresCase    = regexp.MustCompile(`\(\?[msU]*i`)
+	// charClass matches a class at the start of a text, also one without an end. "]" does not end the class if it is the first
+	// character, is escaped, or ends a name such as [:alpha:].
+	charClass = regexp.MustCompile(`(?s)^\[\^?\]?(?:\[:\^?[a-z]+:\]|\\.|[^\]])*\]?`)
 )
 
 // Regexps returns an error if regular expressions are nested too deeply, or if they are too costly to compile together.
@@ -53,7 +56,6 @@ func Regexps(exprs ...string) error {
 // regexpDepth returns an error if the groups of an expression are nested too deeply.
 func regexpDepth(expr string) error {
 	var groups depth
-	inClass := false
 	for i := 0; i < len(expr); i++ {
 		switch c := expr[i]; {
 		case strings.HasPrefix(expr[i:], `\Q`): // the text up to \E is literal
@@ -61,10 +63,8 @@ func regexpDepth(expr string) error {
 			i = len(expr) - len(rest) - 1
 		case c == '\\':
 			i++
-		case inClass:
-			inClass = c != ']'
 		case c == '[':
-			inClass = true
+			i += len(charClass.FindString(expr[i:])) - 1
 		case c == ')':
 			groups.close()
 		case c == '(' && !groups.open():
