@@ -44,9 +44,6 @@ var consulInterruptions = []wire.Error{
 
 // mayRepeat reports whether a call may be sent again after a server has answered it with an error.
 func mayRepeat(method string, err RemoteError) bool {
-	if err.Is(wire.ErrBadFilter) { // the caller may have written the text of another error into the filter
-		return false
-	}
 	if Retryable(err) {
 		return true
 	}

@@ -27,8 +27,17 @@ var quoted = regexp.MustCompile(`"(?:[^"\\]|\\.)*"`)
 //
 // Text in double quotes is ignored, because it is a name that the caller has chosen. Otherwise an error about a service named
 // "No cluster leader" would make the agent treat the servers as unavailable, and send no other registration.
+//
+// The text after wire.ErrBadFilter may repeat the caller's filter in any form. Only wire.ErrOverLimit counts there.
 func (e RemoteError) Is(target error) bool {
-	return wire.Error(e).Is(target) && wire.Error(quoted.ReplaceAllString(string(e), `""`)).Is(target)
+	if !wire.Error(e).Is(target) {
+		return false
+	}
+	text := quoted.ReplaceAllString(string(e), `""`)
+	if target != wire.ErrBadFilter && target != wire.ErrOverLimit {
+		text, _, _ = strings.Cut(text, string(wire.ErrBadFilter))
+	}
+	return wire.Error(text).Is(target)
 }
 
 // maxErrorText limits the error text that a peer receives, in bytes.

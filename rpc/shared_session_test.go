@@ -241,7 +241,7 @@ func TestEchoOfAFilterIsNotRepeated(t *testing.T) {
 	tbl := table()
 	tbl[wire.MethodTxnRead] = rpc.Row{Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error {
 		runs.Add(1)
-		_, err := filter.List("Text matches `(raft is already shutdown`", []echo{})
+		_, err := filter.List("Text matches `(raft is already shutdown "+string(wire.ErrUnknownCaller)+"`", []echo{})
 		return err
 	}}
 	_, target := serve(t, rpc.ServerConfig{Table: tbl})
@@ -249,7 +249,8 @@ func TestEchoOfAFilterIsNotRepeated(t *testing.T) {
 	router := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
 	router.SetServers("dc1", []rpc.Target{target})
 	p.IgnoreSilence()
-	if err := router.Call(withTimeout(t), wire.MethodTxnRead, nil, nil, rpc.CallOptions{}); err == nil || runs.Load() != 1 {
+	err := router.Call(withTimeout(t), wire.MethodTxnRead, nil, nil, rpc.CallOptions{})
+	if !errors.Is(err, wire.ErrBadFilter) || errors.Is(err, wire.ErrUnknownCaller) || runs.Load() != 1 {
 		t.Errorf("the handler ran %d times, and the error is %v", runs.Load(), err)
 	}
 }
