@@ -86,15 +86,11 @@ func ParseTree(expr string) (*bexpr.Evaluator, grammar.Expression, error) {
 	if err := Check(expr); err != nil {
 		return nil, nil, err
 	}
-	defer awaitParser(expr)()
 	text := quotePaths(expr)
-	ast, err := grammar.Parse("", []byte(text), grammar.MaxExpressions(maxSteps(expr)))
+	tree, done, err := parseInTurn(text)
+	defer done()
 	if err != nil {
 		return nil, nil, err
-	}
-	tree, ok := ast.(grammar.Expression)
-	if !ok {
-		return nil, nil, errors.New("not an expression")
 	}
 	if err := parselimit.Regexps(appendRegexps(nil, tree)...); err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", wire.ErrOverLimit, err)
@@ -103,17 +99,38 @@ func ParseTree(expr string) (*bexpr.Evaluator, grammar.Expression, error) {
 	return eval, tree, err
 }
 
-// parsers is a semaphore, with a slot for each long expression that is being parsed. Parsing such an expression takes megabytes, and
-// a caller may send hundreds at once. Parsing more expressions than there are processors would not be faster.
-var parsers = make(chan struct{}, runtime.GOMAXPROCS(0))
+// parsers is a semaphore, with a slot for each costly expression that is being parsed. Parsing such an expression takes megabytes and
+// up to a second, and a caller may send hundreds at once. Half of the processors stay free for other work.
+var parsers = make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))
 
-// awaitParser waits until an expression may be parsed. A short expression does not wait. The caller calls done after parsing.
-func awaitParser(expr string) (done func()) {
-	if len(expr) <= maxRecentLength {
-		return func() {}
+// cheapSteps is how many steps the parser may take without a slot in parsers. It is enough for three levels of parentheses.
+const cheapSteps = 100_000
+
+// parseInTurn returns the syntax tree of an expression. Unless the expression is cheap, it first waits for a slot in parsers. With or
+// without an error, the caller must call done, after it has built the evaluator.
+func parseInTurn(text string) (tree grammar.Expression, done func(), err error) {
+	if len(text) <= maxRecentLength {
+		tree, err := parseWithin(text, cheapSteps)
+		if err == nil && !slices.ContainsFunc(appendRegexps(nil, tree), parselimit.SlowRegexp) {
+			return tree, func() {}, nil
+		}
 	}
 	parsers <- struct{}{}
-	return func() { <-parsers }
+	tree, err = parseWithin(text, maxSteps(text))
+	return tree, func() { <-parsers }, err
+}
+
+// parseWithin returns the syntax tree of an expression, or an error if the parser needs more steps.
+func parseWithin(text string, steps uint64) (grammar.Expression, error) {
+	ast, err := grammar.Parse("", []byte(text), grammar.MaxExpressions(steps))
+	if err != nil {
+		return nil, err
+	}
+	tree, ok := ast.(grammar.Expression)
+	if !ok {
+		return nil, errors.New("not an expression")
+	}
+	return tree, nil
 }
 
 // appendRegexps appends the regular expressions in e to list.
@@ -218,7 +235,8 @@ func parse(u typedText) (*expression, error) {
 		return nil, err
 	}
 	return &expression{eval, sync.OnceValues(func() (*bexpr.Evaluator, error) {
-		defer awaitParser(u.text)()
+		_, done, _ := parseInTurn(eval.Expression()) // only for the slot: the expression is valid
+		defer done()
 		return bexpr.CreateEvaluator(eval.Expression(), bexpr.WithMaxExpressions(maxSteps(u.text)), bexpr.WithUnknownValue(""))
 	})}, nil
 }

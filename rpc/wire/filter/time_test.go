@@ -29,3 +29,20 @@ func TestAFilterHasABoundForItsTime(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+// The length of an expression does not tell its cost. Usual expressions never wait for costly ones.
+func TestCostlyExpressionsTakeTurns(t *testing.T) {
+	for text, slots := range map[string]int{
+		`A == a and (B == b or (C == c and (D matches "^web-[0-9]{2}$")))`: 0,
+		strings.Repeat("A == a or ", 100) + "A == a":                       0,
+		strings.Repeat("A == a or ", 200) + "A == a":                       1,
+		strings.Repeat("(", 30) + "a":                                      1,
+		"A matches `(?i)[B-\\x{1e942}]`":                                   1,
+	} {
+		_, done, _ := parseInTurn(text)
+		if len(parsers) != slots {
+			t.Errorf("%.70s takes %d slots, want %d", text, len(parsers), slots)
+		}
+		done()
+	}
+}

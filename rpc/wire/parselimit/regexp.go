@@ -74,6 +74,9 @@ func regexpDepth(expr string) error {
 	return nil
 }
 
+// SlowRegexp reports whether an expression may take long to parse although it is short and within the limits.
+func SlowRegexp(expr string) bool { return wideClasses(expr) > 0 }
+
 // wideClasses counts the character classes that maxWideClasses limits. It does not parse the expression, so it may count too many.
 func wideClasses(expr string) int {
 	n := strings.Count(expr, `\p`) + strings.Count(expr, `\P`)
