@@ -71,12 +71,15 @@ func checkPreparedQuery(req *wire.PreparedQueryRequest) error {
 		return invalidQuery("%w: it has %d bytes as JSON, and at most %d are allowed; store several smaller ones",
 			wire.ErrTooLarge, len(b), maxPreparedQuery)
 	}
-	// Check the template here, and not when the log entry is applied. Servers that were
-	// built with different versions of Go could disagree about a regular expression.
-	if err := template.Check(q); err != nil {
-		return fmt.Errorf("raft apply failed: failed compiling template: %w", err)
+	if err := template.CheckTexts(q); err != nil {
+		return invalidTemplate(err)
 	}
 	return nil
+}
+
+// invalidTemplate returns the error for a template that cannot be stored, with Consul's text.
+func invalidTemplate(err error) error {
+	return fmt.Errorf("raft apply failed: failed compiling template: %w", err)
 }
 
 func checkServiceQuery(s *wire.ServiceQuery) error {
@@ -116,6 +119,13 @@ func checkQueryTTL(ttl string) error {
 
 func (e *API) preparedQueryApply(ctx context.Context, in *wire.PreparedQueryRequest, id *string) error {
 	req := *in
+	// Check the template here, and not when the log entry is applied. Servers that were
+	// built with different versions of Go could disagree about a regular expression.
+	if req.Op != wire.QueryDelete {
+		if err := template.Check(&req.Query); err != nil {
+			return invalidTemplate(err)
+		}
+	}
 	if req.Op == wire.QueryCreate {
 		req.Query.ID = call.NewID()
 	} else if _, stored := e.cfg.State().PreparedQuery(nil, req.Query.ID); stored == nil {

@@ -37,13 +37,25 @@ const (
 	maxGenerated = 128 << 10 // length of all texts in a generated query, in bytes
 )
 
-// Check returns an error if the regular expression or a variable of a template is invalid.
-func Check(q *wire.PreparedQuery) error {
+// CheckTexts is the cheap part of Check. Of the regular expression, it checks only the length.
+func CheckTexts(q *wire.PreparedQuery) error {
 	if len(q.Template.Regexp) > maxRegexp {
 		return fmt.Errorf("%w: Template.Regexp has %d bytes, at most %d are allowed", wire.ErrTooLarge, len(q.Template.Regexp), maxRegexp)
 	}
 	if q.Template.Type == "" { // the query is no template, so nothing is compiled or replaced
 		return nil
+	}
+	withoutRegexp := *q
+	withoutRegexp.Template.Regexp = ""
+	_, err := Generate(&withoutRegexp, q.Name, "")
+	return err
+}
+
+// Check returns an error if the regular expression or a variable of a template is invalid. It can take a second, so the rights of
+// the caller must be checked first.
+func Check(q *wire.PreparedQuery) error {
+	if err := CheckTexts(q); err != nil || q.Template.Type == "" {
+		return err
 	}
 	if err := parselimit.Regexps(q.Template.Regexp); err != nil {
 		return fmt.Errorf("Template.Regexp is too complex: %w", err)
