@@ -200,11 +200,15 @@ func keyPage(v *visit, value *keyValue) *keysPage {
 	return &keysPage{Parents: parents(value.Key), Value: value, MayWrite: v.mayWrite() == nil}
 }
 
-// parents returns the folders above a key.
+// maxLinkedFolder is the length of the longest folder that gets a link above a key, in bytes. Each link has the whole name of its
+// folder, so without a limit the page would grow with the square of the key's length.
+const maxLinkedFolder = 256
+
+// parents returns the folders above a key. Those beyond maxLinkedFolder share one link, to the innermost folder.
 func parents(key string) (list []keyLink) {
-	start := 0
+	start, last := 0, strings.LastIndexByte(key, '/')
 	for i, c := range key {
-		if c == '/' {
+		if c == '/' && (i < maxLinkedFolder || i == last) {
 			list = append(list, keyLink{Name: cmp.Or(key[start:i], "(no name)"), Key: key[:i+1], Folder: true})
 			start = i + 1
 		}

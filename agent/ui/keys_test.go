@@ -58,3 +58,15 @@ func TestRefusedFormHasNoSize(t *testing.T) {
 		}
 	}
 }
+
+// Each link to a folder has the names of all folders above it. Their sum must not grow with the square of the key's length.
+func TestLinksToTheFoldersOfALongKey(t *testing.T) {
+	folder := strings.Repeat("a/", 20_000)
+	size, shown := 0, ""
+	for _, link := range parents(folder + "key") {
+		size, shown = size+len(link.Key), shown+link.Name+"/"
+	}
+	if size > 2*len(folder) || shown != folder {
+		t.Errorf("the links have %d bytes, and show %d of the folder's %d bytes", size, len(shown), len(folder))
+	}
+}
