@@ -241,7 +241,7 @@ func New(cfg Config) (*API, error) {
 	})
 	a.listeners = listener.NewGroup(listener.Config{
 		Handler: a.serveHTTP, Log: cfg.Log, TLS: cfg.TLS, OnServe: a.cache.Use, Finishing: a.stopping, EndWaits: a.endWaits,
-		HeaderMemory: a.memory.bodies, MaxHeaderBytes: cfg.MaxHeaderBytes,
+		HeaderMemory: a.memory.headers, MaxHeaderBytes: cfg.MaxHeaderBytes,
 		MaxConnsPerClient: cfg.MaxConnsPerClient, MaxConns: cfg.MaxConns,
 		HandshakeTimeout: cfg.HandshakeTimeout, HeaderTimeout: cfg.HeaderTimeout, IdleTimeout: cfg.IdleTimeout,
 		StallTimeout: cfg.StallTimeout, DrainTimeout: cfg.DrainTimeout,

@@ -15,7 +15,7 @@ import (
 )
 
 // This file keeps clients from exhausting the memory of the agent. A request reserves memory in a budget for its body, for its header
-// if it waits, and for a large answer. If the budget has no room, the request waits or is refused.
+// if that is large or the request waits, and for a large answer. If the budget has no room, the request waits or is refused.
 
 // maxMemory is the default of Config.MaxMemory. One client address may use half of it. All programs on this machine share one
 // address.
@@ -41,6 +41,8 @@ type memory struct {
 	// bodies counts the parts of bodies that have arrived. It is separate from work, and counts no byte before it arrives. So a
 	// client that announces a body and does not send it delays nobody.
 	bodies *rpc.Budget
+	// headers counts large headers, and large forms of the pages. Usual requests need nothing of it, so they go on when it is full.
+	headers *rpc.Budget
 }
 
 func newMemory(cfg *Config) memory {
@@ -50,9 +52,11 @@ func newMemory(cfg *Config) memory {
 		return rpc.NewBudget(all/2, all)
 	}
 	value, document := cfg.Data.KVMaxValueSize, max(cfg.Data.TxnMaxReqLen, cfg.MaxBodyBytes, maxBodyBytes)
+	headers := max(cmp.Or(cfg.MaxMemory, maxMemory)/4, 4*listener.MaxHeaderCost)
 	return memory{
-		work:   budget(max(valueMemory*value, jsonMemory*document)),
-		bodies: budget(arrivingMemory * max(largestForm(value), document, maxReportBytes)),
+		headers: rpc.NewBudget(headers/2, headers),
+		work:    budget(max(valueMemory*value, jsonMemory*document)),
+		bodies:  budget(arrivingMemory * max(largestForm(value), document, maxReportBytes)),
 	}
 }
 
@@ -129,14 +133,27 @@ func (r *request) fromOperator() bool {
 }
 
 // reserveForHeader reserves memory for the header of a request that waits for a change.
-func (r *request) reserveForHeader() error {
+func (r *request) reserveForHeader() error { return r.reserve(headerMemory * headerSize(r.Request)) }
+
+// headerSize returns the size of a request's header with its URL, in bytes.
+func headerSize(r *http.Request) int {
 	n := len(r.RequestURI)
 	for name, values := range r.Header {
 		for _, v := range values {
-			n += len(name) + len(v)
+			n += len(name) + len(":\r\n") + len(v)
 		}
 	}
-	return r.reserve(headerMemory * n)
+	return n
+}
+
+// reserveForText reserves the memory to parse a header or a form of n bytes, and to repeat it in the answer. It does not wait, because
+// the text takes memory already. Without an error, the caller must release the reservation.
+func (a *API) reserveForText(r *http.Request, n int) (held rpc.Reservation, err error) {
+	if cost := listener.HeaderCost(n); cost > 0 {
+		held = rpc.Reservation{Budget: a.memory.headers, Peer: listener.BudgetAddr(remoteAddr(r))}
+		err = rpcError(held.Cover(cost))
+	}
+	return held, err
 }
 
 // reserveForBody waits until there is memory to process a body that has arrived.
@@ -144,7 +161,34 @@ func (r *request) reserveForBody(b []byte) error {
 	if r.row.path == kvPath {
 		return r.awaitMemory(valueMemory * len(b))
 	}
-	return r.awaitMemory(decodedSize(b))
+	lists := longListsSize(b)
+	if body, ok := r.Body.(*limitedBody); ok && lists > jsonMemory*openBodyBytes {
+		if err := body.api.requireSomeWrite(r); err != nil {
+			return err
+		}
+	}
+	return r.awaitMemory(decodedSize(b) + lists)
+}
+
+// longListsSize estimates the memory that the elements of a JSON text need after decodedSize. "{}" can become a struct with dozens of
+// fields, which are all in the message for a server, and each wrong element becomes an error. Usual bodies have too few elements to count.
+func longListsSize(b []byte) int {
+	const object, freeObjects, element, freeElements = 3000, 64, 600, 1024
+	objects, elements, inString := 0, 0, false
+	for i := 0; i < len(b); i++ {
+		switch c := b[i]; {
+		case c == '\\':
+			i++
+		case c == '"':
+			inString = !inString
+		case c == '{' && !inString:
+			objects++
+		case c == ',' && !inString:
+			elements++
+		}
+	}
+	size := object*int64(max(0, objects-freeObjects)) + element*int64(max(0, elements-freeElements))
+	return int(min(size, maxMemory))
 }
 
 // decodedSize estimates how much memory a JSON text needs when it is decoded into maps and lists. A text that consists mostly of

@@ -37,6 +37,11 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return a.explainRefusal(req, err)
 	}
+	form, err := a.reserveForText(r, len(body))
+	if err != nil {
+		return err
+	}
+	defer form.Release()
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	defer context.AfterFunc(a.stopping, cancel)()

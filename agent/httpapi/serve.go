@@ -58,6 +58,12 @@ func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
 		}
 		defer done()
 	}
+	header, err := a.reserveForText(r, headerSize(r))
+	if err != nil {
+		writeError(w, err)
+		return
+	}
+	defer header.Release()
 	if err := a.dispatch(w, r); err != nil {
 		writeText(w, statusOf(err), a.publicError(w, r, err))
 	}

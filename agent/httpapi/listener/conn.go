@@ -42,6 +42,9 @@ func (c *Conn) Read(p []byte) (int, error) {
 		}
 		return n, nil
 	}
+	if refusal := c.headers.add(0); refusal != nil { // do not wait for more bytes
+		return 0, refusal
+	}
 	n, err := c.Conn.Read(p)
 	if noMemory := c.headers.add(n); noMemory != nil {
 		return 0, noMemory
@@ -63,8 +66,10 @@ func (c *Conn) Close() error {
 type connKey struct{}
 
 // ConnOf returns the connection of a request, below TLS. It returns nil for a caller in this process.
-func ConnOf(r *http.Request) *Conn {
-	conn := r.Context().Value(connKey{})
+func ConnOf(r *http.Request) *Conn { return belowTLS(r.Context().Value(connKey{})) }
+
+// belowTLS returns the *Conn that conn is, or that it wraps with TLS. Otherwise it returns nil.
+func belowTLS(conn any) *Conn {
 	if t, ok := conn.(*tls.Conn); ok {
 		conn = t.NetConn()
 	}

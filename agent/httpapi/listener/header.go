@@ -17,6 +17,16 @@ const maxHeaderBytes = 1 << 20
 // freeHeader is how many bytes of a header are not counted. Nearly all headers are smaller.
 const freeHeader = 64 << 10
 
+// textGrowth is how much memory a header can take when it is split into lines, parameters and the parts of a path, in multiples
+// of its size.
+const textGrowth = 16
+
+// HeaderCost returns the memory that is counted for a header of n bytes. It is never more than MaxHeaderCost.
+func HeaderCost(n int) int64 { return min(textGrowth*int64(max(0, n-freeHeader)), MaxHeaderCost) }
+
+// MaxHeaderCost is the least memory that Config.HeaderMemory must have for one address.
+const MaxHeaderCost = textGrowth * maxHeaderBytes
+
 // headerMeter counts the memory of request headers on a connection. These are the bytes that arrive while no handler runs. A
 // handler counts the memory of its request itself.
 type headerMeter struct {
@@ -24,6 +34,11 @@ type headerMeter struct {
 	held     rpc.Reservation
 	bytes    int
 	handlers int
+	// refusal is the first error of add. It ends the connection, because the refused bytes are lost. net/http ignores some errors of
+	// a read, and would serve a request with a gap.
+	refusal error
+	// http2 means that the bytes may be those of a body whose handler has not begun. They count with their size only.
+	http2 bool
 }
 
 func (g *Group) newHeaderMeter(c net.Conn) *headerMeter {
@@ -34,14 +49,23 @@ func (g *Group) newHeaderMeter(c net.Conn) *headerMeter {
 func (m *headerMeter) add(n int) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.handlers > 0 || n <= 0 {
-		return nil
+	if m.refusal != nil || m.handlers > 0 || n <= 0 {
+		return m.refusal
 	}
 	m.bytes += n
-	if m.bytes <= freeHeader {
-		return nil
+	cost := HeaderCost(m.bytes)
+	if m.http2 {
+		cost /= textGrowth
 	}
-	return m.held.Cover(int64(min(m.bytes, maxHeaderBytes)))
+	m.refusal = m.held.Cover(cost)
+	return m.refusal
+}
+
+// setProtocol records the protocol that the TLS handshake has chosen.
+func (m *headerMeter) setProtocol(name string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.http2 = name == "h2"
 }
 
 // handling adds n to the number of running handlers, and releases the counted memory.

@@ -9,7 +9,7 @@ import (
 
 // Headers that are not complete yet count as memory, until their handler begins or the client hangs up.
 func TestUnfinishedHeadersAreCounted(t *testing.T) {
-	budget := rpc.NewBudget(1<<20, 1<<20)
+	budget := rpc.NewBudget(MaxHeaderCost, MaxHeaderCost)
 	client := func() *headerMeter {
 		return &headerMeter{held: rpc.Reservation{Budget: budget, Peer: netip.IPv6Loopback()}}
 	}
@@ -27,7 +27,10 @@ func TestUnfinishedHeadersAreCounted(t *testing.T) {
 	if err := first.add(1 << 30); err != nil {
 		t.Errorf("the body is counted as a header: %v", err)
 	}
-	if err := second.add(1); err != nil {
+	if second.add(1) == nil {
+		t.Error("a connection goes on after it has lost bytes")
+	}
+	if err := client().add(900 << 10); err != nil {
 		t.Errorf("the memory is not free again: %v", err)
 	}
 }

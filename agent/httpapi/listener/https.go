@@ -56,6 +56,7 @@ func (g *Group) startTLS(c net.Conn) (net.Conn, error) {
 		g.refused(c.RemoteAddr(), err)
 		return nil, err
 	}
+	belowTLS(c).headers.setProtocol(cs.NegotiatedProtocol)
 	if len(cs.VerifiedChains) > 0 {
 		g.cfg.TLS.RecordPeer(connlimit.AddrPort(c.RemoteAddr()).Addr(), &cs)
 	}

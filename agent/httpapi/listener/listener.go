@@ -129,6 +129,8 @@ func (l *Listener) Serve(ctx context.Context) error {
 			case http.StateNew:
 				l.active.Store(time.Now().UnixNano())
 				l.open.Add(1)
+			case http.StateIdle: // the server may have discarded a body, which was counted like a header
+				belowTLS(c).headers.handling(0)
 			case http.StateClosed, http.StateHijacked:
 				l.open.Add(-1)
 			}
