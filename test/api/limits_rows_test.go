@@ -246,11 +246,20 @@ func (c *limitsCluster) rowsOfCalls() map[string][]paths {
 		return request
 	}
 	setKey := func() object { return object{"Op": "set", "DirEnt": object{"Key": "x"}} }
+	// The settings for values, transactions and outputs belong to the API. A call that has such data has only the limit for calls.
+	entry := object{"Key": "large", "Value": letters(600 << 10)}
+	check := object{"Node": "large", "Name": "c", "Output": letters(600 << 10)}
+	large := func(method string, request object) paths {
+		return labelled("large data", c.overRPC(method, func(n int) object { return padded(request, n) }))
+	}
 	const others = 7 // the map, the name Padding, its list, and the names and values of Token and Datacenter
 	return map[string][]paths{
-		"a call with a value, a transaction, a registration, a prepared query or objects of access control": {
+		"a call with a value, a transaction, a registration, a prepared query or objects of access control": {joined(
 			c.overRPC("KVS.Apply", func(n int) object { return padded(setKey(), n) }),
-		},
+			large("KVS.Apply", object{"Op": "set", "DirEnt": entry}),
+			large("Txn.Apply", object{"Ops": []object{{"KV": object{"Verb": "set", "DirEnt": entry}}}}),
+			large("Catalog.Register", object{"Node": "large", "Address": "10.0.0.2", "Check": check}),
+		)},
 		"any other call": {c.overRPC("Catalog.ListNodes", func(n int) object { return padded(object{}, n) })},
 		"the names and values in a call": {
 			c.overRPC("Txn.Apply", func(n int) object { return object{"Padding": make([]int, n-others)} }),

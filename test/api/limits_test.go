@@ -26,7 +26,8 @@ import (
 )
 
 // TestLimitsAsStated tries each number in the tables of limits.md, and one more, on each path that reaches it. Then it sends
-// the costliest texts many times at once. Meanwhile, honest callers write over the same connections, and none of them may fail.
+// the costliest texts many times at once, with all rights and with none. Meanwhile, honest callers write over the same
+// connections, and none of them may fail.
 func TestLimitsAsStated(t *testing.T) {
 	harness.Long(t)
 	if harness.Race {
@@ -72,9 +73,6 @@ func TestLimitsAsStated(t *testing.T) {
 		}
 		callers.Wait()
 	}
-	t.Logf("%d cases", cases)
-
-	stopWriters()
 	const mostMemory = 150 << 20
 	for a, peak := range before {
 		more := peakMemory(t, a) - peak
@@ -83,6 +81,9 @@ func TestLimitsAsStated(t *testing.T) {
 			t.Errorf("%s took %d MiB more memory", a.Name, more>>20)
 		}
 	}
+	t.Logf("%d cases", cases+c.tryFloods())
+
+	stopWriters()
 	for _, server := range []*harness.Agent{c.leader, c.follower, c.remote} {
 		if line := regexp.MustCompile(`.*WARN.* (connection|stream) closed.*`).FindString(server.Log().String()); line != "" {
 			t.Errorf("%s: %s", server.Name, line)
@@ -184,7 +185,7 @@ func startLimitsCluster(t *testing.T) *limitsCluster {
 	for _, a := range append(c.Agents(), c.authority) {
 		steady(a)
 		tokens := object{"initial_management": rootToken, "default": rootToken}
-		a.Set(object{"acl": object{"enabled": true, "tokens": tokens}, "ui_config": object{"enabled": true}})
+		a.Set(object{"acl": object{"enabled": true, "default_policy": "deny", "tokens": tokens}, "ui_config": object{"enabled": true}})
 	}
 	c.leader.Set(object{"bootstrap": true})
 	c.remote.Set(object{"bootstrap": true, "datacenter": "dc2", "retry_join_wan": []string{c.leader.IP}})
@@ -336,7 +337,7 @@ func (c *limitsCluster) newName() string { return fmt.Sprintf("n%06d", c.names.A
 func (c *limitsCluster) startHonestWriters() (stop func()) {
 	writes := map[string]func() error{}
 	for name, api := range c.apis() {
-		writes[name] = func() error { return api.send("PUT", "kv/honest", "1") }
+		writes[name] = func() error { return api.send("PUT", "kv/honest?token="+rootToken, "1") }
 	}
 	for name, call := range c.callers() {
 		writes[name] = func() error { return call("KVS.Apply", object{"Op": "set", "DirEnt": object{"Key": "honest"}}) }
@@ -344,14 +345,10 @@ func (c *limitsCluster) startHonestWriters() (stop func()) {
 	writers := harness.NewSampler(c.t)
 	for name, write := range writes {
 		writers.Every(harness.Pace, name, func() error {
-			switch err := write(); {
-			case err == nil:
-				return nil
-			case strings.Contains(err.Error(), "leader"): // on a very busy machine, a leader can lose its follower for a moment
-				return harness.ErrNoSample
-			default:
+			if err := write(); err != nil {
 				return fmt.Errorf("%s: %w", name, err)
 			}
+			return nil
 		})
 	}
 	return sync.OnceFunc(func() {

@@ -1,0 +1,117 @@
+package api
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"lictor/test/harness"
+)
+
+// flood is a request that is within the limits for its size, and costs an agent much more than that size.
+type flood struct {
+	name, request, header, body string
+	status                      int // of the answer, unless the agent has no memory for the request
+}
+
+func floods() []flood {
+	filter := func(text string) string { return "?filter=" + url.QueryEscape(text) }
+	list := func(element string, bytes int) string {
+		return "[" + strings.Repeat(element+",", bytes/(len(element)+1)) + element + "]"
+	}
+	var lines strings.Builder
+	for i := range 125_000 {
+		fmt.Fprintf(&lines, "%x:\r\n", i)
+	}
+	const form = "Content-Type: application/x-www-form-urlencoded\r\n"
+	template := fmt.Sprintf(`{"Name":"a","Service":{"Service":"a"},"Template":{"Type":"name_prefix_match","Regexp":%q}}`,
+		"(?i)"+strings.Repeat(`[B-\x{1e942}]`, 64)+"(") // a server that parses this answers 500
+	return []flood{
+		{"open parentheses", "GET /v1/catalog/nodes" + filter(strings.Repeat("(", 20_000)), "", "", 400},
+		{"a short filter that backtracks", "GET /v1/health/failing" + filter(strings.Repeat("(", 30)+"a"), "", "", 500},
+		{"repetitions", "GET /v1/agent/services" + filter("ID matches `"+strings.Repeat("a{1000}", 8)+"`"), "", "", 200},
+		{"a template", "POST /v1/query", "", template, 403},
+		{"an event", "PUT /v1/event/fire/e?node=" + url.QueryEscape(strings.Repeat(`\pL`, 64)+"("), "", "", 403},
+		{"rules", "PUT /v1/acl/policy", "", `{"Name":"a","Rules":"` + strings.Repeat("a ", 20_000) + `{}"}`, 403},
+		{"a selector", "PUT /v1/acl/binding-rule", "", `{"AuthMethod":"jwt","Selector":"` + strings.Repeat("(", 30) + `"}`, 403},
+		{"a deep body", "PUT /v1/txn", "", enclosed("[", "", "]", 9999), 400},
+		{"empty checks", "PUT /v1/catalog/register", "", `{"Node":"a","Address":"a","Checks":` + list("{}", 100_000) + "}", 403},
+		{"fewer empty checks", "PUT /v1/catalog/register", "", `{"Node":"a","Address":"a","Checks":` + list("{}", 7000) + "}", 413},
+		{"wrong elements", "PUT /v1/agent/service/register", "", `{"Name":"a","Tags":` + list("1", 100_000) + "}", 403},
+		{"lines of a header", "GET /v1/catalog/nodes?index=99999&wait=1s", lines.String(), "", 200},
+		{"parts of a path", "GET /v1/kv/" + strings.Repeat("/", 1_000_000), "", "", 301},
+		{"a search", "GET /ui/nodes?q=" + strings.Repeat("<", 1_000_000), "", "", 200},
+		{"folders of a key", "GET /ui/keys/" + strings.Repeat("a/", 2000), "", "", 200},
+		{"a form", "POST /ui/access/policies", form, "Name=a&Rules=" + strings.Repeat(`"`, 500_000), 403},
+	}
+}
+
+// tryFloods sends each flood to the client without a token, as often at once as one address may. It returns the number of floods.
+func (c *limitsCluster) tryFloods() int {
+	// One address may fill half of a share of 512 MiB, and the garbage collector doubles that.
+	const atOnce, mostMemory = 200, 640 << 20
+	harness.Must(c.t, entrance{agent: c.client}.send("PUT", "agent/token/agent", object{"Token": rootToken}))
+	harness.Must(c.t, entrance{agent: c.client}.send("PUT", "agent/token/default", object{"Token": ""}))
+	all := floods()
+	for i, f := range all {
+		c.t.Run(f.name, func(t *testing.T) {
+			before := map[*harness.Agent]int64{}
+			for _, a := range c.Running() {
+				if runtime.GOOS == "linux" { // reset the peak
+					harness.Must(t, os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", a.Pid()), []byte("5"), 0))
+				}
+				before[a] = peakMemory(t, a)
+			}
+			text := fmt.Appendf(nil, "%s HTTP/1.1\r\nHost: localhost\r\n%sContent-Length: %d\r\n\r\n%s", f.request, f.header, len(f.body), f.body)
+			if status := c.statusOf(210+i, text); status != f.status {
+				t.Fatalf("one request gets the status %d, want %d", status, f.status)
+			}
+			statuses := make([]int, atOnce)
+			var callers sync.WaitGroup
+			for n := range statuses {
+				callers.Go(func() { statuses[n] = c.statusOf(210+i, text) })
+			}
+			callers.Wait()
+			allowed := []int{f.status, http.StatusTooManyRequests}
+			if hasLargeHeader := len(text)-len(f.body) > 64<<10; hasLargeHeader { // without memory, the agent stops reading it
+				allowed = append(allowed, 0, http.StatusBadRequest)
+			}
+			if wrong := slices.DeleteFunc(statuses, func(s int) bool { return slices.Contains(allowed, s) }); len(wrong) > 0 {
+				t.Errorf("%d requests get a status such as %d, want one of %v", len(wrong), wrong[0], allowed)
+			}
+			for a, peak := range before {
+				if more := peakMemory(t, a) - peak; more > mostMemory {
+					t.Errorf("%s took %d MiB more memory", a.Name, more>>20)
+				}
+			}
+		})
+	}
+	return len(all)
+}
+
+// statusOf sends a request to the client from the address with the number from. It returns 0 if there is no answer.
+func (c *limitsCluster) statusOf(from int, request []byte) int {
+	conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(c.IP(from))}}).Dial("tcp", c.client.Addr(harness.HTTPPort))
+	if err != nil {
+		return 0
+	}
+	defer conn.Close()
+	conn.SetDeadline(time.Now().Add(3 * harness.Patience)) // the requests of a flood take turns
+	conn.Write(request)                                    // the agent may refuse before it has read all
+	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if err != nil {
+		return 0
+	}
+	io.Copy(io.Discard, resp.Body)
+	return resp.StatusCode
+}
