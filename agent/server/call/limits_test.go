@@ -173,7 +173,8 @@ func TestWhatIsNotCounted(t *testing.T) {
 	}
 }
 
-// Each method that counts as a write is refused above the rate, before it looks at its request.
+// Each method that counts as a write is refused above the rate, before it looks at its request. No other method writes to the
+// log for an empty request.
 func TestEveryWriteIsLimited(t *testing.T) {
 	_, nodes := servertest.StartCluster(t, "a")
 	leader := nodes[0]
@@ -183,6 +184,11 @@ func TestEveryWriteIsLimited(t *testing.T) {
 	})
 	for name, m := range wire.Methods {
 		if m.Counted != wire.Writes {
+			before := leader.Raft.AppliedIndex()
+			err := leader.Pool.Call(servertest.Context(t), leader.Target, name, nil, nil)
+			if after := leader.Raft.AppliedIndex(); after != before || errors.Is(err, wire.ErrLeaderBusy) {
+				t.Errorf("%s does not count as a write: it wrote %d entries, and its error is %v", name, after-before, err)
+			}
 			continue
 		}
 		if err := leader.Call(servertest.Context(t), name, nil, nil); !errors.Is(err, wire.ErrLeaderBusy) {

@@ -173,9 +173,13 @@ func TestAgentJoinsAndRenews(t *testing.T) {
 	token, agent := a.token(wire.CreateJoinTokenRequest{}), newNewcomer(t)
 	var first *wire.Membership
 	for _, via := range []*servertest.Node{a.follower, a.leader, a.follower} {
+		before := a.leader.Raft.AppliedIndex()
 		m, err := a.join(agent, via, token, "web-1", nil)
 		if err != nil {
 			t.Fatal(err)
+		}
+		if first != nil && a.leader.Raft.AppliedIndex() != before {
+			t.Error("a repeated join writes to the log, and no rate limits joins")
 		}
 		cert := parse(t, m.Certificate)
 		if want := []string{"web-1.client.dc1.consul", "client.dc1.consul", "localhost"}; !slices.Equal(cert.DNSNames, want) || cert.IsCA {
