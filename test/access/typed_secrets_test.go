@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -21,16 +22,32 @@ import (
 // This test has what lies behind them: the pages, DNS, gossip and the servers.
 func TestTypedSecretsStayOutOfLogs(t *testing.T) {
 	t.Parallel()
+	c := harness.NewChecked(t)
+	server := c.AddServer("s1")
+	typeSecrets(t, server, server)
+}
+
+func TestTypedSecretsStayOutOfTheLogsOfAClient(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	c := harness.NewChecked(t)
+	typeSecrets(t, c.AddServer("s1"), c.AddClient("c1"))
+}
+
+// typeSecrets starts the agents, sends secrets to a, and searches the logs of both. a may be the server.
+func typeSecrets(t *testing.T, server, a *harness.Agent) {
 	const root, typed = "aaaaaaaa-0000-4000-8000-000000000001", "c4a9a4b1-0d57-4e0f-9b7c-3f1d2e4b5a69"
 	auditFile := filepath.Join(t.TempDir(), "audit.json")
-	a := harness.NewChecked(t).AddServer("s1")
-	a.Set(harness.SteadyLeader)
-	a.Set(harness.Keys{
-		"bootstrap_expect": 1, "log_level": "trace",
-		"acl":   harness.Keys{"enabled": true, "default_policy": "allow", "tokens": harness.Keys{"initial_management": root}},
-		"audit": harness.Keys{"enabled": true, "sink": harness.Keys{"file": harness.Keys{"path": auditFile}}},
-	})
-	harness.Must(t, a.Start())
+	server.Set(harness.SteadyLeader)
+	server.Set(harness.Keys{"bootstrap_expect": 1})
+	a.Set(harness.Keys{"audit": harness.Keys{"enabled": true, "sink": harness.Keys{"file": harness.Keys{"path": auditFile}}}})
+	for _, agent := range slices.Compact([]*harness.Agent{server, a}) {
+		agent.Set(harness.Keys{
+			"log_level": "trace",
+			"acl":       harness.Keys{"enabled": true, "default_policy": "allow", "tokens": harness.Keys{"initial_management": root}},
+		})
+		harness.Must(t, agent.Start())
+	}
 	send := func(request, body string) string {
 		method, path, _ := strings.Cut(strings.ReplaceAll(request, "$T", typed), " ")
 		req, err := http.NewRequest(method, "http://"+a.Addr(harness.HTTPPort)+path, strings.NewReader(strings.ReplaceAll(body, "$T", typed)))
@@ -49,6 +66,9 @@ func TestTypedSecretsStayOutOfLogs(t *testing.T) {
 		}
 		return nil
 	})
+	if a != server { // the audit log of a client agent knows only the tokens that the agent has seen
+		send("GET /v1/agent/self?token=$T", "")
+	}
 	menu := regexp.MustCompile(`(?s)<nav aria-label="Pages">.*?</nav>`).FindString(send("GET /ui/", ""))
 	pages := regexp.MustCompile(`/ui/\w*`).FindAllString(menu, -1)
 	if len(pages) == 0 {
@@ -66,6 +86,7 @@ func TestTypedSecretsStayOutOfLogs(t *testing.T) {
 		"PUT /v1/agent/join/127.0.0.1:secret=hunter2", "PUT /v1/agent/join/127.0.0.1:lictor-join-hunter2",
 		"DELETE /v1/kv/$T", "DELETE /v1/acl/policy/$T", "DELETE /v1/acl/token/$T", "DELETE /v1/query/$T", "GET /v1/query/$T/execute",
 		"GET /v1/kv/a?dc=$T", "GET /v1/health/service/$T?cached", "GET /v1/health/service/$T?index=1&wait=1ms",
+		"GET /v1/catalog/nodes?filter=$T", "GET /v1/health/service/a?cached&filter=$T", "GET /v1/health/service/a?index=1&wait=1ms&dc=$T",
 		"DELETE /v1/operator/raft/peer?id=$T", "PUT /v1/authority/revoke/$T", "GET /v1/snapshot/backup/$T",
 	} {
 		send(request, "")
@@ -83,7 +104,7 @@ func TestTypedSecretsStayOutOfLogs(t *testing.T) {
 	harness.Must(t, err)
 	audited, err := os.ReadFile(auditFile)
 	harness.Must(t, err)
-	for line := range strings.Lines(a.Log().String() + string(audited) + metrics) {
+	for line := range strings.Lines(server.Log().String() + a.Log().String() + string(audited) + metrics) {
 		if strings.Contains(line, typed[:13]) || strings.Contains(line, root) || strings.Contains(line, "hunter2") {
 			t.Errorf("a secret is in: %.700s", line)
 		}
