@@ -72,9 +72,9 @@ func (t Tags) Verifies() (v Verification) {
 
 // LacksVerification returns the verification that the files of a server are known to lack. A server of Consul announces nothing
 // about it. The files do not matter if the server follows the plan of lictor secure: all agents do during a change, and afterwards
-// those with a certificate from the cluster. plan may be nil.
+// the servers that have their certificate and their data from the cluster. plan may be nil.
 func (t Tags) LacksVerification(plan *wire.SecurePlan) Verification {
-	isMemberWithPlan := plan.Decides() && t.Encryption.Issued
+	isMemberWithPlan := plan.Decides() && t.Encryption.Issued && t.Cluster != wire.NoCluster
 	if !t.Encryption.Known() || plan.Changes() || isMemberWithPlan {
 		return 0
 	}
