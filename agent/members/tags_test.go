@@ -123,4 +123,13 @@ func TestUnprotected(t *testing.T) {
 	if want := `[{open [acl.enabled = true acl.default_policy = "deny"]} {reports [acl.mode = "enforce"]}]`; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
+	primary, secondary := server("primary", true, enforce), server("secondary", true, enforce|members.Secondary)
+	for want, third := range map[string]serf.Member{
+		`[{secondary [primary_datacenter = "dc1"]}]`:                            primary,
+		`[{primary [primary_datacenter = the name of the primary datacenter]}]`: secondary,
+	} {
+		if got := fmt.Sprint(members.Unprotected([]serf.Member{primary, secondary, third}, nil)); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
 }

@@ -1,6 +1,7 @@
 package members
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -18,15 +19,27 @@ func Unprotected(lan []serf.Member, plan *wire.SecurePlan) (list []wire.Unprotec
 	servers := slices.DeleteFunc(Servers(lan), func(s Member) bool { return !s.Alive() })
 	var wanted Protections
 	var verified Verification
+	primaries := 0
 	for _, s := range servers {
 		if s.Has().Includes(Enforcing) {
 			wanted |= s.Has()
 		}
+		if s.Has().IsPrimary() {
+			primaries++
+		}
 		verified |= s.Verifies()
+	}
+	// If the servers disagree about the primary datacenter, the minority is more likely to be wrong.
+	isPrimaryDatacenter := primaries > len(servers)/2
+	if isPrimaryDatacenter {
+		wanted &^= Secondary | ClosedWhileDown
 	}
 	bestBackups, _ := BestBackupEncryption(lan, "")
 	for _, s := range servers {
 		lacks := slices.Concat((wanted & s.Lacks()).Lines(), (verified & s.LacksVerification(plan)).Lines())
+		if isPrimaryDatacenter && s.Has().Includes(Secondary) {
+			lacks = append(lacks, fmt.Sprintf("primary_datacenter = %q", s.Datacenter))
+		}
 		if key := s.Backups.Lacks(bestBackups); key != "" {
 			lacks = append(lacks, key)
 		}

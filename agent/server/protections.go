@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hashicorp/serf/serf"
+
 	"lictor/agent/acl"
 	"lictor/agent/members"
 	"lictor/agent/server/access/admission"
@@ -48,6 +50,16 @@ func (s *Server) acceptRaft(conn net.Conn, _ rpc.Peer) {
 		return
 	}
 	s.Raft.Accept(conn)
+}
+
+// membersInCluster returns the servers of the LAN pool that are in the Raft configuration.
+func (s *Server) membersInCluster() (list []serf.Member) {
+	for _, m := range members.Servers(s.cfg.ServerMembers()) {
+		if _, listed := s.Raft.Server(m.ID); listed {
+			list = append(list, m.Member)
+		}
+	}
+	return list
 }
 
 // warnOfUnprotected logs the servers of this datacenter that protect its data less than other servers do.

@@ -138,7 +138,7 @@ func (s *Server) startRaft(cfg *Config) error {
 	sc.Raft, sc.FSM, sc.Restored = s.Raft, machine, s.Leader.Restored
 	sc.Authorize, sc.RemoteToken, sc.Relay = s.Access.Authorize, s.Access.RemoteToken, s.calls.Relay
 	sc.Servers = func(dc string) []string { return members.Revoked(s.WasRevoked).ServerAddrs(s.cfg.Router, dc) }
-	sc.CAKey, sc.ServerMembers, sc.NoAccessControl = s.caKeyForBackup, cfg.ServerMembers, !cfg.ACL.Enabled
+	sc.CAKey, sc.ServerMembers, sc.NoAccessControl = s.caKeyForBackup, s.membersInCluster, !cfg.ACL.Enabled
 	s.snapshots = snapshots.New(sc)
 	s.snapshots.Backups.Use(cfg.Backup)
 

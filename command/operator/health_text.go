@@ -322,7 +322,7 @@ func backupText(b *wire.BackupTrouble, now time.Time) []string {
 func unprotectedText(servers []wire.UnprotectedServer) (lines []string) {
 	for _, s := range servers {
 		lines = append(lines,
-			cli.Escape(s.Node+" permits what the other servers refuse. Its configuration lacks: "+strings.Join(s.Lacks, ", ")))
+			cli.Escape(s.Node+" "+s.Complaint()+". Its configuration lacks: "+strings.Join(s.Lacks, ", ")))
 	}
 	return lines
 }

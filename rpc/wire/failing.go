@@ -32,10 +32,18 @@ type Failing struct {
 	Unanswered bool `json:",omitempty"`
 }
 
-// UnprotectedServer is a server that permits what other servers of its datacenter refuse.
+// UnprotectedServer is a server that lacks a protection of another server of its datacenter.
 type UnprotectedServer struct {
 	Node  string
 	Lacks []string // settings, such as: acl.enabled = true
+}
+
+// Complaint says what is wrong with the server. It follows the server's name in a sentence.
+func (s UnprotectedServer) Complaint() string {
+	if len(s.Lacks) == 1 && strings.HasPrefix(s.Lacks[0], "backup.") {
+		return "encrypts backups less than another server"
+	}
+	return "permits what the other servers refuse"
 }
 
 // FailingSink is an enforced sink of an agent's audit log that cannot be written.

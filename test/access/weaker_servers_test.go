@@ -152,6 +152,12 @@ func TestCopiesOfTokensStayGuarded(t *testing.T) {
 	_, err := a.Stop(syscall.SIGINT)
 	harness.Must(t, err)
 
+	// The copies stay when the replication is turned off.
+	g.byHand(a, secondary, fullACL(harness.Keys{"mode": "report"}))
+	harness.Must(t, a.Start())
+	_, err = a.Stop(syscall.SIGINT)
+	harness.Must(t, err)
+
 	mark := a.Log().Mark()
 	g.byHand(a, secondary)
 	harness.Must(t, a.Launch())

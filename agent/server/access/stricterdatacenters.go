@@ -58,16 +58,17 @@ func (e *Control) stricterDatacenters() (names []string) {
 	return slices.Compact(names)
 }
 
-// CopiesEnforcedTokens reports whether this datacenter replicates the tokens of a primary datacenter that enforces access control.
-// known is false while gossip has no server of the primary datacenter.
+// CopiesEnforcedTokens reports whether this datacenter has copies of tokens that the primary datacenter enforces. That is not known
+// while gossip has no server of the primary datacenter. It is not known without replication either, because earlier copies stay.
 func (e *Control) CopiesEnforcedTokens() (copies, known bool) {
-	if !e.Secondary() || !e.cfg.Settings.ReplicateTokens {
+	if !e.Secondary() {
 		return false, true
 	}
-	for _, s := range members.Servers(e.calls.AllServers()) {
-		if s.Status != serf.StatusLeft && wire.SameName(s.Datacenter, e.cfg.Settings.PrimaryDatacenter) {
-			copies, known = copies || !s.Lacks().Includes(members.Enforcing), true
-		}
+	primary := slices.DeleteFunc(members.Servers(e.calls.AllServers()), func(s members.Member) bool {
+		return s.Status == serf.StatusLeft || !wire.SameName(s.Datacenter, e.cfg.Settings.PrimaryDatacenter)
+	})
+	if slices.ContainsFunc(primary, func(s members.Member) bool { return !s.Lacks().Includes(members.Enforcing) }) {
+		return true, e.cfg.Settings.ReplicateTokens
 	}
-	return copies, known
+	return false, len(primary) > 0
 }

@@ -105,7 +105,7 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 	if !listed {
 		if lines := strings.Join(m.missingSettings(s, status), ", "); lines != "" {
 			if m.noteRefusal(s.Name, lines) {
-				m.log.Error("not adding a server to the cluster, because it has less access control than the others",
+				m.log.Error("not adding a server to the cluster, because it has less access control than the others, or less encryption",
 					"member", s.Name, "lacks", lines)
 			}
 			return nil

@@ -37,7 +37,7 @@ type Record struct {
 	Has members.Protections
 	// Lowered has the protections that the operator has turned off here, and that other servers may still have.
 	Lowered members.Protections
-	// CopiesEnforcedTokens is true if the server replicates the tokens of a primary datacenter that enforces access control.
+	// CopiesEnforcedTokens is true if the server has copies of tokens that the primary datacenter enforces.
 	CopiesEnforcedTokens bool
 }
 

@@ -77,7 +77,7 @@ type Config struct {
 	// Others returns the other servers. Ask sends a request with Local set to one of them.
 	Others func() []Server
 	Ask    func(ctx context.Context, addr string, req *wire.SnapshotRequest) (io.ReadCloser, error)
-	// ServerMembers returns the servers of the LAN pool. It may be nil.
+	// ServerMembers returns the gossip members of the servers in the cluster. It may be nil.
 	ServerMembers func() []serf.Member
 	Log           hclog.Logger
 }
@@ -95,11 +95,12 @@ type Backups struct {
 	open func(context.Context, Settings) (store, error)
 	busy chan struct{} // has a value while a call of detach runs
 
-	mu         sync.Mutex // guards the fields below
-	settings   Settings
-	since      time.Time          // when these settings took effect
-	restart    context.CancelFunc // cancels the current round of Lead; nil until Lead has run
-	mayLackKey bool               // see AllowLowerSecurity
+	mu       sync.Mutex // guards the fields below
+	settings Settings
+	since    time.Time          // when these settings took effect
+	restart  context.CancelFunc // cancels the current round of Lead; nil until Lead has run
+	// confirmedAfter is the target of the last backup at the time of AllowLowerSecurity, or nil.
+	confirmedAfter *string
 }
 
 // New returns Backups that are off. It starts no goroutine.
@@ -122,7 +123,9 @@ func (b *Backups) Use(s Settings) {
 		return
 	}
 	b.settings, b.since = s, time.Now()
-	b.mayLackKey = b.mayLackKey && s.EncryptTo == ""
+	if s.EncryptTo != "" {
+		b.confirmedAfter = nil
+	}
 	if b.restart != nil {
 		b.restart()
 	}
@@ -255,7 +258,7 @@ var errHeld = errors.New("this cluster is new, and makes no backups beside those
 
 // attempt makes one backup, and then deletes old ones.
 func (b *Backups) attempt(ctx context.Context, s Settings, n state.Backups, ca CAKey) error {
-	if err := b.checkEncryption(s, n); err != nil {
+	if err := b.checkOtherServers(s); err != nil {
 		return err
 	}
 	limit := max(attemptTime, s.Interval)
@@ -271,6 +274,9 @@ func (b *Backups) attempt(ctx context.Context, s Settings, n state.Backups, ca C
 			}
 		}
 		if to, err = b.open(ctx, s); err != nil {
+			return err
+		}
+		if err := b.checkLastBackup(ctx, to, s, n); err != nil {
 			return err
 		}
 		return b.write(ctx, to, s.EncryptTo, ca.PEM, &made)

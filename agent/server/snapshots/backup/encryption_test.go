@@ -8,7 +8,6 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
-	"lictor/agent/server/state"
 	"lictor/test/harness/expect"
 )
 
@@ -23,7 +22,7 @@ func TestLeaderEncryptsNoLessThanOthers(t *testing.T) {
 					return serf.Member{Name: name, Addr: net.IPv4(10, 0, 0, 1), Status: status, Tags: tags.Map()}
 				}
 				lan := []serf.Member{server("s1", own, serf.StatusAlive), server("s2", other, status)}
-				err := New(Config{Node: "s1", ServerMembers: func() []serf.Member { return lan }}).checkEncryption(own, state.Backups{})
+				err := New(Config{Node: "s1", ServerMembers: func() []serf.Member { return lan }}).checkOtherServers(own)
 				named := members.Unprotected(lan, nil)
 				isWeaker, isNamed := own.on() && i < j && status != serf.StatusLeft, len(named) > 0 && named[0].Node == "s1"
 				if (err != nil) != isWeaker || isNamed != isWeaker {
@@ -45,7 +44,8 @@ func TestEncryptionEndsOnlyOnPurpose(t *testing.T) {
 		c.s.EncryptTo = encryptTo
 		c.Use(c.s)
 		before := c.latest()
-		if n := c.backUp(t.Context()); (c.latest() == before) != wantHeld || (c.Trouble() != nil) != wantHeld {
+		c.step(t.Context(), c.s)
+		if n := c.machine.State().Backups(); (c.latest() == before) != wantHeld || (c.Trouble() != nil) != wantHeld {
 			t.Fatalf("after %s: %+v", before, n)
 		}
 	}
@@ -58,6 +58,20 @@ func TestEncryptionEndsOnlyOnPurpose(t *testing.T) {
 		c.AllowLowerSecurity()
 		backUpWith("", false)
 	}
+
+	// Another leader begins to encrypt after the confirmation.
+	c.AllowLowerSecurity()
+	confirmed := c.Backups
 	c.elect()
+	backUpWith(key.Recipient().String(), false)
+	c.Backups = confirmed
+	backUpWith("", true)
+
+	// The cluster is lost, and its successor lacks the key.
+	saved := c.snapshot()
+	c = newCluster(t, c.s.Path)
+	c.restore(saved)
+	backUpWith("", true)
+	c.AllowLowerSecurity()
 	backUpWith("", false)
 }
