@@ -106,11 +106,17 @@ var parsers = make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))
 // cheapSteps is how many steps the parser may take without a slot in parsers. It is enough for three levels of parentheses.
 const cheapSteps = 100_000
 
+// firstAttempts is like parsers, for the attempt with cheapSteps. That takes only milliseconds, but with hundreds at once, the
+// goroutines of Raft would wait for a processor until the leader is lost.
+var firstAttempts = make(chan struct{}, cap(parsers))
+
 // parseInTurn returns the syntax tree of an expression. Unless the expression is cheap, it first waits for a slot in parsers. With or
 // without an error, the caller must call done, after it has built the evaluator.
 func parseInTurn(text string) (tree grammar.Expression, done func(), err error) {
 	if len(text) <= maxRecentLength {
+		firstAttempts <- struct{}{}
 		tree, err := parseWithin(text, cheapSteps)
+		<-firstAttempts
 		if err == nil && !slices.ContainsFunc(appendRegexps(nil, tree), parselimit.SlowRegexp) {
 			return tree, func() {}, nil
 		}
