@@ -56,7 +56,11 @@ func (f *field) outerKeys(name string, depth int) (keys []*field) {
 	}
 	directlyInFreeForm := f.kind == kindAny && depth == 0
 	for block := f; block != nil; block = block.parent {
-		if key := block.children[name]; key != nil && (key.isBlock() || key.hasDistinctiveName() || directlyInFreeForm) {
+		key := block.children[name]
+		if key == nil {
+			continue
+		}
+		if key.isBlock() || key.hasDistinctiveName() || directlyInFreeForm {
 			keys = append(keys, key)
 		}
 	}

@@ -208,7 +208,8 @@ const maxLinkedFolder = 256
 func parents(key string) (list []keyLink) {
 	start, last := 0, strings.LastIndexByte(key, '/')
 	for i, c := range key {
-		if c == '/' && (i < maxLinkedFolder || i == last) {
+		getsLink := i < maxLinkedFolder || i == last
+		if c == '/' && getsLink {
 			list = append(list, keyLink{Name: cmp.Or(key[start:i], "(no name)"), Key: key[:i+1], Folder: true})
 			start = i + 1
 		}
