@@ -46,7 +46,7 @@ var arrows = []struct {
 	{"lictor/agent/server/fsm", []string{"lictor/agent/acl", "lictor/agent/server/state", "lictor/rpc/wire"}, "what a log entry does depends on the store alone"},
 	{"lictor/agent/server/consensus", []string{"lictor/rpc/flight", "lictor/agent/server/fsm", "lictor/rpc"}, "it carries entries and does not know what they say"},
 	{"lictor/agent/server/snapshots/archive", []string{"lictor/agent/server/fsm"}, "an archive holds what the state machine wrote"},
-	{"lictor/agent/server/snapshots/backup", []string{"lictor/agent/config/awsapi", "lictor/agent/server/snapshots/archive", "lictor/agent/server/state", "lictor/rpc/wire"}, "it keeps archives, and does not know how they are made"},
+	{"lictor/agent/server/snapshots/backup", []string{"lictor/agent/config/awsapi", "lictor/agent/members", "lictor/agent/server/snapshots/archive", "lictor/agent/server/state", "lictor/rpc/wire"}, "it keeps archives, and does not know how they are made"},
 	{"lictor/agent/server/call", []string{"lictor/agent/acl", "lictor/rpc/wire/filter", "lictor/agent/members", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/rpc", "lictor/tlsutil"}, "it knows how a method is called, and no method"},
 	{"lictor/agent/server/access/admission", []string{"lictor/agent/members", "lictor/rpc"}, "it compares the settings of servers, and does not know what they guard"},
 	{"lictor/agent/server/access", []string{"lictor/agent/acl", "lictor/rpc/flight", "lictor/agent/acl/login", "lictor/agent/members", "lictor/agent/server/call", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/rpc"}, "what a caller may do does not depend on what he asks for"},

@@ -61,9 +61,12 @@ const (
 	allVerification = 1<<iota - 1
 )
 
+// Incoming reports whether v has verify_incoming.
+func (v Verification) Incoming() bool { return v&verifyIncoming != 0 }
+
 // Lines returns the settings that an operator has to write to get the verification.
 func (v Verification) Lines() (lines []string) {
-	if v&verifyIncoming != 0 {
+	if v.Incoming() {
 		lines = append(lines, "tls.internal_rpc.verify_incoming = true")
 	}
 	if v&verifyHostname != 0 {

@@ -16,11 +16,13 @@ func (m *memberSync) missingSettings(s members.Member, status wire.NodeStatus) [
 		return nil
 	}
 	_, plan := m.state().SecurePlan(nil)
-	protections, verification, isPrimaryDatacenter := s.Lacks(), s.LacksVerification(plan), true
+	protections, verification := s.Lacks(), s.LacksVerification(plan)
+	isPrimaryDatacenter, refusesStrangers := true, true
 	for _, other := range others {
 		protections &= other.Has()
 		verification &= other.Verifies()
 		isPrimaryDatacenter = isPrimaryDatacenter && other.Has().IsPrimary()
+		refusesStrangers = refusesStrangers && other.Verifies().Incoming()
 	}
 	if status.Access != nil { // the operator has turned these off on a server that was in the cluster before
 		protections &^= members.ParseProtections(status.Access.Lowered)
@@ -34,7 +36,10 @@ func (m *memberSync) missingSettings(s members.Member, status wire.NodeStatus) [
 	if isPrimaryDatacenter && s.Has().Includes(members.Secondary) {
 		lines = append(lines, fmt.Sprintf("primary_datacenter = %q", m.cfg.Datacenter))
 	}
-	return append(lines, verification.Lines()...)
+	if refusesStrangers { // otherwise anybody can call the other servers, and this one opens nothing
+		lines = append(lines, verification.Lines()...)
+	}
+	return lines
 }
 
 // liveClusterServers returns the servers that are alive in gossip, and in the Raft configuration.

@@ -118,6 +118,9 @@ func TestStatementsAgreeWithCaptureForEachPair(t *testing.T) {
 				}
 				t.Run(fmt.Sprintf("%s/RPC %s and %s", name, first, second), func(t *testing.T) {
 					mix := []member{pair[0].at(strict, first), pair[1].at(strict, second)}
+					if name == "server of Lictor" && first == strict { // a strict leader does not add a server that verifies less
+						mix[0].more, mix[1].more = keys{"bootstrap": false}, keys{"bootstrap": true}
+					}
 					weakestCaller := second // nobody calls a client agent
 					if pair[1].isServer() {
 						weakestCaller = min(first, second)
