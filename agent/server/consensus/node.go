@@ -88,6 +88,7 @@ type Node struct {
 const (
 	transportTimeout = 10 * time.Second          // to connect, and for each message
 	transportPool    = 2 + maxHeartbeatsInFlight // idle connections that are kept for each server
+	stopGrace        = 500 * time.Millisecond    // for the messages that are under way at Shutdown
 )
 
 // New opens the log and the snapshots. It does not contact other servers. If New or Start
@@ -316,9 +317,12 @@ func (n *Node) Shutdown() {
 		}
 		n.awaitRestoredState()
 		progress := n.progress()
+		// Raft waits for its calls to other servers. A call to a silent server would last for transportTimeout.
+		abortCalls := time.AfterFunc(stopGrace, func() { n.trans.Close() })
 		if err := n.raft.Shutdown().Error(); err != nil {
 			n.log.Warn("Raft did not stop cleanly", "error", err)
 		}
+		abortCalls.Stop()
 		n.trans.Close()
 		n.unpooled.Close()
 		n.tasks.Wait()

@@ -1,10 +1,15 @@
 package consensus_test
 
 import (
+	"context"
+	"net"
 	"runtime"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"lictor/agent/server/consensus"
 	"lictor/test/harness/expect"
 )
 
@@ -35,4 +40,26 @@ func TestAStoppedNodeLeavesNothingRunning(t *testing.T) {
 		}
 	}()
 	expect.Eventually(t, "nothing is left running", func() bool { return running() == "" })
+}
+
+// Raft waits for its calls to other servers before it closes its transport. A stop must not wait until those time out.
+func TestAStopDoesNotWaitForASilentServer(t *testing.T) {
+	t.Parallel()
+	for name, dial := range map[string]func(context.Context, string) (net.Conn, error){
+		"accepts no connection": func(ctx context.Context, _ string) (net.Conn, error) { <-ctx.Done(); return nil, ctx.Err() },
+		"reads nothing":         func(context.Context, string) (net.Conn, error) { near, _ := net.Pipe(); return near, nil },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := leader(t, newNetwork(t).start("a", "", func(c *consensus.Config) { alone(c); c.Dial = dial }))
+			if err := s.Raft().AddNonvoter("b", "127.0.0.1:1", 0, 0).Error(); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+			begun := time.Now()
+			s.Shutdown()
+			if took := time.Since(begun); took > time.Second {
+				t.Errorf("a server that %s has delayed the stop by %s of simulated time", name, took)
+			}
+		})
+	}
 }

@@ -206,3 +206,43 @@ func TestALeaderIsDeposedWhileItLeaves(t *testing.T) {
 		}
 	})
 }
+
+// Raft refuses snapshots during its own transfer. TransferLeadership does not, even while it refuses writes.
+func TestASnapshotDuringATransfer(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		lead, others := frailCluster(t, 3, 0, 5)
+		others[0].sends.shut() // the successor cannot ask for votes, and cannot store its term
+		others[0].disk.shut()
+		transfer := begin(func() error { return lead.TransferLeadership(t.Context(), others[0].cfg.NodeID) })
+		expect.Eventually(t, "the successor stands", func() bool { return others[0].Stats()["state"] == "Candidate" })
+		_, snapshot, err := lead.Snapshot(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		snapshot.Close()
+		if err := lead.Barrier(t.Context()); !errors.Is(err, wire.ErrNoLeader) || !lead.IsLeader() {
+			t.Errorf("the transfer has ended before the snapshot: %v", err)
+		}
+		others[0].heal()
+		<-transfer
+	})
+}
+
+// Raft ends a restore with an entry, which it refuses if the server has stopped leading. The state is replaced by then.
+func TestADeposedLeaderDoesNotDenyItsRestore(t *testing.T) {
+	t.Parallel()
+	for range 4 { // Raft chooses at random between the entry and the message that deposes it
+		synctest.Test(t, func(t *testing.T) {
+			lead, _ := frailCluster(t, 3, 0, 1)
+			lead.fsm.restoring = func() {
+				lead.nw.isolate(lead.server, true)
+				go lead.Stand(t.Context())
+				time.Sleep(time.Millisecond)
+			}
+			if err := lead.restore(t, `["restored"]`); !errors.Is(err, consensus.ErrLeadershipLost) {
+				t.Errorf("the state is %q, and the restore says: %v", lead.fsm.all(), err)
+			}
+		})
+	}
+}
