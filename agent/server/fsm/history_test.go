@@ -77,10 +77,12 @@ func TestSnapshotsDoNotChangeDigests(t *testing.T) {
 		randomRequest{fsm.Register, wire.RegisterRequest{Node: "node", Service: &wire.NodeService{Service: "web"}}},
 		randomRequest{fsm.Register, wire.RegisterRequest{Node: "NODE", Address: "10.0.0.1"}},
 	), 1)
-	check("the token of a query is deleted", logOf(t,
+	check("the token of a query is deleted, and tokens with its secret and its accessor ID are created", logOf(t,
 		randomRequest{fsm.ACLToken, state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{AccessorID: "a", SecretID: "s"}}}},
 		randomRequest{fsm.PreparedQuery, wire.PreparedQueryRequest{Op: "create", Query: wire.PreparedQuery{ID: "q", TokenAccessor: "a"}}},
 		randomRequest{fsm.ACLTokenDelete, state.ACLTokenDeleteRequest{TokenIDs: []string{"a"}}},
+		randomRequest{fsm.ACLToken, state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{AccessorID: "b", SecretID: "s"}}}},
+		randomRequest{fsm.ACLToken, state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{AccessorID: "a", SecretID: "other"}}}},
 	), 1)
 }
 

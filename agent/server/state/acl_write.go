@@ -182,6 +182,11 @@ func (s *Store) ACLTokenDelete(idx uint64, req *ACLTokenDeleteRequest) error {
 }
 
 func (w *Write) deleteACLToken(idx uint64, accessor string) {
+	// On a server that has restored a snapshot, the token's queries hold its secret. They must do so on all servers from here on,
+	// because a later token can have the same secret with another accessor ID, or the other way round.
+	for _, q := range collect(tableQueries.list(w.Txn, byToken, fold(accessor))) {
+		tableQueries.insert(w, withSecret(w.Txn, q))
+	}
 	tableTokens.delete(w, idx, tableTokens.get(w.Txn, byID, fold(accessor)))
 	w.removeUse(accessor)
 }

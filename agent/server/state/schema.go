@@ -49,6 +49,7 @@ const (
 	byService = "service" // checks of one service of one node
 	byStatus  = "status"
 	bySession = "session"
+	byToken   = "token" // prepared queries, by the accessor ID of their token
 	byNode    = "node"
 	byCheck   = "check"
 	byAddress = "address" // only addresses that are IP addresses, not host names
@@ -253,6 +254,7 @@ func schema() *memdb.DBSchema {
 			}
 			return patternKey(fold(q.Name))
 		}),
+		many(byToken, func(q *wire.PreparedQuery) []byte { return keyIf(q.TokenAccessor != "", fold(q.TokenAccessor)) }),
 		many(bySession, func(q *wire.PreparedQuery) []byte { return keyIf(q.Session != "", fold(q.Session)) }))
 	tableCARoots.define(s, unique(byID, func(r *wire.CARoot) []byte { return key(r.ID) }))
 	tableJoinTokens.define(s, unique(byID, func(t *wire.JoinToken) []byte { return key(t.ID) }))

@@ -96,7 +96,7 @@ func (s *Snapshot) objects(tables []string) iter.Seq[any] {
 				case *tombstone:
 					more = o.each(func(t *tombstone) bool { return yield(&Tombstone{t.Key, t.Index}) })
 				case *wire.PreparedQuery:
-					more = yield(s.withSecret(o))
+					more = yield(withSecret(s.tx, o))
 				default:
 					more = yield(obj)
 				}
@@ -107,8 +107,8 @@ func (s *Snapshot) objects(tables []string) iter.Seq[any] {
 
 // withSecret returns q with the secret of its token in place of the accessor ID. Consul knows only that form. A
 // snapshot contains the secrets of all tokens anyway.
-func (s *Snapshot) withSecret(q *wire.PreparedQuery) *wire.PreparedQuery {
-	t := tableTokens.get(s.tx, byID, fold(q.TokenAccessor))
+func withSecret(tx *memdb.Txn, q *wire.PreparedQuery) *wire.PreparedQuery {
+	t := tableTokens.get(tx, byID, fold(q.TokenAccessor))
 	if t == nil {
 		return q
 	}
