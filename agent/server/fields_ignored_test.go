@@ -85,6 +85,7 @@ var ignoredFields = []*fieldList{
 	{"ACL.TokenClone", "Object -Object.AccessorID -Object.Description", "the clone has the rest from the original"},
 	{"ACL.Authorize", "Requests.Allow Requests.Rule Requests.Policy", "they are the answer"},
 	{"PreparedQuery.Apply", "Query.TokenAccessor", "the leader sets it from Query.Token: a caller must not choose whose rights a query has"},
+	{"Txn.Apply", "Ops.Node.Node.Partition", "there are no partitions, and a snapshot could not keep the field"},
 	{
 		"PreparedQuery.ExecuteRemote", "Query -Query.Service -Query.DNS Query.Service.Failover Query.Service.Near",
 		"the first datacenter has found the query, filled in the template and chosen the token; it fails over, and only its distances are known",

@@ -1,6 +1,10 @@
 package fsm
 
-import "fmt"
+import (
+	"fmt"
+	"maps"
+	"slices"
+)
 
 // EncodeFormat1 returns the entry of format 1 for a request.
 func EncodeFormat1(t MessageType, msg any) ([]byte, error) { return encodeWith(encodeFormat1, t, msg) }
@@ -33,4 +37,27 @@ func RequestTypes() (types []MessageType) {
 		}
 	}
 	return types
+}
+
+// AllTypes returns the types of all requests and log entries, in order.
+func AllTypes() []MessageType { return slices.Sorted(maps.Keys(entryTypes)) }
+
+// EncodeFilled is like Encode, for a body that fill sets through a pointer. It also takes the types that only Consul writes.
+func (f *FSM) EncodeFilled(t MessageType, fill func(body any)) (*Prepared, error) {
+	body := entryTypes[t].newBody()
+	if t == configEntry { // the body is a blob with two encoded values
+		var m struct {
+			Kind, Op string
+			Entry    object
+		}
+		fill(&m)
+		blob, _ := consulMsgpack.encode(nil, m.Kind)
+		body, _ = consulMsgpack.encode(blob, m)
+	} else {
+		fill(body)
+	}
+	if entryTypes[t].source == noRequest {
+		return oneEntry(encodeEntry(t, body))
+	}
+	return f.Encode(t, body)
 }

@@ -105,6 +105,11 @@ func txnTarget(op *wire.TxnOp) *wire.TxnOp {
 		n := &op.Node.Node
 		return &wire.TxnOp{Node: &wire.TxnNodeOp{Verb: op.Node.Verb,
 			Node: wire.Node{ID: n.ID, Node: n.Node, RaftIndex: onlyModifyIndex(n.RaftIndex)}}}
+	case op.Node != nil:
+		// A snapshot has no field for the partition of a node, so a server would lose it at a restart.
+		written := *op.Node
+		written.Node.Partition = ""
+		return &wire.TxnOp{Node: &written}
 	case op.Service != nil && !writes(op.Service.Verb):
 		s := &op.Service.Service
 		return &wire.TxnOp{Service: &wire.TxnServiceOp{Verb: op.Service.Verb, Node: op.Service.Node,

@@ -52,8 +52,9 @@ func (s *Snapshot) replicatedPart(obj any) any {
 		c.Node = fold(c.Node)
 		return &c
 	case *wire.PreparedQuery:
-		// A query holds the accessor ID of its token, but after a restore it holds the secret. Once the token is
-		// deleted, the two forms cannot be matched, so both are left out. A secret is hashed only while its token exists.
+		// A query holds the accessor ID of its token, but after a restore it holds the secret. In the snapshot of an
+		// older release, it can hold the accessor ID of a deleted token, which cannot be matched with the secret. So a
+		// secret is hashed only while its token exists.
 		q := *o
 		q.TokenAccessor = ""
 		if tableTokens.get(s.tx, bySecret, q.Token) == nil {
@@ -101,6 +102,7 @@ func withoutIndexes[T any](obj T) *T {
 
 func replicatedNode(n wire.Node) *wire.Node {
 	n.Locality = nil
+	n.Partition = "" // transactions of other releases can set it, and snapshots do not have it
 	return withoutIndexes(n)
 }
 

@@ -54,7 +54,7 @@ func digestBase() []any {
 
 // notCompared has the fields that do not count for the digest of a table. digest.go gives the reasons.
 var notCompared = map[string]string{
-	"nodes":          "Locality RaftIndex",
+	"nodes":          "Locality Partition RaftIndex",
 	"services":       "Service.Locality Service.SocketPath Service.RaftIndex",
 	"checks":         "Type Interval Timeout ExposedPort Since ServiceName ServiceTags RaftIndex",
 	"coordinates":    "Index",
