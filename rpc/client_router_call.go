@@ -141,7 +141,9 @@ func (r *Router) callAny(ctx context.Context, dc, method string, args, reply any
 // tryServers calls method on one server after another, without the rate limit. It returns when a server answers, when the call must
 // not be repeated, or when the hold timeout has passed. If a blocking query fails after it has waited at a server, the error is an
 // interruption.
-func (r *Router) tryServers(ctx context.Context, dc, method string, args, reply any, hedge hedgedCall) error {
+func (r *Router) tryServers(ctx context.Context, dc, method string, args, reply any, hedge hedgedCall) (result error) {
+	attempts := Attempts{Method: method}
+	defer func() { result = attempts.Result(result) }()
 	hold := r.opts.HoldTimeout
 	holdEnd := time.Now().Add(hold)
 	pause := hold / 16
@@ -172,6 +174,7 @@ func (r *Router) tryServers(ctx context.Context, dc, method string, args, reply 
 				return nil
 			}
 			// The call has failed. First handle the cases that need no ordinary retry.
+			attempts.Failed(err)
 			remote, answered := errors.AsType[RemoteError](err)
 			switch {
 			case deadlinePassed(ctx):

@@ -8,6 +8,9 @@ type Facts struct {
 	// Repeatable means that a call may run twice without harm. It can therefore be sent
 	// again if its answer was lost.
 	Repeatable bool
+	// IdempotentWrite means that the method is repeatable, and writes to the log for a user, who must learn if an attempt may have
+	// run (see rpc.Attempts). It is false for the calls that agents repeat on their own, such as Authority.Join.
+	IdempotentWrite bool
 	// Counted says which rate of limits.request_limits the method counts for.
 	Counted Counted
 	// Access says who may call the method.
@@ -23,15 +26,21 @@ type Facts struct {
 var Methods = map[string]Facts{}
 
 // row adds a method to Methods, and returns its name.
-func row(name string, leader, repeatable bool, counted Counted, access Access, program Program, metric ...string) string {
-	Methods[name] = Facts{leader, repeatable, counted, access, program, metric}
+func row(name string, leader bool, repeat repetition, counted Counted, access Access, program Program, metric ...string) string {
+	Methods[name] = Facts{leader, repeat != once, repeat == idempotent, counted, access, program, metric}
 	return name
 }
 
-// Names for the columns Leader and Repeatable.
+// Names for the column Leader.
+const leader, anyServer = true, false
+
+// repetition is the column for Repeatable and IdempotentWrite.
+type repetition uint8
+
 const (
-	leader, anyServer = true, false
-	repeatable, once  = true, false
+	once repetition = iota
+	repeatable
+	idempotent
 )
 
 // Counted is a rate of limits.request_limits.
@@ -141,7 +150,7 @@ var (
 
 	// For the ACL methods, agent/server/access says what the caller's token must permit. ACL.BootstrapTokens is repeatable: if the
 	// first management token exists, a call with the same secret returns that token.
-	MethodACLBootstrapTokens   = row("ACL.BootstrapTokens", leader, repeatable, Writes, dataAccess, AnyProgram)
+	MethodACLBootstrapTokens   = row("ACL.BootstrapTokens", leader, idempotent, Writes, dataAccess, AnyProgram)
 	MethodACLTokensUsed        = row("ACL.TokensUsed", leader, repeatable, Uncounted, AllowServers, LictorMethod)
 	MethodACLAgentToken        = row("ACL.AgentToken", leader, repeatable, Uncounted, AllowServer, LictorMethod)
 	MethodACLTokenSet          = row("ACL.TokenSet", leader, once, Writes, dataAccess, AnyProgram, "acl", "token", "upsert")
@@ -162,7 +171,7 @@ var (
 	MethodACLRoleList          = row("ACL.RoleList", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodACLRoleBatchRead     = row("ACL.RoleBatchRead", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodACLRoleResolve       = row("ACL.RoleResolve", leader, repeatable, Uncounted, dataAccess, AnyProgram)
-	MethodACLAuthMethodSet     = row("ACL.AuthMethodSet", leader, repeatable, Writes, dataAccess, AnyProgram, "acl", "authmethod", "upsert")
+	MethodACLAuthMethodSet     = row("ACL.AuthMethodSet", leader, idempotent, Writes, dataAccess, AnyProgram, "acl", "authmethod", "upsert")
 	MethodACLAuthMethodDelete  = row("ACL.AuthMethodDelete", leader, once, Writes, dataAccess, AnyProgram, "acl", "authmethod", "delete")
 	MethodACLAuthMethodRead    = row("ACL.AuthMethodRead", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodACLAuthMethodList    = row("ACL.AuthMethodList", leader, repeatable, Reads, dataAccess, AnyProgram)
@@ -182,14 +191,14 @@ var (
 	// A login needs no token. The credential in the request says who the caller is.
 	MethodACLLogin        = row("ACL.Login", leader, once, Writes, dataAccess, AnyProgram, "acl", "login")
 	MethodACLLogout       = row("ACL.Logout", leader, once, Writes, dataAccess, AnyProgram, "acl", "logout")
-	MethodACLRenewLogin   = row("ACL.RenewLogin", leader, repeatable, Writes, dataAccess, LictorMethod)
+	MethodACLRenewLogin   = row("ACL.RenewLogin", leader, idempotent, Writes, dataAccess, LictorMethod)
 	MethodACLOIDCAuthURL  = row("ACL.OIDCAuthURL", leader, repeatable, Reads, dataAccess, LictorMethod)
 	MethodACLOIDCCallback = row("ACL.OIDCCallback", leader, once, Writes, dataAccess, LictorMethod, "acl", "login")
 
 	MethodConnectCARoots = row("ConnectCA.Roots", leader, repeatable, Uncounted, dataAccess, AnyProgram)
 
 	MethodTakeoverMeshData = row("Takeover.Kept", leader, repeatable, Reads, dataAccess, LictorFeature)
-	MethodTakeoverFinish   = row("Takeover.Finish", leader, repeatable, Writes, operatorAccess, LictorFeature)
+	MethodTakeoverFinish   = row("Takeover.Finish", leader, idempotent, Writes, operatorAccess, LictorFeature)
 
 	// The data of Consul's service mesh. Lictor only keeps it, and only a leader that runs Consul changes it.
 	MethodConfigEntryGet                  = row("ConfigEntry.Get", leader, repeatable, Reads, dataAccess, AnyProgram)
@@ -220,13 +229,13 @@ var (
 	MethodAuthorityRenew = row("Authority.Renew", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
 	// Client agents may not create join tokens: with a token for a server, they could get the rights of a server.
 	MethodAuthorityCreateToken = row("Authority.CreateToken", leader, once, Uncounted, AllowServer|AllowCLI, LictorChange)
-	MethodAuthorityRevokeToken = row("Authority.RevokeToken", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorChange)
-	MethodAuthorityRevoke      = row("Authority.Revoke", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorChange)
+	MethodAuthorityRevokeToken = row("Authority.RevokeToken", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
+	MethodAuthorityRevoke      = row("Authority.Revoke", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
 	MethodAuthorityListTokens  = row("Authority.ListTokens", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorFeature)
 	MethodAuthorityKey         = row("Authority.Key", anyServer, repeatable, Uncounted, AllowServer, LictorFeature)
-	MethodAuthorityUseCA       = row("Authority.UseCA", leader, repeatable, Uncounted, AllowServer, LictorChange)
+	MethodAuthorityUseCA       = row("Authority.UseCA", leader, idempotent, Uncounted, AllowServer, LictorChange)
 	MethodAuthorityRotateCA    = row("Authority.RotateCA", leader, once, Uncounted, AllowServer|AllowCLI, LictorChange)
-	MethodAuthorityDropOldCAs  = row("Authority.DropOldCAs", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorChange)
+	MethodAuthorityDropOldCAs  = row("Authority.DropOldCAs", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
 
 	// Every agent follows the plan of its datacenter (see SecurePlan). While the plan changes, an agent uses Secure.Adopt to get a
 	// certificate, if it has none or one that names no role. A server of another datacenter gets the gossip key with Secure.WANKeys.
@@ -235,13 +244,13 @@ var (
 	MethodSecureConfirm = row("Secure.Confirm", leader, repeatable, Uncounted, AllowAgents, LictorFeature)
 	MethodSecureAdopt   = row("Secure.Adopt", anyServer, repeatable, Uncounted, AllowJoining|AllowAgents, LictorFeature)
 	MethodSecureWANKeys = row("Secure.WANKeys", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
-	MethodSecureSet     = row("Secure.Set", leader, repeatable, Uncounted, operatorAccess, LictorChange)
+	MethodSecureSet     = row("Secure.Set", leader, idempotent, Uncounted, operatorAccess, LictorChange)
 	MethodSecureStatus  = row("Secure.Status", leader, repeatable, Uncounted, operatorAccess, LictorFeature)
 	// The new gossip key is given only to callers that have a certificate, and that already have a gossip key.
 	MethodSecureGossipKey  = row("Secure.GossipKey", anyServer, repeatable, Uncounted, AllowAgents|AllowRemoteServer, LictorFeature)
 	MethodSecureKeyPhase   = row("Secure.KeyPhase", leader, repeatable, Uncounted, AllowServers, LictorFeature)
 	MethodSecureRotateKeys = row("Secure.RotateKeys", leader, once, Uncounted, AllowAgents|AllowCLI, LictorFeature)
-	MethodSecureEvict      = row("Secure.Evict", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorChange)
+	MethodSecureEvict      = row("Secure.Evict", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
 
 	MethodOperatorRaftGetConfiguration      = row("Operator.RaftGetConfiguration", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodOperatorRaftRemovePeerByAddress   = row("Operator.RaftRemovePeerByAddress", leader, once, Uncounted, dataAccess, AnyProgram)

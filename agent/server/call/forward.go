@@ -75,9 +75,11 @@ func (c LeaderCall) blocks() bool { return c.Read != nil && c.Read.MinQueryIndex
 // The hold timeout (rpc_hold_timeout) is how long a server keeps a call while it waits for a leader.
 //
 // Forwarding cannot loop. A server forwards a call only to the leader of a later term than any in which it was the leader itself.
-func (ms *Methods) AtLeader(ctx context.Context, c LeaderCall, here func(context.Context) error) error {
+func (ms *Methods) AtLeader(ctx context.Context, c LeaderCall, here func(context.Context) error) (result error) {
+	attempts := rpc.Attempts{Method: c.Method}
+	defer func() { result = attempts.Result(result) }()
 	var h Hold
-	var interrupted error // the error of an attempt that may have written something
+	var interrupted error // the error of an attempt during which this server has lost the leadership
 	arrived := time.Now()
 	for {
 		begun := time.Now()
@@ -86,6 +88,7 @@ func (ms *Methods) AtLeader(ctx context.Context, c LeaderCall, here func(context
 		if err == nil || !retry {
 			return markOutcomeUnknown(err)
 		}
+		attempts.Failed(err)
 		if c.blocks() && ms.cfg.Router.Interrupted(c.Read, err, begun) {
 			h = Hold{} // the query has waited at a leader, so the search for the next leader gets the whole hold timeout
 		}

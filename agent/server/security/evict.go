@@ -51,6 +51,7 @@ func (e *Enforcer) evictAtLeader(ctx context.Context, req *wire.EvictRequest, re
 	ctx, cancel := context.WithTimeout(ctx, 2*e.renewalsWait()+evictRest) // a call without a deadline ends after rpc_client_timeout
 	defer cancel()
 	c := call.LeaderCall{Method: wire.MethodSecureEvict, Args: req, Reply: reply}
+	attempts := rpc.Attempts{Method: c.Method}
 	for attempt := 1; ; attempt++ {
 		answered := false // true if the result came from a leader, or says that there is none; false if the connection was lost
 		err := e.calls.AtLeader(ctx, c, func(ctx context.Context) error {
@@ -62,8 +63,9 @@ func (e *Enforcer) evictAtLeader(ctx context.Context, req *wire.EvictRequest, re
 		wasInterrupted := errors.Is(err, wire.ErrOutcomeUnknown) // the leader has stepped down, and the next one can finish
 		isFinal := answered && !wasInterrupted
 		if err == nil || isFinal || ctx.Err() != nil || attempt == evictAttempts {
-			return err
+			return attempts.Result(err)
 		}
+		attempts.Failed(err)
 	}
 }
 

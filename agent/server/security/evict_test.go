@@ -428,3 +428,18 @@ func TestEvictAtNewLeader(t *testing.T) {
 		t.Error("the certificates of web are not revoked")
 	}
 }
+
+// The leader revokes the certificates and steps down, and no other server leads. The error must not say that nothing was done.
+func TestEvictDoesNotDenyItsRevocation(t *testing.T) {
+	t.Parallel()
+	if testing.Short() {
+		t.Skip("make test-long runs it") // it waits for several hold timeouts
+	}
+	a := startAuthority(t, openPool(t, gossip.LAN), nil, strict(servertest.Client("web", "10.0.0.5")))
+	r := a.leader.Raft
+	r.Locked(func() { r.AfterApply = func() { r.Cluster.Lead(nil) } })
+	err := a.leader.Call(servertest.Context(t), "Secure.Evict", &wire.EvictRequest{Node: "web"}, &wire.EvictReply{})
+	if revoked := r.FSM.State().Revocation("web") != nil; !revoked || rpc.Retryable(err) || !errors.Is(err, wire.ErrOutcomeUnknown) {
+		t.Errorf("revoked: %t, error: %v", revoked, err)
+	}
+}
