@@ -4,12 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
-
-	"github.com/anishathalye/porcupine"
 
 	"lictor/rpc/wire"
 )
@@ -102,23 +99,15 @@ func (h *history) tookEffect(number uint64, result output) bool {
 	return true
 }
 
-// keyOperation is the input of the model.
-type keyOperation struct {
-	input
-	number uint64
-	began  time.Time
-	turn   int // of a write: how many writes of the key were applied before it
-}
-
 // check returns an error if the clients were told something that is not true.
 //
 // A client that got no answer does not know whether its write was done, but the ledger does. Such a write is left out if no server
 // has applied it, and otherwise it ends when the first one has. And the writes must be linearized in the order of the log. Both
-// make the check stricter, and keep its search short.
+// make the check stricter.
 func (h *history) check() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	byKey := map[string][]porcupine.Operation{}
+	byKey := map[string][]keyOperation{}
 	turns := map[string]int{}
 	for _, op := range slices.SortedFunc(slices.Values(h.ops), func(a, b *operation) int { return cmp.Compare(a.applied, b.applied) }) {
 		writes := op.inputs[0].kind != opRead
@@ -134,86 +123,23 @@ func (h *history) check() error {
 			end, out = op.applied, op.result
 		}
 		for _, in := range op.inputs {
-			request := keyOperation{in, op.number, op.began, turns[in.key]}
-			byKey[in.key] = append(byKey[in.key], porcupine.Operation{Input: request, Call: op.call, Output: out, Return: end})
+			byKey[in.key] = append(byKey[in.key], keyOperation{
+				input: in, out: out, number: op.number, began: op.began, call: op.call, end: end, turn: turns[in.key],
+			})
 			if writes {
 				turns[in.key]++
 			}
 		}
 	}
 	for key, ops := range byKey {
-		if !porcupine.CheckOperations(model, ops) {
-			return fmt.Errorf("the history of the key %q is not linearizable:\n%s", key, explain(ops))
+		if ordered, left := linearize(ops); len(left) > 0 {
+			return fmt.Errorf("the history of the key %q is not linearizable:\n%s", key, explain(ordered, left))
 		}
 	}
 	return nil
 }
 
 func clock(t time.Time) string { return t.Format(timeFormat) }
-
-// register is the state of the model.
-type register struct {
-	content
-	writes int
-}
-
-// model is one key: a register with check-and-set, and a lock.
-var model = porcupine.Model{
-	Init: func() any { return register{} },
-	Step: func(state, in, result any) (bool, any) {
-		now, op, out := state.(register), in.(keyOperation), result.(output)
-		next, permitted := content{op.number, now.holder}, true
-		switch op.kind {
-		case opRead:
-			return out.content == now.content, now
-		case opRestore:
-			next = op.content
-		case opCAS:
-			permitted = now.writer == op.expected.writer
-		case opLock:
-			permitted, next.holder = now.holder == "" || now.holder == op.session, op.session
-		case opUnlock:
-			permitted, next.holder = now.holder == op.session, ""
-		}
-		if !permitted {
-			next = now.content
-		}
-		return op.turn == now.writes && permitted != out.conditionFailed, register{next, now.writes + 1}
-	},
-}
-
-// explain lists the operations around the place where the longest linearization ends.
-func explain(ops []porcupine.Operation) string {
-	const around = 8
-	_, info := porcupine.CheckOperationsVerbose(model, ops, 0)
-	var longest []int
-	for _, order := range info.PartialLinearizations()[0] {
-		if len(order) > len(longest) {
-			longest = order
-		}
-	}
-	var b strings.Builder
-	list := func(title string, some []porcupine.Operation) {
-		fmt.Fprintln(&b, title)
-		for _, op := range some {
-			in := op.Input.(keyOperation)
-			fmt.Fprintf(&b, "\t%d at %s, events %d to %d: %v -> %+v\n", in.number, clock(in.began), op.Call, op.Return, in.input, op.Output)
-		}
-	}
-	var explained, left []porcupine.Operation
-	for _, i := range longest {
-		explained = append(explained, ops[i])
-	}
-	for i, op := range ops {
-		if !slices.Contains(longest, i) {
-			left = append(left, op)
-		}
-	}
-	slices.SortFunc(left, func(a, b porcupine.Operation) int { return cmp.Compare(a.Return, b.Return) })
-	list("after these operations", explained[max(0, len(explained)-around):])
-	list("none of these can come next", left[:min(len(left), around)])
-	return b.String()
-}
 
 func TestHistoryCheckFindsWhatIsWrong(t *testing.T) {
 	put, lock := input{kind: opPut}, func(session string) input { return input{kind: opLock, session: session} }

@@ -9,7 +9,7 @@
 // so a failure may need several runs of its seed to come back.
 //
 // Start with run_test.go. The table of faults is in faults_test.go, and the checks are in checks_test.go, ledger_test.go,
-// history_test.go and invariants_test.go. Gossip, RPC, TLS and autopilot are not simulated: test/chaos has whole agents.
+// history_test.go, linearize_test.go and invariants_test.go. Gossip, RPC, TLS and autopilot are not simulated: test/chaos has whole agents.
 package simulation
 
 import (
