@@ -107,6 +107,7 @@ func wantFailingError(t *testing.T, a *API, query string, words wire.Error) {
 func TestFailingNeedsTheLeader(t *testing.T) {
 	needs := []wire.ProblemKind{
 		wire.ProblemNoServer, wire.ProblemUnreachable, wire.ProblemNoLeader, wire.ProblemCutOff, wire.ProblemNoMajority, wire.ProblemNotReady,
+		wire.ProblemKeptOut,
 	}
 	for kind := range wire.ProblemKinds {
 		t.Run(string(kind), func(t *testing.T) {

@@ -62,12 +62,13 @@ func (h *HTTPClient) whyNoLeader(err error) string {
 	return text + ": " + quorum(list, raft.Servers)
 }
 
-// whyCutOff returns what is wrong and what to do if the agent, or the server that the agent asks, cannot reach the servers.
-// Otherwise it returns "".
+// whyCutOff returns what is wrong and what to do if the agent, or the server that the agent asks, cannot reach the servers
+// or is kept out of their cluster. Otherwise it returns "".
 func (h *HTTPClient) whyCutOff() string {
 	problems, _ := h.Problems(&api.QueryOptions{})
 	for _, p := range problems {
-		if p.Kind == wire.ProblemCutOff || p.Kind == wire.ProblemUnreachable {
+		isKeptOut := p.Kind == wire.ProblemKeptOut && p.StopsWrites // otherwise the problem is that of another server
+		if isKeptOut || p.Kind == wire.ProblemCutOff || p.Kind == wire.ProblemUnreachable {
 			return Escape(p.Text + " " + p.Advice)
 		}
 	}

@@ -47,6 +47,7 @@ var (
 	ProblemSilent      = problemKind("silent", "A server does not answer the leader.")
 	ProblemGossip      = problemKind("gossip", "The gossip of a server does not reach the other servers.")
 	ProblemTwoClusters = problemKind("two-clusters", "The datacenter has servers of another cluster.")
+	ProblemKeptOut     = problemKind("kept-out", "The leader has not added a server to the cluster.")
 	ProblemBehind      = problemKind("behind", "A server does not keep up with the leader.")
 	ProblemDataDiffers = problemKind("data-differs", "Servers have different data.")
 )
@@ -67,7 +68,7 @@ func (ps Problems) StopWrites() bool {
 
 // LackLeader reports whether one of the problems means that no leader answers reads.
 func (ps Problems) LackLeader() bool {
-	kinds := []ProblemKind{ProblemNoLeader, ProblemCutOff, ProblemNoMajority, ProblemNotReady}
+	kinds := []ProblemKind{ProblemNoLeader, ProblemCutOff, ProblemKeptOut, ProblemNoMajority, ProblemNotReady}
 	return slices.ContainsFunc(ps, func(p Problem) bool { return p.StopsWrites && slices.Contains(kinds, p.Kind) })
 }
 

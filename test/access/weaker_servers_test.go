@@ -57,6 +57,7 @@ func TestServerThatVerifiesLess(t *testing.T) {
 			harness.WantLog(t, s1, 0, "not adding a server.*"+line)
 			harness.WantLog(t, s2, 0, "server=s2.*"+line)
 			harness.AwaitOutput(t, s1, 2, line, "health")
+			harness.AwaitOutput(t, s2, 1, line, "health")
 			if answer, err := s2.Get("/v1/kv/ext?raw&stale"); err == nil {
 				t.Errorf("it answers %s", answer)
 			}

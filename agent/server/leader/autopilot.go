@@ -36,6 +36,7 @@ type pollResult struct {
 	stats      *autopilot.ServerStats // the last answer; nil if the server has given none
 	answeredAt time.Time              // when that answer arrived
 	missed     int                    // number of unanswered polls since then
+	err        error                  // why the last poll has failed; nil after an answer or a timeout
 
 	// These fields are from the last answer.
 	problems wire.Problems
@@ -212,8 +213,8 @@ func (p *pilot) FetchServerStats(
 	for id, s := range servers {
 		calls.Go(func() {
 			poll := p.lastPoll(id)
-			stats, answer := p.askStats(ctx, s)
-			poll.missed++
+			stats, answer, err := p.askStats(ctx, s)
+			poll.missed, poll.err = poll.missed+1, unlessTimeout(err)
 			switch {
 			case stats != nil:
 				poll = pollResult{stats: stats, answeredAt: time.Now(), problems: answer.Problems, reach: answer.Reach}
@@ -236,7 +237,7 @@ func (p *pilot) FetchServerStats(
 
 // askStats asks a server for the state of its log and disk. The first result is the part that autopilot needs, or nil if the server
 // does not answer. The second result is the whole answer.
-func (p *pilot) askStats(ctx context.Context, s *autopilot.Server) (*autopilot.ServerStats, wire.RaftStats) {
+func (p *pilot) askStats(ctx context.Context, s *autopilot.Server) (*autopilot.ServerStats, wire.RaftStats, error) {
 	var stats wire.RaftStats
 	if string(s.ID) == p.l.cfg.NodeID {
 		stats = raftStats(p.l.cfg.Raft)
@@ -244,14 +245,14 @@ func (p *pilot) askStats(ctx context.Context, s *autopilot.Server) (*autopilot.S
 		if ctx.Err() == nil {
 			p.l.log.Debug("could not get the status of a server", "server", s.Name, "error", err)
 		}
-		return nil, wire.RaftStats{}
+		return nil, wire.RaftStats{}, err
 	}
 	p.l.rooms.note(s.ID, stats.Room)
 	contact, err := time.ParseDuration(stats.LastContact)
 	if err != nil { // the text is lastContactNever; a negative duration stands for "never"
 		contact = -1
 	}
-	return &autopilot.ServerStats{LastContact: contact, LastTerm: stats.LastTerm, LastIndex: stats.LastIndex}, stats
+	return &autopilot.ServerStats{LastContact: contact, LastTerm: stats.LastTerm, LastIndex: stats.LastIndex}, stats, nil
 }
 
 // RemoveFailedServer implements autopilot.ApplicationIntegration. A server that still answers RPCs is not removed,

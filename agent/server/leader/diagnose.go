@@ -2,7 +2,9 @@ package leader
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -74,6 +76,10 @@ type survey struct {
 	disk       error    // see consensus.Node.DiskTrouble
 	leader     string   // the name of the leader that this server hears from, or ""
 	answers    []answer // of the other voters, sorted by name
+	// empty means that this server has no Raft configuration. The answers are then those of the live servers in gossip.
+	empty bool
+	// formerID is the ID of the voter at this server's address, if that is not the ID of this server.
+	formerID string
 	// alive is the number of servers in gossip, and expect their bootstrap_expect.
 	alive, expect int
 }
@@ -88,14 +94,35 @@ type answer struct {
 
 // refused reports whether the server's machine has refused the connection. Then the network works, and the server is
 // probably not running. The error is matched by its text, because its number depends on the operating system.
-func (a answer) refused() bool { return a.err != nil && strings.Contains(a.err.Error(), "refused") }
+func (a answer) refused() bool {
+	text := errorText(a.err)
+	return strings.Contains(text, "connection refused") || strings.Contains(text, "actively refused")
+}
+
+// unlessTimeout returns err, or nil if err only says that there was no answer in time.
+func unlessTimeout(err error) error {
+	if e, ok := errors.AsType[net.Error](err); ok && e.Timeout() {
+		return nil
+	}
+	return err
+}
+
+// cause returns the first error that says more than that a server is silent or stopped, such as a failed TLS handshake.
+func (s survey) cause() string {
+	for _, a := range s.answers {
+		if unlessTimeout(a.err) != nil && !a.refused() {
+			return a.err.Error()
+		}
+	}
+	return ""
+}
 
 // survey asks all other voters for their status, at the same time.
 func (l *Leader) survey(ctx context.Context) survey {
 	ctx, cancel := context.WithTimeout(ctx, surveyWait)
 	defer cancel()
 	view := serverView{Leader: l, peers: l.cfg.Raft.Servers(), members: l.gossipServers()}
-	s := survey{name: l.cfg.Node, disk: l.cfg.Raft.DiskTrouble()}
+	s := survey{name: l.cfg.Node, disk: l.cfg.Raft.DiskTrouble(), empty: len(view.peers) == 0}
 	s.alive, s.expect = view.expectedServers()
 	_, leader := l.cfg.Raft.Leader()
 	for _, p := range view.peers {
@@ -107,6 +134,14 @@ func (l *Leader) survey(ctx context.Context) survey {
 			if id == leader {
 				s.leader = view.nameOf(p)
 			}
+			if string(p.Address) == view.member(l.cfg.NodeID).RPCAddr.String() {
+				s.formerID = id
+			}
+		}
+	}
+	for _, m := range view.members {
+		if s.empty && m.Alive() && m.Name != s.name {
+			s.answers = append(s.answers, answer{name: m.Name, addr: m.RPCAddr.String(), inGossip: true})
 		}
 	}
 	slices.SortFunc(s.answers, func(a, b answer) int { return strings.Compare(a.name, b.name) })
@@ -147,7 +182,7 @@ func (s survey) reason() wire.Problem {
 		case a.err != nil:
 			silent = append(silent, a.name)
 		case a.stats.LastContact == lastContactLeader:
-			return s.noHeartbeats(a.name)
+			return s.noHeartbeats(a)
 		}
 	}
 	voters := len(s.answers)
@@ -156,8 +191,10 @@ func (s survey) reason() wire.Problem {
 	}
 	up := voters - len(stopped) - len(silent)
 	switch {
-	case voters == 0:
-		return s.notBootstrapped()
+	case s.empty || voters == 0:
+		return s.notBootstrapped(slices.Concat(stopped, silent))
+	case up >= quorum(voters) && s.formerID != "" && !s.votes:
+		return s.changedID()
 	case up >= quorum(voters):
 		return s.noElection(up, voters, slices.Concat(stopped, silent))
 	case len(silent) > 0:
@@ -177,9 +214,22 @@ func (s survey) reason() wire.Problem {
 }
 
 // noHeartbeats returns the problem of a server that reaches the leader, but gets no heartbeats from it.
-func (s survey) noHeartbeats(leader string) wire.Problem {
+func (s survey) noHeartbeats(from answer) wire.Problem {
 	if s.disk != nil { // to follow a new leader, a server must store the new term
 		return badDisk(s.name, s.disk)
+	}
+	for _, p := range from.stats.Problems {
+		if p.Kind == wire.ProblemKeptOut && p.Node == s.name {
+			return p
+		}
+	}
+	leader := from.name
+	if s.addr == "" && from.inGossip {
+		return wire.Problem{
+			Kind: wire.ProblemKeptOut, Node: s.name, Others: []string{leader},
+			Text:   fmt.Sprintf("%s is not in the cluster of the leader %s.", s.name, leader),
+			Advice: fmt.Sprintf("The leader adds a running server within a minute. If this lasts, read the logs of %s and %s.", leader, s.name),
+		}
 	}
 	p := wire.Problem{
 		Kind: wire.ProblemCutOff, Node: s.name, Others: []string{leader},
@@ -196,10 +246,10 @@ func (s survey) noHeartbeats(leader string) wire.Problem {
 // are running.
 func (s survey) cutOff(silent, stopped []string) wire.Problem {
 	p := wire.Problem{
-		Kind: wire.ProblemCutOff, Node: s.name, Others: slices.Concat(silent, stopped),
+		Kind: wire.ProblemCutOff, Node: s.name, Others: slices.Concat(silent, stopped), Detail: s.cause(),
 		Text: fmt.Sprintf("%s is cut off: it gets no answer from %s, and cannot reach a leader.", s.name, plural.List(silent)),
-		Advice: fmt.Sprintf("The cluster may work without %s: run lictor health on another server. Check the network and the firewalls, "+
-			"and that the other machines are on.", s.name),
+		Advice: fmt.Sprintf("The cluster may work without %s: run lictor health on another server. Check the network, the firewalls, "+
+			"the TLS settings, and that the other machines are on.", s.name),
 	}
 	if len(stopped) > 0 {
 		p.Advice += " Connections to " + plural.List(stopped) + " are refused: check that the agent runs there."
@@ -212,14 +262,14 @@ func (s survey) cutOff(silent, stopped []string) wire.Problem {
 func (s survey) noElection(up, voters int, missing []string) wire.Problem {
 	if slices.Contains(missing, s.leader) {
 		return wire.Problem{
-			Kind: wire.ProblemCutOff, Node: s.name, Others: []string{s.leader},
+			Kind: wire.ProblemCutOff, Node: s.name, Others: []string{s.leader}, Detail: s.cause(),
 			Text: fmt.Sprintf("%s gets no answer from the leader %s.", s.name, s.leader),
 			Advice: fmt.Sprintf("If %s is down, the others elect a leader soon. If this lasts, check the network between the two.",
 				s.leader),
 		}
 	}
 	p := wire.Problem{
-		Kind: wire.ProblemNoLeader, Others: missing,
+		Kind: wire.ProblemNoLeader, Others: missing, Detail: s.cause(),
 		Text:   fmt.Sprintf("%s: %s, which is enough to elect one.", wire.ErrNoLeader, areUp(up, voters)),
 		Advice: "Try again in a few seconds. If this lasts, read the logs of the servers.",
 	}
@@ -229,14 +279,35 @@ func (s survey) noElection(up, voters int, missing []string) wire.Problem {
 	return p
 }
 
-// notBootstrapped returns the problem of a server that has never been in a cluster.
-func (s survey) notBootstrapped() wire.Problem {
+// changedID returns the problem of a server whose data was written under another node ID.
+func (s survey) changedID() wire.Problem {
+	return wire.Problem{
+		Kind: wire.ProblemNoLeader, Node: s.name,
+		Text: fmt.Sprintf("%s: %s has no vote, because its node ID has changed.", wire.ErrNoLeader, s.name),
+		Advice: fmt.Sprintf("If this lasts, stop it, write %s into the file node-id in its data_dir (or into node_id, if that is set), "+
+			"and start it.", s.formerID),
+	}
+}
+
+// notBootstrapped returns the problem of a server that has never been in a cluster, and finds no leader. missing has the
+// servers that do not answer.
+func (s survey) notBootstrapped(missing []string) wire.Problem {
 	p := wire.Problem{
 		Kind: wire.ProblemNoLeader, Node: s.name,
 		Text:   fmt.Sprintf("%s: %s is in no cluster yet.", wire.ErrNoLeader, s.name),
 		Advice: "Make it join the other servers. For a new cluster, set bootstrap_expect on every server to the number of servers.",
 	}
-	if s.alive < s.expect {
+	withData := slices.IndexFunc(s.answers, func(a answer) bool { return a.err == nil && a.stats.LastIndex > 0 })
+	switch {
+	case withData >= 0:
+		other := s.answers[withData].name
+		p.Others, p.Detail = []string{other}, s.cause()
+		p.Advice = fmt.Sprintf("%s is in a cluster, but no leader answers that could add %s. Run lictor health on %[1]s.", other, s.name)
+	case len(missing) > 0:
+		p.Kind, p.Others, p.Detail = wire.ProblemCutOff, missing, s.cause()
+		p.Text = fmt.Sprintf("%s is in no cluster yet, and gets no answer from %s.", s.name, plural.List(missing))
+		p.Advice = "Check that the servers run, reach each other's RPC port (ports.server), and accept each other's certificates."
+	case s.alive < s.expect:
 		p.Advice = areUp(s.alive, s.expect) + ", and bootstrap_expect waits for all of them. Start the others, and make them join this one."
 	}
 	return p

@@ -43,6 +43,7 @@
 //
 //	operator.go      RPC methods about Raft and autopilot
 //	problems.go      the problems that a server knows of
+//	keptout.go       the servers that the leader does not add, and why
 //	diagnose.go      whether a write would succeed, and why not
 //	measure.go       metrics
 package leader

@@ -2,7 +2,9 @@ package leader
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 
 	"lictor/agent/members"
 	"lictor/agent/server/fsm"
@@ -70,6 +72,12 @@ func (l *Leader) otherClusters() wire.Problems {
 		return nil
 	}
 	others := members.OtherServers(l.cfg.LAN.ServerMembers(), l.state().Identity(nil))
+	for name, err := range l.keptOut() { // servers that announce no identity
+		if errors.Is(err, errOtherCluster) {
+			others = append(others, name)
+		}
+	}
+	slices.Sort(others)
 	if len(others) == 0 {
 		return nil
 	}

@@ -134,6 +134,7 @@ type Leader struct {
 	yieldTimes    []time.Time // when this server has given the leadership to Consul; used only by yieldToConsul
 
 	addedAt      sync.Map                  // time.Time by server ID: when this leader added the server to the cluster
+	addErrors    sync.Map                  // error by server name: why this leader has not added the server; see keptout.go
 	lostMu       sync.Mutex                // held while the record of lost servers is changed, or a lost server is removed
 	leadingSince atomic.Pointer[time.Time] // when the duties began; nil while this server does not lead
 
@@ -206,6 +207,7 @@ func (l *Leader) lead(ctx context.Context) {
 	l.leadingSince.Store(new(time.Now()))
 	defer l.leadingSince.Store(nil)
 	defer l.addedAt.Clear()
+	defer l.addErrors.Clear()
 	metrics.SetGauge([]string{"server", "isLeader"}, 1)
 	if err := l.cfg.LAN.UserEvent(wire.ElectedEvent, []byte(l.cfg.Node), false); err != nil {
 		l.log.Warn("could not tell the members who leads", "error", err)

@@ -229,11 +229,18 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 		}
 		return true
 	}
+	if !member.Alive() {
+		m.addErrors.Delete(member.Name)
+	}
 	var err error
 	switch member.Status {
 	case serf.StatusAlive:
 		m.notePresent(member.Member)
 		err = m.addServer(ctx, member)
+		m.noteAddResult(member.Name, err)
+		if isUnfit(err) {
+			err = nil
+		}
 		if errors.Is(err, errOtherCluster) {
 			m.refuseForeign(member, err)
 			return true

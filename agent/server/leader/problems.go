@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -53,12 +54,13 @@ type follower struct {
 	name, addr string
 	room       consensus.Room
 	reported   wire.Problems // the problems that the follower has reported about itself
+	pollErr    error         // why the last poll has failed; Follower.Err can be much older
 }
 
 // Problems returns the problems of this server. On the leader, it also returns those of the other servers and of the cluster. It
 // waits neither for a disk nor for the network.
 func (l *Leader) Problems() wire.Problems {
-	return slices.Concat(l.currentState().problems(), l.otherClusters(), l.gossipProblems(), l.cfg.Problems()).Sorted()
+	return slices.Concat(l.currentState().problems(), l.otherClusters(), l.keptOutProblems(), l.gossipProblems(), l.cfg.Problems()).Sorted()
 }
 
 func (l *Leader) currentState() serverState {
@@ -82,7 +84,9 @@ func (l *Leader) currentState() serverState {
 			continue
 		}
 		known := follower{Follower: f, name: view.nameOf(s), addr: string(s.Address)}
-		if poll := l.pilot.lastPoll(s.ID); !poll.silent() {
+		poll := l.pilot.lastPoll(s.ID)
+		known.pollErr = poll.err
+		if !poll.silent() {
 			known.room, known.reported = l.rooms.get(s.ID), poll.problems
 		}
 		c.followers = append(c.followers, known)
@@ -200,7 +204,7 @@ func (f follower) problems(leader serverState) wire.Problems {
 	}
 	if f.Voter && f.Silent >= silentLimit {
 		return wire.Problems{{
-			Kind: wire.ProblemSilent, Node: f.name, Others: []string{leader.name}, Detail: errorText(f.Err),
+			Kind: wire.ProblemSilent, Node: f.name, Others: []string{leader.name}, Detail: errorText(cmp.Or(f.pollErr, f.Err)),
 			Text:   fmt.Sprintf("%s does not answer the leader %s.", f.name, leader.name),
 			Advice: fmt.Sprintf("Check that %s runs, and that %s can reach it at %s.", f.name, leader.name, f.addr),
 		}}

@@ -21,7 +21,7 @@ func wantProblems(t *testing.T, problems wire.Problems, want, says string) {
 	var got []string
 	var texts string
 	for _, p := range problems.Sorted() {
-		short, text := strings.TrimSpace(string(p.Kind)+" "+p.Node), p.Text+" "+p.Advice+"\n"
+		short, text := strings.TrimSpace(string(p.Kind)+" "+p.Node), p.Text+" "+p.Advice+" "+p.Detail+"\n"
 		if p.StopsWrites {
 			short += "!"
 		}
@@ -106,6 +106,9 @@ func TestProblemsWithoutALeader(t *testing.T) {
 		silent   = answer{err: context.DeadlineExceeded}
 		stopped  = answer{err: errors.New("connect: connection refused")}
 		rejected = answer{err: stopped.err, inGossip: true}
+		badTLS   = answer{err: errors.New("the peer has refused our certificate"), inGossip: true}
+		joined   = answer{stats: leads.stats, inGossip: true}
+		hasData  = answer{stats: wire.RaftStats{LastIndex: 9}}
 		diskless = answer{stats: wire.RaftStats{Problems: serverState{name: "s2", disk: os.ErrClosed}.problems()}}
 	)
 	voter := func(leader string, others ...answer) survey {
@@ -113,6 +116,9 @@ func TestProblemsWithoutALeader(t *testing.T) {
 			others[i].name = fmt.Sprint("s", i+2)
 		}
 		return survey{name: "s1", addr: "192.0.2.1:8300", votes: true, leader: leader, answers: others}
+	}
+	empty := func(others ...answer) survey {
+		return survey{name: "s1", empty: true, alive: len(others) + 1, expect: 3, answers: voter("", others...).answers}
 	}
 	removed := voter("", leads, follows)
 	noDisk := voter("", leads, follows)
@@ -122,21 +128,28 @@ func TestProblemsWithoutALeader(t *testing.T) {
 		survey     survey
 		want, says string
 	}{
-		"the others are stopped":    {voter("", stopped, stopped), "no-leader!", "1 of 3 servers is up, 2 are needed. Start s2 and s3."},
-		"a firewall may reject":     {voter("", rejected, rejected), "no-leader!", "If it runs, check the firewall."},
-		"cut off":                   {voter("", silent, silent), "cut-off s1!", "no answer from s2 and s3"},
-		"cut off a moment ago":      {voter("s2", silent, silent), "cut-off s1!", "no answer from s2 and s3"},
-		"one silent, one stopped":   {voter("", silent, stopped), "cut-off s1!", "Connections to s3 are refused"},
-		"deaf":                      {voter("", follows, leads), "cut-off s1!", "does not hear from the leader s3"},
-		"mute":                      {voter("s2", silent, follows), "cut-off s1!", "no answer from the leader s2"},
-		"behind a bridge":           {voter("", silent, follows), "no-leader!", "no answer from s2"},
-		"an election":               {voter("", follows, follows), "no-leader!", "3 of 3 servers are up"},
-		"an election with bad disk": {voter("", diskless, stopped), "no-leader!, disk s2", "s2 cannot write"},
-		"the leader answers late":   {voter("s2", leads, follows), "", ""},
-		"deaf for lack of a disk":   {noDisk, "disk s1!", ""},
-		"removed":                   {removed, "cut-off s1!", "It was removed"},
-		"waits for bootstrap":       {survey{name: "s1", alive: 2, expect: 3}, "no-leader s1!", "2 of 3 servers are up, and bootstrap_expect"},
-		"in no cluster":             {survey{name: "s1", alive: 1}, "no-leader s1!", "Make it join"},
+		"the others are stopped":       {voter("", stopped, stopped), "no-leader!", "1 of 3 servers is up, 2 are needed. Start s2 and s3."},
+		"a firewall may reject":        {voter("", rejected, rejected), "no-leader!", "If it runs, check the firewall."},
+		"cut off":                      {voter("", silent, silent), "cut-off s1!", "no answer from s2 and s3"},
+		"cut off a moment ago":         {voter("s2", silent, silent), "cut-off s1!", "no answer from s2 and s3"},
+		"one silent, one stopped":      {voter("", silent, stopped), "cut-off s1!", "Connections to s3 are refused"},
+		"deaf":                         {voter("", follows, leads), "cut-off s1!", "does not hear from the leader s3"},
+		"mute":                         {voter("s2", silent, follows), "cut-off s1!", "no answer from the leader s2"},
+		"behind a bridge":              {voter("", silent, follows), "no-leader!", "no answer from s2"},
+		"an election":                  {voter("", follows, follows), "no-leader!", "3 of 3 servers are up"},
+		"an election with bad disk":    {voter("", diskless, stopped), "no-leader!, disk s2", "s2 cannot write"},
+		"the leader answers late":      {voter("s2", leads, follows), "", ""},
+		"deaf for lack of a disk":      {noDisk, "disk s1!", ""},
+		"removed":                      {removed, "cut-off s1!", "It was removed"},
+		"waits for bootstrap":          {survey{name: "s1", alive: 2, expect: 3}, "no-leader s1!", "2 of 3 servers are up, and bootstrap_expect"},
+		"handshakes fail":              {voter("", badTLS, badTLS), "cut-off s1!", "our certificate"},
+		"no handshake with the leader": {voter("s2", badTLS, follows), "cut-off s1!", "our certificate"},
+		"removed, and in gossip":       {survey{name: "s1", answers: voter("", joined).answers}, "kept-out s1!", "within a minute"},
+		"new, beside a leader":         {empty(joined), "kept-out s1!", "within a minute"},
+		"new, and no leader":           {empty(hasData), "no-leader s1!", "Run lictor health on s2."},
+		"new, and handshakes fail":     {empty(badTLS), "cut-off s1!", "our certificate"},
+		"new, like the other":          {empty(answer{}), "no-leader s1!", "2 of 3 servers are up, and bootstrap_expect"},
+		"in no cluster":                {survey{name: "s1", alive: 1}, "no-leader s1!", "Make it join"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			problems := row.survey.problems()

@@ -70,14 +70,23 @@ var errOtherCluster = errors.New("it has a cluster of its own")
 // errStays means that a server has left according to gossip, but still answers.
 var errStays = errors.New("it answers, and does not say that it leaves")
 
+// unfitError says which of a server's settings keep it out of the cluster. A retry would not help.
+type unfitError string
+
+func (e unfitError) Error() string { return string(e) }
+
+func isUnfit(err error) bool {
+	_, is := errors.AsType[unfitError](err)
+	return is
+}
+
 // addServer adds a server that is alive to the cluster, or updates its address there.
 // Autopilot gives it a vote when it is stable. addServer does nothing for members that
 // are not servers.
 //
 // It refuses a server that is incompatible, whose certificate was just revoked, or that does not confirm its ID over RPC. A
 // server that is new to the cluster is also refused if it protects the data less than the others, or belongs to another
-// cluster. For an incompatible server and for a missing setting, addServer logs the reason once and returns nil, because a
-// retry would not help.
+// cluster. For an incompatible server and for a missing setting, addServer logs the reason once and returns an unfitError.
 func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 	if !s.RPCAddr.IsValid() {
 		return nil
@@ -86,7 +95,7 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 		if m.noteRefusal(s.Name, why) {
 			m.log.Error("not adding a server to the cluster", "member", s.Name, "reason", why)
 		}
-		return nil
+		return unfitError(why)
 	}
 	if m.inCluster(s) {
 		m.clearRefusal(s.Name)
@@ -108,7 +117,7 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 				m.log.Error("not adding a server to the cluster, because it has less access control than the others, or less encryption",
 					"member", s.Name, "lacks", lines)
 			}
-			return nil
+			return unfitError("its configuration lacks: " + lines)
 		}
 		switch err := m.otherCluster(ctx, s); {
 		case errors.Is(err, errOtherCluster):
