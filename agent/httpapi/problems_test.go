@@ -51,7 +51,7 @@ func TestFailingWithoutAnAnswer(t *testing.T) {
 		"all have failed":      {server: serf.StatusFailed, err: wire.ErrNoServers, kind: wire.ProblemUnreachable, says: "It knows s1."},
 		"refused":              {server: serf.StatusAlive, err: refused, kind: wire.ProblemUnreachable, says: "RPC port"},
 		"all hang":             {server: serf.StatusAlive, kind: wire.ProblemUnreachable, says: "It knows s1."},
-		"hidden servers":       {server: serf.StatusAlive, err: refused, hidden: true, kind: wire.ProblemUnreachable, says: "node:read"},
+		"hidden servers":       {server: serf.StatusAlive, err: refused, hidden: true, kind: wire.ProblemUnreachable, says: "cannot check it"},
 		"another datacenter":   {err: far, query: "dc=dc2", kind: wire.ProblemUnreachable, says: "datacenter dc2", words: far},
 		"older, and they wait": {older: true, kind: wire.ProblemNoLeader, words: wire.ErrNoLeader},
 		"older, and no leader": {err: rpc.RemoteError(wire.ErrNoLeader), older: true, kind: wire.ProblemNoLeader, words: wire.ErrNoLeader},

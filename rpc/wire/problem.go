@@ -104,7 +104,8 @@ func (ps Problems) For(sees func(node string) bool, operator bool) (seen Problem
 		case p.StopsWrites:
 			seen = append(seen, Problem{
 				Kind: p.Kind, StopsWrites: true, Text: cmp.Or(ProblemKinds[p.Kind], "A server has a problem."),
-				Advice: "To see more, ask with a token that has node:read for the servers.",
+				Advice: "To see more, ask with a token that has node:read for the servers. " +
+					"If yours has that right, this agent cannot check it: read the agent's log, or ask another server.",
 			})
 		default:
 			hid = true
