@@ -111,7 +111,7 @@ func unlessTimeout(err error) error {
 func (s survey) cause() string {
 	for _, a := range s.answers {
 		if unlessTimeout(a.err) != nil && !a.refused() {
-			return a.err.Error()
+			return errorText(a.err)
 		}
 	}
 	return ""

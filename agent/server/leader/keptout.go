@@ -52,7 +52,7 @@ func (l *Leader) keptOutProblems() (found wire.Problems) {
 			advice = fmt.Sprintf("Correct the configuration of %s, and restart it. The log of %s names the setting.", name, leader)
 		}
 		found = append(found, wire.Problem{
-			Kind: wire.ProblemKeptOut, Node: name, Others: []string{leader}, Advice: advice, Detail: err.Error(),
+			Kind: wire.ProblemKeptOut, Node: name, Others: []string{leader}, Advice: advice, Detail: errorText(err),
 			Text: fmt.Sprintf("The leader %s does not add %s to the cluster.", leader, name),
 		})
 	}

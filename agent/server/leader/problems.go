@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -244,9 +245,10 @@ func behind(name string, why error) wire.Problem {
 	}
 }
 
+// errorText returns an error as the Detail of a problem.
 func errorText(err error) string {
 	if err == nil {
 		return ""
 	}
-	return err.Error()
+	return strings.ReplaceAll(err.Error(), "rpc: ", "")
 }
