@@ -88,11 +88,29 @@ func (s *Server) followIdentity(ctx context.Context) error {
 	return nil
 }
 
-// mayBeForeign reports whether the server at addr may belong to another cluster than own. That is the case if own is
-// known, and gossip shows no server at addr whose identity is compatible with own.
-func mayBeForeign(addr string, own wire.ClusterIdentity, servers []members.Member) bool {
-	mayBeOurs := func(s members.Member) bool { return s.RPCAddr.String() == addr && !own.Excludes(s.Cluster) }
-	return own.Named() && !slices.ContainsFunc(servers, mayBeOurs)
+// mayBeForeign reports whether the server at addr, which is not in the Raft configuration, may belong to another cluster than
+// own. leader is the address of the leader that this server follows, or "".
+//
+// A sender without an identity may have been added while this server was away. It may also be a leader of Consul, which adds all
+// servers in gossip to its own cluster. So it is refused while this server has another leader, or if it has bootstrap set: with
+// that setting, Consul creates a cluster without asking.
+func mayBeForeign(addr, leader string, own wire.ClusterIdentity, servers []members.Member) bool {
+	hasOtherLeader := leader != "" && leader != addr
+	if !own.Named() {
+		return hasOtherLeader
+	}
+	mayBeOurs := func(s members.Member) bool {
+		switch {
+		case s.RPCAddr.String() != addr, own.Excludes(s.Cluster):
+			return false
+		case s.Cluster.ID != "":
+			return s.Answers() || !hasOtherLeader // another server may have taken the address of one that is gone
+		case leader == addr:
+			return true
+		}
+		return !hasOtherLeader && !s.Bootstrap
+	}
+	return !slices.ContainsFunc(servers, mayBeOurs)
 }
 
 // serversChanged wakes meetOtherClusters.

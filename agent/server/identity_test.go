@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"testing"
@@ -57,6 +58,34 @@ func foundLone(t *testing.T, dir string, gossip ...serf.Member) *Server {
 	}
 	s.log.identity.current.Store(&loneCluster)
 	return s
+}
+
+func TestSendersOutsideTheRaftConfiguration(t *testing.T) {
+	t.Parallel()
+	const addr, another = "192.0.2.1:8300", "192.0.2.2:8300"
+	for name, row := range map[string]struct {
+		own, announces, leader   string
+		bootstrap, left, foreign bool
+	}{
+		"the same cluster":               {own: "a", announces: "a", leader: another, bootstrap: true},
+		"another cluster":                {own: "a", announces: "b", foreign: true},
+		"the address of a former server": {own: "a", announces: "a", leader: another, left: true, foreign: true},
+		"unnamed, added meanwhile":       {own: "a"},
+		"unnamed, beside the leader":     {own: "a", leader: another, foreign: true},
+		"unnamed, with bootstrap":        {own: "a", bootstrap: true, foreign: true},
+		"unnamed, and fills this server": {own: "a", leader: addr, bootstrap: true},
+		"takeover, added meanwhile":      {bootstrap: true},
+		"takeover, beside the leader":    {leader: another, foreign: true},
+	} {
+		var s members.Member
+		s.RPCAddr, s.Cluster.ID, s.Bootstrap, s.Status = netip.MustParseAddrPort(addr), row.announces, row.bootstrap, serf.StatusAlive
+		if row.left {
+			s.Status = serf.StatusLeft
+		}
+		if got := mayBeForeign(addr, row.leader, wire.ClusterIdentity{ID: row.own}, []members.Member{s}); got != row.foreign {
+			t.Errorf("%s: foreign is %t", name, got)
+		}
+	}
 }
 
 // The state is empty after a start, until the server has applied its log.

@@ -37,7 +37,10 @@ func OpenLog(a AgentParts, s Settings) (*RaftLog, error) {
 	// messages, and receives none before New has started it.
 	var l *RaftLog
 	rc := a.raftConfig(s)
-	rc.Foreign = func(addr string) bool { return mayBeForeign(addr, l.Cluster(), members.Servers(a.ServerMembers())) }
+	rc.Foreign = func(addr string) bool {
+		leader, _ := l.node.Leader()
+		return mayBeForeign(addr, leader, l.Cluster(), members.Servers(a.ServerMembers()))
+	}
 	access := admission.Settings{Has: s.Reloadable.Protections, Written: s.WrittenProtections}
 	var err error
 	l, err = NewLog(rc, LogSettings{access, s.TakeoverBlockers}, a.Log)
