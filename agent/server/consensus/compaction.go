@@ -27,7 +27,7 @@ type logFile struct {
 
 // walFiles returns the files of the log in the folder wal, the oldest first.
 func walFiles(dir string) (files []logFile, err error) {
-	paths, err := filepath.Glob(filepath.Join(dir, walDir, "*.wal"))
+	paths, err := pathsWithSuffix(filepath.Join(dir, walDir), ".wal")
 	if err != nil {
 		return nil, err
 	}

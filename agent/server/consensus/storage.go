@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"syscall"
 
@@ -244,7 +245,7 @@ func (st *storage) prepareStart() (undo func(), err error) {
 	if st.movable != nil {
 		st.movable.bolt.started = true
 	}
-	halfWritten, err := filepath.Glob(filepath.Join(st.dir, snapshotDir, "*"+unfinishedSuffix))
+	halfWritten, err := pathsWithSuffix(filepath.Join(st.dir, snapshotDir), unfinishedSuffix)
 	err = errors.Join(err, dropUnfinishedMove(st.dir))
 	for _, dir := range halfWritten {
 		err = errors.Join(err, os.RemoveAll(dir))
@@ -289,4 +290,19 @@ func (st *storage) newestSnapshot() *raft.Log {
 		return nil
 	}
 	return st.journal.newestSnapshot.Load()
+}
+
+// pathsWithSuffix returns the paths in dir that end with suffix. There are none if dir does not exist. filepath.Glob would take
+// the name of the data directory for a pattern.
+func pathsWithSuffix(dir, suffix string) (paths []string, err error) {
+	entries, err := os.ReadDir(dir)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, nil
+	}
+	for _, e := range entries {
+		if strings.HasSuffix(e.Name(), suffix) {
+			paths = append(paths, filepath.Join(dir, e.Name()))
+		}
+	}
+	return paths, err
 }

@@ -29,7 +29,7 @@ import (
 // itself. That takes less than a tenth of the time that Raft then needs to read the same log.
 func checkWAL(dir string, newest uint64, check func(entry []byte) error) error {
 	path := filepath.Join(dir, walDir)
-	files, err := filepath.Glob(filepath.Join(path, "*.wal"))
+	files, err := pathsWithSuffix(path, ".wal")
 	if err != nil {
 		return err
 	}
