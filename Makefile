@@ -255,7 +255,7 @@ screenshots:
 	mkdir -p bin/screenshots
 	$(GO) test -count 1 -timeout 30m ./test/api/pages -run '^TestScreenshots$$' -screenshots $(CURDIR)/bin/screenshots
 
-# A long run of the fault tests; make test has a short one of them. TURNS is how often a
+# A long run of the fault tests; make test-long has a short one of them. TURNS is how often a
 # cluster goes from plaintext to strict, or back, while its agents are killed.
 FAULTS ?= 200
 TURNS ?= 20
@@ -275,7 +275,7 @@ simulate simulate-short:
 # Many reloads of everything that can be reloaded, 50 changes of the gossip key while servers die, the guide's upshifts with a wait at
 # each step until it is called safe, the memory of agents after very many different DNS
 # names and under large requests and snapshots, and how soon agents that start together
-# see each other: 80 real ones, and a thousand over a simulated network. make test and
+# see each other: 80 real ones, and a thousand over a simulated network. make test-long and
 # make bench run small parts of it.
 RELOADS ?= 200
 NAMES ?= 10000000

@@ -80,7 +80,11 @@ func TestStrangersChangeNothing(t *testing.T) {
 		`[{"KV":{"Verb":"delete","Key":%[1]q}}]`, `[{"Session":{"Verb":"delete","Session":{"ID":%[1]q}}}]`, `[{"Node":{"Verb":"delete","Node":{"Node":%[1]q}}}]`,
 	}
 	for _, name := range []string{"db-1", "db-ttl", "disk", "ext", "mail", "ping", "secret/app", session, query, a.Name} {
-		for _, spelled := range []string{name, strings.ToUpper(name), " " + name + " "} {
+		spellings := []string{name, strings.ToUpper(name), " " + name + " "}
+		if testing.Short() {
+			spellings = spellings[:1]
+		}
+		for _, spelled := range spellings {
 			for _, token := range []string{"anonymous", weak} {
 				for _, row := range routes {
 					path := strings.ReplaceAll(row[1], "{}", strings.ReplaceAll(url.PathEscape(spelled), "%2F", "/"))

@@ -239,6 +239,7 @@ func TestClientAgentRestartsDiesAndLeaves(t *testing.T) {
 // leader hands over before it goes. The cluster keeps its CA through it all, and
 // through a restart.
 func TestServersLeaveOneAfterTheOther(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	e, c := throughClient(t, nil)
 	var ca api.CARootList

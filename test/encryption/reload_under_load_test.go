@@ -360,6 +360,7 @@ func holds(a *harness.Agent) (files, goroutines int, err error) {
 // can be reloaded, under calls: none fails, and what is held goes back to what it
 // was.
 func TestReloads(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	if runtime.GOOS != "linux" {
 		t.Skip("counts open files")

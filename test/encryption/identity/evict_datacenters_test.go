@@ -20,6 +20,7 @@ import (
 // Two datacenters have become strict with lictor secure. Machines of the first one are shut out, and hide in
 // gossip before that. Servers of the second one must not trust them either, and both change the gossip key.
 func TestEvictInTwoDatacenters(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	c := harness.NewChecked(t)
 	var servers []*harness.Agent // of dc1

@@ -69,6 +69,7 @@ func wantSameCAKey(t *testing.T, servers ...*harness.Agent) {
 // The CA of a cluster changes while it works. Its servers and a client have certificates that
 // were made by hand, and two clients have issued ones. No call fails.
 func TestRotateCAOfTheGuide(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 30})
 	harness.Must(t, err)

@@ -53,6 +53,7 @@ func oneNewKey(t *testing.T, agents []*harness.Agent, used []string) (key string
 // The gossip key changes again and again. Each time, the leader is killed at another moment, and a client
 // is off and comes back later. In the end all have the same new key.
 func TestRotateKeysUnderFire(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	c := harness.NewChecked(t)
 	s1 := c.AddServer("s1")

@@ -36,6 +36,7 @@ func (f *fleet) settled() {
 // datacenters, by reload alone. After each round, and in the middle of each, every
 // agent's word is right.
 func TestClimbByReload(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	f := newFleet(t)
 	// The servers' other datacenter is joined over the WAN.

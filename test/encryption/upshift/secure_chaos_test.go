@@ -39,6 +39,7 @@ func (f *fleet) kill(random *rand.Rand, n int, state func() error) {
 // Agents are killed at random moments while the cluster goes up to strict and down to plaintext, again and
 // again. It always arrives by itself, and then all agents hear each other.
 func TestSecureRandomKills(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	f := newFleet(t)
 	servers, _ := f.small(2)

@@ -9,6 +9,7 @@ import (
 // A client cannot reach the servers' port for RPC, and then two of three servers are gone. The cluster stops
 // at a step where all hear each other, says for whom it waits, and goes on by itself when both are over.
 func TestSecureBlockedPortAndLostQuorum(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	f := newFleetIn(t, harness.NewNetwork(t, t.TempDir()))
 	servers, clients := f.small(2)

@@ -138,6 +138,7 @@ func TestSecureLeaderKilledAtEachStep(t *testing.T) {
 // The server that gives certificates to the others is gone for good, as soon as it has begun. When the
 // operator leaves it out, another one takes its place.
 func TestSecureIssuerGone(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	f := newFleet(t)
 	servers, clients := f.small(1)

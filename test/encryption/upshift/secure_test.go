@@ -41,6 +41,7 @@ func secured(a *harness.Agent, step string, datacenters int) error {
 // while services and locks are in use. No member is seen failed, and no call fails. On the wire, there
 // is no name in clear afterwards.
 func TestSecureTwoDatacenters(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	f := newFleet(t)
 	var agents []*harness.Agent

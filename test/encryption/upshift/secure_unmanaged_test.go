@@ -87,6 +87,7 @@ func pass[T any](ctx context.Context, open <-chan struct{}, from <-chan T, to ch
 // An agent of another program cannot be told what to do. The cluster names it with what to configure, waits
 // for it before each step that would cut it off, and goes on when it is ready, or when an operator says so.
 func TestSecureWaitsForUnmanagedAgents(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	f := newFleet(t)
 	s1, c1 := f.add("s1", "dc1", true, keys{"bootstrap": true}), f.add("c1", "dc1", false, nil)
