@@ -136,11 +136,12 @@ func (n *Node) leadsIn(term uint64) bool {
 }
 
 // Leader returns the address and the id of the leader. Both are "" if the leader is not known. Raft's answer can be out
-// of date while its main loop waits for a disk that hangs, or after this server has resigned. Leader then returns the
-// sender of the last message from a leader.
+// of date while its main loop waits for a disk that hangs, while it is a candidate, or after this server has resigned.
+// Leader then returns the sender of the last message from a leader.
 func (n *Node) Leader() (addr, id string) {
 	a, i := n.raft.LeaderWithID()
-	raftIsOutOfDate := n.diskWatch.hangs() || string(i) == n.cfg.NodeID
+	neverForgets := a != "" && n.raft.State() == raft.Candidate // see forgetSilentLeader
+	raftIsOutOfDate := n.diskWatch.hangs() || string(i) == n.cfg.NodeID || neverForgets
 	if raftIsOutOfDate && !n.IsLeader() {
 		heard := n.recentLeaderContact()
 		if heard == nil {

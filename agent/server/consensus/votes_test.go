@@ -87,3 +87,37 @@ func TestACandidateForgetsALeaderThatIsGone(t *testing.T) {
 		}
 	})
 }
+
+// Config.Foreign refuses unknown senders while there is another leader. A leader that is gone must not count.
+func TestACandidateFollowsALeaderThatWasAddedMeanwhile(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var node atomic.Pointer[consensus.Node]
+		nw := newNetwork(t)
+		l := scriptedLeader(t, nw, t.TempDir())
+		nw.stop(l.s)
+		l.s = nw.start("b", t.TempDir(), func(c *consensus.Config) {
+			c.Foreign = func(addr string) bool {
+				leader, _ := node.Load().Leader()
+				return leader != "" && leader != addr
+			}
+		})
+		node.Store(l.s.Node)
+		l.restores(10)
+		l.adds("c", 10)
+		l.s.Stand(t.Context())
+		synctest.Wait()
+		l.term++
+		l.sends(11, 5, 0)
+		req := &raft.AppendEntriesRequest{RPCHeader: l.header(), Term: l.term + 1}
+		req.ID, req.Addr = []byte("d"), []byte("127.0.0.1:3")
+		var resp raft.AppendEntriesResponse
+		if l.trans.AppendEntries("b", raft.ServerAddress(l.s.addr), req, &resp) == nil {
+			t.Fatal("the server accepts an unknown sender beside its leader")
+		}
+		time.Sleep(10 * time.Minute)
+		if err := l.trans.AppendEntries("b", raft.ServerAddress(l.s.addr), req, &resp); err != nil || !resp.Success {
+			t.Errorf("%+v, %v", resp, err)
+		}
+	})
+}
