@@ -110,3 +110,25 @@ func TestSilentVoterHasItsPresentError(t *testing.T) {
 		awaitProblem(t, all[0], wire.ProblemSilent, false, "bad certificate")
 	})
 }
+
+// The error can quote the answer of a server that is not trusted yet.
+func TestKeptOutDetailIsShort(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := servertest.NewRaftCluster(t)
+		first := c.First(func(_ *consensus.Config, lc *leader.Config) {
+			lc.Call = func(ctx context.Context, addr, method string, args, reply any) error {
+				err := c.Call(ctx, addr, method, args, reply)
+				if status, ok := reply.(*wire.NodeStatus); ok {
+					status.ID = strings.Repeat("x", 100_000)
+				}
+				return err
+			}
+		})
+		c.Join(c.Start("b", nil))
+		awaitProblem(t, first, wire.ProblemKeptOut, false, "has the node id")
+		if size := len(first.Duties.Problems()[0].Detail); size > 1000 {
+			t.Errorf("the detail has %d bytes", size)
+		}
+	})
+}

@@ -245,10 +245,13 @@ func behind(name string, why error) wire.Problem {
 	}
 }
 
+// maxDetail limits the Detail of a problem, in characters. An error can quote the answer of any server in gossip.
+const maxDetail = 1000
+
 // errorText returns an error as the Detail of a problem.
 func errorText(err error) string {
 	if err == nil {
 		return ""
 	}
-	return strings.ReplaceAll(err.Error(), "rpc: ", "")
+	return fmt.Sprintf("%.*s", maxDetail, strings.ReplaceAll(err.Error(), "rpc: ", ""))
 }
