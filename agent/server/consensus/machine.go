@@ -22,8 +22,9 @@ type machine struct {
 	started atomic.Bool // Raft has started
 	failed  error       // why the first snapshot could not be restored; not used after started is set
 
-	applied atomic.Uint64 // index of the last entry that was applied since the start
-	halted  chan error    // see Node.Halted; has room for one error
+	applied  atomic.Uint64 // index of the last entry that was applied since the start
+	restores atomic.Uint64 // number of calls of Restore since the start
+	halted   chan error    // see Node.Halted; has room for one error
 }
 
 // halt is deferred by ApplyBatch. If the state machine has panicked because it cannot read an entry, halt sends the
@@ -64,6 +65,7 @@ func (m *machine) ApplyBatch(entries []*raft.Log) []any {
 // Restore implements raft.FSM. After the start, it halts the node if the snapshot is from a newer program.
 func (m *machine) Restore(r io.ReadCloser) error {
 	if m.started.Load() {
+		m.restores.Add(1)
 		err := m.BatchingFSM.Restore(r)
 		if err == nil && m.journal != nil {
 			m.journal.justRestored.Store(true)

@@ -54,14 +54,16 @@ func (n *Node) Restore(ctx context.Context, meta *raft.SnapshotMeta, merge func(
 
 // restore returns when a majority has the snapshot, or when this server no longer leads.
 func (n *Node) restore(meta *raft.SnapshotMeta, r io.Reader) error {
-	previousSnapshot := n.store.newestSnapshot()
-	if err := n.store.noteRestore(); err != nil {
-		return err
+	earlierRestores := n.machine.restores.Load()
+	err := n.store.noteRestore()
+	if err == nil {
+		err = n.raft.Restore(meta, r, 0)
 	}
-	err := n.raft.Restore(meta, r, 0)
 	n.replacedLastIndex.Store(0)
-	// The restore is over if a majority has the snapshot, or if it has failed before the snapshot was written to this server's disk.
-	if err == nil || n.store.newestSnapshot() == previousSnapshot {
+	// The restore is over if a majority has the snapshot, or if it has failed before the state was replaced. A new snapshot on the
+	// disk does not tell that: it may be one that this server has taken meanwhile.
+	stateIsReplaced := n.machine.restores.Load() != earlierRestores
+	if err == nil || !stateIsReplaced {
 		n.store.forgetRestore(n.log)
 		return err
 	}
