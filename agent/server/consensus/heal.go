@@ -33,26 +33,45 @@ type damage struct {
 	log   hclog.Logger
 	found chan struct{} // has one value if a part has been added
 
-	mu    sync.Mutex // guards parts
-	parts map[part]bool
+	mu       sync.Mutex // guards the fields below
+	parts    map[part]bool
+	healings map[part]int // how often each part was healed
 }
 
 func newDamage(log hclog.Logger) *damage {
-	return &damage{log: log, found: make(chan struct{}, 1), parts: map[part]bool{}}
+	return &damage{log: log, found: make(chan struct{}, 1), parts: map[part]bool{}, healings: map[part]int{}}
+}
+
+// A generation is the data of a part between two healings.
+type generation struct {
+	part     part
+	healings int
+}
+
+// current returns the generation of p that is on the disk. Call it before the read or write that may find damage.
+func (d *damage) current(p part) generation {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return generation{p, d.healings[p]}
 }
 
 // note records that a part is damaged, and wakes Node.heal. It logs and counts the damage only once until the part is healed.
-func (d *damage) note(p part, err error) {
+//
+// It ignores a generation that is already replaced, because a read of the old data can end after the healing. If the new data is
+// damaged too, the next read finds that.
+func (d *damage) note(g generation, err error) {
 	d.mu.Lock()
-	known := d.parts[p]
-	d.parts[p] = true
+	isNew := !d.parts[g.part] && g.healings == d.healings[g.part]
+	if isNew {
+		d.parts[g.part] = true
+	}
 	d.mu.Unlock()
-	if known {
+	if !isNew {
 		return
 	}
 	metrics.IncrCounter([]string{"raft", "damage_found"}, 1)
 	d.log.Error("found damaged data in data_dir, which is not used and will be replaced: check the disk and the memory of this machine",
-		"part", string(p), "error", err)
+		"part", string(g.part), "error", err)
 	select {
 	case d.found <- struct{}{}:
 	default:
@@ -68,6 +87,7 @@ func (d *damage) has(p part) bool {
 func (d *damage) healed(p part) {
 	d.mu.Lock()
 	delete(d.parts, p)
+	d.healings[p]++
 	d.mu.Unlock()
 	d.log.Info("replaced the damaged data in data_dir", "part", string(p))
 }
@@ -168,9 +188,10 @@ func (n *Node) heal() {
 // verifyVote rewrites the term and the vote if the values on the disk have changed. The next start would trust the
 // wrong values.
 func (st *storage) verifyVote() {
+	gen := st.damage.current(partVote)
 	damageFound, err := st.files.verifyVote()
 	if damageFound != nil {
-		st.damage.note(partVote, damageFound)
+		st.damage.note(gen, damageFound)
 	}
 	if err == nil && st.damage.has(partVote) {
 		st.damage.healed(partVote)

@@ -39,6 +39,7 @@ type journal struct {
 // follower needs that term to accept the entries after the snapshot. A leader does not send the placeholder: it cannot
 // find the entry before it, and sends the snapshot instead (but see placeholderType).
 func (j *journal) GetLog(index uint64, entry *raft.Log) error {
+	gen := j.damage.current(partLog)
 	first, err := j.FirstIndex()
 	if err != nil {
 		return err
@@ -46,7 +47,7 @@ func (j *journal) GetLog(index uint64, entry *raft.Log) error {
 	if first > 0 && index >= first {
 		err := readEntry(j.LogStore, index, entry)
 		if err != nil && err != raft.ErrLogNotFound {
-			j.damage.note(partLog, err)
+			j.damage.note(gen, err)
 		}
 		return err
 	}
@@ -73,9 +74,9 @@ func hasPlaceholder(entries []*raft.Log) bool {
 
 // noteDamage returns err, the result of a write, and reports damage if err says so. A write can find damage when the
 // log first repairs what an earlier, failed write has left.
-func (j *journal) noteDamage(err error) error {
+func (j *journal) noteDamage(gen generation, err error) error {
 	if errors.Is(err, wal.ErrCorrupt) {
-		j.damage.note(partLog, err)
+		j.damage.note(gen, err)
 	}
 	return err
 }
@@ -98,7 +99,8 @@ func (j *journal) DeleteRange(first, last uint64) error {
 	if first > last {
 		return nil
 	}
-	return j.noteDamage(j.LogStore.DeleteRange(first, last))
+	gen := j.damage.current(partLog)
+	return j.noteDamage(gen, j.LogStore.DeleteRange(first, last))
 }
 
 // clearIfReplaced deletes the log if the log ends before the newest snapshot does, and next is the index after that
@@ -203,8 +205,9 @@ func (j *journal) StoreLogs(entries []*raft.Log) error {
 	if err := j.clearIfReplaced(entries[0].Index); err != nil {
 		return err
 	}
+	gen := j.damage.current(partLog)
 	if err := j.LogStore.StoreLogs(entries); err != nil {
-		return j.noteDamage(err)
+		return j.noteDamage(gen, err)
 	}
 	if j.unsaved.Add(size) >= j.maxUnsaved.Load() {
 		j.requestSnapshot()

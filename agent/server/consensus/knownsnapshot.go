@@ -108,6 +108,7 @@ func (s *snapshots) openVerified(id string) (*raft.SnapshotMeta, io.ReadCloser, 
 
 // noteDamage asks for a snapshot that replaces k, and returns err.
 func (s *snapshots) noteDamage(k *knownSnapshot, err error) error {
+	gen := s.journal.damage.current(partSnapshot) // taken before the check below, which covers a healing during the read
 	s.mu.Lock()
 	// If a newer snapshot has replaced k, the library may have deleted k. The error is then no sign of damage.
 	isNewest := s.known == k
@@ -116,7 +117,7 @@ func (s *snapshots) noteDamage(k *knownSnapshot, err error) error {
 	}
 	s.mu.Unlock()
 	if isNewest {
-		s.journal.damage.note(partSnapshot, err)
+		s.journal.damage.note(gen, err)
 	}
 	return err
 }

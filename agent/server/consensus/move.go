@@ -224,9 +224,10 @@ func (m *move) copyEntries(ctx context.Context, changed, last uint64) (copied in
 		if err := errors.Join(ctx.Err(), m.checkRoom()); err != nil {
 			return copied, err
 		}
+		gen := m.journal.damage.current(partLog)
 		batch, size, err := m.bolt.consecutive(end+1, last, m.batchSize())
 		if errors.Is(err, ErrCorrupt) {
-			m.journal.damage.note(partLog, err)
+			m.journal.damage.note(gen, err)
 		}
 		if err != nil || len(batch) == 0 {
 			return copied, err
