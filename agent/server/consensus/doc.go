@@ -94,7 +94,7 @@
 //	restore.go        Restore, from a backup
 //	abandoned.go      undoes a restore that was not completed
 //	snapshots.go      the wrapper of Raft's snapshot store
-//	knownsnapshot.go  verifies the newest snapshot each time it is read
+//	knownsnapshot.go  verifies a snapshot each time it is read
 //
 // Checks at the start, and recovery:
 //

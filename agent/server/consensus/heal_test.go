@@ -150,6 +150,7 @@ func TestDamageOfARunningLeaderHeals(t *testing.T) {
 				if got := other.fsm.all(); !slices.Equal(got, want) {
 					t.Fatalf("the new server has %.20q", got)
 				}
+				synctest.Wait() // Raft sets the configuration of a snapshot after it has restored the state
 				lines.expectHealedOnce(t)
 				if got := other.Raft().GetConfiguration().Configuration().Servers[0].Address; string(got) != lead.addr {
 					t.Errorf("the new server has the address %s for the leader", got)

@@ -16,7 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// knownSnapshot is a copy in memory of the newest snapshot's meta.json, read when the snapshot was written or the
+// knownSnapshot is a copy in memory of a snapshot's meta.json, read when the snapshot was written or the
 // server started. That file has the Raft configuration and no checksum, so only this copy can show that the file has
 // changed.
 type knownSnapshot struct {
@@ -47,7 +47,7 @@ func (k *knownSnapshot) verifyState(file string) error {
 	return nil
 }
 
-// remember reads the meta.json of a complete snapshot, and keeps it if the snapshot is the newest.
+// remember reads the meta.json of a complete snapshot, and keeps it for as long as the snapshot exists.
 func (s *snapshots) remember(id string) (err error) {
 	k := &knownSnapshot{dir: filepath.Join(s.dir, snapshotDir, id)}
 	k.json, err = os.ReadFile(filepath.Join(k.dir, snapshotMetaFile))
@@ -57,12 +57,23 @@ func (s *snapshots) remember(id string) (err error) {
 	if err := json.Unmarshal(k.json, k); err != nil {
 		return err
 	}
+	s.forgetDeleted()
+	s.byID.Store(id, k)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.known == nil || k.Index >= s.known.Index {
 		s.known = k
 	}
 	return nil
+}
+
+// forgetDeleted drops the copies of the snapshots that are gone. The library deletes old snapshots without notice.
+func (s *snapshots) forgetDeleted() {
+	for id, k := range s.byID.Range {
+		if _, err := os.Lstat(k.(*knownSnapshot).dir); errors.Is(err, os.ErrNotExist) {
+			s.byID.Delete(id)
+		}
+	}
 }
 
 func (s *snapshots) newest() *knownSnapshot {
@@ -84,12 +95,14 @@ func (s *snapshots) List() ([]*raft.SnapshotMeta, error) {
 	return append([]*raft.SnapshotMeta{&meta}, others...), nil
 }
 
-// openVerified opens a snapshot while the server runs. The newest snapshot is verified against knownSnapshot.
+// openVerified opens a snapshot while the server runs, and verifies it against its knownSnapshot. It need not be the newest:
+// another one can be completed after Raft has chosen this one.
 func (s *snapshots) openVerified(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	k := s.newest()
-	if k == nil || k.ID != id {
+	remembered, ok := s.byID.Load(id)
+	if !ok {
 		return s.SnapshotStore.Open(id)
 	}
+	k := remembered.(*knownSnapshot)
 	file := filepath.Join(k.dir, snapshotMetaFile)
 	b, err := os.ReadFile(file)
 	if err == nil && !bytes.Equal(b, k.json) {

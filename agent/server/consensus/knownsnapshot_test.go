@@ -30,6 +30,50 @@ func TestASnapshotChangesWhileItIsRead(t *testing.T) {
 	})
 }
 
+// Raft chooses a snapshot and opens it in two steps, and a newer one can be completed in between.
+func TestASnapshotIsVerifiedAfterANewerOneIsTaken(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		damageMeta, damageState bool
+		want                    error
+	}{
+		"it is intact":                       {},
+		"its description has changed":        {damageMeta: true, want: consensus.ErrCorrupt},
+		"its state changes while it is read": {damageState: true, want: consensus.ErrCorrupt},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				dir := t.TempDir()
+				s := leader(t, newNetwork(t).start("a", dir, alone))
+				s.put(t, marked)
+				older := s.Raft().Snapshot()
+				if err := older.Error(); err != nil {
+					t.Fatal(err)
+				}
+				if c.damageMeta {
+					flipAt(t, dir, "meta.json", "127.0.0.1", 8)
+				}
+				s.put(t, "next")
+				if err := s.Raft().Snapshot().Error(); err != nil {
+					t.Fatal(err)
+				}
+				_, r, err := older.Open()
+				if err == nil {
+					defer r.Close()
+					if c.damageState {
+						flipAt(t, dir, "state.bin", marked, 18)
+					}
+					_, err = io.ReadAll(r)
+				}
+				if !errors.Is(err, c.want) {
+					t.Errorf("the error is %v, want %v", err, c.want)
+				}
+			})
+		})
+	}
+}
+
 // Raft would start with the older snapshot, and take it for a later one.
 func TestAnOlderSnapshotClaimsToBeTheNewest(t *testing.T) {
 	t.Parallel()

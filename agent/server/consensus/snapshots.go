@@ -19,13 +19,15 @@ var errNewer = errors.New("not used: there is a newer one, which has failed")
 
 // snapshots wraps Raft's snapshot store. While Raft starts, it refuses to open an older snapshot after the newest one
 // has failed to open. Raft would otherwise fall back to the older snapshot, although the log may lack the entries that
-// follow it. After the start, it verifies the newest snapshot at each read (see knownsnapshot.go).
+// follow it. After the start, it verifies a snapshot at each read (see knownsnapshot.go).
 type snapshots struct {
 	raft.SnapshotStore
 	dir     string      // DATA/raft
 	journal *journal    // nil if the snapshots are in memory
 	started atomic.Bool // Raft has started
 	failed  error       // why the first snapshot could not be opened; not used after started is set
+
+	byID sync.Map // the *knownSnapshot of each snapshot that was remembered and is still on the disk
 
 	mu      sync.Mutex     // guards the fields below
 	known   *knownSnapshot // the newest snapshot; nil if the snapshots are in memory, or if there is none
