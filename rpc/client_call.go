@@ -132,7 +132,7 @@ func (p *Pool) attempt(ctx context.Context, t Target, method string, args, reply
 	serverClosesStream := errors.Is(err, wire.ErrNoMethod) || errors.Is(err, wire.ErrNoService)
 	reusable := deadlineIsSafe && !serverClosesStream
 	if err != nil && !isRemote(err) {
-		return p.failSentCall(ctx, s, cs, method, err)
+		return markOutcomeUnknown(method, p.failCall(ctx, s, cs, method, err))
 	}
 	s.conn.noteAnswer()
 	if reusable {
@@ -212,10 +212,8 @@ func callOnce(ctx context.Context, conn net.Conn, method string, args, reply any
 	return w.exchange(conn, requestHeader{method, 1}, args, ShortBody, reply)
 }
 
-// failSentCall is like failCall, for a request that may have been sent. If a write has lost its answer, the error says that
-// the outcome is unknown.
-func (p *Pool) failSentCall(ctx context.Context, s *session, cs *callStream, method string, err error) error {
-	err = p.failCall(ctx, s, cs, method, err)
+// markOutcomeUnknown adds wire.ErrOutcomeUnknown to the error of a write that has lost its answer.
+func markOutcomeUnknown(method string, err error) error {
 	if Lost(err) && !wire.Methods[method].Repeatable {
 		return fmt.Errorf("%w: %w", err, wire.ErrOutcomeUnknown)
 	}

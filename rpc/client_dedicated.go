@@ -76,7 +76,7 @@ func (p *Pool) CallVerified(ctx context.Context, t Target, method string, args, 
 	if err != nil {
 		return notSent{err}
 	}
-	return callOnce(ctx, conn, method, args, reply)
+	return markOutcomeUnknown(method, callOnce(ctx, conn, method, args, reply))
 }
 
 // dialWith opens a connection for Dial. conf is nil for plaintext.
@@ -149,7 +149,10 @@ func (c *dialledConn) Read(b []byte) (int, error) {
 	}
 	e := c.explainEnd(err)
 	c.logRefusalOnce.Do(func() { c.p.logLost(c.target, e) })
-	return n, e
+	if isAlert(err) { // the server has refused the connection, and has read no request
+		return n, e
+	}
+	return n, lost{e}
 }
 
 // explainEnd returns the likely reason why the server has closed the connection without an answer.

@@ -102,14 +102,20 @@ func configurator(t testing.TB, s tlsutil.Stanza) *tlsutil.Configurator {
 // serve runs a server on a free port until the test ends.
 func serve(t testing.TB, cfg rpc.ServerConfig) (*rpc.Server, rpc.Target) {
 	t.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return serveOn(t, ln, cfg)
+}
+
+// serveOn is like serve, with a listener of the caller.
+func serveOn(t testing.TB, ln net.Listener, cfg rpc.ServerConfig) (*rpc.Server, rpc.Target) {
+	t.Helper()
 	if cfg.Table == nil {
 		cfg.Table = table()
 	}
 	s, err := rpc.NewServer(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
