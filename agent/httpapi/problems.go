@@ -125,7 +125,8 @@ func (a *API) whyNoAnswer(dc string, err error) wire.Problem {
 	case len(p.Others) == 0:
 		return wire.Problem{
 			Kind: wire.ProblemNoServer, Text: wire.ProblemKinds[wire.ProblemNoServer],
-			Advice: "Join a cluster with lictor join ADDRESS, or with retry_join in the agent's configuration.",
+			Advice: "Join a cluster with lictor join ADDRESS, or with retry_join in the agent's configuration. " +
+				"If a join has failed, the agent's log says why.",
 		}
 	case someServerAlive:
 		p.Advice = "Check that the servers run, and that this agent can reach their RPC port (ports.server)."
