@@ -20,6 +20,7 @@ func (s *Set) Queue(service Service, after uint64) *Ticket {
 	e.mu.Lock()
 	t := &Ticket{set: s, e: e, changed: e.changed, resets: e.resets}
 	waits := e.latest != nil && !e.unavailable && !e.hasNewsLocked(after)
+	e.awaited = max(e.awaited, after)
 	e.mu.Unlock()
 	if !waits {
 		s.leave(e)

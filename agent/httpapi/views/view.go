@@ -24,6 +24,7 @@ type view struct {
 	latest      *Revision     // nil until a server has answered
 	resets      int           // how often the state of the servers was replaced, as by restoring a snapshot
 	restoredAt  uint64        // highest index from before the last reset, or that the servers have reported: see wire.RolledBack
+	awaited     uint64        // highest index of the callers that have begun to wait since changed was replaced
 	lostSince   time.Time     // when the view lost its server; zero while it has one
 	unavailable bool          // the view cannot answer, so callers have to ask the servers
 	timer       *time.Timer   // sets unavailable
@@ -39,7 +40,7 @@ func newView(lostAfter time.Duration) *view {
 // wakeLocked wakes all callers that wait.
 func (v *view) wakeLocked() {
 	close(v.changed)
-	v.changed = make(chan struct{})
+	v.changed, v.awaited = make(chan struct{}), 0
 	for t := range v.queue {
 		t.wake()
 	}
@@ -87,8 +88,8 @@ func (v *view) setUnavailable() {
 	}
 }
 
-// publish replaces the instances, and makes the view available. It wakes the waiting callers if the instances have changed, or if reset
-// is true.
+// publish replaces the instances, and makes the view available. It wakes the waiting callers if the instances have changed, if reset
+// is true, or if a caller was ahead of the view.
 //
 // reset means that the state of the servers was replaced, or that the token has other rights, so the index may be lower than before.
 // Without a reset, the view keeps its index if that is higher.
@@ -105,14 +106,16 @@ func (v *view) publish(index, rights, restoredAt uint64, nodes []wire.CheckServi
 		v.restoredAt = max(v.restoredAt, v.latest.Index) // servers of Consul do not report RestoredAt
 	}
 	same := v.latest != nil && sameInstances(v.latest.Nodes, nodes)
+	callerIsAhead := v.latest != nil && v.awaited > v.latest.Index
 	if v.latest != nil && !reset {
 		index = max(index, v.latest.Index)
 	}
 	if !same || v.latest.Index != index || v.latest.Rights != rights {
 		v.latest = &Revision{Index: index, Rights: rights, Nodes: nodes, shared: &shared{made: map[string]func() any{}}}
 	}
-	// A new server usually sends the same instances. Then nobody has to be woken.
-	if !same || reset {
+	// A new server usually sends the same instances. Then nobody has to be woken, except for a caller that has got
+	// its index from a server: it may have seen instances that the view has never had.
+	if !same || reset || callerIsAhead {
 		v.wakeLocked()
 	}
 }
@@ -154,6 +157,7 @@ func (v *view) get(ctx context.Context, after, rights uint64, wait time.Duration
 			resets = v.resets
 		}
 		hasNews := v.resets != resets || v.hasNewsLocked(after)
+		v.awaited = max(v.awaited, after)
 		v.mu.Unlock()
 		switch {
 		case latest != nil && after == 0: // a caller that does not wait gets the instances even if the view has lost its server

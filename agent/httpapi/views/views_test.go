@@ -428,3 +428,41 @@ func TestALargeClusterSpreadsItsNextStreams(t *testing.T) {
 		})
 	}
 }
+
+// A caller has seen a change at the index 8 on the leader, and the change is undone before the view hears of it. The instances
+// of the view stay the same, but they are news to that caller.
+func TestCallerIsAheadOfTheView(t *testing.T) {
+	for name, row := range map[string]struct {
+		newStream bool
+		events    []any
+		index     uint64
+	}{
+		"the server joins both changes": {false, []any{change(9, "a", false)}, 9},
+		"the view has lost its server":  {true, []any{change(9, "a", false), end(9)}, 9},
+		"the view has missed a restore": {true, []any{change(7, "a", false), subscribe.Event{Index: 7, EndOfSnapshot: true, RestoredAt: 8}}, 7},
+	} {
+		for _, parked := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, ", parked: ", parked), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					s, st := startView(t)
+					var answer <-chan result
+					if parked {
+						ticket := s.set.Queue(views.Service{Name: "web"}, 8)
+						defer ticket.Leave()
+						ticket.Notify(func() { answer = s.ask(8, time.Hour) })
+					} else {
+						answer = s.ask(8, time.Hour)
+					}
+					synctest.Wait()
+					if row.newStream {
+						st.send(io.EOF)
+						st = s.next()
+					}
+					st.send(row.events...)
+					synctest.Wait()
+					s.want(answer, result{index: row.index, nodes: "a"})
+				})
+			})
+		}
+	}
+}

@@ -296,7 +296,7 @@ func (ms *Methods) blockingQuery(
 		return a.Caller, nil
 	}
 
-	foundNothing := false // the last run found nothing
+	foundNothing := false // the last run found nothing, and the caller knows that
 	// knownRights is the stamp of the rights that the caller had in an earlier answer, or else in the first run.
 	knownRights := o.KnownRights
 	for isLastRun := false; ; {
@@ -322,7 +322,8 @@ func (ms *Methods) blockingQuery(
 		if isLastRun || hasNews || m.RightsChanged || wire.RolledBack(o.MinQueryIndex, m.Index, s.RestoredAt) {
 			return nil
 		}
-		foundNothing = err == ErrNothing
+		// A caller with a higher index may have seen the object on another server.
+		foundNothing = err == ErrNothing && m.Index >= o.MinQueryIndex
 		timedOut := !Watch(timed, ws, a.Caller, lookup)
 		if ctx.Err() != nil {
 			return ctx.Err()

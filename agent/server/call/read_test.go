@@ -415,3 +415,28 @@ func TestNoLeader(t *testing.T) {
 		})
 	})
 }
+
+// A caller has seen a key on the leader, and waits at a server that does not have the key yet. That server applies the write and
+// the delete together. The key is missing before and after, but that is news to the caller.
+func TestBlockingQueryIsAheadOfItsServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e, r := servertest.Alone(t)
+		servertest.Set(t, e, "other", "1")
+		o := wire.QueryOptions{AllowStale: true, MinQueryIndex: r.AppliedIndex() + 1}
+		get := servertest.Ask[wire.IndexedDirEntries](t.Context(), e, wire.MethodKVSGet, &wire.KeyRequest{Key: "a", QueryOptions: o})
+		list := servertest.Ask[wire.IndexedDirEntries](t.Context(), e, wire.MethodKVSList, &wire.KeyRequest{Key: "a", QueryOptions: o})
+		servertest.Still(t, get, "the server is behind the caller")
+		w := r.FSM.State().Begin()
+		for i, op := range []wire.KVOp{wire.KVSet, wire.KVDelete} {
+			if _, err := w.KVS(o.MinQueryIndex+uint64(i), op, &wire.DirEntry{Key: "a"}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		w.Commit()
+		for _, query := range []<-chan servertest.Answer[wire.IndexedDirEntries]{get, list} {
+			if a := servertest.Now(t, query, "the key was deleted"); a.Err != nil || len(a.Reply.Entries) > 0 {
+				t.Errorf("got %+v", a)
+			}
+		}
+	})
+}

@@ -185,6 +185,10 @@ func (s *Subscriptions) follow(ctx, upToDate context.Context, req *subscribe.Req
 		switch {
 		case sent == nil:
 			err = f.sendAll(current, req.Index > 0) // a client that names an index has instances from an earlier stream
+		case current.index > sent.index && len(current.nodes)+len(sent.nodes) == 0 && f.canMove:
+			// An instance may have come and gone, and a program may have seen it on another server. Without instances, only a snapshot
+			// can carry the new index. A client of Consul gets none, because it might wake all its callers.
+			err = f.sendAll(current, true)
 		case current.index > sent.index:
 			if changes := current.changesSince(sent); changes != nil {
 				err = f.send(changes)

@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/hashicorp/raft"
+
 	"lictor/agent/acl"
 	"lictor/agent/server/access"
 	"lictor/agent/server/data"
@@ -16,6 +18,27 @@ import (
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
+
+// followWeb opens a stream for the service "web".
+func followWeb(t *testing.T, api *data.API) *subscribe.Stream {
+	t.Helper()
+	streams := data.NewSubscriptions(api)
+	t.Cleanup(streams.Close)
+	client := subscribe.NewClient(func(context.Context, rpc.Target, byte) (net.Conn, error) {
+		near, far := net.Pipe()
+		go streams.Accept(far, func(string, wire.Access) error { return nil })
+		return near, nil
+	})
+	t.Cleanup(client.Reset)
+	ctx, cancel := servertest.WithDeadline(servertest.Patience)
+	t.Cleanup(cancel)
+	stream, err := client.Subscribe(ctx, rpc.Target{Addr: "127.0.0.1:1"}, &subscribe.Request{Topic: subscribe.ServiceHealth, Key: "web", Token: "secret"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(stream.Close)
+	return stream
+}
 
 // A stream ends when the rights of its token change. It goes on if they are only found again, as often happens
 // while the primary datacenter does not answer.
@@ -36,21 +59,7 @@ func TestStreamAndRights(t *testing.T) {
 		}
 	}
 	register("other", 1) // an index of 1 also stands for "no such service"
-	streams := data.NewSubscriptions(e.Data)
-	defer streams.Close()
-	client := subscribe.NewClient(func(context.Context, rpc.Target, byte) (net.Conn, error) {
-		near, far := net.Pipe()
-		go streams.Accept(far, func(string, wire.Access) error { return nil })
-		return near, nil
-	})
-	defer client.Reset()
-	ctx, cancel := servertest.WithDeadline(servertest.Patience)
-	defer cancel()
-	stream, err := client.Subscribe(ctx, rpc.Target{Addr: "127.0.0.1:1"}, &subscribe.Request{Topic: subscribe.ServiceHealth, Key: "web", Token: "secret"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer stream.Close()
+	stream := followWeb(t, e.Data)
 	next := func() error {
 		_, err := stream.Next()
 		return err
@@ -67,5 +76,37 @@ func TestStreamAndRights(t *testing.T) {
 	var status *subscribe.StatusError
 	if err := next(); !errors.As(err, &status) || status.Code != subscribe.Aborted {
 		t.Errorf("after the token has lost its rights: %v", err)
+	}
+}
+
+// The only instance of a service comes and goes in one batch. A program may have seen the instance on another server, so its agent
+// needs the new index.
+func TestStreamOfAServiceThatCameAndWent(t *testing.T) {
+	e, r := servertest.Alone(t)
+	stream := followWeb(t, e.Data)
+	if _, err := stream.Next(); err != nil {
+		t.Fatal(err)
+	}
+	index := r.AppliedIndex()
+	entry := func(kind fsm.MessageType, req any) *raft.Log {
+		p, err := r.FSM.Encode(kind, req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		index++
+		return &raft.Log{Index: index, Data: p.Entries[0]}
+	}
+	r.FSM.ApplyBatch([]*raft.Log{
+		entry(fsm.Register, &wire.RegisterRequest{Node: "n", Address: "127.0.0.1", Service: &wire.NodeService{ID: "web", Service: "web"}}),
+		entry(fsm.Deregister, &wire.DeregisterRequest{Node: "n", ServiceID: "web"}),
+	})
+	for {
+		b, err := stream.Next()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if event, err := subscribe.DecodeEvent(b); err == nil && event.Index == index {
+			return
+		}
 	}
 }

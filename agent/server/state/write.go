@@ -104,6 +104,8 @@ func (w *Write) Commit() {
 			tableIndex.insert(w, &scope{Key: k, Index: idx})
 		} else if old := tableIndex.get(w.Txn, byID, k); old != nil {
 			tableIndex.remove(w, old)
+		} else { // the scope has come and gone in this write, and a reader may have seen it on another server
+			w.changes = append(w.changes, change{string(tableIndex), &scope{Key: k}})
 		}
 	}
 	w.writeTombstones()
