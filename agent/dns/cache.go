@@ -258,8 +258,12 @@ func (s *Server) keepFresh(ctx context.Context, sl *slot) {
 	pause := refreshPause
 	for {
 		old := sl.data.Load()
+		query := read{after: old.index, rights: old.rights, wait: refreshWait}
+		if old.unreachableSince.Load() != 0 {
+			query = read{} // the servers may come back with an older state
+		}
 		call, cancel := context.WithTimeout(ctx, refreshWait+refreshWait/16+refreshSlack)
-		d, err := s.fetch(call, old.gen, sl.key, read{after: old.index, rights: old.rights, wait: refreshWait})
+		d, err := s.fetch(call, old.gen, sl.key, query)
 		cancel()
 		if ctx.Err() != nil {
 			return

@@ -433,3 +433,21 @@ func TestInvalidDomain(t *testing.T) {
 		}
 	}
 }
+
+// After an outage, the servers may be new ones with the state of a backup. The cache does not wait for them to reach its index.
+func TestCacheAfterAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := filled(false)
+		c.fail = wire.ErrNoServers
+		s := newServer(t, c)
+		defer s.cache.run(t.Context())()
+		k := key{form: formService, text: "web"}
+		s.cache.put(k, &data{gen: &generation{}, index: 1 << 40}, time.Now(), s.keepFresh)
+		synctest.Wait()
+		c.locked(func() { c.fail = nil })
+		time.Sleep(2 * refreshPause)
+		if d := s.cache.get(k, time.Now()); len(d.instances) == 0 {
+			t.Errorf("the cache still has the index %d", d.index)
+		}
+	})
+}

@@ -124,6 +124,10 @@ func (f *secureFollower) queryWait() time.Duration {
 	if k.cfg.Server != nil && k.mayMissSteps() {
 		wait = secureStale / 2
 	}
+	// Only an answer ends an outage for stepSeeker, and shows whether the servers have come back with an older state.
+	if k.unansweredSince.Load() != nil {
+		wait = secureRetry
+	}
 	return wait
 }
 

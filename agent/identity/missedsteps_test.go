@@ -118,3 +118,21 @@ func TestServerDoesNotSleepOnAnOldPlan(t *testing.T) {
 		}
 	}
 }
+
+// The first query after an outage does not sleep. Until it is answered, the agent takes itself for cut off. And the servers may be
+// new ones with the state of a backup, whose plans have lower indexes.
+func TestPlanQueryAfterAnOutage(t *testing.T) {
+	t.Parallel()
+	k := serverAtStep(t, wire.SecureStrict)
+	var wait time.Duration
+	k.cfg.Call = func(_ context.Context, _ string, args, _ any) error {
+		wait = args.(*wire.SecurePlanRequest).MaxQueryTime
+		return wire.ErrNoServers
+	}
+	f := &secureFollower{k: k, index: 9}
+	f.round(t.Context())
+	f.round(t.Context())
+	if wait >= secureCatchUp {
+		t.Errorf("the query waits for %s", wait)
+	}
+}

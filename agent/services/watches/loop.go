@@ -27,9 +27,8 @@ func backoff(failures int) time.Duration {
 
 // Loop repeats a blocking query and reports changes.
 //
-// Lictor does not use the loop of the client library (package watch). That loop forgets its index after each error, so a
-// handler would run again for unchanged data, and get old events a second time. That loop's backoff also overflows during a long
-// outage.
+// Lictor does not use the loop of the client library (package watch). After each error, that loop runs a handler
+// again for unchanged data, and gives it old events a second time. That loop's backoff also overflows during a long outage.
 type Loop struct {
 	read      func(ctx context.Context, known Version) (any, Version, error) // see Query.Read
 	unordered bool                                                           // see Kind.unordered
@@ -57,6 +56,9 @@ func (l *Loop) Run(ctx context.Context, changed func(version Version, data []byt
 			break
 		}
 		if err != nil {
+			if !l.unordered {
+				known = Version{} // the servers may come back with an older state
+			}
 			failures++
 			wait := backoff(failures)
 			l.failed(err, wait)

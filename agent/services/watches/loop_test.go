@@ -54,7 +54,7 @@ func TestWatchRetriesAndBeginsAnew(t *testing.T) {
 		if want := []string{"5 \"a\"\n", "9 \"b\"\n", "2 \"c\"\n", "3 \"d\"\n"}; !slices.Equal(seen, want) {
 			t.Errorf("seen %q, want %q", seen, want)
 		}
-		if want := []uint64{0, 5, 5, 6, 6, 6, 6, 9, 0}; !slices.Equal(asked[:len(want)], want) {
+		if want := []uint64{0, 5, 5, 6, 0, 0, 0, 9, 0}; !slices.Equal(asked[:len(want)], want) {
 			t.Errorf("asked for %v, want %v", asked, want)
 		}
 		if want := []time.Duration{5, 20, 45, 5, 20, 45, 80, 125, 180, 180}; !slices.Equal(waits, want) {
@@ -101,5 +101,34 @@ func TestAnswersEndInAWatchWithTheSameIndex(t *testing.T) {
 		if err := w.Run(ctx, func(Version, []byte) error { runs++; return nil }); err != nil || runs != want {
 			t.Errorf("%s: the handler ran %d times, want %d; error: %v", kind, runs, want, err)
 		}
+	}
+}
+
+// After an outage, the servers may be new ones with the state of a backup. A watch does not wait for them to reach its index, and
+// does not report unchanged data. A watch of events keeps its index, which says which events are new.
+func TestWatchAfterAnOutage(t *testing.T) {
+	for name, kind := range Kinds {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			w := NewLoop(Query{Type: name}, nil, func(error, time.Duration) {})
+			reads, runs := 0, 0
+			w.read = func(_ context.Context, known Version) (any, Version, error) {
+				switch reads++; reads {
+				case 2:
+					return nil, Version{}, errors.New("no servers")
+				case 3:
+					if blocks := known != (Version{}); blocks != kind.unordered {
+						t.Errorf("%s: the query after the outage has the index %s", name, known)
+					}
+				case 4:
+					cancel()
+				}
+				return "a", Version{Index: 9}, nil
+			}
+			if err := w.Run(ctx, func(Version, []byte) error { runs++; return nil }); err != nil || runs != 1 {
+				t.Errorf("%s: the handler ran %d times; error: %v", name, runs, err)
+			}
+		})
 	}
 }
