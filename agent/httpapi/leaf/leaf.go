@@ -117,7 +117,7 @@ func (c *Certs) Get(ctx context.Context, r Request) (*Cert, error) {
 func (c *Certs) current(ctx context.Context, service, token string) (*entry, error) {
 	now := time.Now()
 	c.mu.Lock()
-	old := c.certs[service]
+	old, outdated := c.certs[service], c.outdated
 	if old != nil {
 		old.used = now
 	}
@@ -137,7 +137,7 @@ func (c *Certs) current(ctx context.Context, service, token string) (*entry, err
 		default:
 			return nil, err
 		}
-		c.keep(service, next)
+		c.keep(service, next, outdated)
 		return next, nil
 	})
 }
@@ -163,10 +163,14 @@ func (c *Certs) issue(ctx context.Context, service, token string) (*Cert, error)
 	return cert, nil
 }
 
-// keep stores the entry of a service. At maxCerts, it first evicts the least recently used entry.
-func (c *Certs) keep(service string, e *entry) {
+// keep stores the entry of a service. At maxCerts, it first evicts the least recently used entry. outdated is the value of
+// c.outdated from before the certificate was requested.
+func (c *Certs) keep(service string, e *entry, outdated chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if outdated != c.outdated { // the CA has changed meanwhile, so the old one may have signed the certificate
+		e.due = time.Time{}
+	}
 	if _, known := c.certs[service]; !known && len(c.certs) >= maxCerts {
 		oldest := ""
 		for name, e := range c.certs {

@@ -138,3 +138,21 @@ func TestPrivateKeyIsNotPrinted(t *testing.T) {
 		}
 	}
 }
+
+// The CA changes while a certificate of the old CA is on its way. A program that waits for the next certificate gets it at once.
+func TestRenewalDoesNotHideANewCA(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &servers{}
+		var c *leaf.Certs
+		c = leaf.New(leaf.Config{Datacenter: "dc1", RPC: func(ctx context.Context, method string, args, reply any) error {
+			if method == wire.MethodConnectCASign && s.signed.Load() == 0 {
+				defer c.Outdate()
+			}
+			return s.rpc(ctx, method, args, reply)
+		}})
+		first := get(t, c, "web", 0, 0)
+		if get(t, c, "web", first.ModifyIndex, time.Second) == first {
+			t.Error("the program keeps the certificate of the old CA")
+		}
+	})
+}
