@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"net/http"
 	"os/exec"
 	"path"
 	"strings"
@@ -56,7 +57,8 @@ var lockCommand = &cli.Command{
 		cli.DurationVar(fs, &o.timeout, "timeout", 0, "Give up waiting for the lock after this `duration`. The default is to wait forever.")
 		cli.DurationVar(fs, &o.timeout, "try", 0, "Old name of -timeout: a `duration`.")
 		fs.IntVar(&o.retries, "monitor-retry", 3,
-			"If the servers do not answer, ask this `number` of times more, once a second, before the lock counts as lost.")
+			"If the servers do not answer, ask this `number` of times more, once a second, before the lock counts as lost "+
+				"or the wait for it fails.")
 		fs.BoolVar(&o.exitCode, "child-exit-code", false, "Exit with status 2 if CHILD fails.")
 		fs.BoolVar(&o.passStdin, "pass-stdin", false, "Pass standard input to CHILD.")
 		fs.BoolVar(&o.shell, "shell", true,
@@ -140,7 +142,10 @@ func (o *lockOptions) run(ctx, kill context.Context, in *cli.Invocation) int {
 		say("Setting up semaphore (limit %d) at prefix: %s", o.limit, prefix)
 	}
 	say("Attempting lock acquisition")
+	reads := &retryingReads{next: c.Config.HttpClient.Transport, ctx: lockCtx, options: o, begun: time.Now()}
+	c.Config.HttpClient.Transport = reads
 	lost, err := h.acquire(ctx.Done())
+	reads.waitIsOver.Store(true)
 	switch {
 	// stopWatchingSignal returns false if a signal has already cancelled lockCtx. ctx is checked too, because it ends a moment
 	// before its AfterFunc starts.
@@ -176,6 +181,36 @@ func (o *lockOptions) run(ctx, kill context.Context, in *cli.Invocation) int {
 		return 0
 	}
 	return status
+}
+
+// retryingReads applies -monitor-retry to the reads with which the API module waits for a lock. The module itself retries only
+// once it holds the lock.
+type retryingReads struct {
+	next       http.RoundTripper
+	ctx        context.Context // ends the pauses
+	options    *lockOptions
+	begun      time.Time // start of the wait for the lock
+	waitIsOver atomic.Bool
+}
+
+func (t *retryingReads) RoundTrip(r *http.Request) (*http.Response, error) {
+	for left := t.options.retries; ; left-- {
+		resp, err := t.next.RoundTrip(r)
+		failed := err != nil || resp.StatusCode == http.StatusInternalServerError
+		outOfTime := t.options.timeout > 0 && time.Since(t.begun)+time.Second > t.options.timeout
+		mayRetry := r.Method == http.MethodGet && left > 0 && !outOfTime && !t.waitIsOver.Load()
+		if !failed || !mayRetry || !sleep.For(t.ctx, time.Second) {
+			return resp, err
+		}
+		if err == nil {
+			resp.Body.Close()
+		}
+		// The next attempt does not block, because a second full wait would outlast -timeout.
+		r = r.Clone(r.Context())
+		query := r.URL.Query()
+		query.Del("index")
+		r.URL.RawQuery = query.Encode()
+	}
 }
 
 // stoppedWaiting returns the exit status after a signal has interrupted the wait for the lock. The process ends by that

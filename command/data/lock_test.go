@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -103,6 +104,35 @@ func TestLockThatSomebodyElseHolds(t *testing.T) {
 	}
 	if _, sessions := f.state(); len(sessions) > 0 {
 		t.Errorf("left behind: %v", sessions)
+	}
+}
+
+// A command that waits for the lock has the same patience with its agent as the holder of the lock.
+func TestWaitForTheLockOutlivesAFault(t *testing.T) {
+	t.Parallel()
+	for name, fail := range map[string]func(http.ResponseWriter){
+		"the agent restarts": func(http.ResponseWriter) { panic(http.ErrAbortHandler) },
+		"there is no leader": func(w http.ResponseWriter) { http.Error(w, "No cluster leader", http.StatusInternalServerError) },
+	} {
+		for option, want := range map[string]string{"-n=1": "ran\n", "-n=2": "ran\n", "-monitor-retry=0": "", "-timeout=1ms": ""} {
+			t.Run(name+" "+option, func(t *testing.T) {
+				t.Parallel()
+				f := serveKV(t)
+				var failed atomic.Bool
+				srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					if r.Method == http.MethodGet && strings.HasPrefix(r.URL.Path, "/v1/kv/") && !failed.Swap(true) {
+						fail(w)
+						return
+					}
+					f.ServeHTTP(w, r)
+				}))
+				t.Cleanup(srv.Close)
+				got := lock(t.Context(), f, "", "-http-addr="+srv.URL, option, "p", "echo ran")
+				if got.Out != want || (got.Status == 0) != (want != "") {
+					t.Errorf("%+v", got)
+				}
+			})
+		}
 	}
 }
 
