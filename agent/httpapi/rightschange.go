@@ -8,6 +8,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
+	"lictor/agent/httpapi/listener"
 	"lictor/rpc/wire"
 )
 
@@ -17,6 +18,9 @@ import (
 
 // errNewRights cancels the context of a request whose rights have changed. The request is then authorized again.
 var errNewRights = errors.New("the rights of the request have changed")
+
+// errRetired cancels the context of a blocking query whose listener a reload has closed. The query is then answered at once.
+var errRetired = errors.New("the listener of the request is closed")
 
 // defaultToken notifies requests without a token when the agent's default token changes. The zero value is ready to use, and is
 // safe for concurrent use.
@@ -63,10 +67,16 @@ func (a *API) whileCredential(r *request) context.Context {
 }
 
 // serveWaiting serves a blocking query or a stream. If the rights of the request change, a blocking query is answered at once with
-// the new rights, and a stream ends unless the token still permits it.
+// the new rights, and a stream ends unless the token still permits it. A blocking query is also answered at once if its listener
+// is retired.
 func (a *API) serveWaiting(w *timedWriter, r *request) error {
 	original := r.Request
 	ctx, end := context.WithCancelCause(original.Context())
+	defer context.AfterFunc(listener.UntilRetired(original), func() {
+		if !r.row.stream && a.stopping.Err() == nil { // if the agent stops, run ends the wait
+			end(errRetired)
+		}
+	})()
 	var watching sync.WaitGroup
 	// Two things cancel the handler with errNewRights: a new default token, and new rights of a token that this agent checks itself.
 	stop := context.AfterFunc(a.whileCredential(r), func() { end(errNewRights) })
@@ -91,9 +101,10 @@ func (a *API) serveWaiting(w *timedWriter, r *request) error {
 	end(nil)
 	watching.Wait()
 	r.Request, r.waits = original, false
-	outdated := errors.Is(err, errNewRights) || errors.Is(context.Cause(ctx), errNewRights)
+	cause := context.Cause(ctx)
+	interrupted := errors.Is(err, errNewRights) || errors.Is(cause, errNewRights) || errors.Is(cause, errRetired)
 	answerHasBegun := w.status != 0
-	if err == nil || !outdated || answerHasBegun {
+	if err == nil || !interrupted || answerHasBegun {
 		return err
 	}
 	return a.decideAgain(w, r)

@@ -3,6 +3,7 @@ package httpapi
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/pprof"
@@ -248,6 +249,13 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 	var err error
 	if req.mayWait() && req.isRead() {
 		err = a.serveWaiting(w, req)
+		// The stop of the agent may have cancelled a call that is not the wait itself, such as the first read for the cache.
+		if errors.Is(err, context.Canceled) && a.stopping.Err() != nil && !row.stream && w.status == 0 {
+			brief, cancel := context.WithTimeout(r.Context(), a.cfg.DrainTimeout/2)
+			defer cancel()
+			req.Request = r.WithContext(brief)
+			err = a.decideAgain(w, req)
+		}
 	} else {
 		err = a.authorized(w, req)
 	}

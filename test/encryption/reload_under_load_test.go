@@ -116,7 +116,8 @@ func TestReloadHTTPSOnAndHTTPOff(t *testing.T) {
 	harness.Configure(t, s, harness.Keys{"bootstrap": true})
 	harness.Must(t, s.Start())
 	give(t, c, ca)
-	stop := apiClients(s)
+	portHasClosed := func(_ string, _ time.Time, err error) bool { return errors.Is(err, syscall.ECONNRESET) } // see apiClients
+	stop, programs := apiClients(s), load.StartWith(t, load.Options{Excused: portHasClosed}, s)
 
 	harness.Reload(t, s, true, harness.Keys{"bootstrap": true, "ports": harness.Keys{"https": 8501}}, harness.TLSFiles)
 	// An answer that takes its time, and a stream that has no end.
@@ -156,6 +157,7 @@ func TestReloadHTTPSOnAndHTTPOff(t *testing.T) {
 	if err != nil || plain == 0 || secure == 0 {
 		t.Errorf("%d answers by HTTP, %d by HTTPS: %v", plain, secure, err)
 	}
+	programs.Stop()
 	// And a restart starts where the reloads have led.
 	harness.Must(t, s.Restart())
 	if _, err := s.Get("/v1/agent/self"); err != nil {

@@ -49,7 +49,7 @@ type limitListener struct {
 // limit begins to accept connections. The caller must call stop.
 func (l *Listener) limit(sockets context.Context) *limitListener {
 	limited := &limitListener{
-		socket: l.ln, group: l.group, secure: l.secure, retired: l.retired, sockets: sockets, ready: make(chan accepted),
+		socket: l.ln, group: l.group, secure: l.secure, retired: l.retired.Done(), sockets: sockets, ready: make(chan accepted),
 		parking: parking{conns: map[*Conn]struct{}{}, turns: make(chan struct{}, maxTurns)},
 	}
 	limited.running, limited.quit = context.WithCancel(context.Background())

@@ -22,8 +22,8 @@ type Listener struct {
 	group   *Group
 	ln      *socket
 	secure  bool
-	once    sync.Once
-	retired chan struct{} // closed by Retire
+	retired context.Context // ended by Retire
+	retire  context.CancelFunc
 	done    chan struct{} // closed when Serve returns
 
 	open    atomic.Int64 // connections that the HTTP server has
@@ -34,7 +34,21 @@ type Listener struct {
 // Listener returns a Listener for a bound socket. secure selects HTTPS. The caller must
 // call Serve, which closes ln.
 func (g *Group) Listener(ln net.Listener, secure bool) *Listener {
-	return &Listener{group: g, ln: newSocket(ln), secure: secure, retired: make(chan struct{}), done: make(chan struct{})}
+	l := &Listener{group: g, ln: newSocket(ln), secure: secure, done: make(chan struct{})}
+	l.retired, l.retire = context.WithCancel(context.Background())
+	return l
+}
+
+// listenerKey is the context key of the Listener that has received a request.
+type listenerKey struct{}
+
+// UntilRetired returns a context that ends when the listener of a request is retired. A request that waits for a change must be
+// answered then, because its connection closes after DrainTimeout.
+func UntilRetired(r *http.Request) context.Context {
+	if l, ok := r.Context().Value(listenerKey{}).(*Listener); ok {
+		return l.retired
+	}
+	return context.Background() // the caller is in this process
 }
 
 // Retire closes the listener while the API continues. When Retire returns, the address is
@@ -42,7 +56,7 @@ func (g *Group) Listener(ln net.Listener, secure bool) *Listener {
 // After DrainTimeout, the rest is closed, and Serve returns nil. Retire may be called
 // more than once.
 func (l *Listener) Retire() {
-	l.once.Do(func() { close(l.retired) })
+	l.retire()
 	l.ln.Close()
 }
 
@@ -93,7 +107,7 @@ func (l *Listener) Serve(ctx context.Context) error {
 			return fmt.Errorf("ports.https: %w", err)
 		}
 	}
-	base, cancel := context.WithCancel(ctx)
+	base, cancel := context.WithCancel(context.WithValue(ctx, listenerKey{}, l))
 	defer cancel()
 	served := g.cfg.OnServe()
 	defer served()
@@ -108,7 +122,7 @@ func (l *Listener) Serve(ctx context.Context) error {
 			l.running.Add(1)
 			defer func() { l.active.Store(time.Now().UnixNano()); l.running.Add(-1) }()
 			select {
-			case <-l.retired:
+			case <-l.retired.Done():
 				// Let the client close the connection. http.Server.Shutdown would drop requests that are on their way.
 				w.Header().Set("Connection", "close")
 			default:
@@ -160,7 +174,7 @@ func (l *Listener) Serve(ctx context.Context) error {
 	err := srv.Serve(limited)
 	limited.stop()
 	select {
-	case <-l.retired:
+	case <-l.retired.Done():
 		l.drain(ctx)
 		err = nil
 	default:
