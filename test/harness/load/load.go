@@ -12,6 +12,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -39,8 +40,11 @@ type Options struct {
 	Excused func(method string, begun time.Time, err error) bool
 }
 
-// WritesMayFail is an Options.Excused for tests that take the leader away. Nobody knows the outcome of a write that it had received.
-func WritesMayFail(method string, _ time.Time, _ error) bool { return method == http.MethodPut }
+// WritesMayFail is an Options.Excused for tests that take the leader away. Nobody knows the outcome of a write that it had received,
+// and the error must say so.
+func WritesMayFail(method string, _ time.Time, err error) bool {
+	return method == http.MethodPut && strings.Contains(err.Error(), "outcome is unknown")
+}
 
 // Load is a running load. Its methods are for the goroutine of the test.
 type Load struct {

@@ -29,12 +29,14 @@ type user struct {
 	written  atomic.Int64 // last value of the counter that was acknowledged
 	watched  atomic.Int64 // last value of the counter that the watch has seen
 	sleeping atomic.Int64 // long queries that have not seen the change of finish
+	streamed atomic.Bool  // an answer has come from a stream
 }
 
 // answer is what a request has got. The status 404 gives an empty body.
 type answer struct {
-	body  string
-	index uint64
+	body       string
+	index      uint64
+	fromStream bool
 }
 
 var errAgentDown = errors.New("the agent is not up")
@@ -55,7 +57,11 @@ func (u *user) send(method, path, body string) (answer, error) {
 		b, err = nil, nil
 	}
 	index, _ := strconv.ParseUint(header.Get("X-Consul-Index"), 10, 64)
-	return answer{strings.TrimSpace(string(b)), index}, err
+	fromStream := header.Get("X-Consul-Query-Backend") == "streaming"
+	if fromStream {
+		u.streamed.Store(true)
+	}
+	return answer{strings.TrimSpace(string(b)), index, fromStream}, err
 }
 
 // do makes a request that must not fail.
@@ -137,7 +143,26 @@ func (u *user) prepare() error {
 	if _, err := u.insist(http.MethodPut, u.key("lock")+"acquire="+u.session, ""); err != nil {
 		return err
 	}
+	u.askStream() // shows whether the agent uses streams
 	return u.awaitDNS()
+}
+
+// askStream sends a query for the service that a stream can answer at once.
+func (u *user) askStream() answer {
+	got, _ := u.send(http.MethodGet, "/v1/health/service/"+u.name+"?index=1&wait=5s", "")
+	return got
+}
+
+// awaitStream waits until a stream has the last change, if the agent uses streams. The long query does not show that: an agent
+// whose streams fail sends it to the servers.
+func (u *user) awaitStream() error {
+	if !u.streamed.Load() || u.o.WithConsul {
+		return nil
+	}
+	return u.await("a stream to have the last change", func() bool {
+		got := u.askStream()
+		return got.fromStream && strings.Contains(got.body, lastTag)
+	})
 }
 
 func (u *user) awaitDNS() error {
@@ -157,6 +182,9 @@ func (u *user) finish() error {
 		return err
 	}
 	if err := u.await("the long queries to hear of a change", func() bool { return u.sleeping.Load() == 0 }); err != nil {
+		return err
+	}
+	if err := u.awaitStream(); err != nil {
 		return err
 	}
 	if err := u.awaitDNS(); err != nil { // on a busy machine, all its failures may have been discarded
