@@ -16,6 +16,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"lictor/test/harness"
+	"lictor/test/harness/load"
 )
 
 // TestScripts runs every script of testdata (*.txtar), with a subtest for each folder.
@@ -32,7 +33,7 @@ import (
 //	                          (stop is testscript's own: it ends the script)
 //	restart NAME...           a rolling restart: stop, start, wait till all see all, next
 //	members                   waits until all running agents see each other alive
-//	probe start | stop        watches members and RPCs five times a second; stop fails on what it saw
+//	probe start | stop        watches members and RPCs five times a second, and runs the load unless -short; stop fails on what it saw
 //	on NAME COMMAND...        runs a command with the agent's local RPC as its default
 //	until REGEXP NAME COMMAND...
 //	                          repeats that until its output matches
@@ -58,7 +59,9 @@ func TestScripts(t *testing.T) {
 // script is what the commands of one script share.
 type script struct {
 	c     *harness.Cluster
+	t     testing.TB
 	probe *harness.Probe
+	load  *load.Load // runs with the probe, except under -short
 
 	negated bool // the command that runs has ! before it
 }
@@ -67,7 +70,7 @@ type scriptKey struct{}
 
 func setupScript(env *testscript.Env) error {
 	c := harness.New(env.T().(testing.TB), env.WorkDir)
-	s := &script{c: c}
+	s := &script{c: c, t: env.T().(testing.TB)}
 	env.Values[scriptKey{}] = s
 	env.Defer(func() {
 		c.Close()
@@ -254,6 +257,10 @@ func (s *script) members(*testscript.TestScript, []string) error { return s.c.Wa
 func (s *script) probing(ts *testscript.TestScript, args []string) error {
 	switch {
 	case args[0] == "start" && s.probe == nil:
+		if !testing.Short() {
+			clients := slices.DeleteFunc(s.c.Running(), func(a *harness.Agent) bool { return a.Server })
+			s.load = load.Start(s.t, clients...)
+		}
 		s.probe = s.c.StartProbe()
 		ts.Defer(func() {
 			if s.probe != nil {
@@ -262,6 +269,9 @@ func (s *script) probing(ts *testscript.TestScript, args []string) error {
 		})
 		return nil
 	case args[0] == "stop" && s.probe != nil:
+		if s.load != nil {
+			s.load.Stop()
+		}
 		p := s.probe
 		s.probe = nil
 		return p.Stop()

@@ -14,6 +14,7 @@ import (
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
+	"lictor/test/harness/load"
 	"lictor/tlsutil"
 )
 
@@ -66,10 +67,12 @@ func TestEvictInTwoDatacenters(t *testing.T) {
 	}
 
 	t.Run("a new gossip key for both", func(t *testing.T) {
+		programs := load.StartWith(t, load.Options{Datacenter: "dc1"}, s2, far)
 		r, err := c.OK(c.Dir, "keyring", "-rotate", "-http-addr="+s1.Addr(harness.HTTPPort))
 		harness.Must(t, err)
 		t.Log(r.Stdout)
 		used = append(used, oneWANKey(t, used, s1, s2, s3, far))
+		programs.Stop()
 	})
 
 	// The thief has taken the place of s3 in gossip, and says there that he is a client. Raft does not know then
@@ -103,6 +106,7 @@ func TestEvictInTwoDatacenters(t *testing.T) {
 			}
 			return nil
 		})
+		programs := load.StartWith(t, load.Options{Datacenter: "dc1"}, s2, far)
 		r, err := evict("s3")
 		harness.Must(t, err)
 		t.Logf("exit %d\n%s%s", r.Code, r.Stdout, r.Stderr)
@@ -117,6 +121,7 @@ func TestEvictInTwoDatacenters(t *testing.T) {
 		th.refused(th.member, far, s1, s2)
 		th.refused(th.mint(tlsutil.RoleServer, "s1"), far, s1, s2) // he has the key of the CA
 		used = append(used, oneWANKey(t, used, s1, s2, far))
+		programs.Stop()
 	})
 
 	t.Run("a server that has left", func(t *testing.T) {

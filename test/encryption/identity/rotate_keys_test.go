@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"lictor/test/harness"
+	"lictor/test/harness/load"
 )
 
 var rotations = flag.Int("rotations", 3, "how often TestRotateKeysUnderFire changes the gossip key")
@@ -76,6 +77,7 @@ func TestRotateKeysUnderFire(t *testing.T) {
 	harness.Must(t, err)
 	used := first
 
+	programs := load.StartWith(t, load.Options{Excused: load.WritesMayFail}, steady)
 	random := rand.New(rand.NewPCG(1, 2))
 	for n := range *rotations {
 		var leader *harness.Agent
@@ -118,6 +120,7 @@ func TestRotateKeysUnderFire(t *testing.T) {
 		used = append(used, oneNewKey(t, agents, used))
 		harness.Must(t, c.WaitMembers())
 	}
+	programs.Stop()
 }
 
 // The gossip key is old, so the servers change it by themselves.
