@@ -19,13 +19,12 @@ type ttl struct {
 	reported chan struct{} // capacity 1; signals a report to Run
 
 	mu         sync.Mutex // guards the fields below, and keeps notifications in order
-	expires    time.Time
+	expires    time.Time  // zero until the first report, or until Run begins
 	lastOutput string
 }
 
 func newTTL(d *Definition, o Options) *ttl {
-	first := cmp.Or(max(o.FirstTTL, 0), d.TTL)
-	return &ttl{def: d, opts: o, reported: make(chan struct{}, 1), expires: time.Now().Add(first)}
+	return &ttl{def: d, opts: o, reported: make(chan struct{}, 1)}
 }
 
 // Report implements Reporter.
@@ -61,6 +60,9 @@ func (c *ttl) Run(ctx context.Context) {
 func (c *ttl) expire() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.expires.IsZero() { // the first TTL begins with Run, because no program can report to an agent that is still starting
+		c.expires = time.Now().Add(cmp.Or(max(c.opts.FirstTTL, 0), c.def.TTL))
+	}
 	if left := time.Until(c.expires); left > 0 {
 		return left
 	}

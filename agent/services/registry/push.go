@@ -259,7 +259,9 @@ func (reg *Registry) pushServices(ctx context.Context, r *round) {
 	reg.mu.Lock()
 	pending := map[string]*wire.NodeService{}
 	for e := range reg.unsentServices {
-		pending[e.id] = e.ns
+		if !reg.hasUndecidedCheckLocked(keyOf(e.id)) { // a service would look healthy without its checks
+			pending[e.id] = e.ns
+		}
 	}
 	reg.mu.Unlock()
 	sendEach(r, "service", pending, func(id string) error { return reg.pushService(ctx, id) })
@@ -316,12 +318,12 @@ func (c *check) sentLocked(hc *wire.HealthCheck) {
 }
 
 // pushChecks registers checks. It skips checks whose service is not in the catalog yet, because the servers would
-// refuse them.
+// refuse them. It also skips undecided checks.
 func (reg *Registry) pushChecks(ctx context.Context, r *round) {
 	reg.mu.Lock()
 	pending := map[string]*wire.HealthCheck{}
 	for e := range reg.unsentChecks {
-		if svc := reg.services[e.service]; svc == nil || svc.inCatalog {
+		if svc := reg.services[e.service]; !e.undecided && (svc == nil || svc.inCatalog) {
 			pending[e.id] = e.hc
 		}
 	}

@@ -102,6 +102,7 @@ func (reg *Registry) RegisterCheck(def *checks.Definition) error {
 	if d.Status != "" && d.Kind() != checks.KindAlias {
 		reg.mu.Lock()
 		e := reg.checks[keyOf(d.ID)]
+		e.decideLocked()
 		output := e.hc.Output
 		reg.mu.Unlock()
 		if !e.unusable {
@@ -229,6 +230,7 @@ func (reg *Registry) applyLocked(svc *Service, entries []*check, drop []string) 
 				hc := *e.hc
 				hc.Status, hc.Output = old.hc.Status, old.hc.Output
 				e.hc, e.hadOutput, e.criticalSince = &hc, old.hadOutput, old.criticalSince
+				e.undecided = old.undecided && e.runsByItself()
 			}
 		}
 		if e.unusable {

@@ -121,6 +121,8 @@ type Registry struct {
 	nodeInCatalog   bool      // the catalog has this node with its ID, maybe in an older version
 	nodeTaken       bool      // the catalog's node of this name belongs to another agent
 	nodeBlocked     bool      // the agent's token may not change the node's entry
+	resumed         bool      // the checks have taken their statuses from the catalog, as far as possible
+	longDowntime    bool      // the agent had been stopped for longer than shortRestart
 	lastWrite       time.Time // when a change was last sent to the servers
 	discardOutput   bool
 	services        map[key]*service
@@ -184,7 +186,8 @@ type check struct {
 	cancel        context.CancelFunc
 	outputTimer   *time.Timer // sends a new output to the servers; nil if there is none to send
 	hadOutput     bool        // the check has reported an output before
-	undecided     bool        // loaded at startup and without a result yet; may take its status from the catalog
+	undecided     bool        // loaded at startup and without enough results yet; may take its status from the catalog
+	earlyResults  int         // number of results while undecided
 	criticalSince time.Time   // start of the current run of critical results; zero if there is none
 }
 

@@ -4,11 +4,13 @@ import (
 	"encoding/json"
 	"errors"
 	"io/fs"
+	"maps"
 	"path/filepath"
 	"time"
 
 	"lictor/agent/services/checks"
 	"lictor/internal/atomicfile"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -17,7 +19,7 @@ import (
 //
 // A TTL check has its last report on disk. The other checks get their status from a file that the agent writes when it
 // stops. That file is missing after a crash, or after Consul or an earlier release has run. Then the status comes from
-// the catalog. A check is "undecided" from the start until it has a status from one of these sources, or from its own probe.
+// the catalog. A check is "undecided" from the start until it has a status from one of these sources, or from its own probes.
 
 const (
 	// shortRestart is the longest downtime after which the saved statuses are still trusted. After a longer downtime
@@ -25,6 +27,8 @@ const (
 	shortRestart = 10 * time.Second
 	// reportGrace is the minimum time that a TTL check waits for a report after a start, unless its TTL is shorter.
 	reportGrace = 5 * time.Second
+	// maxWithheld is the longest time that a check without a result is not sent. It is the default timeout of a script check.
+	maxWithheld = 30 * time.Second
 	// maxStatusesSize is the maximum size in bytes of the file with storedStatuses.
 	maxStatusesSize = 256 << 20
 )
@@ -72,29 +76,30 @@ func (reg *Registry) saveStatuses() {
 	}
 }
 
-// takeStatuses returns the statuses that saveStatuses wrote, or nil if they are older than shortRestart. It removes the
-// file, because the next result of any check makes it stale.
-func (f *store) takeStatuses() map[key]lastResult {
+// takeStatuses returns the statuses that saveStatuses wrote, or nil and true if they are older than shortRestart. It
+// removes the file, because the next result of any check makes it stale.
+func (f *store) takeStatuses() (statuses map[key]lastResult, tooOld bool) {
 	var saved storedStatuses
 	err := readFile(f.statusesPath(), maxStatusesSize, &saved)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil
+		return nil, false
 	}
 	if err := errors.Join(err, remove(f.statusesPath())); err != nil {
 		f.log.Warn("cannot use the saved statuses of the checks, taking them from the servers", "file", f.statusesPath(), "error", err)
-		return nil
+		return nil, false
 	}
 	if time.Since(saved.Stopped).Abs() > shortRestart {
-		return nil
+		return nil, true
 	}
-	return saved.Checks
+	return saved.Checks, false
 }
 
 // resumeFromDisk gives the checks their results from before the restart, as far as the data directory has them.
 func (reg *Registry) resumeFromDisk() {
-	saved := reg.files.takeStatuses()
+	saved, tooOld := reg.files.takeStatuses()
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
+	reg.longDowntime = tooOld
 	for k, e := range reg.checks {
 		switch {
 		case e.unusable:
@@ -115,8 +120,12 @@ func (reg *Registry) resumeFromDisk() {
 
 // resumeFromCatalogLocked gives the undecided checks their results from the catalog, if the node's serfHealth check is
 // passing. Only the first comparison has an effect, because a later comparison would read back what this agent has
-// sent.
-func (reg *Registry) resumeFromCatalogLocked(remote []*wire.HealthCheck) {
+// sent. hidden means that ACLs may have filtered remote.
+func (reg *Registry) resumeFromCatalogLocked(remote []*wire.HealthCheck, hidden bool) {
+	if reg.resumed {
+		return
+	}
+	reg.resumed = true
 	var alive *wire.HealthCheck
 	for _, r := range remote {
 		if r.CheckID == wire.SerfHealth && r.Status == wire.HealthPassing && reg.nodeInCatalog {
@@ -126,11 +135,57 @@ func (reg *Registry) resumeFromCatalogLocked(remote []*wire.HealthCheck) {
 	for _, r := range remote {
 		if e := reg.checks[keyOf(r.CheckID)]; alive != nil && e != nil && e.undecided {
 			// If serfHealth changed after the check did, the node has been down since the check's last change. The
-			// indexes do not tell whether that was a moment ago or months ago.
-			doubtful := r.ModifyIndex < alive.ModifyIndex
+			// indexes do not tell whether that was a moment ago or months ago. serfHealth does not change if the servers
+			// are down too.
+			doubtful := reg.longDowntime || r.ModifyIndex < alive.ModifyIndex
+			if e.earlyResults > 0 && (doubtful || r.Status == e.hc.Status) {
+				continue // the catalog adds nothing to the check's own result
+			}
 			reg.resumeLocked(e, lastResult{Status: r.Status, Output: r.Output, doubtful: doubtful})
 		}
 	}
+	if alive != nil && hidden {
+		reg.withholdUndecidedLocked()
+	} else {
+		reg.decideAllLocked()
+	}
+}
+
+// withholdUndecidedLocked is for checks whose status in the catalog the agent may not read. They probe at once, and stay
+// undecided until they have a result. push skips them and their services meanwhile, so the catalog keeps the status that it has.
+func (reg *Registry) withholdUndecidedLocked() {
+	for k, e := range maps.Clone(reg.checks) {
+		if e.earlyResults > 0 {
+			e.decideLocked()
+		} else if e.undecided {
+			reg.resumeLocked(e, lastResult{Status: e.hc.Status, doubtful: true})
+			reg.checks[k].undecided = true
+		}
+	}
+	ctx := reg.checksCtx
+	if ctx == nil { // the agent stops
+		return
+	}
+	reg.tasks.Go(func() {
+		if sleep.For(ctx, maxWithheld) {
+			reg.mu.Lock()
+			defer reg.mu.Unlock()
+			reg.decideAllLocked()
+		}
+	})
+}
+
+// hasUndecidedCheckLocked reports whether a check of the service is undecided.
+func (reg *Registry) hasUndecidedCheckLocked(service key) bool {
+	for _, e := range reg.checksOf[service] {
+		if e.undecided {
+			return true
+		}
+	}
+	return false
+}
+
+func (reg *Registry) decideAllLocked() {
 	for _, e := range reg.checks {
 		e.decideLocked()
 	}
@@ -144,11 +199,27 @@ func (reg *Registry) resumeLocked(e *check, last lastResult) {
 	reg.putCheckLocked(reg.newCheck(e.def, &last))
 }
 
-// decideLocked marks the status of the check as valid, and wakes the alias checks that wait for it.
+// countEarlyResultLocked decides a check once it has as many results as a change to status requires. Until then, the status
+// in the catalog takes precedence, so that a single result cannot bypass the thresholds of the check.
+func (e *check) countEarlyResultLocked(status string) {
+	if !e.undecided {
+		return
+	}
+	required := e.def.SuccessBeforePassing
+	if status == wire.HealthCritical {
+		required = e.def.FailuresBeforeCritical
+	}
+	if e.earlyResults++; e.earlyResults >= required || e.registry.resumed {
+		e.decideLocked()
+	}
+}
+
+// decideLocked marks the status of the check as valid, and wakes the alias checks and the push that wait for it.
 func (e *check) decideLocked() {
 	if e.undecided {
 		e.undecided = false
 		e.registry.changedLocked(e.service)
+		e.registry.requestPush()
 	}
 }
 

@@ -1,11 +1,13 @@
 package registry_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -106,19 +108,7 @@ func TestChecksKeepTheirStatusDuringARestart(t *testing.T) {
 		t.Run(status, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				r := newRestarts(t, everyKind("file-"), everyKind("api-"))
-				r.start()
-				for id, hc := range r.Checks() {
-					if hc.Type == checks.KindTTL {
-						must(t, r.UpdateTTL(id, status, ""))
-					}
-				}
-				r.stop()
-				for id, hc := range r.catalog.checks {
-					if id != wire.Fold(wire.SerfHealth) {
-						hc.Status = status
-					}
-				}
+				r := newCrashed(t, status, everyKind("file-"), everyKind("api-"))
 				for _, way := range []struct {
 					crashed     bool
 					serversLate bool // the agent knows no server in its first seconds
@@ -138,15 +128,8 @@ func TestChecksKeepTheirStatusDuringARestart(t *testing.T) {
 					time.Sleep(3 * time.Second)
 					r.catalog.with(func() { r.catalog.fail = nil })
 					time.Sleep(time.Minute)
-					r.want(when, status)
 					r.stop()
-					for _, req := range r.catalog.requests {
-						for _, hc := range append(req.Checks, req.Check) {
-							if hc != nil && hc.Status != status {
-								t.Errorf("%s: the servers were told that %s is %s: %s", when, hc.CheckID, hc.Status, hc.Output)
-							}
-						}
-					}
+					r.wantAlways(when, status)
 				}
 			})
 		})
@@ -166,6 +149,8 @@ func TestStatusAfterAnAbsence(t *testing.T) {
 		"gossip has lost it":     {"true", func(r *restarts) { time.Sleep(time.Minute); r.setSerfHealth(critical, 10) }, critical},
 		"found again, and well":  {"true", func(r *restarts) { time.Sleep(time.Minute); r.setSerfHealth(passing, 10) }, passing},
 		"found again, and ill":   {"no-such-program", func(r *restarts) { time.Sleep(time.Minute); r.setSerfHealth(passing, 10) }, critical},
+		"never missed, and well": {"true", func(*restarts) { time.Sleep(time.Hour) }, passing}, // as the only server of a cluster
+		"never missed, and ill":  {"no-such-program", func(*restarts) { time.Sleep(time.Hour) }, critical},
 		"the file is not intact": {"false", damageStatuses, passing},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -282,4 +267,158 @@ func TestAliasOutlastsARestartOfTheServers(t *testing.T) {
 		time.Sleep(3 * time.Minute)
 		r.want("after a long time", wire.HealthCritical)
 	})
+}
+
+// newCrashed returns an agent that has crashed while all its checks had the given status.
+func newCrashed(t *testing.T, status string, fromFiles, fromAPI []*registry.Service) *restarts {
+	r := newRestarts(t, fromFiles, fromAPI)
+	r.start()
+	for id, hc := range r.Checks() {
+		if hc.Type == checks.KindTTL {
+			must(t, r.UpdateTTL(id, status, ""))
+		}
+	}
+	r.stop()
+	for id, hc := range r.catalog.checks {
+		if id != wire.Fold(wire.SerfHealth) {
+			hc.Status = status
+		}
+	}
+	r.crash()
+	r.catalog.requests = nil
+	return r
+}
+
+// wantAlways is like want. It also checks that the servers have never received another status.
+func (r *restarts) wantAlways(when, status string) {
+	r.Helper()
+	r.want(when, status)
+	r.catalog.with(func() {
+		for _, req := range r.catalog.requests {
+			for _, hc := range append(req.Checks, req.Check) {
+				if hc != nil && hc.Status != status {
+					r.Errorf("%s: the servers were told that %s is %s: %s", when, hc.CheckID, hc.Status, hc.Output)
+				}
+			}
+		}
+	})
+}
+
+// withoutStatus returns those of everyKind that have no initial status. They have the given token.
+func withoutStatus(prefix, token string) []*registry.Service {
+	services := slices.DeleteFunc(everyKind(prefix), func(svc *registry.Service) bool { return svc.Checks[0].Status != "" })
+	for _, svc := range services {
+		svc.Token = token
+	}
+	return services
+}
+
+// Many programs register again as soon as their agent answers, which is before it has found a server.
+func TestRegistrationDuringARestart(t *testing.T) {
+	for name, token := range map[string]string{"unchanged": "old", "changed": "new"} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := newCrashed(t, wire.HealthPassing, withoutStatus("file-", "old"), withoutStatus("api-", "old"))
+				r.catalog.fail = errNoServer
+				r.start()
+				defer r.stop()
+				for _, svc := range withoutStatus("api-", token) {
+					must(t, r.RegisterService(svc, true))
+				}
+				reload, err := r.Prepare(withoutStatus("file-", token), nil)
+				must(t, err)
+				must(t, reload.Apply())
+				r.catalog.with(func() { r.catalog.fail = nil })
+				time.Sleep(time.Minute)
+				r.wantAlways("after the start", wire.HealthPassing)
+			})
+		})
+	}
+}
+
+// filtering is a catalog that hides the services of this agent. To read the check of a service, one token needs rights for both
+// the node and the service. Often the agent's token has the first right, and the service's token has the second.
+type filtering struct{ *catalog }
+
+func (f filtering) Call(ctx context.Context, method string, args, reply any) error {
+	err := f.catalog.Call(ctx, method, args, reply)
+	switch reply := reply.(type) {
+	case *wire.IndexedNodeServiceList:
+		reply.NodeServices.Services, reply.ResultsFilteredByACLs = nil, true
+	case *wire.IndexedHealthChecks:
+		reply.HealthChecks = slices.DeleteFunc(reply.HealthChecks, func(hc *wire.HealthCheck) bool { return hc.ServiceID != "" })
+		reply.ResultsFilteredByACLs = true
+	}
+	return err
+}
+
+func TestRestartWithATokenThatReadsNoServices(t *testing.T) {
+	for name, tc := range map[string]struct {
+		def   checks.Definition // of the service w1; w2 is its alias
+		after time.Duration
+		want  string
+	}{
+		"well":                  {checks.Definition{Args: []string{"true"}, Interval: never, SuccessBeforePassing: 3}, 0, wire.HealthPassing},
+		"ill":                   {checks.Definition{Args: []string{"no-such-program"}, Interval: never}, 0, wire.HealthCritical},
+		"ttl":                   {checks.Definition{TTL: time.Hour}, 0, wire.HealthPassing},
+		"aliases of each other": {checks.Definition{AliasService: "w2"}, 31 * time.Second, wire.HealthCritical},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				alias := service("w2", &checks.Definition{AliasService: "w1"})
+				r := newCrashed(t, wire.HealthPassing, []*registry.Service{service("w1", &tc.def)}, []*registry.Service{alias})
+				r.cfg.RPC = filtering{r.catalog}
+				r.start()
+				defer r.stop()
+				time.Sleep(tc.after)
+				r.wantAlways("after the start", tc.want)
+				if writes := r.catalog.writes(); !slices.Contains(writes, "+check service:w1") || !slices.Contains(writes, "+check service:w2") {
+					t.Errorf("the agent has written only %q", writes)
+				}
+			})
+		})
+	}
+}
+
+// A server serves its API only after it has loaded its snapshot. No program can report until then.
+func TestTTLOutlastsASlowStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newCrashed(t, wire.HealthPassing, []*registry.Service{service("w1", &checks.Definition{TTL: 5 * time.Second})}, nil)
+		r.Registry = newRegistry(t, r.cfg)
+		time.Sleep(6 * time.Second)
+		defer start(t, r.Registry)()
+		time.Sleep(4 * time.Second)
+		r.wantAlways("within the TTL", wire.HealthPassing)
+		time.Sleep(2 * time.Second)
+		r.want("after the TTL", wire.HealthCritical)
+	})
+}
+
+// After a crash, a probe can end before a server has said which status the check had.
+func TestThresholdsHoldBeforeAServerAnswers(t *testing.T) {
+	const passing, critical = wire.HealthPassing, wire.HealthCritical
+	for name, tc := range map[string]struct {
+		was, program string
+		probes       time.Duration
+		want         string
+	}{
+		"one failure":     {passing, "no-such-program", 1, passing},
+		"one success":     {critical, "true", 1, critical},
+		"three failures":  {passing, "no-such-program", 3, critical},
+		"three successes": {critical, "true", 3, passing},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				def := &checks.Definition{Args: []string{tc.program}, Interval: time.Minute, SuccessBeforePassing: 3, FailuresBeforeCritical: 3}
+				r := newCrashed(t, tc.was, []*registry.Service{service("w1", def)}, nil)
+				r.catalog.fail = errNoServer
+				r.start()
+				defer r.stop()
+				time.Sleep(tc.probes * def.Interval)
+				r.catalog.with(func() { r.catalog.fail = nil })
+				time.Sleep(def.Interval)
+				r.wantAlways("after the answer", tc.want)
+			})
+		})
+	}
 }

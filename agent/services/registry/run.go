@@ -159,7 +159,7 @@ func (e *check) update(status, output string) *wire.HealthCheck {
 	if reg.checks[e.key] != e {
 		return nil
 	}
-	e.decideLocked()
+	e.countEarlyResultLocked(status)
 	if reg.discardOutput {
 		output = ""
 	}

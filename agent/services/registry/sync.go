@@ -210,7 +210,7 @@ func (reg *Registry) compareServicesLocked(remote []*wire.NodeService, hidden bo
 
 // compareChecksLocked is like compareServicesLocked, for checks. It leaves the checks alone that the servers maintain.
 func (reg *Registry) compareChecksLocked(remote []*wire.HealthCheck, hidden bool) {
-	reg.resumeFromCatalogLocked(remote)
+	reg.resumeFromCatalogLocked(remote, hidden)
 	inCatalog := map[key]bool{}
 	for _, r := range remote {
 		k := keyOf(r.CheckID)
