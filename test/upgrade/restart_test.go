@@ -81,6 +81,16 @@ func TestRestartIsNoLeave(t *testing.T) {
 	})
 }
 
+// After a crash, systemd must start the agent before lictor lock gives up, which takes three seconds. With so short a pause, the
+// default start limit would leave the agent stopped after five failed starts.
+func TestUnitsRestartSoonAfterACrash(t *testing.T) {
+	for _, file := range []string{"packaging/files/lictor.service", "docs/guides/install.md"} {
+		text, err := os.ReadFile(filepath.Join("../..", file))
+		harness.Must(t, err)
+		harness.WantMatch(t, file, string(text), `(?ms)^StartLimitIntervalSec=0$.*^\[Service\]$.*^RestartSec=1$`)
+	}
+}
+
 // An older release does not know the signal for a restart. LICTOR_TEST_OLD names its program: see make test-upgrade.
 func TestUpgradeIsNoLeave(t *testing.T) {
 	old := os.Getenv("LICTOR_TEST_OLD")
