@@ -6,7 +6,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"net/http"
 	"os/exec"
 	"path"
 	"strings"
@@ -142,10 +141,14 @@ func (o *lockOptions) run(ctx, kill context.Context, in *cli.Invocation) int {
 		say("Setting up semaphore (limit %d) at prefix: %s", o.limit, prefix)
 	}
 	say("Attempting lock acquisition")
-	reads := &retryingReads{next: c.Config.HttpClient.Transport, ctx: lockCtx, options: o, begun: time.Now()}
-	c.Config.HttpClient.Transport = reads
+	transport := &retryTransport{ctx: lockCtx, next: c.Config.HttpClient.Transport, retries: o.retries}
+	c.Config.HttpClient.Transport = transport
+	if o.timeout > 0 {
+		transport.deadline.Store(new(time.Now().Add(o.timeout)))
+	}
 	lost, err := h.acquire(ctx.Done())
-	reads.waitIsOver.Store(true)
+	transport.suspended.Store(true)
+	transport.deadline.Store(nil)
 	switch {
 	// stopWatchingSignal returns false if a signal has already cancelled lockCtx. ctx is checked too, because it ends a moment
 	// before its AfterFunc starts.
@@ -159,6 +162,7 @@ func (o *lockOptions) run(ctx, kill context.Context, in *cli.Invocation) int {
 	say("Starting handler")
 	out.Flush()
 	status := o.handle(ctx, kill, in, lost, expired)
+	transport.suspended.Store(false)
 	giveUpSoon()
 	explain := func(err error) error { return cmp.Or(context.Cause(sessionCtx), c.Explain(err)) }
 	say("Child terminated, releasing lock")
@@ -181,36 +185,6 @@ func (o *lockOptions) run(ctx, kill context.Context, in *cli.Invocation) int {
 		return 0
 	}
 	return status
-}
-
-// retryingReads applies -monitor-retry to the reads with which the API module waits for a lock. The module itself retries only
-// once it holds the lock.
-type retryingReads struct {
-	next       http.RoundTripper
-	ctx        context.Context // ends the pauses
-	options    *lockOptions
-	begun      time.Time // start of the wait for the lock
-	waitIsOver atomic.Bool
-}
-
-func (t *retryingReads) RoundTrip(r *http.Request) (*http.Response, error) {
-	for left := t.options.retries; ; left-- {
-		resp, err := t.next.RoundTrip(r)
-		failed := err != nil || resp.StatusCode == http.StatusInternalServerError
-		outOfTime := t.options.timeout > 0 && time.Since(t.begun)+time.Second > t.options.timeout
-		mayRetry := r.Method == http.MethodGet && left > 0 && !outOfTime && !t.waitIsOver.Load()
-		if !failed || !mayRetry || !sleep.For(t.ctx, time.Second) {
-			return resp, err
-		}
-		if err == nil {
-			resp.Body.Close()
-		}
-		// The next attempt does not block, because a second full wait would outlast -timeout.
-		r = r.Clone(r.Context())
-		query := r.URL.Query()
-		query.Del("index")
-		r.URL.RawQuery = query.Encode()
-	}
 }
 
 // stoppedWaiting returns the exit status after a signal has interrupted the wait for the lock. The process ends by that
