@@ -16,33 +16,28 @@ type localAddress struct {
 	name                     string // of this node
 
 	mu      sync.RWMutex
-	pending atomic.Pointer[tagUpdate] // nil while tags are not being changed
+	pending atomic.Pointer[tagUpdate] // the running change, or nil; the goroutine that resets it unlocks mu
 }
 
 // tagUpdate is one change of this node's tags.
 type tagUpdate struct {
-	unlock func()        // unlocks mu, once
-	done   chan struct{} // closed when the tags are in effect
+	updated chan bool // receives the result of write
 }
 
-// write calls change, which sets the tags, and returns when the tags are in effect. memberlist first writes the
-// address, and then waits for the broadcast of the tags: up to five seconds, even while the pool stops. Queries and the
-// caller of write wait only for the first step.
-func (a *localAddress) write(change func() error) error {
+// write calls change, which updates this node in memberlist. It returns true as soon as new tags are in effect, even if change
+// still waits for their broadcast. It returns false if change has ended without new tags.
+func (a *localAddress) write(change func()) (updated bool) {
 	a.mu.Lock()
-	w := &tagUpdate{unlock: sync.OnceFunc(a.mu.Unlock), done: make(chan struct{})}
+	w := &tagUpdate{updated: make(chan bool, 1)}
 	a.pending.Store(w)
-	changed := make(chan error, 1)
 	go func() {
-		defer w.unlock()
-		changed <- change()
+		change()
+		if a.pending.CompareAndSwap(w, nil) { // NotifyUpdate was not called
+			a.mu.Unlock()
+			w.updated <- false
+		}
 	}()
-	select {
-	case <-w.done:
-		return nil
-	case err := <-changed:
-		return err
-	}
+	return <-w.updated
 }
 
 // NotifyUpdate implements memberlist.EventDelegate. An update of this node means that memberlist has written the address, so
@@ -53,10 +48,10 @@ func (a *localAddress) NotifyUpdate(n *memberlist.Node) {
 		w = a.pending.Swap(nil)
 	}
 	if w != nil {
-		w.unlock()
+		a.mu.Unlock()
 	}
 	a.EventDelegate.NotifyUpdate(n)
 	if w != nil {
-		close(w.done)
+		w.updated <- true
 	}
 }

@@ -129,8 +129,7 @@ func (p *Pool) announceMove() {
 				p.declareFailed(old)
 			}
 			p.pushPull(false) // without a join intent
-			// Broadcast this node's entry without waiting. The error says only that the broadcast is not finished yet.
-			_ = p.local.write(func() error { return p.serf().Memberlist().UpdateNode(time.Nanosecond) })
+			p.local.write(p.updateNode)
 			select {
 			case old = <-p.outdatedEntries:
 				settled = 0

@@ -23,6 +23,7 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/memberlist"
@@ -41,7 +42,11 @@ func isServer(m Member) bool { return m.Tags["role"] == "consul" }
 // ErrNoMember means that there is no member with the given name.
 var ErrNoMember = errors.New("gossip: no such member")
 
-var errLeaving = errors.New("gossip: this node leaves the pool, or has left it")
+var (
+	errLeaving     = errors.New("gossip: this node leaves the pool, or has left it")
+	errTagsIgnored = errors.New("gossip: the pool has not accepted the new tags: the agent's log has the reason")
+	errTagsTooLong = fmt.Errorf("Encoded length of tags exceeds limit of %d bytes", memberlist.MetaMaxSize) // Serf's text
+)
 
 // Pool is one running pool. Its methods may be called from any goroutine. The caller of Open must call Shutdown. To
 // leave gracefully, it calls Leave first.
@@ -56,6 +61,7 @@ type Pool struct {
 
 	started          atomic.Pointer[serf.Serf] // nil until Serf has started
 	memberlistConfig *memberlist.Config        // includes the delegates that Serf has set
+	serfSettings     *serf.Config              // Serf reads this node's tags from it
 	local            localAddress
 
 	joined           joinTime
@@ -212,25 +218,35 @@ func (p *Pool) DefaultQueryParams() *serf.QueryParam { return p.serf().DefaultQu
 // SetTags replaces this node's tags. It returns when the new tags are in effect locally; other members learn of them
 // soon after. After an error, the old tags are still in effect.
 func (p *Pool) SetTags(tags map[string]string) error {
-	s := p.serf()
-	var err error
+	if len(encodeTags(tags)) > memberlist.MetaMaxSize {
+		return errTagsTooLong
+	}
 	for range tagAttempts {
-		if s.State() != serf.SerfAlive { // memberlist would ignore the tags, and wait in vain for their broadcast
+		if p.serf().State() != serf.SerfAlive { // memberlist would ignore the tags
 			return errLeaving
 		}
-		err = p.local.write(func() error { return s.SetTags(tags) })
-		if err == nil || maps.Equal(p.LocalMember().Tags, tags) {
-			// If the tags are in effect and only their broadcast has timed out, that is no failure.
+		// Serf.SetTags takes the same two steps. But it then waits five seconds for a broadcast that memberlist may never send.
+		updated := p.local.write(func() {
+			p.serfSettings.Tags = tags
+			p.updateNode()
+		})
+		if updated || maps.Equal(p.LocalMember().Tags, tags) {
 			return nil
 		}
-		// memberlist refuted a message about this node during the update. The refutation has a higher incarnation, so
-		// memberlist has ignored the new tags. Try again.
+		// memberlist refuted a message about this node during the update, as it often does after a restart. The refutation has a
+		// higher incarnation, so memberlist has ignored the new tags. Try again.
 	}
-	return err
+	return errTagsIgnored
 }
 
-// tagAttempts is how often SetTags tries. An attempt that fails takes five seconds.
-const tagAttempts = 3
+// tagAttempts is how often SetTags tries.
+const tagAttempts = 10
+
+// updateNode makes memberlist read this node's tags, and queue a broadcast of its entry. It must run inside localAddress.write.
+func (p *Pool) updateNode() {
+	// A timeout of 0 would wait for ever. The error says only that the broadcast is not finished yet.
+	_ = p.serf().Memberlist().UpdateNode(time.Nanosecond)
+}
 
 // Stats returns Serf's counters, as text.
 func (p *Pool) Stats() map[string]string {

@@ -23,6 +23,7 @@ func (p *Pool) startSerf() (*serf.Serf, error) {
 	p.memberlistConfig = conf.MemberlistConfig
 	// Serf sets memberlist's delegates inside Create, so they can be wrapped only during that call. The link calls onStart
 	// when memberlist asks it for the address to advertise. memberlist asks twice.
+	p.serfSettings = conf
 	p.link.onStart = sync.OnceFunc(func() { p.interpose(conf) })
 	s, err := serf.Create(conf)
 	if err != nil {

@@ -1,7 +1,11 @@
 package gossip
 
 import (
+	"errors"
+	"maps"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -14,12 +18,11 @@ func TestTagsDoNotWaitForTheNews(t *testing.T) {
 	own := localAddress{EventDelegate: ignoreEvents{}, name: "a"}
 	heard := make(chan struct{})
 	defer close(heard)
-	if err := own.write(func() error {
+	if !own.write(func() {
 		own.NotifyUpdate(&memberlist.Node{Name: "a"})
 		<-heard
-		return nil
-	}); err != nil {
-		t.Error(err)
+	}) {
+		t.Error("the tags are not in effect")
 	}
 }
 
@@ -30,12 +33,7 @@ func (ignoreEvents) NotifyUpdate(*memberlist.Node) {}
 // New tags are in force on this node even if it cannot send the news. memberlist reports them to its event delegate before it waits.
 func TestTagsAreSetBeforeTheNewsIsSent(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		pools := make([]*Pool, 2)
-		for i, name := range []string{"quiet", "other"} {
-			c, _ := config(name, nil)
-			c.Timers.GossipInterval, c.Timers.ProbeInterval = time.Hour, time.Hour // it sends no news
-			pools[i] = open(t, c)
-		}
+		pools := []*Pool{openQuiet(t, "quiet"), openQuiet(t, "other")}
 		join(t, pools[0], pools[1])
 		tags := pools[0].LocalMember().Tags
 		tags["new"] = "1"
@@ -50,4 +48,73 @@ func TestTagsAreSetBeforeTheNewsIsSent(t *testing.T) {
 			t.Errorf("the new tag is %q", now)
 		}
 	})
+}
+
+// droppingDelegate makes memberlist ignore the next updates of the node "quiet". A refutation during an update has the same effect,
+// but a test cannot choose its moment.
+type droppingDelegate struct {
+	memberlist.AliveDelegate
+	drops atomic.Int64
+}
+
+func (d *droppingDelegate) NotifyAlive(n *memberlist.Node) error {
+	if n.Name == "quiet" && d.drops.Add(-1) >= 0 {
+		return errors.New("dropped")
+	}
+	return d.AliveDelegate.NotifyAlive(n)
+}
+
+// memberlist sends no event for an update that it ignores, or that changes nothing. SetTags does not wait for one.
+func TestTagsWithoutAnEvent(t *testing.T) {
+	for name, row := range map[string]struct {
+		alone     bool
+		drops     int64
+		set, want string
+	}{
+		"unchanged":              {false, 0, "old", "old"},
+		"ignored twice":          {false, 2, "new", "new"},
+		"ignored, with no peers": {true, 1, "new", "new"},
+		"always ignored":         {false, tagAttempts, "new", "old"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T) {
+				p := openQuiet(t, "quiet")
+				delegate := &droppingDelegate{AliveDelegate: p.moves.AliveDelegate}
+				p.moves.AliveDelegate = delegate
+				if !row.alone {
+					join(t, p, openQuiet(t, "other"))
+				}
+				synctest.Wait()
+				set := func(value string) error {
+					tags := maps.Clone(p.LocalMember().Tags)
+					tags["tag"] = value
+					return p.SetTags(tags)
+				}
+				if err := set("old"); err != nil {
+					t.Fatal(err)
+				}
+				delegate.drops.Store(row.drops)
+				begun := time.Now()
+				err := set(row.set)
+				if got := p.LocalMember().Tags["tag"]; got != row.want || (err == nil) != (got == row.set) {
+					t.Errorf("the tag is %q, want %q; error: %v", got, row.want, err)
+				}
+				for range 50 { // Serf encodes tags in a random order, so only some of these updates change nothing
+					if err := set(row.want); err != nil {
+						t.Fatal(err)
+					}
+				}
+				if waited := time.Since(begun); waited > time.Millisecond {
+					t.Errorf("SetTags has waited for %s of simulated time", waited)
+				}
+			})
+		})
+	}
+}
+
+// openQuiet opens a pool that sends no news.
+func openQuiet(t *testing.T, name string) *Pool {
+	c, _ := config(name, nil)
+	c.Timers.GossipInterval, c.Timers.ProbeInterval = time.Hour, time.Hour
+	return open(t, c)
 }
