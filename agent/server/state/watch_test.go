@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"lictor/agent/server/state"
+	"lictor/rpc/wire"
 )
 
 // Readers wait for one key after the other, while a writer creates them. Nobody waits for a key that is
@@ -76,4 +78,23 @@ func TestWaitersLeave(t *testing.T) {
 	if n := s.Waiting(); n != 0 {
 		t.Errorf("%d things are left", n)
 	}
+}
+
+// A node without sessions goes, and with it a service without checks. Both lists stay empty, so their readers sleep on.
+func TestDeletionWakesNoReaderOfAnEmptyList(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newStore(t)
+		with(t, s, 1, svc("n", "web", "web"))
+		ws := state.NewWatchSet()
+		s.NodeSessions(ws, "n")
+		s.ServiceChecks(ws, "web", nil)
+		time.AfterFunc(time.Second, func() {
+			w := s.Begin()
+			w.Deregister(9, &wire.DeregisterRequest{Node: "n"})
+			w.Commit()
+		})
+		if ws.WatchFor(t.Context(), time.Minute) == nil {
+			t.Error("the reader was woken")
+		}
+	})
 }

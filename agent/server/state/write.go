@@ -104,8 +104,6 @@ func (w *Write) Commit() {
 			tableIndex.insert(w, &scope{Key: k, Index: idx})
 		} else if old := tableIndex.get(w.Txn, byID, k); old != nil {
 			tableIndex.remove(w, old)
-		} else { // the scope has come and gone in this write, and a reader may have seen it on another server
-			w.changes = append(w.changes, change{string(tableIndex), &scope{Key: k}})
 		}
 	}
 	w.writeTombstones()
@@ -158,6 +156,10 @@ func (w *Write) touch(idx uint64, scopes ...string) {
 // forget deletes the scopes.
 func (w *Write) forget(scopes ...string) {
 	for _, k := range scopes {
+		// Commit sees no change in a scope that comes and goes in this write. But a reader may have seen it on another server.
+		if w.touched[k] > 0 {
+			w.changes = append(w.changes, change{string(tableIndex), &scope{Key: k}})
+		}
 		w.touched[k] = 0
 	}
 }
