@@ -259,7 +259,7 @@ func (reg *Registry) pushServices(ctx context.Context, r *round) {
 	reg.mu.Lock()
 	pending := map[string]*wire.NodeService{}
 	for e := range reg.unsentServices {
-		if !reg.hasUndecidedCheckLocked(keyOf(e.id)) { // a service would look healthy without its checks
+		if !reg.isWithheldLocked(keyOf(e.id)) {
 			pending[e.id] = e.ns
 		}
 	}
@@ -268,7 +268,7 @@ func (reg *Registry) pushServices(ctx context.Context, r *round) {
 }
 
 // pushService registers a service, unless it was removed in the meantime. Its checks that
-// have the same token are sent with it.
+// have the same token are sent with it, unless they are undecided.
 func (reg *Registry) pushService(ctx context.Context, id string) error {
 	k := keyOf(id)
 	reg.mu.Lock()
@@ -282,7 +282,7 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 	req := reg.registrationLocked(token)
 	sentChecks := map[*check]*wire.HealthCheck{}
 	for _, c := range reg.checksOf[k] {
-		if reg.unsentChecks[c] && reg.tokenOf(c.def.Token, c.def.Source) == token {
+		if reg.unsentChecks[c] && !c.undecided && reg.tokenOf(c.def.Token, c.def.Source) == token {
 			hc := *c.hc
 			req.Checks, sentChecks[c] = append(req.Checks, &hc), c.hc
 		}
@@ -323,7 +323,9 @@ func (reg *Registry) pushChecks(ctx context.Context, r *round) {
 	reg.mu.Lock()
 	pending := map[string]*wire.HealthCheck{}
 	for e := range reg.unsentChecks {
-		if svc := reg.services[e.service]; !e.undecided && (svc == nil || svc.inCatalog) {
+		svc := reg.services[e.service]
+		awaitsService := svc != nil && !svc.inCatalog
+		if !e.undecided && !awaitsService {
 			pending[e.id] = e.hc
 		}
 	}

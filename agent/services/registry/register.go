@@ -239,7 +239,11 @@ func (reg *Registry) applyLocked(svc *Service, entries []*check, drop []string) 
 				e.hc.Output = "" // safe in place, because e is not shared yet
 			}
 		}
-		reg.putCheckLocked(e)
+		if e.undecided && reg.resumed { // it replaces a withheld check
+			reg.withholdLocked(e)
+		} else {
+			reg.putCheckLocked(e)
+		}
 	}
 	reg.requestPush()
 }

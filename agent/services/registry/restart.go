@@ -138,8 +138,9 @@ func (reg *Registry) resumeFromCatalogLocked(remote []*wire.HealthCheck, hidden 
 			// indexes do not tell whether that was a moment ago or months ago. serfHealth does not change if the servers
 			// are down too.
 			doubtful := reg.longDowntime || r.ModifyIndex < alive.ModifyIndex
-			if e.earlyResults > 0 && (doubtful || r.Status == e.hc.Status) {
-				continue // the catalog adds nothing to the check's own result
+			addsNothing := doubtful || r.Status == e.hc.Status
+			if e.earlyResults > 0 && addsNothing {
+				continue // the check keeps its own result
 			}
 			reg.resumeLocked(e, lastResult{Status: r.Status, Output: r.Output, doubtful: doubtful})
 		}
@@ -154,12 +155,11 @@ func (reg *Registry) resumeFromCatalogLocked(remote []*wire.HealthCheck, hidden 
 // withholdUndecidedLocked is for checks whose status in the catalog the agent may not read. They probe at once, and stay
 // undecided until they have a result. push skips them and their services meanwhile, so the catalog keeps the status that it has.
 func (reg *Registry) withholdUndecidedLocked() {
-	for k, e := range maps.Clone(reg.checks) {
+	for _, e := range maps.Clone(reg.checks) {
 		if e.earlyResults > 0 {
 			e.decideLocked()
 		} else if e.undecided {
-			reg.resumeLocked(e, lastResult{Status: e.hc.Status, doubtful: true})
-			reg.checks[k].undecided = true
+			reg.withholdLocked(e)
 		}
 	}
 	ctx := reg.checksCtx
@@ -175,14 +175,23 @@ func (reg *Registry) withholdUndecidedLocked() {
 	})
 }
 
-// hasUndecidedCheckLocked reports whether a check of the service is undecided.
-func (reg *Registry) hasUndecidedCheckLocked(service key) bool {
+// withholdLocked registers an undecided copy of e that probes at once.
+func (reg *Registry) withholdLocked(e *check) {
+	reg.resumeLocked(e, lastResult{Status: e.hc.Status, doubtful: true})
+	reg.checks[e.key].undecided = true
+}
+
+// isWithheldLocked reports whether push must skip a service, because it could look healthy without its undecided checks. If another
+// check of the service is critical, the servers must learn that at once.
+func (reg *Registry) isWithheldLocked(service key) (withheld bool) {
 	for _, e := range reg.checksOf[service] {
 		if e.undecided {
-			return true
+			withheld = true
+		} else if e.hc.Status == wire.HealthCritical {
+			return false
 		}
 	}
-	return false
+	return withheld
 }
 
 func (reg *Registry) decideAllLocked() {

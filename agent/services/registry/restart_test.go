@@ -422,3 +422,48 @@ func TestThresholdsHoldBeforeAServerAnswers(t *testing.T) {
 		})
 	}
 }
+
+// newWithheld returns a running agent that may not read its services. The first check of w1 gets no result, because it and the check
+// of w2 are aliases of each other. The second check of w1 has a TTL.
+func newWithheld(t *testing.T) *restarts {
+	r := newCrashed(t, wire.HealthPassing, nil, []*registry.Service{
+		service("w1", &checks.Definition{ID: "slow", AliasService: "w2"}, &checks.Definition{ID: "ttl", TTL: time.Hour}),
+		service("w2", &checks.Definition{AliasService: "w1"}),
+	})
+	r.cfg.RPC = filtering{r.catalog}
+	r.start()
+	return r
+}
+
+// A check without a result does not keep a service in discovery that another check takes out.
+func TestWithheldCheckHidesNoFailure(t *testing.T) {
+	for id, fail := range map[string]func(*restarts) error{
+		"ttl":                          func(r *restarts) error { return r.UpdateTTL("ttl", wire.HealthCritical, "") },
+		wire.ServiceMaintPrefix + "w1": func(r *restarts) error { return r.ServiceMaintenance("w1", true, "", "") },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newWithheld(t)
+			defer r.stop()
+			must(t, fail(r))
+			synctest.Wait()
+			r.catalog.with(func() {
+				for id, want := range map[string]string{id: wire.HealthCritical, "slow": wire.HealthPassing} {
+					if hc := r.catalog.checks[id]; hc == nil || hc.Status != want {
+						t.Errorf("%s is not %s in the catalog: %+v", id, want, hc)
+					}
+				}
+			})
+		})
+	}
+}
+
+// A check that replaces a withheld check probes at once too. Otherwise it would be sent as critical before its first probe.
+func TestWithheldCheckIsReplaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newWithheld(t)
+		defer r.stop()
+		must(t, r.RegisterService(service("w1", &checks.Definition{ID: "slow", Args: []string{"true"}, Interval: never}), false))
+		time.Sleep(time.Minute)
+		r.wantAlways("after the change", wire.HealthPassing)
+	})
+}
