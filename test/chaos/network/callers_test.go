@@ -5,7 +5,6 @@ package network
 import (
 	"encoding/json"
 	"fmt"
-	"net/http"
 	"strings"
 	"time"
 
@@ -18,11 +17,6 @@ const lockTTL = 15 * time.Second
 
 // excuse is the type of load.Options.Excused.
 type excuse func(method string, begun time.Time, err error) bool
-
-// outcomeUnknown excuses a write whose error says that it may or may not have been done.
-func outcomeUnknown(method string, _ time.Time, err error) bool {
-	return method == http.MethodPut && strings.Contains(err.Error(), "outcome is unknown")
-}
 
 // callers are the programs that use a cluster: through both client agents, and from the other datacenter if there is one.
 type callers struct {
@@ -47,7 +41,7 @@ func (c *cluster) startLoad(excused excuse) *callers {
 	l.local = load.StartWith(c.t, load.Options{Timed: true, LockTTL: lockTTL, Excused: excused}, c.clients...)
 	l.loads = append(l.loads, l.local)
 	if c.remote != nil { // its writes go through any server, so the loss of a follower can interrupt them, too
-		o := load.Options{Timed: true, LockTTL: lockTTL, Excused: outcomeUnknown, Datacenter: "dc1"}
+		o := load.Options{Timed: true, LockTTL: lockTTL, Excused: load.WritesMayFail, Datacenter: "dc1"}
 		l.loads = append(l.loads, load.StartWith(c.t, o, c.remote))
 	}
 	l.awaitSuccess()

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"lictor/test/harness"
+	"lictor/test/harness/load"
 )
 
 // These tests change the encryption of a cluster while one of its servers is away.
@@ -19,7 +20,7 @@ func TestSecureWhileAServerIsAway(t *testing.T) {
 	each(t, func(c *cluster) {
 		c.startPlaintext()
 		c.repeatUntilOK(c.servers[0], "secure", "-yes", "-to=ready")
-		l := c.startLoad(outcomeUnknown)
+		l := c.startLoad(load.WritesMayFail)
 		away := c.followers[1]
 		c.isolate(away)
 		c.awaitOblivion(away)
@@ -44,7 +45,7 @@ func TestSecureWhileAServerIsAway(t *testing.T) {
 func TestNewCAWhileAServerIsAway(t *testing.T) {
 	each(t, func(c *cluster) {
 		c.start()
-		l := c.startLoad(outcomeUnknown)
+		l := c.startLoad(load.WritesMayFail)
 		away, operator := c.followers[1], c.followers[0]
 		c.isolate(away)
 		c.awaitRemoval(away)
@@ -76,7 +77,7 @@ func TestInterruptedEvict(t *testing.T) {
 	each(t, func(c *cluster) {
 		stolen, slow := c.AddClient("stolen"), c.AddClient("slow")
 		c.start()
-		l := c.startLoad(outcomeUnknown)
+		l := c.startLoad(load.WritesMayFail)
 		operator, evict := c.followers[0], []string{"evict", "-yes", stolen.Name}
 
 		harness.Must(c.t, slow.Signal(syscall.SIGSTOP)) // the new gossip key waits for it, so the command cannot outrun the fault

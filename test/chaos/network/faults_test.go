@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"lictor/test/harness"
+	"lictor/test/harness/load"
 )
 
 // fault is something that programs should hardly notice. When it begins, c1 uses the leader and c2 a follower.
@@ -103,7 +104,7 @@ func TestFaults(t *testing.T) {
 
 func (f fault) test(c *cluster) {
 	c.start()
-	excused := outcomeUnknown
+	excused := load.WritesMayFail
 	if f.leaderStays {
 		excused = nil
 	}

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"lictor/test/harness"
+	"lictor/test/harness/load"
 )
 
 // A leader that cannot gossip would see all other agents as failed. It hands over, and only its own node is critical.
@@ -73,7 +74,7 @@ func TestGossipFitsThroughTunnels(t *testing.T) {
 			each(t, func(c *cluster) {
 				c.clampTCP(mtu)
 				c.start()
-				l := c.startLoad(outcomeUnknown)
+				l := c.startLoad(load.WritesMayFail)
 				c.drop(fmt.Sprintf("ip length > %d", mtu))
 				c.fireEvents()
 				if n := c.dropped(); n > 0 {
