@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"lictor/agent/identity/authority"
 	"lictor/agent/identity/enroll"
@@ -30,10 +31,23 @@ func rejoin(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o Enrol
 		o.Say(ignoresToken)
 		return false, nil
 	}
+	switch dropped, err := self.HasDropped(token.CAHash); {
+	case err != nil:
+		return false, err
+	case dropped:
+		o.Say(fmt.Sprintf("This agent ignores the join token, because the token names a CA that the cluster has dropped. "+
+			"If the cluster has that CA again, from a backup, delete %s and restart the agent", self.DroppedCAsFile()))
+		return false, nil
+	}
+	o.Say("Checking whether this agent needs the new join token")
 	err = renewIfStillMember(ctx, cfg, self)
 	switch refused := (*enroll.RefusedError)(nil); {
 	case err == nil:
 		o.Say(ignoresToken)
+		if !self.Trusts(token.CAHash) {
+			o.Say("Warning: the join token names another CA than that of the server that has answered. If that server was shut out " +
+				"(lictor evict), stop it or block its port 8300, and restart this agent with another new token")
+		}
 		return true, self.NoteToken(token)
 	case errors.As(err, &refused), errors.Is(err, tlsutil.ErrOtherCluster), errors.Is(err, errOtherRole):
 		if errors.Is(err, tlsutil.ErrOtherCluster) {
@@ -43,7 +57,7 @@ func rejoin(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o Enrol
 		return true, joinCluster(ctx, cfg, self, o)
 	}
 	o.Say(fmt.Sprintf("This agent has joined its cluster already, and does not use the new join token, "+
-		"because no server says whether that is necessary: %s", err))
+		"because no server says whether that is necessary: %s. If the agent stays out of the cluster, restart it", err))
 	return false, nil
 }
 
@@ -69,6 +83,10 @@ func unseenJoinToken(cfg *EnrollSettings, self enroll.Agent, o EnrollOptions) *a
 // errOtherRole means that the agent was a client before and is a server now, or the other way round.
 var errOtherRole = errors.New("its certificate is for another role")
 
+// rejoinTimeout limits the one round of calls that decides whether a new token is needed. A running agent never uses its token, so the
+// round must outlast slow servers, and the dials to machines that are off. systemd waits 90 seconds for a start.
+const rejoinTimeout = 45 * time.Second
+
 // renewIfStillMember finds out whether the cluster still accepts this member, by renewing its certificate. It returns errOtherRole if
 // the certificate is for the other role, and otherwise the error of the renewal.
 func renewIfStillMember(ctx context.Context, cfg *EnrollSettings, self enroll.Agent) error {
@@ -80,7 +98,9 @@ func renewIfStillMember(ctx context.Context, cfg *EnrollSettings, self enroll.Ag
 	if self.Server != certIsForServer {
 		return errOtherRole
 	}
-	_, err = renewQuickly(ctx, &cfg.Settings, self)
+	ctx, cancel := context.WithTimeout(ctx, rejoinTimeout)
+	defer cancel()
+	_, err = self.Renew(ctx, askOnce(&cfg.Settings, sayNothing), nil)
 	return err
 }
 

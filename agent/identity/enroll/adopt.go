@@ -93,7 +93,7 @@ func (a Agent) adoptAt(ctx context.Context, from netip.Addr, server string, targ
 		return err
 	}
 	ask := func(req *wire.AdoptRequest, reply *wire.AdoptReply) error {
-		return rpc.CallJoining(ctx, from, server, conf, wire.MethodSecureAdopt, req, reply)
+		return withoutToken(rpc.CallJoining(ctx, from, server, conf, wire.MethodSecureAdopt, req, reply))
 	}
 	return a.adopt(key, request, ask, retryJoin, keepCA)
 }

@@ -54,6 +54,7 @@ const (
 	settingsName = "member.json"
 	accessName   = "acl.json"
 	keySinceName = "gossip-key-since"
+	droppedName  = "dropped-cas" // one PublicKeyHash in each line
 	// joiningName holds the key and the certificate request while the agent joins. After a crash the agent reuses them, because a
 	// used token is valid only for the same key.
 	joiningName = "joining.pem"

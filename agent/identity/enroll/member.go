@@ -109,7 +109,10 @@ func (a Agent) Renew(ctx context.Context, servers Servers, retryJoin []string) (
 		return nil, err
 	}
 	return a.renew(retryJoin, func(member []byte, req *wire.RenewRequest) (*wire.Membership, error) {
-		m, _, err := servers.ask(ctx, targets, member, wire.MethodAuthorityRenew, req)
+		m, _, err := servers.each(ctx, func(addr string) (*wire.Membership, error) {
+			m, err := servers.call(ctx, addr, targets, member, wire.MethodAuthorityRenew, req)
+			return m, withoutToken(err)
+		})
 		return m, err
 	})
 }
@@ -166,6 +169,9 @@ func (a Agent) renew(
 		}
 		m.Step, m.Settings = own, own.Settings()
 		m.Settings.API = api
+	}
+	if err := a.noteDroppedCAs(m.Roots); err != nil {
+		return nil, fmt.Errorf("record the CAs that the cluster has dropped: %w", err)
 	}
 	return m, a.save(m, key, s)
 }

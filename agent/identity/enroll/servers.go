@@ -59,6 +59,24 @@ func (e *RefusedError) Error() string {
 }
 func (e *RefusedError) Unwrap() error { return e.Err }
 
+// unknownCAError wraps tlsutil.ErrOtherCluster, and replaces its text, which blames a join token.
+type unknownCAError struct{ error }
+
+func (e unknownCAError) Error() string {
+	return strings.ReplaceAll(e.error.Error(), tlsutil.ErrOtherCluster.Error(),
+		"this server belongs to another cluster, or the CA has changed: its certificate is not from a CA that this agent trusts. "+
+			"If this agent has missed a change of the CA, restart it with a new join token")
+}
+func (e unknownCAError) Unwrap() error { return e.error }
+
+// withoutToken returns err with a text that fits a call without a join token.
+func withoutToken(err error) error {
+	if errors.Is(err, tlsutil.ErrOtherCluster) {
+		return unknownCAError{err}
+	}
+	return err
+}
+
 // refusals are the permanent errors: a retry would get the same answer.
 var refusals = []error{
 	wire.ErrTokenUnknown, wire.ErrTokenExpired, wire.ErrTokenRevoked, wire.ErrTokenUsed, wire.ErrTokenRole, wire.ErrTokenNode,

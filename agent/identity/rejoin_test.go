@@ -1,0 +1,178 @@
+package identity
+
+import (
+	"context"
+	"crypto/x509"
+	"errors"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"lictor/agent/identity/authority"
+	"lictor/agent/identity/enroll"
+	"lictor/gossip"
+	"lictor/internal/sleep"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// issuer is a server with a CA of its own. It gives a certificate to every agent that joins or renews.
+type issuer struct {
+	ca           *tlsutil.Pair
+	port         int
+	token        *authority.JoinToken
+	checkRenewal func(context.Context) error // may be nil
+}
+
+func startIssuer(t *testing.T, checkRenewal func(context.Context) error) *issuer {
+	t.Helper()
+	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
+	must(t, err)
+	cert, err := tlsutil.IssueCertificate(ca, tlsutil.CertRequest{Kind: tlsutil.RoleServer, Datacenter: "dc1", Domain: "consul", Days: 1})
+	must(t, err)
+	stanza := tlsutil.Stanza{CAPEM: ca.Cert, CertPEM: cert.Cert, KeyPEM: cert.Key, VerifyIncoming: true, VerifyOutgoing: true}
+	conf, err := tlsutil.New(tlsutil.Config{InternalRPC: stanza, Datacenter: "dc1", Domain: "consul", Server: true}, nil)
+	must(t, err)
+	hash, err := conf.SignerHash()
+	must(t, err)
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	s := &issuer{ca: ca, port: ln.Addr().(*net.TCPAddr).Port, token: authority.NewJoinToken(hash, "dc1", "consul"), checkRenewal: checkRenewal}
+	server, err := rpc.NewServer(rpc.ServerConfig{TLS: conf, Table: rpc.Table{
+		wire.MethodAuthorityJoin:  {Access: wire.AllowJoining, Handle: s.answer},
+		wire.MethodAuthorityRenew: {Access: wire.AllowJoining, Handle: s.answer},
+	}})
+	must(t, err)
+	done := make(chan error, 1)
+	go func() { done <- server.Serve(t.Context(), ln) }()
+	t.Cleanup(func() { <-done })
+	return s
+}
+
+func (s *issuer) answer(ctx context.Context, c *rpc.Call) error {
+	var req wire.JoinRequest
+	if err := c.Decode(&req); err != nil {
+		return err
+	}
+	if req.TokenID == "" && s.checkRenewal != nil {
+		if err := s.checkRenewal(ctx); err != nil {
+			return err
+		}
+	}
+	m, err := s.issue(nil, req.Request)
+	if err != nil {
+		return err
+	}
+	return c.Reply(m)
+}
+
+func (s *issuer) issue(_ []*x509.Certificate, request []byte) (*wire.Membership, error) {
+	pub, err := tlsutil.RequestedKey(request)
+	if err != nil {
+		return nil, err
+	}
+	cert, err := tlsutil.IssueForKey(s.ca, pub, tlsutil.CertRequest{Kind: tlsutil.RoleClient, Datacenter: "dc1", Domain: "consul", Days: 1})
+	return &wire.Membership{
+		Datacenter: "dc1", Domain: "consul", Certificate: string(cert), Roots: string(s.ca.Cert), GossipKeys: [][]byte{gossip.NewKey()},
+	}, err
+}
+
+// newMember returns the settings of a client agent that has joined s. It has not seen s.token.
+func (s *issuer) newMember(t *testing.T) *Settings {
+	t.Helper()
+	self := enroll.Agent{DataDir: t.TempDir(), Node: "c1", Datacenter: "dc1", Domain: "consul"}
+	cfg := &Settings{Self: self, Enrolled: true, CertFile: self.CertFile(), RPCPort: s.port, RetryJoin: Addresses{Fixed: []string{"127.0.0.1"}}}
+	_, err := self.Join(t.Context(), askOnce(cfg, sayNothing), authority.NewJoinToken(s.token.CAHash, "dc1", "consul"))
+	must(t, err)
+	return cfg
+}
+
+// startWith does what a member does at its start with a token, and returns its output.
+func startWith(t *testing.T, cfg *Settings, token *authority.JoinToken) (said string) {
+	t.Helper()
+	o := EnrollOptions{Token: token.Text, Say: func(line string) { said += line + "\n" }}
+	_, err := Enroll(t.Context(), &EnrollSettings{Settings: *cfg, HasJoinToken: true}, o)
+	must(t, err)
+	return said
+}
+
+// An agent that needs its new token uses it, even if the servers are slow to say so.
+func TestRejoinWithSlowServer(t *testing.T) {
+	t.Parallel()
+	s := startIssuer(t, func(ctx context.Context) error {
+		sleep.For(ctx, quickTimeout)
+		return wire.ErrRevoked
+	})
+	if said := startWith(t, s.newMember(t), s.token); !strings.Contains(said, "Joined datacenter") {
+		t.Error(said)
+	}
+}
+
+// All servers may be starting. A new token does not keep a member from starting too, and stays usable.
+func TestRejoinWithoutAnswer(t *testing.T) {
+	t.Parallel()
+	s := startIssuer(t, func(context.Context) error { return wire.ErrNoLeader })
+	cfg := s.newMember(t)
+	if said := startWith(t, cfg, s.token); !strings.Contains(said, "restart it") || cfg.Self.HasSeen(s.token) {
+		t.Error(said)
+	}
+}
+
+// An agent has an unused token from before an eviction, and reaches only the evicted server. It keeps the new CA.
+func TestRejoinWithTokenOfDroppedCA(t *testing.T) {
+	t.Parallel()
+	evicted, cluster := startIssuer(t, nil), startIssuer(t, nil)
+	cfg := evicted.newMember(t)
+	_, err := cfg.Self.RenewWith(cluster.issue)
+	must(t, err)
+	said := startWith(t, cfg, evicted.token)
+	if cfg.Self.Trusts(evicted.token.CAHash) {
+		t.Fatalf("the agent trusts the old CA again:\n%s", said)
+	}
+	// The operator can go back to that CA on purpose.
+	file := filepath.Join(cfg.Self.DataDir, "authority", "dropped-cas")
+	if !strings.Contains(said, file) {
+		t.Error(said)
+	}
+	must(t, os.Remove(file))
+	if said := startWith(t, cfg, evicted.token); !cfg.Self.Trusts(evicted.token.CAHash) {
+		t.Error(said)
+	}
+}
+
+// An agent has missed an eviction, and the evicted server still renews its certificate. The operator gets a warning.
+func TestRejoinWhileEvictedServerRuns(t *testing.T) {
+	t.Parallel()
+	evicted, cluster := startIssuer(t, nil), startIssuer(t, nil)
+	cfg := evicted.newMember(t)
+	if said := startWith(t, cfg, evicted.token); strings.Contains(said, "Warning") {
+		t.Error(said)
+	}
+	if said := startWith(t, cfg, cluster.token); !strings.Contains(said, "lictor evict") {
+		t.Error(said)
+	}
+}
+
+// An agent has missed a change of the CA. The error of its renewal blames no token, and a new token brings the agent back.
+func TestRejoinAfterMissedCA(t *testing.T) {
+	t.Parallel()
+	cfg, cluster := startIssuer(t, nil).newMember(t), startIssuer(t, nil)
+	cfg.RPCPort = cluster.port
+	_, err := cfg.Self.Renew(t.Context(), askOnce(cfg, sayNothing), nil)
+	if !errors.Is(err, tlsutil.ErrOtherCluster) || strings.Contains(err.Error(), "the join token") {
+		t.Error(err)
+	}
+	if said := startWith(t, cfg, cluster.token); !cfg.Self.Trusts(cluster.token.CAHash) {
+		t.Error(said)
+	}
+}
