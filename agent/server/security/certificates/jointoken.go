@@ -63,6 +63,9 @@ func (iss *Issuer) checkCreateToken(req *wire.CreateJoinTokenRequest) error {
 
 func (iss *Issuer) createToken(ctx context.Context, req *wire.CreateJoinTokenRequest, reply *wire.CreateJoinTokenReply) error {
 	iss.AwaitCA(ctx)
+	if iss.Guard.active() { // also for a local caller: the eviction would revoke the token in a moment
+		return errCAReplaced
+	}
 	if _, err := iss.MemberSigner(); err != nil {
 		return err
 	}
@@ -94,6 +97,9 @@ func (iss *Issuer) createToken(ctx context.Context, req *wire.CreateJoinTokenReq
 // oldestCA returns the PublicKeyHash of the CA that verifies the certificates of all servers.
 // While the CA changes, that is the oldest one, because it has signed the others. Otherwise it is the CA that
 // has signed this server's own certificate.
+//
+// If a revoked server may have the key of the oldest CA, as after an interrupted eviction, the result is also the CA of this server's
+// certificate. Once this server has renewed its certificate, a token does not lead a new agent to the thief.
 func (iss *Issuer) oldestCA() (hash [sha256.Size]byte, err error) {
 	_, roots := iss.cfg.State().CARoots(nil)
 	var oldest *wire.CARoot
@@ -104,10 +110,16 @@ func (iss *Issuer) oldestCA() (hash [sha256.Size]byte, err error) {
 			oldest = r
 		}
 	}
-	if oldest == nil {
+	if oldest == nil || iss.mayBeStolen(oldest) {
 		return iss.cfg.TLS.SignerHash()
 	}
 	return keyHash(oldest)
+}
+
+// mayBeStolen reports whether a server was revoked after a CA was made.
+func (iss *Issuer) mayBeStolen(ca *wire.CARoot) bool {
+	_, revoked := iss.cfg.State().Revocations(nil)
+	return slices.ContainsFunc(revoked, func(r *wire.Revocation) bool { return r.Server && r.Time.After(ca.NotBefore) })
 }
 
 func checkRevokeToken(req *wire.RevokeJoinTokenRequest) error {
