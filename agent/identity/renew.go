@@ -25,6 +25,8 @@ const (
 	// firstRenewalPause is the backoff after a member's first failed renewal. It is short, because an eviction may wait for this
 	// agent.
 	firstRenewalPause = 4 * time.Second
+	// urgentFor is how long the backoff does not grow after RenewSoon. An eviction fails if an agent has not renewed after 90 seconds.
+	urgentFor = 2 * time.Minute
 )
 
 // renewal renews the certificate that the cluster has issued to this agent.
@@ -32,6 +34,9 @@ type renewal struct {
 	k      *Keeper
 	due    time.Time
 	failed int // consecutive failures
+	// doublings is how often the backoff has doubled. Before urgentUntil, each failure resets it.
+	doublings   int
+	urgentUntil time.Time
 	// staleRenewals counts the consecutive renewals after which this server still had old CAs or revocations, because the issuing
 	// server lagged.
 	staleRenewals int
@@ -54,7 +59,7 @@ func (k *Keeper) renewCertificate() func(context.Context) {
 		}
 		now := time.Now()
 		if k.mustRenew.Swap(false) {
-			r.due = now
+			r.due, r.urgentUntil = now, now.Add(urgentFor)
 		}
 		if r.gossipCallsForRenewal(cas, now) && now.Before(r.due) {
 			// A timer starts this renewal on time. If r.due were changed instead, Run would notice that up to renewalCheck late.
@@ -108,7 +113,7 @@ func (r *renewal) schedule() {
 		r.retry()
 		return
 	}
-	r.failed = 0
+	r.failed, r.doublings = 0, 0
 	r.due = enroll.RenewAt(cert.NotBefore, cert.NotAfter, time.Now(), rand.Float64())
 	r.k.log.Info("this agent renews its certificate by itself",
 		"expires", cert.NotAfter.UTC().Format(time.RFC3339), "renewal", r.due.UTC().Format(time.RFC3339))
@@ -116,7 +121,11 @@ func (r *renewal) schedule() {
 
 // retry schedules the next attempt, with exponential backoff. The jitter spreads the agents after an outage of the servers.
 func (r *renewal) retry() {
-	pause := jitter(min(firstRenewalPause<<min(r.failed, 8), maxRenewalPause))
+	if time.Now().Before(r.urgentUntil) {
+		r.doublings = 0
+	}
+	pause := jitter(min(firstRenewalPause<<min(r.doublings, 8), maxRenewalPause))
+	r.doublings++
 	r.failed++
 	pause += r.k.spread(widened(renewalShare, r.failed))
 	r.due = time.Now().Add(pause)
@@ -145,6 +154,9 @@ func (r *renewal) run(ctx context.Context) {
 	}
 	if ctx.Err() != nil {
 		return
+	}
+	if _, refused := errors.AsType[*enroll.RefusedError](err); refused {
+		r.urgentUntil = time.Time{}
 	}
 	if err != nil {
 		r.retry()
