@@ -119,6 +119,8 @@ type JoinTarget struct {
 	// AnyCA accepts a server of any CA, and ignores CAHash. The connection then protects against eavesdroppers, but not against
 	// an attacker who can change traffic. AnyCA is for an agent that knows no CA, and would trust its servers over plaintext too.
 	AnyCA bool
+	// IsRevoked reports whether the certificate of a server has been revoked. It may be nil.
+	IsRevoked func(*x509.Certificate) bool
 }
 
 // Config returns the settings for a connection to a server of the cluster. The connection
@@ -166,7 +168,7 @@ func (t JoinTarget) verify(cs tls.ConnectionState) error {
 }
 
 // verifyPinned finds the CA with t.CAHash among the certificates that the server has sent. It then verifies that this CA has
-// signed the server's certificate, and that the certificate is that of a server of t.Datacenter.
+// signed the server's certificate, and that the certificate is that of a server of t.Datacenter and is not revoked.
 func (t JoinTarget) verifyPinned(cs tls.ConnectionState) error {
 	leaf, chain := cs.PeerCertificates[0], cs.PeerCertificates[1:]
 	i := slices.IndexFunc(chain, func(c *x509.Certificate) bool {
@@ -186,6 +188,9 @@ func (t JoinTarget) verifyPinned(cs tls.ConnectionState) error {
 	if role, _ := roleOf(leaf.DNSNames, t.Datacenter, t.Domain); role != RoleServer {
 		return fmt.Errorf("the other end is not a server of datacenter %s: its certificate has the names %s",
 			t.Datacenter, quoteNames(leaf.DNSNames))
+	}
+	if t.IsRevoked != nil && t.IsRevoked(leaf) {
+		return errRevoked
 	}
 	return nil
 }

@@ -38,7 +38,14 @@ func startIssuer(t *testing.T, checkRenewal func(context.Context) error) *issuer
 	t.Helper()
 	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
 	must(t, err)
-	cert, err := tlsutil.IssueCertificate(ca, tlsutil.CertRequest{Kind: tlsutil.RoleServer, Datacenter: "dc1", Domain: "consul", Days: 1})
+	return startIssuerOf(t, ca, "s1", checkRenewal)
+}
+
+func startIssuerOf(t *testing.T, ca *tlsutil.Pair, node string, checkRenewal func(context.Context) error) *issuer {
+	t.Helper()
+	cert, err := tlsutil.IssueCertificate(ca, tlsutil.CertRequest{
+		Kind: tlsutil.RoleServer, Datacenter: "dc1", Domain: "consul", Node: node, Days: 1,
+	})
 	must(t, err)
 	stanza := tlsutil.Stanza{CAPEM: ca.Cert, CertPEM: cert.Cert, KeyPEM: cert.Key, VerifyIncoming: true, VerifyOutgoing: true}
 	conf, err := tlsutil.New(tlsutil.Config{InternalRPC: stanza, Datacenter: "dc1", Domain: "consul", Server: true}, nil)

@@ -62,6 +62,16 @@ func (a Agent) Revoked() (list []*wire.Revocation, err error) {
 	return list, err
 }
 
+// revokedCheck returns a function that reports whether a stored revocation applies to a certificate. An evicted server that still runs
+// would otherwise give the agent the old CA back, and an old list of revocations.
+func (a Agent) revokedCheck() func(*x509.Certificate) bool {
+	list, err := a.Revoked()
+	if err != nil { // a damaged file must not stop the renewal that replaces it
+		list = nil
+	}
+	return authority.Revoked(list, a.Datacenter, a.Domain)
+}
+
 // RenewAt returns when to renew a certificate: between 50% and 60% of its lifetime. If that time has passed, for example after a power
 // failure, it returns a time within the first tenth of the remaining lifetime, so that the agents do not all renew at once. jitter is
 // a random number from 0 to 1.
@@ -107,6 +117,10 @@ func (a Agent) Renew(ctx context.Context, servers Servers, retryJoin []string) (
 	targets, err := a.targets()
 	if err != nil {
 		return nil, err
+	}
+	isRevoked := a.revokedCheck()
+	for i := range targets {
+		targets[i].IsRevoked = isRevoked
 	}
 	return a.renew(retryJoin, func(member []byte, req *wire.RenewRequest) (*wire.Membership, error) {
 		m, _, err := servers.each(ctx, func(addr string) (*wire.Membership, error) {
