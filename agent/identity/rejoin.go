@@ -87,6 +87,9 @@ var errOtherRole = errors.New("its certificate is for another role")
 // round must outlast slow servers, and the dials to machines that are off. systemd waits 90 seconds for a start.
 const rejoinTimeout = 45 * time.Second
 
+// rejoinStagger is how long a server that is off or frozen delays the call to the next server.
+const rejoinStagger = 500 * time.Millisecond
+
 // renewIfStillMember finds out whether the cluster still accepts this member, by renewing its certificate. It returns errOtherRole if
 // the certificate is for the other role, and otherwise the error of the renewal.
 func renewIfStillMember(ctx context.Context, cfg *EnrollSettings, self enroll.Agent) error {
@@ -100,7 +103,9 @@ func renewIfStillMember(ctx context.Context, cfg *EnrollSettings, self enroll.Ag
 	}
 	ctx, cancel := context.WithTimeout(ctx, rejoinTimeout)
 	defer cancel()
-	_, err = self.Renew(ctx, askOnce(&cfg.Settings, sayNothing), nil)
+	servers := askOnce(&cfg.Settings, sayNothing)
+	servers.Stagger = rejoinStagger
+	_, err = self.Renew(ctx, servers, nil)
 	return err
 }
 

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"lictor/agent/identity/authority"
@@ -180,6 +181,23 @@ func TestRejoinAfterMissedCA(t *testing.T) {
 		t.Error(err)
 	}
 	if said := startWith(t, cfg, cluster.token); !cfg.Self.Trusts(cluster.token.CAHash) {
+		t.Error(said)
+	}
+}
+
+// Frozen servers do not hold up a member with a token that it does not need. One after the other, they would use up rejoinTimeout.
+func TestRejoinWithFrozenServers(t *testing.T) {
+	t.Parallel()
+	var calls atomic.Int32
+	s := startIssuer(t, func(context.Context) error {
+		if calls.Add(1) <= 2 {
+			<-t.Context().Done()
+		}
+		return nil
+	})
+	cfg := s.newMember(t)
+	cfg.RetryJoin.Fixed = []string{"127.0.0.1", "127.0.0.1", "127.0.0.1"}
+	if said := startWith(t, cfg, s.token); !cfg.Self.HasSeen(s.token) || strings.Contains(said, "Joined datacenter") {
 		t.Error(said)
 	}
 }

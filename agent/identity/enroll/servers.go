@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -46,6 +47,9 @@ type Servers struct {
 	Interval time.Duration                           // between rounds; the first ones are shorter
 	Max      int                                     // rounds that may fail; 0 means no limit
 	Say      func(string)                            // gets a line of text for each step
+	// Stagger makes the calls of a round overlap: the next server is asked after this time at the latest. With 0, the agent waits for
+	// each answer.
+	Stagger time.Duration
 }
 
 // RefusedError means that the cluster has refused the agent. Trying again does not help.
@@ -107,14 +111,11 @@ func (s Servers) each(ctx context.Context, fn func(addr string) (*wire.Membershi
 		}
 		inOtherCluster := 0
 		var otherCluster error // preferred in the final error, because it explains more than a failed dial
-		for _, server := range list {
-			if round == 1 {
-				s.Say(fmt.Sprintf("Asking the server at %s", server.Addr))
-			}
-			m, err := fn(server.Addr)
+		for a := range s.answers(list, round, fn) {
+			server, err := a.server, a.err
 			switch {
 			case err == nil:
-				return m, server, nil
+				return a.membership, server, nil
 			case ctx.Err() != nil:
 				return nil, none, context.Cause(ctx)
 			case refused(err):
@@ -141,6 +142,46 @@ func (s Servers) each(ctx context.Context, fn func(addr string) (*wire.Membershi
 		s.Say(fmt.Sprintf("Trying again in %s", pause.Round(100*time.Millisecond)))
 		if !sleep.For(ctx, pause) {
 			return nil, none, context.Cause(ctx)
+		}
+	}
+}
+
+// answer is the result of a call to one server.
+type answer struct {
+	server     Server
+	membership *wire.Membership
+	err        error
+}
+
+// answers calls fn for the servers in their order, and yields the results as they arrive. With s.Stagger, calls may still run after
+// the loop has ended. The caller ends them by canceling their context.
+func (s Servers) answers(list []Server, round int, fn func(addr string) (*wire.Membership, error)) iter.Seq[answer] {
+	return func(yield func(answer) bool) {
+		results := make(chan answer, len(list))
+		for asked, answered := 0, 0; answered < len(list); {
+			var askNext <-chan time.Time
+			if asked < len(list) {
+				server := list[asked]
+				asked++
+				if round == 1 {
+					s.Say(fmt.Sprintf("Asking the server at %s", server.Addr))
+				}
+				go func() {
+					m, err := fn(server.Addr)
+					results <- answer{server, m, err}
+				}()
+				if s.Stagger > 0 {
+					askNext = time.After(s.Stagger)
+				}
+			}
+			select {
+			case <-askNext:
+			case a := <-results:
+				answered++
+				if !yield(a) {
+					return
+				}
+			}
 		}
 	}
 }
