@@ -158,6 +158,20 @@ func TestRejoinWithTokenOfDroppedCA(t *testing.T) {
 	}
 }
 
+// A new membership does not inherit the dropped CAs of the last one.
+func TestJoinForgetsDroppedCAs(t *testing.T) {
+	t.Parallel()
+	first, other := startIssuer(t, nil), startIssuer(t, nil)
+	cfg := first.newMember(t)
+	_, err := cfg.Self.RenewWith(startIssuer(t, nil).issue)
+	must(t, err)
+	cfg.RPCPort = other.port
+	said := startWith(t, cfg, other.token)
+	if dropped, err := cfg.Self.HasDropped(first.token.CAHash); dropped || err != nil {
+		t.Errorf("dropped: %t, %v\n%s", dropped, err, said)
+	}
+}
+
 // An agent has missed an eviction, and the evicted server still renews its certificate. The operator gets a warning.
 func TestRejoinWhileEvictedServerRuns(t *testing.T) {
 	t.Parallel()

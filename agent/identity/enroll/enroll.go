@@ -136,7 +136,8 @@ func (a Agent) Join(ctx context.Context, servers Servers, token *authority.JoinT
 	if err := a.save(m, key, a.newcomerSettings(m, server)); err != nil {
 		return nil, err
 	}
-	return m, errors.Join(os.Remove(a.path(joiningName)), os.RemoveAll(a.path(adoptionName)), a.NoteToken(token))
+	return m, errors.Join(os.Remove(a.path(joiningName)), os.RemoveAll(a.path(adoptionName)), os.RemoveAll(a.path(droppedName)),
+		a.NoteToken(token))
 }
 
 // newcomerSettings returns the settings of an agent that has joined through server, besides those that save takes from m.

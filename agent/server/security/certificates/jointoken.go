@@ -116,7 +116,8 @@ func (iss *Issuer) oldestCA() (hash [sha256.Size]byte, err error) {
 	return keyHash(oldest)
 }
 
-// mayBeStolen reports whether a server was revoked after a CA was made.
+// mayBeStolen reports whether a server was revoked after a CA became valid. CAs are backdated, so that includes the CA that the
+// eviction itself has made. The cost is small: at the next change of the CA, a token may work only at servers that have renewed.
 func (iss *Issuer) mayBeStolen(ca *wire.CARoot) bool {
 	_, revoked := iss.cfg.State().Revocations(nil)
 	return slices.ContainsFunc(revoked, func(r *wire.Revocation) bool { return r.Server && r.Time.After(ca.NotBefore) })
