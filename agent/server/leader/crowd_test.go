@@ -89,6 +89,22 @@ func TestManyMembersChangeAtOnce(t *testing.T) {
 	})
 }
 
+// Serf remembers the leave of a member that it has pruned. If that member returns, it is leaving at its join event, and becomes alive
+// without another event.
+func TestMembersThatReturnAfterAPrune(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCrowd(t)
+		c.clients = c.clients[:3]
+		c.become(serf.StatusLeaving, serf.EventMemberJoin, 0)
+		c.have("", 200*time.Millisecond, "they joined as leaving")
+		for _, m := range c.clients {
+			c.view.Know(m)
+		}
+		c.have(wire.HealthPassing, 5*time.Second, "their join intent")
+	})
+}
+
 func TestANewLeaderWritesManyMembersAtOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -259,6 +259,9 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 			err = m.noteLost(ctx, nil)
 		}
 		err = errors.Join(err, m.markFailed(ctx, member))
+	case serf.StatusLeaving:
+		// A member that returns soon after a prune is leaving until its join intent arrives. No event reports that change.
+		return m.catalogEntryOf(member.Name).node != nil
 	case serf.StatusLeft:
 		err = m.removeLeft(ctx, member)
 	}
