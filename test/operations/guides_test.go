@@ -116,6 +116,7 @@ lictor kv put greeting hello`)
 	r.open("restore.md")
 	r.follow(s1, "force-leave")
 	r.until(s1, "lictor health", "Everything is healthy")
+	r.until(s1, "lictor members", `(?m)^client +\S+ +alive`) // its calls work before gossip has told the new servers of it
 	harness.WantMatch(t, "the proof", r.follow(s1, "encryption verify"), "Strict: all 4 live members")
 	passing(true)
 
