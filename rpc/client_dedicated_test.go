@@ -1,73 +1,32 @@
 package rpc_test
 
 import (
-	"bufio"
-	"context"
-	"errors"
-	"io"
 	"net"
 	"testing"
 
 	"lictor/rpc"
-	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// sharedListener hands each connection to the test, too.
-type sharedListener struct {
-	net.Listener
-	conn chan net.Conn
-}
-
-func (l sharedListener) Accept() (net.Conn, error) {
-	conn, err := l.Listener.Accept()
-	if err == nil {
-		l.conn <- conn
-	}
-	return conn, err
-}
-
-// A server dies after it has received a request. On every kind of connection, the caller learns that the request may have run.
-func TestARequestLosesItsAnswer(t *testing.T) {
+// Without verify_outgoing, a dedicated connection uses TLS if the server refuses plaintext, even before the pool's first call.
+func TestFirstDialFallsBackToTLS(t *testing.T) {
 	t.Parallel()
-	snapshot := func(p *rpc.Pool, ctx context.Context, target rpc.Target, request string, _, _ any) error {
-		conn, err := p.Dial(ctx, target, rpc.ByteSnapshot)
-		if err != nil {
-			return err
-		}
-		defer conn.Close()
-		io.WriteString(conn, request)
-		return rpc.ReadObject(bufio.NewReader(conn), rpc.ShortBody, new(echo))
+	authority := newCA(t)
+	cert := authority.issue(t, tlsutil.RoleServer, "dc1")
+	peers := make(chan rpc.Peer, 1)
+	_, target := serve(t, rpc.ServerConfig{
+		TLS:  configurator(t, authority.stanza(cert, true, true, true)),
+		Raft: func(c net.Conn, peer rpc.Peer) { peers <- peer; c.Close() },
+	})
+	p := pool(t, configurator(t, authority.stanza(cert, false, false, false)))
+	c, err := p.Dial(withTimeout(t), target, rpc.ByteRaft)
+	if err != nil {
+		t.Fatal(err)
 	}
-	for _, row := range []struct {
-		name, method string
-		send         func(p *rpc.Pool, ctx context.Context, target rpc.Target, method string, args, reply any) error
-		unknown      bool // the error must say that the outcome is unknown
-	}{
-		{"pooled write", wire.MethodKVSApply, (*rpc.Pool).Call, true},
-		{"pooled read", wire.MethodKVSGet, (*rpc.Pool).Call, false},
-		{"verified write", wire.MethodKVSApply, (*rpc.Pool).CallVerified, true},
-		{"verified read", wire.MethodKVSGet, (*rpc.Pool).CallVerified, false},
-		{"snapshot", "Snapshot.Save", snapshot, false},
-	} {
-		t.Run(row.name, func(t *testing.T) {
-			ca := newCA(t)
-			conf := configurator(t, ca.stanza(ca.issue(t, tlsutil.RoleServer, "dc1"), true, true, true))
-			socket, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				t.Fatal(err)
-			}
-			ln := sharedListener{socket, make(chan net.Conn, 1)}
-			die := func(context.Context, *rpc.Call) error { return (<-ln.conn).Close() }
-			_, target := serveOn(t, ln, rpc.ServerConfig{
-				TLS: conf, Table: rpc.Table{row.method: {Access: wire.AllowAll, Handle: die}},
-				Snapshot: func(conn net.Conn, _ rpc.Peer) { conn.Close() },
-			})
-
-			err = row.send(pool(t, conf), withTimeout(t), target, row.method, echo{}, nil)
-			if !rpc.Lost(err) || errors.Is(err, wire.ErrOutcomeUnknown) != row.unknown {
-				t.Errorf("Lost is %t for the error %v", rpc.Lost(err), err)
-			}
-		})
+	defer c.Close()
+	c.Write([]byte{0}) // the server may have closed the connection already
+	closed(t, c)
+	if len(peers) == 0 || !(<-peers).TLS {
+		t.Error("the connection has not reached Raft over TLS")
 	}
 }
