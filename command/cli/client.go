@@ -82,6 +82,7 @@ type HTTPTarget struct {
 	Omit       []string // query parameters to remove: the API module sets them from variables, but a flag overrides them
 	SSL        bool
 	TLS        api.TLSConfig
+	pipes      *pipeCache // for the files of TLS; may be nil
 }
 
 // Dial connects to the agent at t. If t has a Fallback, Dial uses that HTTP API in place of the local RPC in two cases: if the
@@ -123,6 +124,7 @@ type TargetFlags struct {
 	fs       *flag.FlagSet // has the flags; nil if the command has none of them
 
 	rpcAddr, httpAddr string
+	pipes             pipeCache
 }
 
 // TargetFlagNames maps the name of each flag of TargetFlags to true if it is for the HTTP API,
@@ -210,7 +212,7 @@ func (f *TargetFlags) resolve(getenv func(string) string) (Target, error) {
 
 // LocalRPC returns the local RPC that the flags and the environment select. RPCAddr is "" if they give no address.
 func (f *TargetFlags) LocalRPC(getenv func(string) string) (t Target, err error) {
-	s := newSources(f.fs, getenv)
+	s := f.sources(getenv)
 	t.RPCAddr = socketURL(s.choose(rpcAddrSetting).value)
 	if strings.HasPrefix(t.RPCAddr, "http://") || strings.HasPrefix(t.RPCAddr, "https://") {
 		return Target{}, fmt.Errorf("%s is the address of an HTTP API, not of a local RPC: use -http-addr", t.RPCAddr)
@@ -252,7 +254,7 @@ func httpByEnv(getenv func(string) string) bool {
 // HTTP returns the HTTP API that the flags and the environment name. If they give only the address of a local RPC, the result
 // has that agent in its field Agent, and DialHTTP asks the agent for the address of its API.
 func (f *TargetFlags) HTTP(getenv func(string) string) (*HTTPTarget, error) {
-	s := newSources(f.fs, getenv)
+	s := f.sources(getenv)
 	var addr choice
 	if f.rpcAddr == "" { // with -rpc-addr, HTTP_ADDR is ignored, and that agent is asked for the address of its API
 		addr = s.choose(httpAddrSetting)
@@ -263,7 +265,7 @@ func (f *TargetFlags) HTTP(getenv func(string) string) (*HTTPTarget, error) {
 			return nil, err
 		}
 	}
-	h := &HTTPTarget{Addr: socketURL(cmp.Or(addr.value, f.defaults.HTTP)), SSL: s.boolean("HTTP_SSL", false), TLS: chooseTLS(s)}
+	h := &HTTPTarget{Addr: socketURL(cmp.Or(addr.value, f.defaults.HTTP)), SSL: s.boolean("HTTP_SSL", false), TLS: chooseTLS(s), pipes: s.pipes}
 	if strings.HasPrefix(strings.ToLower(s.flags["http-addr"]), "http://") {
 		h.SSL = false // the scheme in the flag overrides the variable HTTP_SSL
 	}

@@ -148,7 +148,7 @@ func DialHTTP(ctx context.Context, h *HTTPTarget) (*HTTPClient, error) {
 	}
 	// We create the http.Client ourselves. The API module's client would read CONSUL_HTTP_SSL_VERIFY again, which could
 	// turn verification off.
-	tc, err := clientTLS(h.TLS)
+	tc, err := clientTLS(h.TLS, h.pipes)
 	if err != nil {
 		return nil, fmt.Errorf("TLS for the HTTP API: %w", err)
 	}
@@ -212,10 +212,13 @@ func checkRedirect(r *http.Request, via []*http.Request) error {
 
 // clientTLS returns the TLS configuration of a client. It reads the files as an agent does, because the API module would
 // fail on a byte order mark, or on a stray file in the folder of CAs.
-func clientTLS(c api.TLSConfig) (*tls.Config, error) {
+func clientTLS(c api.TLSConfig, pipes *pipeCache) (*tls.Config, error) {
 	var roots *x509.CertPool // nil means the system's roots
 	if c.CAFile != "" || c.CAPath != "" {
-		cas, _, err := tlsutil.ReadCAs(c.CAFile, c.CAPath)
+		cas, err := readCredential(pipes, c.CAFile, func(file string) ([]*x509.Certificate, error) {
+			cas, _, err := tlsutil.ReadCAs(file, c.CAPath)
+			return cas, err
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -232,7 +235,7 @@ func clientTLS(c api.TLSConfig) (*tls.Config, error) {
 			continue
 		}
 		var err error
-		if *f.pem, err = tlsutil.ReadPEM(*f.path); err != nil {
+		if *f.pem, err = readCredential(pipes, *f.path, tlsutil.ReadPEM); err != nil {
 			return nil, err
 		}
 		files = append(files, *f.path)

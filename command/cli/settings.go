@@ -39,14 +39,15 @@ type choice struct {
 type sources struct {
 	flags  map[string]string // only the flags that are on the command line
 	getenv func(string) string
+	pipes  *pipeCache
 	err    error // the first error from reading a file or parsing a variable
 }
 
-// newSources returns the sources of a command whose flags are parsed. fs may be nil.
-func newSources(fs *flag.FlagSet, getenv func(string) string) *sources {
-	s := &sources{flags: map[string]string{}, getenv: getenv}
-	if fs != nil {
-		fs.Visit(func(f *flag.Flag) { s.flags[f.Name] = f.Value.String() })
+// sources returns the sources of a command whose flags are parsed.
+func (f *TargetFlags) sources(getenv func(string) string) *sources {
+	s := &sources{flags: map[string]string{}, getenv: getenv, pipes: &f.pipes}
+	if f.fs != nil {
+		f.fs.Visit(func(given *flag.Flag) { s.flags[given.Name] = given.Value.String() })
 	}
 	return s
 }
@@ -87,7 +88,7 @@ func (s *sources) secret(of setting) (value, from string) {
 	if namesFile := c.form == of[0].flag; !namesFile {
 		return c.value, c.from
 	}
-	value, err := ReadSecret(c.value)
+	value, err := readCredential(s.pipes, c.value, ReadSecret)
 	if err != nil {
 		s.err = cmp.Or(s.err, fmt.Errorf("%s: %w", c.from, err))
 	}
