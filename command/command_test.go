@@ -113,6 +113,8 @@ func TestOutputs(t *testing.T) {
 		{"keyring local-only", "keyring -use x -local-only", &clitest.FakeAgent{}, 1, "", "local-only can only be set for list requests", ""},
 		{"keyring argument", "keyring -list x", &clitest.FakeAgent{}, 1, "", "Too many arguments", ""},
 		{"keyring empty key", "keyring -install=", &clitest.FakeAgent{}, 1, "", "it is empty", ""},
+		{"keyring empty flags", "keyring -install=k -use= -remove=", &clitest.FakeAgent{}, 0, "==> Installing new gossip encryption key...\n", "", "keyring"},
+		{"keyring list with an empty flag", "keyring -list -install=", &clitest.FakeAgent{}, 0, "==> Gathering installed encryption keys...\n", "", "keyring"},
 		{"keyring list", "keyring -list", &clitest.FakeAgent{Keys: poolKeys()}, 0,
 			"==> Gathering installed encryption keys...\n\nWAN:\n  " + printA + " [1/1]\n\ndc1 (LAN):\n  " + printA + " [3/3]\n  " + printB + " [2/3]\n", "", "keyring"},
 		{"keyring list with keys", "keyring -list -show-keys", &clitest.FakeAgent{Keys: poolKeys()}, 0,

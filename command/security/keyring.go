@@ -1,7 +1,6 @@
 package security
 
 import (
-	"errors"
 	"flag"
 	"fmt"
 	"maps"
@@ -67,13 +66,15 @@ const noKeys = "gossip is not encrypted, so there are no keys (encryption not en
 type keyringWrite struct{ operation, progress, key string }
 
 func (o *keyringOptions) run(in *cli.Invocation) int {
-	actions := 0
-	for _, on := range []bool{in.Given("install"), in.Given("use"), in.Given("remove"), o.rotate, o.list, o.listPrimary} {
+	actions := 0 // an empty flag is no action, as in Consul
+	for _, on := range []bool{o.install != "", o.use != "", o.remove != "", o.rotate, o.list, o.listPrimary} {
 		if on {
 			actions++
 		}
 	}
 	switch {
+	case actions == 0 && slices.ContainsFunc([]string{"install", "use", "remove"}, in.Given):
+		return in.Fail("Error reading the key: it is empty")
 	case actions == 0:
 		return in.Misuse("Give one of -rotate, -list, -list-primary, -install, -use and -remove")
 	case actions > 1:
@@ -97,19 +98,16 @@ func (o *keyringOptions) run(in *cli.Invocation) int {
 	if o.listPrimary {
 		progress = "==> Gathering installed primary encryption keys..."
 	}
-	// At most one of these three flags is given. It replaces the list request with a change.
+	// At most one of these three flags has a key. It replaces the list request with a change.
 	for flagName, w := range map[string]keyringWrite{
 		"install": {wire.KeyringInstall, "==> Installing new gossip encryption key...", o.install},
 		"use":     {wire.KeyringUse, "==> Changing primary gossip encryption key...", o.use},
 		"remove":  {wire.KeyringRemove, "==> Removing gossip encryption key...", o.remove},
 	} {
-		if !in.Given(flagName) {
+		if w.key == "" {
 			continue
 		}
 		key, err := cli.SecretArgument(in, w.key)
-		if w.key == "" {
-			err = errors.New("it is empty")
-		}
 		if err != nil {
 			return in.Fail("Error reading the key for -%s: %s", flagName, err)
 		}
