@@ -40,6 +40,9 @@ var precedenceCases = []struct{ flags, variables, want string }{
 	{"-token=", "*_HTTP_TOKEN=v", "usual token=v"},
 	{"-token=", "*_HTTP_TOKEN_FILE=$SECRET", "usual token=in-file"},
 	{"-token-file=", "*_HTTP_TOKEN=v", "usual token=v"},
+	{"", "*_HTTP_TOKEN_FILE=$EMPTY", "usual"},
+	{"", "*_HTTP_TOKEN_FILE=$EMPTY *_HTTP_TOKEN=v", "usual token=v"},
+	{"-token-file=$EMPTY", "*_HTTP_TOKEN=v", "error: it is empty"},
 	{"", "LICTOR_HTTP_TOKEN=l CONSUL_HTTP_TOKEN=c", "usual token=l"},
 	{"", "LICTOR_HTTP_TOKEN=l CONSUL_HTTP_TOKEN=l CONSUL_HTTP_TOKEN_FILE=$SECRET", "usual token=l"},
 	{"", "LICTOR_HTTP_TOKEN_FILE=$SECRET CONSUL_HTTP_TOKEN_FILE=$OTHER_SECRET", "usual token=in-file"},
@@ -221,6 +224,7 @@ func startWitnesses(t *testing.T) *witnesses {
 		check(os.WriteFile(w.names[name], content, 0o600))
 	}
 	w.names["MISSING"] = filepath.Join(dir, "missing")
+	write("EMPTY", "", []byte("\n"))
 	var serverCert tls.Certificate
 	for prefix, node := range map[string]string{"": "one", "OTHER_": "other"} {
 		ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 1})

@@ -307,6 +307,8 @@ func chooseTLS(s *sources) api.TLSConfig {
 	return c
 }
 
+var errEmptySecret = errors.New("it is empty")
+
 // ReadSecret reads a file that contains one secret, and trims white space around it. An empty
 // file is an error.
 func ReadSecret(path string) (string, error) {
@@ -333,7 +335,7 @@ func ReadSecretFrom(r io.Reader) (string, error) {
 	}
 	s := strings.TrimSpace(string(textfile.Decode(b)))
 	if s == "" {
-		return "", errors.New("it is empty")
+		return "", errEmptySecret
 	}
 	return s, nil
 }

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"flag"
 	"fmt"
 	"strconv"
@@ -89,6 +90,11 @@ func (s *sources) secret(of setting) (value, from string) {
 		return c.value, c.from
 	}
 	value, err := readCredential(s.pipes, c.value, ReadSecret)
+	if errors.Is(err, errEmptySecret) && !c.isFlag {
+		// The variable holds for all commands of a shell, including the login that fills the file. Consul also skips an empty file.
+		c = s.variable(of[1:])
+		return c.value, c.from
+	}
 	if err != nil {
 		s.err = cmp.Or(s.err, fmt.Errorf("%s: %w", c.from, err))
 	}
