@@ -11,7 +11,7 @@ import (
 
 // When the JWT library reads a key that comes with certificates (x5c), it computes their SHA-1 thumbprint. With fips140=only that
 // panics, and for published keys the panic is in a goroutine of the library. No signature is verified with these certificates, so
-// this file keeps them away from the library.
+// this file refuses them in tokens, and normalizeKey removes them from published keys.
 
 var errCertificates = errors.New("it has a key with certificates (x5c) in its header, which needs SHA-1, " +
 	"and the server runs with fips140=only")
@@ -28,17 +28,6 @@ func checkForm(token string, algorithms []jose.SignatureAlgorithm) (err error) {
 		return errCertificates
 	}
 	return nil
-}
-
-// withoutCertificates returns a published key without its certificates.
-func withoutCertificates(key json.RawMessage) json.RawMessage {
-	var fields map[string]json.RawMessage
-	if json.Unmarshal(key, &fields) != nil {
-		return key
-	}
-	delete(fields, "x5c")
-	key, _ = json.Marshal(fields) // cannot fail: the fields were just decoded from JSON
-	return key
 }
 
 // checkIDToken returns an error if a response has an ID token with certificates. It leaves all other faults to the library.

@@ -1,9 +1,9 @@
 package issuer
 
 import (
-	"crypto/fips140"
 	"encoding/json"
 	"net/http"
+	"strings"
 
 	"github.com/go-jose/go-jose/v4"
 )
@@ -18,7 +18,30 @@ func mayAskForKeys(r *http.Request) bool {
 	return r.Method == http.MethodGet && !hasOwnCredentials
 }
 
-// withReadableKeys removes the keys that the library cannot parse from a key set. It returns any other body unchanged.
+// toRawURLBase64 converts any form of base64 to the form that RFC 7517 demands.
+var toRawURLBase64 = strings.NewReplacer("+", "-", "/", "_", "=", "")
+
+// normalizeKey returns a published key in the form that the library accepts. Some issuers write the numbers of a key with padding,
+// or in standard base64. The certificates and their thumbprints are removed: no signature is verified with them, but the library
+// refuses a key if they have a fault. fips.go has another reason.
+func normalizeKey(key json.RawMessage) json.RawMessage {
+	var fields map[string]any
+	if json.Unmarshal(key, &fields) != nil {
+		return key
+	}
+	for _, name := range []string{"x5c", "x5t", "x5t#S256"} {
+		delete(fields, name)
+	}
+	for _, name := range []string{"n", "e", "x", "y"} {
+		if number, ok := fields[name].(string); ok {
+			fields[name] = toRawURLBase64.Replace(number)
+		}
+	}
+	key, _ = json.Marshal(fields) // cannot fail: the fields were just decoded from JSON
+	return key
+}
+
+// withReadableKeys normalizes the keys of a key set, and removes those that the library cannot parse. It returns any other body unchanged.
 func withReadableKeys(body []byte) []byte {
 	var fields map[string]json.RawMessage
 	var keys []json.RawMessage
@@ -27,9 +50,7 @@ func withReadableKeys(body []byte) []byte {
 	}
 	readable := []json.RawMessage{}
 	for _, key := range keys {
-		if fips140.Enforced() {
-			key = withoutCertificates(key)
-		}
+		key = normalizeKey(key)
 		if new(jose.JSONWebKey).UnmarshalJSON(key) == nil {
 			readable = append(readable, key)
 		}

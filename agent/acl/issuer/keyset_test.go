@@ -1,12 +1,18 @@
 package issuer_test
 
 import (
+	"crypto"
 	"crypto/ecdsa"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/rsa"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -83,5 +89,60 @@ func TestClaimsAreNoKeySet(t *testing.T) {
 	defer resp.Body.Close()
 	if got, err := io.ReadAll(resp.Body); err != nil || string(got) != claims {
 		t.Errorf("%s, %v", got, err)
+	}
+}
+
+// Issuers publish keys in another base64 than RFC 7517 demands, or with faults in fields that no signature depends on.
+func TestKeysAsIssuersPublishThem(t *testing.T) {
+	t.Parallel()
+	rsaKey, err := rsa.GenerateKey(rand.Reader, 2048)
+	if err != nil {
+		t.Fatal(err)
+	}
+	signers := map[jose.SignatureAlgorithm]crypto.Signer{
+		jose.RS256: rsaKey, jose.ES256: tokentest.NewKey(t), jose.EdDSA: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)),
+	}
+	type fields = map[string]any
+	recode := func(to *base64.Encoding) func(fields) {
+		return func(key fields) {
+			for _, name := range []string{"n", "e", "x", "y"} {
+				if text, ok := key[name].(string); ok {
+					number, _ := base64.RawURLEncoding.DecodeString(text)
+					key[name] = to.EncodeToString(number)
+				}
+			}
+		}
+	}
+	for name, alter := range map[string]func(fields){
+		"padding":                     recode(base64.URLEncoding),
+		"standard base64":             recode(base64.StdEncoding),
+		"a padded SHA-1 thumbprint":   func(key fields) { key["x5t"] = base64.URLEncoding.EncodeToString(make([]byte, 20)) },
+		"a padded SHA-256 thumbprint": func(key fields) { key["x5t#S256"] = base64.URLEncoding.EncodeToString(make([]byte, 32)) },
+		"a thumbprint in hex":         func(key fields) { key["x5t"] = strings.Repeat("2c", 16) },
+		"no certificate in x5c":       func(key fields) { key["x5c"] = []string{"LS0tLS1CRUdJTg"} },
+	} {
+		for algorithm, signer := range signers {
+			var key fields
+			text, _ := jose.JSONWebKey{Key: signer.Public()}.MarshalJSON()
+			if err := json.Unmarshal(text, &key); err != nil {
+				t.Fatal(err)
+			}
+			alter(key)
+			srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				json.NewEncoder(w).Encode(fields{"keys": []any{key}})
+			}))
+			t.Cleanup(srv.Close)
+			v, err := issuer.New(issuer.Config{JWKSURL: srv.URL})
+			if err != nil {
+				t.Fatal(err)
+			}
+			claims := tokentest.Valid("web-1", nil)
+			if _, err := v.Claims(t.Context(), tokentest.Sign(t, algorithm, signer, claims)); err != nil {
+				t.Errorf("%s, %s: %v", name, algorithm, err)
+			}
+			if _, err := v.Claims(t.Context(), tokentest.Sign(t, jose.ES256, tokentest.NewKey(t), claims)); err == nil {
+				t.Errorf("%s, %s: another key is accepted", name, algorithm)
+			}
+		}
 	}
 }

@@ -81,7 +81,7 @@ var UnreadableKeys = map[string]string{
 	"a short point":            `{"kty":"EC","crv":"P-256","alg":"ES256","x":"AQAB","y":"AQAB"}`,
 	"ML-DSA":                   `{"kty":"AKP","alg":"ML-DSA-44","pub":"AQAB"}`,
 	"RSA without a modulus":    `{"kty":"RSA","alg":"RS256","e":"AQAB"}`,
-	"wrong base64":             `{"kty":"RSA","n":"+/==","e":"AQAB"}`,
+	"wrong base64":             `{"kty":"RSA","n":"%%","e":"AQAB"}`,
 	"a damaged certificate":    `{"kty":"RSA","n":"AQAB","e":"AQAB","x5c":["AQAB"]}`,
 	"a damaged thumbprint":     `{"kty":"RSA","n":"AQAB","e":"AQAB","x5t":"AQAB"}`,
 	"a number as ID":           `{"kty":"RSA","n":"AQAB","e":"AQAB","kid":1}`,
