@@ -84,7 +84,7 @@ func parseBundle(b []byte) (certs []*x509.Certificate, parseErrs []error, err er
 	hasKey := false
 	for block := range pemBlocks(b) {
 		if block.Type != "CERTIFICATE" {
-			hasKey = hasKey || strings.HasSuffix(block.Type, "PRIVATE KEY")
+			hasKey = hasKey || isKeyBlock(block)
 			continue
 		}
 		number := len(certs) + len(parseErrs) + 1
@@ -115,23 +115,13 @@ var errEncryptedKey = errors.New("the private key is encrypted, and an agent can
 // PKCS #1. Its errors do not contain parts of the key.
 func ParseKey(b []byte) (crypto.Signer, error) {
 	for block := range pemBlocks(b) {
-		if strings.Contains(block.Headers["Proc-Type"], "ENCRYPTED") { // RFC 1421, 4.6.1.1
-			return nil, errEncryptedKey
-		}
-		var key any
-		var err error
-		switch block.Type {
-		case "PRIVATE KEY":
-			key, err = x509.ParsePKCS8PrivateKey(block.Bytes)
-		case "EC PRIVATE KEY":
-			key, err = x509.ParseECPrivateKey(block.Bytes)
-		case "RSA PRIVATE KEY":
-			key, err = x509.ParsePKCS1PrivateKey(block.Bytes)
-		case "ENCRYPTED PRIVATE KEY":
-			return nil, errEncryptedKey
-		default:
+		if !isKeyBlock(block) {
 			continue
 		}
+		if block.Type == "ENCRYPTED PRIVATE KEY" || strings.Contains(block.Headers["Proc-Type"], "ENCRYPTED") { // RFC 1421, 4.6.1.1
+			return nil, errEncryptedKey
+		}
+		key, err := parseKeyDER(block.Bytes)
 		if err != nil {
 			return nil, errors.New("the private key is damaged or of an unknown type")
 		}
@@ -142,6 +132,20 @@ func ParseKey(b []byte) (crypto.Signer, error) {
 		return s, nil
 	}
 	return nil, errors.New("the file has no private key block (it must be PEM)")
+}
+
+func isKeyBlock(block *pem.Block) bool { return strings.HasSuffix(block.Type, "PRIVATE KEY") }
+
+// parseKeyDER tries each format, as crypto/tls does. The type of the PEM block does not tell the format: some tools write PKCS #8
+// under "RSA PRIVATE KEY", or PKCS #1 under "PRIVATE KEY".
+func parseKeyDER(der []byte) (any, error) {
+	if key, err := x509.ParseECPrivateKey(der); err == nil {
+		return key, nil
+	}
+	if key, err := x509.ParsePKCS1PrivateKey(der); err == nil {
+		return key, nil
+	}
+	return x509.ParsePKCS8PrivateKey(der)
 }
 
 // publicKey is implemented by all public keys of the standard library.
