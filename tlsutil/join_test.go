@@ -7,7 +7,6 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"errors"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -174,7 +173,7 @@ func TestIdentifyMember(t *testing.T) {
 }
 
 // A stranger must not make a server check the signatures of a hundred certificates that may
-// each be the issuer of the first.
+// each be the issuer of the first. Certificates of other names cost no signature check, and do not count.
 func TestLongChainsAreCutOff(t *testing.T) {
 	t.Parallel()
 	root := mustCA(t)
@@ -183,19 +182,28 @@ func TestLongChainsAreCutOff(t *testing.T) {
 		t.Fatal(err)
 	}
 	now := time.Now()
-	middle := issueRaw(t, root, &x509.Certificate{
-		Subject: pkix.Name{CommonName: "middle"}, NotBefore: now.Add(-time.Minute), NotAfter: now.Add(time.Hour),
-		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
-	})
+	intermediate := func(name string) *Pair {
+		return issueRaw(t, root, &x509.Certificate{
+			Subject: pkix.Name{CommonName: name}, NotBefore: now.Add(-time.Minute), NotAfter: now.Add(time.Hour),
+			IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+		})
+	}
+	middle := intermediate("middle")
 	leaf := leafOf(t, issueRaw(t, middle, &x509.Certificate{
 		DNSNames: []string{"client.dc1.consul"}, NotBefore: now.Add(-time.Minute), NotAfter: now.Add(time.Hour),
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}))
-	other := leafOf(t, mustCA(t))
-	for before, ok := range map[int]bool{0: true, maxIntermediates - 1: true, maxIntermediates: false} {
-		chain := append([]*x509.Certificate{leaf}, slices.Repeat([]*x509.Certificate{other}, before)...)
-		if _, err := c.IdentifyMember(append(chain, leafOf(t, middle)), 0); ok != (err == nil) {
-			t.Errorf("%d certificates before the issuer: %v", before, err)
+	for _, tc := range []struct {
+		name   string
+		before int
+		ok     bool
+	}{{"middle", 0, true}, {"middle", maxIntermediates - 1, true}, {"middle", maxIntermediates, false}, {"other", 5 * maxIntermediates, true}} {
+		chain := []*x509.Certificate{leaf}
+		for range tc.before {
+			chain = append(chain, leafOf(t, intermediate(tc.name)))
+		}
+		if _, err := c.IdentifyMember(append(chain, leafOf(t, middle)), 0); tc.ok != (err == nil) {
+			t.Errorf("%d certificates named %s before the issuer: %v", tc.before, tc.name, err)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package tlsutil
 
 import (
+	"bytes"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
@@ -61,6 +62,21 @@ func (m *material) stillVerified(chains [][]*x509.Certificate, now time.Time) bo
 // their signatures takes a third of a second.
 const maxIntermediates = 8
 
+// possibleIssuers returns at most maxIntermediates of the candidates: those whose names lead upward from leaf. Other certificates
+// do not count toward the limit, because a cert_file may end in the whole CA bundle of a company.
+func possibleIssuers(leaf *x509.Certificate, candidates []*x509.Certificate) []*x509.Certificate {
+	found := []*x509.Certificate{leaf}
+	for i := 0; i < len(found); i++ {
+		for _, ca := range candidates {
+			hasRoom := len(found[1:]) < maxIntermediates
+			if hasRoom && bytes.Equal(ca.RawSubject, found[i].RawIssuer) && !slices.ContainsFunc(found, ca.Equal) {
+				found = append(found, ca)
+			}
+		}
+	}
+	return found[1:]
+}
+
 // verifyCerts verifies that one of the roots signed leaf, directly or through intermediates in
 // chain, and that all certificates are valid at the time now.
 func verifyCerts(leaf *x509.Certificate, chain []*x509.Certificate, roots *x509.CertPool, now time.Time, usage x509.ExtKeyUsage) error {
@@ -72,7 +88,7 @@ func verifyCerts(leaf *x509.Certificate, chain []*x509.Certificate, roots *x509.
 func verifyChains(
 	leaf *x509.Certificate, chain []*x509.Certificate, roots *x509.CertPool, now time.Time, usage x509.ExtKeyUsage,
 ) ([][]*x509.Certificate, error) {
-	inter := Pool(chain[:min(len(chain), maxIntermediates)]...)
+	inter := Pool(possibleIssuers(leaf, chain)...)
 	chains, err := leaf.Verify(x509.VerifyOptions{
 		Roots: roots, Intermediates: inter, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{usage},
 	})
@@ -80,6 +96,12 @@ func verifyChains(
 		return nil, err
 	}
 	return chains, checkFIPSChains(chains)
+}
+
+// ValidAsClient reports whether a server that has our CAs would accept our certificate for RPC at a given time.
+func (c *Configurator) ValidAsClient(at time.Time) bool {
+	m := c.state.Load().rpc
+	return m.cert != nil && m.pool != nil && verifyCerts(m.cert.Leaf, m.intermediates, m.pool, at, x509.ExtKeyUsageClientAuth) == nil
 }
 
 // Identify returns the identity in the peer's certificate, if the current CAs verify it. If the certificate is missing, invalid
