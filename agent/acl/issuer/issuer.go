@@ -40,7 +40,7 @@ type Config struct {
 	Issuer     string
 	Audiences  []string // one of them must be in the token; none means any
 	Algorithms []string // none means RS256 with a DiscoveryURL, as in OpenID Connect, and otherwise all that fit the keys
-	// The leeways allow for clock skew. 0 means the default of 150s, 150s and 60s, and a negative number means no leeway.
+	// The leeways allow for clock skew. 0 means the default of 150s, anyLifetime and 60s, and a negative number means no leeway.
 	ExpirationLeeway, NotBeforeLeeway, ClockSkewLeeway time.Duration
 
 	Names Names
@@ -89,7 +89,8 @@ func New(cfg Config) (*Verifier, error) {
 	v := &Verifier{cfg: cfg, fetching: make(chan struct{}, 1), expected: jwt.Expected{
 		// The library accepts only a discovery document whose issuer is exactly DiscoveryURL.
 		Issuer: cmp.Or(cfg.Issuer, cfg.DiscoveryURL), Audiences: cfg.Audiences,
-		ExpirationLeeway: cfg.ExpirationLeeway, NotBeforeLeeway: cfg.NotBeforeLeeway, ClockSkewLeeway: cfg.ClockSkewLeeway,
+		ExpirationLeeway: cfg.ExpirationLeeway, ClockSkewLeeway: cfg.ClockSkewLeeway,
+		NotBeforeLeeway: cmp.Or(cfg.NotBeforeLeeway, anyLifetime),
 	}}
 	names := cfg.Algorithms
 	switch {

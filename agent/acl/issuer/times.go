@@ -15,6 +15,9 @@ import (
 // Consul. The library may then report that the token is not valid yet or has expired, although no clock is wrong. This file
 // gives the operator a better message for that case.
 
+// anyLifetime is the default of NotBeforeLeeway. iat and nbf are optional (RFC 7519), so a token with only exp counts until it expires.
+const anyLifetime = 100 * 365 * 24 * time.Hour
+
 // explainMissingTime returns a better error than invalid if the library has refused a token because the token lacks a time. The
 // library checks times only after the signature, so the token is authentic.
 func (v *Verifier) explainMissingTime(token string, invalid *InvalidError) *InvalidError {
@@ -30,7 +33,7 @@ func (v *Verifier) explainMissingTime(token string, invalid *InvalidError) *Inva
 	switch c := &v.cfg; {
 	case invalid.Reason == NotYetValid && !hasStart:
 		return &InvalidError{NoTime, fmt.Sprintf("it has neither iat nor nbf, so it counts only for the last %s before it expires: "+
-			"let the issuer add iat, or set %s to the lifetime of its tokens", leeway(c.NotBeforeLeeway), c.Names.NotBeforeLeeway)}
+			"let the issuer add iat, or set %s to the lifetime of its tokens", leeway(v.expected.NotBeforeLeeway), c.Names.NotBeforeLeeway)}
 	case invalid.Reason == Expired && claims.Exp == nil:
 		return &InvalidError{Expired, fmt.Sprintf("it has no exp, so it counts only for its first %s: "+
 			"get a new token, let the issuer add exp, or raise %s", leeway(c.ExpirationLeeway), c.Names.ExpirationLeeway)}

@@ -20,7 +20,7 @@ func TestEveryCombinationOfTimes(t *testing.T) {
 		const missing, past, present, future = "missing", "past", "present", "future"
 		all := []string{missing, past, present, future}
 		offsets := map[string]time.Duration{past: -time.Hour, future: time.Hour}
-		for _, leeway := range []time.Duration{0, 2 * time.Hour} {
+		for _, leeway := range []time.Duration{0, 10 * time.Minute, 2 * time.Hour} {
 			v, err := issuer.New(issuer.Config{
 				PublicKeys: []string{tokentest.PublicPEM(t, key)}, ExpirationLeeway: leeway, NotBeforeLeeway: leeway,
 				Names: issuer.Names{ExpirationLeeway: "ExpirationLeeway", NotBeforeLeeway: "NotBeforeLeeway"},
@@ -51,15 +51,15 @@ func TestEveryCombinationOfTimes(t *testing.T) {
 				switch {
 				case noStart && exp == missing:
 					check(claims, issuer.NoTime, "exp, nbf or iat")
-				case noStart && exp == future && leeway == 0:
-					check(claims, issuer.NoTime, "last 2m30s before it expires: let the issuer add iat, or set NotBeforeLeeway")
+				case noStart && exp == future && leeway == 10*time.Minute:
+					check(claims, issuer.NoTime, "last 10m0s before it expires: let the issuer add iat, or set NotBeforeLeeway")
 				case nbf == future, nbf == missing && iat == future:
 					check(claims, issuer.NotYetValid, "clocks")
 				case exp == past:
 					check(claims, issuer.Expired, "clocks")
 				case iat == future:
 					check(claims, issuer.NotYetValid, "clocks")
-				case exp == missing && iat != present && nbf != present && leeway == 0:
+				case exp == missing && iat != present && nbf != present && leeway < time.Hour:
 					check(claims, issuer.Expired, "ExpirationLeeway")
 				default:
 					check(claims, "", "")
