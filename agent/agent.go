@@ -245,6 +245,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 			return err
 		}
 	}
+	a.autoEncrypt.TryFallback(ctx, identitySettings(cfg))
 	if a.listeners, err = bindListeners(ctx, cfg, a.log); err != nil {
 		return err
 	}

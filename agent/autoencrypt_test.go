@@ -70,6 +70,51 @@ func TestAutoEncryptRenewal(t *testing.T) {
 	}
 }
 
+// A client agent has auto_encrypt, and a cert_file from the CA of the servers. RPC uses the file until it is about to expire.
+func TestAutoEncryptReplacesAnExpiringFile(t *testing.T) {
+	t.Parallel()
+	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
+	if err != nil {
+		t.Fatal(err)
+	}
+	issue := func(role tlsutil.Role, lifetime time.Duration) keys {
+		cert, err := tlsutil.IssueCertificate(ca, tlsutil.CertRequest{Kind: role, Datacenter: "dc1", Domain: "consul", Lifetime: lifetime})
+		if err != nil {
+			t.Fatal(err)
+		}
+		n := newFiles(t, false)
+		n.write("ca.pem", ca.Cert)
+		n.write("cert.pem", slices.Concat(cert.Cert, cert.Key))
+		return keys{"ca_file": n.path("ca.pem"), "cert_file": n.path("cert.pem"), "key_file": n.path("cert.pem"), "verify_outgoing": true}
+	}
+	s := startNode(t, true, issue(tlsutil.RoleServer, time.Hour), keys{"verify_incoming": true, "auto_encrypt": keys{"allow_tls": true}})
+	reachesServer := func(c *node) bool {
+		var roots wire.IndexedCARoots
+		err := c.router.CallServer(t.Context(), "dc1", s.ip+":8300", wire.MethodConnectCARoots, &wire.DCSpecificRequest{}, &roots)
+		return err == nil && len(roots.Roots) > 0
+	}
+	usesFile := func(c *node) bool { return c.tls.RPC().CertNotAfter.Equal(c.tls.HTTPS().CertNotAfter) }
+	on, join := keys{"auto_encrypt": keys{"tls": true}}, keys{"retry_join": []string{s.ip}}
+
+	name := keys{"node_name": "running"}
+	c := startNode(t, false, name, on, join, issue(tlsutil.RoleClient, time.Hour))
+	expect.Eventually(t, "the cluster has a CA", func() bool { return reachesServer(c) })
+	if !usesFile(c) {
+		t.Error("the client does not use a valid file")
+	}
+	c.reloads(name, on, join, issue(tlsutil.RoleClient, 4*time.Minute))
+	c.identity.CheckRenewal()
+	expect.Eventually(t, "a running client replaces the file", func() bool { return !usesFile(c) && reachesServer(c) })
+
+	expiring := issue(tlsutil.RoleClient, 4*time.Minute)
+	if c := startNode(t, false, keys{"node_name": "starting"}, on, join, expiring); usesFile(c) || !reachesServer(c) {
+		t.Error("a client starts with a file that is about to expire")
+	}
+	if c := startNode(t, false, keys{"node_name": "alone"}, on, expiring); !strings.Contains(c.log.String(), "cert_file is not valid for RPC") {
+		t.Error("a client without servers does not say that it has no valid certificate")
+	}
+}
+
 // A client agent is set up as by Consul's Helm chart: it has only HTTPS, with the certificate from the servers. These sign with the
 // operator's CA, so one file verifies all agents. The certificate does not open an API that asks for one.
 func TestAutoEncryptServesHTTPS(t *testing.T) {
@@ -97,7 +142,7 @@ func TestAutoEncryptServesHTTPS(t *testing.T) {
 	c.put(keys{
 		"node_name": "c", "ca_file": s.path("ca.pem"), "retry_join": []string{s.ip}, "retry_interval": "100ms",
 		"ports":        keys{"http": -1, "https": 8501, "grpc_tls": 8502},
-		"auto_encrypt": keys{"tls": true, "ip_san": []string{c.ip}, "dns_san": []string{"c.node.consul", "n.node.consul", ""}},
+		"auto_encrypt": keys{"tls": true, "ip_san": []string{c.ip}, "dns_san": []string{"c.node.consul", "n.node.consul", "", "Server.dc1.consul."}},
 	})
 	c.build(func() (*config.Config, error) { return config.LoadPaths([]string{c.path("agent.json")}, "") })
 	c.start()
@@ -118,12 +163,12 @@ func TestAutoEncryptServesHTTPS(t *testing.T) {
 		return nil
 	}
 	c.renew()
-	for name, valid := range map[string]bool{c.ip: true, "localhost": true, "c.node.consul": true, "n.node.consul": false} {
+	for name, valid := range map[string]bool{c.ip: true, "localhost": true, "c.node.consul": true, "n.node.consul": false, "server.dc1.consul": false} {
 		if err := get(c, name); (err == nil) != valid {
 			t.Errorf("HTTPS with the name %s: %v", name, err)
 		}
 	}
-	if !strings.Contains(c.log.String(), "names=n.node.consul") {
+	if !strings.Contains(c.log.String(), `names="n.node.consul, Server.dc1.consul"`) {
 		t.Error("the client does not say which name it lacks")
 	}
 	issued := c.tlsConfig(c.cfg.Load()).InternalRPC

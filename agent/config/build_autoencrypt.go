@@ -10,6 +10,9 @@ import (
 type AutoEncrypt struct {
 	AllowTLS bool `key:"auto_encrypt.allow_tls"` // a server gives certificates to client agents
 	TLS      bool `key:"auto_encrypt.tls"`       // this client agent gets its certificate from the servers
+	// Fallback is set in place of TLS if cert_file is from the configured CA. The agent then asks the servers for a certificate
+	// only if they would refuse that one.
+	Fallback bool
 	// DNSNames and IPs are additional names for that certificate.
 	DNSNames []string
 	IPs      []net.IP
@@ -17,7 +20,7 @@ type AutoEncrypt struct {
 
 // autoEncrypt completes c.AutoEncrypt, and checks that the other settings fit it. On a client agent with auto_encrypt.tls, it
 // also changes the TLS settings of internal RPC. If that agent already has a certificate from the configured CA, it keeps that
-// certificate, and auto_encrypt.tls is turned off.
+// certificate, and auto_encrypt is only a fallback.
 func (b *builder) autoEncrypt(c *Config) {
 	const tlsKey, allowKey = "auto_encrypt.tls", "auto_encrypt.allow_tls"
 	a := &c.AutoEncrypt
@@ -49,8 +52,8 @@ func (b *builder) autoEncrypt(c *Config) {
 			"or let the agent join with a join token, which needs no files",
 			b.keyAt(tlsKey))
 	case a.TLS && hasCert:
-		b.warnf("%s has no effect: this agent uses the certificate in \"cert_file\"", b.keyAt(tlsKey))
-		a.TLS = false
+		b.warnf("%s has no effect: this agent uses the certificate in \"cert_file\", as long as that is valid for RPC", b.keyAt(tlsKey))
+		a.TLS, a.Fallback = false, true
 	case a.TLS && len(c.Join.RetryLAN)+len(c.Join.CloudLAN) == 0:
 		b.machineErrorf("%s needs \"retry_join\", the addresses of the servers that issue the certificate", b.keyAt(tlsKey))
 	case a.AllowTLS && !b.dev && !hasCert:

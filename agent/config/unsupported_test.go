@@ -64,7 +64,7 @@ acl { enabled = true default_policy = "allow" down_policy = "extend-cache" token
 		"an address that is none": {"a.json", `{"auto_encrypt":{"ip_san":["127.0.0.300"]}}`,
 			[]string{`key "auto_encrypt.ip_san[0]" is not an IP address, and is left out`}},
 		"a client that does not need them": {"a.json", `{"auto_encrypt":{"tls":true},"ca_file":"a","cert_file":"b","key_file":"c","verify_outgoing":true}`,
-			[]string{`key "auto_encrypt.tls" has no effect: this agent uses the certificate in "cert_file"`}},
+			[]string{`key "auto_encrypt.tls" has no effect: this agent uses the certificate in "cert_file", as long as that is valid for RPC`}},
 		"services of a mesh": {"a.hcl", `
 services { name = "a" port = 1 connect { sidecar_service {} } }
 services { name = "b" port = 2 connect { sidecar_service { proxy {} } } }

@@ -94,6 +94,30 @@ func (e *AutoEncrypt) First(ctx context.Context, cfg *Settings, onWait func()) e
 	}
 }
 
+// fallbackLead is how long before the expiry of cert_file the agent falls back to auto_encrypt.
+const fallbackLead = 5 * time.Minute
+
+// needsFallback reports whether the agent should ask for a certificate, because the one in cert_file is of no use for RPC: it
+// expires, or is valid only for HTTPS. A member renews its cert_file instead.
+func (e *AutoEncrypt) needsFallback(cfg *Settings) bool {
+	return cfg.AutoEncryptFallback && !cfg.isMember() && !e.tls.ValidAsClient(time.Now().Add(fallbackLead))
+}
+
+// TryFallback asks the servers once for a certificate, if the agent needs one in place of cert_file. Unlike First, it does not
+// wait for one, because servers without verify_incoming accept any file. The Keeper asks again later.
+func (e *AutoEncrypt) TryFallback(ctx context.Context, cfg *Settings) {
+	if !e.needsFallback(cfg) {
+		return
+	}
+	next, err := e.askForCertificate(ctx, cfg, retryJoinServers(cfg, nil).Find)
+	if err == nil {
+		err = e.use(cfg, next)
+	}
+	if err != nil && ctx.Err() == nil {
+		e.log.Warn("cert_file is not valid for RPC, and no server has issued a certificate, will try again", "error", err)
+	}
+}
+
 // use activates a certificate. If that fails, the previous certificate stays active.
 func (e *AutoEncrypt) use(cfg *Settings, next *issued) error {
 	previous := e.issued.Swap(next)
@@ -109,7 +133,8 @@ func (e *AutoEncrypt) use(cfg *Settings, next *issued) error {
 }
 
 // whyMissing explains why the servers leave additional names out of a certificate.
-const whyMissing = "the servers give no wildcards, and no names that belong to other agents or need another token. Their log has the reason"
+const whyMissing = "the servers give no wildcards, and no names that belong to other agents or need another token. " +
+	"Names of servers and operators are never requested; for other names, the log of the servers has the reason"
 
 // missingNames lists the names and addresses that a certificate in PEM is not valid for. It returns "" if there are none.
 func missingNames(cert []byte, names []string, ips []net.IP) string {
@@ -179,18 +204,21 @@ func (e *AutoEncrypt) certificateFrom(ctx context.Context, cfg *Settings, s enro
 }
 
 // renewAutoEncrypt returns a function that renews the certificate of auto_encrypt if it is due, or if the cluster's CAs have changed.
-// The function must be called regularly. It does nothing on an agent without such a certificate.
+// The function must be called regularly. On an agent without such a certificate, it gets one only if needsFallback says so.
 func (k *Keeper) renewAutoEncrypt() func(context.Context) {
 	e := k.cfg.AutoEncrypt
-	if e.issued.Load() == nil {
-		return func(context.Context) {}
-	}
 	schedule := func() time.Time {
 		i := e.issued.Load()
+		if i == nil {
+			return time.Time{}
+		}
 		return enroll.RenewAt(i.notBefore, i.expires, time.Now(), rand.Float64())
 	}
 	due, cas := schedule(), &trustWatch{k: k}
 	return func(ctx context.Context) {
+		if e.issued.Load() == nil && !e.needsFallback(k.cfg.Settings()) {
+			return
+		}
 		if cas.changed() {
 			due = k.spreadRenewalTime()
 		}

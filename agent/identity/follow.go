@@ -311,7 +311,4 @@ func (k *Keeper) useMembership(lower bool) error {
 
 // isMember reports whether this agent uses a certificate from the cluster for RPC. It returns false after the cluster has gone back
 // to plaintext.
-func (k *Keeper) isMember() bool {
-	cfg := k.cfg.Settings()
-	return cfg.Enrolled && cfg.usesClusterCertificate()
-}
+func (k *Keeper) isMember() bool { return k.cfg.Settings().isMember() }

@@ -35,7 +35,11 @@ type Settings struct {
 	RetryMax      int // 0 means no limit
 
 	AutoEncryptNames ExtraNames
+	// AutoEncryptFallback means that auto_encrypt replaces CertFile for RPC if servers would refuse that certificate.
+	AutoEncryptFallback bool
 }
+
+func (s *Settings) isMember() bool { return s.Enrolled && s.usesClusterCertificate() }
 
 // stateDir returns data_dir, or "" if the agent keeps nothing on disk.
 func (s *Settings) stateDir() string {

@@ -50,6 +50,14 @@ func (a *Authority) Issue(root *wire.CARoot, pub crypto.PublicKey, m Member, lif
 	return withChain(cert, root), err
 }
 
+// IsPrivilegedName reports whether a DNS name is that of the servers or the operators of a datacenter, or is below one of them.
+// Servers refuse the whole request of a client agent that asks for such a name.
+func IsPrivilegedName(name, dc, domain string) bool {
+	absolute := func(name string) string { return "." + strings.ToLower(strings.TrimSuffix(name, ".")) }
+	name, zone := absolute(name), absolute(dc+"."+domain)
+	return strings.HasSuffix(name, ".server"+zone) || strings.HasSuffix(name, ".cli"+zone)
+}
+
 // IssueForSubject is like Issue, for a service or a server of Consul.
 func (a *Authority) IssueForSubject(
 	root *wire.CARoot, pub crypto.PublicKey, s tlsutil.Subject, domain string, lifetime time.Duration,

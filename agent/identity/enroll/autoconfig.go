@@ -7,8 +7,10 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
+	"lictor/agent/identity/authority"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -50,11 +52,12 @@ func (a Agent) Introduce(ctx context.Context, servers Servers, in Introduction) 
 }
 
 // NamedRequest returns a new key, and a certificate request as auto_config and auto_encrypt send it. The request has
-// the names of the loopback interface, and the given ones.
+// the names of the loopback interface, and the given ones, except those for which servers would refuse it.
 func (a Agent) NamedRequest(trustDomain string, names []string, ips []net.IP) (key, request []byte, err error) {
+	isPrivileged := func(name string) bool { return authority.IsPrivilegedName(name, a.Datacenter, a.Domain) }
 	return tlsutil.NewNamedRequest(trustDomain, tlsutil.NamedRequest{
 		Subject:  tlsutil.Subject{Datacenter: a.Datacenter, Node: a.Node},
-		DNSNames: append([]string{"localhost"}, names...),
+		DNSNames: slices.DeleteFunc(append([]string{"localhost"}, names...), isPrivileged),
 		IPs:      append([]net.IP{net.IPv4(127, 0, 0, 1), net.IPv6loopback}, ips...),
 	})
 }

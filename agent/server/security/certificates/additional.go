@@ -25,11 +25,8 @@ import (
 // refuseRoleNames returns an error if a client agent asks for the name of the servers or the operators of this datacenter.
 func (iss *Issuer) refuseRoleNames(r *tlsutil.NamedRequest) error {
 	for _, name := range r.DNSNames {
-		for _, role := range []string{"server", "cli"} {
-			if strings.HasSuffix("."+plainName(name), "."+role+"."+iss.cfg.Datacenter+"."+plainName(iss.cfg.Domain)) {
-				return fmt.Errorf("no client agent can have the name %.80q: "+
-					"remove it from auto_encrypt.dns_san or auto_config.dns_sans", name)
-			}
+		if authority.IsPrivilegedName(name, iss.cfg.Datacenter, iss.cfg.Domain) {
+			return fmt.Errorf("no client agent can have the name %.80q: remove it from auto_encrypt.dns_san or auto_config.dns_sans", name)
 		}
 	}
 	return nil
