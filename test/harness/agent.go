@@ -345,6 +345,20 @@ func (a *Agent) Wait() (int, error) {
 	return p.cmd.ProcessState.ExitCode(), nil
 }
 
+// Exited reports whether the agent has no running process.
+func (a *Agent) Exited() bool {
+	p := a.process()
+	if p == nil {
+		return true
+	}
+	select {
+	case <-p.done:
+		return true
+	default:
+		return false
+	}
+}
+
 // Kill ends the process at once, if there is one.
 func (a *Agent) Kill() {
 	p := a.process()

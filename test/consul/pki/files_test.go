@@ -1,6 +1,7 @@
 package pki_test
 
 import (
+	"cmp"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/ed25519"
@@ -69,7 +70,7 @@ type pki struct {
 func issue(p *plan) *pki {
 	k := &pki{p, map[string]issued{}}
 	for _, name := range caNames {
-		k.sign(name, p.cas[name], keyOf(name, p.cas[name].keyType))
+		k.sign(name, p.cas[name], keyOf(cmp.Or(p.cas[name].keyOwner, name), p.cas[name].keyType))
 	}
 	for _, name := range holderNames {
 		h := p.holders[name]
@@ -80,7 +81,7 @@ func issue(p *plan) *pki {
 
 func (k *pki) sign(name string, c *certificate, key crypto.Signer) {
 	template := c.Certificate
-	template.SerialNumber = must(rand.Int(rand.Reader, big.NewInt(1<<62)))
+	template.SerialNumber = cmp.Or(c.SerialNumber, must(rand.Int(rand.Reader, big.NewInt(1<<62))))
 	template.NotBefore, template.NotAfter = time.Now().Add(c.from), time.Now().Add(c.until)
 	if !template.IsCA {
 		template.Subject.OrganizationalUnit = []string{string(k.stage)} // shows which files an agent serves
@@ -91,19 +92,22 @@ func (k *pki) sign(name string, c *certificate, key crypto.Signer) {
 	}
 	template.Subject.CommonName = k.expand(c.Subject.CommonName)
 
-	signer := issued{&template, key}
+	parent := issued{&template, key}
 	if c.issuer != selfSigned {
-		signer = k.issued[c.issuer]
+		parent = k.issued[c.issuer]
+	}
+	if _, isRSA := parent.key.(*rsa.PrivateKey); isRSA && c.pss {
+		template.SignatureAlgorithm = x509.SHA256WithRSAPSS
 	}
 	if c.sha1 {
-		switch signer.key.(type) {
+		switch parent.key.(type) {
 		case *rsa.PrivateKey:
 			template.SignatureAlgorithm = x509.SHA1WithRSA
 		case *ecdsa.PrivateKey:
 			template.SignatureAlgorithm = x509.ECDSAWithSHA1
 		}
 	}
-	der := must(x509.CreateCertificate(rand.Reader, &template, signer.cert, key.Public(), signer.key))
+	der := must(x509.CreateCertificate(rand.Reader, &template, parent.cert, key.Public(), parent.key))
 	k.issued[name] = issued{must(x509.ParseCertificate(der)), key}
 }
 
@@ -134,17 +138,17 @@ func (k *pki) keyFile(h *holder) []byte {
 		key = keyOf("nobody", h.keyType)
 	}
 	if rsaKey, ok := key.(*rsa.PrivateKey); ok && !h.pkcs8 {
-		return block("RSA PRIVATE KEY", x509.MarshalPKCS1PrivateKey(rsaKey))
+		return block(cmp.Or(h.keyLabel, "RSA PRIVATE KEY"), x509.MarshalPKCS1PrivateKey(rsaKey))
 	}
 	if ecKey, ok := key.(*ecdsa.PrivateKey); ok && !h.pkcs8 {
-		sec1 := block("EC PRIVATE KEY", must(x509.MarshalECPrivateKey(ecKey)))
+		sec1 := block(cmp.Or(h.keyLabel, "EC PRIVATE KEY"), must(x509.MarshalECPrivateKey(ecKey)))
 		if h.ecParameters {
 			p256 := must(asn1.Marshal(asn1.ObjectIdentifier{1, 2, 840, 10045, 3, 1, 7}))
 			return append(block("EC PARAMETERS", p256), sec1...)
 		}
 		return sec1
 	}
-	return block("PRIVATE KEY", must(x509.MarshalPKCS8PrivateKey(key)))
+	return block(cmp.Or(h.keyLabel, "PRIVATE KEY"), must(x509.MarshalPKCS8PrivateKey(key)))
 }
 
 // write gives an agent its files. The files of each stage have their own folder.
@@ -155,6 +159,7 @@ func (k *pki) write(a *harness.Agent) error {
 	if !k.plainGossip {
 		config["encrypt"] = harness.GossipKey
 	}
+	maps.Copy(config, k.autoEncryptSettings(h))
 
 	if !h.noCertificate {
 		config["cert_file"], config["key_file"] = dir+"cert.pem", dir+"key.pem"
@@ -168,12 +173,20 @@ func (k *pki) write(a *harness.Agent) error {
 	case len(h.trusts) == 0:
 	case h.caPath:
 		config["ca_path"] = dir + "cas"
+		for name, content := range h.extraFiles {
+			files[dir+"cas/"+name] = []byte(content)
+		}
 		for _, name := range h.trusts {
 			files[dir+"cas/"+name+".pem"] = k.bundle(name)
 		}
 	default:
 		config["ca_file"] = dir + "ca.pem"
 		files[dir+"ca.pem"] = k.bundle(h.trusts...)
+	}
+	for _, edit := range h.edits {
+		for name, content := range files {
+			files[name] = []byte(edit(string(content)))
+		}
 	}
 	files["consul.d/tls.json"] = must(json.Marshal(config))
 

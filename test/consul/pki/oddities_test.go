@@ -3,6 +3,7 @@ package pki_test
 import (
 	"crypto/x509"
 	"maps"
+	"math/big"
 	"net"
 	"net/url"
 	"slices"
@@ -32,7 +33,7 @@ var postures = []oddity{
 	{name: "verify-nothing", each: set(object{"verify_incoming": false, "verify_outgoing": false, "verify_server_hostname": false})},
 }
 
-var oddities = slices.Concat(postures, []oddity{
+var oddities = slices.Concat(postures, autoEncryptOddities, []oddity{
 	// Settings.
 	{name: "verify-incoming-https", each: set(object{"verify_incoming": false, "verify_incoming_https": true})},
 	{name: "only-verify-incoming", each: set(object{"verify_outgoing": false, "verify_server_hostname": false})},
@@ -40,6 +41,7 @@ var oddities = slices.Concat(postures, []oddity{
 	{name: "server-name", each: set(object{"server_name": "consul.example.com"})},
 	{name: "min-tls10", each: set(object{"tls_min_version": "tls10"})},
 	{name: "min-tls13", each: set(object{"tls_min_version": "tls13"})},
+	{name: "suites-gcm", each: set(object{"tls_cipher_suites": "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"})},
 	{name: "own-domain", fixed: true, all: func(p *plan) { p.domain = "Corp.example." }},
 	{name: "plain-gossip", fixed: true, all: func(p *plan) { p.plainGossip = true }},
 	{name: "no-certificate", fixed: true, each: func(_ *plan, h *holder) {
@@ -75,6 +77,11 @@ var oddities = slices.Concat(postures, []oddity{
 	{name: "all-roles-of-both-datacenters", each: names(func(*holder) []string {
 		return []string{"server.dc1.DOMAIN", "client.dc1.DOMAIN", "server.dc2.DOMAIN", "client.dc2.DOMAIN"}
 	})},
+	{name: "name-with-underscore", each: moreNames("_consul._tcp.my_host.example.com")},
+	{name: "address-as-name", each: moreNames("127.0.0.1")},
+	{name: "names-of-nomad", each: moreNames("server.global.nomad", "client.global.nomad")},
+	{name: "names-of-services", each: moreNames("consul.service.DOMAIN", "*.service.DOMAIN", "*.node.DOMAIN", "*.server.dc1.DOMAIN")},
+	{name: "email-san", each: func(_ *plan, h *holder) { h.EmailAddresses = []string{"ops@example.com"} }},
 	{name: "ip-san", each: func(_ *plan, h *holder) { h.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 1)} }},
 	{name: "only-ip-san", each: func(_ *plan, h *holder) { h.DNSNames, h.IPAddresses = nil, []net.IP{net.IPv4(127, 0, 0, 1)} }},
 	{name: "uri-san", each: func(_ *plan, h *holder) { h.URIs = spiffeID(h) }},
@@ -104,13 +111,25 @@ var oddities = slices.Concat(postures, []oddity{
 	{name: "ed25519", each: key("Ed25519", true)},
 	{name: "ec-parameters", each: func(_ *plan, h *holder) { h.ecParameters = true }},
 	{name: "key-in-cert-file", each: func(_ *plan, h *holder) { h.oneFile = true }},
+	{name: "pkcs8-labeled-rsa", each: func(_ *plan, h *holder) { h.keyType, h.pkcs8, h.keyLabel = "RSA-2048", true, "RSA PRIVATE KEY" }},
+	{name: "key-labeled-pkcs8", each: func(_ *plan, h *holder) { h.keyLabel = "PRIVATE KEY" }},
+	{name: "key-labeled-ecdsa", each: func(_ *plan, h *holder) { h.keyLabel = "ECDSA PRIVATE KEY" }},
+	{name: "rsa-pss", each: func(p *plan, h *holder) { p.cas[upper].keyType, h.pss = "RSA-2048", true; h.signedBy(upper, upper) }},
+	{name: "serial-zero", each: func(_ *plan, h *holder) { h.SerialNumber = big.NewInt(0) }},
 	{name: "wrong-key", each: func(_ *plan, h *holder) { h.wrongKey = true }},
 	{name: "sha1", each: func(_ *plan, h *holder) { h.sha1 = true }},
 	{name: "ca-rsa", all: func(p *plan) { p.cas[root].keyType = "RSA-2048" }},
 	{name: "ca-ed25519", all: func(p *plan) { p.cas[root].keyType = "Ed25519" }},
 	{name: "ca-sha1", all: func(p *plan) { p.cas[root].sha1 = true }},
 
+	// The text of the files.
+	{name: "crlf", each: edit(strings.NewReplacer("\n", "\r\n").Replace)},
+	{name: "no-final-newline", each: edit(strings.TrimSpace)},
+	{name: "bag-attributes", each: edit(strings.NewReplacer("-----BEGIN", "Bag Attributes\n    friendlyName: agent\n-----BEGIN").Replace)},
+
 	// Chains.
+	{name: "leaf-twice", each: func(_ *plan, h *holder) { h.chain = append([]string{h.name}, h.chain...) }},
+	{name: "bundle-in-cert-file", each: func(_ *plan, h *holder) { h.signedBy(upper, append(slices.Repeat([]string{otherCA}, 12), upper)...) }},
 	{name: "root-in-cert-file", each: func(_ *plan, h *holder) { h.chain = append(h.chain, root) }},
 	{name: "intermediate-in-cert-file", each: func(_ *plan, h *holder) { h.signedBy(upper, upper) }},
 	{name: "intermediate-in-ca-file", each: func(p *plan, h *holder) { h.signedBy(upper); p.trust(upper) }},
@@ -137,7 +156,22 @@ var oddities = slices.Concat(postures, []oddity{
 
 	// Several CAs.
 	{name: "ca-path", each: func(_ *plan, h *holder) { h.caPath, h.trusts = true, append(h.trusts, otherCA) }},
+	{name: "ca-path-with-empty-file", each: func(_ *plan, h *holder) { h.caPath, h.extraFiles = true, map[string]string{".keep": ""} }},
+	{name: "ca-path-with-text", each: func(_ *plan, h *holder) { h.caPath, h.extraFiles = true, map[string]string{"doc/README": "Our CAs\n"} }},
+	{name: "ca-file-and-missing-ca-path", each: set(object{"ca_path": "missing"})},
 	{name: "second-ca", each: func(p *plan, h *holder) { h.signedBy(otherCA); p.trust(otherCA) }},
+	{name: "two-cas-of-one-name", each: func(p *plan, h *holder) { p.cas[twin].Subject.CommonName = root; h.signedBy(twin); p.trust(twin) }},
+	{name: "ca-renewed-with-its-key", each: func(p *plan, h *holder) { expired(p.copyRoot()); h.trusts = append([]string{twin}, h.trusts...) }},
+	{name: "cross-signed-root", each: func(p *plan, h *holder) {
+		p.copyRoot().issuer, h.trusts = otherCA, []string{otherCA}
+		for _, peer := range p.holders {
+			peer.chain = append(peer.chain, twin)
+		}
+	}},
+	{name: "cross-signature-expired", each: func(p *plan, h *holder) {
+		p.copyRoot().issuer, h.chain = otherCA, append(h.chain, twin)
+		expired(p.cas[twin])
+	}},
 	{name: "unknown-ca", each: func(_ *plan, h *holder) { h.signedBy(otherCA) }},
 	{name: "trusts-only-other-ca", each: func(_ *plan, h *holder) { h.trusts = []string{otherCA} }},
 	{name: "ca-that-only-the-others-trust", each: func(p *plan, h *holder) {
@@ -174,6 +208,21 @@ func set(settings object) func(*plan, *holder) {
 
 func names(of func(*holder) []string) func(*plan, *holder) {
 	return func(_ *plan, h *holder) { h.DNSNames = of(h) }
+}
+
+func moreNames(more ...string) func(*plan, *holder) {
+	return names(func(h *holder) []string { return slices.Concat(h.DNSNames, more) })
+}
+
+func edit(change func(pem string) string) func(*plan, *holder) {
+	return func(_ *plan, h *holder) { h.edits = append(h.edits, change) }
+}
+
+// copyRoot gives the twin the name and the key of the root, and returns the twin.
+func (p *plan) copyRoot() *certificate {
+	ca := p.cas[twin]
+	ca.Subject, ca.keyType, ca.keyOwner = p.cas[root].Subject, p.cas[root].keyType, root
+	return ca
 }
 
 func spiffeID(h *holder) []*url.URL {

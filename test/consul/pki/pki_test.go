@@ -1,7 +1,7 @@
 // Package pki_test gives the real Consul and Lictor the same random certificates and TLS settings, and compares which agents start,
 // which calls get through, and what a reload does.
 //
-// A setup is a sane cluster with a few oddities. A seed deals all oddities out to about forty setups, so each run has the same ones
+// A setup is a sane cluster with a few oddities. A seed deals all oddities out to about sixty setups, so each run has the same ones
 // unless flags say otherwise:
 //
 //	LICTOR_TEST_CONSUL=/path/to/consul go test ./test/consul/pki -timeout 0 -seed=7 -times=10
@@ -28,7 +28,8 @@ var (
 	times  = flag.Uint64("times", 1, "the number of seeds")
 	listed = flag.String("setup", "", "run only these setups, separated by spaces")
 	steps  = flag.Bool("steps", false, "log how each step has ended")
-	small  = flag.Bool("shrink", true, "repeat a setup that has a difference, and look for the fewest oddities that show it")
+	small  = flag.Bool("shrink", true, "look for the fewest oddities that show a difference")
+	mixed  = flag.String("consul", "", "the agents that run Consul in Lictor's cluster, too, separated by commas")
 )
 
 func TestMain(m *testing.M) {
@@ -74,11 +75,6 @@ func TestSetups(t *testing.T) {
 				return
 			}
 			if *small {
-				// An agent learns the address of a new member a moment after the join. On a busy machine a call can come first.
-				if again := c.faults(t, s); len(again) == 0 {
-					t.Logf("only one of two runs had these differences: %v", faults)
-					return
-				}
 				s, faults = c.shrink(t, s, faults)
 			}
 			t.Errorf("-setup=%s", s)
@@ -115,8 +111,8 @@ type comparison struct {
 func (c *comparison) faults(t *testing.T, s setup) (faults []consul.Difference) {
 	files := map[stage]*pki{atStart: issue(s.plan(atStart)), afterReload: issue(s.plan(afterReload))}
 	var theirs, ours outcomes
-	t.Run("Consul", func(t *testing.T) { theirs = run(t, files, c.release.Program) })
-	t.Run("Lictor", func(t *testing.T) { ours = run(t, files, "") })
+	t.Run("Consul", func(t *testing.T) { theirs = run(t, files, c.release.Program, agentNames) })
+	t.Run("Lictor", func(t *testing.T) { ours = run(t, files, c.release.Program, strings.Split(*mixed, ",")) })
 	byName := func(a, b step) int { return strings.Compare(a.String(), b.String()) }
 	for _, step := range slices.SortedFunc(maps.Keys(theirs), byName) {
 		inConsul, inLictor := theirs[step], ours[step]

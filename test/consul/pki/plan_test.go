@@ -27,11 +27,14 @@ const (
 )
 
 // The CAs. The root signs the upper intermediate, and that signs the lower one. The other CA is a second root.
+// The signer is the CA in connect.ca_config. The twin is a CA that an oddity makes similar to the root.
 const (
 	root    = "root"
 	upper   = "upper"
 	lower   = "lower"
 	otherCA = "other"
+	signer  = "signer"
+	twin    = "twin"
 
 	selfSigned = ""
 )
@@ -39,7 +42,7 @@ const (
 var (
 	agentNames  = []string{leader, follower, client, remote}
 	holderNames = []string{leader, follower, client, remote, operator}
-	caNames     = []string{root, upper, lower, otherCA} // issuers come first
+	caNames     = []string{root, upper, lower, otherCA, signer, twin} // issuers come first
 )
 
 const day = 24 * time.Hour
@@ -49,6 +52,8 @@ type plan struct {
 	stage       stage
 	domain      string
 	plainGossip bool
+	autoEncrypt object // the client's block auto_encrypt; nil if it has none
+	ownSigner   bool   // the servers of dc1 have the signer in connect.ca_config
 	cas         map[string]*certificate
 	holders     map[string]*holder
 }
@@ -58,8 +63,9 @@ type certificate struct {
 	x509.Certificate
 	issuer      string
 	keyType     string
+	keyOwner    string        // the CA whose key this CA shares, or ""
 	from, until time.Duration // from now
-	sha1        bool
+	sha1, pss   bool
 }
 
 // holder describes the files and settings of an agent, or of the operator.
@@ -72,6 +78,9 @@ type holder struct {
 
 	caPath, noCertificate, oneFile bool
 	pkcs8, ecParameters, wrongKey  bool
+	keyLabel                       string                    // the type of the key's PEM block, if it is not the usual one
+	extraFiles                     map[string]string         // in the folder of ca_path
+	edits                          []func(pem string) string // change the text of every file
 }
 
 func (h *holder) has(setting string) bool { return h.settings[setting] == true }
@@ -103,7 +112,7 @@ func (p *plan) trust(name string) {
 // sanePlan returns a plan without oddities: one CA, a certificate for each role, and all verification on.
 func sanePlan(s stage) *plan {
 	p := &plan{stage: s, domain: "consul", cas: map[string]*certificate{}, holders: map[string]*holder{}}
-	for name, issuer := range map[string]string{root: selfSigned, upper: root, lower: upper, otherCA: selfSigned} {
+	for name, issuer := range map[string]string{root: selfSigned, upper: root, lower: upper, otherCA: selfSigned, signer: selfSigned, twin: selfSigned} {
 		p.cas[name] = &certificate{
 			Certificate: x509.Certificate{
 				Subject: pkix.Name{CommonName: name}, IsCA: true, BasicConstraintsValid: true,

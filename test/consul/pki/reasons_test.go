@@ -38,6 +38,8 @@ var reasons = []consul.Reason{
 		Why: "a common name is free text, which a CA may sign unchecked, so its holder could pass for a server"},
 	{Request: given("sha1"), Consul: accepted, Lictor: refusal, Before: described,
 		Why: "with a collision of SHA-1, whoever gets one certificate signed has a second one with a name of his choice"},
+	{Request: given("callee-verifies-less"), Where: `Raft from .*`, Consul: accepted, Lictor: `.*not adding a server .*`,
+		Why: "a server that verifies less than the others would give all data of the cluster to callers whom the others refuse"},
 	{Where: `reload of .*`, Consul: accepted, Lictor: `.*this reload would lower security.*`,
 		Why: "a file that is lost or cut short would open a running agent to anybody; with allow-lower-security the reload works"},
 
@@ -82,12 +84,13 @@ func facts(files map[stage]*pki, s step, inConsul outcomes) string {
 		note("caller-is-trusted", !caller.noCertificate && distrust == nil)
 		note("caller-lacks-its-name", leaf.VerifyHostname(callers.expand(caller.roleName())) != nil)
 		note("caller-named-client-or-cli", slices.ContainsFunc(leaf.DNSNames, clientOrCLI.MatchString))
+		note("callee-verifies-less", caller.verifiesMoreThan(callee))
 		hasSHA1 = hasSHA1 || callers.hasSHA1(caller)
 		tooEarly = tooEarly || callers.isReloadedEarly(caller)
 	} else {
 		note("broken-in-consul", !inConsul.showWorking(s.to))
 	}
-	asksCertificate := callee.has("verify_incoming") || callee.has("verify_incoming_rpc")
+	asksCertificate := callee.asksCertificate()
 	note("callee-asks-certificate", asksCertificate)
 	note("callee-asks-no-certificate", !asksCertificate)
 	note("callee-verifies-names", asksCertificate && callee.has("verify_server_hostname"))
@@ -95,6 +98,16 @@ func facts(files map[stage]*pki, s step, inConsul outcomes) string {
 	note("sha1", hasSHA1)
 	note("reloaded-too-early", tooEarly)
 	return strings.Join(words, " ")
+}
+
+func (h *holder) asksCertificate() bool {
+	return h.has("verify_incoming") || h.has("verify_incoming_rpc")
+}
+
+func (h *holder) verifiesMoreThan(other *holder) bool {
+	moreIncoming := h.asksCertificate() && !other.asksCertificate()
+	moreNames := h.has("verify_server_hostname") && !other.has("verify_server_hostname")
+	return moreIncoming || moreNames
 }
 
 var clientOrCLI = regexp.MustCompile(`^(client|cli)\.`)

@@ -57,15 +57,16 @@ type trial struct {
 	outcomes outcomes
 }
 
-// run runs a cluster with the files of a setup. program is that of Consul, or "" for Lictor.
+// run runs a cluster with the files of a setup. The agents in onConsul run program, and the others run Lictor.
 //
 // The follower joins last. Until then each datacenter has one server, so it is certain which agent gets a call.
-func run(t *testing.T, files map[stage]*pki, program string) outcomes {
+func run(t *testing.T, files map[stage]*pki, program string, onConsul []string) outcomes {
 	c := harness.New(t, t.TempDir())
 	c.CheckAtEnd()
 	tr := &trial{t: t, agents: map[string]*harness.Agent{}, files: map[string]stage{}, outcomes: outcomes{}}
 	tr.pki = files[atStart]
-	tr.start(c, program)
+	tr.start(c, program, onConsul)
+	tr.startWithAutoEncrypt()
 	tr.join(client)
 	tr.join(remote)
 	tr.calls("write", http.MethodPut, "/v1/kv/key")
@@ -83,7 +84,7 @@ func run(t *testing.T, files map[stage]*pki, program string) outcomes {
 }
 
 // start starts the agents, and waits until the first server of each datacenter leads.
-func (tr *trial) start(c *harness.Cluster, program string) {
+func (tr *trial) start(c *harness.Cluster, program string, onConsul []string) {
 	for _, name := range agentNames {
 		add := c.AddServer
 		if name == client {
@@ -91,7 +92,9 @@ func (tr *trial) start(c *harness.Cluster, program string) {
 		}
 		a := add(name)
 		a.Alone = true
-		a.Run(program)
+		if slices.Contains(onConsul, name) {
+			a.Run(program)
+		}
 		// A busy machine must not look like a refusal: no handshake times out, no member is suspected, and the follower
 		// gets no vote, so that the leader stays.
 		a.Set(object{
@@ -105,25 +108,33 @@ func (tr *trial) start(c *harness.Cluster, program string) {
 			"autopilot":   object{"server_stabilization_time": "1h"},
 		})
 		harness.Must(tr.t, tr.pki.write(a))
-		harness.Must(tr.t, a.Launch())
 		tr.agents[name] = a
 	}
-	for _, name := range agentNames {
-		start := step{what: "start", to: end{name, atStart}}
-		err := tr.agents[name].Ready()
-		switch {
-		case err == nil:
-			tr.outcomes[start], tr.files[name] = works, atStart
-		case strings.Contains(err.Error(), "has exited with status"):
-			tr.outcomes[start] = refused + strings.TrimSpace(tr.agents[name].Log().Tail(5))
-		default:
-			tr.t.Fatal(err)
-		}
+	independent := slices.DeleteFunc(slices.Clone(agentNames), tr.pki.autoEncrypts)
+	for _, name := range independent {
+		harness.Must(tr.t, tr.agents[name].Launch())
+	}
+	for _, name := range independent {
+		tr.awaitStart(name)
 	}
 	for _, name := range []string{leader, remote} {
 		if tr.running(name) {
 			tr.insist(name, http.MethodPut, "/v1/kv/key")
 		}
+	}
+}
+
+// awaitStart waits until an agent serves its API, or has exited.
+func (tr *trial) awaitStart(name string) {
+	start := step{what: "start", to: end{name, atStart}}
+	err := tr.agents[name].Ready()
+	switch {
+	case err == nil:
+		tr.outcomes[start], tr.files[name] = works, atStart
+	case strings.Contains(err.Error(), "has exited with status"):
+		tr.outcomes[start] = refused + strings.TrimSpace(tr.agents[name].Log().Tail(5))
+	default:
+		tr.t.Fatal(err)
 	}
 }
 
@@ -242,7 +253,7 @@ func (tr *trial) reload() {
 
 var (
 	raftFailure     = regexp.MustCompile(`failed to (appendEntries|heartbeat) to.*`)
-	identifyFailure = regexp.MustCompile(`ask server follower at .*`) // Lictor calls a server before it adds it
+	identifyFailure = regexp.MustCompile(`(ask server follower at|not adding a server) .*`) // Lictor checks a server before it adds it
 )
 
 // lastingFailure returns the line of a leader's log that says why the follower gets no entries, or "". The first failures of Raft
@@ -334,5 +345,8 @@ func (tr *trial) get(name string, cert *tls.Certificate, maxVersion uint16) stri
 		options.Intermediates.AddCert(c)
 	}
 	_, err = leaf.Verify(options)
+	if tr.pki.autoEncrypts(name) && tr.pki.holders[name].noCertificate {
+		return works + ", with the certificate from the servers" // the operator does not have their CA
+	}
 	return fmt.Sprintf("%s, certificate %s, verified %t", works, leaf.Subject.OrganizationalUnit, err == nil)
 }

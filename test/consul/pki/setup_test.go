@@ -72,7 +72,8 @@ func (s setup) plan(at stage) *plan {
 		}
 	}
 	// Consul 1.7 panics if a server asks it for a certificate and it has none.
-	if slices.ContainsFunc(agentNames, func(name string) bool { return p.holders[name].noCertificate }) {
+	hasNone := func(name string) bool { return p.holders[name].noCertificate && !p.autoEncrypts(name) }
+	if slices.ContainsFunc(agentNames, hasNone) {
 		for _, h := range p.holders {
 			forHTTPS := h.has("verify_incoming") || h.has("verify_incoming_https")
 			maps.Copy(h.settings, object{"verify_incoming": false, "verify_incoming_rpc": false, "verify_incoming_https": forHTTPS})
