@@ -227,9 +227,25 @@ func (b *bucket) removeVersions(ctx context.Context, name string, ids []string) 
 		_, err := b.call(ctx, request{
 			permission: "s3:DeleteObjectVersion", method: http.MethodDelete, key: b.key(name), query: url.Values{"versionId": {id}},
 		})
+		if refused, ok := errors.AsType[*bucketError](err); ok && refused.status == http.StatusForbidden && !isRetained(err) {
+			refused.locked = b.isLocked(ctx, name, id)
+		}
 		if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// isLocked reports whether the store says that Object Lock protects a version. Some stores, such as SeaweedFS, refuse to delete
+// a locked version with the same error as for a missing permission.
+func (b *bucket) isLocked(ctx context.Context, name, id string) bool {
+	answer, err := b.call(ctx, request{
+		permission: "s3:GetObjectVersion", method: http.MethodHead, key: b.key(name), query: url.Values{"versionId": {id}},
+	})
+	if err != nil {
+		return false
+	}
+	until, _ := time.Parse(time.RFC3339, answer.Header.Get("X-Amz-Object-Lock-Retain-Until-Date")) // zero without a retention
+	return until.After(time.Now().Add(b.skew)) || answer.Header.Get("X-Amz-Object-Lock-Legal-Hold") == "ON"
 }

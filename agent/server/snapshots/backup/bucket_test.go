@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/fips140"
 	"io"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -54,6 +55,11 @@ func wantNames(t *testing.T, what string, got, want []string) {
 	}
 }
 
+// lockedWithoutReason is a store that refuses to delete a locked version as if a permission were missing.
+func lockedWithoutReason(header, value string) behaviour {
+	return behaviour{versioned: true, retained: accessDenied, lockHeader: http.Header{"X-Amz-Object-Lock-" + header: {value}}}
+}
+
 func TestStores(t *testing.T) {
 	const amazon, other = "", "http://s3.test"
 	const sse, kmsKey = "X-Amz-Server-Side-Encryption", "X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id"
@@ -93,6 +99,8 @@ func TestStores(t *testing.T) {
 		{"Backblaze", other, behaviour{versioned: true, onlyMD5: true}, nil},
 		{"MinIO with Object Lock", other, with(own, true, &refusal{400, "InvalidRequest", "Object is WORM protected"}), nil},
 		{"Ceph with Object Lock", other, with(own, true, &refusal{403, "AccessDenied", "forbidden by object lock"}), nil},
+		{"SeaweedFS with Object Lock", other, lockedWithoutReason("Retain-Until-Date", "2999-01-01T00:00:00.000Z"), nil},
+		{"SeaweedFS with legal holds", other, lockedWithoutReason("Legal-Hold", "ON"), nil},
 		{"an old Ceph behind a proxy", other, behaviour{noVirtualHosts: true, onlyMarkers: true, rewritesHeaders: true}, nil},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -157,7 +165,9 @@ func TestKeepDeletesOnlyOldVersionsOfItsOwn(t *testing.T) {
 func TestKeepWithoutPermissionsForVersions(t *testing.T) {
 	for _, permission := range []string{"ListBucketVersions", "DeleteObjectVersion"} {
 		c := newCluster(t, "")
-		c.useStandIn("http://s3.test", behaviour{versioned: true, refuses: map[string]*refusal{permission: accessDenied}})
+		lockHasEnded := lockedWithoutReason("Retain-Until-Date", "2001-01-01T00:00:00Z")
+		lockHasEnded.refuses = map[string]*refusal{permission: accessDenied}
+		c.useStandIn("http://s3.test", lockHasEnded)
 		log := c.warnings()
 		c.s.Keep = 1
 		names := c.backUpTimes(2)
@@ -176,6 +186,7 @@ func TestRefusalsOfABucket(t *testing.T) {
 	}{
 		{"ListBucket", *accessDenied, "s3:ListBucket"},
 		{"ListBucket", refusal{404, "NoSuchBucket", "The specified bucket does not exist"}, "backup.s3.bucket"},
+		{"ListBucket", refusal{404, "NoSuchKey", "The specified key does not exist."}, "backup.s3.endpoint"},
 		{"ListBucket", refusal{301, "PermanentRedirect", "The bucket must be addressed using the specified endpoint."}, "backup.s3.region"},
 		{"ListBucket", refusal{400, "AuthorizationHeaderMalformed", "the region 'a' is wrong; expecting 'b'"}, "backup.s3.region"},
 		{"ListBucket", refusal{403, "SignatureDoesNotMatch", "Access denied."}, "proxy"},

@@ -19,6 +19,7 @@ type bucketError struct {
 	permission    string // the S3 permission that the request needs
 	status        int
 	code, message string
+	locked        bool // Object Lock protects the object, although code and message do not say so
 }
 
 // Each store has its own error codes, so these regular expressions match both the code and the message. They are
@@ -65,6 +66,8 @@ func (e *bucketError) advice() string {
 	switch {
 	case e.status == http.StatusOK && e.code == "":
 		return "that is not an answer of S3, so check backup.s3.endpoint"
+	case e.status == http.StatusNotFound && e.permission == "s3:ListBucket":
+		return "check backup.s3.endpoint, which must not contain the name of the bucket"
 	case e.status == http.StatusForbidden && e.permission == "s3:PutObject":
 		return denied + ". If the bucket's policy demands headers, set backup.s3.server_side_encryption, kms_key_id or acl"
 	case e.status == http.StatusForbidden:
@@ -90,7 +93,7 @@ func (e *bucketError) Error() string {
 // isRetained reports whether a bucket has refused a deletion because the object's retention period has not ended.
 func isRetained(err error) bool {
 	refused, ok := errors.AsType[*bucketError](err)
-	return ok && refused.matches(retained)
+	return ok && (refused.locked || refused.matches(retained))
 }
 
 // errorDocument is the body of a refusal.

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"html"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -41,10 +42,11 @@ type behaviour struct {
 	onlyMD5         bool     // it knows no other checksum
 	onlyMarkers     bool     // it has only the first version of ListObjects
 	versioned       bool
-	generations     bool     // it names versions as Google does
-	fakeVersionIDs  bool     // it sends version IDs, and has no calls for versions
-	needsChecksum   bool     // as with Object Lock and a default retention
-	retained        *refusal // the answer to the deletion of data whose retention has not ended
+	generations     bool        // it names versions as Google does
+	fakeVersionIDs  bool        // it sends version IDs, and has no calls for versions
+	needsChecksum   bool        // as with Object Lock and a default retention
+	retained        *refusal    // the answer to the deletion of data whose retention has not ended
+	lockHeader      http.Header // is sent with such data
 	demands         map[string]string
 	refuses         map[string]*refusal // by the name of the permission
 	damages         bool                // it stores other bytes than it has got
@@ -173,7 +175,7 @@ func (s *standIn) serve(w http.ResponseWriter, r *http.Request, body []byte) *re
 	case r.Method == http.MethodDelete:
 		return permit("DeleteObject", func() *refusal { return s.delete(w, key) })
 	}
-	return permit("GetObject", func() *refusal { return s.get(w, key) })
+	return permit("GetObject", func() *refusal { return s.get(w, key, id) })
 }
 
 var signedHeaders = regexp.MustCompile(`SignedHeaders=([^,]+)`)
@@ -273,12 +275,18 @@ func (s *standIn) checkSums(h http.Header, body []byte) *refusal {
 	return nil
 }
 
-func (s *standIn) get(w http.ResponseWriter, key string) *refusal {
+func (s *standIn) get(w http.ResponseWriter, key, id string) *refusal {
 	v := s.live(key)
+	if i := slices.IndexFunc(s.versions, func(v *version) bool { return v.key == key && v.id == id }); i >= 0 {
+		v = s.versions[i]
+	}
 	if v == nil {
 		return &refusal{404, "NoSuchKey", "The specified key does not exist."}
 	}
 	s.nameVersion(w, v)
+	if v.retained {
+		maps.Copy(w.Header(), s.lockHeader)
+	}
 	w.Write(v.data)
 	return nil
 }
