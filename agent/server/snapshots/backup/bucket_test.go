@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -247,4 +248,28 @@ func TestABadBackupDoesNotCountInABucket(t *testing.T) {
 		t.Errorf("the note says %q", said)
 	}
 	wantNames(t, "the list", c.listed(), good)
+}
+
+// The oldest backups may stay longest: they have a legal hold, or the bucket's retention period has been shortened.
+func TestKeepGetsPastRetainedBackups(t *testing.T) {
+	c := newCluster(t, "")
+	old := make([]wire.Backup, 9000)
+	for i := range old {
+		old[i].Name = strconv.Itoa(i)
+	}
+	const expired = 1000
+	for _, held := range []int{0, maxRefusals, 30, 5000} {
+		removed, refused := 0, 0
+		must(t, c.removeEach(t.Context(), old, func(name string) error {
+			if i, _ := strconv.Atoi(name); i < held || i >= held+expired {
+				refused++
+				return &bucketError{message: amazonLock.message}
+			}
+			removed++
+			return nil
+		}))
+		if removed < expired*9/10 || refused > 250 {
+			t.Errorf("with %d held backups, %d were deleted, and %d deletions were refused", held, removed, refused)
+		}
+	}
 }

@@ -10,8 +10,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// maxRefusals is the number of consecutive failed deletions after which the newer backups are left for the next run. A
-// bucket with a long retention period would refuse thousands.
+// maxRefusals is the number of consecutive failed deletions after which removeEach skips backups, in growing steps. A
+// bucket with a long retention period would refuse thousands. To stop there would be wrong: the oldest backups may have a legal
+// hold, or a longer retention than the next ones.
 const maxRefusals = 10
 
 // prune deletes the oldest backups of this cluster, so that keep backups are left, including made.
@@ -67,10 +68,11 @@ func surplus(all []wire.Backup, made wire.Backup, keep int) []wire.Backup {
 // if the bucket must retain a backup: a later call deletes that backup.
 func (b *Backups) removeEach(ctx context.Context, old []wire.Backup, remove func(name string) error) (first error) {
 	refusals := 0
-	for _, x := range old {
-		if ctx.Err() != nil || refusals == maxRefusals {
+	for i := 0; i < len(old) && ctx.Err() == nil; i += max(1, refusals-maxRefusals) {
+		if first != nil && refusals >= maxRefusals { // the caller warns
 			break
 		}
+		x := old[i]
 		switch err := remove(x.Name); {
 		case err == nil:
 			refusals = 0
