@@ -84,9 +84,10 @@ type Config struct {
 
 // Times of the leader's duty.
 const (
-	retryPause  = time.Minute      // after a failure, unless the interval is shorter
-	attemptTime = 15 * time.Minute // for one backup, unless the interval is longer
-	listTime    = 20 * time.Second // for the list of a folder or a bucket
+	retryPause     = time.Minute      // after a failure, unless the interval is shorter
+	maxUploadPause = time.Hour        // see nextUploadPause
+	attemptTime    = 15 * time.Minute // for one backup, unless the interval is longer
+	listTime       = 20 * time.Second // for the list of a folder or a bucket
 )
 
 // Backups makes, lists and reads the backups of one server. Its methods are safe for concurrent use.
@@ -101,6 +102,8 @@ type Backups struct {
 	restart  context.CancelFunc // cancels the current round of Lead; nil until Lead has run
 	// confirmedAfter is the target of the last backup at the time of AllowLowerSecurity, or nil.
 	confirmedAfter *string
+	// uploadPause is the last result of nextUploadPause. A good backup or new settings reset it.
+	uploadPause time.Duration
 }
 
 // New returns Backups that are off. It starts no goroutine.
@@ -122,7 +125,7 @@ func (b *Backups) Use(s Settings) {
 	if s == b.settings {
 		return
 	}
-	b.settings, b.since = s, time.Now()
+	b.settings, b.since, b.uploadPause = s, time.Now(), 0
 	if s.EncryptTo != "" {
 		b.confirmedAfter = nil
 	}
@@ -196,11 +199,26 @@ func (b *Backups) step(ctx context.Context, s Settings) time.Duration {
 		err = b.attempt(ctx, s, n, ca)
 	}
 	if err == nil || ctx.Err() != nil {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.uploadPause = 0
 		return 0
+	}
+	if s.Bucket != "" && errors.Is(err, errReadBack) {
+		retry = b.nextUploadPause(s.Interval)
 	}
 	b.cfg.Log.Error("no backup was made, will try again", "to", s.place(), "in", retry, "error", err)
 	b.noteFailure(ctx, err)
 	return retry
+}
+
+// nextUploadPause returns how long to wait after an upload that could not be read back. The pause doubles, because a bucket with
+// versions or Object Lock keeps each of these uploads.
+func (b *Backups) nextUploadPause(interval time.Duration) time.Duration {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.uploadPause = min(max(2*b.uploadPause, retryPause), interval, maxUploadPause)
+	return b.uploadPause
 }
 
 // caKey returns the CA that goes into a backup. Only encrypted backups contain the CA.

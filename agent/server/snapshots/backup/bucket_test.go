@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -270,6 +271,25 @@ func TestKeepGetsPastRetainedBackups(t *testing.T) {
 		}))
 		if removed < expired*9/10 || refused > 250 {
 			t.Errorf("with %d held backups, %d were deleted, and %d deletions were refused", held, removed, refused)
+		}
+	}
+}
+
+// Object Lock keeps each upload, also one that the leader may not read back.
+func TestUnreadableUploadsBecomeRare(t *testing.T) {
+	c := newCluster(t, "")
+	store := c.useStandIn("http://s3.test", behaviour{versioned: true, retained: amazonLock})
+	c.s.Interval = 5 * time.Minute
+	for _, phase := range []struct {
+		lacks   string
+		minutes []time.Duration
+	}{{"PutObject", []time.Duration{1, 1}}, {"GetObject", []time.Duration{1, 2, 4, 5, 5}}, {"", []time.Duration{0}}, {"GetObject", []time.Duration{1}}} {
+		store.change(func() { store.refuses = map[string]*refusal{phase.lacks: accessDenied} })
+		c.s.Prefix += "next/" // makes a backup due
+		for _, minutes := range phase.minutes {
+			if got := c.step(t.Context(), c.s); got != minutes*time.Minute {
+				t.Errorf("without %q, the pause is %s, want %s", phase.lacks, got, minutes*time.Minute)
+			}
 		}
 	}
 }

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -11,6 +12,9 @@ import (
 	"lictor/agent/server/snapshots/archive"
 	"lictor/rpc/wire"
 )
+
+// errReadBack marks the failure of a backup that the store has already accepted.
+var errReadBack = errors.New("read the backup back")
 
 // write saves a snapshot and reads it back. Only a good archive gets its final name. write sets made.Index, made.Name and made.Size.
 //
@@ -59,7 +63,7 @@ func (b *Backups) write(ctx context.Context, to store, encryptTo string, caKey [
 	}
 	mayExist = true
 	if made.Size, err = b.readBack(ctx, to, name, key.bytes, made.Index); err != nil {
-		return fmt.Errorf("read the backup back: %w", err)
+		return fmt.Errorf("%w: %w", errReadBack, err)
 	}
 	if !canRename {
 		return nil
