@@ -46,6 +46,7 @@ func newFileFixture(t *testing.T) *fileFixture {
 		"GET /v1/snapshot": string(f.snapshot), "PUT /v1/snapshot": "", "PUT /v1/kv/k": "true", "GET /v1/kv/?recurse=": `[{"Key":"k","Value":"dg=="}]`,
 		"GET /v1/kv/k": `[{"Key":"k","Value":"dg=="}]`, "POST /v1/acl/login": token, "PUT /v1/acl/bootstrap": token, "POST /v1/acl/logout": "",
 		"GET /v1/authority": `{"Agents":[{"Node":"n"}]}`, "GET /v1/connect/ca/roots": string(roots),
+		"GET /v1/snapshot?stale=": string(f.snapshot), "GET /v1/snapshot/backups": `{"Latest":"b","Backups":[{"Name":"b"}]}`,
 	})
 	return f
 }
@@ -138,7 +139,7 @@ func TestCommandsWriteToAnyKindOfFile(t *testing.T) {
 				continue
 			}
 			got, err := kind.arrived()
-			if status != 0 || !bytes.HasPrefix(got, []byte(begins)) || bytes.Contains(got, []byte("Saved")) {
+			if status != 0 || !bytes.HasPrefix(got, []byte(begins)) || bytes.Contains(got, []byte("Saved")) || bytes.Contains(got, []byte("AccessorID")) {
 				t.Errorf("%s with %s: status %d, %q. It has got %.60q, %v", line, kind.what, status, said, got, err)
 			}
 		}
@@ -269,4 +270,15 @@ func TestAnInterruptEndsTheWaitForAReader(t *testing.T) {
 	}
 	_, err := os.ReadFile(f.dir + "/pipe") // ends the goroutine that waits
 	f.must(err)
+}
+
+// nohup and 2>&1 send standard error to the file that gets the snapshot.
+func TestNoMessageGetsIntoASnapshot(t *testing.T) {
+	t.Parallel()
+	f := newFileFixture(t)
+	both := f.create(f.dir + "/both")
+	status := runWithFiles(t.Context(), []string{"snapshot", "save", "-stale", "-http-addr=" + f.api.Addr, "-"}, nil, both, both)
+	if got, err := os.ReadFile(both.Name()); status != 0 || !bytes.Equal(got, f.snapshot) {
+		t.Errorf("status %d, %v, and %d bytes for a snapshot of %d", status, err, len(got), len(f.snapshot))
+	}
 }

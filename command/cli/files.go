@@ -128,7 +128,7 @@ func (in *Invocation) streamBytes(to OutputFile, b []byte) error {
 
 // WriteToken writes a secret to a stream, or to a file that only its owner can read.
 func (in *Invocation) WriteToken(name, secret string) error {
-	to, err := in.FindOutput(name)
+	to, err := in.FindResultOutput(name)
 	switch {
 	case err != nil:
 		return err
@@ -160,6 +160,22 @@ type stderrUI struct{ hashicli.Ui }
 func (u stderrUI) Output(s string) { u.Warn(s) }
 func (u stderrUI) Info(s string)   { u.Warn(s) }
 
+// ReserveStdout is for a result that any message would damage. If standard error goes to the same file as the standard output,
+// as with nohup or 2>&1, the command prints only its errors from here on.
+func (in *Invocation) ReserveStdout() {
+	if stderr, ok := in.Env.Stderr.(*os.File); ok {
+		if info, err := stderr.Stat(); err == nil && in.Env.isStdoutFile(info) {
+			in.UI = errorsOnlyUI{in.UI}
+		}
+	}
+}
+
+type errorsOnlyUI struct{ hashicli.Ui }
+
+func (errorsOnlyUI) Output(string) {}
+func (errorsOnlyUI) Info(string)   {}
+func (errorsOnlyUI) Warn(string)   {}
+
 // CheckFolderName refuses "-" as the name of a new folder, because its user expects the data on the standard output.
 func CheckFolderName(name string) error {
 	if name == standardStream {
@@ -170,14 +186,15 @@ func CheckFolderName(name string) error {
 
 // isStdout reports whether a name leads to the standard output.
 func (e *Environment) isStdout(name string) bool {
+	info, err := os.Stat(name)
+	return err == nil && e.isStdoutFile(info)
+}
+
+func (e *Environment) isStdoutFile(info fs.FileInfo) bool {
 	stdout, ok := Unchecked(e.Stdout).(*os.File)
 	if !ok {
 		return false
 	}
-	named, err := os.Stat(name)
-	if err != nil {
-		return false
-	}
 	open, err := stdout.Stat()
-	return err == nil && os.SameFile(named, open)
+	return err == nil && os.SameFile(info, open)
 }

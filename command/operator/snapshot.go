@@ -81,6 +81,9 @@ func snapshotOutput(in *cli.Invocation, facts string) (cli.OutputFile, error) {
 		}
 	}
 	to, err := in.FindResultOutput(name)
+	if to.IsStdout {
+		in.ReserveStdout()
+	}
 	if to.IsStdout && in.Env.OnTerminal {
 		err = errors.New("a snapshot is not for a terminal: redirect the output, or give the name of a file")
 	}
