@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"testing"
 
+	"lictor/command/cli"
 	"lictor/command/clitest"
 	"lictor/tlsutil"
 )
@@ -280,5 +281,66 @@ func TestNoMessageGetsIntoASnapshot(t *testing.T) {
 	status := runWithFiles(t.Context(), []string{"snapshot", "save", "-stale", "-http-addr=" + f.api.Addr, "-"}, nil, both, both)
 	if got, err := os.ReadFile(both.Name()); status != 0 || !bytes.Equal(got, f.snapshot) {
 		t.Errorf("status %d, %v, and %d bytes for a snapshot of %d", status, err, len(got), len(f.snapshot))
+	}
+}
+
+// piped returns the name of a pipe with the content of a file, as <(cat FILE) does in a shell.
+func (f *fileFixture) piped(name string) string {
+	content, err := os.ReadFile(filepath.Join(f.dir, name))
+	f.must(err)
+	r, w, err := os.Pipe()
+	f.must(err)
+	f.t.Cleanup(func() { r.Close() })
+	_, err = w.Write(content)
+	f.must(err)
+	f.must(w.Close())
+	return descriptorName(r)
+}
+
+func TestCredentialsFromPipesServeEachConnection(t *testing.T) {
+	t.Parallel()
+	f := newFileFixture(t)
+	env := &cli.Environment{Ctx: t.Context(), Getenv: func(string) string { return "" }, Defaults: cli.Addresses{HTTP: f.api.Addr}}
+	for _, flags := range [][]string{
+		{"-token-file=" + f.piped("jwt")},
+		{"-rpc-auth-file=" + f.piped("jwt")},
+		{"-ca-file=" + f.piped("ca.pem")},
+		{"-client-cert=" + f.piped("cert.pem"), "-client-key=" + f.piped("key.pem")},
+	} {
+		_, in := (&cli.Command{Reaches: cli.AnAgent}).WithEnvironment(env).NewInvocation()
+		f.must(in.Flags.Parse(flags))
+		for range 2 {
+			if c := in.ConnectAPI(t.Context()); c.Err != nil {
+				t.Errorf("%s: %s", flags, c.Err)
+			}
+		}
+	}
+}
+
+// silentInput interrupts the command that reads it, and gives no data before the end of the test.
+type silentInput struct {
+	t         *testing.T
+	interrupt func()
+}
+
+func (s silentInput) Read([]byte) (int, error) {
+	s.interrupt()
+	<-s.t.Context().Done()
+	return 0, io.EOF
+}
+
+func TestAnInterruptEndsTheWaitForInput(t *testing.T) {
+	t.Parallel()
+	f := newFileFixture(t)
+	stdout := f.create(f.dir + "/stdout")
+	for _, line := range []string{
+		"snapshot restore API -", "snapshot restore API latest", "snapshot inspect -", "snapshot decode -", "snapshot ca-key -",
+		"takeover -check=-", "kv put API k -", "kv import API -", "acl bootstrap API -", "acl policy create API -name=p -rules=-",
+	} {
+		ctx, interrupt := context.WithCancel(t.Context())
+		args := strings.Fields(strings.ReplaceAll(line, "API", "-http-addr="+f.api.Addr))
+		if status := runWithFiles(ctx, args, silentInput{t, interrupt}, stdout, io.Discard); status == 0 || ctx.Err() == nil {
+			t.Errorf("%s: status %d, interrupt: %v", line, status, ctx.Err())
+		}
 	}
 }

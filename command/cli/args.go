@@ -64,6 +64,10 @@ func OneOperand(missing string) ArgumentRule {
 // SecretArgument returns the secret that an argument names. For @FILE, it reads the file. For -, it
 // reads standard input. Any other argument is the secret itself. No error contains the secret.
 func SecretArgument(in *Invocation, arg string) (string, error) {
+	return untilInterrupt(in.Ctx, func() (string, error) { return readSecretArgument(in, arg) })
+}
+
+func readSecretArgument(in *Invocation, arg string) (string, error) {
 	if path, ok := strings.CutPrefix(arg, "@"); ok {
 		return ReadSecret(path)
 	}
@@ -79,6 +83,10 @@ func SecretArgument(in *Invocation, arg string) (string, error) {
 
 // DataArgument returns the content of a file for @FILE, and standard input for -. Any other argument is the data itself.
 func DataArgument(in *Invocation, arg string) ([]byte, error) {
+	return untilInterrupt(in.Ctx, func() ([]byte, error) { return readDataArgument(in, arg) })
+}
+
+func readDataArgument(in *Invocation, arg string) ([]byte, error) {
 	switch {
 	case arg == "-":
 		b, err := io.ReadAll(in.Env.Stdin)

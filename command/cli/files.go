@@ -23,12 +23,51 @@ import (
 // standardStream is the name for the standard input or output.
 const standardStream = "-"
 
-// OpenInput opens a file, or the standard input. The caller closes it.
+// OpenInput opens a file, or the standard input. An interrupt ends the wait for its data. The caller closes it.
 func (in *Invocation) OpenInput(name string) (io.ReadCloser, error) {
 	if name == standardStream {
-		return io.NopCloser(in.Env.Stdin), nil
+		return interruptibleInput{in.Ctx, io.NopCloser(in.Env.Stdin)}, nil
 	}
-	return os.Open(name)
+	file, err := untilInterrupt(in.Ctx, func() (*os.File, error) { return os.Open(name) })
+	if err != nil {
+		return nil, err
+	}
+	if info, err := file.Stat(); err == nil && info.Mode().IsRegular() {
+		return file, nil
+	}
+	return interruptibleInput{in.Ctx, file}, nil
+}
+
+type interruptibleInput struct {
+	ctx context.Context
+	io.ReadCloser
+}
+
+func (r interruptibleInput) Read(p []byte) (int, error) {
+	if r.ctx.Err() != nil {
+		return 0, r.ctx.Err()
+	}
+	buffer := make([]byte, len(p)) // an abandoned read must not write to p
+	n, err := untilInterrupt(r.ctx, func() (int, error) { return r.ReadCloser.Read(buffer) })
+	return copy(p, buffer[:n]), err
+}
+
+// untilInterrupt returns the result of wait, or an error as soon as ctx ends. It is for calls on a pipe or a terminal, which can
+// block for ever. wait may keep running until the process exits.
+func untilInterrupt[T any](ctx context.Context, wait func() (T, error)) (T, error) {
+	var result, none T
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		result, err = wait()
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return result, err
+	case <-ctx.Done():
+		return none, ctx.Err()
+	}
 }
 
 // OutputFile is where a command writes its result.

@@ -82,8 +82,11 @@ func (in *Invocation) Ask(question string) string {
 	return strings.ToLower(strings.TrimSpace(line))
 }
 
-// Confirm asks a question, and reports whether the user says yes.
-func (in *Invocation) Confirm(question string) bool { return isYes(in.Ask(question + " [y/N] ")) }
+// Confirm asks a question, and reports whether the user says yes. An interrupt counts as no.
+func (in *Invocation) Confirm(question string) bool {
+	answer, _ := untilInterrupt(in.Ctx, func() (string, error) { return in.Ask(question + " [y/N] "), nil })
+	return isYes(answer)
+}
 
 func isYes(answer string) bool { return answer == "y" || answer == "yes" }
 

@@ -82,7 +82,7 @@ func TestTakeoverLeavesNoCleanupOffSilently(t *testing.T) {
 			ctx, interrupt := context.WithCancel(t.Context())
 			defer time.AfterFunc(time.Hour, interrupt).Stop()
 			env := &cli.Environment{Stdin: strings.NewReader(""), Stdout: ui.OutputWriter}
-			run := &takeover{in: &cli.Invocation{Env: env, UI: ui}, back: c.back, yes: c.yes}
+			run := &takeover{in: &cli.Invocation{Ctx: t.Context(), Env: env, UI: ui}, back: c.back, yes: c.yes}
 			run.c = &cli.HTTPClient{Client: client, Config: conf, Addr: conf.Address}
 			run.clients = func() ([]takeoverClient, error) { return nil, nil }
 			run.servers = func() (servers, error) {
