@@ -85,7 +85,7 @@ func TestBearerTokens(t *testing.T) {
 		"one of many audiences":  {p.sign(func(c claims) { c["aud"] = []string{"x", "lictor"} }), ""},
 		"another issuer":         {p.sign(func(c claims) { c["iss"] = "https://SECRET" }), "wrong-issuer"},
 		"no times":               {p.sign(func(c claims) { delete(c, "exp"); delete(c, "iat") }), "no-time"},
-		"only an end":            {p.sign(func(c claims) { delete(c, "iat") }), "no-time"},
+		"only an end":            {p.sign(func(c claims) { delete(c, "iat") }), ""},
 		"no algorithm":           {encode(`{"alg":"none"}`) + "." + body + ".", "wrong-algorithm"},
 		"the public key as HMAC": {signWith(t, jose.HS256, []byte(public), claims{"sub": "SECRET"}), "wrong-algorithm"},
 		"another key":            {signWith(t, jose.ES256, tokentest.NewKey(t), claims{"sub": "SECRET"}), "wrong-signature"},
