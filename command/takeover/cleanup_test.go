@@ -23,6 +23,7 @@ import (
 type autopilotCluster struct {
 	mu      sync.Mutex
 	cleanup bool
+	stays   bool // the cluster cannot go back to Consul
 }
 
 func (c *autopilotCluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -38,6 +39,9 @@ func (c *autopilotCluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		c.cleanup = conf.CleanupDeadServers
 	case "GET " + cli.SecurePath:
 		answer = httpapi.SecureStatus{Datacenters: []wire.SecureSummary{{Refused: string(wire.ErrMayGoBack)}}}
+		if c.stays {
+			answer = httpapi.SecureStatus{Datacenters: []wire.SecureSummary{{}}}
+		}
 	}
 	json.NewEncoder(w).Encode(answer)
 }
@@ -52,10 +56,12 @@ func TestTakeoverLeavesNoCleanupOffSilently(t *testing.T) {
 	replaced.Lictor, replaced.State = true, wire.StateSame
 	differing.Lictor, differing.State = true, wire.StateDiffers+"7"
 	sick.Healthy, returned.Lictor = false, false
+	leader, crashed := lictor, takeoverServer{Name: "s3", id: "3"}
+	leader.Leader = true
 	type servers = []takeoverServer
 	for name, c := range map[string]struct {
 		first, later  servers // later is from the first minute on
-		wasOff        bool
+		wasOff, stays bool
 		back, yes, on bool
 		status        int
 	}{
@@ -70,10 +76,13 @@ func TestTakeoverLeavesNoCleanupOffSilently(t *testing.T) {
 		"the takeover ends":                {first: servers{lictor, consul}, later: servers{lictor, replaced}, yes: true, on: true},
 		"it ends in a second run":          {first: servers{lictor, replaced}, wasOff: true, yes: true, on: true},
 		"all go back":                      {first: servers{lictor, consul}, later: servers{returned, consul}, back: true, on: true},
+		"back, while Lictor leads":         {first: servers{leader, consul}, later: servers{returned, consul}, back: true, on: true},
+		"no way back":                      {first: servers{leader}, stays: true, back: true, on: true, status: 2},
+		"no way back, Consul has joined":   {first: servers{leader, crashed}, stays: true, back: true, on: true, status: 2},
 		"back, before a server has Lictor": {first: servers{returned, consul}, wasOff: true, back: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			cluster, ui, begun := &autopilotCluster{cleanup: !c.wasOff}, hashicli.NewMockUi(), time.Now()
+			cluster, ui, begun := &autopilotCluster{cleanup: !c.wasOff, stays: c.stays}, hashicli.NewMockUi(), time.Now()
 			conf := &api.Config{Address: "127.0.0.1:1", HttpClient: &http.Client{Transport: inprocess.RoundTripper(cluster)}}
 			client, err := api.NewClient(conf)
 			if err != nil {

@@ -143,7 +143,7 @@ func (t *takeover) run(ctx context.Context) int {
 	if t.json {
 		return t.in.PrintJSON(servers, 2)
 	}
-	if t.finished(ctx, servers) {
+	if t.finished(ctx, servers) || t.back && t.leaderHasNoWayBack(servers) {
 		if t.back {
 			t.in.Fail("This cluster stays with Lictor: its servers cannot go back to Consul.")
 			return 2
@@ -296,10 +296,8 @@ func (t *takeover) finished(ctx context.Context, servers []takeoverServer) bool 
 		if slices.ContainsFunc(servers, func(s takeoverServer) bool { return !s.Lictor }) {
 			return false
 		}
-		var status httpapi.SecureStatus
-		if _, err := t.c.Raw().Query(cli.SecurePath, &status, &api.QueryOptions{LocalOnly: true}); err == nil {
-			return !slices.ContainsFunc(status.Datacenters,
-				func(dc wire.SecureSummary) bool { return wire.Error(dc.Refused).Is(wire.ErrMayGoBack) })
+		if mayGoBack, err := t.mayGoBack(); err == nil {
+			return !mayGoBack
 		}
 		if slices.ContainsFunc(servers, func(s takeoverServer) bool { return s.State != "" }) {
 			return false
@@ -312,6 +310,24 @@ func (t *takeover) finished(ctx context.Context, servers []takeoverServer) bool 
 		}
 	}
 	return true
+}
+
+// mayGoBack asks a leader that runs Lictor whether the cluster can go back to Consul.
+func (t *takeover) mayGoBack() (bool, error) {
+	var status httpapi.SecureStatus
+	_, err := t.c.Raw().Query(cli.SecurePath, &status, &api.QueryOptions{LocalOnly: true})
+	return slices.ContainsFunc(status.Datacenters,
+		func(dc wire.SecureSummary) bool { return wire.Error(dc.Refused).Is(wire.ErrMayGoBack) }), err
+}
+
+// leaderHasNoWayBack reports whether the leader says that the cluster cannot go back to Consul. A Consul server among the
+// servers does not prove the opposite: somebody may have started it after the end of the takeover.
+func (t *takeover) leaderHasNoWayBack(servers []takeoverServer) bool {
+	if !slices.ContainsFunc(servers, func(s takeoverServer) bool { return s.Leader && s.Lictor }) {
+		return false
+	}
+	mayGoBack, err := t.mayGoBack()
+	return err == nil && !mayGoBack
 }
 
 // examine reads a snapshot and says what Lictor would not serve. The exit status is 0 if there is nothing.
