@@ -207,7 +207,7 @@ func Differences(running InForce, next *Config) (found []Difference) {
 	if next == nil {
 		return found
 	}
-	for _, d := range changedValues(running, next.InForce()) {
+	for _, d := range changedValues(running, written, next.InForce()) {
 		if !slices.ContainsFunc(found, func(known Difference) bool { return known.Key == d.Key }) {
 			found = append(found, d)
 		}
@@ -251,13 +251,18 @@ func (k knownDifference) appliesToWritten(written InForce) bool {
 
 // changedValues returns the settings for which Lictor would have a different value than Consul has. That happens if the
 // files have changed since Consul read them, or if Consul has flags that Lictor would not get.
-func changedValues(consul, lictor InForce) (found []Difference) {
+func changedValues(consul, written, lictor InForce) (found []Difference) {
 	for _, s := range consulSettings {
 		_, isShown := consul[s.key]
 		isUnusedACLSetting := strings.HasPrefix(s.key, "acl.") && s.key != aclEnabled && !consul.isOn(aclEnabled)
 		// Skip a setting if programs that use the cluster would not notice another value (see consulSetting.noticed), if Consul
 		// does not report it, if it is an ACL setting while ACLs are disabled, or if both values mean the same.
 		if !s.noticed || !isShown || isUnusedACLSetting || consul.Same(lictor, s.key) || hasOtherZero(s.key, consul, lictor) {
+			continue
+		}
+		// The files have Consul's value, so no line would help. Lictor reads the value as the default, which permits more, or
+		// reports it among the faults of the files.
+		if len(written[s.key]) > 0 && consul.Same(written, s.key) {
 			continue
 		}
 		found = append(found, Difference{

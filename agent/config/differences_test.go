@@ -145,8 +145,27 @@ func TestValuesThatTheFilesLack(t *testing.T) {
 			continue
 		}
 		_, line, _ := strings.Cut(found[i].Advice, "write: ")
-		if found := Differences(running, mustLoad(t, line+`, cert_file = "c", key_file = "k"`)); slices.ContainsFunc(found, isAboutKey) {
+		corrected := mustLoad(t, line+`, cert_file = "c", key_file = "k"`)
+		if found := Differences(running, corrected); slices.ContainsFunc(found, isAboutKey) || !running.Same(corrected.InForce(), s.key) {
 			t.Errorf("with %s: found %q", line, found)
+		}
+	}
+}
+
+// Lictor reads some zeros as the default. A takeover must not stop and ask for a line that the files have.
+func TestNoAdviceThatTheFilesFollow(t *testing.T) {
+	t.Parallel()
+	zeros := map[valueKind]string{kindBool: "false", kindInt: "0", kindDuration: "0s"}
+	for _, s := range consulSettings {
+		if !s.noticed || zeros[schema().lookup(s.key).kind] == "" {
+			continue
+		}
+		zero := zeros[schema().lookup(s.key).kind]
+		line := lineFor(s.key, zero)
+		for _, d := range Differences(InForce{s.key: {zero}}, mustLoad(t, "enable_script_checks = true, "+line)) {
+			if strings.HasSuffix(d.Advice, line) {
+				t.Errorf("with %s: %s", line, d)
+			}
 		}
 	}
 }
