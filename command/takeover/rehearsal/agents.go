@@ -28,6 +28,7 @@ type agent struct {
 	isServer, hasACLs bool
 	settings          config.InForce // nil if the agent has not answered
 	dataDir           string
+	isAsked           bool // the command talks to this agent
 }
 
 // selfAnswer is the part of /v1/agent/self that is needed here.
@@ -88,7 +89,7 @@ func (r *run) askAgents(ctx context.Context, agents []*agent) error {
 	for _, a := range agents {
 		g.Go(func() error {
 			self := own
-			if a.name != own.Config.NodeName {
+			if a.isAsked = a.name == own.Config.NodeName; !a.isAsked {
 				self = r.askOther(limited, a.addr, hasServerAt(raft, a.addr))
 			}
 			if self.Config.NodeName == a.name { // another agent, or another program, may have that port

@@ -110,14 +110,16 @@ type viewDifference struct{ lost, gained []string }
 
 func (d viewDifference) size() int { return len(d.lost) + len(d.gained) }
 
+// defaultSecret returns the token that the asked agent uses for requests without one: its default token, or the anonymous one.
+func (r *run) defaultSecret(ctx context.Context) string {
+	self, _, _ := r.cluster.withToken("").get(ctx, "/v1/acl/token/self", "") // without a default token, old releases refuse this
+	token, _ := self.(object)
+	return cmp.Or(text(token, "SecretID"), wire.ACLAnonymousSecret)
+}
+
 // bestFit compares the views under the default policies "deny" and "allow", and returns the smaller difference.
 func (r *run) bestFit(ctx context.Context, s *standby) (found viewDifference, permitsByDefault bool, err error) {
-	// Find the token that the agent uses for requests without one, which may be its acl.tokens.default. Without a default
-	// token, old releases refuse this request.
-	self, _, _ := r.cluster.withToken("").get(ctx, "/v1/acl/token/self", "")
-	token, _ := self.(object)
-	secret := cmp.Or(text(token, "SecretID"), wire.ACLAnonymousSecret)
-
+	secret := r.defaultSecret(ctx)
 	ifDenies, err := r.compareViews(ctx, s, secret, acl.Deny)
 	if err != nil || ifDenies.size() == 0 {
 		return ifDenies, false, err

@@ -8,6 +8,7 @@ import (
 
 	"lictor/agent/acl/login"
 	"lictor/agent/config"
+	"lictor/agent/httpapi"
 	"lictor/internal/plural"
 )
 
@@ -52,17 +53,27 @@ func (r *run) compareSettings(ctx context.Context, restored func() (*standby, er
 	if err != nil || len(agents) == 0 {
 		return err
 	}
-	var silent []string
+	var silent, unread []string
 	for _, a := range agents {
 		if a.settings == nil {
 			silent = append(silent, a.name)
+		} else if next := r.compareAgent(a); next == nil {
+			unread = append(unread, a.name)
 		} else {
-			r.compareAgent(a)
+			r.compareTokens(ctx, a, next)
 		}
 	}
 	if len(silent) > 0 {
 		r.notAsked("the settings of %s (%s): their API does not answer this command. Run it on one machine of each kind, too",
 			plural.Count(len(silent), "agent"), someOf(silent))
+	}
+	if len(unread) > 0 {
+		r.notAsked("the files of %s (%s). To see whether Lictor starts with them, run there: lictor validate /etc/consul.d",
+			plural.Count(len(unread), "agent"), someOf(unread))
+	}
+	if slices.ContainsFunc(agents, (*agent).forgetsTokens) {
+		r.notAsked(`tokens from "consul acl set-agent-token". Without %s, they are lost when Consul stops: `+
+			"write them into acl.tokens first", keyPersistence)
 	}
 	if err := r.findDockerChecks(ctx, agents); err != nil {
 		return err
@@ -84,8 +95,9 @@ func (r *run) compareSettings(ctx context.Context, restored func() (*standby, er
 	return err
 }
 
-// compareAgent notes the differences of an agent whose settings are known.
-func (r *run) compareAgent(a *agent) {
+// compareAgent notes the differences of an agent whose settings are known. It returns the configuration that the agent will
+// have with Lictor, or nil if that is unknown or invalid.
+func (r *run) compareAgent(a *agent) *config.Config {
 	next, err := r.configOf(a)
 	switch {
 	case err != nil:
@@ -96,9 +108,33 @@ func (r *run) compareAgent(a *agent) {
 		r.noteSetting(a.name, config.Difference{Key: keyFiles, Effect: effect, Advice: advice}, false)
 	}
 	filesUnread := next == nil
-	for _, d := range config.Differences(a.settings, next) {
+	found := config.Differences(a.settings, next)
+	if !slices.ContainsFunc(found, func(d config.Difference) bool { return d.Key == keyBlocked }) {
+		found = append(found, misspelledBlocks(a, next)...)
+	}
+	for _, d := range found {
 		r.noteSetting(a.name, d, filesUnread)
 	}
+	return next
+}
+
+const keyBlocked = "http_config.block_endpoints"
+
+// misspelledBlocks returns a difference if the HTTP API would refuse to start with the blocked paths of an agent. Package config
+// cannot find that, because it does not know the routes. next may be nil.
+func misspelledBlocks(a *agent, next *config.Config) []config.Difference {
+	entries, pagesPath := a.settings[keyBlocked], "/ui/"
+	if next != nil {
+		entries, pagesPath = next.HTTP.BlockEndpoints, next.HTTP.UIPath
+	}
+	_, err := httpapi.CheckBlocked(entries, pagesPath)
+	if err == nil {
+		return nil
+	}
+	return []config.Difference{{
+		Key: keyBlocked, Effect: "Lictor would not start: " + strings.ReplaceAll(err.Error(), "\n", "; "),
+		Advice: "Correct the entry or remove it, and restart Consul",
+	}}
 }
 
 // configOf returns the configuration that an agent will have with Lictor, or nil if it is unknown.

@@ -134,6 +134,9 @@ func TestSettingsThatStop(t *testing.T) {
 		"two clients run commands": {change: func(c *consulCluster) {
 			c.shown["c1"], c.shown["c2"] = `"DisableRemoteExec": false`, `"DisableRemoteExec": false`
 		}, want: "disable_remote_exec [c1 c2]"},
+		"a client blocks a misspelled path": {change: func(c *consulCluster) {
+			c.shown["c1"], c.shown["c2"] = `"HTTPBlockEndpoints": ["/v1/acl"]`, `"HTTPBlockEndpoints": ["/v1/acls"]`
+		}, want: "http_config.block_endpoints [c2]"},
 		"a Docker check from the API": {change: func(c *consulCluster) {
 			c.answers["/v1/health/state/any"] = `[{"Node": "c2", "CheckID": "a", "Type": "docker"}, {"Node": "ext", "CheckID": "a", "Type": "docker"}]`
 		}, want: "docker_container_id [c2]"},
@@ -162,7 +165,8 @@ func TestSettingsThatStop(t *testing.T) {
 			if strings.Join(got, "\n") != test.want || r.Passed() != (test.want == "") {
 				t.Errorf("%+v", r)
 			}
-			if isSilent := c.shown["s1"] == ""; isSilent != (len(r.NotAsked) > 0) {
+			notAsked := strings.Join(r.NotAsked, "\n")
+			if isSilent := c.shown["s1"] == ""; isSilent != strings.Contains(notAsked, "the settings of") || !strings.Contains(notAsked, "the files of") {
 				t.Errorf("not asked: %q", r.NotAsked)
 			}
 		})

@@ -214,3 +214,33 @@ func TestSettingsOfOtherAgents(t *testing.T) {
 		return nil
 	}))
 }
+
+// Consul runs without acl.enable_token_persistence, and Lictor would begin with other tokens. Each advised line ends that.
+func TestTokensOfTheAgent(t *testing.T) {
+	t.Parallel()
+	if runtime.GOOS != "linux" {
+		t.Skip("the command finds the files of a process only on Linux")
+	}
+	release, c := consul.Find(t), newCluster(t)
+	s := startServer(t, c, "s1", release.Program, accessKeys)
+	awaitHealthy(t, s)
+	expect := func(status int, text string) {
+		t.Helper()
+		if out := run(t, s, status, rehearse).Stdout; !strings.Contains(out, text) || strings.Contains(out, management) {
+			t.Errorf("want %q, and no secret: %s", text, out)
+		}
+	}
+	expect(0, "set-agent-token")
+
+	write(t, s, http.MethodPut, "/v1/agent/token/default", `{"Token": "`+management+`"}`)
+	expect(2, `acl { tokens { default = "SECRET" } }`)
+	must(t, s.Config(map[string][]byte{"token.hcl": []byte(`acl { tokens { default = "` + management + `" } }`)}))
+	expect(0, "same answers")
+
+	var self struct{ DebugConfig struct{ DataDir string } }
+	must(t, s.GetJSON("/v1/agent/self", &self))
+	must(t, os.WriteFile(filepath.Join(self.DebugConfig.DataDir, "acl-tokens.json"), []byte(`{"default": "old"}`), 0o600))
+	expect(2, "acl { enable_token_persistence = false }")
+	must(t, s.Config(map[string][]byte{"token.hcl": []byte(`acl { enable_token_persistence = false, tokens { default = "` + management + `" } }`)}))
+	expect(0, "same answers")
+}
