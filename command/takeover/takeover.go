@@ -476,6 +476,7 @@ func (t *takeover) tellHow(where string) {
 		from, to, signal = to, from, "QUIT"
 		t.say("On %s:\n  %s", where, toConsul)
 	} else {
+		t.say("If Consul has other arguments than -config-dir=/etc/consul.d (see systemctl cat consul), write those into ExecStart below.")
 		t.say("On %s, if Consul's configuration is in /etc/consul.d:\n  %s", where, toLictor)
 	}
 	t.say("Without systemd: pkill -%s -f '^[^ ]*%s agent', and as soon as it has ended, %s agent with the same arguments. "+
