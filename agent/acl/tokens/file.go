@@ -1,6 +1,7 @@
 package tokens
 
 import (
+	"cmp"
 	"crypto/fips140"
 	"crypto/hmac"
 	"crypto/sha256"
@@ -36,6 +37,8 @@ type stored struct {
 	Agent        string `json:"agent,omitempty"`
 	Registration string `json:"config_file_service_registration,omitempty"`
 	DNS          string `json:"dns,omitempty"`
+
+	OldRecovery string `json:"agent_master,omitempty"` // the name of Recovery in old releases of Consul; it is only read
 }
 
 // slots returns the fields by their slot.
@@ -73,6 +76,7 @@ func (s *Slots) load() map[Slot]setToken {
 		s.opts.Log.Warn("unable to load persisted tokens: the agent uses those in the configuration", "error", err)
 		return nil
 	}
+	tokens.Recovery = cmp.Or(tokens.Recovery, tokens.OldRecovery)
 	sources := map[Slot]source{}
 	if err := s.read(sourcesFile, &sources); err != nil {
 		s.opts.Log.Warn("it is not known whether the tokens that were set with the API are newer than those in the configuration",

@@ -116,11 +116,12 @@ func TestTokensFile(t *testing.T) {
 		}
 	}
 
-	if err := os.WriteFile(path, []byte(`{"agent":"of consul","unknown":{}}`), 0o600); err != nil {
+	if err := os.WriteFile(path, []byte(`{"agent":"of consul","agent_master":"old name","unknown":{}}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	s, log := open(t, dir, configured{tokens.Agent: "a"})
 	wantToken(t, s, tokens.Agent, "of consul", tokens.Agent)
+	wantToken(t, s, tokens.Recovery, "old name", tokens.Recovery)
 	wantToken(t, s, tokens.DNS, "", tokens.Default)
 	if !strings.Contains(log.String(), "WARN") {
 		t.Errorf("the log has %q", log)
