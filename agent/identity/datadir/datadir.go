@@ -33,10 +33,10 @@ var (
 // agent ignores all others.
 var agentFiles = []string{"authority", "checks", lockName, "node-id", "raft", "serf", "server_metadata.json", "services"}
 
-// refuseLinks returns an error if one of agentFiles is, or contains, a symlink or
+// RefuseLinks returns an error if one of agentFiles is, or contains, a symlink or
 // anything else that is neither a file nor a directory. Otherwise, somebody who can write
 // to data_dir could make an agent that runs as root change any file of the machine.
-func refuseLinks(dir string) error {
+func RefuseLinks(dir string) error {
 	for _, name := range agentFiles {
 		err := filepath.WalkDir(filepath.Join(dir, name), func(path string, d fs.DirEntry, err error) error {
 			switch {
@@ -102,7 +102,7 @@ func open(dir string, lock func(*os.File) error) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("data_dir: %w", err)
 	}
-	if err := refuseLinks(dir); err != nil {
+	if err := RefuseLinks(dir); err != nil {
 		return nil, fmt.Errorf("data_dir: %w", err)
 	}
 	path := filepath.Join(dir, lockName)

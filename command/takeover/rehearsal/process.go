@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"lictor/agent/config"
+	"lictor/agent/identity/datadir"
 )
 
 // Consul does not report whether a value comes from its configuration or is a default. So this file finds the process of a local agent
@@ -27,7 +28,7 @@ func isLocal(addr string) bool {
 }
 
 // configOfProcess loads the files and flags of the running agent with the given node name and data_dir. It returns nil if
-// it finds no such process.
+// it finds no such process. Symlinks in data_dir are an error, as they are at the start of an agent.
 func configOfProcess(node, dataDir string) (*config.Config, error) {
 	if dataDir == "" {
 		return nil, nil
@@ -48,7 +49,7 @@ func configOfProcess(node, dataDir string) (*config.Config, error) {
 		// Two agents with different working directories may have the same relative data_dir. The node name tells them apart.
 		isAnotherAgent := err == nil && !filepath.IsAbs(dataDir) && cfg.Node.Name != node
 		if !isAnotherAgent {
-			return cfg, err
+			return cfg, errors.Join(err, datadir.RefuseLinks(resolve(workDir, dataDir)))
 		}
 	}
 	return nil, nil

@@ -244,3 +244,15 @@ func TestTokensOfTheAgent(t *testing.T) {
 	must(t, s.Config(map[string][]byte{"token.hcl": []byte(`acl { enable_token_persistence = false, tokens { default = "` + management + `" } }`)}))
 	expect(0, "same answers")
 }
+
+func TestSymlinkInDataDir(t *testing.T) {
+	t.Parallel()
+	if runtime.GOOS != "linux" {
+		t.Skip("the command finds the files of a process only on Linux")
+	}
+	s := startServer(t, newCluster(t), "s1", consul.Find(t).Program)
+	must(t, os.Symlink(t.TempDir(), filepath.Join(s.DataDir(), "services")))
+	if out := run(t, s, 2, rehearse).Stdout; !strings.Contains(out, "services is a symlink") {
+		t.Error(out)
+	}
+}
