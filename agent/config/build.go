@@ -188,7 +188,7 @@ func (b *builder) build() *Config {
 	b.log(&c.Log)
 	c.Audit = b.audit()
 	b.telemetry(&c.Telemetry)
-	c.Health.EnableLocalScripts = c.Health.EnableLocalScripts || c.Health.EnableScripts
+	c.Health.EnableLocalScripts = b.boolean("enable_local_script_checks", c.Health.EnableScripts)
 	c.Services, c.Checks, c.Watches = b.services(c.Health, schema().lookup("services")), b.checks(c.Health), b.watches()
 	b.warnOfSharedIDs(c.Services, c.Checks)
 	b.checkCombinations(c)

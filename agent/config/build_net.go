@@ -389,9 +389,12 @@ func (b *builder) listen(name string, port int, unset []netip.Addr) (out []strin
 				ips = append(ips, w)
 			case name == "dns":
 				b.errorf("%s cannot be a unix socket", b.keyAt(key))
-			case !filepath.IsAbs(path):
-				b.errorf("%s: the path of a unix socket must be absolute, as in unix:///run/lictor.sock", b.keyAt(key))
+			case path == "":
+				b.errorf("%s: a unix socket needs a path, as in unix:///run/lictor.sock", b.keyAt(key))
 			case !slices.Contains(out, w):
+				if !filepath.IsAbs(path) {
+					b.warnOnce(key, "%s: the socket is relative to the agent's working directory; an absolute path begins with unix:///", b.keyAt(key))
+				}
 				out = append(out, w)
 			}
 		}

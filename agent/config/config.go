@@ -319,7 +319,7 @@ type Autopilot struct {
 // Health has the settings for health checks.
 type Health struct {
 	EnableScripts      bool          `key:"enable_script_checks"`       // checks may run programs, even those registered through the API
-	EnableLocalScripts bool          `key:"enable_local_script_checks"` // checks in files may run programs; EnableScripts implies it
+	EnableLocalScripts bool          `key:"enable_local_script_checks"` // checks in files may run programs; the default is EnableScripts
 	AgentTLS           bool          `key:"enable_agent_tls_for_checks"`
 	UpdateInterval     time.Duration `key:"check_update_interval"` // delay before a change of only the output is synced; 0 = none
 	OutputMaxSize      int           `key:"check_output_max_size"` // bytes

@@ -134,17 +134,19 @@ func TestFaultsOfOneDefinition(t *testing.T) {
 func TestDefinitionsWithFaults(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"service":{}}`: `a.json:1: key "services[0]": Missing service name`,
-		`{"services":[{"name":"a"},{"name":"b","port":"x"}]}`:             `key "services[1].port" wants a whole number`,
-		`{"service":{"name":"a","socket_path":"/x","port":1}}`:            "socket_path cannot be used together",
-		`{"service":{"name":"a","check":{"interval":"1s"}}}`:              `service "a": TTL must be > 0`,
-		`{"service":{"name":"a","check":{"args":["x"],"interval":"1s"}}}`: `service "a": a check that runs a program needs "enable_local_script_checks"`,
-		`{"check":{"name":"a","args":["x"],"interval":"1s"}}`:             `check "a": a check that runs a program needs "enable_local_script_checks"`,
-		`{"check":{"ttl":"1s"}}`:                                          "Missing check name",
-		`{"check":{"name":"a","script":"x"}}`:                             `key "check.script" was removed; use "args"`,
-		`{"check":{"name":"a","ttl":"1s","interval":"1s"}}`:               "cannot be used together",
-		`{"watches":[{"type":"nodes"}]}`:                                  `key "watches[0]": a watch needs a handler`,
-		`{"watches":[{"type":"connect_leaf","args":["a"]}]}`:              "type must be one of",
-		`{"services":[null,3,"x"]}`:                                       "wants an object",
+		`{"services":[{"name":"a"},{"name":"b","port":"x"}]}`:                                                                `key "services[1].port" wants a whole number`,
+		`{"service":{"name":"a","socket_path":"/x","port":1}}`:                                                               "socket_path cannot be used together",
+		`{"service":{"name":"a","check":{"interval":"1s"}}}`:                                                                 `service "a": TTL must be > 0`,
+		`{"service":{"name":"a","check":{"args":["x"],"interval":"1s"}}}`:                                                    `service "a": a check that runs a program needs "enable_local_script_checks"`,
+		`{"enable_script_checks":true,"enable_local_script_checks":false,"check":{"name":"a","args":["x"],"interval":"1s"}}`: `needs "enable_local_script_checks"`,
+
+		`{"check":{"name":"a","args":["x"],"interval":"1s"}}`: `check "a": a check that runs a program needs "enable_local_script_checks"`,
+		`{"check":{"ttl":"1s"}}`:                              "Missing check name",
+		`{"check":{"name":"a","script":"x"}}`:                 `key "check.script" was removed; use "args"`,
+		`{"check":{"name":"a","ttl":"1s","interval":"1s"}}`:   "cannot be used together",
+		`{"watches":[{"type":"nodes"}]}`:                      `key "watches[0]": a watch needs a handler`,
+		`{"watches":[{"type":"connect_leaf","args":["a"]}]}`:  "type must be one of",
+		`{"services":[null,3,"x"]}`:                           "wants an object",
 	} {
 		wantFault(t, "a.json", text, want)
 	}

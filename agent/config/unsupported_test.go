@@ -61,6 +61,8 @@ acl { enabled = true default_policy = "allow" down_policy = "extend-cache" token
 		"a server that accepts everybody": {"a.json", `{"server":true,"auto_encrypt":{"allow_tls":true},"cert_file":"b","key_file":"c"}`,
 			[]string{`key "auto_encrypt.allow_tls" is true, but "verify_incoming" is not: this server also accepts agents without a certificate`}},
 		"a client that gets its certificate": {"a.json", `{"auto_encrypt":{"tls":true},"ca_file":"a","verify_incoming":true,"retry_join":["s1"]}`, nil},
+		"a socket with a relative path": {"a.json", `{"addresses":{"http":"unix://run/http.sock"}}`,
+			[]string{`key "addresses.http": the socket is relative to the agent's working directory; an absolute path begins with unix:///`}},
 		"an address that is none": {"a.json", `{"auto_encrypt":{"ip_san":["127.0.0.300"]}}`,
 			[]string{`key "auto_encrypt.ip_san[0]" is not an IP address, and is left out`}},
 		"a client that does not need them": {"a.json", `{"auto_encrypt":{"tls":true},"ca_file":"a","cert_file":"b","key_file":"c","verify_outgoing":true}`,
