@@ -88,7 +88,7 @@ type Pair struct {
 
 // dnsLabel matches one part of a DNS name. The length limit is not in the expression, because {0,61} is slow to
 // compile, and the expression is compiled at every start of the program.
-var dnsLabel = regexp.MustCompile(`^[a-z0-9_]([a-z0-9_-]*[a-z0-9_])?$`)
+var dnsLabel = regexp.MustCompile(`^\w([\w-]*\w)?$`)
 
 // isLabel reports whether s can be one part of a DNS name (RFC 1123). It allows underscores,
 // because names of datacenters may have them.
@@ -102,7 +102,7 @@ func checkName(what, name string) error {
 	for part := range strings.SplitSeq(name, ".") {
 		if !isLabel(part) {
 			return fmt.Errorf("%s %.64q cannot be part of a DNS name: "+
-				"use lower-case letters, digits, - and _, and at most 63 characters between dots", what, name)
+				"use ASCII letters, digits, - and _, and at most 63 characters between dots", what, name)
 		}
 	}
 	return nil
@@ -110,9 +110,7 @@ func checkName(what, name string) error {
 
 // IsDNSName reports whether a node name can be part of a DNS name in an agent's certificate. Letters outside ASCII are
 // refused, even those whose lower case is an ASCII letter.
-func IsDNSName(node string) bool {
-	return strings.IndexFunc(node, func(r rune) bool { return r >= 0x80 }) < 0 && checkName("node", strings.ToLower(node)) == nil
-}
+func IsDNSName(node string) bool { return checkName("node", node) == nil }
 
 func newSerial() (*big.Int, error) {
 	return rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), serialBits))
@@ -235,6 +233,7 @@ func (r CertRequest) template() (*x509.Certificate, error) {
 	if r.lifetime() <= 0 {
 		return nil, fmt.Errorf("days must be positive, not %d", r.Days)
 	}
+	r.Datacenter, r.Domain = strings.ToLower(r.Datacenter), strings.ToLower(r.Domain)
 	t := &x509.Certificate{IPAddresses: r.IPs}
 	if r.URI != nil {
 		t.URIs = []*url.URL{r.URI}
@@ -257,7 +256,7 @@ func (r CertRequest) template() (*x509.Certificate, error) {
 		if r.Kind == RoleCLI {
 			return nil, errors.New("the certificate of an operator cannot have a node name")
 		}
-		if err := checkName("node", strings.ToLower(r.Node)); err != nil {
+		if err := checkName("node", r.Node); err != nil {
 			return nil, err
 		}
 		t.DNSNames = append(t.DNSNames, strings.ToLower(r.Node)+"."+name)

@@ -1,0 +1,25 @@
+package tlsutil
+
+import "testing"
+
+// DNS names have no case, and people write capital letters into the keys domain and datacenter.
+func TestIssueWithCapitalLetters(t *testing.T) {
+	t.Parallel()
+	ca, err := CreateCA(CARequest{Domain: "Corp.Example", Days: 1, NameConstraint: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, role := range []Role{RoleServer, RoleClient, RoleCLI} {
+		cert, err := IssueCertificate(ca, CertRequest{Kind: role, Datacenter: "DC1", Domain: "Corp.Example", Days: 1})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, want := leafOf(t, cert).DNSNames[0], role.String()+".dc1.corp.example"; got != want {
+			t.Errorf("the name is %s, want %s", got, want)
+		}
+	}
+	const kelvinSign = "\u212a" // its lower case is k
+	if _, err := IssueCertificate(ca, CertRequest{Kind: RoleClient, Datacenter: kelvinSign, Domain: "Corp.Example", Days: 1}); err == nil {
+		t.Error("a letter outside ASCII is accepted")
+	}
+}
