@@ -113,6 +113,16 @@ func TestAutoEncryptReplacesAnExpiringFile(t *testing.T) {
 	if c := startNode(t, false, keys{"node_name": "alone"}, on, expiring); !strings.Contains(c.log.String(), "cert_file is not valid for RPC") {
 		t.Error("a client without servers does not say that it has no valid certificate")
 	}
+
+	late := startNode(t, false, keys{"node_name": "late", "retry_interval": "100ms"}, on, expiring)
+	expect.Eventually(t, "an attempt without servers fails", func() bool { return strings.Contains(late.log.String(), "could not renew") })
+	if _, err := late.lan.Join(t.Context(), []string{s.ip}); err != nil {
+		t.Fatal(err)
+	}
+	expect.Eventually(t, "a client replaces the file when it has found a server", func() bool {
+		late.identity.CheckRenewal()
+		return !usesFile(late)
+	})
 }
 
 // A client agent is set up as by Consul's Helm chart: it has only HTTPS, with the certificate from the servers. These sign with the

@@ -239,6 +239,9 @@ func (k *Keeper) renewAutoEncrypt() func(context.Context) {
 		}
 		if err != nil {
 			due = time.Now().Add(minRenewalPause + rand.N(maxRenewalPause))
+			if e.issued.Load() == nil { // the servers refuse cert_file, or soon will
+				due = time.Now().Add(jitter(cfg.RetryInterval))
+			}
 			k.log.Warn("could not renew the certificate of this agent, will try again",
 				"at", due.UTC().Format(time.RFC3339), "error", err)
 			return
