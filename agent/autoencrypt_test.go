@@ -234,3 +234,37 @@ type noTasks struct{}
 
 func (noTasks) Go(string, func(context.Context) error)       {}
 func (noTasks) Every(time.Duration, <-chan struct{}, func()) {}
+
+// startWithAutoEncrypt starts a server, and a client agent with auto_encrypt and the given settings. It returns the client.
+func startWithAutoEncrypt(t *testing.T, settings keys) *node {
+	t.Helper()
+	root, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 9})
+	if err != nil {
+		t.Fatal(err)
+	}
+	cert, err := tlsutil.IssueCertificate(root, tlsutil.CertRequest{Kind: tlsutil.RoleServer, Datacenter: "dc1", Domain: "consul", Days: 9})
+	if err != nil {
+		t.Fatal(err)
+	}
+	files := newFiles(t, false)
+	files.write("ca.pem", root.Cert)
+	files.write("cert.pem", slices.Concat(cert.Cert, cert.Key))
+	trust := keys{"ca_file": files.path("ca.pem"), "verify_outgoing": true}
+	s := startNode(t, true, trust, keys{
+		"cert_file": files.path("cert.pem"), "key_file": files.path("cert.pem"), "verify_incoming": true,
+		"auto_encrypt": keys{"allow_tls": true}, "performance": keys{"raft_multiplier": 1},
+	})
+	join := keys{"node_name": "c", "retry_join": []string{s.ip}, "retry_interval": "100ms", "auto_encrypt": keys{"tls": true}}
+	return startNode(t, false, trust, join, settings)
+}
+
+// With enable_agent_tls_for_checks, a check accepts a certificate of auto_encrypt, such as that of the agent's own API.
+func TestChecksTrustTheCAOfAutoEncrypt(t *testing.T) {
+	t.Parallel()
+	c := startWithAutoEncrypt(t, keys{"ports": keys{"https": 8501}})
+	conn, err := tls.Dial("tcp", c.ip+":8501", tlsutil.CheckConfig(c.tls, "localhost", false))
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn.Close()
+}

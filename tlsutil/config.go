@@ -15,7 +15,7 @@ type Stanza struct {
 	CAPEM, CertPEM, KeyPEM            []byte
 	// MoreCAs are trusted in addition to the CAs in the files, in PEM.
 	MoreCAs []byte
-	// Issuers are CAs in PEM, one of which has signed CertPEM. They are not trusted for peers.
+	// Issuers are CAs in PEM, one of which has signed CertPEM. They are trusted only for health checks.
 	Issuers []byte
 	// Issued means that the servers have issued CertPEM (auto_encrypt). The servers accept that
 	// certificate, although the CAs of this stanza may not verify it.
