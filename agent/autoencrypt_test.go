@@ -268,3 +268,18 @@ func TestChecksTrustTheCAOfAutoEncrypt(t *testing.T) {
 	}
 	conn.Close()
 }
+
+// A tool has left unusable files for HTTPS. The agent still renews its certificate for RPC, and HTTPS keeps the loaded certificate.
+func TestRenewalBesideBrokenHTTPSFiles(t *testing.T) {
+	t.Parallel()
+	files := newFiles(t, false)
+	c := startWithAutoEncrypt(t, keys{"ports": keys{"https": 8501}, "tls": keys{"https": files.issue(t)}})
+	before := c.tls.HTTPS()
+	for _, name := range []string{"key.pem", "cert.pem"} {
+		files.write(name, nil)
+		c.renew()
+		if c.tls.HTTPS() != before {
+			t.Errorf("an empty %s has changed HTTPS", name)
+		}
+	}
+}

@@ -42,7 +42,7 @@ func (a *Agent) followCluster(allowLowerSecurity bool) error {
 }
 
 // updateTLS loads the certificates again. The caller must hold the reload lock.
-func (a *Agent) updateTLS() error { return a.tls.Update(a.tlsConfig(a.cfg.Load())) }
+func (a *Agent) updateTLS() error { return a.tls.UpdateRenewed(a.tlsConfig(a.cfg.Load())) }
 
 // replaceTLS calls replace, which installs a new certificate, and then renews connections. Unlike a reload, it reads no
 // configuration. It does nothing if the agent is stopping.

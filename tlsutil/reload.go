@@ -20,6 +20,26 @@ func (c *Configurator) Update(cfg Config) error {
 	return r.Apply()
 }
 
+// UpdateRenewed is like Update, after the certificate for RPC has been renewed. If the files of the certificate for HTTPS have
+// become unusable, HTTPS keeps its loaded certificate. Otherwise that fault would let the certificate for RPC expire.
+func (c *Configurator) UpdateRenewed(cfg Config) error {
+	err := c.Update(cfg)
+	loaded := c.state.Load().https.cert
+	if err == nil || loaded == nil {
+		return err
+	}
+	key, keyErr := x509.MarshalPKCS8PrivateKey(loaded.PrivateKey)
+	cfg.HTTPS.CertPEM, cfg.HTTPS.KeyPEM = nil, encode("PRIVATE KEY", key)
+	for _, der := range loaded.Certificate {
+		cfg.HTTPS.CertPEM = append(cfg.HTTPS.CertPEM, encode("CERTIFICATE", der)...)
+	}
+	if keyErr != nil || c.Update(cfg) != nil {
+		return err
+	}
+	c.log.Warn("HTTPS keeps its present certificate: correct its files, and reload the agent", "error", err)
+	return nil
+}
+
 // Replacement has settings that are loaded and checked, but not in use yet. A reload
 // prepares them, and applies them when all other parts of the agent can change too.
 type Replacement struct {
