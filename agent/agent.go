@@ -198,7 +198,8 @@ func (a *Agent) tlsConfig(cfg *config.Config) tlsutil.Config {
 	if a.dev != nil {
 		a.dev.Apply(&tc)
 	}
-	a.autoEncrypt.Apply(&tc, identity.VerifyIncoming{RPC: cfg.TLS.InternalRPC.VerifyIncoming, HTTPS: cfg.TLS.HTTPS.VerifyIncoming})
+	verify := identity.VerifyIncoming{RPC: cfg.TLS.InternalRPC.VerifyIncoming, HTTPS: cfg.TLS.HTTPS.VerifyIncoming}
+	a.autoEncrypt.Apply(&tc, identitySettings(cfg), verify)
 	return tc
 }
 

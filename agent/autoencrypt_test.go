@@ -283,3 +283,15 @@ func TestRenewalBesideBrokenHTTPSFiles(t *testing.T) {
 		}
 	}
 }
+
+// After lictor secure, a client with auto_encrypt is a member. It must use the member's certificate, which it can renew when the
+// servers no longer have allow_tls.
+func TestMemberPrefersItsCertificateToAutoEncrypt(t *testing.T) {
+	t.Parallel()
+	c := startWithAutoEncrypt(t, nil)
+	member := *c.cfg.Load()
+	member.Member.File, member.TLS.InternalRPC.CertFile = "member.json", c.identitySettings().Self.CertFile()
+	if rpc := c.tlsConfig(&member).InternalRPC; rpc.CertPEM != nil || len(rpc.MoreCAs) == 0 {
+		t.Error("a member must present its own certificate, and keep the CAs that the servers have sent")
+	}
+}

@@ -43,12 +43,12 @@ func NewAutoEncrypt(conf *tlsutil.Configurator, update func() error, token func(
 type VerifyIncoming struct{ RPC, HTTPS bool }
 
 // Apply adds the certificate to TLS settings, if there is one. e may be nil.
-func (e *AutoEncrypt) Apply(tc *tlsutil.Config, verify VerifyIncoming) {
+func (e *AutoEncrypt) Apply(tc *tlsutil.Config, cfg *Settings, verify VerifyIncoming) {
 	if e == nil {
 		return
 	}
 	if i := e.issued.Load(); i != nil {
-		i.apply(tc, verify)
+		i.apply(tc, cfg, verify)
 	}
 }
 
@@ -62,10 +62,14 @@ type issued struct {
 	trustDomain        string
 }
 
-// apply adds the certificate to tc: always for RPC, and for HTTPS if that has no certificate file of its own.
-func (i *issued) apply(tc *tlsutil.Config, verify VerifyIncoming) {
+// apply adds the certificate to tc: for RPC unless the agent is a member, and for HTTPS if that has no certificate file of its own.
+// A member can renew its own certificate even after the servers have turned off allow_tls.
+func (i *issued) apply(tc *tlsutil.Config, cfg *Settings, verify VerifyIncoming) {
 	rpc, https := &tc.InternalRPC, &tc.HTTPS
-	rpc.CertPEM, rpc.KeyPEM, rpc.Issued, rpc.MoreCAs, rpc.Issuers = i.cert, i.key, true, i.roots, i.issuers
+	if !cfg.isMember() {
+		rpc.CertPEM, rpc.KeyPEM, rpc.Issued = i.cert, i.key, true
+	}
+	rpc.MoreCAs, rpc.Issuers = i.roots, i.issuers
 	rpc.VerifyIncoming = verify.RPC
 	rpc.VerifyServerHostname = rpc.VerifyServerHostname || i.verifyName
 	if https.CertFile == "" {
@@ -242,7 +246,11 @@ func (k *Keeper) renewAutoEncrypt() func(context.Context) {
 			if e.issued.Load() == nil { // the servers refuse cert_file, or soon will
 				due = time.Now().Add(jitter(cfg.RetryInterval))
 			}
-			k.log.Warn("could not renew the certificate of this agent, will try again",
+			level := hclog.Warn
+			if cfg.isMember() { // a member asks only to learn the CAs of the servers
+				level = hclog.Debug
+			}
+			k.log.Log(level, "could not renew the certificate of this agent, will try again",
 				"at", due.UTC().Format(time.RFC3339), "error", err)
 			return
 		}
