@@ -212,6 +212,24 @@ func TestNewKeyIsNotSentUnderTheOldOne(t *testing.T) {
 	}
 }
 
+// The servers give a new key only for a certificate of an agent. A change would wait for ever for an agent with another certificate,
+// and would block lictor secure, which replaces that certificate.
+func TestNoKeyChangeWithCertificatesWithoutRole(t *testing.T) {
+	t.Parallel()
+	for _, role := range []string{"none", "cli"} {
+		m := servertest.Client("host", "10.0.0.7")
+		tags := members.ParseTags(m.Tags)
+		tags.Encryption = members.Encryption{Gossip: tlsutil.Strict, Key: gossip.Fingerprint(keyA), RPC: tlsutil.Strict, Role: role, NotAfter: 1}
+		m.Tags = tags.Map()
+		lan := openPoolWith(t, gossip.LAN, gossip.KeyringConfig{Key: keyA, VerifyIncoming: true, VerifyOutgoing: true})
+		a := startAuthority(t, lan, nil, m)
+		err := a.leader.Call(servertest.Context(t), "Secure.RotateKeys", &wire.RotateKeysRequest{}, &wire.RotateKeysReply{})
+		if err == nil || !strings.Contains(err.Error(), "host has a certificate that names neither a server nor a client") {
+			t.Errorf("%s: %v", role, err)
+		}
+	}
+}
+
 // An agent without a gossip key cannot take part in a change by the operations of the keyring. It is found before any
 // other agent gets the new key.
 func TestNewKeyWithAgentWithoutKey(t *testing.T) {

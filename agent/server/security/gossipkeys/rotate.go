@@ -235,9 +235,13 @@ func (k *Manager) NeedGossip(ctx context.Context, without string) string {
 	reported := sync.OnceValue(func() map[string]bool { return k.reportedTLS(ctx) })
 	for _, m := range members.Live(k.cfg.Members()) {
 		t := members.ParseTags(m.Tags)
-		// The member can fetch the key if its tag, the plan, or its own report says that it uses TLS.
+		generatesKey := m.Name == k.cfg.LAN.LocalMember().Name
+		// The member can fetch the key if its certificate has a role, and its tag, the plan, or its own report says that it uses TLS.
 		switch {
-		case t.Encryption.RPC >= tlsutil.Sending, wire.SameName(m.Name, without):
+		case wire.SameName(m.Name, without):
+		case lacksAgentRole(t.Encryption.Role, t.Encryption.Issued) && !generatesKey && !reported()[m.Name]:
+			return m.Name + " has a certificate that names neither a server nor a client"
+		case t.Encryption.RPC >= tlsutil.Sending:
 		case t.Encryption.Known() && planRequiresTLS:
 		case t.Encryption.Known() && members.TagsMayLag(t.Role, poolSize) && reported()[m.Name]:
 		default:
@@ -247,7 +251,13 @@ func (k *Manager) NeedGossip(ctx context.Context, without string) string {
 	return ""
 }
 
-// reportedTLS asks all agents whether they call the servers over TLS, and returns the answers by node name.
+// lacksAgentRole reports whether giveGossipKey refuses a certificate for which its agent announces this role. issued means that the
+// certificate is from the servers.
+func lacksAgentRole(role string, issued bool) bool {
+	return !issued && (role == tlsutil.RoleNone.String() || role == tlsutil.RoleCLI.String())
+}
+
+// reportedTLS asks all agents whether they can fetch a key over TLS, and returns the answers by node name.
 func (k *Manager) reportedTLS(ctx context.Context) map[string]bool {
 	rows, err := k.cfg.Encryption(ctx)
 	if err != nil && ctx.Err() == nil {
@@ -255,7 +265,9 @@ func (k *Manager) reportedTLS(ctx context.Context) map[string]bool {
 	}
 	names := map[string]bool{}
 	for i := range rows {
-		names[rows[i].Node] = rows[i].RPC == tlsutil.Sending.String() || rows[i].RPC == tlsutil.Strict.String()
+		r := &rows[i]
+		usesTLS := r.RPC == tlsutil.Sending.String() || r.RPC == tlsutil.Strict.String()
+		names[r.Node] = usesTLS && !lacksAgentRole(r.Certificate, r.CertIssued)
 	}
 	return names
 }
