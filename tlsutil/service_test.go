@@ -72,7 +72,10 @@ func TestNamedRequestHasOneOwner(t *testing.T) {
 			t.Errorf("%s: accepted as %+v", uri, r.Subject)
 		}
 	}
-	for _, s := range []Subject{{Datacenter: "dc1", Node: "web1"}, {Datacenter: "dc1", Service: "web"}, {Datacenter: "dc1", Server: true}} {
+	for _, s := range []Subject{
+		{Datacenter: "dc1", Node: "web1"}, {Datacenter: "dc1", Service: "web"}, {Datacenter: "dc1", Server: true},
+		{Datacenter: "dc1", Node: "web:1"}, {Datacenter: "dc1", Node: "a@b+c"}, {Datacenter: "dc1", Node: "-x"},
+	} {
 		_, pem, err := NewNamedRequest("id.consul", NamedRequest{Subject: s, DNSNames: []string{"localhost"}})
 		if err != nil {
 			t.Fatal(err)
