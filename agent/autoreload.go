@@ -20,6 +20,7 @@ type fileState struct {
 	size int64
 	mod  time.Time
 	mode fs.FileMode
+	path string // without symlinks
 }
 
 // watchedFiles returns the state of the files that a reload reads: the configuration
@@ -40,7 +41,9 @@ func watchedFiles(cfg *config.Config) map[string]fileState {
 		if s.CAPath == "" {
 			continue
 		}
-		_ = filepath.WalkDir(s.CAPath, func(path string, _ fs.DirEntry, _ error) error {
+		paths = append(paths, s.CAPath) // it may be a file
+		// WalkDir follows a symlink at its root only if the path ends in a separator.
+		_ = filepath.WalkDir(s.CAPath+string(filepath.Separator), func(path string, _ fs.DirEntry, _ error) error {
 			paths = append(paths, path)
 			return nil
 		})
@@ -51,7 +54,8 @@ func watchedFiles(cfg *config.Config) map[string]fileState {
 			continue
 		}
 		if st, err := os.Stat(p); err == nil {
-			states[p] = fileState{st.Size(), st.ModTime(), st.Mode()}
+			target, _ := filepath.EvalSymlinks(p) // "" if the file has just gone
+			states[p] = fileState{st.Size(), st.ModTime(), st.Mode(), target}
 		} else {
 			states[p] = fileState{}
 		}

@@ -109,3 +109,35 @@ func TestAutoReloadSeesAChangeDuringAReload(t *testing.T) {
 		t.Errorf("two changes have caused %d reloads", loads)
 	}
 }
+
+// Tools deploy certificates through symlinks. In a Nix store or an image, all files have the same time, too.
+func TestWatchedFilesBehindSymlinks(t *testing.T) {
+	dir := t.TempDir()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, version := range []string{"1", "2"} {
+		file := filepath.Join(dir, version, "a.pem")
+		must(os.Mkdir(filepath.Dir(file), 0o700))
+		must(os.WriteFile(file, []byte(version), 0o600))
+		must(os.Chtimes(file, time.Time{}, time.Unix(1, 0)))
+	}
+	link := filepath.Join(dir, "current")
+	must(os.Symlink("1", link))
+	cfg := &config.Config{TLS: config.TLS{HTTPS: tlsutil.Stanza{CertFile: filepath.Join(link, "a.pem")}}}
+	before := watchedFiles(cfg)
+	must(os.Remove(link))
+	must(os.Symlink("2", link))
+	if maps.Equal(before, watchedFiles(cfg)) {
+		t.Error("a link to another file of the same size and time is not seen")
+	}
+	cfg.TLS.HTTPS = tlsutil.Stanza{CAPath: link}
+	before = watchedFiles(cfg)
+	must(os.WriteFile(filepath.Join(link, "a.pem"), []byte("two CAs"), 0o600))
+	if maps.Equal(before, watchedFiles(cfg)) {
+		t.Error("a changed CA is not seen if ca_path is a link")
+	}
+}
