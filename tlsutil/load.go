@@ -148,7 +148,7 @@ func (m *material) loadCA(s Stanza, fail func(string, error)) {
 	case s.CAPEM != nil:
 		m.cas, m.skippedCAs, err = parseCAs(s.CAPEM)
 		if err != nil {
-			fail("ca", fmt.Errorf("in memory: %w", err))
+			fail("ca", fmt.Errorf("in %s: %w", s.caName(), err))
 		}
 	case s.CAFile != "" || s.CAPath != "":
 		m.cas, m.skippedCAs, err = ReadCAs(s.CAFile, s.CAPath)

@@ -2,6 +2,7 @@ package security
 
 import (
 	"cmp"
+	"errors"
 	"flag"
 	"fmt"
 	"net"
@@ -162,20 +163,38 @@ func (c *tlsCheck) config(addr string) (rpc.ProbeConfig, error) {
 	if c.domain != "" {
 		tc.Domain = strings.TrimSuffix(strings.ToLower(c.domain), ".")
 	}
+	err := c.readFiles()
+	if err != nil {
+		return probe, err
+	}
 	for _, s := range []*tlsutil.Stanza{&tc.InternalRPC, &tc.HTTPS} {
 		if c.material.CAFile != "" {
-			s.CAFile, s.CAPath = c.material.CAFile, ""
+			s.CAFile, s.CAPath, s.CAPEM = c.material.CAFile, "", c.material.CAPEM
 		}
 		if c.material.CertFile != "" || c.material.KeyFile != "" {
 			s.CertFile, s.KeyFile = c.material.CertFile, c.material.KeyFile
+			s.CertPEM, s.KeyPEM = c.material.CertPEM, c.material.KeyPEM
 		}
 	}
-	var err error
 	if probe.TLS, err = tlsutil.New(tc, nil); err != nil {
 		return probe, err
 	}
 	probe.Addr, err = withPort(addr, port)
 	return probe, err
+}
+
+// readFiles reads the files of the flags into c.material. Both stanzas need them, and a pipe gives its content only once.
+func (c *tlsCheck) readFiles() error {
+	m := &c.material
+	var caErr, certErr, keyErr error
+	if m.CAFile != "" {
+		m.CAPEM, caErr = tlsutil.ReadPEM(m.CAFile)
+	}
+	if m.CertFile != "" && m.KeyFile != "" { // tlsutil reports if one of them is missing
+		m.CertPEM, certErr = tlsutil.ReadPEM(m.CertFile)
+		m.KeyPEM, keyErr = tlsutil.ReadPEM(m.KeyFile)
+	}
+	return errors.Join(caErr, certErr, keyErr)
 }
 
 // isLocal reports whether ip is an address of this machine.
