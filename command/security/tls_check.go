@@ -39,6 +39,8 @@ type tlsCheck struct {
 	https      bool
 	asJSON     bool
 	timeout    time.Duration
+
+	autoEncrypt bool // the configuration has auto_encrypt.tls
 }
 
 var tlsCheckCommand = &cli.Command{
@@ -99,6 +101,10 @@ func (c *tlsCheck) run(in *cli.Invocation) int {
 	case r.Err != "":
 		in.UI.Error(cli.EscapeText(fmt.Sprintf("%s: %s", r.Addr, r.Err)))
 		return checkOther
+	case c.autoEncrypt && !c.https && r.RequiresCert && !r.HaveCert && r.Why == r.CertWhy:
+		in.UI.Error("The test is incomplete: the server requires a certificate. With auto_encrypt the agent gets one at its start, " +
+			"but this command does not ask for one. Give -cert-file and -key-file, or see lictor encryption status")
+		return checkRefused
 	case !r.Usable:
 		in.UI.Error(cli.EscapeText("An agent with these settings cannot connect: " + r.Why))
 		if r.Fix != "" {
@@ -141,7 +147,7 @@ func (c *tlsCheck) config(addr string) (rpc.ProbeConfig, error) {
 		if err != nil {
 			return probe, err
 		}
-		tc = cfg.TLSUtil()
+		tc, c.autoEncrypt = cfg.TLSUtil(), cfg.AutoEncrypt.TLS
 		if bind := cfg.Network.Bind; !bind.IsUnspecified() && isLocal(bind) {
 			probe.LocalAddr = bind // the agent connects from this address too
 		}

@@ -54,6 +54,7 @@ key_file = "consul-client-dc1-0-key.pem"
 		"strict.hcl": tlsKeys + "verify_incoming = true\nverify_outgoing = true\nverify_server_hostname = true\n",
 		"ready.hcl":  tlsKeys,
 		"plain.hcl":  "datacenter = \"dc1\"\n",
+		"auto.hcl":   `ca_file = "consul-agent-ca.pem" retry_join = ["127.0.0.1"] auto_encrypt { tls = true }`,
 		"broken.hcl": "ca_file = \"nowhere.pem\"\n",
 	} {
 		if err := os.WriteFile(name, []byte("data_dir = \"data\"\nbind_addr = \"127.0.0.1\"\n"+text), 0o600); err != nil {
@@ -88,6 +89,7 @@ key_file = "consul-client-dc1-0-key.pem"
 		{"flags, another datacenter", flags + "-dc dc2 " + strict, 2, []string{"Valid for the name:     server.dc2.consul: NO: "}, `the required name "server.dc2.consul"`},
 		{"flags, another name", flags + "-server-name localhost " + strict, 0, []string{"Valid for the name:     localhost: yes"}, ""},
 		{"flags, no certificate", "-ca-file consul-agent-ca.pem " + strict, 2, []string{"Our certificate:        none to show"}, "requires a certificate (verify_incoming), but we presented none"},
+		{"auto_encrypt", "-config-file auto.hcl " + strict, 2, nil, "this command does not ask for one"},
 		{"nobody", flags + dead.Addr().String(), 3, []string{": nothing answers"}, "connection refused"},
 		{"RPC as HTTPS", flags + "-https " + strict, 3, []string{": RPC port"}, "it is an RPC port"},
 		{"no address", "", 1, nil, "Give one address"},

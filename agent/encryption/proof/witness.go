@@ -63,7 +63,7 @@ func (w *Witness) Says(ctx context.Context, m gossip.Member) (reports []wire.Enc
 	}
 	if settings := w.TLS.RPC(); !settings.VerifyOutgoing || !settings.VerifyServerHostname {
 		err = errors.New("this agent does not verify the servers that it calls, " +
-			"so it cannot believe what they say (verify_outgoing and verify_server_hostname are off)")
+			"so it cannot believe what they say (verify_server_hostname is off)")
 	}
 	return reports, err
 }
