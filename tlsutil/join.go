@@ -195,6 +195,18 @@ func (t JoinTarget) verifyPinned(cs tls.ConnectionState) error {
 	return nil
 }
 
+// IsJoinTarget reports whether an agent that knows only the CA with this PublicKeyHash would accept our certificate as that of a
+// server. It would not accept a wildcard, nor a certificate from another CA.
+func (c *Configurator) IsJoinTarget(ca [sha256.Size]byte) bool {
+	st := c.state.Load()
+	if st.rpc.cert == nil {
+		return false
+	}
+	presented := slices.Concat([]*x509.Certificate{st.rpc.cert.Leaf}, st.rpc.intermediates, st.rpc.cas)
+	target := JoinTarget{CAHash: ca, Datacenter: st.cfg.Datacenter, Domain: st.cfg.Domain}
+	return target.verifyPinned(tls.ConnectionState{PeerCertificates: presented}) == nil
+}
+
 // IncomingJoining returns the settings for connections of agents that join or renew their
 // certificate. The server asks for a certificate, but does not verify it: see IdentifyMember.
 // It sends its CA with its own certificate, because a new agent knows only the hash of the

@@ -19,8 +19,8 @@ import (
 // at least as much as the step requires, even if the user's files require less. Otherwise a restart with old files
 // would cut the agent off.
 //
-// Second, if the user's certificate does not name the agent's role, the file has cluster_certificate. The certificate
-// from the cluster then replaces the user's certificate for internal RPC.
+// Second, if the user's certificate does not name the agent's role, or if a server's certificate is not from the cluster's CA,
+// the file has cluster_certificate. The certificate from the cluster then replaces the user's certificate for internal RPC.
 
 // MembershipFile returns the file in dataDir with the settings that an agent got from its
 // cluster. If it exists, the agent is a member.

@@ -19,11 +19,16 @@ import (
 // adoptee returns the enroll.Agent that asks for a first certificate. It records the agent's own settings, which the adoption must
 // not weaken.
 func (k *Keeper) adoptee(cfg *Settings) enroll.Agent {
-	self, own := cfg.Self, k.cfg.TLS.RPC()
+	self := cfg.Self
 	self.GossipVerifyIncoming, self.GossipVerifyOutgoing = k.cfg.LAN.Verifies()
-	self.Unnamed = own.HasCert && own.CertRole == tlsutil.RoleNone
+	self.ReplacesCert = namesNoRole(k.cfg.TLS.RPC())
+	if i := k.cfg.AutoEncrypt.issued.Load(); i != nil {
+		self.AutoEncryptCert = i.cert
+	}
 	return self
 }
+
+func namesNoRole(own tlsutil.Settings) bool { return own.HasCert && own.CertRole == tlsutil.RoleNone }
 
 // adopt gets this agent's first certificate from the cluster, and the gossip key. There are three ways. The issuing server issues its
 // own certificate. An agent that already verifies the servers, and whose certificate names no role, asks over its ordinary RPC
@@ -31,6 +36,11 @@ func (k *Keeper) adoptee(cfg *Settings) enroll.Agent {
 func (k *Keeper) adopt(ctx context.Context, r *wire.SecurePlanReply) error {
 	cfg, plan := k.cfg.Settings(), r.Plan
 	self, ownTLS := k.adoptee(cfg), k.cfg.TLS.RPC()
+	// Agents that ask a server for a certificate verify the server with the cluster's CA alone. The leader takes the step "servers"
+	// only when the other agents would accept the new certificate.
+	if plan.Step == wire.SecureServers && ownTLS.HasCert && !k.cfg.TLS.IsJoinTarget(r.CA) {
+		self.ReplacesCert = true
+	}
 	if k.cfg.Server != nil && k.cfg.Server.GivesCertificates(plan) {
 		return self.AdoptSelf(
 			func(request []byte) (*wire.Membership, error) {
@@ -49,7 +59,7 @@ func (k *Keeper) adopt(ctx context.Context, r *wire.SecurePlanReply) error {
 		keepCA = k.cfg.Server.AdoptCA
 	}
 	// The servers may refuse all callers without a certificate, so this agent calls with the certificate that it has.
-	if self.Unnamed && ownTLS.VerifyOutgoing {
+	if namesNoRole(ownTLS) && ownTLS.VerifyOutgoing {
 		ask := func(req *wire.AdoptRequest, reply *wire.AdoptReply) error {
 			return k.cfg.Router.CallServer(ctx, cfg.Self.Datacenter, addr, wire.MethodSecureAdopt, req, reply)
 		}

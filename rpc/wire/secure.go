@@ -489,6 +489,8 @@ type AdoptRequest struct {
 	Node    string
 	Server  bool
 	Request []byte // certificate request in DER; only its public key counts
+	// AutoEncryptCert is the certificate that the agent has from auto_encrypt, in PEM. The new one gets its additional names.
+	AutoEncryptCert []byte `codec:",omitempty"`
 }
 
 // AdoptReply is the reply of Secure.Adopt.

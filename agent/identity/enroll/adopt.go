@@ -113,7 +113,7 @@ func (a Agent) adopt(
 	key, request []byte, ask func(*wire.AdoptRequest, *wire.AdoptReply) error, retryJoin []string, keepCA func([]byte) error,
 ) error {
 	reply := &wire.AdoptReply{}
-	if err := ask(&wire.AdoptRequest{Node: a.Node, Server: a.Server, Request: request}, reply); err != nil {
+	if err := ask(&wire.AdoptRequest{Node: a.Node, Server: a.Server, Request: request, AutoEncryptCert: a.AutoEncryptCert}, reply); err != nil {
 		return err
 	}
 	if err := keepCA(reply.CA); err != nil {
@@ -151,7 +151,7 @@ func (a Agent) adopted(m *wire.Membership, key []byte, retryJoin []string) error
 	if err != nil {
 		return err
 	}
-	if err := a.save(m, key, &settings{NodeName: a.ChosenNode, RetryJoin: retryJoin, ReplacesCert: a.Unnamed, Access: access}); err != nil {
+	if err := a.save(m, key, &settings{NodeName: a.ChosenNode, RetryJoin: retryJoin, ReplacesCert: a.ReplacesCert, Access: access}); err != nil {
 		return err
 	}
 	return os.Remove(a.path(adoptionName))

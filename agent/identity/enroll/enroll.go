@@ -39,9 +39,10 @@ type Agent struct {
 	KeyExchanges       []tls.CurveID // the TLS key exchanges that the agent permits for RPC
 	// The agent's gossip settings before its adoption. The adoption does not weaken them.
 	GossipVerifyIncoming, GossipVerifyOutgoing bool
-	// Unnamed means that the agent's configuration has a certificate that names no role (server or client). The certificate from the
-	// cluster replaces that certificate.
-	Unnamed bool
+	// ReplacesCert means that the certificate from an adoption replaces the one in the agent's configuration, for RPC.
+	ReplacesCert bool
+	// AutoEncryptCert is the agent's certificate from auto_encrypt in PEM, if it has one. An adoption keeps its additional names.
+	AutoEncryptCert []byte
 	// AutoConfig means that the agent follows the access control of its servers whenever it renews its certificate.
 	AutoConfig bool
 }

@@ -104,6 +104,7 @@ func (e *Enforcer) adoptLate(plan *wire.SecurePlan, peer rpc.Peer, req *wire.Ado
 	if peer.IP().Unmap() == noted.Addr && !noted.Addr.IsLoopback() {
 		who.IPs = []net.IP{noted.Addr.AsSlice()}
 	}
+	e.Certificates.KeepNames(&who, peer, req.AutoEncryptCert)
 	membership, err := e.Certificates.Membership(root, pub, who)
 	if err != nil {
 		return nil, err

@@ -257,6 +257,10 @@ func (e *Enforcer) setTarget(p *wire.SecurePlan, req *wire.SecureSetRequest, fir
 // encrypt.
 func (e *Enforcer) firstStep(ctx context.Context, req *wire.SecureSetRequest) (wire.SecureStep, error) {
 	announced := encryption.CommonStep(members.Live(e.cfg.Members()))
+	raises := !req.Lower && !req.Hold && req.Target > announced
+	if raises && e.replacesOwnCertificate() {
+		return wire.SecurePlain, nil // the step SecureServers must not be skipped; agents keep the settings in which they are stricter
+	}
 	tagsMayLag := members.TagsMayLag(members.RoleClient, e.Plan.PoolSize())
 	if e.planned() || req.Hold || !tagsMayLag || announced == wire.SecureStrict {
 		return announced, nil
@@ -276,7 +280,8 @@ func (e *Enforcer) firstStep(ctx context.Context, req *wire.SecureSetRequest) (w
 	return step, nil
 }
 
-// agentsTrust returns an error if an agent with a hand-made certificate would refuse certificates from root.
+// agentsTrust returns an error if an agent with a hand-made certificate would refuse certificates from root. If the servers
+// are about to present such certificates in place of their own, every agent that has a CA must accept them.
 func (e *Enforcer) agentsTrust(ctx context.Context, root *wire.CARoot) error {
 	madeByHand := func(m serf.Member) bool {
 		enc := members.ParseTags(m.Tags).Encryption
@@ -290,12 +295,17 @@ func (e *Enforcer) agentsTrust(ctx context.Context, root *wire.CARoot) error {
 	if err != nil {
 		return err
 	}
+	serversChange := e.replacesOwnCertificate()
 	for i := range agents {
-		if a := &agents[i]; a.Certificate != "" && !a.CertIssued {
-			if trusts := a.TrustsCA(ca); trusts != nil && !*trusts {
-				return fmt.Errorf("%s has a certificate that was made by hand, and does not trust the CA of the cluster. "+
-					"Give the cluster the CA of your certificates first: lictor authority import CA.pem CA-key.pem", a.Node)
-			}
+		a := &agents[i]
+		switch trusts := a.TrustsCA(ca); {
+		case trusts == nil || *trusts:
+		case a.Certificate != "" && !a.CertIssued:
+			return fmt.Errorf("%s has a certificate that was made by hand, and does not trust the CA of the cluster. "+
+				"Give the cluster the CA of your certificates first: lictor authority import CA.pem CA-key.pem", a.Node)
+		case serversChange && len(a.Trusts) > 0:
+			return fmt.Errorf("%s does not trust the CA of the cluster, and would refuse the new certificates of the servers. "+
+				"Append that CA to its ca_file, and reload it: lictor authority create writes the CA to a file", a.Node)
 		}
 	}
 	return nil

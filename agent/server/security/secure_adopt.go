@@ -60,6 +60,13 @@ func (e *Enforcer) GivesCertificates(plan *wire.SecurePlan) bool {
 	return e.cfg.Consensus.IsLeader()
 }
 
+// replacesOwnCertificate reports whether this server will exchange its certificate for one from the cluster at the step SecureServers.
+// That happens if the certificate is from another CA, or lacks the exact name of a server.
+func (e *Enforcer) replacesOwnCertificate() bool {
+	ca, err := e.Certificates.SignerHash(e.cfg.State())
+	return err == nil && e.cfg.TLS.RPC().HasCert && !e.cfg.TLS.IsJoinTarget(ca)
+}
+
 // refuseAdoption returns the reason why the caller cannot be adopted now, or nil. m is the live member with the requested name, or nil.
 func (e *Enforcer) refuseAdoption(plan *wire.SecurePlan, peer rpc.Peer, req *wire.AdoptRequest, m *serf.Member) error {
 	adoptionIsOpen := plan.Changes() && !plan.Lowering && plan.Step >= wire.SecureServers
@@ -122,6 +129,7 @@ func (e *Enforcer) issueFirstCertificate(peer rpc.Peer, req *wire.AdoptRequest) 
 	if !m.Addr.IsLoopback() {
 		who.IPs = []net.IP{m.Addr}
 	}
+	e.Certificates.KeepNames(&who, peer, req.AutoEncryptCert)
 	membership, err := e.Certificates.Membership(root, pub, who)
 	if err != nil {
 		return nil, err

@@ -249,11 +249,15 @@ func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
 // blockedBy returns the datacenters that the next step would cut off, or that must act before the step.
 func (e *Enforcer) blockedBy(plan *wire.SecurePlan) (waiting []wire.SecureWaiting) {
 	sharing := e.Plan.GossipDatacenters()
+	changesCertificates := plan.Step == wire.SecurePlain && plan.Target > plan.Step && e.replacesOwnCertificate()
 	for _, dc := range e.Plan.Known(plan) {
 		if plan.Excepts(dc.Name) {
 			continue
 		}
 		why := encryption.JudgeDatacenter(plan, &dc, slices.Contains(sharing, dc.Name))
+		if why == "" && changesCertificates && !e.Plan.KnowsLocalCAs(dc.Name) {
+			why = "it does not know the CA of this datacenter yet, so it could refuse the new certificates of the servers"
+		}
 		if why == "" {
 			continue
 		}

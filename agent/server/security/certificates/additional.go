@@ -2,6 +2,7 @@ package certificates
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"net"
 	"net/netip"
@@ -14,6 +15,7 @@ import (
 	"lictor/agent/identity/authority"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -81,7 +83,7 @@ func (iss *Issuer) addNames(m *authority.Member, a applicant, names []string, ip
 		m.DNSNames = append(m.DNSNames, plainName(name))
 	}
 	for _, ip := range ips {
-		if ip.Equal(net.IPv4(127, 0, 0, 1)) {
+		if ip.Equal(net.IPv4(127, 0, 0, 1)) || slices.ContainsFunc(m.IPs, ip.Equal) {
 			continue
 		}
 		addr, _ := netip.AddrFromSlice(ip)
@@ -92,6 +94,21 @@ func (iss *Issuer) addNames(m *authority.Member, a applicant, names []string, ip
 			continue
 		}
 		m.IPs = append(m.IPs, ip)
+	}
+}
+
+// KeepNames gives a client agent that becomes a member the additional names of its certificate from auto_encrypt, because programs
+// may verify its HTTPS API by them. The caller has identified peer as m.Node. KeepNames ignores a certificate that the servers would
+// not accept from that node. As in a renewal, the rights for the names were checked when they were first issued.
+func (iss *Issuer) KeepNames(m *authority.Member, peer rpc.Peer, certPEM []byte) {
+	chain, err := tlsutil.ParseCertificates(certPEM)
+	if err != nil || m.Role != tlsutil.RoleClient {
+		return
+	}
+	old := chain[0]
+	isValid := iss.cfg.TLS.Identify(&tls.ConnectionState{PeerCertificates: chain}).Role == tlsutil.RoleClient
+	if isValid && wire.SameName(authority.IssuedName(old, m.Role, m.Datacenter, m.Domain), m.Node) {
+		iss.addNames(m, applicant{m.Node, peer.IP(), acl.Unrestricted()}, old.DNSNames, old.IPAddresses)
 	}
 }
 

@@ -203,6 +203,13 @@ func (k *Keeper) LocalCAs() (cas string) {
 	return cas
 }
 
+// KnowsLocalCAs reports whether the plan of another datacenter had the CAs of this one at its last answer. Its servers trust them then.
+func (k *Keeper) KnowsLocalCAs(dc string) bool {
+	answer, cas := k.Answer(dc), k.LocalCAs()
+	isLocal := func(d wire.SecureDatacenter) bool { return d.Name == k.cfg.Datacenter && d.CAs == cas }
+	return answer != nil && answer.Plan != nil && slices.ContainsFunc(answer.Plan.Datacenters, isLocal)
+}
+
 // RemoteMembers returns the members of all pools that have servers of other datacenters. A server may be in several.
 func (k *Keeper) RemoteMembers() (all []serf.Member) {
 	for _, p := range k.cfg.Remote() {
