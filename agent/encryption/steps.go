@@ -122,7 +122,7 @@ func JudgeDatacenter(plan *wire.SecurePlan, dc *wire.SecureDatacenter, sharesGos
 		return ""
 	case rungs[next]-rungs[dc.Lowest] > 1: // this datacenter would get too far ahead
 		return fmt.Sprintf("it is still %s", dc.Lowest)
-	case rungs[dc.Highest]-rungs[next] > 1: // this datacenter would go too far down
+	case next < plan.Step && rungs[dc.Highest]-rungs[next] > 1: // this datacenter would go too far down
 		return fmt.Sprintf("it is still %s: run the same command there", dc.Highest)
 	case next >= wire.SecureSending && dc.CAs == "":
 		return "its CA is not known yet"

@@ -88,6 +88,7 @@ func TestJudgeDatacenter(t *testing.T) {
 		"two steps behind":               {wire.SecureSending, wire.SecureStrict, wire.SecureReady, wire.SecureSending, "CA", true, "it is still ready"},
 		"it has not begun":               {wire.SecureReady, wire.SecureStrict, wire.SecurePlain, wire.SecurePlain, "CA", true, "it is still plain"},
 		"on the way down, still strict":  {wire.SecureSending, wire.SecurePlain, wire.SecureStrict, wire.SecureStrict, "CA", true, "it is still strict"},
+		"on the way up, strict already":  {wire.SecurePlain, wire.SecureStrict, wire.SecureStrict, wire.SecureStrict, "CA", true, ""},
 		"without a CA that is known":     {wire.SecureReady, wire.SecureStrict, wire.SecureReady, wire.SecureReady, "", true, "its CA is not known yet"},
 		"it makes the gossip key":        {wire.SecurePlain, wire.SecureStrict, wire.SecurePlain, wire.SecurePlain, "", true, "it makes the gossip key first"},
 		"it has a gossip key of its own": {wire.SecurePlain, wire.SecureStrict, wire.SecurePlain, wire.SecurePlain, "", false, ""},
