@@ -21,7 +21,7 @@ var copiesMembers = map[string][]string{
 	},
 	"an operator asks about all members": {
 		"encryption.ask", "encryption.Collect", "encryption.Report", "encryption.gossipTroubles", "proof.Run", "httpapi.agentMembers",
-		"localrpc.membersFiltered", "localrpc.listMembers", "data.healthFailing", "security.replaceCA", "security.firstStep",
+		"localrpc.membersFiltered", "localrpc.listMembers", "data.healthFailing", "security.replaceCA", "security.presentStep",
 		"security.agentsTrust", "gossipkeys.NeedGossip", "secureplan.Away", "gossip.missingMembers", "gossip.sendBroadcastsNow",
 	},
 	"a server makes a pass at an interval, or for a batch of events": {

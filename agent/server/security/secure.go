@@ -159,7 +159,16 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 	if err != nil {
 		return err
 	}
-	if !req.Lower && !req.Hold {
+	first, err := e.presentStep(ctx, req)
+	if err != nil {
+		return err
+	}
+	// req.Lower only permits a lower target. Such a request may raise the encryption too.
+	changesCertificates := req.Target > first && e.replacesOwnCertificate()
+	if changesCertificates {
+		first = wire.SecurePlain // the step SecureServers must not be skipped; agents keep the settings in which they are stricter
+	}
+	if !req.Hold && (!req.Lower || changesCertificates) {
 		// The agents are about to get certificates. Their CA must be one that all agents accept, and must not be a CA left by
 		// Consul, whose private key is in the Raft log.
 		if err := e.agentsTrust(ctx, root); err != nil {
@@ -170,10 +179,6 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 		}
 	}
 	servers, err := e.raftServers(ctx)
-	if err != nil {
-		return err
-	}
-	first, err := e.firstStep(ctx, req)
 	if err != nil {
 		return err
 	}
@@ -252,17 +257,16 @@ func (e *Enforcer) setTarget(p *wire.SecurePlan, req *wire.SecureSetRequest, fir
 	return nil
 }
 
-// firstStep returns the step at which a new plan begins. Outdated gossip tags show too low a step. That is safe when the
-// encryption is raised. When it is lowered, agents would skip steps, so the client agents of a large pool must report how they
-// encrypt.
-func (e *Enforcer) firstStep(ctx context.Context, req *wire.SecureSetRequest) (wire.SecureStep, error) {
-	announced := encryption.CommonStep(members.Live(e.cfg.Members()))
-	raises := !req.Lower && !req.Hold && req.Target > announced
-	if raises && e.replacesOwnCertificate() {
-		return wire.SecurePlain, nil // the step SecureServers must not be skipped; agents keep the settings in which they are stricter
+// presentStep returns the step of the plan or, without one, the step that all agents have. Outdated gossip tags show too low a step.
+// That is safe when the encryption is raised. When it is lowered, agents would skip steps, so the client agents of a large pool must
+// report how they encrypt.
+func (e *Enforcer) presentStep(ctx context.Context, req *wire.SecureSetRequest) (wire.SecureStep, error) {
+	if _, plan := e.cfg.State().SecurePlan(nil); plan.Decides() {
+		return plan.Step, nil
 	}
+	announced := encryption.CommonStep(members.Live(e.cfg.Members()))
 	tagsMayLag := members.TagsMayLag(members.RoleClient, e.Plan.PoolSize())
-	if e.planned() || req.Hold || !tagsMayLag || announced == wire.SecureStrict {
+	if req.Hold || !tagsMayLag || announced == wire.SecureStrict {
 		return announced, nil
 	}
 	if announced == encryption.CommonStep(members.Live(e.cfg.ServerMembers())) {

@@ -121,8 +121,11 @@ func TestSecureWaitsUntilAllTrustTheNewCA(t *testing.T) {
 			}
 			harness.Must(t, harness.Poll("a write to dc2", writeToDC2))
 			trustOwnCA(t, s1, ca)
-			if err := begin(); err == nil || !strings.Contains(err.Error(), c.Name+" does not trust") {
-				t.Fatalf("before the client trusts the new CA: %v", err)
+			for _, path := range []string{"/v1/operator/secure", "/v1/operator/secure/lower"} {
+				_, err := s1.Do("PUT", path, []byte(`{"Target": "strict"}`))
+				if err == nil || !strings.Contains(err.Error(), c.Name+" does not trust") {
+					t.Fatalf("%s before the client trusts the new CA: %v", path, err)
+				}
 			}
 			trustOwnCA(t, c, ca)
 			harness.Must(t, harness.Poll("the change to begin", begin))
