@@ -49,6 +49,16 @@ func (s SecureStep) Settings() MemberSettings {
 	}
 }
 
+// AtLeast returns s with each verification that other has.
+func (s MemberSettings) AtLeast(other MemberSettings) MemberSettings {
+	s.VerifyIncoming = s.VerifyIncoming || other.VerifyIncoming
+	s.VerifyOutgoing = s.VerifyOutgoing || other.VerifyOutgoing
+	s.VerifyServerHostname = s.VerifyServerHostname || other.VerifyServerHostname
+	s.GossipVerifyIncoming = s.GossipVerifyIncoming || other.GossipVerifyIncoming
+	s.GossipVerifyOutgoing = s.GossipVerifyOutgoing || other.GossipVerifyOutgoing
+	return s
+}
+
 // Towards returns the step that follows s on the way to target. Downwards, there is no
 // SecureServers: clients and servers go back to plaintext together.
 func (s SecureStep) Towards(target SecureStep) SecureStep {

@@ -18,6 +18,7 @@ import (
 	tokenissuer "lictor/agent/acl/issuer"
 	"lictor/agent/identity/authority"
 	"lictor/agent/server"
+	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
 	"lictor/gossip"
 	"lictor/rpc"
@@ -29,8 +30,9 @@ import (
 // tokenIssuer is an issuer that gives configurations to client agents with a token.
 type tokenIssuer struct {
 	*issuer
-	log *expect.Log
-	key any // signs the tokens
+	log    *expect.Log
+	key    any // signs the tokens
+	config *server.Config
 }
 
 func startTokenIssuer(t *testing.T) *tokenIssuer {
@@ -46,6 +48,7 @@ func startTokenIssuer(t *testing.T) *tokenIssuer {
 	i := &tokenIssuer{log: &expect.Log{}, key: key}
 	i.issuer = startIssuerWith(t, func(c *server.Config) {
 		c.Security.AutoConfig, c.LAN = verifier, openPool(t, gossip.LAN)
+		i.config = c
 		c.Log = hclog.New(&hclog.LoggerOptions{Level: hclog.Trace, Output: i.log})
 	}, member("alive", "10.0.0.2"), member("here", "127.0.0.1"))
 	return i
@@ -234,5 +237,26 @@ func TestAutoConfigRefuses(t *testing.T) {
 	off := &tokenIssuer{issuer: startIssuer(t, true), key: i.key}
 	if _, _, err := off.introduce(t, "web1", clientNamed("web1"), nil); err == nil || !strings.Contains(err.Error(), "set auto_config.authorization.enabled = true") {
 		t.Errorf("without authorization: %v", err)
+	}
+}
+
+// A plan may begin at the step plain although the servers refuse plaintext. With the settings of that step, an agent could not join.
+func TestAutoConfigStaysWithStricterServers(t *testing.T) {
+	t.Parallel()
+	for _, plan := range []*wire.SecurePlan{
+		{Step: wire.SecurePlain, Target: wire.SecureStrict},
+		{Step: wire.SecureReady, Target: wire.SecurePlain, Lowering: true},
+	} {
+		i := startTokenIssuer(t)
+		if done, err := i.config.StandIn.Raft.Apply(t.Context(), fsm.SecurePlan, plan); err != nil || done != true {
+			t.Fatalf("%v, %v", done, err)
+		}
+		reply, _, err := i.introduce(t, "web1", clientNamed("web1"), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if s, want := reply.Config.Settings, !plan.Lowering; s.VerifyOutgoing != want || s.GossipVerifyOutgoing != want {
+			t.Errorf("from %s to %s: %+v", plan.Step, plan.Target, s)
+		}
 	}
 }

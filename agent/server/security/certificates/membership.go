@@ -45,7 +45,12 @@ func (iss *Issuer) Membership(root *wire.CARoot, pub crypto.PublicKey, m authori
 	// replace this server's own, because this server may not have applied the plan's current step yet. But the plan is ignored if
 	// nothing was decided, or if this server has not caught up with the log and may have an old plan.
 	if _, plan := iss.cfg.State().SecurePlan(nil); plan.Decides() && iss.cfg.Consensus.CaughtUp() {
+		own := out.Settings
 		out.Step, out.Settings = plan.Step, plan.Settings()
+		// A plan may begin below the settings of the servers. An agent with auto_config has no settings of its own to stay with them.
+		if m.Since.Equal(autoConfigJoinTime) && !plan.Lowering {
+			out.Settings = out.Settings.AtLeast(own)
+		}
 	}
 	return out, nil
 }
