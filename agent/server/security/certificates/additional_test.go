@@ -1,10 +1,13 @@
 package certificates
 
 import (
+	"fmt"
 	"net"
 	"net/netip"
+	"net/url"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/serf/serf"
@@ -13,6 +16,7 @@ import (
 	"lictor/agent/identity/authority"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
+	"lictor/rpc"
 	"lictor/tlsutil"
 )
 
@@ -83,6 +87,60 @@ func TestAdditionalNames(t *testing.T) {
 			if got != want {
 				t.Errorf("%q is %s, want %s", name, got, want)
 			}
+		}
+	}
+}
+
+// web1 becomes a member, and shows a certificate. It keeps names only from a valid one of its own, and never those of others.
+func TestKeepNames(t *testing.T) {
+	must := func(p *tlsutil.Pair, err error) *tlsutil.Pair {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return p
+	}
+	ca := must(tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 1}))
+	foreign := must(tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 1}))
+	issue := func(ca *tlsutil.Pair, role tlsutil.Role, dc, node string, lifetime time.Duration) []byte {
+		return must(tlsutil.IssueCertificate(ca, tlsutil.CertRequest{
+			Kind: role, Datacenter: dc, Domain: "consul", Node: node, Lifetime: lifetime, Open: role == tlsutil.RoleClient,
+			URI:      &url.URL{Scheme: "spiffe", Host: "id.consul", Path: "/agent/" + role.String() + "/dc/" + dc + "/id/" + node},
+			DNSNames: []string{"api.example.com", "s1.example.com", "*.example.com"},
+			IPs:      []net.IP{net.ParseIP("192.0.2.1"), net.ParseIP("10.0.0.1")},
+		})).Cert
+	}
+	later := func() time.Time { return time.Now().Add(time.Hour) }
+	conf, err := tlsutil.New(tlsutil.Config{Datacenter: "dc1", Domain: "consul", InternalRPC: tlsutil.Stanza{CAPEM: ca.Cert}, Clock: later}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s1 := serf.Member{Name: "s1", Addr: net.ParseIP("10.0.0.1"), Status: serf.StatusAlive}
+	iss := &Issuer{log: hclog.NewNullLogger(), cfg: Config{
+		Server:   call.Server{Datacenter: "dc1", Lookup: members.List(func() []serf.Member { return []serf.Member{s1} })},
+		Settings: Settings{Domain: "consul", TLS: conf},
+	}}
+	const client, server = tlsutil.RoleClient, tlsutil.RoleServer
+	const nothing = "[] []"
+	for name, c := range map[string]struct {
+		role tlsutil.Role // of web1
+		cert []byte
+		want string
+	}{
+		"its own":               {client, issue(ca, client, "dc1", "web1", 3*time.Hour), "[api.example.com] [192.0.2.1]"},
+		"of another node":       {client, issue(ca, client, "dc1", "web2", 3*time.Hour), nothing},
+		"of another datacenter": {client, issue(ca, client, "dc2", "web1", 3*time.Hour), nothing},
+		"of a foreign CA":       {client, slices.Concat(issue(foreign, client, "dc1", "web1", 3*time.Hour), foreign.Cert), nothing},
+		"expired":               {client, issue(ca, client, "dc1", "web1", time.Minute), nothing},
+		"of a server":           {client, issue(ca, server, "dc1", "web1", 3*time.Hour), nothing},
+		"web1 is a server":      {server, issue(ca, client, "dc1", "web1", 3*time.Hour), nothing},
+		"garbage":               {client, []byte("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"), nothing},
+		"none":                  {client, nil, nothing},
+	} {
+		m := authority.Member{Role: c.role, Datacenter: "dc1", Domain: "consul", Node: "web1"}
+		iss.KeepNames(&m, rpc.Peer{}, c.cert)
+		if got := fmt.Sprint(m.DNSNames, m.IPs); got != c.want {
+			t.Errorf("%s: web1 gets %s, want %s", name, got, c.want)
 		}
 	}
 }
