@@ -182,14 +182,14 @@ func (p *problems) enforce(root, user *treeNode, m membership) {
 }
 
 // replaceCertificate makes internal RPC use the certificate from the cluster, because the user's certificate does not
-// name the agent's role. Other protocols keep the user's certificate, because programs may trust only its CA.
+// name the agent's role or is from another CA. Other protocols keep the user's certificate, because programs may trust only its CA.
 func (p *problems) replaceCertificate(root, user *treeNode, m membership) {
 	if m.cert == nil {
 		return
 	}
 	if set := cmp.Or(user.get("tls.internal_rpc.cert_file"), user.get("tls.defaults.cert_file")); set != nil {
 		p.outdated = append(p.outdated, fmt.Sprintf(
-			"%s: internal RPC uses the certificate from the cluster, because the one in cert_file names no role; "+
+			"%s: internal RPC uses the certificate from the cluster, because the one in cert_file names no role or is from another CA; "+
 				"remove cert_file and key_file, or set them only in tls.https",
 			set.place))
 	}
