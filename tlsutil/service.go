@@ -23,12 +23,15 @@ import (
 // spiffeName matches the names of nodes and services in a SPIFFE ID.
 var spiffeName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9._-]*$`)
 
+// maxURIName limits the length of such a name. A count in the expressions would be costly to compile at each start.
+const maxURIName = 128
+
 // FitsInURI reports whether the name of a node or a service is valid in a SPIFFE ID.
-func FitsInURI(name string) bool { return len(name) <= 128 && spiffeName.MatchString(name) }
+func FitsInURI(name string) bool { return len(name) <= maxURIName && spiffeName.MatchString(name) }
 
 // unusualNodeName matches further names of nodes, for which Consul issues certificates too. It permits only ASCII: other letters can
 // turn into the name of another node when their case is changed.
-var unusualNodeName = regexp.MustCompile(`^[\w:@+=,~-][\w.:@+=,~-]{0,127}$`)
+var unusualNodeName = regexp.MustCompile(`^[\w:@+=,~-][\w.:@+=,~-]*$`)
 
 // Subject is the owner that a SPIFFE ID names: a client agent, a service, or a server of Consul.
 type Subject struct {
@@ -80,7 +83,8 @@ func parseSubject(u *url.URL) (s Subject, err error) {
 	default:
 		return s, bad
 	}
-	nameFits := FitsInURI(parts[6]) || unusualNodeName.MatchString(s.Node)
+	isUnusualNode := len(s.Node) <= maxURIName && unusualNodeName.MatchString(s.Node)
+	nameFits := FitsInURI(parts[6]) || isUnusualNode
 	if !FitsInURI(s.Datacenter) || !nameFits {
 		return s, fmt.Errorf("the URI %.200q in the certificate request has a name that is empty, too long, "+
 			"or has other characters than letters, digits, dots, - and _", u)
