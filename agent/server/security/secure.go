@@ -168,7 +168,8 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 	if changesCertificates {
 		first = wire.SecurePlain // the step SecureServers must not be skipped; agents keep the settings in which they are stricter
 	}
-	if !req.Hold && (!req.Lower || changesCertificates) {
+	issuesCertificates := !req.Lower || changesCertificates
+	if issuesCertificates && !req.Hold {
 		// The agents are about to get certificates. Their CA must be one that all agents accept, and must not be a CA left by
 		// Consul, whose private key is in the Raft log.
 		if err := e.agentsTrust(ctx, root); err != nil {
