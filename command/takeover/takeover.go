@@ -143,7 +143,8 @@ func (t *takeover) run(ctx context.Context) int {
 	if t.json {
 		return t.in.PrintJSON(servers, 2)
 	}
-	if t.finished(ctx, servers) || t.back && t.leaderHasNoWayBack(servers) {
+	cannotGoBack := t.back && t.leaderHasNoWayBack(servers)
+	if cannotGoBack || t.finished(ctx, servers) {
 		if t.back {
 			t.in.Fail("This cluster stays with Lictor: its servers cannot go back to Consul.")
 			return 2

@@ -164,11 +164,10 @@ func (a Agent) TakeStep(plan *wire.SecurePlan) error {
 		next := plan.Settings()
 		if !plan.Lowering { // keep each setting in which this agent is stricter than the step
 			rpc := s.TLS.InternalRPC
-			next.VerifyIncoming = next.VerifyIncoming || rpc.VerifyIncoming
-			next.VerifyOutgoing = next.VerifyOutgoing || rpc.VerifyOutgoing
-			next.VerifyServerHostname = next.VerifyServerHostname || rpc.VerifyServerHostname
-			next.GossipVerifyIncoming = next.GossipVerifyIncoming || s.EncryptVerifyIncoming
-			next.GossipVerifyOutgoing = next.GossipVerifyOutgoing || s.EncryptVerifyOutgoing
+			next = next.AtLeast(wire.MemberSettings{
+				VerifyIncoming: rpc.VerifyIncoming, VerifyOutgoing: rpc.VerifyOutgoing, VerifyServerHostname: rpc.VerifyServerHostname,
+				GossipVerifyIncoming: s.EncryptVerifyIncoming, GossipVerifyOutgoing: s.EncryptVerifyOutgoing,
+			})
 		}
 		s.setEncryption(next, plan.Step)
 		if plan.Step == wire.SecurePlain {

@@ -47,7 +47,8 @@ func (iss *Issuer) Membership(root *wire.CARoot, pub crypto.PublicKey, m authori
 	if _, plan := iss.cfg.State().SecurePlan(nil); plan.Decides() && iss.cfg.Consensus.CaughtUp() {
 		own := out.Settings
 		out.Step, out.Settings = plan.Step, plan.Settings()
-		// A plan may begin below the settings of the servers. An agent with auto_config has no settings of its own to stay with them.
+		// A plan may begin below the settings of the servers. An agent with auto_config has no stricter settings in its own files,
+		// so the servers would refuse it.
 		if m.Since.Equal(autoConfigJoinTime) && !plan.Lowering {
 			out.Settings = out.Settings.AtLeast(own)
 		}

@@ -254,7 +254,8 @@ func (k *Manager) NeedGossip(ctx context.Context, without string) string {
 // lacksAgentRole reports whether giveGossipKey refuses a certificate for which its agent announces this role. issued means that the
 // certificate is from the servers.
 func lacksAgentRole(role string, issued bool) bool {
-	return !issued && (role == tlsutil.RoleNone.String() || role == tlsutil.RoleCLI.String())
+	namesNoAgent := role == tlsutil.RoleNone.String() || role == tlsutil.RoleCLI.String()
+	return namesNoAgent && !issued
 }
 
 // reportedTLS asks all agents whether they can fetch a key over TLS, and returns the answers by node name.

@@ -93,7 +93,10 @@ func (e *bucketError) Error() string {
 // isRetained reports whether a bucket has refused a deletion because the object's retention period has not ended.
 func isRetained(err error) bool {
 	refused, ok := errors.AsType[*bucketError](err)
-	return ok && (refused.locked || refused.matches(retained))
+	if !ok {
+		return false
+	}
+	return refused.locked || refused.matches(retained)
 }
 
 // errorDocument is the body of a refusal.
