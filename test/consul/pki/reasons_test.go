@@ -57,6 +57,9 @@ var reasons = []consul.Reason{
 	{Request: given("caller-verifies-nothing", "callee-asks-no-certificate"), Where: `(snapshot|write) from .*`, Consul: refusal,
 		Lictor: accepted, Before: described,
 		Why: "with a CA and without verify_outgoing, some calls of Consul 1.7 fail although the server asks for no certificate"},
+	{Request: given("(caller-is-trusted|caller-auto-encrypts|callee-asks-no-certificate)"), Where: `snapshot from .*`,
+		Consul: `"refused: failed to decode response: .*connection reset by peer"`, Lictor: accepted, Before: described,
+		Why: "Consul 1.7 resets some connections for snapshots after both ends have accepted each other"},
 }
 
 // given returns a pattern for facts that have these words, in this order.
@@ -82,6 +85,7 @@ func facts(files map[stage]*pki, s step, inConsul outcomes) string {
 		})
 		note("caller-verifies-nothing", !caller.has("verify_outgoing") && !caller.has("verify_server_hostname"))
 		note("caller-is-trusted", !caller.noCertificate && distrust == nil)
+		note("caller-auto-encrypts", callers.autoEncrypts(caller.name))
 		note("caller-lacks-its-name", leaf.VerifyHostname(callers.expand(caller.roleName())) != nil)
 		note("caller-named-client-or-cli", slices.ContainsFunc(leaf.DNSNames, clientOrCLI.MatchString))
 		note("callee-verifies-less", caller.verifiesMoreThan(callee))

@@ -120,7 +120,9 @@ func TestSecureAgentsAway(t *testing.T) {
 	// A server and a client are off when the change begins. The others wait until the server comes back. The client is left out.
 	s3.Kill()
 	c3.Kill()
-	down(t, s1, s3, c3)
+	for _, possibleLeader := range servers[:2] {
+		down(t, possibleLeader, s3, c3)
+	}
 	secure(t, c1, "ready", c3.Name)
 	awaited(t, c1, "plain", "-except="+s3.Name, s3)
 	harness.Must(t, s3.Return())
