@@ -98,10 +98,15 @@ func verifyChains(
 	return chains, checkFIPSChains(chains)
 }
 
-// ValidAsClient reports whether a server that has our CAs would accept our certificate for RPC at a given time.
-func (c *Configurator) ValidAsClient(at time.Time) bool {
+// ValidAsClient reports whether a server that has these CAs in PEM would accept our certificate for RPC at a given time.
+// Without any, it assumes that the server has our CAs.
+func (c *Configurator) ValidAsClient(cas []byte, at time.Time) bool {
 	m := c.state.Load().rpc
-	return m.cert != nil && m.pool != nil && verifyCerts(m.cert.Leaf, m.intermediates, m.pool, at, x509.ExtKeyUsageClientAuth) == nil
+	roots := m.pool
+	if certs, _, err := parseCAs(cas); err == nil {
+		roots = Pool(certs...)
+	}
+	return m.cert != nil && roots != nil && verifyCerts(m.cert.Leaf, m.intermediates, roots, at, x509.ExtKeyUsageClientAuth) == nil
 }
 
 // Identify returns the identity in the peer's certificate, if the current CAs verify it. If the certificate is missing, invalid

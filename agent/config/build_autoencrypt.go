@@ -10,7 +10,7 @@ import (
 type AutoEncrypt struct {
 	AllowTLS bool `key:"auto_encrypt.allow_tls"` // a server gives certificates to client agents
 	TLS      bool `key:"auto_encrypt.tls"`       // this client agent gets its certificate from the servers
-	// Fallback is set in place of TLS if cert_file is from the configured CA. The agent then asks the servers for a certificate
+	// Fallback is set in place of TLS if cert_file is from the configured CA. The agent then uses a certificate from the servers
 	// only if they would refuse that one.
 	Fallback bool
 	// DNSNames and IPs are additional names for that certificate.

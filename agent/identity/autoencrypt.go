@@ -98,28 +98,43 @@ func (e *AutoEncrypt) First(ctx context.Context, cfg *Settings, onWait func()) e
 	}
 }
 
-// fallbackLead is how long before the expiry of cert_file the agent falls back to auto_encrypt.
-const fallbackLead = 5 * time.Minute
+const (
+	fallbackLead    = 5 * time.Minute // how long before the expiry of cert_file the agent falls back to auto_encrypt
+	fallbackTimeout = 5 * time.Second // how long TryFallback may delay the start
+)
 
-// needsFallback reports whether the agent should ask for a certificate, because the one in cert_file is of no use for RPC: it
-// expires, or is valid only for HTTPS. A member renews its cert_file instead.
-func (e *AutoEncrypt) needsFallback(cfg *Settings) bool {
-	return cfg.AutoEncryptFallback && !cfg.isMember() && !e.tls.ValidAsClient(time.Now().Add(fallbackLead))
+// mayFallBack reports whether auto_encrypt may replace cert_file. A member renews its cert_file instead.
+func (s *Settings) mayFallBack() bool { return s.AutoEncryptFallback && !s.isMember() }
+
+// fileIsValid reports whether servers with these CAs accept cert_file for RPC. They do not if it expires, is valid only for HTTPS,
+// or is from another CA. serverCAs is nil if no server has sent them.
+func (e *AutoEncrypt) fileIsValid(serverCAs []byte) bool {
+	return e.tls.ValidAsClient(serverCAs, time.Now().Add(fallbackLead))
 }
 
-// TryFallback asks the servers once for a certificate, if the agent needs one in place of cert_file. Unlike First, it does not
-// wait for one, because servers without verify_incoming accept any file. The Keeper asks again later.
+// TryFallback asks the servers once for a certificate, and uses it if they would refuse cert_file. Unlike First, it does not
+// insist, because the servers may well accept the file. The Keeper asks again if the file expires, or if calls fail.
 func (e *AutoEncrypt) TryFallback(ctx context.Context, cfg *Settings) {
-	if !e.needsFallback(cfg) {
+	if !cfg.mayFallBack() {
 		return
 	}
-	next, err := e.askForCertificate(ctx, cfg, retryJoinServers(cfg, nil).Find)
-	if err == nil {
+	limited, cancel := context.WithTimeout(ctx, fallbackTimeout)
+	defer cancel()
+	next, err := e.askForCertificate(limited, cfg, retryJoinServers(cfg, nil).Find)
+	if err == nil && !e.fileIsValid(next.roots) {
 		err = e.use(cfg, next)
 	}
-	if err != nil && ctx.Err() == nil {
+	if err != nil && ctx.Err() == nil && !e.fileIsValid(nil) {
 		e.log.Warn("cert_file is not valid for RPC, and no server has issued a certificate, will try again", "error", err)
 	}
+}
+
+// doubtsFile reports whether the agent should ask for a certificate in place of cert_file: the file is not valid, or calls fail.
+func (k *Keeper) doubtsFile() bool {
+	if !k.cfg.Settings().mayFallBack() {
+		return false
+	}
+	return k.unansweredSince.Load() != nil || !k.cfg.AutoEncrypt.fileIsValid(nil)
 }
 
 // use activates a certificate. If that fails, the previous certificate stays active.
@@ -208,7 +223,7 @@ func (e *AutoEncrypt) certificateFrom(ctx context.Context, cfg *Settings, s enro
 }
 
 // renewAutoEncrypt returns a function that renews the certificate of auto_encrypt if it is due, or if the cluster's CAs have changed.
-// The function must be called regularly. On an agent without such a certificate, it gets one only if needsFallback says so.
+// The function must be called regularly. On an agent without such a certificate, it asks for one only if doubtsFile says so.
 func (k *Keeper) renewAutoEncrypt() func(context.Context) {
 	e := k.cfg.AutoEncrypt
 	schedule := func() time.Time {
@@ -220,7 +235,7 @@ func (k *Keeper) renewAutoEncrypt() func(context.Context) {
 	}
 	due, cas := schedule(), &trustWatch{k: k}
 	return func(ctx context.Context) {
-		if e.issued.Load() == nil && !e.needsFallback(k.cfg.Settings()) {
+		if e.issued.Load() == nil && !k.doubtsFile() {
 			return
 		}
 		if cas.changed() {
@@ -235,6 +250,10 @@ func (k *Keeper) renewAutoEncrypt() func(context.Context) {
 		}
 		cfg := k.cfg.Settings()
 		next, err := e.askForCertificate(ctx, cfg, k.anyServer(cfg).Find)
+		if err == nil && e.issued.Load() == nil && e.fileIsValid(next.roots) {
+			due = time.Now().Add(minRenewalPause)
+			return
+		}
 		if err == nil {
 			err = k.cfg.ReplaceTLS(func() error { return e.use(k.cfg.Settings(), next) })
 		}
@@ -243,7 +262,7 @@ func (k *Keeper) renewAutoEncrypt() func(context.Context) {
 		}
 		if err != nil {
 			due = time.Now().Add(minRenewalPause + rand.N(maxRenewalPause))
-			if e.issued.Load() == nil { // the servers refuse cert_file, or soon will
+			if e.issued.Load() == nil { // the servers may refuse cert_file
 				due = time.Now().Add(jitter(cfg.RetryInterval))
 			}
 			level := hclog.Warn
