@@ -88,6 +88,7 @@ var rowOfReason = map[string]string{
 	"whoever has any certificate of the CA and reaches": "a server whose certificate lacks",
 	"without verify_server_hostname too":                "a server with the certificate of a client",
 	"a server that verifies less":                       "a new server without `verify_incoming`",
+	"a certificate that the server's own CAs":           "that its own CAs do not verify",
 	"a file that is lost or cut short":                  "a reload that turns a protection off",
 	"Lictor keeps the files that work":                  "a reload with files with which connections would fail",
 	"Lictor presents its old certificate":               "a reload with a certificate that is not valid yet",

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"maps"
 	"regexp"
+	"strings"
 
 	"lictor/test/harness"
 )
@@ -19,6 +20,7 @@ var autoEncryptOddities = []oddity{
 	// The client also has a certificate in a file, as people have one for HTTPS.
 	autoEncrypt("auto-encrypt-and-file", keepsFile(func(*holder) {})),
 	autoEncrypt("auto-encrypt-and-foreign-file", keepsFile(func(h *holder) { h.signedBy(otherCA) })),
+	autoEncrypt("auto-encrypt-and-file-of-second-ca", keepsFile(func(h *holder) { h.signedBy(otherCA); h.trusts = append(h.trusts, otherCA) })),
 	autoEncrypt("auto-encrypt-and-expired-file", keepsFile(func(h *holder) { expired(&h.certificate) })),
 	autoEncrypt("auto-encrypt-and-file-for-https", keepsFile(func(h *holder) { extendedUsage(serverAuth)(nil, h) })),
 
@@ -105,7 +107,9 @@ func (tr *trial) startWithAutoEncrypt() {
 		return
 	}
 	tr.awaitStart(client)
-	if tr.running(client) {
+	log := a.Log().String()
+	staysWithFile := strings.Contains(log, `uses the certificate in "cert_file"`) && !strings.Contains(log, "got a certificate from the servers")
+	if tr.running(client) && !staysWithFile {
 		tr.outcomes[request] = works
 	}
 }

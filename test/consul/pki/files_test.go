@@ -84,6 +84,7 @@ func (k *pki) sign(name string, c *certificate, key crypto.Signer) {
 	template.SerialNumber = cmp.Or(c.SerialNumber, must(rand.Int(rand.Reader, big.NewInt(1<<62))))
 	template.NotBefore, template.NotAfter = time.Now().Add(c.from), time.Now().Add(c.until)
 	if !template.IsCA {
+		template.MaxPathLenZero = false                                 // only a CA can have this limit
 		template.Subject.OrganizationalUnit = []string{string(k.stage)} // shows which files an agent serves
 	}
 	template.DNSNames = nil

@@ -50,6 +50,11 @@ var reasons = []consul.Reason{
 	{Request: given("reloaded-too-early"), Where: `HTTPS .*`, Consul: `.*verified false"`, Lictor: `.*certificate \[first\].*`,
 		Why: presentsOld},
 
+	// The new files may work, but a server cannot tell.
+	{Request: given("distrusts-itself"), Where: `(confirmed )?reload of (leader|follower|remote) .*`, Consul: accepted,
+		Lictor: `.*is not signed by the CA in .*`,
+		Why:    "a certificate that the server's own CAs do not verify would cut it off from all agents with the same ca_file; a restart takes it"},
+
 	// The caller is one that Consul's settings permit, and Consul's own caller does not get through.
 	{Request: given("caller-verifies-nothing", "caller-is-trusted", "callee-asks-certificate"), Where: rpcCall, Consul: refusal,
 		Lictor: accepted,
@@ -80,11 +85,8 @@ func facts(files map[stage]*pki, s step, inConsul outcomes) string {
 		callers := files[s.from.files]
 		caller := callers.holders[s.from.name]
 		leaf := callers.issued[caller.name].cert
-		_, distrust := leaf.Verify(x509.VerifyOptions{
-			Roots: callees.pool(callee.trusts), Intermediates: callers.pool(caller.chain), KeyUsages: []x509.ExtKeyUsage{clientAuth},
-		})
 		note("caller-verifies-nothing", !caller.has("verify_outgoing") && !caller.has("verify_server_hostname"))
-		note("caller-is-trusted", !caller.noCertificate && distrust == nil)
+		note("caller-is-trusted", !caller.noCertificate && callers.isVerified(caller, callees.pool(callee.trusts), clientAuth))
 		note("caller-auto-encrypts", callers.autoEncrypts(caller.name))
 		note("caller-lacks-its-name", leaf.VerifyHostname(callers.expand(caller.roleName())) != nil)
 		note("caller-named-client-or-cli", slices.ContainsFunc(leaf.DNSNames, clientOrCLI.MatchString))
@@ -93,6 +95,7 @@ func facts(files map[stage]*pki, s step, inConsul outcomes) string {
 		tooEarly = tooEarly || callers.isReloadedEarly(caller)
 	} else {
 		note("broken-in-consul", !inConsul.showWorking(s.to))
+		note("distrusts-itself", !callees.isVerified(callee, callees.pool(callee.trusts), x509.ExtKeyUsageAny))
 	}
 	asksCertificate := callee.asksCertificate()
 	note("callee-asks-certificate", asksCertificate)
@@ -102,6 +105,11 @@ func facts(files map[stage]*pki, s step, inConsul outcomes) string {
 	note("sha1", hasSHA1)
 	note("reloaded-too-early", tooEarly)
 	return strings.Join(words, " ")
+}
+
+func (k *pki) isVerified(h *holder, roots *x509.CertPool, usage x509.ExtKeyUsage) bool {
+	_, err := k.issued[h.name].cert.Verify(x509.VerifyOptions{Roots: roots, Intermediates: k.pool(h.chain), KeyUsages: []x509.ExtKeyUsage{usage}})
+	return err == nil
 }
 
 func (h *holder) asksCertificate() bool {
