@@ -34,6 +34,7 @@ type Configurator struct {
 type state struct {
 	cfg        Config
 	warnings   warnings
+	own        []expiring // see OwnExpiries
 	rpc, https *material
 	clients    *material // rpc, plus the CAs of AcceptClients
 	callers    *material // clients, plus the CAs of TrustDatacenters; verifies incoming connections
@@ -73,6 +74,7 @@ func newState(cfg Config, current *state) (*state, error) {
 	if err != nil {
 		return nil, err
 	}
+	st.own = st.listOwn()
 	// The state begins without extra CAs; Configurator.store adds them. The call is needed to set clients, callers and inRPC.
 	st.addExtraCAs(nil, nil)
 	st.inHTTPS = st.https.incoming()

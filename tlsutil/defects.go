@@ -121,6 +121,9 @@ func (m *material) checkCAs(now time.Time) error {
 // contain the old issuer after a renewal.
 func (m *material) buildChain() []*x509.Certificate {
 	path := []*x509.Certificate{m.cert.Leaf}
+	if len(m.intermediates) == 0 {
+		return path
+	}
 	for range maxIntermediates {
 		issuer := latestIssuer(path[len(path)-1], slices.Concat(m.cas, m.intermediates))
 		if issuer != nil && slices.ContainsFunc(m.cas, issuer.Equal) {

@@ -2,8 +2,8 @@ package tlsutil
 
 import (
 	"cmp"
-	"crypto/sha256"
 	"crypto/x509"
+	"maps"
 	"net/url"
 	"slices"
 	"strings"
@@ -80,68 +80,77 @@ func isIssued(cert *x509.Certificate) bool {
 	return slices.ContainsFunc(cert.URIs, func(u *url.URL) bool { return u.Scheme == "spiffe" && strings.HasPrefix(u.Path, "/agent/") })
 }
 
-// expiring is an entry of Expiries with the certificate's fingerprint.
+// expiring is an entry of Expiries with its certificate.
 type expiring struct {
 	Expiry
-	fingerprint [sha256.Size]byte
+	cert *x509.Certificate
 }
 
 // Expiries lists our own certificates and CAs, and the certificates that peers have presented, sorted by the time at
 // which they expire. The number of peers is limited.
-func (c *Configurator) Expiries() []Expiry {
-	var list []Expiry
-	for _, e := range c.expiring() {
+func (c *Configurator) Expiries() []Expiry { return withoutCerts(c.expiring()) }
+
+// OwnExpiries is like Expiries, without the certificates of peers. A server has thousands of those.
+func (c *Configurator) OwnExpiries() []Expiry { return withoutCerts(c.state.Load().own) }
+
+func withoutCerts(entries []expiring) (list []Expiry) {
+	for _, e := range entries {
 		list = append(list, e.Expiry)
 	}
 	return list
 }
 
-// expiring returns the entries of Expiries with their fingerprints. It also forgets the certificates of peers that expired more
-// than keepExpired ago.
+// expiring returns the entries of Expiries. It also forgets the certificates of peers that expired more than keepExpired ago.
 func (c *Configurator) expiring() []expiring {
 	st := c.state.Load()
-	var list []expiring
-	add := func(kind, peer string, cert *x509.Certificate) {
-		e := Expiry{
-			Kind: kind, Subject: cert.Subject.CommonName, Peer: peer, Role: describeRole(cert, st.cfg.Domain),
-			Issuer: cert.Issuer.CommonName, NotAfter: cert.NotAfter, Serial: cert.SerialNumber.Text(16), Issued: isIssued(cert),
-		}
-		if len(cert.DNSNames) > 0 {
-			e.Subject = cert.DNSNames[0]
-		}
-		e.Subject, e.Issuer = clipText(e.Subject), clipText(e.Issuer)
-		list = append(list, expiring{e, sha256.Sum256(cert.Raw)})
+	list, now := slices.Clone(st.own), st.rpc.now()
+	c.peers.mu.Lock()
+	maps.DeleteFunc(c.peers.certs, func(_ peerKey, p peerCert) bool { return now.Sub(p.cert.NotAfter) > keepExpired })
+	peers := maps.Clone(c.peers.certs) // every handshake needs the lock
+	c.peers.mu.Unlock()
+	for k, p := range peers {
+		list = append(list, st.expiryOf("peer", k.addr.String(), p.cert))
 	}
+	slices.SortStableFunc(list, compareExpiry)
+	return list
+}
+
+// listOwn returns the entries of OwnExpiries.
+func (st *state) listOwn() (list []expiring) {
 	var cas []*x509.Certificate
 	for _, m := range []struct {
 		kind string
 		*material
 	}{{"rpc", st.rpc}, {"https", st.https}} {
 		if m.cert != nil {
-			add(m.kind, "", m.cert.Leaf)
+			list = append(list, st.expiryOf(m.kind, "", m.cert.Leaf))
 		}
 		for _, ca := range m.cas {
 			if !slices.ContainsFunc(cas, ca.Equal) {
 				cas = append(cas, ca)
-				add("ca", "", ca)
+				list = append(list, st.expiryOf("ca", "", ca))
 			}
 		}
 	}
-	now := st.rpc.now()
-	c.peers.mu.Lock()
-	for k, p := range c.peers.certs {
-		if now.Sub(p.cert.NotAfter) > keepExpired {
-			delete(c.peers.certs, k)
-			continue
-		}
-		add("peer", k.addr.String(), p.cert)
-	}
-	c.peers.mu.Unlock()
-	// Among equal dates our own certificates come first, because their Peer is "".
-	slices.SortStableFunc(list, func(a, b expiring) int {
-		return cmp.Or(a.NotAfter.Compare(b.NotAfter), cmp.Compare(a.Peer, b.Peer), cmp.Compare(a.Serial, b.Serial))
-	})
+	slices.SortStableFunc(list, compareExpiry)
 	return list
+}
+
+func (st *state) expiryOf(kind, peer string, cert *x509.Certificate) expiring {
+	e := Expiry{
+		Kind: kind, Subject: cert.Subject.CommonName, Peer: peer, Role: describeRole(cert, st.cfg.Domain),
+		Issuer: cert.Issuer.CommonName, NotAfter: cert.NotAfter, Serial: cert.SerialNumber.Text(16), Issued: isIssued(cert),
+	}
+	if len(cert.DNSNames) > 0 {
+		e.Subject = cert.DNSNames[0]
+	}
+	e.Subject, e.Issuer = clipText(e.Subject), clipText(e.Issuer)
+	return expiring{e, cert}
+}
+
+// compareExpiry orders by date. Among equal dates our own certificates come first, because their Peer is "".
+func compareExpiry(a, b expiring) int {
+	return cmp.Or(a.NotAfter.Compare(b.NotAfter), cmp.Compare(a.Peer, b.Peer), cmp.Compare(a.Serial, b.Serial))
 }
 
 // maxText is the longest part of a name in a certificate that is shown.

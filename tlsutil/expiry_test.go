@@ -297,6 +297,10 @@ func TestSightingsAreBounded(t *testing.T) {
 	if n, serials := peers(); n != maxPeerCerts || !slices.Contains(serials, leafOf(t, operator).SerialNumber.Text(16)) {
 		t.Errorf("%d certificates, want the first %d", n, maxPeerCerts)
 	}
+	own := slices.DeleteFunc(c.Expiries(), func(e Expiry) bool { return e.Kind == "peer" })
+	if got := c.OwnExpiries(); len(got) == 0 || !slices.Equal(got, own) {
+		t.Errorf("our own certificates are %v, want %v", got, own)
+	}
 	now = now.Add(2 * minPeerCertAge)
 	late := mustIssue(t, ca, RoleServer, "dc1")
 	saw(7000, late)

@@ -90,7 +90,8 @@ func (c *Configurator) warnExpiry(logged loggedStages) (wait time.Duration) {
 		if !reached || renewsItself {
 			continue
 		}
-		last, wasLogged := logged[e.fingerprint]
+		fingerprint := sha256.Sum256(e.cert.Raw)
+		last, wasLogged := logged[fingerprint]
 		isNewStage := !wasLogged || stage < last.stage // a later stage has less time left
 		if isNewStage {
 			level := hclog.Warn
@@ -98,7 +99,7 @@ func (c *Configurator) warnExpiry(logged loggedStages) (wait time.Duration) {
 				level = hclog.Info
 			}
 			logExpiry(c.log, level, e.Expiry, left)
-			logged[e.fingerprint] = loggedStage{stage, e.NotAfter}
+			logged[fingerprint] = loggedStage{stage, e.NotAfter}
 		}
 	}
 	return wait

@@ -121,6 +121,8 @@ type JoinTarget struct {
 	AnyCA bool
 	// IsRevoked reports whether the certificate of a server has been revoked. It may be nil.
 	IsRevoked func(*x509.Certificate) bool
+	// OtherCAs are the hashes of further CAs that count like CAHash. A cluster has several CAs while it changes them.
+	OtherCAs [][sha256.Size]byte
 }
 
 // Config returns the settings for a connection to a server of the cluster. The connection
@@ -149,31 +151,36 @@ func (t JoinTarget) Config(member []byte) (*tls.Config, error) {
 var ErrOtherCluster = errors.New("this server belongs to another cluster: " +
 	"its certificate is not from the CA that the join token names. If the CA has changed since, make a new token")
 
-// verify verifies the server's certificate. With AnyCA, it tries each certificate that the server has sent after its own as the
-// CA. t is a copy, so setting t.CAHash does not affect the caller.
+// verify verifies the server's certificate with one CA after the other. With AnyCA, those are the certificates that the server has sent
+// after its own.
 func (t JoinTarget) verify(cs tls.ConnectionState) error {
-	if !t.AnyCA {
-		return t.verifyPinned(cs)
+	cas := append([][sha256.Size]byte{t.CAHash}, t.OtherCAs...)
+	if t.AnyCA {
+		cas = nil
+		for _, ca := range cs.PeerCertificates[1:] {
+			hash, err := PublicKeyHash(ca.PublicKey)
+			if err != nil {
+				return err
+			}
+			cas = append(cas, hash)
+		}
 	}
 	err := ErrOtherCluster
-	for _, ca := range cs.PeerCertificates[1:] {
-		if t.CAHash, err = PublicKeyHash(ca.PublicKey); err != nil {
-			return err
-		}
-		if err = t.verifyPinned(cs); err == nil {
-			return nil
+	for _, ca := range cas {
+		if err = t.verifyPinned(cs, ca); !errors.Is(err, ErrOtherCluster) {
+			break
 		}
 	}
 	return err
 }
 
-// verifyPinned finds the CA with t.CAHash among the certificates that the server has sent. It then verifies that this CA has
+// verifyPinned finds the CA with the hash ca among the certificates that the server has sent. It then verifies that this CA has
 // signed the server's certificate, and that the certificate is that of a server of t.Datacenter and is not revoked.
-func (t JoinTarget) verifyPinned(cs tls.ConnectionState) error {
+func (t JoinTarget) verifyPinned(cs tls.ConnectionState, ca [sha256.Size]byte) error {
 	leaf, chain := cs.PeerCertificates[0], cs.PeerCertificates[1:]
 	i := slices.IndexFunc(chain, func(c *x509.Certificate) bool {
 		hash, err := PublicKeyHash(c.PublicKey)
-		return err == nil && hash == t.CAHash && c.IsCA
+		return err == nil && hash == ca && c.IsCA
 	})
 	if i < 0 {
 		return ErrOtherCluster
@@ -182,7 +189,8 @@ func (t JoinTarget) verifyPinned(cs tls.ConnectionState) error {
 	if err := validAt(leaf, now); err != nil {
 		return fmt.Errorf("the server's certificate is not valid: %w: compare the clocks of the two machines", err)
 	}
-	if err := verifyCerts(leaf, chain, Pool(chain[i]), now, x509.ExtKeyUsageServerAuth); err != nil {
+	others := slices.Concat(chain[:i], chain[i+1:]) // as an intermediate, the CA would only add chains to verify
+	if err := verifyCerts(leaf, others, Pool(chain[i]), now, x509.ExtKeyUsageServerAuth); err != nil {
 		return fmt.Errorf("%w (%w)", ErrOtherCluster, err)
 	}
 	if role, _ := roleOf(leaf.DNSNames, t.Datacenter, t.Domain); role != RoleServer {
@@ -204,7 +212,7 @@ func (c *Configurator) IsJoinTarget(ca [sha256.Size]byte) bool {
 	}
 	presented := slices.Concat([]*x509.Certificate{st.rpc.cert.Leaf}, st.rpc.intermediates, st.rpc.cas)
 	target := JoinTarget{CAHash: ca, Datacenter: st.cfg.Datacenter, Domain: st.cfg.Domain}
-	return target.verifyPinned(tls.ConnectionState{PeerCertificates: presented}) == nil
+	return target.verify(tls.ConnectionState{PeerCertificates: presented}) == nil
 }
 
 // IncomingJoining returns the settings for connections of agents that join or renew their

@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -55,6 +56,8 @@ func TestJoinTargetTrustsOnlyItsServers(t *testing.T) {
 		}
 		return Stanza{CAPEM: ca.Cert, CertPEM: p.Cert, KeyPEM: p.Key}
 	}
+	asFirst, asSecond := target, joinTarget(t, mustCA(t)) // of two CAs
+	asFirst.OtherCAs, asSecond.OtherCAs = append(asFirst.OtherCAs, asSecond.CAHash), append(asSecond.OtherCAs, target.CAHash)
 	strange := issue(other, CertRequest{Kind: RoleServer})
 	strange.CAPEM = append(append([]byte{}, other.Cert...), ca.Cert...) // presents the real CA too
 	for name, row := range map[string]struct {
@@ -66,9 +69,11 @@ func TestJoinTargetTrustsOnlyItsServers(t *testing.T) {
 		"a server of another cluster":      {issue(other, CertRequest{Kind: RoleServer}), ErrOtherCluster.Error()},
 		"another cluster with the real CA": {strange, ErrOtherCluster.Error()},
 	} {
-		err := shake(t, target, row.server, nil)
-		if row.want == "" && err != nil || row.want != "" && (err == nil || !strings.Contains(err.Error(), row.want)) {
-			t.Errorf("%s: %v, want %q", name, err, row.want)
+		for i, target := range []JoinTarget{target, asFirst, asSecond} {
+			err := shake(t, target, row.server, nil)
+			if (err == nil) != (row.want == "") || !strings.Contains(fmt.Sprint(err), row.want) {
+				t.Errorf("%s, target %d: %v, want %q", name, i, err, row.want)
+			}
 		}
 	}
 	elsewhere := target

@@ -64,6 +64,9 @@ func (c *Configurator) Prepare(cfg Config) (*Replacement, error) {
 // checkNewDefects returns an error with the defects of st that break a protocol which works with the state old. A protocol that
 // is already broken is not checked, so that it does not block a reload of other settings.
 func (st *state) checkNewDefects(old *state) error {
+	if len(st.warnings.broken) == 0 {
+		return nil
+	}
 	now := st.cfg.Clock()
 	var rpc, https stanzaErrors
 	if len(old.cfg.rpcDefects(old.rpc, now).breaking) == 0 {

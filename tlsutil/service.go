@@ -60,9 +60,11 @@ func (s Subject) URI(trustDomain string) *url.URL {
 // parseSubject reads a SPIFFE ID. It ignores the trust domain, which a new agent does not
 // know yet.
 func parseSubject(u *url.URL) (s Subject, err error) {
-	bad := fmt.Errorf("the URI %.200q in the certificate request names no client agent, no service and no server", u)
+	bad := func() error {
+		return fmt.Errorf("the URI %.200q in the certificate request names no client agent, no service and no server", u)
+	}
 	if u.Scheme != "spiffe" || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
-		return s, bad
+		return s, bad()
 	}
 	if dc, ok := strings.CutPrefix(u.Path, serverPath); ok && FitsInURI(dc) {
 		return Subject{Datacenter: dc, Server: true}, nil
@@ -71,7 +73,7 @@ func parseSubject(u *url.URL) (s Subject, err error) {
 	// /ns/default/dc/<datacenter>/svc/<service>. form is the path without the two names.
 	parts := strings.Split(u.Path, "/")
 	if len(parts) != 7 || parts[0] != "" {
-		return s, bad
+		return s, bad()
 	}
 	form := strings.Join([]string{parts[1], parts[2], parts[3], parts[5]}, "/")
 	s.Datacenter = parts[4]
@@ -81,7 +83,7 @@ func parseSubject(u *url.URL) (s Subject, err error) {
 	case "ns/default/dc/svc":
 		s.Service = parts[6]
 	default:
-		return s, bad
+		return s, bad()
 	}
 	isUnusualNode := len(s.Node) <= maxURIName && unusualNodeName.MatchString(s.Node)
 	nameFits := FitsInURI(parts[6]) || isUnusualNode

@@ -25,8 +25,12 @@ func (a Agent) Trusts(ca [sha256.Size]byte) bool {
 	if s, err := a.settings(); err != nil || s.TLS.Defaults.CertFile == "" {
 		return false
 	}
-	targets, err := a.targets()
-	return err == nil && slices.ContainsFunc(targets, func(t tlsutil.JoinTarget) bool { return t.CAHash == ca })
+	trusted, err := a.roots()
+	if err != nil {
+		return false
+	}
+	hashes, err := keyHashes(trusted)
+	return err == nil && slices.Contains(hashes, ca)
 }
 
 // Adopt makes the agent a member of the cluster in which it already runs.
@@ -59,25 +63,18 @@ func (a Agent) AdoptionKey() (hash [sha256.Size]byte, err error) {
 // AdoptLate is like Adopt, for a client agent that was down while the others got their certificates. cas are the CAs that it trusts, in
 // PEM: the server's certificate must be from one of them. If there are none, the agent accepts any server, as it does in plaintext.
 func (a Agent) AdoptLate(ctx context.Context, from netip.Addr, server string, cas []byte, retryJoin []string) error {
-	targets := []tlsutil.JoinTarget{{AnyCA: true, Datacenter: a.Datacenter, Domain: a.Domain, KeyExchanges: a.KeyExchanges}}
+	target := tlsutil.JoinTarget{AnyCA: true, Datacenter: a.Datacenter, Domain: a.Domain, KeyExchanges: a.KeyExchanges}
 	if len(cas) > 0 {
 		certs, err := tlsutil.ParseCertificates(cas)
 		if err != nil {
 			return err
 		}
-		if targets, err = a.targetsOf(certs); err != nil {
+		if target, err = a.targetOf(certs); err != nil {
 			return err
 		}
 	}
 	noCA := func([]byte) error { return nil }
-	// Try the next CA only as long as the server's certificate is from another CA.
-	err := tlsutil.ErrOtherCluster
-	for _, target := range targets {
-		if errors.Is(err, tlsutil.ErrOtherCluster) {
-			err = a.adoptAt(ctx, from, server, target, retryJoin, noCA)
-		}
-	}
-	return err
+	return a.adoptAt(ctx, from, server, target, retryJoin, noCA)
 }
 
 // adoptAt asks the server for the first certificate over a new TLS connection. The server's certificate must match target.

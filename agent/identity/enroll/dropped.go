@@ -43,7 +43,7 @@ func (a Agent) noteDroppedCAs(roots string) error {
 	}
 	trusted, _ := a.roots() // a damaged file must not stop the renewal that replaces it
 	trusted = slices.DeleteFunc(trusted, func(ca *x509.Certificate) bool { return slices.ContainsFunc(kept, ca.Equal) })
-	dropped, err := a.targetsOf(trusted)
+	dropped, err := keyHashes(trusted)
 	if err != nil || len(dropped) == 0 {
 		return err
 	}
@@ -52,7 +52,7 @@ func (a Agent) noteDroppedCAs(roots string) error {
 		return err
 	}
 	for _, ca := range dropped {
-		if line := droppedLine(ca.CAHash); !bytes.Contains(list, line) {
+		if line := droppedLine(ca); !bytes.Contains(list, line) {
 			list = append(list, line...)
 		}
 	}

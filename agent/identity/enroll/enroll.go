@@ -129,7 +129,7 @@ func (a Agent) Join(ctx context.Context, servers Servers, token *authority.JoinT
 	if a.Trusts(token.CAHash) { // the revocations say nothing about the servers of another cluster
 		target.IsRevoked = a.revokedCheck()
 	}
-	m, server, err := servers.ask(ctx, []tlsutil.JoinTarget{target}, proof, wire.MethodAuthorityJoin,
+	m, server, err := servers.ask(ctx, target, proof, wire.MethodAuthorityJoin,
 		&wire.JoinRequest{TokenID: token.ID, Secret: token.Secret(), Node: a.Node, Server: a.Server, Request: request})
 	if err != nil {
 		return nil, err

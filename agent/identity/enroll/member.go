@@ -2,6 +2,7 @@ package enroll
 
 import (
 	"context"
+	"crypto/sha256"
 	"crypto/x509"
 	"encoding/json"
 	"errors"
@@ -114,17 +115,18 @@ func (a Agent) IssueSelf(lifetime time.Duration) (bool, error) {
 // The old certificate may have expired. At its next start, the agent joins through the addresses in retryJoin. If retryJoin is
 // empty, the stored addresses stay.
 func (a Agent) Renew(ctx context.Context, servers Servers, retryJoin []string) (*wire.Membership, error) {
-	targets, err := a.targets()
+	trusted, err := a.roots()
 	if err != nil {
 		return nil, err
 	}
-	isRevoked := a.revokedCheck()
-	for i := range targets {
-		targets[i].IsRevoked = isRevoked
+	target, err := a.targetOf(trusted)
+	if err != nil {
+		return nil, err
 	}
+	target.IsRevoked = a.revokedCheck()
 	return a.renew(retryJoin, func(member []byte, req *wire.RenewRequest) (*wire.Membership, error) {
 		m, _, err := servers.each(ctx, func(addr string) (*wire.Membership, error) {
-			m, err := servers.call(ctx, addr, targets, member, wire.MethodAuthorityRenew, req)
+			m, err := servers.call(ctx, addr, target, member, wire.MethodAuthorityRenew, req)
 			return m, withoutToken(err)
 		})
 		return m, err
@@ -216,23 +218,25 @@ func (a Agent) roots() ([]*x509.Certificate, error) {
 	return certs, nil
 }
 
-// targets returns a JoinTarget for each CA that the agent trusts. There are several while the CA changes.
-func (a Agent) targets() ([]tlsutil.JoinTarget, error) {
-	certs, err := a.roots()
+// targetOf returns the JoinTarget for the servers that have a certificate from one of cas, which must not be empty.
+func (a Agent) targetOf(cas []*x509.Certificate) (tlsutil.JoinTarget, error) {
+	hashes, err := keyHashes(cas)
 	if err != nil {
-		return nil, err
+		return tlsutil.JoinTarget{}, err
 	}
-	return a.targetsOf(certs)
+	return tlsutil.JoinTarget{
+		CAHash: hashes[0], OtherCAs: hashes[1:], Datacenter: a.Datacenter, Domain: a.Domain, KeyExchanges: a.KeyExchanges,
+	}, nil
 }
 
-func (a Agent) targetsOf(certs []*x509.Certificate) ([]tlsutil.JoinTarget, error) {
-	var list []tlsutil.JoinTarget
-	for _, ca := range certs {
+// keyHashes returns the PublicKeyHash of each CA.
+func keyHashes(cas []*x509.Certificate) (list [][sha256.Size]byte, err error) {
+	for _, ca := range cas {
 		hash, err := tlsutil.PublicKeyHash(ca.PublicKey)
 		if err != nil {
 			return nil, err
 		}
-		list = append(list, tlsutil.JoinTarget{CAHash: hash, Datacenter: a.Datacenter, Domain: a.Domain, KeyExchanges: a.KeyExchanges})
+		list = append(list, hash)
 	}
 	return list, nil
 }

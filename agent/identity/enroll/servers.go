@@ -92,12 +92,12 @@ func refused(err error) bool {
 }
 
 // ask calls a method on one server after the other until one answers, and returns the answer and that server. A server's
-// certificate must match one of the targets. member is what the agent presents in the handshake, in PEM: its certificate with
+// certificate must match target. member is what the agent presents in the handshake, in PEM: its certificate with
 // its key, the proof from provenRequest, or nil.
 func (s Servers) ask(
-	ctx context.Context, targets []tlsutil.JoinTarget, member []byte, method string, args any,
+	ctx context.Context, target tlsutil.JoinTarget, member []byte, method string, args any,
 ) (*wire.Membership, Server, error) {
-	return s.each(ctx, func(addr string) (*wire.Membership, error) { return s.call(ctx, addr, targets, member, method, args) })
+	return s.each(ctx, func(addr string) (*wire.Membership, error) { return s.call(ctx, addr, target, member, method, args) })
 }
 
 // each calls fn with the address of one server after the other until fn succeeds. It repeats that in rounds, and gives up at a
@@ -186,25 +186,19 @@ func (s Servers) answers(list []Server, round int, fn func(addr string) (*wire.M
 	}
 }
 
-// call calls a method on one server, whose certificate must match one of the targets.
+// call calls a method on one server, whose certificate must match target.
 func (s Servers) call(
-	ctx context.Context, addr string, targets []tlsutil.JoinTarget, member []byte, method string, args any,
+	ctx context.Context, addr string, target tlsutil.JoinTarget, member []byte, method string, args any,
 ) (*wire.Membership, error) {
-	err := errors.New("there is no CA to trust")
-	for _, t := range targets {
-		conf, confErr := t.Config(member)
-		if confErr != nil {
-			return nil, confErr
-		}
-		m := &wire.Membership{}
-		if err = rpc.CallJoining(ctx, s.From, addr, conf, method, args, m); err == nil {
-			return m, nil
-		}
-		if !errors.Is(err, tlsutil.ErrOtherCluster) {
-			break
-		}
+	conf, err := target.Config(member)
+	if err != nil {
+		return nil, err
 	}
-	return nil, err
+	m := &wire.Membership{}
+	if err := rpc.CallJoining(ctx, s.From, addr, conf, method, args, m); err != nil {
+		return nil, err
+	}
+	return m, nil
 }
 
 // pause returns how long to wait after a failed round. As with retry_join, the first pauses are short and double up to s.Interval. If
