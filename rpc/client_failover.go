@@ -21,9 +21,6 @@ import (
 //     been replaced as the leader, or if gossip has dropped the server. Otherwise it waits for the adaptiveTimeout.
 
 const (
-	// searchStagger is how long the search for a working server waits before it also asks the next server. It keeps the
-	// clients of a failed server from all connecting to all other servers.
-	searchStagger = 200 * time.Millisecond
 	// searchPause is the time between two searches while calls wait on a silent connection.
 	searchPause = 100 * time.Millisecond
 	// After a failed search, the pause grows by a random time of up to searchShare for each agent of the cluster.
@@ -71,7 +68,7 @@ func (r *Router) findWorking(ctx context.Context, silent Target) bool {
 	servers := slices.DeleteFunc(r.Servers(dc), func(t Target) bool { return t.Addr == silent.Addr })
 	servers = append(servers, silent)
 	// By the end of this time, each connection that was tried has answered, or is silent and will be replaced in the next search.
-	ctx, cancel := context.WithTimeout(ctx, r.pool.pacing.silentAfter()+time.Duration(len(servers))*searchStagger)
+	ctx, cancel := context.WithTimeout(ctx, r.pool.pacing.patientSilentAfter()+time.Duration(len(servers))*r.pool.pacing.searchStagger())
 	defer cancel()
 	t, leader, err := r.firstToNameLeader(ctx, servers)
 	if err != nil {
@@ -105,7 +102,7 @@ func (r *Router) firstToNameLeader(ctx context.Context, servers []Target) (from 
 				answers <- answer{t, leader, err}
 			})
 			asked++
-			next = time.After(searchStagger)
+			next = time.After(r.pool.pacing.searchStagger())
 		}
 		select {
 		case <-next:

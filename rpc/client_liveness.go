@@ -173,6 +173,9 @@ func (m *livenessMonitor) add(call *pendingCall) {
 	case urgencyImmediate:
 		m.lastImmediateCall = time.Since(m.created)
 		m.scheduleLocked(immediatePing)
+		if check := m.check; check != nil && !check.suspected && check.timer.Stop() { // it may have begun for less urgent calls
+			check.timer.Reset(m.silentAfterLocked() - time.Since(check.asked))
+		}
 	case urgencyBlocking:
 		m.scheduleLocked(m.pool.pacing.blockingPing())
 	}
@@ -200,16 +203,14 @@ func (m *livenessMonitor) scheduleLocked(d time.Duration) {
 	m.due = due
 }
 
-// pingIfQuiet pings if the connection has been quiet for too long. An unanswered call of urgencyImmediate counts even if its
-// caller has given up. Otherwise a caller with a short timeout would use a dead connection again and again.
+// pingIfQuiet pings if the connection has been quiet for too long.
 func (m *livenessMonitor) pingIfQuiet() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.due = time.Time{}
 	var limit time.Duration
-	quietSinceImmediateCall := m.lastImmediateCall > time.Duration(m.lastReceived.Load())
 	switch {
-	case m.waiting[urgencyImmediate] > 0, quietSinceImmediateCall:
+	case m.isUrgentLocked():
 		limit = immediatePing
 	case m.waiting[urgencyBlocking] > 0:
 		limit = m.pool.pacing.blockingPing()
@@ -230,13 +231,27 @@ func (m *livenessMonitor) startCheckLocked() *livenessCheck {
 	}
 	check := &livenessCheck{asked: time.Now()}
 	check.ctx, check.end = context.WithCancel(m.pool.base)
-	check.timer = time.AfterFunc(m.pool.pacing.silentAfter(), func() { m.markSilent(check) })
+	check.timer = time.AfterFunc(m.silentAfterLocked(), func() { m.markSilent(check) })
 	m.check = check
 	m.checking.Store(true)
 	if m.session != nil {
 		go m.ping(m.session)
 	}
 	return check
+}
+
+// silentAfterLocked returns how long the server may take to answer a check.
+func (m *livenessMonitor) silentAfterLocked() time.Duration {
+	if m.session != nil && m.isUrgentLocked() {
+		return m.pool.pacing.silentAfter()
+	}
+	return m.pool.pacing.patientSilentAfter()
+}
+
+// isUrgentLocked reports whether a call of urgencyImmediate has no answer. It counts even if its caller has given up. Otherwise a caller
+// with a short timeout would use a dead connection again and again.
+func (m *livenessMonitor) isUrgentLocked() bool {
+	return m.waiting[urgencyImmediate] > 0 || m.lastImmediateCall > time.Duration(m.lastReceived.Load())
 }
 
 func (m *livenessMonitor) endCheckLocked() {

@@ -1,6 +1,8 @@
 package rpc
 
 import (
+	"context"
+	"math/rand/v2"
 	"sync/atomic"
 	"time"
 )
@@ -22,6 +24,11 @@ const (
 	busyFor        = time.Minute
 	busyShare      = 10 * time.Millisecond
 	maxSilentAfter = 20 * time.Second
+
+	// When a server fails, its agents connect to the others at the same moment, before any of them has seen a slow answer. So a dial may
+	// always take dialShare multiplied by the number of nodes, up to maxDialWait. That changes nothing up to 1,000 nodes.
+	dialShare   = time.Millisecond
+	maxDialWait = 8 * time.Second
 )
 
 // pacing has the times of a pool that depend on the size of the cluster. The zero value is ready to use, and is for a small cluster.
@@ -39,15 +46,68 @@ func (p *pacing) blockingPing() time.Duration {
 // noteWait records how long a ping or a handshake has waited for its answer.
 func (p *pacing) noteWait(waited time.Duration) {
 	if waited >= slowAnswer {
-		p.busyUntil.Store(new(time.Now().Add(busyFor)))
+		p.noteBusy()
 	}
 }
 
-// silentAfter returns how long a server may take for a ping or a handshake that begins now.
+func (p *pacing) noteBusy() { p.busyUntil.Store(new(time.Now().Add(busyFor))) }
+
+// ExpectBusyServers tells the router that all agents have just got a reason to call the servers. In a large cluster, a server may then
+// take longer before its connection counts as silent.
+func (r *Router) ExpectBusyServers() {
+	if r.pool != nil {
+		r.pool.pacing.noteBusy()
+	}
+}
+
+// silentAfter returns how long a server may take for a ping that begins now.
 func (p *pacing) silentAfter() time.Duration {
 	until := p.busyUntil.Load()
 	if until == nil || time.Now().After(*until) {
 		return silentAfter
 	}
 	return min(max(busyShare*time.Duration(p.nodes.Load()), silentAfter), maxSilentAfter)
+}
+
+// patientSilentAfter is like silentAfter, for a dial with its handshake, and for a ping while only blocking queries wait.
+func (p *pacing) patientSilentAfter() time.Duration { return max(p.silentAfter(), p.dialWait()) }
+
+func (p *pacing) dialWait() time.Duration {
+	return min(max(dialShare*time.Duration(p.nodes.Load()), silentAfter), maxDialWait)
+}
+
+// reconnectPause returns how long a blocking query waits before it replaces a connection that a server has closed. Up to 1,000 nodes, that
+// is 0.
+func (p *pacing) reconnectPause() time.Duration { return rand.N(2*(p.dialWait()-silentAfter) + 1) }
+
+// searchStagger returns how long the search for a working server waits before it also asks the next server. It keeps the clients of a
+// failed server from all connecting to all other servers.
+func (p *pacing) searchStagger() time.Duration { return p.dialWait() / 5 }
+
+// laggingPing is the round trip from which on a server counts as lagging. The network of a datacenter is faster than that.
+const laggingPing = 100 * time.Millisecond
+
+// ServerLags reports whether the server in use is slow to answer a ping. Work that can wait should then wait. ServerLags opens no
+// connection, and returns false if there is none. A late answer does not make the connection count as silent.
+func (r *Router) ServerLags(ctx context.Context) bool {
+	s := r.pool.firstOpenSession(r.Servers(r.local))
+	if s == nil {
+		return false
+	}
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		s.mux.Ping() // only its duration matters
+	}()
+	begun := time.Now()
+	select {
+	case <-ended:
+	case <-ctx.Done():
+	case <-time.After(laggingPing):
+	}
+	lags := time.Since(begun) >= laggingPing
+	if lags {
+		r.pool.pacing.noteBusy()
+	}
+	return lags
 }

@@ -26,6 +26,9 @@ type Target struct {
 	Name       string // node name, for log lines and errors
 }
 
+// key identifies the server's entry in a Pool.
+func (t Target) key() string { return t.Datacenter + "/" + t.Addr }
+
 // PoolConfig configures a Pool. A zero duration or size means its default, which stands at the end of the field's comment.
 type PoolConfig struct {
 	TLS         *tlsutil.Configurator // nil: plaintext
@@ -76,6 +79,7 @@ type Pool struct {
 	// abandonAfter says how long writes may wait on a silent connection.
 	abandonAfter adaptiveTimeout
 	pacing       pacing
+	backoff      dialBackoff
 
 	mu       sync.Mutex            // guards the fields below
 	sessions map[string]*poolEntry // by "datacenter/address"
@@ -139,7 +143,7 @@ const slowDialWait = 250 * time.Millisecond
 // entryFor returns the entry for t, and starts a dial if there is no usable session. A silent session is replaced, but its
 // calls in progress go on. lastDialErr is the server's value in Pool.slowDialErrors, if the entry is still dialling.
 func (p *Pool) entryFor(t Target) (e *poolEntry, lastDialErr, err error) {
-	key := t.Datacenter + "/" + t.Addr
+	key := t.key()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
@@ -156,11 +160,26 @@ func (p *Pool) entryFor(t Target) (e *poolEntry, lastDialErr, err error) {
 	default:
 		return e, nil, nil
 	}
+	if err := p.backoff.permit(p.pacing.nodes.Load()); err != nil {
+		return nil, nil, unreached{fmt.Errorf("rpc: several servers seem to be overloaded, so this agent waits before it connects again: %w", err)}
+	}
 	e = &poolEntry{ready: make(chan struct{}), monitor: newLivenessMonitor(p, t)}
 	p.sessions[key] = e
 	p.monitors.Store(e.monitor, nil)
 	go p.open(e, key, t)
 	return e, p.slowDialErrors[key], nil
+}
+
+// firstOpenSession returns the session to the first of the servers that has one, or nil.
+func (p *Pool) firstOpenSession(servers []Target) *session {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, t := range servers {
+		if e := p.sessions[t.key()]; e != nil && e.dialled() && e.err == nil && !e.s.ended() {
+			return e.s
+		}
+	}
+	return nil
 }
 
 // session waits until the dial has ended, and returns its result. If lastDialErr is not nil, session waits only for
@@ -190,6 +209,7 @@ func (p *Pool) open(e *poolEntry, key string, t Target) {
 	begun := time.Now()
 	var err error
 	e.s, err = p.connect(t)
+	p.backoff.noteDial(t, err, p.pacing.nodes.Load())
 	if err == nil {
 		p.count(e.s.conn, t, e.s.tls != nil, allButRoleTroubles)
 		e.monitor.connected(e.s)
@@ -275,11 +295,14 @@ func (p *Pool) logFallback(t Target) {
 // needs a certificate and a CA for that. Without them, SetTLSOnly has no effect.
 func (p *Pool) SetTLSOnly(addrs map[string]bool) {
 	p.tlsOnly.Store(&addrs)
-	p.retireIf(p.isForbiddenPlaintext)
+	for _, s := range p.openSessions() { // Pool.open checks the dials in progress
+		if p.isForbiddenPlaintext(s) {
+			s.drain(p.cfg.DrainGrace)
+		}
+	}
 }
 
-// retireIf retires and forgets the sessions for which unwanted returns true. It skips dials in progress: Pool.open checks
-// each new session when its dial ends.
+// retireIf retires and forgets the sessions for which unwanted returns true. It skips dials in progress.
 func (p *Pool) retireIf(unwanted func(*session) bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -354,22 +377,36 @@ const RevokedGrace = time.Second
 func (p *Pool) Recheck() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for key, e := range p.sessions {
-		switch {
-		case !e.dialled(): // the entry is deleted below, so Pool.open retires the session when the dial ends
-		case e.s == nil || p.cfg.TLS == nil:
-			continue
-		case p.cfg.TLS.IsRevoked(e.s.tlsState()):
-			e.s.drain(RevokedGrace)
-		case e.s.settings == p.cfg.TLS.RPC():
-			continue
-		case p.cfg.TLS.Recheck(e.s.tlsState(), outgoingConn, e.s.target.Datacenter) == nil:
-			e.s.drain(noLimit)
-		default:
-			e.s.drain(p.cfg.DrainGrace)
-		}
-		delete(p.sessions, key)
+	// Without its entry, Pool.open retires a session when the dial ends.
+	maps.DeleteFunc(p.sessions, func(_ string, e *poolEntry) bool { return !e.dialled() })
+	if p.cfg.TLS == nil {
+		return
 	}
+	for _, s := range p.openSessions() {
+		switch {
+		case p.cfg.TLS.IsRevoked(s.tlsState()):
+			s.drain(RevokedGrace)
+		case s.settings == p.cfg.TLS.RPC():
+		case p.cfg.TLS.Recheck(s.tlsState(), outgoingConn, s.target.Datacenter) == nil:
+			s.drain(noLimit)
+		default:
+			s.drain(p.cfg.DrainGrace)
+		}
+	}
+}
+
+// openSessions returns all sessions whose connection is open. Retired sessions are among them: a blocking query can keep one open for
+// minutes.
+func (p *Pool) openSessions() (list []*session) {
+	for key := range p.monitors.Range {
+		monitor := key.(*livenessMonitor)
+		monitor.mu.Lock()
+		if monitor.session != nil {
+			list = append(list, monitor.session)
+		}
+		monitor.mu.Unlock()
+	}
+	return list
 }
 
 // reap closes unused sessions.

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/flight"
 	"lictor/rpc/wire"
 )
@@ -52,6 +53,7 @@ type Router struct {
 	lastLeaders map[string]string
 	// askedRemote has the time at which another datacenter was last asked for its leader.
 	askedRemote map[string]time.Time
+	turnToDial  time.Time // see awaitTurnToDial
 }
 
 // NewRouter returns a router for an agent of the datacenter local. The caller calls Run. The router also handles the calls on
@@ -181,6 +183,18 @@ func (r *Router) SetLeader(name string) {
 	}
 }
 
+// Leader returns the presumed leader of the local datacenter, if it is among the servers.
+func (r *Router) Leader() (_ Target, known bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, t := range r.servers[r.local] {
+		if t.Name == r.leader {
+			return t, true
+		}
+	}
+	return Target{}, false
+}
+
 // findLeader makes Run ask a server for the leader.
 func (r *Router) findLeader() {
 	select {
@@ -251,10 +265,9 @@ func (r *Router) demote(dc string, t Target) {
 }
 
 const (
-	// rebalancePerNode makes clients of large clusters change their server less often.
-	// The time between changes is at least rebalancePerNode for each member, divided by
-	// the number of servers.
-	rebalancePerNode = 15625 * time.Microsecond
+	// rebalancePerNode makes clients of large clusters change their server less often. The time between changes is at least
+	// rebalancePerNode for each member, divided by the number of servers. So the changes cost a server at most four handshakes a second.
+	rebalancePerNode = 250 * time.Millisecond
 	// findLeaderPause is the time between two queries for the leader.
 	findLeaderPause = time.Second
 	// After a query without a result, the pause doubles up to maxFindLeaderPause. A jitter of up to the same length is added.
@@ -267,7 +280,7 @@ const (
 // FollowLeader it also keeps track of the leader. It returns when ctx ends.
 func (r *Router) Run(ctx context.Context) error {
 	var rebalance, askAgain <-chan time.Time
-	backoff := findLeaderPause
+	backoff, rebalanced := findLeaderPause, time.Now()
 	ask := func() {
 		if r.askLeader(ctx) {
 			askAgain, backoff = nil, findLeaderPause
@@ -278,14 +291,19 @@ func (r *Router) Run(ctx context.Context) error {
 	}
 	for {
 		if rebalance == nil {
-			rebalance = time.After(r.untilRebalance())
+			every := r.rebalanceEvery()
+			rebalance = time.After(time.Until(rebalanced.Add(every + rand.N(every/2+1))))
 		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-rebalance:
 			rebalance = nil
+			if time.Since(rebalanced) < r.rebalanceEvery() {
+				continue // the cluster has grown, as it does for every agent after its start
+			}
 			r.rebalance(ctx)
+			rebalanced = time.Now()
 			ask()
 		case <-askAgain:
 			ask()
@@ -293,6 +311,11 @@ func (r *Router) Run(ctx context.Context) error {
 			if len(r.Servers(r.local)) < 2 {
 				// There is no server to choose. Skip the pause too, which would delay the query when the next server appears.
 				continue
+			}
+			// In a large cluster, calls do not prefer the leader. A starting agent waits until it knows all servers, so that the query and its
+			// first calls use the same connection.
+			if r.opts.Nodes() > maxNodesToPreferLeader && !sleep.For(ctx, findLeaderPause) {
+				return nil
 			}
 			ask()
 			select {
@@ -303,13 +326,13 @@ func (r *Router) Run(ctx context.Context) error {
 	}
 }
 
-// untilRebalance returns for how long the server in use stays in use.
-func (r *Router) untilRebalance() time.Duration {
+// rebalanceEvery returns for how long the server in use stays in use, at least.
+func (r *Router) rebalanceEvery() time.Duration {
 	every := r.opts.Rebalance
 	if n := len(r.Servers(r.local)); n > 0 {
 		every = max(every, time.Duration(r.opts.Nodes())*rebalancePerNode/time.Duration(n))
 	}
-	return every + rand.N(every/2+1)
+	return every
 }
 
 // askLeader asks the server in use for the leader. It returns false if the query must be repeated: either there is an election, or
@@ -322,7 +345,7 @@ func (r *Router) askLeader(ctx context.Context) bool {
 	if !r.opts.FollowLeader || len(list) < 2 {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
+	ctx, cancel := context.WithTimeout(ctx, max(pingTimeout, r.pool.pacing.patientSilentAfter()))
 	defer cancel()
 	addr, err := r.leaderAt(ctx, list[0])
 	if err != nil {

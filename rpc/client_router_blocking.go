@@ -89,6 +89,9 @@ func (r *Router) callBlocking(ctx context.Context, dc, method string, req wire.R
 			}
 		case interrupted:
 			r.demote(dc, failure.server)
+			if !r.awaitTurnToDial(ctx, dc) {
+				return ctx.Err()
+			}
 			holdEnd, o.LeaveAfter = time.Now().Add(r.opts.HoldTimeout), minLeaveAfter
 		case errors.Is(err, wire.ErrRemoteDCUnreachable) && !isRemote(err) && time.Now().Before(holdEnd):
 			// Other calls fail at once if a remote datacenter is unreachable. This query retries, because it had a server there
@@ -100,6 +103,22 @@ func (r *Router) callBlocking(ctx context.Context, dc, method string, req wire.R
 			return err
 		}
 	}
+}
+
+// awaitTurnToDial keeps the thousands of agents that have lost a server from all dialling the others at the same moment. The queries of
+// one agent share one wait. It returns false if ctx ends first.
+func (r *Router) awaitTurnToDial(ctx context.Context, dc string) bool {
+	servers := r.Servers(dc)
+	if needsNoDial := len(servers) == 0 || r.pool.firstOpenSession(servers[:1]) != nil; needsNoDial {
+		return true
+	}
+	r.mu.Lock()
+	if now := time.Now(); now.After(r.turnToDial) {
+		r.turnToDial = now.Add(r.pool.pacing.reconnectPause())
+	}
+	wait := time.Until(r.turnToDial)
+	r.mu.Unlock()
+	return wait <= 0 || sleep.For(ctx, wait)
 }
 
 // leaveCutOffServer prepares the next attempt of a query whose server is cut off from the leader. It prefers a server that has

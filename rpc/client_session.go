@@ -31,8 +31,8 @@ type session struct {
 	active   int // the number of calls in progress
 	lastUsed time.Time
 	retired  bool // takes no new calls; closes when active becomes 0
-	// hasCloseTimer means that the session is retired, and a timer closes it after a grace period.
-	hasCloseTimer bool
+	// closeAt is when a timer closes the retired session. It is zero without a timer.
+	closeAt time.Time
 }
 
 // ended reports whether the session takes no new calls.
@@ -223,8 +223,12 @@ const noLimit = -1
 func (s *session) retire(grace time.Duration) {
 	s.mu.Lock()
 	s.retired = true
-	needsTimer := grace != noLimit && !s.hasCloseTimer
-	s.hasCloseTimer = s.hasCloseTimer || needsTimer
+	end := time.Now().Add(grace)
+	isEarlier := s.closeAt.IsZero() || end.Before(s.closeAt)
+	needsTimer := grace != noLimit && isEarlier
+	if needsTimer {
+		s.closeAt = end
+	}
 	idle := s.idle
 	s.idle = nil
 	hasNoCalls := s.active == 0

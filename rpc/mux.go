@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math/rand/v2"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -23,13 +24,15 @@ type mux struct {
 	*yamux.Session
 	ended atomic.Bool // the connection has failed or is being closed
 	// connErr is the first error that a read or a write on the connection has returned.
-	connErr atomic.Pointer[error]
+	connErr      atomic.Pointer[error]
+	started      time.Time
+	lastReceived atomic.Int64 // when the last bytes arrived, as the time since started
 
 	mu      sync.Mutex // guards the field below
 	streams map[*muxStream]struct{}
 }
 
-// keepAlive is the time between two pings. If a ping has no answer, the connection is closed.
+// keepAlive is how long a connection may be quiet before it gets a ping. If the ping has no answer, the connection is closed.
 const keepAlive = 30 * time.Second
 
 // startSession is yamux.Client or yamux.Server.
@@ -37,7 +40,7 @@ type startSession func(io.ReadWriteCloser, *yamux.Config) (*yamux.Session, error
 
 // newMux starts a session on conn. The session ends with ctx at the latest.
 func newMux(ctx context.Context, conn net.Conn, conf *yamux.Config, start startSession) (*mux, error) {
-	m := &mux{streams: map[*muxStream]struct{}{}}
+	m := &mux{started: time.Now(), streams: map[*muxStream]struct{}{}}
 	conf.EnableKeepAlive = false // yamux's keep-alive would close the session without unblocking the streams first
 	session, err := start(&muxConn{conn, m}, conf)
 	if err != nil {
@@ -52,19 +55,26 @@ func newMux(ctx context.Context, conn net.Conn, conf *yamux.Config, start startS
 // returns when the session ends.
 func (m *mux) watch(ctx context.Context, interval time.Duration) {
 	defer context.AfterFunc(ctx, func() { m.Close() })()
-	tick := time.NewTicker(interval)
-	defer tick.Stop()
+	interval -= rand.N(interval / 8) // so that one end pings first, and the other need not
 	for {
 		select {
 		case <-m.CloseChan():
 			return
-		case <-tick.C:
+		case <-time.After(interval - m.quietFor()):
+		}
+		if m.quietFor() < interval {
+			continue
 		}
 		if _, err := m.Ping(); err != nil {
 			m.Close()
 			return
 		}
 	}
+}
+
+// quietFor returns the time since the last bytes arrived.
+func (m *mux) quietFor() time.Duration {
+	return time.Since(m.started) - time.Duration(m.lastReceived.Load())
 }
 
 // IsClosed reports whether the session has ended.
@@ -133,6 +143,7 @@ func (c *muxConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	switch {
 	case err == nil:
+		c.m.lastReceived.Store(int64(time.Since(c.m.started)))
 	case n > 0: // the streams get these bytes first; the next Read returns the error again
 		err = nil
 	default:

@@ -31,6 +31,8 @@ type server struct {
 	accepted chan net.Conn
 	closed   chan struct{}
 	close    func()
+	alive    context.Context // its connections close when this ends
+	kill     func()
 
 	noDials     atomic.Bool  // dials hang
 	deaf, mute  atomic.Bool  // bytes to it, or from it, are dropped
@@ -72,7 +74,9 @@ type cluster struct {
 	pool    *rpc.Pool
 	router  *rpc.Router
 	streams *subscribe.Client
+	tls     *tlsutil.Configurator // of both ends; nil for plaintext
 
+	nodes   atomic.Int64
 	leader  atomic.Pointer[server]
 	delay   atomic.Pointer[func() time.Duration] // of each packet
 	packets atomic.Int64
@@ -95,19 +99,19 @@ func simulate(t *testing.T, s setup, test func(*testing.T, *cluster)) {
 		ctx, cancel := context.WithCancel(t.Context())
 		c := &cluster{ctx: ctx, dc: "dc1", changed: make(chan struct{})}
 		c.setDelay(func() time.Duration { return time.Millisecond })
-		var tls *tlsutil.Configurator
+		c.nodes.Store(int64(s.nodes))
 		if s.tls {
-			tls = withTLS(t)
+			c.tls = withTLS(t)
 		}
 		for i := range 3 {
-			c.startServer(t, i, tls)
+			c.startServer(t, i)
 		}
-		c.pool = rpc.NewPool(rpc.PoolConfig{TLS: tls, Dialer: c})
+		c.pool = rpc.NewPool(rpc.PoolConfig{TLS: c.tls, Dialer: c})
 		local := c.dc
 		if s.remote {
 			local = "dc2"
 		}
-		c.router = rpc.NewRouter(local, c.pool, rpc.RouterOptions{FollowLeader: !s.remote, Nodes: func() int { return s.nodes }})
+		c.router = rpc.NewRouter(local, c.pool, rpc.RouterOptions{FollowLeader: !s.remote, Nodes: func() int { return int(c.nodes.Load()) }})
 		c.streams = subscribe.NewClient(c.pool.Dial)
 		c.leader.Store(c.servers[0])
 		c.gossip(c.servers...)
@@ -146,16 +150,17 @@ func (c *cluster) dials() (n int64) {
 	return n
 }
 
-func (c *cluster) startServer(t *testing.T, i int, tls *tlsutil.Configurator) {
+func (c *cluster) startServer(t *testing.T, i int) {
 	s := &server{cluster: c, accepted: make(chan net.Conn), closed: make(chan struct{})}
 	s.Target = rpc.Target{Addr: fmt.Sprintf("10.0.0.%d:8300", i+1), Datacenter: c.dc, Name: fmt.Sprint("s", i)}
 	s.close = sync.OnceFunc(func() { close(s.closed) })
+	s.alive, s.kill = context.WithCancel(c.ctx)
 	c.servers = append(c.servers, s)
 	table := rpc.Table{}
 	for method := range wire.Methods {
 		table[method] = rpc.Row{Access: wire.AllowAll, Handle: s.handle}
 	}
-	rs, err := rpc.NewServer(rpc.ServerConfig{Table: table, TLS: tls, Snapshot: s.serveSnapshot, GRPC: s.serveStreams})
+	rs, err := rpc.NewServer(rpc.ServerConfig{Table: table, TLS: c.tls, Snapshot: s.serveSnapshot, GRPC: s.serveStreams})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -236,7 +241,7 @@ func (c *cluster) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	time.Sleep((*c.delay.Load())() + (*c.delay.Load())())
 	client, near := net.Pipe()
 	far, accepted := net.Pipe()
-	context.AfterFunc(c.ctx, func() { near.Close(); far.Close() })
+	context.AfterFunc(s.alive, func() { near.Close(); far.Close() })
 	go c.carry(near, far, func() bool { return s.deaf.Load() || number <= s.forgottenTo.Load() })
 	go c.carry(far, near, func() bool { return s.mute.Load() || number <= s.forgottenTo.Load() })
 	select {

@@ -362,7 +362,7 @@ func TestABadNetworkFailsNothing(t *testing.T) {
 
 // An idle agent sends only keep-alives. Any number of waiting programs cost one ping a second, and fewer in a large cluster.
 func TestTheCostOfPings(t *testing.T) {
-	const keepAlives = 8 // in a minute: a ping from each end every 30 s, and its answer
+	const keepAlives = 12 // in a minute: at worst three pings from each end, and their answers
 	for _, row := range []struct {
 		name    string
 		run     func(*cluster) error
@@ -370,9 +370,9 @@ func TestTheCostOfPings(t *testing.T) {
 		packets int64
 	}{
 		{"plan", func(c *cluster) error { return c.call(wire.MethodSecurePlan, untilChange) }, 0, keepAlives},
-		{"blocking queries", (*cluster).watch, 0, keepAlives + 2*60},
-		{"blocking queries of 5000 agents", (*cluster).watch, 5000, keepAlives + 2*6},
-		{"streams of 5000 agents", (*cluster).follow, 5000, 2*keepAlives + 8*7},
+		{"blocking queries", (*cluster).watch, 0, 2 * 61},
+		{"blocking queries of 5000 agents", (*cluster).watch, 5000, 2 * 7},
+		{"streams of 5000 agents", (*cluster).follow, 5000, 8 + 8*7},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			simulate(t, setup{nodes: row.nodes}, func(t *testing.T, c *cluster) {

@@ -324,6 +324,8 @@ type SecurePlanReply struct {
 	Revoked []*Revocation
 	// SameRevoked means that Revoked is left out, because the caller has that list.
 	SameRevoked bool `codec:",omitempty"`
+	// GossipKey is the fingerprint of the key with which the server encrypts its gossip. A change of it does not end a blocking query.
+	GossipKey string `codec:",omitempty"`
 	QueryMeta
 }
 

@@ -1,0 +1,163 @@
+package silencetest
+
+import (
+	"crypto/x509"
+	"slices"
+	"testing"
+	"time"
+
+	"lictor/rpc"
+	"lictor/rpc/wire"
+)
+
+func (c *cluster) setRoundTrip(d time.Duration) { c.setDelay(func() time.Duration { return d / 2 }) }
+
+// Each of these happens to all agents of a large cluster at once. A needless handshake of each would overload the servers.
+func TestNoNeedlessHandshakes(t *testing.T) {
+	for name, run := range map[string]func(*cluster){
+		"the first handshake is slow": func(c *cluster) { c.setRoundTrip(1500 * time.Millisecond) },
+		"the cluster changes": func(c *cluster) {
+			c.read()
+			c.router.ExpectBusyServers()
+			c.setRoundTrip(3 * time.Second)
+		},
+		"the server lags": func(c *cluster) {
+			c.read()
+			c.setRoundTrip(3 * time.Second)
+			c.router.ServerLags(c.ctx)
+		},
+		"only blocking queries wait": func(c *cluster) {
+			go c.watch()
+			time.Sleep(time.Second)
+			c.setRoundTrip(3 * time.Second)
+			time.Sleep(time.Minute)
+		},
+		"the agent has just started": func(c *cluster) {
+			go c.watch()
+			time.Sleep(time.Second)
+			c.nodes.Store(1)
+			go c.router.Run(c.ctx)
+			time.Sleep(time.Second)
+			c.nodes.Store(5000)
+			time.Sleep(6 * time.Minute)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, setup{tls: true, nodes: 5000}, func(t *testing.T, c *cluster) {
+				run(c)
+				if err := c.read(); err != nil || c.dials() != 1 {
+					t.Errorf("%d connections: %v", c.dials(), err)
+				}
+			})
+		})
+	}
+}
+
+// A call does not inherit the patience of a ping that was sent for blocking queries.
+func TestCallDuringAPatientPing(t *testing.T) {
+	simulate(t, setup{nodes: 5000}, func(t *testing.T, c *cluster) {
+		go c.watch()
+		time.Sleep(time.Second)
+		c.servers[0].freeze()
+		time.Sleep(9*time.Second + 200*time.Millisecond)
+		begun := time.Now()
+		if err := c.read(); err != nil || time.Since(begun) > 2*time.Second {
+			t.Errorf("a read has taken %s: %v", time.Since(begun), err)
+		}
+	})
+}
+
+// No server finishes a handshake. An agent of a large cluster dials seldom, and comes back later. One of a small cluster comes back at once.
+func TestStalledHandshakesAreNotRepeatedAtOnce(t *testing.T) {
+	for _, row := range []struct {
+		nodes, maxDials int
+		backAfter       time.Duration
+	}{{500, 1000, 11 * time.Second}, {5000, 60, time.Minute}} {
+		simulate(t, setup{tls: true, nodes: row.nodes}, func(t *testing.T, c *cluster) {
+			for _, s := range c.servers {
+				s.freeze()
+			}
+			for end := time.Now().Add(10 * time.Minute); time.Now().Before(end); time.Sleep(time.Second) {
+				c.read()
+			}
+			if c.dials() > int64(row.maxDials) {
+				t.Errorf("one of %d agents has dialled %d times", row.nodes, c.dials())
+			}
+			for _, s := range c.servers {
+				s.heal()
+			}
+			time.Sleep(row.backAfter)
+			c.connectToAll(t)
+		})
+	}
+}
+
+func TestServerLags(t *testing.T) {
+	simulate(t, setup{nodes: 5000}, func(t *testing.T, c *cluster) {
+		if c.router.ServerLags(c.ctx) || c.dials() > 0 {
+			t.Errorf("without a connection, the server lags or is dialled (%d)", c.dials())
+		}
+		c.read()
+		for trip, want := range map[time.Duration]bool{time.Millisecond: false, 80 * time.Millisecond: false, time.Second: true} {
+			c.setRoundTrip(trip)
+			if got := c.router.ServerLags(c.ctx); got != want {
+				t.Errorf("with a round trip of %s: %t", trip, got)
+			}
+			time.Sleep(trip)
+		}
+	})
+}
+
+// The agents that lose a server dial the next one at different times, however many queries each has. Small clusters do not wait.
+func TestReconnectsAreSpread(t *testing.T) {
+	untilNextDial := func(nodes int) (took time.Duration) {
+		simulate(t, setup{nodes: nodes}, func(t *testing.T, c *cluster) {
+			for range 30 {
+				go c.watch()
+			}
+			time.Sleep(time.Second)
+			lost := time.Now()
+			c.servers[0].kill()
+			for c.servers[1].dials.Load() == 0 && time.Since(lost) < time.Minute {
+				time.Sleep(10 * time.Millisecond)
+			}
+			took = time.Since(lost)
+		})
+		return took
+	}
+	if took := untilNextDial(1000); took > 100*time.Millisecond {
+		t.Errorf("one of 1,000 agents waits %s", took)
+	}
+	var times []time.Duration
+	for range 16 {
+		times = append(times, untilNextDial(5000))
+	}
+	if last := slices.Max(times); last < 2*time.Second || last > 9*time.Second {
+		t.Errorf("some of 5,000 agents wait %v", times)
+	}
+}
+
+// A session that was silent for a moment is replaced, but keeps its calls. A revocation must end those too.
+func TestRevocationEndsReplacedSessions(t *testing.T) {
+	simulate(t, setup{tls: true}, func(t *testing.T, c *cluster) {
+		server, ended := c.servers[0].Target, make(chan error, 1)
+		c.gossip(c.servers[0])
+		go func() {
+			ended <- c.pool.Call(c.ctx, server, wire.MethodSecurePlan, &wire.KeyRequest{QueryOptions: untilChange}, nil)
+		}()
+		time.Sleep(time.Second)
+		c.setRoundTrip(1500 * time.Millisecond)
+		c.read()
+		c.setRoundTrip(time.Millisecond)
+		time.Sleep(5 * time.Second)
+		if c.dials() < 2 || len(ended) > 0 {
+			t.Fatalf("%d connections, and %d queries have ended", c.dials(), len(ended))
+		}
+		c.tls.RefuseRevoked(func(*x509.Certificate) bool { return true })
+		c.pool.Recheck()
+		time.Sleep(2 * rpc.RevokedGrace)
+		if len(ended) == 0 {
+			t.Error("the query still waits at the revoked server")
+		}
+	})
+}
