@@ -101,6 +101,9 @@ func (f *secureFollower) round(ctx context.Context) time.Duration {
 	if reply.Index < f.index { // the state of the servers was replaced, for example by a restored backup
 		f.index = 0
 	}
+	if isNewsForAll := f.index != 0 && reply.Index != f.index; isNewsForAll {
+		k.cfg.Router.ExpectBusyServers()
+	}
 	k.revoked.refuse(k, &reply)
 	f.noticeCAs(&reply)
 	nothingNew := reply.Index == f.index && !f.reportedOutdated && !k.unconfirmed.Load()
@@ -155,6 +158,9 @@ func (f *secureFollower) followPlan(ctx context.Context, reply *wire.SecurePlanR
 	share := shareOf(reply.Plan, wire.ParseSecureStep(cfg.Step), len(cfg.Outdated) > 0)
 	planChanged := reply.Plan.ModifyIndex != f.newestPlanIndex
 	if planChanged && !f.awaitTurn(ctx, share) {
+		return 0
+	}
+	if !k.awaitServer(ctx, share) {
 		return 0
 	}
 	retryShare := max(widened(share, f.failures+1), reconnectShare)

@@ -33,11 +33,36 @@ func (k *Keeper) refreshGossipKeys() func(context.Context) {
 			return
 		}
 		lastCheck = now
+		question, cancel := context.WithTimeout(ctx, keyQuestionTimeout)
+		defer cancel()
+		if k.hasKeyOfServer(question) {
+			return
+		}
 		if err := k.getGossipKeys(ctx); err != nil && ctx.Err() == nil {
 			k.log.Warn("others use a gossip key that this agent does not have, "+
 				"and no server has told it whether the key has changed; it will ask again", "error", err)
 		}
 	}
+}
+
+// keyQuestionTimeout limits the call of hasKeyOfServer.
+const keyQuestionTimeout = time.Second
+
+// hasKeyOfServer reports whether this is a client agent whose server confirms that both encrypt with the same gossip key. It is then the
+// peer that has the wrong key. One such peer reaches all members in time, and they must not all ask for a certificate.
+func (k *Keeper) hasKeyOfServer(ctx context.Context) bool {
+	dc := k.cfg.Settings().Self.Datacenter
+	servers := k.serverAddrs(dc)
+	if k.cfg.Server != nil || len(servers) == 0 {
+		return false
+	}
+	req := &wire.SecurePlanRequest{
+		KnownRevoked: k.revoked.fingerprint(), QueryOptions: wire.QueryOptions{AllowStale: true, MaxStaleDuration: secureStale},
+	}
+	var reply wire.SecurePlanReply
+	err := k.cfg.Router.CallServer(ctx, dc, servers[0], wire.MethodSecurePlan, req, &reply)
+	own, _ := k.cfg.LAN.Fingerprints()
+	return err == nil && own != "" && reply.GossipKey == own
 }
 
 // getGossipKeys asks one server after the other for a renewal, because the answer to a renewal has the gossip keys. It stops at the

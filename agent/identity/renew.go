@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"strconv"
 	"time"
 
@@ -65,7 +66,7 @@ func (k *Keeper) renewCertificate() func(context.Context) {
 			// A timer starts this renewal on time. If r.due were changed instead, Run would notice that up to renewalCheck late.
 			k.scheduleSpreadRenewal()
 		}
-		if time.Now().Before(r.due) {
+		if time.Now().Before(r.due) || !k.awaitServer(ctx, renewalShare) {
 			return
 		}
 		r.run(ctx)
@@ -164,6 +165,7 @@ func (r *renewal) run(ctx context.Context) {
 			"at", r.due.UTC().Format(time.RFC3339), "error", err)
 		return
 	}
+	k.revokedSinceRenewal.Store(false)
 	r.schedule()
 }
 
@@ -187,7 +189,7 @@ func (k *Keeper) anyServer(cfg *Settings) enroll.Servers {
 	s := askOnce(cfg, func(line string) { k.log.Debug("renewal of the certificate: " + line) })
 	configured := s.Find
 	s.Find = func(ctx context.Context) (list []enroll.Server, err error) {
-		for _, addr := range k.serverAddrs(cfg.Self.Datacenter) {
+		for _, addr := range k.issuerAddrs(cfg.Self.Datacenter) {
 			list = append(list, enroll.Server{Addr: addr})
 		}
 		if len(list) == 0 {
@@ -196,6 +198,17 @@ func (k *Keeper) anyServer(cfg *Settings) enroll.Servers {
 		return list, nil
 	}
 	return s
+}
+
+// issuerAddrs returns the RPC addresses of the servers in the order in which to ask them for a certificate. While a server is evicted, only
+// the leader uses the key of the new CA, so a call to a follower would waste a handshake.
+func (k *Keeper) issuerAddrs(dc string) []string {
+	addrs := k.serverAddrs(dc)
+	leader, _ := k.cfg.Router.Leader()
+	if i := slices.Index(addrs, leader.Addr); i > 0 && k.revokedSinceRenewal.Load() {
+		addrs[0], addrs[i] = addrs[i], addrs[0]
+	}
+	return addrs
 }
 
 // useRenewed starts using the new certificate, which is on disk already. m is the server's answer. Usually only the TLS

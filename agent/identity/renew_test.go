@@ -12,6 +12,7 @@ import (
 
 	"lictor/agent/identity/enroll"
 	"lictor/internal/sleep"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -53,5 +54,25 @@ func TestRenewalWhileEvictionWaits(t *testing.T) {
 				t.Errorf("%v: %d attempts afterwards", failure, n)
 			}
 		})
+	}
+}
+
+// Renewals spread over the servers, except after an eviction, when only the leader may be able to issue certificates.
+func TestLeaderIsAskedFirstAfterARevocation(t *testing.T) {
+	t.Parallel()
+	router := rpc.NewRouter("dc1", nil, rpc.RouterOptions{})
+	router.SetServers("dc1", []rpc.Target{{Name: "s1", Addr: "a"}, {Name: "s2", Addr: "b"}, {Name: "s3", Addr: "c"}})
+	inUse, leader := router.Servers("dc1")[0], router.Servers("dc1")[2]
+	router.SetLeader(leader.Name)
+	for _, row := range []struct {
+		revoked []string
+		first   rpc.Target
+	}{{nil, inUse}, {[]string{"s4"}, leader}, {[]string{leader.Name}, inUse}} {
+		k := New(Config{Router: router})
+		k.revoked.nodes = row.revoked
+		k.revokedSinceRenewal.Store(len(row.revoked) > 0)
+		if got := k.issuerAddrs("dc1"); got[0] != row.first.Addr {
+			t.Errorf("%v revoked: %v, want %s first", row.revoked, got, row.first.Addr)
+		}
 	}
 }

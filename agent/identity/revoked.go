@@ -69,6 +69,7 @@ func (r *revocations) refuse(k *Keeper, reply *wire.SecurePlanReply) {
 	}
 	if r.known != "" { // the first list is not a change
 		k.trust.noteLearnedByRPC()
+		k.revokedSinceRenewal.Store(true)
 	}
 	r.known, r.nodes = fingerprint, nil
 	for _, revoked := range list {

@@ -1,23 +1,27 @@
 package identity
 
 import (
+	"context"
 	"math/rand/v2"
 	"time"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
 // This file prevents a thundering herd. When all client agents react to the same event, each first waits for a random part of a
 // window that grows with the number of agents. So the servers see the same rate of calls in a cluster of any size. The leader's
 // timeouts grow accordingly: see package security.
+//
+// That rate can be too high for small or busy servers. Their handshakes would time out and be repeated, and they would never catch up.
+// So when its turn has come, an agent pings its server. If the answer is late, the agent waits for another turn.
 
-// A share is the part of the window for one agent: the time that the servers get for its work. A TLS handshake costs a server about
-// half a millisecond.
+// A share is the part of the window for one agent: the time that the servers get for its work.
 const (
-	adoptionShare  = 3 * time.Millisecond   // a certificate from the leader, and a handshake with each server
-	renewalShare   = 2 * time.Millisecond   // a certificate, and a new connection
-	reconnectShare = time.Millisecond       // a new connection
-	callShare      = 400 * time.Microsecond // one or two calls on an open connection
+	adoptionShare  = 4 * time.Millisecond   // a certificate from the leader, and a handshake with each server
+	renewalShare   = 3 * time.Millisecond   // a certificate, and a new connection
+	reconnectShare = 2 * time.Millisecond   // a new connection
+	callShare      = 600 * time.Microsecond // one or two calls on an open connection
 )
 
 const (
@@ -47,6 +51,27 @@ func (k *Keeper) spread(share time.Duration) time.Duration {
 		return 0
 	}
 	return spreadOver(k.cfg.LAN.NumAlive(), share)
+}
+
+// maxTurns is how many turns an agent lets pass. Without a limit, a server could keep its agents from following the cluster.
+const maxTurns = 24
+
+// awaitServer waits until the agent's server keeps up with its work. Servers, and the agents of a small cluster, do not wait. It returns
+// false if ctx ends first.
+func (k *Keeper) awaitServer(ctx context.Context, share time.Duration) bool {
+	return yieldWhile(ctx, k.cfg.Router.ServerLags, func() time.Duration { return k.spread(share) })
+}
+
+// yieldWhile waits for one turn after the other while the server lags. nextTurn returns the time until the next one, or 0 if the agent
+// need not wait.
+func yieldWhile(ctx context.Context, lags func(context.Context) bool, nextTurn func() time.Duration) bool {
+	for range maxTurns {
+		wait := nextTurn()
+		if wait == 0 || !lags(ctx) || !sleep.For(ctx, wait) {
+			break
+		}
+	}
+	return ctx.Err() == nil
 }
 
 // maxDoublings limits how often widened doubles a share.

@@ -1,10 +1,10 @@
 package identity
 
 import (
-	"cmp"
-	"math/rand/v2"
-	"slices"
+	"context"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -31,42 +31,51 @@ func TestSpreadKeepsTheRate(t *testing.T) {
 	}
 }
 
-// The servers in this model need several times the share for each agent, in the order of arrival. An agent gives up after a timeout, but
-// its work is still done. With a window that does not widen, most agents would fail again and again.
-//
-// For adoptionShare, four times is close to the limit: at maxSpread, the retries alone keep these servers busy for 92 % of the time. Some
-// other seeds need between ten and eleven attempts for each agent.
+// The servers in this model need several times the share for each agent, in the order of arrival. With the window alone, most agents
+// would wait for longer than their timeouts.
 func TestSlowServersCatchUp(t *testing.T) {
-	const agents, timeout = 5000, 5 * time.Second
-	type attempt struct {
-		at       time.Duration
-		failures int
-	}
-	random := rand.New(rand.NewPCG(1, 2))
-	wait := func(share time.Duration) time.Duration {
-		return time.Duration(random.Int64N(int64(spreadWindow(agents, share))))
-	}
-	byTime := func(a, b attempt) int { return cmp.Compare(a.at, b.at) }
-	for _, share := range []time.Duration{adoptionShare, renewalShare, reconnectShare} {
-		cost := 4 * share
-		waiting := make([]attempt, agents)
-		for i := range waiting {
-			waiting[i].at = wait(share)
-		}
-		slices.SortFunc(waiting, byTime)
-		var busyUntil time.Duration
-		for attempts := 1; len(waiting) > 0; attempts++ {
-			if attempts > 10*agents {
-				t.Fatalf("with a share of %s, %d agents have not succeeded after %s", share, len(waiting), waiting[0].at)
+	const agents, timeout, lag = 5000, 5 * time.Second, 100 * time.Millisecond
+	for _, share := range []time.Duration{adoptionShare, renewalShare, reconnectShare, callShare} {
+		synctest.Test(t, func(t *testing.T) {
+			var mu sync.Mutex // guards busyUntil and longest
+			var longest time.Duration
+			begin, busyUntil, cost := time.Now(), time.Now(), 8*share
+			enqueue := func(work time.Duration) (wait time.Duration) {
+				mu.Lock()
+				defer mu.Unlock()
+				wait = max(time.Until(busyUntil), 0) + work
+				busyUntil, longest = time.Now().Add(wait), max(longest, wait)
+				return wait
 			}
-			a := waiting[0]
-			waiting = waiting[1:]
-			busyUntil = max(busyUntil, a.at) + cost
-			if busyUntil > a.at+timeout {
-				again := attempt{a.at + timeout + wait(widened(share, a.failures+1)), a.failures + 1}
-				i, _ := slices.BinarySearchFunc(waiting, again, byTime)
-				waiting = slices.Insert(waiting, i, again)
+			lags := func(context.Context) bool {
+				wait := enqueue(0)
+				time.Sleep(min(wait, lag))
+				return wait >= lag
 			}
+			nextTurn := func() time.Duration { return spreadOver(agents, share) }
+			var running sync.WaitGroup
+			for range agents {
+				running.Go(func() {
+					time.Sleep(nextTurn())
+					yieldWhile(t.Context(), lags, nextTurn)
+					enqueue(cost)
+				})
+			}
+			running.Wait()
+			if took := busyUntil.Sub(begin); longest > timeout || took > agents*cost*3/2 {
+				t.Errorf("with a share of %s, all are done after %s, and one has waited %s for its answer", share, took, longest)
+			}
+		})
+	}
+}
+
+// A server that always lags delays its agents, but does not stop them. In a small cluster, it is not asked.
+func TestYieldingEnds(t *testing.T) {
+	for turn, want := range map[time.Duration]int{0: 0, time.Nanosecond: maxTurns} {
+		pings := 0
+		lags := func(context.Context) bool { pings++; return true }
+		if goesOn := yieldWhile(t.Context(), lags, func() time.Duration { return turn }); !goesOn || pings != want {
+			t.Errorf("with turns of %s: %d pings, goes on: %t", turn, pings, goesOn)
 		}
 	}
 }

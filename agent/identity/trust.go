@@ -68,8 +68,13 @@ func (w *trustWatch) changed() bool {
 // certificates then. The function must be called regularly.
 func (k *Keeper) FollowCAs(outdated func()) func() {
 	cas := &trustWatch{k: k}
+	var due time.Time // zero unless the agent waits for its turn: see spread.go
 	return func() {
-		if cas.changed() {
+		if cas.changed() && due.IsZero() {
+			due = time.Now().Add(k.spread(renewalShare))
+		}
+		if !due.IsZero() && !time.Now().Before(due) {
+			due = time.Time{}
 			outdated()
 		}
 	}
