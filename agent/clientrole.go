@@ -59,6 +59,7 @@ func (r clientRole) Notice(ev serf.Event) {
 	if !ok {
 		return
 	}
+	r.a.router.ExpectBusyServers()
 	r.a.life.tasks.Go(func() {
 		err := r.a.gatherer.Deliver(r.a.life.run, statement.Round, func() error {
 			ctx, cancel := context.WithTimeout(r.a.life.run, statementTimeout)

@@ -118,3 +118,8 @@ func (a *Agent) encryptionRows(ctx context.Context) ([]wire.EncryptionRow, error
 	defer cancel()
 	return a.gatherer.Rows(ctx)
 }
+
+// encryptionRowsOf is like encryptionRows, but asks only some agents.
+func (a *Agent) encryptionRowsOf(ctx context.Context, wanted func(*wire.EncryptionRow) bool) ([]wire.EncryptionRow, error) {
+	return a.gatherer.RowsOf(ctx, wanted)
+}

@@ -83,7 +83,7 @@ func (a *Agent) partsForServer() server.AgentParts {
 		Tokens: a.access.slots, Resolver: a.access.resolver, Report: &a.access.report,
 		ManualCAs:       func() []byte { return identity.ManualCAs(a.identitySettings(), a.tls) },
 		RotateKeysEvery: func() time.Duration { return a.cfg.Load().Gossip.RotateInterval },
-		Encryption:      a.encryptionRows, LocalEncryption: a.localRow, VerifyEncryption: a.verifyEncryptionAsJSON,
+		Encryption:      a.encryptionRows, EncryptionOf: a.encryptionRowsOf, LocalEncryption: a.localRow, VerifyEncryption: a.verifyEncryptionAsJSON,
 		Subscribe: a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announcer.soon, CloseRefused: a.closeRefused,
 	}
 	if a.dev != nil {

@@ -20,7 +20,7 @@ var copiesMembers = map[string][]string{
 		"gossipkeys.otherDatacenters", "secureplan.refreshDatacenters", "secureplan.RemoteMembers",
 	},
 	"an operator asks about all members": {
-		"encryption.ask", "encryption.Collect", "encryption.Report", "encryption.gossipTroubles", "proof.Run", "httpapi.agentMembers",
+		"encryption.ask", "encryption.Collect", "proof.Run", "httpapi.agentMembers",
 		"localrpc.membersFiltered", "localrpc.listMembers", "data.healthFailing", "security.replaceCA", "security.presentStep",
 		"security.agentsTrust", "gossipkeys.NeedGossip", "secureplan.Away", "gossip.missingMembers", "gossip.sendBroadcastsNow",
 	},

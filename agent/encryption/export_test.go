@@ -4,7 +4,6 @@ import "lictor/rpc/wire"
 
 var (
 	Apart        = apart
-	AliveAt      = aliveAt
 	Outdated     = outdated
 	RPCTroubles  = rpcTroubles
 	BoundLocal   = func(r *wire.EncryptionReport) { bound(r, maxLocalText, maxLocalText) }

@@ -51,9 +51,10 @@ type Gatherer struct {
 	stated atomic.Value  // string: the last round for which a server has accepted this agent's statement
 
 	// lock is held while a query runs. It is a channel and not a mutex, so that a caller can stop waiting when its context ends.
-	lock   chan struct{}
-	latest atomic.Pointer[Gathered] // never nil; only the holder of lock changes it
-	wanted chan struct{}            // wakes Run to gather new reports
+	lock      chan struct{}
+	lastAsked time.Time                // when the last query began; guarded by lock
+	latest    atomic.Pointer[Gathered] // never nil; only the holder of lock changes it
+	wanted    chan struct{}            // wakes Run to gather new reports
 }
 
 // New returns a Gatherer. It starts nothing.
@@ -75,27 +76,42 @@ func New(cfg Config) *Gatherer {
 // next query.
 func (g *Gatherer) Rows(ctx context.Context) ([]wire.EncryptionRow, error) {
 	called := time.Now()
-	select {
-	case g.lock <- struct{}{}:
-		defer func() { <-g.lock }()
-	case <-ctx.Done():
+	if !g.acquire(ctx) {
 		return nil, ctx.Err()
 	}
-	latest := g.latest.Load()
-	if latest.Asked.After(called) {
+	defer g.release()
+	if latest := g.latest.Load(); latest.Asked.After(called) {
 		return slices.Clone(latest.Rows), nil
 	}
-	if !sleep.For(ctx, querySpacing-time.Since(latest.Asked)) {
-		return nil, ctx.Err()
-	}
-	began := time.Now()
-	rows := g.ask(ctx)
+	rows := g.ask(ctx, func(*wire.EncryptionRow) bool { return true })
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	g.latest.Store(&Gathered{rows, began})
+	g.latest.Store(&Gathered{rows, g.lastAsked})
 	return slices.Clone(rows), nil
 }
+
+// RowsOf is like Rows, but asks only the agents for which wanted is true. wanted gets what their gossip tags say.
+func (g *Gatherer) RowsOf(ctx context.Context, wanted func(*wire.EncryptionRow) bool) ([]wire.EncryptionRow, error) {
+	if !g.acquire(ctx) {
+		return nil, ctx.Err()
+	}
+	defer g.release()
+	rows := g.ask(ctx, wanted)
+	return rows, ctx.Err()
+}
+
+// acquire takes g.lock. It returns false if ctx ends first.
+func (g *Gatherer) acquire(ctx context.Context) bool {
+	select {
+	case g.lock <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+func (g *Gatherer) release() { <-g.lock }
 
 // Self returns the row of this agent.
 func (g *Gatherer) Self() wire.EncryptionRow {
@@ -145,16 +161,22 @@ func (g *Gatherer) Broken(own members.Encryption) map[string]string {
 	return out
 }
 
-// ask returns the rows of the pool, with the reports of the agents that answer.
+// ask returns the rows of the pool, with the reports of the wanted agents that answer. The caller holds g.lock.
 //
 // The cluster may take steps while the agents answer, and a mix of reports from different steps would show damage that does not
 // exist. So if the reports were collected over some time and show damage, ask queries the agents that have answered once more.
-func (g *Gatherer) ask(ctx context.Context) []wire.EncryptionRow {
+func (g *Gatherer) ask(ctx context.Context, wanted func(*wire.EncryptionRow) bool) []wire.EncryptionRow {
+	if !sleep.For(ctx, querySpacing-time.Since(g.lastAsked)) {
+		return nil
+	}
+	g.lastAsked = time.Now()
 	ctx, cancel := context.WithTimeout(ctx, gatherTimeout)
 	defer cancel()
 	rows := Announced(g.cfg.LAN.Members())
 	// An agent without the tag does not know the query.
-	mayAnswer := func(r wire.EncryptionRow) bool { return r.Source == wire.EncryptionFromTag && r.Status != "failed" }
+	mayAnswer := func(r wire.EncryptionRow) bool {
+		return r.Source == wire.EncryptionFromTag && r.Status != "failed" && wanted(&r)
+	}
 	hasAnswered := func(r wire.EncryptionRow) bool { return r.Report != nil }
 	tookTime := g.fillRows(ctx, rows, mayAnswer)
 	if tookTime && len(Judge(filter(rows, hasAnswered), time.Now()).Damage) > 0 {
@@ -176,7 +198,7 @@ func (g *Gatherer) fillRows(ctx context.Context, rows []wire.EncryptionRow, matc
 			asked[r.Node] = r
 		}
 	}
-	return g.collect(ctx, asked)
+	return g.collect(ctx, asked, len(rows))
 }
 
 // wanTags fills in the WAN fields of servers without a report, from the tags that they

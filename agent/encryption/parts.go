@@ -42,9 +42,11 @@ func (p *Parts) Report() *wire.EncryptionReport {
 	now := time.Now()
 	r := p.describe((*gossip.Pool).Traffic, now)
 	r.Troubles = p.gossipTroubles(p.LAN, gossip.LAN, now)
-	peers := p.LAN.Members
+	peers := p.LAN.MembersAt
 	if p.WAN != nil {
-		peers = func() []serf.Member { return slices.Concat(p.LAN.Members(), p.WAN.Members()) }
+		peers = func(addr netip.Addr) []serf.Member {
+			return slices.Concat(p.LAN.MembersAt(addr), p.WAN.MembersAt(addr))
+		}
 		r.Troubles = append(r.Troubles, p.gossipTroubles(p.WAN, gossip.WAN, now)...)
 	}
 	dialled := p.Dialled.Troubles()
@@ -113,13 +115,9 @@ func reportPool(p *gossip.Pool, t gossip.Traffic, now time.Time) wire.Encryption
 func (p *Parts) certificates(now time.Time) []wire.EncryptionCertificate {
 	roles := map[string]string{"rpc": p.TLS.RPC().CertRole.String(), "https": p.TLS.HTTPS().CertRole.String(), "ca": "CA"}
 	var out []wire.EncryptionCertificate
-	for _, e := range p.TLS.Expiries() {
-		role, listed := roles[e.Kind]
-		if !listed {
-			continue
-		}
+	for _, e := range p.TLS.OwnExpiries() {
 		c := wire.EncryptionCertificate{
-			Kind: e.Kind, Role: role, Issuer: clip(e.Issuer, maxText), NotAfter: e.NotAfter.UTC(), DaysLeft: DaysLeft(e.NotAfter, now),
+			Kind: e.Kind, Role: roles[e.Kind], Issuer: clip(e.Issuer, maxText), NotAfter: e.NotAfter.UTC(), DaysLeft: DaysLeft(e.NotAfter, now),
 			Issued: e.Issued,
 		}
 		if e.Kind == "rpc" {
@@ -142,17 +140,16 @@ func (p *Parts) gossipTroubles(pool *gossip.Pool, kind gossip.Kind, now time.Tim
 		return nil
 	}
 	var out []wire.EncryptionTrouble
-	all, self := pool.Members(), pool.LocalMember().Name
-	alive := aliveAt(all)
+	self := pool.LocalMember().Name
 	for _, t := range list {
 		shutOut := p.IsShutOut != nil && p.IsShutOut(t.Name)
-		if shutOut || outdated(t, alive, now) {
+		if shutOut || outdated(t, pool.MembersAt(t.Peer), now) {
 			continue
 		}
 		out = append(out, wire.EncryptionTrouble{
 			Traffic: traffic, Peer: t.Peer.String(), Node: clip(t.Name, maxText), Reason: t.Reason, Count: t.Count,
 			Last:  seen(t.Time, netip.Addr{}, now),
-			Apart: apart(t, kind, all, self),
+			Apart: apart(t, kind, pool, self),
 		})
 	}
 	return out
@@ -160,20 +157,12 @@ func (p *Parts) gossipTroubles(pool *gossip.Pool, kind gossip.Kind, now time.Tim
 
 // outdated reports whether the report leaves out a trouble because it is resolved. A resolved trouble stays for a minute if a live
 // member has the peer's address, because it may affect only some messages, or another agent at that address.
-func outdated(t gossip.Trouble, alive map[netip.Addr]bool, now time.Time) bool {
-	stays := alive[t.Peer] && now.Sub(t.Time) <= recent
+func outdated(t gossip.Trouble, atPeer []serf.Member, now time.Time) bool {
+	stays := slices.ContainsFunc(atPeer, isAlive) && now.Sub(t.Time) <= recent
 	return t.Over && !stays
 }
 
-// aliveAt has an entry for the address of each member. It is true if a member at that address is alive.
-func aliveAt(pool []serf.Member) map[netip.Addr]bool {
-	alive := make(map[netip.Addr]bool, len(pool))
-	for _, m := range pool {
-		addr, _ := netip.AddrFromSlice(m.Addr)
-		alive[addr.Unmap()] = alive[addr.Unmap()] || m.Status == serf.StatusAlive
-	}
-	return alive
-}
+func isAlive(m serf.Member) bool { return m.Status == serf.StatusAlive }
 
 // cutOff reports whether this agent's last calls to all other live servers of the datacenter have failed because of encryption.
 // self is this agent's name. A few very recent failures do not count: when a server begins to require TLS, the calls to it fail
@@ -197,15 +186,11 @@ const (
 
 // rpcTroubles returns the unresolved failures with RPC peers. Normally the next successful connection resolves a failure. A member
 // that has stopped never connects again, so a failure with such a member counts as resolved after a minute.
-func rpcTroubles(list []rpc.Trouble, pools func() []serf.Member, now time.Time) []wire.EncryptionTrouble {
-	if len(list) == 0 {
-		return nil
-	}
-	alive := aliveAt(pools())
+func rpcTroubles(list []rpc.Trouble, membersAt func(netip.Addr) []serf.Member, now time.Time) []wire.EncryptionTrouble {
 	var out []wire.EncryptionTrouble
 	for _, t := range list {
-		isAlive, isMember := alive[t.Peer]
-		stopped := isMember && !isAlive && now.Sub(t.Time) > recent
+		atPeer := membersAt(t.Peer)
+		stopped := len(atPeer) > 0 && !slices.ContainsFunc(atPeer, isAlive) && now.Sub(t.Time) > recent
 		if t.Over || stopped {
 			continue
 		}
@@ -253,25 +238,21 @@ func reportGossip(posture tlsutil.Posture, key string, others []string, t gossip
 //     stranger.
 //   - This agent sees no other live member of the LAN pool. In the WAN pool, a server
 //     may well be the only member.
-func apart(t gossip.Trouble, kind gossip.Kind, pool []serf.Member, self string) bool {
+func apart(t gossip.Trouble, kind gossip.Kind, pool members.Lookup, self string) bool {
 	if t.Unfit { // the peer does not belong in the pool
 		return false
 	}
-	alone, down := kind == gossip.LAN, false
-	for _, m := range pool {
-		if m.Name == self || m.Status == serf.StatusLeft {
-			continue
-		}
-		addr, _ := netip.AddrFromSlice(m.Addr)
-		switch isPeer := addr.Unmap() == t.Peer; {
+	down := false
+	for _, m := range pool.MembersAt(t.Peer) {
+		switch {
+		case m.Name == self, m.Status == serf.StatusLeft:
 		case m.Status == serf.StatusFailed:
-			down = down || isPeer
-		case isPeer:
-			return false
+			down = true
 		default:
-			alone = false
+			return false
 		}
 	}
+	alone := kind == gossip.LAN && pool.CountMembers(serf.StatusAlive, serf.StatusLeaving) <= 1
 	return alone || down || t.Began
 }
 

@@ -38,8 +38,8 @@ func TestOldRefusalsAreLeftOut(t *testing.T) {
 			pool = []serf.Member{{Addr: peer.AsSlice(), Status: row.status}}
 		}
 		at := now.Add(-row.age)
-		inGossip := !encryption.Outdated(gossip.Trouble{Peer: peer, Time: at, Over: row.over}, encryption.AliveAt(pool), now)
-		inRPC := len(encryption.RPCTroubles([]rpc.Trouble{{Peer: peer, Time: at, Over: row.over}}, func() []serf.Member { return pool }, now)) > 0
+		inGossip := !encryption.Outdated(gossip.Trouble{Peer: peer, Time: at, Over: row.over}, pool, now)
+		inRPC := len(encryption.RPCTroubles([]rpc.Trouble{{Peer: peer, Time: at, Over: row.over}}, func(netip.Addr) []serf.Member { return pool }, now)) > 0
 		if inGossip != row.inGossip || inRPC != row.inRPC {
 			t.Errorf("%+v: gossip %v, RPC %v", row, inGossip, inRPC)
 		}

@@ -37,7 +37,8 @@ const (
 	maxAtOnce      = 128
 	spreadPerAgent = 400 * time.Microsecond
 	maxSpread      = 3 * time.Second
-	afterSpread    = 3 * time.Second // minimum time for repeated queries after the spread
+	afterSpread    = 3 * time.Second        // minimum time for repeated queries after the spread
+	answerGap      = 300 * time.Millisecond // without a report for this long, no more are on their way
 )
 
 // spreadFor returns the time over which so many agents spread their answers.
@@ -156,25 +157,29 @@ type answer struct {
 
 // collect asks the agents, and fills their rows with their reports. It returns when all have answered, after some seconds, or when ctx
 // ends. tookTime is true if the reports may be from different moments.
-func (g *Gatherer) collect(ctx context.Context, asked map[string]*wire.EncryptionRow) (tookTime bool) {
+func (g *Gatherer) collect(ctx context.Context, asked map[string]*wire.EncryptionRow, poolSize int) (tookTime bool) {
 	var forwarders sync.WaitGroup
 	defer forwarders.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	start, spread := time.Now(), spreadFor(len(asked))
+	spread := spreadFor(len(asked))
 	limit := min(g.cfg.LAN.DefaultQueryParams().Timeout, answerTimeout)
 	if spread > 0 {
 		limit, tookTime = max(limit, spread+afterSpread), true
 	}
 	missing, answers := maps.Clone(asked), make(chan answer)
-	// The first query goes to all agents, and each repeat to those that are still missing. Earlier queries stay open, and all of them
-	// forward their responses to answers.
+	// The repeats are evenly spaced over the time that remains after the spread.
+	pause := (limit - spread) / (repeats + 1)
+	// Each query goes to the agents that are still missing. Earlier queries stay open, and all of them forward their responses to answers.
 	for try := 0; try <= repeats && len(missing) > 0; try++ {
 		q, params := question{spread: spread}, g.cfg.LAN.DefaultQueryParams()
 		params.Timeout = limit
-		if try > 0 {
-			q, params.FilterNodes = repeatFor(slices.Sorted(maps.Keys(missing)))
+		if spread > 0 {
+			params.Timeout = gatherTimeout // late answers count too
+		}
+		if isForAll := try == 0 && len(missing) >= poolSize/2; !isForAll {
+			q, params.FilterNodes = questionFor(slices.Sorted(maps.Keys(missing)))
 		}
 		responses, stop, err := g.send(q.encode(), params)
 		if err != nil {
@@ -190,9 +195,7 @@ func (g *Gatherer) collect(ctx context.Context, asked map[string]*wire.Encryptio
 				}
 			}
 		})
-		// The repeats are evenly spaced over the time that remains after the spread.
-		next := start.Add(spread + (limit-spread)*time.Duration(try+1)/(repeats+1))
-		if receive(ctx, answers, missing, next) {
+		if receive(ctx, answers, missing, q.spread+pause) {
 			tookTime = true
 		}
 		if ctx.Err() != nil {
@@ -202,24 +205,26 @@ func (g *Gatherer) collect(ctx context.Context, asked map[string]*wire.Encryptio
 	return tookTime
 }
 
-// repeatFor returns the query for the agents that have not answered. It lists their names if those fit, because older agents ignore
+// questionFor returns the query for some of the agents. It lists their names if those fit, because older agents ignore
 // the Bloom filter.
-func repeatFor(missing []string) (q question, names []string) {
+func questionFor(missing []string) (q question, names []string) {
 	if len(strings.Join(missing, " ")) <= maxNameBytes {
 		return question{}, missing
 	}
 	return question{spreadFor(len(missing)), newNameFilter(missing)}, nil
 }
 
-// receive puts each arriving report into its row, and deletes the row from missing. It returns when missing is empty, at the
-// deadline until, or when ctx ends. late is true if it has used an answer to a repeated query.
-func receive(ctx context.Context, answers <-chan answer, missing map[string]*wire.EncryptionRow, until time.Time) (late bool) {
-	timeout := time.After(time.Until(until))
+// receive puts each arriving report into its row, and deletes the row from missing. It returns when missing is empty, after the
+// time wait, or when ctx ends. While reports keep arriving, it waits longer: the others are then late and not lost, and a repeat would add to
+// the load that delays them. late is true if it has used an answer to a repeated query.
+func receive(ctx context.Context, answers <-chan answer, missing map[string]*wire.EncryptionRow, wait time.Duration) (late bool) {
+	until, timeout := time.Now().Add(wait), time.NewTimer(wait)
+	defer timeout.Stop()
 	for len(missing) > 0 {
 		select {
 		case <-ctx.Done():
 			return late
-		case <-timeout:
+		case <-timeout.C:
 			return late
 		case a := <-answers:
 			row := missing[a.From]
@@ -233,6 +238,7 @@ func receive(ctx context.Context, answers <-chan answer, missing map[string]*wir
 			fill(row, report)
 			delete(missing, a.From)
 			late = late || a.isLate
+			timeout.Reset(max(time.Until(until), min(wait, answerGap)))
 		}
 	}
 	return late

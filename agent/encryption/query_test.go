@@ -268,3 +268,43 @@ func TestStatementsAreSpread(t *testing.T) {
 		}
 	})
 }
+
+// The asker is so busy that it reads the answers seconds late. It waits for them, and does not make the agents answer again.
+func TestLateAnswersAreNotAskedForAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := simulate(1000, strictTag("client"))
+		s.asker.SendWith(func(payload []byte, params *serf.QueryParam) (<-chan serf.NodeResponse, func(), error) {
+			prompt, stop, err := s.query(payload, params)
+			late, end := make(chan serf.NodeResponse), time.Now().Add(params.Timeout)
+			go func() {
+				defer close(late)
+				for r := range prompt {
+					time.Sleep(7 * time.Millisecond)
+					if time.Now().Before(end) {
+						late <- r
+					}
+				}
+			}()
+			return late, stop, err
+		})
+		if v, _ := s.gather(t); !v.Strict || s.queries != 1 {
+			t.Errorf("%d agents are silent", len(v.Silent))
+		}
+	})
+}
+
+// Hardly any agent answers that is not wanted, and the web pages do not get the partial result.
+func TestOnlyWantedAgentsAnswer(t *testing.T) {
+	for _, wanted := range []int{3, 200} {
+		synctest.Test(t, func(t *testing.T) {
+			s := simulate(1000, strictTag("client"))
+			all, err := s.asker.RowsOf(t.Context(), func(r *wire.EncryptionRow) bool { return r.Node < s.names[wanted] })
+			time.Sleep(time.Minute)
+			synctest.Wait()
+			reports := slices.DeleteFunc(all, func(r wire.EncryptionRow) bool { return r.Report == nil })
+			if err != nil || len(reports) != wanted || s.answers > wanted*3/2 || !s.asker.Latest().Asked.IsZero() {
+				t.Errorf("%d wanted: %d reports from %d answers, %v", wanted, len(reports), s.answers, err)
+			}
+		})
+	}
+}

@@ -269,7 +269,7 @@ func TestApart(t *testing.T) {
 		if c.wan {
 			kind = gossip.WAN
 		}
-		if got := encryption.Apart(gossip.Trouble{Peer: netip.MustParseAddr(c.peer), Began: c.began}, kind, c.members, "me"); got != c.apart {
+		if got := encryption.Apart(gossip.Trouble{Peer: netip.MustParseAddr(c.peer), Began: c.began}, kind, members.List(func() []serf.Member { return c.members }), "me"); got != c.apart {
 			t.Errorf("%s: apart %v", name, got)
 		}
 	}

@@ -41,6 +41,12 @@ const (
 	statementPayload = roundDigits + maxServerID
 )
 
+// statementCost is how many answers over gossip cost the servers as much as one statement.
+const statementCost = 5
+
+// statementSpread returns the time over which so many agents spread their statements.
+func statementSpread(agents int) time.Duration { return statementCost * spreadFor(agents) }
+
 // Statement makes this agent's answer to a StatementQuery. It returns false if the query
 // is another one, is malformed, comes too often, or repeats one that Deliver has answered.
 func (g *Gatherer) Statement(query string, payload []byte) (wire.EncryptionStatement, bool) {
@@ -57,7 +63,7 @@ func (g *Gatherer) Statement(query string, payload []byte) (wire.EncryptionState
 // Deliver calls send, which sends the statement for a round to a server. In a large pool it first waits for a random time, so that the
 // agents do not all call at the same moment.
 func (g *Gatherer) Deliver(ctx context.Context, round string, send func() error) error {
-	if spread := spreadFor(g.cfg.LAN.NumAlive()); spread > 0 {
+	if spread := statementSpread(g.cfg.LAN.NumAlive()); spread > 0 {
 		if !sleep.For(ctx, mathrand.N(spread)) {
 			return ctx.Err()
 		}
@@ -117,7 +123,7 @@ func (c *Collector) Collect(ctx context.Context) ([]wire.EncryptionStatement, er
 	var name [roundDigits / 2]byte
 	rand.Read(name[:])
 	r.name = hex.EncodeToString(name[:])
-	spread := spreadFor(len(r.missing))
+	spread := statementSpread(len(r.missing))
 	c.setRound(r)
 	defer c.setRound(nil)
 	for range statementTries {
@@ -135,7 +141,7 @@ func (c *Collector) Collect(ctx context.Context) ([]wire.EncryptionStatement, er
 		case <-r.done:
 			// Each name has a statement. But some may be forged, so wait until the real agents have had time to send theirs.
 			select {
-			case <-time.After(time.Until(asked.Add(2 * spread))):
+			case <-time.After(time.Until(asked.Add(spread + min(spread, afterSpread)))):
 			case <-ctx.Done():
 			}
 		case <-time.After(spread + params.Timeout):

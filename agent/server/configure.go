@@ -58,10 +58,11 @@ type AgentParts struct {
 
 	// DevCA is the CA of an agent with -dev, and nil otherwise.
 	DevCA *authority.Authority
-	// The next five functions are described in security.Settings.
+	// The next six functions are described in security.Settings.
 	ManualCAs        func() []byte
 	RotateKeysEvery  func() time.Duration
 	Encryption       func(context.Context) ([]wire.EncryptionRow, error)
+	EncryptionOf     func(context.Context, func(*wire.EncryptionRow) bool) ([]wire.EncryptionRow, error)
 	LocalEncryption  func() wire.EncryptionRow
 	VerifyEncryption func(context.Context) ([]byte, error)
 
@@ -206,7 +207,7 @@ func (a AgentParts) securitySettings(s Settings) (secure security.Settings, err 
 		Settings:        s.Certificates,
 		Datacenters:     secureplan.Memory{ForgetAfter: s.ReconnectTimeoutWAN},
 		RotateKeysEvery: a.RotateKeysEvery,
-		Encryption:      a.Encryption, LocalEncryption: a.LocalEncryption, VerifyEncryption: a.VerifyEncryption,
+		Encryption:      a.Encryption, EncryptionOf: a.EncryptionOf, LocalEncryption: a.LocalEncryption, VerifyEncryption: a.VerifyEncryption,
 	}
 	secure.TLS, secure.ManualCAs = a.TLS, a.ManualCAs
 	if s.DataDir != "" {

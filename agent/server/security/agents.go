@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"lictor/internal/plural"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -19,8 +20,8 @@ import (
 // keyCopiesWait is how long a change of the CA waits until all live servers have its private key.
 const keyCopiesWait = 20 * time.Second
 
-// reportsShare is the pause between two queries to all agents, per agent. Each query costs the servers one call from every agent.
-const reportsShare = 600 * time.Microsecond
+// reportsShare is the pause between two queries for reports, for each agent that has to answer.
+const reportsShare = 4 * time.Millisecond
 
 // maxListed is how many agents an error or a log line names.
 const maxListed = 20
@@ -62,14 +63,12 @@ func (e *Enforcer) awaitKeyCopies(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, keyCopiesWait+e.Plan.PerAgent(3*reportsShare))
+	ctx, cancel := context.WithTimeout(ctx, keyCopiesWait)
 	defer cancel()
-	missing, _, err := e.awaitAgents(ctx, "", func(r *wire.EncryptionRow) string {
-		if !slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == r.ID }) {
-			return ""
-		}
-		return r.LacksCAKey(ca)
-	})
+	isInRaft := func(r *wire.EncryptionRow) bool {
+		return slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == r.ID })
+	}
+	missing, _, err := e.awaitAgents(ctx, isInRaft, func(r *wire.EncryptionRow) string { return r.LacksCAKey(ca) })
 	if err == nil && len(missing) > 0 {
 		err = errors.New(strings.Join(missing, ", "))
 	}
@@ -90,11 +89,19 @@ func (e *Enforcer) agentsFor(ctx context.Context, ca []byte) (fingerprint string
 	return fingerprint, agents, err
 }
 
+// serversFor is like agentsFor, but asks only the servers.
+func (e *Enforcer) serversFor(ctx context.Context, ca []byte) (fingerprint string, agents []wire.EncryptionRow, err error) {
+	if fingerprint, err = tlsutil.CAFingerprint(ca); err == nil {
+		agents, err = e.cfg.EncryptionOf(ctx, func(r *wire.EncryptionRow) bool { return r.Server })
+	}
+	return fingerprint, agents, err
+}
+
 // remoteRefusers returns the servers of other datacenters that would refuse the servers of this datacenter if active were its
 // only CA, each with the reason. To find that out, it sends the CAs of this datacenter to the other datacenters.
 func (e *Enforcer) remoteRefusers(ctx context.Context, active *wire.CARoot) (list []string, err error) {
 	if !e.planned() {
-		ca, agents, err := e.agentsFor(ctx, []byte(active.RootCert))
+		ca, agents, err := e.serversFor(ctx, []byte(active.RootCert))
 		isServerWithCA := func(a wire.EncryptionRow) bool { return a.Server && a.CA == ca }
 		if err != nil || !slices.ContainsFunc(agents, isServerWithCA) {
 			return nil, err // no server has a certificate from the active CA
@@ -120,7 +127,7 @@ func (e *Enforcer) planned() bool {
 // serversRefusingCA returns the servers of this datacenter that would refuse a certificate from ca. It omits servers that do not
 // report which CAs they trust.
 func (e *Enforcer) serversRefusingCA(ctx context.Context, ca []byte) (names []string, err error) {
-	fingerprint, agents, err := e.agentsFor(ctx, ca)
+	fingerprint, agents, err := e.serversFor(ctx, ca)
 	for i := range agents {
 		a := &agents[i]
 		verifies := a.RPC == tlsutil.Sending.String() || a.RPC == tlsutil.Strict.String()
@@ -161,53 +168,47 @@ func (e *Enforcer) agentsNeedingOldCAs(ctx context.Context, active *wire.CARoot,
 	return need, nil
 }
 
-// awaitAgents waits until missing returns "" for all live agents except node, or until ctx ends. It returns the agents for
+// awaitAgents waits until missing has returned "" for each live agent that counts, or until ctx ends. It returns the agents for
 // which missing still gives a reason, with that reason: live has the live agents, and off the agents that are away. The end of ctx is
 // no error, unless no query has succeeded.
-func (e *Enforcer) awaitAgents(ctx context.Context, node string, missing func(*wire.EncryptionRow) string) (live, off []string, err error) {
+//
+// A client agent that is ready is not asked again. Among thousands, hardly any query would get all answers.
+func (e *Enforcer) awaitAgents(
+	ctx context.Context, counts func(*wire.EncryptionRow) bool, missing func(*wire.EncryptionRow) string,
+) (live, off []string, err error) {
+	readyClients := map[string]bool{}
+	isAwaited := func(r *wire.EncryptionRow) bool { return counts(r) && !readyClients[r.Node] }
 	for {
-		nowLive, nowOff, err := e.askAgents(ctx, node, missing)
+		rows, err := e.cfg.EncryptionOf(ctx, isAwaited)
 		switch {
-		case err == nil:
-			if !slices.Equal(live, nowLive) {
-				e.log.Info("a change of the CA waits for agents", "missing", listOf(nowLive))
-			}
-			live, off = nowLive, nowOff
-		case ctx.Err() == nil:
+		case err != nil && ctx.Err() != nil && len(live) > 0:
+			return live, off, nil
+		case err != nil:
 			return nil, nil, err
 		}
-		if len(live) == 0 && err == nil {
-			return live, off, nil
-		}
-		select {
-		case <-ctx.Done():
-			if len(live) == 0 { // no query has succeeded
-				return nil, nil, err
+		before := live
+		live, off = nil, nil
+		rows = e.withAway(rows)
+		for i := range rows {
+			r := &rows[i]
+			switch reason := missing(r); {
+			case !isAwaited(r):
+			case reason == "":
+				readyClients[r.Node] = !r.Server
+			case r.IsAway():
+				off = append(off, fmt.Sprintf("%s (%s)", r.Node, reason))
+			default:
+				live = append(live, fmt.Sprintf("%s (%s)", r.Node, reason))
 			}
+		}
+		if len(live) == 0 {
+			return nil, off, nil
+		}
+		if !slices.Equal(live, before) {
+			e.log.Info("a change of the CA waits for agents", "missing", listOf(live))
+		}
+		if !sleep.For(ctx, max(e.Plan.BetweenPasses(oldCARetry), reportsShare*time.Duration(len(live)))) {
 			return live, off, nil
-		case <-time.After(max(oldCARetry, e.Plan.PerAgent(reportsShare))):
 		}
 	}
-}
-
-// askAgents is one attempt of awaitAgents.
-func (e *Enforcer) askAgents(ctx context.Context, node string, missing func(*wire.EncryptionRow) string) (live, off []string, err error) {
-	rows, err := e.cfg.Encryption(ctx)
-	if err != nil {
-		return nil, nil, err
-	}
-	rows = e.withAway(rows)
-	for i := range rows {
-		reason := missing(&rows[i])
-		if reason == "" || wire.SameName(rows[i].Node, node) {
-			continue
-		}
-		text := fmt.Sprintf("%s (%s)", rows[i].Node, reason)
-		if rows[i].IsAway() {
-			off = append(off, text)
-		} else {
-			live = append(live, text)
-		}
-	}
-	return live, off, nil
 }

@@ -442,7 +442,7 @@ func (e *Enforcer) holdCAKey(ctx context.Context) error {
 	if e.calls.HasCertificate() { // FetchCAKey will get the key soon
 		return wire.ErrNoCAKey
 	}
-	ca, agents, err := e.agentsFor(ctx, []byte(root.RootCert))
+	ca, agents, err := e.serversFor(ctx, []byte(root.RootCert))
 	if err != nil {
 		return err
 	}

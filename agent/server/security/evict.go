@@ -186,7 +186,7 @@ const (
 	leaderCheck  = 20 * time.Millisecond
 	lastCalls    = 500 * time.Millisecond // for clients to choose another server, and for their last calls
 	oldCAWait    = 90 * time.Second       // for all agents to get a certificate from the new CA
-	oldCAShare   = 20 * time.Millisecond  // added for each agent; older releases spread their renewals over half of that
+	oldCAShare   = 60 * time.Millisecond  // added for each agent, because agents wait for their turn while the servers lag
 	oldCARetry   = 250 * time.Millisecond
 	evictRest    = 3 * time.Minute // for all that an eviction does besides waiting for renewals
 )
@@ -289,7 +289,8 @@ func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply
 	if err != nil {
 		return err
 	}
-	live, off, err := e.awaitAgents(wait, node, func(r *wire.EncryptionRow) string { return r.NeedsOtherCA(ca) })
+	stays := func(r *wire.EncryptionRow) bool { return !wire.SameName(r.Node, node) }
+	live, off, err := e.awaitAgents(wait, stays, func(r *wire.EncryptionRow) string { return r.NeedsOtherCA(ca) })
 	switch {
 	case err != nil:
 		return err
@@ -327,7 +328,7 @@ func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply
 	}
 	last, cancel := context.WithTimeout(ctx, timeout) // with force, the first wait may have taken all its time
 	defer cancel()
-	reply.OldCAs, _, err = e.awaitAgents(last, node, func(r *wire.EncryptionRow) string {
+	reply.OldCAs, _, err = e.awaitAgents(last, stays, func(r *wire.EncryptionRow) string {
 		if trusts := r.TrustsCA(oldCA); trusts == nil || *trusts {
 			return "it still accepts the old CA"
 		}

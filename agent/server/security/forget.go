@@ -24,10 +24,13 @@ const (
 	forgetFor   = time.Hour // how long after a revocation the leader removes the machine; a later failure is an ordinary outage
 )
 
+// forgetShare is added to forgetWait for each agent, because gossip suspects a member for longer in a larger pool.
+const forgetShare = 4 * time.Millisecond
+
 // awaitForgotten waits until the leader has removed a node from the member list and from the catalog. It reports
 // whether the node is gone.
 func (e *Enforcer) awaitForgotten(ctx context.Context, node string) bool {
-	ctx, cancel := context.WithTimeout(ctx, forgetWait)
+	ctx, cancel := context.WithTimeout(ctx, forgetWait+e.Plan.PerAgent(forgetShare))
 	defer cancel()
 	for {
 		_, n := e.cfg.State().Node(nil, node)

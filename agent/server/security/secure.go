@@ -90,6 +90,9 @@ func (e *Enforcer) securePlan(
 	for _, root := range roots {
 		reply.Roots = append(reply.Roots, root.ID)
 	}
+	if e.cfg.LAN != nil {
+		reply.GossipKey, _ = e.cfg.LAN.Fingerprints()
+	}
 	// The list of revocations is left out if the agent has it already.
 	reply.Revoked, reply.SameRevoked = list, req.KnownRevoked == e.revokedFingerprint(list)
 	if reply.SameRevoked {

@@ -64,6 +64,8 @@ type Settings struct {
 	// Encryption reports how the agents of this datacenter encrypt. It may take some
 	// seconds.
 	Encryption func(context.Context) ([]wire.EncryptionRow, error)
+	// EncryptionOf is like Encryption, but asks only the agents for which wanted is true. The other rows are from gossip tags.
+	EncryptionOf func(ctx context.Context, wanted func(*wire.EncryptionRow) bool) ([]wire.EncryptionRow, error)
 	// LocalEncryption reports how this agent encrypts. It is required with Encryption.
 	LocalEncryption func() wire.EncryptionRow
 	// VerifyEncryption tests the ports of all agents of this datacenter, and returns a proof.Report

@@ -478,6 +478,12 @@ func newServer(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Opt
 				}
 				return o.Agents(), nil
 			},
+			EncryptionOf: func(context.Context, func(*wire.EncryptionRow) bool) ([]wire.EncryptionRow, error) {
+				if o.Agents == nil {
+					return nil, nil
+				}
+				return o.Agents(), nil
+			},
 		},
 		ACL: o.ACL,
 	})

@@ -20,7 +20,7 @@ import (
 
 const (
 	// useShare is the pause after a write, per recorded use of the most used token in the batch.
-	useShare = 200 * time.Microsecond
+	useShare = 500 * time.Microsecond
 	// useTimeout limits a write. The write continues if its caller disconnects, because other callers wait for the result.
 	useTimeout = 30 * time.Second
 )

@@ -18,7 +18,7 @@ const (
 	// phaseWait is how long a datacenter waits for its agents before it reports the missing ones.
 	phaseWait = 5 * time.Second
 	// phaseShare is added to phaseWait for each agent.
-	phaseShare = time.Millisecond
+	phaseShare = 2 * time.Millisecond
 	// maxPhaseWait limits the sum. It is one second below the timeout of the origin's call.
 	maxPhaseWait = phaseWait + secureplan.RemoteTimeout - time.Second
 )

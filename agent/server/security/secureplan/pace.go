@@ -11,7 +11,7 @@ import (
 
 // PerAgent returns share multiplied by the number of live agents in this datacenter.
 func (k *Keeper) PerAgent(share time.Duration) time.Duration {
-	return share * time.Duration(k.cfg.CountMembers(serf.StatusAlive))
+	return share * time.Duration(k.cfg.CountMembers(serf.StatusAlive, serf.StatusLeaving))
 }
 
 // passShare is the pause between two passes over all members, per agent.
