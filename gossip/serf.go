@@ -71,6 +71,7 @@ func (p *Pool) serfConfig(events chan<- serf.Event) *serf.Config {
 	mc.Transport = p.link
 	if c.Simulation != nil {
 		mc.Transport = c.Simulation.Transport(p.link)
+		mc.PushPullInterval = 0 // a simulation loses no news
 	}
 	mc.Logger = logger
 	mc.BindAddr, mc.BindPort = c.Bind.Addr().String(), int(c.Bind.Port())

@@ -38,6 +38,7 @@ type cluster struct {
 func newCluster(t *testing.T, results *table, withTokens bool) *cluster {
 	c := &cluster{servers: harness.New(t, t.TempDir()), results: results}
 	c.servers.CheckAtEnd()
+	prepareHeap(results.agents)
 	c.startServers(t, withTokens)
 
 	gossiping, endGossip := context.WithCancel(context.Background())

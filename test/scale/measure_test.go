@@ -3,6 +3,7 @@
 package scale
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io/fs"
@@ -11,6 +12,9 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime/pprof"
+	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -36,10 +40,11 @@ func (c *cluster) measure(t *testing.T, name string, aim time.Duration, work fun
 		serverCPU[s], logMarks[s] = cpuTime(s.Pid()), s.Log().Mark()
 	}
 	c.log.take()
+	dials := tcpDials()
 	tags, agentCPU, begin := c.sim.newTags.Load(), cpuTime(os.Getpid()), time.Now()
 	defer func() {
 		r.wall, r.agentCPU, r.agentMemory = time.Since(begin), cpuTime(os.Getpid())-agentCPU, ownMemory()
-		r.newTags = c.sim.newTags.Load() - tags
+		r.newTags, r.dials = c.sim.newTags.Load()-tags, tcpDials()-dials
 		var serverLog warnings
 		for _, s := range c.servers.Running() {
 			r.serverCPU += cpuTime(s.Pid()) - serverCPU[s]
@@ -58,6 +63,19 @@ func cpuTime(pid int) time.Duration {
 	var spent unix.Timespec
 	unix.ClockGettime(int32(^pid<<3|2), &spent) // the clock that clock_getcpuclockid(3) returns
 	return time.Duration(spent.Nano())
+}
+
+// tcpDials returns how many TCP connections all processes of the network namespace have opened.
+func tcpDials() int64 {
+	b, _ := os.ReadFile("/proc/net/snmp")
+	var table [][]string // a line of names, and a line of values
+	for line := range strings.Lines(string(b)) {
+		if strings.HasPrefix(line, "Tcp:") {
+			table = append(table, strings.Fields(line))
+		}
+	}
+	n, _ := strconv.ParseInt(table[1][slices.Index(table[0], "ActiveOpens")], 10, 64)
+	return n
 }
 
 // ownMemory returns the resident memory of this process in bytes.
@@ -125,6 +143,9 @@ func (c *cluster) profile(t *testing.T, name string) (stop func()) {
 	return func() {
 		pprof.StopCPUProfile()
 		own.Close()
+		var heap bytes.Buffer
+		harness.Must(t, pprof.WriteHeapProfile(&heap))
+		harness.Must(t, os.WriteFile(base+".heap.pprof", heap.Bytes(), 0o644))
 		cancel()
 		pieces.Wait()
 	}

@@ -39,7 +39,7 @@ func (s *simulation) adjust(cfg *gossip.Config) {
 	cfg.Network = s.port
 	cfg.SnapshotPath = "" // it would take a file
 	// The agent probes nobody. It hands each piece of news over once, within the time that gossip takes to spread it.
-	cfg.Timers = gossip.Timers{ProbeInterval: 1000 * time.Hour, GossipInterval: time.Second, GossipNodes: 1, RetransmitMult: 1}
+	cfg.Timers = gossip.Timers{ProbeInterval: 1000 * time.Hour, GossipInterval: 3 * time.Second, GossipNodes: 1, RetransmitMult: 1}
 }
 
 func (m *member) Transport(link memberlist.NodeAwareTransport) memberlist.NodeAwareTransport {

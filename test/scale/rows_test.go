@@ -152,7 +152,13 @@ func (c *cluster) testCA(t *testing.T) {
 		awaitEncryption(ctx, t, c.running(), leader)
 		return c.mustRun(ctx, t, leader, []int{1, 2}, "authority", "rotate", "-finish") // it refuses, and names those who are down
 	})
-	c.mustRun(patiently(t), t, c.leader(t), success, "authority", "rotate", "-finish")
+	c.measure(t, "the old CA is dropped", time.Minute, func(ctx context.Context) {
+		c.mustRun(ctx, t, c.leader(t), success, "authority", "rotate", "-finish")
+		harness.Must(t, await(ctx, "the agents to trust one CA", c.running(), func(l *light) error {
+			trusts := l.encryption().Trusts
+			return unless(len(trusts) == 1, "%s trusts %v", l.name, trusts)
+		}))
+	})
 }
 
 func (c *cluster) testEvictClient(t *testing.T) {

@@ -32,10 +32,12 @@ type row struct {
 	serverMemory int64         // of the largest server at the end
 	agentMemory  int64
 	newTags      int64 // how often an agent has announced other tags
+	dials        int64 // new TCP connections
 }
 
 func (r *row) String() string {
-	return fmt.Sprintf("%s: %s; CPU of the servers %.2f s, of the agents %.2f s", r.name, r.time(), r.serverCPU.Seconds(), r.agentCPU.Seconds())
+	return fmt.Sprintf("%s: %s; CPU of the servers %.2f s, of the agents %.2f s; %d new connections",
+		r.name, r.time(), r.serverCPU.Seconds(), r.agentCPU.Seconds(), r.dials)
 }
 
 func (r *row) time() string {
@@ -55,7 +57,7 @@ func (t *table) print(w io.Writer, first *table) {
 	line := func(cells ...string) { fmt.Fprintf(out, "| %s\t|\n", strings.Join(cells, "\t| ")) }
 	head := []string{
 		fmt.Sprintf("%d agents, %d services", t.agents, t.agents/instances), "time", "aim", "CPU of servers", "CPU of agents",
-		"largest server", "agents' process", "new tags",
+		"largest server", "agents' process", "new tags", "new connections",
 	}
 	if t != first {
 		head = append(head, fmt.Sprintf("CPU of servers / that with %d", first.agents))
@@ -70,7 +72,7 @@ func (t *table) print(w io.Writer, first *table) {
 		}
 		cells := []string{
 			r.name, r.time(), aim, fmt.Sprintf("%.3f s", r.serverCPU.Seconds()), fmt.Sprintf("%.1f s", r.agentCPU.Seconds()),
-			fmt.Sprintf("%d MiB", r.serverMemory>>20), fmt.Sprintf("%d MiB", r.agentMemory>>20), fmt.Sprint(r.newTags),
+			fmt.Sprintf("%d MiB", r.serverMemory>>20), fmt.Sprintf("%d MiB", r.agentMemory>>20), fmt.Sprint(r.newTags), fmt.Sprint(r.dials),
 		}
 		if t != first {
 			cells = append(cells, first.ratio(r))
