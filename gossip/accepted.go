@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"bytes"
 	"net/netip"
 	"slices"
 	"sync"
@@ -8,28 +9,24 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// acceptedCache remembers what each member announced when mergeRules accepted it. memberlist receives the same
-// announcement many times. Without the cache, Serf would decode the same tags each time, and mergeRules would check
-// them again. acceptedCache is memberlist's alive and merge delegate, and passes only changed announcements on to
-// Serf's delegates.
+// acceptedCache remembers what each live member has announced. memberlist receives the same announcement many times.
+// Without the cache, Serf would decode the same tags each time, and mergeRules would check them again. acceptedCache is
+// memberlist's alive and merge delegate, and passes only changed announcements on to Serf's delegates.
+//
+// memberlist's events fill the cache: see indexedEvents. A member that fails or leaves is removed, because another
+// member may take its node ID.
 type acceptedCache struct {
 	alive memberlist.AliveDelegate
 	merge memberlist.MergeDelegate
 
-	mu    sync.Mutex // guards nodes
-	nodes map[string]announcement
+	mu    sync.Mutex              // guards nodes
+	nodes map[string]announcement // by name
 }
 
 // announcement is everything about a member that mergeRules looks at.
 type announcement struct {
 	addr netip.AddrPort
-	tags string // encoded, as in memberlist.Node.Meta
-	left bool
-}
-
-func announcementOf(n *memberlist.Node) announcement {
-	addr, _ := netip.AddrFromSlice(n.Addr)
-	return announcement{netip.AddrPortFrom(addr, n.Port), string(n.Meta), n.State == memberlist.StateLeft}
+	tags []byte // memberlist.Node.Meta, which memberlist never changes in place
 }
 
 // NotifyAlive implements memberlist.AliveDelegate.
@@ -37,15 +34,10 @@ func (a *acceptedCache) NotifyAlive(n *memberlist.Node) error {
 	if a.isUnchanged(n) {
 		return nil
 	}
-	err := a.alive.NotifyAlive(n)
-	if err == nil {
-		a.add(n)
-	}
-	return err
+	return a.alive.NotifyAlive(n)
 }
 
-// NotifyMerge implements memberlist.MergeDelegate. It caches nothing, because two of the nodes may have the same ID.
-// NotifyAlive detects that when it checks the nodes one by one.
+// NotifyMerge implements memberlist.MergeDelegate.
 func (a *acceptedCache) NotifyMerge(nodes []*memberlist.Node) error {
 	changed := slices.DeleteFunc(slices.Clone(nodes), a.isUnchanged)
 	if len(changed) == 0 {
@@ -54,28 +46,30 @@ func (a *acceptedCache) NotifyMerge(nodes []*memberlist.Node) error {
 	return a.merge.NotifyMerge(changed)
 }
 
-// isUnchanged reports whether n announces the same as when it was last accepted.
+// isUnchanged reports whether n is a live member, and announces the same as before.
 func (a *acceptedCache) isUnchanged(n *memberlist.Node) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	last, ok := a.nodes[n.Name]
-	return ok && last == announcementOf(n)
+	last, isAlive := a.find(n.Name)
+	return isAlive && last.addr == nodeAddr(n.Addr, n.Port) && bytes.Equal(last.tags, n.Meta)
 }
 
-// add records an accepted announcement. The cache has the same size limit as mergeRules.owners, and starts empty when it is
-// full.
+func (a *acceptedCache) find(name string) (last announcement, isAlive bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	last, isAlive = a.nodes[name]
+	return last, isAlive
+}
+
 func (a *acceptedCache) add(n *memberlist.Node) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.nodes == nil || len(a.nodes) >= maxOwners {
+	if a.nodes == nil {
 		a.nodes = map[string]announcement{}
 	}
-	a.nodes[n.Name] = announcementOf(n)
+	a.nodes[n.Name] = announcement{nodeAddr(n.Addr, n.Port), n.Meta}
 }
 
-// reset empties the cache, so that mergeRules checks every member again.
-func (a *acceptedCache) reset() {
+func (a *acceptedCache) remove(name string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.nodes = nil
+	delete(a.nodes, name)
 }

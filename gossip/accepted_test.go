@@ -1,8 +1,6 @@
 package gossip
 
 import (
-	"net"
-	"strconv"
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
@@ -12,87 +10,62 @@ import (
 	"lictor/internal/loglimit"
 )
 
-// tagsDecoder stands in for Serf's delegate. The tags of a node are only its ID.
-type tagsDecoder struct {
-	rules *mergeRules
-	asked int // members that the rules looked at
-}
-
-func (d *tagsDecoder) NotifyAlive(n *memberlist.Node) error {
-	return d.NotifyMerge([]*memberlist.Node{n})
-}
-
-func (d *tagsDecoder) NotifyMerge(nodes []*memberlist.Node) error {
-	var members []*serf.Member
-	for _, n := range nodes {
-		d.asked++
-		members = append(members, memberWithID(n.Name, string(n.Meta), n.Addr))
-	}
-	return d.rules.NotifyMerge(members)
-}
-
-func memberWithID(name, id string, addr net.IP) *serf.Member {
-	return &serf.Member{Name: name, Addr: addr, Port: 8301, Status: serf.StatusAlive, Tags: map[string]string{"role": "node", "dc": "dc1", "id": id}}
-}
-
-// rulesFor returns the rules of a node in dc1. Its name is also its ID. known may be nil.
-func rulesFor(kind Kind, self string, known func() []serf.Member) *mergeRules {
-	if known == nil {
-		known = func() []serf.Member { return nil }
-	}
+// rulesFor returns the rules of a node in dc1 that knows no members. Its name is also its ID.
+func rulesFor(kind Kind, self string) *mergeRules {
 	return &mergeRules{
 		kind: kind, dc: "dc1", id: self, name: self, log: hclog.NewNullLogger(), limit: new(loglimit.Limiter), troubles: newTroubles(),
-		joining: func() bool { return false }, known: known,
+		joining: func() bool { return false }, withID: func(string) []serf.Member { return nil },
 	}
+}
+
+func nodeWithID(name string, at int, id string) *memberlist.Node {
+	a := announcementAt(at, name, 1, map[string]string{"role": "node", "dc": "dc1", "id": id})
+	return &memberlist.Node{Name: name, Addr: a.Addr, Port: a.Port, Meta: a.Meta}
 }
 
 func TestAcceptedMembersAreNotCheckedAgain(t *testing.T) {
-	var known []serf.Member
-	rules := rulesFor(LAN, "me", func() []serf.Member { return known })
-	serfs := &tagsDecoder{rules: rules}
-	a := &rules.accepted
-	a.alive, a.merge = serfs, serfs
-	x := &memberlist.Node{Name: "x", Addr: net.IPv4(10, 0, 0, 1).To4(), Port: 8301, Meta: []byte("first")}
-	y := &memberlist.Node{Name: "y", Addr: net.IPv4(10, 0, 0, 2).To4(), Port: 8301, Meta: []byte("second")}
-	news := func(want int, err error) {
-		t.Helper()
-		if err != nil || serfs.asked != want {
-			t.Fatalf("the rules looked at %d members, want %d: %v", serfs.asked, want, err)
+	simulate(t, func(t *testing.T) {
+		p, checked := indexed(t), 0
+		p.serfSettings.Merge.(*mergeRules).withID = func(string) []serf.Member { checked++; return nil }
+		news := func(want int, err error) {
+			t.Helper()
+			if err != nil || checked != want {
+				t.Fatalf("the rules looked at %d members, want %d: %v", checked, want, err)
+			}
 		}
-	}
-	news(1, a.NotifyAlive(x))
-	news(1, a.NotifyAlive(x))
-	news(2, a.NotifyMerge([]*memberlist.Node{x, y}))
-	news(3, a.NotifyMerge([]*memberlist.Node{x, y})) // y is not a member yet
-	news(4, a.NotifyAlive(y))
-	news(4, a.NotifyMerge([]*memberlist.Node{x, y}))
-	moved := *x
-	moved.Port++
-	news(5, a.NotifyAlive(&moved))
-
-	// x is gone, and y has its ID now. x must not come back.
-	thief := *y
-	thief.Meta = x.Meta
-	news(6, a.NotifyAlive(&thief))
-	known = []serf.Member{*memberWithID("y", "first", y.Addr)}
-	if err := a.NotifyAlive(&moved); err == nil {
-		t.Error("two members have one ID")
-	}
+		c, x, y := p.memberlistConfig, nodeWithID("x", 1, "first"), nodeWithID("y", 2, "second")
+		news(1, c.Alive.NotifyAlive(x))
+		c.Events.NotifyJoin(x)
+		news(1, c.Alive.NotifyAlive(x))
+		news(2, c.Merge.NotifyMerge([]*memberlist.Node{x, y}))
+		news(3, c.Merge.NotifyMerge([]*memberlist.Node{x, y})) // y is not a member yet
+		c.Events.NotifyJoin(y)
+		news(3, c.Merge.NotifyMerge([]*memberlist.Node{x, y}))
+		news(4, c.Alive.NotifyAlive(nodeWithID("x", 3, "first")))
+		news(5, c.Alive.NotifyAlive(nodeWithID("x", 1, "third")))
+	})
 }
 
-// There is room for only so many IDs. When the list is made anew, a member that has failed does not get
-// back the ID that another one has now.
-func TestManyIDsDoNotGiveOneBack(t *testing.T) {
-	y, x := *memberWithID("y", "shared", net.IPv4(10, 0, 0, 2)), *memberWithID("x", "shared", net.IPv4(10, 0, 0, 1))
-	x.Status = serf.StatusFailed
-	rules := rulesFor(LAN, "me", func() []serf.Member { return []serf.Member{y, x} })
-	for i := range maxOwners + 1 {
-		if err := rules.NotifyMerge([]*serf.Member{memberWithID("z", strconv.Itoa(i), net.IPv4(10, 0, 0, 3))}); err != nil {
-			t.Fatal(err)
+func TestAMemberDoesNotGetBackAnIDThatIsTaken(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		x, y := nodeWithID("x", 1, "shared"), nodeWithID("y", 2, "shared")
+		for how, giveUpID := range map[string]func(memberlist.EventDelegate){
+			"has failed":     func(d memberlist.EventDelegate) { d.NotifyLeave(x) },
+			"has another ID": func(d memberlist.EventDelegate) { d.NotifyUpdate(nodeWithID("x", 1, "other")) },
+		} {
+			c := indexed(t).memberlistConfig
+			c.Events.NotifyJoin(x)
+			if c.Alive.NotifyAlive(y) == nil {
+				t.Fatal("two members have one ID")
+			}
+			giveUpID(c.Events)
+			if err := c.Alive.NotifyAlive(y); err != nil {
+				t.Fatalf("x %s: %v", how, err)
+			}
+			c.Events.NotifyJoin(y)
+			if c.Alive.NotifyAlive(x) == nil {
+				t.Errorf("x %s, and returns with the ID of y", how)
+			}
 		}
-	}
-	x.Status = serf.StatusAlive
-	if err := rules.NotifyMerge([]*serf.Member{&x}); err == nil {
-		t.Error("two members have one ID")
-	}
+	})
 }

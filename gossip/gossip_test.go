@@ -672,7 +672,7 @@ func FuzzPeerText(f *testing.F) {
 		}
 		m := &serf.Member{Name: id, Tags: map[string]string{"role": role, "dc": dc, "id": id}}
 		for _, kind := range []Kind{LAN, WAN} {
-			r := rulesFor(kind, "me", nil)
+			r := rulesFor(kind, "me")
 			if err := r.NotifyMerge([]*serf.Member{m, m}); err == nil && kind == LAN && dc != "dc1" {
 				t.Errorf("a member of %q was let in", dc)
 			}
@@ -695,7 +695,7 @@ func FuzzTags(f *testing.F) {
 			{Name: name2, Addr: net.IPv4(10, 0, 0, 3), Port: 8301, Status: serf.MemberStatus(status2 % 5), Tags: map[string]string{"role": role2, "dc": dc2, "id": id2, "port": port2, "rc_tm": tm2}},
 		}
 		for _, kind := range []Kind{LAN, WAN} {
-			r := rulesFor(kind, self, nil)
+			r := rulesFor(kind, self)
 			r.addr = addr
 			if r.NotifyMerge(members) != nil {
 				continue

@@ -45,10 +45,11 @@ func (p *Pool) interpose(conf *serf.Config) {
 	p.memberlistConfig.Delegate = &guard{Delegate: p.memberlistConfig.Delegate, pool: p}
 	p.memberlistConfig.Conflict = &conflicts{p.memberlistConfig.Conflict, p}
 	// memberlist's events pass localAddress, and then indexedEvents.
-	p.local.EventDelegate, p.local.name = indexedEvents{p.memberlistConfig.Events, p}, p.cfg.name()
+	p.serfEvents = p.memberlistConfig.Events
+	p.local.EventDelegate, p.local.name = indexedEvents{p}, p.cfg.name()
 	p.memberlistConfig.Events = &p.local
 	// The announcement of a member passes moveTracker, and then acceptedCache. A merge passes only the cache.
-	cache := &conf.Merge.(*mergeRules).accepted
+	cache := &p.accepted
 	cache.alive, cache.merge = p.memberlistConfig.Alive, p.memberlistConfig.Merge
 	p.moves.AliveDelegate = cache
 	p.memberlistConfig.Alive, p.memberlistConfig.Merge = &p.moves, cache

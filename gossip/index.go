@@ -27,6 +27,7 @@ type index struct {
 
 	mu             sync.RWMutex            // guards the fields below, and the entries
 	byName         map[string][]*entry     // by the name in lower case
+	byID           map[string][]*entry     // by the node ID
 	byAddr         map[netip.Addr][]*entry // by the advertised address
 	byCaller       map[netip.Addr][]*entry // by each address that callsFrom returns
 	servers        map[*entry]struct{}
@@ -45,7 +46,8 @@ type entry struct {
 func newIndex(list func() []Member, callsFrom func(Member) []netip.Addr) *index {
 	return &index{
 		list: list, callsFrom: callsFrom,
-		byName: map[string][]*entry{}, byAddr: map[netip.Addr][]*entry{}, byCaller: map[netip.Addr][]*entry{},
+		byName: map[string][]*entry{}, byID: map[string][]*entry{},
+		byAddr: map[netip.Addr][]*entry{}, byCaller: map[netip.Addr][]*entry{},
 		servers: map[*entry]struct{}{}, stale: map[*entry]uint64{}, expectedLeaves: map[string]int{},
 	}
 }
@@ -70,6 +72,7 @@ func (x *index) add(m Member) {
 		e.leftAt = time.Now()
 	}
 	addEntry(x.byName, strings.ToLower(m.Name), e)
+	addEntry(x.byID, m.Tags["id"], e)
 	addEntry(x.byAddr, addrPort(&m).Addr(), e)
 	for _, addr := range x.callerAddrs(m) {
 		addEntry(x.byCaller, addr, e)
@@ -86,6 +89,7 @@ func (x *index) add(m Member) {
 
 func (x *index) remove(e *entry) {
 	removeEntry(x.byName, strings.ToLower(e.Name), e)
+	removeEntry(x.byID, e.Tags["id"], e)
 	removeEntry(x.byAddr, addrPort(&e.Member).Addr(), e)
 	for _, addr := range x.callerAddrs(e.Member) {
 		removeEntry(x.byCaller, addr, e)
@@ -230,6 +234,10 @@ func (x *index) lookUp(choose func() []*entry) []Member {
 		list, _ = read() // an entry can be stale again only because of an intent that is later than this call
 	}
 	return list
+}
+
+func (x *index) membersWithID(id string) []Member {
+	return x.lookUp(func() []*entry { return x.byID[id] })
 }
 
 // memberAt returns the member at addr, without its status. present is true if there is at least one. If there are

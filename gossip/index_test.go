@@ -40,7 +40,7 @@ const fewAddrs = 3
 // changeAtRandom does one of the things by which Serf's list changes.
 func changeAtRandom(p *Pool, r *rand.Rand, now uint64) {
 	name, anAddr := fewNames[r.IntN(len(fewNames))], func() netip.Addr { return crowdAddr(r.IntN(fewAddrs)).Addr() }
-	tags := map[string]string{"role": []string{"node", "consul"}[r.IntN(2)], "from": fmt.Sprint(anAddr(), anAddr())}
+	tags := map[string]string{"role": []string{"node", "consul"}[r.IntN(2)], "from": fmt.Sprint(anAddr(), anAddr()), "id": fewNames[r.IntN(2)]}
 	node := &memberlist.Node{Name: name, Addr: anAddr().AsSlice(), Port: 8301, Meta: encodeTags(tags)}
 	ltime := now - r.Uint64N(min(now, 20)) // some intents are too old to count
 	switch r.IntN(8) {
@@ -84,6 +84,7 @@ func compareWithSerf(t *testing.T, p *Pool, r *rand.Rand) {
 	ask("servers", p.ServerMembers, isServer)
 	for _, name := range append(fewNames, "self") {
 		ask(name, func() []Member { return p.MembersNamed(name) }, func(m Member) bool { return strings.EqualFold(m.Name, name) })
+		ask("ID "+name, func() []Member { return p.index.membersWithID(name) }, func(m Member) bool { return m.Tags["id"] == name })
 	}
 	for i := range fewAddrs {
 		addr := crowdAddr(i).Addr()

@@ -76,26 +76,26 @@ func (p *Pool) noteIntents(from serf.MemberStatus, names ...string) {
 	p.index.noteIntents(from, names...)
 }
 
-// indexedEvents is memberlist's event delegate. It calls Serf's delegate, and then waits for the index.
-type indexedEvents struct {
-	serf memberlist.EventDelegate
-	pool *Pool
-}
+// indexedEvents is memberlist's event delegate. It updates the acceptedCache, calls Serf's delegate, and then waits for the index.
+type indexedEvents struct{ pool *Pool }
 
 // NotifyJoin implements memberlist.EventDelegate.
 func (d indexedEvents) NotifyJoin(n *memberlist.Node) {
-	d.serf.NotifyJoin(n)
+	d.pool.accepted.add(n)
+	d.pool.serfEvents.NotifyJoin(n)
 	d.pool.awaitIndex()
 }
 
 // NotifyLeave implements memberlist.EventDelegate.
 func (d indexedEvents) NotifyLeave(n *memberlist.Node) {
-	d.serf.NotifyLeave(n)
+	d.pool.accepted.remove(n.Name)
+	d.pool.serfEvents.NotifyLeave(n)
 	d.pool.awaitIndex()
 }
 
 // NotifyUpdate implements memberlist.EventDelegate.
 func (d indexedEvents) NotifyUpdate(n *memberlist.Node) {
-	d.serf.NotifyUpdate(n)
+	d.pool.accepted.add(n)
+	d.pool.serfEvents.NotifyUpdate(n)
 	d.pool.awaitIndex()
 }

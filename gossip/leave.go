@@ -105,7 +105,8 @@ func (p *Pool) restoreIfAlive(m Member) {
 		return
 	}
 	p.warn("restore", "a member was forgotten although it is alive: it was added again", "member", m.Name)
-	p.memberlistConfig.Events.NotifyJoin(&memberlist.Node{
+	defer p.awaitIndex()
+	p.serfEvents.NotifyJoin(&memberlist.Node{
 		Name: m.Name, Addr: m.Addr, Port: m.Port, Meta: encodeTags(m.Tags),
 		PMin: m.ProtocolMin, PMax: m.ProtocolMax, PCur: m.ProtocolCur,
 		DMin: m.DelegateMin, DMax: m.DelegateMax, DCur: m.DelegateCur,

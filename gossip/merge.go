@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
-	"sync"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/serf/serf"
@@ -25,24 +24,9 @@ type mergeRules struct {
 	limit    *loglimit.Limiter
 	troubles *troubles
 	joining  func() bool // reports whether Join is running; its caller then reports the failures
-	// known returns the members of the pool, or nil while the pool starts.
-	known func() []serf.Member
-
-	accepted acceptedCache
-
-	mu     sync.Mutex       // guards owners
-	owners map[string]owner // by node ID; has at least all current members
+	// withID returns the members of the pool that have a node ID.
+	withID func(id string) []serf.Member
 }
-
-// owner is the member that was last accepted with a node ID. It saves work: a new member is compared with the whole
-// member list only if its ID has had another owner.
-type owner struct {
-	name string
-	addr netip.AddrPort
-}
-
-// maxOwners limits how many node IDs are remembered, because members choose their IDs themselves.
-const maxOwners = 1 << 16
 
 // NotifyMerge implements serf.MergeDelegate.
 func (r *mergeRules) NotifyMerge(members []*serf.Member) error {
@@ -93,7 +77,7 @@ func (r *mergeRules) checkRoleAndDatacenter(m *serf.Member) error {
 	return nil
 }
 
-// checkNodeID returns an error if another agent has the node ID of m. Otherwise it records m as the owner of the ID.
+// checkNodeID returns an error if another agent has the node ID of m.
 func (r *mergeRules) checkNodeID(m *serf.Member, ids map[string]*serf.Member) error {
 	id := m.Tags["id"]
 	if id == "" {
@@ -107,44 +91,12 @@ func (r *mergeRules) checkNodeID(m *serf.Member, ids map[string]*serf.Member) er
 		return duplicateIDError(m, id, fmt.Sprintf("member '%.128s'", other.Name))
 	}
 	ids[id] = m
-	claimant := owner{m.Name, addrPort(m)}
-	r.mu.Lock()
-	last, hadOwner := r.owners[id]
-	r.mu.Unlock()
-	if last == claimant {
-		return nil
-	}
-	if hadOwner {
-		for _, k := range r.known() {
-			if k.Tags["id"] == id && k.Status == serf.StatusAlive && areDifferentAgents(m, &k) {
-				return duplicateIDError(m, id, fmt.Sprintf("member '%.128s'", k.Name))
-			}
+	for _, other := range r.withID(id) {
+		if other.Status == serf.StatusAlive && areDifferentAgents(m, &other) {
+			return duplicateIDError(m, id, fmt.Sprintf("member '%.128s'", other.Name))
 		}
-		r.accepted.reset() // the previous owner must be checked again if it returns
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	// Build the map at its first use, and again when it is full, from the current members.
-	if r.owners == nil || len(r.owners) >= maxOwners {
-		r.owners = ownersOf(r.known())
-		r.accepted.reset()
-	}
-	r.owners[id] = claimant
 	return nil
-}
-
-// ownersOf returns the owner of each ID. If several members have the same ID, one that is alive owns it.
-func ownersOf(members []serf.Member) map[string]owner {
-	owners := map[string]owner{}
-	// Live members come in the second pass, so that they overwrite the others.
-	for _, alive := range []bool{false, true} {
-		for _, m := range members {
-			if (m.Status == serf.StatusAlive) == alive {
-				owners[m.Tags["id"]] = owner{m.Name, addrPort(&m)}
-			}
-		}
-	}
-	return owners
 }
 
 // duplicateIDError returns the error for a node ID that two agents have. That happens when a machine is cloned with its

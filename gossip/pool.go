@@ -56,8 +56,10 @@ type Pool struct {
 	link        *link
 	subscribers subscribers
 
-	index *index
-	feed  feed
+	index      *index
+	feed       feed
+	accepted   acceptedCache
+	serfEvents memberlist.EventDelegate // Serf's own delegate
 
 	started          atomic.Pointer[serf.Serf] // nil until Serf has started
 	memberlistConfig *memberlist.Config        // includes the delegates that Serf has set
@@ -287,6 +289,6 @@ func (p *Pool) warn(kind, msg string, args ...any) {
 
 // isAlive reports whether memberlist sees a member as alive, or only suspects it.
 func (p *Pool) isAlive(name string) bool {
-	s := p.started.Load()
-	return s != nil && slices.ContainsFunc(s.Memberlist().Members(), func(n *memberlist.Node) bool { return n.Name == name })
+	_, isAlive := p.accepted.find(name)
+	return isAlive
 }

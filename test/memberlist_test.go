@@ -4,9 +4,11 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"io/fs"
 	"os"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -34,7 +36,7 @@ var copiesMembers = map[string][]string{
 	"a server is lost or does not answer": {
 		"httpapi.whyNoAnswer", "leader.isResolved", "leader.someMemberAnswers", "leader.removeClients",
 	},
-	"an operator erases a member": {"gossip.isAlive"},
+	"only in a small pool": {"encryption.Broken"},
 	"it returns the list to a caller, which is listed here": {
 		"agent.Members", "secureplan.Members", "gossip.Members", "gossip.otherLiveMembers",
 	},
@@ -84,8 +86,14 @@ func callersOfMembers(t *testing.T, folder string) (found []string) {
 	return found
 }
 
+// membersOfAPool matches the method where it is passed on as a value. Only the name of the receiver tells it from a field.
+var membersOfAPool = regexp.MustCompile(`\b(pool|lan|LAN|Lookup|Plan|cfg)\.Members$`)
+
 func callsMembers(function *ast.FuncDecl) bool {
 	for node := range ast.Preorder(function) {
+		if value, ok := node.(*ast.SelectorExpr); ok && membersOfAPool.MatchString(types.ExprString(value)) {
+			return true
+		}
 		call, ok := node.(*ast.CallExpr)
 		if !ok {
 			continue
