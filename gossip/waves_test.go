@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,6 +21,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/serf/serf"
+	"golang.org/x/sync/errgroup"
 
 	"lictor/agent/members"
 	"lictor/rpc/wire"
@@ -28,7 +30,8 @@ import (
 )
 
 // This file measures real gossip, encrypted and with the tags and timers of agents, on the simulated network. Each member knows each
-// other one, so the memory and the processor time grow with the square of their number. 200 members take a minute.
+// other one, so the memory and the processor time grow with the square of their number. 1,500 members take two minutes, and fit
+// into GOMEMLIMIT=8GiB.
 
 var waveSizes = flag.String("members", "200", "the sizes of the pools in TestWaves")
 
@@ -40,6 +43,9 @@ const (
 	quietFor   = 5 * time.Second
 	// waveLimit ends a wave that never becomes quiet.
 	waveLimit = 30 * time.Minute
+	// maxForFloods is the largest pool in which all members join by gossip, all change a tag, and a third fails. Each of these
+	// waves takes minutes of processor time in a larger pool.
+	maxForFloods = 200
 )
 
 // wavePool has all members of one pool.
@@ -68,11 +74,11 @@ func agentTags(i, key int) members.Tags {
 	return t
 }
 
-func (w *wavePool) open(i int) *Pool {
+func (w *wavePool) open(i int, simulation Simulation) *Pool {
 	tags := agentTags(i, 0)
 	p, err := Open(w.t.Context(), Config{
 		Node: fmt.Sprintf("machine-%05d", i), NodeID: tags.ID, Datacenter: "dc1", Server: i < waveServers, Tags: tags.Map(),
-		Keyring: KeyringConfig{Key: keyA, VerifyIncoming: true, VerifyOutgoing: true}, Bind: crowdAddr(i), Network: w.net,
+		Keyring: KeyringConfig{Key: keyA, VerifyIncoming: true, VerifyOutgoing: true}, Bind: crowdAddr(i), Network: w.net, Simulation: simulation,
 	})
 	if err != nil {
 		panic(err)
@@ -126,7 +132,7 @@ func (w *wavePool) measure(what string, change func()) (untilQuiet time.Duration
 func (w *wavePool) joinAll() {
 	var servers []string
 	for i := range waveServers {
-		w.members[i] = w.open(i)
+		w.members[i] = w.open(i, nil)
 		servers = append(servers, crowdAddr(i).String())
 	}
 	var joins sync.WaitGroup
@@ -134,20 +140,90 @@ func (w *wavePool) joinAll() {
 		joins.Go(func() {
 			if i >= waveServers {
 				time.Sleep(rand.N(time.Duration(len(w.members)) * startEvery))
-				w.members[i] = w.open(i)
+				w.members[i] = w.open(i, nil)
 			}
 			w.members[i].RetryJoin(w.t.Context(), RetryOptions{Addrs: servers, Interval: 30 * time.Second})
 		})
 	}
 	joins.Wait()
-	w.timeUntil(func(p *Pool) bool { return p.NumAlive() == len(w.members) })
+	w.timeUntil(w.knowsWhoRuns)
 }
 
-// announceKey makes the first n members announce a key, and returns when all members have their new tags.
-func (w *wavePool) announceKey(n, key int) {
-	changed := w.members[:n]
+// form starts a quiet pool whose members know each other. The Simulation only keeps them from the push/pulls that follow joins.
+func (w *wavePool) form() {
+	var all []aliveMsg
+	for i := range w.members {
+		w.members[i] = w.open(i, poolOf(len(w.members)))
+		self := w.members[i].serf().Memberlist().LocalNode()
+		all = append(all, aliveMsg{1, self.Name, self.Addr, self.Port, self.Meta, usualVersions})
+	}
+	list := listOfMembers(all)
+	var learning errgroup.Group
+	learning.SetLimit(runtime.GOMAXPROCS(0))
+	for _, p := range w.members {
+		learning.Go(func() error { learnSilently(p, list); return nil })
+	}
+	learning.Wait()
+	if !w.all(w.knowsWhoRuns) {
+		w.t.Fatal("the members do not know each other")
+	}
+}
+
+func (w *wavePool) knowsWhoRuns(p *Pool) bool {
+	return p.CountMembers(serf.StatusAlive, serf.StatusLeaving) == len(w.members)
+}
+
+// askAll sends a query as the one for encryption reports, and returns when all members have answered it.
+func (w *wavePool) askAll() {
+	const reportBytes = 820 // encryption.MaxAnswer
+	var answered sync.Map
+	defer w.onEvents(func(p *Pool, event serf.Event) {
+		if q, ok := event.(*serf.Query); ok && q.Respond(make([]byte, reportBytes)) == nil {
+			answered.Store(p, true)
+		}
+	})()
+	if _, err := w.members[0].Query("lictor:encryption", []byte{0, 0}, nil); err != nil {
+		w.t.Error(err)
+	}
+	w.timeUntil(func(p *Pool) bool { _, has := answered.Load(p); return has })
+}
+
+// evict causes the gossip of an eviction: an event, a new key, and a member that falls silent and is pruned when it has failed.
+func (w *wavePool) evict(evicted *Pool, key int) {
+	leader, name := w.members[0], evicted.cfg.Node
+	if err := leader.UserEvent(wire.EvictedEvent, []byte(name), false); err != nil {
+		w.t.Error(err)
+	}
+	evicted.Shutdown()
+	w.announceKey(0, waveServers, key)
+	w.timeUntil(func(p *Pool) bool { return p != leader || w.knowsWhoRuns(p) })
+	time.Sleep(time.Second) // the leader looks for evicted members once a second
+	if err := leader.ForceLeave(name, true); err != nil {
+		w.t.Error(err)
+	}
+	w.timeUntil(w.knowsWhoRuns)
+}
+
+// onEvents calls handle for each event of each member, until stop is called.
+func (w *wavePool) onEvents(handle func(*Pool, serf.Event)) (stop func()) {
+	ctx, stop := context.WithCancel(w.t.Context())
+	for _, p := range w.members {
+		sub := p.Subscribe(eventBuffer)
+		context.AfterFunc(ctx, sub.Close)
+		go func() {
+			for event := range sub.C {
+				handle(p, event)
+			}
+		}()
+	}
+	return stop
+}
+
+// announceKey makes w.members[from:to] announce a key, and returns when all members have their new tags.
+func (w *wavePool) announceKey(from, to, key int) {
+	changed := w.members[from:to]
 	for i, p := range changed {
-		if err := p.SetTags(agentTags(i, key).Map()); err != nil {
+		if err := p.SetTags(agentTags(from+i, key).Map()); err != nil {
 			w.t.Error(err)
 		}
 	}
@@ -162,17 +238,11 @@ func (w *wavePool) announceKey(n, key int) {
 // timeOfEvent sends a user event, and returns how long it takes until all members have it.
 func (w *wavePool) timeOfEvent() time.Duration {
 	var heard sync.Map
-	for _, p := range w.members {
-		sub := p.Subscribe(eventBuffer)
-		defer sub.Close()
-		go func() {
-			for event := range sub.C {
-				if event.EventType() == serf.EventUser {
-					heard.Store(p, true)
-				}
-			}
-		}()
-	}
+	defer w.onEvents(func(p *Pool, event serf.Event) {
+		if event.EventType() == serf.EventUser {
+			heard.Store(p, true)
+		}
+	})()
 	if err := w.members[0].UserEvent(wire.EventPrefix+"deploy", bytes.Repeat([]byte{1}, 100), false); err != nil {
 		w.t.Error(err)
 	}
@@ -196,7 +266,7 @@ func (w *wavePool) withNews(what string, n, key int) (untilQuiet time.Duration) 
 	untilQuiet = w.measure(what, func() {
 		news.Go(func() { time.Sleep(2 * time.Second); event = w.timeOfEvent() })
 		news.Go(func() { time.Sleep(2 * time.Second); leave = w.timeOfLeave(leaver) })
-		w.announceKey(min(n, len(w.members)), key)
+		w.announceKey(0, min(n, len(w.members)), key)
 	})
 	news.Wait()
 	fmt.Fprintf(w.table, "  an event, 2 s later\t%.0f\t\t\t\t\n  a leave, 2 s later\t%.0f\t\t\t\t\n", event.Seconds(), leave.Seconds())
@@ -235,14 +305,30 @@ func measureWaves(t *testing.T, n int) {
 		time.Sleep(5 * time.Minute) // memberlist leaves probes and suspicions behind
 	}()
 	fmt.Fprintf(w.table, "%d members\tall know, s\tquiet, s\tpackets of each\tKiB in them\tKiB in streams\n", n)
-	w.measure("all join", w.joinAll)
-	if quiet := w.withNews("the servers change a tag", waveServers, 1); quiet > time.Minute {
-		t.Errorf("gossip is quiet only %s after the servers have changed a tag", quiet)
+	if n <= maxForFloods {
+		w.measure("all join", w.joinAll)
+	} else {
+		w.form()
 	}
-	w.withNews("all change a tag", n, 2)
+	// A step of lictor secure and a new key change the tags of the servers. For a new CA, the leader also asks all members. The clients
+	// announce their tags later, one at a time: see members.TagSchedule.
+	longest := max(
+		w.withNews("the servers change a tag", waveServers, 1),
+		w.measure("the servers change a tag, and all are asked", func() { w.announceKey(0, waveServers, 2); w.askAll() }),
+		w.measure("one client changes a tag", func() { w.announceKey(waveServers, waveServers+1, 2) }),
+	)
+	evicted := w.takeLast(1)[0]
+	longest = max(longest, w.measure("a client is evicted", func() { w.evict(evicted, 3) }))
+	if longest > time.Minute {
+		t.Errorf("gossip is quiet only %s after a change", longest)
+	}
+	if n > maxForFloods {
+		return
+	}
+	w.withNews("all change a tag", n, 4)
 	failing := w.takeLast(n / 3)
 	w.measure("a third fails", func() {
 		shutDown(failing)
-		w.timeUntil(func(p *Pool) bool { return p.NumAlive() == len(w.members) })
+		w.timeUntil(w.knowsWhoRuns)
 	})
 }
