@@ -85,25 +85,25 @@ func WithCertificate(m Method) Method {
 
 // Unary returns a method that the called server answers. It has one request and one reply.
 func Unary[Req, Reply any](ms *Methods, name string, right Right, run Func[Req, Reply]) Method {
-	return unary(ms, name, right, withRights(ms, name, right, run))
+	return unary(ms, signatureOf[Req, Reply](name), right, withRights(ms, name, right, untyped(run)))
 }
 
 // Instead returns a variant of m that is answered by run. run may call the original function of m as next. Rights and limits
 // are applied inside m, not to run.
 func Instead[Req, Reply any](m Method, run func(ctx context.Context, req *Req, reply *Reply, next Func[Req, Reply]) error) Method {
 	next := func(ctx context.Context, req *Req, reply *Reply) error { return m.call(ctx, req, reply) }
-	wrapped := func(ctx context.Context, req *Req, reply *Reply) error { return run(ctx, req, reply, next) }
-	return unary(m.ms, m.Name, m.right, wrapped).WithBody(m.Body)
+	wrapped := func(ctx context.Context, req, reply any) error { return run(ctx, req.(*Req), reply.(*Reply), next) }
+	return unary(m.ms, signatureOf[Req, Reply](m.Name), m.right, wrapped).WithBody(m.Body)
 }
 
 // unary returns a method that calls run, both for calls over the network and for calls from within this process. It applies no rights.
-func unary[Req, Reply any](ms *Methods, name string, right Right, run Func[Req, Reply]) Method {
+func unary(ms *Methods, sig signature, right Right, run untypedFunc) Method {
 	return Method{
-		Name:  name,
+		Name:  sig.name,
 		ms:    ms,
 		right: right,
 		Handle: func(ctx context.Context, c *rpc.Call) error {
-			req, reply := new(Req), new(Reply)
+			req, reply := sig.newRequest(), sig.newReply()
 			if err := c.Decode(req); err != nil {
 				return err
 			}
@@ -122,7 +122,7 @@ func unary[Req, Reply any](ms *Methods, name string, right Right, run Func[Req, 
 			err := run(ctx, req, reply)
 			switch {
 			case err == nil:
-				if r, ok := any(reply).(hasMeta); ok {
+				if r, ok := reply.(hasMeta); ok {
 					r.Meta().ServerBehind = ms.behind.Load() // describes this server, even if another one has answered
 				}
 				return c.Reply(wire.ReplyTo(req, reply))
@@ -133,24 +133,7 @@ func unary[Req, Reply any](ms *Methods, name string, right Right, run Func[Req, 
 			}
 			return err
 		},
-		call: func(ctx context.Context, args, reply any) error {
-			req, ok := args.(*Req)
-			if !ok {
-				v, ok := args.(Req)
-				if !ok {
-					return fmt.Errorf("call: %s takes %T, not %T", name, req, args)
-				}
-				req = &v
-			}
-			out, ok := reply.(*Reply)
-			if !ok {
-				if reply != nil {
-					return fmt.Errorf("call: %s gives %T, not %T", name, out, reply)
-				}
-				out = new(Reply)
-			}
-			return run(ctx, req, out)
-		},
+		call: func(ctx context.Context, args, reply any) error { return sig.call(ctx, run, args, reply) },
 	}
 }
 
@@ -171,10 +154,13 @@ func Permitted[Req any](m Method, check func(ctx context.Context, peer rpc.Peer,
 	return m
 }
 
-// datacenter is a request that names the datacenter which must answer it.
+// hasDatacenter is a request that names the datacenter which must answer it.
+type hasDatacenter interface{ RequestDatacenter() string }
+
+// datacenter is a pointer to such a request.
 type datacenter[Req any] interface {
 	*Req
-	RequestDatacenter() string
+	hasDatacenter
 }
 
 // Routed returns a method that a server of the requested datacenter answers: its leader if
@@ -183,14 +169,17 @@ type datacenter[Req any] interface {
 func Routed[Req, Reply any, P datacenter[Req]](
 	ms *Methods, name string, right Right, check func(*Req) error, run Func[Req, Reply],
 ) Method {
+	return routed(ms, signatureOf[Req, Reply](name), right, untypedCheck(check), untyped(run))
+}
+
+func routed(ms *Methods, sig signature, right Right, check func(req any) error, run untypedFunc) Method {
+	name := sig.name
 	run = withRights(ms, name, right, run)
 	needsLeader := wire.Methods[name].Leader
-	return inDatacenter[Req, Reply, P](ms, name, right, func(ctx context.Context, req *Req, reply *Reply) error {
-		if check != nil {
-			if err := check(req); err != nil {
-				// If the method is not available during a takeover, that reason comes before the error of the check.
-				return cmp.Or(ms.AfterTakeover(name), err)
-			}
+	return inDatacenter(ms, sig, right, func(ctx context.Context, req, reply any) error {
+		if err := check(req); err != nil {
+			// If the method is not available during a takeover, that reason comes before the error of the check.
+			return cmp.Or(ms.AfterTakeover(name), err)
 		}
 		if !needsLeader {
 			return run(ctx, req, reply)
@@ -202,14 +191,14 @@ func Routed[Req, Reply any, P datacenter[Req]](
 
 // ToLeader is like Routed, but run starts on the called server, and must call the leader itself.
 func ToLeader[Req, Reply any, P datacenter[Req]](ms *Methods, name string, right Right, run Func[Req, Reply]) Method {
-	return inDatacenter[Req, Reply, P](ms, name, right, withRights(ms, name, right, run))
+	return inDatacenter(ms, signatureOf[Req, Reply](name), right, withRights(ms, name, right, untyped(run)))
 }
 
 // inDatacenter returns a method that calls run if the request is for this datacenter, and forwards it otherwise.
-func inDatacenter[Req, Reply any, P datacenter[Req]](ms *Methods, name string, right Right, run Func[Req, Reply]) Method {
-	return unary(ms, name, right, func(ctx context.Context, req *Req, reply *Reply) error {
-		if dc := P(req).RequestDatacenter(); !ms.Here(dc) {
-			return ms.forward(ctx, name, dc, req, reply)
+func inDatacenter(ms *Methods, sig signature, right Right, run untypedFunc) Method {
+	return unary(ms, sig, right, func(ctx context.Context, req, reply any) error {
+		if dc := req.(hasDatacenter).RequestDatacenter(); !ms.Here(dc) {
+			return ms.forward(ctx, sig.name, dc, req, reply)
 		}
 		return run(ctx, req, reply)
 	})

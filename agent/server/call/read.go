@@ -45,11 +45,21 @@ type Query[Req, Reply any] = func(s *state.Store, ws state.WatchSet, req *Req, r
 func Read[Req, Reply any, P ReadRequest[Req], R ReadReply[Reply]](
 	ms *Methods, name string, right Right, check func(*Req) error, query Query[Req, Reply],
 ) Method {
-	r := right
-	if ms.cfg.Caller == nil { // without access control, only the filter applies
-		r = Right{filter: right.filter}
+	run := func(_ *Asker, s *state.Store, ws state.WatchSet, req wire.ReadRequest, reply hasMeta) (uint64, error) {
+		return query(s, ws, req.(P), reply.(R))
 	}
-	queryWithRights := func(a *Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error) {
+	return readMethod(ms, signatureOf[Req, Reply](name), right, untypedCheck(check), queryWithRights(ms, right, run))
+}
+
+// untypedQuery is the query of ReadAs for the types of a signature.
+type untypedQuery = func(a *Asker, s *state.Store, ws state.WatchSet, req wire.ReadRequest, reply hasMeta) (uint64, error)
+
+// queryWithRights returns a query that applies r to the request and to the result of query.
+func queryWithRights(ms *Methods, r Right, query untypedQuery) untypedQuery {
+	if ms.cfg.Caller == nil { // without access control, only the filter applies
+		r = Right{filter: r.filter}
+	}
+	return func(a *Asker, s *state.Store, ws state.WatchSet, req wire.ReadRequest, reply hasMeta) (uint64, error) {
 		if r.need != nil {
 			if err := r.need(a, req); err != nil {
 				return 0, err
@@ -57,59 +67,65 @@ func Read[Req, Reply any, P ReadRequest[Req], R ReadReply[Reply]](
 		}
 		if r.sees != nil && !r.sees(a, req) {
 			// The caller may read none of the data, and gets the answer of an empty cluster: see OnlyIf.
-			_, err := query(emptyStore(), nil, req, reply)
-			R(reply).Meta().SeesNothing = true
+			_, err := query(a, emptyStore(), nil, req, reply)
+			reply.Meta().SeesNothing = true
 			return 0, err
 		}
-		idx, err := query(s, ws, req, reply)
+		idx, err := query(a, s, ws, req, reply)
 		if err == nil || err == ErrNothing {
 			r.hideUnreadable(a, req, reply)
 		}
-		if expr := P(req).Options().Filter; err == nil && expr != "" && r.filter != nil {
+		if expr := req.Options().Filter; err == nil && expr != "" && r.filter != nil {
 			err = r.filter(reply, expr)
 		}
 		return idx, err
 	}
-	return ReadAs[Req, Reply, P, R](ms, name, right, check, queryWithRights)
 }
 
 // ReadAs is like Read, for a method whose query applies the right and the filter itself. If there is no access control, the
 // Asker has all rights. A blocking query is also answered when the caller's rights change.
 func ReadAs[Req, Reply any, P ReadRequest[Req], R ReadReply[Reply]](ms *Methods, name string, r Right,
 	check func(*Req) error, query func(a *Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error)) Method {
-	here := func(ctx context.Context, moved <-chan struct{}, req *Req, reply *Reply) error {
+	run := func(a *Asker, s *state.Store, ws state.WatchSet, req wire.ReadRequest, reply hasMeta) (uint64, error) {
+		return query(a, s, ws, req.(P), reply.(R))
+	}
+	return readMethod(ms, signatureOf[Req, Reply](name), r, untypedCheck(check), run)
+}
+
+func readMethod(ms *Methods, sig signature, r Right, check func(req any) error, query untypedQuery) Method {
+	here := func(ctx context.Context, moved <-chan struct{}, req wire.ReadRequest, out any) error {
+		reply := out.(hasMeta)
 		ask := func(ctx context.Context, s *state.Store, ws state.WatchSet) (*Asker, error) {
 			return ms.asker(ctx, r, s, ws, req)
 		}
-		return ms.query(ctx, moved, P(req).Options(), R(reply).Meta(), ask, func(a *Asker, ws state.WatchSet) (uint64, error) {
-			*reply = *new(Reply)
+		return ms.query(ctx, moved, req.Options(), reply.Meta(), ask, func(a *Asker, ws state.WatchSet) (uint64, error) {
+			clearReply(reply)
 			s := a.State
-			if p, ok := any(req).(interface{ ForPeer() bool }); ok && p.ForPeer() {
+			if p, ok := req.(interface{ ForPeer() bool }); ok && p.ForPeer() {
 				// The request asks for data from one of Consul's cluster peerings. Lictor imports no such data.
 				s, ws = emptyStore(), nil
 			}
 			idx, err := query(a, s, ws, req, reply)
 			if !r.free {
-				R(reply).Meta().Rights = a.Stamp()
+				reply.Meta().Rights = a.Stamp()
 			}
 			return idx, err
 		})
 	}
-	method := read[Req, Reply]{name, ms.MayAnswer, here}
-	return unary(ms, name, r, func(ctx context.Context, req *Req, reply *Reply) error {
-		if dc := P(req).RequestDatacenter(); !ms.Here(dc) {
-			req = startWait[Req, P](ms, req)
-			ctx, cancel := ms.withForwardTimeout(ctx, P(req).Options())
+	method := read{sig.name, ms.MayAnswer, here}
+	return unary(ms, sig, r, func(ctx context.Context, args, reply any) error {
+		req := args.(wire.ReadRequest)
+		if dc := req.RequestDatacenter(); !ms.Here(dc) {
+			req = startWait(ms, req)
+			ctx, cancel := ms.withForwardTimeout(ctx, req.Options())
 			defer cancel()
-			return ms.forward(ctx, name, dc, req, reply)
+			return ms.forward(ctx, sig.name, dc, req, reply)
 		}
 		ms.queries.Add(1)
-		if check != nil {
-			if err := check(req); err != nil {
-				return err
-			}
+		if err := check(req); err != nil {
+			return err
 		}
-		return route[Req, Reply, P](ctx, ms, method, req, reply)
+		return route(ctx, ms, method, req, reply)
 	})
 }
 
@@ -130,12 +146,16 @@ func OrError[Req, Reply any](m Method, found func(*Reply) bool, missing error) M
 func ReadOnce[Req, Reply any, P ReadRequest[Req]](
 	ms *Methods, name string, right Right, mayAnswer func(*wire.QueryOptions) bool, run Func[Req, Reply],
 ) Method {
-	run = withRights(ms, name, right, run)
-	here := func(ctx context.Context, _ <-chan struct{}, req *Req, reply *Reply) error {
+	return readOnce(ms, signatureOf[Req, Reply](name), right, mayAnswer, untyped(run))
+}
+
+func readOnce(ms *Methods, sig signature, right Right, mayAnswer func(*wire.QueryOptions) bool, run untypedFunc) Method {
+	run = withRights(ms, sig.name, right, run)
+	here := func(ctx context.Context, _ <-chan struct{}, req wire.ReadRequest, reply any) error {
 		return run(ctx, req, reply)
 	}
-	return inDatacenter[Req, Reply, P](ms, name, right, func(ctx context.Context, req *Req, reply *Reply) error {
-		return route[Req, Reply, P](ctx, ms, read[Req, Reply]{name, mayAnswer, here}, req, reply)
+	return inDatacenter(ms, sig, right, func(ctx context.Context, req, reply any) error {
+		return route(ctx, ms, read{sig.name, mayAnswer, here}, req.(wire.ReadRequest), reply)
 	})
 }
 

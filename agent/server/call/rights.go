@@ -209,10 +209,10 @@ func (ms *Methods) asker(ctx context.Context, r Right, s *state.Store, ws state.
 
 // withRights returns a function that checks the request before run, and filters the reply after run. It also measures the
 // duration of run, if the method has a metric.
-func withRights[Req, Reply any](ms *Methods, name string, r Right, run Func[Req, Reply]) Func[Req, Reply] {
+func withRights(ms *Methods, name string, r Right, run untypedFunc) untypedFunc {
 	if key := wire.Methods[name].Metric; key != nil {
 		untimed := run
-		run = func(ctx context.Context, req *Req, reply *Reply) error {
+		run = func(ctx context.Context, req, reply any) error {
 			defer metrics.MeasureSince(key, time.Now())
 			return untimed(ctx, req, reply)
 		}
@@ -220,7 +220,7 @@ func withRights[Req, Reply any](ms *Methods, name string, r Right, run Func[Req,
 	if ms.cfg.Caller == nil || r.free || r.inHandler {
 		return run
 	}
-	return func(ctx context.Context, req *Req, reply *Reply) error {
+	return func(ctx context.Context, req, reply any) error {
 		a, err := ms.asker(ctx, r, ms.cfg.State(), nil, req)
 		if err != nil {
 			return err

@@ -28,27 +28,27 @@ const (
 type hasMeta interface{ Meta() *wire.QueryMeta }
 
 // read describes a method that reads.
-type read[Req, Reply any] struct {
+type read struct {
 	method string
 	// mayAnswer reports whether a server that is not the leader may answer.
 	mayAnswer func(*wire.QueryOptions) bool
 	// here answers from the state of this server. A blocking query returns errMoved when moved is closed.
-	here func(ctx context.Context, moved <-chan struct{}, req *Req, reply *Reply) error
+	here func(ctx context.Context, moved <-chan struct{}, req wire.ReadRequest, reply any) error
 }
 
 // route answers a read on the right server. That is the leader, or this server if the read may be stale. A server that has a
 // relay forwards stale reads to the relay, and answers them itself only if the relay does not answer.
-func route[Req, Reply any, P ReadRequest[Req]](ctx context.Context, ms *Methods, r read[Req, Reply], req *Req, reply *Reply) error {
-	leaveAfter := P(req).Options().LeaveAfter
-	req = startWait[Req, P](ms, req)
+func route(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, reply any) error {
+	leaveAfter := req.Options().LeaveAfter
+	req = startWait(ms, req)
 	for pause := firstRelayPause; ; pause = min(2*pause, maxRelayPause) {
-		attempt, stop := ms.untilCutOff(ctx, P(req).Options(), leaveAfter)
-		err := routeOnce[Req, Reply, P](attempt, ms, r, req, reply, pause)
+		attempt, stop := ms.untilCutOff(ctx, req.Options(), leaveAfter)
+		err := routeOnce(attempt, ms, r, req, reply, pause)
 		if err != nil && attempt.Err() != nil && ctx.Err() == nil {
 			err = context.Cause(attempt) // untilCutOff has ended the attempt, with errMoved or wire.ErrCutOff
 		}
 		stop()
-		if err == wire.ErrCutOff && r.mayAnswer(P(req).Options()) {
+		if err == wire.ErrCutOff && r.mayAnswer(req.Options()) {
 			return wire.ErrCutOffStale
 		}
 		if err != errMoved {
@@ -59,23 +59,23 @@ func route[Req, Reply any, P ReadRequest[Req]](ctx context.Context, ms *Methods,
 		}
 		// The query moves to another server. It takes along the stamp of the caller's rights, so that the next server notices if
 		// they have changed.
-		req = new(*req) // a copy, because the request belongs to the caller
-		if m, ok := any(reply).(hasMeta); ok {
-			o := P(req).Options()
+		req = pointerToCopy(req).(wire.ReadRequest) // a copy, because the request belongs to the caller
+		if m, ok := reply.(hasMeta); ok {
+			o := req.Options()
 			o.KnownRights = cmp.Or(o.KnownRights, m.Meta().Rights)
 		}
-		*reply = *new(Reply) // the old reply shares objects with the state store, so the next answer must not be decoded into it
+		clearReply(reply) // the old reply shares objects with the state store, so the next answer must not be decoded into it
 	}
 }
 
 // startWait returns a copy of a blocking query with WaitEnd set, so that all attempts end at the same time. It returns other
 // reads unchanged.
-func startWait[Req any, P ReadRequest[Req]](ms *Methods, req *Req) *Req {
-	if P(req).Options().MinQueryIndex == 0 {
+func startWait(ms *Methods, req wire.ReadRequest) wire.ReadRequest {
+	if req.Options().MinQueryIndex == 0 {
 		return req
 	}
-	req = new(*req)
-	o := P(req).Options()
+	req = pointerToCopy(req).(wire.ReadRequest)
+	o := req.Options()
 	o.WaitEnd = time.Now().Add(ms.waitTime(o))
 	o.LeaveAfter = 0 // meant for this server only, not for a server that the query is forwarded to
 	return req
@@ -113,9 +113,8 @@ func (ms *Methods) untilCutOff(ctx context.Context, o *wire.QueryOptions, leaveA
 
 // routeOnce is one attempt of route. If the relay does not answer, this server does. A blocking query then waits here for pause or
 // up to twice as long, and returns errMoved, so that route tries the relay again.
-func routeOnce[Req, Reply any, P ReadRequest[Req]](ctx context.Context, ms *Methods, r read[Req, Reply], req *Req, reply *Reply,
-	pause time.Duration) error {
-	o := P(req).Options()
+func routeOnce(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, reply any, pause time.Duration) error {
+	o := req.Options()
 	c := LeaderCall{r.method, req, reply, o}
 	if !r.mayAnswer(o) {
 		if !c.blocks() && ms.mayReadUnderLease(o) {
@@ -135,7 +134,7 @@ func routeOnce[Req, Reply any, P ReadRequest[Req]](ctx context.Context, ms *Meth
 	case relay.ended():
 		return errMoved
 	}
-	*reply = *new(Reply)
+	clearReply(reply)
 	untilNextRelayAttempt, cancel := context.WithTimeout(relay.ctx, pause+rand.N(pause))
 	defer cancel()
 	return r.here(ctx, untilNextRelayAttempt.Done(), req, reply)
