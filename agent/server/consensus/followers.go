@@ -43,6 +43,9 @@ type follower struct {
 	fresh       freshness // when the follower last had all committed entries
 	err         error     // why the last entries or snapshot were not accepted
 
+	roundTrip time.Duration              // of the last heartbeat
+	probe     *raft.AppendEntriesRequest // the heartbeat of confirmTerm that is in flight, or nil
+
 	snapshotIndex uint64        // the last index of the last snapshot that the follower has accepted
 	snapshotPause time.Duration // before that snapshot is sent again; 0 if the follower has accepted entries since
 }
@@ -97,7 +100,10 @@ func (fs *followers) noteAppendResult(
 				// The follower is back. Clear the old error now: the next result may be that of a snapshot, which takes minutes.
 				f.err = nil
 			}
-			f.unreachable = err != nil
+			f.unreachable, f.roundTrip = err != nil, time.Since(sent.at)
+			if f.probe == req {
+				f.probe = nil
+			}
 		case err != nil:
 			f.err = err
 		case resp.Success:

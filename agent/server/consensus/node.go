@@ -87,7 +87,7 @@ type Node struct {
 
 const (
 	transportTimeout = 10 * time.Second          // to connect, and for each message
-	transportPool    = 2 + maxHeartbeatsInFlight // idle connections that are kept for each server
+	transportPool    = 3 + maxHeartbeatsInFlight // idle connections that are kept for each server
 	stopGrace        = 500 * time.Millisecond    // for the messages that are under way at Shutdown
 )
 
