@@ -51,6 +51,21 @@ func compressTo(w io.Writer, b []byte) {
 	z.Close()
 }
 
+func gzipped(plain []byte) []byte {
+	var out bytes.Buffer
+	compressTo(&out, plain)
+	return out.Bytes()
+}
+
+// compress returns the answer b to a request, compressed. The compressor does not keep the answer to a write, because no other
+// request gets the same.
+func (a *API) compress(r *request, b []byte) []byte {
+	if !r.isRead() {
+		return gzipped(b)
+	}
+	return a.compressor.compress(b)
+}
+
 // A compressor forgets all answers after keepCompressed, or when their size would exceed compressedBytes.
 const (
 	keepCompressed  = time.Second
@@ -108,9 +123,5 @@ func (c *compressor) forget() {
 }
 
 func newCompressed(plain []byte) *compressed {
-	return &compressed{plain, sync.OnceValue(func() []byte {
-		var out bytes.Buffer
-		compressTo(&out, plain)
-		return out.Bytes()
-	})}
+	return &compressed{plain, sync.OnceValue(func() []byte { return gzipped(plain) })}
 }

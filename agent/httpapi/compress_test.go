@@ -5,6 +5,7 @@ import (
 	"compress/gzip"
 	"hash/maphash"
 	"io"
+	"net/http"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -64,4 +65,17 @@ func TestCompressor(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestAnswersToWritesAreNotKept(t *testing.T) {
+	for _, method := range []string{http.MethodGet, http.MethodPut, http.MethodPost, http.MethodDelete} {
+		var a API
+		answer := a.compress(&request{Request: &http.Request{Method: method}}, []byte("answer"))
+		if got := unzip(t, bytes.NewReader(answer)); string(got) != "answer" {
+			t.Errorf("%s: the answer is %q", method, got)
+		}
+		if kept := a.compressor.bytes > 0; kept != (method == http.MethodGet) {
+			t.Errorf("%s: kept = %v", method, kept)
+		}
+	}
 }

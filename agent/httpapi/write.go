@@ -62,7 +62,7 @@ func (a *API) writeEncoded(w http.ResponseWriter, r *request, code int, b []byte
 		writeWhole(w, code, b)
 	case len(b) <= compressedBytes:
 		h["Content-Encoding"] = encodingGzip
-		writeWhole(w, code, a.compressor.compress(b))
+		writeWhole(w, code, a.compress(r, b))
 	default: // too large for the compressor to keep, so compress it while it is sent
 		h["Content-Encoding"], h["Content-Type"] = encodingGzip, typeJSON
 		w.WriteHeader(code)
