@@ -27,11 +27,17 @@ var (
 	backendStream   = []string{"streaming"}
 )
 
+// bufferedBody is the size up to which net/http buffers a whole body, and sets Content-Length itself. That is cheaper: a KV read
+// then has eight headers, and a ninth would make their map grow.
+const bufferedBody = 2048
+
 // writeWhole answers with b as it is.
 func writeWhole(w http.ResponseWriter, code int, b []byte) {
 	h := w.Header()
 	h["Content-Type"] = typeJSON
-	h["Content-Length"] = []string{strconv.Itoa(len(b))}
+	if len(b) > bufferedBody {
+		h["Content-Length"] = []string{strconv.Itoa(len(b))}
+	}
 	w.WriteHeader(code)
 	w.Write(b)
 }

@@ -1,0 +1,31 @@
+package httpapi
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+	"testing"
+)
+
+// This test fails if net/http buffers fewer than bufferedBody bytes.
+func TestWholeAnswersHaveALength(t *testing.T) {
+	for _, http2 := range []bool{false, true} {
+		server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			size, _ := strconv.Atoi(r.URL.RawQuery)
+			writeWhole(w, http.StatusOK, make([]byte, size))
+		}))
+		server.EnableHTTP2 = http2
+		server.StartTLS()
+		defer server.Close()
+		for _, send := range []func(string) (*http.Response, error){server.Client().Get, server.Client().Head} {
+			for _, size := range []int{1, bufferedBody, bufferedBody + 1, 10 * bufferedBody} {
+				resp, err := send(server.URL + "?" + strconv.Itoa(size))
+				must(t, err)
+				resp.Body.Close()
+				if got := resp.Header.Get("Content-Length"); got != strconv.Itoa(size) {
+					t.Errorf("%s over %s: Content-Length is %q, want %d", resp.Request.Method, resp.Proto, got, size)
+				}
+			}
+		}
+	}
+}
