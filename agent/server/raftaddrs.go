@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -48,7 +49,8 @@ const (
 // configuration, or "" if it has none there. If the two addresses differ, the one in gossip is used once it is confirmed. It is
 // also used without a confirmation if another server seems to have taken the configured address.
 func (r *raftAddrs) find(id, configured string) (string, bool) {
-	gossiped, claimedByOther := r.lookUpInGossip(id, configured)
+	servers := r.members()
+	gossiped := gossipedAddr(servers, id)
 	switch {
 	case gossiped == "":
 		return "", false
@@ -56,27 +58,31 @@ func (r *raftAddrs) find(id, configured string) (string, bool) {
 		return gossiped, true
 	case r.confirmed(addrCheck{id: id}, gossiped):
 		return gossiped, true
-	case claimedByOther && !r.confirmed(addrCheck{id: id, atConfigured: true}, configured):
+	case claimedByOther(servers, id, configured) && !r.confirmed(addrCheck{id: id, atConfigured: true}, configured):
 		return gossiped, true // the other server must not get this server's Raft messages
 	}
 	return configured, true
 }
 
-// lookUpInGossip returns the address that the server id has in gossip, or "". It also reports whether gossip shows another
-// server at the address configured.
-func (r *raftAddrs) lookUpInGossip(id, configured string) (gossiped string, claimedByOther bool) {
-	for _, s := range members.Servers(r.members()) {
-		if !s.Answers() {
+// gossipedAddr returns the address that the server id has in gossip, or "". It runs for each Raft message, so it does not parse
+// the tags of other servers.
+func gossipedAddr(servers []gossip.Member, id string) (addr string) {
+	for _, m := range servers {
+		if m.Tags["id"] != id {
 			continue
 		}
-		switch addr := s.RPCAddr.String(); {
-		case s.ID == id:
-			gossiped = addr
-		case addr == configured:
-			claimedByOther = true
+		if s := members.Parse(m); s.RPCAddr.IsValid() && s.Answers() {
+			addr = s.RPCAddr.String()
 		}
 	}
-	return gossiped, claimedByOther
+	return addr
+}
+
+// claimedByOther reports whether gossip shows a server other than id at addr.
+func claimedByOther(servers []gossip.Member, id, addr string) bool {
+	return slices.ContainsFunc(members.Servers(servers), func(s members.Member) bool {
+		return s.Answers() && s.ID != id && s.RPCAddr.String() == addr
+	})
 }
 
 // confirmed reports whether the server at addr has the node ID check.id. It asks that server, unless the cached result is
