@@ -87,8 +87,12 @@ func (r remoteServers) resolveFingerprints(reply *wire.KeyringResponses, asked s
 	reply.RenameKeys(gossip.KeyFinder(asked, r.a.lan))
 }
 
+// askCallerAddr asks the server in use. All agents do that regularly, so it must not use FailFast, which connects to every server.
 func (r remoteServers) askCallerAddr(ctx context.Context, addr *string) error {
-	return r.a.router.Call(ctx, wire.MethodStatusCallerAddress, &wire.Empty{}, addr, rpc.CallOptions{FailFast: true})
+	if r.noneKnown() {
+		return wire.ErrNoServers
+	}
+	return r.a.router.Call(ctx, wire.MethodStatusCallerAddress, &wire.Empty{}, addr, rpc.CallOptions{})
 }
 
 // serversTimeout limits the wait for the servers' answer about encryption.
