@@ -20,13 +20,12 @@ const (
 	maxBackoff   = 2 * time.Minute
 )
 
-// dialBackoff limits the dials of a pool after the handshakes with two servers have stalled. One such server may be frozen, and must not
-// delay the dials to the others. The zero value is ready to use. Its methods may be called from any goroutine.
+// dialBackoff limits the dials to servers whose handshakes have stalled, if there are several. A single one is more likely frozen than
+// overloaded. The zero value is ready to use. Its methods may be called from any goroutine.
 type dialBackoff struct {
-	mu      sync.Mutex // guards the fields below
-	stalled Target     // the first server whose handshake has stalled since the last successful dial
-	err     error      // of the handshake with the second one; nil unless dials are limited
-	next    time.Time  // of the next dial, if they are limited
+	mu      sync.Mutex       // guards the fields below
+	stalled map[string]error // the handshakes that have stalled since the last successful dial, by the address of the server
+	next    time.Time        // when one of these servers may be dialled again
 }
 
 // noteDial records the result of a dial to t.
@@ -35,21 +34,26 @@ func (b *dialBackoff) noteDial(t Target, err error, nodes int64) {
 	defer b.mu.Unlock()
 	switch {
 	case err == nil:
-		b.stalled, b.err = Target{}, nil
+		b.stalled = nil
 	case !errors.Is(err, tlsutil.ErrStalled):
-	case b.stalled == Target{}:
-		b.stalled = t
-	case b.stalled != t && b.err == nil:
-		b.err, b.next = err, nextDial(nodes)
+		delete(b.stalled, t.Addr)
+	case b.stalled == nil:
+		b.stalled, b.next = map[string]error{t.Addr: err}, nextDial(nodes)
+	default:
+		b.stalled[t.Addr] = err
 	}
 }
 
-// permit returns nil if a dial may begin now, and otherwise the error of a stalled handshake.
-func (b *dialBackoff) permit(nodes int64) error {
+// permit returns nil if t may be dialled now, and otherwise the error of its stalled handshake.
+func (b *dialBackoff) permit(t Target, nodes int64) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.err == nil || time.Now().Before(b.next) {
-		return b.err
+	err := b.stalled[t.Addr]
+	if err == nil || len(b.stalled) == 1 {
+		return nil
+	}
+	if time.Now().Before(b.next) {
+		return err
 	}
 	b.next = nextDial(nodes)
 	return nil

@@ -34,8 +34,10 @@ const (
 // pacing has the times of a pool that depend on the size of the cluster. The zero value is ready to use, and is for a small cluster.
 // Its methods may be called from any goroutine.
 type pacing struct {
-	nodes     atomic.Int64              // the size of the cluster; a client agent's router sets it for each call
-	busyUntil atomic.Pointer[time.Time] // nil before the first slow answer
+	nodes           atomic.Int64              // the size of the cluster; a client agent's router sets it for each call
+	busyUntil       atomic.Pointer[time.Time] // nil before the first slow answer
+	expectBusyUntil atomic.Pointer[time.Time] // nil before the first call of Router.ExpectBusyServers
+	shortestPing    atomic.Int64              // a time.Duration; 0 before the first ping
 }
 
 // blockingPing returns how long a connection may be quiet while only blocking queries and streams wait.
@@ -46,27 +48,28 @@ func (p *pacing) blockingPing() time.Duration {
 // noteWait records how long a ping or a handshake has waited for its answer.
 func (p *pacing) noteWait(waited time.Duration) {
 	if waited >= slowAnswer {
-		p.noteBusy()
+		p.busyUntil.Store(new(time.Now().Add(busyFor)))
 	}
 }
 
-func (p *pacing) noteBusy() { p.busyUntil.Store(new(time.Now().Add(busyFor))) }
-
-// ExpectBusyServers tells the router that all agents have just got a reason to call the servers. In a large cluster, a server may then
-// take longer before its connection counts as silent.
+// ExpectBusyServers tells the router that all agents have just got a reason to call the servers. For a minute, a server may then take
+// as long for a ping as for a dial. That makes a difference only beyond 1,000 nodes.
 func (r *Router) ExpectBusyServers() {
 	if r.pool != nil {
-		r.pool.pacing.noteBusy()
+		r.pool.pacing.expectBusyUntil.Store(new(time.Now().Add(busyFor)))
 	}
 }
 
 // silentAfter returns how long a server may take for a ping that begins now.
 func (p *pacing) silentAfter() time.Duration {
-	until := p.busyUntil.Load()
-	if until == nil || time.Now().After(*until) {
-		return silentAfter
+	isAhead := func(t *time.Time) bool { return t != nil && time.Now().Before(*t) }
+	switch {
+	case isAhead(p.busyUntil.Load()):
+		return min(max(busyShare*time.Duration(p.nodes.Load()), silentAfter), maxSilentAfter)
+	case isAhead(p.expectBusyUntil.Load()):
+		return p.dialWait()
 	}
-	return min(max(busyShare*time.Duration(p.nodes.Load()), silentAfter), maxSilentAfter)
+	return silentAfter
 }
 
 // patientSilentAfter is like silentAfter, for a dial with its handshake, and for a ping while only blocking queries wait.
@@ -78,14 +81,25 @@ func (p *pacing) dialWait() time.Duration {
 
 // reconnectPause returns how long a blocking query waits before it replaces a connection that a server has closed. Up to 1,000 nodes, that
 // is 0.
-func (p *pacing) reconnectPause() time.Duration { return rand.N(2*(p.dialWait()-silentAfter) + 1) }
+func (p *pacing) reconnectPause() time.Duration { return rand.N(p.dialWait() - silentAfter + 1) }
 
 // searchStagger returns how long the search for a working server waits before it also asks the next server. It keeps the clients of a
 // failed server from all connecting to all other servers.
 func (p *pacing) searchStagger() time.Duration { return p.dialWait() / 5 }
 
-// laggingPing is the round trip from which on a server counts as lagging. The network of a datacenter is faster than that.
-const laggingPing = 100 * time.Millisecond
+// notePing records the round trip of a ping.
+func (p *pacing) notePing(took time.Duration) {
+	for {
+		shortest := p.shortestPing.Load()
+		isShortest := shortest == 0 || int64(took) < shortest
+		if !isShortest || p.shortestPing.CompareAndSwap(shortest, int64(took)) {
+			return
+		}
+	}
+}
+
+// A server lags if a ping takes maxLag longer than the shortest one. So an agent that is far from its servers does not blame them.
+const maxLag = 100 * time.Millisecond
 
 // ServerLags reports whether the server in use is slow to answer a ping. Work that can wait should then wait. ServerLags opens no
 // connection, and returns false if there is none. A late answer does not make the connection count as silent.
@@ -94,20 +108,22 @@ func (r *Router) ServerLags(ctx context.Context) bool {
 	if s == nil {
 		return false
 	}
+	begun, limit := time.Now(), time.Duration(r.pool.pacing.shortestPing.Load())+maxLag
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		s.mux.Ping() // only its duration matters
+		if _, err := s.mux.Ping(); err == nil {
+			r.pool.pacing.notePing(time.Since(begun))
+		}
 	}()
-	begun := time.Now()
 	select {
 	case <-ended:
 	case <-ctx.Done():
-	case <-time.After(laggingPing):
+	case <-time.After(limit):
 	}
-	lags := time.Since(begun) >= laggingPing
+	lags := time.Since(begun) >= limit
 	if lags {
-		r.pool.pacing.noteBusy()
+		r.ExpectBusyServers()
 	}
 	return lags
 }

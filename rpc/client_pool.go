@@ -106,6 +106,9 @@ func (e *poolEntry) dialled() bool {
 	}
 }
 
+// isOpen reports whether e has a session that takes new calls. e may be nil.
+func (e *poolEntry) isOpen() bool { return e != nil && e.dialled() && e.err == nil && !e.s.ended() }
+
 // NewPool returns a pool. The caller closes it.
 func NewPool(cfg PoolConfig) *Pool {
 	setDefault(&cfg.DialTimeout, 10*time.Second)
@@ -150,18 +153,19 @@ func (p *Pool) entryFor(t Target) (e *poolEntry, lastDialErr, err error) {
 		return nil, nil, ErrClosed
 	}
 	e = p.sessions[key]
-	switch {
-	case e == nil: // there is no session yet
-	case !e.dialled():
+	if e != nil && !e.dialled() {
 		return e, p.slowDialErrors[key], nil
-	case e.err != nil, e.s.ended(): // the session is of no use
-	case e.monitor.isSilent():
-		e.s.retire(noLimit)
-	default:
+	}
+	if e.isOpen() && !e.monitor.isSilent() {
 		return e, nil, nil
 	}
-	if err := p.backoff.permit(p.pacing.nodes.Load()); err != nil {
-		return nil, nil, unreached{fmt.Errorf("rpc: several servers seem to be overloaded, so this agent waits before it connects again: %w", err)}
+	switch stalled := p.backoff.permit(t, p.pacing.nodes.Load()); {
+	case stalled != nil && e.isOpen(): // a silent session is better than none
+		return e, nil, nil
+	case stalled != nil:
+		return nil, nil, unreached{fmt.Errorf("rpc: %s (%s) seems overloaded, and is dialled again later: %w", t.Name, t.Addr, stalled)}
+	case e.isOpen():
+		e.s.retire(noLimit)
 	}
 	e = &poolEntry{ready: make(chan struct{}), monitor: newLivenessMonitor(p, t)}
 	p.sessions[key] = e
@@ -175,7 +179,7 @@ func (p *Pool) firstOpenSession(servers []Target) *session {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, t := range servers {
-		if e := p.sessions[t.key()]; e != nil && e.dialled() && e.err == nil && !e.s.ended() {
+		if e := p.sessions[t.key()]; e.isOpen() {
 			return e.s
 		}
 	}

@@ -26,6 +26,8 @@ const (
 	maxLeaveAfter = 16 * time.Second
 	// searchTimeout is how long the other servers may take to say whether they have a leader.
 	searchTimeout = time.Second
+	// turnCheck is how often a query that waits for its turn to dial looks whether another call has connected.
+	turnCheck = 500 * time.Millisecond
 )
 
 // interruption is the error of a blocking query that failed after it had waited for changes at a server.
@@ -89,7 +91,7 @@ func (r *Router) callBlocking(ctx context.Context, dc, method string, req wire.R
 			}
 		case interrupted:
 			r.demote(dc, failure.server)
-			if !r.awaitTurnToDial(ctx, dc) {
+			if !r.awaitTurnToDial(ctx, dc, o.WaitEnd) {
 				return ctx.Err()
 			}
 			holdEnd, o.LeaveAfter = time.Now().Add(r.opts.HoldTimeout), minLeaveAfter
@@ -106,19 +108,28 @@ func (r *Router) callBlocking(ctx context.Context, dc, method string, req wire.R
 }
 
 // awaitTurnToDial keeps the thousands of agents that have lost a server from all dialling the others at the same moment. The queries of
-// one agent share one wait. It returns false if ctx ends first.
-func (r *Router) awaitTurnToDial(ctx context.Context, dc string) bool {
-	servers := r.Servers(dc)
-	if needsNoDial := len(servers) == 0 || r.pool.firstOpenSession(servers[:1]) != nil; needsNoDial {
-		return true
-	}
+// one agent share one turn. The wait also ends at waitEnd, which may be zero, and when another call has connected. awaitTurnToDial returns
+// false if ctx ends first.
+func (r *Router) awaitTurnToDial(ctx context.Context, dc string, waitEnd time.Time) bool {
 	r.mu.Lock()
 	if now := time.Now(); now.After(r.turnToDial) {
 		r.turnToDial = now.Add(r.pool.pacing.reconnectPause())
 	}
-	wait := time.Until(r.turnToDial)
+	turn := r.turnToDial
 	r.mu.Unlock()
-	return wait <= 0 || sleep.For(ctx, wait)
+	if !waitEnd.IsZero() && waitEnd.Before(turn) {
+		turn = waitEnd
+	}
+	needsDial := func() bool {
+		servers := r.Servers(dc)
+		return len(servers) > 0 && r.pool.firstOpenSession(servers[:1]) == nil
+	}
+	for time.Now().Before(turn) && needsDial() {
+		if !sleep.For(ctx, min(time.Until(turn), turnCheck)) {
+			return false
+		}
+	}
+	return true
 }
 
 // leaveCutOffServer prepares the next attempt of a query whose server is cut off from the leader. It prefers a server that has

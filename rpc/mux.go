@@ -35,6 +35,9 @@ type mux struct {
 // keepAlive is how long a connection may be quiet before it gets a ping. If the ping has no answer, the connection is closed.
 const keepAlive = 30 * time.Second
 
+// maxSkippedPings is for how many such intervals a connection that is not quiet gets no ping.
+const maxSkippedPings = 4
+
 // startSession is yamux.Client or yamux.Server.
 type startSession func(io.ReadWriteCloser, *yamux.Config) (*yamux.Session, error)
 
@@ -56,15 +59,17 @@ func newMux(ctx context.Context, conn net.Conn, conf *yamux.Config, start startS
 func (m *mux) watch(ctx context.Context, interval time.Duration) {
 	defer context.AfterFunc(ctx, func() { m.Close() })()
 	interval -= rand.N(interval / 8) // so that one end pings first, and the other need not
-	for {
+	for pinged := time.Now(); ; {
 		select {
 		case <-m.CloseChan():
 			return
 		case <-time.After(interval - m.quietFor()):
 		}
-		if m.quietFor() < interval {
+		// Bytes that arrive do not prove that the other end reads, so they replace only some pings.
+		if m.quietFor() < interval && time.Since(pinged) < maxSkippedPings*interval {
 			continue
 		}
+		pinged = time.Now()
 		if _, err := m.Ping(); err != nil {
 			m.Close()
 			return

@@ -98,12 +98,41 @@ func TestServerLags(t *testing.T) {
 			t.Errorf("without a connection, the server lags or is dialled (%d)", c.dials())
 		}
 		c.read()
+		c.router.ServerLags(c.ctx) // the shortest round trip
 		for trip, want := range map[time.Duration]bool{time.Millisecond: false, 80 * time.Millisecond: false, time.Second: true} {
 			c.setRoundTrip(trip)
 			if got := c.router.ServerLags(c.ctx); got != want {
 				t.Errorf("with a round trip of %s: %t", trip, got)
 			}
 			time.Sleep(trip)
+		}
+	})
+}
+
+// An agent that is far from its servers takes them for lagging at most once.
+func TestDistanceIsNoLag(t *testing.T) {
+	simulate(t, setup{nodes: 5000}, func(t *testing.T, c *cluster) {
+		c.setRoundTrip(200 * time.Millisecond)
+		c.read()
+		c.router.ServerLags(c.ctx)
+		time.Sleep(time.Second)
+		if c.router.ServerLags(c.ctx) {
+			t.Error("the server lags")
+		}
+	})
+}
+
+// Two frozen servers do not keep an agent from dialling the third.
+func TestBackoffSparesOtherServers(t *testing.T) {
+	simulate(t, setup{tls: true, nodes: 20_000}, func(t *testing.T, c *cluster) {
+		c.gossip(c.servers[:2]...)
+		c.servers[0].freeze()
+		c.servers[1].freeze()
+		c.read()
+		time.Sleep(10 * time.Second)
+		c.gossip(c.servers...)
+		if err := c.read(); err != nil {
+			t.Error(err)
 		}
 	})
 }
@@ -132,7 +161,7 @@ func TestReconnectsAreSpread(t *testing.T) {
 	for range 16 {
 		times = append(times, untilNextDial(5000))
 	}
-	if last := slices.Max(times); last < 2*time.Second || last > 9*time.Second {
+	if last := slices.Max(times); last < time.Second || last > 5*time.Second {
 		t.Errorf("some of 5,000 agents wait %v", times)
 	}
 }
