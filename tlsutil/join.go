@@ -116,7 +116,7 @@ type JoinTarget struct {
 	CAHash             [sha256.Size]byte // PublicKeyHash of the cluster's CA
 	Datacenter, Domain string
 	KeyExchanges       []tls.CurveID // the key exchanges that the agent permits for RPC: see Stanza.KeyExchanges
-	// AnyCA accepts a server of any CA, and ignores CAHash. The connection then protects against eavesdroppers, but not against
+	// AnyCA accepts a server of any CA, whatever its hash is. The connection then protects against eavesdroppers, but not against
 	// an attacker who can change traffic. AnyCA is for an agent that knows no CA, and would trust its servers over plaintext too.
 	AnyCA bool
 	// IsRevoked reports whether the certificate of a server has been revoked. It may be nil.
@@ -126,7 +126,7 @@ type JoinTarget struct {
 }
 
 // Config returns the settings for a connection to a server of the cluster. The connection
-// verifies that the CA with CAHash has signed the server's certificate, and that the
+// verifies that one of the CAs has signed the server's certificate, and that the
 // certificate is that of a server. A client agent therefore cannot pass for a server.
 //
 // member is the certificate that the agent presents, with its key, in PEM. It may be nil.

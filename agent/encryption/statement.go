@@ -44,8 +44,13 @@ const (
 // statementCost is how many answers over gossip cost the servers as much as one statement.
 const statementCost = 5
 
+// maxStatementSpread is below the ten seconds for which the servers of older releases collect.
+const maxStatementSpread = 8 * time.Second
+
 // statementSpread returns the time over which so many agents spread their statements.
-func statementSpread(agents int) time.Duration { return statementCost * spreadFor(agents) }
+func statementSpread(agents int) time.Duration {
+	return min(statementCost*spreadFor(agents), maxStatementSpread)
+}
 
 // Statement makes this agent's answer to a StatementQuery. It returns false if the query
 // is another one, is malformed, comes too often, or repeats one that Deliver has answered.
@@ -101,8 +106,8 @@ func NewCollector(lan Pool, server string, log hclog.Logger) *Collector {
 	return &Collector{lan: lan, server: server, log: log, turn: make(chan struct{}, 1)}
 }
 
-// Collect returns the statements of the live client agents. It blocks until each has sent one, for some seconds at most. There may
-// be several statements for one name, because a certificate proves only the sender's role, and not its name.
+// Collect returns the statements of the live client agents. It blocks until each has sent one, for half a minute at most. There
+// may be several statements for one name, because a certificate proves only the sender's role, and not its name.
 func (c *Collector) Collect(ctx context.Context) ([]wire.EncryptionStatement, error) {
 	select {
 	case c.turn <- struct{}{}:

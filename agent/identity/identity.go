@@ -92,6 +92,7 @@ type Keeper struct {
 	missedAdoption  atomic.Bool // see noteMissedAdoption
 	unconfirmed     atomic.Bool // the agent has taken a step, and has not confirmed it to the leader yet
 	trust           trustChange
+	announced       atomic.Pointer[announcement]
 	// revokedSinceRenewal means that this client agent has learned of a revocation since it got its certificate.
 	revokedSinceRenewal atomic.Bool
 }

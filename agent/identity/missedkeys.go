@@ -23,6 +23,7 @@ const keysCheck = 5 * time.Second
 func (k *Keeper) refreshGossipKeys() func(context.Context) {
 	lastCheck := time.Now()
 	var attempts pacer
+	reassured := 0 // how often in a row the word of one server has been enough
 	return func(ctx context.Context) {
 		now := time.Now()
 		if !k.isMember() { // without a certificate, the agent cannot prove to a server who it is
@@ -35,15 +36,20 @@ func (k *Keeper) refreshGossipKeys() func(context.Context) {
 		lastCheck = now
 		question, cancel := context.WithTimeout(ctx, keyQuestionTimeout)
 		defer cancel()
-		if k.hasKeyOfServer(question) {
+		if reassured < maxReassured && k.hasKeyOfServer(question) {
+			reassured++
 			return
 		}
+		reassured = 0
 		if err := k.getGossipKeys(ctx); err != nil && ctx.Err() == nil {
 			k.log.Warn("others use a gossip key that this agent does not have, "+
 				"and no server has told it whether the key has changed; it will ask again", "error", err)
 		}
 	}
 }
+
+// maxReassured limits how often in a row the agent relies on hasKeyOfServer, because that server may have missed the change too.
+const maxReassured = 3
 
 // keyQuestionTimeout limits the call of hasKeyOfServer.
 const keyQuestionTimeout = time.Second

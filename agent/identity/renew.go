@@ -26,7 +26,7 @@ const (
 	// firstRenewalPause is the backoff after a member's first failed renewal. It is short, because an eviction may wait for this
 	// agent.
 	firstRenewalPause = 4 * time.Second
-	// urgentFor is how long the backoff does not grow after RenewSoon. An eviction fails if an agent has not renewed after 90 seconds.
+	// urgentFor is how long the backoff does not grow after RenewSoon. An eviction waits only 90 seconds, and more in a large cluster.
 	urgentFor = 2 * time.Minute
 )
 
@@ -68,6 +68,9 @@ func (k *Keeper) renewCertificate() func(context.Context) {
 		}
 		if time.Now().Before(r.due) || !k.awaitServer(ctx, renewalShare) {
 			return
+		}
+		if now.Before(r.urgentUntil) { // the wait for the server does not count
+			r.urgentUntil = r.urgentUntil.Add(time.Since(now))
 		}
 		r.run(ctx)
 		// A server can compare the CAs and revocations that it has just received with its own Raft state. If they differ, the issuing

@@ -13,15 +13,27 @@ import (
 // current CAs and revocations, which together are the agent's "trust". Each server announces a fingerprint of the current trust in
 // gossip. An agent whose own fingerprint differs renews its certificate.
 
-// announcedTrust returns the fingerprints that the live servers announce, sorted.
+// announcement is a result of announcedTrust. It is valid until a server changes.
+type announcement struct {
+	serverChanges uint64
+	fingerprints  []string
+}
+
+// announcedTrust returns the fingerprints that the live servers announce, sorted. The caller must not change the list.
 func (k *Keeper) announcedTrust() (list []string) {
+	changes := k.cfg.LAN.ServerChanges()
+	if last := k.announced.Load(); last != nil && last.serverChanges == changes {
+		return last.fingerprints
+	}
 	for _, s := range k.servers() {
 		if s.Alive() && s.Encryption.MemberTrust != "" {
 			list = append(list, s.Encryption.MemberTrust)
 		}
 	}
 	slices.Sort(list)
-	return slices.Compact(list)
+	list = slices.Compact(list)
+	k.announced.Store(&announcement{changes, list})
+	return list
 }
 
 // hasCurrentTrust reports whether this agent's CAs and revocations match a fingerprint that a server announces, or no server

@@ -86,7 +86,8 @@ func mayWait(announced, next map[string]string) bool {
 		delete(tags, clusterTag)
 		return tags
 	}
-	old, current := ParseTags(announced).Encryption, ParseTags(next).Encryption
+	old, _ := ParseEncryption(announced[EncryptionTag]) // a tag that cannot be read is unknown
+	current, _ := ParseEncryption(next[EncryptionTag])
 	return old.Known() && !current.isWeakerThan(old) && maps.Equal(otherTags(announced), otherTags(next))
 }
 

@@ -23,6 +23,9 @@ const keyCopiesWait = 20 * time.Second
 // reportsShare is the pause between two queries for reports, for each agent that has to answer.
 const reportsShare = 4 * time.Millisecond
 
+// maxAskedAgain is the size of the pool up to which awaitAgents wants all agents to be ready in the same query.
+const maxAskedAgain = 128
+
 // maxListed is how many agents an error or a log line names.
 const maxListed = 20
 
@@ -172,12 +175,15 @@ func (e *Enforcer) agentsNeedingOldCAs(ctx context.Context, active *wire.CARoot,
 // which missing still gives a reason, with that reason: live has the live agents, and off the agents that are away. The end of ctx is
 // no error, unless no query has succeeded.
 //
-// A client agent that is ready is not asked again. Among thousands, hardly any query would get all answers.
+// In a large pool, a client agent that is ready is not asked again, because hardly any query would get all answers.
 func (e *Enforcer) awaitAgents(
 	ctx context.Context, counts func(*wire.EncryptionRow) bool, missing func(*wire.EncryptionRow) string,
 ) (live, off []string, err error) {
 	readyClients := map[string]bool{}
-	isAwaited := func(r *wire.EncryptionRow) bool { return counts(r) && !readyClients[r.Node] }
+	isAwaited := func(r *wire.EncryptionRow) bool {
+		isReadyClient := readyClients[r.Node] && !r.Server
+		return counts(r) && !isReadyClient
+	}
 	for {
 		rows, err := e.cfg.EncryptionOf(ctx, isAwaited)
 		switch {
@@ -194,7 +200,7 @@ func (e *Enforcer) awaitAgents(
 			switch reason := missing(r); {
 			case !isAwaited(r):
 			case reason == "":
-				readyClients[r.Node] = !r.Server
+				readyClients[r.Node] = len(rows) > maxAskedAgain
 			case r.IsAway():
 				off = append(off, fmt.Sprintf("%s (%s)", r.Node, reason))
 			default:

@@ -1,6 +1,7 @@
 package security_test
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/hashicorp/serf/serf"
@@ -19,10 +20,15 @@ func TestEvictWhileAnswersAreLost(t *testing.T) {
 	queries := 0
 	a = startAuthority(t, openPool(t, gossip.LAN), func() []wire.EncryptionRow {
 		ca, _ := tlsutil.CAFingerprint([]byte(certificates.ActiveRoot(a.leader.Raft.FSM.State(), nil).RootCert))
-		rows := []wire.EncryptionRow{{Node: "c1", Status: serf.StatusAlive.String()}, {Node: "c2", Status: serf.StatusAlive.String()}}
 		queries++
-		answer := &rows[queries%len(rows)]
-		answer.Report, answer.CA, answer.Trusts = &wire.EncryptionReport{}, ca, []string{ca}
+		rows := make([]wire.EncryptionRow, 200)
+		for i := range rows {
+			r := &rows[i]
+			r.Node, r.Status = fmt.Sprint("c", i), serf.StatusAlive.String()
+			if isLost := i == queries%len(rows); !isLost {
+				r.Report, r.CA, r.Trusts = &wire.EncryptionReport{}, ca, []string{ca}
+			}
+		}
 		return rows
 	}, strict(servertest.ServerMember("s2", "id-of-s2", "10.0.0.2:8300")))
 	reply, err := a.evict(t.Context(), "s2", false)

@@ -112,7 +112,7 @@ func (k *Manager) isForgotten(ctx context.Context, change *wire.KeyChange) bool 
 // rpc_client_timeout.
 const (
 	rotationWait    = 20 * time.Second
-	rotationShare   = 6 * time.Millisecond
+	rotationShare   = 20 * time.Millisecond
 	maxRotationWait = 50 * time.Second
 )
 
@@ -175,10 +175,14 @@ func (k *Manager) busyError() error {
 	return fmt.Errorf("%w. It waits for %s: %s", errKeysChange, cmp.Or(waiting[0].Node, waiting[0].Datacenter), waiting[0].Why)
 }
 
-// Replace rotates the gossip key over TLS, and waits until the change is done or rotationTimeout has passed. See startRotation
+// Replace rotates the gossip key over TLS, and waits until the change is done or a timeout has passed. See startRotation
 // for without and force.
 func (k *Manager) Replace(ctx context.Context, without []string, force bool, reply *wire.RotateKeysReply) error {
-	ctx, cancel := context.WithTimeout(ctx, k.rotationTimeout())
+	timeout := k.rotationTimeout()
+	if evicts := len(without) > 0; evicts { // that call has a longer deadline than rpc_client_timeout
+		timeout = rotationWait + k.cfg.Plan.PerAgent(rotationShare)
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	change, err := k.awaitTurn(ctx, without, force)
 	if err != nil {
