@@ -71,7 +71,7 @@ func wasAbandoned(ctx context.Context) bool { return errors.Is(context.Cause(ctx
 const maxResponseHeader = 64 << 10
 
 // Call calls method on t and decodes the answer into reply. A nil reply discards the answer. Call returns when the answer
-// arrives, the connection is lost, or ctx ends. If ctx has no deadline, CallTimeout applies.
+// arrives, the connection is lost, or ctx ends. If ctx has no deadline, CallTimeout applies, after the wait time of a blocking query.
 //
 // A RemoteError comes from the handler. After any other error the call may have run, unless NotSent reports that it has not.
 // If the pool has a Router, a silent connection that the router abandons also counts as lost.
@@ -112,7 +112,7 @@ func (p *Pool) attempt(ctx context.Context, t Target, method string, args, reply
 	s := e.s
 	deadline, ok := ctx.Deadline()
 	if !ok {
-		deadline = time.Now().Add(time.Duration(p.callTimeout.Load()))
+		deadline = time.Now().Add(time.Duration(p.callTimeout.Load()) + longestWait(args))
 	}
 	// A write that is lost in a dead connection cannot be repeated, so the server must first prove that it is alive. A probe
 	// always pings, to measure the round trip time.

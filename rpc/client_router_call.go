@@ -296,11 +296,16 @@ func overdue(dc string, args any, took time.Duration) bool {
 	if took < minOverdue || isForwarded(dc, args) {
 		return false
 	}
+	return took > longestWait(args)
+}
+
+// longestWait returns for how long a server may hold a request on purpose. That is 0 unless it is a blocking query.
+func longestWait(args any) time.Duration {
 	if !isBlocking(args) {
-		return true
+		return 0
 	}
 	wait := cmp.Or(args.(wire.ReadRequest).Options().MaxQueryTime, longestQuery)
-	return took > wait+wait/16 // servers add up to a sixteenth
+	return wait + wait/16 // servers add up to a sixteenth
 }
 
 // failFastTimeout is how long Call with FailFast looks for a server that answers.

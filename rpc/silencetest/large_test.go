@@ -32,6 +32,10 @@ func TestNoNeedlessHandshakes(t *testing.T) {
 			c.setRoundTrip(3 * time.Second)
 			time.Sleep(time.Minute)
 		},
+		"a blocking query has no deadline": func(c *cluster) {
+			go c.router.Call(c.ctx, wire.MethodKVSGet, &wire.KeyRequest{QueryOptions: untilChange}, nil, rpc.CallOptions{})
+			time.Sleep(5 * time.Minute)
+		},
 		"the agent has just started": func(c *cluster) {
 			go c.watch()
 			time.Sleep(time.Second)
