@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"lictor/rpc"
 )
 
 // This file tests, before a step makes TLS mandatory, whether the handshakes of this agent with the servers would succeed.
@@ -13,6 +15,8 @@ import (
 const (
 	rehearsalTimeout  = 5 * time.Second
 	rehearsalValidity = 5 * time.Minute // a client agent does not repeat a successful rehearsal within this time
+	// maxToTryAll is the number of agents up to which a client agent tries all servers.
+	maxToTryAll = 1000
 )
 
 // rehearse calls Keeper.rehearse, unless this is a client agent whose recent rehearsal succeeded with the same certificates and
@@ -32,11 +36,21 @@ func (f *secureFollower) rehearse(ctx context.Context) []string {
 	return failed
 }
 
+// serversToTry returns the servers of dc with which this agent rehearses. Among thousands of agents, a client tries only the server in use.
+// That shows that it will not be cut off, and hundreds of other clients try each other server.
+func (k *Keeper) serversToTry(dc string, agents int) []rpc.Target {
+	servers := k.cfg.Router.Servers(dc)
+	if k.cfg.Server == nil && agents > maxToTryAll {
+		return servers[:min(len(servers), 1)]
+	}
+	return servers
+}
+
 // rehearse tries the TLS handshakes that this agent will need once it verifies the servers, and returns the errors. An unreachable
 // server is not an error here, because encryption is not the cause.
 // A client agent tries the servers of its datacenter, and a server tries those of all datacenters.
 func (k *Keeper) rehearse(ctx context.Context) []string {
-	ctx, cancel := context.WithTimeout(ctx, rehearsalTimeout)
+	ctx, cancel := context.WithTimeout(ctx, rehearsalTimeout+spreadWindow(k.cfg.LAN.NumAlive(), reconnectShare))
 	defer cancel()
 	dcs := []string{k.cfg.Settings().Self.Datacenter}
 	if k.cfg.Server != nil {
@@ -46,7 +60,7 @@ func (k *Keeper) rehearse(ctx context.Context) []string {
 	var failed []string
 	var tried sync.WaitGroup
 	for _, dc := range dcs {
-		for _, target := range k.cfg.Router.Servers(dc) {
+		for _, target := range k.serversToTry(dc, k.cfg.LAN.NumAlive()) {
 			tried.Go(func() {
 				if err := k.cfg.Conns.Rehearse(ctx, target); err != nil {
 					mu.Lock()

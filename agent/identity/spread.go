@@ -18,7 +18,7 @@ import (
 
 // A share is the part of the window for one agent: the time that the servers get for its work.
 const (
-	adoptionShare  = 4 * time.Millisecond   // a certificate from the leader, and a handshake with each server
+	adoptionShare  = 6 * time.Millisecond   // a certificate from the leader, a new connection, and the rehearsal
 	renewalShare   = 3 * time.Millisecond   // a certificate, and a new connection
 	reconnectShare = 2 * time.Millisecond   // a new connection
 	callShare      = 600 * time.Microsecond // one or two calls on an open connection
@@ -75,7 +75,7 @@ func yieldWhile(ctx context.Context, lags func(context.Context) bool, nextTurn f
 }
 
 // maxDoublings limits how often widened doubles a share.
-const maxDoublings = 3
+const maxDoublings = 2
 
 // widened returns the share for the attempt after some failures. Each failure doubles it. The shares are estimates, and slower servers
 // get more work than they can do before the agents time out. If the agents then came back at the same rate, the servers would never

@@ -15,7 +15,7 @@ func (k *Keeper) PerAgent(share time.Duration) time.Duration {
 }
 
 // passShare is the pause between two passes over all members, per agent.
-const passShare = 200 * time.Microsecond
+const passShare = 400 * time.Microsecond
 
 // BetweenPasses returns how long the leader waits before it checks all members again, to notice failures. The result is at
 // least shortest.
