@@ -41,11 +41,12 @@ func (v *valve) pass() {
 
 var errDisk = errors.New("input/output error")
 
-// badDisk is a log whose writes can hang or fail.
+// badDisk is a log whose writes can be slow, hang or fail.
 type badDisk struct {
 	consensus.Store
 	valve
 	unreadable atomic.Bool
+	delay      atomic.Int64                            // of each write, in nanoseconds
 	fails      atomic.Pointer[func(write string) bool] // write is "entries", "delete", or the key of a value
 }
 
@@ -54,11 +55,13 @@ func (d *badDisk) fail()                                { d.failIf(func(string) 
 
 func (d *badDisk) heal() {
 	d.fails.Store(nil)
+	d.delay.Store(0)
 	d.open()
 }
 
 func (d *badDisk) write(name string, do func() error) error {
 	d.pass()
+	time.Sleep(time.Duration(d.delay.Load()))
 	if fails := d.fails.Load(); fails != nil && (*fails)(name) {
 		return errDisk
 	}

@@ -214,6 +214,20 @@ func (n *Node) quorumConfirmed(term uint64) message {
 	return answered[needed-1]
 }
 
+// quorumStored returns the index of the last entry that a quorum is known to have stored.
+func (n *Node) quorumStored(term uint64) uint64 {
+	others, needed := n.otherVoters()
+	if needed == 0 {
+		return n.raft.LastIndex()
+	}
+	stored := make([]uint64, max(len(others), needed))
+	for i, s := range others {
+		stored[i] = n.followers.get(s.ID, term).match
+	}
+	slices.Sort(stored)
+	return stored[len(stored)-needed]
+}
+
 // awaitFollowers waits until done returns true. It calls done at once, and after each result of a message to a
 // follower. It returns wire.ErrNoLeader if this server stops leading in this term.
 func (n *Node) awaitFollowers(ctx context.Context, term uint64, done func() bool) error {

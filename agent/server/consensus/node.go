@@ -63,7 +63,7 @@ type Node struct {
 	writeGate    *semaphore.Weighted // lets a leadership transfer stop all writes; see writeGateSize
 	transferring atomic.Bool         // a leadership transfer is running
 	diskWatch    diskWatch
-	stalledSince atomic.Pointer[time.Time] // since when this leader has committed nothing; see WriteStall
+	stalledSince atomic.Pointer[time.Time] // since when this leader has made no progress; see WriteStall
 	resignedTerm atomic.Uint64             // the last term in which this server has resigned
 	resignation  signal                    // raised when this server resigns
 

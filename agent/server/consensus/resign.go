@@ -24,7 +24,7 @@ const (
 	stallLimit = 15 * time.Second
 	// restoreLimit replaces shorter limits during a restore, in which the disks write the whole state.
 	restoreLimit = 10 * time.Minute
-	// stallCheckEvery is how often a leader checks that its commit index advances.
+	// stallCheckEvery is how often a leader checks that it makes progress.
 	stallCheckEvery = 500 * time.Millisecond
 )
 
@@ -82,16 +82,20 @@ func (n *Node) nominateSuccessor(term uint64) raft.ServerAddress {
 }
 
 // resignOnStall resigns if entries wait too long for a commit, whatever the reason is. It returns when ctx ends.
+//
+// Entries that a quorum has stored count as progress, even if Raft's commit index stands still. Raft's main loop chooses at
+// random between advancing that index and storing new entries, so under load the index can lag by any number of disk writes.
 func (n *Node) resignOnStall(ctx context.Context) {
 	defer n.stalledSince.Store(nil)
-	committed := n.raft.CommitIndex()
+	progress := n.raft.CommitIndex()
 	n.await(ctx, stallCheckEvery, func() bool {
-		term, now, previouslyCommitted := n.raft.CurrentTerm(), time.Now(), committed
+		term, now, previous := n.raft.CurrentTerm(), time.Now(), progress
 		if n.ReadyForConsistentReads() {
 			n.age.noteUpToDate(n.quorumConfirmed(term).at) // Age needs this once this server is a follower again
 		}
-		committed = n.raft.CommitIndex()
-		if committed > previouslyCommitted || committed >= n.raft.LastIndex() {
+		committed := n.raft.CommitIndex()
+		progress = max(previous, committed, n.quorumStored(term))
+		if progress > previous || committed >= n.raft.LastIndex() {
 			n.stalledSince.Store(nil)
 			return false
 		}
@@ -114,7 +118,7 @@ func (n *Node) voterCatchesUp(term, committed uint64) bool {
 	})
 }
 
-// WriteStall returns how long this leader has had uncommitted entries without committing any. It is 0 on other servers.
+// WriteStall returns how long this leader has had uncommitted entries while a quorum has stored no more. It is 0 on other servers.
 func (n *Node) WriteStall() time.Duration {
 	if since := n.stalledSince.Load(); since != nil {
 		return time.Since(*since)

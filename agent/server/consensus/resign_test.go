@@ -124,6 +124,74 @@ func TestALeaderWhoseEntriesNobodyStoresResigns(t *testing.T) {
 	})
 }
 
+// Writes arrive faster than the disks store them, so that Raft always has new entries to choose over a commit.
+func TestSlowDisksUnderLoadAreNoStall(t *testing.T) {
+	t.Parallel()
+	const writeTime = 2 * time.Second
+	for name, c := range map[string]struct {
+		voters, nonVoters int
+		slow              []int // 0 is the leader
+	}{
+		"the only server":     {1, 0, []int{0}},
+		"the only voter":      {1, 1, []int{0}},
+		"the leader of three": {3, 0, []int{0}},
+		"the leader of five":  {5, 0, []int{0}},
+		"leader and follower": {3, 0, []int{0, 1}},
+		"both followers":      {3, 0, []int{1, 2}},
+		"all":                 {3, 0, []int{0, 1, 2}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				lead, others := frailCluster(t, c.voters, c.nonVoters, 5)
+				all := append([]*frail{lead}, others...)
+				for _, i := range c.slow {
+					all[i].disk.delay.Store(int64(writeTime))
+				}
+				var writes []<-chan error
+				var longest time.Duration
+				for end := time.Now().Add(30 * writeTime); time.Now().Before(end); time.Sleep(writeTime / 4) {
+					writes = append(writes, lead.beginWrite(t, "slow"))
+					longest = max(longest, lead.WriteStall())
+				}
+				if longest > writeTime {
+					t.Errorf("the leader reports a stall of %s", longest)
+				}
+				for _, write := range writes {
+					if err := <-write; err != nil {
+						t.Fatal(err)
+					}
+				}
+			})
+		})
+	}
+}
+
+// What a minority or a server without a vote stores is no progress.
+func TestOnlyAMajorityEndsAStall(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ voters, nonVoters, hanging int }{
+		"the leader stores": {3, 0, 2}, "a minority stores": {5, 0, 3}, "non-voters store": {3, 2, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				lead, others := frailCluster(t, c.voters, c.nonVoters, 5)
+				for _, s := range others[:c.hanging] {
+					s.disk.shut()
+				}
+				for range 10 {
+					lead.beginWrite(t, "unsure")
+					time.Sleep(time.Second)
+				}
+				if stall := lead.WriteStall(); stall < 9*time.Second {
+					t.Errorf("after 10 s, the leader reports a stall of %s", stall)
+				}
+			})
+		})
+	}
+}
+
 func TestSlowDisksCauseNoElection(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {

@@ -20,7 +20,7 @@ import (
 
 // How long a state must last to count as a problem. A disk that stalls for two seconds stays below these limits.
 const (
-	stallLimit    = 3 * time.Second // writes wait, and nothing is committed
+	stallLimit    = 3 * time.Second // writes wait, and a majority stores nothing
 	silentLimit   = 3 * time.Second // a voter does not answer
 	majorityLimit = leaderWait      // too many voters do not answer
 	// behindLimit is for a voter that lacks committed entries. A voter whose writes take two seconds each can be up to
@@ -43,7 +43,7 @@ type serverState struct {
 	leads bool
 	// The other fields are only set on the leader.
 	ready     bool          // this leader has committed and applied its log
-	stall     time.Duration // how long writes have waited without a commit
+	stall     time.Duration // see consensus.Node.WriteStall
 	noRoom    bool          // the cluster refuses some or all writes, because a majority of the voters lacks room
 	short     []string      // the voters that have too little room
 	followers []follower
