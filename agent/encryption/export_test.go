@@ -2,6 +2,8 @@ package encryption
 
 import "lictor/rpc/wire"
 
+const AnswerGap = answerGap
+
 var (
 	Apart        = apart
 	Outdated     = outdated

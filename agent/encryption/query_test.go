@@ -149,12 +149,14 @@ func TestLargePoolIsGathered(t *testing.T) {
 
 // Only the silent agent is asked again, even among older agents. It is named, and its strict tag is not believed.
 func TestSilentAgentIsNamed(t *testing.T) {
+	// The slowest answers arrive just when the first repeat is due. If they come first, they postpone it.
+	const limit = 5*time.Second + encryption.AnswerGap
 	for _, older := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			s := simulate(100, strictTag("client"))
 			s.isOlder, s.isMute = older, func(name string, _ int) bool { return name == s.names[7] }
 			v, took := s.gather(t)
-			if v.Strict || len(v.Silent) != 1 || v.Silent[0].Node != s.names[7] || took > 5*time.Second || s.answers > 120 {
+			if v.Strict || len(v.Silent) != 1 || v.Silent[0].Node != s.names[7] || took > limit || s.answers > 120 {
 				t.Errorf("%+v", v)
 			}
 		})
