@@ -309,6 +309,46 @@ func TestSightingsAreBounded(t *testing.T) {
 	}
 }
 
+// A server can have more peers than it records. It keeps the certificates that are closest to a warning.
+func TestFullTableTakesUrgentCertificates(t *testing.T) {
+	ca := mustCA(t)
+	expiringIn := func(days time.Duration, uris ...*url.URL) *x509.Certificate {
+		return leafOf(t, issueRaw(t, ca, &x509.Certificate{
+			NotBefore: time.Now(), NotAfter: time.Now().Add(days * day), DNSNames: []string{"client.dc1.consul"}, URIs: uris,
+		}))
+	}
+	kinds := []struct {
+		name    string
+		cert    *x509.Certificate
+		urgency int
+	}{
+		{"renews itself", expiringIn(2, &url.URL{Scheme: "spiffe", Host: "x.consul", Path: "/agent/client/dc/dc1/id/c1"}), 0},
+		{"has 300 days", expiringIn(300), 0},
+		{"has 80 days", expiringIn(80), 1},
+		{"has 20 days", expiringIn(20), 2},
+		{"has 10 days", expiringIn(10), 2},
+		{"has 3 days", expiringIn(3), 3},
+	}
+	for _, recorded := range kinds {
+		c := mustNew(t, rpcConfig(ca.Cert, nil, false, false, false))
+		record := func(i int, cert *x509.Certificate) string {
+			addr := netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})
+			c.RecordPeer(addr, &tls.ConnectionState{PeerCertificates: []*x509.Certificate{cert}})
+			return addr.String()
+		}
+		for i := range maxPeerCerts {
+			record(i, recorded.cert)
+		}
+		for i, next := range kinds {
+			peer, list := record(maxPeerCerts+i, next.cert), c.Expiries()
+			listed := slices.ContainsFunc(list, func(e Expiry) bool { return e.Peer == peer })
+			if peers := len(list) - len(c.OwnExpiries()); listed != (next.urgency > recorded.urgency) || peers != maxPeerCerts {
+				t.Errorf("each recorded certificate %s, and the next %s: listed is %t, among %d peers", recorded.name, next.name, listed, peers)
+			}
+		}
+	}
+}
+
 // A certificate that its agent renews is always short. Only its end is worth a warning.
 func TestRenewedCertificateCausesNoEarlyWarning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

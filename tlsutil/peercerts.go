@@ -3,6 +3,7 @@ package tlsutil
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"math"
 	"net/netip"
 	"sync"
 	"time"
@@ -11,7 +12,8 @@ import (
 // This file records the certificates that peers present, so that the agent can warn before they expire.
 
 // Limits on the recorded certificates of peers. At maxPeerCerts, a new certificate evicts the least recently seen one
-// of a random sample, unless that one was seen within minPeerCertAge.
+// of a random sample, unless that one was seen within minPeerCertAge. Failing that, it evicts one at an earlier stage of
+// its expiry. So a server with more peers still warns of the certificates that expire first.
 const (
 	maxPeerCerts   = 4096
 	minPeerCertAge = day
@@ -49,12 +51,15 @@ func (c *Configurator) RecordPeer(addr netip.Addr, cs *tls.ConnectionState) {
 	leaf := cs.PeerCertificates[0]
 	role, _ := roleOf(leaf.DNSNames, cfg.Datacenter, cfg.Domain)
 	k := peerKey{addr, role}
+	stageOf := func(cert *x509.Certificate) time.Duration { return cfg.thresholds().stageOfPeer(cert, now) }
+	stage := stageOf(leaf)
+	isLessUrgent := func(other *x509.Certificate) bool { return stage != noStage && stageOf(other) > stage }
 	p := &c.peers
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	_, recorded := p.certs[k]
 	needsRoom := !recorded && len(p.certs) >= maxPeerCerts
-	if needsRoom && !p.dropOldestLocked(now) {
+	if needsRoom && !p.dropOldestLocked(now) && !p.dropOneLocked(isLessUrgent) {
 		return
 	}
 	if p.certs == nil {
@@ -62,14 +67,36 @@ func (c *Configurator) RecordPeer(addr netip.Addr, cs *tls.ConnectionState) {
 	}
 	previous := p.certs[k].cert
 	p.certs[k] = peerCert{leaf, now}
-	// Wake WatchExpiry only for a new certificate that needs a log line. An agent renews a certificate from the servers by
-	// itself.
-	if isIssued(leaf) || leaf.Equal(previous) {
-		return
-	}
-	if _, reached := cfg.thresholds().stage(leaf.NotAfter.Sub(now)); reached {
+	if needsLogLine := stage != noStage && !leaf.Equal(previous); needsLogLine {
 		c.wakeWatcher()
 	}
+}
+
+// noStage is longer than the remaining time of every stage.
+const noStage = time.Duration(math.MaxInt64)
+
+// stageOfPeer is like stage, but returns noStage for a certificate that has reached none, or that its agent renews by itself.
+func (t Thresholds) stageOfPeer(cert *x509.Certificate, now time.Time) time.Duration {
+	if stage, reached := t.stage(cert.NotAfter.Sub(now)); reached && !isIssued(cert) {
+		return stage
+	}
+	return noStage
+}
+
+// dropOneLocked removes a certificate that matches. It returns false if a random sample has none.
+func (p *peerCerts) dropOneLocked(matches func(*x509.Certificate) bool) bool {
+	sampled := 0
+	for k, c := range p.certs {
+		if matches(c.cert) {
+			delete(p.certs, k)
+			return true
+		}
+		sampled++
+		if sampled == peerCertSample {
+			break
+		}
+	}
+	return false
 }
 
 // dropOldestLocked removes the oldest of a sample of certificates. It returns false if none
