@@ -49,7 +49,7 @@ func (b *dialBackoff) permit(t Target, nodes int64) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	err := b.stalled[t.Addr]
-	if err == nil || len(b.stalled) == 1 {
+	if err == nil || !b.seemsOverloadedLocked() {
 		return nil
 	}
 	if time.Now().Before(b.next) {
@@ -58,6 +58,15 @@ func (b *dialBackoff) permit(t Target, nodes int64) error {
 	b.next = nextDial(nodes)
 	return nil
 }
+
+// seemsOverloaded reports whether the handshakes with several servers have stalled since the last successful dial.
+func (b *dialBackoff) seemsOverloaded() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.seemsOverloadedLocked()
+}
+
+func (b *dialBackoff) seemsOverloadedLocked() bool { return len(b.stalled) > 1 }
 
 func nextDial(nodes int64) time.Time {
 	longest := min(backoffShare*time.Duration(max(nodes-backoffFrom, 0)), maxBackoff)

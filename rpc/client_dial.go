@@ -16,12 +16,12 @@ import (
 const stalledAfter = 3 * time.Second
 
 // clientHandshake does the client's side of a TLS handshake. If the server does not answer for a long time, the error wraps
-// tlsutil.ErrStalled.
-func clientHandshake(ctx context.Context, conn *tls.Conn) error {
-	begun := time.Now()
+// tlsutil.ErrStalled. That time counts from dialled, the start of the dial: on an overloaded machine, the server's timeout may be
+// nearly over before the handshake begins.
+func clientHandshake(ctx context.Context, conn *tls.Conn, dialled time.Time) error {
 	err := conn.HandshakeContext(ctx)
 	unanswered := hungUp(err) || isTimeout(err)
-	if unanswered && time.Since(begun) >= stalledAfter {
+	if unanswered && time.Since(dialled) >= stalledAfter {
 		return fmt.Errorf("%w (%w)", tlsutil.ErrStalled, err)
 	}
 	return err
@@ -54,6 +54,7 @@ func dialTCP(ctx context.Context, addr string, from netip.Addr) (net.Conn, error
 func (p *Pool) dial(ctx context.Context, t Target, protocol byte, conf *tls.Config) (net.Conn, *tls.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.DialTimeout)
 	defer cancel()
+	dialled := time.Now()
 	raw, err := p.cfg.Dialer.Dial(ctx, t.Addr)
 	if err != nil {
 		return nil, nil, err
@@ -62,7 +63,7 @@ func (p *Pool) dial(ctx context.Context, t Target, protocol byte, conf *tls.Conf
 		return &prefixConn{Conn: raw, prefix: []byte{protocol}}, nil, nil
 	}
 	conn := tls.Client(&prefixConn{Conn: raw, prefix: []byte{ByteTLS}}, conf)
-	if err := clientHandshake(ctx, conn); err != nil {
+	if err := clientHandshake(ctx, conn, dialled); err != nil {
 		raw.Close()
 		return nil, nil, fmt.Errorf("TLS handshake: %w", err)
 	}

@@ -17,13 +17,14 @@ import (
 func TestAdviceForAHandshakeWithoutAnAnswer(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
-		serverWaits, callerWaits time.Duration
-		want, not                string
+		serverWaits, callerWaits, callerIsLate time.Duration
+		want, not                              string
 	}{
-		"the server gives up":           {5 * time.Second, time.Minute, "MTU", "cert_file"},
-		"the caller gives up":           {time.Minute, 10 * time.Second, "MTU", "cert_file"},
-		"the caller gives up early":     {time.Minute, time.Second, "MTU", "cert_file"},
-		"the server has no certificate": {time.Millisecond, time.Minute, "cert_file", "MTU"},
+		"the server gives up":           {5 * time.Second, time.Minute, 0, "MTU", "cert_file"},
+		"the caller gives up":           {time.Minute, 10 * time.Second, 0, "MTU", "cert_file"},
+		"the caller gives up early":     {time.Minute, time.Second, 0, "MTU", "cert_file"},
+		"the server has no certificate": {time.Millisecond, time.Minute, 0, "cert_file", "MTU"},
+		"the caller is overloaded":      {5 * time.Second, time.Minute, 4 * time.Second, "in time", "cert_file"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -36,7 +37,9 @@ func TestAdviceForAHandshakeWithoutAnAnswer(t *testing.T) {
 				}()
 				ctx, cancel := context.WithTimeout(t.Context(), tc.callerWaits)
 				defer cancel()
-				err := clientHandshake(ctx, tls.Client(near, &tls.Config{ServerName: "server.dc1.consul"}))
+				dialled := time.Now()
+				time.Sleep(tc.callerIsLate)
+				err := clientHandshake(ctx, tls.Client(near, &tls.Config{ServerName: "server.dc1.consul"}), dialled)
 				advice := (*tlsutil.Configurator)(nil).Diagnose(err, false).String()
 				if !strings.Contains(advice, tc.want) || strings.Contains(advice, tc.not) {
 					t.Errorf("the advice is %q", advice)

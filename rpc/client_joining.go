@@ -21,6 +21,7 @@ const joiningDialTimeout = 10 * time.Second
 func CallJoining(ctx context.Context, from netip.Addr, addr string, conf *tls.Config, method string, args, reply any) error {
 	ctx, cancel := context.WithTimeout(ctx, joiningTimeout)
 	defer cancel()
+	dialled := time.Now()
 	dialing, stop := context.WithTimeout(ctx, joiningDialTimeout)
 	raw, err := dialTCP(dialing, addr, from)
 	stop()
@@ -29,7 +30,7 @@ func CallJoining(ctx context.Context, from netip.Addr, addr string, conf *tls.Co
 	}
 	defer raw.Close()
 	conn := tls.Client(&prefixConn{Conn: raw, prefix: []byte{ByteJoining}}, conf)
-	if err := clientHandshake(ctx, conn); err != nil {
+	if err := clientHandshake(ctx, conn, dialled); err != nil {
 		return fmt.Errorf("TLS handshake with %s: %w", addr, err)
 	}
 	err = callOnce(ctx, conn, method, args, reply)

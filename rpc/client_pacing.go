@@ -102,11 +102,12 @@ func (p *pacing) notePing(took time.Duration) {
 const maxLag = 100 * time.Millisecond
 
 // ServerLags reports whether the server in use is slow to answer a ping. Work that can wait should then wait. ServerLags opens no
-// connection, and returns false if there is none. A late answer does not make the connection count as silent.
+// connection. If there is none, it reports whether the servers seem too busy for a handshake. A late answer does not make the
+// connection count as silent.
 func (r *Router) ServerLags(ctx context.Context) bool {
 	s := r.pool.firstOpenSession(r.Servers(r.local))
 	if s == nil {
-		return false
+		return r.pool.backoff.seemsOverloaded()
 	}
 	begun, limit := time.Now(), time.Duration(r.pool.pacing.shortestPing.Load())+maxLag
 	ended := make(chan struct{})

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"time"
 
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -101,7 +102,7 @@ func (p *prober) overTLS(
 			under = &prefixConn{Conn: seen, prefix: prefix}
 		}
 		conn := tls.Client(under, p.cfg.TLS.ProbeConfig(opts))
-		if err := clientHandshake(context.Background(), conn); err != nil {
+		if err := clientHandshake(context.Background(), conn, time.Now()); err != nil {
 			return outcome{first: seen.first, err: err}
 		}
 		p.r.Curve = conn.ConnectionState().CurveID.String()

@@ -87,11 +87,17 @@ func TestStalledHandshakesAreNotRepeatedAtOnce(t *testing.T) {
 			if c.dials() > int64(row.maxDials) {
 				t.Errorf("one of %d agents has dialled %d times", row.nodes, c.dials())
 			}
+			if !c.router.ServerLags(c.ctx) {
+				t.Error("work that can wait adds its handshakes")
+			}
 			for _, s := range c.servers {
 				s.heal()
 			}
 			time.Sleep(row.backAfter)
 			c.connectToAll(t)
+			if c.router.ServerLags(c.ctx) {
+				t.Error("the work waits on")
+			}
 		})
 	}
 }
