@@ -64,7 +64,7 @@ func (f *secureFollower) noticeCAs(r *wire.SecurePlanReply) {
 	}
 	if changed {
 		f.k.trust.noteLearnedByRPC()
-		f.k.scheduleSpreadRenewal()
+		f.k.scheduleSpreadRenewal(causeRPC)
 	}
 	f.caIDs = r.Roots
 }

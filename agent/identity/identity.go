@@ -87,6 +87,7 @@ type Keeper struct {
 	revoked   revocations
 	renewNow  chan struct{} // wakes Run to check whether the certificate is due
 	mustRenew atomic.Bool   // the certificate has to be renewed now
+	mayRenew  atomic.Bool   // it is the turn of a renewal that only gossip has called for
 	// unansweredSince is the time of the first in a series of failed queries for the plan. It is nil while the servers answer.
 	unansweredSince atomic.Pointer[time.Time]
 	missedAdoption  atomic.Bool // see noteMissedAdoption

@@ -58,13 +58,15 @@ func (k *Keeper) renewCertificate() func(context.Context) {
 			r = &renewal{k: k}
 			r.schedule()
 		}
+		// Gossip is often faster than the query for the plan. If that query has brought the change meanwhile, no renewal is needed.
+		stillOutdated := k.mayRenew.Swap(false) && k.awaitServer(ctx, renewalShare) && !k.hasCaughtUpByRPC()
 		now := time.Now()
-		if k.mustRenew.Swap(false) {
+		if k.mustRenew.Swap(false) || stillOutdated {
 			r.due, r.urgentUntil = now, now.Add(urgentFor)
 		}
 		if r.gossipCallsForRenewal(cas, now) && now.Before(r.due) {
 			// A timer starts this renewal on time. If r.due were changed instead, Run would notice that up to renewalCheck late.
-			k.scheduleSpreadRenewal()
+			k.scheduleSpreadRenewal(causeGossip)
 		}
 		if time.Now().Before(r.due) || !k.awaitServer(ctx, renewalShare) {
 			return

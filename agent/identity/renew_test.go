@@ -3,6 +3,7 @@ package identity
 import (
 	"context"
 	"crypto/x509"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -10,10 +11,13 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"lictor/agent/identity/authority"
 	"lictor/agent/identity/enroll"
+	"lictor/gossip"
 	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
 // failingServer counts renewals, all of which fail.
@@ -55,6 +59,76 @@ func TestRenewalWhileEvictionWaits(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A client agent hears of a change by gossip and by RPC, in any order. RPC brings revocations, so they need no renewal: thousands of
+// needless handshakes would hold up the eviction. A new CA, and any doubt, cause exactly one renewal.
+func TestRenewalsAfterAChangeOfTrust(t *testing.T) {
+	t.Parallel()
+	issuer, lan := startIssuer(t, nil), lonePool(t)
+	for news, want := range map[string]int{
+		"rpc:revoked tags:revoked":                    0,
+		"tags:revoked rpc:revoked":                    0,
+		"tags:old+revoked rpc:revoked tags:revoked":   0,
+		"rpc:revoked later tags:old tags:revoked":     0,
+		"tags:revoked":                                1, // the agent's server holds back the revocation
+		"tags:old+revoked":                            1,
+		"tags:old+revoked tags:old":                   1, // and an attacker forges the tags
+		"tags:revoked tags:":                          1,
+		"tags:revoked rpc:revoked tags:revoked+newCA": 1,
+		"tags:newCA rpc:revoked":                      1,
+		"tags:newCA rpc:newCA":                        1,
+		"rpc:newCA tags:newCA":                        1,
+		"rpc:newCA":                                   1,
+		"tags:revoked rpc:revoked rpc:newCA":          1,
+	} {
+		if got := renewalsAfter(t, issuer.newMember(t), lan, news); got != want {
+			t.Errorf("%s: %d renewals, want %d", news, got, want)
+		}
+	}
+}
+
+// renewalsAfter tells a client agent the news, all before its turn, and counts its renewals.
+func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (renewals int) {
+	cfg.CAFile, cfg.RetryJoin = cfg.Self.CAsFile(), Addresses{} // without a server, each renewal logs its failure
+	conf, err := tlsutil.New(tlsutil.Config{Datacenter: "dc1", Domain: "consul"}, hclog.NewNullLogger())
+	must(t, err)
+	revoked := []*wire.Revocation{{Node: "c2", Time: time.Now()}}
+	fingerprints := strings.NewReplacer(
+		"old", authority.Trust(conf.Trust(), nil), "revoked", authority.Trust(conf.Trust(), revoked), "+", " ",
+	)
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		conns := rpc.NewPool(rpc.PoolConfig{})
+		defer conns.Close()
+		k := New(Config{
+			Settings: func() *Settings { return cfg }, LAN: lan, TLS: conf, Conns: conns, CloseRefused: func() {},
+			Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Log: hclog.New(&hclog.LoggerOptions{Output: &log}),
+		})
+		k.revoked.refuse(k, &wire.SecurePlanReply{})
+		renew, follower := k.renewCertificate(), &secureFollower{k: k, caIDs: []string{"old"}}
+		for item := range strings.FieldsSeq("tags:old " + news) {
+			switch item {
+			case "rpc:revoked":
+				k.revoked.refuse(k, &wire.SecurePlanReply{Revoked: revoked})
+			case "rpc:newCA":
+				follower.noticeCAs(&wire.SecurePlanReply{CA: [32]byte{1}, Roots: []string{"new", "old"}})
+			case "later":
+				time.Sleep(tagLag)
+			default:
+				tags := fingerprints.Replace(strings.TrimPrefix(item, "tags:"))
+				k.announced.Store(&announcement{lan.ServerChanges(), strings.Fields(tags)})
+				renew(t.Context())
+			}
+		}
+		for range 4 { // less than the pause after a failed renewal
+			time.Sleep(serverLag)
+			synctest.Wait()
+			renew(t.Context())
+		}
+		renewals = strings.Count(log.String(), "could not renew")
+	})
+	return renewals
 }
 
 // Renewals spread over the servers, except after an eviction, when only the leader may be able to issue certificates.

@@ -3,6 +3,7 @@ package identity
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"lictor/agent/identity/authority"
@@ -111,10 +112,24 @@ const tagLag = 10 * time.Second
 // trustChange makes an agent renew only once for a change, although both the query for the plan and gossip report it. The zero
 // value is ready to use, and safe for concurrent use.
 type trustChange struct {
-	mu           sync.Mutex // guards the fields below
-	learnedByRPC time.Time  // when an answer of a server last brought changed CAs or revocations
-	renewal      time.Time  // time of the last scheduled renewal
+	mu           sync.Mutex     // guards the fields below
+	learnedByRPC time.Time      // when an answer of a server last brought changed CAs or revocations
+	renewal      *spreadRenewal // the last scheduled one; nil before the first
 }
+
+// spreadRenewal is a renewal that waits for the agent's turn.
+type spreadRenewal struct {
+	at       time.Time
+	required atomic.Bool // one of its causes is causeRPC
+}
+
+// renewalCause says how an agent has learned that it should renew its certificate.
+type renewalCause int
+
+const (
+	causeGossip renewalCause = iota // the servers announce another fingerprint, which may only stand for a revocation
+	causeRPC                        // a server has answered with other CAs
+)
 
 func (c *trustChange) noteLearnedByRPC() {
 	c.mu.Lock()
@@ -129,16 +144,40 @@ func (c *trustChange) isAheadOfGossip() bool {
 	return time.Since(c.learnedByRPC) < tagLag
 }
 
-// scheduleSpreadRenewal schedules a renewal for a change that affects all agents. It does nothing if a renewal is already scheduled at
+// scheduleSpreadRenewal schedules a renewal for a change that affects all agents. It adds none if a renewal is already scheduled at
 // least serverLag from now, because that renewal covers this change too.
-func (k *Keeper) scheduleSpreadRenewal() {
+func (k *Keeper) scheduleSpreadRenewal(cause renewalCause) {
 	c := &k.trust
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if time.Until(c.renewal) < serverLag {
-		c.renewal = k.spreadRenewalTime()
-		time.AfterFunc(time.Until(c.renewal), k.RenewSoon)
+	isNew := c.renewal == nil || time.Until(c.renewal.at) < serverLag
+	if isNew {
+		c.renewal = &spreadRenewal{at: k.spreadRenewalTime()}
 	}
+	renewal := c.renewal
+	if cause == causeRPC {
+		renewal.required.Store(true)
+	}
+	if isNew {
+		time.AfterFunc(time.Until(renewal.at), func() { k.beginTurn(renewal) })
+	}
+}
+
+// beginTurn hands a renewal to Run.
+func (k *Keeper) beginTurn(renewal *spreadRenewal) {
+	if renewal.required.Load() {
+		k.RenewSoon()
+		return
+	}
+	k.mayRenew.Store(true)
+	k.CheckRenewal()
+}
+
+// hasCaughtUpByRPC reports whether a server has told this client agent of a revocation, and all servers announce the trust that the
+// agent has with it. A renewal would then bring nothing new.
+func (k *Keeper) hasCaughtUpByRPC() bool {
+	serversAgree := len(k.announcedTrust()) == 1
+	return k.revokedSinceRenewal.Load() && serversAgree && k.hasCurrentTrust()
 }
 
 // hasClusterCAs returns whether the agent's CAs are from the cluster, and not from an operator.
