@@ -59,6 +59,15 @@ func (b *dialBackoff) permit(t Target, nodes int64) error {
 	return nil
 }
 
+// shorten permits the next dial after pause at the latest.
+func (b *dialBackoff) shorten(pause time.Duration) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if latest := time.Now().Add(pause); latest.Before(b.next) {
+		b.next = latest
+	}
+}
+
 // seemsOverloaded reports whether the handshakes with several servers have stalled since the last successful dial.
 func (b *dialBackoff) seemsOverloaded() bool {
 	b.mu.Lock()

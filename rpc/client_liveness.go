@@ -276,7 +276,7 @@ func (m *livenessMonitor) ping(s *session) {
 	if !m.hasRTT || took < m.minRTT {
 		m.minRTT, m.hasRTT = took, true
 	}
-	m.pool.pacing.notePing(took)
+	m.pool.pacing.notePing(m.target, took)
 	m.pool.abandonAfter.notePing(took, m.minRTT)
 }
 

@@ -3,6 +3,7 @@ package rpc
 import (
 	"context"
 	"math/rand/v2"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -37,7 +38,9 @@ type pacing struct {
 	nodes           atomic.Int64              // the size of the cluster; a client agent's router sets it for each call
 	busyUntil       atomic.Pointer[time.Time] // nil before the first slow answer
 	expectBusyUntil atomic.Pointer[time.Time] // nil before the first call of Router.ExpectBusyServers
-	shortestPing    atomic.Int64              // a time.Duration; 0 before the first ping
+
+	mu            sync.Mutex               // guards shortestPings
+	shortestPings map[string]time.Duration // by the address of the server
 }
 
 // blockingPing returns how long a connection may be quiet while only blocking queries and streams wait.
@@ -87,18 +90,33 @@ func (p *pacing) reconnectPause() time.Duration { return rand.N(p.dialWait() - s
 // failed server from all connecting to all other servers.
 func (p *pacing) searchStagger() time.Duration { return p.dialWait() / 5 }
 
-// notePing records the round trip of a ping.
-func (p *pacing) notePing(took time.Duration) {
-	for {
-		shortest := p.shortestPing.Load()
-		isShortest := shortest == 0 || int64(took) < shortest
-		if !isShortest || p.shortestPing.CompareAndSwap(shortest, int64(took)) {
-			return
-		}
+// notePing records the round trip of a ping to t.
+func (p *pacing) notePing(t Target, took time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.shortestPings == nil {
+		p.shortestPings = map[string]time.Duration{}
+	}
+	if shortest, known := p.shortestPings[t.Addr]; !known || took < shortest {
+		p.shortestPings[t.Addr] = took
 	}
 }
 
-// A server lags if a ping takes maxLag longer than the shortest one. So an agent that is far from its servers does not blame them.
+// shortestPing returns the shortest round trip to t, or 0 before the first ping.
+func (p *pacing) shortestPing(t Target) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.shortestPings[t.Addr]
+}
+
+// forgetPings forgets a server that is gone.
+func (p *pacing) forgetPings(t Target) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.shortestPings, t.Addr)
+}
+
+// A server lags if a ping takes maxLag longer than its shortest one. So an agent that is far from its servers does not blame them.
 const maxLag = 100 * time.Millisecond
 
 // ServerLags reports whether the server in use is slow to answer a ping. Work that can wait should then wait. ServerLags opens no
@@ -109,12 +127,12 @@ func (r *Router) ServerLags(ctx context.Context) bool {
 	if s == nil {
 		return r.pool.backoff.seemsOverloaded()
 	}
-	begun, limit := time.Now(), time.Duration(r.pool.pacing.shortestPing.Load())+maxLag
+	begun, limit := time.Now(), r.pool.pacing.shortestPing(s.target)+maxLag
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
 		if _, err := s.mux.Ping(); err == nil {
-			r.pool.pacing.notePing(time.Since(begun))
+			r.pool.pacing.notePing(s.target, time.Since(begun))
 		}
 	}()
 	select {

@@ -93,13 +93,21 @@ func (r *Router) SetRate(perSecond float64, burst int) {
 // SetServers replaces the list of servers of dc. Servers that were in the list keep their order. New servers are inserted at
 // random positions, so that clients spread over them. The calls to a dropped server end, unless that server answers a ping.
 func (r *Router) SetServers(dc string, servers []Target) {
-	for _, t := range r.replaceServers(dc, servers) {
+	dropped, hasNew := r.replaceServers(dc, servers)
+	if r.pool == nil {
+		return
+	}
+	for _, t := range dropped {
 		r.pool.suspect(dc, t.Addr)
+		r.pool.pacing.forgetPings(t)
+	}
+	if hasNew { // a server that returns was frozen or cut off, and not overloaded
+		r.pool.backoff.shorten(r.pool.pacing.reconnectPause())
 	}
 }
 
-// replaceServers replaces the list of servers of dc, and returns those that it has dropped.
-func (r *Router) replaceServers(dc string, servers []Target) (dropped []Target) {
+// replaceServers replaces the list of servers of dc, and returns those that it has dropped, and whether it has added any.
+func (r *Router) replaceServers(dc string, servers []Target) (dropped []Target, hasNew bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var list []Target
@@ -114,6 +122,7 @@ func (r *Router) replaceServers(dc string, servers []Target) (dropped []Target) 
 	for _, t := range servers {
 		if !slices.Contains(list, t) {
 			list = slices.Insert(list, rand.IntN(len(list)+1), t)
+			hasNew = true
 		}
 	}
 	// The new server may be the leader.
@@ -123,13 +132,13 @@ func (r *Router) replaceServers(dc string, servers []Target) (dropped []Target) 
 	if len(list) > 0 {
 		r.servers[dc] = list
 		delete(r.unreachable, dc)
-		return dropped
+		return dropped, hasNew
 	}
 	if _, had := r.servers[dc]; had {
 		delete(r.servers, dc)
 		r.unreachable[dc] = true
 	}
-	return dropped
+	return dropped, hasNew
 }
 
 // Forget removes a datacenter. Calls to it then fail with wire.ErrNoPath.
