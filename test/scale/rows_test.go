@@ -58,6 +58,8 @@ func (c *cluster) testFrontPage(t *testing.T) {
 		_, _, err := leader.Request(ctx, http.MethodGet, "/ui/", nil)
 		harness.Must(t, err)
 	})
+	// The page makes the server ask all agents in the background. This command waits for that, so that the next rows do not.
+	c.mustRun(patiently(t), t, leader, successOrWarning, "encryption", "status")
 }
 
 func (c *cluster) testHealth(t *testing.T) {
