@@ -46,14 +46,29 @@ func (p *Pool) Try(ctx context.Context, t Target, conf *tlsutil.Configurator) (t
 // the reason if that fails. It returns nil for a server that accepts no TCP connection, because encryption would not make that
 // worse.
 func (p *Pool) Rehearse(ctx context.Context, t Target) error {
-	conf, err := p.cfg.TLS.VerifyingRPC(t.Datacenter)
-	if err != nil {
+	if err := p.RehearseFirst(ctx, []Target{t}); !errors.Is(err, errNoneReached) {
 		return err
 	}
-	if err := p.pingOnce(ctx, t, conf); err != nil && !isDialError(err) {
-		return fmt.Errorf("TLS with the server %s (%s): %s", t.Name, t.Addr, p.cfg.TLS.Diagnose(err, outgoingConn))
-	}
 	return nil
+}
+
+var errNoneReached = errors.New("TLS could not be tried, because no server accepts a new connection")
+
+// RehearseFirst is like Rehearse, with the first of the servers that accepts a TCP connection. It returns an error if none does.
+func (p *Pool) RehearseFirst(ctx context.Context, servers []Target) error {
+	for _, t := range servers {
+		conf, err := p.cfg.TLS.VerifyingRPC(t.Datacenter)
+		if err != nil {
+			return err
+		}
+		switch err := p.pingOnce(ctx, t, conf); {
+		case err == nil:
+			return nil
+		case !isDialError(err):
+			return fmt.Errorf("TLS with the server %s (%s): %s", t.Name, t.Addr, p.cfg.TLS.Diagnose(err, outgoingConn))
+		}
+	}
+	return errNoneReached
 }
 
 // pingOnce calls a server on a connection that is only for this call. conf is nil for plaintext.

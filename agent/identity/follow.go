@@ -25,6 +25,9 @@ const (
 	secureStale     = 10 * time.Second // how stale the answer of a server may be
 	secureNoMethod  = 5 * time.Minute  // pause if the servers do not know the method
 	secureCatchUp   = 3 * time.Second  // without an answer for this long, the agent suspects that the servers refuse it
+	// shortTurn is how long an agent may wait for its turn without a query for the plan. It is also the longest wait in a forced
+	// change of the gossip key.
+	shortTurn = 3 * time.Second
 )
 
 // followSecure asks for the plan of the datacenter, and takes each of its steps. It returns when ctx
@@ -48,6 +51,7 @@ type secureFollower struct {
 	failures         int       // consecutive rounds that had to be repeated
 	reportedOutdated bool      // the last confirmation listed local settings that are weaker than the plan
 	caIDs            []string  // IDs of the CAs that the cluster had when the agent last asked
+	turn             turn      // for the work that the plan causes; zero unless the agent waits for it
 	// rehearsed identifies the certificates and servers of the last successful rehearsal. rehearsedAt is its time.
 	rehearsed   string
 	rehearsedAt time.Time
@@ -106,9 +110,9 @@ func (f *secureFollower) round(ctx context.Context) time.Duration {
 	}
 	k.revoked.refuse(k, &reply)
 	f.noticeCAs(&reply)
-	nothingNew := reply.Index == f.index && !f.reportedOutdated && !k.unconfirmed.Load()
+	nothingNew := reply.Index == f.index && !f.reportedOutdated && !k.unconfirmed.Load() && f.turn.at.IsZero()
 	if nothingNew || reply.Plan == nil {
-		f.index = reply.Index
+		f.index, f.turn = reply.Index, turn{}
 		return 0
 	}
 	return f.followPlan(ctx, &reply)
@@ -130,6 +134,9 @@ func (f *secureFollower) queryWait() time.Duration {
 	// Only an answer ends an outage for stepSeeker, and shows whether the servers have come back with an older state.
 	if k.unansweredSince.Load() != nil {
 		wait = secureRetry
+	}
+	if !f.turn.at.IsZero() {
+		wait = min(wait, max(time.Until(f.turn.at), time.Millisecond)) // 0 would mean the default
 	}
 	return wait
 }
@@ -157,17 +164,17 @@ func (f *secureFollower) followPlan(ctx context.Context, reply *wire.SecurePlanR
 	// work: see spread.go.
 	share := shareOf(reply.Plan, wire.ParseSecureStep(cfg.Step), len(cfg.Outdated) > 0)
 	planChanged := reply.Plan.ModifyIndex != f.newestPlanIndex
-	if planChanged && !f.awaitTurn(ctx, share) {
-		return 0
+	f.newestPlanIndex, f.olderPlansSince = reply.Plan.ModifyIndex, time.Time{}
+	if planChanged {
+		f.turn.notAfter(k.spread(share))
 	}
-	if !k.awaitServer(ctx, share) {
+	if !f.awaitTurn(ctx, reply.Plan, share) {
+		f.index = reply.Index
 		return 0
 	}
 	retryShare := max(widened(share, f.failures+1), reconnectShare)
-	f.newestPlanIndex, f.olderPlansSince = reply.Plan.ModifyIndex, time.Time{}
 	if again := f.followKeys(ctx, &reply.Plan.Keys); again {
-		f.index = 0
-		return f.retry(retryShare)
+		return f.retryInTurn(retryShare)
 	}
 	if !reply.Plan.Decides() || reply.Plan.Excepts(k.cfg.Settings().Self.Node) {
 		f.index, f.failures = reply.Index, 0
@@ -178,18 +185,27 @@ func (f *secureFollower) followPlan(ctx context.Context, reply *wire.SecurePlanR
 		return 0
 	}
 	if err != nil || again {
-		f.index = 0
-		return f.retry(retryShare)
+		return f.retryInTurn(retryShare)
 	}
 	f.index, f.failures = reply.Index, 0
 	return 0
 }
 
-// awaitTurn waits for a random time before the agent follows a new version of the plan: see spread.go. It returns false if ctx ends
-// first.
-func (f *secureFollower) awaitTurn(ctx context.Context, share time.Duration) bool {
-	wait := f.k.spread(share)
-	return wait == 0 || sleep.For(ctx, wait)
+// awaitTurn reports whether the agent may do the work for plan now: see spread.go. It waits for shortTurn at most. The agent spends a
+// longer wait in its next query for the plan. So it hears of revocations meanwhile, and does not act on a plan that has been replaced.
+func (f *secureFollower) awaitTurn(ctx context.Context, plan *wire.SecurePlan, share time.Duration) bool {
+	// A forced change of the gossip key goes on after a few seconds, and shuts out the agents that have not followed.
+	if isForced := plan.Keys.Force && plan.Keys.Phase != wire.KeysSettled; isForced {
+		wait := time.Until(f.turn.at) % shortTurn // which keeps the agents spread
+		f.turn = turn{}
+		return sleep.For(ctx, wait)
+	}
+	for end := time.Now().Add(shortTurn); f.turn.at.Before(end) && sleep.For(ctx, time.Until(f.turn.at)); {
+		if !f.turn.pass(ctx, f.k.serverLags, f.k.spread(share)) {
+			return true
+		}
+	}
+	return false
 }
 
 // hasConsulServer reports whether a live server of this datacenter runs Consul.
@@ -202,6 +218,13 @@ func (k *Keeper) hasConsulServer() bool {
 func (f *secureFollower) retry(share time.Duration) time.Duration {
 	f.failures++
 	return jitter(min(secureRetry*time.Duration(1+f.failures/4), secureRetryMax)) + f.k.spread(share)
+}
+
+// retryInTurn is like retry, after the work for a plan has failed. The agent spends the spread as a turn, and watches the plan meanwhile.
+func (f *secureFollower) retryInTurn(share time.Duration) time.Duration {
+	pause := f.retry(0)
+	f.index, f.turn.at = 0, time.Now().Add(pause+f.k.spread(share))
+	return pause
 }
 
 // unanswered records a failed query for the plan, and returns how long to wait. The servers may refuse the agent because the

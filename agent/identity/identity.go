@@ -81,8 +81,10 @@ type Server interface {
 
 // Keeper keeps the credentials of a running agent valid. Its methods may be called from any goroutine.
 type Keeper struct {
-	cfg       Config
-	log       hclog.Logger
+	cfg        Config
+	log        hclog.Logger
+	serverLags func(context.Context) bool
+
 	changing  sync.Mutex // held while the agent changes its certificate or the settings from the cluster
 	revoked   revocations
 	renewNow  chan struct{} // wakes Run to check whether the certificate is due
@@ -95,12 +97,13 @@ type Keeper struct {
 	trust           trustChange
 	announced       atomic.Pointer[announcement]
 	// revokedSinceRenewal means that this client agent has learned of a revocation since it got its certificate.
-	revokedSinceRenewal atomic.Bool
+	// serverRevokedSinceRenewal means that one of these revocations is of a server.
+	revokedSinceRenewal, serverRevokedSinceRenewal atomic.Bool
 }
 
 // New returns a Keeper. It does nothing until Run is called.
 func New(cfg Config) *Keeper {
-	return &Keeper{cfg: cfg, log: cfg.Log, renewNow: make(chan struct{}, 1)}
+	return &Keeper{cfg: cfg, log: cfg.Log, serverLags: cfg.Router.ServerLags, renewNow: make(chan struct{}, 1)}
 }
 
 // Run keeps the agent's credentials valid until ctx ends. If the cluster does not encrypt yet, Run makes the agent a member when

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"lictor/rpc"
 )
 
 // This file tests, before a step makes TLS mandatory, whether the handshakes of this agent with the servers would succeed.
@@ -36,16 +34,6 @@ func (f *secureFollower) rehearse(ctx context.Context) []string {
 	return failed
 }
 
-// serversToTry returns the servers of dc with which this agent rehearses. Among thousands of agents, a client tries only the server in use.
-// That shows that it will not be cut off, and hundreds of other clients try each other server.
-func (k *Keeper) serversToTry(dc string, agents int) []rpc.Target {
-	servers := k.cfg.Router.Servers(dc)
-	if k.cfg.Server == nil && agents > maxToTryAll {
-		return servers[:min(len(servers), 1)]
-	}
-	return servers
-}
-
 // rehearse tries the TLS handshakes that this agent will need once it verifies the servers, and returns the errors. An unreachable
 // server is not an error here, because encryption is not the cause.
 // A client agent tries the servers of its datacenter, and a server tries those of all datacenters.
@@ -53,6 +41,14 @@ func (k *Keeper) rehearse(ctx context.Context) []string {
 	ctx, cancel := context.WithTimeout(ctx, rehearsalTimeout+spreadWindow(k.cfg.LAN.NumAlive(), reconnectShare))
 	defer cancel()
 	dcs := []string{k.cfg.Settings().Self.Datacenter}
+	// Among thousands of agents, a client tries only one server, if possible the one in use. That shows that the client will not be cut
+	// off, and hundreds of other clients try each other server.
+	if k.cfg.Server == nil && k.cfg.LAN.NumAlive() > maxToTryAll {
+		if err := k.cfg.Conns.RehearseFirst(ctx, k.cfg.Router.Servers(dcs[0])); err != nil {
+			return []string{err.Error()}
+		}
+		return nil
+	}
 	if k.cfg.Server != nil {
 		dcs = k.cfg.Router.Datacenters()
 	}
@@ -60,7 +56,7 @@ func (k *Keeper) rehearse(ctx context.Context) []string {
 	var failed []string
 	var tried sync.WaitGroup
 	for _, dc := range dcs {
-		for _, target := range k.serversToTry(dc, k.cfg.LAN.NumAlive()) {
+		for _, target := range k.cfg.Router.Servers(dc) {
 			tried.Go(func() {
 				if err := k.cfg.Conns.Rehearse(ctx, target); err != nil {
 					mu.Lock()

@@ -44,6 +44,9 @@ type renewal struct {
 	staleRetry    *time.Timer // starts the next renewal after a stale one; nil before the first stale renewal
 	// gossipRenewals limits the renewals that gossip causes, because any holder of the gossip key can announce other CAs.
 	gossipRenewals pacer
+	// dueByGossip means that gossip has called for a renewal, which RPC can still make needless.
+	dueByGossip bool
+	turn        turn
 }
 
 // renewCertificate returns a function that renews the certificate if it is due. The function must be called regularly.
@@ -58,21 +61,8 @@ func (k *Keeper) renewCertificate() func(context.Context) {
 			r = &renewal{k: k}
 			r.schedule()
 		}
-		// Gossip is often faster than the query for the plan. If that query has brought the change meanwhile, no renewal is needed.
-		stillOutdated := k.mayRenew.Swap(false) && k.awaitServer(ctx, renewalShare) && !k.hasCaughtUpByRPC()
-		now := time.Now()
-		if k.mustRenew.Swap(false) || stillOutdated {
-			r.due, r.urgentUntil = now, now.Add(urgentFor)
-		}
-		if r.gossipCallsForRenewal(cas, now) && now.Before(r.due) {
-			// A timer starts this renewal on time. If r.due were changed instead, Run would notice that up to renewalCheck late.
-			k.scheduleSpreadRenewal(causeGossip)
-		}
-		if time.Now().Before(r.due) || !k.awaitServer(ctx, renewalShare) {
+		if !r.isDue(cas) || !r.takeTurn(ctx) {
 			return
-		}
-		if now.Before(r.urgentUntil) { // the wait for the server does not count
-			r.urgentUntil = r.urgentUntil.Add(time.Since(now))
 		}
 		r.run(ctx)
 		// A server can compare the CAs and revocations that it has just received with its own Raft state. If they differ, the issuing
@@ -88,6 +78,47 @@ func (k *Keeper) renewCertificate() func(context.Context) {
 		r.staleRetry = time.AfterFunc(serverLag<<min(r.staleRenewals, 8), k.RenewSoon)
 		r.staleRenewals++
 	}
+}
+
+// isDue reports whether the agent needs a new certificate now. If gossip calls for one, isDue schedules it.
+func (r *renewal) isDue(cas *trustWatch) bool {
+	k, now := r.k, time.Now()
+	if k.mustRenew.Swap(false) {
+		r.due, r.urgentUntil = now, now.Add(urgentFor)
+	}
+	if k.mayRenew.Swap(false) {
+		r.dueByGossip, r.urgentUntil = true, now.Add(urgentFor)
+	}
+	// Gossip is often faster than the query for the plan. If that query has brought the change meanwhile, no renewal is needed.
+	r.dueByGossip = r.dueByGossip && !k.hasCaughtUpByRPC()
+	gossipCalls := r.gossipCallsForRenewal(cas, now)
+	if r.dueByGossip || !now.Before(r.due) {
+		return true
+	}
+	r.turn = turn{}
+	if gossipCalls {
+		// A timer starts this renewal on time. If r.due were changed instead, Run would notice that up to renewalCheck late.
+		k.scheduleSpreadRenewal(causeGossip)
+	}
+	return false
+}
+
+// takeTurn reports whether the agent may renew now: see spread.go. It does not wait for the next turn, because Run has other tasks.
+func (r *renewal) takeTurn(ctx context.Context) bool {
+	now := time.Now()
+	if now.Before(r.turn.at) {
+		return false
+	}
+	wait := r.k.spread(renewalShare)
+	if !r.turn.pass(ctx, r.k.serverLags, wait) {
+		r.dueByGossip = false
+		return true
+	}
+	if now.Before(r.urgentUntil) { // the wait for the server does not count
+		r.urgentUntil = r.urgentUntil.Add(wait)
+	}
+	time.AfterFunc(wait, r.k.CheckRenewal)
+	return false
 }
 
 // gossipCallsForRenewal reports whether the trust fingerprints that the servers announce in gossip call for a renewal.
@@ -171,6 +202,7 @@ func (r *renewal) run(ctx context.Context) {
 		return
 	}
 	k.revokedSinceRenewal.Store(false)
+	k.serverRevokedSinceRenewal.Store(false)
 	r.schedule()
 }
 
@@ -210,7 +242,7 @@ func (k *Keeper) anyServer(cfg *Settings) enroll.Servers {
 func (k *Keeper) issuerAddrs(dc string) []string {
 	addrs := k.serverAddrs(dc)
 	leader, _ := k.cfg.Router.Leader()
-	if i := slices.Index(addrs, leader.Addr); i > 0 && k.revokedSinceRenewal.Load() {
+	if i := slices.Index(addrs, leader.Addr); i > 0 && k.serverRevokedSinceRenewal.Load() {
 		addrs[0], addrs[i] = addrs[i], addrs[0]
 	}
 	return addrs

@@ -131,22 +131,25 @@ func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (
 	return renewals
 }
 
-// Renewals spread over the servers, except after an eviction, when only the leader may be able to issue certificates.
+// Renewals spread over the servers, except after the eviction of a server, when only the leader may be able to issue certificates.
 func TestLeaderIsAskedFirstAfterARevocation(t *testing.T) {
 	t.Parallel()
-	router := rpc.NewRouter("dc1", nil, rpc.RouterOptions{})
-	router.SetServers("dc1", []rpc.Target{{Name: "s1", Addr: "a"}, {Name: "s2", Addr: "b"}, {Name: "s3", Addr: "c"}})
-	inUse, leader := router.Servers("dc1")[0], router.Servers("dc1")[2]
-	router.SetLeader(leader.Name)
-	for _, row := range []struct {
-		revoked []string
-		first   rpc.Target
-	}{{nil, inUse}, {[]string{"s4"}, leader}, {[]string{leader.Name}, inUse}} {
-		k := New(Config{Router: router})
-		k.revoked.nodes = row.revoked
-		k.revokedSinceRenewal.Store(len(row.revoked) > 0)
-		if got := k.issuerAddrs("dc1"); got[0] != row.first.Addr {
-			t.Errorf("%v revoked: %v, want %s first", row.revoked, got, row.first.Addr)
+	simulateClient(t, 3, func(t *testing.T, c *simulatedClient) {
+		servers := c.cfg.Router.Servers("dc1")
+		inUse, leader := servers[0], servers[2]
+		c.cfg.Router.SetLeader(leader.Name)
+		reply := &wire.SecurePlanReply{Revoked: []*wire.Revocation{{Node: "long-ago", Server: true}}}
+		c.revoked.refuse(c.Keeper, reply)
+		for _, next := range []struct {
+			node     string
+			isServer bool
+			first    rpc.Target
+		}{{"c2", false, inUse}, {"s4", true, leader}, {leader.Name, true, inUse}} {
+			reply.Revoked = append(reply.Revoked, &wire.Revocation{Node: next.node, Server: next.isServer})
+			c.revoked.refuse(c.Keeper, reply)
+			if got := c.issuerAddrs("dc1"); got[0] != next.first.Addr {
+				t.Errorf("%s revoked: %v, want %s first", next.node, got, next.first.Addr)
+			}
 		}
-	}
+	})
 }

@@ -70,6 +70,10 @@ func (r *revocations) refuse(k *Keeper, reply *wire.SecurePlanReply) {
 	if r.known != "" { // the first list is not a change
 		k.trust.noteLearnedByRPC()
 		k.revokedSinceRenewal.Store(true)
+		isNewServer := func(revoked *wire.Revocation) bool { return revoked.Server && !slices.Contains(r.nodes, revoked.Node) }
+		if slices.ContainsFunc(list, isNewServer) {
+			k.serverRevokedSinceRenewal.Store(true)
+		}
 	}
 	r.known, r.nodes = fingerprint, nil
 	for _, revoked := range list {

@@ -5,7 +5,6 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -56,22 +55,28 @@ func (k *Keeper) spread(share time.Duration) time.Duration {
 // maxTurns is how many turns an agent lets pass. Without a limit, a server could keep its agents from following the cluster.
 const maxTurns = 24
 
-// awaitServer waits until the agent's server keeps up with its work. Servers, and the agents of a small cluster, do not wait. It returns
-// false if ctx ends first.
-func (k *Keeper) awaitServer(ctx context.Context, share time.Duration) bool {
-	return yieldWhile(ctx, k.cfg.Router.ServerLags, func() time.Duration { return k.spread(share) })
+// turn is the moment at which an agent may do work that all agents do. The zero value means now.
+type turn struct {
+	at     time.Time
+	passed int // how many turns the agent has let pass for this work
 }
 
-// yieldWhile waits for one turn after the other while the server lags. nextTurn returns the time until the next one, or 0 if the agent
-// need not wait.
-func yieldWhile(ctx context.Context, lags func(context.Context) bool, nextTurn func() time.Duration) bool {
-	for range maxTurns {
-		wait := nextTurn()
-		if wait == 0 || !lags(ctx) || !sleep.For(ctx, wait) {
-			break
-		}
+// pass is called when t has come, and reports whether the agent lets it pass because the server lags. The next turn is then after wait.
+// Otherwise pass resets t, and the caller does its work. If wait is 0, as for servers and in a small cluster, no turn passes.
+func (t *turn) pass(ctx context.Context, lags func(context.Context) bool, wait time.Duration) bool {
+	if wait == 0 || t.passed == maxTurns || !lags(ctx) {
+		*t = turn{}
+		return false
 	}
-	return ctx.Err() == nil
+	*t = turn{time.Now().Add(wait), t.passed + 1}
+	return true
+}
+
+// notAfter makes t come after wait at the latest. So news that keeps coming does not keep an agent from its turn.
+func (t *turn) notAfter(wait time.Duration) {
+	if latest := time.Now().Add(wait); t.at.IsZero() || latest.Before(t.at) {
+		t.at = latest
+	}
 }
 
 // maxDoublings limits how often widened doubles a share.

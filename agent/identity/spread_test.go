@@ -2,13 +2,10 @@ package identity
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"lictor/rpc"
 )
 
 // Whatever the size of the cluster, the servers get about the same number of agents in a second. Small clusters do not wait.
@@ -60,7 +57,9 @@ func TestSlowServersCatchUp(t *testing.T) {
 			for range agents {
 				running.Go(func() {
 					time.Sleep(nextTurn())
-					yieldWhile(t.Context(), lags, nextTurn)
+					for own := new(turn); own.pass(t.Context(), lags, nextTurn()); {
+						time.Sleep(time.Until(own.at))
+					}
 					enqueue(cost)
 				})
 			}
@@ -69,31 +68,5 @@ func TestSlowServersCatchUp(t *testing.T) {
 				t.Errorf("with a share of %s, all are done after %s, and one has waited %s for its answer", share, took, longest)
 			}
 		})
-	}
-}
-
-// A server that always lags delays its agents, but does not stop them. In a small cluster, it is not asked.
-func TestYieldingEnds(t *testing.T) {
-	for turn, want := range map[time.Duration]int{0: 0, time.Nanosecond: maxTurns} {
-		pings := 0
-		lags := func(context.Context) bool { pings++; return true }
-		if goesOn := yieldWhile(t.Context(), lags, func() time.Duration { return turn }); !goesOn || pings != want {
-			t.Errorf("with turns of %s: %d pings, goes on: %t", turn, pings, goesOn)
-		}
-	}
-}
-
-// Only the client agents of a large cluster leave servers out of their rehearsal.
-func TestServersToTry(t *testing.T) {
-	router := rpc.NewRouter("dc1", nil, rpc.RouterOptions{})
-	router.SetServers("dc1", []rpc.Target{{Name: "s1"}, {Name: "s2"}, {Name: "s3"}})
-	for _, row := range []struct {
-		server       Server
-		agents, want int
-	}{{nil, 1000, 3}, {nil, 5000, 1}, {struct{ Server }{}, 5000, 3}} {
-		got := New(Config{Router: router, Server: row.server}).serversToTry("dc1", row.agents)
-		if !slices.Equal(got, router.Servers("dc1")[:row.want]) {
-			t.Errorf("%+v: %v", row, got)
-		}
 	}
 }

@@ -1,0 +1,170 @@
+package identity
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"lictor/rpc/wire"
+)
+
+// planSource answers an agent's queries for the plan, and notes its confirmations.
+type planSource struct {
+	refusal error // the answer to confirmations
+
+	mu        sync.Mutex // guards the fields below
+	reply     wire.SecurePlanReply
+	changed   chan struct{}
+	queries   int
+	confirmed int
+}
+
+// followKeyChange makes c follow a change of the gossip key.
+func followKeyChange(t *testing.T, c *simulatedClient, force bool, refusal error) *planSource {
+	s := &planSource{refusal: refusal, changed: make(chan struct{})}
+	key, _ := c.cfg.LAN.Fingerprints()
+	s.publish(wire.KeyChange{Phase: wire.KeysInstall, Key: key, Origin: "dc1", Force: force})
+	c.cfg.Call = s.call
+	go c.followSecure(t.Context())
+	return s
+}
+
+func (s *planSource) publish(keys wire.KeyChange, revoked ...*wire.Revocation) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.reply.Index++
+	s.reply.Plan, s.reply.Revoked = &wire.SecurePlan{Keys: keys}, revoked
+	s.reply.Plan.ModifyIndex = s.reply.Index
+	close(s.changed)
+	s.changed = make(chan struct{})
+}
+
+func (s *planSource) call(ctx context.Context, method string, args, reply any) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if method == wire.MethodSecureConfirm {
+		s.confirmed++
+		return s.refusal
+	}
+	s.queries++
+	if req, changed := args.(*wire.SecurePlanRequest), s.changed; req.MinQueryIndex == s.reply.Index {
+		s.mu.Unlock()
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		case <-time.After(req.MaxQueryTime):
+		}
+		s.mu.Lock()
+	}
+	*reply.(*wire.SecurePlanReply) = s.reply
+	return nil
+}
+
+func (s *planSource) counts() (queries, confirmations int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.queries, s.confirmed
+}
+
+// forEachWait runs test for each size of a cluster, with a quick and with a lagging server. The turns are random, so it repeats each case.
+func forEachWait(t *testing.T, test func(*testing.T, *simulatedClient)) {
+	for _, agents := range []int{3, 5000, 50_000} {
+		for _, lags := range []bool{false, true} {
+			t.Run(fmt.Sprintf("agents=%d,lags=%t", agents, lags), func(t *testing.T) {
+				for range 3 {
+					simulateClient(t, agents, func(t *testing.T, c *simulatedClient) {
+						c.lags.Store(lags)
+						test(t, c)
+					})
+				}
+			})
+		}
+	}
+}
+
+// A forced change of the gossip key goes on without the agents that have not confirmed a phase after five seconds or more.
+func TestForcedKeyChangeIsFollowedInTime(t *testing.T) {
+	t.Parallel()
+	forEachWait(t, func(t *testing.T, c *simulatedClient) {
+		source := followKeyChange(t, c, true, nil)
+		time.Sleep(4 * time.Second)
+		if _, n := source.counts(); n != 1 {
+			t.Errorf("%d confirmations", n)
+		}
+	})
+}
+
+// While an agent waits for its first turn, another one, or a retry, it learns of revocations, and drops a plan that has been replaced.
+func TestWaitingAgentWatchesThePlan(t *testing.T) {
+	t.Parallel()
+	for _, refusal := range []error{nil, wire.ErrNoLeader} {
+		forEachWait(t, func(t *testing.T, c *simulatedClient) {
+			source := followKeyChange(t, c, false, refusal)
+			time.Sleep(4 * time.Second)
+			source.publish(wire.KeyChange{}, &wire.Revocation{Node: "c2"})
+			time.Sleep(5 * time.Second)
+			if !c.WasRevoked("c2") {
+				t.Error("the agent does not know of the revocation")
+			}
+			_, before := source.counts()
+			time.Sleep(15 * time.Minute)
+			if _, after := source.counts(); after != before {
+				t.Error("the agent has followed the old plan")
+			}
+		})
+	}
+}
+
+// A server that always lags delays its agents, but does not stop them. A turn costs it one query at most.
+func TestTurnsEnd(t *testing.T) {
+	t.Parallel()
+	forEachWait(t, func(t *testing.T, c *simulatedClient) {
+		source, window := followKeyChange(t, c, false, nil), spreadWindow(c.cfg.LAN.NumAlive(), callShare)
+		time.Sleep(window + time.Second)
+		yields := c.lags.Load() && window > 0
+		if _, n := source.counts(); (n == 0) != yields {
+			t.Errorf("%d confirmations after the first turn", n)
+		}
+		time.Sleep(maxTurns * (window + time.Second))
+		if queries, n := source.counts(); n != 1 || queries > maxTurns+4 {
+			t.Errorf("%d confirmations after %d queries", n, queries)
+		}
+	})
+}
+
+// A renewal that lets turns pass does not hold up the other tasks of Run, and wakes Run for each turn.
+func TestRenewalPassesTurns(t *testing.T) {
+	t.Parallel()
+	simulateClient(t, 1000, func(t *testing.T, c *simulatedClient) {
+		c.lags.Store(true)
+		r, passed := &renewal{k: c.Keeper}, 0
+		for ; !r.takeTurn(t.Context()); passed++ {
+			if r.takeTurn(t.Context()) {
+				t.Fatal("the agent renews before its turn")
+			}
+			<-c.renewNow
+		}
+		if passed != maxTurns {
+			t.Errorf("%d turns have passed", passed)
+		}
+	})
+}
+
+// Every handshake with these servers fails. A client of a large cluster tries one of them, and never passes without a handshake.
+func TestRehearsalWhileServersAreDown(t *testing.T) {
+	t.Parallel()
+	for agents, failures := range map[int][]int{maxToTryAll: {3, 2, 1, 0}, 5000: {1, 1, 1, 1}} {
+		simulateClient(t, agents, func(t *testing.T, c *simulatedClient) {
+			for down, want := range failures {
+				for _, s := range c.cfg.Router.Servers("dc1")[:down] {
+					c.down.Store(s.Addr, nil)
+				}
+				if got := c.rehearse(t.Context()); len(got) != want {
+					t.Errorf("%d agents, %d servers down: %q, want %d failures", agents, down, got, want)
+				}
+			}
+		})
+	}
+}
