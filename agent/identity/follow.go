@@ -200,8 +200,14 @@ func (f *secureFollower) awaitTurn(ctx context.Context, plan *wire.SecurePlan, s
 		f.turn = turn{}
 		return sleep.For(ctx, wait)
 	}
+	nextTurn := func() time.Duration {
+		if share <= callShare { // a ping for each turn would cost a lagging server more than the work itself
+			return 0
+		}
+		return f.k.spread(share)
+	}
 	for end := time.Now().Add(shortTurn); f.turn.at.Before(end) && sleep.For(ctx, time.Until(f.turn.at)); {
-		if !f.turn.pass(ctx, f.k.serverLags, f.k.spread(share)) {
+		if !f.turn.pass(ctx, f.k.serverLags, nextTurn()) {
 			return true
 		}
 	}

@@ -13,7 +13,7 @@ import (
 // timeouts grow accordingly: see package security.
 //
 // That rate can be too high for small or busy servers. Their handshakes would time out and be repeated, and they would never catch up.
-// So when its turn has come, an agent pings its server. If the answer is late, the agent waits for another turn.
+// So when its turn for a handshake has come, an agent pings its server. If the answer is late, the agent waits for another turn.
 
 // A share is the part of the window for one agent: the time that the servers get for its work.
 const (

@@ -35,7 +35,7 @@ func TestSpreadKeepsTheRate(t *testing.T) {
 // would wait for longer than their timeouts.
 func TestSlowServersCatchUp(t *testing.T) {
 	const agents, timeout, lag = 5000, 5 * time.Second, 100 * time.Millisecond
-	for _, share := range []time.Duration{adoptionShare, renewalShare, reconnectShare, callShare} {
+	for _, share := range []time.Duration{adoptionShare, renewalShare, reconnectShare} {
 		synctest.Test(t, func(t *testing.T) {
 			var mu sync.Mutex // guards busyUntil and longest
 			var longest time.Duration

@@ -21,21 +21,25 @@ type planSource struct {
 	confirmed int
 }
 
-// followKeyChange makes c follow a change of the gossip key.
-func followKeyChange(t *testing.T, c *simulatedClient, force bool, refusal error) *planSource {
+// stepPlan gives an agent the turns of a step with handshakes. The agent is an exception, so it need not be able to take the step.
+var stepPlan = wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecureStrict, Except: []string{"c1"}}
+
+// followKeyChange adds a change of the gossip key to plan, and makes c follow it.
+func followKeyChange(t *testing.T, c *simulatedClient, plan wire.SecurePlan, refusal error) *planSource {
 	s := &planSource{refusal: refusal, changed: make(chan struct{})}
-	key, _ := c.cfg.LAN.Fingerprints()
-	s.publish(wire.KeyChange{Phase: wire.KeysInstall, Key: key, Origin: "dc1", Force: force})
+	plan.Keys.Phase = wire.KeysInstall
+	plan.Keys.Key, _ = c.cfg.LAN.Fingerprints()
+	s.publish(plan)
 	c.cfg.Call = s.call
 	go c.followSecure(t.Context())
 	return s
 }
 
-func (s *planSource) publish(keys wire.KeyChange, revoked ...*wire.Revocation) {
+func (s *planSource) publish(plan wire.SecurePlan, revoked ...*wire.Revocation) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.reply.Index++
-	s.reply.Plan, s.reply.Revoked = &wire.SecurePlan{Keys: keys}, revoked
+	s.reply.Plan, s.reply.Revoked = &plan, revoked
 	s.reply.Plan.ModifyIndex = s.reply.Index
 	close(s.changed)
 	s.changed = make(chan struct{})
@@ -88,8 +92,20 @@ func forEachWait(t *testing.T, test func(*testing.T, *simulatedClient)) {
 func TestForcedKeyChangeIsFollowedInTime(t *testing.T) {
 	t.Parallel()
 	forEachWait(t, func(t *testing.T, c *simulatedClient) {
-		source := followKeyChange(t, c, true, nil)
+		source := followKeyChange(t, c, wire.SecurePlan{Keys: wire.KeyChange{Force: true}}, nil)
 		time.Sleep(4 * time.Second)
+		if _, n := source.counts(); n != 1 {
+			t.Errorf("%d confirmations", n)
+		}
+	})
+}
+
+// A phase of a key change is one call or two, so an agent does not wait for a lagging server.
+func TestKeyChangeTakesOneTurn(t *testing.T) {
+	t.Parallel()
+	forEachWait(t, func(t *testing.T, c *simulatedClient) {
+		source := followKeyChange(t, c, wire.SecurePlan{}, nil)
+		time.Sleep(spreadWindow(c.cfg.LAN.NumAlive(), callShare) + time.Second)
 		if _, n := source.counts(); n != 1 {
 			t.Errorf("%d confirmations", n)
 		}
@@ -101,9 +117,9 @@ func TestWaitingAgentWatchesThePlan(t *testing.T) {
 	t.Parallel()
 	for _, refusal := range []error{nil, wire.ErrNoLeader} {
 		forEachWait(t, func(t *testing.T, c *simulatedClient) {
-			source := followKeyChange(t, c, false, refusal)
+			source := followKeyChange(t, c, stepPlan, refusal)
 			time.Sleep(4 * time.Second)
-			source.publish(wire.KeyChange{}, &wire.Revocation{Node: "c2"})
+			source.publish(wire.SecurePlan{}, &wire.Revocation{Node: "c2"})
 			time.Sleep(5 * time.Second)
 			if !c.WasRevoked("c2") {
 				t.Error("the agent does not know of the revocation")
@@ -121,7 +137,7 @@ func TestWaitingAgentWatchesThePlan(t *testing.T) {
 func TestTurnsEnd(t *testing.T) {
 	t.Parallel()
 	forEachWait(t, func(t *testing.T, c *simulatedClient) {
-		source, window := followKeyChange(t, c, false, nil), spreadWindow(c.cfg.LAN.NumAlive(), callShare)
+		source, window := followKeyChange(t, c, stepPlan, nil), spreadWindow(c.cfg.LAN.NumAlive(), adoptionShare)
 		time.Sleep(window + time.Second)
 		yields := c.lags.Load() && window > 0
 		if _, n := source.counts(); (n == 0) != yields {
