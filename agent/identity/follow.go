@@ -27,7 +27,7 @@ const (
 	secureCatchUp   = 3 * time.Second  // without an answer for this long, the agent suspects that the servers refuse it
 	// shortTurn is how long an agent may wait for its turn without a query for the plan. It is also the longest wait in a forced
 	// change of the gossip key.
-	shortTurn = 3 * time.Second
+	shortTurn = 5 * time.Second
 )
 
 // followSecure asks for the plan of the datacenter, and takes each of its steps. It returns when ctx

@@ -17,10 +17,10 @@ import (
 
 // A share is the part of the window for one agent: the time that the servers get for its work.
 const (
-	adoptionShare  = 6 * time.Millisecond   // a certificate from the leader, a new connection, and the rehearsal
-	renewalShare   = 3 * time.Millisecond   // a certificate, and a new connection
-	reconnectShare = 2 * time.Millisecond   // a new connection
-	callShare      = 600 * time.Microsecond // one or two calls on an open connection
+	adoptionShare  = 6 * time.Millisecond // a certificate from the leader, a new connection, and the rehearsal
+	renewalShare   = 3 * time.Millisecond // a certificate, and a new connection
+	reconnectShare = 2 * time.Millisecond // a new connection
+	callShare      = time.Millisecond     // one or two calls on an open connection
 )
 
 const (

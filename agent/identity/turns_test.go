@@ -88,12 +88,12 @@ func forEachWait(t *testing.T, test func(*testing.T, *simulatedClient)) {
 	}
 }
 
-// A forced change of the gossip key goes on without the agents that have not confirmed a phase after five seconds or more.
+// A forced change of the gossip key goes on without the agents that have not confirmed a phase after five to nine seconds.
 func TestForcedKeyChangeIsFollowedInTime(t *testing.T) {
 	t.Parallel()
 	forEachWait(t, func(t *testing.T, c *simulatedClient) {
 		source := followKeyChange(t, c, wire.SecurePlan{Keys: wire.KeyChange{Force: true}}, nil)
-		time.Sleep(4 * time.Second)
+		time.Sleep(5*time.Second + time.Millisecond)
 		if _, n := source.counts(); n != 1 {
 			t.Errorf("%d confirmations", n)
 		}
@@ -120,7 +120,7 @@ func TestWaitingAgentWatchesThePlan(t *testing.T) {
 			source := followKeyChange(t, c, stepPlan, refusal)
 			time.Sleep(4 * time.Second)
 			source.publish(wire.SecurePlan{}, &wire.Revocation{Node: "c2"})
-			time.Sleep(5 * time.Second)
+			time.Sleep(shortTurn + 2*time.Second)
 			if !c.WasRevoked("c2") {
 				t.Error("the agent does not know of the revocation")
 			}
@@ -143,8 +143,10 @@ func TestTurnsEnd(t *testing.T) {
 		if _, n := source.counts(); (n == 0) != yields {
 			t.Errorf("%d confirmations after the first turn", n)
 		}
-		time.Sleep(maxTurns * (window + time.Second))
-		if queries, n := source.counts(); n != 1 || queries > maxTurns+4 {
+		rest := maxTurns * (window + time.Second)
+		time.Sleep(rest)
+		ofAnIdleAgent := 2 + int((window+rest)/secureWait)
+		if queries, n := source.counts(); n != 1 || queries > 1+maxTurns+ofAnIdleAgent {
 			t.Errorf("%d confirmations after %d queries", n, queries)
 		}
 	})
