@@ -14,10 +14,11 @@ import (
 
 const (
 	// The pause between two dials is random, and at most backoffShare for each node beyond backoffFrom. So all servers together get about
-	// 200 dials a second.
-	backoffFrom  = 500
-	backoffShare = 10 * time.Millisecond
-	maxBackoff   = 2 * time.Minute
+	// 200 dials a second. If even those stall, the limit doubles, up to maxBackoffDoublings times.
+	backoffFrom         = 500
+	backoffShare        = 10 * time.Millisecond
+	maxBackoff          = 2 * time.Minute
+	maxBackoffDoublings = 2
 )
 
 // dialBackoff limits the dials to servers whose handshakes have stalled, if there are several. A single one is more likely frozen than
@@ -26,6 +27,7 @@ type dialBackoff struct {
 	mu      sync.Mutex       // guards the fields below
 	stalled map[string]error // the handshakes that have stalled since the last successful dial, by the address of the server
 	next    time.Time        // when one of these servers may be dialled again
+	retries int              // how many dials have followed a pause since the last successful dial
 }
 
 // noteDial records the result of a dial to t.
@@ -34,11 +36,11 @@ func (b *dialBackoff) noteDial(t Target, err error, nodes int64) {
 	defer b.mu.Unlock()
 	switch {
 	case err == nil:
-		b.stalled = nil
+		b.stalled, b.retries = nil, 0
 	case !errors.Is(err, tlsutil.ErrStalled):
 		delete(b.stalled, t.Addr)
 	case b.stalled == nil:
-		b.stalled, b.next = map[string]error{t.Addr: err}, nextDial(nodes)
+		b.stalled, b.next = map[string]error{t.Addr: err}, nextDial(nodes, 0)
 	default:
 		b.stalled[t.Addr] = err
 	}
@@ -55,7 +57,8 @@ func (b *dialBackoff) permit(t Target, nodes int64) error {
 	if time.Now().Before(b.next) {
 		return err
 	}
-	b.next = nextDial(nodes)
+	b.retries++
+	b.next = nextDial(nodes, b.retries)
 	return nil
 }
 
@@ -77,7 +80,8 @@ func (b *dialBackoff) seemsOverloaded() bool {
 
 func (b *dialBackoff) seemsOverloadedLocked() bool { return len(b.stalled) > 1 }
 
-func nextDial(nodes int64) time.Time {
-	longest := min(backoffShare*time.Duration(max(nodes-backoffFrom, 0)), maxBackoff)
+func nextDial(nodes int64, retries int) time.Time {
+	share := backoffShare << min(retries, maxBackoffDoublings)
+	longest := min(share*time.Duration(max(nodes-backoffFrom, 0)), maxBackoff)
 	return time.Now().Add(rand.N(longest + 1))
 }

@@ -76,7 +76,7 @@ func TestStalledHandshakesAreNotRepeatedAtOnce(t *testing.T) {
 	for _, row := range []struct {
 		nodes, maxDials int
 		backAfter       time.Duration
-	}{{500, 1000, 11 * time.Second}, {5000, 60, time.Minute}} {
+	}{{500, 1000, 11 * time.Second}, {5000, 28, 131 * time.Second}} {
 		simulate(t, setup{tls: true, nodes: row.nodes}, func(t *testing.T, c *cluster) {
 			for _, s := range c.servers {
 				s.freeze()

@@ -18,7 +18,7 @@ func TestBackoffEndsWithItsReason(t *testing.T) {
 			c.servers[1].heal()
 			c.servers[2].heal()
 			c.gossip(c.servers[1:]...)
-		}, 45 * time.Second},
+		}, 2 * time.Minute},
 		"gossip sees them return": {func(c *cluster) {
 			c.gossip()
 			time.Sleep(11 * time.Second) // the dials in progress end
