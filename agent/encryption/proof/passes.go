@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/gossip"
+	"lictor/rpc"
 )
 
 // This file decides how many members are probed at the same time, and which members are probed again.
@@ -28,7 +29,7 @@ type job struct {
 	pool   Pool // nil for a member of a network area, whose gossip has no port
 	member gossip.Member
 	m      Member // the result
-	// inconclusive means that the member has not answered a ping with our key, and that no probe has shown a weakness.
+	// inconclusive means that the member has not answered a ping with our key, or on its RPC port, and that no probe has shown a weakness.
 	inconclusive bool
 }
 
@@ -69,9 +70,15 @@ func (cfg Config) probePass(ctx context.Context, jobs []*job, width int) {
 			seen := cfg.probe(ctx, j.pool, j.member, j.m)
 			j.m.Checks, j.m.Why = nil, nil
 			j.m.judge(seen)
-			j.inconclusive = seen.missesKeyedAnswer() && !slices.ContainsFunc(j.m.Checks, Check.Disproves)
+			missesAnswer := seen.missesKeyedAnswer() || seen.missesRPCAnswer()
+			j.inconclusive = missesAnswer && !slices.ContainsFunc(j.m.Checks, Check.Disproves)
 		})
 	}
+}
+
+// missesRPCAnswer reports whether the RPC port of a server gave no answer.
+func (s evidence) missesRPCAnswer() bool {
+	return s.rpc != nil && slices.Contains([]rpc.Behind{rpc.BehindSilence, rpc.BehindNobody}, s.rpc.Behind)
 }
 
 // missesKeyedAnswer reports whether a ping with this agent's key got no reaction, over UDP or over TCP.

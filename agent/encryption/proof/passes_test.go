@@ -1,6 +1,7 @@
 package proof
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"sync"
@@ -11,6 +12,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/gossip"
+	"lictor/rpc"
 )
 
 // The agent gets only some answers a second, and the other pings time out. That must not keep a strict cluster from being proven.
@@ -63,5 +65,37 @@ func TestOverloadedAgentProbesAgain(t *testing.T) {
 					name, len(strict), probes, row.wantStrict, row.maxProbes)
 			}
 		})
+	}
+}
+
+// The probes and statements of thousands of members can make a server answer late. Its RPC port is then probed again.
+func TestBusyServerIsProbedAgain(t *testing.T) {
+	weak := strictRPC()
+	weak.AcceptsPlaintext = true
+	for name, row := range map[string]struct {
+		first      *rpc.ProbeResult
+		wantStrict bool
+	}{
+		"it does not answer":       {behind("10.0.0.1:8300", rpc.BehindSilence), true},
+		"it accepts no connection": {behind("10.0.0.1:8300", rpc.BehindNobody), true},
+		"it accepts plaintext":     {weak, false},
+	} {
+		lan := &pool{probe: func(gossip.Member) gossip.ProbeResult { return *strictGossip() }}
+		lan.members = append(lan.members, member("s1", "10.0.0.1", true, serf.StatusAlive))
+		for i := range 200 {
+			lan.members = append(lan.members, member(fmt.Sprint("c", i), "10.0.0.9", false, serf.StatusAlive))
+		}
+		next := row.first
+		probe := func(context.Context, rpc.ProbeConfig) (r rpc.ProbeResult) {
+			r, next = *next, strictRPC()
+			return r
+		}
+		r, err := Run(t.Context(), Config{Node: "c0", Datacenter: "dc1", Key: "key", LAN: lan, Says: saysStrict, Probe: probe}, true)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if server := r.Members[0]; server.Strict != row.wantStrict {
+			t.Errorf("at first %s: %s is strict: %t %v", name, server.Name, server.Strict, server.Why)
+		}
 	}
 }
