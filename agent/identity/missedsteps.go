@@ -11,7 +11,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file handles an agent that was partitioned while the cluster tookStep steps of "lictor secure". The other agents then refuse its
+// This file handles an agent that was partitioned while the cluster took steps of "lictor secure". The other agents then refuse its
 // gossip and its RPCs, so it cannot query the plan. But the servers let every member renew its certificate, and the answer to a
 // renewal names the cluster's step.
 
@@ -29,6 +29,7 @@ type stepSeeker struct {
 	k         *Keeper
 	renewFrom func(context.Context, enroll.Server, func(string)) (*wire.Membership, error) // Keeper.renewFrom; tests replace it
 	attempts  pacer
+	turn      turn
 	unreached []enroll.Server // servers that the last attempt could not connect to
 	delay     time.Duration   // a random wait after secureCatchUp, because the queries of all agents fail together if there is no leader
 }
@@ -39,10 +40,14 @@ type stepSeeker struct {
 func (s *stepSeeker) seek(ctx context.Context) {
 	k, now := s.k, time.Now()
 	if !s.isCutOff(now) {
-		s.unreached = nil
+		s.unreached, s.turn = nil, turn{}
 		if k.unansweredSince.Load() == nil { // the servers answer: choose the delay for the next outage
 			s.delay = k.spread(seekShare)
 		}
+		return
+	}
+	// Overloaded servers fail the queries of all agents too, and must not get three more handshakes from each.
+	if now.Before(s.turn.at) || s.turn.pass(ctx, k.serverLags, k.spread(seekShare)) {
 		return
 	}
 	if !s.attempts.allow(now) { // during the backoff, ask only the servers that were unreachable

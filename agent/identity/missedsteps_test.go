@@ -74,6 +74,41 @@ func TestAskingForMissedSteps(t *testing.T) {
 	}
 }
 
+// Among thousands of agents, each leaves overloaded servers alone. It asks once they refuse it promptly, and at last in any case.
+func TestMissedStepsWaitForOverloadedServers(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		agents                    int
+		lagsFor, earliest, latest time.Duration
+	}{
+		{10, time.Hour, 0, 0},
+		{5000, 0, 0, 0},
+		{5000, time.Minute, time.Minute, 2 * time.Minute},
+		{5000, time.Hour, 2 * time.Minute, 21 * time.Minute},
+	} {
+		simulateClient(t, row.agents, func(t *testing.T, c *simulatedClient) {
+			cfg := c.cfg.Settings()
+			cfg.Enrolled, cfg.Step = true, wire.SecureReady.String()
+			c.unansweredSince.Store(new(time.Now().Add(-time.Hour)))
+			begun, asked := time.Now(), false
+			s := &stepSeeker{k: c.Keeper, attempts: pacer{next: begun.Add(time.Hour)}, unreached: make([]enroll.Server, 1)}
+			s.renewFrom = func(context.Context, enroll.Server, func(string)) (*wire.Membership, error) {
+				asked = true
+				return &wire.Membership{}, nil
+			}
+			for ; time.Since(begun) <= row.latest; time.Sleep(keysCheck) {
+				c.lags.Store(time.Since(begun) < row.lagsFor)
+				if s.seek(t.Context()); asked {
+					break
+				}
+			}
+			if !asked || time.Since(begun) < row.earliest {
+				t.Errorf("%+v: has asked after %s: %t", row, time.Since(begun), asked)
+			}
+		})
+	}
+}
+
 // Another server is cut off together with this one, and knows no later step. The agent goes on asking the one that does.
 func TestMissedStepsInAMinority(t *testing.T) {
 	t.Parallel()
