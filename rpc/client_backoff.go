@@ -11,6 +11,9 @@ import (
 
 // This file makes the client agents of a large cluster dial less often while the servers cannot finish their handshakes in time. A handshake
 // that times out has cost both ends most of its work. If thousands of agents repeated it at once, with all servers, none would succeed.
+//
+// The first request counts as a part of the handshake, as it does for limits.rpc_handshake_timeout. So a connection in plaintext can stall
+// too. Neither a successful dial nor an early ping proves that the server keeps a connection.
 
 const (
 	// The pause between two dials is random, and at most backoffShare for each node beyond backoffFrom. So all servers together get about
@@ -25,19 +28,26 @@ const (
 // overloaded. The zero value is ready to use. Its methods may be called from any goroutine.
 type dialBackoff struct {
 	mu      sync.Mutex       // guards the fields below
-	stalled map[string]error // the handshakes that have stalled since the last successful dial, by the address of the server
+	stalled map[string]error // the handshakes that have stalled since the last reset, by the address of the server
 	next    time.Time        // when one of these servers may be dialled again
-	retries int              // how many dials have followed a pause since the last successful dial
+	retries int              // how many dials have followed a pause since then
 }
 
-// noteDial records the result of a dial to t.
-func (b *dialBackoff) noteDial(t Target, err error, nodes int64) {
+// reset records that a server has answered a call, or a ping on an established session.
+func (b *dialBackoff) reset() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.stalled, b.retries = nil, 0
+}
+
+// noteFailure records why a new connection to t has failed.
+func (b *dialBackoff) noteFailure(t Target, err error, nodes int64) {
+	hasStalled := errors.Is(err, tlsutil.ErrStalled) || errors.Is(err, errLateRequest)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
-	case err == nil:
-		b.stalled, b.retries = nil, 0
-	case !errors.Is(err, tlsutil.ErrStalled):
+	case !hasStalled && isTimeout(err): // a full listen queue looks like a partition, so it neither begins nor ends a backoff
+	case !hasStalled:
 		delete(b.stalled, t.Addr)
 	case b.stalled == nil:
 		b.stalled, b.next = map[string]error{t.Addr: err}, nextDial(nodes, 0)
@@ -71,7 +81,7 @@ func (b *dialBackoff) shorten(pause time.Duration) {
 	}
 }
 
-// seemsOverloaded reports whether the handshakes with several servers have stalled since the last successful dial.
+// seemsOverloaded reports whether the handshakes with several servers have stalled since the last reset.
 func (b *dialBackoff) seemsOverloaded() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

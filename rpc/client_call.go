@@ -44,7 +44,7 @@ func (p *Pool) acquire(ctx context.Context, t Target, pending *pendingCall) (*po
 			}
 			if errors.Is(err, errRetired) {
 				s.retire(p.cfg.DrainGrace) // the next iteration dials a new session
-				lastEndReason, _ = s.endReason(errHangsUp)
+				lastEndReason, _ = p.endReason(s, errHangsUp)
 			}
 		}
 		e.monitor.remove(pending)
@@ -135,6 +135,7 @@ func (p *Pool) attempt(ctx context.Context, t Target, method string, args, reply
 		return markOutcomeUnknown(method, p.failCall(ctx, s, cs, method, err))
 	}
 	s.conn.noteAnswer()
+	p.backoff.reset()
 	if reusable {
 		s.put(cs)
 	} else {
@@ -250,7 +251,7 @@ func (p *Pool) failCall(ctx context.Context, s *session, cs *callStream, method 
 	case errors.Is(err, io.EOF): // the server has closed this stream, but may still answer calls on other streams
 		s.retire(noLimit)
 	}
-	reason, refused := s.endReason(err)
+	reason, refused := p.endReason(s, err)
 	if s.mux.IsClosed() {
 		p.logLost(t, reason)
 	}

@@ -3,6 +3,7 @@ package rpc
 import (
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -103,6 +104,14 @@ var refusedPlaintext = tlsutil.Diagnosis{
 	Fix:    "if the server has not just stopped, set verify_outgoing = true here, with ca_file, cert_file and key_file",
 }
 
+// errLateRequest is the most likely reason why a server closes a new connection after seconds, without an answer. A refusal comes at
+// once.
+var errLateRequest = &endError{tlsutil.Diagnosis{
+	Kind:   tlsutil.KindTimeout,
+	Reason: "the server closed the connection without an answer: the first request has come too late, or the server has stopped",
+	Fix:    "if the server runs, check the load of both machines and of the network, or raise limits.rpc_handshake_timeout on the servers",
+}, io.EOF}
+
 // serverStopped is the reason for the end of a connection that has worked before. That is routine: the caller opens a new connection.
 var serverStopped = tlsutil.Diagnosis{
 	Kind:   tlsutil.KindOther,
@@ -135,6 +144,15 @@ func (p *Pool) warn(msg string, t Target, d tlsutil.Diagnosis) {
 		return
 	}
 	p.log.Warn(msg, line...)
+}
+
+// endReason is session.endReason for a session that has failed a call. It tells the backoff why the server has closed the session.
+func (p *Pool) endReason(s *session, err error) (reason error, refused bool) {
+	reason, refused = s.endReason(err)
+	if s.wasClosedByServer() || refused {
+		p.backoff.noteFailure(s.target, reason, p.pacing.nodes.Load())
+	}
+	return reason, refused
 }
 
 // logLost logs why a connection ended. If the reason has to do with encryption or identity, it also counts a refusal.

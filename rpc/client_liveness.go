@@ -271,6 +271,9 @@ func (m *livenessMonitor) ping(s *session) {
 		return
 	}
 	took := time.Since(begun)
+	if begun.Sub(s.dialled) >= establishedAfter {
+		m.pool.backoff.reset()
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.hasRTT || took < m.minRTT {

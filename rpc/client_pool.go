@@ -213,11 +213,11 @@ func (p *Pool) open(e *poolEntry, key string, t Target) {
 	begun := time.Now()
 	var err error
 	e.s, err = p.connect(t)
-	p.backoff.noteDial(t, err, p.pacing.nodes.Load())
 	if err == nil {
 		p.count(e.s.conn, t, e.s.tls != nil, allButRoleTroubles)
 		e.monitor.connected(e.s)
 	} else {
+		p.backoff.noteFailure(t, err, p.pacing.nodes.Load())
 		e.monitor.close()
 	}
 	p.mu.Lock()
@@ -274,12 +274,15 @@ func (p *Pool) connect(t Target) (*session, error) {
 	if err == nil {
 		return s, nil
 	}
-	refusal, _ := s.endReason(err)
+	refusal, _ := p.endReason(s, err)
 	s.close()
 	if ended, ok := errors.AsType[*endError](refusal); ok {
 		p.counters.refused(parseIP(t.Addr), t.Name, ended.Diagnosis)
 	}
 	s, err = p.start(t, fallback)
+	if errors.Is(refusal, errLateRequest) { // that was probably no refusal, so it is not reported as one
+		return s, err
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%w; and with TLS: %w", refusal, err)
 	}
@@ -347,11 +350,15 @@ func (p *Pool) start(t Target, conf *tls.Config) (*session, error) {
 		// Read the settings before the dial. If they change meanwhile, Recheck sees that the session has the old ones.
 		settings = p.cfg.TLS.RPC()
 	}
+	dialled := time.Now()
 	conn, tlsConn, err := p.dial(p.base, t, ByteMux, conf)
 	if err != nil {
 		return nil, err
 	}
-	s := &session{target: t, conn: &watchedConn{Conn: conn}, tls: tlsConn, conf: p.cfg.TLS, settings: settings, lastUsed: time.Now()}
+	s := &session{
+		target: t, conn: &watchedConn{Conn: conn}, tls: tlsConn, conf: p.cfg.TLS, settings: settings,
+		dialled: dialled, lastUsed: time.Now(),
+	}
 	s.conn.goAway = func() { s.drain(p.cfg.DrainGrace) }
 	s.mux, err = newMux(p.base, &frameConn{Conn: s.conn}, muxConfig(p.log, 10*time.Second), yamux.Client)
 	if err != nil {
@@ -371,8 +378,8 @@ func parseIP(addr string) netip.Addr {
 const RevokedGrace = time.Second
 
 // Recheck applies changed TLS settings to the open sessions. A session that was opened under the same settings stays, unless
-// the certificate of its server was revoked. All other sessions take no new calls, so later calls use the new settings. Calls
-// in progress have this long to finish:
+// the certificate of its server was revoked. A session in plaintext stays if a new one would be in plaintext too. All other sessions
+// take no new calls, so later calls use the new settings. Calls in progress have this long to finish:
 //   - RevokedGrace, if the certificate of the server was revoked;
 //   - as long as they need, if the new settings permit the connection;
 //   - DrainGrace otherwise.
@@ -387,14 +394,15 @@ func (p *Pool) Recheck() {
 		return
 	}
 	for _, s := range p.openSessions() {
+		isPermitted := func() bool { return p.cfg.TLS.Recheck(s.tlsState(), outgoingConn, s.target.Datacenter) == nil }
 		switch {
 		case p.cfg.TLS.IsRevoked(s.tlsState()):
 			s.drain(RevokedGrace)
 		case s.settings == p.cfg.TLS.RPC():
-		case p.cfg.TLS.Recheck(s.tlsState(), outgoingConn, s.target.Datacenter) == nil:
-			s.drain(noLimit)
-		default:
+		case !isPermitted():
 			s.drain(p.cfg.DrainGrace)
+		case s.tls != nil, p.isForbiddenPlaintext(s):
+			s.drain(noLimit)
 		}
 	}
 }

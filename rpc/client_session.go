@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -24,6 +25,7 @@ type session struct {
 	tls      *tls.Conn // nil: plaintext
 	conf     *tlsutil.Configurator
 	settings tlsutil.Settings // the TLS settings at the time of the dial
+	dialled  time.Time        // when the dial began
 	mux      *mux
 
 	mu       sync.Mutex // guards the fields below
@@ -280,17 +282,35 @@ func (s *session) abort() {
 	s.close()
 }
 
+// establishedAfter is the age from which a session without an answer has not stalled. Its calls are blocking queries then.
+const establishedAfter = time.Minute
+
+func (s *session) wasClosedByServer() bool {
+	cause := cmp.Or(s.mux.connErr.Load(), s.conn.failed.Load()) // a call can learn of a failed read before the mux does
+	return cause != nil && hungUp(*cause)
+}
+
+// hasStalled reports whether the server has closed a new connection without answering a call, too late for a refusal.
+func (s *session) hasStalled() bool {
+	age := time.Since(s.dialled)
+	return s.wasClosedByServer() && !s.conn.answered.Load() && age >= stalledAfter && age < establishedAfter
+}
+
 // endReason returns the reason why the session's connection ended, as far as it is known.
 // refused is true if the server refused the connection, so that no call over it can have
 // run.
 func (s *session) endReason(err error) (reason error, refused bool) {
 	answered, cause := s.conn.answered.Load(), s.conn.failed.Load()
+	hasAlert := cause != nil && s.tls != nil && isAlert(*cause)
+	if !hasAlert && s.hasStalled() {
+		return errLateRequest, false
+	}
 	if cause == nil {
 		return err, false
 	}
 	wasClosed := func() bool { return errors.Is(*cause, io.EOF) || s.mux.IsClosed() }
 	switch {
-	case s.tls != nil && isAlert(*cause):
+	case hasAlert:
 		return &endError{s.conf.Diagnose(*cause, outgoingConn), *cause}, !answered
 	case !answered && wasClosed():
 		if s.tls == nil {

@@ -71,6 +71,10 @@ func TestPoolRecheck(t *testing.T) {
 	if ping(encrypted); s.Stats().Accepted != before+1 {
 		t.Errorf("%d new connections after a new certificate, want 1", s.Stats().Accepted-before)
 	}
+	update(plain, plainConf, authority.stanza(authority.issue(t, tlsutil.RoleClient, "dc1"), false, false, false))
+	if ping(plain); s.Stats().Accepted != before+1 {
+		t.Error("a connection in plaintext was replaced by another one in plaintext")
+	}
 	update(plain, plainConf, stanza)
 	if err := <-cut; err == nil {
 		t.Error("the call in plaintext was not cut off")
@@ -79,6 +83,28 @@ func TestPoolRecheck(t *testing.T) {
 	close(gate)
 	if err := <-renewed; err != nil {
 		t.Errorf("a call during the change of the certificate: %v", err)
+	}
+}
+
+// The first certificate ends a session in plaintext with a server that claims to refuse plaintext.
+func TestFirstCertificateEndsForbiddenPlaintext(t *testing.T) {
+	authority := newCA(t)
+	ready := authority.stanza(authority.issue(t, tlsutil.RoleServer, "dc1"), false, false, false)
+	s, target := serve(t, rpc.ServerConfig{TLS: configurator(t, ready)})
+	conf := configurator(t, tlsutil.Stanza{})
+	p := pool(t, conf)
+	p.SetTLSOnly(map[string]bool{target.Addr: true})
+	for _, stanza := range []tlsutil.Stanza{{}, ready} {
+		if err := conf.Update(tlsutil.Config{InternalRPC: stanza, Datacenter: "dc1", Domain: "consul"}); err != nil {
+			t.Fatal(err)
+		}
+		p.Recheck()
+		if err := p.Call(withTimeout(t), target, "Status.Ping", echo{}, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if accepted := s.Stats().Accepted; accepted != 2 {
+		t.Errorf("%d connections, want one in plaintext and one with TLS", accepted)
 	}
 }
 

@@ -35,8 +35,8 @@ type stepSeeker struct {
 }
 
 // seek asks the servers for the step if the agent may be cut off. It must be called regularly. Each answer costs a server a
-// certificate, so attempts back off. Unreachable servers are retried at each call: that costs them nothing, and the agent must not
-// wait for minutes after a long outage.
+// certificate, so attempts back off. Unreachable servers are retried at each call, unless they seem overloaded: that costs them
+// nothing, and the agent must not wait for minutes after a long outage.
 func (s *stepSeeker) seek(ctx context.Context) {
 	k, now := s.k, time.Now()
 	if !s.isCutOff(now) {

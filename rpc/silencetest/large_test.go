@@ -3,6 +3,7 @@ package silencetest
 import (
 	"crypto/x509"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -98,6 +99,110 @@ func TestStalledHandshakesAreNotRepeatedAtOnce(t *testing.T) {
 			if c.router.ServerLags(c.ctx) {
 				t.Error("the work waits on")
 			}
+		})
+	}
+}
+
+// Everything is so slow that the servers close each connection before its first request arrives, and some dials time out.
+func TestBackoffAtEachPosture(t *testing.T) {
+	for name, row := range map[string]struct {
+		setup
+		roundTrip time.Duration
+	}{
+		"plain":                     {setup{}, 11 * time.Second},
+		"plain, a ping is answered": {setup{}, 4 * time.Second},
+		"ready":                     {setup{ready: true}, 11 * time.Second},
+		"ready, a ping is answered": {setup{ready: true}, 4 * time.Second},
+		"strict":                    {setup{tls: true}, 11 * time.Second},
+		"strict, TLS seems to work": {setup{tls: true}, 4 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			row.nodes = 5000
+			simulate(t, row.setup, func(t *testing.T, c *cluster) {
+				c.setRoundTrip(row.roundTrip)
+				for begun := time.Now(); time.Since(begun) < 30*time.Minute; time.Sleep(time.Second) {
+					for _, server := range c.servers {
+						server.noDials.Store(time.Since(begun)%(4*time.Minute) > 2*time.Minute)
+					}
+					if err := c.write(); err == nil || strings.Contains(err.Error(), "verify_outgoing") {
+						t.Errorf("a write: %v", err)
+						break
+					}
+				}
+				if c.dials() > 90 {
+					t.Errorf("%d dials in half an hour", c.dials())
+				}
+				c.setRoundTrip(time.Millisecond)
+				for _, server := range c.servers {
+					server.noDials.Store(false)
+				}
+				time.Sleep(3 * time.Minute)
+				c.connectToAll(t)
+			})
+		})
+	}
+}
+
+// The servers are not overloaded any more, but no call on a new connection gets an answer.
+func TestBackoffEndsWithoutAnAnswer(t *testing.T) {
+	for name, after := range map[string]func(*cluster){
+		"the servers refuse the agent": func(c *cluster) {
+			for _, server := range c.servers {
+				server.kill()
+			}
+			for end := time.Now().Add(7 * time.Minute); time.Now().Before(end); time.Sleep(time.Second) {
+				c.read()
+			}
+		},
+		"only a blocking query waits": func(c *cluster) {
+			time.Sleep(3 * time.Minute)
+			go c.watch()
+			time.Sleep(2 * time.Minute)
+			for _, server := range c.servers {
+				server.vanish()
+				server.kill()
+			}
+			time.Sleep(time.Second)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, setup{nodes: 5000}, func(t *testing.T, c *cluster) {
+				c.setRoundTrip(11 * time.Second)
+				c.read()
+				time.Sleep(time.Minute)
+				if !c.router.ServerLags(c.ctx) {
+					t.Fatal("the agent does not back off")
+				}
+				c.setRoundTrip(time.Millisecond)
+				if after(c); c.router.ServerLags(c.ctx) {
+					t.Error("the agent still backs off")
+				}
+			})
+		})
+	}
+}
+
+// These faults cost the servers no handshakes. So an agent of a large cluster is back as soon as they end.
+func TestNoBackoffWithoutOverload(t *testing.T) {
+	for name, row := range map[string]struct {
+		tls   bool
+		fault func(*server)
+	}{
+		"a partition, with TLS":        {true, (*server).vanish},
+		"a partition, in plaintext":    {false, (*server).vanish},
+		"frozen servers, in plaintext": {false, (*server).freeze},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, setup{tls: row.tls, nodes: 20_000}, func(t *testing.T, c *cluster) {
+				for _, server := range c.servers {
+					row.fault(server)
+				}
+				for end := time.Now().Add(5 * time.Minute); time.Now().Before(end); time.Sleep(time.Second) {
+					if err := c.read(); err == nil || strings.Contains(err.Error(), "overloaded") {
+						t.Fatalf("a read: %v", err)
+					}
+				}
+			})
 		})
 	}
 }

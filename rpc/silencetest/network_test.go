@@ -87,6 +87,7 @@ type cluster struct {
 // setup says how a cluster is made.
 type setup struct {
 	tls    bool
+	ready  bool // both ends have a certificate, and require none
 	remote bool // the servers are of another datacenter than the client
 	nodes  int  // the size of the cluster; 0 for a small one
 }
@@ -100,8 +101,8 @@ func simulate(t *testing.T, s setup, test func(*testing.T, *cluster)) {
 		c := &cluster{ctx: ctx, dc: "dc1", changed: make(chan struct{})}
 		c.setDelay(func() time.Duration { return time.Millisecond })
 		c.nodes.Store(int64(s.nodes))
-		if s.tls {
-			c.tls = withTLS(t)
+		if s.tls || s.ready {
+			c.tls = withTLS(t, s.tls)
 		}
 		for i := range 3 {
 			c.startServer(t, i)
@@ -284,7 +285,7 @@ func (c *cluster) carry(from io.Reader, to io.WriteCloser, drops func() bool) {
 }
 
 // withTLS returns settings for both ends, with a certificate that is valid in simulated time.
-func withTLS(t *testing.T) *tlsutil.Configurator {
+func withTLS(t *testing.T, verify bool) *tlsutil.Configurator {
 	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
 	if err != nil {
 		t.Fatal(err)
@@ -293,7 +294,7 @@ func withTLS(t *testing.T) *tlsutil.Configurator {
 	if err != nil {
 		t.Fatal(err)
 	}
-	stanza := tlsutil.Stanza{CAPEM: ca.Cert, CertPEM: cert.Cert, KeyPEM: cert.Key, VerifyIncoming: true, VerifyOutgoing: true}
+	stanza := tlsutil.Stanza{CAPEM: ca.Cert, CertPEM: cert.Cert, KeyPEM: cert.Key, VerifyIncoming: verify, VerifyOutgoing: verify}
 	conf, err := tlsutil.New(tlsutil.Config{InternalRPC: stanza, Datacenter: "dc1", Domain: "consul"}, nil)
 	if err != nil {
 		t.Fatal(err)
