@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -45,6 +46,7 @@ func testClusterInPlaintext(t *testing.T, results *table) {
 	c.measure(t, "all join in plaintext", 0, func(ctx context.Context) { c.startAll(ctx, t, c.lights, "") })
 	c.awaitMembers(t, c.lights, "alive")
 	t.Run("secure", c.testSecure)
+	t.Run("servers-frozen", c.testServersFrozen) // last, because clients stay patient for minutes after it
 }
 
 func (c *cluster) testIdle(t *testing.T) {
@@ -189,31 +191,51 @@ func (c *cluster) testEvictServer(t *testing.T) {
 	}
 }
 
-// testLeaderKilled adds an instance to each service as soon as the servers accept writes. An agent is connected again when its
-// program has seen that instance.
+// testServersFrozen stops all servers for longer than any client waits for a ping or a handshake. When they continue, they find
+// the connections that have queued up meanwhile. The row's time includes the freeze.
+func (c *cluster) testServersFrozen(t *testing.T) {
+	const frozenFor = 40 * time.Second
+	signalAll := func(signal syscall.Signal) {
+		for _, s := range c.servers.Running() {
+			harness.Must(t, s.Signal(signal))
+		}
+	}
+	c.measure(t, "all servers are frozen for 40 s: all connected", 0, func(ctx context.Context) {
+		signalAll(syscall.SIGSTOP)
+		time.Sleep(frozenFor)
+		signalAll(syscall.SIGCONT)
+		c.awaitConnected(ctx, t, "witness-of-freeze")
+	})
+}
+
 func (c *cluster) testLeaderKilled(t *testing.T) {
-	const node = "witness"
-	leader, running := c.leader(t), c.running()
+	leader, writers := c.leader(t), c.running()[:1]
+	c.measure(t, "the leader is killed: all connected", 30*time.Second, func(ctx context.Context) {
+		killed := time.Now()
+		leader.Kill()
+		harness.Must(t, await(ctx, "a write through a client", writers, func(l *light) error {
+			req := &wire.KVSRequest{Datacenter: "dc1", Op: "set", DirEnt: wire.DirEntry{Key: "first"}}
+			return l.agent.RPC(ctx, wire.MethodKVSApply, req, new(bool))
+		}))
+		c.results.note("After the leader was killed, the first write through a client succeeded in %.2f s.", time.Since(killed).Seconds())
+		c.awaitConnected(ctx, t, "witness-of-kill")
+	})
+}
+
+// awaitConnected adds an instance on a new node to each service, as soon as the servers accept writes. An agent is connected when its
+// program has seen that instance.
+func (c *cluster) awaitConnected(ctx context.Context, t *testing.T, node string) {
 	ops := []any{map[string]any{"Node": map[string]any{"Verb": "set", "Node": map[string]any{"Node": node, "Address": "127.255.255.1"}}}}
 	for lights := range slices.Chunk(c.lights, instances) {
 		service := map[string]any{"ID": lights[0].service, "Service": lights[0].service}
 		ops = append(ops, map[string]any{"Service": map[string]any{"Verb": "set", "Node": node, "Service": service}})
 	}
-	c.measure(t, "the leader is killed: all connected", 30*time.Second, func(ctx context.Context) {
-		killed := time.Now()
-		leader.Kill()
-		harness.Must(t, await(ctx, "a write through a client", running[:1], func(l *light) error {
-			req := &wire.KVSRequest{Datacenter: "dc1", Op: "set", DirEnt: wire.DirEntry{Key: "first"}}
-			return l.agent.RPC(ctx, wire.MethodKVSApply, req, new(bool))
-		}))
-		c.results.note("After the leader was killed, the first write through a client succeeded in %.2f s.", time.Since(killed).Seconds())
-		harness.Must(t, await(ctx, "the new instances to be stored", slices.Collect(slices.Chunk(ops, 64)), func(ops []any) error {
-			body, _ := json.Marshal(ops)
-			_, _, err := c.servers.Running()[0].Request(ctx, http.MethodPut, "/v1/txn", body)
-			return err
-		}))
-		harness.Must(t, await(ctx, "the agents to see a change", running, func(l *light) error { return l.seesHealthy(node, 0) }))
-	})
+	harness.Must(t, await(ctx, "the new instances to be stored", slices.Collect(slices.Chunk(ops, 64)), func(ops []any) error {
+		body, _ := json.Marshal(ops)
+		_, _, err := c.servers.Running()[0].Request(ctx, http.MethodPut, "/v1/txn", body)
+		return err
+	}))
+	harness.Must(t, await(ctx, "the agents to see a change", c.running(), func(l *light) error { return l.seesHealthy(node, 0) }))
 }
 
 // testVanish measures from the moment in which gossip declares a third of the agents failed.
