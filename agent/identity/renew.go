@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"lictor/agent/identity/enroll"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -184,7 +185,7 @@ func (r *renewal) run(ctx context.Context) {
 		m, err = self.RenewWith(k.cfg.Server.RenewSelf)
 	}
 	if errors.Is(err, wire.ErrNoCAKey) {
-		m, err = self.Renew(ctx, k.anyServer(cfg), k.joinAddrs())
+		m, err = k.renewAtServers(ctx, cfg)
 	}
 	if err == nil {
 		err = k.useRenewed(m)
@@ -204,6 +205,39 @@ func (r *renewal) run(ctx context.Context) {
 	k.revokedSinceRenewal.Store(false)
 	k.serverRevokedSinceRenewal.Store(false)
 	r.schedule()
+}
+
+// renewAtServers gets a new certificate from any server that has the CA's key. While a server is evicted, that is only the leader.
+// During an upgrade, the router may leave the leader out, because older servers do not announce their cluster: see members.Home.
+// The other servers still know its address.
+func (k *Keeper) renewAtServers(ctx context.Context, cfg *Settings) (*wire.Membership, error) {
+	servers := k.anyServer(cfg)
+	m, err := cfg.Self.Renew(ctx, servers, k.joinAddrs())
+	if !errors.Is(err, wire.ErrNoCAKey) {
+		return m, err
+	}
+	leader := k.unroutedLeader(ctx, cfg.Self.Datacenter)
+	if leader == "" {
+		return nil, err
+	}
+	servers.Find = func(context.Context) ([]enroll.Server, error) { return []enroll.Server{{Addr: leader}}, nil }
+	return cfg.Self.Renew(ctx, servers, k.joinAddrs())
+}
+
+// leaderLookupTimeout limits how long a failed renewal waits for the leader's address.
+const leaderLookupTimeout = 2 * time.Second
+
+// unroutedLeader asks a server for the leader's RPC address. It returns "" if it gets none, or if the router has that address.
+func (k *Keeper) unroutedLeader(ctx context.Context, dc string) (addr string) {
+	ctx, cancel := context.WithTimeout(ctx, leaderLookupTimeout)
+	defer cancel()
+	if err := k.cfg.Call(ctx, wire.MethodStatusLeader, &wire.DCSpecificRequest{}, &addr); err != nil {
+		return ""
+	}
+	if slices.ContainsFunc(k.cfg.Router.Servers(dc), func(t rpc.Target) bool { return t.Addr == addr }) {
+		return ""
+	}
+	return addr
 }
 
 // maxJoinAddrs is how many servers an agent remembers for its next start.
