@@ -56,15 +56,20 @@ func (a *API) credentialOf(r *http.Request, q params) (credential, error) {
 			"from", r.RemoteAddr, "path", a.loggedPath(r.URL))
 	}
 	if secret == "" && err == nil {
-		secret, err = onlyToken(tokenHeader, r.Header[tokenHeader])
-	}
-	if secret == "" && err == nil {
-		secret, err = onlyToken("Authorization", bearers(r.Header["Authorization"]))
+		secret, err = headerToken(r.Header)
 	}
 	if secret != "" || err != nil {
 		return credential{secret: secret}, err
 	}
 	return a.agentCredential(), nil
+}
+
+// headerToken returns the token in X-Consul-Token or else in Authorization, or "" if there is none.
+func headerToken(h http.Header) (string, error) {
+	if secret, err := onlyToken(tokenHeader, h[tokenHeader]); secret != "" || err != nil {
+		return secret, err
+	}
+	return onlyToken("Authorization", bearers(h["Authorization"]))
 }
 
 // agentCredential returns this agent's token for requests without one.

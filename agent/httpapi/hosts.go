@@ -83,6 +83,10 @@ func matchHost(patterns []string, name string) bool {
 
 var errOtherSite = failure(http.StatusForbidden, "Request was made by another web site")
 
+// errFormOfOtherSite is errOtherSite for a visitor of the web pages.
+var errFormOfOtherSite = failure(http.StatusForbidden, "%s. If that site is a proxy in front of this agent, "+
+	"let it pass on the Host header, or add its name to http_config.allowed_hosts", errOtherSite)
+
 // isCrossSite returns whether a browser may have sent the request for a web page of another site.
 // Without this check, any page that an operator opens could make the agent on the same
 // machine leave the cluster.
@@ -103,14 +107,17 @@ func (a *API) isCrossSite(r *http.Request) bool {
 		return false
 	}
 	// A proxy may have replaced the original name in Host by the agent's address.
-	name, ok := hostName(u.Host)
+	name, _ := hostName(u.Host)
 	switch {
-	case !ok || !matchHost(a.cfg.Hosts.Allowed, name):
+	case !a.knownHost(u.Host): // the site may use DNS rebinding, which checkHost cannot see behind such a proxy
 		return true
 	case site == "same-origin":
 		return false
-	case r.Method == http.MethodPost && a.isPage(r.URL.Path): // the pages check the token of the form
-		return false
+	case r.Method == http.MethodPost && a.isPage(r.URL.Path):
+		// The pages check the token of the form, so it is enough that the origin may be a proxy.
+		onlyPortRemoved := r.Host == strings.TrimSuffix(u.Host, ":"+u.Port())
+		mayBeProxy := onlyPortRemoved || r.Header.Get("X-Forwarded-Host") == u.Host || matchHost(a.cfg.Hosts.Allowed, name)
+		return !mayBeProxy
 	}
 	return !a.isProxy(r, name)
 }

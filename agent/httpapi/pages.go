@@ -26,6 +26,11 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 	if strings.Count(r.URL.RawQuery, "&") >= maxParams {
 		return failure(http.StatusBadRequest, "Invalid query string: %s", errManyParams)
 	}
+	// Unlike the API, the pages take no token from the URL: a link must not decide with whose token a visitor acts.
+	proxyToken, err := headerToken(r.Header)
+	if err != nil {
+		return err
+	}
 	// The largest form has the value of a key. So the body of a page is limited, and its memory is counted, as for a write to a key.
 	row := &compiledRoute{route: route{path: kvPath}, limit: largestForm(a.cfg.Data.KVMaxValueSize), setting: "limits.kv_max_value_size"}
 	req := &request{Request: r, credential: a.pageCredential(r), row: row, memory: a.newRequestMemory(r)}
@@ -45,7 +50,8 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	defer context.AfterFunc(a.stopping, cancel)()
-	r = r.WithContext(ctx)
+	r = r.Clone(ctx)
+	r.Header.Set(tokenHeader, proxyToken)
 	r.Body = io.NopCloser(bytes.NewReader(body))
 	a.cfg.Pages.ServeHTTP(w, r)
 	return nil
@@ -56,12 +62,15 @@ func (a *API) isPage(path string) bool {
 	return a.cfg.Pages != nil && strings.HasPrefix(path, a.cfg.PagesPath) && !strings.HasPrefix(path, "/v1/") && !a.isProfile(path)
 }
 
-// pageCredential returns the token of a visitor of the web pages.
+// pageCredential returns the token of a visitor of the web pages: that of the login, that in the headers, or the agent's default token.
 func (a *API) pageCredential(r *http.Request) credential {
 	if a.cfg.PageToken != nil {
 		if secret := a.cfg.PageToken(r); secret != "" {
 			return credential{secret: secret}
 		}
+	}
+	if secret, err := headerToken(r.Header); secret != "" || err != nil { // servePage reports the error
+		return credential{secret: secret}
 	}
 	return a.agentCredential()
 }

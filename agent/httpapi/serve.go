@@ -162,6 +162,9 @@ func (a *API) admit(r *http.Request, path string) error {
 		return failure(http.StatusForbidden, "Access is restricted")
 	}
 	if a.isCrossSite(r) && !a.siteMayWrite(r) {
+		if a.isPage(path) {
+			return errFormOfOtherSite
+		}
 		return errOtherSite
 	}
 	return nil

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -27,6 +28,9 @@ func TestOtherSitesWriteOnNoRoute(t *testing.T) {
 		{"a proxy with its exact name", both, nil, wiki, address, "", true},
 		{"a proxy that removes the port", both, nil, "http://" + lictor, "lictor.example.com", "", true},
 		{"a proxy with HTTPS", wildcard, nil, "https://wiki.example.com", address, "same-origin", true},
+		{"a proxy with HTTPS and a reserved name", nil, nil, "https://keys.internal", address, "same-origin", true},
+		{"a rebound name behind a proxy", nil, nil, "https://evil.example.net", address, "same-origin", false},
+		{"another site with a reserved name", nil, nil, "http://wiki.internal", address, "", false},
 		{"a neighbour", wildcard, nil, wiki, lictor, "", false},
 		{"a neighbour that asks for the address", wildcard, nil, wiki, address, "", false},
 		{"a neighbour with HTTPS", wildcard, nil, "https://wiki.example.com", lictor, "same-site", false},
@@ -90,5 +94,43 @@ func TestLoginIsForThePagesAlone(t *testing.T) {
 	}
 	if w := send("GET", "/v1/agent/self"); !strings.Contains(w.Body.String(), "anonymous token lacks permission") {
 		t.Errorf("the API answers %d %.200s", w.Code, w.Body)
+	}
+}
+
+// A form reaches the pages through a proxy, with the token that the proxy has added.
+func TestFormsThroughProxies(t *testing.T) {
+	t.Parallel()
+	const site, address = "keys.internal:8080", "127.0.0.1:8500"
+	a, err := New(Config{Backend: newFake(t, 1), PagesPath: "/ui/", Pages: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		writeText(w, http.StatusOK, "token: "+r.Header.Get(tokenHeader)+".")
+	})})
+	must(t, err)
+	for _, c := range []struct {
+		origin, host string
+		header       http.Header
+		want         string
+	}{
+		{site, site, nil, "token: ."},
+		{site, "keys.internal", nil, "token: ."},
+		{"[2001:db8::1]:8080", "[2001:db8::1]", nil, "token: ."},
+		{site, address, http.Header{"X-Forwarded-Host": {site}}, "token: ."},
+		{site, address, http.Header{"Sec-Fetch-Site": {"same-origin"}}, "token: ."},
+		{site, address, nil, "allowed_hosts"},
+		{"wiki.internal:8080", site, http.Header{"X-Forwarded-Host": {site}}, "another web site"},
+		{"keys.internal:3000", site, nil, "another web site"},
+		{"evil.example.net", address, http.Header{"X-Forwarded-Host": {"evil.example.net"}}, "another web site"},
+
+		{site, site, http.Header{tokenHeader: {"", "a"}}, "token: a."},
+		{site, site, http.Header{"Authorization": {"bearer b"}}, "token: b."},
+		{site, site, http.Header{tokenHeader: {"a"}, "Authorization": {"Bearer b"}}, "token: a."},
+		{site, site, http.Header{"Authorization": {"Basic YTpi"}}, "token: ."},
+		{site, site, http.Header{tokenHeader: {"a", "b"}}, "two different tokens"},
+	} {
+		r, w := httptest.NewRequest("POST", "http://"+c.host+"/ui/keys?token=ignored", nil), httptest.NewRecorder()
+		r.Header = http.Header{"Origin": {"http://" + c.origin}, "Accept-Language": {"en"}}
+		maps.Copy(r.Header, c.header)
+		if a.Handler().ServeHTTP(w, r); !strings.Contains(w.Body.String(), c.want) {
+			t.Errorf("%+v: %d %s", c, w.Code, w.Body)
+		}
 	}
 }

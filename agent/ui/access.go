@@ -113,7 +113,7 @@ func newAccessPage(v *visit, kind aclKind) *accessPage {
 	p := &accessPage{Kind: kind}
 	var err error
 	p.Self, err = v.self()
-	if denied(err) { // the token was deleted or has expired
+	if denied(err) && v.LoggedIn() { // the token was deleted or has expired
 		v.logOut()
 	}
 	var replication wire.ACLReplicationStatus
@@ -264,20 +264,20 @@ func (u *UI) changeLogin(v *visit, rest string) (string, error) {
 		v.setSessionCookie("")
 		return u.address("access", "", v.dc), nil
 	}
-	v.token = strings.TrimSpace(v.r.PostForm.Get("token"))
-	if v.token == "" || v.token == wire.ACLAnonymousSecret {
+	v.loginToken = strings.TrimSpace(v.r.PostForm.Get("token"))
+	if v.loginToken == "" || v.loginToken == wire.ACLAnonymousSecret {
 		return "", v.notLoggedIn(failure{http.StatusBadRequest, "Give a token to log in."})
 	}
 	if _, err := v.self(); err != nil {
 		return "", v.notLoggedIn(err)
 	}
-	v.setSessionCookie(u.sessions.begin(v.token, v.from()))
+	v.setSessionCookie(u.sessions.begin(v.loginToken, v.from))
 	return u.address("access", "", v.dc), nil
 }
 
 // notLoggedIn returns why a login has failed, together with the form for another try.
 func (v *visit) notLoggedIn(err error) error {
-	v.token = ""
+	v.loginToken = ""
 	if denied(err) && errors.Is(err, wire.ErrACLNotFound) {
 		err = failure{statusOf(err), "This token is not known in " + v.datacenter() + " (ACL not found). " +
 			"Look for a typing mistake, and give its SecretID, not its AccessorID."}

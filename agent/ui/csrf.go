@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"strconv"
 )
 
 // This file protects forms against cross-site request forgery (CSRF), with a form token that is an HMAC of a cookie. SameSite is not
@@ -23,20 +24,29 @@ var errForeignForm = failure{http.StatusForbidden,
 // FormToken returns the value of formTokenField for this visitor. Other sites can neither read nor guess it.
 func (v *visit) FormToken() string {
 	if v.LoggedIn() {
-		return v.sign(v.sessionID)
+		return v.sessionFormToken()
 	}
-	return v.sign(v.browserID)
+	return v.browserFormToken()
 }
 
-// sign returns the form token for the value of a cookie.
-func (v *visit) sign(cookie string) string {
+func (v *visit) sessionFormToken() string { return v.sign("session", v.sessionID) }
+
+// browserFormToken returns the form token for browserCookie. Another site in the same domain can set that cookie to a value for which it
+// has fetched the form token itself. So the form token also covers everything that gives this visitor rights.
+func (v *visit) browserFormToken() string {
+	return v.sign("browser", v.browserID, v.from.binding(), strconv.FormatBool(v.writesWithoutToken()), v.r.Header.Get(tokenHeader))
+}
+
+func (v *visit) sign(fields ...string) string {
 	mac := hmac.New(sha256.New, v.u.formKey[:])
-	fmt.Fprint(mac, v.from(), " ", cookie)
+	fmt.Fprintf(mac, "%q", fields)
 	return hex.EncodeToString(mac.Sum(nil))
 }
 
+const browserCookieSuffix = "_form"
+
 // browserCookie returns the name of the cookie from which the form token is derived if the visitor has not logged in.
-func (v *visit) browserCookie() string { return v.cookieName() + "_form" }
+func (v *visit) browserCookie() string { return v.cookieName() + browserCookieSuffix }
 
 // identifyBrowser sets browserCookie if the visitor needs it.
 func (v *visit) identifyBrowser(w http.ResponseWriter) {
@@ -54,18 +64,20 @@ func (v *visit) checkForm(isLogin bool) error {
 	// does not send the session cookie.
 	usesSession := v.LoggedIn() && !isLogin
 	switch {
-	case v.LoggedIn() && v.hasFormToken(v.sessionID):
+	case v.LoggedIn() && v.hasFormToken(v.sessionFormToken()):
 		return nil
 	case usesSession:
 		return errForeignForm
-	case v.hasFormToken(v.browserID), v.certainlyOwnOrigin(): // the origin keeps a form valid when a restart changes formKey
+	case v.browserID != "" && v.hasFormToken(v.browserFormToken()):
+		return nil
+	case v.certainlyOwnOrigin(): // the origin keeps a form valid when a restart changes formKey
 		return nil
 	}
 	return errForeignForm
 }
 
-func (v *visit) hasFormToken(cookie string) bool {
-	return cookie != "" && hmac.Equal([]byte(v.r.PostForm.Get(formTokenField)), []byte(v.sign(cookie)))
+func (v *visit) hasFormToken(want string) bool {
+	return hmac.Equal([]byte(v.r.PostForm.Get(formTokenField)), []byte(want))
 }
 
 // certainlyOwnOrigin reports whether the request comes from a page with the same host and port, or from a program that is

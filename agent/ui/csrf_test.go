@@ -44,7 +44,7 @@ func newFormVisitor(t *testing.T, u *UI, logIn bool) formVisitor {
 		login = ask(u, near, "POST", "access", url.Values{"token": {"secret"}}, nil)
 	}
 	page := ask(u, near, "GET", "access", nil, login)
-	found := regexp.MustCompile(`name="` + formTokenField + `" value="(\w+)"`).FindStringSubmatch(page.Body.String())
+	found := formTokenInPage.FindStringSubmatch(page.Body.String())
 	if found == nil {
 		t.Fatalf("the page has no form token:\n%s", page.Body)
 	}

@@ -33,7 +33,7 @@ const switchTimeout = time.Second
 func (s pageData) Datacenters() []string {
 	ctx, cancel := context.WithTimeout(s.Visitor.r.Context(), switchTimeout)
 	defer cancel()
-	home := visit{u: s.UI, r: s.Visitor.r.WithContext(ctx), token: s.Visitor.token}
+	home := visit{u: s.UI, r: s.Visitor.r.WithContext(ctx), loginToken: s.Visitor.loginToken}
 	var answer []string
 	if home.get("/v1/catalog/datacenters", nil, &answer) == nil {
 		s.datacenters.Store(answer)

@@ -289,10 +289,12 @@ func (u *UI) changeKey(v *visit, key string) (string, error) {
 	}
 	if errDenied != nil {
 		p := keyPage(v, value)
-		p.MayWrite = true // the visitor can log in from another tab, and save again
-		return "", notSaved{
-			failure{statusOf(errDenied),
-				errDenied.Error() + " Nothing was written. Your text is below: log in from another tab, and then save it again."}, p}
+		p.MayWrite = true // the visitor can get the right meanwhile, and save again
+		advice := "Your text is below: log in from another tab, and then save it again."
+		if u.cfg.NoACLs {
+			advice = "Your text is below."
+		}
+		return "", notSaved{failure{statusOf(errDenied), errDenied.Error() + " Nothing was written. " + advice}, p}
 	}
 	query := url.Values{"cas": {strconv.FormatUint(value.Index, 10)}}
 	var done bool

@@ -1,12 +1,15 @@
 package ui
 
 import (
+	"cmp"
 	"crypto/rand"
 	"fmt"
 	"hash/crc32"
+	"maps"
 	"net/http"
-	"net/netip"
 	"net/url"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 )
@@ -14,9 +17,8 @@ import (
 // This file has the login sessions of visitors, and their cookies.
 
 const (
-	sessionIdle        = time.Hour
-	maxSessions        = 1000
-	maxSessionsPerAddr = 50 // sessions per address, so that one visitor cannot evict the sessions of others
+	sessionIdle = time.Hour
+	maxSessions = 1000
 )
 
 // sessions holds the tokens of visitors who have logged in. The tokens are only in memory, and never in a file or in the browser.
@@ -25,65 +27,68 @@ type sessions struct {
 	list map[string]*session
 }
 
-// session is the login of a visitor. It is bound to the visitor's IP address, because a browser also sends the cookie to
+// session is the login of a visitor. It is bound to its source (see source.binding), because a browser also sends the cookie to
 // other programs on the agent's machine.
 type session struct {
 	token string
-	from  netip.Addr
+	from  source
 	used  time.Time
 }
 
-// begin creates a session and returns its ID. It removes expired sessions and, if a limit is reached, the least recently used one.
-func (s *sessions) begin(token string, from netip.Addr) string {
+func (s *session) expired() bool { return time.Since(s.used) > sessionIdle }
+
+// owner tells the sessions of different visitors apart: by their address or, behind a proxy, by their token.
+func (s *session) owner() string {
+	if s.from.proxied {
+		return s.token
+	}
+	return s.from.addr.String()
+}
+
+// begin creates a session and returns its ID. It removes expired sessions, and keeps at most maxSessions.
+func (s *sessions) begin(token string, from source) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.list == nil {
 		s.list = map[string]*session{}
 	}
-	var oldest, oldestFromAddr string
-	fromAddr := 0
-	older := func(id, than string) bool { return than == "" || s.list[id].used.Before(s.list[than].used) }
-	for id, one := range s.list {
-		if time.Since(one.used) > sessionIdle {
-			delete(s.list, id)
-			continue
-		}
-		if older(id, oldest) {
-			oldest = id
-		}
-		if one.from == from {
-			fromAddr++
-			if older(id, oldestFromAddr) {
-				oldestFromAddr = id
-			}
-		}
-	}
-	if fromAddr >= maxSessionsPerAddr {
-		delete(s.list, oldestFromAddr)
-	} else if len(s.list) >= maxSessions {
-		delete(s.list, oldest)
+	maps.DeleteFunc(s.list, func(_ string, login *session) bool { return login.expired() })
+	if len(s.list) >= maxSessions {
+		s.evictLocked()
 	}
 	id := rand.Text()
 	s.list[id] = &session{token, from, time.Now()}
 	return id
 }
 
-// token returns the token of a session, or "" if the session is unknown, has expired, or belongs to another address. If extend
+// evictLocked removes the least recently used session of the owner who has the most. So a visitor who logs in again and again does
+// not end the sessions of others.
+func (s *sessions) evictLocked() {
+	byOwner := map[string][]string{}
+	for id, login := range s.list {
+		owner := login.owner()
+		byOwner[owner] = append(byOwner[owner], id)
+	}
+	most := slices.MaxFunc(slices.Collect(maps.Values(byOwner)), func(a, b []string) int { return cmp.Compare(len(a), len(b)) })
+	delete(s.list, slices.MinFunc(most, func(a, b string) int { return s.list[a].used.Compare(s.list[b].used) }))
+}
+
+// token returns the token of a session, or "" if the session is unknown, has expired, or is bound to another source. If extend
 // is set, the session's idle time starts again.
-func (s *sessions) token(id string, from netip.Addr, extend bool) string {
+func (s *sessions) token(id string, from source, extend bool) (token string, otherSource bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	one := s.list[id]
+	login := s.list[id]
 	switch {
-	case one == nil || one.from != from:
-		return ""
-	case time.Since(one.used) > sessionIdle:
+	case login == nil || login.expired():
 		delete(s.list, id)
-		return ""
+		return "", false
+	case login.from.addr != from.addr && login.from.binding() != from.binding():
+		return "", true
 	case extend:
-		one.used = time.Now()
+		login.used = time.Now()
 	}
-	return one.token
+	return login.token, false
 }
 
 func (s *sessions) end(id string) {
@@ -92,28 +97,50 @@ func (s *sessions) end(id string) {
 	delete(s.list, id)
 }
 
-// scheme returns the scheme by which the request has reached the agent.
-func (v *visit) scheme() string {
-	if v.r.TLS != nil {
-		return "https"
+// resumeSession finds the session of the visitor's cookie, or the reason why the visitor's login does not count.
+func (v *visit) resumeSession() {
+	otherSource := false
+	if c, err := v.r.Cookie(v.cookieName()); err == nil {
+		v.sessionID = c.Value
+		// The live updates of an open page do not extend the session.
+		extendsSession := !v.r.URL.Query().Has("live")
+		v.loginToken, otherSource = v.u.sessions.token(v.sessionID, v.from, extendsSession)
 	}
-	return "http"
+	switch {
+	case v.LoggedIn():
+	case otherSource:
+		v.LostLogin = "You have logged in from another address, and a login holds only there. " +
+			"A load balancer with several addresses must add the header X-Forwarded-For."
+	case slices.ContainsFunc(v.r.Cookies(), v.isLoginAtOtherAgent):
+		v.LostLogin = "You have logged in at another agent, and only that agent knows your login. " +
+			"A load balancer must keep each visitor at one agent (sticky sessions)."
+	}
+}
+
+// isLoginAtOtherAgent reports whether c is the session cookie of another agent that the browser has reached at the same scheme and port.
+func (v *visit) isLoginAtOtherAgent(c *http.Cookie) bool {
+	isSession := strings.HasPrefix(c.Name, v.cookiePrefix()) && !strings.HasSuffix(c.Name, browserCookieSuffix)
+	return isSession && c.Name != v.cookieName()
 }
 
 // cookieName returns the name of the session cookie, which is unique to the scheme, the port and the agent. A browser
 // shares a cookie between all ports of a host, and does not let HTTP replace a cookie that HTTPS has set. The agent is part
 // of the name because a proxy may hide the port.
 func (v *visit) cookieName() string {
-	port := (&url.URL{Host: v.r.Host}).Port()
 	agent := crc32.ChecksumIEEE([]byte(v.u.cfg.Node + "." + v.u.cfg.Datacenter))
-	return fmt.Sprintf("lictor_session_%s_%s_%08x", v.scheme(), port, agent)
+	return fmt.Sprintf("%s%08x", v.cookiePrefix(), agent)
+}
+
+// cookiePrefix returns the part of cookieName that is the same for all agents behind a load balancer.
+func (v *visit) cookiePrefix() string {
+	return fmt.Sprintf("lictor_session_%s_%s_", v.scheme(), (&url.URL{Host: v.r.Host}).Port())
 }
 
 // cookie returns a cookie for the pages. The browser forgets it when it is closed, and sends it only with requests from
 // the same site.
 func (v *visit) cookie(name, value string) *http.Cookie {
 	return &http.Cookie{Name: name, Value: value, Path: v.u.cfg.Path,
-		HttpOnly: true, SameSite: http.SameSiteStrictMode, Secure: v.r.TLS != nil}
+		HttpOnly: true, SameSite: http.SameSiteStrictMode, Secure: v.scheme() == "https"}
 }
 
 // setSessionCookie sets the session cookie to id, or deletes the cookie if id is "".

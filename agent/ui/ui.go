@@ -14,6 +14,7 @@ import (
 	"html/template"
 	"io/fs"
 	"net/http"
+	"net/netip"
 	"net/url"
 	"path"
 	"slices"
@@ -42,6 +43,9 @@ type Config struct {
 	Version                  string // of the program
 	Program                  string // the name of its command
 	DNSPort                  int    // 0 or less: none
+
+	NoACLs         bool           // access control is off, so nobody can log in
+	AllowWriteFrom []netip.Prefix // http_config.allow_write_http_from
 
 	// LeftAt returns when this agent learned that a node of its datacenter has left, or the zero time if it never did.
 	LeftAt func(node string) time.Time
@@ -124,7 +128,7 @@ var functions = template.FuncMap{
 const policy = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 
-// ServeHTTP serves a page, or a file that pages need.
+// ServeHTTP serves a page, or a file that pages need. If the request has a token in any header, the caller must put it into X-Consul-Token.
 func (u *UI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	h.Set("Content-Security-Policy", policy)

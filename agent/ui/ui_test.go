@@ -125,21 +125,26 @@ func TestOnlyTokensWriteFromAfar(t *testing.T) {
 
 func TestSessionsEnd(t *testing.T) {
 	var s sessions
-	from := addrOf(far)
-	other := s.begin("of somebody else", addrOf(near))
+	from, elsewhere := source{addr: addrOf(far)}, source{addr: addrOf(near)}
+	lives := func(id string, from source) bool {
+		token, _ := s.token(id, from, true)
+		return token != ""
+	}
+	other := s.begin("of somebody else", elsewhere)
 	first := s.begin("first", from)
+	s.list[first].used = time.Now().Add(-time.Minute)
 	for range maxSessions {
 		s.begin("other", from)
 	}
-	if s.token(other, addrOf(near), true) == "" {
+	if !lives(other, elsewhere) {
 		t.Error("many sessions of one address ended that of another")
 	}
-	if len(s.list) > maxSessionsPerAddr+1 || s.token(first, from, true) != "" {
-		t.Errorf("%d sessions are kept, and the oldest has the token %q", len(s.list), s.token(first, from, true))
+	if len(s.list) > maxSessions || lives(first, from) {
+		t.Errorf("%d sessions are kept, and the oldest is among them: %t", len(s.list), lives(first, from))
 	}
 	last := s.begin("last", from)
 	s.list[last].used = time.Now().Add(-2 * sessionIdle)
-	if s.token(last, from, true) != "" {
+	if lives(last, from) {
 		t.Error("a session did not end")
 	}
 }

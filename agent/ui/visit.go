@@ -1,11 +1,10 @@
 package ui
 
 import (
+	"cmp"
 	"encoding/json"
 	"io"
-	"net"
 	"net/http"
-	"net/netip"
 	"net/url"
 	"strings"
 
@@ -17,14 +16,17 @@ import (
 
 // visit is one request of a visitor.
 type visit struct {
-	u         *UI
-	r         *http.Request
-	w         http.ResponseWriter // only while a form is handled
-	token     string              // "" if the visitor has not logged in
-	sessionID string              // the ID of the login session; "" if there is none
-	dc        string              // the datacenter that was asked for; "" is the agent's own
+	u    *UI
+	r    *http.Request
+	w    http.ResponseWriter // only while a form is handled
+	from source
+	dc   string // the datacenter that was asked for; "" is the agent's own
 
-	browserID string // the value of browserCookie; "" if there is none
+	loginToken string // "" if the visitor has not logged in
+	sessionID  string // the ID of the login session; "" if there is none
+	browserID  string // the value of browserCookie; "" if there is none
+	// LostLogin says why the visitor's login does not count for this request. It is "" if there is no such login.
+	LostLogin string
 
 	// showOnce is the content that the response to a form shows in place of a redirect. It is for content that no URL may show
 	// again, such as the secret of a new token.
@@ -37,30 +39,37 @@ type visit struct {
 }
 
 func (u *UI) visit(r *http.Request) *visit {
-	v := &visit{u: u, r: r, dc: wire.Fold(r.URL.Query().Get("dc"))}
-	if c, err := r.Cookie(v.cookieName()); err == nil {
-		v.sessionID = c.Value
-		// The live updates of an open page do not extend the session.
-		extendsSession := !r.URL.Query().Has("live")
-		v.token = u.sessions.token(v.sessionID, v.from(), extendsSession)
-	}
+	v := &visit{u: u, r: r, from: sourceOf(r), dc: wire.Fold(r.URL.Query().Get("dc"))}
+	v.resumeSession()
 	if c, err := r.Cookie(v.browserCookie()); err == nil {
 		v.browserID = c.Value
 	}
 	return v
 }
 
-// Token returns the token of the visitor who has sent a request, or "" if the visitor has not logged in.
-func (u *UI) Token(r *http.Request) string { return u.visit(r).token }
+// tokenHeader has the token of a request to the API, and the token that a proxy has added to a request for a page.
+const tokenHeader = "X-Consul-Token"
+
+// Token returns the token with which the sender of a request has logged in, or "" if there is no login.
+func (u *UI) Token(r *http.Request) string { return u.visit(r).loginToken }
+
+// token returns the visitor's token, or "" if there is none. A login comes before the token of a proxy, because the visitor has chosen it.
+func (v *visit) token() string { return cmp.Or(v.loginToken, v.r.Header.Get(tokenHeader)) }
+
+// HasToken reports whether the API identifies the visitor by a token.
+func (v *visit) HasToken() bool {
+	token := v.token()
+	return !v.u.cfg.NoACLs && token != "" && token != wire.ACLAnonymousSecret
+}
+
+// LoggedIn reports whether the visitor has given a token in the login form.
+func (v *visit) LoggedIn() bool { return v.loginToken != "" }
 
 // logOut ends the session.
 func (v *visit) logOut() {
 	v.u.sessions.end(v.sessionID)
-	v.token, v.sessionID = "", ""
+	v.loginToken, v.sessionID = "", ""
 }
-
-// LoggedIn reports whether the visitor has given a token.
-func (v *visit) LoggedIn() bool { return v.token != "" }
 
 // maxAnswer limits what a page reads from the API.
 const maxAnswer = 64 << 20
@@ -88,8 +97,8 @@ func (v *visit) call(method, path string, query url.Values, body string, into an
 	for _, name := range proxyHeaders { // for the audit log
 		req.Header[name] = v.r.Header[name]
 	}
-	if v.token != "" {
-		req.Header.Set("X-Consul-Token", v.token)
+	if token := v.token(); token != "" {
+		req.Header.Set(tokenHeader, token)
 	}
 	resp, err := inprocess.RoundTripper(v.u.cfg.API).RoundTrip(req)
 	if err != nil {
@@ -131,47 +140,3 @@ func (f failure) Is(target error) bool { return wire.Error(f.text).Is(target) }
 func (v *visit) get(path string, query url.Values, into any) error {
 	return v.call(http.MethodGet, path, query, "", into)
 }
-
-// mayWrite returns an error unless the visitor has logged in or is on the agent's machine. Without access control, any program that can
-// reach the API may change keys. An attacker must not be able to use a visitor's browser as such a program.
-func (v *visit) mayWrite() error {
-	if v.LoggedIn() || v.onMachine() {
-		return nil
-	}
-	return failure{http.StatusForbidden, "To change something here, log in with a token, or open this page on the agent's own machine."}
-}
-
-// from returns the visitor's address, or the zero Addr for a unix socket.
-func (v *visit) from() netip.Addr { return addrOf(v.r.RemoteAddr) }
-
-func addrOf(hostport string) netip.Addr {
-	a, _ := netip.ParseAddrPort(hostport)
-	return a.Addr().Unmap()
-}
-
-// proxyHeaders are the headers that a proxy adds to a request.
-var proxyHeaders = []string{"Forwarded", "X-Forwarded-For", "Via"}
-
-// onMachine reports whether the visitor's browser runs on the agent's machine. The source address is not enough, because a
-// local proxy may forward a remote request. Such a request has a proxy header, or a Host that is neither localhost nor a
-// local IP address.
-func (v *visit) onMachine() bool {
-	for _, name := range proxyHeaders {
-		if len(v.r.Header[name]) > 0 {
-			return false
-		}
-	}
-	var own netip.Addr
-	if local, ok := v.r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok {
-		own = addrOf(local.String())
-	}
-	isOwn := func(a netip.Addr) bool { return a.IsValid() && a == own }
-	isLocal := func(a netip.Addr) bool { return a.IsLoopback() || isOwn(a) }
-	host := (&url.URL{Host: v.r.Host}).Hostname()
-	asked, _ := netip.ParseAddr(host)
-	hostIsLocal := host == "localhost" || isLocal(asked.Unmap())
-	return isLocal(v.from()) && hostIsLocal
-}
-
-// SendsPlaintext reports whether the visitor's requests cross the network in plaintext.
-func (v *visit) SendsPlaintext() bool { return v.r.TLS == nil && !v.onMachine() }

@@ -31,6 +31,9 @@ func TestMain(m *testing.M) {
 
 var stopChromium = func() {}
 
+// proxyName is the name of the proxy in the guide. The browser finds it at proxyAddress.
+const proxyName, proxyAddress = "consul.example.com", "127.0.0.80"
+
 // chromium starts the browser that all tests share.
 var chromium = sync.OnceValues(func() (context.Context, error) {
 	path, err := exec.LookPath("chromium")
@@ -38,7 +41,8 @@ var chromium = sync.OnceValues(func() (context.Context, error) {
 		return nil, err
 	}
 	allocator, stop := chromedp.NewExecAllocator(context.Background(), append(slices.Clone(chromedp.DefaultExecAllocatorOptions[:]),
-		chromedp.ExecPath(path), chromedp.NoSandbox, chromedp.DisableGPU, chromedp.WindowSize(1280, 1000), chromedp.WSURLReadTimeout(harness.Patience))...)
+		chromedp.ExecPath(path), chromedp.NoSandbox, chromedp.DisableGPU, chromedp.WindowSize(1280, 1000), chromedp.WSURLReadTimeout(harness.Patience),
+		chromedp.IgnoreCertErrors, chromedp.Flag("no-proxy-server", true), chromedp.Flag("host-resolver-rules", "MAP "+proxyName+" "+proxyAddress))...)
 	ctx, cancel := chromedp.NewContext(allocator)
 	stopChromium = func() { cancel(); stop() }
 	return ctx, chromedp.Do(ctx) // starts the browser, which lives as long as this context
@@ -77,6 +81,7 @@ type browser struct {
 	t    testing.TB
 	ctx  context.Context
 	root string // address of the agent
+	path string // of the front page
 
 	mu    sync.Mutex // guards wrong
 	wrong []string   // what no page may cause
@@ -98,7 +103,7 @@ func openAt(t testing.TB, root string) *browser {
 		t.Skip("there is no Chromium on this machine: install the package chromium to test the web pages")
 	}
 	must(t, err)
-	b := &browser{t: t, root: root}
+	b := &browser{t: t, root: root, path: "/ui/"}
 	var cancel context.CancelFunc
 	b.ctx, cancel = chromedp.NewContext(ctx, chromedp.WithNewBrowserContext(), chromedp.WithListener(func(ev any) {
 		switch ev := ev.(type) {
@@ -150,7 +155,7 @@ func (b *browser) visit(page string) {
 	poll(b.t, "the page "+page, func() error {
 		ctx, cancel := b.patient()
 		defer cancel()
-		return chromedp.Do(ctx, chromedp.Navigate(b.root+"/ui/"+page))
+		return chromedp.Do(ctx, chromedp.Navigate(b.root+b.path+page))
 	})
 }
 

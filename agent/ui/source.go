@@ -1,0 +1,136 @@
+package ui
+
+import (
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+// This file tells where a request comes from, and whether its visitor may change something.
+//
+// Any program can send the headers of a proxy, so these headers never give a right. They only affect the sender's own login, and the
+// text of a page.
+
+// source is where a request comes from.
+type source struct {
+	addr    netip.Addr // of the connection; the zero Addr for a unix socket
+	proxied bool       // the request has one of proxyHeaders
+}
+
+// proxyHeaders are the headers that proxies add to a request.
+var proxyHeaders = []string{"Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Real-Ip"}
+
+func sourceOf(r *http.Request) source {
+	hasHeader := func(name string) bool { return len(r.Header[name]) > 0 }
+	return source{addr: addrOf(r.RemoteAddr), proxied: slices.ContainsFunc(proxyHeaders, hasHeader)}
+}
+
+func addrOf(hostport string) netip.Addr {
+	a, _ := netip.ParseAddrPort(hostport)
+	return a.Addr().Unmap().WithZone("")
+}
+
+// binding returns what must stay the same between the requests of one visitor. That is the visitor's address. The address of a proxy
+// says nothing about the visitor, and a load balancer may have several.
+func (s source) binding() string {
+	if s.proxied {
+		return "proxy"
+	}
+	return s.addr.String()
+}
+
+// mayWrite returns an error unless the pages pass the visitor's changes on to the API, which has the last word.
+func (v *visit) mayWrite() error {
+	switch {
+	case v.HasToken(), v.writesWithoutToken():
+		return nil
+	case v.u.cfg.NoACLs:
+		return failure{http.StatusForbidden, "To change something here, open this page on the agent's own machine, or list " +
+			v.from.addr.String() + " in http_config.allow_write_http_from of the agent."}
+	}
+	return failure{http.StatusForbidden, "To change something here, log in with a token, or open this page on the agent's own machine."}
+}
+
+// WhyReadOnly returns the text of the error of mayWrite, or "" if there is none.
+func (v *visit) WhyReadOnly() string {
+	if err := v.mayWrite(); err != nil {
+		return err.Error()
+	}
+	return ""
+}
+
+// writesWithoutToken reports whether the connection alone lets the visitor change something. A connection from the agent's machine does,
+// also that of a proxy. Without access control nobody can log in, so a connection that the agent's settings single out does too.
+func (v *visit) writesWithoutToken() bool {
+	if v.connectsLocally() {
+		return true
+	}
+	if !v.u.cfg.NoACLs {
+		return false
+	}
+	hasClientCertificate := v.r.TLS != nil && len(v.r.TLS.VerifiedChains) > 0
+	isListed := slices.ContainsFunc(v.u.cfg.AllowWriteFrom, func(p netip.Prefix) bool { return p.Contains(v.from.addr) })
+	return hasClientCertificate || isListed
+}
+
+// connectsLocally reports whether the connection comes from a browser or a proxy on the agent's machine.
+func (v *visit) connectsLocally() bool {
+	_, isUnixSocket := v.r.Context().Value(http.LocalAddrContextKey).(*net.UnixAddr)
+	return isUnixSocket || v.isLocal(v.from.addr)
+}
+
+// isLocal reports whether addr is a loopback address, or the address at which the request has reached the agent.
+func (v *visit) isLocal(addr netip.Addr) bool {
+	local, known := v.r.Context().Value(http.LocalAddrContextKey).(net.Addr)
+	isListener := known && addr.IsValid() && addr == addrOf(local.String())
+	return addr.IsLoopback() || isListener
+}
+
+// onMachine reports whether the visitor's browser runs on the agent's machine. The source address is not enough, because a
+// local proxy may forward a remote request. Such a request has a proxy header, or a Host that is neither localhost nor a
+// local IP address.
+func (v *visit) onMachine() bool {
+	host := (&url.URL{Host: v.r.Host}).Hostname()
+	asked, _ := netip.ParseAddr(host)
+	hostIsLocal := host == "localhost" || v.isLocal(asked.Unmap())
+	return !v.from.proxied && v.isLocal(v.from.addr) && hostIsLocal
+}
+
+// SendsPlaintext reports whether the visitor's requests cross the network in plaintext, before a proxy or after it.
+func (v *visit) SendsPlaintext() bool {
+	leavesBrowserPlain := v.scheme() == "http" && !v.onMachine()
+	reachesAgentPlain := v.r.TLS == nil && !v.connectsLocally()
+	return leavesBrowserPlain || reachesAgentPlain
+}
+
+// scheme returns the scheme that the browser uses: "http" or "https".
+func (v *visit) scheme() string {
+	if scheme := forwardedScheme(v.r.Header); scheme == "http" || scheme == "https" {
+		return scheme
+	}
+	if v.r.TLS != nil {
+		return "https"
+	}
+	return "http"
+}
+
+// forwardedScheme returns the scheme that the proxy next to the browser has reported in X-Forwarded-Proto or in Forwarded (RFC 7239), or
+// "" if there is none.
+func forwardedScheme(h http.Header) string {
+	firstEntry := func(name string) string {
+		first, _, _ := strings.Cut(h.Get(name), ",")
+		return strings.ToLower(strings.TrimSpace(first))
+	}
+	if scheme := firstEntry("X-Forwarded-Proto"); scheme != "" {
+		return scheme
+	}
+	for pair := range strings.SplitSeq(firstEntry("Forwarded"), ";") {
+		if scheme, ok := strings.CutPrefix(strings.TrimSpace(pair), "proto="); ok {
+			return strings.Trim(scheme, `"`)
+		}
+	}
+	return ""
+}
