@@ -2,6 +2,8 @@
 // limited. A program that takes too long is killed together with the processes that it
 // started. Programs run as the user of the agent and with its environment, so callers
 // must check who may choose a program.
+//
+// A job is a process that a program leaves running when it ends by itself. A job is neither killed nor waited for.
 package script
 
 import (
@@ -15,14 +17,13 @@ import (
 	"time"
 )
 
-// waitForPipes is how long to wait for more output after the program has ended. Processes
-// that it left running may keep its output open for ever.
-const waitForPipes = time.Second
+// killAgainAfter is when package exec kills a program that has survived the killing of its tree, because it has left the tree.
+const killAgainAfter = time.Second
 
 // Command describes a program to run.
 type Command struct {
 	Args      []string  // the program and its arguments
-	Stdin     io.Reader // nil means no input
+	Stdin     io.Reader // nil means no input; may still be read after the program has ended
 	Env       []string  // added to the environment of the agent
 	MaxOutput int       // how many bytes of output to keep; the last ones are kept
 }
@@ -35,36 +36,71 @@ type Result struct {
 
 // Run runs the program and waits until it ends. If ctx ends first, it kills the program
 // and the processes that it started, and returns the error of ctx with the output so far.
-// An exit status other than 0 is not an error.
+// An exit status other than 0 is not an error. If a job keeps the output open, Run returns lateOutputWait after the program has ended.
 func (c Command) Run(ctx context.Context) (Result, error) {
-	if len(c.Args) == 0 {
-		return Result{}, errors.New("no program to run")
+	code, output, err := c.RunUntilExit(ctx)
+	return Result{Output: <-output, Code: code}, err
+}
+
+// RunUntilExit is like Run, but returns as soon as the program has ended. The channel delivers the output up to lateOutputWait
+// later, also after an error. The caller need not receive from it.
+func (c Command) RunUntilExit(ctx context.Context) (code int, output <-chan string, err error) {
+	text := make(chan string, 1)
+	pipe, err := newOutputPipe(c.MaxOutput)
+	if err != nil {
+		close(text)
+		return 0, text, err
 	}
-	out := NewOutput(c.MaxOutput)
+	code, err = c.execute(ctx, pipe.w)
+	pipe.w.Close()
+	aborted := err != nil
+	go func() {
+		collected := pipe.collect()
+		if aborted {
+			pipe.r.Close() // a process that has left the tree of a killed program gets SIGPIPE when it prints
+		}
+		text <- collected
+	}()
+	return code, text, err
+}
+
+// execute runs the program with out as its standard output and standard error, and returns its exit status.
+func (c Command) execute(ctx context.Context, out *os.File) (int, error) {
+	if len(c.Args) == 0 {
+		return 0, errors.New("no program to run")
+	}
 	cmd := exec.CommandContext(ctx, c.Args[0], c.Args[1:]...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = c.Stdin, out, out
+	cmd.Stdout, cmd.Stderr = out, out
+	if c.Stdin != nil {
+		in, err := InputPipe(c.Stdin)
+		if err != nil {
+			return 0, err
+		}
+		defer in.Close()
+		cmd.Stdin = in
+	}
 	cmd.Env = append(os.Environ(), c.Env...)
-	cmd.WaitDelay = waitForPipes
+	cmd.WaitDelay = killAgainAfter
 	tree := newTree(cmd)
 	defer tree.close()
-	cmd.Cancel = tree.kill
+	overdue := false // ctx ended before the program did
+	cmd.Cancel = func() error {
+		err := tree.kill()
+		overdue = !errors.Is(err, os.ErrProcessDone)
+		return err
+	}
 	if err := cmd.Start(); err != nil {
-		return Result{}, err
+		return 0, err
 	}
 	tree.started()
-	err := cmd.Wait()
-	r := Result{Output: out.String(), Code: -1}
-	if cmd.ProcessState != nil {
-		r.Code = cmd.ProcessState.ExitCode()
+	if err := cmd.Wait(); cmd.ProcessState == nil {
+		return -1, err
 	}
-	var exit *exec.ExitError
-	switch {
-	case ctx.Err() != nil && r.Code != 0: // a program that has succeeded just in time keeps its result
-		return r, ctx.Err()
-	case errors.As(err, &exit), errors.Is(err, exec.ErrWaitDelay):
-		return r, nil
+	code := cmd.ProcessState.ExitCode()
+	if overdue && code != 0 { // a program that has succeeded just in time keeps its result
+		return code, ctx.Err()
 	}
-	return r, err
+	return code, nil
 }
 
 // Output is a Writer that keeps the last part of what is written to it. It is not safe

@@ -4,6 +4,7 @@ package script
 
 import (
 	"cmp"
+	"errors"
 	"os"
 	"os/exec"
 	"syscall"
@@ -24,4 +25,10 @@ func newTree(cmd *exec.Cmd) tree {
 func (tree) started() {}
 func (tree) close()   {}
 
-func (t tree) kill() error { return syscall.Kill(-t.cmd.Process.Pid, syscall.SIGKILL) }
+// kill kills the process group. If the program has ended already, kill spares its jobs and returns os.ErrProcessDone.
+func (t tree) kill() error {
+	if err := t.cmd.Process.Signal(syscall.Signal(0)); errors.Is(err, os.ErrProcessDone) {
+		return err
+	}
+	return syscall.Kill(-t.cmd.Process.Pid, syscall.SIGKILL)
+}

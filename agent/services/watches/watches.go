@@ -139,7 +139,7 @@ func (s *Set) watch(ctx context.Context, def *Definition) {
 		log.Named("watch").Error("Watch errored", "error", err, "retry", wait)
 	})
 	err = loop.Run(ctx, func(version Version, data []byte) error {
-		err := def.handle(ctx, version.String(), data, log)
+		err := s.handle(ctx, def, version.String(), data, log)
 		if err != nil && ctx.Err() == nil {
 			log.Error("the handler of a watch failed", "error", err)
 		}
@@ -150,19 +150,20 @@ func (s *Set) watch(ctx context.Context, def *Definition) {
 	}
 }
 
-// handle runs the handler with the new data and its index.
-func (d *Definition) handle(ctx context.Context, index string, data []byte, log hclog.Logger) error {
+// handle runs the handler of d with the new data and its index.
+func (s *Set) handle(ctx context.Context, d *Definition, index string, data []byte, log hclog.Logger) error {
 	if d.HTTP != nil {
 		return d.HTTP.send(ctx, index, data, log)
 	}
-	r, err := script.Command{Args: d.Args, Stdin: bytes.NewReader(data),
-		Env: []string{"CONSUL_INDEX=" + index}, MaxOutput: maxOutput}.Run(ctx)
+	code, output, err := script.Command{Args: d.Args, Stdin: bytes.NewReader(data),
+		Env: []string{"CONSUL_INDEX=" + index}, MaxOutput: maxOutput}.RunUntilExit(ctx)
 	if err != nil {
 		return err
 	}
-	log.Debug("the handler of a watch ended", "status", r.Code, "output", r.Output)
-	if r.Code != 0 {
-		return fmt.Errorf("exit status %d", r.Code)
+	// A job in the background delays the output. The next change does not wait for it.
+	s.tasks.Go(func() { log.Debug("the handler of a watch ended", "status", code, "output", <-output) })
+	if code != 0 {
+		return fmt.Errorf("exit status %d", code)
 	}
 	return nil
 }
