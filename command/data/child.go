@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/term"
+
 	"lictor/agent/services/script"
 	"lictor/command/cli"
 )
@@ -41,17 +43,16 @@ func (c child) run(ctx context.Context, env *cli.Environment) error {
 	cmd.Env = append(os.Environ(), c.env...)
 	cmd.WaitDelay = childOutputWait
 	ownGroup(cmd)
-	if c.stdin != nil {
-		// The child always gets a pipe, because its process group is in the background and
-		// may not read from a terminal. Wait closes the pipe, which ends the goroutine's copy.
-		in, err := cmd.StdinPipe()
+	if file, ok := c.stdin.(*os.File); ok && !term.IsTerminal(int(file.Fd())) {
+		cmd.Stdin = file // a job of the child can go on reading after this command has ended
+	} else if c.stdin != nil {
+		// A terminal needs the pipe too: the child's process group is in the background, and may not read from a terminal.
+		in, err := script.InputPipe(c.stdin)
 		if err != nil {
 			return err
 		}
-		go func() {
-			_, _ = io.Copy(in, c.stdin)
-			in.Close()
-		}()
+		defer in.Close()
+		cmd.Stdin = in
 	}
 	if err := cmd.Start(); err != nil {
 		return err
