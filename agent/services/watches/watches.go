@@ -6,8 +6,8 @@
 // Set runs the watches of an agent. The command "watch" uses the same types of watches (Kinds, Query) and the same Loop.
 //
 // The data is untrusted, because other users write it to the cluster. So it is passed only as input, and never on the
-// command line. A handler has no time limit; the next change waits until the handler has ended. If the watch is
-// stopped, its handler is killed.
+// command line. A handler has no time limit; the next change waits until the handler has ended. If a reload removes or
+// changes the watch, a program that runs may finish. If the agent stops, the program is killed.
 package watches
 
 import (
@@ -115,17 +115,23 @@ func (s *Set) updateLocked() {
 			old = slices.Delete(old, i, i+1)
 			continue
 		}
-		ctx, cancel := context.WithCancel(s.runCtx)
+		runCtx := s.runCtx
+		ctx, cancel := context.WithCancel(runCtx)
 		s.running = append(s.running, &running{def, cancel})
-		s.tasks.Go(func() { s.watch(ctx, def) })
+		s.tasks.Go(func() { s.watch(ctx, runCtx, def) })
 	}
 	for _, r := range old {
 		r.cancel()
 	}
 }
 
-// watch runs one watch until ctx ends.
-func (s *Set) watch(ctx context.Context, def *Definition) {
+// watch runs one watch until ctx ends. A program that runs then is killed only when runCtx ends: it may be in the middle of
+// its work, or have asked for the reload itself.
+func (s *Set) watch(ctx, runCtx context.Context, def *Definition) {
+	handlerCtx := runCtx
+	if def.HTTP != nil {
+		handlerCtx = ctx
+	}
 	log := s.cfg.Log.With("type", def.Query.Type)
 	client, err := api.NewClient(&api.Config{
 		Address: "127.0.0.1", Scheme: "http", HttpClient: &http.Client{Transport: s.cfg.API},
@@ -139,8 +145,8 @@ func (s *Set) watch(ctx context.Context, def *Definition) {
 		log.Named("watch").Error("Watch errored", "error", err, "retry", wait)
 	})
 	err = loop.Run(ctx, func(version Version, data []byte) error {
-		err := s.handle(ctx, def, version.String(), data, log)
-		if err != nil && ctx.Err() == nil {
+		err := s.handle(handlerCtx, def, version.String(), data, log)
+		if err != nil && handlerCtx.Err() == nil {
 			log.Error("the handler of a watch failed", "error", err)
 		}
 		return nil // the watch continues
