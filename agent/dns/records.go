@@ -13,7 +13,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file has the records that answer questions about the catalog, and chooses the address, the port and the weight of an instance.
+// This file has the records that answer questions about the catalog, and chooses the weight of an instance.
 // All possible answer records of a service are made once, as the choices of a recordSet. Each answer then picks some of them.
 
 // recordKind is the kind of a recordSet. Questions of different types about a service are
@@ -70,109 +70,6 @@ type choice struct {
 	// if there is none. txtOnTarget means that both have the target as owner name.
 	addrs, txt  *extra
 	txtOnTarget bool
-}
-
-// address is the address of a node or an instance. At most one of addr and host is set.
-type address struct {
-	addr   netip.Addr
-	host   string // a domain name with the final dot
-	isNode bool   // it is the address of the node
-}
-
-const (
-	tagWAN  = "wan"
-	tagLAN4 = "lan_ipv4"
-	tagLAN6 = "lan_ipv6"
-	tagWAN4 = "wan_ipv4"
-	tagWAN6 = "wan_ipv6"
-)
-
-// parseAddress parses an IP address or a host name. For any other text it returns the
-// zero value.
-func parseAddress(text string) address {
-	if a, err := netip.ParseAddr(text); err == nil {
-		return address{addr: a.Unmap().WithZone("")}
-	}
-	if text == "" || strings.ContainsAny(text, " \t\r\n:/\\\"();@$") {
-		return address{}
-	}
-	host := dns.Fqdn(text)
-	if _, ok := dns.IsDomainName(host); !ok || host == "." {
-		return address{}
-	}
-	return address{host: host}
-}
-
-// pickAddress chooses the address for a kind of record from the default address def and the tagged addresses. wan means that the node
-// or instance is in another datacenter and has to be reached at its WAN address.
-//
-// A and AAAA records prefer the tagged address of their IP version. Other kinds prefer the tagged IPv6 address, then the tagged IPv4
-// address. The result is the zero value if no address suits the kind.
-func pickAddress(def string, tagged func(string) string, wan bool, kind recordKind) address {
-	v4, v6 := tagged(tagLAN4), tagged(tagLAN6)
-	// If there is any WAN address, the LAN addresses do not count.
-	if w, w4, w6 := tagged(tagWAN), tagged(tagWAN4), tagged(tagWAN6); wan && w+w4+w6 != "" {
-		v4, v6 = w4, w6
-		if w != "" {
-			def = w
-		}
-	}
-	a, a4, a6 := parseAddress(def), parseAddress(v4), parseAddress(v6)
-	// A tagged host name replaces the default address, unless that is of the other IP version.
-	if a4.host != "" && !a.addr.Is6() {
-		a = a4
-	} else if a6.host != "" && !a.addr.Is4() {
-		a = a6
-	}
-	switch kind {
-	case kindA:
-		if a4.addr.Is4() || a4.host != "" {
-			return a4
-		}
-		if a.addr.Is4() || a.host != "" {
-			return a
-		}
-	case kindAAAA:
-		if a6.addr.Is6() || a6.host != "" {
-			return a6
-		}
-		if a.addr.Is6() || a.host != "" {
-			return a
-		}
-	default:
-		if a6.addr.Is6() {
-			return a6
-		}
-		if a4.addr.Is4() {
-			return a4
-		}
-		return a
-	}
-	return address{}
-}
-
-func nodeAddress(n *wire.Node, wan bool, kind recordKind) address {
-	a := pickAddress(n.Address, func(tag string) string { return n.TaggedAddresses[tag] }, wan, kind)
-	a.isNode = a.addr.IsValid() && a.addr == parseAddress(n.Address).addr
-	return a
-}
-
-// instanceAddress returns the address of an instance. An instance without an address of its own has the address of its node.
-func instanceAddress(in *wire.CheckServiceNode, wan bool, kind recordKind) address {
-	s := in.Service
-	usesWANAddress := wan && s.TaggedAddresses[tagWAN].Address != ""
-	if s.Address == "" && !usesWANAddress {
-		return nodeAddress(in.Node, wan, kind)
-	}
-	return pickAddress(s.Address, func(tag string) string { return s.TaggedAddresses[tag].Address }, wan, kind)
-}
-
-func instancePort(s *wire.NodeService, wan bool) uint16 {
-	port := s.MainPort()
-	if t := s.TaggedAddresses[tagWAN]; wan && t.Port != 0 {
-		port = t.Port
-	}
-	return uint16(min(max(port, 0), 65535))
 }
 
 // weight returns the weight of an instance in its SRV record.

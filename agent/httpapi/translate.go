@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"cmp"
 	"maps"
 
 	"lictor/rpc/wire"
@@ -13,37 +12,32 @@ import (
 // translates returns whether answers about dc show WAN addresses.
 func (a *API) translates(dc string) bool { return a.cfg.Data.TranslateWAN && !a.isLocal(dc) }
 
-const wanTag = "wan"
+var overWAN = wire.Reach{WAN: true}
 
 func wanNode(n *wire.Node) *wire.Node {
-	if n == nil || n.TaggedAddresses[wanTag] == "" {
+	if n == nil || len(n.TaggedAddresses) == 0 {
 		return n
 	}
 	c := *n
-	c.Address = n.TaggedAddresses[wanTag]
+	c.Address = overWAN.NodeAddress(n.Address, n.TaggedAddresses)
 	return &c
 }
 
 func wanService(s *wire.NodeService) *wire.NodeService {
-	if s == nil || s.TaggedAddresses[wanTag].Address == "" {
+	if s == nil || len(s.TaggedAddresses) == 0 {
 		return s
 	}
 	c := *s
-	c.Address, c.Port = wanAddress(s.TaggedAddresses[wanTag], s.Port)
+	c.Address = overWAN.ServiceAddress(s.Address, s.TaggedAddresses)
+	c.Port = overWAN.ServicePort(s.Port, s.TaggedAddresses)
 	return &c
-}
-
-// wanAddress returns a tagged address. If it has no port, the service's own port applies.
-func wanAddress(a wire.ServiceAddress, port int) (string, int) {
-	return a.Address, cmp.Or(a.Port, port)
 }
 
 func wanServiceNode(s *wire.ServiceNode) *wire.ServiceNode {
 	c := *s
-	c.Address = cmp.Or(s.TaggedAddresses[wanTag], s.Address)
-	if addr := s.ServiceTaggedAddresses[wanTag]; addr.Address != "" {
-		c.ServiceAddress, c.ServicePort = wanAddress(addr, s.ServicePort)
-	}
+	c.Address = overWAN.NodeAddress(s.Address, s.TaggedAddresses)
+	c.ServiceAddress = overWAN.ServiceAddress(s.ServiceAddress, s.ServiceTaggedAddresses)
+	c.ServicePort = overWAN.ServicePort(s.ServicePort, s.ServiceTaggedAddresses)
 	return &c
 }
 

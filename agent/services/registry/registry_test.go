@@ -365,3 +365,14 @@ func TestRegisteredStatus(t *testing.T) {
 		t.Errorf("%+v", hc)
 	}
 }
+
+// DNS answers with lan_ipv4 and the port of the service, so the tagged address lan must not get there.
+func TestTagLANDoesNotReplaceTheAddress(t *testing.T) {
+	s := newRegistry(t, registry.Config{})
+	svc := service("w1")
+	svc.Address, svc.TaggedAddresses = "10.0.0.1", map[string]wire.ServiceAddress{"lan": {Address: "10.0.0.2", Port: 81}}
+	must(t, s.RegisterService(svc, false))
+	if ns, _ := s.Service("w1"); ns.TaggedAddresses["lan_ipv4"] != (wire.ServiceAddress{Address: "10.0.0.1", Port: 80}) {
+		t.Errorf("got %v", ns.TaggedAddresses)
+	}
+}

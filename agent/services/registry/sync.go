@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -257,18 +258,15 @@ func normalized(ns *wire.NodeService) *wire.NodeService {
 }
 
 // tagAddresses adds the address of a service to its tagged addresses, as lan_ipv4 and wan_ipv4 or as lan_ipv6 and wan_ipv6.
-// Clients look for it there. If the service has a tagged address lan or wan, that is used in its place. Tagged addresses that
+// Clients look for it there. If the service has a tagged address wan, that is used for wan_ipv4 or wan_ipv6. Tagged addresses that
 // the service already has are not replaced.
 func tagAddresses(ns *wire.NodeService) {
 	if ns.Address == "" {
 		return
 	}
 	tagged := map[string]wire.ServiceAddress{}
-	for _, net := range []string{"lan", "wan"} {
-		a, ok := ns.TaggedAddresses[net]
-		if !ok {
-			a = wire.ServiceAddress{Address: ns.Address, Port: ns.Port}
-		}
+	own := wire.ServiceAddress{Address: ns.Address, Port: ns.Port}
+	for net, a := range map[string]wire.ServiceAddress{"lan": own, "wan": cmp.Or(ns.TaggedAddresses["wan"], own)} {
 		if ip, err := netip.ParseAddr(a.Address); err == nil && ip.Is4() {
 			tagged[net+"_ipv4"] = a
 		} else if err == nil {
