@@ -230,7 +230,7 @@ func TestNear(t *testing.T) {
 		"no source":          {wire.QuerySource{}, "n1 n2 n3 n4"},
 		"from n1":            {wire.QuerySource{Node: "n1", Datacenter: "dc1"}, "n1 n3 n2 n4"},
 		"from n2":            {wire.QuerySource{Node: "n2"}, "n2 n3 n1 n4"},
-		"no coordinate":      {wire.QuerySource{Node: "n4"}, "n1 n2 n3 n4"},
+		"no coordinate":      {wire.QuerySource{Node: "n4"}, "n4 n1 n2 n3"},
 		"unknown":            {wire.QuerySource{Node: "n9"}, "n1 n2 n3 n4"},
 		"from another place": {wire.QuerySource{Node: "n2", Datacenter: "dc2"}, "n1 n2 n3 n4"},
 	} {

@@ -30,17 +30,14 @@ func distance(a, b *coordinate.Coordinate) float64 {
 
 // near returns a copy of l that is sorted by the distance of each element's node from the
 // source. Elements on the source itself come first. Those without a known distance come
-// last. Elements at the same distance keep their order. If there is no source, or if its
-// coordinate is not known, near returns l itself.
+// last. Elements at the same distance keep their order. If there is no source in this
+// datacenter, near returns l itself.
 func near[T any](s *state.Store, dc string, src wire.QuerySource, l []T, node func(T) string) []T {
 	inOtherDatacenter := src.Datacenter != "" && !wire.SameName(src.Datacenter, dc)
 	if src.NearNode() == "" || len(l) < 2 || inOtherDatacenter {
 		return l
 	}
-	from := coordinateOf(s, src.Node)
-	if from == nil {
-		return l
-	}
+	from := coordinateOf(s, src.Node) // nil for a node that has just joined
 	type measured struct {
 		distance float64
 		element  T

@@ -50,3 +50,42 @@ func TestCoordinates(t *testing.T) {
 		t.Errorf("datacenters: %+v", dcs)
 	}
 }
+
+// A node that has just joined has no coordinate.
+func TestSourceWithoutCoordinateIsNearest(t *testing.T) {
+	e, _ := servertest.Alone(t)
+	for _, node := range []string{"n1", "n2", "n3"} {
+		servertest.Register(t, e, node, "web")
+	}
+	servertest.AnswerTo[wire.Empty](t, e, "Catalog.Register", &wire.RegisterRequest{
+		Node: "own", Address: "192.0.2.9", Service: &wire.NodeService{Service: "web"},
+		Check: &wire.HealthCheck{Name: "alive", ServiceID: "web", Status: wire.HealthPassing},
+	})
+	own := wire.QuerySource{Datacenter: "dc1", Node: "own"}
+	web, inState := &wire.ServiceSpecificRequest{ServiceName: "web", Source: own}, &wire.ChecksInStateRequest{State: "any", Source: own}
+	for list, first := range map[string]string{
+		"nodes":   servertest.AnswerTo[wire.IndexedNodes](t, e, "Catalog.ListNodes", &wire.DCSpecificRequest{Source: own}).Nodes[0].Node,
+		"catalog": servertest.AnswerTo[wire.IndexedServiceNodes](t, e, "Catalog.ServiceNodes", web).ServiceNodes[0].Node,
+		"health":  servertest.AnswerTo[wire.IndexedCheckServiceNodes](t, e, "Health.ServiceNodes", web).Nodes[0].Node.Node,
+		"checks":  servertest.AnswerTo[wire.IndexedHealthChecks](t, e, "Health.ServiceChecks", web).HealthChecks[0].Node,
+		"state":   servertest.AnswerTo[wire.IndexedHealthChecks](t, e, "Health.ChecksInState", inState).HealthChecks[0].Node,
+	} {
+		if first != "own" {
+			t.Errorf("%s: %s is first", list, first)
+		}
+	}
+	unsorted := servertest.CreateQuery(t, e, wire.PreparedQuery{Name: "unsorted", Service: wire.ServiceQuery{Service: "web"}})
+	for _, near := range []string{"_agent", "_ip", "OWN"} {
+		query := wire.PreparedQuery{Name: "near" + near, Service: wire.ServiceQuery{Service: "web", Near: near}}
+		sorted := servertest.CreateQuery(t, e, query)
+		for id, parameter := range map[string]string{sorted: "", unsorted: near} {
+			source := wire.QuerySource{Node: parameter, Ip: "192.0.2.9"}
+			for range 10 { // a query shuffles its instances
+				got := execute(t, e, wire.PreparedQueryExecuteRequest{QueryIDOrName: id, Agent: own, Source: source, Limit: 1})
+				if first := got.Nodes[0].Node.Node; first != "own" {
+					t.Fatalf("near %s, with the parameter %q: %s is first", near, parameter, first)
+				}
+			}
+		}
+	}
+}
