@@ -25,7 +25,7 @@ var eventCommand = &cli.Command{
 		fs.Bool("stale", false, "accepted, without effect")
 		fs.StringVar(&ev.Name, "name", "", "`name` of the event; required.")
 		fs.StringVar(&ev.NodeFilter, "node", "", "Only nodes whose name matches this `expression`.")
-		fs.StringVar(&ev.ServiceFilter, "service", "", "Only nodes with a service that matches this `expression`.")
+		fs.StringVar(&ev.ServiceFilter, "service", "", "Only nodes with a service whose ID or name matches this `expression`.")
 		fs.StringVar(&ev.TagFilter, "tag", "", "Only services with a tag that matches this `expression`; needs -service.")
 		return func(in *cli.Invocation) int {
 			if ev.Name == "" {

@@ -144,8 +144,8 @@ func beginsMap(first byte) bool { return first&0xf0 == 0x80 || first == 0xde || 
 
 // IsFor returns whether an event is meant for a node with this name and these services.
 // The node filter must match the name. If there is a service filter, one service must
-// match it and, if there is a tag filter, have a matching tag. A filter that is not a
-// regular expression, or is too costly, matches nothing.
+// match it by ID or name and, if there is a tag filter, have a matching tag. A filter that
+// is not a regular expression, or is too costly, matches nothing.
 func IsFor(ev wire.UserEvent, node string, services map[string]*wire.NodeService) bool {
 	if parselimit.Regexps(ev.NodeFilter, ev.ServiceFilter, ev.TagFilter) != nil {
 		return false
@@ -158,7 +158,7 @@ func IsFor(ev wire.UserEvent, node string, services map[string]*wire.NodeService
 	}
 	serviceMatches, tagMatches := matcher(ev.ServiceFilter), matcher(ev.TagFilter)
 	for _, s := range services {
-		if !serviceMatches(s.Service) {
+		if !serviceMatches(s.ID) && !serviceMatches(s.Service) {
 			continue
 		}
 		if ev.TagFilter == "" || slices.ContainsFunc(s.Tags, tagMatches) {

@@ -59,6 +59,13 @@ func TestEventsAreForTheirNodes(t *testing.T) {
 		{wire.UserEvent{ServiceFilter: "web", TagFilter: "green"}, "n", false},
 		{wire.UserEvent{ServiceFilter: "db", TagFilter: "blue"}, "n", false}, // another service has the tag
 		{wire.UserEvent{ServiceFilter: "web", TagFilter: "("}, "n", false},
+		{wire.UserEvent{ServiceFilter: "^w1$"}, "n", true},
+		{wire.UserEvent{ServiceFilter: "W1"}, "n", false},
+		{wire.UserEvent{ServiceFilter: "w1", TagFilter: "blue"}, "n", true},
+		{wire.UserEvent{ServiceFilter: "w1", TagFilter: "Blue"}, "n", false},
+		{wire.UserEvent{ServiceFilter: "d1", TagFilter: ".*"}, "n", false},
+		{wire.UserEvent{NodeFilter: "^n", ServiceFilter: "d1"}, "n", true},
+		{wire.UserEvent{NodeFilter: "^x", ServiceFilter: "d1"}, "n", false},
 		{wire.UserEvent{NodeFilter: "^x", ServiceFilter: "web"}, "n", false},
 	} {
 		if got := IsFor(row.ev, row.node, services); got != row.want {
