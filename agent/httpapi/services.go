@@ -138,7 +138,7 @@ func (a *API) serviceRegister(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	svc, err := registry.ParseService(serviceAsDefined(raw))
+	svc, err := registry.ParseServiceRequest(serviceAsDefined(raw))
 	if err != nil {
 		return decodeFailed(err)
 	}

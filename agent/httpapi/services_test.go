@@ -47,3 +47,19 @@ func TestServicesOfTheAgent(t *testing.T) {
 	hash := golden{"GET", "/v1/agent/service/w1", "", 200, ""}.check(t, addr).Get("X-Consul-ContentHash")
 	answerHas(t, addr, "GET /v1/agent/service/w1?wait=1ms&hash="+hash, http.StatusOK, `"ContentHash":"`+hash+`"`) // a wait that ends
 }
+
+func TestWeightsOfARegistration(t *testing.T) {
+	_, addr := serve(t, Config{}, false)
+	for sent, want := range map[string]string{
+		`null`:                         `{"Passing":1,"Warning":1}`,
+		`{"Passing":5}`:                `{"Passing":5,"Warning":0}`,
+		`{"passing":5,"warning":null}`: `{"Passing":5,"Warning":0}`,
+		`{"Passing":5,"Warning":2}`:    `{"Passing":5,"Warning":2}`,
+		// Consul refuses weights without Passing.
+		`{}`:            `{"Passing":1,"Warning":1}`,
+		`{"Warning":3}`: `{"Passing":1,"Warning":3}`,
+	} {
+		golden{"PUT", "/v1/agent/service/register", `{"Name":"web","Weights":` + sent + `}`, 200, "-"}.check(t, addr)
+		answerHas(t, addr, "GET /v1/agent/service/web", http.StatusOK, `"Weights":`+want)
+	}
+}

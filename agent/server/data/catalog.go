@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"net/netip"
 	"slices"
 
@@ -151,7 +152,11 @@ func checksOf(req *wire.RegisterRequest) []*wire.HealthCheck {
 // completedService returns a copy of s in which the optional fields have their default values.
 func completedService(s *wire.NodeService) *wire.NodeService {
 	out := *s
-	out.ID, out.Weights = s.IDOrName(), new(s.WeightsOrDefault())
+	// As in Consul, weights that do not fit into an SRV record count as unset. The state store replaces weights that are too low.
+	if w := s.Weights; w != nil && max(w.Passing, w.Warning) > math.MaxUint16 {
+		out.Weights = nil
+	}
+	out.ID, out.Weights = s.IDOrName(), new(out.WeightsOrDefault())
 	return &out
 }
 

@@ -38,7 +38,7 @@ type body struct {
 	Meta              map[string]string
 	Token             string
 	EnableTagOverride bool
-	Weights           *struct{ Passing, Warning *int } // a weight that is not set is 1
+	Weights           *struct{ Passing, Warning *int } // nil for a weight that is not set
 	Locality          *wire.Locality
 	Check             *checks.Body
 	Checks            []checks.Body
@@ -50,10 +50,16 @@ type body struct {
 	} `keys:"any"`
 }
 
-// ParseService reads the registration of a service. Keys may have any spelling that
+// ParseService reads a service from a file. Keys may have any spelling that
 // Consul accepts. It checks keys, types and Ports; Validate checks the other values. Errors never
 // contain values, because they may be secret.
-func ParseService(raw map[string]any) (*Service, error) {
+func ParseService(raw map[string]any) (*Service, error) { return parseService(raw, 1) }
+
+// ParseServiceRequest is like ParseService, for the body of a request. As in Consul, the two differ if only the passing weight is
+// set: the warning weight is then 0 in a request, and 1 in a file.
+func ParseServiceRequest(raw map[string]any) (*Service, error) { return parseService(raw, 0) }
+
+func parseService(raw map[string]any, defaultWarning int) (*Service, error) {
 	var b body
 	if err := decode.Into(raw, &b); err != nil {
 		return nil, err
@@ -66,8 +72,12 @@ func ParseService(raw map[string]any) (*Service, error) {
 		TaggedAddresses: b.TaggedAddresses, Meta: b.Meta, EnableTagOverride: b.EnableTagOverride, Locality: b.Locality,
 		MeshSettings: b.MeshSettings,
 	}}
-	if w := b.Weights; w != nil {
-		s.Weights = &wire.Weights{Passing: *cmp.Or(w.Passing, new(1)), Warning: *cmp.Or(w.Warning, new(1))}
+	switch w := b.Weights; {
+	case w == nil:
+	case w.Passing == nil:
+		s.Weights = &wire.Weights{Passing: 1, Warning: *cmp.Or(w.Warning, new(1))}
+	default:
+		s.Weights = &wire.Weights{Passing: *w.Passing, Warning: *cmp.Or(w.Warning, &defaultWarning)}
 	}
 	// Clients send an empty Check to mean no check. The order of the checks decides their default IDs.
 	if b.Check != nil && !reflect.ValueOf(*b.Check.Parsed()).IsZero() {
