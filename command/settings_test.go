@@ -40,6 +40,7 @@ var precedenceCases = []struct{ flags, variables, want string }{
 	{"-token=", "*_HTTP_TOKEN=v", "usual token=v"},
 	{"-token=", "*_HTTP_TOKEN_FILE=$SECRET", "usual token=in-file"},
 	{"-token-file=", "*_HTTP_TOKEN=v", "usual token=v"},
+	{"", "*_HTTP_TOKEN_FILE= *_HTTP_TOKEN=v", "usual token=v"},
 	{"", "*_HTTP_TOKEN_FILE=$EMPTY", "usual"},
 	{"", "*_HTTP_TOKEN_FILE=$EMPTY *_HTTP_TOKEN=v", "usual token=v"},
 	{"-token-file=$EMPTY", "*_HTTP_TOKEN=v", "error: it is empty"},
@@ -58,6 +59,14 @@ var precedenceCases = []struct{ flags, variables, want string }{
 	{"", "LICTOR_HTTP_ADDR=$PLAIN CONSUL_HTTP_ADDR=$SECURE LICTOR_HTTP_SSL=false CONSUL_HTTP_SSL=true", "plain"},
 	{"-http-addr=", "", "usual"},
 	{"-http-addr=", "*_HTTP_ADDR=$PLAIN", "plain"},
+
+	// Words for true and false
+	{"-http-addr=$PLAIN", "*_HTTP_SSL=no *_HTTP_SSL_VERIFY=Off", "plain"},
+	{"-http-addr=$SECURE", "*_HTTP_SSL=yes *_CACERT=$CA", "secure"},
+	{"-http-addr=$SECURE", "*_HTTP_SSL=ON *_HTTP_SSL_VERIFY=no", "secure"},
+	{"-http-addr=https://$SECURE", "*_CACERT=$OTHER_CA *_HTTP_SSL_VERIFY=yes", "error: Give the certificate file of that CA"},
+	{"-http-addr=$PLAIN", "*_HTTP_SSL=ture", "error: must be true or false"},
+	{"-http-addr=https://$SECURE", "*_HTTP_SSL_VERIFY=ture", "error: must be true or false"},
 
 	// The CA
 	{"-http-addr=https://$SECURE -ca-file=$CA", "*_CACERT=$OTHER_CA", "secure"},

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"strconv"
+	"strings"
 )
 
 // This file chooses each connection setting, such as the address or the token, from flags and environment variables.
@@ -101,10 +102,19 @@ func (s *sources) secret(of setting) (value, from string) {
 	return value, c.from
 }
 
-// boolean returns the value of a variable that has no flag.
+// boolean returns the value of a variable that has no flag. An unknown word is an error, because these variables decide about TLS.
 func (s *sources) boolean(name string, byDefault bool) bool {
 	value, variable := lookupEnv(s.getenv, name)
-	b, err := strconv.ParseBool(cmp.Or(value, strconv.FormatBool(byDefault)))
+	word := strings.ToLower(strings.TrimSpace(value))
+	switch word {
+	case "":
+		return byDefault
+	case "yes", "y", "on":
+		return true
+	case "no", "n", "off":
+		return false
+	}
+	b, err := strconv.ParseBool(word)
 	if err != nil {
 		s.err = cmp.Or(s.err, fmt.Errorf("%s must be true or false, not %q", variable, value))
 	}
