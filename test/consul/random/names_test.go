@@ -103,8 +103,8 @@ func (z *zone) fill() {
 		services := some(z.dice, dnsServices...)
 		if name == "ext" {
 			node["Address"], services = "ext.example.test", some(z.dice, "web", "sql")
-		} else if z.oneIn(4) {
-			node["TaggedAddresses"] = object{"lan_ipv6": z.address(true), "wan": "198.51.100.1"}
+		} else if z.oneIn(3) {
+			node["TaggedAddresses"] = z.nodeTags(some(z.dice, addressTags...))
 		}
 		if z.oneIn(2) {
 			node["NodeMeta"] = pick(z.dice, object{"rack": "r1"}, object{"rfc1035-note": "plain", "a": "b=c"})
@@ -147,8 +147,11 @@ func (z *zone) instance(service string, port int) object {
 	case z.oneIn(3):
 		v["Address"] = z.address(z.oneIn(3))
 	}
-	if z.oneIn(3) {
-		v["Weights"] = object{"Passing": 10, "Warning": z.IntN(3)}
+	if service != "far" && service != "near" && z.oneIn(3) {
+		v["TaggedAddresses"] = z.serviceTags(some(z.dice, addressTags...))
+	}
+	if z.oneIn(2) {
+		v["Weights"] = randomWeights(z.dice)
 	}
 	return v
 }
