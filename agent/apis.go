@@ -11,6 +11,7 @@ import (
 	"lictor/agent/httpapi"
 	"lictor/agent/localrpc"
 	"lictor/agent/ui"
+	"lictor/internal/peercred"
 	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 	"lictor/version"
@@ -33,6 +34,7 @@ func (a *Agent) apiConfig(cfg *config.Config) httpapi.Config {
 		BlockEndpoints:     cfg.HTTP.BlockEndpoints,
 		ResponseHeaders:    cfg.HTTP.ResponseHeaders,
 		AllowWriteHTTPFrom: cfg.HTTP.AllowWriteHTTPFrom,
+		SocketOwners:       socketOwners(cfg),
 		Hosts:              httpapi.Hosts{Own: ownHosts(cfg), Allowed: cfg.HTTP.AllowedHosts},
 		DisablePathFilter:  cfg.HTTP.DisablePathFilter,
 		EnableDebug:        cfg.HTTP.EnableDebug,
@@ -59,6 +61,14 @@ func (a *Agent) apiConfig(cfg *config.Config) httpapi.Config {
 			DiscoveryMaxStale: cfg.HTTP.DiscoveryMaxStale,
 		},
 	}
+}
+
+// socketOwners returns the user and the group that get rights from unix_sockets. With access control there are none: their tokens decide.
+func socketOwners(cfg *config.Config) peercred.SocketOwners {
+	if cfg.ACL.Enabled {
+		return peercred.SocketOwners{}
+	}
+	return localrpc.SocketOptions(cfg.Network.UnixSockets).Owners()
 }
 
 // ownHosts returns the names of this agent and its machine, in lower case.
@@ -97,11 +107,12 @@ func (a *Agent) newAPIs(cfg *config.Config) (err error) {
 		permits = localBackend{a}.permits
 	}
 	a.localRPC, err = localrpc.New(localrpc.Config{
-		Backend: localBackend{a},
-		Permits: permits,
-		AuthKey: cfg.HTTP.RPCAuthKey.Bytes(),
-		Log:     a.log.Named("local_rpc"),
-		Audit:   a.audit,
+		Backend:      localBackend{a},
+		Permits:      permits,
+		SocketOwners: socketOwners(cfg),
+		AuthKey:      cfg.HTTP.RPCAuthKey.Bytes(),
+		Log:          a.log.Named("local_rpc"),
+		Audit:        a.audit,
 		DefaultToken: func() (string, string) {
 			secret, slot := a.TokenFor(tokens.Default)
 			if secret == "" {

@@ -112,10 +112,9 @@ func wantedAddrs(cfg *config.Config, kind listenKind) []string {
 // get their owner and mode from localrpc.Listen.
 func (l *listener) bind(ctx context.Context, cfg *config.Config) (err error) {
 	if l.kind == listenLocalRPC || strings.HasPrefix(l.addr, "unix://") {
-		u := cfg.Network.UnixSockets
 		// The HTTP API checks tokens itself. The local RPC authenticates its callers only if it has a key.
 		authenticates := l.kind != listenLocalRPC || !cfg.HTTP.RPCAuthKey.Empty()
-		l.Listener, err = localrpc.Listen(ctx, l.addr, authenticates, localrpc.SocketOptions{User: u.User, Group: u.Group, Mode: u.Mode})
+		l.Listener, err = localrpc.Listen(ctx, l.addr, authenticates, localrpc.SocketOptions(cfg.Network.UnixSockets))
 	} else {
 		l.Listener, err = new(net.ListenConfig).Listen(ctx, "tcp", l.addr)
 	}

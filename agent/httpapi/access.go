@@ -20,6 +20,7 @@ const (
 	anyone
 	// operators means root and the agent's own user, as on the local RPC. This applies only to callers on this machine. Callers on
 	// other machines are allowed: their users are unknown, and the operator has explicitly opened plain HTTP to them.
+	// Config.SocketOwners adds callers on a unix socket.
 	operators
 	// operatorWrites means anyone for GET and operators for other methods.
 	operatorWrites
@@ -65,7 +66,7 @@ func (a *API) refusal(r *http.Request, row *compiledRoute, sent credential) erro
 	if a.isCrossSite(r) { // GET is refused too, because response_headers may let other sites read answers
 		return errOtherSite
 	}
-	if err := a.refuseCaller(r, row.access); err != nil {
+	if err := a.refuseCaller(r, row); err != nil {
 		return a.acceptToken(r, row, sent, err)
 	}
 	return nil
@@ -77,21 +78,42 @@ func crossesNetworkInPlaintext(r *http.Request) bool {
 	return plain && errors.Is(peercred.Identify(conn.Conn).Unknown, peercred.ErrElsewhere)
 }
 
-// refuseCaller returns an error if the user, the machine or the certificate of a caller does not satisfy need.
-func (a *API) refuseCaller(r *http.Request, need access) error {
+// refuseCaller returns an error if the user, the machine or the certificate of a caller does not satisfy the access of a route.
+func (a *API) refuseCaller(r *http.Request, row *compiledRoute) error {
 	conn, plain := listener.PlainConn(r)
 	if !plain { // the request has come over HTTPS, or from a watch that runs inside this agent
-		if need == authority {
+		if row.access == authority {
 			return a.requireServerOrOperatorCert(r)
 		}
 		return nil
 	}
-	user := peercred.Identify(conn.Conn)
+	return refuseUser(a.cfg.SocketOwners.Identify(conn.Conn), row.route)
+}
+
+// concernsSecrets reports whether a route that is not open to anyone can give out or change a gossip key, the key of a CA, or a token.
+func concernsSecrets(row route) bool {
+	switch row.path {
+	case rotateKeyPath, securePath: // both can create a gossip key
+		return true
+	case snapshotPath: // a restore can replace the tokens
+		return true
+	}
+	return row.access == secrets || row.access == authority
+}
+
+// refuseUser is the part of refuseCaller for plain HTTP.
+func refuseUser(user peercred.User, row route) error {
+	need := row.access
 	onOtherMachine := errors.Is(user.Unknown, peercred.ErrElsewhere)
 	mustStayOnMachine := need == secrets || need == authority
 	switch {
 	case user.Operator, need == local && !onOtherMachine:
 		return nil
+	case user.InSocketGroup && !concernsSecrets(row):
+		return nil
+	case user.InSocketGroup:
+		return failure(http.StatusForbidden, "Permission denied: the group in unix_sockets may not read or change keys and tokens. "+
+			"Run the command as root, as the agent's own user, or as the user in unix_sockets")
 	case need == local:
 		return failure(http.StatusForbidden, "Permission denied: private keys do not cross the network in plaintext. "+
 			"Use HTTPS, or ask an agent on the same machine")

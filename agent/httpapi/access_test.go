@@ -5,9 +5,11 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 
+	"lictor/internal/peercred"
 	"lictor/tlsutil"
 )
 
@@ -57,6 +59,22 @@ func TestWhoMayUseWhat(t *testing.T) {
 	}
 	if err := a.permit(httptest.NewRequest(http.MethodGet, "/", nil), &compiledRoute{}, credential{}); err == nil {
 		t.Error("a route that does not say who may use it is open")
+	}
+}
+
+// Of the routes for operators, the group of a unix socket may use those that give out or change no key and no token.
+func TestGroupOfTheSocket(t *testing.T) {
+	a, _ := serve(t, Config{}, false)
+	open := strings.Fields(`/v1/agent/leave /v1/agent/force-leave/ /v1/agent/join/ /v1/agent/reload /v1/agent/monitor
+		/v1/operator/encryption/verify /v1/operator/raft/peer /v1/operator/raft/transfer-leader /v1/operator/autopilot/configuration
+		/v1/operator/area /v1/operator/area/ /v1/operator/takeover/finish`)
+	for _, row := range a.table() {
+		if row.access == anyone || row.access == local { // every user of the machine may use these
+			continue
+		}
+		if err := refuseUser(peercred.User{Socket: true, InSocketGroup: true}, row); (err == nil) != slices.Contains(open, row.path) {
+			t.Errorf("%s: %v", row.path, err)
+		}
 	}
 }
 

@@ -12,9 +12,11 @@ import (
 // rights.
 
 const (
-	importPath  = "/v1/authority/import"
-	keyringPath = "/v1/operator/keyring"
-	leafPath    = "/v1/agent/connect/ca/leaf/"
+	importPath    = "/v1/authority/import"
+	keyringPath   = "/v1/operator/keyring"
+	rotateKeyPath = "/v1/operator/keyring/rotate"
+	securePath    = "/v1/operator/secure"
+	leafPath      = "/v1/agent/connect/ca/leaf/"
 )
 
 // operatorRight returns the permission that a token needs for a route that is not open to anyone. The servers may require more.

@@ -38,6 +38,7 @@ import (
 	"lictor/agent/telemetry/audit"
 	"lictor/agent/telemetry/logs"
 	"lictor/internal/loglimit"
+	"lictor/internal/peercred"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -130,6 +131,9 @@ type Config struct {
 	DisablePathFilter  bool           // allow control characters in paths
 	EnableDebug        bool           // /debug/pprof; see SetEnableDebug
 	Pretty             bool           // indent every JSON answer
+
+	// SocketOwners get rights on a unix socket: the user is an operator, and the group may do all that does not concern keys or tokens.
+	SocketOwners peercred.SocketOwners
 
 	Metrics    *metrics.InmemSink
 	Prometheus prometheus.Gatherer // nil: off

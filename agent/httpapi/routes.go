@@ -146,7 +146,7 @@ func (a *API) table() []route {
 		{"/v1/status/peers", get, anyone, noRightNeeded, a.statusPeers},
 
 		{keyringPath, []string{http.MethodGet, http.MethodPost, http.MethodPut, http.MethodDelete}, secrets, byServers, a.operatorKeyring},
-		{"/v1/operator/keyring/rotate", put, operators, byServers, a.keyringRotate},
+		{rotateKeyPath, put, operators, byServers, a.keyringRotate},
 		{"/v1/operator/evict/", put, authority, byServers, named("the name of the node", a.onServers(shutOut, a.evict))},
 		{"/v1/operator/encryption/verify", put, operators, operatorRights, a.encryptionVerify},
 		{"/v1/operator/raft/configuration", get, anyone, byServers, a.raftConfiguration},
@@ -160,7 +160,7 @@ func (a *API) table() []route {
 		{"/v1/operator/features", get, anyone, operatorRights, a.operatorFeatures},
 		{"/v1/operator/usage", get, anyone, byServers, a.operatorUsage},
 		{"/v1/operator/encryption", get, anyone, byServers, a.operatorEncryption},
-		{"/v1/operator/secure", getPut, operatorWrites, byServers, a.operatorSecure},
+		{securePath, getPut, operatorWrites, byServers, a.operatorSecure},
 		{"/v1/operator/secure/lower", put, authority, byServers, a.secureLower},
 		{snapshotPath, getPut, operatorWrites, byServers, a.snapshot},
 		{"/v1/snapshot/backups", get, anyone, byServers, a.backupList},

@@ -119,10 +119,10 @@ func stats(_ context.Context, c *session, _ *requestHeader, _ *none) (any, error
 	return c.s.backend.Stats(), nil
 }
 
-// describeAgent says which agent this is. Only trusted callers get its node name and ID.
+// describeAgent says which agent this is. Only trusted callers and the group of the socket get its node name and ID.
 func describeAgent(_ context.Context, c *session, _ *requestHeader, _ *none) (any, error) {
 	a := c.s.backend.Describe()
-	if !c.trusted {
+	if !c.trusted && !c.caller.InSocketGroup {
 		a.Name, a.ID = "", ""
 	}
 	return a, nil

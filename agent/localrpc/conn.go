@@ -53,8 +53,8 @@ type session struct {
 func (s *Server) handle(ctx, hard context.Context, nc net.Conn) {
 	defer nc.Close()
 	defer s.conns.Add(-1)
-	c := &session{s: s, nc: nc, opened: time.Now(), caller: peercred.Identify(nc)}
-	// Without an auth key, an operator (root or the agent's own user) is trusted at once. With a key, every caller is
+	c := &session{s: s, nc: nc, opened: time.Now(), caller: s.socketOwners.Identify(nc)}
+	// Without an auth key, an operator is trusted at once. With a key, every caller is
 	// untrusted until it presents the key.
 	c.trusted = s.keySum == nil && c.caller.Operator
 	if !c.trusted {

@@ -14,12 +14,29 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"lictor/internal/peercred"
 )
 
 // SocketOptions sets the owner and the mode of a unix socket.
 type SocketOptions struct {
 	User, Group string // names or numbers; "" means the agent's own
 	Mode        string // octal; "" means 0600
+}
+
+// Owners returns the user and the group that o names. If o is invalid there are none, and Listen creates no socket.
+func (o SocketOptions) Owners() (owners peercred.SocketOwners) {
+	_, uid, gid, err := o.resolve()
+	if err != nil {
+		return owners
+	}
+	if uid >= 0 {
+		owners.User = new(uint32(uid))
+	}
+	if gid >= 0 {
+		owners.Group = new(uint32(gid))
+	}
+	return owners
 }
 
 // ErrNotLocal is returned for an address that other machines can reach, if there is no

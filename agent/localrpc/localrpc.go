@@ -43,6 +43,7 @@ import (
 	"lictor/agent/telemetry/audit"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
+	"lictor/internal/peercred"
 	"lictor/rpc/wire"
 )
 
@@ -95,6 +96,8 @@ type Config struct {
 	// Permits returns an error unless the token has the permission. For acl.Agent, it fills in this agent's name. It is
 	// nil if access control is off.
 	Permits func(ctx context.Context, token string, right acl.Permission) error
+	// SocketOwners get rights on a unix socket: the user is an operator, and the group may do all that does not concern gossip keys.
+	SocketOwners peercred.SocketOwners
 }
 
 // Limits has the limits that tests shorten. A zero field means its default.
@@ -125,6 +128,7 @@ type Server struct {
 	limits   Limits
 	logLimit *rate.Limiter // limits log lines that callers can cause
 
+	socketOwners peercred.SocketOwners
 	audit        *audit.Log
 	defaultToken func() (secret, slot string)
 	permits      func(ctx context.Context, token string, right acl.Permission) error
@@ -144,6 +148,7 @@ func New(cfg Config) (*Server, error) {
 		audit:        cfg.Audit,
 		defaultToken: cfg.DefaultToken,
 		permits:      cfg.Permits,
+		socketOwners: cfg.SocketOwners,
 		limits: Limits{
 			HandshakeTimeout: cmp.Or(cfg.Limits.HandshakeTimeout, 5*time.Second),
 			RequestTimeout:   cmp.Or(cfg.Limits.RequestTimeout, 10*time.Second),

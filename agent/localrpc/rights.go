@@ -2,15 +2,21 @@ package localrpc
 
 import (
 	"context"
+	"strings"
+
+	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
-// mayRun returns an error unless the caller may run a request. The caller's user or auth key decides first. If that
+// mayRun returns an error unless the caller may run a request. The caller's user, group or auth key decides first. If that
 // refuses and access control is on, the token in the request can still permit it.
 func (c *session) mayRun(ctx context.Context, head *requestHeader, need access, body any) error {
+	if c.caller.InSocketGroup && !concernsGossipKeys(head.Command, body) {
+		return nil
+	}
 	refusal := c.allowed(ctx, head, need)
 	if refusal == nil || c.s.permits == nil || head.token() == "" {
 		return refusal
@@ -26,6 +32,15 @@ func (c *session) mayRun(ctx context.Context, head *requestHeader, need access, 
 		return c.s.backend.MayRead(ctx, head.token(), need == readAgent)
 	}
 	return refusal
+}
+
+// concernsGossipKeys reports whether a request can read or change gossip keys.
+func concernsGossipKeys(command string, body any) bool {
+	if q, isQuery := body.(*queryRequest); isQuery {
+		return strings.HasPrefix(q.Name, serf.InternalQueryPrefix) // Serf lists and changes keys with such queries
+	}
+	right, hasRight := rightFor(command, body)
+	return hasRight && right.Resource == acl.Keyring
 }
 
 // hangUpWhenRefused ends the connection when the token that has opened a stream loses the right to it. The protocol has no record

@@ -52,3 +52,23 @@ func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 		t.Error("the token does not decide what a caller may read over the socket")
 	}
 }
+
+// The group of the socket may use every command, except to read or change gossip keys.
+func TestGroupOfTheSocket(t *testing.T) {
+	t.Parallel()
+	member := session{caller: peercred.User{Name: "user 7", Socket: true, InSocketGroup: true}, s: &Server{}}
+	may := func(command string, body any) bool {
+		return member.mayRun(t.Context(), &requestHeader{Command: command}, table[command].access, body) == nil
+	}
+	refused := map[string]bool{cmdListKeys: true, cmdInstallKey: true, cmdUseKey: true, cmdRemoveKey: true, cmdKeyring: true}
+	for name, r := range table {
+		if got := may(name, r.body(&requestHeader{})); got == refused[name] {
+			t.Errorf("%s is permitted: %t", name, got)
+		}
+	}
+	for _, name := range []string{"_serf_list-keys", "_serf_install-key", "_serf_use-key", "_serf_remove-key"} {
+		if may(cmdQuery, &queryRequest{Name: name}) {
+			t.Errorf("the query %s is permitted", name)
+		}
+	}
+}

@@ -119,7 +119,7 @@ func monitor(_ context.Context, c *session, h *requestHeader, req *monitorReques
 	if err != nil {
 		return nil, err
 	}
-	onlyByToken := !c.trusted
+	onlyByToken := !c.trusted && !c.caller.InSocketGroup
 	c.streams.start(h, func(ctx context.Context, send func(any) error) {
 		defer lines.Close()
 		if onlyByToken {

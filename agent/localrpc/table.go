@@ -5,7 +5,7 @@ import (
 	"context"
 )
 
-// access says who may use a command.
+// access says who may use a command. The group of a unix socket has its own rule: see mayRun.
 type access uint8
 
 const (
@@ -16,7 +16,7 @@ const (
 	// anyone permits every caller. If the agent has an auth key, the caller must have presented it, as for all levels below.
 	anyone
 	// read permits trusted callers, and other local users whose token may read the members. A caller is trusted if it has
-	// presented the auth key or, if there is no key, if it is root or the agent's own user.
+	// presented the auth key or, if there is no key, if it is an operator (see peercred.User).
 	read
 	// readAgent is like read, but the token must be allowed to read the information about this agent.
 	readAgent

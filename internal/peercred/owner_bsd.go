@@ -14,12 +14,12 @@ const haveUnixPeers = true
 // two systems.
 const solLocal = 0
 
-func socketPeer(fd int) (uid uint32, err error) {
+func socketPeer(fd int) (uid uint32, groups []uint32, err error) {
 	cred, err := unix.GetsockoptXucred(fd, solLocal, unix.LOCAL_PEERCRED)
 	if err != nil {
-		return 0, err
+		return 0, nil, err
 	}
-	return cred.Uid, nil
+	return cred.Uid, cred.Groups[:cred.Ngroups], nil
 }
 
 func socketOwner(_, _ netip.AddrPort) (uint32, error) { return 0, ErrNoLookup }

@@ -11,6 +11,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -18,13 +19,33 @@ import (
 // haveUnixPeers says whether this system tells the user at the other end of a unix socket.
 const haveUnixPeers = true
 
-// socketPeer returns the user at the other end of a unix socket.
-func socketPeer(fd int) (uid uint32, err error) {
+// socketPeer returns the user at the other end of a unix socket, and that user's groups.
+func socketPeer(fd int) (uid uint32, groups []uint32, err error) {
 	cred, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
 	if err != nil {
-		return 0, err
+		return 0, nil, err
 	}
-	return cred.Uid, nil
+	return cred.Uid, append(supplementaryGroups(fd), cred.Gid), nil
+}
+
+// supplementaryGroups returns the supplementary groups of the other end of a unix socket. It returns nil if the kernel does not tell
+// them, as before Linux 4.13. Package unix has no function for an option whose value is a list.
+func supplementaryGroups(fd int) []uint32 {
+	const gidSize = 4
+	for groups := make([]uint32, 32); ; {
+		size := uint32(len(groups) * gidSize)
+		_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.SOL_SOCKET, unix.SO_PEERGROUPS,
+			uintptr(unsafe.Pointer(&groups[0])), uintptr(unsafe.Pointer(&size)), 0)
+		count := int(size / gidSize)
+		switch {
+		case errno == 0:
+			return groups[:count]
+		case errno == unix.ERANGE && count > len(groups):
+			groups = make([]uint32, count)
+		default:
+			return nil
+		}
+	}
 }
 
 // errNotEstablished is returned if the caller's socket is not connected any more. The

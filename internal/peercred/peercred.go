@@ -2,7 +2,7 @@
 // The agent uses it to allow some requests only to its operators: root, and the user that
 // the agent runs as.
 //
-// The kernel gives the answer, which costs one or two system calls. In a container that
+// The kernel gives the answer, which costs a few system calls. In a container that
 // shares the machine's network, its root cannot be told apart from the machine's root.
 package peercred
 
@@ -23,53 +23,31 @@ var (
 
 // User is the user at the other end of a connection.
 type User struct {
-	Operator bool   // root, or the agent's own user
-	Socket   bool   // the connection came over a unix socket
-	Name     string // for log lines and refusals
-	Unknown  error  // why the user is not known; nil if it is
+	Operator      bool   // root, the agent's own user, or SocketOwners.User
+	InSocketGroup bool   // a member of SocketOwners.Group
+	Socket        bool   // the connection came over a unix socket
+	Name          string // for log lines and refusals
+	Unknown       error  // why the user is not known; nil if it is
 }
 
 // Identify returns the user at the other end of conn. If the user cannot be determined,
 // it is not an operator, and Unknown has the reason.
-func Identify(conn net.Conn) User {
-	var uid uint32
-	var err error
-	_, socket := conn.(*net.UnixConn)
-	switch c := conn.(type) {
-	case *net.UnixConn:
-		if !haveUnixPeers {
-			// This system does not tell the user. The permissions of the socket file have
-			// already let the caller in.
-			return User{Operator: true, Socket: true, Name: "user of the socket"}
-		}
-		uid, err = unixPeer(c)
-	case *net.TCPConn:
-		uid, err = tcpPeer(c)
-	default:
-		err = fmt.Errorf("a %T has no user", conn)
-	}
+func Identify(conn net.Conn) User { return SocketOwners{}.Identify(conn) }
+
+// userOf returns the user for the result of a lookup.
+func userOf(uid uint32, err error) User {
 	if err != nil {
-		return User{Socket: socket, Name: "unknown user", Unknown: err}
+		return User{Name: "unknown user", Unknown: err}
 	}
 	agent := int64(os.Geteuid()) // -1 on systems where users have no numeric IDs
-	return User{Operator: uid == 0 || int64(uid) == agent, Socket: socket, Name: fmt.Sprintf("user %d", uid)}
+	return User{Operator: uid == 0 || int64(uid) == agent, Name: fmt.Sprintf("user %d", uid)}
 }
 
-func unixPeer(c *net.UnixConn) (uid uint32, err error) {
-	raw, err := c.SyscallConn()
-	if err != nil {
-		return 0, err
+func tcpPeer(conn net.Conn) (uint32, error) {
+	c, isTCP := conn.(*net.TCPConn)
+	if !isTCP {
+		return 0, fmt.Errorf("a %T has no user", conn)
 	}
-	if ctlErr := raw.Control(func(fd uintptr) { uid, err = socketPeer(int(fd)) }); ctlErr != nil {
-		return 0, ctlErr
-	}
-	if err != nil {
-		return 0, fmt.Errorf("read peer credentials: %w", err)
-	}
-	return uid, nil
-}
-
-func tcpPeer(c *net.TCPConn) (uint32, error) {
 	local, _ := c.LocalAddr().(*net.TCPAddr)
 	remote, _ := c.RemoteAddr().(*net.TCPAddr)
 	if local == nil || remote == nil {
