@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -22,6 +21,7 @@ import (
 	"lictor/agent/identity/datadir"
 	"lictor/agent/identity/enroll"
 	"lictor/gossip"
+	"lictor/internal/folder"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -70,8 +70,8 @@ func Enroll(ctx context.Context, cfg *EnrollSettings, o EnrollOptions) (changed 
 // meant to join one, because two clusters are hard to merge.
 func createCluster(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, say func(string)) error {
 	const prefix = "cannot found a new cluster (authority): "
-	switch entries, _ := os.ReadDir(filepath.Join(self.DataDir, "raft")); {
-	case len(entries) > 0:
+	switch {
+	case folder.HasFiles(filepath.Join(self.DataDir, "raft")):
 		return fmt.Errorf(prefix+"data_dir %s has the data of a server that belongs to a cluster already. Remove authority.enabled, "+
 			"or give this server a new data_dir", self.DataDir)
 	case cfg.CertFile != "":

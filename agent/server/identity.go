@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"lictor/agent/members"
+	"lictor/agent/server/access/admission"
+	"lictor/agent/server/consensus"
 	"lictor/agent/server/state"
 	"lictor/internal/atomicfile"
 	"lictor/rpc/wire"
@@ -221,18 +223,13 @@ func (s *Server) yieldsTo(ctx context.Context, foreignServers []members.Member) 
 	return ""
 }
 
-// discardLog renames the Raft directory of a server that gives up its cluster. Raft has stopped, so no write can follow
+// discardLog discards the log of a server that gives up its cluster. Raft has stopped, so no write can follow
 // the last check that the cluster is unused.
 func (s *Server) discardLog() {
 	if !s.yieldsCluster.Load() || !s.isUnused() {
 		return
 	}
-	from, to := filepath.Join(s.log.dataDir, "raft"), filepath.Join(s.log.dataDir, "raft.discarded")
-	err := os.RemoveAll(to)
-	if err == nil {
-		err = os.Rename(from, to)
-	}
-	if err != nil {
+	if err := consensus.Discard(s.log.dataDir, admission.RecordFile(s.log.dataDir)); err != nil {
 		s.cfg.Log.Error("could not move the log of the empty cluster away", "error", err)
 	}
 }

@@ -129,8 +129,9 @@ func TestSymlinksAreNotFollowed(t *testing.T) {
 			harness.Configure(t, a, harness.Keys{"encrypt": harness.GossipKey}, inDir(row.keys, a.Dir))
 			harness.Must(t, os.MkdirAll(filepath.Join(a.DataDir(), "serf"), 0o700))
 			target, link := filepath.Join(a.Dir, "elsewhere"), filepath.Join(a.Dir, row.link)
-			if row.content == "" { // a folder
+			if row.content == "" { // a folder, which other users can change
 				harness.Must(t, os.Mkdir(target, 0o700))
+				harness.Must(t, os.Chmod(target, 0o777))
 			} else {
 				harness.Must(t, os.WriteFile(target, []byte(row.content), 0o600))
 			}
@@ -184,4 +185,49 @@ func inDir(k harness.Keys, dir string) harness.Keys {
 		}
 	}
 	return out
+}
+
+// A server whose folders are all on other disks creates a cluster, restores a snapshot and restarts. Its files stay on those disks.
+func TestFoldersOnOtherDisks(t *testing.T) {
+	t.Parallel()
+	c := harness.NewChecked(t)
+	a := c.AddServer("s1")
+	harness.Configure(t, a, harness.Keys{"bootstrap_expect": 1, "authority": harness.Keys{"enabled": true}})
+	harness.Must(t, os.MkdirAll(a.DataDir(), 0o700))
+	folders, disks := strings.Fields("authority checks checks/state raft raft/snapshots raft/wal serf services"), map[string]string{}
+	for _, name := range folders {
+		disks[name] = t.TempDir()
+		harness.Must(t, os.Chmod(disks[name], 0o755))
+		harness.Must(t, os.Mkdir(filepath.Join(disks[name], "lost+found"), 0))
+		harness.Must(t, os.Symlink(disks[name], filepath.Join(a.DataDir(), name)))
+	}
+	harness.Must(t, c.StartAll())
+	put := func(path, body string) {
+		t.Helper()
+		_, err := a.Do("PUT", path, []byte(body))
+		harness.Must(t, err)
+	}
+	put("/v1/agent/service/register", `{"Name": "web", "Check": {"TTL": "1h"}}`)
+	put("/v1/agent/check/pass/service:web", "")
+	put("/v1/kv/colour", "marigold")
+	snapshot, err := a.Get("/v1/snapshot")
+	harness.Must(t, err)
+	put("/v1/kv/colour", "primrose")
+	put("/v1/snapshot", string(snapshot))
+	harness.Must(t, a.Restart())
+
+	for path, want := range map[string]string{"/v1/kv/colour?raw": "marigold", "/v1/agent/checks": `"passing"`} {
+		harness.Must(t, harness.Poll(path, func() error {
+			if got, err := a.Get(path); !strings.Contains(string(got), want) {
+				return fmt.Errorf("%s: %v", got, err)
+			}
+			return nil
+		}))
+	}
+	for name, disk := range disks {
+		target, _ := os.Readlink(filepath.Join(a.DataDir(), name))
+		if entries, _ := os.ReadDir(disk); target != disk || len(entries) < 2 {
+			t.Errorf("%s leads to %q, and its disk has %v", name, target, entries)
+		}
+	}
 }

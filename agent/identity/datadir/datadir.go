@@ -1,11 +1,10 @@
 // Package datadir opens the directory in which an agent keeps its identity and its state. It makes sure that only one agent uses
-// the directory, and that the agent's files are not symlinks. It does not check the content of the files.
+// the directory, and that no other user has led the agent elsewhere with a symlink. It does not check the content of the files.
 package datadir
 
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"time"
@@ -28,36 +27,6 @@ var (
 	// file systems.
 	errNoLocks = errors.New("the file system has no locks")
 )
-
-// agentFiles are the files and directories that servers and clients keep in data_dir. An
-// agent ignores all others.
-var agentFiles = []string{"authority", "checks", lockName, "node-id", "raft", "serf", "server_metadata.json", "services"}
-
-// RefuseLinks returns an error if one of agentFiles is, or contains, a symlink or
-// anything else that is neither a file nor a directory. Otherwise, somebody who can write
-// to data_dir could make an agent that runs as root change any file of the machine.
-func RefuseLinks(dir string) error {
-	for _, name := range agentFiles {
-		err := filepath.WalkDir(filepath.Join(dir, name), func(path string, d fs.DirEntry, err error) error {
-			switch {
-			case errors.Is(err, fs.ErrNotExist):
-				return nil
-			case err != nil:
-				return err
-			case d.Type()&fs.ModeSymlink != 0:
-				return fmt.Errorf("%s is a symlink, and the agent does not follow symlinks: "+
-					"replace it with a file or a folder (another disk can be mounted on the folder)", path)
-			case !d.IsDir() && !d.Type().IsRegular():
-				return fmt.Errorf("%s is not a plain file: remove it", path)
-			}
-			return nil
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
 
 // Dir is the data_dir of a running agent.
 type Dir struct {
@@ -102,7 +71,7 @@ func open(dir string, lock func(*os.File) error) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("data_dir: %w", err)
 	}
-	if err := RefuseLinks(dir); err != nil {
+	if err := checkLinks(dir, os.Geteuid()); err != nil {
 		return nil, fmt.Errorf("data_dir: %w", err)
 	}
 	path := filepath.Join(dir, lockName)

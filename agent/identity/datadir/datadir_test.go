@@ -34,7 +34,7 @@ func TestDataDirIsForOneAgent(t *testing.T) {
 	})
 }
 
-func TestDataDirFollowsNoSymlink(t *testing.T) {
+func TestDataDirFollowsNoDanglingSymlink(t *testing.T) {
 	for _, name := range []string{
 		lockName, "node-id", "server_metadata.json", "authority", "authority/ca-key.pem", "checks", "checks/state", "services", "services/x",
 		"serf", "serf/local.encrypted", "raft", "raft/wal", "raft/wal/wal-meta.db", "raft/snapshots", "raft/peers.json",

@@ -10,13 +10,6 @@ import (
 // noFollow is 0, because Windows has no O_NOFOLLOW.
 const noFollow = 0
 
-// otherWriters always returns "". Windows keeps permissions in access control lists,
-// which the agent does not read.
-func otherWriters(string) string { return "" }
-
-// checkOwner always returns nil, because the agent does not read the owners of files on Windows.
-func checkOwner(string, int) error { return nil }
-
 // lockFile locks f for this process. It does not wait.
 func lockFile(f *os.File) error {
 	const flags = windows.LOCKFILE_EXCLUSIVE_LOCK | windows.LOCKFILE_FAIL_IMMEDIATELY

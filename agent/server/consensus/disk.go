@@ -41,12 +41,22 @@ type disk struct {
 	free    atomic.Uint64 // free bytes at the last measurement
 }
 
+// diskUsage measures the disk of dir, which is DATA/raft. If the log or the snapshots are on other disks, the one with the fewest free
+// bytes counts.
 func diskUsage(dir string) (free, total uint64, err error) {
-	u, err := disks.Usage(dir)
-	if err != nil {
+	var fullest *disks.UsageStat
+	for _, path := range foldersOf(dir) {
+		u, usageErr := disks.Usage(path)
+		if usageErr != nil { // the folder may not exist yet
+			err = usageErr
+		} else if fullest == nil || u.Free < fullest.Free {
+			fullest = u
+		}
+	}
+	if fullest == nil {
 		return 0, 0, err
 	}
-	return u.Free, u.Total, nil
+	return fullest.Free, fullest.Total, nil
 }
 
 // segmentSize is the default size of a file of the log, in bytes.

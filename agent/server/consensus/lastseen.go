@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"lictor/internal/atomicfile"
+	"lictor/internal/folder"
 	"lictor/internal/textfile"
 )
 
@@ -63,7 +64,7 @@ func lastSeen(cfg *Config) (seen time.Time, err error) {
 	} else {
 		cfg.Log.Warn("a file is damaged, so the time of the last write to the log says when this server last ran", "file", metadataFile)
 		datedFiles = append(datedFiles, filepath.Join(dir, endFile))
-		files, _ := os.ReadDir(filepath.Join(dir, walDir)) // if the folder cannot be read, openStorage reports that
+		files, _ := folder.Entries(filepath.Join(dir, walDir)) // if the folder cannot be read, openStorage reports that
 		for _, f := range files {
 			datedFiles = append(datedFiles, filepath.Join(dir, walDir, f.Name()))
 		}

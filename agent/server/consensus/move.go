@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"lictor/internal/atomicfile"
+	"lictor/internal/folder"
 	"lictor/internal/sleep"
 )
 
@@ -124,8 +125,8 @@ func (m *move) prepare() error {
 		return err
 	}
 	m.step("noted")
-	folder := filepath.Join(m.dir, walDir)
-	if err := os.MkdirAll(folder, 0o700); err != nil {
+	wal := filepath.Join(m.dir, walDir)
+	if err := os.MkdirAll(wal, 0o700); err != nil {
 		return err
 	}
 	target, err := openWAL(m.dir, m.disk, m.cfg.Log, m.cfg.Wrap)
@@ -133,8 +134,8 @@ func (m *move) prepare() error {
 		return err
 	}
 	m.target = target
-	_ = onlyOwner(folder, os.Chmod) // as in privateFS.Create, openStorage has warned if modes cannot be set
-	return errors.Join(atomicfile.SyncDir(folder), atomicfile.SyncDir(m.dir))
+	_ = restrictModes(m.dir) // as in privateFS.Create, openStorage has warned if modes cannot be set
+	return errors.Join(atomicfile.SyncDir(wal), atomicfile.SyncDir(m.dir))
 }
 
 // setAsideUnused renames a folder wal that no move has made. It may have entries that exist nowhere else, for example if
@@ -143,8 +144,12 @@ func (m *move) setAsideUnused() error {
 	if !hasUnusedWAL(m.dir) {
 		return nil
 	}
+	wal := filepath.Join(m.dir, walDir)
+	if folder.IsLink(wal) { // without the symlink, the log would move to the wrong disk
+		return fmt.Errorf("%s leads to a folder with files that are not used: move them away, or delete them if the cluster has all its data", wal)
+	}
 	aside := filepath.Join(m.dir, unusedPrefix+time.Now().UTC().Format("20060102T150405"))
-	if err := os.Rename(filepath.Join(m.dir, walDir), aside); err != nil {
+	if err := os.Rename(wal, aside); err != nil {
 		return err
 	}
 	m.cfg.Log.Warn("renamed a folder wal that was not used: delete it if the cluster has all its data", "folder", aside)
@@ -153,14 +158,9 @@ func (m *move) setAsideUnused() error {
 
 // hasUnusedWAL reports whether the folder wal has files that are not from an unfinished move. dir has a raft.db.
 func hasUnusedWAL(dir string) bool {
-	files, err := os.ReadDir(filepath.Join(dir, walDir))
-	if errors.Is(err, fs.ErrNotExist) {
-		return false
-	}
 	_, markerErr := os.Lstat(filepath.Join(dir, movingFile))
-	mayHaveFiles := err != nil || len(files) > 0
 	hasMoveMarker := markerErr == nil
-	return mayHaveFiles && !hasMoveMarker
+	return folder.HasFiles(filepath.Join(dir, walDir)) && !hasMoveMarker
 }
 
 // dropUnfinishedMove deletes the marker file of a move, if dir has one. If raft.db still exists, the move has not taken effect,
@@ -172,7 +172,7 @@ func dropUnfinishedMove(dir string) error {
 	}
 	_, err := os.Lstat(filepath.Join(dir, boltFile))
 	if err == nil {
-		err = os.RemoveAll(filepath.Join(dir, walDir))
+		err = deleteWAL(dir)
 	}
 	if err := errors.Join(ignoreMissing(err), atomicfile.SyncDir(dir)); err != nil {
 		return err

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 
 	"lictor/internal/atomicfile"
+	"lictor/internal/folder"
 )
 
 // The log and the snapshots have all tokens and every value of the key-value store, so only the agent's user may read
@@ -20,11 +21,25 @@ import (
 // Setting the umask of the process would be simpler. But it would also affect the agent's log file, which other users
 // may need to read, and the files that check scripts write.
 
+// restrictModes calls onlyOwner for dir, which is DATA/raft, and for the folders to which its symlinks lead.
+func restrictModes(dir string) (err error) {
+	for _, path := range foldersOf(dir) {
+		if path == dir || folder.IsLink(path) {
+			// WalkDir follows a symlink at its root only if the path ends in a separator.
+			err = errors.Join(err, onlyOwner(path+string(filepath.Separator), os.Chmod))
+		}
+	}
+	return err
+}
+
 // onlyOwner removes the permissions for group and others from everything below path. That fails for files that belong
 // to another user. onlyOwner goes on with the remaining files, and returns all errors.
 func onlyOwner(path string, chmod func(string, fs.FileMode) error) error {
 	var failed error
 	err := filepath.WalkDir(path, func(path string, d fs.DirEntry, err error) error {
+		if err == nil && folder.IsLostAndFound(d) {
+			return fs.SkipDir
+		}
 		if err == nil && d.Type()&fs.ModeSymlink == 0 {
 			var info fs.FileInfo
 			info, err = d.Info()

@@ -143,7 +143,7 @@ func (st *storage) openSnapshots(cfg *Config, newest, first, last uint64) (raft.
 	if err != nil {
 		return nil, nil, fmt.Errorf("consensus: snapshots in %s: %w", st.dir, err)
 	}
-	if err := onlyOwner(st.dir, os.Chmod); err != nil {
+	if err := restrictModes(st.dir); err != nil {
 		cfg.Log.Warn("other users of this machine may be able to read the log and the snapshots, which have all tokens: "+
 			"make the agent's user the owner of these files", "dir", st.dir, "error", err)
 	}

@@ -28,7 +28,7 @@ func isLocal(addr string) bool {
 }
 
 // configOfProcess loads the files and flags of the running agent with the given node name and data_dir. It returns nil if
-// it finds no such process. Symlinks in data_dir are an error, as they are at the start of an agent.
+// it finds no such process. Unsafe symlinks in data_dir are an error, as they are at the start of an agent.
 func configOfProcess(node, dataDir string) (*config.Config, error) {
 	if dataDir == "" {
 		return nil, nil
@@ -49,7 +49,7 @@ func configOfProcess(node, dataDir string) (*config.Config, error) {
 		// Two agents with different working directories may have the same relative data_dir. The node name tells them apart.
 		isAnotherAgent := err == nil && !filepath.IsAbs(dataDir) && cfg.Node.Name != node
 		if !isAnotherAgent {
-			return cfg, errors.Join(err, datadir.RefuseLinks(resolve(workDir, dataDir)))
+			return cfg, errors.Join(err, datadir.CheckLinks(resolve(workDir, dataDir)))
 		}
 	}
 	return nil, nil

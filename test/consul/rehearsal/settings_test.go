@@ -251,7 +251,11 @@ func TestSymlinkInDataDir(t *testing.T) {
 		t.Skip("the command finds the files of a process only on Linux")
 	}
 	s := startServer(t, newCluster(t), "s1", consul.Find(t).Program)
-	must(t, os.Symlink(t.TempDir(), filepath.Join(s.DataDir(), "services")))
+	disk := t.TempDir()
+	must(t, os.Chmod(disk, 0o700))
+	must(t, os.Symlink(disk, filepath.Join(s.DataDir(), "services")))
+	run(t, s, 0, rehearse)
+	must(t, os.Chmod(disk, 0o777))
 	if out := run(t, s, 2, rehearse).Stdout; !strings.Contains(out, "services is a symlink") {
 		t.Error(out)
 	}

@@ -47,14 +47,14 @@ type storedRecord struct {
 	CopiesEnforcedTokens bool `json:",omitempty"`
 }
 
-// recordFile returns the file of the record. It is in the folder of the Raft log, so that it is moved and deleted with the data.
-func recordFile(dataDir string) string { return filepath.Join(dataDir, "raft", "access-control.json") }
+// RecordFile returns the file of the record. It is in the folder of the Raft log, so that it is moved and deleted with the data.
+func RecordFile(dataDir string) string { return filepath.Join(dataDir, "raft", "access-control.json") }
 
 // ReadRecord returns the record of a server's last run, and whether a readable record exists. Without a record, the server may
 // have had any protection, so each protection that the settings turn off counts as lowered by the operator.
 func ReadRecord(dataDir string, s Settings) (r Record, found bool) {
 	var stored storedRecord
-	text, err := os.ReadFile(recordFile(dataDir))
+	text, err := os.ReadFile(RecordFile(dataDir))
 	if err != nil || json.Unmarshal(text, &stored) != nil {
 		return Record{Lowered: s.turnsOff()}, false
 	}
@@ -66,7 +66,7 @@ func (r Record) write(dataDir string) error {
 	if err != nil {
 		return err
 	}
-	return atomicfile.Write(recordFile(dataDir), append(text, '\n'), 0o600)
+	return atomicfile.Write(RecordFile(dataDir), append(text, '\n'), 0o600)
 }
 
 // with returns the record of a server that continues with the protections in has. Each protection that the server had and

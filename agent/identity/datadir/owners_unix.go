@@ -1,0 +1,147 @@
+//go:build unix
+
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"lictor/rpc/wire"
+)
+
+// This file reads who owns the files of data_dir, and who else can change them.
+
+func ownerOf(info fs.FileInfo) int { return int(info.Sys().(*syscall.Stat_t).Uid) }
+
+// isOfAnotherUser reports whether a file belongs neither to root nor to the user uid.
+func isOfAnotherUser(info fs.FileInfo, uid int) bool {
+	return ownerOf(info) != 0 && ownerOf(info) != uid
+}
+
+// lastUser returns the user of the agent that has used dir last, or root if no agent has.
+func lastUser(dir string) int {
+	info, err := os.Lstat(filepath.Join(dir, "serf", "local.snapshot")) // both servers and clients write this file, also those of Consul
+	if err != nil {
+		return 0
+	}
+	return ownerOf(info)
+}
+
+// maxSymlinks is the longest chain of symlinks that Linux follows.
+const maxSymlinks = 40
+
+// checkLinkedFolder follows the path name from dir, one part after the other as the kernel does. It returns an error unless the path
+// leads to a folder, and only root and the user uid can have changed anything on the way or can write to that folder.
+func checkLinkedFolder(dir, name string, uid int) error {
+	current, err := filepath.EvalSymlinks(dir) // the operator has chosen the way to data_dir
+	if err != nil {
+		return err
+	}
+	links := 0
+	for parts := strings.Split(name, "/"); len(parts) > 0; {
+		next := filepath.Join(current, parts[0]) // current has no symlinks, so Join resolves ".." correctly
+		parts = parts[1:]
+		info, err := os.Lstat(next)
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+			return fmt.Errorf("%s does not exist: mount its disk, or create the folder", next)
+		case err != nil:
+			return err
+		case info.IsDir():
+			// In a sticky folder such as /dev/shm, only its owner can replace next. The following round checks that owner.
+			if err := checkWriters(current, uid, true); err != nil {
+				return err
+			}
+			current = next
+			continue
+		case info.Mode()&fs.ModeSymlink == 0:
+			return fmt.Errorf("%s is not a folder: let the symlink lead to one", next)
+		case isOfAnotherUser(info, uid):
+			return fmt.Errorf("the user %d owns the symlink %s: if you trust it, create it again as root", ownerOf(info), next)
+		case links == maxSymlinks:
+			return errors.New("it leads through too many symlinks: look for a loop")
+		}
+		// Another user could have moved a symlink of root into a sticky folder.
+		if err := checkWriters(current, uid, false); err != nil {
+			return err
+		}
+		target, err := os.Readlink(next)
+		if err != nil {
+			return err
+		}
+		if filepath.IsAbs(target) {
+			current = "/"
+		}
+		parts = append(strings.Split(target, "/"), parts...)
+		links++
+	}
+	return checkWriters(current, uid, false)
+}
+
+// checkWriters returns an error if somebody other than root and the user uid can write to dir.
+func checkWriters(dir string, uid int, stickyIsEnough bool) error {
+	info, err := os.Lstat(dir)
+	if err != nil {
+		return err
+	}
+	if who := describeWriters(info, uid, stickyIsEnough); who != "" {
+		return fmt.Errorf("%s can be changed by %s: let only root or the agent's user own it and write to it", dir, who)
+	}
+	return nil
+}
+
+// otherWriters describes the users who can write to dir, besides root and the agent's user. It returns "" if there are none. Such a
+// user could create a symlink there while the agent runs.
+func otherWriters(dir string) string {
+	info, err := os.Stat(dir)
+	if err != nil {
+		return ""
+	}
+	return describeWriters(info, os.Geteuid(), true)
+}
+
+// describeWriters says who can write to a folder besides root and the user uid, or returns "". In a sticky folder, other users can add
+// files but cannot replace any. They do not count if stickyIsEnough is set.
+func describeWriters(dir fs.FileInfo, uid int, stickyIsEnough bool) string {
+	switch {
+	case isOfAnotherUser(dir, uid):
+		return fmt.Sprintf("its owner, the user %d", ownerOf(dir))
+	case stickyIsEnough && dir.Mode()&os.ModeSticky != 0:
+		return ""
+	case dir.Mode()&0o002 != 0:
+		return "everybody"
+	case dir.Mode()&0o020 != 0:
+		return "its group"
+	}
+	return ""
+}
+
+// checkOwner keeps the way back to Consul open. It returns an error if this agent runs as root (euid is 0) and dir has the data of
+// Consul, which ran as another user. That user could not read the files of root, so Consul could not start again. A folder in which
+// Lictor has run before, and which therefore has the lock file, is not checked.
+func checkOwner(dir string, euid int) error {
+	if _, err := os.Lstat(filepath.Join(dir, lockName)); err == nil || euid != 0 {
+		return nil
+	}
+	owner := lastUser(dir)
+	if owner == 0 {
+		return nil
+	}
+	id := strconv.Itoa(owner)
+	name, sudo := id, "#"+id
+	if u, err := user.LookupId(id); err == nil {
+		name, sudo = u.Username, u.Username
+	}
+	return fmt.Errorf("%s has the data of Consul, which belongs to the user %s, and this agent runs as root: "+
+		"%s could not read its files on the way back. Nothing was changed. "+
+		"Start it with: sudo -u %s lictor agent, and the same arguments (systemd: User=%s; in a container: --user %s). "+
+		"If root is to keep the data, run first: chown -R root %s",
+		dir, name, name, wire.ShellWord(sudo), name, id, wire.ShellWord(dir))
+}

@@ -1,0 +1,13 @@
+package datadir
+
+import "errors"
+
+// Windows keeps owners and permissions in access control lists, which the agent does not read.
+
+func otherWriters(string) string   { return "" }
+func checkOwner(string, int) error { return nil }
+func lastUser(string) int          { return -1 }
+
+func checkLinkedFolder(string, string, int) error {
+	return errors.New("it cannot tell on Windows who may change the symlink: replace it with a folder")
+}

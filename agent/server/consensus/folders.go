@@ -1,0 +1,67 @@
+package consensus
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/hashicorp/raft-wal/metadb"
+
+	"lictor/internal/atomicfile"
+	"lictor/internal/folder"
+)
+
+// foldersOf returns dir, which is DATA/raft, and its folders for the log and the snapshots. Each of the three may be on a disk of its own,
+// as a symlink or as a mount point.
+func foldersOf(dir string) []string {
+	return []string{dir, filepath.Join(dir, walDir), filepath.Join(dir, snapshotDir)}
+}
+
+// Discard takes the log and the snapshots away from a stopped server whose cluster nobody has used. It renames their folder to
+// raft.discarded. If the operator has linked them to another disk, it deletes the files instead, so that the next log is on that disk too.
+// others has the paths of the files that other packages keep in DATA/raft.
+func Discard(dataDir string, others ...string) error {
+	dir, aside := filepath.Join(dataDir, "raft"), filepath.Join(dataDir, "raft.discarded")
+	if !slices.ContainsFunc(foldersOf(dir), folder.IsLink) {
+		if err := os.RemoveAll(aside); err != nil {
+			return err
+		}
+		return os.Rename(dir, aside)
+	}
+	isState := func(name string) bool {
+		own := []string{boltFile, contradictedFile, endFile, movingFile, restoringFile}
+		return slices.Contains(own, name) || slices.Contains(others, filepath.Join(dir, name))
+	}
+	isSnapshot := func(name string) bool {
+		_, _, ok := snapshotName(name)
+		return ok
+	}
+	return errors.Join(deleteEntries(dir, isState), deleteWAL(dir), deleteEntries(filepath.Join(dir, snapshotDir), isSnapshot))
+}
+
+// deleteWAL deletes the folder wal in dir. Behind a symlink it deletes only the files of the log, because the operator may keep others there.
+func deleteWAL(dir string) error {
+	wal := filepath.Join(dir, walDir)
+	if !folder.IsLink(wal) {
+		return os.RemoveAll(wal)
+	}
+	return deleteEntries(wal, func(name string) bool {
+		return strings.HasSuffix(name, ".wal") || strings.HasPrefix(name, metadb.FileName) || name == rebuildDir
+	})
+}
+
+// deleteEntries durably deletes the files and folders in dir whose names match.
+func deleteEntries(dir string, match func(name string) bool) error {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return ignoreMissing(err)
+	}
+	for _, e := range entries {
+		if match(e.Name()) {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+		}
+	}
+	return errors.Join(err, atomicfile.SyncDir(dir))
+}

@@ -1,0 +1,95 @@
+//go:build unix
+
+package consensus
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/hashicorp/raft"
+
+	"lictor/internal/folder"
+)
+
+// linkToOtherDisk moves a folder of the server elsewhere, leaves a symlink, and returns the target. Everybody may read the target.
+func (s *boltServer) linkToOtherDisk(name string) string {
+	link, target := filepath.Join(s.cfg.DataDir, name), filepath.Join(s.TempDir(), "disk")
+	noError(s.T, os.MkdirAll(link, 0o700))
+	noError(s.T, os.Rename(link, target))
+	noError(s.T, os.Mkdir(filepath.Join(target, "lost+found"), 0))
+	noError(s.T, os.Chmod(target, 0o755))
+	noError(s.T, os.Symlink(target, link))
+	return target
+}
+
+// Nothing that replaces the log takes away the operator's symlink, or the operator's files behind it.
+func TestLinkedFoldersStay(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"raft", "raft/wal", "raft/snapshots"} {
+		t.Run(name, func(t *testing.T) {
+			s := newBoltServer(t)
+			target := s.linkToOtherDisk(name)
+			s.vote()
+			s.store(1, 40)
+			s.takeSnapshot(20)
+			stopped, stop := context.WithCancel(t.Context())
+			stop()
+			if err := s.moveLog(stopped); err == nil || folder.HasFiles(filepath.Join(s.dir, walDir)) {
+				t.Fatalf("a move that was stopped has left files, or has not failed: %v", err)
+			}
+			noError(t, s.moveLog(t.Context()))
+			noError(t, s.acknowledged()(s.storage))
+			if info, err := os.Stat(target); err != nil || info.Mode().Perm() != 0o700 {
+				t.Errorf("other users can read the target: %v", err)
+			}
+
+			noError(t, s.close())
+			notes, record := filepath.Join(target, "notes.txt"), filepath.Join(s.dir, "record")
+			noError(t, os.WriteFile(notes, nil, 0o600))
+			noError(t, os.WriteFile(record, nil, 0o600))
+			noError(t, Discard(s.cfg.DataDir, record))
+			noError(t, os.Remove(notes))
+			next, err := openStorage(s.cfg)
+			noError(t, err)
+			s.storage = next
+			if hasState, err := raft.HasExistingState(next.logs, next.stable, next.snaps); hasState || err != nil || s.exists("record") {
+				t.Errorf("the discarded state is still there: %v", err)
+			}
+			if !folder.IsLink(filepath.Join(s.cfg.DataDir, name)) {
+				t.Error("the symlink is gone")
+			}
+		})
+	}
+}
+
+func TestTheMoveWaitsForAnEmptyLinkedFolder(t *testing.T) {
+	t.Parallel()
+	s := newBoltServer(t)
+	old := filepath.Join(s.linkToOtherDisk("raft/wal"), "old.wal")
+	noError(t, os.WriteFile(old, nil, 0o600))
+	s.vote()
+	s.store(1, 5)
+	if err := s.moveLog(t.Context()); err == nil || !strings.Contains(err.Error(), "move them away") {
+		t.Errorf("the error is %v", err)
+	}
+	noError(t, os.Remove(old))
+	noError(t, s.moveLog(t.Context()))
+}
+
+// A full disk counts, whichever of the folders is on it. /proc stands for a disk without free bytes.
+func TestTheFullestDiskCounts(t *testing.T) {
+	t.Parallel()
+	if free, _, err := diskUsage("/proc"); err != nil || free > 0 {
+		t.Skip("this system has no /proc")
+	}
+	for name, wantFull := range map[string]bool{walDir: true, snapshotDir: true, "other": false} {
+		dir := t.TempDir()
+		noError(t, os.Symlink("/proc", filepath.Join(dir, name)))
+		if free, _, err := diskUsage(dir); err != nil || (free == 0) != wantFull {
+			t.Errorf("%s: %d bytes are free: %v", name, free, err)
+		}
+	}
+}
