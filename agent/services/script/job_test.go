@@ -110,7 +110,7 @@ func TestTimeoutClosesTheOutputOfAChildInAnotherGroup(t *testing.T) {
 
 // The filter begins to copy when the program has been reaped.
 func TestOutputThroughAFilterCounts(t *testing.T) {
-	r, err := script.Command{Args: sh(`echo said | (while kill -0 $$ 2>&-; do :; done; read l; echo $l) &`), MaxOutput: 9}.Run(t.Context())
+	r, err := script.Command{Args: sh(`echo said | (while kill -0 $$ 2>&-; do :; done; read l; echo $l) &`), MaxOutput: 9}.Patient().Run(t.Context())
 	if err != nil || r.Output != "said\n" {
 		t.Errorf("%+v %v", r, err)
 	}

@@ -10,11 +10,11 @@ import (
 	"time"
 )
 
-const (
-	// lateOutputWait is how long output still counts after the program has ended. The program may print through a filter such as
-	// tee, which ends a moment later.
-	lateOutputWait = time.Second
+// lateOutputWait is how long output still counts after the program has ended. The program may print through a filter such as
+// tee, which ends a moment later.
+const lateOutputWait = time.Second
 
+const (
 	// After fastDiscards reads of discarded output, each read is followed by discardPause. So a job that prints without end
 	// does not keep a core of the agent busy.
 	fastDiscards = 250_000
@@ -84,12 +84,12 @@ func (p *outputPipe) keep(data []byte) bool {
 	return true
 }
 
-// collect waits up to lateOutputWait for the end of the output, and returns the output. Later output is discarded. collect must
+// collect waits up to wait for the end of the output, and returns the output. Later output is discarded. collect must
 // be called only once.
-func (p *outputPipe) collect() string {
+func (p *outputPipe) collect(wait time.Duration) string {
 	select {
 	case <-p.done:
-	case <-time.After(lateOutputWait):
+	case <-time.After(wait):
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

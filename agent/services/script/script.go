@@ -7,6 +7,7 @@
 package script
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,6 +27,8 @@ type Command struct {
 	Stdin     io.Reader // nil means no input; may still be read after the program has ended
 	Env       []string  // added to the environment of the agent
 	MaxOutput int       // how many bytes of output to keep; the last ones are kept
+
+	lateOutputWait time.Duration // for tests; 0 means the constant
 }
 
 // Result has the output and the exit status of a program.
@@ -55,7 +58,7 @@ func (c Command) RunUntilExit(ctx context.Context) (code int, output <-chan stri
 	pipe.w.Close()
 	aborted := err != nil
 	go func() {
-		collected := pipe.collect()
+		collected := pipe.collect(cmp.Or(c.lateOutputWait, lateOutputWait))
 		if aborted {
 			pipe.r.Close() // a process that has left the tree of a killed program gets SIGPIPE when it prints
 		}

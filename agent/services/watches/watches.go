@@ -7,7 +7,7 @@
 //
 // The data is untrusted, because other users write it to the cluster. So it is passed only as input, and never on the
 // command line. A handler has no time limit; the next change waits until the handler has ended. If a reload removes or
-// changes the watch, a program that runs may finish. If the agent stops, the program is killed.
+// changes the watch, a running handler may finish. If the agent stops, the handler is killed.
 package watches
 
 import (
@@ -125,7 +125,7 @@ func (s *Set) updateLocked() {
 	}
 }
 
-// watch runs one watch until ctx ends. A program that runs then is killed only when runCtx ends: it may be in the middle of
+// watch runs one watch until ctx ends. A handler that is still running is killed only when runCtx ends: it may be in the middle of
 // its work, or have asked for the reload itself.
 func (s *Set) watch(ctx, runCtx context.Context, def *Definition) {
 	handlerCtx := runCtx
