@@ -50,7 +50,7 @@ var rowOfReason = map[string]string{
 	"the leadership is transferred through":            "`transfer-leader`",
 	"this route is for Consul's own web pages":         "/v1/internal/ui/services",
 	"Lictor keeps config entries and intentions":       "changes of config entries and intentions",
-	"if a transaction that would have ended a session": "a failed transaction that would have ended a session",
+	"if a transaction or a registration that would":    "a failed transaction or registration that would",
 	"if the name and the ID of a node mean different":  "whose name and ID mean different nodes",
 	"Consul 1.7 drops the tagged addresses":            "`TaggedAddresses` of a service in a transaction",
 	"weights without Passing":                          "`Weights` without `Passing`",

@@ -205,6 +205,12 @@ func (b *builder) network(n *Network) {
 	}
 	b.tagAddrs(n, "lan", "advertise_addr", n.AdvertiseLAN)
 	b.tagAddrs(n, "wan", "advertise_addr_wan", n.AdvertiseWAN)
+	// As in Consul, advertise_addr_ipv6 also holds for other datacenters. advertise_addr_ipv4 does not.
+	wanIsIPv6 := b.isSet("advertise_addr_wan") && n.AdvertiseWAN.Is6()
+	hasOwnIPv6 := wanIsIPv6 || b.isSet("advertise_addr_wan_ipv6")
+	if lan := n.TaggedAddrs["lan_ipv6"]; lan != "" && b.isSet("advertise_addr_ipv6") && !hasOwnIPv6 {
+		n.TaggedAddrs["wan_ipv6"] = lan
+	}
 }
 
 // tagAddrs sets the tagged address name ("lan" or "wan") to addr, which is the advertised address at key. It also sets

@@ -698,3 +698,23 @@ func TestDivisionOfFiles(t *testing.T) {
 		}
 	}
 }
+
+func TestIPv6AddressForOtherDatacenters(t *testing.T) {
+	const lan = `advertise_addr_ipv6 = "fd00::6", `
+	for text, want := range map[string]string{
+		`advertise_addr_ipv4 = "10.0.0.4"`:              "",
+		lan:                                             "fd00::6",
+		lan + `advertise_addr = "fd00::1"`:              "fd00::6",
+		lan + `advertise_addr_wan = "192.0.2.1"`:        "fd00::6",
+		lan + `advertise_addr_wan = "2001:db8::1"`:      "2001:db8::1",
+		lan + `advertise_addr_wan_ipv6 = "2001:db8::6"`: "2001:db8::6",
+	} {
+		c, err := loadText(t, "a.hcl", text, "-data-dir", t.TempDir(), "-bind", "127.0.0.1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := c.Network.TaggedAddrs["wan_ipv6"]; got != want {
+			t.Errorf("%s: wan_ipv6 is %q, want %q", text, got, want)
+		}
+	}
+}

@@ -26,8 +26,6 @@ func TestTranslationOfEachTag(t *testing.T) {
 		// Consul shows the same for the rows above. For the others, see docs/reference/differences.md.
 		{tags{"wan": ""}, "10.0.0.9", 81},
 		{tags{"wan": "192.0.2.1", "lan_ipv4": "10.0.0.4"}, "192.0.2.1", 81},
-		{tags{"wan": "192.0.2.1", "wan_ipv4": "10.0.0.9"}, "192.0.2.1", 81},
-		{tags{"wan": "2001:db8::1", "wan_ipv4": "10.0.0.9"}, "2001:db8::1", 81},
 	} {
 		withPorts := map[string]wire.ServiceAddress{}
 		for tag, address := range row.tags {
@@ -48,6 +46,20 @@ func TestTranslationOfEachTag(t *testing.T) {
 		})
 		if flat.Address != row.address || flat.ServiceAddress != row.address || flat.ServicePort != row.port {
 			t.Errorf("%v: in the catalog, node at %s, service at %s port %d", row, flat.Address, flat.ServiceAddress, flat.ServicePort)
+		}
+	}
+}
+
+// Consul's agents copy the address of a service to wan_ipv4. On a node, only an operator sets that tag to the node's address.
+func TestTranslationOfACopiedAddress(t *testing.T) {
+	const lan = "10.0.0.9"
+	for _, wan := range []string{"192.0.2.1", "2001:db8::1"} {
+		in := wanInstance(wire.CheckServiceNode{
+			Node:    &wire.Node{Address: lan, TaggedAddresses: map[string]string{"wan": wan, "wan_ipv4": lan}},
+			Service: &wire.NodeService{Address: lan, TaggedAddresses: map[string]wire.ServiceAddress{"wan": {Address: wan}, "wan_ipv4": {Address: lan}}},
+		})
+		if in.Node.Address != lan || in.Service.Address != wan {
+			t.Errorf("%s: node at %s, service at %s", wan, in.Node.Address, in.Service.Address)
 		}
 	}
 }

@@ -14,14 +14,19 @@ type Reach struct {
 	IPVersion int  // 4 or 6; 0 if the caller can use both
 }
 
-// NodeAddress returns the best address of a node. It has the other IP version if the node has no better one: see Accepts.
+// NodeAddress returns the best address of a node. The result may have the wrong IP version, so check it with Accepts.
 func (r Reach) NodeAddress(address string, tagged map[string]string) string {
 	return r.choose(address, func(tag string) string { return tagged[tag] })
 }
 
 // ServiceAddress is like NodeAddress, for a service. It returns "" if the address of the node applies.
 func (r Reach) ServiceAddress(address string, tagged map[string]ServiceAddress) string {
-	return r.choose(address, func(tag string) string { return tagged[tag].Address })
+	chosen := r.choose(address, func(tag string) string { return tagged[tag].Address })
+	// Consul's agents copy the untagged address of a service to wan_ipv4 or wan_ipv6. That copy must not hide the address in wan.
+	if wan := tagged["wan"].Address; r.WAN && chosen == address && r.Accepts(wan) {
+		return wan
+	}
+	return chosen
 }
 
 // ServicePort returns the port of a service. As in Consul, only the tag wan can replace it.
@@ -52,12 +57,7 @@ func (r Reach) Accepts(address string) bool {
 // As in Consul, the tag lan has no effect.
 func (r Reach) choose(untagged string, tagged func(tag string) string) string {
 	if r.WAN {
-		wan, versioned := tagged("wan"), r.byVersion(tagged("wan_ipv4"), tagged("wan_ipv6"))
-		// Consul's agents copy the untagged address of a service to wan_ipv4 or wan_ipv6. That copy must not hide the address in wan.
-		if versioned == untagged && r.Accepts(wan) {
-			return wan
-		}
-		if address := cmp.Or(versioned, wan); address != "" {
+		if address := cmp.Or(r.byVersion(tagged("wan_ipv4"), tagged("wan_ipv6")), tagged("wan")); address != "" {
 			return address
 		}
 	}

@@ -121,7 +121,7 @@ func (s *store) send(r request) (status int, changed bool) {
 	} else { // one difference, which has the bodies
 		s.compare(text, object{"status": fmt.Sprint(consul.Status, " ", consul.Body)}, object{"status": fmt.Sprint(lictor.Status, " ", lictor.Body)})
 	}
-	if lictor.Status != http.StatusOK && r.path == "/v1/txn" && mayEndSessions.MatchString(text) {
+	if lictor.Status != http.StatusOK && mayEndSessions.MatchString(text) {
 		for key, e := range s.state.Keys {
 			if field(s.state.Sessions[field(e, "Session")], "LockDelay") != "" {
 				s.atRisk = append(s.atRisk, key)
@@ -146,8 +146,8 @@ func locks(request, key string) bool {
 }
 
 var (
-	// mayEndSessions matches transactions with operations on the catalog.
-	mayEndSessions = regexp.MustCompile(`\{"(Node|Service|Check)":\{`)
+	// mayEndSessions matches transactions with operations on the catalog, and registrations that would replace a node.
+	mayEndSessions = regexp.MustCompile(`/v1/txn .*\{"(Node|Service|Check)":\{|/v1/catalog/register .*\(ID of another node\)`)
 	// wrapping is what servers put before an error while they pass it on. It differs between releases.
 	wrapping = regexp.MustCompile(`^(rpc error making call: |(raft )?apply failed: )+`)
 	// refusal is the text of a refusal. Each release has its own way to say what is missing.

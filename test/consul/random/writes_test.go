@@ -45,7 +45,7 @@ var writeReasons = []consul.Reason{
 	},
 	{
 		Request: `.*\(held during a failed transaction\)`,
-		Why:     "if a transaction that would have ended a session fails, Consul begins the delay of its locks all the same",
+		Why:     "if a transaction or a registration that would have ended a session fails, Consul begins the delay of its locks all the same",
 	},
 	{
 		Request: `PUT /v1/txn .*\(ID of another node\).*`, Where: `body\.\d Node cas`, Why: whyNodeCAS,
