@@ -244,6 +244,9 @@ func (c *session) allowed(ctx context.Context, head *requestHeader, need access)
 		return nil
 	case onlyReads && !c.caller.Socket:
 		return c.s.backend.MayRead(ctx, head.token(), need == readAgent)
+	case c.caller.InSocketGroup:
+		return fmt.Errorf("Permission denied: %s can read or change gossip keys, which the group in unix_sockets may not do. "+
+			"Run the command as root, as the agent's own user, or as the user in unix_sockets", command)
 	case c.caller.Unknown != nil:
 		return fmt.Errorf("Permission denied: %s is for the agent's own user and root, and the user of this caller is unknown: %w: "+
 			"use a unix:// socket or rpc_auth_key",

@@ -19,7 +19,8 @@ import (
 const formTokenField = "form_token"
 
 var errForeignForm = failure{http.StatusForbidden,
-	"Nothing was changed: this form is from another site, or from before you logged in. Open the page again, and repeat the change."}
+	"Nothing was changed: this form is from another site, or from before you logged in. Open the page again, and repeat the change. " +
+		"If that does not help, a load balancer may have sent the form to another agent: it must keep each visitor at one agent."}
 
 // FormToken returns the value of formTokenField for this visitor. Other sites can neither read nor guess it.
 func (v *visit) FormToken() string {

@@ -113,7 +113,7 @@ func (v *visit) resumeSession() {
 			"A load balancer with several addresses must add the header X-Forwarded-For."
 	case slices.ContainsFunc(v.r.Cookies(), v.isLoginAtOtherAgent):
 		v.LostLogin = "You have logged in at another agent, and only that agent knows your login. " +
-			"A load balancer must keep each visitor at one agent (sticky sessions)."
+			"If there is a load balancer, it must keep each visitor at one agent (sticky sessions)."
 	}
 }
 

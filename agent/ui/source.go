@@ -33,8 +33,8 @@ func addrOf(hostport string) netip.Addr {
 	return a.Addr().Unmap().WithZone("")
 }
 
-// binding returns what must stay the same between the requests of one visitor. That is the visitor's address. The address of a proxy
-// says nothing about the visitor, and a load balancer may have several.
+// binding returns what must stay the same between the requests of one visitor: the address of a direct visitor, or a constant for all
+// proxies. The address of a proxy says nothing about the visitor, and a load balancer may have several.
 func (s source) binding() string {
 	if s.proxied {
 		return "proxy"

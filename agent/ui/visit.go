@@ -94,7 +94,7 @@ func (v *visit) call(method, path string, query url.Values, body string, into an
 		return err
 	}
 	req.RemoteAddr, req.TLS = v.r.RemoteAddr, v.r.TLS
-	for _, name := range proxyHeaders { // for the audit log
+	for _, name := range proxyHeaders { // the audit log records some of them
 		req.Header[name] = v.r.Header[name]
 	}
 	if token := v.token(); token != "" {

@@ -81,7 +81,7 @@ func TestBehindNginx(t *testing.T) {
 		location     string
 	}{
 		"no access control": {},
-		"a login":           {acls: true, logsIn: true},
+		"a login":           {acls: true, logsIn: true, location: "add_header Referrer-Policy no-referrer;"},
 		"nginx has a token": {acls: true, location: "proxy_set_header X-Consul-Token " + rootToken + ";"},
 	} {
 		t.Run(name, func(t *testing.T) {
