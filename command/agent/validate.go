@@ -9,6 +9,7 @@ import (
 
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
+	"lictor/agent/identity/datadir"
 	"lictor/command/cli"
 )
 
@@ -55,6 +56,9 @@ var validateCommand = &cli.Command{
 				more, err = httpapi.CheckBlocked(cfg.HTTP.BlockEndpoints, cfg.HTTP.UIPath)
 				warnings = append(warnings, more...)
 			}
+			if err == nil {
+				warnings = append(warnings, linkWarnings(cfg.Node.DataDir)...)
+			}
 			unprotected := err == nil && len(cfg.Unprotected) > 0 && !*partial
 			if unprotected { // the error names them
 				warnings = slices.DeleteFunc(warnings, func(w string) bool { return slices.Contains(cfg.Unprotected, w) })
@@ -96,4 +100,15 @@ var validateCommand = &cli.Command{
 			return 0
 		}
 	},
+}
+
+// linkWarnings names a symlink in data_dir that the agent would refuse. That is no error, because the command can only guess the agent's user.
+func linkWarnings(dataDir string) []string {
+	if dataDir == "" {
+		return nil
+	}
+	if err := datadir.CheckLinks(dataDir); err != nil {
+		return []string{"an agent may not start: data_dir: " + err.Error()}
+	}
+	return nil
 }

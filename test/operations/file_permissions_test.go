@@ -224,10 +224,22 @@ func TestFoldersOnOtherDisks(t *testing.T) {
 			return nil
 		}))
 	}
+	for _, complaint := range []string{"damaged", "other users"} {
+		if strings.Contains(a.Log().String(), complaint) {
+			t.Errorf("the log has %q", complaint)
+		}
+	}
 	for name, disk := range disks {
 		target, _ := os.Readlink(filepath.Join(a.DataDir(), name))
 		if entries, _ := os.ReadDir(disk); target != disk || len(entries) < 2 {
 			t.Errorf("%s leads to %q, and its disk has %v", name, target, entries)
 		}
+	}
+
+	harness.Must(t, os.Chmod(disks["serf"], 0o777))
+	file := filepath.Join(t.TempDir(), "agent.hcl")
+	harness.Must(t, os.WriteFile(file, fmt.Appendf(nil, "data_dir = %q", a.DataDir()), 0o600))
+	if r, err := a.CLI(c.Dir, "validate", "-partial", file); !strings.Contains(r.Stderr, "serf is a symlink") {
+		t.Errorf("validate does not name a folder that everybody can change: %+v, %v", r, err)
 	}
 }

@@ -21,8 +21,9 @@ var agentFiles = []string{"authority", "checks", lockName, "node-id", "raft", "s
 // linkableFolders are the folders that an operator may put on another disk.
 var linkableFolders = []string{"authority", "checks", "checks/state", "raft", "raft/snapshots", "raft/wal", "serf", "services"}
 
-// CheckLinks returns the error that Open would return for the symlinks in dir, if the user of the agent that uses dir called Open.
-func CheckLinks(dir string) error { return checkLinks(dir, lastUser(dir)) }
+// CheckLinks returns an error if the symlinks in dir would keep an agent from starting. It is for commands, which may run as another
+// user than the agent.
+func CheckLinks(dir string) error { return checkLinks(dir, likelyUser(dir)) }
 
 // checkLinks returns an error if one of agentFiles is, or contains, something that is neither a file nor a directory. It accepts
 // a symlink in place of one of linkableFolders, if only root and the user uid control that symlink.

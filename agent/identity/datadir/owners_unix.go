@@ -25,13 +25,17 @@ func isOfAnotherUser(info fs.FileInfo, uid int) bool {
 	return ownerOf(info) != 0 && ownerOf(info) != uid
 }
 
-// lastUser returns the user of the agent that has used dir last, or root if no agent has.
-func lastUser(dir string) int {
-	info, err := os.Lstat(filepath.Join(dir, "serf", "local.snapshot")) // both servers and clients write this file, also those of Consul
-	if err != nil {
-		return 0
+// serfSnapshot is a file in data_dir that both servers and clients write, also those of Consul.
+const serfSnapshot = "serf/local.snapshot"
+
+// likelyUser returns the user of the agent that has used dir last, or else the owner of dir.
+func likelyUser(dir string) int {
+	for _, path := range []string{filepath.Join(dir, serfSnapshot), dir} {
+		if info, err := os.Stat(path); err == nil {
+			return ownerOf(info)
+		}
 	}
-	return ownerOf(info)
+	return os.Geteuid()
 }
 
 // maxSymlinks is the longest chain of symlinks that Linux follows.
@@ -130,11 +134,11 @@ func checkOwner(dir string, euid int) error {
 	if _, err := os.Lstat(filepath.Join(dir, lockName)); err == nil || euid != 0 {
 		return nil
 	}
-	owner := lastUser(dir)
-	if owner == 0 {
+	info, err := os.Lstat(filepath.Join(dir, serfSnapshot))
+	if err != nil || ownerOf(info) == 0 {
 		return nil
 	}
-	id := strconv.Itoa(owner)
+	id := strconv.Itoa(ownerOf(info))
 	name, sudo := id, "#"+id
 	if u, err := user.LookupId(id); err == nil {
 		name, sudo = u.Username, u.Username

@@ -6,7 +6,7 @@ import "errors"
 
 func otherWriters(string) string   { return "" }
 func checkOwner(string, int) error { return nil }
-func lastUser(string) int          { return -1 }
+func likelyUser(string) int        { return -1 }
 
 func checkLinkedFolder(string, string, int) error {
 	return errors.New("it cannot tell on Windows who may change the symlink: replace it with a folder")

@@ -19,6 +19,26 @@ func foldersOf(dir string) []string {
 	return []string{dir, filepath.Join(dir, walDir), filepath.Join(dir, snapshotDir)}
 }
 
+// isOwnEntry reports whether this package gives a name to a file or a folder in one of foldersOf.
+func isOwnEntry(name string) bool {
+	return isStateFile(name) || isWALEntry(name) || isSnapshot(name) || strings.HasPrefix(name, unusedPrefix) ||
+		slices.Contains([]string{walDir, snapshotDir, peersFile, peersInfo}, name)
+}
+
+func isStateFile(name string) bool {
+	return slices.Contains([]string{boltFile, contradictedFile, endFile, movingFile, restoringFile}, name)
+}
+
+func isWALEntry(name string) bool {
+	return strings.HasSuffix(name, ".wal") || strings.HasPrefix(name, metadb.FileName) || name == rebuildDir
+}
+
+// isSnapshot reports whether name is that of a snapshot, which may be unfinished.
+func isSnapshot(name string) bool {
+	_, _, ok := snapshotName(strings.TrimSuffix(name, unfinishedSuffix))
+	return ok
+}
+
 // Discard takes the log and the snapshots away from a stopped server whose cluster nobody has used. It renames their folder to
 // raft.discarded. If the operator has linked them to another disk, it deletes the files instead, so that the next log is on that disk too.
 // others has the paths of the files that other packages keep in DATA/raft.
@@ -30,14 +50,7 @@ func Discard(dataDir string, others ...string) error {
 		}
 		return os.Rename(dir, aside)
 	}
-	isState := func(name string) bool {
-		own := []string{boltFile, contradictedFile, endFile, movingFile, restoringFile}
-		return slices.Contains(own, name) || slices.Contains(others, filepath.Join(dir, name))
-	}
-	isSnapshot := func(name string) bool {
-		_, _, ok := snapshotName(name)
-		return ok
-	}
+	isState := func(name string) bool { return isStateFile(name) || slices.Contains(others, filepath.Join(dir, name)) }
 	return errors.Join(deleteEntries(dir, isState), deleteWAL(dir), deleteEntries(filepath.Join(dir, snapshotDir), isSnapshot))
 }
 
@@ -47,9 +60,7 @@ func deleteWAL(dir string) error {
 	if !folder.IsLink(wal) {
 		return os.RemoveAll(wal)
 	}
-	return deleteEntries(wal, func(name string) bool {
-		return strings.HasSuffix(name, ".wal") || strings.HasPrefix(name, metadb.FileName) || name == rebuildDir
-	})
+	return deleteEntries(wal, isWALEntry)
 }
 
 // deleteEntries durably deletes the files and folders in dir whose names match.

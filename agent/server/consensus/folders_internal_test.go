@@ -65,6 +65,29 @@ func TestLinkedFoldersStay(t *testing.T) {
 	}
 }
 
+// A start changes nothing that other programs keep on the same disk.
+func TestLinkedFolderOfOtherPrograms(t *testing.T) {
+	t.Parallel()
+	for name, own := range map[string]string{"raft": peersInfo, "raft/wal": "1.wal", "raft/snapshots": "1-2-3"} {
+		s := newBoltServer(t)
+		target := s.linkToOtherDisk(name)
+		for _, file := range []string{own, "other.tmp"} {
+			noError(t, os.WriteFile(filepath.Join(target, file), nil, 0o600))
+			noError(t, os.Chmod(filepath.Join(target, file), 0o644))
+		}
+		if err := restrictModes(s.dir); err == nil || !strings.Contains(err.Error(), "other.tmp") {
+			t.Errorf("%s: the warning is %v", name, err)
+		}
+		_, err := s.prepareStart()
+		noError(t, err)
+		for file, want := range map[string]os.FileMode{".": 0o755, "other.tmp": 0o644, own: 0o600} {
+			if info, err := os.Stat(filepath.Join(target, file)); err != nil || info.Mode().Perm() != want {
+				t.Errorf("%s/%s does not have the mode %s: %v", name, file, want, err)
+			}
+		}
+	}
+}
+
 func TestTheMoveWaitsForAnEmptyLinkedFolder(t *testing.T) {
 	t.Parallel()
 	s := newBoltServer(t)

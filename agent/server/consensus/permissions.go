@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -24,12 +25,38 @@ import (
 // restrictModes calls onlyOwner for dir, which is DATA/raft, and for the folders to which its symlinks lead.
 func restrictModes(dir string) (err error) {
 	for _, path := range foldersOf(dir) {
-		if path == dir || folder.IsLink(path) {
-			// WalkDir follows a symlink at its root only if the path ends in a separator.
-			err = errors.Join(err, onlyOwner(path+string(filepath.Separator), os.Chmod))
+		if folder.IsLink(path) {
+			err = errors.Join(err, restrictLinked(path))
+		} else if path == dir {
+			err = errors.Join(err, onlyOwner(path, os.Chmod))
 		}
 	}
 	return err
+}
+
+// restrictLinked is onlyOwner for the folder to which a symlink leads. Other programs may keep files there. Then these files and the
+// folder keep their modes, and restrictLinked returns an error if other users can enter the folder.
+func restrictLinked(link string) error {
+	target, err := os.Stat(link)
+	if err != nil {
+		return err
+	}
+	entries, err := folder.Entries(link)
+	foreign := ""
+	for _, e := range entries {
+		if isOwnEntry(e.Name()) {
+			err = errors.Join(err, onlyOwner(filepath.Join(link, e.Name()), os.Chmod))
+		} else if info, statErr := e.Info(); statErr == nil && info.Mode() != 0o600 { // the files of other packages have this mode
+			foreign = e.Name()
+		}
+	}
+	switch {
+	case target.Mode().Perm()&0o077 == 0:
+		return err
+	case foreign != "":
+		return errors.Join(err, fmt.Errorf("%s leads to a folder that also has %q, and stays open: link a folder of its own", link, foreign))
+	}
+	return errors.Join(err, os.Chmod(link, target.Mode().Perm()&0o700))
 }
 
 // onlyOwner removes the permissions for group and others from everything below path. That fails for files that belong

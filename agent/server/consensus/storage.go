@@ -248,7 +248,9 @@ func (st *storage) prepareStart() (undo func(), err error) {
 	halfWritten, err := pathsWithSuffix(filepath.Join(st.dir, snapshotDir), unfinishedSuffix)
 	err = errors.Join(err, dropUnfinishedMove(st.dir))
 	for _, dir := range halfWritten {
-		err = errors.Join(err, os.RemoveAll(dir))
+		if isSnapshot(filepath.Base(dir)) {
+			err = errors.Join(err, os.RemoveAll(dir))
+		}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("consensus: %w", err)

@@ -356,7 +356,8 @@ func readEachFile[T any](f *store, dir string, fn func(path string, v *T) error)
 	slices.SortStableFunc(entries, func(a, b fs.DirEntry) int { return written[a.Name()].Compare(written[b.Name()]) })
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
-		if e.IsDir() || strings.HasPrefix(e.Name(), ".") { // a file with a leading dot is left by an interrupted write
+		isFolder := e.IsDir() || path == f.reports        // which may be a symlink
+		if isFolder || strings.HasPrefix(e.Name(), ".") { // a file with a leading dot is left by an interrupted write
 			continue
 		}
 		v := new(T)
