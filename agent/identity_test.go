@@ -70,6 +70,7 @@ func TestFoundingIsRefused(t *testing.T) {
 			if err := os.MkdirAll(n.path("data/raft/wal"), 0o700); err != nil {
 				t.Fatal(err)
 			}
+			n.write("data/raft/wal/wal-meta.db", nil) // an empty folder is no data: it may be a new disk
 		}
 		if _, _, err := n.enroll(""); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)

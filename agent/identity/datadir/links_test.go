@@ -34,17 +34,17 @@ func TestLinkedFolders(t *testing.T) {
 		`chmod 777 disk`:                       "disk can be changed by everybody",
 		`chmod 770 disk/target`:                "target can be changed by its group",
 		`chmod 1777 disk/target`:               "target can be changed by everybody",
-		`chown -h 7 $LINK`:                     "the user 7 owns the symlink",
+		`chown -h 7 $LINK`:                     "belongs to the user 7",
 		`chown 7 data`:                         "data can be changed by its owner",
 		`chown 7 disk; chmod 1777 disk`:        "disk can be changed by its owner",
 		`chown 7 disk/target`:                  "target can be changed by its owner",
 
-		`mv disk real; ln -s real disk; chown -h 7 disk`:                                 "the user 7 owns the symlink",
+		`mv disk real; ln -s real disk; chown -h 7 disk`:                                 "belongs to the user 7",
 		`mkdir -m 777 open; ln -s ../disk open/way; ln -sfn $PWD/open/way/target $LINK`:  "open can be changed by everybody",
 		`mkdir -m 777 open open/x; ln -s ../open/x disk/x; ln -sfn $PWD/disk/x/.. $LINK`: "open can be changed by everybody",
 	} {
 		uid := os.Geteuid()
-		if uid == 0 {
+		if _, err := exec.LookPath("chown"); err == nil && uid == 0 {
 			uid = agentUser
 		} else if strings.Contains(script, "chown") {
 			continue

@@ -68,7 +68,7 @@ func checkLinkedFolder(dir, name string, uid int) error {
 		case info.Mode()&fs.ModeSymlink == 0:
 			return fmt.Errorf("%s is not a folder: let the symlink lead to one", next)
 		case isOfAnotherUser(info, uid):
-			return fmt.Errorf("the user %d owns the symlink %s: if you trust it, create it again as root", ownerOf(info), next)
+			return fmt.Errorf("the symlink %s belongs to the user %d: if you trust it, create it again as root", next, ownerOf(info))
 		case links == maxSymlinks:
 			return errors.New("it leads through too many symlinks: look for a loop")
 		}
