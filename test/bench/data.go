@@ -88,7 +88,8 @@ func registrationRow(server *exec.Cmd) (row, error) {
 		values, floors, ratios = append(values, v), append(floors, f), append(ratios, v/f)
 	}
 	return row{
-		fmt.Sprintf("registration of a service with a check at a server, %d one after the other, until the catalog has them; floor: KV puts in the same way (CPU of the server)", manyServices),
+		fmt.Sprintf("registration of a service with a check at a server, %d one after the other, until the catalog has them; "+
+			"floor: KV puts in the same way (CPU of the server)", manyServices),
 		"µs", median(values), median(floors), median(ratios), 8,
 	}, nil
 }
@@ -120,7 +121,8 @@ func keysRow(server *exec.Cmd) (row, error) {
 		values, floors, ratios = append(values, v), append(floors, f), append(ratios, v/f)
 	}
 	return row{
-		fmt.Sprintf("transaction that writes %d of %d keys; floor: a net/http handler that reads and writes the same bytes (CPU of the server)", keysPerTxn, manyKeys),
+		fmt.Sprintf("transaction that writes %d of %d keys; floor: a net/http handler that reads and writes the same bytes (CPU of the server)",
+			keysPerTxn, manyKeys),
 		"µs", median(values), median(floors), median(ratios), 60,
 	}, nil
 }

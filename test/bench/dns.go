@@ -111,7 +111,8 @@ func dnsRow(c *cluster, what, ip string, mix []dnsQuestion, aim float64) (row, e
 		}
 		values, floors, ratios = append(values, v), append(floors, f), append(ratios, v/f)
 	}
-	return row{what + "; floor: a bare miekg/dns server with fixed answers (CPU of all agents)", "µs", median(values), median(floors), median(ratios), aim}, nil
+	what += "; floor: a bare miekg/dns server with fixed answers (CPU of all agents)"
+	return row{what, "µs", median(values), median(floors), median(ratios), aim}, nil
 }
 
 // fillDNS registers the service of dnsMix.
@@ -200,7 +201,9 @@ func dnsLoad(addr string, next func(n int) []byte, d time.Duration, limit int64)
 		wg.Go(func() {
 			err := dnsClient(addr, func() []byte {
 				k := begun.Add(1)
-				if failed.Load() != nil || limit > 0 && k > limit || limit == 0 && time.Now().After(end) {
+				limitReached := limit > 0 && k > limit
+				timeIsUp := limit == 0 && time.Now().After(end)
+				if failed.Load() != nil || limitReached || timeIsUp {
 					return nil
 				}
 				return next(int(k))

@@ -25,7 +25,8 @@ func joining(dir, bin, _ string) ([]row, error) {
 	seconds, each, err := joinTogether(dir, bin)
 	return []row{
 		{"enrolment of an agent at the leader, without the TLS handshake and the disk (median of 5)", "µs", cpu, 0, 0, 2000},
-		{fmt.Sprintf("%d agents that are started together and join with one token, until the server sees all of them alive", newAgents), "s", seconds, 0, 0, 120},
+		{fmt.Sprintf("%d agents that are started together and join with one token, until the server sees all of them alive", newAgents),
+			"s", seconds, 0, 0, 120},
 		{"CPU of each of them in that time", "ms", each, 0, 0, 1000},
 	}, err
 }
@@ -33,7 +34,8 @@ func joining(dir, bin, _ string) ([]row, error) {
 var enrolLine = regexp.MustCompile(`(?m)^BenchmarkEnrol.* ([\d.]+) ns/op`)
 
 func enrolCost() (micros float64, err error) {
-	out, err := exec.Command("go", "test", "-run", "^$", "-bench", "^BenchmarkEnrol$", "-count", strconv.Itoa(rounds), "./agent/server/security").CombinedOutput()
+	out, err := exec.Command("go", "test", "-run", "^$", "-bench", "^BenchmarkEnrol$", "-count", strconv.Itoa(rounds),
+		"./agent/server/security").CombinedOutput()
 	if err != nil {
 		return 0, fmt.Errorf("BenchmarkEnrol: %w\n%s", err, out)
 	}

@@ -34,7 +34,8 @@ func linked(dir, bin, _ string) ([]row, error) {
 		}
 	}
 	for _, args := range [][]string{{areaIP, "-peer-datacenter=dc2", "-retry-join=" + areaFarIP}, {areaFarIP, "-peer-datacenter=dc1"}} {
-		if out, err := exec.Command(bin, append([]string{"operator", "area", "create", "-http-addr=" + args[0] + ":8500"}, args[1:]...)...).CombinedOutput(); err != nil {
+		create := append([]string{"operator", "area", "create", "-http-addr=" + args[0] + ":8500"}, args[1:]...)
+		if out, err := exec.Command(bin, create...).CombinedOutput(); err != nil {
 			return nil, fmt.Errorf("create an area: %w\n%s", err, out)
 		}
 	}
@@ -65,7 +66,8 @@ func linked(dir, bin, _ string) ([]row, error) {
 // single starts a server that encrypts nothing, and waits until it has taken a write. If that fails, the caller
 // still has to stop it, unless it is nil.
 func single(dir, bin, ip string, flags ...string) (*exec.Cmd, error) {
-	s := exec.Command(bin, append([]string{"agent", "-server", "-bootstrap", "-node=single-" + ip, "-data-dir=" + dir + "/single-" + ip, "-bind=" + ip, "-client=" + ip}, flags...)...)
+	s := exec.Command(bin, append([]string{"agent", "-server", "-bootstrap", "-node=single-" + ip, "-data-dir=" + dir + "/single-" + ip,
+		"-bind=" + ip, "-client=" + ip}, flags...)...)
 	if err := s.Start(); err != nil {
 		return nil, err
 	}

@@ -38,7 +38,8 @@ func lookups(dir, bin, key string) (rows []row, err error) {
 		return nil, err
 	}
 	// The client agent makes the template, so it knows its server afterwards.
-	if _, err := ask("POST", "http://"+clientIP+":8500/v1/query", `{"Template": {"Type": "name_prefix_match"}, "Service": {"Service": "${name.full}"}}`); err != nil {
+	const template = `{"Template": {"Type": "name_prefix_match"}, "Service": {"Service": "${name.full}"}}`
+	if _, err := ask("POST", "http://"+clientIP+":8500/v1/query", template); err != nil {
 		return nil, err
 	}
 	for _, l := range lookupKinds {
@@ -50,7 +51,8 @@ func lookups(dir, bin, key string) (rows []row, err error) {
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", l.what, err)
 		}
-		rows = append(rows, row{"DNS at a client agent, " + l.what + ", 5000 instances; floor: 500 instances (CPU of both agents)", "µs", many, few, many / few, growthAim})
+		rows = append(rows, row{"DNS at a client agent, " + l.what + ", 5000 instances; floor: 500 instances (CPU of both agents)",
+			"µs", many, few, many / few, growthAim})
 	}
 	return rows, nil
 }

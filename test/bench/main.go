@@ -44,8 +44,8 @@ func main() {
 		run = only(waiting)
 	case "reads": // what each way to answer a read saves
 		run = only(reads)
-	case "crowds": // many callers that wait for a service which changes all the time
-		run = only(crowds)
+	case "watchers": // many callers that wait for a service which changes all the time
+		run = only(manyWatchers)
 	case "lookups": // DNS questions about large services
 		run = only(lookups)
 	case "writing": // writes while others wait
@@ -61,7 +61,7 @@ func main() {
 	case "data": // the rows of many keys and services alone
 		run = only(dataRows)
 	case "services": // one agent with thousands of services alone
-		run = only(crowded)
+		run = only(serviceGrowth)
 	case "joining": // the rows of agents that join with a token alone
 		run = only(joining)
 	case "access": // access control alone
@@ -173,13 +173,16 @@ var pairs = []pair{
 	{"./rpc", "BenchmarkHandshake", "BenchmarkRawHandshake", "new RPC connection with its first call; floor: a crypto/tls handshake (CPU)", 1.2},
 	{"./agent/httpapi", "BenchmarkMembers", "BenchmarkMembersFloor", "GET /v1/agent/members; floor: a net/http handler that writes the same bytes (CPU)", 2},
 	{"./agent/httpapi", "BenchmarkEncode", "BenchmarkEncodeFloor", "JSON of 50 instances; floor: encoding/json (CPU)", savingAim},
-	{"./agent/httpapi", "BenchmarkCompress", "BenchmarkCompressFloor", "gzip of an answer that another caller has just got; floor: compressing it again (CPU)", savingAim},
+	{"./agent/httpapi", "BenchmarkCompress", "BenchmarkCompressFloor",
+		"gzip of an answer that another caller has just got; floor: compressing it again (CPU)", savingAim},
 }
 
 // loads are the pairs that take seconds for one operation.
 var loads = []pair{
-	{"./agent/server/fsm", "BenchmarkReplay", "BenchmarkInsert", "replay of a log with 1000000 new keys; floor: as many rows in a bare go-memdb table (CPU)", 10},
-	{"./agent/server/fsm", "BenchmarkRestore", "BenchmarkInsert", "restore of a snapshot with 1000000 keys; floor: as many rows in a bare go-memdb table (CPU)", 3},
+	{"./agent/server/fsm", "BenchmarkReplay", "BenchmarkInsert",
+		"replay of a log with 1000000 new keys; floor: as many rows in a bare go-memdb table (CPU)", 10},
+	{"./agent/server/fsm", "BenchmarkRestore", "BenchmarkInsert",
+		"restore of a snapshot with 1000000 keys; floor: as many rows in a bare go-memdb table (CPU)", 3},
 }
 
 var benchLine = regexp.MustCompile(`^(Benchmark\w+?)(?:-\d+)?\s.*?([\d.e+]+) cpu-ns/op`)
@@ -271,7 +274,7 @@ func agents() (rows []row, err error) {
 	if err != nil {
 		return nil, err
 	}
-	paced, err := crowds(dir, bin, key)
+	paced, err := manyWatchers(dir, bin, key)
 	if err != nil {
 		return nil, err
 	}
@@ -309,12 +312,12 @@ func agents() (rows []row, err error) {
 	if err != nil {
 		return nil, err
 	}
-	crowd, err := crowded(dir, bin, key)
+	services, err := serviceGrowth(dir, bin, key)
 	if err != nil {
 		return nil, err
 	}
 	data, err := dataRows(dir, bin, key)
-	return slices.Concat(rows, more, waits, writes, joins, changes, checks, links, crowd, data), err
+	return slices.Concat(rows, more, waits, writes, joins, changes, checks, links, services, data), err
 }
 
 // build builds the stripped binary in a folder of its own, which is the caller's

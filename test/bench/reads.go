@@ -32,7 +32,8 @@ func reads(dir, bin, key string) ([]row, error) {
 		waiters{callers, 1, 1, same(waitedPath + "?")}, same("http://x" + waitedPath + "?"), func(c waitCost) float64 { return c.memory },
 	}, {
 		"shared answers: a change of a list of 200 instances that 500 callers wait for; floor: each has another token (CPU of both agents)", "ms",
-		waiters{500, 200, 1, same(listPath + "?")}, func(i int) string { return fmt.Sprintf("%s?token=%d&", listPath, i) }, func(c waitCost) float64 { return c.both / 1e3 },
+		waiters{500, 200, 1, same(listPath + "?")}, func(i int) string { return fmt.Sprintf("%s?token=%d&", listPath, i) },
+		func(c waitCost) float64 { return c.both / 1e3 },
 	}} {
 		with, err := way.waiters.measure(dir, bin, key)
 		if err != nil {
@@ -65,8 +66,10 @@ func polls(dir, bin, key string) (rows []row, err error) {
 	}
 	for _, way := range []struct{ what, ip, path, floor string }{
 		{"?cached: a list of 40 instances at a client agent; floor: without ?cached", clientIP, listPath + "?cached", listPath},
-		{"JSON from the server: health of 40 instances at a client agent; floor: their list without checks, which the agent encodes", clientIP, waitedPath, listPath},
-		{"JSON that the server keeps: health of 40 instances at the server; floor: with ?near, which is encoded each time", serverIP, waitedPath, waitedPath + "?near=nobody"},
+		{"JSON from the server: health of 40 instances at a client agent; floor: their list without checks, which the agent encodes",
+			clientIP, waitedPath, listPath},
+		{"JSON that the server keeps: health of 40 instances at the server; floor: with ?near, which is encoded each time",
+			serverIP, waitedPath, waitedPath + "?near=nobody"},
 	} {
 		var values, floors, ratios []float64
 		for range rounds {

@@ -20,49 +20,50 @@ const (
 	reloads     = 10 // one takes only a few ticks of the kernel's clock
 )
 
-// crowdSteps are what is measured, in this order.
-var crowdSteps = []struct {
+// serviceSteps are what is measured, in this order.
+var serviceSteps = []struct {
 	what string
-	do   func(*crowd) error
+	do   func(*serviceHost) error
 }{
-	{"start with %d services in a file, until the catalog has them", (*crowd).start},
-	{fmt.Sprint(reloads, " reloads of %d services that have not changed"), (*crowd).reload},
-	{"two reports to the TTL check of each of %d services, which an alias follows", (*crowd).report},
-	{"reload that removes %d services", (*crowd).empty},
-	{"registration of %d services, one after the other", (*crowd).register},
-	{"local health of each of %d services", (*crowd).health},
-	{"deregistration of %d services, one after the other", (*crowd).deregister},
+	{"start with %d services in a file, until the catalog has them", (*serviceHost).start},
+	{fmt.Sprint(reloads, " reloads of %d services that have not changed"), (*serviceHost).reload},
+	{"two reports to the TTL check of each of %d services, which an alias follows", (*serviceHost).report},
+	{"reload that removes %d services", (*serviceHost).empty},
+	{"registration of %d services, one after the other", (*serviceHost).register},
+	{"local health of each of %d services", (*serviceHost).health},
+	{"deregistration of %d services, one after the other", (*serviceHost).deregister},
 }
 
-// crowded measures each step with few services and with many.
-func crowded(dir, bin, _ string) ([]row, error) {
+// serviceGrowth measures each step with few services and with many.
+func serviceGrowth(dir, bin, _ string) ([]row, error) {
 	const times = 3
-	few, many := make([][]float64, len(crowdSteps)), make([][]float64, len(crowdSteps))
+	few, many := make([][]float64, len(serviceSteps)), make([][]float64, len(serviceSteps))
 	for range times {
-		if err := errors.Join(measureCrowd(dir, bin, fewServices, few), measureCrowd(dir, bin, growth*fewServices, many)); err != nil {
+		if err := errors.Join(measureServiceSteps(dir, bin, fewServices, few), measureServiceSteps(dir, bin, growth*fewServices, many)); err != nil {
 			return nil, err
 		}
 	}
 	var rows []row
-	for i, step := range crowdSteps {
+	for i, step := range serviceSteps {
 		what := fmt.Sprintf(step.what+"; floor: %d services (CPU of a single server)", growth*fewServices, fewServices)
 		rows = append(rows, row{what, "ms", median(many[i]), median(few[i]), median(many[i]) / median(few[i]), growthAim})
 	}
 	return rows, nil
 }
 
-// measureCrowd appends to costs[i] the CPU time in ms of step i, for n services.
-func measureCrowd(dir, bin string, n int, costs [][]float64) error {
-	c := &crowd{n: n, file: filepath.Join(dir, "crowd.json")}
-	data := filepath.Join(dir, "crowd")
+// measureServiceSteps appends to costs[i] the CPU time in ms of step i, for n services.
+func measureServiceSteps(dir, bin string, n int, costs [][]float64) error {
+	c := &serviceHost{n: n, file: filepath.Join(dir, "services.json")}
+	data := filepath.Join(dir, "services")
 	defer os.RemoveAll(data)
-	c.agent = exec.Command(bin, "agent", "-server", "-bootstrap", "-node=crowd", "-bind="+serverIP, "-client="+serverIP, "-data-dir="+data, "-config-file="+c.file)
+	c.agent = exec.Command(bin, "agent", "-server", "-bootstrap", "-node=services", "-bind="+serverIP, "-client="+serverIP,
+		"-data-dir="+data, "-config-file="+c.file)
 	if err := errors.Join(c.write(n), c.agent.Start()); err != nil {
 		return err
 	}
 	defer stop(c.agent)
 	var before time.Duration
-	for i, step := range crowdSteps {
+	for i, step := range serviceSteps {
 		if err := step.do(c); err != nil {
 			return fmt.Errorf(step.what+": %w", n, err)
 		}
@@ -75,36 +76,36 @@ func measureCrowd(dir, bin string, n int, costs [][]float64) error {
 	return nil
 }
 
-// crowd is an agent with n services. Each has a TTL check, and an alias of it.
-type crowd struct {
+// serviceHost is an agent with n services. Each has a TTL check, and an alias of it.
+type serviceHost struct {
 	n     int
 	file  string
 	agent *exec.Cmd
 }
 
-const crowdAPI = "http://" + serverIP + ":8500/v1/"
+const serviceHostAPI = "http://" + serverIP + ":8500/v1/"
 
-// crowdID returns the ID of a service. The agent sends services in the order of their IDs.
-func crowdID(i int) string { return fmt.Sprintf("s%05d", i) }
+// serviceID returns the ID of a service. The agent sends services in the order of their IDs.
+func serviceID(i int) string { return fmt.Sprintf("s%05d", i) }
 
-func crowdService(i int) string {
-	return fmt.Sprintf(`{"name": %q, "port": 80, "checks": [{"ttl": "24h", "status": "passing"}, {"alias_service": %[1]q, "status": "passing"}]}`, crowdID(i))
+func serviceDefinition(i int) string {
+	return fmt.Sprintf(`{"name": %q, "port": 80, "checks": [{"ttl": "24h", "status": "passing"}, {"alias_service": %[1]q, "status": "passing"}]}`, serviceID(i))
 }
 
 // write writes the agent's file with n services.
-func (c *crowd) write(n int) error {
+func (c *serviceHost) write(n int) error {
 	services := make([]json.RawMessage, n)
 	for i := range services {
-		services[i] = []byte(crowdService(i))
+		services[i] = []byte(serviceDefinition(i))
 	}
 	b, err := json.Marshal(map[string]any{"services": services})
 	return errors.Join(err, os.WriteFile(c.file, b, 0o600))
 }
 
 // each sends a request for each service. path has %s for its ID.
-func (c *crowd) each(method, path string) error {
+func (c *serviceHost) each(method, path string) error {
 	for i := range c.n {
-		if _, err := ask(method, crowdAPI+fmt.Sprintf(path, crowdID(i)), ""); err != nil {
+		if _, err := ask(method, serviceHostAPI+fmt.Sprintf(path, serviceID(i)), ""); err != nil {
 			return err
 		}
 	}
@@ -112,10 +113,10 @@ func (c *crowd) each(method, path string) error {
 }
 
 // await waits until the catalog has so many checks of the last service that are passing.
-func (c *crowd) await(checks int) error {
+func (c *serviceHost) await(checks int) error {
 	for deadline := time.Now().Add(30 * time.Minute); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
 		var list []struct{}
-		b, err := ask(http.MethodGet, crowdAPI+"health/checks/"+crowdID(c.n-1)+"?filter=Status==passing", "")
+		b, err := ask(http.MethodGet, serviceHostAPI+"health/checks/"+serviceID(c.n-1)+"?filter=Status==passing", "")
 		if err == nil && json.Unmarshal(b, &list) == nil && len(list) == checks {
 			return nil
 		}
@@ -123,18 +124,18 @@ func (c *crowd) await(checks int) error {
 	return errors.New("the catalog did not get the change")
 }
 
-func (c *crowd) start() error { return c.await(2) }
+func (c *serviceHost) start() error { return c.await(2) }
 
-func (c *crowd) reload() error {
+func (c *serviceHost) reload() error {
 	for range reloads {
-		if _, err := ask(http.MethodPut, crowdAPI+"agent/reload", ""); err != nil {
+		if _, err := ask(http.MethodPut, serviceHostAPI+"agent/reload", ""); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (c *crowd) report() error {
+func (c *serviceHost) report() error {
 	if err := c.each(http.MethodPut, "agent/check/fail/service:%s:1"); err != nil {
 		return err
 	}
@@ -147,28 +148,28 @@ func (c *crowd) report() error {
 	return c.await(2)
 }
 
-func (c *crowd) empty() error {
+func (c *serviceHost) empty() error {
 	if err := c.write(0); err != nil {
 		return err
 	}
-	if _, err := ask(http.MethodPut, crowdAPI+"agent/reload", ""); err != nil {
+	if _, err := ask(http.MethodPut, serviceHostAPI+"agent/reload", ""); err != nil {
 		return err
 	}
 	return c.await(0)
 }
 
-func (c *crowd) register() error {
+func (c *serviceHost) register() error {
 	for i := range c.n {
-		if _, err := ask(http.MethodPut, crowdAPI+"agent/service/register", crowdService(i)); err != nil {
+		if _, err := ask(http.MethodPut, serviceHostAPI+"agent/service/register", serviceDefinition(i)); err != nil {
 			return err
 		}
 	}
 	return c.await(2)
 }
 
-func (c *crowd) health() error { return c.each(http.MethodGet, "agent/health/service/id/%s") }
+func (c *serviceHost) health() error { return c.each(http.MethodGet, "agent/health/service/id/%s") }
 
-func (c *crowd) deregister() error {
+func (c *serviceHost) deregister() error {
 	if err := c.each(http.MethodPut, "agent/service/deregister/%s"); err != nil {
 		return err
 	}

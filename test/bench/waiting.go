@@ -23,7 +23,8 @@ const callers = 8000
 func waiting(dir, bin, key string) ([]row, error) {
 	got, err := waiters{callers: callers, instances: 1, changes: 1, target: same(waitedPath + "?")}.measure(dir, bin, key)
 	return []row{
-		{fmt.Sprintf("a change that %d callers wait for at one client agent, for each (CPU of the agent and its server)", callers), "µs", got.both / callers, 0, 0, 300},
+		{fmt.Sprintf("a change that %d callers wait for at one client agent, for each (CPU of the agent and its server)", callers),
+			"µs", got.both / callers, 0, 0, 300},
 		{fmt.Sprintf("resident memory of both while %d callers wait", callers), "MiB", got.memory, 0, 0, 200},
 	}, err
 }

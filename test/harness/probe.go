@@ -70,7 +70,8 @@ func (p *Probe) members(a *Agent) error {
 	p.note(a, fmt.Sprint(seen))
 	for name, status := range seen {
 		wasUp := before[name].Up && after[name] == before[name]
-		if wasUp && (status == "failed" || status == "left") {
+		seemsDown := status == "failed" || status == "left"
+		if wasUp && seemsDown {
 			err = errors.Join(err, fmt.Errorf("it sees %s as %s", name, status))
 		}
 	}

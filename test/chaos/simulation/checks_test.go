@@ -45,7 +45,7 @@ func (c *cluster) checkRecovery() {
 	c.say("the faults have ended")
 	c.within(writeLimit, "from the end of the faults to a write", c.writeSucceeds(nil))
 	if c.changing.Load() {
-		written := c.ledger.lastIndex()
+		written := c.appliedLog.lastIndex()
 		c.within(followLimit, "until the voters follow", func() bool { return c.soundVotersHave(written) })
 		c.recovered.Store(true)
 		c.within(changeLimit, "until a change of the servers is done", func() bool { return !c.changing.Load() })
@@ -118,7 +118,7 @@ func (c *cluster) soundVotersHave(index uint64) bool {
 
 // allFollow reports whether each server runs, and has applied all that any server has ever applied.
 func (c *cluster) allFollow() bool {
-	running, last := c.processes(), c.ledger.lastIndex()
+	running, last := c.processes(), c.appliedLog.lastIndex()
 	behind := func(p *process) bool { return p.machine.position().Index != last }
 	return len(running) == c.voters && !slices.ContainsFunc(running, behind)
 }

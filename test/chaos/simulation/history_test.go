@@ -101,7 +101,7 @@ func (h *history) tookEffect(number uint64, result output) bool {
 
 // check returns an error if the clients were told something that is not true.
 //
-// A client that got no answer does not know whether its write was done, but the ledger does. Such a write is left out if no server
+// A client that got no answer does not know whether its write was done, but the applied log does. Such a write is left out if no server
 // has applied it, and otherwise it ends when the first one has. And the writes must be linearized in the order of the log. Both
 // make the check stricter.
 func (h *history) check() error {

@@ -9,7 +9,7 @@ import (
 )
 
 // invariants checks two rules of Raft where the servers write. A server that breaks one does harm only if more faults follow, so
-// these checks find a cause long before the ledger would find its effect.
+// these checks find a cause long before the applied log would find its effect.
 type invariants struct {
 	violation func(format string, args ...any)
 

@@ -147,7 +147,7 @@ func (c *cluster) write(ctx context.Context, p *process, inputs ...input) bool {
 	return true
 }
 
-// valuePrefix begins each value. The number of its operation follows, by which the ledger knows the entry.
+// valuePrefix begins each value. The number of its operation follows, by which the applied log knows the entry.
 const valuePrefix = "operation#"
 
 // severalWrites is a request with several log entries, like those about which the leader decides (see fsm.Prepared).

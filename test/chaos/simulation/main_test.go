@@ -8,7 +8,7 @@
 // chooses the settings, and the kinds, times and lengths of the faults. It does not choose the order in which Go runs goroutines,
 // so a failure may need several runs of its seed to come back.
 //
-// Start with run_test.go. The table of faults is in faults_test.go, and the checks are in checks_test.go, ledger_test.go,
+// Start with run_test.go. The table of faults is in faults_test.go, and the checks are in checks_test.go, appliedlog_test.go,
 // history_test.go, linearize_test.go and invariants_test.go. Gossip, RPC, TLS and autopilot are not simulated: test/chaos has whole agents.
 package simulation
 

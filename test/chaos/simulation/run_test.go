@@ -40,7 +40,7 @@ type cluster struct {
 	dice       dice
 	tally      *tally
 	network    *network
-	ledger     *ledger
+	appliedLog *appliedLog
 	history    *history
 	invariants *invariants
 	status     chan<- int // ends the process
@@ -102,7 +102,7 @@ func runHere(t *testing.T, seed uint64, folder string) {
 		c.folder, c.status = folder, status
 		c.log = hclog.New(&hclog.LoggerOptions{Output: story, TimeFormat: timeFormat})
 		c.network = &network{dice: plan.split()}
-		c.ledger = newLedger(c.history, c.violation)
+		c.appliedLog = newAppliedLog(c.history, c.violation)
 		c.invariants = newInvariants(c.violation)
 		c.say("seed %d: %+v", seed, c.settings)
 		c.run(plan)

@@ -104,7 +104,7 @@ func (c *cluster) leader() *process {
 func (c *cluster) newProcess(s *server) *process {
 	life, end := context.WithCancel(context.Background())
 	p := &process{server: s, life: life, mount: s.disk.mount(life, end), terminate: make(chan struct{}, 1)}
-	p.machine = &machine{FSM: fsm.New(c.log.Named(s.id)), process: p, ledger: c.ledger}
+	p.machine = &machine{FSM: fsm.New(c.log.Named(s.id)), process: p, appliedLog: c.appliedLog}
 	return p
 }
 

@@ -163,7 +163,8 @@ func (d *decoder) next() (item, error) {
 	if err == nil && it.kind == text {
 		it.text, err = d.take(it.n)
 	}
-	if err == nil && (it.kind == list || it.kind == dict) && it.n > uint64(len(d.b)) {
+	hasElements := it.kind == list || it.kind == dict
+	if err == nil && hasElements && it.n > uint64(len(d.b)) {
 		err = d.errorf("ends too early")
 	}
 	return it, err
@@ -356,7 +357,8 @@ func (d *decoder) fields(v reflect.Value, n uint64) error {
 			}
 			last = name
 			i, known := slices.BinarySearchFunc(fields, name, func(f field, name string) int { return strings.Compare(f.name, name) })
-			if !known || fields[i].log == "old" && !d.old {
+			obsolete := known && fields[i].log == "old" && !d.old
+			if !known || obsolete {
 				d.wrong("unknown field")
 				return d.read(new(free))
 			}
@@ -371,7 +373,9 @@ func (d *decoder) fields(v reflect.Value, n uint64) error {
 		}
 	}
 	for i, f := range fields {
-		if !there[i] && !slices.Contains([]string{"old", "new", "fork", "ours"}, f.log) && (!d.sparse || f.log == "some" || len(f.one) > 0) {
+		onlyInSomeReleases := slices.Contains([]string{"old", "new", "fork", "ours"}, f.log)
+		mayBeOmitted := d.sparse && f.log != "some" && len(f.one) == 0
+		if !there[i] && !onlyInSomeReleases && !mayBeOmitted {
 			d.in("."+f.name, func() error { d.wrong("is missing"); return nil })
 		}
 	}
@@ -380,7 +384,9 @@ func (d *decoder) fields(v reflect.Value, n uint64) error {
 
 // allowed checks a value against the tags of its field.
 func (d *decoder) allowed(v reflect.Value, f field) {
-	if f.log == "some" && (v.IsZero() || v.Kind() == reflect.Slice && v.Len() == 0) {
+	isEmptySlice := v.Kind() == reflect.Slice && v.Len() == 0
+	isEmpty := v.IsZero() || isEmptySlice
+	if f.log == "some" && isEmpty {
 		d.wrong("is empty")
 	}
 	if len(f.one) > 0 && !slices.Contains(f.one, v.String()) {

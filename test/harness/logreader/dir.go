@@ -189,7 +189,9 @@ func (l *log) join(e *raft.Log) ([]byte, error) {
 	if op.pieces < 2 || op.sequence >= op.pieces {
 		return nil, fmt.Errorf("piece %d of %d", op.sequence, op.pieces)
 	}
-	if last := op.sequence == op.pieces-1; len(e.Data) > pieceSize || !last && len(e.Data) < pieceSize || len(e.Data) == 0 {
+	isLast := op.sequence == op.pieces-1
+	tooShort := !isLast && len(e.Data) < pieceSize
+	if len(e.Data) > pieceSize || tooShort || len(e.Data) == 0 {
 		return nil, fmt.Errorf("piece %d of %d has %d bytes", op.sequence, op.pieces, len(e.Data))
 	}
 	if op.sequence == 0 && e.Data[0] != 2 {
@@ -262,7 +264,8 @@ func (l *log) snapshot(dir string) error {
 	sum := crc64.New(crc64.MakeTable(crc64.ECMA))
 	sum.Write(state)
 	if meta.Version != 1 || meta.Size != int64(len(state)) || !bytes.Equal(meta.CRC, sum.Sum(nil)) {
-		return fmt.Errorf("meta.json: Version %d, Size %d, CRC %s do not fit to state.bin", meta.Version, meta.Size, base64.StdEncoding.EncodeToString(meta.CRC))
+		return fmt.Errorf("meta.json: Version %d, Size %d, CRC %s do not fit to state.bin",
+			meta.Version, meta.Size, base64.StdEncoding.EncodeToString(meta.CRC))
 	}
 	if l.Before && isBefore(state) {
 		return nil

@@ -72,7 +72,8 @@ func (s *snapshot) add(number byte, v any) error {
 			s.newest[table] = max(s.newest[table], i.ModifyIndex)
 		}
 	}
-	if s.late && (number == 0 || number == 22) {
+	assignsVirtualIPs := number == 0 || number == 22
+	if s.late && assignsVirtualIPs {
 		return errors.New("comes after system metadata: a restore would give out virtual IPs anew")
 	}
 	switch v := v.(type) {
@@ -92,7 +93,9 @@ func (s *snapshot) add(number byte, v any) error {
 	case *indexRecord:
 		s.indexes[v.Key] = v.Value
 	case *dirEntry:
-		if number == 5 && (v.CreateIndex != 0 || v.Flags != 0 || v.LockIndex != 0 || v.Session != "" || v.Value != nil) {
+		isTombstone := number == 5
+		hasData := v.CreateIndex != 0 || v.Flags != 0 || v.LockIndex != 0 || v.Session != "" || v.Value != nil
+		if isTombstone && hasData {
 			return fmt.Errorf("%s: has more than Key and ModifyIndex", v.Key)
 		}
 	case *chunkingState:
@@ -126,7 +129,8 @@ func (s *snapshot) register(r *register) error {
 		return strings.ToLower(strings.Join(append([]string{r.PeerName, r.Node}, parts...), "\x00"))
 	}
 	known := s.nodes[name()]
-	if r.Checks != nil || r.Service != nil && r.Check != nil {
+	hasBoth := r.Service != nil && r.Check != nil
+	if r.Checks != nil || hasBoth {
 		return fmt.Errorf("Checks: a record has one service, or one check")
 	}
 	if r.Service == nil && r.Check == nil {

@@ -13,36 +13,37 @@ import (
 	"time"
 )
 
-// The service that a crowd waits for has crowdInstances instances. It changes crowdChanges times, once in crowdEvery
+// The service that the callers wait for has watchedInstances instances. It changes watchedChanges times, once in changeInterval
 // if the writes are fast enough.
 const (
-	crowdInstances = 100
-	crowdChanges   = 100
-	crowdEvery     = 20 * time.Millisecond
+	watchedInstances = 100
+	watchedChanges   = 100
+	changeInterval   = 20 * time.Millisecond
 )
 
-// crowds measures what 50 and 500 callers cost that wait for one service which changes all the time.
-func crowds(dir, bin, key string) (rows []row, err error) {
+// manyWatchers measures what 50 and 500 callers cost that wait for one service which changes all the time.
+func manyWatchers(dir, bin, key string) (rows []row, err error) {
 	both, err := startPair(dir, bin, key)
 	if err != nil {
 		return nil, err
 	}
 	defer stop(both[0])
 	defer stop(both[1])
-	if err := registerAll("waited", crowdInstances); err != nil {
+	if err := registerAll("waited", watchedInstances); err != nil {
 		return nil, err
 	}
 	for _, at := range []struct{ what, ip string }{{"a server", serverIP}, {"a client agent", clientIP}} {
-		few, _, err := crowdCost(both, at.ip, 50)
+		few, _, err := watchersCost(both, at.ip, 50)
 		if err != nil {
 			return nil, err
 		}
-		many, write, err := crowdCost(both, at.ip, 500)
+		many, write, err := watchersCost(both, at.ip, 500)
 		if err != nil {
 			return nil, err
 		}
 		rows = append(rows,
-			row{"one of 50 changes a second that 500 callers wait for at " + at.what + "; floor: 50 callers (CPU of both agents)", "ms", many, few, many / few, growthAim},
+			row{"one of 50 changes a second that 500 callers wait for at " + at.what + "; floor: 50 callers (CPU of both agents)",
+				"ms", many, few, many / few, growthAim},
 			row{"time that the write of such a change takes (median)", "ms", write, 0, 0, 20})
 	}
 	return rows, nil
@@ -90,8 +91,8 @@ func registerAll(service string, n int) error {
 	return cmp.Or(errs...)
 }
 
-// crowdCost returns the CPU time for one change that n callers wait for at ip, and the time that its write takes, in ms.
-func crowdCost(agents []*exec.Cmd, ip string, n int) (cost, write float64, err error) {
+// watchersCost returns the CPU time for one change that n callers wait for at ip, and the time that its write takes, in ms.
+func watchersCost(agents []*exec.Cmd, ip string, n int) (cost, write float64, err error) {
 	index, err := waitedIndex()
 	if err != nil {
 		return 0, 0, err
@@ -126,15 +127,15 @@ func crowdCost(agents []*exec.Cmd, ip string, n int) (cost, write float64, err e
 		return 0, 0, err
 	}
 	var writes []float64
-	for range crowdChanges {
+	for range watchedChanges {
 		begin := time.Now()
 		if err := registerInstance("waited", 0, begin.UnixNano()); err != nil {
 			return 0, 0, err
 		}
 		writes = append(writes, time.Since(begin).Seconds()*1e3)
-		time.Sleep(crowdEvery - time.Since(begin))
+		time.Sleep(changeInterval - time.Since(begin))
 	}
 	after, err := quiet(agents)
-	fmt.Fprintf(os.Stderr, "%d callers at %s: %d answers about %d changes\n", n, ip, answers.Load(), crowdChanges)
-	return (after - before).Seconds() * 1e3 / crowdChanges, median(writes), cmp.Or(err, context.Cause(ctx))
+	fmt.Fprintf(os.Stderr, "%d callers at %s: %d answers about %d changes\n", n, ip, answers.Load(), watchedChanges)
+	return (after - before).Seconds() * 1e3 / watchedChanges, median(writes), cmp.Or(err, context.Cause(ctx))
 }

@@ -16,9 +16,9 @@ import (
 	"lictor/agent/server/fsm"
 )
 
-// ledger knows what any server has ever applied. It checks that all servers have the same running hash at the same index, also
+// appliedLog knows what any server has ever applied. It checks that all servers have the same running hash at the same index, also
 // after their restarts. So an entry that was applied once can neither change nor vanish unnoticed.
-type ledger struct {
+type appliedLog struct {
 	history   *history
 	violation func(format string, args ...any)
 
@@ -33,12 +33,12 @@ type firstApplied struct {
 	server     string
 }
 
-func newLedger(h *history, violation func(string, ...any)) *ledger {
-	return &ledger{history: h, violation: violation, applied: map[uint64]firstApplied{}, pieces: map[uint64][]byte{}}
+func newAppliedLog(h *history, violation func(string, ...any)) *appliedLog {
+	return &appliedLog{history: h, violation: violation, applied: map[uint64]firstApplied{}, pieces: map[uint64][]byte{}}
 }
 
 // record notes that a server has applied an entry, and has this running hash after it.
-func (l *ledger) record(server string, entry *raft.Log, hash uint64, result any) {
+func (l *appliedLog) record(server string, entry *raft.Log, hash uint64, result any) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	first, known := l.applied[entry.Index]
@@ -57,7 +57,7 @@ func (l *ledger) record(server string, entry *raft.Log, hash uint64, result any)
 }
 
 // noteOperationLocked tells the history that a client's write has taken effect, if this entry completes one.
-func (l *ledger) noteOperationLocked(entry *raft.Log, result any) {
+func (l *appliedLog) noteOperationLocked(entry *raft.Log, result any) {
 	command := entry.Data
 	var piece types.ChunkInfo
 	if len(entry.Extensions) > 0 && proto.Unmarshal(entry.Extensions, &piece) == nil {
@@ -78,7 +78,7 @@ func (l *ledger) noteOperationLocked(entry *raft.Log, result any) {
 	}
 }
 
-func (l *ledger) lastIndex() uint64 {
+func (l *appliedLog) lastIndex() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.last
@@ -108,8 +108,8 @@ func splitSnapshot(b []byte) (state []byte, p position, err error) {
 // machine is the real state machine with a running hash.
 type machine struct {
 	*fsm.FSM
-	process *process
-	ledger  *ledger
+	process    *process
+	appliedLog *appliedLog
 
 	mu sync.Mutex // guards at
 	at position
@@ -136,7 +136,7 @@ func (m *machine) ApplyBatch(entries []*raft.Log) []any {
 	for i, e := range entries {
 		m.at.Index, m.at.Hash = e.Index, hashEntry(m.at.Hash, e)
 		if m.process.alive() {
-			m.ledger.record(m.process.server.id, e, m.at.Hash, results[i])
+			m.appliedLog.record(m.process.server.id, e, m.at.Hash, results[i])
 		}
 	}
 	return results
@@ -148,7 +148,7 @@ func (m *machine) confirmRestore() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.at.Restore != 0 {
-		m.ledger.history.tookEffect(m.at.Restore, output{})
+		m.appliedLog.history.tookEffect(m.at.Restore, output{})
 		m.at.Restore = 0
 	}
 }
