@@ -13,7 +13,7 @@ import (
 // Without the cache, Serf would decode the same tags each time, and mergeRules would check them again. acceptedCache is
 // memberlist's alive and merge delegate, and passes only changed announcements on to Serf's delegates.
 //
-// memberlist's events fill the cache: see indexedEvents. A member that fails or leaves is removed, because another
+// memberlist's events fill the cache: see indexingDelegate. A member that fails or leaves is removed, because another
 // member may take its node ID.
 type acceptedCache struct {
 	alive memberlist.AliveDelegate

@@ -14,7 +14,7 @@ import (
 func rulesFor(kind Kind, self string) *mergeRules {
 	return &mergeRules{
 		kind: kind, dc: "dc1", id: self, name: self, log: hclog.NewNullLogger(), limit: new(loglimit.Limiter), troubles: newTroubles(),
-		joining: func() bool { return false }, withID: func(string) []serf.Member { return nil },
+		joining: func() bool { return false }, membersWithID: func(string) []serf.Member { return nil },
 	}
 }
 
@@ -26,7 +26,7 @@ func nodeWithID(name string, at int, id string) *memberlist.Node {
 func TestAcceptedMembersAreNotCheckedAgain(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		p, checked := indexed(t), 0
-		p.serfSettings.Merge.(*mergeRules).withID = func(string) []serf.Member { checked++; return nil }
+		p.serfSettings.Merge.(*mergeRules).membersWithID = func(string) []serf.Member { checked++; return nil }
 		news := func(want int, err error) {
 			t.Helper()
 			if err != nil || checked != want {

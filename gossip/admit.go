@@ -29,48 +29,49 @@ func (l *link) permits(addr netip.Addr) bool {
 
 // quotaAddr returns the address under which limits count a peer, and whether the peer is a member. A member counts
 // under its full address, because a whole datacenter may share one IPv6 network. Other peers count under their network.
-func (l *link) quotaAddr(addr netip.Addr) (from netip.Addr, member bool) {
-	if _, member = l.index.memberAt(addr); member {
+func (l *link) quotaAddr(addr netip.Addr) (countedAddr netip.Addr, isMember bool) {
+	_, isMember = l.index.memberAt(addr)
+	if isMember {
 		return addr, true
 	}
 	return connlimit.Network(addr), false
 }
 
-// admit registers an incoming stream. It returns nil if the address may not connect. If
-// there are too many streams, it closes another one.
+// admit registers an incoming stream. It returns nil if the address may not connect. If there are too many streams, it
+// evicts another stream.
 func (l *link) admit(c net.Conn) *stream {
 	addr := connlimit.AddrPort(c.RemoteAddr()).Addr()
 	if !l.permits(addr) {
 		c.Close()
-		l.streamRefused(c, reasonNotAllowed)
+		l.logRefusedStream(c, reasonNotAllowed)
 		return nil
 	}
-	from, member := l.quotaAddr(addr)
-	open := &l.nonMemberStreams
-	if member {
-		open = &l.memberStreams
+	countedAddr, isMember := l.quotaAddr(addr)
+	openStreams := &l.nonMemberStreams
+	if isMember {
+		openStreams = &l.memberStreams
 	}
 	counted := &countedConn{Conn: c}
 	counted.done = sync.OnceFunc(func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		open.Remove(counted)
+		openStreams.Remove(counted)
 	})
 	l.mu.Lock()
-	open.Add(from, counted)
+	openStreams.Add(countedAddr, counted)
 	var evicted *countedConn
-	if open.Len() > maxStreams {
-		evicted = open.Evict()
+	if openStreams.Len() > maxStreams {
+		evicted = openStreams.Evict()
 	}
 	l.mu.Unlock()
 	if evicted != nil {
 		evicted.Close()
-		l.streamRefused(evicted, reasonTooManyStreams)
+		l.logRefusedStream(evicted, reasonTooManyStreams)
 	}
-	return newStream(l, counted, quotaKey{from, member}, true)
+	return newStream(l, counted, quotaKey{countedAddr, isMember}, incomingStream)
 }
 
-func (l *link) streamRefused(c net.Conn, reason string) {
+func (l *link) logRefusedStream(c net.Conn, reason string) {
 	if l.limit.Allow(reason, c.RemoteAddr().String()) {
 		l.log.Warn("gossip stream refused", "peer", c.RemoteAddr(), "reason", reason)
 	}

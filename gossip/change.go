@@ -96,8 +96,8 @@ func (c *Change) withNewSettings(current *encryption) *encryption {
 	return next
 }
 
-// Weakens returns the verify settings that the change turns off. A change to plaintext is
-// not in the result, because it has its own setting that allows it.
+// Weakens returns the verify settings that the change turns off. A change to plaintext is not in the result, because
+// AllowPlaintext has allowed it explicitly.
 func (c *Change) Weakens() []string {
 	current, pool := c.pool.link.encryption.Load(), "gossip "+c.pool.cfg.Kind.String()
 	if current.keys == nil || c.To == tlsutil.Plain {
@@ -196,18 +196,20 @@ func (c *Change) Undo() error {
 		}
 		return restoreFiles(c.files)
 	}
+	// The keys have changed since Apply. Keep them, and restore only the verify settings.
 	before.keys, before.follower = current.keys, current.follower
 	p.link.encryption.Store(&before)
-	if c.applied != c.before.keys {
+	applyChangedKeys := c.applied != c.before.keys
+	if applyChangedKeys {
 		return fmt.Errorf("gossip %s: the keyring was changed meanwhile, so it keeps the key of encrypt", p.cfg.Kind)
 	}
 	return nil
 }
 
 // addConfiguredKey adds the configured key to next.keys, and chooses the primary key by the rules that Prepare describes.
-// encrypted says whether the pool has sent encrypted gossip until now. The result untried says whether the keys are still
-// untried.
-func (c *Change) addConfiguredKey(next *encryption, encrypted bool) (untried bool, err error) {
+// wasEncrypting says whether the pool has sent encrypted gossip until now. The result untried says whether the keys are
+// still untried.
+func (c *Change) addConfiguredKey(next *encryption, wasEncrypting bool) (untried bool, err error) {
 	key, p := c.conf.Key, c.pool
 	untried = p.link.untried.Load()
 	if next.keys == nil {
@@ -231,20 +233,21 @@ func (c *Change) addConfiguredKey(next *encryption, encrypted bool) (untried boo
 		next.keys = newKeys(key)
 		return true, nil
 	}
-	old := next.keys.primary()
-	next.keys, err = next.keys.with(key)
+	oldPrimary := next.keys.primary()
+	next.keys, err = next.keys.withKey(key)
 	if err != nil {
 		return false, err
 	}
 	next.follower = new(keyFollower)
-	if encrypted && len(p.otherLiveMembers()) > 0 {
+	membersMayLackKey := wasEncrypting && len(p.otherLiveMembers()) > 0
+	if membersMayLackKey {
 		c.note("key %s is in the keyring, but this node still encrypts with %s. "+
 			"It changes when all other members encrypt with the new key. To change them all now: lictor keyring -use KEY",
-			Fingerprint(key), Fingerprint(old))
+			Fingerprint(key), Fingerprint(oldPrimary))
 		return false, nil
 	}
-	c.note("this node encrypts with key %s now. It can still decrypt gossip under %s", Fingerprint(key), Fingerprint(old))
-	next.keys, err = next.keys.using(key)
+	c.note("this node encrypts with key %s now. It can still decrypt gossip under %s", Fingerprint(key), Fingerprint(oldPrimary))
+	next.keys, err = next.keys.withPrimary(key)
 	return false, err
 }
 

@@ -78,15 +78,16 @@ func (c claim) possible() bool {
 const serfVersion = 4
 
 // versionsCompatible reports whether a member supports our version, and whether we support the version that the member
-// uses. v has the member's minimum, maximum and current version.
-func versionsCompatible(v []uint8, ours, lowest, highest uint8) bool {
-	return v[0] <= ours && ours <= v[1] && lowest <= v[2] && v[2] <= highest
+// uses.
+func versionsCompatible(memberVersions []uint8, ourCurrent, ourMin, ourMax uint8) bool {
+	memberMin, memberMax, memberCurrent := memberVersions[0], memberVersions[1], memberVersions[2]
+	return memberMin <= ourCurrent && ourCurrent <= memberMax && ourMin <= memberCurrent && memberCurrent <= ourMax
 }
 
 // claimsPossible reports whether all claims in a packet are possible. It accepts messages that it cannot read, because
 // memberlist refuses them and logs that. It refuses a packet that is nested too deeply or cannot be decompressed.
 func claimsPossible(b []byte) bool {
-	return everyMessage(b, 0, func(kind byte, body []byte) bool {
+	return everyMessage(b, func(kind byte, body []byte) bool {
 		switch kind {
 		case msgSuspect, msgDead:
 			var m struct{ Incarnation uint32 }
@@ -103,18 +104,18 @@ func claimsPossible(b []byte) bool {
 // are removed. filterStream calls onDropped for each removed entry, and onKept for each other entry. It returns an error for a
 // message that is compressed twice, and for a message to Serf.
 func filterStream(r io.Reader, onKept func(pushState), onDropped func()) (io.Reader, error) {
-	in := bufio.NewReader(r)
-	kind, err := in.ReadByte()
+	reader := bufio.NewReader(r)
+	kind, err := reader.ReadByte()
 	if err != nil {
 		return nil, err
 	}
 	if kind == msgCompressed {
-		b, err := inflate(codec.NewDecoder(in, &msgpack), 2*maxFrame)
+		b, err := inflate(codec.NewDecoder(reader, &msgpack), 2*maxFrame)
 		if err != nil || len(b) == 0 {
 			return nil, errors.Join(errors.New("a compressed message cannot be read"), err)
 		}
 		kind = b[0]
-		in.Reset(bytes.NewReader(b[1:]))
+		reader.Reset(bytes.NewReader(b[1:]))
 	}
 	if kind == msgCompressed {
 		// The decompressed message is compressed again. memberlist would decompress it, and accept its content unchecked.
@@ -124,15 +125,15 @@ func filterStream(r io.Reader, onKept func(pushState), onDropped func()) (io.Rea
 		return nil, errors.New("a message to Serf came over a stream: agents send these in packets")
 	}
 	if kind != msgPushPull {
-		return io.MultiReader(bytes.NewReader([]byte{kind}), in), nil
+		return io.MultiReader(bytes.NewReader([]byte{kind}), reader), nil
 	}
-	dec := codec.NewDecoder(in, &msgpack)
+	dec := codec.NewDecoder(reader, &msgpack)
 	var head pushHeader
 	if err := dec.Decode(&head); err != nil {
 		return nil, err
 	}
 	var states bytes.Buffer
-	enc, nodes := codec.NewEncoder(&states, &msgpack), 0
+	enc, numKept := codec.NewEncoder(&states, &msgpack), 0
 	for range head.Nodes {
 		var s pushState
 		if err := dec.Decode(&s); err != nil {
@@ -143,7 +144,7 @@ func filterStream(r io.Reader, onKept func(pushState), onDropped func()) (io.Rea
 			continue
 		}
 		onKept(s)
-		nodes++
+		numKept++
 		if err := enc.Encode(s); err != nil {
 			return nil, err
 		}
@@ -151,6 +152,6 @@ func filterStream(r io.Reader, onKept func(pushState), onDropped func()) (io.Rea
 			return nil, errors.New("a list of members is too large")
 		}
 	}
-	head.Nodes = nodes
-	return io.MultiReader(bytes.NewReader(message(msgPushPull, head)), &states, in), nil
+	head.Nodes = numKept
+	return io.MultiReader(bytes.NewReader(message(msgPushPull, head)), &states, reader), nil
 }

@@ -33,10 +33,10 @@ func (c *conflicts) NotifyConflict(known, other *memberlist.Node) {
 // later gives up the name. It detects the conflict as soon as it joins.
 type joinTime struct{ first atomic.Pointer[time.Time] }
 
-// newcomerTime is how long an agent counts as one that has just joined.
+// newcomerTime is how long after its first join an agent still gives up its name in a conflict.
 const newcomerTime = 10 * time.Second
 
-// note records that the pool has another member. Only the first call counts.
+// note records that the pool has another member. Later calls do nothing.
 func (j *joinTime) note() {
 	if j.first.Load() == nil {
 		now := time.Now()

@@ -76,7 +76,7 @@ func (p *Pool) Withdrawn() bool {
 }
 
 // hadLeft reports whether Serf's snapshot says that this node has left, and has met no other member since. With
-// RejoinAfterLeave an earlier leave does not count, so the result is false.
+// RejoinAfterLeave an earlier leave is ignored, so the result is false.
 func (c Config) hadLeft() (left bool) {
 	if c.RejoinAfterLeave {
 		return false

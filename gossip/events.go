@@ -66,13 +66,13 @@ func (l *subscribers) close() {
 
 // publish passes events on to the subscribers, until Serf has stopped and the channel is empty. Serf must never wait
 // for a subscriber, because that would delay the whole pool.
-func (p *Pool) publish(events <-chan serf.Event, ended <-chan struct{}) {
+func (p *Pool) publish(events <-chan serf.Event, serfStopped <-chan struct{}) {
 	for {
 		select {
 		case ev := <-events:
 			p.observe(ev)
 			p.subscribers.send(ev)
-		case <-ended:
+		case <-serfStopped:
 			// Serf has stopped. The subscribers still get the remaining events. observe is skipped, because its work, such as
 			// contacting a member, is of use only to a running pool.
 			for len(events) > 0 {

@@ -37,8 +37,8 @@ const (
 		"it may belong to another cluster, not allow our address (serf_lan_allowed_cidrs, serf_wan_allowed_cidrs), or be stopping"
 )
 
-// errorReasons maps the errors of memberlist to reasons. An entry matches if the error, in lower case, contains text.
-// The first match counts.
+// errorReasons maps the errors of memberlist to reasons. An entry matches if the error, in lower case, contains text. The
+// first matching entry is used.
 var errorReasons = []struct{ text, reason string }{
 	{
 		"remote error: remote state is encrypted and encryption is not configured",
@@ -152,12 +152,12 @@ func explainUnreachable(text string) error {
 // addrInJoinError returns the last peer address in memberlist's error about a join. It is
 // not valid if there is none.
 func addrInJoinError(text string) netip.AddrPort {
-	const before = "failed to join "
-	i := strings.LastIndex(text, before)
+	const prefix = "failed to join "
+	i := strings.LastIndex(text, prefix)
 	if i < 0 {
 		return netip.AddrPort{}
 	}
-	addr, _, _ := strings.Cut(text[i+len(before):], ": ")
+	addr, _, _ := strings.Cut(text[i+len(prefix):], ": ")
 	if _, bare, ok := strings.Cut(addr, "/"); ok { // name/ip:port
 		addr = bare
 	}
@@ -177,12 +177,14 @@ func (e oneLineError) Error() string {
 }
 func (e oneLineError) Unwrap() error { return e.error }
 
-// streamFailed reports why a stream that this node opened got no answer, if either end
+// reportFailedStream reports why a stream that this node opened got no answer, if either end
 // refused the other. While Join runs it reports nothing, because the caller of Join reports
 // failures.
-func (l *link) streamFailed(peer netip.Addr, addr string, err error) {
-	if reason := reasonFor(err.Error()); reason != "" && reason != reasonClosed && !l.joining() {
-		l.reportTrouble(true, peer, addr, reason)
+func (l *link) reportFailedStream(peer netip.Addr, addr string, err error) {
+	reason := reasonFor(err.Error())
+	isRefusal := reason != "" && reason != reasonClosed
+	if isRefusal && !l.joining() {
+		l.reportTrouble(outgoingExchange, peer, addr, reason)
 	}
 }
 

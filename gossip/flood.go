@@ -18,46 +18,46 @@ import (
 // floodInterval is how often Flood looks for servers that are missing in the other pool.
 const floodInterval = time.Minute
 
-// Flood adds the servers of the LAN pool to the WAN pool or to the pool of a network area,
-// when they join the LAN pool and every minute. It returns when ctx ends.
-func Flood(ctx context.Context, lan, to *Pool) error {
+// Flood adds the servers of the LAN pool to the target pool, which is the WAN pool or the pool of a network area. It does
+// so when a server joins the LAN pool, and every minute. It returns when ctx ends.
+func Flood(ctx context.Context, lan, target *Pool) error {
 	sub := lan.Subscribe(eventBuffer)
 	defer sub.Close()
 	tick := time.NewTicker(floodInterval)
 	defer tick.Stop()
-	var failing loglimit.Streak // lowers the log level of the first failures, because a server may be restarting
+	var failureStreak loglimit.Streak // lowers the log level of the first failures, because a server may be restarting
 	for {
-		if flood(ctx, lan, to, &failing) {
-			failing.End()
+		if flood(ctx, lan, target, &failureStreak) {
+			failureStreak.End()
 		}
 		// Wait for the next tick, or for a server to join the LAN pool.
-		for again := false; !again; {
+		for isDue := false; !isDue; {
 			select {
 			case <-ctx.Done():
 				return nil
 			case <-tick.C:
-				again = true
+				isDue = true
 			case ev, ok := <-sub.C:
 				if !ok {
 					return nil
 				}
 				e, isAboutMembers := ev.(serf.MemberEvent)
-				again = isAboutMembers && e.Type == serf.EventMemberJoin && slices.ContainsFunc(e.Members, isServer)
+				isDue = isAboutMembers && e.Type == serf.EventMemberJoin && slices.ContainsFunc(e.Members, isServer)
 			}
 		}
 	}
 }
 
-// flood joins each live server of the pool lan to the target pool to, unless the server is already alive there. It reports
+// flood joins each live server of the LAN pool to the target pool, unless the server is already alive there. It reports
 // whether all these joins have succeeded.
-func flood(ctx context.Context, lan, to *Pool, failing *loglimit.Streak) (complete bool) {
+func flood(ctx context.Context, lan, target *Pool, failureStreak *loglimit.Streak) (complete bool) {
 	complete = true
 	portTag := "wan_join_port"
-	if to.cfg.Kind == Area {
+	if target.cfg.Kind == Area {
 		portTag = "port" // an area gossips over the RPC port
 	}
 	aliveInTarget := map[string]bool{}
-	for _, m := range to.ServerMembers() {
+	for _, m := range target.ServerMembers() {
 		aliveInTarget[m.Name] = m.Status == serf.StatusAlive
 	}
 	for _, m := range lan.ServerMembers() {
@@ -65,16 +65,16 @@ func flood(ctx context.Context, lan, to *Pool, failing *loglimit.Streak) (comple
 		if m.Status != serf.StatusAlive || aliveInTarget[name] || m.Name == lan.cfg.Node {
 			continue
 		}
-		port := to.LocalMember().Port // for a server that announces no port
+		port := target.LocalMember().Port // for a server that announces no port
 		if v, err := strconv.ParseUint(m.Tags[portTag], 10, 16); err == nil && v > 0 {
 			port = uint16(v)
 		}
 		addr := name + "/" + net.JoinHostPort(m.Addr.String(), strconv.Itoa(int(port)))
-		if _, failed := to.Join(ctx, []string{addr}); len(failed) > 0 && ctx.Err() == nil {
+		if _, failed := target.Join(ctx, []string{addr}); len(failed) > 0 && ctx.Err() == nil {
 			complete = false
-			level := joinLevel(failed[0].Err, failing.Failed())
-			to.log.Log(level, "could not bring a server of this datacenter into the pool",
-				"pool", to.cfg.Kind.String(), "server", m.Name, "error", failed[0].Err)
+			level := joinLevel(failed[0].Err, failureStreak.Failed())
+			target.log.Log(level, "could not bring a server of this datacenter into the pool",
+				"pool", target.cfg.Kind.String(), "server", m.Name, "error", failed[0].Err)
 		}
 	}
 	return complete

@@ -21,9 +21,9 @@ var usualVersions = []uint8{
 	serf.ProtocolVersionMin, serf.ProtocolVersionMax, serfVersion,
 }
 
-// announcementAt returns the message with which a member announces itself at crowdAddr(i).
+// announcementAt returns the message with which a member announces itself at simulatedAddr(i).
 func announcementAt(i int, name string, incarnation uint32, tags map[string]string) aliveMsg {
-	return aliveMsg{incarnation, name, crowdAddr(i).Addr().AsSlice(), crowdAddr(i).Port(), encodeTags(tags), usualVersions}
+	return aliveMsg{incarnation, name, simulatedAddr(i).Addr().AsSlice(), simulatedAddr(i).Port(), encodeTags(tags), usualVersions}
 }
 
 // listOfMembers returns a push/pull message that has the announced members.
@@ -93,7 +93,7 @@ func allocatedByNews(t *testing.T, size int) map[string]uint64 {
 			time.Sleep(time.Microsecond) // memberlist reserves the name of a failed member for a nanosecond
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)
-			network.host(crowdAddr(0)).packets <- packet{news.packet, crowdAddr(1)}
+			network.host(simulatedAddr(0)).packets <- packet{news.packet, simulatedAddr(1)}
 			synctest.Wait()
 			runtime.ReadMemStats(&after)
 			if i == 0 {

@@ -23,7 +23,7 @@ import (
 //   - In a push/pull, Serf creates a leave intent for each member that the peer lists as left. If the peer's list is
 //     outdated, a member that has rejoined would be listed as leaving for ever. The guard of that member sees the time
 //     of the leave in a later push/pull, and makes the member join again.
-//   - In a push/pull, Serf takes the time of a leave for the time of a join, and then ignores the leave itself. The
+//   - In a push/pull, Serf treats the time of a leave as the time of a join, and then ignores the leave itself. The
 //     member would be listed as failed. So a node that is leaving omits its own time.
 //   - A member that is listed as left gets no more messages, so it cannot refute a false leave. A few other members
 //     contact it: see verifyLeave.
@@ -44,9 +44,9 @@ func (p *Pool) interpose(conf *serf.Config) {
 	// Serf's messages pass the guard, and name conflicts pass conflicts.
 	p.memberlistConfig.Delegate = &guard{Delegate: p.memberlistConfig.Delegate, pool: p}
 	p.memberlistConfig.Conflict = &conflicts{p.memberlistConfig.Conflict, p}
-	// memberlist's events pass localAddress, and then indexedEvents.
+	// memberlist's events pass localAddress, and then indexingDelegate.
 	p.serfEvents = p.memberlistConfig.Events
-	p.local.EventDelegate, p.local.name = indexedEvents{p}, p.cfg.name()
+	p.local.EventDelegate, p.local.name = indexingDelegate{p}, p.cfg.name()
 	p.memberlistConfig.Events = &p.local
 	// The announcement of a member passes moveTracker, and then acceptedCache. A merge passes only the cache.
 	cache := &p.accepted
@@ -54,9 +54,9 @@ func (p *Pool) interpose(conf *serf.Config) {
 	p.moves.AliveDelegate = cache
 	p.memberlistConfig.Alive, p.memberlistConfig.Merge = &p.moves, cache
 	// Serf's own events pass interceptEvents on their way to the original channel.
-	next := conf.EventCh
+	originalEventCh := conf.EventCh
 	conf.EventCh = p.feed.events
-	p.loops.Go(func() { p.interceptEvents(next) })
+	p.loops.Go(func() { p.interceptEvents(originalEventCh) })
 }
 
 // Types of Serf's messages. The first four carry a Lamport time, which advances one of Serf's clocks.
@@ -88,7 +88,7 @@ func (g *guard) NotifyMsg(b []byte) {
 			break // Serf finds the same error, and logs it
 		}
 		if !plausibleLamportTime(first.LTime) {
-			g.refuse("a message")
+			g.logImplausibleTime("a message")
 			return
 		}
 		if b[0] == serfLeave {
@@ -99,15 +99,15 @@ func (g *guard) NotifyMsg(b []byte) {
 	g.noteIntent(b)
 }
 
-// noteIntent tells the index that Serf has handled the message b, if b is a join intent or a leave intent.
+// noteIntent tells the member index that Serf has handled the message b, if b is a join intent or a leave intent.
 func (g *guard) noteIntent(b []byte) {
 	var intent struct { // a leave has a third field
 		LTime uint64
 		Node  string
 	}
-	from, isIntent := statusBefore[b[0]]
+	oldStatus, isIntent := statusBefore[b[0]]
 	if isIntent && decode(b[1:], &intent) == nil {
-		g.pool.noteIntents(from, intent.Node)
+		g.pool.markStaleAfterIntents(oldStatus, intent.Node)
 	}
 }
 
@@ -181,36 +181,36 @@ func (g *guard) MergeRemoteState(b []byte, join bool) {
 	var state serfState
 	if len(b) > 0 && decode(b[1:], &state) == nil {
 		if !state.hasPlausibleTimes() {
-			g.refuse("the state of a member")
+			g.logImplausibleTime("the state of a member")
 			return
 		}
 		g.checkOwnStatusTime(state.StatusLTimes[g.pool.cfg.name()])
 	}
 	g.Delegate.MergeRemoteState(b, join)
-	// Serf has handled each entry as an intent.
-	g.pool.noteIntents(serf.StatusAlive, state.LeftMembers...)
-	g.pool.noteIntents(serf.StatusLeaving, slices.Collect(maps.Keys(state.StatusLTimes))...)
+	// Serf has handled each name in LeftMembers as a leave intent, and the names in StatusLTimes as join intents.
+	g.pool.markStaleAfterIntents(serf.StatusAlive, state.LeftMembers...)
+	g.pool.markStaleAfterIntents(serf.StatusLeaving, slices.Collect(maps.Keys(state.StatusLTimes))...)
 }
 
 // checkOwnStatusTime checks the Lamport time that another member has for this node's last join or leave. If that time
 // is later than this node's own, the member may know of a leave that this node has missed. This node must then announce
 // its join again.
-func (g *guard) checkOwnStatusTime(theirs uint64) {
-	if theirs <= g.latestChecked.Load() {
+func (g *guard) checkOwnStatusTime(peerTime uint64) {
+	if peerTime <= g.latestChecked.Load() {
 		return
 	}
-	var ours serfState
-	if b := g.Delegate.LocalState(false); len(b) == 0 || decode(b[1:], &ours) != nil {
+	var localState serfState
+	if b := g.Delegate.LocalState(false); len(b) == 0 || decode(b[1:], &localState) != nil {
 		return
 	}
-	g.latestChecked.Store(theirs)
-	if theirs > ours.StatusLTimes[g.pool.cfg.name()] {
+	g.latestChecked.Store(peerTime)
+	if peerTime > localState.StatusLTimes[g.pool.cfg.name()] {
 		g.pool.mustAnnounceJoin.Store(true)
 	}
 }
 
-// refuse logs that a message was dropped because of its Lamport time.
-func (g *guard) refuse(what string) {
+// logImplausibleTime logs that a message was dropped because of its Lamport time.
+func (g *guard) logImplausibleTime(what string) {
 	g.pool.warn("clock", "gossip refused: "+what+" has a Lamport time that no cluster can have reached")
 }
 

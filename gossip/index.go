@@ -11,14 +11,14 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-// index mirrors Serf's member list, and looks members up without copying the whole list.
+// memberIndex mirrors Serf's member list, and looks members up without copying the whole list.
 //
 // The index gets each member event before any subscriber does: see indexfeed.go. Only two changes of status have no
 // event: a leave intent makes a live member "leaving", and a join intent undoes that. Serf decides by Lamport times
 // whether an intent takes effect. The index does not repeat that decision. It marks the member's entry as stale, and
 // refreshes it from Serf's list when a caller looks that member up. So a member that leaves costs one copy of the list
 // at most, and usually none.
-type index struct {
+type memberIndex struct {
 	list      func() []Member           // returns Serf's list, when all earlier events have been applied
 	callsFrom func(Member) []netip.Addr // see Config.CallsFrom; may be nil
 
@@ -43,8 +43,8 @@ type entry struct {
 	leftAt time.Time // zero unless the member has left
 }
 
-func newIndex(list func() []Member, callsFrom func(Member) []netip.Addr) *index {
-	return &index{
+func newMemberIndex(list func() []Member, callsFrom func(Member) []netip.Addr) *memberIndex {
+	return &memberIndex{
 		list: list, callsFrom: callsFrom,
 		byName: map[string][]*entry{}, byID: map[string][]*entry{},
 		byAddr: map[netip.Addr][]*entry{}, byCaller: map[netip.Addr][]*entry{},
@@ -53,7 +53,7 @@ func newIndex(list func() []Member, callsFrom func(Member) []netip.Addr) *index 
 }
 
 // apply updates the index with a member event of Serf.
-func (x *index) apply(event serf.MemberEvent) {
+func (x *memberIndex) apply(event serf.MemberEvent) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, m := range event.Members {
@@ -66,7 +66,7 @@ func (x *index) apply(event serf.MemberEvent) {
 	}
 }
 
-func (x *index) add(m Member) {
+func (x *memberIndex) add(m Member) {
 	e := &entry{Member: m}
 	if m.Status == serf.StatusLeft {
 		e.leftAt = time.Now()
@@ -87,7 +87,7 @@ func (x *index) add(m Member) {
 	}
 }
 
-func (x *index) remove(e *entry) {
+func (x *memberIndex) remove(e *entry) {
 	removeEntry(x.byName, strings.ToLower(e.Name), e)
 	removeEntry(x.byID, e.Tags["id"], e)
 	removeEntry(x.byAddr, addrPort(&e.Member).Addr(), e)
@@ -115,7 +115,7 @@ func removeEntry[K comparable](entries map[K][]*entry, key K, e *entry) {
 	}
 }
 
-func (x *index) callerAddrs(m Member) []netip.Addr {
+func (x *memberIndex) callerAddrs(m Member) []netip.Addr {
 	if x.callsFrom == nil {
 		return nil
 	}
@@ -123,7 +123,7 @@ func (x *index) callerAddrs(m Member) []netip.Addr {
 }
 
 // find returns the member with exactly this name, or nil. The caller holds mu.
-func (x *index) find(name string) *entry {
+func (x *memberIndex) find(name string) *entry {
 	for _, e := range x.byName[strings.ToLower(name)] {
 		if e.Name == name {
 			return e
@@ -132,12 +132,12 @@ func (x *index) find(name string) *entry {
 	return nil
 }
 
-// noteIntents marks the named members as stale after Serf has handled an intent about them. The intent can have changed only a
-// member whose status in Serf equals from. An entry that is already stale may have that status, so it is marked again.
-func (x *index) noteIntents(from serf.MemberStatus, names ...string) {
+// markStaleAfterIntents marks the named members as stale after Serf has handled an intent about them. The intent can have changed only a
+// member whose status in Serf was oldStatus. An entry that is already stale may have that status, so it is marked again.
+func (x *memberIndex) markStaleAfterIntents(oldStatus serf.MemberStatus, names ...string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.counts[from] == 0 && len(x.stale) == 0 {
+	if x.counts[oldStatus] == 0 && len(x.stale) == 0 {
 		return
 	}
 	for _, name := range names {
@@ -145,21 +145,22 @@ func (x *index) noteIntents(from serf.MemberStatus, names ...string) {
 		if e == nil {
 			continue
 		}
-		if e.Status == from || x.isStale(e) {
+		if e.Status == oldStatus || x.isStale(e) {
 			x.markStale(e)
 		}
 	}
 }
 
-// expectLeave is for a call that makes a member leave, and then blocks. Until the caller calls done, the member's entry
-// stays stale for as long as the member is listed as alive.
-func (x *index) expectLeave(name string) (done func()) {
+// expectLeave must precede a call of Serf that makes a member leave. Such a call blocks, and changes the member's status at
+// an unknown moment. Until the caller calls done, the member's entry stays stale for as long as the member is listed as
+// alive.
+func (x *memberIndex) expectLeave(name string) (done func()) {
 	x.mu.Lock()
 	x.expectedLeaves[name]++
 	x.mu.Unlock()
-	x.noteIntents(serf.StatusAlive, name)
+	x.markStaleAfterIntents(serf.StatusAlive, name)
 	return func() {
-		x.noteIntents(serf.StatusAlive, name)
+		x.markStaleAfterIntents(serf.StatusAlive, name)
 		x.mu.Lock()
 		defer x.mu.Unlock()
 		x.expectedLeaves[name]--
@@ -169,13 +170,13 @@ func (x *index) expectLeave(name string) (done func()) {
 	}
 }
 
-func (x *index) isAboutToLeave(e *entry) bool {
+func (x *memberIndex) isAboutToLeave(e *entry) bool {
 	return e.Status == serf.StatusAlive && x.expectedLeaves[e.Name] > 0
 }
 
-func (x *index) isStale(e *entry) bool { return x.stale[e] != 0 }
+func (x *memberIndex) isStale(e *entry) bool { return x.stale[e] != 0 }
 
-func (x *index) markStale(e *entry) {
+func (x *memberIndex) markStale(e *entry) {
 	x.lastMark++
 	x.stale[e] = x.lastMark
 	if isServer(e.Member) {
@@ -185,7 +186,7 @@ func (x *index) markStale(e *entry) {
 
 // refresh copies the status of the stale entries from Serf's list. It does not hold mu while it waits for Serf, because
 // Serf may be waiting for apply.
-func (x *index) refresh() {
+func (x *memberIndex) refresh() {
 	x.refreshMu.Lock()
 	defer x.refreshMu.Unlock()
 	x.mu.RLock()
@@ -216,12 +217,13 @@ func (x *index) refresh() {
 // isLive reports whether a member with this status has neither failed nor left.
 func isLive(s serf.MemberStatus) bool { return s == serf.StatusAlive || s == serf.StatusLeaving }
 
-// lookUp returns copies of the members that choose returns. It calls choose with mu held.
-func (x *index) lookUp(choose func() []*entry) []Member {
+// lookUp returns copies of the members that selectEntries returns. If an entry is stale, lookUp refreshes the index first.
+// It calls selectEntries with mu held.
+func (x *memberIndex) lookUp(selectEntries func() []*entry) []Member {
 	read := func() (list []Member, isFresh bool) {
 		x.mu.RLock()
 		defer x.mu.RUnlock()
-		entries := choose()
+		entries := selectEntries()
 		list = slices.Grow(list, len(entries))
 		for _, e := range entries {
 			list = append(list, e.Member)
@@ -236,13 +238,13 @@ func (x *index) lookUp(choose func() []*entry) []Member {
 	return list
 }
 
-func (x *index) membersWithID(id string) []Member {
+func (x *memberIndex) membersWithID(id string) []Member {
 	return x.lookUp(func() []*entry { return x.byID[id] })
 }
 
-// memberAt returns the member at addr, without its status. present is true if there is at least one. If there are
-// several, m is the zero Member. memberAt never waits for Serf.
-func (x *index) memberAt(addr netip.Addr) (m Member, present bool) {
+// memberAt returns the member at addr, without its status. present is true if at least one member has that address. If
+// there are several, m is the zero Member. memberAt never waits for Serf.
+func (x *memberIndex) memberAt(addr netip.Addr) (m Member, present bool) {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
 	entries := x.byAddr[addr]

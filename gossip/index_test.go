@@ -39,7 +39,7 @@ const fewAddrs = 3
 
 // changeAtRandom does one of the things by which Serf's list changes.
 func changeAtRandom(p *Pool, r *rand.Rand, now uint64) {
-	name, anAddr := fewNames[r.IntN(len(fewNames))], func() netip.Addr { return crowdAddr(r.IntN(fewAddrs)).Addr() }
+	name, anAddr := fewNames[r.IntN(len(fewNames))], func() netip.Addr { return simulatedAddr(r.IntN(fewAddrs)).Addr() }
 	tags := map[string]string{"role": []string{"node", "consul"}[r.IntN(2)], "from": fmt.Sprint(anAddr(), anAddr()), "id": fewNames[r.IntN(2)]}
 	node := &memberlist.Node{Name: name, Addr: anAddr().AsSlice(), Port: 8301, Meta: encodeTags(tags)}
 	ltime := now - r.Uint64N(min(now, 20)) // some intents are too old to count
@@ -87,7 +87,7 @@ func compareWithSerf(t *testing.T, p *Pool, r *rand.Rand) {
 		ask("ID "+name, func() []Member { return p.index.membersWithID(name) }, func(m Member) bool { return m.Tags["id"] == name })
 	}
 	for i := range fewAddrs {
-		addr := crowdAddr(i).Addr()
+		addr := simulatedAddr(i).Addr()
 		ask(addr, func() []Member { return p.MembersAt(addr) }, func(m Member) bool { return addrPort(&m).Addr() == addr })
 		ask(addr, func() []Member { return p.MembersCallingFrom(addr) }, func(m Member) bool { return slices.Contains(callsFromTag(m), addr) })
 	}
@@ -157,7 +157,7 @@ func TestIndexIsCurrentWithoutCopies(t *testing.T) {
 		p.index.list = func() []Member { copies++; return p.Members() }
 		const n = 5000
 		for i := range n {
-			name, addr := fmt.Sprint("node-", i), crowdAddr(i).Addr()
+			name, addr := fmt.Sprint("node-", i), simulatedAddr(i).Addr()
 			p.memberlistConfig.Events.NotifyJoin(&memberlist.Node{Name: name, Addr: addr.AsSlice()})
 			if len(p.MembersNamed(name)) != 1 || len(p.MembersAt(addr)) != 1 || p.NumAlive() != i+2 {
 				t.Fatalf("the index lacks %s", name)

@@ -7,31 +7,37 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-// This file keeps the index equal to Serf's list.
+// This file keeps the member index (index.go) up to date. The index is the pool's own copy of Serf's member list. It exists
+// because Serf can only return a copy of the whole list, which is too slow for frequent lookups in a large pool.
 //
-// Serf sends each member event while it holds the lock of its list, and blocks if the channel is full. Events are
-// dropped only in later stages. So interceptEvents, which reads the channel, gets all events in order. Every call that
-// changes or reads Serf's list then waits in awaitIndex until the index has caught up. No caller can therefore see a
-// change that the index does not have.
+// The index is built from Serf's member events, so it needs all events, in order. Serf sends each event while it holds the
+// lock of its list, and blocks if the channel is full. interceptEvents reads that channel directly, before Serf's snapshot
+// and the pool's subscriptions, which may drop events.
+//
+// interceptEvents runs in its own goroutine, so the index lags behind Serf's list. To hide the lag, the pool calls
+// awaitIndex after it has read or changed Serf's list. A caller that has seen a change in that list then finds the change
+// in the index too.
 
-// feed carries Serf's events to the index.
-type feed struct {
-	events  chan serf.Event
-	waiting sync.Mutex    // held from sending a barrier until it has passed
-	passed  chan struct{} // gets a value for each barrier
+// indexFeed carries Serf's events to the member index.
+type indexFeed struct {
+	events      chan serf.Event
+	barrierMu   sync.Mutex    // held by awaitIndex, so that only one barrier is in the channel at a time
+	barrierRead chan struct{} // gets a value each time interceptEvents has read a barrier
 }
 
-// barrier is a marker event. When it has been read from the channel, all earlier events have been applied.
+// barrier is a marker that awaitIndex puts into the event channel. When interceptEvents reads the barrier, it has applied
+// all earlier events to the index.
 type barrier struct{}
 
 func (barrier) EventType() serf.EventType { return -1 }
 func (barrier) String() string            { return "barrier" }
 
-// interceptEvents reads Serf's events until the link is closed. It gives member events to the index, takes out the queries
-// about keys, and passes the events on to next.
-func (p *Pool) interceptEvents(next chan<- serf.Event) {
-	keyQueries := make(chan *serf.Query, maxKeyQueries)
-	p.loops.Go(func() { p.answerKeyQueries(keyQueries) })
+// interceptEvents reads Serf's events until the link is closed. It applies member events to the index, and forwards the
+// events to the channel downstream. A query about gossip keys is not forwarded, because the pool answers it in place of
+// Serf: see keyanswer.go.
+func (p *Pool) interceptEvents(downstream chan<- serf.Event) {
+	keyQueryQueue := make(chan *serf.Query, maxKeyQueries)
+	p.loops.Go(func() { p.answerKeyQueries(keyQueryQueue) })
 	for {
 		var event serf.Event
 		select {
@@ -41,60 +47,65 @@ func (p *Pool) interceptEvents(next chan<- serf.Event) {
 		}
 		switch e := event.(type) {
 		case barrier:
-			deliver(p.link, p.feed.passed, struct{}{})
+			sendUnlessClosed(p.link, p.feed.barrierRead, struct{}{})
 			continue
 		case serf.MemberEvent:
 			p.index.apply(e)
 		case *serf.Query:
-			event = p.takeKeyQuery(e, keyQueries)
+			event = p.divertKeyQuery(e, keyQueryQueue)
 		}
-		if !deliver(p.link, next, event) {
+		if !sendUnlessClosed(p.link, downstream, event) {
 			return
 		}
 	}
 }
 
-// awaitIndex returns when the index has all events that Serf has sent so far, or the link is closed.
+// awaitIndex waits until the index has applied all events that Serf has sent so far, or until the link is closed.
 func (p *Pool) awaitIndex() {
 	if p.link.lifetime.Err() != nil {
-		return // barriers would fill the channel, and Serf may still send to it
+		// interceptEvents has stopped reading. Barriers would fill the channel, and Serf would block on its next event.
+		return
 	}
-	p.feed.waiting.Lock()
-	defer p.feed.waiting.Unlock()
-	if !deliver[serf.Event](p.link, p.feed.events, barrier{}) {
+	p.feed.barrierMu.Lock()
+	defer p.feed.barrierMu.Unlock()
+	if !sendUnlessClosed[serf.Event](p.link, p.feed.events, barrier{}) {
 		return
 	}
 	select {
-	case <-p.feed.passed:
+	case <-p.feed.barrierRead:
 	case <-p.link.lifetime.Done():
 	}
 }
 
-// noteIntents must be called after Serf has handled intents that can change members whose status is from.
-func (p *Pool) noteIntents(from serf.MemberStatus, names ...string) {
+// markStaleAfterIntents must be called after Serf has handled join or leave intents about the named members. An intent can
+// change a member from alive to leaving, or back, and Serf sends no event for that. So the index must read the status from
+// Serf again. oldStatus is the status that the intents can change: alive for leave intents, leaving for join intents.
+func (p *Pool) markStaleAfterIntents(oldStatus serf.MemberStatus, names ...string) {
 	p.awaitIndex()
-	p.index.noteIntents(from, names...)
+	p.index.markStaleAfterIntents(oldStatus, names...)
 }
 
-// indexedEvents is memberlist's event delegate. It updates the acceptedCache, calls Serf's delegate, and then waits for the index.
-type indexedEvents struct{ pool *Pool }
+// indexingDelegate receives memberlist's reports that a member has joined, has gone or has new tags. Each method first updates
+// Pool.accepted, the cache of the addresses and tags of live members. It then calls Serf's delegate, which changes Serf's list and
+// sends a member event. It returns when the index has applied that event.
+type indexingDelegate struct{ pool *Pool }
 
 // NotifyJoin implements memberlist.EventDelegate.
-func (d indexedEvents) NotifyJoin(n *memberlist.Node) {
+func (d indexingDelegate) NotifyJoin(n *memberlist.Node) {
 	d.pool.accepted.add(n)
 	d.pool.serfEvents.NotifyJoin(n)
 	d.pool.awaitIndex()
 }
 
 // NotifyLeave implements memberlist.EventDelegate.
-func (d indexedEvents) NotifyLeave(n *memberlist.Node) {
+func (d indexingDelegate) NotifyLeave(n *memberlist.Node) {
 	d.pool.accepted.remove(n.Name)
 	d.pool.serfEvents.NotifyLeave(n)
 	d.pool.awaitIndex()
 }
 
 // NotifyUpdate implements memberlist.EventDelegate.
-func (d indexedEvents) NotifyUpdate(n *memberlist.Node) {
+func (d indexingDelegate) NotifyUpdate(n *memberlist.Node) {
 	d.pool.accepted.add(n)
 	d.pool.serfEvents.NotifyUpdate(n)
 	d.pool.awaitIndex()

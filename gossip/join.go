@@ -57,21 +57,25 @@ func (p *Pool) Join(ctx context.Context, addrs []string) (n int, failed []AddrEr
 	return n, failed
 }
 
+// joinOne joins through one address, and returns how many agents have answered.
 func (p *Pool) joinOne(addr string) (int, error) {
 	p.link.joins.Add(1)
 	defer p.link.joins.Add(-1)
-	// A node that is alone ignores the events from before its join. If other members have already found this node, it
-	// must not ignore any: it would take new events for old ones.
+	// A node that is alone ignores the events from before its join. If other members have already found this node, it must
+	// not ignore any: Serf would drop new events as if they were old.
 	isAlone := p.NumAlive() < 2
 	return p.joinSerf([]string{addr}, isAlone)
 }
+
+// keepOldEvents is the argument of joinSerf for a node that must not ignore any user event.
+const keepOldEvents = false
 
 // joinSerf calls Serf's Join. With ignoreOld, Serf ignores the user events from before the join. Calls run one at a time, as
 // they do inside Serf. A call that waits for its turn returns errLeaving as soon as this node leaves.
 func (p *Pool) joinSerf(addrs []string, ignoreOld bool) (int, error) {
 	select {
-	case p.joinSlot <- struct{}{}:
-		defer func() { <-p.joinSlot }()
+	case p.joinLock <- struct{}{}:
+		defer func() { <-p.joinLock }()
 		n, err := p.serf().Join(addrs, ignoreOld)
 		if n > 0 && p.NumAlive() > 1 {
 			p.announcedJoin.Store(true)
@@ -133,7 +137,7 @@ func (o RetryOptions) pause(round int) time.Duration {
 func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 	p.log.Info("joining", "pool", p.cfg.Kind.String(), "addrs", o.Addrs)
 	failures, alone := 0, false
-	var waiting loglimit.Streak // lowers the log level of the first failures, because the other agents may still be starting
+	var failureStreak loglimit.Streak // lowers the log level of the first failures, because the other agents may still be starting
 	for round := 1; ; round++ {
 		if alone && p.NumAlive() > 1 {
 			return nil // other members have found this agent
@@ -161,9 +165,9 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 		if !alone {
 			failures++
 		}
-		level := waiting.Failed()
+		level := failureStreak.Failed()
 		for _, f := range failed {
-			if p.allowJoinFailed(f) {
+			if p.allowJoinFailureLog(f) {
 				p.log.Log(joinLevel(f.Err, level), "join failed", "pool", p.cfg.Kind.String(), "addr", f.Addr, "error", f.Err)
 			}
 		}
@@ -183,8 +187,8 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 	}
 }
 
-// allowJoinFailed is the rate limit for log lines about a failed join.
-func (p *Pool) allowJoinFailed(f AddrError) bool {
+// allowJoinFailureLog is the rate limit for log lines about a failed join.
+func (p *Pool) allowJoinFailureLog(f AddrError) bool {
 	if refused, ok := errors.AsType[*joinRefused](f.Err); ok && refused.peer.IsValid() {
 		return p.link.allowOutgoingLog(refused.reason, refused.peer)
 	}

@@ -30,14 +30,14 @@ var errNoKeyring = errors.New("Keyring is empty (encryption not enabled)")
 // dropped; members ask again.
 const maxKeyQueries = 64
 
-// takeKeyQuery puts q into waiting if q is a query about keys, and returns a harmless substitute for Serf. It returns
+// divertKeyQuery puts q into the queue if q is a query about keys, and returns a harmless substitute for Serf. It returns
 // any other query unchanged.
-func (p *Pool) takeKeyQuery(q *serf.Query, waiting chan<- *serf.Query) *serf.Query {
+func (p *Pool) divertKeyQuery(q *serf.Query, queue chan<- *serf.Query) *serf.Query {
 	if !isKeyQuery(q.Name) {
 		return q
 	}
 	select {
-	case waiting <- q:
+	case queue <- q:
 	default:
 		p.warn("key queries", "too many requests about gossip keys: some get no answer", "pool", p.cfg.Kind.String())
 	}
@@ -45,14 +45,14 @@ func (p *Pool) takeKeyQuery(q *serf.Query, waiting chan<- *serf.Query) *serf.Que
 	return &serf.Query{LTime: q.LTime, Name: serf.InternalQueryPrefix + "ping"}
 }
 
-// answerKeyQueries answers the waiting queries until the link is closed. It needs its own goroutine, because Serf may
-// wait for interceptEvents while it holds the lock that an answer needs.
-func (p *Pool) answerKeyQueries(waiting <-chan *serf.Query) {
+// answerKeyQueries answers the queued queries until the link is closed. It needs its own goroutine, because Serf may wait
+// for interceptEvents while it holds the lock that an answer needs.
+func (p *Pool) answerKeyQueries(queue <-chan *serf.Query) {
 	for {
 		select {
 		case <-p.link.lifetime.Done():
 			return
-		case q := <-waiting:
+		case q := <-queue:
 			p.answerKeyQuery(q)
 		}
 	}
@@ -70,27 +70,27 @@ func isKeyQuery(name string) bool {
 
 func (p *Pool) answerKeyQuery(q *serf.Query) {
 	op := strings.TrimPrefix(q.Name, serf.InternalQueryPrefix)
-	a, err := p.runKeyQuery(op, q.Payload)
-	from := oneLine(fmt.Sprintf("%.128s", q.SourceNode()))
+	answer, err := p.runKeyQuery(op, q.Payload)
+	sender := oneLine(fmt.Sprintf("%.128s", q.SourceNode()))
 	if err != nil {
-		a.Message = err.Error()
-		p.warn(op, "a request to "+op+" failed", "pool", p.cfg.Kind.String(), "from", from, "error", err)
+		answer.Message = err.Error()
+		p.warn(op, "a request to "+op+" failed", "pool", p.cfg.Kind.String(), "from", sender, "error", err)
 	}
-	a.Result = err == nil
+	answer.Result = err == nil
 	p.delayAnswer(q)
 	// Respond fails if the answer is too large for a packet. Drop keys from the end of the list until the answer fits.
-	totalKeys := len(a.Keys)
+	totalKeys := len(answer.Keys)
 	for {
-		err := q.Respond(message(msgKeyResponse, a))
+		err := q.Respond(message(msgKeyResponse, answer))
 		if err == nil {
 			return
 		}
-		if len(a.Keys) == 0 {
-			p.warn("answer", "could not answer a request to "+op, "pool", p.cfg.Kind.String(), "from", from, "error", err)
+		if len(answer.Keys) == 0 {
+			p.warn("answer", "could not answer a request to "+op, "pool", p.cfg.Kind.String(), "from", sender, "error", err)
 			return
 		}
-		a.Keys = a.Keys[:len(a.Keys)-1]
-		a.Message = fmt.Sprintf("truncated key list response, showing first %d of %d keys", len(a.Keys), totalKeys)
+		answer.Keys = answer.Keys[:len(answer.Keys)-1]
+		answer.Message = fmt.Sprintf("truncated key list response, showing first %d of %d keys", len(answer.Keys), totalKeys)
 	}
 }
 
@@ -126,7 +126,7 @@ func (p *Pool) runKeyQuery(op string, payload []byte) (a keyAnswer, err error) {
 		return a, errors.New("the request cannot be read")
 	}
 	change := map[string]func(*keys, []byte) (*keys, error){
-		keyQueries["install"]: (*keys).with, keyQueries["use"]: (*keys).using, keyQueries["remove"]: (*keys).without,
+		keyQueries["install"]: (*keys).withKey, keyQueries["use"]: (*keys).withPrimary, keyQueries["remove"]: (*keys).withoutKey,
 	}[op]
 	return a, p.changeKeys(func(k *keys) (*keys, error) {
 		changed, err := change(k, request.Key)

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// This file switches a node to the primary key of the other members. A node has another primary key than the rest of
-// the pool if encrypt has changed, or if the node was down while an operator rotated the key.
+// This file switches a node to the primary key of the other members. A node has another primary key than the rest of the
+// pool if the setting encrypt has changed, or if the node was down while an operator rotated the key.
 
 // keyFollower detects that all other members encrypt with a key of the keyring that is not this node's primary key. An
 // operator's change of the keyring takes precedence, and removes the keyFollower.
@@ -25,16 +25,16 @@ func (f *keyFollower) received(key, primary []byte) {
 	}
 }
 
-// keyToFollow returns the key that the other members use, or nil. It is called once per maintainInterval. checks is how
-// many calls must pass without a message under the primary key.
-func (f *keyFollower) keyToFollow(checks int) []byte {
+// keyToFollow returns the key that the other members use, or nil. It is called once per maintainInterval. minSilentChecks
+// is how many calls must pass without a message under the primary key.
+func (f *keyFollower) keyToFollow(minSilentChecks int) []byte {
 	if f.sawPrimary.Swap(false) {
 		f.otherKey.Store(nil)
 		f.silentChecks = 0
 		return nil
 	}
 	f.silentChecks++
-	if key := f.otherKey.Load(); key != nil && f.silentChecks >= checks {
+	if key := f.otherKey.Load(); key != nil && f.silentChecks >= minSilentChecks {
 		return *key
 	}
 	return nil
@@ -44,8 +44,8 @@ func (f *keyFollower) keyToFollow(checks int) []byte {
 // message in every probe interval.
 const silentProbes = 3
 
-// followOthers makes the key that all other members use the primary key.
-func (p *Pool) followOthers() {
+// followKeyOfOtherMembers makes the key that all other members use the primary key.
+func (p *Pool) followKeyOfOtherMembers() {
 	f := p.link.encryption.Load().follower
 	if f == nil {
 		return
@@ -54,7 +54,7 @@ func (p *Pool) followOthers() {
 	if key == nil {
 		return
 	}
-	if err := p.changeKeys(func(k *keys) (*keys, error) { return k.using(key) }); err != nil {
+	if err := p.changeKeys(func(k *keys) (*keys, error) { return k.withPrimary(key) }); err != nil {
 		p.log.Error("could not change to the gossip key of the others",
 			"pool", p.cfg.Kind.String(), "key", Fingerprint(key), "error", err)
 		return

@@ -63,16 +63,16 @@ func (p *Pool) Keyring(op, key string, relay uint8) (*KeyResult, error) {
 	p.keyringOpMu.Lock()
 	defer p.keyringOpMu.Unlock()
 	if op == "remove" {
-		if err := p.mayRemove(key, relay); err != nil {
+		if err := p.checkKeyUnused(key, relay); err != nil {
 			return &KeyResult{NumNodes: p.NumAlive()}, err
 		}
 	}
 	return p.askKeyrings(op, raw, relay)
 }
 
-// mayRemove returns an error if a member still encrypts with the key. Members that have
+// checkKeyUnused returns an error if a member still encrypts with the key. Members that have
 // removed the key could not decrypt that member's gossip.
-func (p *Pool) mayRemove(key string, relay uint8) error {
+func (p *Pool) checkKeyUnused(key string, relay uint8) error {
 	r, err := p.askKeyrings("list", nil, relay)
 	if n := r.PrimaryKeys[key]; n > 0 {
 		return fmt.Errorf("Removing the primary key is not allowed: %d of %s %s with it",
@@ -156,16 +156,16 @@ func (p *Pool) missingMembers(answered map[string]bool) (names []string) {
 }
 
 // add adds the answer of one node to the result.
-func (r *KeyResult) add(from serf.NodeResponse) {
+func (r *KeyResult) add(response serf.NodeResponse) {
 	var answer keyAnswer
-	if len(from.Payload) < 1 || from.Payload[0] != msgKeyResponse || decode(from.Payload[1:], &answer) != nil {
+	if len(response.Payload) < 1 || response.Payload[0] != msgKeyResponse || decode(response.Payload[1:], &answer) != nil {
 		answer.Message = "the answer cannot be read"
 	}
 	if !answer.Result {
 		r.NumErr++
 	}
 	if answer.Message != "" || !answer.Result {
-		r.Messages[from.From] = answer.Message
+		r.Messages[response.From] = answer.Message
 	}
 	for _, key := range answer.Keys {
 		r.Keys[key]++

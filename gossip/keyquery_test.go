@@ -100,7 +100,7 @@ func TestKeyQueryWithManyKeys(t *testing.T) {
 	c, _ := config("a", keyA)
 	p := open(t, c)
 	for i := range byte(60) {
-		if err := p.changeKeys(func(k *keys) (*keys, error) { return k.with(bytes.Repeat([]byte{i + 1}, 32)) }); err != nil {
+		if err := p.changeKeys(func(k *keys) (*keys, error) { return k.withKey(bytes.Repeat([]byte{i + 1}, 32)) }); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -195,7 +195,7 @@ func TestKeyringFileStaysReadable(t *testing.T) {
 	// Almost all at once, because each one is written to the disk.
 	if err := p.changeKeys(func(k *keys) (*keys, error) {
 		for _, key := range all {
-			next, err := k.with(key)
+			next, err := k.withKey(key)
 			if err != nil {
 				return k, nil
 			}

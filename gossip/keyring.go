@@ -85,66 +85,66 @@ func (p *Pool) rawKeys() [][]byte {
 }
 
 // Keys returns the keys in this agent's keyring, the primary one first, or nil without encryption. The caller must give
-// them only to agents of the cluster. since is when the keyring last changed: the modification time of its file, or
+// them only to agents of the cluster. changedAt is when the keyring last changed: the modification time of its file, or
 // zero without a file.
-func (p *Pool) Keys() (raw [][]byte, since time.Time) {
+func (p *Pool) Keys() (raw [][]byte, changedAt time.Time) {
 	p.keyMu.Lock()
 	defer p.keyMu.Unlock()
 	for _, key := range p.rawKeys() {
 		raw = append(raw, slices.Clone(key))
 	}
 	if st, err := os.Lstat(p.cfg.Keyring.Path); err == nil && raw != nil {
-		since = st.ModTime()
+		changedAt = st.ModTime()
 	}
-	return raw, since
+	return raw, changedAt
 }
 
-// ReplaceKeys replaces this agent's keyring with raw, the primary key first. raw and since are the result of Keys on another
-// agent. This is for an agent that was down while the cluster changed its keys: it must also forget the keys that the cluster
-// has removed.
+// ReplaceKeys replaces this agent's keyring with the given one, which has the primary key first. Both arguments are the
+// results of Keys on another agent. This is for an agent that was down while the cluster changed its keys: it must also
+// forget the keys that the cluster has removed.
 //
 // ReplaceKeys changes nothing, and returns false, if this agent has the same keys already. It does the same if this agent's
-// keyring has changed after since, unless its keys are untried. It returns an error if the pool is not encrypted or if a key is
-// invalid.
-func (p *Pool) ReplaceKeys(raw [][]byte, since time.Time) (changed bool, err error) {
-	if len(raw) == 0 || len(raw) > maxKeys {
-		return false, fmt.Errorf("gossip: a keyring has 1 to %d keys, not %d", maxKeys, len(raw))
+// keyring has changed later than changedAt, unless its keys are untried. It returns an error if the pool is not encrypted or if
+// a key is invalid.
+func (p *Pool) ReplaceKeys(keyring [][]byte, changedAt time.Time) (changed bool, err error) {
+	if len(keyring) == 0 || len(keyring) > maxKeys {
+		return false, fmt.Errorf("gossip: a keyring has 1 to %d keys, not %d", maxKeys, len(keyring))
 	}
-	for _, key := range raw {
+	for _, key := range keyring {
 		if err := memberlist.ValidateKey(key); err != nil {
 			return false, fmt.Errorf("gossip: %w", err)
 		}
 	}
-	_, ourSince := p.Keys()
-	oursIsNewer := ourSince.After(since) && !p.link.untried.Load()
+	_, ownChangedAt := p.Keys()
+	oursIsNewer := ownChangedAt.After(changedAt) && !p.link.untried.Load()
 	if oursIsNewer {
 		return false, nil
 	}
 	err = p.changeKeys(func(current *keys) (*keys, error) {
-		if slices.EqualFunc(current.raw, raw, bytes.Equal) {
+		if slices.EqualFunc(current.raw, keyring, bytes.Equal) {
 			return current, nil
 		}
 		changed = true
-		return newKeys(raw...), nil
+		return newKeys(keyring...), nil
 	})
 	if err != nil || !changed {
 		return false, err
 	}
 	p.rejoinSoon()
 	if path := p.cfg.Keyring.Path; path != "" {
-		err = os.Chtimes(path, since, since) // the keys are no newer than the other agent's
+		err = os.Chtimes(path, changedAt, changedAt) // the keys are no newer than the other agent's
 	}
 	return true, err
 }
 
-// MetOtherKey reports whether a peer has used a key that this pool does not have, later than the time after. The peer
-// is not authenticated, and may not belong to the cluster.
-func (p *Pool) MetOtherKey(after time.Time) bool {
-	return p.link.lastUnknownKey.Load() > after.UnixNano()
+// MetOtherKey reports whether a peer has used a key that this pool does not have, later than the cutoff. The peer is not
+// authenticated, and may not belong to the cluster.
+func (p *Pool) MetOtherKey(cutoff time.Time) bool {
+	return p.link.lastUnknownKey.Load() > cutoff.UnixNano()
 }
 
-// Fingerprints returns the fingerprints of the primary key and of the others. They are ""
-// and nil if the pool has no keys.
+// Fingerprints returns the fingerprints of the primary key and of the other keys. They are "" and nil if the pool has no
+// keys.
 func (p *Pool) Fingerprints() (primary string, others []string) {
 	for i, key := range p.rawKeys() {
 		if i == 0 {
@@ -165,17 +165,17 @@ func (p *Pool) AddKeyBits(bits map[string]int) {
 
 // InstallKey adds a key to this agent's keyring. The pool can then decrypt with it.
 func (p *Pool) InstallKey(key []byte) error {
-	return p.changeKeys(func(k *keys) (*keys, error) { return k.with(key) })
+	return p.changeKeys(func(k *keys) (*keys, error) { return k.withKey(key) })
 }
 
 // UseKey makes a key the primary key. It adds the key to the keyring if necessary.
 func (p *Pool) UseKey(key []byte) error {
 	return p.changeKeys(func(k *keys) (*keys, error) {
-		with, err := k.with(key)
+		extended, err := k.withKey(key)
 		if err != nil {
 			return k, err
 		}
-		return with.using(key)
+		return extended.withPrimary(key)
 	})
 }
 
@@ -189,16 +189,16 @@ func (p *Pool) OnlyKey(key []byte) error {
 	})
 }
 
-// KeyFinder returns a function that converts the fingerprint of a key into the key, in base64. The function knows the
-// keys of the pools, and the key in the argument asked. It returns any other string unchanged.
-func KeyFinder(asked string, pools ...*Pool) func(string) string {
-	known := map[string]string{KeyName(asked): asked}
+// KeyFinder returns a function that converts the fingerprint of a key into the key, in base64. The function knows the keys
+// of the pools, and extraKey. It returns any other string unchanged.
+func KeyFinder(extraKey string, pools ...*Pool) func(string) string {
+	keysByFingerprint := map[string]string{KeyName(extraKey): extraKey}
 	for _, p := range pools {
 		if p != nil {
-			maps.Copy(known, p.KeysByFingerprint())
+			maps.Copy(keysByFingerprint, p.KeysByFingerprint())
 		}
 	}
-	return func(name string) string { return cmp.Or(known[name], name) }
+	return func(name string) string { return cmp.Or(keysByFingerprint[name], name) }
 }
 
 // persist is Config.persist for a running pool. The caller holds keyMu.

@@ -75,7 +75,7 @@ func (c Config) readMarker() (string, error) {
 func (c Config) loadKeys(log hclog.Logger) (_ *keys, untried bool, err error) {
 	k := c.Keyring
 	if len(k.Key) == 0 {
-		return c.keysOnDisk(log)
+		return c.loadKeysFromDisk(log)
 	}
 	if err := memberlist.ValidateKey(k.Key); err != nil {
 		return nil, false, fmt.Errorf("gossip: encrypt: %w", err)
@@ -118,54 +118,56 @@ func ForgetKeys(keyring string) error {
 	return c.writeMarker(Fingerprint(stored.primary()) + markUntried)
 }
 
-// keysOnDisk is loadKeys for a pool without a configured key. The first case that applies decides:
+// loadKeysFromDisk is loadKeys for a pool without a configured key. The first case that applies decides:
 //   - encrypt_allow_plaintext is set: no keys.
 //   - The pool has a keyring file that is not marked as plaintext: the keys of that file.
 //   - Another pool has a keyring file (KeyringConfig.Others): the keys of that file, as untried keys.
 //   - The pool had a key before, or its marker cannot be read: ErrKeyMissing.
 //   - The pool has no sign of an earlier key: no keys.
-func (c Config) keysOnDisk(log hclog.Logger) (_ *keys, untried bool, err error) {
+func (c Config) loadKeysFromDisk(log hclog.Logger) (_ *keys, untried bool, err error) {
 	k := c.Keyring
 	stored, untried, err := c.storedKeys()
 	if err != nil {
 		return nil, false, err
 	}
 	mark, markErr := c.readMarker()
-	formerKey := "" // the evidence that this node had a key, for messages
+	keyEvidence := "" // says why this node is known to have had a key, for messages
 	switch {
 	case stored != nil:
-		formerKey = fmt.Sprintf("%s holds a key (fingerprint %s)", k.Path, Fingerprint(stored.primary()))
+		keyEvidence = fmt.Sprintf("%s holds a key (fingerprint %s)", k.Path, Fingerprint(stored.primary()))
 	case markErr != nil:
-		formerKey = markErr.Error()
+		keyEvidence = markErr.Error()
 	case mark != "" && mark != markPlaintext:
-		formerKey = fmt.Sprintf("%s says that this node had one (fingerprint %.16q)", c.markerPath(), mark)
+		keyEvidence = fmt.Sprintf("%s says that this node had one (fingerprint %.16q)", c.markerPath(), mark)
 	}
+	hadKey := keyEvidence != ""
 	switch {
-	case k.AllowPlaintext && formerKey != "":
+	case k.AllowPlaintext && hadKey:
 		log.Warn("GOSSIP IS PLAINTEXT because encrypt_allow_plaintext says so, although this node had a key",
-			"pool", c.Kind.String(), "was", formerKey)
+			"pool", c.Kind.String(), "was", keyEvidence)
 		return nil, false, nil
 	case k.AllowPlaintext:
 		return nil, false, nil
 	case stored != nil && mark != markPlaintext:
 		return stored, untried, nil
 	}
-	// The pool has no keyring file, or its file is marked as plaintext. A marked file supplies no keys, but still sets formerKey.
+	// The pool has no keyring file, or its file is marked as plaintext. A marked file supplies no keys, but still shows that the
+	// pool had a key.
 	for _, path := range k.Others {
-		others, err := KeyringConfig{Path: path}.stored()
+		otherPoolKeys, err := KeyringConfig{Path: path}.stored()
 		if err != nil {
 			return nil, false, err
 		}
-		if others != nil {
+		if otherPoolKeys != nil {
 			log.Info("encrypt is not set, and this pool has no keyring file of its own: it begins with the keys of another one",
-				"pool", c.Kind.String(), "file", path, "key", Fingerprint(others.primary()))
-			return others, true, nil
+				"pool", c.Kind.String(), "file", path, "key", Fingerprint(otherPoolKeys.primary()))
+			return otherPoolKeys, true, nil
 		}
 	}
-	if formerKey != "" {
+	if hadKey {
 		return nil, false, fmt.Errorf("%w: encrypt is not set, but %s; "+
 			"set encrypt, or encrypt_allow_plaintext = true to lower the security of this node to plaintext gossip",
-			ErrKeyMissing, formerKey)
+			ErrKeyMissing, keyEvidence)
 	}
 	return nil, false, nil
 }

@@ -24,7 +24,7 @@ func TestFewMembersTryAFailedOne(t *testing.T) {
 			c.Network, c.Simulation = network, size
 			p, failed := open(t, c), network.member(t, 1)
 			defer failed.Shutdown()
-			node := &memberlist.Node{Name: failed.cfg.Node, Addr: crowdAddr(1).Addr().AsSlice(), Port: crowdAddr(1).Port()}
+			node := &memberlist.Node{Name: failed.cfg.Node, Addr: simulatedAddr(1).Addr().AsSlice(), Port: simulatedAddr(1).Port()}
 			p.memberlistConfig.Events.NotifyJoin(node)
 			p.memberlistConfig.Events.NotifyLeave(node)
 			p.rejoin()

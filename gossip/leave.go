@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-// This file handles leaves: that of this node, forced leaves, and false reports that another member has left.
+// This file handles this node's own leave, forced leaves, and false reports that another member has left.
 
 // lastJoinTimeout is how long leaveOnce waits for a running join. A join that is resolving a host name cannot be
 // interrupted.
@@ -30,7 +30,7 @@ func (p *Pool) leaveOnce() (err error) {
 	close(p.leaveStarted)
 	p.link.endOutgoing() // closes the stream of a running join
 	select {
-	case p.joinSlot <- struct{}{}: // never released, so that no further join starts
+	case p.joinLock <- struct{}{}: // never released, so that no further join starts
 	case <-time.After(lastJoinTimeout):
 	}
 	self := p.serf().LocalMember()

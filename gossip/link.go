@@ -37,7 +37,7 @@ type link struct {
 	limit         *loglimit.Limiter
 	counts        *trafficCounters
 	troubles      *troubles
-	index         *index              // empty until a pool sets it
+	index         *memberIndex        // empty until a pool sets it
 	keyOf         func(Member) string // see Config.KeyOf; may be nil
 	joins         atomic.Int32        // running calls of Join; the link does not log their failures, because Join returns them
 	onStart       func()              // called when memberlist starts, before it uses its configuration
@@ -104,7 +104,7 @@ func listen(ctx context.Context, cfg Config, keys *keys) (*link, error) {
 func newLink(log hclog.Logger) *link {
 	l := &link{
 		log: log, limit: new(loglimit.Limiter), counts: newTrafficCounters(), troubles: newTroubles(),
-		index:         newIndex(nil, nil),
+		index:         newMemberIndex(nil, nil),
 		onStart:       func() {},
 		onMemberEntry: func(pushState) {},
 		packets:       make(chan *memberlist.Packet), streams: make(chan net.Conn),
@@ -130,10 +130,10 @@ func (l *link) close() {
 	l.loops.Wait()
 }
 
-// deliver sends v on the channel to. It gives up and returns false if the link is closed.
-func deliver[T any](l *link, to chan<- T, v T) bool {
+// sendUnlessClosed sends v on ch. It gives up and returns false if the link is closed.
+func sendUnlessClosed[T any](l *link, ch chan<- T, v T) bool {
 	select {
-	case to <- v:
+	case ch <- v:
 		return true
 	case <-l.lifetime.Done():
 		return false
@@ -147,7 +147,7 @@ func (l *link) acceptStreams() {
 			return
 		}
 		s := l.admit(c)
-		if s != nil && !deliver(l, l.streams, net.Conn(s)) {
+		if s != nil && !sendUnlessClosed(l, l.streams, net.Conn(s)) {
 			s.Close()
 		}
 	}
@@ -161,16 +161,16 @@ func (l *link) logSocketFailure(operation string, err error) {
 
 func (l *link) readPackets() {
 	buf := make([]byte, maxDatagram)
-	for failed := 0; ; {
+	for failuresInARow := 0; ; {
 		n, from, err := l.udp.ReadFromUDPAddrPort(buf)
-		at := time.Now()
+		receivedAt := time.Now()
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
 		if err != nil {
 			// Some systems report a peer's closed port as a read error. Pause only if errors repeat.
-			failed++
-			if failed > 10 {
+			failuresInARow++
+			if failuresInARow > 10 {
 				l.logSocketFailure("read", err)
 				if !sleep.For(l.lifetime, readPause) {
 					return
@@ -178,7 +178,7 @@ func (l *link) readPackets() {
 			}
 			continue
 		}
-		failed = 0
+		failuresInARow = 0
 		metrics.IncrCounter([]string{"memberlist", "udp", "received"}, float32(n))
 		msg := l.receive(buf[:n], from)
 		if msg == nil {
@@ -189,7 +189,7 @@ func (l *link) readPackets() {
 			continue
 		}
 		l.troubles.accepted(from.Addr().Unmap().WithZone(""))
-		deliver(l, l.packets, &memberlist.Packet{Buf: msg, From: net.UDPAddrFromAddrPort(from), Timestamp: at})
+		sendUnlessClosed(l, l.packets, &memberlist.Packet{Buf: msg, From: net.UDPAddrFromAddrPort(from), Timestamp: receivedAt})
 	}
 }
 
@@ -229,7 +229,7 @@ func (l *link) receive(b []byte, from netip.AddrPort) []byte {
 	// No key decrypts the packet. It is plaintext, or encrypted with an unknown key.
 	isPlain := looksPlain(b)
 	acceptsPlain := isPlain && !e.refusesPlaintext()
-	mayChangeKeys := acceptsPlain && e.keys != nil && !everyMessage(b, 0, changesNoKeys)
+	mayChangeKeys := acceptsPlain && e.keys != nil && !everyMessage(b, changesNoKeys)
 	switch {
 	case mayChangeKeys: // a pool with keys accepts no plaintext request to change them: see keyfilter.go
 		l.refuse(refusedPlain, peer, from.String(), reasonPlainKey)
@@ -244,8 +244,8 @@ func (l *link) receive(b []byte, from netip.AddrPort) []byte {
 		l.counts.add(probed, peer)
 	case isPlain:
 		l.refuse(refusedPlain, peer, from.String(), reasonPlain)
-	case isRefusedProbe(b, nil):
-		l.refusedProbe(peer, from.String())
+	case isWrongKeyProbe(b, nil):
+		l.noteRefusedProbe(peer, from.String())
 	case e.keys == nil:
 		l.refuse(refusedKey, peer, from.String(), reasonNoKey)
 	default:
@@ -254,8 +254,9 @@ func (l *link) receive(b []byte, from netip.AddrPort) []byte {
 	return nil
 }
 
-// noteKeyUse records that a message was encrypted with one of the keys, so that the keys are not untried any more. Only
-// gossip from another member counts: this node also receives its own answers to its queries, and probes.
+// noteKeyUse records that a message was encrypted with one of the keys, so that the keys are not untried any more. It
+// ignores messages that are not gossip of another member: this node's answers to its own queries, and the pings of
+// Pool.Probe.
 func (l *link) noteKeyUse(fromSelf bool, plain []byte) {
 	if l.untried.Load() && !fromSelf && !isProbe(plain) {
 		l.untried.Store(false)

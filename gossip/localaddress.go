@@ -24,34 +24,35 @@ type tagUpdate struct {
 	updated chan bool // receives the result of write
 }
 
-// write calls change, which updates this node in memberlist. It returns true as soon as new tags are in effect, even if change
-// still waits for their broadcast. It returns false if change has ended without new tags.
-func (a *localAddress) write(change func()) (updated bool) {
+// write locks mu and calls updateNode, which updates this node in memberlist. It returns true as soon as new tags are in
+// effect, even if updateNode still waits for their broadcast. It returns false if updateNode has returned without new tags. In
+// both cases mu is unlocked again.
+func (a *localAddress) write(updateNode func()) (updated bool) {
 	a.mu.Lock()
-	w := &tagUpdate{updated: make(chan bool, 1)}
-	a.pending.Store(w)
+	update := &tagUpdate{updated: make(chan bool, 1)}
+	a.pending.Store(update)
 	go func() {
-		change()
-		if a.pending.CompareAndSwap(w, nil) { // NotifyUpdate was not called
+		updateNode()
+		if a.pending.CompareAndSwap(update, nil) { // NotifyUpdate was not called
 			a.mu.Unlock()
-			w.updated <- false
+			update.updated <- false
 		}
 	}()
-	return <-w.updated
+	return <-update.updated
 }
 
 // NotifyUpdate implements memberlist.EventDelegate. An update of this node means that memberlist has written the address, so
 // queries may run again. write returns only after Serf has seen the update, too.
 func (a *localAddress) NotifyUpdate(n *memberlist.Node) {
-	var w *tagUpdate
+	var update *tagUpdate
 	if n.Name == a.name {
-		w = a.pending.Swap(nil)
+		update = a.pending.Swap(nil)
 	}
-	if w != nil {
+	if update != nil {
 		a.mu.Unlock()
 	}
 	a.EventDelegate.NotifyUpdate(n)
-	if w != nil {
-		w.updated <- true
+	if update != nil {
+		update.updated <- true
 	}
 }

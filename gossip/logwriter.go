@@ -43,7 +43,9 @@ func newLogWriter(log hclog.Logger, l *link) *logWriter {
 }
 
 // newLogger returns the logger for Serf and memberlist.
-func newLogger(to hclog.Logger, l *link) *log.Logger { return log.New(newLogWriter(to, l), "", 0) }
+func newLogger(poolLog hclog.Logger, l *link) *log.Logger {
+	return log.New(newLogWriter(poolLog, l), "", 0)
+}
 
 // maxLine is the number of bytes that are kept of a line, because a peer may have chosen
 // part of it.
@@ -123,14 +125,14 @@ func (w *logWriter) Write(b []byte) (int, error) {
 		switch reasonFor(line) {
 		case "": // not a refusal: the line is logged below
 		case reasonClosed:
-			w.peerClosed(line)
+			w.logPeerClosed(line)
 			return len(b), nil
 		default:
-			return len(b), nil // streamFailed has reported it
+			return len(b), nil // reportFailedStream has reported it
 		}
 	}
 	if peer == "" {
-		w.logOther(level, line)
+		w.logWithoutPeer(level, line)
 		return len(b), nil
 	}
 	if strings.HasPrefix(line, "memberlist: Failed push/pull merge: Member '") {
@@ -146,9 +148,9 @@ func (w *logWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// peerClosed logs that a peer closed a stream without an answer. The peer may just have stopped. So no Trouble is
+// logPeerClosed logs that a peer closed a stream without an answer. The peer may just have stopped. So no Trouble is
 // recorded, and an unanswered ping is not logged.
-func (w *logWriter) peerClosed(line string) {
+func (w *logWriter) logPeerClosed(line string) {
 	reportedByJoin := strings.HasPrefix(line, lineJoin) && w.link.joining()
 	if strings.HasPrefix(line, linePing) || reportedByJoin {
 		return
@@ -162,8 +164,8 @@ func (w *logWriter) peerClosed(line string) {
 	}
 }
 
-// logOther logs a line that names no peer. It limits the rate of warnings and errors, and says how many it has left out.
-func (w *logWriter) logOther(level hclog.Level, line string) {
+// logWithoutPeer logs a line that names no peer. It limits the rate of warnings and errors, and says how many it has left out.
+func (w *logWriter) logWithoutPeer(level hclog.Level, line string) {
 	if level < hclog.Warn {
 		w.log.Log(level, line)
 		return

@@ -23,7 +23,7 @@ func (p *Pool) maintain() {
 		if err := restrictToOwner(p.cfg.SnapshotPath); err != nil && p.link.limit.Allow("snapshot", "") {
 			p.log.Error("others may read the snapshot", "file", p.cfg.SnapshotPath, "error", err)
 		}
-		p.followOthers()
+		p.followKeyOfOtherMembers()
 		p.persistKeyUse()
 	}
 }

@@ -24,18 +24,18 @@ type mergeRules struct {
 	limit    *loglimit.Limiter
 	troubles *troubles
 	joining  func() bool // reports whether Join is running; its caller then reports the failures
-	// withID returns the members of the pool that have a node ID.
-	withID func(id string) []serf.Member
+	// membersWithID returns the members of the pool that have the given node ID.
+	membersWithID func(id string) []serf.Member
 }
 
 // NotifyMerge implements serf.MergeDelegate.
 func (r *mergeRules) NotifyMerge(members []*serf.Member) error {
-	ids := map[string]*serf.Member{}
+	checkedByID := map[string]*serf.Member{}
 	for _, m := range members {
 		if m.Status == serf.StatusLeft {
 			continue
 		}
-		if err := r.check(m, ids); err != nil {
+		if err := r.check(m, checkedByID); err != nil {
 			r.troubles.note(Trouble{Peer: addrPort(m).Addr(), Name: m.Name, Reason: oneLine(err.Error()), Unfit: true})
 			if !r.joining() && r.limit.Allow("member", m.Addr.String()) {
 				r.log.Warn("member refused", "member", m.Name, "addr", m.Addr.String(), "reason", err)
@@ -46,13 +46,13 @@ func (r *mergeRules) NotifyMerge(members []*serf.Member) error {
 	return nil
 }
 
-// check returns an error if m does not belong in the pool. ids has the members of the same message that were checked
-// before, by node ID.
-func (r *mergeRules) check(m *serf.Member, ids map[string]*serf.Member) error {
+// check returns an error if m does not belong in the pool. checkedByID has the members of the same message that were
+// checked before.
+func (r *mergeRules) check(m *serf.Member, checkedByID map[string]*serf.Member) error {
 	if err := r.checkRoleAndDatacenter(m); err != nil {
 		return err
 	}
-	return r.checkNodeID(m, ids)
+	return r.checkNodeID(m, checkedByID)
 }
 
 // checkRoleAndDatacenter returns an error if the tags of m do not fit the kind of pool. As in Consul, the role of a server is
@@ -77,8 +77,8 @@ func (r *mergeRules) checkRoleAndDatacenter(m *serf.Member) error {
 	return nil
 }
 
-// checkNodeID returns an error if another agent has the node ID of m.
-func (r *mergeRules) checkNodeID(m *serf.Member, ids map[string]*serf.Member) error {
+// checkNodeID returns an error if another agent has the node ID of m. It also records m in checkedByID.
+func (r *mergeRules) checkNodeID(m *serf.Member, checkedByID map[string]*serf.Member) error {
 	id := m.Tags["id"]
 	if id == "" {
 		return nil
@@ -87,11 +87,11 @@ func (r *mergeRules) checkNodeID(m *serf.Member, ids map[string]*serf.Member) er
 	if id == r.id && m.Name != r.name && addrPort(m) != r.addr {
 		return duplicateIDError(m, id, "this agent's ID")
 	}
-	if other, ok := ids[id]; ok && areDifferentAgents(m, other) {
+	if other, ok := checkedByID[id]; ok && areDifferentAgents(m, other) {
 		return duplicateIDError(m, id, fmt.Sprintf("member '%.128s'", other.Name))
 	}
-	ids[id] = m
-	for _, other := range r.withID(id) {
+	checkedByID[id] = m
+	for _, other := range r.membersWithID(id) {
 		if other.Status == serf.StatusAlive && areDifferentAgents(m, &other) {
 			return duplicateIDError(m, id, fmt.Sprintf("member '%.128s'", other.Name))
 		}

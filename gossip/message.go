@@ -56,9 +56,14 @@ const (
 	maxNesting = 4
 )
 
-// everyMessage reports whether ok returns true for every message in a packet. It returns false if the packet is nested
-// too deeply, or cannot be decompressed. It skips damaged parts, which memberlist drops too.
-func everyMessage(b []byte, depth int, ok func(kind byte, body []byte) bool) bool {
+// everyMessage reports whether the predicate returns true for every message in a packet. It returns false if the packet is
+// nested too deeply, or cannot be decompressed. It skips damaged parts, which memberlist drops too.
+func everyMessage(packet []byte, predicate func(kind byte, body []byte) bool) bool {
+	return everyNestedMessage(packet, 0, predicate)
+}
+
+// everyNestedMessage is everyMessage for a part of a packet. depth is the number of messages that enclose b.
+func everyNestedMessage(b []byte, depth int, predicate func(kind byte, body []byte) bool) bool {
 	if len(b) == 0 {
 		return true
 	}
@@ -69,10 +74,10 @@ func everyMessage(b []byte, depth int, ok func(kind byte, body []byte) bool) boo
 	switch kind {
 	case msgCRC:
 		isDamaged := len(body) < 4 || crc32.ChecksumIEEE(body[4:]) != binary.BigEndian.Uint32(body)
-		return isDamaged || everyMessage(body[4:], depth+1, ok)
+		return isDamaged || everyNestedMessage(body[4:], depth+1, predicate)
 	case msgCompressed:
 		inner, err := inflate(codec.NewDecoderBytes(body, &msgpack), maxPacket)
-		return err == nil && everyMessage(inner, depth+1, ok)
+		return err == nil && everyNestedMessage(inner, depth+1, predicate)
 	case msgCompound:
 		// The body has the number of parts (1 byte), the size of each part (2 bytes each), and then the parts.
 		if len(body) == 0 || len(body) < 1+2*int(body[0]) {
@@ -84,14 +89,14 @@ func everyMessage(b []byte, depth int, ok func(kind byte, body []byte) bool) boo
 			if n > len(rest) {
 				return true
 			}
-			if !everyMessage(rest[:n], depth+1, ok) {
+			if !everyNestedMessage(rest[:n], depth+1, predicate) {
 				return false
 			}
 			rest = rest[n:]
 		}
 		return true
 	}
-	return ok(kind, body)
+	return predicate(kind, body)
 }
 
 // inflate reads the body of a compressed message and decompresses it.

@@ -73,12 +73,12 @@ func (p *Pool) observeMove(event serf.EventType, m Member) {
 }
 
 // followMove does a push/pull with a server at its new address.
-func (p *Pool) followMove(name string, to netip.AddrPort) {
+func (p *Pool) followMove(name string, newAddr netip.AddrPort) {
 	s := p.started.Load()
 	if s == nil {
 		return
 	}
-	if _, err := s.Memberlist().Join([]string{to.String()}); err != nil {
+	if _, err := s.Memberlist().Join([]string{newAddr.String()}); err != nil {
 		p.log.Debug("a server does not answer at its new address", "member", name, "error", oneLineError{err})
 	}
 }
@@ -108,30 +108,30 @@ const (
 // announceMove returns when the pool stops, when this node leaves, or after moveRounds rounds.
 func (p *Pool) announceMove() {
 	for rounds := 0; rounds < moveRounds; {
-		var old pushState
+		var oldEntry pushState
 		select {
 		case <-p.stop:
 			return
-		case old = <-p.outdatedEntries:
+		case oldEntry = <-p.outdatedEntries:
 		}
 		for settled := 0; settled < settledRounds && rounds < moveRounds; rounds++ {
-			round := time.After(p.memberlistConfig.ProbeInterval)
-			isVacant := !p.Answers(Member{Name: old.Name, Addr: old.Addr, Port: old.Port})
+			roundOver := time.After(p.memberlistConfig.ProbeInterval)
+			isVacant := !p.Answers(Member{Name: oldEntry.Name, Addr: oldEntry.Addr, Port: oldEntry.Port})
 			select {
 			case <-p.stop:
 				return
-			case <-round:
+			case <-roundOver:
 			}
 			if p.Leaving() {
 				return
 			}
 			if isVacant {
-				p.declareFailed(old)
+				p.declareFailed(oldEntry)
 			}
-			p.pushPull(false) // without a join intent
+			p.pushPull(withoutJoinIntent)
 			p.local.write(p.updateNode)
 			select {
-			case old = <-p.outdatedEntries:
+			case oldEntry = <-p.outdatedEntries:
 				settled = 0
 			default:
 				settled++
@@ -151,8 +151,8 @@ type deadMsg struct {
 // does not apply to its new entry.
 func (p *Pool) declareFailed(old pushState) {
 	msg, others := message(msgDead, deadMsg{old.Incarnation, old.Name}), p.otherLiveMembers()
-	deliver(p.link, p.link.packets, &memberlist.Packet{Buf: msg, From: net.UDPAddrFromAddrPort(p.advertised), Timestamp: time.Now()})
-	for _, m := range others[:min(len(others), maxSentTo)] {
+	sendUnlessClosed(p.link, p.link.packets, &memberlist.Packet{Buf: msg, From: net.UDPAddrFromAddrPort(p.advertised), Timestamp: time.Now()})
+	for _, m := range others[:min(len(others), maxDirectRecipients)] {
 		if _, err := p.link.WriteTo(msg, addrPort(&m).String()); err != nil {
 			p.log.Debug("could not tell a member that this server has moved", "member", m.Name, "error", err)
 		}
@@ -161,5 +161,5 @@ func (p *Pool) declareFailed(old pushState) {
 
 func nodeAddr(ip []byte, port uint16) netip.AddrPort { return addrPort(&Member{Addr: ip, Port: port}) }
 
-// hasID reports whether encoded tags have a node ID. An empty ID matches none.
+// hasID reports whether encoded tags have the given node ID. An empty ID never matches.
 func hasID(meta []byte, id string) bool { return id != "" && decodeTags(meta)["id"] == id }

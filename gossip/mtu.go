@@ -26,7 +26,7 @@ func repack(packet []byte, limit int) (packets [][]byte) {
 	}
 	var parts [][]byte
 	size := compoundHeader
-	everyMessage(packet, 0, func(kind byte, body []byte) bool {
+	everyMessage(packet, func(kind byte, body []byte) bool {
 		part := append([]byte{kind}, body...)
 		if len(parts) > 0 && size+partHeader+len(part) > limit {
 			packets = append(packets, compound(parts))

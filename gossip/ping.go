@@ -18,8 +18,8 @@ type pingMsg struct {
 	Probe bool
 }
 
-func encodePing(seq uint32, node, from string) []byte {
-	return message(msgPing, pingMsg{seq, node, from, true})
+func encodePing(seq uint32, targetName, sourceName string) []byte {
+	return message(msgPing, pingMsg{SeqNo: seq, Node: targetName, SourceNode: sourceName, Probe: true})
 }
 
 // isProbe reports whether a decrypted or plaintext message is the ping of a Probe, and contains nothing else. Such
@@ -42,7 +42,7 @@ type probeReply struct {
 
 // parseReply reads a decrypted answer.
 func parseReply(b []byte) (r probeReply) {
-	everyMessage(b, 0, func(kind byte, body []byte) bool {
+	everyMessage(b, func(kind byte, body []byte) bool {
 		var ack struct{ SeqNo uint32 }
 		if kind == msgAck && decode(body, &ack) == nil {
 			r.acked, r.seq = true, ack.SeqNo
@@ -53,13 +53,13 @@ func parseReply(b []byte) (r probeReply) {
 	return r
 }
 
-// neverMsgpack is the only byte that msgpack does not use. The nonce of a Probe's encrypted ping begins with this byte.
-// A member that accepts plaintext and lacks the key may take the packet for an indirect ping with the nonce as its
-// body. The byte makes decoding fail, so the member does nothing. 88 random bits remain in the nonce.
+// neverMsgpack is the only byte that msgpack does not use. The nonce of a Probe's encrypted ping begins with this byte. A
+// member that accepts plaintext and lacks the key may parse the packet as an indirect ping with the nonce as its body. The
+// byte makes decoding fail, so the member does nothing. 88 random bits remain in the nonce.
 const neverMsgpack = 0xc1
 
-// sealProbe is like seal, with a nonce that begins with neverMsgpack. The cipher chooses the
-// nonce, so this takes 256 tries on average. The other results never leave the process.
+// sealProbe is like seal, with a nonce that begins with neverMsgpack. The cipher chooses the nonce, so this takes 256 tries
+// on average. The discarded ciphertexts are never sent.
 func (k *keys) sealProbe(dst, msg, aad []byte) []byte {
 	dst = slices.Grow(dst, sealOverhead+len(msg))
 	for {
@@ -73,12 +73,12 @@ func (k *keys) sealProbe(dst, msg, aad []byte) []byte {
 // so that a member can recognize that ping.
 var wrongKey = newKeys([]byte("no member has this gossip key..."))
 
-// isRefusedProbe reports whether a packet that the pool's keys cannot decrypt is a Probe's
+// isWrongKeyProbe reports whether a packet that the pool's keys cannot decrypt is a Probe's
 // ping under wrongKey.
-func isRefusedProbe(box, aad []byte) bool {
-	if len(box) < sealOverhead || box[0] != sealVersion || box[1] != neverMsgpack {
+func isWrongKeyProbe(ciphertext, aad []byte) bool {
+	if len(ciphertext) < sealOverhead || ciphertext[0] != sealVersion || ciphertext[1] != neverMsgpack {
 		return false
 	}
-	ping, _, err := wrongKey.open(box, aad)
+	ping, _, err := wrongKey.open(ciphertext, aad)
 	return err == nil && isProbe(ping)
 }

@@ -6,9 +6,10 @@
 // key can send messages in the name of any member. The package limits the damage that forged messages can do, but
 // cannot detect them. To identify a single node, use its certificate, as package rpc does.
 //
-// An incoming message passes three layers. The link (link.go) owns the sockets and decrypts. memberlist detects
-// failures, and exchanges whole member lists over TCP, which it calls push/pull. The guard (guard.go) checks each
-// message that memberlist hands to Serf. An intent is Serf's message that a member joins or leaves.
+// An incoming message passes three layers. The link (link.go) owns the sockets and decrypts. memberlist detects failures,
+// and exchanges whole member lists over TCP, which it calls push/pull. The guard (guard.go) checks each message that
+// memberlist hands to Serf. An intent is Serf's message that a member joins or leaves. The member index (index.go) is the
+// pool's copy of Serf's member list, for fast lookups.
 package gossip
 
 import (
@@ -56,8 +57,8 @@ type Pool struct {
 	link        *link
 	subscribers subscribers
 
-	index      *index
-	feed       feed
+	index      *memberIndex
+	feed       indexFeed
 	accepted   acceptedCache
 	serfEvents memberlist.EventDelegate // Serf's own delegate
 
@@ -70,7 +71,7 @@ type Pool struct {
 	hadLeft          bool          // see Config.hadLeft
 	mustAnnounceJoin atomic.Bool   // some member may list this node as leaving, so it must broadcast a new join intent
 	announcedJoin    atomic.Bool   // this node has broadcast a join intent to other members
-	joinSlot         chan struct{} // a semaphore, held during each Serf join, and for good once this node leaves
+	joinLock         chan struct{} // a semaphore, held during each Serf join, and never released once this node leaves
 	rejoinNow        chan struct{} // makes maintain start rejoin
 
 	leave        func() error  // calls leaveOnce, at most once
@@ -81,7 +82,7 @@ type Pool struct {
 
 	keyMu         sync.Mutex // guards the two fields below, and is held to change the link's encryption and the keyring file
 	configuredKey []byte     // the last key that was configured
-	markedUntried bool       // the marker file says that the keys are untried; see keyringfile.go
+	markedUntried bool       // the marker file says that no other member has used the keys yet; see keyringfile.go
 
 	keyringOpMu sync.Mutex // held during an operation on the keyrings of all members
 
@@ -103,12 +104,12 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	}
 	p := &Pool{
 		cfg: cfg, log: cfg.Log, configuredKey: cfg.Keyring.Key,
-		joinSlot: make(chan struct{}, 1), leaveStarted: make(chan struct{}),
+		joinLock: make(chan struct{}, 1), leaveStarted: make(chan struct{}),
 		rejoinNow: make(chan struct{}, 1), stop: make(chan struct{}),
 		outdatedEntries: make(chan pushState, 1), hadLeft: cfg.hadLeft(),
 	}
-	p.index = newIndex(p.Members, cfg.CallsFrom)
-	p.feed.events, p.feed.passed = make(chan serf.Event, eventBuffer), make(chan struct{}, 1)
+	p.index = newMemberIndex(p.Members, cfg.CallsFrom)
+	p.feed.events, p.feed.barrierRead = make(chan serf.Event, eventBuffer), make(chan struct{}, 1)
 	p.leave = sync.OnceValue(p.leaveOnce)
 	keys, untried, err := cfg.loadKeys(p.log)
 	if err != nil {
@@ -169,6 +170,7 @@ func (p *Pool) Members() []Member {
 	if s == nil {
 		return nil
 	}
+	// A lookup in the member index after this call must not return older data than this list.
 	defer p.awaitIndex()
 	return s.Members()
 }

@@ -12,8 +12,8 @@ type encryption struct {
 	follower *keyFollower // nil if the primary key stays the same, whichever key the other members use
 }
 
-// posture returns the level of encryption. A pool that refuses plaintext but sends plaintext fits no posture exactly. It counts
-// as Ready, which promises only that the pool has a key.
+// posture returns the level of encryption. A pool that refuses plaintext but sends plaintext fits no posture exactly. It is
+// reported as Ready, which promises only that the pool has a key.
 func (e *encryption) posture() tlsutil.Posture {
 	switch {
 	case e.keys == nil:

@@ -128,9 +128,8 @@ const (
 	pingKinds
 )
 
-// attempts returns the pings for one transport, each with a different sequence number. The
-// ping that the member should answer is the last one. When its answer arrives, the member
-// has already seen the others.
+// attempts returns the pings for one transport, each with a different sequence number. The ping that the member should
+// answer is the last one. When its answer arrives, the member has already seen the other two pings.
 func (p prober) attempts() (a [pingKinds]attempt) {
 	var seqs [4 * pingKinds]byte
 	for distinct := false; !distinct; {
@@ -153,7 +152,7 @@ func pingsOf(a [pingKinds]attempt, detail string) Pings {
 
 // udp sends the pings over one socket, in up to probeTries rounds.
 func (p prober) udp(ctx context.Context) Pings {
-	a := p.attempts()
+	pings := p.attempts()
 	// The socket is not connected, because a member with several addresses may answer from
 	// another one.
 	conn, err := p.network.listenPacket(p.source())
@@ -165,58 +164,58 @@ func (p prober) udp(ctx context.Context) Pings {
 	defer stop()
 
 	var packets [pingKinds][]byte
-	for i, t := range a {
-		ping := encodePing(t.seq, p.node, p.from)
+	for i, planned := range pings {
+		ping := encodePing(planned.seq, p.node, p.from)
 		switch {
-		case t.outcome == NotSent:
-		case t.seal == nil:
+		case planned.outcome == NotSent:
+		case planned.seal == nil:
 			packets[i] = ping
 		default:
-			packets[i] = t.seal.sealProbe(nil, ping, nil)
+			packets[i] = planned.seal.sealProbe(nil, ping, nil)
 		}
 	}
-	l := answerReader{prober: p, conn: conn, pings: &a, buf: make([]byte, probeBytes)}
-	start, detail := time.Now(), ""
+	reader := answerReader{prober: p, conn: conn, pings: &pings, buf: make([]byte, probeBytes)}
+	start, sendFailure := time.Now(), ""
 	for round := 0; round < probeTries && ctx.Err() == nil; round++ {
 		for i, packet := range packets {
-			if packet == nil || a[i].outcome.Answered() {
+			if packet == nil || pings[i].outcome.Answered() {
 				continue
 			}
 			if _, err := conn.WriteToUDPAddrPort(packet, p.to); err != nil {
-				detail = errorCause(err)
+				sendFailure = errorCause(err)
 			}
 		}
-		l.listen(ctx, start.Add(time.Duration(round+1)*probeInterval))
+		reader.readUntil(ctx, start.Add(time.Duration(round+1)*probeInterval))
 	}
 	// Wait for the first answer, and then for a grace period: only then does the silence
 	// after another ping mean that it was ignored.
-	for end := start.Add(probeUDP); l.first.IsZero() && time.Now().Before(end) && ctx.Err() == nil; {
-		l.listen(ctx, time.Now().Add(probeInterval))
+	for end := start.Add(probeUDP); reader.firstAnswerAt.IsZero() && time.Now().Before(end) && ctx.Err() == nil; {
+		reader.readUntil(ctx, time.Now().Add(probeInterval))
 	}
-	if !l.first.IsZero() {
-		l.listen(ctx, l.first.Add(probeGrace))
+	if !reader.firstAnswerAt.IsZero() {
+		reader.readUntil(ctx, reader.firstAnswerAt.Add(probeGrace))
 	}
-	// detail has the error of a failed send. It counts only if the member has answered neither ping that it could accept.
-	if detail != "" && !a[tryPlain].outcome.Answered() && !a[tryKey].outcome.Answered() {
-		return unreachable(detail)
+	// A failed send is reported only if the member has answered neither ping that it could accept.
+	if sendFailure != "" && !pings[tryPlain].outcome.Answered() && !pings[tryKey].outcome.Answered() {
+		return unreachable(sendFailure)
 	}
-	return pingsOf(a, "")
+	return pingsOf(pings, "")
 }
 
 // answerReader reads the answers to the pings of one socket.
 type answerReader struct {
 	prober
-	conn  probeSocket
-	pings *[pingKinds]attempt
-	buf   []byte
-	first time.Time // when the first answer came; zero if there is none
+	conn          probeSocket
+	pings         *[pingKinds]attempt
+	buf           []byte
+	firstAnswerAt time.Time // when the first answer came; zero if there is none
 }
 
-// listen reads until the given time, or until all pings have been answered.
-func (l *answerReader) listen(ctx context.Context, until time.Time) {
+// readUntil reads answers until the deadline, or until all pings have been answered.
+func (l *answerReader) readUntil(ctx context.Context, deadline time.Time) {
 	isPending := func(t attempt) bool { return t.outcome != NotSent && !t.outcome.Answered() }
 	for slices.ContainsFunc(l.pings[:], isPending) {
-		l.conn.SetReadDeadline(until)
+		l.conn.SetReadDeadline(deadline)
 		if ctx.Err() != nil {
 			return
 		}
@@ -226,13 +225,13 @@ func (l *answerReader) listen(ctx context.Context, until time.Time) {
 			if !isTimeout(err) {
 				select {
 				case <-ctx.Done():
-				case <-time.After(time.Until(until)):
+				case <-time.After(time.Until(deadline)):
 				}
 			}
 			return
 		}
-		if l.handleDatagram(l.buf[:n], from) && l.first.IsZero() {
-			l.first = time.Now()
+		if l.handleDatagram(l.buf[:n], from) && l.firstAnswerAt.IsZero() {
+			l.firstAnswerAt = time.Now()
 		}
 	}
 }
@@ -244,7 +243,7 @@ func (l *answerReader) handleDatagram(packet []byte, from netip.AddrPort) bool {
 	reply := parseReply(plain)
 	for i := range l.pings {
 		if t := &l.pings[i]; reply.acked && t.outcome != NotSent && t.seq == reply.seq {
-			t.answered(key)
+			t.recordAnswer(key)
 			return true
 		}
 	}
@@ -260,9 +259,9 @@ func (l *answerReader) handleDatagram(packet []byte, from netip.AddrPort) bool {
 	return false
 }
 
-// answered records the answer to a ping. key is the fingerprint of the key that encrypted the answer, or "" for plaintext. Only
-// the first answer counts: a ping that was sent again may get a second one.
-func (t *attempt) answered(key string) {
+// recordAnswer records the answer to a ping. key is the fingerprint of the key that encrypted the answer, or "" for plaintext.
+// Only the first answer is recorded: a ping that was sent again may get a second one.
+func (t *attempt) recordAnswer(key string) {
 	if t.outcome.Answered() {
 		return
 	}
@@ -333,7 +332,7 @@ func (p prober) stream(ctx context.Context, t *attempt) (detail string) {
 	case len(answer) == 0:
 		t.outcome = Refused
 	case reply.acked && reply.seq == t.seq:
-		t.answered(key)
+		t.recordAnswer(key)
 	case reply.refusal:
 		t.outcome = Refused
 	case key == "" && isEncryptedFrame(answer) && !bytes.Equal(answer, frame): // an echo of the ping is no answer
@@ -362,13 +361,13 @@ func isTimeout(err error) bool {
 }
 
 // open decrypts a message and returns the fingerprint of its key. If no key fits, it returns the message as it is, and "".
-func (p prober) open(box, aad []byte) (msg []byte, key string) {
+func (p prober) open(ciphertext, aad []byte) (msg []byte, key string) {
 	if p.keys != nil {
-		if plain, used, err := p.keys.open(box, aad); err == nil {
+		if plain, used, err := p.keys.open(ciphertext, aad); err == nil {
 			return plain, Fingerprint(used)
 		}
 	}
-	return box, ""
+	return ciphertext, ""
 }
 
 // isEncryptedFrame reports whether b is one complete encrypted message of a stream.

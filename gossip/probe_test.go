@@ -408,14 +408,14 @@ func TestIsRefusedProbe(t *testing.T) {
 	a := prober{keys: newKeys(keyA)}.attempts()
 	box := func(t attempt, msg, aad []byte) []byte { return t.seal.sealProbe(nil, msg, aad) }
 	made := box(a[tryOther], ping, []byte("aad"))
-	if !isRefusedProbe(made, []byte("aad")) {
+	if !isWrongKeyProbe(made, []byte("aad")) {
 		t.Error("the ping is not recognized")
 	}
 	for name, b := range map[string][]byte{
 		"nothing": nil, "cut": made[:len(made)-1], "a key that somebody has": box(a[tryKey], ping, []byte("aad")),
 		"another message": box(a[tryOther], []byte{msgAck, 0x80}, []byte("aad")), "other header": box(a[tryOther], ping, nil),
 	} {
-		if isRefusedProbe(b, []byte("aad")) {
+		if isWrongKeyProbe(b, []byte("aad")) {
 			t.Errorf("%s is taken for one", name)
 		}
 	}

@@ -7,47 +7,58 @@ import (
 
 // This file makes sure that members know each other soon after many have joined at once.
 //
-// Gossip announces a new member to random members, so a few members miss the announcement. When 80 members start
-// together, that happens to a few of the 6,400 pairs. memberlist repairs such gaps with a push/pull, in which two
-// members exchange their whole lists, but it does so rarely: in a pool of 80, a gap can last a minute and a half. So a
-// member starts extra push/pulls after other members have joined: one every second during a burst of joins, and one
-// more when the joins stop.
+// Gossip announces a new member to random members, so a few members miss the announcement. When 80 members start together,
+// that happens to a few of the 6,400 pairs. memberlist repairs such gaps with a push/pull, in which two members exchange
+// their whole lists, but it does so rarely: in a pool of 80, a gap can last a minute and a half. So a member starts extra
+// push/pulls after other members have joined. It counts the members once a second. A burst of joins triggers one push/pull
+// a second while the joins continue, up to maxBurstPushPulls. A final push/pull follows when the joins stop.
 //
-// If each of n members sends its list of n members, n*n entries are sent. In a large pool, a member therefore waits
-// until enough members have joined to justify that cost.
+// If each of n members sends its list of n members, n*n entries are sent. In a large pool, a member therefore postpones the
+// final push/pull until enough members have joined to justify that cost.
+//
+// This file also broadcasts this node's join intent when other members may wrongly list the node as leaving.
 
 const (
+	// countInterval is how often a member counts the live members, to detect joins.
 	countInterval = time.Second
 	// entriesPerJoin is how many entries of member lists all members together may send for
 	// each new member.
 	entriesPerJoin = 10_000
-	// A burst begins if at least one in burstShare members is new within one countInterval. Up to maxEarly push/pulls
-	// are done during a burst.
+	// A burst begins if at least 1/burstShare of all members have joined within one countInterval.
 	burstShare = 8
-	maxEarly   = 10
+	// maxBurstPushPulls limits the push/pulls of one burst. If members still join that fast afterwards, a new burst begins.
+	maxBurstPushPulls = 10
 )
+
+// announceJoinWindow is how long after the start a push/pull also broadcasts a join intent. Serf sends no join intent
+// when it reconnects to the members of its snapshot. Members that have received a forced leave for this node, and have
+// since forgotten the node, would list it as leaving for ever. The intent is sent only once, because gossip carries it
+// to all members.
+const announceJoinWindow = time.Minute
 
 // pushPullAfterJoins does a push/pull each time one is due. It returns when the pool stops.
 func (p *Pool) pushPullAfterJoins() {
 	var joins joinCounter
-	begun := time.Now()
-	wait := time.NewTimer(rand.N(countInterval)) // so that members that start together take turns
-	defer wait.Stop()
+	startedAt := time.Now()
+	timer := time.NewTimer(rand.N(countInterval)) // so that members that start together take turns
+	defer timer.Stop()
 	for {
 		select {
 		case <-p.stop:
 			return
-		case <-wait.C:
-			wait.Reset(countInterval)
+		case <-timer.C:
+			timer.Reset(countInterval)
 		}
-		due := joins.pushPullDue(p.NumAlive())
+		isDue := joins.recordCount(p.NumAlive())
+		// guard.checkOwnStatusTime and Reconnect set mustAnnounceJoin if a member may list this node as leaving. A join
+		// intent corrects that, so it is sent even if no push/pull is due.
 		if p.mustAnnounceJoin.Swap(false) {
-			announced := p.pushPull(true)
+			announced := p.pushPull(withJoinIntent)
 			if !announced {
 				p.mustAnnounceJoin.Store(true) // try again in the next round
 			}
-		} else if due {
-			announceJoin := time.Since(begun) < announceJoinWindow && !p.announcedJoin.Load()
+		} else if isDue {
+			announceJoin := time.Since(startedAt) < announceJoinWindow && !p.announcedJoin.Load()
 			p.pushPull(announceJoin)
 		}
 	}
@@ -55,43 +66,45 @@ func (p *Pool) pushPullAfterJoins() {
 
 // joinCounter decides when a push/pull is due. The zero value is for a new pool.
 type joinCounter struct {
-	members int // the number of members at the last count
-	joined  int // the members that have joined since the last push/pull that followed the end of the joins
-	early   int // push/pulls that may still be done during the current burst
+	lastCount          int // the number of members at the last count
+	pendingJoins       int // joins that no final push/pull has followed yet
+	burstPushPullsLeft int // push/pulls that may still be done during the current burst
 }
 
-// pushPullDue reports whether a push/pull is due, given the current number of members.
-func (c *joinCounter) pushPullDue(members int) bool {
-	joined := members - max(c.members, 1) // this node itself does not count
-	c.members = members
-	if joined <= 0 {
-		// The joins have stopped. One more push/pull is due, if enough members have joined to justify its cost.
-		c.early = 0
-		isWorthItsCost := c.joined > 0 && c.joined*entriesPerJoin >= members*members
+// recordCount records the current number of members, and reports whether a push/pull is due. It is called once per
+// countInterval.
+func (c *joinCounter) recordCount(members int) (pushPullDue bool) {
+	newMembers := members - max(c.lastCount, 1) // at the first count, this node itself is not a new member
+	c.lastCount = members
+	if newMembers <= 0 {
+		// The joins have stopped. The final push/pull is due, if enough members have joined to justify its cost.
+		c.burstPushPullsLeft = 0
+		isWorthItsCost := c.pendingJoins > 0 && c.pendingJoins*entriesPerJoin >= members*members
 		if !isWorthItsCost {
 			return false
 		}
-		c.joined = 0
+		c.pendingJoins = 0
 		return true
 	}
-	c.joined += joined
-	if c.early > 0 {
-		c.early--
+	c.pendingJoins += newMembers
+	if c.burstPushPullsLeft > 0 {
+		c.burstPushPullsLeft--
 		return true
 	}
-	burstBegins := joined*burstShare >= members
+	burstBegins := newMembers*burstShare >= members
 	if burstBegins {
-		// The push/pulls start at the next count. The members may be new because this node has just joined, which was a push/pull.
-		c.early = maxEarly
+		// The push/pulls start at the next count. The members may look new only because this node has just joined, and its join
+		// has already exchanged the lists.
+		c.burstPushPullsLeft = maxBurstPushPulls
 	}
 	return false
 }
 
-// announceJoinWindow is how long after the start a push/pull also broadcasts a join intent. Serf sends no join intent
-// when it reconnects to the members of its snapshot. Members that have received a forced leave for this node, and have
-// since forgotten the node, would list it as leaving for ever. The intent is sent only once, because gossip carries it
-// to all members.
-const announceJoinWindow = time.Minute
+// Values for the argument of pushPull.
+const (
+	withJoinIntent    = true
+	withoutJoinIntent = false
+)
 
 // pushPull exchanges member lists with a random other member, and reports whether that member has answered. With
 // announceJoin, it also broadcasts a join intent.
@@ -101,11 +114,12 @@ func (p *Pool) pushPull(announceJoin bool) bool {
 		return false
 	}
 	m := others[0]
-	// To join through a member that is already known is nothing but a push/pull.
+	// memberlist has no method for a single push/pull. Its Join does exactly that, if the other member is already known.
 	exchange := p.serf().Memberlist().Join
 	if announceJoin {
-		// Events that are still on their way must not count as old.
-		exchange = func(addrs []string) (int, error) { return p.joinSerf(addrs, false) }
+		// Serf's Join calls memberlist's Join, and then broadcasts the intent. This node is already a member, so it must
+		// still accept the user events that were sent before this call.
+		exchange = func(addrs []string) (int, error) { return p.joinSerf(addrs, keepOldEvents) }
 	}
 	_, err := exchange([]string{memberAddr(m)})
 	if err != nil {

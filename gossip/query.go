@@ -6,7 +6,8 @@ import (
 )
 
 // Query sends a query to all members, or to those that params selects. params may be nil. The caller reads the response
-// until it is finished. All queries must go through this method, because it holds the lock of localAddress.
+// until it is finished. All queries must go through this method, because its lock prevents a data race with a change of
+// tags: see localAddress.
 func (p *Pool) Query(name string, payload []byte, params *serf.QueryParam) (*serf.QueryResponse, error) {
 	p.local.mu.RLock()
 	r, err := p.serf().Query(name, payload, params)
@@ -20,16 +21,16 @@ func (p *Pool) Query(name string, payload []byte, params *serf.QueryParam) (*ser
 // Limits of sendBroadcastsNow. With more recipients, too many answers would arrive at the same moment, and some would
 // be lost.
 const (
-	maxSentTo  = 256
-	maxSentNow = 1024 // bytes
+	maxDirectRecipients = 256
+	maxDirectBytes      = 1024 // bytes
 )
 
-// sendBroadcastsNow sends this node's queued broadcasts directly to up to maxSentTo members. Gossip also carries them
+// sendBroadcastsNow sends this node's queued broadcasts directly to up to maxDirectRecipients members. Gossip also carries them
 // to all members, but needs several intervals of 200 ms for that.
 func (p *Pool) sendBroadcastsNow() {
 	others := p.otherLiveMembers()
-	broadcasts := p.memberlistConfig.Delegate.GetBroadcasts(0, maxSentNow)
-	for _, m := range others[:min(len(others), maxSentTo)] {
+	broadcasts := p.memberlistConfig.Delegate.GetBroadcasts(0, maxDirectBytes)
+	for _, m := range others[:min(len(others), maxDirectRecipients)] {
 		to := memberlist.Address{Addr: addrPort(&m).String(), Name: m.Name}
 		for _, msg := range broadcasts {
 			if err := p.serf().Memberlist().SendToAddress(to, msg); err != nil {

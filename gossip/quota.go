@@ -63,20 +63,20 @@ func (c *bufferQuota) release(key quotaKey, n int64) {
 // readWithinQuota reads a message of n bytes, and charges them to the peer's quota while it reads. It allocates memory
 // only as bytes arrive, because a peer can announce any length.
 func (l *link) readWithinQuota(r io.Reader, key quotaKey, n int64) ([]byte, error) {
-	var box bytes.Buffer
-	defer func() { l.buffered.release(key, int64(box.Len())) }()
+	var received bytes.Buffer
+	defer func() { l.buffered.release(key, int64(received.Len())) }()
 	part := make([]byte, min(n, 16<<10))
-	for int64(box.Len()) < n {
-		got, err := r.Read(part[:min(n-int64(box.Len()), int64(len(part)))])
-		box.Write(part[:got])
+	for int64(received.Len()) < n {
+		got, err := r.Read(part[:min(n-int64(received.Len()), int64(len(part)))])
+		received.Write(part[:got])
 		switch {
 		case !l.buffered.reserve(key, int64(got)):
 			return nil, errBufferQuota
-		case err == io.EOF && int64(box.Len()) < n:
+		case err == io.EOF && int64(received.Len()) < n:
 			return nil, io.ErrUnexpectedEOF
 		case err != nil && err != io.EOF:
 			return nil, err
 		}
 	}
-	return box.Bytes(), nil
+	return received.Bytes(), nil
 }

@@ -21,9 +21,9 @@ func (p *Pool) rejoinSoon() {
 // maxRejoin is how many failed members are tried in one round.
 const maxRejoin = 8
 
-// rejoin tries to reach failed members at once. It runs after this node has changed its key or its posture, because the old one
-// may have caused the failures. All members may change their key at the same time, so only about maxRejoin members try each
-// failed member.
+// rejoin tries to reach failed members at once. It runs after this node has changed its key or its posture, because the old key
+// or posture may have caused the failures. All members may change their key at the same time, so only about maxRejoin members
+// try each failed member.
 func (p *Pool) rejoin() {
 	tried := 0
 	for _, m := range p.Members() {
@@ -32,7 +32,7 @@ func (p *Pool) rejoin() {
 		}
 		tried++
 		// This node has been a member all the time, so it must not ignore the events that it has missed.
-		if _, err := p.joinSerf([]string{memberAddr(m)}, false); err != nil {
+		if _, err := p.joinSerf([]string{memberAddr(m)}, keepOldEvents); err != nil {
 			p.log.Debug("a failed member does not answer yet", "member", m.Name, "error", oneLineError{err})
 		}
 	}

@@ -76,9 +76,9 @@ func (k *keys) index(key []byte) int {
 // must stay below maxKeyringBytes.
 const maxKeys = 128
 
-// with returns k with key added. Like using and without, it returns k itself if nothing changes. The errors of these
-// three methods keep their texts, because agents of Consul compare them.
-func (k *keys) with(key []byte) (*keys, error) {
+// withKey returns k with key added. Like withPrimary and withoutKey, it returns k itself if nothing changes. The errors of
+// these three methods keep their texts, because agents of Consul compare them.
+func (k *keys) withKey(key []byte) (*keys, error) {
 	if err := memberlist.ValidateKey(key); err != nil || k.has(key) {
 		return k, err
 	}
@@ -88,8 +88,8 @@ func (k *keys) with(key []byte) (*keys, error) {
 	return newKeys(append(slices.Clone(k.raw), key)...), nil
 }
 
-// using returns k with key as the primary key.
-func (k *keys) using(key []byte) (*keys, error) {
+// withPrimary returns k with key as the primary key.
+func (k *keys) withPrimary(key []byte) (*keys, error) {
 	i := k.index(key)
 	switch i {
 	case -1:
@@ -101,8 +101,8 @@ func (k *keys) using(key []byte) (*keys, error) {
 	return newKeys(slices.Insert(others, 0, k.raw[i])...), nil
 }
 
-// without returns k with key removed.
-func (k *keys) without(key []byte) (*keys, error) {
+// withoutKey returns k with key removed.
+func (k *keys) withoutKey(key []byte) (*keys, error) {
 	switch i := k.index(key); i {
 	case -1:
 		return k, nil
@@ -146,14 +146,14 @@ func (k *keys) open(sealed, aad []byte) (plain, key []byte, err error) {
 // unpad removes the padding of version 0, and checks every byte of it. The tag does not cover the version byte, so an
 // attacker can change a message of version 1 to version 0.
 func unpad(b []byte) ([]byte, error) {
-	bad := errors.New("an encrypted message is badly padded")
+	errPadding := errors.New("an encrypted message is badly padded")
 	if len(b) == 0 || len(b)%paddedBlockSize != 0 {
-		return nil, bad
+		return nil, errPadding
 	}
 	last := b[len(b)-1]
 	n := int(last)
 	if n == 0 || n > paddedBlockSize || bytes.Count(b[len(b)-n:], []byte{last}) != n {
-		return nil, bad
+		return nil, errPadding
 	}
 	return b[:len(b)-n], nil
 }

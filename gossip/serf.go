@@ -21,9 +21,10 @@ func (p *Pool) startSerf() (*serf.Serf, error) {
 	events := make(chan serf.Event, eventBuffer)
 	conf := p.serfConfig(events)
 	p.memberlistConfig = conf.MemberlistConfig
-	// Serf sets memberlist's delegates inside Create, so they can be wrapped only during that call. The link calls onStart
-	// when memberlist asks it for the address to advertise. memberlist asks twice.
 	p.serfSettings = conf
+	// Serf sets memberlist's delegates inside Create, so they can be wrapped only during that call. The link calls onStart
+	// when memberlist asks it for the address to advertise. memberlist asks twice, and the delegates must be wrapped only
+	// once.
 	p.link.onStart = sync.OnceFunc(func() { p.interpose(conf) })
 	s, err := serf.Create(conf)
 	if err != nil {
@@ -51,7 +52,7 @@ func (p *Pool) serfConfig(events chan<- serf.Event) *serf.Config {
 	sc.MinQueueDepth, sc.QueueDepthWarning = minQueueDepth, queueDepthWarning
 	sc.Merge = &mergeRules{
 		kind: c.Kind, dc: c.Datacenter, peer: c.Peer, id: c.NodeID, name: c.name(), addr: c.announced(),
-		log: p.log, limit: p.link.limit, troubles: p.link.troubles, withID: p.index.membersWithID, joining: p.link.joining,
+		log: p.log, limit: p.link.limit, troubles: p.link.troubles, membersWithID: p.index.membersWithID, joining: p.link.joining,
 	}
 	sc.ReconnectTimeoutOverride = reconnectOverride{}
 	// If another member has the same name, a client that has just joined stops. A server
@@ -71,7 +72,7 @@ func (p *Pool) serfConfig(events chan<- serf.Event) *serf.Config {
 	mc.Transport = p.link
 	if c.Simulation != nil {
 		mc.Transport = c.Simulation.Transport(p.link)
-		mc.PushPullInterval = 0 // a simulation loses no news
+		mc.PushPullInterval = 0 // a simulation loses no announcements of members
 	}
 	mc.Logger = logger
 	mc.BindAddr, mc.BindPort = c.Bind.Addr().String(), int(c.Bind.Port())

@@ -26,11 +26,17 @@ type stream struct {
 	quotaKey quotaKey
 	incoming bool
 
-	body       io.Reader // the unread rest of the message; nil before the first Read
-	failed     error     // why the message could not be received
-	plainBytes int64     // bytes of plaintext that were read
-	once       sync.Once // for Close
+	body        io.Reader // the unread rest of the message; nil before the first Read
+	receiveErr  error     // why the message could not be received
+	plainBytes  int64     // bytes of plaintext that were read
+	releaseOnce sync.Once // makes Close release the stream's quota only once
 }
+
+// Values for the last argument of newStream.
+const (
+	incomingStream = true
+	outgoingStream = false
+)
 
 func newStream(l *link, c net.Conn, key quotaKey, incoming bool) *stream {
 	return &stream{Conn: c, link: l, peer: connlimit.AddrPort(c.RemoteAddr()).Addr(), quotaKey: key, incoming: incoming}
@@ -58,19 +64,19 @@ func (s *stream) Write(b []byte) (int, error) {
 
 // Read reads the message, decrypted.
 func (s *stream) Read(b []byte) (int, error) {
-	if s.body == nil && s.failed == nil {
-		s.body, s.failed = s.receive()
+	if s.body == nil && s.receiveErr == nil {
+		s.body, s.receiveErr = s.receive()
 		switch {
-		case s.failed == nil && s.incoming: // this node has accepted the peer's message
+		case s.receiveErr == nil && s.incoming: // this node has accepted the peer's message
 			s.link.troubles.accepted(s.peer)
-		case s.failed == nil: // the peer has answered this node
+		case s.receiveErr == nil: // the peer has answered this node
 			s.link.troubles.resolve(s.peer)
 		case !s.incoming: // on an incoming stream, receive has reported a refusal already
-			s.link.streamFailed(s.peer, s.RemoteAddr().String(), s.failed)
+			s.link.reportFailedStream(s.peer, s.RemoteAddr().String(), s.receiveErr)
 		}
 	}
-	if s.failed != nil {
-		return 0, s.failed
+	if s.receiveErr != nil {
+		return 0, s.receiveErr
 	}
 	return s.body.Read(b)
 }
@@ -150,17 +156,17 @@ func (s *stream) readEncrypted(head [frameHeader]byte) (io.Reader, error) {
 	if n > maxFrame {
 		return nil, fmt.Errorf("a message of %d bytes is larger than the limit of %d", n, maxFrame)
 	}
-	box, err := s.link.readWithinQuota(s.Conn, s.quotaKey, int64(n))
+	ciphertext, err := s.link.readWithinQuota(s.Conn, s.quotaKey, int64(n))
 	if err != nil {
 		return nil, err
 	}
-	plain, err := enc.open(box, head[:])
+	plain, err := enc.open(ciphertext, head[:])
 	switch {
 	case err == nil:
-	case isRefusedProbe(box, head[:]):
-		// The pool's keys cannot decrypt the message, but wrongKey can. A Probe uses that public key for the ping that it expects
-		// to be refused.
-		s.link.refusedProbe(s.peer, s.RemoteAddr().String())
+	case isWrongKeyProbe(ciphertext, head[:]):
+		// The pool's keys cannot decrypt the message, but wrongKey can. A Probe uses that well-known key for the ping that it
+		// expects to be refused.
+		s.link.noteRefusedProbe(s.peer, s.RemoteAddr().String())
 		s.Write(errorMessage(err.Error()))
 		s.linger()
 		return nil, io.EOF
@@ -195,7 +201,7 @@ func (r plaintextReader) Read(b []byte) (int, error) {
 
 // Close ends the stream.
 func (s *stream) Close() error {
-	s.once.Do(func() { s.link.buffered.release(s.quotaKey, s.plainBytes) })
+	s.releaseOnce.Do(func() { s.link.buffered.release(s.quotaKey, s.plainBytes) })
 	return s.Conn.Close()
 }
 
@@ -218,14 +224,14 @@ func remoteError(r io.Reader) error {
 }
 
 // refuse ends a stream and reports the reason. On an outgoing stream it returns err, which the caller reports. On an incoming
-// stream it logs the reason, sends err to the peer, and returns io.EOF for memberlist. presented has the values from the peer
-// that the reason quotes.
-func (s *stream) refuse(k trafficKind, reason string, err error, presented ...any) error {
+// stream it logs the reason, sends err to the peer, and returns io.EOF for memberlist. peerValues has the values from the
+// peer that the reason quotes.
+func (s *stream) refuse(k trafficKind, reason string, err error, peerValues ...any) error {
 	if !s.incoming {
 		s.link.counts.add(k, s.peer)
 		return err
 	}
-	s.link.refuse(k, s.peer, s.RemoteAddr().String(), reason, presented...)
+	s.link.refuse(k, s.peer, s.RemoteAddr().String(), reason, peerValues...)
 	if k != refusedLabel { // memberlist does not answer other clusters either
 		s.Write(errorMessage(err.Error()))
 		s.linger()

@@ -26,8 +26,8 @@ type Counts struct {
 type Traffic struct {
 	Since time.Time // when counting began
 	Total Counts
-	// Peers has the counts by the peer's address. The number of entries is limited; messages from further peers are
-	// only in Total. Refused messages from addresses of no member are counted by network: see connlimit.Network.
+	// Peers has the counts by the peer's address. The number of entries is limited; messages from further peers are only in
+	// Total. Refused messages from non-members are counted by network: see connlimit.Network.
 	Peers map[netip.Addr]Counts
 }
 
@@ -83,22 +83,22 @@ func (c *trafficCounters) add(k trafficKind, peer netip.Addr) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	t := c.peers[peer]
-	room := maxCounted
+	peerCounts := c.peers[peer]
+	maxPeers := maxCounted
 	if k.isRefusalOrProbe() {
-		room = maxCounted / 2
+		maxPeers = maxCounted / 2
 	}
-	if t == nil && len(c.peers) < room {
-		t = &Counts{}
-		c.peers[peer] = t
+	if peerCounts == nil && len(c.peers) < maxPeers {
+		peerCounts = &Counts{}
+		c.peers[peer] = peerCounts
 	}
 	var now time.Time
 	if k.isAcceptedPlaintext() {
 		now = time.Now()
 	}
 	c.total.add(k, now)
-	if t != nil {
-		t.add(k, now)
+	if peerCounts != nil {
+		peerCounts.add(k, now)
 	}
 }
 

@@ -59,7 +59,7 @@ func (l *link) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error)
 	}
 	e := l.encryption.Load()
 	// A packet with gossip keys is encrypted even if the posture sends plaintext.
-	carriesKeys := !e.encrypts() && e.keys != nil && !everyMessage(b, 0, hasNoKeys)
+	carriesKeys := !e.encrypts() && e.keys != nil && !everyMessage(b, hasNoKeys)
 	mustEncrypt := e.encrypts() || carriesKeys
 	if !mustEncrypt {
 		_, err = l.udp.WriteToUDPAddrPort(b, to)
@@ -96,9 +96,9 @@ func (l *link) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (
 		return nil, err
 	}
 	stopClosing := context.AfterFunc(l.outgoing, func() { c.Close() })
-	// This node has chosen the peer, so the peer counts as a member.
-	peer := quotaKey{connlimit.AddrPort(c.RemoteAddr()).Addr(), true}
-	return newStream(l, &countedConn{Conn: c, done: func() { stopClosing() }}, peer, false), nil
+	// This node has chosen the peer, so the peer gets the quota of a member.
+	peer := quotaKey{from: connlimit.AddrPort(c.RemoteAddr()).Addr(), member: true}
+	return newStream(l, &countedConn{Conn: c, done: func() { stopClosing() }}, peer, outgoingStream), nil
 }
 
 // Shutdown implements memberlist.Transport. It closes the sockets and all streams that

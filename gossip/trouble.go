@@ -42,8 +42,8 @@ const (
 	maxTroubles = 256
 	// troubleSample is how many troubles are examined to find one to remove. To examine
 	// all would be too slow if each packet of a flood comes from another address.
-	troubleSample = 16
-	troubleLife   = time.Hour
+	troubleSample    = 16
+	troubleRetention = time.Hour
 )
 
 // troubles remembers the last trouble with each peer. It is safe for concurrent use.
@@ -55,38 +55,38 @@ type troubles struct {
 func newTroubles() *troubles { return &troubles{byPeer: map[netip.Addr]*Trouble{}} }
 
 // note remembers a trouble that occurs now. It sets Time and Count.
-func (t *troubles) note(n Trouble) {
-	now, peer := time.Now(), n.Peer
+func (t *troubles) note(trouble Trouble) {
+	now, peer := time.Now(), trouble.Peer
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if last := t.byPeer[peer]; n.Name == "" && last != nil {
-		n.Name = last.Name // the peer is not a member any more, so keep the name that it had
+	if last := t.byPeer[peer]; trouble.Name == "" && last != nil {
+		trouble.Name = last.Name // the peer is not a member any more, so keep the name that it had
 	}
-	if n.Name == "" {
+	if trouble.Name == "" {
 		peer = connlimit.Network(peer)
 	}
 	last := t.byPeer[peer]
 	switch {
-	case last != nil && last.Reason == n.Reason:
-		last.Time, last.Peer, last.Over = now, n.Peer, false
+	case last != nil && last.Reason == trouble.Reason:
+		last.Time, last.Peer, last.Over = now, trouble.Peer, false
 		last.Count++
 		return
 	case last == nil && len(t.byPeer) >= maxTroubles:
 		// The map is full. Remove the oldest trouble of a random sample. oldest equals peer until the first one has been seen.
-		oldest, looked := peer, 0
+		oldest, examined := peer, 0
 		for addr, o := range t.byPeer { // the order is random
 			if oldest == peer || o.Time.Before(t.byPeer[oldest].Time) {
 				oldest = addr
 			}
-			looked++
-			if looked == troubleSample {
+			examined++
+			if examined == troubleSample {
 				break
 			}
 		}
 		delete(t.byPeer, oldest)
 	}
-	n.Time, n.Count = now, 1
-	t.byPeer[peer] = &n
+	trouble.Time, trouble.Count = now, 1
+	t.byPeer[peer] = &trouble
 }
 
 // resolve marks the trouble with a peer as over: the peer has answered this node, has joined, or cannot be reached.
@@ -125,7 +125,7 @@ func (t *troubles) list(now time.Time) []Trouble {
 	defer t.mu.Unlock()
 	var out []Trouble
 	for addr, o := range t.byPeer {
-		if now.Sub(o.Time) > troubleLife {
+		if now.Sub(o.Time) > troubleRetention {
 			delete(t.byPeer, addr)
 			continue
 		}
@@ -135,32 +135,38 @@ func (t *troubles) list(now time.Time) []Trouble {
 	return out
 }
 
-// refuse counts a refused message and calls reportTrouble. presented has the values from the peer that the reason
+// refuse counts a refused message and calls reportTrouble. peerValues has the values from the peer that the reason
 // quotes.
-func (l *link) refuse(k trafficKind, peer netip.Addr, addr, reason string, presented ...any) {
+func (l *link) refuse(k trafficKind, peer netip.Addr, addr, reason string, peerValues ...any) {
 	from, _ := l.quotaAddr(peer)
 	l.counts.add(k, from)
-	l.reportTrouble(false, peer, addr, reason, presented...)
+	l.reportTrouble(incomingExchange, peer, addr, reason, peerValues...)
 }
 
-// refusedProbe counts and logs that this node refused a Probe's ping under wrongKey. The Probe expects the refusal, so
-// it is not recorded as a Trouble.
-func (l *link) refusedProbe(peer netip.Addr, addr string) {
+// noteRefusedProbe counts and logs that this node refused the ping that Pool.Probe, the encryption test, sends under a
+// wrong key. The test expects the refusal, so it is not recorded as a Trouble.
+func (l *link) noteRefusedProbe(peer netip.Addr, addr string) {
 	l.counts.add(probed, peer)
 	if l.limit.Allow("probe", addr) {
 		l.log.Info("refused a test ping of lictor encryption verify, as it expects", "peer", addr)
 	}
 }
 
-// formatReason returns the text of a reason. presented has the values from the peer that the reason quotes.
-func (l *link) formatReason(reason string, presented ...any) string {
-	return fmt.Sprintf(reason, append([]any{l.encryption.Load().fingerprint()}, presented...)...)
+// formatReason returns the text of a reason. peerValues has the values from the peer that the reason quotes.
+func (l *link) formatReason(reason string, peerValues ...any) string {
+	return fmt.Sprintf(reason, append([]any{l.encryption.Load().fingerprint()}, peerValues...)...)
 }
+
+// Values for the first argument of reportTrouble.
+const (
+	outgoingExchange = true
+	incomingExchange = false
+)
 
 // reportTrouble records why gossip with a peer failed, and logs it, with a rate limit for each reason and peer.
 // outgoing says whether this node has opened the exchange. addr is the peer's address for the log line.
-func (l *link) reportTrouble(outgoing bool, peer netip.Addr, addr, reason string, presented ...any) {
-	text, originalReason := l.formatReason(reason, presented...), reason
+func (l *link) reportTrouble(outgoing bool, peer netip.Addr, addr, reason string, peerValues ...any) {
+	text, originalReason := l.formatReason(reason, peerValues...), reason
 	if reason == reasonPeerKey {
 		reason = reasonKey // the same problem, seen from the other end
 	}
@@ -168,17 +174,17 @@ func (l *link) reportTrouble(outgoing bool, peer netip.Addr, addr, reason string
 		l.lastUnknownKey.Store(time.Now().UnixNano())
 	}
 	m, _ := l.index.memberAt(peer)
-	name, key := m.Name, ""
+	name, announcedKey := m.Name, ""
 	if name != "" && l.keyOf != nil {
-		key = l.keyOf(m)
+		announcedKey = l.keyOf(m)
 	}
 	// The keys differ. Add which key the member at this address has announced in its tags.
-	if reason == reasonKey && key != "" {
-		if key == l.encryption.Load().fingerprint() {
+	if reason == reasonKey && announcedKey != "" {
+		if announcedKey == l.encryption.Load().fingerprint() {
 			text += fmt.Sprintf(" (the member %s at this address announced our key before: "+
 				"it has changed its key, or another agent uses the address)", name)
 		} else {
-			text += fmt.Sprintf(" (the member %s at this address announced the key %s)", name, key)
+			text += fmt.Sprintf(" (the member %s at this address announced the key %s)", name, announcedKey)
 		}
 	}
 	l.troubles.note(Trouble{Peer: peer, Name: name, Reason: text, Began: outgoing})

@@ -78,7 +78,7 @@ func (w *wavePool) open(i int, simulation Simulation) *Pool {
 	tags := agentTags(i, 0)
 	p, err := Open(w.t.Context(), Config{
 		Node: fmt.Sprintf("machine-%05d", i), NodeID: tags.ID, Datacenter: "dc1", Server: i < waveServers, Tags: tags.Map(),
-		Keyring: KeyringConfig{Key: keyA, VerifyIncoming: true, VerifyOutgoing: true}, Bind: crowdAddr(i), Network: w.net, Simulation: simulation,
+		Keyring: KeyringConfig{Key: keyA, VerifyIncoming: true, VerifyOutgoing: true}, Bind: simulatedAddr(i), Network: w.net, Simulation: simulation,
 	})
 	if err != nil {
 		panic(err)
@@ -133,7 +133,7 @@ func (w *wavePool) joinAll() {
 	var servers []string
 	for i := range waveServers {
 		w.members[i] = w.open(i, nil)
-		servers = append(servers, crowdAddr(i).String())
+		servers = append(servers, simulatedAddr(i).String())
 	}
 	var joins sync.WaitGroup
 	for i := range w.members {

@@ -15,15 +15,15 @@ import (
 // startDelays is shared by all runs of a test, so that each run of -count has other delays.
 var startDelays = expect.Random(1)
 
-// crowd is how many members TestManyMembersStartTogether has. make soak runs it with a
+// manyMembers is how many members TestManyMembersStartTogether has. make soak runs it with a
 // thousand, which takes 8 minutes of processor time and 8 GB of memory. They must not all
 // start in the same instant: a member accepts 128 joins at a time and refuses the others.
 var (
-	crowd  = flag.Int("crowd", 80, "how many members start together in the simulated network")
-	within = flag.Duration("within", 0, "the time in which they start")
+	manyMembers = flag.Int("crowd", 80, "how many members start together in the simulated network")
+	within      = flag.Duration("within", 0, "the time in which they start")
 )
 
-func crowdAddr(i int) netip.AddrPort {
+func simulatedAddr(i int) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}), 8301)
 }
 
@@ -36,7 +36,7 @@ func (s *simulated) member(t *testing.T, i int) *Pool {
 			"role": "node", "dc": "dc1", "segment": "", "id": fmt.Sprintf("%08d-0000-0000-0000-000000000000", i),
 			"vsn": "2", "vsn_min": "2", "vsn_max": "3", "build": "1.21.4:lictor-0.1.0",
 		},
-		Bind: crowdAddr(i), Network: s,
+		Bind: simulatedAddr(i), Network: s,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -49,7 +49,7 @@ func (s *simulated) member(t *testing.T, i int) *Pool {
 // gossip alone, a few of 80 members miss each other in most runs, until the next regular
 // push/pull after a minute and a half.
 func TestManyMembersStartTogether(t *testing.T) {
-	simulate(t, func(t *testing.T) { startTogether(t, *crowd, *within) })
+	simulate(t, func(t *testing.T) { startTogether(t, *manyMembers, *within) })
 }
 
 func startTogether(t *testing.T, n int, within time.Duration) {
@@ -74,7 +74,7 @@ func startTogether(t *testing.T, n int, within time.Duration) {
 				time.Sleep(delay)
 				pools[i] = s.member(t, i)
 			}
-			if _, failed := pools[i].Join(t.Context(), []string{crowdAddr((i + 1) % first).String()}); len(failed) > 0 {
+			if _, failed := pools[i].Join(t.Context(), []string{simulatedAddr((i + 1) % first).String()}); len(failed) > 0 {
 				t.Error(failed)
 			}
 		})
@@ -115,7 +115,7 @@ func TestPushPullDue(t *testing.T) {
 		var s joinCounter
 		got := ""
 		for _, n := range row.members {
-			if s.pushPullDue(n) {
+			if s.recordCount(n) {
 				got += "1"
 			} else {
 				got += "0"
