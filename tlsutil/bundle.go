@@ -151,10 +151,10 @@ func parseKeyDER(der []byte) (any, error) {
 // publicKey is implemented by all public keys of the standard library.
 type publicKey interface{ Equal(crypto.PublicKey) bool }
 
-// pair returns the certificate that belongs to the key, with its chain. certPEM may contain the certificate and its
+// parseKeyPair returns the certificate that belongs to the key, with its chain. certPEM may contain the certificate and its
 // chain in any order, and also the key. Certificates that cannot be parsed are left out of the chain, because peers
 // would refuse a chain that contains them.
-func pair(certPEM, keyPEM []byte) (_ *tls.Certificate, intermediates []*x509.Certificate, err error) {
+func parseKeyPair(certPEM, keyPEM []byte) (_ *tls.Certificate, intermediates []*x509.Certificate, err error) {
 	certs, parseErrs, err := parseBundle(certPEM)
 	if err != nil {
 		return nil, nil, err

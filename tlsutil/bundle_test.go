@@ -27,7 +27,7 @@ func TestKeyFormatsUnderEveryLabel(t *testing.T) {
 		for format, der := range map[string][]byte{"PKCS #8": pkcs8, "PKCS #1 or SEC 1": traditional.Bytes, "cut off": pkcs8[:40]} {
 			for _, label := range []string{"PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY", "ECDSA PRIVATE KEY", "PUBLIC KEY"} {
 				_, want := tls.X509KeyPair(ca.Cert, encode(label, der))
-				if _, _, got := pair(ca.Cert, encode(label, der)); (got == nil) != (want == nil) {
+				if _, _, got := parseKeyPair(ca.Cert, encode(label, der)); (got == nil) != (want == nil) {
 					t.Errorf("%s key in %s, labeled %s: %v; crypto/tls: %v", keyType, format, label, got, want)
 				}
 			}

@@ -12,10 +12,10 @@ import (
 // This file reads the CAs to trust. The CA bundles of distributions and companies contain certificates that Go cannot
 // use. Skipping such a certificate never widens trust, so the rest of the bundle is still loaded.
 
-// ReadCAs returns the CAs in a file or, if file is "", in all files below dir. leftOut has the reason for each
+// ReadCAs returns the CAs in a file or, if file is "", in all files below dir. skipReasons has the reason for each
 // certificate or file that was skipped. ReadCAs returns an error if a file cannot be read or is truncated, or if no
 // usable CA remains.
-func ReadCAs(file, dir string) (cas []*x509.Certificate, leftOut []error, err error) {
+func ReadCAs(file, dir string) (cas []*x509.Certificate, skipReasons []error, err error) {
 	files := []string{file}
 	if file == "" {
 		files, err = caFiles(dir)
@@ -37,23 +37,23 @@ func ReadCAs(file, dir string) (cas []*x509.Certificate, leftOut []error, err er
 			return nil, nil, fmt.Errorf("%s: %w", name, err)
 		}
 		cas = append(cas, usable...)
-		for _, why := range skipped {
-			leftOut = append(leftOut, fmt.Errorf("%s: %w", name, why))
+		for _, reason := range skipped {
+			skipReasons = append(skipReasons, fmt.Errorf("%s: %w", name, reason))
 		}
 	}
 	if len(cas) == 0 {
-		return nil, nil, leftOut[0]
+		return nil, nil, skipReasons[0]
 	}
-	return cas, leftOut, nil
+	return cas, skipReasons, nil
 }
 
 // parseCAs is like ReadCAs for one bundle in PEM.
-func parseCAs(b []byte) (cas []*x509.Certificate, leftOut []error, err error) {
-	cas, leftOut, err = usableCAs(b)
+func parseCAs(b []byte) (cas []*x509.Certificate, skipReasons []error, err error) {
+	cas, skipReasons, err = usableCAs(b)
 	if err == nil && len(cas) == 0 {
-		return nil, nil, leftOut[0]
+		return nil, nil, skipReasons[0]
 	}
-	return cas, leftOut, err
+	return cas, skipReasons, err
 }
 
 // usableCAs is like parseBundle, and also skips the CAs whose signatures Go does not verify.

@@ -32,17 +32,17 @@ type Configurator struct {
 // A server trusts more CAs for some kinds of peers than its configuration names: see extraCAs. So state has several copies of the
 // material for RPC, which differ only in their CAs. If there are no such CAs, clients and callers are the same pointer as rpc.
 type state struct {
-	cfg        Config
-	warnings   warnings
-	own        []expiring // see OwnExpiries
-	rpc, https *material
-	clients    *material // rpc, plus the CAs of AcceptClients
-	callers    *material // clients, plus the CAs of TrustDatacenters; verifies incoming connections
+	cfg         Config
+	warnings    warnings
+	ownExpiries []expiring // see OwnExpiries
+	rpc, https  *material
+	clients     *material // rpc, plus the CAs of AcceptClients
+	callers     *material // clients, plus the CAs of TrustDatacenters; verifies incoming connections
 	// datacenters has an entry for each other datacenter: rpc, plus the CAs of that datacenter's servers.
-	datacenters map[string]*material
-	inRPC       *tls.Config // for incoming connections; nil without a certificate
-	inHTTPS     *tls.Config
-	inHTTP1     *tls.Config // inHTTPS without HTTP/2
+	datacenters   map[string]*material
+	incomingRPC   *tls.Config // for incoming connections; nil without a certificate
+	incomingHTTPS *tls.Config
+	incomingHTTP1 *tls.Config // incomingHTTPS without HTTP/2
 }
 
 // New loads and checks all files that cfg names. If there are several problems, the error has one line for each, with
@@ -74,14 +74,14 @@ func newState(cfg Config, current *state) (*state, error) {
 	if err != nil {
 		return nil, err
 	}
-	st.own = st.listOwn()
-	// The state begins without extra CAs; Configurator.store adds them. The call is needed to set clients, callers and inRPC.
+	st.ownExpiries = st.listOwnExpiries()
+	// The state begins without extra CAs; Configurator.store adds them. The call is needed to set clients, callers and incomingRPC.
 	st.addExtraCAs(nil, nil)
-	st.inHTTPS = st.https.incoming()
-	if st.inHTTPS != nil {
-		st.inHTTP1 = st.inHTTPS.Clone()
-		st.inHTTP1.NextProtos = []string{"http/1.1"}
-		st.inHTTPS.NextProtos = []string{"h2", "http/1.1"}
+	st.incomingHTTPS = st.https.incoming()
+	if st.incomingHTTPS != nil {
+		st.incomingHTTP1 = st.incomingHTTPS.Clone()
+		st.incomingHTTP1.NextProtos = []string{"http/1.1"}
+		st.incomingHTTPS.NextProtos = []string{"h2", "http/1.1"}
 	}
 	return st, nil
 }
@@ -133,29 +133,29 @@ func (c *Configurator) HTTPS() Settings { return c.state.Load().https.settings }
 // IncomingRPC returns the tls.Config for incoming connections to the RPC port. It returns
 // ErrNoCertificate if no certificate is configured.
 func (c *Configurator) IncomingRPC() (*tls.Config, error) {
-	return c.incoming(func(st *state, _ *tls.ClientHelloInfo) *tls.Config { return st.inRPC })
+	return c.incoming(func(st *state, _ *tls.ClientHelloInfo) *tls.Config { return st.incomingRPC })
 }
 
 // IncomingHTTPS returns the tls.Config for incoming connections to the HTTPS API. It returns
 // ErrNoCertificate if no certificate is configured.
 func (c *Configurator) IncomingHTTPS() (*tls.Config, error) {
 	return c.incoming(func(st *state, client *tls.ClientHelloInfo) *tls.Config {
-		if st.inHTTPS != nil && !st.https.permitsHTTP2(client) {
-			return st.inHTTP1
+		if st.incomingHTTPS != nil && !st.https.permitsHTTP2(client) {
+			return st.incomingHTTP1
 		}
-		return st.inHTTPS
+		return st.incomingHTTPS
 	})
 }
 
-// incoming returns a tls.Config that calls choose with the current state at each handshake.
-func (c *Configurator) incoming(choose func(*state, *tls.ClientHelloInfo) *tls.Config) (*tls.Config, error) {
-	current := choose(c.state.Load(), &tls.ClientHelloInfo{})
+// incoming returns a tls.Config that calls selectConfig with the current state at each handshake.
+func (c *Configurator) incoming(selectConfig func(*state, *tls.ClientHelloInfo) *tls.Config) (*tls.Config, error) {
+	current := selectConfig(c.state.Load(), &tls.ClientHelloInfo{})
 	if current == nil {
 		return nil, ErrNoCertificate
 	}
 	outer := current.Clone()
 	outer.GetConfigForClient = func(client *tls.ClientHelloInfo) (*tls.Config, error) {
-		if tc := choose(c.state.Load(), client); tc != nil {
+		if tc := selectConfig(c.state.Load(), client); tc != nil {
 			return c.withRevocations(tc), nil
 		}
 		return nil, ErrNoCertificate

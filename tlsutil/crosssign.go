@@ -12,14 +12,14 @@ import (
 // This file lets a running cluster change its CA. The old CA cross-signs the new CA. Agents that know only the old CA
 // can then verify certificates from the new CA.
 
-// CrossSign returns a certificate for the CA next that is signed by the CA old, in PEM. An agent that presents a
-// certificate from next must also present this cross-signed certificate.
-func CrossSign(old *Pair, next []byte) ([]byte, error) {
-	oldCert, oldKey, err := parseSigner(old)
+// CrossSign returns a certificate for newCA that is signed by oldCA, in PEM. An agent that presents a certificate from
+// newCA must also present this cross-signed certificate.
+func CrossSign(oldCA *Pair, newCA []byte) ([]byte, error) {
+	oldCert, oldKey, err := parseSigner(oldCA)
 	if err != nil {
 		return nil, err
 	}
-	certs, err := ParseCertificates(next)
+	certs, err := ParseCertificates(newCA)
 	if err != nil {
 		return nil, err
 	}
@@ -50,8 +50,8 @@ func CrossSign(old *Pair, next []byte) ([]byte, error) {
 	return encode("CERTIFICATE", cross.Raw), nil
 }
 
-// Trusts reports whether this agent accepts certificates from a CA for internal RPC: the CA is one of ours, or one of ours has
-// cross-signed it. ca is the certificate of the CA in PEM, followed by the certificates from CrossSign.
+// Trusts reports whether this agent accepts certificates from a CA for internal RPC: the CA is one of our CAs, or one of our
+// CAs has cross-signed it. ca is the certificate of the CA in PEM, followed by the certificates from CrossSign.
 func (c *Configurator) Trusts(ca []byte) bool {
 	certs, err := ParseCertificates(ca)
 	if err != nil {

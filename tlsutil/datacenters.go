@@ -21,8 +21,8 @@ func IsDatacenterName(name string) bool {
 	})
 }
 
-// TrustDatacenters sets the CAs of the other datacenters, in PEM by name. They replace those of an
-// earlier call. A CA counts only for servers of its own datacenter.
+// TrustDatacenters sets the CAs of the other datacenters, in PEM by name. They replace those of an earlier call. A CA is
+// trusted only for servers of its own datacenter.
 func (c *Configurator) TrustDatacenters(cas map[string]string) error {
 	parsed := map[string][]*x509.Certificate{}
 	for dc, text := range cas {
@@ -47,7 +47,7 @@ func (c *Configurator) TrustDatacenters(cas map[string]string) error {
 func (c *Configurator) DatacenterCAs() (list []string) {
 	for _, m := range c.state.Load().datacenters {
 		for _, ca := range m.cas {
-			list = append(list, caFingerprint(ca))
+			list = append(list, publicKeyID(ca))
 		}
 	}
 	slices.Sort(list)
@@ -60,14 +60,14 @@ func (m *material) withCAs(cas []*x509.Certificate) *material {
 	if len(cas) == 0 {
 		return m
 	}
-	more := *m
-	more.cas = slices.Concat(m.cas, cas)
-	more.pool = Pool(more.cas...)
-	return &more
+	extended := *m
+	extended.cas = slices.Concat(m.cas, cas)
+	extended.pool = Pool(extended.cas...)
+	return &extended
 }
 
 // forServersOf returns the settings for connections to servers of a datacenter. For our own datacenter, and for one that
-// TrustDatacenters has not named, these are the plain settings for RPC.
+// TrustDatacenters has not named, these are the ordinary settings for RPC.
 func (st *state) forServersOf(dc string) *material {
 	if m := st.datacenters[strings.ToLower(dc)]; m != nil && !strings.EqualFold(dc, st.cfg.Datacenter) {
 		return m
@@ -76,7 +76,7 @@ func (st *state) forServersOf(dc string) *material {
 }
 
 // IsServerOf reports whether chain belongs to a server of the datacenter dc, and is signed by one of cas, in PEM. A
-// wildcard name does not count, because client agents may have the same wildcard.
+// wildcard name is not enough, because client agents may have the same wildcard.
 func (c *Configurator) IsServerOf(chain []*x509.Certificate, dc string, cas []byte) bool {
 	st := c.state.Load()
 	roots := x509.NewCertPool()

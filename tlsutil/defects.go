@@ -24,7 +24,8 @@ type defects struct {
 	asClient stanzaErrors
 }
 
-// alwaysBreaks is the argument of add for a defect that makes connections fail under the conditions at the call.
+// alwaysBreaks is the last argument of defects.add if the caller has already checked that the defect would break
+// connections.
 const alwaysBreaks = true
 
 // add adds a defect about a configuration key, unless err is nil. The defect is breaking if breaks is true, and unusual otherwise.
@@ -44,8 +45,8 @@ func (c Config) rpcDefects(m *material, now time.Time) defects {
 	if m == nil {
 		return d
 	}
-	incoming, outgoing := m.settings.VerifyIncoming, m.settings.VerifyOutgoing
-	if incoming || outgoing {
+	verifyIncoming, verifyOutgoing := m.settings.VerifyIncoming, m.settings.VerifyOutgoing
+	if verifyIncoming || verifyOutgoing {
 		d.add(s.caKey(), m.checkCAs(now), alwaysBreaks)
 	}
 	if m.cert == nil || s.Issued { // the servers accept a certificate that they have issued: see Stanza.Issued
@@ -53,8 +54,8 @@ func (c Config) rpcDefects(m *material, now time.Time) defects {
 	}
 	// If peers have our verify settings, they verify our certificate when they call this server (verify_outgoing), and when this
 	// agent calls them over TLS (verify_incoming).
-	verifiedAsServer, verifiedAsClient := c.Server && outgoing, incoming && outgoing
-	d.addValidity(s, m, now, incoming || outgoing)
+	verifiedAsServer, verifiedAsClient := c.Server && verifyOutgoing, verifyIncoming && verifyOutgoing
+	d.addValidity(s, m, now, verifyIncoming || verifyOutgoing)
 	d.add("cert_file", m.checkSigner(s, now), verifiedAsServer)
 	d.add("cert_file", c.checkServerName(s, m), s.VerifyServerHostname)
 	if verifiedAsServer {
@@ -92,15 +93,15 @@ func (c Config) httpsDefects(m *material, now time.Time) defects {
 	return d
 }
 
-// addValidity adds a defect if our certificate has expired or is not valid yet. verified says whether peers verify the
-// certificate. A certificate that is not valid yet breaks nothing if it becomes valid within Backdate, or if the
-// previous certificate is presented until then.
-func (d *defects) addValidity(s Stanza, m *material, now time.Time, verified bool) {
-	if begins := m.validFrom(); now.Before(begins) {
-		breaks := verified && m.previous == nil && begins.Sub(now) > Backdate
-		d.add("cert_file", m.explainEarly(s, now), breaks)
+// addValidity adds a defect if our certificate has expired or is not valid yet. A certificate that is not valid yet breaks
+// nothing if it becomes valid within Backdate (the tolerated clock skew), or if the previous certificate is presented until
+// then.
+func (d *defects) addValidity(s Stanza, m *material, now time.Time, verifiedByPeers bool) {
+	if validityStart := m.validFrom(); now.Before(validityStart) {
+		breaks := verifiedByPeers && m.previous == nil && validityStart.Sub(now) > Backdate
+		d.add("cert_file", m.explainNotYetValid(s, now), breaks)
 	} else {
-		d.add("cert_file", m.checkExpiry(s, now), verified)
+		d.add("cert_file", m.checkExpiry(s, now), verifiedByPeers)
 	}
 }
 
@@ -179,8 +180,8 @@ func (m *material) checkExpiry(s Stanza, now time.Time) error {
 	return nil
 }
 
-// explainEarly returns the error for a chain that is not valid yet. The caller must have checked that it is not.
-func (m *material) explainEarly(s Stanza, now time.Time) error {
+// explainNotYetValid returns the error for a chain that is not valid yet. It must be called only for such a chain.
+func (m *material) explainNotYetValid(s Stanza, now time.Time) error {
 	if m.previous != nil {
 		return fmt.Errorf("%w: until then, the agent presents its present certificate", m.checkTimes(s, now))
 	}
@@ -196,8 +197,8 @@ func (m *material) verifiedBy(roots *x509.CertPool, now time.Time, usage x509.Ex
 			now = cert.NotAfter
 		}
 	}
-	if begins := m.validFrom(); now.Before(begins) {
-		now = begins
+	if validityStart := m.validFrom(); now.Before(validityStart) {
+		now = validityStart
 	}
 	return verifyChains(m.cert.Leaf, m.intermediates, roots, now, usage)
 }

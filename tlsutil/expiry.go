@@ -50,13 +50,13 @@ func (t Thresholds) stages() []time.Duration {
 		stages = append(stages, time.Duration(days)*day)
 	}
 	slices.Sort(stages)
-	return slices.DeleteFunc(stages, func(left time.Duration) bool { return left == 0 })
+	return slices.DeleteFunc(stages, func(timeLeft time.Duration) bool { return timeLeft == 0 })
 }
 
 // stage returns the last stage that a certificate with this remaining time has reached, if there is one.
-func (t Thresholds) stage(left time.Duration) (time.Duration, bool) {
+func (t Thresholds) stage(timeLeft time.Duration) (time.Duration, bool) {
 	for _, stage := range t.stages() {
-		if left <= stage {
+		if timeLeft <= stage {
 			return stage, true
 		}
 	}
@@ -74,9 +74,9 @@ func (c Config) thresholds() Thresholds {
 // Thresholds returns the current thresholds.
 func (c *Configurator) Thresholds() Thresholds { return c.state.Load().cfg.thresholds() }
 
-// isIssued reports whether the servers of a cluster issued the certificate to an agent. The
+// isClusterIssued reports whether the servers of a cluster issued the certificate to an agent. The
 // agent then renews it long before it expires.
-func isIssued(cert *x509.Certificate) bool {
+func isClusterIssued(cert *x509.Certificate) bool {
 	return slices.ContainsFunc(cert.URIs, func(u *url.URL) bool { return u.Scheme == "spiffe" && strings.HasPrefix(u.Path, "/agent/") })
 }
 
@@ -86,12 +86,12 @@ type expiring struct {
 	cert *x509.Certificate
 }
 
-// Expiries lists our own certificates and CAs, and the certificates that peers have presented, sorted by the time at
-// which they expire. The number of peers is limited.
-func (c *Configurator) Expiries() []Expiry { return withoutCerts(c.expiring()) }
+// Expiries lists our own certificates and CAs, and the certificates that peers have presented, sorted by the time at which
+// they expire. It lists at most maxPeerCerts certificates of peers.
+func (c *Configurator) Expiries() []Expiry { return withoutCerts(c.pruneAndListExpiries()) }
 
-// OwnExpiries is like Expiries, without the certificates of peers. A server has thousands of those.
-func (c *Configurator) OwnExpiries() []Expiry { return withoutCerts(c.state.Load().own) }
+// OwnExpiries is like Expiries, without the certificates of peers. A server may have thousands of peers.
+func (c *Configurator) OwnExpiries() []Expiry { return withoutCerts(c.state.Load().ownExpiries) }
 
 func withoutCerts(entries []expiring) (list []Expiry) {
 	for _, e := range entries {
@@ -100,10 +100,11 @@ func withoutCerts(entries []expiring) (list []Expiry) {
 	return list
 }
 
-// expiring returns the entries of Expiries. It also forgets the certificates of peers that expired more than keepExpired ago.
-func (c *Configurator) expiring() []expiring {
+// pruneAndListExpiries returns the entries of Expiries. It also forgets the certificates of peers that expired more than
+// keepExpired ago.
+func (c *Configurator) pruneAndListExpiries() []expiring {
 	st := c.state.Load()
-	list, now := slices.Clone(st.own), st.rpc.now()
+	list, now := slices.Clone(st.ownExpiries), st.rpc.now()
 	c.peers.mu.Lock()
 	maps.DeleteFunc(c.peers.certs, func(_ peerKey, p peerCert) bool { return now.Sub(p.cert.NotAfter) > keepExpired })
 	peers := maps.Clone(c.peers.certs) // every handshake needs the lock
@@ -115,8 +116,8 @@ func (c *Configurator) expiring() []expiring {
 	return list
 }
 
-// listOwn returns the entries of OwnExpiries.
-func (st *state) listOwn() (list []expiring) {
+// listOwnExpiries returns the entries of OwnExpiries.
+func (st *state) listOwnExpiries() (list []expiring) {
 	var cas []*x509.Certificate
 	for _, m := range []struct {
 		kind string
@@ -139,7 +140,7 @@ func (st *state) listOwn() (list []expiring) {
 func (st *state) expiryOf(kind, peer string, cert *x509.Certificate) expiring {
 	e := Expiry{
 		Kind: kind, Subject: cert.Subject.CommonName, Peer: peer, Role: describeRole(cert, st.cfg.Domain),
-		Issuer: cert.Issuer.CommonName, NotAfter: cert.NotAfter, Serial: cert.SerialNumber.Text(16), Issued: isIssued(cert),
+		Issuer: cert.Issuer.CommonName, NotAfter: cert.NotAfter, Serial: cert.SerialNumber.Text(16), Issued: isClusterIssued(cert),
 	}
 	if len(cert.DNSNames) > 0 {
 		e.Subject = cert.DNSNames[0]
@@ -153,7 +154,7 @@ func compareExpiry(a, b expiring) int {
 	return cmp.Or(a.NotAfter.Compare(b.NotAfter), cmp.Compare(a.Peer, b.Peer), cmp.Compare(a.Serial, b.Serial))
 }
 
-// maxText is the longest part of a name in a certificate that is shown.
+// maxText is the maximum number of bytes of a certificate's name in logs and API answers.
 const maxText = 256
 
 // clipText shortens a name to maxText.

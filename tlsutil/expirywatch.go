@@ -62,7 +62,7 @@ type loggedStage struct {
 	notAfter time.Time
 }
 
-// forget removes certificates that expired long ago, and any others if there are too many.
+// forget removes certificates that expired long ago, and arbitrary certificates while the map is too large.
 func (l loggedStages) forget(now time.Time) {
 	for fingerprint, c := range l {
 		if now.Sub(c.notAfter) > keepExpired || len(l) > 2*maxPeerCerts {
@@ -77,15 +77,15 @@ func (c *Configurator) warnExpiry(logged loggedStages) (wait time.Duration) {
 	now, thresholds := c.Now(), c.Thresholds()
 	logged.forget(now)
 	wait = expiryCheckInterval
-	for _, e := range c.expiring() {
-		left := e.NotAfter.Sub(now)
+	for _, e := range c.pruneAndListExpiries() {
+		timeLeft := e.NotAfter.Sub(now)
 		// The next check is due when any certificate reaches its next stage.
 		for _, t := range thresholds.stages() {
-			if left > t {
-				wait = min(wait, left-t)
+			if timeLeft > t {
+				wait = min(wait, timeLeft-t)
 			}
 		}
-		stage, reached := thresholds.stage(left)
+		stage, reached := thresholds.stage(timeLeft)
 		renewsItself := e.Issued && stage != justExpired
 		if !reached || renewsItself {
 			continue
@@ -98,16 +98,16 @@ func (c *Configurator) warnExpiry(logged loggedStages) (wait time.Duration) {
 			if stage > thresholds.Soon() {
 				level = hclog.Info
 			}
-			logExpiry(c.log, level, e.Expiry, left)
+			logExpiry(c.log, level, e.Expiry, timeLeft)
 			logged[fingerprint] = loggedStage{stage, e.NotAfter}
 		}
 	}
 	return wait
 }
 
-// measureExpired is how long the gauge includes a peer's expired certificate. After that time the peer has probably
+// keepExpiredInGauge is how long the gauge includes a peer's expired certificate. After that time the peer has probably
 // renewed the certificate, or is gone.
-const measureExpired = day
+const keepExpiredInGauge = day
 
 // MeasureExpiry sets the gauges tls.certificate_days_left and agent.tls.cert.expiry. For each kind of certificate, the
 // first gauge has the days left of the certificate that expires first. The second gauge has the seconds left of our
@@ -115,11 +115,11 @@ const measureExpired = day
 func (c *Configurator) MeasureExpiry() {
 	st, now := c.state.Load(), c.Now()
 	earliest := map[string]time.Time{}
-	add := func(kind string, end time.Time) {
+	add := func(kind string, notAfter time.Time) {
 		first, ok := earliest[kind]
-		isEarliest := !ok || end.Before(first)
-		if !end.IsZero() && isEarliest {
-			earliest[kind] = end
+		isEarliest := !ok || notAfter.Before(first)
+		if !notAfter.IsZero() && isEarliest {
+			earliest[kind] = notAfter
 		}
 	}
 	add("rpc", st.rpc.settings.CertNotAfter)
@@ -128,16 +128,16 @@ func (c *Configurator) MeasureExpiry() {
 	add("ca", st.https.settings.CANotAfter)
 	c.peers.mu.Lock()
 	for _, p := range c.peers.certs {
-		if now.Sub(p.cert.NotAfter) < measureExpired {
+		if now.Sub(p.cert.NotAfter) < keepExpiredInGauge {
 			add("peer", p.cert.NotAfter)
 		}
 	}
 	c.peers.mu.Unlock()
-	if end := st.rpc.settings.CertNotAfter; !end.IsZero() {
-		metrics.SetGauge([]string{"agent", "tls", "cert", "expiry"}, float32(end.Sub(now).Seconds()))
+	if notAfter := st.rpc.settings.CertNotAfter; !notAfter.IsZero() {
+		metrics.SetGauge([]string{"agent", "tls", "cert", "expiry"}, float32(notAfter.Sub(now).Seconds()))
 	}
-	for kind, end := range earliest {
-		daysLeft := float32(end.Sub(now).Hours() / day.Hours())
+	for kind, notAfter := range earliest {
+		daysLeft := float32(notAfter.Sub(now).Hours() / day.Hours())
 		metrics.SetGaugeWithLabels([]string{"tls", "certificate_days_left"}, daysLeft, []metrics.Label{{Name: "kind", Value: kind}})
 	}
 }
@@ -147,9 +147,9 @@ func (c *Configurator) MeasureExpiry() {
 const timerDelay = time.Minute
 
 // logExpiry logs that a certificate expires soon or has expired, and what to do.
-func logExpiry(log hclog.Logger, level hclog.Level, e Expiry, left time.Duration) {
+func logExpiry(log hclog.Logger, level hclog.Level, e Expiry, timeLeft time.Duration) {
 	msg, fix := "a certificate expires soon", "renew it (tls cert renew) and reload the agent"
-	if left <= justExpired {
+	if timeLeft <= justExpired {
 		msg = "a certificate has expired"
 	}
 	line := []any{"kind", e.Kind}
@@ -164,5 +164,5 @@ func logExpiry(log hclog.Logger, level hclog.Level, e Expiry, left time.Duration
 		fix = "the agent renews it as soon as a server answers; its log says why that has failed"
 	}
 	log.Log(level, msg, append(line, "subject", e.Subject, "role", e.Role, "issuer", e.Issuer, "serial", e.Serial,
-		"expires", e.NotAfter.UTC().Format(time.RFC3339), "days_left", int((left+timerDelay)/day), "fix", fix)...)
+		"expires", e.NotAfter.UTC().Format(time.RFC3339), "days_left", int((timeLeft+timerDelay)/day), "fix", fix)...)
 }

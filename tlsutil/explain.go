@@ -54,9 +54,9 @@ func (d Diagnosis) String() string {
 	return d.Reason + "; " + d.Fix
 }
 
-// alerts explains the TLS alerts that a peer sends. text is a part of the error of
-// crypto/tls, which offers no other way to distinguish alerts; the first match counts. If
-// aboutOurCert is set, describeOurs adds a description of our certificate to the diagnosis.
+// alerts explains the TLS alerts that a peer sends. text is a part of the error of crypto/tls, which offers no other way to
+// distinguish alerts; the first matching entry is used. If aboutOurCert is set, describeOurCert adds a description of our
+// certificate to the diagnosis.
 var alerts = []struct {
 	text         string
 	aboutOurCert bool
@@ -108,14 +108,14 @@ func (c *Configurator) Diagnose(err error, incoming bool) Diagnosis {
 		return diagnoser{now: time.Now(), incoming: incoming}.diagnose(err)
 	}
 	st := c.state.Load()
-	return diagnoser{now: st.rpc.now(), incoming: incoming, ours: st, m: st.rpc}.diagnose(err)
+	return diagnoser{now: st.rpc.now(), incoming: incoming, agentState: st, m: st.rpc}.diagnose(err)
 }
 
 // DiagnoseHTTPS explains why a connection to the HTTPS API failed. The peers of that API
 // are programs and browsers, not agents.
 func (c *Configurator) DiagnoseHTTPS(err error) Diagnosis {
 	st := c.state.Load()
-	return diagnoser{now: st.rpc.now(), incoming: true, ours: st, m: st.https, https: true}.diagnose(err)
+	return diagnoser{now: st.rpc.now(), incoming: true, agentState: st, m: st.https, https: true}.diagnose(err)
 }
 
 // Now returns the time at which certificates must be valid; see Config.Clock.
@@ -128,37 +128,37 @@ func (c *Configurator) Now() time.Time {
 
 // diagnoser has the facts that help to explain an error.
 type diagnoser struct {
-	now      time.Time
-	incoming bool
-	ours     *state    // our settings; nil for an agent without TLS
-	m        *material // the settings of the connection's protocol; nil if ours is nil
-	https    bool      // the connection was to the HTTPS API
+	now        time.Time
+	incoming   bool
+	agentState *state    // our settings; nil for an agent without TLS
+	m          *material // the settings of the connection's protocol; nil if agentState is nil
+	https      bool      // the connection was to the HTTPS API
 }
 
 func (d diagnoser) diagnose(err error) Diagnosis {
 	var (
-		known   diagnosed
-		verify  *tls.CertificateVerificationError
-		header  tls.RecordHeaderError
-		dial    *net.OpError
-		timeout net.Error
+		diagnosedErr diagnosed
+		verifyErr    *tls.CertificateVerificationError
+		headerErr    tls.RecordHeaderError
+		opErr        *net.OpError
+		netErr       net.Error
 	)
 	switch {
-	case errors.As(err, &known):
-		return known.Diagnosis
+	case errors.As(err, &diagnosedErr):
+		return diagnosedErr.Diagnosis
 	case errors.Is(err, ErrStalled):
 		return stalledHandshake
-	case errors.As(err, &verify):
-		return d.refusedPeerCert(verify.Err, verify.UnverifiedCertificates)
-	case errors.As(err, &header):
+	case errors.As(err, &verifyErr):
+		return d.refusedPeerCert(verifyErr.Err, verifyErr.UnverifiedCertificates)
+	case errors.As(err, &headerErr):
 		return Diagnosis{KindNoTLS, "the peer does not support TLS on this port",
 			"check the address and the port, and which program listens there"}
 	case errors.Is(err, ErrNoCertificate):
 		return Diagnosis{KindNoTLS, "the peer uses TLS, but this agent has no certificate (cert_file, key_file)",
 			"set cert_file, key_file and ca_file here, or set verify_outgoing = false on the peer until that is done"}
-	case errors.As(err, &dial) && dial.Op == "dial" && dial.Timeout():
+	case errors.As(err, &opErr) && opErr.Op == "dial" && opErr.Timeout():
 		return Diagnosis{KindTimeout, "the peer did not accept the connection in time", ""}
-	case errors.As(err, &timeout) && timeout.Timeout():
+	case errors.As(err, &netErr) && netErr.Timeout():
 		return stalledHandshake
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
 		return d.closed()
@@ -189,30 +189,30 @@ func (d diagnoser) alert(alert string) Diagnosis {
 		}
 		diagnosis := a.Diagnosis
 		isHandshakeFailure := a.text == "handshake failure"
-		if isHandshakeFailure && !d.incoming && d.ours != nil && d.m.cert == nil {
+		if isHandshakeFailure && !d.incoming && d.agentState != nil && d.m.cert == nil {
 			// TLS 1.2 uses this alert for a missing certificate too.
 			diagnosis.Reason += ", or it requires a certificate, and this agent has none"
 			diagnosis.Fix += "; set cert_file and key_file here"
 		}
-		if isHandshakeFailure && d.ours != nil && d.m.settings.RequirePostQuantum {
+		if isHandshakeFailure && d.agentState != nil && d.m.settings.RequirePostQuantum {
 			diagnosis = noPostQuantum
 		}
 		diagnosis.Reason = fmt.Sprintf("%s (alert %.64q)", diagnosis.Reason, alert)
 		if a.aboutOurCert {
-			d.describeOurs(&diagnosis)
+			d.describeOurCert(&diagnosis)
 		}
 		return diagnosis
 	}
 	return Diagnosis{KindHandshake, fmt.Sprintf("the peer ended the connection (alert %.64q)", alert), "its log says why"}
 }
 
-// describeOurs extends a diagnosis for a peer that refused our certificate. It adds a description of the certificate,
+// describeOurCert extends a diagnosis for a peer that refused our certificate. It adds a description of the certificate,
 // and the most likely fix.
-func (d diagnoser) describeOurs(diagnosis *Diagnosis) {
-	if d.ours == nil || d.m.cert == nil {
+func (d diagnoser) describeOurCert(diagnosis *Diagnosis) {
+	if d.agentState == nil || d.m.cert == nil {
 		return
 	}
-	cfg, leaf := d.ours.cfg, d.m.cert.Leaf
+	cfg, leaf := d.agentState.cfg, d.m.cert.Leaf
 	diagnosis.Reason += fmt.Sprintf(": ours has %s; our clock says %s", describeCert(leaf), d.now.UTC().Format(time.RFC3339))
 	role, _ := roleOf(leaf.DNSNames, cfg.Datacenter, cfg.Domain)
 	isDistrusted := diagnosis.Kind == KindRefused || diagnosis.Kind == KindCA
@@ -237,9 +237,9 @@ var noPostQuantum = Diagnosis{KindVersion, "the peer has no post-quantum key exc
 // noKeyExchange explains that a peer has offered none of the key exchanges that we permit.
 func (d diagnoser) noKeyExchange() Diagnosis {
 	switch {
-	case d.ours != nil && d.m.settings.RequirePostQuantum:
+	case d.agentState != nil && d.m.settings.RequirePostQuantum:
 		return noPostQuantum
-	case d.ours != nil && d.m.settings.Curves != "":
+	case d.agentState != nil && d.m.settings.Curves != "":
 		return Diagnosis{KindVersion, "the peer has none of the key exchanges in tls_ecdh_curves here, which is " + d.m.settings.Curves,
 			"compare tls_ecdh_curves and require_post_quantum on both sides, and update the older program"}
 	}
@@ -261,18 +261,18 @@ func (d diagnoser) localError(text string) Diagnosis {
 	case strings.Contains(text, "unsupported protocol version"),
 		strings.Contains(text, "only unsupported versions"),
 		strings.Contains(text, "no supported versions"):
-		if d.ours != nil && d.m.settings.OnlyPostQuantum { // post-quantum needs TLS 1.3, whatever tls_min_version says
+		if d.agentState != nil && d.m.settings.OnlyPostQuantum { // post-quantum needs TLS 1.3, whatever tls_min_version says
 			return d.noKeyExchange()
 		}
-		least := ""
-		if d.ours != nil {
-			least = ", which is " + tls.VersionName(d.m.settings.MinVersion)
+		minVersionNote := ""
+		if d.agentState != nil {
+			minVersionNote = ", which is " + tls.VersionName(d.m.settings.MinVersion)
 		}
-		return Diagnosis{KindVersion, fmt.Sprintf("the peer supports only TLS versions below our tls_min_version%s: %s", least, quoted),
+		return Diagnosis{KindVersion, fmt.Sprintf("the peer supports only TLS versions below our tls_min_version%s: %s", minVersionNote, quoted),
 			"update the program on the peer, or lower tls_min_version here"}
 	case strings.Contains(text, "no key exchanges supported by both"):
 		return d.noKeyExchange()
-	case strings.Contains(text, "cipher suite") && d.ours != nil && d.m.settings.Curves != "":
+	case strings.Contains(text, "cipher suite") && d.agentState != nil && d.m.settings.Curves != "":
 		// Each suite of TLS 1.2 needs a curve, so a missing common curve also causes an error about cipher suites.
 		return Diagnosis{KindVersion, "the two sides have no TLS cipher suite or no key exchange in common: " + quoted,
 			"compare tls_cipher_suites and tls_ecdh_curves on both sides"}

@@ -64,9 +64,9 @@ func (st *state) addExtraCAs(clients []*x509.Certificate, datacenters map[string
 		st.callers = st.callers.withCAs(cas)
 		st.datacenters[dc] = st.rpc.withCAs(cas)
 	}
-	st.inRPC = st.callers.incoming()
-	if st.inRPC != nil && !st.rpc.settings.VerifyIncoming {
+	st.incomingRPC = st.callers.incoming()
+	if st.incomingRPC != nil && !st.rpc.settings.VerifyIncoming {
 		// Ask for a certificate, but do not require one. Identify verifies it.
-		st.inRPC.ClientAuth = tls.RequestClientCert
+		st.incomingRPC.ClientAuth = tls.RequestClientCert
 	}
 }

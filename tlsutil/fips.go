@@ -15,8 +15,8 @@ import (
 // fipsRSABits is the minimum size of an RSA key in FIPS 140-3 mode.
 const fipsRSABits = 2048
 
-func notApproved(what, instead string) error {
-	return fmt.Errorf("%s is not approved in FIPS 140-3 mode: %s", what, instead)
+func notApproved(subject, advice string) error {
+	return fmt.Errorf("%s is not approved in FIPS 140-3 mode: %s", subject, advice)
 }
 
 // checkFIPSSettings calls fail for each setting of s that FIPS 140-3 mode excludes, if that mode is on.
@@ -24,7 +24,7 @@ func (s Stanza) checkFIPSSettings(fail func(key string, err error)) {
 	if !fips140.Enabled() {
 		return
 	}
-	if least, known := tlsVersions[s.MinVersion]; known && least < tls.VersionTLS12 {
+	if minVersion, known := tlsVersions[s.MinVersion]; known && minVersion < tls.VersionTLS12 {
 		fail("tls_min_version", notApproved(s.MinVersion, "use TLSv1_2 or TLSv1_3"))
 	}
 	for _, name := range s.CipherSuites {

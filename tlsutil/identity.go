@@ -13,7 +13,7 @@ import (
 
 // Identity describes the holder of a verified certificate.
 type Identity struct {
-	Role Role // from the exact DNS names; if they name several roles, the role with the fewest rights
+	Role Role // from the exact DNS names; if they name several roles, the lowest Role
 	// Fits has every role for whose DNS name the certificate is valid, by an exact name or by a wildcard. AddrRoles has
 	// the roles that the holder can get from its source address alone, without a matching name. See At.
 	Fits, AddrRoles Roles
@@ -24,13 +24,13 @@ type Identity struct {
 	NotAfter        time.Time
 
 	localDatacenter string   // the datacenter of the agent that verified the certificate
-	remote          []string // the other datacenters for which the certificate is valid as a server certificate
+	remoteDCs       []string // the other datacenters for which the certificate is valid as a server certificate
 }
 
 // IsServerOf reports whether the certificate is valid for the servers of dc, which is another datacenter.
 func (i Identity) IsServerOf(dc string) bool {
 	named := i.Role == RoleRemoteServer && strings.EqualFold(i.Datacenter, dc)
-	return named || slices.Contains(i.remote, strings.ToLower(dc))
+	return named || slices.Contains(i.remoteDCs, strings.ToLower(dc))
 }
 
 // NeedsAddr reports whether the holder's source address can give it a role other than Role. See At.
@@ -44,13 +44,13 @@ func (i Identity) NeedsAddr() bool {
 // If the certificate is valid for the DNS name of memberRole (Fits), the returned identity has that role. If only AddrRoles
 // permits memberRole, the identity is unchanged, and memberRole is returned as addrRole: the caller can thus tell a role that
 // rests on the address alone from one that the certificate proves. In all other cases addrRole is RoleNone.
-func (i Identity) At(memberRole Role) (at Identity, addrRole Role) {
+func (i Identity) At(memberRole Role) (identity Identity, addrRole Role) {
 	switch {
 	case memberRole == RoleNone || memberRole == i.Role: // the address adds nothing
 	case i.Fits.Has(memberRole):
 		i.Role, i.Datacenter = memberRole, i.localDatacenter
-		if memberRole == RoleRemoteServer && len(i.remote) > 0 {
-			i.Datacenter = i.remote[0]
+		if memberRole == RoleRemoteServer && len(i.remoteDCs) > 0 {
+			i.Datacenter = i.remoteDCs[0]
 		}
 	case i.AddrRoles.Has(memberRole):
 		return i, memberRole
@@ -82,9 +82,9 @@ func quoteNames(names []string) string {
 func identityOf(leaf *x509.Certificate, dc, domain string) Identity {
 	id := Identity{Names: leaf.DNSNames, Serial: leaf.SerialNumber.Text(16), Issuer: leaf.Issuer.CommonName, NotAfter: leaf.NotAfter}
 	id.Role, id.Datacenter = roleOf(leaf.DNSNames, dc, domain)
-	id.localDatacenter, id.remote = strings.ToLower(dc), remoteDatacenters(leaf.DNSNames, dc, domain)
+	id.localDatacenter, id.remoteDCs = strings.ToLower(dc), remoteDatacenters(leaf.DNSNames, dc, domain)
 	id.Fits = matchingRoles(leaf, id.Role, dc, domain)
-	if len(id.remote) > 0 {
+	if len(id.remoteDCs) > 0 {
 		id.Fits |= RolesOf(RoleRemoteServer)
 	}
 	return id
@@ -92,20 +92,20 @@ func identityOf(leaf *x509.Certificate, dc, domain string) Identity {
 
 // withoutExtraRoles returns the identity reduced to Role and Datacenter: wildcards and further names give no additional role.
 func (i Identity) withoutExtraRoles() Identity {
-	i.Fits, i.remote = RolesOf(i.Role)&^RolesOf(RoleNone), nil
+	i.Fits, i.remoteDCs = RolesOf(i.Role)&^RolesOf(RoleNone), nil
 	return i
 }
 
 // remoteDatacenters returns the datacenters, other than dc, whose server name is matched by one of the names. Wildcards
-// count. So *.service.consul yields "service", which is no datacenter. That is harmless, because the holder gets the
+// match too. So *.service.consul yields "service", which is no datacenter. That is harmless, because the holder gets the
 // role only at the address of a server.
 func remoteDatacenters(names []string, dc, domain string) (list []string) {
 	for _, name := range names {
 		if parent, isWildcard := strings.CutPrefix(name, "*."); isWildcard {
 			name = "server." + parent
 		}
-		if role, other := roleOfName(name, dc, domain); role == RoleRemoteServer {
-			list = append(list, other)
+		if role, remoteDC := roleOfName(name, dc, domain); role == RoleRemoteServer {
+			list = append(list, remoteDC)
 		}
 	}
 	return list
@@ -124,21 +124,21 @@ func matchingRoles(leaf *x509.Certificate, role Role, dc, domain string) Roles {
 }
 
 // addrRoles returns Identity.AddrRoles for a certificate from our own CAs: the roles that its holder gets by connecting from the
-// address of a member with that role. own is this agent's material for RPC.
+// address of a member with that role. ourMaterial is this agent's material for RPC.
 //
 // Any certificate without the name of an agent may be used by a client agent.
 //
 // With verify_server_hostname, a server needs the server name. Without that setting, a server may use other certificates, as in
-// Consul, but not that of an operator or of a client agent (CVE-2021-37219). There is one exception: if this agent's own
-// certificate is that of a client agent, other servers may use such a certificate too.
-func (i Identity) addrRoles(domain string, own *material) (roles Roles) {
+// Consul, but not the certificate of an operator or of a client agent (CVE-2021-37219). There is one exception: if this agent's
+// own certificate is a client certificate, other servers may use such a certificate too.
+func (i Identity) addrRoles(domain string, ourMaterial *material) (roles Roles) {
 	if i.Role == RoleNone || i.Role == RoleCLI {
 		roles = RolesOf(RoleClient)
 	}
 	isClientCert := i.Role == RoleClient || hasClientName(i.Names, domain)
-	oursIsClientCert := own.cert != nil && own.settings.CertRole != RoleServer && hasClientName(own.cert.Leaf.DNSNames, domain)
+	oursIsClientCert := ourMaterial.cert != nil && ourMaterial.settings.CertRole != RoleServer && hasClientName(ourMaterial.cert.Leaf.DNSNames, domain)
 	switch {
-	case own.settings.VerifyServerHostname, i.Role == RoleServer, i.Role == RoleCLI:
+	case ourMaterial.settings.VerifyServerHostname, i.Role == RoleServer, i.Role == RoleCLI:
 		// The address gives no server role: the server name is required, the holder is a server already, or it is an operator.
 	case i.Role == RoleRemoteServer:
 		// The holder may be a local server, because all certificates may have been made for a datacenter with another name.

@@ -10,8 +10,7 @@ import (
 	"time"
 )
 
-// Report describes a certificate file. Unless noted, the fields are those of its first
-// certificate.
+// Report describes a certificate file. Unless noted, the fields describe the file's first certificate.
 type Report struct {
 	Subject, Issuer     string
 	DNSNames            []string
@@ -93,8 +92,8 @@ func describeRole(leaf *x509.Certificate, domain string) string {
 		if len(parts) < 3 {
 			continue
 		}
-		if role, in := roleOf(leaf.DNSNames, parts[1], domain); role != RoleNone && role != RoleRemoteServer {
-			return role.String() + " of " + in
+		if role, dc := roleOf(leaf.DNSNames, parts[1], domain); role != RoleNone && role != RoleRemoteServer {
+			return role.String() + " of " + dc
 		}
 	}
 	return "none"

@@ -10,28 +10,31 @@ import (
 	"time"
 )
 
+// This file describes the certificates, CAs and algorithms that the agent uses, for reports to operators. The descriptions
+// contain no secrets.
+
 // Description has the public facts of a certificate.
 type Description struct {
 	Subject, Issuer     string
-	Fingerprint         string // SHA-256 of the certificate, as in Inspect
-	KeyID               string // identifies its public key, as in Trust
-	SignerID            string // KeyID of the CA that has signed it; "" if unknown
-	Key, Signature      string // algorithms
+	Fingerprint         string // SHA-256 of the whole certificate, in hexadecimal
+	KeyID               string // the first 16 hexadecimal digits of the SHA-256 of the certificate's public key
+	SignerID            string // KeyID of the CA that has signed the certificate; "" if unknown
+	Key, Signature      string // the algorithms, such as "ECDSA P-256" and "ECDSA-SHA256"
 	NotBefore, NotAfter time.Time
 	Issued              bool // issued by the cluster's servers; the agent renews it
 }
 
-// Describe describes a certificate. It looks for its signer among cas.
+// Describe describes a certificate. It sets SignerID if one of cas has signed the certificate.
 func Describe(cert *x509.Certificate, cas ...*x509.Certificate) Description {
 	sum := sha256.Sum256(cert.Raw)
 	d := Description{
 		Subject: clipText(cert.Subject.String()), Issuer: clipText(cert.Issuer.String()), Fingerprint: hex.EncodeToString(sum[:]),
-		KeyID: caFingerprint(cert), Key: keyType(cert.PublicKey), Signature: cert.SignatureAlgorithm.String(),
-		NotBefore: cert.NotBefore.UTC(), NotAfter: cert.NotAfter.UTC(), Issued: isIssued(cert),
+		KeyID: publicKeyID(cert), Key: keyType(cert.PublicKey), Signature: cert.SignatureAlgorithm.String(),
+		NotBefore: cert.NotBefore.UTC(), NotAfter: cert.NotAfter.UTC(), Issued: isClusterIssued(cert),
 	}
 	for _, ca := range cas {
 		if slices.Equal(cert.RawIssuer, ca.RawSubject) && cert.CheckSignatureFrom(ca) == nil {
-			d.SignerID = caFingerprint(ca)
+			d.SignerID = publicKeyID(ca)
 			break
 		}
 	}
@@ -52,6 +55,9 @@ func (c *Configurator) Inventory(https bool) Inventory {
 	st := c.state.Load()
 	m, cas := st.https, st.https.cas
 	if !https {
+		// For RPC, a server also trusts extra CAs for client agents and for the servers of other datacenters. st.callers
+		// has the CAs for incoming connections, and st.datacenters has the CAs for outgoing connections. The lists overlap,
+		// so duplicates are skipped below.
 		m, cas = st.rpc, slices.Concat(st.rpc.cas, st.callers.cas)
 		for _, dc := range slices.Sorted(maps.Keys(st.datacenters)) {
 			cas = append(cas, st.datacenters[dc].cas...)
@@ -65,8 +71,9 @@ func (c *Configurator) Inventory(https bool) Inventory {
 		inv.KeyExchanges = append(inv.KeyExchanges, id.String())
 	}
 	for i, ca := range cas {
-		if !slices.ContainsFunc(cas[:i], ca.Equal) {
-			inv.CAs = append(inv.CAs, Describe(ca, ca))
+		isDuplicate := slices.ContainsFunc(cas[:i], ca.Equal)
+		if !isDuplicate {
+			inv.CAs = append(inv.CAs, Describe(ca, ca)) // a root CA is its own signer
 		}
 	}
 	if m.cert == nil {

@@ -34,15 +34,15 @@ const Backdate = 5 * time.Minute
 
 // DescribeClock says how far another machine's clock is from the local clock: "48h0m0s ahead of" or "48h0m0s behind".
 // It returns "" if the clocks differ by no more than Backdate.
-func DescribeClock(other, here time.Time) string {
-	off, way := other.Sub(here), "ahead of"
-	if off < 0 {
-		off, way = -off, "behind"
+func DescribeClock(remoteTime, localTime time.Time) string {
+	offset, direction := remoteTime.Sub(localTime), "ahead of"
+	if offset < 0 {
+		offset, direction = -offset, "behind"
 	}
-	if off <= Backdate {
+	if offset <= Backdate {
 		return ""
 	}
-	return off.Round(time.Minute).String() + " " + way
+	return offset.Round(time.Minute).String() + " " + direction
 }
 
 // serialBits is the length of a serial number.
@@ -95,14 +95,14 @@ var dnsLabel = regexp.MustCompile(`^\w([\w-]*\w)?$`)
 func isLabel(s string) bool { return len(s) <= 63 && dnsLabel.MatchString(s) }
 
 // checkName returns an error if name cannot be part of a DNS name in a certificate.
-func checkName(what, name string) error {
+func checkName(field, name string) error {
 	if len(name) > 253 {
-		return fmt.Errorf("%s %.64q is too long for a DNS name", what, name)
+		return fmt.Errorf("%s %.64q is too long for a DNS name", field, name)
 	}
 	for part := range strings.SplitSeq(name, ".") {
 		if !isLabel(part) {
 			return fmt.Errorf("%s %.64q cannot be part of a DNS name: "+
-				"use ASCII letters, digits, - and _, and at most 63 characters between dots", what, name)
+				"use ASCII letters, digits, - and _, and at most 63 characters between dots", field, name)
 		}
 	}
 	return nil
@@ -192,7 +192,7 @@ func ParseCA(b []byte) (*x509.Certificate, error) {
 
 // parseSigner returns the certificate and the private key of a CA.
 func parseSigner(ca *Pair) (*x509.Certificate, crypto.Signer, error) {
-	cert, _, err := pair(ca.Cert, ca.Key)
+	cert, _, err := parseKeyPair(ca.Cert, ca.Key)
 	if err != nil {
 		return nil, nil, fmt.Errorf("CA: %w", err)
 	}
@@ -324,11 +324,10 @@ func createCertificate(
 	return x509.ParseCertificate(der)
 }
 
-// Renew issues a new certificate with the same key, subject, names and restrictions as old,
-// but with a new serial number and new dates. If ca is an intermediate CA, the result
-// includes the chain.
-func Renew(ca *Pair, old []byte, days int) ([]byte, error) {
-	certs, err := ParseCertificates(old)
+// Renew issues a new certificate with the same key, subject, names and restrictions as oldCert, but with a new serial
+// number and new dates. If ca is an intermediate CA, the result includes the chain.
+func Renew(ca *Pair, oldCert []byte, days int) ([]byte, error) {
+	certs, err := ParseCertificates(oldCert)
 	if err != nil {
 		return nil, err
 	}

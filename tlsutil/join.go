@@ -18,10 +18,9 @@ import (
 	"time"
 )
 
-// This file is for agents that get their certificate from the cluster. A new agent has
-// none, and an agent that was off for long has one that has expired. They connect to the
-// servers in a special way: the server asks for a certificate but does not require one, and
-// the agent trusts only the servers of the cluster that it wants to join.
+// This file is for agents that get their certificate from the cluster. A new agent has no certificate, and an agent that
+// was down for a long time has an expired one. Such agents connect to the servers in a special way: the server asks for a
+// certificate but does not require one, and the agent trusts only the servers of the cluster that it wants to join.
 
 // PublicKeyHash returns the SHA-256 hash of a public key (of its SubjectPublicKeyInfo).
 func PublicKeyHash(pub crypto.PublicKey) (sum [sha256.Size]byte, err error) {
@@ -32,8 +31,8 @@ func PublicKeyHash(pub crypto.PublicKey) (sum [sha256.Size]byte, err error) {
 	return sha256.Sum256(der), nil
 }
 
-// NewRequest makes a private key, and a request for a certificate in DER. The request has no
-// names, because the servers decide about them.
+// NewRequest makes a private key, and a request for a certificate in DER. The request has no names, because the servers
+// choose the names.
 func NewRequest() (keyPEM, request []byte, err error) {
 	key, keyPEM, err := newKey()
 	if err != nil {
@@ -85,9 +84,9 @@ func KeyProof(keyPEM []byte) ([]byte, error) {
 	return slices.Concat(encode("CERTIFICATE", der), keyPEM), nil
 }
 
-// CheckKeyProof returns an error if an agent asks for a certificate for another key than the
-// one that it has used in the TLS handshake. Without this check, a stranger could send a copy
-// of the request of another agent. chain is what the agent has presented.
+// CheckKeyProof returns an error if an agent asks for a certificate for another key than the one that it has used in the
+// TLS handshake. Without this check, an attacker could send a copy of the request of another agent. chain is what the agent
+// has presented.
 func CheckKeyProof(chain []*x509.Certificate, request []byte) error {
 	r, err := x509.ParseCertificateRequest(request)
 	if err != nil {
@@ -121,20 +120,21 @@ type JoinTarget struct {
 	AnyCA bool
 	// IsRevoked reports whether the certificate of a server has been revoked. It may be nil.
 	IsRevoked func(*x509.Certificate) bool
-	// OtherCAs are the hashes of further CAs that count like CAHash. A cluster has several CAs while it changes them.
+	// OtherCAs are the hashes of further CAs that are trusted like CAHash. A cluster has several CAs during a CA rotation.
 	OtherCAs [][sha256.Size]byte
 }
 
-// Config returns the settings for a connection to a server of the cluster. The connection
-// verifies that one of the CAs has signed the server's certificate, and that the
-// certificate is that of a server. A client agent therefore cannot pass for a server.
+// Config returns the settings for a connection to a server of the cluster. The connection verifies that one of the CAs has
+// signed the server's certificate, and that the certificate has the server name. A client agent therefore cannot
+// impersonate a server.
 //
-// member is the certificate that the agent presents, with its key, in PEM. It may be nil.
-func (t JoinTarget) Config(member []byte) (*tls.Config, error) {
+// certAndKey is the certificate that the agent presents, with its key, in PEM. It may be nil.
+func (t JoinTarget) Config(certAndKey []byte) (*tls.Config, error) {
 	var cert *tls.Certificate
-	if member != nil {
+	if certAndKey != nil {
 		var err error
-		if cert, _, err = pair(member, member); err != nil {
+		cert, _, err = parseKeyPair(certAndKey, certAndKey)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -143,7 +143,7 @@ func (t JoinTarget) Config(member []byte) (*tls.Config, error) {
 		CurvePreferences:     t.KeyExchanges,
 		InsecureSkipVerify:   true, // t.verify verifies the server instead
 		VerifyConnection:     t.verify,
-		GetClientCertificate: presenting(cert),
+		GetClientCertificate: clientCertGetter(cert),
 	}, nil
 }
 
@@ -151,36 +151,37 @@ func (t JoinTarget) Config(member []byte) (*tls.Config, error) {
 var ErrOtherCluster = errors.New("this server belongs to another cluster: " +
 	"its certificate is not from the CA that the join token names. If the CA has changed since, make a new token")
 
-// verify verifies the server's certificate with one CA after the other. With AnyCA, those are the certificates that the server has sent
-// after its own.
+// verify verifies the server's certificate with each trusted CA in turn, until it finds the CA that has signed the certificate. With
+// AnyCA, it trusts the CAs that the server has sent after its own certificate.
 func (t JoinTarget) verify(cs tls.ConnectionState) error {
-	cas := append([][sha256.Size]byte{t.CAHash}, t.OtherCAs...)
+	caHashes := append([][sha256.Size]byte{t.CAHash}, t.OtherCAs...)
 	if t.AnyCA {
-		cas = nil
+		caHashes = nil
 		for _, ca := range cs.PeerCertificates[1:] {
 			hash, err := PublicKeyHash(ca.PublicKey)
 			if err != nil {
 				return err
 			}
-			cas = append(cas, hash)
+			caHashes = append(caHashes, hash)
 		}
 	}
 	err := ErrOtherCluster
-	for _, ca := range cas {
-		if err = t.verifyPinned(cs, ca); !errors.Is(err, ErrOtherCluster) {
+	for _, ca := range caHashes {
+		err = t.verifyPinned(cs, ca)
+		if !errors.Is(err, ErrOtherCluster) {
 			break
 		}
 	}
 	return err
 }
 
-// verifyPinned finds the CA with the hash ca among the certificates that the server has sent. It then verifies that this CA has
-// signed the server's certificate, and that the certificate is that of a server of t.Datacenter and is not revoked.
-func (t JoinTarget) verifyPinned(cs tls.ConnectionState, ca [sha256.Size]byte) error {
+// verifyPinned finds the CA with the given hash among the certificates that the server has sent. It then verifies that this CA
+// has signed the server's certificate, and that the certificate belongs to a server of t.Datacenter and is not revoked.
+func (t JoinTarget) verifyPinned(cs tls.ConnectionState, caHash [sha256.Size]byte) error {
 	leaf, chain := cs.PeerCertificates[0], cs.PeerCertificates[1:]
 	i := slices.IndexFunc(chain, func(c *x509.Certificate) bool {
 		hash, err := PublicKeyHash(c.PublicKey)
-		return err == nil && hash == ca && c.IsCA
+		return err == nil && hash == caHash && c.IsCA
 	})
 	if i < 0 {
 		return ErrOtherCluster
@@ -189,8 +190,8 @@ func (t JoinTarget) verifyPinned(cs tls.ConnectionState, ca [sha256.Size]byte) e
 	if err := validAt(leaf, now); err != nil {
 		return fmt.Errorf("the server's certificate is not valid: %w: compare the clocks of the two machines", err)
 	}
-	others := slices.Concat(chain[:i], chain[i+1:]) // as an intermediate, the CA would only add chains to verify
-	if err := verifyCerts(leaf, others, Pool(chain[i]), now, x509.ExtKeyUsageServerAuth); err != nil {
+	intermediates := slices.Concat(chain[:i], chain[i+1:]) // as an intermediate, the CA would only add chains to verify
+	if err := verifyCerts(leaf, intermediates, Pool(chain[i]), now, x509.ExtKeyUsageServerAuth); err != nil {
 		return fmt.Errorf("%w (%w)", ErrOtherCluster, err)
 	}
 	if role, _ := roleOf(leaf.DNSNames, t.Datacenter, t.Domain); role != RoleServer {
@@ -203,8 +204,8 @@ func (t JoinTarget) verifyPinned(cs tls.ConnectionState, ca [sha256.Size]byte) e
 	return nil
 }
 
-// IsJoinTarget reports whether an agent that knows only the CA with this PublicKeyHash would accept our certificate as that of a
-// server. It would not accept a wildcard, nor a certificate from another CA.
+// IsJoinTarget reports whether an agent that knows only the CA with this PublicKeyHash would accept our certificate as a server
+// certificate. That agent would not accept a wildcard, nor a certificate from another CA.
 func (c *Configurator) IsJoinTarget(ca [sha256.Size]byte) bool {
 	st := c.state.Load()
 	if st.rpc.cert == nil {
@@ -256,13 +257,13 @@ func (c *Configurator) IncomingJoining() (*tls.Config, error) {
 // extendedMasterSecret is the number of an extension of TLS (RFC 7627).
 const extendedMasterSecret = 23
 
-// ErrTooLate means that a certificate can no longer be renewed. Agents know it by its text.
+// ErrTooLate means that a certificate can no longer be renewed. Agents recognize the error by its text.
 var ErrTooLate = errors.New("the certificate expired too long ago")
 
-// IdentifyMember returns the identity in the certificate of an agent that connects with
-// the settings of IncomingJoining. The certificate may have expired, but not longer ago
-// than grace. A certificate from auto_encrypt proves nothing, and gives an error.
-func (c *Configurator) IdentifyMember(chain []*x509.Certificate, grace time.Duration) (Identity, error) {
+// IdentifyMember returns the identity in the certificate of an agent that connects with the settings of IncomingJoining.
+// The certificate may have expired, but not longer ago than gracePeriod. A certificate from auto_encrypt proves nothing,
+// and gives an error.
+func (c *Configurator) IdentifyMember(chain []*x509.Certificate, gracePeriod time.Duration) (Identity, error) {
 	st := c.state.Load()
 	if len(chain) == 0 {
 		return Identity{}, errors.New("the agent presented no certificate")
@@ -272,15 +273,15 @@ func (c *Configurator) IdentifyMember(chain []*x509.Certificate, grace time.Dura
 	}
 	// An expired certificate is verified for the last moment at which it was valid. The grace period is checked afterwards.
 	leaf, verifyAt := chain[0], st.rpc.now()
-	end := leaf.NotAfter
-	if verifyAt.After(end) {
-		verifyAt = end
+	expiresAt := leaf.NotAfter
+	if verifyAt.After(expiresAt) {
+		verifyAt = expiresAt
 	}
 	if err := verifyCerts(leaf, chain[1:], st.clients.pool, verifyAt, x509.ExtKeyUsageClientAuth); err != nil {
 		return Identity{}, fmt.Errorf("the certificate is not from this cluster: %w", err)
 	}
-	if st.rpc.now().After(end.Add(grace)) {
-		return Identity{}, fmt.Errorf("%w, at %s: join again with a new token", ErrTooLate, end.UTC().Format(time.RFC3339))
+	if st.rpc.now().After(expiresAt.Add(gracePeriod)) {
+		return Identity{}, fmt.Errorf("%w, at %s: join again with a new token", ErrTooLate, expiresAt.UTC().Format(time.RFC3339))
 	}
 	if err := cmp.Or(checkMemberCert(leaf), c.CheckRevoked(chain)); err != nil {
 		return Identity{}, err
@@ -289,7 +290,8 @@ func (c *Configurator) IdentifyMember(chain []*x509.Certificate, grace time.Dura
 	// The CAs of AcceptClients may give only RoleClient. Any other role needs a certificate from one of our own CAs.
 	hasExtraClientCAs := st.clients != st.rpc
 	if id.Role != RoleClient && hasExtraClientCAs {
-		if st.rpc.pool == nil || verifyCerts(leaf, chain[1:], st.rpc.pool, verifyAt, x509.ExtKeyUsageClientAuth) != nil {
+		fromOurCA := st.rpc.pool != nil && verifyCerts(leaf, chain[1:], st.rpc.pool, verifyAt, x509.ExtKeyUsageClientAuth) == nil
+		if !fromOurCA {
 			id.Role, id.Datacenter = RoleNone, ""
 			return id.withoutExtraRoles(), nil
 		}
@@ -306,8 +308,8 @@ func (c *Configurator) Roots() []byte {
 	return out
 }
 
-// presenting returns a GetClientCertificate that presents cert, or no certificate if that is nil.
-func presenting(cert *tls.Certificate) func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+// clientCertGetter returns a GetClientCertificate that presents cert, or no certificate if cert is nil.
+func clientCertGetter(cert *tls.Certificate) func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 	return func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 		return cmp.Or(cert, &tls.Certificate{}), nil
 	}

@@ -20,8 +20,8 @@ func isClassical(id tls.CurveID) bool   { return !isPostQuantum(id) }
 // IsPostQuantum reports whether a connection has a post-quantum key exchange.
 func IsPostQuantum(cs *tls.ConnectionState) bool { return isPostQuantum(cs.CurveID) }
 
-// curves are the key exchanges that tls_ecdh_curves may name.
-var curves = []tls.CurveID{tls.X25519MLKEM768, tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}
+// configurableCurves are the key exchanges that tls_ecdh_curves may name.
+var configurableCurves = []tls.CurveID{tls.X25519MLKEM768, tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}
 
 // curveNames returns key exchanges as tls_ecdh_curves writes them.
 func curveNames(ids ...tls.CurveID) string {
@@ -41,17 +41,17 @@ func ParseCurves(text string) ([]tls.CurveID, error) {
 	var ids []tls.CurveID
 	for name := range strings.SplitSeq(text, ",") {
 		name = strings.TrimSpace(name)
-		if i := slices.IndexFunc(curves, func(id tls.CurveID) bool { return curveNames(id) == name }); i >= 0 {
-			ids = append(ids, curves[i])
+		if i := slices.IndexFunc(configurableCurves, func(id tls.CurveID) bool { return curveNames(id) == name }); i >= 0 {
+			ids = append(ids, configurableCurves[i])
 		} else if name != "" {
-			return nil, fmt.Errorf("has the unknown curve %.64q: use some of %s", name, curveNames(curves...))
+			return nil, fmt.Errorf("has the unknown curve %.64q: use some of %s", name, curveNames(configurableCurves...))
 		}
 	}
 	if len(ids) == 0 {
-		return nil, fmt.Errorf("names no curve: use some of %s, or \"\" for the default", curveNames(curves...))
+		return nil, fmt.Errorf("names no curve: use some of %s, or \"\" for the default", curveNames(configurableCurves...))
 	}
-	// Return the named curves in the order of the list curves, each of them once.
-	return slices.DeleteFunc(slices.Clone(curves), func(id tls.CurveID) bool { return !slices.Contains(ids, id) }), nil
+	// Return the named curves in the order of configurableCurves, each of them once.
+	return slices.DeleteFunc(slices.Clone(configurableCurves), func(id tls.CurveID) bool { return !slices.Contains(ids, id) }), nil
 }
 
 // CheckCurves returns an error if Curves contradicts another setting of s.

@@ -74,8 +74,8 @@ func TestCurvesOfEveryConnection(t *testing.T) {
 		wantRPC, wantHTTPS []tls.CurveID
 	}{
 		{"P-384", "X25519,P-521", false, []tls.CurveID{tls.CurveP384}, []tls.CurveID{tls.X25519, tls.CurveP521}},
-		{"", "X25519MLKEM768", false, curves, []tls.CurveID{tls.X25519MLKEM768}},
-		{"X25519MLKEM768,P-256", "", true, []tls.CurveID{tls.X25519MLKEM768}, curves},
+		{"", "X25519MLKEM768", false, configurableCurves, []tls.CurveID{tls.X25519MLKEM768}},
+		{"X25519MLKEM768,P-256", "", true, []tls.CurveID{tls.X25519MLKEM768}, configurableCurves},
 	} {
 		cfg := rpcConfig(ca.Cert, cert, true, true, false)
 		cfg.HTTPS = cfg.InternalRPC
@@ -103,7 +103,7 @@ func TestCurvesOfEveryConnection(t *testing.T) {
 			if conn.https {
 				permitted = row.wantHTTPS
 			}
-			for _, id := range curves {
+			for _, id := range configurableCurves {
 				for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 					server, client := conn.ours, &tls.Config{Certificates: []tls.Certificate{pair}, InsecureSkipVerify: true, CurvePreferences: []tls.CurveID{id}, MaxVersion: version}
 					if !conn.incoming {

@@ -21,7 +21,7 @@ type material struct {
 	cert          *tls.Certificate    // nil without a certificate
 	intermediates []*x509.Certificate // the certificates that follow the leaf in cert
 	chain         []*x509.Certificate // see buildChain
-	previous      *tls.Certificate    // presented until cert is valid; see keepPreviousIfEarly
+	previous      *tls.Certificate    // presented until cert is valid; see keepPreviousUntilValid
 	suites        []uint16
 	keyExchanges  []tls.CurveID // see Stanza.KeyExchanges
 	settings      Settings
@@ -157,12 +157,12 @@ func (m *material) loadCA(s Stanza, fail func(string, error)) {
 		}
 	}
 	if len(s.MoreCAs) > 0 {
-		more, _, err := parseCAs(s.MoreCAs)
+		moreCAs, _, err := parseCAs(s.MoreCAs)
 		if err != nil {
 			fail(s.caKey(), fmt.Errorf("from the servers: %w", err))
 		}
 		isLoaded := func(ca *x509.Certificate) bool { return slices.ContainsFunc(m.cas, ca.Equal) }
-		m.cas = append(m.cas, slices.DeleteFunc(more, isLoaded)...)
+		m.cas = append(m.cas, slices.DeleteFunc(moreCAs, isLoaded)...)
 	}
 	if len(m.cas) > 0 {
 		m.pool = Pool(m.cas...)
@@ -196,7 +196,7 @@ func (m *material) loadCert(s Stanza, fail func(string, error)) {
 			return
 		}
 	}
-	cert, intermediates, err := pair(certPEM, keyPEM)
+	cert, intermediates, err := parseKeyPair(certPEM, keyPEM)
 	if err == nil {
 		err = checkKey(cert.Leaf)
 	}
@@ -212,8 +212,8 @@ func (m *material) loadCert(s Stanza, fail func(string, error)) {
 func (c Config) loadAll(current *state, now time.Time) (*state, error) {
 	rpc, rpcErrs := c.load(rpcName, c.InternalRPC)
 	https, httpsErrs := c.load(httpsName, c.HTTPS)
-	rpc.keepPreviousIfEarly(current.rpc, now)
-	https.keepPreviousIfEarly(current.https, now)
+	rpc.keepPreviousUntilValid(current.rpc, now)
+	https.keepPreviousUntilValid(current.https, now)
 
 	rpcSettingWarnings, rpcExpiryWarnings := c.warnings(rpcName, c.InternalRPC, rpc, now)
 	httpsSettingWarnings, httpsExpiryWarnings := c.warnings(httpsName, c.HTTPS, https, now)
@@ -244,21 +244,21 @@ func (e stanzaError) Unwrap() error { return e.err }
 
 type stanzaErrors []stanzaError
 
-// merge returns the errors of es and of others. An error that is in both lists, because both stanzas inherit the same
-// value, is returned once. That error names no stanza, because the configuration file may contain neither.
-func (es stanzaErrors) merge(others stanzaErrors) []error {
+// merge returns the errors of es and of otherErrs. An error that is in both lists, because both stanzas inherit the same
+// value, is returned once. That error names no stanza, because the configuration file may contain neither stanza.
+func (es stanzaErrors) merge(otherErrs stanzaErrors) []error {
 	var all []error
-	same := func(a stanzaError) func(stanzaError) bool {
+	isSameAs := func(a stanzaError) func(stanzaError) bool {
 		return func(b stanzaError) bool { return a.key == b.key && a.err.Error() == b.err.Error() }
 	}
 	for _, e := range es {
-		if slices.ContainsFunc(others, same(e)) {
+		if slices.ContainsFunc(otherErrs, isSameAs(e)) {
 			e.name = ""
 		}
 		all = append(all, e)
 	}
-	for _, e := range others {
-		if !slices.ContainsFunc(es, same(e)) {
+	for _, e := range otherErrs {
+		if !slices.ContainsFunc(es, isSameAs(e)) {
 			all = append(all, e)
 		}
 	}

@@ -11,9 +11,11 @@ import (
 
 // This file records the certificates that peers present, so that the agent can warn before they expire.
 
-// Limits on the recorded certificates of peers. At maxPeerCerts, a new certificate evicts the least recently seen one
-// of a random sample, unless that one was seen within minPeerCertAge. Failing that, it evicts one at an earlier stage of
-// its expiry. So a server with more peers still warns of the certificates that expire first.
+// Limits on the recorded certificates of peers. At maxPeerCerts, a new certificate must evict another certificate, which is
+// chosen from a random sample. The first choice is the least recently seen certificate, if it was not seen for
+// minPeerCertAge. The second choice is a certificate that is at an earlier warning stage (see Thresholds.stages) than the
+// new certificate. If there is neither, the new certificate is not recorded. So a server with more peers still warns of the
+// certificates that expire first.
 const (
 	maxPeerCerts   = 4096
 	minPeerCertAge = day
@@ -59,25 +61,30 @@ func (c *Configurator) RecordPeer(addr netip.Addr, cs *tls.ConnectionState) {
 	defer p.mu.Unlock()
 	_, recorded := p.certs[k]
 	needsRoom := !recorded && len(p.certs) >= maxPeerCerts
-	if needsRoom && !p.dropOldestLocked(now) && !p.dropOneLocked(isLessUrgent) {
-		return
+	if needsRoom {
+		evicted := p.dropOldestLocked(now) || p.dropOneLocked(isLessUrgent)
+		if !evicted {
+			return
+		}
 	}
 	if p.certs == nil {
 		p.certs = map[peerKey]peerCert{}
 	}
 	previous := p.certs[k].cert
 	p.certs[k] = peerCert{leaf, now}
-	if needsLogLine := stage != noStage && !leaf.Equal(previous); needsLogLine {
+	needsLogLine := stage != noStage && !leaf.Equal(previous)
+	if needsLogLine {
 		c.wakeWatcher()
 	}
 }
 
-// noStage is longer than the remaining time of every stage.
+// noStage stands for a certificate that needs no warning. It is longer than the remaining time of every stage.
 const noStage = time.Duration(math.MaxInt64)
 
-// stageOfPeer is like stage, but returns noStage for a certificate that has reached none, or that its agent renews by itself.
+// stageOfPeer is like stage, but returns noStage for a certificate that has reached no stage, or that its agent renews by
+// itself.
 func (t Thresholds) stageOfPeer(cert *x509.Certificate, now time.Time) time.Duration {
-	if stage, reached := t.stage(cert.NotAfter.Sub(now)); reached && !isIssued(cert) {
+	if stage, reached := t.stage(cert.NotAfter.Sub(now)); reached && !isClusterIssued(cert) {
 		return stage
 	}
 	return noStage

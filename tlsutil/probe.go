@@ -1,12 +1,14 @@
 package tlsutil
 
 import (
-	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"slices"
-	"strings"
 )
+
+// This file supports probes: test connections that find out which TLS settings and which certificate a server has. A probe
+// has two steps. Its handshake accepts any certificate (ProbeConfig), so that a bad certificate can be reported too.
+// Afterwards, Judge says which verify settings would have accepted the certificate.
 
 // ProbeOptions are the options of ProbeConfig.
 type ProbeOptions struct {
@@ -26,7 +28,7 @@ type ProbeOptions struct {
 // not verify the server, so the caller must not send anything secret. The caller can verify the server's chain with
 // Judge.
 func (c *Configurator) ProbeConfig(o ProbeOptions) *tls.Config {
-	m := c.material(o.HTTPS)
+	m := c.currentMaterial(o.HTTPS)
 	tc := &tls.Config{
 		InsecureSkipVerify: true,
 		Time:               m.now,
@@ -34,8 +36,10 @@ func (c *Configurator) ProbeConfig(o ProbeOptions) *tls.Config {
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			o.OnCertRequest()
 			if !o.PresentCert || m.cert == nil {
-				return &tls.Certificate{}, nil
+				return &tls.Certificate{}, nil // crypto/tls then sends no certificate
 			}
+			// Present the same certificate as a real connection: m.cert, or the previous certificate while m.cert is not
+			// valid yet.
 			return m.presentedAt(m.now()), nil
 		},
 	}
@@ -50,8 +54,8 @@ func (c *Configurator) ProbeConfig(o ProbeOptions) *tls.Config {
 	return tc
 }
 
-// material returns the current settings for HTTPS or for internal RPC.
-func (c *Configurator) material(https bool) *material {
+// currentMaterial returns the loaded certificate, CAs and settings for HTTPS or for internal RPC.
+func (c *Configurator) currentMaterial(https bool) *material {
 	st := c.state.Load()
 	if https {
 		return st.https
@@ -59,31 +63,30 @@ func (c *Configurator) material(https bool) *material {
 	return st.rpc
 }
 
-// Judgement has the result of verify_incoming, verify_outgoing and verify_server_hostname
-// for one certificate. Nil means that the setting would accept it.
+// Judgement has the result of verify_incoming, verify_outgoing and verify_server_hostname for one certificate. A field is
+// nil if the setting would accept the certificate, and otherwise has the reason for the refusal.
 type Judgement struct{ Incoming, Outgoing, Hostname error }
 
-// Judge returns whether each of our verify settings would accept a chain, even if the
-// setting is off. The leaf is the first certificate. name is the name that
-// verify_server_hostname requires.
-func (c *Configurator) Judge(certs []*x509.Certificate, https bool, name string) Judgement {
-	m, cs := c.material(https), &tls.ConnectionState{PeerCertificates: certs}
-	// If name is that of a server in another datacenter, the CAs of that datacenter count too.
+// Judge verifies a chain three times: as verify_incoming, verify_outgoing and verify_server_hostname would, even if these
+// settings are off. The leaf is the first certificate. If https is true, Judge uses our CAs for HTTPS, and otherwise our
+// CAs for internal RPC. serverName is the name that verify_server_hostname requires.
+func (c *Configurator) Judge(certs []*x509.Certificate, https bool, serverName string) Judgement {
+	m, cs := c.currentMaterial(https), &tls.ConnectionState{PeerCertificates: certs}
+	// If serverName belongs to another datacenter, the CAs of that datacenter are trusted too.
 	if st := c.state.Load(); !https {
-		if _, dc := roleOf([]string{name}, st.cfg.Datacenter, st.cfg.Domain); dc != "" {
+		if _, dc := roleOf([]string{serverName}, st.cfg.Datacenter, st.cfg.Domain); dc != "" {
 			m = st.forServersOf(dc)
 		}
 	}
 	return Judgement{
 		Incoming: m.verifyPeer(cs, x509.ExtKeyUsageClientAuth, ""),
 		Outgoing: m.verifyPeer(cs, x509.ExtKeyUsageServerAuth, ""),
-		Hostname: m.verifyPeer(cs, x509.ExtKeyUsageServerAuth, name),
+		Hostname: m.verifyPeer(cs, x509.ExtKeyUsageServerAuth, serverName),
 	}
 }
 
-// JudgeOurs returns whether the verify settings of another agent with the same CA would
-// accept our certificate for internal RPC. Without a certificate, every result is
-// ErrNoCertificate.
+// JudgeOurs calls Judge for this agent's own certificate for internal RPC. The result shows which verify settings would
+// accept the certificate on another agent with the same CAs. Without a certificate, every result is ErrNoCertificate.
 func (c *Configurator) JudgeOurs() Judgement {
 	st := c.state.Load()
 	if st.rpc.cert == nil {
@@ -92,17 +95,4 @@ func (c *Configurator) JudgeOurs() Judgement {
 	certs := append([]*x509.Certificate{st.rpc.cert.Leaf}, st.rpc.intermediates...)
 	const https = false
 	return c.Judge(certs, https, ServerName(st.cfg.Datacenter, st.cfg.Domain))
-}
-
-// ServerName returns the name that the certificate of a server in datacenter dc must have.
-// If dc is "", it means the agent's own datacenter.
-func (c *Configurator) ServerName(dc string) string {
-	cfg := c.state.Load().cfg
-	return ServerName(cmp.Or(dc, cfg.Datacenter), cfg.Domain)
-}
-
-// RoleText returns the role that the names in a certificate give: "server of dc1", "client
-// of dc1", "CA" or "none". It does not verify the certificate.
-func (c *Configurator) RoleText(cert *x509.Certificate) string {
-	return describeRole(cert, strings.TrimSuffix(c.state.Load().cfg.Domain, "."))
 }

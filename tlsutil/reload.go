@@ -28,12 +28,16 @@ func (c *Configurator) UpdateRenewed(cfg Config) error {
 	if err == nil || loaded == nil {
 		return err
 	}
+	// Try again, with the loaded certificate for HTTPS in place of its files.
 	key, keyErr := x509.MarshalPKCS8PrivateKey(loaded.PrivateKey)
 	cfg.HTTPS.CertPEM, cfg.HTTPS.KeyPEM = nil, encode("PRIVATE KEY", key)
 	for _, der := range loaded.Certificate {
 		cfg.HTTPS.CertPEM = append(cfg.HTTPS.CertPEM, encode("CERTIFICATE", der)...)
 	}
-	if keyErr != nil || c.Update(cfg) != nil {
+	if keyErr != nil {
+		return err
+	}
+	if retryErr := c.Update(cfg); retryErr != nil {
 		return err
 	}
 	c.log.Warn("HTTPS keeps its present certificate: correct its files, and reload the agent", "error", err)
@@ -61,21 +65,21 @@ func (c *Configurator) Prepare(cfg Config) (*Replacement, error) {
 	return &Replacement{c, old, next}, nil
 }
 
-// checkNewDefects returns an error with the defects of st that break a protocol which works with the state old. A protocol that
-// is already broken is not checked, so that it does not block a reload of other settings.
-func (st *state) checkNewDefects(old *state) error {
+// checkNewDefects returns an error with the defects of st that break a protocol which works with oldState. A protocol that is
+// already broken is not checked, so that it does not block a reload of other settings.
+func (st *state) checkNewDefects(oldState *state) error {
 	if len(st.warnings.broken) == 0 {
 		return nil
 	}
 	now := st.cfg.Clock()
-	var rpc, https stanzaErrors
-	if len(old.cfg.rpcDefects(old.rpc, now).breaking) == 0 {
-		rpc = st.cfg.rpcDefects(st.rpc, now).breaking
+	var rpcErrs, httpsErrs stanzaErrors
+	if len(oldState.cfg.rpcDefects(oldState.rpc, now).breaking) == 0 {
+		rpcErrs = st.cfg.rpcDefects(st.rpc, now).breaking
 	}
-	if len(old.cfg.httpsDefects(old.https, now).breaking) == 0 {
-		https = st.cfg.httpsDefects(st.https, now).breaking
+	if len(oldState.cfg.httpsDefects(oldState.https, now).breaking) == 0 {
+		httpsErrs = st.cfg.httpsDefects(st.https, now).breaking
 	}
-	return errors.Join(rpc.merge(https)...)
+	return errors.Join(rpcErrs.merge(httpsErrs)...)
 }
 
 // Trial returns a separate Configurator with the new settings, for test connections before Apply.

@@ -12,11 +12,14 @@
 // Only servers know which certificates were revoked (see RefuseRevoked). To exclude a certificate everywhere before it
 // expires, replace the CA.
 //
-// In this package, "our certificate" and "our CAs" are those that this agent has loaded.
+// In this package, "our certificate" and "our CAs" are those that this agent has loaded. A stanza is the block of the
+// configuration for one protocol, internal RPC or HTTPS. The material of a protocol is its stanza after loading: the parsed
+// certificate, key, CAs and settings.
 package tlsutil
 
 import (
 	"cmp"
+	"crypto/x509"
 	"strings"
 	"unicode/utf8"
 )
@@ -51,10 +54,9 @@ func RolesOf(roles ...Role) (s Roles) {
 // Has reports whether r is in the set.
 func (s Roles) Has(r Role) bool { return s&(1<<r) != 0 }
 
-// roleOf returns the role that DNS names give, and the datacenter in the name. A name must
-// have exactly the form <role>.<dc>.<domain>, without wildcards; upper and lower case do
-// not matter. If several names give a role, the one with the fewest rights counts. For
-// example, a certificate with the names of a client and of a server is that of a client.
+// roleOf returns the role that DNS names give, and the datacenter in the name. A name must have exactly the form
+// <role>.<dc>.<domain>, without wildcards; upper and lower case do not matter. If several names give a role, roleOf returns
+// the lowest Role. For example, a certificate with the names of a client and of a server gives RoleClient.
 func roleOf(names []string, dc, domain string) (Role, string) {
 	role, roleDC := RoleNone, ""
 	for _, n := range names {
@@ -82,19 +84,19 @@ func roleOfName(name, dc, domain string) (Role, string) {
 	if !ok || nameDC == "" || strings.ContainsAny(nameDC, ".*") {
 		return RoleNone, ""
 	}
-	ourDC := nameDC == strings.ToLower(dc)
+	isOurDC := nameDC == strings.ToLower(dc)
 	switch kind {
 	case "server":
-		if ourDC {
+		if isOurDC {
 			return RoleServer, nameDC
 		}
 		return RoleRemoteServer, nameDC
 	case "client":
-		if ourDC {
+		if isOurDC {
 			return RoleClient, nameDC
 		}
 	case "cli":
-		if ourDC {
+		if isOurDC {
 			return RoleCLI, nameDC
 		}
 	}
@@ -104,4 +106,17 @@ func roleOfName(name, dc, domain string) (Role, string) {
 // ServerName returns the name that verify_server_hostname requires in a server's certificate.
 func ServerName(dc, domain string) string {
 	return "server." + strings.ToLower(dc) + "." + strings.ToLower(strings.TrimSuffix(domain, "."))
+}
+
+// ServerName returns the name that the certificate of a server in datacenter dc must have.
+// If dc is "", it means the agent's own datacenter.
+func (c *Configurator) ServerName(dc string) string {
+	cfg := c.state.Load().cfg
+	return ServerName(cmp.Or(dc, cfg.Datacenter), cfg.Domain)
+}
+
+// RoleText returns the role that the names in a certificate give: "server of dc1", "client
+// of dc1", "CA" or "none". It does not verify the certificate.
+func (c *Configurator) RoleText(cert *x509.Certificate) string {
+	return describeRole(cert, strings.TrimSuffix(c.state.Load().cfg.Domain, "."))
 }

@@ -17,13 +17,14 @@ import (
 	"time"
 )
 
-// This file issues the certificates that existing configurations and programs ask for. The requester is a client agent
-// with auto_encrypt, a service, or a server of Consul. Its certificate request names it in a SPIFFE ID.
+// This file issues the certificates that configurations and programs for Consul ask for. The requester is a client agent
+// with auto_encrypt, a service, or a server of Consul. The certificate request names the requester in a SPIFFE ID.
 
 // spiffeName matches the names of nodes and services in a SPIFFE ID.
 var spiffeName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9._-]*$`)
 
-// maxURIName limits the length of such a name. A count in the expressions would be costly to compile at each start.
+// maxURIName limits the length of such a name. A repetition count in the regular expressions would be costly to compile at
+// each start.
 const maxURIName = 128
 
 // FitsInURI reports whether the name of a node or a service is valid in a SPIFFE ID.
@@ -60,11 +61,11 @@ func (s Subject) URI(trustDomain string) *url.URL {
 // parseSubject reads a SPIFFE ID. It ignores the trust domain, which a new agent does not
 // know yet.
 func parseSubject(u *url.URL) (s Subject, err error) {
-	bad := func() error {
+	errUnknownForm := func() error {
 		return fmt.Errorf("the URI %.200q in the certificate request names no client agent, no service and no server", u)
 	}
 	if u.Scheme != "spiffe" || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
-		return s, bad()
+		return s, errUnknownForm()
 	}
 	if dc, ok := strings.CutPrefix(u.Path, serverPath); ok && FitsInURI(dc) {
 		return Subject{Datacenter: dc, Server: true}, nil
@@ -73,7 +74,7 @@ func parseSubject(u *url.URL) (s Subject, err error) {
 	// /ns/default/dc/<datacenter>/svc/<service>. form is the path without the two names.
 	parts := strings.Split(u.Path, "/")
 	if len(parts) != 7 || parts[0] != "" {
-		return s, bad()
+		return s, errUnknownForm()
 	}
 	form := strings.Join([]string{parts[1], parts[2], parts[3], parts[5]}, "/")
 	s.Datacenter = parts[4]
@@ -83,7 +84,7 @@ func parseSubject(u *url.URL) (s Subject, err error) {
 	case "ns/default/dc/svc":
 		s.Service = parts[6]
 	default:
-		return s, bad()
+		return s, errUnknownForm()
 	}
 	isUnusualNode := len(s.Node) <= maxURIName && unusualNodeName.MatchString(s.Node)
 	nameFits := FitsInURI(parts[6]) || isUnusualNode
@@ -155,7 +156,7 @@ func ParseNamedRequest(text string) (*NamedRequest, error) {
 	return &NamedRequest{Subject: subject, Key: key, DNSNames: r.DNSNames, IPs: r.IPAddresses}, nil
 }
 
-// basicConstraints identifies the extension that makes a certificate that of a CA (RFC 5280).
+// basicConstraints identifies the extension that marks a certificate as a CA (RFC 5280).
 var basicConstraints = asn1.ObjectIdentifier{2, 5, 29, 19}
 
 // NewNamedRequest makes a private key, and a certificate request with the names of r. Both
@@ -249,7 +250,9 @@ func ClientOfConsul(leaf *x509.Certificate) (s Subject, ok bool) {
 // checkMemberCert returns an error if leaf does not prove that its owner is a member of the cluster. It is stricter than
 // checkAgentCert: it also refuses certificates from auto_encrypt, and those that Consul has issued to client agents.
 func checkMemberCert(leaf *x509.Certificate) error {
-	if _, ofConsul := ClientOfConsul(leaf); ofConsul || slices.Contains(leaf.Subject.OrganizationalUnit, autoEncryptUnit) {
+	_, isConsulClient := ClientOfConsul(leaf)
+	provesNoMembership := isConsulClient || slices.Contains(leaf.Subject.OrganizationalUnit, autoEncryptUnit)
+	if provesNoMembership {
 		return errAutoEncrypt
 	}
 	return checkAgentCert(leaf)

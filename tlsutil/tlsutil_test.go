@@ -446,7 +446,7 @@ func TestBundles(t *testing.T) {
 		"chain, CA first":    append(bytes.Clone(ca.Cert), cert.Cert...),
 		"chain, no newlines": append(append(bytes.TrimRight(cert.Cert, "\n"), '\n'), ca.Cert...),
 	} {
-		p, _, err := pair(b, cert.Key)
+		p, _, err := parseKeyPair(b, cert.Key)
 		if err != nil || p.Leaf.Subject.CommonName != "server.dc1.consul" {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -511,7 +511,7 @@ func TestRenewAndInspect(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := pair(renewed, old.Key); err != nil {
+	if _, _, err := parseKeyPair(renewed, old.Key); err != nil {
 		t.Errorf("the key does not fit any more: %v", err)
 	}
 	a, err := Inspect(old.Cert, ca.Cert, "dc1", "consul", time.Now())
@@ -614,7 +614,7 @@ func FuzzParseBundle(f *testing.F) {
 		if _, err := ParseKey(b); err != nil && len(err.Error()) > 200 {
 			t.Errorf("a long error: %q", err)
 		}
-		pair(b, ca.Key)
+		parseKeyPair(b, ca.Key)
 		Inspect(b, ca.Cert, "dc1", "consul", time.Now())
 	})
 }

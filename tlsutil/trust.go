@@ -46,7 +46,8 @@ type cachedTrust struct {
 }
 
 // clockInputs returns the inputs of material.trust that depend on the clock. The first element says whether m.cert is presented,
-// and not the previous certificate. The others say whether each certificate and CA is valid. They are part of the cache key.
+// and not the previous certificate. The remaining elements say whether each certificate and CA is valid. The result is part of
+// the cache key.
 func (m *material) clockInputs() []bool {
 	if m.cert == nil {
 		return nil
@@ -63,23 +64,23 @@ func (m *material) clockInputs() []bool {
 func (m *material) trust() Trust {
 	var t Trust
 	for _, ca := range m.cas {
-		t.CAs = append(t.CAs, caFingerprint(ca))
+		t.CAs = append(t.CAs, publicKeyID(ca))
 	}
 	signers := m.signers()
 	if signers == nil && m.hasForeignCert() {
-		// None of our CAs has signed the certificate. cert_file may contain the root that has.
+		// None of our CAs has signed the certificate. cert_file may contain the root CA that has signed it.
 		roots := slices.DeleteFunc(slices.Clone(m.intermediates), func(c *x509.Certificate) bool { return !isSelfSigned(c) })
 		signers = m.signersIn(Pool(roots...))
 	}
 	for i, ca := range signers {
 		if i == 0 {
-			t.Signer = caFingerprint(ca)
+			t.Signer = publicKeyID(ca)
 		} else {
-			t.Older = append(t.Older, caFingerprint(ca))
+			t.Older = append(t.Older, publicKeyID(ca))
 		}
 	}
 	if ca := m.issuer(); ca != nil {
-		t.Issuer = caFingerprint(ca)
+		t.Issuer = publicKeyID(ca)
 	}
 	return t
 }
@@ -92,16 +93,16 @@ func (t Trust) Fingerprint() string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// TrustIn returns the Trust of an agent whose certificate is from the CA signer, and that
-// trusts cas. Both are in PEM.
-func TrustIn(signer, cas []byte) (t Trust, err error) {
-	t.Signer, err = CAFingerprint(signer)
+// TrustIn returns the Trust of an agent whose certificate is signed by signerCA, and that trusts trustedCAs. Both are in
+// PEM.
+func TrustIn(signerCA, trustedCAs []byte) (t Trust, err error) {
+	t.Signer, err = CAFingerprint(signerCA)
 	if err != nil {
 		return t, err
 	}
-	certs, err := ParseCertificates(cas)
+	certs, err := ParseCertificates(trustedCAs)
 	for _, ca := range certs {
-		t.CAs = append(t.CAs, caFingerprint(ca))
+		t.CAs = append(t.CAs, publicKeyID(ca))
 	}
 	return t, err
 }
@@ -163,8 +164,7 @@ func (m *material) signersIn(roots *x509.CertPool) (cas []*x509.Certificate) {
 	return cas
 }
 
-// HasName reports whether the agent's certificate for internal RPC or that for HTTPS
-// is valid for a DNS name.
+// HasName reports whether the agent's certificate for internal RPC or its certificate for HTTPS is valid for a DNS name.
 func (c *Configurator) HasName(name string) bool {
 	st := c.state.Load()
 	for _, m := range []*material{st.rpc, st.https} {
@@ -175,9 +175,9 @@ func (c *Configurator) HasName(name string) bool {
 	return false
 }
 
-// caFingerprint returns the identifier that Trust has for a CA.
-func caFingerprint(ca *x509.Certificate) string {
-	sum := sha256.Sum256(ca.RawSubjectPublicKeyInfo)
+// publicKeyID returns a short hash of the public key of a certificate. Trust identifies CAs by this hash.
+func publicKeyID(cert *x509.Certificate) string {
+	sum := sha256.Sum256(cert.RawSubjectPublicKeyInfo)
 	return hex.EncodeToString(sum[:8])
 }
 
@@ -187,5 +187,5 @@ func CAFingerprint(ca []byte) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return caFingerprint(certs[0]), nil
+	return publicKeyID(certs[0]), nil
 }

@@ -98,15 +98,15 @@ func verifyChains(
 	return chains, checkFIPSChains(chains)
 }
 
-// ValidAsClient reports whether a server that has these CAs in PEM would accept our certificate for RPC at a given time.
-// Without any, it assumes that the server has our CAs.
-func (c *Configurator) ValidAsClient(cas []byte, at time.Time) bool {
+// ValidAsClient reports whether a server that has these CAs in PEM would accept our certificate for RPC at a given time. If
+// cas has no usable CA, it assumes that the server has our CAs.
+func (c *Configurator) ValidAsClient(cas []byte, verifyAt time.Time) bool {
 	m := c.state.Load().rpc
 	roots := m.pool
 	if certs, _, err := parseCAs(cas); err == nil {
 		roots = Pool(certs...)
 	}
-	return m.cert != nil && roots != nil && verifyCerts(m.cert.Leaf, m.intermediates, roots, at, x509.ExtKeyUsageClientAuth) == nil
+	return m.cert != nil && roots != nil && verifyCerts(m.cert.Leaf, m.intermediates, roots, verifyAt, x509.ExtKeyUsageClientAuth) == nil
 }
 
 // Identify returns the identity in the peer's certificate, if the current CAs verify it. If the certificate is missing, invalid
@@ -162,8 +162,8 @@ func (c *Configurator) RecheckHTTPS(cs *tls.ConnectionState) error {
 		return err
 	}
 	m := c.state.Load().https
-	// If the API requires a certificate, it must be that of a member. verifyPeer alone would accept a certificate from
-	// auto_encrypt.
+	// If the API requires a certificate, the certificate must prove membership of the cluster. verifyPeer alone would
+	// accept a certificate from auto_encrypt.
 	if m.settings.VerifyIncoming && cs != nil && len(cs.PeerCertificates) > 0 {
 		if err := checkMemberCert(cs.PeerCertificates[0]); err != nil {
 			return err

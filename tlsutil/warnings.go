@@ -40,18 +40,18 @@ func (c Config) warnings(name string, s Stanza, m *material, now time.Time) (set
 	if m == nil {
 		return nil, nil
 	}
-	warn := func(to *stanzaErrors, key, format string, args ...any) {
-		*to = append(*to, stanzaError{name, key, fmt.Errorf(format, args...)})
+	warn := func(list *stanzaErrors, key, format string, args ...any) {
+		*list = append(*list, stanzaError{name, key, fmt.Errorf(format, args...)})
 	}
 	for _, ca := range m.cas {
 		if err := validAt(ca, now); err != nil {
 			warn(&expiry, s.caKey(), "CA %.64q: %w%s", ca.Subject.CommonName, err, adviceIfExpired(ca, now))
-		} else if left := ca.NotAfter.Sub(now); left < c.thresholds().Soon() {
-			warn(&expiry, s.caKey(), "CA %.64q expires in %s", ca.Subject.CommonName, plural.Count(int(left.Hours()/24), "day"))
+		} else if timeLeft := ca.NotAfter.Sub(now); timeLeft < c.thresholds().Soon() {
+			warn(&expiry, s.caKey(), "CA %.64q expires in %s", ca.Subject.CommonName, plural.Count(int(timeLeft.Hours()/24), "day"))
 		}
 	}
-	for _, why := range m.skippedCAs {
-		warn(&settings, s.caKey(), "%w; the agent trusts the other CAs", why)
+	for _, reason := range m.skippedCAs {
+		warn(&settings, s.caKey(), "%w; the agent trusts the other CAs", reason)
 	}
 	if m.settings.MinVersion < tls.VersionTLS12 {
 		warn(&settings, "tls_min_version", "allows old versions of TLS, which are not secure")
@@ -59,8 +59,8 @@ func (c Config) warnings(name string, s Stanza, m *material, now time.Time) (set
 	if m.cert == nil {
 		return settings, expiry
 	}
-	if left := m.cert.Leaf.NotAfter.Sub(now); left >= 0 && left < c.thresholds().Soon() && !isIssued(m.cert.Leaf) {
-		warn(&expiry, "cert_file", "%s expires in %s", s.CertFile, plural.Count(int(left.Hours()/24), "day"))
+	if timeLeft := m.cert.Leaf.NotAfter.Sub(now); timeLeft >= 0 && timeLeft < c.thresholds().Soon() && !isClusterIssued(m.cert.Leaf) {
+		warn(&expiry, "cert_file", "%s expires in %s", s.CertFile, plural.Count(int(timeLeft.Hours()/24), "day"))
 	}
 	if err := checkKeyMode(s.KeyFile); err != nil {
 		warn(&settings, "key_file", "%w", err)

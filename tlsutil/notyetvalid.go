@@ -10,22 +10,22 @@ import (
 // until the new one becomes valid, provided that the previous one does not expire earlier.
 
 // validFrom returns the time from which our certificate and its intermediates are valid.
-func (m *material) validFrom() (begins time.Time) {
+func (m *material) validFrom() (start time.Time) {
 	for _, cert := range m.chain {
-		if cert.NotBefore.After(begins) {
-			begins = cert.NotBefore
+		if cert.NotBefore.After(start) {
+			start = cert.NotBefore
 		}
 	}
-	return begins
+	return start
 }
 
-// keepPreviousIfEarly sets m.previous to the certificate that is presented now, if m's certificate is not valid yet.
-// current is the material that m replaces. Both may be nil.
-func (m *material) keepPreviousIfEarly(current *material, now time.Time) {
-	if m == nil || current == nil || m.cert == nil || !now.Before(m.validFrom()) {
+// keepPreviousUntilValid sets m.previous to the certificate that is presented now, if m's certificate is not valid yet.
+// Both m and the material that it replaces may be nil.
+func (m *material) keepPreviousUntilValid(replaced *material, now time.Time) {
+	if m == nil || replaced == nil || m.cert == nil || !now.Before(m.validFrom()) {
 		return
 	}
-	cert := current.presentedAt(now)
+	cert := replaced.presentedAt(now)
 	bridgesGap := cert != nil && validAt(cert.Leaf, now) == nil && !cert.Leaf.NotAfter.Before(m.validFrom())
 	if bridgesGap {
 		m.previous = cert
@@ -47,5 +47,5 @@ func (m *material) serverCertificate(*tls.ClientHelloInfo) (*tls.Certificate, er
 
 // clientCertificate is for tls.Config.GetClientCertificate.
 func (m *material) clientCertificate(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
-	return presenting(m.presentedAt(m.now()))(request)
+	return clientCertGetter(m.presentedAt(m.now()))(request)
 }
