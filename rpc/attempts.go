@@ -2,11 +2,13 @@ package rpc
 
 import "lictor/rpc/wire"
 
-// errMayBeWritten begins with the text of Raft's error, after which routers send a repeatable call again (see mayRepeat).
+// errMayBeWritten says that the outcome of a write is unknown. It begins with the text of a Raft error, because routers
+// send a repeatable call again if they see that text (see mayRepeat).
 const errMayBeWritten = "leadership lost while committing log: " + wire.ErrOutcomeUnknown
 
-// Attempts remembers whether a failed attempt of a call may have written something. A later attempt may find no leader. Its error
-// says that nothing was done, which is then not true of the whole call.
+// Attempts remembers whether a failed attempt of a call may have written something. A later attempt may fail with an error such
+// as "No cluster leader", which tells the caller that nothing was written. That would be wrong for the call as a whole, so Result
+// replaces such an error.
 type Attempts struct {
 	Method         string
 	mayHaveWritten bool
@@ -19,10 +21,10 @@ func (a *Attempts) Failed(err error) {
 	}
 }
 
-// Result returns the result of the whole call, given that of its last attempt.
-func (a *Attempts) Result(last error) error {
-	if a.mayHaveWritten && Retryable(last) {
+// Result returns the result of the whole call, given the result of its last attempt.
+func (a *Attempts) Result(lastErr error) error {
+	if a.mayHaveWritten && Retryable(lastErr) {
 		return errMayBeWritten
 	}
-	return last
+	return lastErr
 }

@@ -12,25 +12,26 @@ import (
 // This file makes the client agents of a large cluster dial less often while the servers cannot finish their handshakes in time. A handshake
 // that times out has cost both ends most of its work. If thousands of agents repeated it at once, with all servers, none would succeed.
 //
-// The first request counts as a part of the handshake, as it does for limits.rpc_handshake_timeout. So a connection in plaintext can stall
-// too. Neither a successful dial nor an early ping proves that the server keeps a connection.
+// A handshake has stalled if it has failed after seconds without an answer. The first request is treated as a part of the handshake, as it
+// does for limits.rpc_handshake_timeout. So a connection in plaintext can stall too. Neither a successful dial nor an early ping proves
+// that the server keeps a connection.
 
 const (
-	// The pause between two dials is random, and at most backoffShare for each node beyond backoffFrom. So all servers together get about
-	// 200 dials a second. If even those stall, the limit doubles, up to maxBackoffDoublings times.
-	backoffFrom         = 500
-	backoffShare        = 10 * time.Millisecond
+	// The pause between two dials is random, and at most backoffPerNode for each node beyond backoffMinNodes. So all servers together get about
+	// 200 dials a second. If even those dials stall, the maximum pause doubles, up to maxBackoffDoublings times.
+	backoffMinNodes     = 500
+	backoffPerNode      = 10 * time.Millisecond
 	maxBackoff          = 2 * time.Minute
 	maxBackoffDoublings = 2
 )
 
-// dialBackoff limits the dials to servers whose handshakes have stalled, if there are several. A single one is more likely frozen than
-// overloaded. The zero value is ready to use. Its methods may be called from any goroutine.
+// dialBackoff limits the dials to servers whose handshakes have stalled, if there are several such servers. A single stalled server is
+// more likely frozen than overloaded. The zero value is ready to use. Its methods may be called from any goroutine.
 type dialBackoff struct {
-	mu      sync.Mutex       // guards the fields below
-	stalled map[string]error // the handshakes that have stalled since the last reset, by the address of the server
-	next    time.Time        // when one of these servers may be dialled again
-	retries int              // how many dials have followed a pause since then
+	mu         sync.Mutex       // guards the fields below
+	stalled    map[string]error // the handshakes that have stalled since the last reset, by the address of the server
+	nextDialAt time.Time        // when one of these servers may be dialled again
+	retries    int              // how many dials have followed a pause since the last reset
 }
 
 // reset records that a server has answered a call, or a ping on an established session.
@@ -50,13 +51,14 @@ func (b *dialBackoff) noteFailure(t Target, err error, nodes int64) {
 	case !hasStalled:
 		delete(b.stalled, t.Addr)
 	case b.stalled == nil:
-		b.stalled, b.next = map[string]error{t.Addr: err}, nextDial(nodes, 0)
+		b.stalled, b.nextDialAt = map[string]error{t.Addr: err}, nextDial(nodes, 0)
 	default:
 		b.stalled[t.Addr] = err
 	}
 }
 
-// permit returns nil if t may be dialled now, and otherwise the error of its stalled handshake.
+// permit returns nil if t may be dialled now, and otherwise the error of its stalled handshake. During a backoff, a
+// permitted dial starts the next pause.
 func (b *dialBackoff) permit(t Target, nodes int64) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -64,11 +66,11 @@ func (b *dialBackoff) permit(t Target, nodes int64) error {
 	if err == nil || !b.seemsOverloadedLocked() {
 		return nil
 	}
-	if time.Now().Before(b.next) {
+	if time.Now().Before(b.nextDialAt) {
 		return err
 	}
 	b.retries++
-	b.next = nextDial(nodes, b.retries)
+	b.nextDialAt = nextDial(nodes, b.retries)
 	return nil
 }
 
@@ -76,8 +78,8 @@ func (b *dialBackoff) permit(t Target, nodes int64) error {
 func (b *dialBackoff) shorten(pause time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if latest := time.Now().Add(pause); latest.Before(b.next) {
-		b.next = latest
+	if latest := time.Now().Add(pause); latest.Before(b.nextDialAt) {
+		b.nextDialAt = latest
 	}
 }
 
@@ -90,8 +92,9 @@ func (b *dialBackoff) seemsOverloaded() bool {
 
 func (b *dialBackoff) seemsOverloadedLocked() bool { return len(b.stalled) > 1 }
 
+// nextDial returns the time of the next dial, after a random pause.
 func nextDial(nodes int64, retries int) time.Time {
-	share := backoffShare << min(retries, maxBackoffDoublings)
-	longest := min(share*time.Duration(max(nodes-backoffFrom, 0)), maxBackoff)
+	pausePerNode := backoffPerNode << min(retries, maxBackoffDoublings)
+	longest := min(pausePerNode*time.Duration(max(nodes-backoffMinNodes, 0)), maxBackoff)
 	return time.Now().Add(rand.N(longest + 1))
 }

@@ -20,21 +20,22 @@ import (
 // waits for it. There is a limit, because a server that closes every connection must not be dialled forever.
 const maxSessions = 4
 
-// errHangsUp means that no session lasted long enough to open a stream.
-var errHangsUp = errors.New("the server closes connections as soon as they are open: its log says why")
+// errClosesAtOnce means that no session lasted long enough to open a stream.
+var errClosesAtOnce = errors.New("the server closes connections as soon as they are open: its log says why")
 
 // acquire returns a stream to t for one call, and the pool entry of its session. If the session takes no new calls, acquire tries a
 // new one, up to maxSessions.
 //
-// It registers pending with the liveness monitor of the entry. After a success, the caller must remove pending from the monitor.
-func (p *Pool) acquire(ctx context.Context, t Target, pending *pendingCall) (*poolEntry, *callStream, error) {
-	lastEndReason := errHangsUp
+// It registers the waiter with the liveness monitor of the entry. After a success, the caller must remove the waiter from the
+// monitor.
+func (p *Pool) acquire(ctx context.Context, t Target, waiter *pendingCall) (*poolEntry, *callStream, error) {
+	lastEndReason := errClosesAtOnce
 	for tried := 1; ; tried++ {
 		e, lastDialErr, err := p.entryFor(t)
 		if err != nil {
 			return nil, nil, err
 		}
-		e.monitor.add(pending)
+		e.monitor.add(waiter)
 		s, err := e.session(ctx, lastDialErr)
 		if err == nil {
 			var cs *callStream
@@ -44,10 +45,10 @@ func (p *Pool) acquire(ctx context.Context, t Target, pending *pendingCall) (*po
 			}
 			if errors.Is(err, errRetired) {
 				s.retire(p.cfg.DrainGrace) // the next iteration dials a new session
-				lastEndReason, _ = p.endReason(s, errHangsUp)
+				lastEndReason, _ = p.noteSessionEnd(s, errClosesAtOnce)
 			}
 		}
-		e.monitor.remove(pending)
+		e.monitor.remove(waiter)
 		if wasAbandoned(ctx) {
 			return nil, nil, unreached{silentError(t)}
 		}
@@ -74,7 +75,7 @@ const maxResponseHeader = 64 << 10
 // arrives, the connection is lost, or ctx ends. If ctx has no deadline, CallTimeout applies, after the wait time of a blocking query.
 //
 // A RemoteError comes from the handler. After any other error the call may have run, unless NotSent reports that it has not.
-// If the pool has a Router, a silent connection that the router abandons also counts as lost.
+// If the pool has a Router, a silent connection that the router abandons is also treated as lost.
 func (p *Pool) Call(ctx context.Context, t Target, method string, args, reply any) error {
 	return p.call(ctx, t, method, args, reply, &pendingCall{})
 }
@@ -82,46 +83,49 @@ func (p *Pool) Call(ctx context.Context, t Target, method string, args, reply an
 // maxIntroduction limits how long a call is retried with the Introducer, even if the server keeps reporting new addresses.
 const maxIntroduction = 10 * time.Second
 
-// call implements Call. The caller sets the fields canFailOver and probe of pending.
+// call implements Call. The caller sets the fields canFailOver and probe of the waiter.
 //
 // If the server refuses the call because it knows no member at this agent's address, call lets the Introducer announce that address,
 // and sends the call again.
-func (p *Pool) call(ctx context.Context, t Target, method string, args, reply any, pending *pendingCall) error {
+func (p *Pool) call(ctx context.Context, t Target, method string, args, reply any, waiter *pendingCall) error {
 	for begun := time.Now(); ; {
-		err := p.attempt(ctx, t, method, args, reply, pending)
+		err := p.attempt(ctx, t, method, args, reply, waiter)
 		// A server that does not know the caller has not run the call. Status.CallerAddress is exempt, because Introduce calls it.
 		needsIntroduction := errors.Is(err, wire.ErrUnknownCaller) && method != wire.MethodStatusCallerAddress
 		mayIntroduce := needsIntroduction && p.cfg.Introducer != nil && time.Since(begun) <= maxIntroduction
-		if !mayIntroduce || !p.cfg.Introducer.Introduce(ctx, t) {
+		if !mayIntroduce {
 			return err
 		}
-		pending = &pendingCall{canFailOver: pending.canFailOver, probe: pending.probe}
+		if shouldRetry := p.cfg.Introducer.Introduce(ctx, t); !shouldRetry {
+			return err
+		}
+		waiter = &pendingCall{canFailOver: waiter.canFailOver, probe: waiter.probe}
 	}
 }
 
 // attempt sends a call once.
-func (p *Pool) attempt(ctx context.Context, t Target, method string, args, reply any, pending *pendingCall) error {
-	ctx, pending.interrupt = context.WithCancelCause(ctx)
-	defer pending.interrupt(nil)
-	pending.urgency, pending.repeatable = urgencyOf(method, args), wire.Methods[method].Repeatable
-	e, cs, err := p.acquire(ctx, t, pending)
+func (p *Pool) attempt(ctx context.Context, t Target, method string, args, reply any, waiter *pendingCall) error {
+	ctx, waiter.interrupt = context.WithCancelCause(ctx)
+	defer waiter.interrupt(nil)
+	waiter.urgency, waiter.repeatable = urgencyOf(method, args), wire.Methods[method].Repeatable
+	e, cs, err := p.acquire(ctx, t, waiter)
 	if err != nil {
 		return notSent{err}
 	}
-	defer e.monitor.remove(pending)
+	defer e.monitor.remove(waiter)
 	s := e.s
 	deadline, ok := ctx.Deadline()
 	if !ok {
 		deadline = time.Now().Add(time.Duration(p.callTimeout.Load()) + longestWait(args))
 	}
-	// A write that is lost in a dead connection cannot be repeated, so the server must first prove that it is alive. A probe
-	// always pings, to measure the round trip time.
-	if !pending.repeatable || pending.probe {
-		if err := e.confirmAlive(ctx, deadline, pending.probe); err != nil {
+	// A write that is lost in a dead connection cannot be repeated, so the server must first prove that it is alive. A call
+	// that only tests the connection (probe) always pings, to measure the round trip time.
+	if !waiter.repeatable || waiter.probe {
+		if err := e.confirmAlive(ctx, deadline, waiter.probe); err != nil {
 			return notSent{p.failCall(ctx, s, cs, method, err)}
 		}
 	}
-	pending.sent.Store(true)
+	waiter.sent.Store(true)
 	cs.SetDeadline(deadline)
 	stop := context.AfterFunc(ctx, func() { cs.SetDeadline(pastDeadline) })
 	cs.seq++
@@ -157,7 +161,7 @@ func (e *poolEntry) confirmAlive(ctx context.Context, deadline time.Time, always
 			return os.ErrDeadlineExceeded
 		}
 	}
-	connEnded := e.s.conn.failed.Load() != nil || e.s.mux.IsClosed()
+	connEnded := e.s.conn.readErr.Load() != nil || e.s.mux.IsClosed()
 	if connEnded {
 		e.s.close()
 		return io.EOF
@@ -229,34 +233,34 @@ func (p *Pool) failCall(ctx context.Context, s *session, cs *callStream, method 
 	}
 	s.drop(cs)
 	t := s.target
-	named := func(cause error) error { return fmt.Errorf("rpc: %s on %s (%s): %w", method, t.Name, t.Addr, cause) }
+	wrapErr := func(cause error) error { return fmt.Errorf("rpc: %s on %s (%s): %w", method, t.Name, t.Addr, cause) }
 	switch {
 	case NotSent(err):
 		return err
 	case Unfit(err):
-		return named(err)
+		return wrapErr(err)
 	case wasAbandoned(ctx):
-		return lost{named(errSilentServer)}
+		return lost{wrapErr(errSilentServer)}
 	case ctx.Err() != nil:
-		return named(ctx.Err())
+		return wrapErr(ctx.Err())
 	case deadlinePassed(ctx):
-		return named(context.DeadlineExceeded)
+		return wrapErr(context.DeadlineExceeded)
 	case isTimeout(err) || errors.Is(err, yamux.ErrTimeout):
-		return lost{named(fmt.Errorf("no answer in time: %w", err))}
+		return lost{wrapErr(fmt.Errorf("no answer in time: %w", err))}
 	}
 	// The remaining errors mean that the stream or the whole connection has ended.
 	switch {
 	case s.mux.IsClosed():
 		s.retire(p.cfg.DrainGrace)
 	case errors.Is(err, io.EOF): // the server has closed this stream, but may still answer calls on other streams
-		s.retire(noLimit)
+		s.retire(unlimitedGrace)
 	}
-	reason, refused := p.endReason(s, err)
+	reason, refused := p.noteSessionEnd(s, err)
 	if s.mux.IsClosed() {
 		p.logLost(t, reason)
 	}
 	if refused {
-		return notSent{named(reason)}
+		return notSent{wrapErr(reason)}
 	}
-	return lost{named(reason)}
+	return lost{wrapErr(reason)}
 }

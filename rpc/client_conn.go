@@ -17,12 +17,12 @@ import (
 // that the session has ended. It also reports received bytes to the liveness monitor.
 type watchedConn struct {
 	net.Conn
-	// failed holds the first error that Read has returned. It is nil before that.
-	failed   atomic.Pointer[error]
+	// readErr holds the first error that Read has returned. It is nil before that.
+	readErr  atomic.Pointer[error]
 	answered atomic.Bool // an answer has arrived, so both ends accept each other
 	onAnswer func()      // called for the first answer; may be nil
 	frames   frameWatch  // looks for the GoAway frame of yamux
-	goAway   func()      // called when the server accepts no more streams; may be nil
+	onGoAway func()      // called when the server accepts no more streams; may be nil
 	// monitor is nil if the connection carries no session, or the dial has not ended.
 	monitor atomic.Pointer[livenessMonitor]
 
@@ -34,7 +34,7 @@ type watchedConn struct {
 func (c *watchedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if err != nil {
-		c.failed.CompareAndSwap(nil, &err)
+		c.readErr.CompareAndSwap(nil, &err)
 	}
 	switch monitor := c.monitor.Load(); {
 	case monitor == nil:
@@ -43,8 +43,8 @@ func (c *watchedConn) Read(p []byte) (int, error) {
 	case n > 0:
 		monitor.noteReceived()
 	}
-	if c.goAway != nil && c.frames.feed(p[:n]) {
-		go c.goAway() // goAway may close the session, which waits for this goroutine
+	if c.onGoAway != nil && c.frames.feed(p[:n]) {
+		go c.onGoAway() // onGoAway may close the session, which waits for this goroutine
 	}
 	return n, err
 }
@@ -122,11 +122,11 @@ var serverStopped = tlsutil.Diagnosis{
 func (p *Pool) explainDialError(t Target, err error) error {
 	if isDialError(err) {
 		// The server accepts no TCP connection. An earlier TLS refusal must not be shown as the reason for that.
-		p.counters.recovered(parseIP(t.Addr), allTroubles)
+		p.counters.resolveTrouble(parseIP(t.Addr), allTroubles)
 		return unreached{fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, err)}
 	}
 	d := p.cfg.TLS.Diagnose(err, outgoingConn)
-	p.counters.refused(parseIP(t.Addr), t.Name, d)
+	p.counters.countRefused(parseIP(t.Addr), t.Name, d)
 	if p.logLimit.Allow("dial "+string(d.Kind), parseIP(t.Addr).String()) {
 		p.warn("could not open an RPC connection", t, d)
 	}
@@ -146,8 +146,9 @@ func (p *Pool) warn(msg string, t Target, d tlsutil.Diagnosis) {
 	p.log.Warn(msg, line...)
 }
 
-// endReason is session.endReason for a session that has failed a call. It tells the backoff why the server has closed the session.
-func (p *Pool) endReason(s *session, err error) (reason error, refused bool) {
+// noteSessionEnd is called for a session on which a call has failed. It returns the results of session.endReason. If the server
+// has closed or refused the session, it also reports that to the dial backoff.
+func (p *Pool) noteSessionEnd(s *session, err error) (reason error, refused bool) {
 	reason, refused = s.endReason(err)
 	if s.wasClosedByServer() || refused {
 		p.backoff.noteFailure(s.target, reason, p.pacing.nodes.Load())
@@ -160,7 +161,7 @@ func (p *Pool) logLost(t Target, reason error) {
 	d := tlsutil.Diagnosis{Reason: reason.Error()}
 	if ended, ok := errors.AsType[*endError](reason); ok {
 		d = ended.Diagnosis
-		p.counters.refused(parseIP(t.Addr), t.Name, d)
+		p.counters.countRefused(parseIP(t.Addr), t.Name, d)
 	}
 	if p.logLimit.Allow("lost "+string(d.Kind), parseIP(t.Addr).String()) {
 		p.warn("RPC connection lost", t, d)

@@ -23,8 +23,8 @@ func withDatacenter(method string, args any, dc string) any {
 	if f := v.FieldByName("Datacenter"); !f.IsValid() || f.Kind() != reflect.String || f.Len() > 0 {
 		return args
 	}
-	named := reflect.New(v.Type()) // a copy, because other goroutines may use args
-	named.Elem().Set(v)
-	named.Elem().FieldByName("Datacenter").SetString(dc)
-	return named.Interface()
+	argsCopy := reflect.New(v.Type()) // a copy, because other goroutines may use args
+	argsCopy.Elem().Set(v)
+	argsCopy.Elem().FieldByName("Datacenter").SetString(dc)
+	return argsCopy.Interface()
 }

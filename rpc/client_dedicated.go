@@ -20,7 +20,7 @@ import (
 //
 // If the pool has a Router, a connection for snapshots or gRPC is closed when its server goes silent.
 func (p *Pool) Dial(ctx context.Context, t Target, protocol byte) (net.Conn, error) {
-	conf, err := p.outgoing(t)
+	conf, err := p.outgoingTLS(t)
 	mayFallBack := err == nil && conf == nil && p.cfg.TLS != nil && p.cfg.TLS.FallbackRPC() != nil
 	if mayFallBack {
 		conf, err = p.fallbackFor(ctx, t, protocol)
@@ -38,7 +38,7 @@ func (p *Pool) fallbackFor(ctx context.Context, t Target, protocol byte) (*tls.C
 	if err != nil {
 		return nil, err
 	}
-	isInUse := e.dialled() && e.err == nil && e.s.conn.answered.Load()
+	isInUse := e.dialEnded() && e.err == nil && e.s.conn.answered.Load()
 	if !isInUse {
 		// Open the session with a ping, because the server would log a session without any request as suspicious.
 		if err := p.call(ctx, t, wire.MethodStatusPing, struct{}{}, nil, &pendingCall{canFailOver: needsWatchdog(protocol)}); err != nil {
@@ -91,7 +91,7 @@ func (p *Pool) dialWith(ctx context.Context, t Target, protocol byte, conf *tls.
 	return conn, nil
 }
 
-// dialWithoutWatchdog opens a dedicated connection, and counts it.
+// dialWithoutWatchdog opens a dedicated connection, and adds it to the traffic counters.
 func (p *Pool) dialWithoutWatchdog(ctx context.Context, t Target, protocol byte, conf *tls.Config) (*dialledConn, error) {
 	conn, tlsConn, err := p.dial(ctx, t, protocol, conf)
 	if err != nil && wasAbandoned(ctx) {

@@ -16,32 +16,31 @@ import (
 const stalledAfter = 3 * time.Second
 
 // clientHandshake does the client's side of a TLS handshake. If the server does not answer for a long time, the error wraps
-// tlsutil.ErrStalled. That time counts from dialled, the start of the dial: on an overloaded machine, the server's timeout may be
-// nearly over before the handshake begins.
-func clientHandshake(ctx context.Context, conn *tls.Conn, dialled time.Time) error {
+// tlsutil.ErrStalled. That time is measured from dialStart: on an overloaded machine, the server's timeout may be nearly over
+// before the handshake begins.
+func clientHandshake(ctx context.Context, conn *tls.Conn, dialStart time.Time) error {
 	err := conn.HandshakeContext(ctx)
 	unanswered := hungUp(err) || isTimeout(err)
-	if unanswered && time.Since(dialled) >= stalledAfter {
+	if unanswered && time.Since(dialStart) >= stalledAfter {
 		return fmt.Errorf("%w (%w)", tlsutil.ErrStalled, err)
 	}
 	return err
 }
 
-// outgoing returns the TLS settings for a connection to t, or nil for plaintext.
-func (p *Pool) outgoing(t Target) (*tls.Config, error) {
+// outgoingTLS returns the TLS settings for a connection to t, or nil for plaintext.
+func (p *Pool) outgoingTLS(t Target) (*tls.Config, error) {
 	if p.cfg.TLS == nil {
 		return nil, nil
 	}
 	return p.cfg.TLS.OutgoingRPC(t.Datacenter)
 }
 
-// dialTCP connects to addr. It uses the source address from if that is valid and of the
-// same IP version.
-func dialTCP(ctx context.Context, addr string, from netip.Addr) (net.Conn, error) {
+// dialTCP connects to addr. It uses the source address if that address is valid and of the same IP version.
+func dialTCP(ctx context.Context, addr string, source netip.Addr) (net.Conn, error) {
 	d := net.Dialer{}
-	if from.IsValid() {
-		if to, err := netip.ParseAddrPort(addr); err == nil && to.Addr().Is4() == from.Is4() {
-			d.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))
+	if source.IsValid() {
+		if target, err := netip.ParseAddrPort(addr); err == nil && target.Addr().Is4() == source.Is4() {
+			d.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(source, 0))
 		}
 	}
 	conn, err := d.DialContext(ctx, "tcp", addr)
@@ -54,7 +53,7 @@ func dialTCP(ctx context.Context, addr string, from netip.Addr) (net.Conn, error
 func (p *Pool) dial(ctx context.Context, t Target, protocol byte, conf *tls.Config) (net.Conn, *tls.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.DialTimeout)
 	defer cancel()
-	dialled := time.Now()
+	dialStart := time.Now()
 	raw, err := p.cfg.Dialer.Dial(ctx, t.Addr)
 	if err != nil {
 		return nil, nil, err
@@ -63,7 +62,7 @@ func (p *Pool) dial(ctx context.Context, t Target, protocol byte, conf *tls.Conf
 		return &prefixConn{Conn: raw, prefix: []byte{protocol}}, nil, nil
 	}
 	conn := tls.Client(&prefixConn{Conn: raw, prefix: []byte{ByteTLS}}, conf)
-	if err := clientHandshake(ctx, conn, dialled); err != nil {
+	if err := clientHandshake(ctx, conn, dialStart); err != nil {
 		raw.Close()
 		return nil, nil, fmt.Errorf("TLS handshake: %w", err)
 	}

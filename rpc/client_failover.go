@@ -12,7 +12,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file decides what happens to the calls on a silent connection (see client_liveness.go).
+// This file decides what happens to the calls on a silent connection (see client_liveness.go). The router searches for a
+// server that answers. To move a call means to interrupt it, so that the router sends it again over another connection.
 //
 //   - New calls go to other servers at once.
 //   - Repeatable and unsent calls move as soon as another connection works. If no connection works, they lose nothing by
@@ -23,11 +24,11 @@ import (
 const (
 	// searchPause is the time between two searches while calls wait on a silent connection.
 	searchPause = 100 * time.Millisecond
-	// After a failed search, the pause grows by a random time of up to searchShare for each agent of the cluster.
+	// After a failed search, the pause grows by a random time of up to searchPausePerNode for each agent of the cluster.
 	// maxSearchSpread limits that time.
-	searchShare, maxSearchSpread = 2 * time.Millisecond, 15 * time.Second
-	// remoteLeaderFor is the minimum time between two queries for the leader of another datacenter.
-	remoteLeaderFor = 10 * time.Second
+	searchPausePerNode, maxSearchSpread = 2 * time.Millisecond, 15 * time.Second
+	// remoteLeaderInterval is the minimum time between two queries for the leader of another datacenter.
+	remoteLeaderInterval = 10 * time.Second
 )
 
 // failOver moves or abandons the calls of a silent connection. check is the ping or dial that has no answer.
@@ -38,9 +39,10 @@ func (r *Router) failOver(monitor *livenessMonitor, check *livenessCheck) {
 		pause := searchPause
 		switch {
 		case !monitor.hasCalls(): // no call needs another server
-		case r.findWorking(check.ctx, monitor.target):
+		case r.switchToWorkingServer(check.ctx, monitor.target):
 			monitor.moveSafeCalls(check)
-			if time.Since(check.asked) >= r.pool.abandonAfter.limit() {
+			writesHaveWaitedEnough := time.Since(check.asked) >= r.pool.abandonAfter.limit()
+			if writesHaveWaitedEnough {
 				monitor.abandon(check)
 			}
 		default:
@@ -56,17 +58,17 @@ func (r *Router) failOver(monitor *livenessMonitor, check *livenessCheck) {
 // are overloaded, and each search costs each server a TLS handshake. So the pause is random, and grows with the number of
 // nodes.
 func pauseAfterFailedSearch(nodes int) time.Duration {
-	spread := min(time.Duration(nodes)*searchShare, maxSearchSpread)
+	spread := min(time.Duration(nodes)*searchPausePerNode, maxSearchSpread)
 	return searchPause + rand.N(spread+1)
 }
 
-// findWorking reports whether any server in the datacenter of silent answers. It prefers that server for later calls, and
-// records the leader that it names. The silent server is asked last, over a new connection, because a firewall may have
-// dropped only the old connection.
-func (r *Router) findWorking(ctx context.Context, silent Target) bool {
-	dc := silent.Datacenter
-	servers := slices.DeleteFunc(r.Servers(dc), func(t Target) bool { return t.Addr == silent.Addr })
-	servers = append(servers, silent)
+// switchToWorkingServer looks for a server that answers in the datacenter of silentServer, and reports whether it has found one.
+// The router then prefers that server for later calls, and records the leader that the server names. The silent server is asked
+// last, over a new connection, because a firewall may have dropped only the old connection.
+func (r *Router) switchToWorkingServer(ctx context.Context, silentServer Target) bool {
+	dc := silentServer.Datacenter
+	servers := slices.DeleteFunc(r.Servers(dc), func(t Target) bool { return t.Addr == silentServer.Addr })
+	servers = append(servers, silentServer)
 	// By the end of this time, each connection that was tried has answered, or is silent and will be replaced in the next search.
 	ctx, cancel := context.WithTimeout(ctx, r.pool.pacing.patientSilentAfter()+time.Duration(len(servers))*r.pool.pacing.searchStagger())
 	defer cancel()
@@ -94,18 +96,18 @@ func (r *Router) firstToNameLeader(ctx context.Context, servers []Target) (from 
 	defer cancel() // before the wait
 	answers := make(chan answer, len(servers))
 	for asked, failed := 0, 0; failed < len(servers); {
-		var next <-chan time.Time
+		var askNext <-chan time.Time
 		if asked < len(servers) {
 			t := servers[asked]
 			calls.Go(func() {
-				leader, err := r.leaderAt(ctx, t)
+				leader, err := r.queryLeader(ctx, t)
 				answers <- answer{t, leader, err}
 			})
 			asked++
-			next = time.After(r.pool.pacing.searchStagger())
+			askNext = time.After(r.pool.pacing.searchStagger())
 		}
 		select {
-		case <-next:
+		case <-askNext:
 		case a := <-answers:
 			if a.err == nil {
 				return a.from, a.leader, nil
@@ -120,8 +122,8 @@ func (r *Router) firstToNameLeader(ctx context.Context, servers []Target) (from 
 	return Target{}, "", err
 }
 
-// leaderAt returns the address of the leader as t knows it, or "". It returns an error if t does not answer, or is stopping.
-func (r *Router) leaderAt(ctx context.Context, t Target) (addr string, err error) {
+// queryLeader returns the address of the leader as t knows it, or "". It returns an error if t does not answer, or is stopping.
+func (r *Router) queryLeader(ctx context.Context, t Target) (addr string, err error) {
 	err = r.pool.call(ctx, t, wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: t.Datacenter}, &addr, &pendingCall{probe: true})
 	if isRemote(err) && !errors.Is(err, wire.ErrStopping) {
 		return "", nil
@@ -179,20 +181,20 @@ func (r *Router) noteLeader(dc, addr string) {
 	}
 }
 
-// learnRemoteLeader asks t for the leader of its datacenter, in the background and at most once in remoteLeaderFor. Gossip
+// learnRemoteLeader asks t for the leader of its datacenter, in the background and at most once in remoteLeaderInterval. Gossip
 // does not announce remote leaders. The router must know the leader to notice that a write waits for a server that has been
 // replaced.
 func (r *Router) learnRemoteLeader(t Target) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if time.Since(r.askedRemote[t.Datacenter]) < remoteLeaderFor {
+	if time.Since(r.remoteLeaderAskedAt[t.Datacenter]) < remoteLeaderInterval {
 		return
 	}
-	r.askedRemote[t.Datacenter] = time.Now()
+	r.remoteLeaderAskedAt[t.Datacenter] = time.Now()
 	go func() {
 		ctx, cancel := context.WithTimeout(r.pool.base, pingTimeout)
 		defer cancel()
-		if addr, err := r.leaderAt(ctx, t); err == nil {
+		if addr, err := r.queryLeader(ctx, t); err == nil {
 			r.SetLeaderAddr(t.Datacenter, addr)
 		}
 	}()

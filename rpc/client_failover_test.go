@@ -13,7 +13,7 @@ func TestFailedSearchesAreSpread(t *testing.T) {
 		var sum time.Duration
 		for range 1000 {
 			pause := pauseAfterFailedSearch(nodes)
-			if pause < searchPause || pause > searchPause+time.Duration(nodes)*searchShare {
+			if pause < searchPause || pause > searchPause+time.Duration(nodes)*searchPausePerNode {
 				t.Fatalf("one of %d agents waits %s", nodes, pause)
 			}
 			sum += pause

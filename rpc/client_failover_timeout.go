@@ -15,9 +15,9 @@ const (
 	minAbandonTimeout = 2250 * time.Millisecond
 	// maxAbandonTimeout is the time within which TCP sends a packet seven times.
 	maxAbandonTimeout = 15 * time.Second
-	// Each late ping extends the timeout by timeoutPerDelay times its delay. The extension expires after delayCountsFor.
+	// Each late ping extends the timeout by timeoutPerDelay times its delay. The extension expires after delayRetention.
 	timeoutPerDelay = 3
-	delayCountsFor  = time.Minute
+	delayRetention  = time.Minute
 	// latePing is how much slower than the fastest ping a ping must be to count as late. TCP resends a lost packet after 200 ms.
 	latePing = 150 * time.Millisecond
 )
@@ -32,22 +32,22 @@ type adaptiveTimeout struct {
 
 // pingDelay is a ping that was answered late.
 type pingDelay struct {
-	at time.Time
-	by time.Duration
+	answeredAt time.Time
+	lateBy     time.Duration
 }
 
-// notePing records a ping. took is its round trip time, and minRTT the shortest round trip time of its connection.
-// Only a late ping extends the timeout. A ping that took minAbandonTimeout or longer shows an outage, and is ignored.
-func (p *adaptiveTimeout) notePing(took, minRTT time.Duration) {
-	delay := took - minRTT
-	wasOutage := took >= minAbandonTimeout
+// notePing records a ping. rtt is its round trip time, and minRTT the shortest round trip time of its connection. Only a
+// late ping extends the timeout. A ping that took minAbandonTimeout or longer shows an outage, and is ignored.
+func (p *adaptiveTimeout) notePing(rtt, minRTT time.Duration) {
+	delay := rtt - minRTT
+	wasOutage := rtt >= minAbandonTimeout
 	if delay <= latePing || wasOutage {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.expireLocked()
-	p.delays = append(p.delays, pingDelay{at: time.Now(), by: delay})
+	p.delays = append(p.delays, pingDelay{answeredAt: time.Now(), lateBy: delay})
 }
 
 // limit returns the current timeout.
@@ -57,11 +57,11 @@ func (p *adaptiveTimeout) limit() time.Duration {
 	p.expireLocked()
 	limit := minAbandonTimeout
 	for _, d := range p.delays {
-		limit += timeoutPerDelay * d.by
+		limit += timeoutPerDelay * d.lateBy
 	}
 	return min(limit, maxAbandonTimeout)
 }
 
 func (p *adaptiveTimeout) expireLocked() {
-	p.delays = slices.DeleteFunc(p.delays, func(d pingDelay) bool { return time.Since(d.at) >= delayCountsFor })
+	p.delays = slices.DeleteFunc(p.delays, func(d pingDelay) bool { return time.Since(d.answeredAt) >= delayRetention })
 }

@@ -15,22 +15,22 @@ const joiningTimeout = 30 * time.Second
 const joiningDialTimeout = 10 * time.Second
 
 // CallJoining makes one call to the server at addr, over a connection for joining agents. Such an agent has no valid
-// certificate yet; conf says which servers it trusts. from is the source address; the zero address means any.
+// certificate yet; conf says which servers it trusts. source is the local address; the zero address means any.
 //
 // A RemoteError comes from the handler. After any other error the call may have run.
-func CallJoining(ctx context.Context, from netip.Addr, addr string, conf *tls.Config, method string, args, reply any) error {
+func CallJoining(ctx context.Context, source netip.Addr, addr string, conf *tls.Config, method string, args, reply any) error {
 	ctx, cancel := context.WithTimeout(ctx, joiningTimeout)
 	defer cancel()
-	dialled := time.Now()
-	dialing, stop := context.WithTimeout(ctx, joiningDialTimeout)
-	raw, err := dialTCP(dialing, addr, from)
+	dialStart := time.Now()
+	dialCtx, stop := context.WithTimeout(ctx, joiningDialTimeout)
+	raw, err := dialTCP(dialCtx, addr, source)
 	stop()
 	if err != nil {
 		return err
 	}
 	defer raw.Close()
 	conn := tls.Client(&prefixConn{Conn: raw, prefix: []byte{ByteJoining}}, conf)
-	if err := clientHandshake(ctx, conn, dialled); err != nil {
+	if err := clientHandshake(ctx, conn, dialStart); err != nil {
 		return fmt.Errorf("TLS handshake with %s: %w", addr, err)
 	}
 	err = callOnce(ctx, conn, method, args, reply)

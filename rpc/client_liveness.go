@@ -28,10 +28,10 @@ const (
 )
 
 const (
-	// The monitor pings after the connection has been quiet for immediatePing, or for pacing.blockingPing if no call is that urgent.
-	immediatePing = 250 * time.Millisecond
+	// The monitor pings after the connection has been quiet for urgentPingInterval, or for pacing.blockingPingInterval if no call is that urgent.
+	urgentPingInterval = 250 * time.Millisecond
 	// silentAfter is how long a server may take for a ping or a handshake before its connection counts as silent. In a large cluster,
-	// pacing can extend that.
+	// client_pacing.go can extend that time.
 	silentAfter = time.Second
 	// A write is sent without a ping if bytes have arrived within trustedFor plus trustedTrips round trips. So a caller that
 	// writes continuously spends only a small part of its time on pings.
@@ -122,10 +122,10 @@ func (m *livenessMonitor) connected(s *session) {
 	m.mu.Lock()
 	m.session = s
 	m.endCheckLocked()
-	m.scheduleLocked(immediatePing)
+	m.scheduleLocked(urgentPingInterval)
 	m.mu.Unlock()
 	s.conn.monitor.Store(m)
-	if s.conn.failed.Load() != nil { // the read failed before the connection had its monitor
+	if s.conn.readErr.Load() != nil { // the read failed before the connection had its monitor
 		m.close()
 	}
 }
@@ -139,7 +139,7 @@ func (m *livenessMonitor) noteReceived() {
 	m.mu.Lock()
 	wasSilent := m.isSilentLocked()
 	m.endCheckLocked()
-	m.scheduleLocked(immediatePing)
+	m.scheduleLocked(urgentPingInterval)
 	m.mu.Unlock()
 	if r := m.pool.router.Load(); wasSilent && r != nil {
 		r.setSilent(m.target, false)
@@ -172,12 +172,13 @@ func (m *livenessMonitor) add(call *pendingCall) {
 	switch call.urgency {
 	case urgencyImmediate:
 		m.lastImmediateCall = time.Since(m.created)
-		m.scheduleLocked(immediatePing)
-		if check := m.check; check != nil && !check.suspected && check.timer.Stop() { // it may have begun for less urgent calls
+		m.scheduleLocked(urgentPingInterval)
+		// An open check may have begun for less urgent calls, with a longer timeout. Shorten that timeout, unless it has fired.
+		if check := m.check; check != nil && !check.suspected && check.timer.Stop() {
 			check.timer.Reset(m.silentAfterLocked() - time.Since(check.asked))
 		}
 	case urgencyBlocking:
-		m.scheduleLocked(m.pool.pacing.blockingPing())
+		m.scheduleLocked(m.pool.pacing.blockingPingInterval())
 	}
 }
 
@@ -211,14 +212,14 @@ func (m *livenessMonitor) pingIfQuiet() {
 	var limit time.Duration
 	switch {
 	case m.isUrgentLocked():
-		limit = immediatePing
+		limit = urgentPingInterval
 	case m.waiting[urgencyBlocking] > 0:
-		limit = m.pool.pacing.blockingPing()
+		limit = m.pool.pacing.blockingPingInterval()
 	default:
 		return
 	}
-	if left := limit - m.quietFor(); left > 0 {
-		m.scheduleLocked(left)
+	if timeLeft := limit - m.quietFor(); timeLeft > 0 {
+		m.scheduleLocked(timeLeft)
 		return
 	}
 	m.startCheckLocked()
@@ -248,8 +249,8 @@ func (m *livenessMonitor) silentAfterLocked() time.Duration {
 	return m.pool.pacing.patientSilentAfter()
 }
 
-// isUrgentLocked reports whether a call of urgencyImmediate has no answer. It counts even if its caller has given up. Otherwise a caller
-// with a short timeout would use a dead connection again and again.
+// isUrgentLocked reports whether a call of urgencyImmediate has no answer. That includes a call whose caller has given up, if no byte
+// has arrived since the call began. Otherwise a caller with a short timeout would use a dead connection again and again.
 func (m *livenessMonitor) isUrgentLocked() bool {
 	return m.waiting[urgencyImmediate] > 0 || m.lastImmediateCall > time.Duration(m.lastReceived.Load())
 }
@@ -270,17 +271,19 @@ func (m *livenessMonitor) ping(s *session) {
 	if _, err := s.mux.Ping(); err != nil {
 		return
 	}
-	took := time.Since(begun)
+	rtt := time.Since(begun)
+	// Only a ping on an established session ends the dial backoff. An overloaded server may answer a ping on a new session,
+	// and still close that session at its handshake timeout.
 	if begun.Sub(s.dialled) >= establishedAfter {
 		m.pool.backoff.reset()
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !m.hasRTT || took < m.minRTT {
-		m.minRTT, m.hasRTT = took, true
+	if !m.hasRTT || rtt < m.minRTT {
+		m.minRTT, m.hasRTT = rtt, true
 	}
-	m.pool.pacing.notePing(m.target, took)
-	m.pool.abandonAfter.notePing(took, m.minRTT)
+	m.pool.pacing.notePing(m.target, rtt)
+	m.pool.abandonAfter.notePing(rtt, m.minRTT)
 }
 
 // confirmAlive pings the server, unless bytes have arrived a moment ago and alwaysPing is false. It returns a channel that is
@@ -328,7 +331,7 @@ func (m *livenessMonitor) isSilent() bool {
 
 func (m *livenessMonitor) isSilentLocked() bool { return m.check != nil && m.check.silent }
 
-// hasCalls reports whether calls other than probes wait.
+// hasCalls reports whether calls wait, apart from those that only test the connection.
 func (m *livenessMonitor) hasCalls() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -402,9 +405,9 @@ func (m *livenessMonitor) abandonLocked() {
 	}
 }
 
-func (m *livenessMonitor) interruptLocked(which func(*pendingCall) bool) {
+func (m *livenessMonitor) interruptLocked(shouldInterrupt func(*pendingCall) bool) {
 	for call := range m.calls {
-		if which(call) {
+		if shouldInterrupt(call) {
 			call.interrupt(errSilentServer)
 		}
 	}

@@ -13,23 +13,23 @@ import (
 // later still, so the cluster would not recover.
 
 const (
-	// While only blocking queries and streams wait, the time between two pings of an agent is pingShare multiplied by the number of
+	// While only blocking queries and streams wait, the time between two pings of an agent is pingIntervalPerNode multiplied by the number of
 	// nodes, within minBlockingPing and maxBlockingPing. So all servers together get at most 500 pings a second, up to 7,500 nodes.
-	pingShare                        = 2 * time.Millisecond
+	pingIntervalPerNode              = 2 * time.Millisecond
 	minBlockingPing, maxBlockingPing = time.Second, 15 * time.Second
 
-	// If a ping or a handshake has taken slowAnswer, the servers count as busy for the time busyFor. A connection then counts as
-	// silent only after busyShare multiplied by the number of nodes, within silentAfter and maxSilentAfter. So nothing changes up to
+	// If a ping or a handshake has taken slowAnswer or longer, the servers are considered busy for busyPeriod. A connection then counts as
+	// silent only after busyWaitPerNode multiplied by the number of nodes, within silentAfter and maxSilentAfter. So nothing changes up to
 	// 100 nodes.
-	slowAnswer     = silentAfter / 2
-	busyFor        = time.Minute
-	busyShare      = 10 * time.Millisecond
-	maxSilentAfter = 20 * time.Second
+	slowAnswer      = silentAfter / 2
+	busyPeriod      = time.Minute
+	busyWaitPerNode = 10 * time.Millisecond
+	maxSilentAfter  = 20 * time.Second
 
-	// When a server fails, its agents connect to the others at the same moment, before any of them has seen a slow answer. So a dial may
-	// always take dialShare multiplied by the number of nodes, up to maxDialWait. That changes nothing up to 1,000 nodes.
-	dialShare   = time.Millisecond
-	maxDialWait = 8 * time.Second
+	// When a server fails, its agents connect to the other servers at the same moment, before any agent has seen a slow answer. So a
+	// dial may always take dialWaitPerNode multiplied by the number of nodes, up to maxDialWait. That changes nothing up to 1,000 nodes.
+	dialWaitPerNode = time.Millisecond
+	maxDialWait     = 8 * time.Second
 )
 
 // pacing has the times of a pool that depend on the size of the cluster. The zero value is ready to use, and is for a small cluster.
@@ -43,15 +43,15 @@ type pacing struct {
 	shortestPings map[string]time.Duration // by the address of the server
 }
 
-// blockingPing returns how long a connection may be quiet while only blocking queries and streams wait.
-func (p *pacing) blockingPing() time.Duration {
-	return min(max(pingShare*time.Duration(p.nodes.Load()), minBlockingPing), maxBlockingPing)
+// blockingPingInterval returns how long a connection may be quiet while only blocking queries and streams wait.
+func (p *pacing) blockingPingInterval() time.Duration {
+	return min(max(pingIntervalPerNode*time.Duration(p.nodes.Load()), minBlockingPing), maxBlockingPing)
 }
 
 // noteWait records how long a ping or a handshake has waited for its answer.
 func (p *pacing) noteWait(waited time.Duration) {
 	if waited >= slowAnswer {
-		p.busyUntil.Store(new(time.Now().Add(busyFor)))
+		p.busyUntil.Store(new(time.Now().Add(busyPeriod)))
 	}
 }
 
@@ -59,17 +59,17 @@ func (p *pacing) noteWait(waited time.Duration) {
 // as long for a ping as for a dial. That makes a difference only beyond 1,000 nodes.
 func (r *Router) ExpectBusyServers() {
 	if r.pool != nil {
-		r.pool.pacing.expectBusyUntil.Store(new(time.Now().Add(busyFor)))
+		r.pool.pacing.expectBusyUntil.Store(new(time.Now().Add(busyPeriod)))
 	}
 }
 
 // silentAfter returns how long a server may take for a ping that begins now.
 func (p *pacing) silentAfter() time.Duration {
-	isAhead := func(t *time.Time) bool { return t != nil && time.Now().Before(*t) }
+	isInFuture := func(t *time.Time) bool { return t != nil && time.Now().Before(*t) }
 	switch {
-	case isAhead(p.busyUntil.Load()):
-		return min(max(busyShare*time.Duration(p.nodes.Load()), silentAfter), maxSilentAfter)
-	case isAhead(p.expectBusyUntil.Load()):
+	case isInFuture(p.busyUntil.Load()):
+		return min(max(busyWaitPerNode*time.Duration(p.nodes.Load()), silentAfter), maxSilentAfter)
+	case isInFuture(p.expectBusyUntil.Load()):
 		return p.dialWait()
 	}
 	return silentAfter
@@ -78,8 +78,9 @@ func (p *pacing) silentAfter() time.Duration {
 // patientSilentAfter is like silentAfter, for a dial with its handshake, and for a ping while only blocking queries wait.
 func (p *pacing) patientSilentAfter() time.Duration { return max(p.silentAfter(), p.dialWait()) }
 
+// dialWait returns how long a dial may take even if the servers do not seem busy.
 func (p *pacing) dialWait() time.Duration {
-	return min(max(dialShare*time.Duration(p.nodes.Load()), silentAfter), maxDialWait)
+	return min(max(dialWaitPerNode*time.Duration(p.nodes.Load()), silentAfter), maxDialWait)
 }
 
 // reconnectPause returns how long a blocking query waits before it replaces a connection that a server has closed. Up to 1,000 nodes, that
@@ -91,14 +92,14 @@ func (p *pacing) reconnectPause() time.Duration { return rand.N(p.dialWait() - s
 func (p *pacing) searchStagger() time.Duration { return p.dialWait() / 5 }
 
 // notePing records the round trip of a ping to t.
-func (p *pacing) notePing(t Target, took time.Duration) {
+func (p *pacing) notePing(t Target, rtt time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.shortestPings == nil {
 		p.shortestPings = map[string]time.Duration{}
 	}
-	if shortest, known := p.shortestPings[t.Addr]; !known || took < shortest {
-		p.shortestPings[t.Addr] = took
+	if shortest, known := p.shortestPings[t.Addr]; !known || rtt < shortest {
+		p.shortestPings[t.Addr] = rtt
 	}
 }
 
@@ -116,12 +117,13 @@ func (p *pacing) forgetPings(t Target) {
 	delete(p.shortestPings, t.Addr)
 }
 
-// A server lags if a ping takes maxLag longer than its shortest one. So an agent that is far from its servers does not blame them.
+// A server lags if a ping takes maxLag longer than the shortest ping to that server. The limit is relative, so that a distant
+// server does not seem to lag.
 const maxLag = 100 * time.Millisecond
 
 // ServerLags reports whether the server in use is slow to answer a ping. Work that can wait should then wait. ServerLags opens no
-// connection. If there is none, it reports whether the servers seem too busy for a handshake. A late answer does not make the
-// connection count as silent.
+// connection. If there is none, it reports whether the servers seem too busy for a handshake. A late answer does not mark the
+// connection as silent, but makes ServerLags call ExpectBusyServers.
 func (r *Router) ServerLags(ctx context.Context) bool {
 	s := r.pool.firstOpenSession(r.Servers(r.local))
 	if s == nil {

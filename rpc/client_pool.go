@@ -55,15 +55,15 @@ type Dialer interface {
 	Dial(ctx context.Context, addr string) (net.Conn, error)
 }
 
-// tcpDialer dials TCP. It uses the source address from, if that is valid.
-type tcpDialer struct{ from netip.Addr }
+// tcpDialer dials TCP. It uses the source address, if that address is valid.
+type tcpDialer struct{ source netip.Addr }
 
 func (d tcpDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	return dialTCP(ctx, addr, d.from)
+	return dialTCP(ctx, addr, d.source)
 }
 
-// Pool keeps one session for each server address and sends calls over it. Its
-// methods may be called from any goroutine.
+// Pool keeps one session for each server address and sends calls over it. A retired session takes no new calls, and closes
+// when its calls have ended. Its methods may be called from any goroutine.
 type Pool struct {
 	cfg         PoolConfig
 	log         hclog.Logger
@@ -96,8 +96,8 @@ type poolEntry struct {
 	monitor *livenessMonitor
 }
 
-// dialled reports whether the dial has ended, with or without success.
-func (e *poolEntry) dialled() bool {
+// dialEnded reports whether the dial has ended, with or without success.
+func (e *poolEntry) dialEnded() bool {
 	select {
 	case <-e.ready:
 		return true
@@ -107,7 +107,7 @@ func (e *poolEntry) dialled() bool {
 }
 
 // isOpen reports whether e has a session that takes new calls. e may be nil.
-func (e *poolEntry) isOpen() bool { return e != nil && e.dialled() && e.err == nil && !e.s.ended() }
+func (e *poolEntry) isOpen() bool { return e != nil && e.dialEnded() && e.err == nil && !e.s.ended() }
 
 // NewPool returns a pool. The caller closes it.
 func NewPool(cfg PoolConfig) *Pool {
@@ -153,19 +153,20 @@ func (p *Pool) entryFor(t Target) (e *poolEntry, lastDialErr, err error) {
 		return nil, nil, ErrClosed
 	}
 	e = p.sessions[key]
-	if e != nil && !e.dialled() {
+	if e != nil && !e.dialEnded() {
 		return e, p.slowDialErrors[key], nil
 	}
 	if e.isOpen() && !e.monitor.isSilent() {
 		return e, nil, nil
 	}
-	switch stalled := p.backoff.permit(t, p.pacing.nodes.Load()); {
-	case stalled != nil && e.isOpen(): // a silent session is better than none
+	backoffErr := p.backoff.permit(t, p.pacing.nodes.Load())
+	switch {
+	case backoffErr != nil && e.isOpen(): // a silent session is better than none
 		return e, nil, nil
-	case stalled != nil:
-		return nil, nil, unreached{fmt.Errorf("rpc: %s (%s) seems overloaded, and is dialled again later: %w", t.Name, t.Addr, stalled)}
+	case backoffErr != nil:
+		return nil, nil, unreached{fmt.Errorf("rpc: %s (%s) seems overloaded, and is dialled again later: %w", t.Name, t.Addr, backoffErr)}
 	case e.isOpen():
-		e.s.retire(noLimit)
+		e.s.retire(unlimitedGrace)
 	}
 	e = &poolEntry{ready: make(chan struct{}), monitor: newLivenessMonitor(p, t)}
 	p.sessions[key] = e
@@ -189,7 +190,7 @@ func (p *Pool) firstOpenSession(servers []Target) *session {
 // session waits until the dial has ended, and returns its result. If lastDialErr is not nil, session waits only for
 // slowDialWait and then returns that error.
 func (e *poolEntry) session(ctx context.Context, lastDialErr error) (*session, error) {
-	if e.dialled() {
+	if e.dialEnded() {
 		return e.s, e.err
 	}
 	var giveUp <-chan time.Time
@@ -252,7 +253,7 @@ func (p *Pool) open(e *poolEntry, key string, t Target) {
 // which may not be safe to repeat. Servers that are known to refuse plaintext (see
 // SetTLSOnly) are dialled only with TLS. connect never falls back from TLS to plaintext.
 func (p *Pool) connect(t Target) (*session, error) {
-	conf, err := p.outgoing(t)
+	conf, err := p.outgoingTLS(t)
 	if err != nil {
 		return nil, err
 	}
@@ -274,13 +275,13 @@ func (p *Pool) connect(t Target) (*session, error) {
 	if err == nil {
 		return s, nil
 	}
-	refusal, _ := p.endReason(s, err)
+	refusal, _ := p.noteSessionEnd(s, err)
 	s.close()
 	if ended, ok := errors.AsType[*endError](refusal); ok {
-		p.counters.refused(parseIP(t.Addr), t.Name, ended.Diagnosis)
+		p.counters.countRefused(parseIP(t.Addr), t.Name, ended.Diagnosis)
 	}
 	s, err = p.start(t, fallback)
-	if errors.Is(refusal, errLateRequest) { // that was probably no refusal, so it is not reported as one
+	if errors.Is(refusal, errLateRequest) { // the plaintext session has probably timed out, so no refusal is reported
 		return s, err
 	}
 	if err != nil {
@@ -315,7 +316,7 @@ func (p *Pool) retireIf(unwanted func(*session) bool) {
 	defer p.mu.Unlock()
 	for key, e := range p.sessions {
 		switch {
-		case !e.dialled():
+		case !e.dialEnded():
 		case e.s == nil:
 			delete(p.sessions, key)
 		case unwanted(e.s):
@@ -332,15 +333,15 @@ func (p *Pool) isForbiddenPlaintext(s *session) bool {
 }
 
 // count adds a connection to the traffic counters, where it counts as open until it closes. The first answer on the connection proves
-// that the server accepts this agent, and ends the server's troubles within scope.
+// that the server accepts this agent, and marks the last recorded failure with that server as over, if scope covers it (see Trouble).
 func (p *Pool) count(c *watchedConn, t Target, overTLS bool, scope troubleScope) {
 	ip, k := parseIP(t.Addr), kindPlaintext
 	if overTLS {
 		k = kindVerified // the pool verifies every server that it calls over TLS
 	}
-	p.counters.opened(ip, k)
+	p.counters.countOpened(ip, k)
 	c.whenClosed(func() { p.counters.move(k, kindNone) })
-	c.onAnswer = func() { p.counters.recovered(ip, scope) }
+	c.onAnswer = func() { p.counters.resolveTrouble(ip, scope) }
 }
 
 // start dials t and starts a session on the connection.
@@ -359,7 +360,7 @@ func (p *Pool) start(t Target, conf *tls.Config) (*session, error) {
 		target: t, conn: &watchedConn{Conn: conn}, tls: tlsConn, conf: p.cfg.TLS, settings: settings,
 		dialled: dialled, lastUsed: time.Now(),
 	}
-	s.conn.goAway = func() { s.drain(p.cfg.DrainGrace) }
+	s.conn.onGoAway = func() { s.drain(p.cfg.DrainGrace) }
 	s.mux, err = newMux(p.base, &frameConn{Conn: s.conn}, muxConfig(p.log, 10*time.Second), yamux.Client)
 	if err != nil {
 		conn.Close()
@@ -388,8 +389,9 @@ const RevokedGrace = time.Second
 func (p *Pool) Recheck() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// Without its entry, Pool.open retires a session when the dial ends.
-	maps.DeleteFunc(p.sessions, func(_ string, e *poolEntry) bool { return !e.dialled() })
+	// Dials in progress may use the old settings. Remove their entries, so that Pool.open retires each session when its
+	// dial ends.
+	maps.DeleteFunc(p.sessions, func(_ string, e *poolEntry) bool { return !e.dialEnded() })
 	if p.cfg.TLS == nil {
 		return
 	}
@@ -398,11 +400,11 @@ func (p *Pool) Recheck() {
 		switch {
 		case p.cfg.TLS.IsRevoked(s.tlsState()):
 			s.drain(RevokedGrace)
-		case s.settings == p.cfg.TLS.RPC():
+		case s.settings == p.cfg.TLS.RPC(): // the settings are unchanged
 		case !isPermitted():
 			s.drain(p.cfg.DrainGrace)
 		case s.tls != nil, p.isForbiddenPlaintext(s):
-			s.drain(noLimit)
+			s.drain(unlimitedGrace)
 		}
 	}
 }

@@ -146,22 +146,22 @@ type prober struct {
 	chain []*x509.Certificate // the certificates that the server has sent in the last handshake
 }
 
-// foundOther records that the port is not of the expected kind. The caller then ends the probe.
-func (p *prober) foundOther(b Behind, what string) {
-	p.r.Behind, p.r.Err = b, what
+// recordOtherPort records that the port is not of the expected kind. The caller then ends the probe.
+func (p *prober) recordOtherPort(b Behind, description string) {
+	p.r.Behind, p.r.Err = b, description
 	p.r.AcceptsPlaintext, p.r.Version, p.r.CipherSuite, p.r.Curve = false, "", "", ""
 }
 
-// unreachable reports whether the first connection could not be opened. If so, it records that result.
-func (p *prober) unreachable(o outcome) bool {
+// recordIfUnreachable reports whether the first connection could not be opened. If so, it records that result.
+func (p *prober) recordIfUnreachable(o outcome) bool {
 	if p.r.Reachable {
 		return false
 	}
-	what := "no connection: " + clip(o.err.Error(), maxTroubleText)
+	description := "no connection: " + clip(o.err.Error(), maxTroubleText)
 	if isTimeout(o.err) {
-		what = "no connection: the host did not answer in time"
+		description = "no connection: the host did not answer in time"
 	}
-	p.foundOther(BehindNobody, what)
+	p.recordOtherPort(BehindNobody, description)
 	return true
 }
 
@@ -177,19 +177,19 @@ func (p *prober) probeRPC(ctx context.Context) {
 	if tryPlaintext {
 		o = p.overTCP(ctx, askPing)
 	}
-	if p.unreachable(o) {
+	if p.recordIfUnreachable(o) {
 		return
 	}
-	if b, what := o.otherProtocol(); b != "" {
-		p.foundOther(b, what)
+	if b, description := o.otherProtocol(); b != "" {
+		p.recordOtherPort(b, description)
 		return
 	}
 	if o.silent() {
 		// A web server is silent too, because it waits for the rest of an HTTP request. Send one to find out.
 		if web := p.overTCP(ctx, askHead); web.answered {
-			p.foundOther(BehindHTTP, isWebServer)
+			p.recordOtherPort(BehindHTTP, webServerText)
 		} else {
-			p.foundOther(BehindSilence, isSilent)
+			p.recordOtherPort(BehindSilence, silentPortText)
 		}
 		return
 	}
@@ -202,15 +202,15 @@ func (p *prober) probeRPC(ctx context.Context) {
 		p.judge()
 	default:
 		// This is no RPC port. Try TLS without the first byte, as for an HTTPS API.
-		if _, showedCert, _ := p.overTLS(ctx, tlsutil.ProbeOptions{}, nil, askHead); showedCert {
-			p.foundOther(BehindTLS, isHTTPS)
+		if _, sentCert, _ := p.overTLS(ctx, tlsutil.ProbeOptions{}, nil, askHead); sentCert {
+			p.recordOtherPort(BehindTLS, httpsText)
 			return
 		}
-		if b, what := withoutCert.otherProtocol(); b != "" {
-			p.foundOther(b, what)
+		if b, description := withoutCert.otherProtocol(); b != "" {
+			p.recordOtherPort(b, description)
 			return
 		}
-		p.foundOther(BehindOther,
+		p.recordOtherPort(BehindOther,
 			"it closes every connection: it may be the port of another protocol, or a server that refuses this address")
 	}
 }
@@ -218,16 +218,16 @@ func (p *prober) probeRPC(ctx context.Context) {
 // probeHTTPS probes an address that should be an HTTPS API.
 func (p *prober) probeHTTPS(ctx context.Context) {
 	o := p.overTCP(ctx, askHead)
-	if p.unreachable(o) {
+	if p.recordIfUnreachable(o) {
 		return
 	}
 	if o.answered {
-		p.foundOther(BehindHTTP, isWebServer+" without TLS")
+		p.recordOtherPort(BehindHTTP, webServerText+" without TLS")
 		p.r.AcceptsPlaintext = true
 		return
 	}
-	if b, what := o.otherProtocol(); b == BehindSSH || b == BehindOther {
-		p.foundOther(b, what)
+	if b, description := o.otherProtocol(); b == BehindSSH || b == BehindOther {
+		p.recordOtherPort(b, description)
 		return
 	}
 	withoutCert := p.probeTLS(ctx, nil, askHead)
@@ -236,7 +236,7 @@ func (p *prober) probeHTTPS(ctx context.Context) {
 		p.r.Behind = BehindHTTPS
 		p.judge()
 	case withoutCert.silent():
-		p.foundOther(BehindSilence, isSilent)
+		p.recordOtherPort(BehindSilence, silentPortText)
 	default:
 		// This is no HTTPS API. Try it as an RPC port, with TLS and then in plaintext.
 		_, isRPCPort, _ := p.overTLS(ctx, tlsutil.ProbeOptions{}, []byte{ByteTLS}, askPing)
@@ -244,20 +244,20 @@ func (p *prober) probeHTTPS(ctx context.Context) {
 			isRPCPort = p.overTCP(ctx, askPing).answered
 		}
 		if isRPCPort {
-			p.foundOther(BehindRPC, "it is an RPC port")
+			p.recordOtherPort(BehindRPC, "it is an RPC port")
 			return
 		}
-		p.foundOther(BehindOther, "it does not support TLS: "+p.r.TLSWhy)
+		p.recordOtherPort(BehindOther, "it does not support TLS: "+p.r.TLSWhy)
 	}
 }
 
 // probeTLS makes two connections over TLS, and records what the server accepts. The first offers all TLS versions and no certificate.
-// The second has our settings, and is left out if the server has shown no certificate on the first. probeTLS returns the outcome of
-// the first connection.
+// The second has our settings, and is left out if the server has sent no certificate on the first connection. probeTLS returns the
+// outcome of the first connection.
 func (p *prober) probeTLS(ctx context.Context, prefix []byte, ask func(net.Conn) outcome) outcome {
-	o, showedCert, asksCert := p.overTLS(ctx, tlsutil.ProbeOptions{}, prefix, ask)
-	p.r.AcceptsTLS, p.r.AsksCert, p.r.AcceptsNoCert = showedCert, asksCert, o.answered
-	if !showedCert {
+	o, sentCert, asksCert := p.overTLS(ctx, tlsutil.ProbeOptions{}, prefix, ask)
+	p.r.AcceptsTLS, p.r.AsksCert, p.r.AcceptsNoCert = sentCert, asksCert, o.answered
+	if !sentCert {
 		p.r.TLSWhy = p.cfg.TLS.Diagnose(o.err, outgoingConn).String()
 		return o
 	}
@@ -268,14 +268,14 @@ func (p *prober) probeTLS(ctx context.Context, prefix []byte, ask func(net.Conn)
 		settings = p.cfg.TLS.HTTPS()
 	}
 	p.r.HaveCert = settings.HasCert
-	ours, showedCert, _ := p.overTLS(ctx, tlsutil.ProbeOptions{OurVersions: true, PresentCert: true}, prefix, ask)
+	withOurSettings, sentCert, _ := p.overTLS(ctx, tlsutil.ProbeOptions{OurVersions: true, PresentCert: true}, prefix, ask)
 	switch {
-	case !showedCert:
-		p.r.TLSWhy = p.cfg.TLS.Diagnose(ours.err, outgoingConn).String()
-	case ours.answered:
+	case !sentCert:
+		p.r.TLSWhy = p.cfg.TLS.Diagnose(withOurSettings.err, outgoingConn).String()
+	case withOurSettings.answered:
 		p.r.CertAccepted = p.r.HaveCert
 	default:
-		p.r.CertWhy = p.cfg.TLS.Diagnose(ours.err, outgoingConn).String()
+		p.r.CertWhy = p.cfg.TLS.Diagnose(withOurSettings.err, outgoingConn).String()
 	}
 	return o
 }

@@ -29,10 +29,11 @@ func (o outcome) silent() bool {
 	return !o.answered && len(o.first) == 0 && isTimeout(o.err)
 }
 
+// Descriptions of a port that is not of the expected kind, for ProbeResult.Err.
 const (
-	isWebServer = "it is a web server"
-	isHTTPS     = "it expects TLS from the first byte, as an HTTPS API does"
-	isSilent    = "it accepts the connection but does not answer"
+	webServerText  = "it is a web server"
+	httpsText      = "it expects TLS from the first byte, as an HTTPS API does"
+	silentPortText = "it accepts the connection but does not answer"
 )
 
 // otherProtocol recognizes another protocol by its first bytes, and describes it. It
@@ -42,11 +43,11 @@ func (o outcome) otherProtocol() (Behind, string) {
 	case len(o.first) == 0:
 		return "", ""
 	case bytes.HasPrefix(o.first, []byte("HTTP/")):
-		return BehindHTTP, isWebServer
+		return BehindHTTP, webServerText
 	case bytes.HasPrefix(o.first, []byte("SSH-")):
 		return BehindSSH, "it is an SSH server"
 	case isTLSRecord(o.first):
-		return BehindTLS, isHTTPS
+		return BehindTLS, httpsText
 	}
 	return BehindOther, fmt.Sprintf("it speaks another protocol, which begins with %.32q", o.first)
 }
@@ -96,14 +97,14 @@ func (p *prober) overTLS(
 		p.chain = cs.PeerCertificates
 	}
 	o = p.overTCP(ctx, func(raw net.Conn) outcome {
-		seen := &firstBytes{Conn: raw}
-		under := net.Conn(seen)
+		recorder := &firstBytes{Conn: raw}
+		transport := net.Conn(recorder)
 		if len(prefix) > 0 {
-			under = &prefixConn{Conn: seen, prefix: prefix}
+			transport = &prefixConn{Conn: recorder, prefix: prefix}
 		}
-		conn := tls.Client(under, p.cfg.TLS.ProbeConfig(opts))
+		conn := tls.Client(transport, p.cfg.TLS.ProbeConfig(opts))
 		if err := clientHandshake(context.Background(), conn, time.Now()); err != nil {
-			return outcome{first: seen.first, err: err}
+			return outcome{first: recorder.first, err: err}
 		}
 		p.r.Curve = conn.ConnectionState().CurveID.String()
 		return ask(conn)
@@ -127,8 +128,8 @@ func (c *firstBytes) Read(b []byte) (int, error) {
 
 // askPing calls Status.Ping over c.
 func askPing(c net.Conn) outcome {
-	seen := &firstBytes{Conn: c}
-	w := getWire(seen)
+	recorder := &firstBytes{Conn: c}
+	w := getWire(recorder)
 	defer w.release()
 	err := w.compose(&requestHeader{wire.MethodStatusPing, 1}, nil)
 	if err == nil {
@@ -145,7 +146,7 @@ func askPing(c net.Conn) outcome {
 	case err == nil || errors.Is(err, errMalformed):
 		err = errors.New("the answer does not belong to the request")
 	}
-	return outcome{first: seen.first, err: err}
+	return outcome{first: recorder.first, err: err}
 }
 
 // sendRequest writes a request. If the write fails, it returns the error of a read, which may be a TLS alert with the reason.

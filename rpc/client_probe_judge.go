@@ -35,31 +35,31 @@ func (p *prober) judge() {
 		r.NameWanted = conf.ServerName(p.cfg.Datacenter)
 	}
 	var chainDiag, nameDiag tlsutil.Diagnosis
-	theirs := tlsutil.Judgement{Incoming: errNoneShown, Outgoing: errNoneShown, Hostname: errNoneShown}
+	serverJudgement := tlsutil.Judgement{Incoming: errNoServerCert, Outgoing: errNoServerCert, Hostname: errNoServerCert}
 	if r.AcceptsTLS {
-		theirs = conf.Judge(p.chain, p.cfg.HTTPS, r.NameWanted)
+		serverJudgement = conf.Judge(p.chain, p.cfg.HTTPS, r.NameWanted)
 	}
-	r.CertificateOK = theirs.Outgoing == nil
+	r.CertificateOK = serverJudgement.Outgoing == nil
 	if !r.CertificateOK {
-		chainDiag = conf.Diagnose(theirs.Outgoing, outgoingConn)
+		chainDiag = conf.Diagnose(serverJudgement.Outgoing, outgoingConn)
 		r.CertificateWhy = chainDiag.Reason
 	}
-	r.NameOK = theirs.Hostname == nil
+	r.NameOK = serverJudgement.Hostname == nil
 	if !r.NameOK {
-		nameDiag = conf.Diagnose(theirs.Hostname, outgoingConn)
+		nameDiag = conf.Diagnose(serverJudgement.Hostname, outgoingConn)
 		r.NameWhy = nameDiag.Reason
 	}
 	p.judgeUse(chainDiag, nameDiag)
 	if !p.cfg.HTTPS {
-		p.judgeSettings(theirs)
+		p.judgeSettings(serverJudgement)
 	}
 }
 
 // maxChain limits the certificates in a result, and the names of each.
 const maxChain = 16
 
-// errNoneShown is the verdict on the certificate of a server that does not support TLS.
-var errNoneShown = tlsutil.Diagnosis{
+// errNoServerCert is the verdict on the certificate of a server that does not support TLS.
+var errNoServerCert = tlsutil.Diagnosis{
 	Kind:   tlsutil.KindNoTLS,
 	Reason: "it does not support TLS, so it shows no certificate",
 	Fix:    "set cert_file, key_file and ca_file there",
@@ -71,19 +71,19 @@ var errOtherCA = tlsutil.Diagnosis{
 	Reason: "its certificate is not accepted here, so it may not know the CA of ours",
 }.Err()
 
-// daysLeft returns the days until end, rounded down. The result is negative once end has passed.
-func daysLeft(end, now time.Time) int {
-	left := end.Sub(now)
-	days := int(left / (24 * time.Hour))
-	if left < 0 {
+// daysLeft returns the days until the expiry, rounded down. The result is negative once the expiry has passed.
+func daysLeft(expiry, now time.Time) int {
+	timeLeft := expiry.Sub(now)
+	days := int(timeLeft / (24 * time.Hour))
+	if timeLeft < 0 {
 		days--
 	}
 	return days
 }
 
-// judgeUse sets Usable, Why and Fix. It follows the decisions of Pool.connect. chain and name say what is wrong with the
-// server's certificate chain and with its name.
-func (p *prober) judgeUse(chain, name tlsutil.Diagnosis) {
+// judgeUse sets Usable, Why and Fix. It follows the decisions of Pool.connect. chainDiag and nameDiag say what is wrong
+// with the server's certificate chain and with its name.
+func (p *prober) judgeUse(chainDiag, nameDiag tlsutil.Diagnosis) {
 	r, s := &p.r, p.cfg.TLS.RPC()
 	refuse := func(why, fix string) { r.Why, r.Fix = why, fix }
 	requiresTLS, verifiesName := s.VerifyOutgoing, s.VerifyServerHostname
@@ -110,13 +110,13 @@ func (p *prober) judgeUse(chain, name tlsutil.Diagnosis) {
 	case r.TLSWhy != "":
 		refuse(r.TLSWhy, "")
 	case !r.CertificateOK:
-		refuse(chain.Reason, chain.Fix)
+		refuse(chainDiag.Reason, chainDiag.Fix)
 	case verifiesName && !r.NameOK:
 		if p.cfg.HTTPS {
-			name.Fix = "use a name that is in its certificate, or give it a certificate with this name " +
+			nameDiag.Fix = "use a name that is in its certificate, or give it a certificate with this name " +
 				"(tls cert create -additional-dnsname, -additional-ipaddress)"
 		}
-		refuse(name.Reason, name.Fix)
+		refuse(nameDiag.Reason, nameDiag.Fix)
 	case !answered && r.CertWhy != "":
 		refuse(r.CertWhy, "")
 	case !answered:
@@ -126,9 +126,9 @@ func (p *prober) judgeUse(chain, name tlsutil.Diagnosis) {
 	}
 }
 
-// judgeSettings sets Verdicts: one for each verify setting on this agent ("here") and on the probed agent ("there"). theirs says
-// which verify settings the certificate of the probed agent passes.
-func (p *prober) judgeSettings(theirs tlsutil.Judgement) {
+// judgeSettings sets Verdicts: one for each verify setting on this agent ("here") and on the probed agent ("there").
+// serverJudgement says which verify settings the certificate of the probed agent passes.
+func (p *prober) judgeSettings(serverJudgement tlsutil.Judgement) {
 	r, conf := &p.r, p.cfg.TLS
 	const observed, inferred = true, false // the values of Verdict.Seen
 	add := func(setting, end string, seen bool, err error) {
@@ -138,31 +138,31 @@ func (p *prober) judgeSettings(theirs tlsutil.Judgement) {
 		}
 		r.Verdicts = append(r.Verdicts, v)
 	}
-	ours := conf.JudgeOurs()
+	ownJudgement := conf.JudgeOurs()
 	// Give the error for a missing certificate a text that suits a verdict.
-	for _, j := range []*tlsutil.Judgement{&ours, &theirs} {
+	for _, j := range []*tlsutil.Judgement{&ownJudgement, &serverJudgement} {
 		for _, e := range []*error{&j.Incoming, &j.Outgoing, &j.Hostname} {
 			if errors.Is(*e, tlsutil.ErrNoCertificate) {
 				*e = tlsutil.Diagnosis{Kind: tlsutil.KindNoCert, Reason: "these settings have no certificate"}.Err()
 			}
 		}
 	}
-	add("verify_outgoing", "here", r.AcceptsTLS, theirs.Outgoing)
-	add("verify_server_hostname", "here", r.AcceptsTLS, theirs.Hostname)
-	add("verify_incoming", "here", inferred, theirs.Incoming)
+	add("verify_outgoing", "here", r.AcceptsTLS, serverJudgement.Outgoing)
+	add("verify_server_hostname", "here", r.AcceptsTLS, serverJudgement.Hostname)
+	add("verify_incoming", "here", inferred, serverJudgement.Incoming)
 	switch {
 	case r.RequiresCert && r.CertAccepted:
 		add("verify_incoming", "there", observed, nil)
 	case r.RequiresCert && r.HaveCert && r.CertWhy != "":
 		refusal := tlsutil.Diagnosis{Kind: tlsutil.KindRefused, Reason: strings.TrimSuffix(r.CertWhy, ";")}
 		add("verify_incoming", "there", observed, refusal.Err())
-	case ours.Incoming == nil && r.AcceptsTLS && theirs.Outgoing != nil:
+	case ownJudgement.Incoming == nil && r.AcceptsTLS && serverJudgement.Outgoing != nil:
 		add("verify_incoming", "there", inferred, errOtherCA) // the server does not tell which CA it trusts
 	default:
-		add("verify_incoming", "there", inferred, ours.Incoming)
+		add("verify_incoming", "there", inferred, ownJudgement.Incoming)
 	}
 	if conf.RPC().CertRole == tlsutil.RoleServer { // agents connect only to servers
-		add("verify_outgoing", "there", inferred, ours.Outgoing)
-		add("verify_server_hostname", "there", inferred, ours.Hostname)
+		add("verify_outgoing", "there", inferred, ownJudgement.Outgoing)
+		add("verify_server_hostname", "there", inferred, ownJudgement.Hostname)
 	}
 }

@@ -31,16 +31,16 @@ type RouterOptions struct {
 // Router knows the servers of every datacenter and picks one for each call. Its methods
 // may be called from any goroutine.
 type Router struct {
-	local      string // datacenter
-	pool       *Pool
-	opts       RouterOptions
-	limit      *rate.Limiter
-	leaderLost chan struct{} // tells Run to ask a server for the leader
+	local             string // the name of this agent's datacenter
+	pool              *Pool
+	opts              RouterOptions
+	limit             *rate.Limiter
+	leaderQueryWanted chan struct{} // tells Run to ask a server for the leader
 	// searches lets all blocking queries that leave one server share one search for another server.
 	searches flight.Group[Target, Target]
 
 	mu sync.Mutex // guards the fields below
-	// servers has the servers by datacenter. The first of each list is in use.
+	// servers has the servers by datacenter. Calls go to the first server of each list: the "server in use".
 	servers map[string][]Target
 	// leader is the name of the presumed leader of the local datacenter, or "". The name may be wrong, or missing from the list.
 	leader string
@@ -51,14 +51,14 @@ type Router struct {
 	silent map[Target]bool
 	// lastLeaders has the address of the last known leader, by datacenter. It stays when the leader fails.
 	lastLeaders map[string]string
-	// askedRemote has the time at which another datacenter was last asked for its leader.
-	askedRemote map[string]time.Time
-	turnToDial  time.Time // see awaitTurnToDial
+	// remoteLeaderAskedAt has the time at which another datacenter was last asked for its leader.
+	remoteLeaderAskedAt map[string]time.Time
+	turnToDial          time.Time // see awaitTurnToDial
 }
 
-// NewRouter returns a router for an agent of the datacenter local. The caller calls Run. The router also handles the calls on
-// the pool's silent connections, so a pool should have only one router.
-func NewRouter(local string, pool *Pool, o RouterOptions) *Router {
+// NewRouter returns a router for an agent of localDC. The caller calls Run. The router also handles the calls on the pool's
+// silent connections, so a pool should have only one router.
+func NewRouter(localDC string, pool *Pool, o RouterOptions) *Router {
 	setDefault(&o.HoldTimeout, 7*time.Second)
 	setDefault(&o.Burst, 1000)
 	setDefault(&o.Rebalance, 2*time.Minute)
@@ -66,9 +66,9 @@ func NewRouter(local string, pool *Pool, o RouterOptions) *Router {
 		o.Nodes = func() int { return 0 }
 	}
 	r := &Router{
-		local: local, pool: pool, opts: o, limit: rate.NewLimiter(rateLimit(o.Rate), o.Burst),
-		leaderLost: make(chan struct{}, 1), servers: map[string][]Target{}, unreachable: map[string]bool{},
-		silent: map[Target]bool{}, lastLeaders: map[string]string{}, askedRemote: map[string]time.Time{},
+		local: localDC, pool: pool, opts: o, limit: rate.NewLimiter(rateLimit(o.Rate), o.Burst),
+		leaderQueryWanted: make(chan struct{}, 1), servers: map[string][]Target{}, unreachable: map[string]bool{},
+		silent: map[Target]bool{}, lastLeaders: map[string]string{}, remoteLeaderAskedAt: map[string]time.Time{},
 	}
 	if pool != nil {
 		pool.router.Store(r)
@@ -101,7 +101,8 @@ func (r *Router) SetServers(dc string, servers []Target) {
 		r.pool.suspect(dc, t.Addr)
 		r.pool.pacing.forgetPings(t)
 	}
-	if hasNew { // a server that returns was frozen or cut off, and not overloaded
+	// The dial backoff is for overloaded servers. A server that comes back was frozen or cut off instead, so it is dialled soon.
+	if hasNew {
 		r.pool.backoff.shorten(r.pool.pacing.reconnectPause())
 	}
 }
@@ -127,7 +128,7 @@ func (r *Router) replaceServers(dc string, servers []Target) (dropped []Target, 
 	}
 	// The new server may be the leader.
 	if dc == r.local && len(list) > len(r.servers[dc]) {
-		r.findLeader()
+		r.requestLeaderQuery()
 	}
 	if len(list) > 0 {
 		r.servers[dc] = list
@@ -148,7 +149,7 @@ func (r *Router) Forget(dc string) {
 	defer r.mu.Unlock()
 	delete(r.unreachable, dc)
 	delete(r.lastLeaders, dc)
-	delete(r.askedRemote, dc)
+	delete(r.remoteLeaderAskedAt, dc)
 }
 
 // HoldTimeout returns for how long a call is tried again while there is no server or no
@@ -204,10 +205,10 @@ func (r *Router) Leader() (_ Target, known bool) {
 	return Target{}, false
 }
 
-// findLeader makes Run ask a server for the leader.
-func (r *Router) findLeader() {
+// requestLeaderQuery makes Run ask a server for the leader.
+func (r *Router) requestLeaderQuery() {
 	select {
-	case r.leaderLost <- struct{}{}:
+	case r.leaderQueryWanted <- struct{}{}:
 	default:
 	}
 }
@@ -219,9 +220,9 @@ func (r *Router) knowsLeaderOf(dc string) bool {
 	return dc == r.local && r.leader != "" && len(r.servers[dc]) > 0
 }
 
-// pick returns the server of dc to call next, and how many servers dc has. That is the first server of the list. With leaderFirst it
-// is the leader, if the leader is known and not silent, and the cluster is not too large. pick skips servers that other calls of the
-// same hedged request are asking (see client_router_hedge.go).
+// pick returns the server of dc to call next, and how many servers dc has. Normally it picks the first server of the list. With
+// leaderFirst it picks the leader, if the leader is known and not silent, and the cluster is not too large. pick skips servers
+// that other calls of the same hedged request are asking (see client_router_hedge.go).
 func (r *Router) pick(dc string, leaderFirst bool, hedge hedgedCall) (Target, int, error) {
 	// The order of these conditions matters: opts.Nodes must not be called before the first server is known, nor with the lock held.
 	leaderFirst = leaderFirst && r.knowsLeaderOf(dc) && r.opts.Nodes() <= maxNodesToPreferLeader
@@ -269,7 +270,7 @@ func (r *Router) demote(dc string, t Target) {
 	}
 	if dc == r.local && t.Name == r.leader {
 		r.leader = ""
-		r.findLeader()
+		r.requestLeaderQuery()
 	}
 }
 
@@ -289,7 +290,7 @@ const (
 // FollowLeader it also keeps track of the leader. It returns when ctx ends.
 func (r *Router) Run(ctx context.Context) error {
 	var rebalance, askAgain <-chan time.Time
-	backoff, rebalanced := findLeaderPause, time.Now()
+	backoff, lastRebalance := findLeaderPause, time.Now()
 	ask := func() {
 		if r.askLeader(ctx) {
 			askAgain, backoff = nil, findLeaderPause
@@ -300,23 +301,23 @@ func (r *Router) Run(ctx context.Context) error {
 	}
 	for {
 		if rebalance == nil {
-			every := r.rebalanceEvery()
-			rebalance = time.After(time.Until(rebalanced.Add(every + rand.N(every/2+1))))
+			interval := r.rebalanceInterval()
+			rebalance = time.After(time.Until(lastRebalance.Add(interval + rand.N(interval/2+1))))
 		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-rebalance:
 			rebalance = nil
-			if time.Since(rebalanced) < r.rebalanceEvery() {
-				continue // the cluster has grown, as it does for every agent after its start
+			if time.Since(lastRebalance) < r.rebalanceInterval() {
+				continue // the interval has grown with the number of known members, as it does after every start
 			}
 			r.rebalance(ctx)
-			rebalanced = time.Now()
+			lastRebalance = time.Now()
 			ask()
 		case <-askAgain:
 			ask()
-		case <-r.leaderLost:
+		case <-r.leaderQueryWanted:
 			if len(r.Servers(r.local)) < 2 {
 				// There is no server to choose. Skip the pause too, which would delay the query when the next server appears.
 				continue
@@ -335,13 +336,13 @@ func (r *Router) Run(ctx context.Context) error {
 	}
 }
 
-// rebalanceEvery returns for how long the server in use stays in use, at least.
-func (r *Router) rebalanceEvery() time.Duration {
-	every := r.opts.Rebalance
+// rebalanceInterval returns the minimum time between two changes of the server in use.
+func (r *Router) rebalanceInterval() time.Duration {
+	interval := r.opts.Rebalance
 	if n := len(r.Servers(r.local)); n > 0 {
-		every = max(every, time.Duration(r.opts.Nodes())*rebalancePerNode/time.Duration(n))
+		interval = max(interval, time.Duration(r.opts.Nodes())*rebalancePerNode/time.Duration(n))
 	}
-	return every
+	return interval
 }
 
 // askLeader asks the server in use for the leader. It returns false if the query must be repeated: either there is an election, or
@@ -356,7 +357,7 @@ func (r *Router) askLeader(ctx context.Context) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, max(pingTimeout, r.pool.pacing.patientSilentAfter()))
 	defer cancel()
-	addr, err := r.leaderAt(ctx, list[0])
+	addr, err := r.queryLeader(ctx, list[0])
 	if err != nil {
 		r.demote(r.local, list[0])
 		return false
@@ -371,8 +372,8 @@ func (r *Router) askLeader(ctx context.Context) bool {
 	if !r.isSilent(leader) || r.opts.Nodes() > maxNodesToPreferLeader {
 		return true
 	}
-	if _, err := r.leaderAt(ctx, leader); err != nil {
-		r.findLeader()
+	if _, err := r.queryLeader(ctx, leader); err != nil {
+		r.requestLeaderQuery()
 		return true
 	}
 	r.setSilent(leader, false)

@@ -26,8 +26,8 @@ const (
 	maxLeaveAfter = 16 * time.Second
 	// searchTimeout is how long the other servers may take to say whether they have a leader.
 	searchTimeout = time.Second
-	// turnCheck is how often a query that waits for its turn to dial looks whether another call has connected.
-	turnCheck = 500 * time.Millisecond
+	// turnCheckInterval is how often a query that waits for its turn to dial looks whether another call has connected.
+	turnCheckInterval = 500 * time.Millisecond
 )
 
 // interruption is the error of a blocking query that failed after it had waited for changes at a server.
@@ -36,20 +36,21 @@ type interruption struct {
 	server Target
 }
 
-// Interrupted reports whether an attempt of a blocking query had waited for changes before it failed with err. begun is the
-// start of the attempt. Such a query is sent again with a new hold timeout.
-func (r *Router) Interrupted(o *wire.QueryOptions, err error, begun time.Time) bool {
-	waited := time.Since(begun)
+// Interrupted reports whether an attempt of a blocking query had waited for changes before it failed with err. Such a query
+// is sent again with a new hold timeout.
+func (r *Router) Interrupted(o *wire.QueryOptions, err error, attemptStart time.Time) bool {
+	waited := time.Since(attemptStart)
 	switch {
 	case NotSent(err):
 		return false
 	case errors.Is(err, wire.ErrCutOff):
 		return true
 	case isRemote(err) && !errors.Is(err, wire.ErrStopping):
-		// The server may have waited for a leader for the hold timeout and its jitter. That time was no wait for changes.
+		// The server may have waited for a leader for the hold timeout and its jitter. That time was not spent waiting for
+		// changes.
 		waited -= r.opts.HoldTimeout + r.opts.HoldTimeout/16
 	}
-	beganInTime := o.WaitEnd.IsZero() || begun.Before(o.WaitEnd)
+	beganInTime := o.WaitEnd.IsZero() || attemptStart.Before(o.WaitEnd)
 	return waited >= minWaited && beganInTime
 }
 
@@ -86,7 +87,8 @@ func (r *Router) callBlocking(ctx context.Context, dc, method string, req wire.R
 			if hadLeader || holdEnd.IsZero() {
 				holdEnd, o.LeaveAfter = time.Now().Add(r.opts.HoldTimeout), minLeaveAfter
 			}
-			if !r.leaveCutOffServer(ctx, dc, failure, o, holdEnd) {
+			mayRetry := r.leaveCutOffServer(ctx, dc, failure, o, holdEnd)
+			if !mayRetry {
 				return RemoteError(wire.ErrNoLeader)
 			}
 		case interrupted:
@@ -107,9 +109,9 @@ func (r *Router) callBlocking(ctx context.Context, dc, method string, req wire.R
 	}
 }
 
-// awaitTurnToDial keeps the thousands of agents that have lost a server from all dialling the others at the same moment. The queries of
-// one agent share one turn. The wait also ends at waitEnd, which may be zero, and when another call has connected. awaitTurnToDial returns
-// false if ctx ends first.
+// awaitTurnToDial keeps the thousands of agents that have lost a server from all dialling the other servers at the same moment. It waits
+// until a random time, the agent's turn, which all queries of the agent share. The wait also ends at waitEnd, which may be zero, and when
+// another call has connected. awaitTurnToDial returns false if ctx ends first.
 func (r *Router) awaitTurnToDial(ctx context.Context, dc string, waitEnd time.Time) bool {
 	r.mu.Lock()
 	if now := time.Now(); now.After(r.turnToDial) {
@@ -125,7 +127,7 @@ func (r *Router) awaitTurnToDial(ctx context.Context, dc string, waitEnd time.Ti
 		return len(servers) > 0 && r.pool.firstOpenSession(servers[:1]) == nil
 	}
 	for time.Now().Before(turn) && needsDial() {
-		if !sleep.For(ctx, min(time.Until(turn), turnCheck)) {
+		if !sleep.For(ctx, min(time.Until(turn), turnCheckInterval)) {
 			return false
 		}
 	}
@@ -138,37 +140,37 @@ func (r *Router) awaitTurnToDial(ctx context.Context, dc string, waitEnd time.Ti
 func (r *Router) leaveCutOffServer(ctx context.Context, dc string, failure interruption, o *wire.QueryOptions, holdEnd time.Time) bool {
 	const needsFreshResult = false // the result of a search that another query has begun is good enough
 	search := func() (Target, error) { return r.serverWithLeader(ctx, dc, failure.server), nil }
-	other, _ := r.searches.Do(ctx, failure.server, needsFreshResult, search)
-	if other != (Target{}) {
+	otherServer, _ := r.searches.Do(ctx, failure.server, needsFreshResult, search)
+	if otherServer != (Target{}) {
 		r.demote(dc, failure.server)
-		r.prefer(dc, other)
+		r.prefer(dc, otherServer)
 		return true
 	}
 	o.LeaveAfter = min(2*o.LeaveAfter, maxLeaveAfter)
 	if errors.Is(failure.error, wire.ErrCutOffStale) { // the query permits stale data, so it needs no leader
 		return true
 	}
-	left := time.Until(holdEnd)
-	o.LeaveAfter = min(o.LeaveAfter, max(left, minLeaveAfter))
-	return left > 0
+	timeLeft := time.Until(holdEnd)
+	o.LeaveAfter = min(o.LeaveAfter, max(timeLeft, minLeaveAfter))
+	return timeLeft > 0
 }
 
 // serverWithLeader asks the other servers of dc for their leader. It returns the first server that names a leader other than
-// cutOff, or the zero Target.
-func (r *Router) serverWithLeader(ctx context.Context, dc string, cutOff Target) Target {
+// cutOffServer, or the zero Target.
+func (r *Router) serverWithLeader(ctx context.Context, dc string, cutOffServer Target) Target {
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
 	var found Target
 	var first sync.Once
 	var calls sync.WaitGroup
 	for _, t := range r.Servers(dc) {
-		if t.Addr == cutOff.Addr {
+		if t.Addr == cutOffServer.Addr {
 			continue
 		}
 		calls.Go(func() {
 			var leader string
 			err := r.pool.Call(ctx, t, wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: dc}, &leader)
-			if err == nil && leader != "" && leader != cutOff.Addr {
+			if err == nil && leader != "" && leader != cutOffServer.Addr {
 				first.Do(func() { found = t; cancel() })
 			}
 		})

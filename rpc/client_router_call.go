@@ -144,12 +144,12 @@ func (r *Router) callAny(ctx context.Context, dc, method string, args, reply any
 func (r *Router) tryServers(ctx context.Context, dc, method string, args, reply any, hedge hedgedCall) (result error) {
 	attempts := Attempts{Method: method}
 	defer func() { result = attempts.Result(result) }()
-	hold := r.opts.HoldTimeout
-	holdEnd := time.Now().Add(hold)
-	pause := hold / 16
+	holdTimeout := r.opts.HoldTimeout
+	holdEnd := time.Now().Add(holdTimeout)
+	pause := holdTimeout / 16
 	leaderFirst := wantsLeader(dc, method, args)
-	var down []Target // servers that accept no connection
-	moves := 0        // how often the call has left a silent connection
+	var unreachableServers []Target // servers that accept no connection
+	moves := 0                      // how often the call has left a silent connection
 	for tried := 1; ; tried++ {
 		begun := time.Now()
 		t, numServers, err := r.pick(dc, leaderFirst, hedge)
@@ -175,7 +175,7 @@ func (r *Router) tryServers(ctx context.Context, dc, method string, args, reply 
 			}
 			// The call has failed. First handle the cases that need no ordinary retry.
 			attempts.Failed(err)
-			remote, answered := errors.AsType[RemoteError](err)
+			remoteErr, answered := errors.AsType[RemoteError](err)
 			switch {
 			case deadlinePassed(ctx):
 				if !answered && overdue(dc, args, time.Since(begun)) {
@@ -184,7 +184,7 @@ func (r *Router) tryServers(ctx context.Context, dc, method string, args, reply 
 				return r.unansweredError(dc, err)
 			case ctx.Err() != nil:
 				return err
-			case Unfit(err), answered && !mayRepeat(method, remote):
+			case Unfit(err), answered && !mayRepeat(method, remoteErr): // a retry would fail in the same way, or is not safe
 				return err
 			case !answered && !NotSent(err) && !wire.Methods[method].Repeatable: // a write that may have run
 				r.demote(dc, t)
@@ -193,7 +193,7 @@ func (r *Router) tryServers(ctx context.Context, dc, method string, args, reply 
 				// failOver has moved a working server to the front. The time on the silent server does not count against the
 				// hold timeout.
 				moves++
-				holdEnd, leaderFirst = time.Now().Add(hold), wantsLeader(dc, method, args)
+				holdEnd, leaderFirst = time.Now().Add(holdTimeout), wantsLeader(dc, method, args)
 				continue
 			case isBlocking(args) && r.Interrupted(args.(wire.ReadRequest).Options(), err, begun):
 				return interruption{err, t}
@@ -201,10 +201,10 @@ func (r *Router) tryServers(ctx context.Context, dc, method string, args, reply 
 			// The call may be sent again, to another server if there is one.
 			r.demote(dc, t)
 			metrics.IncrCounter([]string{"client", "rpc", "failed"}, 1)
-			isNewlyDown := errors.As(err, &unreached{}) && !slices.Contains(down, t)
+			isNewlyDown := errors.As(err, &unreached{}) && !slices.Contains(unreachableServers, t)
 			if isNewlyDown && !r.waitsForServers(dc, method, args) {
-				down = append(down, t)
-				if len(down) >= numServers {
+				unreachableServers = append(unreachableServers, t)
+				if len(unreachableServers) >= numServers {
 					return r.unansweredError(dc, err)
 				}
 			}
@@ -213,14 +213,13 @@ func (r *Router) tryServers(ctx context.Context, dc, method string, args, reply 
 				continue // ask the next server without a pause
 			}
 		}
-		left := time.Until(holdEnd)
-		if left <= 0 {
+		timeLeft := time.Until(holdEnd)
+		if timeLeft <= 0 {
 			return r.unansweredError(dc, err)
 		}
-		// The pause is random and doubles each time, so that clients that have lost the
-		// same server do not all come back at the same moment.
-		// The time for which a server has held the call counts as a pause.
-		jittered := min(pause/2+rand.N(pause/2+1)-time.Since(begun), left)
+		// The pause is random and doubles each time, so that clients that have lost the same server do not all come back at
+		// the same moment. The time for which a server has held the call is subtracted from the pause.
+		jittered := min(pause/2+rand.N(pause/2+1)-time.Since(begun), timeLeft)
 		pause *= 2
 		if !sleep.For(ctx, jittered) {
 			return r.unansweredError(dc, err)
@@ -289,14 +288,13 @@ const (
 	longestQuery = 10 * time.Minute
 )
 
-// overdue reports whether a server of dc should have answered a request within the time
-// took. It allows for the time that a blocking query may wait. It returns false if the
-// server only forwards the request.
-func overdue(dc string, args any, took time.Duration) bool {
-	if took < minOverdue || isForwarded(dc, args) {
+// overdue reports whether a server of dc should have answered a request within the elapsed time. It allows for the time
+// that a blocking query may wait. It returns false if the server only forwards the request.
+func overdue(dc string, args any, elapsed time.Duration) bool {
+	if elapsed < minOverdue || isForwarded(dc, args) {
 		return false
 	}
-	return took > longestWait(args)
+	return elapsed > longestWait(args)
 }
 
 // longestWait returns for how long a server may hold a request on purpose. That is 0 unless it is a blocking query.

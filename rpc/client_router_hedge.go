@@ -29,8 +29,8 @@ func headStart(dc string, args any) time.Duration {
 }
 
 // callHedged calls method on several servers and uses the first answer. It starts with one server, and asks another one after
-// each headStart without an answer. When a server answers, the servers that were asked before it are demoted. callHedged
-// returns only when all its calls have ended, because they use args.
+// each headStart without an answer. When a server answers, the servers that were asked before it move to the end of the
+// router's list. callHedged returns only when all its calls have ended, because they use args.
 func (r *Router) callHedged(ctx context.Context, dc, method string, args, reply any, headStart time.Duration) error {
 	type result struct {
 		number int
@@ -52,12 +52,12 @@ func (r *Router) callHedged(ctx context.Context, dc, method string, args, reply 
 		})
 	}
 	start()
-	next := time.NewTicker(headStart)
-	defer next.Stop()
+	ticker := time.NewTicker(headStart)
+	defer ticker.Stop()
 	var err error // the error of the first call, which is returned if all calls fail
 	for ended := 0; ended < started; {
 		select {
-		case <-next.C:
+		case <-ticker.C:
 			if started < maxHedgedCalls {
 				start()
 			}

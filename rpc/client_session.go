@@ -86,7 +86,7 @@ func (s *session) stream(ctx context.Context, limit time.Duration) (*callStream,
 		if cs == nil {
 			st, err := s.open(ctx, limit)
 			if err != nil {
-				s.done()
+				s.endCall()
 				return nil, err
 			}
 			return &callStream{muxStream: st, w: getWire(st)}, nil
@@ -161,7 +161,7 @@ func (s *session) put(cs *callStream) {
 	if !keep {
 		cs.close()
 	}
-	s.done()
+	s.endCall()
 }
 
 // closeIdleStreams closes the streams that have been idle for the time d, except the newest. Each idle stream holds memory,
@@ -169,18 +169,18 @@ func (s *session) put(cs *callStream) {
 func (s *session) closeIdleStreams(d time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	old := 0 // the list begins with the stream that has been idle longest
-	for old < len(s.idle)-1 && time.Since(s.idle[old].idleSince) >= d {
-		s.idle[old].close()
-		old++
+	numExpired := 0 // the list begins with the stream that has been idle longest
+	for numExpired < len(s.idle)-1 && time.Since(s.idle[numExpired].idleSince) >= d {
+		s.idle[numExpired].close()
+		numExpired++
 	}
-	s.idle = slices.Delete(s.idle, 0, old)
+	s.idle = slices.Delete(s.idle, 0, numExpired)
 }
 
 // drop closes a stream that cannot carry another call.
 func (s *session) drop(cs *callStream) {
 	cs.close()
-	s.done()
+	s.endCall()
 }
 
 // discardTime is how long a closed stream still reads and discards data from the server.
@@ -197,8 +197,8 @@ func (cs *callStream) close() {
 	}()
 }
 
-// done ends a call. It closes a retired session after its last call.
-func (s *session) done() {
+// endCall records the end of a call. It closes a retired session after its last call.
+func (s *session) endCall() {
 	s.mu.Lock()
 	s.active--
 	wasLastCall := s.retired && s.active == 0
@@ -217,8 +217,8 @@ func (s *session) tlsState() *tls.ConnectionState {
 	return &cs
 }
 
-// noLimit lets calls on a retired session take as long as they need.
-const noLimit = -1
+// unlimitedGrace lets calls on a retired session take as long as they need.
+const unlimitedGrace = -1
 
 // retire closes the session when the calls in progress have ended, or after the grace
 // period. The session takes no new calls. retire does not wait.
@@ -227,7 +227,7 @@ func (s *session) retire(grace time.Duration) {
 	s.retired = true
 	end := time.Now().Add(grace)
 	isEarlier := s.closeAt.IsZero() || end.Before(s.closeAt)
-	needsTimer := grace != noLimit && isEarlier
+	needsTimer := grace != unlimitedGrace && isEarlier
 	if needsTimer {
 		s.closeAt = end
 	}
@@ -282,15 +282,17 @@ func (s *session) abort() {
 	s.close()
 }
 
-// establishedAfter is the age from which a session without an answer has not stalled. Its calls are blocking queries then.
+// establishedAfter is the age at which a session is considered established, even if no call has been answered. Its calls
+// are then blocking queries, so the missing answer does not mean that the handshake has stalled.
 const establishedAfter = time.Minute
 
 func (s *session) wasClosedByServer() bool {
-	cause := cmp.Or(s.mux.connErr.Load(), s.conn.failed.Load()) // a call can learn of a failed read before the mux does
+	cause := cmp.Or(s.mux.connErr.Load(), s.conn.readErr.Load()) // a call can learn of a failed read before the mux does
 	return cause != nil && hungUp(*cause)
 }
 
-// hasStalled reports whether the server has closed a new connection without answering a call, too late for a refusal.
+// hasStalled reports whether the server has closed a new connection after several seconds, without answering a call. That
+// points to the server's handshake timeout, because a refusal comes at once.
 func (s *session) hasStalled() bool {
 	age := time.Since(s.dialled)
 	return s.wasClosedByServer() && !s.conn.answered.Load() && age >= stalledAfter && age < establishedAfter
@@ -300,7 +302,7 @@ func (s *session) hasStalled() bool {
 // refused is true if the server refused the connection, so that no call over it can have
 // run.
 func (s *session) endReason(err error) (reason error, refused bool) {
-	answered, cause := s.conn.answered.Load(), s.conn.failed.Load()
+	answered, cause := s.conn.answered.Load(), s.conn.readErr.Load()
 	hasAlert := cause != nil && s.tls != nil && isAlert(*cause)
 	if !hasAlert && s.hasStalled() {
 		return errLateRequest, false

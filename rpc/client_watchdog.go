@@ -27,7 +27,7 @@ import (
 // only in a small cluster. In a large cluster, the pings of HTTP/2 find the dead connections that the watchdog misses.
 func (p *Pool) watchdogPause(isStream bool) time.Duration {
 	if isStream {
-		return p.pacing.blockingPing() * 9 / 10
+		return p.pacing.blockingPingInterval() * 9 / 10
 	}
 	return 250 * time.Millisecond
 }
@@ -60,9 +60,9 @@ func (p *Pool) dialWithWatchdog(ctx context.Context, t Target, protocol byte, co
 	return conn, nil
 }
 
-// runWatchdog pings t until ctx ends. opened delivers the connection when the dial has succeeded. If t goes silent,
+// runWatchdog pings t until ctx ends. openedConn delivers the connection when the dial has succeeded. If t goes silent,
 // runWatchdog closes that connection, or cancels the dial with cancelDial.
-func (p *Pool) runWatchdog(ctx context.Context, t Target, protocol byte, opened <-chan *dialledConn, cancelDial context.CancelCauseFunc) {
+func (p *Pool) runWatchdog(ctx context.Context, t Target, protocol byte, openedConn <-chan *dialledConn, cancelDial context.CancelCauseFunc) {
 	isStream := protocol == ByteGRPC
 	canUseOtherServer := isStream // a stream can restart on another server, but a snapshot or a call that has begun cannot
 	var conn *dialledConn         // nil until the dial has succeeded
@@ -70,7 +70,7 @@ func (p *Pool) runWatchdog(ctx context.Context, t Target, protocol byte, opened 
 		select {
 		case <-ctx.Done():
 			return
-		case conn = <-opened:
+		case conn = <-openedConn:
 			continue
 		case <-time.After(p.watchdogPause(isStream)):
 		}

@@ -58,7 +58,7 @@ const emptyMap = 0x80
 // needs to write into it directly.
 type outBuf struct {
 	b []byte
-	// reserve, if not nil, is called before b grows beyond keepBuffer.
+	// reserve, if not nil, is called before b grows beyond sharedBufferSize.
 	reserve func(n int) error
 	err     error // the error of reserve; the encoder would keep only its text
 }
@@ -98,7 +98,7 @@ func (o *outBuf) grow(n int) error {
 // enlarge replaces the buffer with one that has room for n more bytes. It returns an error if reserve refuses the memory.
 func (o *outBuf) enlarge(n int) error {
 	size := max(len(o.b)+n, cap(o.b)+cap(o.b)/2, 512)
-	if size > keepBuffer && o.reserve != nil {
+	if size > sharedBufferSize && o.reserve != nil {
 		if o.err == nil { // the encoder may go on after an error
 			o.err = o.reserve(size)
 		}
@@ -125,14 +125,14 @@ type wireState struct {
 
 const (
 	readBuffer = 4 << 10
-	// idleBuffer is the largest buffer that a conversation keeps while it waits.
-	idleBuffer = 4 << 10
-	// keepBuffer is the size of the buffers in sharedBuffers. Larger buffers are not kept.
-	keepBuffer = 64 << 10
+	// maxIdleBuffer is the largest buffer that a conversation keeps while it waits.
+	maxIdleBuffer = 4 << 10
+	// sharedBufferSize is the size of the buffers in sharedBuffers. Larger buffers are not kept.
+	sharedBufferSize = 64 << 10
 )
 
-// sharedBuffers is a pool of buffers of keepBuffer bytes.
-var sharedBuffers = sync.Pool{New: func() any { return new([keepBuffer]byte) }}
+// sharedBuffers is a pool of buffers of sharedBufferSize bytes.
+var sharedBuffers = sync.Pool{New: func() any { return new([sharedBufferSize]byte) }}
 
 // withRoom returns b with room for n more bytes.
 func withRoom(b []byte, n int) []byte {
@@ -140,8 +140,8 @@ func withRoom(b []byte, n int) []byte {
 	if need <= cap(b) {
 		return b
 	}
-	if need > idleBuffer && need <= keepBuffer {
-		return append(sharedBuffers.Get().(*[keepBuffer]byte)[:0], b...)
+	if need > maxIdleBuffer && need <= sharedBufferSize {
+		return append(sharedBuffers.Get().(*[sharedBufferSize]byte)[:0], b...)
 	}
 	larger := slices.Grow(b, n)
 	shrinkBuffer(b)
@@ -149,13 +149,13 @@ func withRoom(b []byte, n int) []byte {
 }
 
 // shrinkBuffer returns b with length zero if b is small. For a larger buffer it returns nil, after it has put the buffer back
-// into sharedBuffers if it has their size.
+// into sharedBuffers if its capacity is sharedBufferSize.
 func shrinkBuffer(b []byte) []byte {
-	if cap(b) <= idleBuffer {
+	if cap(b) <= maxIdleBuffer {
 		return b[:0]
 	}
-	if cap(b) == keepBuffer {
-		sharedBuffers.Put((*[keepBuffer]byte)(b[:keepBuffer]))
+	if cap(b) == sharedBufferSize {
+		sharedBuffers.Put((*[sharedBufferSize]byte)(b[:sharedBufferSize]))
 	}
 	return nil
 }
@@ -235,7 +235,8 @@ func (n *countingWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// readHeader reads a header of at most limit bytes into v. beforeBlock is as in readObject.
+// readHeader reads a header of at most limit bytes into v. It calls beforeBlock, which may be nil, before the first read
+// that may block.
 func (w *wireState) readHeader(limit int, beforeBlock func(), v any) (err error) {
 	w.scan.reset(limit, maxElements)
 	w.head, err = readObject(w.br, w.head[:0], &w.scan, beforeBlock, nil)

@@ -114,7 +114,7 @@ func (s *scanner) feed(b []byte) (n int, done bool, err error) {
 // object handles the start of an object: its format byte c and the length after it. It counts the object
 // before it applies the limits, so that skipRest can go on after a refusal.
 func (s *scanner) object(c byte, length []byte) error {
-	if c == 0xc1 {
+	if c == 0xc1 { // the only byte that msgpack does not use
 		return fmt.Errorf("%w: format byte 0xc1", errMalformed)
 	}
 	payload, children := extent(c, length)
@@ -181,11 +181,11 @@ func (s *scanner) memory() int64 { return int64(2*(s.used+s.pending) + s.structs
 // lengthBytes is the number of bytes between the format byte c and the payload.
 func lengthBytes(c byte) int {
 	switch c {
-	case 0xc4, 0xc7, 0xd9:
+	case 0xc4, 0xc7, 0xd9: // bin 8, ext 8, str 8
 		return 1
-	case 0xc5, 0xc8, 0xda, 0xdc, 0xde:
+	case 0xc5, 0xc8, 0xda, 0xdc, 0xde: // bin, ext, str, array and map 16
 		return 2
-	case 0xc6, 0xc9, 0xdb, 0xdd, 0xdf:
+	case 0xc6, 0xc9, 0xdb, 0xdd, 0xdf: // bin, ext, str, array and map 32
 		return 4
 	}
 	return 0
@@ -217,19 +217,19 @@ func extent(c byte, length []byte) (payload, children uint64) {
 		return n, 0
 	case 0xc7, 0xc8, 0xc9: // ext: a type byte, then data
 		return n + 1, 0
-	case 0xcc, 0xd0:
+	case 0xcc, 0xd0: // uint 8, int 8
 		return 1, 0
-	case 0xcd, 0xd1:
+	case 0xcd, 0xd1: // uint 16, int 16
 		return 2, 0
-	case 0xca, 0xce, 0xd2:
+	case 0xca, 0xce, 0xd2: // float 32, uint 32, int 32
 		return 4, 0
-	case 0xcb, 0xcf, 0xd3:
+	case 0xcb, 0xcf, 0xd3: // float 64, uint 64, int 64
 		return 8, 0
 	case 0xd4, 0xd5, 0xd6, 0xd7, 0xd8: // fixext
 		return 1 + 1<<(c-0xd4), 0
-	case 0xdc, 0xdd:
+	case 0xdc, 0xdd: // array
 		return 0, n
-	case 0xde, 0xdf:
+	case 0xde, 0xdf: // map: a key and a value for each entry
 		return 0, 2 * n
 	}
 	return 0, 0 // nil, false, true
@@ -237,9 +237,9 @@ func extent(c byte, length []byte) (payload, children uint64) {
 
 // readObject appends one object from br to dst. It allocates memory only for bytes that have arrived.
 //
-// It calls beforeBlock once, before the first read that may block. It calls keep after each part of the object. Once keep
-// returns false, readObject reads the object to its end and discards it. Both functions may be nil.
-func readObject(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func(), keep func() bool) ([]byte, error) {
+// It calls beforeBlock once, before the first read that may block. It calls shouldKeep after each part of the object. Once
+// shouldKeep returns false, readObject reads the object to its end and discards it. Both functions may be nil.
+func readObject(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func(), shouldKeep func() bool) ([]byte, error) {
 	keeping := true
 	for {
 		if br.Buffered() == 0 {
@@ -254,13 +254,13 @@ func readObject(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func(), k
 		b, _ := br.Peek(br.Buffered())
 		n, done, err := sc.feed(b)
 		wanted := keeping
-		if keeping && keep != nil {
-			wanted = keep()
+		if keeping && shouldKeep != nil {
+			wanted = shouldKeep()
 		}
 		switch {
 		case wanted:
 			dst = append(withRoom(dst, n), b[:n]...)
-		case keeping: // keep has just returned false for the first time
+		case keeping: // shouldKeep has just returned false for the first time
 			dst, keeping = shrinkBuffer(dst), false
 		}
 		br.Discard(n) // the bytes are buffered

@@ -32,6 +32,9 @@
 // time. The router then moves repeatable calls to another server. It fails writes only when there is more evidence that the
 // server is gone (see client_failover.go).
 //
+// A call is repeatable if it may run twice without harm. The hold timeout (performance.rpc_hold_timeout) is how long the
+// router retries a call while there is no server or no leader.
+//
 // The package limits the connections, streams and memory of a permitted caller, but not the rate of its calls.
 package rpc
 

@@ -28,7 +28,8 @@ var quoted = regexp.MustCompile(`"(?:[^"\\]|\\.)*"`)
 // Text in double quotes is ignored, because it is a name that the caller has chosen. Otherwise an error about a service named
 // "No cluster leader" would make the agent treat the servers as unavailable, and send no other registration.
 //
-// The text after wire.ErrBadFilter may repeat the caller's filter in any form. Only wire.ErrOverLimit counts there.
+// The text after wire.ErrBadFilter may repeat the caller's filter in any form. So Is searches that text only for
+// wire.ErrOverLimit.
 func (e RemoteError) Is(target error) bool {
 	if !wire.Error(e).Is(target) {
 		return false

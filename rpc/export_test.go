@@ -1,6 +1,6 @@
 package rpc
 
-const FreeBytes = freeBytes
+const FreeBytes = unreservedBytes
 
 // Open is the number of open connections, as in the metric rpc.open.
 type Open struct{ Plaintext, Unverified, Verified int }

@@ -35,7 +35,7 @@ type mux struct {
 // keepAlive is how long a connection may be quiet before it gets a ping. If the ping has no answer, the connection is closed.
 const keepAlive = 30 * time.Second
 
-// maxSkippedPings is for how many such intervals a connection that is not quiet gets no ping.
+// maxSkippedPings limits how many keep-alive intervals may pass without a ping while bytes keep arriving.
 const maxSkippedPings = 4
 
 // startSession is yamux.Client or yamux.Server.
@@ -59,17 +59,17 @@ func newMux(ctx context.Context, conn net.Conn, conf *yamux.Config, start startS
 func (m *mux) watch(ctx context.Context, interval time.Duration) {
 	defer context.AfterFunc(ctx, func() { m.Close() })()
 	interval -= rand.N(interval / 8) // so that one end pings first, and the other need not
-	for pinged := time.Now(); ; {
+	for lastPing := time.Now(); ; {
 		select {
 		case <-m.CloseChan():
 			return
 		case <-time.After(interval - m.quietFor()):
 		}
 		// Bytes that arrive do not prove that the other end reads, so they replace only some pings.
-		if m.quietFor() < interval && time.Since(pinged) < maxSkippedPings*interval {
+		if m.quietFor() < interval && time.Since(lastPing) < maxSkippedPings*interval {
 			continue
 		}
-		pinged = time.Now()
+		lastPing = time.Now()
 		if _, err := m.Ping(); err != nil {
 			m.Close()
 			return

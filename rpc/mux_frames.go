@@ -35,7 +35,7 @@ func (c *frameConn) Write(p []byte) (int, error) {
 	c.buf = append(c.buf, p...)
 	n, err := c.Conn.Write(c.buf)
 	n = max(n-frameHeader, 0)
-	if cap(c.buf) > keepBuffer {
+	if cap(c.buf) > sharedBufferSize {
 		c.buf = nil
 	}
 	c.buf = c.buf[:0]
@@ -45,15 +45,15 @@ func (c *frameConn) Write(p []byte) (int, error) {
 // frameWatch parses the headers of the yamux frames that a connection receives. yamux
 // itself does not report that the other end accepts no more streams.
 type frameWatch struct {
-	head [frameHeader]byte
-	have int    // bytes of head that have arrived
-	body uint32 // bytes of the current frame that have not arrived
-	data int64  // bytes of stream data that have arrived
+	head    [frameHeader]byte
+	headLen int    // bytes of head that have arrived
+	body    uint32 // bytes of the current frame that have not arrived
+	data    int64  // bytes of stream data that have arrived
 }
 
 // feed parses the next received bytes. It returns true if they contain a GoAway frame, which says that the other end accepts
 // no more streams.
-func (f *frameWatch) feed(p []byte) (found bool) {
+func (f *frameWatch) feed(p []byte) (sawGoAway bool) {
 	for len(p) > 0 {
 		if f.body > 0 {
 			n := min(len(p), int(f.body))
@@ -62,19 +62,19 @@ func (f *frameWatch) feed(p []byte) (found bool) {
 			p = p[n:]
 			continue
 		}
-		n := copy(f.head[f.have:], p)
-		f.have += n
+		n := copy(f.head[f.headLen:], p)
+		f.headLen += n
 		p = p[n:]
-		if f.have < frameHeader {
-			return found
+		if f.headLen < frameHeader {
+			return sawGoAway
 		}
-		f.have = 0
+		f.headLen = 0
 		switch f.head[frameTypeAt] {
 		case frameData:
 			f.body = binary.BigEndian.Uint32(f.head[frameLengthAt:])
 		case frameGoAway:
-			found = true
+			sawGoAway = true
 		}
 	}
-	return found
+	return sawGoAway
 }

@@ -97,7 +97,7 @@ func TestFramesOfYamux(t *testing.T) {
 
 		// What a stream holds unread is the memory that backpressureConn has to count.
 		out.SetWriteDeadline(time.Now().Add(time.Second))
-		if n, _ := out.Write(make([]byte, 2*freeUnread)); n > freeUnread {
+		if n, _ := out.Write(make([]byte, 2*unreservedUnread)); n > unreservedUnread {
 			t.Errorf("a stream holds %d unread bytes", n)
 		}
 		if err := client.GoAway(); err != nil {

@@ -27,7 +27,7 @@ type ServerConfig struct {
 	// AddrRole returns the role of the gossip member at an address. It must not block. A peer gets the role of its address in only
 	// two cases (see Peer.AddrRole):
 	//   - verify_incoming is off, and the peer has no certificate that names a role.
-	//   - The peer's certificate lets the address decide.
+	//   - The peer's certificate leaves the role to the address, for example because it has only a host name.
 	//
 	// Besides that, a connection from the address of a server is always admitted for its handshake, even at a connection limit.
 	AddrRole func(netip.Addr) tlsutil.Role
@@ -66,7 +66,7 @@ type Server struct {
 	logLimit loglimit.Limiter // limits log lines that peers can cause
 	counters *trafficCounters
 	budget   *Budget // memory for requests and answers
-	waiting  *Budget // the part of budget that requests may hold while they wait
+	waiting  *Budget // the part of budget that blocking queries may hold while they wait; see Call.AdmitWait
 	// finishing ends when Finish is called. The server then accepts nothing new.
 	finishing context.Context
 	endAccept context.CancelFunc
@@ -184,7 +184,7 @@ func (s *Server) handle(ctx context.Context, sc *serverConn) {
 	// markRequested clears the deadline.
 	deadline := time.Now().Add(s.limits().HandshakeTimeout)
 	sc.raw.SetDeadline(deadline)
-	conn, kind, err := s.negotiate(ctx, sc, deadline)
+	conn, protocol, err := s.negotiate(ctx, sc, deadline)
 	if err != nil {
 		s.logHandshakeFailure(sc, err)
 		linger(sc.raw)
@@ -198,13 +198,13 @@ func (s *Server) handle(ctx context.Context, sc *serverConn) {
 	}
 	// admit chose the connection's priority group (see peerGroup) by the remote address alone. Now the handshake has shown
 	// whether the peer is a server. The connection ends if it was evicted, or if its new group has no room for it.
-	if !s.regroup(sc) {
+	if stillAdmitted := s.regroup(sc); !stillAdmitted {
 		return
 	}
 	if kindOf(sc.identified.Load()) == kindVerified {
 		s.cfg.TLS.RecordPeer(sc.ip, sc.tlsState())
 	}
-	switch kind {
+	switch protocol {
 	case ByteRPC, ByteJoining:
 		c := newConversation(s, sc, conn)
 		c.dedicated = true
@@ -214,7 +214,7 @@ func (s *Server) handle(ctx context.Context, sc *serverConn) {
 		sc.countAccepted(allButRoleTroubles)
 		err = s.serveSession(ctx, sc, conn)
 	case ByteRaft, ByteSnapshot, ByteGossip:
-		s.handOver(sc, conn, kind, cancelCloseOnStop)
+		s.handOver(sc, conn, protocol, cancelCloseOnStop)
 		return
 	case ByteGRPC:
 		err = s.serveGRPC(sc, conn)

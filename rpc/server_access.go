@@ -139,15 +139,15 @@ func (p Peer) String() string {
 	if p.Local {
 		return "this agent"
 	}
-	how := "plaintext"
+	transport := "plaintext"
 	if p.TLS {
-		how = "TLS, " + p.Identity.String()
+		transport = "TLS, " + p.Identity.String()
 	}
 	addr := "unknown address"
 	if p.Addr != nil {
 		addr = p.Addr.String()
 	}
-	return fmt.Sprintf("%s (%s; class %s)", addr, how, p.Classes())
+	return fmt.Sprintf("%s (%s; class %s)", addr, transport, p.Classes())
 }
 
 func addrIP(a net.Addr) netip.Addr { return connlimit.AddrPort(a).Addr() }

@@ -15,13 +15,14 @@ import (
 
 // This file decides which connections a server keeps when it reaches a limit.
 //
-// Each connection holds a slot in one peerGroup. At first the remote address decides the group. The connection changes its
-// group if the handshake proves, or disproves, that the peer is a server.
+// Each admitted connection belongs to one peerGroup, and is counted against the limits there: it holds a slot in that
+// group. At first the remote address decides the group. The connection changes its group if the handshake proves, or
+// disproves, that the peer is a server.
 //
 // A connection is pending until it has sent a request. Limits.MaxPending limits the pending connections of each group, and
 // Limits.MaxConns the connections of all groups together. At a limit, the server accepts the new connection and evicts the
-// oldest connection of the address that has the most. An address with few connections keeps them, so any number of honest
-// agents can connect at the same moment.
+// oldest connection of the address that has the most connections. An address with few connections keeps them, so any number
+// of honest agents can connect at the same moment.
 
 // peerGroup is the priority of a connection. At Limits.MaxConns, it decides which connections a new connection may evict.
 type peerGroup int
@@ -49,6 +50,8 @@ const (
 	protectedConns = 16
 	// protectedPending is how many pending connections an address may keep at Limits.MaxPending.
 	protectedPending = 4
+	// noneProtected lets oldestOfBusiest choose a connection of any address, however few connections the address has.
+	noneProtected = 0
 	// maxCandidates is the number of slots in groupCandidates. They do not count against Limits.MaxConns.
 	maxCandidates = 64
 )
@@ -64,7 +67,7 @@ const (
 // countingAddr returns the address under which connections from ip are counted, and whether ip belongs to a member. A member is
 // counted by its full address, because a whole datacenter may share one network. Any other peer is counted by its IPv4 address or
 // its IPv6 network.
-func (s *Server) countingAddr(ip netip.Addr) (from netip.Addr, member bool) {
+func (s *Server) countingAddr(ip netip.Addr) (countedAddr netip.Addr, isMember bool) {
 	if s.cfg.NameOf(ip) != "" {
 		return ip, true
 	}
@@ -127,9 +130,9 @@ func (sc *serverConn) groupAs(isServer bool) peerGroup {
 // regroup moves a connection to the group that matches the identity from its handshake. It returns false if the connection has
 // been evicted, or gets no slot in that group.
 func (s *Server) regroup(sc *serverConn) bool {
-	proven := sc.groupAs(sc.peer().isServer())
+	provenGroup := sc.groupAs(sc.peer().isServer())
 	s.mu.Lock()
-	if sc.group == proven {
+	if sc.group == provenGroup {
 		s.mu.Unlock()
 		return true
 	}
@@ -137,7 +140,7 @@ func (s *Server) regroup(sc *serverConn) bool {
 		s.mu.Unlock()
 		return false
 	}
-	victim, reason := s.assignSlotLocked(sc, proven)
+	victim, reason := s.assignSlotLocked(sc, provenGroup)
 	s.mu.Unlock()
 	s.evict(victim, reason)
 	return victim != sc
@@ -175,7 +178,7 @@ func (s *Server) assignSlotLocked(sc *serverConn, g peerGroup) (victim *serverCo
 		reason = overPerClient
 	case g == groupCandidates:
 		if peers.all.Len() >= maxCandidates {
-			victim, reason = oldestOfBusiest(&peers.all, 0), overTotal
+			victim, reason = oldestOfBusiest(&peers.all, noneProtected), overTotal
 		}
 	case total >= l.MaxConns:
 		victim, reason = s.chooseVictimLocked(g, l), overTotal
@@ -202,23 +205,23 @@ func (s *Server) assignSlotLocked(sc *serverConn, g peerGroup) (victim *serverCo
 // chooseVictimLocked returns the connection to evict for a new connection of group g at Limits.MaxConns. It returns nil if no
 // connection may be evicted.
 //
-// Connections of unknown peers go first, beginning with the pending ones. Apart from that, only a server may evict connections of
-// another group.
+// Connections of unknown peers are evicted first, beginning with the pending ones. Apart from that, only a server may evict
+// connections of another group.
 func (s *Server) chooseVictimLocked(g peerGroup, l *Limits) *serverConn {
 	switch {
 	case s.conns[groupUnknown].pending.Len() > 0:
-		return oldestOfBusiest(&s.conns[groupUnknown].pending, 0)
+		return oldestOfBusiest(&s.conns[groupUnknown].pending, noneProtected)
 	case g != groupUnknown && s.conns[groupUnknown].all.Len() > 0:
-		return oldestOfBusiest(&s.conns[groupUnknown].all, 0)
+		return oldestOfBusiest(&s.conns[groupUnknown].all, noneProtected)
 	case g != groupServers:
 		return oldestOfBusiest(&s.conns[g].all, protectedConns)
 	case s.conns[groupServers].all.Len() > l.MaxConns/2:
 		// An attacker with the gossip key can announce fake servers. Their connections must not take all slots.
-		return oldestOfBusiest(&s.conns[groupServers].all, 0)
+		return oldestOfBusiest(&s.conns[groupServers].all, noneProtected)
 	case s.conns[groupMembers].pending.Len() > 0:
-		return oldestOfBusiest(&s.conns[groupMembers].pending, 0)
+		return oldestOfBusiest(&s.conns[groupMembers].pending, noneProtected)
 	}
-	return oldestOfBusiest(&s.conns[groupMembers].all, 0)
+	return oldestOfBusiest(&s.conns[groupMembers].all, noneProtected)
 }
 
 // oldestOfBusiest returns the oldest connection of the address with the most connections. It returns nil if no address has

@@ -169,8 +169,8 @@ func TestIPv6NetworksAreCounted(t *testing.T) {
 	}
 	// What is remembered of strangers is bounded in the same way.
 	for i := range 100 {
-		d.counters.opened(nth("2001:db8:0:3::1", i), kindPlaintext)
-		d.counters.opened(nth("2001:db8:0:1::1", i), kindPlaintext)
+		d.counters.countOpened(nth("2001:db8:0:3::1", i), kindPlaintext)
+		d.counters.countOpened(nth("2001:db8:0:1::1", i), kindPlaintext)
 	}
 	got := d.Traffic().Peers
 	if last := nth("2001:db8:0:3::1", 99); len(got) != 101 || got[last].Plaintext != 100 {

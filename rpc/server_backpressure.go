@@ -13,11 +13,11 @@ import (
 // memory. So the server counts the bytes that have arrived and are unread. If there are too many, it stops reading from the
 // connection until the conversations have caught up.
 
-// A session may have freeUnread unread bytes without reserving memory, and never more than
+// A session may have unreservedUnread unread bytes without reserving memory, and never more than
 // maxUnread.
 const (
-	freeUnread = 256 << 10
-	maxUnread  = 8 << 20
+	unreservedUnread = 256 << 10
+	maxUnread        = 8 << 20
 )
 
 var (
@@ -47,7 +47,7 @@ func newBackpressureConn(ctx context.Context, s *Server, sc *serverConn, conn ne
 }
 
 func (c *backpressureConn) Read(p []byte) (int, error) {
-	if c.unread.Load() > freeUnread {
+	if c.unread.Load() > unreservedUnread {
 		if err := c.catchUp(); err != nil {
 			c.memory.Release()
 			return 0, err
@@ -80,10 +80,10 @@ func (c *backpressureConn) catchUp() error {
 	defer c.catchingUp.Store(false)
 	for {
 		unread := c.unread.Load()
-		if unread <= freeUnread {
+		if unread <= unreservedUnread {
 			return nil
 		}
-		if unread <= maxUnread && c.memory.Cover(unread+freeUnread) == nil {
+		if unread <= maxUnread && c.memory.Cover(unread+unreservedUnread) == nil {
 			return nil
 		}
 		if timeout == nil {
@@ -104,17 +104,17 @@ func (c *backpressureConn) catchUp() error {
 // countedStream is a stream that subtracts the bytes read from the unread count of its connection.
 type countedStream struct {
 	*muxStream
-	in              *backpressureConn
+	sessionConn     *backpressureConn
 	readSinceShrink int // in bytes
 }
 
 func (s *countedStream) Read(p []byte) (int, error) {
 	n, err := s.muxStream.Read(p)
 	s.readSinceShrink += n
-	s.in.unread.Add(-int64(n))
-	if s.in.catchingUp.Load() {
+	s.sessionConn.unread.Add(-int64(n))
+	if s.sessionConn.catchingUp.Load() {
 		select {
-		case s.in.streamRead <- struct{}{}:
+		case s.sessionConn.streamRead <- struct{}{}:
 		default:
 		}
 	}
@@ -124,8 +124,8 @@ func (s *countedStream) Read(p []byte) (int, error) {
 // end closes the stream. It first discards the buffered data, so that the count of unread bytes stays correct.
 func (s *countedStream) end() {
 	s.SetReadDeadline(pastDeadline)
-	rest := sharedBuffers.Get().(*[keepBuffer]byte)
-	for range 2 * freeUnread / keepBuffer {
+	rest := sharedBuffers.Get().(*[sharedBufferSize]byte)
+	for range 2 * unreservedUnread / sharedBufferSize {
 		if n, err := s.Read(rest[:]); n == 0 || err != nil {
 			break
 		}
@@ -136,7 +136,7 @@ func (s *countedStream) end() {
 
 // shrink frees the stream's buffer if it may have grown large.
 func (s *countedStream) shrink() {
-	if s.readSinceShrink > idleBuffer {
+	if s.readSinceShrink > maxIdleBuffer {
 		s.Shrink()
 	}
 	s.readSinceShrink = 0

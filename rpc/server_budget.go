@@ -10,11 +10,11 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Budget limits the memory that this agent holds for its peers: for each address, and in
-// total. As the total fills up, the limit for one address shrinks, so that a few greedy
-// peers leave room for the others. Its methods may be called from any goroutine.
+// Budget limits the memory that this agent holds for its peers: for each address, and in total. As the total fills up, the
+// limit for one address shrinks, so that a few greedy peers leave room for the other peers. Its methods may be called from
+// any goroutine.
 type Budget struct {
-	perPeer, all int64 // the limits in bytes: for one address, and in total
+	peerLimit, totalLimit int64 // the limits in bytes: for one address, and in total
 
 	mu    sync.Mutex           // guards the fields below
 	total int64                // the reserved bytes of all addresses
@@ -23,8 +23,8 @@ type Budget struct {
 }
 
 // NewBudget returns a budget with limits in bytes, for one address and in total.
-func NewBudget(perPeer, all int64) *Budget {
-	return &Budget{perPeer: perPeer, all: all, held: map[netip.Addr]int64{}}
+func NewBudget(peerLimit, totalLimit int64) *Budget {
+	return &Budget{peerLimit: peerLimit, totalLimit: totalLimit, held: map[netip.Addr]int64{}}
 }
 
 // reserve reserves n bytes for the peer, or returns an error that names the limit. For
@@ -33,20 +33,20 @@ func (b *Budget) reserve(peer netip.Addr, n int64) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
-	case peer.IsValid() && b.held[peer]+n > b.perPeer:
-		return fmt.Errorf("%w: requests and answers of one address may take %d MiB of memory here at one time", wire.ErrBusy, b.perPeer>>20)
-	case b.total+n > b.all, peer.IsValid() && b.held[peer]+n > b.share(b.total-b.held[peer]):
-		return fmt.Errorf("%w: requests and answers of all clients may take %d MiB of memory here at one time", wire.ErrBusy, b.all>>20)
+	case peer.IsValid() && b.held[peer]+n > b.peerLimit:
+		return fmt.Errorf("%w: requests and answers of one address may take %d MiB of memory here at one time", wire.ErrBusy, b.peerLimit>>20)
+	case b.total+n > b.totalLimit, peer.IsValid() && b.held[peer]+n > b.share(b.total-b.held[peer]):
+		return fmt.Errorf("%w: requests and answers of all clients may take %d MiB of memory here at one time", wire.ErrBusy, b.totalLimit>>20)
 	}
 	b.total += n
 	b.held[peer] += n
 	return nil
 }
 
-// share returns how many bytes one address may hold while all other addresses together hold others bytes. An address gets the
-// fraction perPeer/all of the remaining memory.
-func (b *Budget) share(others int64) int64 {
-	return int64(float64(b.all-others) / float64(b.all) * float64(b.perPeer))
+// share returns how many bytes one address may hold, given the bytes that all other addresses hold. An address gets the
+// fraction peerLimit/totalLimit of the remaining memory.
+func (b *Budget) share(heldByOthers int64) int64 {
+	return int64(float64(b.totalLimit-heldByOthers) / float64(b.totalLimit) * float64(b.peerLimit))
 }
 
 // free returns n bytes that the peer has reserved.
@@ -74,15 +74,15 @@ func (b *Budget) nextFree() <-chan struct{} {
 	return b.freed
 }
 
-// freeBytes is the memory that a request may use without being counted. Most requests
+// unreservedBytes is the memory that a request may use without being counted. Most requests
 // need less. The limits on connections and streams bound the sum.
-const freeBytes = 8 << 10
+const unreservedBytes = 8 << 10
 
-// freeLookupBytes is like freeBytes, for tokenLookups. It is enough for the longest secret that an agent looks up.
-const freeLookupBytes = 32 << 10
+// unreservedLookupBytes is like unreservedBytes, for tokenLookups. It is enough for the longest secret that an agent looks up.
+const unreservedLookupBytes = 32 << 10
 
 // tokenLookups are the methods with which an agent finds the rights of a token. If a full budget refused them, the agent would apply
-// acl.down_policy, and any caller could bring that about.
+// acl.down_policy, and any caller could cause that by filling the budget.
 var tokenLookups = []string{wire.MethodACLTokenRead, wire.MethodACLPolicyResolve, wire.MethodACLRoleResolve}
 
 // Reservation is the memory that one request has reserved in a Budget. Only one goroutine
@@ -96,7 +96,7 @@ type Reservation struct {
 // Cover makes the reservation large enough for n bytes, or returns an error that names
 // the limit.
 func (r *Reservation) Cover(n int64) error {
-	if n <= freeBytes || n <= r.taken {
+	if n <= unreservedBytes || n <= r.taken {
 		return nil
 	}
 	if err := r.Budget.reserve(r.Peer, n-r.taken); err != nil {
@@ -109,15 +109,15 @@ func (r *Reservation) Cover(n int64) error {
 // limit returns the size of the largest reservation that Cover can ever make.
 func (r *Reservation) limit() int64 {
 	if r.Peer.IsValid() {
-		return r.Budget.perPeer
+		return r.Budget.peerLimit
 	}
-	return r.Budget.all
+	return r.Budget.totalLimit
 }
 
 // Wait is like Cover, but waits until there is room or ctx ends. The reservation must be
 // empty.
 func (r *Reservation) Wait(ctx context.Context, n int64) error {
-	n = min(n, r.Budget.perPeer) // more than that would never be granted
+	n = min(n, r.Budget.peerLimit) // more than that would never be granted
 	for {
 		freed := r.Budget.nextFree()
 		err := r.Cover(n)

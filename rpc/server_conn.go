@@ -13,6 +13,10 @@ import (
 	"lictor/tlsutil"
 )
 
+// This file has the state of one accepted connection: who the peer is, how the traffic counters list the connection, and
+// how many calls are in progress. The peer's certificate is evaluated after the handshake and when the TLS settings change
+// (identify). The role that gossip gives to the peer's address is added for each call (peer).
+
 // serverConn is one accepted connection.
 type serverConn struct {
 	s      *Server
@@ -95,6 +99,7 @@ func (sc *serverConn) identify() {
 		p.TLS = true
 		p.Identity = sc.s.cfg.TLS.Identify(cs)
 	}
+	// Without verify_server_hostname, the holder of a certificate from our CA that names no role need not prove a role.
 	certLeavesRoleToAddr := p.Identity.Role == tlsutil.RoleNone && p.Identity.AddrRoles != 0
 	p.Unasked = !conf.VerifyServerHostname && certLeavesRoleToAddr
 	sc.identified.Store(p)
@@ -102,9 +107,9 @@ func (sc *serverConn) identify() {
 	defer sc.mu.Unlock()
 	// Under the new settings, an open connection may count as another kind.
 	if sc.counted != kindNone {
-		now := kindOf(p)
-		sc.s.counters.move(sc.counted, now)
-		sc.counted = now
+		newKind := kindOf(p)
+		sc.s.counters.move(sc.counted, newKind)
+		sc.counted = newKind
 	}
 }
 
@@ -119,16 +124,16 @@ func kindOf(p *Peer) connKind {
 	return kindVerified
 }
 
-// countAccepted counts the connection as accepted, and ends the peer's troubles within scope. It does neither if the connection
-// is already counted.
+// countAccepted counts the connection as accepted, and marks the peer's last recorded failure as over, if scope covers it (see
+// Trouble). It does neither if the connection is already counted.
 func (sc *serverConn) countAccepted(scope troubleScope) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	sc.onlyPinged = false
 	if sc.counted == kindNone {
 		sc.counted = kindOf(sc.identified.Load())
-		sc.s.counters.opened(sc.ip, sc.counted)
-		sc.s.counters.recovered(sc.ip, scope)
+		sc.s.counters.countOpened(sc.ip, sc.counted)
+		sc.s.counters.resolveTrouble(sc.ip, scope)
 	}
 }
 
@@ -159,7 +164,7 @@ func (sc *serverConn) noteMethod(method string) {
 	defer sc.mu.Unlock()
 	sc.onlyPinged = sc.counted == kindNone
 	if sc.onlyPinged {
-		sc.s.counters.pinged(sc.ip, kindOf(sc.identified.Load()))
+		sc.s.counters.notePing(sc.ip, kindOf(sc.identified.Load()))
 	}
 }
 
@@ -167,6 +172,8 @@ func (sc *serverConn) noteMethod(method string) {
 // call, because members come and go.
 func (sc *serverConn) peer() Peer {
 	p := *sc.identified.Load()
+	// If verify_incoming is off and gossip accepts plaintext, any host could become a member. So the peer need not prove a
+	// role.
 	if !p.Unasked {
 		p.Unasked = sc.trustsAddr.Load() && sc.s.cfg.Open()
 	}

@@ -179,16 +179,16 @@ func (c *conversation) read() (r request, err error) {
 // refuseBody handles a request body that exceeds a limit: it sets an error that names the limit as the refusal of r. One user
 // of the calling agent is at fault, but the session also carries the calls of all other users. So the rest of the body is
 // discarded, and the conversation goes on. Only a conversation on a dedicated connection ends.
-func (c *conversation) refuseBody(r *request, exceeded error, beforeBlock func()) error {
+func (c *conversation) refuseBody(r *request, limitErr error, beforeBlock func()) error {
 	c.w.body = shrinkBuffer(c.w.body)
 	c.request.Release()
 	// An earlier refusal stays, except wire.ErrBusy: the caller would retry a request that can never succeed.
 	keepsEarlierRefusal := r.refusal != nil && !errors.Is(r.refusal, wire.ErrBusy)
 	switch {
 	case keepsEarlierRefusal:
-	case errors.Is(exceeded, errTooDeep):
+	case errors.Is(limitErr, errTooDeep):
 		r.refusal = fmt.Errorf("%w: a request for %s is nested more than %d levels deep", wire.ErrOverLimit, r.name, maxDepth)
-	case errors.Is(exceeded, errTooMany):
+	case errors.Is(limitErr, errTooMany):
 		r.refusal = fmt.Errorf("%w: a request for %s may have %d names and values", wire.ErrTooLarge, r.name, maxElements)
 	default:
 		r.refusal = c.tooLarge(r)
@@ -211,7 +211,8 @@ func (c *conversation) tooLarge(r *request) error {
 		wire.ErrTooLarge, r.name, c.bodyLimit(r), c.w.scan.length())
 }
 
-// authorize looks up the method of a request and checks that the peer may call it.
+// authorize looks up the method of a request and checks that the peer may call it. If the method is unknown or not
+// permitted, the result has a refusal.
 func (c *conversation) authorize(head requestHeader) request {
 	r := request{name: head.ServiceMethod, seq: head.Seq}
 	row, ok := c.s.cfg.Table[r.name]
@@ -234,7 +235,9 @@ func (c *conversation) admitBody(r *request) error {
 		return c.tooLarge(r)
 	}
 	need, limit := c.w.scan.memory(), c.request.limit()
-	if need <= freeLookupBytes && slices.Contains(tokenLookups, r.name) {
+	// Small token lookups bypass the budget. Otherwise any caller could fill the budget to make agents apply acl.down_policy.
+	isSmallTokenLookup := need <= unreservedLookupBytes && slices.Contains(tokenLookups, r.name)
+	if isSmallTokenLookup {
 		return nil
 	}
 	err := c.request.Cover(need)

@@ -18,8 +18,8 @@ func (s *Server) Finish(ctx context.Context) {
 	s.endAccept()
 	var conns sync.WaitGroup
 	s.mu.Lock()
-	// Close the listeners before telling the clients to go. Clients reconnect at once, and would lose a call if their new
-	// connection were in the accept queue when the listener closes.
+	// Close the listeners before sending GoAway to the clients. Clients reconnect at once, and would lose a call if their
+	// new connection were in the accept queue when the listener closes.
 	for ln := range s.listeners {
 		ln.Close()
 	}

@@ -14,7 +14,8 @@ type Limits struct {
 	DrainTimeout      time.Duration // to finish calls on a connection that Recheck refuses; 5s
 	MaxConnsPerClient int           // limits.rpc_max_conns_per_client; 100, negative means no limit
 	MaxConns          int           // all connections; 32768
-	// MaxPending bounds the connections that have not sent a request header yet. Beyond it, each address may still have four; 512.
+	// MaxPending bounds the connections that have not sent a request header yet. At this limit, each address may still have four
+	// such connections. The default is 512.
 	MaxPending int
 	MaxStreams int // open streams of one session; 8192, because a client agent has one session
 	// MaxStreamsPerClient bounds the open streams of all sessions from one

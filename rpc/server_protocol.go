@@ -34,7 +34,7 @@ var (
 // negotiate reads the first byte, and does the TLS handshake if that byte asks for one. It returns the connection to use,
 // which is the TLS connection if there is one, and the byte that selects its protocol.
 func (s *Server) negotiate(ctx context.Context, sc *serverConn, deadline time.Time) (net.Conn, byte, error) {
-	kind, err := firstByte(sc.raw)
+	protocol, err := firstByte(sc.raw)
 	if err != nil {
 		// A peer that closes the connection may only have checked that the port is open, so errNoFirstByte is logged only at the
 		// level Trace. A timeout keeps its own error and causes a warning, unless the peer is a member.
@@ -44,15 +44,15 @@ func (s *Server) negotiate(ctx context.Context, sc *serverConn, deadline time.Ti
 		}
 		return nil, 0, err
 	}
-	plaintext := kind != ByteTLS && kind != ByteJoining
+	plaintext := protocol != ByteTLS && protocol != ByteJoining
 	switch {
 	case plaintext && s.verifiesIncoming():
 		return nil, 0, errNotTLS
 	case plaintext:
-		return sc.raw, kind, checkProtocol(kind)
+		return sc.raw, protocol, checkProtocol(protocol)
 	case s.cfg.TLS == nil:
 		return nil, 0, tlsutil.ErrNoCertificate
-	case kind == ByteJoining:
+	case protocol == ByteJoining:
 		return s.negotiateJoining(ctx, sc, deadline)
 	}
 	conf, err := s.cfg.TLS.IncomingRPC()
@@ -63,17 +63,17 @@ func (s *Server) negotiate(ctx context.Context, sc *serverConn, deadline time.Ti
 	if err != nil {
 		return nil, 0, fmt.Errorf("%w: %w", errHandshake, err)
 	}
-	kind, err = firstByte(conn)
+	protocol, err = firstByte(conn)
 	if errors.Is(err, io.EOF) || s.isUnusedByMember(sc, err) {
 		err = errNoFirstByte
 	}
 	if err != nil {
 		return nil, 0, err
 	}
-	if kind == ByteTLS {
+	if protocol == ByteTLS {
 		return nil, 0, errNested
 	}
-	return conn, kind, checkProtocol(kind)
+	return conn, protocol, checkProtocol(protocol)
 }
 
 // verifiesIncoming reports whether verify_incoming is on for the RPC port.
@@ -105,26 +105,26 @@ func firstByte(c net.Conn) (byte, error) {
 	return b[0], err
 }
 
-func checkProtocol(kind byte) error {
-	switch kind {
+func checkProtocol(protocol byte) error {
+	switch protocol {
 	case ByteRPC, ByteRaft, ByteMux, ByteSnapshot, ByteGossip, ByteGRPC:
 		return nil
 	}
-	return fmt.Errorf("first byte %d selects no protocol of this port", kind)
+	return fmt.Errorf("first byte %d selects no protocol of this port", protocol)
 }
 
 // handOver passes a connection to ServerConfig.Raft, Snapshot or Gossip, and returns when that handler has closed it. It calls
 // cancelCloseOnStop, so that the connection is not closed when the context of Serve ends.
-func (s *Server) handOver(sc *serverConn, conn net.Conn, kind byte, cancelCloseOnStop func() bool) {
+func (s *Server) handOver(sc *serverConn, conn net.Conn, protocol byte, cancelCloseOnStop func() bool) {
 	peer := sc.peer()
 	serve, name := s.cfg.Raft, "Raft"
-	switch kind {
+	switch protocol {
 	case ByteSnapshot:
 		serve, name = s.cfg.Snapshot, "snapshot"
 	case ByteGossip:
 		serve, name = s.cfg.Gossip, "the gossip of network areas"
 	}
-	isRaftFromNonServer := kind == ByteRaft && peer.Classes()&wire.AllowServer == 0
+	isRaftFromNonServer := protocol == ByteRaft && peer.Classes()&wire.AllowServer == 0
 	switch {
 	case serve == nil:
 		s.logRefusal("protocol", peer.Addr, "connection refused", "reason", name+" is not served on this port")
@@ -132,7 +132,7 @@ func (s *Server) handOver(sc *serverConn, conn net.Conn, kind byte, cancelCloseO
 		d := s.diagnoseRole("Raft is for servers of this datacenter", peer)
 		s.logTLSRefusal("access", peer.Addr, "connection refused", d, "peer", peer.String())
 	default:
-		if kind == ByteRaft {
+		if protocol == ByteRaft {
 			metrics.IncrCounter([]string{"rpc", "raft_handoff"}, 1)
 		}
 		sc.handedOver.Store(true)

@@ -27,16 +27,16 @@ func (s *Server) Recheck() {
 	}
 }
 
-// WouldRefuse returns the addresses of the peers that have open connections, none of which the settings of conf would permit.
-// The peers in refused have a TLS connection. The peers in plaintext have only plaintext connections; they may still have a
+// WouldRefuse returns the addresses of the peers that would lose all their open connections under the settings of conf.
+// tlsPeers have at least one TLS connection. plaintextPeers have only plaintext connections; they may still have a
 // certificate, and switch to TLS once plaintext is refused.
-func (s *Server) WouldRefuse(conf *tlsutil.Configurator) (refused, plaintext []netip.Addr) {
+func (s *Server) WouldRefuse(conf *tlsutil.Configurator) (tlsPeers, plaintextPeers []netip.Addr) {
 	const (
 		plaintextRefused = iota
 		tlsRefused
 		permitted
 	)
-	best := map[netip.Addr]int{} // the best rank among the connections of each peer
+	bestRank := map[netip.Addr]int{} // the best rank among the connections of each peer
 	for _, sc := range s.establishedConns() {
 		rank := plaintextRefused
 		if cs := sc.tlsState(); conf.Recheck(cs, incomingConn, "") == nil {
@@ -44,17 +44,17 @@ func (s *Server) WouldRefuse(conf *tlsutil.Configurator) (refused, plaintext []n
 		} else if cs != nil {
 			rank = tlsRefused
 		}
-		best[sc.ip] = max(best[sc.ip], rank)
+		bestRank[sc.ip] = max(bestRank[sc.ip], rank)
 	}
-	for ip, rank := range best {
+	for ip, rank := range bestRank {
 		switch rank {
 		case plaintextRefused:
-			plaintext = append(plaintext, ip)
+			plaintextPeers = append(plaintextPeers, ip)
 		case tlsRefused:
-			refused = append(refused, ip)
+			tlsPeers = append(tlsPeers, ip)
 		}
 	}
-	slices.SortFunc(refused, netip.Addr.Compare)
-	slices.SortFunc(plaintext, netip.Addr.Compare)
-	return refused, plaintext
+	slices.SortFunc(tlsPeers, netip.Addr.Compare)
+	slices.SortFunc(plaintextPeers, netip.Addr.Compare)
+	return tlsPeers, plaintextPeers
 }

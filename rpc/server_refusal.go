@@ -39,12 +39,13 @@ func countRefusal(reason string) {
 func (s *Server) logTLSRefusal(reason string, peer net.Addr, msg string, d tlsutil.Diagnosis, args ...any) {
 	ip := addrIP(peer)
 	name := s.counters.name(ip)
-	expected := s.counters.refused(ip, name, d)
+	expected := s.counters.countRefused(ip, name, d)
 	if !expected {
 		// While a cluster gets certificates, a member may try TLS before this server has a certificate. The first refusal is no
-		// cause for a warning. If the condition lasts, the member's next attempt causes one.
-		isMemberAhead := d.Kind == tlsutil.KindNoTLS && name != ""
-		expected = isMemberAhead && s.mayLog("first with TLS", ip)
+		// cause for a warning. If the condition lasts, the member's next attempt causes a warning. The rate limit of mayLog
+		// tells the first refusal from those that follow.
+		memberTriesTLSEarly := d.Kind == tlsutil.KindNoTLS && name != ""
+		expected = memberTriesTLSEarly && s.mayLog("first with TLS", ip)
 	}
 	if expected {
 		countRefusal(reason)
@@ -76,11 +77,11 @@ func (s *Server) logDiagnosis(reason string, peer net.Addr, name, msg string, d 
 	s.log.Warn(msg, line...)
 }
 
-// countProbe counts a connection that only called Status.Ping. verified says whether the peer has shown a valid certificate. If
-// earlier refusals turn out to be part of a Probe, it logs that they were expected.
+// countProbe counts a connection that only called Status.Ping. verified says whether the peer has presented a valid
+// certificate. If earlier refusals turn out to be part of a Probe, it logs that they were expected.
 func (s *Server) countProbe(peer net.Addr, verified bool) {
 	ip := addrIP(peer)
-	if n := s.counters.probed(ip, verified); n > 0 && s.mayLog("probe", ip) {
+	if n := s.counters.countProbe(ip, verified); n > 0 && s.mayLog("probe", ip) {
 		s.log.Info("connections refused, as they should be", "from", peer, "count", n,
 			"reason", "lictor encryption verify or tls check tried them, and has shown a good certificate since")
 	}

@@ -17,8 +17,8 @@ import (
 // silent stream does not delay the others.
 func (s *Server) serveSession(ctx context.Context, sc *serverConn, conn net.Conn) error {
 	l := s.limits()
-	in := newBackpressureConn(ctx, s, sc, conn)
-	session, err := newMux(ctx, in, muxConfig(s.log, l.WriteTimeout), yamux.Server)
+	sessionConn := newBackpressureConn(ctx, s, sc, conn)
+	session, err := newMux(ctx, sessionConn, muxConfig(s.log, l.WriteTimeout), yamux.Server)
 	if err != nil {
 		return err
 	}
@@ -40,7 +40,7 @@ func (s *Server) serveSession(ctx context.Context, sc *serverConn, conn net.Conn
 			}
 			return err
 		}
-		admitted, err := s.openStream(sc, session, l)
+		admitted, err := s.admitStream(sc, session, l)
 		if err != nil {
 			return err
 		}
@@ -50,8 +50,8 @@ func (s *Server) serveSession(ctx context.Context, sc *serverConn, conn net.Conn
 			continue
 		}
 		streams.Go(func() {
-			defer s.closeStream(sc)
-			counted := &countedStream{muxStream: stream, in: in}
+			defer s.releaseStream(sc)
+			counted := &countedStream{muxStream: stream, sessionConn: sessionConn}
 			defer counted.end()
 			c := newConversation(s, sc, counted)
 			err := c.serve(ctx)
@@ -72,31 +72,31 @@ func (s *Server) serveSession(ctx context.Context, sc *serverConn, conn net.Conn
 // streamLimits returns the limits that apply to a new stream of the peer: for the streams of its session, of all its sessions,
 // and of all peers. Servers get higher limits, because they forward the calls of all their agents and must always reach each
 // other. The last quarter of the total is reserved for members.
-func (s *Server) streamLimits(sc *serverConn, l *Limits) (ofSession, ofPeer, total int) {
+func (s *Server) streamLimits(sc *serverConn, l *Limits) (sessionLimit, peerLimit, totalLimit int) {
 	if sc.peer().isServer() {
 		return max(l.MaxStreams, l.MaxTotalStreams), max(l.MaxStreamsPerClient, l.MaxTotalStreams), math.MaxInt
 	}
-	total = l.MaxTotalStreams
+	totalLimit = l.MaxTotalStreams
 	if _, member := s.countingAddr(sc.ip); !member { // the peer may have joined since it connected
-		total -= total / 4
+		totalLimit -= totalLimit / 4
 	}
-	return l.MaxStreams, l.MaxStreamsPerClient, total
+	return l.MaxStreams, l.MaxStreamsPerClient, totalLimit
 }
 
-// openStream counts a new stream. It returns false if the stream must be refused, and an error if the whole session must end.
-func (s *Server) openStream(sc *serverConn, session *mux, l *Limits) (bool, error) {
-	ofSession, ofPeer, total := s.streamLimits(sc, l)
-	open := session.NumStreams()
+// admitStream counts a new stream. It returns false if the stream must be refused, and an error if the whole session must end.
+func (s *Server) admitStream(sc *serverConn, session *mux, l *Limits) (bool, error) {
+	sessionLimit, peerLimit, totalLimit := s.streamLimits(sc, l)
+	numOpen := session.NumStreams()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	// The session ends only if the peer keeps many refused streams open. The number of open streams alone does not prove that:
 	// a server that gossip has dropped for a moment still has the streams that it opened under the higher limits.
-	refusedButOpen := open - s.streamsFrom[sc.from]
-	hoardsRefusedStreams := open > 2*ofSession && refusedButOpen > ofSession
+	refusedButOpen := numOpen - s.streamsFrom[sc.from]
+	hoardsRefusedStreams := numOpen > 2*sessionLimit && refusedButOpen > sessionLimit
 	if hoardsRefusedStreams {
 		return false, errManyStreams
 	}
-	if open > ofSession || s.streamsFrom[sc.from] >= ofPeer || s.streams >= total {
+	if numOpen > sessionLimit || s.streamsFrom[sc.from] >= peerLimit || s.streams >= totalLimit {
 		return false, nil
 	}
 	s.streams++
@@ -104,7 +104,8 @@ func (s *Server) openStream(sc *serverConn, session *mux, l *Limits) (bool, erro
 	return true, nil
 }
 
-func (s *Server) closeStream(sc *serverConn) {
+// releaseStream removes a stream from the counts of admitStream.
+func (s *Server) releaseStream(sc *serverConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.streams--

@@ -17,8 +17,9 @@ import (
 // peer: a failure that had to do with encryption or identity. traffic.go has the exported view. The tables are bounded, because any
 // host can connect.
 //
-// A Probe deliberately makes connections that a strict server refuses. It calls Status.Ping over verified TLS before and after
-// them. The counters recognize this pattern, and count those refusals as probes.
+// A Probe, the test of what a port accepts (client_probe.go), deliberately makes connections that a strict server refuses. It
+// calls Status.Ping over verified TLS before and after them. The counters recognize this pattern, and count those refusals as
+// probes.
 
 // connKind says how a connection is counted.
 type connKind uint8
@@ -28,10 +29,10 @@ const (
 	kindPlaintext
 	kindUnverified
 	kindVerified
-	kinds
+	numConnKinds
 )
 
-var kindNames = [kinds]string{"none", "plaintext", "unverified", "verified"}
+var kindNames = [numConnKinds]string{"none", "plaintext", "unverified", "verified"}
 
 // Limits of the tables of peers and of troubles. In a full table, a new peer replaces a peer of the same weight (see below) only if
 // that peer has not been seen for staleAfter.
@@ -65,7 +66,7 @@ type trafficCounters struct {
 	total    Counts
 	peers    map[netip.Addr]*peerCounts  // by the result of the method key
 	troubles map[netip.Addr]*peerTrouble // by the result of the method key
-	open     [kinds]int                  // the number of open connections of each kind
+	open     [numConnKinds]int           // the number of open connections of each kind
 	// knownPeers is how many entries of peers have ever got weightKnown, up to maxKnownPeers.
 	knownPeers int
 }
@@ -99,7 +100,7 @@ type peerCounts struct {
 	Counts
 	lastAddr netip.Addr // the peer's latest address
 	// refusedAt says when the peer was last refused for plaintext, and for a missing certificate. These refusals may turn out
-	// to be part of a Probe; see probed.
+	// to be part of a Probe; see countProbe.
 	refusedAt map[tlsutil.Kind]time.Time
 	// plaintextPingAt says when the peer last began a plaintext connection with Status.Ping, as a Probe does.
 	plaintextPingAt time.Time
@@ -126,19 +127,19 @@ func newTrafficCounters(direction string, nameOf func(netip.Addr) string) *traff
 }
 
 // name returns the name of the member at an address, or "" if there is none.
-func (l *trafficCounters) name(ip netip.Addr) string {
-	if l.nameOf == nil {
+func (tc *trafficCounters) name(ip netip.Addr) string {
+	if tc.nameOf == nil {
 		return ""
 	}
-	return l.nameOf(ip)
+	return tc.nameOf(ip)
 }
 
 // known reports whether ip belongs to a member. For a Pool, which dials only servers, that is always so.
-func (l *trafficCounters) known(ip netip.Addr) bool { return l.nameOf == nil || l.nameOf(ip) != "" }
+func (tc *trafficCounters) known(ip netip.Addr) bool { return tc.nameOf == nil || tc.nameOf(ip) != "" }
 
 // key returns the address under which a peer is counted. Non-members in one IPv6 network count as one peer.
-func (l *trafficCounters) key(ip netip.Addr) netip.Addr {
-	if l.known(ip) {
+func (tc *trafficCounters) key(ip netip.Addr) netip.Addr {
+	if tc.known(ip) {
 		return ip
 	}
 	return connlimit.Network(ip)
@@ -150,20 +151,20 @@ func makeRoom[E interface{ age() *entryAge }](m map[netip.Addr]E, limit, weight 
 		return true
 	}
 	var (
-		victim netip.Addr
-		least  *entryAge
-		looked int
+		victim    netip.Addr
+		victimAge *entryAge
+		examined  int
 	)
 	for ip, e := range m { // the order is random
-		if a := e.age(); least == nil || a.lessValuable(least) {
-			victim, least = ip, a
+		if a := e.age(); victimAge == nil || a.lessValuable(victimAge) {
+			victim, victimAge = ip, a
 		}
-		looked++
-		if looked == evictionSample {
+		examined++
+		if examined == evictionSample {
 			break
 		}
 	}
-	if least == nil || !least.yieldsTo(weight, now) {
+	if victimAge == nil || !victimAge.yieldsTo(weight, now) {
 		return false
 	}
 	delete(m, victim)
@@ -172,43 +173,42 @@ func makeRoom[E interface{ age() *entryAge }](m map[netip.Addr]E, limit, weight 
 
 // peerLocked returns the counts of one peer, and adds the peer if necessary. If the table has no room, the result is a
 // temporary value.
-func (l *trafficCounters) peerLocked(ip netip.Addr, weight int, now time.Time) *peerCounts {
+func (tc *trafficCounters) peerLocked(ip netip.Addr, weight int, now time.Time) *peerCounts {
 	if !ip.IsValid() {
 		return &peerCounts{}
 	}
-	key := l.key(ip)
-	e := l.peers[key]
+	key := tc.key(ip)
+	e := tc.peers[key]
 	isNew := e == nil
 	if isNew {
 		e = &peerCounts{}
-		if l.known(ip) {
+		if tc.known(ip) {
 			weight = weightKnown
 		}
 	}
 	if weight == weightKnown && e.weight < weightKnown {
-		l.knownPeers = min(l.knownPeers+1, maxKnownPeers)
+		tc.knownPeers = min(tc.knownPeers+1, maxKnownPeers)
 	}
-	if isNew && makeRoom(l.peers, maxPeers+l.knownPeers, weight, now) {
-		l.peers[key] = e
+	if isNew && makeRoom(tc.peers, maxPeers+tc.knownPeers, weight, now) {
+		tc.peers[key] = e
 	}
 	e.weight, e.seen, e.lastAddr = max(e.weight, weight), now, ip
 	return e
 }
 
-// opened counts a new connection, in total and as open. move(k, kindNone) later counts it
-// as closed.
-func (l *trafficCounters) opened(ip netip.Addr, k connKind) {
+// countOpened counts a new connection, in total and as open. move(k, kindNone) later counts it as closed.
+func (tc *trafficCounters) countOpened(ip netip.Addr, k connKind) {
 	now := time.Now()
 	weight := weightAccepted
 	if k == kindVerified {
 		weight = weightKnown
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.total.add(k, now)
-	l.peerLocked(ip, weight, now).add(k, now)
-	l.moveLocked(kindNone, k)
-	metrics.IncrCounterWithLabels([]string{"rpc", "connections"}, 1, l.labels(k))
+	tc.mu.Lock()
+	defer tc.mu.Unlock()
+	tc.total.add(k, now)
+	tc.peerLocked(ip, weight, now).add(k, now)
+	tc.moveLocked(kindNone, k)
+	metrics.IncrCounterWithLabels([]string{"rpc", "connections"}, 1, tc.labels(k))
 }
 
 func (c *Counts) add(k connKind, now time.Time) {
@@ -225,37 +225,37 @@ func (c *Counts) add(k connKind, now time.Time) {
 
 // move changes the kind of an open connection. kindNone stands for a connection that is
 // not open.
-func (l *trafficCounters) move(from, to connKind) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.moveLocked(from, to)
+func (tc *trafficCounters) move(oldKind, newKind connKind) {
+	tc.mu.Lock()
+	defer tc.mu.Unlock()
+	tc.moveLocked(oldKind, newKind)
 }
 
-func (l *trafficCounters) moveLocked(from, to connKind) {
-	if from == to {
+func (tc *trafficCounters) moveLocked(oldKind, newKind connKind) {
+	if oldKind == newKind {
 		return
 	}
-	l.open[from]--
-	l.open[to]++
-	for _, k := range []connKind{from, to} {
+	tc.open[oldKind]--
+	tc.open[newKind]++
+	for _, k := range []connKind{oldKind, newKind} {
 		if k != kindNone {
-			metrics.SetGaugeWithLabels([]string{"rpc", "open"}, float32(l.open[k]), l.labels(k))
+			metrics.SetGaugeWithLabels([]string{"rpc", "open"}, float32(tc.open[k]), tc.labels(k))
 		}
 	}
 }
 
-func (l *trafficCounters) labels(k connKind) []metrics.Label {
-	return []metrics.Label{{Name: "kind", Value: kindNames[k]}, {Name: "direction", Value: l.direction}}
+func (tc *trafficCounters) labels(k connKind) []metrics.Label {
+	return []metrics.Label{{Name: "kind", Value: kindNames[k]}, {Name: "direction", Value: tc.direction}}
 }
 
-// probed counts a connection that called only Status.Ping. If the peer is verified, this may be the last connection of a
+// countProbe counts a connection that called only Status.Ping. If the peer is verified, this may be the last connection of a
 // Probe. The recent refusals of the same address, one for plaintext and one for a missing certificate, were then part of that
-// Probe. probed counts them as probes instead of refusals, and returns their number.
-func (l *trafficCounters) probed(ip netip.Addr, verified bool) (reclassified int) {
+// Probe. countProbe counts them as probes instead of refusals, and returns their number.
+func (tc *trafficCounters) countProbe(ip netip.Addr, verified bool) (reclassified int) {
 	now := time.Now()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	e := l.peerLocked(ip, weightRefused, now)
+	tc.mu.Lock()
+	defer tc.mu.Unlock()
+	e := tc.peerLocked(ip, weightRefused, now)
 	if verified {
 		for kind, at := range e.refusedAt {
 			if now.Sub(at) < probeSpan {
@@ -263,24 +263,24 @@ func (l *trafficCounters) probed(ip netip.Addr, verified bool) (reclassified int
 			}
 			delete(e.refusedAt, kind)
 		}
-		l.recoveredLocked(ip, allButRoleTroubles)
+		tc.resolveTroubleLocked(ip, allButRoleTroubles)
 	}
-	for _, c := range []*Counts{&l.total, &e.Counts} {
+	for _, c := range []*Counts{&tc.total, &e.Counts} {
 		c.Refused -= uint64(reclassified)
 		c.Probes += uint64(reclassified) + 1
 	}
 	return reclassified
 }
 
-// refused counts a connection that was refused because of encryption or identity, and remembers the reason. It ignores other
-// reasons. It reports whether the refusal is an expected part of a Probe.
-func (l *trafficCounters) refused(ip netip.Addr, name string, d tlsutil.Diagnosis) (expected bool) {
+// countRefused counts a connection that was refused because of encryption or identity, and remembers the reason. It ignores
+// other reasons. It reports whether the refusal is an expected part of a Probe.
+func (tc *trafficCounters) countRefused(ip netip.Addr, name string, d tlsutil.Diagnosis) (expected bool) {
 	if !d.Kind.Encryption() {
 		return false
 	}
-	l.mu.Lock()
-	e := l.peerLocked(ip, weightRefused, time.Now())
-	l.total.Refused++
+	tc.mu.Lock()
+	e := tc.peerLocked(ip, weightRefused, time.Now())
+	tc.total.Refused++
 	e.Refused++
 	if d.Kind == tlsutil.KindPlaintext || d.Kind == tlsutil.KindNoCert {
 		if e.refusedAt == nil {
@@ -296,21 +296,21 @@ func (l *trafficCounters) refused(ip netip.Addr, name string, d tlsutil.Diagnosi
 	// A Probe first pings in plaintext, and then tests whether TLS works too. If this server has no certificate, that refusal is
 	// expected.
 	testsTLS := d.Kind == tlsutil.KindNoTLS && time.Since(e.plaintextPingAt) < probeSpan
-	l.mu.Unlock()
-	l.recordTrouble(ip, name, d)
+	tc.mu.Unlock()
+	tc.recordTrouble(ip, name, d)
 	if testsTLS {
-		l.recovered(ip, allButRoleTroubles)
+		tc.resolveTrouble(ip, allButRoleTroubles)
 	}
 	return expected || testsTLS
 }
 
-// pinged records that a peer has begun a connection with Status.Ping. A Probe with a certificate does that before its tests,
-// and again after them.
-func (l *trafficCounters) pinged(ip netip.Addr, k connKind) {
+// notePing records that a peer has begun a connection with Status.Ping. A Probe with a certificate does that before its
+// tests, and again after them.
+func (tc *trafficCounters) notePing(ip netip.Addr, k connKind) {
 	now := time.Now()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	e := l.peerLocked(ip, weightRefused, now)
+	tc.mu.Lock()
+	defer tc.mu.Unlock()
+	e := tc.peerLocked(ip, weightRefused, now)
 	endsProbe := len(e.probeRefusals) > 0 && now.Sub(e.probeBegunAt) < probeSpan
 	switch {
 	case k == kindPlaintext:
@@ -323,25 +323,25 @@ func (l *trafficCounters) pinged(ip netip.Addr, k connKind) {
 }
 
 // recordTrouble remembers why a connection failed. name may be "".
-func (l *trafficCounters) recordTrouble(ip netip.Addr, name string, d tlsutil.Diagnosis) {
+func (tc *trafficCounters) recordTrouble(ip netip.Addr, name string, d tlsutil.Diagnosis) {
 	if !d.Kind.Encryption() || !ip.IsValid() {
 		return
 	}
 	now := time.Now()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	key := l.key(ip)
-	e := l.troubles[key]
+	tc.mu.Lock()
+	defer tc.mu.Unlock()
+	key := tc.key(ip)
+	e := tc.troubles[key]
 	if e == nil {
 		weight := weightRefused
-		if l.nameOf == nil || name != "" {
+		if tc.nameOf == nil || name != "" {
 			weight = weightKnown
 		}
-		if !makeRoom(l.troubles, maxTroubles, weight, now) {
+		if !makeRoom(tc.troubles, maxTroubles, weight, now) {
 			return
 		}
 		e = &peerTrouble{entryAge: entryAge{weight: weight}}
-		l.troubles[key] = e
+		tc.troubles[key] = e
 	}
 	count := 1
 	if e.kind == d.Kind && !e.Over {
@@ -365,16 +365,16 @@ const (
 	allTroubles troubleScope = true
 )
 
-// recovered marks the last trouble of a peer as over, if scope covers its kind.
-func (l *trafficCounters) recovered(ip netip.Addr, scope troubleScope) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.recoveredLocked(ip, scope)
+// resolveTrouble marks the last trouble of a peer as over, if scope covers its kind.
+func (tc *trafficCounters) resolveTrouble(ip netip.Addr, scope troubleScope) {
+	tc.mu.Lock()
+	defer tc.mu.Unlock()
+	tc.resolveTroubleLocked(ip, scope)
 }
 
-func (l *trafficCounters) recoveredLocked(ip netip.Addr, scope troubleScope) {
+func (tc *trafficCounters) resolveTroubleLocked(ip netip.Addr, scope troubleScope) {
 	for _, key := range []netip.Addr{ip, connlimit.Network(ip)} { // the key changes when the peer becomes a member
-		e := l.troubles[key]
+		e := tc.troubles[key]
 		if e == nil || e.Peer != ip {
 			continue
 		}
@@ -384,13 +384,13 @@ func (l *trafficCounters) recoveredLocked(ip netip.Addr, scope troubleScope) {
 	}
 }
 
-func (l *trafficCounters) traffic() Traffic {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	t := Traffic{Since: l.since, Total: l.total, Peers: make(map[netip.Addr]Counts, len(l.peers))}
-	for key, e := range l.peers {
+func (tc *trafficCounters) traffic() Traffic {
+	tc.mu.Lock()
+	defer tc.mu.Unlock()
+	t := Traffic{Since: tc.since, Total: tc.total, Peers: make(map[netip.Addr]Counts, len(tc.peers))}
+	for key, e := range tc.peers {
 		// Show an IPv6 network under the address that was seen last, unless that address has an entry of its own.
-		if e.lastAddr != key && l.peers[e.lastAddr] == nil {
+		if e.lastAddr != key && tc.peers[e.lastAddr] == nil {
 			key = e.lastAddr
 		}
 		t.Peers[key] = e.Counts
@@ -398,13 +398,13 @@ func (l *trafficCounters) traffic() Traffic {
 	return t
 }
 
-func (l *trafficCounters) listTroubles() []Trouble {
-	l.mu.Lock()
-	list := make([]Trouble, 0, len(l.troubles))
-	for _, e := range l.troubles {
+func (tc *trafficCounters) listTroubles() []Trouble {
+	tc.mu.Lock()
+	list := make([]Trouble, 0, len(tc.troubles))
+	for _, e := range tc.troubles {
 		list = append(list, e.Trouble)
 	}
-	l.mu.Unlock()
+	tc.mu.Unlock()
 	slices.SortFunc(list, func(a, b Trouble) int { return cmp.Or(b.Time.Compare(a.Time), a.Peer.Compare(b.Peer)) })
 	return list
 }

@@ -23,15 +23,15 @@ func TestFloodOfPeers(t *testing.T) {
 		return ""
 	})
 	refusal := tlsutil.Diagnosis{Kind: tlsutil.KindCA, Reason: "because"}
-	l.opened(member, kindPlaintext)
+	l.countOpened(member, kindPlaintext)
 	l.recordTrouble(member, "web-1", refusal)
-	l.opened(verified, kindVerified)
+	l.countOpened(verified, kindVerified)
 	const flood = 3 * maxPeers
 	for i := range flood {
 		if i%2 == 0 {
-			l.opened(addr(i), kindPlaintext)
+			l.countOpened(addr(i), kindPlaintext)
 		}
-		l.refused(addr(i), "", refusal)
+		l.countRefused(addr(i), "", refusal)
 	}
 	got := l.traffic()
 	if len(got.Peers) > maxPeers+2 || len(l.listTroubles()) > maxTroubles {
@@ -49,7 +49,7 @@ func TestFloodOfPeers(t *testing.T) {
 
 	// A member that comes late finds a place all the same.
 	late := netip.MustParseAddr("192.0.2.3")
-	l.opened(late, kindVerified)
+	l.countOpened(late, kindVerified)
 	l.recordTrouble(late, "web-2", refusal)
 	if got := l.traffic(); got.Peers[late].Verified != 1 || len(got.Peers) > maxPeers+3 || !hasTrouble(l, late) {
 		t.Errorf("the late one has %+v among %d", got.Peers[late], len(got.Peers))
@@ -61,9 +61,9 @@ func TestCountsOfManyMembers(t *testing.T) {
 	const size = 20_000
 	l := newTrafficCounters("in", func(netip.Addr) string { return "" })
 	for i := range size {
-		l.opened(addr(i), kindVerified)
+		l.countOpened(addr(i), kindVerified)
 	}
-	l.opened(addr(size), kindPlaintext)
+	l.countOpened(addr(size), kindPlaintext)
 	if got := l.traffic().Peers; len(got) != size+1 {
 		t.Errorf("%d peers have counts, want %d", len(got), size+1)
 	}
@@ -92,7 +92,7 @@ func TestRefusedProbes(t *testing.T) {
 	} {
 		l := newTrafficCounters("in", func(netip.Addr) string { return "" })
 		for _, d := range row.refused {
-			l.refused(prober, "", d)
+			l.countRefused(prober, "", d)
 		}
 		for _, e := range l.peers {
 			for kind, at := range e.refusedAt {
@@ -100,10 +100,10 @@ func TestRefusedProbes(t *testing.T) {
 			}
 		}
 		moved := uint64(len(row.refused)) - row.left
-		if n := l.probed(row.from, row.verified); uint64(n) != moved {
+		if n := l.countProbe(row.from, row.verified); uint64(n) != moved {
 			t.Errorf("%s: %d refusals were probes, want %d", name, n, moved)
 		}
-		l.probed(row.from, row.verified) // a second one finds nothing left
+		l.countProbe(row.from, row.verified) // a second one finds nothing left
 		got := l.traffic()
 		if c := got.Total; c.Refused != row.left || c.Probes != moved+2 {
 			t.Errorf("%s: in all %+v, want %d refused", name, c, row.left)
@@ -122,18 +122,18 @@ func TestOnlyTheTestsOfAProbeAreExpected(t *testing.T) {
 	l := newTrafficCounters("in", func(netip.Addr) string { return "" })
 	want := func(from int, kind tlsutil.Kind, expected bool) {
 		t.Helper()
-		if l.refused(addr(from), "", tlsutil.Diagnosis{Kind: kind}) != expected {
+		if l.countRefused(addr(from), "", tlsutil.Diagnosis{Kind: kind}) != expected {
 			t.Errorf("%s from %d: expected is not %t", kind, from, expected)
 		}
 	}
-	l.pinged(addr(1), kindUnverified)
+	l.notePing(addr(1), kindUnverified)
 	want(1, tlsutil.KindPlaintext, false)
-	l.pinged(addr(1), kindVerified)
+	l.notePing(addr(1), kindVerified)
 	want(2, tlsutil.KindPlaintext, false)
 	want(1, tlsutil.KindCA, false)
 	want(1, tlsutil.KindPlaintext, true)
 	want(1, tlsutil.KindPlaintext, false)
-	l.pinged(addr(1), kindVerified)
+	l.notePing(addr(1), kindVerified)
 	want(1, tlsutil.KindNoCert, false)
 }
 
@@ -150,17 +150,17 @@ func hasTrouble(l *trafficCounters, ip netip.Addr) bool {
 func TestStalePeersGo(t *testing.T) {
 	l := newTrafficCounters("in", func(netip.Addr) string { return "" })
 	for i := range maxPeers {
-		l.opened(addr(i), kindPlaintext)
+		l.countOpened(addr(i), kindPlaintext)
 	}
 	newcomer := netip.MustParseAddr("192.0.2.1")
-	l.opened(newcomer, kindPlaintext)
+	l.countOpened(newcomer, kindPlaintext)
 	if _, ok := l.traffic().Peers[newcomer]; ok {
 		t.Error("a stranger has pushed out another that was just here")
 	}
 	for _, e := range l.peers {
 		e.seen = e.seen.Add(-2 * staleAfter)
 	}
-	l.opened(newcomer, kindPlaintext)
+	l.countOpened(newcomer, kindPlaintext)
 	if _, ok := l.traffic().Peers[newcomer]; !ok {
 		t.Error("there was no room for a newcomer though all others are gone")
 	}
@@ -185,12 +185,12 @@ func TestTroublesLatestFirst(t *testing.T) {
 	if got := l.listTroubles()[0]; got.Count != 1 {
 		t.Errorf("%+v, want the first of its kind", got)
 	}
-	l.recovered(addr(0), allButRoleTroubles)
+	l.resolveTrouble(addr(0), allButRoleTroubles)
 	l.recordTrouble(addr(0), "n", tlsutil.Diagnosis{Kind: tlsutil.KindRole, Reason: "r4"})
-	if l.recovered(addr(0), allButRoleTroubles); l.listTroubles()[0].Over {
+	if l.resolveTrouble(addr(0), allButRoleTroubles); l.listTroubles()[0].Over {
 		t.Error("a call that works has ended a trouble with the role")
 	}
-	if l.recovered(addr(0), allTroubles); !l.listTroubles()[0].Over {
+	if l.resolveTrouble(addr(0), allTroubles); !l.listTroubles()[0].Over {
 		t.Error("a Raft connection that works has not")
 	}
 }
