@@ -1,10 +1,11 @@
 // Package authority is the cluster's own certificate authority. It makes the CA, keeps its
 // private key, and issues certificates to agents.
 //
-// The CA's certificate goes to all servers through Raft. Its key stays in a file on each
-// server that only the agent's user may read. Servers hand it to each other, and put it into
-// encrypted backups. It is in no log entry, snapshot, log line, or answer to anybody else. Only the CA of a cluster that
-// was taken over from Consul is an exception: Consul keeps its key in the state (see Share).
+// The CA's certificate goes to all servers through Raft. Its key stays in a file on each server that only the agent's user may read.
+// Servers hand it to each other, and put it into encrypted backups. It is in no log entry, snapshot, log line, or answer to anybody
+// else. Only the CA of a cluster that was taken over from Consul is an exception: Consul keeps its key in the state (see Share).
+//
+// A server has one current CA. A CA that will replace it is first stored beside it, as a "prepared" CA: see prepare.go.
 package authority
 
 import (
@@ -61,10 +62,10 @@ type Authority struct {
 	// have that key.
 	shared func(id string) string
 
-	mu      sync.Mutex // guards the fields below
-	ca      *ca        // the current CA; nil until it is loaded or created
-	next    []*ca      // the prepared CAs (see Prepare), if the authority has no file
-	standby *ca        // see SetStandby
+	mu       sync.Mutex // guards the fields below
+	ca       *ca        // the current CA; nil until it is loaded or created
+	prepared []*ca      // the prepared CAs (see Prepare), if the authority has no file
+	standby  *ca        // see SetStandby
 }
 
 // ca is a CA with its private key.
@@ -134,7 +135,7 @@ func (a *Authority) keyPair(id string) ([]byte, error) {
 	case err == nil && a.ca.root.ID == id:
 		return a.ca.pem, nil
 	}
-	switch used, err := a.useNextLocked(id); {
+	switch used, err := a.promotePreparedLocked(id); {
 	case err != nil:
 		return nil, fmt.Errorf("authority: %w", err)
 	case !used:
@@ -153,14 +154,14 @@ func (a *Authority) Has(id string) bool {
 // Export returns the certificate and the private key of the CA with this ID, for another
 // server or an encrypted backup. The caller must make sure that nobody else gets it.
 func (a *Authority) Export(id string) ([]byte, error) {
-	b, err := a.keyPair(id)
-	return slices.Clone(b), err
+	caPEM, err := a.keyPair(id)
+	return slices.Clone(caPEM), err
 }
 
-// Adopt takes over a CA from another server: its certificate and private key in PEM. It
-// returns an error, and changes nothing, if the CA's certificate does not have this ID.
-func (a *Authority) Adopt(id string, b []byte) error {
-	adopted, err := parseReceived(id, b)
+// Adopt makes a CA from another server the current CA. caPEM has its certificate and private key. It returns an error, and changes
+// nothing, if the CA's certificate does not have this ID.
+func (a *Authority) Adopt(id string, caPEM []byte) error {
+	adopted, err := parseReceived(id, caPEM)
 	if err != nil {
 		return err
 	}
@@ -170,9 +171,10 @@ func (a *Authority) Adopt(id string, b []byte) error {
 }
 
 // SetStandby is like Adopt, but holds the CA only in memory, as the standby CA. Until UseStandby is called, this server neither issues
-// certificates with the standby CA nor exports it.
-func (a *Authority) SetStandby(id string, b []byte) error {
-	standby, err := parseReceived(id, b)
+// certificates with the standby CA nor exports it. This is for the eviction of a stolen server, during which the attacker can still
+// forge certificates with the old CA.
+func (a *Authority) SetStandby(id string, caPEM []byte) error {
+	standby, err := parseReceived(id, caPEM)
 	if err != nil {
 		return err
 	}
@@ -182,14 +184,14 @@ func (a *Authority) SetStandby(id string, b []byte) error {
 	return nil
 }
 
-// HasStandby reports whether the CA of SetStandby has this ID.
+// HasStandby reports whether the standby CA has this ID.
 func (a *Authority) HasStandby(id string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.standby != nil && a.standby.root.ID == id
 }
 
-// UseStandby puts the CA of SetStandby in the place of the present one.
+// UseStandby makes the standby CA the current CA.
 func (a *Authority) UseStandby() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -200,15 +202,15 @@ func (a *Authority) UseStandby() error {
 }
 
 // parseReceived parses a CA that another server has sent. Its certificate must have this ID.
-func parseReceived(id string, b []byte) (*ca, error) {
-	root, err := describe(b)
+func parseReceived(id string, caPEM []byte) (*ca, error) {
+	root, err := describe(caPEM)
 	if err != nil {
 		return nil, fmt.Errorf("authority: %w", err)
 	}
 	if root.ID != id {
 		return nil, fmt.Errorf("authority: another server has sent the CA %s, and not %s", root.ID, id)
 	}
-	return &ca{slices.Clone(b), root}, nil
+	return &ca{slices.Clone(caPEM), root}, nil
 }
 
 // useLocked stores c as the current CA, and forgets the standby CA.
@@ -233,16 +235,16 @@ func (a *Authority) loadLocked() (err error) {
 }
 
 func load(file string) (*ca, error) {
-	b, err := os.ReadFile(file)
+	caPEM, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
-	root, err := describe(b)
+	root, err := describe(caPEM)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w; put an intact copy in its place, or remove it so that another server sends its copy",
 			file, err)
 	}
-	return &ca{b, root}, nil
+	return &ca{caPEM, root}, nil
 }
 
 func (a *Authority) createLocked() error {
@@ -272,7 +274,7 @@ func (a *Authority) newCA(clusterID, nameSuffix string, key []byte) ([]byte, err
 	return slices.Concat(p.Cert, p.Key), nil
 }
 
-// storeLocked makes c the present CA, if it can be stored.
+// storeLocked makes c the current CA, if it can be stored.
 func (a *Authority) storeLocked(c *ca) error {
 	if a.file != "" {
 		if err := store(a.file, c.pem); err != nil {
@@ -292,8 +294,8 @@ func describe(ca []byte) (*wire.CARoot, error) {
 	}
 	id := sha256.Sum256(cert.Raw)
 	root := &wire.CARoot{
-		ID: colons(id[:]), Name: cert.Subject.CommonName, SerialNumber: cert.SerialNumber.Uint64() & math.MaxInt64,
-		SigningKeyID: colons(cert.SubjectKeyId), NotBefore: cert.NotBefore, NotAfter: cert.NotAfter,
+		ID: colonHex(id[:]), Name: cert.Subject.CommonName, SerialNumber: cert.SerialNumber.Uint64() & math.MaxInt64,
+		SigningKeyID: colonHex(cert.SubjectKeyId), NotBefore: cert.NotBefore, NotAfter: cert.NotAfter,
 		RootCert: certPEM(cert),
 		Active:   true, PrivateKeyType: "ec", PrivateKeyBits: 256,
 	}
@@ -324,12 +326,12 @@ func certPEM(c *x509.Certificate) string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw}))
 }
 
-// colons formats bytes in the usual form of fingerprints: "1f:a0:...".
-func colons(b []byte) string { return strings.ReplaceAll(fmt.Sprintf("% x", b), " ", ":") }
+// colonHex formats bytes in the usual form of fingerprints: "1f:a0:...".
+func colonHex(b []byte) string { return strings.ReplaceAll(fmt.Sprintf("% x", b), " ", ":") }
 
 // namePrefix starts the name of each CA that a cluster has made for itself.
 const namePrefix = "Lictor CA "
 
-// MadeHere reports whether the cluster has made the CA for itself. Any other CA was imported, and the operator may have issued
-// certificates with it.
-func MadeHere(root *wire.CARoot) bool { return strings.HasPrefix(root.Name, namePrefix) }
+// IsGeneratedByLictor reports whether a server of Lictor has generated the CA, judging by its name. Any other CA is from the operator
+// or from Consul, and the operator may have issued certificates with it.
+func IsGeneratedByLictor(root *wire.CARoot) bool { return strings.HasPrefix(root.Name, namePrefix) }

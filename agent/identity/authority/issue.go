@@ -19,12 +19,11 @@ type Member struct {
 	Role       tlsutil.Role // RoleServer or RoleClient
 	Datacenter string
 	Domain     string
-	Node       string // "" if it is not known
-	// For Open, Since, DNSNames and IPs, see tlsutil.CertRequest.
-	Open     bool
-	Since    time.Time
-	DNSNames []string
-	IPs      []net.IP
+	Node       string    // "" if it is not known
+	Open       bool      // the certificate is from auto_encrypt, and does not prove membership
+	Since      time.Time // when the agent became a member; the zero time means now
+	DNSNames   []string  // additional SANs
+	IPs        []net.IP  // additional SANs
 }
 
 // Issue returns a certificate in PEM for an agent with the public key pub, followed by the
@@ -32,7 +31,7 @@ type Member struct {
 // names in it come from m. Issue returns ErrNoKey if this server does not have the private key of
 // root.
 func (a *Authority) Issue(root *wire.CARoot, pub crypto.PublicKey, m Member, lifetime time.Duration) ([]byte, error) {
-	b, err := a.keyPair(root.ID)
+	caPEM, err := a.keyPair(root.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -46,7 +45,7 @@ func (a *Authority) Issue(root *wire.CARoot, pub crypto.PublicKey, m Member, lif
 	if m.Node != "" {
 		r.URI = m.uri(ClusterID(root))
 	}
-	cert, err := tlsutil.IssueForKey(&tlsutil.Pair{Cert: b, Key: b}, pub, r)
+	cert, err := tlsutil.IssueForKey(&tlsutil.Pair{Cert: caPEM, Key: caPEM}, pub, r)
 	return withChain(cert, root), err
 }
 
@@ -62,11 +61,11 @@ func IsPrivilegedName(name, dc, domain string) bool {
 func (a *Authority) IssueForSubject(
 	root *wire.CARoot, pub crypto.PublicKey, s tlsutil.Subject, domain string, lifetime time.Duration,
 ) ([]byte, error) {
-	b, err := a.keyPair(root.ID)
+	caPEM, err := a.keyPair(root.ID)
 	if err != nil {
 		return nil, err
 	}
-	cert, err := tlsutil.IssueForSubject(&tlsutil.Pair{Cert: b, Key: b}, pub, s, TrustDomain(ClusterID(root)), domain, lifetime)
+	cert, err := tlsutil.IssueForSubject(&tlsutil.Pair{Cert: caPEM, Key: caPEM}, pub, s, TrustDomain(ClusterID(root)), domain, lifetime)
 	return withChain(cert, root), err
 }
 
@@ -79,7 +78,7 @@ func Describe(cert []byte, s tlsutil.Subject) (*wire.IssuedCert, error) {
 	}
 	leaf := certs[0]
 	out := &wire.IssuedCert{
-		SerialNumber: colons(leaf.SerialNumber.Bytes()), CertPEM: string(cert),
+		SerialNumber: colonHex(leaf.SerialNumber.Bytes()), CertPEM: string(cert),
 		ValidAfter: leaf.NotBefore.UTC(), ValidBefore: leaf.NotAfter.UTC(),
 	}
 	uri := ""

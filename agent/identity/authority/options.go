@@ -55,25 +55,28 @@ func (a *Authority) IsConfigured(root *wire.CARoot) bool {
 }
 
 // StoreConfigured writes the configured CA (the one in Options) to this server's key file. Operators copy that file for a restore, so
-// it must have the key that signs certificates. active is the cluster's active CA, and replaced are its earlier CAs.
+// it must have the key that signs certificates. activeCA signs the cluster's certificates, and replacedCAs are its predecessors.
 //
-// The file is overwritten only if the configured CA is the active one, and the CA in the file is among replaced. Any other CA in the
+// The file is overwritten only if the configured CA is the active one, and the CA in the file is among replacedCAs. Any other CA in the
 // file stays: a starting server replays old states, and the file may have the only key of a later CA.
-func (a *Authority) StoreConfigured(active *wire.CARoot, replaced []*wire.CARoot) error {
-	if a.configured == nil || a.configured.root.ID != active.ID {
+func (a *Authority) StoreConfigured(activeCA *wire.CARoot, replacedCAs []*wire.CARoot) error {
+	if a.configured == nil || a.configured.root.ID != activeCA.ID {
 		return nil
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	// If this server has imported the configured CA, it has a prepared file with it, which only needs to be renamed. The error is
 	// ignored, because it may be about other prepared files that are damaged.
-	if used, _ := a.useNextLocked(active.ID); used {
+	if used, _ := a.promotePreparedLocked(activeCA.ID); used {
 		return nil
 	}
-	if err := a.loadLocked(); err != nil || a.ca.root.ID == active.ID {
+	if err := a.loadLocked(); err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(replaced, func(r *wire.CARoot) bool { return r.ID == a.ca.root.ID }) {
+	if a.ca.root.ID == activeCA.ID {
+		return nil
+	}
+	if !slices.ContainsFunc(replacedCAs, func(r *wire.CARoot) bool { return r.ID == a.ca.root.ID }) {
 		return nil
 	}
 	return a.useLocked(a.configured)
@@ -85,7 +88,7 @@ func (a *Authority) firstCA() (*ca, error) {
 	if len(a.options.Cert) > 0 {
 		err := a.configuredErr
 		if err == nil {
-			err = validNow(a.configured.root)
+			err = checkValidNow(a.configured.root)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("connect.ca_config: %w", err)
@@ -100,8 +103,8 @@ func (a *Authority) firstCA() (*ca, error) {
 	return &ca{b, root}, err
 }
 
-// validNow returns an error if a CA has expired, or is not valid yet.
-func validNow(root *wire.CARoot) error {
+// checkValidNow returns an error if a CA has expired, or is not valid yet.
+func checkValidNow(root *wire.CARoot) error {
 	if now := time.Now(); now.After(root.NotAfter) || now.Before(root.NotBefore) {
 		return fmt.Errorf("the CA is valid from %s to %s, and not now",
 			root.NotBefore.UTC().Format(time.RFC3339), root.NotAfter.UTC().Format(time.RFC3339))
