@@ -41,8 +41,8 @@ func (s *accessSettings) copyFrom(m *wire.Membership) {
 	s.ACL.TokenTTL, s.ACL.PolicyTTL, s.ACL.RoleTTL = m.ACL.TokenTTL.String(), m.ACL.PolicyTTL.String(), m.ACL.RoleTTL.String()
 }
 
-// access reads acl.json. Without that file, the agent has got no access control.
-func (a Agent) access() (s accessSettings, err error) {
+// readAccess reads acl.json. Without that file, the agent has got no access control.
+func (a Agent) readAccess() (s accessSettings, err error) {
 	text, err := os.ReadFile(a.path(accessName))
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -64,5 +64,5 @@ func (a Agent) saveAccess(s accessSettings) error {
 	if err != nil {
 		return err
 	}
-	return a.update(accessName, append(text, '\n'))
+	return a.writeIfChanged(accessName, append(text, '\n'))
 }

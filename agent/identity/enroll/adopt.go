@@ -35,21 +35,21 @@ func (a Agent) Trusts(ca [sha256.Size]byte) bool {
 
 // Adopt makes the agent a member of the cluster in which it already runs.
 //
-// server is the RPC address of the issuing server, and from is the source address of the call. ca is the PublicKeyHash of the
-// cluster's CA. The agent has received that hash in plaintext, so an attacker on the network could have changed it. At its next
-// start, the agent joins through the addresses in retryJoin. Adopt calls keepCA before the agent becomes a member. keepCA gets the
-// CA with its private key on a server, and nil on a client.
+// server is the RPC address of the issuing server, and sourceAddr is the source address of the call. ca is the PublicKeyHash of the
+// cluster's CA. The agent has received that hash in plaintext, so an attacker on the network could have changed it. At its next start,
+// the agent joins through the addresses in retryJoin. Adopt calls storeCA before the agent becomes a member. storeCA gets the CA with
+// its private key on a server, and nil on a client.
 func (a Agent) Adopt(
-	ctx context.Context, from netip.Addr, server string, ca [sha256.Size]byte, retryJoin []string, keepCA func([]byte) error,
+	ctx context.Context, sourceAddr netip.Addr, server string, ca [sha256.Size]byte, retryJoin []string, storeCA func([]byte) error,
 ) error {
 	target := tlsutil.JoinTarget{CAHash: ca, Datacenter: a.Datacenter, Domain: a.Domain, KeyExchanges: a.KeyExchanges}
-	return a.adoptAt(ctx, from, server, target, retryJoin, keepCA)
+	return a.adoptAt(ctx, sourceAddr, server, target, retryJoin, storeCA)
 }
 
 // AdoptionKey returns the PublicKeyHash of the key for which the agent will ask for its first certificate. It makes the key if there is
 // none yet.
 func (a Agent) AdoptionKey() (hash [sha256.Size]byte, err error) {
-	_, request, err := a.request(adoptionName)
+	_, request, err := a.loadOrCreateRequest(adoptionName)
 	if err != nil {
 		return hash, err
 	}
@@ -62,7 +62,7 @@ func (a Agent) AdoptionKey() (hash [sha256.Size]byte, err error) {
 
 // AdoptLate is like Adopt, for a client agent that was down while the others got their certificates. cas are the CAs that it trusts, in
 // PEM: the server's certificate must be from one of them. If there are none, the agent accepts any server, as it does in plaintext.
-func (a Agent) AdoptLate(ctx context.Context, from netip.Addr, server string, cas []byte, retryJoin []string) error {
+func (a Agent) AdoptLate(ctx context.Context, sourceAddr netip.Addr, server string, cas []byte, retryJoin []string) error {
 	target := tlsutil.JoinTarget{AnyCA: true, Datacenter: a.Datacenter, Domain: a.Domain, KeyExchanges: a.KeyExchanges}
 	if len(cas) > 0 {
 		certs, err := tlsutil.ParseCertificates(cas)
@@ -73,13 +73,13 @@ func (a Agent) AdoptLate(ctx context.Context, from netip.Addr, server string, ca
 			return err
 		}
 	}
-	noCA := func([]byte) error { return nil }
-	return a.adoptAt(ctx, from, server, target, retryJoin, noCA)
+	ignoreCA := func([]byte) error { return nil }
+	return a.adoptAt(ctx, sourceAddr, server, target, retryJoin, ignoreCA)
 }
 
 // adoptAt asks the server for the first certificate over a new TLS connection. The server's certificate must match target.
-func (a Agent) adoptAt(ctx context.Context, from netip.Addr, server string, target tlsutil.JoinTarget, retryJoin []string,
-	keepCA func([]byte) error,
+func (a Agent) adoptAt(ctx context.Context, sourceAddr netip.Addr, server string, target tlsutil.JoinTarget, retryJoin []string,
+	storeCA func([]byte) error,
 ) error {
 	key, request, proof, err := a.provenRequest(adoptionName)
 	if err != nil {
@@ -90,41 +90,42 @@ func (a Agent) adoptAt(ctx context.Context, from netip.Addr, server string, targ
 		return err
 	}
 	ask := func(req *wire.AdoptRequest, reply *wire.AdoptReply) error {
-		return withoutToken(rpc.CallJoining(ctx, from, server, conf, wire.MethodSecureAdopt, req, reply))
+		return rewordWithoutToken(rpc.CallJoining(ctx, sourceAddr, server, conf, wire.MethodSecureAdopt, req, reply))
 	}
-	return a.adopt(key, request, ask, retryJoin, keepCA)
+	return a.adopt(key, request, ask, retryJoin, storeCA)
 }
 
 // AdoptVerified is like Adopt, for an agent whose certificate names no role. It calls the server over TLS, and
 // both ends verify each other with the CA that they have. ask sends the request.
-func (a Agent) AdoptVerified(ask func(*wire.AdoptRequest, *wire.AdoptReply) error, retryJoin []string, keepCA func([]byte) error) error {
-	key, request, err := a.request(adoptionName)
+func (a Agent) AdoptVerified(ask func(*wire.AdoptRequest, *wire.AdoptReply) error, retryJoin []string, storeCA func([]byte) error) error {
+	key, request, err := a.loadOrCreateRequest(adoptionName)
 	if err != nil {
 		return fmt.Errorf("make a key: %w", err)
 	}
-	return a.adopt(key, request, ask, retryJoin, keepCA)
+	return a.adopt(key, request, ask, retryJoin, storeCA)
 }
 
 // adopt sends the certificate request with ask, and stores the answer.
 func (a Agent) adopt(
-	key, request []byte, ask func(*wire.AdoptRequest, *wire.AdoptReply) error, retryJoin []string, keepCA func([]byte) error,
+	key, request []byte, ask func(*wire.AdoptRequest, *wire.AdoptReply) error, retryJoin []string, storeCA func([]byte) error,
 ) error {
 	reply := &wire.AdoptReply{}
 	if err := ask(&wire.AdoptRequest{Node: a.Node, Server: a.Server, Request: request, AutoEncryptCert: a.AutoEncryptCert}, reply); err != nil {
 		return err
 	}
-	if err := keepCA(reply.CA); err != nil {
+	if err := storeCA(reply.CA); err != nil {
 		return err
 	}
-	return a.adopted(&reply.Membership, key, retryJoin)
+	return a.saveAdoption(&reply.Membership, key, retryJoin)
 }
 
 // AdoptSelf is like Adopt, for the issuing server, which issues its own certificate. issue gets a certificate request in DER. If the
-// result has no gossip keys, AdoptSelf calls keys with the new certificate and its private key, in PEM, to get the cluster's keys.
+// result has no gossip keys, AdoptSelf calls getGossipKeys with the new certificate and its private key, in PEM, to get the cluster's
+// keys.
 func (a Agent) AdoptSelf(
-	issue func(request []byte) (*wire.Membership, error), keys func(member []byte) ([][]byte, error), retryJoin []string,
+	issue func(request []byte) (*wire.Membership, error), getGossipKeys func(certAndKey []byte) ([][]byte, error), retryJoin []string,
 ) error {
-	key, request, err := a.request(adoptionName)
+	key, request, err := a.loadOrCreateRequest(adoptionName)
 	if err != nil {
 		return fmt.Errorf("make a key: %w", err)
 	}
@@ -133,18 +134,18 @@ func (a Agent) AdoptSelf(
 		return err
 	}
 	if len(m.GossipKeys) == 0 {
-		if m.GossipKeys, err = keys(slices.Concat([]byte(m.Certificate), key)); err != nil {
+		if m.GossipKeys, err = getGossipKeys(slices.Concat([]byte(m.Certificate), key)); err != nil {
 			return err
 		}
 	}
-	return a.adopted(m, key, retryJoin)
+	return a.saveAdoption(m, key, retryJoin)
 }
 
-// adopted stores the membership, without weakening the agent's gossip settings, and deletes the adoption key's file.
-func (a Agent) adopted(m *wire.Membership, key []byte, retryJoin []string) error {
+// saveAdoption stores the membership, without weakening the agent's gossip settings, and deletes the adoption key's file.
+func (a Agent) saveAdoption(m *wire.Membership, key []byte, retryJoin []string) error {
 	m.Settings.GossipVerifyIncoming = m.Settings.GossipVerifyIncoming || a.GossipVerifyIncoming
 	m.Settings.GossipVerifyOutgoing = m.Settings.GossipVerifyOutgoing || a.GossipVerifyOutgoing
-	access, err := a.access() // the agent may have been a member before the cluster went back to plaintext
+	access, err := a.readAccess() // the agent may have been a member before the cluster went back to plaintext
 	if err != nil {
 		return err
 	}
@@ -157,7 +158,7 @@ func (a Agent) adopted(m *wire.Membership, key []byte, retryJoin []string) error
 // TakeStep writes the settings of the plan's step into member.json. At SecurePlain, the agent stops being a member: the settings
 // lose the certificate and the gossip key.
 func (a Agent) TakeStep(plan *wire.SecurePlan) error {
-	return a.change(func(s *settings) {
+	return a.editSettings(func(s *settings) {
 		next := plan.Settings()
 		if !plan.Lowering { // keep each setting in which this agent is stricter than the step
 			rpc := s.TLS.InternalRPC
@@ -174,11 +175,13 @@ func (a Agent) TakeStep(plan *wire.SecurePlan) error {
 	})
 }
 
-// TakeKey writes another gossip key into the agent's settings.
-func (a Agent) TakeKey(key []byte) error { return a.change(func(s *settings) { s.Encrypt = key }) }
+// SaveGossipKey writes another gossip key into the agent's settings.
+func (a Agent) SaveGossipKey(key []byte) error {
+	return a.editSettings(func(s *settings) { s.Encrypt = key })
+}
 
-// change applies edit to member.json. It creates the file if necessary.
-func (a Agent) change(edit func(*settings)) error {
+// editSettings applies edit to member.json. It creates the file if necessary.
+func (a Agent) editSettings(edit func(*settings)) error {
 	s, err := a.settings()
 	if errors.Is(err, fs.ErrNotExist) {
 		s, err = &settings{Datacenter: a.Datacenter, Domain: a.Domain}, nil

@@ -70,7 +70,7 @@ func TestAccessControlOutlivesOtherChanges(t *testing.T) {
 	}{
 		{"join", join},
 		{"renewal", func() error { _, err := a.Renew(t.Context(), servers(&said, f.addr), nil); return err }},
-		{"new gossip key", func() error { return a.TakeKey(gossipKey) }},
+		{"new gossip key", func() error { return a.SaveGossipKey(gossipKey) }},
 		{"back to plaintext", func() error { return a.TakeStep(&wire.SecurePlan{Step: wire.SecurePlain, Lowering: true}) }},
 		{"encryption again", func() error {
 			return a.Adopt(t.Context(), netip.Addr{}, f.addr, f.caHash(t), nil, func([]byte) error { return nil })

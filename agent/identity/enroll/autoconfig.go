@@ -26,19 +26,19 @@ type Introduction struct {
 
 // Introduce makes the agent a member of the cluster whose servers accept the token. It returns
 // the answer of the cluster. If it fails, it can be called again with the same token.
-func (a Agent) Introduce(ctx context.Context, servers Servers, in Introduction) (*wire.Membership, error) {
+func (a Agent) Introduce(ctx context.Context, servers Servers, intro Introduction) (*wire.Membership, error) {
 	if err := os.MkdirAll(filepath.Dir(a.path(settingsName)), 0o700); err != nil {
 		return nil, err
 	}
 	// The agent does not know the cluster's trust domain yet, so the request has a placeholder.
-	key, request, err := a.NamedRequest("unknown", in.DNSNames, in.IPs)
+	key, request, err := a.NamedRequest("unknown", intro.DNSNames, intro.IPs)
 	if err != nil {
 		return nil, fmt.Errorf("make a certificate request: %w", err)
 	}
-	args := &wire.AutoConfigRequest{Datacenter: a.Datacenter, Node: a.Node, JWT: in.Token, CSR: string(request)}
-	m, server, err := servers.each(ctx, func(addr string) (*wire.Membership, error) {
+	args := &wire.AutoConfigRequest{Datacenter: a.Datacenter, Node: a.Node, JWT: intro.Token, CSR: string(request)}
+	m, server, err := servers.tryEach(ctx, func(addr string) (*wire.Membership, error) {
 		var reply wire.AutoConfigReply
-		if err := rpc.CallJoining(ctx, servers.From, addr, in.TLS, wire.MethodAutoConfigInitialConfiguration, args, &reply); err != nil {
+		if err := rpc.CallJoining(ctx, servers.From, addr, intro.TLS, wire.MethodAutoConfigInitialConfiguration, args, &reply); err != nil {
 			return nil, err
 		}
 		m := &reply.Config // the same answer as an agent with a join token gets

@@ -35,9 +35,9 @@ func (a Agent) droppedCAs() ([]byte, error) {
 	return list, err
 }
 
-// noteDroppedCAs records the CAs that the agent trusts, and that are not in roots, which is PEM.
-func (a Agent) noteDroppedCAs(roots string) error {
-	kept, err := tlsutil.ParseCertificates([]byte(roots))
+// noteDroppedCAs records the CAs that the agent has trusted so far, and that are missing from newRootsPEM.
+func (a Agent) noteDroppedCAs(newRootsPEM string) error {
+	kept, err := tlsutil.ParseCertificates([]byte(newRootsPEM))
 	if err != nil {
 		return err
 	}
@@ -56,5 +56,5 @@ func (a Agent) noteDroppedCAs(roots string) error {
 			list = append(list, line...)
 		}
 	}
-	return a.update(droppedName, list)
+	return a.writeIfChanged(droppedName, list)
 }

@@ -5,8 +5,8 @@
 // directory. That file is written last, so after a crash there is either no membership or a
 // whole one. The package config reads it as a part of the agent's configuration.
 //
-// The agent trusts the servers that the join token describes, and nobody else. It never
-// sends its private key.
+// An agent that joins with a token trusts the servers that the token describes, and nobody else. An agent of a running cluster needs no
+// token when that cluster begins to encrypt: this is called adoption (see adopt.go). No agent ever sends its private key.
 package enroll
 
 import (
@@ -160,9 +160,9 @@ func (a Agent) HasSeen(token *authority.JoinToken) bool {
 	return err == nil && string(bytes.TrimSpace(id)) == token.ID
 }
 
-// request returns the agent's key and its certificate request from the file with this name. It makes them if there are
+// loadOrCreateRequest returns the agent's key and its certificate request from the file with this name. It makes them if there are
 // none yet.
-func (a Agent) request(name string) (key, request []byte, err error) {
+func (a Agent) loadOrCreateRequest(name string) (key, request []byte, err error) {
 	path := a.path(name)
 	b, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -181,14 +181,14 @@ func (a Agent) request(name string) (key, request []byte, err error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return nil, nil, err
 	}
-	both := slices.Concat(key, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: request}))
-	return key, request, atomicfile.Write(path, both, tlsutil.KeyMode)
+	keyAndRequest := slices.Concat(key, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: request}))
+	return key, request, atomicfile.Write(path, keyAndRequest, tlsutil.KeyMode)
 }
 
-// provenRequest is like request. It also returns proof, which the agent presents in a TLS handshake in place of a certificate, to show
-// that it has the private key.
+// provenRequest is like loadOrCreateRequest. It also returns proof, which the agent presents in a TLS handshake in place of a
+// certificate, to show that it has the private key.
 func (a Agent) provenRequest(name string) (key, request, proof []byte, err error) {
-	if key, request, err = a.request(name); err != nil {
+	if key, request, err = a.loadOrCreateRequest(name); err != nil {
 		return nil, nil, nil, fmt.Errorf("make a key: %w", err)
 	}
 	if proof, err = tlsutil.KeyProof(key); err != nil {
@@ -295,16 +295,16 @@ func (a Agent) save(m *wire.Membership, key []byte, s *settings) error {
 		return fmt.Errorf("write the membership: %w", err)
 	}
 	for _, f := range append(list, file{settingsName, text}) { // member.json comes last, because it makes the agent a member
-		if err := a.update(f.name, f.content); err != nil {
+		if err := a.writeIfChanged(f.name, f.content); err != nil {
 			return fmt.Errorf("write the membership: %w", err)
 		}
 	}
 	return nil
 }
 
-// update writes a file, unless it has this content and mode already. A renewal usually changes only one of five files, and each write
+// writeIfChanged writes a file, unless it has this content and mode already. A renewal usually changes only one of five files, and each write
 // syncs the disk twice.
-func (a Agent) update(name string, content []byte) error {
+func (a Agent) writeIfChanged(name string, content []byte) error {
 	path := a.path(name)
 	if info, err := os.Lstat(path); err == nil && info.Mode() == tlsutil.KeyMode {
 		if present, err := os.ReadFile(path); err == nil && bytes.Equal(present, content) {
@@ -327,18 +327,18 @@ func (a Agent) check(m *wire.Membership, key []byte) error {
 	if err == nil {
 		return nil
 	}
-	if wrong := WrongClock(m.Time, time.Now()); wrong != "" {
-		return fmt.Errorf("%s; the new certificate is of no use here: %w", wrong, err)
+	if clockWarning := ClockWarning(m.Time, time.Now()); clockWarning != "" {
+		return fmt.Errorf("%s; the new certificate is of no use here: %w", clockWarning, err)
 	}
 	return fmt.Errorf("the new certificate is of no use: %w", err)
 }
 
-// WrongClock returns a sentence with both times if the clocks of a server and of this machine
+// ClockWarning returns a sentence with both times if the clocks of a server and of this machine
 // differ by more than tlsutil.Backdate. Otherwise it returns "".
-func WrongClock(server, here time.Time) string {
-	if server.IsZero() || server.Sub(here).Abs() <= tlsutil.Backdate {
+func ClockWarning(serverTime, localTime time.Time) string {
+	if serverTime.IsZero() || serverTime.Sub(localTime).Abs() <= tlsutil.Backdate {
 		return ""
 	}
 	return fmt.Sprintf("the clocks differ: it is %s here and %s on the server; set the clock that is wrong",
-		here.UTC().Format(time.RFC3339), server.UTC().Format(time.RFC3339))
+		localTime.UTC().Format(time.RFC3339), serverTime.UTC().Format(time.RFC3339))
 }

@@ -281,10 +281,10 @@ func TestJoinRefused(t *testing.T) {
 func TestWrongClock(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	if got := enroll.WrongClock(now.Add(4*time.Minute), now); got != "" {
+	if got := enroll.ClockWarning(now.Add(4*time.Minute), now); got != "" {
 		t.Error(got)
 	}
-	if got := enroll.WrongClock(now.Add(-time.Hour), now); !strings.Contains(got, "2026-01-02T03:04:05Z here and 2026-01-02T02:04:05Z on the server") {
+	if got := enroll.ClockWarning(now.Add(-time.Hour), now); !strings.Contains(got, "2026-01-02T03:04:05Z here and 2026-01-02T02:04:05Z on the server") {
 		t.Error(got)
 	}
 }

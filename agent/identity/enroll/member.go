@@ -19,6 +19,8 @@ import (
 	"lictor/tlsutil"
 )
 
+// This file reads the stored files of an agent that is a member already, and renews its certificate.
+
 // Certificate describes the certificate of a member.
 func (a Agent) Certificate() (*tlsutil.Report, error) {
 	b, err := os.ReadFile(a.CertFile())
@@ -42,13 +44,13 @@ func (a Agent) KeySince() time.Time {
 	return since
 }
 
-// KeepRevoked keeps revocations for the next start of the agent.
-func (a Agent) KeepRevoked(list []*wire.Revocation) error {
+// SaveRevocations keeps revocations for the next start of the agent.
+func (a Agent) SaveRevocations(list []*wire.Revocation) error {
 	text, err := json.Marshal(list)
 	if err != nil {
 		return err
 	}
-	return a.update(revokedName, text)
+	return a.writeIfChanged(revokedName, text)
 }
 
 // Revoked returns the stored revocations.
@@ -77,8 +79,8 @@ func (a Agent) revokedCheck() func(*x509.Certificate) bool {
 // failure, it returns a time within the first tenth of the remaining lifetime, so that the agents do not all renew at once. jitter is
 // a random number from 0 to 1.
 func RenewAt(notBefore, notAfter, now time.Time, jitter float64) time.Time {
-	life := notAfter.Sub(notBefore)
-	due := notBefore.Add(life/2 + time.Duration(jitter*float64(life/10)))
+	lifetime := notAfter.Sub(notBefore)
+	due := notBefore.Add(lifetime/2 + time.Duration(jitter*float64(lifetime/10)))
 	if due.After(now) {
 		return due
 	}
@@ -91,7 +93,7 @@ func (a Agent) IssueSelf(lifetime time.Duration) (bool, error) {
 	if _, err := os.Stat(a.path(caName)); errors.Is(err, fs.ErrNotExist) || !a.Server {
 		return false, nil
 	}
-	trusted, err := a.roots()
+	trustedCAs, err := a.roots()
 	if err != nil {
 		return false, err
 	}
@@ -100,9 +102,12 @@ func (a Agent) IssueSelf(lifetime time.Duration) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	own, err := tlsutil.ParseCertificates([]byte(root.RootCert))
-	if err != nil || !slices.ContainsFunc(trusted, own[0].Equal) {
-		return false, err // the cluster uses another CA
+	storedCA, err := tlsutil.ParseCertificates([]byte(root.RootCert))
+	if err != nil {
+		return false, err
+	}
+	if !slices.ContainsFunc(trustedCAs, storedCA[0].Equal) {
+		return false, nil // the cluster uses another CA
 	}
 	key, cert, err := a.issue(ca, root, lifetime)
 	if err != nil {
@@ -124,10 +129,10 @@ func (a Agent) Renew(ctx context.Context, servers Servers, retryJoin []string) (
 		return nil, err
 	}
 	target.IsRevoked = a.revokedCheck()
-	return a.renew(retryJoin, func(member []byte, req *wire.RenewRequest) (*wire.Membership, error) {
-		m, _, err := servers.each(ctx, func(addr string) (*wire.Membership, error) {
-			m, err := servers.call(ctx, addr, target, member, wire.MethodAuthorityRenew, req)
-			return m, withoutToken(err)
+	return a.renew(retryJoin, func(certAndKey []byte, req *wire.RenewRequest) (*wire.Membership, error) {
+		m, _, err := servers.tryEach(ctx, func(addr string) (*wire.Membership, error) {
+			m, err := servers.call(ctx, addr, target, certAndKey, wire.MethodAuthorityRenew, req)
+			return m, rewordWithoutToken(err)
 		})
 		return m, err
 	})
@@ -136,8 +141,8 @@ func (a Agent) Renew(ctx context.Context, servers Servers, retryJoin []string) (
 // RenewWith is like Renew, for a server that issues its certificate itself. issue gets the
 // certificate to replace, and a certificate request in DER.
 func (a Agent) RenewWith(issue func(own []*x509.Certificate, request []byte) (*wire.Membership, error)) (*wire.Membership, error) {
-	return a.renew(nil, func(member []byte, req *wire.RenewRequest) (*wire.Membership, error) {
-		own, err := tlsutil.ParseCertificates(member)
+	return a.renew(nil, func(certAndKey []byte, req *wire.RenewRequest) (*wire.Membership, error) {
+		own, err := tlsutil.ParseCertificates(certAndKey)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", a.CertFile(), err)
 		}
@@ -145,11 +150,11 @@ func (a Agent) RenewWith(issue func(own []*x509.Certificate, request []byte) (*w
 	})
 }
 
-// renew generates a key, gets its certificate from issue, and stores both. member is the old certificate with its key, in PEM.
+// renew generates a key, gets its certificate from issue, and stores both. certAndKey is the old certificate with its key, in PEM.
 func (a Agent) renew(
-	retryJoin []string, issue func(member []byte, req *wire.RenewRequest) (*wire.Membership, error),
+	retryJoin []string, issue func(certAndKey []byte, req *wire.RenewRequest) (*wire.Membership, error),
 ) (*wire.Membership, error) {
-	member, err := os.ReadFile(a.CertFile())
+	certAndKey, err := os.ReadFile(a.CertFile())
 	if err != nil {
 		return nil, err
 	}
@@ -157,14 +162,14 @@ func (a Agent) renew(
 	if err != nil {
 		return nil, err
 	}
-	if s.Access, err = a.access(); err != nil {
+	if s.Access, err = a.readAccess(); err != nil {
 		return nil, err
 	}
 	key, request, err := tlsutil.NewRequest()
 	if err != nil {
 		return nil, err
 	}
-	m, err := issue(member, &wire.RenewRequest{Request: request, WantsToken: a.AutoConfig && s.Access.ACL.Tokens.Agent == ""})
+	m, err := issue(certAndKey, &wire.RenewRequest{Request: request, WantsToken: a.AutoConfig && s.Access.ACL.Tokens.Agent == ""})
 	if err != nil {
 		return nil, err
 	}
@@ -178,12 +183,12 @@ func (a Agent) renew(
 	// A renewal never lowers the step, because the answering server may lag. Only TakeStep lowers it. So if the answer has a lower
 	// step, the agent's own step replaces it in m. The decision about the HTTP API still comes from the answer, if the server knows
 	// it.
-	if own := wire.ParseSecureStep(s.ClusterStep); own > m.Step {
+	if ownStep := wire.ParseSecureStep(s.ClusterStep); ownStep > m.Step {
 		api := m.Settings.API
 		if m.Step == wire.SecureUnknown { // the server has just started, and does not know the step
 			api, _ = wire.ParseSecureAPI(s.ClusterAPI)
 		}
-		m.Step, m.Settings = own, own.Settings()
+		m.Step, m.Settings = ownStep, ownStep.Settings()
 		m.Settings.API = api
 	}
 	if err := a.noteDroppedCAs(m.Roots); err != nil {

@@ -27,17 +27,17 @@ type Server struct {
 	Join string // for gossip, as in retry_join
 }
 
-// ServerAt returns the server at join, an address as in retry_join: "host", "host:port" or "name/host:port". A port in join is the
-// gossip port. The argument port is the RPC port.
-func ServerAt(join string, port int) Server {
-	host := join
+// ServerAt returns the server at joinAddr, an address as in retry_join: "host", "host:port" or "name/host:port". A port in joinAddr is
+// the gossip port.
+func ServerAt(joinAddr string, rpcPort int) Server {
+	host := joinAddr
 	if _, after, ok := strings.Cut(host, "/"); ok {
 		host = after
 	}
 	if h, _, err := net.SplitHostPort(host); err == nil {
 		host = h
 	}
-	return Server{Addr: net.JoinHostPort(strings.Trim(host, "[]"), strconv.Itoa(port)), Join: join}
+	return Server{Addr: net.JoinHostPort(strings.Trim(host, "[]"), strconv.Itoa(rpcPort)), Join: joinAddr}
 }
 
 // Servers says how to reach the servers of the cluster.
@@ -73,8 +73,8 @@ func (e unknownCAError) Error() string {
 }
 func (e unknownCAError) Unwrap() error { return e.error }
 
-// withoutToken returns err with a text that fits a call without a join token.
-func withoutToken(err error) error {
+// rewordWithoutToken returns err with a text that fits a call without a join token.
+func rewordWithoutToken(err error) error {
 	if errors.Is(err, tlsutil.ErrOtherCluster) {
 		return unknownCAError{err}
 	}
@@ -87,61 +87,63 @@ var refusals = []error{
 	wire.ErrIntroToken, wire.ErrTooLate, wire.ErrRevoked,
 }
 
-func refused(err error) bool {
+func isPermanentRefusal(err error) bool {
 	return slices.ContainsFunc(refusals, func(r error) bool { return errors.Is(err, r) })
 }
 
-// ask calls a method on one server after the other until one answers, and returns the answer and that server. A server's
-// certificate must match target. member is what the agent presents in the handshake, in PEM: its certificate with
-// its key, the proof from provenRequest, or nil.
+// ask calls a method on one server after the other until one answers, and returns the answer and that server. A server's certificate
+// must match target. credential is what the agent presents in the handshake, in PEM: its certificate with its key, the proof from
+// provenRequest, or nil.
 func (s Servers) ask(
-	ctx context.Context, target tlsutil.JoinTarget, member []byte, method string, args any,
+	ctx context.Context, target tlsutil.JoinTarget, credential []byte, method string, args any,
 ) (*wire.Membership, Server, error) {
-	return s.each(ctx, func(addr string) (*wire.Membership, error) { return s.call(ctx, addr, target, member, method, args) })
+	return s.tryEach(ctx, func(addr string) (*wire.Membership, error) {
+		return s.call(ctx, addr, target, credential, method, args)
+	})
 }
 
-// each calls fn with the address of one server after the other until fn succeeds. It repeats that in rounds, and gives up at a
+// tryEach calls fn with the address of one server after the other until fn succeeds. It repeats that in rounds, and gives up at a
 // permanent refusal, if all servers belong to another cluster, or after s.Max rounds.
-func (s Servers) each(ctx context.Context, fn func(addr string) (*wire.Membership, error)) (*wire.Membership, Server, error) {
-	none := Server{}
+func (s Servers) tryEach(ctx context.Context, fn func(addr string) (*wire.Membership, error)) (*wire.Membership, Server, error) {
+	noServer := Server{}
 	for round := 1; ; round++ {
 		list, lastErr := s.Find(ctx)
 		if lastErr != nil && ctx.Err() == nil {
 			s.Say(fmt.Sprintf("Could not look for servers: %s", lastErr))
 		}
-		inOtherCluster := 0
-		var otherCluster error // preferred in the final error, because it explains more than a failed dial
+		numInOtherCluster := 0
+		var otherClusterErr error // preferred in the final error, because it explains more than a failed dial
 		for a := range s.answers(list, round, fn) {
 			server, err := a.server, a.err
 			switch {
 			case err == nil:
 				return a.membership, server, nil
 			case ctx.Err() != nil:
-				return nil, none, context.Cause(ctx)
-			case refused(err):
-				return nil, none, &RefusedError{server.Addr, err}
+				return nil, noServer, context.Cause(ctx)
+			case isPermanentRefusal(err):
+				return nil, noServer, &RefusedError{server.Addr, err}
 			case errors.Is(err, tlsutil.ErrOtherCluster):
-				inOtherCluster, otherCluster = inOtherCluster+1, err
+				numInOtherCluster, otherClusterErr = numInOtherCluster+1, err
 			}
 			lastErr = err
 			s.Say(fmt.Sprintf("Asking the server at %s failed: %s", server.Addr, err))
 		}
 		switch {
 		case ctx.Err() != nil:
-			return nil, none, context.Cause(ctx)
-		case inOtherCluster > 0 && inOtherCluster == len(list):
-			return nil, none, lastErr
+			return nil, noServer, context.Cause(ctx)
+		case numInOtherCluster > 0 && numInOtherCluster == len(list):
+			return nil, noServer, lastErr
 		case lastErr == nil:
 			lastErr = errors.New("there is no address to ask")
 		}
 		if s.Max > 0 && round >= s.Max {
-			return nil, none, fmt.Errorf("no server has answered in %s: %w", plural.Count(round, "round"), cmp.Or(otherCluster, lastErr))
+			return nil, noServer, fmt.Errorf("no server has answered in %s: %w", plural.Count(round, "round"), cmp.Or(otherClusterErr, lastErr))
 		}
 		pause := s.pause(round)
 		pause += time.Duration((rand.Float64() - 0.5) * float64(pause)) // agents that have failed together must not try again together
 		s.Say(fmt.Sprintf("Trying again in %s", pause.Round(100*time.Millisecond)))
 		if !sleep.For(ctx, pause) {
-			return nil, none, context.Cause(ctx)
+			return nil, noServer, context.Cause(ctx)
 		}
 	}
 }
@@ -188,9 +190,9 @@ func (s Servers) answers(list []Server, round int, fn func(addr string) (*wire.M
 
 // call calls a method on one server, whose certificate must match target.
 func (s Servers) call(
-	ctx context.Context, addr string, target tlsutil.JoinTarget, member []byte, method string, args any,
+	ctx context.Context, addr string, target tlsutil.JoinTarget, credential []byte, method string, args any,
 ) (*wire.Membership, error) {
-	conf, err := target.Config(member)
+	conf, err := target.Config(credential)
 	if err != nil {
 		return nil, err
 	}
