@@ -53,9 +53,9 @@ func (d *Dir) WarnOfRisks(log hclog.Logger) {
 	if d.lockErr != nil {
 		log.Warn("data_dir is not locked: make sure that no second agent uses it", "error", d.lockErr)
 	}
-	if who := otherWriters(d.path); d.lock != nil && who != "" {
+	if writers := otherWriters(d.path); d.lock != nil && writers != "" {
 		log.Warn("other users can write to data_dir, and could make the agent change other files: give the folder to the agent's user, "+
-			"with mode 0700", "dir", d.path, "who", who)
+			"with mode 0700", "dir", d.path, "who", writers)
 	}
 }
 
@@ -79,9 +79,9 @@ func open(dir string, lock func(*os.File) error) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("data_dir: %w", err)
 	}
-	for end := time.Now().Add(lockWait); ; time.Sleep(lockPoll) {
+	for deadline := time.Now().Add(lockWait); ; time.Sleep(lockPoll) {
 		err = lock(f)
-		if !errors.Is(err, errLocked) || time.Now().After(end) {
+		if !errors.Is(err, errLocked) || time.Now().After(deadline) {
 			break
 		}
 	}

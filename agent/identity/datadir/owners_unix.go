@@ -41,52 +41,56 @@ func likelyUser(dir string) int {
 // maxSymlinks is the longest chain of symlinks that Linux follows.
 const maxSymlinks = 40
 
-// checkLinkedFolder follows the path name from dir, one part after the other as the kernel does. It returns an error unless the path
-// leads to a folder, and only root and the user uid can have changed anything on the way or can write to that folder.
-func checkLinkedFolder(dir, name string, uid int) error {
-	current, err := filepath.EvalSymlinks(dir) // the operator has chosen the way to data_dir
+// Values of the parameter stickyIsEnough: whether other users may write to a folder that has the sticky bit.
+const acceptSticky, refuseSticky = true, false
+
+// checkLinkedFolder follows relPath from dir, one part after the other as the kernel does. It returns an error unless the path leads to
+// a folder, and only root and the user uid can have changed anything on the way or can write to that folder.
+func checkLinkedFolder(dir, relPath string, uid int) error {
+	currentDir, err := filepath.EvalSymlinks(dir) // the operator has chosen the way to data_dir
 	if err != nil {
 		return err
 	}
 	links := 0
-	for parts := strings.Split(name, "/"); len(parts) > 0; {
-		next := filepath.Join(current, parts[0]) // current has no symlinks, so Join resolves ".." correctly
+	for parts := strings.Split(relPath, "/"); len(parts) > 0; {
+		nextPath := filepath.Join(currentDir, parts[0]) // currentDir has no symlinks, so Join resolves ".." correctly
 		parts = parts[1:]
-		info, err := os.Lstat(next)
+		info, err := os.Lstat(nextPath)
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
-			return fmt.Errorf("%s does not exist: mount its disk, or create the folder", next)
+			return fmt.Errorf("%s does not exist: mount its disk, or create the folder", nextPath)
 		case err != nil:
 			return err
 		case info.IsDir():
-			// In a sticky folder such as /dev/shm, only its owner can replace next. The following round checks that owner.
-			if err := checkWriters(current, uid, true); err != nil {
+			// In a sticky folder such as /dev/shm, other users cannot replace an entry that they do not own. The owner of nextPath is
+			// checked afterwards, when it is currentDir.
+			if err := checkWriters(currentDir, uid, acceptSticky); err != nil {
 				return err
 			}
-			current = next
+			currentDir = nextPath
 			continue
 		case info.Mode()&fs.ModeSymlink == 0:
-			return fmt.Errorf("%s is not a folder: let the symlink lead to one", next)
+			return fmt.Errorf("%s is not a folder: let the symlink lead to one", nextPath)
 		case isOfAnotherUser(info, uid):
-			return fmt.Errorf("the symlink %s belongs to the user %d: if you trust it, create it again as root", next, ownerOf(info))
+			return fmt.Errorf("the symlink %s belongs to the user %d: if you trust it, create it again as root", nextPath, ownerOf(info))
 		case links == maxSymlinks:
 			return errors.New("it leads through too many symlinks: look for a loop")
 		}
 		// Another user could have moved a symlink of root into a sticky folder.
-		if err := checkWriters(current, uid, false); err != nil {
+		if err := checkWriters(currentDir, uid, refuseSticky); err != nil {
 			return err
 		}
-		target, err := os.Readlink(next)
+		target, err := os.Readlink(nextPath)
 		if err != nil {
 			return err
 		}
 		if filepath.IsAbs(target) {
-			current = "/"
+			currentDir = "/"
 		}
 		parts = append(strings.Split(target, "/"), parts...)
 		links++
 	}
-	return checkWriters(current, uid, false)
+	return checkWriters(currentDir, uid, refuseSticky)
 }
 
 // checkWriters returns an error if somebody other than root and the user uid can write to dir.
@@ -95,8 +99,8 @@ func checkWriters(dir string, uid int, stickyIsEnough bool) error {
 	if err != nil {
 		return err
 	}
-	if who := describeWriters(info, uid, stickyIsEnough); who != "" {
-		return fmt.Errorf("%s can be changed by %s: let only root or the agent's user own it and write to it", dir, who)
+	if writers := describeWriters(info, uid, stickyIsEnough); writers != "" {
+		return fmt.Errorf("%s can be changed by %s: let only root or the agent's user own it and write to it", dir, writers)
 	}
 	return nil
 }
@@ -108,11 +112,11 @@ func otherWriters(dir string) string {
 	if err != nil {
 		return ""
 	}
-	return describeWriters(info, os.Geteuid(), true)
+	return describeWriters(info, os.Geteuid(), acceptSticky)
 }
 
 // describeWriters says who can write to a folder besides root and the user uid, or returns "". In a sticky folder, other users can add
-// files but cannot replace any. They do not count if stickyIsEnough is set.
+// files but cannot replace any. They are left out if stickyIsEnough is set.
 func describeWriters(dir fs.FileInfo, uid int, stickyIsEnough bool) string {
 	switch {
 	case isOfAnotherUser(dir, uid):
@@ -127,7 +131,7 @@ func describeWriters(dir fs.FileInfo, uid int, stickyIsEnough bool) string {
 	return ""
 }
 
-// checkOwner keeps the way back to Consul open. It returns an error if this agent runs as root (euid is 0) and dir has the data of
+// checkOwner keeps a rollback to Consul possible. It returns an error if this agent runs as root (euid is 0) and dir has the data of
 // Consul, which ran as another user. That user could not read the files of root, so Consul could not start again. A folder in which
 // Lictor has run before, and which therefore has the lock file, is not checked.
 func checkOwner(dir string, euid int) error {
