@@ -21,24 +21,28 @@ import (
 func (k *Keeper) adoptee(cfg *Settings) enroll.Agent {
 	self := cfg.Self
 	self.GossipVerifyIncoming, self.GossipVerifyOutgoing = k.cfg.LAN.Verifies()
-	self.ReplacesCert = namesNoRole(k.cfg.TLS.RPC())
+	self.ReplacesCert = hasCertWithoutRole(k.cfg.TLS.RPC())
 	if i := k.cfg.AutoEncrypt.issued.Load(); i != nil {
 		self.AutoEncryptCert = i.cert
 	}
 	return self
 }
 
-func namesNoRole(own tlsutil.Settings) bool { return own.HasCert && own.CertRole == tlsutil.RoleNone }
+// hasCertWithoutRole reports whether the agent has a certificate whose names give it no role, such as server or client.
+func hasCertWithoutRole(own tlsutil.Settings) bool {
+	return own.HasCert && own.CertRole == tlsutil.RoleNone
+}
 
 // adopt gets this agent's first certificate from the cluster, and the gossip key. There are three ways. The issuing server issues its
 // own certificate. An agent that already verifies the servers, and whose certificate names no role, asks over its ordinary RPC
-// connection. Every other agent opens a new connection, and trusts the CA that r names.
-func (k *Keeper) adopt(ctx context.Context, r *wire.SecurePlanReply) error {
-	cfg, plan := k.cfg.Settings(), r.Plan
+// connection. Every other agent opens a new connection, and trusts the CA that the servers have named in planReply.
+func (k *Keeper) adopt(ctx context.Context, planReply *wire.SecurePlanReply) error {
+	cfg, plan := k.cfg.Settings(), planReply.Plan
 	self, ownTLS := k.adoptee(cfg), k.cfg.TLS.RPC()
-	// Agents that ask a server for a certificate verify the server with the cluster's CA alone. The leader takes the step "servers"
-	// only when the other agents would accept the new certificate.
-	if plan.Step == wire.SecureServers && ownTLS.HasCert && !k.cfg.TLS.IsJoinTarget(r.CA) {
+	// Agents that ask a server for a certificate verify the server with the cluster's CA alone. So a server replaces a certificate of
+	// its own that would fail this check. The leader takes the step "servers" only when the other agents would accept the new
+	// certificate.
+	if plan.Step == wire.SecureServers && ownTLS.HasCert && !k.cfg.TLS.IsJoinTarget(planReply.CA) {
 		self.ReplacesCert = true
 	}
 	if k.cfg.Server != nil && k.cfg.Server.GivesCertificates(plan) {
@@ -46,7 +50,7 @@ func (k *Keeper) adopt(ctx context.Context, r *wire.SecurePlanReply) error {
 			func(request []byte) (*wire.Membership, error) {
 				return k.cfg.Server.AdoptSelf(self.Node, request)
 			},
-			func(member []byte) ([][]byte, error) { return k.firstGossipKeys(ctx, plan, member) },
+			func(certAndKey []byte) ([][]byte, error) { return k.firstGossipKeys(ctx, plan, certAndKey) },
 			k.joinAddrs(),
 		)
 	}
@@ -54,21 +58,21 @@ func (k *Keeper) adopt(ctx context.Context, r *wire.SecurePlanReply) error {
 	if err != nil {
 		return err
 	}
-	keepCA := func([]byte) error { return nil } // a client agent does not get the CA's key
+	storeCA := func([]byte) error { return nil } // a client agent does not get the CA's key
 	if k.cfg.Server != nil {
-		keepCA = k.cfg.Server.AdoptCA
+		storeCA = k.cfg.Server.AdoptCA
 	}
 	// The servers may refuse all callers without a certificate, so this agent calls with the certificate that it has.
-	if namesNoRole(ownTLS) && ownTLS.VerifyOutgoing {
+	if hasCertWithoutRole(ownTLS) && ownTLS.VerifyOutgoing {
 		ask := func(req *wire.AdoptRequest, reply *wire.AdoptReply) error {
 			return k.cfg.Router.CallServer(ctx, cfg.Self.Datacenter, addr, wire.MethodSecureAdopt, req, reply)
 		}
-		if err := self.AdoptVerified(ask, k.joinAddrs(), keepCA); err != nil {
+		if err := self.AdoptVerified(ask, k.joinAddrs(), storeCA); err != nil {
 			return fmt.Errorf("get a certificate with a role from the server at %s: %w", addr, err)
 		}
 		return nil
 	}
-	if err := self.Adopt(ctx, cfg.Source, addr, r.CA, k.joinAddrs(), keepCA); err != nil {
+	if err := self.Adopt(ctx, cfg.Source, addr, planReply.CA, k.joinAddrs(), storeCA); err != nil {
 		return fmt.Errorf("get a certificate from the server at %s: %w", addr, err)
 	}
 	return nil
@@ -103,9 +107,9 @@ func (k *Keeper) sharesGossip(dc string) bool {
 }
 
 // firstGossipKeys returns the gossip keys for a datacenter that has none. All datacenters of a WAN pool need the same keys, so it
-// fetches them from the datacenter where the change began. Without such a datacenter, it generates a key. member is this server's
+// fetches them from the datacenter where the change began. Without such a datacenter, it generates a key. certAndKey is this server's
 // new certificate with its private key, in PEM.
-func (k *Keeper) firstGossipKeys(ctx context.Context, plan *wire.SecurePlan, member []byte) ([][]byte, error) {
+func (k *Keeper) firstGossipKeys(ctx context.Context, plan *wire.SecurePlan, certAndKey []byte) ([][]byte, error) {
 	cfg := k.cfg.Settings()
 	if !k.sharesGossip(plan.Origin) {
 		return [][]byte{gossip.NewKey()}, nil
@@ -128,7 +132,7 @@ func (k *Keeper) firstGossipKeys(ctx context.Context, plan *wire.SecurePlan, mem
 		origin := tlsutil.JoinTarget{
 			CAHash: hash, Datacenter: plan.Origin, Domain: cfg.Self.Domain, KeyExchanges: cfg.Self.KeyExchanges,
 		}
-		conf, confErr := origin.Config(member)
+		conf, confErr := origin.Config(certAndKey)
 		if confErr != nil {
 			return nil, confErr
 		}

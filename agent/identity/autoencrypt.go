@@ -22,6 +22,9 @@ import (
 
 // This file implements Consul's auto_encrypt: a client agent asks the servers for a certificate at each start, and keeps it only in
 // memory. That certificate does not make the agent a member.
+//
+// An agent may also have a cert_file. With Settings.AutoEncryptFallback, it uses that file for RPC, and falls back to auto_encrypt only
+// if the servers would refuse the file.
 
 // AutoEncrypt holds the certificate that the servers have issued to a client agent with auto_encrypt.tls. On other agents, it holds
 // none. It writes nothing to disk.
@@ -106,35 +109,35 @@ const (
 // mayFallBack reports whether auto_encrypt may replace cert_file. A member renews its cert_file instead.
 func (s *Settings) mayFallBack() bool { return s.AutoEncryptFallback && !s.isMember() }
 
-// fileIsValid reports whether servers with these CAs accept cert_file for RPC. They do not if it expires, is valid only for HTTPS,
-// or is from another CA. serverCAs is nil if no server has sent them.
-func (e *AutoEncrypt) fileIsValid(serverCAs []byte) bool {
+// certFileIsValid reports whether servers with these CAs accept cert_file for RPC. They do not if it expires within fallbackLead, is valid
+// only for HTTPS, or is from another CA. serverCAs is nil if no server has sent them.
+func (e *AutoEncrypt) certFileIsValid(serverCAs []byte) bool {
 	return e.tls.ValidAsClient(serverCAs, time.Now().Add(fallbackLead))
 }
 
-// TryFallback asks the servers once for a certificate, and uses it if they would refuse cert_file. Unlike First, it does not
-// insist, because the servers may well accept the file. The Keeper asks again if the file expires, or if calls fail.
+// TryFallback asks the servers once for a certificate, and uses it if they would refuse cert_file. Unlike First, it does not retry,
+// because the servers may well accept the file. The Keeper asks again if the file expires, or if calls fail.
 func (e *AutoEncrypt) TryFallback(ctx context.Context, cfg *Settings) {
 	if !cfg.mayFallBack() {
 		return
 	}
-	limited, cancel := context.WithTimeout(ctx, fallbackTimeout)
+	askCtx, cancel := context.WithTimeout(ctx, fallbackTimeout)
 	defer cancel()
-	next, err := e.askForCertificate(limited, cfg, retryJoinServers(cfg, nil).Find)
-	if err == nil && !e.fileIsValid(next.roots) {
-		err = e.use(cfg, next)
+	cert, err := e.askForCertificate(askCtx, cfg, retryJoinServers(cfg, nil).Find)
+	if err == nil && !e.certFileIsValid(cert.roots) {
+		err = e.use(cfg, cert)
 	}
-	if err != nil && ctx.Err() == nil && !e.fileIsValid(nil) {
+	if err != nil && ctx.Err() == nil && !e.certFileIsValid(nil) {
 		e.log.Warn("cert_file is not valid for RPC, and no server has issued a certificate, will try again", "error", err)
 	}
 }
 
-// doubtsFile reports whether the agent should ask for a certificate in place of cert_file: the file is not valid, or calls fail.
-func (k *Keeper) doubtsFile() bool {
+// mayNeedFallback reports whether the agent should ask for a certificate in place of cert_file: the file is not valid, or calls fail.
+func (k *Keeper) mayNeedFallback() bool {
 	if !k.cfg.Settings().mayFallBack() {
 		return false
 	}
-	return k.unansweredSince.Load() != nil || !k.cfg.AutoEncrypt.fileIsValid(nil)
+	return k.unansweredSince.Load() != nil || !k.cfg.AutoEncrypt.certFileIsValid(nil)
 }
 
 // use activates a certificate. If that fails, the previous certificate stays active.
@@ -172,18 +175,18 @@ func missingNames(cert []byte, names []string, ips []net.IP) string {
 func (e *AutoEncrypt) askForCertificate(
 	ctx context.Context, cfg *Settings, find func(context.Context) ([]enroll.Server, error),
 ) (*issued, error) {
-	list, err := find(ctx)
+	servers, err := find(ctx)
 	asked := map[string]bool{} // retry_join may name a server twice
-	for _, s := range list {
+	for _, s := range servers {
 		if asked[s.Addr] {
 			continue
 		}
 		asked[s.Addr] = true
-		next, refused := e.certificateFrom(ctx, cfg, s)
-		if refused == nil {
-			return next, nil
+		cert, askErr := e.certificateFrom(ctx, cfg, s)
+		if askErr == nil {
+			return cert, nil
 		}
-		err = errors.Join(err, fmt.Errorf("%s: %w", s.Addr, refused))
+		err = errors.Join(err, fmt.Errorf("%s: %w", s.Addr, askErr))
 	}
 	if err == nil {
 		err = errors.New("there is no server to ask: see retry_join")
@@ -222,26 +225,26 @@ func (e *AutoEncrypt) certificateFrom(ctx context.Context, cfg *Settings, s enro
 	}, nil
 }
 
-// renewAutoEncrypt returns a function that renews the certificate of auto_encrypt if it is due, or if the cluster's CAs have changed.
-// The function must be called regularly. On an agent without such a certificate, it asks for one only if doubtsFile says so.
-func (k *Keeper) renewAutoEncrypt() func(context.Context) {
+// newAutoEncryptTask returns a function that renews the certificate of auto_encrypt if it is due, or if the cluster's CAs have changed.
+// The function must be called regularly. On an agent without such a certificate, it asks for one only if mayNeedFallback says so.
+func (k *Keeper) newAutoEncryptTask() func(context.Context) {
 	e := k.cfg.AutoEncrypt
-	schedule := func() time.Time {
+	nextRenewalTime := func() time.Time {
 		i := e.issued.Load()
 		if i == nil {
 			return time.Time{}
 		}
 		return enroll.RenewAt(i.notBefore, i.expires, time.Now(), rand.Float64())
 	}
-	due, cas := schedule(), &trustWatch{k: k}
+	due, watch := nextRenewalTime(), &trustWatch{k: k}
 	return func(ctx context.Context) {
-		if e.issued.Load() == nil && !k.doubtsFile() {
+		if e.issued.Load() == nil && !k.mayNeedFallback() {
 			return
 		}
-		if cas.changed() {
+		if watch.pollChange() {
 			due = k.spreadRenewalTime()
 		}
-		// On a member, mustRenew is meant for the member's certificate, so it is left for renewCertificate.
+		// On a member, mustRenew is meant for the member's certificate, so it is left for newRenewalTask.
 		if !k.isMember() && k.mustRenew.Swap(false) {
 			due = time.Now()
 		}
@@ -249,8 +252,8 @@ func (k *Keeper) renewAutoEncrypt() func(context.Context) {
 			return
 		}
 		cfg := k.cfg.Settings()
-		next, err := e.askForCertificate(ctx, cfg, k.anyServer(cfg).Find)
-		if err == nil && e.issued.Load() == nil && e.fileIsValid(next.roots) {
+		next, err := e.askForCertificate(ctx, cfg, k.renewalServers(cfg).Find)
+		if err == nil && e.issued.Load() == nil && e.certFileIsValid(next.roots) { // cert_file works, so no fallback is needed
 			due = time.Now().Add(minRenewalPause)
 			return
 		}
@@ -273,6 +276,6 @@ func (k *Keeper) renewAutoEncrypt() func(context.Context) {
 				"at", due.UTC().Format(time.RFC3339), "error", err)
 			return
 		}
-		due = schedule()
+		due = nextRenewalTime()
 	}
 }

@@ -17,23 +17,23 @@ import (
 // followKeys performs the current phase of a change of the gossip key, and confirms it to the leader. It reports whether the caller
 // has to retry.
 // It does nothing if no change is in progress, if the change withholds the new key from this node, or if gossip is not encrypted.
-func (f *secureFollower) followKeys(ctx context.Context, change *wire.KeyChange) (again bool) {
+func (f *secureFollower) followKeys(ctx context.Context, change *wire.KeyChange) (mustRetry bool) {
 	k := f.k
 	self := k.cfg.Settings().Self
 	if change.Phase == wire.KeysSettled || change.Lacks(self.Datacenter, self.Node) || !k.cfg.LAN.Encrypted() {
 		return false
 	}
 	err := k.changeKeys(ctx, change)
-	c := &wire.SecureConfirmation{Node: self.Node, Keys: change.Phase, Key: change.Key, Member: hasCertificate(k.cfg.Settings())}
+	confirmation := &wire.SecureConfirmation{Node: self.Node, Keys: change.Phase, Key: change.Key, Member: hasCertificate(k.cfg.Settings())}
 	if err != nil && f.failures == 0 { // the server may not have the key yet, so the leader is not told of the first failure
 		k.log.Debug("could not take part in a change of the gossip key at once; will try again", "key", change.Key, "error", err)
 		return true
 	}
 	if err != nil {
 		k.log.Warn("could not take part in a change of the gossip key; will try again", "key", change.Key, "error", err)
-		c.Error = err.Error()
+		confirmation.Error = err.Error()
 	}
-	confirmErr := k.cfg.Call(ctx, wire.MethodSecureConfirm, c, &wire.SecureConfirmReply{})
+	confirmErr := k.cfg.Call(ctx, wire.MethodSecureConfirm, confirmation, &wire.SecureConfirmReply{})
 	if confirmErr != nil && ctx.Err() == nil {
 		k.log.Debug("could not tell the leader about a change of the gossip key; will try again", "key", change.Key, "error", confirmErr)
 	}
@@ -69,7 +69,7 @@ func (k *Keeper) changeKeys(ctx context.Context, change *wire.KeyChange) error {
 	}
 	k.changing.Lock()
 	defer k.changing.Unlock()
-	return k.cfg.Settings().Self.TakeKey(key)
+	return k.cfg.Settings().Self.SaveGossipKey(key)
 }
 
 // newGossipKey returns the gossip key with this fingerprint: from this agent, or from a server.

@@ -15,6 +15,9 @@ import (
 // This file makes the agent follow the steps of "lictor secure". The agent watches the plan with a blocking query, applies each new
 // step like a reload, and confirms the step to the leader. The same query brings changes of the gossip key, of the CAs and of the
 // revocations.
+//
+// A setting is outdated if the agent's own configuration asks for less encryption than the plan. The plan overrides such settings, and
+// the agent lists them in its confirmations.
 
 // Times of followSecure.
 const (
@@ -25,9 +28,9 @@ const (
 	secureStale     = 10 * time.Second // how stale the answer of a server may be
 	secureNoMethod  = 5 * time.Minute  // pause if the servers do not know the method
 	secureCatchUp   = 3 * time.Second  // without an answer for this long, the agent suspects that the servers refuse it
-	// shortTurn is how long an agent may wait for its turn without a query for the plan. It is also the longest wait in a forced
-	// change of the gossip key.
-	shortTurn = 5 * time.Second
+	// maxTurnSleep is how long an agent may sleep until its turn, during which it does not query the plan. It is also the longest wait in
+	// a forced change of the gossip key.
+	maxTurnSleep = 5 * time.Second
 )
 
 // followSecure asks for the plan of the datacenter, and takes each of its steps. It returns when ctx
@@ -47,20 +50,20 @@ type secureFollower struct {
 	index            uint64    // index for the next blocking query; 0 makes the query return at once
 	newestPlanIndex  uint64    // ModifyIndex of the newest plan that this agent has seen
 	olderPlansSince  time.Time // since when the servers have answered with older plans than that; otherwise zero
-	attempts         pacer     // limits the renewals that unanswered starts
+	attempts         pacer     // limits the renewals that handleFailedQuery starts
 	failures         int       // consecutive rounds that had to be repeated
 	reportedOutdated bool      // the last confirmation listed local settings that are weaker than the plan
 	caIDs            []string  // IDs of the CAs that the cluster had when the agent last asked
-	turn             turn      // for the work that the plan causes; zero unless the agent waits for it
+	turn             turn      // when the agent may act on the plan; zero unless the agent is waiting for that moment
 	// rehearsed identifies the certificates and servers of the last successful rehearsal. rehearsedAt is its time.
 	rehearsed   string
 	rehearsedAt time.Time
 }
 
-// noticeCAs schedules a renewal if the cluster's CAs have changed. The renewal also tells the agent which CAs to stop trusting. The
+// renewIfCAsChanged schedules a renewal if the cluster's CAs have changed. The renewal also tells the agent which CAs to stop trusting. The
 // first answer has no earlier list to compare with, so the agent then checks whether the cluster's signing CA is the issuer
 // of its certificate.
-func (f *secureFollower) noticeCAs(r *wire.SecurePlanReply) {
+func (f *secureFollower) renewIfCAsChanged(r *wire.SecurePlanReply) {
 	changed := len(f.caIDs) > 0 && !slices.Equal(f.caIDs, r.Roots)
 	if len(f.caIDs) == 0 {
 		issuer, err := f.k.cfg.TLS.IssuerHash()
@@ -85,8 +88,8 @@ func (f *secureFollower) round(ctx context.Context) time.Duration {
 	req.KnownRevoked = k.revoked.fingerprint()
 	var reply wire.SecurePlanReply
 	// A server may add up to a sixteenth to the wait of a blocking query, as jitter.
-	call, cancel := context.WithTimeout(ctx, secureWait+secureWait/16+k.cfg.Router.HoldTimeout())
-	err := k.cfg.Call(call, wire.MethodSecurePlan, req, &reply)
+	callCtx, cancel := context.WithTimeout(ctx, secureWait+secureWait/16+k.cfg.Router.HoldTimeout())
+	err := k.cfg.Call(callCtx, wire.MethodSecurePlan, req, &reply)
 	cancel()
 	switch {
 	case ctx.Err() != nil:
@@ -97,7 +100,7 @@ func (f *secureFollower) round(ctx context.Context) time.Duration {
 		}
 		return jitter(secureNoMethod)
 	case err != nil:
-		return f.unanswered()
+		return f.handleFailedQuery()
 	}
 	if k.unansweredSince.Swap(nil) != nil {
 		f.failures = 0 // the servers answer again after an outage
@@ -105,11 +108,11 @@ func (f *secureFollower) round(ctx context.Context) time.Duration {
 	if reply.Index < f.index { // the state of the servers was replaced, for example by a restored backup
 		f.index = 0
 	}
-	if isNewsForAll := f.index != 0 && reply.Index != f.index; isNewsForAll {
+	if allAgentsWillReact := f.index != 0 && reply.Index != f.index; allAgentsWillReact {
 		k.cfg.Router.ExpectBusyServers()
 	}
-	k.revoked.refuse(k, &reply)
-	f.noticeCAs(&reply)
+	k.revoked.applyList(k, &reply)
+	f.renewIfCAsChanged(&reply)
 	nothingNew := reply.Index == f.index && !f.reportedOutdated && !k.unconfirmed.Load() && f.turn.at.IsZero()
 	if nothingNew || reply.Plan == nil {
 		f.index, f.turn = reply.Index, turn{}
@@ -166,48 +169,52 @@ func (f *secureFollower) followPlan(ctx context.Context, reply *wire.SecurePlanR
 	planChanged := reply.Plan.ModifyIndex != f.newestPlanIndex
 	f.newestPlanIndex, f.olderPlansSince = reply.Plan.ModifyIndex, time.Time{}
 	if planChanged {
-		f.turn.notAfter(k.spread(share))
+		f.turn.scheduleWithin(k.spreadDelay(share))
 	}
 	if !f.awaitTurn(ctx, reply.Plan, share) {
 		f.index = reply.Index
 		return 0
 	}
-	retryShare := max(widened(share, f.failures+1), reconnectShare)
-	if again := f.followKeys(ctx, &reply.Plan.Keys); again {
+	retryShare := max(shareAfterFailures(share, f.failures+1), reconnectShare)
+	if mustRetry := f.followKeys(ctx, &reply.Plan.Keys); mustRetry {
 		return f.retryInTurn(retryShare)
 	}
 	if !reply.Plan.Decides() || reply.Plan.Excepts(k.cfg.Settings().Self.Node) {
 		f.index, f.failures = reply.Index, 0
 		return 0
 	}
-	again, err := f.follow(ctx, reply)
+	mustRetry, err := f.followStep(ctx, reply)
 	if ctx.Err() != nil {
 		return 0
 	}
-	if err != nil || again {
+	if err != nil || mustRetry {
 		return f.retryInTurn(retryShare)
 	}
 	f.index, f.failures = reply.Index, 0
 	return 0
 }
 
-// awaitTurn reports whether the agent may do the work for plan now: see spread.go. It waits for shortTurn at most. The agent spends a
+// awaitTurn reports whether the agent may do the work for plan now: see spread.go. It waits for maxTurnSleep at most. The agent spends a
 // longer wait in its next query for the plan. So it hears of revocations meanwhile, and does not act on a plan that has been replaced.
 func (f *secureFollower) awaitTurn(ctx context.Context, plan *wire.SecurePlan, share time.Duration) bool {
 	// A forced change of the gossip key goes on after a few seconds, and shuts out the agents that have not followed.
 	if isForced := plan.Keys.Force && plan.Keys.Phase != wire.KeysSettled; isForced {
-		wait := time.Until(f.turn.at) % shortTurn // which keeps the agents spread
+		wait := time.Until(f.turn.at) % maxTurnSleep // unlike a cap, the remainder keeps the agents spread over that time
 		f.turn = turn{}
 		return sleep.For(ctx, wait)
 	}
-	nextTurn := func() time.Duration {
+	postponement := func() time.Duration {
 		if share <= callShare { // a ping for each turn would cost a lagging server more than the work itself
-			return 0
+			return 0 // no ping, and no postponement
 		}
-		return f.k.spread(share)
+		return f.k.spreadDelay(share)
 	}
-	for end := time.Now().Add(shortTurn); f.turn.at.Before(end) && sleep.For(ctx, time.Until(f.turn.at)); {
-		if !f.turn.pass(ctx, f.k.serverLags, nextTurn()) {
+	deadline := time.Now().Add(maxTurnSleep)
+	for f.turn.at.Before(deadline) {
+		if !sleep.For(ctx, time.Until(f.turn.at)) {
+			return false
+		}
+		if postponed := f.turn.postponeIfLagging(ctx, f.k.serverLags, postponement()); !postponed {
 			return true
 		}
 	}
@@ -223,19 +230,21 @@ func (k *Keeper) hasConsulServer() bool {
 // attempt: see spread.go.
 func (f *secureFollower) retry(share time.Duration) time.Duration {
 	f.failures++
-	return jitter(min(secureRetry*time.Duration(1+f.failures/4), secureRetryMax)) + f.k.spread(share)
+	return jitter(min(secureRetry*time.Duration(1+f.failures/4), secureRetryMax)) + f.k.spreadDelay(share)
 }
 
-// retryInTurn is like retry, after the work for a plan has failed. The agent spends the spread as a turn, and watches the plan meanwhile.
+// retryInTurn is like retry, after the work for a plan has failed. It returns only the backoff. The random wait that spreads the agents
+// becomes the next turn, so that the agent watches the plan during that wait.
 func (f *secureFollower) retryInTurn(share time.Duration) time.Duration {
-	pause := f.retry(0)
-	f.index, f.turn.at = 0, time.Now().Add(pause+f.k.spread(share))
+	const noSpread = 0
+	pause := f.retry(noSpread)
+	f.index, f.turn.at = 0, time.Now().Add(pause+f.k.spreadDelay(share))
 	return pause
 }
 
-// unanswered records a failed query for the plan, and returns how long to wait. The servers may refuse the agent because the
+// handleFailedQuery records a failed query for the plan, and returns how long to wait. The servers may refuse the agent because the
 // cluster took steps without it: stepSeeker handles that case.
-func (f *secureFollower) unanswered() time.Duration {
+func (f *secureFollower) handleFailedQuery() time.Duration {
 	k, now := f.k, time.Now()
 	k.unansweredSince.CompareAndSwap(nil, &now)
 	// With auto_encrypt, the cause may be that the servers have dropped the CA of the agent's certificate. A renewal helps then,
@@ -247,9 +256,9 @@ func (f *secureFollower) unanswered() time.Duration {
 	return f.retry(reconnectShare)
 }
 
-// follow takes the step of the plan and confirms it to the leader. again is true if the caller has to retry: the step or its
+// followStep takes the step of the plan and confirms it to the leader. mustRetry is true if the caller has to retry: the step or its
 // confirmation failed, the rehearsal of the next step failed, or the leader asks for another confirmation.
-func (f *secureFollower) follow(ctx context.Context, r *wire.SecurePlanReply) (again bool, err error) {
+func (f *secureFollower) followStep(ctx context.Context, r *wire.SecurePlanReply) (mustRetry bool, err error) {
 	k, plan := f.k, r.Plan
 	self := k.cfg.Settings().Self
 	if waitsForServers(plan) && !self.Server {
@@ -257,13 +266,13 @@ func (f *secureFollower) follow(ctx context.Context, r *wire.SecurePlanReply) (a
 	}
 	err = k.takeStep(ctx, r)
 	cfg := k.cfg.Settings()
-	c := &wire.SecureConfirmation{
+	confirmation := &wire.SecureConfirmation{
 		Node: self.Node, Step: plan.Step, Index: plan.ModifyIndex, Outdated: cfg.Outdated, Member: hasCertificate(cfg),
 	}
-	k.noteMissedAdoption(plan, c.Member)
-	// For a settled plan, the leader needs a confirmation only if the agent has outdated settings, has just lost them, or has taken a
-	// step that it has not confirmed yet.
-	hasNews := len(c.Outdated) > 0 || f.reportedOutdated || k.unconfirmed.Load()
+	k.noteMissedAdoption(plan, confirmation.Member)
+	// For a settled plan, the leader needs a confirmation only if the agent has outdated settings, has just got rid of them, or has
+	// taken a step that it has not confirmed yet.
+	hasNews := len(confirmation.Outdated) > 0 || f.reportedOutdated || k.unconfirmed.Load()
 	if err == nil && plan.Settled && !hasNews {
 		return false, nil
 	}
@@ -273,20 +282,20 @@ func (f *secureFollower) follow(ctx context.Context, r *wire.SecurePlanReply) (a
 	}
 	if err != nil {
 		k.log.Warn("could not take a step of the cluster's encryption; will try again", "step", plan.Step, "error", err)
-		c.Error = err.Error()
+		confirmation.Error = err.Error()
 	} else if next := plan.Step.Towards(plan.Target); next > plan.Step && next >= wire.SecureSending {
 		// The next step depends on TLS. The confirmation tells the leader which handshakes would fail, and the time on this machine.
-		c.Ahead, c.Clock = f.rehearse(ctx), time.Now()
+		confirmation.Ahead, confirmation.Clock = f.rehearse(ctx), time.Now()
 	}
 	var reply wire.SecureConfirmReply
-	if confirmErr := k.cfg.Call(ctx, wire.MethodSecureConfirm, c, &reply); confirmErr != nil {
+	if confirmErr := k.cfg.Call(ctx, wire.MethodSecureConfirm, confirmation, &reply); confirmErr != nil {
 		return true, confirmErr
 	}
-	f.reportedOutdated = len(c.Outdated) > 0
-	if c.Member == hasCertificate(k.cfg.Settings()) { // otherwise a certificate has arrived meanwhile, and needs a confirmation too
+	f.reportedOutdated = len(confirmation.Outdated) > 0
+	if confirmation.Member == hasCertificate(k.cfg.Settings()) { // otherwise a certificate has arrived meanwhile, and needs a confirmation too
 		k.unconfirmed.Store(false)
 	}
-	return len(c.Ahead) > 0 || reply.Again, err
+	return len(confirmation.Ahead) > 0 || reply.Again, err
 }
 
 // takeStep brings this agent to the step of the plan, if it is not there yet.
@@ -327,10 +336,9 @@ func (k *Keeper) takeStep(ctx context.Context, r *wire.SecurePlanReply) error {
 	return k.useMembership(plan.Lowering)
 }
 
-// useMembership applies the settings that the cluster has decided, as a reload does. If lower is true, it may reduce the
-// encryption.
-func (k *Keeper) useMembership(lower bool) error {
-	if err := k.cfg.FollowCluster(lower); err != nil {
+// useMembership applies the settings that the cluster has decided, as a reload does. If mayLower is true, it may reduce the encryption.
+func (k *Keeper) useMembership(mayLower bool) error {
+	if err := k.cfg.FollowCluster(mayLower); err != nil {
 		return err
 	}
 	cfg := k.cfg.Settings()

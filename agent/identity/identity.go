@@ -9,8 +9,11 @@
 // secure". Adoption is how an agent of a running cluster gets its first certificate without a join token. A rehearsal is a trial
 // TLS handshake with the servers, before a step makes TLS mandatory.
 //
-// The steps are, in this order: plain, servers (the servers have certificates), ready (all agents have certificates), sending
-// (agents encrypt what they send), and strict (agents refuse plaintext). A plan is "settled" when all agents have taken its target step.
+// The steps are, in this order: plain, servers (the servers have certificates), ready (all agents have certificates), sending (agents
+// encrypt what they send), and strict (agents refuse plaintext). A plan is "settled" when all agents have taken its target step.
+//
+// When all client agents react to the same event, each waits for its "turn": a random moment within a window. The window grows by one
+// "share" for each agent, which is the time that the servers need for that agent's work. See spread.go.
 package identity
 
 import (
@@ -44,9 +47,9 @@ type Config struct {
 	AutoEncrypt *AutoEncrypt
 	// Call makes an RPC to the servers, by the same path as requests to this agent's API.
 	Call func(ctx context.Context, method string, args, reply any) error
-	// FollowCluster applies the settings that the cluster has decided, as a reload does. If lower is true, it may reduce the
+	// FollowCluster applies the settings that the cluster has decided, as a reload does. If mayLower is true, it may reduce the
 	// encryption.
-	FollowCluster func(lower bool) error
+	FollowCluster func(mayLower bool) error
 	// ReplaceTLS calls replace while no reload runs, and then replaces the connections that need the new certificate. It does
 	// nothing if the agent is stopping.
 	ReplaceTLS func(replace func() error) error
@@ -83,19 +86,19 @@ type Server interface {
 type Keeper struct {
 	cfg        Config
 	log        hclog.Logger
-	serverLags func(context.Context) bool
+	serverLags func(context.Context) bool // reports whether the agent's server answers a ping late
 
-	changing  sync.Mutex // held while the agent changes its certificate or the settings from the cluster
-	revoked   revocations
-	renewNow  chan struct{} // wakes Run to check whether the certificate is due
-	mustRenew atomic.Bool   // the certificate has to be renewed now
-	mayRenew  atomic.Bool   // it is the turn of a renewal that only gossip has called for
+	changing         sync.Mutex // held while the agent changes its certificate or the settings from the cluster
+	revoked          revocations
+	renewNow         chan struct{} // wakes Run to check whether the certificate is due
+	mustRenew        atomic.Bool   // the certificate has to be renewed now
+	gossipRenewalDue atomic.Bool   // a renewal that only gossip has called for is due, if it is still needed
 	// unansweredSince is the time of the first in a series of failed queries for the plan. It is nil while the servers answer.
 	unansweredSince atomic.Pointer[time.Time]
-	missedAdoption  atomic.Bool // see noteMissedAdoption
+	missedAdoption  atomic.Bool // the plan has settled without a certificate for this agent: see noteMissedAdoption
 	unconfirmed     atomic.Bool // the agent has taken a step, and has not confirmed it to the leader yet
 	trust           trustChange
-	announced       atomic.Pointer[announcement]
+	announced       atomic.Pointer[announcement] // cache of announcedTrust
 	// revokedSinceRenewal means that this client agent has learned of a revocation since it got its certificate.
 	// serverRevokedSinceRenewal means that one of these revocations is of a server.
 	revokedSinceRenewal, serverRevokedSinceRenewal atomic.Bool
@@ -114,10 +117,10 @@ func (k *Keeper) Run(ctx context.Context) error {
 	if !k.cfg.Settings().Dev {
 		steps.Go(func() { k.followSecure(ctx) })
 	}
-	// These calls do no work yet. They return the periodic tasks, each of which keeps its own state between two ticks.
-	renewMember, renewAutoEncrypt, getMissedKeys := k.renewCertificate(), k.renewAutoEncrypt(), k.refreshGossipKeys()
-	missedSteps, adoptIfLeftBehind := &stepSeeker{k: k, renewFrom: k.renewFrom}, k.adoptWhenBack()
-	renewalTicker, catchUpTicker := time.NewTicker(renewalCheck), time.NewTicker(keysCheck)
+	// Each periodic task keeps its own state between two ticks.
+	renewMember, renewAutoEncrypt, getMissedKeys := k.newRenewalTask(), k.newAutoEncryptTask(), k.newMissedKeysTask()
+	missedSteps, adoptIfLeftBehind := &stepSeeker{k: k, renewFrom: k.renewFrom}, k.newLateAdoptionTask()
+	renewalTicker, catchUpTicker := time.NewTicker(renewalCheck), time.NewTicker(catchUpCheck)
 	defer renewalTicker.Stop()
 	defer catchUpTicker.Stop()
 	renew := func() { renewMember(ctx); renewAutoEncrypt(ctx) }

@@ -56,12 +56,12 @@ func TestCertificateThatAllServersRefuse(t *testing.T) {
 	})
 	k.cfg.AutoEncrypt.issued.Store(&issued{})
 	f := &secureFollower{k: k}
-	f.unanswered()
+	f.handleFailedQuery()
 	if k.mustRenew.Load() {
 		t.Error("it does not wait for the servers")
 	}
 	k.unansweredSince.Store(new(time.Now().Add(-2 * secureCatchUp)))
-	f.unanswered()
+	f.handleFailedQuery()
 	if !k.mustRenew.Load() {
 		t.Error("it keeps the certificate")
 	}

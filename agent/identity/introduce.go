@@ -38,7 +38,7 @@ func introduce(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o En
 	m, err := self.Introduce(ctx, configServers(cfg, o.Say), enroll.Introduction{
 		Token: strings.TrimSpace(token), TLS: conf, DNSNames: cfg.AutoConfigNames.DNS, IPs: cfg.AutoConfigNames.IPs,
 	})
-	if refused := (*enroll.RefusedError)(nil); errors.As(err, &refused) {
+	if _, refused := errors.AsType[*enroll.RefusedError](err); refused {
 		return fmt.Errorf("%w\nGet a new token from the one who issues them, "+
 			"and set auto_config.intro_token_file or auto_config.intro_token to it", err)
 	}

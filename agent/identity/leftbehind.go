@@ -36,9 +36,9 @@ func canBeLeftBehind(cfg *Settings) bool {
 
 // AdoptionKey provides the value of members.Tags.AdoptionKey. The zero value is ready to use. It is safe for concurrent use.
 type AdoptionKey struct {
-	mu           sync.Mutex // guards the fields below
-	fingerprint  string
-	stillWaiting bool // the agent has got no certificate since fingerprint was read
+	mu                sync.Mutex // guards the fields below
+	fingerprint       string
+	awaitsCertificate bool // the agent has got no certificate since fingerprint was read
 }
 
 // Fingerprint returns the fingerprint that the agent announces. It generates the key if there is none. The result does not change
@@ -49,7 +49,7 @@ func (a *AdoptionKey) Fingerprint(cfg *Settings, log hclog.Logger) string {
 	needed := canBeLeftBehind(cfg)
 	// Read the key at the first call, and again if the agent has had a certificate and has lost it, because an adoption deletes the
 	// key's file.
-	if needed && !a.stillWaiting {
+	if needed && !a.awaitsCertificate {
 		a.fingerprint = ""
 		if hash, err := cfg.Self.AdoptionKey(); err != nil {
 			log.Warn("could not keep a key for a later certificate, so lictor secure will wait for this agent if it is down",
@@ -58,12 +58,12 @@ func (a *AdoptionKey) Fingerprint(cfg *Settings, log hclog.Logger) string {
 			a.fingerprint = members.AdoptionKeyOf(hash)
 		}
 	}
-	a.stillWaiting = needed
+	a.awaitsCertificate = needed
 	return a.fingerprint
 }
 
 // noteMissedAdoption records whether the cluster has finished a change without issuing a certificate to this agent, although the
-// servers still answer the agent. adoptWhenBack then asks for one. An agent whose own certificate has a role needs no other.
+// servers still answer the agent. newLateAdoptionTask then asks for one. An agent whose own certificate has a role needs no other.
 func (k *Keeper) noteMissedAdoption(plan *wire.SecurePlan, isMember bool) {
 	hasRole := k.cfg.TLS.RPC().CertRole != tlsutil.RoleNone
 	k.missedAdoption.Store(plan.Settled && plan.Step >= wire.SecureReady && !isMember && !hasRole)
@@ -89,9 +89,9 @@ func (k *Keeper) mayBeLeftBehind() bool {
 	return slices.ContainsFunc(k.servers(), refusesRPC) || slices.ContainsFunc(k.cfg.LAN.Troubles(), refusesGossip)
 }
 
-// adoptWhenBack returns a function that asks for the first certificate if the agent may have been left behind. The function must be
+// newLateAdoptionTask returns a function that asks for the first certificate if the agent may have been left behind. The function must be
 // called regularly.
-func (k *Keeper) adoptWhenBack() func(context.Context) {
+func (k *Keeper) newLateAdoptionTask() func(context.Context) {
 	var attempts pacer
 	return func(ctx context.Context) {
 		if !k.mayBeLeftBehind() || !attempts.allow(time.Now()) {
@@ -113,12 +113,12 @@ func (k *Keeper) adoptLate(ctx context.Context) error {
 	if hasCertificate(cfg) { // takeStep has got the certificate meanwhile
 		return nil
 	}
-	list, err := k.adoptionServers(ctx)
-	if len(list) == 0 {
+	servers, err := k.adoptionServers(ctx)
+	if len(servers) == 0 {
 		return errors.Join(err, errors.New("it knows no server: name one in retry_join, or start the agent with a join token"))
 	}
 	refusals := 0
-	for _, server := range list {
+	for _, server := range servers {
 		retryJoin := k.joinAddrs()
 		if len(retryJoin) == 0 && server.Join != "" {
 			retryJoin = []string{server.Join}
@@ -127,7 +127,8 @@ func (k *Keeper) adoptLate(ctx context.Context) error {
 		if err == nil {
 			k.log.Info("the cluster has begun to encrypt while this agent was away, and has given it its certificate now")
 			k.missedAdoption.Store(false)
-			if err := k.useMembership(false); err != nil {
+			const mayLower = false
+			if err := k.useMembership(mayLower); err != nil {
 				return err
 			}
 			k.cfg.LAN.Join(ctx, retryJoin) // retry_join and Serf try again if this fails
@@ -139,7 +140,7 @@ func (k *Keeper) adoptLate(ctx context.Context) error {
 			refusals++
 		}
 	}
-	if refusals == len(list) {
+	if refusals == len(servers) {
 		k.missedAdoption.Store(false)
 	}
 	return err

@@ -15,15 +15,15 @@ import (
 // This file handles an agent that was down while the cluster changed its gossip keys. The agent cannot gossip any more, but its
 // certificate is still valid, so it can fetch the keys over TLS.
 
-// keysCheck is how often the agent checks whether it has missed a gossip key, a step or its adoption.
-const keysCheck = 5 * time.Second
+// catchUpCheck is how often the agent checks whether it has missed a gossip key, a step or its adoption.
+const catchUpCheck = 5 * time.Second
 
-// refreshGossipKeys returns a function that fetches the current gossip keys from the servers if a peer has used an unknown key. The
+// newMissedKeysTask returns a function that fetches the current gossip keys from the servers if a peer has used an unknown key. The
 // function must be called regularly.
-func (k *Keeper) refreshGossipKeys() func(context.Context) {
+func (k *Keeper) newMissedKeysTask() func(context.Context) {
 	lastCheck := time.Now()
 	var attempts pacer
-	reassured := 0 // how often in a row the word of one server has been enough
+	skippedFetches := 0 // consecutive fetches that were skipped, because one server confirmed this agent's key
 	return func(ctx context.Context) {
 		now := time.Now()
 		if !k.isMember() { // without a certificate, the agent cannot prove to a server who it is
@@ -34,13 +34,13 @@ func (k *Keeper) refreshGossipKeys() func(context.Context) {
 			return
 		}
 		lastCheck = now
-		question, cancel := context.WithTimeout(ctx, keyQuestionTimeout)
+		questionCtx, cancel := context.WithTimeout(ctx, keyQuestionTimeout)
 		defer cancel()
-		if reassured < maxReassured && k.hasKeyOfServer(question) {
-			reassured++
+		if skippedFetches < maxSkippedFetches && k.serverConfirmsKey(questionCtx) {
+			skippedFetches++
 			return
 		}
-		reassured = 0
+		skippedFetches = 0
 		if err := k.getGossipKeys(ctx); err != nil && ctx.Err() == nil {
 			k.log.Warn("others use a gossip key that this agent does not have, "+
 				"and no server has told it whether the key has changed; it will ask again", "error", err)
@@ -48,15 +48,15 @@ func (k *Keeper) refreshGossipKeys() func(context.Context) {
 	}
 }
 
-// maxReassured limits how often in a row the agent relies on hasKeyOfServer, because that server may have missed the change too.
-const maxReassured = 3
+// maxSkippedFetches limits how often in a row the agent relies on serverConfirmsKey, because that server may have missed the change too.
+const maxSkippedFetches = 3
 
-// keyQuestionTimeout limits the call of hasKeyOfServer.
+// keyQuestionTimeout limits the call of serverConfirmsKey.
 const keyQuestionTimeout = time.Second
 
-// hasKeyOfServer reports whether this is a client agent whose server confirms that both encrypt with the same gossip key. It is then the
+// serverConfirmsKey reports whether this is a client agent whose server confirms that both encrypt with the same gossip key. It is then the
 // peer that has the wrong key. One such peer reaches all members in time, and they must not all ask for a certificate.
-func (k *Keeper) hasKeyOfServer(ctx context.Context) bool {
+func (k *Keeper) serverConfirmsKey(ctx context.Context) bool {
 	dc := k.cfg.Settings().Self.Datacenter
 	servers := k.serverAddrs(dc)
 	if k.cfg.Server != nil || len(servers) == 0 {
@@ -67,8 +67,8 @@ func (k *Keeper) hasKeyOfServer(ctx context.Context) bool {
 	}
 	var reply wire.SecurePlanReply
 	err := k.cfg.Router.CallServer(ctx, dc, servers[0], wire.MethodSecurePlan, req, &reply)
-	own, _ := k.cfg.LAN.Fingerprints()
-	return err == nil && own != "" && reply.GossipKey == own
+	ownKey, _ := k.cfg.LAN.Fingerprints()
+	return err == nil && ownKey != "" && reply.GossipKey == ownKey
 }
 
 // getGossipKeys asks one server after the other for a renewal, because the answer to a renewal has the gossip keys. It stops at the
@@ -79,9 +79,9 @@ func (k *Keeper) hasKeyOfServer(ctx context.Context) bool {
 func (k *Keeper) getGossipKeys(ctx context.Context) error {
 	k.changing.Lock()
 	defer k.changing.Unlock()
-	others, err := k.otherServers(ctx)
+	servers, err := k.otherServers(ctx)
 	answered := false
-	for _, server := range others {
+	for _, server := range servers {
 		m, askErr := k.renewFrom(ctx, server, func(line string) { k.log.Debug("gossip keys: " + line) })
 		if askErr != nil {
 			err = errors.Join(err, askErr)
@@ -101,7 +101,7 @@ func (k *Keeper) getGossipKeys(ctx context.Context) error {
 // renewFrom asks one server once for a new certificate, and stores it. The agent does not use the certificate yet.
 func (k *Keeper) renewFrom(ctx context.Context, server enroll.Server, say func(string)) (*wire.Membership, error) {
 	cfg := k.cfg.Settings()
-	ask := askOnce(cfg, say)
+	ask := serversWithoutRetry(cfg, say)
 	ask.Find = func(context.Context) ([]enroll.Server, error) { return []enroll.Server{server}, nil }
 	return cfg.Self.Renew(ctx, ask, k.joinAddrs())
 }
@@ -142,11 +142,11 @@ func (k *Keeper) otherServers(ctx context.Context) ([]enroll.Server, error) {
 			found = append(found, enroll.Server{Addr: addr})
 		}
 	}
-	own := netip.AddrPortFrom(cfg.AdvertiseAddr, uint16(cfg.RPCPort)).String()
-	seen := map[string]bool{own: cfg.Self.Server} // a server counts its own address as a duplicate
+	ownAddr := netip.AddrPortFrom(cfg.AdvertiseAddr, uint16(cfg.RPCPort)).String()
+	seen := map[string]bool{ownAddr: cfg.Self.Server} // a server counts its own address as a duplicate
 	return slices.DeleteFunc(found, func(s enroll.Server) bool {
-		known := seen[s.Addr]
+		isDuplicate := seen[s.Addr]
 		seen[s.Addr] = true
-		return known
+		return isDuplicate
 	}), err
 }

@@ -50,7 +50,7 @@ func TestKeyOfServer(t *testing.T) {
 		router := rpc.NewRouter("dc1", conns, rpc.RouterOptions{})
 		router.SetServers("dc1", []rpc.Target{{Addr: ln.Addr().String(), Datacenter: "dc1", Name: "s1"}})
 		k := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, Router: router, Log: log})
-		if got := k.hasKeyOfServer(t.Context()); got != row.want {
+		if got := k.serverConfirmsKey(t.Context()); got != row.want {
 			t.Errorf("%s: %t", name, got)
 		}
 		conns.Close()

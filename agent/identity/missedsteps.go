@@ -42,12 +42,12 @@ func (s *stepSeeker) seek(ctx context.Context) {
 	if !s.isCutOff(now) {
 		s.unreached, s.turn = nil, turn{}
 		if k.unansweredSince.Load() == nil { // the servers answer: choose the delay for the next outage
-			s.delay = k.spread(seekShare)
+			s.delay = k.spreadDelay(seekShare)
 		}
 		return
 	}
 	// Overloaded servers fail the queries of all agents too, and must not get three more handshakes from each.
-	if now.Before(s.turn.at) || s.turn.pass(ctx, k.serverLags, k.spread(seekShare)) {
+	if now.Before(s.turn.at) || s.turn.postponeIfLagging(ctx, k.serverLags, k.spreadDelay(seekShare)) {
 		return
 	}
 	if !s.attempts.allow(now) { // during the backoff, ask only the servers that were unreachable
@@ -57,9 +57,9 @@ func (s *stepSeeker) seek(ctx context.Context) {
 		return
 	}
 	k.log.Info("no server answers; this agent asks whether the cluster has changed its encryption meanwhile")
-	others, findErr := k.otherServers(ctx)
-	err := s.askAll(ctx, others)
-	if len(others) == 0 {
+	servers, findErr := k.otherServers(ctx)
+	err := s.askAll(ctx, servers)
+	if len(servers) == 0 {
 		err = cmp.Or(findErr, error(wire.ErrNoServers))
 	}
 	if err != nil && ctx.Err() == nil {

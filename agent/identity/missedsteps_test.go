@@ -96,7 +96,7 @@ func TestMissedStepsWaitForOverloadedServers(t *testing.T) {
 				asked = true
 				return &wire.Membership{}, nil
 			}
-			for ; time.Since(begun) <= row.latest; time.Sleep(keysCheck) {
+			for ; time.Since(begun) <= row.latest; time.Sleep(catchUpCheck) {
 				c.lags.Store(time.Since(begun) < row.lagsFor)
 				if s.seek(t.Context()); asked {
 					break

@@ -13,8 +13,8 @@ import (
 const (
 	rehearsalTimeout  = 5 * time.Second
 	rehearsalValidity = 5 * time.Minute // a client agent does not repeat a successful rehearsal within this time
-	// maxToTryAll is the number of agents up to which a client agent tries all servers.
-	maxToTryAll = 1000
+	// maxAgentsForFullRehearsal is the number of agents up to which a client agent tries all servers.
+	maxAgentsForFullRehearsal = 1000
 )
 
 // rehearse calls Keeper.rehearse, unless this is a client agent whose recent rehearsal succeeded with the same certificates and
@@ -27,11 +27,11 @@ func (f *secureFollower) rehearse(ctx context.Context) []string {
 	if k.cfg.Server == nil && certsAndServers == f.rehearsed && time.Since(f.rehearsedAt) < rehearsalValidity {
 		return nil
 	}
-	failed := k.rehearse(ctx)
-	if len(failed) == 0 {
+	failures := k.rehearse(ctx)
+	if len(failures) == 0 {
 		f.rehearsed, f.rehearsedAt = certsAndServers, time.Now()
 	}
-	return failed
+	return failures
 }
 
 // rehearse tries the TLS handshakes that this agent will need once it verifies the servers, and returns the errors. An unreachable
@@ -42,8 +42,8 @@ func (k *Keeper) rehearse(ctx context.Context) []string {
 	defer cancel()
 	dcs := []string{k.cfg.Settings().Self.Datacenter}
 	// Among thousands of agents, a client tries only one server, if possible the one in use. That shows that the client will not be cut
-	// off, and hundreds of other clients try each other server.
-	if k.cfg.Server == nil && k.cfg.LAN.NumAlive() > maxToTryAll {
+	// off, and hundreds of other clients try each of the other servers.
+	if k.cfg.Server == nil && k.cfg.LAN.NumAlive() > maxAgentsForFullRehearsal {
 		if err := k.cfg.Conns.RehearseFirst(ctx, k.cfg.Router.Servers(dcs[0])); err != nil {
 			return []string{err.Error()}
 		}
@@ -52,8 +52,8 @@ func (k *Keeper) rehearse(ctx context.Context) []string {
 	if k.cfg.Server != nil {
 		dcs = k.cfg.Router.Datacenters()
 	}
-	var mu sync.Mutex // guards failed
-	var failed []string
+	var mu sync.Mutex // guards failures
+	var failures []string
 	var tried sync.WaitGroup
 	for _, dc := range dcs {
 		for _, target := range k.cfg.Router.Servers(dc) {
@@ -61,12 +61,12 @@ func (k *Keeper) rehearse(ctx context.Context) []string {
 				if err := k.cfg.Conns.Rehearse(ctx, target); err != nil {
 					mu.Lock()
 					defer mu.Unlock()
-					failed = append(failed, err.Error())
+					failures = append(failures, err.Error())
 				}
 			})
 		}
 	}
 	tried.Wait()
-	slices.Sort(failed)
-	return failed
+	slices.Sort(failures)
+	return failures
 }

@@ -31,17 +31,20 @@ func rejoin(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o Enrol
 		o.Say(ignoresToken)
 		return false, nil
 	}
-	switch dropped, err := self.HasDropped(token.CAHash); {
-	case err != nil:
+	// A stolen server may have the key of a CA that the cluster has dropped, so a token for that CA could lead to the attacker.
+	namesDroppedCA, err := self.HasDropped(token.CAHash)
+	if err != nil {
 		return false, err
-	case dropped:
+	}
+	if namesDroppedCA {
 		o.Say(fmt.Sprintf("This agent ignores the join token, because the token names a CA that the cluster has dropped. "+
 			"If the cluster has that CA again, from a backup, delete %s and restart the agent", self.DroppedCAsFile()))
 		return false, nil
 	}
 	o.Say("Checking whether this agent needs the new join token")
 	err = renewIfStillMember(ctx, cfg, self)
-	switch refused := (*enroll.RefusedError)(nil); {
+	_, refused := errors.AsType[*enroll.RefusedError](err)
+	switch {
 	case err == nil:
 		o.Say(ignoresToken)
 		if !self.Trusts(token.CAHash) {
@@ -49,7 +52,7 @@ func rejoin(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o Enrol
 				"(lictor evict), stop it or block its port 8300, and restart this agent with another new token")
 		}
 		return true, self.NoteToken(token)
-	case errors.As(err, &refused), errors.Is(err, tlsutil.ErrOtherCluster), errors.Is(err, errOtherRole):
+	case refused, errors.Is(err, tlsutil.ErrOtherCluster), errors.Is(err, errOtherRole):
 		if errors.Is(err, tlsutil.ErrOtherCluster) {
 			err = errors.New("the cluster has another CA now")
 		}
@@ -103,7 +106,7 @@ func renewIfStillMember(ctx context.Context, cfg *EnrollSettings, self enroll.Ag
 	}
 	ctx, cancel := context.WithTimeout(ctx, rejoinTimeout)
 	defer cancel()
-	servers := askOnce(&cfg.Settings, sayNothing)
+	servers := serversWithoutRetry(&cfg.Settings, sayNothing)
 	servers.Stagger = rejoinStagger
 	_, err = self.Renew(ctx, servers, nil)
 	return err

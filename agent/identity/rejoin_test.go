@@ -100,7 +100,7 @@ func (s *issuer) newMember(t *testing.T) *Settings {
 	t.Helper()
 	self := enroll.Agent{DataDir: t.TempDir(), Node: "c1", Datacenter: "dc1", Domain: "consul"}
 	cfg := &Settings{Self: self, Enrolled: true, CertFile: self.CertFile(), RPCPort: s.port, RetryJoin: Addresses{Fixed: []string{"127.0.0.1"}}}
-	_, err := self.Join(t.Context(), askOnce(cfg, sayNothing), authority.NewJoinToken(s.token.CAHash, "dc1", "consul"))
+	_, err := self.Join(t.Context(), serversWithoutRetry(cfg, sayNothing), authority.NewJoinToken(s.token.CAHash, "dc1", "consul"))
 	must(t, err)
 	return cfg
 }
@@ -190,7 +190,7 @@ func TestRejoinAfterMissedCA(t *testing.T) {
 	t.Parallel()
 	cfg, cluster := startIssuer(t, nil).newMember(t), startIssuer(t, nil)
 	cfg.RPCPort = cluster.port
-	_, err := cfg.Self.Renew(t.Context(), askOnce(cfg, sayNothing), nil)
+	_, err := cfg.Self.Renew(t.Context(), serversWithoutRetry(cfg, sayNothing), nil)
 	if !errors.Is(err, tlsutil.ErrOtherCluster) || strings.Contains(err.Error(), "the join token") {
 		t.Error(err)
 	}

@@ -45,15 +45,16 @@ type renewal struct {
 	staleRetry    *time.Timer // starts the next renewal after a stale one; nil before the first stale renewal
 	// gossipRenewals limits the renewals that gossip causes, because any holder of the gossip key can announce other CAs.
 	gossipRenewals pacer
-	// dueByGossip means that gossip has called for a renewal, which RPC can still make needless.
+	// dueByGossip means that gossip has called for a renewal. That renewal is canceled if the query for the plan brings the same change
+	// first.
 	dueByGossip bool
 	turn        turn
 }
 
-// renewCertificate returns a function that renews the certificate if it is due. The function must be called regularly.
-func (k *Keeper) renewCertificate() func(context.Context) {
+// newRenewalTask returns a function that renews the certificate if it is due. The function must be called regularly.
+func (k *Keeper) newRenewalTask() func(context.Context) {
 	var r *renewal
-	cas := &trustWatch{k: k}
+	watch := &trustWatch{k: k}
 	return func(ctx context.Context) {
 		if !k.isMember() {
 			return
@@ -62,7 +63,7 @@ func (k *Keeper) renewCertificate() func(context.Context) {
 			r = &renewal{k: k}
 			r.schedule()
 		}
-		if !r.isDue(cas) || !r.takeTurn(ctx) {
+		if !r.updateDue(watch) || !r.takeTurn(ctx) {
 			return
 		}
 		r.run(ctx)
@@ -81,18 +82,19 @@ func (k *Keeper) renewCertificate() func(context.Context) {
 	}
 }
 
-// isDue reports whether the agent needs a new certificate now. If gossip calls for one, isDue schedules it.
-func (r *renewal) isDue(cas *trustWatch) bool {
+// updateDue applies the pending requests for a renewal, and reports whether the agent needs a new certificate now. If gossip calls for
+// a renewal, updateDue schedules it for the agent's turn.
+func (r *renewal) updateDue(watch *trustWatch) bool {
 	k, now := r.k, time.Now()
 	if k.mustRenew.Swap(false) {
 		r.due, r.urgentUntil = now, now.Add(urgentFor)
 	}
-	if k.mayRenew.Swap(false) {
+	if k.gossipRenewalDue.Swap(false) {
 		r.dueByGossip, r.urgentUntil = true, now.Add(urgentFor)
 	}
 	// Gossip is often faster than the query for the plan. If that query has brought the change meanwhile, no renewal is needed.
 	r.dueByGossip = r.dueByGossip && !k.hasCaughtUpByRPC()
-	gossipCalls := r.gossipCallsForRenewal(cas, now)
+	gossipCalls := r.gossipCallsForRenewal(watch, now)
 	if r.dueByGossip || !now.Before(r.due) {
 		return true
 	}
@@ -110,12 +112,12 @@ func (r *renewal) takeTurn(ctx context.Context) bool {
 	if now.Before(r.turn.at) {
 		return false
 	}
-	wait := r.k.spread(renewalShare)
-	if !r.turn.pass(ctx, r.k.serverLags, wait) {
+	wait := r.k.spreadDelay(renewalShare)
+	if postponed := r.turn.postponeIfLagging(ctx, r.k.serverLags, wait); !postponed {
 		r.dueByGossip = false
 		return true
 	}
-	if now.Before(r.urgentUntil) { // the wait for the server does not count
+	if now.Before(r.urgentUntil) { // a postponement must not use up the time of quick retries
 		r.urgentUntil = r.urgentUntil.Add(wait)
 	}
 	time.AfterFunc(wait, r.k.CheckRenewal)
@@ -123,10 +125,10 @@ func (r *renewal) takeTurn(ctx context.Context) bool {
 }
 
 // gossipCallsForRenewal reports whether the trust fingerprints that the servers announce in gossip call for a renewal.
-func (r *renewal) gossipCallsForRenewal(cas *trustWatch, now time.Time) bool {
+func (r *renewal) gossipCallsForRenewal(watch *trustWatch, now time.Time) bool {
 	k := r.k
-	if !hasClusterCAs(k.cfg.Settings()) { // an operator's CAs never match the fingerprint, so only a change counts
-		return cas.changed()
+	if !hasClusterCAs(k.cfg.Settings()) { // an operator's CAs never match the fingerprint, so the agent renews only when that changes
+		return watch.pollChange()
 	}
 	// The agent has just learned of the change by RPC, so a different fingerprint in gossip may simply be old.
 	if k.cfg.Server == nil && k.trust.isAheadOfGossip() {
@@ -134,9 +136,9 @@ func (r *renewal) gossipCallsForRenewal(cas *trustWatch, now time.Time) bool {
 	}
 	// A holder of the gossip key could keep announcing the old fingerprint. So the agent also renews when a second fingerprint
 	// appears, even if one of them matches its own.
-	firstLook := cas.known == nil
-	changed := cas.changed() || firstLook
-	serversDisagree := len(cas.known) > 1
+	firstLook := watch.known == nil
+	changed := watch.pollChange() || firstLook
+	serversDisagree := len(watch.known) > 1
 	if changed && serversDisagree {
 		return true
 	}
@@ -165,7 +167,7 @@ func (r *renewal) retry() {
 	pause := jitter(min(firstRenewalPause<<min(r.doublings, 8), maxRenewalPause))
 	r.doublings++
 	r.failed++
-	pause += r.k.spread(widened(renewalShare, r.failed))
+	pause += r.k.spreadDelay(shareAfterFailures(renewalShare, r.failed))
 	r.due = time.Now().Add(pause)
 	time.AfterFunc(pause, r.k.CheckRenewal)
 }
@@ -211,7 +213,7 @@ func (r *renewal) run(ctx context.Context) {
 // During an upgrade, the router may leave the leader out, because older servers do not announce their cluster: see members.Home.
 // The other servers still know its address.
 func (k *Keeper) renewAtServers(ctx context.Context, cfg *Settings) (*wire.Membership, error) {
-	servers := k.anyServer(cfg)
+	servers := k.renewalServers(cfg)
 	m, err := cfg.Self.Renew(ctx, servers, k.joinAddrs())
 	if !errors.Is(err, wire.ErrNoCAKey) {
 		return m, err
@@ -255,16 +257,16 @@ func (k *Keeper) joinAddrs() []string {
 	return addrs
 }
 
-// anyServer returns the servers to ask for a renewal: those that the router knows, or those in retry_join if it knows none.
-func (k *Keeper) anyServer(cfg *Settings) enroll.Servers {
-	s := askOnce(cfg, func(line string) { k.log.Debug("renewal of the certificate: " + line) })
-	configured := s.Find
+// renewalServers returns the servers to ask for a renewal: those that the router knows, or those in retry_join if it knows none.
+func (k *Keeper) renewalServers(cfg *Settings) enroll.Servers {
+	s := serversWithoutRetry(cfg, func(line string) { k.log.Debug("renewal of the certificate: " + line) })
+	findInRetryJoin := s.Find
 	s.Find = func(ctx context.Context) (list []enroll.Server, err error) {
 		for _, addr := range k.issuerAddrs(cfg.Self.Datacenter) {
 			list = append(list, enroll.Server{Addr: addr})
 		}
 		if len(list) == 0 {
-			return configured(ctx)
+			return findInRetryJoin(ctx)
 		}
 		return list, nil
 	}
@@ -286,7 +288,8 @@ func (k *Keeper) issuerAddrs(dc string) []string {
 // files are loaded again. If m names another step than the agent's, all settings from the cluster are applied, as in a reload.
 func (k *Keeper) useRenewed(m *wire.Membership) error {
 	if m.Step != wire.SecureUnknown && m.Step.String() != k.cfg.Settings().Step {
-		return k.useMembership(false)
+		const mayLower = false
+		return k.useMembership(mayLower)
 	}
 	err := k.cfg.ReplaceTLS(func() error {
 		if err := k.cfg.UpdateTLS(); err != nil {
@@ -295,8 +298,8 @@ func (k *Keeper) useRenewed(m *wire.Membership) error {
 		RefuseKnown(k.cfg.Settings(), k.cfg.TLS, k.log)
 		return nil
 	})
-	if wrong := enroll.WrongClock(m.Time, time.Now()); err == nil && wrong != "" {
-		k.log.Warn(wrong)
+	if clockWarning := enroll.ClockWarning(m.Time, time.Now()); err == nil && clockWarning != "" {
+		k.log.Warn(clockWarning)
 	}
 	return err
 }

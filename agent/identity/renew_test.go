@@ -40,7 +40,7 @@ func TestRenewalWhileEvictionWaits(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			server := &failingServer{err: failure}
 			k := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, Server: server, Log: hclog.NewNullLogger()})
-			renew := k.renewCertificate()
+			renew := k.newRenewalTask()
 			renewalsIn := func(d time.Duration) int32 {
 				ctx, cancel := context.WithTimeout(t.Context(), d)
 				defer cancel()
@@ -105,14 +105,14 @@ func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (
 			Settings: func() *Settings { return cfg }, LAN: lan, TLS: conf, Conns: conns, CloseRefused: func() {},
 			Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Log: hclog.New(&hclog.LoggerOptions{Output: &log}),
 		})
-		k.revoked.refuse(k, &wire.SecurePlanReply{})
-		renew, follower := k.renewCertificate(), &secureFollower{k: k, caIDs: []string{"old"}}
+		k.revoked.applyList(k, &wire.SecurePlanReply{})
+		renew, follower := k.newRenewalTask(), &secureFollower{k: k, caIDs: []string{"old"}}
 		for item := range strings.FieldsSeq("tags:old " + news) {
 			switch item {
 			case "rpc:revoked":
-				k.revoked.refuse(k, &wire.SecurePlanReply{Revoked: revoked})
+				k.revoked.applyList(k, &wire.SecurePlanReply{Revoked: revoked})
 			case "rpc:newCA":
-				follower.noticeCAs(&wire.SecurePlanReply{CA: [32]byte{1}, Roots: []string{"new", "old"}})
+				follower.renewIfCAsChanged(&wire.SecurePlanReply{CA: [32]byte{1}, Roots: []string{"new", "old"}})
 			case "later":
 				time.Sleep(tagLag)
 			default:
@@ -139,14 +139,14 @@ func TestLeaderIsAskedFirstAfterARevocation(t *testing.T) {
 		inUse, leader := servers[0], servers[2]
 		c.cfg.Router.SetLeader(leader.Name)
 		reply := &wire.SecurePlanReply{Revoked: []*wire.Revocation{{Node: "long-ago", Server: true}}}
-		c.revoked.refuse(c.Keeper, reply)
+		c.revoked.applyList(c.Keeper, reply)
 		for _, next := range []struct {
 			node     string
 			isServer bool
 			first    rpc.Target
 		}{{"c2", false, inUse}, {"s4", true, leader}, {leader.Name, true, inUse}} {
 			reply.Revoked = append(reply.Revoked, &wire.Revocation{Node: next.node, Server: next.isServer})
-			c.revoked.refuse(c.Keeper, reply)
+			c.revoked.applyList(c.Keeper, reply)
 			if got := c.issuerAddrs("dc1"); got[0] != next.first.Addr {
 				t.Errorf("%s revoked: %v, want %s first", next.node, got, next.first.Addr)
 			}

@@ -20,10 +20,10 @@ import (
 
 // revocations is the latest list of revoked nodes that a client agent has received.
 type revocations struct {
-	mu           sync.Mutex // guards the fields below
-	known        string     // fingerprint of the list; "" before the first one
-	nodes        []string
-	lastEviction time.Time // when CheckEviction last accepted an event
+	mu              sync.Mutex // guards the fields below
+	listFingerprint string     // "" before the first list
+	nodes           []string
+	lastEviction    time.Time // when CheckEviction last accepted an event
 }
 
 func (r *revocations) has(node string) bool {
@@ -35,7 +35,7 @@ func (r *revocations) has(node string) bool {
 func (r *revocations) fingerprint() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.known
+	return r.listFingerprint
 }
 
 // WasRevoked reports whether certificates of a node were revoked. The node may have joined again since.
@@ -51,23 +51,23 @@ func (k *Keeper) serverAddrs(dc string) []string {
 	return members.Revoked(k.WasRevoked).ServerAddrs(k.cfg.Router, dc)
 }
 
-// refuse makes a client agent refuse the certificates that reply lists as revoked, and closes their connections. It does nothing on
+// applyList makes a client agent refuse the certificates that reply lists as revoked, and closes their connections. It does nothing on
 // a server, which has the revocations in its Raft state.
-func (r *revocations) refuse(k *Keeper, reply *wire.SecurePlanReply) {
+func (r *revocations) applyList(k *Keeper, reply *wire.SecurePlanReply) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	list := reply.Revoked
 	self, fingerprint := k.cfg.Settings().Self, authority.RevocationsFingerprint(list)
-	if k.cfg.Server != nil || reply.SameRevoked || fingerprint == r.known {
+	if k.cfg.Server != nil || reply.SameRevoked || fingerprint == r.listFingerprint {
 		return
 	}
-	if r.known == "" && len(list) == 0 {
+	if r.listFingerprint == "" && len(list) == 0 {
 		// The first list is empty, and RefuseKnown has applied the stored list at the start. Returning here saves a disk write in each
 		// start of an agent.
-		r.known = fingerprint
+		r.listFingerprint = fingerprint
 		return
 	}
-	if r.known != "" { // the first list is not a change
+	if r.listFingerprint != "" { // the first list is not a change
 		k.trust.noteLearnedByRPC()
 		k.revokedSinceRenewal.Store(true)
 		isNewServer := func(revoked *wire.Revocation) bool { return revoked.Server && !slices.Contains(r.nodes, revoked.Node) }
@@ -75,13 +75,13 @@ func (r *revocations) refuse(k *Keeper, reply *wire.SecurePlanReply) {
 			k.serverRevokedSinceRenewal.Store(true)
 		}
 	}
-	r.known, r.nodes = fingerprint, nil
+	r.listFingerprint, r.nodes = fingerprint, nil
 	for _, revoked := range list {
 		r.nodes = append(r.nodes, revoked.Node)
 	}
 	k.cfg.TLS.RefuseRevoked(authority.Revoked(list, self.Datacenter, self.Domain))
 	if k.isMember() { // other agents store nothing, and ask again after a restart
-		if err := self.KeepRevoked(list); err != nil {
+		if err := self.SaveRevocations(list); err != nil {
 			k.log.Warn("could not write which certificates have been revoked; this agent may accept them for a moment after its next start",
 				"error", err)
 		}
@@ -112,7 +112,7 @@ func (k *Keeper) CheckEviction(ctx context.Context, node string) {
 	}
 	dc := k.cfg.Settings().Self.Datacenter
 	k.cfg.Router.Avoid(dc, node)
-	if !sleep.For(ctx, k.spread(reconnectShare)) { // meanwhile, most agents get the revocation with the plan, and need no call
+	if !sleep.For(ctx, k.spreadDelay(reconnectShare)) { // meanwhile, most agents get the revocation with the plan, and need no call
 		return
 	}
 	for _, s := range k.cfg.Router.Servers(dc) {
@@ -126,13 +126,13 @@ func (k *Keeper) CheckEviction(ctx context.Context, node string) {
 // fails.
 func (k *Keeper) awaitRevocation(ctx context.Context, dc, addr, node string) bool {
 	req := &wire.SecurePlanRequest{QueryOptions: wire.QueryOptions{AllowStale: true, MaxStaleDuration: secureStale}}
-	for end := time.Now().Add(evictionWait); time.Now().Before(end) && !k.revoked.has(node); {
+	for deadline := time.Now().Add(evictionWait); time.Now().Before(deadline) && !k.revoked.has(node); {
 		var reply wire.SecurePlanReply
 		req.KnownRevoked = k.revoked.fingerprint()
 		if k.cfg.Router.CallServer(ctx, dc, addr, wire.MethodSecurePlan, req, &reply) != nil {
 			return false
 		}
-		k.revoked.refuse(k, &reply)
+		k.revoked.applyList(k, &reply)
 		req.MinQueryIndex, req.MaxQueryTime = reply.Index, evictionWait
 	}
 	return true

@@ -44,64 +44,66 @@ func spreadOver(agents int, share time.Duration) time.Duration {
 	return rand.N(window)
 }
 
-// spread returns how long this agent waits before work that all agents do at the same event. Servers are few, and do not wait.
-func (k *Keeper) spread(share time.Duration) time.Duration {
+// spreadDelay returns how long this agent waits before work that all agents do at the same event. Servers are few, and do not wait.
+func (k *Keeper) spreadDelay(share time.Duration) time.Duration {
 	if k.cfg.Server != nil {
 		return 0
 	}
 	return spreadOver(k.cfg.LAN.NumAlive(), share)
 }
 
-// maxTurns is how many turns an agent lets pass. Without a limit, a server could keep its agents from following the cluster.
-const maxTurns = 24
+// maxPostponements is how often an agent postpones its turn. Without a limit, a server could keep its agents from following the cluster.
+const maxPostponements = 24
 
 // turn is the moment at which an agent may do work that all agents do. The zero value means now.
 type turn struct {
-	at     time.Time
-	passed int // how many turns the agent has let pass for this work
+	at            time.Time
+	postponements int // how often the agent has postponed this work
 }
 
-// pass is called when t has come, and reports whether the agent lets it pass because the server lags. The next turn is then after wait.
-// Otherwise pass resets t, and the caller does its work. If wait is 0, as for servers and in a small cluster, no turn passes.
-func (t *turn) pass(ctx context.Context, lags func(context.Context) bool, wait time.Duration) bool {
-	if wait == 0 || t.passed == maxTurns || !lags(ctx) {
+// postponeIfLagging is called when the turn has come. If the server lags, it postpones the turn by delay, and returns true. Otherwise
+// it resets t, and the caller does its work. If delay is 0, as for servers and in a small cluster, the turn is never postponed.
+func (t *turn) postponeIfLagging(ctx context.Context, serverLags func(context.Context) bool, delay time.Duration) bool {
+	if delay == 0 || t.postponements == maxPostponements || !serverLags(ctx) {
 		*t = turn{}
 		return false
 	}
-	*t = turn{time.Now().Add(wait), t.passed + 1}
+	*t = turn{time.Now().Add(delay), t.postponements + 1}
 	return true
 }
 
-// notAfter makes t come after wait at the latest. So news that keeps coming does not keep an agent from its turn.
-func (t *turn) notAfter(wait time.Duration) {
-	if latest := time.Now().Add(wait); t.at.IsZero() || latest.Before(t.at) {
+// scheduleWithin sets the turn to maxDelay from now, unless an earlier turn is set already. So a plan that keeps changing does not
+// postpone the turn again and again.
+func (t *turn) scheduleWithin(maxDelay time.Duration) {
+	if latest := time.Now().Add(maxDelay); t.at.IsZero() || latest.Before(t.at) {
 		t.at = latest
 	}
 }
 
-// maxDoublings limits how often widened doubles a share.
+// maxDoublings limits how often shareAfterFailures doubles a share.
 const maxDoublings = 2
 
-// widened returns the share for the attempt after some failures. Each failure doubles it. The shares are estimates, and slower servers
-// get more work than they can do before the agents time out. If the agents then came back at the same rate, the servers would never
-// catch up.
-func widened(share time.Duration, failures int) time.Duration {
+// shareAfterFailures returns the share for the attempt after some failures. Each failure doubles the share. The shares are estimates,
+// and slower servers get more work than they can do before the agents time out. If the agents then came back at the same rate, the
+// servers would never catch up.
+func shareAfterFailures(share time.Duration, failures int) time.Duration {
 	return share << min(failures, maxDoublings)
 }
 
-// shareOf returns the share for the work that a new version of the plan causes on a client agent. own is the agent's step, and
-// outdated means that it has outdated settings to report. The result is 0 if the agent need not call a server.
-func shareOf(plan *wire.SecurePlan, own wire.SecureStep, outdated bool) time.Duration {
+// shareOf returns the share for the work that a new version of the plan causes on a client agent. ownStep is the agent's step.
+// hasOutdatedSettings means that the agent must report settings that are weaker than the plan. The result is 0 if the agent need not
+// call a server.
+func shareOf(plan *wire.SecurePlan, ownStep wire.SecureStep, hasOutdatedSettings bool) time.Duration {
 	takesSteps := plan.Changes() && !waitsForServers(plan)
-	lacksCertificate := own < wire.SecureReady
+	lacksCertificate := ownStep < wire.SecureReady
 	switch {
 	case takesSteps && !plan.Lowering && lacksCertificate:
 		return adoptionShare
 	case takesSteps && !plan.Lowering && plan.Step == wire.SecureReady: // it rehearses the next step
 		return adoptionShare
-	case takesSteps && own != plan.Step:
+	case takesSteps && ownStep != plan.Step:
 		return reconnectShare
-	case takesSteps, outdated, plan.Keys.Phase != wire.KeysSettled:
+	case takesSteps, hasOutdatedSettings, plan.Keys.Phase != wire.KeysSettled:
 		return callShare
 	}
 	return 0

@@ -57,7 +57,7 @@ func TestSlowServersCatchUp(t *testing.T) {
 			for range agents {
 				running.Go(func() {
 					time.Sleep(nextTurn())
-					for own := new(turn); own.pass(t.Context(), lags, nextTurn()); {
+					for own := new(turn); own.postponeIfLagging(t.Context(), lags, nextTurn()); {
 						time.Sleep(time.Until(own.at))
 					}
 					enqueue(cost)

@@ -105,30 +105,30 @@ func createCluster(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, 
 // serverSearchTimeout limits the search of runningServer.
 const serverSearchTimeout = 3 * time.Second
 
-// runningServer returns an address of retry_join whose RPC port is open, or "". An open port is taken for a running server, because an
-// agent without a certificate cannot find out more. Servers that wait for a join token of the new cluster do not listen yet, so they
-// do not count.
+// runningServer returns an address of retry_join whose RPC port is open, or "". It assumes that a server runs behind an open port,
+// because an agent without a certificate cannot find out more. Servers that wait for a join token of the new cluster do not listen yet,
+// so they are not found.
 func runningServer(ctx context.Context, cfg *Settings) string {
 	ctx, cancel := context.WithTimeout(ctx, serverSearchTimeout)
 	defer cancel()
 	list, _ := retryJoinServers(cfg, nil).Find(ctx) // even after an error, list has the fixed addresses of retry_join
 	var dialer net.Dialer
-	if from := cfg.Source; from.IsValid() {
-		dialer.LocalAddr = &net.TCPAddr{IP: from.AsSlice()}
+	if source := cfg.Source; source.IsValid() {
+		dialer.LocalAddr = &net.TCPAddr{IP: source.AsSlice()}
 	}
-	open := make([]string, len(list))
+	openAddrs := make([]string, len(list))
 	var dialing sync.WaitGroup
 	for i, s := range list {
 		dialing.Go(func() {
 			if conn, err := dialer.DialContext(ctx, "tcp", s.Addr); err == nil {
 				conn.Close()
-				open[i] = s.Addr
+				openAddrs[i] = s.Addr
 				cancel()
 			}
 		})
 	}
 	dialing.Wait()
-	return cmp.Or(open...)
+	return cmp.Or(openAddrs...)
 }
 
 // joinCluster joins the cluster that the join token names.
@@ -157,7 +157,7 @@ func joinCluster(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o 
 		}
 	}
 	m, err := self.Join(ctx, retryJoinServers(&cfg.Settings, o.Say), token)
-	if refused := (*enroll.RefusedError)(nil); errors.As(err, &refused) {
+	if _, refused := errors.AsType[*enroll.RefusedError](err); refused {
 		return fmt.Errorf("%w\n%s", err, adviceAfterRefusal(err, self))
 	}
 	if err != nil {
@@ -185,19 +185,19 @@ func joinCluster(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o 
 
 // adviceAfterRefusal returns advice for the operator after the servers have refused the join token.
 func adviceAfterRefusal(err error, self enroll.Agent) string {
-	token := "a new token on a server of the cluster: lictor join-token create"
+	newTokenAdvice := "a new token on a server of the cluster: lictor join-token create"
 	if self.Server {
-		token += " -server"
+		newTokenAdvice += " -server"
 	}
 	switch {
 	case errors.Is(err, wire.ErrTokenRole) && self.Server:
-		return "The token is for a client agent, and this agent is a server. Start it without -server, or make " + token
+		return "The token is for a client agent, and this agent is a server. Start it without -server, or make " + newTokenAdvice
 	case errors.Is(err, wire.ErrTokenRole):
-		return "The token is for a server, and this agent is a client. Start it with -server, or make " + token
+		return "The token is for a server, and this agent is a client. Start it with -server, or make " + newTokenAdvice
 	case errors.Is(err, wire.ErrTokenNode):
-		return fmt.Sprintf("This node has the name %s. Start it with the name that the token is for (-node), or make %s", self.Node, token)
+		return fmt.Sprintf("This node has the name %s. Start it with the name that the token is for (-node), or make %s", self.Node, newTokenAdvice)
 	}
-	return "Make " + token
+	return "Make " + newTokenAdvice
 }
 
 // tellAccessControl tells the operator if a new client agent has taken over the ACL settings of its servers.
@@ -213,8 +213,8 @@ func tellAccessControl(cfg *EnrollSettings, m *wire.Membership, say func(string)
 
 // tellClock warns the operator if the clock of this machine differs too much from that of the server that sent m.
 func tellClock(m *wire.Membership, say func(string)) {
-	if wrong := enroll.WrongClock(m.Time, time.Now()); wrong != "" {
-		say("Warning: " + wrong)
+	if clockWarning := enroll.ClockWarning(m.Time, time.Now()); clockWarning != "" {
+		say("Warning: " + clockWarning)
 	}
 }
 
@@ -248,8 +248,8 @@ func retryJoinServers(cfg *Settings, say func(string)) enroll.Servers {
 	}
 }
 
-// askOnce is like retryJoinServers, without retries.
-func askOnce(cfg *Settings, say func(string)) enroll.Servers {
+// serversWithoutRetry is like retryJoinServers, without retries.
+func serversWithoutRetry(cfg *Settings, say func(string)) enroll.Servers {
 	s := retryJoinServers(cfg, say)
 	s.Max = 1
 	return s
@@ -265,7 +265,7 @@ const quickTimeout = 3 * time.Second
 func renewQuickly(ctx context.Context, cfg *Settings, self enroll.Agent) (*wire.Membership, error) {
 	ctx, cancel := context.WithTimeout(ctx, quickTimeout)
 	defer cancel()
-	return self.Renew(ctx, askOnce(cfg, sayNothing), nil)
+	return self.Renew(ctx, serversWithoutRetry(cfg, sayNothing), nil)
 }
 
 // catchUp renews the certificate to learn the cluster's step, if this agent may have missed a step of "lictor secure" while it was

@@ -57,14 +57,14 @@ func (k *Keeper) hasCurrentTrust() bool {
 // own trust. So it also works on agents whose trust never matches those fingerprints, such as agents with an operator's CAs.
 type trustWatch struct {
 	k        *Keeper
-	known    []string // the fingerprints that changed has last recorded; nil before the first ones
+	known    []string // the fingerprints that pollChange has last recorded; nil before the first ones
 	attempts pacer
 }
 
-// changed reports whether the announced fingerprints differ from w.known, and records them if so. The first fingerprints that it sees
+// pollChange reports whether the announced fingerprints differ from w.known, and records them if so. The first fingerprints that it sees
 // are recorded, but do not count as a change. Because gossip can be forged, changes are rate-limited: a change that comes too soon is
 // reported by a later call.
-func (w *trustWatch) changed() bool {
+func (w *trustWatch) pollChange() bool {
 	announced := w.k.announcedTrust()
 	if len(announced) == 0 || slices.Equal(announced, w.known) {
 		return false
@@ -77,18 +77,18 @@ func (w *trustWatch) changed() bool {
 	return !first
 }
 
-// FollowCAs returns a function that calls outdated if the CA has changed, because the services on this machine need new
-// certificates then. The function must be called regularly.
-func (k *Keeper) FollowCAs(outdated func()) func() {
-	cas := &trustWatch{k: k}
+// FollowCAs returns a function that calls onChange if the servers announce another trust. The CA may have changed then, and the
+// services on this machine need new certificates. The function must be called regularly.
+func (k *Keeper) FollowCAs(onChange func()) func() {
+	watch := &trustWatch{k: k}
 	var due time.Time // zero unless the agent waits for its turn: see spread.go
 	return func() {
-		if cas.changed() && due.IsZero() {
-			due = time.Now().Add(k.spread(renewalShare))
+		if watch.pollChange() && due.IsZero() {
+			due = time.Now().Add(k.spreadDelay(renewalShare))
 		}
 		if !due.IsZero() && !time.Now().Before(due) {
 			due = time.Time{}
-			outdated()
+			onChange()
 		}
 	}
 }
@@ -103,7 +103,7 @@ func (k *Keeper) spreadRenewalTime() time.Time {
 	if k.cfg.Server != nil {
 		return time.Now()
 	}
-	return time.Now().Add(serverLag + k.spread(renewalShare))
+	return time.Now().Add(serverLag + k.spreadDelay(renewalShare))
 }
 
 // tagLag is how long gossip may take to deliver the servers' new fingerprint.
@@ -169,12 +169,12 @@ func (k *Keeper) beginTurn(renewal *spreadRenewal) {
 		k.RenewSoon()
 		return
 	}
-	k.mayRenew.Store(true)
+	k.gossipRenewalDue.Store(true)
 	k.CheckRenewal()
 }
 
 // hasCaughtUpByRPC reports whether a server has told this client agent of a revocation, and all servers announce the trust that the
-// agent has with it. A renewal would then bring nothing new.
+// agent has after that revocation. A renewal would then bring nothing new.
 func (k *Keeper) hasCaughtUpByRPC() bool {
 	serversAgree := len(k.announcedTrust()) == 1
 	return k.revokedSinceRenewal.Load() && serversAgree && k.hasCurrentTrust()

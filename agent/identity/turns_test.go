@@ -120,7 +120,7 @@ func TestWaitingAgentWatchesThePlan(t *testing.T) {
 			source := followKeyChange(t, c, stepPlan, refusal)
 			time.Sleep(4 * time.Second)
 			source.publish(wire.SecurePlan{}, &wire.Revocation{Node: "c2"})
-			time.Sleep(shortTurn + 2*time.Second)
+			time.Sleep(maxTurnSleep + 2*time.Second)
 			if !c.WasRevoked("c2") {
 				t.Error("the agent does not know of the revocation")
 			}
@@ -143,10 +143,10 @@ func TestTurnsEnd(t *testing.T) {
 		if _, n := source.counts(); (n == 0) != yields {
 			t.Errorf("%d confirmations after the first turn", n)
 		}
-		rest := maxTurns * (window + time.Second)
+		rest := maxPostponements * (window + time.Second)
 		time.Sleep(rest)
 		ofAnIdleAgent := 2 + int((window+rest)/secureWait)
-		if queries, n := source.counts(); n != 1 || queries > 1+maxTurns+ofAnIdleAgent {
+		if queries, n := source.counts(); n != 1 || queries > 1+maxPostponements+ofAnIdleAgent {
 			t.Errorf("%d confirmations after %d queries", n, queries)
 		}
 	})
@@ -164,7 +164,7 @@ func TestRenewalPassesTurns(t *testing.T) {
 			}
 			<-c.renewNow
 		}
-		if passed != maxTurns {
+		if passed != maxPostponements {
 			t.Errorf("%d turns have passed", passed)
 		}
 	})
@@ -173,7 +173,7 @@ func TestRenewalPassesTurns(t *testing.T) {
 // Every handshake with these servers fails. A client of a large cluster tries one of them, and never passes without a handshake.
 func TestRehearsalWhileServersAreDown(t *testing.T) {
 	t.Parallel()
-	for agents, failures := range map[int][]int{maxToTryAll: {3, 2, 1, 0}, 5000: {1, 1, 1, 1}} {
+	for agents, failures := range map[int][]int{maxAgentsForFullRehearsal: {3, 2, 1, 0}, 5000: {1, 1, 1, 1}} {
 		simulateClient(t, agents, func(t *testing.T, c *simulatedClient) {
 			for down, want := range failures {
 				for _, s := range c.cfg.Router.Servers("dc1")[:down] {
