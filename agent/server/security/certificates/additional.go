@@ -34,31 +34,31 @@ func (iss *Issuer) refuseRoleNames(r *tlsutil.NamedRequest) error {
 	return nil
 }
 
-// plainName returns a DNS name in lower case and without a final dot.
-func plainName(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
+// normalizeName returns a DNS name in lower case and without a final dot.
+func normalizeName(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
 
 // applicant is a client agent that asks for additional names.
 type applicant struct {
 	node   string
-	from   netip.Addr  // the address of its call; zero if another server has forwarded the call
+	addr   netip.Addr  // the address of its call; zero if another server has forwarded the call
 	rights *acl.Caller // of its token
 }
 
-// applicantKey is the key of applicant.from in a context.
+// applicantKey is the key of applicant.addr in a context.
 type applicantKey struct{}
 
-func withApplicantAddr(ctx context.Context, from netip.Addr) context.Context {
-	return context.WithValue(ctx, applicantKey{}, from)
+func withApplicantAddr(ctx context.Context, addr netip.Addr) context.Context {
+	return context.WithValue(ctx, applicantKey{}, addr)
 }
 
 func applicantAddr(ctx context.Context) netip.Addr {
-	from, _ := ctx.Value(applicantKey{}).(netip.Addr)
-	return from
+	addr, _ := ctx.Value(applicantKey{}).(netip.Addr)
+	return addr
 }
 
 // sharesMachineWith reports whether the applicant is the member m, or runs on the same machine.
 func (a applicant) sharesMachineWith(m *serf.Member) bool {
-	sameMachine := a.from.IsValid() && members.CallsFrom(m, a.from)
+	sameMachine := a.addr.IsValid() && members.CallsFrom(m, a.addr)
 	return sameMachine || wire.SameName(m.Name, a.node)
 }
 
@@ -71,26 +71,26 @@ func (iss *Issuer) addNames(m *authority.Member, a applicant, names []string, ip
 		}
 	}
 	// Authority.Issue puts these names and 127.0.0.1 into every certificate, so they are skipped here.
-	defaultNames := []string{"localhost", iss.clientName(), plainName(a.node) + "." + iss.clientName()}
+	defaultNames := []string{"localhost", iss.clientName(), normalizeName(a.node) + "." + iss.clientName()}
 	for _, name := range names {
-		if slices.Contains(defaultNames, plainName(name)) {
+		if slices.Contains(defaultNames, normalizeName(name)) {
 			continue
 		}
 		if reason := iss.nameConflict(a, name); reason != "" {
 			leaveOut(name, reason)
 			continue
 		}
-		m.DNSNames = append(m.DNSNames, plainName(name))
+		m.DNSNames = append(m.DNSNames, normalizeName(name))
 	}
 	for _, ip := range ips {
 		if ip.Equal(net.IPv4(127, 0, 0, 1)) || slices.ContainsFunc(m.IPs, ip.Equal) {
 			continue
 		}
 		addr, _ := netip.AddrFromSlice(ip)
-		live := members.Live(iss.cfg.MembersAt(addr.Unmap()))
-		owner := slices.IndexFunc(live, func(o serf.Member) bool { return !a.sharesMachineWith(&o) })
-		if owner >= 0 && !ip.IsLoopback() {
-			leaveOut(ip.String(), "it is the address of the live member "+live[owner].Name)
+		liveMembers := members.Live(iss.cfg.MembersAt(addr.Unmap()))
+		ownerIndex := slices.IndexFunc(liveMembers, func(o serf.Member) bool { return !a.sharesMachineWith(&o) })
+		if ownerIndex >= 0 && !ip.IsLoopback() {
+			leaveOut(ip.String(), "it is the address of the live member "+liveMembers[ownerIndex].Name)
 			continue
 		}
 		m.IPs = append(m.IPs, ip)
@@ -105,10 +105,10 @@ func (iss *Issuer) KeepNames(m *authority.Member, peer rpc.Peer, certPEM []byte)
 	if err != nil || m.Role != tlsutil.RoleClient {
 		return
 	}
-	old := chain[0]
+	oldCert := chain[0]
 	isValid := iss.cfg.TLS.Identify(&tls.ConnectionState{PeerCertificates: chain}).Role == tlsutil.RoleClient
-	if isValid && wire.SameName(authority.IssuedName(old, m.Role, m.Datacenter, m.Domain), m.Node) {
-		iss.addNames(m, applicant{m.Node, peer.IP(), acl.Unrestricted()}, old.DNSNames, old.IPAddresses)
+	if isValid && wire.SameName(authority.IssuedName(oldCert, m.Role, m.Datacenter, m.Domain), m.Node) {
+		iss.addNames(m, applicant{m.Node, peer.IP(), acl.Unrestricted()}, oldCert.DNSNames, oldCert.IPAddresses)
 	}
 }
 
@@ -122,24 +122,24 @@ func (iss *Issuer) nameConflict(a applicant, name string) string {
 	if !tlsutil.IsDNSName(strings.TrimSuffix(name, ".")) {
 		return "it is not a DNS name"
 	}
-	name = plainName(name)
+	name = normalizeName(name)
 	host, _, _ := strings.Cut(name, ".")
 	nodes := []string{name, host} // the members whose name it may be
-	if inside, ok := iss.cutDomain(name); ok {
-		labels := strings.Split(inside, ".")
-		if namesRole(labels) {
+	if subdomain, ok := iss.cutDomain(name); ok {
+		labels := strings.Split(subdomain, ".")
+		if isRoleName(labels) {
 			return "names of this form give a role in the cluster"
 		}
-		res, object, dc := lookupOf(labels)
+		resource, object, dc := objectOfDNSName(labels)
 		switch {
-		case res == 0: // the cluster's DNS finds no object under this name
+		case resource == 0: // the cluster's DNS finds no object under this name
 		case dc != "" && dc != iss.cfg.Datacenter:
 			return "it is a name in another datacenter"
-		case res == acl.Node && wire.SameName(object, a.node):
+		case resource == acl.Node && wire.SameName(object, a.node):
 			return ""
-		case !a.rights.May(res, object, acl.Write):
-			return fmt.Sprintf("the token of the agent lacks %s:write on %q", res, object)
-		case res == acl.Node:
+		case !a.rights.May(resource, object, acl.Write):
+			return fmt.Sprintf("the token of the agent lacks %s:write on %q", resource, object)
+		case resource == acl.Node:
 			nodes = []string{object}
 		default:
 			return ""
@@ -153,30 +153,30 @@ func (iss *Issuer) nameConflict(a applicant, name string) string {
 	return ""
 }
 
-// cutDomain returns the part of a name before the cluster's domain. If both Domain and AltDomain match, the longer domain counts.
-func (iss *Issuer) cutDomain(name string) (inside string, found bool) {
+// cutDomain returns the part of a name before the cluster's domain. If both Domain and AltDomain match, the longer domain is cut off.
+func (iss *Issuer) cutDomain(name string) (subdomain string, found bool) {
 	for _, domain := range []string{iss.cfg.Domain, iss.cfg.AltDomain} {
-		before, matches := strings.CutSuffix(name, "."+plainName(domain))
-		isLongestDomain := !found || len(before) < len(inside)
+		prefix, matches := strings.CutSuffix(name, "."+normalizeName(domain))
+		isLongestDomain := !found || len(prefix) < len(subdomain)
 		if matches && isLongestDomain {
-			inside, found = before, true
+			subdomain, found = prefix, true
 		}
 	}
-	return inside, found
+	return subdomain, found
 }
 
-// namesRole reports whether a name has the form [<node>.]<role>.<datacenter>.<domain>, for any datacenter. labels are those
-// before the domain. Longer names that begin with "server" count, too, because servers of Consul have such names.
-func namesRole(labels []string) bool {
+// isRoleName reports whether a name has the form [<node>.]<role>.<datacenter>.<domain>, for any datacenter. labels are those before the
+// domain. Longer names that begin with "server" match, too, because servers of Consul have such names.
+func isRoleName(labels []string) bool {
 	if len(labels) < 2 {
 		return false
 	}
 	return labels[0] == "server" || slices.Contains([]string{"server", "client", "cli"}, labels[len(labels)-2])
 }
 
-// lookupOf returns the node, service or prepared query that the cluster's DNS finds under a name, and the datacenter if the name
-// has one. labels are those before the domain. res is 0 if the name is not that of such an object.
-func lookupOf(labels []string) (res acl.Resource, object, dc string) {
+// objectOfDNSName returns the node, service or prepared query that the cluster's DNS finds under a name, and the datacenter if the name has
+// one. labels are those before the domain. resource is 0 if the name is not that of such an object.
+func objectOfDNSName(labels []string) (resource acl.Resource, object, dc string) {
 	for i := len(labels) - 1; i > 0; i-- {
 		if rest := labels[i+1:]; len(rest) > 0 {
 			dc = rest[0] // the datacenter follows the kind of object, as <dc> or as <dc>.dc

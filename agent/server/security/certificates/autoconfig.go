@@ -36,9 +36,9 @@ var autoConfigJoinTime = time.Unix(0, 0)
 // initialConfiguration answers a client agent that has no certificate yet.
 func (iss *Issuer) initialConfiguration(ctx context.Context, peer rpc.Peer, req *wire.AutoConfigRequest) (*wire.AutoConfigReply, error) {
 	reply, err := iss.introduce(ctx, peer, req)
-	if keys, is := errors.AsType[*issuer.KeysError](err); is { // the fault is not the agent's, so it is not logged as a refusal
+	if keysErr, ok := errors.AsType[*issuer.KeysError](err); ok { // the fault is not the agent's, so it is not logged as a refusal
 		if iss.logLimit.Allow("keys of intro tokens", "") {
-			iss.log.Error("could not get the keys that verify the tokens of agents (auto_config)", "error", keys.Err)
+			iss.log.Error("could not get the keys that verify the tokens of agents (auto_config)", "error", keysErr.Err)
 		}
 		return nil, err
 	}
@@ -68,7 +68,7 @@ func (iss *Issuer) introduce(ctx context.Context, peer rpc.Peer, req *wire.AutoC
 		return nil, errNoSegments
 	}
 	if err := iss.cfg.AutoConfig.Verify(ctx, req.JWT, req.Node); err != nil {
-		if _, is := errors.AsType[*issuer.KeysError](err); is {
+		if _, ok := errors.AsType[*issuer.KeysError](err); ok {
 			return nil, err
 		}
 		return nil, fmt.Errorf("%w, because %w", wire.ErrIntroToken, err)
@@ -91,25 +91,25 @@ func (iss *Issuer) introduce(ctx context.Context, peer rpc.Peer, req *wire.AutoC
 	if anonymous, err := iss.calls.Asker(ctx, &wire.WriteRequest{}); err == nil {
 		rights = anonymous.Caller
 	}
-	member := authority.Member{
+	identity := authority.Member{
 		Role: tlsutil.RoleClient, Datacenter: iss.cfg.Datacenter, Domain: iss.cfg.Domain, Node: r.Node, Since: autoConfigJoinTime,
 	}
-	iss.addNames(&member, applicant{r.Node, peer.IP(), rights}, r.DNSNames, r.IPs)
-	m, err := iss.Membership(root, r.Key, member)
+	iss.addNames(&identity, applicant{r.Node, peer.IP(), rights}, r.DNSNames, r.IPs)
+	membership, err := iss.Membership(root, r.Key, identity)
 	if err != nil {
 		return nil, err
 	}
-	m.AgentToken, err = iss.cfg.Access.AgentToken(ctx, r.Node)
+	membership.AgentToken, err = iss.cfg.Access.AgentToken(ctx, r.Node)
 	if err != nil {
 		return nil, fmt.Errorf("make a token for the node: %w", err)
 	}
-	cert, err := authority.Describe([]byte(m.Certificate), r.Subject)
+	cert, err := authority.Describe([]byte(membership.Certificate), r.Subject)
 	if err != nil {
 		return nil, err
 	}
-	reply := &wire.AutoConfigReply{Certificate: *cert, ExtraCACertificates: []string{m.Roots}}
+	reply := &wire.AutoConfigReply{Certificate: *cert, ExtraCACertificates: []string{membership.Roots}}
 	_, err = caRoots(iss.cfg.State(), nil, nil, &reply.CARoots)
-	m.Certificate, m.Roots = "", "" // the reply has both in fields of their own
-	reply.Config = *m
+	membership.Certificate, membership.Roots = "", "" // the reply has both in fields of their own
+	reply.Config = *membership
 	return reply, err
 }

@@ -84,7 +84,8 @@ func (iss *Issuer) checkNewcomer(peer rpc.Peer, req *wire.SignRequest) (*tlsutil
 		return nil, errors.New("the certificate request is not for a client agent")
 	}
 	m := iss.liveMember(r.Node)
-	if m != nil && !members.CallsFrom(m, peer.IP()) && !iss.presentsName(peer, r.Node) {
+	nameBelongsToAnotherAgent := m != nil && !members.CallsFrom(m, peer.IP()) && !iss.presentsName(peer, r.Node)
+	if nameBelongsToAnotherAgent {
 		return nil, fmt.Errorf("the node name %q belongs to the live member at %s: "+
 			"choose another node_name, or wait until that agent has stopped", m.Name, m.Addr)
 	}

@@ -23,8 +23,9 @@ import (
 // This file copies the private key of the cluster's CA to all servers, so that every server can issue certificates. A change of
 // the CA is complete when all live servers have the new key.
 //
-// While a server is evicted, the other servers get the new key before the old CA is dropped. Until then, the attacker can forge
-// any server's certificate with the old CA. So the followers keep the new key on standby, and only the leader uses it.
+// While a server is evicted, the other servers get the new key before the old CA is dropped. Until then, the attacker can forge any
+// server's certificate with the old CA. So the followers keep the new key on standby: in memory, without signing with it or passing it
+// on. Only the leader uses the key.
 
 // giveCAKey returns the private key of the cluster's CA. The caller must prove with a certificate that it is a server of this datacenter.
 func (iss *Issuer) giveCAKey(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*wire.AuthorityKeyReply, error) {
@@ -34,7 +35,7 @@ func (iss *Issuer) giveCAKey(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*
 		}
 		return nil, call.ErrOnlyAddress
 	}
-	replacing, err := iss.Guard.permitsKey(peer.IP())
+	keepOnStandby, err := iss.Guard.checkKeyRequest(peer.IP())
 	if err != nil {
 		return nil, err
 	}
@@ -47,11 +48,11 @@ func (iss *Issuer) giveCAKey(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*
 		return nil, err
 	}
 	iss.log.Info("gave the private key of the CA to another server", "to", peer.String())
-	return &wire.AuthorityKeyReply{CA: ca, Keep: replacing}, nil
+	return &wire.AuthorityKeyReply{CA: ca, Keep: keepOnStandby}, nil
 }
 
-// HeldCA returns the fingerprint of the CA that signs new certificates, if this server has its private key. The
-// key may be on standby.
+// HeldCA returns the fingerprint of the CA that signs new certificates, if this server has its private key. The key may be on standby.
+// Without the key, the result is "".
 func (iss *Issuer) HeldCA() string {
 	root, err := iss.Signer()
 	if err != nil {
@@ -61,11 +62,11 @@ func (iss *Issuer) HeldCA() string {
 	if !holdsKey {
 		return ""
 	}
-	ca, err := tlsutil.CAFingerprint([]byte(root.RootCert))
+	fingerprint, err := tlsutil.CAFingerprint([]byte(root.RootCert))
 	if err != nil {
 		return ""
 	}
-	return ca
+	return fingerprint
 }
 
 // Times of FetchCAKey.
@@ -80,8 +81,8 @@ const (
 // longer trusts the older CAs. FetchCAKey returns when ctx ends, or at once if the cluster has no CA.
 func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 	pause := keyRetryFirst
-	var older []*wire.CARoot  // CAs that must be gone before this server uses its standby key
-	var previous *wire.CARoot // the last active CA whose key this server has had
+	var olderCAs []*wire.CARoot // CAs that must be gone before this server uses its standby key
+	var previousCA *wire.CARoot // the last active CA whose key this server has had
 	// Early failures are normal: a starting server replays the old CAs in its log, and may not know the other servers yet.
 	var failures loglimit.Streak
 	warned := false
@@ -95,24 +96,24 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 			// There is nothing to fetch. Wait until the CAs change.
 			pause, warned = keyRetryFirst, false
 			failures.End()
-			iss.storeConfiguredCA(root, previous)
-			previous = root
+			iss.storeConfiguredCA(root, previousCA)
+			previousCA = root
 			ws.WatchCtx(ctx)
 			continue
 		case !iss.calls.HasCertificate(): // the other servers would refuse; a reload may bring a certificate
 			pause = keyRetryMax
-		case iss.cfg.Authority.HasStandby(root.ID) && !iss.trustsAny(older):
+		case iss.cfg.Authority.HasStandby(root.ID) && !iss.trustsAny(olderCAs):
 			if err := iss.useStandbyKey(ctx); err != nil {
 				iss.log.Error("could not use the private key of the cluster's new CA, will try again", "error", err)
 			}
 		default:
-			err := iss.fetchCAKey(ctx, root)
+			err := iss.askServersForKey(ctx, root)
 			if err == nil && iss.cfg.Authority.Has(root.ID) {
 				iss.log.Info("got the private key of the cluster's CA from another server")
 				continue
 			}
 			if err == nil { // the key has arrived, but is on standby
-				older = iss.OlderCAs()
+				olderCAs = iss.OlderCAs()
 				break
 			}
 			// No server has given the key. If this server has a file with the key that it cannot use, the warning says that, too.
@@ -135,17 +136,17 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 	return nil
 }
 
-// storeConfiguredCA updates the CA's file on a server that has the key in its configuration, and so never fetches it.
-// previous is the CA that was active before, which the state drops at once if no agent needs it. active and previous may be nil.
-func (iss *Issuer) storeConfiguredCA(active, previous *wire.CARoot) {
-	if active == nil {
+// storeConfiguredCA updates the CA's file on a server that has the key in its configuration, and so never fetches it. previousCA is the
+// CA that was active before, which the state drops at once if no agent needs it. Both arguments may be nil.
+func (iss *Issuer) storeConfiguredCA(activeCA, previousCA *wire.CARoot) {
+	if activeCA == nil {
 		return
 	}
 	replaced := iss.OlderCAs()
-	if previous != nil {
-		replaced = append(replaced, previous)
+	if previousCA != nil {
+		replaced = append(replaced, previousCA)
 	}
-	if err := iss.cfg.Authority.StoreConfigured(active, replaced); err != nil {
+	if err := iss.cfg.Authority.StoreConfigured(activeCA, replaced); err != nil {
 		iss.log.Warn("could not store the CA of connect.ca_config in data_dir", "error", err)
 	}
 }
@@ -173,16 +174,16 @@ func (iss *Issuer) useStandbyKey(ctx context.Context) error {
 	return nil
 }
 
-// fetchCAKey asks all other servers until one has the key of root.
-func (iss *Issuer) fetchCAKey(ctx context.Context, root *wire.CARoot) error {
+// askServersForKey asks all other servers until one has the key of root.
+func (iss *Issuer) askServersForKey(ctx context.Context, root *wire.CARoot) error {
 	servers := iss.cfg.Router.Servers(iss.cfg.Datacenter)
 	if len(servers) == 0 {
 		return wire.ErrNoServers
 	}
-	var all []error
+	var errs []error
 	for _, s := range servers {
 		if iss.calls.LacksTLS(s.Addr) {
-			all = append(all, fmt.Errorf("%s: it has no certificate yet", s.Name))
+			errs = append(errs, fmt.Errorf("%s: it has no certificate yet", s.Name))
 			continue
 		}
 		ctx, cancel := context.WithTimeout(ctx, keyTimeout)
@@ -191,7 +192,7 @@ func (iss *Issuer) fetchCAKey(ctx context.Context, root *wire.CARoot) error {
 		cancel()
 		switch {
 		case err != nil:
-		case reply.Keep:
+		case reply.Keep: // a server is being evicted
 			err = iss.cfg.Authority.SetStandby(root.ID, reply.CA)
 		default:
 			err = iss.cfg.Authority.Adopt(root.ID, reply.CA)
@@ -199,9 +200,9 @@ func (iss *Issuer) fetchCAKey(ctx context.Context, root *wire.CARoot) error {
 		if err == nil {
 			return nil
 		}
-		all = append(all, fmt.Errorf("%s: %w", s.Name, err))
+		errs = append(errs, fmt.Errorf("%s: %w", s.Name, err))
 	}
-	return errors.Join(all...)
+	return errors.Join(errs...)
 }
 
 // AdoptCA stores the active CA with its private key, which another server has given to this one.

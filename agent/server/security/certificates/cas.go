@@ -69,8 +69,8 @@ func (iss *Issuer) Signer() (*wire.CARoot, error) {
 	return root, nil
 }
 
-// MemberSigner is like Signer, for certificates of members. It returns an error if the cluster
-// would not accept them.
+// MemberSigner is like Signer, for certificates of members. It returns an error if this server does not trust the CA, and so would
+// refuse those certificates.
 func (iss *Issuer) MemberSigner() (*wire.CARoot, error) {
 	root, err := iss.Signer()
 	if err != nil {
@@ -115,8 +115,8 @@ func (iss *Issuer) MemberTrust() string {
 	return authority.Trust(t, revoked)
 }
 
-// SharedCA returns the certificate and the private key of a CA, in PEM, if Consul has
-// left the key in the state of the cluster.
+// SharedCA returns the certificate and the private key of the CA with this ID, in PEM, if the key is in the Raft state, which all
+// servers share. Otherwise it returns "".
 func SharedCA(s *state.Store, id string) string {
 	_, roots := s.CARoots(nil)
 	for _, r := range roots {
@@ -128,6 +128,10 @@ func SharedCA(s *state.Store, id string) string {
 	}
 	return ""
 }
+
+// KeyIsInState reports whether the Raft state has the private key of the CA with this ID. That is so only for a CA that the cluster has
+// inherited from Consul, because Lictor keeps its keys in files.
+func KeyIsInState(s *state.Store, id string) bool { return SharedCA(s, id) != "" }
 
 // signerFor returns the CA that signs the certificates of agents with this role. It is like MemberSigner, with one exception. A
 // server that issues certificates to client agents (auto_config, auto_encrypt) accepts client agents with a certificate from the
@@ -144,11 +148,11 @@ func (iss *Issuer) signerFor(role tlsutil.Role) (*wire.CARoot, error) {
 	return iss.MemberSigner()
 }
 
-// AcceptsHandMade reports whether this server may accept certificates that an operator has issued without the cluster, with the
-// key of a CA. That is so if the server's configuration names CAs of its own, or if a CA of the cluster was imported.
+// AcceptsHandMade reports whether this server may accept certificates that an operator has issued without the cluster, with the key of
+// a CA. That is so if the server's configuration names CAs of its own, or if a CA of the cluster was imported or inherited from Consul.
 func (iss *Issuer) AcceptsHandMade() bool {
 	_, roots := iss.cfg.State().CARoots(nil)
-	return len(iss.cfg.ManualCAs()) > 0 || slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return !authority.MadeHere(r) })
+	return len(iss.cfg.ManualCAs()) > 0 || slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return !authority.IsGeneratedByLictor(r) })
 }
 
 // AwaitCA waits until the cluster has a CA. The leader of a new cluster makes it at once, but an
@@ -161,23 +165,23 @@ func (iss *Issuer) AwaitCA(ctx context.Context) {
 	})
 }
 
-// CertificatesEnd returns the time after which no existing certificate can be used or renewed. No certificate is valid for
+// LastUsableTime returns the time after which no existing certificate can be used or renewed. No certificate is valid for
 // longer than its CA, and an agent can renew an expired certificate for RenewExpiredFor.
-func (iss *Issuer) CertificatesEnd() (end time.Time, err error) {
+func (iss *Issuer) LastUsableTime() (expiry time.Time, err error) {
 	bundle, err := iss.memberCAs(nil)
 	if err != nil {
-		return end, err
+		return expiry, err
 	}
 	cas, err := tlsutil.ParseCertificates(bundle)
 	if err != nil {
-		return end, fmt.Errorf("the servers have no CA, so there are no certificates to revoke: %w", err)
+		return expiry, fmt.Errorf("the servers have no CA, so there are no certificates to revoke: %w", err)
 	}
 	for _, ca := range cas {
-		if ca.NotAfter.After(end) {
-			end = ca.NotAfter
+		if ca.NotAfter.After(expiry) {
+			expiry = ca.NotAfter
 		}
 	}
-	return end.Add(iss.cfg.RenewExpiredFor).UTC(), nil
+	return expiry.Add(iss.cfg.RenewExpiredFor).UTC(), nil
 }
 
 // RenewableFor returns how long an agent can come back with a certificate after it was issued.
@@ -199,8 +203,8 @@ func (iss *Issuer) SignerHash(s *state.Store) (hash [sha256.Size]byte, err error
 	if root == nil {
 		return hash, nil // the leader is about to make it
 	}
-	if known := iss.lastSigner.Load(); known != nil && known.cert == root.RootCert {
-		return known.hash, nil
+	if cached := iss.lastSigner.Load(); cached != nil && cached.cert == root.RootCert {
+		return cached.hash, nil
 	}
 	hash, err = keyHash(root)
 	if err == nil {

@@ -33,15 +33,15 @@ var errCAReplaced = errors.New("a server is being shut out, and its CA is replac
 // guardKey returns the key of an agent in Guard.agents: its role, and then its node name.
 func guardKey(server bool, node string) string { return fmt.Sprint(server, " ", wire.Fold(node)) }
 
-// Begin starts the protection. live are all live agents, and without is the name of the evicted node. If another eviction is
-// running, Begin waits for its End.
-func (g *Guard) Begin(live []serf.Member, without string) {
+// Begin starts the protection. It records the addresses of liveAgents, except that of evictedNode. If another eviction is running,
+// Begin waits for its End.
+func (g *Guard) Begin(liveAgents []serf.Member, evictedNode string) {
 	g.evicting.Lock()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.agents = map[string]netip.Addr{}
-	for _, m := range live {
-		if addr, ok := netip.AddrFromSlice(m.Addr); ok && !wire.SameName(m.Name, without) {
+	for _, m := range liveAgents {
+		if addr, ok := netip.AddrFromSlice(m.Addr); ok && !wire.SameName(m.Name, evictedNode) {
 			g.agents[guardKey(m.Tags["role"] == members.RoleServer, m.Name)] = addr.Unmap()
 		}
 	}
@@ -55,8 +55,8 @@ func (g *Guard) End() {
 	g.evicting.Unlock()
 }
 
-// permits returns an error if a peer cannot renew the certificate of a node now.
-func (g *Guard) permits(peer *rpc.Peer, m *authority.Member) error {
+// checkRenewal returns an error if a peer cannot renew the certificate of a node now.
+func (g *Guard) checkRenewal(peer *rpc.Peer, m *authority.Member) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.agents == nil || peer.Local {
@@ -69,14 +69,15 @@ func (g *Guard) permits(peer *rpc.Peer, m *authority.Member) error {
 	return nil
 }
 
-// permitsKey returns an error if a server at this address may not get the private key of the CA now. replacing means that the
-// server gets the key, but must keep it on standby.
-func (g *Guard) permitsKey(addr netip.Addr) (replacing bool, err error) {
+// checkKeyRequest returns an error if a server at this address may not get the private key of the CA now. keepOnStandby means that the
+// server gets the key, but must not use it yet: see cakey.go.
+func (g *Guard) checkKeyRequest(addr netip.Addr) (keepOnStandby bool, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	serverPrefix := guardKey(true, "")
-	for key, known := range g.agents {
-		if known == addr && strings.HasPrefix(key, serverPrefix) {
+	const isServer = true
+	serverPrefix := guardKey(isServer, "")
+	for key, agentAddr := range g.agents {
+		if agentAddr == addr && strings.HasPrefix(key, serverPrefix) {
 			return true, nil
 		}
 	}
@@ -92,9 +93,9 @@ func (g *Guard) active() bool {
 	return g.agents != nil
 }
 
-// guarded lists the methods that hand out a certificate, or a secret that leads to a certificate. They refuse all remote
-// callers while Guard is active. Authority.Key and Authority.Renew are not listed, because they ask Guard themselves.
-var guarded = []string{
+// guardedMethods lists the methods that hand out a certificate, or a secret that leads to a certificate. They refuse all remote callers
+// while Guard is active. Authority.Key and Authority.Renew are not listed, because their handlers ask Guard about each caller.
+var guardedMethods = []string{
 	wire.MethodAuthorityJoin, wire.MethodAuthorityCreateToken,
 	wire.MethodAuthorityUseCA, wire.MethodAuthorityRotateCA, wire.MethodAuthorityDropOldCAs,
 	wire.MethodAutoEncryptSign, wire.MethodAutoConfigInitialConfiguration, wire.MethodConnectCASign,
@@ -116,7 +117,7 @@ func refusalOf(method string) error {
 // All guarded methods must have been added before.
 func (iss *Issuer) GuardMethods() {
 	keyMethod := wire.MethodAuthorityKey
-	for _, name := range append([]string{keyMethod}, guarded...) {
+	for _, name := range append([]string{keyMethod}, guardedMethods...) {
 		iss.calls.Change(name, func(next rpc.Handler) rpc.Handler {
 			return func(ctx context.Context, c *rpc.Call) error {
 				if !c.Peer.Local {

@@ -1,6 +1,10 @@
-// Package certificates decides who gets a certificate from the cluster's CA: agents that join with a join token, with
-// auto_encrypt or with auto_config, agents that renew theirs, services, and servers of Consul. It also gives the private
-// key of the CA to the other servers. Package authority makes the certificates.
+// Package certificates decides who gets a certificate from the cluster's CA: agents that join with a join token, with auto_encrypt or
+// with auto_config, agents that renew theirs, services, and servers of Consul. It also gives the private key of the CA to the other
+// servers. Package authority makes the certificates.
+//
+// The certificate of an agent carries its join time: when the agent became a member of the cluster. Renewals keep that time. The
+// revocation of a node applies to each of its certificates whose join time is not after the revocation. To evict a stolen server is to
+// revoke its certificates and to replace the CA, whose private key it has.
 package certificates
 
 import (
@@ -21,7 +25,7 @@ import (
 	"lictor/tlsutil"
 )
 
-// Config configures an Issuer. All fields are required. Only tests leave out LAN and Members.
+// Config configures an Issuer. All fields are required. Only tests leave out LAN and Lookup.
 type Config struct {
 	call.Server
 	LAN *gossip.Pool
@@ -90,7 +94,7 @@ func New(cfg Config, calls *call.Methods) *Issuer {
 		cfg.ManualCAs = cfg.TLS.Roots
 	}
 	iss := &Issuer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
-	iss.joins.turn = make(chan struct{}, 1)
+	iss.joins.writeLock = make(chan struct{}, 1)
 	createToken := call.Routed(calls, wire.MethodAuthorityCreateToken,
 		call.Needs(mayCreateJoinToken), iss.checkCreateToken, iss.createToken)
 	revokeToken := call.Routed(calls, wire.MethodAuthorityRevokeToken, call.To(acl.Operator, acl.Write), checkRevokeToken, iss.revokeToken)

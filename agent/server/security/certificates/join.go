@@ -19,8 +19,8 @@ import (
 // leader logs the attempt, and a refused agent learns the reason.
 func (iss *Issuer) join(ctx context.Context, peer rpc.Peer, req *wire.JoinRequest) (*wire.Membership, error) {
 	// req.From is the address of the joining agent. Only a server that forwards the request may state it.
-	forwarded := peer.Local || peer.Identity.Role == tlsutil.RoleServer
-	if _, err := netip.ParseAddr(req.From); err != nil || !forwarded {
+	isFromServer := peer.Local || peer.Identity.Role == tlsutil.RoleServer
+	if _, err := netip.ParseAddr(req.From); err != nil || !isFromServer {
 		req.From = peer.IP().String()
 	}
 	refuse := func(err error) error {
@@ -30,7 +30,7 @@ func (iss *Issuer) join(ctx context.Context, peer rpc.Peer, req *wire.JoinReques
 	if !peer.TLS || !iss.cfg.TLS.RPC().VerifyOutgoing { // the secret has arrived in plaintext, or would be forwarded in plaintext
 		return nil, errPlaintext
 	}
-	if !forwarded { // the server that forwards a request has checked it
+	if !isFromServer { // the server that forwards a request has checked it
 		if err := tlsutil.CheckKeyProof(peer.Presented, req.Request); err != nil {
 			return nil, refuse(err)
 		}
@@ -45,7 +45,7 @@ func (iss *Issuer) join(ctx context.Context, peer rpc.Peer, req *wire.JoinReques
 		*reply = *m
 		return nil
 	})
-	if remote, is := errors.AsType[rpc.RemoteError](err); is {
+	if remote, ok := errors.AsType[rpc.RemoteError](err); ok {
 		return nil, remote // only the leader's reason, without the prefix about forwarding
 	}
 	return reply, err
@@ -61,19 +61,19 @@ func (iss *Issuer) Enroll(ctx context.Context, req *wire.JoinRequest) (*wire.Mem
 	if err != nil {
 		return nil, err
 	}
-	s, m := iss.cfg.State(), iss.NewMember(req.Node, req.Server)
+	s, identity := iss.cfg.State(), iss.NewMember(req.Node, req.Server)
 	attempt := &state.JoinAttempt{
 		TokenID: req.TokenID, Hash: authority.HashSecret(req.Secret), Server: req.Server,
-		Use: wire.JoinTokenUse{Node: req.Node, Addr: req.From, Time: m.Since},
+		Use: wire.JoinTokenUse{Node: req.Node, Addr: req.From, Time: identity.Since},
 	}
 	if _, err := s.CheckJoin(attempt); err != nil {
 		return nil, err
 	}
-	pub, key, err := KeyAndHash(req.Request)
+	pub, keyHash, err := KeyAndHash(req.Request)
 	if err != nil {
 		return nil, err
 	}
-	attempt.Use.Key = key[:]
+	attempt.Use.Key = keyHash[:]
 	// With the key, the second check also tells whether this agent repeats a join that is recorded already.
 	isRepeat, err := s.CheckJoin(attempt)
 	switch {
@@ -87,13 +87,13 @@ func (iss *Issuer) Enroll(ctx context.Context, req *wire.JoinRequest) (*wire.Mem
 	if err := iss.recordUse(ctx, attempt); err != nil {
 		return nil, err
 	}
-	out, err := iss.Membership(root, pub, m)
+	membership, err := iss.Membership(root, pub, identity)
 	if err == nil {
 		level := hclog.Info
 		if isRepeat {
 			level = hclog.Debug // the holder of a token could fill the log
 		}
-		iss.log.Log(level, "an agent joins with a join token", "node", req.Node, "role", m.Role, "from", req.From, "token", req.TokenID)
+		iss.log.Log(level, "an agent joins with a join token", "node", req.Node, "role", identity.Role, "from", req.From, "token", req.TokenID)
 	}
-	return out, err
+	return membership, err
 }

@@ -16,19 +16,19 @@ import (
 // record. To bound the bytes per second in the log, waiting agents share one write, and the pause between two writes grows with
 // the record.
 //
-// There is no goroutine: a waiting caller takes the turn, and writes the batch for all callers.
+// There is no goroutine: a waiting caller takes writeLock, and writes the batch for all callers.
 
 const (
-	// useShare is the pause after a write, per recorded use of the most used token in the batch.
-	useShare = 500 * time.Microsecond
+	// pausePerUse is the pause after a write, per recorded use of the most used token in the batch.
+	pausePerUse = 500 * time.Microsecond
 	// useTimeout limits a write. The write continues if its caller disconnects, because other callers wait for the result.
 	useTimeout = 30 * time.Second
 )
 
 // joinQueue holds the uses that are not written yet.
 type joinQueue struct {
-	turn chan struct{} // a lock: holds a value while a caller writes a batch
-	next time.Time     // earliest time of the next write; guarded by turn
+	writeLock chan struct{} // holds a value while a caller writes a batch
+	nextWrite time.Time     // earliest time of the next write; guarded by writeLock
 
 	mu      sync.Mutex // guards waiting
 	waiting []*queuedUse
@@ -41,7 +41,7 @@ type queuedUse struct {
 
 // recordUse counts a use of a join token. It returns one of the errors wire.ErrToken... if the agent may not join.
 func (iss *Issuer) recordUse(ctx context.Context, attempt *state.JoinAttempt) error {
-	if !iss.cfg.TakesNotes() { // a log of format 1 stores the request itself, and its servers cannot apply a batch
+	if !iss.cfg.TakesNotes() { // the Raft log has the older format 1, whose servers cannot apply a batch
 		_, err := iss.calls.Write(ctx, fsm.JoinToken, &fsm.JoinTokenRequest{Use: attempt})
 		return err
 	}
@@ -53,12 +53,12 @@ func (iss *Issuer) recordUse(ctx context.Context, attempt *state.JoinAttempt) er
 	case err := <-use.result:
 		return err
 	case <-ctx.Done():
-	case q.turn <- struct{}{}:
-		// The previous holder of the turn may have written this use already. Otherwise this caller writes the next batch.
-		if len(use.result) == 0 && sleep.For(ctx, time.Until(q.next)) {
+	case q.writeLock <- struct{}{}:
+		// The previous holder of the lock may have written this use already. Otherwise this caller writes the next batch.
+		if len(use.result) == 0 && sleep.For(ctx, time.Until(q.nextWrite)) {
 			iss.writeUses(ctx)
 		}
-		<-q.turn
+		<-q.writeLock
 	}
 	if len(use.result) > 0 {
 		return <-use.result
@@ -70,22 +70,22 @@ func (iss *Issuer) recordUse(ctx context.Context, attempt *state.JoinAttempt) er
 	return ctx.Err()
 }
 
-// writeUses writes all queued uses as one batch, and sends each use its result. The caller must hold the turn.
+// writeUses writes all queued uses as one batch, and sends each use its result. The caller must hold writeLock.
 func (iss *Issuer) writeUses(ctx context.Context) {
 	q := &iss.joins
 	q.mu.Lock()
 	batch := q.waiting
 	q.waiting = nil
 	q.mu.Unlock()
-	req, largest := &fsm.JoinTokenRequest{}, 0
+	req, maxUses := &fsm.JoinTokenRequest{}, 0
 	for _, use := range batch {
 		req.Uses = append(req.Uses, use.attempt)
-		largest = max(largest, iss.cfg.State().JoinTokenUses(use.attempt.TokenID))
+		maxUses = max(maxUses, iss.cfg.State().JoinTokenUses(use.attempt.TokenID))
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), useTimeout)
 	defer cancel()
 	answer, err := iss.calls.Write(ctx, fsm.JoinToken, req)
-	q.next = time.Now().Add(time.Duration(largest) * useShare)
+	q.nextWrite = time.Now().Add(time.Duration(maxUses) * pausePerUse)
 	for i, use := range batch {
 		if err != nil {
 			use.result <- err

@@ -17,14 +17,20 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file creates, lists and revokes join tokens. A token has a secret, by which the servers recognize a new agent, and the hash of a
+// CA, by which the agent recognizes the servers. The Raft state has only a hash of the secret.
+
 // mayCreateJoinToken requires operator:write. It also requires keyring:read, because the new agent gets the gossip key. A join token
 // for a server needs acl:write too, because a server can read and change everything, including all ACL tokens.
 func mayCreateJoinToken(a *call.Asker, req *wire.CreateJoinTokenRequest) error {
 	if err := a.Require(acl.Operator, "", acl.Write); err != nil {
 		return err
 	}
-	if err := a.Require(acl.Keyring, "", acl.Read); err != nil || !req.Server {
+	if err := a.Require(acl.Keyring, "", acl.Read); err != nil {
 		return err
+	}
+	if !req.Server {
+		return nil
 	}
 	return a.Require(acl.ACL, "", acl.Write)
 }
@@ -69,9 +75,9 @@ func (iss *Issuer) createToken(ctx context.Context, req *wire.CreateJoinTokenReq
 	if _, err := iss.MemberSigner(); err != nil {
 		return err
 	}
-	// The new agent must recognize the servers. Their certificates may be from another CA than
-	// the one that signs its own.
-	ca, err := iss.oldestCA()
+	// The new agent must recognize the servers. Their certificates may be from another CA than the CA that will sign the agent's
+	// certificate.
+	ca, err := iss.caHashForToken()
 	if err != nil {
 		return err
 	}
@@ -94,13 +100,12 @@ func (iss *Issuer) createToken(ctx context.Context, req *wire.CreateJoinTokenReq
 	return nil
 }
 
-// oldestCA returns the PublicKeyHash of the CA that verifies the certificates of all servers.
-// While the CA changes, that is the oldest one, because it has signed the others. Otherwise it is the CA that
-// has signed this server's own certificate.
+// caHashForToken returns the PublicKeyHash of the CA that verifies the certificates of all servers. While the CA changes, that is the oldest
+// CA, because it has cross-signed its successor. Otherwise it is the CA that has signed this server's own certificate.
 //
 // If a revoked server may have the key of the oldest CA, as after an interrupted eviction, the result is also the CA of this server's
 // certificate. Once this server has renewed its certificate, a token does not lead a new agent to the thief.
-func (iss *Issuer) oldestCA() (hash [sha256.Size]byte, err error) {
+func (iss *Issuer) caHashForToken() (hash [sha256.Size]byte, err error) {
 	_, roots := iss.cfg.State().CARoots(nil)
 	var oldest *wire.CARoot
 	activeIsCrossSigned := slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return r.Active && len(r.IntermediateCerts) > 0 })
@@ -116,8 +121,9 @@ func (iss *Issuer) oldestCA() (hash [sha256.Size]byte, err error) {
 	return keyHash(oldest)
 }
 
-// mayBeStolen reports whether a server was revoked after a CA became valid. CAs are backdated, so that includes the CA that the
-// eviction itself has made. The cost is small: at the next change of the CA, a token may work only at servers that have renewed.
+// mayBeStolen reports whether a revoked server may have the private key of a CA: the server was revoked after the CA became valid. CAs
+// are backdated, so that includes the CA that the eviction itself has made. The cost is small: at the next change of the CA, a token
+// may work only at servers that have renewed.
 func (iss *Issuer) mayBeStolen(ca *wire.CARoot) bool {
 	_, revoked := iss.cfg.State().Revocations(nil)
 	return slices.ContainsFunc(revoked, func(r *wire.Revocation) bool { return r.Server && r.Time.After(ca.NotBefore) })

@@ -25,13 +25,13 @@ func (iss *Issuer) Membership(root *wire.CARoot, pub crypto.PublicKey, m authori
 		return nil, err
 	}
 	_, revoked := iss.cfg.State().Revocations(nil)
-	internal := iss.cfg.TLS.RPC()
+	rpcSettings := iss.cfg.TLS.RPC()
 	out := &wire.Membership{
 		Revoked:    revoked,
 		Datacenter: m.Datacenter, Domain: m.Domain, Certificate: string(cert), Roots: string(cas), Time: time.Now(),
 		Settings: wire.MemberSettings{
-			VerifyIncoming: internal.VerifyIncoming, VerifyOutgoing: internal.VerifyOutgoing,
-			VerifyServerHostname: internal.VerifyServerHostname,
+			VerifyIncoming: rpcSettings.VerifyIncoming, VerifyOutgoing: rpcSettings.VerifyOutgoing,
+			VerifyServerHostname: rpcSettings.VerifyServerHostname,
 		},
 	}
 	if m.Role == tlsutil.RoleClient {
@@ -45,25 +45,26 @@ func (iss *Issuer) Membership(root *wire.CARoot, pub crypto.PublicKey, m authori
 	// replace this server's own, because this server may not have applied the plan's current step yet. But the plan is ignored if
 	// nothing was decided, or if this server has not caught up with the log and may have an old plan.
 	if _, plan := iss.cfg.State().SecurePlan(nil); plan.Decides() && iss.cfg.Consensus.CaughtUp() {
-		own := out.Settings
+		serverSettings := out.Settings
 		out.Step, out.Settings = plan.Step, plan.Settings()
 		// A plan may begin below the settings of the servers. An agent with auto_config has no stricter settings in its own files,
 		// so the servers would refuse it.
-		if m.Since.Equal(autoConfigJoinTime) && !plan.Lowering {
-			out.Settings = out.Settings.AtLeast(own)
+		joinedWithAutoConfig := m.Since.Equal(autoConfigJoinTime)
+		if joinedWithAutoConfig && !plan.Lowering {
+			out.Settings = out.Settings.AtLeast(serverSettings)
 		}
 	}
 	return out, nil
 }
 
 // NewMember returns the identity of an agent that joins now. Its join time is after any revocation of its name.
-func (iss *Issuer) NewMember(node string, server bool) authority.Member {
-	since := time.Now().UTC()
-	if r := iss.cfg.State().Revocation(node); r != nil && !since.After(r.Time) { // the clock of an earlier leader was ahead
-		since = r.Time.Add(1)
+func (iss *Issuer) NewMember(node string, isServer bool) authority.Member {
+	joinTime := time.Now().UTC()
+	if r := iss.cfg.State().Revocation(node); r != nil && !joinTime.After(r.Time) { // the clock of an earlier leader was ahead
+		joinTime = r.Time.Add(time.Nanosecond)
 	}
-	m := authority.Member{Role: tlsutil.RoleClient, Datacenter: iss.cfg.Datacenter, Domain: iss.cfg.Domain, Node: node, Since: since}
-	if server {
+	m := authority.Member{Role: tlsutil.RoleClient, Datacenter: iss.cfg.Datacenter, Domain: iss.cfg.Domain, Node: node, Since: joinTime}
+	if isServer {
 		m.Role = tlsutil.RoleServer
 	}
 	return m
@@ -80,7 +81,8 @@ func (iss *Issuer) AdoptSelf(node string, request []byte) (*wire.Membership, err
 	if err != nil {
 		return nil, err
 	}
-	return iss.Membership(root, pub, iss.NewMember(node, true))
+	const isServer = true
+	return iss.Membership(root, pub, iss.NewMember(node, isServer))
 }
 
 // KeyAndHash returns the public key in a certificate request, and its PublicKeyHash.

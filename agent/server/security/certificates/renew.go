@@ -18,6 +18,9 @@ import (
 	"lictor/tlsutil"
 )
 
+// This file renews the certificates of agents. The old certificate is the agent's only credential. So the role, the node name and the
+// join time are copied from that certificate, and only the new public key comes from the request.
+
 // renew replaces the certificate that an agent presents, which may have expired. The reply also has the gossip key, for an
 // agent that was down while the key changed.
 //
@@ -50,6 +53,7 @@ const lateTokenTimeout = 2 * time.Second
 // agent's verified certificate. A renewal does not fail for lack of a token: the agent asks again at its next renewal.
 func (iss *Issuer) lateAgentToken(ctx context.Context, cert *x509.Certificate) string {
 	node := authority.IssuedName(cert, tlsutil.RoleClient, iss.cfg.Datacenter, iss.cfg.Domain)
+	// All agents with auto_config have the same fixed join time in their certificates, so that time shows how an agent has joined.
 	joinedWithAutoConfig := tlsutil.MemberSince(cert).Equal(autoConfigJoinTime)
 	if node == "" || !joinedWithAutoConfig {
 		return ""
@@ -83,9 +87,9 @@ func (iss *Issuer) RenewSelf(certs []*x509.Certificate, request []byte) (*wire.M
 	return iss.reissue(rpc.Peer{Local: true, Presented: certs}, &wire.RenewRequest{Request: request})
 }
 
-// errByHand refuses to renew a certificate that an operator has made by hand. A renewal also hands out the gossip key, and the
+// errHandMade refuses to renew a certificate that an operator has made by hand. A renewal also hands out the gossip key, and the
 // holder of such a certificate may not be an agent, and may never have had that key.
-var errByHand = errors.New("the servers have not issued this certificate, and do not renew it: " +
+var errHandMade = errors.New("the servers have not issued this certificate, and do not renew it: " +
 	"make a new one in the same way, or join with a join token")
 
 // reissue verifies the certificate that a peer presents, and issues a new certificate with the same identity.
@@ -106,48 +110,50 @@ func (iss *Issuer) reissue(peer rpc.Peer, req *wire.RenewRequest) (*wire.Members
 	if err != nil {
 		return nil, err
 	}
-	m := authority.Member{
+	identity := authority.Member{
 		Role: id.Role, Datacenter: iss.cfg.Datacenter, Domain: iss.cfg.Domain, Since: tlsutil.MemberSince(peer.Presented[0]),
 	}
-	m.Node = authority.IssuedName(peer.Presented[0], m.Role, m.Datacenter, m.Domain)
-	if m.Node == "" && peer.Local {
+	identity.Node = authority.IssuedName(peer.Presented[0], identity.Role, identity.Datacenter, identity.Domain)
+	if identity.Node == "" && peer.Local {
 		// This server renews its own certificate (RenewSelf). An earlier release may have issued it without the node name.
-		m.Node = iss.cfg.LAN.LocalMember().Name
+		identity.Node = iss.cfg.LAN.LocalMember().Name
 	}
-	if m.Node == "" {
-		return nil, errByHand
+	if identity.Node == "" {
+		return nil, errHandMade
 	}
-	if err := iss.Guard.permits(&peer, &m); err != nil {
+	// While a stolen server is evicted, the old certificate may be forged. Guard then also checks the address of the caller.
+	if err := iss.Guard.checkRenewal(&peer, &identity); err != nil {
 		return nil, err
 	}
-	if m.Role == tlsutil.RoleClient {
+	if identity.Role == tlsutil.RoleClient {
 		// The agent keeps its additional names, except those that belong to other members by now. A renewal has no ACL token, and
 		// the names come from the verified old certificate, not from the request. So the check of the token's rights is skipped.
-		old := peer.Presented[0]
-		iss.addNames(&m, applicant{m.Node, peer.IP(), acl.Unrestricted()}, old.DNSNames, old.IPAddresses)
+		oldCert := peer.Presented[0]
+		iss.addNames(&identity, applicant{identity.Node, peer.IP(), acl.Unrestricted()}, oldCert.DNSNames, oldCert.IPAddresses)
 	}
-	if ip := iss.gossipAddress(peer, m.Node); ip != nil && !slices.ContainsFunc(m.IPs, ip.Equal) {
-		m.IPs = append(m.IPs, ip)
+	if ip := iss.addressForCertificate(peer, identity.Node); ip != nil && !slices.ContainsFunc(identity.IPs, ip.Equal) {
+		identity.IPs = append(identity.IPs, ip)
 	}
-	out, err := iss.Membership(root, pub, m)
+	membership, err := iss.Membership(root, pub, identity)
 	if err == nil {
-		iss.log.Debug("renewed a certificate", "node", m.Node, "role", m.Role, "from", peer.String())
+		iss.log.Debug("renewed a certificate", "node", identity.Node, "role", identity.Role, "from", peer.String())
 	}
-	return out, err
+	return membership, err
 }
 
-// gossipAddress returns a node's address in gossip if the peer calls from that address, and otherwise nil. The address goes
-// into the certificate, so that programs can verify the agent's HTTPS API by IP address.
-func (iss *Issuer) gossipAddress(peer rpc.Peer, node string) net.IP {
-	if iss.cfg.Lookup == nil {
+// addressForCertificate returns the IP address to add to a node's certificate, so that programs can verify the agent's HTTPS API by
+// address. That is the node's address in gossip, if the peer calls from there or is this server itself. The result is nil for any other
+// peer, for a node that is not alive, and for a loopback address.
+func (iss *Issuer) addressForCertificate(peer rpc.Peer, node string) net.IP {
+	if iss.cfg.Lookup == nil { // only in tests, which have no member list
 		return nil
 	}
 	m := iss.liveMember(node)
 	if m == nil {
 		return nil
 	}
-	callsFromThere := peer.Local || members.HasAddr(m, peer.IP())
-	if !callsFromThere || m.Addr.IsLoopback() {
+	ownsAddress := peer.Local || members.HasAddr(m, peer.IP())
+	if !ownsAddress || m.Addr.IsLoopback() {
 		return nil
 	}
 	return m.Addr

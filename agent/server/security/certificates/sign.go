@@ -18,15 +18,15 @@ import (
 )
 
 // This file answers ConnectCA.Sign, which issues certificates to services, to clients with auto_encrypt, and to servers of
-// Consul. maySign checks the peer, and mayCertify checks the token.
+// Consul. authorizePeer checks the peer, and authorizeToken checks the token.
 
 // errNodeRevoked means that a client agent with auto_encrypt or auto_config has the name of a revoked node. The servers cannot
 // tell a new agent with that name from the revoked agent.
 var errNodeRevoked = errors.New("the certificates of this node were revoked (lictor authority revoke): " +
 	"if the machine is yours, let its agent join with a join token, or give it another node_name")
 
-// Errors for requests of Consul's servers. During a takeover, each Consul server requests a certificate from the cluster's CA
-// when it starts, and retries until it succeeds.
+// Errors for requests of Consul's servers. While Lictor's servers replace those of a Consul cluster, each Consul server requests a
+// certificate from the cluster's CA when it starts, and retries until it succeeds.
 var (
 	errNotServer   = errors.New("only a server of this datacenter can have the certificate of one")
 	errNotConsulCA = errors.New("only servers of Consul need this certificate, and the cluster's CA is not that of Consul")
@@ -37,7 +37,7 @@ var (
 func (iss *Issuer) signMethod() call.Method {
 	m := call.Routed(iss.calls, wire.MethodConnectCASign, call.InHandler, nil, iss.signAnywhere)
 	m.Handle = iss.calls.AfterLog(call.WithPeer(func(ctx context.Context, peer rpc.Peer, req *wire.SignRequest) (*wire.IssuedCert, error) {
-		if err := iss.maySign(peer, req); err != nil {
+		if err := iss.authorizePeer(peer, req); err != nil {
 			return nil, iss.refuseCertificate(peer, err)
 		}
 		reply := &wire.IssuedCert{}
@@ -58,6 +58,7 @@ func (iss *Issuer) refuseCertificate(peer rpc.Peer, err error) error {
 	return err
 }
 
+// parseRequest parses a certificate request. It refuses a request for another datacenter, or for a revoked node.
 func (iss *Issuer) parseRequest(req *wire.SignRequest) (*tlsutil.NamedRequest, error) {
 	r, err := tlsutil.ParseNamedRequest(req.CSR)
 	if err != nil {
@@ -73,13 +74,18 @@ func (iss *Issuer) parseRequest(req *wire.SignRequest) (*tlsutil.NamedRequest, e
 	return r, nil
 }
 
-// maySign returns an error if the peer may not have the certificate. Every agent may get certificates for services, if the
-// token permits it (see mayCertify). A client agent may renew its own certificate. A server has checked the requests that it
+// authorizePeer returns an error if the peer may not have the certificate. Every agent may get certificates for services, if the
+// token permits it (see authorizeToken). A client agent may renew its own certificate. A server has checked the requests that it
 // forwards. Only a server may get a server's certificate.
-func (iss *Issuer) maySign(peer rpc.Peer, req *wire.SignRequest) error {
+func (iss *Issuer) authorizePeer(peer rpc.Peer, req *wire.SignRequest) error {
 	r, err := iss.parseRequest(req)
-	if err != nil || r.Service != "" || peer.Classes()&wire.AllowServer != 0 {
+	if err != nil {
 		return err
+	}
+	isForService := r.Service != ""
+	peerIsServer := peer.Classes()&wire.AllowServer != 0
+	if isForService || peerIsServer {
+		return nil
 	}
 	if r.Server {
 		return errNotServer
@@ -98,13 +104,16 @@ func (iss *Issuer) maySign(peer rpc.Peer, req *wire.SignRequest) error {
 	return iss.refuseRoleNames(r)
 }
 
-// mayCertify returns the rights of the request's token, or an error if they do not permit the certificate. The holder of a
+// authorizeToken returns the rights of the request's token, or an error if they do not permit the certificate. The holder of a
 // certificate can impersonate its service or node, so the token needs service:write or node:write. Client agents also check
 // this for their users, but a stolen client does not.
-func (iss *Issuer) mayCertify(ctx context.Context, req *wire.SignRequest) (*acl.Caller, error) {
+func (iss *Issuer) authorizeToken(ctx context.Context, req *wire.SignRequest) (*acl.Caller, error) {
 	r, err := iss.parseRequest(req)
-	if err != nil || r.Server { // a server's certificate needs no token: maySign has checked that the peer is a server
+	if err != nil {
 		return nil, err
+	}
+	if r.Server {
+		return nil, nil // a server's certificate needs no token: authorizePeer has checked that the peer is a server
 	}
 	a, err := iss.calls.Asker(ctx, req)
 	if err != nil {
@@ -118,7 +127,7 @@ func (iss *Issuer) mayCertify(ctx context.Context, req *wire.SignRequest) (*acl.
 
 // signHere issues a certificate with the key of this server, if the token of the request permits it.
 func (iss *Issuer) signHere(ctx context.Context, req *wire.SignRequest, reply *wire.IssuedCert) error {
-	rights, err := iss.mayCertify(ctx, req)
+	rights, err := iss.authorizeToken(ctx, req)
 	if err != nil {
 		return err
 	}
@@ -153,13 +162,14 @@ func (iss *Issuer) sign(ctx context.Context, rights *acl.Caller, req *wire.SignR
 	if err != nil {
 		return err
 	}
-	if r.Server && SharedCA(iss.cfg.State(), root.ID) == "" {
+	if r.Server && !KeyIsInState(iss.cfg.State(), root.ID) { // only a CA of Consul has its key in the Raft state
 		return errNotConsulCA
 	}
 	var cert []byte
 	if r.Node == "" { // the certificate is for a service, or for a server of Consul
 		cert, err = iss.cfg.Authority.IssueForSubject(root, r.Key, r.Subject, iss.cfg.Domain, iss.cfg.CertificateTTL)
 	} else { // it is for a client agent with auto_encrypt
+		// Open marks the certificate as one that does not prove membership.
 		m := authority.Member{Role: tlsutil.RoleClient, Datacenter: iss.cfg.Datacenter, Domain: iss.cfg.Domain, Node: r.Node, Open: true}
 		iss.addNames(&m, applicant{r.Node, applicantAddr(ctx), rights}, r.DNSNames, r.IPs)
 		cert, err = iss.cfg.Authority.Issue(root, r.Key, m, iss.cfg.CertificateTTL)
