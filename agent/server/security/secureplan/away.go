@@ -17,13 +17,14 @@ import (
 // miss. Every cluster-wide change must use these functions instead of the member list of gossip. That list is not enough: seconds
 // after a server has failed, autopilot marks it as left, and later gossip forgets it, although the server may still come back.
 
-// Members returns the members of this datacenter. The list includes each lost server (see state.Lost) as a failed member.
+// Members returns the members of this datacenter. The list includes each lost server as a failed member. A lost server is one that is
+// gone without having left: see state.Lost.
 func (k *Keeper) Members() []serf.Member {
 	list := k.cfg.Members()
 	for _, lost := range k.cfg.State().Lost().Servers {
-		renamed := slices.ContainsFunc(list, func(m serf.Member) bool { return m.Status == serf.StatusAlive && m.Tags["id"] == lost.ID })
+		isAlive := slices.ContainsFunc(list, func(m serf.Member) bool { return m.Status == serf.StatusAlive && m.Tags["id"] == lost.ID })
 		switch m := members.Named(list, lost.Node); {
-		case renamed: // the server is alive with the same ID, perhaps under another name
+		case isAlive: // the server is alive with the same ID, perhaps under another name
 		case m == nil:
 			list = append(list, k.placeholder(lost, list))
 		case m.Status != serf.StatusAlive:
@@ -60,34 +61,34 @@ func (k *Keeper) HasConfirmedCertificate(node string) bool {
 // Outlook predicts how agents that are down can get back into the cluster. Gossip tags alone cannot tell: in a large pool, a
 // client agent announces its certificate only hours after it got it. Use an Outlook for one pass over the members.
 type Outlook struct {
-	k        *Keeper
-	plan     *wire.SecurePlan            // may be nil
-	left     map[string]state.LeftClient // the clients left behind (see leftbehind.go), by name in lower case
-	poolSize int
+	k          *Keeper
+	plan       *wire.SecurePlan            // may be nil
+	leftBehind map[string]state.LeftClient // clients that may get their first certificate later (see leftbehind.go), by name in lower case
+	poolSize   int
 }
 
 // Outlook returns an Outlook for the current state.
 func (k *Keeper) Outlook() *Outlook {
 	_, plan := k.cfg.State().SecurePlan(nil)
-	return &Outlook{k: k, plan: plan, left: k.LeftBehind(), poolSize: k.PoolSize()}
+	return &Outlook{k: k, plan: plan, leftBehind: k.LeftBehind(), poolSize: k.PoolSize()}
 }
 
 // PoolSize returns the number of members in any status, as members.TagsMayLag needs it.
 func (k *Keeper) PoolSize() int { return members.PoolSize(k.cfg.Lookup) }
 
 // NumLeftBehind returns how many client agents are in the list of clients left behind.
-func (o *Outlook) NumLeftBehind() int { return len(o.left) }
+func (o *Outlook) NumLeftBehind() int { return len(o.leftBehind) }
 
-// IsNoted reports whether the list of clients left behind has a client agent with this name.
-func (o *Outlook) IsNoted(node string) bool {
-	_, noted := o.left[wire.Fold(node)]
-	return noted
+// IsLeftBehind reports whether the list of clients left behind has a client agent with this name.
+func (o *Outlook) IsLeftBehind(node string) bool {
+	_, found := o.leftBehind[wire.Fold(node)]
+	return found
 }
 
-// Adopts reports whether a member was left behind, and can get its certificate with the key that it announces.
-func (o *Outlook) Adopts(m *members.Member) bool {
-	noted, found := o.left[wire.Fold(m.Name)]
-	return found && noted.Key == m.AdoptionKey && m.Role == members.RoleClient
+// CanBeAdopted reports whether a member was left behind, and can get its certificate with the key that it announces.
+func (o *Outlook) CanBeAdopted(m *members.Member) bool {
+	entry, found := o.leftBehind[wire.Fold(m.Name)]
+	return found && entry.Key == m.AdoptionKey && m.Role == members.RoleClient
 }
 
 // IsCertified reports whether a member has said that it has a certificate from the cluster. With that certificate, the member
@@ -96,21 +97,21 @@ func (o *Outlook) IsCertified(m *members.Member) bool {
 	return m.Encryption.Issued || o.k.HasConfirmedCertificate(m.Name)
 }
 
-// MustBeCertified reports whether the plan implies that a member has a certificate from the cluster, although the member's
+// PlanImpliesCertificate reports whether the plan implies that a member has a certificate from the cluster, although the member's
 // outdated tag shows no certificate. That is so if the cluster has passed the step at which clients get certificates, and the
 // member is neither excepted nor left behind.
-func (o *Outlook) MustBeCertified(m *members.Member) bool {
+func (o *Outlook) PlanImpliesCertificate(m *members.Member) bool {
 	tagIsOld := members.TagsMayLag(m.Role, o.poolSize) && m.AdoptionKey != "" && m.Encryption.Role == ""
 	allHaveCertificates := o.plan.Decides() && o.plan.Step >= wire.SecureSending
-	return tagIsOld && allHaveCertificates && !o.plan.Excepts(m.Name) && !o.IsNoted(m.Name)
+	return tagIsOld && allHaveCertificates && !o.plan.Excepts(m.Name) && !o.IsLeftBehind(m.Name)
 }
 
-// CatchesUp reports whether a member uses a certificate from the cluster, and so can fetch a gossip key that it has missed.
-func (o *Outlook) CatchesUp(m *members.Member) bool {
+// CanFetchMissedKey reports whether a member uses a certificate from the cluster, and so can fetch a gossip key that it has missed.
+func (o *Outlook) CanFetchMissedKey(m *members.Member) bool {
 	if keepsOwnCertificate(m) {
 		return false
 	}
-	return o.IsCertified(m) || o.MustBeCertified(m)
+	return o.IsCertified(m) || o.PlanImpliesCertificate(m)
 }
 
 // HasNoKey reports whether a member has no gossip key that it could lose. Its tag must show no key. If the tag may be outdated, the
@@ -132,7 +133,7 @@ func keepsOwnCertificate(m *members.Member) bool {
 // behind even if the client has left gossip, or if this server does not know the client after a restart.
 func (k *Keeper) Away() (away []wire.AwayAgent) {
 	outlook := k.Outlook()
-	unlisted := maps.Clone(outlook.left) // after the loop: the clients left behind that gossip does not know, or shows as left
+	unlisted := maps.Clone(outlook.leftBehind) // after the loop: the clients left behind that gossip does not know, or shows as left
 	for _, m := range k.Members() {
 		if len(unlisted) > 0 && m.Status != serf.StatusLeft {
 			delete(unlisted, wire.Fold(m.Name))
@@ -141,10 +142,10 @@ func (k *Keeper) Away() (away []wire.AwayAgent) {
 			continue
 		}
 		member := members.Parse(m)
-		catchesUp := outlook.CatchesUp(&member)
+		catchesUp := outlook.CanFetchMissedKey(&member)
 		away = append(away, wire.AwayAgent{
 			Node: m.Name, Datacenter: k.cfg.Datacenter, Server: member.Role == members.RoleServer,
-			CatchesUp: catchesUp, Adopts: !catchesUp && outlook.Adopts(&member),
+			CatchesUp: catchesUp, Adopts: !catchesUp && outlook.CanBeAdopted(&member),
 		})
 	}
 	for _, c := range unlisted {

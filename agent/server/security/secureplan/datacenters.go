@@ -14,8 +14,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file is about the other datacenters: which exist, which step they have reached, and which CAs they have. The leader
-// polls them with Ask, caches their answers, and copies the result into the plan.
+// This file is about the other datacenters: which exist, which step they have reached, and which CAs they have. The leader polls them
+// with PollDatacenters, caches their answers, and copies the result into the plan.
 
 // Datacenters returns the names of all other known datacenters, even if none of their servers is alive.
 func (k *Keeper) Datacenters() []string {
@@ -58,8 +58,8 @@ func (k *Keeper) NoteDatacenters() {
 	k.saveFailed = err != nil
 }
 
-// NoAnswer says why another datacenter could not be asked.
-func (k *Keeper) NoAnswer(dc string, err error) string {
+// ExplainNoAnswer says why another datacenter could not be asked.
+func (k *Keeper) ExplainNoAnswer(dc string, err error) string {
 	why := "it could not be asked: " + err.Error()
 	if last := k.seen.lastSeen(dc); errors.Is(err, wire.ErrNoPath) && !last.IsZero() {
 		why += fmt.Sprintf(". Its servers were last seen on %s, and this datacenter waits for them until %s",
@@ -84,11 +84,11 @@ func (k *Keeper) SetTarget(ctx context.Context, dc string, req *wire.SecureSetRe
 	return k.cfg.Access.CallRemote(ctx, wire.MethodSecureSet, &forward, &wire.SecureSetReply{}, options)
 }
 
-// DatacentersChanged reports whether the CAs of another datacenter differ from its CAs in the plan.
-func (k *Keeper) DatacentersChanged(plan *wire.SecurePlan) bool {
-	for _, dc := range k.Known(plan) {
-		same := func(d wire.SecureDatacenter) bool { return d.Name == dc.Name && d.CAs == dc.CAs }
-		if dc.CAs != "" && !slices.ContainsFunc(plan.Datacenters, same) {
+// RemoteCAsChanged reports whether the CAs of another datacenter differ from its CAs in the plan.
+func (k *Keeper) RemoteCAsChanged(plan *wire.SecurePlan) bool {
+	for _, dc := range k.DatacenterStates(plan) {
+		hasSameCAs := func(d wire.SecureDatacenter) bool { return d.Name == dc.Name && d.CAs == dc.CAs }
+		if dc.CAs != "" && !slices.ContainsFunc(plan.Datacenters, hasSameCAs) {
 			return true
 		}
 	}
@@ -98,16 +98,16 @@ func (k *Keeper) DatacentersChanged(plan *wire.SecurePlan) bool {
 // UpdateDatacenters writes the latest known state of the other datacenters into the plan.
 func (k *Keeper) UpdateDatacenters(ctx context.Context) error {
 	return k.Change(ctx, func(p *wire.SecurePlan) error {
-		p.Datacenters = k.ForPlan(p)
+		p.Datacenters = k.DatacentersForPlan(p)
 		return nil
 	})
 }
 
-// ForPlan returns the new value for plan.Datacenters: the result of Known, plus the datacenters in the plan that have left or
-// have been away for too long. These stay because their servers could not come back without their CAs in the plan. To remove
-// such a datacenter and its CAs, an operator excepts it.
-func (k *Keeper) ForPlan(plan *wire.SecurePlan) []wire.SecureDatacenter {
-	list := k.Known(plan)
+// DatacentersForPlan returns the new value for plan.Datacenters: the result of DatacenterStates, plus the datacenters in the plan that have left
+// or have been away for too long. These stay because their servers could not come back without their CAs in the plan. To remove such a
+// datacenter and its CAs, an operator excepts it.
+func (k *Keeper) DatacentersForPlan(plan *wire.SecurePlan) []wire.SecureDatacenter {
+	list := k.DatacenterStates(plan)
 	for _, dc := range plan.Datacenters {
 		known := slices.ContainsFunc(list, func(d wire.SecureDatacenter) bool { return d.Name == dc.Name })
 		if !known && !plan.Excepts(dc.Name) {
@@ -117,29 +117,29 @@ func (k *Keeper) ForPlan(plan *wire.SecurePlan) []wire.SecureDatacenter {
 	return list
 }
 
-// Answer returns the last answer of another datacenter, or nil.
-func (k *Keeper) Answer(dc string) *wire.SecureProgress {
+// LastProgress returns the last answer of another datacenter, or nil.
+func (k *Keeper) LastProgress(dc string) *wire.SecureProgress {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.answers[dc]
 }
 
-// Forget forgets the last answer of another datacenter.
-func (k *Keeper) Forget(dc string) {
+// ForgetProgress forgets the last answer of another datacenter.
+func (k *Keeper) ForgetProgress(dc string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	delete(k.answers, dc)
 }
 
-// Known returns the other datacenters, each with the state from its latest answer, or else from the plan.
-func (k *Keeper) Known(plan *wire.SecurePlan) []wire.SecureDatacenter {
+// DatacenterStates returns the other datacenters, each with the state from its latest answer, or else from the plan.
+func (k *Keeper) DatacenterStates(plan *wire.SecurePlan) []wire.SecureDatacenter {
 	var list []wire.SecureDatacenter
 	for _, name := range k.Datacenters() {
 		dc := wire.SecureDatacenter{Name: name, Lowest: wire.SecurePlain, Highest: wire.SecurePlain}
 		if i := slices.IndexFunc(plan.Datacenters, func(d wire.SecureDatacenter) bool { return d.Name == name }); i >= 0 {
 			dc = plan.Datacenters[i]
 		}
-		if p := k.Answer(name); p != nil && p.Error == "" {
+		if p := k.LastProgress(name); p != nil && p.Error == "" {
 			dc.CAs = p.CAs
 			dc.Lowest, dc.Highest = p.Range()
 		}
@@ -148,20 +148,20 @@ func (k *Keeper) Known(plan *wire.SecurePlan) []wire.SecureDatacenter {
 	return list
 }
 
-// Ask polls the other datacenters for their progress, and caches the answers. It sends the target again to a datacenter that
+// PollDatacenters polls the other datacenters for their progress, and caches the answers. It sends the target again to a datacenter that
 // lacks it, because that datacenter may have been unreachable before. Only the datacenter in which the change began does that, and
 // only while the encryption is raised.
-func (k *Keeper) Ask(ctx context.Context, plan *wire.SecurePlan) {
+func (k *Keeper) PollDatacenters(ctx context.Context, plan *wire.SecurePlan) {
 	var asked sync.WaitGroup
 	for _, dc := range k.Datacenters() {
 		asked.Go(func() {
-			p := k.Progress(ctx, dc)
+			progress := k.FetchProgress(ctx, dc)
 			k.mu.Lock()
-			k.answers[dc] = p
+			k.answers[dc] = progress
 			k.mu.Unlock()
 			isOrigin := plan.Origin == k.cfg.Datacenter
-			hasTarget := p.Plan != nil && p.Plan.Target >= plan.Target
-			if p.Error != "" || plan.Lowering || !isOrigin || hasTarget {
+			hasTarget := progress.Plan != nil && progress.Plan.Target >= plan.Target
+			if progress.Error != "" || plan.Lowering || !isOrigin || hasTarget {
 				return
 			}
 			err := k.SetTarget(ctx, dc, &wire.SecureSetRequest{Target: plan.Target, Except: plan.Except})
@@ -174,8 +174,8 @@ func (k *Keeper) Ask(ctx context.Context, plan *wire.SecurePlan) {
 	asked.Wait()
 }
 
-// Progress asks another datacenter for its progress. A failure is in the Error field of the result.
-func (k *Keeper) Progress(ctx context.Context, dc string) *wire.SecureProgress {
+// FetchProgress asks another datacenter for its progress. A failure is in the Error field of the result.
+func (k *Keeper) FetchProgress(ctx context.Context, dc string) *wire.SecureProgress {
 	ctx, cancel := context.WithTimeout(ctx, RemoteTimeout)
 	defer cancel()
 	var reply wire.SecureStatus
@@ -203,9 +203,10 @@ func (k *Keeper) LocalCAs() (cas string) {
 	return cas
 }
 
-// KnowsLocalCAs reports whether the plan of another datacenter had the CAs of this one at its last answer. Its servers trust them then.
+// KnowsLocalCAs reports whether the plan of another datacenter had the CAs of this datacenter at its last answer. If so, the servers
+// there trust these CAs.
 func (k *Keeper) KnowsLocalCAs(dc string) bool {
-	answer, cas := k.Answer(dc), k.LocalCAs()
+	answer, cas := k.LastProgress(dc), k.LocalCAs()
 	isLocal := func(d wire.SecureDatacenter) bool { return d.Name == k.cfg.Datacenter && d.CAs == cas }
 	return answer != nil && answer.Plan != nil && slices.ContainsFunc(answer.Plan.Datacenters, isLocal)
 }

@@ -1,5 +1,8 @@
-// Package secureplan keeps a datacenter's encryption plan (wire.SecurePlan). It writes changes of the plan to Raft, and tracks
-// the progress of the other datacenters and the agents that are away. Packages security and gossipkeys carry out the plan.
+// Package secureplan keeps a datacenter's encryption plan (wire.SecurePlan). It writes changes of the plan to Raft, and tracks the
+// progress of the other datacenters and the agents that are away. Packages security and gossipkeys carry out the plan.
+//
+// The plan records the current step and the target of "lictor secure", and any change of the gossip key that is in progress. It excepts
+// the agents and datacenters that the operator has named in -except: the steps do not wait for those.
 package secureplan
 
 import (
@@ -55,7 +58,7 @@ type Keeper struct {
 func New(cfg Config, calls *call.Methods) *Keeper {
 	k := &Keeper{
 		cfg: cfg, log: cfg.Log, calls: calls, answers: map[string]*wire.SecureProgress{}, certified: map[string]bool{},
-		seen: knownDatacenters{local: cfg.Datacenter, path: cfg.File, forget: cfg.ForgetAfter},
+		seen: knownDatacenters{local: cfg.Datacenter, path: cfg.File, forgetAfter: cfg.ForgetAfter},
 	}
 	if err := k.seen.open(cfg.WAN != nil); err != nil {
 		k.log.Warn("could not read which other datacenters there are; "+
@@ -77,14 +80,14 @@ func (k *Keeper) Change(ctx context.Context, change func(*wire.SecurePlan) error
 	k.writing.Lock()
 	defer k.writing.Unlock()
 	next := wire.SecurePlan{}
-	if _, now := k.cfg.State().SecurePlan(nil); now != nil {
-		next = *now
+	if _, current := k.cfg.State().SecurePlan(nil); current != nil {
+		next = *current
 	}
 	if err := change(&next); err != nil {
 		return err
 	}
-	done, err := k.calls.WriteAs(ctx, fsm.SecurePlan, &next, "change the encryption of the cluster")
-	if err == nil && done != true {
+	result, err := k.calls.WriteAs(ctx, fsm.SecurePlan, &next, "change the encryption of the cluster")
+	if wasApplied, _ := result.(bool); err == nil && !wasApplied {
 		err = errors.New("another change of the cluster's encryption came first: try again")
 	}
 	return err

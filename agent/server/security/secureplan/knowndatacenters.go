@@ -18,16 +18,16 @@ import (
 	"lictor/internal/atomicfile"
 )
 
-// After a restart, a server's gossip knows only the members that answer. If all servers of another datacenter are down then,
-// gossip does not know that datacenter. A change of the gossip key or of the CA must still wait for the datacenter, or its
-// servers could never come back. So each server saves the datacenters that it has seen to a file. They count for as long as
-// gossip would keep a failed server.
+// After a restart, a server's gossip knows only the members that answer. If all servers of another datacenter are down then, gossip
+// does not know that datacenter. A change of the gossip key or of the CA must still wait for the datacenter, or its servers could never
+// come back. So each server saves the datacenters that it has seen to a file. It remembers them for as long as gossip would keep a
+// failed server.
 
 // knownDatacenters tracks which other datacenters exist. It is safe for concurrent use.
 type knownDatacenters struct {
-	local  string        // this datacenter
-	path   string        // path of the file; if it is "", nothing is saved
-	forget time.Duration // how long gossip keeps servers that have failed
+	local       string        // this datacenter
+	path        string        // path of the file; if it is "", nothing is saved
+	forgetAfter time.Duration // how long gossip keeps servers that have failed
 
 	mu    sync.Mutex // guards the fields below
 	wan   lastAlive  // the WAN pool, whose datacenters have the same gossip keys
@@ -38,7 +38,7 @@ type knownDatacenters struct {
 
 // lastAlive records when each datacenter last had a live server, by name.
 type lastAlive struct {
-	present  map[string]time.Time // datacenters that gossip knows, and that have not left
+	inGossip map[string]time.Time // datacenters that gossip knows, and that have not left
 	fromFile map[string]time.Time // datacenters from the file, which gossip has not known since this server started
 }
 
@@ -46,7 +46,7 @@ type lastAlive struct {
 func (s *lastAlive) all() map[string]time.Time {
 	all := map[string]time.Time{}
 	maps.Copy(all, s.fromFile)
-	maps.Copy(all, s.present)
+	maps.Copy(all, s.inGossip)
 	return all
 }
 
@@ -75,8 +75,8 @@ func (s *knownDatacenters) open(hasWAN bool) error {
 	return err
 }
 
-// refresh updates the known datacenters from gossip, and returns their names, sorted. pools returns the members of the WAN pool
-// and of the network areas. An operator excepts a datacenter that is gone for good: it then counts only while gossip knows it.
+// refresh updates the known datacenters from gossip, and returns their names, sorted. pools returns the members of the WAN pool and of
+// the network areas. An operator excepts a datacenter that is gone for good: it is then listed only while gossip knows it.
 func (s *knownDatacenters) refresh(
 	pools func() (wan, areas []serf.Member), excepted func(dc string) bool, now time.Time,
 ) (inWAN, all []string) {
@@ -86,7 +86,7 @@ func (s *knownDatacenters) refresh(
 	s.refreshLocked(&s.wan, wan, now)
 	s.refreshLocked(&s.areas, areas, now)
 	for _, fromFile := range []map[string]time.Time{s.wan.fromFile, s.areas.fromFile} {
-		maps.DeleteFunc(fromFile, func(dc string, last time.Time) bool { return now.Sub(last) > s.forget || excepted(dc) })
+		maps.DeleteFunc(fromFile, func(dc string, last time.Time) bool { return now.Sub(last) > s.forgetAfter || excepted(dc) })
 	}
 	known := s.wan.all()
 	inWAN = slices.Sorted(maps.Keys(known))
@@ -94,25 +94,25 @@ func (s *knownDatacenters) refresh(
 	return inWAN, slices.Sorted(maps.Keys(known))
 }
 
-// refreshLocked replaces in.present with the other datacenters that have servers in list. The time of a datacenter advances while
-// one of its servers is alive. The caller holds s.mu.
-func (s *knownDatacenters) refreshLocked(in *lastAlive, list []serf.Member, now time.Time) {
-	present := map[string]time.Time{}
-	for _, m := range members.Servers(list) {
+// refreshLocked replaces times.inGossip with the other datacenters that have servers among poolMembers. The time of a datacenter
+// advances while one of its servers is alive. The caller holds s.mu.
+func (s *knownDatacenters) refreshLocked(times *lastAlive, poolMembers []serf.Member, now time.Time) {
+	inGossip := map[string]time.Time{}
+	for _, m := range members.Servers(poolMembers) {
 		dc := m.Datacenter
 		if dc == s.local {
 			continue
 		}
-		last, known := in.present[dc]
+		last, known := times.inGossip[dc]
 		if m.Alive() || !known {
 			last = now
 		}
-		if m.Status != serf.StatusLeft && last.After(present[dc]) {
-			present[dc] = last
+		if m.Status != serf.StatusLeft && last.After(inGossip[dc]) {
+			inGossip[dc] = last
 		}
-		delete(in.fromFile, dc)
+		delete(times.fromFile, dc)
 	}
-	in.present = present
+	times.inGossip = inGossip
 }
 
 // lastSeen returns when another datacenter had a live server for the last time.

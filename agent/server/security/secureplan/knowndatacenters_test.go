@@ -57,7 +57,7 @@ func TestDatacentersCountAfterARestart(t *testing.T) {
 			t.Parallel()
 			path := filepath.Join(t.TempDir(), "datacenters.json")
 			fresh := func() *knownDatacenters {
-				s := &knownDatacenters{local: "dc1", path: path, forget: 72 * time.Hour}
+				s := &knownDatacenters{local: "dc1", path: path, forgetAfter: 72 * time.Hour}
 				if err := s.open(true); err != nil {
 					t.Fatal(err)
 				}
@@ -88,7 +88,7 @@ func TestDamagedListOfDatacenters(t *testing.T) {
 	if err := os.WriteFile(path, []byte(`{"WAN":{"dc2":`), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s := &knownDatacenters{local: "dc1", path: path, forget: 72 * time.Hour}
+	s := &knownDatacenters{local: "dc1", path: path, forgetAfter: 72 * time.Hour}
 	if err := s.open(true); err == nil {
 		t.Error("there was no error")
 	}
@@ -96,7 +96,7 @@ func TestDamagedListOfDatacenters(t *testing.T) {
 	if err := s.save(); err != nil {
 		t.Fatal(err)
 	}
-	s = &knownDatacenters{local: "dc1", path: path, forget: 72 * time.Hour}
+	s = &knownDatacenters{local: "dc1", path: path, forgetAfter: 72 * time.Hour}
 	if err := s.open(true); err != nil {
 		t.Fatal(err)
 	}
@@ -113,7 +113,7 @@ func TestWANPoolThatIsOff(t *testing.T) {
 		hasWAN     bool
 		inWAN, all []string
 	}{{true, []string{"dc2"}, []string{"dc2", "dc3"}}, {false, nil, []string{"dc3"}}} {
-		s := &knownDatacenters{local: "dc1", path: path, forget: 72 * time.Hour}
+		s := &knownDatacenters{local: "dc1", path: path, forgetAfter: 72 * time.Hour}
 		if err := s.open(row.hasWAN); err != nil {
 			t.Fatal(err)
 		}
@@ -134,7 +134,7 @@ func TestWANPoolThatIsOff(t *testing.T) {
 // An operator has excepted a datacenter that is gone for good. It counts again when it comes back.
 func TestExceptedDatacenter(t *testing.T) {
 	t.Parallel()
-	s := &knownDatacenters{local: "dc1", path: filepath.Join(t.TempDir(), "datacenters.json"), forget: 72 * time.Hour}
+	s := &knownDatacenters{local: "dc1", path: filepath.Join(t.TempDir(), "datacenters.json"), forgetAfter: 72 * time.Hour}
 	excepted := func(dc string) bool { return dc == "dc2" }
 	for i, want := range [][]string{{"dc2"}, nil, {"dc2"}} {
 		if err := s.open(true); err != nil {

@@ -42,8 +42,8 @@ func MayLeaveBehind(s *state.Store, plan *wire.SecurePlan, node string) bool {
 	return encrypts && !plan.Excepts(node) && s.Revocation(node) == nil
 }
 
-// KeepsLeftBehind reports whether the format of the Raft log can store the list.
-func (k *Keeper) KeepsLeftBehind() bool { return k.cfg.TakesNotes() }
+// CanStoreLeftBehind reports whether the format of the Raft log can store the list.
+func (k *Keeper) CanStoreLeftBehind() bool { return k.cfg.TakesNotes() }
 
 // LeaveBehind adds client agents to the list. Only the leader may call it.
 func (k *Keeper) LeaveBehind(ctx context.Context, clients []state.LeftClient) error {
