@@ -17,8 +17,8 @@ import (
 const (
 	// phaseWait is how long a datacenter waits for its agents before it reports the missing ones.
 	phaseWait = 5 * time.Second
-	// phaseShare is added to phaseWait for each agent.
-	phaseShare = 2 * time.Millisecond
+	// phaseWaitPerAgent is added to phaseWait for each agent.
+	phaseWaitPerAgent = 2 * time.Millisecond
 	// maxPhaseWait limits the sum. It is one second below the timeout of the origin's call.
 	maxPhaseWait = phaseWait + secureplan.RemoteTimeout - time.Second
 )
@@ -27,17 +27,18 @@ const (
 // lists the agents that are away.
 func (k *Manager) awaitPhase(ctx context.Context, change *wire.KeyChange) *wire.KeyPhaseReply {
 	reply := k.awaitConfirmations(ctx, change)
-	reply.Away = slices.DeleteFunc(k.cfg.Plan.Away(), func(a wire.AwayAgent) bool { return change.Lacks(a.Datacenter, a.Node) })
+	isEvicted := func(a wire.AwayAgent) bool { return change.Lacks(a.Datacenter, a.Node) }
+	reply.Away = slices.DeleteFunc(k.cfg.Plan.Away(), isEvicted)
 	return reply
 }
 
 // awaitConfirmations is awaitPhase without the list of the agents that are away. After the timeout, the missing agents are in the
-// reply's Waiting. A forced change goes on without them, so it has them in Left.
+// reply's Waiting. A forced change goes on without them, so they are in the reply's Left (left out) instead.
 func (k *Manager) awaitConfirmations(ctx context.Context, change *wire.KeyChange) *wire.KeyPhaseReply {
 	if change.Phase == wire.KeysSettled {
 		return &wire.KeyPhaseReply{}
 	}
-	ctx, cancel := context.WithTimeout(ctx, min(phaseWait+k.cfg.Plan.PerAgent(phaseShare), maxPhaseWait))
+	ctx, cancel := context.WithTimeout(ctx, min(phaseWait+k.cfg.Plan.PerAgent(phaseWaitPerAgent), maxPhaseWait))
 	defer cancel()
 	for {
 		answers := k.Confirmed.Count()
@@ -55,18 +56,18 @@ func (k *Manager) awaitConfirmations(ctx context.Context, change *wire.KeyChange
 		select {
 		case <-ctx.Done():
 		case <-k.Confirmed.Reaches(answers + len(reply.Waiting)):
-		case <-time.After(k.cfg.Plan.BetweenPasses(retryPause)):
+		case <-time.After(k.cfg.Plan.PauseBetweenPasses(retryPause)):
 		}
 	}
 }
 
 // phaseProgress counts the agents of this datacenter that have confirmed a phase, and lists the missing agents with the reason.
 func (k *Manager) phaseProgress(change *wire.KeyChange) *wire.KeyPhaseReply {
-	reply, away := &wire.KeyPhaseReply{}, k.cfg.Plan.Outlook()
+	reply, outlook := &wire.KeyPhaseReply{}, k.cfg.Plan.Outlook()
 	for _, m := range k.cfg.Plan.Members() {
 		takesPart := m.Status == serf.StatusAlive
 		if m.Status == serf.StatusFailed {
-			takesPart = wouldBeShutOut(change, away, new(members.Parse(m)))
+			takesPart = wouldBeShutOut(change, outlook, new(members.Parse(m)))
 		}
 		if !takesPart || change.Lacks(k.cfg.Datacenter, m.Name) {
 			continue
@@ -92,9 +93,10 @@ func (k *Manager) phaseProgress(change *wire.KeyChange) *wire.KeyPhaseReply {
 
 // wouldBeShutOut reports whether a phase would remove the only key that a failed member can have. The phase must then wait for
 // the member. An eviction never waits, because the attacker has that key, too.
-func wouldBeShutOut(change *wire.KeyChange, away *secureplan.Outlook, m *members.Member) bool {
-	if change.Phase != wire.KeysRemove || len(change.Without) > 0 {
+func wouldBeShutOut(change *wire.KeyChange, outlook *secureplan.Outlook, m *members.Member) bool {
+	isEviction := len(change.Without) > 0
+	if change.Phase != wire.KeysRemove || isEviction {
 		return false
 	}
-	return !away.CatchesUp(m) && !away.HasNoKey(m)
+	return !outlook.CanFetchMissedKey(m) && !outlook.HasNoKey(m)
 }

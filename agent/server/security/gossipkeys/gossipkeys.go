@@ -3,7 +3,9 @@
 // learn the new key.
 //
 // A rotation is recorded in the plan as a key change (wire.KeyChange). The origin of a change is the datacenter that has made the new
-// key, and that leads the change in all datacenters.
+// key, and that leads the change in all datacenters. A change has three phases: install the new key, use it, and remove the old keys.
+// The phase wire.KeysSettled means that no change is in progress. A change that evicts stolen machines withholds the new key from the
+// nodes in its field Without.
 package gossipkeys
 
 import (
@@ -30,8 +32,8 @@ type Config struct {
 	Plan     *secureplan.Keeper // the plan records the key change in progress
 	// RefusesPlaintext reports whether this server accepts neither plaintext gossip nor callers without a certificate.
 	RefusesPlaintext func() bool
-	// RefuseCA returns the servers of this datacenter that do not trust ca, which is in PEM.
-	RefuseCA func(ctx context.Context, ca []byte) ([]string, error)
+	// ServersRefusingCA returns the servers of this datacenter that do not trust ca, which is in PEM.
+	ServersRefusingCA func(ctx context.Context, ca []byte) ([]string, error)
 	// RotateEvery returns encrypt_rotate_interval; 0 means never. It may be nil.
 	RotateEvery func() time.Duration
 	// Encryption asks the agents of this datacenter how they encrypt.
@@ -49,7 +51,7 @@ type Manager struct {
 	generatedKey atomic.Pointer[[]byte]             // the new key, if this server generated it
 	lastPhase    atomic.Pointer[wire.KeyPhaseReply] // the outcome of the last attempt at a phase
 
-	askedOrigin time.Time // when endForgotten last asked the origin of a change; only the leader's loop uses it
+	askedOrigin time.Time // when endOrphanedChange last asked the origin of a change; only the leader's loop uses it
 
 	Confirmed secureplan.Confirmations // the agents' confirmations of key phases
 }

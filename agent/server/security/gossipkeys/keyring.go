@@ -30,15 +30,15 @@ const keyringTimeout = 30 * time.Second
 // recognizes its own keys. It may change keys only if it proves that it has a current key. So a machine that a key rotation has
 // locked out cannot come back with its certificate alone.
 //
-// Agents of Consul send no proof and know no fingerprints: see consulWithKey.
+// Agents of Consul send no proof and know no fingerprints: see isConsulWithKey.
 func (k *Manager) keyringMethod() call.Method {
 	m := call.Unary(k.calls, wire.MethodInternalKeyringOperation, call.Needs(mayUseKeyring), k.keyring)
 	m.Handle = call.WithPeer(func(ctx context.Context, peer rpc.Peer, req *wire.KeyringRequest) (*wire.KeyringResponses, error) {
 		trusted := peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0
 		pool := k.sharedPool(peer)
-		isConsulMember := !trusted && len(req.Proof) == 0 && consulWithKey(ctx, pool, peer)
+		isConsulMember := !trusted && len(req.Proof) == 0 && isConsulWithKey(ctx, pool, peer)
 		if !trusted && !isConsulMember {
-			if err := k.mayChangeKeys(peer, pool, req); err != nil {
+			if err := k.authorizeKeyChange(peer, pool, req); err != nil {
 				return nil, err
 			}
 		}
@@ -81,23 +81,23 @@ func (k *Manager) sharedPool(peer rpc.Peer) *gossip.Pool {
 	return k.cfg.LAN
 }
 
-// consulWithKey reports whether the pool has a live Consul agent at the peer's address, and that agent has the current key.
+// isConsulWithKey reports whether the pool has a live Consul agent at the peer's address, and that agent has the current key.
 // That is as good as a proof, because such a member can list and change the keys of the pool by gossip.
-func consulWithKey(ctx context.Context, pool *gossip.Pool, peer rpc.Peer) bool {
+func isConsulWithKey(ctx context.Context, pool *gossip.Pool, peer rpc.Peer) bool {
 	if pool == nil {
 		return false
 	}
-	there := pool.MembersAt(peer.IP())
-	i := slices.IndexFunc(there, func(m serf.Member) bool { return m.Status == serf.StatusAlive && !members.Parse(m).IsLictor() })
-	return i >= 0 && pool.HasKey(ctx, there[i])
+	membersAtAddr := pool.MembersAt(peer.IP())
+	i := slices.IndexFunc(membersAtAddr, func(m serf.Member) bool { return m.Status == serf.StatusAlive && !members.Parse(m).IsLictor() })
+	return i >= 0 && pool.HasKey(ctx, membersAtAddr[i])
 }
 
 func changesKeys(req *wire.KeyringRequest) bool {
 	return req.Operation == wire.KeyringInstall || req.Operation == wire.KeyringUse || req.Operation == wire.KeyringRemove
 }
 
-// mayChangeKeys returns an error if a peer does not prove that it has a key of the pool.
-func (k *Manager) mayChangeKeys(peer rpc.Peer, pool *gossip.Pool, req *wire.KeyringRequest) error {
+// authorizeKeyChange returns an error if the request changes keys, and the peer does not prove that it has a key of the pool.
+func (k *Manager) authorizeKeyChange(peer rpc.Peer, pool *gossip.Pool, req *wire.KeyringRequest) error {
 	switch {
 	case !changesKeys(req):
 		return nil
@@ -142,13 +142,14 @@ func (k *Manager) requireEverywhere(ctx context.Context, token string, level acl
 // key. Otherwise one pool could remove a key that another pool still needs.
 func (k *Manager) run(ctx context.Context, req *wire.KeyringRequest) []*wire.KeyringResponse {
 	if req.Operation != wire.KeyringRemove || req.Forwarded {
-		return k.everywhere(ctx, req)
+		return k.runOnAllPools(ctx, req)
 	}
-	list := *req
-	list.Operation = wire.KeyringList
-	found, refused := k.everywhere(ctx, &list), false
-	for _, r := range found {
-		if n := r.PrimaryKeys[req.Key]; r.Error != "" {
+	listRequest := *req
+	listRequest.Operation = wire.KeyringList
+	responses, refused := k.runOnAllPools(ctx, &listRequest), false
+	for _, r := range responses {
+		n := r.PrimaryKeys[req.Key] // the number of nodes that encrypt with the key
+		if r.Error != "" {
 			r.Error = "nothing was removed, because it is not known whether every node has stopped using the key: " + r.Error
 		} else if n > 0 {
 			r.Error = fmt.Sprintf("Removing the primary key is not allowed: %d of %s %s with it",
@@ -158,23 +159,27 @@ func (k *Manager) run(ctx context.Context, req *wire.KeyringRequest) []*wire.Key
 		refused = refused || r.Error != ""
 	}
 	if refused {
-		return found
+		return responses
 	}
-	return k.everywhere(ctx, req)
+	return k.runOnAllPools(ctx, req)
 }
 
-// everywhere runs an operation on all pools at the same time.
-func (k *Manager) everywhere(ctx context.Context, req *wire.KeyringRequest) []*wire.KeyringResponse {
-	others := k.otherDatacenters(req)
-	results := make([][]*wire.KeyringResponse, 2+len(others)) // the WAN pool, the LAN pool, and then the other datacenters
+// runOnAllPools runs an operation on all pools at the same time.
+func (k *Manager) runOnAllPools(ctx context.Context, req *wire.KeyringRequest) []*wire.KeyringResponse {
+	otherDatacenters := k.otherDatacenters(req)
+	results := make([][]*wire.KeyringResponse, 2+len(otherDatacenters)) // the WAN pool, the LAN pool, and then the other datacenters
 	var ops sync.WaitGroup
-	if k.leavesLAN(req) {
+	if k.includesWAN(req) {
 		ops.Go(func() {
-			results[0] = append(results[0], k.poolKeyring(k.cfg.WAN, true, req, k.awayDatacenters(others)))
+			const isWAN = true
+			results[0] = append(results[0], k.poolKeyring(k.cfg.WAN, isWAN, req, k.awayDatacenters(otherDatacenters)))
 		})
 	}
-	ops.Go(func() { results[1] = append(results[1], k.poolKeyring(k.cfg.LAN, false, req, k.cfg.Plan.Away())) })
-	for i, dc := range others {
+	ops.Go(func() {
+		const isWAN = false
+		results[1] = append(results[1], k.poolKeyring(k.cfg.LAN, isWAN, req, k.cfg.Plan.Away()))
+	})
+	for i, dc := range otherDatacenters {
 		ops.Go(func() { results[2+i] = k.remoteKeyring(ctx, dc, req) })
 	}
 	ops.Wait()
@@ -182,14 +187,14 @@ func (k *Manager) everywhere(ctx context.Context, req *wire.KeyringRequest) []*w
 	return slices.DeleteFunc(slices.Concat(results...), func(r *wire.KeyringResponse) bool { return r == nil })
 }
 
-// leavesLAN reports whether a request is also for the WAN pool and the other datacenters.
-func (k *Manager) leavesLAN(req *wire.KeyringRequest) bool {
+// includesWAN reports whether a request is also for the WAN pool and the other datacenters.
+func (k *Manager) includesWAN(req *wire.KeyringRequest) bool {
 	return k.cfg.WAN != nil && !req.Forwarded && !req.LocalOnly
 }
 
 // otherDatacenters returns the datacenters to which a request is forwarded, sorted by name.
 func (k *Manager) otherDatacenters(req *wire.KeyringRequest) []string {
-	if !k.leavesLAN(req) {
+	if !k.includesWAN(req) {
 		return nil
 	}
 	var dcs []string
@@ -202,20 +207,20 @@ func (k *Manager) otherDatacenters(req *wire.KeyringRequest) []string {
 	return slices.Compact(dcs)
 }
 
-// awayDatacenters returns the datacenters that share the gossip keys, but are not in asked.
-func (k *Manager) awayDatacenters(asked []string) (away []wire.AwayAgent) {
+// awayDatacenters returns the datacenters that share the gossip keys, but are not among askedDatacenters.
+func (k *Manager) awayDatacenters(askedDatacenters []string) (away []wire.AwayAgent) {
 	for _, dc := range k.cfg.Plan.GossipDatacenters() {
-		if !slices.Contains(asked, dc) {
+		if !slices.Contains(askedDatacenters, dc) {
 			away = append(away, wire.AwayAgent{Datacenter: dc, Server: true})
 		}
 	}
 	return away
 }
 
-// poolKeyring runs an operation on one pool of this server. wan says whether that is the WAN pool, and away goes into the response.
-func (k *Manager) poolKeyring(pool *gossip.Pool, wan bool, req *wire.KeyringRequest, away []wire.AwayAgent) *wire.KeyringResponse {
+// poolKeyring runs an operation on one pool of this server. isWAN and awayAgents are only copied into the response.
+func (k *Manager) poolKeyring(pool *gossip.Pool, isWAN bool, req *wire.KeyringRequest, awayAgents []wire.AwayAgent) *wire.KeyringResponse {
 	r, err := pool.Keyring(req.Operation, req.Key, req.RelayFactor)
-	resp := &wire.KeyringResponse{WAN: wan, Datacenter: k.cfg.Datacenter, Away: away}
+	resp := &wire.KeyringResponse{WAN: isWAN, Datacenter: k.cfg.Datacenter, Away: awayAgents}
 	if r != nil {
 		resp.Messages, resp.Keys, resp.PrimaryKeys, resp.NumNodes = r.Messages, r.Keys, r.PrimaryKeys, r.NumNodes
 	}

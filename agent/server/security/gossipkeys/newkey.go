@@ -83,18 +83,18 @@ func (k *Manager) fetchKey(ctx context.Context, plan *wire.SecurePlan, fingerpri
 	if text := k.cfg.LAN.KeysByFingerprint()[fingerprint]; text != "" {
 		return base64.StdEncoding.DecodeString(text)
 	}
-	leads := k.cfg.Consensus.IsLeader()
+	isLeader := k.cfg.Consensus.IsLeader()
 	if plan == nil || plan.Keys.Key != fingerprint {
 		return nil, errNoNewKey
 	}
-	leadsChange := leads && plan.Keys.Origin == k.cfg.Datacenter // there is no other server to ask
-	couldLoop := forServer && !leads
+	leadsChange := isLeader && plan.Keys.Origin == k.cfg.Datacenter // there is no other server to ask
+	couldLoop := forServer && !isLeader
 	if leadsChange || couldLoop {
 		return nil, errNoNewKey
 	}
 	req, reply := &wire.GossipKeyRequest{Key: fingerprint}, &wire.GossipKeyReply{}
 	dc, pool := k.cfg.Datacenter, k.cfg.LAN
-	if leads {
+	if isLeader {
 		dc, pool = plan.Keys.Origin, k.cfg.WAN
 	}
 	if pool == nil {

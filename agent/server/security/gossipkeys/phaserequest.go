@@ -22,7 +22,7 @@ const (
 	runPhase purpose = iota
 	// endChange says that a key change is over. The request has a key, but no phase.
 	endChange
-	// announceCAs only delivers the CAs of the origin: see TellCAs. The request has neither a phase nor a key.
+	// announceCAs only delivers the CAs of the origin: see AnnounceCAs. The request has neither a phase nor a key.
 	announceCAs
 )
 
@@ -92,33 +92,33 @@ func (k *Manager) keyPhase(ctx context.Context, req *wire.KeyPhaseRequest, reply
 // operator can change the trusted CAs.
 func (k *Manager) reportDistrust(ctx context.Context, ca string, reply *wire.KeyPhaseReply) error {
 	const why = "its ca_file does not have the new CA"
-	refusing, err := k.cfg.RefuseCA(ctx, []byte(ca))
+	refusing, err := k.cfg.ServersRefusingCA(ctx, []byte(ca))
 	for _, node := range refusing {
 		reply.Waiting = append(reply.Waiting, wire.SecureWaiting{Node: node, Datacenter: k.cfg.Datacenter, Why: why})
 	}
 	return err
 }
 
-// followOrigin writes the origin's state of the key change into the plan, and waits for the agents of this datacenter. current
-// is the change that the plan has so far.
-func (k *Manager) followOrigin(ctx context.Context, req *wire.KeyPhaseRequest, current wire.KeyChange, reply *wire.KeyPhaseReply) error {
-	next := req.Change
-	anotherChangeRuns := current.Phase != wire.KeysSettled && current.Key != next.Key
+// followOrigin writes the origin's state of the key change into the plan, and waits for the agents of this datacenter. currentChange is
+// the change that the plan has so far.
+func (k *Manager) followOrigin(ctx context.Context, req *wire.KeyPhaseRequest, currentChange wire.KeyChange, reply *wire.KeyPhaseReply) error {
+	nextChange := req.Change
+	anotherChangeRuns := currentChange.Phase != wire.KeysSettled && currentChange.Key != nextChange.Key
 	switch purposeOf(req) {
 	case endChange, announceCAs:
 		if anotherChangeRuns {
 			return nil // the request does not end that change
 		}
-		next = wire.KeyChange{}
+		nextChange = wire.KeyChange{}
 	case runPhase:
-		localChangeWins := anotherChangeRuns && current.Origin == k.cfg.Datacenter && !current.Yields(&next)
+		localChangeWins := anotherChangeRuns && currentChange.Origin == k.cfg.Datacenter && !currentChange.Yields(&nextChange)
 		if localChangeWins {
-			return errKeysChange
+			return errChangeInProgress
 		}
 	}
-	if current.Phase != next.Phase || current.Key != next.Key {
+	if currentChange.Phase != nextChange.Phase || currentChange.Key != nextChange.Key {
 		err := k.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
-			p.Keys = next
+			p.Keys = nextChange
 			return nil
 		})
 		if err != nil {
@@ -141,9 +141,9 @@ func (k *Manager) storeRemoteCAs(ctx context.Context, dc, cas string) error {
 	if _, err := tlsutil.ParseCertificates([]byte(cas)); err != nil {
 		return fmt.Errorf("the CAs of datacenter %s: %w", dc, err)
 	}
-	k.cfg.Plan.Forget(dc) // the cached reply of that datacenter may have the old CA
+	k.cfg.Plan.ForgetProgress(dc) // the cached reply of that datacenter may have the old CA
 	return k.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
-		p.Datacenters = k.cfg.Plan.ForPlan(p)
+		p.Datacenters = k.cfg.Plan.DatacentersForPlan(p)
 		if i := slices.IndexFunc(p.Datacenters, isSender); i >= 0 {
 			p.Datacenters[i].CAs = cas
 		}

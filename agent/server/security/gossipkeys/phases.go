@@ -40,7 +40,7 @@ func (k *Manager) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 	}
 	err := k.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
 		if p.Keys.Key != change.Key || p.Keys.Phase != change.Phase {
-			return errKeysChange
+			return errChangeInProgress
 		}
 		p.Keys.Phase++
 		if p.Keys.Phase > wire.KeysRemove {
@@ -48,7 +48,7 @@ func (k *Manager) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 		}
 		return nil
 	})
-	if errors.Is(err, errKeysChange) {
+	if errors.Is(err, errChangeInProgress) {
 		return nil // another change has begun
 	}
 	if err == nil && change.Phase == wire.KeysRemove {
@@ -66,12 +66,12 @@ func (k *Manager) phaseEverywhere(ctx context.Context, change *wire.KeyChange) *
 
 // askEverywhere waits for the agents of this datacenter, and meanwhile sends a request to the other datacenters. It adds the
 // CAs of this datacenter and a proof of the WAN key to the request, and returns the sum of all replies.
-func (k *Manager) askEverywhere(ctx context.Context, template *wire.KeyPhaseRequest, others []string) *wire.KeyPhaseReply {
-	replies := make([]wire.KeyPhaseReply, 1+len(others))
+func (k *Manager) askEverywhere(ctx context.Context, template *wire.KeyPhaseRequest, otherDatacenters []string) *wire.KeyPhaseReply {
+	replies := make([]wire.KeyPhaseReply, 1+len(otherDatacenters))
 	var asked sync.WaitGroup
 	asked.Go(func() { replies[0] = *k.awaitPhase(ctx, &template.Change) })
 	cas := k.cfg.Plan.LocalCAs()
-	for i, dc := range others {
+	for i, dc := range otherDatacenters {
 		asked.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, phaseWait+secureplan.RemoteTimeout)
 			defer cancel()
@@ -82,7 +82,7 @@ func (k *Manager) askEverywhere(ctx context.Context, template *wire.KeyPhaseRequ
 			}
 			options := rpc.CallOptions{Datacenter: dc, FailFast: true}
 			if err := k.cfg.Router.Call(ctx, wire.MethodSecureKeyPhase, &req, &replies[1+i], options); err != nil {
-				replies[1+i] = wire.KeyPhaseReply{Waiting: []wire.SecureWaiting{{Datacenter: dc, Why: k.cfg.Plan.NoAnswer(dc, err)}}}
+				replies[1+i] = wire.KeyPhaseReply{Waiting: []wire.SecureWaiting{{Datacenter: dc, Why: k.cfg.Plan.ExplainNoAnswer(dc, err)}}}
 			}
 		})
 	}
@@ -101,11 +101,11 @@ func (k *Manager) askEverywhere(ctx context.Context, template *wire.KeyPhaseRequ
 	return sum
 }
 
-// TellCAs sends the CAs of this datacenter to the other datacenters, before all CAs except remainingCA are dropped. It returns
+// AnnounceCAs sends the CAs of this datacenter to the other datacenters, before all CAs except remainingCA are dropped. It returns
 // the datacenters that could not be asked, and the servers that do not trust remainingCA. After the drop, those would refuse the
 // servers of this datacenter, and so could never learn the CA. In a datacenter without a plan, the operator configures the
-// trusted CAs, and TellCAs only checks them.
-func (k *Manager) TellCAs(ctx context.Context, remainingCA string) []wire.SecureWaiting {
+// trusted CAs, and AnnounceCAs only checks them.
+func (k *Manager) AnnounceCAs(ctx context.Context, remainingCA string) []wire.SecureWaiting {
 	// A request without a phase and a key has the purpose announceCAs.
 	req := &wire.KeyPhaseRequest{Change: wire.KeyChange{Origin: k.cfg.Datacenter}, OnlyCA: remainingCA}
 	refusing := k.askEverywhere(ctx, req, k.cfg.Plan.Datacenters()).Waiting
@@ -113,7 +113,7 @@ func (k *Manager) TellCAs(ctx context.Context, remainingCA string) []wire.Secure
 	return slices.DeleteFunc(refusing, func(w wire.SecureWaiting) bool { return plan != nil && plan.Excepts(w.Datacenter) })
 }
 
-// result returns the outcome of the last attempt at a phase. It never returns nil.
-func (k *Manager) result() *wire.KeyPhaseReply {
+// lastPhaseResult returns the outcome of the last attempt at a phase. It never returns nil.
+func (k *Manager) lastPhaseResult() *wire.KeyPhaseReply {
 	return cmp.Or(k.lastPhase.Load(), &wire.KeyPhaseReply{})
 }

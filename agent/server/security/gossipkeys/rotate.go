@@ -26,9 +26,9 @@ import (
 // runs the phases (see phases.go). If some agents cannot fetch a key over TLS, rotateOverGossip uses the keyring operations
 // instead.
 
-var errKeysChange = errors.New("the gossip key is being changed already: wait until that is done (lictor encryption status)")
+var errChangeInProgress = errors.New("the gossip key is being changed already: wait until that is done (lictor encryption status)")
 
-var errDeposed = errors.New("the leader has changed while the gossip key changes. " +
+var errLeaderChanged = errors.New("the leader has changed while the gossip key changes. " +
 	"The next one goes on by itself: see lictor keyring -list")
 
 // permitRotation lets servers and operators rotate the key. Any other caller must prove that it has a current gossip key.
@@ -41,11 +41,11 @@ func (k *Manager) permitRotation(_ context.Context, peer rpc.Peer, req *wire.Rot
 	return errNoProof
 }
 
-// startRotation generates a gossip key, and starts a change that gives it to all agents except the nodes in without. If without
-// is not empty, the change is an eviction. An eviction replaces an unfinished change of this datacenter, and also excludes the
-// nodes which that change excluded. With force, the change does not wait for agents that do not answer, and an eviction also replaces
-// the change of another datacenter. Otherwise startRotation returns errKeysChange while another change runs.
-func (k *Manager) startRotation(ctx context.Context, without []string, force bool) (*wire.KeyChange, error) {
+// startRotation generates a gossip key, and starts a change that gives it to all agents except evictedNodes. If there are such nodes,
+// the change is an eviction. An eviction replaces an unfinished change of this datacenter, and also excludes the nodes which that
+// change excluded. With force, the change does not wait for agents that do not answer, and an eviction also replaces the change of
+// another datacenter. Otherwise startRotation returns errChangeInProgress while another change runs.
+func (k *Manager) startRotation(ctx context.Context, evictedNodes []string, force bool) (*wire.KeyChange, error) {
 	if !k.cfg.LAN.Encrypted() {
 		return nil, gossip.ErrNotEncrypted
 	}
@@ -54,30 +54,30 @@ func (k *Manager) startRotation(ctx context.Context, without []string, force boo
 		return nil, errors.New("the cluster changes its encryption now: finish that first (lictor secure)")
 	}
 	running := plan != nil && plan.Keys.Phase != wire.KeysSettled
-	evicts := len(without) > 0
+	evicts := len(evictedNodes) > 0
 	replacesLocalChange := running && evicts && plan.Keys.Origin == k.cfg.Datacenter
 	replacesAnyChange := evicts && force // a datacenter that an attacker controls may never end its change
-	if running && !replacesLocalChange && !replacesAnyChange && !k.isForgotten(ctx, &plan.Keys) {
-		return nil, errKeysChange
+	if running && !replacesLocalChange && !replacesAnyChange && !k.isOrphaned(ctx, &plan.Keys) {
+		return nil, errChangeInProgress
 	}
-	return k.beginChange(ctx, plan, without, force)
+	return k.beginChange(ctx, plan, evictedNodes, force)
 }
 
-// beginChange writes a change with a new key into the plan. It replaces only the change that the caller has seen in plan, which
-// may be nil.
-func (k *Manager) beginChange(ctx context.Context, plan *wire.SecurePlan, without []string, force bool) (*wire.KeyChange, error) {
+// beginChange writes a change with a new key into the plan. plan is the version that the caller has seen. If another change has begun
+// since that version, beginChange returns errChangeInProgress. It does not check that if plan is nil.
+func (k *Manager) beginChange(ctx context.Context, plan *wire.SecurePlan, evictedNodes []string, force bool) (*wire.KeyChange, error) {
 	key := gossip.NewKey()
 	change := wire.KeyChange{
-		Phase: wire.KeysInstall, Key: gossip.Fingerprint(key), Origin: k.cfg.Datacenter, Without: without, Force: force,
+		Phase: wire.KeysInstall, Key: gossip.Fingerprint(key), Origin: k.cfg.Datacenter, Without: evictedNodes, Force: force,
 	}
 	err := k.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
 		anotherChangeBegan := plan != nil && p.Keys.Key != plan.Keys.Key && p.Keys.Phase != wire.KeysSettled
 		if anotherChangeBegan {
-			return errKeysChange
+			return errChangeInProgress
 		}
 		if p.Keys.Origin == change.Origin { // the nodes that the replaced change has excluded stay excluded
 			for _, node := range p.Keys.Without {
-				if !change.Lacks(change.Origin, node) {
+				if isExcluded := change.Lacks(change.Origin, node); !isExcluded {
 					change.Without = append(slices.Clip(change.Without), node)
 				}
 			}
@@ -92,33 +92,33 @@ func (k *Manager) beginChange(ctx context.Context, plan *wire.SecurePlan, withou
 	return &change, err
 }
 
-// isForgotten reports whether the origin of a change is gone, or no longer has the change in its plan. In the second case, this
+// isOrphaned reports whether the origin of a change is gone, or no longer has the change in its plan. In the second case, this
 // datacenter has missed the message that ended the change.
-func (k *Manager) isForgotten(ctx context.Context, change *wire.KeyChange) bool {
+func (k *Manager) isOrphaned(ctx context.Context, change *wire.KeyChange) bool {
 	if change.Origin == k.cfg.Datacenter {
 		return false
 	}
 	if !slices.Contains(k.cfg.Plan.GossipDatacenters(), change.Origin) {
 		return true
 	}
-	p := k.cfg.Plan.Progress(ctx, change.Origin)
+	p := k.cfg.Plan.FetchProgress(ctx, change.Origin)
 	if p.Error != "" {
 		return false
 	}
 	return p.Plan == nil || p.Plan.Keys.Key != change.Key
 }
 
-// A call waits for a rotation for rotationWait, plus rotationShare for each agent. maxRotationWait is below the default of
+// A call waits for a rotation for rotationWait, plus rotationWaitPerAgent for each agent. maxRotationWait is below the default of
 // rpc_client_timeout.
 const (
-	rotationWait    = 20 * time.Second
-	rotationShare   = 20 * time.Millisecond
-	maxRotationWait = 50 * time.Second
+	rotationWait         = 20 * time.Second
+	rotationWaitPerAgent = 20 * time.Millisecond
+	maxRotationWait      = 50 * time.Second
 )
 
 // rotationTimeout returns how long a call waits for a key change to finish.
 func (k *Manager) rotationTimeout() time.Duration {
-	return min(rotationWait+k.cfg.Plan.PerAgent(rotationShare), maxRotationWait)
+	return min(rotationWait+k.cfg.Plan.PerAgent(rotationWaitPerAgent), maxRotationWait)
 }
 
 // rotateKeys rotates the gossip key, and waits until the change is done. If some agents do not confirm, it replies after
@@ -130,12 +130,13 @@ func (k *Manager) rotateKeys(ctx context.Context, req *wire.RotateKeysRequest, r
 	}
 	why := k.NeedGossip(ctx, "")
 	if allUseTLS := why == ""; allUseTLS {
-		err := k.Replace(ctx, nil, false, reply)
+		const force = false
+		err := k.Replace(ctx, nil, force, reply)
 		switch {
-		case errors.Is(err, errKeysChange):
+		case errors.Is(err, errChangeInProgress):
 			return k.busyError()
 		case err == nil && reply.Phase != wire.KeysSettled && !k.cfg.Consensus.IsLeader():
-			return errDeposed // only the leader knows which agents are missing
+			return errLeaderChanged // only the leader knows which agents are missing
 		}
 		return err
 	}
@@ -153,7 +154,7 @@ func (k *Manager) AwaitEnd(ctx context.Context) error {
 	defer cancel()
 	ended := func(s *state.Store, ws state.WatchSet) bool {
 		_, plan := s.SecurePlan(ws)
-		return !k.Leads(plan)
+		return !k.LeadsChange(plan)
 	}
 	if !state.Await(ctx, k.cfg.State, ended) {
 		return k.busyError()
@@ -161,37 +162,37 @@ func (k *Manager) AwaitEnd(ctx context.Context) error {
 	return nil
 }
 
-// Leads reports whether this datacenter leads a change of the gossip key. plan may be nil.
-func (k *Manager) Leads(plan *wire.SecurePlan) bool {
+// LeadsChange reports whether this datacenter leads a change of the gossip key. plan may be nil.
+func (k *Manager) LeadsChange(plan *wire.SecurePlan) bool {
 	return plan != nil && plan.Keys.Phase != wire.KeysSettled && plan.Keys.Origin == k.cfg.Datacenter
 }
 
-// busyError returns errKeysChange, with the first agent or datacenter for which the change waits.
+// busyError returns errChangeInProgress, with the first agent or datacenter for which the change waits.
 func (k *Manager) busyError() error {
-	waiting := k.result().Waiting
+	waiting := k.lastPhaseResult().Waiting
 	if len(waiting) == 0 {
-		return errKeysChange
+		return errChangeInProgress
 	}
-	return fmt.Errorf("%w. It waits for %s: %s", errKeysChange, cmp.Or(waiting[0].Node, waiting[0].Datacenter), waiting[0].Why)
+	return fmt.Errorf("%w. It waits for %s: %s", errChangeInProgress, cmp.Or(waiting[0].Node, waiting[0].Datacenter), waiting[0].Why)
 }
 
-// Replace rotates the gossip key over TLS, and waits until the change is done or a timeout has passed. See startRotation
-// for without and force.
-func (k *Manager) Replace(ctx context.Context, without []string, force bool, reply *wire.RotateKeysReply) error {
+// Replace rotates the gossip key over TLS, and waits until the change is done or a timeout has passed. See startRotation for
+// evictedNodes and force.
+func (k *Manager) Replace(ctx context.Context, evictedNodes []string, force bool, reply *wire.RotateKeysReply) error {
 	timeout := k.rotationTimeout()
-	if evicts := len(without) > 0; evicts { // that call has a longer deadline than rpc_client_timeout
-		timeout = rotationWait + k.cfg.Plan.PerAgent(rotationShare)
+	if evicts := len(evictedNodes) > 0; evicts { // maxRotationWait does not apply: an eviction has its own, longer deadline
+		timeout = rotationWait + k.cfg.Plan.PerAgent(rotationWaitPerAgent)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	change, err := k.awaitTurn(ctx, without, force)
+	change, err := k.startWhenPossible(ctx, evictedNodes, force)
 	if err != nil {
 		return err
 	}
 	for {
 		ws := state.NewWatchSet()
 		_, plan := k.cfg.State().SecurePlan(ws)
-		current, result := plan.Keys, k.result()
+		current, result := plan.Keys, k.lastPhaseResult()
 		primary, _ := k.cfg.LAN.Fingerprints()
 		switch {
 		case current.Phase == wire.KeysSettled && primary == change.Key: // the change is done
@@ -201,14 +202,15 @@ func (k *Manager) Replace(ctx context.Context, without []string, force bool, rep
 			change = &current // another change has replaced ours, and excludes the same nodes: wait for that change
 			continue
 		case current.Key != change.Key: // ours was replaced by a change that may give the key to an excluded node: start again
-			if change, err = k.awaitTurn(ctx, without, force); err != nil {
+			change, err = k.startWhenPossible(ctx, evictedNodes, force)
+			if err != nil {
 				return err
 			}
 			continue
 		}
 		if ws.WatchCtx(ctx) != nil {
 			// The time is over, and the change continues. Read the result again, because a new result does not wake ws.
-			result = k.result()
+			result = k.lastPhaseResult()
 			*reply = wire.RotateKeysReply{
 				Key: change.Key, Agents: result.Agents, Phase: current.Phase, Waiting: result.Waiting, Left: result.Left, Away: result.Away,
 			}
@@ -217,37 +219,40 @@ func (k *Manager) Replace(ctx context.Context, without []string, force bool, rep
 	}
 }
 
-// awaitTurn calls startRotation. For an eviction, it retries until the change that another datacenter leads is over.
-func (k *Manager) awaitTurn(ctx context.Context, without []string, force bool) (*wire.KeyChange, error) {
+// startWhenPossible calls startRotation. For an eviction, it retries until the change that another datacenter leads is over.
+func (k *Manager) startWhenPossible(ctx context.Context, evictedNodes []string, force bool) (*wire.KeyChange, error) {
 	for {
 		ws := state.NewWatchSet()
 		k.cfg.State().SecurePlan(ws) // only to watch the plan
-		change, err := k.startRotation(ctx, without, force)
-		evicts := len(without) > 0
-		if !errors.Is(err, errKeysChange) || !evicts || ws.WatchCtx(ctx) != nil {
+		change, err := k.startRotation(ctx, evictedNodes, force)
+		evicts := len(evictedNodes) > 0
+		if !errors.Is(err, errChangeInProgress) || !evicts {
+			return change, err
+		}
+		if ws.WatchCtx(ctx) != nil { // ctx has ended before the plan changed
 			return change, err
 		}
 	}
 }
 
-// NeedGossip names an agent that cannot fetch a new key over TLS, with the reason, or returns "" if all agents can. It ignores
-// the node without.
-func (k *Manager) NeedGossip(ctx context.Context, without string) string {
+// NeedGossip names an agent that cannot fetch a new key over TLS, with the reason, or returns "" if all agents can. It does not check
+// ignoredNode, which may be "".
+func (k *Manager) NeedGossip(ctx context.Context, ignoredNode string) string {
 	_, plan := k.cfg.State().SecurePlan(nil)
 	planRequiresTLS := plan.Decides() && plan.Settled && plan.Step >= wire.SecureSending // gossip tags may not show that yet
 	poolSize := k.cfg.Plan.PoolSize()
-	reported := sync.OnceValue(func() map[string]bool { return k.reportedTLS(ctx) })
+	reportsTLS := sync.OnceValue(func() map[string]bool { return k.askAgentsAboutTLS(ctx) })
 	for _, m := range members.Live(k.cfg.Members()) {
 		t := members.ParseTags(m.Tags)
 		generatesKey := m.Name == k.cfg.LAN.LocalMember().Name
 		// The member can fetch the key if its certificate has a role, and its tag, the plan, or its own report says that it uses TLS.
 		switch {
-		case wire.SameName(m.Name, without):
-		case lacksAgentRole(t.Encryption.Role, t.Encryption.Issued) && !generatesKey && !reported()[m.Name]:
+		case wire.SameName(m.Name, ignoredNode):
+		case lacksAgentRole(t.Encryption.Role, t.Encryption.Issued) && !generatesKey && !reportsTLS()[m.Name]:
 			return m.Name + " has a certificate that names neither a server nor a client"
 		case t.Encryption.RPC >= tlsutil.Sending:
 		case t.Encryption.Known() && planRequiresTLS:
-		case t.Encryption.Known() && members.TagsMayLag(t.Role, poolSize) && reported()[m.Name]:
+		case t.Encryption.Known() && members.TagsMayLag(t.Role, poolSize) && reportsTLS()[m.Name]:
 		default:
 			return m.Name + " does not call the servers over TLS"
 		}
@@ -262,26 +267,26 @@ func lacksAgentRole(role string, issued bool) bool {
 	return namesNoAgent && !issued
 }
 
-// reportedTLS asks all agents whether they can fetch a key over TLS, and returns the answers by node name.
-func (k *Manager) reportedTLS(ctx context.Context) map[string]bool {
+// askAgentsAboutTLS asks all agents whether they can fetch a key over TLS, and returns the answers by node name.
+func (k *Manager) askAgentsAboutTLS(ctx context.Context) map[string]bool {
 	rows, err := k.cfg.Encryption(ctx)
 	if err != nil && ctx.Err() == nil {
 		k.log.Warn("could not ask the agents whether they call the servers over TLS", "error", err)
 	}
-	names := map[string]bool{}
+	canFetchKey := map[string]bool{}
 	for i := range rows {
 		r := &rows[i]
 		usesTLS := r.RPC == tlsutil.Sending.String() || r.RPC == tlsutil.Strict.String()
-		names[r.Node] = usesTLS && !lacksAgentRole(r.Certificate, r.CertIssued)
+		canFetchKey[r.Node] = usesTLS && !lacksAgentRole(r.Certificate, r.CertIssued)
 	}
-	return names
+	return canFetchKey
 }
 
 // rotateOverGossip rotates the key with the operations of the keyring command. These operations also work for agents of Consul,
 // but they send the new key encrypted with the old key.
 func (k *Manager) rotateOverGossip(ctx context.Context, reply *wire.RotateKeysReply) error {
-	raw, _ := k.cfg.LAN.Keys()
-	if raw == nil {
+	oldKeys, _ := k.cfg.LAN.Keys()
+	if oldKeys == nil {
 		return gossip.ErrNotEncrypted
 	}
 	key := gossip.NewKey()
@@ -291,7 +296,7 @@ func (k *Manager) rotateOverGossip(ctx context.Context, reply *wire.RotateKeysRe
 	}
 	// The list operation finds agents that cannot take part. Without it, a failed install would leave the new key on the other agents.
 	steps := []step{{wire.KeyringList, nil}, {wire.KeyringInstall, key}, {wire.KeyringUse, key}}
-	for _, old := range raw {
+	for _, old := range oldKeys {
 		steps = append(steps, step{wire.KeyringRemove, old})
 	}
 	for _, s := range steps {
