@@ -14,17 +14,22 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file asks the agents how they encrypt, for changes of the CA: which agents trust a CA, have its private key, or still
-// need an old CA.
+// This file asks the agents how they encrypt, for changes of the CA: which agents trust a CA, have its private key, or still need an
+// old CA. The answer has a row (wire.EncryptionRow) for each agent. The row holds the agent's own report if the agent has answered, and
+// otherwise what its gossip tag says.
 
 // keyCopiesWait is how long a change of the CA waits until all live servers have its private key.
 const keyCopiesWait = 20 * time.Second
 
-// reportsShare is the pause between two queries for reports, for each agent that has to answer.
-const reportsShare = 4 * time.Millisecond
+// minQueryPause is the shortest pause between two queries of awaitAgents.
+const minQueryPause = 250 * time.Millisecond
 
-// maxAskedAgain is the size of the pool up to which awaitAgents wants all agents to be ready in the same query.
-const maxAskedAgain = 128
+// pausePerAgent lengthens the pause between two queries of awaitAgents: the pause is at least this long for each live agent that is not
+// ready yet.
+const pausePerAgent = 4 * time.Millisecond
+
+// maxSmallPool is the number of agents up to which awaitAgents queries all of them again each time.
+const maxSmallPool = 128
 
 // maxListed is how many agents an error or a log line names.
 const maxListed = 20
@@ -37,28 +42,31 @@ func listOf(list []string) string {
 	return strings.Join(list, ", ")
 }
 
-// withAway adds the agents that are away to rows. The row of such an agent comes from its gossip tag, which may not show its
-// certificate yet, so withAway corrects CertIssued.
-func (e *Enforcer) withAway(rows []wire.EncryptionRow) []wire.EncryptionRow {
-	away, catchesUp := e.Plan.Away(), map[string]bool{}
+// withAwayAgents adds a row for each agent that is away and has no row yet. It also corrects CertIssued ("the cluster has issued this
+// agent's certificate") for the agents that are away, because their last gossip tag may be older than their certificate.
+func (e *Enforcer) withAwayAgents(rows []wire.EncryptionRow) []wire.EncryptionRow {
+	away, hasClusterCertificate := e.Plan.Away(), map[string]bool{}
 	for _, a := range away {
-		catchesUp[a.Node] = a.CatchesUp
+		hasClusterCertificate[a.Node] = a.CatchesUp // an agent catches up with missed changes by means of that certificate
 	}
 	rows = wire.WithAway(rows, away)
 	for i := range rows {
-		rows[i].CertIssued = rows[i].CertIssued || catchesUp[rows[i].Node]
+		rows[i].CertIssued = rows[i].CertIssued || hasClusterCertificate[rows[i].Node]
 	}
 	return rows
 }
 
-// awaitKeyCopies waits until all live servers have the private key of the active CA. After a timeout, the error names the
-// servers that lack the key. Only servers in Raft count, because an attacker with the gossip key can invent servers.
+// awaitKeyCopies waits until all live servers have the private key of the active CA. After a timeout, the error names the servers that
+// lack the key. It waits only for the servers in the Raft configuration, because an attacker with the gossip key can invent servers.
 func (e *Enforcer) awaitKeyCopies(ctx context.Context) error {
 	root, err := e.Certificates.Signer()
-	if err != nil || !e.calls.HasCertificate() { // servers without certificates do not exchange the key
+	if err != nil {
 		return err
 	}
-	ca, err := tlsutil.CAFingerprint([]byte(root.RootCert))
+	if !e.calls.HasCertificate() {
+		return nil // servers without certificates do not exchange the key
+	}
+	fingerprint, err := tlsutil.CAFingerprint([]byte(root.RootCert))
 	if err != nil {
 		return err
 	}
@@ -71,9 +79,10 @@ func (e *Enforcer) awaitKeyCopies(ctx context.Context) error {
 	isInRaft := func(r *wire.EncryptionRow) bool {
 		return slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == r.ID })
 	}
-	missing, _, err := e.awaitAgents(ctx, isInRaft, func(r *wire.EncryptionRow) string { return r.LacksCAKey(ca) })
-	if err == nil && len(missing) > 0 {
-		err = errors.New(strings.Join(missing, ", "))
+	whyNotReady := func(r *wire.EncryptionRow) string { return r.LacksCAKey(fingerprint) }
+	serversWithoutKey, _, err := e.awaitAgents(ctx, isInRaft, whyNotReady)
+	if err == nil && len(serversWithoutKey) > 0 {
+		err = errors.New(strings.Join(serversWithoutKey, ", "))
 	}
 	if err != nil {
 		return fmt.Errorf("the new CA signs certificates now, but perhaps not all servers have its private key. "+
@@ -83,46 +92,56 @@ func (e *Enforcer) awaitKeyCopies(ctx context.Context) error {
 	return nil
 }
 
-// agentsFor returns the fingerprint of a CA and the encryption reports of all agents. Together they show which agents trust the
+// askAgentsAboutCA returns the fingerprint of a CA and the encryption reports of all agents. Together they show which agents trust the
 // CA or have its key.
-func (e *Enforcer) agentsFor(ctx context.Context, ca []byte) (fingerprint string, agents []wire.EncryptionRow, err error) {
-	if fingerprint, err = tlsutil.CAFingerprint(ca); err == nil {
-		agents, err = e.cfg.Encryption(ctx)
+func (e *Enforcer) askAgentsAboutCA(ctx context.Context, ca []byte) (fingerprint string, agents []wire.EncryptionRow, err error) {
+	fingerprint, err = tlsutil.CAFingerprint(ca)
+	if err != nil {
+		return "", nil, err
 	}
+	agents, err = e.cfg.Encryption(ctx)
 	return fingerprint, agents, err
 }
 
-// serversFor is like agentsFor, but asks only the servers.
-func (e *Enforcer) serversFor(ctx context.Context, ca []byte) (fingerprint string, agents []wire.EncryptionRow, err error) {
-	if fingerprint, err = tlsutil.CAFingerprint(ca); err == nil {
-		agents, err = e.cfg.EncryptionOf(ctx, func(r *wire.EncryptionRow) bool { return r.Server })
+// askServersAboutCA is like askAgentsAboutCA, but asks only the servers.
+func (e *Enforcer) askServersAboutCA(ctx context.Context, ca []byte) (fingerprint string, agents []wire.EncryptionRow, err error) {
+	fingerprint, err = tlsutil.CAFingerprint(ca)
+	if err != nil {
+		return "", nil, err
 	}
+	agents, err = e.cfg.EncryptionOf(ctx, func(r *wire.EncryptionRow) bool { return r.Server })
 	return fingerprint, agents, err
 }
 
-// remoteRefusers returns the servers of other datacenters that would refuse the servers of this datacenter if active were its
-// only CA, each with the reason. To find that out, it sends the CAs of this datacenter to the other datacenters.
-func (e *Enforcer) remoteRefusers(ctx context.Context, active *wire.CARoot) (list []string, err error) {
-	if !e.planned() {
-		ca, agents, err := e.serversFor(ctx, []byte(active.RootCert))
-		isServerWithCA := func(a wire.EncryptionRow) bool { return a.Server && a.CA == ca }
-		if err != nil || !slices.ContainsFunc(agents, isServerWithCA) {
-			return nil, err // no server has a certificate from the active CA
+// announceCAs sends the CAs of this datacenter to the other datacenters, before all CAs except activeCA are dropped. It returns the
+// remote servers that do not trust activeCA, and the datacenters that could not be asked, each with the reason.
+//
+// If this datacenter has no plan, and none of its servers has a certificate from activeCA, the other datacenters do not need that CA.
+// announceCAs then sends nothing.
+func (e *Enforcer) announceCAs(ctx context.Context, activeCA *wire.CARoot) (refusers []string, err error) {
+	if !e.hasPlan() {
+		fingerprint, agents, err := e.askServersAboutCA(ctx, []byte(activeCA.RootCert))
+		if err != nil {
+			return nil, err
+		}
+		isServerWithCA := func(a wire.EncryptionRow) bool { return a.Server && a.CA == fingerprint }
+		if !slices.ContainsFunc(agents, isServerWithCA) {
+			return nil, nil
 		}
 	}
-	for _, w := range e.Keys.TellCAs(ctx, active.RootCert) {
-		name := "datacenter " + w.Datacenter
-		if w.Node != "" {
-			name = w.Node + " in " + name
+	for _, refuser := range e.Keys.AnnounceCAs(ctx, activeCA.RootCert) {
+		name := "datacenter " + refuser.Datacenter
+		if refuser.Node != "" {
+			name = refuser.Node + " in " + name
 		}
-		list = append(list, fmt.Sprintf("%s (%s)", name, w.Why))
+		refusers = append(refusers, fmt.Sprintf("%s (%s)", name, refuser.Why))
 	}
-	return list, nil
+	return refusers, nil
 }
 
-// planned reports whether this datacenter follows a plan for its encryption. Without a plan, the operator configures which CAs
+// hasPlan reports whether this datacenter follows a plan for its encryption. Without a plan, the operator configures which CAs
 // the agents trust.
-func (e *Enforcer) planned() bool {
+func (e *Enforcer) hasPlan() bool {
 	_, plan := e.cfg.State().SecurePlan(nil)
 	return plan.Decides()
 }
@@ -130,91 +149,114 @@ func (e *Enforcer) planned() bool {
 // serversRefusingCA returns the servers of this datacenter that would refuse a certificate from ca. It omits servers that do not
 // report which CAs they trust.
 func (e *Enforcer) serversRefusingCA(ctx context.Context, ca []byte) (names []string, err error) {
-	fingerprint, agents, err := e.serversFor(ctx, ca)
+	fingerprint, agents, err := e.askServersAboutCA(ctx, ca)
 	for i := range agents {
 		a := &agents[i]
-		verifies := a.RPC == tlsutil.Sending.String() || a.RPC == tlsutil.Strict.String()
-		if a.Server && verifies && len(a.Trusts) > 0 && !slices.Contains(a.Trusts, fingerprint) {
+		verifiesPeers := a.RPC == tlsutil.Sending.String() || a.RPC == tlsutil.Strict.String()
+		if a.Server && verifiesPeers && trustsOnlyOtherCAs(a, fingerprint) {
 			names = append(names, a.Node)
 		}
 	}
 	return names, err
 }
 
-// agentsNeedingOldCAs returns the agents that still need an old CA, each with the reason. expired means that all certificates which
-// the cluster has issued from old CAs are too old to be renewed. Agents that are away with such a certificate then do not count.
-func (e *Enforcer) agentsNeedingOldCAs(ctx context.Context, active *wire.CARoot, expired bool) ([]string, error) {
-	ca, rows, err := e.agentsFor(ctx, []byte(active.RootCert))
+// trustsOnlyOtherCAs reports whether an agent has listed the CAs that it trusts, and the CA with this fingerprint is not among them. An
+// agent that lists no CA has either not reported its CAs, or has no CA and gets one with its first certificate.
+func trustsOnlyOtherCAs(agent *wire.EncryptionRow, fingerprint string) bool {
+	return len(agent.Trusts) > 0 && !slices.Contains(agent.Trusts, fingerprint)
+}
+
+// isKnownToDistrust reports whether it is certain that an agent does not trust the CA with this fingerprint. Unlike trustsOnlyOtherCAs,
+// it is also true for an agent that is known to have no CA.
+func isKnownToDistrust(agent *wire.EncryptionRow, fingerprint string) bool {
+	trusts := agent.TrustsCA(fingerprint) // nil if that is unknown
+	return trusts != nil && !*trusts
+}
+
+// agentsNeedingOldCAs returns the agents that still need an old CA, each with the reason. retentionIsOver means that agents have had
+// their time to come back and renew (see oldCARetentionIsOver). The result then omits the agents that are away with a certificate from
+// the cluster.
+func (e *Enforcer) agentsNeedingOldCAs(ctx context.Context, activeCA *wire.CARoot, retentionIsOver bool) ([]string, error) {
+	activeFingerprint, rows, err := e.askAgentsAboutCA(ctx, []byte(activeCA.RootCert))
 	if err != nil {
 		return nil, err
 	}
-	rows = e.withAway(rows)
+	rows = e.withAwayAgents(rows)
 	switch {
 	case len(e.Certificates.OlderCAs()) == 0: // the change is finished, and the operator repeats the command
 		rows = slices.DeleteFunc(rows, func(r wire.EncryptionRow) bool { return r.IsAway() })
-	case expired:
+	case retentionIsOver:
 		rows = slices.DeleteFunc(rows, func(r wire.EncryptionRow) bool { return r.IsAway() && r.CertIssued })
 	}
-	var need, old []string
+	var dependentAgents, oldFingerprints []string
 	for _, r := range e.Certificates.OlderCAs() {
 		fingerprint, err := tlsutil.CAFingerprint([]byte(r.RootCert))
 		if err != nil {
 			return nil, err
 		}
-		old = append(old, fingerprint)
+		oldFingerprints = append(oldFingerprints, fingerprint)
 	}
 	for i := range rows {
-		if reason := rows[i].NeedsOldCA(ca, old); reason != "" {
-			need = append(need, fmt.Sprintf("%s (%s)", rows[i].Node, reason))
+		if reason := rows[i].NeedsOldCA(activeFingerprint, oldFingerprints); reason != "" {
+			dependentAgents = append(dependentAgents, fmt.Sprintf("%s (%s)", rows[i].Node, reason))
 		}
 	}
-	return need, nil
+	return dependentAgents, nil
 }
 
-// awaitAgents waits until missing has returned "" for each live agent that counts, or until ctx ends. It returns the agents for
-// which missing still gives a reason, with that reason: live has the live agents, and off the agents that are away. The end of ctx is
-// no error, unless no query has succeeded.
+// awaitAgents queries the agents that isRelevant selects, until the live ones among them are ready or ctx ends. whyNotReady returns the
+// reason why an agent is not ready, or "" if the agent is ready.
 //
-// In a large pool, a client agent that is ready is not asked again, because hardly any query would get all answers.
+// awaitAgents returns the agents that are still not ready, as "name (reason)", in two lists: live agents, and agents that are away. If
+// ctx ends, the lists are from the last successful query. The end of ctx is an error only if no query has succeeded.
+//
+// In a small pool, all agents must be ready in the same query. In a large pool, hardly any query gets all answers, so a client agent
+// that was ready once is not asked again.
 func (e *Enforcer) awaitAgents(
-	ctx context.Context, counts func(*wire.EncryptionRow) bool, missing func(*wire.EncryptionRow) string,
-) (live, off []string, err error) {
-	readyClients := map[string]bool{}
+	ctx context.Context, isRelevant func(*wire.EncryptionRow) bool, whyNotReady func(*wire.EncryptionRow) string,
+) (liveAgents, awayAgents []string, err error) {
+	wasReadyInLargePool := map[string]bool{} // by node name
 	isAwaited := func(r *wire.EncryptionRow) bool {
-		isReadyClient := readyClients[r.Node] && !r.Server
-		return counts(r) && !isReadyClient
+		isSkipped := wasReadyInLargePool[r.Node] && !r.Server
+		return isRelevant(r) && !isSkipped
 	}
 	for {
 		rows, err := e.cfg.EncryptionOf(ctx, isAwaited)
-		switch {
-		case err != nil && ctx.Err() != nil && len(live) > 0:
-			return live, off, nil
-		case err != nil:
+		if err != nil {
+			hasEarlierResult := len(liveAgents) > 0
+			if ctx.Err() != nil && hasEarlierResult {
+				return liveAgents, awayAgents, nil
+			}
 			return nil, nil, err
 		}
-		before := live
-		live, off = nil, nil
-		rows = e.withAway(rows)
+		previousLiveAgents := liveAgents
+		liveAgents, awayAgents = nil, nil
+		rows = e.withAwayAgents(rows)
+		isLargePool := len(rows) > maxSmallPool
 		for i := range rows {
 			r := &rows[i]
-			switch reason := missing(r); {
+			reason := whyNotReady(r)
+			isReady := reason == ""
+			switch {
 			case !isAwaited(r):
-			case reason == "":
-				readyClients[r.Node] = len(rows) > maxAskedAgain
+				continue
+			case isReady:
+				wasReadyInLargePool[r.Node] = isLargePool
 			case r.IsAway():
-				off = append(off, fmt.Sprintf("%s (%s)", r.Node, reason))
+				awayAgents = append(awayAgents, fmt.Sprintf("%s (%s)", r.Node, reason))
 			default:
-				live = append(live, fmt.Sprintf("%s (%s)", r.Node, reason))
+				liveAgents = append(liveAgents, fmt.Sprintf("%s (%s)", r.Node, reason))
 			}
 		}
-		if len(live) == 0 {
-			return nil, off, nil
+		if len(liveAgents) == 0 {
+			return nil, awayAgents, nil
 		}
-		if !slices.Equal(live, before) {
-			e.log.Info("a change of the CA waits for agents", "missing", listOf(live))
+		if !slices.Equal(liveAgents, previousLiveAgents) {
+			e.log.Info("a change of the CA waits for agents", "missing", listOf(liveAgents))
 		}
-		if !sleep.For(ctx, max(e.Plan.BetweenPasses(oldCARetry), reportsShare*time.Duration(len(live)))) {
-			return live, off, nil
+		pause := max(e.Plan.PauseBetweenPasses(minQueryPause), pausePerAgent*time.Duration(len(liveAgents)))
+		if !sleep.For(ctx, pause) {
+			return liveAgents, awayAgents, nil
 		}
 	}
 }

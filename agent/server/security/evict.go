@@ -19,8 +19,11 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file evicts a stolen machine (lictor evict): it revokes the machine's certificates, replaces the CA if the machine was a
-// server, and changes the gossip key. forget.go then removes the machine from the member list and the catalog.
+// This file evicts a stolen machine (lictor evict): it revokes the machine's certificates, replaces the CA if the machine was a server,
+// and changes the gossip key. forget.go then removes the machine from the member list and the catalog.
+//
+// The stolen machine may be the leader. So the server that gets the operator's request first makes sure that another server leads, then
+// lets that leader run evict, and finally checks the revocation in its own state.
 
 // evictMethod returns the method that evicts a machine. If the machine is the leader, another server becomes the leader first.
 func (e *Enforcer) evictMethod() call.Method {
@@ -31,7 +34,7 @@ func (e *Enforcer) evictMethod() call.Method {
 		if wire.SameName(e.cfg.LAN.LocalMember().Name, req.Node) {
 			return errEvictSelf
 		}
-		if err := e.leadWithout(ctx, req.Node, req.WriteRequest); err != nil {
+		if err := e.ensureOtherLeader(ctx, req.Node, req.WriteRequest); err != nil {
 			return err
 		}
 		if err := e.evictAtLeader(ctx, req, reply); err != nil {
@@ -48,7 +51,8 @@ const evictAttempts = 3
 // evictAtLeader sends an eviction to the leader. Dropping the old CA may close the connection to the leader, long after the
 // hold timeout within which AtLeader retries. evictAtLeader then calls again, and the new call waits for the same eviction.
 func (e *Enforcer) evictAtLeader(ctx context.Context, req *wire.EvictRequest, reply *wire.EvictReply) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*e.renewalsWait()+evictRest) // a call without a deadline ends after rpc_client_timeout
+	// Without a deadline, the call would end after rpc_client_timeout. replaceCA waits for the agents twice.
+	ctx, cancel := context.WithTimeout(ctx, 2*e.renewalsWait()+otherStepsWait)
 	defer cancel()
 	c := call.LeaderCall{Method: wire.MethodSecureEvict, Args: req, Reply: reply}
 	attempts := rpc.Attempts{Method: c.Method}
@@ -71,22 +75,23 @@ func (e *Enforcer) evictAtLeader(ctx context.Context, req *wire.EvictRequest, re
 
 // evictHere runs an eviction on the leader. The eviction continues if the caller disconnects.
 func (e *Enforcer) evictHere(ctx context.Context, req *wire.EvictRequest, reply *wire.EvictReply) error {
-	done, err := e.evictions.Do(ctx, wire.Fold(req.Node), false, func() (*wire.EvictReply, error) {
-		lead, cancel, err := e.term.whileLeading(ctx)
+	const needsFreshRun = false // if this node is being evicted already, wait for that result
+	result, err := e.evictions.Do(ctx, wire.Fold(req.Node), needsFreshRun, func() (*wire.EvictReply, error) {
+		leaderCtx, cancel, err := e.term.whileLeading(ctx)
 		if err != nil {
 			return nil, err
 		}
 		defer cancel()
-		done, err := e.evict(lead, req)
-		unfinished := err != nil || done.Keys.Phase != wire.KeysSettled
-		deposed := lead.Err() != nil || !e.cfg.Consensus.IsLeader()
-		if unfinished && deposed && ctx.Err() == nil {
+		result, err := e.evict(leaderCtx, req)
+		unfinished := err != nil || result.Keys.Phase != wire.KeysSettled
+		lostLeadership := leaderCtx.Err() != nil || !e.cfg.Consensus.IsLeader()
+		if unfinished && lostLeadership && ctx.Err() == nil {
 			return nil, wire.ErrNoLeader // AtLeader begins again at the next leader
 		}
-		return done, err
+		return result, err
 	})
 	if err == nil {
-		*reply = *done
+		*reply = *result
 	}
 	return err
 }
@@ -117,38 +122,38 @@ func (e *Enforcer) awaitRevocation(ctx context.Context, node string) error {
 
 var errEvictSelf = errors.New("a server cannot shut itself out: run the command on another server")
 
-// leadWithout waits until a server other than node is the leader. If node leads, it is asked to transfer the leadership. If
+// ensureOtherLeader waits until a server other than node is the leader. If node leads, it is asked to transfer the leadership. If
 // node has just died, the other servers need time to notice that and to elect a leader.
-func (e *Enforcer) leadWithout(ctx context.Context, node string, caller wire.WriteRequest) error {
+func (e *Enforcer) ensureOtherLeader(ctx context.Context, node string, caller wire.WriteRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, handOverWait)
 	defer cancel()
-	var failed error // the error of the leadership transfer
-	for asked := false; ; {
-		addr, id := e.cfg.Consensus.Leader()
+	var transferErr error
+	for transferRequested := false; ; {
+		leaderAddr, leaderID := e.cfg.Consensus.Leader()
 		switch {
-		case addr == "": // an election
-		case e.cfg.Consensus.IsLeader() || !e.maybeLeads(node):
+		case leaderAddr == "": // wait for the election
+		case e.cfg.Consensus.IsLeader() || !e.mayBeLeader(node):
 			return nil
-		case !asked:
-			asked = true
+		case !transferRequested:
+			transferRequested = true
 			e.log.Info("the leader is to be shut out, so another server becomes the leader", "node", node)
-			transferCtx, stop := e.calls.WhileLeader(ctx, id, leaderCheck) // the request must not reach the next leader
+			transferCtx, stop := e.calls.WhileLeader(ctx, leaderID, leaderCheck) // the request must not reach the next leader
 			transfer := &wire.TransferLeaderRequest{WriteRequest: caller}
-			failed = e.calls.Call(transferCtx, wire.MethodOperatorTransferLeader, transfer, &wire.TransferLeaderResponse{})
+			transferErr = e.calls.Call(transferCtx, wire.MethodOperatorTransferLeader, transfer, &wire.TransferLeaderResponse{})
 			stop()
-			if isLeaderRefusal(failed) {
+			if isLeaderRefusal(transferErr) {
 				return fmt.Errorf("%s is the leader, and does not hand that over: "+
-					"stop it, or block its port 8300, and run the command again: %w", node, failed)
+					"stop it, or block its port 8300, and run the command again: %w", node, transferErr)
 			}
 			continue
 		}
 		select {
 		case <-ctx.Done():
-			if addr == "" {
+			if leaderAddr == "" {
 				return fmt.Errorf("nobody can be shut out without a leader: %w", wire.ErrNoLeader)
 			}
 			return fmt.Errorf("%s is the leader, and no other server has taken its place in %s: "+
-				"stop it, or block its port 8300, and run the command again: %w", node, handOverWait, errors.Join(failed, ctx.Err()))
+				"stop it, or block its port 8300, and run the command again: %w", node, handOverWait, errors.Join(transferErr, ctx.Err()))
 		case <-time.After(leaderCheck):
 		}
 	}
@@ -164,35 +169,36 @@ func isLeaderRefusal(err error) bool {
 	return remote && !errors.Is(err, wire.ErrNoLeader) && !errors.Is(err, wire.ErrNotReady)
 }
 
-// maybeLeads reports whether a node may be the leader. A stolen node can lie in gossip about its RPC port and its ID. So a
+// mayBeLeader reports whether a node may be the leader. A stolen node can lie in gossip about its RPC port and its ID. So a
 // matching IP address is enough, unless gossip shows that another server is the leader.
-func (e *Enforcer) maybeLeads(node string) bool {
-	addr, id := e.cfg.Consensus.Leader()
+func (e *Enforcer) mayBeLeader(node string) bool {
+	leaderAddr, leaderID := e.cfg.Consensus.Leader()
 	m := members.Named(e.cfg.MembersNamed(node), node)
-	if addr == "" || m == nil {
+	if leaderAddr == "" || m == nil {
 		return false
 	}
 	for _, s := range members.Servers(e.cfg.ServerMembers()) {
-		if s.RPCAddr.String() == addr && s.ID == id && s.Alive() {
+		if s.RPCAddr.String() == leaderAddr && s.ID == leaderID && s.Alive() {
 			return wire.SameName(s.Name, node)
 		}
 	}
-	return hasHost(m, addr)
+	return hasHost(m, leaderAddr)
 }
 
 // Times of evict.
 const (
-	handOverWait = 30 * time.Second // for another leader; if the old one is dead, an election takes up to 15 s
-	leaderCheck  = 20 * time.Millisecond
-	lastCalls    = 500 * time.Millisecond // for clients to choose another server, and for their last calls
-	oldCAWait    = 90 * time.Second       // for all agents to get a certificate from the new CA
-	oldCAShare   = 60 * time.Millisecond  // added for each agent, because agents wait for their turn while the servers lag
-	oldCARetry   = 250 * time.Millisecond
-	evictRest    = 3 * time.Minute // for all that an eviction does besides waiting for renewals
+	handOverWait      = 30 * time.Second       // for another leader; if the old one is dead, an election takes up to 15 s
+	leaderCheck       = 20 * time.Millisecond  // between two checks of which server leads
+	drainWait         = 500 * time.Millisecond // for clients to choose another server, and for their last calls
+	oldCAWait         = 90 * time.Second       // for all agents to get a certificate from the new CA
+	oldCAWaitPerAgent = 60 * time.Millisecond  // added for each agent, because agents postpone their renewals while the servers are busy
+	otherStepsWait    = 3 * time.Minute        // for all that an eviction does besides waiting for renewals
 )
 
 // renewalsWait returns how long an eviction waits until all agents have renewed their certificates.
-func (e *Enforcer) renewalsWait() time.Duration { return oldCAWait + e.Plan.PerAgent(oldCAShare) }
+func (e *Enforcer) renewalsWait() time.Duration {
+	return oldCAWait + e.Plan.PerAgent(oldCAWaitPerAgent)
+}
 
 // evict shuts out a machine that was stolen or broken into. It assumes that an attacker has all files of the machine, and runs
 // the machine on the network. The order of the steps matters: the attacker must not be able to exchange an old secret for a new
@@ -201,12 +207,13 @@ func (e *Enforcer) renewalsWait() time.Duration { return oldCAWait + e.Plan.PerA
 func (e *Enforcer) evict(ctx context.Context, req *wire.EvictRequest) (*wire.EvictReply, error) {
 	reply := &wire.EvictReply{Keys: &wire.RotateKeysReply{}}
 	reply.Server = e.wasServer(ctx, req.Node)
+	const coalesce = false
 	// Without the event, the other agents learn of the eviction later.
-	if err := e.cfg.LAN.UserEvent(wire.EvictedEvent, []byte(req.Node), false); err != nil {
+	if err := e.cfg.LAN.UserEvent(wire.EvictedEvent, []byte(req.Node), coalesce); err != nil {
 		e.log.Warn("could not tell the members who is shut out", "error", err)
 	}
 	if reply.Server { // let the calls finish that the server is forwarding
-		if !sleep.For(ctx, lastCalls) {
+		if !sleep.For(ctx, drainWait) {
 			return nil, ctx.Err()
 		}
 	}
@@ -221,7 +228,7 @@ func (e *Enforcer) evict(ctx context.Context, req *wire.EvictRequest) (*wire.Evi
 		return nil, fmt.Errorf("the certificates of %s are revoked, but its tokens were not deleted: %w", req.Node, err)
 	}
 	reply.KnowsAll = reply.Server && e.cfg.Access.Enabled() // a server has the secrets of all ACL tokens
-	if why := e.cannotEvict(ctx, req); why != "" {
+	if why := e.evictionObstacle(ctx, req); why != "" {
 		return nil, fmt.Errorf("the certificates of %s are revoked, but the machine is not shut out: %s", req.Node, why)
 	}
 	if reply.Server { // it has the private key of the CA
@@ -235,17 +242,17 @@ func (e *Enforcer) evict(ctx context.Context, req *wire.EvictRequest) (*wire.Evi
 	if err := e.Keys.Replace(ctx, []string{req.Node}, req.Force, reply.Keys); err != nil {
 		return nil, fmt.Errorf("the certificates of %s are revoked, but the gossip key was not changed: %w", req.Node, err)
 	}
-	var told sync.WaitGroup
-	defer told.Wait()
-	told.Go(func() { e.announceLeave(req.Node) })
+	var announcing sync.WaitGroup
+	defer announcing.Wait()
+	announcing.Go(func() { e.announceLeave(req.Node) })
 	reply.Removed = e.awaitForgotten(ctx, req.Node)
 	e.log.Info("shut out a machine", "node", req.Node, "server", reply.Server)
 	return reply, nil
 }
 
-// cannotEvict says why a machine could still use the cluster after its certificates are revoked, or why other agents could not
+// evictionObstacle says why a machine could still use the cluster after its certificates are revoked, or why other agents could not
 // get the new gossip key. It returns "" if the eviction can continue.
-func (e *Enforcer) cannotEvict(ctx context.Context, req *wire.EvictRequest) string {
+func (e *Enforcer) evictionObstacle(ctx context.Context, req *wire.EvictRequest) string {
 	switch {
 	case !e.refusesPlaintext():
 		return "the servers accept callers without a certificate, or gossip without a key. Run lictor secure first"
@@ -263,13 +270,15 @@ func (e *Enforcer) cannotEvict(ctx context.Context, req *wire.EvictRequest) stri
 }
 
 // replaceCA gives the cluster a new CA, and drops the old CA when no live agent needs it. If agents still need the old CA after
-// renewalsWait, replaceCA drops it anyway if force is set, and otherwise returns an error. The same holds if other datacenters do not
-// know the new CA. At the end, it waits until the agents no longer trust the old CA, and revokes all join tokens.
+// renewalsWait, replaceCA drops it anyway if force is set, and otherwise returns an error. In a datacenter with a plan, the same holds
+// if other datacenters do not know the new CA. At the end, it waits until the agents no longer trust the old CA, and revokes all join
+// tokens.
 func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply *wire.EvictReply) error {
-	old, err := e.Certificates.Signer()
+	stolenCA, err := e.Certificates.Signer()
 	if err != nil {
 		return err
 	}
+	// Until the old CA is dropped, the attacker can forge certificates. Guard keeps those from being exchanged for new ones.
 	e.Certificates.Guard.Begin(members.Live(e.cfg.Members()), node)
 	defer e.Certificates.Guard.End()
 	if err := e.makeRoomForCA(ctx); err != nil {
@@ -278,62 +287,62 @@ func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply
 	if err := e.rotateCA(ctx); err != nil {
 		return err
 	}
-	active, err := e.Certificates.Signer()
+	newCA, err := e.Certificates.Signer()
 	if err != nil {
 		return err
 	}
 	timeout := e.renewalsWait()
-	wait, cancel := context.WithTimeout(ctx, timeout)
+	renewalsCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	ca, err := tlsutil.CAFingerprint([]byte(active.RootCert))
+	newFingerprint, err := tlsutil.CAFingerprint([]byte(newCA.RootCert))
 	if err != nil {
 		return err
 	}
-	stays := func(r *wire.EncryptionRow) bool { return !wire.SameName(r.Node, node) }
-	live, off, err := e.awaitAgents(wait, stays, func(r *wire.EncryptionRow) string { return r.NeedsOtherCA(ca) })
+	isNotEvicted := func(r *wire.EncryptionRow) bool { return !wire.SameName(r.Node, node) }
+	liveAgents, awayAgents, err := e.awaitAgents(renewalsCtx, isNotEvicted, func(r *wire.EncryptionRow) string { return r.NeedsOtherCA(newFingerprint) })
 	switch {
 	case err != nil:
 		return err
-	case len(live) > 0 && !force:
+	case len(liveAgents) > 0 && !force:
 		// The old CA must stay for these agents. So the eviction has failed: the attacker can still forge a certificate with the old
 		// CA, and exchange it for a new one.
 		return fmt.Errorf("these agents are not ready for the new CA after %s: %s. "+
 			"If a certificate was made by hand, let that agent join with a join token, and run this command again. "+
-			"If you can do without these agents, run it with -force", timeout.Round(time.Second), listOf(live))
+			"If you can do without these agents, run it with -force", timeout.Round(time.Second), listOf(liveAgents))
 	}
-	reply.Rejoin = append(live, off...)
-	refusing, err := e.remoteRefusers(ctx, active)
+	reply.Rejoin = append(liveAgents, awayAgents...) // these agents need a join token once the old CA is dropped
+	refusers, err := e.announceCAs(ctx, newCA)
 	switch {
-	case force:
+	case force: // the announcement was attempted, but its result does not stop the eviction
 	case err != nil:
 		return err
-	case len(refusing) > 0 && e.planned():
+	case len(refusers) > 0 && e.hasPlan():
 		// With a plan, the other datacenters learn the new CA by themselves, so the operator can try again. Without a plan, only their
 		// operators can add the CA. The eviction does not wait for that, and lists those datacenters in the reply.
 		return fmt.Errorf("other datacenters do not know the new CA, and would refuse the servers of this one: %s. "+
-			"If you can do without them, run the command with -force", strings.Join(refusing, ", "))
+			"If you can do without them, run the command with -force", strings.Join(refusers, ", "))
 	}
-	// The stolen server may have added the attacker's key to the clients left behind. The other servers would adopt that client
-	// as soon as they use the new CA.
-	everyone := func(state.LeftClient) bool { return true }
-	if err := e.Plan.DropLeftBehind(ctx, everyone); err != nil {
+	// The stolen server may have added the attacker's key to the list of clients that may get a certificate later (see leftbehind.go).
+	// The other servers would adopt that client as soon as they use the new CA.
+	allClients := func(state.LeftClient) bool { return true }
+	if err := e.Plan.DropLeftBehind(ctx, allClients); err != nil {
 		return err
 	}
-	if err := e.keepOnly(ctx, active); err != nil {
+	if err := e.keepOnlyCA(ctx, newCA); err != nil {
 		return err
 	}
-	oldCA, err := tlsutil.CAFingerprint([]byte(old.RootCert))
+	stolenFingerprint, err := tlsutil.CAFingerprint([]byte(stolenCA.RootCert))
 	if err != nil {
 		return err
 	}
-	last, cancel := context.WithTimeout(ctx, timeout) // with force, the first wait may have taken all its time
+	distrustCtx, cancel := context.WithTimeout(ctx, timeout) // with force, the first wait may have taken all its time
 	defer cancel()
-	reply.OldCAs, _, err = e.awaitAgents(last, stays, func(r *wire.EncryptionRow) string {
-		if trusts := r.TrustsCA(oldCA); trusts == nil || *trusts {
+	reply.OldCAs, _, err = e.awaitAgents(distrustCtx, isNotEvicted, func(r *wire.EncryptionRow) string {
+		if !isKnownToDistrust(r, stolenFingerprint) {
 			return "it still accepts the old CA"
 		}
 		return ""
 	})
-	reply.OldCAs = append(reply.OldCAs, refusing...)
-	return errors.Join(err, e.Certificates.RevokeTokens(ctx), e.Plan.DropLeftBehind(ctx, everyone))
+	reply.OldCAs = append(reply.OldCAs, refusers...)
+	return errors.Join(err, e.Certificates.RevokeTokens(ctx), e.Plan.DropLeftBehind(ctx, allClients))
 }

@@ -20,21 +20,21 @@ import (
 // Times for removing a machine from the member list.
 const (
 	forgetWait  = 20 * time.Second // how long evict waits until the machine is gone
-	forgetEvery = time.Second
-	forgetFor   = time.Hour // how long after a revocation the leader removes the machine; a later failure is an ordinary outage
+	forgetEvery = time.Second      // between two attempts of the leader to remove the machine
+	forgetFor   = time.Hour        // how long after a revocation the leader removes the machine; a later failure is an ordinary outage
 )
 
-// forgetShare is added to forgetWait for each agent, because gossip suspects a member for longer in a larger pool.
-const forgetShare = 4 * time.Millisecond
+// forgetWaitPerAgent is added to forgetWait for each agent, because gossip suspects a member for longer in a larger pool.
+const forgetWaitPerAgent = 4 * time.Millisecond
 
 // awaitForgotten waits until the leader has removed a node from the member list and from the catalog. It reports
 // whether the node is gone.
 func (e *Enforcer) awaitForgotten(ctx context.Context, node string) bool {
-	ctx, cancel := context.WithTimeout(ctx, forgetWait+e.Plan.PerAgent(forgetShare))
+	ctx, cancel := context.WithTimeout(ctx, forgetWait+e.Plan.PerAgent(forgetWaitPerAgent))
 	defer cancel()
 	for {
-		_, n := e.cfg.State().Node(nil, node)
-		if n == nil && len(e.cfg.MembersNamed(node)) == 0 {
+		_, catalogNode := e.cfg.State().Node(nil, node)
+		if catalogNode == nil && len(e.cfg.MembersNamed(node)) == 0 {
 			return true
 		}
 		if !sleep.For(ctx, forgetEvery/4) {
@@ -51,7 +51,8 @@ func (e *Enforcer) announceLeave(node string) {
 		if m == nil || m.Status != serf.StatusAlive {
 			continue
 		}
-		if err := p.ForceLeave(m.Name, false); err != nil {
+		const prune = false
+		if err := p.ForceLeave(m.Name, prune); err != nil {
 			e.log.Debug("could not tell others that a machine was shut out", "member", m.Name, "error", err)
 		}
 	}
@@ -63,7 +64,7 @@ func (e *Enforcer) forgetRevoked(ctx context.Context) {
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
 		_, revoked := e.cfg.State().Revocations(ws)
-		recent := slices.DeleteFunc(revoked, func(r *wire.Revocation) bool { return time.Since(r.Time) > forgetFor || e.isBack(r) })
+		recent := slices.DeleteFunc(revoked, func(r *wire.Revocation) bool { return time.Since(r.Time) > forgetFor || e.hasRejoined(r) })
 		if len(recent) == 0 {
 			ws.WatchCtx(ctx)
 			continue
@@ -75,8 +76,8 @@ func (e *Enforcer) forgetRevoked(ctx context.Context) {
 	}
 }
 
-// isBack reports whether a machine has joined again with a join token since its certificates were revoked.
-func (e *Enforcer) isBack(r *wire.Revocation) bool {
+// hasRejoined reports whether a machine has joined again with a join token since its certificates were revoked.
+func (e *Enforcer) hasRejoined(r *wire.Revocation) bool {
 	_, tokens := e.cfg.State().JoinTokens(nil)
 	return slices.ContainsFunc(tokens, func(t *wire.JoinToken) bool {
 		return slices.ContainsFunc(t.UsedBy, func(u wire.JoinTokenUse) bool {
@@ -85,27 +86,30 @@ func (e *Enforcer) isBack(r *wire.Revocation) bool {
 	})
 }
 
+// forgetNode removes a node from each gossip pool in which it has failed or left. Once the LAN pool does not list the node, forgetNode
+// also removes it from the catalog.
 func (e *Enforcer) forgetNode(ctx context.Context, node string) {
-	prune := func(pool *gossip.Pool, name string) {
+	removeFromPool := func(pool *gossip.Pool, name string) {
 		m := members.Named(pool.MembersNamed(name), name)
 		if m == nil || m.Status == serf.StatusAlive || m.Status == serf.StatusLeaving { // a live member would refute the message
 			return
 		}
-		if err := pool.ForceLeave(m.Name, true); err != nil && ctx.Err() == nil {
+		const prune = true
+		if err := pool.ForceLeave(m.Name, prune); err != nil && ctx.Err() == nil {
 			e.log.Warn("could not remove a machine from the member list", "member", m.Name, "error", err)
 		}
 	}
-	prune(e.cfg.LAN, node)
+	removeFromPool(e.cfg.LAN, node)
 	for _, p := range e.cfg.Remote() {
-		prune(p, node+"."+e.cfg.Datacenter)
+		removeFromPool(p, node+"."+e.cfg.Datacenter)
 	}
-	_, n := e.cfg.State().Node(nil, node)
-	if n == nil || len(e.cfg.MembersNamed(node)) > 0 {
+	_, catalogNode := e.cfg.State().Node(nil, node)
+	if catalogNode == nil || len(e.cfg.MembersNamed(node)) > 0 {
 		return
 	}
-	req := &wire.DeregisterRequest{Datacenter: e.cfg.Datacenter, Node: n.Node}
+	req := &wire.DeregisterRequest{Datacenter: e.cfg.Datacenter, Node: catalogNode.Node}
 	err := e.calls.Call(call.ByServer(ctx), wire.MethodCatalogDeregister, req, nil)
 	if err != nil && ctx.Err() == nil {
-		e.log.Warn("could not remove a machine from the catalog", "node", n.Node, "error", err)
+		e.log.Warn("could not remove a machine from the catalog", "node", catalogNode.Node, "error", err)
 	}
 }

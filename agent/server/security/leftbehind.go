@@ -17,30 +17,30 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file lets "lictor secure" continue without a client agent that is down and may have no certificate. While it runs, such
-// a client announces in gossip the fingerprint of its adoption key: the key for which it will request a certificate. The leader
-// writes the name and the fingerprint into Raft, as a note. The client is then "left behind": the holder of the key can get the
-// certificate later. docs/reference/security.md explains why that is safe.
+// This file lets "lictor secure" continue without a client agent that is down and may have no certificate. While it runs, such a client
+// announces in gossip the fingerprint of its adoption key: the key for which it will request a certificate. The leader writes the name
+// and the fingerprint into a list in Raft. The client is then "left behind": the holder of the key can get the certificate later.
+// docs/reference/security.md explains why that is safe.
 
-// roomToLeaveBehind returns how many more client agents the leader may note now. The leader notes clients only while a live
-// client could get a certificate by its address alone, which ends when the cluster is strict. From then on, an attacker with a stolen
-// gossip key must not be able to get a certificate by announcing an adoption key.
-func (e *Enforcer) roomToLeaveBehind(plan *wire.SecurePlan, away *secureplan.Outlook) int {
+// roomToLeaveBehind returns how many more client agents the leader may leave behind now. The leader does so only while a live client
+// could get a certificate by its address alone, which ends when the cluster is strict. From then on, an attacker with a stolen gossip
+// key must not be able to get a certificate by announcing an adoption key.
+func (e *Enforcer) roomToLeaveBehind(plan *wire.SecurePlan, outlook *secureplan.Outlook) int {
 	acceptsUnauthenticated := plan.Step < wire.SecureStrict && !e.refusesPlaintext()
-	if plan.Lowering || !acceptsUnauthenticated || !e.Plan.KeepsLeftBehind() {
+	if plan.Lowering || !acceptsUnauthenticated || !e.Plan.CanStoreLeftBehind() {
 		return 0
 	}
-	return secureplan.MaxLeftBehind - away.NumLeftBehind()
+	return secureplan.MaxLeftBehind - outlook.NumLeftBehind()
 }
 
-// canLeaveBehind reports whether the leader may note a member that is down, if there is room. A noted fingerprint is never
+// canLeaveBehind reports whether the leader may add a member that is down to the list, if there is room. A listed fingerprint is never
 // replaced, because any member of the gossip pool can announce a different one.
-func (e *Enforcer) canLeaveBehind(plan *wire.SecurePlan, away *secureplan.Outlook, m *members.Member) bool {
+func (e *Enforcer) canLeaveBehind(plan *wire.SecurePlan, outlook *secureplan.Outlook, m *members.Member) bool {
 	hasKey := m.Role == members.RoleClient && m.AdoptionKey != ""
-	return hasKey && !away.IsNoted(m.Name) && secureplan.MayLeaveBehind(e.cfg.State(), plan, m.Name)
+	return hasKey && !outlook.IsLeftBehind(m.Name) && secureplan.MayLeaveBehind(e.cfg.State(), plan, m.Name)
 }
 
-// leftClient returns the note for a client agent that is left behind now.
+// leftClient returns the list entry for a client agent that is left behind now.
 func leftClient(m *members.Member) state.LeftClient {
 	addr, _ := netip.AddrFromSlice(m.Addr)
 	return state.LeftClient{
@@ -49,96 +49,106 @@ func leftClient(m *members.Member) state.LeftClient {
 	}
 }
 
-// markAdoptions sets Adopts for the agents in list that the next step would leave behind. plan may be nil or settled, because
-// the operator also asks before a change begins.
-func (e *Enforcer) markAdoptions(plan *wire.SecurePlan, list []wire.AwayAgent) {
-	// next is the plan that a run of "lictor secure" would follow now.
-	next := wire.SecurePlan{Step: wire.SecurePlain, Target: wire.SecureStrict}
+// markAdoptions sets Adopts ("gets its first certificate when it is back") for those of awayAgents that the next step would leave
+// behind. plan may be nil or settled, because the operator also asks before a change begins.
+func (e *Enforcer) markAdoptions(plan *wire.SecurePlan, awayAgents []wire.AwayAgent) {
+	// nextPlan is the plan that a run of "lictor secure" would follow now.
+	nextPlan := wire.SecurePlan{Step: wire.SecurePlain, Target: wire.SecureStrict}
 	if plan.Decides() {
-		next.Step, next.Except, next.Lowering = plan.Step, plan.Except, plan.Lowering && !plan.Settled
+		nextPlan.Step, nextPlan.Except, nextPlan.Lowering = plan.Step, plan.Except, plan.Lowering && !plan.Settled
 	}
-	away := e.Plan.Outlook()
-	room := e.roomToLeaveBehind(&next, away)
-	for i := range list {
-		a := &list[i]
+	outlook := e.Plan.Outlook()
+	room := e.roomToLeaveBehind(&nextPlan, outlook)
+	for i := range awayAgents {
+		a := &awayAgents[i]
 		m := members.Named(e.cfg.MembersNamed(a.Node), a.Node)
-		if room > 0 && m != nil && !a.CatchesUp && e.canLeaveBehind(&next, away, new(members.Parse(*m))) {
+		hasClusterCertificate := a.CatchesUp
+		if room > 0 && m != nil && !hasClusterCertificate && e.canLeaveBehind(&nextPlan, outlook, new(members.Parse(*m))) {
 			a.Adopts = true
 			room--
 		}
 	}
 }
 
-// beforeRevocations is the join time in the certificate of a client agent that was left behind. Such a client gets a
-// certificate only if its name was never revoked. With this early time, every revocation applies to the certificate, even a
-// revocation that this server has not applied yet.
+// beforeRevocations is the join time in the certificate of a client agent that was left behind. Such a client gets a certificate only
+// if its name was never revoked. A revocation applies to the certificates whose join time is not after it. So with this early time,
+// every revocation applies to the certificate, even a revocation that this server has not applied yet.
 var beforeRevocations = time.Unix(1, 0)
 
 // adoptLate gives a client agent that was left behind its first certificate. It returns nil and no error if the caller is not
 // such a client. Any server can answer, because a repeated call only gets another certificate for the same key, as with a join
 // token.
 func (e *Enforcer) adoptLate(plan *wire.SecurePlan, peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
-	if !peer.Joining || req.Server || !plan.Decides() || plan.Step < wire.SecureReady {
+	isJoiningClient := peer.Joining && !req.Server
+	clientsGetCertificates := plan.Decides() && plan.Step >= wire.SecureReady
+	if !isJoiningClient || !clientsGetCertificates {
 		return nil, nil
 	}
-	noted, found := e.Plan.LeftBehind()[wire.Fold(req.Node)]
+	entry, found := e.Plan.LeftBehind()[wire.Fold(req.Node)]
 	if !found {
 		return nil, nil
 	}
 	if err := tlsutil.CheckKeyProof(peer.Presented, req.Request); err != nil {
 		return nil, err
 	}
-	pub, key, err := certificates.KeyAndHash(req.Request)
-	if err != nil || members.AdoptionKeyOf(key) != noted.Key { // with another key, the caller is not the noted client, and err is nil
+	pub, keyHash, err := certificates.KeyAndHash(req.Request)
+	if err != nil {
 		return nil, err
+	}
+	hasAnnouncedKey := members.AdoptionKeyOf(keyHash) == entry.Key
+	if !hasAnnouncedKey {
+		return nil, nil // the caller is not the listed client
 	}
 	root, err := e.Certificates.MemberSigner()
 	if err != nil {
 		return nil, err
 	}
-	if !e.term.bind(noted.Node, key) { // a live member with this name has got a certificate for another key
+	if !e.term.bindKey(entry.Node, keyHash) { // a live member with this name has got a certificate for another key
 		return nil, errOtherKey
 	}
-	who := e.Certificates.NewMember(noted.Node, false)
-	who.Since = beforeRevocations
-	if peer.IP().Unmap() == noted.Addr && !noted.Addr.IsLoopback() {
-		who.IPs = []net.IP{noted.Addr.AsSlice()}
+	const isServer = false
+	identity := e.Certificates.NewMember(entry.Node, isServer)
+	identity.Since = beforeRevocations
+	if peer.IP().Unmap() == entry.Addr && !entry.Addr.IsLoopback() {
+		identity.IPs = []net.IP{entry.Addr.AsSlice()}
 	}
-	e.Certificates.KeepNames(&who, peer, req.AutoEncryptCert)
-	membership, err := e.Certificates.Membership(root, pub, who)
+	e.Certificates.KeepNames(&identity, peer, req.AutoEncryptCert)
+	membership, err := e.Certificates.Membership(root, pub, identity)
 	if err != nil {
 		return nil, err
 	}
 	return &wire.AdoptReply{Membership: *membership}, nil
 }
 
-// leftBehindCheck is how often the leader looks for obsolete notes.
+// leftBehindCheck is how often the leader looks for obsolete entries in the list.
 const leftBehindCheck = time.Second
 
-// forgetLeftBehind drops a note when it has expired, or when its client has a certificate or was removed. It returns when ctx ends.
+// forgetLeftBehind removes an entry from the list when it has expired, or when its client has a certificate or was removed. It returns
+// when ctx ends.
 func (e *Enforcer) forgetLeftBehind(ctx context.Context) {
 	// A client that is missing from the member list counts as removed only if this leader has seen it there. A server that has
 	// restarted knows no failed members.
-	seen := map[string]bool{}
+	seenInGossip := map[string]bool{}
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
 		if len(e.cfg.State().LeftBehind(ws)) == 0 {
-			clear(seen)
+			clear(seenInGossip)
 			ws.WatchCtx(ctx)
 			continue
 		}
-		e.logSecure(ctx, e.Plan.DropLeftBehind(ctx, func(c state.LeftClient) bool {
+		isObsolete := func(c state.LeftClient) bool {
 			if !e.Plan.MayAdopt(c) {
 				return true
 			}
 			m := members.Named(e.cfg.MembersNamed(c.Node), c.Node)
 			if m == nil {
-				return seen[c.Node]
+				return seenInGossip[c.Node]
 			}
-			seen[c.Node] = true
-			removed := m.Status == serf.StatusLeft && !c.HasLeft
+			seenInGossip[c.Node] = true
+			removed := m.Status == serf.StatusLeft && !c.HasLeft // its status has changed to left since it was listed
 			return removed || e.Plan.HasConfirmedCertificate(c.Node) || members.ParseTags(m.Tags).Encryption.Issued
-		}))
+		}
+		e.logFailure(ctx, e.Plan.DropLeftBehind(ctx, isObsolete))
 		ws.WatchFor(ctx, leftBehindCheck)
 	}
 }

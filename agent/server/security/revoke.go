@@ -17,6 +17,9 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file revokes certificates. A revocation names a node and a time, and no serial numbers. It applies to all certificates of that
+// node, except those that the node gets by joining again later: see authority.Revoked.
+
 func (e *Enforcer) revokeMethod() call.Method {
 	return call.WithCertificate(call.Routed(e.calls, wire.MethodAuthorityRevoke, call.To(acl.Operator, acl.Write), checkRevoke, e.revoke))
 }
@@ -25,16 +28,16 @@ func checkRevoke(req *wire.RevokeRequest) error { return certificates.CheckMembe
 
 // revoke revokes all certificates that a node has now. If the node is a server, revoke removes it from the Raft configuration first.
 func (e *Enforcer) revoke(ctx context.Context, req *wire.RevokeRequest, reply *wire.RevokeReply) error {
-	until, err := e.Certificates.CertificatesEnd()
+	keepUntil, err := e.Certificates.LastUsableTime()
 	if err != nil {
 		return err
 	}
-	server := e.wasServer(ctx, req.Node) // before the node is removed
-	reply.Known = server || e.knows(req.Node)
+	isServer := e.wasServer(ctx, req.Node) // before the node is removed
+	reply.Known = isServer || e.knowsNode(req.Node)
 	if err := e.removeServer(ctx, req.Node); err != nil {
 		return err
 	}
-	r := &wire.Revocation{Node: req.Node, Time: time.Now().UTC(), Until: until, Server: server, Known: reply.Known}
+	r := &wire.Revocation{Node: req.Node, Time: time.Now().UTC(), Until: keepUntil, Server: isServer, Known: reply.Known}
 	if _, err := e.calls.WriteAs(ctx, fsm.Revocation, r, "revoke certificates"); err != nil {
 		return err
 	}
@@ -47,8 +50,8 @@ func (e *Enforcer) revoke(ctx context.Context, req *wire.RevokeRequest, reply *w
 	return nil
 }
 
-// knows reports whether the cluster has a node with this name, or had one when it revoked its certificates.
-func (e *Enforcer) knows(node string) bool {
+// knowsNode reports whether the cluster has a node with this name, or had one when it revoked its certificates.
+func (e *Enforcer) knowsNode(node string) bool {
 	s := e.cfg.State()
 	if r := s.Revocation(node); r != nil && r.Known {
 		return true
@@ -69,17 +72,21 @@ func (e *Enforcer) wasServer(ctx context.Context, node string) bool {
 		return true
 	}
 	_, tokens := s.JoinTokens(nil)
-	if slices.ContainsFunc(tokens, func(t *wire.JoinToken) bool {
+	joinedAsServer := slices.ContainsFunc(tokens, func(t *wire.JoinToken) bool {
 		return t.Server && slices.ContainsFunc(t.UsedBy, func(u wire.JoinTokenUse) bool { return isNode(u.Node) })
-	}) {
+	})
+	if joinedAsServer {
 		return true
 	}
 	if slices.ContainsFunc(s.Lost().Servers, func(l wire.LostServer) bool { return isNode(l.Node) }) {
 		return true
 	}
 	m := members.Named(e.cfg.MembersNamed(node), node)
-	if m == nil || m.Tags["role"] == members.RoleServer {
-		return m != nil
+	if m == nil {
+		return false
+	}
+	if m.Tags["role"] == members.RoleServer {
+		return true
 	}
 	// The member claims to be a client. It is a server nevertheless if it is in the Raft configuration.
 	servers, err := e.raftServers(ctx)
@@ -112,6 +119,7 @@ func (e *Enforcer) removeServer(ctx context.Context, node string) error {
 	for _, s := range servers {
 		switch {
 		case !wire.SameName(s.Node, node) && !isDisguisedServer(m, s):
+			continue
 		case s.Leader:
 			return errors.New("this server is the leader, and would shut itself out: " +
 				"transfer the leadership first (lictor operator raft transfer-leader)")

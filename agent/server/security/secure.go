@@ -28,7 +28,7 @@ import (
 
 func (e *Enforcer) secureMethods() []call.Method {
 	set := call.Routed(e.calls, wire.MethodSecureSet, call.To(acl.Operator, acl.Write), checkSecureSet, e.secureSet)
-	set.Handle = call.WithPeer(e.secureSetFor)
+	set.Handle = call.WithPeer(e.secureSetFromPeer)
 	confirm := call.Permitted(call.Routed(e.calls, wire.MethodSecureConfirm, call.Free, nil, e.secureConfirm), e.permitConfirmation)
 	return []call.Method{
 		set, confirm,
@@ -40,8 +40,8 @@ func (e *Enforcer) secureMethods() []call.Method {
 	}
 }
 
-// secureSetFor checks that a peer may set the target, and then calls secureSet on the leader.
-func (e *Enforcer) secureSetFor(ctx context.Context, peer rpc.Peer, req *wire.SecureSetRequest) (*wire.SecureSetReply, error) {
+// secureSetFromPeer checks that a peer may set the target, and then calls secureSet on the leader.
+func (e *Enforcer) secureSetFromPeer(ctx context.Context, peer rpc.Peer, req *wire.SecureSetRequest) (*wire.SecureSetReply, error) {
 	_, plan := e.cfg.State().SecurePlan(nil)
 	isServerOrOperator := peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0
 	reply := &wire.SecureSetReply{}
@@ -53,7 +53,7 @@ func (e *Enforcer) secureSetFor(ctx context.Context, peer rpc.Peer, req *wire.Se
 	case peer.Classes() == wire.AllowClient && e.cfg.TLS.RPC().VerifyIncoming && !plan.Changes():
 		return nil, errNotFromClient
 	// Another datacenter must not restart a finished change, because no machine can be evicted during a change.
-	case peer.Classes() == wire.AllowRemoteServer && plan.Has(req):
+	case peer.Classes() == wire.AllowRemoteServer && plan.Has(req): // the plan has settled, and the request asks for nothing new
 		return reply, nil
 	}
 	return reply, e.calls.Call(e.calls.ForItself(ctx, peer, req), wire.MethodSecureSet, req, reply)
@@ -67,7 +67,8 @@ func (e *Enforcer) permitConfirmation(_ context.Context, peer rpc.Peer, req *wir
 	return nil
 }
 
-// speaksFor reports whether a peer is the agent named node, or a server that forwards the agent's call.
+// speaksFor reports whether a peer is the agent named node, or a server that forwards the agent's call. The agent is recognized by the
+// name in its certificate, or by its address in gossip.
 func (e *Enforcer) speaksFor(peer rpc.Peer, node string) bool {
 	if peer.Classes()&wire.AllowServer != 0 {
 		return true
@@ -83,8 +84,8 @@ func (e *Enforcer) speaksFor(peer rpc.Peer, node string) bool {
 func (e *Enforcer) securePlan(
 	s *state.Store, ws state.WatchSet, req *wire.SecurePlanRequest, reply *wire.SecurePlanReply,
 ) (idx uint64, err error) {
-	revoked, list := s.Revocations(ws)
-	cas, roots := s.CARoots(ws)
+	revocationsIndex, revocations := s.Revocations(ws)
+	rootsIndex, roots := s.CARoots(ws)
 	idx, reply.Plan = s.SecurePlan(ws)
 	reply.CA, err = e.Certificates.SignerHash(s)
 	for _, root := range roots {
@@ -94,11 +95,11 @@ func (e *Enforcer) securePlan(
 		reply.GossipKey, _ = e.cfg.LAN.Fingerprints()
 	}
 	// The list of revocations is left out if the agent has it already.
-	reply.Revoked, reply.SameRevoked = list, req.KnownRevoked == e.revokedFingerprint(list)
+	reply.Revoked, reply.SameRevoked = revocations, req.KnownRevoked == e.revokedFingerprint(revocations)
 	if reply.SameRevoked {
 		reply.Revoked = nil
 	}
-	return max(idx, revoked, cas), err
+	return max(idx, revocationsIndex, rootsIndex), err
 }
 
 // revokedList is a list of revocations with its fingerprint.
@@ -109,12 +110,12 @@ type revokedList struct {
 
 // revokedFingerprint returns the fingerprint of a list of revocations. It caches the result, because every agent asks.
 func (e *Enforcer) revokedFingerprint(list []*wire.Revocation) string {
-	known := e.lastRevoked.Load()
-	if known == nil || !slices.Equal(known.list, list) {
-		known = &revokedList{list, authority.RevocationsFingerprint(list)}
-		e.lastRevoked.Store(known)
+	cached := e.lastRevoked.Load()
+	if cached == nil || !slices.Equal(cached.list, list) {
+		cached = &revokedList{list, authority.RevocationsFingerprint(list)}
+		e.lastRevoked.Store(cached)
 	}
-	return known.fingerprint
+	return cached.fingerprint
 }
 
 var errNotFromClient = errors.New("the cluster encrypts already, so only a server can change how: run the command on one")
@@ -135,8 +136,8 @@ func checkSecureSet(req *wire.SecureSetRequest) error {
 	return fmt.Errorf("the target must be %s, %s, %s or %s", wire.SecurePlain, wire.SecureReady, wire.SecureSending, wire.SecureStrict)
 }
 
-// encryptingCA returns the CA that issues the certificates for "lictor secure". An error says why the command cannot run now.
-func (e *Enforcer) encryptingCA() (*wire.CARoot, error) {
+// issuingCA returns the CA that issues the certificates for "lictor secure". An error says why the command cannot run now.
+func (e *Enforcer) issuingCA() (*wire.CARoot, error) {
 	if err := e.calls.AfterTakeover(wire.MethodSecureSet); err != nil {
 		return nil, err
 	}
@@ -151,25 +152,25 @@ func (e *Enforcer) encryptingCA() (*wire.CARoot, error) {
 // secureSet changes the target of this datacenter. It also sends the target to all other datacenters, unless the request is
 // from another datacenter or may lower the encryption. With req.Hold, the current step becomes the target.
 func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, reply *wire.SecureSetReply) error {
-	everywhere := !req.Forwarded && !req.Lower
-	if everywhere {
+	forAllDatacenters := !req.Forwarded && !req.Lower
+	if forAllDatacenters {
 		if err := e.cfg.Access.RequireIn(ctx, e.Plan.Datacenters(), req.Token, acl.Operator, acl.Write); err != nil {
 			return err
 		}
 	}
 	e.Certificates.AwaitCA(ctx)
-	root, err := e.encryptingCA()
+	root, err := e.issuingCA()
 	if err != nil {
 		return err
 	}
-	first, err := e.presentStep(ctx, req)
+	firstStep, err := e.presentStep(ctx, req)
 	if err != nil {
 		return err
 	}
 	// req.Lower only permits a lower target. Such a request may raise the encryption too.
-	changesCertificates := req.Target > first && e.replacesOwnCertificate()
+	changesCertificates := req.Target > firstStep && e.replacesOwnCertificate()
 	if changesCertificates {
-		first = wire.SecurePlain // the step SecureServers must not be skipped; agents keep the settings in which they are stricter
+		firstStep = wire.SecurePlain // the step SecureServers must not be skipped; agents keep the settings in which they are stricter
 	}
 	issuesCertificates := !req.Lower || changesCertificates
 	if issuesCertificates && !req.Hold {
@@ -178,7 +179,7 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 		if err := e.agentsTrust(ctx, root); err != nil {
 			return err
 		}
-		if _, err := e.replaceSharedCA(ctx); err != nil {
+		if _, err := e.replaceConsulCA(ctx); err != nil {
 			return err
 		}
 	}
@@ -197,14 +198,14 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 		if req.Hold {
 			return holdStep(p)
 		}
-		return e.setTarget(p, req, first, servers)
+		return e.setTarget(p, req, firstStep, servers)
 	})
 	if err != nil {
 		return err
 	}
 	e.log.Info("an operator changes the encryption of the cluster",
 		"target", req.Target, "except", call.Printable(strings.Join(req.Except, " ")))
-	if !everywhere {
+	if !forAllDatacenters {
 		return nil
 	}
 	for _, dc := range e.Plan.Datacenters() {
@@ -225,14 +226,14 @@ func holdStep(p *wire.SecurePlan) error {
 	return nil
 }
 
-// setTarget applies an operator's request to the plan. A new plan begins at the step first. servers are the servers in the Raft
+// setTarget applies an operator's request to the plan. A new plan begins at firstStep. servers are the servers in the Raft
 // configuration.
-func (e *Enforcer) setTarget(p *wire.SecurePlan, req *wire.SecureSetRequest, first wire.SecureStep, servers []*wire.RaftServer) error {
-	if e.Keys.Leads(p) {
+func (e *Enforcer) setTarget(p *wire.SecurePlan, req *wire.SecureSetRequest, firstStep wire.SecureStep, servers []*wire.RaftServer) error {
+	if e.Keys.LeadsChange(p) {
 		return errors.New("the gossip key changes now: try again")
 	}
 	if p.Step == wire.SecureUnknown {
-		p.Step, p.Target = first, wire.SecurePlain
+		p.Step, p.Target = firstStep, wire.SecurePlain
 	}
 	lowersStep := req.Target < p.Step
 	if lowersStep && !req.Lower {
@@ -268,28 +269,29 @@ func (e *Enforcer) presentStep(ctx context.Context, req *wire.SecureSetRequest) 
 	if _, plan := e.cfg.State().SecurePlan(nil); plan.Decides() {
 		return plan.Step, nil
 	}
-	announced := encryption.CommonStep(members.Live(e.cfg.Members()))
+	announcedStep := encryption.CommonStep(members.Live(e.cfg.Members()))
 	tagsMayLag := members.TagsMayLag(members.RoleClient, e.Plan.PoolSize())
-	if req.Hold || !tagsMayLag || announced == wire.SecureStrict {
-		return announced, nil
+	if req.Hold || !tagsMayLag || announcedStep == wire.SecureStrict {
+		return announcedStep, nil
 	}
-	if announced == encryption.CommonStep(members.Live(e.cfg.ServerMembers())) {
-		return announced, nil // no client shows a lower step than the servers, whose tags are always up to date
+	if announcedStep == encryption.CommonStep(members.Live(e.cfg.ServerMembers())) {
+		return announcedStep, nil // no client shows a lower step than the servers, whose tags are always up to date
 	}
 	rows, err := e.cfg.Encryption(ctx)
 	if err != nil {
 		return wire.SecureUnknown, err
 	}
-	step, silent := encryption.ReportedStep(rows)
-	if req.Lower && silent != "" {
+	step, silentAgent := encryption.ReportedStep(rows)
+	if req.Lower && silentAgent != "" {
 		return wire.SecureUnknown, fmt.Errorf("%s has not said how it encrypts, and could be cut off on the way down: "+
-			"see its log, and run the command again", call.Printable(silent))
+			"see its log, and run the command again", call.Printable(silentAgent))
 	}
 	return step, nil
 }
 
-// agentsTrust returns an error if an agent with a hand-made certificate would refuse certificates from root. If the servers
-// are about to present such certificates in place of their own, every agent that has a CA must accept them.
+// agentsTrust returns an error if an agent with a hand-made certificate would refuse certificates from root. If the servers are about
+// to present such certificates in place of their own, every agent that has a CA must accept them. An agent that does not report its CAs
+// causes no error.
 func (e *Enforcer) agentsTrust(ctx context.Context, root *wire.CARoot) error {
 	madeByHand := func(m serf.Member) bool {
 		enc := members.ParseTags(m.Tags).Encryption
@@ -299,19 +301,20 @@ func (e *Enforcer) agentsTrust(ctx context.Context, root *wire.CARoot) error {
 	if !tagsMayLag && !slices.ContainsFunc(members.Live(e.cfg.Members()), madeByHand) {
 		return nil
 	}
-	ca, agents, err := e.agentsFor(ctx, []byte(root.RootCert))
+	fingerprint, agents, err := e.askAgentsAboutCA(ctx, []byte(root.RootCert))
 	if err != nil {
 		return err
 	}
-	serversChange := e.replacesOwnCertificate()
+	serversGetNewCertificates := e.replacesOwnCertificate()
 	for i := range agents {
 		a := &agents[i]
-		switch trusts := a.TrustsCA(ca); {
-		case trusts == nil || *trusts:
+		switch {
+		case !isKnownToDistrust(a, fingerprint):
+			continue
 		case a.Certificate != "" && !a.CertIssued:
 			return fmt.Errorf("%s has a certificate that was made by hand, and does not trust the CA of the cluster. "+
 				"Give the cluster the CA of your certificates first: lictor authority import CA.pem CA-key.pem", a.Node)
-		case serversChange && len(a.Trusts) > 0:
+		case serversGetNewCertificates && len(a.Trusts) > 0:
 			return fmt.Errorf("%s does not trust the CA of the cluster, and would refuse the new certificates of the servers. "+
 				"Append that CA to its ca_file, and reload it: lictor authority create writes the CA to a file", a.Node)
 		}
@@ -322,24 +325,24 @@ func (e *Enforcer) agentsTrust(ctx context.Context, root *wire.CARoot) error {
 // secureConfirm records an agent's confirmation of a step or a key phase on the leader. It also compares the clocks. With a
 // wrong clock, the next step can succeed, but the agent is cut off hours later, when certificates are renewed.
 func (e *Enforcer) secureConfirm(_ context.Context, req *wire.SecureConfirmation, reply *wire.SecureConfirmReply) error {
-	if off := tlsutil.DescribeClock(req.Clock, time.Now()); off != "" && !req.Clock.IsZero() {
+	if clockOffset := tlsutil.DescribeClock(req.Clock, time.Now()); clockOffset != "" && !req.Clock.IsZero() {
 		// Record the wrong clock as a problem of the next step (Ahead), and ask the agent to confirm again later.
-		noted := *req
+		withProblem := *req
 		problem := fmt.Sprintf("certificates would not stay valid, because its clock is %s the leader's: "+
-			"set the clock that is wrong, or leave it out (-except=%s)", off, wire.ShellWord(req.Node))
-		noted.Ahead = append(slices.Clone(req.Ahead), problem)
-		req, reply.Again = &noted, true
+			"set the clock that is wrong, or leave it out (-except=%s)", clockOffset, wire.ShellWord(req.Node))
+		withProblem.Ahead = append(slices.Clone(req.Ahead), problem)
+		req, reply.Again = &withProblem, true
 	}
 	// The confirmation is either for a step or for a phase of a key change. Each kind has its own record.
-	msg, note := "an agent could not take a step of the encryption", e.term.confirmed.Note
+	msg, record := "an agent could not take a step of the encryption", e.term.confirmed.Note
 	if req.Keys != wire.KeysSettled {
-		msg, note = "an agent could not take part in the change of the gossip key", e.Keys.Confirmed.Note
+		msg, record = "an agent could not take part in the change of the gossip key", e.Keys.Confirmed.Note
 	}
 	if req.Error != "" && e.logLimit.Allow("secure", req.Node) {
 		e.log.Warn(msg, "node", call.Printable(req.Node), "reason", call.Printable(req.Error))
 	}
 	e.Plan.NoteCertificate(req)
-	note(req)
+	record(req)
 	return nil
 }
 
@@ -354,30 +357,30 @@ func (e *Enforcer) secureStatus(ctx context.Context, req *wire.SecureStatusReque
 		if plan.Settled {
 			local.Taken, local.Waiting = local.Agents, nil
 		} else if len(local.Waiting) == 0 {
-			local.Waiting = e.blockedBy(plan)
+			local.Waiting = e.blockingDatacenters(plan)
 		}
 		local.Outdated = e.term.outdated()
 	}
 	local.Datacenter, local.Plan, local.CAs = e.cfg.Datacenter, plan, e.Plan.LocalCAs()
 	local.Away = e.Plan.Away()
 	e.markAdoptions(plan, local.Away)
-	if _, err := e.encryptingCA(); err != nil && !errors.Is(err, certificates.ErrNoCA) { // secureSet waits for the CA
+	if _, err := e.issuingCA(); err != nil && !errors.Is(err, certificates.ErrNoCA) { // secureSet waits for the CA
 		local.Refused = err.Error()
 	}
 	reply.Datacenters = []wire.SecureProgress{local}
 	if req.LocalOnly || rpc.FromRemote(ctx) {
 		return nil
 	}
-	others := e.Plan.Datacenters()
-	answers := make([]wire.SecureProgress, len(others))
+	otherDatacenters := e.Plan.Datacenters()
+	answers := make([]wire.SecureProgress, len(otherDatacenters))
 	var asked sync.WaitGroup
-	for i, dc := range others {
+	for i, dc := range otherDatacenters {
 		asked.Go(func() {
 			if err := e.cfg.Access.RequireIn(ctx, []string{dc}, req.Token, acl.Operator, acl.Read); err != nil {
 				answers[i] = wire.SecureProgress{Datacenter: dc, Error: err.Error()}
 				return
 			}
-			answers[i] = *e.Plan.Progress(ctx, dc)
+			answers[i] = *e.Plan.FetchProgress(ctx, dc)
 		})
 	}
 	asked.Wait()

@@ -67,8 +67,8 @@ func (e *Enforcer) replacesOwnCertificate() bool {
 	return err == nil && e.cfg.TLS.RPC().HasCert && !e.cfg.TLS.IsJoinTarget(ca)
 }
 
-// refuseAdoption returns the reason why the caller cannot be adopted now, or nil. m is the live member with the requested name, or nil.
-func (e *Enforcer) refuseAdoption(plan *wire.SecurePlan, peer rpc.Peer, req *wire.AdoptRequest, m *serf.Member) error {
+// checkAdoption returns the reason why the caller cannot be adopted now, or nil. m is the live member with the requested name, or nil.
+func (e *Enforcer) checkAdoption(plan *wire.SecurePlan, peer rpc.Peer, req *wire.AdoptRequest, m *serf.Member) error {
 	adoptionIsOpen := plan.Changes() && !plan.Lowering && plan.Step >= wire.SecureServers
 	switch {
 	case !peer.Joining && peer.Identity.Serial == "": // the caller shows no certificate, and the reply could be in plaintext
@@ -81,7 +81,7 @@ func (e *Enforcer) refuseAdoption(plan *wire.SecurePlan, peer rpc.Peer, req *wir
 		return errNotAdopting
 	case !e.GivesCertificates(plan):
 		return errNotIssuer
-	case m == nil || !adoptsFrom(m, peer.IP()):
+	case m == nil || !mayAdoptFrom(m, peer.IP()):
 		return errNotMember
 	case (m.Tags["role"] == members.RoleServer) != req.Server: // the member has another role than the request says
 		return errNotMember
@@ -96,11 +96,15 @@ func (e *Enforcer) refuseAdoption(plan *wire.SecurePlan, peer rpc.Peer, req *wir
 // issueFirstCertificate is adopt without the logging.
 func (e *Enforcer) issueFirstCertificate(peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
 	_, plan := e.cfg.State().SecurePlan(nil)
-	if reply, err := e.adoptLate(plan, peer, req); reply != nil || err != nil {
-		return reply, err
+	lateReply, err := e.adoptLate(plan, peer, req)
+	if err != nil {
+		return nil, err
+	}
+	if lateReply != nil { // the caller is a client that was left behind
+		return lateReply, nil
 	}
 	m := members.Named(members.Live(e.cfg.MembersNamed(req.Node)), req.Node)
-	if err := e.refuseAdoption(plan, peer, req, m); err != nil {
+	if err := e.checkAdoption(plan, peer, req, m); err != nil {
 		return nil, err
 	}
 	if peer.Joining {
@@ -108,7 +112,7 @@ func (e *Enforcer) issueFirstCertificate(peer rpc.Peer, req *wire.AdoptRequest) 
 			return nil, err
 		}
 	}
-	pub, key, err := certificates.KeyAndHash(req.Request)
+	pub, keyHash, err := certificates.KeyAndHash(req.Request)
 	if err != nil {
 		return nil, err
 	}
@@ -119,18 +123,21 @@ func (e *Enforcer) issueFirstCertificate(peer rpc.Peer, req *wire.AdoptRequest) 
 	case !e.cfg.Authority.Has(root.ID):
 		return nil, wire.ErrNoCAKey
 	case req.Server && members.ParseTags(m.Tags).Encryption.Issued:
-		// The server has its certificate already. The next case may not notice that, because a new leader starts without bindings.
+		// The server has its certificate already. The next check may not notice that, because a new leader does not know which keys
+		// were certified before.
 		return nil, errAlreadyIssued
-	case !e.term.bind(m.Name, key):
+	}
+	// A name gets a certificate only for the first key that asks for it.
+	if !e.term.bindKey(m.Name, keyHash) {
 		return nil, errOtherKey
 	}
 	reply := &wire.AdoptReply{}
-	who := e.Certificates.NewMember(m.Name, req.Server)
+	identity := e.Certificates.NewMember(m.Name, req.Server)
 	if !m.Addr.IsLoopback() {
-		who.IPs = []net.IP{m.Addr}
+		identity.IPs = []net.IP{m.Addr}
 	}
-	e.Certificates.KeepNames(&who, peer, req.AutoEncryptCert)
-	membership, err := e.Certificates.Membership(root, pub, who)
+	e.Certificates.KeepNames(&identity, peer, req.AutoEncryptCert)
+	membership, err := e.Certificates.Membership(root, pub, identity)
 	if err != nil {
 		return nil, err
 	}
@@ -141,25 +148,26 @@ func (e *Enforcer) issueFirstCertificate(peer rpc.Peer, req *wire.AdoptRequest) 
 	return reply, err
 }
 
-// adoptsFrom reports whether a caller at ip may get the first certificate of the member m. A client agent may announce in a tag
+// mayAdoptFrom reports whether a caller at ip may get the first certificate of the member m. A client agent may announce in a tag
 // that it calls from another address than it advertises. For a server, only the advertised address counts, because a server
 // gets the CA's key. In a plaintext cluster, an attacker can change a member's tags, but not the address of a live member.
-func adoptsFrom(m *serf.Member, ip netip.Addr) bool {
+func mayAdoptFrom(m *serf.Member, ip netip.Addr) bool {
 	if members.HasAddr(m, ip) {
 		return true
 	}
 	return m.Tags["role"] == members.RoleClient && members.CallsFrom(m, ip)
 }
 
-// giveWANKeys gives the gossip keys to a server of another datacenter. All datacenters in the WAN pool need the
-// same keys.
+// giveWANKeys gives the gossip keys to a server of another datacenter. All datacenters in the WAN pool need the same keys. It answers
+// only while "lictor secure" runs, and verifies the caller with the CAs that the plan has for the caller's datacenter.
 func (e *Enforcer) giveWANKeys(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*wire.WANKeysReply, error) {
 	_, plan := e.cfg.State().SecurePlan(nil)
 	if !plan.Changes() {
 		return nil, errNotAdopting
 	}
 	for _, dc := range plan.Datacenters {
-		if slices.Contains(e.Plan.GossipDatacenters(), dc.Name) && e.cfg.TLS.IsServerOf(peer.Presented, dc.Name, []byte(dc.CAs)) {
+		sharesGossipKeys := slices.Contains(e.Plan.GossipDatacenters(), dc.Name)
+		if sharesGossipKeys && e.cfg.TLS.IsServerOf(peer.Presented, dc.Name, []byte(dc.CAs)) {
 			reply := &wire.WANKeysReply{}
 			reply.Keys, reply.Since = e.cfg.LAN.Keys()
 			if len(reply.Keys) == 0 {

@@ -41,21 +41,22 @@ func (e *Enforcer) Lead(ctx context.Context) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	tasks.Go(func() { e.forgetRevoked(ctx) })
-	tasks.Go(func() { e.followTakeover(ctx) })
+	tasks.Go(func() { e.replaceCAAfterTakeover(ctx) })
 	tasks.Go(func() { e.forgetLeftBehind(ctx) })
 	e.requestConfirmations(ctx)
-	var polled time.Time // when the other datacenters were last polled
+	var lastPoll time.Time // when the other datacenters were last polled
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
 		_, plan := e.cfg.State().SecurePlan(ws)
-		if e.Keys.Leads(plan) {
-			if !e.logSecure(ctx, e.Keys.Lead(ctx, plan)) {
+		if e.Keys.LeadsChange(plan) {
+			err := e.Keys.Lead(ctx, plan)
+			if shouldRetry := e.logFailure(ctx, err); shouldRetry {
 				sleep.For(ctx, secureRetry)
 			}
 			continue
 		}
 		if !plan.Decides() { // nobody has run "lictor secure", so only scheduled key rotations remain
-			e.Keys.Await(ctx, ws)
+			e.Keys.WatchAndRotate(ctx, ws)
 			continue
 		}
 		e.probeUnmanaged(ctx, plan)
@@ -76,25 +77,25 @@ func (e *Enforcer) Lead(ctx context.Context) {
 		case agentsReady:
 			pollInterval = remotePoll
 		}
-		if time.Since(polled) > pollInterval {
-			e.Plan.Ask(ctx, plan)
-			polled = time.Now()
+		if time.Since(lastPoll) > pollInterval {
+			e.Plan.PollDatacenters(ctx, plan)
+			lastPoll = time.Now()
 		}
-		wait := e.Plan.BetweenPasses(secureRetry)
+		wait := e.Plan.PauseBetweenPasses(secureRetry)
 		switch {
-		case e.Plan.DatacentersChanged(plan):
-			e.logSecure(ctx, e.Plan.UpdateDatacenters(ctx))
+		case e.Plan.RemoteCAsChanged(plan):
+			e.logFailure(ctx, e.Plan.UpdateDatacenters(ctx))
 		case plan.Settled:
 			wait = remoteRefresh
-		case agentsReady && len(e.blockedBy(plan)) > 0:
-			wait = e.Plan.BetweenPasses(remotePoll)
+		case agentsReady && len(e.blockingDatacenters(plan)) > 0:
+			wait = e.Plan.PauseBetweenPasses(remotePoll)
 		case agentsReady:
-			e.logSecure(ctx, e.takeStep(ctx, plan, progress.leftBehind))
+			e.logFailure(ctx, e.takeStep(ctx, plan, progress.leftBehind))
 		case plan.Step == wire.SecureServers: // the servers may be waiting for an issuer that is gone
-			e.logSecure(ctx, e.replaceIssuer(ctx, plan))
+			e.logFailure(ctx, e.replaceIssuer(ctx, plan))
 		}
-		pause, cancel := context.WithTimeout(ctx, wait)
-		e.Keys.Await(pause, ws) // also starts a scheduled key rotation
+		waitCtx, cancel := context.WithTimeout(ctx, wait)
+		e.Keys.WatchAndRotate(waitCtx, ws) // also starts a scheduled key rotation
 		cancel()
 	}
 }
@@ -107,22 +108,28 @@ func (e *Enforcer) requestConfirmations(ctx context.Context) {
 	if !plan.Changes() && !keyChanges {
 		return
 	}
-	for !e.logSecure(ctx, e.Plan.Change(ctx, func(*wire.SecurePlan) error { return nil })) {
+	for {
+		err := e.Plan.Change(ctx, func(*wire.SecurePlan) error { return nil })
+		if shouldRetry := e.logFailure(ctx, err); !shouldRetry {
+			return
+		}
 		sleep.For(ctx, secureRetry)
 	}
 }
 
-// logSecure logs err and returns false if the caller should retry. It returns true if err is nil, or if this server no longer leads.
-func (e *Enforcer) logSecure(ctx context.Context, err error) bool {
+// logFailure logs err, and reports whether the caller should retry. It does nothing and returns false if err is nil, or if ctx has
+// ended because this server is not the leader any more.
+func (e *Enforcer) logFailure(ctx context.Context, err error) (shouldRetry bool) {
 	if err == nil || ctx.Err() != nil {
-		return true
+		return false
 	}
 	e.log.Warn("could not go on with the change of the encryption or of the gossip key; will try again", "error", err)
-	return false
+	return true
 }
 
-// takeStep writes the next step into the plan, or marks the plan as settled. First it records the client agents that are left
-// behind (see leftbehind.go). At the step SecureServers, this server becomes the issuer, so it first needs the private key of the CA.
+// takeStep writes the next step into the plan, or marks the plan as settled. First it records the client agents that are left behind
+// (see leftbehind.go). At the step SecureServers, this server becomes the issuer of the servers' certificates, so it first needs the
+// private key of the CA.
 func (e *Enforcer) takeStep(ctx context.Context, plan *wire.SecurePlan, leftBehind []state.LeftClient) error {
 	if err := e.Plan.LeaveBehind(ctx, leftBehind); err != nil {
 		return err
@@ -135,21 +142,21 @@ func (e *Enforcer) takeStep(ctx context.Context, plan *wire.SecurePlan, leftBehi
 		e.log.Info("the cluster goes on without client agents that are down; each gets its certificate when it is back",
 			"nodes", listOf(names), "until", leftBehind[0].Until.Format(time.RFC3339))
 	}
-	next := plan.Step.Towards(plan.Target)
-	if next == wire.SecureServers {
-		if err := e.holdCAKey(ctx); err != nil {
+	nextStep := plan.Step.Towards(plan.Target)
+	if nextStep == wire.SecureServers {
+		if err := e.ensureLeaderHasCAKey(ctx); err != nil {
 			return err
 		}
-		e.term.keys.Clear() // the agents have lost their keys if the cluster went back to plaintext
+		e.term.certifiedKeys.Clear() // the agents have lost their keys if the cluster went back to plaintext
 	}
 	err := e.Plan.Change(ctx, func(p *wire.SecurePlan) error {
 		if p.ModifyIndex != plan.ModifyIndex {
 			return errors.New("the plan has changed meanwhile")
 		}
-		p.Datacenters = e.Plan.ForPlan(p)
+		p.Datacenters = e.Plan.DatacentersForPlan(p)
 		p.Settled = plan.Step == plan.Target
-		p.Step = next
-		if next == wire.SecureServers {
+		p.Step = nextStep
+		if nextStep == wire.SecureServers {
 			p.Issuer = e.cfg.NodeID
 		}
 		return nil
@@ -160,7 +167,7 @@ func (e *Enforcer) takeStep(ctx context.Context, plan *wire.SecurePlan, leftBehi
 	case plan.Step == plan.Target:
 		e.log.Info("the cluster has reached the target for its encryption", "step", plan.Step)
 	default:
-		e.log.Info("the cluster takes a step of its encryption", "from", plan.Step, "to", next)
+		e.log.Info("the cluster takes a step of its encryption", "from", plan.Step, "to", nextStep)
 	}
 	return nil
 }
@@ -169,33 +176,34 @@ func (e *Enforcer) takeStep(ctx context.Context, plan *wire.SecurePlan, leftBehi
 // issuer is gone for good: the operator has excepted or removed it. The new issuer is a server that has taken the step. If no server
 // has taken it and all have answered, the new issuer is this server.
 func (e *Enforcer) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) error {
-	next, someUnconfirmed := "", false
+	newIssuer, someUnconfirmed := "", false
 	for _, s := range members.Servers(e.cfg.ServerMembers()) {
 		removed := s.Status != serf.StatusAlive && s.Status != serf.StatusFailed
-		c := e.term.confirmed.Of(s.Name)
+		confirmation := e.term.confirmed.Of(s.Name)
 		switch {
 		case removed || plan.Excepts(s.Name):
+			continue
 		case s.ID == plan.Issuer:
 			return nil // the issuer is alive, or may come back
-		case c == nil || c.Step != plan.Step:
+		case confirmation == nil || confirmation.Step != plan.Step:
 			someUnconfirmed = true
-		case c.Error == "" && s.Alive():
-			next = s.ID // it has taken the step, so it has the CA's key
+		case confirmation.Error == "" && s.Alive():
+			newIssuer = s.ID // it has taken the step, so it has the CA's key
 		}
 	}
 	switch {
-	case next == "" && someUnconfirmed:
+	case newIssuer == "" && someUnconfirmed:
 		return nil // a server that has not confirmed yet may have the CA's key
-	case next == "":
-		if err := e.holdCAKey(ctx); err != nil {
+	case newIssuer == "":
+		if err := e.ensureLeaderHasCAKey(ctx); err != nil {
 			return err
 		}
-		next = e.cfg.NodeID
+		newIssuer = e.cfg.NodeID
 	}
-	e.log.Info("another server gives certificates to the servers now", "id", next)
+	e.log.Info("another server gives certificates to the servers now", "id", newIssuer)
 	return e.Plan.Change(ctx, func(p *wire.SecurePlan) error {
 		if p.ModifyIndex == plan.ModifyIndex {
-			p.Issuer = next
+			p.Issuer = newIssuer
 		}
 		return nil
 	})
@@ -210,15 +218,18 @@ type stepProgress struct {
 // stepProgress counts the agents that must take the plan's step, and the agents that have taken it. It lists the agents for
 // which the cluster waits, because they have not taken the step or are not ready for the next step.
 func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
-	away := e.Plan.Outlook()
-	room := e.roomToLeaveBehind(plan, away)
+	outlook := e.Plan.Outlook()
+	room := e.roomToLeaveBehind(plan, outlook)
 	for _, m := range e.Plan.Members() {
 		member := members.Parse(m)
-		if plan.Excepts(m.Name) || !e.term.counts(&member, plan.Lowering) {
+		if plan.Excepts(m.Name) {
 			continue
 		}
-		client := member.Role != members.RoleServer
-		if plan.Step == wire.SecureServers && client {
+		if mustTakeSteps := e.term.trackMember(&member, plan.Lowering); !mustTakeSteps {
+			continue
+		}
+		isClient := member.Role != members.RoleServer
+		if plan.Step == wire.SecureServers && isClient {
 			continue
 		}
 		p.Agents++
@@ -227,15 +238,15 @@ func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
 		// or it is left behind and can still get one.
 		switch {
 		case member.Alive():
-		case away.IsCertified(&member), away.Adopts(&member):
+		case outlook.IsCertified(&member), outlook.CanBeAdopted(&member):
 			facts.FollowsLater = true
-		case len(p.leftBehind) < room && e.canLeaveBehind(plan, away, &member):
+		case len(p.leftBehind) < room && e.canLeaveBehind(plan, outlook, &member):
 			facts.FollowsLater, p.leftBehind = true, append(p.leftBehind, leftClient(&member))
 		default:
-			facts.FollowsLater = plan.Step == wire.SecureStrict && away.MustBeCertified(&member)
+			facts.FollowsLater = plan.Step == wire.SecureStrict && outlook.PlanImpliesCertificate(&member)
 		}
-		took, why := encryption.JudgeStep(plan, facts)
-		if took {
+		tookStep, why := encryption.JudgeStep(plan, facts)
+		if tookStep {
 			p.Taken++
 		}
 		if why != "" {
@@ -246,22 +257,22 @@ func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
 	return p
 }
 
-// blockedBy returns the datacenters that the next step would cut off, or that must act before the step.
-func (e *Enforcer) blockedBy(plan *wire.SecurePlan) (waiting []wire.SecureWaiting) {
-	sharing := e.Plan.GossipDatacenters()
+// blockingDatacenters returns the datacenters that the next step would cut off, or that must act before the step.
+func (e *Enforcer) blockingDatacenters(plan *wire.SecurePlan) (waiting []wire.SecureWaiting) {
+	gossipDatacenters := e.Plan.GossipDatacenters()
 	changesCertificates := plan.Step == wire.SecurePlain && plan.Target > plan.Step && e.replacesOwnCertificate()
-	for _, dc := range e.Plan.Known(plan) {
+	for _, dc := range e.Plan.DatacenterStates(plan) {
 		if plan.Excepts(dc.Name) {
 			continue
 		}
-		why := encryption.JudgeDatacenter(plan, &dc, slices.Contains(sharing, dc.Name))
+		why := encryption.JudgeDatacenter(plan, &dc, slices.Contains(gossipDatacenters, dc.Name))
 		if why == "" && changesCertificates && !e.Plan.KnowsLocalCAs(dc.Name) {
 			why = "it does not know the CA of this datacenter yet, so it could refuse the new certificates of the servers"
 		}
 		if why == "" {
 			continue
 		}
-		if p := e.Plan.Answer(dc.Name); p != nil && p.Error != "" {
+		if p := e.Plan.LastProgress(dc.Name); p != nil && p.Error != "" {
 			why += ", and could not be asked: " + p.Error
 		}
 		waiting = append(waiting, wire.SecureWaiting{Datacenter: dc.Name, Why: why})

@@ -9,7 +9,11 @@
 //
 // The plan (wire.SecurePlan) is the record in Raft of a datacenter's current step and of its target. To adopt an agent is to give it
 // its first certificate without a join token, during "lictor secure". An agent is away if it is down, but expected back. A hand-made
-// certificate is one that an operator has made, and that the servers have not issued.
+// certificate is one that an operator has made, and that the servers have not issued. An excepted agent or datacenter is one that the
+// operator has named in -except: the steps do not wait for it.
+//
+// The steps are, in this order: plain, servers (the servers have certificates), ready (all agents have certificates), sending (agents
+// encrypt what they send), and strict (agents refuse plaintext). A plan is settled when all agents have taken its target step.
 package security
 
 import (
@@ -64,7 +68,8 @@ type Settings struct {
 	// Encryption reports how the agents of this datacenter encrypt. It may take some
 	// seconds.
 	Encryption func(context.Context) ([]wire.EncryptionRow, error)
-	// EncryptionOf is like Encryption, but asks only the agents for which wanted is true. The other rows are from gossip tags.
+	// EncryptionOf is like Encryption, but asks only the agents for which wanted is true. The rows of the other agents are from their
+	// gossip tags.
 	EncryptionOf func(ctx context.Context, wanted func(*wire.EncryptionRow) bool) ([]wire.EncryptionRow, error)
 	// LocalEncryption reports how this agent encrypts. It is required with Encryption.
 	LocalEncryption func() wire.EncryptionRow
@@ -109,11 +114,11 @@ func New(cfg Config, calls *call.Methods) *Enforcer {
 	}, calls)
 	e.Keys = gossipkeys.New(gossipkeys.Config{
 		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, Access: cfg.Access, Plan: e.Plan,
-		RefusesPlaintext: e.refusesPlaintext, RefuseCA: e.serversRefusingCA, RotateEvery: cfg.RotateKeysEvery, Encryption: cfg.Encryption,
+		RefusesPlaintext: e.refusesPlaintext, ServersRefusingCA: e.serversRefusingCA, RotateEvery: cfg.RotateKeysEvery, Encryption: cfg.Encryption,
 	}, calls)
 	e.statements = encryption.NewCollector(cfg.LAN, cfg.NodeID, e.log)
-	for _, kind := range [][]call.Method{e.caMethods(), e.secureMethods(), e.encryptionMethods(), {e.revokeMethod(), e.evictMethod()}} {
-		calls.Add(kind...)
+	for _, methods := range [][]call.Method{e.caMethods(), e.secureMethods(), e.encryptionMethods(), {e.revokeMethod(), e.evictMethod()}} {
+		calls.Add(methods...)
 	}
 	e.Certificates.GuardMethods()
 	return e

@@ -16,7 +16,8 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file has the RPC methods that report and verify how the agents encrypt.
+// This file has the RPC methods that report and verify how the agents encrypt. A statement is a client agent's report about its own
+// encryption, which it sends over RPC. Unlike an answer over gossip, a statement comes with the sender's certificate.
 
 func (e *Enforcer) encryptionMethods() []call.Method {
 	return []call.Method{
@@ -25,7 +26,7 @@ func (e *Enforcer) encryptionMethods() []call.Method {
 		call.Unary(e.calls, wire.MethodOperatorEncryptionStatements, call.Free, e.encryptionStatements),
 		call.Routed(e.calls, wire.MethodOperatorVerifyEncryption, call.To(acl.Operator, acl.Write), nil, e.verifyEncryption),
 		// Client agents send their statements with this method.
-		call.Raw(wire.MethodInternalStateEncryption, call.Free, call.WithPeer(e.stateEncryption)),
+		call.Raw(wire.MethodInternalStateEncryption, call.Free, call.WithPeer(e.receiveStatement)),
 	}
 }
 
@@ -46,12 +47,12 @@ func mayReadEncryption(a *call.Asker, req *wire.EncryptionRequest) error {
 // its rows say so.
 func (e *Enforcer) encryptionStatus(ctx context.Context, req *wire.EncryptionRequest, reply *wire.EncryptionStatus) error {
 	if !e.calls.Here(req.Datacenter) {
-		only := wire.EncryptionRequest{Datacenter: req.Datacenter, LocalOnly: true, Self: req.Self, WriteRequest: req.WriteRequest}
+		forwarded := wire.EncryptionRequest{Datacenter: req.Datacenter, LocalOnly: true, Self: req.Self, WriteRequest: req.WriteRequest}
 		if rpc.FromRemote(ctx) {
 			return call.ErrSecondHop
 		}
-		o := rpc.CallOptions{Datacenter: wire.Fold(req.Datacenter), FailFast: true}
-		return call.Hop(e.cfg.Access.CallRemote(ctx, wire.MethodOperatorEncryptionStatus, &only, reply, o))
+		options := rpc.CallOptions{Datacenter: wire.Fold(req.Datacenter), FailFast: true}
+		return call.Hop(e.cfg.Access.CallRemote(ctx, wire.MethodOperatorEncryptionStatus, &forwarded, reply, options))
 	}
 	if e.cfg.Encryption == nil {
 		return nil
@@ -60,21 +61,21 @@ func (e *Enforcer) encryptionStatus(ctx context.Context, req *wire.EncryptionReq
 		reply.Rows = []wire.EncryptionRow{e.cfg.LocalEncryption()}
 		return nil
 	}
-	var others []string
+	var otherDatacenters []string
 	if !req.LocalOnly && req.Datacenter == "" {
-		others = e.Plan.Datacenters()
+		otherDatacenters = e.Plan.Datacenters()
 	}
-	remote := make([][]wire.EncryptionRow, len(others))
+	remoteRows := make([][]wire.EncryptionRow, len(otherDatacenters))
 	var asked sync.WaitGroup
-	for i, dc := range others {
-		asked.Go(func() { remote[i] = e.remoteEncryption(ctx, dc, req.Token) })
+	for i, dc := range otherDatacenters {
+		asked.Go(func() { remoteRows[i] = e.remoteEncryption(ctx, dc, req.Token) })
 	}
 	rows, err := e.cfg.Encryption(ctx)
 	asked.Wait()
 	if err != nil {
 		return err
 	}
-	reply.Rows = append(rows, slices.Concat(remote...)...)
+	reply.Rows = append(rows, slices.Concat(remoteRows...)...)
 	return nil
 }
 
@@ -101,7 +102,7 @@ func (e *Enforcer) encryptionStatements(ctx context.Context, _ *wire.EncryptionR
 	return err
 }
 
-// verifyEncryption tests the ports of all agents of this datacenter, for an operator in another one.
+// verifyEncryption tests the ports of all agents of this datacenter, for an operator in another datacenter.
 func (e *Enforcer) verifyEncryption(ctx context.Context, _ *wire.VerifyEncryptionRequest, reply *wire.VerifyEncryptionReply) (err error) {
 	if e.cfg.VerifyEncryption != nil {
 		reply.Report, err = e.cfg.VerifyEncryption(ctx)
@@ -109,11 +110,11 @@ func (e *Enforcer) verifyEncryption(ctx context.Context, _ *wire.VerifyEncryptio
 	return err
 }
 
-// stateEncryption receives the statement of a client agent, and forwards it if another
+// receiveStatement receives the statement of a client agent, and forwards it if another
 // server has asked for it. The first server adds the certificate that the client agent
 // has shown. A client agent cannot name a certificate itself; only a server that forwards
 // a statement can.
-func (e *Enforcer) stateEncryption(ctx context.Context, peer rpc.Peer, s *wire.EncryptionStatement) (*wire.Empty, error) {
+func (e *Enforcer) receiveStatement(ctx context.Context, peer rpc.Peer, s *wire.EncryptionStatement) (*wire.Empty, error) {
 	switch peer.Identity.Role {
 	case tlsutil.RoleServer: // the forwarding server has set s.Certificate
 	case tlsutil.RoleClient:
@@ -128,9 +129,9 @@ func (e *Enforcer) stateEncryption(ctx context.Context, peer rpc.Peer, s *wire.E
 	// Another server has asked for the statement. It is forwarded only once, so that it cannot loop.
 	if !s.Passed && e.cfg.LAN != nil {
 		s.Passed = true
-		for _, o := range members.Servers(e.cfg.LAN.ServerMembers()) {
-			if o.ID == s.Server && o.Alive() {
-				err := e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, o.RPCAddr.String(), wire.MethodInternalStateEncryption, s, nil)
+		for _, server := range members.Servers(e.cfg.LAN.ServerMembers()) {
+			if server.ID == s.Server && server.Alive() {
+				err := e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, server.RPCAddr.String(), wire.MethodInternalStateEncryption, s, nil)
 				if err != nil {
 					return nil, call.Hop(err)
 				}

@@ -20,11 +20,11 @@ import (
 // term holds what a server has learned since it became the leader. After each election, the agents report to the new leader
 // again. The zero value is ready, and safe for concurrent use.
 type term struct {
-	leading   atomic.Pointer[context.Context] // the context of Lead; nil if this server has never led
-	confirmed secureplan.Confirmations        // the agents' confirmations of steps
-	keys      sync.Map                        // hash of the public key that adopt has certified, by node name in lower case
-	probes    sync.Map                        // the last probe of each unmanaged agent, by node name in lower case
-	present   sync.Map                        // the last status of each member that was alive or failed during a change, by name
+	leaderCtx     atomic.Pointer[context.Context] // the context of Lead; nil if this server has never led
+	confirmed     secureplan.Confirmations        // the agents' confirmations of steps
+	certifiedKeys sync.Map                        // hash of the public key that adopt has certified, by node name in lower case
+	probes        sync.Map                        // the last probe of each unmanaged agent, by node name in lower case
+	lastStatus    sync.Map                        // the last status of each member that was alive or failed during a change, by name
 }
 
 // probe is the gossip posture that a probe of an agent has found.
@@ -36,33 +36,33 @@ type probe struct {
 // begin clears the state of the previous term. ctx ends when this server no longer leads.
 func (t *term) begin(ctx context.Context) {
 	t.confirmed.Reset()
-	t.keys.Clear()
+	t.certifiedKeys.Clear()
 	t.probes.Clear()
-	t.present.Clear()
-	t.leading.Store(&ctx)
+	t.lastStatus.Clear()
+	t.leaderCtx.Store(&ctx)
 }
 
 // whileLeading returns a context for work that continues after the caller has disconnected. The context ends when this server
 // no longer leads, and cancel releases it. The error is wire.ErrNoLeader if Lead has ended, and has not begun again. If Lead has
 // never run on this server, the context ends with ctx.
 func (t *term) whileLeading(ctx context.Context) (_ context.Context, cancel func(), err error) {
-	leading := t.leading.Load()
-	if leading == nil {
+	leaderCtx := t.leaderCtx.Load()
+	if leaderCtx == nil {
 		ctx, cancel := context.WithCancel(ctx)
 		return ctx, cancel, nil
 	}
-	if (*leading).Err() != nil {
+	if (*leaderCtx).Err() != nil {
 		return nil, nil, wire.ErrNoLeader
 	}
-	ctx, end := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(*leading, end)
-	return ctx, func() { stop(); end() }, nil
+	ctx, cancelWork := context.WithCancel(context.WithoutCancel(ctx))
+	stop := context.AfterFunc(*leaderCtx, cancelWork)
+	return ctx, func() { stop(); cancelWork() }, nil
 }
 
-// bind ties a node name to the first key that asks for it, and reports whether key is that key. A request with a second key
+// bindKey ties a node name to the first key that asks for it, and reports whether key is that key. A request with a second key
 // comes from another user at the same address.
-func (t *term) bind(node string, key [sha256.Size]byte) bool {
-	bound, _ := t.keys.LoadOrStore(wire.Fold(node), key)
+func (t *term) bindKey(node string, key [sha256.Size]byte) (isFirstKey bool) {
+	bound, _ := t.certifiedKeys.LoadOrStore(wire.Fold(node), key)
 	return bound == key
 }
 
@@ -73,23 +73,23 @@ func (t *term) probeOf(node string) probe {
 	return last
 }
 
-// counts reports whether the steps must wait for a member. It also records the status of each member that is alive or failed, and
-// such a member always counts.
+// trackMember reports whether a member must take the steps. A member that is alive or failed always must, and trackMember records its
+// status for later calls.
 //
-// A member that has left counts only if it left during the change, because it may just be restarting, and only if it could not come
-// back. While the encryption is lowered, that is true of every member. While it is raised, that is true of a member without a
-// certificate from the cluster. The exception is a client with an adoption key (see leftbehind.go) that went from failed to left:
-// only an operator causes that change, so the client was removed on purpose.
-func (t *term) counts(m *members.Member, lowering bool) bool {
+// A member that has left during the change may just be restarting. It must take the steps if it could not come back otherwise. While
+// the encryption is lowered, that is true of every member. While the encryption is raised, that is true of a member without a
+// certificate from the cluster. The exception is a client with an adoption key (see leftbehind.go) that went from failed to left: only
+// an operator causes that change, so the client was removed on purpose.
+func (t *term) trackMember(m *members.Member, lowering bool) (mustTakeSteps bool) {
 	if m.Status == serf.StatusAlive || m.Status == serf.StatusFailed {
-		t.present.Store(m.Name, m.Status)
+		t.lastStatus.Store(m.Name, m.Status)
 		return true
 	}
-	last, present := t.present.Load(m.Name)
-	if m.Status != serf.StatusLeft || !present {
+	lastStatus, wasTracked := t.lastStatus.Load(m.Name)
+	if m.Status != serf.StatusLeft || !wasTracked {
 		return false
 	}
-	removedByOperator := last == serf.StatusFailed && m.AdoptionKey != ""
+	removedByOperator := lastStatus == serf.StatusFailed && m.AdoptionKey != ""
 	mayLackCertificate := !m.Encryption.Issued && !removedByOperator
 	return lowering || mayLackCertificate
 }

@@ -1,0 +1,142 @@
+package security
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// This file has the last stage of a change of the CA (see changeca.go): it drops the old CAs, so that only the active CA remains. That
+// shuts out every agent that still depends on an old CA. So the leader first asks the agents and the other datacenters. It drops old
+// CAs when an operator asks for that, or by itself after some time.
+
+// finishCAChange calls dropOldCAs for an operator. The reply names the agents that were away, because a forced drop may have shut them
+// out.
+func (e *Enforcer) finishCAChange(ctx context.Context, req *wire.DropOldCAsRequest, reply *wire.CAChangeReply) error {
+	if len(e.Certificates.OlderCAs()) > 0 {
+		reply.Away = e.Plan.Away()
+	}
+	return e.dropOldCAs(ctx, dropOptions{force: req.Force})
+}
+
+// dropOptions says which agents dropOldCAs may ignore.
+type dropOptions struct {
+	force           bool // ignore all agents, and the other datacenters
+	retentionIsOver bool // ignore the agents that are away with a certificate from the cluster: see oldCARetentionIsOver
+}
+
+// dropOldCAs ends a change of the CA, if no agent needs an old CA or the operator forces it.
+func (e *Enforcer) dropOldCAs(ctx context.Context, options dropOptions) error {
+	activeCA, err := e.Certificates.Signer()
+	if err != nil {
+		return err
+	}
+	if !options.force {
+		dependentAgents, err := e.agentsNeedingOldCAs(ctx, activeCA, options.retentionIsOver)
+		if err != nil {
+			return err
+		}
+		if len(dependentAgents) > 0 {
+			return fmt.Errorf("%w: %s", wire.ErrOldCANeeded, listOf(dependentAgents))
+		}
+	}
+	refusers, err := e.announceCAs(ctx, activeCA)
+	switch {
+	case options.force: // the announcement was attempted, but its result does not matter
+	case err != nil:
+		return err
+	case len(refusers) > 0:
+		return fmt.Errorf("%w, because other datacenters would refuse the servers of this one: %s",
+			wire.ErrOldCANeeded, strings.Join(refusers, ", "))
+	}
+	return e.keepOnlyCA(ctx, activeCA)
+}
+
+// makeRoomForCA drops the second oldest CA if the cluster has maxCAs. Each attempt to evict a server adds a CA, and the next attempt
+// must not fail at the limit. The oldest CA stays. If it has cross-signed the dropped CA, as it does in a rotation, certificates from
+// the dropped CA are still accepted. makeRoomForCA does not check that.
+func (e *Enforcer) makeRoomForCA(ctx context.Context) error {
+	if _, roots := e.cfg.State().CARoots(nil); len(roots) < maxCAs {
+		return nil
+	}
+	return e.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
+		older := slices.DeleteFunc(slices.Clone(roots), func(r *wire.CARoot) bool { return r.Active })
+		if len(older) < 2 {
+			return nil, errOtherChange
+		}
+		slices.SortFunc(older, func(a, b *wire.CARoot) int { return a.Replaced.Compare(b.Replaced) })
+		return slices.DeleteFunc(slices.Clone(roots), func(r *wire.CARoot) bool { return r == older[1] }), nil
+	})
+}
+
+// keepOnlyCA removes all CAs except activeCA. It fails if another CA has become active meanwhile.
+func (e *Enforcer) keepOnlyCA(ctx context.Context, activeCA *wire.CARoot) error {
+	err := e.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
+		for _, r := range roots {
+			if r.ID == activeCA.ID && r.Active {
+				remainingCA := *r
+				remainingCA.IntermediateCerts = nil
+				return []*wire.CARoot{&remainingCA}, nil
+			}
+		}
+		return nil, errOtherChange
+	})
+	if err == nil {
+		e.log.Info("the old CAs are gone; the cluster trusts only certificates from the new one", "name", activeCA.Name, "id", activeCA.ID)
+	}
+	return err
+}
+
+// dropEvery is how often the leader checks whether old CAs can be dropped.
+const dropEvery = 10 * time.Minute
+
+// clientCARetention gives the live clients with auto_encrypt or auto_config time to renew their certificates. A client with
+// auto_encrypt that is away needs no certificate to come back.
+const clientCARetention = dropEvery
+
+// ExpireCAs drops old CAs when their retention is over (see oldCARetentionIsOver), and no agent needs them. It acts only while this
+// server is the leader. It returns when ctx ends.
+func (e *Enforcer) ExpireCAs(ctx context.Context) error {
+	lastLoggedError := ""
+	for ctx.Err() == nil {
+		ws := state.NewWatchSet()
+		if e.cfg.Consensus.IsLeader() && e.oldCARetentionIsOver(ws, time.Now()) {
+			err := e.dropOldCAs(ctx, dropOptions{retentionIsOver: true})
+			if err != nil && err.Error() != lastLoggedError && ctx.Err() == nil {
+				lastLoggedError = err.Error()
+				e.log.Warn("could not drop the old CA; will try again", "error", err)
+			}
+		}
+		ws.WatchFor(ctx, dropEvery)
+	}
+	return nil
+}
+
+// oldCARetentionIsOver reports whether there are old CAs, and each was replaced so long ago that the cluster stops waiting for agents
+// that are away. That time, the retention, depends on the CA:
+//
+//   - If this server trusts the CA, any agent may have a certificate from it. The CA stays for as long as such a certificate can be
+//     renewed.
+//   - Otherwise, the only agents with certificates from the CA are clients with auto_encrypt or auto_config. The CA stays for
+//     clientCARetention.
+func (e *Enforcer) oldCARetentionIsOver(ws state.WatchSet, now time.Time) bool {
+	_, roots := e.cfg.State().CARoots(ws)
+	if len(roots) < 2 {
+		return false
+	}
+	for _, r := range roots {
+		retention := clientCARetention
+		if e.cfg.TLS.Trusts(r.Bundle()) {
+			retention = e.Certificates.RenewableFor()
+		}
+		if !r.Active && now.Before(r.Replaced.Add(retention)) {
+			return false
+		}
+	}
+	return true
+}
