@@ -40,33 +40,33 @@ type job struct {
 // members in a pass have answered: the others are then probably unreachable.
 func (cfg Config) probeAll(ctx context.Context, jobs []*job) {
 	pending := slices.DeleteFunc(slices.Clone(jobs), func(j *job) bool { return j.member.Status != serf.StatusAlive })
-	for width := parallel(len(pending)); ; {
-		cfg.probePass(ctx, pending, width)
+	for concurrency := parallel(len(pending)); ; {
+		cfg.probePass(ctx, pending, concurrency)
 		probed := len(pending)
 		pending = slices.DeleteFunc(pending, func(j *job) bool { return !j.inconclusive })
 		fewHaveAnswered := probed-len(pending) < probed/4
-		if len(pending) == 0 || width == minParallel || fewHaveAnswered {
+		if len(pending) == 0 || concurrency == minParallel || fewHaveAnswered {
 			return
 		}
-		width = max(min(parallel(len(pending)), width/2), minParallel)
+		concurrency = max(min(parallel(len(pending)), concurrency/2), minParallel)
 	}
 }
 
-// probePass probes each member once, width of them at a time. The result replaces that of an earlier pass.
-func (cfg Config) probePass(ctx context.Context, jobs []*job, width int) {
-	slots := make(chan struct{}, width)
+// probePass probes each member once, with the given concurrency. The result replaces that of an earlier pass.
+func (cfg Config) probePass(ctx context.Context, jobs []*job, concurrency int) {
+	semaphore := make(chan struct{}, concurrency)
 	var running sync.WaitGroup
 	defer running.Wait()
 	for _, j := range jobs {
 		select {
-		case slots <- struct{}{}:
+		case semaphore <- struct{}{}:
 		case <-ctx.Done():
 		}
 		if ctx.Err() != nil {
 			return
 		}
 		running.Go(func() {
-			defer func() { <-slots }()
+			defer func() { <-semaphore }()
 			seen := cfg.probe(ctx, j.pool, j.member, j.m)
 			j.m.Checks, j.m.Why = nil, nil
 			j.m.judge(seen)

@@ -27,6 +27,10 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file turns the results of the probes into checks. A member is strict if it passes all its checks: it encrypts what it sends, and
+// refuses plaintext, other gossip keys, and callers without a certificate. Each gossip port gets three pings, over both UDP and TCP: in
+// plaintext, with a random key, and with this agent's key. A strict member answers only the last.
+
 // Report is the result of a verification.
 type Report struct {
 	Node, Datacenter string // of the agent that ran the verification
@@ -50,8 +54,8 @@ type Member struct {
 	Checks           []Check  `json:",omitempty"`
 	// RPC and HTTPS are nil if no handshake with that port has succeeded.
 	RPC, HTTPS *Handshake `json:",omitempty"`
-	// Inventory is the member's own list of its listeners, keys and certificates, or nil. The check Settings says whether the
-	// member was authenticated.
+	// Inventory is the member's own list of its listeners, keys and certificates, or nil. The list may be unauthenticated if the entry
+	// of Checks for the probe Settings says "not proven".
 	Inventory *wire.EncryptionInventory `json:",omitempty"`
 }
 
@@ -62,8 +66,10 @@ type Handshake struct {
 	Certificate                       wire.CertificateDescription
 }
 
+// handshakeOf returns what a probe has negotiated, or nil if it has completed no TLS handshake. r may be nil.
 func handshakeOf(r *rpc.ProbeResult) *Handshake {
-	if r == nil || !r.AcceptsTLS || r.Curve == "" {
+	completed := r != nil && r.AcceptsTLS && r.Curve != "" // a probe sets Curve only after a complete handshake
+	if !completed {
 		return nil
 	}
 	return &Handshake{r.Version, r.CipherSuite, r.Curve, r.RequiresCert, wire.CertificateDescription(r.Leaf)}
@@ -72,18 +78,22 @@ func handshakeOf(r *rpc.ProbeResult) *Handshake {
 // Check is the result of one probe.
 type Check struct {
 	Probe string // one of the constants below
-	Saw   string // a word or two
-	OK    bool   // the member behaved as a strict member does
-	Why   string `json:",omitempty"` // why OK is false; "" if another check has the reason
+	// Saw is the outcome in a word or two, such as "refused". If a gossip ping has different outcomes over the two transports, Saw has
+	// both: "UDP refused, TCP accepted".
+	Saw string
+	OK  bool   // the member behaved as a strict member does
+	Why string `json:",omitempty"` // why OK is false; "" if another check has the reason
 }
+
+func (c Check) sawOnAnyTransport(outcome string) bool { return strings.Contains(c.Saw, outcome) }
 
 // SawPlaintext returns whether the member has accepted or sent plaintext in this probe, where other machines can reach it.
 func (c Check) SawPlaintext() bool {
 	switch c.Probe {
 	case GossipPlain, RPCPlain:
-		return strings.Contains(c.Saw, accepted)
+		return c.sawOnAnyTransport(accepted)
 	case GossipKey:
-		return strings.Contains(c.Saw, answeredPlain)
+		return c.sawOnAnyTransport(answeredPlain)
 	}
 	return c.Saw == open || c.Saw == plainHTTP
 }
@@ -91,7 +101,7 @@ func (c Check) SawPlaintext() bool {
 // Disproves reports whether the check shows that the member is not strict. A check can also fail without showing that, because the
 // network or the testing agent may be the cause.
 func (c Check) Disproves() bool {
-	acceptsTooMuch := c.SawPlaintext() || strings.Contains(c.Saw, accepted)
+	acceptsTooMuch := c.SawPlaintext() || c.sawOnAnyTransport(accepted)
 	hasOldTLS := c.Probe == RPCTLS && c.Why != ""
 	sawWeakness := acceptsTooMuch || hasOldTLS || c.Saw == notStrict
 	return !c.OK && sawWeakness
@@ -185,13 +195,13 @@ func judgeSettings(s selfReport) Check {
 	if s.err != nil || len(s.reports) == 0 {
 		return Check{Probe: Settings, Saw: notProven, Why: "its settings are unknown: " + cmp.Or(s.err, errNoReport).Error()}
 	}
-	var all []string
+	var weaknesses []string
 	for i := range s.reports {
-		all = append(all, encryption.Weaknesses(&s.reports[i])...)
+		weaknesses = append(weaknesses, encryption.Weaknesses(&s.reports[i])...)
 	}
-	if len(all) > 0 {
-		slices.Sort(all)
-		return Check{Probe: Settings, Saw: notStrict, Why: "by its own settings " + strings.Join(slices.Compact(all), ", ")}
+	if len(weaknesses) > 0 {
+		slices.Sort(weaknesses)
+		return Check{Probe: Settings, Saw: notStrict, Why: "by its own settings " + strings.Join(slices.Compact(weaknesses), ", ")}
 	}
 	return Check{Probe: Settings, Saw: strict, OK: true}
 }
@@ -203,9 +213,9 @@ func (m *Member) Unproven() bool {
 
 // judgeGossip returns the checks for the three kinds of pings: in plaintext, with a random key, and with this agent's key.
 func judgeGossip(r gossip.ProbeResult) []Check {
-	plain := byTransport{refusal(r.UDP.Plain, r.UDP.Key), refusal(r.TCP.Plain, r.TCP.Key)}
-	other := byTransport{refusal(r.UDP.OtherKey, r.UDP.Key), refusal(r.TCP.OtherKey, r.TCP.Key)}
-	key := byTransport{cmp.Or(keyWords[r.UDP.Key], noAnswer), cmp.Or(keyWords[r.TCP.Key], noAnswer)}
+	plain := byTransport{forbiddenPingOutcome(r.UDP.Plain, r.UDP.Key), forbiddenPingOutcome(r.TCP.Plain, r.TCP.Key)}
+	randomKey := byTransport{forbiddenPingOutcome(r.UDP.OtherKey, r.UDP.Key), forbiddenPingOutcome(r.TCP.OtherKey, r.TCP.Key)}
+	ownKey := byTransport{cmp.Or(ownKeyPingTexts[r.UDP.Key], noAnswer), cmp.Or(ownKeyPingTexts[r.TCP.Key], noAnswer)}
 	sendFailed := r.TCP.Plain == gossip.Unreachable || r.UDP.Plain == gossip.Unreachable
 	if !reached(r.UDP) && !reached(r.TCP) && sendFailed {
 		why := "its gossip port cannot be reached from here"
@@ -217,31 +227,29 @@ func judgeGossip(r gossip.ProbeResult) []Check {
 			{Probe: GossipKey, Saw: unreachable, Why: why},
 		}
 	}
-	checks := []Check{
-		{Probe: GossipPlain, Saw: plain.String(), OK: plain.both(refused)},
-		{Probe: GossipOtherKey, Saw: other.String(), OK: other.both(refused)},
-		{Probe: GossipKey, Saw: key.String(), OK: key.both(answered)},
+	plainCheck := Check{Probe: GossipPlain, Saw: plain.String(), OK: plain.both(refused)}
+	randomKeyCheck := Check{Probe: GossipOtherKey, Saw: randomKey.String(), OK: randomKey.both(refused)}
+	ownKeyCheck := Check{Probe: GossipKey, Saw: ownKey.String(), OK: ownKey.both(answered)}
+	if transports := plain.transports(accepted); transports != "" {
+		plainCheck.Why = "it accepts plaintext gossip over " + transports
 	}
-	if how := plain.transports(accepted); how != "" {
-		checks[0].Why = "it accepts plaintext gossip over " + how
+	if transports := randomKey.transports(accepted); transports != "" {
+		randomKeyCheck.Why = "it answers gossip that is encrypted with a random key, over " + transports
 	}
-	if how := other.transports(accepted); how != "" {
-		checks[1].Why = "it answers gossip that is encrypted with a random key, over " + how
-	}
-	if !checks[2].OK {
-		checks[2].Why = fmt.Sprintf("gossip with our key: %s", key)
+	if !ownKeyCheck.OK {
+		ownKeyCheck.Why = fmt.Sprintf("gossip with our key: %s", ownKey)
 		switch {
 		case r.UDP.Key == gossip.NotSent:
-			checks[2].Why = "this agent has no gossip key to test it with"
-		case key.transports(anotherKey) != "":
-			checks[2].Why = "its gossip is encrypted with another key than ours"
-		case key.transports(answeredPlain) != "":
-			checks[2].Why = "it answers gossip with our key in plaintext"
-		case key.transports(refused) != "" && plain.transports(accepted) != "":
-			checks[2].Why = "it has no gossip key, or another one than ours"
+			ownKeyCheck.Why = "this agent has no gossip key to test it with"
+		case ownKey.either(anotherKey):
+			ownKeyCheck.Why = "its gossip is encrypted with another key than ours"
+		case ownKey.either(answeredPlain):
+			ownKeyCheck.Why = "it answers gossip with our key in plaintext"
+		case ownKey.either(refused) && plain.either(accepted):
+			ownKeyCheck.Why = "it has no gossip key, or another one than ours"
 		}
 	}
-	return checks
+	return []Check{plainCheck, randomKeyCheck, ownKeyCheck}
 }
 
 // reached reports whether the peer has reacted to any of the pings.
@@ -254,16 +262,18 @@ func reached(p gossip.Pings) bool {
 // byTransport holds the outcome of one kind of ping over UDP and over TCP.
 type byTransport struct{ udp, tcp string }
 
-func (o byTransport) both(word string) bool { return o.udp == word && o.tcp == word }
+func (o byTransport) both(outcome string) bool { return o.udp == outcome && o.tcp == outcome }
 
-// transports returns the transports that had the outcome word, or "" if neither had it.
-func (o byTransport) transports(word string) string {
+func (o byTransport) either(outcome string) bool { return o.udp == outcome || o.tcp == outcome }
+
+// transports returns the transports that had this outcome, or "" if neither had it.
+func (o byTransport) transports(outcome string) string {
 	switch {
-	case o.both(word):
+	case o.both(outcome):
 		return "UDP and TCP"
-	case o.udp == word:
+	case o.udp == outcome:
 		return "UDP"
-	case o.tcp == word:
+	case o.tcp == outcome:
 		return "TCP"
 	}
 	return ""
@@ -276,32 +286,36 @@ func (o byTransport) String() string {
 	return "UDP " + o.udp + ", TCP " + o.tcp
 }
 
-// refusal returns the outcome of a ping that a strict member must refuse. Silence counts as
-// a refusal only if the same member answered the ping with the right key (withKey).
-// Otherwise, the member may just be unreachable.
-func refusal(o, withKey gossip.Outcome) string {
+// forbiddenPingOutcome returns the value of Check.Saw for a ping that a strict member must refuse. ownKeyPing is the outcome of the
+// ping with this agent's key, over the same transport.
+func forbiddenPingOutcome(ping, ownKeyPing gossip.Outcome) string {
 	switch {
-	case o.Answered():
+	case ping.Answered():
 		return accepted
-	case o == gossip.AnsweredOtherwise:
+	case ping == gossip.AnsweredOtherwise:
 		return notGossip
-	case o == gossip.Unreachable:
+	case ping == gossip.Unreachable:
 		return unreachable
-	case withKey.Answered(), o == gossip.Refused, o == gossip.AnsweredUnknown:
+	case ping == gossip.Refused:
+		return refused
+	case ping == gossip.AnsweredUnknown: // this agent cannot decrypt the reply, and assumes that it is an error message
+		return refused
+	case ownKeyPing.Answered(): // the member is reachable, so its silence is a refusal
 		return refused
 	}
 	return noAnswer
 }
 
-// Other outcomes of the ping with the right key.
+// Values of Check.Saw that only the ping with this agent's key can have.
 const (
 	answeredPlain = "answered in plaintext"
 	anotherKey    = "another key"
 	noKeyHere     = "no key here"
 )
 
-// keyWords has the outcomes of the ping with the right key. All others mean noAnswer.
-var keyWords = map[gossip.Outcome]string{
+// ownKeyPingTexts maps the outcome of the ping with this agent's key to the value of Check.Saw. For an outcome that is not listed, the
+// value is noAnswer.
+var ownKeyPingTexts = map[gossip.Outcome]string{
 	gossip.AnsweredEncrypted: answered,
 	gossip.AnsweredPlain:     answeredPlain,
 	gossip.AnsweredUnknown:   anotherKey,
@@ -315,13 +329,13 @@ var keyWords = map[gossip.Outcome]string{
 // reason of their own.
 func judgeRPC(r rpc.ProbeResult) []Check {
 	if r.Behind != rpc.BehindRPC { // nothing listens at the address, or something else than an RPC server
-		word := "not RPC"
+		outcome := "not RPC"
 		if r.Behind == rpc.BehindNobody {
-			word = unreachable
+			outcome = unreachable
 		}
 		return []Check{
-			{Probe: RPCPlain, Saw: word, Why: fmt.Sprintf("behind its RPC address %s: %s", r.Addr, cmp.Or(r.Err, word))},
-			{Probe: RPCNoCert, Saw: word}, {Probe: RPCCert, Saw: word}, {Probe: RPCTLS, Saw: word}, {Probe: RPCCall, Saw: word},
+			{Probe: RPCPlain, Saw: outcome, Why: fmt.Sprintf("behind its RPC address %s: %s", r.Addr, cmp.Or(r.Err, outcome))},
+			{Probe: RPCNoCert, Saw: outcome}, {Probe: RPCCert, Saw: outcome}, {Probe: RPCTLS, Saw: outcome}, {Probe: RPCCall, Saw: outcome},
 		}
 	}
 	plain := Check{Probe: RPCPlain, Saw: refused, OK: true}
@@ -359,8 +373,12 @@ func judgeRPC(r rpc.ProbeResult) []Check {
 	return []Check{plain, noCert, cert, judgeTLS(r), call}
 }
 
-// judgeTLS requires TLS 1.2 or later. It does not check the key exchange and the cipher,
-// because crypto/tls offers only safe ones.
+// judgeTLS requires that the probe has negotiated TLS 1.2 or later. It reports the key exchange and the cipher suite, but does not
+// judge them.
+//
+// The values are normally from the probe's last connection, which has this agent's own TLS settings. If the server refuses those
+// settings, the values are from an earlier connection, which also offers old versions and insecure cipher suites. The check RPCCall
+// fails in that case.
 func judgeTLS(r rpc.ProbeResult) Check {
 	words := []string{r.Version, r.Curve, strings.TrimPrefix(r.CipherSuite, "TLS_")}
 	words = slices.DeleteFunc(words, func(w string) bool { return w == "" })
@@ -374,16 +392,16 @@ func judgeTLS(r rpc.ProbeResult) Check {
 // judgeAll combines the checks of several ports into one. It fails if any port fails,
 // with the reasons of all that failed.
 func judgeAll(ports []*rpc.ProbeResult, judge func(rpc.ProbeResult) Check) Check {
-	all := judge(*ports[0])
+	combined := judge(*ports[0])
 	for _, r := range ports[1:] {
 		switch c := judge(*r); {
-		case all.OK && !c.OK, all.OK && all.Saw == closed: // a failure or an open port says more
-			all = c
+		case combined.OK && !c.OK, combined.OK && combined.Saw == closed: // a failure or an open port says more
+			combined = c
 		case !c.OK:
-			all.Why += "; " + c.Why
+			combined.Why += "; " + c.Why
 		}
 	}
-	return all
+	return combined
 }
 
 // judgeHTTP judges a port that may serve plain HTTP. Plain HTTP is allowed on a loopback
@@ -394,7 +412,7 @@ func judgeHTTP(r rpc.ProbeResult) Check {
 	case r.Behind == rpc.BehindNobody:
 	case r.Behind != rpc.BehindHTTP:
 		c.Saw = "no HTTP"
-	case loopback(r.Addr):
+	case isLoopback(r.Addr):
 		c.Saw = "open, on loopback"
 	default:
 		c = Check{Probe: HTTP, Saw: open, Why: "plain HTTP is open to the network at " + r.Addr}
@@ -402,13 +420,13 @@ func judgeHTTP(r rpc.ProbeResult) Check {
 	return c
 }
 
-// judgeHTTPS judges a port that serves HTTPS on the member or on this agent. It must be
-// closed, or have a certificate that verifies.
+// judgeHTTPS judges a port of the member that has answered with HTTPS, or that has the same number as this agent's HTTPS port. The port
+// must be closed, or have a certificate that verifies.
 func judgeHTTPS(r rpc.ProbeResult) Check {
 	switch {
 	case r.Behind == rpc.BehindNobody:
 		return Check{Probe: HTTPS, Saw: closed, OK: true}
-	case r.Behind == rpc.BehindHTTP && !loopback(r.Addr):
+	case r.Behind == rpc.BehindHTTP && !isLoopback(r.Addr):
 		return Check{Probe: HTTPS, Saw: plainHTTP, Why: "plain HTTP is open to the network at " + r.Addr}
 	case r.Behind != rpc.BehindHTTPS:
 		return Check{Probe: HTTPS, Saw: "not HTTPS", Why: fmt.Sprintf("behind its HTTPS address %s: %s", r.Addr, cmp.Or(r.Err, string(r.Behind)))}
@@ -419,7 +437,7 @@ func judgeHTTPS(r rpc.ProbeResult) Check {
 	return Check{Probe: HTTPS, Saw: "verified", OK: true}
 }
 
-func loopback(addr string) bool {
+func isLoopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	return err == nil && net.ParseIP(host).IsLoopback()
 }

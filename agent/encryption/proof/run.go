@@ -109,13 +109,13 @@ func Run(ctx context.Context, cfg Config, lanOnly bool) (*Report, error) {
 		r.Members = append(r.Members, j.m)
 	}
 	slices.SortFunc(r.Members, func(a, b Member) int {
-		return cmp.Or(strings.Compare(a.Pool, b.Pool), cmp.Compare(rank(a), rank(b)), strings.Compare(a.Name, b.Name))
+		return cmp.Or(strings.Compare(a.Pool, b.Pool), cmp.Compare(serversFirst(a), serversFirst(b)), strings.Compare(a.Name, b.Name))
 	})
 	r.conclude(cfg, lanOnly)
 	return r, nil
 }
 
-func rank(m Member) int {
+func serversFirst(m Member) int {
 	if m.Server {
 		return 0
 	}
@@ -132,37 +132,38 @@ func memberOf(gm gossip.Member, kind gossip.Kind) Member {
 
 // probe probes all ports of one member at the same time. pool is nil if its gossip has no port.
 func (cfg Config) probe(ctx context.Context, pool Pool, gm gossip.Member, m Member) evidence {
-	var s evidence
+	var found evidence
 	var wg sync.WaitGroup
 	if pool != nil {
 		wg.Go(func() {
 			r := pool.Probe(ctx, gm)
-			s.gossip = &r
+			found.gossip = &r
 		})
 	}
-	tcp := func(into **rpc.ProbeResult, port int, https bool) {
+	startTCPProbe := func(result **rpc.ProbeResult, port int, isAPIPort bool) {
 		wg.Go(func() {
 			r := cfg.Probe(ctx, rpc.ProbeConfig{
 				Addr: net.JoinHostPort(gm.Addr.String(), strconv.Itoa(port)), TLS: cfg.TLS, Datacenter: m.Datacenter,
-				LocalAddr: cfg.source(gm), HTTPS: https, Timeout: connectTimeout,
+				LocalAddr: cfg.source(gm), HTTPS: isAPIPort, Timeout: connectTimeout,
 			})
-			*into = &r
+			*result = &r
 		})
 	}
 	// The servers of this datacenter are in both pools. Check their settings and RPC port
 	// only once.
-	firstPool := m.Pool == gossip.LAN.String() || m.Datacenter != cfg.Datacenter
-	if firstPool {
-		s.selfReport = &selfReport{err: errors.New("it was not asked")}
+	isFirstPoolOfMember := m.Pool == gossip.LAN.String() || m.Datacenter != cfg.Datacenter
+	if isFirstPoolOfMember {
+		found.selfReport = &selfReport{err: errors.New("it was not asked")}
 		if cfg.Says != nil {
-			wg.Go(func() { s.selfReport.reports, s.selfReport.err = cfg.Says(ctx, gm) })
+			wg.Go(func() { found.selfReport.reports, found.selfReport.err = cfg.Says(ctx, gm) })
 		}
 	}
-	if m.Server && firstPool {
+	if m.Server && isFirstPoolOfMember {
 		if port := members.ParseTags(gm.Tags).RPCPort; port > 0 {
-			tcp(&s.rpc, int(port), false)
+			const isAPIPort = false
+			startTCPProbe(&found.rpc, int(port), isAPIPort)
 		} else {
-			s.rpc = &rpc.ProbeResult{Behind: rpc.BehindNobody, Err: "it announces no RPC port"}
+			found.rpc = &rpc.ProbeResult{Behind: rpc.BehindNobody, Err: "it announces no RPC port"}
 		}
 	}
 	var ports []int
@@ -171,19 +172,20 @@ func (cfg Config) probe(ctx context.Context, pool Pool, gm gossip.Member, m Memb
 	}
 	api := make([]*rpc.ProbeResult, len(ports))
 	for i, port := range ports {
-		tcp(&api[i], port, true)
+		const isAPIPort = true
+		startTCPProbe(&api[i], port, isAPIPort)
 	}
 	wg.Wait()
 	for i, r := range api {
-		s.apiHandshake = cmp.Or(s.apiHandshake, handshakeOf(r))
+		found.apiHandshake = cmp.Or(found.apiHandshake, handshakeOf(r))
 		switch {
 		case ports[i] == cfg.HTTPSPort, r.Behind == rpc.BehindHTTPS && cfg.judgesHTTPS():
-			s.https = append(s.https, r)
+			found.https = append(found.https, r)
 		case r.Behind != rpc.BehindHTTPS:
-			s.http = append(s.http, r)
+			found.http = append(found.http, r)
 		}
 	}
-	return s
+	return found
 }
 
 // apiPorts returns the ports of a member that may serve its API.
@@ -204,8 +206,8 @@ func (cfg Config) judgesHTTPS() bool {
 // source returns the address to connect to the member from. It is the zero address, which
 // means any, if cfg.Source is of the other address family.
 func (cfg Config) source(gm gossip.Member) netip.Addr {
-	to, ok := netip.AddrFromSlice(gm.Addr)
-	if !ok || cfg.Source.IsUnspecified() || cfg.Source.Unmap().Is4() != to.Unmap().Is4() {
+	destination, ok := netip.AddrFromSlice(gm.Addr)
+	if !ok || cfg.Source.IsUnspecified() || cfg.Source.Unmap().Is4() != destination.Unmap().Is4() {
 		return netip.Addr{}
 	}
 	return cfg.Source
@@ -216,27 +218,27 @@ const maxNamed = 10
 
 // conclude sets Strict and the verdict from the checks of the members.
 func (r *Report) conclude(cfg Config, lanOnly bool) {
-	live, bad, unproven, remote := map[string]bool{}, map[string]bool{}, map[string]bool{}, map[string]bool{}
-	var silent []string
+	live, notStrictNodes, unproven, otherDatacenters := map[string]bool{}, map[string]bool{}, map[string]bool{}, map[string]bool{}
+	var withUnknownPorts []string
 	for _, m := range r.Members {
 		if m.Datacenter != cfg.Datacenter {
-			remote[m.Datacenter] = true
+			otherDatacenters[m.Datacenter] = true
 		}
 		if m.Status != serf.StatusAlive.String() {
 			continue
 		}
-		if _, said := cfg.APIPorts[m.Name]; !said && m.Pool == gossip.LAN.String() {
-			silent = append(silent, m.Name)
+		if _, reportedPorts := cfg.APIPorts[m.Name]; !reportedPorts && m.Pool == gossip.LAN.String() {
+			withUnknownPorts = append(withUnknownPorts, m.Name)
 		}
 		live[m.Node()] = true
 		if m.Unproven() {
 			unproven[m.Node()] = true
 		} else if !m.Strict {
-			bad[m.Node()] = true
+			notStrictNodes[m.Node()] = true
 		}
 	}
-	maps.DeleteFunc(unproven, func(node string, _ bool) bool { return bad[node] })
-	r.Strict = len(live) > 0 && len(bad) == 0 && len(unproven) == 0 && len(cfg.Apart) == 0
+	maps.DeleteFunc(unproven, func(node string, _ bool) bool { return notStrictNodes[node] })
+	r.Strict = len(live) > 0 && len(notStrictNodes) == 0 && len(unproven) == 0 && len(cfg.Apart) == 0
 	say := func(format string, args ...any) { r.Verdict = append(r.Verdict, fmt.Sprintf(format, args...)) }
 	for _, why := range cfg.Apart[:min(len(cfg.Apart), maxNamed)] {
 		say("Not strict: this agent cannot gossip with another one: %s", why)
@@ -249,8 +251,8 @@ func (r *Report) conclude(cfg Config, lanOnly bool) {
 		if len(live) == 1 {
 			say("That is only this agent: it sees no other live member. If there should be others, lictor members shows why they are missing.")
 		}
-	case len(bad) > 0 || len(live) == 0:
-		say("Not strict: %d of %s: %s.", len(bad), plural.Count(len(live), "live member"), nameList(slices.Sorted(maps.Keys(bad))))
+	case len(notStrictNodes) > 0 || len(live) == 0:
+		say("Not strict: %d of %s: %s.", len(notStrictNodes), plural.Count(len(live), "live member"), nameList(slices.Sorted(maps.Keys(notStrictNodes))))
 	}
 	if len(unproven) > 0 {
 		say("Not proven: %d of %s passed all probes, but %s settings are strict: %s.",
@@ -259,22 +261,22 @@ func (r *Report) conclude(cfg Config, lanOnly bool) {
 			nameList(slices.Sorted(maps.Keys(unproven))))
 	}
 	r.Verdict = append(r.Verdict, r.Limits()...)
-	if len(remote) > 0 {
+	if len(otherDatacenters) > 0 {
 		say("Only the servers of %s were tested, not the clients. To test those, run the command on an agent there.",
-			nameList(slices.Sorted(maps.Keys(remote))))
+			nameList(slices.Sorted(maps.Keys(otherDatacenters))))
 	}
 	switch {
 	case lanOnly:
 		say("The WAN pool was not tested, because only the LAN pool was asked for.")
-	case cfg.WAN == nil && len(remote) == 0:
+	case cfg.WAN == nil && len(otherDatacenters) == 0:
 		say("The WAN pool was not tested, because this agent is not in it. If there are several datacenters, run the command on a server too.")
 	}
 	if cfg.Key == "" {
 		say("This agent has no gossip key, so it cannot test gossip. To see the next step: lictor encryption status")
 	}
-	if len(silent) > 0 {
-		slices.Sort(silent)
-		say("These members did not report the ports of their API, so only the ports that this agent uses were tried: %s.", nameList(silent))
+	if len(withUnknownPorts) > 0 {
+		slices.Sort(withUnknownPorts)
+		say("These members did not report the ports of their API, so only the ports that this agent uses were tried: %s.", nameList(withUnknownPorts))
 	}
 	if !cfg.judgesHTTPS() {
 		say("HTTPS was not tested, because this agent has no CA for it.")

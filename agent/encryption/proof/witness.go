@@ -59,7 +59,7 @@ func (w *Witness) Says(ctx context.Context, m gossip.Member) (reports []wire.Enc
 	case w.Failed != nil:
 		err = fmt.Errorf("the servers did not ask it: %w", w.Failed)
 	default:
-		reports, err = statedIn(w.statementsOf(m.Name))
+		reports, err = authenticatedReports(w.statementsOf(m.Name))
 	}
 	if settings := w.TLS.RPC(); !settings.VerifyOutgoing || !settings.VerifyServerHostname {
 		err = errors.New("this agent does not verify the servers that it calls, " +
@@ -68,21 +68,21 @@ func (w *Witness) Says(ctx context.Context, m gossip.Member) (reports []wire.Enc
 	return reports, err
 }
 
-// statedIn returns the reports that a client agent has sent with a certificate. If there are none, it returns the unauthenticated
+// authenticatedReports returns the reports that a client agent has sent with a certificate. If there are none, it returns the unauthenticated
 // reports and an error.
-func statedIn(statements []*wire.EncryptionStatement) ([]wire.EncryptionReport, error) {
-	var proven, others []wire.EncryptionReport
+func authenticatedReports(statements []*wire.EncryptionStatement) ([]wire.EncryptionReport, error) {
+	var authenticated, unauthenticated []wire.EncryptionReport
 	for _, st := range statements {
 		if st.Certificate != "" {
-			proven = append(proven, st.Report)
+			authenticated = append(authenticated, st.Report)
 		} else {
-			others = append(others, st.Report)
+			unauthenticated = append(unauthenticated, st.Report)
 		}
 	}
-	if len(proven) == 0 {
-		return others, errors.New("it has not sent its report to a server with its certificate; it may be an older version or another program")
+	if len(authenticated) == 0 {
+		return unauthenticated, errors.New("it has not sent its report to a server with its certificate; it may be an older version or another program")
 	}
-	return proven, nil
+	return authenticated, nil
 }
 
 // serverReport asks a server over RPC. The server must show a certificate for a server of
