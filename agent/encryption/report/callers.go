@@ -28,19 +28,19 @@ func (a *agent) rpcCallers() Protection {
 }
 
 // areaCallers is like rpcCallers, for one network area of this server. The servers of both datacenters are its members.
-func (a *agent) areaCallers(peer string) Protection {
+func (a *agent) areaCallers(peerDatacenter string) Protection {
 	weakest := Encrypted
-	if !slices.ContainsFunc(a.cluster, func(o *agent) bool { return o.Server && o.Datacenter == peer }) {
+	if !slices.ContainsFunc(a.cluster, func(o *agent) bool { return o.Server && o.Datacenter == peerDatacenter }) {
 		weakest = Unknown
 	}
-	otherSide := map[string]string{a.Datacenter: peer, peer: a.Datacenter}
+	otherSide := map[string]string{a.Datacenter: peerDatacenter, peerDatacenter: a.Datacenter}
 	for _, caller := range a.cluster {
-		to, member := otherSide[caller.Datacenter]
+		callersPeer, isInArea := otherSide[caller.Datacenter]
 		switch {
-		case !member || !caller.Server:
+		case !isInArea || !caller.Server:
 		case caller.Report == nil:
 			weakest = Unknown
-		case slices.Contains(caller.Report.Areas, wire.EncryptionArea{Datacenter: to, TLS: false}):
+		case slices.Contains(caller.Report.Areas, wire.EncryptionArea{Datacenter: callersPeer, TLS: false}):
 			return Plaintext
 		}
 	}

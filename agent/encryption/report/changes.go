@@ -9,6 +9,8 @@ import (
 	"time"
 )
 
+// This file compares a report with an earlier report of the same cluster, and lists the differences.
+
 // Changes says what differs from an earlier report.
 type Changes struct {
 	Since time.Time
@@ -33,21 +35,21 @@ func Parse(b []byte) (*Report, error) {
 	return &r, nil
 }
 
-// Compare sets Changes. It returns an error if old is a report of another cluster. Many clusters use the same names, so the two
+// Compare sets Changes. It returns an error if the older report is of another cluster. Many clusters use the same names, so the two
 // reports must share a cluster ID or a member's ID.
-func (r *Report) Compare(old *Report) error {
-	known := setOf(old.ids())
+func (r *Report) Compare(older *Report) error {
+	known := setOf(older.ids())
 	if !slices.ContainsFunc(r.ids(), func(id string) bool { return id != "" && known[id] }) {
 		return errors.New("it is the report of another cluster: the two have neither a cluster ID nor the ID of a member in common")
 	}
-	c := &Changes{Since: old.Time}
-	c.changed("The result for the cluster", string(old.Result), string(r.Result), "")
-	c.members(old, r)
-	c.channels(old, r)
-	c.sets("Datacenter", old.datacenterNames(), r.datacenterNames())
-	c.keys(old, r)
-	c.certificates(old, r)
-	c.List = merged(c.List)
+	c := &Changes{Since: older.Time}
+	c.noteIfChanged("The result for the cluster", string(older.Result), string(r.Result), "")
+	c.members(older, r)
+	c.channels(older, r)
+	c.compareSets("Datacenter", older.datacenterNames(), r.datacenterNames())
+	c.keys(older, r)
+	c.certificates(older, r)
+	c.List = mergeFindings(c.List)
 	r.Changes = c
 	return nil
 }
@@ -69,103 +71,103 @@ func (r *Report) datacenterNames() (list []string) {
 	return list
 }
 
-func (c *Changes) changed(what, from, to, member string) {
-	if from != to {
-		note(&c.List, fmt.Sprintf("%s was “%s”, and is now “%s”", what, orUnknown(from), orUnknown(to)), member)
+func (c *Changes) noteIfChanged(what, oldValue, newValue, member string) {
+	if oldValue != newValue {
+		addFinding(&c.List, fmt.Sprintf("%s was “%s”, and is now “%s”", what, orUnknown(oldValue), orUnknown(newValue)), member)
 	}
 }
 
-// sets notes the elements that are in only one of the lists. The text says "listed", because an element that a report lacks may
+// compareSets notes the elements that are in only one of the lists. The text says "listed", because an element that a report lacks may
 // still exist on a member that did not answer.
-func (c *Changes) sets(what string, old, now []string) {
-	was, is := setOf(old), setOf(now)
-	for _, s := range now {
-		if !was[s] {
-			note(&c.List, what+" newly listed: "+s, "")
+func (c *Changes) compareSets(what string, older, newer []string) {
+	inOlder, inNewer := setOf(older), setOf(newer)
+	for _, s := range newer {
+		if !inOlder[s] {
+			addFinding(&c.List, what+" newly listed: "+s, "")
 		}
 	}
-	for _, s := range old {
-		if !is[s] {
-			note(&c.List, what+" no longer listed: "+s, "")
+	for _, s := range older {
+		if !inNewer[s] {
+			addFinding(&c.List, what+" no longer listed: "+s, "")
 		}
 	}
 }
 
-func (c *Changes) members(old, now *Report) {
+func (c *Changes) members(older, newer *Report) {
 	before := map[string]Member{}
-	for _, m := range old.Members {
+	for _, m := range older.Members {
 		before[m.Name] = m
 	}
-	for _, m := range now.Members {
-		was, known := before[m.Name]
+	for _, m := range newer.Members {
+		previous, known := before[m.Name]
 		delete(before, m.Name)
 		if !known {
-			note(&c.List, "The member is new, and its result is “"+string(m.Result)+"”", m.Name)
+			addFinding(&c.List, "The member is new, and its result is “"+string(m.Result)+"”", m.Name)
 			continue
 		}
-		if was.ID != m.ID && was.ID != "" && m.ID != "" {
-			note(&c.List, "Another agent has this name now", m.Name)
+		if previous.ID != m.ID && previous.ID != "" && m.ID != "" {
+			addFinding(&c.List, "Another agent has this name now", m.Name)
 		}
-		c.changed("The result", string(was.Result), string(m.Result), m.Name)
-		c.changed("The program", was.Program, m.Program, m.Name)
-		c.changed("The cryptographic module", was.Module, m.Module, m.Name)
+		c.noteIfChanged("The result", string(previous.Result), string(m.Result), m.Name)
+		c.noteIfChanged("The program", previous.Program, m.Program, m.Name)
+		c.noteIfChanged("The cryptographic module", previous.Module, m.Module, m.Name)
 	}
 	for name := range before {
-		note(&c.List, "The member is no longer listed", name)
+		addFinding(&c.List, "The member is no longer listed", name)
 	}
 }
 
-func (c *Changes) channels(old, now *Report) {
+func (c *Changes) channels(older, newer *Report) {
 	before := map[[2]string]Properties{}
-	for _, ch := range old.Channels {
+	for _, ch := range older.Channels {
 		for _, u := range ch.Uses {
 			for _, m := range u.Members {
 				before[[2]string{ch.Name, m}] = u.Properties
 			}
 		}
 	}
-	for _, ch := range now.Channels {
+	for _, ch := range newer.Channels {
 		for _, u := range ch.Uses {
 			for _, m := range u.Members {
-				was, known := before[[2]string{ch.Name, m}]
+				previous, known := before[[2]string{ch.Name, m}]
 				if !known {
 					continue
 				}
-				c.changed(ch.Name, string(was.Protection), string(u.Protection), m)
-				if was.Protection != u.Protection {
+				c.noteIfChanged(ch.Name, string(previous.Protection), string(u.Protection), m)
+				if previous.Protection != u.Protection {
 					continue // all else follows from that
 				}
 				for i, f := range u.facts() {
-					c.changed(ch.Name+": "+strings.ToLower(f[0]), was.facts()[i][1], f[1], m)
+					c.noteIfChanged(ch.Name+": "+strings.ToLower(f[0]), previous.facts()[i][1], f[1], m)
 				}
 			}
 		}
 	}
 }
 
-func (c *Changes) keys(old, now *Report) {
+func (c *Changes) keys(older, newer *Report) {
 	names := func(r *Report) (list []string) {
 		for _, k := range r.Keys {
 			list = append(list, k.Fingerprint)
 		}
 		return list
 	}
-	c.sets("Gossip key", names(old), names(now))
+	c.compareSets("Gossip key", names(older), names(newer))
 	before := map[string]Key{}
-	for _, k := range old.Keys {
+	for _, k := range older.Keys {
 		before[k.Fingerprint] = k
 	}
-	for _, k := range now.Keys {
+	for _, k := range newer.Keys {
 		accepted, primary := setOf(before[k.Fingerprint].Accepted), setOf(before[k.Fingerprint].Primary)
 		for _, m := range k.Primary {
 			if accepted[m] && !primary[m] {
-				note(&c.List, "The member now encrypts with the gossip key "+k.Fingerprint, m)
+				addFinding(&c.List, "The member now encrypts with the gossip key "+k.Fingerprint, m)
 			}
 		}
 	}
 }
 
-func (c *Changes) certificates(old, now *Report) {
+func (c *Changes) certificates(older, newer *Report) {
 	// split returns the descriptions of a report's CAs, and the certificates of its members by use and member name.
 	split := func(r *Report) (cas []string, ofMembers map[[2]string]Certificate) {
 		ofMembers = map[[2]string]Certificate{}
@@ -182,30 +184,30 @@ func (c *Changes) certificates(old, now *Report) {
 		}
 		return cas, ofMembers
 	}
-	oldCAs, before := split(old)
-	cas, after := split(now)
-	c.sets("CA", oldCAs, cas)
+	oldCAs, before := split(older)
+	cas, after := split(newer)
+	c.compareSets("CA", oldCAs, cas)
 	wasMember := map[string]bool{}
-	for _, m := range old.Members {
+	for _, m := range older.Members {
 		wasMember[m.Name] = true
 	}
-	for _, m := range now.Members {
+	for _, m := range newer.Members {
 		if !wasMember[m.Name] {
 			continue
 		}
 		for _, use := range []string{"RPC", "HTTPS"} {
-			was, is := before[[2]string{use, m.Name}], after[[2]string{use, m.Name}]
+			previous, current := before[[2]string{use, m.Name}], after[[2]string{use, m.Name}]
 			what := "The certificate for " + use
 			switch {
-			case was.Fingerprint == is.Fingerprint:
-			case was.Fingerprint == "":
-				note(&c.List, what+" is newly listed", m.Name)
-			case is.Fingerprint == "":
-				note(&c.List, what+" is no longer listed", m.Name)
-			case was.Issuer == is.Issuer && was.SignerID == is.SignerID && was.Key == is.Key:
-				note(&c.List, what+" was replaced by one of the same kind, from the same CA", m.Name)
+			case previous.Fingerprint == current.Fingerprint:
+			case previous.Fingerprint == "":
+				addFinding(&c.List, what+" is newly listed", m.Name)
+			case current.Fingerprint == "":
+				addFinding(&c.List, what+" is no longer listed", m.Name)
+			case previous.Issuer == current.Issuer && previous.SignerID == current.SignerID && previous.Key == current.Key:
+				addFinding(&c.List, what+" was replaced by one of the same kind, from the same CA", m.Name)
 			default:
-				note(&c.List, fmt.Sprintf("%s was replaced by one with an %s key, from %s", what, is.Key, is.issuer()), m.Name)
+				addFinding(&c.List, fmt.Sprintf("%s was replaced by one with an %s key, from %s", what, current.Key, current.issuer()), m.Name)
 			}
 		}
 	}

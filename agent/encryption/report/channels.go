@@ -13,6 +13,9 @@ import (
 	"lictor/version"
 )
 
+// This file describes how each member protects each kind of traffic. It combines what the member states about its settings with what
+// the tests have seen. A test that has seen plaintext overrides what the member states.
+
 // Channel is one kind of traffic.
 type Channel struct {
 	Name, Purpose string
@@ -91,7 +94,7 @@ var channels = []struct {
 func (r *Report) listChannels(agents []*agent) {
 	for _, kind := range channels {
 		c := Channel{Name: kind.name, Purpose: kind.purpose}
-		at := map[Properties]int{} // the index in c.Uses; members with the same properties share an entry
+		useIndex := map[Properties]int{} // the index in c.Uses; members with the same properties share an entry
 		for _, a := range agents {
 			p := kind.properties(a)
 			if p.Protection == "" {
@@ -100,12 +103,12 @@ func (r *Report) listChannels(agents []*agent) {
 			if p.Protection == Unknown || p.Protection == Off {
 				p = Properties{Protection: p.Protection, Detail: p.Detail, Tested: p.Tested}
 			} else {
-				p.Stated = a.stated()
+				p.Stated = a.sourceOfSettings()
 			}
-			i, known := at[p]
+			i, known := useIndex[p]
 			if !known {
 				i = len(c.Uses)
-				c.Uses, at[p] = append(c.Uses, Use{Properties: p}), i
+				c.Uses, useIndex[p] = append(c.Uses, Use{Properties: p}), i
 			}
 			c.Uses[i].Members = append(c.Uses[i].Members, a.name)
 		}
@@ -125,7 +128,7 @@ func (r *Report) listPlaintext() {
 			for _, u := range c.Uses {
 				for _, name := range u.Members {
 					if u.Protection == p {
-						note(&r.Plaintext, c.Name+" "+u.Detail, name)
+						addFinding(&r.Plaintext, c.Name+" "+u.Detail, name)
 					}
 				}
 			}
@@ -135,11 +138,11 @@ func (r *Report) listPlaintext() {
 
 // Details of channels that are not encrypted. They follow the name of the channel.
 const (
-	notEncrypted = "is not encrypted: whoever is on the network path can read and change it"
-	sendsPlain   = "can be encrypted, but is sent in plaintext"
-	acceptsPlain = "is sent encrypted, but plaintext is accepted too"
-	onlyAccepted = "is accepted in plaintext; how it is sent is unknown"
-	nobody       = "nobody proves an identity"
+	notEncrypted     = "is not encrypted: whoever is on the network path can read and change it"
+	sendsPlain       = "can be encrypted, but is sent in plaintext"
+	acceptsPlain     = "is sent encrypted, but plaintext is accepted too"
+	onlyAccepted     = "is accepted in plaintext; how it is sent is unknown"
+	noAuthentication = "nobody proves an identity"
 )
 
 func lanGossip(a *agent) Properties {
@@ -154,11 +157,11 @@ func wanGossip(a *agent) Properties {
 	return gossipPool(a, wan, a.GossipWAN, a.RefusesGossipWAN, a.KeyWAN)
 }
 
-// gossipPool returns the properties of the agent's gossip in a pool. stated is the posture that the agent reports, refuses is its
+// gossipPool returns the properties of the agent's gossip in a pool. statedPosture is what the agent reports, refusesPlaintext is its
 // encrypt_verify_incoming, and key is the fingerprint of its primary key.
-func gossipPool(a *agent, pool, stated string, refuses bool, key string) Properties {
-	posture := a.posture(stated)
-	plain, keyed := a.check(proof.GossipPlain, pool), a.check(proof.GossipKey, pool)
+func gossipPool(a *agent, pool, statedPosture string, refusesPlaintext bool, key string) Properties {
+	posture := a.posture(statedPosture)
+	plainPing, keyedPing := a.check(proof.GossipPlain, pool), a.check(proof.GossipKey, pool)
 	p := Properties{
 		Protection: Encrypted, Protocol: "Serf (memberlist), each message encrypted by itself", CipherSuite: "AES-GCM, length of the key unknown",
 		KeyExchange: "none: the members share a key", Authentication: "the key proves that the sender is a member, but not which one",
@@ -166,37 +169,37 @@ func gossipPool(a *agent, pool, stated string, refuses bool, key string) Propert
 	if bits := a.keyBits[key]; bits > 0 {
 		p.CipherSuite = fmt.Sprintf("AES-%d-GCM", bits)
 	}
-	if keyed.OK {
+	if keyedPing.OK {
 		p.Tested = "it answered a message with the key, encrypted"
 	}
-	p.addTest(plain)
+	p.addTest(plainPing)
 	// p describes a strict member so far. The cases below weaken it, by the member's posture and by what the tests have seen.
-	statesAccepting := posture != tlsutil.Unknown && !refuses
-	accepts := plain.SawPlaintext() || statesAccepting
+	statesAccepting := posture != tlsutil.Unknown && !refusesPlaintext
+	acceptsPlaintext := plainPing.SawPlaintext() || statesAccepting
 	switch {
 	case posture == tlsutil.Plain:
-		return Properties{Protection: Plaintext, Detail: notEncrypted, Protocol: "Serf (memberlist)", Authentication: nobody, Tested: p.Tested}
-	case posture == tlsutil.Ready || keyed.SawPlaintext():
+		return Properties{Protection: Plaintext, Detail: notEncrypted, Protocol: "Serf (memberlist)", Authentication: noAuthentication, Tested: p.Tested}
+	case posture == tlsutil.Ready || keyedPing.SawPlaintext():
 		p.Protection, p.Detail = Plaintext, sendsPlain
-	case posture == tlsutil.Unknown && !keyed.OK && accepts:
-		return Properties{Protection: Plaintext, Detail: onlyAccepted, Protocol: "Serf (memberlist)", Authentication: nobody, Tested: p.Tested}
-	case accepts:
+	case posture == tlsutil.Unknown && !keyedPing.OK && acceptsPlaintext:
+		return Properties{Protection: Plaintext, Detail: onlyAccepted, Protocol: "Serf (memberlist)", Authentication: noAuthentication, Tested: p.Tested}
+	case acceptsPlaintext:
 		p.Protection, p.Detail = Partly, acceptsPlain
-	case posture == tlsutil.Unknown && !(keyed.OK && plain.OK):
-		p.Protection, p.Detail = Unknown, lastAnnounced(stated)
+	case posture == tlsutil.Unknown && !(keyedPing.OK && plainPing.OK):
+		p.Protection, p.Detail = Unknown, lastAnnounced(statedPosture)
 	}
-	if accepts {
+	if acceptsPlaintext {
 		p.Authentication = "a sender of plaintext proves nothing"
 	}
 	return p
 }
 
-// lastAnnounced returns the detail of a channel that is unknown. stated is the posture in the member's last gossip tag, if any.
-func lastAnnounced(stated string) string {
-	if stated == "" {
+// lastAnnounced returns the detail of a channel that is unknown. statedPosture is from the member's last gossip tag, if any.
+func lastAnnounced(statedPosture string) string {
+	if statedPosture == "" {
 		return ""
 	}
-	return "was last announced as " + stated + ", but the member has not confirmed that"
+	return "was last announced as " + statedPosture + ", but the member has not confirmed that"
 }
 
 // addTest adds what a test with plaintext has shown.
@@ -234,7 +237,7 @@ func rpcTraffic(a *agent) Properties {
 	p := rpcPort(a)
 	switch posture, accepts := a.posture(a.RPC), a.acceptsPlainRPC(); {
 	case posture == tlsutil.Plain:
-		return Properties{Protection: Plaintext, Detail: notEncrypted, Authentication: nobody, Tested: p.Tested}
+		return Properties{Protection: Plaintext, Detail: notEncrypted, Authentication: noAuthentication, Tested: p.Tested}
 	case posture == tlsutil.Ready:
 		p.Protection, p.Detail = Plaintext, sendsPlain+", except to servers that refuse that"
 	case posture == tlsutil.Unknown && accepts:
@@ -261,31 +264,31 @@ func (a *agent) acceptsPlainRPC() bool {
 func rpcPort(a *agent) Properties {
 	posture, noCert := a.posture(a.RPC), a.check(proof.RPCNoCert, pools...)
 	handshake, _ := a.handshakes()
-	p := overTLS(handshake, a.listed().RPC)
+	p := overTLS(handshake, a.inventoryOrEmpty().RPC)
 	if !a.Server {
 		p.Detail = "has no port on a client agent, which only calls servers"
 	}
 	p.addTest(a.check(proof.RPCPlain, pools...))
-	var proves []string
+	var authentication []string
 	switch {
 	case !a.Server && a.Certificate != "":
-		proves = append(proves, "it shows a certificate to servers that ask for one")
+		authentication = append(authentication, "it shows a certificate to servers that ask for one")
 	case !a.Server:
-		proves = append(proves, "it has no certificate to show")
+		authentication = append(authentication, "it has no certificate to show")
 	case a.acceptsPlainRPC() || noCert.Disproves():
-		proves = append(proves, "callers need no certificate")
+		authentication = append(authentication, "callers need no certificate")
 	case noCert.OK || a.RefusesRPC:
-		proves = append(proves, "it shows a certificate, and requires one of callers (mutual TLS)")
+		authentication = append(authentication, "it shows a certificate, and requires one of callers (mutual TLS)")
 	}
 	switch {
 	case posture >= tlsutil.Sending && a.VerifyServerHostname:
-		proves = append(proves, "it verifies the certificate and the name of each server that it calls")
+		authentication = append(authentication, "it verifies the certificate and the name of each server that it calls")
 	case posture >= tlsutil.Sending:
-		proves = append(proves, "it verifies the certificate of each server that it calls, but not the name")
+		authentication = append(authentication, "it verifies the certificate of each server that it calls, but not the name")
 	case posture == tlsutil.Unknown:
-		proves = append(proves, "whether it verifies the servers that it calls is unknown")
+		authentication = append(authentication, "whether it verifies the servers that it calls is unknown")
 	}
-	p.Authentication = strings.Join(proves, "; ")
+	p.Authentication = strings.Join(authentication, "; ")
 	return p
 }
 
@@ -335,7 +338,7 @@ func httpsAPI(a *agent) Properties {
 	case handshake == nil && len(list) == 0:
 		return Properties{Protection: Unknown}
 	}
-	p := overTLS(handshake, a.listed().HTTPS)
+	p := overTLS(handshake, a.inventoryOrEmpty().HTTPS)
 	if handshake == nil && !slices.ContainsFunc(list, func(l wire.EncryptionListener) bool { return !l.Local }) {
 		p.Detail = "listens only to its own machine, where the tests do not reach it"
 	}
@@ -367,19 +370,19 @@ func grpcPort(a *agent) Properties {
 
 func dnsPort(a *agent) Properties {
 	announced := a.PlainPorts != nil && a.PlainPorts.DNS
-	return plainPort(a, "dns", announced, "DNS, without TLS and without signatures", nobody)
+	return plainPort(a, "dns", announced, "DNS, without TLS and without signatures", noAuthentication)
 }
 
 func localPort(a *agent) Properties {
-	proves := "the operating system names the caller's user; only root and the agent's own user may change anything"
+	authentication := "the operating system names the caller's user; only root and the agent's own user may change anything"
 	if list, _ := a.listeners("local"); len(list) > 0 && list[0].VerifyIncoming {
-		proves = "callers send a shared secret (rpc_auth_key), in plaintext"
+		authentication = "callers send a shared secret (rpc_auth_key), in plaintext"
 	}
 	if a.inventory == nil {
-		proves = ""
+		authentication = ""
 	}
 	announced := a.PlainPorts != nil && a.PlainPorts.Local
-	return plainPort(a, "local", announced, "the RPC of the Serf agent (MessagePack)", proves)
+	return plainPort(a, "local", announced, "the RPC of the Serf agent (MessagePack)", authentication)
 }
 
 func bucketTraffic(a *agent) Properties {
@@ -410,17 +413,17 @@ func bucketTraffic(a *agent) Properties {
 	return p
 }
 
-// plainPort returns the properties of listeners that never encrypt. isOpen is true if a test or a gossip tag says that
-// other machines can reach one. proves describes the authentication.
-func plainPort(a *agent, kind string, isOpen bool, protocol, proves string) Properties {
+// plainPort returns the properties of listeners that never encrypt. isOpen is true if a test or a gossip tag says that other machines
+// can reach one. protocol and authentication are copied into the result.
+func plainPort(a *agent, kind string, isOpen bool, protocol, authentication string) Properties {
 	list, known := a.listeners(kind)
 	var open []string
 	for _, l := range list {
 		if addr, err := netip.ParseAddrPort(l.Addr); err == nil && !l.Local {
-			include(&open, fmt.Sprint(addr.Port()))
+			addToSet(&open, fmt.Sprint(addr.Port()))
 		}
 	}
-	p := Properties{Protection: PlaintextLocal, Protocol: protocol, Authentication: proves}
+	p := Properties{Protection: PlaintextLocal, Protocol: protocol, Authentication: authentication}
 	switch {
 	case len(open) > 0:
 		p.Protection, p.Detail = Plaintext, "is not encrypted, and listens to the network, at port "+strings.Join(open, ", ")

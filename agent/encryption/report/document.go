@@ -12,6 +12,8 @@ import (
 	"lictor/internal/plural"
 )
 
+// This file lays out a Report as a sequence of blocks, section by section. write.go renders the blocks.
+
 // block is a part of the document, in plain text: a heading, a paragraph, a list or a table. Markdown and HTML write the same blocks.
 type block struct {
 	Level   int // the level of Heading, from 1; 0 if the block is no heading
@@ -60,8 +62,8 @@ func (d *document) memberNames(members []string) string {
 	return shortList(members)
 }
 
-// findings adds a section with a list, or with the text none if the list is empty.
-func (d *document) findings(title string, findings []Finding, none string) {
+// findings adds a section with a list, or with emptyText if the list is empty.
+func (d *document) findings(title string, findings []Finding, emptyText string) {
 	d.heading(2, title)
 	var list []line
 	for _, f := range findings {
@@ -73,8 +75,8 @@ func (d *document) findings(title string, findings []Finding, none string) {
 	}
 	if len(list) > 0 {
 		d.list(list...)
-	} else if none != "" {
-		d.text(none)
+	} else if emptyText != "" {
+		d.text(emptyText)
 	}
 }
 
@@ -239,7 +241,8 @@ func (d *document) keys() {
 	}
 }
 
-func (d *document) authority(c Certificate, signed int) {
+// authority adds the description of a CA. numSigned is the number of members' certificates that its key has signed.
+func (d *document) authority(c Certificate, numSigned int) {
 	uses := strings.Join(c.Uses, " or ")
 	role := "Trusted for " + uses + " by " + d.memberNames(c.Members) + "."
 	switch {
@@ -255,7 +258,7 @@ func (d *document) authority(c Certificate, signed int) {
 	if c.SignerID == c.KeyID {
 		issuer = "itself"
 	}
-	text := role + " The last section lists " + plural.Count(signed, "certificate") + " that its key has signed."
+	text := role + " The last section lists " + plural.Count(numSigned, "certificate") + " that its key has signed."
 	d.paragraph(line{Lead: c.Subject + ":", Text: text})
 	d.list(
 		line{Lead: "Fingerprint (SHA-256):", Text: c.Fingerprint},
@@ -285,7 +288,7 @@ func (d *document) memberCertificates() {
 		if c.Issued {
 			kind = strings.Replace(kind, "An operator has to renew them", "The agents renew them by themselves", 1)
 		}
-		note(&kinds, kind, "")
+		addFinding(&kinds, kind, "")
 		source := "stated"
 		if c.Seen {
 			source = "tested"
@@ -297,14 +300,14 @@ func (d *document) memberCertificates() {
 	if len(kinds) == 0 {
 		d.text("No member has listed or shown one.")
 	}
-	for _, kind := range merged(kinds) {
+	for _, kind := range mergeFindings(kinds) {
 		d.text(kind.Text)
 		d.table(rows[kind.Text], "Member", "Subject", "For", "Valid from", "Until", "Fingerprint (SHA-256)", "Source")
 	}
 }
 
 // probes says for each probe what is tried, and what a strict member does.
-var probes = map[string][2]string{
+var probes = map[string]struct{ tried, expected string }{
 	proof.GossipPlain:    {"gossip in plaintext", "refused"},
 	proof.GossipOtherKey: {"gossip with a wrong key", "refused"},
 	proof.GossipKey:      {"gossip with the right key", "answered"},
@@ -356,11 +359,11 @@ func (d *document) tests() {
 		)
 		var rows [][]string
 		for _, t := range m.Tests {
-			tried := cmp.Or(probes[t.Probe][0], t.Probe)
+			tried := cmp.Or(probes[t.Probe].tried, t.Probe)
 			if strings.HasPrefix(tried, "gossip") {
 				tried = t.Pool + " " + tried
 			}
-			rows = append(rows, []string{tried, probes[t.Probe][1], t.Saw, map[bool]string{true: "passed", false: notPassed}[t.Passed]})
+			rows = append(rows, []string{tried, probes[t.Probe].expected, t.Saw, map[bool]string{true: "passed", false: notPassed}[t.Passed]})
 		}
 		if len(rows) == 0 {
 			d.text("Not tested.")

@@ -41,7 +41,7 @@ func (r *Report) listKeys(agents []*agent) {
 	keys := map[string]*Key{}
 	for _, a := range agents {
 		if a.Gossip == "" && a.check(proof.GossipKey, lan).OK { // the member reports nothing, but has answered a ping with the test's key
-			include(&keyOf(keys, a.testKey, lan).Accepted, a.name)
+			addToSet(&keyOf(keys, a.testKey, lan).Accepted, a.name)
 		}
 		rings := map[string][]string{lan: append([]string{a.Key}, a.OtherKeys...), wan: append([]string{a.KeyWAN}, a.OtherWAN...)}
 		for pool, ring := range rings {
@@ -57,9 +57,9 @@ func (r *Report) listKeys(agents []*agent) {
 					}
 				}
 				if i == 0 { // the primary key is the first of the ring
-					include(&k.Primary, a.name)
+					addToSet(&k.Primary, a.name)
 				} else {
-					include(&k.Accepted, a.name)
+					addToSet(&k.Accepted, a.name)
 				}
 			}
 		}
@@ -72,28 +72,28 @@ func keyOf(keys map[string]*Key, fingerprint, pool string) *Key {
 	if keys[fingerprint] == nil {
 		keys[fingerprint] = &Key{Fingerprint: fingerprint}
 	}
-	include(&keys[fingerprint].Pools, pool)
+	addToSet(&keys[fingerprint].Pools, pool)
 	return keys[fingerprint]
 }
 
 func (r *Report) listCertificates(agents []*agent) {
-	all := map[string]*Certificate{}
+	byFingerprint := map[string]*Certificate{}
 	add := func(d wire.CertificateDescription, kind, use, member string) *Certificate {
-		c := all[d.Fingerprint]
+		c := byFingerprint[d.Fingerprint]
 		if c == nil {
 			c = &Certificate{CertificateDescription: d, Kind: kind, Uses: []string{}, Members: []string{}}
-			all[d.Fingerprint] = c
+			byFingerprint[d.Fingerprint] = c
 		}
 		c.SignerID = cmp.Or(c.SignerID, d.SignerID)
 		if member != "" {
-			include(&c.Uses, use)
-			include(&c.Members, member)
+			addToSet(&c.Uses, use)
+			addToSet(&c.Members, member)
 		}
 		return c
 	}
 	for _, a := range agents {
 		rpc, https := a.handshakes()
-		inventory := a.listed()
+		inventory := a.inventoryOrEmpty()
 		for _, p := range []struct {
 			use    string
 			seen   *proof.Handshake
@@ -112,10 +112,10 @@ func (r *Report) listCertificates(agents []*agent) {
 			}
 		}
 		if d := inventory.ClusterSigner; d != nil {
-			include(&add(*d, kindCA, "", "").SignsIn, a.Datacenter)
+			addToSet(&add(*d, kindCA, "", "").SignsIn, a.Datacenter)
 		}
 	}
-	r.Certificates = sortedValues(all, func(a, b Certificate) int {
+	r.Certificates = sortedValues(byFingerprint, func(a, b Certificate) int {
 		return cmp.Or(strings.Compare(a.Kind, b.Kind), a.NotAfter.Truncate(day).Compare(b.NotAfter.Truncate(day)),
 			slices.Compare(a.Members, b.Members))
 	})
@@ -126,21 +126,22 @@ const day = 24 * time.Hour
 
 // noteSeveralCAs warns about each datacenter that seems to be changing its CA.
 func (r *Report) noteSeveralCAs(agents []*agent) {
-	signers, replaced := map[string][]string{}, map[string]bool{}
+	signers, hasOlderCAs := map[string][]string{}, map[string]bool{}
 	for _, a := range agents {
 		if a.CA != "" {
 			list := signers[a.Datacenter]
 			for _, ca := range append([]string{a.CA}, a.OlderCAs...) {
-				include(&list, ca)
+				addToSet(&list, ca)
 			}
-			signers[a.Datacenter], replaced[a.Datacenter] = list, replaced[a.Datacenter] || len(a.OlderCAs) > 0
+			signers[a.Datacenter], hasOlderCAs[a.Datacenter] = list, hasOlderCAs[a.Datacenter] || len(a.OlderCAs) > 0
 		}
 	}
 	for _, d := range r.Datacenters {
-		if cas := strings.Join(signers[d.Name], ", "); replaced[d.Name] {
-			note(&r.Warnings, "The datacenter "+d.Name+" is changing its CA. Until that is done, the old CA is still trusted. Key IDs: "+cas, "")
+		cas := strings.Join(signers[d.Name], ", ")
+		if hasOlderCAs[d.Name] {
+			addFinding(&r.Warnings, "The datacenter "+d.Name+" is changing its CA. Until that is done, the old CA is still trusted. Key IDs: "+cas, "")
 		} else if len(signers[d.Name]) > 1 {
-			note(&r.Warnings, "The members of the datacenter "+d.Name+" have certificates from several CAs. Key IDs: "+cas, "")
+			addFinding(&r.Warnings, "The members of the datacenter "+d.Name+" have certificates from several CAs. Key IDs: "+cas, "")
 		}
 	}
 }

@@ -48,8 +48,8 @@ var (
 	pools    = []string{lan, wan, gossip.Area.String()}
 )
 
-// merge returns the agents that the status or a proof knows, sorted by name. Each has its row, its tests and its inventory.
-func merge(rows []wire.EncryptionRow, proofs []*proof.Report) (list []*agent) {
+// collectAgents returns the agents that the status or a proof knows, sorted by name. Each has its row, its tests and its inventory.
+func collectAgents(rows []wire.EncryptionRow, proofs []*proof.Report) (list []*agent) {
 	byName, keyBits := map[string]*agent{}, map[string]int{}
 	add := func(row wire.EncryptionRow) *agent {
 		a := &agent{EncryptionRow: row, name: row.Node + "." + row.Datacenter, tests: map[string]*proof.Member{}, keyBits: keyBits}
@@ -89,18 +89,18 @@ func merge(rows []wire.EncryptionRow, proofs []*proof.Report) (list []*agent) {
 	return list
 }
 
-// replacesTest reports whether the test result m is kept instead of known, which may be nil. Several datacenters test the WAN pool.
-// The first failure counts, whichever datacenter has seen it. Among successes, the one with the most checks counts.
-func replacesTest(m, known *proof.Member) bool {
+// replacesTest reports whether newResult is kept instead of oldResult, which may be nil. Several datacenters test the WAN pool. The
+// first failure is kept, whichever datacenter has seen it. Among successes, the result with the most checks is kept.
+func replacesTest(newResult, oldResult *proof.Member) bool {
 	switch {
-	case len(m.Checks) == 0:
+	case len(newResult.Checks) == 0:
 		return false
-	case known == nil:
+	case oldResult == nil:
 		return true
-	case !known.Strict:
+	case !oldResult.Strict:
 		return false
 	}
-	return !m.Strict || len(m.Checks) > len(known.Checks)
+	return !newResult.Strict || len(newResult.Checks) > len(oldResult.Checks)
 }
 
 // posture parses a posture from the agent's row. It returns Unknown if only an old gossip tag says that the agent encrypts, because
@@ -126,8 +126,8 @@ func (a *agent) check(probe string, pools ...string) proof.Check {
 	return proof.Check{}
 }
 
-// listed returns the agent's inventory, which is empty if the agent has sent none.
-func (a *agent) listed() *wire.EncryptionInventory {
+// inventoryOrEmpty returns the agent's inventory, which is empty if the agent has sent none.
+func (a *agent) inventoryOrEmpty() *wire.EncryptionInventory {
 	return cmp.Or(a.inventory, &wire.EncryptionInventory{})
 }
 
@@ -148,8 +148,8 @@ func (a *agent) confirmed() bool {
 	return a.Report != nil && a.Certificate != "" && conclusive && c.OK == (len(a.weaknesses()) == 0)
 }
 
-// stated describes the source of what is known about the agent's settings.
-func (a *agent) stated() string {
+// sourceOfSettings describes the source of what is known about the agent's settings.
+func (a *agent) sourceOfSettings() string {
 	switch {
 	case a.confirmed():
 		return "stated by the member itself"
@@ -184,8 +184,8 @@ func (a *agent) withoutAddress(text string) string {
 // and a missing test can only make it worse.
 func (r *Report) addMember(a *agent) {
 	m := Member{Name: a.name, ID: a.ID, Address: a.Address, Server: a.Server, Program: program(a.Build), Result: Strict, Tests: []Test{}}
-	worsen := func(to Result) {
-		m.Result = results[min(slices.Index(results, m.Result), slices.Index(results, to))]
+	worsen := func(result Result) {
+		m.Result = results[min(slices.Index(results, m.Result), slices.Index(results, result))]
 	}
 	d := r.datacenter(a.Datacenter)
 	if a.Server {
@@ -193,11 +193,11 @@ func (r *Report) addMember(a *agent) {
 	} else {
 		d.Clients++
 	}
-	m.Module, d.ClusterID = a.listed().Module, cmp.Or(d.ClusterID, a.listed().ClusterID)
+	m.Module, d.ClusterID = a.inventoryOrEmpty().Module, cmp.Or(d.ClusterID, a.inventoryOrEmpty().ClusterID)
 	weaknesses := a.weaknesses()
 	for _, why := range weaknesses {
 		worsen(NotStrict)
-		note(&r.Findings, "Its own settings: "+a.withoutAddress(why), a.name)
+		addFinding(&r.Findings, "Its own settings: "+a.withoutAddress(why), a.name)
 	}
 	for _, pool := range pools {
 		if a.tests[pool] == nil {
@@ -223,32 +223,32 @@ func (r *Report) addMember(a *agent) {
 				c.Probe == proof.RPCCall && a.RPC == plain:
 				// The findings about the agent's own settings cover this.
 			case c.Probe == proof.Settings:
-				note(&r.Findings, capital(why), a.name)
+				addFinding(&r.Findings, capital(why), a.name)
 			case isGossip:
-				note(&r.Findings, "Test of "+pool+" gossip: "+why, a.name)
+				addFinding(&r.Findings, "Test of "+pool+" gossip: "+why, a.name)
 			default:
-				note(&r.Findings, "Test of its ports: "+why, a.name)
+				addFinding(&r.Findings, "Test of its ports: "+why, a.name)
 			}
 		}
 	}
 	switch {
 	case a.Status == "failed" && len(a.tests) == 0:
 		worsen(Down)
-		note(&r.NotTested, "The member is down, or the others cannot reach it", a.name)
+		addFinding(&r.NotTested, "The member is down, or the others cannot reach it", a.name)
 	case a.tests[lan] == nil:
 		worsen(NotProven)
-		note(&r.NotTested, "The member was not tested from within its datacenter", a.name)
+		addFinding(&r.NotTested, "The member was not tested from within its datacenter", a.name)
 	case a.Server && a.GossipWAN != "" && a.tests[wan] == nil:
-		note(&r.NotTested, "WAN gossip was not tested, because only a server can do that. To include it, make the report on a server", a.name)
+		addFinding(&r.NotTested, "WAN gossip was not tested, because only a server can do that. To include it, make the report on a server", a.name)
 	}
 	switch {
 	case a.Source == wire.EncryptionFromNothing:
-		note(&r.NotTested, "The member is an agent of Consul or of another version of Lictor, and does not state its settings, "+
+		addFinding(&r.NotTested, "The member is an agent of Consul or of another version of Lictor, and does not state its settings, "+
 			"keys and certificates", a.name)
 	case a.inventory == nil:
-		note(&r.NotTested, "The member has not listed its certificates, the length of its keys, its DNS and its local port", a.name)
+		addFinding(&r.NotTested, "The member has not listed its certificates, the length of its keys, its DNS and its local port", a.name)
 	case a.inventory.Cut:
-		note(&r.NotTested, "The member trusts more CAs than are listed here", a.name)
+		addFinding(&r.NotTested, "The member trusts more CAs than are listed here", a.name)
 	}
 	r.Members = append(r.Members, m)
 }

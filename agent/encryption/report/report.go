@@ -90,7 +90,7 @@ func Make(s Source, now time.Time) *Report {
 	}
 	r.listDatacenters(s.Status.Rows)
 	proofs := r.test(s.Verify)
-	agents := merge(s.Status.Rows, proofs)
+	agents := collectAgents(s.Status.Rows, proofs)
 	for _, a := range agents {
 		r.addMember(a)
 	}
@@ -99,7 +99,8 @@ func Make(s Source, now time.Time) *Report {
 	r.listKeys(agents)
 	r.listCertificates(agents)
 	r.addVerdict(&s.Status.Verdict, agents)
-	r.Findings, r.Warnings, r.Plaintext, r.NotTested = merged(r.Findings), merged(r.Warnings), merged(r.Plaintext), merged(r.NotTested)
+	r.Findings, r.Warnings = mergeFindings(r.Findings), mergeFindings(r.Warnings)
+	r.Plaintext, r.NotTested = mergeFindings(r.Plaintext), mergeFindings(r.NotTested)
 	r.conclude(&s.Status.Verdict, proofs)
 	return r
 }
@@ -123,10 +124,10 @@ func (r *Report) listDatacenters(rows []wire.EncryptionRow) {
 	for _, row := range rows {
 		switch {
 		case row.Node == "" && row.Datacenter == "":
-			note(&r.NotTested, "It is unknown whether there are other datacenters: "+row.Note, "")
+			addFinding(&r.NotTested, "It is unknown whether there are other datacenters: "+row.Note, "")
 		case row.Node == "":
 			r.datacenter(row.Datacenter)
-			note(&r.NotTested, "The client agents of the datacenter "+row.Datacenter+" are missing from this report: "+row.Note, "")
+			addFinding(&r.NotTested, "The client agents of the datacenter "+row.Datacenter+" are missing from this report: "+row.Note, "")
 		case row.Source != wire.EncryptionUnreachable:
 			r.datacenter(row.Datacenter).Answered = true
 		}
@@ -152,9 +153,9 @@ func (r *Report) test(verify func(dc string) (*proof.Report, error)) (proofs []*
 		switch {
 		case err != nil:
 			why, _, _ := strings.Cut(err.Error(), "\n") // the rest is advice for the command line
-			note(&r.NotTested, "The tests could not be run in the datacenter "+d.Name+": "+why, "")
+			addFinding(&r.NotTested, "The tests could not be run in the datacenter "+d.Name+": "+why, "")
 		case p.Datacenter != d.Name:
-			note(&r.NotTested, "The tests could not be run in the datacenter "+d.Name+": "+
+			addFinding(&r.NotTested, "The tests could not be run in the datacenter "+d.Name+": "+
 				"the agent that was asked is too old to pass the request on", "")
 		default:
 			keep(p)
@@ -165,7 +166,7 @@ func (r *Report) test(verify func(dc string) (*proof.Report, error)) (proofs []*
 
 // addVerdict adds the damage and the warnings of the verdict, which result from comparing all members.
 func (r *Report) addVerdict(v *wire.EncryptionVerdict, agents []*agent) {
-	add := func(to *[]Finding, list []wire.EncryptionFinding, prefix string) {
+	add := func(findings *[]Finding, list []wire.EncryptionFinding, prefix string) {
 		for _, f := range list {
 			name := f.Node + "." + f.Datacenter
 			if rest, found := strings.CutPrefix(f.Why, "rpc "); found {
@@ -173,11 +174,11 @@ func (r *Report) addVerdict(v *wire.EncryptionVerdict, agents []*agent) {
 			}
 			// A finding is about a member, or is the "and N more" that ends a shortened list, or is about a datacenter.
 			if i := slices.IndexFunc(agents, func(a *agent) bool { return a.name == name }); i >= 0 {
-				note(to, capital(prefix+agents[i].withoutAddress(f.Why)), name)
+				addFinding(findings, capital(prefix+agents[i].withoutAddress(f.Why)), name)
 			} else if more, shortened := strings.CutPrefix(f.Why, "and "); shortened {
-				note(to, "This list is shortened. There are "+more+", and other members may be concerned too", "")
+				addFinding(findings, "This list is shortened. There are "+more+", and other members may be concerned too", "")
 			} else {
-				note(to, capital(prefix+encryption.FindingText(f)), "")
+				addFinding(findings, capital(prefix+encryption.FindingText(f)), "")
 			}
 		}
 	}
@@ -188,38 +189,39 @@ func (r *Report) addVerdict(v *wire.EncryptionVerdict, agents []*agent) {
 // conclude sets the result and the summary. The result is never better than that of the status, or of any proof.
 func (r *Report) conclude(v *wire.EncryptionVerdict, proofs []*proof.Report) {
 	statusAndProofsStrict := v.Strict && !slices.ContainsFunc(proofs, func(p *proof.Report) bool { return !p.Strict })
-	by := map[Result][]string{}
+	namesByResult := map[Result][]string{}
 	for _, m := range r.Members {
-		by[m.Result] = append(by[m.Result], m.Name)
+		namesByResult[m.Result] = append(namesByResult[m.Result], m.Name)
 	}
 	say := func(format string, args ...any) { r.Summary = append(r.Summary, fmt.Sprintf(format, args...)) }
-	share := func(result Result) string {
-		if n := len(r.Members); n > 1 && len(by[result]) == n {
+	countPhrase := func(result Result) string {
+		if n := len(r.Members); n > 1 && len(namesByResult[result]) == n {
 			return "All " + plural.Count(n, "member") + " are"
 		}
-		return fmt.Sprintf("%d of %s %s", len(by[result]), plural.Count(len(r.Members), "member"), plural.Pick(len(by[result]), "is", "are"))
+		count := len(namesByResult[result])
+		return fmt.Sprintf("%d of %s %s", count, plural.Count(len(r.Members), "member"), plural.Pick(count, "is", "are"))
 	}
-	allStrict := len(r.Members) > 0 && len(by[Strict]) >= len(r.Members)
+	allStrict := len(r.Members) > 0 && len(namesByResult[Strict]) >= len(r.Members)
 	allTested := !slices.ContainsFunc(r.Datacenters, func(d Datacenter) bool { return d.TestedFrom == "" })
 	switch {
-	case len(by[NotStrict]) > 0:
+	case len(namesByResult[NotStrict]) > 0:
 		r.Result = NotStrict
-		say("%s not strict%s.", share(NotStrict), r.nameSuffix(by[NotStrict]))
+		say("%s not strict%s.", countPhrase(NotStrict), r.nameSuffix(namesByResult[NotStrict]))
 	case !statusAndProofsStrict || !allStrict || !allTested:
 		r.Result = NotProven
 		say("No member was found that is not strict, but the evidence is not complete.")
 	default:
 		r.Result = Strict
 	}
-	if n := len(by[NotProven]); n > 0 {
-		say("%s not proven to be strict%s.", share(NotProven), r.nameSuffix(by[NotProven]))
+	if n := len(namesByResult[NotProven]); n > 0 {
+		say("%s not proven to be strict%s.", countPhrase(NotProven), r.nameSuffix(namesByResult[NotProven]))
 	}
-	if n := len(by[Down]); n > 0 {
-		say("%s down, and %s not tested%s.", share(Down), plural.Pick(n, "was", "were"), r.nameSuffix(by[Down]))
+	if n := len(namesByResult[Down]); n > 0 {
+		say("%s down, and %s not tested%s.", countPhrase(Down), plural.Pick(n, "was", "were"), r.nameSuffix(namesByResult[Down]))
 	}
-	if n := len(by[Strict]); n > 0 {
+	if n := len(namesByResult[Strict]); n > 0 {
 		say("%s strict: %s passed every test that was run, and confirmed %s settings.",
-			share(Strict), plural.Pick(n, "it", "they"), plural.Pick(n, "its", "their"))
+			countPhrase(Strict), plural.Pick(n, "it", "they"), plural.Pick(n, "its", "their"))
 	}
 	for _, d := range r.Datacenters {
 		if !d.Answered {
@@ -271,8 +273,8 @@ func shortList(names []string) string {
 	return strings.Join(names, ", ")
 }
 
-// note adds a finding about a member, which may be "". merged joins the findings with the same text.
-func note(list *[]Finding, text, member string) {
+// addFinding adds a finding about a member, which may be "". mergeFindings later joins the findings with the same text.
+func addFinding(list *[]Finding, text, member string) {
 	f := Finding{Text: strings.TrimSuffix(text, ".") + "."}
 	if member != "" {
 		f.Members = []string{member}
@@ -280,14 +282,14 @@ func note(list *[]Finding, text, member string) {
 	*list = append(*list, f)
 }
 
-// merged returns one finding for each text, with all its members in order. It is never nil.
-func merged(notes []Finding) []Finding {
-	list, at := []Finding{}, map[string]int{}
+// mergeFindings returns one finding for each text, with all its members in order. It is never nil.
+func mergeFindings(notes []Finding) []Finding {
+	list, indexByText := []Finding{}, map[string]int{}
 	for _, f := range notes {
-		i, known := at[f.Text]
+		i, known := indexByText[f.Text]
 		if !known {
 			i = len(list)
-			list, at[f.Text] = append(list, Finding{Text: f.Text}), i
+			list, indexByText[f.Text] = append(list, Finding{Text: f.Text}), i
 		}
 		list[i].Members = append(list[i].Members, f.Members...)
 	}
@@ -307,8 +309,8 @@ func setOf(list []string) map[string]bool {
 	return set
 }
 
-// include adds a name to a sorted set.
-func include(set *[]string, name string) {
+// addToSet adds a name to a sorted set.
+func addToSet(set *[]string, name string) {
 	if i, found := slices.BinarySearch(*set, name); !found {
 		*set = slices.Insert(*set, i, name)
 	}

@@ -66,7 +66,8 @@ func escape(s string) string {
 	})
 }
 
-// printable writes out line breaks, escapes for the terminal, and characters that change the direction of text.
+// printable replaces unprintable characters with Go escape sequences: line breaks, escapes for the terminal, and characters that change
+// the direction of text.
 func printable(s string) string {
 	var b strings.Builder
 	for _, c := range s {
