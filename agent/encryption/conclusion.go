@@ -37,7 +37,7 @@ func ConcludeFromTags(pool []serf.Member, now time.Time) Conclusion {
 	rows := Announced(pool)
 	agents := newAgents(rows)
 	for _, a := range agents {
-		a.current = a.alive && a.Source == wire.EncryptionFromTag && !a.mayBeFurther()
+		a.current = a.alive && a.Source == wire.EncryptionFromTag && !a.mayBeAheadOfTag()
 	}
 	return conclude(agents, Judge(rows, now).Damage)
 }
@@ -48,35 +48,35 @@ func conclude(agents []*agent, damage []wire.EncryptionFinding) Conclusion {
 	if len(unknown) > 0 {
 		c.Limits = append(c.Limits, "The encryption is unknown for "+agentNames(unknown)+".")
 	}
-	// between is the phrase that says which traffic the headline covers.
-	between := "between agents in " + datacenterNames(agents)
+	// scope is the phrase that says which traffic the headline covers.
+	scope := "between agents in " + datacenterNames(agents)
 	if len(down) > 0 {
-		between = "between agents that are alive in " + datacenterNames(agents)
+		scope = "between agents that are alive in " + datacenterNames(agents)
 		their := plural.Pick(len(down), "its", "their")
 		c.Limits = append(c.Limits, subject(down, "is", "are")+" down, so only "+their+" last settings are known.")
 	}
-	some := func(match func(*agent) bool) bool { return slices.ContainsFunc(agents, match) }
+	anyAgent := func(match func(*agent) bool) bool { return slices.ContainsFunc(agents, match) }
 	switch {
 	case len(damage) > 0:
 		c.Headline, c.Mood = "Something is broken: some agents cannot talk to each other.", Bad
 		return c
-	case some(func(a *agent) bool { return a.knownBelow(tlsutil.Sending) }):
+	case anyAgent(func(a *agent) bool { return a.knownBelow(tlsutil.Sending) }):
 		c.Headline = "Not all traffic is encrypted yet: some agents send plaintext."
 	case len(unknown) > 0 || len(down) == len(agents):
 		c.Headline = "It is unknown whether all traffic between agents is encrypted."
-	case some(func(a *agent) bool { return a.knownBelow(tlsutil.Strict) }):
-		c.Headline = "All traffic " + between + " is encrypted, but some agents still accept plaintext."
-	case some((*agent).skipsHostname):
-		c.Headline = "All traffic " + between + " is encrypted, but some agents do not verify the names of servers."
+	case anyAgent(func(a *agent) bool { return a.knownBelow(tlsutil.Strict) }):
+		c.Headline = "All traffic " + scope + " is encrypted, but some agents still accept plaintext."
+	case anyAgent((*agent).skipsHostname):
+		c.Headline = "All traffic " + scope + " is encrypted, but some agents do not verify the names of servers."
 	default:
-		c.Headline = "All traffic " + between + " is encrypted, and they refuse plaintext from each other."
-		if !some((*agent).servesPlainAPI) {
+		c.Headline = "All traffic " + scope + " is encrypted, and they refuse plaintext from each other."
+		if !anyAgent((*agent).servesPlainAPI) {
 			c.Mood = Good
 		}
 	}
-	if some(func(a *agent) bool { return a.knownBelow(tlsutil.Strict) }) {
+	if anyAgent(func(a *agent) bool { return a.knownBelow(tlsutil.Strict) }) {
 		c.Next = "secure"
-	} else if some((*agent).servesPlainAPI) {
+	} else if anyAgent((*agent).servesPlainAPI) {
 		c.Next = "secure " + CloseHTTP
 	}
 	return c
@@ -84,7 +84,7 @@ func conclude(agents []*agent, damage []wire.EncryptionFinding) Conclusion {
 
 // downWithKnownSettings reports whether the agent is down, and its last gossip tag reliably shows its settings.
 func (a *agent) downWithKnownSettings() bool {
-	return !a.alive && a.Source == wire.EncryptionFromTag && !a.mayBeFurther()
+	return !a.alive && a.Source == wire.EncryptionFromTag && !a.mayBeAheadOfTag()
 }
 
 // unknown reports whether nothing reliable is known about the settings of the agent, or of the datacenter that the row stands for.

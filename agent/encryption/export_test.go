@@ -5,13 +5,13 @@ import "lictor/rpc/wire"
 const AnswerGap = answerGap
 
 var (
-	Apart        = apart
-	Outdated     = outdated
+	Apart        = isPartition
+	Outdated     = isOutdated
 	RPCTroubles  = rpcTroubles
-	BoundLocal   = func(r *wire.EncryptionReport) { bound(r, maxLocalText, maxLocalText) }
+	BoundLocal   = func(r *wire.EncryptionReport) { shortenReport(r, maxLocalText, maxLocalText) }
 	CountRPC     = countRPC
 	ReportGossip = reportGossip
-	Seen         = seen
+	Seen         = lastSeen
 )
 
 // SendWith replaces the gossip query for reports.

@@ -26,38 +26,38 @@ type Forecast struct {
 
 // Forecast predicts the end of a change. The lists of the result are never nil.
 func (f *Survey) Forecast(c Change) *Forecast {
-	end := &Forecast{WillFail: []Obstacle{}, MayFail: []Obstacle{}, Limits: []string{}}
-	add := func(to *[]Obstacle, agents []*agent, why, fix string) {
+	forecast := &Forecast{WillFail: []Obstacle{}, MayFail: []Obstacle{}, Limits: []string{}}
+	add := func(obstacles *[]Obstacle, agents []*agent, why, fix string) {
 		if len(agents) > 0 {
-			*to = append(*to, Obstacle{Why: fmt.Sprintf(why, agentNames(agents)), Fix: fix})
+			*obstacles = append(*obstacles, Obstacle{Why: fmt.Sprintf(why, agentNames(agents)), Fix: fix})
 		}
 	}
 	agents := newAgents(slices.Clone(f.All))
 	live := filter(agents, func(a *agent) bool { return a.alive })
 	if !c.ClosesHTTP {
-		add(&end.WillFail, filter(live, (*agent).servesPlainAPI), "Plain HTTP is open to the network on %s",
+		add(&forecast.WillFail, filter(live, (*agent).servesPlainAPI), "Plain HTTP is open to the network on %s",
 			"To serve HTTPS and close plain HTTP to other machines, add "+CloseHTTP+". Check first that no program needs it")
 	}
 	if !c.Steps { // the steps would turn on verify_server_hostname
-		add(&end.WillFail, filter(live, (*agent).skipsHostname), "The names of servers are not verified on %s",
+		add(&forecast.WillFail, filter(live, (*agent).skipsHostname), "The names of servers are not verified on %s",
 			"Set verify_server_hostname = true there, and reload")
 	}
 	if c.OpensHTTP {
-		end.MayFail = append(end.MayFail, Obstacle{
+		forecast.MayFail = append(forecast.MayFail, Obstacle{
 			Why: "Plain HTTP opens to the network again on each agent whose configuration says so",
 			Fix: "To keep it closed, stay with " + CloseHTTP,
 		})
 	}
-	add(&end.MayFail, f.stuck, "The test includes the live members that -except leaves out: %s",
+	add(&forecast.MayFail, f.stuck, "The test includes the live members that -except leaves out: %s",
 		"It passes once they are strict agents of Lictor, or down")
-	add(&end.MayFail, filter(live, (*agent).hasOwnHTTPSCertificate), "HTTPS has a certificate of its own on %s",
+	add(&forecast.MayFail, filter(live, (*agent).hasOwnHTTPSCertificate), "HTTPS has a certificate of its own on %s",
 		"The test passes only if tls.https.ca_file of the servers has its CA")
 
 	for _, a := range agents {
 		a.PlainAPI = false // WillFail covers plain HTTP, so Limits leaves it out
 	}
-	end.Limits = append(end.Limits, portLimits(agents)...)
-	return end
+	forecast.Limits = append(forecast.Limits, portLimits(agents)...)
+	return forecast
 }
 
 // hasOwnHTTPSCertificate reports whether the test can reach an HTTPS port of the agent that has an unrelated certificate: one that
@@ -66,12 +66,12 @@ func (a *agent) hasOwnHTTPSCertificate() bool {
 	if a.Report == nil {
 		return false
 	}
-	reached := slices.ContainsFunc(a.Report.API, func(l wire.EncryptionListener) bool {
+	isReachable := slices.ContainsFunc(a.Report.API, func(l wire.EncryptionListener) bool {
 		atGossipAddress := !l.Local || strings.Contains(l.Addr, a.host())
 		return l.Kind == "https" && atGossipAddress
 	})
 	forRPC := rpcCertificate(a.Report)
-	return reached && slices.ContainsFunc(a.Report.Certificates, func(c wire.EncryptionCertificate) bool {
+	return isReachable && slices.ContainsFunc(a.Report.Certificates, func(c wire.EncryptionCertificate) bool {
 		sameIssuer := forRPC != nil && !forRPC.Issued && forRPC.Issuer == c.Issuer
 		return c.Kind == "https" && !c.Issued && !sameIssuer
 	})

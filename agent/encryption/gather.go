@@ -45,16 +45,16 @@ const (
 // Gatherer collects the encryption reports of all agents in the LAN pool. It also answers the queries of other agents for this
 // agent's report. Its methods may be called from any goroutine.
 type Gatherer struct {
-	cfg    Config
-	send   sendQuery
-	limit  *rate.Limiter // limits the answers
-	stated atomic.Value  // string: the last round for which a server has accepted this agent's statement
+	cfg            Config
+	send           sendQuery
+	limit          *rate.Limiter // limits the answers
+	deliveredRound atomic.Value  // string: the last round for which a server has accepted this agent's statement (see statement.go)
 
 	// lock is held while a query runs. It is a channel and not a mutex, so that a caller can stop waiting when its context ends.
 	lock      chan struct{}
 	lastAsked time.Time                // when the last query began; guarded by lock
 	latest    atomic.Pointer[Gathered] // never nil; only the holder of lock changes it
-	wanted    chan struct{}            // wakes Run to gather new reports
+	refresh   chan struct{}            // wakes Run to gather new reports
 }
 
 // New returns a Gatherer. It starts nothing.
@@ -62,7 +62,7 @@ func New(cfg Config) *Gatherer {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
-	g := &Gatherer{cfg: cfg, limit: rate.NewLimiter(answerRate, answerBurst), lock: make(chan struct{}, 1), wanted: make(chan struct{}, 1)}
+	g := &Gatherer{cfg: cfg, limit: rate.NewLimiter(answerRate, answerBurst), lock: make(chan struct{}, 1), refresh: make(chan struct{}, 1)}
 	g.send = g.queryLAN
 	g.latest.Store(&Gathered{})
 	return g
@@ -119,7 +119,7 @@ func (g *Gatherer) Self() wire.EncryptionRow {
 	if m, found := g.ownMember(); found {
 		r = memberRow(m, members.ParseTags(m.Tags))
 	}
-	fill(&r, g.cfg.Self())
+	applyReport(&r, g.cfg.Self())
 	return r
 }
 
@@ -132,21 +132,21 @@ func (g *Gatherer) ownMember() (_ serf.Member, found bool) {
 	return serf.Member{}, false
 }
 
-// Broken returns the damage between this agent, with the settings own, and each other agent, by that agent's name. It judges only
-// by the gossip tags of the other agents, and leaves out tags that may lag. So it detects a premature step at once, seconds before
-// traffic fails.
-func (g *Gatherer) Broken(own members.Encryption) map[string]string {
+// Broken returns the damage between this agent, with ownSettings, and each other agent, by that agent's name. It judges only by the
+// gossip tags of the other agents, and leaves out tags that may lag. So it detects a premature step at once, seconds before traffic
+// fails.
+func (g *Gatherer) Broken(ownSettings members.Encryption) map[string]string {
 	m, found := g.ownMember()
 	if !found {
 		return nil
 	}
-	others := g.cfg.LAN.Members // or only the servers, whose tags never lag
+	listMembers := g.cfg.LAN.Members
 	if members.TagsMayLag(members.RoleClient, members.PoolSize(g.cfg.LAN)) {
-		others = g.cfg.LAN.ServerMembers
+		listMembers = g.cfg.LAN.ServerMembers // the tags of servers never lag
 	}
 	tags := members.ParseTags(m.Tags)
-	tags.Encryption = own
-	rows := append([]wire.EncryptionRow{memberRow(m, tags)}, Announced(others())...)
+	tags.Encryption = ownSettings
+	rows := append([]wire.EncryptionRow{memberRow(m, tags)}, Announced(listMembers())...)
 	g.wanTags(rows)
 	// rows[0] is this agent. It is judged together with each other agent in turn.
 	out, now := map[string]string{}, time.Now()
@@ -178,22 +178,22 @@ func (g *Gatherer) ask(ctx context.Context, wanted func(*wire.EncryptionRow) boo
 		return r.Source == wire.EncryptionFromTag && r.Status != "failed" && wanted(&r)
 	}
 	hasAnswered := func(r wire.EncryptionRow) bool { return r.Report != nil }
-	tookTime := g.fillRows(ctx, rows, mayAnswer)
-	if tookTime && len(Judge(filter(rows, hasAnswered), time.Now()).Damage) > 0 {
+	spansTime := g.fillRows(ctx, rows, mayAnswer)
+	if spansTime && len(Judge(filter(rows, hasAnswered), time.Now()).Damage) > 0 {
 		g.fillRows(ctx, rows, hasAnswered)
 	}
 	g.wanTags(rows)
 	return rows
 }
 
-// fillRows puts new reports into the row of this agent and into the rows that match. tookTime is true if the reports may be from
+// fillRows puts new reports into the row of this agent and into the rows that match. spansTime is true if the reports may be from
 // different moments.
-func (g *Gatherer) fillRows(ctx context.Context, rows []wire.EncryptionRow, match func(wire.EncryptionRow) bool) (tookTime bool) {
+func (g *Gatherer) fillRows(ctx context.Context, rows []wire.EncryptionRow, match func(wire.EncryptionRow) bool) (spansTime bool) {
 	asked := map[string]*wire.EncryptionRow{}
 	for i := range rows {
 		switch r := &rows[i]; {
 		case r.Node == g.cfg.Node:
-			fill(r, g.cfg.Self())
+			applyReport(r, g.cfg.Self())
 		case match(*r):
 			asked[r.Node] = r
 		}
@@ -248,7 +248,8 @@ func markLagging(r *wire.EncryptionRow) {
 	r.Note = what + "; it last announced gossip " + r.Gossip + ", RPC " + r.RPC + ", which may be out of date in a pool of this size"
 }
 
-// memberRow returns the row of a member from its gossip tags alone. Its Note explains the lack of a report, until fill replaces it.
+// memberRow returns the row of a member from its gossip tags alone. Its Note explains the lack of a report, until applyReport replaces
+// it.
 func memberRow(m serf.Member, tags members.Tags) wire.EncryptionRow {
 	r := wire.EncryptionRow{
 		Node: m.Name, ID: tags.ID, Datacenter: tags.Datacenter, Server: tags.Role == members.RoleServer, Build: version.MemberBuild(tags.Build),
@@ -293,8 +294,8 @@ func memberRow(m serf.Member, tags members.Tags) wire.EncryptionRow {
 	return r
 }
 
-// fill copies an agent's report into its row.
-func fill(r *wire.EncryptionRow, report *wire.EncryptionReport) {
+// applyReport copies an agent's report into its row.
+func applyReport(r *wire.EncryptionRow, report *wire.EncryptionReport) {
 	r.Source, r.Note, r.Report, r.TagMayLag = wire.EncryptionFromReport, "", report, false
 	r.Gossip, r.Key, r.OtherKeys = report.LAN.Posture, report.LAN.Key, report.LAN.OtherKeys
 	r.PlaintextGossip, r.PlaintextRPC = report.LAN.LastPlaintext, report.RPC.LastPlaintext
@@ -302,7 +303,7 @@ func fill(r *wire.EncryptionRow, report *wire.EncryptionReport) {
 	if w := report.WAN; w != nil {
 		r.GossipWAN, r.KeyWAN, r.OtherWAN, r.RefusesGossipWAN = w.Posture, w.Key, w.OtherKeys, w.VerifyIncoming
 	}
-	if !mayLackPlainAPI(report) { // otherwise the value from the tag stays
+	if !mayOmitPlainAPI(report) { // otherwise the value from the tag stays
 		r.PlainAPI = len(plainAPI(report)) > 0
 	}
 	r.PlainPorts = report.PlainPorts
@@ -314,10 +315,10 @@ func fill(r *wire.EncryptionRow, report *wire.EncryptionReport) {
 	}
 }
 
-// mayLackPlainAPI reports whether the agent may serve plain HTTP to other machines, although its shortened report lists no such
+// mayOmitPlainAPI reports whether the agent may serve plain HTTP to other machines, although its shortened report lists no such
 // listener. In a large pool, every report is shortened, so Cut alone says little. But a report lists such listeners first: if its
 // first listener is of another kind, the agent has none. Reports of older versions, which have no PlainPorts, do not keep that order.
-func mayLackPlainAPI(r *wire.EncryptionReport) bool {
+func mayOmitPlainAPI(r *wire.EncryptionReport) bool {
 	hasFirstListener := len(r.API) > 0 && r.PlainPorts != nil
 	return r.Cut && !hasFirstListener && len(plainAPI(r)) == 0
 }
@@ -325,8 +326,8 @@ func mayLackPlainAPI(r *wire.EncryptionReport) bool {
 // Unreachable returns the rows of a datacenter that could not be asked; dc is "" for all
 // other datacenters. The first row has the reason. The others are the datacenter's
 // servers, with what they announce in the WAN pool.
-func Unreachable(dc string, wan []serf.Member, why error) []wire.EncryptionRow {
-	note := "it could not be asked: " + clip(why.Error(), maxText)
+func Unreachable(dc string, wan []serf.Member, cause error) []wire.EncryptionRow {
+	note := "it could not be asked: " + clip(cause.Error(), maxText)
 	rows := []wire.EncryptionRow{{Datacenter: dc, Source: wire.EncryptionUnreachable, Note: note}}
 	seen := map[string]bool{}
 	for _, m := range wan {

@@ -51,25 +51,27 @@ func (g group[A]) names() string {
 }
 
 // subject returns the names, followed by the form of a verb that agrees with them.
-func (g group[A]) subject(one, many string) string {
-	return g.names() + " " + plural.Pick(g.size, one, many)
+func (g group[A]) subject(singular, pluralForm string) string {
+	return g.names() + " " + plural.Pick(g.size, singular, pluralForm)
 }
 
 func agentNames[A named](list []A) string { return groupOf(list).names() }
 
-func subject[A named](list []A, one, many string) string { return groupOf(list).subject(one, many) }
+func subject[A named](list []A, singular, pluralForm string) string {
+	return groupOf(list).subject(singular, pluralForm)
+}
 
 // without returns the members of list except m. list is sorted by agent.index. To avoid copying a long list, the result has only
 // enough of the first members for a group.
 func without(list []*member, m *member) group[*member] {
-	at, found := slices.BinarySearchFunc(list, m.index, func(o *member, index int) int { return cmp.Compare(o.index, index) })
+	position, found := slices.BinarySearchFunc(list, m.index, func(o *member, index int) int { return cmp.Compare(o.index, index) })
 	switch {
 	case !found:
 		return groupOf(list)
-	case at >= maxListed:
-		return group[*member]{list[:at], len(list) - 1}
+	case position >= maxListed:
+		return group[*member]{list[:position], len(list) - 1}
 	}
-	return group[*member]{slices.Concat(list[:at], list[at+1:min(len(list), maxListed+1)]), len(list) - 1}
+	return group[*member]{slices.Concat(list[:position], list[position+1:min(len(list), maxListed+1)]), len(list) - 1}
 }
 
 // firstMatches returns the first members of list that match, as many as a group needs.
@@ -85,7 +87,7 @@ func firstMatches(list []*member, match func(*member) bool) (first []*member) {
 	return first
 }
 
-// hosts has the agents at each address. Behind NAT, several agents may have one.
+// hosts has the agents at each address. Behind NAT, several agents may share an address.
 type hosts map[string][]*agent
 
 func (h hosts) add(a *agent) {

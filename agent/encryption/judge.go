@@ -16,10 +16,10 @@ import (
 // This file turns the rows of all agents into a verdict: which step each ladder has reached, whether the next step is safe, and
 // which traffic fails now. The rules for gossip are in judge_gossip.go, and those for RPC in judge_rpc.go.
 
-// recent is how long plaintext that was accepted still counts as current. An agent that
+// recentPeriod is how long plaintext that was accepted still counts as current. An agent that
 // gossips in plaintext is heard by some other agent about every second, so a minute
 // without plaintext is proof enough that there is none.
-const recent = time.Minute
+const recentPeriod = time.Minute
 
 // maxFindings bounds each list of a verdict.
 const maxFindings = 50
@@ -73,7 +73,7 @@ func Judge(rows []wire.EncryptionRow, now time.Time) wire.EncryptionVerdict {
 	partitions, otherFailures := troubles(agents)
 	markBroken(agents, partitions)
 	v.Damage = append(v.Damage, partitions...)
-	v.Warnings = append(warnings(agents, now, usualTime(rows, now)), otherFailures...)
+	v.Warnings = append(warnings(agents, now, majorityTime(rows, now)), otherFailures...)
 
 	v.Strict = len(agents) > 0 && len(v.Damage) == 0 && !slices.ContainsFunc(agents, func(a *agent) bool { return !a.strict() })
 	if !v.Strict {
@@ -83,15 +83,15 @@ func Judge(rows []wire.EncryptionRow, now time.Time) wire.EncryptionVerdict {
 		v.Silent = append(v.Silent, a.finding("%s", a.silentReason()))
 		v.Strict = false
 	}
-	v.Damage, v.Warnings, v.Silent = bounded(v.Damage), bounded(v.Warnings), bounded(v.Silent)
+	v.Damage, v.Warnings, v.Silent = limitFindings(v.Damage), limitFindings(v.Warnings), limitFindings(v.Silent)
 	v.WithoutPostQuantum = r.withoutPostQuantum()
 	return v
 }
 
 // JudgeSecured is like Judge, for clusters that "lictor secure" may have encrypted. secure has the progress of each datacenter. An
-// agent that was down or excepted has neither a key nor a certificate. Judge would advise weaker settings on the other agents, but
-// the cluster has decided on their settings. So JudgeSecured replaces the damage of such an agent with one finding that advises a
-// join token.
+// agent that was down, or that the operator has named in -except, has neither a key nor a certificate. Judge would advise weaker
+// settings on the other agents, but the cluster has decided on their settings. So JudgeSecured replaces the damage of such an agent
+// with one finding that advises a join token.
 func JudgeSecured(rows []wire.EncryptionRow, secure []wire.SecureSummary, now time.Time) wire.EncryptionVerdict {
 	v := Judge(rows, now)
 	for i := range rows {
@@ -103,8 +103,8 @@ func JudgeSecured(rows []wire.EncryptionRow, secure []wire.SecureSummary, now ti
 		if !isLeftBehind {
 			continue
 		}
-		about := func(f wire.EncryptionFinding) bool { return f.Node == r.Node && f.Datacenter == r.Datacenter }
-		first := slices.IndexFunc(v.Damage, about)
+		isAboutAgent := func(f wire.EncryptionFinding) bool { return f.Node == r.Node && f.Datacenter == r.Datacenter }
+		first := slices.IndexFunc(v.Damage, isAboutAgent)
 		if first < 0 {
 			continue
 		}
@@ -114,19 +114,21 @@ func JudgeSecured(rows []wire.EncryptionRow, secure []wire.SecureSummary, now ti
 		}
 		v.Damage[first].Why = fmt.Sprintf("the others encrypt their traffic (lictor secure), and it cannot take part: start it with a "+
 			"join token (on a server: %s), or remove it (lictor force-leave -prune %s)", create, wire.ShellArgument(r.Node))
-		v.Damage = append(v.Damage[:first+1], slices.DeleteFunc(v.Damage[first+1:], about)...)
+		v.Damage = append(v.Damage[:first+1], slices.DeleteFunc(v.Damage[first+1:], isAboutAgent)...)
 	}
 	return v
 }
 
-// Behind returns the agents that have not reached a step, for gossip and for RPC, each with the reason. An agent that is down
-// counts with its last report, because it keeps its settings. A live agent that does not answer is behind. So is an agent whose
-// traffic fails now: a step that cuts off an agent has not been reached.
+// Behind returns the agents that have not reached a step, for gossip and for RPC, each with the reason. An agent that is down is judged
+// by its last report, because it keeps its settings. A live agent that does not answer is behind. So is an agent whose traffic fails
+// now: a step that cuts off an agent has not been reached.
 func Behind(rows []wire.EncryptionRow, step tlsutil.Posture, now time.Time) []wire.EncryptionFinding {
 	var out []wire.EncryptionFinding
 	for _, a := range newAgents(rows) {
+		postureIsUnknown := a.Node == "" || a.silent() || a.lowest() == tlsutil.Unknown
+		onlyOldTagIsBehind := a.lowest() < step && a.TagMayLag
 		switch {
-		case a.Node == "" || a.silent() || a.lowest() == tlsutil.Unknown, a.lowest() < step && a.TagMayLag:
+		case postureIsUnknown, onlyOldTagIsBehind:
 			out = append(out, a.finding("%s", a.silentReason()))
 		case a.lowest() < step && !a.alive:
 			out = append(out, a.finding("it is down, and last reported gossip %s, RPC %s: start it, or force-leave it", a.Gossip, a.RPC))
@@ -134,7 +136,7 @@ func Behind(rows []wire.EncryptionRow, step tlsutil.Posture, now time.Time) []wi
 			out = append(out, a.finding("gossip %s, RPC %s", cmp.Or(a.weakerGossip(), a.Gossip), a.RPC))
 		}
 	}
-	return bounded(append(out, Judge(rows, now).Damage...))
+	return limitFindings(append(out, Judge(rows, now).Damage...))
 }
 
 // weakerGossip returns the agent's posture in the WAN pool if that is lower than in the LAN pool. Otherwise it returns "".
@@ -145,9 +147,9 @@ func (a *agent) weakerGossip() string {
 	return ""
 }
 
-// blockFinder returns the members that make the step to next unsafe. toTake is true if that step is still to be taken. If it is
+// blockFinder returns the members that make the step to nextPosture unsafe. isPending is true if that step is still to be taken. If it is
 // false, the live members have taken the step already, and the result has the remaining members that have not.
-type blockFinder func(next tlsutil.Posture, toTake bool) []wire.EncryptionFinding
+type blockFinder func(nextPosture tlsutil.Posture, isPending bool) []wire.EncryptionFinding
 
 // judgeLadder returns the step that the members have reached for one kind of traffic, and whether the next step is safe.
 func judgeLadder(members []*member, settings map[tlsutil.Posture]string, blocks blockFinder) (l wire.EncryptionLadder) {
@@ -167,11 +169,13 @@ func judgeLadder(members []*member, settings map[tlsutil.Posture]string, blocks 
 	l.Step = step.String()
 	if step == tlsutil.Unknown || step == tlsutil.Strict {
 		// There is no next step. Blocks lists the members that have not reached the current one, such as those that are down.
-		l.Blocks = bounded(blocks(step, false))
+		const isPending = false
+		l.Blocks = limitFindings(blocks(step, isPending))
 		return l
 	}
+	const isPending = true
 	next := step + 1
-	l.Next, l.Settings, l.Blocks = next.String(), settings[next], bounded(blocks(next, true))
+	l.Next, l.Settings, l.Blocks = next.String(), settings[next], limitFindings(blocks(next, isPending))
 	l.AtNext = len(filter(members, func(m *member) bool { return m.posture >= next }))
 	l.Safe = len(l.Blocks) == 0
 	if l.Safe {
@@ -218,8 +222,8 @@ func newAgents(rows []wire.EncryptionRow) (agents []*agent) {
 // affectsOthers reports whether the agent's settings count in findings about other agents: it is alive, and its row is up to date.
 func (a *agent) affectsOthers() bool { return a.alive && !a.TagMayLag }
 
-// mayBeFurther returns whether the agent may have taken steps that its row does not show, because the row is from a tag that lags.
-func (a *agent) mayBeFurther() bool { return a.TagMayLag && a.lowest() < tlsutil.Strict }
+// mayBeAheadOfTag returns whether the agent may have taken steps that its row does not show, because the row is from a tag that lags.
+func (a *agent) mayBeAheadOfTag() bool { return a.TagMayLag && a.lowest() < tlsutil.Strict }
 
 // silent returns whether the agent is alive and did not answer.
 func (a *agent) silent() bool { return a.alive && a.Source == wire.EncryptionFromTag }
@@ -243,12 +247,12 @@ func (a *agent) lowest() tlsutil.Posture {
 // markBroken marks the agents about which damage has findings.
 func markBroken(agents []*agent, damage []wire.EncryptionFinding) {
 	type id struct{ node, dc string }
-	about := map[id]bool{}
+	hasDamage := map[id]bool{}
 	for _, f := range damage {
-		about[id{f.Node, f.Datacenter}] = true
+		hasDamage[id{f.Node, f.Datacenter}] = true
 	}
 	for _, a := range agents {
-		a.broken = a.broken || about[id{a.Node, a.Datacenter}]
+		a.broken = a.broken || hasDamage[id{a.Node, a.Datacenter}]
 	}
 }
 
@@ -280,7 +284,7 @@ func weakest(agents []*agent) string {
 	switch {
 	case a.Node == "":
 		return a.name() + ", which could not be asked" // another finding has the reason
-	case a.Gossip == "" && a.RPC == "", a.mayBeFurther():
+	case a.Gossip == "" && a.RPC == "", a.mayBeAheadOfTag():
 		return a.name() + ": " + a.silentReason()
 	}
 	what := []string{"gossip " + cmp.Or(a.Gossip, "unknown")}
@@ -319,7 +323,7 @@ func (a *agent) silentReason() string { return cmp.Or(a.Note, "it does not repor
 
 // IsRecent reports whether s happened within the last minute. s may be nil.
 func IsRecent(s *wire.EncryptionSeen) bool {
-	return s != nil && s.AgoSeconds <= int64(recent/time.Second)
+	return s != nil && s.AgoSeconds <= int64(recentPeriod/time.Second)
 }
 
 // ago says when something happened. A gossip tag does not tell the seconds.
@@ -332,19 +336,19 @@ func ago(s *wire.EncryptionSeen) string {
 
 // plaintextFinding returns the finding that the agent has accepted plaintext. It names the sender and the time, and says when the
 // finding expires. traffic is "gossip" or "RPC".
-func (a *agent) plaintextFinding(s *wire.EncryptionSeen, traffic string, known hosts) wire.EncryptionFinding {
-	from := cmp.Or(s.From, "an agent")
-	if at := known[s.From]; s.From != "" && len(at) == 1 {
-		from = at[0].Node + " (" + s.From + ")"
+func (a *agent) plaintextFinding(s *wire.EncryptionSeen, traffic string, agentsByHost hosts) wire.EncryptionFinding {
+	sender := cmp.Or(s.From, "an agent")
+	if agentsAtAddr := agentsByHost[s.From]; s.From != "" && len(agentsAtAddr) == 1 {
+		sender = agentsAtAddr[0].Node + " (" + s.From + ")"
 	}
-	f := a.finding("it got plaintext %s %s from %s", traffic, ago(s), from)
-	f.EndsInSeconds = int64(recent/time.Second) + 1 - max(s.AgoSeconds, 0)
+	f := a.finding("it got plaintext %s %s from %s", traffic, ago(s), sender)
+	f.EndsInSeconds = int64(recentPeriod/time.Second) + 1 - max(s.AgoSeconds, 0)
 	return f
 }
 
-// bounded shortens a list for a verdict. The result is never nil, because JSON would show
+// limitFindings shortens a list for a verdict. The result is never nil, because JSON would show
 // nil as null.
-func bounded(list []wire.EncryptionFinding) []wire.EncryptionFinding {
+func limitFindings(list []wire.EncryptionFinding) []wire.EncryptionFinding {
 	if list == nil {
 		return []wire.EncryptionFinding{}
 	}
@@ -355,9 +359,9 @@ func bounded(list []wire.EncryptionFinding) []wire.EncryptionFinding {
 	return append(slices.Clip(list[:maxFindings]), wire.EncryptionFinding{Why: fmt.Sprintf("and %d more", more)})
 }
 
-// troubles returns the failures of the last minute that agents report. The list apart has the failures that partition an agent from
-// a peer that it should see alive, unless known damage at the peer explains them. The list rest has all other failures.
-func troubles(agents []*agent) (apart, rest []wire.EncryptionFinding) {
+// troubles returns the failures of the last minute that agents report. partitions has the failures that separate an agent from a peer
+// that it should see alive, unless known damage at the peer explains them. otherFailures has the rest.
+func troubles(agents []*agent) (partitions, otherFailures []wire.EncryptionFinding) {
 	brokenAt := map[string]bool{}
 	for _, a := range filter(agents, func(a *agent) bool { return a.broken }) {
 		brokenAt[a.host()] = true
@@ -374,18 +378,19 @@ func troubles(agents []*agent) (apart, rest []wire.EncryptionFinding) {
 			if t.Last.From != "" {
 				when += " from " + t.Last.From
 			}
-			with := strings.TrimSpace(t.Node + " " + t.Peer)
+			peer := strings.TrimSpace(t.Node + " " + t.Peer)
 			if t.Apart && t.Traffic == "rpc" {
-				apart = append(apart, a.finding("its RPC fails with every server. With %s, it last failed %s: %s", with, when, t.Reason))
+				partitions = append(partitions, a.finding("its RPC fails with every server. With %s, it last failed %s: %s", peer, when, t.Reason))
 			} else if t.Apart && !brokenAt[t.Peer] {
-				apart = append(apart, a.finding("its gossip with %s failed, and it does not see that agent as alive (last %s): %s",
-					with, when, t.Reason))
+				partitions = append(partitions, a.finding("its gossip with %s failed, and it does not see that agent as alive (last %s): %s",
+					peer, when, t.Reason))
 			} else {
-				rest = append(rest, a.finding("%s with %s failed (%s, last %s): %s", t.Traffic, with, plural.Count(t.Count, "time"), when, t.Reason))
+				otherFailures = append(otherFailures,
+					a.finding("%s with %s failed (%s, last %s): %s", t.Traffic, peer, plural.Count(t.Count, "time"), when, t.Reason))
 			}
 		}
 	}
-	return apart, rest
+	return partitions, otherFailures
 }
 
 // host returns the agent's address without the port.

@@ -30,7 +30,7 @@ type pool struct {
 
 	knownRings []*member                 // members whose whole keyring is known
 	holders    map[string]int            // for each key, the number of members in knownRings that hold it
-	lacking    map[string]group[*member] // cache of lackKey
+	lacking    map[string]group[*member] // cache of membersLacking
 }
 
 func newPool(kind, dc string) *pool {
@@ -156,8 +156,8 @@ func (m *member) ring() []string {
 	return slices.Compact(keys)
 }
 
-// catchesUp reports whether the member is down, and will get the current gossip key from the servers when it comes back.
-func (m *member) catchesUp() bool { return !m.alive && m.CertIssued }
+// fetchesKeyLater reports whether the member is down, and will get the current gossip key from the servers when it comes back.
+func (m *member) fetchesKeyLater() bool { return !m.alive && m.CertIssued }
 
 // judge applies the rules of blocks to the pool's next step. Gossip can never skip a step, because each step needs all members at
 // the previous one.
@@ -167,9 +167,8 @@ func (p *pool) judge() wire.EncryptionLadder {
 	return l
 }
 
-// blocks returns the members that make it unsafe to take the step to next. If toTake is
-// false, the live members have already taken it, and blocks returns the members that have
-// not.
+// blocks returns the members that make it unsafe to take the step to nextPosture. If isPending is false, the live members have already
+// taken it, and blocks returns the members that have not.
 //
 //   - The step to ready is always safe. An agent that is ready still sends plaintext,
 //     accepts both, and loses nothing. Only the key can be wrong: all agents that have
@@ -182,45 +181,45 @@ func (p *pool) judge() wire.EncryptionLadder {
 //   - The step to strict is safe once ALL agents encrypt what they send, because the
 //     first strict agent ignores those that do not. If a member accepted plaintext a
 //     moment ago, some agent still sends it, whatever the agents report.
-func (p *pool) blocks(next tlsutil.Posture, toTake bool) []wire.EncryptionFinding {
+func (p *pool) blocks(nextPosture tlsutil.Posture, isPending bool) []wire.EncryptionFinding {
 	var out []wire.EncryptionFinding
 	for _, m := range p.members {
 		if m.posture == tlsutil.Unknown {
-			if next != tlsutil.Ready { // the step to ready is safe whatever this member does
+			if nextPosture != tlsutil.Ready { // the step to ready is safe whatever this member does
 				out = append(out, m.finding("%s", m.unknownReason("can decrypt")))
 			}
 			continue
 		}
 		if m.TagMayLag {
-			if !p.tagPermits(m, next, toTake) {
+			if !p.tagPermits(m, nextPosture, isPending) {
 				out = append(out, m.finding("%s", m.silentReason()))
 			}
 			continue
 		}
-		lacksPreviousStep := m.posture < next-1
-		if next >= tlsutil.Sending && lacksPreviousStep {
+		lacksPreviousStep := m.posture < nextPosture-1
+		if nextPosture >= tlsutil.Sending && lacksPreviousStep {
 			out = append(out, m.finding("%s", behindReason(m)))
 			continue
 		}
 		if m.posture == tlsutil.Plain { // it has no key that could be wrong
 			continue
 		}
-		if key, from := p.missing(m); key != "" && !m.catchesUp() {
+		if key, keyUsers := p.missingKey(m); key != "" && !m.fetchesKeyLater() {
 			if _, certain := m.holds(key); certain {
-				out = append(out, m.finding("it has key %s but not %s, which %s", m.key, key, subject(from, "has", "have")))
+				out = append(out, m.finding("it has key %s but not %s, which %s", m.key, key, subject(keyUsers, "has", "have")))
 			} else {
 				out = append(out, m.finding("its key is %s, and %s %s: it is unknown whether it also has that one",
-					m.key, subject(from, "has", "have"), key))
+					m.key, subject(keyUsers, "has", "have"), key))
 			}
 		}
-		if next == tlsutil.Sending && m.posture == tlsutil.Ready && m.refuses {
+		if nextPosture == tlsutil.Sending && m.posture == tlsutil.Ready && m.refuses {
 			if behind := without(p.plainSenders, m); behind.size > 0 {
 				out = append(out, m.finding("it already refuses plaintext, which %s: set encrypt_verify_incoming = false on it first",
 					behind.subject("still sends", "still send")))
 			}
 		}
 		// If the members are strict already, the plaintext may be from before that step, and does not count.
-		if next == tlsutil.Strict && toTake && IsRecent(m.lastPlaintext) {
+		if nextPosture == tlsutil.Strict && isPending && IsRecent(m.lastPlaintext) {
 			out = append(out, m.plaintextFinding(m.lastPlaintext, "gossip", p.hosts))
 		}
 	}
@@ -230,30 +229,30 @@ func (p *pool) blocks(next tlsutil.Posture, toTake bool) []wire.EncryptionFindin
 // tagPermits applies the rules of blocks to a member whose tag may lag. It reports whether the tag shows that the member is ready
 // for the step. The member may have changed its key since it announced the tag. So a different key blocks a step that is still to
 // be taken, but does not count against a step already taken.
-func (p *pool) tagPermits(m *member, next tlsutil.Posture, toTake bool) bool {
-	otherKey, _ := p.missing(m)
-	mayLackKey := m.posture != tlsutil.Plain && otherKey != "" && !m.catchesUp()
+func (p *pool) tagPermits(m *member, nextPosture tlsutil.Posture, isPending bool) bool {
+	otherKey, _ := p.missingKey(m)
+	mayLackKey := m.posture != tlsutil.Plain && otherKey != "" && !m.fetchesKeyLater()
 	switch {
-	case next >= tlsutil.Sending && m.posture < next-1:
+	case nextPosture >= tlsutil.Sending && m.posture < nextPosture-1:
 		return false
-	case next == tlsutil.Sending && m.posture == tlsutil.Ready && m.refuses:
+	case nextPosture == tlsutil.Sending && m.posture == tlsutil.Ready && m.refuses:
 		return false
 	}
-	return !toTake || !mayLackKey
+	return !isPending || !mayLackKey
 }
 
 // comesBack says why an agent that is down blocks a step.
 const comesBack = "it will come back with its old configuration (force-leave it if it does not come back)"
 
-// unknownReason explains why an agent with an unknown posture blocks a step. needed is what the step requires of the agent.
-func (a *agent) unknownReason(needed string) string {
+// unknownReason explains why an agent with an unknown posture blocks a step. requirement is what the step requires of the agent.
+func (a *agent) unknownReason(requirement string) string {
 	switch {
 	case a.Node == "":
 		return a.silentReason()
 	case !a.alive:
 		return "it is down, and its encryption is unknown: " + comesBack
 	}
-	return "it is unknown whether it " + needed + ": " + a.silentReason()
+	return "it is unknown whether it " + requirement + ": " + a.silentReason()
 }
 
 // behindReason explains what a member that is behind still does.
@@ -268,9 +267,9 @@ func behindReason(m *member) string {
 	return what + " (" + m.posture.String() + ")"
 }
 
-// missing returns the primary key of other members that m is not known to hold, and those members. It returns "" if there is no
+// missingKey returns the primary key of other members that m is not known to hold, and those members. It returns "" if there is no
 // such key.
-func (p *pool) missing(m *member) (key string, from []*member) {
+func (p *pool) missingKey(m *member) (key string, keyUsers []*member) {
 	for _, key := range p.keys {
 		if holds, _ := m.holds(key); !holds {
 			return key, p.withKey[key]
@@ -279,8 +278,8 @@ func (p *pool) missing(m *member) (key string, from []*member) {
 	return "", nil
 }
 
-// unreadable returns the members that encrypt with a key that m certainly lacks.
-func (p *pool) unreadable(m *member) (g group[*member]) {
+// unreadableSenders returns the members that encrypt with a key that m certainly lacks.
+func (p *pool) unreadableSenders(m *member) (g group[*member]) {
 	if !m.ringIsKnown() {
 		return g
 	}
@@ -292,8 +291,8 @@ func (p *pool) unreadable(m *member) (g group[*member]) {
 	return g
 }
 
-// lackKey returns the members that certainly lack a key.
-func (p *pool) lackKey(key string) group[*member] {
+// membersLacking returns the members that certainly lack a key.
+func (p *pool) membersLacking(key string) group[*member] {
 	g, known := p.lacking[key]
 	if !known {
 		g.first = firstMatches(p.knownRings, func(o *member) bool { return o.lacks(key) })
@@ -307,9 +306,9 @@ func (p *pool) lackKey(key string) group[*member] {
 // is about an agent that has not taken the step yet, and names the agents that have.
 func (p *pool) damage() []wire.EncryptionFinding {
 	var out []wire.EncryptionFinding
-	where := "gossip"
+	traffic := "gossip"
 	if p.kind == "WAN" {
-		where = "WAN gossip"
+		traffic = "WAN gossip"
 	}
 	for _, m := range p.members {
 		if m.posture == tlsutil.Unknown || m.TagMayLag {
@@ -317,26 +316,26 @@ func (p *pool) damage() []wire.EncryptionFinding {
 		}
 		prefix := ""
 		if !m.alive {
-			out = append(out, p.downReasons(m, where)...)
+			out = append(out, p.downReasons(m, traffic)...)
 			prefix = "it last reported " + m.posture.String() + ": "
 		}
 		if m.sendsPlaintext() {
 			if ahead := without(p.refusers, m); ahead.size > 0 {
 				out = append(out, m.finding("%sit sends plaintext, and %s its %s; set encrypt_verify_incoming = false on %s, or bring %s to sending",
-					prefix, ahead.subject("refuses", "refuse"), where, ahead.names(), m.name()))
+					prefix, ahead.subject("refuses", "refuse"), traffic, ahead.names(), m.name()))
 			}
 		}
 		if m.posture == tlsutil.Plain {
 			if ahead := without(p.encrypters, m); ahead.size > 0 {
 				out = append(out, m.finding("%sit has no key, and cannot read the encrypted %s of %s; put %s back to ready, or give %s the key",
-					prefix, where, ahead.names(), ahead.names(), m.name()))
+					prefix, traffic, ahead.names(), ahead.names(), m.name()))
 			}
 			continue
 		}
-		if senders := p.unreadable(m); senders.size > 0 {
+		if senders := p.unreadableSenders(m); senders.size > 0 {
 			out = append(out, m.finding("%sit does not have the key that %s (%s), and cannot read that %s; give %s the key, "+
 				"with the keyring command or in its configuration",
-				prefix, senders.subject("encrypts with", "encrypt with"), senders.first[0].key, where, m.name()))
+				prefix, senders.subject("encrypts with", "encrypt with"), senders.first[0].key, traffic, m.name()))
 		}
 	}
 	return out
@@ -344,7 +343,7 @@ func (p *pool) damage() []wire.EncryptionFinding {
 
 // downReasons explains why a member may only seem to be down: it refuses what others send, or
 // they cannot read what it sends.
-func (p *pool) downReasons(m *member, where string) []wire.EncryptionFinding {
+func (p *pool) downReasons(m *member, traffic string) []wire.EncryptionFinding {
 	if m.refuses {
 		if behind := without(p.plainSenders, m); behind.size > 0 {
 			return []wire.EncryptionFinding{m.finding("other agents see it as down, perhaps because it refuses plaintext, which %s; "+
@@ -352,13 +351,13 @@ func (p *pool) downReasons(m *member, where string) []wire.EncryptionFinding {
 				behind.subject("sends", "send"), m.name())}
 		}
 	}
-	if m.posture < tlsutil.Sending || m.catchesUp() {
+	if m.posture < tlsutil.Sending || m.fetchesKeyLater() {
 		return nil
 	}
-	cannot := p.lackKey(m.key)
-	if cannot.size == 0 {
+	membersWithoutKey := p.membersLacking(m.key)
+	if membersWithoutKey.size == 0 {
 		return nil
 	}
 	return []wire.EncryptionFinding{m.finding("other agents see it as down, perhaps because %s not have key %s and cannot read its %s",
-		cannot.subject("does", "do"), m.key, where)}
+		membersWithoutKey.subject("does", "do"), m.key, traffic)}
 }

@@ -38,8 +38,8 @@ func newRPCTraffic(agents []*agent, now time.Time) *rpcTraffic {
 			r.peersOfClients[a.Datacenter] = append(r.peersOfClients[a.Datacenter], a)
 		}
 		if _, listed := r.peersOfServers[a.Datacenter]; a.Server && !listed {
-			talks := func(o *agent) bool { return o.Server || o.Datacenter == a.Datacenter }
-			r.peersOfServers[a.Datacenter] = filter(agents, func(o *agent) bool { return o.affectsOthers() && talks(o) })
+			isPeer := func(o *agent) bool { return o.Server || o.Datacenter == a.Datacenter }
+			r.peersOfServers[a.Datacenter] = filter(agents, func(o *agent) bool { return o.affectsOthers() && isPeer(o) })
 		}
 	}
 	return r
@@ -51,7 +51,7 @@ func (r *rpcTraffic) judge() wire.EncryptionLadder {
 	for _, a := range r.agents {
 		members = append(members, &member{agent: a, posture: a.rpc})
 	}
-	l := judgeLadder(members, rpcSettings, func(next tlsutil.Posture, _ bool) []wire.EncryptionFinding { return r.blocks(next) })
+	l := judgeLadder(members, rpcSettings, func(nextPosture tlsutil.Posture, _ bool) []wire.EncryptionFinding { return r.blocks(nextPosture) })
 	l.Traffic = "rpc"
 	// Unlike gossip, RPC may go from ready to strict at once: see blocks.
 	if l.SafeTo == tlsutil.Sending.String() && len(r.blocks(tlsutil.Strict)) == 0 {
@@ -60,7 +60,7 @@ func (r *rpcTraffic) judge() wire.EncryptionLadder {
 	return l
 }
 
-// blocks returns the agents that make it unsafe to take the step to next.
+// blocks returns the agents that make it unsafe to take the step to nextPosture.
 //
 //   - The step to ready is always safe. Loading a certificate changes nothing until a
 //     peer asks for it.
@@ -74,12 +74,12 @@ func (r *rpcTraffic) judge() wire.EncryptionLadder {
 //     uses it when a server refuses plaintext. So a cluster may go from ready to strict
 //     at once. An agent with an unknown posture may be of another kind that does not do
 //     this, so it blocks the step.
-func (r *rpcTraffic) blocks(next tlsutil.Posture) []wire.EncryptionFinding {
+func (r *rpcTraffic) blocks(nextPosture tlsutil.Posture) []wire.EncryptionFinding {
 	var out []wire.EncryptionFinding
 	for _, a := range r.agents {
 		isClient := !a.Server && a.Node != ""
-		neverDialled := next == tlsutil.Sending && isClient
-		if next == tlsutil.Ready || neverDialled {
+		neverDialled := nextPosture == tlsutil.Sending && isClient
+		if nextPosture == tlsutil.Ready || neverDialled {
 			continue
 		}
 		switch {
@@ -103,7 +103,7 @@ func (r *rpcTraffic) blocks(next tlsutil.Posture) []wire.EncryptionFinding {
 			out = append(out, a.finding("it is a server and its certificate is not for one (role %s): "+
 				"it must have the name server.%s.<domain> (lictor secure gives it one)", a.Certificate, a.Datacenter))
 		}
-		willVerify := func(o *agent) bool { return next == tlsutil.Sending || o.Server }
+		willVerify := func(o *agent) bool { return nextPosture == tlsutil.Sending || o.Server }
 		if distrusting := r.distrustingPeers(a, willVerify); len(distrusting) > 0 {
 			out = append(out, a.finding("%s not trust the CA of its certificate (%s)", subject(distrusting, "does", "do"), a.CA))
 		}
@@ -113,7 +113,7 @@ func (r *rpcTraffic) blocks(next tlsutil.Posture) []wire.EncryptionFinding {
 		}
 		s := a.PlaintextRPC
 		hasCallerWithoutCertificate := IsRecent(s) && s.From != "" && !r.certified[s.From]
-		if next == tlsutil.Strict && !a.refuses && hasCallerWithoutCertificate {
+		if nextPosture == tlsutil.Strict && !a.refuses && hasCallerWithoutCertificate {
 			f := a.plaintextFinding(s, "RPC", r.hosts)
 			f.Why += ", and no agent at that address has a certificate"
 			out = append(out, f)
@@ -122,8 +122,8 @@ func (r *rpcTraffic) blocks(next tlsutil.Posture) []wire.EncryptionFinding {
 	return out
 }
 
-// Refuses says why a server would refuse an agent if it required certificates. It returns "" if it
-// would not. The rules are those of blocks.
+// Refuses says why a server would refuse an agent if it required certificates. It returns "" if it would not. The rules are those of
+// rpcTraffic.blocks.
 func Refuses(server, caller wire.EncryptionRow, now time.Time) string {
 	r := newRPCTraffic(newAgents([]wire.EncryptionRow{server, caller}), now)
 	for _, f := range r.blocks(tlsutil.Strict) {
@@ -134,8 +134,8 @@ func Refuses(server, caller wire.EncryptionRow, now time.Time) string {
 	return ""
 }
 
-// distrustingPeers returns the RPC peers of a that match and do not trust the CA of a's certificate. It leaves out agents that do not
-// report which CAs they trust.
+// distrustingPeers returns the RPC peers of an agent that match, and that do not trust the CA of its certificate. It leaves out agents
+// that do not report which CAs they trust.
 func (r *rpcTraffic) distrustingPeers(a *agent, match func(*agent) bool) []*agent {
 	if a.CA == "" {
 		return nil
@@ -148,9 +148,9 @@ func (a *agent) signerIsUnknown() bool {
 	return a.Report != nil && len(a.Trusts) > 0 && a.CA == "" && !a.CertIssued
 }
 
-// accepts returns whether the agent trusts a CA that verifies the certificate of o.
-func (a *agent) accepts(o *agent) bool {
-	return slices.ContainsFunc(a.Trusts, func(ca string) bool { return ca == o.CA || slices.Contains(o.OlderCAs, ca) })
+// accepts returns whether the agent trusts a CA that verifies the certificate of peer.
+func (a *agent) accepts(peer *agent) bool {
+	return slices.ContainsFunc(a.Trusts, func(ca string) bool { return ca == peer.CA || slices.Contains(peer.OlderCAs, ca) })
 }
 
 // damage returns what fails now because some agents took a step too early, or because of
@@ -161,7 +161,8 @@ func (r *rpcTraffic) damage() []wire.EncryptionFinding {
 		if a.rpc == tlsutil.Unknown || a.TagMayLag {
 			continue
 		}
-		// refusers are the servers that require a certificate of a. diallers are the agents that call a only over TLS.
+		// refusers are the servers that require a certificate from this agent. diallers are the agents that call this agent only over
+		// TLS.
 		refusers := r.matchingPeers(a, func(o *agent) bool { return o.Server && o.refuses })
 		diallers := r.matchingPeers(a, func(o *agent) bool { return a.Server && o.rpc >= tlsutil.Sending })
 		switch {
@@ -202,8 +203,8 @@ func (r *rpcTraffic) damage() []wire.EncryptionFinding {
 	return out
 }
 
-// matchingPeers returns the live RPC peers of a that match. Within a datacenter, two agents are peers if at least one is a server.
-// Between datacenters, both must be servers.
+// matchingPeers returns the live RPC peers of an agent that match. Within a datacenter, two agents are peers if at least one is a
+// server. Between datacenters, both must be servers.
 func (r *rpcTraffic) matchingPeers(a *agent, match func(*agent) bool) []*agent {
 	peers := r.peersOfClients[a.Datacenter]
 	if a.Server {
@@ -229,8 +230,8 @@ func (r *rpcTraffic) withoutPostQuantum() []wire.EncryptionFinding {
 		if a.Report != nil && a.Report.RPC.OnlyClassical {
 			out = append(out, a.finding("its tls_ecdh_curves has no post-quantum key exchange"))
 			delete(servers, a.host())
-		} else if with := servers[a.host()]; a.Node != "" && len(with) > 0 {
-			out = append(out, a.finding("its RPC with %s has no post-quantum key exchange", agentNames(with)))
+		} else if peerServers := servers[a.host()]; a.Node != "" && len(peerServers) > 0 {
+			out = append(out, a.finding("its RPC with %s has no post-quantum key exchange", agentNames(peerServers)))
 			delete(servers, a.host())
 		}
 	}

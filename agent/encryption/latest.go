@@ -31,7 +31,7 @@ func (g *Gatherer) Latest() *Gathered {
 	latest := g.latest.Load()
 	if latest.isOld() {
 		select {
-		case g.wanted <- struct{}{}:
+		case g.refresh <- struct{}{}:
 		default:
 		}
 	}
@@ -46,7 +46,7 @@ func (g *Gatherer) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-g.wanted:
+		case <-g.refresh:
 		}
 		if g.latest.Load().isOld() {
 			g.Rows(ctx) // it fails only if ctx has ended

@@ -28,8 +28,8 @@ func JudgePairwise(rows []wire.EncryptionRow, now time.Time) (v wire.EncryptionV
 	for _, a := range agents {
 		a.broken = a.isIn(v.Damage)
 	}
-	v.Warnings = append(warnings(agents, now, usualTime(rows, now)), rest...)
-	v.Damage, v.Warnings = bounded(v.Damage), bounded(v.Warnings)
+	v.Warnings = append(warnings(agents, now, majorityTime(rows, now)), rest...)
+	v.Damage, v.Warnings = limitFindings(v.Damage), limitFindings(v.Warnings)
 	return v
 }
 
@@ -87,7 +87,7 @@ func (p *pairwisePool) judge() wire.EncryptionLadder {
 	return l
 }
 
-func (p *pairwisePool) blocks(next tlsutil.Posture, toTake bool) []wire.EncryptionFinding {
+func (p *pairwisePool) blocks(next tlsutil.Posture, isPending bool) []wire.EncryptionFinding {
 	var out []wire.EncryptionFinding
 	for _, m := range p.members {
 		if m.posture == tlsutil.Unknown {
@@ -103,7 +103,7 @@ func (p *pairwisePool) blocks(next tlsutil.Posture, toTake bool) []wire.Encrypti
 		if m.posture == tlsutil.Plain {
 			continue
 		}
-		if key, from := p.missing(m); key != "" && !m.catchesUp() {
+		if key, from := p.missing(m); key != "" && !m.fetchesKeyLater() {
 			if _, certain := m.holds(key); certain {
 				out = append(out, m.finding("it has key %s but not %s, which %s", m.key, key, subject(from, "has", "have")))
 			} else {
@@ -117,7 +117,7 @@ func (p *pairwisePool) blocks(next tlsutil.Posture, toTake bool) []wire.Encrypti
 			}
 		}
 		// After the last step, the plaintext may have been accepted before it.
-		if next == tlsutil.Strict && toTake && IsRecent(m.lastPlaintext) {
+		if next == tlsutil.Strict && isPending && IsRecent(m.lastPlaintext) {
 			out = append(out, m.pairwisePlaintext(m.lastPlaintext, "gossip", p.agents))
 		}
 	}
@@ -184,7 +184,7 @@ func (p *pairwisePool) downReasons(m *member, where string) []wire.EncryptionFin
 				subject(behind, "sends", "send"), m.name())}
 		}
 	}
-	if m.posture < tlsutil.Sending || m.catchesUp() {
+	if m.posture < tlsutil.Sending || m.fetchesKeyLater() {
 		return nil
 	}
 	cannot := p.othersThat(m, func(o *member) bool {
@@ -323,7 +323,7 @@ func (a *agent) pairwisePlaintext(s *wire.EncryptionSeen, traffic string, known 
 		from = at[0].Node + " (" + s.From + ")"
 	}
 	f := a.finding("it got plaintext %s %s from %s", traffic, ago(s), from)
-	f.EndsInSeconds = int64(recent/time.Second) + 1 - max(s.AgoSeconds, 0)
+	f.EndsInSeconds = int64(recentPeriod/time.Second) + 1 - max(s.AgoSeconds, 0)
 	return f
 }
 

@@ -52,7 +52,7 @@ func (p *Parts) Report() *wire.EncryptionReport {
 	dialled := p.Dialled.Troubles()
 	outgoing := rpcTroubles(dialled, peers, now)
 	// Apart marks a trouble that partitions this agent from its cluster. One failing server does not do that.
-	if cutOff(dialled, p.LAN.ServerMembers(), p.LAN.LocalMember().Name, now) {
+	if isCutOffFromServers(dialled, p.LAN.ServerMembers(), p.LAN.LocalMember().Name, now) {
 		for i := range outgoing {
 			outgoing[i].Apart = true
 		}
@@ -70,15 +70,15 @@ func (p *Parts) Report() *wire.EncryptionReport {
 	}
 	r.Troubles = slices.DeleteFunc(r.Troubles, func(t wire.EncryptionTrouble) bool { return t.Last == nil })
 	slices.SortStableFunc(r.Troubles, func(x, y wire.EncryptionTrouble) int { return cmp.Compare(x.Last.AgoSeconds, y.Last.AgoSeconds) })
-	bound(r, maxLocalText, maxLocalText)
+	shortenReport(r, maxLocalText, maxLocalText)
 	return r
 }
 
-// describe returns the settings of this agent, and the counters of its traffic. traffic reads those of a pool.
-func (p *Parts) describe(traffic func(*gossip.Pool) gossip.Traffic, now time.Time) *wire.EncryptionReport {
+// describe returns the settings of this agent, and the counters of its traffic. readTraffic returns the counters of a gossip pool.
+func (p *Parts) describe(readTraffic func(*gossip.Pool) gossip.Traffic, now time.Time) *wire.EncryptionReport {
 	settings, trust := p.TLS.RPC(), p.TLS.Trust()
 	r := &wire.EncryptionReport{
-		Clock: now.UTC(), LAN: reportPool(p.LAN, traffic(p.LAN), now), API: p.API, Areas: p.Areas, PlainPorts: new(p.Ports),
+		Clock: now.UTC(), LAN: reportPool(p.LAN, readTraffic(p.LAN), now), API: p.API, Areas: p.Areas, PlainPorts: new(p.Ports),
 		CAKey: p.CAKey, CA: trust.Signer, IssuedBy: trust.Issuer, OlderCAs: trust.Older,
 		Trusts: slices.Concat(trust.CAs, p.TLS.DatacenterCAs()), Certificates: p.certificates(now),
 		RPC: wire.EncryptionRPC{
@@ -93,7 +93,7 @@ func (p *Parts) describe(traffic func(*gossip.Pool) gossip.Traffic, now time.Tim
 		r.FIPS = crypto.String()
 	}
 	if p.WAN != nil {
-		r.WAN = new(reportPool(p.WAN, traffic(p.WAN), now))
+		r.WAN = new(reportPool(p.WAN, readTraffic(p.WAN), now))
 	}
 	var accepted rpc.Traffic
 	if p.Accepted != nil {
@@ -104,8 +104,8 @@ func (p *Parts) describe(traffic func(*gossip.Pool) gossip.Traffic, now time.Tim
 }
 
 func reportPool(p *gossip.Pool, t gossip.Traffic, now time.Time) wire.EncryptionGossip {
-	key, others := p.Fingerprints()
-	g := reportGossip(p.Posture(), key, others, t, now)
+	key, otherKeys := p.Fingerprints()
+	g := reportGossip(p.Posture(), key, otherKeys, t, now)
 	g.VerifyIncoming, g.VerifyOutgoing = p.Verifies()
 	return g
 }
@@ -143,31 +143,31 @@ func (p *Parts) gossipTroubles(pool *gossip.Pool, kind gossip.Kind, now time.Tim
 	self := pool.LocalMember().Name
 	for _, t := range list {
 		shutOut := p.IsShutOut != nil && p.IsShutOut(t.Name)
-		if shutOut || outdated(t, pool.MembersAt(t.Peer), now) {
+		if shutOut || isOutdated(t, pool.MembersAt(t.Peer), now) {
 			continue
 		}
 		out = append(out, wire.EncryptionTrouble{
 			Traffic: traffic, Peer: t.Peer.String(), Node: clip(t.Name, maxText), Reason: t.Reason, Count: t.Count,
-			Last:  seen(t.Time, netip.Addr{}, now),
-			Apart: apart(t, kind, pool, self),
+			Last:  lastSeen(t.Time, netip.Addr{}, now),
+			Apart: isPartition(t, kind, pool, self),
 		})
 	}
 	return out
 }
 
-// outdated reports whether the report leaves out a trouble because it is resolved. A resolved trouble stays for a minute if a live
+// isOutdated reports whether the report leaves out a trouble because it is resolved. A resolved trouble stays for a minute if a live
 // member has the peer's address, because it may affect only some messages, or another agent at that address.
-func outdated(t gossip.Trouble, atPeer []serf.Member, now time.Time) bool {
-	stays := slices.ContainsFunc(atPeer, isAlive) && now.Sub(t.Time) <= recent
+func isOutdated(t gossip.Trouble, membersAtAddr []serf.Member, now time.Time) bool {
+	stays := slices.ContainsFunc(membersAtAddr, isAlive) && now.Sub(t.Time) <= recentPeriod
 	return t.Over && !stays
 }
 
 func isAlive(m serf.Member) bool { return m.Status == serf.StatusAlive }
 
-// cutOff reports whether this agent's last calls to all other live servers of the datacenter have failed because of encryption.
+// isCutOffFromServers reports whether this agent's last calls to all other live servers of the datacenter have failed because of encryption.
 // self is this agent's name. A few very recent failures do not count: when a server begins to require TLS, the calls to it fail
 // once, and are then retried over TLS.
-func cutOff(dialled []rpc.Trouble, lan []serf.Member, self string, now time.Time) bool {
+func isCutOffFromServers(dialled []rpc.Trouble, lan []serf.Member, self string, now time.Time) bool {
 	failing := map[string]bool{}
 	for _, t := range dialled {
 		persists := t.Count > fewFailures || now.Sub(t.Time) > retryTime
@@ -189,8 +189,8 @@ const (
 func rpcTroubles(list []rpc.Trouble, membersAt func(netip.Addr) []serf.Member, now time.Time) []wire.EncryptionTrouble {
 	var out []wire.EncryptionTrouble
 	for _, t := range list {
-		atPeer := membersAt(t.Peer)
-		stopped := len(atPeer) > 0 && !slices.ContainsFunc(atPeer, isAlive) && now.Sub(t.Time) > recent
+		membersAtAddr := membersAt(t.Peer)
+		stopped := len(membersAtAddr) > 0 && !slices.ContainsFunc(membersAtAddr, isAlive) && now.Sub(t.Time) > recentPeriod
 		if t.Over || stopped {
 			continue
 		}
@@ -200,45 +200,45 @@ func rpcTroubles(list []rpc.Trouble, membersAt func(netip.Addr) []serf.Member, n
 		}
 		out = append(out, wire.EncryptionTrouble{
 			Traffic: "rpc", Peer: t.Peer.String(), Node: clip(t.Name, maxText), Reason: reason, Count: uint64(max(t.Count, 0)),
-			Last: seen(t.Time, netip.Addr{}, now),
+			Last: lastSeen(t.Time, netip.Addr{}, now),
 		})
 	}
 	return out
 }
 
 // reportGossip returns the part of a report about one gossip pool.
-func reportGossip(posture tlsutil.Posture, key string, others []string, t gossip.Traffic, now time.Time) wire.EncryptionGossip {
+func reportGossip(posture tlsutil.Posture, key string, otherKeys []string, t gossip.Traffic, now time.Time) wire.EncryptionGossip {
 	g := wire.EncryptionGossip{
-		Posture: posture.String(), Key: key, OtherKeys: others, Since: t.Since,
+		Posture: posture.String(), Key: key, OtherKeys: otherKeys, Since: t.Since,
 		PlaintextPackets: t.Total.PlaintextPackets, PlaintextStreams: t.Total.PlaintextStreams,
 		EncryptedPackets: t.Total.EncryptedPackets, EncryptedStreams: t.Total.EncryptedStreams,
 		RefusedPlaintext: t.Total.RefusedPlaintext, RefusedKey: t.Total.RefusedKey, RefusedLabel: t.Total.RefusedLabel,
 		Probes: t.Total.Probes,
 	}
-	var from netip.Addr
+	var sender netip.Addr
 	for addr, c := range t.Peers {
 		g.Peers = addPeer(g.Peers, addr, wire.EncryptionPeer{
 			Plaintext: c.PlaintextPackets + c.PlaintextStreams,
 			Encrypted: c.EncryptedPackets + c.EncryptedStreams, Refused: c.RefusedPlaintext + c.RefusedKey + c.RefusedLabel,
 		})
 		if !c.LastPlaintext.IsZero() && c.LastPlaintext.Equal(t.Total.LastPlaintext) {
-			from = addr
+			sender = addr
 		}
 	}
-	g.LastPlaintext = seen(t.Total.LastPlaintext, from, now)
+	g.LastPlaintext = lastSeen(t.Total.LastPlaintext, sender, now)
 	return g
 }
 
-// apart returns whether the gossip failure t separates this agent, whose name is self, from a
+// isPartition returns whether the gossip failure t separates this agent, whose name is self, from a
 // member that it should see alive. It returns false if the pool sees the peer alive, or
 // if the peer does not belong in the pool. Otherwise it returns true in three cases:
 //
 //   - The pool lists the peer as failed.
 //   - This agent started the exchange. If the peer started it, the peer may be any
-//     stranger.
+//     unauthenticated machine.
 //   - This agent sees no other live member of the LAN pool. In the WAN pool, a server
 //     may well be the only member.
-func apart(t gossip.Trouble, kind gossip.Kind, pool members.Lookup, self string) bool {
+func isPartition(t gossip.Trouble, kind gossip.Kind, pool members.Lookup, self string) bool {
 	if t.Unfit { // the peer does not belong in the pool
 		return false
 	}
@@ -260,14 +260,14 @@ func apart(t gossip.Trouble, kind gossip.Kind, pool members.Lookup, self string)
 // of the agent's RPC port. It is zero if the agent has none.
 func countRPC(r *wire.EncryptionRPC, accepted, dialled rpc.Traffic, now time.Time) {
 	r.Accepted, r.Dialled = rpcCount(accepted.Total), rpcCount(dialled.Total)
-	var from netip.Addr
+	var sender netip.Addr
 	for addr, c := range accepted.Peers {
 		r.Peers = addPeer(r.Peers, addr, wire.EncryptionPeer{Plaintext: c.Plaintext, Encrypted: c.Verified + c.Unverified, Refused: c.Refused})
 		if !c.LastPlaintext.IsZero() && c.LastPlaintext.Equal(accepted.Total.LastPlaintext) {
-			from = addr
+			sender = addr
 		}
 	}
-	r.LastPlaintext = seen(accepted.Total.LastPlaintext, from, now)
+	r.LastPlaintext = lastSeen(accepted.Total.LastPlaintext, sender, now)
 }
 
 func rpcCount(c rpc.Counts) wire.EncryptionRPCCount {
@@ -276,8 +276,8 @@ func rpcCount(c rpc.Counts) wire.EncryptionRPCCount {
 	}
 }
 
-// addPeer inserts the peer at addr into a sorted list, in which peers with plaintext or refused traffic come first. The list keeps
-// one entry more than a report has room for, so that bound marks the report as cut.
+// addPeer inserts the peer at addr into a sorted list, in which peers with plaintext or refused traffic come first. The list keeps one
+// entry more than a report has room for, so that shortenReport marks the report as cut.
 func addPeer(list []wire.EncryptionPeer, addr netip.Addr, p wire.EncryptionPeer) []wire.EncryptionPeer {
 	byCounts := func(a, b wire.EncryptionPeer) int {
 		return cmp.Or(cmp.Compare(b.Plaintext+b.Refused, a.Plaintext+a.Refused), cmp.Compare(b.Encrypted, a.Encrypted))
@@ -293,14 +293,14 @@ func addPeer(list []wire.EncryptionPeer, addr netip.Addr, p wire.EncryptionPeer)
 	return list[:min(len(list), maxPeers+1)]
 }
 
-// seen returns when something last happened, or nil if t is zero.
-func seen(t time.Time, from netip.Addr, now time.Time) *wire.EncryptionSeen {
+// lastSeen returns when something last happened, or nil if t is zero.
+func lastSeen(t time.Time, sender netip.Addr, now time.Time) *wire.EncryptionSeen {
 	if t.IsZero() {
 		return nil
 	}
 	s := &wire.EncryptionSeen{AgoSeconds: max(0, int64(now.Sub(t)/time.Second))}
-	if from.IsValid() {
-		s.From = from.Unmap().String()
+	if sender.IsValid() {
+		s.From = sender.Unmap().String()
 	}
 	return s
 }

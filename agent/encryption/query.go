@@ -52,17 +52,17 @@ func spreadFor(agents int) time.Duration {
 // question is the payload of a query: the spread in milliseconds as two bytes, and then the filter. An empty payload asks all
 // agents to answer at once. Older agents ignore the payload.
 type question struct {
-	spread time.Duration
-	only   nameFilter
+	spread     time.Duration
+	recipients nameFilter
 }
 
 const spreadBytes = 2
 
 func (q question) encode() []byte {
-	if q.spread == 0 && len(q.only) == 0 {
+	if q.spread == 0 && len(q.recipients) == 0 {
 		return nil
 	}
-	return append(binary.BigEndian.AppendUint16(nil, uint16(q.spread.Milliseconds())), q.only...)
+	return append(binary.BigEndian.AppendUint16(nil, uint16(q.spread.Milliseconds())), q.recipients...)
 }
 
 func parseQuestion(payload []byte) question {
@@ -118,7 +118,7 @@ func (g *Gatherer) Answer(name string, payload []byte, respond func([]byte) erro
 		return false
 	}
 	q := parseQuestion(payload)
-	if !q.only.matches(g.cfg.Node) || !g.limit.Allow() {
+	if !q.recipients.matches(g.cfg.Node) || !g.limit.Allow() {
 		return true
 	}
 	b, err := Encode(g.cfg.Self()) // now, so that all reports are from nearly the same moment
@@ -149,42 +149,42 @@ func (g *Gatherer) queryLAN(payload []byte, params *serf.QueryParam) (<-chan ser
 	return r.ResponseCh(), r.Close, nil
 }
 
-// answer is the response to a query. isLate is true if the query was a repeat.
+// answer is the response to a query. isFromRepeat is true if the query was a repeat.
 type answer struct {
 	serf.NodeResponse
-	isLate bool
+	isFromRepeat bool
 }
 
 // collect asks the agents, and fills their rows with their reports. It returns when all have answered, after some seconds, or when ctx
-// ends. tookTime is true if the reports may be from different moments.
-func (g *Gatherer) collect(ctx context.Context, asked map[string]*wire.EncryptionRow, poolSize int) (tookTime bool) {
+// ends. spansTime is true if the reports may be from different moments.
+func (g *Gatherer) collect(ctx context.Context, rowsByNode map[string]*wire.EncryptionRow, poolSize int) (spansTime bool) {
 	var forwarders sync.WaitGroup
 	defer forwarders.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	spread := spreadFor(len(asked))
+	spread := spreadFor(len(rowsByNode))
 	limit := min(g.cfg.LAN.DefaultQueryParams().Timeout, answerTimeout)
 	if spread > 0 {
-		limit, tookTime = max(limit, spread+afterSpread), true
+		limit, spansTime = max(limit, spread+afterSpread), true
 	}
-	missing, answers := maps.Clone(asked), make(chan answer)
+	unanswered, answers := maps.Clone(rowsByNode), make(chan answer)
 	// The repeats are evenly spaced over the time that remains after the spread.
 	pause := (limit - spread) / (repeats + 1)
 	// Each query goes to the agents that are still missing. Earlier queries stay open, and all of them forward their responses to answers.
-	for try := 0; try <= repeats && len(missing) > 0; try++ {
+	for try := 0; try <= repeats && len(unanswered) > 0; try++ {
 		q, params := question{spread: spread}, g.cfg.LAN.DefaultQueryParams()
 		params.Timeout = limit
 		if spread > 0 {
 			params.Timeout = gatherTimeout // late answers count too
 		}
-		if isForAll := try == 0 && len(missing) >= poolSize/2; !isForAll {
-			q, params.FilterNodes = questionFor(slices.Sorted(maps.Keys(missing)))
+		if isForAll := try == 0 && len(unanswered) >= poolSize/2; !isForAll {
+			q, params.FilterNodes = questionFor(slices.Sorted(maps.Keys(unanswered)))
 		}
 		responses, stop, err := g.send(q.encode(), params)
 		if err != nil {
 			g.cfg.Log.Warn("could not ask the agents for their encryption", "error", err)
-			return tookTime
+			return spansTime
 		}
 		context.AfterFunc(ctx, stop)
 		forwarders.Go(func() {
@@ -195,39 +195,39 @@ func (g *Gatherer) collect(ctx context.Context, asked map[string]*wire.Encryptio
 				}
 			}
 		})
-		if receive(ctx, answers, missing, q.spread+pause) {
-			tookTime = true
+		if usedRepeat := receive(ctx, answers, unanswered, q.spread+pause); usedRepeat {
+			spansTime = true
 		}
 		if ctx.Err() != nil {
 			break
 		}
 	}
-	return tookTime
+	return spansTime
 }
 
 // questionFor returns the query for some of the agents. It lists their names if those fit, because older agents ignore
 // the Bloom filter.
-func questionFor(missing []string) (q question, names []string) {
-	if len(strings.Join(missing, " ")) <= maxNameBytes {
-		return question{}, missing
+func questionFor(unanswered []string) (q question, names []string) {
+	if len(strings.Join(unanswered, " ")) <= maxNameBytes {
+		return question{}, unanswered
 	}
-	return question{spreadFor(len(missing)), newNameFilter(missing)}, nil
+	return question{spreadFor(len(unanswered)), newNameFilter(unanswered)}, nil
 }
 
-// receive puts each arriving report into its row, and deletes the row from missing. It returns when missing is empty, after the
-// time wait, or when ctx ends. While reports keep arriving, it waits longer: the others are then late and not lost, and a repeat would add to
-// the load that delays them. late is true if it has used an answer to a repeated query.
-func receive(ctx context.Context, answers <-chan answer, missing map[string]*wire.EncryptionRow, wait time.Duration) (late bool) {
-	until, timeout := time.Now().Add(wait), time.NewTimer(wait)
+// receive puts each arriving report into its row, and deletes the row from the map unanswered. It returns when that map is empty, after
+// minWait, or when ctx ends. While reports keep arriving, it waits longer: the remaining reports are then late and not lost, and a
+// repeated query would add to the load that delays them. usedRepeat is true if a report was the answer to a repeated query.
+func receive(ctx context.Context, answers <-chan answer, unanswered map[string]*wire.EncryptionRow, minWait time.Duration) (usedRepeat bool) {
+	deadline, timeout := time.Now().Add(minWait), time.NewTimer(minWait)
 	defer timeout.Stop()
-	for len(missing) > 0 {
+	for len(unanswered) > 0 {
 		select {
 		case <-ctx.Done():
-			return late
+			return usedRepeat
 		case <-timeout.C:
-			return late
+			return usedRepeat
 		case a := <-answers:
-			row := missing[a.From]
+			row := unanswered[a.From]
 			if row == nil {
 				continue
 			}
@@ -235,11 +235,11 @@ func receive(ctx context.Context, answers <-chan answer, missing map[string]*wir
 			if err != nil {
 				continue // its row keeps the note that the agent did not answer
 			}
-			fill(row, report)
-			delete(missing, a.From)
-			late = late || a.isLate
-			timeout.Reset(max(time.Until(until), min(wait, answerGap)))
+			applyReport(row, report)
+			delete(unanswered, a.From)
+			usedRepeat = usedRepeat || a.isFromRepeat
+			timeout.Reset(max(time.Until(deadline), min(minWait, answerGap)))
 		}
 	}
-	return late
+	return usedRepeat
 }

@@ -50,11 +50,11 @@ func clipReason(s string, limit int) string {
 	return strings.ToValidUTF8(s[:head], "") + "..." + strings.ToValidUTF8(s[len(s)-(limit-3-head):], "")
 }
 
-// bound shortens the lists of r, its texts to limit bytes, and its reasons to reason
-// bytes. It replaces the lists with copies.
-func bound(r *wire.EncryptionReport, limit, reason int) {
-	r.FIPS = clip(r.FIPS, limit)
-	r.API = truncate(openFirst(r.API), maxListeners, &r.Cut)
+// shortenReport shortens the lists of r, its texts to textLimit bytes, and its reasons to reasonLimit bytes. It replaces the lists with
+// copies.
+func shortenReport(r *wire.EncryptionReport, textLimit, reasonLimit int) {
+	r.FIPS = clip(r.FIPS, textLimit)
+	r.API = truncate(plainAPIFirst(r.API), maxListeners, &r.Cut)
 	r.Certificates = truncate(r.Certificates, maxCertificates, &r.Cut)
 	r.Troubles = truncate(r.Troubles, maxTroubles, &r.Cut)
 	if len(r.Trusts) > maxRoots {
@@ -70,22 +70,22 @@ func bound(r *wire.EncryptionReport, limit, reason int) {
 	r.RPC.Peers = truncate(r.RPC.Peers, maxPeers, &r.Cut)
 	r.RPC.WithoutPostQuantum = truncate(r.RPC.WithoutPostQuantum, maxPeers, &r.Cut)
 	for i, addr := range r.RPC.WithoutPostQuantum {
-		r.RPC.WithoutPostQuantum[i] = clip(addr, limit)
+		r.RPC.WithoutPostQuantum[i] = clip(addr, textLimit)
 	}
 	for i := range r.Certificates {
-		r.Certificates[i].Issuer = clip(r.Certificates[i].Issuer, limit)
+		r.Certificates[i].Issuer = clip(r.Certificates[i].Issuer, textLimit)
 	}
 	for i := range r.Troubles {
 		t := &r.Troubles[i]
-		t.Reason, t.Peer, t.Node = clipReason(t.Reason, reason), clip(t.Peer, limit), clip(t.Node, limit)
+		t.Reason, t.Peer, t.Node = clipReason(t.Reason, reasonLimit), clip(t.Peer, textLimit), clip(t.Node, textLimit)
 	}
 	for i := range r.API {
-		r.API[i].Addr = clip(r.API[i].Addr, limit)
+		r.API[i].Addr = clip(r.API[i].Addr, textLimit)
 	}
 }
 
-// openFirst moves the listeners that serve plain HTTP to other machines to the front, so that a shortened list keeps them.
-func openFirst(list []wire.EncryptionListener) []wire.EncryptionListener {
+// plainAPIFirst moves the listeners that serve plain HTTP to other machines to the front, so that a shortened list keeps them.
+func plainAPIFirst(list []wire.EncryptionListener) []wire.EncryptionListener {
 	return append(filter(list, isPlainAPI), filter(list, func(l wire.EncryptionListener) bool { return !isPlainAPI(l) })...)
 }
 
@@ -119,7 +119,7 @@ func Encode(r *wire.EncryptionReport) ([]byte, error) {
 		wan := *r.WAN
 		short.WAN = &wan
 	}
-	bound(&short, maxText, maxReason)
+	shortenReport(&short, maxText, maxReason)
 	// These functions shorten the report, the least important part first. Each returns
 	// false if it has nothing left to remove.
 	shorten := []func() bool{
@@ -137,7 +137,7 @@ func Encode(r *wire.EncryptionReport) ([]byte, error) {
 		func() bool { return halve(&short.Certificates) },
 		func() bool { return short.WAN != nil && halve(&short.WAN.OtherKeys) },
 		func() bool { return halve(&short.LAN.OtherKeys) },
-		func() bool { did := short.Trusts != nil; short.Trusts = nil; return did },
+		func() bool { removed := short.Trusts != nil; short.Trusts = nil; return removed },
 	}
 	for {
 		var b []byte
@@ -166,12 +166,12 @@ func halve[T any](list *[]T) bool {
 
 // dropIssuers removes the issuers of the certificates. It returns false if there were
 // none.
-func dropIssuers(list []wire.EncryptionCertificate) (did bool) {
+func dropIssuers(list []wire.EncryptionCertificate) (removed bool) {
 	for i := range list {
-		did = did || list[i].Issuer != ""
+		removed = removed || list[i].Issuer != ""
 		list[i].Issuer = ""
 	}
-	return did
+	return removed
 }
 
 // errReport is returned for an answer that is not a report. Its text does not repeat the
@@ -191,18 +191,18 @@ func Decode(b []byte) (_ *wire.EncryptionReport, err error) {
 		return nil, errReport
 	}
 	var r wire.EncryptionReport
-	if codec.NewDecoderBytes(b, reportHandle).Decode(&r) != nil || !valid(&r) {
+	if codec.NewDecoderBytes(b, reportHandle).Decode(&r) != nil || !isWellFormed(&r) {
 		return nil, errReport
 	}
-	bound(&r, maxText, maxReason)
+	shortenReport(&r, maxText, maxReason)
 	return &r, nil
 }
 
 // beginsMap reports whether a msgpack value with this first byte is a map: fixmap, map 16 or map 32.
 func beginsMap(first byte) bool { return first&0xf0 == 0x80 || first == 0xde || first == 0xdf }
 
-// valid returns whether all postures and fingerprints in the report are well-formed.
-func valid(r *wire.EncryptionReport) bool {
+// isWellFormed returns whether all postures and fingerprints in the report are well-formed.
+func isWellFormed(r *wire.EncryptionReport) bool {
 	isMalformed := func(fingerprint string) bool { return !members.IsFingerprint(fingerprint) }
 	for _, g := range []*wire.EncryptionGossip{&r.LAN, r.WAN} {
 		if g == nil {

@@ -59,7 +59,7 @@ func (g *Gatherer) Statement(query string, payload []byte) (wire.EncryptionState
 		return wire.EncryptionStatement{}, false
 	}
 	round := string(payload[:roundDigits])
-	if g.stated.Load() == round || !g.limit.Allow() {
+	if g.deliveredRound.Load() == round || !g.limit.Allow() {
 		return wire.EncryptionStatement{}, false
 	}
 	return wire.EncryptionStatement{Round: round, Server: string(payload[roundDigits:]), Node: g.cfg.Node, Report: *g.cfg.Self()}, true
@@ -76,42 +76,42 @@ func (g *Gatherer) Deliver(ctx context.Context, round string, send func() error)
 	if err := send(); err != nil {
 		return err
 	}
-	g.stated.Store(round)
+	g.deliveredRound.Store(round)
 	return nil
 }
 
 // Collector collects the statements of the client agents for a server. Its methods may be
 // called from any goroutine.
 type Collector struct {
-	lan    Pool
-	server string // node ID
-	log    hclog.Logger
-	turn   chan struct{} // semaphore: one round runs at a time
+	lan       Pool
+	server    string // node ID
+	log       hclog.Logger
+	roundLock chan struct{} // semaphore: one round runs at a time
 
 	mu    sync.Mutex // guards round
 	round *round     // nil between rounds
 }
 
 type round struct {
-	name    string
-	counts  map[string]int  // statements by client agent
-	missing map[string]bool // client agents without a statement
-	weak    map[string]bool // client agents with a statement that is not strict
-	got     []wire.EncryptionStatement
-	done    chan struct{} // closed when none is missing
+	name       string
+	counts     map[string]int  // statements by client agent
+	missing    map[string]bool // client agents without a statement
+	weak       map[string]bool // client agents with a statement that is not strict
+	statements []wire.EncryptionStatement
+	done       chan struct{} // closed when none is missing
 }
 
 // NewCollector returns a collector for the server with this node ID. It starts nothing.
 func NewCollector(lan Pool, server string, log hclog.Logger) *Collector {
-	return &Collector{lan: lan, server: server, log: log, turn: make(chan struct{}, 1)}
+	return &Collector{lan: lan, server: server, log: log, roundLock: make(chan struct{}, 1)}
 }
 
 // Collect returns the statements of the live client agents. It blocks until each has sent one, for half a minute at most. There
 // may be several statements for one name, because a certificate proves only the sender's role, and not its name.
 func (c *Collector) Collect(ctx context.Context) ([]wire.EncryptionStatement, error) {
 	select {
-	case c.turn <- struct{}{}:
-		defer func() { <-c.turn }()
+	case c.roundLock <- struct{}{}:
+		defer func() { <-c.roundLock }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -141,12 +141,12 @@ func (c *Collector) Collect(ctx context.Context) ([]wire.EncryptionStatement, er
 			return nil, fmt.Errorf("could not ask the client agents: %w", err)
 		}
 		resp.Close() // the statements arrive over RPC, not as answers to the query
-		asked := time.Now()
+		askedAt := time.Now()
 		select {
 		case <-r.done:
 			// Each name has a statement. But some may be forged, so wait until the real agents have had time to send theirs.
 			select {
-			case <-time.After(time.Until(asked.Add(spread + min(spread, afterSpread)))):
+			case <-time.After(time.Until(askedAt.Add(spread + min(spread, afterSpread)))):
 			case <-ctx.Done():
 			}
 		case <-time.After(spread + params.Timeout):
@@ -163,7 +163,7 @@ func (c *Collector) Collect(ctx context.Context) ([]wire.EncryptionStatement, er
 	if len(r.missing) > 0 {
 		c.log.Debug("client agents have not stated their encryption", "missing", strings.Join(slices.Sorted(maps.Keys(r.missing)), " "))
 	}
-	return slices.Clone(r.got), nil
+	return slices.Clone(r.statements), nil
 }
 
 func (c *Collector) setRound(r *round) {
@@ -190,9 +190,9 @@ func (c *Collector) Take(s wire.EncryptionStatement) bool {
 	}
 	r.weak[s.Node] = r.weak[s.Node] || isWeak
 	r.counts[s.Node]++
-	// A proof needs the settings and the inventory. Without the rest, the statements of 20,000 agents fit into one reply.
+	// Package proof needs only the settings and the inventory. Without the rest, the statements of 20,000 agents fit into one reply.
 	s.Report.LAN.Peers, s.Report.Troubles = nil, nil
-	r.got = append(r.got, s)
+	r.statements = append(r.statements, s)
 	delete(r.missing, s.Node)
 	wasLastMissing := n == 0 && len(r.missing) == 0
 	if wasLastMissing {

@@ -30,9 +30,9 @@ type StepFacts struct {
 // JudgeStep reports whether a member has taken the step of the plan, or need not take it. why is the reason if the member keeps the
 // cluster from taking the next step, and "" otherwise.
 func JudgeStep(plan *wire.SecurePlan, f StepFacts) (took bool, why string) {
-	m, next := &f.Member, plan.Step.Towards(plan.Target)
+	m, nextStep := &f.Member, plan.Step.Towards(plan.Target)
 	if !m.Encryption.Known() {
-		return judgeUnmanaged(plan, next, f)
+		return judgeUnmanaged(plan, nextStep, f)
 	}
 	name := wire.ShellArgument(m.Name)
 	leaveOut := "or leave it out (-except=" + wire.ShellWord(m.Name) + ")"
@@ -54,19 +54,19 @@ func JudgeStep(plan *wire.SecurePlan, f StepFacts) (took bool, why string) {
 		return false, c.Error
 	case c.Step != plan.Step:
 		return false, "it has not taken the step yet"
-	case next != plan.Step && len(c.Ahead) > 0: // Ahead has the problems that the member foresees for the next step
+	case nextStep != plan.Step && len(c.Ahead) > 0: // Ahead has the problems that the member foresees for the next step
 		return true, "the next step would fail: " + strings.Join(c.Ahead, "; ")
 	}
 	return true, ""
 }
 
-// judgeUnmanaged is JudgeStep for an agent that does not follow the plan.
-func judgeUnmanaged(plan *wire.SecurePlan, next wire.SecureStep, f StepFacts) (took bool, why string) {
+// judgeUnmanaged is JudgeStep for an agent that does not follow the plan: an agent of Consul, or of an older version.
+func judgeUnmanaged(plan *wire.SecurePlan, nextStep wire.SecureStep, f StepFacts) (took bool, why string) {
 	m := &f.Member
 	const unmanaged = "it is an agent of another program or of an older version, which does not follow the cluster. "
 	const keyAndTLS = "ca_file, cert_file and key_file, with verify_outgoing = true"
 	leaveOut := "leave it out by name (-except=" + wire.ShellWord(m.Name) + ")"
-	switch needed := max(plan.Step, next); {
+	switch needed := max(plan.Step, nextStep); {
 	case needed < wire.SecureSending:
 		return true, "" // up to the step ready, all agents send and accept plaintext
 	case m.Status != serf.StatusAlive:
@@ -92,13 +92,13 @@ func judgeUnmanaged(plan *wire.SecurePlan, next wire.SecureStep, f StepFacts) (t
 // it also answers plaintext pings, and otherwise strict.
 func ProbedPosture(r gossip.ProbeResult) tlsutil.Posture {
 	pings := []gossip.Pings{r.UDP, r.TCP}
-	answered := func(how ...gossip.Outcome) bool {
-		return slices.ContainsFunc(pings, func(p gossip.Pings) bool { return slices.Contains(how, p.Key) })
+	keyedPingWas := func(outcomes ...gossip.Outcome) bool {
+		return slices.ContainsFunc(pings, func(p gossip.Pings) bool { return slices.Contains(outcomes, p.Key) })
 	}
 	switch {
-	case answered(gossip.AnsweredPlain):
+	case keyedPingWas(gossip.AnsweredPlain):
 		return tlsutil.Ready
-	case !answered(gossip.AnsweredEncrypted):
+	case !keyedPingWas(gossip.AnsweredEncrypted):
 		return tlsutil.Plain
 	case slices.ContainsFunc(pings, func(p gossip.Pings) bool { return p.Plain.Answered() }):
 		return tlsutil.Sending
@@ -106,9 +106,9 @@ func ProbedPosture(r gossip.ProbeResult) tlsutil.Posture {
 	return tlsutil.Strict
 }
 
-// rungs maps each step to the highest posture that agents of a datacenter have at that step, as a number. Two agents can talk to
+// postureRanks maps each step to the highest posture that agents of a datacenter have at that step, as a number. Two agents can talk to
 // each other if their postures differ by one at most.
-var rungs = map[wire.SecureStep]int{
+var postureRanks = map[wire.SecureStep]int{
 	wire.SecurePlain: 0, wire.SecureServers: 1, wire.SecureReady: 1, wire.SecureSending: 2, wire.SecureStrict: 3,
 }
 
@@ -116,17 +116,17 @@ var rungs = map[wire.SecureStep]int{
 // or dc has to provide its CA or the gossip key first. It returns "" if there is no reason to wait. sharesGossip means that both
 // datacenters use the same gossip keys.
 func JudgeDatacenter(plan *wire.SecurePlan, dc *wire.SecureDatacenter, sharesGossip bool) string {
-	next := plan.Step.Towards(plan.Target)
+	nextStep := plan.Step.Towards(plan.Target)
 	switch {
-	case next == plan.Step:
+	case nextStep == plan.Step:
 		return ""
-	case rungs[next]-rungs[dc.Lowest] > 1: // this datacenter would get too far ahead
+	case postureRanks[nextStep]-postureRanks[dc.Lowest] > 1: // this datacenter would get too far ahead
 		return fmt.Sprintf("it is still %s", dc.Lowest)
-	case next < plan.Step && rungs[dc.Highest]-rungs[next] > 1: // this datacenter would go too far down
+	case nextStep < plan.Step && postureRanks[dc.Highest]-postureRanks[nextStep] > 1: // this datacenter would go too far down
 		return fmt.Sprintf("it is still %s: run the same command there", dc.Highest)
-	case next >= wire.SecureSending && dc.CAs == "":
+	case nextStep >= wire.SecureSending && dc.CAs == "":
 		return "its CA is not known yet"
-	case next == wire.SecureServers && dc.Name == plan.Origin && dc.Lowest < wire.SecureServers && sharesGossip:
+	case nextStep == wire.SecureServers && dc.Name == plan.Origin && dc.Lowest < wire.SecureServers && sharesGossip:
 		return "it makes the gossip key first"
 	}
 	return ""

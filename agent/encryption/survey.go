@@ -35,28 +35,28 @@ func (o Obstacle) String() string {
 	return FindingText(wire.EncryptionFinding{Node: o.Node, Datacenter: o.Datacenter, Why: text})
 }
 
-// NewSurvey returns what rows say about the cluster. except names the agents that the change will not wait for.
-func NewSurvey(rows []wire.EncryptionRow, except []string, now time.Time) *Survey {
+// NewSurvey returns what rows say about the cluster. The change will not wait for the agents in exceptedNames.
+func NewSurvey(rows []wire.EncryptionRow, exceptedNames []string, now time.Time) *Survey {
 	f := &Survey{All: rows, Lowest: wire.SecureStrict, Highest: wire.SecurePlain, Obstacles: []Obstacle{}}
-	known := clusterFacts{servers: map[string]bool{}, cas: map[string]string{}, now: now, clock: "the one here"}
-	if usual := usualTime(rows, now); !usual.Equal(now) {
-		known.now, known.clock = usual, "those of most agents"
+	facts := clusterFacts{servers: map[string]bool{}, cas: map[string]string{}, referenceTime: now, clock: "the one here"}
+	if usual := majorityTime(rows, now); !usual.Equal(now) {
+		facts.referenceTime, facts.clock = usual, "those of most agents"
 	}
 	for _, r := range rows {
 		if host, _, err := net.SplitHostPort(r.Address); err == nil && r.Server {
-			known.servers[host] = true
+			facts.servers[host] = true
 		}
 		if r.Report != nil && r.Report.CAKey != "" {
-			known.cas[r.Datacenter] = r.Report.CAKey
+			facts.cas[r.Datacenter] = r.Report.CAKey
 		}
 	}
 	for _, r := range rows {
 		if r.Node == "" && r.Datacenter == "" { // the row only says that it is unknown whether there are other datacenters
 			continue
 		}
-		if isLeftOut(&r, except) {
+		if isLeftOut(&r, exceptedNames) {
 			a := newAgent(&r)
-			if why, _ := obstacle(&r, known); why != "" && a.alive {
+			if why, _ := findObstacle(&r, facts); why != "" && a.alive {
 				f.stuck = append(f.stuck, a)
 			}
 			continue
@@ -65,7 +65,7 @@ func NewSurvey(rows []wire.EncryptionRow, except []string, now time.Time) *Surve
 			f.Agents = append(f.Agents, r)
 			f.Lowest, f.Highest = min(f.Lowest, completedStep(&r)), max(f.Highest, stepOf(&r))
 		}
-		if why, fix := obstacle(&r, known); why != "" {
+		if why, fix := findObstacle(&r, facts); why != "" {
 			f.Obstacles = append(f.Obstacles, Obstacle{r.Node, r.Datacenter, why, fix})
 		}
 	}
@@ -74,17 +74,17 @@ func NewSurvey(rows []wire.EncryptionRow, except []string, now time.Time) *Surve
 
 // AddAway corrects the obstacles for agents that are down or have left. It adds an obstacle for each lost server that has no row,
 // if the change to target would wait for it. It removes the obstacles of agents that will catch up when they are back.
-func (f *Survey) AddAway(away []wire.AwayAgent, except []string, target wire.SecureStep) {
+func (f *Survey) AddAway(away []wire.AwayAgent, exceptedNames []string, target wire.SecureStep) {
 	type agentID struct{ node, datacenter string }
 	hasRow, followsLater := map[agentID]bool{}, map[agentID]bool{}
 	for i := range f.All {
 		hasRow[agentID{f.All[i].Node, f.All[i].Datacenter}] = true
 	}
-	reached := f.Lowest == target && f.Highest == target
+	targetIsReached := f.Lowest == target && f.Highest == target
 	for _, a := range away {
-		at, getsBack := agentID{a.Node, a.Datacenter}, a.CatchesUp || a.Adopts
-		followsLater[at] = getsBack && f.Highest <= target
-		if reached || hasRow[at] || followsLater[at] || slices.Contains(except, a.Node) {
+		id, canRejoin := agentID{a.Node, a.Datacenter}, a.CatchesUp || a.Adopts
+		followsLater[id] = canRejoin && f.Highest <= target
+		if targetIsReached || hasRow[id] || followsLater[id] || slices.Contains(exceptedNames, a.Node) {
 			continue
 		}
 		why, fix := downObstacle(a.Node)
@@ -93,18 +93,18 @@ func (f *Survey) AddAway(away []wire.AwayAgent, except []string, target wire.Sec
 	f.Obstacles = slices.DeleteFunc(f.Obstacles, func(o Obstacle) bool { return followsLater[agentID{o.Node, o.Datacenter}] })
 }
 
-// downObstacle returns the result of obstacle for an agent that is down.
+// downObstacle returns the result of findObstacle for an agent that is down.
 func downObstacle(node string) (why, fix string) {
 	remove := "lictor force-leave -prune " + wire.ShellArgument(node)
 	return "it is down", "Start it, remove it (" + remove + "), or leave it out: -except=" + wire.ShellWord(node)
 }
 
-// isLeftOut returns whether except names the agent, or its datacenter if that does not answer.
-func isLeftOut(r *wire.EncryptionRow, except []string) bool {
-	if r.Source == wire.EncryptionUnreachable && slices.Contains(except, r.Datacenter) {
+// isLeftOut returns whether exceptedNames has the agent, or its datacenter if that does not answer.
+func isLeftOut(r *wire.EncryptionRow, exceptedNames []string) bool {
+	if r.Source == wire.EncryptionUnreachable && slices.Contains(exceptedNames, r.Datacenter) {
 		return true
 	}
-	return r.Node != "" && slices.Contains(except, r.Node)
+	return r.Node != "" && slices.Contains(exceptedNames, r.Node)
 }
 
 // NotKnownAt returns the names of the agents that have not just reported this step, including those named in -except. It returns ""
@@ -139,10 +139,10 @@ func CommonStep(list []serf.Member) wire.SecureStep {
 	return step
 }
 
-// ReportedStep is like CommonStep, for the rows of the live agents. A client agent that has not answered counts with its tag, which
-// may show too low a step. If such a tag has lowered the result, silent names that agent. Otherwise it is "".
-func ReportedStep(rows []wire.EncryptionRow) (step wire.SecureStep, silent string) {
-	step, certain := wire.SecureStrict, wire.SecureStrict // certain leaves out the tags of client agents
+// ReportedStep is like CommonStep, for the rows of the live agents. A client agent that has not answered is judged by its tag, which
+// may show too low a step. If such a tag has lowered the result, silentAgent names that agent. Otherwise it is "".
+func ReportedStep(rows []wire.EncryptionRow) (step wire.SecureStep, silentAgent string) {
+	step, certainStep := wire.SecureStrict, wire.SecureStrict // certainStep leaves out the tags of client agents
 	for i := range rows {
 		r := &rows[i]
 		if r.IsAway() || r.Source == wire.EncryptionFromNothing {
@@ -150,39 +150,39 @@ func ReportedStep(rows []wire.EncryptionRow) (step wire.SecureStep, silent strin
 		}
 		completed := completedStep(r)
 		if r.Server || r.Report != nil {
-			certain = min(certain, completed)
+			certainStep = min(certainStep, completed)
 		}
 		if completed < step {
-			step, silent = completed, r.Node
+			step, silentAgent = completed, r.Node
 		}
 	}
-	if step == certain {
+	if step == certainStep {
 		return step, ""
 	}
-	return step, silent
+	return step, silentAgent
 }
 
 // namesNoRole reports whether the certificate of an agent says neither that it is a server nor that it is a
 // client, like those of a company's CA.
 func namesNoRole(r *wire.EncryptionRow) bool { return r.Certificate == tlsutil.RoleNone.String() }
 
-// clusterFacts has the facts about the cluster that obstacle needs.
+// clusterFacts has the facts about the cluster that findObstacle needs.
 type clusterFacts struct {
-	servers map[string]bool   // addresses of all servers
-	cas     map[string]string // fingerprint of the CA that signs new certificates, by datacenter
-	now     time.Time
-	clock   string // names the source of now in messages
+	servers       map[string]bool   // addresses of all servers
+	cas           map[string]string // fingerprint of the CA that signs new certificates, by datacenter
+	referenceTime time.Time         // the clocks of the agents are compared with it
+	clock         string            // names the source of referenceTime in messages
 }
 
-// trusted reports whether an agent accepts the certificates that the servers issue.
-func (s clusterFacts) trusted(r *wire.EncryptionRow) bool {
-	trusts := r.TrustsCA(s.cas[r.Datacenter])
+// trustsClusterCA reports whether an agent is known to accept the certificates that the servers issue.
+func (s clusterFacts) trustsClusterCA(r *wire.EncryptionRow) bool {
+	trusts := r.TrustsCA(s.cas[r.Datacenter]) // nil if that is unknown
 	return trusts != nil && *trusts
 }
 
-// obstacle says why the cluster would have to wait for an agent, or for a datacenter that could not be
+// findObstacle says why the cluster would have to wait for an agent, or for a datacenter that could not be
 // asked, and what to do. It returns "" if the cluster would not have to wait.
-func obstacle(r *wire.EncryptionRow, known clusterFacts) (why, fix string) {
+func findObstacle(r *wire.EncryptionRow, facts clusterFacts) (why, fix string) {
 	leaveOut := "or leave it out: -except=" + wire.ShellWord(r.Node)
 	hasManualCertificate := r.Certificate != "" && !r.CertIssued
 	needsClusterCA := stepOf(r) < wire.SecureStrict || namesNoRole(r)
@@ -198,17 +198,17 @@ func obstacle(r *wire.EncryptionRow, known clusterFacts) (why, fix string) {
 			"Replace it by Lictor, " + leaveOut
 	case r.Report == nil:
 		return "it has not answered", "See its log, " + leaveOut
-	case !r.Report.Clock.IsZero() && tlsutil.DescribeClock(r.Report.Clock, known.now) != "":
-		offset := tlsutil.DescribeClock(r.Report.Clock, known.now)
-		return fmt.Sprintf("its clock is %s %s, so certificates would not stay valid there", offset, known.clock),
+	case !r.Report.Clock.IsZero() && tlsutil.DescribeClock(r.Report.Clock, facts.referenceTime) != "":
+		offset := tlsutil.DescribeClock(r.Report.Clock, facts.referenceTime)
+		return fmt.Sprintf("its clock is %s %s, so certificates would not stay valid there", offset, facts.clock),
 			"Set the clock that is wrong, " + leaveOut
-	case hasManualCertificate && needsClusterCA && !known.trusted(r):
+	case hasManualCertificate && needsClusterCA && !facts.trustsClusterCA(r):
 		return "it has a certificate that was made by hand, and does not trust the CA of the cluster",
 			"Let the servers use the same CA: lictor authority import CA.pem CA-key.pem. " +
 				"If you do not have its key, let the agents also trust the cluster's CA: lictor authority create"
 	}
 	for _, t := range r.Report.Troubles {
-		isCallToServer := t.Traffic == "rpc" && !t.Accepted && known.servers[t.Peer]
+		isCallToServer := t.Traffic == "rpc" && !t.Accepted && facts.servers[t.Peer]
 		if isCallToServer && t.Last != nil && t.Last.AgoSeconds < 60 {
 			return fmt.Sprintf("it cannot call the server at %s: %s", t.Peer, t.Reason), "Let it reach port 8300 of all servers"
 		}

@@ -11,12 +11,12 @@ import (
 	"lictor/tlsutil"
 )
 
-// clockOff is how far an agent's clock may differ before a warning. The query itself
+// maxClockOffset is how far an agent's clock may differ before a warning. The query itself
 // takes a few seconds.
-const clockOff = 2 * time.Minute
+const maxClockOffset = 2 * time.Minute
 
-// warnings returns problems that are not damage. clock is the usualTime.
-func warnings(agents []*agent, now, clock time.Time) (out []wire.EncryptionFinding) {
+// warnings returns problems that are not damage. The agents' clocks are compared with referenceTime.
+func warnings(agents []*agent, now, referenceTime time.Time) (out []wire.EncryptionFinding) {
 	for _, a := range agents {
 		if !a.TagMayLag {
 			out = append(out, a.expiry("its certificate", a.CertNotAfter, a.CertIssued, now)...)
@@ -27,7 +27,7 @@ func warnings(agents []*agent, now, clock time.Time) (out []wire.EncryptionFindi
 		}
 		if !a.alive && a.Node != "" && !a.strict() {
 			switch {
-			case a.Gossip == "", a.mayBeFurther():
+			case a.Gossip == "", a.mayBeAheadOfTag():
 				out = append(out, a.finding("it is down, and its encryption is unknown: force-leave it if it does not come back"))
 			case a.broken:
 				out = append(out, a.finding("other agents see it as down, but it may be running: repair what is broken, "+
@@ -38,19 +38,19 @@ func warnings(agents []*agent, now, clock time.Time) (out []wire.EncryptionFindi
 			}
 		}
 		if a.PlainAPI {
-			at := "to the network"
+			location := "to the network"
 			if a.Report != nil && len(plainAPI(a.Report)) > 0 {
-				at = "on " + strings.Join(plainAPI(a.Report), ", ")
+				location = "on " + strings.Join(plainAPI(a.Report), ", ")
 			}
 			out = append(out, a.finding("it serves the API in plaintext %s: set addresses.http (or client_addr) to 127.0.0.1, "+
-				"or ports.http = -1 with ports.https, or run lictor secure %s", at, CloseHTTP))
+				"or ports.http = -1 with ports.https, or run lictor secure %s", location, CloseHTTP))
 		}
 		if a.Report == nil {
 			continue
 		}
-		if off := a.Report.Clock.Sub(clock); !a.Report.Clock.IsZero() && off.Abs() > clockOff {
+		if offset := a.Report.Clock.Sub(referenceTime); !a.Report.Clock.IsZero() && offset.Abs() > maxClockOffset {
 			out = append(out, a.finding("its clock is %s off, so it may accept expired certificates, or refuse valid ones",
-				off.Abs().Round(time.Second)))
+				offset.Abs().Round(time.Second)))
 		}
 		for _, c := range a.Report.Certificates {
 			if what := otherCertificates[c.Kind]; what != "" {
@@ -66,38 +66,38 @@ var otherCertificates = map[string]string{
 	"https": "its certificate for HTTPS", "ca": "a CA that it trusts", "peer": "a certificate that a peer has shown",
 }
 
-// expiry returns a warning if a certificate has expired, or if an operator has to renew it soon. end is its expiry, or zero if
-// there is no certificate. issued means that the agent renews the certificate itself.
-func (a *agent) expiry(what string, end time.Time, issued bool, now time.Time) []wire.EncryptionFinding {
+// expiry returns a warning if a certificate has expired, or if an operator has to renew it soon. notAfter is its expiry, or zero if
+// there is no certificate. renewsItself means that the agent renews the certificate itself.
+func (a *agent) expiry(description string, notAfter time.Time, renewsItself bool, now time.Time) []wire.EncryptionFinding {
 	switch {
-	case end.IsZero():
-	case end.Before(now):
-		return []wire.EncryptionFinding{a.finding("%s expired on %s", what, day(end))}
-	case end.Sub(now) < Thresholds(a.EncryptionRow).Soon() && !issued:
-		return []wire.EncryptionFinding{a.finding("%s expires in %s, on %s", what, plural.Count(DaysLeft(end, now), "day"), day(end))}
+	case notAfter.IsZero():
+	case notAfter.Before(now):
+		return []wire.EncryptionFinding{a.finding("%s expired on %s", description, day(notAfter))}
+	case notAfter.Sub(now) < Thresholds(a.EncryptionRow).Soon() && !renewsItself:
+		return []wire.EncryptionFinding{a.finding("%s expires in %s, on %s", description, plural.Count(DaysLeft(notAfter, now), "day"), day(notAfter))}
 	}
 	return nil
 }
 
-// usualTime returns the time according to most agents. That is now, unless a majority of at least three reporting agents agrees on
-// another time: then the clock of this machine is wrong.
-func usualTime(rows []wire.EncryptionRow, now time.Time) time.Time {
-	var offs []time.Duration
+// majorityTime returns the time according to most agents. That is the local time, given as now, unless a majority of at least three
+// reporting agents agrees on another time: then the clock of this machine is wrong.
+func majorityTime(rows []wire.EncryptionRow, now time.Time) time.Time {
+	var offsets []time.Duration
 	for i := range rows {
 		if r := rows[i].Report; r != nil && !r.Clock.IsZero() {
-			offs = append(offs, r.Clock.Sub(now))
+			offsets = append(offsets, r.Clock.Sub(now))
 		}
 	}
-	if len(offs) < 3 {
+	if len(offsets) < 3 {
 		return now
 	}
-	slices.Sort(offs)
-	usual := offs[len(offs)/2]
-	agree := filter(offs, func(off time.Duration) bool { return (off - usual).Abs() <= clockOff })
-	if usual.Abs() <= clockOff || len(agree) <= len(offs)/2 {
+	slices.Sort(offsets)
+	median := offsets[len(offsets)/2]
+	agree := filter(offsets, func(offset time.Duration) bool { return (offset - median).Abs() <= maxClockOffset })
+	if median.Abs() <= maxClockOffset || len(agree) <= len(offsets)/2 {
 		return now
 	}
-	return now.Add(usual)
+	return now.Add(median)
 }
 
 func day(t time.Time) string { return t.UTC().Format(time.DateOnly) }

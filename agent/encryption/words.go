@@ -72,12 +72,14 @@ func (w *words) say(indent int, text string) { w.add(indent, Span{Text: text}) }
 
 func (w *words) add(indent int, spans ...Span) { w.lines = append(w.lines, Line{indent, spans}) }
 
+func (w *words) blankLine() { w.add(0) }
+
 // areas says for each network area which servers encrypt its gossip.
 func (w *words) areas(rows []wire.EncryptionRow) {
 	type side struct{ local, peer string }
-	// plain has an entry for each side of an area, with the servers that send plaintext there. withoutTLS marks the sides on which
-	// such a server has no certificate, so that the area cannot be switched to TLS yet.
-	plain, withoutTLS := map[side][]string{}, map[side]bool{}
+	// plainSenders has an entry for each side of an area, with the servers that send plaintext there. withoutTLS marks the sides on
+	// which such a server has no certificate, so that the area cannot be switched to TLS yet.
+	plainSenders, withoutTLS := map[side][]string{}, map[side]bool{}
 	unknown := map[string][]label{} // servers without a report, by datacenter
 	for i := range rows {
 		r := &rows[i]
@@ -88,19 +90,19 @@ func (w *words) areas(rows []wire.EncryptionRow) {
 			continue
 		}
 		for _, a := range r.Report.Areas {
-			at := side{r.Datacenter, a.Datacenter}
+			areaSide := side{r.Datacenter, a.Datacenter}
 			if !a.TLS {
-				plain[at] = append(plain[at], r.Node)
-				withoutTLS[at] = withoutTLS[at] || r.RPC == tlsutil.Plain.String()
-			} else if _, known := plain[at]; !known {
-				plain[at] = nil // the side is listed, even if no server sends plaintext
+				plainSenders[areaSide] = append(plainSenders[areaSide], r.Node)
+				withoutTLS[areaSide] = withoutTLS[areaSide] || r.RPC == tlsutil.Plain.String()
+			} else if _, known := plainSenders[areaSide]; !known {
+				plainSenders[areaSide] = nil // the side is listed, even if no server sends plaintext
 			}
 		}
 	}
 	byNames := func(a, b side) int { return cmp.Or(strings.Compare(a.local, b.local), strings.Compare(a.peer, b.peer)) }
-	for _, s := range slices.SortedFunc(maps.Keys(plain), byNames) {
+	for _, s := range slices.SortedFunc(maps.Keys(plainSenders), byNames) {
 		head := Span{Text: fmt.Sprintf("Network area from %s to %s: ", s.local, s.peer)}
-		names := plain[s]
+		names := plainSenders[s]
 		if len(names) == 0 && len(unknown[s.local]) > 0 {
 			w.add(0, head, Span{"unknown for " + agentNames(unknown[s.local]) + ", TLS from the other servers", Fair})
 			continue
@@ -139,7 +141,7 @@ func (w *words) progress(s *wire.SecureSummary) {
 	for _, wait := range s.Waiting {
 		waiting = append(waiting, wire.EncryptionFinding{Node: wait.Node, Datacenter: wait.Datacenter, Why: wait.Why})
 	}
-	for _, f := range bounded(waiting) {
+	for _, f := range limitFindings(waiting) {
 		w.say(2, FindingText(f))
 	}
 	for _, o := range s.Outdated[:min(len(s.Outdated), maxFindings)] {
@@ -155,7 +157,7 @@ func (w *words) progress(s *wire.SecureSummary) {
 // serversReported reports whether rows have the report of every live server. Only a server knows the key
 // exchanges of its connections, and a server of Consul does not tell them.
 func serversReported(rows []wire.EncryptionRow) bool {
-	some := false
+	anyReported := false
 	for i := range rows {
 		r := &rows[i]
 		isSilentServer := r.Server && r.Status != "failed" && r.Report == nil
@@ -163,10 +165,10 @@ func serversReported(rows []wire.EncryptionRow) bool {
 			return false
 		}
 		if r.Server && r.Report != nil {
-			some = true
+			anyReported = true
 		}
 	}
-	return some
+	return anyReported
 }
 
 func (w *words) verdict(v *wire.EncryptionVerdict, rows []wire.EncryptionRow) {
@@ -186,7 +188,7 @@ func (w *words) verdict(v *wire.EncryptionVerdict, rows []wire.EncryptionRow) {
 		if len(findings) == 0 {
 			return
 		}
-		w.add(0)
+		w.blankLine()
 		w.add(0, Span{title, mood})
 		for _, f := range findings {
 			w.say(1, FindingText(f))
@@ -199,7 +201,7 @@ func (w *words) verdict(v *wire.EncryptionVerdict, rows []wire.EncryptionRow) {
 // conclusion says whether the cluster is strict, and what that does not cover.
 func (w *words) conclusion(s *wire.EncryptionStatus) {
 	c, agents := Conclude(s), newAgents(s.Rows)
-	w.add(0)
+	w.blankLine()
 	if !s.Verdict.Strict {
 		for _, limit := range portLimits(agents) {
 			w.add(0, Span{limit, Fair})
@@ -248,13 +250,13 @@ func (w *words) fips(rows []wire.EncryptionRow) {
 			agents[a.Report.FIPS] = append(agents[a.Report.FIPS], a.finding(""))
 		}
 	}
-	without := agents[""]
+	withoutFIPS := agents[""]
 	delete(agents, "")
 	for _, module := range slices.Sorted(maps.Keys(agents)) {
 		w.say(0, fmt.Sprintf("Agents with %s: %d (%s).", module, len(agents[module]), FindingNames(agents[module])))
 	}
-	if len(agents) > 0 && len(without) > 0 {
-		w.add(0, Span{fmt.Sprintf("Agents that report no FIPS 140-3 mode: %d (%s).", len(without), FindingNames(without)), Fair})
+	if len(agents) > 0 && len(withoutFIPS) > 0 {
+		w.add(0, Span{fmt.Sprintf("Agents that report no FIPS 140-3 mode: %d (%s).", len(withoutFIPS), FindingNames(withoutFIPS)), Fair})
 	}
 }
 
@@ -314,18 +316,18 @@ func (w *words) ladder(l *wire.EncryptionLadder, mustWaitForLAN bool) {
 				how = "all agents are "
 			}
 		}
-		safe := Span{"It is NOT safe yet:", Bad}
-		switch wait := plaintextEnds(l.Blocks); {
+		safety := Span{"It is NOT safe yet:", Bad}
+		switch wait := secondsUntilSafe(l.Blocks); {
 		case w.isSecuring(): // lictor secure checks by itself whether the step is safe
-			safe = Span{}
+			safety = Span{}
 		case wait > 0:
-			safe = Span{fmt.Sprintf("It is safe in %d s, if no more plaintext comes until then:", wait), Fair}
+			safety = Span{fmt.Sprintf("It is safe in %d s, if no more plaintext comes until then:", wait), Fair}
 		case mustWaitForLAN:
-			safe = Span{"Wait for the LAN pool first: the same settings apply to it.", Fair}
+			safety = Span{"Wait for the LAN pool first: the same settings apply to it.", Fair}
 		case l.Safe && l.SafeTo != l.Next:
-			safe = Span{"It is safe, and so is going directly to " + l.SafeTo + ".", Good}
+			safety = Span{"It is safe, and so is going directly to " + l.SafeTo + ".", Good}
 		case l.Safe:
-			safe = Span{"It is safe.", Good}
+			safety = Span{"It is safe.", Good}
 		}
 		state := name + ": " + how + l.Step + "."
 		if l.Unknown > 0 {
@@ -333,11 +335,11 @@ func (w *words) ladder(l *wire.EncryptionLadder, mustWaitForLAN bool) {
 		}
 		w.say(0, state)
 		next := Span{Text: fmt.Sprintf("The next step is %q: %s. %s done that.", l.Next, w.howToTake(l), agentsHave(l.AtNext, l.Agents))}
-		if safe.Text == "" {
+		if safety.Text == "" {
 			w.add(1, next)
 		} else {
 			next.Text += " "
-			w.add(1, next, safe)
+			w.add(1, next, safety)
 		}
 	}
 	for _, f := range l.Blocks {
@@ -345,9 +347,9 @@ func (w *words) ladder(l *wire.EncryptionLadder, mustWaitForLAN bool) {
 	}
 }
 
-// plaintextEnds returns the seconds until a step is safe, if nothing but the plaintext of the last
+// secondsUntilSafe returns the seconds until a step is safe, if nothing but the plaintext of the last
 // minute is in the way. Otherwise it returns 0.
-func plaintextEnds(blocks []wire.EncryptionFinding) (wait int64) {
+func secondsUntilSafe(blocks []wire.EncryptionFinding) (wait int64) {
 	for _, f := range blocks {
 		if f.EndsInSeconds <= 0 {
 			return 0
@@ -412,7 +414,7 @@ func AgentMood(r *wire.EncryptionRow) Mood {
 	switch a := newAgent(r); {
 	case a.current && a.strict():
 		return Good
-	case a.lowest() <= tlsutil.Plain, a.mayBeFurther():
+	case a.lowest() <= tlsutil.Plain, a.mayBeAheadOfTag():
 		return Bad
 	}
 	return Fair
