@@ -17,10 +17,10 @@ import (
 // This file undoes a restore that was interrupted by a crash, or that the cluster has gone on without. The snapshot of
 // such a restore is called abandoned.
 //
-// In a restore, Raft first writes the snapshot to the leader's disk, with an index after the end of the log. Then it
-// restores the state, which can take minutes. Only then does it delete the log. If the server dies in between, it still
-// has the old log and the old snapshot, and no server has an entry after the new snapshot. The other servers may elect
-// a leader and go on without the restore. So at its next start, this server finds restoringFile and undoes the restore.
+// In a restore, Raft first writes the snapshot to the leader's disk, with an index after the end of the log. Then it restores
+// the state, which can take minutes. Only then does it delete the log. If the server dies in between, it still has the old log
+// and the old snapshot, and no server has an entry after the new snapshot. The other servers may elect a leader and go on
+// without the restore. So at its next start, this server finds the marker file restoringFile, and undoes the restore.
 //
 // A follower that dies while it installs the leader's snapshot leaves the same files, except for restoringFile. It
 // keeps the new snapshot: see journal.clearIfReplaced.
@@ -45,8 +45,8 @@ func (st *storage) forgetRestore(log hclog.Logger) {
 	st.restoring.Store(false)
 	var err error
 	for _, name := range []string{restoringFile, contradictedFile} {
-		if e := os.Remove(filepath.Join(st.dir, name)); !errors.Is(e, fs.ErrNotExist) {
-			err = errors.Join(err, e)
+		if removeErr := os.Remove(filepath.Join(st.dir, name)); !errors.Is(removeErr, fs.ErrNotExist) {
+			err = errors.Join(err, removeErr)
 		}
 	}
 	for _, folder := range st.abandoned {
@@ -57,43 +57,44 @@ func (st *storage) forgetRestore(log hclog.Logger) {
 	}
 }
 
-// findAbandoned sets st.abandoned if the newest snapshot is abandoned. list has all snapshots, the newest first, and
-// findAbandoned returns the ones that may be used. The log has the entries from first to last.
-func (st *storage) findAbandoned(list []*raft.SnapshotMeta, first, last uint64) ([]*raft.SnapshotMeta, error) {
+// findAbandoned sets st.abandoned if the newest snapshot is abandoned, and st.restoring if restoringFile exists. metas
+// describes all snapshots, the newest first. findAbandoned returns the snapshots that may be used.
+func (st *storage) findAbandoned(metas []*raft.SnapshotMeta, firstLogIndex, lastLogIndex uint64) ([]*raft.SnapshotMeta, error) {
 	_, err := os.Stat(filepath.Join(st.dir, restoringFile))
 	st.restoring.Store(err == nil)
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}
-	contradicted, e := os.ReadFile(filepath.Join(st.dir, contradictedFile))
-	if !errors.Is(e, fs.ErrNotExist) {
-		err = errors.Join(err, e)
+	contradictedSnapshot, readErr := os.ReadFile(filepath.Join(st.dir, contradictedFile))
+	if !errors.Is(readErr, fs.ErrNotExist) {
+		err = errors.Join(err, readErr)
 	}
-	if err != nil || len(list) == 0 {
-		return list, err
+	if err != nil || len(metas) == 0 {
+		return metas, err
 	}
-	others := slices.Clone(list) // without the newest snapshot, which may have been saved more than once
-	others = slices.DeleteFunc(others, func(m *raft.SnapshotMeta) bool { return termAndIndex(m) == termAndIndex(list[0]) })
+	olderMetas := slices.Clone(metas) // without the newest snapshot, which may have been saved more than once
+	olderMetas = slices.DeleteFunc(olderMetas, func(m *raft.SnapshotMeta) bool { return termAndIndex(m) == termAndIndex(metas[0]) })
 	previousIndex := uint64(0)
-	if len(others) > 0 {
-		previousIndex = others[0].Index
+	if len(olderMetas) > 0 {
+		previousIndex = olderMetas[0].Index
 	}
 	// This server still has the data from before the restore if its log ends before the newest snapshot, and continues the
 	// previous snapshot without a gap.
-	hasOldData := last > 0 && last < list[0].Index && first <= previousIndex+1
+	hasOldData := lastLogIndex > 0 && lastLogIndex < metas[0].Index && firstLogIndex <= previousIndex+1
 	wasInterrupted := st.restoring.Load() && hasOldData
-	isContradicted := string(contradicted) == termAndIndex(list[0])
+	isContradicted := string(contradictedSnapshot) == termAndIndex(metas[0])
 	if !wasInterrupted && !isContradicted {
-		return list, nil
+		return metas, nil
 	}
-	for _, m := range list[:len(list)-len(others)] {
+	for _, m := range metas[:len(metas)-len(olderMetas)] {
 		st.abandoned = append(st.abandoned, filepath.Join(st.dir, snapshotDir, m.ID))
 	}
-	// Without the old data, the log continues the abandoned snapshot. It must go too, and a leader fills this server again.
+	// Without the old data, the log continues the abandoned snapshot. So the log is deleted too, and a leader sends this server
+	// the data again.
 	if !hasOldData {
 		st.discardLog, st.previousRun = true, progress{}
 	}
-	return others, nil
+	return olderMetas, nil
 }
 
 // termAndIndex identifies the last entry of a snapshot. contradictedFile contains this text.

@@ -21,24 +21,24 @@ type freshness struct {
 	missingSince time.Time // when missingIndex was the commit index
 }
 
-// noteCommit records that the leader's commit index was equal to committed at the time at. copyHas reports whether the copy has
+// noteCommit records an observation of the leader's commit index. copyHas reports whether the copy has
 // all entries up to an index.
-func (f *freshness) noteCommit(committed uint64, at time.Time, copyHas func(index uint64) bool) {
+func (f *freshness) noteCommit(commitIndex uint64, observedAt time.Time, copyHas func(index uint64) bool) {
 	switch {
-	case copyHas(committed):
+	case copyHas(commitIndex):
 		f.missingIndex = 0
-		f.advanceTo(at)
+		f.advanceTo(observedAt)
 	case f.missingIndex == 0:
-		f.missingIndex, f.missingSince = committed, at
+		f.missingIndex, f.missingSince = commitIndex, observedAt
 	case copyHas(f.missingIndex):
 		f.advanceTo(f.missingSince)
-		f.missingIndex, f.missingSince = committed, at
+		f.missingIndex, f.missingSince = commitIndex, observedAt
 	}
 }
 
-func (f *freshness) advanceTo(at time.Time) {
-	if at.After(f.upToDateAt) {
-		f.upToDateAt = at
+func (f *freshness) advanceTo(moment time.Time) {
+	if moment.After(f.upToDateAt) {
+		f.upToDateAt = moment
 	}
 }
 
@@ -50,11 +50,11 @@ type stateAge struct {
 	freshness
 }
 
-// noteUpToDate records that the state had all committed entries at the time at.
-func (s *stateAge) noteUpToDate(at time.Time) {
+// noteUpToDate records that the state had all committed entries at the given moment.
+func (s *stateAge) noteUpToDate(moment time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.advanceTo(at)
+	s.advanceTo(moment)
 }
 
 func (s *stateAge) get() freshness {

@@ -16,8 +16,8 @@ func (n *Node) skipCovered(m *raft.AppendEntriesRequest) {
 	switch last := lastIndexOf(m); {
 	case last >= snapshot.Index:
 		// m reaches the end of the snapshot. Raft compares the term of m's entry at that index with the snapshot's term.
-		covered := snapshot.Index - m.PrevLogEntry
-		m.PrevLogEntry, m.PrevLogTerm, m.Entries = snapshot.Index, m.Entries[covered-1].Term, m.Entries[covered:]
+		coveredCount := snapshot.Index - m.PrevLogEntry
+		m.PrevLogEntry, m.PrevLogTerm, m.Entries = snapshot.Index, m.Entries[coveredCount-1].Term, m.Entries[coveredCount:]
 	case last <= m.LeaderCommitIndex:
 		// All of m is inside the snapshot, so no term can be compared. Acknowledging m is safe only because its entries are
 		// committed already: the response cannot make the leader commit anything.
@@ -31,8 +31,8 @@ func (n *Node) skipCovered(m *raft.AppendEntriesRequest) {
 // with the term of that old entry, so matchSnapshot puts that term into the message.
 func (n *Node) matchSnapshot(m *raft.AppendEntriesRequest) {
 	snapshot := n.store.newestSnapshot()
-	follows := snapshot != nil && m.PrevLogEntry == snapshot.Index && m.PrevLogTerm == snapshot.Term
-	if !follows || n.raft.AppliedIndex() != snapshot.Index {
+	followsSnapshot := snapshot != nil && m.PrevLogEntry == snapshot.Index && m.PrevLogTerm == snapshot.Term
+	if !followsSnapshot || n.raft.AppliedIndex() != snapshot.Index {
 		return
 	}
 	if index, term := n.lastLog(); index == snapshot.Index {

@@ -15,13 +15,19 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file is the path of a write on the leader. A write first waits for the lease (see lease.go). It then holds the write
+// gate, a semaphore with which a leadership transfer stops all writes (see transfer.go).
+//
+// Most commands go into the log as they are. A "decision" is a command about data that only Lictor has. The leader evaluates it
+// against its own state, and logs only the resulting changes (see fsm.MessageType.LeaderDecides).
+
 const (
 	enqueueTimeout = 30 * time.Second // for Raft to accept a command
 	barrierTimeout = 2 * time.Minute
-	bigEntry       = 1 << 20 // bytes; a warning is logged for larger entries
-	// maxEntry is the size of the largest entry, in bytes. raft-wal can write larger entries, but its reader, which Consul
+	warnEntrySize  = 1 << 20 // bytes; a warning is logged for larger entries
+	// maxEntrySize is the size of the largest entry, in bytes. raft-wal can write larger entries, but its reader, which Consul
 	// uses, reports them as corrupt. The 64 KiB are room for the fields that Raft adds to an entry.
-	maxEntry = segment.MaxEntrySize - 64<<10
+	maxEntrySize = segment.MaxEntrySize - 64<<10
 )
 
 // errRestoring means that an entry cannot be applied during a restore (see Restore). It
@@ -37,7 +43,8 @@ func (n *Node) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, erro
 	if err := n.awaitLease(ctx); err != nil {
 		return nil, err
 	}
-	// A running restore copies such data from the current state (see fsm.Merge), and would lose a change that is made now.
+	// Some data, such as ACLs, survives a restore. A running restore has copied that data from the current state (see
+	// fsm.Merge), and would lose a change that is made now.
 	if t.SurvivesRestore() {
 		if !n.restoreLock.TryRLock() {
 			return nil, errRestoring
@@ -47,11 +54,11 @@ func (n *Node) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, erro
 	if t.LeaderDecides() {
 		return n.decide(ctx, t, msg)
 	}
-	p, err := n.cfg.Encode(t, msg)
+	prepared, err := n.cfg.Encode(t, msg)
 	if err != nil {
 		return nil, err
 	}
-	return n.applyAll(ctx, p)
+	return n.applyAll(ctx, prepared)
 }
 
 // decide is Apply for a command whose entries depend on the current state. Decisions are made one at a time. Even if
@@ -61,24 +68,24 @@ func (n *Node) decide(ctx context.Context, t fsm.MessageType, msg any) (any, err
 	if err := n.decisionLock.Acquire(ctx, 1); err != nil {
 		return nil, err
 	}
-	handedOver := false // true once the goroutine of the write has to release decisionLock
+	writerHasLock := false // true once the goroutine of the write has to release decisionLock
 	defer func() {
-		if !handedOver {
+		if !writerHasLock {
 			n.decisionLock.Release(1)
 		}
 	}()
 	if err := n.awaitEarlierEntries(ctx); err != nil {
 		return nil, err
 	}
-	p, err := n.cfg.Encode(t, msg)
+	prepared, err := n.cfg.Encode(t, msg)
 	if err != nil {
 		return nil, err
 	}
-	handedOver = true
+	writerHasLock = true
 	var answer any
 	err = n.wait(ctx, nil, func() (err error) {
 		defer n.decisionLock.Release(1)
-		answer, err = n.applyAll(context.WithoutCancel(ctx), p)
+		answer, err = n.applyAll(context.WithoutCancel(ctx), prepared)
 		if err != nil {
 			n.settledTerm = 0 // an entry may still be applied, so the next decision needs a barrier
 		}
@@ -112,15 +119,15 @@ func (n *Node) asLeader(ctx context.Context, call func() error) error {
 	return n.wait(ctx, resigned, call)
 }
 
-// applyAll applies the entries of one command, in order. It returns p.Answer if the leader has decided the command, and otherwise
-// the result of the state machine.
-func (n *Node) applyAll(ctx context.Context, p *fsm.Prepared) (any, error) {
+// applyAll applies the entries of one command, in order. It returns prepared.Answer if the leader has decided the command, and
+// otherwise the result of the state machine.
+func (n *Node) applyAll(ctx context.Context, prepared *fsm.Prepared) (any, error) {
 	if !n.writeGate.TryAcquire(1) { // as in withWriteGate
 		return nil, wire.ErrNoLeader
 	}
 	defer n.writeGate.Release(1)
-	answer := p.Answer
-	for appliedEntries, entry := range p.Entries {
+	answer := prepared.Answer
+	for appliedEntries, entry := range prepared.Entries {
 		result, err := n.applyEntry(ctx, entry)
 		// wire.ErrNoLeader promises that nothing was done, which holds only for the first entry.
 		if appliedEntries > 0 && errors.Is(err, wire.ErrNoLeader) {
@@ -129,7 +136,7 @@ func (n *Node) applyAll(ctx context.Context, p *fsm.Prepared) (any, error) {
 		if err != nil {
 			return nil, err
 		}
-		if !p.Decided {
+		if !prepared.Decided {
 			answer = result
 		}
 	}
@@ -163,10 +170,10 @@ func (n *Node) ApplyEntry(ctx context.Context, entry []byte) (answer any, err er
 }
 
 func (n *Node) applyEntry(ctx context.Context, entry []byte) (any, error) {
-	if len(entry) > maxEntry {
-		return nil, fmt.Errorf("%w: %d bytes, at most %d are allowed", ErrEntryTooLarge, len(entry), maxEntry)
+	if len(entry) > maxEntrySize {
+		return nil, fmt.Errorf("%w: %d bytes, at most %d are allowed", ErrEntryTooLarge, len(entry), maxEntrySize)
 	}
-	if len(entry) > bigEntry {
+	if len(entry) > warnEntrySize {
 		n.log.Warn("a large command holds up the others", "bytes", len(entry))
 	}
 	defer metrics.MeasureSince([]string{"consensus", "apply"}, time.Now())
@@ -175,19 +182,19 @@ func (n *Node) applyEntry(ctx context.Context, entry []byte) (any, error) {
 		// The timeout must stay positive, because for Raft 0 means no limit at all.
 		timeout = max(min(timeout, time.Until(deadline)), time.Millisecond)
 	}
-	var f raft.ApplyFuture
+	var future raft.ApplyFuture
 	err := n.asLeader(ctx, func() error {
 		if fsm.InPieces(entry) {
-			f = raftchunking.ChunkingApply(entry, nil, timeout, n.raft.ApplyLog)
+			future = raftchunking.ChunkingApply(entry, nil, timeout, n.raft.ApplyLog)
 		} else {
-			f = n.raft.Apply(entry, timeout)
+			future = n.raft.Apply(entry, timeout)
 		}
-		return f.Error()
+		return future.Error()
 	})
 	if err != nil {
 		return nil, leaderError(err)
 	}
-	answer := f.Response()
+	answer := future.Response()
 	// The leader has changed between the pieces of a large command, so the command was not applied and can be repeated.
 	if _, incomplete := answer.(fsm.Incomplete); incomplete {
 		return nil, wire.ErrNoLeader

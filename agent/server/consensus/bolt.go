@@ -16,8 +16,9 @@ import (
 	bbolterrors "go.etcd.io/bbolt/errors"
 )
 
-// boltLog is the log, the term and the vote in one BoltDB file, raft.db. Older releases of Consul use this format and
-// can read no other. A server that finds such a file keeps using it until the takeover is finished (see move.go).
+// boltLog is the log, the term and the vote in one BoltDB file, raft.db. Older releases of Consul use this format and can read
+// no other. A server that finds such a file keeps using it while the cluster may roll back to Consul. After that, the log moves
+// to raft-wal (see move.go).
 type boltLog struct {
 	db      *bbolt.DB
 	memory  boltMemory // checksums of the entries, and a copy of the term and the vote (see boltcheck.go)
@@ -33,7 +34,7 @@ type BoltSettings struct {
 	NeedsFreelist func() bool
 	// Keep is true if the operator has chosen raft.db. Then the log never moves to the folder wal.
 	Keep bool
-	// MayGoBack reports whether the cluster may still go back to Consul, which needs raft.db. If it is nil, the log never moves.
+	// MayGoBack reports whether the cluster may still roll back to Consul, which needs raft.db. If it is nil, the log never moves.
 	MayGoBack func() bool
 }
 
@@ -42,6 +43,7 @@ var (
 	boltState   = []byte("conf") // the bucket of the term and the vote
 )
 
+// boltHandle has the msgpack settings for the entries. Consul stores a time in Go's binary form, not as a msgpack timestamp.
 var boltHandle = func() *codec.MsgpackHandle {
 	var h codec.MsgpackHandle
 	h.TimeNotBuiltin = true
@@ -56,9 +58,9 @@ func (s BoltSettings) skipsFreelist() bool {
 	return s.NeedsFreelist == nil || !s.NeedsFreelist()
 }
 
-// openBolt opens the log. It calls check for each command after the index newest, because those commands have yet to be
-// applied.
-func openBolt(dir string, newest uint64, check func(entry []byte) error) (_ *boltLog, err error) {
+// openBolt opens raft.db in dir. snapshotIndex is the last index of the newest snapshot. The commands after that index have yet
+// to be applied, so openBolt passes each of them to checkEntry.
+func openBolt(dir string, snapshotIndex uint64, checkEntry func(entry []byte) error) (_ *boltLog, err error) {
 	path := filepath.Join(dir, boltFile)
 	var db *bbolt.DB // stays nil if Open itself panics: then bbolt keeps the file locked until the process ends
 	defer func() {
@@ -87,15 +89,15 @@ func openBolt(dir string, newest uint64, check func(entry []byte) error) (_ *bol
 			return corrupt(dir, path, "it lacks a part")
 		}
 		b.memory.load(tx)
-		at := tx.Bucket(boltEntries).Cursor()
-		for k, v := at.Seek(boltKey(newest + 1)); k != nil; k, v = at.Next() {
+		cursor := tx.Bucket(boltEntries).Cursor()
+		for k, v := cursor.Seek(boltKey(snapshotIndex + 1)); k != nil; k, v = cursor.Next() {
 			var e raft.Log
 			if err := decodeBolt(v, &e); err != nil || e.Index != binary.BigEndian.Uint64(k) {
 				return corrupt(dir, path, "entry %d cannot be read", binary.BigEndian.Uint64(k))
 			}
 			// An entry with extensions may be a piece of a large command, which cannot be checked on its own.
 			if e.Type == raft.LogCommand && len(e.Extensions) == 0 {
-				if err := check(e.Data); err != nil {
+				if err := checkEntry(e.Data); err != nil {
 					return unreadable(fmt.Sprintf("log entry %d in %s", e.Index, path), err)
 				}
 			}
@@ -105,27 +107,34 @@ func openBolt(dir string, newest uint64, check func(entry []byte) error) (_ *bol
 	return b, err
 }
 
-// boltUnchanged reports whether raft.db in dir still ends at the index at which Lictor stopped. That detects a run of
-// an old release of Consul: those releases do not update server_metadata.json, and all of them use raft.db. It returns
-// true if raft.db or end.json is missing.
+// boltUnchanged reports whether raft.db in dir still ends at the index that Lictor wrote to end.json when it stopped. If not,
+// an old release of Consul has run here since. LastUsedByLictor needs this test, because old releases do not update
+// server_metadata.json. All of them use raft.db.
+//
+// boltUnchanged also returns true if there is nothing to compare: raft.db is missing, or end.json is missing or damaged.
 func boltUnchanged(dir string) (bool, error) {
 	path := filepath.Join(dir, boltFile)
 	endJSON, err := os.ReadFile(filepath.Join(dir, endFile))
 	if _, statErr := os.Lstat(path); errors.Is(err, os.ErrNotExist) || errors.Is(statErr, os.ErrNotExist) {
 		return true, nil
 	}
-	var e endRecord
-	if err != nil || json.Unmarshal(endJSON, &e) != nil { // checkEnd reports a damaged file
+	if err != nil {
 		return true, err
 	}
-	b, err := openBolt(dir, math.MaxUint64-1, nil) // no entry comes after this index, so no check function is needed
+	var end endRecord
+	if json.Unmarshal(endJSON, &end) != nil {
+		return true, nil // storage.checkEnd reports the damage later
+	}
+	const afterAllEntries = math.MaxUint64 - 1 // with this index, openBolt checks no entry, and needs no checkEntry
+	b, err := openBolt(dir, afterAllEntries, nil)
 	if err != nil {
 		return false, err
 	}
 	last, err := b.LastIndex()
-	return last == e.LastIndex, errors.Join(err, b.Close())
+	return last == end.LastIndex, errors.Join(err, b.Close())
 }
 
+// boltKey returns the key of an entry in the bucket boltEntries.
 func boltKey(index uint64) []byte { return binary.BigEndian.AppendUint64(nil, index) }
 
 func decodeBolt(b []byte, e *raft.Log) error { return codec.NewDecoderBytes(b, boltHandle).Decode(e) }
@@ -136,17 +145,18 @@ func (b *boltLog) Close() error {
 		return b.db.Close()
 	}
 	b.db.NoFreelistSync = false
-	return errors.Join(b.db.Update(func(*bbolt.Tx) error { return nil }), b.db.Close())
+	err := b.db.Update(func(*bbolt.Tx) error { return nil }) // even an empty transaction stores the list
+	return errors.Join(err, b.db.Close())
 }
 
 // entryOverhead is about the size of a stored entry without data.
 const entryOverhead = 64
 
 // consecutive returns the first run of consecutive entries between the indexes first and last, and its size. It stops
-// at a gap, or after about limit bytes. Each entry is read in its own transaction, because a write that enlarges the
+// at a gap, or after about maxBytes bytes. Each entry is read in its own transaction, because a write that enlarges the
 // file waits for all open transactions.
-func (b *boltLog) consecutive(first, last uint64, limit int) (entries []*raft.Log, size int, err error) {
-	for index := first; index <= last && size < limit; {
+func (b *boltLog) consecutive(first, last uint64, maxBytes int) (entries []*raft.Log, size int, err error) {
+	for index := first; index <= last && size < maxBytes; {
 		e := new(raft.Log)
 		err := readEntry(b, index, e)
 		switch {
@@ -171,9 +181,9 @@ func (b *boltLog) FirstIndex() (uint64, error) { return b.edgeIndex((*bbolt.Curs
 // LastIndex implements raft.LogStore.
 func (b *boltLog) LastIndex() (uint64, error) { return b.edgeIndex((*bbolt.Cursor).Last) }
 
-func (b *boltLog) edgeIndex(of func(*bbolt.Cursor) (k, v []byte)) (index uint64, err error) {
+func (b *boltLog) edgeIndex(moveToEdge func(*bbolt.Cursor) (k, v []byte)) (index uint64, err error) {
 	err = b.view(func(tx *bbolt.Tx) error {
-		if k, _ := of(tx.Bucket(boltEntries).Cursor()); k != nil {
+		if k, _ := moveToEdge(tx.Bucket(boltEntries).Cursor()); k != nil {
 			index = binary.BigEndian.Uint64(k)
 		}
 		return nil
@@ -212,9 +222,9 @@ func (b *boltLog) DeleteRange(first, last uint64) error {
 	// the deletion fails.
 	sums := b.memory.takeSums(first, last)
 	err := b.update(func(tx *bbolt.Tx) error {
-		at := tx.Bucket(boltEntries).Cursor()
-		for k, _ := at.Seek(boltKey(first)); k != nil && binary.BigEndian.Uint64(k) <= last; k, _ = at.Next() {
-			if err := at.Delete(); err != nil {
+		cursor := tx.Bucket(boltEntries).Cursor()
+		for k, _ := cursor.Seek(boltKey(first)); k != nil && binary.BigEndian.Uint64(k) <= last; k, _ = cursor.Next() {
+			if err := cursor.Delete(); err != nil {
 				return err
 			}
 		}
@@ -230,7 +240,9 @@ func (b *boltLog) DeleteRange(first, last uint64) error {
 var errNotFound = errors.New("not found")
 
 // SetUint64 implements raft.StableStore.
-func (b *boltLog) SetUint64(key []byte, value uint64) error { return b.Set(key, boltKey(value)) }
+func (b *boltLog) SetUint64(key []byte, value uint64) error {
+	return b.Set(key, binary.BigEndian.AppendUint64(nil, value))
+}
 
 // GetUint64 implements raft.StableStore.
 func (b *boltLog) GetUint64(key []byte) (uint64, error) {

@@ -18,7 +18,7 @@ import (
 // boltMemory keeps a checksum of each entry of raft.db, and a copy of the term and the vote. It is loaded at the start,
 // and updated with each write.
 type boltMemory struct {
-	setting   sync.Mutex      // held while the term or the vote is written or verified; guards uncertain
+	voteMu    sync.Mutex      // held while the term or the vote is written or verified; guards uncertain
 	uncertain map[string]bool // keys whose last write has failed, so that the file may have either value
 
 	mu     sync.Mutex        // guards the fields below
@@ -28,12 +28,12 @@ type boltMemory struct {
 
 func (m *boltMemory) load(tx *bbolt.Tx) {
 	m.uncertain, m.sums, m.values = map[string]bool{}, map[uint64]uint32{}, map[string][]byte{}
-	at := tx.Bucket(boltEntries).Cursor()
-	for k, v := at.First(); k != nil; k, v = at.Next() {
+	cursor := tx.Bucket(boltEntries).Cursor()
+	for k, v := cursor.First(); k != nil; k, v = cursor.Next() {
 		m.sums[binary.BigEndian.Uint64(k)] = crc32.Checksum(v, castagnoli)
 	}
-	at = tx.Bucket(boltState).Cursor()
-	for k, v := at.First(); k != nil; k, v = at.Next() {
+	cursor = tx.Bucket(boltState).Cursor()
+	for k, v := cursor.First(); k != nil; k, v = cursor.Next() {
 		m.values[string(k)] = bytes.Clone(v)
 	}
 }
@@ -109,8 +109,8 @@ func (b *boltLog) GetLog(index uint64, e *raft.Log) error {
 // Set implements raft.StableStore.
 func (b *boltLog) Set(key, value []byte) error {
 	m := &b.memory
-	m.setting.Lock()
-	defer m.setting.Unlock()
+	m.voteMu.Lock()
+	defer m.voteMu.Unlock()
 	err := b.update(func(tx *bbolt.Tx) error { return tx.Bucket(boltState).Put(key, value) })
 	m.uncertain[string(key)] = err != nil
 	if err != nil {
@@ -133,11 +133,11 @@ func (b *boltLog) Get(key []byte) ([]byte, error) {
 	return bytes.Clone(value), nil
 }
 
-// verifyVote implements logFiles.
+// verifyVote implements logFiles. If the term or the vote in the file differs from the copy in memory, it rewrites both.
 func (b *boltLog) verifyVote() (damage, err error) {
 	m := &b.memory
-	m.setting.Lock()
-	defer m.setting.Unlock()
+	m.voteMu.Lock()
+	defer m.voteMu.Unlock()
 	damage = b.view(func(tx *bbolt.Tx) error {
 		for key, want := range m.values {
 			if !m.uncertain[key] && !bytes.Equal(tx.Bucket(boltState).Get([]byte(key)), want) {
@@ -164,7 +164,7 @@ func (b *boltLog) verifyVote() (damage, err error) {
 	})
 }
 
-// keepFrom implements logFiles.
+// keepFrom implements logFiles. It deletes the entries before the index first, after it has verified the entries that stay.
 func (b *boltLog) keepFrom(first uint64) error {
 	last, err := b.LastIndex()
 	if err != nil {

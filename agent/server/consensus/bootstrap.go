@@ -28,6 +28,9 @@ func (n *Node) IsEmpty() bool {
 	return err == nil && listErr == nil && last == 0 && len(snapshots) == 0
 }
 
+// hasEntries reports whether Raft has any entry, in the log or in a snapshot. If so, this server belongs to a cluster.
+func (n *Node) hasEntries() bool { return n.raft.LastIndex() > 0 }
+
 // isImmediate reports whether the server bootstraps its cluster during Start, because it has no other servers to ask.
 func (b Bootstrap) isImmediate() bool { return b.Alone && b.Servers == nil }
 
@@ -50,46 +53,48 @@ const (
 func (n *Node) bootstrap() {
 	var loggedReason string
 	var loggedAt time.Time
-	logReason := func(why string) {
-		if why != loggedReason || time.Since(loggedAt) > repeatLogAfter {
-			n.log.Info("not founding the cluster yet", "reason", why)
-			loggedReason, loggedAt = why, time.Now()
+	logReason := func(waitReason string) {
+		if waitReason != loggedReason || time.Since(loggedAt) > repeatLogAfter {
+			n.log.Info("not founding the cluster yet", "reason", waitReason)
+			loggedReason, loggedAt = waitReason, time.Now()
 		}
 	}
 	// First wait until gossip has had time to find the other servers. Then try to bootstrap, until that succeeds or is needless.
 	if searching := n.cfg.Bootstrap.Searching; searching != nil {
-		n.await(n.life, searchEvery, func() bool {
-			why := searching()
-			if why == "" || n.raft.LastIndex() > 0 {
+		n.pollUntil(n.runCtx, searchEvery, func() bool {
+			waitReason := searching()
+			searchIsOver := waitReason == ""
+			if searchIsOver || n.hasEntries() {
 				return true
 			}
-			logReason(why)
+			logReason(waitReason)
 			return false
 		})
 	}
-	inCluster := map[string]bool{}
-	n.await(n.life, askEvery, func() bool {
-		if n.raft.LastIndex() > 0 {
+	knownClusterMembers := map[string]bool{}
+	n.pollUntil(n.runCtx, askEvery, func() bool {
+		if n.hasEntries() {
 			return true
 		}
-		why := n.tryBootstrap(n.life, inCluster)
-		if why != "" {
-			logReason(why)
+		waitReason := n.tryBootstrap(n.runCtx, knownClusterMembers)
+		if waitReason != "" {
+			logReason(waitReason)
+			return false
 		}
-		return why == ""
+		return true
 	})
 }
 
 // tryBootstrap creates the cluster if all expected servers are present and no server is in a cluster. It returns "" if
 // it is done, or else the reason why it has to be called again.
-func (n *Node) tryBootstrap(ctx context.Context, inCluster map[string]bool) (why string) {
-	all := n.cfg.Bootstrap.Servers()
-	if why := n.existingCluster(ctx, all, inCluster); why != "" {
-		return why
+func (n *Node) tryBootstrap(ctx context.Context, knownClusterMembers map[string]bool) (waitReason string) {
+	candidates := n.cfg.Bootstrap.Servers()
+	if waitReason := n.lookForCluster(ctx, candidates, knownClusterMembers); waitReason != "" {
+		return waitReason
 	}
-	founders, why := n.initialServers(all)
-	if why != "" {
-		return why
+	founders, waitReason := n.initialServers(candidates)
+	if waitReason != "" {
+		return waitReason
 	}
 	servers := raft.Configuration{}
 	for _, s := range founders {
@@ -109,49 +114,50 @@ func (n *Node) tryBootstrap(ctx context.Context, inCluster map[string]bool) (why
 }
 
 // initialServers returns the servers of the first Raft configuration, or the reason why this server must not write that
-// configuration. Only the server with the lowest id writes it, and replicates it to the other servers. If each server
-// wrote its own, two servers that see different members would create two clusters with the same name.
-func (n *Node) initialServers(all []Candidate) (list []Candidate, why string) {
-	b, self := n.cfg.Bootstrap, n.cfg.NodeID
-	for _, s := range all {
-		// A server with bootstrap goes before those with bootstrap_expect. Of two servers with bootstrap, the lower id goes first.
-		goesFirst := !b.Alone || s.ID < self
-		if s.ID != self && s.Alone && goesFirst {
+// configuration. Only the server with the lowest id writes it, and replicates it to the other servers. If each server wrote its
+// own configuration, two servers that see different members would create two clusters with the same name.
+func (n *Node) initialServers(candidates []Candidate) (founders []Candidate, waitReason string) {
+	b, ownID := n.cfg.Bootstrap, n.cfg.NodeID
+	for _, s := range candidates {
+		// A server with the setting bootstrap (Alone) takes precedence over servers with bootstrap_expect. If two servers have
+		// bootstrap, the lower id takes precedence.
+		takesPrecedence := !b.Alone || s.ID < ownID
+		if s.ID != ownID && s.Alone && takesPrecedence {
 			return nil, s.Name + " has bootstrap set, and its cluster will add this server"
 		}
 	}
 	if b.Alone {
-		return []Candidate{{ID: self, Addr: n.cfg.Address}}, ""
+		return []Candidate{{ID: ownID, Addr: n.cfg.Address}}, ""
 	}
-	for _, s := range all {
+	for _, s := range candidates {
 		if s.Expect == b.Expect {
-			list = append(list, s)
+			founders = append(founders, s)
 		} else if s.Expect != 0 {
 			return nil, s.Name + " has another bootstrap_expect"
 		}
 	}
-	if len(list) < b.Expect {
-		return nil, fmt.Sprintf("%d of the %d servers that bootstrap_expect waits for are there", len(list), b.Expect)
+	if len(founders) < b.Expect {
+		return nil, fmt.Sprintf("%d of the %d servers that bootstrap_expect waits for are there", len(founders), b.Expect)
 	}
-	slices.SortFunc(list, func(a, b Candidate) int { return strings.Compare(a.ID, b.ID) })
-	if list[0].ID != self {
-		return nil, list[0].Name + " has the lowest id, and will found the cluster"
+	slices.SortFunc(founders, func(a, b Candidate) int { return strings.Compare(a.ID, b.ID) })
+	if founders[0].ID != ownID {
+		return nil, founders[0].Name + " has the lowest id, and will found the cluster"
 	}
-	return list, ""
+	return founders, ""
 }
 
-// existingCluster asks all other servers, whatever their settings, whether they are in a cluster. It returns "" if no
+// lookForCluster asks all other servers, whatever their settings, whether they are in a cluster. It returns "" if no
 // server is, or else the reason not to bootstrap.
 //
-// inCluster is kept between calls. It has the names of the servers that were in a cluster when they last answered. Such
+// knownClusterMembers is kept between calls. It has the names of the servers that were in a cluster when they last answered. Such
 // a server may be down only for a moment, while an operator repairs its cluster, so it still prevents a bootstrap.
-func (n *Node) existingCluster(ctx context.Context, all []Candidate, inCluster map[string]bool) (why string) {
-	for _, s := range all {
+func (n *Node) lookForCluster(ctx context.Context, candidates []Candidate, knownClusterMembers map[string]bool) (waitReason string) {
+	for _, s := range candidates {
 		if s.ID == n.cfg.NodeID {
 			continue
 		}
-		ask, cancel := context.WithTimeout(ctx, peersTimeout)
-		peers, err := n.cfg.Bootstrap.Peers(ask, s.Addr)
+		askCtx, cancel := context.WithTimeout(ctx, peersTimeout)
+		peers, err := n.cfg.Bootstrap.Peers(askCtx, s.Addr)
 		cancel()
 		// A server that does not answer can be ignored only if it announces that it has no data, and is not needed for the
 		// bootstrap.
@@ -160,13 +166,13 @@ func (n *Node) existingCluster(ctx context.Context, all []Candidate, inCluster m
 		if err != nil && mustAnswer {
 			return s.Name + " does not say whether it is in a cluster: " + err.Error()
 		}
-		delete(inCluster, s.Name)
+		delete(knownClusterMembers, s.Name)
 		if len(peers) > 0 {
-			inCluster[s.Name] = true
+			knownClusterMembers[s.Name] = true
 			return fmt.Sprintf("%s is in a cluster already, whose leader will add this server: %s", s.Name, strings.Join(peers, ", "))
 		}
 	}
-	for name := range inCluster {
+	for name := range knownClusterMembers {
 		return name + " is in a cluster, and is off now. If that cluster is gone for good, restart this server"
 	}
 	return ""

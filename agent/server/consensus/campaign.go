@@ -46,53 +46,54 @@ func (c *candidacy) noteBacking() { c.backedAt.Store(new(time.Now())) }
 
 // awaitsElection reports whether the candidate that this server has backed may still win. This server must not start a
 // later term meanwhile. That would abort the running election, and with slow disks no election would ever finish.
-func (n *Node) awaitsElection(timeout time.Duration) bool {
-	at := n.candidacy.backedAt.Load()
-	if at == nil {
+func (n *Node) awaitsElection(electionTimeout time.Duration) bool {
+	backedAt := n.candidacy.backedAt.Load()
+	if backedAt == nil {
 		return false
 	}
-	if last := n.leaderContact.Load(); last != nil && !last.at.Before(*at) { // a leader has sent a message since, so that election is over
+	if last := n.leaderContact.Load(); last != nil && !last.at.Before(*backedAt) { // a leader has sent a message since, so that election is over
 		return false
 	}
 	if n.diskWatch.inFlight.Load() > 0 { // the write may be that of the term or the vote
 		return true
 	}
-	return time.Since(*at) < timeout/2+electionWrites*time.Duration(n.diskWatch.lastDuration.Load())
+	timeForWrites := electionWrites * time.Duration(n.diskWatch.lastDuration.Load())
+	return time.Since(*backedAt) < electionTimeout/2+timeForWrites
 }
 
-// campaign tries to make this server the leader, until it leads or hears from a leader. lost is the last message of the
-// old leader, or nil. timeout is the election timeout.
-func (n *Node) campaign(lost *contact, timeout time.Duration) {
-	ctx, cancel := context.WithCancel(n.life)
+// campaign tries to make this server the leader, until it leads or hears from a leader. lostContact is the last message of the
+// old leader, or nil. The campaign also ends if a voter leaves elections to Raft's timers.
+func (n *Node) campaign(lostContact *contact, electionTimeout time.Duration) {
+	ctx, cancel := context.WithCancel(n.runCtx)
 	defer cancel()
 	n.tasks.Go(func() {
 		defer cancel()
-		n.awaitLeaderAfter(ctx, lost)
+		n.awaitLeaderAfter(ctx, lostContact)
 	})
-	// round is the length of one round, and grows after each attempt. The first pause depends on this server's rank. Each later
+	// The rounds get longer after each attempt. The first pause depends on this server's rank. Each later
 	// pause is a random time between half a round and a whole one.
-	round, pause := timeout, time.Duration(n.campaignRank(lost))*stagger
+	roundLength, pause := electionTimeout, time.Duration(n.campaignRank(lostContact))*stagger
 	for sleep.For(ctx, pause) && n.electionTimeout() > 0 {
-		pause = round/2 + rand.N(round/2)
-		term, isFirstRound := n.raft.CurrentTerm(), round == timeout
-		mayStand := func() bool {
-			return ctx.Err() == nil && n.raft.CurrentTerm() == term && n.canLead() && !n.awaitsElection(timeout)
+		pause = roundLength/2 + rand.N(roundLength/2)
+		term, isFirstRound := n.raft.CurrentTerm(), roundLength == electionTimeout
+		mayStartElection := func() bool {
+			return ctx.Err() == nil && n.raft.CurrentTerm() == term && n.canLead() && !n.awaitsElection(electionTimeout)
 		}
-		if !mayStand() {
+		if !mayStartElection() {
 			continue
 		}
-		if n.winsPreVote(ctx, term, round, isFirstRound) && mayStand() {
+		if n.winsPreVote(ctx, term, roundLength, isFirstRound) && mayStartElection() {
 			n.startElectionAfter(ctx, term)
 		}
-		round = min(2*round, longestRound*timeout) // slow disks and networks need longer for an election
+		roundLength = min(2*roundLength, longestRound*electionTimeout) // slow disks and networks need longer for an election
 	}
 }
 
-// awaitLeaderAfter waits until Raft leads on this server, a leader has sent a newer message than lost, or ctx ends.
-func (n *Node) awaitLeaderAfter(ctx context.Context, lost *contact) {
+// awaitLeaderAfter waits until Raft leads on this server, a leader has sent a newer message than lostContact, or ctx ends.
+func (n *Node) awaitLeaderAfter(ctx context.Context, lostContact *contact) {
 	for {
 		changed := n.leaderChanges.next()
-		if n.leaderContact.Load() != lost || n.raft.State() == raft.Leader {
+		if n.leaderContact.Load() != lostContact || n.raft.State() == raft.Leader {
 			return
 		}
 		select {
@@ -105,10 +106,10 @@ func (n *Node) awaitLeaderAfter(ctx context.Context, lost *contact) {
 
 // campaignRank returns how many voters begin their campaign before this server: the voters with a lower id, except the
 // lost leader.
-func (n *Node) campaignRank(lost *contact) int {
+func (n *Node) campaignRank(lostContact *contact) int {
 	voters, _ := n.otherVoters()
 	return len(slices.DeleteFunc(voters, func(s raft.Server) bool {
-		isLost := lost != nil && s.ID == lost.id
+		isLost := lostContact != nil && s.ID == lostContact.id
 		return isLost || string(s.ID) > n.cfg.NodeID
 	}))
 }
@@ -120,38 +121,38 @@ func (n *Node) canLead() bool {
 }
 
 // winsPreVote asks the other voters for pre-votes, and reports whether a majority would vote for this server in term+1.
-// It waits at most for limit. If retry is true, it asks each voter again until the voter agrees.
-func (n *Node) winsPreVote(ctx context.Context, term uint64, limit time.Duration, retry bool) bool {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+// It waits at most for timeout. If retryRefusals is true, it asks each voter again until the voter agrees.
+func (n *Node) winsPreVote(ctx context.Context, term uint64, timeout time.Duration, retryRefusals bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	req := &raft.RequestPreVoteRequest{RPCHeader: n.header(), Term: term + 1}
 	req.LastLogIndex, req.LastLogTerm = n.lastEntry()
-	grants := func(s raft.Server) bool {
+	askForPreVote := func(s raft.Server) bool {
 		var resp raft.RequestPreVoteResponse
 		return n.outgoing.RequestPreVote(s.ID, s.Address, req, &resp) == nil && resp.Granted
 	}
-	voters, needed := n.otherVoters()
+	voters, votesNeeded := n.otherVoters()
 	answers := make(chan bool, len(voters))
 	for _, s := range voters {
 		n.tasks.Go(func() {
-			granted := grants(s)
-			for pause := firstPreVoteRetry; retry && !granted && sleep.For(ctx, pause); pause *= 2 {
-				granted = grants(s)
+			granted := askForPreVote(s)
+			for pause := firstPreVoteRetry; retryRefusals && !granted && sleep.For(ctx, pause); pause *= 2 {
+				granted = askForPreVote(s)
 			}
 			answers <- granted
 		})
 	}
-	for pending := len(voters); needed > 0 && pending >= needed; pending-- {
+	for pending := len(voters); votesNeeded > 0 && pending >= votesNeeded; pending-- {
 		select {
 		case granted := <-answers:
 			if granted {
-				needed--
+				votesNeeded--
 			}
 		case <-ctx.Done():
 			return false
 		}
 	}
-	return needed <= 0
+	return votesNeeded <= 0
 }
 
 // startElectionAfter makes Raft start an election in a later term than term.

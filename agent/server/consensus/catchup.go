@@ -57,8 +57,8 @@ func (n *Node) replayAppliedEntries() {
 		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax},
 		Term:      n.raft.CurrentTerm(), PrevLogEntry: previous.Applied, PrevLogTerm: previous.Term, LeaderCommitIndex: previous.Applied,
 	}
-	n.resumedAt.Store(math.MaxInt64) // the request must not count as contact with a leader
-	defer func() { n.resumedAt.Store(time.Now().UnixNano()) }()
+	n.replayEndedAt.Store(math.MaxInt64) // the request must not count as contact with a leader
+	defer func() { n.replayEndedAt.Store(time.Now().UnixNano()) }()
 	var resp raft.AppendEntriesResponse
 	if err := n.trans.AppendEntries(self.ID, self.Address, req, &resp); err != nil {
 		n.log.Debug("this server takes long to apply its log", "error", err)
@@ -69,14 +69,14 @@ func (n *Node) replayAppliedEntries() {
 // log at the start.
 func (n *Node) catchUp(lastAtStart uint64) {
 	n.replayAppliedEntries()
-	for !n.awaitLeaderIndex(n.life, lastAtStart) {
+	for !n.awaitLeaderIndex(n.runCtx, lastAtStart) {
 		if n.stopped() {
 			return
 		}
 	}
-	reached, index := time.Now(), n.raft.AppliedIndex()
-	if n.await(n.life, catchUpEvery, func() bool { return n.hasApplied(index) }) == nil {
-		n.age.noteUpToDate(reached)
+	reachedAt, index := time.Now(), n.raft.AppliedIndex()
+	if n.pollUntil(n.runCtx, catchUpEvery, func() bool { return n.hasApplied(index) }) == nil {
+		n.age.noteUpToDate(reachedAt)
 		n.caughtUp.Store(true)
 	}
 }
@@ -89,21 +89,21 @@ func (n *Node) awaitLeaderIndex(ctx context.Context, lastAtStart uint64) bool {
 		addr, _ := n.Leader()
 		return addr != "" && n.LastContact() != math.MaxInt64
 	}
-	if n.await(ctx, catchUpEvery, heardFromLeader) != nil {
+	if n.pollUntil(ctx, catchUpEvery, heardFromLeader) != nil {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, catchUpRetry)
 	defer cancel()
-	target, err := n.leaderIndex(ctx)
+	leaderLastIndex, err := n.leaderIndex(ctx)
 	if err != nil {
 		n.log.Debug("could not ask the leader how long its log is, will ask again", "error", err)
-		return n.await(ctx, catchUpEvery, n.reachedKnownCommitIndex) == nil
+		return n.pollUntil(ctx, catchUpEvery, n.reachedKnownCommitIndex) == nil
 	}
-	return n.await(ctx, catchUpEvery, func() bool {
+	return n.pollUntil(ctx, catchUpEvery, func() bool {
 		// Besides the leader's last index, Raft must reach its own commit index, and the end of the log that this server had at its
 		// start. That log can have become shorter, because the leader removes entries that were not committed.
-		local := max(n.raft.CommitIndex(), min(lastAtStart, n.raft.LastIndex()))
-		return n.raft.AppliedIndex() >= max(local, target)
+		localIndex := max(n.raft.CommitIndex(), min(lastAtStart, n.raft.LastIndex()))
+		return n.raft.AppliedIndex() >= max(localIndex, leaderLastIndex)
 	}) == nil
 }
 

@@ -38,29 +38,29 @@ func walFiles(dir string) (files []logFile, err error) {
 		if err != nil {
 			return nil, err
 		}
-		st, err := os.Stat(path)
+		info, err := os.Stat(path)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue // Raft has just deleted it
 		}
 		if err != nil {
 			return nil, err
 		}
-		files = append(files, logFile{index, st.Size()})
+		files = append(files, logFile{index, info.Size()})
 	}
 	return files, nil
 }
 
 // trailingEntries returns how many entries the log should keep after a snapshot, for followers that are behind. These
-// are the entries of the newest files that together have keep bytes; the log can delete only whole files. At least two
+// are the entries of the newest files that together have at least minBytes; the log can delete only whole files. At least two
 // files stay, because the last one may be nearly empty.
-func (st *storage) trailingEntries(keep int64) (uint64, error) {
+func (st *storage) trailingEntries(minBytes int64) (uint64, error) {
 	files, err := walFiles(st.dir)
 	if err != nil || len(files) == 0 {
 		return 0, err
 	}
 	oldestKept, size := len(files)-1, files[len(files)-1].size
 	for oldestKept > 0 {
-		keepsEnough := oldestKept < len(files)-1 && size >= keep
+		keepsEnough := oldestKept < len(files)-1 && size >= minBytes
 		if keepsEnough {
 			break
 		}
@@ -68,22 +68,22 @@ func (st *storage) trailingEntries(keep int64) (uint64, error) {
 		size += files[oldestKept].size
 	}
 	last, err := st.logs.LastIndex()
-	return last - min(files[oldestKept].first-1, last), err
+	return last - min(files[oldestKept].first-1, last), err // the entries from the oldest kept file on
 }
 
 // Intervals of manageDiskSpace.
 const (
-	roomEvery  = 2 * time.Second  // between two measurements of the disk
-	roomPause  = 10 * time.Second // the least time after a snapshot that failed
-	roomShrink = 30 * time.Second // the least time between two snapshots while the disk is full
+	diskCheckEvery        = 2 * time.Second  // between two measurements of the disk
+	failedSnapshotPause   = 10 * time.Second // the least time after a snapshot that failed
+	fullDiskSnapshotPause = 30 * time.Second // the least time between two snapshots while the disk is full
 )
 
-// manageDiskSpace measures the disk, and takes a snapshot when the journal says that one is due. While the disk is
+// manageDiskSpace measures the disk, and takes a snapshot when the log has grown by enough bytes (see journal). While the disk is
 // nearly full, it also takes a snapshot from time to time if anything was written: after clients have deleted data, the
 // new snapshot is smaller, and the log gets shorter.
 func (n *Node) manageDiskSpace() {
 	j := n.store.journal
-	tick := time.NewTicker(roomEvery)
+	tick := time.NewTicker(diskCheckEvery)
 	defer tick.Stop()
 	lastRoom, earliestSnapshot := RoomEnough, time.Now()
 	for {
@@ -92,7 +92,7 @@ func (n *Node) manageDiskSpace() {
 			due = nil // the request stays in the channel until the pause is over
 		}
 		select {
-		case <-n.life.Done():
+		case <-n.runCtx.Done():
 			return
 		case <-due:
 			begin := time.Now()
@@ -101,10 +101,10 @@ func (n *Node) manageDiskSpace() {
 			case errors.Is(err, ErrShutdown):
 			case err != nil:
 				n.log.Warn("could not take a snapshot to shorten the log, trying again", "error", err)
-				earliestSnapshot = time.Now().Add(max(roomPause, 10*took))
+				earliestSnapshot = time.Now().Add(max(failedSnapshotPause, 10*took))
 				j.requestSnapshot()
 			case n.Room() != RoomEnough:
-				earliestSnapshot = time.Now().Add(max(roomShrink, 10*took))
+				earliestSnapshot = time.Now().Add(max(fullDiskSnapshotPause, 10*took))
 			}
 			continue
 		case <-tick.C:
@@ -112,7 +112,7 @@ func (n *Node) manageDiskSpace() {
 		j.disk.measure(0) // updates the room and the free bytes; its error matters only to a write
 		room, free := n.Room(), j.disk.free.Load()
 		metrics.SetGauge([]string{"raft", "disk_free"}, float32(free))
-		if room != RoomEnough && j.unsaved.Load() > 0 {
+		if room != RoomEnough && j.bytesSinceSnapshot.Load() > 0 {
 			j.requestSnapshot()
 		}
 		switch {
@@ -131,17 +131,17 @@ func (n *Node) manageDiskSpace() {
 // TrailingLogs so that the log keeps about as many bytes as are written between two snapshots. That may be fewer entries than
 // raft_trailing_logs.
 func (n *Node) shortenLog() error {
-	trailing, err := n.store.trailingEntries(n.store.journal.maxUnsaved.Load())
+	maxTrailing, err := n.store.trailingEntries(n.store.journal.snapshotAfterBytes.Load())
 	if err != nil {
 		return err
 	}
-	if err := n.tune(func(t *tuning) { t.trailing = trailing }); err != nil {
+	if err := n.tune(func(t *tuning) { t.maxTrailing = maxTrailing }); err != nil {
 		return err
 	}
-	defer n.tune(func(t *tuning) { t.trailing = 0 })
+	defer n.tune(func(t *tuning) { t.maxTrailing = 0 })
 	err = n.waitFuture(context.Background(), n.raft.Snapshot())
 	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
-		n.store.journal.unsaved.Store(0)
+		n.store.journal.bytesSinceSnapshot.Store(0)
 		return nil
 	}
 	return err
@@ -149,9 +149,9 @@ func (n *Node) shortenLog() error {
 
 // tuning has the settings of Raft that can change while it runs.
 type tuning struct {
-	mu       sync.Mutex            // guards the fields below
-	wanted   raft.ReloadableConfig // what the agent's configuration asks for
-	trailing uint64                // the limit that shortenLog sets for wanted.TrailingLogs; 0 means no limit
+	mu          sync.Mutex            // guards the fields below
+	configured  raft.ReloadableConfig // what the agent's configuration asks for
+	maxTrailing uint64                // the limit that shortenLog sets for configured.TrailingLogs; 0 means no limit
 }
 
 // tune changes the settings, and gives them to Raft.
@@ -160,11 +160,11 @@ func (n *Node) tune(change func(*tuning)) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	change(t)
-	now := t.wanted
-	if t.trailing > 0 {
-		now.TrailingLogs = min(now.TrailingLogs, t.trailing)
+	effective := t.configured
+	if t.maxTrailing > 0 {
+		effective.TrailingLogs = min(effective.TrailingLogs, t.maxTrailing)
 	}
-	return n.raft.ReloadConfig(now)
+	return n.raft.ReloadConfig(effective)
 }
 
 // Room returns how much room this server's disk has. It is RoomEnough for a node without a

@@ -22,7 +22,7 @@ type Config struct {
 	// DataDir holds the log and the snapshots; "" keeps both in memory.
 	DataDir string
 	FSM     raft.BatchingFSM
-	// Encode returns the log entries for a request. The default is that of FSM.
+	// Encode returns the log entries for a request. If FSM is an *fsm.FSM, the default is its method Encode.
 	Encode func(t fsm.MessageType, msg any) (*fsm.Prepared, error)
 	// CheckEntry returns an error if FSM cannot read a log entry, and CheckSnapshot if it
 	// cannot read a snapshot that begins with these bytes. New calls them for the files on
@@ -34,10 +34,9 @@ type Config struct {
 	// Dial opens a Raft connection to the server at addr. It is called from any
 	// goroutine.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
-	// Resolve returns the current address of the server with this id, or false if it does not know the server. The
-	// parameter configured is the address in the Raft configuration, and may be "". If Resolve is nil, the node uses the
-	// configured addresses.
-	Resolve func(id, configured string) (addr string, ok bool)
+	// Resolve returns the current address of the server with this id, or false if it does not know the server. configuredAddr
+	// is the address in the Raft configuration, and may be "". If Resolve is nil, the node uses the configured addresses.
+	Resolve func(id, configuredAddr string) (addr string, ok bool)
 
 	// NoPreVote reports whether a server is too old to understand pre-vote requests. It may be nil.
 	NoPreVote func(id string) bool
@@ -48,7 +47,7 @@ type Config struct {
 	// It may be nil.
 	Foreign func(addr string) bool
 	// LastIndex asks the leader at addr for the last index of its log (Status.RaftStats), to
-	// find out when this server has caught up. If it is nil, only this server's own log counts.
+	// find out when this server has caught up. If LastIndex is nil, the server only has to apply its own log.
 	LastIndex func(ctx context.Context, addr string) (uint64, error)
 
 	Bootstrap Bootstrap
@@ -108,7 +107,7 @@ func (c *Config) ElectionTimeout() time.Duration {
 // Bootstrap says how to create a new cluster. With the zero value the node waits until the leader of an existing
 // cluster adds it.
 type Bootstrap struct {
-	// Alone creates a cluster of this server alone, unless the server already has Raft state.
+	// Alone is the setting bootstrap. It creates a cluster of this server alone, unless the server already has Raft state.
 	Alone bool
 	// Expect is bootstrap_expect: the number of servers that create the cluster together. 0 and 1 turn this off.
 	Expect int
@@ -213,9 +212,9 @@ func (c *Config) raft(log hclog.Logger) *raft.Config {
 	rc.ShutdownOnRemove = false
 	rc.MaxAppendEntries = maxAppend
 	rc.BatchApplyCh = true
-	m := time.Duration(cmp.Or(c.Settings.Multiplier, consulMultiplier))
-	rc.HeartbeatTimeout, rc.ElectionTimeout = heartbeatTimeout*m, heartbeatTimeout*m
-	rc.LeaderLeaseTimeout, rc.CommitTimeout = leaseTimeout*m, commitTimeout
+	multiplier := time.Duration(cmp.Or(c.Settings.Multiplier, consulMultiplier))
+	rc.HeartbeatTimeout, rc.ElectionTimeout = heartbeatTimeout*multiplier, heartbeatTimeout*multiplier
+	rc.LeaderLeaseTimeout, rc.CommitTimeout = leaseTimeout*multiplier, commitTimeout
 	if c.Dev {
 		rc.HeartbeatTimeout, rc.ElectionTimeout = devHeartbeat, devHeartbeat
 		rc.LeaderLeaseTimeout, rc.CommitTimeout = devLease, devCommit

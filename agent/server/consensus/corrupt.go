@@ -21,9 +21,9 @@ func corrupt(dir, file, format string, args ...any) error {
 		file, ErrCorrupt, fmt.Sprintf(format, args...), dir, firstRemedy)
 }
 
-// logShortenedError returns the error for a log that ends at the index last, but ended at lastAtStop when the server
+// logShortenedError returns the error for a log that ends at lastIndex, but ended at lastAtStop when the server
 // stopped.
-func logShortenedError(dir, log string, last, lastAtStop uint64) error {
-	err := corrupt(dir, log, "the log ends with entry %d, and ended with entry %d when this server stopped", last, lastAtStop)
+func logShortenedError(dir, logPath string, lastIndex, lastAtStop uint64) error {
+	err := corrupt(dir, logPath, "the log ends with entry %d, and ended with entry %d when this server stopped", lastIndex, lastAtStop)
 	return fmt.Errorf("%w. To go on there without the last entries, delete %s", err, filepath.Join(dir, endFile))
 }

@@ -13,7 +13,7 @@ import (
 // that would shorten the log. So a part of the disk, the reserve, is kept free: the writes of clients are refused once the free
 // space falls below it (see Room).
 
-// Room says how much room the disk that has the log still has for writes.
+// Room says which writes the free space on the disk of the log allows. A higher value means less free space.
 type Room int32
 
 const (
@@ -30,7 +30,7 @@ var errNoRoom = errors.New("the disk is full: make room on it")
 type disk struct {
 	dir string // DATA/raft
 	// sizeUnit adapts two sizes to a small disk. It is the largest size of a file of the log, and the least number of bytes that
-	// the log grows between two snapshots (see journal.resetUnsaved). It is 1/32 of the disk, but between 64 KiB and 64 MiB.
+	// the log grows between two snapshots (see journal.noteSnapshotSize). It is 1/32 of the disk, but between 64 KiB and 64 MiB.
 	sizeUnit uint64
 	fileSize uint64 // size of a file of the log, in bytes
 	// usage returns the bytes that are free in dir, and the size of its disk.
@@ -41,8 +41,8 @@ type disk struct {
 	free    atomic.Uint64 // free bytes at the last measurement
 }
 
-// diskUsage measures the disk of dir, which is DATA/raft. If the log or the snapshots are on other disks, the one with the fewest free
-// bytes counts.
+// diskUsage measures the disk of dir, which is DATA/raft. If the log or the snapshots are on other disks, it returns the
+// numbers of the disk with the fewest free bytes.
 func diskUsage(dir string) (free, total uint64, err error) {
 	var fullest *disks.UsageStat
 	for _, path := range foldersOf(dir) {
@@ -62,9 +62,9 @@ func diskUsage(dir string) (free, total uint64, err error) {
 // segmentSize is the default size of a file of the log, in bytes.
 const segmentSize = 64 << 20
 
-// newDisk measures the disk. The files of the log get size bytes, or segmentSize if size is
-// 0. On a small disk they are smaller, because there are always several of them.
-func newDisk(dir string, size int, usage func(string) (uint64, uint64, error)) *disk {
+// newDisk measures the disk. The files of the log have wantedFileSize bytes, or segmentSize if that is 0. On a small disk the
+// files are smaller, because the log always has several.
+func newDisk(dir string, wantedFileSize int, usage func(string) (uint64, uint64, error)) *disk {
 	if usage == nil {
 		usage = diskUsage
 	}
@@ -72,7 +72,7 @@ func newDisk(dir string, size int, usage func(string) (uint64, uint64, error)) *
 	if _, total, err := usage(dir); err == nil && total > 0 {
 		d.sizeUnit = min(d.sizeUnit, max(total/32, 64<<10))
 	}
-	d.fileSize = min(uint64(cmp.Or(size, segmentSize)), d.sizeUnit)
+	d.fileSize = min(uint64(cmp.Or(wantedFileSize, segmentSize)), d.sizeUnit)
 	return d
 }
 
@@ -98,12 +98,12 @@ func (d *disk) roomFor(free, total uint64) Room {
 	return RoomEnough
 }
 
-// measure updates d.room and d.free. It returns errNoRoom unless there is room for a write of size bytes, for another file of the
-// log, and for the bytes that may be written until the next measurement. That limit does not depend on the reserve, and applies to
-// Raft's own writes too.
+// measure updates d.room and d.free. It returns errNoRoom unless there is room for a write of writeSize bytes, for another file
+// of the log, and for the bytes that may be written until the next measurement. That limit does not depend on the reserve, and
+// applies to Raft's own writes too.
 //
-// A disk that cannot be measured counts as one with room: if something is wrong with it, writing to it will fail.
-func (d *disk) measure(size int64) error {
+// A disk that cannot be measured is assumed to have room: if something is wrong with it, writing to it will fail.
+func (d *disk) measure(writeSize int64) error {
 	free, total, err := d.usage(d.dir)
 	if err != nil {
 		d.room.Store(int32(RoomEnough))
@@ -111,11 +111,11 @@ func (d *disk) measure(size int64) error {
 	}
 	d.room.Store(int32(d.roomFor(free, total)))
 	d.free.Store(free)
-	if free < d.fileSize+uint64(size)+measureEvery {
+	if free < d.fileSize+uint64(writeSize)+measureEveryBytes {
 		return fmt.Errorf("%w: %d MB are free in %s", errNoRoom, free>>20, d.dir)
 	}
 	return nil
 }
 
-// measureEvery is the number of written bytes after which the disk is measured again.
-const measureEvery = 1 << 20
+// measureEveryBytes is the number of written bytes after which the disk is measured again.
+const measureEveryBytes = 1 << 20

@@ -28,26 +28,26 @@ type diskWatch struct {
 	onTrouble    func(error) // is called when a write hangs or fails, and must not block
 	beginsToHang signal      // raised when a write has taken longer than its limit
 
-	inFlight     atomic.Int32 // number of writes that have not ended
-	hanging      atomic.Int32 // number of writes that hang
-	lastDuration atomic.Int64 // the duration of the last write
-	written      atomic.Bool  // a write has succeeded since the last probe
+	inFlight        atomic.Int32 // number of writes that have not ended
+	hanging         atomic.Int32 // number of writes that hang
+	lastDuration    atomic.Int64 // the duration of the last write
+	wroteSinceProbe atomic.Bool  // a write has succeeded since the last probe
 
-	mu        sync.Mutex // guards the fields below
-	failed    error      // the error of the last write, or nil
-	failedLog bool       // the failed write was one of log entries; see noteResult
+	mu            sync.Mutex // guards the fields below
+	failure       error      // the error of the last write, or nil
+	entriesFailed bool       // the failed write was one of log entries; see noteResult
 }
 
 // timed calls write, and waits for it. If write takes longer than limit, the disk counts as hanging until write
 // returns.
 func (d *diskWatch) timed(limit time.Duration, write func() error) error {
-	// The timer's goroutine counts the write as hanging until written is closed. It closes watched when it has ended, so that
+	// The timer's goroutine counts the write as hanging until writeDone is closed. It closes watcherDone when it has ended, so that
 	// timed returns only after the count is correct again.
-	written, watched := make(chan struct{}), make(chan struct{})
+	writeDone, watcherDone := make(chan struct{}), make(chan struct{})
 	timer := time.AfterFunc(limit-hangGrace, func() {
-		defer close(watched)
+		defer close(watcherDone)
 		select {
-		case <-written:
+		case <-writeDone:
 			return
 		case <-time.After(hangGrace):
 		}
@@ -55,29 +55,36 @@ func (d *diskWatch) timed(limit time.Duration, write func() error) error {
 		defer d.hanging.Add(-1)
 		d.beginsToHang.raise()
 		d.onTrouble(errDiskHangs)
-		<-written
+		<-writeDone
 	})
 	begun := time.Now()
 	d.inFlight.Add(1)
 	defer func() {
 		d.lastDuration.Store(int64(time.Since(begun)))
 		d.inFlight.Add(-1)
-		close(written)
+		close(writeDone)
 		if !timer.Stop() {
-			<-watched
+			<-watcherDone
 		}
 	}()
 	return write()
 }
 
-// noteResult records the result of a write, and returns err. toLog says whether log entries were written. After such a
-// write has failed, only another write of entries clears the failure, because entries can fail while the term and the
-// vote can still be written.
-func (d *diskWatch) noteResult(toLog bool, err error) error {
-	d.written.Store(err == nil)
+// writeKind says what a write to the disk has changed.
+type writeKind int
+
+const (
+	entriesWrite writeKind = iota // it has added log entries
+	otherWrite                    // the term, the vote, a truncation of the log, or a probe
+)
+
+// noteResult records the result of a write, and returns err. After an entriesWrite has failed, only another entriesWrite clears
+// the failure, because entries can fail while the term and the vote can still be written.
+func (d *diskWatch) noteResult(kind writeKind, err error) error {
+	d.wroteSinceProbe.Store(err == nil)
 	d.mu.Lock()
-	if toLog || !d.failedLog {
-		d.failed, d.failedLog = err, toLog && err != nil
+	if kind == entriesWrite || !d.entriesFailed {
+		d.failure, d.entriesFailed = err, kind == entriesWrite && err != nil
 	}
 	d.mu.Unlock()
 	if err != nil {
@@ -95,8 +102,8 @@ func (n *Node) DiskTrouble() error {
 	n.diskWatch.mu.Lock()
 	defer n.diskWatch.mu.Unlock()
 	switch {
-	case n.diskWatch.failed != nil:
-		return cannotWrite(n.diskWatch.failed)
+	case n.diskWatch.failure != nil:
+		return cannotWrite(n.diskWatch.failure)
 	case n.diskWatch.hangs():
 		return errDiskHangs
 	}
@@ -108,12 +115,12 @@ var probeKey = []byte("LastProbe")
 
 // probeDisk writes to the disk while Raft does not, so that a fault is known before a client's write meets it.
 func (n *Node) probeDisk() {
-	n.await(n.life, probeEvery, func() bool {
-		if !n.diskWatch.written.Swap(false) {
-			n.diskWatch.noteResult(false, n.diskWatch.timed(n.timeLimit(hangsAfter), func() error {
+	n.pollUntil(n.runCtx, probeEvery, func() bool {
+		if !n.diskWatch.wroteSinceProbe.Swap(false) {
+			n.diskWatch.noteResult(otherWrite, n.diskWatch.timed(n.timeLimit(hangsAfter), func() error {
 				return n.store.stable.SetUint64(probeKey, uint64(time.Now().Unix()))
 			}))
-			n.diskWatch.written.Store(false) // the probe's own write must not suppress the next probe
+			n.diskWatch.wroteSinceProbe.Store(false) // the probe's own write must not suppress the next probe
 		}
 		return false
 	})
@@ -123,7 +130,7 @@ func (n *Node) probeDisk() {
 // may be on the disk that hangs.
 func (n *Node) reportDisk() {
 	reported := false
-	n.await(n.life, time.Second, func() bool {
+	n.pollUntil(n.runCtx, time.Second, func() bool {
 		trouble := n.DiskTrouble()
 		switch {
 		case trouble != nil && !reported:

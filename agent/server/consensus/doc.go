@@ -19,11 +19,19 @@
 //   - Workarounds for faults of the libraries. docs/development.md lists each behaviour of a library that this
 //     package relies on, with the test that fails if it changes.
 //
+// # Terms
+//
+//   - The state is the content of the state machine.
+//   - A snapshot covers the log entries up to its last index.
+//   - A node halts if it cannot go on safely. It reports the reason through Node.Halted, and the agent stops.
+//   - In a takeover, Lictor replaces the servers of a running Consul cluster. Until the operator finishes the takeover,
+//     the cluster may roll back to Consul, so Consul must be able to read all files.
+//
 // # Files on disk
 //
-// The files are in DATA/raft. The folder wal has the log, the term and the vote, in the format of raft-wal. A data
-// directory from an older Consul has them in raft.db instead. The folder snapshots has the snapshots. An operator can
-// write the file peers.json to name the remaining servers after a loss of quorum.
+// The files are in DATA/raft, where DATA is the data_dir. The folder wal has the log, the term and the vote, in the format of
+// raft-wal. A data directory from an older Consul has them in raft.db instead. The folder snapshots has the snapshots. An
+// operator can write the file peers.json to name the remaining servers after a loss of quorum.
 //
 // If the log or a snapshot is damaged, the node does not start. The error names the file, and the file stays as it
 // is. A torn write, which was interrupted when the machine stopped, is not damage, because it was never acknowledged.
@@ -113,6 +121,7 @@
 //	disk.go           free space
 //	diskwatch.go      detects writes that hang or fail
 //	heal.go           replaces data that is damaged while the node runs
+//	folders.go        recognizes the files of this package in linked folders; Discard
 //	permissions.go    makes the files readable only by their owner
 //	wrap.go           hooks for tests that simulate a disk
 package consensus

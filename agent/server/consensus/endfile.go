@@ -27,9 +27,9 @@ type progress struct {
 }
 
 // checkEnd returns an error if the log has become shorter than end.json says. Otherwise it sets st.previousRun from that file.
-// last and term describe the last entry of the log. The entries up to covered are in a snapshot, so they are not lost. If the last
-// entry has a later term than end.json, Consul has used the log since, and may have shortened it.
-func (st *storage) checkEnd(last, term, covered uint64) error {
+// lastIndex and lastTerm describe the last entry of the log. The entries up to snapshotIndex are in a snapshot, so they are not
+// lost. If the last entry has a later term than end.json, Consul has used the log since, and may have shortened it.
+func (st *storage) checkEnd(lastIndex, lastTerm, snapshotIndex uint64) error {
 	file := filepath.Join(st.dir, endFile)
 	b, err := os.ReadFile(file)
 	if errors.Is(err, os.ErrNotExist) {
@@ -38,19 +38,19 @@ func (st *storage) checkEnd(last, term, covered uint64) error {
 	if err != nil {
 		return fmt.Errorf("consensus: %w", err)
 	}
-	var e endRecord
-	if err := json.Unmarshal(b, &e); err != nil {
+	var end endRecord
+	if err := json.Unmarshal(b, &end); err != nil {
 		return corrupt(st.dir, file, "%v", err)
 	}
-	usedByConsulSince := e.Term != 0 && term > e.Term
-	if max(last, covered) < e.LastIndex && !usedByConsulSince {
-		log := walDir
+	usedByConsulSince := end.Term != 0 && lastTerm > end.Term
+	if max(lastIndex, snapshotIndex) < end.LastIndex && !usedByConsulSince {
+		logName := walDir
 		if st.movable != nil {
-			log = boltFile
+			logName = boltFile
 		}
-		return logShortenedError(st.dir, filepath.Join(st.dir, log), last, e.LastIndex)
+		return logShortenedError(st.dir, filepath.Join(st.dir, logName), lastIndex, end.LastIndex)
 	}
-	st.previousRun = e.progress
+	st.previousRun = end.progress
 	return nil
 }
 
@@ -60,11 +60,11 @@ func (st *storage) closeCleanly(p progress) error {
 		return nil
 	}
 	st.verifyVote()
-	last, err := st.logs.LastIndex()
+	lastIndex, err := st.logs.LastIndex()
 	err = errors.Join(err, st.close())
 	if err != nil {
-		return err // write no end.json: a failed truncation may have reached the disk, and made the log shorter than last
+		return err // write no end.json: a failed truncation may have reached the disk, and made the log shorter than lastIndex
 	}
-	b, _ := json.Marshal(endRecord{last, p})
+	b, _ := json.Marshal(endRecord{lastIndex, p})
 	return atomicfile.Write(filepath.Join(st.dir, endFile), b, 0o600)
 }

@@ -3,7 +3,7 @@ package consensus
 import "github.com/hashicorp/raft"
 
 // entryCache keeps the newest entries in memory, from which the leader serves its followers. It does not keep batches
-// of large entries, because 512 of those could take hundreds of megabytes. They are read from the journal.
+// of large entries, because a cache full of them could take hundreds of megabytes. Large entries are read from the journal.
 type entryCache struct {
 	*raft.LogCache
 	journal *journal

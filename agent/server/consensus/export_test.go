@@ -8,4 +8,4 @@ func RoomWith(free, total, minFree uint64) Room {
 }
 
 // OnlyOwner removes the permissions of others from files.
-var OnlyOwner = onlyOwner
+var OnlyOwner = restrictToOwner

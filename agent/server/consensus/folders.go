@@ -13,18 +13,23 @@ import (
 	"lictor/internal/folder"
 )
 
+// An operator may link the folders of the log and the snapshots to other disks, and keep unrelated files there. So behind a
+// symlink, this package deletes or changes only the files whose names it recognizes. This file has those names.
+
 // foldersOf returns dir, which is DATA/raft, and its folders for the log and the snapshots. Each of the three may be on a disk of its own,
 // as a symlink or as a mount point.
 func foldersOf(dir string) []string {
 	return []string{dir, filepath.Join(dir, walDir), filepath.Join(dir, snapshotDir)}
 }
 
-// isOwnEntry reports whether this package gives a name to a file or a folder in one of foldersOf.
+// isOwnEntry reports whether a file or folder with this name, in one of the folders that foldersOf returns, belongs to this
+// package.
 func isOwnEntry(name string) bool {
 	return isStateFile(name) || isWALEntry(name) || isSnapshot(name) || strings.HasPrefix(name, unusedPrefix) ||
 		slices.Contains([]string{walDir, snapshotDir, peersFile, peersInfo}, name)
 }
 
+// isStateFile reports whether name is raft.db, or one of the small files in DATA/raft that describe the log and the snapshots.
 func isStateFile(name string) bool {
 	return slices.Contains([]string{boltFile, contradictedFile, endFile, movingFile, restoringFile}, name)
 }
@@ -35,22 +40,24 @@ func isWALEntry(name string) bool {
 
 // isSnapshot reports whether name is that of a snapshot, which may be unfinished.
 func isSnapshot(name string) bool {
-	_, _, ok := snapshotName(strings.TrimSuffix(name, unfinishedSuffix))
+	_, _, ok := parseSnapshotName(strings.TrimSuffix(name, unfinishedSuffix))
 	return ok
 }
 
 // Discard takes the log and the snapshots away from a stopped server whose cluster nobody has used. It renames their folder to
-// raft.discarded. If the operator has linked them to another disk, it deletes the files instead, so that the next log is on that disk too.
-// others has the paths of the files that other packages keep in DATA/raft.
-func Discard(dataDir string, others ...string) error {
-	dir, aside := filepath.Join(dataDir, "raft"), filepath.Join(dataDir, "raft.discarded")
+// raft.discarded. If the operator has linked a folder to another disk, it deletes the files instead, so that the next log is on
+// that disk too. otherFiles has the paths of the files that other packages keep in DATA/raft.
+func Discard(dataDir string, otherFiles ...string) error {
+	dir, discardedDir := filepath.Join(dataDir, "raft"), filepath.Join(dataDir, "raft.discarded")
 	if !slices.ContainsFunc(foldersOf(dir), folder.IsLink) {
-		if err := os.RemoveAll(aside); err != nil {
+		if err := os.RemoveAll(discardedDir); err != nil {
 			return err
 		}
-		return os.Rename(dir, aside)
+		return os.Rename(dir, discardedDir)
 	}
-	isState := func(name string) bool { return isStateFile(name) || slices.Contains(others, filepath.Join(dir, name)) }
+	isState := func(name string) bool {
+		return isStateFile(name) || slices.Contains(otherFiles, filepath.Join(dir, name))
+	}
 	return errors.Join(deleteEntries(dir, isState), deleteWAL(dir), deleteEntries(filepath.Join(dir, snapshotDir), isSnapshot))
 }
 

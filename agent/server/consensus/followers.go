@@ -15,36 +15,36 @@ import (
 
 // followers is what a leader has learned from the responses of the other servers. Raft tracks most of this too, but
 // does not export it. The transport numbers each outgoing message and reports the result here. The lease, VerifyLeader,
-// leadership transfers and resignations all rely on it. It is reset when a new term begins.
+// leadership transfers and resignations all rely on these records. The records are reset when a new term begins.
 type followers struct {
 	changed signal // raised after each result, and when a period of leadership ends
 
-	mu    sync.Mutex // guards the fields below
-	term  uint64
-	began time.Time // when the first message of the term was sent
-	sent  uint64    // number of the last message; not reset in a new term
-	byID  map[raft.ServerID]*follower
+	mu         sync.Mutex // guards the fields below
+	term       uint64
+	began      time.Time // when the first message of the term was sent
+	lastNumber uint64    // number of the last message; not reset in a new term
+	byID       map[raft.ServerID]*follower
 }
 
-// message identifies a request that was sent to a follower, and says when it was sent.
-type message struct {
+// sentMessage identifies a request that was sent to a follower, and says when it was sent.
+type sentMessage struct {
 	term, number uint64
 	at           time.Time
 }
 
 // follower is what is known about one server.
 type follower struct {
-	answered    message   // the newest message that the follower has answered without reporting a later term
-	accepted    message   // the newest entries or snapshot that the follower has accepted
-	match       uint64    // up to this index, the follower's log equals the leader's
-	advancedAt  time.Time // when match last grew, or Raft last stepped back to search for it
-	installing  bool      // a snapshot is being sent
-	unreachable bool      // the last heartbeat has failed
-	fresh       freshness // when the follower last had all committed entries
-	err         error     // why the last entries or snapshot were not accepted
+	answered    sentMessage // the newest message that the follower has answered without reporting a later term
+	accepted    sentMessage // the newest entries or snapshot that the follower has accepted
+	match       uint64      // up to this index, the follower's log equals the leader's
+	advancedAt  time.Time   // when match last grew, or Raft last stepped back to search for it
+	installing  bool        // a snapshot is being sent
+	unreachable bool        // the last heartbeat has failed
+	fresh       freshness   // when the follower last had all committed entries
+	err         error       // why the last entries or snapshot were not accepted
 
 	roundTrip time.Duration              // of the last heartbeat
-	probe     *raft.AppendEntriesRequest // the heartbeat of confirmTerm that is in flight, or nil
+	probe     *raft.AppendEntriesRequest // the heartbeat for a consistent read that is in flight, or nil (see verifyleader.go)
 
 	snapshotIndex uint64        // the last index of the last snapshot that the follower has accepted
 	snapshotPause time.Duration // before that snapshot is sent again; 0 if the follower has accepted entries since
@@ -53,26 +53,26 @@ type follower struct {
 var errRefused = errors.New("it refuses the entries")
 
 // noteSend numbers a message. It is called before the message is sent.
-func (fs *followers) noteSend(term uint64) message {
+func (fs *followers) noteSend(term uint64) sentMessage {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	now := time.Now()
 	if term > fs.term {
 		fs.term, fs.began, fs.byID = term, now, map[raft.ServerID]*follower{}
 	}
-	fs.sent++
-	return message{term, fs.sent, now}
+	fs.lastNumber++
+	return sentMessage{term, fs.lastNumber, now}
 }
 
 // noteSendSnapshot is noteSend for a snapshot.
-func (fs *followers) noteSendSnapshot(id raft.ServerID, term uint64) message {
+func (fs *followers) noteSendSnapshot(id raft.ServerID, term uint64) sentMessage {
 	sent := fs.noteSend(term)
 	fs.update(id, sent, func(f *follower) { f.installing = true })
 	return sent
 }
 
-// update changes what is known about a server, unless sent is from an earlier term.
-func (fs *followers) update(id raft.ServerID, sent message, change func(*follower)) {
+// update changes what is known about a server, unless the message was sent in an earlier term.
+func (fs *followers) update(id raft.ServerID, sent sentMessage, change func(*follower)) {
 	defer fs.changed.raise()
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
@@ -87,7 +87,7 @@ func (fs *followers) update(id raft.ServerID, sent message, change func(*followe
 
 // noteAppendResult records the result of an AppendEntries request, which may be a heartbeat.
 func (fs *followers) noteAppendResult(
-	id raft.ServerID, sent message, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, err error,
+	id raft.ServerID, sent sentMessage, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, err error,
 ) {
 	fs.update(id, sent, func(f *follower) {
 		confirmsLeader := err == nil && resp.Term <= req.Term
@@ -120,7 +120,7 @@ func (fs *followers) noteAppendResult(
 
 // noteInstallResult records the result of an InstallSnapshot request.
 func (fs *followers) noteInstallResult(
-	id raft.ServerID, sent message, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, err error,
+	id raft.ServerID, sent sentMessage, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, err error,
 ) {
 	fs.update(id, sent, func(f *follower) {
 		f.installing = false
@@ -152,19 +152,19 @@ func (f *follower) pauseBeforeSnapshot(index uint64) time.Duration {
 	return f.snapshotPause
 }
 
-func (f *follower) accept(sent message, index uint64) {
+func (f *follower) accept(sent sentMessage, index uint64) {
 	if index > f.match {
 		f.advancedAt = time.Now()
 	}
 	f.accepted, f.match, f.err = sent, index, nil
 }
 
-// lastSent returns the number of the last message. A message with a higher number is sent, and answered, after this
+// lastSentNumber returns the number of the last message. A message with a higher number is sent, and answered, after this
 // call.
-func (fs *followers) lastSent() uint64 {
+func (fs *followers) lastSentNumber() uint64 {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	return fs.sent
+	return fs.lastNumber
 }
 
 // get returns what is known about a server in a term. A server of which nothing is known counts as up to date as of the beginning
@@ -201,16 +201,17 @@ func (n *Node) otherVoters() (others []raft.Server, needed int) {
 // quorumConfirmed returns the newest message of this term such that a quorum has answered that message or a later one.
 // When that message was sent, no other leader had been elected. If there is no such message, the result is the zero
 // value. If this server is a quorum by itself, the result stands for a message that is sent right now.
-func (n *Node) quorumConfirmed(term uint64) message {
+func (n *Node) quorumConfirmed(term uint64) sentMessage {
 	others, needed := n.otherVoters()
 	if needed == 0 {
-		return message{term, n.followers.lastSent() + 1, time.Now()}
+		return sentMessage{term, n.followers.lastSentNumber() + 1, time.Now()}
 	}
-	answered := make([]message, max(len(others), needed))
+	// Sort the newest message first. A voter that has not answered has the zero value, and comes last.
+	answered := make([]sentMessage, max(len(others), needed))
 	for i, s := range others {
 		answered[i] = n.followers.get(s.ID, term).answered
 	}
-	slices.SortFunc(answered, func(a, b message) int { return cmp.Compare(b.number, a.number) })
+	slices.SortFunc(answered, func(a, b sentMessage) int { return cmp.Compare(b.number, a.number) })
 	return answered[needed-1]
 }
 
@@ -243,7 +244,7 @@ func (n *Node) awaitFollowers(ctx context.Context, term uint64, done func() bool
 		case <-changed:
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-n.life.Done():
+		case <-n.runCtx.Done():
 			return ErrShutdown
 		}
 	}

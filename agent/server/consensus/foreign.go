@@ -20,13 +20,13 @@ var errForeign = errors.New("the server at this address belongs to another clust
 // and a server without a configuration accepts any sender. An unknown sender may also be a server that was added while this server
 // was away, so Config.Foreign decides in the end.
 func (n *Node) isForeign(message any) bool {
-	running := n.running.Load()
+	startedRaft := n.startedRaft.Load()
 	id, addr := sender(message)
-	fromSelf := id == "" && addr == ""
-	if fromSelf || running == nil {
+	fromSelf := id == "" && addr == "" // the messages that this package makes up for its own Raft have no sender
+	if fromSelf || startedRaft == nil {
 		return false
 	}
-	servers := running.GetConfiguration().Configuration().Servers
+	servers := startedRaft.GetConfiguration().Configuration().Servers
 	isSender := func(s raft.Server) bool {
 		if id == "" {
 			return string(s.Address) == addr
@@ -36,7 +36,7 @@ func (n *Node) isForeign(message any) bool {
 	switch {
 	case len(servers) == 0, slices.ContainsFunc(servers, isSender):
 		return false
-	case running.State() == raft.Leader: // a leader knows all servers of its cluster
+	case startedRaft.State() == raft.Leader: // a leader knows all servers of its cluster
 		return true
 	case n.cfg.Bootstrap.isImmediate() && n.isOnlyVoter(): // this server is about to lead its own cluster
 		return true

@@ -14,10 +14,9 @@ import (
 
 // This file replaces data that is damaged on the disk while the server runs.
 //
-// Everything that is read from the disk is verified first (see walfiles.go, walmeta.go, boltcheck.go and
-// knownsnapshot.go). The state in memory is still correct, so a new snapshot can replace a damaged snapshot, or a
-// damaged part of the log that is already applied. A damaged entry that is not applied yet cannot be replaced, and
-// halts the node.
+// Everything that is read from the disk is verified first (see walfiles.go, walmeta.go, boltcheck.go and knownsnapshot.go). The
+// state in memory is still correct, so a new snapshot can replace a damaged snapshot, or a damaged part of the log that is
+// already applied. That is called healing. A damaged entry that is not applied yet cannot be replaced, and halts the node.
 
 // A part is something on the disk that is healed as a whole.
 type part string
@@ -33,13 +32,13 @@ type damage struct {
 	log   hclog.Logger
 	found chan struct{} // has one value if a part has been added
 
-	mu       sync.Mutex // guards the fields below
-	parts    map[part]bool
-	healings map[part]int // how often each part was healed
+	mu        sync.Mutex // guards the fields below
+	isDamaged map[part]bool
+	healings  map[part]int // how often each part was healed
 }
 
 func newDamage(log hclog.Logger) *damage {
-	return &damage{log: log, found: make(chan struct{}, 1), parts: map[part]bool{}, healings: map[part]int{}}
+	return &damage{log: log, found: make(chan struct{}, 1), isDamaged: map[part]bool{}, healings: map[part]int{}}
 }
 
 // A generation is the data of a part between two healings.
@@ -48,8 +47,8 @@ type generation struct {
 	healings int
 }
 
-// current returns the generation of p that is on the disk. Call it before the read or write that may find damage.
-func (d *damage) current(p part) generation {
+// generationOf returns the generation of p that is on the disk. Call it before the read or write that may find damage.
+func (d *damage) generationOf(p part) generation {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return generation{p, d.healings[p]}
@@ -61,9 +60,9 @@ func (d *damage) current(p part) generation {
 // damaged too, the next read finds that.
 func (d *damage) note(g generation, err error) {
 	d.mu.Lock()
-	isNew := !d.parts[g.part] && g.healings == d.healings[g.part]
+	isNew := !d.isDamaged[g.part] && g.healings == d.healings[g.part]
 	if isNew {
-		d.parts[g.part] = true
+		d.isDamaged[g.part] = true
 	}
 	d.mu.Unlock()
 	if !isNew {
@@ -81,12 +80,12 @@ func (d *damage) note(g generation, err error) {
 func (d *damage) has(p part) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.parts[p]
+	return d.isDamaged[p]
 }
 
-func (d *damage) healed(p part) {
+func (d *damage) markHealed(p part) {
 	d.mu.Lock()
-	delete(d.parts, p)
+	delete(d.isDamaged, p)
 	d.healings[p]++
 	d.mu.Unlock()
 	d.log.Info("replaced the damaged data in data_dir", "part", string(p))
@@ -121,17 +120,17 @@ type raftReads struct {
 // GetLog implements raft.LogStore.
 func (r raftReads) GetLog(index uint64, entry *raft.Log) error {
 	err := r.LogStore.GetLog(index, entry)
-	running := r.n.running.Load()
-	if err == nil || err == raft.ErrLogNotFound || running == nil {
+	startedRaft := r.n.startedRaft.Load()
+	if err == nil || err == raft.ErrLogNotFound || startedRaft == nil {
 		return err
 	}
 	// The entry cannot be read. If it is not applied yet, no snapshot can replace it.
-	if index > running.AppliedIndex() {
-		mayRetry := index > running.CommitIndex() && !errors.Is(err, ErrCorrupt)
+	if index > startedRaft.AppliedIndex() {
+		mayRetry := index > startedRaft.CommitIndex() && !errors.Is(err, ErrCorrupt)
 		if mayRetry {
 			return err // Raft is not applying the entry yet, and will read it again
 		}
-		r.n.haltAt(err)
+		r.n.haltAfterReadError(err)
 		runtime.Goexit() // Raft panics if it cannot read an entry that it has to apply
 	}
 	// The entry is applied, so a leader is reading it for a follower. If the entry is not found, Raft sends the newest
@@ -145,8 +144,8 @@ func (r raftReads) GetLog(index uint64, entry *raft.Log) error {
 // errHealing makes Raft try again later.
 var errHealing = errors.New("the entry is damaged, and the snapshot that replaces it is not complete yet")
 
-// haltAt halts the node because it cannot read an entry that it has not applied.
-func (n *Node) haltAt(err error) {
+// haltAfterReadError halts the node because it cannot read an entry that it has not applied.
+func (n *Node) haltAfterReadError(err error) {
 	n.machine.haltWith(fmt.Errorf("consensus: this server stops, because it needs an entry that it cannot read: %w; check the disk, and "+
 		"start the agent again. If the log is still damaged and other servers have the data, move %s away and start this server empty: "+
 		"the leader fills it again", err, n.store.dir))
@@ -166,7 +165,7 @@ func (n *Node) heal() {
 	var retry <-chan time.Time
 	for pause := healRetry; ; {
 		select {
-		case <-n.life.Done():
+		case <-n.runCtx.Done():
 			return
 		case <-tick.C:
 			n.store.verifyVote()
@@ -188,17 +187,17 @@ func (n *Node) heal() {
 // verifyVote rewrites the term and the vote if the values on the disk have changed. The next start would trust the
 // wrong values.
 func (st *storage) verifyVote() {
-	gen := st.damage.current(partVote)
+	gen := st.damage.generationOf(partVote)
 	damageFound, err := st.files.verifyVote()
 	if damageFound != nil {
 		st.damage.note(gen, damageFound)
 	}
 	if err == nil && st.damage.has(partVote) {
-		st.damage.healed(partVote)
+		st.damage.markHealed(partVote)
 	}
 }
 
-// replaceDamaged takes a snapshot, and deletes the damaged snapshot or the log up to the new one.
+// replaceDamaged takes a snapshot, and then deletes what is damaged: the old snapshot, or the log up to the new snapshot.
 func (n *Node) replaceDamaged() error {
 	damage := n.store.damage
 	if !damage.has(partLog) && !damage.has(partSnapshot) {
@@ -207,9 +206,9 @@ func (n *Node) replaceDamaged() error {
 	// A snapshot ends with the last entry that the state machine has received. The state machine does not receive the
 	// no-op entry with which a leader begins its term, so a barrier lets the snapshot cover that entry too.
 	if n.IsLeader() {
-		_ = n.Barrier(n.life) // if the barrier fails, the snapshot may still be enough
+		_ = n.Barrier(n.runCtx) // if the barrier fails, the snapshot may still be enough
 	}
-	err := n.waitFuture(n.life, n.raft.Snapshot())
+	err := n.waitFuture(n.runCtx, n.raft.Snapshot())
 	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
 		err = nil
 	}
@@ -219,7 +218,7 @@ func (n *Node) replaceDamaged() error {
 		}
 		err = drop()
 		if err == nil {
-			damage.healed(p)
+			damage.markHealed(p)
 		}
 	}
 	return err
@@ -228,15 +227,15 @@ func (n *Node) replaceDamaged() error {
 // dropDamagedLog keeps only the entries after the newest snapshot. A disk that has damaged one entry may have damaged
 // more, and the next start would refuse any file with a damaged entry.
 func (n *Node) dropDamagedLog() error {
-	covered := uint64(0)
+	lastCoveredIndex := uint64(0)
 	if snapshot := n.store.newestSnapshot(); snapshot != nil {
-		covered = min(snapshot.Index, n.raft.AppliedIndex())
+		lastCoveredIndex = min(snapshot.Index, n.raft.AppliedIndex())
 	}
-	err := n.store.files.keepFrom(covered + 1)
-	var unread *entryError
-	lostUnappliedEntry := errors.As(err, &unread) && errors.Is(err, ErrCorrupt) && unread.index > n.raft.AppliedIndex()
+	err := n.store.files.keepFrom(lastCoveredIndex + 1)
+	var readErr *entryError
+	lostUnappliedEntry := errors.As(err, &readErr) && errors.Is(err, ErrCorrupt) && readErr.index > n.raft.AppliedIndex()
 	if lostUnappliedEntry {
-		n.haltAt(err)
+		n.haltAfterReadError(err)
 	}
 	if err != nil {
 		return err

@@ -39,8 +39,8 @@ func TestDamageIsNotReportedAfterItIsReplaced(t *testing.T) {
 				meanwhile   func()
 				wantDamaged bool
 			}{
-				{"another part is replaced during the call", func() { d.healed(partVote) }, true},
-				{"the log is replaced during the call", func() { d.healed(partLog) }, false},
+				{"another part is replaced during the call", func() { d.markHealed(partVote) }, true},
+				{"the log is replaced during the call", func() { d.markHealed(partLog) }, false},
 				{"the new log is damaged too", func() {}, true},
 			} {
 				err := use(&journal{LogStore: damagedLog{meanwhile: step.meanwhile}, damage: d})

@@ -22,42 +22,42 @@ type journal struct {
 	damage      *damage
 	snapshotDue chan struct{} // has one value while a snapshot is due
 
-	unsaved    atomic.Int64 // bytes written since the newest snapshot
-	maxUnsaved atomic.Int64 // value of unsaved from which a snapshot is due
-	unmeasured atomic.Int64 // bytes written since the disk was measured
+	bytesSinceSnapshot atomic.Int64
+	snapshotAfterBytes atomic.Int64 // value of bytesSinceSnapshot from which a snapshot is due
+	unmeasured         atomic.Int64 // bytes written since the disk was measured
 
 	newestSnapshot atomic.Pointer[raft.Log] // last entry of the newest snapshot, with its index and term only
 	justRestored   atomic.Bool              // the state machine has been restored, and Raft is about to clear the log
 }
 
-// For a monotonic log such as this one, Raft assumes that the log is empty after a restore, or after a follower has
-// installed a snapshot. It then rejects the messages that the leader repeats, gets the same snapshot again and again,
-// and deletes entries that it has acknowledged. GetLog and DeleteRange prevent that.
+// This log is monotonic: it allows no gaps between indexes. For such a log, Raft assumes that the log is empty after a restore,
+// or after a follower has installed a snapshot. Raft then rejects the messages that the leader repeats, gets the same snapshot
+// again and again, and deletes entries that it has acknowledged. GetLog and DeleteRange prevent that.
 
 // GetLog implements raft.LogStore. For an index before the start of the log it returns raft.ErrLogNotFound, with one
 // exception: for the last entry of the newest snapshot it returns a placeholder that has only the index and the term. A
 // follower needs that term to accept the entries after the snapshot. A leader does not send the placeholder: it cannot
 // find the entry before it, and sends the snapshot instead (but see placeholderType).
 func (j *journal) GetLog(index uint64, entry *raft.Log) error {
-	gen := j.damage.current(partLog)
-	first, err := j.FirstIndex()
+	gen := j.damage.generationOf(partLog)
+	firstIndex, err := j.FirstIndex()
 	if err != nil {
 		return err
 	}
-	if first > 0 && index >= first {
+	if firstIndex > 0 && index >= firstIndex {
 		err := readEntry(j.LogStore, index, entry)
 		if err != nil && err != raft.ErrLogNotFound {
 			j.damage.note(gen, err)
 		}
 		return err
 	}
-	last := j.newestSnapshot.Load()
-	if last == nil || last.Index != index || index == 1 {
+	placeholder := j.newestSnapshot.Load()
+	if placeholder == nil || placeholder.Index != index || index == 1 {
 		// The files are not asked, because raft-wal may still find entries that were deleted. Index 1 gets no placeholder: it has no
 		// entry before it, so a leader would send the placeholder.
 		return raft.ErrLogNotFound
 	}
-	*entry = *last
+	*entry = *placeholder
 	return nil
 }
 
@@ -99,16 +99,16 @@ func (j *journal) DeleteRange(first, last uint64) error {
 	if first > last {
 		return nil
 	}
-	gen := j.damage.current(partLog)
+	gen := j.damage.generationOf(partLog)
 	return j.noteDamage(gen, j.LogStore.DeleteRange(first, last))
 }
 
-// clearIfReplaced deletes the log if the log ends before the newest snapshot does, and next is the index after that
-// snapshot. The log allows no gaps, and could not store that entry. Raft clears the log itself after it has restored a
-// snapshot, but the server may have died before that step.
-func (j *journal) clearIfReplaced(next uint64) error {
+// clearIfReplaced deletes the log if the log ends before the newest snapshot does, and the entry that is about to be stored
+// (nextIndex) directly follows that snapshot. The log allows no gaps, and could not store that entry. Raft clears the log
+// itself after it has restored a snapshot, but the server may have died before that step.
+func (j *journal) clearIfReplaced(nextIndex uint64) error {
 	snapshot := j.newestSnapshot.Load()
-	if snapshot == nil || next != snapshot.Index+1 {
+	if snapshot == nil || nextIndex != snapshot.Index+1 {
 		return nil
 	}
 	last, err := j.LastIndex()
@@ -156,25 +156,25 @@ func (j *journal) clear() error {
 
 // setNewestSnapshot records the last entry of a new snapshot, unless a known snapshot ends later.
 func (j *journal) setNewestSnapshot(index, term uint64) {
-	if was := j.newestSnapshot.Load(); was == nil || index >= was.Index {
+	if previous := j.newestSnapshot.Load(); previous == nil || index >= previous.Index {
 		j.newestSnapshot.Store(&raft.Log{Index: index, Term: term, Type: placeholderType})
 	}
 }
 
 // newJournal returns the journal of the log in dir. snaps has the snapshots, the newest first.
-func newJournal(dir string, log raft.LogStore, d *disk, found *damage, snaps []*raft.SnapshotMeta) (*journal, error) {
-	j := &journal{LogStore: log, disk: d, damage: found, snapshotDue: make(chan struct{}, 1)}
-	size, newest := int64(0), uint64(0)
+func newJournal(dir string, log raft.LogStore, d *disk, damagedParts *damage, snaps []*raft.SnapshotMeta) (*journal, error) {
+	j := &journal{LogStore: log, disk: d, damage: damagedParts, snapshotDue: make(chan struct{}, 1)}
+	snapshotSize, snapshotIndex := int64(0), uint64(0)
 	if len(snaps) > 0 {
-		size, newest = snaps[0].Size, snaps[0].Index
-		j.setNewestSnapshot(newest, snaps[0].Term)
+		snapshotSize, snapshotIndex = snaps[0].Size, snaps[0].Index
+		j.setNewestSnapshot(snapshotIndex, snaps[0].Term)
 	}
-	j.resetUnsaved(size, 0)
+	j.noteSnapshotSize(snapshotSize, 0)
 	// Estimate the bytes that were written since the newest snapshot, from the files that begin after it.
 	files, err := walFiles(dir)
 	for _, f := range files[:max(len(files)-1, 0)] { // the last file may still be empty
-		if f.first > newest {
-			j.unsaved.Add(f.size)
+		if f.first > snapshotIndex {
+			j.bytesSinceSnapshot.Add(f.size)
 		}
 	}
 	d.measure(0)
@@ -193,7 +193,7 @@ func (j *journal) StoreLogs(entries []*raft.Log) error {
 	// mistaken for that clearing: it deletes entries that conflict with the leader's.
 	j.justRestored.Store(false)
 	size := sizeOf(entries)
-	if j.unmeasured.Add(size) >= measureEvery {
+	if j.unmeasured.Add(size) >= measureEveryBytes {
 		if err := j.disk.measure(size); err != nil {
 			// These bytes were not written. If they counted, the next small entry would be
 			// refused too. Raft's own entries are small, and measure keeps room for them.
@@ -205,11 +205,11 @@ func (j *journal) StoreLogs(entries []*raft.Log) error {
 	if err := j.clearIfReplaced(entries[0].Index); err != nil {
 		return err
 	}
-	gen := j.damage.current(partLog)
+	gen := j.damage.generationOf(partLog)
 	if err := j.LogStore.StoreLogs(entries); err != nil {
 		return j.noteDamage(gen, err)
 	}
-	if j.unsaved.Add(size) >= j.maxUnsaved.Load() {
+	if j.bytesSinceSnapshot.Add(size) >= j.snapshotAfterBytes.Load() {
 		j.requestSnapshot()
 	}
 	return nil
@@ -230,10 +230,10 @@ func sizeOf(entries []*raft.Log) (size int64) {
 	return size
 }
 
-// resetUnsaved records a new snapshot of size bytes that replaces covered bytes of the log. The next snapshot is due
-// when the log has grown by the size of this one, but at least by disk.sizeUnit. So at most half of all written bytes
+// noteSnapshotSize records a new snapshot, which replaces coveredBytes of the log. The next snapshot is due
+// when the log has grown by snapshotSize, but at least by disk.sizeUnit. So at most half of all written bytes
 // are snapshots, and the log is never much larger than the state.
-func (j *journal) resetUnsaved(size, covered int64) {
-	j.maxUnsaved.Store(max(size, int64(j.disk.sizeUnit)))
-	j.unsaved.Add(-covered)
+func (j *journal) noteSnapshotSize(snapshotSize, coveredBytes int64) {
+	j.snapshotAfterBytes.Store(max(snapshotSize, int64(j.disk.sizeUnit)))
+	j.bytesSinceSnapshot.Add(-coveredBytes)
 }

@@ -16,6 +16,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file verifies a snapshot each time it is read while the server runs, so that a damaged snapshot does not reach a
+// follower or a backup. heal.go then replaces the damaged snapshot.
+
 // knownSnapshot is a copy in memory of a snapshot's meta.json, read when the snapshot was written or the
 // server started. That file has the Raft configuration and no checksum, so only this copy can show that the file has
 // changed.
@@ -61,8 +64,8 @@ func (s *snapshots) remember(id string) (err error) {
 	s.byID.Store(id, k)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.known == nil || k.Index >= s.known.Index {
-		s.known = k
+	if s.newestKnown == nil || k.Index >= s.newestKnown.Index {
+		s.newestKnown = k
 	}
 	return nil
 }
@@ -79,10 +82,10 @@ func (s *snapshots) forgetDeleted() {
 func (s *snapshots) newest() *knownSnapshot {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.known
+	return s.newestKnown
 }
 
-// List implements raft.SnapshotStore. It puts the known snapshot first. If that snapshot's meta.json is damaged, the
+// List implements raft.SnapshotStore. It puts the newest knownSnapshot first. If that snapshot's meta.json is damaged, the
 // library would skip the snapshot or sort it wrongly.
 func (s *snapshots) List() ([]*raft.SnapshotMeta, error) {
 	list, err := s.SnapshotStore.List()
@@ -95,8 +98,8 @@ func (s *snapshots) List() ([]*raft.SnapshotMeta, error) {
 	return append([]*raft.SnapshotMeta{&meta}, others...), nil
 }
 
-// openVerified opens a snapshot while the server runs, and verifies it against its knownSnapshot. It need not be the newest:
-// another one can be completed after Raft has chosen this one.
+// openVerified opens a snapshot while the server runs, and verifies it against its knownSnapshot. The snapshot need not be the
+// newest, because a newer snapshot can be completed between Raft's calls of List and Open.
 func (s *snapshots) openVerified(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	remembered, ok := s.byID.Load(id)
 	if !ok {
@@ -121,12 +124,12 @@ func (s *snapshots) openVerified(id string) (*raft.SnapshotMeta, io.ReadCloser, 
 
 // noteDamage asks for a snapshot that replaces k, and returns err.
 func (s *snapshots) noteDamage(k *knownSnapshot, err error) error {
-	gen := s.journal.damage.current(partSnapshot) // taken before the check below, which covers a healing during the read
+	gen := s.journal.damage.generationOf(partSnapshot) // taken after the read; isNewest below detects a replacement during the read
 	s.mu.Lock()
 	// If a newer snapshot has replaced k, the library may have deleted k. The error is then no sign of damage.
-	isNewest := s.known == k
+	isNewest := s.newestKnown == k
 	if isNewest && !k.damaged.Swap(true) {
-		s.damaged = append(s.damaged, k.dir)
+		s.damagedDirs = append(s.damagedDirs, k.dir)
 	}
 	s.mu.Unlock()
 	if isNewest {
@@ -138,12 +141,12 @@ func (s *snapshots) noteDamage(k *knownSnapshot, err error) error {
 // dropDamaged deletes the damaged snapshots. It fails unless an intact snapshot has replaced them.
 func (s *snapshots) dropDamaged() error {
 	s.mu.Lock()
-	if s.known.damaged.Load() {
+	if s.newestKnown.damaged.Load() {
 		s.mu.Unlock()
 		return errors.New("the state machine has nothing newer than the damaged snapshot")
 	}
-	folders := s.damaged
-	s.damaged = nil
+	folders := s.damagedDirs
+	s.damagedDirs = nil
 	s.mu.Unlock()
 	var err error
 	for _, folder := range folders {

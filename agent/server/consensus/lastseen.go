@@ -15,7 +15,7 @@ import (
 )
 
 // This file keeps track of when a server last ran. A server that was off for longer than server_rejoin_age_max may have been
-// removed from its cluster, and must not bring its old data into it.
+// removed from its cluster, and must not bring its old data into that cluster.
 
 // metadata is the content of the file server_metadata.json. Consul writes it at each start, without the field Lictor.
 type metadata struct {
@@ -51,16 +51,16 @@ func LastUsedByLictor(dataDir string) (bool, error) {
 func MarkUsedByLictor(dataDir string) error { return writeLastSeen(dataDir) }
 
 // lastSeen returns when this server last ran, or the zero time if that is not known.
-func lastSeen(cfg *Config) (seen time.Time, err error) {
+func lastSeen(cfg *Config) (lastRun time.Time, err error) {
 	m, err := readMetadata(cfg.DataDir)
 	if m == nil {
-		return seen, err
+		return lastRun, err
 	}
 	dir := filepath.Join(cfg.DataDir, "raft")
-	// The modification times of these files count too, because old releases of Consul do not update the metadata.
+	// The modification times of these files are used too, because old releases of Consul do not update the metadata.
 	datedFiles := []string{filepath.Join(dir, boltFile)}
 	if m.LastSeen != 0 {
-		seen = time.Unix(m.LastSeen, 0)
+		lastRun = time.Unix(m.LastSeen, 0)
 	} else {
 		cfg.Log.Warn("a file is damaged, so the time of the last write to the log says when this server last ran", "file", metadataFile)
 		datedFiles = append(datedFiles, filepath.Join(dir, endFile))
@@ -74,20 +74,20 @@ func lastSeen(cfg *Config) (seen time.Time, err error) {
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 		case err != nil:
-			return seen, err
-		case info.ModTime().After(seen):
-			seen = info.ModTime()
+			return lastRun, err
+		case info.ModTime().After(lastRun):
+			lastRun = info.ModTime()
 		}
 	}
-	return seen, nil
+	return lastRun, nil
 }
 
-// tooOldError returns the error for a server that last ran at the time seen, which is too long ago, and whose cluster
+// tooOldError returns the error for a server that last ran too long ago, and whose cluster
 // has other voters.
-func tooOldError(cfg *Config, seen time.Time) error {
+func tooOldError(cfg *Config, lastRun time.Time) error {
 	now := time.Now()
 	// The error suggests a higher limit, which leaves the operator at least a day to follow the advice.
-	days := (now.Unix()-seen.Unix())/(24*60*60) + 2
+	days := (now.Unix()-lastRun.Unix())/(24*60*60) + 2
 	return fmt.Errorf("consensus: %w: it last ran at %s (%s), the clock says %s, and server_rejoin_age_max is %s. Nothing was changed. "+
 		"If the clock is wrong, set it. "+
 		"If all servers were off, or the clock was wrong before, keep the data: "+
@@ -95,7 +95,7 @@ func tooOldError(cfg *Config, seen time.Time) error {
 		"If the other servers are lost for good, recover as %s says. "+
 		"Only if the other servers run and have a leader, move the folder %s away, and this server joins them as a new one. "+
 		"That loses all data that no other server has",
-		ErrTooOld, seen.UTC().Format(time.RFC3339), filepath.Join(cfg.DataDir, metadataFile), now.UTC().Format(time.RFC3339),
+		ErrTooOld, lastRun.UTC().Format(time.RFC3339), filepath.Join(cfg.DataDir, metadataFile), now.UTC().Format(time.RFC3339),
 		cfg.RejoinAgeMax, 24*days, filepath.Join(cfg.DataDir, "raft", peersInfo), filepath.Join(cfg.DataDir, "raft"))
 }
 
@@ -118,13 +118,13 @@ const (
 
 // refreshLastSeen keeps the metadata file up to date, until the node stops.
 func (n *Node) refreshLastSeen() {
-	var noted time.Time
-	n.await(n.life, clockEvery, func() bool {
+	var lastWritten time.Time
+	n.pollUntil(n.runCtx, clockEvery, func() bool {
 		now := time.Now().Round(0) // without the monotonic reading
-		if now.Sub(noted).Abs() < lastSeenEvery {
+		if now.Sub(lastWritten).Abs() < lastSeenEvery {
 			return false
 		}
-		noted = now
+		lastWritten = now
 		if err := writeLastSeen(n.cfg.DataDir); err != nil {
 			n.log.Warn("could not note that this server was seen", "file", metadataFile, "error", err)
 		}

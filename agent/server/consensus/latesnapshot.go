@@ -22,7 +22,7 @@ func (n *Node) deliverSnapshot(rpc raft.RPC, m *raft.InstallSnapshotRequest) err
 	if err := n.deliver(oneWayRPC(heartbeat)); err != nil {
 		return err
 	}
-	if m.Term != n.raft.CurrentTerm() || !n.hasSnapshot(m) {
+	if m.Term != n.raft.CurrentTerm() || !n.hasEntriesOf(m) {
 		return n.deliver(rpc)
 	}
 	n.tasks.Go(func() {
@@ -32,20 +32,20 @@ func (n *Node) deliverSnapshot(rpc raft.RPC, m *raft.InstallSnapshotRequest) err
 	return nil
 }
 
-// hasSnapshot reports whether this server is sure to have all entries that the snapshot m covers. A higher index of its
+// hasEntriesOf reports whether this server is sure to have all entries that the snapshot m covers. A higher index of its
 // own snapshot does not prove that: the snapshot may come from a restore that the other servers never got.
-func (n *Node) hasSnapshot(m *raft.InstallSnapshotRequest) bool {
-	own, applied := n.store.newestSnapshot(), n.raft.AppliedIndex()
+func (n *Node) hasEntriesOf(m *raft.InstallSnapshotRequest) bool {
+	ownSnapshot, appliedIndex := n.store.newestSnapshot(), n.raft.AppliedIndex()
 	// If the last applied entry came from the log and not from a snapshot, all applied entries are committed.
-	appliedFromLog := own == nil || applied > own.Index
+	appliedFromLog := ownSnapshot == nil || appliedIndex > ownSnapshot.Index
 	switch {
-	case appliedFromLog && applied >= m.LastLogIndex:
+	case appliedFromLog && appliedIndex >= m.LastLogIndex:
 		// This case does not read the disk, whose errors may be the reason why the leader has sent a snapshot.
 		return true
-	case own != nil && own.Index > applied: // the state machine has failed to restore this server's own snapshot
+	case ownSnapshot != nil && ownSnapshot.Index > appliedIndex: // the state machine has failed to restore this server's own snapshot
 		return false
-	case own != nil && own.Index > m.LastLogIndex:
-		return m.LastLogTerm <= own.Term // otherwise m contradicts this server's snapshot
+	case ownSnapshot != nil && ownSnapshot.Index > m.LastLogIndex:
+		return m.LastLogTerm <= ownSnapshot.Term // otherwise m contradicts this server's snapshot
 	}
 	var last raft.Log
 	return n.store.logs.GetLog(m.LastLogIndex, &last) == nil && last.Term == m.LastLogTerm

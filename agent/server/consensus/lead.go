@@ -28,33 +28,33 @@ const retryBarrier = time.Second
 // watchLeadership starts a period of leadership when Raft elects this server, and ends the period when this server
 // loses the leadership. It returns when the node stops.
 func (n *Node) watchLeadership() {
-	for leads := false; !n.stopped(); {
-		leads = n.runLeadershipPeriod(leads)
+	for isLeader := false; !n.stopped(); {
+		isLeader = n.runLeadershipPeriod(isLeader)
 	}
 }
 
-// runLeadershipPeriod runs the leader's goroutines if leads is true. It returns when Raft reports a change of the
+// runLeadershipPeriod runs the leader's goroutines if isLeader is true. It returns when Raft reports a change of the
 // leadership, or this server resigns, and reports whether this server leads from then on. Raft's channel keeps only the
 // last change, so two reports of true in a row mean that the leadership was lost in between.
-func (n *Node) runLeadershipPeriod(leads bool) bool {
+func (n *Node) runLeadershipPeriod(isLeader bool) bool {
 	defer n.followers.changed.raise()
-	var leading sync.WaitGroup
-	defer leading.Wait()
+	var leaderTasks sync.WaitGroup
+	defer leaderTasks.Wait()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	resigned := n.resignation.next()
-	if leads && n.IsLeader() {
-		leading.Go(func() { n.establishLeadership(ctx) })
-		leading.Go(func() { n.resignOnStall(ctx) })
-		leading.Go(func() { n.sendExtraHeartbeats(ctx) })
+	if isLeader && n.IsLeader() {
+		leaderTasks.Go(func() { n.establishLeadership(ctx) })
+		leaderTasks.Go(func() { n.resignOnStall(ctx) })
+		leaderTasks.Go(func() { n.sendExtraHeartbeats(ctx) })
 	}
 	select {
 	case <-resigned:
 		return n.IsLeader()
-	case <-n.life.Done():
+	case <-n.runCtx.Done():
 		return false
-	case leads = <-n.raft.LeaderCh():
-		return leads
+	case isLeader = <-n.raft.LeaderCh():
+		return isLeader
 	}
 }
 
@@ -109,9 +109,9 @@ func (n *Node) Lead(ctx context.Context, duties func(context.Context)) {
 		n.mu.Unlock()
 		if current != nil && current != last {
 			last = current
-			run, cancel := context.WithCancel(current.ctx)
+			dutiesCtx, cancel := context.WithCancel(current.ctx)
 			stop := context.AfterFunc(ctx, cancel)
-			duties(run)
+			duties(dutiesCtx)
 			stop()
 			cancel()
 			continue
@@ -119,7 +119,7 @@ func (n *Node) Lead(ctx context.Context, duties func(context.Context)) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-n.life.Done():
+		case <-n.runCtx.Done():
 			return
 		case <-changed:
 		}
@@ -139,17 +139,17 @@ func (n *Node) leadsIn(term uint64) bool {
 // of date while its main loop waits for a disk that hangs, while it is a candidate, or after this server has resigned.
 // Leader then returns the sender of the last message from a leader.
 func (n *Node) Leader() (addr, id string) {
-	a, i := n.raft.LeaderWithID()
-	neverForgets := a != "" && n.raft.State() == raft.Candidate // see forgetSilentLeader
-	raftIsOutOfDate := n.diskWatch.hangs() || string(i) == n.cfg.NodeID || neverForgets
+	raftAddr, raftID := n.raft.LeaderWithID()
+	isCandidateWithLeader := raftAddr != "" && n.raft.State() == raft.Candidate // a candidate never forgets its leader: see forgetSilentLeader
+	raftIsOutOfDate := n.diskWatch.hangs() || string(raftID) == n.cfg.NodeID || isCandidateWithLeader
 	if raftIsOutOfDate && !n.IsLeader() {
-		heard := n.recentLeaderContact()
-		if heard == nil {
+		lastMessage := n.recentLeaderContact()
+		if lastMessage == nil {
 			return "", ""
 		}
-		a, i = heard.addr, heard.id
+		raftAddr, raftID = lastMessage.addr, lastMessage.id
 	}
-	return string(a), string(n.leaderID(a, i))
+	return string(raftAddr), string(n.leaderID(raftAddr, raftID))
 }
 
 // leaderID returns the id of the leader at addr. A leader with an old Raft library, such as that of Consul 1.10, sends only its
@@ -193,24 +193,24 @@ func (n *Node) noteLeader(o *raft.Observation) bool {
 	return false
 }
 
-// AwaitOtherLeader waits until this server knows that another one is the leader, or until
+// AwaitOtherLeader waits until this server knows that another server is the leader, or until
 // ctx ends.
 func (n *Node) AwaitOtherLeader(ctx context.Context) error {
-	return n.await(ctx, 5*time.Millisecond, func() bool {
+	return n.pollUntil(ctx, 5*time.Millisecond, func() bool {
 		_, id := n.Leader()
 		return id != "" && id != n.cfg.NodeID
 	})
 }
 
-// await calls done at this interval until it returns true, ctx ends, or this server stops.
-func (n *Node) await(ctx context.Context, every time.Duration, done func() bool) error {
-	tick := time.NewTicker(every)
+// pollUntil calls done at this interval until it returns true, ctx ends, or this server stops.
+func (n *Node) pollUntil(ctx context.Context, interval time.Duration, done func() bool) error {
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for !done() {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-n.life.Done():
+		case <-n.runCtx.Done():
 			return ErrShutdown
 		case <-tick.C:
 		}
@@ -231,7 +231,8 @@ func (n *Node) LastContact() time.Duration {
 		return 0
 	}
 	last := n.lastContact()
-	if last.IsZero() || last.UnixNano() <= n.resumedAt.Load() {
+	// Raft also notes a contact when this server sends itself a message at its start (see replayAppliedEntries).
+	if last.IsZero() || last.UnixNano() <= n.replayEndedAt.Load() {
 		return math.MaxInt64
 	}
 	return time.Since(last)

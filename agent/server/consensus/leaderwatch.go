@@ -23,40 +23,40 @@ import (
 // leaderWatch is the state of the failure detector. A leader is identified by its last message, so any newer message
 // ends the suspicion.
 type leaderWatch struct {
-	timeout     atomic.Int64            // this server's election timeout; 0 if it leaves elections to Raft's timers
-	refused     atomic.Pointer[contact] // the last message of a leader whose port has since refused a connection
-	portRefused signal                  // raised when refused is set
-	lost        atomic.Pointer[contact] // the last message of the leader that this server last gave up on
-	// forgotten equals lost if giveUpLeader has made Raft forget that leader, and this server has not led since. Raft
-	// counts the message that makes it forget as contact with a leader, and lastContact corrects that.
-	forgotten atomic.Pointer[contact]
+	timeout        atomic.Int64            // this server's election timeout; 0 if it leaves elections to Raft's timers
+	refusingLeader atomic.Pointer[contact] // the last message of a leader whose port has since refused a connection
+	portRefused    signal                  // raised when refusingLeader is set
+	lostLeader     atomic.Pointer[contact] // the last message of the leader that this server last gave up on
+	// forgottenLeader equals lostLeader if giveUpLeader has made Raft forget that leader, and this server has not led since.
+	// Raft wrongly notes the message of giveUpLeader as contact with a leader, and lastContact corrects that.
+	forgottenLeader atomic.Pointer[contact]
 }
 
 // lastContact returns when this server last heard from a leader, granted a vote, or led.
 func (n *Node) lastContact() time.Time {
-	if last := n.leaderWatch.forgotten.Load(); last != nil && last == n.leaderContact.Load() {
-		return last.at
+	if lastMessage := n.leaderWatch.forgottenLeader.Load(); lastMessage != nil && lastMessage == n.leaderContact.Load() {
+		return lastMessage.at
 	}
 	return n.raft.LastContact()
 }
 
-// ownTimeout returns the election timeout that this server announces, or 0.
-func (n *Node) ownTimeout() time.Duration { return time.Duration(n.leaderWatch.timeout.Load()) }
+// ownElectionTimeout returns the election timeout that this server announces, or 0.
+func (n *Node) ownElectionTimeout() time.Duration { return time.Duration(n.leaderWatch.timeout.Load()) }
 
 // electionTimeout returns the longest election timeout among the voters, which is longer than the lease of any possible
 // leader. It returns 0 if any voter leaves elections to Raft's timers.
 func (n *Node) electionTimeout() time.Duration {
-	timeout := n.ownTimeout()
+	timeout := n.ownElectionTimeout()
 	if timeout == 0 || n.cfg.ElectionTimeoutOf == nil {
 		return timeout
 	}
 	voters, _ := n.otherVoters()
 	for _, s := range voters {
-		theirs := n.cfg.ElectionTimeoutOf(string(s.ID))
-		if theirs == 0 {
+		voterTimeout := n.cfg.ElectionTimeoutOf(string(s.ID))
+		if voterTimeout == 0 {
 			return 0
 		}
-		timeout = max(timeout, theirs)
+		timeout = max(timeout, voterTimeout)
 	}
 	return timeout
 }
@@ -65,14 +65,14 @@ func (n *Node) electionTimeout() time.Duration {
 // when the node stops.
 func (n *Node) watchLeader() {
 	for n.awaitFollowing() {
-		last, timeout := n.awaitLeaderLoss()
+		lastMessage, timeout := n.awaitLeaderLoss()
 		// A timeout of 0 means that the leader is not lost, or that this cluster leaves elections to Raft's timers.
 		if timeout == 0 || n.stopped() {
 			continue
 		}
-		n.giveUpLeader(last)
+		n.giveUpLeader(lastMessage)
 		if n.canLead() {
-			n.campaign(last, timeout)
+			n.campaign(lastMessage, timeout)
 		}
 	}
 }
@@ -84,10 +84,10 @@ func (n *Node) awaitFollowing() bool {
 		if n.raft.State() != raft.Leader {
 			return !n.stopped()
 		}
-		n.leaderWatch.forgotten.Store(nil)
+		n.leaderWatch.forgottenLeader.Store(nil)
 		select {
 		case <-changed:
-		case <-n.life.Done():
+		case <-n.runCtx.Done():
 			return false
 		}
 	}
@@ -96,62 +96,62 @@ func (n *Node) awaitFollowing() bool {
 // awaitLeaderLoss waits until the leader is suspected to be gone. It returns the leader's last message, which may be nil, and the
 // election timeout. The timeout is 0 if a leader has appeared meanwhile, if the node stops, or if a voter leaves elections to
 // Raft's timers. The caller must then start no campaign, and calls awaitLeaderLoss again.
-func (n *Node) awaitLeaderLoss() (last *contact, timeout time.Duration) {
-	ownTimeout, silentSince := n.ownTimeout(), time.Now()
+func (n *Node) awaitLeaderLoss() (lastMessage *contact, timeout time.Duration) {
+	ownElectionTimeout, silentSince := n.ownElectionTimeout(), time.Now()
 	// The last part of the wait has its own timer. If this process was paused, the first timer fires at once, and the last
 	// part gives the process time to read the messages that have arrived meanwhile.
-	lastPart := ownTimeout / 4
+	lastPart := ownElectionTimeout / 4
 	for {
-		refuses, changed := n.leaderWatch.portRefused.next(), n.leaderChanges.next()
-		last = n.leaderContact.Load()
-		if last != nil && last.at.After(silentSince) {
-			silentSince = last.at
+		portRefused, changed := n.leaderWatch.portRefused.next(), n.leaderChanges.next()
+		lastMessage = n.leaderContact.Load()
+		if lastMessage != nil && lastMessage.at.After(silentSince) {
+			silentSince = lastMessage.at
 		}
 		if n.raft.State() == raft.Leader {
 			return nil, 0
 		}
 		// If the leader's port has refused a connection since its last message, there is no need to wait for the timeout.
-		if last != nil && n.leaderWatch.refused.CompareAndSwap(last, nil) {
-			return last, n.electionTimeout()
+		if lastMessage != nil && n.leaderWatch.refusingLeader.CompareAndSwap(lastMessage, nil) {
+			return lastMessage, n.electionTimeout()
 		}
 		select {
-		case <-time.After(time.Until(silentSince.Add(ownTimeout - lastPart))):
-		case <-refuses:
+		case <-time.After(time.Until(silentSince.Add(ownElectionTimeout - lastPart))):
+		case <-portRefused:
 			continue
 		case <-changed:
 			continue
-		case <-n.life.Done():
+		case <-n.runCtx.Done():
 			return nil, 0
 		}
-		if n.leaderContact.Load() != last {
+		if n.leaderContact.Load() != lastMessage {
 			continue
 		}
 		// The leader is still silent. Wait for the last part, or longer if another voter has a longer election timeout.
 		timeout = n.electionTimeout()
-		if !sleep.For(n.life, max(lastPart, time.Until(silentSince.Add(timeout)))) {
+		if !sleep.For(n.runCtx, max(lastPart, time.Until(silentSince.Add(timeout)))) {
 			return nil, 0
 		}
-		hasLeader := n.leaderContact.Load() != last || n.raft.State() == raft.Leader
+		hasLeader := n.leaderContact.Load() != lastMessage || n.raft.State() == raft.Leader
 		if hasLeader {
 			return nil, 0
 		}
-		return last, timeout
+		return lastMessage, timeout
 	}
 }
 
-// giveUpLeader makes Raft forget the leader whose last message was last. As long as Raft knows a leader, it refuses all
+// giveUpLeader makes Raft forget the leader that has sent lastMessage. As long as Raft knows a leader, it refuses all
 // candidates.
-func (n *Node) giveUpLeader(last *contact) {
-	n.leaderWatch.lost.Store(last)
+func (n *Node) giveUpLeader(lastMessage *contact) {
+	n.leaderWatch.lostLeader.Store(lastMessage)
 	term := n.raft.CurrentTerm()
 	leader, id := n.raft.LeaderWithID()
 	if leader == "" || string(id) == n.cfg.NodeID {
 		return
 	}
-	if last != nil {
-		n.log.Info("lost the leader", "leader", leader, "silent_for", time.Since(last.at).Round(time.Millisecond))
+	if lastMessage != nil {
+		n.log.Info("lost the leader", "leader", leader, "silent_for", time.Since(lastMessage.at).Round(time.Millisecond))
 	}
-	n.leaderWatch.forgotten.Store(last)
+	n.leaderWatch.forgottenLeader.Store(lastMessage)
 	_ = n.deliver(noLeaderHeartbeat(term)) // it fails only if the disk hangs, and such a server cannot vote
 }
 
@@ -173,25 +173,25 @@ func (n *Node) watchConnections() {
 	for {
 		select {
 		case <-n.streams.hungUp:
-		case <-n.life.Done():
+		case <-n.runCtx.Done():
 			return
 		}
-		if last := n.recentLeaderContact(); last != nil && n.leaderPortRefuses(last) {
-			n.leaderWatch.refused.Store(last)
+		if lastMessage := n.recentLeaderContact(); lastMessage != nil && n.leaderPortRefuses(lastMessage) {
+			n.leaderWatch.refusingLeader.Store(lastMessage)
 			n.leaderWatch.portRefused.raise()
 		}
 	}
 }
 
 // leaderPortRefuses reports whether the leader's port refuses a connection. It returns false if a newer message than
-// last arrives.
-func (n *Node) leaderPortRefuses(last *contact) bool {
+// lastMessage arrives.
+func (n *Node) leaderPortRefuses(lastMessage *contact) bool {
 	for i := range portProbes {
-		if !sleep.For(n.life, firstPortProbeAfter<<(2*i)) || n.leaderContact.Load() != last {
+		if !sleep.For(n.runCtx, firstPortProbeAfter<<(2*i)) || n.leaderContact.Load() != lastMessage {
 			return false
 		}
-		ctx, cancel := context.WithTimeout(n.life, n.ownTimeout())
-		conn, err := n.cfg.Dial(ctx, string(last.addr))
+		ctx, cancel := context.WithTimeout(n.runCtx, n.ownElectionTimeout())
+		conn, err := n.cfg.Dial(ctx, string(lastMessage.addr))
 		cancel()
 		if err == nil {
 			conn.Close()

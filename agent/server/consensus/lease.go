@@ -28,11 +28,11 @@ func (n *Node) HoldsLease() bool {
 
 // holdsLeaseIn reports whether a quorum has answered a message of this term that was sent less than one lease ago.
 func (n *Node) holdsLeaseIn(term uint64) bool {
-	timeout := n.ownTimeout()
+	timeout := n.ownElectionTimeout()
 	if timeout == 0 { // this server leaves elections to Raft's timers, so Raft's own lease is enough
 		return true
 	}
-	grantsLease := func(m *message) bool { return m != nil && m.term == term && time.Since(m.at) < leaseOf(timeout) }
+	grantsLease := func(m *sentMessage) bool { return m != nil && m.term == term && time.Since(m.at) < leaseOf(timeout) }
 	if grantsLease(n.leaseMessage.Load()) {
 		return true
 	}
@@ -42,14 +42,14 @@ func (n *Node) holdsLeaseIn(term uint64) bool {
 }
 
 // mayOweLease reports whether a leader may still hold a lease that this server renewed before its restart. The server has
-// forgotten that promise, so it refuses pre-votes for the length of a lease. With only two voters there is no need to: no
+// forgotten that promise, so it refuses pre-votes for the length of a lease. With only two voters that is not needed: no
 // candidate can win without the vote of that leader. mayOweLease also returns false once a message from a leader has arrived
 // since the restart.
 func (n *Node) mayOweLease() bool {
 	if others, _ := n.otherVoters(); len(others) < 2 || n.leaderContact.Load() != nil {
 		return false
 	}
-	timeout := max(n.ownTimeout(), n.electionTimeout()) // gossip may not have brought the other servers' timeouts yet
+	timeout := max(n.ownElectionTimeout(), n.electionTimeout()) // gossip may not have brought the other servers' timeouts yet
 	return time.Since(n.created) < leaseOf(timeout)
 }
 
@@ -60,8 +60,8 @@ func (n *Node) awaitLease(ctx context.Context) error {
 	if n.HoldsLease() {
 		return nil
 	}
-	term, asked := n.raft.CurrentTerm(), n.followers.lastSent()
-	return n.awaitFollowers(ctx, term, func() bool { return n.holdsLeaseIn(term) || n.quorumConfirmed(term).number > asked })
+	term, lastBeforeCall := n.raft.CurrentTerm(), n.followers.lastSentNumber()
+	return n.awaitFollowers(ctx, term, func() bool { return n.holdsLeaseIn(term) || n.quorumConfirmed(term).number > lastBeforeCall })
 }
 
 // The lease needs frequent responses. A leader sends its commit index to each follower every 50 to 100 ms, and Raft's
@@ -82,8 +82,8 @@ type extraHeartbeats struct {
 // sendExtraHeartbeats sends heartbeats to the followers that have not answered for a while, until ctx ends.
 func (n *Node) sendExtraHeartbeats(ctx context.Context) {
 	byFollower := map[raft.ServerID]*extraHeartbeats{}
-	for n.ownTimeout() > 0 && sleep.For(ctx, n.ownTimeout()/heartbeatsPerTimeout/2) {
-		term, timeout := n.raft.CurrentTerm(), n.ownTimeout()
+	for n.ownElectionTimeout() > 0 && sleep.For(ctx, n.ownElectionTimeout()/heartbeatsPerTimeout/2) {
+		term, timeout := n.raft.CurrentTerm(), n.ownElectionTimeout()
 		for _, s := range n.Servers() {
 			if string(s.ID) == n.cfg.NodeID || !n.leadsIn(term) {
 				continue

@@ -18,18 +18,18 @@ import (
 // to an older snapshot, although the log may lack the entries that follow it.
 type machine struct {
 	raft.BatchingFSM
-	journal *journal    // nil if the log is in memory
-	started atomic.Bool // Raft has started
-	failed  error       // why the first snapshot could not be restored; not used after started is set
+	journal    *journal    // nil if the log is in memory
+	started    atomic.Bool // Raft has started
+	restoreErr error       // why the first snapshot could not be restored; not used after started is set
 
 	applied  atomic.Uint64 // index of the last entry that was applied since the start
 	restores atomic.Uint64 // number of calls of Restore since the start
 	halted   chan error    // see Node.Halted; has room for one error
 }
 
-// halt is deferred by ApplyBatch. If the state machine has panicked because it cannot read an entry, halt sends the
-// error to Node.Halted and ends the goroutine that applies entries. Any other panic is raised again.
-func (m *machine) halt() {
+// haltOnUnreadableEntry is deferred by ApplyBatch. If the state machine has panicked because it cannot read an entry, it sends
+// the error to Node.Halted and ends the goroutine that applies entries. Any other panic is raised again.
+func (m *machine) haltOnUnreadableEntry() {
 	p := recover()
 	if p == nil {
 		return
@@ -54,7 +54,7 @@ func (m *machine) haltWith(err error) {
 
 // ApplyBatch implements raft.BatchingFSM.
 func (m *machine) ApplyBatch(entries []*raft.Log) []any {
-	defer m.halt()
+	defer m.haltOnUnreadableEntry()
 	out := m.BatchingFSM.ApplyBatch(entries)
 	if len(entries) > 0 {
 		m.applied.Store(entries[len(entries)-1].Index)
@@ -75,10 +75,10 @@ func (m *machine) Restore(r io.ReadCloser) error {
 		}
 		return err
 	}
-	if m.failed != nil {
+	if m.restoreErr != nil {
 		r.Close()
-		return errNewer
+		return errNewerSnapshotFailed
 	}
-	m.failed = m.BatchingFSM.Restore(r)
-	return m.failed
+	m.restoreErr = m.BatchingFSM.Restore(r)
+	return m.restoreErr
 }

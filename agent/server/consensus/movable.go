@@ -18,9 +18,9 @@ type movableLog struct {
 	disk *disk
 	bolt *boltLog
 
-	writing      sync.Mutex // held during each write; guards the two fields below
-	lowestStored uint64     // the lowest index that was written since the last call of move.takeChanges
-	unsynced     bool       // raft.db is deleted, but a crash of the machine could bring it back
+	writing          sync.Mutex // held during each write; guards the two fields below
+	lowestStored     uint64     // the lowest index that was written since the last call of move.takeChanges
+	deletionUnsynced bool       // raft.db is deleted, but a crash of the machine could bring it back
 
 	mu      sync.RWMutex // held during each read
 	current logFiles     // bolt, or the log in the folder wal; changed only while both locks are held
@@ -38,30 +38,31 @@ func newMovableLog(dir string, bolt *boltLog, cfg *Config, d *disk) *movableLog 
 func (l *movableLog) switchTo(log logFiles) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.current, l.unsynced = log, true
+	l.current, l.deletionUnsynced = log, true
 }
 
-// write calls do with the current log. The first write after a move makes the deletion of raft.db durable. Before each write to
-// raft.db, it decides anew whether the list of free pages is stored, because the end of a takeover changes that.
-func (l *movableLog) write(do func(logFiles) error) error {
+// write calls change with the current log. The first write after a move makes the deletion of raft.db durable. Before each
+// write to raft.db, it decides anew whether the list of free pages is stored, because old releases of Consul need that list
+// only while the cluster may roll back (see BoltSettings).
+func (l *movableLog) write(change func(logFiles) error) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()
-	if l.unsynced { // if a crash brought raft.db back, this write would be lost
+	if l.deletionUnsynced { // if a crash brought raft.db back, this write would be lost
 		if err := atomicfile.SyncDir(l.dir); err != nil {
 			return fmt.Errorf("consensus: %w", err)
 		}
-		l.unsynced = false
+		l.deletionUnsynced = false
 	}
 	if l.current == l.bolt {
 		l.bolt.db.NoFreelistSync = l.cfg.Bolt.skipsFreelist()
 	}
-	return do(l.current)
+	return change(l.current)
 }
 
-func readMovable[T any](l *movableLog, do func(logFiles) (T, error)) (T, error) {
+func readMovable[T any](l *movableLog, read func(logFiles) (T, error)) (T, error) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	return do(l.current)
+	return read(l.current)
 }
 
 // These methods implement logFiles.

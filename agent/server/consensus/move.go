@@ -33,12 +33,12 @@ const (
 	moveRetryMax = 10 * time.Minute
 )
 
-// moveLog moves the log to the folder wal as soon as the cluster cannot go back to Consul.
+// moveLog moves the log to the folder wal as soon as the cluster cannot roll back to Consul.
 func (n *Node) moveLog() {
 	bolt := n.cfg.Bolt
 	// Until this server has caught up, its state may lack the entries that show that the cluster was taken over from
 	// Consul.
-	if n.store.movable == nil || n.await(n.life, moveEvery, n.CaughtUp) != nil {
+	if n.store.movable == nil || n.pollUntil(n.runCtx, moveEvery, n.CaughtUp) != nil {
 		return
 	}
 	if bolt.NoFreelistSync && !bolt.skipsFreelist() {
@@ -48,17 +48,17 @@ func (n *Node) moveLog() {
 	if bolt.Keep || bolt.MayGoBack == nil {
 		return
 	}
-	if n.await(n.life, moveEvery, func() bool { return !bolt.MayGoBack() }) != nil {
+	if n.pollUntil(n.runCtx, moveEvery, func() bool { return !bolt.MayGoBack() }) != nil {
 		return
 	}
 	for pause := moveRetry; ; pause = min(2*pause, moveRetryMax) {
-		err := n.store.moveLog(n.life)
+		err := n.store.moveLog(n.runCtx)
 		if err == nil || n.stopped() {
 			return
 		}
 		n.log.Warn("could not move the log from raft.db to the folder wal: this server goes on with raft.db, and will try again",
 			"dir", n.store.dir, "retry_in", pause, "error", err)
-		if !sleep.For(n.life, pause) {
+		if !sleep.For(n.runCtx, pause) {
 			return
 		}
 	}
@@ -81,7 +81,7 @@ func (st *storage) moveLog(ctx context.Context) error {
 		}
 		return errors.Join(err, dropUnfinishedMove(m.dir))
 	}
-	m.step("switched")
+	m.reportStep("switched")
 	// The file system frees the space of raft.db only now, which can take seconds.
 	if err := errors.Join(m.bolt.db.Close(), dropUnfinishedMove(m.dir)); err != nil {
 		m.cfg.Log.Warn("could not clean up after the move of the log", "dir", m.dir, "error", err)
@@ -95,19 +95,19 @@ func (m *move) run(ctx context.Context) error {
 	if err := m.prepare(); err != nil {
 		return err
 	}
-	for copied := math.MaxInt; copied >= m.batchSize(); {
+	for copiedBytes := math.MaxInt; copiedBytes >= m.batchSize(); {
 		m.writing.Lock()
-		changed, last, err := m.takeChanges()
+		firstChanged, lastIndex, err := m.takeChanges()
 		m.writing.Unlock()
 		if err != nil {
 			return err
 		}
-		m.step("a round begins")
-		copied, err = m.copyEntries(ctx, changed, last)
+		m.reportStep("a round begins")
+		copiedBytes, err = m.copyEntries(ctx, firstChanged, lastIndex)
 		if err != nil {
 			return err
 		}
-		m.step("a round has ended")
+		m.reportStep("a round has ended")
 	}
 	return m.finish(ctx)
 }
@@ -120,11 +120,11 @@ func (m *move) prepare() error {
 	if err := m.setAsideUnused(); err != nil {
 		return err
 	}
-	m.step("wal is free")
+	m.reportStep("wal is free")
 	if err := atomicfile.Write(filepath.Join(m.dir, movingFile), nil, 0o600); err != nil {
 		return err
 	}
-	m.step("noted")
+	m.reportStep("noted")
 	wal := filepath.Join(m.dir, walDir)
 	if err := os.MkdirAll(wal, 0o700); err != nil {
 		return err
@@ -166,18 +166,18 @@ func hasUnusedWAL(dir string) bool {
 // dropUnfinishedMove deletes the marker file of a move, if dir has one. If raft.db still exists, the move has not taken effect,
 // and the unfinished copy in the folder wal is deleted too. Otherwise that folder is the log, and stays.
 func dropUnfinishedMove(dir string) error {
-	note := filepath.Join(dir, movingFile)
-	if _, err := os.Lstat(note); err != nil {
+	marker := filepath.Join(dir, movingFile)
+	if _, err := os.Lstat(marker); err != nil {
 		return ignoreMissing(err)
 	}
 	_, err := os.Lstat(filepath.Join(dir, boltFile))
-	if err == nil {
+	if hasRaftDB := err == nil; hasRaftDB {
 		err = deleteWAL(dir)
 	}
 	if err := errors.Join(ignoreMissing(err), atomicfile.SyncDir(dir)); err != nil {
 		return err
 	}
-	return errors.Join(os.Remove(note), atomicfile.SyncDir(dir))
+	return errors.Join(os.Remove(marker), atomicfile.SyncDir(dir))
 }
 
 func ignoreMissing(err error) error {
@@ -192,9 +192,9 @@ func ignoreMissing(err error) error {
 func (m *move) checkRoom() error {
 	free, total, err := m.disk.usage(m.dir)
 	if err != nil {
-		return nil // as in disk.measure, a disk that cannot be measured counts as one with room
+		return nil // as in disk.measure, a disk that cannot be measured is assumed to have room
 	}
-	if free < max(m.disk.reserve(total), m.disk.fileSize+measureEvery)+2*m.disk.fileSize {
+	if free < max(m.disk.reserve(total), m.disk.fileSize+measureEveryBytes)+2*m.disk.fileSize {
 		return fmt.Errorf("%w: %d MB are free, and the move needs room for a second copy of the log", errNoRoom, free>>20)
 	}
 	return nil
@@ -204,45 +204,45 @@ func (m *move) batchSize() int { return min(moveBatch, int(m.disk.fileSize)/2) }
 
 // takeChanges returns the lowest index that Raft has written since the last call, and the last index of raft.db. The caller holds
 // m.writing.
-func (m *move) takeChanges() (changed, last uint64, err error) {
-	changed, m.lowestStored = m.lowestStored, math.MaxUint64
-	last, err = m.bolt.LastIndex()
-	return changed, last, err
+func (m *move) takeChanges() (firstChanged, lastIndex uint64, err error) {
+	firstChanged, m.lowestStored = m.lowestStored, math.MaxUint64
+	lastIndex, err = m.bolt.LastIndex()
+	return firstChanged, lastIndex, err
 }
 
-// copyEntries extends the copy up to the index last, and returns how many bytes it has copied. It first deletes the
-// copied entries from the index changed on, because Raft may have replaced them.
-func (m *move) copyEntries(ctx context.Context, changed, last uint64) (copied int, err error) {
-	if err := m.dropFrom(min(changed, last+1)); err != nil {
+// copyEntries extends the copy up to lastIndex, and returns how many bytes it has copied. It first deletes the
+// copied entries from firstChanged on, because Raft may have replaced them.
+func (m *move) copyEntries(ctx context.Context, firstChanged, lastIndex uint64) (copiedBytes int, err error) {
+	if err := m.dropFrom(min(firstChanged, lastIndex+1)); err != nil {
 		return 0, err
 	}
 	for {
-		end, err := m.target.LastIndex()
-		if err != nil || end >= last {
-			return copied, err
+		lastCopied, err := m.target.LastIndex()
+		if err != nil || lastCopied >= lastIndex {
+			return copiedBytes, err
 		}
 		if err := errors.Join(ctx.Err(), m.checkRoom()); err != nil {
-			return copied, err
+			return copiedBytes, err
 		}
-		gen := m.journal.damage.current(partLog)
-		batch, size, err := m.bolt.consecutive(end+1, last, m.batchSize())
+		gen := m.journal.damage.generationOf(partLog)
+		batch, size, err := m.bolt.consecutive(lastCopied+1, lastIndex, m.batchSize())
 		if errors.Is(err, ErrCorrupt) {
 			m.journal.damage.note(gen, err)
 		}
 		if err != nil || len(batch) == 0 {
-			return copied, err
+			return copiedBytes, err
 		}
 		// raft-wal allows no gaps. Consul leaves a gap after it has restored a snapshot. That snapshot replaces all entries
 		// before the gap, so the copy starts again after the gap.
-		if batch[0].Index != end+1 {
+		if batch[0].Index != lastCopied+1 {
 			if err := m.dropFrom(0); err != nil {
-				return copied, err
+				return copiedBytes, err
 			}
 		}
 		if err := m.target.StoreLogs(batch); err != nil {
-			return copied, err
+			return copiedBytes, err
 		}
-		copied += size
+		copiedBytes += size
 	}
 }
 
@@ -265,24 +265,24 @@ func bounds(log raft.LogStore) (first, last uint64, err error) {
 func (m *move) finish(ctx context.Context) error {
 	m.writing.Lock()
 	defer m.writing.Unlock()
-	changed, last, err := m.takeChanges()
+	firstChanged, lastIndex, err := m.takeChanges()
 	if err != nil {
 		return err
 	}
-	if _, err := m.copyEntries(ctx, changed, last); err != nil {
+	if _, err := m.copyEntries(ctx, firstChanged, lastIndex); err != nil {
 		return err
 	}
 	if err := errors.Join(m.matchBounds(), m.copyTermAndVote()); err != nil {
 		return err
 	}
-	m.step("complete")
-	old := filepath.Join(m.dir, boltFile)
-	if err := os.Remove(old); err != nil {
-		if _, e := os.Lstat(old); !errors.Is(e, fs.ErrNotExist) { // a failing disk may have deleted it all the same
+	m.reportStep("complete")
+	boltPath := filepath.Join(m.dir, boltFile)
+	if err := os.Remove(boltPath); err != nil {
+		if _, statErr := os.Lstat(boltPath); !errors.Is(statErr, fs.ErrNotExist) { // a failing disk may have deleted it all the same
 			return err
 		}
 	}
-	m.step("raft.db is deleted")
+	m.reportStep("raft.db is deleted")
 	m.switchTo(m.target)
 	return nil
 }
@@ -290,7 +290,7 @@ func (m *move) finish(ctx context.Context) error {
 // matchBounds deletes from the copy the entries that Raft has since deleted from the beginning of raft.db. It returns
 // an error unless the copy and the newest snapshot together have all entries.
 func (m *move) matchBounds() error {
-	first, last, err := bounds(m.bolt)
+	boltFirst, boltLast, err := bounds(m.bolt)
 	if err != nil {
 		return err
 	}
@@ -298,17 +298,17 @@ func (m *move) matchBounds() error {
 	if err != nil {
 		return err
 	}
-	covered := uint64(0) // the last index of the newest snapshot
+	snapshotIndex := uint64(0) // the last index of the newest snapshot
 	if snapshot := m.journal.newestSnapshot.Load(); snapshot != nil {
-		covered = snapshot.Index
+		snapshotIndex = snapshot.Index
 	}
 	switch {
-	case copyLast != last:
-		return fmt.Errorf("the copy ends with entry %d, and raft.db with entry %d", copyLast, last)
-	case copyFirst > covered+1:
-		return fmt.Errorf("raft.db lacks entry %d, and the newest snapshot ends with entry %d", copyFirst-1, covered)
-	case copyFirst < first:
-		return m.target.DeleteRange(copyFirst, first-1)
+	case copyLast != boltLast:
+		return fmt.Errorf("the copy ends with entry %d, and raft.db with entry %d", copyLast, boltLast)
+	case copyFirst > snapshotIndex+1:
+		return fmt.Errorf("raft.db lacks entry %d, and the newest snapshot ends with entry %d", copyFirst-1, snapshotIndex)
+	case copyFirst < boltFirst:
+		return m.target.DeleteRange(copyFirst, boltFirst-1)
 	}
 	return nil
 }
@@ -333,8 +333,8 @@ func copyValue[T any](key string, get func([]byte) (T, error), set func([]byte, 
 	return set([]byte(key), v)
 }
 
-// step tells a test that the move has reached the step with this name.
-func (m *move) step(name string) {
+// reportStep tells a test that the move has reached the step with this name.
+func (m *move) reportStep(name string) {
 	if m.cfg.Wrap.MoveStep != nil {
 		m.cfg.Wrap.MoveStep(name)
 	}

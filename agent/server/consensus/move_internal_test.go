@@ -282,7 +282,7 @@ func TestACrashAtEveryStepOfTheMove(t *testing.T) {
 				t.Errorf("the move has ended before the last %d changes", len(meanwhile))
 			}
 			noError(t, s.acknowledged()(s.storage))
-			noError(t, onlyOwner(s.dir, func(path string, _ fs.FileMode) error { return fmt.Errorf("others may read %s", path) }))
+			noError(t, restrictToOwner(s.dir, func(path string, _ fs.FileMode) error { return fmt.Errorf("others may read %s", path) }))
 			for i, left := range crashes {
 				if err := startAndMove(left.dir, left.check, hadWAL); err != nil {
 					t.Errorf("crash %d, after %q: %v", i, left.after, err)

@@ -40,13 +40,14 @@ type Node struct {
 	// decisionLock is held while this server decides about a request and writes the result to the log
 	// (see fsm.MessageType.LeaderDecides).
 	decisionLock *semaphore.Weighted
-	// settledTerm is the term in which awaitEarlierEntries needs no further barrier. decisionLock guards it.
+	// settledTerm is the term in which all earlier decisions are known to be applied, so that the next decision needs no
+	// barrier (see awaitEarlierEntries). decisionLock guards it.
 	settledTerm uint64
 
-	life   context.Context // ends at Shutdown
-	cancel context.CancelFunc
-	stop   sync.Once
-	tasks  sync.WaitGroup
+	runCtx       context.Context // ends at Shutdown
+	cancel       context.CancelFunc
+	shutdownOnce sync.Once
+	tasks        sync.WaitGroup
 
 	// readyTerm is the last term in which this server led and its barrier was applied. In that
 	// term, this server can answer consistent reads.
@@ -57,7 +58,7 @@ type Node struct {
 	leaderChanges signal                        // see LeaderChanged
 	leaderWatch   leaderWatch
 	candidacy     candidacy
-	leaseMessage  atomic.Pointer[message] // caches the result of quorumConfirmed, with which the lease begins
+	leaseMessage  atomic.Pointer[sentMessage] // caches the result of quorumConfirmed, with which the lease begins
 
 	followers    followers
 	writeGate    *semaphore.Weighted // lets a leadership transfer stop all writes; see writeGateSize
@@ -73,12 +74,12 @@ type Node struct {
 	age           stateAge
 
 	machine       *machine                  // set by start, never changed
-	running       atomic.Pointer[raft.Raft] // same as raft, for functions that Raft calls while it starts
+	startedRaft   atomic.Pointer[raft.Raft] // nil until Raft has started, then equal to raft; for code that Raft calls while it starts
 	caughtUp      atomic.Bool
 	restoredIndex uint64 // index of the snapshot that was restored at the start, or 0; set by start, never changed
-	// resumedAt is when replayAppliedEntries ended, in Unix nanoseconds. A contact that Raft has noted up to then
+	// replayEndedAt is when replayAppliedEntries ended, in Unix nanoseconds. A contact that Raft has noted up to then
 	// is the message of that function, and does not count as contact with a leader.
-	resumedAt atomic.Int64
+	replayEndedAt atomic.Int64
 
 	mu                sync.Mutex    // guards the fields below
 	leadership        *leadership   // nil unless this server leads
@@ -108,7 +109,7 @@ func New(cfg Config) (*Node, error) {
 	n.writeGate, n.diskWatch.onTrouble = semaphore.NewWeighted(writeGateSize), n.resign
 	n.leaderWatch.timeout.Store(int64(cfg.ElectionTimeout()))
 	n.heartbeats, n.received = make(chan raft.RPC, 1), make(chan raft.RPC)
-	n.life, n.cancel = context.WithCancel(context.Background())
+	n.runCtx, n.cancel = context.WithCancel(context.Background())
 	return n, nil
 }
 
@@ -120,8 +121,8 @@ func (n *Node) Start() (err error) {
 	tc := &raft.NetworkTransportConfig{
 		Stream: n.streams, MaxPool: transportPool, Timeout: transportTimeout,
 		Logger: raftLogger{cfg.Log.Named("transport"), time.Now()},
-		// No pipeline: with two messages in flight, Raft can stop for ever to send entries to a follower that has refused
-		// one, and the leader cannot even be shut down. See github.com/hashicorp/raft/issues/612.
+		// No pipeline: with two messages in flight, Raft may never again send entries to a follower that has refused a message,
+		// and the leader cannot even be shut down. See github.com/hashicorp/raft/issues/612.
 		MaxRPCsInFlight: 1,
 	}
 	if cfg.Resolve != nil {
@@ -134,12 +135,12 @@ func (n *Node) Start() (err error) {
 		n.Shutdown()
 		return err
 	}
-	n.tuning.wanted = n.raft.ReloadableConfig()
-	last := n.raft.LastIndex()
+	n.tuning.configured = n.raft.ReloadableConfig()
+	lastAtStart := n.raft.LastIndex()
 	n.tasks.Go(n.receive)
 	n.tasks.Go(n.watchLeadership)
-	n.tasks.Go(func() { n.catchUp(last) })
-	if n.ownTimeout() > 0 {
+	n.tasks.Go(func() { n.catchUp(lastAtStart) })
+	if n.ownElectionTimeout() > 0 {
 		n.tasks.Go(n.watchLeader)
 		n.tasks.Go(n.watchConnections)
 	}
@@ -152,10 +153,10 @@ func (n *Node) Start() (err error) {
 		n.tasks.Go(n.reportDisk)
 	}
 	if n.isOnlyVoter() {
-		n.tasks.Go(func() { n.Stand(n.life) })
-	} else if cfg.Bootstrap.asksPeersFirst() && n.raft.LastIndex() == 0 {
+		n.tasks.Go(func() { n.Stand(n.runCtx) })
+	} else if cfg.Bootstrap.asksPeersFirst() && !n.hasEntries() {
 		n.tasks.Go(n.bootstrap)
-	} else if n.raft.LastIndex() == 0 {
+	} else if !n.hasEntries() {
 		n.log.Info("waiting for the leader of an existing cluster to add this server; to start a new cluster, set bootstrap_expect")
 	}
 	return nil
@@ -178,11 +179,11 @@ func (n *Node) start(rc *raft.Config) (err error) {
 		case err == nil:
 		case n.DiskTrouble() != nil:
 			err = fmt.Errorf("consensus: this server does not start, because %w; repair the disk that has %s", n.DiskTrouble(), n.store.dir)
-		case n.store.snaps.failed != nil:
-			err = n.store.snaps.failed
-		case n.machine.failed != nil:
+		case n.store.snaps.openErr != nil:
+			err = n.store.snaps.openErr
+		case n.machine.restoreErr != nil:
 			err = fmt.Errorf("consensus: the newest snapshot in %s cannot be restored: %w; nothing was changed",
-				filepath.Join(n.store.dir, snapshotDir), n.machine.failed)
+				filepath.Join(n.store.dir, snapshotDir), n.machine.restoreErr)
 		}
 		if err != nil {
 			undo()
@@ -207,9 +208,10 @@ func (n *Node) start(rc *raft.Config) (err error) {
 	if err != nil {
 		return fmt.Errorf("consensus: %w", err)
 	}
-	n.raft.RegisterObserver(raft.NewObserver(nil, false, n.noteLeader))
+	const blocking = false
+	n.raft.RegisterObserver(raft.NewObserver(nil, blocking, n.noteLeader))
 	n.restoredIndex = n.raft.AppliedIndex()
-	n.running.Store(n.raft)
+	n.startedRaft.Store(n.raft)
 	n.store.snaps.started.Store(true)
 	n.machine.started.Store(true)
 	return nil
@@ -230,12 +232,12 @@ func (r resolver) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	if string(id) == cfg.NodeID {
 		return raft.ServerAddress(cfg.Address), nil
 	}
-	configured := ""
-	if running := r.n.running.Load(); running != nil {
-		s, _ := serverWithID(running, string(id))
-		configured = string(s.Address)
+	configuredAddr := ""
+	if startedRaft := r.n.startedRaft.Load(); startedRaft != nil {
+		s, _ := serverWithID(startedRaft, string(id))
+		configuredAddr = string(s.Address)
 	}
-	if addr, ok := cfg.Resolve(string(id), configured); ok {
+	if addr, ok := cfg.Resolve(string(id), configuredAddr); ok {
 		return raft.ServerAddress(addr), nil
 	}
 	return "", ErrUnknownServer
@@ -272,7 +274,7 @@ func (n *Node) Reload(s Settings) error {
 		TrailingLogs: rc.TrailingLogs, SnapshotInterval: rc.SnapshotInterval, SnapshotThreshold: rc.SnapshotThreshold,
 		HeartbeatTimeout: max(rc.HeartbeatTimeout, lease), ElectionTimeout: max(rc.ElectionTimeout, lease),
 	}
-	return n.tune(func(t *tuning) { t.wanted = wanted })
+	return n.tune(func(t *tuning) { t.configured = wanted })
 }
 
 // Halted returns a channel that receives an error when the node cannot go on. The node then applies no more entries,
@@ -305,7 +307,7 @@ func (n *Node) Stats() map[string]string {
 // Shutdown stops Raft. It returns when all goroutines of the node have ended and the log is
 // closed. It may be called more than once, and without Start.
 func (n *Node) Shutdown() {
-	n.stop.Do(func() {
+	n.shutdownOnce.Do(func() {
 		n.cancel()
 		if n.raft == nil { // the node has not started, so the files must stay as they are
 			if n.trans != nil {
@@ -336,13 +338,14 @@ func (n *Node) Shutdown() {
 }
 
 // stopped reports whether Shutdown has begun. From then on, Raft might accept a command and never answer it.
-func (n *Node) stopped() bool { return n.life.Err() != nil }
+func (n *Node) stopped() bool { return n.runCtx.Err() != nil }
 
 // waitFuture waits for the result of a Raft future, until ctx ends or the node stops.
 func (n *Node) waitFuture(ctx context.Context, f raft.Future) error { return n.wait(ctx, nil, f.Error) }
 
-// wait runs call in a goroutine, and waits for its result until ctx ends, the node stops, or the channel resigned is
-// closed. Waiting for call alone could block for ever: when Raft stops, it leaves some futures without a result.
+// wait runs call in a goroutine, and waits for its result until ctx ends, the node stops, or the channel resigned is closed.
+// That channel may be nil. Waiting for call alone could block for ever: when Raft stops, it leaves some futures without a
+// result.
 func (n *Node) wait(ctx context.Context, resigned <-chan struct{}, call func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- call() }()
@@ -353,7 +356,7 @@ func (n *Node) wait(ctx context.Context, resigned <-chan struct{}, call func() e
 		return ErrLeadershipLost
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-n.life.Done():
+	case <-n.runCtx.Done():
 	}
 	select { // Raft is stopping, which gives most futures their result
 	case err := <-done:

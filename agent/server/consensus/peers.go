@@ -29,9 +29,9 @@ type peer struct {
 	NonVoter bool   `json:"non_voter,omitempty"`
 }
 
-// readPeers returns the servers in the file. stored has the servers of the Raft configuration on this server's disk.
-func readPeers(file string, cfg *Config, stored []raft.Server) (*raft.Configuration, error) {
-	if len(stored) == 0 {
+// readPeers returns the servers in the file. oldServers has the servers of the Raft configuration on this server's disk.
+func readPeers(file string, cfg *Config, oldServers []raft.Server) (*raft.Configuration, error) {
+	if len(oldServers) == 0 {
 		return nil, fmt.Errorf("consensus: %s: this server has no data to recover. Check that data_dir is the right folder. "+
 			"To let this server join the others as a new one, delete the file", file)
 	}
@@ -41,10 +41,10 @@ func readPeers(file string, cfg *Config, stored []raft.Server) (*raft.Configurat
 	}
 	if err != nil {
 		return nil, fmt.Errorf("consensus: %w. Nothing was changed: correct the file, or delete it to start without a recovery. "+
-			"List those of these servers that are left: %s", err, formatPeers(stored))
+			"List those of these servers that are left: %s", err, formatPeers(oldServers))
 	}
 	for _, s := range servers {
-		if !slices.ContainsFunc(stored, func(known raft.Server) bool { return known.ID == s.ID }) {
+		if !slices.ContainsFunc(oldServers, func(known raft.Server) bool { return known.ID == s.ID }) {
 			cfg.Log.Warn("a server in the file was not in the cluster: if its id is mistyped, recover again with the right one",
 				"file", file, "id", s.ID)
 		}
@@ -129,12 +129,12 @@ func checkKeys(values map[string]json.RawMessage, nonVoter bool, log hclog.Logge
 	var ignored []string
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		name, value := strings.ToLower(key), string(values[key])
-		known := slices.Contains([]string{"id", "address", "non_voter"}, name)
-		earlier, twice := seen[name]
+		isKnownKey := slices.Contains([]string{"id", "address", "non_voter"}, name)
+		earlierValue, isRepeated := seen[name]
 		switch {
-		case known && twice && earlier != value:
+		case isKnownKey && isRepeated && earlierValue != value:
 			return fmt.Errorf("key %q is written twice", name)
-		case known:
+		case isKnownKey:
 			seen[name] = value
 		case contradictsVote(name, strings.ToLower(strings.Trim(value, `"`)), nonVoter):
 			return fmt.Errorf(`unknown key %.64q; the keys are "id", "address" and "non_voter"`, key)

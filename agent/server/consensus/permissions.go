@@ -22,47 +22,47 @@ import (
 // Setting the umask of the process would be simpler. But it would also affect the agent's log file, which other users
 // may need to read, and the files that check scripts write.
 
-// restrictModes calls onlyOwner for dir, which is DATA/raft, and for the folders to which its symlinks lead.
+// restrictModes calls restrictToOwner for dir, which is DATA/raft, and for the folders to which its symlinks lead.
 func restrictModes(dir string) (err error) {
 	for _, path := range foldersOf(dir) {
 		if folder.IsLink(path) {
 			err = errors.Join(err, restrictLinked(path))
 		} else if path == dir {
-			err = errors.Join(err, onlyOwner(path, os.Chmod))
+			err = errors.Join(err, restrictToOwner(path, os.Chmod))
 		}
 	}
 	return err
 }
 
-// restrictLinked is onlyOwner for the folder to which a symlink leads. Other programs may keep files there. Then these files and the
-// folder keep their modes, and restrictLinked returns an error if other users can enter the folder.
+// restrictLinked is restrictToOwner for the folder to which a symlink leads. Other programs may keep files there. Then these
+// files and the folder keep their modes, and restrictLinked returns an error if other users can enter the folder.
 func restrictLinked(link string) error {
 	target, err := os.Stat(link)
 	if err != nil {
 		return err
 	}
 	entries, err := folder.Entries(link)
-	foreign := ""
+	foreignFile := ""
 	for _, e := range entries {
 		if isOwnEntry(e.Name()) {
-			err = errors.Join(err, onlyOwner(filepath.Join(link, e.Name()), os.Chmod))
-		} else if info, statErr := e.Info(); statErr == nil && info.Mode() != 0o600 { // the files of other packages have this mode
-			foreign = e.Name()
+			err = errors.Join(err, restrictToOwner(filepath.Join(link, e.Name()), os.Chmod))
+		} else if info, statErr := e.Info(); statErr == nil && info.Mode() != 0o600 { // other packages of Lictor write their files with 0600
+			foreignFile = e.Name()
 		}
 	}
 	switch {
 	case target.Mode().Perm()&0o077 == 0:
 		return err
-	case foreign != "":
-		return errors.Join(err, fmt.Errorf("%s leads to a folder that also has %q, and stays open: link a folder of its own", link, foreign))
+	case foreignFile != "":
+		return errors.Join(err, fmt.Errorf("%s leads to a folder that also has %q, and stays open: link a folder of its own", link, foreignFile))
 	}
 	return errors.Join(err, os.Chmod(link, target.Mode().Perm()&0o700))
 }
 
-// onlyOwner removes the permissions for group and others from everything below path. That fails for files that belong
-// to another user. onlyOwner goes on with the remaining files, and returns all errors.
-func onlyOwner(path string, chmod func(string, fs.FileMode) error) error {
-	var failed error
+// restrictToOwner removes the permissions for group and others from everything below path. That fails for files that belong
+// to another user. restrictToOwner goes on with the remaining files, and returns all errors.
+func restrictToOwner(path string, chmod func(string, fs.FileMode) error) error {
+	var allErrs error
 	err := filepath.WalkDir(path, func(path string, d fs.DirEntry, err error) error {
 		if err == nil && folder.IsLostAndFound(d) {
 			return fs.SkipDir
@@ -75,11 +75,11 @@ func onlyOwner(path string, chmod func(string, fs.FileMode) error) error {
 			}
 		}
 		if !errors.Is(err, fs.ErrNotExist) {
-			failed = errors.Join(failed, err)
+			allErrs = errors.Join(allErrs, err)
 		}
 		return nil
 	})
-	return errors.Join(failed, err)
+	return errors.Join(allErrs, err)
 }
 
 // privateFS creates the files of the log.
@@ -88,7 +88,7 @@ type privateFS struct{ *walfs.FS }
 // Create implements types.VFS.
 func (p privateFS) Create(dir, name string, size uint64) (types.WritableFile, error) {
 	f, err := p.FS.Create(dir, name, size)
-	_ = onlyOwner(filepath.Join(dir, name), os.Chmod) // if the file system has no modes, openStorage has logged a warning
+	_ = restrictToOwner(filepath.Join(dir, name), os.Chmod) // if the file system has no modes, openStorage has logged a warning
 	return f, err
 }
 

@@ -42,13 +42,13 @@ var routineLines = []string{
 	"new leader elected, stepping down", "previous log term mis-match", "clearing log suffix",
 }
 
-// electionLines are routine for the first firstElection after the start. Later they mean that a leader was lost.
+// electionLines are routine during startupPeriod, right after the start. Later they mean that a leader was lost.
 var electionLines = []string{
 	"heartbeat timeout reached, starting election",
 	"Election timeout reached, restarting election",
 }
 
-const firstElection = 30 * time.Second
+const startupPeriod = 30 * time.Second
 
 // missingEntryLines are routine if the log does not have the entry. The leader then sends older entries, or a snapshot.
 var missingEntryLines = []string{"failed to get log", "failed to get previous log"}
@@ -68,9 +68,9 @@ func isPeerStopped(err error) bool {
 	return slices.ContainsFunc(peerStopped, func(suffix string) bool { return strings.HasSuffix(err.Error(), suffix) })
 }
 
-// level returns the level at which a line of Raft is logged. given is the level that Raft has chosen.
-func (l raftLogger) level(given hclog.Level, msg string, args []any) hclog.Level {
-	isFirstElection := slices.Contains(electionLines, msg) && time.Since(l.started) < firstElection
+// level returns the level at which a line of Raft is logged. raftLevel is the level that Raft has chosen.
+func (l raftLogger) level(raftLevel hclog.Level, msg string, args []any) hclog.Level {
+	isFirstElection := slices.Contains(electionLines, msg) && time.Since(l.started) < startupPeriod
 	if slices.Contains(routineLines, msg) || isFirstElection {
 		return hclog.Info
 	}
@@ -94,5 +94,5 @@ func (l raftLogger) level(given hclog.Level, msg string, args []any) hclog.Level
 			return hclog.Info
 		}
 	}
-	return given
+	return raftLevel
 }

@@ -33,12 +33,12 @@ const retryWrite = 250 * time.Millisecond
 func (w *raftWrites) retryUntilStored(write func() error) error {
 	for {
 		err := write()
-		if err == nil || w.n.running.Load() == nil { // while Raft starts, an error only makes the start fail
+		if err == nil || w.n.startedRaft.Load() == nil { // while Raft starts, an error only makes the start fail
 			return err
 		}
 		select {
 		case <-time.After(retryWrite):
-		case <-w.n.life.Done():
+		case <-w.n.runCtx.Done():
 			runtime.Goexit()
 		}
 	}
@@ -57,7 +57,7 @@ func (w *raftWrites) StoreLog(entry *raft.Log) error { return w.StoreLogs([]*raf
 func (w *raftWrites) StoreLogs(entries []*raft.Log) error {
 	disk := &w.n.diskWatch
 	limit := hangsAfter + time.Duration(sizeOf(entries))*time.Second/minDiskSpeed
-	store := func() error { return disk.noteResult(true, w.LogStore.StoreLogs(entries)) }
+	store := func() error { return disk.noteResult(entriesWrite, w.LogStore.StoreLogs(entries)) }
 	changesServers := slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == raft.LogConfiguration })
 	if w.truncated.Swap(false) || changesServers {
 		return disk.timed(limit, func() error { return w.retryUntilStored(store) })
@@ -68,7 +68,7 @@ func (w *raftWrites) StoreLogs(entries []*raft.Log) error {
 // DeleteRange implements raft.LogStore.
 func (w *raftWrites) DeleteRange(first, last uint64) error {
 	remove := func() error { return w.LogStore.DeleteRange(first, last) }
-	if end, err := w.LastIndex(); err == nil && last < end {
+	if endOfLog, err := w.LastIndex(); err == nil && last < endOfLog {
 		// This is the compaction after a snapshot. Nothing waits for it, and the next snapshot tries again.
 		return remove()
 	}
@@ -76,7 +76,7 @@ func (w *raftWrites) DeleteRange(first, last uint64) error {
 	w.truncated.Store(true)
 	disk := &w.n.diskWatch
 	return disk.timed(w.n.timeLimit(hangsAfter), func() error {
-		return w.retryUntilStored(func() error { return disk.noteResult(false, remove()) })
+		return w.retryUntilStored(func() error { return disk.noteResult(otherWrite, remove()) })
 	})
 }
 
@@ -93,15 +93,15 @@ func (w *raftWrites) SetUint64(key []byte, value uint64) error {
 		w.voteTerm = value
 		return nil
 	}
-	running := w.n.running.Load()
-	startsElection := running != nil && running.State() == raft.Candidate
+	startedRaft := w.n.startedRaft.Load()
+	startsElection := startedRaft != nil && startedRaft.State() == raft.Candidate
 	// A candidate that stores a new term is starting its own election, and gives that election time to end (see awaitsElection).
 	if startsElection {
 		w.n.candidacy.noteBacking()
 	}
 	disk := &w.n.diskWatch
 	return disk.timed(hangsAfter, func() error {
-		return w.retryUntilStored(func() error { return disk.noteResult(false, w.StableStore.SetUint64(key, value)) })
+		return w.retryUntilStored(func() error { return disk.noteResult(otherWrite, w.StableStore.SetUint64(key, value)) })
 	})
 }
 
@@ -110,10 +110,10 @@ func (w *raftWrites) SetUint64(key []byte, value uint64) error {
 // candidate's log is. So SetUint64 holds the term back, and Set stores it after the candidate.
 func (w *raftWrites) Set(key, value []byte) error {
 	disk := &w.n.diskWatch
-	err := disk.noteResult(false, disk.timed(hangsAfter, func() error { return w.StableStore.Set(key, value) }))
+	err := disk.noteResult(otherWrite, disk.timed(hangsAfter, func() error { return w.StableStore.Set(key, value) }))
 	if err != nil || string(key) != voteCandidateKey {
 		return err
 	}
 	storeTerm := func() error { return w.StableStore.SetUint64([]byte(voteTermKey), w.voteTerm) }
-	return disk.noteResult(false, disk.timed(hangsAfter, storeTerm))
+	return disk.noteResult(otherWrite, disk.timed(hangsAfter, storeTerm))
 }

@@ -19,21 +19,21 @@ import (
 // follower whose main loop waits for a slow disk still counts toward its leader's quorum. The response says only which
 // term this server has. The main loop must answer if the term has to change, or if Raft may be storing a vote.
 func (n *Node) answerHeartbeat(rpc raft.RPC) {
-	m, running := rpc.Command.(*raft.AppendEntriesRequest), n.running.Load()
+	m, startedRaft := rpc.Command.(*raft.AppendEntriesRequest), n.startedRaft.Load()
 	if n.isForeign(m) {
 		rpc.Respond(nil, errForeign)
 		return
 	}
-	needsMainLoop := running == nil || m.Term > running.CurrentTerm() || mayBeVoting(running, m.Term)
+	needsMainLoop := startedRaft == nil || m.Term > startedRaft.CurrentTerm() || mayBeVoting(startedRaft, m.Term)
 	if needsMainLoop {
 		select {
 		case n.heartbeats <- rpc:
-		case <-n.life.Done():
+		case <-n.runCtx.Done():
 		}
 		return
 	}
-	term := running.CurrentTerm()
-	rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: n.header(), Term: term, LastLog: running.LastIndex(), Success: m.Term == term}, nil)
+	term := startedRaft.CurrentTerm()
+	rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: n.header(), Term: term, LastLog: startedRaft.LastIndex(), Success: m.Term == term}, nil)
 	if m.Term < term {
 		return
 	}
@@ -65,7 +65,7 @@ func (n *Node) receive() {
 	for {
 		var rpc raft.RPC
 		select {
-		case <-n.life.Done():
+		case <-n.runCtx.Done():
 			return
 		case rpc = <-n.trans.Consumer():
 		case rpc = <-n.heartbeats:
@@ -102,12 +102,12 @@ func (n *Node) dispatch(rpc raft.RPC) error {
 	return n.deliver(rpc)
 }
 
-// notePreVote returns a channel that forwards Raft's response to a pre-vote request to next. On the way, it measures the
-// duration: Raft 1.7.3 reports pre-votes only under the metric for votes.
+// notePreVote returns a channel that receives Raft's response to a pre-vote request, and forwards it to respChan. On the way,
+// it measures the duration: Raft 1.7.3 reports pre-votes only under the metric for votes.
 //
 // If Raft has granted the pre-vote, notePreVote records that this server "backs" a candidate: the server gives that candidate
 // time to win, and starts no election of its own meanwhile (see awaitsElection).
-func (n *Node) notePreVote(next chan<- raft.RPCResponse) chan<- raft.RPCResponse {
+func (n *Node) notePreVote(respChan chan<- raft.RPCResponse) chan<- raft.RPCResponse {
 	answer, begun := make(chan raft.RPCResponse, 1), time.Now()
 	n.tasks.Go(func() {
 		select {
@@ -116,8 +116,8 @@ func (n *Node) notePreVote(next chan<- raft.RPCResponse) chan<- raft.RPCResponse
 			if preVote, ok := response.Response.(*raft.RequestPreVoteResponse); ok && preVote.Granted {
 				n.candidacy.noteBacking()
 			}
-			next <- response // does not block: the channel has a buffer of one
-		case <-n.life.Done():
+			respChan <- response // does not block: the channel has a buffer of one
+		case <-n.runCtx.Done():
 		}
 	})
 	return answer
@@ -127,16 +127,16 @@ func (n *Node) notePreVote(next chan<- raft.RPCResponse) chan<- raft.RPCResponse
 // Otherwise the sender would time out and retry on one new connection after another, and each waiting request would
 // keep its entries in memory.
 func (n *Node) deliver(rpc raft.RPC) error {
-	hangs := n.diskWatch.beginsToHang.next()
+	beginsToHang := n.diskWatch.beginsToHang.next()
 	if n.diskWatch.hangs() {
 		return n.deliverDespiteDisk(rpc)
 	}
 	select {
 	case n.received <- rpc:
 		return nil
-	case <-hangs:
+	case <-beginsToHang:
 		return errDiskHangs
-	case <-n.life.Done():
+	case <-n.runCtx.Done():
 		return ErrShutdown
 	}
 }
@@ -197,8 +197,8 @@ func (n *Node) inspect(message any) error {
 // inspectEntries is inspect for an AppendEntries request. It records the contact with the leader and its commit index, and then
 // corrects m (see also ahead.go).
 func (n *Node) inspectEntries(m *raft.AppendEntriesRequest) {
-	_, from := sender(m)
-	fromLeader := from != "" && m.Term >= n.raft.CurrentTerm() // the message of replayAppliedEntries has no sender
+	_, senderAddr := sender(m)
+	fromLeader := senderAddr != "" && m.Term >= n.raft.CurrentTerm() // the message of replayAppliedEntries has no sender
 	if fromLeader {
 		n.noteLeaderContact(m)
 	}
@@ -231,7 +231,7 @@ func (n *Node) noteLeaderContact(m *raft.AppendEntriesRequest) {
 	id, addr := sender(m)
 	n.leaderContact.Store(&contact{raft.ServerAddress(addr), raft.ServerID(id), m.Term, time.Now()})
 	// The result of Leader may change with the first message, with a new term, or when a leader that was given up is back.
-	if last == nil || m.Term > last.term || last == n.leaderWatch.lost.Load() {
+	if last == nil || m.Term > last.term || last == n.leaderWatch.lostLeader.Load() {
 		n.leaderChanges.raise()
 	}
 }
@@ -240,7 +240,7 @@ func (n *Node) noteLeaderContact(m *raft.AppendEntriesRequest) {
 // up on that leader, if a later term has begun, or if the message is older than Raft's heartbeat timeout.
 func (n *Node) recentLeaderContact() *contact {
 	last := n.leaderContact.Load()
-	if last == nil || last == n.leaderWatch.lost.Load() || last.term < n.raft.CurrentTerm() {
+	if last == nil || last == n.leaderWatch.lostLeader.Load() || last.term < n.raft.CurrentTerm() {
 		return nil
 	}
 	if time.Since(last.at) > n.raft.ReloadableConfig().HeartbeatTimeout {

@@ -12,6 +12,8 @@ import (
 	"lictor/internal/atomicfile"
 )
 
+// This file recovers a cluster that has lost its quorum for good. peersInfoText explains the procedure to the operator.
+
 const peersInfoText = `If a majority of the servers is lost for good, the others cannot elect a leader.
 To recover, stop every server that is left, and write the same file peers.json
 into this folder of each:

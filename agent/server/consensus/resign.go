@@ -41,11 +41,15 @@ func (n *Node) timeLimit(limit time.Duration) time.Duration {
 
 // resign gives up the leadership, if this server leads and is not the only voter. It does not block.
 func (n *Node) resign(reason error) {
-	if n.running.Load() == nil {
+	if n.startedRaft.Load() == nil {
 		return
 	}
 	term := n.raft.CurrentTerm()
-	if !n.leadsIn(term) || n.isOnlyVoter() || n.resignedTerm.Swap(term) == term {
+	if !n.leadsIn(term) || n.isOnlyVoter() {
+		return
+	}
+	alreadyResigned := n.resignedTerm.Swap(term) == term
+	if alreadyResigned {
 		return
 	}
 	n.resignation.raise()
@@ -64,10 +68,10 @@ func (n *Node) resign(reason error) {
 // start an election after their timeout.
 func (n *Node) nominateSuccessor(term uint64) raft.ServerAddress {
 	voters, _ := n.otherVoters()
-	recently := n.raft.ReloadableConfig().HeartbeatTimeout / 2
+	maxSilence := n.raft.ReloadableConfig().HeartbeatTimeout / 2
 	voters = slices.DeleteFunc(voters, func(s raft.Server) bool {
 		f := n.followers.get(s.ID, term)
-		return f.err != nil || time.Since(f.answered.at) > recently
+		return f.err != nil || time.Since(f.answered.at) > maxSilence
 	})
 	slices.SortFunc(voters, func(a, b raft.Server) int {
 		fa, fb := n.followers.get(a.ID, term), n.followers.get(b.ID, term)
@@ -87,34 +91,34 @@ func (n *Node) nominateSuccessor(term uint64) raft.ServerAddress {
 // random between advancing that index and storing new entries, so under load the index can lag by any number of disk writes.
 func (n *Node) resignOnStall(ctx context.Context) {
 	defer n.stalledSince.Store(nil)
-	progress := n.raft.CommitIndex()
-	n.await(ctx, stallCheckEvery, func() bool {
-		term, now, previous := n.raft.CurrentTerm(), time.Now(), progress
+	storedIndex := n.raft.CommitIndex()
+	n.pollUntil(ctx, stallCheckEvery, func() bool {
+		term, now, previousIndex := n.raft.CurrentTerm(), time.Now(), storedIndex
 		if n.ReadyForConsistentReads() {
 			n.age.noteUpToDate(n.quorumConfirmed(term).at) // Age needs this once this server is a follower again
 		}
-		committed := n.raft.CommitIndex()
-		progress = max(previous, committed, n.quorumStored(term))
-		if progress > previous || committed >= n.raft.LastIndex() {
+		commitIndex := n.raft.CommitIndex()
+		storedIndex = max(previousIndex, commitIndex, n.quorumStored(term))
+		if storedIndex > previousIndex || commitIndex >= n.raft.LastIndex() {
 			n.stalledSince.Store(nil)
 			return false
 		}
 		n.stalledSince.CompareAndSwap(nil, &now)
-		if stall := n.WriteStall(); stall > n.timeLimit(stallLimit) && !n.voterCatchesUp(term, committed) {
+		if stall := n.WriteStall(); stall > n.timeLimit(stallLimit) && !n.isVoterCatchingUp(term, commitIndex) {
 			n.resign(fmt.Errorf("a majority of the servers has not stored its entries for %s", stall.Round(time.Second)))
 		}
 		return false
 	})
 }
 
-// voterCatchesUp reports whether a voter that lacks the uncommitted entries is making progress toward them. Resigning
+// isVoterCatchingUp reports whether a voter that lacks the uncommitted entries is making progress toward them. Resigning
 // would not help then: a new leader would have to start the same replication again.
-func (n *Node) voterCatchesUp(term, committed uint64) bool {
+func (n *Node) isVoterCatchingUp(term, commitIndex uint64) bool {
 	voters, _ := n.otherVoters()
 	return slices.ContainsFunc(voters, func(s raft.Server) bool {
 		f := n.followers.get(s.ID, term)
 		progresses := f.installing || time.Since(f.advancedAt) < stallLimit
-		return progresses && f.err == nil && f.match <= committed
+		return progresses && f.err == nil && f.match <= commitIndex
 	})
 }
 

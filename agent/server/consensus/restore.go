@@ -10,22 +10,22 @@ import (
 )
 
 // Restore replaces the state of the whole cluster by a snapshot. It works only on the leader, and returns when a
-// majority has the snapshot. The restore may go on after ctx has ended. When it has succeeded, the function restored is
+// majority has the snapshot. The restore may go on after ctx has ended. When it has succeeded, onRestored is
 // called, even if Restore has already returned.
 //
 // The function merge returns the snapshot and its size. It may read from the current state
 // who belongs to the cluster (see fsm.Merge): until the restore has ended, no entry can
 // change that. The state machine must accept the snapshot, because Raft cannot undo a restore
 // that fails.
-func (n *Node) Restore(ctx context.Context, meta *raft.SnapshotMeta, merge func() (io.Reader, int64, error), restored func()) error {
+func (n *Node) Restore(ctx context.Context, meta *raft.SnapshotMeta, merge func() (io.Reader, int64, error), onRestored func()) error {
 	n.restoreLock.Lock()
 	term, resigned := n.raft.CurrentTerm(), n.resignation.next()
 	// merge needs all committed entries in the state. Also, Raft refuses a restore while a configuration change is not
 	// committed.
 	err := n.Barrier(ctx)
-	merged, r := *meta, io.Reader(nil)
+	mergedMeta, snapshot := *meta, io.Reader(nil)
 	if err == nil {
-		r, merged.Size, err = merge()
+		snapshot, mergedMeta.Size, err = merge()
 	}
 	if err != nil {
 		n.restoreLock.Unlock()
@@ -34,9 +34,9 @@ func (n *Node) Restore(ctx context.Context, meta *raft.SnapshotMeta, merge func(
 	done := make(chan error, 1)
 	go func() {
 		defer n.restoreLock.Unlock()
-		err := n.withWriteGate(func() error { return n.restore(&merged, &termReader{r, n, term}) })
+		err := n.withWriteGate(func() error { return n.restore(&mergedMeta, &termReader{snapshot, n, term}) })
 		if err == nil {
-			restored()
+			onRestored()
 		}
 		done <- err
 	}()
@@ -47,7 +47,7 @@ func (n *Node) Restore(ctx context.Context, meta *raft.SnapshotMeta, merge func(
 		return ErrLeadershipLost
 	case <-ctx.Done():
 		return leaderError(ctx.Err())
-	case <-n.life.Done():
+	case <-n.runCtx.Done():
 		return ErrShutdown
 	}
 }
@@ -98,7 +98,7 @@ func (r *termReader) Read(p []byte) (int, error) {
 // awaitRestoredState waits while Raft passes the snapshot of a restore to the state machine. Raft panics if it is shut
 // down during that step. The step is over when Raft's applied index is higher than the last index of the replaced log.
 func (n *Node) awaitRestoredState() {
-	for n.replacedLastIndex.Load() >= max(n.raft.AppliedIndex(), 1) {
+	for n.replacedLastIndex.Load() >= max(n.raft.AppliedIndex(), 1) { // replacedLastIndex is 0 outside a restore
 		time.Sleep(catchUpEvery)
 	}
 }

@@ -36,7 +36,7 @@ func (n *Node) Peers() []string {
 // LastIndex returns the index of the last entry of this server's log.
 func (n *Node) LastIndex() uint64 { return n.raft.LastIndex() }
 
-// AppliedIndex returns the index of the last entry that was applied to the state.
+// AppliedIndex returns the index of the last entry that Raft has handed to the state machine.
 func (n *Node) AppliedIndex() uint64 { return n.raft.AppliedIndex() }
 
 // OldestEntryAge returns how long ago the oldest entry of this server's log was added to it, or 0 if
@@ -86,7 +86,7 @@ func (n *Node) RemoveServer(ctx context.Context, id string) error {
 	return ErrUnknownServer
 }
 
-// Stand makes this server start an election at once, as if the leader had transferred the leadership to it. The voters
+// Stand makes this server stand for election at once, as if the leader had transferred the leadership to it. The voters
 // vote although their heartbeat timeout has not passed. An election is safe at any time, but it disturbs a working
 // leader. Call Stand only if no other server can be the leader. If this server is a candidate already, its election goes on, and
 // no new one begins (see startElectionAfter).
@@ -94,13 +94,13 @@ func (n *Node) Stand(ctx context.Context) {
 	select {
 	case n.received <- oneWayRPC(&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}):
 	case <-ctx.Done():
-	case <-n.life.Done():
+	case <-n.runCtx.Done():
 	}
 }
 
 // Leave prepares this server to leave the cluster. Call it before the server leaves gossip:
 // the leader removes servers that have left gossip. If this server is the leader, Leave
-// transfers the leadership to another one. If that fails, it removes this server from the
+// transfers the leadership to another server. If that fails, it removes this server from the
 // cluster, while its own vote still counts. Leave does nothing if this server is the only
 // voter.
 func (n *Node) Leave(ctx context.Context) error {
@@ -118,8 +118,8 @@ func (n *Node) Leave(ctx context.Context) error {
 // AwaitRemoval waits until this server is no longer in the cluster, or ctx ends. It returns
 // at once if this server is the only voter, or was never in a cluster.
 func (n *Node) AwaitRemoval(ctx context.Context) error {
-	return n.await(ctx, 50*time.Millisecond, func() bool {
-		_, member := n.Server(n.cfg.NodeID)
-		return n.isOnlyVoter() || !member
+	return n.pollUntil(ctx, 50*time.Millisecond, func() bool {
+		_, isMember := n.Server(n.cfg.NodeID)
+		return n.isOnlyVoter() || !isMember
 	})
 }

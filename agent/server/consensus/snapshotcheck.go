@@ -18,71 +18,71 @@ import (
 // snapshot and use an older one.
 
 // checkSnapshots checks the newest snapshot in dir (DATA/raft) and returns its last index, or 0 if there is no
-// snapshot. It passes the first bytes of the state to check. Raft checks the rest when it opens the snapshot.
-func checkSnapshots(dir string, check func(head []byte) error) (uint64, error) {
-	newest, term, index, err := newestSnapshot(dir)
-	if newest == "" {
+// snapshot. It passes the first bytes of the state to checkHead. Raft checks the rest when it opens the snapshot.
+func checkSnapshots(dir string, checkHead func(head []byte) error) (uint64, error) {
+	name, term, index, err := newestSnapshot(dir)
+	if name == "" {
 		return 0, err
 	}
-	file := filepath.Join(dir, snapshotDir, newest, snapshotMetaFile)
-	b, err := os.ReadFile(file)
+	metaFile := filepath.Join(dir, snapshotDir, name, snapshotMetaFile)
+	b, err := os.ReadFile(metaFile)
 	if err != nil {
-		return 0, corrupt(dir, file, "%v", err)
+		return 0, corrupt(dir, metaFile, "%v", err)
 	}
 	var meta knownSnapshot
 	if err := json.Unmarshal(b, &meta); err != nil {
-		return 0, corrupt(dir, file, "%v", err)
+		return 0, corrupt(dir, metaFile, "%v", err)
 	}
 	switch {
 	case meta.Version < raft.SnapshotVersionMin || meta.Version > raft.SnapshotVersionMax:
 		return 0, fmt.Errorf("consensus: %s has format %d, and this agent reads %d to %d",
-			file, meta.Version, raft.SnapshotVersionMin, raft.SnapshotVersionMax)
-	case meta.ID != newest || meta.Index != index || meta.Term != term:
-		return 0, corrupt(dir, file, "it is not the description of this snapshot")
+			metaFile, meta.Version, raft.SnapshotVersionMin, raft.SnapshotVersionMax)
+	case meta.ID != name || meta.Index != index || meta.Term != term:
+		return 0, corrupt(dir, metaFile, "it is not the description of this snapshot")
 	}
-	state := filepath.Join(dir, snapshotDir, newest, "state.bin")
-	head, err := firstBytes(state, 16)
+	stateFile := filepath.Join(dir, snapshotDir, name, "state.bin")
+	head, err := firstBytes(stateFile, 16)
 	if err != nil {
-		return 0, corrupt(dir, state, "%v", err)
+		return 0, corrupt(dir, stateFile, "%v", err)
 	}
-	if info, err := os.Stat(state); err == nil && info.Size() != meta.Size {
-		return 0, corrupt(dir, state, "it has %d bytes, and %d according to %s", info.Size(), meta.Size, file)
+	if info, err := os.Stat(stateFile); err == nil && info.Size() != meta.Size {
+		return 0, corrupt(dir, stateFile, "it has %d bytes, and %d according to %s", info.Size(), meta.Size, metaFile)
 	}
-	if err := check(head); err != nil {
+	if err := checkHead(head); err != nil {
 		// The state machine cannot read the snapshot. The checksum tells whether it is damaged, or from another program.
-		if damage := meta.verifyState(state); damage != nil {
-			return 0, corrupt(dir, state, "%v", damage)
+		if damage := meta.verifyState(stateFile); damage != nil {
+			return 0, corrupt(dir, stateFile, "%v", damage)
 		}
-		return 0, unreadable(state, err)
+		return 0, unreadable(stateFile, err)
 	}
 	return index, nil
 }
 
 // newestSnapshot returns the name of the snapshot in dir (DATA/raft) that Raft would use, or "" if there is none.
-func newestSnapshot(dir string) (newest string, term, index uint64, err error) {
+func newestSnapshot(dir string) (name string, term, index uint64, err error) {
 	entries, err := os.ReadDir(filepath.Join(dir, snapshotDir)) // in the order of their names
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return "", 0, 0, fmt.Errorf("consensus: %w", err)
 	}
 	for _, e := range entries {
-		t, i, ok := snapshotName(e.Name())
+		t, i, ok := parseSnapshotName(e.Name())
 		isNewest := cmp.Or(cmp.Compare(t, term), cmp.Compare(i, index)) >= 0 // of two equal ones, the later name wins
 		if e.IsDir() && ok && isNewest {
-			newest, term, index = e.Name(), t, i
+			name, term, index = e.Name(), t, i
 		}
 	}
-	return newest, term, index, nil
+	return name, term, index, nil
 }
 
 // NewestSnapshot returns the state of the newest snapshot below dataDir, or nil if there is none. The caller
 // closes it.
 func NewestSnapshot(dataDir string) (io.ReadCloser, error) {
 	dir := filepath.Join(dataDir, "raft")
-	newest, _, _, err := newestSnapshot(dir)
-	if newest == "" {
+	name, _, _, err := newestSnapshot(dir)
+	if name == "" {
 		return nil, err
 	}
-	f, err := os.Open(filepath.Join(dir, snapshotDir, newest, "state.bin"))
+	f, err := os.Open(filepath.Join(dir, snapshotDir, name, "state.bin"))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil // New reports the damage
 	}
@@ -101,8 +101,8 @@ func firstBytes(file string, n int) ([]byte, error) {
 	return b[:n], ignoreEOF(err)
 }
 
-// snapshotName parses the name of a snapshot, "term-index-milliseconds".
-func snapshotName(name string) (term, index uint64, ok bool) {
+// parseSnapshotName parses the name of a snapshot, "term-index-milliseconds".
+func parseSnapshotName(name string) (term, index uint64, ok bool) {
 	parts := strings.Split(name, "-")
 	if len(parts) != 3 {
 		return 0, 0, false

@@ -14,8 +14,8 @@ import (
 	"lictor/internal/atomicfile"
 )
 
-// errNewer means that an older snapshot is not used because the newest one has failed.
-var errNewer = errors.New("not used: there is a newer one, which has failed")
+// errNewerSnapshotFailed means that an older snapshot is not used because the newest one has failed.
+var errNewerSnapshotFailed = errors.New("not used: there is a newer one, which has failed")
 
 // snapshots wraps Raft's snapshot store. While Raft starts, it refuses to open an older snapshot after the newest one
 // has failed to open. Raft would otherwise fall back to the older snapshot, although the log may lack the entries that
@@ -25,40 +25,40 @@ type snapshots struct {
 	dir     string      // DATA/raft
 	journal *journal    // nil if the snapshots are in memory
 	started atomic.Bool // Raft has started
-	failed  error       // why the first snapshot could not be opened; not used after started is set
+	openErr error       // why the first snapshot could not be opened; not used after started is set
 
 	byID sync.Map // the *knownSnapshot of each snapshot that was remembered and is still on the disk
 
-	mu      sync.Mutex     // guards the fields below
-	known   *knownSnapshot // the newest snapshot; nil if the snapshots are in memory, or if there is none
-	damaged []string       // folders of snapshots that wait to be replaced
+	mu          sync.Mutex     // guards the fields below
+	newestKnown *knownSnapshot // the newest snapshot; nil if the snapshots are in memory, or if there is none
+	damagedDirs []string       // folders of snapshots that wait to be replaced
 }
 
 // Create implements raft.SnapshotStore.
 func (s *snapshots) Create(
 	version raft.SnapshotVersion, index, term uint64, servers raft.Configuration, serversIndex uint64, trans raft.Transport,
 ) (raft.SnapshotSink, error) {
-	out, err := s.SnapshotStore.Create(version, index, term, servers, serversIndex, trans)
+	sink, err := s.SnapshotStore.Create(version, index, term, servers, serversIndex, trans)
 	if err != nil || s.journal == nil {
-		return out, err
+		return sink, err
 	}
-	dir := filepath.Join(s.dir, snapshotDir, out.ID())
+	dir := filepath.Join(s.dir, snapshotDir, sink.ID())
 	if _, err := os.Lstat(dir); err == nil {
 		// A snapshot with this name exists: the name is made of the term, the index and the millisecond. The new snapshot
 		// could not be renamed to it, and Close would then delete the existing one. Try again with a later time.
-		if err := out.Cancel(); err != nil {
+		if err := sink.Cancel(); err != nil {
 			return nil, err
 		}
 		time.Sleep(time.Millisecond)
 		return s.Create(version, index, term, servers, serversIndex, trans)
 	}
-	_ = onlyOwner(dir+unfinishedSuffix, os.Chmod) // as in privateFS.Create, openStorage has warned if modes cannot be set
+	_ = restrictToOwner(dir+unfinishedSuffix, os.Chmod) // as in privateFS.Create, openStorage has warned if modes cannot be set
 	// The library syncs the two files that it has just created, but not their folder.
 	if err := atomicfile.SyncDir(dir + unfinishedSuffix); err != nil {
-		return nil, errors.Join(err, out.Cancel())
+		return nil, errors.Join(err, sink.Cancel())
 	}
-	covered := s.journal.unsaved.Load()
-	return &snapshotSink{SnapshotSink: out, store: s, journal: s.journal, dir: dir, covered: covered, index: index, term: term}, nil
+	coveredBytes := s.journal.bytesSinceSnapshot.Load()
+	return &snapshotSink{SnapshotSink: sink, store: s, journal: s.journal, dir: dir, coveredBytes: coveredBytes, index: index, term: term}, nil
 }
 
 // Open implements raft.SnapshotStore.
@@ -66,12 +66,12 @@ func (s *snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if s.started.Load() {
 		return s.openVerified(id)
 	}
-	if s.failed != nil {
-		return nil, nil, errNewer
+	if s.openErr != nil {
+		return nil, nil, errNewerSnapshotFailed
 	}
 	meta, r, err := s.SnapshotStore.Open(id)
 	if err != nil {
-		s.failed = corrupt(s.dir, filepath.Join(s.dir, snapshotDir, id, "state.bin"), "%v", err)
+		s.openErr = corrupt(s.dir, filepath.Join(s.dir, snapshotDir, id, "state.bin"), "%v", err)
 	}
 	return meta, r, err
 }
@@ -80,10 +80,10 @@ func (s *snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 // disk would stop the log as well. Raft then removes the snapshot.
 type snapshotSink struct {
 	raft.SnapshotSink
-	store   *snapshots
-	journal *journal
-	dir     string // the folder of the snapshot, when it is complete
-	covered int64  // the bytes of the log that this snapshot covers, and no earlier one did
+	store        *snapshots
+	journal      *journal
+	dir          string // the folder of the snapshot, when it is complete
+	coveredBytes int64  // the bytes of the log that this snapshot covers, and no earlier one did
 
 	index, term      uint64 // the last entry of the snapshot
 	size, unmeasured int64  // bytes written in all, and since the disk was measured
@@ -94,7 +94,7 @@ type snapshotSink struct {
 func (s *snapshotSink) Write(b []byte) (int, error) {
 	s.size += int64(len(b))
 	s.unmeasured += int64(len(b))
-	if s.unmeasured >= measureEvery {
+	if s.unmeasured >= measureEveryBytes {
 		s.unmeasured = 0
 		if err := s.journal.disk.measure(0); err != nil {
 			return 0, err
@@ -117,7 +117,7 @@ func (s *snapshotSink) Close() error {
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(s.dir))
 	}
-	s.journal.resetUnsaved(s.size, s.covered)
+	s.journal.noteSnapshotSize(s.size, s.coveredBytes)
 	s.journal.setNewestSnapshot(s.index, s.term)
 	return nil
 }

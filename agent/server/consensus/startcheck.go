@@ -16,44 +16,46 @@ type startCheck struct {
 	cfg *Config
 	// staleSince is when the server last ran, if that is longer ago than server_rejoin_age_max. Otherwise it is zero.
 	staleSince time.Time
-	// postponed is Config.Checked, if that call has to wait for the decision.
-	postponed func() error
+	// postponedChecked is Config.Checked, if that call has to wait for the decision.
+	postponedChecked func() error
 }
 
 // newStartCheck is called before the log is opened. If the server was off for too long, it postpones cfg.Checked until
 // decide has allowed the start. cfg.Checked may update the last-seen time, and a second attempt to start would then
 // pass the check.
 func newStartCheck(cfg *Config) (*startCheck, error) {
-	a := &startCheck{cfg: cfg}
+	c := &startCheck{cfg: cfg}
 	if cfg.RejoinAgeMax <= 0 {
-		return a, nil
+		return c, nil
 	}
-	seen, err := lastSeen(cfg)
+	lastRun, err := lastSeen(cfg)
 	if err != nil {
 		return nil, fmt.Errorf("consensus: find out when this server last ran: %w", err)
 	}
-	if !seen.IsZero() && time.Since(seen) > cfg.RejoinAgeMax {
-		a.staleSince, a.postponed, cfg.Checked = seen, cfg.Checked, func() error { return nil }
+	if !lastRun.IsZero() && time.Since(lastRun) > cfg.RejoinAgeMax {
+		c.staleSince = lastRun
+		c.postponedChecked = cfg.Checked
+		cfg.Checked = func() error { return nil }
 	}
-	return a, nil
+	return c, nil
 }
 
 // decide returns an error if the server must not start. It returns the servers of peers.json, or nil if there is no such file. A
 // server that was off for too long may still start if it has a peers.json, or if no other server has a vote. decide then makes the
 // postponed call of Config.Checked.
-func (a *startCheck) decide(dir string, log Store) (*raft.Configuration, error) {
+func (c *startCheck) decide(dir string, log Store) (*raft.Configuration, error) {
 	_, err := os.Lstat(filepath.Join(dir, peersFile))
-	hasPeersFile, tooOld := err == nil, !a.staleSince.IsZero()
+	hasPeersFile, tooOld := err == nil, !c.staleSince.IsZero()
 	if !hasPeersFile && !tooOld {
 		return nil, nil
 	}
-	stored, err := storedServers(dir, log)
+	oldServers, err := storedServers(dir, log)
 	if err != nil {
 		return nil, err
 	}
 	var peers *raft.Configuration
 	if hasPeersFile {
-		peers, err = readPeers(filepath.Join(dir, peersFile), a.cfg, stored)
+		peers, err = readPeers(filepath.Join(dir, peersFile), c.cfg, oldServers)
 		if err != nil {
 			return nil, err
 		}
@@ -61,18 +63,18 @@ func (a *startCheck) decide(dir string, log Store) (*raft.Configuration, error) 
 	if !tooOld {
 		return peers, nil
 	}
-	otherVoter := func(s raft.Server) bool { return s.Suffrage == raft.Voter && string(s.ID) != a.cfg.NodeID }
+	isOtherVoter := func(s raft.Server) bool { return s.Suffrage == raft.Voter && string(s.ID) != c.cfg.NodeID }
 	switch {
 	case hasPeersFile:
-		a.cfg.Log.Warn("this server was off for longer than server_rejoin_age_max, and starts because of peers.json",
-			"last_seen", a.staleSince)
-	case slices.ContainsFunc(stored, otherVoter):
-		return nil, tooOldError(a.cfg, a.staleSince)
-	case len(stored) > 0:
-		a.cfg.Log.Warn("this server was off for longer than server_rejoin_age_max, and starts because no other server has a vote",
-			"last_seen", a.staleSince)
+		c.cfg.Log.Warn("this server was off for longer than server_rejoin_age_max, and starts because of peers.json",
+			"last_seen", c.staleSince)
+	case slices.ContainsFunc(oldServers, isOtherVoter):
+		return nil, tooOldError(c.cfg, c.staleSince)
+	case len(oldServers) > 0:
+		c.cfg.Log.Warn("this server was off for longer than server_rejoin_age_max, and starts because no other server has a vote",
+			"last_seen", c.staleSince)
 	}
-	return peers, a.postponed()
+	return peers, c.postponedChecked()
 }
 
 // storedServers returns the servers of the newest Raft configuration in the log or the snapshot, or none if there is no data.
@@ -82,7 +84,7 @@ func storedServers(dir string, log Store) (servers []raft.Server, err error) {
 			err = corrupt(dir, dir, "%v", p)
 		}
 	}()
-	snapshot, _, covered, err := newestSnapshot(dir)
+	snapshot, _, snapshotIndex, err := newestSnapshot(dir)
 	if err != nil {
 		return nil, err
 	}
@@ -90,7 +92,7 @@ func storedServers(dir string, log Store) (servers []raft.Server, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("consensus: %w", err)
 	}
-	for i := last; i > covered; i-- {
+	for i := last; i > snapshotIndex; i-- {
 		var entry raft.Log
 		if err := log.GetLog(i, &entry); err != nil {
 			return nil, corrupt(dir, dir, "entry %d of the log cannot be read: %v", i, err)

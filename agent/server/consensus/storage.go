@@ -41,10 +41,10 @@ const (
 	peersFile        = "peers.json"
 	peersInfo        = "peers.info"
 	endFile          = "end.json"
-	restoringFile    = "restoring"    // exists while storage.restoring is set; it is empty
-	contradictedFile = "contradicted" // names a snapshot that must not be used
-	boltFile         = "raft.db"      // the log of older releases of Consul
-	metadataFile     = "server_metadata.json"
+	restoringFile    = "restoring"            // exists while storage.restoring is set; it is empty
+	contradictedFile = "contradicted"         // names a snapshot that must not be used
+	boltFile         = "raft.db"              // the log of older releases of Consul
+	metadataFile     = "server_metadata.json" // this file is directly in DATA
 )
 
 // unfinishedSuffix ends the name of a snapshot that is being written. The library ignores such a folder.
@@ -62,7 +62,7 @@ func openStorage(cfg *Config) (_ *storage, err error) {
 		}, nil
 	}
 	st := &storage{dir: filepath.Join(cfg.DataDir, "raft")}
-	start, err := newStartCheck(cfg)
+	check, err := newStartCheck(cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -79,67 +79,67 @@ func openStorage(cfg *Config) (_ *storage, err error) {
 	if err := os.MkdirAll(folder, 0o700); err != nil {
 		return nil, fmt.Errorf("consensus: %w", err)
 	}
-	newest, err := checkSnapshots(st.dir, cfg.CheckSnapshot)
+	snapshotIndex, err := checkSnapshots(st.dir, cfg.CheckSnapshot)
 	if err != nil {
 		return nil, err
 	}
 	disk := newDisk(st.dir, cfg.SegmentSize, cfg.DiskUsage)
 	disk.minFree.Store(cfg.Settings.MinFreeDisk)
-	w, err := openLog(st.dir, hasRaftDB, newest, cfg, disk)
+	diskLog, err := openLog(st.dir, hasRaftDB, snapshotIndex, cfg, disk)
 	if err != nil {
 		return nil, err
 	}
-	st.movable, _ = w.(*movableLog)
-	st.files, st.close, st.damage = w, w.Close, newDamage(cfg.Log)
+	st.movable, _ = diskLog.(*movableLog)
+	st.files, st.close, st.damage = diskLog, diskLog.Close, newDamage(cfg.Log)
 	defer func() {
 		if err != nil {
-			w.Close()
+			diskLog.Close()
 		}
 	}()
 	// Check that no entries are missing: neither between the newest snapshot and the log, nor at the end of the log.
-	first, _ := w.FirstIndex()
-	last, err := w.LastIndex()
+	firstIndex, _ := diskLog.FirstIndex()
+	lastIndex, err := diskLog.LastIndex()
 	if err != nil {
 		return nil, fmt.Errorf("consensus: %w", err)
 	}
-	if first > newest+1 {
+	if firstIndex > snapshotIndex+1 {
 		return nil, corrupt(st.dir, filepath.Join(st.dir, snapshotDir),
-			"the log begins with entry %d, and the newest snapshot ends with entry %d", first, newest)
+			"the log begins with entry %d, and the newest snapshot ends with entry %d", firstIndex, snapshotIndex)
 	}
 	var newestEntry raft.Log
-	if last > 0 {
-		if err := w.GetLog(last, &newestEntry); err != nil {
+	if lastIndex > 0 {
+		if err := diskLog.GetLog(lastIndex, &newestEntry); err != nil {
 			return nil, fmt.Errorf("consensus: %w", err)
 		}
 	}
-	if err := st.checkEnd(last, newestEntry.Term, newest); err != nil {
+	if err := st.checkEnd(lastIndex, newestEntry.Term, snapshotIndex); err != nil {
 		return nil, err
 	}
-	st.peers, err = start.decide(st.dir, w)
+	st.peers, err = check.decide(st.dir, diskLog)
 	if err != nil {
 		return nil, err
 	}
-	if log, ok := w.(*walLog); ok {
+	if log, ok := diskLog.(*walLog); ok {
 		// All checks have passed, so the files may be changed. A full disk does not stop the start: then the repair has only failed
 		// to create the next file, and the next write tries again.
 		if err := log.repair(); err != nil && !errors.Is(err, syscall.ENOSPC) {
 			return nil, fmt.Errorf("consensus: prepare the log in %s for writes: %w", folder, err)
 		}
 	}
-	files, list, err := st.openSnapshots(cfg, newest, first, last)
+	snapshotStore, metas, err := st.openSnapshots(cfg, snapshotIndex, firstIndex, lastIndex)
 	if err != nil {
 		return nil, err
 	}
-	if err := st.stackStores(cfg, w, disk, files, list); err != nil {
+	if err := st.stackStores(cfg, diskLog, disk, snapshotStore, metas); err != nil {
 		return nil, err
 	}
 	return st, nil
 }
 
-// openSnapshots opens the snapshot store, and lists the snapshots that may be used, the newest first. newest is the
-// index that checkSnapshots has returned. The log has the entries from first to last.
-func (st *storage) openSnapshots(cfg *Config, newest, first, last uint64) (raft.SnapshotStore, []*raft.SnapshotMeta, error) {
-	files, err := raft.NewFileSnapshotStoreWithLogger(st.dir, snapshotsKept, cfg.Log)
+// openSnapshots opens the snapshot store, and lists the snapshots that may be used, the newest first. snapshotIndex is the
+// result of checkSnapshots.
+func (st *storage) openSnapshots(cfg *Config, snapshotIndex, firstLogIndex, lastLogIndex uint64) (raft.SnapshotStore, []*raft.SnapshotMeta, error) {
+	snapshotStore, err := raft.NewFileSnapshotStoreWithLogger(st.dir, snapshotsKept, cfg.Log)
 	if err != nil {
 		return nil, nil, fmt.Errorf("consensus: snapshots in %s: %w", st.dir, err)
 	}
@@ -147,14 +147,14 @@ func (st *storage) openSnapshots(cfg *Config, newest, first, last uint64) (raft.
 		cfg.Log.Warn("other users of this machine may be able to read the log and the snapshots, which have all tokens: "+
 			"make the agent's user the owner of these files", "dir", st.dir, "error", err)
 	}
-	list, err := files.List()
+	metas, err := snapshotStore.List()
 	if err != nil {
 		return nil, nil, fmt.Errorf("consensus: %w", err)
 	}
-	if len(list) > 0 && list[0].Index != newest {
+	if len(metas) > 0 && metas[0].Index != snapshotIndex {
 		return nil, nil, corrupt(st.dir, filepath.Join(st.dir, snapshotDir), "an older snapshot has the term or index of a newer one")
 	}
-	list, err = st.findAbandoned(list, first, last)
+	metas, err = st.findAbandoned(metas, firstLogIndex, lastLogIndex)
 	if err != nil {
 		return nil, nil, fmt.Errorf("consensus: %w", err)
 	}
@@ -162,38 +162,37 @@ func (st *storage) openSnapshots(cfg *Config, newest, first, last uint64) (raft.
 		cfg.Log.Warn("the restore of a snapshot was cut off, and this server goes on without it: restore it again if you need it",
 			"snapshot", filepath.Base(st.abandoned[0]))
 	}
-	return files, list, nil
+	return snapshotStore, metas, nil
 }
 
 // stackStores builds the stores that Raft uses on top of the open files: the journal, the cache and the snapshot store.
-func (st *storage) stackStores(cfg *Config, log logFiles, d *disk, files raft.SnapshotStore, list []*raft.SnapshotMeta) (err error) {
+func (st *storage) stackStores(cfg *Config, log logFiles, d *disk, snapshotStore raft.SnapshotStore, metas []*raft.SnapshotMeta) (err error) {
 	store := wrapped[Store](cfg.Wrap.Log, log)
-	st.journal, err = newJournal(st.dir, store, d, st.damage, list)
+	st.journal, err = newJournal(st.dir, store, d, st.damage, metas)
 	if err != nil {
 		return fmt.Errorf("consensus: %w", err)
 	}
-	st.snaps = &snapshots{SnapshotStore: wrapped(cfg.Wrap.Snapshots, files), dir: st.dir, journal: st.journal}
-	if len(list) > 0 {
-		if err := st.snaps.remember(list[0].ID); err != nil {
+	st.snaps = &snapshots{SnapshotStore: wrapped(cfg.Wrap.Snapshots, snapshotStore), dir: st.dir, journal: st.journal}
+	if len(metas) > 0 {
+		if err := st.snaps.remember(metas[0].ID); err != nil {
 			return fmt.Errorf("consensus: %w", err)
 		}
 	}
-	recent, err := raft.NewLogCache(logCacheSize, st.journal)
+	cache, err := raft.NewLogCache(logCacheSize, st.journal)
 	if err != nil {
 		return fmt.Errorf("consensus: %w", err)
 	}
-	st.logs, st.stable = &entryCache{recent, st.journal}, store
+	st.logs, st.stable = &entryCache{cache, st.journal}, store
 	if cfg.NoLogCache {
 		st.logs = st.journal
 	}
 	return nil
 }
 
-// openLog checks the log for damage, calls cfg.Checked, and opens the log. bolt says whether the log is in raft.db.
-// newest is the last index of the newest snapshot.
-func openLog(dir string, bolt bool, newest uint64, cfg *Config, d *disk) (logFiles, error) {
-	if !bolt {
-		if err := checkWAL(dir, newest, cfg.CheckEntry); err != nil {
+// openLog checks the log for damage, calls cfg.Checked, and opens the log. snapshotIndex is the last index of the newest snapshot.
+func openLog(dir string, hasRaftDB bool, snapshotIndex uint64, cfg *Config, d *disk) (logFiles, error) {
+	if !hasRaftDB {
+		if err := checkWAL(dir, snapshotIndex, cfg.CheckEntry); err != nil {
 			return nil, err
 		}
 		if err := cfg.Checked(); err != nil {
@@ -201,15 +200,15 @@ func openLog(dir string, bolt bool, newest uint64, cfg *Config, d *disk) (logFil
 		}
 		return openWAL(dir, d, cfg.Log, cfg.Wrap)
 	}
-	w, err := openBolt(dir, newest, cfg.CheckEntry)
+	bolt, err := openBolt(dir, snapshotIndex, cfg.CheckEntry)
 	if err != nil {
 		return nil, err
 	}
 	if err := cfg.Checked(); err != nil {
-		w.Close()
+		bolt.Close()
 		return nil, err
 	}
-	return newMovableLog(dir, w, cfg, d), nil
+	return newMovableLog(dir, bolt, cfg, d), nil
 }
 
 // logFiles has the log, the term and the vote on disk.
@@ -217,7 +216,7 @@ type logFiles interface {
 	raft.LogStore
 	raft.StableStore
 	io.Closer
-	// keepFrom deletes the entries before first, so that no file keeps their bytes. It returns an entryError if it cannot
+	// keepFrom deletes the entries before the index first, so that no file keeps their bytes. It returns an entryError if it cannot
 	// read one of the entries that stay.
 	keepFrom(first uint64) error
 	// verifyVote compares the term and the vote on the disk with the copy in memory, and rewrites them if they differ. It
@@ -294,8 +293,8 @@ func (st *storage) newestSnapshot() *raft.Log {
 	return st.journal.newestSnapshot.Load()
 }
 
-// pathsWithSuffix returns the paths in dir that end with suffix. There are none if dir does not exist. filepath.Glob would take
-// the name of the data directory for a pattern.
+// pathsWithSuffix returns the paths in dir that end with suffix. There are none if dir does not exist. filepath.Glob is not
+// used, because it would interpret the name of the data directory as a pattern.
 func pathsWithSuffix(dir, suffix string) (paths []string, err error) {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {

@@ -23,12 +23,12 @@ func (a address) String() string  { return string(a) }
 // and opens others with Config.Dial. It tracks the open connections so that it can close
 // them. A connection to the node itself is a pipe.
 type streams struct {
-	self   address
-	dial   func(ctx context.Context, addr string) (net.Conn, error)
-	in     chan net.Conn   // passes incoming connections from handOver to Accept
-	hungUp chan struct{}   // receives a value when an incoming connection has ended
-	life   context.Context // ends at Close
-	cancel context.CancelFunc
+	self     address
+	dial     func(ctx context.Context, addr string) (net.Conn, error)
+	incoming chan net.Conn   // passes incoming connections from handOver to Accept
+	hungUp   chan struct{}   // receives a value when an incoming connection has ended
+	runCtx   context.Context // ends at Close
+	cancel   context.CancelFunc
 
 	mu   sync.Mutex // guards open
 	open map[*stream]struct{}
@@ -36,16 +36,16 @@ type streams struct {
 
 func newStreams(cfg *Config) *streams {
 	s := &streams{self: address(cfg.Address), dial: cfg.Dial, open: map[*stream]struct{}{}}
-	s.in, s.hungUp = make(chan net.Conn), make(chan struct{}, 1)
-	s.life, s.cancel = context.WithCancel(context.Background())
+	s.incoming, s.hungUp = make(chan net.Conn), make(chan struct{}, 1)
+	s.runCtx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
 
 // stream is one open Raft connection.
 type stream struct {
 	net.Conn
-	owner  *streams
-	dialed time.Time // when the connection was opened, if Raft may keep it in its pool; zero for all other connections
+	owner    *streams
+	dialedAt time.Time // when the connection was opened, if Raft may keep it in its pool; zero for all other connections
 }
 
 func (c *stream) Close() error {
@@ -56,11 +56,11 @@ func (c *stream) Close() error {
 }
 
 // track adds an open connection. If the layer is closed, it closes conn and returns nil.
-func (s *streams) track(conn net.Conn, dialed time.Time) *stream {
-	c := &stream{Conn: conn, owner: s, dialed: dialed}
+func (s *streams) track(conn net.Conn, dialedAt time.Time) *stream {
+	c := &stream{Conn: conn, owner: s, dialedAt: dialedAt}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.life.Err() != nil {
+	if s.runCtx.Err() != nil {
 		conn.Close()
 		return nil
 	}
@@ -76,8 +76,8 @@ func (s *streams) handOver(conn net.Conn) {
 		return
 	}
 	select {
-	case s.in <- &inbound{stream: c}:
-	case <-s.life.Done():
+	case s.incoming <- &inbound{stream: c}:
+	case <-s.runCtx.Done():
 		c.Close()
 	}
 }
@@ -87,15 +87,15 @@ func (s *streams) closeAll() { s.closeIf(func(*stream) bool { return true }) }
 
 // closeDialedBefore closes the connections of the pool that are older than t.
 func (s *streams) closeDialedBefore(t time.Time) {
-	s.closeIf(func(c *stream) bool { return !c.dialed.IsZero() && c.dialed.Before(t) })
+	s.closeIf(func(c *stream) bool { return !c.dialedAt.IsZero() && c.dialedAt.Before(t) })
 }
 
-func (s *streams) closeIf(chosen func(*stream) bool) {
+func (s *streams) closeIf(shouldClose func(*stream) bool) {
 	s.mu.Lock()
 	open := slices.Collect(maps.Keys(s.open))
 	s.mu.Unlock()
 	for _, c := range open {
-		if chosen(c) {
+		if shouldClose(c) {
 			c.Close()
 		}
 	}
@@ -104,9 +104,9 @@ func (s *streams) closeIf(chosen func(*stream) bool) {
 // Accept implements net.Listener.
 func (s *streams) Accept() (net.Conn, error) {
 	select {
-	case c := <-s.in:
+	case c := <-s.incoming:
 		return c, nil
-	case <-s.life.Done():
+	case <-s.runCtx.Done():
 		return nil, net.ErrClosed
 	}
 }
@@ -123,7 +123,8 @@ func (s *streams) Close() error {
 
 // Dial implements raft.StreamLayer.
 func (s *streams) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	return s.connect(addr, timeout, true)
+	const pooled = true
+	return s.connect(addr, timeout, pooled)
 }
 
 // connect opens a connection. pooled says whether it may be kept for more messages.
@@ -133,7 +134,7 @@ func (s *streams) connect(addr raft.ServerAddress, timeout time.Duration, pooled
 		s.handOver(far)
 		return s.outbound(near, pooled)
 	}
-	ctx, cancel := context.WithTimeout(s.life, timeout)
+	ctx, cancel := context.WithTimeout(s.runCtx, timeout)
 	defer cancel()
 	conn, err := s.dial(ctx, string(addr))
 	if err != nil {
@@ -143,11 +144,11 @@ func (s *streams) connect(addr raft.ServerAddress, timeout time.Duration, pooled
 }
 
 func (s *streams) outbound(conn net.Conn, pooled bool) (net.Conn, error) {
-	var dialed time.Time
+	var dialedAt time.Time
 	if pooled {
-		dialed = time.Now()
+		dialedAt = time.Now()
 	}
-	c := s.track(conn, dialed)
+	c := s.track(conn, dialedAt)
 	if c == nil {
 		return nil, net.ErrClosed
 	}

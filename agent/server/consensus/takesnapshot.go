@@ -23,15 +23,15 @@ func isConfigChangePending(err error) bool {
 // Snapshot takes a snapshot of the state that this server has applied, and opens it. If Raft has nothing new for a snapshot, it
 // opens the newest existing one. The caller closes the reader.
 func (n *Node) Snapshot(ctx context.Context) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	var f raft.SnapshotFuture
+	var future raft.SnapshotFuture
 	var err error
-	end := time.Now().Add(snapshotRetryTimeout)
+	deadline := time.Now().Add(snapshotRetryTimeout)
 	trySnapshot := func() (done bool) {
-		f = n.raft.Snapshot()
-		err = n.waitFuture(ctx, f)
-		return !isConfigChangePending(err) || time.Now().After(end)
+		future = n.raft.Snapshot()
+		err = n.waitFuture(ctx, future)
+		return !isConfigChangePending(err) || time.Now().After(deadline)
 	}
-	if waitErr := n.await(ctx, 50*time.Millisecond, trySnapshot); waitErr != nil {
+	if waitErr := n.pollUntil(ctx, 50*time.Millisecond, trySnapshot); waitErr != nil {
 		return nil, nil, waitErr
 	}
 	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
@@ -47,5 +47,5 @@ func (n *Node) Snapshot(ctx context.Context) (*raft.SnapshotMeta, io.ReadCloser,
 	if err != nil {
 		return nil, nil, err
 	}
-	return f.Open()
+	return future.Open()
 }

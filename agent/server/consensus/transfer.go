@@ -41,9 +41,9 @@ func (n *Node) TransferLeadership(ctx context.Context, id string) error {
 	defer n.transferring.Store(false)
 	stepTimeout := max(n.raft.ReloadableConfig().ElectionTimeout, minTransferStep)
 
-	finding, cancel := context.WithTimeout(ctx, stepTimeout)
+	searchCtx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	successor, err := n.awaitSuccessor(finding, term, candidates)
+	successor, err := n.awaitSuccessor(searchCtx, term, candidates)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("%w: %s does not answer, or lacks entries; this server still leads", errTransferTimeout, addresses(candidates))
 	}
@@ -51,9 +51,9 @@ func (n *Node) TransferLeadership(ctx context.Context, id string) error {
 		return err
 	}
 
-	handing, cancel := context.WithTimeout(ctx, stepTimeout)
+	handOverCtx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	err = n.handOver(handing, term, successor)
+	err = n.handOver(handOverCtx, term, successor)
 	switch {
 	case !n.leadsIn(term) && !n.stopped(): // this server has stopped leading, which is the success, whatever err is
 		return nil
@@ -94,12 +94,12 @@ func addresses(servers []raft.Server) string {
 // awaitSuccessor returns the first candidate that accepts a message sent after this call began, and that has all
 // entries that the log had when the call began.
 func (n *Node) awaitSuccessor(ctx context.Context, term uint64, candidates []raft.Server) (raft.Server, error) {
-	asked, last := n.followers.lastSent(), n.raft.LastIndex()
+	lastBeforeCall, lastIndex := n.followers.lastSentNumber(), n.raft.LastIndex()
 	found := -1
 	err := n.awaitFollowers(ctx, term, func() bool {
 		found = slices.IndexFunc(candidates, func(s raft.Server) bool {
 			f := n.followers.get(s.ID, term)
-			return f.accepted.number > asked && f.match >= last
+			return f.accepted.number > lastBeforeCall && f.match >= lastIndex
 		})
 		return found >= 0
 	})
@@ -117,14 +117,15 @@ func (n *Node) handOver(ctx context.Context, term uint64, successor raft.Server)
 		return err
 	}
 	defer n.writeGate.Release(writeGateSize)
-	hasAll := func() bool { return n.followers.get(successor.ID, term).match >= n.raft.LastIndex() }
-	if err := n.awaitFollowers(ctx, term, hasAll); err != nil {
+	hasWholeLog := func() bool { return n.followers.get(successor.ID, term).match >= n.raft.LastIndex() }
+	if err := n.awaitFollowers(ctx, term, hasWholeLog); err != nil {
 		return err
 	}
 	if err := n.wait(ctx, nil, func() error { return n.sendTimeoutNow(successor) }); err != nil {
 		return err
 	}
-	return n.awaitFollowers(ctx, term, func() bool { return false })
+	never := func() bool { return false } // only the end of the leadership, of ctx or of the node ends this wait
+	return n.awaitFollowers(ctx, term, never)
 }
 
 // sendTimeoutNow makes another server start an election at once. The voters vote in it although they still have a

@@ -22,7 +22,7 @@ func (t *transport) Consumer() <-chan raft.RPC { return t.n.received }
 // SetHeartbeatHandler implements raft.Transport. It drops the handler: see Node.answerHeartbeat.
 func (t *transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
-// AppendEntries implements raft.Transport. Heartbeats take this way too.
+// AppendEntries implements raft.Transport. Raft sends its heartbeats through this method too.
 func (t *transport) AppendEntries(
 	id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
@@ -64,10 +64,10 @@ const followerCheckEvery = 100 * time.Millisecond
 // awaitReachable blocks while the heartbeats to a follower fail. That keeps Raft's backoff short: Raft doubles its
 // pause after each failed attempt to replicate, and would send nothing for up to 10 s after the follower is back.
 func (n *Node) awaitReachable(id raft.ServerID, term uint64) {
-	if n.running.Load() == nil {
+	if n.startedRaft.Load() == nil {
 		return
 	}
-	_ = n.await(n.life, followerCheckEvery, func() bool {
+	_ = n.pollUntil(n.runCtx, followerCheckEvery, func() bool {
 		return !n.replicatesTo(id, term) || !n.followers.get(id, term).unreachable
 	})
 }
@@ -80,12 +80,12 @@ func (n *Node) awaitReachable(id raft.ServerID, term uint64) {
 func (n *Node) delayRepeatedSnapshot(id raft.ServerID, req *raft.InstallSnapshotRequest) {
 	f := n.followers.get(id, req.Term)
 	pause := f.pauseBeforeSnapshot(req.LastLogIndex)
-	if pause == 0 || n.running.Load() == nil {
+	if pause == 0 || n.startedRaft.Load() == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(n.life, pause)
+	ctx, cancel := context.WithTimeout(n.runCtx, pause)
 	defer cancel()
-	_ = n.await(ctx, followerCheckEvery, func() bool { return !n.replicatesTo(id, req.Term) })
+	_ = n.pollUntil(ctx, followerCheckEvery, func() bool { return !n.replicatesTo(id, req.Term) })
 }
 
 // replicatesTo reports whether this server leads in term, and the server id is in the Raft configuration.
@@ -113,8 +113,8 @@ func (t *transport) RequestVote(
 	id raft.ServerID, addr raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
 ) error {
 	if req.Term == t.n.candidacy.term.Load() {
-		// A campaign has started this election with Stand, so Raft marks it as a leadership transfer. With that mark, even a
-		// server that still has a leader would vote.
+		// This server has started the election early, with Stand (see campaign.go), so Raft marks it as a leadership transfer.
+		// With that mark, even a server that still has a leader would vote.
 		ordinary := *req
 		ordinary.LeadershipTransfer = false
 		req = &ordinary

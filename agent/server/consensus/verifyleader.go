@@ -12,19 +12,28 @@ import (
 	"lictor/rpc/wire"
 )
 
+// Before a consistent read, a leader must prove that it still leads. The proof is that a quorum has answered messages that
+// were sent after the read began. All messages to followers are numbered for this purpose (see followers.go).
+//
+// The result of Raft's own VerifyLeader is not safe to use: it accepts responses from non-voters, and responses to messages
+// that were sent before the call.
+
 // VerifyLeader asks a majority of the voters whether this server still leads. It returns nil if this server was the
 // leader at some moment after the call began. The state that this server has applied by then is up to date.
 func (n *Node) VerifyLeader(ctx context.Context) error {
 	if !n.IsLeader() {
 		return wire.ErrNoLeader
 	}
-	// Concurrent callers share one check. The argument true restricts each caller to a check that began after its own call.
-	_, err := n.leaderChecks.Do(ctx, "", true, func() (struct{}, error) { return struct{}{}, n.verifyLeader(ctx) })
+	// Concurrent callers share one check, but only a check that began after their own call.
+	const sharedKey, onlyFreshCheck = "", true
+	_, err := n.leaderChecks.Do(ctx, sharedKey, onlyFreshCheck, func() (struct{}, error) { return struct{}{}, n.verifyLeader(ctx) })
 	return err
 }
 
 // verifyLeader is one check of VerifyLeader.
 func (n *Node) verifyLeader(ctx context.Context) error {
+	// readyTerm is the last term in which this server, as the leader, has applied the entries of earlier leaders. On a new
+	// leader that has not done so yet, it is an older term, and confirmTerm fails.
 	term := n.readyTerm.Load()
 	if err := n.confirmTerm(ctx, term); err != nil {
 		return err
@@ -35,41 +44,48 @@ func (n *Node) verifyLeader(ctx context.Context) error {
 	// A restore is not committed yet. The state may come from a snapshot that the other servers do not have, and may never
 	// get. Wait for the end of the restore, and then check that this server still leads.
 	restoreOrTermEnded := func() bool { return !n.store.restoring.Load() || !n.leadsIn(term) }
-	if err := n.await(ctx, catchUpEvery, restoreOrTermEnded); err != nil {
+	if err := n.pollUntil(ctx, catchUpEvery, restoreOrTermEnded); err != nil {
 		return err
 	}
-	return n.awaitFollowers(ctx, term, func() bool { return true }) // does not wait, but fails unless this server leads in term
+	if !n.leadsIn(term) {
+		return wire.ErrNoLeader
+	}
+	return nil
 }
 
 // askAllAfter is how long confirmTerm waits for the fastest voters before it asks all servers.
 const askAllAfter = 10 * time.Millisecond
 
-// confirmTerm waits until a quorum has answered messages of term that were sent after the call began. Any message counts.
+// confirmTerm waits until a quorum has answered messages of term that were sent after the call began. These may be heartbeats
+// or messages with entries.
 //
-// Heartbeats are most of what a consistent read costs beyond an ordinary one. So confirmTerm sends them only to as many voters as
-// a quorum needs. Such a heartbeat is called a probe. If the probes do not confirm the term soon, Raft's VerifyLeader sends
-// heartbeats to all servers, and steps down if it finds a later term. Its result is not safe to use: it counts responses from
-// non-voters, and responses to messages that were sent before the call.
+// Heartbeats are most of what a consistent read costs beyond an ordinary read. So confirmTerm sends them only to as many voters
+// as a quorum needs. Such a heartbeat is called a probe. If the probes do not confirm the term soon, confirmTerm calls Raft's
+// VerifyLeader for its side effects: Raft sends heartbeats to all servers, and steps down if it finds a later term.
 func (n *Node) confirmTerm(ctx context.Context, term uint64) error {
 	if !n.leadsIn(term) {
 		return wire.ErrNoLeader
 	}
-	asked, probe := n.followers.lastSent(), n.heartbeat(term)
+	lastBeforeCall := n.followers.lastSentNumber() // a message with a higher number is sent after this call began
+	probe := n.heartbeat(term)
 	voters, needed := n.otherVoters()
-	for _, s := range n.followers.chooseForProbe(probe, voters, needed) {
+	for _, s := range n.followers.assignProbe(probe, voters, needed) {
 		go n.outgoing.AppendEntries(s.ID, s.Address, probe, &raft.AppendEntriesResponse{}) // records its result in n.followers
 	}
 	askAll := time.AfterFunc(askAllAfter, func() { n.raft.VerifyLeader() })
-	err := n.awaitFollowers(ctx, term, func() bool { return n.quorumConfirmed(term).number > asked })
-	if askAll.Stop() { // otherwise Raft has counted the check
+	err := n.awaitFollowers(ctx, term, func() bool { return n.quorumConfirmed(term).number > lastBeforeCall })
+	// Raft's VerifyLeader increments this metric itself. Each check must increment it only once.
+	raftWasNotAsked := askAll.Stop()
+	if raftWasNotAsked {
 		metrics.IncrCounter([]string{"raft", "verify_leader"}, 1)
 	}
 	return err
 }
 
-// chooseForProbe returns up to needed voters, to which the caller must send probe. It chooses those that have answered their last
-// heartbeat fastest, and skips those with a probe in flight. It modifies voters in place.
-func (fs *followers) chooseForProbe(probe *raft.AppendEntriesRequest, voters []raft.Server, needed int) []raft.Server {
+// assignProbe chooses at most maxVoters voters, and records that probe is in flight to them. The caller must send it.
+// assignProbe prefers the voters that have answered their last heartbeat fastest, and skips voters that are unreachable or have
+// another probe in flight. It modifies the slice voters in place.
+func (fs *followers) assignProbe(probe *raft.AppendEntriesRequest, voters []raft.Server, maxVoters int) []raft.Server {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	if probe.Term != fs.term {
@@ -80,7 +96,7 @@ func (fs *followers) chooseForProbe(probe *raft.AppendEntriesRequest, voters []r
 		return f == nil || f.unreachable || f.probe != nil
 	})
 	slices.SortFunc(voters, func(a, b raft.Server) int { return cmp.Compare(fs.byID[a.ID].roundTrip, fs.byID[b.ID].roundTrip) })
-	voters = voters[:min(needed, len(voters))]
+	voters = voters[:min(maxVoters, len(voters))]
 	for _, s := range voters {
 		fs.byID[s.ID].probe = probe
 	}

@@ -34,7 +34,8 @@ type dialOnly struct {
 // Dial implements raft.StreamLayer. The connection is not marked as pooled, so closeDialedBefore leaves it open: the
 // response of one voter must not abort the request to another.
 func (d dialOnly) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	return d.connect(addr, timeout, false)
+	const pooled = false
+	return d.connect(addr, timeout, pooled)
 }
 
 // Accept implements net.Listener.
@@ -66,7 +67,7 @@ func askForVote[Response any](n *Node, resp *Response, ask func(*raft.NetworkTra
 	begun := time.Now()
 	go try(n.trans)
 	var r result
-	waiting := 1 // the results to wait for below: that of the unpooled call, and that of the pooled call if it is only slow
+	pendingCalls := 1 // the unpooled call below
 	select {
 	case r = <-results:
 		if r.err == nil {
@@ -74,11 +75,12 @@ func askForVote[Response any](n *Node, resp *Response, ask func(*raft.NetworkTra
 			return nil
 		}
 	case <-time.After(voteRetryAfter):
-		waiting++
+		pendingCalls++ // the pooled call may still succeed
 	}
 	go try(n.unpooled)
-	for range waiting {
-		if r = <-results; r.err == nil {
+	for range pendingCalls {
+		r = <-results
+		if r.err == nil {
 			break
 		}
 	}
@@ -115,8 +117,8 @@ func (n *Node) admitCandidate(candidate *raft.RPCHeader, lastTerm, lastIndex uin
 	if isVoter || len(candidate.ID) == 0 {
 		return
 	}
-	hasMore := cmp.Or(cmp.Compare(lastTerm, n.LastTerm()), cmp.Compare(lastIndex, n.LastIndex())) > 0
-	if voters, _ := n.otherVoters(); hasMore && len(voters) > 0 {
+	hasNewerLog := cmp.Or(cmp.Compare(lastTerm, n.LastTerm()), cmp.Compare(lastIndex, n.LastIndex())) > 0
+	if voters, _ := n.otherVoters(); hasNewerLog && len(voters) > 0 {
 		candidate.ID = []byte(voters[0].ID)
 	}
 }

@@ -20,8 +20,8 @@ import (
 
 // walLog is the log in the folder wal, kept by the library raft-wal.
 //
-// The log is a list of files. Entries are appended to the last file, the tail. When the tail is full, the library seals it and
-// creates a new one, which is called a rotation.
+// The log is a list of files, which the library calls segments. Entries are appended to the last file, the tail. When the tail
+// is full, the library seals it and creates a new one, which is called a rotation.
 //
 // After a crash or a failed write, the library can disagree with its own files: it leaves a rotation unfinished, keeps
 // the remains of a batch, or has a truncation on the disk but not in memory. So walLog runs a repair before its first
@@ -34,11 +34,11 @@ type walLog struct {
 	files *segmentFiles
 	meta  *walMeta
 
-	writing     sync.Mutex          // held during each change of the entries; guards the fields below
-	needsRepair bool                // the next write must run a repair first
-	wanted      []types.SegmentInfo // the list of files after the last successful write, which a repair restores
-	written     bool                // a write or a repair was tried, so Close may change the files
-	closed      bool
+	writing      sync.Mutex          // held during each change of the entries; guards the fields below
+	needsRepair  bool                // the next write must run a repair first
+	goodSegments []types.SegmentInfo // the list of files after the last successful write, which a repair restores
+	triedWrite   bool                // a write or a repair was tried, so Close may change the files
+	closed       bool
 
 	mu  sync.RWMutex // guards wal; held for reading during each use of wal
 	wal *wal.WAL
@@ -73,7 +73,7 @@ func (l *walLog) load() (err error) {
 		}
 	}
 	l.wal, err = l.openLibrary()
-	l.wanted = l.meta.segments()
+	l.goodSegments = l.meta.segments()
 	return err
 }
 
@@ -93,7 +93,7 @@ func (l *walLog) write(change func(*wal.WAL) error) error {
 	if l.closed {
 		return wal.ErrClosed
 	}
-	l.written = true
+	l.triedWrite = true
 	if err := l.repairLocked(); err != nil {
 		return err
 	}
@@ -109,7 +109,7 @@ func (l *walLog) awaitRotationLocked() {
 		return
 	}
 	_ = l.wal.DeleteRange(math.MaxUint64, math.MaxUint64) // deletes nothing, but waits for the rotation
-	l.wanted = l.meta.segments()
+	l.goodSegments = l.meta.segments()
 	l.needsRepair = l.files.tail.Load().sealed() // a sealed tail means that the rotation has failed; the library only logs that
 }
 
@@ -119,19 +119,19 @@ func (l *walLog) repairLocked() error {
 	if !l.needsRepair {
 		return nil
 	}
-	if err := l.files.trim(l.wanted[len(l.wanted)-1]); err != nil {
+	if err := l.files.trim(l.goodSegments[len(l.goodSegments)-1]); err != nil {
 		return err
 	}
-	l.wanted = l.rotated(l.wanted)
-	if err := l.meta.CommitState(l.meta.listOf(l.wanted)); err != nil {
+	l.goodSegments = l.withUnsealedTail(l.goodSegments)
+	if err := l.meta.CommitState(l.meta.stateWith(l.goodSegments)); err != nil {
 		return err
 	}
-	fresh, err := l.openLibrary()
+	reopened, err := l.openLibrary()
 	if isDamage(err) {
 		// The last file is damaged. It is the only file that the library reads when it opens, so every repair would fail. The
 		// next repair therefore starts a new last file. The returned error makes the node replace the damaged file (see
 		// heal.go).
-		l.wanted = l.withNewFile(l.wanted)
+		l.goodSegments = l.withNewFile(l.goodSegments)
 	}
 	if err != nil {
 		return err
@@ -139,12 +139,12 @@ func (l *walLog) repairLocked() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.wal.Close()
-	l.wal, l.needsRepair = fresh, false
+	l.wal, l.needsRepair = reopened, false
 	return nil
 }
 
-// rotated returns the list with a new last file, if the current last file is sealed.
-func (l *walLog) rotated(list []types.SegmentInfo) []types.SegmentInfo {
+// withUnsealedTail returns the list with a new last file, if the current last file is sealed.
+func (l *walLog) withUnsealedTail(list []types.SegmentInfo) []types.SegmentInfo {
 	if !l.files.file(list[len(list)-1]).sealed() {
 		return list
 	}
@@ -162,9 +162,9 @@ func (l *walLog) withNewFile(list []types.SegmentInfo) []types.SegmentInfo {
 	return append(list, l.newSegment(tail.MaxIndex+1))
 }
 
-// keepFrom implements logFiles. DeleteRange would keep a file that has entries on both sides of first, so the entries that stay are
-// copied to new files.
-func (l *walLog) keepFrom(first uint64) error {
+// keepFrom implements logFiles. DeleteRange would keep a file that has entries on both sides of firstKept, so the entries that
+// stay are copied to new files.
+func (l *walLog) keepFrom(firstKept uint64) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()
 	if l.closed {
@@ -177,7 +177,7 @@ func (l *walLog) keepFrom(first uint64) error {
 		return err
 	}
 	tail := l.files.tail.Load() // copyEntries changes the tail, so it has to be put back after an error
-	list, err := l.copyEntries(max(first, oldest), last)
+	list, err := l.copyEntries(max(firstKept, oldest), last)
 	if err != nil {
 		l.files.tail.Store(tail)
 		for _, info := range list {
@@ -186,29 +186,29 @@ func (l *walLog) keepFrom(first uint64) error {
 		return err
 	}
 	// A repair switches the library to the new files.
-	l.wanted, l.needsRepair, l.written = list, true, true
+	l.goodSegments, l.needsRepair, l.triedWrite = list, true, true
 	return l.repairLocked()
 }
 
-// copyEntries writes the entries from next to last to new files. It returns the list of these files, also after an
+// copyEntries writes the entries from nextIndex to lastIndex to new files. It returns the list of these files, also after an
 // error.
-func (l *walLog) copyEntries(next, last uint64) ([]types.SegmentInfo, error) {
-	list := []types.SegmentInfo{l.newSegment(next)}
-	for next <= last {
+func (l *walLog) copyEntries(nextIndex, lastIndex uint64) ([]types.SegmentInfo, error) {
+	list := []types.SegmentInfo{l.newSegment(nextIndex)}
+	for nextIndex <= lastIndex {
 		info := list[len(list)-1]
-		if err := l.fill(info, last); err != nil {
+		if err := l.fillFile(info, lastIndex); err != nil {
 			return list, err
 		}
-		next, list = l.files.file(info).lastIndex()+1, l.rotated(list)
+		nextIndex, list = l.files.file(info).lastIndex()+1, l.withUnsealedTail(list)
 	}
 	return list, nil
 }
 
-// copyBatch is the size in bytes of the batches that fill writes.
+// copyBatch is the size in bytes of the batches that fillFile writes.
 const copyBatch = 1 << 20
 
-// fill creates a file, and copies entries to it until it is full or has the entry last.
-func (l *walLog) fill(info types.SegmentInfo, last uint64) error {
+// fillFile creates a file, and copies entries to it until it is full or has the entry lastIndex.
+func (l *walLog) fillFile(info types.SegmentInfo, lastIndex uint64) error {
 	w, err := l.files.Create(info)
 	if err != nil {
 		return err
@@ -216,7 +216,7 @@ func (l *walLog) fill(info types.SegmentInfo, last uint64) error {
 	defer w.Close()
 	var batch []types.LogEntry
 	size := 0
-	for index := info.BaseIndex; index <= last && !l.files.file(info).sealed(); index++ {
+	for index := info.BaseIndex; index <= lastIndex && !l.files.file(info).sealed(); index++ {
 		var entry raft.Log
 		var encoded bytes.Buffer
 		if err := readEntry(l, index, &entry); err != nil {
@@ -226,7 +226,7 @@ func (l *walLog) fill(info types.SegmentInfo, last uint64) error {
 			return err
 		}
 		batch, size = append(batch, types.LogEntry{Index: index, Data: encoded.Bytes()}), size+encoded.Len()
-		if index < last && size < min(copyBatch, int(info.SizeLimit)) {
+		if index < lastIndex && size < min(copyBatch, int(info.SizeLimit)) {
 			continue
 		}
 		if err := w.Append(batch); err != nil {
@@ -243,10 +243,10 @@ func (l *walLog) verifyVote() (damage, err error) { return l.meta.verify() }
 // isDamage reports whether err means that a file is damaged.
 func isDamage(err error) bool { return errors.Is(err, ErrCorrupt) || errors.Is(err, wal.ErrCorrupt) }
 
-// newSegment describes a new file whose first entry will be base.
-func (l *walLog) newSegment(base uint64) types.SegmentInfo {
+// newSegment describes a new file whose first entry will have baseIndex.
+func (l *walLog) newSegment(baseIndex uint64) types.SegmentInfo {
 	return types.SegmentInfo{
-		ID: l.meta.newID(), BaseIndex: base, MinIndex: base,
+		ID: l.meta.newID(), BaseIndex: baseIndex, MinIndex: baseIndex,
 		Codec: wal.CodecBinaryV1, SizeLimit: uint32(l.disk.fileSize), CreateTime: time.Now(),
 	}
 }
@@ -308,7 +308,7 @@ func (l *walLog) Close() (err error) {
 		return nil
 	}
 	l.closed = true
-	if l.written {
+	if l.triedWrite {
 		err = l.repairLocked()
 	}
 	l.mu.Lock()

@@ -20,27 +20,27 @@ import (
 // when the machine stopped, is not damage. A missing file is damage, and so is a batch with a wrong checksum before a
 // good batch.
 //
-// newest is the last index of the newest snapshot. If there is a snapshot, there must be a
-// log. checkWAL passes the commands after newest to check, because they have yet to be
+// snapshotIndex is the last index of the newest snapshot. If there is a snapshot, there must be a
+// log. checkWAL passes the commands after that index to checkEntry, because they have yet to be
 // applied.
 //
 // The library checks only the end of the log, and would apply a damaged entry. Its exported API does not help either:
 // segment.Filer verifies no checksum except that of the last batch. So walscan.go parses the library's file format
 // itself. That takes less than a tenth of the time that Raft then needs to read the same log.
-func checkWAL(dir string, newest uint64, check func(entry []byte) error) error {
+func checkWAL(dir string, snapshotIndex uint64, checkEntry func(entry []byte) error) error {
 	path := filepath.Join(dir, walDir)
 	files, err := pathsWithSuffix(path, ".wal")
 	if err != nil {
 		return err
 	}
-	meta := filepath.Join(path, metadb.FileName)
-	if _, err := os.Stat(meta); errors.Is(err, os.ErrNotExist) {
-		if len(files) > 0 || newest > 0 {
-			return corrupt(dir, meta, "it is missing")
+	metaFile := filepath.Join(path, metadb.FileName)
+	if _, err := os.Stat(metaFile); errors.Is(err, os.ErrNotExist) {
+		if len(files) > 0 || snapshotIndex > 0 {
+			return corrupt(dir, metaFile, "it is missing")
 		}
 		return nil
 	}
-	segments, err := readSegments(dir, meta)
+	segments, err := readSegments(dir, metaFile)
 	if err != nil {
 		return err
 	}
@@ -48,13 +48,13 @@ func checkWAL(dir string, newest uint64, check func(entry []byte) error) error {
 		file := filepath.Join(path, segment.FileName(si))
 		isTail := si.SealTime.IsZero() // only the last file is not sealed
 		if i > 0 && si.BaseIndex != segments[i-1].MaxIndex+1 {
-			return corrupt(dir, meta, "its list of files has a hole before entry %d", si.BaseIndex)
+			return corrupt(dir, metaFile, "its list of files has a hole before entry %d", si.BaseIndex)
 		}
 		problem, err := checkSegment(file, si, func(index uint64, kind raft.LogType, data []byte) error {
-			if kind != raft.LogCommand || index <= newest {
+			if kind != raft.LogCommand || index <= snapshotIndex {
 				return nil
 			}
-			if err := check(data); err != nil {
+			if err := checkEntry(data); err != nil {
 				return unreadable(fmt.Sprintf("log entry %d in %s", index, file), err)
 			}
 			return nil
@@ -73,23 +73,22 @@ func checkWAL(dir string, newest uint64, check func(entry []byte) error) error {
 	return nil
 }
 
-// lockWait is how long readSegments waits for the lock of another process. Without this
-// limit the library would wait forever.
+// lockWait is how long to wait for a bbolt file that another process has locked. Without this limit, bbolt would wait forever.
 const lockWait = time.Second
 
-// readSegments reads the list of the log's files from the file meta.
-func readSegments(dir, meta string) (_ []types.SegmentInfo, err error) {
+// readSegments reads the list of the log's files from metaFile.
+func readSegments(dir, metaFile string) (_ []types.SegmentInfo, err error) {
 	defer func() {
 		if p := recover(); p != nil { // bbolt panics on some damaged pages
-			err = corrupt(dir, meta, "%v", p)
+			err = corrupt(dir, metaFile, "%v", p)
 		}
 	}()
-	db, err := bbolt.Open(meta, 0o600, &bbolt.Options{ReadOnly: true, Timeout: lockWait})
+	db, err := bbolt.Open(metaFile, 0o600, &bbolt.Options{ReadOnly: true, Timeout: lockWait})
 	if errors.Is(err, bbolterrors.ErrTimeout) {
-		return nil, fmt.Errorf("consensus: %s is %w", meta, ErrInUse)
+		return nil, fmt.Errorf("consensus: %s is %w", metaFile, ErrInUse)
 	}
 	if err != nil {
-		return nil, corrupt(dir, meta, "%v", err)
+		return nil, corrupt(dir, metaFile, "%v", err)
 	}
 	defer db.Close()
 	var state types.PersistentState
@@ -105,7 +104,7 @@ func readSegments(dir, meta string) (_ []types.SegmentInfo, err error) {
 		return json.Unmarshal(raw, &state)
 	})
 	if err != nil {
-		return nil, corrupt(dir, meta, "%v", err)
+		return nil, corrupt(dir, metaFile, "%v", err)
 	}
 	return state.Segments, nil
 }

@@ -40,12 +40,15 @@ type segmentFile struct {
 	base uint64 // index of the first entry
 
 	// Only the writer of the log uses these fields.
-	unsynced int64 // the good batches from this offset on may be in the page cache only; -1 if all are on the disk
-	remains  int64 // offset up to which the disk may have the remains of a failed write
+	unsyncedFrom int64 // allSynced, or the offset from which the good batches may be in the page cache only
+	remainsEnd   int64 // offset up to which the disk may have the remains of a failed write
 
 	mu sync.RWMutex // guards layout, which only the writer changes
 	layout
 }
+
+// allSynced is the value of segmentFile.unsyncedFrom if all good batches are on the disk.
+const allSynced = -1
 
 func newSegmentFiles(dir string, vfs types.VFS) *segmentFiles {
 	return &segmentFiles{Filer: segment.NewFiler(dir, vfs), dir: dir, vfs: vfs, files: map[uint64]*segmentFile{}}
@@ -56,7 +59,7 @@ func (s *segmentFiles) file(info types.SegmentInfo) *segmentFile {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.files[info.ID] == nil {
-		s.files[info.ID] = &segmentFile{path: filepath.Join(s.dir, segment.FileName(info)), base: info.BaseIndex, unsynced: -1}
+		s.files[info.ID] = &segmentFile{path: filepath.Join(s.dir, segment.FileName(info)), base: info.BaseIndex, unsyncedFrom: allSynced}
 	}
 	return s.files[info.ID]
 }
@@ -77,7 +80,7 @@ func (s *segmentFiles) scan(info types.SegmentInfo) error {
 	}
 	file := s.file(info)
 	// The process may have died before it synced its last batch, so that batch counts as not synced until trim has run.
-	file.layout, file.unsynced = found.layout, found.lastBatch
+	file.layout, file.unsyncedFrom = found.layout, found.lastBatch
 	if file.lastIndex() < info.MaxIndex {
 		return fmt.Errorf("%w: %s lacks entries", types.ErrCorrupt, file.path)
 	}
@@ -97,32 +100,32 @@ func (s *segmentFiles) trim(info types.SegmentInfo) error {
 		return err
 	}
 	defer f.Close()
-	used, err := endOfData(f, file.end)
+	dataEnd, err := endOfData(f, file.end)
 	if err != nil {
 		return err
 	}
 	// After a failed sync, Linux keeps the data in the page cache and never writes it. So all bytes that may not be on the
 	// disk are written again: the good batches that are not synced, and then the zeros.
-	file.remains = max(file.remains, used)
-	from := file.end
-	if file.unsynced >= 0 {
-		from = file.unsynced
+	file.remainsEnd = max(file.remainsEnd, dataEnd)
+	rewriteFrom := file.end
+	if file.unsyncedFrom != allSynced {
+		rewriteFrom = file.unsyncedFrom
 	}
-	b := make([]byte, file.remains-from)
-	if good := b[:file.end-from]; len(good) > 0 {
-		if n, err := f.ReadAt(good, from); n < len(good) {
+	b := make([]byte, file.remainsEnd-rewriteFrom)
+	if good := b[:file.end-rewriteFrom]; len(good) > 0 {
+		if n, err := f.ReadAt(good, rewriteFrom); n < len(good) {
 			return err
 		}
 	}
 	if len(b) > 0 {
-		if _, err := f.WriteAt(b, from); err != nil {
+		if _, err := f.WriteAt(b, rewriteFrom); err != nil {
 			return err
 		}
 	}
 	if err := f.Sync(); err != nil {
 		return err
 	}
-	file.unsynced, file.remains = -1, 0
+	file.unsyncedFrom, file.remainsEnd = allSynced, 0
 	return nil
 }
 
@@ -144,7 +147,7 @@ func (s *segmentFiles) RecoverTail(info types.SegmentInfo) (types.SegmentWriter,
 	}
 	file := s.file(info)
 	// After trim, the file has exactly the known good batches. If the library finds another last entry, the file is damaged.
-	if trimmed := file.unsynced < 0; trimmed && w.LastIndex() != file.lastIndex() {
+	if trimmed := file.unsyncedFrom == allSynced; trimmed && w.LastIndex() != file.lastIndex() {
 		w.Close()
 		return nil, fmt.Errorf("%w: %s lacks entries", types.ErrCorrupt, file.path)
 	}
@@ -204,19 +207,19 @@ func (f *segmentFile) sealed() bool {
 func (f *segmentFile) addBatch(entries []types.LogEntry, indexAt uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	at := max(f.end, fileHeader)
+	frameOffset := max(f.end, fileHeader)
 	for _, e := range entries {
 		size := uint32(len(e.Data))
 		crc := crc32.Update(crc32.Checksum(e.Data, castagnoli), castagnoli, zeros[:padded(size)-int64(size)])
-		f.entries = append(f.entries, entryFrame{offset: uint32(at), size: size, crc: crc})
-		at += frameHeader + padded(size)
+		f.entries = append(f.entries, entryFrame{offset: uint32(frameOffset), size: size, crc: crc})
+		frameOffset += frameHeader + padded(size)
 	}
 	if indexAt != 0 {
 		f.indexAt = int64(indexAt)
-		at = f.indexAt + padded(4*uint32(len(f.entries))) // the index block has 4 bytes for each entry
-		f.entries = slices.Clone(f.entries)               // a sealed file gets no more entries, so release the spare capacity
+		frameOffset = f.indexAt + padded(4*uint32(len(f.entries))) // the index block has 4 bytes for each entry
+		f.entries = slices.Clone(f.entries)                        // a sealed file gets no more entries, so release the spare capacity
 	}
-	f.lastBatch, f.end = f.end, at+frameHeader // the batch ends with a commit frame, which is only a header
+	f.lastBatch, f.end = f.end, frameOffset+frameHeader // the batch ends with a commit frame, which is only a header
 }
 
 // frameOf returns where an entry is.

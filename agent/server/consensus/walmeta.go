@@ -77,7 +77,7 @@ func guardBolt(path string, use func() error) (err error) {
 }
 
 // Load implements types.MetaStore.
-func (m *walMeta) Load(string) (types.PersistentState, error) { return m.listOf(m.segments()), nil }
+func (m *walMeta) Load(string) (types.PersistentState, error) { return m.stateWith(m.segments()), nil }
 
 // segments returns the files of the last commit.
 func (m *walMeta) segments() []types.SegmentInfo {
@@ -86,8 +86,8 @@ func (m *walMeta) segments() []types.SegmentInfo {
 	return slices.Clone(m.state.Segments)
 }
 
-// listOf returns the state that has these files.
-func (m *walMeta) listOf(segments []types.SegmentInfo) types.PersistentState {
+// stateWith returns the state that has these files.
+func (m *walMeta) stateWith(segments []types.SegmentInfo) types.PersistentState {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return types.PersistentState{NextSegmentID: m.nextID, Segments: slices.Clone(segments)}
@@ -210,7 +210,7 @@ func (m *walMeta) writeCopy(folder string) error {
 	if _, err := db.Load(folder); err != nil {
 		return errors.Join(err, db.Close())
 	}
-	_ = onlyOwner(folder, os.Chmod) // as in privateFS.Create, openStorage has warned if modes cannot be set
+	_ = restrictToOwner(folder, os.Chmod) // as in privateFS.Create, openStorage has warned if modes cannot be set
 	err := db.CommitState(m.state)
 	for key, value := range m.values {
 		err = errors.Join(err, db.SetStable([]byte(key), value))

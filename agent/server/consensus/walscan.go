@@ -124,13 +124,13 @@ func (s *scan) readFile() error {
 	return err
 }
 
-// readBatch reads the batch at the offset at, and reports whether it is good. crc is the initial value of the checksum.
+// readBatch reads the batch at this position of the file, and reports whether it is good. crc is the initial value of the checksum.
 // If the batch is bad, readBatch leaves the layout as it was.
-func (s *scan) readBatch(at int64, crc uint32) (good bool, err error) {
-	entries, indexAt, checkErr := len(s.entries), s.indexAt, s.checkErr
+func (s *scan) readBatch(position int64, crc uint32) (good bool, err error) {
+	entryCount, indexAt, checkErr := len(s.entries), s.indexAt, s.checkErr
 	defer func() {
 		if !good {
-			s.entries, s.indexAt, s.checkErr = s.entries[:entries], indexAt, checkErr
+			s.entries, s.indexAt, s.checkErr = s.entries[:entryCount], indexAt, checkErr
 		}
 	}()
 	for {
@@ -139,28 +139,28 @@ func (s *scan) readBatch(at int64, crc uint32) (good bool, err error) {
 			return false, ignoreEOF(err)
 		}
 		kind, n, ok := parseFrameHeader(h)
-		at += frameHeader
+		position += frameHeader
 		switch {
 		case !ok:
 			return false, nil
-		case kind != segment.FrameCommit && at+padded(n) > s.size: // the payload would end after the file
+		case kind != segment.FrameCommit && position+padded(n) > s.size: // the payload would end after the file
 			return false, nil
 		case kind == segment.FrameCommit:
 			if n != crc {
 				return false, nil
 			}
-			s.lastBatch, s.end = s.end, at
+			s.lastBatch, s.end = s.end, position
 			return true, nil
 		case kind == segment.FrameEntry:
-			s.entries = append(s.entries, entryFrame{offset: uint32(at - frameHeader), size: n})
+			s.entries = append(s.entries, entryFrame{offset: uint32(position - frameHeader), size: n})
 		default: // segment.FrameIndex
-			s.indexAt = at
+			s.indexAt = position
 		}
 		crc = crc32.Update(crc, castagnoli, h)
 		// Read the payload in pieces. Each piece goes into the checksum of the batch, and into that of its entry. The first piece
 		// of an entry is enough for s.check.
-		for left := padded(n); left > 0; {
-			p := s.buf[:min(left, int64(len(s.buf)))]
+		for remaining := padded(n); remaining > 0; {
+			p := s.buf[:min(remaining, int64(len(s.buf)))]
 			if _, err := io.ReadFull(s.r, p); err != nil {
 				return false, ignoreEOF(err)
 			}
@@ -169,34 +169,35 @@ func (s *scan) readBatch(at int64, crc uint32) (good bool, err error) {
 				entry := &s.entries[len(s.entries)-1]
 				entry.crc = crc32.Update(entry.crc, castagnoli, p)
 			}
-			if kind == segment.FrameEntry && left == padded(n) && s.checkErr == nil {
-				if index, logType, data, whole := startOfEntry(p, n); whole {
+			if kind == segment.FrameEntry && remaining == padded(n) && s.checkErr == nil {
+				if index, logType, data, isWholeCommand := parseEntryStart(p, n); isWholeCommand {
 					s.checkErr = s.check(index, logType, data)
 				}
 			}
-			left -= int64(len(p))
+			remaining -= int64(len(p))
 		}
-		at += padded(n)
+		position += padded(n)
 	}
 }
 
-// endOfEntry is the largest number of bytes that follow the data of an entry without extensions: the length of the
+// maxEntryTrailer is the largest number of bytes that follow the data of an entry without extensions: the length of the
 // empty extensions, and a timestamp.
-const endOfEntry = 1 + 16
+const maxEntryTrailer = 1 + 16
 
-// startOfEntry decodes the beginning of an entry of size bytes, in the format of codec.go in raft-wal. whole is
-// false if the entry has extensions: its data may then be a piece of a command, which begins with any byte.
-func startOfEntry(b []byte, size uint32) (index uint64, kind raft.LogType, data []byte, whole bool) {
-	left := uint64(size)
+// parseEntryStart decodes the beginning of an entry of size bytes, in the format of codec.go in raft-wal. isWholeCommand is false
+// if the entry has extensions: its data may then be a piece of a command, which begins with any byte.
+func parseEntryStart(b []byte, size uint32) (index uint64, kind raft.LogType, data []byte, isWholeCommand bool) {
+	remaining := uint64(size)
 	var fields [4]uint64 // index, term, type, length of the data
 	for i := range fields {
 		v, n := binary.Uvarint(b)
 		if n <= 0 {
 			return 0, 0, nil, true
 		}
-		fields[i], b, left = v, b[n:], left-uint64(n)
+		fields[i], b, remaining = v, b[n:], remaining-uint64(n)
 	}
-	return fields[0], raft.LogType(fields[2]), b[:min(fields[3], uint64(len(b)))], left <= fields[3]+endOfEntry
+	dataSize := fields[3]
+	return fields[0], raft.LogType(fields[2]), b[:min(dataSize, uint64(len(b)))], remaining <= dataSize+maxEntryTrailer
 }
 
 func ignoreEOF(err error) error {
@@ -229,31 +230,31 @@ func (s *scan) sealedDamage(f io.ReaderAt, si types.SegmentInfo) (string, error)
 }
 
 // tailDamage describes the damage to the last file of the log, or returns "". A torn write is not damage, because it
-// was never acknowledged. It leaves at most one commit frame behind the good batches, and no good batch after that
+// was never acknowledged. It leaves at most one commit frame after the good batches, and no good batch after that
 // frame. So tailDamage searches the rest of the file for a good batch.
 func (s *scan) tailDamage(f io.ReaderAt) (string, error) {
-	from := max(s.end, fileHeader)
-	used, err := endOfData(f, from)
-	if err != nil || used <= from {
+	goodEnd := max(s.end, fileHeader)
+	dataEnd, err := endOfData(f, goodEnd)
+	if err != nil || dataEnd <= goodEnd {
 		return "", err
 	}
-	rest := make([]byte, used-from)
-	if _, err := f.ReadAt(rest, from); err != nil {
+	rest := make([]byte, dataEnd-goodEnd)
+	if _, err := f.ReadAt(rest, goodEnd); err != nil {
 		return "", err
 	}
-	after := newScan(nil, 0, acceptAny)
-	for at := frameHeader; at < len(rest); at += frameHeader {
-		kind, _, ok := parseFrameHeader(rest[at-frameHeader:])
+	restScan := newScan(nil, 0, acceptAny)
+	for offset := frameHeader; offset < len(rest); offset += frameHeader {
+		kind, _, ok := parseFrameHeader(rest[offset-frameHeader:])
 		// A batch begins after a commit frame. The first frame may be a commit frame that is too damaged to parse.
 		followsCommit := ok && kind == segment.FrameCommit
-		if at > frameHeader && !followsCommit {
+		if offset > frameHeader && !followsCommit {
 			continue
 		}
-		after.r, after.size = bytes.NewReader(rest[at:]), int64(len(rest)-at)
-		good, err := after.readBatch(0, 0)
-		foundEntries := good && len(after.entries) > 0
+		restScan.r, restScan.size = bytes.NewReader(rest[offset:]), int64(len(rest)-offset)
+		good, err := restScan.readBatch(0, 0)
+		foundEntries := good && len(restScan.entries) > 0
 		if foundEntries || err != nil {
-			return fmt.Sprintf("its batches are good up to byte %d, and there is another good one at byte %d", from, from+int64(at)), err
+			return fmt.Sprintf("its batches are good up to byte %d, and there is another good one at byte %d", goodEnd, goodEnd+int64(offset)), err
 		}
 	}
 	return "", nil
@@ -261,19 +262,19 @@ func (s *scan) tailDamage(f io.ReaderAt) (string, error) {
 
 var zeros [64 << 10]byte
 
-// endOfData returns the offset after the last byte that is not zero, rounded up to a multiple of 8. It reads from the
-// offset from, and returns that offset if there are only zeros.
-func endOfData(f io.ReaderAt, from int64) (int64, error) {
-	last := from
+// endOfData returns the offset after the last byte that is not zero, rounded up to a multiple of 8. It reads from startOffset
+// on, and returns startOffset if there are only zeros.
+func endOfData(f io.ReaderAt, startOffset int64) (int64, error) {
+	dataEnd := startOffset
 	buf := make([]byte, len(zeros))
-	for at := from; ; {
-		n, err := f.ReadAt(buf, at)
+	for offset := startOffset; ; {
+		n, err := f.ReadAt(buf, offset)
 		if b := buf[:n]; !bytes.Equal(b, zeros[:n]) {
-			last = at + int64(len(bytes.TrimRight(b, "\x00")))
+			dataEnd = offset + int64(len(bytes.TrimRight(b, "\x00")))
 		}
-		at += int64(n)
+		offset += int64(n)
 		if err != nil {
-			return min((last+frameHeader-1)&^(frameHeader-1), at), ignoreEOF(err)
+			return min((dataEnd+frameHeader-1)&^(frameHeader-1), offset), ignoreEOF(err)
 		}
 	}
 }
