@@ -12,7 +12,7 @@ import (
 // This file has the parts of ACL entries that need more than a row in entryTypes: the record of when tokens were last used, the
 // legacy tokens of old releases of Consul, and the hashes that Consul servers expect in ACL objects.
 
-// ACLTokenUsesRequest records that the tokens with these accessor IDs were in use at Time. With End, it records that
+// ACLTokenUsesRequest records that the tokens with these accessor IDs were in use at Time. If End is true, it instead records that
 // token use is not tracked from now on.
 type ACLTokenUsesRequest struct {
 	Time     time.Time

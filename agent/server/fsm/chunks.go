@@ -18,8 +18,8 @@ import (
 
 // pieces buffers the pieces of incomplete commands.
 type pieces struct {
-	store raftchunking.ChunkMap // the pieces of each command, by the command's number; a missing piece is nil
-	term  uint64                // the term of the last piece
+	byCommand raftchunking.ChunkMap // the pieces of each command, by the command's number; a missing piece is nil
+	term      uint64                // the term of the last piece
 }
 
 // join adds a piece. It returns the command if the piece completes it, or nil.
@@ -29,31 +29,31 @@ func (p *pieces) join(entry *raft.Log) ([]byte, error) {
 		return nil, fmt.Errorf("%w: its extensions do not say which piece of a command it is", ErrCorruptEntry)
 	}
 	if p.term != entry.Term { // the commands of an earlier leader will never be completed
-		p.store, p.term = raftchunking.ChunkMap{}, entry.Term
+		p.byCommand, p.term = raftchunking.ChunkMap{}, entry.Term
 	}
-	all := p.store[info.OpNum]
-	if all == nil {
+	commandPieces := p.byCommand[info.OpNum]
+	if commandPieces == nil {
 		// Only servers write to the log, but a corrupt number must not exhaust the memory.
 		if info.NumChunks > maxPieces {
 			return nil, fmt.Errorf("%w: a command of %s", ErrCorruptEntry, plural.Count(info.NumChunks, "piece"))
 		}
-		all = make([]*raftchunking.ChunkInfo, info.NumChunks)
-		p.store[info.OpNum] = all
+		commandPieces = make([]*raftchunking.ChunkInfo, info.NumChunks)
+		p.byCommand[info.OpNum] = commandPieces
 	}
-	if int(info.SequenceNum) >= len(all) {
-		return nil, fmt.Errorf("%w: piece %d of %d", ErrCorruptEntry, info.SequenceNum, len(all))
+	if int(info.SequenceNum) >= len(commandPieces) {
+		return nil, fmt.Errorf("%w: piece %d of %d", ErrCorruptEntry, info.SequenceNum, len(commandPieces))
 	}
-	all[info.SequenceNum] = &raftchunking.ChunkInfo{
+	commandPieces[info.SequenceNum] = &raftchunking.ChunkInfo{
 		OpNum: info.OpNum, SequenceNum: info.SequenceNum, NumChunks: info.NumChunks, Term: entry.Term, Data: entry.Data,
 	}
 	var command []byte
-	for _, piece := range all {
+	for _, piece := range commandPieces {
 		if piece == nil {
 			return nil, nil
 		}
 		command = append(command, piece.Data...)
 	}
-	delete(p.store, info.OpNum)
+	delete(p.byCommand, info.OpNum)
 	return command, nil
 }
 
@@ -63,20 +63,20 @@ const maxPieces = 1 << 12
 // state returns the pieces for a snapshot.
 func (p *pieces) state() raftchunking.State {
 	copied := raftchunking.ChunkMap{}
-	for op, all := range p.store {
-		copied[op] = slices.Clone(all)
+	for op, commandPieces := range p.byCommand {
+		copied[op] = slices.Clone(commandPieces)
 	}
 	return raftchunking.State{ChunkMap: copied}
 }
 
 // restore replaces the buffered pieces by those of a snapshot.
 func (p *pieces) restore(s raftchunking.State) {
-	*p = pieces{store: s.ChunkMap}
-	if p.store == nil {
-		p.store = raftchunking.ChunkMap{}
+	*p = pieces{byCommand: s.ChunkMap}
+	if p.byCommand == nil {
+		p.byCommand = raftchunking.ChunkMap{}
 	}
-	for _, all := range p.store {
-		for _, piece := range all {
+	for _, commandPieces := range p.byCommand {
+		for _, piece := range commandPieces {
 			if piece != nil {
 				p.term = max(p.term, piece.Term)
 			}

@@ -10,7 +10,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// maxDepth limits the nesting of a body in format 1.
+// maxDepth limits the nesting of a body in format 1. consulMsgpack sets its own limit.
 const maxDepth = 32
 
 // maxInit is how much the decoder allocates at once for a length that the data declares.
@@ -83,7 +83,7 @@ func (m *msgpack) decode(b []byte, v any) (n int, err error) {
 
 // encodeConsul appends v to b, in Consul's encoding. KV entries take the fast path of keycodec.go.
 func encodeConsul(b []byte, v any) ([]byte, error) {
-	if onlyKeys(v) {
+	if fitsKeyCodec(v) {
 		return appendKeys(b, v), nil
 	}
 	return consulMsgpack.encode(b, v)

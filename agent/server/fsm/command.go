@@ -42,7 +42,7 @@ type source uint8
 const (
 	request   source = iota // Encode writes the request as it is
 	decision                // Encode runs the request, and writes the result as system metadata
-	noRequest               // Encode refuses the type; Consul writes these entries, and Lictor only those of systemMetadata
+	noRequest               // Encode refuses the type; only Consul writes these entries, except for systemMetadata
 )
 
 // entryTypes has all types of requests and log entries. withOps, inBatch and aclType make a row, and timed adds its metric.
@@ -87,9 +87,9 @@ var entryTypes = map[MessageType]*entryType{
 }
 
 // withOps returns the row of a type whose body is a T, and that has several operations. commandOf chooses the command for a body.
-func withOps[T any](from source, commandOf func(m *T) (command, error)) *entryType {
+func withOps[T any](origin source, commandOf func(m *T) (command, error)) *entryType {
 	return &entryType{
-		source:  from,
+		source:  origin,
 		newBody: func() any { return new(T) },
 		bodyOf: func(msg any) any {
 			if p, ok := msg.(*T); ok && p != nil {
@@ -105,8 +105,8 @@ func withOps[T any](from source, commandOf func(m *T) (command, error)) *entryTy
 }
 
 // inBatch is like withOps, for a type whose entries all run apply, and may share a write with other entries.
-func inBatch[T, Result any](from source, apply func(w *state.Write, idx uint64, m *T) Result) *entryType {
-	return withOps(from, func(m *T) (command, error) {
+func inBatch[T, Result any](origin source, apply func(w *state.Write, idx uint64, m *T) Result) *entryType {
+	return withOps(origin, func(m *T) (command, error) {
 		return command{apply: func(w *state.Write, idx uint64) any { return apply(w, idx, m) }}, nil
 	})
 }
@@ -137,7 +137,7 @@ func (t MessageType) SurvivesRestore() bool {
 }
 
 // LeaderDecides reports whether requests of this type change data that only Lictor has. The leader evaluates such a
-// request in Encode, and logs only the result. These requests must be serialized: no other one may run between Encode
+// request in Encode, and logs only the result. These requests must be serialized: no other such request may run between Encode
 // and the end of the last Apply.
 func (t MessageType) LeaderDecides() bool {
 	return entryTypes[t] != nil && entryTypes[t].source == decision
@@ -167,12 +167,12 @@ func kvsCommand(m *wire.KVSRequest) (command, error) {
 		return command{}, fmt.Errorf("%w: KVS operation %q", ErrUnknownEntry, m.Op)
 	}
 	return command{op: string(m.Op), apply: func(w *state.Write, idx uint64) any {
-		done, err := w.KVS(idx, m.Op, &m.DirEnt)
+		conditionHeld, err := w.KVS(idx, m.Op, &m.DirEnt)
 		unconditional := m.Op == wire.KVSet || m.Op == wire.KVDelete || m.Op == wire.KVDeleteTree
 		if err != nil || unconditional {
 			return err
 		}
-		return done
+		return conditionHeld
 	}}, nil
 }
 

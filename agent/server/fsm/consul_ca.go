@@ -57,14 +57,14 @@ func changeCA(w *state.Write, idx uint64, m *caRequest) any {
 	return fmt.Errorf("Invalid CA operation '%s'", m.Op)
 }
 
-// checkCAConfig returns an error if c is missing, or is a conditional change whose ModifyIndex does not match the stored
+// checkCAConfig returns an error if config is missing, or is a conditional change whose ModifyIndex does not match the stored
 // configuration.
-func checkCAConfig(w *state.Write, c object) error {
-	if c == nil {
+func checkCAConfig(w *state.Write, config object) error {
+	if config == nil {
 		return errors.New("a CA configuration without content")
 	}
-	want := state.Number(c, "ModifyIndex")
-	if want != 0 && !matchesCAS(w.ConsulObject(state.KindCAConfig, ""), want) {
+	expectedIndex := state.Number(config, "ModifyIndex")
+	if expectedIndex != 0 && !matchesCAS(w.ConsulObject(state.KindCAConfig, ""), expectedIndex) {
 		return errors.New("ModifyIndex did not match existing")
 	}
 	return nil
@@ -72,23 +72,24 @@ func checkCAConfig(w *state.Write, c object) error {
 
 // setCAConfig stores the configuration of the CA. A configuration without a ClusterID keeps the stored one. The result is an
 // error, true after a conditional change, or nil after an unconditional one.
-func setCAConfig(w *state.Write, idx uint64, c object) any {
-	if err := checkCAConfig(w, c); err != nil {
+func setCAConfig(w *state.Write, idx uint64, config object) any {
+	if err := checkCAConfig(w, config); err != nil {
 		return err
 	}
-	conditional := state.Number(c, "ModifyIndex") != 0
-	c = withoutIndexes(c)
-	if old := w.ConsulObject(state.KindCAConfig, ""); old != nil && state.Text(c, "ClusterID") == "" {
-		c["ClusterID"] = old.Body.(object)["ClusterID"]
+	conditional := state.Number(config, "ModifyIndex") != 0
+	config = withoutIndexes(config)
+	if old := w.ConsulObject(state.KindCAConfig, ""); old != nil && state.Text(config, "ClusterID") == "" {
+		config["ClusterID"] = old.Body.(object)["ClusterID"]
 	}
-	w.PutConsulObject(idx, state.KindCAConfig, "", c)
+	w.PutConsulObject(idx, state.KindCAConfig, "", config)
 	if conditional {
 		return true
 	}
 	return nil
 }
 
-// setCARoots replaces all roots by m.Roots, unless they have changed since m.Index. The result is an error, or true in both cases.
+// setCARoots replaces all roots by m.Roots, unless they have changed since m.Index. The result is an error if m.Roots is
+// invalid. Otherwise it is true, whether or not the roots were replaced.
 func setCARoots(w *state.Write, idx uint64, m *caRequest) any {
 	active := 0
 	for _, r := range m.Roots {

@@ -13,7 +13,7 @@ import (
 )
 
 // This file applies the log entries with which Consul changes config entries and intentions. Lictor has no service mesh,
-// but keeps this data as Consul's servers do, so that the cluster can go back to Consul.
+// but keeps this data as Consul's servers do, so that the cluster can roll back to Consul.
 
 // configRequest is a change of a config entry.
 type configRequest struct {
@@ -34,7 +34,8 @@ func readConfigRequest(blob []byte) (c configRequest, err error) {
 	if err != nil {
 		return c, err
 	}
-	// The entry is usually a map. That of proxy-defaults is encoded a second time, and arrives as a string or as bytes.
+	// The entry is usually a map. An entry of the kind proxy-defaults is encoded a second time, and arrives as a string or as
+	// bytes.
 	switch e := m.Entry.(type) {
 	case object:
 		c.entry = e
@@ -54,11 +55,13 @@ func readConfigRequest(blob []byte) (c configRequest, err error) {
 func configBlob(kind string, entry object) (blob []byte, err error) {
 	var content any = entry
 	if kind == wire.ProxyDefaults {
-		if content, err = consulMsgpack.encode(nil, entry); err != nil {
+		content, err = consulMsgpack.encode(nil, entry)
+		if err != nil {
 			return nil, err
 		}
 	}
-	if blob, err = consulMsgpack.encode(nil, kind); err != nil {
+	blob, err = consulMsgpack.encode(nil, kind)
+	if err != nil {
 		return nil, err
 	}
 	return consulMsgpack.encode(blob, object{"Datacenter": "", "Op": "", "Entry": content, "Token": ""})
@@ -75,8 +78,8 @@ func configKey(kind, name string) string { return kind + "/" + name }
 // entry is that of the stored config entry.
 func changeConfig(w *state.Write, idx uint64, kind, op string, entry object) any {
 	id := configKey(kind, state.Text(entry, "Name"))
-	old, want := w.ConsulObject(state.KindConfigEntry, id), state.Number(entry, "ModifyIndex")
-	if strings.HasSuffix(op, "cas") && !matchesCAS(old, want) {
+	old, expectedIndex := w.ConsulObject(state.KindConfigEntry, id), state.Number(entry, "ModifyIndex")
+	if strings.HasSuffix(op, "cas") && !matchesCAS(old, expectedIndex) {
 		return false
 	}
 	if op == "delete-cas" && old == nil {
@@ -109,11 +112,11 @@ func changeConfig(w *state.Write, idx uint64, kind, op string, entry object) any
 // tcp.
 func protocol(w *state.Write, service string) string {
 	for _, id := range [...]string{configKey("service-defaults", service), configKey(wire.ProxyDefaults, "global")} {
-		k := w.ConsulObject(state.KindConfigEntry, id)
-		if k == nil {
+		stored := w.ConsulObject(state.KindConfigEntry, id)
+		if stored == nil {
 			continue
 		}
-		entry := k.Body.(object)
+		entry := stored.Body.(object)
 		if p := state.Text(entry, "Protocol"); p != "" {
 			return strings.ToLower(p)
 		}
@@ -138,9 +141,9 @@ func checkRoutes(w *state.Write, kind string, entry object) error {
 		return nil
 	}
 	name := state.Text(entry, "Name")
-	wanted := protocol(w, name)
-	if wanted == "tcp" {
-		return fmt.Errorf("discovery chain %q uses a protocol %q that does not permit advanced routing or splitting behavior", name, wanted)
+	ownProtocol := protocol(w, name)
+	if ownProtocol == "tcp" {
+		return fmt.Errorf("discovery chain %q uses a protocol %q that does not permit advanced routing or splitting behavior", name, ownProtocol)
 	}
 	targets, _ := entry[listField].([]any)
 	for _, t := range targets {
@@ -148,9 +151,9 @@ func checkRoutes(w *state.Write, kind string, entry object) error {
 		if targetField != "" {
 			target, _ = target[targetField].(object)
 		}
-		if to := cmp.Or(state.Text(target, "Service"), name); protocol(w, to) != wanted {
+		if targetService := cmp.Or(state.Text(target, "Service"), name); protocol(w, targetService) != ownProtocol {
 			return fmt.Errorf("discovery chain %q uses inconsistent protocols; service %q has %q which is not %q",
-				name, to, protocol(w, to), wanted)
+				name, targetService, protocol(w, targetService), ownProtocol)
 		}
 	}
 	return nil
@@ -192,15 +195,15 @@ func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
 		entry = maps.Clone(old.Body.(object))
 	}
 	sources, _ := entry["Sources"].([]any)
-	// at is the position of the source in the list, or -1 if the source is new.
-	at := slices.IndexFunc(sources, func(s any) bool { o, _ := s.(object); return state.Text(o, "Name") == source })
+	// sourceIndex is -1 if the source is new.
+	sourceIndex := slices.IndexFunc(sources, func(s any) bool { o, _ := s.(object); return state.Text(o, "Name") == source })
 	sources = slices.Clone(sources)
 	switch m.Op {
 	case "delete":
-		if at < 0 {
+		if sourceIndex < 0 {
 			return nil
 		}
-		sources = slices.Delete(sources, at, at+1)
+		sources = slices.Delete(sources, sourceIndex, sourceIndex+1)
 		if len(sources) == 0 {
 			w.DeleteConsulObject(idx, state.KindConfigEntry, id)
 			return nil
@@ -212,10 +215,10 @@ func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
 		value := maps.Clone(m.Mutation.Value)
 		value["Precedence"] = precedence(source, destination)
 		value["Type"] = cmp.Or(state.Text(value, "Type"), "consul")
-		if at < 0 {
+		if sourceIndex < 0 {
 			sources = append(sources, value)
 		} else {
-			sources[at] = value
+			sources[sourceIndex] = value
 		}
 	default:
 		return fmt.Errorf("Invalid intention operation '%s'", m.Op)
@@ -231,7 +234,7 @@ func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
 	return nil
 }
 
-// changeOldIntention changes an intention as Consul keeps them before release 1.9: each is an object of its own.
+// changeOldIntention changes an intention in the form of Consul before 1.9, where each intention is an object of its own.
 func changeOldIntention(w *state.Write, idx uint64, op string, o object) any {
 	id := state.Text(o, "ID")
 	switch op {
@@ -282,7 +285,8 @@ func oldIntentionsCommand(body []byte) (command, error) {
 		w := s.Begin()
 		defer w.Abort()
 		for i, op := range m.Ops {
-			if err, failed := changeOldIntention(w, idx, op.Intention.Op, op.Intention.Intention).(error); failed {
+			result := changeOldIntention(w, idx, op.Intention.Op, op.Intention.Intention)
+			if err, failed := result.(error); failed {
 				return &wire.TxnResponse{Errors: []*wire.TxnError{{OpIndex: i, What: err.Error()}}}
 			}
 		}

@@ -11,8 +11,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file and the other consul_*.go files change Consul's objects (see state.ConsulObject). All servers of a mixed
-// cluster must reach the same state, so these functions follow Consul's rules.
+// This file and the other consul_*.go files change Consul's objects: data of Consul's features, such as config entries, that
+// Lictor stores as plain maps (see state.ConsulObject). All servers of a mixed cluster must reach the same state, so these
+// functions follow Consul's rules.
 
 // Names of the counters that belong to the CA.
 const (
@@ -32,20 +33,20 @@ func withoutIndexes(o object) object {
 	return o
 }
 
-// recordValue returns the value of the snapshot record for k: its body with the Raft indexes. In Consul's snapshots, a federation
-// state and a config entry are also wrapped in the request that would write them.
-func recordValue(k *state.ConsulObject) (any, error) {
-	body, ok := k.Body.(object)
-	if !ok || k.Kind == recordFreeVirtualIP { // protobuf messages and free virtual IPs are written as they are, without indexes
-		return k.Body, nil
+// recordValue returns the value of the snapshot record for a stored object: its body with the Raft indexes. In Consul's
+// snapshots, a federation state and a config entry are also wrapped in the request that would write them.
+func recordValue(stored *state.ConsulObject) (any, error) {
+	body, ok := stored.Body.(object)
+	if !ok || stored.Kind == recordFreeVirtualIP { // protobuf messages and free virtual IPs are written as they are, without indexes
+		return stored.Body, nil
 	}
-	o := object{"CreateIndex": k.CreateIndex, "ModifyIndex": k.ModifyIndex}
+	o := object{"CreateIndex": stored.CreateIndex, "ModifyIndex": stored.ModifyIndex}
 	maps.Copy(o, body)
-	switch k.Kind {
+	switch stored.Kind {
 	case state.KindFederation:
 		return object{"Datacenter": "", "Op": "upsert", "State": o, "Token": ""}, nil
 	case state.KindConfigEntry:
-		kind, _, _ := strings.Cut(k.Key, "/") // some kinds of entries have no field Kind
+		kind, _, _ := strings.Cut(stored.Key, "/") // some kinds of entries have no field Kind
 		return configBlob(kind, o)
 	}
 	return o, nil
@@ -53,54 +54,55 @@ func recordValue(k *state.ConsulObject) (any, error) {
 
 // consulObjectOf undoes recordValue. value is an *object or a *[]byte.
 func consulObjectOf(kind byte, value any) (*state.ConsulObject, error) {
-	k := &state.ConsulObject{Kind: kind}
+	stored := &state.ConsulObject{Kind: kind}
 	var o object
 	switch v := value.(type) {
 	case *object:
 		o = *v
-		k.Key = state.Text(o, "ID")
+		stored.Key = state.Text(o, "ID")
 	case *[]byte:
 		// The other kinds with a value of bytes are peerings, their trust bundles and secrets, and resources. The name or ID of
 		// such an object is inside a protobuf message that Lictor does not decode, so the whole message serves as the key.
 		if kind != state.KindConfigEntry {
-			k.Key, k.Body = string(*v), *v
-			return k, nil
+			stored.Key, stored.Body = string(*v), *v
+			return stored, nil
 		}
 		c, err := readConfigRequest(*v)
 		if err != nil {
 			return nil, err
 		}
-		o, k.Key = c.entry, configKey(c.kind, state.Text(c.entry, "Name"))
+		o, stored.Key = c.entry, configKey(c.kind, state.Text(c.entry, "Name"))
 	}
 	switch kind {
 	case state.KindFederation:
 		o, _ = o["State"].(object)
-		k.Key = state.Text(o, "Datacenter")
+		stored.Key = state.Text(o, "Datacenter")
 	case recordVirtualIP:
 		service, _ := o["Service"].(object)
-		k.Key = virtualIPKey(service)
+		stored.Key = virtualIPKey(service)
 	case recordFreeVirtualIP:
 		// These records have no ID. Each holds either a freed address or, if IsCounter is set, the counter from which new
 		// addresses come. Both can have the same IP, so the key needs both fields.
-		k.Key = fmt.Sprint(o["IP"], o["IsCounter"])
+		stored.Key = fmt.Sprint(o["IP"], o["IsCounter"])
 	case state.KindCAConfig:
 		// A cluster has only one CA configuration.
-		k.Key = ""
+		stored.Key = ""
 	}
 	if o == nil {
 		return nil, errors.New("an object without content")
 	}
-	k.Body = withoutIndexes(o)
-	k.RaftIndex = wire.RaftIndex{CreateIndex: state.Number(o, "CreateIndex"), ModifyIndex: state.Number(o, "ModifyIndex")}
-	return k, nil
+	stored.Body = withoutIndexes(o)
+	stored.RaftIndex = wire.RaftIndex{CreateIndex: state.Number(o, "CreateIndex"), ModifyIndex: state.Number(o, "ModifyIndex")}
+	return stored, nil
 }
 
-// matchesCAS reports whether old has the ModifyIndex that a check-and-set expects. If want is 0, the object must not exist.
-func matchesCAS(old *state.ConsulObject, want uint64) bool {
+// matchesCAS reports whether old has the ModifyIndex that a check-and-set expects. If expectedIndex is 0, the object must not
+// exist.
+func matchesCAS(old *state.ConsulObject, expectedIndex uint64) bool {
 	if old == nil {
-		return want == 0
+		return expectedIndex == 0
 	}
-	return old.ModifyIndex == want
+	return old.ModifyIndex == expectedIndex
 }
 
 type federationRequest struct {

@@ -8,11 +8,17 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file turns the requests that the leader decides (see MessageType.LeaderDecides) into entries of format 2.
+// This file encodes requests about data that only Lictor has, such as join tokens and revocations.
+//
+// The log has Consul's format, which has no entry types for this data. It does have system metadata, a table of texts by key.
+// So the leader "decides" such a request: it runs the request on its own state as a trial, and logs the objects that would
+// change as system metadata, in JSON. All servers, including the leader, then apply those entries. See also
+// MessageType.LeaderDecides.
 
-// decide evaluates a request for data that only Lictor has, in a write that it then aborts. It returns the metadata entries that
-// have the same effect. body is a result of bodyOf. While the cluster may go back to Consul, no such data may be written, and
-// decide returns wire.ErrMayGoBack.
+// decide runs a request in a write that it then aborts. It returns the answer, and the metadata entries that have the same
+// effect. body is the copy of the request that bodyOf has made.
+//
+// While the cluster may roll back to Consul, no data that only Lictor has may be written, and decide returns wire.ErrMayGoBack.
 func (f *FSM) decide(t MessageType, body any) (*Prepared, error) {
 	setTimesToUTC(body)
 	cmd, err := entryTypes[t].command(body)

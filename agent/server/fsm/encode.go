@@ -9,7 +9,7 @@ import (
 
 // Prepared is a request that is ready for the log.
 type Prepared struct {
-	// Entries must be written in order. There are several only if a request that the leader decides changes several
+	// Entries must be written in order. There are several only if a request that the leader decides (see decide.go) changes several
 	// objects. If the leader stops between two entries, the request can be repeated.
 	Entries [][]byte
 	// Answer is the result of the request if Entries is empty, or if Decided is true.
@@ -26,7 +26,7 @@ func (f *FSM) Encode(t MessageType, msg any) (*Prepared, error) {
 	case err != nil:
 		return nil, err
 	case f.Format1():
-		return oneEntry(encodeFormat1(t, body))
+		return checkedEntry(encodeFormat1Entry(t, body))
 	case t.LeaderDecides():
 		return f.decide(t, body)
 	}
@@ -34,11 +34,11 @@ func (f *FSM) Encode(t MessageType, msg any) (*Prepared, error) {
 		return nil, err
 	}
 	entry, err := encodeEntry(t, body)
-	// A KV request has only strings and numbers, which always decode, so it does not need the check of oneEntry.
-	if err == nil && onlyKeys(body) {
+	// A KV request has only strings and numbers, which always decode, so it does not need the check of checkedEntry.
+	if err == nil && fitsKeyCodec(body) {
 		return &Prepared{Entries: [][]byte{entry}}, nil
 	}
-	return oneEntry(entry, err)
+	return checkedEntry(entry, err)
 }
 
 // encodeEntry returns the log entry for a body that bodyOf has returned.
@@ -63,13 +63,13 @@ type consulTombstones struct {
 	ReapIndex      uint64
 }
 
-// oneEntry takes the results of encoding an entry, and decodes the entry again as a check. An entry that cannot be
+// checkedEntry takes the results of encoding an entry, and decodes the entry again as a check. An entry that cannot be
 // decoded would stop all servers, and stop them again at each start.
-func oneEntry(entry []byte, err error) (*Prepared, error) {
+func checkedEntry(entry []byte, err error) (*Prepared, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := open(entry); err != nil {
+	if _, err := decodeEntry(entry); err != nil {
 		return nil, fmt.Errorf("fsm: the request cannot be stored: %w", err)
 	}
 	return &Prepared{Entries: [][]byte{entry}}, nil
@@ -90,6 +90,7 @@ func FinishTakeover() []byte {
 	return MetadataEntry(state.MetadataChange{Key: state.FinishedKey, Value: []byte("true")})
 }
 
-// TakesNotes reports whether notes, such as those about lost servers and backups, may be written to the log (see state/notes.go).
-// They may not while the cluster has format 1 or may go back to Consul, because such servers could not read them.
+// TakesNotes reports whether notes may be written to the log. A note is system metadata in which Lictor records a fact about
+// the cluster, such as its lost servers or its backups (see state/notes.go). No notes are written while the log has format 1,
+// or while the cluster may roll back to Consul, because the older servers could not read them.
 func (f *FSM) TakesNotes() bool { return !f.Format1() && !f.State().MayGoBack() }

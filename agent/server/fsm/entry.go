@@ -11,7 +11,8 @@ import (
 // A log entry is a type byte, followed by a msgpack body with named fields. A Consul server that cannot decode an entry
 // stops permanently, but it ignores unknown fields.
 
-// MessageType is the first byte of a log entry, or the type of a request that the leader decides.
+// MessageType is the first byte of a log entry, or the type of a request that the leader decides: the leader evaluates such a
+// request, and logs only the result (see decide.go).
 type MessageType uint8
 
 // The types of requests. The number of a type never changes, and is never reused. A type needs a new format if the meaning of
@@ -20,10 +21,10 @@ const (
 	Register        MessageType = 0 // wire.RegisterRequest
 	Deregister      MessageType = 1 // wire.DeregisterRequest
 	KVS             MessageType = 2 // wire.KVSRequest
-	Session         MessageType = 3 // wire.SessionRequest; a new one has its ID
+	Session         MessageType = 3 // wire.SessionRequest; the ID is already set
 	Tombstone       MessageType = 5 // TombstoneRequest
 	CoordinateBatch MessageType = 6 // []*wire.Coordinate
-	PreparedQuery   MessageType = 7 // wire.PreparedQueryRequest; a new one has its ID
+	PreparedQuery   MessageType = 7 // wire.PreparedQueryRequest; the ID is already set
 	Txn             MessageType = 8 // wire.TxnRequest
 	Autopilot       MessageType = 9 // wire.AutopilotSetConfigRequest
 
@@ -45,14 +46,15 @@ const (
 	Revocation   MessageType = 65             // wire.Revocation
 	SecurePlan   MessageType = 66             // wire.SecurePlan
 	ACLTokenUses MessageType = 67 | mayIgnore // ACLTokenUsesRequest; only for information
-	Area         MessageType = 68             // wire.AreaRequest; a new one has its ID
+	Area         MessageType = 68             // wire.AreaRequest; the ID is already set
 	CARoots      MessageType = 69             // wire.CARootsRequest
 
 	// mayIgnore is a bit of the type. A server that does not know such a type skips the entry.
 	mayIgnore MessageType = 0x80
 )
 
-// Types whose entries only Consul writes, apart from systemMetadata. Records of most of them have the same number in a snapshot.
+// Types whose entries only Consul writes, apart from systemMetadata. Most of these numbers are also the types of the matching
+// records in a snapshot.
 const (
 	legacyToken      MessageType = 4
 	intention        MessageType = 12
@@ -84,13 +86,13 @@ var ErrUnknownEntry = errors.New("unknown log entry")
 // ErrCorruptEntry means that the body of an entry does not fit its type.
 var ErrCorruptEntry = errors.New("corrupt log entry")
 
-// unknown returns the error for an entry that Lictor cannot apply.
-func unknown(t MessageType) error {
-	what := "only a newer version of Lictor or Consul knows it"
+// unknownTypeError returns the error for an entry that Lictor cannot apply.
+func unknownTypeError(t MessageType) error {
+	explanation := "only a newer version of Lictor or Consul knows it"
 	if isEnterpriseType := t == 10 || t >= 64; isEnterpriseType {
-		what = "it belongs to the enterprise edition of another program"
+		explanation = "it belongs to the enterprise edition of another program"
 	}
-	return fmt.Errorf("%w of type %d: %s", ErrUnknownEntry, t, what)
+	return fmt.Errorf("%w of type %d: %s", ErrUnknownEntry, t, explanation)
 }
 
 // CheckEntry returns an error if Lictor cannot apply a log entry. It does not decode the body.
@@ -99,17 +101,17 @@ func CheckEntry(b []byte) error {
 		return fmt.Errorf("%w: %s", ErrCorruptEntry, plural.Count(len(b), "byte"))
 	}
 	switch t := MessageType(b[0]); {
-	case isFormat1(b):
+	case isFormat1(b): // its type is checked when it is decoded
 	case b[1] < 8: // no body of Consul's begins with such a small byte, so it is the number of a later format of Lictor
 		return fmt.Errorf("%w: type %d version %d: a newer version of this program wrote it", ErrUnknownEntry, b[0], b[1])
 	case typeInLog(t) == nil && t&mayIgnore == 0 && !isPeering(t):
-		return unknown(t)
+		return unknownTypeError(t)
 	}
 	return nil
 }
 
-// typeInLog returns the row for the first byte of an entry of format 2, or nil if there is none. The types that the leader decides
-// do not count, because they reach the log only as system metadata.
+// typeInLog returns the row for the first byte of an entry of format 2, or nil if there is none. It returns nil for the types
+// that the leader decides, because they reach the log only as system metadata.
 func typeInLog(t MessageType) *entryType {
 	if row := entryTypes[t&^mayIgnore]; row != nil && row.source != decision {
 		return row
@@ -117,13 +119,13 @@ func typeInLog(t MessageType) *entryType {
 	return nil
 }
 
-// open decodes the command of a log entry. It returns the zero command for an entry that may be skipped.
-func open(b []byte) (command, error) {
+// decodeEntry decodes the command of a log entry. It returns the zero command for an entry that may be skipped.
+func decodeEntry(b []byte) (command, error) {
 	if err := CheckEntry(b); err != nil {
 		return command{}, err
 	}
 	if isFormat1(b) {
-		return openFormat1(b)
+		return decodeFormat1Entry(b)
 	}
 	t := MessageType(b[0])
 	row := typeInLog(t)

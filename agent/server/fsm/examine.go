@@ -17,12 +17,12 @@ import (
 // Examiner scans Consul's snapshot and log for features that Lictor does not support.
 type Examiner struct {
 	// ByLictor is true if the data contains something that only Lictor writes. In that case there is nothing to take over.
-	ByLictor bool
-	mesh     map[string]string // descriptions of the mesh services, by serviceKey
-	provider string            // the provider in the last configuration of the CA
-	peering  bool              // the data has records or entries of cluster peering
-	unused   int               // the number of config entries and intentions
-	found    Findings
+	ByLictor      bool
+	meshServices  map[string]string // descriptions of the mesh services, by serviceKey
+	caProvider    string            // the provider in the last configuration of the CA
+	hasPeering    bool              // the data has records or entries of cluster peering
+	unusedObjects int               // the number of config entries and intentions
+	found         Findings
 }
 
 // Findings is what an Examiner has found.
@@ -42,18 +42,18 @@ type Findings struct {
 }
 
 // NewExaminer returns an Examiner that has seen nothing.
-func NewExaminer() *Examiner { return &Examiner{mesh: map[string]string{}} }
+func NewExaminer() *Examiner { return &Examiner{meshServices: map[string]string{}} }
 
 // Snapshot examines a snapshot. It returns an error if Lictor cannot read it.
 func (x *Examiner) Snapshot(src io.Reader) error {
-	_, err := readRecords(src, x.record)
+	_, err := readRecords(src, x.examineRecord)
 	if errors.Is(err, ErrUnknownEntry) {
 		return fmt.Errorf("this data cannot be taken over: %w", err)
 	}
 	return err
 }
 
-func (x *Examiner) record(r Record) error {
+func (x *Examiner) examineRecord(r Record) error {
 	x.found.Records++
 	x.found.UndatedNodes = x.found.UndatedNodes || r.undated
 	if r.format1 {
@@ -82,9 +82,9 @@ func (x *Examiner) Entry(b []byte) {
 	case ACLToken, ACLBootstrap:
 		x.found.ACLs = true
 	case configEntry:
-		x.unused++
+		x.unusedObjects++
 	case recordPeering, 38, 40: // a peering, its trust bundle, its secret
-		x.peering = true
+		x.hasPeering = true
 	}
 }
 
@@ -92,10 +92,10 @@ func (x *Examiner) Entry(b []byte) {
 func (x *Examiner) examineValue(t MessageType, value any) {
 	switch v := value.(type) {
 	case *wire.RegisterRequest:
-		x.register(v)
+		x.examineRegistration(v)
 	case *wire.DeregisterRequest:
 		// A mesh service that was deregistered later does not prevent the takeover.
-		maps.DeleteFunc(x.mesh, func(id, _ string) bool {
+		maps.DeleteFunc(x.meshServices, func(id, _ string) bool {
 			if v.ServiceID == "" && v.CheckID == "" { // the whole node
 				return strings.HasPrefix(id, serviceKey(v.Node, ""))
 			}
@@ -115,7 +115,7 @@ func (x *Examiner) examineValue(t MessageType, value any) {
 		x.ByLictor = x.ByLictor || strings.HasPrefix(v.Key, state.LictorPrefix)
 	case *caRequest:
 		if v.Config != nil {
-			x.provider = state.Text(v.Config, "Provider")
+			x.caProvider = state.Text(v.Config, "Provider")
 		}
 	case *wire.ACLToken:
 		x.found.ACLs = true
@@ -123,18 +123,19 @@ func (x *Examiner) examineValue(t MessageType, value any) {
 	// Consul's objects have no Go types of their own, so the number of the record tells them apart.
 	switch byte(t) {
 	case state.KindCAConfig:
-		x.provider = state.Text(*value.(*object), "Provider")
+		x.caProvider = state.Text(*value.(*object), "Provider")
 	case state.KindIntention, state.KindConfigEntry:
-		x.unused++
+		x.unusedObjects++
 	case recordPeering:
-		x.peering = true
+		x.hasPeering = true
 	}
 }
 
 func serviceKey(node, id string) string { return wire.Fold(node + "\x00" + id) }
 
-// register notes the release of a server, and whether a service belongs to a mesh. A later registration replaces an earlier one.
-func (x *Examiner) register(m *wire.RegisterRequest) {
+// examineRegistration notes the release of a server, and whether a service belongs to a mesh. A later registration replaces an
+// earlier one.
+func (x *Examiner) examineRegistration(m *wire.RegisterRequest) {
 	if m.Service == nil {
 		return
 	}
@@ -142,9 +143,9 @@ func (x *Examiner) register(m *wire.RegisterRequest) {
 		x.found.Release = cmp.Or(m.Service.Meta["version"], x.found.Release)
 	}
 	id := serviceKey(m.Node, m.Service.ID)
-	delete(x.mesh, id)
-	if what := NotServed(m.Node, m.Service); what != "" {
-		x.mesh[id] = what
+	delete(x.meshServices, id)
+	if description := NotServed(m.Node, m.Service); description != "" {
+		x.meshServices[id] = description
 	}
 }
 
@@ -163,16 +164,16 @@ func NotServed(node string, s *wire.NodeService) string {
 // Findings returns the result.
 func (x *Examiner) Findings() Findings {
 	f := x.found
-	f.Refused = slices.Sorted(maps.Values(x.mesh))
-	if x.provider != "" && x.provider != "consul" {
-		f.Refused = append(f.Refused, "the CA provider "+x.provider+", whose key is not in the cluster")
+	f.Refused = slices.Sorted(maps.Values(x.meshServices))
+	if x.caProvider != "" && x.caProvider != "consul" {
+		f.Refused = append(f.Refused, "the CA provider "+x.caProvider+", whose key is not in the cluster")
 	}
-	if x.peering {
+	if x.hasPeering {
 		f.Refused = append(f.Refused, "cluster peering")
 	}
-	if x.unused > 0 {
-		f.Unused = []string{fmt.Sprintf("%d %s", x.unused,
-			plural.Pick(x.unused, "config entry or intention", "config entries and intentions"))}
+	if x.unusedObjects > 0 {
+		f.Unused = []string{fmt.Sprintf("%d %s", x.unusedObjects,
+			plural.Pick(x.unusedObjects, "config entry or intention", "config entries and intentions"))}
 	}
 	return f
 }

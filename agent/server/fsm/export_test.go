@@ -7,7 +7,9 @@ import (
 )
 
 // EncodeFormat1 returns the entry of format 1 for a request.
-func EncodeFormat1(t MessageType, msg any) ([]byte, error) { return encodeWith(encodeFormat1, t, msg) }
+func EncodeFormat1(t MessageType, msg any) ([]byte, error) {
+	return encodeWith(encodeFormat1Entry, t, msg)
+}
 
 // EncodeFormat2 returns the entry of format 2 for a request that the leader does not decide.
 func EncodeFormat2(t MessageType, msg any) ([]byte, error) {
@@ -22,7 +24,7 @@ func encodeWith(encode func(MessageType, any) ([]byte, error), t MessageType, ms
 	if err != nil {
 		return nil, err
 	}
-	p, err := oneEntry(encode(t, body))
+	p, err := checkedEntry(encode(t, body))
 	if err != nil {
 		return nil, err
 	}
@@ -57,7 +59,7 @@ func (f *FSM) EncodeFilled(t MessageType, fill func(body any)) (*Prepared, error
 		fill(body)
 	}
 	if entryTypes[t].source == noRequest {
-		return oneEntry(encodeEntry(t, body))
+		return checkedEntry(encodeEntry(t, body))
 	}
 	return f.Encode(t, body)
 }

@@ -16,26 +16,28 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Format 1 is the format of Lictor's first release. It will always be read, but it is written only while some server of
-// the cluster may be unable to read format 2. This file converts its entries and records to those of format 2, and
-// back. The rules for applying its entries are in state/format1.go.
+// Format 1 is the format of Lictor's first release. It will always be read, but it is written only while some server of the
+// cluster may be unable to read format 2. This file converts its entries and records to those of format 2, and back. The rules
+// for applying its entries are in state/format1.go. Format 1 has entry types for the data that only Lictor has, so it does not
+// use decide.go.
 
 // Format1 reports whether the log has only entries of format 1. After the first entry of format 2, it returns false.
 func (f *FSM) Format1() bool { return f.format.Load() == 1 }
 
-// BeginFormat1 makes a new cluster write its log in format 1. The leader calls it if a server cannot read format 2.
-// It does nothing once the log has an entry of format 2.
+// BeginFormat1 chooses format 1 for a log that has no format yet. It does nothing once the log has an entry of format 2. The
+// leader calls it if a server cannot read format 2, and each server calls it when it applies an entry of format 1.
 func (f *FSM) BeginFormat1() { f.format.CompareAndSwap(0, 1) }
 
-// BeginFormat2 returns the entry with which a cluster ends format 1.
-func BeginFormat2() []byte {
+// Format2SwitchEntry returns the log entry that switches a cluster to format 2. The switch happens when the entry is applied,
+// because the entry itself has format 2.
+func Format2SwitchEntry() []byte {
 	return MetadataEntry(state.MetadataChange{Key: state.LictorPrefix + "format", Value: []byte("2")})
 }
 
 var format1Msgpack = newMsgpack(func(h *codec.MsgpackHandle) { h.WriteExt = true })
 
-// decodeFormat1 decodes b into v. It returns an error if bytes are left over.
-func decodeFormat1(b []byte, v any) error {
+// unmarshalFormat1 decodes b into v. It returns an error if bytes are left over.
+func unmarshalFormat1(b []byte, v any) error {
 	n, err := format1Msgpack.decode(b, v)
 	if err == nil && n != len(b) {
 		return fmt.Errorf("%s too many", plural.Count(len(b)-n, "byte"))
@@ -43,14 +45,13 @@ func decodeFormat1(b []byte, v any) error {
 	return err
 }
 
-// isFormat1 reports whether an entry is of format 1: a type, the byte 1, and a body. In format 2, the second byte
-// begins a msgpack or protobuf value. In format 1, the requests that the leader decides (see LeaderDecides) are
-// ordinary entries.
+// isFormat1 reports whether an entry is of format 1: a type, the byte 1, and a body. In format 2, the second byte begins a
+// msgpack or protobuf value, and is never 1.
 func isFormat1(entry []byte) bool { return len(entry) >= 2 && entry[1] == 1 }
 
-// swapCA converts a type number between format 2 and format 1, in either direction. In format 1, CARoots has the number
-// that Consul uses for its CA.
-func swapCA(t MessageType) MessageType {
+// convertTypeNumber converts a type number between format 2 and format 1, in either direction. Only CARoots differs: in format
+// 1, it has the number that Consul uses for its CA.
+func convertTypeNumber(t MessageType) MessageType {
 	switch t {
 	case CARoots:
 		return connectCA
@@ -82,8 +83,8 @@ type (
 	}
 )
 
-// appendFormat1 appends the body of an entry or a record to b.
-func appendFormat1(b []byte, body any) ([]byte, error) {
+// encodeFormat1Body appends the body of an entry or a record to b.
+func encodeFormat1Body(b []byte, body any) ([]byte, error) {
 	switch m := body.(type) {
 	case *wire.KVSRequest:
 		e := &m.DirEnt
@@ -99,56 +100,59 @@ func appendFormat1(b []byte, body any) ([]byte, error) {
 	return format1Msgpack.encode(b, body)
 }
 
-// parseFormat1 is the inverse of appendFormat1.
-func parseFormat1(b []byte, body any) (err error) {
+// decodeFormat1Body is the inverse of encodeFormat1Body.
+func decodeFormat1Body(b []byte, body any) (err error) {
 	switch m := body.(type) {
 	case *wire.KVSRequest:
 		var old format1KVS
-		err = decodeFormat1(b, &old)
+		err = unmarshalFormat1(b, &old)
 		m.Op, m.DirEnt = old.Op, wire.DirEntry{Key: old.Key, Value: old.Value, Flags: old.Flags, Session: old.Session}
 		m.DirEnt.ModifyIndex = old.ModifyIndex
 	case *[]*wire.Coordinate:
 		var old format1Coordinates
-		err = decodeFormat1(b, &old)
+		err = unmarshalFormat1(b, &old)
 		*m = old.Updates
 	case *wire.DirEntry:
 		var old format1Key
-		err = decodeFormat1(b, &old)
+		err = unmarshalFormat1(b, &old)
 		*m = wire.DirEntry{Key: old.Key, Value: old.Value, Flags: old.Flags, LockIndex: old.LockIndex, Session: old.Session}
 		m.CreateIndex, m.ModifyIndex = old.CreateIndex, old.ModifyIdx
 	default:
-		err = decodeFormat1(b, body)
+		err = unmarshalFormat1(b, body)
 	}
 	return err
 }
 
-// encodeFormat1 returns the log entry for a body that bodyOf has returned.
-func encodeFormat1(t MessageType, body any) ([]byte, error) {
-	b, err := appendFormat1([]byte{byte(swapCA(t)), 1}, body)
+// encodeFormat1Entry returns the log entry for a body that bodyOf has returned.
+func encodeFormat1Entry(t MessageType, body any) ([]byte, error) {
+	b, err := encodeFormat1Body([]byte{byte(convertTypeNumber(t)), 1}, body)
 	if err != nil {
 		return nil, fmt.Errorf("fsm: encode %T: %w", body, err)
 	}
 	return b, nil
 }
 
-// openFormat1 decodes the command of an entry.
-func openFormat1(b []byte) (cmd command, err error) {
+// decodeFormat1Entry is decodeEntry for format 1. It returns the zero command for an entry that may be skipped.
+func decodeFormat1Entry(b []byte) (cmd command, err error) {
 	t := MessageType(b[0])
-	row := entryTypes[swapCA(t)]
-	if row == nil || row.source == noRequest {
-		if t&mayIgnore == 0 {
-			err = fmt.Errorf("%w: type %d of format 1", ErrUnknownEntry, t)
+	row := entryTypes[convertTypeNumber(t)]
+	existsInFormat1 := row != nil && row.source != noRequest // format 1 lacks system metadata, and the types that only Consul writes
+	if !existsInFormat1 {
+		if t&mayIgnore != 0 {
+			return command{}, nil
 		}
-		return command{}, err
+		return command{}, fmt.Errorf("%w: type %d of format 1", ErrUnknownEntry, t)
 	}
 	body := row.newBody()
-	if err = parseFormat1(b[2:], body); err == nil {
+	err = decodeFormat1Body(b[2:], body)
+	if err == nil {
 		cmd, err = row.command(body)
 	}
 	if err != nil {
 		return command{}, fmt.Errorf("%w: type %d of format 1: %w", ErrCorruptEntry, t, err)
 	}
-	// A transaction is a write of its own, so ApplyBatch cannot switch it to the rules of format 1. It gets its own command.
+	// Entries of format 1 are applied with the rules of that format. ApplyBatch turns these rules on in the state.Write that it
+	// passes to a command. A transaction opens its own state.Write, so it has to choose the rules itself.
 	if m, ok := body.(*wire.TxnRequest); ok {
 		cmd.txn = func(s *state.Store, idx uint64) any { return txnResponse(s.TxnFormat1(idx, m.Ops)) }
 	}
@@ -217,11 +221,12 @@ func (w *format1Writer) write(b []byte) {
 	}
 }
 
-// put writes one object. It skips Consul's objects and the pieces of commands: format 1 has no record type for them,
-// and they come only from the snapshots of other clusters.
+// put writes one object. It skips the objects for which format 1 has no record type: data of Consul's features
+// (state.ConsulObject), and the pieces of large commands (see chunks.go). A cluster with format 1 has no such data of its own.
+// It can only find that data in the snapshot of another cluster, which an operator restores.
 func (w *format1Writer) put(obj any) error {
 	if t, ok := format1Records.numberOf(obj); ok && w.err == nil {
-		w.buf, w.err = appendFormat1(w.buf[:0], obj)
+		w.buf, w.err = encodeFormat1Body(w.buf[:0], obj)
 		w.write(binary.AppendUvarint([]byte{t}, uint64(len(w.buf))))
 		w.write(w.buf)
 		w.count++
@@ -238,20 +243,20 @@ func (w *format1Writer) end() error {
 	return w.out.Flush()
 }
 
-// beginsFormat1 reports whether the snapshot in in is of format 1.
-func beginsFormat1(in *bufio.Reader) (bool, error) {
-	head, err := in.Peek(len(format1Magic))
+// isFormat1Snapshot reports whether the snapshot in reader has format 1. It consumes no bytes.
+func isFormat1Snapshot(reader *bufio.Reader) (bool, error) {
+	head, err := reader.Peek(len(format1Magic))
 	if err != nil && !errors.Is(err, io.EOF) {
 		return false, err
 	}
 	return string(head) == format1Magic, nil
 }
 
-// readFormat1 reads a snapshot and calls see for each record. The checksum comes last, so the caller must not trust any
-// record until readFormat1 has returned nil.
-func readFormat1(in *bufio.Reader, see func(Record) error) error {
+// readFormat1Snapshot reads a snapshot and calls visit for each record. The checksum comes last, so the caller must not trust any
+// record until readFormat1Snapshot has returned nil.
+func readFormat1Snapshot(reader *bufio.Reader, visit func(Record) error) error {
 	head := make([]byte, len(format1Magic)+1)
-	if _, err := io.ReadFull(in, head); err != nil {
+	if _, err := io.ReadFull(reader, head); err != nil {
 		return corrupt(0, err)
 	}
 	if v := head[len(format1Magic)]; v == 0 || v > format1Version {
@@ -260,12 +265,15 @@ func readFormat1(in *bufio.Reader, see func(Record) error) error {
 	crc := crc32.Update(0, crcTable, head)
 	var body bytes.Buffer
 	for n := uint64(0); ; n++ {
-		t, err := readFrame(in, &body)
+		t, err := readFrame(reader, &body)
 		if err != nil {
 			return corrupt(n, err)
 		}
 		if t == format1End {
-			return corrupt(n, checkEnd(in, body.Bytes(), n, crc)) // nil if the end record is correct
+			if err := checkEnd(reader, body.Bytes(), n, crc); err != nil {
+				return corrupt(n, err)
+			}
+			return nil
 		}
 		frame := binary.AppendUvarint([]byte{t}, uint64(body.Len()))
 		crc = crc32.Update(crc32.Update(crc, crcTable, frame), crcTable, body.Bytes())
@@ -273,22 +281,23 @@ func readFormat1(in *bufio.Reader, see func(Record) error) error {
 		if !ok {
 			return corrupt(n, fmt.Errorf("a record of unknown type %d", t))
 		}
-		if err := parseFormat1(body.Bytes(), r.value); err != nil {
+		if err := decodeFormat1Body(body.Bytes(), r.value); err != nil {
 			return corrupt(n, err)
 		}
 		r.Size, r.format1 = len(frame)+body.Len(), true
-		if err := see(r); err != nil {
+		if err := visit(r); err != nil {
 			return err
 		}
 	}
 }
 
 // readFrame reads the next record into body, and returns its type.
-func readFrame(in *bufio.Reader, body *bytes.Buffer) (t byte, err error) {
-	if t, err = in.ReadByte(); err != nil {
+func readFrame(reader *bufio.Reader, body *bytes.Buffer) (t byte, err error) {
+	t, err = reader.ReadByte()
+	if err != nil {
 		return 0, err
 	}
-	length, err := binary.ReadUvarint(in)
+	length, err := binary.ReadUvarint(reader)
 	if err != nil {
 		return 0, err
 	}
@@ -296,12 +305,12 @@ func readFrame(in *bufio.Reader, body *bytes.Buffer) (t byte, err error) {
 		return 0, fmt.Errorf("a record of %d bytes", length)
 	}
 	body.Reset()
-	_, err = io.CopyN(body, in, int64(length))
+	_, err = io.CopyN(body, reader, int64(length))
 	return t, err
 }
 
 // checkEnd checks the body b of the end record, and that nothing follows it.
-func checkEnd(in *bufio.Reader, b []byte, count uint64, crc uint32) error {
+func checkEnd(reader *bufio.Reader, b []byte, count uint64, crc uint32) error {
 	if len(b) != 12 {
 		return errors.New("the end has the wrong length")
 	}
@@ -311,7 +320,7 @@ func checkEnd(in *bufio.Reader, b []byte, count uint64, crc uint32) error {
 	if sum := binary.BigEndian.Uint32(b[8:]); sum != crc {
 		return fmt.Errorf("checksum %08x where it should be %08x", crc, sum)
 	}
-	if _, err := in.ReadByte(); !errors.Is(err, io.EOF) {
+	if _, err := reader.ReadByte(); !errors.Is(err, io.EOF) {
 		return errors.New("something follows the end")
 	}
 	return nil

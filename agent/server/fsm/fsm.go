@@ -4,6 +4,10 @@
 // The log and the snapshots have Consul's format, so that Consul servers and Lictor servers can form one cluster. This
 // is called format 2. Format 1 is that of Lictor's first release (commit 84fec28), and its code is in format1.go.
 //
+// In a takeover, Lictor replaces the servers of a running Consul cluster. Until the operator finishes the takeover, the cluster
+// may roll back to Consul (state.Store.MayGoBack), and nothing that only Lictor has is written. Afterwards, such data is stored
+// as system metadata: a table of texts by key that is part of Consul's format (see decide.go).
+//
 // A server stops at an entry that it does not understand. If it skipped the entry, its state would differ from that of
 // the other servers from then on. Only entries whose type has the bit mayIgnore, and those of cluster peering (see
 // isPeering), are skipped.
@@ -33,12 +37,12 @@ type FSM struct {
 
 	format atomic.Int32 // the format of the log that led to the state: 1 or 2, or 0 if there is no log yet
 
-	mu     sync.Mutex // held while the state changes; guards the fields below
-	pieces pieces
-	last   uint64 // the index of the last entry that was applied; a restore does not change it
-	// position is the index that the state reflects: that of the last entry, or of a snapshot that was restored since.
-	position uint64
-	history  *history // nil unless servers are comparing their states
+	mu          sync.Mutex // held while the state changes; guards the fields below
+	pieces      pieces
+	lastApplied uint64 // the index of the last entry that was applied; a restore does not change it
+	// stateIndex is the index that the state reflects: that of the last entry, or of a snapshot that was restored since.
+	stateIndex uint64
+	history    *history // nil unless servers are comparing their states
 }
 
 var _ raft.BatchingFSM = (*FSM)(nil)
@@ -82,8 +86,8 @@ func (f *FSM) ApplyBatch(entries []*raft.Log) []any {
 	}
 	results := make([]any, len(entries))
 	for i, entry := range entries {
-		f.last, f.position = entry.Index, entry.Index
-		cmd, format1, result := f.decode(entry)
+		f.lastApplied, f.stateIndex = entry.Index, entry.Index
+		cmd, format1, result := f.beginEntry(entry)
 		begun := time.Now()
 		switch {
 		case cmd.row == nil: // the entry does not change the store
@@ -110,10 +114,11 @@ func (f *FSM) ApplyBatch(entries []*raft.Log) []any {
 	return results
 }
 
-// decode returns the command of the next entry, and whether the entry is of format 1. It also records that format, and gives the
-// store the time of the entry. If the entry does not change the store, decode returns the zero command and the result of the
-// entry. That is the case for Raft's own entries, checkpoints, pieces of an incomplete command, and entries that may be skipped.
-func (f *FSM) decode(entry *raft.Log) (cmd command, format1 bool, result any) {
+// beginEntry decodes the next entry. It returns the command, and whether the entry is of format 1. It also records that format,
+// and gives the store the time of the entry. If the entry does not change the store, beginEntry returns the zero command and
+// the result of the entry. That is the case for Raft's own entries, checkpoints, pieces of an incomplete command (see
+// chunks.go), and entries that may be skipped.
+func (f *FSM) beginEntry(entry *raft.Log) (cmd command, format1 bool, result any) {
 	if entry.Type != raft.LogCommand {
 		return command{}, false, nil
 	}
@@ -123,14 +128,15 @@ func (f *FSM) decode(entry *raft.Log) (cmd command, format1 bool, result any) {
 	data := entry.Data
 	if len(entry.Extensions) > 0 {
 		var err error
-		if data, err = f.pieces.join(entry); err != nil {
+		data, err = f.pieces.join(entry)
+		if err != nil {
 			f.halt(entry.Index, err)
 		}
 		if data == nil {
 			return command{}, false, Incomplete{}
 		}
 	}
-	cmd, err := open(data)
+	cmd, err := decodeEntry(data)
 	if err != nil {
 		f.halt(entry.Index, err)
 	}

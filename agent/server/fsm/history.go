@@ -30,10 +30,10 @@ type KeptState struct {
 
 // history holds the states since a call of KeepStates. FSM.mu guards it.
 type history struct {
-	states  []KeptState
-	wanted  uint64        // the index that StateAt waits for, or 0
-	reached chan struct{} // closed when the history takes no more states
-	closed  bool
+	states       []KeptState
+	awaitedIndex uint64        // the index that StateAt waits for, or 0
+	done         chan struct{} // closed when the history takes no more states
+	closed       bool
 }
 
 // wants reports whether the state after the entry at index must be kept. h may be nil.
@@ -41,14 +41,14 @@ func (h *history) wants(index uint64) bool {
 	if h == nil || h.closed {
 		return false
 	}
-	return index >= h.wanted
+	return index >= h.awaitedIndex
 }
 
 // add keeps the state after the entry at index. The history ends there if it is full, or if StateAt is waiting: then only the
 // state that StateAt waits for is added (see wants).
 func (h *history) add(store *state.Store, index uint64) {
 	h.states = append(h.states, KeptState{store.Snapshot(), store.ID(), index})
-	if h.wanted != 0 || len(h.states) == maxKeptStates {
+	if h.awaitedIndex != 0 || len(h.states) == maxKeptStates {
 		h.close()
 	}
 }
@@ -56,7 +56,7 @@ func (h *history) add(store *state.Store, index uint64) {
 func (h *history) close() {
 	if !h.closed {
 		h.closed = true
-		close(h.reached)
+		close(h.done)
 	}
 }
 
@@ -66,28 +66,28 @@ func (f *FSM) KeepStates() uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.dropHistoryLocked(f.history)
-	h := &history{reached: make(chan struct{})}
-	h.add(f.State(), f.position)
+	h := &history{done: make(chan struct{})}
+	h.add(f.State(), f.stateIndex)
 	f.history = h
 	time.AfterFunc(maxKeptTime, func() { f.dropHistory(h) })
-	return f.position
+	return f.stateIndex
 }
 
-// StateAt returns the state after the entry at index, and drops the other kept states. It waits until that entry is
-// applied, and then calls ready, which may block too. It returns ErrStateNotKept if a snapshot was restored before
-// ready returned.
-func (f *FSM) StateAt(ctx context.Context, index uint64, ready func(context.Context) error) (KeptState, error) {
+// StateAt returns the state after the entry at index, and drops the other kept states. It waits until that entry is applied,
+// and then calls awaitReady, which may block too. It returns ErrStateNotKept if a snapshot was restored before awaitReady
+// returned.
+func (f *FSM) StateAt(ctx context.Context, index uint64, awaitReady func(context.Context) error) (KeptState, error) {
 	h := f.endHistoryAt(index)
 	if h == nil {
 		return KeptState{}, ErrStateNotKept
 	}
 	defer f.dropHistory(h)
 	select {
-	case <-h.reached:
+	case <-h.done:
 	case <-ctx.Done():
 		return KeptState{}, ctx.Err()
 	}
-	if err := ready(ctx); err != nil {
+	if err := awaitReady(ctx); err != nil {
 		return KeptState{}, err
 	}
 	f.mu.Lock()
@@ -108,8 +108,8 @@ func (f *FSM) endHistoryAt(index uint64) *history {
 	if h == nil || index == 0 {
 		return nil
 	}
-	h.wanted = index
-	if f.position >= index {
+	h.awaitedIndex = index
+	if f.stateIndex >= index {
 		h.close()
 	}
 	return h

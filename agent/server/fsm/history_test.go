@@ -67,7 +67,7 @@ func TestSnapshotsDoNotChangeDigests(t *testing.T) {
 		log := capturedLog(t, name)
 		check(name, log, len(log)/4)
 	}
-	both := append(randomLog(t, 7, 400), &raft.Log{Index: 401, Type: raft.LogCommand, Data: fsm.BeginFormat2()})
+	both := append(randomLog(t, 7, 400), &raft.Log{Index: 401, Type: raft.LogCommand, Data: fsm.Format2SwitchEntry()})
 	for _, e := range format2Log(t, 8, 400) {
 		e.Index += 401
 		both = append(both, e)

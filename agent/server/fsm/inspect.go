@@ -9,9 +9,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Inspect reads a snapshot without restoring it, and calls see for each record. It returns the error of see, or an
+// Inspect reads a snapshot without restoring it, and calls visit for each record. It returns the error of visit, or an
 // error if the snapshot is damaged. The header is not reported as a record: its size is added to the first record.
-func Inspect(src io.Reader, see func(Record) error) error {
+func Inspect(src io.Reader, visit func(Record) error) error {
 	headerSize := 0
 	_, err := readRecords(src, func(r Record) error {
 		if index, ok := r.value.(*namedIndex); ok && index.Key == "" { // readRecords passes the header in this form
@@ -19,7 +19,7 @@ func Inspect(src io.Reader, see func(Record) error) error {
 			return nil
 		}
 		r.Size, headerSize = r.Size+headerSize, 0
-		return see(r)
+		return visit(r)
 	})
 	return err
 }

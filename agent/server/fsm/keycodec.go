@@ -50,8 +50,8 @@ const (
 // opSize is about the size of an encoded operation without its key and value.
 const opSize = 96
 
-// onlyKeys reports whether v is a KV entry, or a request that has only KV operations and no token.
-func onlyKeys(v any) bool {
+// fitsKeyCodec reports whether v is a KV entry, or a request that has only KV operations and no token.
+func fitsKeyCodec(v any) bool {
 	switch m := v.(type) {
 	case *wire.DirEntry:
 		return true
@@ -67,7 +67,7 @@ func isOtherOp(op *wire.TxnOp) bool {
 	return op == nil || op.KV == nil || *op != wire.TxnOp{KV: op.KV}
 }
 
-// appendKeys appends a value for which onlyKeys is true.
+// appendKeys appends a value for which fitsKeyCodec is true.
 func appendKeys(b []byte, v any) []byte {
 	switch m := v.(type) {
 	case *wire.KVSRequest:
@@ -141,12 +141,12 @@ func appendRaw[Text string | []byte](b []byte, text Text) []byte {
 	return append(appendLength(b, len(text), fixRaw, 32, raw16), text...)
 }
 
-// appendLength appends the header of a string or an array. A length below limit is stored in the format byte fixed. A
-// larger one follows tag16 as 16 bits, or tag16+1 as 32 bits.
-func appendLength(b []byte, n int, fixed, limit, tag16 byte) []byte {
+// appendLength appends the header of a string or an array. A length below fixLimit is stored in the low bits of fixTag. A
+// larger length follows tag16 as 16 bits, or tag16+1 as 32 bits.
+func appendLength(b []byte, n int, fixTag, fixLimit, tag16 byte) []byte {
 	switch {
-	case n < int(limit):
-		return append(b, fixed|byte(n))
+	case n < int(fixLimit):
+		return append(b, fixTag|byte(n))
 	case n <= math.MaxUint16:
 		return binary.BigEndian.AppendUint16(append(b, tag16), uint16(n))
 	}
@@ -157,16 +157,16 @@ func appendLength(b []byte, n int, fixed, limit, tag16 byte) []byte {
 // b has another form, readKeys returns false and leaves v as it is.
 func readKeys(b []byte, v any) bool {
 	r := keyReader{rest: b}
-	switch to := v.(type) {
+	switch target := v.(type) {
 	case *wire.KVSRequest:
 		m := r.kvsRequest()
 		if !r.failed {
-			*to = m
+			*target = m
 		}
 	case *wire.TxnRequest:
 		m := r.txnRequest()
 		if !r.failed {
-			*to = m
+			*target = m
 		}
 	default:
 		return false
@@ -174,19 +174,20 @@ func readKeys(b []byte, v any) bool {
 	return !r.failed
 }
 
-// nextEntry reads the value of a snapshot record, if the value is a KV entry that lies completely in the buffer of in.
-// The results are valid until the next read from in. In all other cases, nextEntry consumes nothing and encoded is nil.
-func nextEntry(in *bufio.Reader, kind byte) (e rawEntry, encoded []byte) {
+// readBufferedKVEntry reads the value of a snapshot record, if the value is a KV entry that lies completely in the buffer of reader.
+// The results are valid until the next read. In all other cases, readBufferedKVEntry consumes nothing and encoded is nil.
+func readBufferedKVEntry(reader *bufio.Reader, kind byte) (e rawEntry, encoded []byte) {
 	if MessageType(kind) != KVS && MessageType(kind) != Tombstone {
 		return rawEntry{}, nil
 	}
-	buffered, _ := in.Peek(in.Buffered())
+	buffered, _ := reader.Peek(reader.Buffered())
 	r := keyReader{rest: buffered}
-	if e = r.entry(); r.failed {
+	e = r.entry()
+	if r.failed {
 		return rawEntry{}, nil
 	}
 	encoded = buffered[:len(buffered)-len(r.rest)]
-	in.Discard(len(encoded)) // the bytes are buffered
+	reader.Discard(len(encoded)) // the bytes are buffered
 	return e, encoded
 }
 
@@ -212,21 +213,21 @@ type keyReader struct {
 }
 
 func (r *keyReader) kvsRequest() (m wire.KVSRequest) {
-	m.Datacenter = string(r.after(kvsStart).raw())
-	m.DirEnt = r.after(dirEntField).entry().decoded()
-	m.Op = wire.KVOp(r.after(opField).raw())
-	r.after(noToken)
+	m.Datacenter = string(r.expect(kvsStart).raw())
+	m.DirEnt = r.expect(dirEntField).entry().decoded()
+	m.Op = wire.KVOp(r.expect(opField).raw())
+	r.expect(noToken)
 	return m
 }
 
 func (r *keyReader) txnRequest() (m wire.TxnRequest) {
-	m.Datacenter = string(r.after(txnStart).raw())
-	for n := r.after(opsField).length(fixArray, 16, array16); n > 0 && !r.failed; n-- {
-		op := &wire.TxnKVOp{DirEnt: r.after(opStart).entry().decoded()}
-		op.Verb = wire.KVOp(r.after(verbField).raw())
+	m.Datacenter = string(r.expect(txnStart).raw())
+	for n := r.expect(opsField).length(fixArray, 16, array16); n > 0 && !r.failed; n-- {
+		op := &wire.TxnKVOp{DirEnt: r.expect(opStart).entry().decoded()}
+		op.Verb = wire.KVOp(r.expect(verbField).raw())
 		m.Ops = append(m.Ops, &wire.TxnOp{KV: op})
 	}
-	r.after(noToken)
+	r.expect(noToken)
 	if m.Ops == nil { // appendKeys writes no transaction without operations
 		r.fail()
 	}
@@ -239,15 +240,15 @@ func (r *keyReader) entry() (e rawEntry) {
 	if fields != fixMap|entryFields && !hasSession {
 		r.fail()
 	}
-	e.CreateIndex = r.after(createIndexField).uint()
-	e.flags = r.after(flagsField).uint()
-	e.key = r.after(keyField).raw()
-	e.lockIndex = r.after(lockIndexField).uint()
-	e.ModifyIndex = r.after(modifyIndexField).uint()
+	e.CreateIndex = r.expect(createIndexField).uint()
+	e.flags = r.expect(flagsField).uint()
+	e.key = r.expect(keyField).raw()
+	e.lockIndex = r.expect(lockIndexField).uint()
+	e.ModifyIndex = r.expect(modifyIndexField).uint()
 	if hasSession {
-		e.session = r.after(sessionField).raw()
+		e.session = r.expect(sessionField).raw()
 	}
-	r.after(valueField)
+	r.expect(valueField)
 	if len(r.rest) > 0 && r.rest[0] == nilValue {
 		r.take(1)
 	} else {
@@ -268,9 +269,9 @@ func (r *keyReader) take(n uint64) []byte {
 	return taken
 }
 
-// after consumes the expected bytes fixed, and returns r.
-func (r *keyReader) after(fixed string) *keyReader {
-	if string(r.take(uint64(len(fixed)))) != fixed {
+// expect consumes the bytes of literal, or fails. It returns r.
+func (r *keyReader) expect(literal string) *keyReader {
+	if string(r.take(uint64(len(literal)))) != literal {
 		r.fail()
 	}
 	return r
@@ -298,10 +299,10 @@ func (r *keyReader) uint() uint64 {
 func (r *keyReader) raw() []byte { return r.take(r.length(fixRaw, 32, raw16)) }
 
 // length reads what appendLength has written.
-func (r *keyReader) length(fixed, limit, tag16 uint64) uint64 {
+func (r *keyReader) length(fixTag, fixLimit, tag16 uint64) uint64 {
 	switch tag := r.number(1); {
-	case tag >= fixed && tag < fixed+limit:
-		return tag - fixed
+	case tag >= fixTag && tag < fixTag+fixLimit:
+		return tag - fixTag
 	case tag == tag16:
 		return r.number(2)
 	case tag == tag16+1:

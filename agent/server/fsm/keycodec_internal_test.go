@@ -67,7 +67,7 @@ func readsAsTheLibrary(t *testing.T, b []byte) (read int) {
 	}
 	in := bufio.NewReaderSize(bytes.NewReader(b), len(b))
 	in.Peek(len(b))
-	e, encoded := nextEntry(in, byte(KVS))
+	e, encoded := readBufferedKVEntry(in, byte(KVS))
 	length := 0
 	if encoded != nil {
 		length = same(new(e.decoded()), new(wire.DirEntry))
@@ -85,7 +85,7 @@ func TestKeysAreEncodedAsByTheLibrary(t *testing.T) {
 		for _, v := range randomKeys(r) {
 			want, err := consulMsgpack.encode([]byte{7}, v)
 			got := appendKeys([]byte{7}, v)
-			if err != nil || !onlyKeys(v) || !bytes.Equal(got, want) {
+			if err != nil || !fitsKeyCodec(v) || !bytes.Equal(got, want) {
 				t.Fatalf("%T: %.300q, want %.300q: %v", v, got, want, err)
 			}
 			b := got[1:]
@@ -120,8 +120,8 @@ func TestOtherRequestsAreLeftToTheLibrary(t *testing.T) {
 		&wire.TxnRequest{Ops: []*wire.TxnOp{{KV: kv.KV, Node: &wire.TxnNodeOp{}}}},
 	} {
 		b, err := consulMsgpack.encode(nil, v)
-		if err != nil || onlyKeys(v) || readsAsTheLibrary(t, b) != 0 {
-			t.Errorf("%+v: only keys: %t, %v", v, onlyKeys(v), err)
+		if err != nil || fitsKeyCodec(v) || readsAsTheLibrary(t, b) != 0 {
+			t.Errorf("%+v: only keys: %t, %v", v, fitsKeyCodec(v), err)
 		}
 	}
 }

@@ -10,36 +10,37 @@ import (
 // This file decides which access control a cluster has after an operator's restore, and counts what differs from the snapshot.
 
 // writeAccessControl writes the ACL objects that the cluster has after a restore, and records the choice in report. A
-// snapshot from before the ACL bootstrap never replaces the present objects: anyone could then bootstrap again and get
+// snapshot from before the ACL bootstrap never replaces the current objects: anyone could then bootstrap again and get
 // a management token. operatorAsked is the argument withACL of Merge, whose comment gives the reasons for the three outcomes.
 func (m *merging) writeAccessControl(operatorAsked bool, report *wire.RestoreReport) {
-	replace := operatorAsked || m.isOfOtherCluster()
-	hasManagement := m.saved.bootstrap != 0 && m.saved.anonymous != nil
+	mustReplace := operatorAsked || m.isOfOtherCluster()
+	savedHasManagement := m.saved.bootstrapIndex != 0 && m.saved.anonymousToken != nil
 	// A secondary datacenter has no management token of its own, and copies all but its local objects from the primary one.
-	secondary := m.saved.bootstrap == 0 && m.now.bootstrap == 0
-	saved, now := m.saved.acl, m.now.acl
-	if secondary {
-		saved, now = localObjects(saved), localObjects(now)
+	isSecondary := m.saved.bootstrapIndex == 0 && m.current.bootstrapIndex == 0
+	saved, current := m.saved.acl, m.current.acl
+	if isSecondary {
+		saved, current = localObjects(saved), localObjects(current)
 	}
-	hasLocalObjects := secondary && len(saved) > 0
+	savedHasLocal := isSecondary && len(saved) > 0
 	switch {
-	case hasManagement && replace, hasManagement && m.hasOtherTokens():
-		// The saved objects replace all present ones.
+	case savedHasManagement && mustReplace, savedHasManagement && m.haveUnrelatedACLs():
+		// The saved objects replace all current ones.
 		m.write(saved...)
 		report.ACL = wire.ACLRestored
-	case hasLocalObjects && replace, hasLocalObjects && len(now) == 0:
+	case savedHasLocal && mustReplace, savedHasLocal && len(current) == 0:
 		// In a secondary datacenter, the replicated objects stay, and only the local ones are replaced.
-		m.write(slices.DeleteFunc(m.now.acl, isLocal)...)
+		m.write(slices.DeleteFunc(m.current.acl, isLocal)...)
 		m.write(saved...)
 		report.ACL = wire.ACLLocalRestored
 	default:
-		// The present objects stay. If the saved ones differ, the report says whether the operator could have restored them.
-		m.write(m.now.acl...)
-		if !countDifferences(saved, now, report) {
+		// The current objects stay. If the saved ones differ, the report says whether the operator could have restored them.
+		m.write(m.current.acl...)
+		differ := reportDifferences(saved, current, report)
+		if !differ {
 			return
 		}
 		report.ACL = wire.ACLUnusable
-		if hasManagement || hasLocalObjects {
+		if savedHasManagement || savedHasLocal {
 			report.ACL = wire.ACLKept
 		}
 	}
@@ -48,18 +49,18 @@ func (m *merging) writeAccessControl(operatorAsked bool, report *wire.RestoreRep
 // isOfOtherCluster reports whether the cluster identities show that another cluster saved the snapshot. A snapshot
 // without an identity can be this cluster's own only if this cluster once ran without an identity.
 func (m *merging) isOfOtherCluster() bool {
-	saved, now := m.saved.identity, m.now.identity
+	saved, current := m.saved.identity, m.current.identity
 	if saved.Named() {
-		return saved.ID != now.ID
+		return saved.ID != current.ID
 	}
-	return now.Named() && now.From != wire.FromUnnamed
+	return current.Named() && current.From != wire.FromUnnamed
 }
 
-// hasOtherTokens reports whether the ACLs of the snapshot and those of the cluster were set up independently, or the
+// haveUnrelatedACLs reports whether the ACLs of the snapshot and those of the cluster were set up independently, or the
 // cluster has none yet. It compares the creation times of the anonymous tokens, which are never the same in two
 // clusters.
-func (m *merging) hasOtherTokens() bool {
-	return m.now.bootstrap == 0 || m.now.anonymous == nil || !m.now.anonymous.CreateTime.Equal(m.saved.anonymous.CreateTime)
+func (m *merging) haveUnrelatedACLs() bool {
+	return m.current.bootstrapIndex == 0 || m.current.anonymousToken == nil || !m.current.anonymousToken.CreateTime.Equal(m.saved.anonymousToken.CreateTime)
 }
 
 // isLocal reports whether an ACL object is local to its datacenter, and not replicated from the primary datacenter.
@@ -73,8 +74,8 @@ func isLocal(obj any) bool {
 	return false
 }
 
-func localObjects(all []any) []any {
-	return slices.DeleteFunc(slices.Clone(all), func(obj any) bool { return !isLocal(obj) })
+func localObjects(objects []any) []any {
+	return slices.DeleteFunc(slices.Clone(objects), func(obj any) bool { return !isLocal(obj) })
 }
 
 // aclObject names an object of access control.
@@ -102,16 +103,17 @@ func modifyIndexes(objects []any) map[aclObject]uint64 {
 	return indexes
 }
 
-// countDifferences adds the differences between the saved objects and the present ones to the report, and reports whether there are any.
-func countDifferences(saved, now []any, report *wire.RestoreReport) (differ bool) {
-	savedIndexes, presentIndexes := modifyIndexes(saved), modifyIndexes(now)
+// reportDifferences adds the differences between the saved objects and the current ones to the report, and returns true if
+// there are any.
+func reportDifferences(saved, current []any, report *wire.RestoreReport) (differ bool) {
+	savedIndexes, currentIndexes := modifyIndexes(saved), modifyIndexes(current)
 	for obj, index := range savedIndexes {
-		if present, ok := presentIndexes[obj]; !ok || present != index {
+		if currentIndex, ok := currentIndexes[obj]; !ok || currentIndex != index {
 			report.LeftOut[obj.kind]++
 			differ = true
 		}
 	}
-	for obj := range presentIndexes {
+	for obj := range currentIndexes {
 		if _, ok := savedIndexes[obj]; !ok {
 			report.Kept[obj.kind]++
 			differ = true

@@ -12,7 +12,8 @@ import (
 	"lictor/agent/server/state"
 )
 
-// This file converts a Raft snapshot to the form for archives, which Consul can restore.
+// This file converts a Raft snapshot to the form for archives. An archive is the file that an operator saves as a backup, and
+// Consul must be able to restore it.
 //
 // In Raft's snapshots, the data that only Lictor has is system metadata, which Consul servers store and pass on. That
 // is wrong for a snapshot that an operator restores into Consul:
@@ -38,11 +39,11 @@ type chunksOrMetadata struct {
 // Portable returns a snapshot in the form for an archive, which has the same size. ok is false if Consul cannot restore it,
 // because it is of format 1.
 func Portable(snapshot io.Reader) (_ io.Reader, ok bool, err error) {
-	in := bufio.NewReaderSize(snapshot, bufferSize)
-	if format1, err := beginsFormat1(in); format1 || err != nil {
-		return in, false, err
+	reader := bufio.NewReaderSize(snapshot, bufferSize)
+	if format1, err := isFormat1Snapshot(reader); format1 || err != nil {
+		return reader, false, err
 	}
-	records, err := newRawRecords(in)
+	records, err := newRawRecords(reader)
 	if err != nil {
 		return nil, false, err
 	}
@@ -94,15 +95,15 @@ func LictorKinds(snapshot io.Reader) (map[string]bool, error) {
 
 // rawRecords reads the records of a snapshot without decoding them.
 type rawRecords struct {
-	in     *bufio.Reader
+	reader *bufio.Reader
 	values *codec.Decoder
 	n      uint64    // the number of the current record, for errors
 	raw    []byte    // the value of the current record; the header before the first one
-	copied codec.Raw // backs raw, unless raw points into the buffer of in
+	copied codec.Raw // backs raw, unless raw points into the buffer of reader
 }
 
-func newRawRecords(in *bufio.Reader) (*rawRecords, error) {
-	r := &rawRecords{in: in, values: codec.NewDecoder(in, consulMsgpack.handle)}
+func newRawRecords(reader *bufio.Reader) (*rawRecords, error) {
+	r := &rawRecords{reader: reader, values: codec.NewDecoder(reader, consulMsgpack.handle)}
 	if err := r.copyValue(); err != nil {
 		return nil, corrupt(0, err)
 	}
@@ -120,14 +121,15 @@ func (r *rawRecords) copyValue() error {
 // record it returns io.EOF.
 func (r *rawRecords) next() (kind byte, lictorKey string, err error) {
 	r.n++
-	if kind, err = r.in.ReadByte(); errors.Is(err, io.EOF) {
+	kind, err = r.reader.ReadByte()
+	if errors.Is(err, io.EOF) {
 		return 0, "", io.EOF
 	}
 	if err != nil {
 		return 0, "", corrupt(r.n, err)
 	}
 	// KV entries, which are most of a snapshot, take the fast path of keycodec.go.
-	_, r.raw = nextEntry(r.in, kind)
+	_, r.raw = readBufferedKVEntry(r.reader, kind)
 	if r.raw != nil {
 		return kind, "", nil
 	}

@@ -76,17 +76,17 @@ func recordOf[T any](name string) *recordType {
 }
 
 // numberOf returns the lowest record type whose values have the Go type of obj.
-func (all recordTypes) numberOf(obj any) (byte, bool) {
-	i := slices.IndexFunc(all, func(t *recordType) bool { return t != nil && t.holds(obj) })
+func (types recordTypes) numberOf(obj any) (byte, bool) {
+	i := slices.IndexFunc(types, func(t *recordType) bool { return t != nil && t.holds(obj) })
 	return byte(i), i >= 0
 }
 
 // newRecord returns record n with an empty value. It returns false if no type has the number kind.
-func (all recordTypes) newRecord(n uint64, kind byte) (Record, bool) {
-	if int(kind) >= len(all) || all[kind] == nil {
+func (types recordTypes) newRecord(n uint64, kind byte) (Record, bool) {
+	if int(kind) >= len(types) || types[kind] == nil {
 		return Record{}, false
 	}
-	return Record{n: n, kind: kind, Type: all[kind].name, value: all[kind].newValue()}, true
+	return Record{n: n, kind: kind, Type: types[kind].name, value: types[kind].newValue()}, true
 }
 
 // Record is one record of a snapshot.
@@ -127,25 +127,25 @@ type recordWriter struct {
 
 	// The fields below are collected by put, and written by end.
 	indexes []namedIndex
-	// tombstones is the highest index of a tombstone. end uses it for the index record "tombstones", because the store does not
-	// raise that index when it adds a tombstone.
-	tombstones    uint64
-	pieces        raftchunking.State
-	lictorObjects *state.Store   // the objects that only Lictor has, which become system metadata
-	collecting    *state.Restore // fills lictorObjects
+	// maxTombstoneIndex is the highest index of a tombstone. end uses it for the index record "tombstones", because the store
+	// does not raise that index when it adds a tombstone.
+	maxTombstoneIndex uint64
+	pieces            raftchunking.State
+	lictorObjects     *state.Store   // the objects that only Lictor has, which become system metadata
+	collector         *state.Restore // fills lictorObjects
 }
 
-func newRecordWriter(out *bufio.Writer, last uint64) *recordWriter {
+func newRecordWriter(out *bufio.Writer, lastIndex uint64) *recordWriter {
 	w := &recordWriter{out: out, nodes: map[string]*wire.RegisterRequest{}, lictorObjects: state.New()}
-	w.collecting, w.pieces.ChunkMap = w.lictorObjects.Restore(), raftchunking.ChunkMap{}
-	w.write(nil, header{last})
+	w.collector, w.pieces.ChunkMap = w.lictorObjects.Restore(), raftchunking.ChunkMap{}
+	w.write(nil, header{lastIndex})
 	return w
 }
 
 // write writes some bytes, and a value after them.
-func (w *recordWriter) write(before []byte, v any) {
+func (w *recordWriter) write(prefix []byte, v any) {
 	if w.err == nil {
-		w.buf, w.err = encodeConsul(append(w.buf[:0], before...), v)
+		w.buf, w.err = encodeConsul(append(w.buf[:0], prefix...), v)
 	}
 	if w.err == nil {
 		_, w.err = w.out.Write(w.buf)
@@ -177,7 +177,7 @@ func (w *recordWriter) put(obj any) error {
 	case *wire.HealthCheck:
 		w.writeOnNode(o.Node, nil, o)
 	case *state.Tombstone:
-		w.tombstones = max(w.tombstones, o.Index)
+		w.maxTombstoneIndex = max(w.maxTombstoneIndex, o.Index)
 		w.record(Tombstone, &wire.DirEntry{Key: o.Name, RaftIndex: wire.RaftIndex{ModifyIndex: o.Index}})
 	case *state.NodeCoordinate:
 		w.record(CoordinateBatch, []*wire.Coordinate{o.Coordinate})
@@ -194,7 +194,7 @@ func (w *recordWriter) put(obj any) error {
 		if t, ok := consulRecords.numberOf(obj); ok {
 			w.record(MessageType(t), obj)
 		} else {
-			w.err = w.collecting.Put(obj)
+			w.err = w.collector.Put(obj)
 		}
 	}
 	return w.err
@@ -216,7 +216,7 @@ func (w *recordWriter) end() error {
 	if w.err != nil {
 		return w.err
 	}
-	if err := w.collecting.Commit(); err != nil {
+	if err := w.collector.Commit(); err != nil {
 		return err
 	}
 	metadata, err := w.lictorObjects.Snapshot().Metadata()
@@ -228,7 +228,7 @@ func (w *recordWriter) end() error {
 	}
 	for _, i := range w.indexes {
 		if i.Key == "tombstones" {
-			i.Value = max(i.Value, w.tombstones)
+			i.Value = max(i.Value, w.maxTombstoneIndex)
 		}
 		w.record(recordIndex, i)
 	}
@@ -239,12 +239,12 @@ func (w *recordWriter) end() error {
 	return w.out.Flush()
 }
 
-// readFormat2 reads a snapshot and calls see for each record. The header is passed as an index record with an empty name.
-func readFormat2(in *bufio.Reader, see func(Record) error) error {
-	if b, err := in.Peek(len(magic)); err != nil || string(b) != magic {
+// readFormat2Snapshot reads a snapshot and calls visit for each record. The header is passed as an index record with an empty name.
+func readFormat2Snapshot(reader *bufio.Reader, visit func(Record) error) error {
+	if b, err := reader.Peek(len(magic)); err != nil || string(b) != magic {
 		return errNoSnapshot
 	}
-	values := codec.NewDecoder(in, consulMsgpack.handle)
+	values := codec.NewDecoder(reader, consulMsgpack.handle)
 	var head header
 	if err := values.Decode(&head); err != nil {
 		return corrupt(0, err)
@@ -253,11 +253,11 @@ func readFormat2(in *bufio.Reader, see func(Record) error) error {
 	r.value, r.Size = &namedIndex{"", head.LastIndex}, values.NumBytesRead()
 	// Each round passes on the record of the round before, which is the header at first, and then reads the next record.
 	for {
-		if err := see(r); err != nil {
+		if err := visit(r); err != nil {
 			return err
 		}
 		n, startOffset := r.n+1, values.NumBytesRead()
-		kind, err := in.ReadByte()
+		kind, err := reader.ReadByte()
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -265,10 +265,11 @@ func readFormat2(in *bufio.Reader, see func(Record) error) error {
 			return corrupt(n, err)
 		}
 		var known bool
-		if r, known = consulRecords.newRecord(n, kind); !known {
-			return corrupt(n, unknown(MessageType(kind)))
+		r, known = consulRecords.newRecord(n, kind)
+		if !known {
+			return corrupt(n, unknownTypeError(MessageType(kind)))
 		}
-		if e, encoded := nextEntry(in, kind); encoded != nil { // the fast path for KV entries
+		if e, encoded := readBufferedKVEntry(reader, kind); encoded != nil { // the fast path for KV entries
 			*r.value.(*wire.DirEntry), r.Size = e.decoded(), 1+len(encoded)
 			continue
 		}
@@ -281,8 +282,8 @@ func readFormat2(in *bufio.Reader, see func(Record) error) error {
 }
 
 // complete finishes a record whose value has been decoded. It finds out whether a record of the type recordChunks is disguised
-// metadata (see portable.go), and gives a node without Raft indexes the index last, which is that of the snapshot.
-func (r *Record) complete(last uint64) {
+// metadata (see portable.go), and gives a node without Raft indexes the snapshot's lastIndex.
+func (r *Record) complete(lastIndex uint64) {
 	switch v := r.value.(type) {
 	case *chunksOrMetadata:
 		r.value = &raftchunking.State{ChunkMap: v.ChunkMap}
@@ -293,7 +294,7 @@ func (r *Record) complete(last uint64) {
 	case *wire.RegisterRequest:
 		r.undated = v.ModifyIndex == 0
 		if r.undated {
-			v.RaftIndex = wire.RaftIndex{CreateIndex: last, ModifyIndex: last}
+			v.RaftIndex = wire.RaftIndex{CreateIndex: lastIndex, ModifyIndex: lastIndex}
 		}
 	}
 }

@@ -8,14 +8,14 @@ import (
 	"lictor/rpc/wire"
 )
 
-// While a cluster may go back to Consul, its log must mean the same to the release of Consul that it ran before. That
+// While a cluster may roll back to Consul, its log must mean the same to the release of Consul that it ran before. That
 // release skips unknown fields, which is usually harmless. This file refuses the requests for which it does harm: the
 // Consul servers would reach a different state, or give a token different rights.
 
-// checkRelease returns an error if the cluster may go back to a release that does not understand a request.
-func checkRelease(s *state.Store, msg any) error {
+// checkRelease returns an error if the cluster may roll back to a release that does not understand a request.
+func checkRelease(store *state.Store, msg any) error {
 	for _, f := range featuresOf(msg) {
-		if f.Since != "" && s.FromBefore(f.Since) {
+		if f.Since != "" && store.FromBefore(f.Since) {
 			return fmt.Errorf("%w (%s came with Consul %s)", wire.ErrMayGoBack, f.Name, f.Since)
 		}
 	}
@@ -25,6 +25,7 @@ func checkRelease(s *state.Store, msg any) error {
 // featuresOf returns the features that a request uses and that Consul 1.7 does not have. Objects that are replicated
 // from the primary datacenter are exempt, because Consul would replicate them too.
 func featuresOf(msg any) []wire.NewerFeature {
+	const notReplicated = false
 	switch m := msg.(type) {
 	case *wire.TxnRequest:
 		if slices.ContainsFunc(m.Ops, func(op *wire.TxnOp) bool { return op != nil && op.KV != nil && op.KV.Verb == wire.KVGetOrEmpty }) {
@@ -35,9 +36,9 @@ func featuresOf(msg any) []wire.NewerFeature {
 	case *state.ACLRoleSetRequest:
 		return featuresIn(m.Roles, m.AllowMissingLinks) // for roles, only replication sets AllowMissingLinks
 	case *state.ACLAuthMethodSetRequest:
-		return featuresIn(m.AuthMethods, false)
+		return featuresIn(m.AuthMethods, notReplicated)
 	case *state.ACLBindingRuleSetRequest:
-		return featuresIn(m.BindingRules, false)
+		return featuresIn(m.BindingRules, notReplicated)
 	}
 	return nil
 }

@@ -48,7 +48,7 @@ func bodyOf(t MessageType, msg any) (any, error) {
 		if !state.ChangesKeys(m.Op) {
 			return nil, fmt.Errorf("Invalid KVS operation '%s'", m.Op)
 		}
-		m.DirEnt = keyTarget(m.Op, m.DirEnt)
+		m.DirEnt = trimKVEntry(m.Op, m.DirEnt)
 	case *wire.SessionRequest:
 		if m.Op == wire.SessionDestroy {
 			m.Session = wire.Session{ID: m.Session.ID}
@@ -67,7 +67,7 @@ func bodyOf(t MessageType, msg any) (any, error) {
 			m.Query.Token = wire.HiddenToken
 		}
 	case *wire.TxnRequest:
-		m.Ops = txnTargets(m.Ops)
+		m.Ops = trimTxnOps(m.Ops)
 	}
 	return body, nil
 }
@@ -76,8 +76,8 @@ func bodyOf(t MessageType, msg any) (any, error) {
 // object go into the log. So the caller cannot inflate the entry of a delete, and deletes still fit when the disk is
 // nearly full.
 
-// keyTarget returns e with only the fields that op needs.
-func keyTarget(op wire.KVOp, e wire.DirEntry) wire.DirEntry {
+// trimKVEntry returns e with only the fields that op needs.
+func trimKVEntry(op wire.KVOp, e wire.DirEntry) wire.DirEntry {
 	switch op {
 	case wire.KVSet, wire.KVCAS, wire.KVLock, wire.KVUnlock:
 		return e
@@ -85,22 +85,22 @@ func keyTarget(op wire.KVOp, e wire.DirEntry) wire.DirEntry {
 	return wire.DirEntry{Key: e.Key, Session: e.Session, RaftIndex: wire.RaftIndex{ModifyIndex: e.ModifyIndex}}
 }
 
-// txnTargets returns the operations of a transaction, each with only the fields that it needs.
-func txnTargets(ops []*wire.TxnOp) []*wire.TxnOp {
+// trimTxnOps returns the operations of a transaction, each with only the fields that it needs.
+func trimTxnOps(ops []*wire.TxnOp) []*wire.TxnOp {
 	out := make([]*wire.TxnOp, len(ops))
 	for i, op := range ops {
-		out[i] = txnTarget(op)
+		out[i] = trimTxnOp(op)
 	}
 	return out
 }
 
-func txnTarget(op *wire.TxnOp) *wire.TxnOp {
+func trimTxnOp(op *wire.TxnOp) *wire.TxnOp {
 	writes := func(verb string) bool { return verb == wire.VerbSet || verb == wire.VerbCAS }
 	onlyModifyIndex := func(i wire.RaftIndex) wire.RaftIndex { return wire.RaftIndex{ModifyIndex: i.ModifyIndex} }
 	switch {
 	case op == nil:
 	case op.KV != nil:
-		return &wire.TxnOp{KV: &wire.TxnKVOp{Verb: op.KV.Verb, DirEnt: keyTarget(op.KV.Verb, op.KV.DirEnt)}}
+		return &wire.TxnOp{KV: &wire.TxnKVOp{Verb: op.KV.Verb, DirEnt: trimKVEntry(op.KV.Verb, op.KV.DirEnt)}}
 	case op.Node != nil && !writes(op.Node.Verb):
 		n := &op.Node.Node
 		return &wire.TxnOp{Node: &wire.TxnNodeOp{Verb: op.Node.Verb,

@@ -133,7 +133,7 @@ func TestRestoringOnTheWayChangesNothing(t *testing.T) {
 	}
 	t.Run("both formats", func(t *testing.T) {
 		old := randomLog(t, 7, 600)
-		begin := fsm.BeginFormat2()
+		begin := fsm.Format2SwitchEntry()
 		log := append(old, &raft.Log{Index: 601, Type: raft.LogCommand, Data: begin})
 		for _, e := range format2Log(t, 8, 600) {
 			e.Index += 601

@@ -37,35 +37,35 @@ type writer interface {
 	end() error
 }
 
-// newWriter returns the writer for the format that the cluster has. last is the index of the last entry whose
+// newWriter returns the writer for the format that the cluster has. lastIndex is the index of the last entry whose
 // effect is in the snapshot.
-func newWriter(to io.Writer, format1 bool, last uint64) writer {
-	out := bufio.NewWriterSize(to, bufferSize)
+func newWriter(dst io.Writer, format1 bool, lastIndex uint64) writer {
+	out := bufio.NewWriterSize(dst, bufferSize)
 	if format1 {
 		return newFormat1Writer(out)
 	}
-	return newRecordWriter(out, last)
+	return newRecordWriter(out, lastIndex)
 }
 
 // Snapshot returns the current state. The state machine can go on while it is written.
 func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return &snapshot{f.State().Snapshot(), f.Format1(), f.last, f.pieces.state()}, nil
+	return &snapshot{f.State().Snapshot(), f.Format1(), f.lastApplied, f.pieces.state()}, nil
 }
 
 type snapshot struct {
-	s       *state.Snapshot
-	format1 bool
-	last    uint64
-	pieces  raftchunking.State
+	state     *state.Snapshot
+	format1   bool
+	lastIndex uint64
+	pieces    raftchunking.State
 }
 
 // Persist writes the snapshot to sink and closes it. After an error it cancels the sink.
 func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 	defer metrics.MeasureSince([]string{"fsm", "persist"}, time.Now())
-	w := newWriter(sink, s.format1, max(s.last, s.s.LastIndex()))
-	for obj := range s.s.All() {
+	w := newWriter(sink, s.format1, max(s.lastIndex, s.state.LastIndex()))
+	for obj := range s.state.All() {
 		if w.put(obj) != nil {
 			break // w.end returns the error
 		}
@@ -78,7 +78,7 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 	return sink.Close()
 }
 
-func (s *snapshot) Release() { s.s.Close() }
+func (s *snapshot) Release() { s.state.Close() }
 
 // Restore replaces the current state by that of a snapshot, and wakes everyone who watches
 // the old state. After an error the state is as before. Restore closes src.
@@ -89,18 +89,18 @@ func (f *FSM) Restore(src io.ReadCloser) error {
 	old := f.State()
 	next := old.Successor()
 	const keepValues = true
-	rest, err := fill(next, src, keepValues)
+	extras, err := fillStore(next, src, keepValues)
 	if err != nil {
 		return fmt.Errorf("fsm: restore: %w", err)
 	}
-	f.pieces.restore(rest.pieces)
-	f.format.Store(rest.format)
-	// RestoredAt tells clients that the indexes which they have seen may belong to the replaced state. A position of 0 means that
+	f.pieces.restore(extras.pieces)
+	f.format.Store(extras.format)
+	// RestoredAt tells clients that the indexes which they have seen may belong to the replaced state. A stateIndex of 0 means that
 	// the server is starting, and no client has seen an index yet.
-	if f.position > 0 {
-		next.RestoredAt = max(f.position, rest.index)
+	if f.stateIndex > 0 {
+		next.RestoredAt = max(f.stateIndex, extras.index)
 	}
-	f.position = rest.index
+	f.stateIndex = extras.index
 	f.dropHistoryLocked(f.history)
 	f.state.Store(next)
 	old.Abandon()
@@ -111,7 +111,7 @@ func (f *FSM) Restore(src io.ReadCloser) error {
 // Restore, because it does not keep the values of keys.
 func CheckState(src io.Reader) error {
 	const keepValues = false
-	_, err := fill(state.New(), src, keepValues)
+	_, err := fillStore(state.New(), src, keepValues)
 	return err
 }
 
@@ -122,51 +122,51 @@ type outsideStore struct {
 	pieces raftchunking.State
 }
 
-// fill restores a snapshot into an empty store, with or without the values of keys.
-func fill(s *state.Store, src io.Reader, keepValues bool) (rest outsideStore, err error) {
-	to := s.Restore()
-	defer to.Abort()
+// fillStore restores a snapshot into an empty store, with or without the values of keys.
+func fillStore(s *state.Store, src io.Reader, keepValues bool) (extras outsideStore, err error) {
+	restore := s.Restore()
+	defer restore.Abort()
 	put := func(obj any) error {
 		switch o := obj.(type) {
 		case *raftchunking.State:
-			rest.pieces = *o
+			extras.pieces = *o
 			return nil
 		case *state.ScopeIndex:
-			if o.Name == "" {
-				rest.index = o.Index
+			if o.Name == "" { // the header
+				extras.index = o.Index
 			}
 		case *wire.DirEntry:
 			if !keepValues {
 				o.Value = nil
 			}
 		}
-		return to.Put(obj)
+		return restore.Put(obj)
 	}
-	rest.format, err = readRecords(src, func(r Record) error {
-		if r.portable { // Lictor's metadata in the form for archives counts only in an operator's restore: see Portable
+	extras.format, err = readRecords(src, func(r Record) error {
+		if r.portable { // Lictor's metadata in the form for archives is used only in an operator's restore: see Portable
 			return nil
 		}
 		return r.putObjects(put)
 	})
 	if err != nil {
-		return rest, err
+		return extras, err
 	}
-	if err := to.Commit(); err != nil {
-		return rest, fmt.Errorf("%w: %w", ErrSnapshotCorrupt, err)
+	if err := restore.Commit(); err != nil {
+		return extras, fmt.Errorf("%w: %w", ErrSnapshotCorrupt, err)
 	}
-	return rest, nil
+	return extras, nil
 }
 
-// readRecords calls see for each record of a snapshot, and returns its format.
-func readRecords(src io.Reader, see func(Record) error) (format int32, err error) {
-	in := bufio.NewReaderSize(src, bufferSize)
-	switch format1, err := beginsFormat1(in); {
+// readRecords calls visit for each record of a snapshot, and returns its format.
+func readRecords(src io.Reader, visit func(Record) error) (format int32, err error) {
+	reader := bufio.NewReaderSize(src, bufferSize)
+	switch format1, err := isFormat1Snapshot(reader); {
 	case err != nil:
 		return 0, err
 	case format1:
-		return 1, readFormat1(in, see)
+		return 1, readFormat1Snapshot(reader, visit)
 	}
-	return 2, readFormat2(in, see)
+	return 2, readFormat2Snapshot(reader, visit)
 }
 
 // CheckSnapshot returns an error if a snapshot that begins with head cannot be one that Lictor reads.

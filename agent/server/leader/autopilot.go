@@ -91,7 +91,7 @@ func (p *pilot) NotifyState(s *autopilot.State) {
 }
 
 // pilotServer converts a member into autopilot's description of a server.
-func pilotServer(s members.Member, leads bool) *autopilot.Server {
+func pilotServer(s members.Member, isLeader bool) *autopilot.Server {
 	version, _ := strconv.Atoi(s.RaftProtocol)
 	status := autopilot.NodeUnknown
 	switch s.Status {
@@ -104,7 +104,7 @@ func pilotServer(s members.Member, leads bool) *autopilot.Server {
 	}
 	return &autopilot.Server{
 		ID: raft.ServerID(s.ID), Name: s.Name, Address: raft.ServerAddress(s.RPCAddr.String()),
-		NodeStatus: status, Version: s.Release(), RaftVersion: version, IsLeader: leads, NodeType: autopilot.NodeVoter,
+		NodeStatus: status, Version: s.Release(), RaftVersion: version, IsLeader: isLeader, NodeType: autopilot.NodeVoter,
 		Meta: map[string]string{},
 	}
 }
@@ -112,18 +112,18 @@ func pilotServer(s members.Member, leads bool) *autopilot.Server {
 // KnownServers implements autopilot.ApplicationIntegration. It returns the servers in gossip, and the servers of the
 // Raft configuration that are missing from gossip but presumed alive.
 func (p *pilot) KnownServers() map[raft.ServerID]*autopilot.Server {
-	_, leader := p.l.cfg.Raft.Leader()
-	out := map[raft.ServerID]*autopilot.Server{}
+	_, leaderID := p.l.cfg.Raft.Leader()
+	servers := map[raft.ServerID]*autopilot.Server{}
 	for _, s := range p.l.gossipServers() {
 		if s.ID == "" || s.Datacenter != p.l.cfg.Datacenter {
 			continue
 		}
 		// Skip a server that is not in the Raft configuration and may belong to another cluster. If autopilot knew that server,
 		// autopilot would force it out of gossip when it fails.
-		if _, listed := p.l.cfg.Raft.Server(s.ID); !listed && p.l.mayBeForeign(s) {
+		if _, inRaftConfig := p.l.cfg.Raft.Server(s.ID); !inRaftConfig && p.l.mayBeForeign(s) {
 			continue
 		}
-		if sameID := out[raft.ServerID(s.ID)]; sameID != nil {
+		if sameID := servers[raft.ServerID(s.ID)]; sameID != nil {
 			// A renamed server is in gossip under both names, with one ID. s has the old name if the entry that was found before
 			// (sameID) is alive, or if s has left. Otherwise s replaces that entry.
 			isOldName := sameID.NodeStatus == autopilot.NodeAlive || s.Status == serf.StatusLeft
@@ -131,35 +131,35 @@ func (p *pilot) KnownServers() map[raft.ServerID]*autopilot.Server {
 				continue
 			}
 		}
-		out[raft.ServerID(s.ID)] = pilotServer(s, s.ID == leader)
+		servers[raft.ServerID(s.ID)] = pilotServer(s, s.ID == leaderID)
 	}
-	since := p.l.leadingSince.Load()
-	if since == nil {
-		return out
+	leadingSince := p.l.leadingSince.Load()
+	if leadingSince == nil {
+		return servers
 	}
 	// Add the servers of the Raft configuration that gossip does not have. Only a leader judges whether they are alive.
 	for _, s := range p.l.cfg.Raft.Servers() {
-		if out[s.ID] == nil && p.isPresumedAlive(s.ID, *since, out) {
-			out[s.ID] = &autopilot.Server{
+		if servers[s.ID] == nil && p.isPresumedAlive(s.ID, *leadingSince, servers) {
+			servers[s.ID] = &autopilot.Server{
 				ID: s.ID, Name: string(s.ID), Address: s.Address, NodeStatus: autopilot.NodeAlive,
-				IsLeader: string(s.ID) == leader, NodeType: autopilot.NodeVoter,
+				IsLeader: string(s.ID) == leaderID, NodeType: autopilot.NodeVoter,
 			}
 		}
 	}
-	return out
+	return servers
 }
 
 // isPresumedAlive reports whether a server that is not in gossip counts as alive. The server counts as alive while it answers
 // polls. In the first minutes of a leadership, a server that does not answer also counts as alive, because it may not have
 // joined gossip yet. That grace period does not apply to a server that was replaced.
-func (p *pilot) isPresumedAlive(id raft.ServerID, leadingSince time.Time, known map[raft.ServerID]*autopilot.Server) bool {
-	mayStillJoin := time.Since(leadingSince) < p.l.cfg.Times.Forget && !p.isReplaced(id, known)
-	return mayStillJoin || p.answers(id)
+func (p *pilot) isPresumedAlive(id raft.ServerID, leadingSince time.Time, knownServers map[raft.ServerID]*autopilot.Server) bool {
+	mayStillJoin := time.Since(leadingSince) < p.l.cfg.Times.Forget && !p.isReplaced(id, knownServers)
+	return mayStillJoin || p.answeredRecently(id)
 }
 
 // isReplaced reports whether a server that is not in gossip is silent, and has a replacement: another machine has
 // taken its name, or one of the known servers has joined since it was lost.
-func (p *pilot) isReplaced(id raft.ServerID, known map[raft.ServerID]*autopilot.Server) bool {
+func (p *pilot) isReplaced(id raft.ServerID, knownServers map[raft.ServerID]*autopilot.Server) bool {
 	if !p.lastPoll(id).silent() {
 		return false
 	}
@@ -172,16 +172,16 @@ func (p *pilot) isReplaced(id raft.ServerID, known map[raft.ServerID]*autopilot.
 	}
 	// lost.Voters has the servers that were voters at the time of the loss, and those that have replaced a lost server since. Any
 	// other server that is alive and answers is a replacement.
-	for _, s := range known {
-		if s.NodeStatus == autopilot.NodeAlive && !slices.Contains(lost.Voters, string(s.ID)) && p.answers(s.ID) {
+	for _, s := range knownServers {
+		if s.NodeStatus == autopilot.NodeAlive && !slices.Contains(lost.Voters, string(s.ID)) && p.answeredRecently(s.ID) {
 			return true
 		}
 	}
 	return false
 }
 
-// answers reports whether a server has recently answered FetchServerStats.
-func (p *pilot) answers(id raft.ServerID) bool {
+// answeredRecently reports whether a server has recently answered FetchServerStats.
+func (p *pilot) answeredRecently(id raft.ServerID) bool {
 	poll := p.lastPoll(id)
 	return poll.stats != nil && time.Since(poll.answeredAt) < 10*p.l.cfg.Times.AutopilotHealth
 }
@@ -207,14 +207,14 @@ const (
 func (p *pilot) FetchServerStats(
 	ctx context.Context, servers map[raft.ServerID]*autopilot.Server,
 ) map[raft.ServerID]*autopilot.ServerStats {
-	out, polls := map[raft.ServerID]*autopilot.ServerStats{}, map[raft.ServerID]pollResult{}
+	statsByID, polls := map[raft.ServerID]*autopilot.ServerStats{}, map[raft.ServerID]pollResult{}
 	var mu sync.Mutex // guards out and polls
 	var calls sync.WaitGroup
 	for id, s := range servers {
 		calls.Go(func() {
 			poll := p.lastPoll(id)
 			stats, answer, err := p.askStats(ctx, s)
-			poll.missed, poll.err = poll.missed+1, unlessTimeout(err)
+			poll.missed, poll.err = poll.missed+1, unlessTimeout(err) // an answer resets both below
 			switch {
 			case stats != nil:
 				poll = pollResult{stats: stats, answeredAt: time.Now(), problems: answer.Problems, reach: answer.Reach}
@@ -226,13 +226,13 @@ func (p *pilot) FetchServerStats(
 			defer mu.Unlock()
 			polls[id] = poll
 			if stats != nil {
-				out[id] = stats
+				statsByID[id] = stats
 			}
 		})
 	}
 	calls.Wait()
 	p.polls.Store(&polls)
-	return out
+	return statsByID
 }
 
 // askStats asks a server for the state of its log and disk. The first result is the part that autopilot needs, or nil if the server

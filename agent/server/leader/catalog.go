@@ -34,14 +34,14 @@ const (
 //
 // The text is in the catalog, so a later leader can read it, even if gossip has forgotten the member.
 const (
-	failedSince = "since "
-	failedFor   = ", is forgotten after "
+	failedSincePrefix = "since "
+	timeoutSeparator  = ", is forgotten after "
 )
 
 // splitFailureNotes returns the time and the reconnect timeout in the Notes of a failed member's check, both as text. timeout
 // is "" if the member has no timeout of its own. If the Notes have another text, failedAt is not a valid time.
 func splitFailureNotes(notes string) (failedAt, timeout string) {
-	failedAt, timeout, _ = strings.Cut(strings.TrimPrefix(notes, failedSince), failedFor)
+	failedAt, timeout, _ = strings.Cut(strings.TrimPrefix(notes, failedSincePrefix), timeoutSeparator)
 	return failedAt, timeout
 }
 
@@ -92,9 +92,9 @@ func (m *memberSync) renamed(member members.Member) (name string, isRenamed bool
 	return n.Node, true
 }
 
-// errUnclear means that two members claim one node, and gossip does not show yet which is right. The check is repeated
+// errAmbiguousNode means that two members claim one node, and gossip does not show yet which is right. The check is repeated
 // soon.
-var errUnclear = errors.New("gossip has two members for one node")
+var errAmbiguousNode = errors.New("gossip has two members for one node")
 
 // isAlive reports whether a member with this name and ID is alive.
 func (m *memberSync) isAlive(name, id string) bool {
@@ -136,13 +136,13 @@ func (m *memberSync) registration(member members.Member, e catalogEntry, status,
 	}
 	// An existing node is updated only if it is out of date. A new node is created, but not updated: its agent may register it
 	// at the same time with more details, which this request must not overwrite.
-	req.SkipNodeUpdate = e.node == nil || m.sameNode(member, e.node)
+	req.SkipNodeUpdate = e.node == nil || m.isNodeUpToDate(member, e.node)
 	return req
 }
 
-// sameNode reports whether the catalog's node is up to date with the member. It compares the version only if the node
+// isNodeUpToDate reports whether the catalog's node is up to date with the member. It compares the version only if the node
 // has one. Some of Consul's agents register their node without a version, and would remove it again each time.
-func (m *memberSync) sameNode(member members.Member, n *wire.Node) bool {
+func (m *memberSync) isNodeUpToDate(member members.Member, n *wire.Node) bool {
 	version, hasVersion := n.Meta[versionMeta]
 	if !wire.SameName(n.ID, member.ID) || n.Address != memberAddr(member.Member) {
 		return false
@@ -247,14 +247,14 @@ func (m *memberSync) registerAlive(ctx context.Context, member members.Member) e
 	if err := m.removeService(ctx, member, e); err != nil {
 		return err
 	}
-	isUpToDate := e.node != nil && m.sameNode(member, e.node) && sameCheck(e.health, wire.HealthPassing, serfAlive) && e.hasService(svc)
+	isUpToDate := e.node != nil && m.isNodeUpToDate(member, e.node) && sameCheck(e.health, wire.HealthPassing, serfAlive) && e.hasService(svc)
 	if isUpToDate {
 		return nil
 	}
 	if name, isRenamed := m.renamed(member); isRenamed && m.isAlive(name, member.ID) {
-		return errUnclear // the agent registers its new name itself
+		return errAmbiguousNode // the agent registers its new name itself
 	}
-	if err := m.failReplaced(ctx, member, e); err != nil {
+	if err := m.markReplacedNodeFailed(ctx, member, e); err != nil {
 		return err
 	}
 	m.log.Info("member joined, marking health alive", "member", member.Name)
@@ -269,16 +269,16 @@ func (m *memberSync) removeService(ctx context.Context, member members.Member, e
 	if member.Role != members.RoleClient || e.service == nil || e.service.Meta[state.RaftVersionMeta] == "" {
 		return nil
 	}
-	if _, listed := m.cfg.Raft.Server(e.node.ID); listed {
+	if _, inRaftConfig := m.cfg.Raft.Server(e.node.ID); inRaftConfig {
 		return nil
 	}
 	return m.apply(ctx, fsm.Deregister, &wire.DeregisterRequest{Datacenter: m.cfg.Datacenter, Node: e.node.Node, ServiceID: e.service.ID})
 }
 
-// failReplaced handles a node that has the member's name, but belongs to another machine that is not alive in gossip.
-// The catalog has such a node after a restore from a backup, for example. failReplaced marks the node as critical,
+// markReplacedNodeFailed handles a node that has the member's name, but belongs to another machine that is not alive in gossip.
+// The catalog has such a node after a restore from a backup, for example. markReplacedNodeFailed marks the node as critical,
 // because only then does the state store let the member's machine take the name.
-func (m *memberSync) failReplaced(ctx context.Context, member members.Member, e catalogEntry) error {
+func (m *memberSync) markReplacedNodeFailed(ctx context.Context, member members.Member, e catalogEntry) error {
 	if e.health == nil || e.health.Status == wire.HealthCritical {
 		return nil
 	}
@@ -292,8 +292,8 @@ func (m *memberSync) failReplaced(ctx context.Context, member members.Member, e 
 
 // inCluster reports whether a server is in the cluster with the address that gossip has.
 func (m *memberSync) inCluster(s members.Member) bool {
-	peer, listed := m.cfg.Raft.Server(s.ID)
-	return listed && string(peer.Address) == s.RPCAddr.String()
+	peer, inRaftConfig := m.cfg.Raft.Server(s.ID)
+	return inRaftConfig && string(peer.Address) == s.RPCAddr.String()
 }
 
 // markFailed marks a member that cannot be reached as critical. Its node and its services stay. If the member's machine has
@@ -304,7 +304,7 @@ func (m *memberSync) inCluster(s members.Member) bool {
 func (m *memberSync) markFailed(ctx context.Context, member members.Member) error {
 	e := m.catalogEntryOf(member.Name)
 	if e.node != nil && !e.belongsTo(member) {
-		return m.failReplaced(ctx, member, e)
+		return m.markReplacedNodeFailed(ctx, member, e)
 	}
 	if name, isRenamed := m.renamed(member); isRenamed { // the name that has failed is the machine's old name
 		if e.node == nil {
@@ -318,16 +318,16 @@ func (m *memberSync) markFailed(ctx context.Context, member members.Member) erro
 	if err := m.checkOwnGossip(); err != nil {
 		return err
 	}
-	if e.node != nil && !m.failureTests.confirm(ctx, member.Member) {
+	if e.node != nil && !m.failureTests.confirmOrStart(ctx, member.Member) {
 		return nil
 	}
 	m.log.Info("member failed, marking health critical", "member", member.Name)
 	req := m.registration(member, e, wire.HealthCritical, serfFailed)
 	// The machine may register under a new name at this moment. If this request had the node ID, it would undo that renaming.
 	req.ID = ""
-	req.Check.Notes = failedSince + time.Now().UTC().Format(time.RFC3339)
+	req.Check.Notes = failedSincePrefix + time.Now().UTC().Format(time.RFC3339)
 	if member.ReconnectTimeout > 0 {
-		req.Check.Notes += failedFor + member.ReconnectTimeout.String()
+		req.Check.Notes += timeoutSeparator + member.ReconnectTimeout.String()
 	}
 	req.SkipNodeUpdate = e.node != nil
 	return m.apply(ctx, fsm.Register, req)
@@ -343,21 +343,24 @@ func (m *memberSync) removeLeft(ctx context.Context, member members.Member) erro
 	if err := m.removeServer(ctx, member); err != nil {
 		return err
 	}
-	switch e := m.catalogEntryOf(member.Name); {
-	case e.node != nil && e.belongsTo(member): // the member's own node is deregistered at once
-	case e.health == nil:
-		return nil // there is no such node, or it was never a member
-	case !m.leftLongAgo(member.Name):
-		return errUnclear // perhaps a new machine with this name is about to join gossip
+	e := m.catalogEntryOf(member.Name)
+	isOwnNode := e.node != nil && e.belongsTo(member)
+	if !isOwnNode {
+		if e.health == nil {
+			return nil // there is no such node, or it was never a member
+		}
+		if leftLongAgo := m.noteLeft(member.Name); !leftLongAgo {
+			return errAmbiguousNode // perhaps a new machine with this name is about to join gossip
+		}
 	}
 	return m.deregister(ctx, member.Name, "member left")
 }
 
-func (l *Leader) deregister(ctx context.Context, node, why string) error {
+func (l *Leader) deregister(ctx context.Context, node, reason string) error {
 	if _, n := l.state().Node(nil, node); n == nil {
 		return nil
 	}
-	l.log.Info("deregistering a node", "node", node, "reason", why)
+	l.log.Info("deregistering a node", "node", node, "reason", reason)
 	return l.apply(ctx, fsm.Deregister, &wire.DeregisterRequest{Datacenter: l.cfg.Datacenter, Node: node})
 }
 

@@ -12,18 +12,18 @@ import (
 type changes struct {
 	ready chan struct{} // has a value after an event
 
-	mu     sync.Mutex             // guards the fields below
-	byName map[string]serf.Member // as the last event has described each member
-	lost   bool                   // events may have been lost
+	mu         sync.Mutex             // guards the fields below
+	byName     map[string]serf.Member // as the last event has described each member
+	eventsLost bool                   // events may have been lost
 }
 
 func newChanges() *changes {
 	return &changes{ready: make(chan struct{}, 1), byName: map[string]serf.Member{}}
 }
 
-// collect reads events until ctx ends or the pool stops. It calls joined at once for members that have joined or
+// collect reads events until ctx ends or the pool stops. It calls onJoin at once for members that have joined or
 // rejoined.
-func (c *changes) collect(ctx context.Context, events <-chan serf.Event, joined func(...serf.Member)) {
+func (c *changes) collect(ctx context.Context, events <-chan serf.Event, onJoin func(...serf.Member)) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -36,7 +36,7 @@ func (c *changes) collect(ctx context.Context, events <-chan serf.Event, joined 
 			wasFull := len(events) >= cap(events)-1
 			e, _ := ev.(serf.MemberEvent)
 			if e.Type == serf.EventMemberJoin {
-				joined(e.Members...)
+				onJoin(e.Members...)
 			}
 			if wasFull || len(e.Members) > 0 {
 				c.add(e.Members, wasFull)
@@ -51,7 +51,7 @@ func (c *changes) add(list []serf.Member, eventsLost bool) {
 	for _, m := range list {
 		c.byName[m.Name] = m
 	}
-	c.lost = c.lost || eventsLost
+	c.eventsLost = c.eventsLost || eventsLost
 	signal(c.ready)
 }
 
@@ -59,8 +59,8 @@ func (c *changes) add(list []serf.Member, eventsLost bool) {
 func (c *changes) take() (byName map[string]serf.Member, eventsLost bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	byName, eventsLost = c.byName, c.lost
-	c.byName, c.lost = map[string]serf.Member{}, false
+	byName, eventsLost = c.byName, c.eventsLost
+	c.byName, c.eventsLost = map[string]serf.Member{}, false
 	return byName, eventsLost
 }
 

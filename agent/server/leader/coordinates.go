@@ -30,7 +30,7 @@ type coordinates struct {
 type coordinateKey struct{ node, segment string }
 
 // UpdateCoordinate adds a node's coordinate to the next flush. If there are more coordinates
-// than a flush can write, it drops them and logs a warning later. The caller has validated the request.
+// than a flush can write, it drops the excess, and logs a warning later. The caller has validated the request.
 func (l *Leader) UpdateCoordinate(req *wire.CoordinateUpdateRequest) {
 	c := l.coords
 	c.mu.Lock()
@@ -62,12 +62,12 @@ func (c *coordinates) run(ctx context.Context) {
 	}
 }
 
-// replace sets the pending coordinates to next. It returns the old ones, and how many were dropped.
-func (c *coordinates) replace(next map[coordinateKey]*wire.Coordinate) (pending []*wire.Coordinate, dropped int) {
+// replace sets the pending coordinates to newPending. It returns the old coordinates, and how many were dropped.
+func (c *coordinates) replace(newPending map[coordinateKey]*wire.Coordinate) (pending []*wire.Coordinate, dropped int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	pending, dropped = slices.Collect(maps.Values(c.pending)), c.dropped
-	c.pending, c.dropped = next, 0
+	c.pending, c.dropped = newPending, 0
 	return pending, dropped
 }
 

@@ -72,16 +72,16 @@ func (l *Leader) askLeader(ctx context.Context) (problems wire.Problems, reached
 // survey has the answers that a server collects from the other voters when it has not reached a leader.
 type survey struct {
 	name, addr string // of this server; addr is "" if it is not in the Raft configuration
-	votes      bool
-	disk       error    // see consensus.Node.DiskTrouble
+	isVoter    bool
+	diskErr    error    // see consensus.Node.DiskTrouble
 	leader     string   // the name of the leader that this server hears from, or ""
 	answers    []answer // of the other voters, sorted by name
-	// empty means that this server has no Raft configuration. The answers are then those of the live servers in gossip.
-	empty bool
+	// hasNoConfig means that this server has no Raft configuration. The answers are then those of the live servers in gossip.
+	hasNoConfig bool
 	// formerID is the ID of the voter at this server's address, if that is not the ID of this server.
 	formerID string
-	// alive is the number of servers in gossip, and expect their bootstrap_expect.
-	alive, expect int
+	// liveServers is the number of live servers in gossip, and bootstrapExpect is their highest bootstrap_expect.
+	liveServers, bootstrapExpect int
 }
 
 // answer is the answer of one voter to Status.RaftStats.
@@ -122,13 +122,13 @@ func (l *Leader) survey(ctx context.Context) survey {
 	ctx, cancel := context.WithTimeout(ctx, surveyWait)
 	defer cancel()
 	view := serverView{Leader: l, peers: l.cfg.Raft.Servers(), members: l.gossipServers()}
-	s := survey{name: l.cfg.Node, disk: l.cfg.Raft.DiskTrouble(), empty: len(view.peers) == 0}
-	s.alive, s.expect = view.expectedServers()
+	s := survey{name: l.cfg.Node, diskErr: l.cfg.Raft.DiskTrouble(), hasNoConfig: len(view.peers) == 0}
+	s.liveServers, s.bootstrapExpect = view.expectedServers()
 	_, leader := l.cfg.Raft.Leader()
 	for _, p := range view.peers {
 		switch id := string(p.ID); {
 		case id == l.cfg.NodeID:
-			s.addr, s.votes = string(p.Address), p.Suffrage == raft.Voter
+			s.addr, s.isVoter = string(p.Address), p.Suffrage == raft.Voter
 		case p.Suffrage == raft.Voter:
 			s.answers = append(s.answers, answer{name: view.nameOf(p), addr: string(p.Address), inGossip: view.member(id).Alive()})
 			if id == leader {
@@ -140,7 +140,7 @@ func (l *Leader) survey(ctx context.Context) survey {
 		}
 	}
 	for _, m := range view.members {
-		if s.empty && m.Alive() && m.Name != s.name {
+		if s.hasNoConfig && m.Alive() && m.Name != s.name {
 			s.answers = append(s.answers, answer{name: m.Name, addr: m.RPCAddr.String(), inGossip: true})
 		}
 	}
@@ -186,17 +186,17 @@ func (s survey) reason() wire.Problem {
 		}
 	}
 	voters := len(s.answers)
-	if s.votes {
+	if s.isVoter {
 		voters++
 	}
-	up := voters - len(stopped) - len(silent)
+	answering := voters - len(stopped) - len(silent)
 	switch {
-	case s.empty || voters == 0:
+	case s.hasNoConfig || voters == 0:
 		return s.notBootstrapped(slices.Concat(stopped, silent))
-	case up >= quorum(voters) && s.formerID != "" && !s.votes:
+	case answering >= quorum(voters) && s.formerID != "" && !s.isVoter:
 		return s.changedID()
-	case up >= quorum(voters):
-		return s.noElection(up, voters, slices.Concat(stopped, silent))
+	case answering >= quorum(voters):
+		return s.noElection(answering, voters, slices.Concat(stopped, silent))
 	case len(silent) > 0:
 		return s.cutOff(silent, stopped)
 	}
@@ -209,22 +209,22 @@ func (s survey) reason() wire.Problem {
 	return wire.Problem{
 		Kind: wire.ProblemNoLeader, Others: stopped, Advice: advice,
 		Text: fmt.Sprintf("%s: %s, %d %s needed.",
-			wire.ErrNoLeader, areUp(up, voters), quorum(voters), plural.Pick(quorum(voters), "is", "are")),
+			wire.ErrNoLeader, areUp(answering, voters), quorum(voters), plural.Pick(quorum(voters), "is", "are")),
 	}
 }
 
 // noHeartbeats returns the problem of a server that reaches the leader, but gets no heartbeats from it.
-func (s survey) noHeartbeats(from answer) wire.Problem {
-	if s.disk != nil { // to follow a new leader, a server must store the new term
-		return badDisk(s.name, s.disk)
+func (s survey) noHeartbeats(leaderAnswer answer) wire.Problem {
+	if s.diskErr != nil { // to follow a new leader, a server must store the new term
+		return badDiskProblem(s.name, s.diskErr)
 	}
-	for _, p := range from.stats.Problems {
+	for _, p := range leaderAnswer.stats.Problems {
 		if p.Kind == wire.ProblemKeptOut && p.Node == s.name {
 			return p
 		}
 	}
-	leader := from.name
-	if s.addr == "" && from.inGossip {
+	leader := leaderAnswer.name
+	if s.addr == "" && leaderAnswer.inGossip {
 		return wire.Problem{
 			Kind: wire.ProblemKeptOut, Node: s.name, Others: []string{leader},
 			Text:   fmt.Sprintf("%s is not in the cluster of the leader %s.", s.name, leader),
@@ -257,10 +257,10 @@ func (s survey) cutOff(silent, stopped []string) wire.Problem {
 	return p
 }
 
-// noElection returns the problem of a server that reaches a majority, but no leader. missing has the voters that do not
+// noElection returns the problem of a server that reaches a majority, but no leader. missingVoters has the voters that do not
 // answer.
-func (s survey) noElection(up, voters int, missing []string) wire.Problem {
-	if slices.Contains(missing, s.leader) {
+func (s survey) noElection(answering, voters int, missingVoters []string) wire.Problem {
+	if slices.Contains(missingVoters, s.leader) {
 		return wire.Problem{
 			Kind: wire.ProblemCutOff, Node: s.name, Others: []string{s.leader}, Detail: s.cause(),
 			Text: fmt.Sprintf("%s gets no answer from the leader %s.", s.name, s.leader),
@@ -269,12 +269,12 @@ func (s survey) noElection(up, voters int, missing []string) wire.Problem {
 		}
 	}
 	p := wire.Problem{
-		Kind: wire.ProblemNoLeader, Others: missing, Detail: s.cause(),
-		Text:   fmt.Sprintf("%s: %s, which is enough to elect one.", wire.ErrNoLeader, areUp(up, voters)),
+		Kind: wire.ProblemNoLeader, Others: missingVoters, Detail: s.cause(),
+		Text:   fmt.Sprintf("%s: %s, which is enough to elect one.", wire.ErrNoLeader, areUp(answering, voters)),
 		Advice: "Try again in a few seconds. If this lasts, read the logs of the servers.",
 	}
-	if len(missing) > 0 {
-		p.Advice += " The leader may also be out of reach: there is no answer from " + plural.List(missing) + "."
+	if len(missingVoters) > 0 {
+		p.Advice += " The leader may also be out of reach: there is no answer from " + plural.List(missingVoters) + "."
 	}
 	return p
 }
@@ -289,9 +289,9 @@ func (s survey) changedID() wire.Problem {
 	}
 }
 
-// notBootstrapped returns the problem of a server that has never been in a cluster, and finds no leader. missing has the
+// notBootstrapped returns the problem of a server that has never been in a cluster, and finds no leader. missingServers has the
 // servers that do not answer.
-func (s survey) notBootstrapped(missing []string) wire.Problem {
+func (s survey) notBootstrapped(missingServers []string) wire.Problem {
 	p := wire.Problem{
 		Kind: wire.ProblemNoLeader, Node: s.name,
 		Text:   fmt.Sprintf("%s: %s is in no cluster yet.", wire.ErrNoLeader, s.name),
@@ -303,12 +303,12 @@ func (s survey) notBootstrapped(missing []string) wire.Problem {
 		other := s.answers[withData].name
 		p.Others, p.Detail = []string{other}, s.cause()
 		p.Advice = fmt.Sprintf("%s is in a cluster, but no leader answers that could add %s. Run lictor health on %[1]s.", other, s.name)
-	case len(missing) > 0:
-		p.Kind, p.Others, p.Detail = wire.ProblemCutOff, missing, s.cause()
-		p.Text = fmt.Sprintf("%s is in no cluster yet, and gets no answer from %s.", s.name, plural.List(missing))
+	case len(missingServers) > 0:
+		p.Kind, p.Others, p.Detail = wire.ProblemCutOff, missingServers, s.cause()
+		p.Text = fmt.Sprintf("%s is in no cluster yet, and gets no answer from %s.", s.name, plural.List(missingServers))
 		p.Advice = "Check that the servers run, reach each other's RPC port (ports.server), and accept each other's certificates."
-	case s.alive < s.expect:
-		p.Advice = areUp(s.alive, s.expect) + ", and bootstrap_expect waits for all of them. Start the others, and make them join this one."
+	case s.liveServers < s.bootstrapExpect:
+		p.Advice = areUp(s.liveServers, s.bootstrapExpect) + ", and bootstrap_expect waits for all of them. Start the others, and make them join this one."
 	}
 	return p
 }

@@ -5,6 +5,14 @@
 // The package also has a few things that every server does: it diagnoses the cluster, reports metrics, and reconnects
 // with the other servers in gossip.
 //
+// # Terms
+//
+//   - A server is in the cluster if it is in the Raft configuration. It is in gossip if the LAN pool lists it.
+//   - A poll is the call of Status.RaftStats with which autopilot regularly checks each server.
+//   - Room is free disk space (see consensus.Room).
+//   - In a takeover, Lictor replaces the servers of a running Consul cluster. Until the operator finishes the takeover,
+//     the cluster may roll back to Consul (state.Store.MayGoBack).
+//
 // # Map of the source files
 //
 // Begin with leader.go, which starts and stops the duties.
@@ -21,6 +29,7 @@
 // The servers of the cluster:
 //
 //	servers.go       adds servers to the Raft configuration, and removes them
+//	protections.go   the security settings that a new server must have
 //	autopilot.go     connects the library raft-autopilot, and polls the servers
 //	pilotraft.go     keeps autopilot from bringing back a removed server
 //	promote.go       makes a stable server a voter

@@ -6,16 +6,16 @@ import autopilot "github.com/hashicorp/raft-autopilot"
 const PingsAtOnce = pingsAtOnce
 
 // Majority exports majority.
-var Majority = majority
+var Majority = majorityRoom
 
 // TakeSessionSlots makes sessions wait whose time is over, until the result is called.
 func (l *Leader) TakeSessionSlots() (free func()) {
 	for range sessionWriters {
-		l.sessions.slots <- struct{}{}
+		l.sessions.writeSlots <- struct{}{}
 	}
 	return func() {
 		for range sessionWriters {
-			<-l.sessions.slots
+			<-l.sessions.writeSlots
 		}
 	}
 }

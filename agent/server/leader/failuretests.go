@@ -27,9 +27,9 @@ const (
 
 // failureTests has the failures that are being tested. The tests run in the background, many at the same time.
 type failureTests struct {
-	contacts Contacts      // nil if failures are not tested
-	slots    chan struct{} // has a value for each ping that waits for its answer
-	ready    chan struct{} // has a value after a test has ended
+	contacts  Contacts      // nil if failures are not tested
+	pingSlots chan struct{} // a semaphore: it has a value for each ping that waits for its answer
+	ready     chan struct{} // has a value after a test has ended
 
 	mu     sync.Mutex              // guards the fields below, and the field isConfirmed of each test
 	byName map[string]*failureTest // by the name of the member
@@ -45,13 +45,13 @@ type failureTest struct {
 
 func newFailureTests(contacts Contacts) *failureTests {
 	return &failureTests{
-		contacts: contacts, slots: make(chan struct{}, pingsAtOnce), ready: make(chan struct{}, 1), byName: map[string]*failureTest{},
+		contacts: contacts, pingSlots: make(chan struct{}, pingsAtOnce), ready: make(chan struct{}, 1), byName: map[string]*failureTest{},
 	}
 }
 
-// confirm reports whether a member may be marked as failed. If it returns false, the failure is still being tested; confirm
-// starts that test if there is none. The channel ready signals the end of the test.
-func (ft *failureTests) confirm(ctx context.Context, member serf.Member) bool {
+// confirmOrStart reports whether a member may be marked as failed. If it returns false, the failure is still being tested;
+// confirmOrStart starts that test if there is none. The channel ready signals the end of the test.
+func (ft *failureTests) confirmOrStart(ctx context.Context, member serf.Member) bool {
 	if ft.contacts == nil {
 		return true
 	}
@@ -85,14 +85,15 @@ func (ft *failureTests) run(ctx context.Context, test *failureTest) {
 	signal(ft.ready)
 }
 
-// ping waits for a slot, and reports whether the member answers. It returns false if ctx ends before there is a slot.
+// ping reports whether the member answers. It first waits until fewer than pingsAtOnce pings are running, and returns false if
+// ctx ends meanwhile.
 func (ft *failureTests) ping(ctx context.Context, member serf.Member) bool {
 	select {
-	case ft.slots <- struct{}{}:
+	case ft.pingSlots <- struct{}{}:
 	case <-ctx.Done():
 		return false
 	}
-	defer func() { <-ft.slots }()
+	defer func() { <-ft.pingSlots }()
 	return ft.contacts.Answers(member)
 }
 

@@ -20,9 +20,9 @@ const formatRetry = 5 * time.Second
 func (l *Leader) endFormat1(ctx context.Context) {
 	loggedWait := false
 	for l.cfg.FSM.Format1() {
-		oldServers := l.needFormat1()
+		oldServers := l.serversNeedingFormat1()
 		if len(oldServers) == 0 {
-			_, err := l.cfg.Raft.ApplyEntry(ctx, fsm.BeginFormat2())
+			_, err := l.cfg.Raft.ApplyEntry(ctx, fsm.Format2SwitchEntry())
 			if err == nil {
 				l.ensureIdentity(ctx)
 				return
@@ -38,23 +38,23 @@ func (l *Leader) endFormat1(ctx context.Context) {
 	}
 }
 
-// needFormat1 returns the addresses of the servers that have not announced that they can read format 2. A server that is known to
-// run Consul is not among them: it announces no format, but format 2 is Consul's own format.
-func (l *Leader) needFormat1() (old []string) {
-	known := l.gossipServers()
+// serversNeedingFormat1 returns the addresses of the servers that have not announced that they can read format 2. A server that
+// is known to run Consul is not among them: it announces no format, but format 2 is Consul's own format.
+func (l *Leader) serversNeedingFormat1() (addrs []string) {
+	gossipServers := l.gossipServers()
 	for _, s := range l.cfg.Raft.Servers() {
 		if string(s.ID) == l.cfg.NodeID {
 			continue
 		}
-		readsFormat2 := slices.ContainsFunc(known, func(m members.Member) bool {
+		readsFormat2 := slices.ContainsFunc(gossipServers, func(m members.Member) bool {
 			if m.ID != string(s.ID) {
 				return false
 			}
 			return m.LogFormat >= members.LogFormat || !m.IsLictor()
 		})
 		if !readsFormat2 {
-			old = append(old, string(s.Address))
+			addrs = append(addrs, string(s.Address))
 		}
 	}
-	return old
+	return addrs
 }

@@ -18,18 +18,18 @@ func (l *Leader) HandOver(ctx context.Context) error {
 	if !l.cfg.Raft.IsLeader() {
 		return nil
 	}
-	next := l.successor(ctx)
-	if next == "" {
+	successorID := l.successor(ctx)
+	if successorID == "" {
 		return nil
 	}
 	begin := time.Now()
-	if err := l.cfg.Raft.TransferLeadership(ctx, next); err != nil && l.cfg.Raft.IsLeader() {
+	if err := l.cfg.Raft.TransferLeadership(ctx, successorID); err != nil && l.cfg.Raft.IsLeader() {
 		return err
 	}
 	if err := l.cfg.Raft.AwaitOtherLeader(ctx); err != nil {
 		return err
 	}
-	l.log.Info("handed the leadership over", "to", next, "took", time.Since(begin).Round(time.Millisecond))
+	l.log.Info("handed the leadership over", "to", successorID, "took", time.Since(begin).Round(time.Millisecond))
 	return nil
 }
 
@@ -39,29 +39,29 @@ func (l *Leader) successor(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, successorTimeout)
 	defer cancel()
 	p := &pilot{l: l} // a new pilot, which has no results of earlier polls
-	known, voters := p.KnownServers(), 0
-	others := map[raft.ServerID]*autopilot.Server{}
+	knownServers, voters := p.KnownServers(), 0
+	otherVoters := map[raft.ServerID]*autopilot.Server{}
 	for _, s := range l.cfg.Raft.Servers() {
 		if s.Suffrage != raft.Voter {
 			continue
 		}
 		voters++
-		if k := known[s.ID]; k != nil && k.NodeStatus == autopilot.NodeAlive && string(s.ID) != l.cfg.NodeID {
-			others[s.ID] = k
+		if server := knownServers[s.ID]; server != nil && server.NodeStatus == autopilot.NodeAlive && string(s.ID) != l.cfg.NodeID {
+			otherVoters[s.ID] = server
 		}
 	}
-	var next raft.ServerID
+	var bestID raft.ServerID
 	var bestIndex uint64
-	answers := p.FetchServerStats(ctx, others)
-	if len(answers) < voters/2+1 {
+	answers := p.FetchServerStats(ctx, otherVoters)
+	if len(answers) < quorum(voters) {
 		return ""
 	}
 	for id, stats := range answers {
-		room, bestRoom := l.rooms.get(id), l.rooms.get(next) // a lower value means more room
+		room, bestRoom := l.rooms.get(id), l.rooms.get(bestID) // a lower value means more room
 		winsTie := room == bestRoom && stats.LastIndex > bestIndex
-		if next == "" || room < bestRoom || winsTie {
-			next, bestIndex = id, stats.LastIndex
+		if bestID == "" || room < bestRoom || winsTie {
+			bestID, bestIndex = id, stats.LastIndex
 		}
 	}
-	return string(next)
+	return string(bestID)
 }

@@ -66,24 +66,24 @@ func (l *Leader) mayBeForeign(s members.Member) bool {
 	return lacksName || own.Excludes(s.Cluster)
 }
 
-// otherClusters returns a problem on the leader if gossip has live servers of another cluster.
-func (l *Leader) otherClusters() wire.Problems {
+// otherClusterProblems returns a problem on the leader if gossip has live servers of another cluster.
+func (l *Leader) otherClusterProblems() wire.Problems {
 	if !l.cfg.Raft.IsLeader() {
 		return nil
 	}
-	others := members.OtherServers(l.cfg.LAN.ServerMembers(), l.state().Identity(nil))
+	foreignServers := members.OtherServers(l.cfg.LAN.ServerMembers(), l.state().Identity(nil))
 	for name, err := range l.keptOut() { // servers that announce no identity
 		if errors.Is(err, errOtherCluster) {
-			others = append(others, name)
+			foreignServers = append(foreignServers, name)
 		}
 	}
-	slices.Sort(others)
-	if len(others) == 0 {
+	slices.Sort(foreignServers)
+	if len(foreignServers) == 0 {
 		return nil
 	}
 	return wire.Problems{{
-		Kind: wire.ProblemTwoClusters, Others: append(others, l.cfg.Node), Advice: wire.TwoClustersAdvice,
+		Kind: wire.ProblemTwoClusters, Others: append(foreignServers, l.cfg.Node), Advice: wire.TwoClustersAdvice,
 		Text: fmt.Sprintf("There are two clusters: %s %s not in that of the leader %s.",
-			plural.List(others), plural.Pick(len(others), "is", "are"), l.cfg.Node),
+			plural.List(foreignServers), plural.Pick(len(foreignServers), "is", "are"), l.cfg.Node),
 	}}
 }

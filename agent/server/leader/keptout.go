@@ -32,29 +32,29 @@ func (l *Leader) keptOut() map[string]error {
 		if !failed || !s.Alive() || l.isForeign(s) {
 			continue
 		}
-		if _, listed := l.cfg.Raft.Server(s.ID); !listed {
+		if _, inRaftConfig := l.cfg.Raft.Server(s.ID); !inRaftConfig {
 			reasons[s.Name] = err.(error)
 		}
 	}
 	return reasons
 }
 
-// keptOutProblems returns a problem for each server that is kept out, except for the servers that otherClusters reports.
-func (l *Leader) keptOutProblems() (found wire.Problems) {
+// keptOutProblems returns a problem for each server that is kept out, except for the servers that otherClusterProblems reports.
+func (l *Leader) keptOutProblems() (problems wire.Problems) {
 	reasons, leader := l.keptOut(), l.cfg.Node
 	for _, name := range slices.Sorted(maps.Keys(reasons)) {
 		err := reasons[name]
-		if errors.Is(err, errOtherCluster) || len(found) == maxKeptOut {
+		if errors.Is(err, errOtherCluster) || len(problems) == maxKeptOut {
 			continue
 		}
 		advice := fmt.Sprintf("Check that %s can reach its RPC port (ports.server), and that the two accept each other's certificates.", leader)
-		if isUnfit(err) {
+		if isUnfitServer(err) {
 			advice = fmt.Sprintf("Correct the configuration of %s, and restart it. The log of %s names the setting.", name, leader)
 		}
-		found = append(found, wire.Problem{
+		problems = append(problems, wire.Problem{
 			Kind: wire.ProblemKeptOut, Node: name, Others: []string{leader}, Advice: advice, Detail: errorText(err),
 			Text: fmt.Sprintf("The leader %s does not add %s to the cluster.", leader, name),
 		})
 	}
-	return found
+	return problems
 }

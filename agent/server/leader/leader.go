@@ -28,6 +28,9 @@ type Gossip interface {
 	UserEvent(name string, payload []byte, coalesce bool) error
 }
 
+// noPrune is the argument of Gossip.ForceLeave that keeps the member in the list, with the status left.
+const noPrune = false
+
 // Config configures a Leader. All fields are required, except those that may be nil or have a
 // default.
 type Config struct {
@@ -112,10 +115,9 @@ func PoolEvents(p *gossip.Pool) func() (<-chan serf.Event, func()) {
 // memberEvents is the size of the buffer for gossip events. While it is full, events are lost.
 const memberEvents = 1024
 
-// Leader does the work that only one server may do, while this server is the leader. It
-// registers gossip members in the catalog, ends expired sessions, deletes tombstones, writes
-// coordinates, and runs autopilot. Any goroutine may call its methods. While this server is
-// not the leader, they do nothing.
+// Leader does the work that only one server may do, while this server is the leader. It registers gossip members in the
+// catalog, ends expired sessions, deletes tombstones, writes coordinates, and runs autopilot. Any goroutine may call its
+// methods. The duties run only while this server leads, but diagnosis and metrics work on every server.
 type Leader struct {
 	cfg           Config
 	log           hclog.Logger
@@ -161,7 +163,7 @@ func New(cfg Config) *Leader {
 		restart: make(chan struct{}, 1), healthChecked: make(chan struct{}, 1),
 	}
 	l.reach.running = make(chan struct{}, 1)
-	l.sessions = &sessionTimers{l: l, slots: make(chan struct{}, sessionWriters), ending: map[string]bool{}}
+	l.sessions = &sessionTimers{l: l, writeSlots: make(chan struct{}, sessionWriters), ending: map[string]bool{}}
 	l.tombstones = &tombstones{l: l, wake: make(chan struct{}, 1)}
 	l.coords = &coordinates{l: l}
 	l.pilot = &pilot{l: l}
@@ -209,11 +211,12 @@ func (l *Leader) lead(ctx context.Context) {
 	defer l.addedAt.Clear()
 	defer l.addErrors.Clear()
 	metrics.SetGauge([]string{"server", "isLeader"}, 1)
-	if err := l.cfg.LAN.UserEvent(wire.ElectedEvent, []byte(l.cfg.Node), false); err != nil {
+	const coalesce = false
+	if err := l.cfg.LAN.UserEvent(wire.ElectedEvent, []byte(l.cfg.Node), coalesce); err != nil {
 		l.log.Warn("could not tell the members who leads", "error", err)
 	}
 	// If a server runs Lictor's first release, a new cluster must write its log in the format of that release: see format.go.
-	if len(l.needFormat1()) > 0 {
+	if len(l.serversNeedingFormat1()) > 0 {
 		l.cfg.FSM.BeginFormat1()
 	}
 	l.ensureIdentity(ctx)
@@ -222,10 +225,10 @@ func (l *Leader) lead(ctx context.Context) {
 	}
 	duties := append([]func(context.Context){
 		l.seedCA, l.endFormat1, l.reconcileMembers, l.sessions.run, l.tombstones.run, l.coords.run,
-		l.leaveFullDisk, l.markSilentVoters, l.watchLost, l.runAutopilot, l.promoteWhenStable,
+		l.handOverIfDiskFull, l.markSilentVoters, l.watchLost, l.runAutopilot, l.promoteWhenStable,
 	}, l.cfg.Duties...)
 	if l.state().MayGoBack() { // checked before the duties start, so that no duty can miss the end of the takeover
-		duties = append(duties, l.awaitTakeover)
+		duties = append(duties, l.awaitEndOfTakeover)
 	}
 	var tasks sync.WaitGroup
 	for _, duty := range duties {
@@ -276,8 +279,8 @@ func (l *Leader) seedCA(ctx context.Context) {
 			return
 		}
 		l.log.Error("could not make the cluster's CA, will try again", "error", err)
-		wait, cancel := context.WithTimeout(ctx, pause)
-		ws.WatchCtx(wait)
+		pauseCtx, cancel := context.WithTimeout(ctx, pause)
+		ws.WatchCtx(pauseCtx)
 		cancel()
 	}
 }

@@ -37,7 +37,7 @@ func (l *Leader) watchLost(ctx context.Context) {
 	}
 }
 
-// noteLost updates the record of lost servers. The caller can change the record with edit, which may be nil.
+// noteLost updates the record of lost servers. The caller can change the record with the function edit, which may be nil.
 func (l *Leader) noteLost(ctx context.Context, edit func(serverView, *state.Lost)) error {
 	l.lostMu.Lock()
 	defer l.lostMu.Unlock()
@@ -54,21 +54,21 @@ func (l *Leader) noteLostLocked(ctx context.Context, edit func(serverView, *stat
 	}
 	lost := l.state().Lost()
 	lostBefore, stored := slices.Clone(lost.Servers), lost.Change()
-	r := serverView{Leader: l, peers: l.cfg.Raft.Servers(), members: l.gossipServers()}
-	for _, p := range r.peers {
-		if r.isGone(string(p.ID)) {
-			r.addLost(&lost, p)
+	view := serverView{Leader: l, peers: l.cfg.Raft.Servers(), members: l.gossipServers()}
+	for _, p := range view.peers {
+		if view.isGone(string(p.ID)) {
+			view.addLost(&lost, p)
 		}
 	}
 	if edit != nil {
-		edit(r, &lost)
+		edit(view, &lost)
 	}
-	lost.Servers = slices.DeleteFunc(lost.Servers, r.isResolved)
-	r.dropReplaced(&lost)
+	lost.Servers = slices.DeleteFunc(lost.Servers, view.isResolved)
+	view.dropReplaced(&lost)
 	for i, s := range lost.Servers {
-		lost.Servers[i].Back = r.isBack(s)
+		lost.Servers[i].Back = view.isBack(s)
 	}
-	lost.MayFail = r.mayFail(lost)
+	lost.MayFail = view.failureTolerance(lost)
 	if bytes.Equal(stored.Value, lost.Change().Value) {
 		return nil
 	}
@@ -86,7 +86,7 @@ func (l *Leader) noteLostLocked(ctx context.Context, edit func(serverView, *stat
 			continue
 		}
 		l.log.Info("a server no longer counts as lost", "server", s.Node)
-		if n := l.state().NodeByID(nil, s.ID); n != nil && !r.inCluster(s.ID) && len(l.cfg.LAN.MembersNamed(n.Node)) == 0 {
+		if n := l.state().NodeByID(nil, s.ID); n != nil && !view.inCluster(s.ID) && len(l.cfg.LAN.MembersNamed(n.Node)) == 0 {
 			err = errors.Join(err, l.deregister(ctx, n.Node, "it was a server, and will not come back"))
 		}
 	}
@@ -99,10 +99,10 @@ func hasLost(list []wire.LostServer, id string) bool {
 
 // addLost adds a server that is gone to the record. A non-voter is not added while other servers are lost, because it
 // was only the replacement for one of them.
-func (r serverView) addLost(lost *state.Lost, p raft.Server) {
+func (view serverView) addLost(lost *state.Lost, p raft.Server) {
 	id := string(p.ID)
-	name := r.member(id).Name
-	if n := r.state().NodeByID(nil, id); n != nil {
+	name := view.member(id).Name
+	if n := view.state().NodeByID(nil, id); n != nil {
 		name = n.Node
 	}
 	wasReplacement := p.Suffrage != raft.Voter && len(lost.Servers) > 0
@@ -110,16 +110,16 @@ func (r serverView) addLost(lost *state.Lost, p raft.Server) {
 	if wasReplacement || hasLost(lost.Servers, id) || nameIsTaken {
 		return
 	}
-	lastAnswer := r.pilot.lastPoll(p.ID).answeredAt
-	if at, added := r.addedAt.Load(id); added && lastAnswer.IsZero() {
-		lastAnswer = at.(time.Time)
+	lastAnswer := view.pilot.lastPoll(p.ID).answeredAt
+	if addedAt, wasAdded := view.addedAt.Load(id); wasAdded && lastAnswer.IsZero() {
+		lastAnswer = addedAt.(time.Time)
 	}
 	if len(lost.Servers) == 0 {
 		// Record the voters that cannot be replacements. A voter that was added after the lost server's last answer can be
 		// one: it may get its vote before gossip notices the loss.
-		lost.Voters = slices.DeleteFunc(r.voters(), func(voter string) bool {
-			at, added := r.addedAt.Load(voter)
-			return added && voter != id && at.(time.Time).After(lastAnswer)
+		lost.Voters = slices.DeleteFunc(view.voters(), func(voter string) bool {
+			addedAt, wasAdded := view.addedAt.Load(voter)
+			return wasAdded && voter != id && addedAt.(time.Time).After(lastAnswer)
 		})
 	}
 	since := cmp.Or(lastAnswer, time.Now()).UTC().Format(time.RFC3339)
@@ -128,20 +128,20 @@ func (r serverView) addLost(lost *state.Lost, p raft.Server) {
 
 // isResolved reports whether a lost server has its vote again, or an operator has given it up: the server has left, was
 // evicted, or has come back as a client agent.
-func (r serverView) isResolved(s wire.LostServer) bool {
-	if slices.Contains(r.voters(), s.ID) && r.responds(s.ID) {
+func (view serverView) isResolved(s wire.LostServer) bool {
+	if slices.Contains(view.voters(), s.ID) && view.responds(s.ID) {
 		return true
 	}
-	status := r.member(s.ID).Status
+	status := view.member(s.ID).Status
 	hasLeft := status == serf.StatusLeaving || status == serf.StatusLeft
-	if s.Back && hasLeft && !r.isBack(s) {
+	if s.Back && hasLeft && !view.isBack(s) {
 		return true // the server came back, and then left. After a second failure, Back would be false already
 	}
 	since, _ := time.Parse(time.RFC3339, s.Since)
-	if evicted := r.state().Revocation(s.Node); evicted != nil && evicted.Time.After(since.Add(-revocationSettles)) {
+	if evicted := view.state().Revocation(s.Node); evicted != nil && evicted.Time.After(since.Add(-revocationDelay)) {
 		return true
 	}
-	return slices.ContainsFunc(r.cfg.LAN.Members(), func(c serf.Member) bool {
+	return slices.ContainsFunc(view.cfg.LAN.Members(), func(c serf.Member) bool {
 		if !isLiveClient(c) {
 			return false
 		}
@@ -152,19 +152,19 @@ func (r serverView) isResolved(s wire.LostServer) bool {
 // dropReplaced removes one lost server from the record for each new voter: the lost server with the voter's name or
 // address, or else the first one. A lost server that is still in the Raft configuration stays in the record, because it
 // still counts for the quorum.
-func (r serverView) dropReplaced(lost *state.Lost) {
-	for _, id := range r.voters() {
-		if slices.Contains(lost.Voters, id) || !r.responds(id) {
+func (view serverView) dropReplaced(lost *state.Lost) {
+	for _, id := range view.voters() {
+		if slices.Contains(lost.Voters, id) || !view.responds(id) {
 			continue
 		}
-		m := r.member(id)
+		m := view.member(id)
 		i := slices.IndexFunc(lost.Servers, func(s wire.LostServer) bool {
 			return wire.SameName(s.Node, m.Name) || s.Address == m.RPCAddr.String()
 		})
 		if i < 0 {
-			i = slices.IndexFunc(lost.Servers, func(s wire.LostServer) bool { return !r.inCluster(s.ID) })
+			i = slices.IndexFunc(lost.Servers, func(s wire.LostServer) bool { return !view.inCluster(s.ID) })
 		}
-		if i >= 0 && !r.inCluster(lost.Servers[i].ID) {
+		if i >= 0 && !view.inCluster(lost.Servers[i].ID) {
 			lost.Servers, lost.Voters = slices.Delete(lost.Servers, i, i+1), append(lost.Voters, id)
 		}
 	}
@@ -172,31 +172,31 @@ func (r serverView) dropReplaced(lost *state.Lost) {
 
 // isBack reports whether a lost server, or a new server with its name, is in the cluster and alive. To count as back for the
 // first time, the server must also have answered autopilot's last poll.
-func (r serverView) isBack(s wire.LostServer) bool {
-	return slices.ContainsFunc(r.members, func(m members.Member) bool {
+func (view serverView) isBack(s wire.LostServer) bool {
+	return slices.ContainsFunc(view.members, func(m members.Member) bool {
 		isSame := m.ID == s.ID || wire.SameName(m.Name, s.Node)
-		if !m.Alive() || !isSame || !r.inCluster(m.ID) {
+		if !m.Alive() || !isSame || !view.inCluster(m.ID) {
 			return false
 		}
-		return s.Back || r.responds(m.ID)
+		return s.Back || view.responds(m.ID)
 	})
 }
 
-// mayFail returns how many more voters may fail without a loss of quorum. Autopilot's FailureTolerance is not used,
+// failureTolerance returns how many more voters may fail without a loss of quorum. Autopilot's own number is not used,
 // because it is up to two seconds old, and a new leader has none.
-func (r serverView) mayFail(lost state.Lost) int {
-	voters, working := r.voters(), 0
+func (view serverView) failureTolerance(lost state.Lost) int {
+	voters, working := view.voters(), 0
 	for _, id := range voters {
-		if r.responds(id) {
+		if view.responds(id) {
 			working++
 			continue
 		}
 		// A new leader has not polled the voter yet, and trusts gossip.
-		if r.member(id).Alive() && r.pilot.lastPoll(raftID(id)).missed == 0 && !hasLost(lost.Servers, id) {
+		if view.member(id).Alive() && view.pilot.lastPoll(raftID(id)).missed == 0 && !hasLost(lost.Servers, id) {
 			working++
 		}
 	}
-	return max(0, working-(len(voters)/2+1))
+	return max(0, working-quorum(len(voters)))
 }
 
 // removeFailed records a server that does not answer as lost, and removes it from the cluster.
@@ -205,9 +205,9 @@ func (r serverView) mayFail(lost state.Lost) int {
 func (l *Leader) removeFailed(ctx context.Context, id, name string) error {
 	l.lostMu.Lock()
 	defer l.lostMu.Unlock()
-	r := serverView{Leader: l, members: l.gossipServers()}
-	m := r.member(id)
-	failedOnlyInGossip := m.Status == serf.StatusFailed && r.responds(id)
+	view := serverView{Leader: l, members: l.gossipServers()}
+	m := view.member(id)
+	failedOnlyInGossip := m.Status == serf.StatusFailed && view.responds(id)
 	if m.Answers() || failedOnlyInGossip {
 		return nil // the server answered a moment ago, so it would not be recorded as lost. Autopilot tries again
 	}
@@ -215,38 +215,38 @@ func (l *Leader) removeFailed(ctx context.Context, id, name string) error {
 		return err
 	}
 	l.log.Info("removing a failed server", "server", name, "id", id)
-	defer l.leaveRemote(name)
+	defer l.forceLeaveRemotePools(name)
 	if !l.cfg.FSM.TakesNotes() && m.Status == serf.StatusFailed && m.IsLictor() {
 		// The state cannot have the record (see noteLostLocked), so a failed Lictor server stays in gossip to show the loss.
 		return l.autopilot.RemoveServer(raftID(id))
 	}
-	return l.cfg.LAN.ForceLeave(name, false) // gossip then reports that the server has left, and removeLeft removes it from Raft
+	return l.cfg.LAN.ForceLeave(name, noPrune) // gossip then reports that the server has left, and removeLeft removes it from Raft
 }
 
-// noteNewServer is called after a new server was added to the cluster. before is the Raft configuration from before
+// noteNewServer is called after a new server was added to the cluster. previousServers is the Raft configuration from before
 // that change. If an old server had the same address, the new server has displaced it, perhaps before gossip has
 // noticed the failure. The old server is then recorded as lost.
-func (l *Leader) noteNewServer(ctx context.Context, s members.Member, before []raft.Server) error {
+func (l *Leader) noteNewServer(ctx context.Context, s members.Member, previousServers []raft.Server) error {
 	l.addedAt.Store(s.ID, time.Now())
-	i := slices.IndexFunc(before, func(p raft.Server) bool { return string(p.Address) == s.RPCAddr.String() })
+	i := slices.IndexFunc(previousServers, func(p raft.Server) bool { return string(p.Address) == s.RPCAddr.String() })
 	if i < 0 {
-		l.dropFailed(s)
+		l.forceOutReplacedServer(s)
 		return nil
 	}
-	return l.noteLost(ctx, func(r serverView, lost *state.Lost) { r.addLost(lost, before[i]) })
+	return l.noteLost(ctx, func(view serverView, lost *state.Lost) { view.addLost(lost, previousServers[i]) })
 }
 
-// dropFailed forces out of gossip one failed server that is not in the Raft configuration, because the newcomer replaces it.
-// Such a server exists if removeFailed has left it in gossip to show the loss.
-func (l *Leader) dropFailed(newcomer members.Member) {
+// forceOutReplacedServer forces out of gossip one failed server that is not in the Raft configuration, because the newcomer
+// replaces it. Such a server exists if removeFailed has left it in gossip to show the loss.
+func (l *Leader) forceOutReplacedServer(newcomer members.Member) {
 	lost := l.state().Lost()
 	if hasLost(lost.Servers, newcomer.ID) || len(l.state().ServicesWithID(newcomer.Name, wire.ConsulService)) > 0 {
 		return // the newcomer is a former server that has returned, and replaces no other
 	}
-	r := serverView{Leader: l, peers: l.cfg.Raft.Servers()}
+	view := serverView{Leader: l, peers: l.cfg.Raft.Servers()}
 	for _, s := range l.gossipServers() {
-		wasRemoved := s.Status == serf.StatusFailed && s.Datacenter == l.cfg.Datacenter && !r.inCluster(s.ID)
-		if wasRemoved && l.cfg.LAN.ForceLeave(s.Name, false) == nil {
+		wasRemoved := s.Status == serf.StatusFailed && s.Datacenter == l.cfg.Datacenter && !view.inCluster(s.ID)
+		if wasRemoved && l.cfg.LAN.ForceLeave(s.Name, noPrune) == nil {
 			return
 		}
 	}
@@ -254,8 +254,8 @@ func (l *Leader) dropFailed(newcomer members.Member) {
 
 // ForceLeave is the leader's part of the command force-leave, for a node that is gone for good. It removes what gossip
 // cannot remove: the node's entry in the record of lost servers and, if gossip does not have the node, its entries in
-// the Raft configuration and in the catalog. The reply known says whether the leader knew the node.
-func (c *Operator) ForceLeave(ctx context.Context, req *wire.ForceLeaveRequest, known *bool) (err error) {
+// the Raft configuration and in the catalog. The reply wasKnown says whether the leader knew the node.
+func (c *Operator) ForceLeave(ctx context.Context, req *wire.ForceLeaveRequest, wasKnown *bool) (err error) {
 	l := c.l
 	l.lostMu.Lock()
 	defer l.lostMu.Unlock()
@@ -267,14 +267,14 @@ func (c *Operator) ForceLeave(ctx context.Context, req *wire.ForceLeaveRequest, 
 	lost := l.state().Lost()
 	for _, s := range lost.Servers {
 		if wire.SameName(s.Node, req.Node) {
-			id, *known = s.ID, true
+			id, *wasKnown = s.ID, true
 		}
 	}
-	r := serverView{Leader: l, peers: l.cfg.Raft.Servers(), members: l.gossipServers()}
+	view := serverView{Leader: l, peers: l.cfg.Raft.Servers(), members: l.gossipServers()}
 	// Once something is removed, the caller must not retry by itself: a retry would report that there is no such node.
 	removed := false
 	// First, remove the server from the Raft configuration, if gossip does not have it.
-	if r.inCluster(id) && r.member(id).Status == serf.StatusNone {
+	if view.inCluster(id) && view.member(id).Status == serf.StatusNone {
 		if l.askIntent(ctx, id) != intentGone {
 			return fmt.Errorf("server %s still answers: stop it, or run: lictor operator raft remove-peer -id=%s",
 				req.Node, wire.ShellWord(id))
@@ -287,10 +287,10 @@ func (c *Operator) ForceLeave(ctx context.Context, req *wire.ForceLeaveRequest, 
 	switch m := members.Named(l.cfg.LAN.MembersNamed(req.Node), req.Node); {
 	case err != nil:
 	case m == nil && node != nil:
-		*known, err = true, l.deregister(ctx, node.Node, "force-leave")
+		*wasKnown, err = true, l.deregister(ctx, node.Node, "force-leave")
 		removed = removed || err == nil
 	case m != nil && m.Status == serf.StatusFailed: // the caller's gossip may be late, or may not have the member
-		*known, err = true, l.cfg.LAN.ForceLeave(m.Name, false)
+		*wasKnown, err = true, l.cfg.LAN.ForceLeave(m.Name, noPrune)
 	}
 	// Last, remove the node from the record of lost servers.
 	if err == nil {

@@ -19,11 +19,11 @@ import (
 // goroutine at a time.
 func (l *Leader) Measure() {
 	setGauge := func(v float32, key ...string) { metrics.SetGauge(key, v) }
-	leads := float32(0)
+	isLeader := float32(0)
 	if l.cfg.Raft.IsLeader() {
-		leads = 1
+		isLeader = 1
 	}
-	setGauge(leads, "server", "isLeader")
+	setGauge(isLeader, "server", "isLeader")
 	setGauge(float32(l.sessions.count()), "session_ttl", "active")
 	setGauge(float32(l.cfg.Raft.AppliedIndex()), "raft", "applied_index")
 	setGauge(float32(l.cfg.Raft.LastIndex()), "raft", "last_index")
@@ -130,19 +130,19 @@ func (l *Leader) MeasureProblems(ctx context.Context, interval time.Duration) {
 
 // stateSize caches the numbers of nodes, services and keys in the state. They are counted again only after a change.
 type stateSize struct {
-	store             *state.Store
-	catalogAt, keysAt uint64 // indexes of the last changes
-	usage             wire.ServiceUsage
-	keys              int
+	store                   *state.Store
+	catalogIndex, keysIndex uint64 // indexes of the last changes
+	usage                   wire.ServiceUsage
+	keys                    int
 }
 
 func (c *stateSize) update(s *state.Store) {
 	catalog, keys := s.LastChanges()
-	if s != c.store || catalog != c.catalogAt {
+	if s != c.store || catalog != c.catalogIndex {
 		_, c.usage = s.Usage(nil)
 	}
-	if s != c.store || keys != c.keysAt {
+	if s != c.store || keys != c.keysIndex {
 		c.keys = s.KVSCount("", math.MaxInt)
 	}
-	c.store, c.catalogAt, c.keysAt = s, catalog, keys
+	c.store, c.catalogIndex, c.keysIndex = s, catalog, keys
 }

@@ -17,6 +17,10 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file decides when the leader compares gossip members with the catalog and the Raft configuration. To "check" a member is
+// to make that comparison, and to write what differs (see catalog.go and servers.go). The checks run in rounds: a full round
+// has all members, and an event round has the members that gossip events have named.
+
 // memberSync reconciles the catalog and the Raft configuration with the members of the LAN pool, while this server is
 // the leader.
 type memberSync struct {
@@ -24,9 +28,9 @@ type memberSync struct {
 	// missingSince has the nodes of the catalog that were members once and are missing from gossip, by name in lower case.
 	// Only the goroutine of reconcileMembers uses it.
 	missingSince map[string]time.Time
-	// seen has the members that were in gossip at their last check, by name. Only the goroutine of reconcileMembers uses
+	// lastSeenMembers has the members that were in gossip at their last check, by name. Only the goroutine of reconcileMembers uses
 	// it.
-	seen map[string]serf.Member
+	lastSeenMembers map[string]serf.Member
 
 	changes      *changes
 	failureTests *failureTests
@@ -34,10 +38,10 @@ type memberSync struct {
 	raftConfigMu sync.Mutex // held while a server is added to the cluster or removed
 
 	mu sync.Mutex // guards the fields below
-	// refused has, by name, the reason why a server is not added to the cluster, or not removed. It keeps the same reason
+	// refusalReasons has, by name, the reason why a server is not added to the cluster, or not removed. It keeps the same reason
 	// from being logged again and again.
-	refused map[string]string
-	// leftSince has, by name, when the leader first saw in gossip that a member has left. See leftLongAgo.
+	refusalReasons map[string]string
+	// leftSince has, by name, when the leader first saw in gossip that a member has left. See noteLeft.
 	leftSince map[string]time.Time
 }
 
@@ -56,14 +60,14 @@ func (l *Leader) reconcileMembers(ctx context.Context) {
 	defer stop()
 	m := &memberSync{
 		Leader: l, changes: newChanges(), failureTests: newFailureTests(l.cfg.Contacts),
-		missingSince: map[string]time.Time{}, seen: map[string]serf.Member{},
-		refused: map[string]string{}, leftSince: map[string]time.Time{},
+		missingSince: map[string]time.Time{}, lastSeenMembers: map[string]serf.Member{},
+		refusalReasons: map[string]string{}, leftSince: map[string]time.Time{},
 	}
 	var collector sync.WaitGroup
 	defer collector.Wait()
 	collector.Go(func() { m.changes.collect(ctx, events, m.notePresent) })
-	full := time.NewTicker(l.cfg.Times.Reconcile)
-	defer full.Stop()
+	fullRoundTicker := time.NewTicker(l.cfg.Times.Reconcile)
+	defer fullRoundTicker.Stop()
 	var retry <-chan time.Time
 	// The backoff doubles while checks fail, so that one server that cannot be added does not cause full rounds all the
 	// time.
@@ -86,10 +90,10 @@ func (l *Leader) reconcileMembers(ctx context.Context) {
 		}
 	}
 	fullRound()
-	for sleep.For(ctx, min(time.Duration(len(m.seen))*pausePerMember, maxRoundPause)) {
+	for sleep.For(ctx, min(time.Duration(len(m.lastSeenMembers))*pausePerMember, maxRoundPause)) {
 		select {
 		case <-ctx.Done():
-		case <-full.C:
+		case <-fullRoundTicker.C:
 			fullRound()
 		case <-retry:
 			retry = nil
@@ -106,10 +110,10 @@ func (l *Leader) reconcileMembers(ctx context.Context) {
 // It returns false if a check must be repeated.
 func (m *memberSync) checkAll(ctx context.Context) bool {
 	defer metrics.MeasureSince([]string{"leader", "reconcile"}, time.Now())
-	ok := m.removeClients(ctx) // first, while the catalog still has the old node IDs of these servers
+	ok := m.removeServersTurnedClients(ctx) // first, while the catalog still has the old node IDs of these servers
 	list := m.cfg.LAN.Members()
 	for _, member := range list {
-		m.seen[member.Name] = member
+		m.lastSeenMembers[member.Name] = member
 	}
 	ok = m.checkEach(ctx, list) && ok
 	return m.checkMissing(ctx) && ok
@@ -129,7 +133,7 @@ func (m *memberSync) checkChanged(ctx context.Context) bool {
 	// members.
 	withoutEvent := failed
 	if eventsLost {
-		withoutEvent = slices.Concat(failed, slices.Collect(maps.Values(m.seen)), m.cfg.LAN.Members())
+		withoutEvent = slices.Concat(failed, slices.Collect(maps.Values(m.lastSeenMembers)), m.cfg.LAN.Members())
 	}
 	for _, member := range withoutEvent {
 		if _, hasEvent := changed[member.Name]; !hasEvent {
@@ -137,15 +141,15 @@ func (m *memberSync) checkChanged(ctx context.Context) bool {
 			changed[member.Name] = member
 		}
 	}
-	ok := m.removeClients(ctx)
+	ok := m.removeServersTurnedClients(ctx)
 	list := make([]serf.Member, 0, len(changed))
 	for name, member := range changed {
 		named := m.cfg.LAN.MembersNamed(name)
 		if i := slices.IndexFunc(named, func(current serf.Member) bool { return current.Name == name }); i >= 0 {
-			list, m.seen[name] = append(list, named[i]), named[i]
+			list, m.lastSeenMembers[name] = append(list, named[i]), named[i]
 			continue
 		}
-		delete(m.seen, name) // gossip has removed the member
+		delete(m.lastSeenMembers, name) // gossip has removed the member
 		if member.Status == serf.StatusFailed && m.checkOwnGossip() != nil {
 			continue // this server's gossip is in doubt; checkMissing handles the node later
 		}
@@ -175,7 +179,7 @@ func (m *memberSync) checkEach(ctx context.Context, list []serf.Member) bool {
 		switch {
 		case member.Status != serf.StatusAlive && len(members.Live(m.cfg.LAN.MembersNamed(name))) > 0:
 			// Gossip distinguishes upper and lower case, and the catalog does not. After "WEB" was renamed to "web", both
-			// members belong to one node, and only the member that is alive counts.
+			// members belong to one node, and only the member that is alive is checked.
 			continue
 		case member.Tags["role"] == members.RoleServer:
 			servers = append(servers, member)
@@ -238,8 +242,8 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 		m.notePresent(member.Member)
 		err = m.addServer(ctx, member)
 		m.noteAddResult(member.Name, err)
-		if isUnfit(err) {
-			err = nil
+		if isUnfitServer(err) {
+			err = nil // the server's settings keep it out of the cluster, so a retry would not help
 		}
 		if errors.Is(err, errOtherCluster) {
 			m.refuseForeign(member, err)
@@ -260,13 +264,14 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 		}
 		err = errors.Join(err, m.markFailed(ctx, member))
 	case serf.StatusLeaving:
-		// A member that returns soon after a prune is leaving until its join intent arrives. No event reports that change.
+		// A member that returns soon after force-leave -prune has the status leaving, until Serf gets its join message. No
+		// event reports that change. So the check is repeated while the catalog lacks the node.
 		return m.catalogEntryOf(member.Name).node != nil
 	case serf.StatusLeft:
 		err = m.removeLeft(ctx, member)
 	}
-	expected := errors.Is(err, errStays) || errors.Is(err, errUnclear) || errors.Is(err, errGossipInDoubt)
-	if err != nil && !expected && ctx.Err() == nil {
+	isExpected := errors.Is(err, errStillAnswers) || errors.Is(err, errAmbiguousNode) || errors.Is(err, errGossipInDoubt)
+	if err != nil && !isExpected && ctx.Err() == nil {
 		m.log.Warn("could not bring a member into the catalog, will try again", "member", member.Name, "error", err)
 	}
 	return err == nil

@@ -61,7 +61,7 @@ func (c *Operator) Diagnose(ctx context.Context) wire.Problems { return c.l.Diag
 
 // RaftGetConfiguration returns the servers in the cluster. On the leader, each LastIndex
 // is that of autopilot's last check. On other servers, only their own LastIndex is set.
-// The field Index of the reply is always 0, because the Raft library does not tell it.
+// The field Index of the reply is always 0, because the Raft library does not report it.
 func (c *Operator) RaftGetConfiguration(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.RaftConfiguration) error {
 	byID := map[string]members.Member{}
 	for _, m := range c.l.gossipServers() {
@@ -70,23 +70,23 @@ func (c *Operator) RaftGetConfiguration(_ context.Context, _ *wire.DCSpecificReq
 		}
 	}
 	state := c.l.autopilot.GetState()
-	_, leader := c.raft.Leader()
+	_, leaderID := c.raft.Leader()
 	reply.Servers = []*wire.RaftServer{}
 	for _, s := range c.raft.Servers() {
-		out := &wire.RaftServer{
-			ID: string(s.ID), Node: wire.UnknownServer, Address: string(s.Address), Leader: string(s.ID) == leader,
+		server := &wire.RaftServer{
+			ID: string(s.ID), Node: wire.UnknownServer, Address: string(s.Address), Leader: string(s.ID) == leaderID,
 			ProtocolVersion: members.RaftProtocol, Voter: s.Suffrage == raft.Voter,
 		}
 		if m, ok := byID[string(s.ID)]; ok {
-			out.Node, out.ProtocolVersion = m.Name, cmp.Or(m.RaftProtocol, members.RaftProtocol)
+			server.Node, server.ProtocolVersion = m.Name, cmp.Or(m.RaftProtocol, members.RaftProtocol)
 		}
-		if seen := state.Servers[s.ID]; seen != nil {
-			out.LastIndex = seen.Stats.LastIndex
+		if polled := state.Servers[s.ID]; polled != nil {
+			server.LastIndex = polled.Stats.LastIndex
 		}
 		if string(s.ID) == c.l.cfg.NodeID {
-			out.LastIndex = c.raft.LastIndex()
+			server.LastIndex = c.raft.LastIndex()
 		}
-		reply.Servers = append(reply.Servers, out)
+		reply.Servers = append(reply.Servers, server)
 	}
 	return nil
 }

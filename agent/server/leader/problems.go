@@ -33,20 +33,20 @@ const (
 
 // serverState is the state of this server at one moment, from which its problems are derived.
 type serverState struct {
-	name   string
-	voters int
-	votes  bool           // this server is a voter
-	disk   error          // see consensus.Node.DiskTrouble
-	room   consensus.Room // on this server's own disk
-	behind bool           // see staysBehind
+	name    string
+	voters  int
+	isVoter bool           // this server is a voter
+	diskErr error          // see consensus.Node.DiskTrouble
+	room    consensus.Room // on this server's own disk
+	behind  bool           // see staysBehind
 
-	leads bool
+	isLeader bool
 	// The other fields are only set on the leader.
-	ready     bool          // this leader has committed and applied its log
-	stall     time.Duration // see consensus.Node.WriteStall
-	noRoom    bool          // the cluster refuses some or all writes, because a majority of the voters lacks room
-	short     []string      // the voters that have too little room
-	followers []follower
+	ready            bool          // this leader has committed and applied its log
+	stall            time.Duration // see consensus.Node.WriteStall
+	clusterLacksRoom bool          // the cluster refuses some or all writes, because a majority of the voters lacks room
+	votersLowOnRoom  []string      // the voters that have too little room
+	followers        []follower
 }
 
 // follower is what the leader knows of another server.
@@ -61,36 +61,36 @@ type follower struct {
 // Problems returns the problems of this server. On the leader, it also returns those of the other servers and of the cluster. It
 // waits neither for a disk nor for the network.
 func (l *Leader) Problems() wire.Problems {
-	return slices.Concat(l.currentState().problems(), l.otherClusters(), l.keptOutProblems(), l.gossipProblems(), l.cfg.Problems()).Sorted()
+	return slices.Concat(l.currentState().problems(), l.otherClusterProblems(), l.keptOutProblems(), l.gossipProblems(), l.cfg.Problems()).Sorted()
 }
 
 func (l *Leader) currentState() serverState {
 	n := l.cfg.Raft
-	c := serverState{name: l.cfg.Node, disk: n.DiskTrouble(), room: n.Room(), behind: l.staysBehind(), leads: n.IsLeader()}
+	c := serverState{name: l.cfg.Node, diskErr: n.DiskTrouble(), room: n.Room(), behind: l.staysBehind(), isLeader: n.IsLeader()}
 	for _, s := range n.Servers() {
 		if s.Suffrage == raft.Voter {
 			c.voters++
-			c.votes = c.votes || string(s.ID) == l.cfg.NodeID
+			c.isVoter = c.isVoter || string(s.ID) == l.cfg.NodeID
 		}
 	}
-	if !c.leads {
+	if !c.isLeader {
 		return c
 	}
 	c.ready, c.stall = n.ReadyForConsistentReads(), n.WriteStall()
-	c.noRoom, c.short = l.Room() != consensus.RoomEnough, l.rooms.shortNames()
+	c.clusterLacksRoom, c.votersLowOnRoom = l.Room() != consensus.RoomEnough, l.rooms.votersLowOnRoom()
 	view := serverView{Leader: l, members: l.gossipServers()}
 	for _, f := range n.Followers() {
-		s, listed := n.Server(f.ID)
-		if !listed {
+		s, inRaftConfig := n.Server(f.ID)
+		if !inRaftConfig {
 			continue
 		}
-		known := follower{Follower: f, name: view.nameOf(s), addr: string(s.Address)}
+		described := follower{Follower: f, name: view.nameOf(s), addr: string(s.Address)}
 		poll := l.pilot.lastPoll(s.ID)
-		known.pollErr = poll.err
+		described.pollErr = poll.err
 		if !poll.silent() {
-			known.room, known.reported = l.rooms.get(s.ID), poll.problems
+			described.room, described.reported = l.rooms.get(s.ID), poll.problems
 		}
-		c.followers = append(c.followers, known)
+		c.followers = append(c.followers, described)
 	}
 	return c
 }
@@ -112,7 +112,7 @@ func quorum(voters int) int { return voters/2 + 1 }
 
 func (c serverState) problems() wire.Problems {
 	own := c.ownProblems()
-	if !c.leads {
+	if !c.isLeader {
 		return own
 	}
 	return slices.Concat(own, c.leaderProblems(), c.followerProblems())
@@ -120,32 +120,32 @@ func (c serverState) problems() wire.Problems {
 
 // ownProblems returns the problem that keeps this server from storing entries.
 func (c serverState) ownProblems() wire.Problems {
-	onlyVoter := c.votes && c.voters == 1
+	onlyVoter := c.isVoter && c.voters == 1
 	switch {
-	case c.disk != nil:
-		p := badDisk(c.name, c.disk)
-		p.StopsWrites = c.leads || onlyVoter
+	case c.diskErr != nil:
+		p := badDiskProblem(c.name, c.diskErr)
+		p.StopsWrites = c.isLeader || onlyVoter
 		return wire.Problems{p}
-	case c.room == consensus.RoomNone && !c.noRoom:
-		// This server's own disk is full. If the whole cluster lacks room (noRoom), leaderProblems reports the full disks
+	case c.room == consensus.RoomNone && !c.clusterLacksRoom:
+		// This server's own disk is full. If the whole cluster lacks room, leaderProblems reports the full disks
 		// instead.
-		return wire.Problems{fullDisk(c.name)}
-	case c.behind && c.votes:
-		return wire.Problems{behind(c.name, nil)}
+		return wire.Problems{fullDiskProblem(c.name)}
+	case c.behind && c.isVoter:
+		return wire.Problems{behindProblem(c.name, nil)}
 	}
 	return nil
 }
 
 // leaderProblems returns why this leader takes no writes.
 func (c serverState) leaderProblems() (found wire.Problems) {
-	if c.noRoom {
-		short := c.short
-		if len(short) == 0 { // autopilot has not checked the servers yet
-			short = []string{c.name}
+	if c.clusterLacksRoom {
+		votersLowOnRoom := c.votersLowOnRoom
+		if len(votersLowOnRoom) == 0 { // autopilot has not checked the servers yet
+			votersLowOnRoom = []string{c.name}
 		}
 		found = append(found, wire.Problem{
-			Kind: wire.ProblemDiskFull, Others: short, StopsWrites: true,
-			Text:   fmt.Sprintf("Writes are refused, because the disk is nearly full on %s.", plural.List(short)),
+			Kind: wire.ProblemDiskFull, Others: votersLowOnRoom, StopsWrites: true,
+			Text:   fmt.Sprintf("Writes are refused, because the disk is nearly full on %s.", plural.List(votersLowOnRoom)),
 			Advice: "Make room on the disk that has the data_dir, or delete what is not needed.",
 		})
 	}
@@ -175,16 +175,16 @@ func (c serverState) leaderProblems() (found wire.Problems) {
 
 // followerProblems returns the problems of the other servers.
 func (c serverState) followerProblems() (found wire.Problems) {
-	var unable []int // indexes in found, one for each voter that could not store a write
+	var unableVoters []int // indexes in found, one for each voter that could not store a write
 	for _, f := range c.followers {
 		problems := f.problems(c)
 		if i := slices.IndexFunc(problems, storesNothing); i >= 0 && f.Voter {
-			unable = append(unable, len(found)+i)
+			unableVoters = append(unableVoters, len(found)+i)
 		}
 		found = append(found, problems...)
 	}
-	if c.voters-len(unable) < quorum(c.voters) { // writes would fail, even if an idle leader has not tried one
-		for _, i := range unable {
+	if c.voters-len(unableVoters) < quorum(c.voters) { // writes would fail, even if an idle leader has not tried one
+		for _, i := range unableVoters {
 			found[i].StopsWrites = true
 		}
 	}
@@ -213,33 +213,33 @@ func (f follower) problems(leader serverState) wire.Problems {
 	found := slices.Clone(f.reported)
 	switch {
 	case f.room == consensus.RoomNone: // a server of an older release reports its room, but no problems
-		if !leader.noRoom { // otherwise leaderProblems reports the full disks
-			found = append(found, fullDisk(f.name))
+		if !leader.clusterLacksRoom { // otherwise leaderProblems reports the full disks
+			found = append(found, fullDiskProblem(f.name))
 		}
 	case f.Voter && f.Behind >= behindLimit:
-		found = append(wire.Problems{behind(f.name, f.Err)}, found...)
+		found = append(wire.Problems{behindProblem(f.name, f.Err)}, found...)
 	}
 	return found
 }
 
-func badDisk(name string, why error) wire.Problem {
+func badDiskProblem(name string, cause error) wire.Problem {
 	return wire.Problem{
-		Kind: wire.ProblemDisk, Node: name, Detail: why.Error(),
+		Kind: wire.ProblemDisk, Node: name, Detail: cause.Error(),
 		Text:   name + " cannot write its log: its disk hangs or fails.",
 		Advice: "Check the disk that has the data_dir of " + name + ", and read the log of that server.",
 	}
 }
 
-func fullDisk(name string) wire.Problem {
+func fullDiskProblem(name string) wire.Problem {
 	return wire.Problem{
 		Kind: wire.ProblemDiskFull, Node: name,
 		Text: "The disk of " + name + " is full.", Advice: "Make room on the disk that has the data_dir of " + name + ".",
 	}
 }
 
-func behind(name string, why error) wire.Problem {
+func behindProblem(name string, cause error) wire.Problem {
 	return wire.Problem{
-		Kind: wire.ProblemBehind, Node: name, Detail: errorText(why),
+		Kind: wire.ProblemBehind, Node: name, Detail: errorText(cause),
 		Text:   name + " answers, but does not keep up with the leader.",
 		Advice: "After a start, wait until it has caught up. Otherwise check the disk of " + name + ", and read the log of that server.",
 	}

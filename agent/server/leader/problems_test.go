@@ -21,11 +21,11 @@ func wantProblems(t *testing.T, problems wire.Problems, want, says string) {
 	var got []string
 	var texts string
 	for _, p := range problems.Sorted() {
-		short, text := strings.TrimSpace(string(p.Kind)+" "+p.Node), p.Text+" "+p.Advice+" "+p.Detail+"\n"
+		votersLowOnRoom, text := strings.TrimSpace(string(p.Kind)+" "+p.Node), p.Text+" "+p.Advice+" "+p.Detail+"\n"
 		if p.StopsWrites {
-			short += "!"
+			votersLowOnRoom += "!"
 		}
-		got, texts = append(got, short), texts+text
+		got, texts = append(got, votersLowOnRoom), texts+text
 		for _, name := range []string{"s1", "s2", "s3"} {
 			listed := p.Node == name || slices.Contains(p.Others, name)
 			if strings.Contains(text, name) && !listed {
@@ -44,8 +44,8 @@ func wantProblems(t *testing.T, problems wire.Problems, want, says string) {
 func TestProblemsOfEachCondition(t *testing.T) {
 	t.Parallel()
 	broken := errors.New("input/output error")
-	disk := func(name string) wire.Problems { return serverState{name: name, disk: broken}.problems() }
-	follows := func(c *serverState) { c.leads, c.followers = false, nil }
+	diskErr := func(name string) wire.Problems { return serverState{name: name, diskErr: broken}.problems() }
+	follows := func(c *serverState) { c.isLeader, c.followers = false, nil }
 	for name, row := range map[string]struct {
 		change     func(c *serverState, s2, s3 *follower)
 		want, says string
@@ -56,26 +56,26 @@ func TestProblemsOfEachCondition(t *testing.T) {
 		}, "", ""},
 		"before the barrier":   {func(c *serverState, _, _ *follower) { c.ready = false }, "not-ready s1!", ""},
 		"no commit":            {func(c *serverState, _, _ *follower) { c.stall = stallLimit }, "stalled s1!", ""},
-		"the leader's disk":    {func(c *serverState, _, _ *follower) { c.disk = broken }, "disk s1!", ""},
-		"own disk":             {func(c *serverState, _, _ *follower) { follows(c); c.disk, c.behind = broken, true }, "disk s1", ""},
-		"own disk, only voter": {func(c *serverState, _, _ *follower) { follows(c); c.disk, c.voters = broken, 1 }, "disk s1!", ""},
+		"the leader's disk":    {func(c *serverState, _, _ *follower) { c.diskErr = broken }, "disk s1!", ""},
+		"own disk":             {func(c *serverState, _, _ *follower) { follows(c); c.diskErr, c.behind = broken, true }, "disk s1", ""},
+		"own disk, only voter": {func(c *serverState, _, _ *follower) { follows(c); c.diskErr, c.voters = broken, 1 }, "disk s1!", ""},
 		"own disk is full":     {func(c *serverState, _, _ *follower) { follows(c); c.room = consensus.RoomNone }, "disk-full s1", ""},
 		"own lag":              {func(c *serverState, _, _ *follower) { follows(c); c.behind = true }, "behind s1", ""},
-		"own lag, no vote":     {func(c *serverState, _, _ *follower) { follows(c); c.behind, c.votes = true, false }, "", ""},
+		"own lag, no vote":     {func(c *serverState, _, _ *follower) { follows(c); c.behind, c.isVoter = true, false }, "", ""},
 		"a follower's disk": {func(_ *serverState, s2, _ *follower) {
-			s2.reported, s2.Behind = disk("s2"), time.Minute
+			s2.reported, s2.Behind = diskErr("s2"), time.Minute
 		}, "disk s2", ""},
 		"the disks of an idle majority": {func(_ *serverState, s2, s3 *follower) {
-			s2.reported, s3.reported = disk("s2"), disk("s3")
+			s2.reported, s3.reported = diskErr("s2"), diskErr("s3")
 		}, "disk s2!, disk s3!", ""},
 		"a disk and a silent voter": {func(_ *serverState, s2, s3 *follower) {
-			s2.reported, s3.Silent = disk("s2"), silentLimit
+			s2.reported, s3.Silent = diskErr("s2"), silentLimit
 		}, "disk s2!, silent s3!", ""},
 		"a full disk of an older server": {func(_ *serverState, s2, _ *follower) { s2.room = consensus.RoomNone }, "disk-full s2", ""},
 		"no room in the cluster": {func(c *serverState, _, _ *follower) {
-			c.noRoom, c.short = true, []string{"s2", "s3"}
+			c.clusterLacksRoom, c.votersLowOnRoom = true, []string{"s2", "s3"}
 		}, "disk-full!", "on s2 and s3"},
-		"no room on a new leader": {func(c *serverState, _, _ *follower) { c.noRoom, c.room = true, consensus.RoomNone }, "disk-full!", "on s1"},
+		"no room on a new leader": {func(c *serverState, _, _ *follower) { c.clusterLacksRoom, c.room = true, consensus.RoomNone }, "disk-full!", "on s1"},
 		"a silent voter":          {func(_ *serverState, s2, _ *follower) { s2.Silent = silentLimit }, "silent s2", "at 192.0.2.2:8300"},
 		"a voter that stores nothing": {func(_ *serverState, _, s3 *follower) {
 			s3.Behind, s3.Err = behindLimit, broken
@@ -88,7 +88,7 @@ func TestProblemsOfEachCondition(t *testing.T) {
 		}, "no-majority s1!", "from s2 and s3"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := serverState{name: "s1", voters: 3, votes: true, leads: true, ready: true, followers: []follower{
+			c := serverState{name: "s1", voters: 3, isVoter: true, isLeader: true, ready: true, followers: []follower{
 				{Follower: consensus.Follower{Voter: true}, name: "s2", addr: "192.0.2.2:8300"},
 				{Follower: consensus.Follower{Voter: true}, name: "s3", addr: "192.0.2.3:8300"},
 			}}
@@ -102,54 +102,55 @@ func TestProblemsWithoutALeader(t *testing.T) {
 	t.Parallel()
 	var (
 		follows  = answer{stats: wire.RaftStats{LastContact: "1m"}}
-		leads    = answer{stats: wire.RaftStats{LastContact: lastContactLeader}}
+		isLeader = answer{stats: wire.RaftStats{LastContact: lastContactLeader}}
 		silent   = answer{err: context.DeadlineExceeded}
 		stopped  = answer{err: errors.New("connect: connection refused")}
 		rejected = answer{err: stopped.err, inGossip: true}
 		badTLS   = answer{err: errors.New("the peer has refused our certificate"), inGossip: true}
-		joined   = answer{stats: leads.stats, inGossip: true}
+		joined   = answer{stats: isLeader.stats, inGossip: true}
 		hasData  = answer{stats: wire.RaftStats{LastIndex: 9}}
-		diskless = answer{stats: wire.RaftStats{Problems: serverState{name: "s2", disk: os.ErrClosed}.problems()}}
+		diskless = answer{stats: wire.RaftStats{Problems: serverState{name: "s2", diskErr: os.ErrClosed}.problems()}}
 	)
 	voter := func(leader string, others ...answer) survey {
 		for i := range others {
 			others[i].name = fmt.Sprint("s", i+2)
 		}
-		return survey{name: "s1", addr: "192.0.2.1:8300", votes: true, leader: leader, answers: others}
+		return survey{name: "s1", addr: "192.0.2.1:8300", isVoter: true, leader: leader, answers: others}
 	}
-	empty := func(others ...answer) survey {
-		return survey{name: "s1", empty: true, alive: len(others) + 1, expect: 3, answers: voter("", others...).answers}
+	hasNoConfig := func(others ...answer) survey {
+		return survey{name: "s1", hasNoConfig: true, liveServers: len(others) + 1, bootstrapExpect: 3, answers: voter("", others...).answers}
 	}
-	removed := voter("", leads, follows)
-	noDisk := voter("", leads, follows)
-	noDisk.disk = os.ErrClosed
-	removed.addr, removed.votes = "", false
+	removed := voter("", isLeader, follows)
+	noDisk := voter("", isLeader, follows)
+	noDisk.diskErr = os.ErrClosed
+	removed.addr, removed.isVoter = "", false
 	for name, row := range map[string]struct {
 		survey     survey
 		want, says string
 	}{
-		"the others are stopped":       {voter("", stopped, stopped), "no-leader!", "1 of 3 servers is up, 2 are needed. Start s2 and s3."},
-		"a firewall may reject":        {voter("", rejected, rejected), "no-leader!", "If it runs, check the firewall."},
-		"cut off":                      {voter("", silent, silent), "cut-off s1!", "no answer from s2 and s3"},
-		"cut off a moment ago":         {voter("s2", silent, silent), "cut-off s1!", "no answer from s2 and s3"},
-		"one silent, one stopped":      {voter("", silent, stopped), "cut-off s1!", "Connections to s3 are refused"},
-		"deaf":                         {voter("", follows, leads), "cut-off s1!", "does not hear from the leader s3"},
-		"mute":                         {voter("s2", silent, follows), "cut-off s1!", "no answer from the leader s2"},
-		"behind a bridge":              {voter("", silent, follows), "no-leader!", "no answer from s2"},
-		"an election":                  {voter("", follows, follows), "no-leader!", "3 of 3 servers are up"},
-		"an election with bad disk":    {voter("", diskless, stopped), "no-leader!, disk s2", "s2 cannot write"},
-		"the leader answers late":      {voter("s2", leads, follows), "", ""},
-		"deaf for lack of a disk":      {noDisk, "disk s1!", ""},
-		"removed":                      {removed, "cut-off s1!", "It was removed"},
-		"waits for bootstrap":          {survey{name: "s1", alive: 2, expect: 3}, "no-leader s1!", "2 of 3 servers are up, and bootstrap_expect"},
+		"the others are stopped":    {voter("", stopped, stopped), "no-leader!", "1 of 3 servers is up, 2 are needed. Start s2 and s3."},
+		"a firewall may reject":     {voter("", rejected, rejected), "no-leader!", "If it runs, check the firewall."},
+		"cut off":                   {voter("", silent, silent), "cut-off s1!", "no answer from s2 and s3"},
+		"cut off a moment ago":      {voter("s2", silent, silent), "cut-off s1!", "no answer from s2 and s3"},
+		"one silent, one stopped":   {voter("", silent, stopped), "cut-off s1!", "Connections to s3 are refused"},
+		"deaf":                      {voter("", follows, isLeader), "cut-off s1!", "does not hear from the leader s3"},
+		"mute":                      {voter("s2", silent, follows), "cut-off s1!", "no answer from the leader s2"},
+		"behind a bridge":           {voter("", silent, follows), "no-leader!", "no answer from s2"},
+		"an election":               {voter("", follows, follows), "no-leader!", "3 of 3 servers are up"},
+		"an election with bad disk": {voter("", diskless, stopped), "no-leader!, disk s2", "s2 cannot write"},
+		"the leader answers late":   {voter("s2", isLeader, follows), "", ""},
+		"deaf for lack of a disk":   {noDisk, "disk s1!", ""},
+		"removed":                   {removed, "cut-off s1!", "It was removed"},
+		"waits for bootstrap": {survey{name: "s1", liveServers: 2, bootstrapExpect: 3}, "no-leader s1!",
+			"2 of 3 servers are up, and bootstrap_expect"},
 		"handshakes fail":              {voter("", badTLS, badTLS), "cut-off s1!", "our certificate"},
 		"no handshake with the leader": {voter("s2", badTLS, follows), "cut-off s1!", "our certificate"},
 		"removed, and in gossip":       {survey{name: "s1", answers: voter("", joined).answers}, "kept-out s1!", "within a minute"},
-		"new, beside a leader":         {empty(joined), "kept-out s1!", "within a minute"},
-		"new, and no leader":           {empty(hasData), "no-leader s1!", "Run lictor health on s2."},
-		"new, and handshakes fail":     {empty(badTLS), "cut-off s1!", "our certificate"},
-		"new, like the other":          {empty(answer{}), "no-leader s1!", "2 of 3 servers are up, and bootstrap_expect"},
-		"in no cluster":                {survey{name: "s1", alive: 1}, "no-leader s1!", "Make it join"},
+		"new, beside a leader":         {hasNoConfig(joined), "kept-out s1!", "within a minute"},
+		"new, and no leader":           {hasNoConfig(hasData), "no-leader s1!", "Run lictor health on s2."},
+		"new, and handshakes fail":     {hasNoConfig(badTLS), "cut-off s1!", "our certificate"},
+		"new, like the other":          {hasNoConfig(answer{}), "no-leader s1!", "2 of 3 servers are up, and bootstrap_expect"},
+		"in no cluster":                {survey{name: "s1", liveServers: 1}, "no-leader s1!", "Make it join"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			problems := row.survey.problems()

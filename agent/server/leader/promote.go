@@ -38,12 +38,12 @@ func (l *Leader) promoteStable(ctx context.Context) (wait time.Duration) {
 		if s.State != autopilot.RaftNonVoter || !s.Health.Healthy {
 			continue
 		}
-		left := config.ServerStabilizationTime - time.Since(s.Health.StableSince)
+		remaining := config.ServerStabilizationTime - time.Since(s.Health.StableSince)
 		switch {
-		case left <= 0:
+		case remaining <= 0:
 			l.promote(ctx, string(id), s.Server.Name)
-		case wait == 0 || left < wait:
-			wait = left
+		case wait == 0 || remaining < wait:
+			wait = remaining
 		}
 	}
 	return wait
@@ -51,11 +51,12 @@ func (l *Leader) promoteStable(ctx context.Context) (wait time.Duration) {
 
 // promote makes a non-voter of the cluster a voter. If that fails, autopilot tries again later, and logs the error.
 func (l *Leader) promote(ctx context.Context, id, name string) {
-	peer, listed := l.cfg.Raft.Server(id)
-	if !listed || peer.Suffrage == raft.Voter || ctx.Err() != nil {
+	peer, inRaftConfig := l.cfg.Raft.Server(id)
+	if !inRaftConfig || peer.Suffrage == raft.Voter || ctx.Err() != nil {
 		return
 	}
-	if l.pilotRaft.AddVoter(peer.ID, peer.Address, 0, 0).Error() == nil {
+	const anyPrevIndex, noTimeout = 0, 0
+	if err := l.pilotRaft.AddVoter(peer.ID, peer.Address, anyPrevIndex, noTimeout).Error(); err == nil {
 		l.log.Info("gave a vote to a server that is stable", "server", name, "id", id)
 	}
 }

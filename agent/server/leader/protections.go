@@ -8,36 +8,45 @@ import (
 	"lictor/rpc/wire"
 )
 
-// missingSettings returns the settings that guard a server's data, that all live servers of the cluster have, and that s lacks. A
-// server of Lictor also compares its access control itself (see package admission), but a server of Consul does not.
-func (m *memberSync) missingSettings(s members.Member, status wire.NodeStatus) []string {
-	others := m.liveClusterServers()
-	if len(others) == 0 {
+// Every server gets all data and can become the leader, so a cluster is only as well protected as its weakest server. The
+// leader therefore does not add a server that lacks a security setting which all live servers of the cluster have. There are
+// two kinds of such settings: "protections" are settings of access control (see members.Protections), and "verification" is
+// what a server verifies with TLS.
+//
+// A Lictor server also compares its own access control with the cluster's (see package admission), but a Consul server does
+// not.
+
+// missingSettings returns the lines that the configuration of newcomer lacks. status is what newcomer has answered over RPC.
+func (m *memberSync) missingSettings(newcomer members.Member, status wire.NodeStatus) []string {
+	clusterServers := m.liveClusterServers()
+	if len(clusterServers) == 0 {
 		return nil
 	}
 	_, plan := m.state().SecurePlan(nil)
-	protections, verification := s.Lacks(), s.LacksVerification(plan)
-	isPrimaryDatacenter, refusesStrangers := true, true
-	for _, other := range others {
-		protections &= other.Has()
-		verification &= other.Verifies()
-		isPrimaryDatacenter = isPrimaryDatacenter && other.Has().IsPrimary()
-		refusesStrangers = refusesStrangers && other.Verifies().Incoming()
+	missingProtections, missingVerification := newcomer.Lacks(), newcomer.LacksVerification(plan)
+	isPrimaryDatacenter, allVerifyIncoming := true, true
+	for _, server := range clusterServers {
+		missingProtections &= server.Has()
+		missingVerification &= server.Verifies()
+		isPrimaryDatacenter = isPrimaryDatacenter && server.Has().IsPrimary()
+		allVerifyIncoming = allVerifyIncoming && server.Verifies().Incoming()
 	}
-	if status.Access != nil { // the operator has turned these off on a server that was in the cluster before
-		protections &^= members.ParseProtections(status.Access.Lowered)
+	// Lowered has the protections that the operator has turned off on purpose, on a server that was in the cluster before.
+	if status.Access != nil {
+		missingProtections &^= members.ParseProtections(status.Access.Lowered)
 	}
-	lines := protections.Lines()
+	lines := missingProtections.Lines()
 
-	// A server with data may differ in the other settings, because that is how an operator changes them.
-	if s.Cluster != wire.NoCluster {
+	// A server with data may differ in the settings below, because that is how an operator changes them.
+	if hasData := newcomer.Cluster != wire.NoCluster; hasData {
 		return lines
 	}
-	if isPrimaryDatacenter && s.Has().Includes(members.Secondary) {
+	if isPrimaryDatacenter && newcomer.Has().Includes(members.Secondary) {
 		lines = append(lines, fmt.Sprintf("primary_datacenter = %q", m.cfg.Datacenter))
 	}
-	if refusesStrangers { // otherwise anybody can call the other servers, and this one opens nothing
-		lines = append(lines, verification.Lines()...)
+	// If a server of the cluster already accepts unauthenticated peers, a newcomer without verification exposes nothing more.
+	if allVerifyIncoming {
+		lines = append(lines, missingVerification.Lines()...)
 	}
 	return lines
 }
@@ -45,7 +54,7 @@ func (m *memberSync) missingSettings(s members.Member, status wire.NodeStatus) [
 // liveClusterServers returns the servers that are alive in gossip, and in the Raft configuration.
 func (m *memberSync) liveClusterServers() []members.Member {
 	return slices.DeleteFunc(m.gossipServers(), func(s members.Member) bool {
-		_, listed := m.cfg.Raft.Server(s.ID)
-		return !listed || !s.Alive()
+		_, inRaftConfig := m.cfg.Raft.Server(s.ID)
+		return !inRaftConfig || !s.Alive()
 	})
 }

@@ -29,7 +29,7 @@ import (
 type Contacts interface {
 	Answers(m serf.Member) bool
 	Reconnect(ctx context.Context, m serf.Member) error
-	Withdrawn() bool
+	Withdrawn() bool // this agent is outside the pool on purpose: it is leaving, or has left
 	LocalMember() serf.Member
 }
 
@@ -43,7 +43,7 @@ const (
 	// partialAfter is the time after which a leader that reaches only some members trusts gossip again, if no better
 	// server has taken over.
 	partialAfter = 10 * time.Second
-	// recoveryTime is how long failures are not trusted after a block has ended, so that the members can find each other
+	// recoveryTime is how long failures are not trusted after gossip was blocked, so that the members can find each other
 	// again.
 	recoveryTime  = 30 * time.Second
 	handOverRetry = 10 * time.Second // between two attempts to transfer the leadership
@@ -68,14 +68,14 @@ type reach struct {
 	blockedAt time.Time // the time of the last test at which the reach had been too low for blockedAfter
 }
 
-// lastedFor reports whether the reach had been too low for at least d, at the time of the test.
-func (r reach) lastedFor(d time.Duration) bool {
+// wasLowFor reports whether the reach had been too low for at least d, at the time of the test.
+func (r reach) wasLowFor(d time.Duration) bool {
 	return !r.lowSince.IsZero() && r.at.Sub(r.lowSince) >= d
 }
 
 // reachTests has the last test of this server's reach.
 type reachTests struct {
-	running chan struct{} // full during a test
+	running chan struct{} // a lock: it is full during a test
 	last    atomic.Pointer[reach]
 }
 
@@ -110,10 +110,10 @@ func (l *Leader) watchGossip(ctx context.Context) {
 		if !lacksServers && !lastTestFailed && successor == "" {
 			continue
 		}
-		own := l.testReach()
-		if successorReach > own.level && own.lastedFor(blockedAfter) && time.Since(lastHandOver) >= handOverRetry {
+		ownReach := l.testReach()
+		if successorReach > ownReach.level && ownReach.wasLowFor(blockedAfter) && time.Since(lastHandOver) >= handOverRetry {
 			lastHandOver = time.Now()
-			l.log.Warn("the gossip of this leader does not reach the other servers: handing over", "silent", own.silent, "to", successor)
+			l.log.Warn("the gossip of this leader does not reach the other servers: handing over", "silent", ownReach.silent, "to", successor)
 			if err := l.cfg.Raft.TransferLeadership(ctx, successor); err != nil && ctx.Err() == nil {
 				l.log.Warn("could not hand the leadership over", "error", err)
 			}
@@ -170,8 +170,8 @@ func (l *Leader) testReach() reach {
 			r.lowSince = r.at
 		}
 	}
-	if r.lastedFor(blockedAfter) {
-		if !last.lastedFor(blockedAfter) {
+	if r.wasLowFor(blockedAfter) {
+		if !last.wasLowFor(blockedAfter) {
 			l.log.Warn("Raft works, but other servers do not answer on their gossip port: check the firewalls", "servers", r.silent)
 		}
 		r.blockedAt = r.at
@@ -203,10 +203,10 @@ func (l *Leader) pingVoters() reach {
 			}
 		}()
 	}
-	_, leader := l.cfg.Raft.Leader()
+	_, leaderID := l.cfg.Raft.Leader()
 	// If gossip does not have the leader as alive, the leader's answer is needed for missesLeader, even after a quorum has
 	// answered.
-	awaitsLeader := leader != "" && !view.member(leader).Alive()
+	awaitsLeader := leaderID != "" && !view.member(leaderID).Alive()
 	r, neededForQuorum := reach{level: wire.ReachesNobody}, quorum(len(voters))
 	for range voters {
 		a := <-answers
@@ -215,7 +215,7 @@ func (l *Leader) pingVoters() reach {
 		} else {
 			r.silent = append(r.silent, view.nameOf(a.voter))
 		}
-		if awaitsLeader && string(a.voter.ID) == leader {
+		if awaitsLeader && string(a.voter.ID) == leaderID {
 			awaitsLeader, r.missesLeader = false, !a.ok
 		}
 		if neededForQuorum <= 0 && !awaitsLeader {
@@ -275,7 +275,7 @@ func (l *Leader) reachWithoutLeader() wire.GossipReach {
 // gossipProblems returns a problem if the gossip port of this server seems to be blocked.
 func (l *Leader) gossipProblems() wire.Problems {
 	r, name := l.reach.result(), l.cfg.Node
-	if !r.lastedFor(blockedAfter) {
+	if !r.wasLowFor(blockedAfter) {
 		return nil
 	}
 	return wire.Problems{{

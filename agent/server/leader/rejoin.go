@@ -32,75 +32,75 @@ type reconnector struct {
 
 // reconnectState is the backoff of the attempts to reconnect with one server.
 type reconnectState struct {
-	running sync.Mutex // held during an attempt; guards the fields below
-	pause   time.Duration
-	next    time.Time // of the next exchange
+	running      sync.Mutex // held during an attempt; guards the fields below
+	pause        time.Duration
+	nextExchange time.Time // the earliest time for the next exchange of member lists
 }
 
 // reconnectMissing starts one attempt for each server that is missing from gossip, and reports whether any is missing.
-func (f *reconnector) reconnectMissing(ctx context.Context) bool {
+func (r *reconnector) reconnectMissing(ctx context.Context) bool {
 	// Without a leader, even servers that seem alive are tried. Gossip is slow to tell a server that it is cut off, and
 	// may never tell it that the other members have declared it failed.
-	leaderless := !f.cfg.Raft.IsLeader() && f.cfg.Raft.LastContact() >= contactLost
-	view := serverView{Leader: f.Leader, members: f.gossipServers()}
-	lacking := map[raft.ServerID]*reconnectState{}
-	for _, peer := range f.cfg.Raft.Servers() {
+	leaderless := !r.cfg.Raft.IsLeader() && r.cfg.Raft.LastContact() >= contactLost
+	view := serverView{Leader: r.Leader, members: r.gossipServers()}
+	missingServers := map[raft.ServerID]*reconnectState{}
+	for _, peer := range r.cfg.Raft.Servers() {
 		m := view.member(string(peer.ID))
 		absent := m.Status == serf.StatusFailed || m.Status == serf.StatusNone
 		inDoubt := leaderless && m.Alive()
 		needsReconnect := absent || inDoubt
-		if !needsReconnect || string(peer.ID) == f.cfg.NodeID {
+		if !needsReconnect || string(peer.ID) == r.cfg.NodeID {
 			continue
 		}
-		s := f.byID[peer.ID]
+		s := r.byID[peer.ID]
 		if s == nil {
 			s = new(reconnectState)
 		}
-		lacking[peer.ID] = s
+		missingServers[peer.ID] = s
 		if s.running.TryLock() {
-			f.attempts.Go(func() {
+			r.attempts.Go(func() {
 				defer s.running.Unlock()
-				f.attempt(ctx, s, peer, m.Member)
+				r.attempt(ctx, s, peer, m.Member)
 			})
 		}
 	}
-	f.byID = lacking
-	return len(lacking) > 0
+	r.byID = missingServers
+	return len(missingServers) > 0
 }
 
 // attempt pings a server, and exchanges member lists with it if it answers. The size of an exchange grows with the
 // cluster, so attempt backs off while the server answers and is still missing.
-func (f *reconnector) attempt(ctx context.Context, s *reconnectState, peer raft.Server, m serf.Member) {
+func (r *reconnector) attempt(ctx context.Context, s *reconnectState, peer raft.Server, m serf.Member) {
 	found := m.Status != serf.StatusNone
 	if !found {
-		m, found = f.locate(ctx, peer)
+		m, found = r.locate(ctx, peer)
 	}
-	if !found || !f.cfg.Contacts.Answers(m) {
-		s.pause, s.next = 0, time.Time{}
+	if !found || !r.cfg.Contacts.Answers(m) {
+		s.pause, s.nextExchange = 0, time.Time{}
 		return
 	}
-	if time.Now().Before(s.next) {
+	if time.Now().Before(s.nextExchange) {
 		return
 	}
 	s.pause = min(max(2*s.pause, gossipRound), maxReconnectPause)
-	s.next = time.Now().Add(s.pause)
-	if err := f.cfg.Contacts.Reconnect(ctx, m); err != nil && ctx.Err() == nil {
-		f.log.Debug("could not restore gossip with a server", "addr", peer.Address, "error", err)
+	s.nextExchange = time.Now().Add(s.pause)
+	if err := r.cfg.Contacts.Reconnect(ctx, m); err != nil && ctx.Err() == nil {
+		r.log.Debug("could not restore gossip with a server", "addr", peer.Address, "error", err)
 	}
 }
 
 // locate asks a server that is not in gossip for its gossip port, over RPC. It returns false if the server does not
 // answer, has left, or does not belong to this cluster.
-func (f *reconnector) locate(ctx context.Context, peer raft.Server) (serf.Member, bool) {
+func (r *reconnector) locate(ctx context.Context, peer raft.Server) (serf.Member, bool) {
 	rpcAddr, err := netip.ParseAddrPort(string(peer.Address))
 	if err != nil {
 		return serf.Member{}, false
 	}
 	// Servers of Consul and of older releases do not report their gossip port. Most clusters use the same port everywhere.
-	m := serf.Member{Addr: rpcAddr.Addr().AsSlice(), Port: f.cfg.Contacts.LocalMember().Port}
-	status, err := f.askStatus(ctx, string(peer.Address))
+	m := serf.Member{Addr: rpcAddr.Addr().AsSlice(), Port: r.cfg.Contacts.LocalMember().Port}
+	status, err := r.askStatus(ctx, string(peer.Address))
 	if errors.Is(err, wire.ErrNoMethod) {
-		if node := f.state().NodeByID(nil, string(peer.ID)); node != nil {
+		if node := r.state().NodeByID(nil, string(peer.ID)); node != nil {
 			m.Name = node.Node
 		}
 		return m, true
@@ -114,9 +114,9 @@ func (f *reconnector) locate(ctx context.Context, peer raft.Server) (serf.Member
 		return m, true
 	}
 	m.Port = reported.Port
-	own := f.state().Identity(nil)
-	if !own.Named() {
-		own = f.cfg.Announced() // after a crash, the state may be empty until there is a leader
+	ownCluster := r.state().Identity(nil)
+	if !ownCluster.Named() {
+		ownCluster = r.cfg.Announced() // after a crash, the state may be empty until there is a leader
 	}
-	return m, !reported.Withdrawn && !own.Excludes(wire.ParseClusterIdentity(reported.Cluster))
+	return m, !reported.Withdrawn && !ownCluster.Excludes(wire.ParseClusterIdentity(reported.Cluster))
 }

@@ -18,7 +18,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// rooms records how much room the disks of the servers have. The leader refuses writes unless a majority of the voters
+// rooms records how much room (free space) the disks of the servers have. The leader refuses writes unless a majority of the voters
 // has room for them. A single full disk does not stop the cluster: that server refuses entries, and catches up when it
 // has room again.
 type rooms struct {
@@ -28,8 +28,8 @@ type rooms struct {
 
 	mu       sync.Mutex // guards the fields below
 	byServer map[raft.ServerID]consensus.Room
-	// short has the names of the voters that have too little room.
-	short []string
+	// lowVoters has the names of the voters that have too little room.
+	lowVoters []string
 }
 
 func newRooms() *rooms {
@@ -57,43 +57,43 @@ func (r *rooms) get(id raft.ServerID) consensus.Room {
 func (r *rooms) recompute(self raft.ServerID, servers map[raft.ServerID]*autopilot.ServerState) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	var others []consensus.Room
-	failed := 0 // voters that are not alive
-	r.short = nil
+	var otherRooms []consensus.Room
+	failedVoters := 0 // voters that are not alive
+	r.lowVoters = nil
 	for id, s := range servers {
 		if !s.HasVotingRights() {
 			continue
 		}
 		if r.byServer[id] != consensus.RoomEnough {
-			r.short = append(r.short, s.Server.Name)
+			r.lowVoters = append(r.lowVoters, s.Server.Name)
 		}
 		switch {
 		case id == self:
 		case s.Server.NodeStatus == autopilot.NodeAlive:
-			others = append(others, r.byServer[id])
+			otherRooms = append(otherRooms, r.byServer[id])
 		default:
-			failed++
+			failedVoters++
 		}
 	}
-	slices.Sort(r.short)
-	for local := range consensus.RoomNone + 1 {
-		r.cluster[local].Store(int32(majority(append(slices.Clone(others), local), failed)))
+	slices.Sort(r.lowVoters)
+	for ownRoom := range consensus.RoomNone + 1 {
+		r.cluster[ownRoom].Store(int32(majorityRoom(append(slices.Clone(otherRooms), ownRoom), failedVoters)))
 	}
 }
 
-// majority returns the room that a majority of the servers has. rooms has the room of each server that answers. A
+// majorityRoom returns the room that a majority of the servers has. rooms has the room of each server that answers. A
 // failed server counts like the fullest of those servers, so failed servers alone are no reason to refuse writes.
-func majority(rooms []consensus.Room, failed int) consensus.Room {
-	rooms = append(rooms, slices.Repeat([]consensus.Room{slices.Max(rooms)}, failed)...)
+func majorityRoom(rooms []consensus.Room, failedVoters int) consensus.Room {
+	rooms = append(rooms, slices.Repeat([]consensus.Room{slices.Max(rooms)}, failedVoters)...)
 	slices.Sort(rooms)
 	return rooms[len(rooms)/2]
 }
 
-// shortNames returns the names of the servers that have too little room.
-func (r *rooms) shortNames() []string {
+// votersLowOnRoom returns the names of the servers that have too little room.
+func (r *rooms) votersLowOnRoom() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.Clone(r.short)
+	return slices.Clone(r.lowVoters)
 }
 
 // Room returns how much room the cluster has for writes. Call it only on the leader.
@@ -103,28 +103,28 @@ func (l *Leader) Room() consensus.Room {
 
 // NoRoom returns the error for a write that is refused because the disks are full.
 func (l *Leader) NoRoom() error {
-	names := cmp.Or(strings.Join(l.rooms.shortNames(), ", "), l.cfg.Node)
+	names := cmp.Or(strings.Join(l.rooms.votersLowOnRoom(), ", "), l.cfg.Node)
 	return fmt.Errorf("%w: make room on the disk that has the data_dir of %s, or delete what is not needed", wire.ErrNoRoom, names)
 }
 
-// Intervals of leaveFullDisk.
+// Intervals of handOverIfDiskFull.
 const (
 	roomCheckEvery      = 2 * time.Second  // between two checks
 	roomRetry           = time.Minute      // before the next check after an attempt
 	roomHandOverTimeout = 15 * time.Second // for one attempt
 )
 
-// leaveFullDisk makes another server the leader if this one has less room than the
+// handOverIfDiskFull makes another server the leader if this server has less room than the
 // cluster. A leader needs room, because it must write each entry itself.
-func (l *Leader) leaveFullDisk(ctx context.Context) {
+func (l *Leader) handOverIfDiskFull(ctx context.Context) {
 	for wait := roomCheckEvery; sleep.For(ctx, wait); {
 		wait = roomCheckEvery
 		if l.cfg.Raft.Room() <= l.Room() { // a lower value means more room
 			continue
 		}
 		l.log.Warn("the disk of this leader is nearly full, and other servers have room: handing over")
-		hand, cancel := context.WithTimeout(ctx, roomHandOverTimeout)
-		if err := l.HandOver(hand); err != nil && ctx.Err() == nil {
+		handOverCtx, cancel := context.WithTimeout(ctx, roomHandOverTimeout)
+		if err := l.HandOver(handOverCtx); err != nil && ctx.Err() == nil {
 			l.log.Warn("could not hand the leadership over", "error", err)
 		}
 		cancel()

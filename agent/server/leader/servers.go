@@ -31,11 +31,11 @@ func (l *Leader) askStatus(ctx context.Context, addr string) (s wire.NodeStatus,
 	return s, err
 }
 
-// lacksStatusMethod reports whether an error of askStatus comes from the server itself. That is taken to mean that the
+// lacksStatusMethod reports whether an error of askStatus comes from the server itself. The callers then assume that the
 // server is running but does not know the method, as with Consul.
 func lacksStatusMethod(err error) bool {
-	_, is := errors.AsType[rpc.RemoteError](err)
-	return is
+	_, ok := errors.AsType[rpc.RemoteError](err)
+	return ok
 }
 
 // intent says whether a server wants to stay in the cluster.
@@ -67,17 +67,17 @@ func (l *Leader) askIntent(ctx context.Context, id string) intent {
 // errOtherCluster means that a server is in another cluster.
 var errOtherCluster = errors.New("it has a cluster of its own")
 
-// errStays means that a server has left according to gossip, but still answers.
-var errStays = errors.New("it answers, and does not say that it leaves")
+// errStillAnswers means that a server has left according to gossip, but still answers.
+var errStillAnswers = errors.New("it answers, and does not say that it leaves")
 
-// unfitError says which of a server's settings keep it out of the cluster. A retry would not help.
-type unfitError string
+// unfitServerError says which of a server's settings keep it out of the cluster. A retry would not help.
+type unfitServerError string
 
-func (e unfitError) Error() string { return string(e) }
+func (e unfitServerError) Error() string { return string(e) }
 
-func isUnfit(err error) bool {
-	_, is := errors.AsType[unfitError](err)
-	return is
+func isUnfitServer(err error) bool {
+	_, ok := errors.AsType[unfitServerError](err)
+	return ok
 }
 
 // addServer adds a server that is alive to the cluster, or updates its address there.
@@ -86,24 +86,24 @@ func isUnfit(err error) bool {
 //
 // It refuses a server that is incompatible, whose certificate was just revoked, or that does not confirm its ID over RPC. A
 // server that is new to the cluster is also refused if it protects the data less than the others, or belongs to another
-// cluster. For an incompatible server and for a missing setting, addServer logs the reason once and returns an unfitError.
+// cluster. For an incompatible server and for a missing setting, addServer logs the reason once and returns an unfitServerError.
 func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 	if !s.RPCAddr.IsValid() {
 		return nil
 	}
-	if why := m.incompatibility(s); why != "" {
-		if m.noteRefusal(s.Name, why) {
-			m.log.Error("not adding a server to the cluster", "member", s.Name, "reason", why)
+	if reason := m.incompatibility(s); reason != "" {
+		if isNew := m.noteRefusal(s.Name, reason); isNew {
+			m.log.Error("not adding a server to the cluster", "member", s.Name, "reason", reason)
 		}
-		return unfitError(why)
+		return unfitServerError(reason)
 	}
 	if m.inCluster(s) {
 		m.clearRefusal(s.Name)
 		m.noteUnnamed(ctx, s)
 		return nil
 	}
-	_, listed := m.cfg.Raft.Server(s.ID)
-	revocationCutoff := time.Now().Add(-revocationSettles)
+	_, inRaftConfig := m.cfg.Raft.Server(s.ID)
+	revocationCutoff := time.Now().Add(-revocationDelay)
 	if m.revokedAfter(s, revocationCutoff) {
 		return errRevokedServer
 	}
@@ -111,15 +111,15 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 	if err != nil {
 		return err
 	}
-	if !listed {
+	if !inRaftConfig {
 		if lines := strings.Join(m.missingSettings(s, status), ", "); lines != "" {
-			if m.noteRefusal(s.Name, lines) {
+			if isNew := m.noteRefusal(s.Name, lines); isNew {
 				m.log.Error("not adding a server to the cluster, because it has less access control than the others, or less encryption",
 					"member", s.Name, "lacks", lines)
 			}
-			return unfitError("its configuration lacks: " + lines)
+			return unfitServerError("its configuration lacks: " + lines)
 		}
-		switch err := m.otherCluster(ctx, s); {
+		switch err := m.checkNotInOtherCluster(ctx, s); {
 		case errors.Is(err, errOtherCluster):
 			return err
 		case err != nil:
@@ -130,8 +130,9 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 	m.log.Info("adding a server to the cluster", "member", s.Name, "id", s.ID, "addr", s.RPCAddr)
 	m.raftConfigMu.Lock()
 	defer m.raftConfigMu.Unlock()
-	before := m.cfg.Raft.Servers()
-	if err := m.autopilot.AddServer(pilotServer(s, false)); err != nil {
+	previousServers := m.cfg.Raft.Servers()
+	const isLeader = false
+	if err := m.autopilot.AddServer(pilotServer(s, isLeader)); err != nil {
 		return err
 	}
 	m.noteUnnamed(ctx, s)
@@ -140,23 +141,23 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 		// the revocation has not removed it.
 		return cmp.Or(m.autopilot.RemoveServer(raftID(s.ID)), errRevokedServer)
 	}
-	if !listed {
-		return m.noteNewServer(ctx, s, before)
+	if !inRaftConfig {
+		return m.noteNewServer(ctx, s, previousServers)
 	}
 	return nil
 }
 
 // refuseForeign logs once that a server is not added because it belongs to another cluster.
 func (m *memberSync) refuseForeign(s members.Member, reason error) {
-	if m.noteRefusal(s.Name, reason.Error()) {
+	if isNew := m.noteRefusal(s.Name, reason.Error()); isNew {
 		m.log.Error("not adding a server to the cluster, which would take its data from it: two clusters have joined each other's gossip. "+
 			"If it is to become part of this one, stop it and move its data directory away", "member", s.Name, "reason", reason)
 	}
 }
 
-// revocationSettles is how long the connections of a server may still be open after its
+// revocationDelay is how long the connections of a server may still be open after its
 // certificate was revoked.
-const revocationSettles = 10 * time.Second
+const revocationDelay = 10 * time.Second
 
 var errRevokedServer = errors.New("its certificate was revoked a moment ago")
 
@@ -168,19 +169,19 @@ func (m *memberSync) revokedAfter(s members.Member, t time.Time) bool {
 
 // noteRefusal records why a server is not added or not removed. It reports whether the reason is new, and so should be
 // logged.
-func (m *memberSync) noteRefusal(name, why string) bool {
+func (m *memberSync) noteRefusal(name, reason string) (isNew bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	was := m.refused[name]
-	m.refused[name] = why
-	return was != why
+	previous := m.refusalReasons[name]
+	m.refusalReasons[name] = reason
+	return previous != reason
 }
 
 // clearRefusal deletes the reason that noteRefusal has recorded.
 func (m *memberSync) clearRefusal(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	delete(m.refused, name)
+	delete(m.refusalReasons, name)
 }
 
 // identify checks that the server at the address from gossip really has the node id from gossip, and returns its
@@ -215,9 +216,9 @@ func (m *memberSync) incompatibility(s members.Member) string {
 	return ""
 }
 
-// otherCluster returns errOtherCluster if a server is in another cluster, judging by its Raft peers. Such a server must
+// checkNotInOtherCluster returns errOtherCluster if a server is in another cluster, judging by its Raft peers. Such a server must
 // not be added, because it would lose its data.
-func (m *memberSync) otherCluster(ctx context.Context, s members.Member) error {
+func (m *memberSync) checkNotInOtherCluster(ctx context.Context, s members.Member) error {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	var peers []string
@@ -227,39 +228,39 @@ func (m *memberSync) otherCluster(ctx context.Context, s members.Member) error {
 	}
 	// The server's own address proves nothing: it may have taken over the address of a server that this cluster still
 	// lists.
-	ours := slices.DeleteFunc(m.cfg.Raft.Peers(), func(p string) bool { return p == s.RPCAddr.String() })
+	ownPeers := slices.DeleteFunc(m.cfg.Raft.Peers(), func(p string) bool { return p == s.RPCAddr.String() })
 	if len(peers) == 0 {
 		return nil // the server is new
 	}
-	wasOurs := slices.ContainsFunc(peers, func(p string) bool { return slices.Contains(ours, p) })
+	wasInThisCluster := slices.ContainsFunc(peers, func(p string) bool { return slices.Contains(ownPeers, p) })
 	// A common peer suggests that this cluster has removed the server earlier. If the server does not announce this cluster's
 	// identity, more evidence is needed: its log must not be ahead of ours, and its peers must fit a removal.
-	if wasOurs && m.mayBeForeign(s) {
+	if wasInThisCluster && m.mayBeForeign(s) {
 		var stats wire.RaftStats
 		if err := m.cfg.Call(ctx, s.RPCAddr.String(), wire.MethodStatusRaftStats, &wire.Empty{}, &stats); err != nil {
 			return err
 		}
-		wasOurs = stats.LastIndex <= m.cfg.Raft.LastIndex() && couldBeRemoved(s.RPCAddr.String(), peers, ours)
+		wasInThisCluster = stats.LastIndex <= m.cfg.Raft.LastIndex() && couldBeFormerServer(s.RPCAddr.String(), peers, ownPeers)
 	}
-	if wasOurs {
+	if wasInThisCluster {
 		return nil
 	}
 	return fmt.Errorf("%w: %s", errOtherCluster, strings.Join(peers, ", "))
 }
 
-// couldBeRemoved reports whether the server at addr could be a former server of this cluster. peers are the addresses
-// in its Raft configuration, and ours those in this cluster's, without addr. One common address is not enough: this
-// cluster may be a second one, created at an address that the first cluster still lists.
-func couldBeRemoved(addr string, peers, ours []string) bool {
-	hasUnknownPeer := slices.ContainsFunc(peers, func(p string) bool { return p != addr && !slices.Contains(ours, p) })
+// couldBeFormerServer reports whether the server at addr could be a former server of this cluster. peers are the addresses in its
+// Raft configuration, and ownPeers are the addresses in this cluster's configuration, without addr. One common address is not
+// enough: this cluster may be a second one, created at an address that the first cluster still lists.
+func couldBeFormerServer(addr string, peers, ownPeers []string) bool {
+	hasUnknownPeer := slices.ContainsFunc(peers, func(p string) bool { return p != addr && !slices.Contains(ownPeers, p) })
 	hasLeft := !slices.Contains(peers, addr)
-	hadQuorum := hasLeft || len(ours) > 1 // of two servers, one alone has no quorum to remove the other
+	hadQuorum := hasLeft || len(ownPeers) > 1 // of two servers, one alone has no quorum to remove the other
 	return !hasUnknownPeer && hadQuorum
 }
 
-// leftLongAgo reports whether gossip has said for at least Times.Retry that a member has left. The first call for a member
-// starts that time. If the message was wrong, the member has had the time to refute it.
-func (m *memberSync) leftLongAgo(name string) bool {
+// noteLeft records when gossip first said that a member has left, and reports whether that was at least Times.Retry ago. If the
+// message was wrong, the member has then had the time to refute it.
+func (m *memberSync) noteLeft(name string) (leftLongAgo bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	since, ok := m.leftSince[name]
@@ -280,8 +281,9 @@ func (m *memberSync) notePresent(list ...serf.Member) {
 	}
 }
 
-// removeServer removes from the cluster a server that has left gossip. It returns errStays if the server answers that it stays.
-// A server that answers, but cannot say whether it stays (such as one of Consul), gets errStays only until leftLongAgo is true.
+// removeServer removes from the cluster a server that has left gossip. It returns errStillAnswers if the server answers that it
+// stays. A server that answers, but cannot say whether it stays (such as one of Consul), gets errStillAnswers only for
+// Times.Retry.
 func (m *memberSync) removeServer(ctx context.Context, s members.Member) error {
 	if !s.RPCAddr.IsValid() || s.ID == "" || s.ID == m.cfg.NodeID {
 		return nil
@@ -296,15 +298,15 @@ func (m *memberSync) removeServer(ctx context.Context, s members.Member) error {
 	}
 	switch m.askIntent(ctx, s.ID) {
 	case intentUnknown:
-		if !m.leftLongAgo(s.Name) {
-			return errStays
+		if leftLongAgo := m.noteLeft(s.Name); !leftLongAgo {
+			return errStillAnswers
 		}
 	case intentStays:
-		if m.noteRefusal(s.Name, errStays.Error()) {
+		if isNew := m.noteRefusal(s.Name, errStillAnswers.Error()); isNew {
 			m.log.Warn("a server is said to have left, and answers: it keeps its place in the cluster. "+
 				"To take it out, stop it, or run: lictor operator raft remove-peer -id="+wire.ShellWord(s.ID), "member", s.Name)
 		}
-		return errStays
+		return errStillAnswers
 	}
 	m.clearRefusal(s.Name)
 	m.raftConfigMu.Lock()
@@ -312,10 +314,10 @@ func (m *memberSync) removeServer(ctx context.Context, s members.Member) error {
 	return m.autopilot.RemoveServer(raftID(s.ID))
 }
 
-// removeClients removes from the cluster the servers whose machines have come back as client agents. Gossip never says
+// removeServersTurnedClients removes from the cluster the servers whose machines have come back as client agents. Gossip never says
 // that such a server has failed or left. A machine is recognized by its node ID or, if it was reinstalled, by the name
-// that the catalog still has for the old ID. removeClients returns false if it must be repeated.
-func (m *memberSync) removeClients(ctx context.Context) bool {
+// that the catalog still has for the old ID. removeServersTurnedClients returns false if it must be repeated.
+func (m *memberSync) removeServersTurnedClients(ctx context.Context) bool {
 	servers, ok := m.gossipServers(), true
 	for _, peer := range m.cfg.Raft.Servers() {
 		id := string(peer.ID)
@@ -344,7 +346,7 @@ func (m *memberSync) removeClients(ctx context.Context) bool {
 			ok = false
 			continue
 		}
-		m.leaveRemote(list[i].Name)
+		m.forceLeaveRemotePools(list[i].Name)
 	}
 	return ok
 }
@@ -353,10 +355,10 @@ func isLiveClient(m serf.Member) bool {
 	return m.Status == serf.StatusAlive && m.Tags["role"] == members.RoleClient
 }
 
-// leaveRemote tells the servers of other datacenters that a server of this datacenter will not come back.
-func (l *Leader) leaveRemote(name string) {
+// forceLeaveRemotePools tells the servers of other datacenters that a server of this datacenter will not come back.
+func (l *Leader) forceLeaveRemotePools(name string) {
 	for _, pool := range l.cfg.Remote() {
-		if err := pool.ForceLeave(name+"."+l.cfg.Datacenter, false); err != nil {
+		if err := pool.ForceLeave(name+"."+l.cfg.Datacenter, noPrune); err != nil {
 			l.log.Debug("could not remove a server from a pool with other datacenters", "server", name, "error", err)
 		}
 	}

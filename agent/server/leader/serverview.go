@@ -18,8 +18,8 @@ type serverView struct {
 
 // member returns the gossip member with this ID. Its status is serf.StatusNone if gossip does not have it. A renamed
 // server is in gossip under several names: member prefers a name that is alive, and avoids a name that has left.
-func (r serverView) member(id string) (found members.Member) {
-	for _, s := range r.members {
+func (view serverView) member(id string) (found members.Member) {
+	for _, s := range view.members {
 		if s.ID != id {
 			continue
 		}
@@ -30,31 +30,31 @@ func (r serverView) member(id string) (found members.Member) {
 	return found
 }
 
-func (r serverView) inCluster(id string) bool {
-	return slices.ContainsFunc(r.peers, func(p raft.Server) bool { return string(p.ID) == id })
+func (view serverView) inCluster(id string) bool {
+	return slices.ContainsFunc(view.peers, func(p raft.Server) bool { return string(p.ID) == id })
 }
 
 // responds reports whether a server has answered autopilot's last poll. It is always true for this server.
-func (r serverView) responds(id string) bool {
-	poll := r.pilot.lastPoll(raftID(id))
+func (view serverView) responds(id string) bool {
+	poll := view.pilot.lastPoll(raftID(id))
 	answeredLastPoll := poll.stats != nil && poll.missed == 0
-	return id == r.cfg.NodeID || answeredLastPoll
+	return id == view.cfg.NodeID || answeredLastPoll
 }
 
 // isGone reports whether gossip and autopilot's polls agree that a server of the cluster is gone.
-func (r serverView) isGone(id string) bool {
-	switch r.member(id).Status {
+func (view serverView) isGone(id string) bool {
+	switch view.member(id).Status {
 	case serf.StatusFailed:
-		return !r.responds(id)
+		return !view.responds(id)
 	case serf.StatusNone: // gossip forgets failed members, for example when all agents restart
-		return r.pilot.lastPoll(raftID(id)).silent()
+		return view.pilot.lastPoll(raftID(id)).silent()
 	}
 	return false
 }
 
 // voters returns the IDs of the servers that have a vote.
-func (r serverView) voters() (ids []string) {
-	for _, p := range r.peers {
+func (view serverView) voters() (ids []string) {
+	for _, p := range view.peers {
 		if p.Suffrage == raft.Voter {
 			ids = append(ids, string(p.ID))
 		}
@@ -63,19 +63,19 @@ func (r serverView) voters() (ids []string) {
 }
 
 // nameOf returns the name of a server, or its address if neither gossip nor the catalog has it.
-func (r serverView) nameOf(s raft.Server) string {
-	if m := r.member(string(s.ID)); m.Name != "" {
+func (view serverView) nameOf(s raft.Server) string {
+	if m := view.member(string(s.ID)); m.Name != "" {
 		return m.Name
 	}
-	if node := r.state().NodeByID(nil, string(s.ID)); node != nil {
+	if node := view.state().NodeByID(nil, string(s.ID)); node != nil {
 		return node.Node
 	}
 	return string(s.Address)
 }
 
 // expectedServers returns how many servers are alive in gossip, and the highest bootstrap_expect among them.
-func (r serverView) expectedServers() (alive, expect int) {
-	for _, s := range r.members {
+func (view serverView) expectedServers() (alive, expect int) {
+	for _, s := range view.members {
 		if s.Alive() {
 			alive, expect = alive+1, max(expect, s.Expect)
 		}

@@ -15,8 +15,8 @@ import (
 // sessionTimers ends sessions that were not renewed for twice their TTL. Only the leader has timers. A new leader
 // restarts the timers of all sessions.
 type sessionTimers struct {
-	l     *Leader
-	slots chan struct{} // limits the concurrent writes; has one value for each running write
+	l          *Leader
+	writeSlots chan struct{} // limits the concurrent writes; has one value for each running write
 
 	mu     sync.Mutex             // guards the fields below
 	ctx    context.Context        // ends with the leadership; nil while this server does not lead
@@ -94,9 +94,9 @@ func (s *sessionTimers) resetLocked(id string, ttl time.Duration) {
 	s.timers[id] = t
 }
 
-// expire ends a session, unless it is renewed before there is a slot for the write. If the write fails, expire retries until
-// the leadership ends. t points to the timer that has fired. resetLocked sets *t while it holds the lock, so expire must hold
-// it to read *t.
+// expire ends a session, unless the session is renewed while expire waits for its turn to write (see sessionWriters). If the
+// write fails, expire retries until the leadership ends. t points to the timer that has fired. resetLocked sets *t while it
+// holds the lock, so expire must hold it to read *t.
 func (s *sessionTimers) expire(id string, t **time.Timer) {
 	s.mu.Lock()
 	ctx, tasks := s.ctx, s.tasks
@@ -110,29 +110,29 @@ func (s *sessionTimers) expire(id string, t **time.Timer) {
 	defer tasks.Done()
 
 	select {
-	case s.slots <- struct{}{}:
+	case s.writeSlots <- struct{}{}:
 	case <-ctx.Done():
 		return
 	}
-	if !s.beginEnd(id, fired) {
-		<-s.slots
+	if !s.markEnding(id, fired) {
+		<-s.writeSlots
 		return
 	}
-	defer s.forget(id)
-	err := s.end(ctx, id)
-	<-s.slots
+	defer s.unmarkEnding(id)
+	err := s.destroy(ctx, id)
+	<-s.writeSlots
 	// If ctx ends, the next leader ends the session.
 	for wait := s.l.cfg.Times.SessionRetry; err != nil && ctx.Err() == nil; wait = min(2*wait, sessionRetryMax) {
 		s.l.log.Warn("could not end a session whose time is over", "session", id, "error", err)
 		if sleep.For(ctx, wait) {
-			err = s.end(ctx, id)
+			err = s.destroy(ctx, id)
 		}
 	}
 }
 
-// beginEnd makes RenewSession refuse a session from now on. It returns false if t is not the session's current timer,
+// markEnding makes RenewSession refuse a session from now on. It returns false if t is not the session's current timer,
 // because the session was renewed or has ended.
-func (s *sessionTimers) beginEnd(id string, t *time.Timer) bool {
+func (s *sessionTimers) markEnding(id string, t *time.Timer) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.timers[id] != t {
@@ -143,8 +143,8 @@ func (s *sessionTimers) beginEnd(id string, t *time.Timer) bool {
 	return true
 }
 
-// forget undoes beginEnd when the session or the leadership has ended.
-func (s *sessionTimers) forget(id string) {
+// unmarkEnding undoes markEnding when the session or the leadership has ended.
+func (s *sessionTimers) unmarkEnding(id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.ending, id)
@@ -157,7 +157,7 @@ func (s *sessionTimers) count() int {
 	return len(s.timers)
 }
 
-func (s *sessionTimers) end(ctx context.Context, id string) error {
+func (s *sessionTimers) destroy(ctx context.Context, id string) error {
 	defer metrics.MeasureSince([]string{"session_ttl", "invalidate"}, time.Now())
 	_, sess := s.l.state().SessionGet(nil, id)
 	if sess == nil {

@@ -34,12 +34,12 @@ func (l *Leader) markSilentVoters(ctx context.Context) {
 
 // updateVoterCheck adds or removes the check of one server.
 func (l *Leader) updateVoterCheck(ctx context.Context, s wire.CheckServiceNode) error {
-	peer, listed := l.cfg.Raft.Server(s.Node.ID)
-	votes := listed && peer.Suffrage == raft.Voter
+	peer, inRaftConfig := l.cfg.Raft.Server(s.Node.ID)
+	isVoter := inRaftConfig && peer.Suffrage == raft.Voter
 	hasCheck := slices.ContainsFunc(s.Checks, func(c *wire.HealthCheck) bool { return c.CheckID == wire.VoterHealth })
 	poll := l.pilot.lastPoll(raftID(s.Node.ID))
-	silent := votes && poll.silent()
-	mayClear := !votes || poll.stats != nil // a new leader keeps a voter's check until the voter has answered
+	silent := isVoter && poll.silent()
+	mayClear := !isVoter || poll.stats != nil // a new leader keeps a voter's check until the voter has answered
 	switch {
 	case silent && !hasCheck:
 		l.log.Warn("a server has a vote and does not answer", "server", s.Node.Node, "addr", peer.Address)

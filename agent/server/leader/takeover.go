@@ -25,16 +25,16 @@ const (
 )
 
 // yieldToConsul transfers the leadership to a server of Consul, if one can lead, and reports whether it did. The
-// previous leader does not get the leadership back: it may have given it away because it is about to stop.
+// previous leader does not get the leadership back: that server may have handed over because it is about to stop.
 func (l *Leader) yieldToConsul(ctx context.Context) bool {
 	now := time.Now()
 	l.yieldTimes = slices.DeleteFunc(l.yieldTimes, func(t time.Time) bool { return now.Sub(t) > yieldWindow })
 	if len(l.yieldTimes) >= maxYields {
 		return false
 	}
-	known := l.gossipServers()
+	gossipServers := l.gossipServers()
 	for _, s := range l.cfg.Raft.Servers() {
-		runsConsul := slices.ContainsFunc(known, func(m members.Member) bool { return m.ID == string(s.ID) && m.Alive() && !m.IsLictor() })
+		runsConsul := slices.ContainsFunc(gossipServers, func(m members.Member) bool { return m.ID == string(s.ID) && m.Alive() && !m.IsLictor() })
 		if !runsConsul || s.Suffrage != raft.Voter || string(s.ID) == l.cfg.Raft.PreviousLeader() {
 			continue
 		}
@@ -97,13 +97,13 @@ func (l *Leader) watchConsulLeader(ctx context.Context) {
 
 // electionRank returns how many servers start an election before this one, if the leader with this id is gone. It
 // returns -1 if this server has no vote, or if the leader does not run Consul.
-func (l *Leader) electionRank(leader string) int {
+func (l *Leader) electionRank(leaderID string) int {
 	liveLictors, leaderRunsConsul := map[string]bool{}, false
 	for _, m := range l.gossipServers() {
 		if m.IsLictor() && m.Alive() {
 			liveLictors[m.ID] = true
 		}
-		if m.ID == leader && !m.IsLictor() {
+		if m.ID == leaderID && !m.IsLictor() {
 			leaderRunsConsul = true
 		}
 	}
@@ -124,11 +124,11 @@ func (l *Leader) refusesConnection(ctx context.Context, addr string) bool {
 	return errors.Is(l.cfg.Call(ctx, addr, wire.MethodStatusPing, &wire.Empty{}, nil), syscall.ECONNREFUSED)
 }
 
-// awaitTakeover restarts the duties when the takeover has ended. During a takeover, the duties write nothing that
+// awaitEndOfTakeover restarts the duties when the takeover has ended. During a takeover, the duties write nothing that
 // Consul would not write.
-func (l *Leader) awaitTakeover(ctx context.Context) {
+func (l *Leader) awaitEndOfTakeover(ctx context.Context) {
 	ended := state.Await(ctx, l.state, func(s *state.Store, ws state.WatchSet) bool {
-		s.ConsulObjects(ws, state.KindMetadata)
+		s.ConsulObjects(ws, state.KindMetadata) // only adds a watch: the end of the takeover is recorded in the metadata
 		return !s.MayGoBack()
 	})
 	if ended && ctx.Err() == nil {

@@ -23,17 +23,17 @@ type tombstones struct {
 	due map[time.Time]uint64 // for each time, the highest index that is due then; nil while this server does not lead
 }
 
-// hint records that the write with this index left tombstones. The state store calls it
+// schedule records that the write with this index left tombstones. The state store calls it
 // during the write, so it does not block.
-func (t *tombstones) hint(index uint64) {
+func (t *tombstones) schedule(index uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.due == nil {
 		return
 	}
 	grain := t.l.cfg.Times.TombstoneGrain
-	at := time.Now().Add(t.l.cfg.Times.TombstoneTTL).Truncate(grain).Add(grain)
-	t.due[at] = max(t.due[at], index)
+	dueAt := time.Now().Add(t.l.cfg.Times.TombstoneTTL).Truncate(grain).Add(grain)
+	t.due[dueAt] = max(t.due[dueAt], index)
 	signal(t.wake)
 }
 
@@ -47,22 +47,22 @@ func (t *tombstones) setDue(due map[time.Time]uint64) {
 func (t *tombstones) run(ctx context.Context) {
 	t.setDue(map[time.Time]uint64{})
 	defer t.setDue(nil)
-	t.l.state().OnTombstone(t.hint)
+	t.l.state().OnTombstone(t.schedule)
 	// The age of the existing tombstones is not known, so they are kept for a whole TTL.
-	t.hint(t.l.cfg.Raft.LastIndex())
+	t.schedule(t.l.cfg.Raft.LastIndex())
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-t.wake:
-		case <-t.next():
-			t.collect(ctx)
+		case <-t.nextDue():
+			t.deleteDue(ctx)
 		}
 	}
 }
 
-// next returns a channel that gets a value when the next tombstones are due, or nil if there are none.
-func (t *tombstones) next() <-chan time.Time {
+// nextDue returns a channel that gets a value when the next tombstones are due, or nil if there are none.
+func (t *tombstones) nextDue() <-chan time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(t.due) == 0 {
@@ -71,14 +71,14 @@ func (t *tombstones) next() <-chan time.Time {
 	return time.After(time.Until(slices.MinFunc(slices.Collect(maps.Keys(t.due)), time.Time.Compare)))
 }
 
-// collect deletes the tombstones that are due. If the write fails, they become due again after another TTL.
-func (t *tombstones) collect(ctx context.Context) {
+// deleteDue deletes the tombstones that are due. If the write fails, they become due again after another TTL.
+func (t *tombstones) deleteDue(ctx context.Context) {
 	var upTo uint64
 	t.mu.Lock()
-	for at, index := range t.due {
-		if !at.After(time.Now()) {
+	for dueAt, index := range t.due {
+		if !dueAt.After(time.Now()) {
 			upTo = max(upTo, index)
-			delete(t.due, at)
+			delete(t.due, dueAt)
 		}
 	}
 	t.mu.Unlock()
@@ -88,6 +88,6 @@ func (t *tombstones) collect(ctx context.Context) {
 	defer metrics.MeasureSince([]string{"leader", "reapTombstones"}, time.Now())
 	if err := t.l.apply(ctx, fsm.Tombstone, &fsm.TombstoneRequest{ReapIndex: upTo}); err != nil && ctx.Err() == nil {
 		t.l.log.Warn("could not collect tombstones, will try with the next ones", "up_to", upTo, "error", err)
-		t.hint(upTo)
+		t.schedule(upTo)
 	}
 }
