@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"slices"
 	"sync"
@@ -17,7 +16,6 @@ import (
 	"github.com/hashicorp/serf/serf"
 	"google.golang.org/grpc/test/bufconn"
 
-	"lictor/agent/members"
 	"lictor/agent/server"
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/fsm"
@@ -30,118 +28,6 @@ import (
 
 // This file has RaftCluster, for tests of the leader's duties. Its servers run real Raft over connections in memory, and share
 // one simulated gossip pool.
-
-// GossipPool is a simulated gossip pool. The test sets its members.
-type GossipPool struct {
-	members.List
-
-	Mu      sync.Mutex
-	members map[string]serf.Member
-	events  []chan serf.Event
-	Fired   []string // the user events that were sent, each as name=payload
-	looked  int      // how often the members were read
-	Forced  []string // the nodes for which ForceLeave was called
-}
-
-func NewGossipPool() *GossipPool {
-	p := &GossipPool{members: map[string]serf.Member{}}
-	p.List = p.list
-	return p
-}
-
-func (p *GossipPool) list() []serf.Member {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	p.looked++
-	return slices.Collect(maps.Values(p.members))
-}
-
-// MembersNamed does not count for Passes, because one pass calls it for each member.
-func (p *GossipPool) MembersNamed(name string) (found []serf.Member) {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	for other := range p.members {
-		if wire.SameName(other, name) {
-			found = append(found, p.members[other])
-		}
-	}
-	return found
-}
-
-func (p *GossipPool) ForceLeave(node string, _ bool) error {
-	p.Mu.Lock()
-	m, ok := p.members[node]
-	p.Forced = append(p.Forced, node)
-	p.Mu.Unlock()
-	if !ok {
-		return errors.New("no such member")
-	}
-	m.Status = serf.StatusLeft
-	p.Set(m, serf.EventMemberLeave)
-	return nil
-}
-
-func (p *GossipPool) UserEvent(name string, payload []byte, _ bool) error {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	p.Fired = append(p.Fired, name+"="+string(payload))
-	return nil
-}
-
-func (p *GossipPool) Subscribe() (<-chan serf.Event, func()) {
-	ch := make(chan serf.Event, 100)
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	p.events = append(p.events, ch)
-	return ch, func() {}
-}
-
-// Set adds or replaces the member m, and sends an event to the subscribers. The test may
-// change m afterwards.
-func (p *GossipPool) Set(m serf.Member, e serf.EventType) {
-	m.Tags = maps.Clone(m.Tags)
-	p.Know(m)
-	p.Tell(m, e)
-}
-
-// Know adds or replaces a member without an event.
-func (p *GossipPool) Know(m serf.Member) {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	p.members[m.Name] = m
-}
-
-// Tell sends an event about m to the subscribers, without changing the members. A full subscriber loses the event.
-func (p *GossipPool) Tell(m serf.Member, e serf.EventType) {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	for _, ch := range p.events {
-		select {
-		case ch <- serf.MemberEvent{Type: e, Members: []serf.Member{m}}:
-		default:
-		}
-	}
-}
-
-// Forget removes a member without an event, as a restart does.
-func (p *GossipPool) Forget(name string) {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	delete(p.members, name)
-}
-
-// Reap removes a member with an event, as gossip does after the reconnect timeout.
-func (p *GossipPool) Reap(m serf.Member) {
-	p.Forget(m.Name)
-	p.Tell(m, serf.EventMemberReap)
-}
-
-// Passes returns how often the list of all members was read.
-func (p *GossipPool) Passes() int {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	return p.looked
-}
 
 // RaftServer is a server of which only Raft and the leader's duties run.
 type RaftServer struct {
@@ -159,7 +45,7 @@ type RaftServer struct {
 
 func (n *RaftServer) State() *state.Store { return n.FSM.State() }
 
-// ports counts the ports of all RaftServers.
+// ports gives each RaftServer a port number of its own. Nothing listens on these ports.
 var ports atomic.Uint32
 
 // RaftCluster has servers that share one pool and call each other without a network.

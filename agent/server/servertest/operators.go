@@ -1,0 +1,97 @@
+package servertest
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"lictor/rpc/wire"
+)
+
+// Operators is a cluster.Operator with fixed answers, by which a test can recognize the method that was called.
+type Operators struct {
+	raft     *FakeRaft
+	last     string
+	Servers  []*wire.RaftServer // the Raft configuration
+	Removed  []string           // the IDs that RaftRemovePeerByID has removed
+	KeepLead error              // result of TransferLeader
+	HandOver func(id string)    // runs during TransferLeader; may be nil
+	Problems wire.Problems      // result of Diagnose
+	// Diagnosing, if it is not nil, runs during Diagnose.
+	Diagnosing func(context.Context)
+	// Removing, if it is not nil, runs at the beginning of RaftRemovePeerByID, and can make that fail.
+	Removing func() error
+}
+
+func (o *Operators) Peers(_ context.Context, _ *wire.DCSpecificRequest, reply *[]string) error {
+	*reply = []string{"10.0.0.1:8300"}
+	return nil
+}
+
+func (o *Operators) RaftStats(_ context.Context, _ *wire.Empty, reply *wire.RaftStats) error {
+	reply.LastIndex = 7
+	if o.raft.IsLeader() {
+		reply.LastContact = "0"
+	}
+	return nil
+}
+
+func (o *Operators) Diagnose(ctx context.Context) wire.Problems {
+	if o.Diagnosing != nil {
+		o.Diagnosing(ctx)
+	}
+	return o.Problems
+}
+
+func (o *Operators) RaftGetConfiguration(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.RaftConfiguration) error {
+	reply.Index, reply.Servers = 9, o.Servers
+	return nil
+}
+
+func (o *Operators) RaftRemovePeerByAddress(context.Context, *wire.RaftRemovePeerRequest, *wire.Empty) error {
+	o.last = "address"
+	return nil
+}
+
+func (o *Operators) RaftRemovePeerByID(_ context.Context, req *wire.RaftRemovePeerRequest, _ *wire.Empty) error {
+	if o.Removing != nil {
+		if err := o.Removing(); err != nil {
+			return err
+		}
+	}
+	if !slices.ContainsFunc(o.Servers, func(s *wire.RaftServer) bool { return s.ID == req.ID }) {
+		return errors.New("id \"" + req.ID + "\" was not found in the Raft configuration")
+	}
+	o.Removed = append(o.Removed, req.ID)
+	return nil
+}
+
+func (o *Operators) ForceLeave(context.Context, *wire.ForceLeaveRequest, *bool) error { return nil }
+
+func (o *Operators) TransferLeader(_ context.Context, req *wire.TransferLeaderRequest, reply *wire.TransferLeaderResponse) error {
+	reply.Success = o.KeepLead == nil
+	if o.HandOver != nil {
+		o.HandOver(req.ID)
+	}
+	return o.KeepLead
+}
+
+func (o *Operators) AutopilotGetConfiguration(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.AutopilotConfig) error {
+	reply.MaxTrailingLogs, reply.UpgradeVersionTag = 250, o.raft.ID
+	return nil
+}
+
+func (o *Operators) AutopilotSetConfiguration(_ context.Context, _ *wire.AutopilotSetConfigRequest, reply *bool) error {
+	*reply = true
+	return nil
+}
+
+func (o *Operators) ServerHealth(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.AutopilotHealth) error {
+	reply.Healthy = true
+	return nil
+}
+
+func (o *Operators) AutopilotState(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.AutopilotState) error {
+	reply.Leader = "a"
+	return nil
+}
