@@ -79,14 +79,14 @@ type AgentParts struct {
 }
 
 // Configure returns the configuration for the server of an agent.
-func Configure(a AgentParts, s Settings, log *RaftLog) (Config, error) {
-	secure, err := a.securitySettings(s)
+func Configure(a AgentParts, s Settings, raftLog *RaftLog) (Config, error) {
+	securitySettings, err := a.securitySettings(s)
 	if err != nil {
 		return Config{}, err
 	}
 	return Config{
-		AgentParts: a, Datacenter: s.Datacenter, RaftLog: log,
-		Leader:    a.leaderConfig(s, secure.Authority),
+		AgentParts: a, Datacenter: s.Datacenter, RaftLog: raftLog,
+		Leader:    a.leaderConfig(s, securitySettings.Authority),
 		Snapshots: snapshots.Config{Node: s.Node, DataDir: s.DataDir, HoldTimeout: s.RPCHoldTimeout, Dial: a.snapshotDialer(s.Datacenter)},
 		Backup:    s.Reloadable.Backup,
 		Port: rpc.ServerConfig{
@@ -94,8 +94,8 @@ func Configure(a AgentParts, s Settings, log *RaftLog) (Config, error) {
 			AddrRole: a.Directory.Role, NameOf: a.Directory.Name, Gossip: a.Areas.Accept,
 			Open: a.gossipAcceptsPlaintext,
 		},
-		ACL:              a.accessSettings(s, log.FSM.State),
-		Security:         secure,
+		ACL:              a.accessSettings(s, raftLog.FSM.State),
+		Security:         securitySettings,
 		Verification:     s.Verification,
 		DefaultQueryTime: s.DefaultQueryTime,
 		MaxQueryTime:     s.MaxQueryTime,
@@ -202,26 +202,27 @@ func (a AgentParts) remotePools() (pools []data.Pool) {
 	return pools
 }
 
-func (a AgentParts) securitySettings(s Settings) (secure security.Settings, err error) {
-	secure = security.Settings{
+func (a AgentParts) securitySettings(s Settings) (settings security.Settings, err error) {
+	settings = security.Settings{
 		Settings:        s.Certificates,
 		Datacenters:     secureplan.Memory{ForgetAfter: s.ReconnectTimeoutWAN},
 		RotateKeysEvery: a.RotateKeysEvery,
 		Encryption:      a.Encryption, EncryptionOf: a.EncryptionOf, LocalEncryption: a.LocalEncryption, VerifyEncryption: a.VerifyEncryption,
 	}
-	secure.TLS, secure.ManualCAs = a.TLS, a.ManualCAs
+	settings.TLS, settings.ManualCAs = a.TLS, a.ManualCAs
 	if s.DataDir != "" {
-		secure.Datacenters.File = filepath.Join(s.DataDir, "serf", "datacenters.json")
+		settings.Datacenters.File = filepath.Join(s.DataDir, "serf", "datacenters.json")
 	}
 	if s.CA != nil {
-		secure.Authority = cmp.Or(a.DevCA, authority.NewWith(s.DataDir, *s.CA))
+		settings.Authority = cmp.Or(a.DevCA, authority.NewWith(s.DataDir, *s.CA))
 	}
 	if s.IntroTokens != nil {
-		if secure.AutoConfig, err = introtoken.New(*s.IntroTokens); err != nil {
-			return secure, fmt.Errorf("auto_config.authorization.static: %w", err)
+		settings.AutoConfig, err = introtoken.New(*s.IntroTokens)
+		if err != nil {
+			return settings, fmt.Errorf("auto_config.authorization.static: %w", err)
 		}
 	}
-	return secure, nil
+	return settings, nil
 }
 
 func (a AgentParts) accessSettings(s Settings, store func() *state.Store) access.Settings {
@@ -237,7 +238,7 @@ func (a AgentParts) accessSettings(s Settings, store func() *state.Store) access
 		if !a.Resolver.IsRecovery(secret) {
 			return nil
 		}
-		if _, known := store().ACLTokenBySecret(nil, secret); known != nil {
+		if _, token := store().ACLTokenBySecret(nil, secret); token != nil {
 			return nil // the recovery token is also a token of the cluster, and keeps that token's rights
 		}
 		return tokens.RecoveryCaller(s.Node, DefaultLevel(a.Resolver.DefaultPolicy()))

@@ -70,12 +70,12 @@ func (a AgentParts) peersOf(ctx context.Context, dc, addr string) (peers []strin
 // has, package admission is about to stop it. Such a server is listed without Expect and Alone, so it is still asked whether it is
 // in a cluster, but takes no part in a bootstrap.
 func (a AgentParts) candidates() (list []consensus.Candidate) {
-	live := members.Servers(members.Live(a.ServerMembers()))
+	liveServers := members.Servers(members.Live(a.ServerMembers()))
 	var requiredProtections members.Protections
-	for _, s := range live {
+	for _, s := range liveServers {
 		requiredProtections |= s.Has()
 	}
-	for _, s := range live {
+	for _, s := range liveServers {
 		c := consensus.Candidate{ID: s.ID, Name: s.Name, Addr: s.RPCAddr.String(), Empty: s.Cluster == wire.NoCluster}
 		if hasAllProtections := s.Lacks()&requiredProtections == 0; hasAllProtections {
 			c.Expect, c.Alone = s.Expect, s.Bootstrap

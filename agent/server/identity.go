@@ -22,8 +22,9 @@ import (
 // server has bootstrapped a second cluster alone and nothing is stored in it, the server yields: it discards its log,
 // and restarts to join the other cluster.
 
-// identity holds the identity of this server's cluster. The state store has the identity too, but after a crash a
-// server has no state until there is a leader. So a copy is kept in a file beside the log.
+// identity holds the identity of this server's cluster: an ID that its members announce in gossip. A cluster that has an
+// identity is called named. The state store has the identity too, but after a crash a server has no state until there is a
+// leader. So a copy is kept in a file beside the log.
 type identity struct {
 	file    string // "" if the log is in memory
 	current atomic.Pointer[wire.ClusterIdentity]
@@ -80,34 +81,34 @@ func (s *Server) followIdentity(ctx context.Context) error {
 			}
 		}
 		// Autopilot's configuration cannot be watched, so a server without data polls.
-		wait, cancel := ctx, func() {}
+		waitCtx, cancel := ctx, func() {}
 		if s.log.Cluster() == wire.NoCluster {
-			wait, cancel = context.WithTimeout(ctx, pollForDataEvery)
+			waitCtx, cancel = context.WithTimeout(ctx, pollForDataEvery)
 		}
-		ws.WatchCtx(wait)
+		ws.WatchCtx(waitCtx)
 		cancel()
 	}
 	return nil
 }
 
 // mayBeForeign reports whether the server at addr, which is not in the Raft configuration, may belong to another cluster than
-// own. leader is the address of the leader that this server follows, or "".
+// ownCluster. leaderAddr is the address of the leader that this server follows, or "".
 //
 // A sender without an identity may have been added while this server was away. It may also be a leader of Consul, which adds all
 // servers in gossip to its own cluster. So it is refused while this server has another leader, or if it has bootstrap set: with
 // that setting, Consul creates a cluster without asking.
-func mayBeForeign(addr, leader string, own wire.ClusterIdentity, servers []members.Member) bool {
-	hasOtherLeader := leader != "" && leader != addr
-	if !own.Named() {
+func mayBeForeign(addr, leaderAddr string, ownCluster wire.ClusterIdentity, servers []members.Member) bool {
+	hasOtherLeader := leaderAddr != "" && leaderAddr != addr
+	if !ownCluster.Named() {
 		return hasOtherLeader
 	}
 	mayBeOurs := func(s members.Member) bool {
 		switch {
-		case s.RPCAddr.String() != addr, own.Excludes(s.Cluster):
+		case s.RPCAddr.String() != addr, ownCluster.Excludes(s.Cluster):
 			return false
 		case s.Cluster.ID != "":
-			return s.Answers() || !hasOtherLeader // another server may have taken the address of one that is gone
-		case leader == addr:
+			return s.Answers() || !hasOtherLeader // another server may have taken the address of a server that is gone
+		case leaderAddr == addr:
 			return true
 		}
 		return !hasOtherLeader && !s.Bootstrap
@@ -115,7 +116,7 @@ func mayBeForeign(addr, leader string, own wire.ClusterIdentity, servers []membe
 	return !slices.ContainsFunc(servers, mayBeOurs)
 }
 
-// serversChanged wakes meetOtherClusters.
+// serversChanged wakes watchOtherClusters.
 func (s *Server) serversChanged() {
 	select {
 	case s.serverChanges <- struct{}{}:
@@ -126,32 +127,32 @@ func (s *Server) serversChanged() {
 // ErrStartAgain stops a server that gives up its empty cluster. When its agent starts again, it joins the other cluster.
 var ErrStartAgain = errors.New("this server gives up its empty cluster, and starts again to join the other one")
 
-// Times of meetOtherClusters.
+// Times of watchOtherClusters.
 const (
-	meetEvery   = 5 * time.Second // between two attempts to find out whether this server must yield
-	meetTimeout = 2 * time.Second // for the answer of one server
+	yieldRetry      = 5 * time.Second // between two attempts to find out whether this server must yield
+	askPeersTimeout = 2 * time.Second // for the answer of one server
 )
 
-// meetOtherClusters logs the servers of other clusters that appear in gossip. It returns ErrStartAgain if this server
+// watchOtherClusters logs the servers of other clusters that appear in gossip. It returns ErrStartAgain if this server
 // must join one of those clusters, and nil when ctx ends.
-func (s *Server) meetOtherClusters(ctx context.Context) error {
+func (s *Server) watchOtherClusters(ctx context.Context) error {
 	loggedServers := ""
 	for {
 		var retry <-chan time.Time
 		if foreignServers := s.foreignServers(); len(foreignServers) > 0 && s.isLoneFounder() {
-			retry = time.After(meetEvery) // a server may not have answered, or this server is not the leader yet
-			if other := s.yieldsTo(ctx, foreignServers); other != "" {
+			retry = time.After(yieldRetry) // a server may not have answered, or this server is not the leader yet
+			if serverName := s.findServerToJoin(ctx, foreignServers); serverName != "" {
 				s.cfg.Log.Warn("this server has founded a second cluster, in which nothing is stored: it joins the first one",
-					"server", other)
+					"server", serverName)
 				s.yieldsCluster.Store(true)
 				return ErrStartAgain
 			}
 		}
-		others := strings.Join(members.OtherServers(s.cfg.ServerMembers(), s.log.Cluster()), ", ")
-		if others != loggedServers && others != "" {
-			s.cfg.Log.Error("gossip has servers of another cluster. "+wire.TwoClustersAdvice, "servers", others)
+		serverNames := strings.Join(members.OtherServers(s.cfg.ServerMembers(), s.log.Cluster()), ", ")
+		if serverNames != loggedServers && serverNames != "" {
+			s.cfg.Log.Error("gossip has servers of another cluster. "+wire.TwoClustersAdvice, "servers", serverNames)
 		}
-		loggedServers = others
+		loggedServers = serverNames
 		select {
 		case <-ctx.Done():
 			return nil
@@ -163,16 +164,16 @@ func (s *Server) meetOtherClusters(ctx context.Context) error {
 
 // foreignServers returns the live servers that have data, and do not announce the cluster of this server.
 func (s *Server) foreignServers() []members.Member {
-	own := s.log.Cluster()
+	ownCluster := s.log.Cluster()
 	return slices.DeleteFunc(members.Servers(members.Live(s.cfg.ServerMembers())), func(m members.Member) bool {
-		return m.ID == s.cfg.NodeID || m.Cluster == wire.NoCluster || m.Cluster.ID == own.ID
+		return m.ID == s.cfg.NodeID || m.Cluster == wire.NoCluster || m.Cluster.ID == ownCluster.ID
 	})
 }
 
 // isLoneFounder reports whether this server has bootstrapped a cluster that began empty, and is its only server.
 func (s *Server) isLoneFounder() bool {
-	own := s.log.Cluster()
-	beganEmpty := own.Named() && own.From == ""
+	ownCluster := s.log.Cluster()
+	beganEmpty := ownCluster.Named() && ownCluster.From == ""
 	return beganEmpty && s.cfg.Leader.Bootstrap && s.log.dataDir != "" && len(s.Raft.Servers()) == 1
 }
 
@@ -181,9 +182,9 @@ func (s *Server) mayYield() bool { return s.Raft.ReadyForConsistentReads() && s.
 
 // isUnused reports whether this server is a lone founder, and its cluster has neither client agents nor data in the state.
 func (s *Server) isUnused() bool {
-	own := s.log.Cluster()
+	ownCluster := s.log.Cluster()
 	// If the two identities differ, a snapshot has just been restored, and followIdentity has not seen its identity yet.
-	if !s.isLoneFounder() || s.State().Identity(nil) != own {
+	if !s.isLoneFounder() || s.State().Identity(nil) != ownCluster {
 		return false
 	}
 	// A client agent that announces this cluster means that the cluster is in use. The catalog nodes of all other gossip members
@@ -191,7 +192,7 @@ func (s *Server) isUnused() bool {
 	// server's identity has changed.
 	agents := map[string]bool{}
 	for _, m := range s.cfg.Members() {
-		if tags := members.ParseTags(m.Tags); tags.Role == members.RoleClient && tags.Cluster.ID == own.ID {
+		if tags := members.ParseTags(m.Tags); tags.Role == members.RoleClient && tags.Cluster.ID == ownCluster.ID {
 			return false
 		}
 		agents[wire.Fold(m.Name)] = true
@@ -200,21 +201,21 @@ func (s *Server) isUnused() bool {
 	return !s.State().HasUserData(s.cfg.ACL.InitialManagement, hasAgent)
 }
 
-// yieldsTo returns the name of a server whose cluster this server must join, or "". That cluster must be larger or
+// findServerToJoin returns the name of a server whose cluster this server must join, or "". That cluster must be larger or
 // older than this one. Gossip can be forged, so the other server is asked directly for its peers.
-func (s *Server) yieldsTo(ctx context.Context, foreignServers []members.Member) string {
+func (s *Server) findServerToJoin(ctx context.Context, foreignServers []members.Member) string {
 	if !s.mayYield() {
 		return ""
 	}
-	own, ownAddrs := s.log.Cluster(), s.Raft.Peers()
+	ownCluster, ownAddrs := s.log.Cluster(), s.Raft.Peers()
 	for _, m := range foreignServers {
-		ask, cancel := context.WithTimeout(ctx, meetTimeout)
-		peers, err := s.cfg.peersOf(ask, s.cfg.Datacenter, m.RPCAddr.String())
+		askCtx, cancel := context.WithTimeout(ctx, askPeersTimeout)
+		peers, err := s.cfg.peersOf(askCtx, s.cfg.Datacenter, m.RPCAddr.String())
 		cancel()
 		// The other cluster may still list this server, which does not count toward its size.
 		peers = slices.DeleteFunc(peers, func(p string) bool { return slices.Contains(ownAddrs, p) })
 		isLarger := len(peers) > 1
-		isOlder := len(peers) == 1 && m.Cluster.ID < own.ID // an ID begins with the time of its creation
+		isOlder := len(peers) == 1 && m.Cluster.ID < ownCluster.ID // an ID begins with the time of its creation
 		takesPrecedence := isLarger || isOlder
 		if err == nil && takesPrecedence {
 			return m.Name
@@ -223,9 +224,9 @@ func (s *Server) yieldsTo(ctx context.Context, foreignServers []members.Member) 
 	return ""
 }
 
-// discardLog discards the log of a server that gives up its cluster. Raft has stopped, so no write can follow
+// discardLogIfYielding discards the log of a server that gives up its cluster. Raft has stopped, so no write can follow
 // the last check that the cluster is unused.
-func (s *Server) discardLog() {
+func (s *Server) discardLogIfYielding() {
 	if !s.yieldsCluster.Load() || !s.isUnused() {
 		return
 	}

@@ -46,9 +46,9 @@ type RaftParts struct {
 	AppliedIndex func() uint64
 }
 
-// Methods combines the RPC methods of one server. Each subject has a subpackage, which gets only the few functions that
-// it needs from the others. wire.Methods says which peers may call a method, and the method's own row says what the
-// caller's token must permit. A handler can therefore assume that its caller is authorized.
+// Methods combines the RPC methods of one server. Each subject has a subpackage, which gets only the few functions that it
+// needs from the others. wire.Methods says which peers may call a method, and the method's row in the table of its subpackage
+// says what the caller's token must permit. A handler can therefore assume that its caller is authorized.
 type Methods struct {
 	cfg   Config
 	raft  RaftParts
@@ -60,111 +60,111 @@ type Methods struct {
 	Takeover *takeover.Manager
 	Verifier *verification.Verifier
 
-	// leadersPlan is the leader's last reply, from which Revocations takes its list while this server is behind. It is nil while
-	// this server is up to date.
-	leadersPlan atomic.Pointer[wire.SecurePlanReply]
+	// relayedPlan is the last encryption plan that another server, usually the leader, has sent. Revocations takes its list
+	// from there while this server is behind. It is nil while this server is up to date.
+	relayedPlan atomic.Pointer[wire.SecurePlanReply]
 }
 
 // newMethods builds the RPC methods of a server. It starts no goroutines. backupTrouble becomes data.Config.BackupTrouble.
 func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTrouble) *Methods {
-	e, log := &Methods{cfg: cfg, raft: raft}, cfg.Log.Named("server")
+	m, log := &Methods{cfg: cfg, raft: raft}, cfg.Log.Named("server")
 	server := call.Server{
 		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, Router: cfg.Router, Consensus: raft.Raft,
 		State: raft.State, Lookup: cfg.Lookup, Log: log,
 	}
-	e.Access = access.New(access.Config{Server: server, Settings: cfg.ACL})
+	m.Access = access.New(access.Config{Server: server, Settings: cfg.ACL})
 	common := call.Config{
-		Server: server, AllServers: e.allServers, HasCertificate: e.hasServerCertificate,
-		ListKeys: cfg.ACL.ListKeys, Report: cfg.ACL.Report, CallRemote: e.Access.CallRemote, Refuse: e.refuse,
+		Server: server, AllServers: m.allServers, HasCertificate: m.hasServerCertificate,
+		ListKeys: cfg.ACL.ListKeys, Report: cfg.ACL.Report, CallRemote: m.Access.CallRemote, Refuse: m.checkDiskRoom,
 		DefaultQueryTime: cfg.DefaultQueryTime, MaxQueryTime: cfg.MaxQueryTime,
 	}
 	if cfg.ACL.Enabled {
-		common.Caller = e.Access.Caller
+		common.Caller = m.Access.Caller
 	}
-	e.calls = call.New(common)
-	e.calls.SetLimits(cfg.RequestLimits)
-	e.Access.AddTo(e.calls)
-	e.Verifier = verification.New(verification.Config{
+	m.calls = call.New(common)
+	m.calls.SetLimits(cfg.RequestLimits)
+	m.Access.AddTo(m.calls)
+	m.Verifier = verification.New(verification.Config{
 		Server: server, Settings: cfg.Verification, Raft: raft.Operator, FSM: raft.FSM, AppliedIndex: raft.AppliedIndex,
-	}, e.calls)
-	e.Data = data.New(data.Config{
-		Server: server, Duties: raft.Duties, Access: e.Access, Remote: cfg.remotePools,
+	}, m.calls)
+	m.Data = data.New(data.Config{
+		Server: server, Duties: raft.Duties, Access: m.Access, Remote: cfg.remotePools,
 		SessionTTLMin: cfg.SessionTTLMin, NoStreaming: cfg.NoStreaming, Subscribe: cfg.Subscribe,
 		FailoverNext: cfg.FailoverNext, FailoverTotal: cfg.FailoverTotal,
 		BackupTrouble: backupTrouble,
-	}, e.calls)
+	}, m.calls)
 	cluster.New(cluster.Config{
 		Server: server, Node: cfg.ACL.Node, TLS: cfg.TLS, LAN: cfg.LAN, Areas: cfg.Areas,
-		Operator: raft.Operator, Access: e.Access, Datacenters: e.Data.Datacenters,
+		Operator: raft.Operator, Access: m.Access, Datacenters: m.Data.Datacenters,
 		Monitor: cfg.Monitor, Info: cfg.Info,
-	}, e.calls)
-	e.Security = security.New(security.Config{
-		Server: server, LAN: cfg.LAN, WAN: cfg.WAN, Remote: e.remoteGossip, Raft: raft.Operator, Access: e.Access, Settings: cfg.Security,
+	}, m.calls)
+	m.Security = security.New(security.Config{
+		Server: server, LAN: cfg.LAN, WAN: cfg.WAN, Remote: m.remoteGossip, Raft: raft.Operator, Access: m.Access, Settings: cfg.Security,
 		TakesNotes: func() bool { return raft.FSM != nil && raft.FSM.TakesNotes() },
-	}, e.calls)
-	e.Takeover = takeover.New(takeover.Config{
+	}, m.calls)
+	m.Takeover = takeover.New(takeover.Config{
 		Server: server, Raft: raft.Operator,
 		Access: cfg.ACL.Enabled, AllowsByDefault: !cfg.ACL.Enabled || cfg.ACL.Default == acl.Write,
-	}, e.calls)
-	return e
+	}, m.calls)
+	return m
 }
 
 // Call calls a method for a user of this agent, from within this process. See call.Methods.
-func (e *Methods) Call(ctx context.Context, method string, args, reply any) error {
-	return e.calls.CallForUser(ctx, method, args, reply)
+func (m *Methods) Call(ctx context.Context, method string, args, reply any) error {
+	return m.calls.CallForUser(ctx, method, args, reply)
 }
 
 // Monitor redirects reads and streams when the leader changes, or when this server falls behind. It returns when ctx ends.
-func (e *Methods) Monitor(ctx context.Context) error { return e.calls.Monitor(ctx) }
+func (m *Methods) Monitor(ctx context.Context) error { return m.calls.Monitor(ctx) }
 
 // Observe is one round of Monitor.
-func (e *Methods) Observe(ctx context.Context) { e.calls.Observe(ctx) }
+func (m *Methods) Observe(ctx context.Context) { m.calls.Observe(ctx) }
 
 // State returns the current store. A restore replaces it.
-func (e *Methods) State() *state.Store { return e.raft.State() }
+func (m *Methods) State() *state.Store { return m.raft.State() }
 
 // Measure reports the metrics of the RPC methods and of ACLs. It must be called regularly.
-func (e *Methods) Measure() {
-	e.calls.Measure()
-	e.Access.Measure()
+func (m *Methods) Measure() {
+	m.calls.Measure()
+	m.Access.Measure()
 }
 
 // Table returns the method table: all methods, and who may call each of them.
-func (e *Methods) Table() rpc.Table { return e.calls.Table() }
+func (m *Methods) Table() rpc.Table { return m.calls.Table() }
 
 // SetRequestLimits replaces the limits for requests.
-func (e *Methods) SetRequestLimits(l call.RequestLimits) { e.calls.SetLimits(l) }
+func (m *Methods) SetRequestLimits(l call.RequestLimits) { m.calls.SetLimits(l) }
 
 // allServers returns the servers in all pools.
-func (e *Methods) allServers() []serf.Member {
-	all := e.cfg.ServerMembers()
-	for _, p := range e.cfg.remotePools() {
+func (m *Methods) allServers() []serf.Member {
+	all := m.cfg.ServerMembers()
+	for _, p := range m.cfg.remotePools() {
 		all = append(all, p.ServerMembers()...)
 	}
 	return all
 }
 
 // hasServerCertificate reports whether this server's certificate identifies it as a server to its peers.
-func (e *Methods) hasServerCertificate() bool {
-	return e.cfg.TLS.RPC().CertRole == tlsutil.RoleServer
+func (m *Methods) hasServerCertificate() bool {
+	return m.cfg.TLS.RPC().CertRole == tlsutil.RoleServer
 }
 
-// refuse returns an error if the disks of the servers have no room for the write msg. While the room is low, only writes that make
-// the state larger are refused. With no room, all writes are refused.
-func (e *Methods) refuse(msg any) error {
-	switch e.raft.Duties.Room() {
+// checkDiskRoom returns an error if the disks of the servers have no room for the write msg. While the room is low, only writes
+// that make the state larger are refused. With no room, all writes are refused.
+func (m *Methods) checkDiskRoom(msg any) error {
+	switch m.raft.Duties.Room() {
 	case consensus.RoomEnough:
 		return nil
 	case consensus.RoomLow:
-		if !data.Grows(e.State(), msg) {
+		if !data.Grows(m.State(), msg) {
 			return nil
 		}
 	}
-	return e.raft.Duties.NoRoom()
+	return m.raft.Duties.NoRoom()
 }
 
-func (e *Methods) remoteGossip() (pools []*gossip.Pool) {
-	for _, p := range e.cfg.remotePools() {
+func (m *Methods) remoteGossip() (pools []*gossip.Pool) {
+	for _, p := range m.cfg.remotePools() {
 		pools = append(pools, p.Pool)
 	}
 	return pools

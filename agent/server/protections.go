@@ -18,8 +18,8 @@ import (
 // This file connects a server to package admission, which keeps a server out of a cluster whose access control is
 // stricter than its own. A "protection" is one setting of access control (see members.Protections).
 
-// openGate creates the admission gate, and makes cfg.Info report this server's protections. Raft must have started.
-func (s *Server) openGate(cfg *Config) {
+// createGate creates the admission gate, and makes cfg.Info report this server's protections. Raft must have started.
+func (s *Server) createGate(cfg *Config) {
 	log, router, dc := cfg.RaftLog, cfg.Router, cfg.Datacenter
 	s.gate = admission.New(admission.Config{
 		NodeID: cfg.NodeID, DataDir: log.dataDir, Before: log.lastRunProtections, Has: log.configuredProtections,
@@ -55,7 +55,7 @@ func (s *Server) acceptRaft(conn net.Conn, _ rpc.Peer) {
 // membersInCluster returns the servers of the LAN pool that are in the Raft configuration.
 func (s *Server) membersInCluster() (list []serf.Member) {
 	for _, m := range members.Servers(s.cfg.ServerMembers()) {
-		if _, listed := s.Raft.Server(m.ID); listed {
+		if _, inRaftConfig := s.Raft.Server(m.ID); inRaftConfig {
 			list = append(list, m.Member)
 		}
 	}
@@ -73,8 +73,9 @@ func (s *Server) warnOfUnprotected() {
 	}
 }
 
-// MayRemoveFromWAN returns an error if a member of the WAN pool belongs to a stricter datacenter, which denies the token the
-// right to force it out. A datacenter without a live server is not asked: the command exists to remove such a datacenter.
+// MayRemoveFromWAN checks a force-leave in the WAN pool. It returns an error if the member belongs to a datacenter with
+// stricter access control, and the token lacks operator:write there. A datacenter without a live server is not asked: the
+// command exists to remove such a datacenter.
 func (s *Server) MayRemoveFromWAN(ctx context.Context, token, member string) error {
 	servers := members.Servers(s.cfg.WAN.ServerMembers())
 	i := slices.IndexFunc(servers, func(m members.Member) bool { return m.Name == member })

@@ -45,23 +45,23 @@ const (
 	addrCheckRetry   = 5 * time.Second
 )
 
-// find returns the address of a server, or false if gossip does not show the server. configured is its address in the Raft
+// find returns the address of a server, or false if gossip does not show the server. configuredAddr is its address in the Raft
 // configuration, or "" if it has none there. If the two addresses differ, the one in gossip is used once it is confirmed. It is
 // also used without a confirmation if another server seems to have taken the configured address.
-func (r *raftAddrs) find(id, configured string) (string, bool) {
+func (r *raftAddrs) find(id, configuredAddr string) (string, bool) {
 	servers := r.members()
-	gossiped := gossipedAddr(servers, id)
+	gossipAddr := gossipedAddr(servers, id)
 	switch {
-	case gossiped == "":
+	case gossipAddr == "":
 		return "", false
-	case gossiped == configured || configured == "":
-		return gossiped, true
-	case r.confirmed(addrCheck{id: id}, gossiped):
-		return gossiped, true
-	case claimedByOther(servers, id, configured) && !r.confirmed(addrCheck{id: id, atConfigured: true}, configured):
-		return gossiped, true // the other server must not get this server's Raft messages
+	case gossipAddr == configuredAddr || configuredAddr == "":
+		return gossipAddr, true
+	case r.confirm(addrCheck{id: id}, gossipAddr):
+		return gossipAddr, true
+	case claimedByOther(servers, id, configuredAddr) && !r.confirm(addrCheck{id: id, atConfigured: true}, configuredAddr):
+		return gossipAddr, true // the other server must not get this server's Raft messages
 	}
-	return configured, true
+	return configuredAddr, true
 }
 
 // gossipedAddr returns the address that the server id has in gossip, or "". It runs for each Raft message, so it does not parse
@@ -85,9 +85,9 @@ func claimedByOther(servers []gossip.Member, id, addr string) bool {
 	})
 }
 
-// confirmed reports whether the server at addr has the node ID check.id. It asks that server, unless the cached result is
+// confirm reports whether the server at addr has the node ID check.id. It asks that server, unless the cached result is
 // still valid.
-func (r *raftAddrs) confirmed(check addrCheck, addr string) bool {
+func (r *raftAddrs) confirm(check addrCheck, addr string) bool {
 	r.mu.Lock()
 	last := r.asked[check]
 	wasConfirmed := last.addr == addr && last.ok

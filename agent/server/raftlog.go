@@ -79,7 +79,7 @@ func NewLog(rc consensus.Config, settings LogSettings, log hclog.Logger) (*RaftL
 }
 
 // needsFreelist reports whether raft.db, the BoltDB file of an older Consul, must contain BoltDB's list of free pages. Consul
-// before 1.11 cannot open the file without that list, so the list is needed while the cluster may go back to such a release. If
+// before 1.11 cannot open the file without that list, so the list is needed while the cluster may roll back to such a release. If
 // the catalog has no server yet, the release is unknown, and the list is kept to be safe.
 func needsFreelist(s *state.Store) bool { return s.OldestServer() == nil || s.FromBefore("1.11") }
 
@@ -90,7 +90,7 @@ func (l *RaftLog) Close() { l.node.Shutdown() }
 // run. That is usually enough. Two further checks need the content of the data:
 //
 //   - The takeover check, if Consul was the last program to use the data. It is not repeated until Consul has used the data
-//     again: a proxy that is registered later must not keep a server from starting.
+//     again: a service mesh proxy prevents a takeover, but one that is registered later must not keep a server from starting.
 //   - The check for lost ACLs, if access control is off, and no record says whether it was on in the last run.
 //
 // For these two, checkData scans the newest snapshot itself, and sets hooks in rc. consensus.New passes the log entries to

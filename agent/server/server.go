@@ -37,8 +37,9 @@ type Config struct {
 	AgentParts
 	Datacenter string
 
-	// RaftLog is the log with which Raft starts. Tests leave it nil, and put a simulated Raft into StandIn. Such a server has only
-	// Methods and RPC: it has no leader's duties, snapshots or streams, and is neither run nor stopped.
+	// RaftLog is the log with which Raft starts. Tests and the rehearsal of a takeover leave it nil, and put a simulated Raft
+	// into StandIn. Such a server has only Methods and RPC: it has no leader's duties, snapshots or streams, and is neither run
+	// nor stopped.
 	RaftLog *RaftLog
 	StandIn RaftParts
 
@@ -91,7 +92,8 @@ func New(cfg Config) (s *Server, err error) {
 		return nil, err
 	}
 	cfg.Port.Table, cfg.Port.TLS = s.Table(), cfg.TLS
-	if s.RPC, err = rpc.NewServer(cfg.Port); err != nil {
+	s.RPC, err = rpc.NewServer(cfg.Port)
+	if err != nil {
 		if s.Raft != nil {
 			s.Stop()
 		}
@@ -108,7 +110,7 @@ func (s *Server) startRaft(cfg *Config) error {
 	if err := s.Raft.Start(); err != nil {
 		return err
 	}
-	s.openGate(cfg)
+	s.createGate(cfg)
 	// In a cluster that Consul has created, the private key of the CA is in the state. Let the authority find it there.
 	if ca := cfg.Security.Authority; ca != nil {
 		ca.Share(func(id string) string { return certificates.SharedCA(machine.State(), id) })
@@ -170,8 +172,8 @@ func (s *Server) caKeyForBackup() (backup.CAKey, error) {
 type Tasks interface {
 	// Go calls run in a goroutine. If run returns an error, the agent stops and logs name.
 	Go(name string, run func(context.Context) error)
-	// Every calls fn at once, then at each interval, and whenever it receives from now. now may be nil.
-	Every(interval time.Duration, now <-chan struct{}, fn func())
+	// Every calls fn at once, then at each interval, and whenever it receives from trigger, which may be nil.
+	Every(interval time.Duration, trigger <-chan struct{}, fn func())
 }
 
 // noteDatacentersEvery is how often a server notes which other datacenters there are.
@@ -188,7 +190,7 @@ func (s *Server) Run(tasks Tasks, ln net.Listener) {
 	tasks.Go("access control", s.gate.Run)
 	tasks.Go("RPC server", func(ctx context.Context) error { return s.RPC.Serve(ctx, ln) })
 	tasks.Go("identity of the cluster", s.followIdentity)
-	tasks.Go("other clusters", s.meetOtherClusters)
+	tasks.Go("other clusters", s.watchOtherClusters)
 	tasks.Go("leader", s.Leader.Run)
 	tasks.Go("monitor of the leader", s.Monitor)
 	tasks.Every(telemetry.GaugeInterval, nil, s.measure)
@@ -219,18 +221,18 @@ func (s *Server) Run(tasks Tasks, ln net.Listener) {
 	})
 }
 
-// stateUser is a function that applies data from the store to a part of the server. It adds watches for the data that it has read
-// to the set.
-type stateUser func(*state.Store, state.WatchSet) error
+// stateConsumer is a function that applies data from the store to a part of the server. It adds watches for the data that it
+// has read to the set.
+type stateConsumer func(*state.Store, state.WatchSet) error
 
-// follow calls use once before it returns, and again whenever the data that use has read changes. If use returns an error, even
-// from the first call, the task ends with that error, and the agent stops.
-func (s *Server) follow(tasks Tasks, name string, use stateUser) {
-	err := use(s.State(), state.NewWatchSet())
+// follow calls consumer once before it returns, and again whenever the data that consumer has read changes. If consumer returns
+// an error, even from the first call, the task ends with that error, and the agent stops.
+func (s *Server) follow(tasks Tasks, name string, consumer stateConsumer) {
+	err := consumer(s.State(), state.NewWatchSet())
 	tasks.Go(name, func(ctx context.Context) error {
 		if err == nil {
 			state.Await(ctx, s.State, func(store *state.Store, ws state.WatchSet) bool {
-				err = use(store, ws)
+				err = consumer(store, ws)
 				return err != nil
 			})
 		}
@@ -263,12 +265,12 @@ func (s *Server) warnOfFewConns() {
 	if s.cfg.LAN == nil {
 		return
 	}
-	agents, room := s.cfg.LAN.NumAlive(), s.RPC.MaxConns()
-	limitTooLow := room < connsPerAgent*agents
+	agents, maxConns := s.cfg.LAN.NumAlive(), s.RPC.MaxConns()
+	limitTooLow := maxConns < connsPerAgent*agents
 	hasWarned := s.warnedOfConnLimit.Swap(limitTooLow)
 	if limitTooLow && !hasWarned {
 		s.cfg.Log.Warn("this server has room for too few connections, and may refuse agents when another server fails",
-			"agents", agents, "room", room, "needed", connsPerAgent*agents, "fix", rpc.MoreConnsAdvice)
+			"agents", agents, "room", maxConns, "needed", connsPerAgent*agents, "fix", rpc.MoreConnsAdvice)
 	}
 }
 
@@ -309,7 +311,7 @@ func (s *Server) Reload(r Reloadable) error {
 // AllowLowerSecurity tells the server that the operator has confirmed its present settings, with lictor reload -allow-lower-security.
 func (s *Server) AllowLowerSecurity() { s.snapshots.Backups.AllowLowerSecurity() }
 
-// The longest times to wait for another server to become the leader, and for the others to remove a server that leaves.
+// The longest times to wait for another server to become the leader, and for the other servers to remove a server that leaves.
 const (
 	handOverTimeout = 5 * time.Second
 	removalWait     = 5 * time.Second
@@ -361,5 +363,5 @@ func (s *Server) Stop() {
 	s.streams.Close()
 	s.snapshots.Close()
 	s.Raft.Shutdown()
-	s.discardLog()
+	s.discardLogIfYielding()
 }

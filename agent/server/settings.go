@@ -53,7 +53,7 @@ type Settings struct {
 	SessionTTLMin                            time.Duration
 	Streaming                                bool // client agents may follow services
 
-	// WrittenProtections and TakeoverBlockers are described in admission.Settings and in LogSettings.
+	// WrittenProtections is admission.Settings.Written, and TakeoverBlockers is LogSettings.TakeoverBlockers.
 	WrittenProtections members.Protections
 	TakeoverBlockers   func(release string) []string
 
@@ -91,9 +91,9 @@ const requestMemory = 4
 
 // rpcLimits combines the configured limits with those that follow from the machine's memory.
 func rpcLimits(l PortLimits) rpc.Limits {
-	body := max(minBody, l.LargestValue+bodyRoom)
-	total := memory.ForRequests()
-	perPeer := max(total/4, requestMemory*int64(body))
+	bodyBytes := max(minBody, l.LargestValue+bodyRoom)
+	totalMemory := memory.ForRequests()
+	perPeer := max(totalMemory/4, requestMemory*int64(bodyBytes))
 	conns := memory.Conns()
 	if l.MaxConns > 0 {
 		conns = min(conns, l.MaxConns)
@@ -101,6 +101,6 @@ func rpcLimits(l PortLimits) rpc.Limits {
 	return rpc.Limits{
 		MaxConns: conns, MaxTotalStreams: memory.Streams(),
 		HandshakeTimeout: l.HandshakeTimeout, MaxConnsPerClient: l.MaxConnsPerClient,
-		BodyBytes: body, PeerMemory: perPeer, TotalMemory: max(total, 2*perPeer),
+		BodyBytes: bodyBytes, PeerMemory: perPeer, TotalMemory: max(totalMemory, 2*perPeer),
 	}
 }

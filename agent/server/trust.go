@@ -17,7 +17,7 @@ import (
 
 // refuseRevoked returns a function that makes this server refuse certificates that have been revoked. The function closes open
 // connections, too.
-func (s *Server) refuseRevoked() stateUser {
+func (s *Server) refuseRevoked() stateConsumer {
 	appliedID := ""
 	return func(store *state.Store, ws state.WatchSet) error {
 		list := s.Revocations(store, ws)
@@ -42,23 +42,23 @@ const askRevocationsEvery = time.Second
 // Revocations returns the revocations in store. While this server is behind, it returns the last list that the leader
 // has sent instead, because a stolen certificate must not keep working here. It adds watches to ws that fire when the
 // result may have changed.
-func (e *Methods) Revocations(store *state.Store, ws state.WatchSet) []*wire.Revocation {
+func (m *Methods) Revocations(store *state.Store, ws state.WatchSet) []*wire.Revocation {
 	_, list := store.Revocations(ws)
 	// relay is the server that answers in place of this one while this one is behind or cut off, usually the leader. Otherwise it
 	// is "". The context relayValid ends when the relay changes.
-	relay, relayValid := e.calls.Relay()
+	relay, relayValid := m.calls.Relay()
 	ws.Add(relayValid.Done())
 	if relay != "" {
 		// The reply with the encryption plan also carries the revocations. If the call fails, the previous reply stays in use.
 		var reply wire.SecurePlanReply
-		req := &wire.SecurePlanRequest{Datacenter: e.cfg.Datacenter}
-		if e.calls.CallServer(relayValid, relay, wire.MethodSecurePlan, req, &reply) == nil {
-			e.leadersPlan.Store(&reply)
+		req := &wire.SecurePlanRequest{Datacenter: m.cfg.Datacenter}
+		if m.calls.CallServer(relayValid, relay, wire.MethodSecurePlan, req, &reply) == nil {
+			m.relayedPlan.Store(&reply)
 		}
-	} else if !e.raft.Raft.Behind() {
-		e.leadersPlan.Store(nil)
+	} else if !m.raft.Raft.Behind() {
+		m.relayedPlan.Store(nil)
 	}
-	lastReply := e.leadersPlan.Load()
+	lastReply := m.relayedPlan.Load()
 	if lastReply != nil {
 		list = lastReply.Revoked
 	}
@@ -73,7 +73,7 @@ func (e *Methods) Revocations(store *state.Store, ws state.WatchSet) []*wire.Rev
 
 // trustDatacenters returns a function that makes this server trust the servers of the other datacenters, whose CAs are in the plan
 // for the cluster's encryption.
-func (s *Server) trustDatacenters() stateUser {
+func (s *Server) trustDatacenters() stateConsumer {
 	appliedCAs := map[string]string{}
 	return func(store *state.Store, ws state.WatchSet) error {
 		cas := map[string]string{}
@@ -98,7 +98,7 @@ func (s *Server) trustDatacenters() stateUser {
 // acceptIssued returns a function that makes this server accept client agents whose certificate is from the cluster's own CA.
 // Servers with auto_encrypt.allow_tls or auto_config.authorization give such certificates to client agents, but have another CA in
 // their ca_file, and would refuse those certificates.
-func (s *Server) acceptIssued() stateUser {
+func (s *Server) acceptIssued() stateConsumer {
 	appliedCAs := ""
 	return func(store *state.Store, ws state.WatchSet) error {
 		_, roots := store.CARoots(ws)

@@ -20,13 +20,13 @@ type View struct {
 // ViewFor returns the view for the holder of a token. While this server is behind the leader, the view has no rights,
 // so that the DNS server asks the leader instead.
 func (s *Server) ViewFor(secret string) View {
-	if leader, _ := s.calls.Relay(); leader != "" {
+	if relayAddr, _ := s.calls.Relay(); relayAddr != "" {
 		return View{s: s}
 	}
 	return View{s, s.Known(secret)}
 }
 
-// Rights implements dns.State.
+// Rights implements dns.State. The result identifies the rights of the token (see acl.Caller.Stamp).
 func (v View) Rights() uint64 {
 	if v.caller == nil {
 		return 0
@@ -70,19 +70,19 @@ func (v View) Service(name, tag string) ([]wire.CheckServiceNode, []<-chan struc
 	if tag != "" {
 		tags = []string{tag}
 	}
-	found, watch := read(s, func(ws state.WatchSet) (uint64, []wire.CheckServiceNode) {
+	instances, watch := read(s, func(ws state.WatchSet) (uint64, []wire.CheckServiceNode) {
 		return s.CheckServiceNodes(ws, name, tags, nil)
 	})
 	if v.caller.SeesAll(acl.Node, acl.Service) {
-		return found, watch, nil
+		return instances, watch, nil
 	}
-	var seen []wire.CheckServiceNode // a new list, because the state may share found
-	for _, in := range found {
-		if v.maySeeNode(in.Node.Node) && v.maySeeService(in.Service.Service) {
-			seen = append(seen, in)
+	var visible []wire.CheckServiceNode // a new list, because the state may share its list with other readers
+	for _, instance := range instances {
+		if v.maySeeNode(instance.Node.Node) && v.maySeeService(instance.Service.Service) {
+			visible = append(visible, instance)
 		}
 	}
-	return seen, watch, nil
+	return visible, watch, nil
 }
 
 // Node implements dns.State.

@@ -31,16 +31,16 @@ func (s *Server) ImportCA(ctx context.Context, ca []byte, caller wire.WriteReque
 }
 
 // Snapshot saves or restores the state of a datacenter. For a save, the result has the archive, which the caller must close.
-func (s *Server) Snapshot(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
-	return s.snapshots.Do(ctx, req, in)
+func (s *Server) Snapshot(ctx context.Context, req *wire.SnapshotRequest, archive io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
+	return s.snapshots.Do(ctx, req, archive)
 }
 
 // SnapshotOver is Server.Snapshot for a client agent. It sends the request to the server at the other end of conn, and
 // takes ownership of conn.
 func SnapshotOver(
-	ctx context.Context, conn net.Conn, req *wire.SnapshotRequest, in io.Reader,
+	ctx context.Context, conn net.Conn, req *wire.SnapshotRequest, archive io.Reader,
 ) (*wire.SnapshotResponse, io.ReadCloser, error) {
-	return snapshots.Call(ctx, conn, req, in)
+	return snapshots.Call(ctx, conn, req, archive)
 }
 
 // AddStats adds the groups "consul" and "raft" to the values of "lictor info".
@@ -115,6 +115,6 @@ func (s *Server) AdoptSelf(node string, request []byte) (*wire.Membership, error
 
 func (s *Server) AdoptCA(ca []byte) error { return s.Security.Certificates.AdoptCA(ca) }
 
-func (s *Server) RenewSelf(present []*x509.Certificate, request []byte) (*wire.Membership, error) {
-	return s.Security.Certificates.RenewSelf(present, request)
+func (s *Server) RenewSelf(currentChain []*x509.Certificate, request []byte) (*wire.Membership, error) {
+	return s.Security.Certificates.RenewSelf(currentChain, request)
 }
