@@ -10,6 +10,9 @@ import (
 	"lictor/tlsutil"
 )
 
+// This file decides whether a caller may use a route, by the caller's user, machine and certificate. The check applies with and without
+// ACLs. rights.go has the second check, which looks at the ACL token.
+
 // access says who may use a route over plain HTTP. A caller that HTTPS has accepted may use all routes, except those marked
 // authority. With access control, a token with the right for the route is also enough: see acceptToken.
 type access uint8
@@ -35,25 +38,25 @@ const (
 	local
 )
 
-// permit returns an error if the route's access does not allow the request.
-func (a *API) permit(r *http.Request, row *compiledRoute, sent credential) error {
+// checkAccess returns an error if the route's access does not allow the request.
+func (a *API) checkAccess(r *http.Request, row *compiledRoute, sent credential) error {
 	openToAll := row.access == anyone
 	openForReads := row.access == operatorWrites && r.Method == http.MethodGet
 	if openToAll || openForReads {
 		return nil
 	}
-	err := a.refusal(r, row, sent)
+	err := a.accessRefusal(r, row, sent)
 	if err != nil && a.logLimit.Allow("access", r.RemoteAddr) {
 		a.log.Warn("request refused", "method", r.Method, "path", a.loggedPath(r.URL), "from", r.RemoteAddr, "reason", err)
 	}
 	return err
 }
 
-// errCheck refuses a request that a health check of an agent has sent: see refusal.
-var errCheck = failure(http.StatusForbidden, "Permission denied: a health check may not use this path")
+// errFromHealthCheck refuses a request that a health check of an agent has sent: see accessRefusal.
+var errFromHealthCheck = failure(http.StatusForbidden, "Permission denied: a health check may not use this path")
 
-// refusal returns why the caller may not use a route that is not open to anyone, or nil if the caller may.
-func (a *API) refusal(r *http.Request, row *compiledRoute, sent credential) error {
+// accessRefusal returns why the caller may not use a route that is not open to anyone, or nil if the caller may.
+func (a *API) accessRefusal(r *http.Request, row *compiledRoute, sent credential) error {
 	if row.access == 0 { // the table of routes does not say who may use this one
 		return failure(http.StatusForbidden, "Permission denied")
 	}
@@ -61,7 +64,7 @@ func (a *API) refusal(r *http.Request, row *compiledRoute, sent credential) erro
 	// own user and with its own certificate, and the check's output would show the
 	// answer.
 	if len(r.Header[checks.Mark]) > 0 {
-		return errCheck
+		return errFromHealthCheck
 	}
 	if a.isCrossSite(r) { // GET is refused too, because response_headers may let other sites read answers
 		return errOtherSite
@@ -74,14 +77,14 @@ func (a *API) refusal(r *http.Request, row *compiledRoute, sent credential) erro
 
 // crossesNetworkInPlaintext reports whether a request has come over plain HTTP from another machine.
 func crossesNetworkInPlaintext(r *http.Request) bool {
-	conn, plain := listener.PlainConn(r)
-	return plain && errors.Is(peercred.Identify(conn.Conn).Unknown, peercred.ErrElsewhere)
+	conn, isPlainHTTP := listener.PlainConn(r)
+	return isPlainHTTP && errors.Is(peercred.Identify(conn.Conn).Unknown, peercred.ErrElsewhere)
 }
 
 // refuseCaller returns an error if the user, the machine or the certificate of a caller does not satisfy the access of a route.
 func (a *API) refuseCaller(r *http.Request, row *compiledRoute) error {
-	conn, plain := listener.PlainConn(r)
-	if !plain { // the request has come over HTTPS, or from a watch that runs inside this agent
+	conn, isPlainHTTP := listener.PlainConn(r)
+	if !isPlainHTTP { // the request has come over HTTPS, or from a watch that runs inside this agent
 		if row.access == authority {
 			return a.requireServerOrOperatorCert(r)
 		}
@@ -106,8 +109,9 @@ func refuseUser(user peercred.User, row route) error {
 	need := row.access
 	onOtherMachine := errors.Is(user.Unknown, peercred.ErrElsewhere)
 	mustStayOnMachine := need == secrets || need == authority
+	anyUserMay := need == local && !onOtherMachine
 	switch {
-	case user.Operator, need == local && !onOtherMachine:
+	case user.Operator, anyUserMay:
 		return nil
 	case user.InSocketGroup && !concernsSecrets(row):
 		return nil
@@ -117,7 +121,7 @@ func refuseUser(user peercred.User, row route) error {
 	case need == local:
 		return failure(http.StatusForbidden, "Permission denied: private keys do not cross the network in plaintext. "+
 			"Use HTTPS, or ask an agent on the same machine")
-	case onOtherMachine && !mustStayOnMachine:
+	case onOtherMachine && !mustStayOnMachine: // see the comment on operators
 		return nil
 	case onOtherMachine:
 		return failure(http.StatusForbidden, "Permission denied: gossip keys and join tokens do not cross the network in plaintext. "+

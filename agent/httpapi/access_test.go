@@ -57,7 +57,7 @@ func TestWhoMayUseWhat(t *testing.T) {
 	if !maps.Equal(got, want) {
 		t.Errorf("for operators are %v, want %v", got, want)
 	}
-	if err := a.permit(httptest.NewRequest(http.MethodGet, "/", nil), &compiledRoute{}, credential{}); err == nil {
+	if err := a.checkAccess(httptest.NewRequest(http.MethodGet, "/", nil), &compiledRoute{}, credential{}); err == nil {
 		t.Error("a route that does not say who may use it is open")
 	}
 }

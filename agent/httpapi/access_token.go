@@ -8,7 +8,7 @@ import (
 )
 
 // With access control, a token can replace the user, the machine or the certificate that a route requires. The caller must send
-// the token itself. The anonymous token and this agent's default token do not count, because every user of the machine has their
+// the token itself. The anonymous token and this agent's default token are not accepted, because every user of the machine has their
 // rights.
 
 const (
@@ -41,7 +41,7 @@ func (a *API) operatorRight(r *http.Request, row *compiledRoute) acl.Permission 
 	return p
 }
 
-// acceptToken gives a second chance to a caller that refuseCaller has refused with the error refusal. It returns nil if the request has
+// acceptToken gives a second chance to a caller that refuseCaller has refused; refusal is that error. It returns nil if the request has
 // a token with the right for the route. The agent checks the right itself, because the servers may be in report mode, in which they
 // only record what they would refuse.
 func (a *API) acceptToken(r *http.Request, row *compiledRoute, sent credential, refusal error) error {
@@ -52,7 +52,7 @@ func (a *API) acceptToken(r *http.Request, row *compiledRoute, sent credential, 
 		return refusal
 	}
 	right := a.operatorRight(r, row)
-	clientSentToken := sent.secret != "" && sent.slot == ""
+	clientSentToken := sent.secret != "" && !sent.isAgentToken()
 	if !clientSentToken {
 		return failure(http.StatusForbidden, "%s. Or send a token with %s", refusal, right)
 	}

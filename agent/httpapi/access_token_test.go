@@ -65,10 +65,10 @@ func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 			}
 			r := httptest.NewRequestWithContext(stranger, method, path, nil)
 			if row.access == local { // for every user of this machine
-				if err := a.acceptToken(r, a.compile(row), credential{secret: "right"}, errCheck); err != nil {
+				if err := a.acceptToken(r, a.compile(row), credential{secret: "right"}, errFromHealthCheck); err != nil {
 					t.Errorf("%s from another machine: %v", path, err)
 				}
-				if a.acceptToken(r, a.compile(row), credential{secret: "less"}, errCheck) == nil {
+				if a.acceptToken(r, a.compile(row), credential{secret: "less"}, errFromHealthCheck) == nil {
 					t.Errorf("%s from another machine is open without the right", path)
 				}
 				continue
@@ -78,16 +78,16 @@ func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 				{}: false, {secret: "less"}: false, {secret: "anonymous"}: false, {secret: "unknown"}: false, {secret: "nameless"}: false,
 				{secret: "no such token"}: false, {secret: "reported without rights"}: false, {secret: "default", slot: tokens.Default}: false,
 			} {
-				err := a.permit(r, a.compile(row), sent)
+				err := a.checkAccess(r, a.compile(row), sent)
 				if forbidden := err != nil && statusOf(err) == http.StatusForbidden; (err == nil) != permitted || forbidden == permitted {
 					t.Errorf("%s %s with %+v: %v", method, path, sent, err)
 				}
 			}
-			if without.permit(r, a.compile(row), credential{secret: "right"}) == nil {
+			if without.checkAccess(r, a.compile(row), credential{secret: "right"}) == nil {
 				t.Errorf("%s %s is open without access control", method, path)
 			}
 			r.Header.Set(checks.Mark, "1")
-			if a.permit(r, a.compile(row), credential{secret: "right"}) == nil {
+			if a.checkAccess(r, a.compile(row), credential{secret: "right"}) == nil {
 				t.Errorf("%s %s is open to a health check", method, path)
 			}
 		}

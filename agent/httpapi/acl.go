@@ -39,20 +39,20 @@ func (a *API) aclTable() []route {
 		{tokenPath, getPutDelete, anyone, byServers, named("token ID", a.aclToken)},
 		{"/v1/acl/policies", get, anyone, byServers, policies.list},
 		{"/v1/acl/policy", put, anyone, byServers, policies.create},
-		{"/v1/acl/policy/", getPutDelete, anyone, byServers, named("policy ID", policies.one)},
+		{"/v1/acl/policy/", getPutDelete, anyone, byServers, named("policy ID", policies.byID)},
 		{"/v1/acl/policy/name/", get, anyone, byServers, named("policy name", policies.byName)},
 		{"/v1/acl/roles", get, anyone, byServers, roles.list},
 		{"/v1/acl/role", put, anyone, byServers, roles.create},
-		{"/v1/acl/role/", getPutDelete, anyone, byServers, named("role ID", roles.one)},
+		{"/v1/acl/role/", getPutDelete, anyone, byServers, named("role ID", roles.byID)},
 		{"/v1/acl/role/name/", get, anyone, byServers, named("role name", roles.byName)},
 		{"/v1/acl/auth-methods", get, anyone, byServers, methods.list},
 		{"/v1/acl/auth-method", put, anyone, byServers, methods.create},
-		{"/v1/acl/auth-method/", getPutDelete, anyone, byServers, named("auth method ID", methods.one)},
+		{"/v1/acl/auth-method/", getPutDelete, anyone, byServers, named("auth method ID", methods.byID)},
 		{"/v1/acl/binding-rules", get, anyone, byServers, rules.list},
 		{"/v1/acl/binding-rule", put, anyone, byServers, rules.create},
-		{"/v1/acl/binding-rule/", getPutDelete, anyone, byServers, named("binding rule ID", rules.one)},
-		{"/v1/acl/templated-policies", get, anyone, managerRights, a.aclTemplates},
-		{"/v1/acl/templated-policy/name/", get, anyone, managerRights, named("templated policy Name", a.aclTemplate)},
+		{"/v1/acl/binding-rule/", getPutDelete, anyone, byServers, named("binding rule ID", rules.byID)},
+		{"/v1/acl/templated-policies", get, anyone, aclRights, a.aclTemplates},
+		{"/v1/acl/templated-policy/name/", get, anyone, aclRights, named("templated policy Name", a.aclTemplate)},
 		{"/v1/acl/templated-policy/preview/", post, anyone, byHandler, named("templated policy Name", a.aclTemplatePreview)},
 	}
 	for i := range rows {
@@ -75,18 +75,18 @@ func (a *API) withAccessControl(h handler) handler {
 // objects has the handlers for one kind of object, and the facts in which the kinds differ.
 // T is the type of the object in requests to the servers.
 type objects[T any] struct {
-	api   *API
-	rpc   objectMethods
-	name  string // the name of the kind in error texts, such as "auth method"
-	thing string // the name of the kind in errors about the body, such as "AuthMethod"
+	api      *API
+	rpc      objectMethods
+	name     string // the name of the kind in error texts, such as "auth method"
+	typeName string // the name of the kind in errors about the body, such as "AuthMethod"
 
 	// id returns a pointer to the ID of an object. The ID of an auth method is its name.
 	id func(*T) *string
 	// errCreateID is the error for a new object whose ID the client has chosen. "" means that clients choose the ID, and that a
 	// create request may replace an object.
 	errCreateID string
-	// shown and listed convert an object for an answer: shown for a single object, listed for an entry of a list.
-	shown, listed func(*T) any
+	// These functions convert an object to the format of the API.
+	asAnswer, asListEntry func(*T) any
 }
 
 // objectMethods has the names of the RPC methods for a kind of object.
@@ -94,16 +94,16 @@ type objectMethods struct{ list, read, set, delete string }
 
 func (o *objects[T]) list(w http.ResponseWriter, r *request) error {
 	req := &wire.ACLListRequest{Datacenter: r.dc(), Policy: r.q.get("policy"), AuthMethod: r.q.get("authmethod")}
-	reply, err := ask[wire.ACLListReply[T]](o.api, w, r, plain, o.rpc.list, req)
+	reply, err := readFromServers[wire.ACLListReply[T]](o.api, w, r, plainRead, o.rpc.list, req)
 	if err != nil {
 		return err
 	}
-	return o.api.writeJSON(w, r, convert(reply.Objects, o.listed))
+	return o.api.writeJSON(w, r, convert(reply.Objects, o.asListEntry))
 }
 
 func (o *objects[T]) create(w http.ResponseWriter, r *request) error {
 	object := new(T)
-	if err := decodeObject(w, r, o.thing, object); err != nil {
+	if err := decodeObject(w, r, o.typeName, object); err != nil {
 		return err
 	}
 	if *o.id(object) != "" && o.errCreateID != "" {
@@ -113,9 +113,9 @@ func (o *objects[T]) create(w http.ResponseWriter, r *request) error {
 	return o.set(w, r, object, mustBeNew)
 }
 
-// set sends an object to the servers, and answers with the stored object. create is true if the object must be a new one.
-func (o *objects[T]) set(w http.ResponseWriter, r *request, object *T, create bool) error {
-	req := &wire.ACLSetRequest[T]{Object: *object, Create: create, Datacenter: r.dc(), WriteRequest: r.withToken()}
+// set sends an object to the servers, and answers with the stored object.
+func (o *objects[T]) set(w http.ResponseWriter, r *request, object *T, mustBeNew bool) error {
+	req := &wire.ACLSetRequest[T]{Object: *object, Create: mustBeNew, Datacenter: r.dc(), WriteRequest: r.withToken()}
 	stored := new(T)
 	if err := o.api.callServers(r, o.rpc.set, req, stored); err != nil {
 		return err
@@ -123,11 +123,11 @@ func (o *objects[T]) set(w http.ResponseWriter, r *request, object *T, create bo
 	if err := o.checkStored(r, req, stored); err != nil {
 		return err
 	}
-	return o.api.writeJSON(w, r, o.shown(stored))
+	return o.api.writeJSON(w, r, o.asAnswer(stored))
 }
 
-// one reads, deletes or updates the object whose ID is in the path.
-func (o *objects[T]) one(w http.ResponseWriter, r *request) error {
+// byID reads, deletes or updates the object whose ID is in the path.
+func (o *objects[T]) byID(w http.ResponseWriter, r *request) error {
 	id := r.name()
 	switch r.Method {
 	case http.MethodGet:
@@ -136,19 +136,20 @@ func (o *objects[T]) one(w http.ResponseWriter, r *request) error {
 		return o.delete(w, r)
 	}
 	object := new(T)
-	if err := decodeObject(w, r, o.thing, object); err != nil {
+	if err := decodeObject(w, r, o.typeName, object); err != nil {
 		return err
 	}
 	if inBody := o.id(object); *inBody == "" {
 		*inBody = id
 	} else if *inBody != id {
-		return failure(http.StatusBadRequest, "%s", otherID(o.thing))
+		return failure(http.StatusBadRequest, "%s", idMismatchText(o.typeName))
 	}
-	return o.set(w, r, object, false)
+	const mustBeNew = false
+	return o.set(w, r, object, mustBeNew)
 }
 
-// otherID returns the error for a body with another ID than that in the path.
-func otherID(thing string) string { return thing + " ID in URL and payload do not match" }
+// idMismatchText returns the error text for a body whose ID differs from the ID in the path.
+func idMismatchText(typeName string) string { return typeName + " ID in URL and payload do not match" }
 
 // byName reads the object whose name is in the path.
 func (o *objects[T]) byName(w http.ResponseWriter, r *request) error {
@@ -160,32 +161,32 @@ func (o *objects[T]) byName(w http.ResponseWriter, r *request) error {
 }
 
 func (o *objects[T]) read(w http.ResponseWriter, r *request, req *wire.ACLReadRequest[T]) error {
-	reply, err := ask[wire.ACLReadReply[T]](o.api, w, r, plain, o.rpc.read, req)
+	reply, err := readFromServers[wire.ACLReadReply[T]](o.api, w, r, plainRead, o.rpc.read, req)
 	if err != nil {
 		return err
 	}
 	if reply.Object == nil {
 		return failure(http.StatusNotFound, "Requested %s does not exist: %s", o.name, wire.ErrACLNotFound)
 	}
-	return o.api.writeJSON(w, r, o.shown(reply.Object))
+	return o.api.writeJSON(w, r, o.asAnswer(reply.Object))
 }
 
 // delete deletes the object whose ID is in the path.
 func (o *objects[T]) delete(w http.ResponseWriter, r *request) error {
 	req := &wire.ACLDeleteRequest[T]{ID: r.name(), Datacenter: r.dc(), WriteRequest: r.withToken()}
-	err := o.api.confirm(w, r, o.rpc.delete, req, nil)
+	err := o.api.callAndConfirm(w, r, o.rpc.delete, req, nil)
 	if errors.Is(err, wire.ErrNoACLObject) {
 		return failure(http.StatusNotFound, "Cannot find %s to delete", o.name)
 	}
 	return err
 }
 
-// decodeObject decodes a body with an object of a kind.
-func decodeObject(w http.ResponseWriter, r *request, thing string, to any) error {
-	return decodeValue(w, r, thing+" decoding failed", to)
+// decodeObject decodes a body with an ACL object. typeName names the kind of object in errors.
+func decodeObject(w http.ResponseWriter, r *request, typeName string, target any) error {
+	return decodeValue(w, r, typeName+" decoding failed", target)
 }
 
-// readRequest decodes the body of a request that is not for an object.
-func readRequest(w http.ResponseWriter, r *request, to any) error {
-	return decodeValue(w, r, "Failed to decode request body", to)
+// decodeACLRequest decodes the body of an ACL request that has no ACL object, such as a login.
+func decodeACLRequest(w http.ResponseWriter, r *request, target any) error {
+	return decodeValue(w, r, "Failed to decode request body", target)
 }

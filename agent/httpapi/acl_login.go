@@ -12,7 +12,7 @@ func (a *API) aclLogin(w http.ResponseWriter, r *request) error {
 		AuthMethod, BearerToken string
 		Meta                    map[string]string
 	}
-	if err := readRequest(w, r, &body); err != nil {
+	if err := decodeACLRequest(w, r, &body); err != nil {
 		return err
 	}
 	req := &wire.ACLLoginRequest{AuthMethod: body.AuthMethod, BearerToken: body.BearerToken, Meta: body.Meta, Datacenter: r.dc()}
@@ -25,13 +25,13 @@ func (a *API) aclLogout(w http.ResponseWriter, r *request) error {
 		return errNoTokenSent
 	}
 	req := &wire.ACLDeleteRequest[wire.ACLToken]{Datacenter: r.dc(), WriteRequest: r.withToken()}
-	return a.confirm(w, r, wire.MethodACLLogout, req, nil)
+	return a.callAndConfirm(w, r, wire.MethodACLLogout, req, nil)
 }
 
 // aclRenewLogin extends the token of the request, if a login has created it.
 func (a *API) aclRenewLogin(w http.ResponseWriter, r *request) error {
 	var body struct{ BearerToken string }
-	if err := readRequest(w, r, &body); err != nil {
+	if err := decodeACLRequest(w, r, &body); err != nil {
 		return err
 	}
 	if r.sentToken() == "" {
@@ -41,13 +41,13 @@ func (a *API) aclRenewLogin(w http.ResponseWriter, r *request) error {
 	return a.relay(w, r, wire.MethodACLRenewLogin, req, &wire.ACLToken{})
 }
 
-// aclAuthURL begins the login of a person. The answer is the address to open in a browser.
+// aclAuthURL begins an OIDC login. The answer is the address to open in a browser.
 func (a *API) aclAuthURL(w http.ResponseWriter, r *request) error {
 	var body struct {
 		AuthMethod, RedirectURI, ClientNonce string
 		Meta                                 map[string]string
 	}
-	if err := readRequest(w, r, &body); err != nil {
+	if err := decodeACLRequest(w, r, &body); err != nil {
 		return err
 	}
 	req := &wire.ACLOIDCAuthURLRequest{
@@ -60,12 +60,12 @@ func (a *API) aclAuthURL(w http.ResponseWriter, r *request) error {
 	return a.writeJSON(w, r, login)
 }
 
-// aclCallback ends the login of a person who comes back from the provider.
+// aclCallback completes an OIDC login, after the browser has come back from the identity provider.
 func (a *API) aclCallback(w http.ResponseWriter, r *request) error {
 	var body struct {
 		AuthMethod, State, Code, ClientNonce string
 	}
-	if err := readRequest(w, r, &body); err != nil {
+	if err := decodeACLRequest(w, r, &body); err != nil {
 		return err
 	}
 	req := &wire.ACLOIDCCallbackRequest{
@@ -74,6 +74,6 @@ func (a *API) aclCallback(w http.ResponseWriter, r *request) error {
 	return a.relay(w, r, wire.MethodACLOIDCCallback, req, &wire.ACLToken{})
 }
 
-// errNoTokenSent is the answer if the client must send a token itself. The agent's default token does not count, because it
+// errNoTokenSent is the answer if the client must send a token itself. The agent's default token is not accepted, because it
 // belongs to everybody who uses this agent.
 var errNoTokenSent = failure(http.StatusUnauthorized, "Supplied token does not exist")

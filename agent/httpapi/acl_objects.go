@@ -8,16 +8,16 @@ import (
 
 // This file says how policies, roles, auth methods and binding rules look in the API.
 
-func same[T any](object *T) any { return object }
+func unchanged[T any](object *T) any { return object }
 
 func policyObjects(a *API) *objects[wire.ACLPolicy] {
 	return &objects[wire.ACLPolicy]{
-		api: a, name: "policy", thing: "Policy",
+		api: a, name: "policy", typeName: "Policy",
 		rpc:         objectMethods{wire.MethodACLPolicyList, wire.MethodACLPolicyRead, wire.MethodACLPolicySet, wire.MethodACLPolicyDelete},
 		id:          func(p *wire.ACLPolicy) *string { return &p.ID },
 		errCreateID: "Cannot specify the ID when creating a new policy",
-		shown:       same[wire.ACLPolicy],
-		listed: func(p *wire.ACLPolicy) any {
+		asAnswer:    unchanged[wire.ACLPolicy],
+		asListEntry: func(p *wire.ACLPolicy) any {
 			return api.ACLPolicyListEntry{
 				ID: p.ID, Name: p.Name, Description: p.Description, Datacenters: p.Datacenters, Hash: p.Hash,
 				CreateIndex: p.CreateIndex, ModifyIndex: p.ModifyIndex,
@@ -28,23 +28,23 @@ func policyObjects(a *API) *objects[wire.ACLPolicy] {
 
 func roleObjects(a *API) *objects[wire.ACLRole] {
 	return &objects[wire.ACLRole]{
-		api: a, name: "role", thing: "Role",
+		api: a, name: "role", typeName: "Role",
 		rpc:         objectMethods{wire.MethodACLRoleList, wire.MethodACLRoleRead, wire.MethodACLRoleSet, wire.MethodACLRoleDelete},
 		id:          func(r *wire.ACLRole) *string { return &r.ID },
-		errCreateID: otherID("Role"),
-		shown:       same[wire.ACLRole], listed: same[wire.ACLRole],
+		errCreateID: idMismatchText("Role"),
+		asAnswer:    unchanged[wire.ACLRole], asListEntry: unchanged[wire.ACLRole],
 	}
 }
 
 func bindingRuleObjects(a *API) *objects[wire.ACLBindingRule] {
 	return &objects[wire.ACLBindingRule]{
-		api: a, name: "binding rule", thing: "BindingRule",
+		api: a, name: "binding rule", typeName: "BindingRule",
 		rpc: objectMethods{
 			wire.MethodACLBindingRuleList, wire.MethodACLBindingRuleRead, wire.MethodACLBindingRuleSet, wire.MethodACLBindingRuleDelete,
 		},
 		id:          func(r *wire.ACLBindingRule) *string { return &r.ID },
-		errCreateID: otherID("BindingRule"),
-		shown:       same[wire.ACLBindingRule], listed: same[wire.ACLBindingRule],
+		errCreateID: idMismatchText("BindingRule"),
+		asAnswer:    unchanged[wire.ACLBindingRule], asListEntry: unchanged[wire.ACLBindingRule],
 	}
 }
 
@@ -72,19 +72,19 @@ func summaryOf(m *wire.ACLAuthMethod) authMethodSummary {
 
 func authMethodObjects(a *API) *objects[wire.ACLAuthMethod] {
 	return &objects[wire.ACLAuthMethod]{
-		api: a, name: "auth method", thing: "AuthMethod",
+		api: a, name: "auth method", typeName: "AuthMethod",
 		rpc: objectMethods{
 			wire.MethodACLAuthMethodList, wire.MethodACLAuthMethodRead, wire.MethodACLAuthMethodSet, wire.MethodACLAuthMethodDelete,
 		},
 		id: func(m *wire.ACLAuthMethod) *string { return &m.Name },
-		shown: func(m *wire.ACLAuthMethod) any {
+		asAnswer: func(m *wire.ACLAuthMethod) any {
 			return struct {
 				authMethodSummary
 				Config map[string]any
 				wire.RaftIndex
 			}{summaryOf(m), m.Config, m.RaftIndex}
 		},
-		listed: func(m *wire.ACLAuthMethod) any {
+		asListEntry: func(m *wire.ACLAuthMethod) any {
 			return struct {
 				authMethodSummary
 				wire.RaftIndex

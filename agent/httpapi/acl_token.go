@@ -34,29 +34,29 @@ func (a *API) aclTokens(w http.ResponseWriter, r *request) error {
 	if len(filters) > 1 {
 		return failure(http.StatusBadRequest, "can only filter by one of policy, role, authmethod and servicename")
 	}
-	reply, err := ask[wire.ACLListReply[wire.ACLToken]](a, w, r, plain, wire.MethodACLTokenList, req)
+	reply, err := readFromServers[wire.ACLListReply[wire.ACLToken]](a, w, r, plainRead, wire.MethodACLTokenList, req)
 	if err != nil {
 		return err
 	}
-	tokens := make([]usedToken, 0, len(reply.Objects))
+	tokens := make([]tokenWithUse, 0, len(reply.Objects))
 	for _, t := range reply.Objects {
-		if req.ServiceName == "" || forService(t, req.ServiceName) {
+		if req.ServiceName == "" || belongsToService(t, req.ServiceName) {
 			tokens = append(tokens, withUse(t, reply.Uses[t.AccessorID]))
 		}
 	}
 	return a.writeJSON(w, r, tokens)
 }
 
-// usedToken is a token with the time of its last use.
-type usedToken struct {
+// tokenWithUse is a token with the time of its last use.
+type tokenWithUse struct {
 	*wire.ACLToken
 	wire.ACLTokenUse
 	Rules  string `json:",omitempty"` // only a legacy token has rules of its own
 	Legacy bool   `json:",omitempty"`
 }
 
-func withUse(t *wire.ACLToken, use wire.ACLTokenUse) usedToken {
-	return usedToken{t, use, t.Rules, t.Legacy()}
+func withUse(t *wire.ACLToken, use wire.ACLTokenUse) tokenWithUse {
+	return tokenWithUse{t, use, t.Rules, t.Legacy()}
 }
 
 func (a *API) aclTokenCreate(w http.ResponseWriter, r *request) error {
@@ -64,15 +64,16 @@ func (a *API) aclTokenCreate(w http.ResponseWriter, r *request) error {
 	if err := decodeObject(w, r, "Token", &body); err != nil {
 		return err
 	}
-	return a.tokenObjects(wire.MethodACLTokenSet).set(w, r, &body.ACLToken, true)
+	const mustBeNew = true
+	return a.tokenObjects(wire.MethodACLTokenSet).set(w, r, &body.ACLToken, mustBeNew)
 }
 
-// tokenObjects returns the handlers that write tokens with the RPC method set, and that delete them. Tokens are read with handlers
+// tokenObjects returns the handlers that write tokens with setMethod, and that delete them. Tokens are read with handlers
 // of their own.
-func (a *API) tokenObjects(set string) *objects[wire.ACLToken] {
+func (a *API) tokenObjects(setMethod string) *objects[wire.ACLToken] {
 	return &objects[wire.ACLToken]{
-		api: a, name: "token", rpc: objectMethods{set: set, delete: wire.MethodACLTokenDelete},
-		id: func(t *wire.ACLToken) *string { return &t.AccessorID }, shown: same[wire.ACLToken],
+		api: a, name: "token", rpc: objectMethods{set: setMethod, delete: wire.MethodACLTokenDelete},
+		id: func(t *wire.ACLToken) *string { return &t.AccessorID }, asAnswer: unchanged[wire.ACLToken],
 	}
 }
 
@@ -94,13 +95,16 @@ func (a *API) aclToken(w http.ResponseWriter, r *request) error {
 	}
 	t := &body.ACLToken
 	if original, ok := strings.CutSuffix(id, "/clone"); ok { // a clone takes only its description from the body
-		return a.tokenObjects(wire.MethodACLTokenClone).set(w, r, &wire.ACLToken{AccessorID: original, Description: t.Description}, true)
+		const mustBeNew = true
+		clone := &wire.ACLToken{AccessorID: original, Description: t.Description}
+		return a.tokenObjects(wire.MethodACLTokenClone).set(w, r, clone, mustBeNew)
 	}
 	if t.AccessorID != "" && t.AccessorID != id {
 		return failure(http.StatusBadRequest, "Token Accessor ID in URL and payload do not match")
 	}
 	t.AccessorID = id
-	return a.tokenObjects(wire.MethodACLTokenSet).set(w, r, t, false)
+	const mustBeNew = false
+	return a.tokenObjects(wire.MethodACLTokenSet).set(w, r, t, mustBeNew)
 }
 
 // expandedToken is a token with everything that it refers to.
@@ -112,7 +116,7 @@ type expandedToken struct {
 	AgentACLDefaultPolicy     string
 	AgentACLDownPolicy        string
 	ResolvedByAgent           string
-	usedToken
+	tokenWithUse
 }
 
 // aclTokenRead answers with the token that has the accessor ID id, or with the request's own token if id is tokenSelf.
@@ -122,13 +126,13 @@ func (a *API) aclTokenRead(w http.ResponseWriter, r *request, id string) error {
 		// The caller knows the secret, so this needs no right.
 		req.TokenID, req.TokenIDType, req.Expanded = cmp.Or(r.token(), wire.ACLAnonymousSecret), "secret", false
 	}
-	reply, err := ask[wire.ACLTokenReadReply](a, w, r, plain, wire.MethodACLTokenRead, req)
+	reply, err := readFromServers[wire.ACLTokenReadReply](a, w, r, plainRead, wire.MethodACLTokenRead, req)
 	switch {
 	case err != nil:
 		return err
 	case reply.Token == nil:
 		return statusError{http.StatusForbidden, "token does not exist: " + string(wire.ErrACLNotFound)}
-	case id == tokenSelf && r.slot != "": // the client has sent no token, so the request uses this agent's default token
+	case id == tokenSelf && r.isAgentToken():
 		// Everybody who reaches this agent may use its default token, but only through this agent. The secret would also work
 		// elsewhere, and after the agent has got another default token.
 		public := *reply.Token
@@ -141,15 +145,16 @@ func (a *API) aclTokenRead(w http.ResponseWriter, r *request, id string) error {
 	}
 	return a.writeJSON(w, r, expandedToken{
 		ExpandedPolicies: reply.ExpandedPolicies, ExpandedRoles: reply.ExpandedRoles, AgentACLDefaultPolicy: reply.AgentACLDefaultPolicy,
-		AgentACLDownPolicy: reply.AgentACLDownPolicy, ResolvedByAgent: reply.ResolvedByAgent, usedToken: withUse(reply.Token, reply.Use),
+		AgentACLDownPolicy: reply.AgentACLDownPolicy, ResolvedByAgent: reply.ResolvedByAgent, tokenWithUse: withUse(reply.Token, reply.Use),
 	})
 }
 
 // aclBootstrap makes the first management token. The answer repeats the secret in the field ID, for clients that know tokens only by
 // their secret.
 func (a *API) aclBootstrap(w http.ResponseWriter, r *request) error {
-	// A health check does not count as an operator: the agent sends its requests, and anybody may register one.
-	byOperator := len(r.Header[checks.Mark]) == 0 && !a.isCrossSite(r.Request) && r.fromOperator()
+	// A health check does not count as an operator: the agent sends its requests, and anybody may register a check.
+	byHealthCheck := len(r.Header[checks.Mark]) > 0
+	byOperator := !byHealthCheck && !a.isCrossSite(r.Request) && r.fromOperator()
 	var body struct {
 		BootstrapSecret string
 		Reset           bool
@@ -201,5 +206,5 @@ func (a *API) agentToken(w http.ResponseWriter, r *request) error {
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
 	}
-	return empty(w, rpcError(a.cfg.Backend.SetToken(slot, body.Token)))
+	return writeEmpty(w, rpcError(a.cfg.Backend.SetToken(slot, body.Token)))
 }

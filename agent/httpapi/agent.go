@@ -31,7 +31,7 @@ func remoteAddr(r *http.Request) netip.Addr {
 const (
 	joinPath = "/v1/agent/join/"
 
-	// These answers have no end.
+	// These routes answer with an endless stream.
 	monitorPath       = "/v1/agent/monitor"
 	metricsStreamPath = "/v1/agent/metrics/stream"
 )
@@ -61,11 +61,11 @@ func (a *API) agentVersion(w http.ResponseWriter, r *request) error {
 
 func (a *API) agentJoin(w http.ResponseWriter, r *request) error {
 	_, err := a.cfg.Backend.Join(r.Context(), []string{r.name()}, r.q.flag("wan"))
-	return empty(w, err)
+	return writeEmpty(w, err)
 }
 
 func (a *API) agentLeave(w http.ResponseWriter, r *request) error {
-	return empty(w, a.cfg.Backend.Leave(r.Context()))
+	return writeEmpty(w, a.cfg.Backend.Leave(r.Context()))
 }
 
 func (a *API) agentForceLeave(w http.ResponseWriter, r *request) error {
@@ -73,7 +73,7 @@ func (a *API) agentForceLeave(w http.ResponseWriter, r *request) error {
 	if wire.RefusedByACLs(err) {
 		return rpcError(err)
 	}
-	return empty(w, err)
+	return writeEmpty(w, err)
 }
 
 func (a *API) agentReload(w http.ResponseWriter, r *request) error {
@@ -107,7 +107,7 @@ func copyLog(ctx context.Context, w http.ResponseWriter, stream *logs.Stream) {
 			if !ok {
 				return
 			}
-			if gap := stream.Gap(); gap != "" {
+			if gap := stream.Gap(); gap != "" { // a note about lines that were dropped
 				line += "\n" + gap
 			}
 			if _, err := io.WriteString(w, line+"\n"); err != nil {

@@ -3,6 +3,13 @@
 // answer, the package uses that type. Package listener has the connections and their limits, and package reads has the ways to
 // answer a read.
 //
+// Terms that many files use:
+//   - The pages are the web UI (package ui). This package serves them on the same listeners.
+//   - A parked request is a blocking query that waits outside net/http, to save memory. When the wait ends, the request passes through
+//     this package a second time (listener/parked.go).
+//   - A token slot is one of the agent's own tokens, such as acl.tokens.default. A request without a token uses the default token.
+//   - In report mode (acl.mode), ACLs only record most of the requests that they would refuse.
+//
 // The package protects the agent before a handler runs. It limits the connections of each client, and the size of headers and
 // bodies. It refuses a browser that asks for the agent by an unknown name, because a foreign web page may be behind the request.
 //
@@ -57,9 +64,8 @@ type Backend interface {
 	Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error)
 	// RotateKeys changes the gossip key of all datacenters, if the token permits that.
 	RotateKeys(ctx context.Context, token string) (*wire.RotateKeysReply, error)
-	// Encryption returns how the agents that req selects encrypt their traffic. With
-	// self, it returns this for this agent alone.
-	Encryption(ctx context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error)
+	// Encryption returns how the agents that req selects encrypt their traffic. If thisAgentOnly is set, it describes only this agent.
+	Encryption(ctx context.Context, req wire.EncryptionRequest, thisAgentOnly bool) (*wire.EncryptionStatus, error)
 	// FireEvent sends a user event to a datacenter. The token is checked only if dc is another datacenter.
 	FireEvent(ctx context.Context, dc, token string, ev *wire.UserEvent) error
 	Events() []wire.UserEvent
@@ -75,9 +81,9 @@ type Backend interface {
 	// it points to, because it may be shared.
 	RPC(ctx context.Context, method string, args, reply any) error
 	// Snapshot saves or restores the state of a datacenter, as req says. For a restore,
-	// it reads the archive from in. For a save, it returns the archive, which the caller
+	// it reads the archive from upload. For a save, it returns the archive, which the caller
 	// must close.
-	Snapshot(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error)
+	Snapshot(ctx context.Context, req *wire.SnapshotRequest, upload io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error)
 	// ImportCA makes a CA of the operator the one that signs new certificates: its
 	// certificate and private key in PEM. It returns an error on a client agent.
 	ImportCA(ctx context.Context, ca []byte, caller wire.WriteRequest) error
@@ -122,7 +128,7 @@ type Config struct {
 	StallTimeout       time.Duration // for a body to arrive, and for a client to accept what is written; 0: 30s
 	DrainTimeout       time.Duration // for running answers when Recheck refuses a connection or a listener is retired; 0: 5s
 	MaxHeaderBytes     int           // 0: 1 MiB
-	MaxBodyBytes       int64         // limits.http_max_request_body_size; 0: 512 KiB. Data has the limits of keys and transactions
+	MaxBodyBytes       int64         // limits.http_max_request_body_size; 0: 512 KiB. For keys and transactions, see the field Data
 	MaxMemory          int64         // bytes that arriving bodies may use at one time; running requests may use as much again; 0: 512 MiB
 	BlockEndpoints     []string
 	ResponseHeaders    map[string]string
@@ -213,7 +219,7 @@ type API struct {
 	missingMethods sync.Map    // by [2]string{datacenter, method}: the time.Time at which a server lacked that method
 	// stopping is a context that ends when the agent begins to stop. Requests then no longer wait for changes.
 	stopping context.Context
-	endWaits context.CancelFunc // ends stopping
+	endWaits context.CancelFunc // cancels the context a.stopping
 
 	registering sync.Mutex // locked from the check of the rights for a registration until the registration is done
 }
@@ -289,6 +295,7 @@ func (e statusError) Error() string { return e.text }
 // Is reports whether the text of e contains target, if target is a wire.Error. Errors of the servers cross the wire as text.
 func (e statusError) Is(target error) bool { return wire.Error(e.text).Is(target) }
 
+// failure returns an error that is answered with the HTTP status code.
 func failure(code int, format string, args ...any) error {
 	return statusError{code, fmt.Sprintf(format, args...)}
 }

@@ -13,6 +13,8 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file has the routes for network areas. An area connects the servers of this datacenter with those of one other datacenter.
+
 func (a *API) areas(w http.ResponseWriter, r *request) error {
 	if r.Method == http.MethodPost {
 		return a.areaApply(w, r, wire.AreaCreate, wire.Area{})
@@ -25,8 +27,8 @@ func (a *API) areas(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) listAreas(r *request) ([]*wire.Area, error) {
-	req := a.ofDatacenter(r)
-	if err := a.options(r, plain, &req.QueryOptions); err != nil {
+	req := a.datacenterRequest(r)
+	if err := a.parseReadOptions(r, plainRead, &req.QueryOptions); err != nil {
 		return nil, err
 	}
 	var reply wire.IndexedAreas
@@ -35,12 +37,12 @@ func (a *API) listAreas(r *request) ([]*wire.Area, error) {
 }
 
 func (a *API) writeAreas(w http.ResponseWriter, r *request, list []*wire.Area) error {
-	return a.writeJSON(w, r, convert(list, func(one *wire.Area) api.Area {
-		return api.Area{ID: one.ID, PeerDatacenter: one.PeerDatacenter, RetryJoin: orEmpty(one.RetryJoin), UseTLS: one.UseTLS}
+	return a.writeJSON(w, r, convert(list, func(area *wire.Area) api.Area {
+		return api.Area{ID: area.ID, PeerDatacenter: area.PeerDatacenter, RetryJoin: orEmpty(area.RetryJoin), UseTLS: area.UseTLS}
 	}))
 }
 
-// area handles one network area. A suffix of the path asks for its members, or joins it.
+// area handles one network area. A suffix of the path selects the list of members (/members) or a join (/join).
 func (a *API) area(w http.ResponseWriter, r *request) error {
 	id := r.name()
 	if rest, ok := strings.CutSuffix(id, "/members"); ok {
@@ -51,13 +53,13 @@ func (a *API) area(w http.ResponseWriter, r *request) error {
 	}
 	if r.Method == http.MethodDelete {
 		req := &wire.AreaRequest{Datacenter: r.dc(), Op: wire.AreaDelete, Area: wire.Area{ID: id}, WriteRequest: r.withToken()}
-		return empty(w, a.callServers(r, wire.MethodOperatorAreaApply, req, new(string)))
+		return writeEmpty(w, a.callServers(r, wire.MethodOperatorAreaApply, req, new(string)))
 	}
 	list, err := a.listAreas(r)
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(list, func(one *wire.Area) bool { return one.ID == id })
+	i := slices.IndexFunc(list, func(area *wire.Area) bool { return area.ID == id })
 	if i < 0 {
 		return failure(http.StatusNotFound, "%s: %.64s", wire.ErrNoArea, id)
 	}
@@ -67,17 +69,17 @@ func (a *API) area(w http.ResponseWriter, r *request) error {
 	return a.writeAreas(w, r, list[i:i+1])
 }
 
-// areaApply creates an area, or updates the area current. An update keeps the fields that the body does not have.
-func (a *API) areaApply(w http.ResponseWriter, r *request, op string, current wire.Area) error {
-	req := &wire.AreaRequest{Datacenter: r.dc(), Op: op, Area: current, WriteRequest: r.withToken()}
-	body := api.Area{RetryJoin: current.RetryJoin, UseTLS: current.UseTLS}
+// areaApply creates or updates an area. An update starts from storedArea, and keeps the fields that the body does not have.
+func (a *API) areaApply(w http.ResponseWriter, r *request, op string, storedArea wire.Area) error {
+	req := &wire.AreaRequest{Datacenter: r.dc(), Op: op, Area: storedArea, WriteRequest: r.withToken()}
+	body := api.Area{RetryJoin: storedArea.RetryJoin, UseTLS: storedArea.UseTLS}
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
 	}
-	if body.ID != "" && body.ID != current.ID {
+	if body.ID != "" && body.ID != storedArea.ID {
 		return failure(http.StatusBadRequest, "the ID in the body must be empty, or that of the network area")
 	}
-	req.Area.PeerDatacenter = cmp.Or(body.PeerDatacenter, current.PeerDatacenter)
+	req.Area.PeerDatacenter = cmp.Or(body.PeerDatacenter, storedArea.PeerDatacenter)
 	req.Area.RetryJoin, req.Area.UseTLS = body.RetryJoin, body.UseTLS
 	var reply struct{ ID string }
 	if err := a.callServers(r, wire.MethodOperatorAreaApply, req, &reply.ID); err != nil {
@@ -91,7 +93,7 @@ func (a *API) areaMembers(w http.ResponseWriter, r *request, id string) error {
 		return notAllowed(r.Method)
 	}
 	var reply wire.AreaMembersReply
-	if err := a.readOnce(r, wire.MethodOperatorAreaMembers, &wire.AreaSpecificRequest{Datacenter: r.dc(), ID: id}, &reply); err != nil {
+	if err := a.readWithoutIndex(r, wire.MethodOperatorAreaMembers, &wire.AreaSpecificRequest{Datacenter: r.dc(), ID: id}, &reply); err != nil {
 		return err
 	}
 	type member struct {

@@ -10,14 +10,23 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file writes requests to the audit log. redact.go decides which parts of a URL the log may contain.
+// This file writes requests to the audit log. Each request has one audit.Entry, which writes two lines: the first before the request
+// runs, and the last with the status of the answer and the objects that the request has named.
+//
+// The log must contain no secret, but any name from a client may be a secret that was pasted by mistake. Many IDs have the same form as
+// secrets. So package audit redacts every name of that form, except in the last line of a successful request: success suggests that the
+// name belongs to an object. If a request succeeds with any name, this file keeps the name redacted. redact.go decides which parts of a
+// URL the log may contain.
+//
+// A blocking query may be parked: it leaves its handler while it waits, and is then served a second time (listener/parked.go). Its
+// connection keeps the entry in between, so such a request has two lines too.
 
-// beginAudit writes the first line of a request to the audit log. If the request was parked (listener/parked.go), that line exists
+// beginAudit writes the first line of a request to the audit log. If the request was parked, that line exists
 // already, and beginAudit takes over its entry. If beginAudit returns an error, the request must not run. With or without an error, the
 // caller must call w.endAudit.
 func (a *API) beginAudit(w *timedWriter, r *http.Request) (err error) {
-	conn, plain := listener.PlainConn(r)
-	if plain {
+	conn, isPlainHTTP := listener.PlainConn(r)
+	if isPlainHTTP {
 		w.audit = conn.TakeAudit()
 		if w.audit != nil {
 			return nil
@@ -27,19 +36,20 @@ func (a *API) beginAudit(w *timedWriter, r *http.Request) (err error) {
 	line := audit.Request{Type: audit.HTTP, Operation: r.Method, RemoteAddr: r.RemoteAddr, UserAgent: r.UserAgent(), Host: r.Host}
 	line.Header = r.Header
 	line.Endpoint, line.Name = a.splitPath(path)
-	var c credential
-	if a.isPage(path) { // the page's own requests to this API are logged with the details
-		c = a.pageCredential(r)
+	var token credential
+	if a.isPage(path) { // a page of the web UI calls this API itself, and those calls are logged with their parameters
+		token = a.pageCredential(r)
 	} else {
-		sent := a.parse(w, r) // if the query or the token is invalid, run refuses the request later
-		c, line.Params = sent.credential, publicParams(sent.q)
-		line.NamesObject = namesObject(r.Method, line.Endpoint, sent.q)
+		sent := a.parse(w, r) // if the query or the token is invalid, API.run refuses the request later
+		token, line.Params = sent.credential, publicParams(sent.q)
+		line.NamesObject = nameIsSafeOnSuccess(r.Method, line.Endpoint, sent.q)
 	}
-	line.Secret, line.AgentToken = c.secret, string(c.slot)
+	line.Secret, line.AgentToken = token.secret, string(token.slot) // the log identifies the token by its secret, and never writes the secret
 	if r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
 		line.Certificate = r.TLS.VerifiedChains[0][0].Subject.CommonName
 	}
-	if plain && r.Method != http.MethodGet {
+	// Only a write names the user of this machine who has opened the connection.
+	if isPlainHTTP && r.Method != http.MethodGet {
 		line.User = conn.User()
 	}
 	w.audit, err = a.cfg.Audit.Begin(r.Context(), &line)
@@ -54,16 +64,16 @@ func (a *API) beginAudit(w *timedWriter, r *http.Request) (err error) {
 func (w *timedWriter) endAudit(r *http.Request) {
 	status := cmp.Or(w.status, http.StatusOK)
 	unansweredOrFailed := w.status == 0 || w.status == http.StatusInternalServerError
-	clientHungUp := r.Context().Err() != nil && w.stopping.Err() == nil
+	clientHungUp := r.Context().Err() != nil && w.stopping.Err() == nil // a stop of the agent cancels requests too
 	if unansweredOrFailed && clientHungUp {
 		status = listener.StatusHungUp
 	}
 	w.audit.End(status)
 }
 
-// namesObject reports whether the status 200 proves that the name in a path is the name of an object. Most reads answer 200 for
-// any name.
-func namesObject(method, route string, q params) bool {
+// nameIsSafeOnSuccess reports whether the last line may show the name in the path unredacted, if the request succeeds. That is so for
+// writes, and for a read of KV values, which answers 404 for an unknown key. Most other reads answer 200 for any name.
+func nameIsSafeOnSuccess(method, route string, q params) bool {
 	switch method {
 	case http.MethodPut, http.MethodPost, http.MethodDelete:
 		return true
@@ -71,24 +81,27 @@ func namesObject(method, route string, q params) bool {
 	return method == http.MethodGet && route == kvPath && !q.has("keys")
 }
 
-// auditCall adds to the audit entry those objects of an RPC call that the request's path does not name. succeeded says whether the call
-// has succeeded. Only then is it certain that the ID of a token is an accessor ID, and not a secret that was sent by mistake.
+// auditCall adds to the audit entry those objects of an RPC call that the request's path does not name. Entry.Object takes the kind of
+// object, its name and an optional verb, and ignores an empty name.
+//
+// The ID of a deleted token or of a revoked join token is added only if the call has succeeded. After a failure, the ID may be the
+// token's secret.
 func auditCall(r *request, args, reply any, succeeded bool) {
 	e := r.audit
-	datacenter := func(name string) { // the body may name another datacenter than the URL
+	addDatacenter := func(name string) { // the body may name another datacenter than the URL
 		if name != r.dc() {
 			e.Object("datacenter", name, "")
 		}
 	}
-	var created string // the ID of a session, a query or a network area
+	var createdID string // the ID of a session, a query or a network area
 	if id, ok := reply.(*string); ok && succeeded {
-		created = *id
+		createdID = *id
 	}
 	switch req := args.(type) {
 	case *wire.RegisterRequest:
-		datacenter(req.Datacenter)
+		addDatacenter(req.Datacenter)
 		e.Object("node", req.Node, "")
-		e.Object("node", req.ID, "") // the request renames the node with this ID
+		e.Object("node", req.ID, "") // a node that has this ID and another name is renamed
 		if req.Service != nil {
 			e.Object("service", req.Service.IDOrName(), "")
 		}
@@ -98,25 +111,25 @@ func auditCall(r *request, args, reply any, succeeded bool) {
 			}
 		}
 	case *wire.DeregisterRequest:
-		datacenter(req.Datacenter)
+		addDatacenter(req.Datacenter)
 		e.Object("node", req.Node, "")
 		e.Object("service", req.ServiceID, "")
 		e.Object("check", req.CheckID, "")
 	case *wire.CoordinateUpdateRequest:
-		datacenter(req.Datacenter)
+		addDatacenter(req.Datacenter)
 		e.Object("node", req.Node, "")
 	case *wire.KVSRequest:
 		e.Object("session", req.DirEnt.Session, string(req.Op))
 	case *wire.PreparedQueryRequest:
 		e.Object("query", req.Query.Name, "")
-		id := cmp.Or(req.Query.ID, created)
+		id := cmp.Or(req.Query.ID, createdID)
 		if req.Op != wire.QueryDelete { // the ID of a query works like a secret until the query is deleted
 			id = wire.Redact(id)
 		}
 		e.Object("query", id, "")
 	case *wire.AreaRequest:
 		e.Object("area", req.Area.PeerDatacenter, "")
-		e.Object("area", created, "")
+		e.Object("area", createdID, "")
 	case *wire.AreaSpecificRequest:
 		for _, addr := range req.Addresses {
 			e.Object("address", addr, "")
@@ -131,7 +144,8 @@ func auditCall(r *request, args, reply any, succeeded bool) {
 			e.Object("encryption", req.Target.String(), "")
 		}
 	case *wire.ACLSetRequest[wire.ACLToken]:
-		// The reply's token is added below. The request names another token if it made a clone, or if it was refused.
+		// The token in the reply is added below. The ID in the request differs for a clone, where it names the original, and after a
+		// failure, where the reply is empty. After a failure, package audit redacts the ID if it has the form of a secret.
 		if stored, ok := reply.(*wire.ACLToken); ok && stored.AccessorID != req.Object.AccessorID {
 			e.Object("token", req.Object.AccessorID, "")
 		}
@@ -148,12 +162,14 @@ func auditCall(r *request, args, reply any, succeeded bool) {
 			e.Object("join-token", req.ID, "")
 		}
 	case *wire.SessionRequest:
-		e.Object("session", created, "")
+		e.Object("session", createdID, "")
 	case *wire.ACLDeleteRequest[wire.ACLToken]:
-		if succeeded && req.ID != req.Token {
+		idIsCallersSecret := req.ID == req.Token
+		if succeeded && !idIsCallersSecret {
 			e.Object("token", req.ID, "")
 		}
 	}
+	// Add the ID that the servers have given to the stored object.
 	switch stored := reply.(type) {
 	case *wire.CreateJoinTokenReply:
 		e.Object("join-token", stored.ID, "")
@@ -179,7 +195,7 @@ func auditTxnOp(e *audit.Entry, op *wire.TxnOp) {
 		e.Object("key", key, string(op.KV.Verb))
 	case op.Node != nil:
 		e.Object("node", op.Node.Node.Node, op.Node.Verb)
-		e.Object("node", op.Node.Node.ID, op.Node.Verb) // if the name is that of another node, the ID counts
+		e.Object("node", op.Node.Node.ID, op.Node.Verb) // if name and ID belong to different nodes, the servers use the ID
 	case op.Service != nil:
 		e.ObjectOn(op.Service.Node, "service", op.Service.Service.IDOrName(), op.Service.Verb)
 	case op.Check != nil:

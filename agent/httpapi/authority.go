@@ -41,7 +41,7 @@ func (a *API) agentCARoots(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) writeCARoots(w http.ResponseWriter, r *request, dc string) error {
-	reply, err := ask[wire.IndexedCARoots](a, w, r, plain, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
+	reply, err := readFromServers[wire.IndexedCARoots](a, w, r, plainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
 	if err != nil {
 		return err
 	}
@@ -110,13 +110,13 @@ const (
 // agents need to report their certificates.
 func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 	dc := r.dc()
-	roots, err := ask[wire.IndexedCARoots](a, w, r, plain, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
+	roots, err := readFromServers[wire.IndexedCARoots](a, w, r, plainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
 	if err != nil {
 		return err
 	}
 	status := AuthorityStatus{CAs: []AuthorityCA{}, Agents: []AuthorityAgent{}}
-	var active string // the fingerprint of the CA that signs new certificates
-	var old []string  // the fingerprints of all other CAs
+	var activeCA string // the fingerprint of the CA that signs new certificates
+	var oldCAs []string // the fingerprints of all other CAs
 	for _, root := range roots.Roots {
 		fingerprint, err := tlsutil.CAFingerprint([]byte(root.RootCert))
 		if err != nil {
@@ -124,19 +124,20 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 		}
 		ca := AuthorityCA{root.Name, fingerprint, root.NotBefore, root.NotAfter, root.Active}
 		if ca.Active {
-			active = ca.Fingerprint
+			activeCA = ca.Fingerprint
 		} else {
-			old = append(old, ca.Fingerprint)
+			oldCAs = append(oldCAs, ca.Fingerprint)
 		}
 		status.CAs = append(status.CAs, ca)
 	}
+	const thisAgentOnly = false
 	encryption, err := a.cfg.Backend.Encryption(r.Context(),
-		wire.EncryptionRequest{Datacenter: dc, LocalOnly: true, WriteRequest: r.withToken()}, false)
+		wire.EncryptionRequest{Datacenter: dc, LocalOnly: true, WriteRequest: r.withToken()}, thisAgentOnly)
 	if err != nil {
 		return rpcError(err)
 	}
 	rows := encryption.Rows
-	if len(old) > 0 { // agents that are down may still need an old CA, so list them too
+	if len(oldCAs) > 0 { // agents that are down may still need an old CA, so list them too
 		away, err := a.awayAgents(r)
 		if err != nil {
 			return err
@@ -147,13 +148,13 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 		if row := &rows[i]; row.Node != "" {
 			agent := AuthorityAgent{
 				Node: row.Node, Server: row.Server, Certificate: certificateOf(row), NotAfter: row.CertNotAfter,
-				TrustsCA: row.TrustsCA(active),
+				TrustsCA: row.TrustsCA(activeCA),
 			}
-			if row.TagMayLag {
+			if row.TagMayLag { // the row comes from a gossip tag that may be out of date
 				agent.NotAfter = time.Time{} // the agent may have renewed its certificate
 			}
-			if len(old) > 0 {
-				agent.NeedsOldCA = row.NeedsOldCA(active, old)
+			if len(oldCAs) > 0 {
+				agent.NeedsOldCA = row.NeedsOldCA(activeCA, oldCAs)
 			}
 			status.Agents = append(status.Agents, agent)
 		}
@@ -165,13 +166,13 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 		if err := a.callServers(r, wire.MethodAuthorityListTokens, list, &tokens); err != nil {
 			return err
 		}
-		open, now := 0, time.Now()
+		openTokens, now := 0, time.Now()
 		for _, t := range tokens.Tokens {
 			if tokenState(t, now) == TokenOpen {
-				open++
+				openTokens++
 			}
 		}
-		status.OpenTokens = &open
+		status.OpenTokens = &openTokens
 	}
 	return a.writeJSON(w, r, status)
 }
@@ -214,8 +215,8 @@ func certificateOf(row *wire.EncryptionRow) string {
 	return CertificateNone
 }
 
-// authorityImport makes a CA of the operator the one that signs new certificates, if all agents
-// trust it or the present CA. The body has a private key.
+// authorityImport makes a CA of the operator the active CA, which signs new certificates. Every agent must
+// trust the imported CA or the present CA. The body has a private key.
 func (a *API) authorityImport(w http.ResponseWriter, r *request) error {
 	var body struct{ Cert, Key string }
 	if err := decodeBody(w, r, &body); err != nil {
@@ -229,10 +230,10 @@ func (a *API) authorityImport(w http.ResponseWriter, r *request) error {
 	if errors.Is(err, wire.ErrCANotTrusted) {
 		return failure(http.StatusConflict, "%s", err)
 	}
-	return empty(w, rpcError(err))
+	return writeEmpty(w, rpcError(err))
 }
 
-// These are the actions that only servers may perform. onServers puts them into its error text.
+// These are the actions that only servers may perform. onlyOnServers puts them into its error text.
 const (
 	changeCA           = "change its CA"
 	revokeCertificates = "revoke its certificates"
@@ -240,10 +241,10 @@ const (
 	shutOut            = "shut out a machine"
 )
 
-// onServers returns a handler that calls h if this agent is a server. A client agent refuses the request without asking the servers,
+// onlyOnServers returns a handler that calls h if this agent is a server. A client agent refuses the request without asking the servers,
 // because they would log the refusal, and warn about the agent. The error says that only servers may perform the action. A refusal by
 // the servers of another datacenter gets the same text.
-func (a *API) onServers(action string, h handler) handler {
+func (a *API) onlyOnServers(action string, h handler) handler {
 	refusal := failure(http.StatusForbidden, "%s: only the servers of a datacenter %s. "+
 		"Ask one of them, on its own machine or over HTTPS", wire.ErrPermissionDenied, action)
 	return func(w http.ResponseWriter, r *request) error {
@@ -265,7 +266,7 @@ func (a *API) authorityRotate(w http.ResponseWriter, r *request) error {
 	return a.changeCA(w, r, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{Datacenter: r.dc(), WriteRequest: r.withToken()})
 }
 
-// authorityFinish ends the trust in old CAs. Unless the body has "Force", no agent may need them.
+// authorityFinish ends the trust in old CAs. It fails if an agent still needs an old CA, unless the body has "Force".
 func (a *API) authorityFinish(w http.ResponseWriter, r *request) error {
 	var body struct{ Force bool }
 	if err := decodeOptional(w, r, &body); err != nil {
@@ -275,11 +276,11 @@ func (a *API) authorityFinish(w http.ResponseWriter, r *request) error {
 	finish := func(w http.ResponseWriter, r *request) error {
 		return a.changeCA(w, r, wire.MethodAuthorityDropOldCAs, req)
 	}
-	// onServers is applied here, and not in the table of routes, so that a client agent also reports an invalid body first.
-	return a.onServers(changeCA, finish)(w, r)
+	// onlyOnServers is applied here, and not in the table of routes, so that a client agent also reports an invalid body first.
+	return a.onlyOnServers(changeCA, finish)(w, r)
 }
 
-// changeCA calls a method that changes the CAs. The answer has a body only if agents are away.
+// changeCA calls a method that changes the CAs. The answer has a body only if some agents are down, and lists them.
 func (a *API) changeCA(w http.ResponseWriter, r *request, method string, req any) error {
 	var reply wire.CAChangeReply
 	err := a.callServers(r, method, req, &reply)
@@ -289,7 +290,7 @@ func (a *API) changeCA(w http.ResponseWriter, r *request, method string, req any
 	if errors.Is(err, wire.ErrOldCANeeded) {
 		return failure(http.StatusConflict, "%s", err)
 	}
-	return empty(w, err)
+	return writeEmpty(w, err)
 }
 
 // authorityRevoke revokes all certificates that the node in the path has now.

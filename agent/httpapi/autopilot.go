@@ -16,7 +16,7 @@ func (a *API) autopilotConfiguration(w http.ResponseWriter, r *request) error {
 		return a.autopilotSet(w, r)
 	}
 	var c wire.AutopilotConfig
-	if err := a.readOnce(r, wire.MethodOperatorAutopilotGetConfiguration, a.ofDatacenter(r), &c); err != nil {
+	if err := a.readWithoutIndex(r, wire.MethodOperatorAutopilotGetConfiguration, a.datacenterRequest(r), &c); err != nil {
 		return err
 	}
 	return a.writeJSON(w, r, api.AutopilotConfiguration{
@@ -50,11 +50,11 @@ func (a *API) autopilotSet(w http.ResponseWriter, r *request) error {
 		}
 		req.CAS, c.ModifyIndex = true, index
 	}
-	var done bool
-	if err := a.callServers(r, wire.MethodOperatorAutopilotSetConfiguration, req, &done); err != nil {
+	var applied bool
+	if err := a.callServers(r, wire.MethodOperatorAutopilotSetConfiguration, req, &applied); err != nil {
 		return err
 	}
-	return a.writeBool(w, r, done)
+	return a.writeBool(w, r, applied)
 }
 
 // maxQuorum is the maximum of min_quorum. No cluster has that many servers.
@@ -64,20 +64,20 @@ const maxQuorum = 1 << 16
 // is not healthy.
 func (a *API) autopilotHealth(w http.ResponseWriter, r *request) error {
 	var reply wire.AutopilotHealth
-	if err := a.readOnce(r, wire.MethodOperatorServerHealth, a.ofDatacenter(r), &reply); err != nil {
+	if err := a.readWithoutIndex(r, wire.MethodOperatorServerHealth, a.datacenterRequest(r), &reply); err != nil {
 		return err
 	}
-	type shown struct {
+	type serverHealth struct {
 		api.ServerHealth
 		DiskFull bool `json:",omitempty"`
 	}
 	out := struct {
 		Healthy          bool
 		FailureTolerance int
-		Servers          []shown
-	}{reply.Healthy, reply.FailureTolerance, make([]shown, 0, len(reply.Servers))}
+		Servers          []serverHealth
+	}{reply.Healthy, reply.FailureTolerance, make([]serverHealth, 0, len(reply.Servers))}
 	for _, s := range reply.Servers {
-		out.Servers = append(out.Servers, shown{api.ServerHealth{
+		out.Servers = append(out.Servers, serverHealth{api.ServerHealth{
 			ID: s.ID, Name: s.Name, Address: s.Address, SerfStatus: s.SerfStatus.String(), Version: s.Version, Leader: s.Leader,
 			LastContact: api.NewReadableDuration(s.LastContact), LastTerm: s.LastTerm, LastIndex: s.LastIndex,
 			Healthy: s.Healthy, Voter: s.Voter, StableSince: s.StableSince.UTC(),
@@ -92,7 +92,7 @@ func (a *API) autopilotHealth(w http.ResponseWriter, r *request) error {
 
 func (a *API) autopilotState(w http.ResponseWriter, r *request) error {
 	var reply wire.AutopilotState
-	if err := a.readOnce(r, wire.MethodOperatorAutopilotState, a.ofDatacenter(r), &reply); err != nil {
+	if err := a.readWithoutIndex(r, wire.MethodOperatorAutopilotState, a.datacenterRequest(r), &reply); err != nil {
 		return err
 	}
 	servers := make(map[string]api.AutopilotServer, len(reply.Servers))

@@ -19,7 +19,11 @@ import (
 	"lictor/rpc/wire/parselimit"
 )
 
-// This file reads request bodies, within their limits.
+// This file reads and decodes request bodies. Two limits apply. Each route has a maximum size. And a caller whose token has no write
+// permission may send only unprivilegedBodyBytes.
+//
+// Some bodies carry the outputs of health checks. If such a body is too large, the outputs are shortened before the limit of the route
+// applies, so that the status of the checks is not lost.
 
 // tooLarge returns the error for a body of n bytes. n is negative if the size is not
 // known.
@@ -35,17 +39,17 @@ func tooLarge(n int64, row *compiledRoute) error {
 	return statusError{http.StatusRequestEntityTooLarge, text}
 }
 
-// openBodyBytes is how much of a body is read for any caller. The rest is read only if the token has some write permission,
+// unprivilegedBodyBytes is how much of a body is read for any caller. The rest is read only if the token has some write permission,
 // because the agent must hold the body in memory before it knows which permission the request needs.
-const openBodyBytes = 512 << 10
+const unprivilegedBodyBytes = 512 << 10
 
-// limitBody limits the body of a request to the size that its route allows. See also openBodyBytes.
+// limitBody limits the body of a request to the size that its route allows. See also unprivilegedBodyBytes.
 func (a *API) limitBody(w http.ResponseWriter, r *request) error {
 	if r.row.limit < 0 || r.Body == http.NoBody {
 		return nil
 	}
 	var err error
-	if r.ContentLength > openBodyBytes {
+	if r.ContentLength > unprivilegedBodyBytes {
 		err = a.explainRefusal(r, a.requireSomeWrite(r))
 	}
 	if err == nil && r.ContentLength > r.row.limit {
@@ -76,11 +80,11 @@ func (a *API) requireSomeWrite(r *request) error {
 	if dc := r.dc(); errors.Is(err, wire.ErrACLNotFound) && !a.isLocal(dc) {
 		req := &wire.ACLTokenReadRequest{TokenID: r.token(), TokenIDType: "secret", Datacenter: dc}
 		r.putToken(req)
-		known, err := call[wire.ACLTokenReadReply](r.Context(), a, wire.MethodACLTokenRead, req)
+		reply, err := sendRead[wire.ACLTokenReadReply](r.Context(), a, wire.MethodACLTokenRead, req)
 		if err != nil {
 			return rpcError(err)
 		}
-		if known.Token != nil {
+		if reply.Token != nil {
 			return nil
 		}
 	}
@@ -90,43 +94,44 @@ func (a *API) requireSomeWrite(r *request) error {
 	return rpcError(c.RequireSomeWrite())
 }
 
-// limitedBody is a body that enforces the limit of its route, and openBodyBytes.
+// limitedBody is a body that enforces the limit of its route, and unprivilegedBodyBytes.
 type limitedBody struct {
 	io.ReadCloser
 	api  *API
 	r    *request
 	size int64 // bytes read so far
-	// permitted means that the token needs no further check: it may send more than openBodyBytes, or limitBody has already
-	// judged the Content-Length.
+	// permitted means that the token needs no further check: it may send more than unprivilegedBodyBytes, or limitBody has already
+	// checked the Content-Length.
 	permitted bool
 }
 
 func (b *limitedBody) Read(p []byte) (int, error) {
-	if !b.permitted { // read at most one byte beyond openBodyBytes
-		p = p[:min(int64(len(p)), openBodyBytes+1-b.size)]
+	if !b.permitted { // read at most one byte beyond unprivilegedBodyBytes
+		p = p[:min(int64(len(p)), unprivilegedBodyBytes+1-b.size)]
 	}
 	n, err := b.ReadCloser.Read(p)
 	b.size += int64(n)
 	var large *http.MaxBytesError
 	exceedsRoute := errors.As(err, &large)
-	// n does not include the byte beyond the limit of the route. If both limits are equal, that byte is beyond openBodyBytes too.
-	bothLimitsExceeded := exceedsRoute && b.size == openBodyBytes
-	isBeyondOpen := b.size > openBodyBytes || bothLimitsExceeded
-	if !b.permitted && isBeyondOpen {
+	// n does not include the byte beyond the limit of the route. If both limits are equal, that byte is beyond unprivilegedBodyBytes too.
+	bothLimitsExceeded := exceedsRoute && b.size == unprivilegedBodyBytes
+	needsWritePermission := b.size > unprivilegedBodyBytes || bothLimitsExceeded
+	if !b.permitted && needsWritePermission {
 		if refusal := b.api.requireSomeWrite(b.r); refusal != nil {
 			return n, statusError{statusOf(refusal), refusal.Error()}
 		}
 		b.permitted = true
 	}
 	if exceedsRoute {
-		err = tooLarge(-1, b.r.row)
+		const unknownSize = -1
+		err = tooLarge(unknownSize, b.r.row)
 	}
 	return n, err
 }
 
-// firstRead is the size of the first buffer for a body, before any of the body has
+// firstBufferSize is the size of the first buffer for a body, before any of the body has
 // arrived.
-const firstRead = 4 << 10
+const firstBufferSize = 4 << 10
 
 // readBody reads the whole body, within its size limit and its deadline (see withDeadlines). It reserves memory while the body arrives,
 // and then waits for the memory to process it. If a body with the outputs of checks is too large, readBody shortens the outputs.
@@ -134,7 +139,7 @@ func readBody(w http.ResponseWriter, r *request) ([]byte, error) {
 	if r.Body == http.NoBody {
 		return nil, nil
 	}
-	b := make([]byte, 0, max(min(r.ContentLength+1, firstRead), bytes.MinRead))
+	b := make([]byte, 0, max(min(r.ContentLength+1, firstBufferSize), bytes.MinRead))
 	for {
 		n, err := r.Body.Read(b[len(b):cap(b)])
 		b = b[:len(b)+n]
@@ -164,14 +169,18 @@ func readBody(w http.ResponseWriter, r *request) ([]byte, error) {
 	}
 }
 
-// cutNote is the room, in bytes, for the note "Captured N of M bytes" with which a shortened output begins.
-const cutNote = 64
+// cutNoteSize is the room, in bytes, for the note "Captured N of M bytes" with which a shortened output begins.
+const cutNoteSize = 64
 
 // limitOutputs shortens the outputs of checks that a caller writes to the catalog, as the agent does for its own checks.
 // An output that was shortened before stays as it is, because callers send back what they have read.
-func (a *API) limitOutputs(all ...*wire.HealthCheck) {
-	for _, c := range all {
-		if c != nil && len(c.Output)-min(script.CutAt(c.Output), cutNote) > a.cfg.Data.MaxCheckOutput {
+func (a *API) limitOutputs(healthChecks ...*wire.HealthCheck) {
+	for _, c := range healthChecks {
+		if c == nil {
+			continue
+		}
+		noteSize := min(script.CutAt(c.Output), cutNoteSize)
+		if len(c.Output)-noteSize > a.cfg.Data.MaxCheckOutput {
 			c.Output = script.Clip(c.Output, a.cfg.Data.MaxCheckOutput)
 		}
 	}
@@ -179,7 +188,7 @@ func (a *API) limitOutputs(all ...*wire.HealthCheck) {
 
 // keptOutput is how much cutOutputs keeps of an output. Together with the note about the cut, it is the size that agents keep by
 // default.
-const keptOutput = checks.DefaultMaxOutput - cutNote
+const keptOutput = checks.DefaultMaxOutput - cutNoteSize
 
 // cutOutputs shortens the outputs of checks in a JSON body. Otherwise a body with a very long output would be refused, and the
 // check's status would be lost.
@@ -235,30 +244,30 @@ func parseJSON(b []byte) (any, error) {
 	return v, nil
 }
 
-// unmarshal stores the JSON value in b in the variable that to points at (see package decode).
-func unmarshal(b []byte, to any) error {
+// unmarshal stores the JSON value in b in target, which is a pointer (see package decode).
+func unmarshal(b []byte, target any) error {
 	v, err := parseJSON(b)
 	if err != nil {
 		return err
 	}
-	return forClients(decode.Into(v, to))
+	return inConsulWording(decode.Into(v, target))
 }
 
-// decodeValue reads a body with one JSON value, and stores it like unmarshal. failed is the prefix of the error for an invalid
+// decodeValue reads a body with one JSON value, and stores it like unmarshal. errPrefix begins the error for an invalid
 // body.
-func decodeValue(w http.ResponseWriter, r *request, failed string, to any) error {
+func decodeValue(w http.ResponseWriter, r *request, errPrefix string, target any) error {
 	b, err := readBody(w, r)
 	if err != nil {
 		return err
 	}
-	if err := unmarshal(b, to); err != nil {
-		return failure(http.StatusBadRequest, "%s: %.200s", failed, err)
+	if err := unmarshal(b, target); err != nil {
+		return failure(http.StatusBadRequest, "%s: %.200s", errPrefix, err)
 	}
 	return nil
 }
 
-// forClients rewords err to the text that clients of Consul look for.
-func forClients(err error) error {
+// inConsulWording rewords err to the text that clients of Consul look for.
+func inConsulWording(err error) error {
 	if unknown, ok := errors.AsType[*decode.UnknownKey](err); ok {
 		return fmt.Errorf("json: unknown field %q", unknown.Path)
 	}
@@ -267,7 +276,7 @@ func forClients(err error) error {
 
 // decodeFailed returns the error for an invalid body.
 func decodeFailed(err error) error {
-	return failure(http.StatusBadRequest, "Request decode failed: %.200s", forClients(err))
+	return failure(http.StatusBadRequest, "Request decode failed: %.200s", inConsulWording(err))
 }
 
 // readObject reads a body with one JSON object.
@@ -287,22 +296,22 @@ func readObject(w http.ResponseWriter, r *request) (map[string]any, error) {
 	return m, nil
 }
 
-// decodeBody reads a body with one JSON object, and stores it in the struct that to points at.
-func decodeBody(w http.ResponseWriter, r *request, to any) error {
+// decodeBody reads a body with one JSON object, and stores it in target, which points to a struct.
+func decodeBody(w http.ResponseWriter, r *request, target any) error {
 	m, err := readObject(w, r)
 	if err != nil {
 		return err
 	}
-	if err := decode.Into(m, to); err != nil {
+	if err := decode.Into(m, target); err != nil {
 		return decodeFailed(err)
 	}
 	return nil
 }
 
 // decodeOptional is decodeBody for a request that may have no body.
-func decodeOptional(w http.ResponseWriter, r *request, to any) error {
+func decodeOptional(w http.ResponseWriter, r *request, target any) error {
 	if r.ContentLength == 0 || r.Body == http.NoBody {
 		return nil
 	}
-	return decodeBody(w, r, to)
+	return decodeBody(w, r, target)
 }

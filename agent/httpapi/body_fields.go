@@ -7,12 +7,12 @@ import (
 
 // Clients often send back an object that they have read, with all its fields. This file turns such an object into a valid request.
 
-// ignored is a field of a body that has no effect: a field that the client has read in an answer, or a Token, which counts only in
+// ignored is a field of a body that has no effect: a field that the client has read in an answer, or a Token, which is accepted only in
 // a header or a parameter.
 type ignored = decode.Ignored
 
-// forget removes fields from a body.
-func forget(body map[string]any, fields ...string) {
+// deleteFields removes fields from a body.
+func deleteFields(body map[string]any, fields ...string) {
 	for _, field := range fields {
 		delete(body, field)
 	}
@@ -24,9 +24,9 @@ func serviceAsDefined(body map[string]any) map[string]any {
 	hasOtherName := body["Name"] != nil && body["Name"] != name
 	if ok && !hasOtherName {
 		body["Name"] = name
-		forget(body, "Service", "ContentHash", "Datacenter", "PeerName")
+		deleteFields(body, "Service", "ContentHash", "Datacenter", "PeerName")
 	}
-	forget(body, "CreateIndex", "ModifyIndex")
+	deleteFields(body, "CreateIndex", "ModifyIndex")
 	return body
 }
 
@@ -34,12 +34,12 @@ func serviceAsDefined(body map[string]any) map[string]any {
 // add the target, such as HTTP or TTL, because answers do not contain it.
 func checkAsDefined(body map[string]any, node string) map[string]any {
 	if body["Node"] == node {
-		forget(body, "Node", "Output", "ServiceName", "ServiceTags", "Type", "ExposedPort", "Since", "PeerName")
+		deleteFields(body, "Node", "Output", "ServiceName", "ServiceTags", "Type", "ExposedPort", "Since", "PeerName")
 		if definition, ok := body["Definition"].(map[string]any); ok && len(definition) == 0 {
-			forget(body, "Definition")
+			deleteFields(body, "Definition")
 		}
 	}
-	forget(body, "CreateIndex", "ModifyIndex")
+	deleteFields(body, "CreateIndex", "ModifyIndex")
 	return body
 }
 

@@ -94,7 +94,7 @@ func TestBodiesOfStrangers(t *testing.T) {
 			close(release)
 			ended.Wait()
 			for _, b := range bodies {
-				if b.read > openBodyBytes+1 {
+				if b.read > unprivilegedBodyBytes+1 {
 					t.Fatalf("%d bytes of a body were read", b.read)
 				}
 			}
@@ -106,10 +106,10 @@ func TestBodiesOfStrangers(t *testing.T) {
 // and not much more for an honest one.
 func TestMemoryOfJSON(t *testing.T) {
 	list := func(element string) string {
-		return "[" + strings.TrimSuffix(strings.Repeat(element, openBodyBytes/len(element)), ",") + "]"
+		return "[" + strings.TrimSuffix(strings.Repeat(element, unprivilegedBodyBytes/len(element)), ",") + "]"
 	}
 	var keys strings.Builder
-	for n := range openBodyBytes / 10 {
+	for n := range unprivilegedBodyBytes / 10 {
 		fmt.Fprintf(&keys, `"%x":0,`, n)
 	}
 	for name, text := range map[string]string{
@@ -161,26 +161,26 @@ func TestLargeBodiesNeedPermission(t *testing.T) {
 		size, code           int
 		text                 string
 	}{
-		{on, "", "/v1/kv/a", openBodyBytes, 200, ""}, // the servers decide
-		{on, "", "/v1/kv/a", openBodyBytes + 1, 403, "Permission denied: anonymous token lacks permission to write anything"},
-		{on, "", "/v1/session/create", openBodyBytes + 1, 403, "to write anything"},
-		{on, "", "/v1/txn", openBodyBytes + 1, 403, "to write anything"},
+		{on, "", "/v1/kv/a", unprivilegedBodyBytes, 200, ""}, // the servers decide
+		{on, "", "/v1/kv/a", unprivilegedBodyBytes + 1, 403, "Permission denied: anonymous token lacks permission to write anything"},
+		{on, "", "/v1/session/create", unprivilegedBodyBytes + 1, 403, "to write anything"},
+		{on, "", "/v1/txn", unprivilegedBodyBytes + 1, 403, "to write anything"},
 		{on, "", "/v1/txn", maxReportBytes + 1, 403, "to write anything"},
-		{on, "reader", "/v1/kv/a", openBodyBytes + 1, 403, "token with AccessorID 'reader' lacks permission to write anything"},
-		{on, "unknown", "/v1/kv/a", openBodyBytes + 1, 403, "ACL not found"},
-		{on, "known in dc2", "/v1/catalog/register?dc=dc2", openBodyBytes + 1, 200, ""},
-		{on, "writer", "/v1/kv/a", openBodyBytes, 200, ""},
-		{on, "writer", "/v1/kv/a", openBodyBytes + 1, 413, "limits.kv_max_value_size"},
-		{on, "writer", "/v1/catalog/register", openBodyBytes + 1, 200, ""},
+		{on, "reader", "/v1/kv/a", unprivilegedBodyBytes + 1, 403, "token with AccessorID 'reader' lacks permission to write anything"},
+		{on, "unknown", "/v1/kv/a", unprivilegedBodyBytes + 1, 403, "ACL not found"},
+		{on, "known in dc2", "/v1/catalog/register?dc=dc2", unprivilegedBodyBytes + 1, 200, ""},
+		{on, "writer", "/v1/kv/a", unprivilegedBodyBytes, 200, ""},
+		{on, "writer", "/v1/kv/a", unprivilegedBodyBytes + 1, 413, "limits.kv_max_value_size"},
+		{on, "writer", "/v1/catalog/register", unprivilegedBodyBytes + 1, 200, ""},
 		{on, "writer", "/v1/catalog/register", maxReportBytes + 1, 413, "too large"},
-		{slot, "", "/v1/kv/a", openBodyBytes + 1, 403, "to write anything (the request has no token, so this is the one from acl.tokens.default"},
-		{report, "", "/v1/catalog/register", openBodyBytes + 1, 200, ""},
-		{report, "", "/v1/kv/a", openBodyBytes + 1, 413, "too large"},
-		{off, "", "/v1/catalog/register", openBodyBytes + 1, 200, ""},
-		{off, "", "/v1/kv/a", openBodyBytes + 1, 413, "too large"},
-		{on, "", "/ui/keys/a", openBodyBytes, 200, ""},
-		{on, "", "/ui/keys/a", openBodyBytes + 1, 403, "anonymous token lacks permission to write anything"},
-		{on, "writer", "/ui/keys/a", openBodyBytes + 1, 200, ""},
+		{slot, "", "/v1/kv/a", unprivilegedBodyBytes + 1, 403, "to write anything (the request has no token, so this is the one from acl.tokens.default"},
+		{report, "", "/v1/catalog/register", unprivilegedBodyBytes + 1, 200, ""},
+		{report, "", "/v1/kv/a", unprivilegedBodyBytes + 1, 413, "too large"},
+		{off, "", "/v1/catalog/register", unprivilegedBodyBytes + 1, 200, ""},
+		{off, "", "/v1/kv/a", unprivilegedBodyBytes + 1, 413, "too large"},
+		{on, "", "/ui/keys/a", unprivilegedBodyBytes, 200, ""},
+		{on, "", "/ui/keys/a", unprivilegedBodyBytes + 1, 403, "anonymous token lacks permission to write anything"},
+		{on, "writer", "/ui/keys/a", unprivilegedBodyBytes + 1, 200, ""},
 	} {
 		f := controlled(t, 1)
 		f.servers.acl = aclServers

@@ -15,14 +15,17 @@ import (
 
 // This file calls the servers. For reads, it turns the parameters of a request into
 // the options of an RPC call, and the metadata of the reply into headers.
+//
+// A handler reads with readFromServers, and then writes the body of the answer itself. It writes with callServers, or with relay or
+// callAndConfirm, which also answer the request. read.go has the reads that can be cached or shared.
 
 // readKind says which parameters and headers a read has. Each kind includes the features of the kinds before it.
 type readKind uint8
 
 const (
-	plain     readKind = iota // has only the parameters and headers that all reads share
-	discovery                 // has a header with the consistency level; discovery_max_stale applies
-	cacheable                 // may be answered from this agent's cache, with ?cached
+	plainRead     readKind = iota // has only the parameters and headers that all reads share
+	discoveryRead                 // has a header with the consistency level; discovery_max_stale applies
+	cacheableRead                 // may be answered from this agent's cache, with ?cached
 )
 
 // parseCacheControl reads the Cache-Control header of a request into o.
@@ -48,14 +51,14 @@ func parseCacheControl(header string, o *wire.QueryOptions) error {
 	return nil
 }
 
-const conflict = "Cannot specify ?%s with ?consistent, conflicting semantics."
+const conflictFormat = "Cannot specify ?%s with ?consistent, conflicting semantics."
 
-// options reads the parameters that all reads share into o.
-func (a *API) options(r *request, kind readKind, o *wire.QueryOptions) error {
+// parseReadOptions reads the parameters that all reads share into o.
+func (a *API) parseReadOptions(r *request, kind readKind, o *wire.QueryOptions) error {
 	o.Token, o.From = r.token(), r.from
 	// A program must find in the catalog what it has just registered with this agent. So wait until the servers have the registrations,
 	// unless the read is a blocking query or accepts stale data.
-	if kind >= discovery && !r.q.has("index") && !r.q.flag("stale") {
+	if kind >= discoveryRead && !r.q.has("index") && !r.q.flag("stale") {
 		a.cfg.Backend.Registry().Settle(r.Context())
 	}
 	if err := parseCacheControl(r.Header.Get("Cache-Control"), o); err != nil {
@@ -66,7 +69,7 @@ func (a *API) options(r *request, kind readKind, o *wire.QueryOptions) error {
 	if err != nil {
 		return err
 	}
-	index, wait, err := a.blocking(r)
+	index, wait, err := a.blockingParams(r)
 	if err != nil {
 		return err
 	}
@@ -75,7 +78,7 @@ func (a *API) options(r *request, kind readKind, o *wire.QueryOptions) error {
 	}
 	o.AllowStale = r.q.flag("stale")
 	o.RequireConsistent = r.q.flag("consistent")
-	o.UseCache = kind == cacheable && !a.cfg.Data.NoCache && r.q.flag("cached")
+	o.UseCache = kind == cacheableRead && !a.cfg.Data.NoCache && r.q.flag("cached")
 	if v := r.q.get("max_stale"); v != "" {
 		d, err := time.ParseDuration(v)
 		if err != nil || d < 0 {
@@ -85,11 +88,11 @@ func (a *API) options(r *request, kind readKind, o *wire.QueryOptions) error {
 	}
 	switch {
 	case o.RequireConsistent && o.AllowStale:
-		return failure(http.StatusBadRequest, conflict, "stale")
+		return failure(http.StatusBadRequest, conflictFormat, "stale")
 	case o.RequireConsistent && r.q.flag("cached"):
-		return failure(http.StatusBadRequest, conflict, "cached")
+		return failure(http.StatusBadRequest, conflictFormat, "cached")
 	case o.RequireConsistent || o.AllowStale || r.q.flag("leader"): // the read has chosen its consistency
-	case kind >= discovery && a.cfg.Data.DiscoveryMaxStale > 0:
+	case kind >= discoveryRead && a.cfg.Data.DiscoveryMaxStale > 0:
 		o.AllowStale, o.MaxStaleDuration = true, a.cfg.Data.DiscoveryMaxStale
 	}
 	return nil
@@ -101,11 +104,11 @@ type withMeta[R any] interface {
 	Meta() *wire.QueryMeta
 }
 
-// call sends a read to the servers. If the answer is older than the read allows, call asks the leader. If the agent begins to stop
-// during a blocking query, call repeats the read without waiting, so that the client still gets an answer.
-func call[R any, P withMeta[R]](ctx context.Context, a *API, method string, req wire.ReadRequest) (P, error) {
+// sendRead sends a read to the servers. If the answer is older than the read allows, sendRead asks the leader. If the agent begins to
+// stop during a blocking query, sendRead repeats the read without waiting, so that the client still gets an answer.
+func sendRead[R any, P withMeta[R]](ctx context.Context, a *API, method string, req wire.ReadRequest) (P, error) {
 	o := req.Options()
-	end := time.Now().Add(o.MaxQueryTime)
+	deadline := time.Now().Add(o.MaxQueryTime)
 	if o.MinQueryIndex > 0 { // for other calls, the connection pool has a timeout
 		// The servers add up to a sixteenth to the wait, and may need the hold timeout to find a leader.
 		var cancel context.CancelFunc
@@ -118,9 +121,9 @@ func call[R any, P withMeta[R]](ctx context.Context, a *API, method string, req 
 			if o.MinQueryIndex > 0 && a.stopping.Err() != nil {
 				// The agent stops: answer now, as if the wait were over.
 				o.MinQueryIndex = 0
-				brief, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.cfg.DrainTimeout/2)
+				shortCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.cfg.DrainTimeout/2)
 				defer cancel()
-				ctx = brief
+				ctx = shortCtx
 				continue
 			}
 			return nil, rpcError(err)
@@ -128,7 +131,7 @@ func call[R any, P withMeta[R]](ctx context.Context, a *API, method string, req 
 		tooStale := o.AllowStale && o.MaxStaleDuration > 0 && reply.Meta().LastContact > o.MaxStaleDuration
 		if tooStale {
 			o.AllowStale, o.MaxStaleDuration = false, 0
-			reads.WaitUntil(o, end)
+			reads.WaitUntil(o, deadline)
 			continue
 		}
 		reply.Meta().ConsistencyLevel = consistency(o)
@@ -148,16 +151,16 @@ func consistency(o *wire.QueryOptions) string {
 	return "leader"
 }
 
-// ask reads the options from the request, calls the servers, and sets the headers of the
+// readFromServers parses the options of the request, calls the servers, and sets the headers of the
 // answer.
-func ask[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request, kind readKind, method string, req wire.ReadRequest) (P, error) {
-	if err := a.options(r, kind, req.Options()); err != nil {
+func readFromServers[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request, kind readKind, method string, req wire.ReadRequest) (P, error) {
+	if err := a.parseReadOptions(r, kind, req.Options()); err != nil {
 		return nil, err
 	}
 	a.pace(r, req.Options())
-	reply, err := call[R, P](r.Context(), a, method, req)
+	reply, err := sendRead[R, P](r.Context(), a, method, req)
 	if err != nil {
-		unknownMeta(w.Header())
+		setUnknownMeta(w.Header())
 		return nil, err
 	}
 	setMeta(w.Header(), kind, reply.Meta())
@@ -173,9 +176,9 @@ func (a *API) callServers(r *request, method string, args, reply any) error {
 	return rpcError(err)
 }
 
-// readOnce calls a method that reads, and whose reply has no index.
-func (a *API) readOnce(r *request, method string, req wire.ReadRequest, reply any) error {
-	if err := a.options(r, plain, req.Options()); err != nil {
+// readWithoutIndex calls a method that reads, and whose reply has no index.
+func (a *API) readWithoutIndex(r *request, method string, req wire.ReadRequest, reply any) error {
+	if err := a.parseReadOptions(r, plainRead, req.Options()); err != nil {
 		return err
 	}
 	req.Options().MinQueryIndex = 0
@@ -190,8 +193,8 @@ func (a *API) relay(w http.ResponseWriter, r *request, method string, args, repl
 	return a.writeJSON(w, r, reply)
 }
 
-// confirm calls a method like callServers, and answers with true.
-func (a *API) confirm(w http.ResponseWriter, r *request, method string, args, reply any) error {
+// callAndConfirm calls a method like callServers, and answers with true.
+func (a *API) callAndConfirm(w http.ResponseWriter, r *request, method string, args, reply any) error {
 	if err := a.callServers(r, method, args, reply); err != nil {
 		return err
 	}
@@ -216,19 +219,19 @@ func setMeta(h http.Header, kind readKind, m *wire.QueryMeta) {
 	if m.Backend == streamingBackend {
 		h["X-Consul-Query-Backend"] = backendStream
 	}
-	if kind >= discovery && m.ConsistencyLevel != "" {
+	if kind >= discoveryRead && m.ConsistencyLevel != "" {
 		h["X-Consul-Effective-Consistency"] = []string{m.ConsistencyLevel}
 	}
 	if m.ResultsFilteredByACLs {
 		h[filteredHeader] = valueTrue
 	}
 	if m.SeesNothing {
-		h[seesNothing] = valueTrue
+		h[seesNothingHeader] = valueTrue
 	}
 }
 
-// unknownMeta sets the headers for a read that has failed.
-func unknownMeta(h http.Header) { setMeta(h, plain, &wire.QueryMeta{}) }
+// setUnknownMeta sets the headers for a read that has failed.
+func setUnknownMeta(h http.Header) { setMeta(h, plainRead, &wire.QueryMeta{}) }
 
 // rpcError adds an HTTP status to an error of an RPC call. The status is 500 unless the
 // client can do something about the error.
@@ -279,18 +282,18 @@ func (a *API) near(r *request) wire.QuerySource {
 	}
 }
 
-// ofDatacenter returns a request about a whole datacenter.
-func (a *API) ofDatacenter(r *request) *wire.DCSpecificRequest {
+// datacenterRequest returns a request about a whole datacenter.
+func (a *API) datacenterRequest(r *request) *wire.DCSpecificRequest {
 	return &wire.DCSpecificRequest{Datacenter: r.dc(), NodeMetaFilters: r.q.pairs("node-meta"), Source: a.near(r)}
 }
 
-// ofNode returns a request about the node in the path.
-func (r *request) ofNode() *wire.NodeSpecificRequest {
+// nodeRequest returns a request about the node in the path.
+func (r *request) nodeRequest() *wire.NodeSpecificRequest {
 	return &wire.NodeSpecificRequest{Datacenter: r.dc(), Node: r.name()}
 }
 
-// ofService returns a request about the service in the path.
-func (a *API) ofService(r *request) *wire.ServiceSpecificRequest {
+// serviceRequest returns a request about the service in the path.
+func (a *API) serviceRequest(r *request) *wire.ServiceSpecificRequest {
 	return &wire.ServiceSpecificRequest{
 		Datacenter: r.dc(), ServiceName: r.name(), NodeMetaFilters: r.q.pairs("node-meta"), Source: a.near(r),
 		ServiceTags: r.q.all("tag"), TagFilter: r.q.has("tag"), MergeCentralConfig: r.q.flag("merge-central-config"),

@@ -43,7 +43,7 @@ func (a *API) catalogRegister(w http.ResponseWriter, r *request) error {
 	a.limitOutputs(req.Check)
 	a.limitOutputs(req.Checks...)
 	r.putToken(req)
-	return a.confirm(w, r, wire.MethodCatalogRegister, req, &wire.Empty{})
+	return a.callAndConfirm(w, r, wire.MethodCatalogRegister, req, &wire.Empty{})
 }
 
 func (a *API) catalogDeregister(w http.ResponseWriter, r *request) error {
@@ -58,14 +58,14 @@ func (a *API) catalogDeregister(w http.ResponseWriter, r *request) error {
 		Datacenter: body.Datacenter, Node: body.Node, ServiceID: body.ServiceID, CheckID: body.CheckID, PeerName: body.PeerName,
 	}
 	r.putToken(req)
-	return a.confirm(w, r, wire.MethodCatalogDeregister, req, &wire.Empty{})
+	return a.callAndConfirm(w, r, wire.MethodCatalogDeregister, req, &wire.Empty{})
 }
 
 // catalogDatacenters answers without an index, because the list does not come from the
 // state store.
 func (a *API) catalogDatacenters(w http.ResponseWriter, r *request) error {
 	req := &wire.DatacentersRequest{}
-	if err := a.options(r, cacheable, &req.QueryOptions); err != nil {
+	if err := a.parseReadOptions(r, cacheableRead, &req.QueryOptions); err != nil {
 		return err
 	}
 	read := reads.Read{Name: wire.MethodCatalogListDatacenters, Req: req, Volatile: true, SameForAll: true}
@@ -94,7 +94,7 @@ func (a *API) catalogDatacenters(w http.ResponseWriter, r *request) error {
 
 func (a *API) catalogNodes(w http.ResponseWriter, r *request) error {
 	wan := a.translates(r.dc())
-	return answerRead(a, w, r, discovery, wire.MethodCatalogListNodes, a.ofDatacenter(r), func(b []byte, reply *wire.IndexedNodes) []byte {
+	return answerRead(a, w, r, discoveryRead, wire.MethodCatalogListNodes, a.datacenterRequest(r), func(b []byte, reply *wire.IndexedNodes) []byte {
 		return answers.AppendList(b, wanAll(wan, reply.Nodes, wanNode), answers.AppendNode)
 	})
 }
@@ -103,7 +103,7 @@ func (a *API) catalogServices(w http.ResponseWriter, r *request) error {
 	encode := func(b []byte, reply *wire.IndexedServices) []byte {
 		return answers.AppendMap(b, reply.Services, `{}`, answers.AppendStrings)
 	}
-	return answerRead(a, w, r, cacheable, wire.MethodCatalogListServices, a.ofDatacenter(r), encode)
+	return answerRead(a, w, r, cacheableRead, wire.MethodCatalogListServices, a.datacenterRequest(r), encode)
 }
 
 func (a *API) catalogService(w http.ResponseWriter, r *request) error {
@@ -111,7 +111,7 @@ func (a *API) catalogService(w http.ResponseWriter, r *request) error {
 	encode := func(b []byte, reply *wire.IndexedServiceNodes) []byte {
 		return answers.AppendList(b, wanAll(wan, reply.ServiceNodes, wanServiceNode), answers.AppendServiceNode)
 	}
-	return answerRead(a, w, r, cacheable, wire.MethodCatalogServiceNodes, a.ofService(r), encode)
+	return answerRead(a, w, r, cacheableRead, wire.MethodCatalogServiceNodes, a.serviceRequest(r), encode)
 }
 
 func (a *API) catalogNode(w http.ResponseWriter, r *request) error {
@@ -119,19 +119,19 @@ func (a *API) catalogNode(w http.ResponseWriter, r *request) error {
 	encode := func(b []byte, reply *wire.IndexedNodeServices) []byte {
 		return answers.AppendNodeServices(b, wanNodeServices(wan, reply.NodeServices))
 	}
-	return answerRead(a, w, r, discovery, wire.MethodCatalogNodeServices, r.ofNode(), encode)
+	return answerRead(a, w, r, discoveryRead, wire.MethodCatalogNodeServices, r.nodeRequest(), encode)
 }
 
 func (a *API) catalogNodeServices(w http.ResponseWriter, r *request) error {
-	req := r.ofNode()
+	req := r.nodeRequest()
 	req.MergeCentralConfig = r.q.flag("merge-central-config")
 	wan := a.translates(req.Datacenter)
 	encode := func(b []byte, reply *wire.IndexedNodeServiceList) []byte {
 		list := reply.NodeServices
 		if wan {
-			list.Node, list.Services = wanNode(list.Node), wanAll(true, list.Services, wanService)
+			list.Node, list.Services = wanNode(list.Node), wanAll(wan, list.Services, wanService)
 		}
 		return answers.AppendNodeServiceList(b, &list)
 	}
-	return answerRead(a, w, r, discovery, wire.MethodCatalogNodeServiceList, req, encode)
+	return answerRead(a, w, r, discoveryRead, wire.MethodCatalogNodeServiceList, req, encode)
 }

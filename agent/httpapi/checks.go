@@ -53,14 +53,14 @@ func (a *API) checkRegister(w http.ResponseWriter, r *request) error {
 	r.audit.Object("check", cmp.Or(def.ID, def.Name), "")
 	def.Source = checks.SourceRemote
 	def.Token = r.sentToken()
-	return a.register(w, r, func(c registrant) error { return c.registerCheck(def) }, func(reg *registry.Registry) error {
+	return a.register(w, r, func(c registrant) error { return c.authorizeCheck(def) }, func(reg *registry.Registry) error {
 		return reg.RegisterCheck(def)
 	})
 }
 
 func (a *API) checkDeregister(w http.ResponseWriter, r *request) error {
 	id := r.name()
-	return a.register(w, r, func(c registrant) error { return c.writeCheck(id) }, func(reg *registry.Registry) error {
+	return a.register(w, r, func(c registrant) error { return c.requireCheckWrite(id) }, func(reg *registry.Registry) error {
 		return reg.DeregisterCheck(id)
 	})
 }
@@ -86,8 +86,8 @@ func (a *API) updateTTL(w http.ResponseWriter, r *request, status, output string
 	if err != nil {
 		return err
 	}
-	if err := c.writeCheck(r.name()); err != nil {
+	if err := c.requireCheckWrite(r.name()); err != nil {
 		return err
 	}
-	return empty(w, registryError(a.cfg.Backend.Registry().UpdateTTL(r.name(), status, output)))
+	return writeEmpty(w, registryError(a.cfg.Backend.Registry().UpdateTTL(r.name(), status, output)))
 }

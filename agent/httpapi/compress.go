@@ -57,8 +57,8 @@ func gzipped(plain []byte) []byte {
 	return out.Bytes()
 }
 
-// compress returns the answer b to a request, compressed. The compressor does not keep the answer to a write, because no other
-// request gets the same.
+// compress returns b, the answer to a request, compressed. The compressor does not keep the answer to a write, because no other request
+// gets the same bytes.
 func (a *API) compress(r *request, b []byte) []byte {
 	if !r.isRead() {
 		return gzipped(b)
@@ -72,9 +72,9 @@ const (
 	compressedBytes = 32 << 20 // the size before compression
 )
 
-// compressor compresses equal answers only once. After a change, all blocking queries for it get the same bytes, and compression
-// is most of the work. An answer is looked up by its content alone, so no caller can get data that only another token may read.
-// The zero value is ready to use, and is safe for concurrent use.
+// compressor compresses equal answers only once. After a change, all blocking queries for the changed data get the same bytes, and
+// compression is most of the work. An answer is looked up by its content alone, so no caller can get data that only another token may
+// read. The zero value is ready to use, and is safe for concurrent use.
 type compressor struct {
 	mu     sync.Mutex             // guards the fields below
 	recent map[uint64]*compressed // by the hash of the plain answer; while it is not nil, a timer runs that calls forget
@@ -91,15 +91,15 @@ var hashSeed = maphash.MakeSeed()
 // compress returns b compressed. Nobody may change b or the result.
 func (c *compressor) compress(b []byte) []byte {
 	hash := maphash.Bytes(hashSeed, b)
-	found := c.find(hash, b)
+	found := c.findOrAdd(hash, b)
 	if !bytes.Equal(found.plain, b) { // another answer with the same hash
 		found = newCompressed(b)
 	}
 	return found.gzip()
 }
 
-// find returns the answer with this hash. If there is none, b becomes that answer.
-func (c *compressor) find(hash uint64, b []byte) *compressed {
+// findOrAdd returns the answer with this hash. If there is none, b becomes that answer.
+func (c *compressor) findOrAdd(hash uint64, b []byte) *compressed {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if found := c.recent[hash]; found != nil {

@@ -54,13 +54,13 @@ func TestCompressor(t *testing.T) {
 		if again := c.compress([]byte("first")); &again[0] != &first[0] {
 			t.Error("it compresses equal bytes again")
 		}
-		c.find(maphash.Bytes(hashSeed, []byte("mine")), []byte("secret"))
+		c.findOrAdd(maphash.Bytes(hashSeed, []byte("mine")), []byte("secret"))
 		if got := unzip(t, bytes.NewReader(c.compress([]byte("mine")))); string(got) != "mine" {
 			t.Errorf("with the hash of another answer: %s", got)
 		}
 		large := make([]byte, 1<<20)
 		for hash := range uint64(100) {
-			if c.find(hash, large); c.bytes > compressedBytes || len(c.recent) > 2+compressedBytes/len(large) {
+			if c.findOrAdd(hash, large); c.bytes > compressedBytes || len(c.recent) > 2+compressedBytes/len(large) {
 				t.Fatalf("%d answers with %d bytes are kept", len(c.recent), c.bytes)
 			}
 		}

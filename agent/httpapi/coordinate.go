@@ -45,7 +45,7 @@ func (a *API) coordinateDatacenters(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) coordinateNodes(w http.ResponseWriter, r *request) error {
-	reply, err := ask[wire.IndexedCoordinates](a, w, r, plain, wire.MethodCoordinateListNodes, a.ofDatacenter(r))
+	reply, err := readFromServers[wire.IndexedCoordinates](a, w, r, plainRead, wire.MethodCoordinateListNodes, a.datacenterRequest(r))
 	if err != nil {
 		return err
 	}
@@ -53,13 +53,13 @@ func (a *API) coordinateNodes(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) coordinateNode(w http.ResponseWriter, r *request) error {
-	reply, err := ask[wire.IndexedCoordinates](a, w, r, plain, wire.MethodCoordinateNode, r.ofNode())
+	reply, err := readFromServers[wire.IndexedCoordinates](a, w, r, plainRead, wire.MethodCoordinateNode, r.nodeRequest())
 	if err != nil {
 		return err
 	}
 	list := coordinatesOf(r, reply.Coordinates)
 	if len(list) == 0 {
-		return errNothing
+		return errEmptyNotFound
 	}
 	return a.writeJSON(w, r, list)
 }
@@ -81,5 +81,5 @@ func (a *API) coordinateUpdate(w http.ResponseWriter, r *request) error {
 		return failure(http.StatusBadRequest, "Missing coordinate")
 	}
 	r.putToken(req)
-	return empty(w, a.callServers(r, wire.MethodCoordinateUpdate, req, &wire.Empty{}))
+	return writeEmpty(w, a.callServers(r, wire.MethodCoordinateUpdate, req, &wire.Empty{}))
 }

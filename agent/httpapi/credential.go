@@ -20,6 +20,9 @@ type credential struct {
 	from string
 }
 
+// isAgentToken reports whether the agent has supplied its own token, because the client has sent no token.
+func (c credential) isAgentToken() bool { return c.slot != "" }
+
 const (
 	tokenHeader = "X-Consul-Token"
 	tokenParam  = "token"
@@ -30,7 +33,7 @@ type parsed struct {
 	q                  params
 	credential         credential
 	badQuery, badToken error
-	done               bool
+	done               bool // parse has set the other fields
 }
 
 // parse reads the parameters and the token of a request once, so the audit log names the token with which the request runs.
@@ -108,7 +111,7 @@ func bearers(headers []string) []string {
 	return found
 }
 
-// token returns the token with which the request is decided, or "" for the anonymous token.
+// token returns the token with which the request is authorized, or "" for the anonymous token.
 func (r *request) token() string { return r.credential.secret }
 
 // withToken returns the part of a request for the servers that has the token.
@@ -117,27 +120,27 @@ func (r *request) withToken() wire.WriteRequest {
 }
 
 // putToken adds the token to a request for the servers.
-func (r *request) putToken(to wire.WithToken) {
-	to.SetToken(r.token())
-	*to.Caller() = r.from
+func (r *request) putToken(req wire.WithToken) {
+	req.SetToken(r.token())
+	*req.Caller() = r.from
 }
 
 // sentToken returns the token that the client has sent, or "" if there is none. Registrations store this token, and never the
 // agent's default token, which may change.
 func (r *request) sentToken() string {
-	if r.slot != "" {
+	if r.isAgentToken() {
 		return ""
 	}
 	return r.secret
 }
 
-// errLacks is in the text of a refusal that depends on the rights of the token.
-const errLacks wire.Error = "lacks permission"
+// errLacksPermission is in the text of a refusal that depends on the rights of the token.
+const errLacksPermission wire.Error = "lacks permission"
 
 // refusesAgent reports whether the servers have refused a call because of this agent's certificate, and not because of the
 // caller's token.
 func refusesAgent(err error) bool {
-	return errors.Is(err, wire.ErrPermissionDenied) && !errors.Is(err, errLacks)
+	return errors.Is(err, wire.ErrPermissionDenied) && !errors.Is(err, errLacksPermission)
 }
 
 // explainRefusal adds to a refusal which of this agent's tokens was used. Otherwise a client that has sent no token does not know
@@ -150,12 +153,12 @@ func (a *API) explainRefusal(r *request, err error) error {
 	if !errors.As(err, &status) {
 		return err
 	}
-	isAboutToken := errors.Is(err, errLacks) || errors.Is(err, wire.ErrACLNotFound)
+	isAboutToken := errors.Is(err, errLacksPermission) || errors.Is(err, wire.ErrACLNotFound)
 	if !isAboutToken {
 		return err
 	}
 	status.text = strings.TrimSuffix(status.text, acl.DecidedBy(a.cfg.Data.Node))
-	if r.slot == "" {
+	if !r.isAgentToken() {
 		return status
 	}
 	status.text += fmt.Sprintf(" (the request has no token, so this is the one from acl.tokens.%s of agent %s)", r.slot, a.cfg.Data.Node)

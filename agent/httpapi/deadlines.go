@@ -16,7 +16,7 @@ import (
 // request ends.
 func (a *API) withDeadlines(w http.ResponseWriter, r *http.Request) *timedWriter {
 	t := &timedWriter{
-		ResponseWriter: w, rc: http.NewResponseController(w), timeout: a.cfg.StallTimeout, stream: r.ProtoMajor > 1, stopping: a.stopping,
+		ResponseWriter: w, rc: http.NewResponseController(w), timeout: a.cfg.StallTimeout, isHTTP2: r.ProtoMajor > 1, stopping: a.stopping,
 	}
 	if r.ContentLength != 0 {
 		t.rc.SetReadDeadline(time.Now().Add(t.timeout))
@@ -31,9 +31,9 @@ type timedWriter struct {
 	http.ResponseWriter
 	rc      *http.ResponseController
 	timeout time.Duration
-	// stream is true for HTTP/2. There, a deadline that passes between writes ends the
-	// stream, so each is removed after its write.
-	stream   bool
+	// isHTTP2 is true for HTTP/2. There, a deadline that passes between writes ends the
+	// isHTTP2, so each deadline is removed after its write.
+	isHTTP2  bool
 	stopping context.Context // ends when the agent begins to stop
 
 	status int          // the HTTP status of the answer; 0 until the answer begins
@@ -65,7 +65,7 @@ func (w *timedWriter) finish() { w.rc.SetWriteDeadline(time.Now().Add(w.timeout)
 func (w *timedWriter) timed(write func()) {
 	w.rc.SetWriteDeadline(time.Now().Add(w.timeout))
 	write()
-	if w.stream {
+	if w.isHTTP2 {
 		w.rc.SetWriteDeadline(time.Time{})
 	}
 }

@@ -34,7 +34,7 @@ func (a *API) eventFire(w http.ResponseWriter, r *request) error {
 // eventList answers with the recent user events. With ?index, it waits while the list has that index. The index is a hash and does not
 // grow (see eventIndex), so any other value counts as a change.
 func (a *API) eventList(w http.ResponseWriter, r *request) error {
-	index, wait, err := a.blocking(r)
+	index, wait, err := a.blockingParams(r)
 	if err != nil {
 		return err
 	}

@@ -10,7 +10,7 @@ import (
 type Eviction struct {
 	Known      bool     // the cluster knows a machine with this name
 	Server     bool     // it was a server, so the cluster has a new CA, too
-	ByHand     bool     // hand-made certificates are accepted, so one without a node name is still valid
+	ByHand     bool     // hand-made certificates are accepted, so such a certificate without a node name is still valid
 	NeedOldCA  []string // live agents that still accept the old CA, each with the reason
 	Rejoin     []string // agents that were down while the CA changed, and need a join token
 	GossipKey  *KeyRotation

@@ -23,7 +23,7 @@ import (
 // returns an error like any other read. With ?explain, it answers with the problems instead.
 func (a *API) healthFailing(w http.ResponseWriter, r *request) error {
 	req := wire.DCSpecificRequest{Datacenter: r.dc()}
-	if err := a.options(r, discovery, &req.QueryOptions); err != nil {
+	if err := a.parseReadOptions(r, discoveryRead, &req.QueryOptions); err != nil {
 		return err
 	}
 	reply, err := a.failingWithProblems(r, req)
@@ -31,10 +31,10 @@ func (a *API) healthFailing(w http.ResponseWriter, r *request) error {
 		err = a.unansweredError(r.dc(), reply.Problems[0])
 	}
 	if err != nil {
-		unknownMeta(w.Header())
+		setUnknownMeta(w.Header())
 		return err
 	}
-	setMeta(w.Header(), discovery, reply.Meta())
+	setMeta(w.Header(), discoveryRead, reply.Meta())
 	return a.writeJSON(w, r, reply.Failing)
 }
 
@@ -43,28 +43,28 @@ func (a *API) healthFailing(w http.ResponseWriter, r *request) error {
 // Problems have no index. An answer with problems has the index 1, so that the next blocking query returns at once if the problems
 // have ended. While the problems last, a blocking query waits only for problemsInterval.
 func (a *API) failingWithProblems(r *request, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
-	servers, err := a.askProblems(r.Context(), r)
-	if err == nil && len(servers.Problems) > 0 && req.MinQueryIndex > 0 { // pause in place of the blocking query
+	report, err := a.askProblems(r.Context(), r)
+	if err == nil && len(report.Problems) > 0 && req.MinQueryIndex > 0 { // pause in place of the blocking query
 		req.MinQueryIndex = 0
 		sleep.For(r.Context(), min(problemsInterval, req.MaxQueryTime))
-		servers, err = a.askProblems(r.Context(), r)
+		report, err = a.askProblems(r.Context(), r)
 	}
 	if err != nil {
 		return nil, err
 	}
 	var reply *wire.IndexedFailing
-	if !servers.Problems.StopWrites() {
-		reply, servers, err = a.readUntilProblems(r, req, servers)
+	if !report.Problems.StopWrites() {
+		reply, report, err = a.readUntilProblems(r, req, report)
 	}
 	if err == nil && reply == nil { // writes fail, or a new problem has ended the read
-		reply, err = a.readDespite(r.Context(), req, servers.Problems)
+		reply, err = a.readDespiteProblems(r.Context(), req, report.Problems)
 	}
 	if err != nil {
 		return nil, err
 	}
-	reply.SetProblems(servers.Problems)
-	reply.ResultsFilteredByACLs = reply.ResultsFilteredByACLs || servers.ResultsFilteredByACLs
-	if len(servers.Problems) > 0 {
+	reply.SetProblems(report.Problems)
+	reply.ResultsFilteredByACLs = reply.ResultsFilteredByACLs || report.ResultsFilteredByACLs
+	if len(report.Problems) > 0 {
 		reply.Index = 1
 	}
 	return reply, nil
@@ -73,20 +73,20 @@ func (a *API) failingWithProblems(r *request, req wire.DCSpecificRequest) (*wire
 // readUntilProblems reads the failing checks from the catalog. The read can take long, because it is a blocking query or because
 // the leader hangs. Meanwhile readUntilProblems polls for problems. If there is a new problem, it returns the problems and no
 // reply.
-func (a *API) readUntilProblems(r *request, req wire.DCSpecificRequest, known *wire.ServerProblems) (
+func (a *API) readUntilProblems(r *request, req wire.DCSpecificRequest, knownProblems *wire.ServerProblems) (
 	*wire.IndexedFailing, *wire.ServerProblems, error) {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	var found *wire.ServerProblems
+	var newProblems *wire.ServerProblems
 	var watcher sync.WaitGroup
 	watcher.Go(func() {
 		for sleep.For(ctx, problemsInterval) {
-			now, err := a.askProblems(ctx, r)
+			latest, err := a.askProblems(ctx, r)
 			if err != nil {
 				continue // the read reports errors
 			}
-			if now.Problems.StopWrites() || len(now.Problems) > len(known.Problems) {
-				found = now
+			if latest.Problems.StopWrites() || len(latest.Problems) > len(knownProblems.Problems) {
+				newProblems = latest
 				cancel()
 			}
 		}
@@ -95,18 +95,18 @@ func (a *API) readUntilProblems(r *request, req wire.DCSpecificRequest, known *w
 	cancel()
 	watcher.Wait()
 	switch {
-	case found != nil:
-		return nil, found, nil
+	case newProblems != nil:
+		return nil, newProblems, nil
 	case unanswered(err) && r.Context().Err() == nil: // the servers have stopped answering during the read
-		return nil, a.noAnswer(r.Context(), r, err), nil
+		return nil, a.noAnswerProblem(r.Context(), r, err), nil
 	}
-	return reply, known, err
+	return reply, knownProblems, err
 }
 
-// readDespite reads the failing checks from the catalog while the servers have problems. If writes fail, the leader may be gone, so any
-// server may answer. The reply is then marked as Unanswered if the caller has asked for the leader and there is none. If no server
-// answers, the reply is empty and marked as not read, because the problems alone are worth an answer.
-func (a *API) readDespite(ctx context.Context, req wire.DCSpecificRequest, problems wire.Problems) (*wire.IndexedFailing, error) {
+// readDespiteProblems reads the failing checks from the catalog while the servers have problems. If writes fail, the leader may be
+// gone, so any server may answer. The reply is then marked as Unanswered if the caller has asked for the leader and there is none. If
+// no server answers, the reply is empty and marked as not read, because the problems alone are worth an answer.
+func (a *API) readDespiteProblems(ctx context.Context, req wire.DCSpecificRequest, problems wire.Problems) (*wire.IndexedFailing, error) {
 	req.MinQueryIndex = 0
 	if !problems.StopWrites() {
 		return a.readFailing(ctx, req)
@@ -117,12 +117,12 @@ func (a *API) readDespite(ctx context.Context, req wire.DCSpecificRequest, probl
 	if kind := problems[0].Kind; kind == wire.ProblemNoServer || kind == wire.ProblemUnreachable {
 		return notRead, nil
 	}
-	brief, cancel := context.WithTimeout(ctx, lastResortTimeout)
+	shortCtx, cancel := context.WithTimeout(ctx, lastResortTimeout)
 	defer cancel()
 	needsLeader := !req.AllowStale
 	req.AllowStale, req.HeadStart = !req.RequireConsistent, lastResortHeadStart
-	reply, err := a.readFailing(brief, req)
-	gaveUp := brief.Err() != nil || unanswered(err)
+	reply, err := a.readFailing(shortCtx, req)
+	gaveUp := shortCtx.Err() != nil || unanswered(err)
 	if err != nil && gaveUp && ctx.Err() == nil {
 		return notRead, nil
 	}
@@ -143,10 +143,10 @@ func (a *API) readFailing(ctx context.Context, req wire.DCSpecificRequest) (*wir
 
 // Limits of gatherFailing. They are needed because a failed network switch can take down a thousand nodes.
 const (
-	maxFailingDetails = 50              // nodes and services about which the servers are asked again
-	failingAtOnce     = 8               // concurrent calls to the servers
-	failingDetails    = 5 * time.Second // for all calls about these nodes and services together
-	maxFailingReads   = 5               // attempts of failingChecks to get two reads that agree
+	maxFailingDetails     = 50              // nodes and services about which the servers are asked again
+	failingAtOnce         = 8               // concurrent calls to the servers
+	failingDetailsTimeout = 5 * time.Second // for all calls about these nodes and services together
+	maxFailingReads       = 5               // attempts of failingChecks to get two reads that agree
 )
 
 // gatherFailing is the fallback of readFailing for servers of Consul and older servers of Lictor, which lack the method. It reads
@@ -163,13 +163,13 @@ func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) 
 	o := req.QueryOptions
 	o.Filter = "" // the filter selects checks, and does not apply to the following reads
 	// The details are optional: the answer leaves out those that the servers do not send in time.
-	details, cancel := context.WithTimeout(ctx, failingDetails)
+	detailsCtx, cancel := context.WithTimeout(ctx, failingDetailsTimeout)
 	defer cancel()
 	var nodesRead atomic.Int64
 	findServices := func(nodes []*wire.FailingNode) {
 		inParallel(nodes, func(n *wire.FailingNode) {
-			ofNode := &wire.NodeSpecificRequest{Datacenter: req.Datacenter, Node: n.Node, QueryOptions: o}
-			reply, err := call[wire.IndexedNodeServices](details, a, wire.MethodCatalogNodeServices, ofNode)
+			nodeRequest := &wire.NodeSpecificRequest{Datacenter: req.Datacenter, Node: n.Node, QueryOptions: o}
+			reply, err := sendRead[wire.IndexedNodeServices](detailsCtx, a, wire.MethodCatalogNodeServices, nodeRequest)
 			if err != nil {
 				return
 			}
@@ -186,8 +186,8 @@ func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) 
 	}
 	countInstances := func(services []*wire.FailingService) {
 		inParallel(services, func(s *wire.FailingService) {
-			ofService := &wire.ServiceSpecificRequest{Datacenter: req.Datacenter, ServiceName: s.Service, QueryOptions: o}
-			reply, err := call[wire.IndexedCheckServiceNodes](details, a, wire.MethodHealthServiceNodes, ofService)
+			serviceRequest := &wire.ServiceSpecificRequest{Datacenter: req.Datacenter, ServiceName: s.Service, QueryOptions: o}
+			reply, err := sendRead[wire.IndexedCheckServiceNodes](detailsCtx, a, wire.MethodHealthServiceNodes, serviceRequest)
 			if err != nil {
 				return
 			}
@@ -217,10 +217,10 @@ func (a *API) waitForFailing(ctx context.Context, req wire.ChecksInStateRequest)
 	defer cancel()
 	var waits sync.WaitGroup
 	for _, req.State = range []string{wire.HealthCritical, wire.HealthWarning} {
-		each := req
+		stateReq := req
 		waits.Go(func() {
 			defer cancel() // a change of one state is enough
-			call[wire.IndexedHealthChecks](ctx, a, wire.MethodHealthChecksInState, &each)
+			sendRead[wire.IndexedHealthChecks](ctx, a, wire.MethodHealthChecksInState, &stateReq)
 		})
 	}
 	waits.Wait()
@@ -233,15 +233,15 @@ func (a *API) waitForFailing(ctx context.Context, req wire.ChecksInStateRequest)
 // After maxFailingReads attempts, failingChecks returns its last result, even if the reads disagree.
 func (a *API) failingChecks(ctx context.Context, req wire.ChecksInStateRequest) (*wire.IndexedHealthChecks, error) {
 	read := func(state string) (*wire.IndexedHealthChecks, error) {
-		each := req
-		each.State = state
-		return call[wire.IndexedHealthChecks](ctx, a, wire.MethodHealthChecksInState, &each)
+		stateReq := req
+		stateReq.State = state
+		return sendRead[wire.IndexedHealthChecks](ctx, a, wire.MethodHealthChecksInState, &stateReq)
 	}
-	before, err := read(wire.HealthWarning)
+	earlierWarning, err := read(wire.HealthWarning)
 	if err != nil {
 		return nil, err
 	}
-	for reads := 1; ; reads++ {
+	for attempt := 1; ; attempt++ {
 		critical, err := read(wire.HealthCritical)
 		if err != nil {
 			return nil, err
@@ -251,9 +251,9 @@ func (a *API) failingChecks(ctx context.Context, req wire.ChecksInStateRequest) 
 			return nil, err
 		}
 		index := max(critical.Index, warning.Index)
-		if warning.Index != before.Index {
-			if reads < maxFailingReads {
-				before = warning
+		if warning.Index != earlierWarning.Index {
+			if attempt < maxFailingReads {
+				earlierWarning = warning
 				continue
 			}
 			index = min(critical.Index, warning.Index) // so that the next blocking query returns at once with any missed change
@@ -264,12 +264,12 @@ func (a *API) failingChecks(ctx context.Context, req wire.ChecksInStateRequest) 
 	}
 }
 
-// inParallel calls ask for the first maxFailingDetails elements of a list, and returns when all calls have ended.
-func inParallel[T any](list []T, ask func(T)) {
+// inParallel calls readDetails for the first maxFailingDetails elements of a list, and returns when all calls have ended.
+func inParallel[T any](list []T, readDetails func(T)) {
 	var calls errgroup.Group
 	calls.SetLimit(failingAtOnce)
 	for _, v := range list[:min(len(list), maxFailingDetails)] {
-		calls.Go(func() error { ask(v); return nil })
+		calls.Go(func() error { readDetails(v); return nil })
 	}
 	calls.Wait()
 }

@@ -18,59 +18,59 @@ func appendIndexedChecks(b []byte, reply *wire.IndexedHealthChecks) []byte {
 }
 
 func (a *API) healthNode(w http.ResponseWriter, r *request) error {
-	return answerRead(a, w, r, discovery, wire.MethodHealthNodeChecks, r.ofNode(), appendIndexedChecks)
+	return answerRead(a, w, r, discoveryRead, wire.MethodHealthNodeChecks, r.nodeRequest(), appendIndexedChecks)
 }
 
 func (a *API) healthChecks(w http.ResponseWriter, r *request) error {
-	req := a.ofService(r)
+	req := a.serviceRequest(r)
 	req.TagFilter, req.ServiceTags = false, nil // this route has no ?tag, and servers of Consul refuse a request with tags
-	return answerRead(a, w, r, discovery, wire.MethodHealthServiceChecks, req, appendIndexedChecks)
+	return answerRead(a, w, r, discoveryRead, wire.MethodHealthServiceChecks, req, appendIndexedChecks)
 }
 
 func (a *API) healthState(w http.ResponseWriter, r *request) error {
 	req := &wire.ChecksInStateRequest{Datacenter: r.dc(), State: r.name(), NodeMetaFilters: r.q.pairs("node-meta"), Source: a.near(r)}
-	return answerRead(a, w, r, discovery, wire.MethodHealthChecksInState, req, appendIndexedChecks)
+	return answerRead(a, w, r, discoveryRead, wire.MethodHealthChecksInState, req, appendIndexedChecks)
 }
 
 // healthService answers with the instances of a service. If possible, a blocking query or a cached read is answered from this agent's
 // view of the service (read_view.go). Such a request may be parked, and then comes here a second time. All other requests go to the
 // servers, or to the cache.
 func (a *API) healthService(w http.ResponseWriter, r *request) error {
-	req := a.ofService(r)
-	passing, err := r.q.boolean("passing")
+	req := a.serviceRequest(r)
+	onlyPassing, err := r.q.boolean("passing")
 	if err != nil {
 		return err
 	}
-	if err := a.options(r, cacheable, req.Options()); err != nil {
+	if err := a.parseReadOptions(r, cacheableRead, req.Options()); err != nil {
 		return err
 	}
 	if r.resumed.AnswerNow {
 		req.MinQueryIndex, req.MaxQueryTime = 0, 0
 	}
-	name := wire.MethodHealthServiceNodes + " " + strconv.FormatBool(passing)
-	read := reads.Read{Name: name, Req: req, Fetch: a.instances(req.Datacenter, passing)}
+	name := wire.MethodHealthServiceNodes + " " + strconv.FormatBool(onlyPassing)
+	read := reads.Read{Name: name, Req: req, Fetch: a.instances(req.Datacenter, onlyPassing)}
 	if a.viewable(r, req) && a.seesInstances(r, req) {
-		if answered, err := a.answerViewed(w, r, read, req, passing); answered || err != nil {
+		if answered, err := a.answerFromView(w, r, read, req, onlyPassing); answered || err != nil {
 			return err
 		}
 	} else if wasParked := !r.resumed.End.IsZero(); wasParked {
 		// The view could answer this request before it was parked, so its token has lost rights since. Answer at once.
 		req.MinQueryIndex, req.MaxQueryTime = 0, 0
 	}
-	return a.serveRead(w, r, cacheable, read)
+	return a.serveRead(w, r, cacheableRead, read)
 }
 
 // missingMethodTTL is how long the API avoids an RPC method after a server did not know it.
 const missingMethodTTL = time.Minute
 
-// callLictor is like call, for a method that only Lictor's servers have. It returns wire.ErrNoMethod if the servers do not
+// callLictor is like sendRead, for a method that only Lictor's servers have. It returns wire.ErrNoMethod if the servers do not
 // know the method, and for a while after that without asking them.
 func callLictor[R any, P withMeta[R]](ctx context.Context, a *API, method string, req wire.ReadRequest) (P, error) {
 	key := [2]string{cmp.Or(req.RequestDatacenter(), a.cfg.Data.Datacenter), method}
 	if at, ok := a.missingMethods.Load(key); ok && time.Since(at.(time.Time)) < missingMethodTTL {
 		return nil, wire.ErrNoMethod
 	}
-	reply, err := call[R, P](ctx, a, method, req)
+	reply, err := sendRead[R, P](ctx, a, method, req)
 	if errors.Is(err, wire.ErrNoMethod) {
 		a.missingMethods.Store(key, time.Now())
 	}
@@ -80,15 +80,15 @@ func callLictor[R any, P withMeta[R]](ctx context.Context, a *API, method string
 // instances returns the reads.FetchFunc for the instances of a service in a datacenter. For this agent's own datacenter, the servers
 // encode the JSON, which saves a conversion on both sides. For other datacenters, and if the servers lack that method, this agent
 // encodes it.
-func (a *API) instances(dc string, passing bool) reads.FetchFunc {
+func (a *API) instances(dc string, onlyPassing bool) reads.FetchFunc {
 	encodeHere := fetcher(a, wire.MethodHealthServiceNodes, func(b []byte, reply *wire.IndexedCheckServiceNodes) []byte {
-		return answers.AppendInstances(b, wanAll(a.translates(dc), reply.Nodes, wanInstance), passing)
+		return answers.AppendInstances(b, wanAll(a.translates(dc), reply.Nodes, wanInstance), onlyPassing)
 	})
 	if !a.isLocal(dc) {
 		return encodeHere
 	}
 	return func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
-		asJSON := &wire.ServiceNodesJSONRequest{ServiceSpecificRequest: *req.(*wire.ServiceSpecificRequest), Passing: passing}
+		asJSON := &wire.ServiceNodesJSONRequest{ServiceSpecificRequest: *req.(*wire.ServiceSpecificRequest), Passing: onlyPassing}
 		encoded, err := callLictor[wire.EncodedAnswer](ctx, a, wire.MethodHealthServiceNodesJSON, asJSON)
 		switch {
 		case errors.Is(err, wire.ErrNoMethod):

@@ -15,7 +15,7 @@ import (
 // name in the Host header reveals the attack. Other programs may use names that the agent does not know. So only browsers are
 // checked, and no page can make a browser look like another program (see fromBrowser).
 
-// Hosts has the names that browsers may use for this agent. They may always use
+// Hosts has the names that browsers may use for this agent. Browsers may always use
 // addresses, names without a dot, names under reserved domains, and the names in the
 // agent's certificate. "*.example.com" stands for every name below example.com. All names
 // are in lower case and have no final dot.
@@ -24,10 +24,10 @@ type Hosts struct {
 	Allowed []string // http_config.allowed_hosts; may include the names of proxies in front of the agent
 }
 
-// reserved has the domains in which nobody can register a name: those of RFC 6761, 6762
+// reservedDomains has the domains in which nobody can register a name: those of RFC 6761, 6762
 // and 8375, and .internal, which ICANN has reserved. It does not have domains that merely
 // do not exist today, such as .svc and .lan.
-var reserved = []string{"*.localhost", "*.local", "*.internal", "*.home.arpa", "*.test"}
+var reservedDomains = []string{"*.localhost", "*.local", "*.internal", "*.home.arpa", "*.test"}
 
 // checkHost returns an error if a browser uses an unknown name for this agent.
 func (a *API) checkHost(r *http.Request) error {
@@ -41,15 +41,16 @@ func (a *API) checkHost(r *http.Request) error {
 
 // fromBrowser returns whether a browser may have sent these headers. Over plain HTTP,
 // browsers send no Sec-Fetch-Site header to a name other than localhost, and a page can
-// set or remove most other headers. But it cannot remove Accept-Language. Node.js sends
+// set or remove most other headers. But a page cannot remove Accept-Language. Node.js sends
 // that header too. It is recognized by a Sec-Fetch-Mode header without Sec-Fetch-Site,
 // which no page can send.
 func fromBrowser(h http.Header) bool {
-	_, language := h["Accept-Language"]
+	_, hasLanguage := h["Accept-Language"]
 	looksLikeNodeJS := len(h["Sec-Fetch-Mode"]) > 0 && len(h["Sec-Fetch-Site"]) == 0
-	return language && !looksLikeNodeJS
+	return hasLanguage && !looksLikeNodeJS
 }
 
+// knownHost reports whether browsers may use a name for this agent: see Hosts.
 func (a *API) knownHost(hostport string) bool {
 	name, ok := hostName(hostport)
 	if !ok {
@@ -58,7 +59,7 @@ func (a *API) knownHost(hostport string) bool {
 	if _, err := netip.ParseAddr(name); err == nil || !strings.Contains(name, ".") {
 		return true
 	}
-	if matchHost(reserved, name) || matchHost(a.cfg.Hosts.Own, name) || matchHost(a.cfg.Hosts.Allowed, name) {
+	if matchHost(reservedDomains, name) || matchHost(a.cfg.Hosts.Own, name) || matchHost(a.cfg.Hosts.Allowed, name) {
 		return true
 	}
 	return a.cfg.TLS != nil && a.cfg.TLS.HasName(name)
@@ -114,7 +115,7 @@ func (a *API) isCrossSite(r *http.Request) bool {
 	case site == "same-origin":
 		return false
 	case r.Method == http.MethodPost && a.isPage(r.URL.Path):
-		// The pages check the token of the form, so it is enough that the origin may be a proxy.
+		// The pages check the CSRF token of the form, so it is enough that the origin may be a proxy.
 		onlyPortRemoved := r.Host == strings.TrimSuffix(u.Host, ":"+u.Port())
 		mayBeProxy := onlyPortRemoved || r.Header.Get("X-Forwarded-Host") == u.Host || matchHost(a.cfg.Hosts.Allowed, name)
 		return !mayBeProxy
@@ -129,10 +130,10 @@ func (a *API) isProxy(r *http.Request, origin string) bool {
 	if !slices.Contains(a.cfg.Hosts.Allowed, origin) || a.isCORSOrigin(r) {
 		return false
 	}
-	asked, _ := hostName(r.Host)
+	requestedHost, _ := hostName(r.Host)
 	onlyPortRemoved := r.Host == origin
 	// If Host is another name in allowed_hosts, the browser has used that name, and origin is the name of another site.
-	return onlyPortRemoved || !slices.Contains(a.cfg.Hosts.Allowed, asked)
+	return onlyPortRemoved || !slices.Contains(a.cfg.Hosts.Allowed, requestedHost)
 }
 
 // responseHeader returns a value of http_config.response_headers, or "".

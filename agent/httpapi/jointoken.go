@@ -8,6 +8,9 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file has the routes for join tokens. A join token is a secret with which a new machine gets its certificate from the cluster's
+// CA. It is not an ACL token.
+
 const joinTokenPath = "/v1/authority/join-token/"
 
 // JoinToken describes a join token without its secret.
@@ -37,13 +40,13 @@ const (
 	TokenRevoked = "revoked"
 )
 
-// joinTokenCreate makes a join token. No other answer has the token itself.
+// joinTokenCreate makes a join token. Only this answer contains the token's secret, which cannot be read again later.
 func (a *API) joinTokenCreate(w http.ResponseWriter, r *request) error {
 	var body struct {
 		Server bool
 		Node   string
-		TTL    time.Duration
-		Uses   int
+		TTL    time.Duration // a text such as "1h", or nanoseconds; 0: the default of the servers
+		Uses   int           // 0: one use
 	}
 	if err := decodeOptional(w, r, &body); err != nil {
 		return err
@@ -59,7 +62,8 @@ func (a *API) joinTokenCreate(w http.ResponseWriter, r *request) error {
 
 // joinTokens lists the join tokens.
 func (a *API) joinTokens(w http.ResponseWriter, r *request) error {
-	reply, err := ask[wire.IndexedJoinTokens](a, w, r, plain, wire.MethodAuthorityListTokens, &wire.DCSpecificRequest{Datacenter: r.dc()})
+	req := &wire.DCSpecificRequest{Datacenter: r.dc()}
+	reply, err := readFromServers[wire.IndexedJoinTokens](a, w, r, plainRead, wire.MethodAuthorityListTokens, req)
 	if err != nil {
 		return err
 	}
@@ -80,9 +84,10 @@ func (a *API) joinTokenRevoke(w http.ResponseWriter, r *request) error {
 	if errors.Is(err, wire.ErrNoJoinToken) {
 		return failure(http.StatusNotFound, "There is no join token %.64q", id)
 	}
-	return empty(w, err)
+	return writeEmpty(w, err)
 }
 
+// tokenState returns the value for JoinToken.State.
 func tokenState(t *wire.JoinToken, now time.Time) string {
 	switch {
 	case t.Revoked:

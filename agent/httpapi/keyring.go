@@ -70,7 +70,7 @@ func (a *API) operatorKeyring(w http.ResponseWriter, r *request) error {
 		return fmt.Errorf("%w\n\n", err)
 	}
 	if r.Method != http.MethodGet {
-		return empty(w, nil)
+		return writeEmpty(w, nil)
 	}
 	return a.writeJSON(w, r, convert(reply.Responses, func(p *wire.KeyringResponse) keyringPool {
 		return keyringPool{Away: p.Away, KeyringResponse: api.KeyringResponse{
@@ -117,9 +117,9 @@ type KeyRotation struct {
 	Key    string // fingerprint of the new key
 	Agents int    // the number of agents that take part
 	Done   bool   // all of them use only the new key
-	// Waiting are the agents for which the change waits. It goes on when they answer.
+	// Waiting are the agents for which the change waits. The change continues when they answer.
 	Waiting []wire.SecureWaiting
-	// Left are agents that did not answer, and have only the old key.
+	// Left are the agents that were left behind: they did not answer, and have only the old key.
 	Left []wire.SecureWaiting `json:",omitempty"`
 	Away []wire.AwayAgent     `json:",omitempty"`
 }

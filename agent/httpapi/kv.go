@@ -16,8 +16,8 @@ const kvPath = "/v1/kv/"
 
 var errNoKey = failure(http.StatusBadRequest, "Missing key name")
 
-// errNothing is the answer if nothing was found: a status without a text.
-var errNothing = failure(http.StatusNotFound, "")
+// errEmptyNotFound is the answer if nothing was found: a status without a text.
+var errEmptyNotFound = failure(http.StatusNotFound, "")
 
 func (a *API) kv(w http.ResponseWriter, r *request) error {
 	key := r.name()
@@ -42,19 +42,19 @@ func (a *API) kvGet(w http.ResponseWriter, r *request, key string) error {
 	}
 	req := &wire.KeyRequest{Datacenter: r.dc(), Key: key}
 	if !r.q.flag("raw") || recurse { // answer with JSON; ?raw applies only to a single key
-		return answerRead(a, w, r, plain, method, req, func(b []byte, reply *wire.IndexedDirEntries) []byte {
+		return answerRead(a, w, r, plainRead, method, req, func(b []byte, reply *wire.IndexedDirEntries) []byte {
 			if len(reply.Entries) == 0 {
 				return nil // the answer is 404
 			}
 			return answers.AppendList(b, reply.Entries, answers.AppendDirEntry)
 		})
 	}
-	reply, err := ask[wire.IndexedDirEntries](a, w, r, plain, method, req)
+	reply, err := readFromServers[wire.IndexedDirEntries](a, w, r, plainRead, method, req)
 	if err != nil {
 		return err
 	}
 	if len(reply.Entries) == 0 {
-		return errNothing
+		return errEmptyNotFound
 	}
 	if err := r.reserveForAnswer(len(reply.Entries[0].Value)); err != nil {
 		return err
@@ -78,7 +78,7 @@ func writeRaw(w http.ResponseWriter, value []byte) {
 func (a *API) kvKeys(w http.ResponseWriter, r *request, prefix string) error {
 	separator := cmp.Or(r.q.get("separator"), r.q.get("seperator")) // older clients use the second spelling
 	req := &wire.KeyListRequest{Datacenter: r.dc(), Prefix: prefix, Seperator: separator}
-	return answerRead(a, w, r, plain, wire.MethodKVSListKeys, req, func(b []byte, reply *wire.IndexedKeyList) []byte {
+	return answerRead(a, w, r, plainRead, wire.MethodKVSListKeys, req, func(b []byte, reply *wire.IndexedKeyList) []byte {
 		if len(reply.Keys) == 0 && prefix != "" {
 			return nil // the answer is 404
 		}
@@ -86,8 +86,8 @@ func (a *API) kvKeys(w http.ResponseWriter, r *request, prefix string) error {
 	})
 }
 
-// exclusive returns an error if the request has more than one of the given parameters.
-func exclusive(q params, names ...string) error {
+// checkExclusive returns an error if the request has more than one of the given parameters.
+func checkExclusive(q params, names ...string) error {
 	var given []string
 	for _, name := range names {
 		if q.has(name) {
@@ -145,7 +145,7 @@ func (a *API) kvPut(w http.ResponseWriter, r *request, key string) error {
 	if err := a.checkKey(key); err != nil && !onlyReleases {
 		return err
 	}
-	if err := exclusive(r.q, "acquire", "cas", "release"); err != nil {
+	if err := checkExclusive(r.q, "acquire", "cas", "release"); err != nil {
 		return err
 	}
 	req := &wire.KVSRequest{Datacenter: r.dc(), Op: wire.KVSet, DirEnt: wire.DirEntry{Key: key}, WriteRequest: r.withToken()}
@@ -177,7 +177,7 @@ func (a *API) kvDelete(w http.ResponseWriter, r *request, key string) error {
 	index, cas, err := r.q.number("cas")
 	switch {
 	case r.q.flag("recurse"):
-		if err := exclusive(r.q, "cas", "recurse"); err != nil {
+		if err := checkExclusive(r.q, "cas", "recurse"); err != nil {
 			return err
 		}
 		req.Op = wire.KVDeleteTree
@@ -194,10 +194,10 @@ func (a *API) kvDelete(w http.ResponseWriter, r *request, key string) error {
 // kvApply sends a write to the servers. For a conditional write, the answer says whether it was applied. For any other write, the
 // answer is true.
 func (a *API) kvApply(w http.ResponseWriter, r *request, req *wire.KVSRequest) error {
-	var done bool
-	if err := a.callServers(r, wire.MethodKVSApply, req, &done); err != nil {
+	var applied bool
+	if err := a.callServers(r, wire.MethodKVSApply, req, &applied); err != nil {
 		return err
 	}
 	unconditional := req.Op == wire.KVSet || req.Op == wire.KVDelete || req.Op == wire.KVDeleteTree
-	return a.writeBool(w, r, done || unconditional)
+	return a.writeBool(w, r, applied || unconditional)
 }

@@ -17,7 +17,7 @@ func (a *API) caLeaf(w http.ResponseWriter, r *request) error {
 	if !tlsutil.FitsInURI(service) {
 		return failure(http.StatusBadRequest, "Invalid service name %.80q: a certificate can have letters, digits, dots, - and _", service)
 	}
-	index, wait, err := a.blocking(r)
+	index, wait, err := a.blockingParams(r)
 	if err != nil {
 		return err
 	}
@@ -37,5 +37,5 @@ func (a *API) caLeaf(w http.ResponseWriter, r *request) error {
 	})
 }
 
-// OutdateLeaves replaces the certificates of services, because the CA has changed.
+// OutdateLeaves marks the leaf certificates of services for renewal, because the CA has changed.
 func (a *API) OutdateLeaves() { a.leaves.Outdate() }

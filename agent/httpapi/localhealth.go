@@ -64,7 +64,7 @@ func worst(a, b string) string {
 
 // healthOf returns a service with the checks that apply to it.
 func (a *API) healthOf(s *wire.NodeService) localHealth {
-	h := localHealth{AggregatedStatus: wire.HealthPassing, Service: a.shownService(s), Checks: []localCheck{}}
+	h := localHealth{AggregatedStatus: wire.HealthPassing, Service: a.apiService(s), Checks: []localCheck{}}
 	for _, c := range a.cfg.Backend.Registry().ChecksOf(s.ID) {
 		h.Checks = append(h.Checks, newLocalCheck(c))
 		h.AggregatedStatus = worst(h.AggregatedStatus, effectiveState(c))
@@ -72,13 +72,13 @@ func (a *API) healthOf(s *wire.NodeService) localHealth {
 	return h
 }
 
-// writeHealth answers with v as JSON, or only with the state word if the client asks for text.
-func (a *API) writeHealth(w http.ResponseWriter, r *request, code int, word string, v any) error {
-	w.Header().Set("X-Consul-Reason", word)
+// writeHealth answers with v as JSON, or only with reason if the client asks for text.
+func (a *API) writeHealth(w http.ResponseWriter, r *request, code int, reason string, v any) error {
+	w.Header().Set("X-Consul-Reason", reason)
 	format := r.q.get("format")
 	acceptsText := format == "" && strings.HasPrefix(r.Header.Get("Accept"), "text/plain")
 	if format == "text" || acceptsText {
-		writeText(w, code, word)
+		writeText(w, code, reason)
 		return nil
 	}
 	return a.writeStatus(w, r, code, v)
@@ -95,12 +95,12 @@ func (a *API) localHealthByID(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	h := localHealth{AggregatedStatus: wire.HealthCritical}
-	code, word := http.StatusNotFound, "ServiceId "+id[:min(len(id), 200)]+" not found"
+	code, reason := http.StatusNotFound, "ServiceId "+id[:min(len(id), 200)]+" not found"
 	if s != nil {
 		h = a.healthOf(s)
-		code, word = healthCode[h.AggregatedStatus], h.AggregatedStatus
+		code, reason = healthCode[h.AggregatedStatus], h.AggregatedStatus
 	}
-	return a.writeHealth(w, r, code, word, h)
+	return a.writeHealth(w, r, code, reason, h)
 }
 
 // localHealthByName answers with all services of a name. The status is that of the worst
@@ -112,14 +112,14 @@ func (a *API) localHealthByName(w http.ResponseWriter, r *request) error {
 	}
 	services := a.cfg.Backend.Registry().Services()
 	maps.DeleteFunc(services, func(_ string, s *wire.NodeService) bool { return !wire.SameName(s.Service, name) })
-	code, word := http.StatusNotFound, "ServiceName "+name[:min(len(name), 200)]+" Not Found"
+	code, reason := http.StatusNotFound, "ServiceName "+name[:min(len(name), 200)]+" Not Found"
 	list := []localHealth{}
-	total := wire.HealthPassing
+	worstState := wire.HealthPassing
 	for _, id := range slices.Sorted(maps.Keys(services)) {
 		h := a.healthOf(services[id])
 		list = append(list, h)
-		total = worst(total, h.AggregatedStatus)
-		code, word = healthCode[total], total
+		worstState = worst(worstState, h.AggregatedStatus)
+		code, reason = healthCode[worstState], worstState
 	}
-	return a.writeHealth(w, r, code, word, list)
+	return a.writeHealth(w, r, code, reason, list)
 }

@@ -32,7 +32,7 @@ func (r route) labels() map[string][]metrics.Label {
 
 // measure records the metrics of a request that has been answered. err is the error of the answer, or nil.
 func (a *API) measure(row *compiledRoute, method string, begun time.Time, err error) {
-	metrics.MeasureSinceWithLabels([]string{"api", "http"}, begun, row.measured[method])
+	metrics.MeasureSinceWithLabels([]string{"api", "http"}, begun, row.metricLabels[method])
 	name := counterNames[row.path]
 	if name == "" {
 		return

@@ -25,7 +25,7 @@ type encodedMembers struct {
 	json    []byte
 }
 
-// encode returns the JSON of members. It reuses that of the last call if nothing has
+// encode returns the JSON of members. It reuses the JSON of the last call if nothing has
 // changed.
 func (c *memberCache) encode(members []serf.Member) ([]byte, error) {
 	if e := c.last.Load(); e != nil && slices.EqualFunc(e.members, members, sameMember) {
@@ -50,18 +50,18 @@ func visibleMembers(w http.ResponseWriter, c *acl.Caller, members []serf.Member,
 	if c.SeesAll(acl.Node) {
 		return members
 	}
-	var shown []serf.Member
+	var visible []serf.Member
 	for _, m := range members {
 		node := m.Name
 		if wan {
 			node = strings.TrimSuffix(node, "."+m.Tags["dc"])
 		}
 		if c.May(acl.Node, node, acl.Read) {
-			shown = append(shown, m)
+			visible = append(visible, m)
 		}
 	}
-	markFiltered(w, len(shown) < len(members), c, acl.Node)
-	return shown
+	markFiltered(w, len(visible) < len(members), c, acl.Node)
+	return visible
 }
 
 func (a *API) agentMembers(w http.ResponseWriter, r *request) error {
@@ -70,7 +70,8 @@ func (a *API) agentMembers(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	if r.URL.RawQuery == "" && c.SeesAll(acl.Node) { // the whole LAN pool, whose JSON is cached
-		b, err := a.members.encode(a.cfg.Backend.Members(false))
+		const wan = false
+		b, err := a.members.encode(a.cfg.Backend.Members(wan))
 		if err != nil {
 			return err
 		}
@@ -92,15 +93,15 @@ func (a *API) agentMembers(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	shown := list[:0]
+	matching := list[:0]
 	for i := range list {
 		ok, err := matches(&list[i])
 		if err != nil {
 			return err
 		}
 		if ok {
-			shown = append(shown, list[i])
+			matching = append(matching, list[i])
 		}
 	}
-	return a.writeJSON(w, r, shown)
+	return a.writeJSON(w, r, matching)
 }

@@ -41,22 +41,22 @@ type memory struct {
 	// bodies counts the parts of bodies that have arrived. It is separate from work, and counts no byte before it arrives. So a
 	// client that announces a body and does not send it delays nobody.
 	bodies *rpc.Budget
-	// headers counts large headers, and large forms of the pages. Usual requests need nothing of it, so they go on when it is full.
+	// headers counts large headers, and large forms of the pages. Usual requests do not use this budget, so they work even if it is full.
 	headers *rpc.Budget
 }
 
 func newMemory(cfg *Config) memory {
 	// One address has room for the largest body that the settings permit, also on a small machine.
 	budget := func(largest int64) *rpc.Budget {
-		all := max(cmp.Or(cfg.MaxMemory, maxMemory), 2*largest)
-		return rpc.NewBudget(all/2, all)
+		total := max(cmp.Or(cfg.MaxMemory, maxMemory), 2*largest)
+		return rpc.NewBudget(total/2, total)
 	}
-	value, document := cfg.Data.KVMaxValueSize, max(cfg.Data.TxnMaxReqLen, cfg.MaxBodyBytes, maxBodyBytes)
+	maxValue, maxJSON := cfg.Data.KVMaxValueSize, max(cfg.Data.TxnMaxReqLen, cfg.MaxBodyBytes, maxBodyBytes)
 	headers := max(cmp.Or(cfg.MaxMemory, maxMemory)/4, 4*listener.MaxHeaderCost)
 	return memory{
 		headers: rpc.NewBudget(headers/2, headers),
-		work:    budget(max(valueMemory*value, jsonMemory*document)),
-		bodies:  budget(arrivingMemory * max(largestForm(value), document, maxReportBytes)),
+		work:    budget(max(valueMemory*maxValue, jsonMemory*maxJSON)),
+		bodies:  budget(arrivingMemory * max(largestForm(maxValue), maxJSON, maxReportBytes)),
 	}
 }
 
@@ -86,15 +86,15 @@ func (m *requestMemory) release() {
 // reserve reserves n bytes for the request. It returns an error that names the limit if there is no room.
 func (r *request) reserve(n int) error { return r.growReservation(&r.memory.work, n) }
 
-// growReservation grows the reservation work to n bytes. It returns an error if there is no room.
-func (r *request) growReservation(work *rpc.Reservation, n int) error {
-	err := work.Cover(int64(n))
+// growReservation grows a reservation to n bytes. It returns an error if there is no room.
+func (r *request) growReservation(reservation *rpc.Reservation, n int) error {
+	err := reservation.Cover(int64(n))
 	if err != nil && r.fromOperator() {
 		// Other users of this machine must not lock out its operators, so only the total
 		// limit applies to operators.
-		work.Release()
-		work.Peer = netip.Addr{}
-		err = work.Cover(int64(n))
+		reservation.Release()
+		reservation.Peer = netip.Addr{}
+		err = reservation.Cover(int64(n))
 	}
 	return rpcError(err)
 }
@@ -123,7 +123,7 @@ func (a *API) serveWhenMemoryIsFree(w http.ResponseWriter, r *request) error {
 	r.memory.waited = true
 	// The change that the caller waited for has happened: answer at once.
 	r.q = r.q.without("index", "hash")
-	return a.authorized(w, r)
+	return a.authorizeAndHandle(w, r)
 }
 
 // fromOperator returns whether an operator of this machine sent the request.
@@ -161,19 +161,21 @@ func (r *request) reserveForBody(b []byte) error {
 	if r.row.path == kvPath {
 		return r.awaitMemory(valueMemory * len(b))
 	}
-	lists := longListsSize(b)
-	if body, ok := r.Body.(*limitedBody); ok && lists > jsonMemory*openBodyBytes {
+	listMemory := longListsSize(b)
+	// A small body that needs the memory of a large body also needs the same permission: see unprivilegedBodyBytes.
+	needsWritePermission := listMemory > jsonMemory*unprivilegedBodyBytes
+	if body, ok := r.Body.(*limitedBody); ok && needsWritePermission {
 		if err := body.api.requireSomeWrite(r); err != nil {
 			return err
 		}
 	}
-	return r.awaitMemory(decodedSize(b) + lists)
+	return r.awaitMemory(decodedSize(b) + listMemory)
 }
 
-// longListsSize estimates the memory that the elements of a JSON text need after decodedSize. "{}" can become a struct with dozens of
+// longListsSize estimates the memory that the elements of a JSON text need on top of decodedSize. "{}" can become a struct with dozens of
 // fields, which are all in the message for a server, and each wrong element becomes an error. Usual bodies have too few elements to count.
 func longListsSize(b []byte) int {
-	const object, freeObjects, element, freeElements = 3000, 64, 600, 1024
+	const perObject, freeObjects, perElement, freeElements = 3000, 64, 600, 1024
 	objects, elements, inString := 0, 0, false
 	for i := 0; i < len(b); i++ {
 		switch c := b[i]; {
@@ -187,15 +189,15 @@ func longListsSize(b []byte) int {
 			elements++
 		}
 	}
-	size := object*int64(max(0, objects-freeObjects)) + element*int64(max(0, elements-freeElements))
+	size := perObject*int64(max(0, objects-freeObjects)) + perElement*int64(max(0, elements-freeElements))
 	return int(min(size, maxMemory))
 }
 
 // decodedSize estimates how much memory a JSON text needs when it is decoded into maps and lists. A text that consists mostly of
 // brackets and commas can need 60 times its size.
 func decodedSize(b []byte) int {
-	const text, object, list, element = 3, 400, 64, 128
-	return text*len(b) + object*bytes.Count(b, []byte("{")) + list*bytes.Count(b, []byte("[")) + element*bytes.Count(b, []byte(","))
+	const perByte, perObject, perList, perElement = 3, 400, 64, 128
+	return perByte*len(b) + perObject*bytes.Count(b, []byte("{")) + perList*bytes.Count(b, []byte("[")) + perElement*bytes.Count(b, []byte(","))
 }
 
 // awaitMemory is like reserve. If there is no room, it waits until other requests release memory, for at most waitTimeout.

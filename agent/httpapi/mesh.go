@@ -9,7 +9,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// These routes show the data of Consul's service mesh, which a cluster keeps when it is taken over.
+// These routes show the data of Consul's service mesh, which a cluster keeps when it moves from Consul to Lictor.
+// Lictor has no service mesh, so the data is read-only.
 
 var errNoMesh = failure(http.StatusBadRequest, "%s", wire.ErrNoMesh)
 
@@ -31,13 +32,13 @@ func (a *API) configEntries(w http.ResponseWriter, r *request) error {
 	kind, name, _ := strings.Cut(r.name(), "/")
 	req := &wire.ConfigEntryQuery{Datacenter: r.dc(), Kind: kind, Name: name}
 	if name == "" {
-		reply, err := ask[wire.ConfigEntryList](a, w, r, plain, wire.MethodConfigEntryList, req)
+		reply, err := readFromServers[wire.ConfigEntryList](a, w, r, plainRead, wire.MethodConfigEntryList, req)
 		if err != nil {
 			return a.askOlderServer(w, r, err, kind, "")
 		}
 		return a.writeJSON(w, r, orEmpty(reply.Entries))
 	}
-	reply, err := ask[wire.ConfigEntryReply](a, w, r, plain, wire.MethodConfigEntryGet, req)
+	reply, err := readFromServers[wire.ConfigEntryReply](a, w, r, plainRead, wire.MethodConfigEntryGet, req)
 	switch {
 	case err != nil:
 		return a.askOlderServer(w, r, err, kind, name)
@@ -48,14 +49,14 @@ func (a *API) configEntries(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) intentions(w http.ResponseWriter, r *request) error {
-	reply, err := ask[wire.IndexedIntentions](a, w, r, plain, wire.MethodIntentionList, &wire.IntentionQuery{Datacenter: r.dc()})
+	reply, err := readFromServers[wire.IndexedIntentions](a, w, r, plainRead, wire.MethodIntentionList, &wire.IntentionQuery{Datacenter: r.dc()})
 	if err != nil {
 		return a.askOlderServer(w, r, err, wire.MeshDataIntentions, "")
 	}
 	return a.writeJSON(w, r, orEmpty(reply.Intentions))
 }
 
-// intention answers with the intention that has the ID in the path, or with the one between two services.
+// intention answers with the intention that has the ID in the path, or for /exact with the intention between two services.
 func (a *API) intention(w http.ResponseWriter, r *request) (err error) {
 	req := &wire.IntentionQuery{Datacenter: r.dc()}
 	if r.name() != "exact" {
@@ -66,7 +67,7 @@ func (a *API) intention(w http.ResponseWriter, r *request) (err error) {
 			return err
 		}
 	}
-	reply, err := ask[wire.IndexedIntentions](a, w, r, plain, wire.MethodIntentionGet, req)
+	reply, err := readFromServers[wire.IndexedIntentions](a, w, r, plainRead, wire.MethodIntentionGet, req)
 	if err != nil || len(reply.Intentions) == 0 {
 		return cmp.Or(err, rpcError(wire.ErrNoIntention))
 	}
@@ -102,7 +103,7 @@ func (a *API) intentionMatch(w http.ResponseWriter, r *request) error {
 		match.Entries = append(match.Entries, wire.IntentionService{Namespace: wire.DefaultNamespace, Name: intentionService(name)})
 	}
 	req := &wire.IntentionQuery{Datacenter: r.dc(), Match: match}
-	reply, err := ask[wire.IntentionMatches](a, w, r, plain, wire.MethodIntentionMatch, req)
+	reply, err := readFromServers[wire.IntentionMatches](a, w, r, plainRead, wire.MethodIntentionMatch, req)
 	if err != nil {
 		return err
 	}
@@ -119,7 +120,7 @@ func (a *API) intentionCheck(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	var verdict wire.IntentionVerdict
-	if err := a.readOnce(r, wire.MethodIntentionCheck, &wire.IntentionQuery{Datacenter: r.dc(), Check: ends}, &verdict); err != nil {
+	if err := a.readWithoutIndex(r, wire.MethodIntentionCheck, &wire.IntentionQuery{Datacenter: r.dc(), Check: ends}, &verdict); err != nil {
 		return err
 	}
 	return a.writeJSON(w, r, verdict)
@@ -127,20 +128,20 @@ func (a *API) intentionCheck(w http.ResponseWriter, r *request) error {
 
 func (a *API) caConfiguration(w http.ResponseWriter, r *request) error {
 	var c wire.CAConfiguration
-	if err := a.readOnce(r, wire.MethodConnectCAConfigurationGet, &wire.DCSpecificRequest{Datacenter: r.dc()}, &c); err != nil {
+	if err := a.readWithoutIndex(r, wire.MethodConnectCAConfigurationGet, &wire.DCSpecificRequest{Datacenter: r.dc()}, &c); err != nil {
 		return a.askOlderServer(w, r, err, wire.MeshDataCA, "")
 	}
 	return a.writeJSON(w, r, c)
 }
 
 // askOlderServer repeats a read with wire.MeshDataRequest if err comes from a server that lacks Consul's mesh methods. It returns any
-// other error unchanged. what is a kind of config entry or one of the wire.MeshData constants, and name selects one config entry.
-func (a *API) askOlderServer(w http.ResponseWriter, r *request, err error, what, name string) error {
+// other error unchanged. dataKind is a kind of config entry or one of the wire.MeshData constants, and name selects one config entry.
+func (a *API) askOlderServer(w http.ResponseWriter, r *request, err error, dataKind, name string) error {
 	if !errors.Is(err, wire.ErrMeshDataUnused) && !errors.Is(err, wire.ErrNoMethod) {
 		return err
 	}
-	req := &wire.MeshDataRequest{Datacenter: r.dc(), What: what, Name: name}
-	reply, err := ask[wire.EncodedAnswer](a, w, r, plain, wire.MethodTakeoverMeshData, req)
+	req := &wire.MeshDataRequest{Datacenter: r.dc(), What: dataKind, Name: name}
+	reply, err := readFromServers[wire.EncodedAnswer](a, w, r, plainRead, wire.MethodTakeoverMeshData, req)
 	if err != nil {
 		return err
 	}

@@ -20,7 +20,7 @@ func (a *API) statusPeers(w http.ResponseWriter, r *request) error {
 
 func (a *API) raftConfiguration(w http.ResponseWriter, r *request) error {
 	var reply wire.RaftConfiguration
-	if err := a.readOnce(r, wire.MethodOperatorRaftGetConfiguration, a.ofDatacenter(r), &reply); err != nil {
+	if err := a.readWithoutIndex(r, wire.MethodOperatorRaftGetConfiguration, a.datacenterRequest(r), &reply); err != nil {
 		return err
 	}
 	reply.Servers = orEmpty(reply.Servers)
@@ -40,7 +40,7 @@ func (a *API) raftRemovePeer(w http.ResponseWriter, r *request) error {
 	case req.Address != "":
 		method = wire.MethodOperatorRaftRemovePeerByAddress
 	}
-	return empty(w, a.callServers(r, method, req, &wire.Empty{}))
+	return writeEmpty(w, a.callServers(r, method, req, &wire.Empty{}))
 }
 
 func (a *API) raftTransferLeader(w http.ResponseWriter, r *request) error {
@@ -57,7 +57,7 @@ func (a *API) raftTransferLeader(w http.ResponseWriter, r *request) error {
 // all.
 func (a *API) operatorUsage(w http.ResponseWriter, r *request) error {
 	req := &wire.UsageRequest{Datacenter: r.dc(), Global: r.q.flag("global")}
-	reply, err := ask[wire.UsageResponse](a, w, r, discovery, wire.MethodOperatorUsage, req)
+	reply, err := readFromServers[wire.UsageResponse](a, w, r, discoveryRead, wire.MethodOperatorUsage, req)
 	if err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ func (a *API) operatorUsage(w http.ResponseWriter, r *request) error {
 // operatorFeatures lists the feature gates. This program has none, so it answers like a cluster of Consul
 // whose leader has not set them up. The list never changes: a blocking query waits for all of its time.
 func (a *API) operatorFeatures(w http.ResponseWriter, r *request) error {
-	index, wait, err := a.blocking(r)
+	index, wait, err := a.blockingParams(r)
 	if err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func (a *API) operatorFeatures(w http.ResponseWriter, r *request) error {
 		}
 	}
 	h := w.Header()
-	setMeta(h, plain, &wire.QueryMeta{KnownLeader: true})
+	setMeta(h, plainRead, &wire.QueryMeta{KnownLeader: true})
 	h["X-Consul-Feature-Gates-Uninitialized"] = valueTrue
 	return a.writeJSON(w, r, []struct{}{})
 }
@@ -103,5 +103,5 @@ func (a *API) operatorFeatures(w http.ResponseWriter, r *request) error {
 // takeoverFinish ends the takeover from Consul, so that the cluster may use the features that only Lictor has.
 func (a *API) takeoverFinish(w http.ResponseWriter, r *request) error {
 	req := &wire.FinishTakeoverRequest{Datacenter: r.dc(), WriteRequest: r.withToken()}
-	return empty(w, a.callServers(r, wire.MethodTakeoverFinish, req, nil))
+	return writeEmpty(w, a.callServers(r, wire.MethodTakeoverFinish, req, nil))
 }

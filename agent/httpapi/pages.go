@@ -11,14 +11,17 @@ import (
 	"lictor/agent/services/checks"
 )
 
+// This file hands requests to the web pages (package ui). A page gets its data by calling this API inside the process. The checks that
+// depend on the visitor's browser are made here, before the page runs.
+
 // servePage checks a request for a web page, reads its body, and passes it to Config.Pages. A page that waits for changes in the
 // cluster ends when the agent stops.
 func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
-	// A site that response_headers allows to read the API must not read the pages, which contain the CSRF tokens of their forms.
+	// A site may have CORS access to the API (response_headers). It must not read the pages, which contain CSRF tokens.
 	maps.DeleteFunc(w.Header(), func(name string, _ []string) bool { return strings.HasPrefix(name, "Access-Control-") })
 	// The page's own requests to this API do not carry the visitor's headers, so these checks must be made here.
 	if len(r.Header[checks.Mark]) > 0 {
-		return errCheck
+		return errFromHealthCheck
 	}
 	if a.isCrossSite(r) && r.Header.Get("Sec-Fetch-Mode") != "navigate" { // another site may have links to the pages
 		return errOtherSite
@@ -42,11 +45,11 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return a.explainRefusal(req, err)
 	}
-	form, err := a.reserveForText(r, len(body))
+	formMemory, err := a.reserveForText(r, len(body))
 	if err != nil {
 		return err
 	}
-	defer form.Release()
+	defer formMemory.Release()
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	defer context.AfterFunc(a.stopping, cancel)()
@@ -62,7 +65,8 @@ func (a *API) isPage(path string) bool {
 	return a.cfg.Pages != nil && strings.HasPrefix(path, a.cfg.PagesPath) && !strings.HasPrefix(path, "/v1/") && !a.isProfile(path)
 }
 
-// pageCredential returns the token of a visitor of the web pages: that of the login, that in the headers, or the agent's default token.
+// pageCredential returns the token of a visitor of the web pages. It prefers the token of the visitor's login, then a token in the
+// headers, which a proxy may have set, and then the agent's default token.
 func (a *API) pageCredential(r *http.Request) credential {
 	if a.cfg.PageToken != nil {
 		if secret := a.cfg.PageToken(r); secret != "" {
@@ -79,11 +83,11 @@ func (a *API) pageCredential(r *http.Request) credential {
 const formGrowth = 3
 
 // largestForm returns how many bytes a form with a value of the given size can have.
-func largestForm(value int64) int64 { return formGrowth*value + firstRead }
+func largestForm(value int64) int64 { return formGrowth*value + firstBufferSize }
 
 // isLogin reports whether a request only begins or ends a login on the web pages.
 func (a *API) isLogin(path string) bool {
-	below, ok := strings.CutPrefix(path, a.cfg.PagesPath)
-	isLoginPage := below == "access" || below == "access/logout"
+	page, ok := strings.CutPrefix(path, a.cfg.PagesPath)
+	isLoginPage := page == "access" || page == "access/logout"
 	return a.cfg.Pages != nil && ok && isLoginPage
 }

@@ -26,7 +26,7 @@ var errQueryNotFound = failure(http.StatusNotFound, string(wire.ErrQueryNotFound
 
 func (a *API) queries(w http.ResponseWriter, r *request) error {
 	if r.Method == http.MethodGet {
-		return answerRead(a, w, r, discovery, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.dc()}, appendQueries)
+		return answerRead(a, w, r, discoveryRead, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.dc()}, appendQueries)
 	}
 	id, err := a.queryApply(w, r, wire.QueryCreate, "")
 	if err != nil {
@@ -48,13 +48,13 @@ func (a *API) query(w http.ResponseWriter, r *request) error {
 	switch r.Method {
 	case http.MethodPut:
 		_, err := a.queryApply(w, r, wire.QueryUpdate, name)
-		return empty(w, err)
+		return writeEmpty(w, err)
 	case http.MethodDelete:
 		_, err := a.queryApply(w, r, wire.QueryDelete, name)
-		return empty(w, err)
+		return writeEmpty(w, err)
 	}
 	req := &wire.PreparedQuerySpecificRequest{Datacenter: r.dc(), QueryID: name}
-	reply, err := ask[wire.IndexedPreparedQueries](a, w, r, discovery, wire.MethodPreparedQueryGet, req)
+	reply, err := readFromServers[wire.IndexedPreparedQueries](a, w, r, discoveryRead, wire.MethodPreparedQueryGet, req)
 	if err != nil && !errors.Is(err, wire.ErrQueryNotFound) {
 		return err
 	}
@@ -136,7 +136,7 @@ func queryError(err error) error {
 }
 
 func (a *API) queryExplain(w http.ResponseWriter, r *request, req *wire.PreparedQueryExecuteRequest) error {
-	reply, err := ask[wire.PreparedQueryExplainResponse](a, w, r, discovery, wire.MethodPreparedQueryExplain, req)
+	reply, err := readFromServers[wire.PreparedQueryExplainResponse](a, w, r, discoveryRead, wire.MethodPreparedQueryExplain, req)
 	if err != nil {
 		return queryError(err)
 	}
@@ -144,7 +144,7 @@ func (a *API) queryExplain(w http.ResponseWriter, r *request, req *wire.Prepared
 }
 
 func (a *API) queryExecute(w http.ResponseWriter, r *request, req *wire.PreparedQueryExecuteRequest) error {
-	if err := a.options(r, cacheable, req.Options()); err != nil {
+	if err := a.parseReadOptions(r, cacheableRead, req.Options()); err != nil {
 		return err
 	}
 	execute := fetcher(a, wire.MethodPreparedQueryExecute, a.appendExecuted)
@@ -153,13 +153,14 @@ func (a *API) queryExecute(w http.ResponseWriter, r *request, req *wire.Prepared
 		req.Options().MinQueryIndex = 0 // this request never waits for a change
 		return execute(ctx, req)
 	}
-	return queryError(a.serveRead(w, r, cacheable, read))
+	return queryError(a.serveRead(w, r, cacheableRead, read))
 }
 
 func (a *API) appendExecuted(b []byte, reply *wire.PreparedQueryExecuteResponse) []byte {
 	nodes := wanAll(a.translates(reply.Datacenter), reply.Nodes, wanInstance)
 	b = answers.AppendField(b, `{"Service":`, reply.Service)
-	b = answers.AppendInstances(append(b, `,"Nodes":`...), nodes, false)
+	const onlyPassing = false
+	b = answers.AppendInstances(append(b, `,"Nodes":`...), nodes, onlyPassing)
 	b = answers.AppendField(b, `,"DNS":{"TTL":`, reply.DNS.TTL)
 	b = answers.AppendField(b, `},"Datacenter":`, reply.Datacenter)
 	b = answers.AppendField(b, `,"PeerName":`, reply.PeerName)

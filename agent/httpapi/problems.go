@@ -35,32 +35,32 @@ const (
 //
 // If no server or no leader answers, askProblems returns that as a problem, and not as an error.
 func (a *API) askProblems(ctx context.Context, r *request) (*wire.ServerProblems, error) {
-	brief, cancel := context.WithTimeout(ctx, problemsTimeout)
+	shortCtx, cancel := context.WithTimeout(ctx, problemsTimeout)
 	defer cancel()
 	req := wire.DCSpecificRequest{Datacenter: r.dc()}
 	req.Token, req.From, req.HeadStart = r.token(), r.from, problemsHeadStart
-	reply, err := callLictor[wire.ServerProblems](brief, a, wire.MethodHealthServers, &req)
+	reply, err := callLictor[wire.ServerProblems](shortCtx, a, wire.MethodHealthServers, &req)
 	if errors.Is(err, wire.ErrNoMethod) {
-		reply, err = &wire.ServerProblems{}, a.tryLeader(brief, req)
+		reply, err = &wire.ServerProblems{}, a.tryLeader(shortCtx, req)
 	}
 	if err == nil {
 		return reply, nil
 	}
-	noAnswer := brief.Err() != nil || unanswered(err)
+	noAnswer := shortCtx.Err() != nil || unanswered(err)
 	if !noAnswer || ctx.Err() != nil {
 		return nil, err
 	}
 	if a.serverAnswers(ctx, req) { // a server is reachable, so the failed call has waited for a leader
 		err = wire.ErrNoLeader
 	}
-	return a.noAnswer(ctx, r, err), nil
+	return a.noAnswerProblem(ctx, r, err), nil
 }
 
 // tryLeader makes a small consistent read, which every kind of server has, and which needs a leader with a majority.
 func (a *API) tryLeader(ctx context.Context, req wire.DCSpecificRequest) error {
 	read := wire.NodeSpecificRequest{Datacenter: req.Datacenter, Node: a.cfg.Data.Node, QueryOptions: req.QueryOptions}
 	read.RequireConsistent = true
-	_, err := call[wire.IndexedHealthChecks](ctx, a, wire.MethodHealthNodeChecks, &read)
+	_, err := sendRead[wire.IndexedHealthChecks](ctx, a, wire.MethodHealthNodeChecks, &read)
 	return err
 }
 
@@ -80,17 +80,17 @@ func unanswered(err error) bool {
 	return network || slices.ContainsFunc(kinds, func(kind error) bool { return errors.Is(err, kind) })
 }
 
-// noAnswer returns the problem for a call that has failed with err, reduced to what the caller's token may see.
-func (a *API) noAnswer(ctx context.Context, r *request, err error) *wire.ServerProblems {
+// noAnswerProblem returns the problem for a call that has failed with err, reduced to what the caller's token may see.
+func (a *API) noAnswerProblem(ctx context.Context, r *request, err error) *wire.ServerProblems {
 	p := a.whyNoAnswer(r.dc(), err)
 	p.StopsWrites = true
 	ctx, cancel := context.WithTimeout(ctx, lastResortTimeout)
 	defer cancel()
 	caller, err := a.cfg.Backend.Authorize(ctx, r.token())
-	known := err == nil // without servers, this agent knows only the tokens in its cache
-	sees := func(node string) bool { return known && caller.May(acl.Node, node, acl.Read) }
-	seen, _ := wire.Problems{p}.For(sees, known && caller.May(acl.Operator, "", acl.Read))
-	return &wire.ServerProblems{Problems: seen}
+	tokenIsKnown := err == nil // without servers, this agent knows only the tokens in its cache
+	mayReadNode := func(node string) bool { return tokenIsKnown && caller.May(acl.Node, node, acl.Read) }
+	visible, _ := wire.Problems{p}.For(mayReadNode, tokenIsKnown && caller.May(acl.Operator, "", acl.Read))
+	return &wire.ServerProblems{Problems: visible}
 }
 
 // whyNoAnswer describes why a call to the servers of the datacenter dc has failed with err, and gives advice. For its own datacenter,
@@ -113,7 +113,8 @@ func (a *API) whyNoAnswer(dc string, err error) wire.Problem {
 		return p
 	}
 	someServerAlive := false
-	for _, m := range a.cfg.Backend.Members(false) {
+	const wan = false
+	for _, m := range a.cfg.Backend.Members(wan) {
 		if m.Tags["role"] == wire.ConsulService && m.Status != serf.StatusLeft {
 			p.Others = append(p.Others, m.Name)
 			someServerAlive = someServerAlive || m.Status == serf.StatusAlive

@@ -24,31 +24,31 @@ import (
 // does not exist.
 func fetcher[R any, P withMeta[R]](a *API, method string, encode func([]byte, P) []byte) reads.FetchFunc {
 	return func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
-		reply, err := call[R, P](ctx, a, method, req)
+		reply, err := sendRead[R, P](ctx, a, method, req)
 		if err != nil {
 			return nil, err
 		}
-		got := a.newAnswer(reads.Weight(reply), func(b []byte) []byte { return encode(b, reply) })
-		got.Meta = *reply.Meta()
-		if got.Body == nil {
-			got.Err = errNothing
+		answer := a.newAnswer(reads.Weight(reply), func(b []byte) []byte { return encode(b, reply) })
+		answer.Meta = *reply.Meta()
+		if answer.Body == nil {
+			answer.Err = errEmptyNotFound
 		}
-		return got, nil
+		return answer, nil
 	}
 }
 
 // newAnswer returns an answer with the JSON that encode appends. weight is roughly the number of objects to encode: see reads.Weight.
 func (a *API) newAnswer(weight int, encode func([]byte) []byte) *reads.Answer {
 	const usualObject = 512 // bytes
-	got := &reads.Answer{}
-	a.encode.Run(weight, func() { got.Body = encode(make([]byte, 0, usualObject*min(max(weight, 1), reads.SmallWeight))) })
-	return got
+	answer := &reads.Answer{}
+	a.encode.Run(weight, func() { answer.Body = encode(make([]byte, 0, usualObject*min(max(weight, 1), reads.SmallWeight))) })
+	return answer
 }
 
 // answerRead answers a read with one call of a method. For encode, see fetcher.
 func answerRead[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request, kind readKind, method string, req wire.ReadRequest,
 	encode func([]byte, P) []byte) error {
-	if err := a.options(r, kind, req.Options()); err != nil {
+	if err := a.parseReadOptions(r, kind, req.Options()); err != nil {
 		return err
 	}
 	return a.serveRead(w, r, kind, reads.Read{Name: method, Req: req, Fetch: fetcher(a, method, encode)})
@@ -57,55 +57,55 @@ func answerRead[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request,
 func (a *API) serveRead(w http.ResponseWriter, r *request, kind readKind, read reads.Read) (err error) {
 	a.pace(r, read.Req.Options())
 	worthSharing := func() bool { return r.pacing.IsPaced() || a.shared.IsLarge(r.URL.Path) }
-	var got *reads.Answer
+	var answer *reads.Answer
 	switch {
 	case read.Req.Options().UseCache:
 		return a.serveCached(w, r, read)
 	case !read.Volatile && worthSharing():
-		got, err = a.shared.Fetch(r.Context(), read)
+		answer, err = a.shared.Fetch(r.Context(), read)
 	default:
-		got, err = read.Fetch(r.Context(), read.Req)
+		answer, err = read.Fetch(r.Context(), read.Req)
 	}
 	if err != nil {
-		unknownMeta(w.Header())
+		setUnknownMeta(w.Header())
 		return err
 	}
-	setMeta(w.Header(), kind, &got.Meta)
-	if got.Err != nil {
-		return got.Err
+	setMeta(w.Header(), kind, &answer.Meta)
+	if answer.Err != nil {
+		return answer.Err
 	}
-	a.shared.NoteSize(r.URL.Path, len(got.Body))
-	return a.writeReserved(w, r, got)
+	a.shared.NoteSize(r.URL.Path, len(answer.Body))
+	return a.writeReserved(w, r, answer)
 }
 
 // writeReserved is like writeAnswer, but first reserves memory for a large body. All requests that send the same answer share one
 // reservation. If there is no room, the request has to be served later: see reserveForAnswer.
-func (a *API) writeReserved(w http.ResponseWriter, r *request, got *reads.Answer) error {
-	if r.needsReservation(len(got.Body)) {
+func (a *API) writeReserved(w http.ResponseWriter, r *request, answer *reads.Answer) error {
+	if r.needsReservation(len(answer.Body)) {
 		reserve := func(shared *rpc.Reservation) error {
 			*shared = rpc.Reservation{Budget: r.memory.work.Budget, Peer: r.memory.work.Peer}
-			r.memory.answerSize, r.memory.noRoomForAnswer = len(got.Body), r.growReservation(shared, len(got.Body))
+			r.memory.answerSize, r.memory.noRoomForAnswer = len(answer.Body), r.growReservation(shared, len(answer.Body))
 			return r.memory.noRoomForAnswer
 		}
-		if err := got.Hold(reserve); err != nil {
+		if err := answer.Hold(reserve); err != nil {
 			return err
 		}
-		defer got.Release()
+		defer answer.Release()
 	}
-	return a.writeAnswer(w, r, got)
+	return a.writeAnswer(w, r, answer)
 }
 
 // writeAnswer is like writeEncoded. It stores the compressed body in the answer, so that other requests need not look it up in the
 // compressor.
-func (a *API) writeAnswer(w http.ResponseWriter, r *request, got *reads.Answer) error {
-	if a.pretty(r) || !r.takesGzip(got.Body) {
-		return a.writeEncoded(w, r, http.StatusOK, got.Body)
+func (a *API) writeAnswer(w http.ResponseWriter, r *request, answer *reads.Answer) error {
+	if a.pretty(r) || !r.takesGzip(answer.Body) {
+		return a.writeEncoded(w, r, http.StatusOK, answer.Body)
 	}
 	if err := a.checkRightsUnchanged(r); err != nil {
 		return err
 	}
 	w.Header()["Content-Encoding"] = encodingGzip
-	writeWhole(w, http.StatusOK, got.Compressed(a.compressor.compress))
+	writeWhole(w, http.StatusOK, answer.Compressed(a.compressor.compress))
 	return nil
 }
 
@@ -116,14 +116,14 @@ func (a *API) serveCached(w http.ResponseWriter, r *request, read reads.Read) er
 	if err != nil {
 		return err
 	}
-	got, age, hit, err := a.cache.Get(r.Context(), c.Stamp(), read)
+	answer, age, hit, err := a.cache.Get(r.Context(), c.Stamp(), read)
 	if err != nil {
-		unknownMeta(w.Header())
+		setUnknownMeta(w.Header())
 		return err
 	}
-	setMeta(w.Header(), cacheable, &got.Meta)
+	setMeta(w.Header(), cacheableRead, &answer.Meta)
 	setCacheHeaders(w.Header(), hit, age)
-	return a.writeEncoded(w, r, http.StatusOK, got.Body) // a compressed copy in the answer would not count for reads.CacheBytes
+	return a.writeEncoded(w, r, http.StatusOK, answer.Body) // a compressed copy in the answer would not count for reads.CacheBytes
 }
 
 func setCacheHeaders(h http.Header, hit bool, age time.Duration) {
@@ -146,8 +146,8 @@ func (a *API) joinPacing(r *request, o *wire.QueryOptions) {
 func (a *API) pace(r *request, o *wire.QueryOptions) {
 	a.joinPacing(r, o)
 	if r.pacing.IsPaced() && o.MinQueryIndex > 0 {
-		end := time.Now().Add(o.MaxQueryTime)
+		deadline := time.Now().Add(o.MaxQueryTime)
 		r.pacing.AwaitTurn(r.Context())
-		reads.WaitUntil(o, end)
+		reads.WaitUntil(o, deadline)
 	}
 }

@@ -21,8 +21,8 @@ import (
 
 // Views keeps the instances of services up to date. *views.Set implements it.
 type Views interface {
-	Get(ctx context.Context, of views.Service, after uint64, wait time.Duration) (*views.Revision, error)
-	Queue(of views.Service, after uint64) *views.Ticket
+	Get(ctx context.Context, service views.Service, minIndex uint64, wait time.Duration) (*views.Revision, error)
+	Queue(service views.Service, minIndex uint64) *views.Ticket
 }
 
 // viewable returns whether a view may answer the request. It may answer requests with
@@ -42,39 +42,39 @@ func (a *API) seesInstances(r *request, req *wire.ServiceSpecificRequest) bool {
 		return true
 	}
 	c, err := a.caller(r)
-	here := a.isLocal(req.Datacenter) // rights may differ elsewhere
-	return err == nil && here && c.May(acl.Service, req.ServiceName, acl.Read) && c.SeesAll(acl.Node)
+	inLocalDC := a.isLocal(req.Datacenter) // rights may differ in another datacenter
+	return err == nil && inLocalDC && c.May(acl.Service, req.ServiceName, acl.Read) && c.SeesAll(acl.Node)
 }
 
-// answerViewed answers a request from this agent's view of the service, or parks the request. In both cases it returns true. It returns
+// answerFromView answers a request from this agent's view of the service, or parks the request. In both cases it returns true. It returns
 // false if the view cannot answer. It has then shortened the wait time in req to what is left, and the caller sends req to the servers.
-func (a *API) answerViewed(w http.ResponseWriter, r *request, read reads.Read, req *wire.ServiceSpecificRequest,
-	passing bool) (bool, error) {
+func (a *API) answerFromView(w http.ResponseWriter, r *request, read reads.Read, req *wire.ServiceSpecificRequest,
+	onlyPassing bool) (bool, error) {
 	o := &req.QueryOptions
-	of := views.Service{Datacenter: req.Datacenter, Name: req.ServiceName, Token: r.token()}
-	after, end := o.MinQueryIndex, time.Now().Add(reads.WithJitter(o.MaxQueryTime))
+	service := views.Service{Datacenter: req.Datacenter, Name: req.ServiceName, Token: r.token()}
+	minIndex, deadline := o.MinQueryIndex, time.Now().Add(reads.WithJitter(o.MaxQueryTime))
 	resumed := r.resumed
 	if resumed.End.IsZero() {
 		a.joinPacing(r, o)
 	} else { // the request was parked, and has been paced already
-		end = resumed.End
+		deadline = resumed.End
 	}
-	mayPark := after > 0 && !resumed.Stay && time.Now().Before(end)
-	if mayPark && a.park(w, r, of, after, end) {
+	mayPark := minIndex > 0 && !resumed.Stay && time.Now().Before(deadline)
+	if mayPark && a.park(w, r, service, minIndex, deadline) {
 		return true, nil
 	}
 	r.pacing.AwaitTurn(r.Context())
-	revision, err := a.cfg.Views.Get(r.Context(), of, after, time.Until(end))
+	revision, err := a.cfg.Views.Get(r.Context(), service, minIndex, time.Until(deadline))
 	if r.Context().Err() != nil { // the agent stops: answer now, as if the wait were over
-		// The index 1 with no wait returns the current instances at once.
-		revision, err = a.cfg.Views.Get(context.WithoutCancel(r.Context()), of, 1, 0)
+		const lowestIndex, noWait = 1, 0 // Get returns the current instances at once
+		revision, err = a.cfg.Views.Get(context.WithoutCancel(r.Context()), service, lowestIndex, noWait)
 	}
 	switch {
 	case errors.Is(err, views.ErrBehind):
 		o.MinQueryIndex, o.MaxQueryTime = 0, 0 // the wait is over
 		return false, nil
 	case errors.Is(err, views.ErrNoView):
-		reads.WaitUntil(o, end)
+		reads.WaitUntil(o, deadline)
 		return false, nil
 	case err != nil:
 		return true, err
@@ -88,23 +88,24 @@ func (a *API) answerViewed(w http.ResponseWriter, r *request, read reads.Read, r
 			return true, err
 		}
 	}
-	got := revision.Once(key, func() any { return a.encodeViewed(revision, req, passing) }).(*reads.Answer)
-	if got.Err != nil {
-		unknownMeta(w.Header())
-		return true, got.Err
+	answer := revision.Once(key, func() any { return a.encodeRevision(revision, req, onlyPassing) }).(*reads.Answer)
+	if answer.Err != nil {
+		setUnknownMeta(w.Header())
+		return true, answer.Err
 	}
-	setMeta(w.Header(), cacheable, &wire.QueryMeta{
+	setMeta(w.Header(), cacheableRead, &wire.QueryMeta{
 		Index: revision.Index, KnownLeader: revision.Lost.IsZero(), LastContact: reads.AgeSince(revision.Lost),
 		ConsistencyLevel: "stale", Backend: streamingBackend,
 	})
 	if o.UseCache {
-		setCacheHeaders(w.Header(), true, reads.AgeSince(revision.Lost))
+		const hit = true
+		setCacheHeaders(w.Header(), hit, reads.AgeSince(revision.Lost))
 	}
-	return true, a.writeAnswer(w, r, got)
+	return true, a.writeAnswer(w, r, answer)
 }
 
-// encodeViewed encodes the answer that all requests with the same parameters share.
-func (a *API) encodeViewed(revision *views.Revision, req *wire.ServiceSpecificRequest, passing bool) *reads.Answer {
+// encodeRevision encodes the answer that all requests with the same parameters share.
+func (a *API) encodeRevision(revision *views.Revision, req *wire.ServiceSpecificRequest, onlyPassing bool) *reads.Answer {
 	nodes := revision.Nodes
 	if req.TagFilter || len(req.NodeMetaFilters) > 0 {
 		nodes = nil
@@ -119,11 +120,11 @@ func (a *API) encodeViewed(revision *views.Revision, req *wire.ServiceSpecificRe
 		return &reads.Answer{Err: err}
 	}
 	nodes = wanAll(a.translates(req.Datacenter), nodes, wanInstance)
-	return &reads.Answer{Body: answers.AppendInstances(nil, nodes, passing)}
+	return &reads.Answer{Body: answers.AppendInstances(nil, nodes, onlyPassing)}
 }
 
-// park parks a request that waits for a service until end. It returns false if that is not possible. The handler must then wait itself.
-func (a *API) park(w http.ResponseWriter, r *request, of views.Service, after uint64, end time.Time) bool {
+// park parks a request that waits for a service until deadline. It returns false if that is not possible. The handler must then wait itself.
+func (a *API) park(w http.ResponseWriter, r *request, service views.Service, minIndex uint64, deadline time.Time) bool {
 	if r.head {
 		return false
 	}
@@ -131,11 +132,11 @@ func (a *API) park(w http.ResponseWriter, r *request, of views.Service, after ui
 	if !ok {
 		return false
 	}
-	ticket := a.cfg.Views.Queue(of, after)
+	ticket := a.cfg.Views.Queue(service, minIndex)
 	if ticket == nil && !r.pacing.IsPaced() { // there is neither a change nor a pause to wait for
 		return false
 	}
-	if !parked.Hijack(w, end) {
+	if !parked.Hijack(w, deadline) {
 		ticket.Leave()
 		return false
 	}
@@ -145,6 +146,6 @@ func (a *API) park(w http.ResponseWriter, r *request, of views.Service, after ui
 		t.audit, r.audit = nil, nil
 	}
 	parked.Wait(a.whileCredential(r), ticket, r.pacing)
-	r.pacing = nil // the parked request leaves the group itself
+	r.pacing = nil // the parked request leaves its pacing group itself
 	return true
 }

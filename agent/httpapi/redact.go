@@ -15,7 +15,7 @@ import (
 
 // This file decides what the logs show of a URL. Secrets get into URLs by mistake: people confuse the secret of a token with its
 // accessor ID, search for a secret, misspell a path or a parameter, or use a program for an old release of Consul, whose paths
-// contain secrets.
+// contain secrets. In the names below, "public" means that possible secrets are hidden.
 
 // paramKind says which values of a parameter the logs show.
 type paramKind uint8
@@ -179,8 +179,8 @@ func (a *API) publicError(w *timedWriter, r *http.Request, err error) string {
 			suspects = append(suspects, cmp.Or(strings.ReplaceAll(p.value, " ", "+"), p.name))
 		}
 	}
-	all := strings.ToLower(strings.Join(suspects, " ")) // errors have names of datacenters in lower case
-	return wire.RedactIf(text, func(part string) bool { return strings.Contains(all, strings.ToLower(part)) })
+	suspectText := strings.ToLower(strings.Join(suspects, " ")) // errors have names of datacenters in lower case
+	return wire.RedactIf(text, func(part string) bool { return strings.Contains(suspectText, strings.ToLower(part)) })
 }
 
 // hideStrayToken hides a token in a path or a value. A token gets there if a script confuses ? and & when it appends the token to
@@ -197,10 +197,10 @@ func hideStrayToken(text string) string {
 	return text
 }
 
-// hideAfter keeps the first segments of a path, as many as parts says, and hides the rest.
-func hideAfter(path string, parts int) string {
+// hideAfter keeps the first n segments of a path, and hides the rest.
+func hideAfter(path string, n int) string {
 	end := 0
-	for range parts + 1 {
+	for range n + 1 {
 		i := strings.IndexByte(path[end:], '/')
 		if i < 0 {
 			return path

@@ -19,31 +19,31 @@ func (a *API) meantPath(u *url.URL) *url.URL {
 	}
 	written := u.EscapedPath()
 	parts := strings.Split(written, "/")
-	if slices.Contains(strings.Split(u.Path, "/"), "..") || a.namesRegistered(u.Path) {
+	if slices.Contains(strings.Split(u.Path, "/"), "..") || a.endsInRegisteredID(u.Path) {
 		return nil
 	}
 	clean := "/" + strings.Join(slices.DeleteFunc(parts, func(part string) bool { return part == "" || part == "." }), "/")
 	if strings.HasSuffix(written, "/") && clean != "/" {
 		clean += "/"
 	}
-	to, err := url.Parse(clean)
+	target, err := url.Parse(clean)
 	if err != nil {
 		return nil
 	}
-	lacksFinalSlash := a.router.prefix[to.Path+"/"] != nil || to.Path+"/" == debugPath
-	if a.router.find(to.Path) == nil && lacksFinalSlash {
-		to = &url.URL{Path: to.Path + "/"}
+	lacksFinalSlash := a.router.prefix[target.Path+"/"] != nil || target.Path+"/" == debugPath
+	if a.router.find(target.Path) == nil && lacksFinalSlash {
+		target = &url.URL{Path: target.Path + "/"}
 	}
-	served := a.router.find(to.Path) != nil || a.isProfile(to.Path)
-	if !served || to.Path == u.Path {
+	served := a.router.find(target.Path) != nil || a.isProfile(target.Path)
+	if !served || target.Path == u.Path {
 		return nil
 	}
-	return to
+	return target
 }
 
-// namesRegistered reports whether a path ends in the ID of a service or a check of this agent. Such a path must not be cleaned,
+// endsInRegisteredID reports whether a path ends in the ID of a service or a check of this agent. Such a path must not be cleaned,
 // because IDs such as /app/web and http://web would lose slashes.
-func (a *API) namesRegistered(path string) bool {
+func (a *API) endsInRegisteredID(path string) bool {
 	row := a.router.find(path)
 	if row == nil || !strings.HasPrefix(path, "/v1/agent/") {
 		return false
@@ -55,8 +55,8 @@ func (a *API) namesRegistered(path string) bool {
 }
 
 // redirect leads the client to another path, with the same parameters.
-func (a *API) redirect(w http.ResponseWriter, r *http.Request, to *url.URL) error {
-	if err := a.refuseBlocked(to.Path); err != nil {
+func (a *API) redirect(w http.ResponseWriter, r *http.Request, target *url.URL) error {
+	if err := a.refuseBlocked(target.Path); err != nil {
 		return err
 	}
 	// In /v1/kv/$FOLDER/?recurse, an empty variable must not delete everything.
@@ -69,8 +69,8 @@ func (a *API) redirect(w http.ResponseWriter, r *http.Request, to *url.URL) erro
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {
 		code = http.StatusTemporaryRedirect // after 301, many clients drop the method or the body, and report success
 	}
-	to.RawQuery = r.URL.RawQuery
-	w.Header().Set("Location", to.String())
-	writeText(w, code, "Repeat the request with the path "+to.EscapedPath()+"\n")
+	target.RawQuery = r.URL.RawQuery
+	w.Header().Set("Location", target.String())
+	writeText(w, code, "Repeat the request with the path "+target.EscapedPath()+"\n")
 	return nil
 }

@@ -39,74 +39,73 @@ func (a *API) register(w http.ResponseWriter, r *request, permit func(registrant
 	if err := permit(c); err != nil {
 		return err
 	}
-	return empty(w, registryError(change(c.reg)))
+	return writeEmpty(w, registryError(change(c.reg)))
 }
 
-// service returns the service with an ID, or nil if there is none. It returns an error if the caller lacks the level want for the
+// service returns the service with an ID, or nil if there is none. It returns an error if the caller lacks this access level for the
 // service.
-func (c registrant) service(id string, want acl.Level) (*wire.NodeService, error) {
+func (c registrant) service(id string, level acl.Level) (*wire.NodeService, error) {
 	s, ok := c.reg.Service(id)
 	if !ok {
-		return nil, rpcError(c.RequireService(id, nil, want))
+		return nil, rpcError(c.RequireService(id, nil, level))
 	}
-	return s, rpcError(c.RequireService(id, []string{s.Service}, want))
+	return s, rpcError(c.RequireService(id, []string{s.Service}, level))
 }
 
-// writeService returns an error unless the caller may change the service with this ID. Like the following methods, it only checks
-// rights, and changes nothing.
-func (c registrant) writeService(id string) error {
+// requireServiceWrite returns an error unless the caller may change the service with this ID.
+func (c registrant) requireServiceWrite(id string) error {
 	_, err := c.service(id, acl.Write)
 	return err
 }
 
-// writeCheck is like writeService, for a check.
-func (c registrant) writeCheck(id string) error {
+// requireCheckWrite is like requireServiceWrite, for a check.
+func (c registrant) requireCheckWrite(id string) error {
 	old, ok := c.reg.Check(id)
-	var may bool
+	var allowed bool
 	switch {
 	case !ok: // there is no such check, so a right to write any service, or this node, is enough
-		may = c.MaySome(acl.Service, "", acl.Write) || c.MaySome(acl.Node, c.node, acl.Write)
+		allowed = c.MaySome(acl.Service, "", acl.Write) || c.MaySome(acl.Node, c.node, acl.Write)
 	case old.ServiceID == "":
-		may = c.May(acl.Node, c.node, acl.Write)
+		allowed = c.May(acl.Node, c.node, acl.Write)
 	default:
-		may = c.May(acl.Service, old.ServiceName, acl.Write)
+		allowed = c.May(acl.Service, old.ServiceName, acl.Write)
 	}
-	if !may {
+	if !allowed {
 		return rpcError(c.DenyCheck(id))
 	}
 	return nil
 }
 
-// writeNode returns an error if the caller may not change the checks of this node.
-func (c registrant) writeNode() error {
+// requireNodeWrite returns an error if the caller may not change the checks of this node.
+func (c registrant) requireNodeWrite() error {
 	return rpcError(c.Require(acl.Node, c.node, acl.Write))
 }
 
-// registerService returns an error unless the caller may write svc, and also the service and the checks that svc would replace.
-func (c registrant) registerService(svc *registry.Service) error {
+// authorizeService returns an error unless the caller may write svc, and also the service and the checks that svc would replace.
+func (c registrant) authorizeService(svc *registry.Service) error {
 	if err := c.Require(acl.Service, svc.Service, acl.Write); err != nil {
 		return rpcError(err)
 	}
 	serviceID, checkIDs := svc.IDs()
-	if err := c.writeService(serviceID); err != nil {
+	if err := c.requireServiceWrite(serviceID); err != nil {
 		return err
 	}
 	for _, id := range checkIDs {
-		if err := c.writeCheck(id); err != nil {
+		if err := c.requireCheckWrite(id); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// registerCheck returns an error unless the caller may write the service or the node of def, and also the check that def would replace.
-func (c registrant) registerCheck(def *checks.Definition) error {
-	may := c.writeNode
+// authorizeCheck returns an error unless the caller may write the service or the node of def, and also the check that def would replace.
+func (c registrant) authorizeCheck(def *checks.Definition) error {
+	requireOwnerWrite := c.requireNodeWrite
 	if def.ServiceID != "" {
-		may = func() error { return c.writeService(def.ServiceID) } // the registry refuses a check of an unknown service
+		requireOwnerWrite = func() error { return c.requireServiceWrite(def.ServiceID) } // the registry refuses a check of an unknown service
 	}
-	if err := may(); err != nil {
+	if err := requireOwnerWrite(); err != nil {
 		return err
 	}
-	return c.writeCheck(cmp.Or(def.ID, def.Name))
+	return c.requireCheckWrite(cmp.Or(def.ID, def.Name))
 }

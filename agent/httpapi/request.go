@@ -36,7 +36,7 @@ type request struct {
 }
 
 // params are the query parameters of a request, in their order. Names are case-sensitive.
-// If a parameter is given twice, the first one counts.
+// If a parameter is given twice, the first value is used.
 type params []param
 
 type param struct{ name, value string }
@@ -158,7 +158,7 @@ func (r *request) dc() string {
 // isLocal reports whether a requested datacenter is that of this agent.
 func (a *API) isLocal(dc string) bool { return dc == "" || dc == a.cfg.Data.Datacenter }
 
-// name returns the part of the path after that of the route, decoded once. It may have slashes and percent signs.
+// name returns the part of the path after the route's path, decoded once. It may have slashes and percent signs.
 func (r *request) name() string { return strings.TrimPrefix(r.URL.Path, r.row.path) }
 
 // localOnly returns the value of ?local-only. Unlike other flags, the parameter is off if it has no value.
@@ -178,7 +178,7 @@ const (
 
 // refuseUnsupported returns an error if the request names a namespace, partition, peer or
 // sameness group. This agent has only the default namespace and partition, and ignoring
-// the parameter would answer another question.
+// the parameter would return other data than the client has asked for.
 func refuseUnsupported(p params, h http.Header) error {
 	for _, row := range [...]struct{ header, reason string }{{"X-Consul-Namespace", noNamespaces}, {"X-Consul-Partition", noPartitions}} {
 		if v := h[row.header]; len(v) > 0 && v[0] != "" && v[0] != "default" {
@@ -215,8 +215,8 @@ func (a *API) waitTime(r *request) (time.Duration, error) {
 	return min(cmp.Or(wait, a.cfg.Data.DefaultQueryTime), a.cfg.Data.MaxQueryTime), nil
 }
 
-// blocking returns ?index, or 0 if it was not given, and the waitTime.
-func (a *API) blocking(r *request) (index uint64, wait time.Duration, err error) {
+// blockingParams returns ?index, or 0 if it was not given, and the waitTime.
+func (a *API) blockingParams(r *request) (index uint64, wait time.Duration, err error) {
 	index, err = strconv.ParseUint(cmp.Or(r.q.get("index"), "0"), 10, 64)
 	if err != nil {
 		return 0, 0, failure(http.StatusBadRequest, "Invalid index")

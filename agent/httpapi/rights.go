@@ -11,6 +11,9 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file checks the ACL token of a request. Each route says who makes that check: the servers, this agent before the handler runs,
+// or the handler. access.go has the other check of a route, which looks at the caller's user, machine and certificate.
+
 // AccessControl has the settings of the configuration block acl that the API shows or needs.
 type AccessControl struct {
 	Enabled       bool
@@ -38,7 +41,7 @@ type Tokens interface {
 type right struct {
 	by decider
 	// resource is for agentDecides. A GET request needs the level read, all others need write.
-	// If the resource has names, the name is that of this agent's node.
+	// If the rules for the resource take a name, this agent's node name is used.
 	resource acl.Resource
 }
 
@@ -64,7 +67,7 @@ var (
 	agentRights    = right{agentDecides, acl.Agent}
 	nodeRights     = right{agentDecides, acl.Node}
 	operatorRights = right{agentDecides, acl.Operator}
-	managerRights  = right{agentDecides, acl.ACL}
+	aclRights      = right{agentDecides, acl.ACL}
 )
 
 // authorize returns an error if the token of a request does not permit the route.
@@ -116,18 +119,18 @@ func (a *API) defaultPolicy() []string {
 	return policyAllow
 }
 
-// seesNothing is the header that says that the token may read none of the requested objects. It does not reveal whether such
+// seesNothingHeader is the header that says that the token may read none of the requested objects. It does not reveal whether such
 // objects exist.
-const seesNothing = "X-Lictor-Sees-Nothing"
+const seesNothingHeader = "X-Lictor-Sees-Nothing"
 
 // filteredHeader says that objects are missing in the answer, because the token may not read them.
 const filteredHeader = "X-Consul-Results-Filtered-By-Acls"
 
 // markFiltered sets filteredHeader if someHidden is true, which means that the answer lacks objects that the token may not read. A
-// client that may read no object of the resources gets seesNothing instead, because it must not learn whether any exist.
+// client that may read no object of the resources gets seesNothingHeader instead, because it must not learn whether any exist.
 func markFiltered(w http.ResponseWriter, someHidden bool, c *acl.Caller, resources ...acl.Resource) {
 	if !slices.ContainsFunc(resources, func(res acl.Resource) bool { return c.MaySome(res, "", acl.Read) }) {
-		w.Header()[seesNothing] = valueTrue
+		w.Header()[seesNothingHeader] = valueTrue
 	} else if someHidden {
 		w.Header()[filteredHeader] = valueTrue
 	}

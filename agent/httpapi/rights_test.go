@@ -91,7 +91,7 @@ func TestWhatATokenMustPermit(t *testing.T) {
 			/v1/agent/metrics /v1/agent/metrics/stream /v1/agent/token/`,
 		nodeRights:     `/v1/agent/maintenance`,
 		operatorRights: `/v1/agent/host /v1/agent/force-leave/ /v1/authority /v1/operator/encryption/verify /v1/operator/features`,
-		managerRights:  `/v1/authority/import /v1/acl/templated-policies /v1/acl/templated-policy/name/`,
+		aclRights:      `/v1/authority/import /v1/acl/templated-policies /v1/acl/templated-policy/name/`,
 		byHandler: `/v1/agent/members /v1/agent/services /v1/agent/service/ /v1/agent/service/register /v1/agent/service/deregister/
 			/v1/agent/service/maintenance/ /v1/agent/checks /v1/agent/check/register /v1/agent/check/deregister/ /v1/agent/check/pass/
 			/v1/agent/check/warn/ /v1/agent/check/fail/ /v1/agent/check/update/ /v1/agent/health/service/id/ /v1/agent/health/service/name/

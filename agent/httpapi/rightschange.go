@@ -25,10 +25,10 @@ var errRetired = errors.New("the listener of the request is closed")
 // defaultToken notifies requests without a token when the agent's default token changes. The zero value is ready to use, and is
 // safe for concurrent use.
 type defaultToken struct {
-	mu       sync.Mutex // guards the fields below
-	secret   string
-	lasts    context.Context // ends when secret is replaced
-	replaced context.CancelFunc
+	mu           sync.Mutex // guards the fields below
+	secret       string
+	whileCurrent context.Context // ends when secret is replaced
+	markReplaced context.CancelFunc
 }
 
 // TokensChanged ends the waits of requests without a token, if the agent's default token has changed. whileDefault does that as a side
@@ -42,15 +42,15 @@ func (a *API) whileDefault(secret string) context.Context {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	current, _ := a.cfg.Backend.TokenFor(tokens.Default)
-	if d.lasts == nil || current != d.secret {
-		if d.lasts != nil {
-			d.replaced()
+	if d.whileCurrent == nil || current != d.secret {
+		if d.whileCurrent != nil {
+			d.markReplaced()
 		}
 		d.secret = current
-		d.lasts, d.replaced = context.WithCancel(context.Background())
+		d.whileCurrent, d.markReplaced = context.WithCancel(context.Background())
 	}
 	if secret == d.secret {
-		return d.lasts
+		return d.whileCurrent
 	}
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -71,34 +71,34 @@ func (a *API) whileCredential(r *request) context.Context {
 // is retired.
 func (a *API) serveWaiting(w *timedWriter, r *request) error {
 	original := r.Request
-	ctx, end := context.WithCancelCause(original.Context())
+	ctx, cancel := context.WithCancelCause(original.Context())
 	defer context.AfterFunc(listener.UntilRetired(original), func() {
-		if !r.row.stream && a.stopping.Err() == nil { // if the agent stops, run ends the wait
-			end(errRetired)
+		if !r.row.stream && a.stopping.Err() == nil { // if the agent stops, API.run ends the wait
+			cancel(errRetired)
 		}
 	})()
 	var watching sync.WaitGroup
 	// Two things cancel the handler with errNewRights: a new default token, and new rights of a token that this agent checks itself.
-	stop := context.AfterFunc(a.whileCredential(r), func() { end(errNewRights) })
-	if a.decidesItself(r) {
+	stopWatchingDefault := context.AfterFunc(a.whileCredential(r), func() { cancel(errNewRights) })
+	if a.agentAuthorizes(r) {
 		c, err := a.caller(r)
 		if err != nil {
-			stop()
-			end(nil)
+			stopWatchingDefault()
+			cancel(nil)
 			return a.explainRefusal(r, err)
 		}
 		watched := *r // a copy for the goroutine, because the handler changes r
 		watched.Request = original.WithContext(ctx)
 		watching.Go(func() {
 			if a.awaitNewRights(&watched, c.Stamp()) {
-				end(errNewRights)
+				cancel(errNewRights)
 			}
 		})
 	}
 	r.Request, r.waits = original.WithContext(ctx), true
-	err := a.authorized(w, r)
-	stop()
-	end(nil)
+	err := a.authorizeAndHandle(w, r)
+	stopWatchingDefault()
+	cancel(nil)
 	watching.Wait()
 	r.Request, r.waits = original, false
 	cause := context.Cause(ctx)
@@ -107,29 +107,29 @@ func (a *API) serveWaiting(w *timedWriter, r *request) error {
 	if err == nil || !interrupted || answerHasBegun {
 		return err
 	}
-	return a.decideAgain(w, r)
+	return a.answerWithCurrentRights(w, r)
 }
 
-// decideAgain answers a request at once, with its current rights. It bypasses the cache, which may learn of the new rights a
+// answerWithCurrentRights answers a request at once, with its current rights. It bypasses the cache, which may learn of the new rights a
 // moment later.
-func (a *API) decideAgain(w http.ResponseWriter, r *request) error {
+func (a *API) answerWithCurrentRights(w http.ResponseWriter, r *request) error {
 	if r.sentToken() == "" {
-		now := a.agentCredential()
-		r.secret, r.slot = now.secret, now.slot
+		current := a.agentCredential()
+		r.secret, r.slot = current.secret, current.slot
 	}
 	// Remove the headers that the first attempt may have set.
-	for _, name := range []string{seesNothing, filteredHeader, "X-Cache", "Age"} {
+	for _, name := range []string{seesNothingHeader, filteredHeader, "X-Cache", "Age"} {
 		w.Header().Del(name)
 	}
-	if err := a.permit(r.Request, r.row, r.credential); err != nil {
+	if err := a.checkAccess(r.Request, r.row, r.credential); err != nil {
 		return err
 	}
 	r.q = r.q.without("index", "hash", "cached")
-	return a.authorized(w, r)
+	return a.authorizeAndHandle(w, r)
 }
 
-// decidesItself reports whether this agent authorizes a request, and not the servers.
-func (a *API) decidesItself(r *request) bool {
+// agentAuthorizes reports whether this agent authorizes a request, and not the servers.
+func (a *API) agentAuthorizes(r *request) bool {
 	by := r.row.right.by
 	byAgent := by == agentDecides || by == handlerDecides
 	return a.cfg.Backend.AccessControl().Enabled && byAgent
@@ -151,10 +151,10 @@ func (a *API) awaitNewRights(r *request, stamp uint64) bool {
 	return false
 }
 
-// tokenIsRefused reports whether the token of a request fails one of the two conditions of its route. In report mode, only the first
-// condition can fail: see acceptToken.
+// tokenIsRefused reports whether the token of a request fails checkAccess or authorize. In report mode, only checkAccess can fail: see
+// acceptToken.
 func (a *API) tokenIsRefused(r *request) bool {
-	return wire.RefusedByACLs(a.permit(r.Request, r.row, r.credential)) || wire.RefusedByACLs(a.authorize(r))
+	return wire.RefusedByACLs(a.checkAccess(r.Request, r.row, r.credential)) || wire.RefusedByACLs(a.authorize(r))
 }
 
 // checkRightsUnchanged returns errNewRights if a request has waited, and its answer may have been made with rights that the token

@@ -25,11 +25,11 @@ type route struct {
 }
 
 // named wraps the handler of a route whose path is followed by a name, such as a service ID (see request.name). If the request has no
-// name, the result answers "Missing" and the text what. Otherwise it calls h.
-func named(what string, h handler) handler {
+// name, the answer is "Missing" followed by description. Otherwise h answers.
+func named(description string, h handler) handler {
 	return func(w http.ResponseWriter, r *request) error {
 		if r.name() == "" {
-			return failure(http.StatusBadRequest, "Missing %s", what)
+			return failure(http.StatusBadRequest, "Missing %s", description)
 		}
 		return h(w, r)
 	}
@@ -49,7 +49,7 @@ func named(what string, h handler) handler {
 // The second condition says who checks the ACL token (rights.go):
 //   - noRightNeeded: nobody does.
 //   - byServers, byHandler: the servers do, or the handler does.
-//   - agentRights, nodeRights, operatorRights, managerRights: this agent does, before the handler runs. The token needs a right for the
+//   - agentRights, nodeRights, operatorRights, aclRights: this agent does, before the handler runs. The token needs a right for the
 //     resource agent, node, operator or acl.
 func (a *API) table() []route {
 	get, put, post := []string{http.MethodGet}, []string{http.MethodPut}, []string{http.MethodPost}
@@ -114,15 +114,15 @@ func (a *API) table() []route {
 		{"/v1/config/", []string{http.MethodGet, http.MethodDelete}, anyone, byServers, onlyReading(a.configEntries)},
 		{"/v1/operator/takeover/finish", put, operators, byServers, a.takeoverFinish},
 		{"/v1/authority", get, anyone, operatorRights, a.authorityStatus},
-		{importPath, put, authority, managerRights, a.authorityImport},
-		{"/v1/authority/rotate", put, authority, byServers, a.onServers(changeCA, a.authorityRotate)},
+		{importPath, put, authority, aclRights, a.authorityImport},
+		{"/v1/authority/rotate", put, authority, byServers, a.onlyOnServers(changeCA, a.authorityRotate)},
 		{"/v1/authority/finish", put, authority, byServers, a.authorityFinish},
 		{"/v1/authority/revoke/", put, authority, byServers,
-			named("the name of the node", a.onServers(revokeCertificates, a.authorityRevoke))},
-		{"/v1/authority/join-token", put, authority, byServers, a.onServers(manageJoinTokens, a.joinTokenCreate)},
+			named("the name of the node", a.onlyOnServers(revokeCertificates, a.authorityRevoke))},
+		{"/v1/authority/join-token", put, authority, byServers, a.onlyOnServers(manageJoinTokens, a.joinTokenCreate)},
 		{joinTokenPath, []string{http.MethodDelete}, authority, byServers,
-			named("the ID of the join token", a.onServers(manageJoinTokens, a.joinTokenRevoke))},
-		{"/v1/authority/join-tokens", get, authority, byServers, a.onServers(manageJoinTokens, a.joinTokens)},
+			named("the ID of the join token", a.onlyOnServers(manageJoinTokens, a.joinTokenRevoke))},
+		{"/v1/authority/join-tokens", get, authority, byServers, a.onlyOnServers(manageJoinTokens, a.joinTokens)},
 		{leafPath, get, local, byHandler, named("service name", a.caLeaf)},
 
 		{"/v1/session/create", put, anyone, byServers, a.sessionCreate},
@@ -147,7 +147,7 @@ func (a *API) table() []route {
 
 		{keyringPath, []string{http.MethodGet, http.MethodPost, http.MethodPut, http.MethodDelete}, secrets, byServers, a.operatorKeyring},
 		{rotateKeyPath, put, operators, byServers, a.keyringRotate},
-		{"/v1/operator/evict/", put, authority, byServers, named("the name of the node", a.onServers(shutOut, a.evict))},
+		{"/v1/operator/evict/", put, authority, byServers, named("the name of the node", a.onlyOnServers(shutOut, a.evict))},
 		{"/v1/operator/encryption/verify", put, operators, operatorRights, a.encryptionVerify},
 		{"/v1/operator/raft/configuration", get, anyone, byServers, a.raftConfiguration},
 		{"/v1/operator/raft/peer", []string{http.MethodDelete}, operators, byServers, a.raftRemovePeer},
@@ -179,18 +179,18 @@ type compiledRoute struct {
 	allow   []string // value of the Allow header
 	limit   int64    // maximum size of a body in bytes; negative for no limit
 	setting string   // setting that changes the limit
-	stream  bool     // the answer has no end
+	stream  bool     // the answer is an endless stream
 
 	// limitAfterCut is set for routes whose body may have the outputs of checks, and is 0 for all others. Such a body may be as
 	// large as limit when it arrives, and must fit into limitAfterCut after cutOutputs has shortened the outputs.
 	limitAfterCut int64
 
-	measured map[string][]metrics.Label // labels of its metrics, by method
+	metricLabels map[string][]metrics.Label // labels of its metrics, by method
 }
 
 func (a *API) compile(r route) *compiledRoute {
 	c := &compiledRoute{
-		route: r, allow: []string{allow(r)}, limit: a.cfg.MaxBodyBytes, setting: "limits.http_max_request_body_size", measured: r.labels(),
+		route: r, allow: []string{allow(r)}, limit: a.cfg.MaxBodyBytes, setting: "limits.http_max_request_body_size", metricLabels: r.labels(),
 	}
 	switch r.path {
 	case kvPath:
@@ -219,7 +219,7 @@ const (
 // "%2F%2F", ".." and ";x" are part of a name and have no special meaning. See also meantPath.
 type router struct {
 	exact  map[string]*compiledRoute
-	prefix map[string]*compiledRoute // by path; the longest match counts
+	prefix map[string]*compiledRoute // by path; the longest match wins
 	depth  int                       // number of slashes in the longest prefix
 }
 

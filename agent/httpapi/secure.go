@@ -9,32 +9,36 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file has the routes that show, test and change how the cluster encrypts.
+// This file has the routes that show, test and change how the cluster encrypts. "lictor secure" moves a cluster through the
+// steps plain, ready, sending and strict. The target is the step at which the cluster is to stop.
 
 // agentEncryption answers with this agent's encryption, and its latest failures with peers.
 func (a *API) agentEncryption(w http.ResponseWriter, r *request) error {
-	return a.writeEncryption(w, r, wire.EncryptionRequest{}, true)
+	const thisAgentOnly = true
+	return a.writeEncryption(w, r, wire.EncryptionRequest{}, thisAgentOnly)
 }
 
 // operatorEncryption answers with the encryption of the agents in all datacenters, in one
 // with ?dc, or in this agent's own with ?local-only.
 func (a *API) operatorEncryption(w http.ResponseWriter, r *request) error {
-	local, err := r.localOnly()
+	localOnly, err := r.localOnly()
 	if err != nil {
 		return err
 	}
-	return a.writeEncryption(w, r, wire.EncryptionRequest{Datacenter: r.dc(), LocalOnly: local, WriteRequest: r.withToken()}, false)
+	const thisAgentOnly = false
+	req := wire.EncryptionRequest{Datacenter: r.dc(), LocalOnly: localOnly, WriteRequest: r.withToken()}
+	return a.writeEncryption(w, r, req, thisAgentOnly)
 }
 
-// writeEncryption answers with the encryption of this agent alone if self is true. Otherwise it answers for the agents that req
+// writeEncryption answers with the encryption of this agent alone if thisAgentOnly is set. Otherwise it answers for the agents that req
 // selects, and adds the latest result of "encryption verify".
-func (a *API) writeEncryption(w http.ResponseWriter, r *request, req wire.EncryptionRequest, self bool) error {
-	status, err := a.cfg.Backend.Encryption(r.Context(), req, self)
+func (a *API) writeEncryption(w http.ResponseWriter, r *request, req wire.EncryptionRequest, thisAgentOnly bool) error {
+	status, err := a.cfg.Backend.Encryption(r.Context(), req, thisAgentOnly)
 	if err != nil {
 		return rpcError(err)
 	}
 	var verified *proof.Outcome
-	if !self {
+	if !thisAgentOnly {
 		verified = a.cfg.Proofs.Of(wire.Fold(cmp.Or(req.Datacenter, a.cfg.Data.Datacenter)))
 	}
 	return a.writeJSON(w, r, struct {
@@ -96,30 +100,34 @@ func (a *API) operatorSecure(w http.ResponseWriter, r *request) error {
 		summaries := convert(status.Datacenters, func(dc wire.SecureProgress) wire.SecureSummary { return dc.Summary() })
 		return a.writeJSON(w, r, SecureStatus{summaries})
 	}
-	return a.setSecure(w, r, false)
+	const allowLower = false
+	return a.setSecure(w, r, allowLower)
 }
 
 // secureLower sets a target that may be lower than what the cluster has reached.
-func (a *API) secureLower(w http.ResponseWriter, r *request) error { return a.setSecure(w, r, true) }
+func (a *API) secureLower(w http.ResponseWriter, r *request) error {
+	const allowLower = true
+	return a.setSecure(w, r, allowLower)
+}
 
-// setSecure sends the target in the body to the servers. lower permits a target below the step that the cluster has reached.
-func (a *API) setSecure(w http.ResponseWriter, r *request, lower bool) error {
+// setSecure sends the target in the body to the servers. allowLower permits a target below the step that the cluster has reached.
+func (a *API) setSecure(w http.ResponseWriter, r *request, allowLower bool) error {
 	var body struct {
 		Target, API string
 		Except      []string
 		Hold        bool
 	}
-	req := &wire.SecureSetRequest{Datacenter: r.dc(), Lower: lower, WriteRequest: r.withToken()}
+	req := &wire.SecureSetRequest{Datacenter: r.dc(), Lower: allowLower, WriteRequest: r.withToken()}
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
 	}
 	req.Except, req.Hold = body.Except, body.Hold
 	if body.API != "" {
-		decided, known := wire.ParseSecureAPI(body.API)
+		apiMode, known := wire.ParseSecureAPI(body.API)
 		if !known {
 			return failure(http.StatusBadRequest, "API must be own, https or only-https")
 		}
-		req.API = &decided
+		req.API = &apiMode
 	}
 	req.Target = wire.ParseSecureStep(body.Target)
 	if req.Target == wire.SecureUnknown && !req.Hold {

@@ -24,7 +24,7 @@ import (
 //   - dispatch makes the checks that need no route (admit), and finds the route.
 //   - serve checks the method, and who the caller is (access.go).
 //   - run checks the parameters, applies the limits, and prepares a request that waits for a change.
-//   - authorized checks the token (rights.go), and calls the handler.
+//   - authorizeAndHandle checks the token (rights.go), and calls the handler.
 
 // serveHTTP answers every request. It sets the deadlines, and writes the debug log and the audit log.
 func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
@@ -59,12 +59,12 @@ func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
 		}
 		defer done()
 	}
-	header, err := a.reserveForText(r, headerSize(r))
+	headerReservation, err := a.reserveForText(r, headerSize(r))
 	if err != nil {
 		writeError(w, err)
 		return
 	}
-	defer header.Release()
+	defer headerReservation.Release()
 	if err := a.dispatch(w, r); err != nil {
 		writeText(w, statusOf(err), a.publicError(w, r, err))
 	}
@@ -76,8 +76,8 @@ func (a *API) dispatch(w *timedWriter, r *http.Request) error {
 	if err := a.admit(r, path); err != nil {
 		return err
 	}
-	if to := a.meantPath(r.URL); to != nil {
-		return a.redirect(w, r, to)
+	if target := a.meantPath(r.URL); target != nil {
+		return a.redirect(w, r, target)
 	}
 	switch row := a.router.find(path); {
 	case row != nil:
@@ -158,7 +158,8 @@ func (a *API) admit(r *http.Request, path string) error {
 		return nil
 	}
 	containsClient := func(p netip.Prefix) bool { return p.Contains(remoteAddr(r)) }
-	if allowed := a.cfg.AllowWriteHTTPFrom; len(allowed) > 0 && !a.isLogin(path) && !slices.ContainsFunc(allowed, containsClient) {
+	isRestricted := len(a.cfg.AllowWriteHTTPFrom) > 0 && !a.isLogin(path)
+	if isRestricted && !slices.ContainsFunc(a.cfg.AllowWriteHTTPFrom, containsClient) {
 		return failure(http.StatusForbidden, "Access is restricted")
 	}
 	if a.isCrossSite(r) && !a.siteMayWrite(r) {
@@ -195,12 +196,12 @@ func (a *API) serve(w *timedWriter, r *http.Request, row *compiledRoute) error {
 	switch {
 	case r.Method == http.MethodOptions:
 		h["Allow"] = row.allow
-		return empty(w, nil)
+		return writeEmpty(w, nil)
 	case !slices.Contains(row.methods, r.Method):
 		h["Allow"] = row.allow
 		return notAllowed(r.Method)
 	}
-	if err := a.permit(r, row, a.parse(w, r).credential); err != nil {
+	if err := a.checkAccess(r, row, a.parse(w, r).credential); err != nil {
 		return err
 	}
 	if a.cfg.Data.TranslateWAN {
@@ -253,14 +254,16 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 	if req.mayWait() && req.isRead() {
 		err = a.serveWaiting(w, req)
 		// The stop of the agent may have cancelled a call that is not the wait itself, such as the first read for the cache.
-		if errors.Is(err, context.Canceled) && a.stopping.Err() != nil && !row.stream && w.status == 0 {
-			brief, cancel := context.WithTimeout(r.Context(), a.cfg.DrainTimeout/2)
+		cancelledByStop := errors.Is(err, context.Canceled) && a.stopping.Err() != nil
+		answerHasBegun := w.status != 0
+		if cancelledByStop && !row.stream && !answerHasBegun {
+			shortCtx, cancel := context.WithTimeout(r.Context(), a.cfg.DrainTimeout/2)
 			defer cancel()
-			req.Request = r.WithContext(brief)
-			err = a.decideAgain(w, req)
+			req.Request = r.WithContext(shortCtx)
+			err = a.answerWithCurrentRights(w, req)
 		}
 	} else {
-		err = a.authorized(w, req)
+		err = a.authorizeAndHandle(w, req)
 	}
 	if req.memory.noRoomForAnswer == nil {
 		return err
@@ -272,8 +275,8 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 	return a.serveWhenMemoryIsFree(w, req)
 }
 
-// authorized calls the handler of a route if the token of the request permits that.
-func (a *API) authorized(w http.ResponseWriter, r *request) error {
+// authorizeAndHandle calls the handler of a route if the token of the request permits that.
+func (a *API) authorizeAndHandle(w http.ResponseWriter, r *request) error {
 	err := a.authorize(r)
 	if err == nil {
 		err = r.row.serve(w, r)

@@ -19,8 +19,8 @@ import (
 	"lictor/rpc/wire/answers"
 )
 
-// shownService returns a service of this agent in the format of the API, which the client module defines.
-func (a *API) shownService(s *wire.NodeService) *api.AgentService {
+// apiService returns a service of this agent in the format of the API, which the client module defines.
+func (a *API) apiService(s *wire.NodeService) *api.AgentService {
 	w := s.WeightsOrDefault()
 	out := &api.AgentService{
 		Kind: api.ServiceKind(s.Kind), ID: s.ID, Service: s.Service, Tags: orEmpty(s.Tags), Meta: s.Meta,
@@ -47,9 +47,9 @@ func (a *API) shownService(s *wire.NodeService) *api.AgentService {
 // for a change can move between the two kinds of agents and does not see a change that
 // never happened. Tags in the client module define which fields are part of the hash.
 func setContentHash(s *api.AgentService) error {
-	known := *s
-	known.CreateIndex, known.ModifyIndex, known.ContentHash = 0, 0, ""
-	sum, err := hashstructure.Hash(known, nil)
+	hashed := *s
+	hashed.CreateIndex, hashed.ModifyIndex, hashed.ContentHash = 0, 0, ""
+	sum, err := hashstructure.Hash(hashed, nil)
 	s.ContentHash = strconv.FormatUint(sum, 16)
 	return err
 }
@@ -69,13 +69,13 @@ func (a *API) agentServices(w http.ResponseWriter, r *request) error {
 			someHidden = true
 			continue
 		}
-		shown := a.shownService(s)
-		ok, err := matches(shown)
+		service := a.apiService(s)
+		ok, err := matches(service)
 		if err != nil {
 			return err
 		}
 		if ok {
-			out[id] = shown
+			out[id] = service
 		}
 	}
 	markFiltered(w, someHidden, c, acl.Service)
@@ -90,7 +90,7 @@ func (a *API) agentService(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	known := r.q.get("hash")
+	clientHash := r.q.get("hash")
 	ctx, cancel := context.WithTimeout(r.Context(), reads.WithJitter(wait))
 	defer cancel()
 	for {
@@ -106,19 +106,19 @@ func (a *API) agentService(w http.ResponseWriter, r *request) error {
 		if s == nil {
 			return failure(http.StatusNotFound, "unknown service ID: %.200s", id)
 		}
-		shown := a.shownService(s)
-		if err := setContentHash(shown); err != nil {
+		service := a.apiService(s)
+		if err := setContentHash(service); err != nil {
 			return err
 		}
-		if known != "" && known == shown.ContentHash {
+		if clientHash != "" && clientHash == service.ContentHash {
 			select {
 			case <-changed:
 				continue
 			case <-ctx.Done():
 			}
 		}
-		w.Header().Set("X-Consul-ContentHash", shown.ContentHash)
-		return a.writeJSON(w, r, shown)
+		w.Header().Set("X-Consul-ContentHash", service.ContentHash)
+		return a.writeJSON(w, r, service)
 	}
 }
 
@@ -150,14 +150,14 @@ func (a *API) serviceRegister(w http.ResponseWriter, r *request) error {
 	for _, d := range svc.Checks {
 		d.Token = ""
 	}
-	return a.register(w, r, func(c registrant) error { return c.registerService(svc) }, func(reg *registry.Registry) error {
+	return a.register(w, r, func(c registrant) error { return c.authorizeService(svc) }, func(reg *registry.Registry) error {
 		return reg.RegisterService(svc, r.q.flag("replace-existing-checks"))
 	})
 }
 
 func (a *API) serviceDeregister(w http.ResponseWriter, r *request) error {
 	id := r.name()
-	return a.register(w, r, func(c registrant) error { return c.writeService(id) }, func(reg *registry.Registry) error {
+	return a.register(w, r, func(c registrant) error { return c.requireServiceWrite(id) }, func(reg *registry.Registry) error {
 		return reg.DeregisterService(id)
 	})
 }
@@ -181,7 +181,7 @@ func (a *API) serviceMaintenance(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	return a.register(w, r, func(c registrant) error { return c.writeService(id) }, func(reg *registry.Registry) error {
+	return a.register(w, r, func(c registrant) error { return c.requireServiceWrite(id) }, func(reg *registry.Registry) error {
 		return reg.ServiceMaintenance(id, on, r.q.get("reason"), r.sentToken())
 	})
 }
@@ -191,5 +191,5 @@ func (a *API) agentMaintenance(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	return empty(w, registryError(a.cfg.Backend.Registry().NodeMaintenance(on, r.q.get("reason"), r.sentToken())))
+	return writeEmpty(w, registryError(a.cfg.Backend.Registry().NodeMaintenance(on, r.q.get("reason"), r.sentToken())))
 }

@@ -61,7 +61,7 @@ func (a *API) sessionCreate(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	// By default a session ends when its node fails. A client turns that off with an empty list in NodeChecks or in Checks.
+	// By default a session is invalidated when its node fails. A client turns that off with an empty list in NodeChecks or in Checks.
 	hasEmptyChecks := body.Checks != nil && len(body.Checks) == 0
 	if body.NodeChecks == nil && !hasEmptyChecks {
 		body.NodeChecks = []string{wire.SerfHealth}
@@ -81,16 +81,16 @@ func (a *API) sessionDestroy(w http.ResponseWriter, r *request) error {
 	req := &wire.SessionRequest{
 		Datacenter: r.dc(), Op: wire.SessionDestroy, Session: wire.Session{ID: r.name()}, WriteRequest: r.withToken(),
 	}
-	return a.confirm(w, r, wire.MethodSessionApply, req, new(string))
+	return a.callAndConfirm(w, r, wire.MethodSessionApply, req, new(string))
 }
 
-// ofSession returns a request about the session in the path.
-func (r *request) ofSession() *wire.SessionSpecificRequest {
+// sessionRequest returns a request about the session in the path.
+func (r *request) sessionRequest() *wire.SessionSpecificRequest {
 	return &wire.SessionSpecificRequest{Datacenter: r.dc(), SessionID: r.name(), Session: r.name()}
 }
 
 func (a *API) sessionRenew(w http.ResponseWriter, r *request) error {
-	req := r.ofSession()
+	req := r.sessionRequest()
 	r.putToken(req)
 	reply := &wire.IndexedSessions{}
 	if err := a.callServers(r, wire.MethodSessionRenew, req, reply); err != nil {
@@ -107,13 +107,13 @@ func appendSessions(b []byte, reply *wire.IndexedSessions) []byte {
 }
 
 func (a *API) sessionInfo(w http.ResponseWriter, r *request) error {
-	return answerRead(a, w, r, plain, wire.MethodSessionGet, r.ofSession(), appendSessions)
+	return answerRead(a, w, r, plainRead, wire.MethodSessionGet, r.sessionRequest(), appendSessions)
 }
 
 func (a *API) sessionList(w http.ResponseWriter, r *request) error {
-	return answerRead(a, w, r, plain, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.dc()}, appendSessions)
+	return answerRead(a, w, r, plainRead, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.dc()}, appendSessions)
 }
 
 func (a *API) sessionNode(w http.ResponseWriter, r *request) error {
-	return answerRead(a, w, r, plain, wire.MethodSessionNodeSessions, r.ofNode(), appendSessions)
+	return answerRead(a, w, r, plainRead, wire.MethodSessionNodeSessions, r.nodeRequest(), appendSessions)
 }

@@ -20,7 +20,7 @@ func (a *API) snapshot(w http.ResponseWriter, r *request) error {
 	req := &wire.SnapshotRequest{Datacenter: r.dc(), Token: r.token(), From: r.from, Op: wire.SnapshotSave}
 	if r.Method == http.MethodPut {
 		req.Op, req.RestoreACL = wire.SnapshotRestore, r.q.flag("acl")
-		body := &pacedBody{body: r.Body, rc: http.NewResponseController(w), timeout: a.cfg.StallTimeout}
+		body := &timedBody{body: r.Body, rc: http.NewResponseController(w), timeout: a.cfg.StallTimeout}
 		resp, emptyStream, err := a.cfg.Backend.Snapshot(r.Context(), req, body)
 		if err != nil {
 			refuseUpload(w, r, a.explainRefusal(r, rpcError(err)))
@@ -31,20 +31,20 @@ func (a *API) snapshot(w http.ResponseWriter, r *request) error {
 			report, _ := json.Marshal(resp.Restored) // cannot fail: the report has only texts and numbers
 			w.Header().Set(wire.RestoreHeader, string(report))
 		}
-		return empty(w, nil)
+		return writeEmpty(w, nil)
 	}
 	var o wire.QueryOptions
-	if err := a.options(r, plain, &o); err != nil {
+	if err := a.parseReadOptions(r, plainRead, &o); err != nil {
 		return err
 	}
 	req.AllowStale = o.AllowStale
 	resp, archive, err := a.cfg.Backend.Snapshot(r.Context(), req, nil)
 	if err != nil {
-		unknownMeta(w.Header())
+		setUnknownMeta(w.Header())
 		return rpcError(err)
 	}
 	defer archive.Close()
-	setMeta(w.Header(), plain, &resp.QueryMeta)
+	setMeta(w.Header(), plainRead, &resp.QueryMeta)
 	a.sendSnapshot(w, r, "application/x-gzip", archive)
 	return nil
 }
@@ -111,15 +111,15 @@ func refuseUpload(w http.ResponseWriter, r *request, cause error) {
 	io.Copy(io.Discard, r.Body)
 }
 
-// pacedBody is a body without a size limit. The timeout applies to each part of it and
+// timedBody is a body without a size limit. The timeout applies to each part of it and
 // not to the whole.
-type pacedBody struct {
+type timedBody struct {
 	body    io.Reader
 	rc      *http.ResponseController
 	timeout time.Duration
 }
 
-func (b *pacedBody) Read(p []byte) (int, error) {
+func (b *timedBody) Read(p []byte) (int, error) {
 	b.rc.SetReadDeadline(time.Now().Add(b.timeout))
 	n, err := b.body.Read(p)
 	if err != nil {

@@ -41,9 +41,9 @@ func wanServiceNode(s *wire.ServiceNode) *wire.ServiceNode {
 	return &c
 }
 
-// wanAll calls translate for each element of list if on is true.
-func wanAll[T any](on bool, list []T, translate func(T) T) []T {
-	if !on {
+// wanAll returns list with each element translated if useWAN is true, and otherwise list itself.
+func wanAll[T any](useWAN bool, list []T, translate func(T) T) []T {
+	if !useWAN {
 		return list
 	}
 	return convert(list, translate)
@@ -54,8 +54,8 @@ func wanInstance(i wire.CheckServiceNode) wire.CheckServiceNode {
 	return i
 }
 
-func wanNodeServices(on bool, n *wire.NodeServices) *wire.NodeServices {
-	if !on || n == nil {
+func wanNodeServices(useWAN bool, n *wire.NodeServices) *wire.NodeServices {
+	if !useWAN || n == nil {
 		return n
 	}
 	c := &wire.NodeServices{Node: wanNode(n.Node), Services: maps.Clone(n.Services)}

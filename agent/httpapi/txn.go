@@ -27,7 +27,7 @@ type txnBody struct {
 		Value              []byte
 		Flags              uint64
 		Index              *uint64 // the index for check-and-set
-		// A client may send back a key as it has read it. Such a key has the following fields, and its ModifyIndex counts if
+		// A client may send back a key as it has read it. Such a key has the following fields, and its ModifyIndex is used if
 		// Index is missing.
 		ModifyIndex            *uint64
 		LockIndex, CreateIndex ignored
@@ -53,32 +53,32 @@ type txnBody struct {
 // op converts b to the operation that the servers take. It returns an error unless exactly one field of b is set.
 func (b *txnBody) op() (*wire.TxnOp, error) {
 	op := &wire.TxnOp{}
-	n := 0
+	fieldsSet := 0
 	if kv := b.KV; kv != nil {
 		op.KV = &wire.TxnKVOp{Verb: wire.KVOp(kv.Verb), DirEnt: wire.DirEntry{
 			Key: kv.Key, Value: kv.Value, Flags: kv.Flags, Session: kv.Session,
 			RaftIndex: wire.RaftIndex{ModifyIndex: *cmp.Or(kv.Index, kv.ModifyIndex, new(uint64))},
 		}}
-		n++
+		fieldsSet++
 	}
 	if node := b.Node; node != nil {
 		op.Node = &wire.TxnNodeOp{Verb: node.Verb, Node: node.Node}
-		n++
+		fieldsSet++
 	}
 	if svc := b.Service; svc != nil {
 		op.Service = &wire.TxnServiceOp{Verb: svc.Verb, Node: svc.Node, Service: *svc.Service.service()}
-		n++
+		fieldsSet++
 	}
 	if check := b.Check; check != nil {
 		op.Check = &wire.TxnCheckOp{Verb: check.Verb, Check: check.Check}
-		n++
+		fieldsSet++
 	}
 	if session := b.Session; session != nil {
 		op.Session = &wire.TxnSessionOp{Verb: session.Verb, Session: wire.Session{ID: session.Session.ID}}
-		n++
+		fieldsSet++
 	}
-	if n != 1 {
-		return nil, fmt.Errorf("it must have one of KV, Node, Service, Check and Session, it has %d", n)
+	if fieldsSet != 1 {
+		return nil, fmt.Errorf("it must have one of KV, Node, Service, Check and Session, it has %d", fieldsSet)
 	}
 	return op, nil
 }
@@ -136,7 +136,7 @@ func decodeOps(b []byte) (ops []*wire.TxnOp, err error) {
 	for i, v := range list {
 		var body txnBody
 		var op *wire.TxnOp
-		err := forClients(decode.Into(v, &body))
+		err := inConsulWording(decode.Into(v, &body))
 		if err == nil {
 			op, err = body.op()
 		}
@@ -170,14 +170,15 @@ func (a *API) txn(w http.ResponseWriter, r *request) error {
 			a.limitOutputs(&op.Check.Check)
 		}
 		mayCreateKey := op.KV != nil && slices.Contains([]wire.KVOp{wire.KVSet, wire.KVCAS, wire.KVLock}, op.KV.Verb)
-		if mayCreateKey && op.KV.DirEnt.Key != "" { // the servers judge an empty key
+		if mayCreateKey && op.KV.DirEnt.Key != "" { // the servers check an empty key
 			if err := a.checkKey(op.KV.DirEnt.Key); err != nil {
 				return err
 			}
 		}
 	}
 	if readOnly {
-		reply, err := ask[wire.TxnReadResponse](a, w, r, plain, wire.MethodTxnRead, &wire.TxnReadRequest{Datacenter: r.dc(), Ops: ops})
+		req := &wire.TxnReadRequest{Datacenter: r.dc(), Ops: ops}
+		reply, err := readFromServers[wire.TxnReadResponse](a, w, r, plainRead, wire.MethodTxnRead, req)
 		if err != nil {
 			return err
 		}

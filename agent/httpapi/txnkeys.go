@@ -36,7 +36,7 @@ type opScanner struct {
 	failed bool
 }
 
-// op reads an operation. If a field comes twice, the last one counts, as in encoding/json.
+// op reads an operation. If a field comes twice, the last value wins, as in encoding/json.
 func (s *opScanner) op() (kv *wire.TxnKVOp) {
 	s.expect("{")
 	for more := true; more; more = s.accept(",") {

@@ -13,18 +13,18 @@ import (
 // This file has the routes under /v1/internal/ui, which sum up the catalog for web pages. The pages themselves are in package ui.
 
 func (a *API) uiNodes(w http.ResponseWriter, r *request) error {
-	return answerRead(a, w, r, plain, wire.MethodInternalNodeDump, a.ofDatacenter(r), func(b []byte, reply *wire.IndexedNodeDump) []byte {
+	return answerRead(a, w, r, plainRead, wire.MethodInternalNodeDump, a.datacenterRequest(r), func(b []byte, reply *wire.IndexedNodeDump) []byte {
 		return answers.AppendList(b, reply.Dump, answers.AppendNodeInfo)
 	})
 }
 
 func (a *API) uiNode(w http.ResponseWriter, r *request) error {
-	reply, err := ask[wire.IndexedNodeDump](a, w, r, plain, wire.MethodInternalNodeInfo, r.ofNode())
+	reply, err := readFromServers[wire.IndexedNodeDump](a, w, r, plainRead, wire.MethodInternalNodeInfo, r.nodeRequest())
 	if err != nil {
 		return err
 	}
 	if len(reply.Dump) == 0 {
-		return errNothing
+		return errEmptyNotFound
 	}
 	node := reply.Dump[0]
 	return a.writeReserved(w, r, a.newAnswer(reads.Weight(node), func(b []byte) []byte { return answers.AppendNodeInfo(b, node) }))
@@ -54,7 +54,7 @@ type serviceSummary struct {
 
 func (a *API) uiServices(w http.ResponseWriter, r *request) error {
 	req := &wire.ServiceDumpRequest{Datacenter: r.dc(), Source: a.near(r)}
-	reply, err := ask[wire.IndexedCheckServiceNodes](a, w, r, plain, wire.MethodInternalServiceDump, req)
+	reply, err := readFromServers[wire.IndexedCheckServiceNodes](a, w, r, plainRead, wire.MethodInternalServiceDump, req)
 	if err != nil {
 		return err
 	}
@@ -66,36 +66,36 @@ func (a *API) uiServices(w http.ResponseWriter, r *request) error {
 func summaries(instances []wire.CheckServiceNode) []*serviceSummary {
 	byName := map[string]*serviceSummary{}
 	seen := map[[3]string]bool{}
-	// isNew reports whether a tag, a node or a check is seen for the first time for a service.
-	isNew := func(service, what, name string) bool {
-		id := [3]string{service, what, name}
-		was := seen[id]
+	// markSeen records a tag, a node or a check of a service. It returns true the first time.
+	markSeen := func(service, kind, name string) bool {
+		id := [3]string{service, kind, name}
+		seenBefore := seen[id]
 		seen[id] = true
-		return !was
+		return !seenBefore
 	}
 	out := []*serviceSummary{}
-	for _, i := range instances {
-		if i.Service == nil || i.Node == nil {
+	for _, instance := range instances {
+		if instance.Service == nil || instance.Node == nil {
 			continue
 		}
-		s := byName[i.Service.Service]
+		s := byName[instance.Service.Service]
 		if s == nil {
-			s = &serviceSummary{Kind: i.Service.Kind, Name: i.Service.Service, Datacenter: i.Node.Datacenter, Tags: []string{}}
+			s = &serviceSummary{Kind: instance.Service.Kind, Name: instance.Service.Service, Datacenter: instance.Node.Datacenter, Tags: []string{}}
 			byName[s.Name] = s
 			out = append(out, s)
 		}
 		s.InstanceCount++
-		for _, t := range i.Service.Tags {
-			if isNew(s.Name, "tag", t) {
+		for _, t := range instance.Service.Tags {
+			if markSeen(s.Name, "tag", t) {
 				s.Tags = append(s.Tags, t)
 			}
 		}
-		if isNew(s.Name, "node", i.Node.Node) {
-			s.Nodes = append(s.Nodes, i.Node.Node)
+		if markSeen(s.Name, "node", instance.Node.Node) {
+			s.Nodes = append(s.Nodes, instance.Node.Node)
 		}
-		s.addInstance(i.Checks)
-		for _, c := range i.Checks {
-			if c.ServiceID == "" && !isNew(s.Name, "check of "+c.Node, c.CheckID) {
+		s.addInstance(instance.Checks)
+		for _, c := range instance.Checks {
+			if c.ServiceID == "" && !markSeen(s.Name, "check of "+c.Node, c.CheckID) {
 				continue
 			}
 			switch c.Status {
@@ -149,7 +149,7 @@ func (s *serviceSummary) addInstance(checks []*wire.HealthCheck) {
 }
 
 func (a *API) uiCatalogOverview(w http.ResponseWriter, r *request) error {
-	reply, err := ask[wire.CatalogOverview](a, w, r, plain, wire.MethodInternalCatalogOverview, a.ofDatacenter(r))
+	reply, err := readFromServers[wire.CatalogOverview](a, w, r, plainRead, wire.MethodInternalCatalogOverview, a.datacenterRequest(r))
 	if err != nil {
 		return err
 	}

@@ -45,7 +45,7 @@ func writeWhole(w http.ResponseWriter, code int, b []byte) {
 // pretty returns whether to indent the answer.
 func (a *API) pretty(r *request) bool { return a.cfg.Pretty || r.q.flag("pretty") }
 
-// writeEncoded answers with compact JSON. It indents it if necessary, and compresses a large answer if the client
+// writeEncoded answers with compact JSON. It indents the JSON if necessary, and compresses a large answer if the client
 // accepts that.
 func (a *API) writeEncoded(w http.ResponseWriter, r *request, code int, b []byte) (err error) {
 	if err := a.checkRightsUnchanged(r); err != nil {
@@ -92,16 +92,16 @@ func (a *API) writeStatus(w http.ResponseWriter, r *request, code int, v any) er
 }
 
 // writeBool answers a write request with true or false.
-func (a *API) writeBool(w http.ResponseWriter, r *request, done bool) error {
-	if !done {
+func (a *API) writeBool(w http.ResponseWriter, r *request, applied bool) error {
+	if !applied {
 		r.audit.Reject()
 	}
-	return a.writeEncoded(w, r, http.StatusOK, strconv.AppendBool(nil, done))
+	return a.writeEncoded(w, r, http.StatusOK, strconv.AppendBool(nil, applied))
 }
 
-// empty answers a write request that has no result. If err is not nil, it only returns
+// writeEmpty answers a write request that has no result. If err is not nil, it only returns
 // err.
-func empty(w http.ResponseWriter, err error) error {
+func writeEmpty(w http.ResponseWriter, err error) error {
 	if err == nil {
 		w.Header()["Content-Type"] = typeText
 		w.WriteHeader(http.StatusOK)
@@ -125,11 +125,11 @@ func orEmpty[T any](list []T) []T {
 	return list
 }
 
-// convert returns the result of calling to on each element. The result is never nil.
-func convert[T, U any](list []T, to func(T) U) []U {
+// convert returns the result of calling f on each element. The result is never nil.
+func convert[T, U any](list []T, f func(T) U) []U {
 	out := make([]U, len(list))
 	for i, v := range list {
-		out[i] = to(v)
+		out[i] = f(v)
 	}
 	return out
 }

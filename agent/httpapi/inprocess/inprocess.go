@@ -16,21 +16,21 @@ func RoundTripper(h http.Handler) http.RoundTripper { return roundTripper{h} }
 type roundTripper struct{ http.Handler }
 
 func (p roundTripper) RoundTrip(req *http.Request) (resp *http.Response, err error) {
-	in := req.Clone(req.Context())
-	in.RequestURI, in.Host = req.URL.RequestURI(), req.URL.Host
-	if in.RemoteAddr == "" {
-		in.RemoteAddr = "127.0.0.1:0"
+	serverReq := req.Clone(req.Context())
+	serverReq.RequestURI, serverReq.Host = req.URL.RequestURI(), req.URL.Host
+	if serverReq.RemoteAddr == "" {
+		serverReq.RemoteAddr = "127.0.0.1:0"
 	}
-	if in.Body == nil {
-		in.Body = http.NoBody
+	if serverReq.Body == nil {
+		serverReq.Body = http.NoBody
 	}
-	w := &answer{header: http.Header{}}
+	w := &recorder{header: http.Header{}}
 	defer func() {
 		if recover() != nil { // h has logged why
 			resp, err = nil, fmt.Errorf("the HTTP API aborted the request")
 		}
 	}()
-	p.ServeHTTP(w, in)
+	p.ServeHTTP(w, serverReq)
 	if err := req.Context().Err(); err != nil {
 		return nil, err
 	}
@@ -44,20 +44,20 @@ func (p roundTripper) RoundTrip(req *http.Request) (resp *http.Response, err err
 	}, nil
 }
 
-// answer is a ResponseWriter that stores the response.
-type answer struct {
+// recorder is a ResponseWriter that stores the response.
+type recorder struct {
 	header http.Header
 	status int
 	body   bytes.Buffer
 }
 
-func (a *answer) Header() http.Header { return a.header }
-func (a *answer) WriteHeader(status int) {
+func (a *recorder) Header() http.Header { return a.header }
+func (a *recorder) WriteHeader(status int) {
 	if a.status == 0 {
 		a.status = status
 	}
 }
-func (a *answer) Write(p []byte) (int, error) {
+func (a *recorder) Write(p []byte) (int, error) {
 	a.WriteHeader(http.StatusOK)
 	return a.body.Write(p)
 }

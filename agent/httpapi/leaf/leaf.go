@@ -46,15 +46,15 @@ type Certs struct {
 	cfg     Config
 	renewal flight.Group[string, *entry]
 
-	mu       sync.Mutex // guards certs, the field used of the entries, and outdated
+	mu       sync.Mutex // guards certs, entry.lastUsed, and outdated
 	certs    map[string]*entry
 	outdated chan struct{} // closed by the next Outdate
 }
 
 type entry struct {
-	cert *Cert
-	due  time.Time // when to ask for a new one
-	used time.Time
+	cert     *Cert
+	renewAt  time.Time // when to renew cert
+	lastUsed time.Time
 }
 
 // New returns an empty set of certificates.
@@ -69,7 +69,7 @@ func (c *Certs) Outdate() {
 	defer c.mu.Unlock()
 	for name, e := range c.certs {
 		old := *e
-		old.due = time.Time{}
+		old.renewAt = time.Time{}
 		c.certs[name] = &old
 	}
 	close(c.outdated)
@@ -94,13 +94,13 @@ func (c *Certs) Get(ctx context.Context, r Request) (*Cert, error) {
 		c.mu.Lock()
 		outdated := c.outdated
 		c.mu.Unlock()
-		e, err := c.current(ctx, r.Service, r.Token)
+		e, err := c.getOrRenew(ctx, r.Service, r.Token)
 		if err != nil {
 			return nil, err
 		}
 		if r.After > 0 && e.cert.ModifyIndex == r.After {
 			select {
-			case <-time.After(time.Until(e.due)):
+			case <-time.After(time.Until(e.renewAt)):
 				continue
 			case <-outdated:
 				continue
@@ -112,32 +112,33 @@ func (c *Certs) Get(ctx context.Context, r Request) (*Cert, error) {
 	}
 }
 
-// current returns the certificate of a service, and renews it first if it is due. If the renewal fails while the old certificate is
-// still valid, current returns the old one, and tries again after retryPause.
-func (c *Certs) current(ctx context.Context, service, token string) (*entry, error) {
+// getOrRenew returns the certificate of a service, and renews it first if it is due. If the renewal fails while the old certificate is
+// still valid, getOrRenew returns the old certificate, and tries again after retryPause.
+func (c *Certs) getOrRenew(ctx context.Context, service, token string) (*entry, error) {
 	now := time.Now()
 	c.mu.Lock()
 	old, outdated := c.certs[service], c.outdated
 	if old != nil {
-		old.used = now
+		old.lastUsed = now
 	}
 	c.mu.Unlock()
-	if old != nil && now.Before(old.due) {
+	if old != nil && now.Before(old.renewAt) {
 		return old, nil
 	}
-	return c.renewal.Do(ctx, service, false, func() (*entry, error) {
-		next := &entry{used: now}
+	const needsNewCall = false // a renewal that is already running will do
+	return c.renewal.Do(ctx, service, needsNewCall, func() (*entry, error) {
+		next := &entry{lastUsed: now}
 		cert, err := c.issue(ctx, service, token)
 		switch {
 		case err == nil:
 			half := max(cert.ValidBefore.Sub(now)/2, 0) // never negative, even if the clock of this machine is ahead
-			next.cert, next.due = cert, now.Add(half+rand.N(half/4+1))
+			next.cert, next.renewAt = cert, now.Add(half+rand.N(half/4+1))
 		case old != nil && now.Before(old.cert.ValidBefore):
-			next.cert, next.due = old.cert, now.Add(retryPause)
+			next.cert, next.renewAt = old.cert, now.Add(retryPause)
 		default:
 			return nil, err
 		}
-		c.keep(service, next, outdated)
+		c.store(service, next, outdated)
 		return next, nil
 	})
 }
@@ -163,18 +164,18 @@ func (c *Certs) issue(ctx context.Context, service, token string) (*Cert, error)
 	return cert, nil
 }
 
-// keep stores the entry of a service. At maxCerts, it first evicts the least recently used entry. outdated is the value of
+// store stores the entry of a service. At maxCerts, it first evicts the least recently used entry. outdated is the value of
 // c.outdated from before the certificate was requested.
-func (c *Certs) keep(service string, e *entry, outdated chan struct{}) {
+func (c *Certs) store(service string, e *entry, outdated chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if outdated != c.outdated { // the CA has changed meanwhile, so the old one may have signed the certificate
-		e.due = time.Time{}
+	if outdated != c.outdated { // the CA has changed meanwhile, so the old CA may have signed the certificate
+		e.renewAt = time.Time{}
 	}
 	if _, known := c.certs[service]; !known && len(c.certs) >= maxCerts {
 		oldest := ""
 		for name, e := range c.certs {
-			if oldest == "" || e.used.Before(c.certs[oldest].used) {
+			if oldest == "" || e.lastUsed.Before(c.certs[oldest].lastUsed) {
 				oldest = name
 			}
 		}

@@ -12,7 +12,7 @@ import (
 // socket is a listening socket that knows whether it was closed. The error of Accept does not always tell a close from a failure.
 type socket struct {
 	net.Listener
-	open       context.Context // ends with Close
+	open       context.Context // cancelled by Close
 	markClosed context.CancelFunc
 }
 
@@ -35,21 +35,21 @@ type limitListener struct {
 	secure bool
 	// retired is closed when the listener is retired. Accept then waits for running
 	// handshakes before it fails.
-	retired <-chan struct{}
-	sockets context.Context // when it ends, the sockets of HTTPS connections are closed
+	retired    <-chan struct{}
+	socketsCtx context.Context // when it ends, the sockets of HTTPS connections are closed
 
 	parking    parking         // parked requests of a plain HTTP listener
 	ready      chan accepted   // connections and errors on their way to Accept
-	running    context.Context // ends with stop
+	running    context.Context // cancelled by the method stop
 	quit       context.CancelFunc
 	pending    sync.WaitGroup // all goroutines of this listener
 	handshakes sync.WaitGroup // the goroutines in pending that run TLS handshakes
 }
 
-// limit begins to accept connections. The caller must call stop.
-func (l *Listener) limit(sockets context.Context) *limitListener {
+// startAccepting begins to accept connections. The caller must call stop.
+func (l *Listener) startAccepting(socketsCtx context.Context) *limitListener {
 	limited := &limitListener{
-		socket: l.ln, group: l.group, secure: l.secure, retired: l.retired.Done(), sockets: sockets, ready: make(chan accepted),
+		socket: l.ln, group: l.group, secure: l.secure, retired: l.retired.Done(), socketsCtx: socketsCtx, ready: make(chan accepted),
 		parking: parking{conns: map[*Conn]struct{}{}, turns: make(chan struct{}, maxTurns)},
 	}
 	limited.running, limited.quit = context.WithCancel(context.Background())
@@ -62,7 +62,7 @@ type accepted struct {
 	err  error
 }
 
-const tooMany = "HTTP/1.1 429 Too Many Requests\r\nContent-Type: text/plain; charset=utf-8\r\nX-Content-Type-Options: nosniff\r\n" +
+const tooManyConnsAnswer = "HTTP/1.1 429 Too Many Requests\r\nContent-Type: text/plain; charset=utf-8\r\nX-Content-Type-Options: nosniff\r\n" +
 	"Connection: close\r\nContent-Length: 98\r\n\r\n" +
 	"Too many connections from this address: the limit is limits.http_max_conns_per_client on the agent"
 
@@ -117,7 +117,7 @@ func (l *limitListener) accept() {
 		if !ok {
 			c.SetWriteDeadline(time.Now().Add(time.Second))
 			if !l.secure {
-				c.Write([]byte(tooMany))
+				c.Write([]byte(tooManyConnsAnswer))
 			}
 			c.Close()
 			continue
@@ -126,11 +126,11 @@ func (l *limitListener) accept() {
 			l.deliver(accepted{conn: &Conn{Conn: c, done: done, headers: l.group.newHeaderMeter(c), listener: l}})
 			continue
 		}
-		// For HTTPS, run the handshake in the background. The socket is closed early if l.sockets ends, or if the listener stops during
+		// For HTTPS, run the handshake in the background. The socket is closed early if l.socketsCtx ends, or if the listener stops during
 		// the handshake.
 		raw := c
-		forget := context.AfterFunc(l.sockets, func() { raw.Close() })
-		c = &Conn{Conn: raw, done: func() { forget(); done() }, headers: l.group.newHeaderMeter(raw)}
+		stopWatching := context.AfterFunc(l.socketsCtx, func() { raw.Close() })
+		c = &Conn{Conn: raw, done: func() { stopWatching(); done() }, headers: l.group.newHeaderMeter(raw)}
 		l.handshakes.Add(1)
 		l.pending.Go(func() {
 			defer l.handshakes.Done()

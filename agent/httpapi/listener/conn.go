@@ -12,20 +12,20 @@ import (
 	"lictor/internal/peercred"
 )
 
-// StatusHungUp is the status in the audit log if the client has left before the answer. nginx has the same.
+// StatusHungUp is the status in the audit log if the client has left before the answer. nginx uses the same code.
 const StatusHungUp = 499
 
 // Conn is an accepted connection, below TLS. It counts against the connection limits until it is closed.
 type Conn struct {
 	net.Conn
-	done    func() // frees the place of the connection in the limits
+	done    func() // removes the connection from the counts of connLimit
 	headers *headerMeter
 
 	// The following fields are for a request that is parked, and that the HTTP server later reads again: see parked.go.
-	listener *limitListener // the listener that can park this connection; nil if it cannot be parked
-	unread   []byte         // the text of the parked request, which Read returns before new bytes
-	taken    func()         // called when the server has read unread or closes the connection; may be nil
-	resumed  Resumed        // state of the request in unread
+	listener   *limitListener // the listener that can park this connection; nil if it cannot be parked
+	replay     []byte         // the text of the parked request, which Read returns before new bytes
+	onReplayed func()         // called when the server has read all of replay, or closes the connection; may be nil
+	resumed    Resumed        // state of the request in replay
 
 	audit    atomic.Pointer[audit.Entry] // the open audit entry of the parked request; may be nil
 	identify sync.Once                   // sets userName
@@ -33,16 +33,16 @@ type Conn struct {
 }
 
 func (c *Conn) Read(p []byte) (int, error) {
-	if len(c.unread) > 0 {
-		n := copy(p, c.unread)
-		c.unread = c.unread[n:]
-		if len(c.unread) == 0 {
-			c.unread = nil
-			c.taken()
+	if len(c.replay) > 0 {
+		n := copy(p, c.replay)
+		c.replay = c.replay[n:]
+		if len(c.replay) == 0 {
+			c.replay = nil
+			c.onReplayed()
 		}
 		return n, nil
 	}
-	if refusal := c.headers.add(0); refusal != nil { // do not wait for more bytes
+	if refusal := c.headers.add(0); refusal != nil { // an earlier Read was refused: do not wait for more bytes
 		return 0, refusal
 	}
 	n, err := c.Conn.Read(p)
@@ -53,12 +53,12 @@ func (c *Conn) Read(p []byte) (int, error) {
 }
 
 func (c *Conn) Close() error {
-	if c.taken != nil {
-		c.taken()
+	if c.onReplayed != nil {
+		c.onReplayed()
 	}
 	c.audit.Swap(nil).End(StatusHungUp)
 	defer c.done()
-	c.headers.handling(0) // releases the memory of an unfinished header
+	c.headers.release() // releases the memory of an unfinished header
 	return c.Conn.Close()
 }
 

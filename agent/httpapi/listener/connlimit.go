@@ -15,7 +15,7 @@ type connLimit struct {
 	perClient int                // 0 or less: no limit
 	total     int                // the limit for all clients together
 	open      map[netip.Addr]int // open connections by client address
-	all       int                // open connections of all clients
+	openTotal int                // open connections of all clients
 }
 
 func newConnLimit(perClient, total int) *connLimit {
@@ -56,17 +56,17 @@ func (l *connLimit) admit(addr netip.Addr, onThisMachine bool, extra int) (done 
 	if !onThisMachine {
 		total -= l.total / 8
 	}
-	totalReached := l.all >= total
+	totalReached := l.openTotal >= total
 	clientReached := addr.IsValid() && l.perClient > 0 && l.open[addr] >= l.perClient+extra
 	if totalReached || clientReached {
 		return nil, false
 	}
-	l.all++
+	l.openTotal++
 	l.open[addr]++
 	return sync.OnceFunc(func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.all--
+		l.openTotal--
 		l.open[addr]--
 		if l.open[addr] == 0 {
 			delete(l.open, addr)
@@ -78,5 +78,5 @@ func (l *connLimit) admit(addr netip.Addr, onThisMachine bool, extra int) (done 
 func (l *connLimit) count() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.all
+	return l.openTotal
 }

@@ -1,7 +1,8 @@
 // Package listener runs the HTTP servers of the API on their sockets, and owns the connections. It knows no route.
 //
 // It limits the connections of each client and of all clients, the memory of request headers, and the time of a TLS handshake. It
-// closes HTTPS connections that new TLS settings refuse. A listener can be retired without losing a request that is on its way.
+// closes HTTPS connections that new TLS settings refuse. A listener can be retired: it closes its socket, but still answers the
+// requests that are on their way.
 // A request that waits for a change can be parked, which frees most of its memory: see parked.go.
 package listener
 
@@ -28,7 +29,7 @@ type Config struct {
 
 	// OnServe is called when a listener begins to serve. done is called when all handlers of that listener have returned.
 	OnServe func() (done func())
-	// Finishing ends when the agent stops. Listener.Finish calls EndWaits, which must end Finishing.
+	// The context Finishing is cancelled when the agent stops. Listener.Finish calls EndWaits, which must cancel it.
 	Finishing context.Context
 	EndWaits  func()
 

@@ -11,6 +11,9 @@ import (
 	"lictor/rpc"
 )
 
+// This file limits the memory of request headers that are still arriving. net/http reads a whole header before any handler runs, so the
+// connection itself counts the bytes. If the memory budget has no room for them, the read fails and the connection ends.
+
 // maxHeaderBytes is the largest header of a request, as in Consul.
 const maxHeaderBytes = 1 << 20
 
@@ -37,7 +40,7 @@ type headerMeter struct {
 	// refusal is the first error of add. It ends the connection, because the refused bytes are lost. net/http ignores some errors of
 	// a read, and would serve a request with a gap.
 	refusal error
-	// http2 means that the bytes may be those of a body whose handler has not begun. They count with their size only.
+	// http2 means that the bytes may be those of a body whose handler has not begun. textGrowth does not apply to them.
 	http2 bool
 }
 
@@ -68,8 +71,8 @@ func (m *headerMeter) setProtocol(name string) {
 	m.http2 = name == "h2"
 }
 
-// handling adds n to the number of running handlers, and releases the counted memory.
-func (m *headerMeter) handling(n int) {
+// addHandlers adds n to the number of running handlers, and releases the counted memory.
+func (m *headerMeter) addHandlers(n int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.handlers += n
@@ -77,10 +80,13 @@ func (m *headerMeter) handling(n int) {
 	m.held.Release()
 }
 
+// release releases the counted memory.
+func (m *headerMeter) release() { m.addHandlers(0) }
+
 // headerRefusal begins the answer of package net/http to a header that is too large.
 var headerRefusal = []byte("HTTP/1.1 431 ")
 
-// Write appends advice to the answer headerRefusal. It passes all other data through.
+// Write appends advice to an answer that begins with headerRefusal. It passes all other data through.
 func (c *Conn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
 	if err == nil && c.listener != nil && bytes.HasPrefix(p, headerRefusal) {

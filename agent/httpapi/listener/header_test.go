@@ -23,7 +23,7 @@ func TestUnfinishedHeadersAreCounted(t *testing.T) {
 	if err := small.add(freeHeader); err != nil {
 		t.Errorf("a header of the usual size is refused: %v", err)
 	}
-	first.handling(1)
+	first.addHandlers(1)
 	if err := first.add(1 << 30); err != nil {
 		t.Errorf("the body is counted as a header: %v", err)
 	}

@@ -17,7 +17,7 @@ import (
 // secureConn is the state of an HTTPS connection that Recheck needs.
 type secureConn struct {
 	idle    bool
-	refused bool
+	refused bool // the current TLS settings refuse the connection
 }
 
 // plainAnswer is the answer to a client that speaks plain HTTP on the HTTPS port.
@@ -39,7 +39,7 @@ func (g *Group) startTLS(c net.Conn) (net.Conn, error) {
 			c.Write([]byte(plainAnswer))
 			err = errPlainHTTP
 		}
-		g.refused(c.RemoteAddr(), err)
+		g.logRefusal(c.RemoteAddr(), err)
 		return nil, err
 	}
 	c.SetDeadline(time.Time{})
@@ -53,7 +53,7 @@ func (g *Group) startTLS(c net.Conn) (net.Conn, error) {
 		g.mu.Lock()
 		delete(g.secure, t)
 		g.mu.Unlock()
-		g.refused(c.RemoteAddr(), err)
+		g.logRefusal(c.RemoteAddr(), err)
 		return nil, err
 	}
 	belowTLS(c).headers.setProtocol(cs.NegotiatedProtocol)
@@ -67,11 +67,11 @@ var errPlainHTTP = tlsutil.Diagnosis{
 	Kind: tlsutil.KindPlaintext, Reason: "the client speaks plain HTTP, and this port is for HTTPS", Fix: "ask for https:// there",
 }.Err()
 
-// refused logs why an HTTPS handshake failed, with a limited rate for each reason and
+// logRefusal logs why an HTTPS handshake failed, with a limited rate for each reason and
 // client. It is not a warning, because the cluster works without that client, and "lictor
 // encryption verify" causes such failures on purpose. Port scans and other protocols are
 // logged for debugging only.
-func (g *Group) refused(peer net.Addr, err error) {
+func (g *Group) logRefusal(peer net.Addr, err error) {
 	d := g.cfg.TLS.DiagnoseHTTPS(err)
 	switch {
 	case !d.Kind.Encryption(), d.Kind == tlsutil.KindClosed, d.Kind == tlsutil.KindNoTLS:
@@ -121,10 +121,10 @@ func (g *Group) Recheck() {
 	for t, sc := range g.secure {
 		cs := t.ConnectionState()
 		if err := g.cfg.TLS.RecheckHTTPS(&cs); err != nil {
-			first := !sc.refused
+			newlyRefused := !sc.refused
 			sc.refused = true
 			switch {
-			case !sc.idle && first:
+			case !sc.idle && newlyRefused:
 				time.AfterFunc(g.cfg.DrainTimeout, func() { t.Close() })
 			case sc.idle:
 				go t.Close() // may wait for a peer that does not read; crypto/tls limits that

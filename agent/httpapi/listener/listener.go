@@ -26,9 +26,9 @@ type Listener struct {
 	retire  context.CancelFunc
 	done    chan struct{} // closed when Serve returns
 
-	open    atomic.Int64 // connections that the HTTP server has
-	running atomic.Int64 // requests that are running
-	active  atomic.Int64 // when the last connection was accepted or the last answer ended, in Unix nanoseconds
+	open       atomic.Int64 // connections that the HTTP server has
+	running    atomic.Int64 // requests that are running
+	lastActive atomic.Int64 // when the last connection was accepted or the last answer ended, in Unix nanoseconds
 }
 
 // Listener returns a Listener for a bound socket. secure selects HTTPS. The caller must
@@ -79,12 +79,14 @@ func (l *Listener) Running() int64 { return l.running.Load() }
 // this time to learn from the next answer that it must close the connection.
 const idlePause = 250 * time.Millisecond
 
-// drain returns when the retired listener has no connection left, when the API finishes and the listener has been idle for
+// drain returns when the retired listener has no connection left, when the agent stops and the listener has been idle for
 // idlePause, after DrainTimeout, or when ctx ends.
 func (l *Listener) drain(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, l.group.cfg.DrainTimeout)
 	defer cancel()
-	isIdle := func() bool { return l.running.Load() == 0 && time.Since(time.Unix(0, l.active.Load())) >= idlePause }
+	isIdle := func() bool {
+		return l.running.Load() == 0 && time.Since(time.Unix(0, l.lastActive.Load())) >= idlePause
+	}
 	mayCloseIdle := func() bool { return l.group.cfg.Finishing.Err() != nil && isIdle() }
 	for l.open.Load() > 0 && !mayCloseIdle() {
 		if !sleep.For(ctx, idlePause/25) {
@@ -109,18 +111,18 @@ func (l *Listener) Serve(ctx context.Context) error {
 	}
 	base, cancel := context.WithCancel(context.WithValue(ctx, listenerKey{}, l))
 	defer cancel()
-	served := g.cfg.OnServe()
-	defer served()
+	doneServing := g.cfg.OnServe()
+	defer doneServing()
 	var handlers sync.WaitGroup
 	srv := &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			handlers.Add(1)
 			defer handlers.Done()
 			headers := ConnOf(r).headers
-			headers.handling(1)
-			defer headers.handling(-1)
+			headers.addHandlers(1)
+			defer headers.addHandlers(-1)
 			l.running.Add(1)
-			defer func() { l.active.Store(time.Now().UnixNano()); l.running.Add(-1) }()
+			defer func() { l.lastActive.Store(time.Now().UnixNano()); l.running.Add(-1) }()
 			select {
 			case <-l.retired.Done():
 				// Let the client close the connection. http.Server.Shutdown would drop requests that are on their way.
@@ -141,29 +143,29 @@ func (l *Listener) Serve(ctx context.Context) error {
 			g.connState(c, s)
 			switch s {
 			case http.StateNew:
-				l.active.Store(time.Now().UnixNano())
+				l.lastActive.Store(time.Now().UnixNano())
 				l.open.Add(1)
 			case http.StateIdle: // the server may have discarded a body, which was counted like a header
-				belowTLS(c).headers.handling(0)
+				belowTLS(c).headers.release()
 			case http.StateClosed, http.StateHijacked:
 				l.open.Add(-1)
 			}
 		},
 	}
-	sockets, closeSockets := context.WithCancel(context.WithoutCancel(ctx))
+	socketsCtx, closeSockets := context.WithCancel(context.WithoutCancel(ctx))
 	defer closeSockets()
 	// The server closes its connections one after the other, and TLS waits up to 5 s for each
-	// client that does not read. inTime closes the sockets if that takes too long.
-	inTime := func(close func()) {
+	// client that does not read. closeWithinGrace closes the sockets if that takes too long.
+	closeWithinGrace := func(close func()) {
 		defer time.AfterFunc(ShutdownGrace, closeSockets).Stop()
 		close()
 	}
-	limited := l.limit(sockets)
+	limited := l.startAccepting(socketsCtx)
 	stopped := make(chan struct{})
 	// When ctx ends, shut the server down gracefully.
 	cancelShutdown := context.AfterFunc(ctx, func() {
 		defer close(stopped)
-		inTime(func() {
+		closeWithinGrace(func() {
 			grace, done := context.WithTimeout(context.WithoutCancel(ctx), ShutdownGrace)
 			defer done()
 			if srv.Shutdown(grace) != nil {
@@ -180,7 +182,7 @@ func (l *Listener) Serve(ctx context.Context) error {
 	default:
 	}
 	if cancelShutdown() {
-		inTime(func() { srv.Close() }) // ctx has not ended, so the listener was retired or has failed
+		closeWithinGrace(func() { srv.Close() }) // ctx has not ended, so the listener was retired or has failed
 	} else {
 		<-stopped // ctx has ended, and the shutdown is running
 		err = nil

@@ -34,9 +34,9 @@ type parking struct {
 // at the same time.
 const maxTurns = 32
 
-// turn waits until the server can take one more connection. The caller must call done
+// awaitTurn waits until the server can take one more connection. The caller must call done
 // when the server has read from it.
-func (p *parking) turn() (done func()) {
+func (p *parking) awaitTurn() (done func()) {
 	p.turns <- struct{}{}
 	return sync.OnceFunc(func() { <-p.turns })
 }
@@ -61,15 +61,15 @@ func (p *parking) enter(c *Conn) bool {
 	return true
 }
 
-// arm sets the read deadline of a parked connection to end, or to now if the listener has
-// closed since enter.
-func (p *parking) arm(c *Conn, end time.Time) {
+// setDeadline sets the read deadline of a parked connection. If the listener has closed
+// since enter, the deadline expires at once.
+func (p *parking) setDeadline(c *Conn, deadline time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
-		end = pastTime
+		deadline = pastTime
 	}
-	c.SetReadDeadline(end)
+	c.SetReadDeadline(deadline)
 }
 
 // wake ends the wait of a connection, if it is still parked.
@@ -135,8 +135,8 @@ func CanPark(r *http.Request) (Parkable, bool) {
 	return Parkable{c, text.Bytes()}, text.Len() <= maxParked
 }
 
-// Hijack takes the connection from the HTTP server, until end at the latest. If it returns false, the handler keeps the request.
-func (p Parkable) Hijack(w http.ResponseWriter, end time.Time) bool {
+// Hijack takes the connection from the HTTP server, until deadline at the latest. If it returns false, the handler keeps the request.
+func (p Parkable) Hijack(w http.ResponseWriter, deadline time.Time) bool {
 	c, parking := p.conn, &p.conn.listener.parking
 	if !parking.enter(c) {
 		return false
@@ -148,9 +148,9 @@ func (p Parkable) Hijack(w http.ResponseWriter, end time.Time) bool {
 		return false
 	}
 	more, _ := buffered.Reader.Peek(buffered.Reader.Buffered()) // the client may have sent the next request
-	c.unread = append(p.text, more...)
-	c.resumed = Resumed{End: end, Stay: len(more) > 0}
-	parking.arm(c, end)
+	c.replay = append(p.text, more...)
+	c.resumed = Resumed{End: deadline, Stay: len(more) > 0}
+	parking.setDeadline(c, deadline)
 	return true
 }
 
@@ -165,43 +165,43 @@ type Change interface {
 	Leave() (answerNow bool)
 }
 
-// Pause delays a parked request before the request waits for its Change.
+// Pause delays a parked request before the request waits for its Change. See reads.Pacer.
 type Pause interface {
 	AwaitTurn(ctx context.Context)
 	Leave()
 }
 
 // Wait starts a goroutine that waits for the end of the pause. It then waits for the change, the end of the wait time, or the end of
-// the context credential, which ends when the request would get another token.
+// credentialCtx, which ends when the request would get another token.
 //
 // The goroutine calls Leave of the change and of the pause. It gives the connection back to the HTTP server, unless the client has hung
 // up.
-func (p Parkable) Wait(credential context.Context, change Change, pause Pause) {
-	go p.conn.wait(credential, change, pause)
+func (p Parkable) Wait(credentialCtx context.Context, change Change, pause Pause) {
+	go p.conn.wait(credentialCtx, change, pause)
 }
 
-func (c *Conn) wait(credential context.Context, change Change, pause Pause) {
+func (c *Conn) wait(credentialCtx context.Context, change Change, pause Pause) {
 	defer c.listener.parking.tasks.Done()
 	defer pause.Leave()
 	pause.AwaitTurn(c.listener.group.cfg.Finishing)
 	// Every reason to end the wait ends the Read below: the wait time is its deadline, the other events move the deadline into the
 	// past, and a client that hangs up causes another error.
 	change.Notify(func() { c.SetReadDeadline(pastTime) })
-	stop := context.AfterFunc(credential, func() { c.listener.parking.wake(c) })
+	stop := context.AfterFunc(credentialCtx, func() { c.listener.parking.wake(c) })
 	var next [1]byte
 	n, err := c.Conn.Read(next[:])
 	stop()
-	c.resumed.AnswerNow = change.Leave() || credential.Err() != nil
+	c.resumed.AnswerNow = change.Leave() || credentialCtx.Err() != nil
 	c.listener.parking.leave(c) // from now on, no other goroutine sets the deadline
 	if n == 0 && !errors.Is(err, os.ErrDeadlineExceeded) {
 		c.Close() // the client has disconnected
 		return
 	}
 	if n > 0 { // the client has sent its next request before the answer
-		c.unread = append(c.unread, next[0])
+		c.replay = append(c.replay, next[0])
 		c.resumed.Stay = true
 	}
 	c.SetReadDeadline(time.Time{})
-	c.taken = c.listener.parking.turn()
+	c.onReplayed = c.listener.parking.awaitTurn()
 	c.listener.deliver(accepted{conn: c})
 }

@@ -22,31 +22,31 @@ type Answer struct {
 }
 
 // Compressed returns the compressed Body. Only the first call runs compress.
-func (got *Answer) Compressed(compress func([]byte) []byte) []byte {
-	got.compress.Do(func() { got.gzip = compress(got.Body) })
-	return got.gzip
+func (a *Answer) Compressed(compress func([]byte) []byte) []byte {
+	a.compress.Do(func() { a.gzip = compress(a.Body) })
+	return a.gzip
 }
 
 // Hold counts a request that sends Body. For the first such request, it calls reserve, which must reserve the memory of Body. If
 // Hold succeeds, the caller must call Release.
-func (got *Answer) Hold(reserve func(*rpc.Reservation) error) error {
-	got.mu.Lock()
-	defer got.mu.Unlock()
-	if got.readers == 0 {
-		if err := reserve(&got.held); err != nil {
+func (a *Answer) Hold(reserve func(*rpc.Reservation) error) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.readers == 0 {
+		if err := reserve(&a.held); err != nil {
 			return err
 		}
 	}
-	got.readers++
+	a.readers++
 	return nil
 }
 
 // Release ends a Hold. The last call releases the memory.
-func (got *Answer) Release() {
-	got.mu.Lock()
-	defer got.mu.Unlock()
-	got.readers--
-	if got.readers == 0 {
-		got.held.Release()
+func (a *Answer) Release() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.readers--
+	if a.readers == 0 {
+		a.held.Release()
 	}
 }

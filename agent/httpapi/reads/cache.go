@@ -17,6 +17,13 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file has the cache for requests with ?cached. Each entry has a goroutine that keeps its answer fresh with blocking queries (for
+// the exception, see cache_volatile.go). If the servers are unreachable, the entry keeps its last answer.
+//
+// An answer must not outlive the rights with which it was read. So the token is part of the key, and an entry is dropped when the
+// token's rights change on this agent, or when the servers refuse the token. A value named rights is a stamp: a number that changes
+// when the rights of the token do.
+
 // Limits of the agent's cache. Every new combination of parameters creates an entry, so a client can create as many as it likes
 // (CVE-2020-13250). Beyond the limits, each new entry evicts the least recently used one.
 const (
@@ -45,7 +52,8 @@ type CacheConfig struct {
 // NewCache returns an empty cache, without a limit on its rate.
 func NewCache(cfg CacheConfig) *Cache {
 	c := &Cache{cfg: cfg}
-	c.SetRate(0, 1)
+	const noLimit, burst = 0, 1
+	c.SetRate(noLimit, burst)
 	return c
 }
 
@@ -90,17 +98,17 @@ type fetchRate struct {
 }
 
 type cacheEntry struct {
-	key     string
-	rights  uint64        // identifies the rights that the token had on this agent when the entry was made
-	element *list.Element // in Cache.recent; nil if the entry was dropped
-	cancel  context.CancelFunc
-	used    time.Time
+	key      string
+	rights   uint64        // identifies the rights that the token had on this agent when the entry was made
+	element  *list.Element // in Cache.recent; nil if the entry was dropped
+	cancel   context.CancelFunc
+	lastUsed time.Time
 
-	answer *Answer   // nil until the first answer
-	at     time.Time // when answer was fetched
-	err    error     // why there is no answer
-	lost   time.Time // when the servers stopped answering; zero if they answer
-	resets int       // how often the index has gone back, or the servers have answered with other rights
+	answer    *Answer   // nil until the first answer
+	fetchedAt time.Time // when answer was fetched
+	err       error     // why there is no answer
+	lostAt    time.Time // when the servers stopped answering; zero if they answer
+	resets    int       // how often the index has decreased, or the servers have answered with other rights
 	// restoredAt is the highest index from before the last reset, or the highest that the servers have reported: see
 	// wire.RolledBack.
 	restoredAt uint64
@@ -150,7 +158,7 @@ func (c *Cache) drop(e *cacheEntry, err error) {
 	c.recent.Remove(e.element)
 	e.element = nil
 	delete(c.entries, e.key)
-	c.countEntries()
+	c.updateGauge()
 	c.bytes -= e.size()
 	e.cancel()
 	e.err = err
@@ -167,7 +175,7 @@ func (e *cacheEntry) size() int {
 	return n
 }
 
-func (c *Cache) countEntries() {
+func (c *Cache) updateGauge() {
 	metrics.SetGauge([]string{"cache", "entries_count"}, float32(len(c.entries)))
 }
 
@@ -184,7 +192,7 @@ func (c *Cache) add(key string, rights uint64, refresh func(context.Context, *ca
 	ctx, e.cancel = context.WithCancel(c.ctx)
 	e.element = c.recent.PushFront(e)
 	c.entries[key] = e
-	c.countEntries()
+	c.updateGauge()
 	c.bytes += e.size()
 	c.shrink(e)
 	if refresh != nil {
@@ -193,22 +201,22 @@ func (c *Cache) add(key string, rights uint64, refresh func(context.Context, *ca
 	return e
 }
 
-// shrink drops the least recently used entries until the cache is within its limits. It never drops keep.
-func (c *Cache) shrink(keep *cacheEntry) {
+// shrink drops the least recently used entries until the cache is within its limits. It never drops spared.
+func (c *Cache) shrink(spared *cacheEntry) {
 	for len(c.entries) > CacheEntries || c.bytes > CacheBytes {
 		oldest := c.recent.Back().Value.(*cacheEntry)
-		if oldest == keep {
+		if oldest == spared {
 			return
 		}
 		c.drop(oldest, errDropped)
 	}
 }
 
-// lookup returns the entry of key, and whether it has created the entry. It returns nil if the cache is not in use.
+// lookupOrAdd returns the entry of key, and whether it has created the entry. It returns nil if the cache is not in use.
 //
-// If the token's rights on this agent have changed, lookup replaces the entry: the servers may not have reported the change yet,
+// If the token's rights on this agent have changed, lookupOrAdd replaces the entry: the servers may not have reported the change yet,
 // or may be unreachable.
-func (c *Cache) lookup(key string, rights uint64, refresh func(context.Context, *cacheEntry)) (e *cacheEntry, made bool) {
+func (c *Cache) lookupOrAdd(key string, rights uint64, refresh func(context.Context, *cacheEntry)) (e *cacheEntry, created bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.users == 0 {
@@ -220,11 +228,11 @@ func (c *Cache) lookup(key string, rights uint64, refresh func(context.Context, 
 		e = nil
 	}
 	if e == nil {
-		e, made = c.add(key, rights, refresh), true
+		e, created = c.add(key, rights, refresh), true
 	}
 	c.recent.MoveToFront(e.element)
-	e.used = time.Now()
-	return e, made
+	e.lastUsed = time.Now()
+	return e, created
 }
 
 // put replaces the answer of an entry, and wakes the callers that wait. If the answer is larger than CacheAnswer, these callers get it,
@@ -244,7 +252,7 @@ func (c *Cache) put(e *cacheEntry, answer *Answer) {
 	}
 	e.restoredAt = max(e.restoredAt, answer.Meta.RestoredAt)
 	e.confirmed = time.Now()
-	e.answer, e.at, e.err, e.lost = answer, time.Now(), nil, time.Time{}
+	e.answer, e.fetchedAt, e.err, e.lostAt = answer, time.Now(), nil, time.Time{}
 	e.wake()
 	if e.element == nil {
 		return
@@ -257,17 +265,17 @@ func (c *Cache) put(e *cacheEntry, answer *Answer) {
 	c.shrink(e)
 }
 
-// failed records that a fetch has failed. It drops an entry without an answer, so that the next request tries again. It also drops
+// recordFailure records that a fetch has failed. It drops an entry without an answer, so that the next request tries again. It also drops
 // an entry whose token has lost access to the answer.
-func (c *Cache) failed(e *cacheEntry, err error) {
+func (c *Cache) recordFailure(e *cacheEntry, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e.answer == nil || accessWithdrawn(err) {
 		c.drop(e, err)
 		return
 	}
-	if e.lost.IsZero() {
-		e.lost = time.Now()
+	if e.lostAt.IsZero() {
+		e.lostAt = time.Now()
 	}
 }
 
@@ -302,7 +310,7 @@ func (c *Cache) refresh(ctx context.Context, e *cacheEntry, read Read, maxWait t
 		wait := time.Duration(0)
 		switch {
 		case err != nil:
-			c.failed(e, err)
+			c.recordFailure(e, err)
 			o.MinQueryIndex = 0 // the servers may come back with an older state
 			wait = pause/2 + rand.N(pause/2)
 			pause = min(2*pause, RefreshMaxPause)
@@ -318,7 +326,7 @@ func (c *Cache) refresh(ctx context.Context, e *cacheEntry, read Read, maxWait t
 			c.put(e, got)
 		}
 		c.mu.Lock()
-		if time.Since(e.used) > CacheTTL {
+		if time.Since(e.lastUsed) > CacheTTL {
 			metrics.IncrCounter([]string{"cache", "evict_expired"}, 1)
 			c.drop(e, errDropped)
 		}
@@ -329,29 +337,29 @@ func (c *Cache) refresh(ctx context.Context, e *cacheEntry, read Read, maxWait t
 	}
 }
 
-// wait returns the answer of an entry as soon as its index is above after. It also returns after a reset, which is a restore of the
+// wait returns the answer of an entry as soon as its index is above minIndex. It also returns after a reset, which is a restore of the
 // servers' state or a change of the rights, because the index may not rise then. When timeout fires, wait returns the answer that the
 // entry has.
 //
 // hit is true if the answer was already there. If the entry was dropped, it has no later answers, and wait returns errDropped.
-func (c *Cache) wait(ctx context.Context, e *cacheEntry, after uint64,
+func (c *Cache) wait(ctx context.Context, e *cacheEntry, minIndex uint64,
 	timeout <-chan time.Time) (answer *Answer, age time.Duration, hit bool, err error) {
 	resets := -1 // e.resets at the start of the wait; the first round sets it
 	for hit = true; ; hit = false {
 		c.mu.Lock()
 		answer, err = e.answer, e.err
-		changed, lost, dropped := e.changed, e.lost, e.element == nil
+		changed, lostAt, dropped := e.changed, e.lostAt, e.element == nil
 		if resets < 0 {
 			resets = e.resets
 		}
 		reset := e.resets != resets
-		if answer != nil && wire.RolledBack(after, answer.Meta.Index, e.restoredAt) {
+		if answer != nil && wire.RolledBack(minIndex, answer.Meta.Index, e.restoredAt) {
 			reset = true
 		}
 		c.mu.Unlock()
-		age = AgeSince(lost)
-		hasHigherIndex := answer != nil && answer.Meta.Index > after
-		hasNews := after == 0 || hasHigherIndex || reset
+		age = AgeSince(lostAt)
+		hasHigherIndex := answer != nil && answer.Meta.Index > minIndex
+		hasNews := minIndex == 0 || hasHigherIndex || reset
 		switch {
 		case err != nil:
 			return nil, 0, false, err
@@ -373,13 +381,13 @@ func (c *Cache) wait(ctx context.Context, e *cacheEntry, after uint64,
 	}
 }
 
-// AgeSince returns the age of an answer whose source lost contact with the servers at the time lost. While there is contact, lost
+// AgeSince returns the age of an answer whose source lost contact with the servers at lostAt. While there is contact, lostAt
 // and the age are zero.
-func AgeSince(lost time.Time) time.Duration {
-	if lost.IsZero() {
+func AgeSince(lostAt time.Time) time.Duration {
+	if lostAt.IsZero() {
 		return 0
 	}
-	return time.Since(lost)
+	return time.Since(lostAt)
 }
 
 // fetchCounted asks the servers for the cache, and counts the result.
@@ -400,7 +408,7 @@ func (rd Read) fetchCounted(ctx context.Context) (*Answer, error) {
 //
 // rights identifies the token's rights on this agent (acl.Caller.Stamp). hit is true if the cache already had the answer.
 func (c *Cache) Get(ctx context.Context, rights uint64, read Read) (got *Answer, age time.Duration, hit bool, err error) {
-	key, err := read.key(anyAge)
+	key, err := read.key(clearFreshnessOptions)
 	if err != nil {
 		return nil, 0, false, err
 	}
@@ -412,11 +420,11 @@ func (c *Cache) Get(ctx context.Context, rights uint64, read Read) (got *Answer,
 			c.refresh(ctx, e, clone, c.cfg.MaxQueryTime, c.cfg.AccessControl())
 		}
 	}
-	end := time.Now().Add(o.MaxQueryTime)
-	e, made := c.lookup(key, rights, refresh)
+	deadline := time.Now().Add(o.MaxQueryTime)
+	e, created := c.lookupOrAdd(key, rights, refresh)
 	switch {
 	case e != nil && read.Volatile:
-		return c.unrefreshed(ctx, e, read, c.cfg.ConfirmAfter)
+		return c.getVolatile(ctx, e, read, c.cfg.ConfirmAfter)
 	case e != nil:
 		var timeout <-chan time.Time
 		if o.MinQueryIndex > 0 {
@@ -427,22 +435,22 @@ func (c *Cache) Get(ctx context.Context, rights uint64, read Read) (got *Answer,
 			got, age, hit, err = c.wait(ctx, e, 0, nil)
 		}
 		if !errors.Is(err, errDropped) {
-			return got, age, hit && !made, err
+			return got, age, hit && !created, err
 		}
-		if last, _ := c.last(e); last != nil {
+		if last, _ := c.lastAnswer(e); last != nil {
 			o.KnownRights = last.Meta.Rights
 		}
 	}
 	// The cache is not in use, or the entry was dropped: ask the servers, for the rest of the wait.
-	WaitUntil(o, end)
+	WaitUntil(o, deadline)
 	metrics.IncrCounter([]string{"cache", "bypass"}, 1)
 	got, err = read.fetchCounted(ctx)
 	return got, 0, false, err
 }
 
-// last returns the answer of an entry, which may be nil, and its age.
-func (c *Cache) last(e *cacheEntry) (*Answer, time.Duration) {
+// lastAnswer returns the answer of an entry, which may be nil, and its age.
+func (c *Cache) lastAnswer(e *cacheEntry) (*Answer, time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return e.answer, time.Since(e.at)
+	return e.answer, time.Since(e.fetchedAt)
 }

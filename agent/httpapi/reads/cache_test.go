@@ -18,7 +18,7 @@ func TestCacheIsBoundedInBytes(t *testing.T) {
 	var c Cache
 	done := c.Use()
 	for i := range 20 {
-		e, _ := c.lookup(strconv.Itoa(i), 0, nil)
+		e, _ := c.lookupOrAdd(strconv.Itoa(i), 0, nil)
 		if e == nil {
 			t.Fatal("the cache does not work")
 		}
@@ -27,7 +27,7 @@ func TestCacheIsBoundedInBytes(t *testing.T) {
 			t.Fatalf("%d entries, %d bytes", n, b)
 		}
 	}
-	e, _ := c.lookup("large", 0, nil)
+	e, _ := c.lookupOrAdd("large", 0, nil)
 	c.put(e, &Answer{Body: make([]byte, CacheAnswer+1)})
 	c.mu.Lock()
 	if c.entries["large"] != nil || e.answer == nil {
@@ -59,7 +59,7 @@ func TestCacheEndsWithItsUsers(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range 50 {
 			wg.Go(func() {
-				e, _ := c.lookup(fmt.Sprint(i%5), 0, func(ctx context.Context, e *cacheEntry) {
+				e, _ := c.lookupOrAdd(fmt.Sprint(i%5), 0, func(ctx context.Context, e *cacheEntry) {
 					c.refresh(ctx, e, newRead(fmt.Sprint(i)), time.Minute, false)
 				})
 				if e == nil {
@@ -73,11 +73,11 @@ func TestCacheEndsWithItsUsers(t *testing.T) {
 		}
 		wg.Wait()
 		done()
-		if e, _ := c.lookup("0", 0, nil); e == nil {
+		if e, _ := c.lookupOrAdd("0", 0, nil); e == nil {
 			t.Error("the first of two users ended it")
 		}
 		done2() // returns once all refreshers have
-		if e, _ := c.lookup("0", 0, nil); e != nil {
+		if e, _ := c.lookupOrAdd("0", 0, nil); e != nil {
 			t.Error("it works without a user")
 		}
 	})
@@ -87,7 +87,7 @@ func TestCacheEndsWithItsUsers(t *testing.T) {
 func TestKeyFollowsPointers(t *testing.T) {
 	t.Parallel()
 	key := func(req wire.ReadRequest) string {
-		key, err := Read{Req: req}.key(anyAge)
+		key, err := Read{Req: req}.key(clearFreshnessOptions)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -13,14 +13,14 @@ import (
 // because the cache must also work while the servers are down.
 const confirmTimeout = 2 * time.Second
 
-// unrefreshed answers a read whose entry is not refreshed in the background. Its results are those of Get. The request says how old the
+// getVolatile answers a read whose entry is not refreshed in the background. Its results are those of Get. The request says how old the
 // answer may be, and confirmAfter says how old the check of its rights may be.
 //
-// If the stored answer is too old, unrefreshed asks the servers. If that fails, stale-if-error may still permit the old answer.
-func (c *Cache) unrefreshed(ctx context.Context, e *cacheEntry, read Read,
+// If the stored answer is too old, getVolatile asks the servers. If that fails, stale-if-error may still permit the old answer.
+func (c *Cache) getVolatile(ctx context.Context, e *cacheEntry, read Read,
 	confirmAfter time.Duration) (*Answer, time.Duration, bool, error) {
 	o := read.Req.Options()
-	old, age := c.last(e)
+	old, age := c.lastAnswer(e)
 	if old != nil {
 		o.KnownRights = old.Meta.Rights
 	}
@@ -31,7 +31,7 @@ func (c *Cache) unrefreshed(ctx context.Context, e *cacheEntry, read Read,
 		if err := c.confirm(ctx, e, read, confirmAfter); err != nil {
 			return nil, 0, false, err
 		}
-		got, age := c.last(e)
+		got, age := c.lastAnswer(e)
 		return got, age, got == old, nil
 	}
 	got, err := read.fetchCounted(ctx)
@@ -42,7 +42,7 @@ func (c *Cache) unrefreshed(ctx context.Context, e *cacheEntry, read Read,
 	case staleIfError && !accessWithdrawn(err):
 		return old, age, true, nil
 	default:
-		c.failed(e, err)
+		c.recordFailure(e, err)
 	}
 	return got, 0, false, err
 }
@@ -89,9 +89,9 @@ func (c *Cache) askAgain(ctx context.Context, e *cacheEntry, read Read) {
 	o := read.Req.Options()
 	o.AllowStale, o.MaxStaleDuration = true, 0
 	got, err := read.fetchCounted(ctx)
-	switch old, _ := c.last(e); {
+	switch old, _ := c.lastAnswer(e); {
 	case err != nil:
-		c.failed(e, err)
+		c.recordFailure(e, err)
 	case got.Meta.Rights == 0 || got.Meta.Rights != old.Meta.Rights: // 0: the server does not tell which rights it has applied
 		c.put(e, got)
 	}

@@ -37,8 +37,8 @@ type queryGroup struct {
 	callers int
 	peak    int           // most callers at one time since the last pause
 	pause   chan struct{} // closed at the end of the pause; nil if there is none
-	// first and last are when the latest round of answers began and ended. The end of a pause resets them.
-	first, last time.Time
+	// roundStart and roundEnd are when the latest round of answers began and ended. The end of a pause resets them.
+	roundStart, roundEnd time.Time
 }
 
 // PacingSlot is the membership of one request in a group. The methods of a nil slot do nothing.
@@ -52,18 +52,18 @@ type PacingSlot struct {
 func (pc *Pacer) Enter(path string) *PacingSlot {
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
-	c := pc.byPath[path]
-	if c == nil {
+	group := pc.byPath[path]
+	if group == nil {
 		if pc.byPath == nil {
 			pc.byPath = map[string]*queryGroup{}
 		}
-		c = &queryGroup{}
-		pc.byPath[path] = c
+		group = &queryGroup{}
+		pc.byPath[path] = group
 	}
-	c.callers++
-	c.peak = max(c.peak, c.callers)
-	pc.pauseLocked(path, c)
-	return &PacingSlot{pc, path, c.pause}
+	group.callers++
+	group.peak = max(group.peak, group.callers)
+	pc.pauseLocked(path, group)
+	return &PacingSlot{pc, path, group.pause}
 }
 
 // Callers returns the size of the group of a path, and whether the Pacer has such a group.
@@ -85,30 +85,30 @@ func (pc *Pacer) afterFunc(d time.Duration, f func()) {
 }
 
 // pauseLocked begins a pause if the group is large and is not paused. It removes a small group whose callers have all left.
-func (pc *Pacer) pauseLocked(path string, c *queryGroup) {
+func (pc *Pacer) pauseLocked(path string, group *queryGroup) {
 	switch {
-	case c.pause != nil: // the group is paused already
-	case c.peak > SmallGroup:
-		c.pause = make(chan struct{})
-		limit := time.Now().Add(MaxPause)
-		pc.afterFunc(min(time.Duration(c.peak)*PausePerCaller, MaxPause), func() { pc.endPause(path, c, limit) })
-	case c.callers == 0:
+	case group.pause != nil: // the group is paused already
+	case group.peak > SmallGroup:
+		group.pause = make(chan struct{})
+		latestEnd := time.Now().Add(MaxPause)
+		pc.afterFunc(min(time.Duration(group.peak)*PausePerCaller, MaxPause), func() { pc.endPause(path, group, latestEnd) })
+	case group.callers == 0:
 		delete(pc.byPath, path)
 	}
 }
 
-// endPause ends the pause of a group. If the last round of answers was slow, it postpones the end, but not beyond limit.
-func (pc *Pacer) endPause(path string, c *queryGroup, limit time.Time) {
+// endPause ends the pause of a group. If the last round of answers was slow, it postpones the end, but not beyond latestEnd.
+func (pc *Pacer) endPause(path string, group *queryGroup, latestEnd time.Time) {
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
-	rested := c.first.Add(restFactor * c.last.Sub(c.first))
-	if rest := min(time.Until(rested), time.Until(limit)); rest > 0 {
-		pc.afterFunc(rest, func() { pc.endPause(path, c, limit) })
+	rested := group.roundStart.Add(restFactor * group.roundEnd.Sub(group.roundStart))
+	if rest := min(time.Until(rested), time.Until(latestEnd)); rest > 0 {
+		pc.afterFunc(rest, func() { pc.endPause(path, group, latestEnd) })
 		return
 	}
-	close(c.pause)
-	*c = queryGroup{callers: c.callers, peak: c.callers}
-	if c.callers == 0 {
+	close(group.pause)
+	*group = queryGroup{callers: group.callers, peak: group.callers}
+	if group.callers == 0 {
 		delete(pc.byPath, path)
 	}
 }
@@ -120,14 +120,14 @@ func (p *PacingSlot) Leave() {
 	}
 	p.pacer.mu.Lock()
 	defer p.pacer.mu.Unlock()
-	c, now := p.pacer.byPath[p.path], time.Now()
-	if now.Sub(c.last) >= roundGap {
-		c.first = now
+	group, now := p.pacer.byPath[p.path], time.Now()
+	if now.Sub(group.roundEnd) >= roundGap {
+		group.roundStart = now
 	}
-	c.last = now
-	c.callers--
-	if c.callers == 0 {
-		p.pacer.pauseLocked(p.path, c) // a large group stays for one more pause, because its callers may be back in a moment
+	group.roundEnd = now
+	group.callers--
+	if group.callers == 0 {
+		p.pacer.pauseLocked(p.path, group) // a large group stays for one more pause, because its callers may be back in a moment
 	}
 }
 

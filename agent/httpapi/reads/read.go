@@ -42,13 +42,13 @@ var exactForm = func() *codec.MsgpackHandle {
 	return h
 }()
 
-// key returns a string with everything that the answer depends on, except for the options that ignore clears. This includes
-// the token, because different tokens may see different data.
-func (rd Read) key(ignore func(*wire.QueryOptions)) (string, error) {
+// key returns a string with everything that the answer depends on. That includes the token, because different tokens may see different
+// data. clearIgnored clears the options that are not to be part of the key.
+func (rd Read) key(clearIgnored func(*wire.QueryOptions)) (string, error) {
 	o := rd.Req.Options()
 	saved := *o
 	defer func() { *o = saved }()
-	ignore(o)
+	clearIgnored(o)
 	b, err := json.Marshal(rd.Req)
 	// JSON writes the same escape for every byte that is not UTF-8, so two different requests could get the same key.
 	if bytes.Contains(b, []byte(`\ufffd`)) {
@@ -63,19 +63,19 @@ func (rd Read) clone() Read {
 	return rd
 }
 
-// anyAge clears the options that are not part of a cache key.
-func anyAge(o *wire.QueryOptions) {
+// clearFreshnessOptions clears the options that are not part of a cache key.
+func clearFreshnessOptions(o *wire.QueryOptions) {
 	o.MinQueryIndex, o.MaxQueryTime, o.MaxAge, o.MustRevalidate, o.StaleIfError = 0, 0, 0, false, 0
 	o.AllowStale, o.MaxStaleDuration, o.From, o.KnownRights = false, 0, "", 0
 }
 
 // CacheKey returns a string that is equal for all reads that may share a stored answer.
-func (rd Read) CacheKey() (string, error) { return rd.key(anyAge) }
+func (rd Read) CacheKey() (string, error) { return rd.key(clearFreshnessOptions) }
 
-// WaitUntil shortens the wait time of a blocking query, so that it ends at end.
-func WaitUntil(o *wire.QueryOptions, end time.Time) {
+// WaitUntil shortens the wait time of a blocking query, so that it ends at deadline.
+func WaitUntil(o *wire.QueryOptions, deadline time.Time) {
 	if o.MinQueryIndex > 0 {
-		o.MaxQueryTime = max(time.Until(end), time.Millisecond)
+		o.MaxQueryTime = max(time.Until(deadline), time.Millisecond)
 	}
 }
 

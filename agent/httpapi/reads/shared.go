@@ -31,7 +31,7 @@ func (s *Sharer) NoteSize(path string, size int) { s.large.note(path, size) }
 
 var hashSeed = maphash.MakeSeed()
 
-// largePaths remembers for which paths the last answer was large. It may forget one, which costs an
+// largePaths remembers for which paths the last answer was large. It may forget a path, which costs an
 // encoding. It is safe for concurrent use.
 type largePaths [256]atomic.Uint64 // hashes of paths
 
@@ -59,34 +59,34 @@ func (p *largePaths) note(path string, size int) {
 // read get only the result of a call that began after they arrived, so their answer is as fresh as that of a call of their own.
 func (s *Sharer) Fetch(ctx context.Context, read Read) (*Answer, error) {
 	o := read.Req.Options()
-	after, end := o.MinQueryIndex, time.Now().Add(o.MaxQueryTime)
+	minIndex, deadline := o.MinQueryIndex, time.Now().Add(o.MaxQueryTime)
 	key, err := read.key(func(o *wire.QueryOptions) { o.MaxQueryTime = 0 }) // callers with different wait times share an answer too
 	if err != nil {
 		return nil, err
 	}
-	wait := ctx // limits the wait for another caller's answer
-	if after > 0 {
+	waitCtx := ctx // limits the wait for another caller's answer
+	if minIndex > 0 {
 		var cancel context.CancelFunc
-		wait, cancel = context.WithTimeout(ctx, WithJitter(o.MaxQueryTime))
+		waitCtx, cancel = context.WithTimeout(ctx, WithJitter(o.MaxQueryTime))
 		defer cancel()
 	}
-	calledItself := false
+	madeOwnCall := false
 	fetch := func() (*Answer, error) {
-		calledItself = true
-		WaitUntil(o, end)
+		madeOwnCall = true
+		WaitUntil(o, deadline)
 		return read.Fetch(ctx, read.Req)
 	}
 	for {
-		needsNewCall := after == 0 // a read that does not block must not join a call that has already begun
-		got, err := s.calls.Do(wait, key, needsNewCall, fetch)
+		needsNewCall := minIndex == 0 // a read that does not block must not join a call that has already begun
+		got, err := s.calls.Do(waitCtx, key, needsNewCall, fetch)
 		switch {
-		case calledItself:
+		case madeOwnCall:
 			return got, err
-		case wait.Err() != nil: // this caller's wait time is over, or the agent stops: ask for the current state
+		case waitCtx.Err() != nil: // this caller's wait time is over, or the agent stops: ask for the current state
 			return fetch()
-		case err != nil || after == 0:
+		case err != nil || minIndex == 0:
 			return got, err
-		case got.Meta.Index == after && !got.Meta.RightsChanged: // the other caller's wait time ended first: keep waiting
+		case got.Meta.Index == minIndex && !got.Meta.RightsChanged: // the other caller's wait time ended first: keep waiting
 		case o.RequireConsistent: // the shared call may have read the state before this request came: read it again
 			o.MinQueryIndex, o.MaxQueryTime = 0, 0
 			return s.Fetch(ctx, read)

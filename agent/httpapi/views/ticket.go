@@ -5,22 +5,22 @@ package views
 type Ticket struct {
 	set     *Set
 	e       *entry
-	changed <-chan struct{} // Changed channel of the view when the ticket was made
-	resets  int
+	changed <-chan struct{} // the value of view.changed when the ticket was made
+	resets  int             // the value of view.resets when the ticket was made
 	wake    func()
 }
 
 // Queue returns a ticket if Get would have to wait now, and nil otherwise. The caller
 // must call Leave on the ticket.
-func (s *Set) Queue(service Service, after uint64) *Ticket {
+func (s *Set) Queue(service Service, minIndex uint64) *Ticket {
 	e := s.enter(service)
 	if e == nil {
 		return nil
 	}
 	e.mu.Lock()
 	t := &Ticket{set: s, e: e, changed: e.changed, resets: e.resets}
-	waits := e.latest != nil && !e.unavailable && !e.hasNewsLocked(after)
-	e.awaited = max(e.awaited, after)
+	waits := e.latest != nil && !e.unavailable && !e.hasNewsLocked(minIndex)
+	e.awaited = max(e.awaited, minIndex)
 	e.mu.Unlock()
 	if !waits {
 		s.leave(e)

@@ -15,6 +15,10 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file has the two halves of a view. The type view holds the instances, and callers wait on it. The type subscription feeds the
+// view from a server's stream, which sends a snapshot of all instances first, and then each change. A value named rights is a stamp
+// that changes when the rights of the token do (wire.QueryMeta.Rights).
+
 // view has the instances of one service as this agent knows them.
 type view struct {
 	lostAfter time.Duration // Config.LostAfter
@@ -47,8 +51,8 @@ func (v *view) wakeLocked() {
 	clear(v.queue)
 }
 
-// disconnected records that the view has lost its server.
-func (v *view) disconnected() {
+// markDisconnected records that the view has lost its server.
+func (v *view) markDisconnected() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.lostSince.IsZero() {
@@ -57,9 +61,9 @@ func (v *view) disconnected() {
 	}
 }
 
-// forget makes the view unavailable at once, and drops its instances, because the servers have withdrawn the permission to read
+// dropInstances makes the view unavailable at once, and drops its instances, because the servers have withdrawn the permission to read
 // them.
-func (v *view) forget() {
+func (v *view) dropInstances() {
 	v.mu.Lock()
 	v.latest = nil
 	v.mu.Unlock()
@@ -73,7 +77,7 @@ func refuses(s *subscribe.StatusError) bool {
 
 // abandon makes the view unavailable at once.
 func (v *view) abandon() {
-	v.disconnected()
+	v.markDisconnected()
 	v.setUnavailable()
 }
 
@@ -111,7 +115,7 @@ func (v *view) publish(index, rights, restoredAt uint64, nodes []wire.CheckServi
 		index = max(index, v.latest.Index)
 	}
 	if !same || v.latest.Index != index || v.latest.Rights != rights {
-		v.latest = &Revision{Index: index, Rights: rights, Nodes: nodes, shared: &shared{made: map[string]func() any{}}}
+		v.latest = &Revision{Index: index, Rights: rights, Nodes: nodes, shared: &shared{results: map[string]func() any{}}}
 	}
 	// A new server usually sends the same instances. Then nobody has to be woken, except for a caller that has got
 	// its index from a server: it may have seen instances that the view has never had.
@@ -128,12 +132,12 @@ func sameInstances(a, b []wire.CheckServiceNode) bool {
 	})
 }
 
-// hasNewsLocked reports whether a caller that has seen the index after must be answered at once.
-func (v *view) hasNewsLocked(after uint64) bool {
+// hasNewsLocked reports whether a caller that has seen minIndex must be answered at once.
+func (v *view) hasNewsLocked(minIndex uint64) bool {
 	if v.latest == nil {
 		return false
 	}
-	return v.latest.Index > after || wire.RolledBack(after, v.latest.Index, v.restoredAt)
+	return v.latest.Index > minIndex || wire.RolledBack(minIndex, v.latest.Index, v.restoredAt)
 }
 
 // current returns the latest revision, or nil if there is none.
@@ -144,9 +148,9 @@ func (v *view) current() *Revision {
 }
 
 // get is like Set.GetWithRights, for this view.
-func (v *view) get(ctx context.Context, after, rights uint64, wait time.Duration) (*Revision, error) {
+func (v *view) get(ctx context.Context, minIndex, rights uint64, wait time.Duration) (*Revision, error) {
 	var timeout <-chan time.Time
-	if after > 0 {
+	if minIndex > 0 {
 		timeout = time.After(wait)
 	}
 	resets := -1 // v.resets at the start of the wait; the first round sets it
@@ -156,11 +160,11 @@ func (v *view) get(ctx context.Context, after, rights uint64, wait time.Duration
 		if resets < 0 {
 			resets = v.resets
 		}
-		hasNews := v.resets != resets || v.hasNewsLocked(after)
-		v.awaited = max(v.awaited, after)
+		hasNews := v.resets != resets || v.hasNewsLocked(minIndex)
+		v.awaited = max(v.awaited, minIndex)
 		v.mu.Unlock()
 		switch {
-		case latest != nil && after == 0: // a caller that does not wait gets the instances even if the view has lost its server
+		case latest != nil && minIndex == 0: // a caller that does not wait gets the instances even if the view has lost its server
 			known := *latest
 			known.Lost = lost
 			return &known, nil
@@ -172,7 +176,7 @@ func (v *view) get(ctx context.Context, after, rights uint64, wait time.Duration
 			return latest, nil
 		case timedOut && latest == nil:
 			return nil, ErrNoView
-		case timedOut && latest.Index < after:
+		case timedOut && latest.Index < minIndex:
 			return nil, ErrBehind
 		case timedOut:
 			return latest, nil
@@ -198,16 +202,16 @@ const (
 	maxFirstPause = time.Second
 	// snapshotTimeout is how long a server may take to send all instances.
 	snapshotTimeout = 10 * time.Second
-	// backAfter is how long all servers must have had a lower index than the view, before
+	// assumeRestoreAfter is how long all servers must have had a lower index than the view, before
 	// the view accepts their older state.
-	backAfter = 10 * time.Second
-	// streamFor is the shortest duration of a stream; the longest is twice that. The next
+	assumeRestoreAfter = 10 * time.Second
+	// minStreamTime is the shortest duration of a stream; the longest is twice that. The next
 	// stream goes to the server that the agent uses by then. This way clients spread over
 	// servers that were added later.
-	streamFor = 10 * time.Minute
-	// maxStream is the maximum size in bytes of all messages of one stream: all instances
+	minStreamTime = 10 * time.Minute
+	// maxStreamBytes is the maximum size in bytes of all messages of one stream: all instances
 	// of a service, and then the changes. After that, the view starts a new stream.
-	maxStream = 64 << 20
+	maxStreamBytes = 64 << 20
 )
 
 var (
@@ -224,25 +228,25 @@ func (s *Set) run(ctx context.Context, service Service, v *view) {
 		if ctx.Err() != nil {
 			return
 		}
-		v.disconnected()
+		v.markDisconnected()
 		status, byServer := errors.AsType[*subscribe.StatusError](err)
 		switch {
 		case byServer && status.Code == subscribe.Aborted: // the server's state or the token's rights have changed
 			f.reset = true
-			if f.live {
+			if f.hasSnapshot {
 				continue // no pause is needed: the server already has its new state
 			}
 		case byServer && status.Code == subscribe.Unimplemented:
-			s.unsupported()
+			s.markUnsupported()
 			v.abandon()
 		case byServer && refuses(status):
-			v.forget()
+			v.dropInstances()
 		case v.current() == nil:
 			v.abandon() // there is nothing to keep, and the servers can tell the callers what is wrong
 		}
 		s.cfg.Log.Debug("the stream for a service ended, will retry",
 			"service", wire.Redact(service.Name), "error", wire.Redact(fmt.Sprint(err)))
-		if f.live { // the stream has worked, so the backoff starts again
+		if f.hasSnapshot { // the stream has worked, so the backoff starts again
 			pause, f.attempt = min(max(firstPause, time.Duration(s.cfg.Nodes())*pausePerNode), maxFirstPause), 0
 		} else {
 			f.attempt++
@@ -256,29 +260,29 @@ func (s *Set) run(ctx context.Context, service Service, v *view) {
 
 // subscription keeps one view up to date. Only one goroutine uses it.
 type subscription struct {
-	set     *Set
-	service Service
-	view    *view
-	attempt int       // failed attempts in a row; it selects the server: see Config.Subscribe
-	reset   bool      // the state of the servers was replaced since the last snapshot
-	behind  time.Time // since when every server that was tried has been behind the view; zero if the last server was not
+	set         *Set
+	service     Service
+	view        *view
+	attempt     int       // failed attempts in a row; it selects the server: see Config.Subscribe
+	reset       bool      // the state of the servers was replaced since the last snapshot
+	behindSince time.Time // since when every server that was tried has been behind the view; zero if the last server was not
 
-	live       bool // the stream has sent all instances, and now sends changes
-	followed   bool // the view has instances from this stream
-	index      uint64
-	rights     uint64
-	restoredAt uint64
-	nodes      []wire.CheckServiceNode // sorted if live; shared with the view
+	hasSnapshot  bool // the stream has sent all instances, and now sends changes
+	hasPublished bool // the view has instances from this stream
+	index        uint64
+	rights       uint64
+	restoredAt   uint64
+	nodes        []wire.CheckServiceNode // sorted if hasSnapshot is true; shared with the view
 }
 
 // follow opens a stream and applies its events until it ends.
 func (f *subscription) follow(ctx context.Context) error {
-	f.live, f.followed, f.nodes = false, false, nil
+	f.hasSnapshot, f.hasPublished, f.nodes = false, false, nil
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	snapshotTimer := time.AfterFunc(snapshotTimeout, cancel)
 	defer snapshotTimer.Stop()
-	streamTimer := time.AfterFunc(streamFor+rand.N(streamFor), cancel)
+	streamTimer := time.AfterFunc(minStreamTime+rand.N(minStreamTime), cancel)
 	defer streamTimer.Stop()
 	// The request never has an index. With one, a server without news would not answer,
 	// and the view could not tell it from a server that hangs.
@@ -296,7 +300,7 @@ func (f *subscription) follow(ctx context.Context) error {
 			return err
 		}
 		size += len(b)
-		if size > maxStream {
+		if size > maxStreamBytes {
 			return errLarge
 		}
 		event, err := subscribe.DecodeEvent(b)
@@ -317,23 +321,23 @@ func (f *subscription) follow(ctx context.Context) error {
 func (f *subscription) apply(e *subscribe.Event) bool {
 	switch {
 	case e.NewSnapshotToFollow:
-		f.live, f.nodes = false, nil
+		f.hasSnapshot, f.nodes = false, nil
 		return false
 	case e.EndOfSnapshot:
 		slices.SortFunc(f.nodes, compare)
-		f.live, f.index, f.rights, f.restoredAt = true, e.Index, e.Rights, e.RestoredAt
+		f.hasSnapshot, f.index, f.rights, f.restoredAt = true, e.Index, e.Rights, e.RestoredAt
 		return true
 	case e.Batch == nil && e.Health == nil:
 		return false // a kind of event that this version does not know
 	}
-	if f.live {
+	if f.hasSnapshot {
 		f.nodes, f.index = slices.Clone(f.nodes), max(f.index, e.Index)
 	}
 	for i := range e.Batch {
 		f.change(e.Batch[i].Health)
 	}
 	f.change(e.Health)
-	return f.live
+	return f.hasSnapshot
 }
 
 func compare(a, b wire.CheckServiceNode) int { return subscribe.Compare(&a, &b) }
@@ -343,7 +347,7 @@ func (f *subscription) change(c *subscribe.InstanceChange) {
 	if c == nil || c.Instance.Node == nil || c.Instance.Service == nil {
 		return
 	}
-	if !f.live {
+	if !f.hasSnapshot {
 		f.nodes = append(f.nodes, c.Instance)
 		return
 	}
@@ -361,32 +365,32 @@ func (f *subscription) change(c *subscribe.InstanceChange) {
 
 // publish gives the instances of the stream to the view. If their index is lower than that of the view, either the servers were
 // restored, or this server lags. A restore resets the view. For a server that lags, publish returns errBehind. If all servers have
-// lagged for backAfter, publish takes that for a restore too.
+// lagged for assumeRestoreAfter, publish assumes a restore too.
 func (f *subscription) publish() error {
 	reset := f.reset
-	switch before := f.view.current(); {
-	case before == nil || reset:
-	case wire.OtherRights(before.Rights, f.rights): // the rights have changed between two streams
+	switch previous := f.view.current(); {
+	case previous == nil || reset:
+	case wire.OtherRights(previous.Rights, f.rights): // the rights have changed between two streams
 		reset = true
-	case f.index >= before.Index: // the usual case; in all following cases the index has gone down
-	case sameInstances(before.Nodes, f.nodes):
+	case f.index >= previous.Index: // the usual case; in all following cases the index has gone down
+	case sameInstances(previous.Nodes, f.nodes):
 		// A server that has restarted gives each service the index of its last snapshot. So
 		// servers have different indexes for a service that has not changed since.
-	case wire.RolledBack(before.Index, f.index, f.restoredAt): // the servers were restored between two streams
+	case wire.RolledBack(previous.Index, f.index, f.restoredAt): // the servers were restored between two streams
 		reset = true
-	case f.followed: // within one stream, the index goes down only if the servers were restored from a backup
+	case f.hasPublished: // within one stream, the index goes down only if the servers were restored from a backup
 		reset = true
 	default:
-		if f.behind.IsZero() {
-			f.behind = time.Now()
+		if f.behindSince.IsZero() {
+			f.behindSince = time.Now()
 		}
-		if time.Since(f.behind) < backAfter {
-			f.live = false // so that run tries another server
+		if time.Since(f.behindSince) < assumeRestoreAfter {
+			f.hasSnapshot = false // so that run tries another server
 			return errBehind
 		}
 		reset = true
 	}
-	f.reset, f.behind, f.followed = false, time.Time{}, true
+	f.reset, f.behindSince, f.hasPublished = false, time.Time{}, true
 	f.view.publish(f.index, f.rights, f.restoredAt, f.nodes, reset)
 	return nil
 }

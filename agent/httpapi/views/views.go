@@ -90,9 +90,9 @@ type Set struct {
 // entry is a view with its callers.
 type entry struct {
 	*view
-	cancel  context.CancelFunc
-	callers int
-	left    time.Time // when the last caller left
+	cancel    context.CancelFunc
+	callers   int
+	idleSince time.Time // when the last caller left
 }
 
 // New returns a Set without views. The caller must close it.
@@ -103,7 +103,7 @@ func New(cfg Config) *Set {
 	}
 	s := &Set{cfg: cfg, views: map[Service]*entry{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.tasks.Go(s.forget)
+	s.tasks.Go(s.removeIdleViews)
 	return s
 }
 
@@ -116,24 +116,24 @@ func (s *Set) Close() {
 	s.tasks.Wait()
 }
 
-// Get returns the instances of a service as soon as their index is higher than after. If
-// that does not happen within wait, it returns the current instances. With after 0 it
+// Get returns the instances of a service as soon as their index is higher than minIndex. If
+// that does not happen within wait, it returns the current instances. If minIndex is 0, Get
 // waits only for the first answer of a server. It returns ErrNoView, ErrBehind, or the
 // error of ctx.
-func (s *Set) Get(ctx context.Context, service Service, after uint64, wait time.Duration) (*Revision, error) {
-	return s.GetWithRights(ctx, service, after, 0, wait)
+func (s *Set) Get(ctx context.Context, service Service, minIndex uint64, wait time.Duration) (*Revision, error) {
+	return s.GetWithRights(ctx, service, minIndex, 0, wait)
 }
 
 // GetWithRights is like Get, for a caller that already has instances. rights identifies the token's rights with which those were read
 // (wire.QueryMeta.Rights). If the view's instances were read with other rights, GetWithRights returns ErrBehind at once, because only
 // the servers know which rights are current.
-func (s *Set) GetWithRights(ctx context.Context, service Service, after, rights uint64, wait time.Duration) (*Revision, error) {
+func (s *Set) GetWithRights(ctx context.Context, service Service, minIndex, rights uint64, wait time.Duration) (*Revision, error) {
 	e := s.enter(service)
 	if e == nil {
 		return nil, ErrNoView
 	}
 	defer s.leave(e)
-	return e.get(ctx, after, rights, wait)
+	return e.get(ctx, minIndex, rights, wait)
 }
 
 // enter adds a caller to the view of a service, which it creates if there is none. The
@@ -147,7 +147,7 @@ func (s *Set) enter(service Service) *entry {
 	defer s.mu.Unlock()
 	e := s.views[key]
 	if e == nil {
-		if s.ctx.Err() != nil || time.Now().Before(s.unsupportedUntil) || !s.roomLocked() {
+		if s.ctx.Err() != nil || time.Now().Before(s.unsupportedUntil) || !s.makeRoomLocked() {
 			return nil
 		}
 		ctx, cancel := context.WithCancel(s.ctx)
@@ -167,20 +167,20 @@ func (s *Set) leave(e *entry) {
 	defer s.mu.Unlock()
 	e.callers--
 	if e.callers == 0 {
-		e.left = time.Now()
+		e.idleSince = time.Now()
 	}
 }
 
-// roomLocked reports whether there is room for one more view. If there are too many, it
+// makeRoomLocked reports whether there is room for one more view. If there are too many, it
 // removes the view that has been without callers for the longest time.
-func (s *Set) roomLocked() bool {
+func (s *Set) makeRoomLocked() bool {
 	if len(s.views) < maxViews {
 		return true
 	}
 	var oldest Service
 	var found *entry
 	for service, e := range s.views {
-		isOlder := found == nil || e.left.Before(found.left)
+		isOlder := found == nil || e.idleSince.Before(found.idleSince)
 		if e.callers == 0 && isOlder {
 			oldest, found = service, e
 		}
@@ -193,9 +193,9 @@ func (s *Set) roomLocked() bool {
 	return true
 }
 
-// forget removes views that had no callers for keepFor. It returns when the set is
+// removeIdleViews removes views that had no callers for keepFor. It returns when the set is
 // closed.
-func (s *Set) forget() {
+func (s *Set) removeIdleViews() {
 	tick := time.NewTicker(keepFor / 5)
 	defer tick.Stop()
 	for {
@@ -206,7 +206,7 @@ func (s *Set) forget() {
 		}
 		s.mu.Lock()
 		for service, e := range s.views {
-			if e.callers == 0 && time.Since(e.left) >= keepFor {
+			if e.callers == 0 && time.Since(e.idleSince) >= keepFor {
 				e.cancel()
 				delete(s.views, service)
 			}
@@ -215,8 +215,8 @@ func (s *Set) forget() {
 	}
 }
 
-// unsupported records that a server does not support streams.
-func (s *Set) unsupported() {
+// markUnsupported records that a server does not support streams.
+func (s *Set) markUnsupported() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.unsupportedUntil = time.Now().Add(unsupportedFor)
@@ -238,25 +238,25 @@ type Revision struct {
 
 // shared has the results that were computed from a revision.
 type shared struct {
-	mu   sync.Mutex // guards made
-	made map[string]func() any
+	mu      sync.Mutex // guards results
+	results map[string]func() any
 }
 
-// maxMade is the maximum number of results that are kept for one revision. Callers could
+// maxResults is the maximum number of results that are kept for one revision. Callers could
 // ask for any number with different filters.
-const maxMade = 16
+const maxResults = 16
 
 // Once returns the result of compute. All callers with the same key share one call of it.
 // If there are too many keys, compute may run again.
 func (r *Revision) Once(key string, compute func() any) any {
 	r.shared.mu.Lock()
-	made := r.shared.made[key]
-	if made == nil {
-		made = sync.OnceValue(compute)
-		if len(r.shared.made) < maxMade {
-			r.shared.made[key] = made
+	result := r.shared.results[key]
+	if result == nil {
+		result = sync.OnceValue(compute)
+		if len(r.shared.results) < maxResults {
+			r.shared.results[key] = result
 		}
 	}
 	r.shared.mu.Unlock()
-	return made()
+	return result()
 }

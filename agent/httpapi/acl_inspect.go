@@ -4,68 +4,31 @@ import (
 	"cmp"
 	"net/http"
 
-	"github.com/hashicorp/consul/api"
-
 	"lictor/agent/acl"
 	"lictor/rpc/wire"
 )
 
-// templateOf returns a built-in policy in the format of the API.
-func templateOf(t *acl.Template) api.ACLTemplatedPolicyResponse {
-	return api.ACLTemplatedPolicyResponse{TemplateName: t.Name, Schema: t.Schema(), Template: t.Text(), Description: t.Description}
-}
-
-func (a *API) aclTemplates(w http.ResponseWriter, r *request) error {
-	all := map[string]api.ACLTemplatedPolicyResponse{}
-	for _, t := range acl.Templates() {
-		all[t.Name] = templateOf(t)
-	}
-	return a.writeJSON(w, r, all)
-}
-
-func (a *API) aclTemplate(w http.ResponseWriter, r *request) error {
-	t := acl.FindTemplate(r.name())
-	if t == nil {
-		return failure(http.StatusBadRequest, "Invalid templated policy Name: %.100s", r.name())
-	}
-	return a.writeJSON(w, r, templateOf(t))
-}
-
-// aclTemplatePreview answers with the policy that a template stands for.
-func (a *API) aclTemplatePreview(w http.ResponseWriter, r *request) error {
-	name := r.name()
-	if err := a.require(r, acl.ACL, "", acl.Read); err != nil {
-		return err
-	}
-	var variables wire.ACLTemplateVariables
-	if err := readRequest(w, r, &variables); err != nil {
-		return err
-	}
-	t := acl.FindTemplate(name)
-	switch {
-	case t == nil:
-		return failure(http.StatusBadRequest, "templated policy %.100q does not exist", name)
-	case t.HasVariable && variables.Name == "":
-		return failure(http.StatusBadRequest, "templated policy %.100q needs the variable Name", name)
-	}
-	return a.writeJSON(w, r, t.Policy(variables.Name, nil))
-}
+// This file has the routes that inspect access control, and change nothing: what a token may do, which tokens may use an object, what
+// report mode has recorded, and the status of replication.
 
 // aclAuthorize takes a list of permissions. For each, it answers whether the token of the request has the permission, and by which
 // rule.
 func (a *API) aclAuthorize(w http.ResponseWriter, r *request) error {
 	req := &wire.ACLAuthorizeRequest{Datacenter: r.dc()}
-	if err := readRequest(w, r, &req.Requests); err != nil {
+	if err := decodeACLRequest(w, r, &req.Requests); err != nil {
 		return err
 	}
 	for i := range req.Requests {
 		q := &req.Requests[i]
 		q.Allow, q.Rule, q.Policy = false, "", "" // these fields are the answer, which the client must not choose
 		resource, level := acl.ParseResource(q.Resource), acl.ParseLevel(q.Access)
+		isKnownResource := resource != 0
+		grantsAccess := level > acl.Deny                        // read, list or write; an unknown level is below Deny
+		misusesList := level == acl.List && resource != acl.Key // only keys have the level list
 		switch {
-		case resource == 0:
+		case !isKnownResource:
 			return failure(http.StatusBadRequest, "Invalid ACL resource requested: %.100q", q.Resource)
-		case level <= acl.Deny, level == acl.List && resource != acl.Key:
+		case !grantsAccess, misusesList:
 			return failure(http.StatusBadRequest, "Invalid access level for %s resource: %.100s", resource, q.Access)
 		}
 	}
@@ -85,8 +48,8 @@ func (a *API) aclPermitted(w http.ResponseWriter, r *request) error {
 	if req.Resource != "" && acl.ParseResource(req.Resource) == 0 {
 		return failure(http.StatusBadRequest, "Invalid ACL resource requested: %.100q", req.Resource)
 	}
-	toPrimary := req // a copy from before ask sets the options
-	reply, err := ask[wire.ACLPermittedReply](a, w, r, plain, wire.MethodACLPermitted, &req)
+	toPrimary := req // a copy from before readFromServers sets the options
+	reply, err := readFromServers[wire.ACLPermittedReply](a, w, r, plainRead, wire.MethodACLPermitted, &req)
 	if err != nil {
 		return err
 	}
@@ -94,7 +57,7 @@ func (a *API) aclPermitted(w http.ResponseWriter, r *request) error {
 	if reply.TokensIn != "" { // the datacenter does not replicate tokens, so ask the primary
 		toPrimary.Datacenter, toPrimary.DefaultPolicy = reply.TokensIn, reply.DefaultPolicy
 		toPrimary.For = cmp.Or(req.Datacenter, a.cfg.Data.Datacenter)
-		reply, err = ask[wire.ACLPermittedReply](a, w, r, plain, wire.MethodACLPermitted, &toPrimary)
+		reply, err = readFromServers[wire.ACLPermittedReply](a, w, r, plainRead, wire.MethodACLPermitted, &toPrimary)
 		if err != nil {
 			return err
 		}
@@ -106,7 +69,7 @@ func (a *API) aclPermitted(w http.ResponseWriter, r *request) error {
 // aclReport answers with the decisions that report mode has recorded.
 func (a *API) aclReport(w http.ResponseWriter, r *request) error {
 	req := &wire.ACLReportRequest{Datacenter: r.dc(), LocalOnly: r.q.flag("local-only")}
-	reply, err := ask[wire.ACLReportReply](a, w, r, plain, wire.MethodACLReport, req)
+	reply, err := readFromServers[wire.ACLReportReply](a, w, r, plainRead, wire.MethodACLReport, req)
 	if err != nil {
 		return err
 	}

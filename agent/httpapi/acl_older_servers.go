@@ -30,9 +30,9 @@ func (o *objects[T]) checkStored(r *request, req *wire.ACLSetRequest[T], stored 
 		strings.Join(convert(dropped, func(f wire.NewerFeature) string { return f.Name }), ", "), result)
 }
 
-// forService reports whether a token belongs to a service. Older servers ignore ?servicename in a list of tokens, so this agent applies
-// that filter too.
-func forService(t *wire.ACLToken, name string) bool {
+// belongsToService reports whether a token belongs to a service. Older servers ignore ?servicename in a list of tokens, so this agent
+// applies that filter too.
+func belongsToService(t *wire.ACLToken, name string) bool {
 	isIdentity := func(s *wire.ACLServiceIdentity) bool { return s != nil && wire.SameName(s.ServiceName, name) }
 	isTemplate := func(p *wire.ACLTemplatedPolicy) bool {
 		return p != nil && p.TemplateVariables != nil && wire.SameName(p.TemplateVariables.Name, name)

@@ -13,9 +13,12 @@ import (
 // consulOnlyRoutes are routes of Consul that this agent lacks, and that look like a misspelling of one of this agent's routes.
 var consulOnlyRoutes = routePaths{"/v1/acl/rules/translate/", "/v1/operator/feature/"}
 
-// CheckBlocked compares the entries of http_config.block_endpoints with the routes. An entry that blocks nothing, but is a near
-// miss of an open route, is an error, because the operator believes that the route is closed. Any other entry without a route
-// gives a warning: it may name a route that only Consul has. pagesPath is the path of the web pages, or "".
+// CheckBlocked compares the entries of http_config.block_endpoints with the routes. An entry blocks every path that begins with it.
+// pagesPath is the path of the web pages, or "".
+//
+// A near miss is an entry that almost names a route, for example with a typo. If it blocks nothing and that route stays open, it is an
+// error, because the operator believes that the route is closed. Any other entry without a route gives a warning: it may name a route
+// that only Consul has.
 func CheckBlocked(entries []string, pagesPath string) (warnings []string, err error) {
 	if len(entries) == 0 {
 		return nil, nil
@@ -28,16 +31,16 @@ func CheckBlocked(entries []string, pagesPath string) (warnings []string, err er
 	for _, entry := range entries {
 		const key = `key "http_config.block_endpoints"`
 		blocksPages := len(pagesPath) > 1 && routePaths{pagesPath}.blockedBy(entry)
-		meant := routes.meant(entry) // the route that the operator has probably meant; "" if entry is no near miss
-		closesMeant := func(other string) bool { return strings.HasPrefix(meant, other) }
-		leavesOpen := meant != "" && !slices.ContainsFunc(entries, closesMeant)
+		intended := routes.intendedRoute(entry) // the route that the operator has probably meant; "" if entry is no near miss
+		blocksIntended := func(other string) bool { return strings.HasPrefix(intended, other) }
+		leavesOpen := intended != "" && !slices.ContainsFunc(entries, blocksIntended)
 		isBelowEntry := func(route string) bool { return strings.HasPrefix(route, entry) }
 		switch {
 		case blocksPages: // the entry has an effect
 		case leavesOpen && slices.ContainsFunc(routes, isBelowEntry):
-			warnings = append(warnings, fmt.Sprintf("%s: %.128q blocks only the paths below it, and leaves %.128q open", key, entry, meant))
+			warnings = append(warnings, fmt.Sprintf("%s: %.128q blocks only the paths below it, and leaves %.128q open", key, entry, intended))
 		case leavesOpen && !consulOnlyRoutes.blockedBy(entry):
-			errs = append(errs, fmt.Errorf("%s: %.128q does not block %.128q (did you mean that?)", key, entry, meant))
+			errs = append(errs, fmt.Errorf("%s: %.128q does not block %.128q (did you mean that?)", key, entry, intended))
 		case routes.blockedBy(entry), pagesPath == "/": // the entry blocks a route, or it may be the path of a web page
 		default:
 			warnings = append(warnings, fmt.Sprintf("%s: %.128q has no effect, because this agent has no such path", key, entry))
@@ -57,8 +60,8 @@ func (routes routePaths) blockedBy(entry string) bool {
 	})
 }
 
-// meant returns the path of which entry is a near miss, or "" if entry is right or is far from every route.
-func (routes routePaths) meant(entry string) string {
+// intendedRoute returns the path of which entry is a near miss, or "" if entry is right or is far from every route.
+func (routes routePaths) intendedRoute(entry string) string {
 	// With a slash at its end, /v1/snapshot/ leaves /v1/snapshot open.
 	if bare := strings.TrimSuffix(entry, "/"); slices.Contains(routes, bare) && !slices.Contains(routes, entry) {
 		return bare

@@ -1,0 +1,54 @@
+package httpapi
+
+import (
+	"net/http"
+
+	"github.com/hashicorp/consul/api"
+
+	"lictor/agent/acl"
+	"lictor/rpc/wire"
+)
+
+// This file has the routes for templated policies. The templates are built into this program, so the agent does not fetch them from the
+// servers.
+
+// templateOf returns a policy template in the format of the API.
+func templateOf(t *acl.Template) api.ACLTemplatedPolicyResponse {
+	return api.ACLTemplatedPolicyResponse{TemplateName: t.Name, Schema: t.Schema(), Template: t.Text(), Description: t.Description}
+}
+
+func (a *API) aclTemplates(w http.ResponseWriter, r *request) error {
+	all := map[string]api.ACLTemplatedPolicyResponse{}
+	for _, t := range acl.Templates() {
+		all[t.Name] = templateOf(t)
+	}
+	return a.writeJSON(w, r, all)
+}
+
+func (a *API) aclTemplate(w http.ResponseWriter, r *request) error {
+	t := acl.FindTemplate(r.name())
+	if t == nil {
+		return failure(http.StatusBadRequest, "Invalid templated policy Name: %.100s", r.name())
+	}
+	return a.writeJSON(w, r, templateOf(t))
+}
+
+// aclTemplatePreview answers with the policy that a template produces for the variables in the body.
+func (a *API) aclTemplatePreview(w http.ResponseWriter, r *request) error {
+	name := r.name()
+	if err := a.require(r, acl.ACL, "", acl.Read); err != nil {
+		return err
+	}
+	var variables wire.ACLTemplateVariables
+	if err := decodeACLRequest(w, r, &variables); err != nil {
+		return err
+	}
+	t := acl.FindTemplate(name)
+	switch {
+	case t == nil:
+		return failure(http.StatusBadRequest, "templated policy %.100q does not exist", name)
+	case t.HasVariable && variables.Name == "":
+		return failure(http.StatusBadRequest, "templated policy %.100q needs the variable Name", name)
+	}
+	return a.writeJSON(w, r, t.Policy(variables.Name, nil))
+}
