@@ -8,7 +8,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file turns the address and the port that wire.Reach chooses into the data of a record.
+// A node or a service may have several tagged addresses: for LAN and WAN, and for IPv4 and IPv6. wire.Reach chooses the address
+// that suits a client. This file turns that address and its port into the data of a record.
 
 // address is the address of a node or an instance. At most one of addr and host is set.
 type address struct {
@@ -42,21 +43,21 @@ func nodeAddress(n *wire.Node, wan bool, kind recordKind) address {
 
 // instanceAddress returns the address of an instance for a kind of record, or the zero value. wan means that the instance is in
 // another datacenter and has to be reached at its WAN address.
-func instanceAddress(in *wire.CheckServiceNode, wan bool, kind recordKind) address {
-	if a := reachableAddress(in, wire.Reach{WAN: wan, IPVersion: ipVersions[kind]}); a != (address{}) {
+func instanceAddress(instance *wire.CheckServiceNode, wan bool, kind recordKind) address {
+	if a := reachableAddress(instance, wire.Reach{WAN: wan, IPVersion: ipVersions[kind]}); a != (address{}) {
 		return a
 	}
-	// A host name in the tag of the other IP version makes an alias for this type too (RFC 1034).
-	return address{host: reachableAddress(in, wire.Reach{WAN: wan}).host}
+	// The tagged address for the other IP version may be a host name. That makes an alias, which applies to all types (RFC 1034).
+	return address{host: reachableAddress(instance, wire.Reach{WAN: wan}).host}
 }
 
 // reachableAddress returns the address of the service or, if the service has none for this caller, that of its node.
-func reachableAddress(in *wire.CheckServiceNode, reach wire.Reach) address {
-	if text := reach.ServiceAddress(in.Service.Address, in.Service.TaggedAddresses); text != "" {
+func reachableAddress(instance *wire.CheckServiceNode, reach wire.Reach) address {
+	if text := reach.ServiceAddress(instance.Service.Address, instance.Service.TaggedAddresses); text != "" {
 		return parseAddress(text, reach)
 	}
-	a := parseAddress(reach.NodeAddress(in.Node.Address, in.Node.TaggedAddresses), reach)
-	a.isNode = a.addr.IsValid() && a.addr == parseAddress(in.Node.Address, reach).addr
+	a := parseAddress(reach.NodeAddress(instance.Node.Address, instance.Node.TaggedAddresses), reach)
+	a.isNode = a.addr.IsValid() && a.addr == parseAddress(instance.Node.Address, reach).addr
 	return a
 }
 

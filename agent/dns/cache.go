@@ -11,21 +11,21 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file caches the results of lookups, one slot for each. On a server, a slot is valid until the state store
-// signals a change. On a client agent with use_cache, a blocking query keeps the slot up to date. Without use_cache, a
-// server confirms the slot for each query: see Server.update.
+// This file caches the results of lookups, one entry for each. On a server, an entry is valid until the state store
+// signals a change. On a client agent with use_cache, a blocking query keeps the entry up to date. Without use_cache, a
+// server confirms the entry for each query: see Server.update.
 
-// Limits of the cache. A query adds a slot only for a name that exists, because anyone can ask for any number of names
-// that do not. A client that asks for every existing name and tag can fill the cache, but then each new slot evicts
+// Limits of the cache. A query adds an entry only for a name that exists, because anyone can ask for any number of names
+// that do not. A client that asks for every existing name and tag can fill the cache, but then each new entry evicts
 // another.
 const (
-	maxSlots     = 2048
-	maxInstances = 1 << 15 // in all slots together; a service with more instances is still cached, by itself
-	maxRefreshed = 256     // slots that are kept up to date by blocking queries
-	slotIdle     = 10 * time.Minute
+	maxEntries       = 2048
+	maxInstances     = 1 << 15 // in all entries together; a service with more instances is still cached, by itself
+	maxRefreshed     = 256     // entries that are kept up to date by blocking queries
+	entryIdleTimeout = 10 * time.Minute
 
 	refreshWait     = time.Minute      // duration of one blocking query
-	refreshSlack    = 15 * time.Second // added to its timeout; also how long an unused slot is safe from dropIdleLocked
+	refreshSlack    = 15 * time.Second // added to its timeout; also how long an unused entry is safe from dropIdleLocked
 	refreshPause    = time.Second      // after an answer without changes, and after the first error
 	refreshMaxPause = 30 * time.Second
 )
@@ -38,25 +38,25 @@ type key struct {
 	tag  string
 }
 
-// data is the result of a lookup, with the records made from it. Only its last group of
-// fields changes.
+// data is the result of a lookup, with the records made from it. It is immutable, except for
+// its atomic and lazy fields.
 type data struct {
-	gen         *generation
-	node        *wire.Node              // nil if there is none
-	below       bool                    // set if node is nil, but other nodes have names below this name
-	instances   []wire.CheckServiceNode // only healthy ones
-	registered  int                     // number of instances, healthy or not
-	sorted      bool                    // answers keep the order of the instances
-	watch       []<-chan struct{}       // only for data from this server's own state; one is closed when the data may have changed
-	rights      uint64                  // the rights that the data was read with: State.Rights if watch is set, else wire.QueryMeta.Rights
-	lastContact time.Duration           // age of the server's state when it answered
-	index       uint64
-	epoch       uint64 // the same epoch and index mean the same instances; 0 if the server makes no such promise
+	settings      *generation
+	node          *wire.Node              // nil if there is none
+	hasNodesBelow bool                    // set if node is nil, but another node's name ends in a dot and this name
+	instances     []wire.CheckServiceNode // only healthy ones
+	registered    int                     // number of instances, healthy or not
+	sorted        bool                    // answers keep the order of the instances
+	watch         []<-chan struct{}       // only for data from this server's own state; one is closed when the data may have changed
+	rights        uint64                  // the rights that the data was read with: State.Rights if watch is set, else wire.QueryMeta.Rights
+	lastContact   time.Duration           // age of the server's state when it answered
+	index         uint64
+	epoch         uint64 // the same epoch and index mean the same instances; 0 if the server makes no such promise
 
 	confirmedAt      atomic.Int64                   // when servers last confirmed the data, in Unix nanoseconds
 	unreachableSince atomic.Int64                   // when servers stopped answering, in Unix nanoseconds; 0 while they answer
 	sets             [2][kindCount]lazy[*recordSet] // by zone.index and recordKind
-	tagEnds          lazy[map[string]bool]          // see hasTagBelow
+	tagSuffixes      lazy[map[string]bool]          // see hasTagBelow
 	ports            lazy[map[string]*data]         // see withPort
 }
 
@@ -91,28 +91,28 @@ func (d *data) changed() bool {
 	return false
 }
 
-// slot is one entry of the cache.
-type slot struct {
+// cacheEntry has the latest result of one lookup.
+type cacheEntry struct {
 	key
-	data     atomic.Pointer[data]
-	lastUsed atomic.Int64       // Unix seconds
-	refresh  context.CancelFunc // stops the task that keeps the slot up to date; nil if there is no such task
+	data        atomic.Pointer[data]
+	lastUsed    atomic.Int64       // Unix seconds
+	stopRefresh context.CancelFunc // stops the task that keeps the entry up to date; nil if there is no such task
 }
 
 // cache keeps the results of lookups.
 type cache struct {
 	mu        sync.RWMutex // guards the fields below
-	slots     map[key]*slot
-	instances int             // the number of instances in all slots
-	refreshed int             // the number of slots that a task keeps up to date
+	entries   map[key]*cacheEntry
+	instances int             // the number of instances in all entries
+	refreshed int             // the number of entries that a task keeps up to date
 	ctx       context.Context // nil unless run is active
 
 	tasks sync.WaitGroup
 }
 
-func newCache() *cache { return &cache{slots: map[key]*slot{}} }
+func newCache() *cache { return &cache{entries: map[key]*cacheEntry{}} }
 
-// run allows slots to be kept up to date in the background. stop ends this and waits for
+// run allows entries to be kept up to date in the background. stop ends this and waits for
 // the background tasks.
 func (c *cache) run(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -132,30 +132,30 @@ func (c *cache) run(ctx context.Context) (stop func()) {
 // get returns the cached data for k, or nil.
 func (c *cache) get(k key, now time.Time) *data {
 	c.mu.RLock()
-	sl := c.slots[k]
+	entry := c.entries[k]
 	c.mu.RUnlock()
-	if sl == nil {
+	if entry == nil {
 		return nil
 	}
-	if sec := now.Unix(); sl.lastUsed.Load() != sec {
-		sl.lastUsed.Store(sec)
+	if sec := now.Unix(); entry.lastUsed.Load() != sec {
+		entry.lastUsed.Store(sec)
 	}
-	return sl.data.Load()
+	return entry.data.Load()
 }
 
-// put stores d. If refresh is not nil, it runs in the background until the slot is dropped, and keeps the slot up to date. If no such
+// put stores d. If refresh is not nil, it runs in the background until the entry is dropped, and keeps the entry up to date. If no such
 // task can be started, because the cache does not run or has too many tasks, put stores nothing.
-func (c *cache) put(k key, d *data, now time.Time, refresh func(context.Context, *slot)) {
+func (c *cache) put(k key, d *data, now time.Time, refresh func(context.Context, *cacheEntry)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	sl := c.slots[k]
-	reusable := sl != nil && sl.refresh != nil && sl.data.Load().gen == d.gen
-	if sl != nil && !reusable {
-		c.dropLocked(sl) // no task keeps it up to date, or the settings have changed
-		sl = nil
+	entry := c.entries[k]
+	reusable := entry != nil && entry.stopRefresh != nil && entry.data.Load().settings == d.settings
+	if entry != nil && !reusable {
+		c.dropLocked(entry) // no task keeps it up to date, or the settings have changed
+		entry = nil
 	}
-	if sl != nil {
-		c.replaceLocked(sl, nil, d)
+	if entry != nil {
+		c.replaceLocked(entry, nil, d)
 		return
 	}
 	if refresh != nil {
@@ -166,104 +166,105 @@ func (c *cache) put(k key, d *data, now time.Time, refresh func(context.Context,
 			return
 		}
 	}
-	sl = &slot{key: k}
-	sl.data.Store(d)
-	sl.lastUsed.Store(now.Unix())
-	c.slots[k] = sl
+	entry = &cacheEntry{key: k}
+	entry.data.Store(d)
+	entry.lastUsed.Store(now.Unix())
+	c.entries[k] = entry
 	c.instances += len(d.instances)
 	if refresh != nil {
 		var ctx context.Context
-		ctx, sl.refresh = context.WithCancel(c.ctx)
+		ctx, entry.stopRefresh = context.WithCancel(c.ctx)
 		c.refreshed++
-		c.tasks.Go(func() { refresh(ctx, sl) })
+		c.tasks.Go(func() { refresh(ctx, entry) })
 	}
-	c.shrinkLocked(sl)
+	c.shrinkLocked(entry)
 }
 
-// replace stores d for the task that keeps sl up to date. That task has waited for a
-// change of old.
-func (c *cache) replace(sl *slot, old, d *data) {
+// replace stores d for the task that keeps entry up to date. oldData is the data that the entry had when the task began to wait.
+func (c *cache) replace(entry *cacheEntry, oldData, d *data) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.slots[sl.key] == sl {
-		c.replaceLocked(sl, old, d)
+	if c.entries[entry.key] == entry {
+		c.replaceLocked(entry, oldData, d)
 	}
 }
 
-// replaceLocked stores d in sl. If another lookup has replaced old in the meantime, it
-// does so only if d is not older than the data in sl.
-func (c *cache) replaceLocked(sl *slot, old, d *data) {
-	current := sl.data.Load()
-	if current != old && d.index < current.index {
+// replaceLocked stores d in entry. If the entry no longer has oldData, because another lookup has replaced it, d is stored only if it
+// is not older than the entry's data.
+func (c *cache) replaceLocked(entry *cacheEntry, oldData, d *data) {
+	current := entry.data.Load()
+	if current != oldData && d.index < current.index {
 		return
 	}
 	c.instances += len(d.instances) - len(current.instances)
-	sl.data.Store(d)
-	c.shrinkLocked(sl)
+	entry.data.Store(d)
+	c.shrinkLocked(entry)
 }
 
-// shrinkLocked drops arbitrary slots, but never keep, until the cache is within its limits.
-func (c *cache) shrinkLocked(keep *slot) {
-	for _, sl := range c.slots {
-		if len(c.slots) <= maxSlots && c.instances <= maxInstances {
+// shrinkLocked drops arbitrary entries, but never spared, until the cache is within its limits.
+func (c *cache) shrinkLocked(spared *cacheEntry) {
+	for _, entry := range c.entries {
+		if len(c.entries) <= maxEntries && c.instances <= maxInstances {
 			return
 		}
-		if sl != keep {
-			c.dropLocked(sl)
+		if entry != spared {
+			c.dropLocked(entry)
 		}
 	}
 }
 
-// dropIdleLocked drops one slot that is kept up to date but was not used lately. It
+// dropIdleLocked drops one entry that is kept up to date but was not used lately. It
 // returns false if there is none.
 func (c *cache) dropIdleLocked(now time.Time) bool {
-	for _, sl := range c.slots {
-		if sl.refresh != nil && now.Unix()-sl.lastUsed.Load() > int64(refreshSlack/time.Second) {
-			c.dropLocked(sl)
+	for _, entry := range c.entries {
+		if entry.stopRefresh != nil && now.Unix()-entry.lastUsed.Load() > int64(refreshSlack/time.Second) {
+			c.dropLocked(entry)
 			return true
 		}
 	}
 	return false
 }
 
-func (c *cache) dropLocked(sl *slot) {
-	delete(c.slots, sl.key)
-	c.instances -= len(sl.data.Load().instances)
-	if sl.refresh != nil {
+func (c *cache) dropLocked(entry *cacheEntry) {
+	delete(c.entries, entry.key)
+	c.instances -= len(entry.data.Load().instances)
+	if entry.stopRefresh != nil {
 		c.refreshed--
-		sl.refresh()
+		entry.stopRefresh()
 	}
 }
 
-// dropIf drops the slots for which unwanted returns true.
-func (c *cache) dropIf(unwanted func(*slot) bool) {
+// dropIf drops the entries for which unwanted returns true.
+func (c *cache) dropIf(unwanted func(*cacheEntry) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, sl := range c.slots {
-		if unwanted(sl) {
-			c.dropLocked(sl)
+	for _, entry := range c.entries {
+		if unwanted(entry) {
+			c.dropLocked(entry)
 		}
 	}
 }
 
-// expire drops the slots that were not used for slotIdle.
+// expire drops the entries that were not used for entryIdleTimeout.
 func (c *cache) expire(now time.Time) {
-	c.dropIf(func(sl *slot) bool { return now.Unix()-sl.lastUsed.Load() > int64(slotIdle/time.Second) })
+	c.dropIf(func(entry *cacheEntry) bool {
+		return now.Unix()-entry.lastUsed.Load() > int64(entryIdleTimeout/time.Second)
+	})
 }
 
-func (c *cache) clear() { c.dropIf(func(*slot) bool { return true }) }
+func (c *cache) clear() { c.dropIf(func(*cacheEntry) bool { return true }) }
 
-// keepFresh waits for changes with blocking queries, and stores the new data in the slot.
-func (s *Server) keepFresh(ctx context.Context, sl *slot) {
+// keepFresh waits for changes with blocking queries, and stores the new data in the entry.
+func (s *Server) keepFresh(ctx context.Context, entry *cacheEntry) {
 	pause := refreshPause
 	for {
-		old := sl.data.Load()
-		query := read{after: old.index, rights: old.rights, wait: refreshWait}
-		if old.unreachableSince.Load() != 0 {
-			query = read{} // the servers may come back with an older state
+		oldData := entry.data.Load()
+		query := readOptions{minIndex: oldData.index, rights: oldData.rights, wait: refreshWait}
+		if oldData.unreachableSince.Load() != 0 {
+			query = readOptions{} // the servers may come back with an older state
 		}
-		call, cancel := context.WithTimeout(ctx, refreshWait+refreshWait/16+refreshSlack)
-		d, err := s.fetch(call, old.gen, sl.key, query)
+		callCtx, cancel := context.WithTimeout(ctx, refreshWait+refreshWait/16+refreshSlack)
+		d, err := s.fetch(callCtx, oldData.settings, entry.key, query)
 		cancel()
 		if ctx.Err() != nil {
 			return
@@ -272,16 +273,16 @@ func (s *Server) keepFresh(ctx context.Context, sl *slot) {
 		switch {
 		case wire.RefusedByACLs(err):
 			// The token was refused, so the data that was read with it must not be served any more.
-			s.cache.dropIf(func(other *slot) bool { return other == sl })
+			s.cache.dropIf(func(other *cacheEntry) bool { return other == entry })
 			return
 		case err != nil:
-			old.unreachableSince.CompareAndSwap(0, s.now().UnixNano())
+			oldData.unreachableSince.CompareAndSwap(0, s.now().UnixNano())
 			wait = pause/2 + rand.N(pause/2)
 			pause = min(2*pause, refreshMaxPause)
 		default:
-			s.cache.replace(sl, old, d) // even if the index is the same: the token's permissions may have changed
+			s.cache.replace(entry, oldData, d) // even if the index is the same: the token's permissions may have changed
 			pause = refreshPause
-			if d.index == old.index {
+			if d.index == oldData.index {
 				wait = refreshPause // in case the server does not block
 			}
 		}

@@ -142,7 +142,7 @@ func TestReloadDuringLookup(t *testing.T) {
 	}
 	expect.Eventually(t, "the slot", func() bool { return get() != nil }) // Run may not have begun yet
 	old := get()
-	settings := r.gen.Load().Settings
+	settings := r.settings.Load().Settings
 	settings.OnlyPassing = true
 	r.Reload(settings)
 	r.cache.put(key{form: formService, text: "web"}, old, time.Now(), r.keepFresh)
@@ -232,16 +232,16 @@ func TestLateRefresh(t *testing.T) {
 	defer stop()
 	k := key{form: formNode, text: "n"}
 	first, second, late := &data{index: 5}, &data{index: 9}, &data{index: 7}
-	waits := func(ctx context.Context, _ *slot) { <-ctx.Done() }
+	waits := func(ctx context.Context, _ *cacheEntry) { <-ctx.Done() }
 	s.cache.put(k, first, time.Now(), waits)
 	s.cache.put(k, second, time.Now(), waits)
-	sl := s.cache.slots[k]
-	if s.cache.replace(sl, first, late); sl.data.Load() != second {
-		t.Errorf("index %d", sl.data.Load().index)
+	entry := s.cache.entries[k]
+	if s.cache.replace(entry, first, late); entry.data.Load() != second {
+		t.Errorf("index %d", entry.data.Load().index)
 	}
 	// But after a snapshot was restored, the index may be lower.
-	if s.cache.replace(sl, second, late); sl.data.Load() != late {
-		t.Errorf("index %d", sl.data.Load().index)
+	if s.cache.replace(entry, second, late); entry.data.Load() != late {
+		t.Errorf("index %d", entry.data.Load().index)
 	}
 }
 
@@ -341,7 +341,7 @@ func TestCallsAreShared(t *testing.T) {
 				t.Fatal(err)
 			}
 			ask := func() {
-				q := &query{gen: s.gen.Load(), start: s.now(), mayWait: true}
+				q := &query{settings: s.settings.Load(), start: s.now(), mayWait: true}
 				if d, err := s.find(t.Context(), q, key{form: formService, text: "nope"}); err != nil || !d.empty() {
 					t.Errorf("%v, error %v", d, err)
 				}
@@ -370,29 +370,29 @@ func TestCacheLimits(t *testing.T) {
 	s := newServer(t, c)
 	stop := s.cache.run(t.Context())
 	defer stop()
-	waits := func(ctx context.Context, _ *slot) { <-ctx.Done() }
+	waits := func(ctx context.Context, _ *cacheEntry) { <-ctx.Done() }
 	now := time.Now()
 	for i := range 3 * maxRefreshed {
 		s.cache.put(key{form: formNode, text: fmt.Sprint(i)}, &data{}, now, waits)
 	}
-	if n := s.cache.refreshed; n != maxRefreshed || len(s.cache.slots) != n {
-		t.Errorf("%d slots, %d kept fresh", len(s.cache.slots), n)
+	if n := s.cache.refreshed; n != maxRefreshed || len(s.cache.entries) != n {
+		t.Errorf("%d slots, %d kept fresh", len(s.cache.entries), n)
 	}
 	// A slot that was not used lately makes room.
 	s.cache.put(key{form: formNode, text: "new"}, &data{}, now.Add(time.Minute), waits)
 	if s.cache.get(key{form: formNode, text: "new"}, now) == nil || s.cache.refreshed != maxRefreshed {
 		t.Errorf("%d kept fresh", s.cache.refreshed)
 	}
-	s.cache.expire(now.Add(2 * slotIdle))
-	if n := len(s.cache.slots); n != 0 {
+	s.cache.expire(now.Add(2 * entryIdleTimeout))
+	if n := len(s.cache.entries); n != 0 {
 		t.Errorf("%d slots are left that nobody asks for", n)
 	}
 	some := many(300).instances[:500]
-	for i := range 2 * maxSlots {
+	for i := range 2 * maxEntries {
 		s.cache.put(key{form: formService, text: fmt.Sprint(i)}, &data{instances: some}, now, nil)
 	}
-	if len(s.cache.slots) > maxSlots || s.cache.instances > maxInstances || s.cache.instances != len(some)*len(s.cache.slots) {
-		t.Errorf("%d slots with %d instances", len(s.cache.slots), s.cache.instances)
+	if len(s.cache.entries) > maxEntries || s.cache.instances > maxInstances || s.cache.instances != len(some)*len(s.cache.entries) {
+		t.Errorf("%d slots with %d instances", len(s.cache.entries), s.cache.instances)
 	}
 	s.cache.clear()
 	if s.cache.instances != 0 || s.cache.refreshed != 0 {
@@ -442,7 +442,7 @@ func TestCacheAfterAnOutage(t *testing.T) {
 		s := newServer(t, c)
 		defer s.cache.run(t.Context())()
 		k := key{form: formService, text: "web"}
-		s.cache.put(k, &data{gen: &generation{}, index: 1 << 40}, time.Now(), s.keepFresh)
+		s.cache.put(k, &data{settings: &generation{}, index: 1 << 40}, time.Now(), s.keepFresh)
 		synctest.Wait()
 		c.locked(func() { c.fail = nil })
 		time.Sleep(2 * refreshPause)

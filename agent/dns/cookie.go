@@ -17,11 +17,11 @@ import (
 // 4, but uses another hash. It consists of the version, three zero bytes, the time, and
 // eight bytes of an HMAC with a random key of this process.
 const (
-	clientCookie = 8                // size of the client's part, in bytes
-	serverCookie = 16               // size of this server's part, in bytes
-	cookieAge    = time.Hour        // maximum age
-	cookieRenew  = 30 * time.Minute // age from which the client gets a new one
-	cookieAhead  = 5 * time.Minute  // how far the time in a cookie may be in the future
+	clientCookieSize = 8                // size of the client's part, in bytes
+	serverCookieSize = 16               // size of this server's part, in bytes
+	maxCookieAge     = time.Hour        // maximum age
+	cookieRenew      = 30 * time.Minute // age from which the client gets a new one
+	cookieAhead      = 5 * time.Minute  // how far the time in a cookie may be in the future
 )
 
 type cookies struct{ key [32]byte }
@@ -33,12 +33,12 @@ func newCookies() *cookies {
 }
 
 // serverPart returns the server's part of a cookie, for the client's part and address.
-func (c *cookies) serverPart(client []byte, addr netip.Addr, at uint32) []byte {
-	b := make([]byte, serverCookie)
+func (c *cookies) serverPart(client []byte, addr netip.Addr, issuedAt uint32) []byte {
+	b := make([]byte, serverCookieSize)
 	b[0] = 1 // the version
-	binary.BigEndian.PutUint32(b[4:], at)
+	binary.BigEndian.PutUint32(b[4:], issuedAt)
 	mac := hmac.New(sha256.New, c.key[:])
-	mac.Write(client[:clientCookie])
+	mac.Write(client[:clientCookieSize])
 	mac.Write(b[:8])
 	ip := addr.As16()
 	mac.Write(ip[:])
@@ -46,7 +46,7 @@ func (c *cookies) serverPart(client []byte, addr netip.Addr, at uint32) []byte {
 	return b
 }
 
-// readCookie checks the cookie of the question, and sets q.hasCookie if it is valid. It also sets the cookie of the answer: the same
+// readCookie checks the cookie of the question, and sets q.hasValidCookie if it is valid. It also sets the cookie of the answer: the same
 // cookie if that is valid and young, and otherwise a new one. It returns false if the question's cookie is malformed.
 func (s *Server) readCookie(q *query) bool {
 	for _, o := range q.opt.Option {
@@ -55,19 +55,19 @@ func (s *Server) readCookie(q *query) bool {
 			continue
 		}
 		b, err := hex.DecodeString(c.Cookie)
-		hasServerCookie := len(b) >= 2*clientCookie && len(b) <= clientCookie+32 // a server's part has 8 to 32 bytes
-		validLength := len(b) == clientCookie || hasServerCookie
+		hasServerCookie := len(b) >= 2*clientCookieSize && len(b) <= clientCookieSize+32 // a server's part has 8 to 32 bytes
+		validLength := len(b) == clientCookieSize || hasServerCookie
 		if err != nil || !validLength {
 			return false // RFC 7873, section 5.2.2
 		}
-		client, server := b[:clientCookie], b[clientCookie:]
+		client, server := b[:clientCookieSize], b[clientCookieSize:]
 		now := s.now()
-		if len(server) == serverCookie {
-			at := binary.BigEndian.Uint32(server[4:])
-			age := time.Duration(int32(uint32(now.Unix())-at)) * time.Second
-			want := s.cookies.serverPart(client, q.from.Addr(), at)
-			q.hasCookie = age <= cookieAge && age >= -cookieAhead && hmac.Equal(want, server)
-			if q.hasCookie && age < cookieRenew {
+		if len(server) == serverCookieSize {
+			issuedAt := binary.BigEndian.Uint32(server[4:])
+			age := time.Duration(int32(uint32(now.Unix())-issuedAt)) * time.Second
+			want := s.cookies.serverPart(client, q.from.Addr(), issuedAt)
+			q.hasValidCookie = age <= maxCookieAge && age >= -cookieAhead && hmac.Equal(want, server)
+			if q.hasValidCookie && age < cookieRenew {
 				q.cookie = hex.EncodeToString(b)
 				return true
 			}

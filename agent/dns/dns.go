@@ -21,6 +21,9 @@
 // with SERVFAIL. Lower limits apply to queries to recursors, to queries about other datacenters, and to each client
 // network, so that no single group can take all slots.
 //
+// So a query may be answered in two attempts. In the first, any step that would have to wait returns errWouldBlock. The second attempt
+// starts again from the beginning, in a new goroutine, and may wait.
+//
 // # Protection against abuse
 //
 // Anyone who can reach the port may send queries. Each address has a maximum rate of
@@ -122,11 +125,11 @@ type Server struct {
 	lookups         flight.Group[lookup, result]
 	upstream        upstreamQuestions
 
-	gen atomic.Pointer[generation]
+	settings atomic.Pointer[generation]
 }
 
-// generation is one version of the settings, with the values computed from them. It is
-// immutable.
+// generation is one version of the settings, with the values computed from them. It is immutable. A query keeps the generation with
+// which it began, and uses only cached data of that generation.
 type generation struct {
 	Settings
 	nodeTTL   uint32
@@ -174,32 +177,32 @@ func New(cfg Config) (*Server, error) {
 	return s, nil
 }
 
-// Reload uses next for all later queries. If the settings are the same, the cache stays.
-func (s *Server) Reload(next Settings) {
-	if old := s.gen.Load(); old != nil && reflect.DeepEqual(old.Settings, next) {
+// Reload uses settings for all later queries. If the settings are the same, the cache stays.
+func (s *Server) Reload(settings Settings) {
+	if old := s.settings.Load(); old != nil && reflect.DeepEqual(old.Settings, settings) {
 		return
 	}
-	g := &generation{Settings: next, nodeTTL: ttlSeconds(next.NodeTTL)}
-	for _, r := range next.Recursors {
+	g := &generation{Settings: settings, nodeTTL: ttlSeconds(settings.NodeTTL)}
+	for _, r := range settings.Recursors {
 		if listensOn(s.cfg.Listening, r) {
 			s.log.Warn("ignoring a recursor that is this agent itself, remove it from recursors", "recursor", r)
 			continue
 		}
 		g.recursors = append(g.recursors, &resolver{addr: r, send: exchangeWith})
 	}
-	s.use(g)
+	s.setGeneration(g)
 }
 
-func (s *Server) use(g *generation) {
-	s.gen.Store(g)
+func (s *Server) setGeneration(g *generation) {
+	s.settings.Store(g)
 	s.cache.clear() // it has records made with the other settings
 }
 
 // Forget drops all cached lookups. The agent calls it when its token changes, because the source may then give
 // different answers.
 func (s *Server) Forget() {
-	next := *s.gen.Load() // a new generation, so that the results of lookups that are still running are not reused
-	s.use(&next)
+	next := *s.settings.Load() // a new generation, so that the results of lookups that are still running are not reused
+	s.setGeneration(&next)
 }
 
 // ttlSeconds converts a duration to a TTL. It rounds down.

@@ -11,7 +11,7 @@ import (
 )
 
 // This file chooses the records of an answer about a service, and makes answers fit into the size that the client accepts. A service
-// may have far more instances than one message can hold.
+// may have far more instances than one message can hold. A candidate is one record that the answer could have (records.go).
 
 // Maximum numbers of answer records in one message, whatever its size.
 const (
@@ -26,27 +26,27 @@ const maxHostLookups = 5
 
 // maxRecords returns the maximum number of records in the answer to q, if each record has size bytes.
 func (q *query) maxRecords(size int) int {
-	most := maxAnswers
+	maxCount := maxAnswers
 	switch {
 	case q.smallUDP():
-		most = min(maxSmallUDPAnswers, cmp.Or(q.gen.UDPAnswerLimit, maxSmallUDPAnswers))
+		maxCount = min(maxSmallUDPAnswers, cmp.Or(q.settings.UDPAnswerLimit, maxSmallUDPAnswers))
 	case q.Qtype == dns.TypeSRV:
-		most = maxSRVAnswers
+		maxCount = maxSRVAnswers
 	}
-	return min(most, 1+q.maxSize()/size) // more cannot fit
+	return min(maxCount, 1+q.maxSize()/size) // more cannot fit
 }
 
 // choose answers q with records from a set: as many as the limits and the size of the
 // message allow. If no host names have to be looked up, it returns no message, and the
 // answer is in q.packed.
-func (s *Server) choose(ctx context.Context, q *query, from *recordSet, ttl uint32) (*dns.Msg, error) {
+func (s *Server) choose(ctx context.Context, q *query, set *recordSet, ttl uint32) (*dns.Msg, error) {
 	// complete is the number of records in an answer that leaves nothing out. Records beyond a_record_limit do not count as left out.
-	complete := len(from.choices)
-	if limit := q.gen.ARecordLimit; limit > 0 && q.Qtype != dns.TypeSRV {
+	complete := len(set.candidates)
+	if limit := q.settings.ARecordLimit; limit > 0 && q.Qtype != dns.TypeSRV {
 		complete = min(complete, limit)
 	}
-	p := &packedAnswer{set: from, order: from.pick(len(from.choices), min(complete, q.maxRecords(from.minSize))), complete: complete}
-	if !from.hasHosts {
+	p := &packedAnswer{set: set, order: set.pick(len(set.candidates), min(complete, q.maxRecords(set.minSize))), complete: complete}
+	if !set.hasHosts {
 		q.packed = p
 		return nil, nil
 	}
@@ -57,12 +57,12 @@ func (s *Server) choose(ctx context.Context, q *query, from *recordSet, ttl uint
 // their addresses have to be looked up.
 func (s *Server) chooseHosts(ctx context.Context, q *query, p *packedAnswer, ttl uint32) (*dns.Msg, error) {
 	m := q.authoritative()
-	m.Answer = withOwners(p.set.choices, p.order, q.Name)
+	m.Answer = withOwners(p.set.candidates, p.order, q.Name)
 	// Add the addresses of the targets to the additional section: first the known ones, then those that have to be looked up.
 	seen := map[string]bool{}
 	var hosts []string
-	for _, at := range p.order {
-		c := &p.set.choices[at]
+	for _, index := range p.order {
+		c := &p.set.candidates[index]
 		target := c.host
 		if srv, ok := c.rr.(*dns.SRV); ok {
 			target = srv.Target
@@ -85,20 +85,20 @@ func (s *Server) chooseHosts(ctx context.Context, q *query, p *packedAnswer, ttl
 	}
 	m.Extra = append(m.Extra, chains...)
 	// Add the metadata of the nodes, but only if all of it fits.
-	texts := map[*extra]bool{}
-	withoutTexts := len(m.Extra)
-	for _, at := range p.order {
-		if t := p.set.choices[at].txt; t != nil && !texts[t] {
-			texts[t] = true
+	addedTXT := map[*extra]bool{}
+	lenWithoutTXT := len(m.Extra)
+	for _, index := range p.order {
+		if t := p.set.candidates[index].txt; t != nil && !addedTXT[t] {
+			addedTXT[t] = true
 			m.Extra = append(m.Extra, t.records()...)
 		}
 	}
 	if room := q.maxSize() - q.optSize(); !fits(m, room) {
-		m.Extra = m.Extra[:withoutTexts]
+		m.Extra = m.Extra[:lenWithoutTXT]
 	}
-	dropped := s.fit(q, m)
-	incomplete := dropped || len(p.order) < p.complete
-	reportsIncomplete := incomplete && q.gen.EnableTruncate
+	droppedAnswers := s.dropUntilFits(q, m)
+	incomplete := droppedAnswers || len(p.order) < p.complete
+	reportsIncomplete := incomplete && q.settings.EnableTruncate
 	m.Truncated = len(m.Answer) == 0 || reportsIncomplete
 	return m, nil
 }
@@ -110,9 +110,10 @@ func (s *Server) chaseAll(ctx context.Context, q *query, hosts []string, ttl uin
 	ctx, cancel := context.WithTimeout(ctx, chaseTimeout)
 	defer cancel()
 	chains, errs := make([][]dns.RR, len(hosts)), make([]error, len(hosts))
+	const depth = 1 // the chain has gone through the name of the service
 	var tasks sync.WaitGroup
 	for i, host := range hosts {
-		tasks.Go(func() { chains[i], errs[i] = s.chase(ctx, q, host, dns.TypeANY, ttl, 1) })
+		tasks.Go(func() { chains[i], errs[i] = s.chase(ctx, q, host, dns.TypeANY, ttl, depth) })
 	}
 	tasks.Wait()
 	var all []dns.RR
@@ -128,12 +129,12 @@ func (s *Server) chaseAll(ctx context.Context, q *query, hosts []string, ttl uin
 	return dns.Dedup(all, nil), nil // two chains may end at the same name
 }
 
-// withOwners returns the records of the choices at the given indexes, with owner as their
+// withOwners returns the records of the candidates at the given indexes, with owner as their
 // owner name.
-func withOwners(choices []choice, order []int, owner string) []dns.RR {
+func withOwners(candidates []candidate, order []int, owner string) []dns.RR {
 	out := make([]dns.RR, len(order))
-	for i, at := range order {
-		out[i] = withOwner(choices[at].rr, owner)
+	for i, index := range order {
+		out[i] = withOwner(candidates[index].rr, owner)
 	}
 	return out
 }
@@ -157,9 +158,9 @@ func fits(m *dns.Msg, room int) bool {
 	return n <= room || m.Len() <= room
 }
 
-// fit removes records from m until it fits: first the additional and authority sections,
+// dropUntilFits removes records from m until it fits: first the additional and authority sections,
 // then answers from the end. It reports whether it removed answers.
-func (s *Server) fit(q *query, m *dns.Msg) (dropped bool) {
+func (s *Server) dropUntilFits(q *query, m *dns.Msg) (droppedAnswers bool) {
 	room := q.maxSize() - q.optSize()
 	if fits(m, room) {
 		return false
@@ -167,7 +168,8 @@ func (s *Server) fit(q *query, m *dns.Msg) (dropped bool) {
 	if len(m.Answer) > 0 {
 		m.Ns = nil
 	}
-	if m.Extra = nil; fits(m, room) {
+	m.Extra = nil
+	if fits(m, room) {
 		return false
 	}
 	answers := m.Answer

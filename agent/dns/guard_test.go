@@ -180,7 +180,7 @@ func testQueryRate(t *testing.T) {
 	asks := func(addr string, proven bool, n int) (ok int) {
 		a := netip.MustParseAddr(addr)
 		for range n {
-			if l.mayAsk(a, proven) {
+			if l.allowQuery(a, proven) {
 				ok++
 			}
 		}
@@ -295,10 +295,10 @@ func TestUnknownNamesUseNoMemory(t *testing.T) { // not parallel: it measures th
 		}
 	}
 	ask(300)
-	before := len(s.cache.slots)
+	before := len(s.cache.entries)
 	heap := liveHeap()
 	ask(3000)
-	if after := len(s.cache.slots); after != before {
+	if after := len(s.cache.entries); after != before {
 		t.Errorf("%d slots, then %d", before, after)
 	}
 	if grown := liveHeap() - heap; grown > 2<<20 {

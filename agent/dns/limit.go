@@ -114,21 +114,21 @@ func newLimits() *limits {
 	}
 }
 
-// mayAsk counts a query and reports whether it is within the limit of its sender. Queries
+// allowQuery counts a query and reports whether it is within the limit of its sender. Queries
 // from this machine are not limited. Senders with a verified address are counted
 // separately, so that queries with a forged address do not use up the limit of its real
 // owner.
-func (l *limits) mayAsk(addr netip.Addr, verified bool) bool {
+func (l *limits) allowQuery(addr netip.Addr, verified bool) bool {
 	if verified {
 		return addr.IsLoopback() || l.verified.takeTokens(addr, 1)
 	}
 	return addr.IsLoopback() || l.queries.takeTokens(addr, 1)
 }
 
-// mayReceive counts an answer to an address that may be forged, and reports whether it
+// allowAnswer counts an answer to an address that may be forged, and reports whether it
 // may be sent. Both sizes are in bytes.
-func (l *limits) mayReceive(addr netip.Addr, answer, question int) bool {
-	excess := answer - freeFactor*question
+func (l *limits) allowAnswer(addr netip.Addr, answerSize, questionSize int) bool {
+	excess := answerSize - freeFactor*questionSize
 	if excess <= 0 {
 		return true
 	}
@@ -155,15 +155,16 @@ func (l *limits) connsLocked(c *conn) *connlimit.Set[*conn] {
 
 // admit adds a connection. If there are too many, it closes the longest idle connection of the network that has the
 // most connections, and returns true.
-func (l *limits) admit(c *conn) (closed bool) {
+func (l *limits) admit(c *conn) (closedAnother bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	conns := l.connsLocked(c)
-	if closed = conns.Len() >= maxConns; closed {
+	closedAnother = conns.Len() >= maxConns
+	if closedAnother {
 		conns.Evict().Close()
 	}
 	conns.Add(connlimit.Network(c.from.Addr()), c)
-	return closed
+	return closedAnother
 }
 
 // markUsed records that a connection is used now.

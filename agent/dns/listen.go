@@ -71,7 +71,7 @@ func (l *Listener) Addr() netip.AddrPort { return connlimit.AddrPort(l.udp.Local
 const drainTime = 20 * time.Millisecond
 
 // lastRead repeats a read that failed at the deadline that Finish set. Such a read can fail although a question arrived
-// in time, if this process was too busy to run. lastRead gives read a new deadline of drainTime, and tries again
+// in time, if this process was too busy to run. lastRead sets a new deadline of drainTime, and reads again
 // whenever the timeout is noticed late.
 func lastRead(setDeadline func(time.Time) error, read func() error) error {
 	for {
@@ -89,10 +89,10 @@ func lastRead(setDeadline func(time.Time) error, read func() error) error {
 // answered and the sockets are closed, or when ctx ends. Serve must be running.
 func (l *Listener) Finish(ctx context.Context) {
 	l.finish()
-	end := time.Now().Add(drainTime)
-	l.udp.SetReadDeadline(end)
+	deadline := time.Now().Add(drainTime)
+	l.udp.SetReadDeadline(deadline)
 	if tcp, ok := l.tcp.(*net.TCPListener); ok {
-		tcp.SetDeadline(end) // only a deadline, because closing the socket would reset connections that wait to be accepted
+		tcp.SetDeadline(deadline) // only a deadline, because closing the socket would reset connections that wait to be accepted
 	}
 	select {
 	case <-l.done:
@@ -111,8 +111,8 @@ func (l *Listener) Close() error {
 
 // normalized returns an address without its IPv6 zone, and an IPv4 address mapped to IPv6
 // as an IPv4 address.
-func normalized(at netip.AddrPort) netip.AddrPort {
-	return netip.AddrPortFrom(at.Addr().Unmap().WithZone(""), at.Port())
+func normalized(addr netip.AddrPort) netip.AddrPort {
+	return netip.AddrPortFrom(addr.Addr().Unmap().WithZone(""), addr.Port())
 }
 
 // listensOn reports whether addr reaches a server that listens on the addresses in listening.
@@ -128,8 +128,8 @@ func listensOn(listening []netip.AddrPort, addr netip.AddrPort) bool {
 
 // isLocal reports whether addr is an address of this machine.
 func isLocal(addr netip.Addr) bool {
-	here, _ := net.InterfaceAddrs() // on an error a forwarding loop may be missed, but upstreamQuestions ends it
-	return addr.IsLoopback() || slices.ContainsFunc(here, func(a net.Addr) bool {
+	ownAddrs, _ := net.InterfaceAddrs() // on an error a forwarding loop may be missed, but upstreamQuestions ends it
+	return addr.IsLoopback() || slices.ContainsFunc(ownAddrs, func(a net.Addr) bool {
 		n, ok := a.(*net.IPNet)
 		return ok && n.IP.Equal(addr.AsSlice())
 	})

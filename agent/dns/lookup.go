@@ -11,6 +11,9 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file reads nodes and services from the catalog. It has three sources: the cache (cache.go), a server's own state, and calls to
+// the servers. Only the calls wait. The number of queries that wait is limited (shares.go), and identical lookups share one call.
+
 // errNoDatacenter is returned if the servers do not know the datacenter of a name.
 var errNoDatacenter = errors.New("dns: no such datacenter")
 
@@ -18,7 +21,7 @@ var errNoDatacenter = errors.New("dns: no such datacenter")
 // service, or for one that does not exist, which is not cached. They share one call.
 type lookup struct {
 	key
-	gen *generation
+	settings *generation
 }
 
 // result is the result of a lookup.
@@ -35,21 +38,21 @@ func (s *Server) find(ctx context.Context, q *query, k key) (*data, error) {
 	if k.dc == s.cfg.Datacenter {
 		k.dc = ""
 	}
-	g := q.gen
+	g := q.settings
 	cached := s.cache.get(k, q.start)
-	if cached != nil && cached.gen != g {
+	if cached != nil && cached.settings != g {
 		cached = nil
 	}
 	// First try the ways that need no wait. A server reads its own state, unless the cached data is still current. For a client agent,
 	// and for another datacenter, use_cache may permit the cached data.
-	local := s.cfg.Source.State()
-	if local != nil && k.dc == "" {
-		if s.canUseState(g, local) {
+	ownState := s.cfg.Source.State()
+	if ownState != nil && k.dc == "" {
+		if s.canUseState(g, ownState) {
 			fromOwnState := cached != nil && cached.watch != nil
-			if fromOwnState && cached.rights == local.Rights() && !cached.changed() {
+			if fromOwnState && cached.rights == ownState.Rights() && !cached.changed() {
 				return cached, nil
 			}
-			return s.findInState(g, local, k, q.start)
+			return s.findInState(g, ownState, k, q.start)
 		}
 	} else if cached != nil && s.canUseCached(g, cached) {
 		return cached, nil
@@ -66,7 +69,7 @@ func (s *Server) find(ctx context.Context, q *query, k key) (*data, error) {
 	defer done()
 	needsNewCall := !g.AllowStale // a call that began before this query arrived may return stale data
 	found, err := s.lookups.Do(ctx, lookup{k, g}, needsNewCall, func() (result, error) {
-		needsRPC := local == nil || k.dc != ""
+		needsRPC := ownState == nil || k.dc != ""
 		if g.UseCache && needsRPC { // cache the result, and keep it up to date in the background
 			found, err := s.update(ctx, g, k, nil)
 			if err == nil && found.data.exists() {
@@ -85,30 +88,30 @@ func (s *Server) find(ctx context.Context, q *query, k key) (*data, error) {
 		}
 		return found, err
 	})
-	s.counters.answeredFrom(found.lastContact)
+	s.counters.countIfStale(found.lastContact)
 	return found.data, err
 }
 
 // beginLookup acquires a slot for q in s.serverLookups, and another in extraLimit unless that is nil. It returns the context for the
 // calls, and a function that releases the slots. It returns errWouldBlock if q may not wait, and errBusy if no slot is free.
 func (s *Server) beginLookup(ctx context.Context, q *query, extraLimit *sharedLimit) (_ context.Context, done func(), err error) {
-	from := q.from.Addr()
+	client := q.from.Addr()
 	switch {
 	case !q.mayWait:
 		return nil, nil, errWouldBlock
-	case !s.serverLookups.acquire(from):
+	case !s.serverLookups.acquire(client):
 		return nil, nil, errBusy
-	case extraLimit != nil && !extraLimit.acquire(from):
-		s.serverLookups.release(from)
+	case extraLimit != nil && !extraLimit.acquire(client):
+		s.serverLookups.release(client)
 		return nil, nil, errBusy
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	return ctx, func() {
 		cancel()
 		if extraLimit != nil {
-			extraLimit.release(from)
+			extraLimit.release(client)
 		}
-		s.serverLookups.release(from)
+		s.serverLookups.release(client)
 	}, nil
 }
 
@@ -141,7 +144,7 @@ const (
 // confirmable, update first asks only for the index. So the lookup of an unchanged service costs the same for any
 // number of instances.
 func (s *Server) update(ctx context.Context, g *generation, k key, cached *data) (result, error) {
-	r := read{indexOnly: cached != nil && cached.confirmable()}
+	r := readOptions{indexOnly: cached != nil && cached.confirmable()}
 	latest, err := s.fetch(ctx, g, k, r)
 	switch {
 	case err != nil:
@@ -153,7 +156,8 @@ func (s *Server) update(ctx context.Context, g *generation, k key, cached *data)
 	case latest.epoch == cached.epoch && latest.index > cached.index && cached.registered >= largeService:
 		// The source answers a blocking query from a stream if it can. Any data that has reached latest.index is fresh
 		// enough.
-		d, err := s.call(ctx, g, k, read{after: latest.index - 1, wait: streamWait}, true)
+		const allowStale = true
+		d, err := s.call(ctx, g, k, readOptions{minIndex: latest.index - 1, wait: streamWait}, allowStale)
 		if err == nil && d.index >= latest.index {
 			d.epoch, d.index = latest.epoch, latest.index
 			return result{d, latest.lastContact}, nil
@@ -179,18 +183,18 @@ func (s *Server) hasDatacenter(ctx context.Context, q *query, dc string) (bool, 
 
 // canUseState reports whether this server's own state may be used for an answer. If that
 // state is old, the answer is counted as stale.
-func (s *Server) canUseState(g *generation, local State) bool {
-	if local.Rights() == 0 { // other servers must be asked: see State.Rights
+func (s *Server) canUseState(g *generation, ownState State) bool {
+	if ownState.Rights() == 0 { // other servers must be asked: see State.Rights
 		return false
 	}
 	if !g.AllowStale {
-		return local.ReadyForConsistentReads()
+		return ownState.ReadyForConsistentReads()
 	}
-	contact := local.LastContact()
+	contact := ownState.LastContact()
 	if s.tooStale(g, contact) {
 		return false
 	}
-	s.counters.answeredFrom(contact)
+	s.counters.countIfStale(contact)
 	return true
 }
 
@@ -210,22 +214,23 @@ func (s *Server) canUseCached(g *generation, d *data) bool {
 	if lost := d.unreachableSince.Load(); lost != 0 {
 		age += now.Sub(time.Unix(0, lost))
 	}
-	s.counters.answeredFrom(age)
+	s.counters.countIfStale(age)
 	return true
 }
 
 // findInState reads this server's own state.
-func (s *Server) findInState(g *generation, local State, k key, now time.Time) (*data, error) {
-	d := &data{gen: g, rights: local.Rights()}
+func (s *Server) findInState(g *generation, ownState State, k key, now time.Time) (*data, error) {
+	d := &data{settings: g, rights: ownState.Rights()}
 	var err error
 	switch k.form {
 	case formNode:
-		if d.node, d.watch, err = local.Node(k.text); d.node == nil && err == nil {
-			d.below = local.HasNodesBelow(k.text)
+		d.node, d.watch, err = ownState.Node(k.text)
+		if d.node == nil && err == nil {
+			d.hasNodesBelow = ownState.HasNodesBelow(k.text)
 		}
 	default:
 		var all []wire.CheckServiceNode
-		all, d.watch, err = local.Service(k.text, k.tag)
+		all, d.watch, err = ownState.Service(k.text, k.tag)
 		d.instances, d.registered = healthy(all, g.OnlyPassing), len(all)
 	}
 	if err != nil {
@@ -237,27 +242,28 @@ func (s *Server) findInState(g *generation, local State, k key, now time.Time) (
 	return d, nil
 }
 
-// read has the options of a call to the servers.
-type read struct {
-	after     uint64 // makes it a blocking query, which returns when there is a higher index or after wait
+// readOptions has the options of a call to the servers.
+type readOptions struct {
+	minIndex  uint64 // makes it a blocking query, which returns when there is a higher index or the wait time is over
 	rights    uint64 // see wire.QueryOptions.KnownRights
 	wait      time.Duration
 	indexOnly bool // see wire.ServiceSpecificRequest
 }
 
 // fetch asks the servers. It asks the leader if allow_stale is off, or if the first answer is older than max_stale.
-func (s *Server) fetch(ctx context.Context, g *generation, k key, r read) (*data, error) {
+func (s *Server) fetch(ctx context.Context, g *generation, k key, r readOptions) (*data, error) {
 	d, err := s.call(ctx, g, k, r, g.AllowStale)
 	if err == nil && s.tooStale(g, d.lastContact) {
-		d, err = s.call(ctx, g, k, read{indexOnly: r.indexOnly}, false)
+		const allowStale = false
+		d, err = s.call(ctx, g, k, readOptions{indexOnly: r.indexOnly}, allowStale)
 	}
-	return d, noDatacenter(err)
+	return d, translateNoPath(err)
 }
 
-// call makes one RPC call for the node or the service k. stale lets any server answer; otherwise the leader does.
-func (s *Server) call(ctx context.Context, g *generation, k key, r read, stale bool) (*data, error) {
-	o := wire.QueryOptions{AllowStale: stale, MinQueryIndex: r.after, KnownRights: r.rights, MaxQueryTime: r.wait}
-	d := &data{gen: g}
+// call makes one RPC call for the node or the service k. allowStale lets any server answer; otherwise the leader does.
+func (s *Server) call(ctx context.Context, g *generation, k key, r readOptions, allowStale bool) (*data, error) {
+	o := wire.QueryOptions{AllowStale: allowStale, MinQueryIndex: r.minIndex, KnownRights: r.rights, MaxQueryTime: r.wait}
+	d := &data{settings: g}
 	meta := &wire.QueryMeta{}
 	switch k.form {
 	case formNode:
@@ -269,7 +275,7 @@ func (s *Server) call(ctx context.Context, g *generation, k key, r read, stale b
 		if reply.NodeServices != nil {
 			d.node = reply.NodeServices.Node
 		}
-		d.below = len(reply.Below) > 0
+		d.hasNodesBelow = len(reply.Below) > 0
 		meta = &reply.QueryMeta
 	default:
 		var reply wire.IndexedCheckServiceNodes
@@ -288,9 +294,9 @@ func (s *Server) call(ctx context.Context, g *generation, k key, r read, stale b
 	return d, nil
 }
 
-// noDatacenter returns errNoDatacenter if err means that the datacenter is unknown, and
+// translateNoPath returns errNoDatacenter if err means that the datacenter is unknown, and
 // err otherwise.
-func noDatacenter(err error) error {
+func translateNoPath(err error) error {
 	if errors.Is(err, wire.ErrNoPath) {
 		return errNoDatacenter
 	}
@@ -303,44 +309,44 @@ func (d *data) withPort(name string) *data {
 	if name == "" {
 		return d
 	}
-	return cmp.Or(d.ports.get(d.byPort)[name], &data{gen: d.gen})
+	return cmp.Or(d.ports.get(d.byPort)[name], &data{settings: d.settings})
 }
 
 // byPort returns the results of withPort for all names.
 func (d *data) byPort() map[string]*data {
-	all := map[string]*data{}
-	for _, in := range d.instances {
-		for i, port := range in.Service.Ports {
+	byName := map[string]*data{}
+	for _, instance := range d.instances {
+		for i, port := range instance.Service.Ports {
 			name := lower(port.Name)
-			if slices.ContainsFunc(in.Service.Ports[:i], func(p wire.ServicePort) bool { return lower(p.Name) == name }) {
+			if slices.ContainsFunc(instance.Service.Ports[:i], func(p wire.ServicePort) bool { return lower(p.Name) == name }) {
 				continue // an earlier port of this instance has the same name
 			}
-			s := *in.Service
+			s := *instance.Service
 			s.Port, s.TaggedAddresses = port.Port, make(map[string]wire.ServiceAddress, len(s.TaggedAddresses))
-			for tag, a := range in.Service.TaggedAddresses { // drop their ports, which replace only the main port
+			for tag, a := range instance.Service.TaggedAddresses { // drop their ports, which replace only the main port
 				s.TaggedAddresses[tag] = wire.ServiceAddress{Address: a.Address}
 			}
-			if all[name] == nil {
-				all[name] = &data{gen: d.gen}
+			if byName[name] == nil {
+				byName[name] = &data{settings: d.settings}
 			}
-			all[name].instances = append(all[name].instances, wire.CheckServiceNode{Node: in.Node, Service: &s, Checks: in.Checks})
+			byName[name].instances = append(byName[name].instances, wire.CheckServiceNode{Node: instance.Node, Service: &s, Checks: instance.Checks})
 		}
 	}
-	return all
+	return byName
 }
 
-// hasTagBelow reports whether an instance has a tag that ends in a dot and tag.
+// hasTagBelow reports whether an instance has a tag that ends in "." + tag.
 func (d *data) hasTagBelow(tag string) bool {
-	return d.tagEnds.get(func() map[string]bool {
-		ends := map[string]bool{}
-		for _, in := range d.instances {
-			for _, t := range in.Service.Tags {
-				for _, end, ok := strings.Cut(lower(t), "."); ok; _, end, ok = strings.Cut(end, ".") {
-					ends[end] = true
+	return d.tagSuffixes.get(func() map[string]bool {
+		suffixes := map[string]bool{}
+		for _, instance := range d.instances {
+			for _, t := range instance.Service.Tags {
+				for _, suffix, ok := strings.Cut(lower(t), "."); ok; _, suffix, ok = strings.Cut(suffix, ".") {
+					suffixes[suffix] = true
 				}
 			}
 		}
-		return ends
+		return suffixes
 	})[tag]
 }
 
@@ -348,12 +354,12 @@ func (d *data) hasTagBelow(tag string) bool {
 // whose checks all pass. It does not change the list.
 func healthy(all []wire.CheckServiceNode, onlyPassing bool) []wire.CheckServiceNode {
 	out := make([]wire.CheckServiceNode, 0, len(all))
-	for _, in := range all {
-		status := worstStatus(in.Checks)
+	for _, instance := range all {
+		status := worstStatus(instance.Checks)
 		toleratedWarning := status == wire.HealthWarning && !onlyPassing
 		usable := status == wire.HealthPassing || toleratedWarning
-		if in.Node != nil && in.Service != nil && usable {
-			out = append(out, in)
+		if instance.Node != nil && instance.Service != nil && usable {
+			out = append(out, instance)
 		}
 	}
 	return out

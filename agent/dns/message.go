@@ -10,6 +10,9 @@ import (
 	"github.com/miekg/dns"
 )
 
+// This file parses a question, and packs its answer within the size that the sender may receive. respond.go decides what the answer
+// says.
+
 // query is one question, with the facts about its sender that decide what the answer may
 // look like. Only the goroutine that answers it uses it.
 type query struct {
@@ -17,15 +20,15 @@ type query struct {
 	msg   *dns.Msg
 	lower string // Question.Name in lower case
 
-	from      netip.AddrPort
-	tcp       bool
-	size      int // of the received message, in bytes
-	start     time.Time
-	opt       *dns.OPT // OPT record of the question; nil without EDNS
-	cookie    string   // cookie of the answer, in hex; "" for none
-	hasCookie bool     // the sender returned a valid cookie, so its address is not forged
+	from           netip.AddrPort
+	tcp            bool
+	size           int // of the received message, in bytes
+	start          time.Time
+	opt            *dns.OPT // OPT record of the question; nil without EDNS
+	cookie         string   // cookie of the answer, in hex; "" for none
+	hasValidCookie bool     // the sender returned a valid cookie, so its address is not forged
 
-	gen *generation
+	settings *generation // as they were when the question arrived
 	// mayWait means that the answer may wait for servers or recursors. Otherwise, a step that would have to wait
 	// returns errWouldBlock.
 	mayWait bool
@@ -38,7 +41,8 @@ type query struct {
 	relayed *dns.OPT
 }
 
-// errWouldBlock is returned if answering would have to wait, but query.mayWait is false.
+// errWouldBlock is returned if answering would have to wait, but query.mayWait is false. It is not a failure: the
+// listener answers the query again, in a goroutine that may wait.
 var errWouldBlock = errors.New("dns: answering needs to wait")
 
 // Bits in the third byte of the header (RFC 1035, section 4.1.1).
@@ -51,6 +55,9 @@ const (
 	bitRecursionDesired   = 0x01
 	bitRecursionAvailable = 0x80 // in the fourth byte
 )
+
+// Values for the argument tcp of parse.
+const viaTCP, viaUDP = true, false
 
 // parse reads a question. If raw cannot be answered as a question, it returns a nil query
 // and the message to reply with, or nil if there must be no reply. It writes the reply to
@@ -78,7 +85,7 @@ func (s *Server) parse(raw []byte, from netip.AddrPort, tcp bool, start time.Tim
 	case len(raw) > maxQuery, questions != 1, answers > 0, authorities > 0, extras > 2:
 		return refuse(dns.RcodeFormatError)
 	}
-	q := &query{msg: new(dns.Msg), from: from, tcp: tcp, size: len(raw), start: start, gen: s.gen.Load(), timer: &s.counters.domain}
+	q := &query{msg: new(dns.Msg), from: from, tcp: tcp, size: len(raw), start: start, settings: s.settings.Load(), timer: &s.counters.domain}
 	if err := q.msg.Unpack(raw); err != nil || len(q.msg.Question) != 1 || len(q.msg.Extra) != extras || !wholeQuestion(raw) {
 		return refuse(dns.RcodeFormatError)
 	}
@@ -97,7 +104,7 @@ func (s *Server) parse(raw []byte, from netip.AddrPort, tcp bool, start time.Tim
 	if q.opt != nil && !s.readCookie(q) {
 		return refuse(dns.RcodeFormatError)
 	}
-	s.counters.query(q.Qtype)
+	s.counters.countQuery(q.Qtype)
 	return q, nil
 }
 
@@ -105,14 +112,14 @@ func (s *Server) parse(raw []byte, from netip.AddrPort, tcp bool, start time.Tim
 // library also accepts a question that ends after its name.
 func wholeQuestion(raw []byte) bool {
 	// Skip the labels of the name. It ends with a zero byte, or with a compression pointer, whose first byte is at least 0xc0.
-	at := headerSize
-	for at < len(raw) && raw[at] != 0 && raw[at] < 0xc0 {
-		at += 1 + int(raw[at])
+	offset := headerSize
+	for offset < len(raw) && raw[offset] != 0 && raw[offset] < 0xc0 {
+		offset += 1 + int(raw[offset])
 	}
-	if at < len(raw) && raw[at] != 0 {
-		at++ // a compression pointer has two bytes
+	if offset < len(raw) && raw[offset] != 0 {
+		offset++ // a compression pointer has two bytes
 	}
-	return at+1+4 <= len(raw) // the last byte of the name, and two bytes each for type and class
+	return offset+1+4 <= len(raw) // the last byte of the name, and two bytes each for type and class
 }
 
 // fromLoopback reports whether the sender has a loopback address. Only programs on this
@@ -120,7 +127,7 @@ func wholeQuestion(raw []byte) bool {
 func (q *query) fromLoopback() bool { return q.from.Addr().IsLoopback() }
 
 // verified reports whether the sender's address cannot be forged.
-func (q *query) verified() bool { return q.tcp || q.hasCookie || q.fromLoopback() }
+func (q *query) verified() bool { return q.tcp || q.hasValidCookie || q.fromLoopback() }
 
 // Sizes of messages, in bytes.
 const (
@@ -157,16 +164,19 @@ func (q *query) smallUDP() bool {
 func (q *query) reply() *dns.Msg {
 	m := &dns.Msg{Question: q.msg.Question}
 	m.Id, m.Response, m.Opcode = q.msg.Id, true, dns.OpcodeQuery
-	m.RecursionDesired, m.RecursionAvailable = q.msg.RecursionDesired, len(q.gen.recursors) > 0
-	m.Compress = !q.gen.DisableCompression
+	m.RecursionDesired, m.RecursionAvailable = q.msg.RecursionDesired, len(q.settings.recursors) > 0
+	m.Compress = !q.settings.DisableCompression
 	return m
 }
 
+// Values for the argument mayWait of answer.
+const withWaiting, withoutWaiting = true, false
+
 // answer returns the packed answer to q. It writes it to buf if buf is large enough. If
-// wait is false and the answer needs a wait, it returns errWouldBlock. After any other
+// mayWait is false and the answer needs a wait, it returns errWouldBlock. After any other
 // error it returns a SERVFAIL answer and no error.
-func (s *Server) answer(ctx context.Context, q *query, wait bool, buf []byte) ([]byte, error) {
-	q.mayWait = wait
+func (s *Server) answer(ctx context.Context, q *query, mayWait bool, buf []byte) ([]byte, error) {
+	q.mayWait = mayWait
 	m, err := s.respond(ctx, q)
 	if errors.Is(err, errWouldBlock) {
 		return nil, err
@@ -217,19 +227,19 @@ func (q *query) pack(m *dns.Msg, buf []byte) ([]byte, error) {
 	return m.PackBuffer(buf)
 }
 
-// withinBudget returns out if it may be sent to the sender of q. If the sender's address
+// withinBudget returns answer if it may be sent to the sender of q. If the sender's address
 // may be forged and its network has received too much, it returns an empty answer with
 // the TC flag instead, which makes an honest client ask over TCP.
-func (s *Server) withinBudget(q *query, out, buf []byte) []byte {
-	if q.verified() || s.limits.mayReceive(q.from.Addr(), len(out), q.size) {
-		return out
+func (s *Server) withinBudget(q *query, answer, buf []byte) []byte {
+	if q.verified() || s.limits.allowAnswer(q.from.Addr(), len(answer), q.size) {
+		return answer
 	}
 	s.log.warnLimited("a network receives too many bytes over UDP, telling its clients to use TCP", "peer", q.from.Addr())
 	short := q.reply()
 	short.Truncated = true
-	q.relayed = nil             // the client gets the recursor's options with the complete answer over TCP
-	out, _ = q.pack(short, buf) // the question was unpacked, so it can be packed
-	return out
+	q.relayed = nil                // the client gets the recursor's options with the complete answer over TCP
+	answer, _ = q.pack(short, buf) // the question was unpacked, so it can be packed
+	return answer
 }
 
 // maxRelayedOPT is the maximum size of an OPT record to which a recursor's options are
@@ -252,7 +262,8 @@ func (q *query) answerOPT() *dns.OPT {
 			if o.Option() != dns.EDNS0SUBNET && o.Option() != dns.EDNS0EDE {
 				continue
 			}
-			if opt.Option = append(opt.Option, o); dns.Len(opt) > maxRelayedOPT {
+			opt.Option = append(opt.Option, o)
+			if dns.Len(opt) > maxRelayedOPT {
 				opt.Option = opt.Option[:len(opt.Option)-1]
 			}
 		}

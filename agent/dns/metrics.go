@@ -57,7 +57,7 @@ var (
 	keyStale  = []string{"dns", "stale_queries"}
 )
 
-func (c *counters) query(t uint16) {
+func (c *counters) countQuery(t uint16) {
 	if int(t) < len(c.types) {
 		c.types[t].Add(1)
 		return
@@ -65,8 +65,8 @@ func (c *counters) query(t uint16) {
 	c.other.Add(1)
 }
 
-// answeredFrom counts an answer as stale if its data is old.
-func (c *counters) answeredFrom(age time.Duration) {
+// countIfStale counts an answer as stale if its data is old.
+func (c *counters) countIfStale(age time.Duration) {
 	if age > staleAfter {
 		c.stale.Add(1)
 	}

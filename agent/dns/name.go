@@ -9,12 +9,16 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file parses the names in our zones, such as v2.web.service.dc1.consul. A keyword (service) gives the form of the name. The
+// labels before the keyword are the prefix, and name the object. The labels between the keyword and the domain are the suffix. As usual
+// in DNS, a.b.consul is "below" b.consul.
+
 // form is the kind of a name below the domain: what it asks for.
 type form uint8
 
 const (
 	formNone    form = iota // not a valid name
-	formParent              // service, dc1, _tcp: has no records, but names below it have some
+	formSuffix              // service, dc1, _tcp: only the suffix of other names, without records of its own
 	formNode                // <node>.node
 	formService             // [<tag>.]<service>.service, _<service>._<tag>.service
 	formAddr                // <hex>.addr
@@ -24,7 +28,7 @@ const (
 )
 
 // keywords are the labels that decide the form of a name. If a name has several, the
-// rightmost one counts.
+// rightmost keyword decides.
 var keywords = map[string]form{
 	"node": formNode, "service": formService, "addr": formAddr, "virtual": formVirtual,
 	"connect": formMesh, "ingress": formMesh, "query": formQuery,
@@ -38,10 +42,10 @@ type name struct {
 	port string // name of one of the service's ports; "" for its main port
 	// srvOnly means that the name has only SRV records: _web._tcp without the label "service".
 	srvOnly bool
-	// parent means that names below this one can exist even if it does not: _tcp.service.
-	parent bool
-	dc     string // "" for the datacenter of this agent
-	addr   netip.Addr
+	// mayHaveNamesBelow means that names below this one can exist even if it does not: _tcp.service.
+	mayHaveNamesBelow bool
+	dc                string // "" for the datacenter of this agent
+	addr              netip.Addr
 }
 
 // parseName parses the labels of a name, without those of the domain. They are unescaped
@@ -65,20 +69,20 @@ func parseName(labels []string) name {
 		if len(labels) > 0 && underscored(labels[:1]) {
 			labels = labels[1:] // _tcp, above _web._tcp
 		}
-		return parentName(labels)
+		return suffixName(labels)
 	}
 	prefix, suffix := labels[:keywordAt], labels[keywordAt+1:]
 	if len(prefix) == 0 {
-		return parentName(suffix)
+		return suffixName(suffix)
 	}
-	parent := len(prefix) == 1 && underscored(prefix) // such as _tcp.service, above _web._tcp.service
+	mayHaveNamesBelow := len(prefix) == 1 && underscored(prefix) // such as _tcp.service, above _web._tcp.service
 	switch f {
 	case formService:
 		if len(prefix) == 2 && underscored(prefix) {
 			return rfc2782(prefix, suffix)
 		}
 		last := len(prefix) - 1
-		return withSuffix(name{form: f, text: prefix[last], tag: strings.Join(prefix[:last], "."), parent: parent}, suffix)
+		return withSuffix(name{form: f, text: prefix[last], tag: strings.Join(prefix[:last], "."), mayHaveNamesBelow: mayHaveNamesBelow}, suffix)
 	case formAddr:
 		addr, ok := hexAddr(prefix)
 		if !ok {
@@ -92,15 +96,15 @@ func parseName(labels []string) name {
 		if len(prefix) == 2 && underscored(prefix) {
 			return withSuffix(name{form: f, text: prefix[0][1:]}, suffix)
 		}
-		return withSuffix(name{form: f, text: strings.Join(prefix, "."), parent: parent}, suffix)
+		return withSuffix(name{form: f, text: strings.Join(prefix, "."), mayHaveNamesBelow: mayHaveNamesBelow}, suffix)
 	default:
 		return withSuffix(name{form: f, text: strings.Join(prefix, ".")}, suffix)
 	}
 }
 
-// parentName parses a name that is only the suffix of other names. The suffix is a datacenter, or pairs as in withSuffix. The first
-// pair may lack its value: dc.consul is the parent of dc2.dc.consul. parentName then fills in a valid value.
-func parentName(suffix []string) name {
+// suffixName parses a name that is only the suffix of other names. The suffix is a datacenter, or pairs as in withSuffix. The first
+// pair may lack its value: dc.consul is the parent of dc2.dc.consul. suffixName then fills in a valid value.
+func suffixName(suffix []string) name {
 	if len(suffix)%2 != 0 {
 		switch suffix[0] {
 		case "dc":
@@ -109,7 +113,7 @@ func parentName(suffix []string) name {
 			suffix = append([]string{"default"}, suffix...)
 		}
 	}
-	return withSuffix(name{form: formParent}, suffix)
+	return withSuffix(name{form: formSuffix}, suffix)
 }
 
 // underscored reports whether all labels consist of an underscore and a name.

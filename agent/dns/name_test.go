@@ -15,7 +15,7 @@ func TestNames(t *testing.T) {
 		return name{form: formService, text: "web", tag: tag, dc: dc, srvOnly: true}
 	}
 	node := func(text, dc string) name { return name{form: formNode, text: text, dc: dc} }
-	parent := func(dc string) name { return name{form: formParent, dc: dc} }
+	parent := func(dc string) name { return name{form: formSuffix, dc: dc} }
 	v4, v6 := netip.MustParseAddr("10.9.9.9"), netip.MustParseAddr("fd00::1")
 	for _, tc := range []struct {
 		name string
@@ -42,8 +42,8 @@ func TestNames(t *testing.T) {
 		{"peer.dc2.dc", none},
 		{"_tcp", parent("")},
 		{"_tcp.dc2", parent("dc2")},
-		{"_tcp.service", name{form: formService, text: "_tcp", parent: true}},
-		{"_tcp.query.dc1", name{form: formQuery, text: "_tcp", dc: "dc1", parent: true}},
+		{"_tcp.service", name{form: formService, text: "_tcp", mayHaveNamesBelow: true}},
+		{"_tcp.query.dc1", name{form: formQuery, text: "_tcp", dc: "dc1", mayHaveNamesBelow: true}},
 
 		{"web.service", svc("web", "", "")},
 		{"web.service.dc2", svc("web", "", "dc2")},

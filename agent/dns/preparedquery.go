@@ -31,15 +31,15 @@ func (s *Server) respondQuery(ctx context.Context, q *query, z zone, n name) (*d
 func (s *Server) runQuery(ctx context.Context, q *query, z zone, n name, qtype uint16) (*data, name, uint32, error) {
 	wanted := max(q.maxRecords(sizeA), maxChainNoEDNS) + 1 // one extra record shows that the answer is incomplete
 	// The first attempt has a quarter in reserve, because some instances may give no record.
-	few, many := wanted+wanted/4, max(manyInstances, 1+q.maxSize()/sizeA)
-	if few < many {
-		d, found, ttl, err := s.queryInstances(ctx, q, n, few)
+	firstLimit, secondLimit := wanted+wanted/4, max(manyInstances, 1+q.maxSize()/sizeA)
+	if firstLimit < secondLimit {
+		d, resultName, ttl, err := s.queryInstances(ctx, q, n, firstLimit)
 		// The first result is enough if the query has no more instances, or if they give enough records.
-		if err != nil || len(d.instances) < few || len(s.recordSet(d, z, found, kindOf(qtype), ttl).choices) >= wanted {
-			return d, found, ttl, err
+		if err != nil || len(d.instances) < firstLimit || len(s.recordSet(d, z, resultName, kindOf(qtype), ttl).candidates) >= wanted {
+			return d, resultName, ttl, err
 		}
 	}
-	return s.queryInstances(ctx, q, n, many)
+	return s.queryInstances(ctx, q, n, secondLimit)
 }
 
 // queryInstances is like runQuery, for at most limit instances.
@@ -48,18 +48,18 @@ func (s *Server) queryInstances(ctx context.Context, q *query, n name, limit int
 	if err != nil {
 		return nil, n, 0, err
 	}
-	d := &data{gen: q.gen, sorted: true}
-	for _, in := range reply.Nodes {
-		if in.Node != nil && in.Service != nil {
-			d.instances = append(d.instances, in)
+	d := &data{settings: q.settings, sorted: true}
+	for _, instance := range reply.Nodes {
+		if instance.Node != nil && instance.Service != nil {
+			d.instances = append(d.instances, instance)
 		}
 	}
 	if reply.Datacenter != "" {
 		n.dc = reply.Datacenter
 	}
-	ttl := q.gen.ttlOf(lower(reply.Service))
-	if ofQuery, err := time.ParseDuration(reply.DNS.TTL); err == nil {
-		ttl = ttlSeconds(ofQuery)
+	ttl := q.settings.ttlOf(lower(reply.Service))
+	if queryTTL, err := time.ParseDuration(reply.DNS.TTL); err == nil {
+		ttl = ttlSeconds(queryTTL)
 	}
 	return d, n, ttl, nil
 }
@@ -81,7 +81,7 @@ func (s *Server) execute(ctx context.Context, q *query, n name, limit int) (*wir
 	req := &wire.PreparedQueryExecuteRequest{
 		Datacenter: n.dc, QueryIDOrName: n.text, Agent: agent,
 		Source: wire.QuerySource{Datacenter: s.cfg.Datacenter, Ip: q.clientAddr().String()},
-		Limit:  limit, QueryOptions: wire.QueryOptions{AllowStale: q.gen.AllowStale},
+		Limit:  limit, QueryOptions: wire.QueryOptions{AllowStale: q.settings.AllowStale},
 	}
 	for {
 		reply := &wire.PreparedQueryExecuteResponse{}
@@ -90,14 +90,14 @@ func (s *Server) execute(ctx context.Context, q *query, n name, limit int) (*wir
 		case errors.Is(err, wire.ErrQueryNotFound):
 			return reply, nil // an unknown query is answered like a query without instances
 		case err != nil:
-			return nil, noDatacenter(err)
-		case req.AllowStale && s.tooStale(q.gen, reply.LastContact):
-			again := *req
-			again.AllowStale = false
-			req = &again
+			return nil, translateNoPath(err)
+		case req.AllowStale && s.tooStale(q.settings, reply.LastContact):
+			toLeader := *req
+			toLeader.AllowStale = false
+			req = &toLeader
 			continue
 		}
-		s.counters.answeredFrom(reply.LastContact)
+		s.counters.countIfStale(reply.LastContact)
 		return reply, nil
 	}
 }

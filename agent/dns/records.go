@@ -14,7 +14,7 @@ import (
 )
 
 // This file has the records that answer questions about the catalog, and chooses the weight of an instance.
-// All possible answer records of a service are made once, as the choices of a recordSet. Each answer then picks some of them.
+// All possible answer records of a service are made once, as the candidates of a recordSet. Each answer then picks some of them.
 
 // recordKind is the kind of a recordSet. Questions of different types about a service are
 // answered from different sets.
@@ -31,38 +31,38 @@ const (
 // recordSet has all records that can answer one kind of question about a service. It and
 // its records are immutable.
 type recordSet struct {
-	choices    []choice
+	candidates []candidate
 	aliases    []string // addresses of instances that are host names; one may become a CNAME record: see host
-	minSize    int      // size in bytes that even the shortest choice adds to an answer
+	minSize    int      // size in bytes that even the shortest candidate adds to an answer
 	extraCount int      // number of different groups of additional records: see extra
 	zone       []byte   // common suffix, in wire format, of the targets with extras and of the owner names of extras
 	hasHosts   bool     // some targets are host names whose addresses have to be looked up
-	sorted     bool     // the first choices are the best ones
+	sorted     bool     // the first candidates are the best ones
 }
 
-// pick returns the indexes of want records out of n: the first ones if the set is sorted,
+// pick returns the indexes of count records out of n: the first ones if the set is sorted,
 // and random ones otherwise.
-func (s *recordSet) pick(n, want int) []int {
+func (s *recordSet) pick(n, count int) []int {
 	if !s.sorted {
-		return shuffled(n, want)
+		return shuffled(n, count)
 	}
-	out := make([]int, min(n, want))
+	out := make([]int, min(n, count))
 	for i := range out {
 		out[i] = i
 	}
 	return out
 }
 
-// host returns the host name for the service's CNAME record, or "". A service is an alias only if it has no choices.
+// host returns the host name for the service's CNAME record, or "". A service is an alias only if it has no candidates.
 func (s *recordSet) host() string {
-	if len(s.choices) > 0 || len(s.aliases) == 0 {
+	if len(s.candidates) > 0 || len(s.aliases) == 0 {
 		return ""
 	}
 	return s.aliases[s.pick(len(s.aliases), 1)[0]]
 }
 
-// choice is one answer record, with its records for the additional section.
-type choice struct {
+// candidate is one answer record, with its records for the additional section.
+type candidate struct {
 	rr   dns.RR   // without owner name
 	body packedRR // rr in wire format
 	host string   // target of rr if it is a host name whose address has to be looked up
@@ -73,13 +73,13 @@ type choice struct {
 }
 
 // weight returns the weight of an instance in its SRV record.
-func weight(in *wire.CheckServiceNode) uint16 {
-	w := in.Service.Weights
+func weight(instance *wire.CheckServiceNode) uint16 {
+	w := instance.Service.Weights
 	if w == nil {
 		return 1
 	}
 	n := w.Passing
-	if worstStatus(in.Checks) == wire.HealthWarning {
+	if worstStatus(instance.Checks) == wire.HealthWarning {
 		n = w.Warning
 	}
 	return uint16(min(max(n, 0), 65535))
@@ -171,22 +171,22 @@ func rfc1464(key, value string) string {
 // txtStrings splits a text into the strings of a TXT record. A string has at most 255
 // bytes (RFC 1035, section 3.3). Backslashes are escaped.
 func txtStrings(text string) []string {
-	const most = 255
+	const maxLen = 255
 	out := make([]string, 0, 1)
-	for len(text) > most {
-		out, text = append(out, strings.ReplaceAll(text[:most], `\`, `\\`)), text[most:]
+	for len(text) > maxLen {
+		out, text = append(out, strings.ReplaceAll(text[:maxLen], `\`, `\\`)), text[maxLen:]
 	}
 	return append(out, strings.ReplaceAll(text, `\`, `\\`))
 }
 
-// shuffled returns want different random numbers from 0 to n-1, in random order. If n is
-// smaller than want, it returns all n numbers.
-func shuffled(n, want int) []int {
-	want = min(want, n)
-	if want < n/4 { // few out of many: most draws are new, and no list of n numbers is needed
+// shuffled returns count different random numbers from 0 to n-1, in random order. If n is
+// smaller than count, it returns all n numbers.
+func shuffled(n, count int) []int {
+	count = min(count, n)
+	if count < n/4 { // few out of many: most draws are new, and no list of n numbers is needed
 		var room [64]uint64
-		out, drawn := make([]int, 0, want), newBitset(n, room[:])
-		for len(out) < want {
+		out, drawn := make([]int, 0, count), newBitset(n, room[:])
+		for len(out) < count {
 			if i := rand.IntN(n); drawn.add(i) {
 				out = append(out, i)
 			}
@@ -197,9 +197,9 @@ func shuffled(n, want int) []int {
 	for i := range out {
 		out[i] = i
 	}
-	for i := range want {
+	for i := range count {
 		j := i + rand.IntN(n-i)
 		out[i], out[j] = out[j], out[i]
 	}
-	return out[:want]
+	return out[:count]
 }

@@ -20,6 +20,9 @@ const (
 	maxChainEDNS   = 256 // records from a recursor, for a client with EDNS
 )
 
+// chainStart is the depth of a CNAME chain that has gone through no name yet: see chase.
+const chainStart = 0
+
 // forward sends the question to the recursors and relays the answer.
 func (s *Server) forward(ctx context.Context, q *query) (*dns.Msg, error) {
 	if !q.mayWait {
@@ -40,26 +43,27 @@ func (s *Server) forward(ctx context.Context, q *query) (*dns.Msg, error) {
 	if q.tcp {
 		network = "tcp"
 	}
-	shared, err := s.askRecursors(ctx, q, question, network)
+	sharedAnswer, err := s.askRecursors(ctx, q, question, network)
 	if err != nil {
 		return nil, err
 	}
-	return s.relay(q, shared), nil
+	return s.relay(q, sharedAnswer), nil
 }
 
-// relay turns a recursor's answer into the answer to q. It does not change shared, because
+// relay turns a recursor's answer into the answer to q. It does not change sharedAnswer, because
 // other clients that asked the same question get it, too.
-func (s *Server) relay(q *query, shared *dns.Msg) *dns.Msg {
-	m := *shared // a copy that shares its records
+func (s *Server) relay(q *query, sharedAnswer *dns.Msg) *dns.Msg {
+	m := *sharedAnswer // a copy that shares its records
 	m.Id, m.Question, m.Opcode, m.Response = q.msg.Id, q.msg.Question, dns.OpcodeQuery, true
 	m.RecursionDesired, m.RecursionAvailable = q.msg.RecursionDesired, true
-	m.Compress = !q.gen.DisableCompression
+	m.Compress = !q.settings.DisableCompression
 	q.relayed = m.IsEdns0()
 	m.Extra = slices.DeleteFunc(slices.Clone(m.Extra), func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeOPT })
 	if m.Rcode > 0xf && q.opt == nil { // a code of more than four bits needs an OPT record, which this client cannot read
 		m.Rcode = dns.RcodeServerFailure
 	}
-	if s.fit(q, &m) {
+	droppedAnswers := s.dropUntilFits(q, &m)
+	if droppedAnswers {
 		m.Truncated = true
 	}
 	return &m
@@ -84,7 +88,7 @@ func (s *Server) chase(ctx context.Context, q *query, host string, qtype uint16,
 	if z, n, ok := s.nameInZone(lower(host)); ok {
 		return s.chaseInZone(ctx, q, z, n, host, qtype, ttl, depth)
 	}
-	if len(q.gen.recursors) == 0 {
+	if len(q.settings.recursors) == 0 {
 		return nil, nil
 	}
 	if !q.mayWait {
@@ -140,7 +144,7 @@ func (s *Server) follow(ctx context.Context, q *query, answer *dns.Msg, qtype ui
 		if target == "" {
 			break
 		}
-		if _, _, ours := s.nameInZone(lower(target)); ours {
+		if _, _, inOurZones := s.nameInZone(lower(target)); inOurZones {
 			rest, err := s.chase(ctx, q, target, qtype, ttl, depth+1)
 			return append(out, rest...), err
 		}
@@ -161,13 +165,13 @@ func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, n name, host
 	switch n.form {
 	case formAddr:
 		a = address{addr: n.addr}
-		ttl = q.gen.nodeTTL
+		ttl = q.settings.nodeTTL
 	case formNode:
 		d, err := s.find(ctx, q, key{form: formNode, dc: n.dc, text: n.text})
 		if err != nil || d.node == nil {
 			return nil, chainError(err)
 		}
-		a, ttl = nodeAddress(d.node, s.translatesWAN(n.dc), kindOf(qtype)), q.gen.nodeTTL
+		a, ttl = nodeAddress(d.node, s.translatesWAN(n.dc), kindOf(qtype)), q.settings.nodeTTL
 		if qtype == dns.TypeTXT && len(d.node.Meta) > 0 {
 			return metaTXT(host, d.node.Meta, ttl), nil
 		}
@@ -178,14 +182,14 @@ func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, n name, host
 			d, n, ttl, err = s.runQuery(ctx, q, z, n, qtype)
 		} else {
 			d, err = s.findService(ctx, q, n)
-			ttl = q.gen.ttlOf(n.text)
+			ttl = q.settings.ttlOf(n.text)
 		}
 		if err != nil || d.empty() {
 			return nil, chainError(err)
 		}
 		set := s.recordSet(d, z, n, kindOf(qtype), ttl)
-		if len(set.choices) > 0 && serviceHas(qtype) {
-			return withOwners(set.choices, set.pick(len(set.choices), maxChainNoEDNS), host), nil
+		if len(set.candidates) > 0 && serviceHasType(qtype) {
+			return withOwners(set.candidates, set.pick(len(set.candidates), maxChainNoEDNS), host), nil
 		}
 		a = address{host: set.host()}
 	}

@@ -11,6 +11,14 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file decides what the answer to a question says. name.go parses the name, lookup.go reads the catalog, and fit.go limits the
+// size. A lookup may return errWouldBlock. Every function must pass that error on, so that the query is answered again by a goroutine
+// that may wait.
+//
+// There are two negative answers. NODATA (RcodeSuccess without answer records) says that the name has no record of the type. NXDOMAIN
+// (RcodeNameError) says that neither the name nor any name below it exists (RFC 8020). So service.consul must get NODATA, because
+// web.service.consul is below it.
+
 // respond returns the answer to q without its OPT record. If the message is nil, the
 // answer is in q.packed.
 func (s *Server) respond(ctx context.Context, q *query) (*dns.Msg, error) {
@@ -27,7 +35,7 @@ func (s *Server) respond(ctx context.Context, q *query) (*dns.Msg, error) {
 		q.timer = &s.counters.ptr
 		return s.respondReverse(ctx, q, addr)
 	}
-	if len(q.gen.recursors) == 0 {
+	if len(q.settings.recursors) == 0 {
 		return q.errorReply(dns.RcodeRefused), nil
 	}
 	return s.forward(ctx, q)
@@ -52,13 +60,12 @@ func (q *query) authoritative() *dns.Msg {
 func (s *Server) negative(q *query, z zone, rcode int) *dns.Msg {
 	m := q.authoritative()
 	m.Rcode = rcode
-	m.Ns = []dns.RR{s.soa(q.gen, z)}
+	m.Ns = []dns.RR{s.soa(q.settings, z)}
 	return m
 }
 
-// missing answers for a name that is not in the catalog. If there are names below it, the answer is NODATA and not
-// NXDOMAIN, because resolvers take NXDOMAIN to mean that no name below exists either (RFC 8020).
-func (s *Server) missing(q *query, z zone, hasNamesBelow bool) *dns.Msg {
+// notInCatalog answers for a name that is not in the catalog: NODATA if there are names below it, and otherwise NXDOMAIN.
+func (s *Server) notInCatalog(q *query, z zone, hasNamesBelow bool) *dns.Msg {
 	if hasNamesBelow {
 		return s.negative(q, z, dns.RcodeSuccess)
 	}
@@ -76,7 +83,7 @@ func (s *Server) soa(g *generation, z zone) dns.RR {
 // respondInZone answers a question for the name n in the zone z. Most questions go to respondName. The exceptions are those for SOA and
 // NS records, which are answered with the records of the zone.
 func (s *Server) respondInZone(ctx context.Context, q *query, z zone, n name) (*dns.Msg, error) {
-	if n.form == formParent {
+	if n.form == formSuffix { // such as service.dc2.consul, which exists only if its datacenter does
 		exists, err := s.hasDatacenter(ctx, q, n.dc)
 		if err != nil {
 			return nil, err
@@ -87,7 +94,7 @@ func (s *Server) respondInZone(ctx context.Context, q *query, z zone, n name) (*
 	}
 	// Empty non-terminals, which exist only because of the names below them, have no records. All other names have the
 	// zone's SOA and NS records, as in Consul, unless they are aliases.
-	emptyNonTerminal := n.form == formParent || n.parent
+	emptyNonTerminal := n.form == formSuffix || n.mayHaveNamesBelow
 	hasZoneRecords := q.lower == z.name || !emptyNonTerminal
 	asksForZoneRecords := q.Qtype == dns.TypeSOA || q.Qtype == dns.TypeNS
 	if !hasZoneRecords || !asksForZoneRecords {
@@ -114,7 +121,7 @@ func (s *Server) respondName(ctx context.Context, q *query, z zone, n name) (m *
 		m, err = s.respondService(ctx, q, z, n)
 	case formAddr:
 		m = s.respondAddr(q, z, n)
-	case formVirtual, formParent:
+	case formVirtual, formSuffix:
 		return s.negative(q, z, dns.RcodeSuccess), nil
 	case formQuery:
 		m, err = s.respondQuery(ctx, q, z, n)
@@ -138,8 +145,8 @@ func (s *Server) respondSOA(ctx context.Context, q *query, z zone) (*dns.Msg, er
 		return nil, err
 	}
 	// Other errors are ignored, because the SOA record alone is an answer.
-	m.Answer, m.Ns, m.Extra = []dns.RR{s.soa(q.gen, z)}, ns, glue
-	s.fit(q, m)
+	m.Answer, m.Ns, m.Extra = []dns.RR{s.soa(q.settings, z)}, ns, glue
+	s.dropUntilFits(q, m)
 	return m, nil
 }
 
@@ -147,23 +154,24 @@ func (s *Server) respondSOA(ctx context.Context, q *query, z zone) (*dns.Msg, er
 func (s *Server) respondNS(ctx context.Context, q *query, z zone) (*dns.Msg, error) {
 	m := q.authoritative()
 	var err error
-	if m.Answer, m.Extra, err = s.nameservers(ctx, q, z); err != nil {
+	m.Answer, m.Extra, err = s.nameservers(ctx, q, z)
+	if err != nil {
 		return nil, err
 	}
 	if len(m.Answer) == 0 {
 		return s.negative(q, z, dns.RcodeSuccess), nil
 	}
-	s.fit(q, m)
+	s.dropUntilFits(q, m)
 	return m, nil
 }
 
 // respondAddr answers a question about an .addr name, which contains its address.
 func (s *Server) respondAddr(q *query, z zone, n name) *dns.Msg {
-	m, rr := q.authoritative(), addressRR(q.Name, n.addr, q.gen.nodeTTL)
+	m, rr := q.authoritative(), addressRR(q.Name, n.addr, q.settings.nodeTTL)
 	if q.Qtype == dns.TypeANY || q.Qtype == rr.Header().Rrtype {
 		m.Answer = []dns.RR{rr}
 	} else {
-		m.Ns, m.Extra = []dns.RR{s.soa(q.gen, z)}, []dns.RR{rr}
+		m.Ns, m.Extra = []dns.RR{s.soa(q.settings, z)}, []dns.RR{rr}
 	}
 	return m
 }
@@ -197,8 +205,8 @@ func asksForAddresses(qtype uint16) bool {
 	return qtype == dns.TypeA || qtype == dns.TypeAAAA || qtype == dns.TypeANY
 }
 
-// serviceHas reports whether the choices of a service can answer a question of type qtype.
-func serviceHas(qtype uint16) bool { return asksForAddresses(qtype) || qtype == dns.TypeSRV }
+// serviceHasType reports whether services have records of the type qtype.
+func serviceHasType(qtype uint16) bool { return asksForAddresses(qtype) || qtype == dns.TypeSRV }
 
 func (s *Server) respondNode(ctx context.Context, q *query, z zone, n name) (*dns.Msg, error) {
 	d, err := s.find(ctx, q, key{form: formNode, dc: n.dc, text: n.text})
@@ -210,14 +218,15 @@ func (s *Server) respondNode(ctx context.Context, q *query, z zone, n name) (*dn
 			// As in Consul, a question for a type that nodes never have gets NODATA, and not NXDOMAIN.
 			return s.negative(q, z, dns.RcodeSuccess), nil
 		}
-		return s.missing(q, z, d.below), nil
+		return s.notInCatalog(q, z, d.hasNodesBelow), nil
 	}
 	m := q.authoritative()
-	ttl := q.gen.nodeTTL
+	ttl := q.settings.nodeTTL
 	switch a := nodeAddress(d.node, s.translatesWAN(n.dc), kindOf(q.Qtype)); {
-	case q.Qtype == dns.TypeTXT && len(d.node.Meta) > 0: // the metadata below is the answer, even if the node is an alias
+	case q.Qtype == dns.TypeTXT && len(d.node.Meta) > 0: // the metadata is the answer, even if the node is an alias
 	case a.host != "":
-		if m.Answer, err = s.alias(ctx, q, q.Name, a.host, q.Qtype, ttl, 0); err != nil {
+		m.Answer, err = s.alias(ctx, q, q.Name, a.host, q.Qtype, ttl, chainStart)
+		if err != nil {
 			return nil, err
 		}
 	case a.addr.IsValid() && asksForAddresses(q.Qtype):
@@ -226,14 +235,15 @@ func (s *Server) respondNode(ctx context.Context, q *query, z zone, n name) (*dn
 	switch {
 	case q.Qtype == dns.TypeTXT || q.Qtype == dns.TypeANY:
 		m.Answer = append(m.Answer, metaTXT(q.Name, d.node.Meta, ttl)...)
-	case q.gen.NodeMetaTXT && asksForAddresses(q.Qtype):
+	case q.settings.NodeMetaTXT && asksForAddresses(q.Qtype):
 		m.Extra = metaTXT(q.Name, d.node.Meta, ttl)
 	}
 	if len(m.Answer) == 0 {
-		m.Ns = []dns.RR{s.soa(q.gen, z)}
+		m.Ns = []dns.RR{s.soa(q.settings, z)}
 	}
 	// Set TC if records were dropped: a partial TXT set or CNAME chain is not a valid answer.
-	m.Truncated = s.fit(q, m)
+	droppedAnswers := s.dropUntilFits(q, m)
+	m.Truncated = droppedAnswers
 	return m, nil
 }
 
@@ -244,25 +254,25 @@ func (s *Server) respondService(ctx context.Context, q *query, z zone, n name) (
 	}
 	if d.empty() && n.tag != "" {
 		// A tag may have dots. If an instance has the tag "a.b", then b.web.service has a name below it, and must not get NXDOMAIN.
-		allTags, err := s.find(ctx, q, key{form: formService, dc: n.dc, text: n.text})
+		allInstances, err := s.find(ctx, q, key{form: formService, dc: n.dc, text: n.text})
 		if err != nil {
 			return nil, err
 		}
-		n.parent = n.parent || allTags.hasTagBelow(n.tag)
+		n.mayHaveNamesBelow = n.mayHaveNamesBelow || allInstances.hasTagBelow(n.tag)
 	}
-	return s.respondInstances(ctx, q, z, n, d, q.gen.ttlOf(n.text))
+	return s.respondInstances(ctx, q, z, n, d, q.settings.ttlOf(n.text))
 }
 
 // respondInstances answers a question about the service n with the instances in d.
 func (s *Server) respondInstances(ctx context.Context, q *query, z zone, n name, d *data, ttl uint32) (*dns.Msg, error) {
 	if d.empty() {
-		return s.missing(q, z, n.parent), nil
+		return s.notInCatalog(q, z, n.mayHaveNamesBelow), nil
 	}
 	if n.srvOnly && q.Qtype != dns.TypeSRV {
 		return s.negative(q, z, dns.RcodeSuccess), nil
 	}
 	set := s.recordSet(d, z, n, kindOf(q.Qtype), ttl)
-	if len(set.choices) > 0 && serviceHas(q.Qtype) {
+	if len(set.candidates) > 0 && serviceHasType(q.Qtype) {
 		return s.choose(ctx, q, set, ttl)
 	}
 	// No record of the service answers this type. If its instances have only host names, the service is an alias of one of them.
@@ -270,133 +280,21 @@ func (s *Server) respondInstances(ctx context.Context, q *query, z zone, n name,
 	if host == "" {
 		return s.negative(q, z, dns.RcodeSuccess), nil
 	}
-	chain, err := s.alias(ctx, q, q.Name, host, q.Qtype, ttl, 0)
+	chain, err := s.alias(ctx, q, q.Name, host, q.Qtype, ttl, chainStart)
 	if err != nil {
 		return nil, err
 	}
 	m := q.authoritative()
 	m.Answer = chain
-	m.Truncated = s.fit(q, m)
+	droppedAnswers := s.dropUntilFits(q, m)
+	m.Truncated = droppedAnswers
 	return m, nil
-}
-
-// recordSet returns the records for one kind of question about d. The first such question
-// creates them.
-func (s *Server) recordSet(d *data, z zone, n name, kind recordKind, ttl uint32) *recordSet {
-	return d.sets[z.index][kind].get(func() (made *recordSet) {
-		wan := s.translatesWAN(n.dc)
-		if kind == kindSRV {
-			made = s.srvRecords(d, n, s.targetNames(z, n.dc), wan, ttl)
-		} else {
-			made = s.addressRecords(d, n, kind, wan, ttl)
-		}
-		made.sorted = d.sorted
-		return made
-	})
-}
-
-// Sizes in bytes of address records with a compressed owner name.
-const (
-	sizeA    = 16
-	sizeAAAA = 28
-)
-
-// addressRecords returns the A, AAAA or CNAME records of the service n.
-func (s *Server) addressRecords(d *data, n name, kind recordKind, wan bool, ttl uint32) *recordSet {
-	out := &recordSet{minSize: sizeA}
-	if kind == kindAAAA {
-		out.minSize = sizeAAAA
-	}
-	seen := map[address]bool{}
-	for i := range d.instances {
-		a := s.address(&d.instances[i], n, wan, kind)
-		a.isNode = false // so that equal addresses are equal keys in seen
-		switch {
-		case seen[a]:
-		case a.host != "":
-			out.aliases = append(out.aliases, a.host)
-		case a.addr.IsValid():
-			rr := addressRR("", a.addr, ttl)
-			out.choices = append(out.choices, choice{rr: rr, body: packRR(rr)})
-		}
-		seen[a] = true
-	}
-	return out
-}
-
-// address returns the address of an instance of the service n. If that address is a DNS
-// name of the same service, it returns the address of the node, because the name would
-// lead back to the service.
-func (s *Server) address(in *wire.CheckServiceNode, n name, wan bool, kind recordKind) address {
-	a := instanceAddress(in, wan, kind)
-	if a.host != "" && s.isNameOf(a.host, n) {
-		return nodeAddress(in.Node, wan, kind)
-	}
-	return a
-}
-
-// srvRecords returns the SRV records of the service n. The target of a record is the instance's host name if it has one. Otherwise it
-// is the name of the node if the instance has the node's address, and else an .addr name.
-func (s *Server) srvRecords(d *data, n name, names targetNames, wan bool, ttl uint32) *recordSet {
-	out := &recordSet{minSize: 1 << 16, zone: names.zone()} // each choice lowers minSize
-	type endpoint struct {
-		target string
-		port   uint16
-	}
-	seen := map[endpoint]bool{}
-	made := map[string]*extra{} // groups of additional records by kind and owner name, so that choices share equal ones
-	share := func(what, owner string, rrs func() []dns.RR) *extra {
-		if made[what+owner] == nil {
-			made[what+owner] = newExtra(len(made), owner, rrs())
-		}
-		return made[what+owner]
-	}
-	for i := range d.instances {
-		in := &d.instances[i]
-		a, port := s.address(in, n, wan, kindSRV), instancePort(in.Service, wan)
-		nodeName := names.node(in.Node.Node)
-		c := choice{host: a.host}
-		target := a.host
-		if a.addr.IsValid() {
-			target = nodeName
-			if !a.isNode || nodeName == "" {
-				target = names.addr(a.addr)
-			}
-		}
-		p := endpoint{target, port}
-		if seen[p] {
-			continue // a second equal record adds nothing
-		}
-		seen[p] = true
-		if a.addr.IsValid() {
-			c.addrs = share("address ", target, func() []dns.RR { return []dns.RR{addressRR(target, a.addr, ttl)} })
-		}
-		c.rr = &dns.SRV{Hdr: header("", dns.TypeSRV, ttl), Priority: 1, Weight: weight(in), Port: port, Target: target}
-		if c.body = packRR(c.rr); target == "" || c.body == nil {
-			continue // the target is not a valid domain name
-		}
-		if nodeName != "" && d.gen.NodeMetaTXT && len(in.Node.Meta) > 0 {
-			c.txtOnTarget = nodeName == target
-			c.txt = share("text ", nodeName, func() []dns.RR { return metaTXT(nodeName, in.Node.Meta, ttl) })
-		}
-		out.hasHosts = out.hasHosts || c.host != ""
-		out.minSize = min(out.minSize, pointerSize+len(c.body))
-		out.choices = append(out.choices, c)
-	}
-	out.extraCount = len(made)
-	return out
-}
-
-// isNameOf reports whether host is a DNS name of the service that n asks for.
-func (s *Server) isNameOf(host string, n name) bool {
-	z, other, ok := s.nameInZone(lower(host))
-	return ok && other.form == n.form && other.text == n.text && s.targetNames(z, other.dc) == s.targetNames(z, n.dc)
 }
 
 // maxNameservers is the maximum number of NS records in an answer.
 const maxNameservers = 3
 
-var label = regexp.MustCompile(`^[A-Za-z0-9-]+$`)
+var validLabel = regexp.MustCompile(`^[A-Za-z0-9-]+$`)
 
 // nameservers returns NS records for some of the servers, and the address records of
 // those servers.
@@ -405,12 +303,13 @@ func (s *Server) nameservers(ctx context.Context, q *query, z zone) (ns, glue []
 	if err != nil {
 		return nil, nil, err
 	}
-	names, ttl := s.targetNames(z, ""), q.gen.nodeTTL
+	names, ttl := s.targetNames(z, ""), q.settings.nodeTTL
 	for _, i := range shuffled(len(d.instances), len(d.instances)) {
 		n := d.instances[i].Node
-		a := nodeAddress(n, false, kindANY)
+		const wan = false
+		a := nodeAddress(n, wan, kindANY)
 		switch {
-		case len(n.Node) > 63 || !label.MatchString(n.Node):
+		case len(n.Node) > 63 || !validLabel.MatchString(n.Node):
 			s.log.warnLimited("leaving a server out of the NS records, its node name is not a valid DNS label", "node", n.Node)
 			continue
 		case !a.addr.IsValid():

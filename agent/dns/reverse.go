@@ -87,12 +87,13 @@ func (s *Server) respondReverse(ctx context.Context, q *query, addr netip.Addr) 
 		}
 	}
 	if len(targets) == 0 {
-		if len(q.gen.recursors) == 0 {
-			return s.missing(q, z, isNetwork(q.lower)), nil
+		if len(q.settings.recursors) == 0 {
+			return s.notInCatalog(q, z, isNetwork(q.lower)), nil
 		}
 		m, err := s.forward(ctx, q)
 		if err == nil && m.Rcode == dns.RcodeNameError && isNetwork(q.lower) {
-			return s.missing(q, z, true), nil // the catalog may have addresses in this network, which the recursor cannot know
+			const hasNamesBelow = true // the catalog may have addresses in this network, which the recursor cannot know
+			return s.notInCatalog(q, z, hasNamesBelow), nil
 		}
 		return m, err
 	}
@@ -100,14 +101,15 @@ func (s *Server) respondReverse(ctx context.Context, q *query, addr netip.Addr) 
 	for _, t := range targets {
 		m.Answer = append(m.Answer, &dns.PTR{Hdr: header(q.Name, dns.TypePTR, 0), Ptr: t})
 	}
-	m.Truncated = s.fit(q, m)
+	droppedAnswers := s.dropUntilFits(q, m)
+	m.Truncated = droppedAnswers
 	return m, nil
 }
 
 // owners returns the node that has the address, or, if there is none, the services that
 // have it.
 func (s *Server) owners(ctx context.Context, q *query, addr netip.Addr) (node string, services []string, err error) {
-	if local := s.cfg.Source.State(); local != nil && s.canUseState(q.gen, local) {
+	if local := s.cfg.Source.State(); local != nil && s.canUseState(q.settings, local) {
 		return local.Owners(addr)
 	}
 	ctx, done, err := s.beginLookup(ctx, q, nil)
@@ -115,14 +117,14 @@ func (s *Server) owners(ctx context.Context, q *query, addr netip.Addr) (node st
 		return "", nil, err
 	}
 	defer done()
-	found, err := s.askOwners(ctx, q.from.Addr(), addr, wire.QueryOptions{AllowStale: q.gen.AllowStale})
-	if err == nil && s.tooStale(q.gen, found.LastContact) {
+	found, err := s.askOwners(ctx, q.from.Addr(), addr, wire.QueryOptions{AllowStale: q.settings.AllowStale})
+	if err == nil && s.tooStale(q.settings, found.LastContact) {
 		found, err = s.askOwners(ctx, q.from.Addr(), addr, wire.QueryOptions{})
 	}
 	if err != nil {
 		return "", nil, err
 	}
-	s.counters.answeredFrom(found.LastContact)
+	s.counters.countIfStale(found.LastContact)
 	return found.Node, found.Services, nil
 }
 
@@ -139,9 +141,9 @@ type catalogScans struct {
 // know it.
 const retryMethodAfter = time.Minute
 
-// askOwners asks the servers for the owners of addr. If they lack the method for that, it scans the catalog. from is the address of the
-// client, which the limit on scans needs.
-func (s *Server) askOwners(ctx context.Context, from, addr netip.Addr, o wire.QueryOptions) (*wire.AddressOwners, error) {
+// askOwners asks the servers for the owners of addr. If they lack the method for that, it scans the catalog. The limit on scans
+// needs clientAddr.
+func (s *Server) askOwners(ctx context.Context, clientAddr, addr netip.Addr, o wire.QueryOptions) (*wire.AddressOwners, error) {
 	if s.now().UnixNano() >= s.catalogScans.methodMissingUntil.Load() {
 		found := &wire.AddressOwners{}
 		err := s.cfg.Source.RPC(ctx, wire.MethodCatalogAddressOwners,
@@ -151,10 +153,10 @@ func (s *Server) askOwners(ctx context.Context, from, addr netip.Addr, o wire.Qu
 		}
 		s.catalogScans.methodMissingUntil.Store(s.now().Add(retryMethodAfter).UnixNano())
 	}
-	if !s.catalogScans.waiting.acquire(from) {
+	if !s.catalogScans.waiting.acquire(clientAddr) {
 		return nil, errBusy
 	}
-	defer s.catalogScans.waiting.release(from)
+	defer s.catalogScans.waiting.release(clientAddr)
 	if err := s.catalogScans.running.Acquire(ctx, 1); err != nil {
 		return nil, err
 	}

@@ -63,13 +63,13 @@ func (s *Server) Serve(ctx context.Context, l *Listener) error {
 	return context.Cause(serving)
 }
 
-// retry waits a moment after an error of a socket. It returns false if the socket cannot
+// pauseForRetry waits a moment after an error of a socket. It returns false if the socket cannot
 // be used any more.
-func (s *Server) retry(ctx context.Context, what string, err error) bool {
+func (s *Server) pauseForRetry(ctx context.Context, operation string, err error) bool {
 	if ctx.Err() != nil || errors.Is(err, net.ErrClosed) {
 		return false
 	}
-	s.log.warnLimited(what+" failed, will retry", "error", err)
+	s.log.warnLimited(operation+" failed, will retry", "error", err)
 	return sleep.For(ctx, 20*time.Millisecond)
 }
 
@@ -79,27 +79,28 @@ const oobSize = 128
 // serveUDP reads questions. It answers those that need no wait, and starts a goroutine
 // for each of the others.
 func (s *Server) serveUDP(ctx context.Context, l *Listener, tasks *sync.WaitGroup) error {
-	in := make([]byte, 64<<10) // on Windows, a packet that is larger than the buffer is an error
-	out := make([]byte, 64<<10)
-	var oobRoom []byte // for the control message, which tells the address that a question was sent to
+	readBuf := make([]byte, 64<<10) // on Windows, a packet that is larger than the buffer is an error
+	writeBuf := make([]byte, 64<<10)
+	var oobBuf []byte // for the control message, which tells the address that a question was sent to
 	if l.wildcard {
-		oobRoom = make([]byte, oobSize)
+		oobBuf = make([]byte, oobSize)
 	}
 	var n, oobn int
 	var sender netip.AddrPort
 	read := func() (err error) {
-		n, oobn, _, sender, err = l.udp.ReadMsgUDPAddrPort(in, oobRoom)
+		n, oobn, _, sender, err = l.udp.ReadMsgUDPAddrPort(readBuf, oobBuf)
 		return err
 	}
 	for {
 		err := read()
 		if err != nil && l.finishing.Err() != nil { // Finish has ended the read: take the questions that are still queued
-			if err = lastRead(l.udp.SetReadDeadline, read); err != nil {
+			err = lastRead(l.udp.SetReadDeadline, read)
+			if err != nil {
 				return nil
 			}
 		}
 		if err != nil {
-			if !s.retry(ctx, "reading from "+l.Addr().String(), err) {
+			if !s.pauseForRetry(ctx, "reading from "+l.Addr().String(), err) {
 				return fmt.Errorf("dns: read: %w", err)
 			}
 			continue
@@ -108,34 +109,35 @@ func (s *Server) serveUDP(ctx context.Context, l *Listener, tasks *sync.WaitGrou
 		addr := normalized(from).Addr()
 		// The address of a UDP packet may be forged. If the address has used up its rate, a valid cookie gives the sender a second
 		// chance, with the separate rate of verified senders.
-		withinRate := s.limits.mayAsk(addr, false)
-		q, answer := s.parse(in[:n], normalized(from), false, start, out)
-		if !withinRate && q != nil && q.hasCookie {
-			withinRate = s.limits.mayAsk(addr, true)
+		const verified, unverified = true, false
+		withinRate := s.limits.allowQuery(addr, unverified)
+		q, answer := s.parse(readBuf[:n], normalized(from), viaUDP, start, writeBuf)
+		if !withinRate && q != nil && q.hasValidCookie {
+			withinRate = s.limits.allowQuery(addr, verified)
 		}
 		if !withinRate {
 			s.log.warnLimited("an address exceeds the query rate, dropping its questions", "peer", addr)
 			continue
 		}
 		if q == nil { // the message is not a valid question, and answer is the refusal or nil
-			s.writeUDP(l, answer, from, oobRoom[:oobn])
+			s.writeUDP(l, answer, from, oobBuf[:oobn])
 			continue
 		}
 		// Try to answer without waiting. If that is not possible, a new goroutine answers with waiting.
-		answer, err = s.answer(ctx, q, false, out)
+		answer, err = s.answer(ctx, q, withoutWaiting, writeBuf)
 		if !errors.Is(err, errWouldBlock) {
-			s.writeUDP(l, answer, from, oobRoom[:oobn])
+			s.writeUDP(l, answer, from, oobBuf[:oobn])
 			continue
 		}
 		if !s.waiting.acquire(q.from.Addr()) {
 			s.log.warnLimited("too many questions wait for servers or recursors, sending SERVFAIL")
-			s.writeUDP(l, s.servfail(q, out), from, oobRoom[:oobn])
+			s.writeUDP(l, s.servfail(q, writeBuf), from, oobBuf[:oobn])
 			continue
 		}
-		oob := append([]byte(nil), oobRoom[:oobn]...)
+		oob := append([]byte(nil), oobBuf[:oobn]...)
 		tasks.Go(func() {
 			defer s.waiting.release(q.from.Addr())
-			answer, _ := s.answer(ctx, q, true, nil)
+			answer, _ := s.answer(ctx, q, withWaiting, nil)
 			s.writeUDP(l, answer, from, oob)
 		})
 	}
@@ -156,18 +158,18 @@ func replyControl(oob []byte) []byte {
 	if len(oob) == 0 {
 		return nil
 	}
-	var to net.IP
+	var ownAddr net.IP
 	if cm := new(ipv6.ControlMessage); cm.Parse(oob) == nil && cm.Dst != nil {
-		to = cm.Dst
+		ownAddr = cm.Dst
 	} else if cm := new(ipv4.ControlMessage); cm.Parse(oob) == nil {
-		to = cm.Dst
+		ownAddr = cm.Dst
 	}
 	switch {
-	case to == nil:
+	case ownAddr == nil:
 		return nil
-	case to.To4() != nil:
-		return (&ipv4.ControlMessage{Src: to}).Marshal()
+	case ownAddr.To4() != nil:
+		return (&ipv4.ControlMessage{Src: ownAddr}).Marshal()
 	default:
-		return (&ipv6.ControlMessage{Src: to}).Marshal()
+		return (&ipv6.ControlMessage{Src: ownAddr}).Marshal()
 	}
 }

@@ -7,8 +7,9 @@ import (
 	"lictor/internal/connlimit"
 )
 
-// sharedLimit limits how many questions wait at the same time. Clients that ask slow questions cannot take all slots,
-// however many hosts they use. A quarter of the slots is reserved for questions from this machine.
+// sharedLimit limits how many questions wait at the same time. Each such question holds one slot. A client network may hold only a
+// share of the free slots (connlimit.Share), so its slow questions cannot block other networks. A quarter of the slots is reserved for
+// questions from this machine.
 type sharedLimit struct {
 	total int // maximum number of questions; never changes
 
@@ -19,7 +20,7 @@ type sharedLimit struct {
 
 // acquire takes a slot for a question from addr. It returns false if no slot is available to addr.
 func (s *sharedLimit) acquire(addr netip.Addr) bool {
-	from := connlimit.Network(addr)
+	network := connlimit.Network(addr)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if addr.IsLoopback() {
@@ -29,27 +30,29 @@ func (s *sharedLimit) acquire(addr netip.Addr) bool {
 		s.inUse++
 		return true
 	}
-	if s.inUseBy[from] >= connlimit.Share(s.total, s.inUse, false) {
+	const mayUseReserve = false
+	if s.inUseBy[network] >= connlimit.Share(s.total, s.inUse, mayUseReserve) {
 		return false
 	}
 	if s.inUseBy == nil {
 		s.inUseBy = map[netip.Addr]int{}
 	}
-	s.inUseBy[from]++
+	s.inUseBy[network]++
 	s.inUse++
 	return true
 }
 
 // release frees a slot that was acquired for addr.
 func (s *sharedLimit) release(addr netip.Addr) {
-	from := connlimit.Network(addr)
+	network := connlimit.Network(addr)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.inUse--
 	if addr.IsLoopback() {
 		return
 	}
-	if s.inUseBy[from]--; s.inUseBy[from] == 0 {
-		delete(s.inUseBy, from)
+	s.inUseBy[network]--
+	if s.inUseBy[network] == 0 {
+		delete(s.inUseBy, network)
 	}
 }

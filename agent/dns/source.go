@@ -36,7 +36,7 @@ type State interface {
 	Service(name, tag string) ([]wire.CheckServiceNode, []<-chan struct{}, error)
 	// Node returns a node, or nil if there is none with this name.
 	Node(name string) (*wire.Node, []<-chan struct{}, error)
-	// HasNodesBelow reports whether there is a node whose name ends in a dot and name.
+	// HasNodesBelow reports whether there is a node whose name ends in "." + name.
 	HasNodesBelow(name string) bool
 	// Owners returns the name of the node that has the address. If there is none, node is
 	// "" and services has the names of the services with that address.

@@ -84,7 +84,7 @@ func (s *Server) serveTCP(ctx context.Context, l *Listener, tasks *sync.WaitGrou
 func (s *Server) serveConn(ctx context.Context, c *conn, finishing context.Context) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
-	in := make([]byte, 2, 512)
+	readBuf := make([]byte, 2, 512)
 	for {
 		// The deadline is for the whole question, so a client cannot keep the connection by
 		// sending it slowly.
@@ -92,31 +92,32 @@ func (s *Server) serveConn(ctx context.Context, c *conn, finishing context.Conte
 		if finishing.Err() != nil {
 			c.SetReadDeadline(time.Now().Add(drainTime))
 		}
-		if err := c.readFull(in[:2], finishing); err != nil {
+		if err := c.readFull(readBuf[:2], finishing); err != nil {
 			return
 		}
-		n := int(binary.BigEndian.Uint16(in[:2]))
+		n := int(binary.BigEndian.Uint16(readBuf[:2]))
 		if n > maxQuery {
 			return // the next question cannot be found without reading this one
 		}
-		if cap(in) < n {
-			in = make([]byte, n)
+		if cap(readBuf) < n {
+			readBuf = make([]byte, n)
 		}
-		if err := c.readFull(in[:n], finishing); err != nil {
+		if err := c.readFull(readBuf[:n], finishing); err != nil {
 			return
 		}
 		s.limits.markUsed(c)
 		start := s.now()
 		const verified = true // the address of a TCP client cannot be forged
-		if !s.limits.mayAsk(c.from.Addr(), verified) {
+		if !s.limits.allowQuery(c.from.Addr(), verified) {
 			s.log.warnLimited("an address exceeds the query rate, closing its connection", "peer", c.from.Addr())
 			return
 		}
-		q, answer := s.parse(in[:n], c.from, true, start, nil)
+		q, answer := s.parse(readBuf[:n], c.from, viaTCP, start, nil)
 		if q != nil {
 			// Try to answer without waiting. If that is not possible, a new goroutine answers with waiting.
 			var err error
-			if answer, err = s.answer(ctx, q, false, nil); errors.Is(err, errWouldBlock) {
+			answer, err = s.answer(ctx, q, withoutWaiting, nil)
+			if errors.Is(err, errWouldBlock) {
 				if c.waiting.Acquire(ctx, 1) != nil {
 					return
 				}
@@ -135,12 +136,12 @@ func (s *Server) serveConn(ctx context.Context, c *conn, finishing context.Conte
 
 // send writes an answer. If that fails, it closes the connection and returns false.
 func (s *Server) send(c *conn, answer []byte) bool {
-	whole := binary.BigEndian.AppendUint16(make([]byte, 0, 2+len(answer)), uint16(len(answer)))
+	lengthPrefix := binary.BigEndian.AppendUint16(make([]byte, 0, 2+len(answer)), uint16(len(answer)))
 	s.limits.markUsed(c)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.SetWriteDeadline(time.Now().Add(writeTimeout))
-	if _, err := c.Write(append(whole, answer...)); err != nil {
+	if _, err := c.Write(append(lengthPrefix, answer...)); err != nil {
 		c.Close()
 		return false
 	}
@@ -154,6 +155,6 @@ func (s *Server) answerWaiting(ctx context.Context, q *query) []byte {
 		return s.servfail(q, nil)
 	}
 	defer s.waiting.release(q.from.Addr())
-	answer, _ := s.answer(ctx, q, true, nil)
+	answer, _ := s.answer(ctx, q, withWaiting, nil)
 	return answer
 }

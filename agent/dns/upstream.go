@@ -30,17 +30,18 @@ var errBusy = errors.New("dns: too many questions wait")
 
 // do returns the answer that ask gets. If the same question, identified by k, is already
 // being asked, it waits for that answer instead. The answer is shared and must not be
-// changed. from is the client's address.
-func (u *upstreamQuestions) do(ctx context.Context, k string, from netip.Addr, ask func() (*dns.Msg, error)) (*dns.Msg, error) {
-	if !u.clients.acquire(from) {
+// changed.
+func (u *upstreamQuestions) do(ctx context.Context, k string, client netip.Addr, ask func() (*dns.Msg, error)) (*dns.Msg, error) {
+	if !u.clients.acquire(client) {
 		return nil, errBusy
 	}
-	defer u.clients.release(from)
-	return u.running.Do(ctx, k, false, func() (*dns.Msg, error) {
-		if !u.questions.acquire(from) {
+	defer u.clients.release(client)
+	const needsNewCall = false
+	return u.running.Do(ctx, k, needsNewCall, func() (*dns.Msg, error) {
+		if !u.questions.acquire(client) {
 			return nil, errBusy
 		}
-		defer u.questions.release(from)
+		defer u.questions.release(client)
 		return ask()
 	})
 }
@@ -63,15 +64,15 @@ const (
 	demoteFor   = 10 * time.Second
 )
 
-// inOrder returns the recursors in the order in which to ask them. Demoted recursors come last. Once in demoteFor, one
+// orderedRecursors returns the recursors in the order in which to ask them. Demoted recursors come last. Once in demoteFor, one
 // question tries a demoted recursor in its usual position, to find out whether it has recovered.
-func (g *generation) inOrder() []*resolver {
+func (g *generation) orderedRecursors() []*resolver {
 	order := slices.Clone(g.recursors)
 	if g.RandomRecursor {
 		rand.Shuffle(len(order), func(i, j int) { order[i], order[j] = order[j], order[i] })
 	}
 	now := time.Now()
-	var last []*resolver
+	var demoted []*resolver
 	order = slices.DeleteFunc(order, func(r *resolver) bool {
 		until := r.demotedUntil.Load()
 		if until == 0 {
@@ -81,10 +82,10 @@ func (g *generation) inOrder() []*resolver {
 		if now.UnixNano() >= until && r.demotedUntil.CompareAndSwap(until, now.Add(demoteFor).UnixNano()) {
 			return false
 		}
-		last = append(last, r)
+		demoted = append(demoted, r)
 		return true
 	})
-	return append(order, last...)
+	return append(order, demoted...)
 }
 
 // askRecursors sends m to the recursors, one after the other, until one of them answers. The
@@ -92,21 +93,21 @@ func (g *generation) inOrder() []*resolver {
 func (s *Server) askRecursors(ctx context.Context, q *query, m *dns.Msg, network string) (*dns.Msg, error) {
 	// Resolvers may change the case of letters in a name. A question that returns through
 	// them is still the same question.
-	same := *m
-	same.Question = slices.Clone(m.Question)
-	same.Question[0].Name = lower(same.Question[0].Name)
-	packed, err := same.Pack()
+	canonical := *m
+	canonical.Question = slices.Clone(m.Question)
+	canonical.Question[0].Name = lower(canonical.Question[0].Name)
+	packed, err := canonical.Pack()
 	if err != nil {
 		return nil, fmt.Errorf("dns: forward a question: %w", err)
 	}
 	k := network + string(packed[2:]) // the key of the question, without the message ID
-	if _, brief := ctx.Deadline(); brief {
+	if _, hasDeadline := ctx.Deadline(); hasDeadline {
 		k += "brief" // a query without a deadline must not share a call that gives up early
 	}
 	return s.upstream.do(ctx, k, q.from.Addr(), func() (*dns.Msg, error) {
 		var errs []error
-		for _, r := range q.gen.inOrder() {
-			answer, err := r.exchange(ctx, q.gen.RecursorTimeout, m, network)
+		for _, r := range q.settings.orderedRecursors() {
+			answer, err := r.exchange(ctx, q.settings.RecursorTimeout, m, network)
 			if err == nil {
 				return answer, nil
 			}

@@ -347,7 +347,7 @@ func askedByName(t *testing.T, recursors ...func(name string) bool) (s *Server, 
 	s = newServer(t, filled(true))
 	counts = make([]int, len(recursors))
 	for i, answers := range recursors {
-		s.gen.Load().recursors = append(s.gen.Load().recursors, &resolver{
+		s.settings.Load().recursors = append(s.settings.Load().recursors, &resolver{
 			send: func(ctx context.Context, _ time.Duration, m *dns.Msg, network string, _ netip.AddrPort) (*dns.Msg, error) {
 				counts[i]++
 				if !answers(m.Question[0].Name) {
@@ -364,7 +364,7 @@ func askedByName(t *testing.T, recursors ...func(name string) bool) (s *Server, 
 // forwarded asks the recursors of s for a name.
 func forwarded(t *testing.T, s *Server, name string) {
 	t.Helper()
-	m, err := s.askRecursors(t.Context(), &query{gen: s.gen.Load()}, question(name, dns.TypeA), "udp")
+	m, err := s.askRecursors(t.Context(), &query{settings: s.settings.Load()}, question(name, dns.TypeA), "udp")
 	if err != nil || len(m.Answer) != 1 {
 		t.Errorf("%v, %v", m, err)
 	}

@@ -10,6 +10,8 @@ import (
 // a compression pointer to the name in the question. The owner name of an additional record points to the target of its
 // SRV record (RFC 1035, section 4.1.4). So the size of the message is known before it is written.
 //
+// A candidate is one record that the answer could have, together with its additional records (records.go).
+//
 // The dns library packs all other answers. With the library, a service query that fills an answer of 1232 bytes would
 // take almost twice the CPU time (docs/benchmarks.md).
 
@@ -24,7 +26,7 @@ func packRR(rr dns.RR) packedRR {
 	if err != nil {
 		return nil
 	}
-	return b[1:n]
+	return b[1:n] // without the owner name "."
 }
 
 func packName(name string) []byte {
@@ -36,7 +38,7 @@ func packName(name string) []byte {
 	return b[:n]
 }
 
-// extra is a group of additional records with the same owner name. The choices of a set
+// extra is a group of additional records with the same owner name. The candidates of a set
 // share equal extras.
 type extra struct {
 	id       int // number within its set
@@ -67,27 +69,27 @@ func (e *extra) records() []dns.RR {
 // pointerSize is the size of a compressed name, and maxPointer the highest offset in a
 // message that it can refer to.
 const (
-	pointerSize = 2
-	maxPointer  = 0x3fff
-	targetAt    = 16 // offset of the target in an SRV record, after the owner name
+	pointerSize  = 2
+	maxPointer   = 0x3fff
+	targetOffset = 16 // offset of the target in an SRV record, after the owner name
 )
 
 // packedAnswer is an answer that is assembled from packed records.
 type packedAnswer struct {
 	set      *recordSet
-	order    []int // indexes of the choices, in the order of the answer
-	complete int   // number of choices in a complete answer
+	order    []int // indexes of the candidates, in the order of the answer
+	complete int   // number of candidates in a complete answer
 }
 
 // bitset is a set of small numbers.
 type bitset []uint64
 
-// newBitset returns an empty set for the numbers below n. It uses room if that is large enough, which saves an allocation.
-func newBitset(n int, room []uint64) bitset {
-	if need := n/64 + 1; need > len(room) {
+// newBitset returns an empty set for the numbers below n. It uses scratch if that is large enough, which saves an allocation.
+func newBitset(n int, scratch []uint64) bitset {
+	if need := n/64 + 1; need > len(scratch) {
 		return make(bitset, need)
 	}
-	return room
+	return scratch
 }
 
 // add adds n and reports whether it was new.
@@ -99,27 +101,27 @@ func (m bitset) add(n int) bool {
 	return true
 }
 
-// assemble writes the answer p, to buf if buf is large enough. The answer has as many choices as fit together with the
+// assemble writes the answer p, to buf if buf is large enough. The answer has as many candidates as fit together with the
 // addresses of their targets. It has the metadata of the nodes only if all the metadata fits. Over TCP, where a client
-// cannot retry with a larger size, assemble leaves out addresses to fit more choices.
+// cannot retry with a larger size, assemble leaves out addresses to fit more candidates.
 func (s *Server) assemble(q *query, p *packedAnswer, buf []byte) ([]byte, error) {
 	var nameRoom [256]byte
 	n, err := dns.PackDomainName(q.Name, nameRoom[:], 0, nil, false)
 	if err != nil {
 		return nil, err
 	}
-	w := writer{compress: !q.gen.DisableCompression, question: nameRoom[:n], room: q.maxSize() - q.optSize()}
+	w := writer{compress: !q.settings.DisableCompression, question: nameRoom[:n], room: q.maxSize() - q.optSize()}
 	const withAddresses, withoutAddresses = true, false
 	count, size := w.measure(p, withAddresses)
 	incompleteOverTCP := q.tcp && count < len(p.order)
 	if count == 0 || incompleteOverTCP {
-		bare, bareSize := w.measure(p, withoutAddresses)
+		bareCount, bareSize := w.measure(p, withoutAddresses)
 		if !q.tcp {
-			bare = min(bare, 1) // not even one choice fits with its address, so send one without
+			bareCount = min(bareCount, 1) // not even one candidate fits with its address, so send one without
 		}
-		count, size = bare, bareSize
+		count, size = bareCount, bareSize
 	}
-	reportsIncomplete := count < p.complete && q.gen.EnableTruncate
+	reportsIncomplete := count < p.complete && q.settings.EnableTruncate
 	nothingFits := count == 0 && len(p.order) > 0
 	truncated := reportsIncomplete || nothingFits
 
@@ -170,42 +172,42 @@ func (w *writer) ownerSize() int {
 // zoneOffset returns the offset in the message of the common suffix of the set's names. The suffix is in the target of
 // the first answer.
 func (w *writer) zoneOffset(p *packedAnswer) int {
-	return w.start() + w.ownerSize() + len(p.set.choices[p.order[0]].body) - len(p.set.zone)
+	return w.start() + w.ownerSize() + len(p.set.candidates[p.order[0]].body) - len(p.set.zone)
 }
 
 // extraOwnerSize returns the size of an additional record's owner name. The same name is
-// in the message at the offset at.
-func (w *writer) extraOwnerSize(p *packedAnswer, name []byte, at int) int {
+// in the message at nameOffset.
+func (w *writer) extraOwnerSize(p *packedAnswer, name []byte, nameOffset int) int {
 	switch {
 	case !w.compress:
 		return len(name)
-	case at <= maxPointer:
+	case nameOffset <= maxPointer:
 		return pointerSize
 	default:
 		return len(name) - len(p.set.zone) + pointerSize
 	}
 }
 
-// measure returns how many choices fit, and the size of the message with them. addrs says
+// measure returns how many candidates fit, and the size of the message with them. withAddresses says
 // whether the addresses of their targets are included.
-func (w *writer) measure(p *packedAnswer, addrs bool) (count, size int) {
-	var room [4]uint64
-	seen := newBitset(p.set.extraCount, room[:])
+func (w *writer) measure(p *packedAnswer, withAddresses bool) (count, size int) {
+	var scratch [4]uint64
+	seen := newBitset(p.set.extraCount, scratch[:])
 	size = w.start()
 	// The answers come before the additional records, so the offsets of their targets are
 	// known.
-	at := size
-	for i, choice := range p.order {
-		c := &p.set.choices[choice]
-		add := w.ownerSize() + len(c.body)
-		if addrs && c.addrs != nil && seen.add(c.addrs.id) {
-			add += len(c.addrs.rrs)*w.extraOwnerSize(p, c.addrs.owner, at+w.ownerSize()+targetAt) + c.addrs.size
+	offset := size
+	for i, index := range p.order {
+		c := &p.set.candidates[index]
+		candidateSize := w.ownerSize() + len(c.body)
+		if withAddresses && c.addrs != nil && seen.add(c.addrs.id) {
+			candidateSize += len(c.addrs.rrs)*w.extraOwnerSize(p, c.addrs.owner, offset+w.ownerSize()+targetOffset) + c.addrs.size
 		}
-		if size+add > w.room {
+		if size+candidateSize > w.room {
 			return i, size
 		}
-		size += add
-		at += w.ownerSize() + len(c.body)
+		size += candidateSize
+		offset += w.ownerSize() + len(c.body)
 	}
 	return len(p.order), size
 }
@@ -219,7 +221,7 @@ func (w *writer) writeHeader(q *query, truncated bool, answers int) {
 		flags |= bitRecursionDesired
 	}
 	var available byte
-	if len(q.gen.recursors) > 0 {
+	if len(q.settings.recursors) > 0 {
 		available = bitRecursionAvailable
 	}
 	w.b = binary.BigEndian.AppendUint16(w.b, q.msg.Id)
@@ -232,44 +234,44 @@ func (w *writer) writeHeader(q *query, truncated bool, answers int) {
 }
 
 func (w *writer) writeAnswers(p *packedAnswer, count int) {
-	for _, choice := range p.order[:count] {
+	for _, index := range p.order[:count] {
 		if w.compress {
 			w.b = append(w.b, 0xc0, headerSize) // a pointer to the name in the question
 		} else {
 			w.b = append(w.b, w.question...)
 		}
-		w.b = append(w.b, p.set.choices[choice].body...)
+		w.b = append(w.b, p.set.candidates[index].body...)
 	}
 }
 
-// writeExtras writes additional records for the first count choices: the metadata of
-// their nodes if texts is true, and otherwise the addresses of their targets. It stops at
+// writeExtras writes additional records for the first count candidates: the metadata of
+// their nodes if metadata is true, and otherwise the addresses of their targets. It stops at
 // the first group that does not fit. It reports whether all fitted.
-func (w *writer) writeExtras(p *packedAnswer, count int, texts bool) bool {
-	var room [4]uint64
-	seen := newBitset(p.set.extraCount, room[:])
-	at := w.start()
-	for _, choice := range p.order[:count] {
-		c := &p.set.choices[choice]
-		target := at + w.ownerSize() + targetAt
-		at += w.ownerSize() + len(c.body)
+func (w *writer) writeExtras(p *packedAnswer, count int, metadata bool) bool {
+	var scratch [4]uint64
+	seen := newBitset(p.set.extraCount, scratch[:])
+	offset := w.start()
+	for _, index := range p.order[:count] {
+		c := &p.set.candidates[index]
+		target := offset + w.ownerSize() + targetOffset
+		offset += w.ownerSize() + len(c.body)
 		e := c.addrs
-		if texts {
+		if metadata {
 			e = c.txt
 		}
 		if e == nil || !seen.add(e.id) {
 			continue
 		}
-		before := len(w.b)
-		if texts && !c.txtOnTarget { // the owner name is not the target and not yet in the message
-			target = before
+		groupStart := len(w.b)
+		if metadata && !c.txtOnTarget { // the owner name is not the target and not yet in the message
+			target = groupStart
 		}
 		for _, rr := range e.rrs {
 			w.writeOwner(p, e.owner, target)
 			w.b = append(w.b, rr...)
 		}
 		if len(w.b) > w.room {
-			w.b = w.b[:before]
+			w.b = w.b[:groupStart]
 			return false
 		}
 		w.extras += len(e.rrs)
@@ -277,14 +279,14 @@ func (w *writer) writeExtras(p *packedAnswer, count int, texts bool) bool {
 	return true
 }
 
-// writeOwner writes the owner name of an additional record. at is the offset of the same
+// writeOwner writes the owner name of an additional record. nameOffset is the offset of the same
 // name in the message; it is the end of the message if the name is not there yet.
-func (w *writer) writeOwner(p *packedAnswer, owner []byte, at int) {
+func (w *writer) writeOwner(p *packedAnswer, owner []byte, nameOffset int) {
 	switch {
 	case !w.compress:
 		w.b = append(w.b, owner...)
-	case at < len(w.b) && at <= maxPointer:
-		w.b = append(w.b, 0xc0|byte(at>>8), byte(at))
+	case nameOffset < len(w.b) && nameOffset <= maxPointer:
+		w.b = append(w.b, 0xc0|byte(nameOffset>>8), byte(nameOffset))
 	default: // no pointer can reach the whole name, so write its first labels, and point to the common suffix
 		zone := w.zoneOffset(p)
 		w.b = append(w.b, owner[:len(owner)-len(p.set.zone)]...)
