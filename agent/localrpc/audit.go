@@ -17,7 +17,7 @@ import (
 // HTTP request: a GET if it reads, and a PUT if it changes something. beginAudit returns nil if the audit log is off, and for
 // commands that only set up a connection or stop a stream. See audit.Log.Begin for the error.
 func (c *session) beginAudit(ctx context.Context, head *requestHeader, need access, body any) (*audit.Entry, error) {
-	onlyManagesConnection := need == open || need == anyone || head.Command == cmdStop
+	onlyManagesConnection := need == accessBeforeAuth || need == accessAnyone || head.Command == cmdStop
 	if c.s.audit == nil || onlyManagesConnection {
 		return nil, nil
 	}
@@ -31,37 +31,37 @@ func (c *session) beginAudit(ctx context.Context, head *requestHeader, need acce
 	if userIsKnown := c.caller.Unknown == nil; userIsKnown {
 		line.User = c.caller.Name
 	}
-	// These three commands change nothing. They have the access level change because their answers are confidential.
+	// These three commands change nothing. They have accessPrivileged because their answers are confidential.
 	readsSecrets := head.Command == cmdMonitor || head.Command == cmdStream || head.Command == cmdListKeys
-	if need == change && !readsSecrets {
+	if need == accessPrivileged && !readsSecrets {
 		line.Operation = http.MethodPut
 	}
-	param := func(name, value string) {
+	addParam := func(name, value string) {
 		if value != "" {
 			line.Params = append(line.Params, audit.Param{Name: name, Value: value})
 		}
 	}
 	switch req := body.(type) {
 	case *joinRequest:
-		param("address", strings.Join(publicAddresses(req.Existing), ","))
+		addParam("address", strings.Join(publicAddresses(req.Existing), ","))
 	case *forceLeaveRequest:
-		param("node", req.Node)
+		addParam("node", req.Node)
 	case *eventRequest:
-		param("name", req.Name)
+		addParam("name", req.Name)
 	case *queryRequest:
-		param("name", req.Name)
+		addParam("name", req.Name)
 	case *eventFireRequest:
-		param("name", req.Event.Name)
-		param("dc", req.Datacenter)
+		addParam("name", req.Event.Name)
+		addParam("dc", req.Datacenter)
 	case *verifyRequest:
-		param("dc", req.Datacenter)
+		addParam("dc", req.Datacenter)
 	case *wire.ReloadRequest:
 		if req.AllowLowerSecurity {
-			param("allow-lower-security", "true")
+			addParam("allow-lower-security", "true")
 		}
 	case *wire.KeyringRequest:
-		param("operation", req.Operation)
-		param("dc", req.Datacenter)
+		addParam("operation", req.Operation)
+		addParam("dc", req.Datacenter)
 		if req.Operation == wire.KeyringList {
 			line.Operation = http.MethodGet
 		}
@@ -88,19 +88,19 @@ const maxObjects = 128
 
 // auditObjects names the objects that a command changes.
 func auditObjects(e *audit.Entry, body any) {
-	each := func(kind string, names []string, verb string) {
+	addObjects := func(kind string, names []string, verb string) {
 		for _, name := range names[:min(len(names), maxObjects)] {
 			e.Object(kind, name, verb)
 		}
 	}
 	switch req := body.(type) {
 	case *joinRequest:
-		each("address", publicAddresses(req.Existing), "")
+		addObjects("address", publicAddresses(req.Existing), "")
 	case *forceLeaveRequest:
 		e.Object("node", req.Node, "")
 	case *tagsRequest:
-		each("tag", slices.Sorted(maps.Keys(req.Tags)), "set")
-		each("tag", req.DeleteTags, "delete")
+		addObjects("tag", slices.Sorted(maps.Keys(req.Tags)), "set")
+		addObjects("tag", req.DeleteTags, "delete")
 	case *eventRequest:
 		e.Object("event", req.Name, "")
 	case *eventFireRequest:

@@ -101,7 +101,7 @@ func TestAuditNamesTheObjectOfEveryCommand(t *testing.T) {
 	withoutObject := []string{cmdLeave, cmdReload, cmdReloadRun, cmdVerify, cmdMonitor, cmdStream, cmdListKeys}
 	_, audited := sendEveryCommand(t, "name", false)
 	for command, row := range table {
-		if row.access != change || slices.Contains(withoutObject, command) {
+		if row.access != accessPrivileged || slices.Contains(withoutObject, command) {
 			continue
 		}
 		endpoint := `"/local-rpc/` + strings.TrimPrefix(command, "lictor-") + `"`

@@ -53,11 +53,11 @@ type Client struct {
 	// BeforeChange is called before each request that changes the agent or its cluster. It may be nil.
 	BeforeChange func()
 
-	token  string
-	conn   net.Conn
-	br     *bufio.Reader
-	seq    uint64
-	failed bool
+	token    string
+	conn     net.Conn
+	br       *bufio.Reader
+	seq      uint64
+	unusable bool // no further call can be made
 }
 
 // Dial connects to an agent at host:port, tcp://host:port or unix:///path, and presents
@@ -65,9 +65,9 @@ type Client struct {
 func Dial(ctx context.Context, addr string, opts Options) (*Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	network, where := splitAddr(addr)
+	network, address := splitAddr(addr)
 	var d net.Dialer
-	conn, err := d.DialContext(ctx, network, where)
+	conn, err := d.DialContext(ctx, network, address)
 	if err != nil {
 		return nil, fmt.Errorf("connect to agent: %w", err)
 	}
@@ -104,25 +104,25 @@ func (c *Client) Members(ctx context.Context, wan bool) ([]Member, error) {
 
 // Join makes the agent join a pool. If addr is a name with several addresses, one of them has to answer.
 func (c *Client) Join(ctx context.Context, addr string, wan bool) error {
-	return c.change(ctx, cmdJoin, &joinRequest{Existing: []string{addr}, WAN: wan}, new(joinResponse))
+	return c.callToChange(ctx, cmdJoin, &joinRequest{Existing: []string{addr}, WAN: wan}, new(joinResponse))
 }
 
 // Leave makes the agent leave the cluster gracefully and stop.
 func (c *Client) Leave(ctx context.Context) error {
-	return c.change(ctx, cmdLeave, nil, nil)
+	return c.callToChange(ctx, cmdLeave, nil, nil)
 }
 
 // ForceLeave marks a failed member as left. With prune, it also removes the member from
 // the list. With wan, it does so in the WAN pool only.
 func (c *Client) ForceLeave(ctx context.Context, node string, prune, wan bool) error {
-	return c.change(ctx, cmdForceLeave, &forceLeaveRequest{Node: node, Prune: prune, WAN: wan}, nil)
+	return c.callToChange(ctx, cmdForceLeave, &forceLeaveRequest{Node: node, Prune: prune, WAN: wan}, nil)
 }
 
 // Reload makes the agent read its configuration again. It returns when the reload has
 // ended.
 func (c *Client) Reload(ctx context.Context, req wire.ReloadRequest) (*wire.ReloadReport, error) {
 	res := new(wire.ReloadReport)
-	return res, c.change(ctx, cmdReloadRun, &req, res)
+	return res, c.callToChange(ctx, cmdReloadRun, &req, res)
 }
 
 // Agent returns the identity of the connected agent. Agents of earlier releases return an error and close the
@@ -148,11 +148,11 @@ func (c *Client) Keyring(ctx context.Context, req *wire.KeyringRequest) ([]*wire
 	return res.Responses, err
 }
 
-// Encryption returns how the agents that req selects encrypt their traffic. With self, it
-// returns this for the connected agent alone.
-func (c *Client) Encryption(ctx context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error) {
+// Encryption returns how the agents that req selects encrypt their traffic. If thisAgentOnly is set, it describes only the connected
+// agent.
+func (c *Client) Encryption(ctx context.Context, req wire.EncryptionRequest, thisAgentOnly bool) (*wire.EncryptionStatus, error) {
 	return ask[wire.EncryptionStatus](ctx, c, longTimeout, cmdEncryption,
-		&encryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly, Self: self})
+		&encryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly, Self: thisAgentOnly})
 }
 
 // VerifyEncryption makes the agent probe what the ports of every live member accept. If dc is not "", a server of that
@@ -164,18 +164,18 @@ func (c *Client) VerifyEncryption(ctx context.Context, dc string, lanOnly bool) 
 // FireEvent sends a user event to a datacenter and returns its ID. dc is "" for the agent's datacenter.
 func (c *Client) FireEvent(ctx context.Context, dc string, ev *wire.UserEvent) (string, error) {
 	var res eventFireResponse
-	err := c.change(ctx, cmdEventFire, &eventFireRequest{Datacenter: dc, Event: *ev}, &res)
+	err := c.callToChange(ctx, cmdEventFire, &eventFireRequest{Datacenter: dc, Event: *ev}, &res)
 	return res.ID, err
 }
 
-// Monitor calls line for each line of the agent's log, at level and above. It returns nil when ctx is done, and
-// ErrStreamEnded if the agent ends the stream. The Client can only be closed afterwards. If line is too slow, lines
+// Monitor calls onLine for each line of the agent's log, at level and above. It returns nil when ctx is done, and
+// ErrStreamEnded if the agent ends the stream. The Client can only be closed afterwards. If onLine is too slow, lines
 // are lost, and a line in the stream says how many.
-func (c *Client) Monitor(ctx context.Context, level string, json bool, line func(string)) error {
+func (c *Client) Monitor(ctx context.Context, level string, json bool, onLine func(string)) error {
 	if err := c.call(ctx, shortTimeout, cmdMonitor, &monitorRequest{LogLevel: level, LogJSON: json}, nil); err != nil {
 		return err
 	}
-	c.failed = true // the next call would mistake a log line for its answer
+	c.unusable = true // the next call would mistake a log line for its answer
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 	for {
 		var rec logRecord
@@ -188,7 +188,7 @@ func (c *Client) Monitor(ctx context.Context, level string, json bool, line func
 		case err != nil:
 			return fmt.Errorf("read log stream: %w", err)
 		}
-		line(rec.Log)
+		onLine(rec.Log)
 	}
 }
 
@@ -198,8 +198,8 @@ func ask[T any](ctx context.Context, c *Client, timeout time.Duration, cmd strin
 	return res, c.call(ctx, timeout, cmd, req, res)
 }
 
-// change is like call, for a request that changes something.
-func (c *Client) change(ctx context.Context, cmd string, req, res any) error {
+// callToChange is like call, for a request that changes something.
+func (c *Client) callToChange(ctx context.Context, cmd string, req, res any) error {
 	if c.BeforeChange != nil {
 		c.BeforeChange()
 	}
@@ -212,7 +212,7 @@ func (c *Client) call(ctx context.Context, timeout time.Duration, cmd string, re
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if c.failed {
+	if c.unusable {
 		return ErrClosed
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -221,8 +221,8 @@ func (c *Client) call(ctx context.Context, timeout time.Duration, cmd string, re
 	head, err := c.exchange(cmd, req, res)
 	switch {
 	case err != nil:
-		c.failed = true
-		c.Close() // the rest of the answer must not be taken for the next one
+		c.unusable = true
+		c.Close() // the rest of the answer must not be mistaken for the next answer
 		return fmt.Errorf("%s: %w", cmd, cmp.Or(ctx.Err(), err))
 	case head.Error != "":
 		return RemoteError(head.Error)
@@ -245,7 +245,8 @@ func (c *Client) exchange(cmd string, req, res any) (head responseHeader, err er
 	if _, err := c.conn.Write(frame); err != nil {
 		return head, fmt.Errorf("send: %w", err)
 	}
-	switch head, err = readAnswer(c.br, res); {
+	head, err = readAnswer(c.br, res)
+	switch {
 	case errors.Is(err, io.EOF):
 		return head, errors.New("the agent closed the connection")
 	case err != nil:
@@ -259,14 +260,15 @@ func (c *Client) exchange(cmd string, req, res any) (head responseHeader, err er
 // readAnswer reads the header of an answer, and then its body into body. It reads no body if body is nil. It also reads none
 // after the error errAuthRequired, which the agent sends without a body for every command.
 func readAnswer(br *bufio.Reader, body any) (head responseHeader, err error) {
-	if _, err = readInto(br, &head, answerBytes); err == nil && body != nil && head.Error != errAuthRequired {
+	_, err = readInto(br, &head, answerBytes)
+	if err == nil && body != nil && head.Error != errAuthRequired {
 		_, err = readInto(br, body, answerBytes)
 	}
 	return head, err
 }
 
 // splitAddr returns the network and address for net.Dial and net.Listen.
-func splitAddr(addr string) (network, where string) {
+func splitAddr(addr string) (network, address string) {
 	if path, ok := strings.CutPrefix(addr, "unix://"); ok {
 		return "unix", path
 	}

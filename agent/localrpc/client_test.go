@@ -222,7 +222,7 @@ func FuzzClient(f *testing.F) {
 	seeds := [][]byte{
 		{}, {0x82}, {0xc1}, []byte("HTTP/1.1 400 Bad Request\r\n\r\n"),
 		bytes.Repeat([]byte{0x91}, 1000),
-		answer("", nil), answer(errAuthRequired, nil), answer("no such luck", nothing{}),
+		answer("", nil), answer(errAuthRequired, nil), answer("no such luck", emptyMap{}),
 		answer("", &membersResponse{Members: []Member{{Name: "n", Addr: net.IPv4(10, 0, 0, 1), Tags: map[string]string{"a": "b"}, Status: "alive"}}}),
 		answer("", map[string]map[string]string{"agent": {"checks": "0"}}),
 		answer("", &wire.KeyringResponses{Responses: []*wire.KeyringResponse{{WAN: true, Keys: map[string]int{"k": 1}}, nil}}),

@@ -23,6 +23,9 @@ import (
 
 // This file has the functions that run the commands with a single answer. table.go maps the name of each command to its
 // function, and streams.go has the commands that keep sending. Each function returns the body of its answer, or nil.
+//
+// Some operations have two commands. The older command has the messages that clients of Serf or Consul expect. The newer command is for
+// Lictor's CLI, and its name begins with "lictor-".
 
 // handshake checks the protocol version. Serf and Consul have different error texts for a wrong version; a Token in the header
 // shows that the client speaks Consul's dialect.
@@ -32,10 +35,10 @@ func handshake(_ context.Context, c *session, h *requestHeader, req *handshakeRe
 		return nil, errors.New(errVersionConsul)
 	case req.Version != protocolVersion:
 		return nil, errors.New(errVersion)
-	case c.greeted:
+	case c.handshakeDone:
 		return nil, errors.New(errHandshakeDone)
 	}
-	c.greeted = true
+	c.handshakeDone = true
 	return nil, nil
 }
 
@@ -46,7 +49,7 @@ func auth(ctx context.Context, c *session, h *requestHeader, req *authRequest) (
 	sum := sha256.Sum256([]byte(req.AuthKey))
 	if c.s.keySum != nil && subtle.ConstantTimeCompare(sum[:], c.s.keySum) == 1 {
 		c.trusted = true
-		c.leaveUntrusted()
+		c.stopCountingAsUntrusted() // the lower connection limit for untrusted callers does not apply any more
 		return nil, nil
 	}
 	c.authFailures++
@@ -63,35 +66,37 @@ func stopStream(_ context.Context, c *session, _ *requestHeader, req *stopReques
 	return nil, nil
 }
 
-func listMembers(_ context.Context, c *session, h *requestHeader, _ *none) (any, error) {
-	return &membersResponse{Members: toMembers(c.s.backend.Members(h.Command == cmdMembersWAN))}, nil
+func listMembers(_ context.Context, c *session, h *requestHeader, _ *noRequestBody) (any, error) {
+	wan := h.Command == cmdMembersWAN
+	return &membersResponse{Members: toMembers(c.s.backend.Members(wan))}, nil
 }
 
 // membersFiltered lists the LAN members whose status, name and tags match the regular expressions of the request. An
 // expression must match the whole value. An empty expression for the status or the name matches every member.
 func membersFiltered(_ context.Context, c *session, _ *requestHeader, req *membersFilteredRequest) (any, error) {
-	whole := func(expr string) string { return "^(?:" + expr + ")$" }
-	exprs := []string{whole(req.Status), whole(req.Name)}
+	anchored := func(expr string) string { return "^(?:" + expr + ")$" }
+	exprs := []string{anchored(req.Status), anchored(req.Name)}
 	for _, expr := range req.Tags {
-		exprs = append(exprs, whole(expr))
+		exprs = append(exprs, anchored(expr))
 	}
 	if err := parselimit.Regexps(exprs...); err != nil {
 		return nil, fmt.Errorf("Failed to compile regex: %w", err)
 	}
-	var invalid error // the first expression that is wrong
+	var compileErr error // the error of the first invalid expression
 	compile := func(expr string) *regexp.Regexp {
-		re, err := regexp.Compile(whole(expr))
-		invalid = cmp.Or(invalid, err)
+		re, err := regexp.Compile(anchored(expr))
+		compileErr = cmp.Or(compileErr, err)
 		return re
 	}
 	status, name, tags := compile(req.Status), compile(req.Name), map[string]*regexp.Regexp{}
 	for tag, expr := range req.Tags {
 		tags[tag] = compile(expr)
 	}
-	if invalid != nil {
-		return nil, fmt.Errorf("Failed to compile regex: %w", invalid) // Serf's text
+	if compileErr != nil {
+		return nil, fmt.Errorf("Failed to compile regex: %w", compileErr) // Serf's text
 	}
-	found := slices.DeleteFunc(slices.Clone(c.s.backend.Members(false)), func(m serf.Member) bool {
+	const wan = false
+	found := slices.DeleteFunc(slices.Clone(c.s.backend.Members(wan)), func(m serf.Member) bool {
 		otherStatus := req.Status != "" && !status.MatchString(m.Status.String())
 		otherName := req.Name != "" && !name.MatchString(m.Name)
 		if otherStatus || otherName {
@@ -115,12 +120,12 @@ func getCoordinate(_ context.Context, c *session, _ *requestHeader, req *coordin
 	return res, nil
 }
 
-func stats(_ context.Context, c *session, _ *requestHeader, _ *none) (any, error) {
+func stats(_ context.Context, c *session, _ *requestHeader, _ *noRequestBody) (any, error) {
 	return c.s.backend.Stats(), nil
 }
 
 // describeAgent says which agent this is. Only trusted callers and the group of the socket get its node name and ID.
-func describeAgent(_ context.Context, c *session, _ *requestHeader, _ *none) (any, error) {
+func describeAgent(_ context.Context, c *session, _ *requestHeader, _ *noRequestBody) (any, error) {
 	a := c.s.backend.Describe()
 	if !c.trusted && !c.caller.InSocketGroup {
 		a.Name, a.ID = "", ""
@@ -136,7 +141,7 @@ func join(ctx context.Context, c *session, _ *requestHeader, req *joinRequest) (
 	return &joinResponse{Num: int32(n)}, err
 }
 
-func leave(ctx context.Context, c *session, _ *requestHeader, _ *none) (any, error) {
+func leave(ctx context.Context, c *session, _ *requestHeader, _ *noRequestBody) (any, error) {
 	return nil, c.s.backend.Leave(ctx)
 }
 
@@ -144,13 +149,15 @@ func forceLeave(ctx context.Context, c *session, h *requestHeader, req *forceLea
 	return nil, c.s.backend.ForceLeave(ctx, h.token(), req.Node, req.Prune, req.WAN)
 }
 
-func reload(ctx context.Context, c *session, _ *requestHeader, _ *none) (any, error) {
+// reload runs Consul's command reload, which has no options and no report.
+func reload(ctx context.Context, c *session, _ *requestHeader, _ *noRequestBody) (any, error) {
 	_, err := c.s.backend.Reload(ctx, wire.ReloadRequest{})
 	return nil, err
 }
 
-func reloadWith(ctx context.Context, c *session, _ *requestHeader, req *wire.ReloadRequest) (any, error) {
-	return result(c.s.backend.Reload(ctx, *req))
+// reloadWithReport runs lictor-reload, which takes options and answers with a report.
+func reloadWithReport(ctx context.Context, c *session, _ *requestHeader, req *wire.ReloadRequest) (any, error) {
+	return bodyOrError(c.s.backend.Reload(ctx, *req))
 }
 
 // setTags sets and deletes the agent's gossip tags. It refuses to change the tags that the agent derives from its
@@ -170,6 +177,7 @@ func setTags(_ context.Context, c *session, _ *requestHeader, req *tagsRequest) 
 	return nil, c.s.backend.LAN().SetTags(tags)
 }
 
+// fireSerfEvent runs Serf's command event. It checks the size, and sends the name and the payload unchanged to the LAN pool.
 func fireSerfEvent(_ context.Context, c *session, _ *requestHeader, req *eventRequest) (any, error) {
 	if err := userevents.CheckEncoded(strings.TrimPrefix(req.Name, wire.EventPrefix), req.Payload); err != nil {
 		return nil, err
@@ -177,6 +185,7 @@ func fireSerfEvent(_ context.Context, c *session, _ *requestHeader, req *eventRe
 	return nil, c.s.backend.LAN().UserEvent(req.Name, req.Payload, req.Coalesce)
 }
 
+// fireEvent runs lictor-event. It sends a user event as the HTTP API does, to any datacenter, and answers with the event's ID.
 func fireEvent(ctx context.Context, c *session, h *requestHeader, req *eventFireRequest) (any, error) {
 	if err := c.s.backend.FireEvent(ctx, req.Datacenter, h.token(), &req.Event); err != nil {
 		return nil, err
@@ -184,31 +193,32 @@ func fireEvent(ctx context.Context, c *session, h *requestHeader, req *eventFire
 	return &eventFireResponse{ID: req.Event.ID}, nil
 }
 
+// keyring runs lictor-keyring, which has all operations on gossip keys. keyCommand runs the older commands for them.
 func keyring(ctx context.Context, c *session, h *requestHeader, req *wire.KeyringRequest) (any, error) {
-	// The other fields are for requests between servers.
-	return result(c.s.backend.Keyring(ctx, &wire.KeyringRequest{
+	// Copy only the fields that a caller may set. The other fields are for requests between servers.
+	return bodyOrError(c.s.backend.Keyring(ctx, &wire.KeyringRequest{
 		Operation: req.Operation, Key: req.Key, Datacenter: req.Datacenter, RelayFactor: req.RelayFactor, LocalOnly: req.LocalOnly,
 		QueryOptions: wire.QueryOptions{Token: h.token()},
 	}))
 }
 
 func encryption(ctx context.Context, c *session, h *requestHeader, req *encryptionRequest) (any, error) {
-	return result(c.s.backend.Encryption(ctx,
+	return bodyOrError(c.s.backend.Encryption(ctx,
 		wire.EncryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly, WriteRequest: wire.WriteRequest{Token: h.token()}},
 		req.Self))
 }
 
 func verifyEncryption(ctx context.Context, c *session, h *requestHeader, req *verifyRequest) (any, error) {
 	if req.Datacenter != "" {
-		return result(c.s.backend.VerifyDatacenter(ctx,
+		return bodyOrError(c.s.backend.VerifyDatacenter(ctx,
 			wire.VerifyEncryptionRequest{Datacenter: req.Datacenter, WriteRequest: wire.WriteRequest{Token: h.token()}}))
 	}
-	return result(c.s.backend.VerifyEncryption(ctx, req.LANOnly))
+	return bodyOrError(c.s.backend.VerifyEncryption(ctx, req.LANOnly))
 }
 
-// result returns the answer of a command. On an error it returns a nil interface, not a nil pointer, so that row.empty
-// is sent.
-func result[T any](res *T, err error) (any, error) {
+// bodyOrError converts the results of a Backend method to those of a command. After an error, the body is a nil interface, and not a
+// nil pointer. The session then sends an empty map, because clients expect a body even with an error (row.emptyBody).
+func bodyOrError[T any](res *T, err error) (any, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -223,20 +233,21 @@ var keyOperations = map[string]string{
 	cmdListKeys:   wire.KeyringList,
 }
 
-// key runs install-key, use-key, remove-key or list-keys. In Consul's dialect the command works on all pools, and in Serf's
+// keyCommand runs install-key, use-key, remove-key or list-keys. In Consul's dialect the command works on all pools, and in Serf's
 // dialect on the LAN pool only. The two dialects also have different answers.
-func key(ctx context.Context, c *session, h *requestHeader, req *keyRequest) (any, error) {
+func keyCommand(ctx context.Context, c *session, h *requestHeader, req *keyRequest) (any, error) {
 	op := keyOperations[h.Command]
 	if isConsulDialect := h.Token != nil || req.RelayFactor != nil; isConsulDialect {
 		relay := *cmp.Or(req.RelayFactor, new(uint8))
-		all, err := c.s.backend.Keyring(ctx,
+		reply, err := c.s.backend.Keyring(ctx,
 			&wire.KeyringRequest{Operation: op, Key: req.Key, RelayFactor: relay, QueryOptions: wire.QueryOptions{Token: h.token()}})
 		if err != nil {
-			return consulKeys(nil), err
+			return consulKeys(nil), err // a body with empty lists
 		}
-		return consulKeys(all.Responses), nil
+		return consulKeys(reply.Responses), nil
 	}
-	r, err := c.s.backend.LAN().Keyring(op, req.Key, 0)
+	const relayFactor = 0
+	r, err := c.s.backend.LAN().Keyring(op, req.Key, relayFactor)
 	res := &keyResponse{Messages: r.Messages, NumNodes: r.NumNodes, NumErr: r.NumErr, NumResp: r.NumResp}
 	if op == wire.KeyringList {
 		res.Keys = r.Keys

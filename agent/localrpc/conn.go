@@ -30,18 +30,18 @@ var errHangUp = errors.New("hang up")
 
 // session is one connection. The fields from s to streams need no lock, because only the goroutine of handle changes them.
 type session struct {
-	s              *Server
-	nc             net.Conn
-	caller         peercred.User
-	opened         time.Time
-	greeted        bool   // the handshake is done
-	trusted        bool   // the caller may use every command: it has the auth key or, if none is set, is an operator
-	authFailures   int    // number of wrong auth keys
-	leaveUntrusted func() // removes the connection from Server.untrusted; may be called more than once
-	after          func() // called after the answer is sent; set by a command
-	streams        *streams
+	s                       *Server
+	nc                      net.Conn
+	caller                  peercred.User
+	opened                  time.Time
+	handshakeDone           bool   // the handshake is done
+	trusted                 bool   // the caller may use every command: it has the auth key or, if none is set, is an operator
+	authFailures            int    // number of wrong auth keys
+	stopCountingAsUntrusted func() // removes the connection from Server.untrusted; may be called more than once
+	afterAnswer             func() // called after the answer is sent; set by a command
+	streams                 *streams
 
-	write sync.Mutex // held while one message is written
+	writeMu sync.Mutex // held while one message is written
 
 	mu      sync.Mutex // guards the fields below
 	ended   bool       // no more requests are read
@@ -49,8 +49,8 @@ type session struct {
 }
 
 // handle serves one connection until it ends. When ctx ends, the running request is still
-// answered. When hard ends, the connection is closed at once.
-func (s *Server) handle(ctx, hard context.Context, nc net.Conn) {
+// answered. When forceCtx ends, the connection is closed at once.
+func (s *Server) handle(ctx, forceCtx context.Context, nc net.Conn) {
 	defer nc.Close()
 	defer s.conns.Add(-1)
 	c := &session{s: s, nc: nc, opened: time.Now(), caller: s.socketOwners.Identify(nc)}
@@ -60,8 +60,8 @@ func (s *Server) handle(ctx, hard context.Context, nc net.Conn) {
 	if !c.trusted {
 		// Untrusted callers get at most half of the connections, so that they cannot lock an operator out.
 		untrustedConns := s.untrusted.Add(1)
-		c.leaveUntrusted = sync.OnceFunc(func() { s.untrusted.Add(-1) })
-		defer c.leaveUntrusted()
+		c.stopCountingAsUntrusted = sync.OnceFunc(func() { s.untrusted.Add(-1) })
+		defer c.stopCountingAsUntrusted()
 		if limit := s.limits.MaxConns / 2; untrustedConns > limit && !c.caller.Operator {
 			s.warn("connection refused: too many from callers that are not trusted", "from", c.caller.Name, "limit", limit)
 			return
@@ -70,7 +70,7 @@ func (s *Server) handle(ctx, hard context.Context, nc net.Conn) {
 
 	streamsCtx, endStreams := context.WithCancel(ctx)
 	c.streams = &streams{c: c, ctx: streamsCtx, open: map[uint64]*openStream{}, queries: map[uint64]pendingQuery{}}
-	defer context.AfterFunc(hard, func() { nc.Close() })()
+	defer context.AfterFunc(forceCtx, func() { nc.Close() })()
 	defer func() {
 		endStreams()
 		// A stream may be blocked because the client does not read. Closing the connection ends that write.
@@ -80,7 +80,7 @@ func (s *Server) handle(ctx, hard context.Context, nc net.Conn) {
 	}()
 	defer context.AfterFunc(ctx, c.hangUp)()
 
-	err := c.serve(hard)
+	err := c.serve(forceCtx)
 	switch {
 	case err == nil, ctx.Err() != nil, errors.Is(err, errHangUp), errors.Is(err, io.EOF), isReset(err):
 		// These are the normal ways for a connection to end, so nothing is logged.
@@ -100,7 +100,7 @@ func (s *Server) handle(ctx, hard context.Context, nc net.Conn) {
 // key, presented it.
 func (c *session) ready() bool {
 	lacksAuthKey := c.s.keySum != nil && !c.trusted
-	return c.greeted && !lacksAuthKey
+	return c.handshakeDone && !lacksAuthKey
 }
 
 // hangUp stops reading requests. The running request is still answered.
@@ -111,10 +111,10 @@ func (c *session) hangUp() {
 	c.nc.SetReadDeadline(time.Unix(1, 0))
 }
 
-// awaitRequest sets the deadline for the start of the next request. A caller has HandshakeTimeout to become ready, and then
-// idleTimeout between requests. There is no deadline while a stream is open. awaitRequest returns false if the session reads
+// expectRequest sets the deadline for the start of the next request. A caller has HandshakeTimeout to become ready, and then
+// idleTimeout between requests. There is no deadline while a stream is open. expectRequest returns false if the session reads
 // no more requests.
-func (c *session) awaitRequest() bool {
+func (c *session) expectRequest() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.waiting = true
@@ -153,7 +153,7 @@ func (c *session) streamEnded() {
 func (c *session) serve(ctx context.Context) error {
 	br := bufio.NewReader(c.nc)
 	for {
-		if !c.awaitRequest() {
+		if !c.expectRequest() {
 			return nil
 		}
 		if _, err := br.Peek(1); err != nil {
@@ -165,7 +165,7 @@ func (c *session) serve(ctx context.Context) error {
 		if err != nil {
 			return c.readError(fmt.Errorf("request header: %w", err))
 		}
-		if err := c.request(ctx, br, &head, requestBytes-n); err != nil {
+		if err := c.serveRequest(ctx, br, &head, requestBytes-n); err != nil {
 			return err
 		}
 	}
@@ -179,16 +179,16 @@ func (c *session) readError(err error) error {
 	return err
 }
 
-// request reads the rest of a request, of at most limit bytes, runs the command, and
+// serveRequest reads the rest of a request, of at most limit bytes, runs the command, and
 // answers. An error ends the connection.
-func (c *session) request(ctx context.Context, br *bufio.Reader, head *requestHeader, limit int) error {
+func (c *session) serveRequest(ctx context.Context, br *bufio.Reader, head *requestHeader, limit int) error {
 	row, known := table[head.Command]
 	switch {
 	case !known:
 		c.s.warn("unknown command",
 			"command", fmt.Sprintf("%.64q", wire.Redact(head.Command[:min(len(head.Command), 256)])), "from", c.caller.Name)
 		return c.hangUpWith(head, errUnsupportedCommand)
-	case !c.greeted && head.Command != cmdHandshake:
+	case !c.handshakeDone && head.Command != cmdHandshake:
 		return c.hangUpWith(head, errHandshakeRequired)
 	}
 	// Read the body even if the request is refused, because the next request follows it.
@@ -199,21 +199,21 @@ func (c *session) request(ctx context.Context, br *bufio.Reader, head *requestHe
 		}
 	}
 	entry, auditErr := c.beginAudit(ctx, head, row.access, body)
-	if row.access != open && !c.ready() {
+	if row.access != accessBeforeAuth && !c.ready() {
 		entry.End(http.StatusUnauthorized)
 		c.s.warn("command before authentication", "command", head.Command, "from", c.caller.Name)
 		return c.answer(head, errors.New(errAuthRequired), nil) // this answer has no body
 	}
 	if auditErr != nil { // the audit log is enforced and cannot be written, so the command must not run
 		entry.End(http.StatusServiceUnavailable)
-		return c.answer(head, auditErr, row.empty)
+		return c.answer(head, auditErr, row.emptyBody)
 	}
 	if err := c.mayRun(ctx, head, row.access, body); err != nil {
 		entry.End(http.StatusForbidden)
 		c.s.warn("command refused", "command", head.Command, "from", c.caller.Name, "addr", c.nc.RemoteAddr(), "err", err)
-		return c.answer(head, err, row.empty)
+		return c.answer(head, err, row.emptyBody)
 	}
-	if row.access == change {
+	if row.access == accessPrivileged {
 		c.s.log.Info("command", "command", head.Command, "from", c.caller.Name)
 	}
 	res, err := row.run(ctx, c, head, body)
@@ -222,28 +222,30 @@ func (c *session) request(ctx context.Context, br *bufio.Reader, head *requestHe
 		return err
 	}
 	if res == nil {
-		res = row.empty
+		res = row.emptyBody
 	}
 	err = c.answer(head, err, res)
-	if after := c.after; after != nil {
-		c.after = nil
-		// Call after even if the answer could not be sent: the stream that it starts releases what the command has opened.
-		after()
+	if afterAnswer := c.afterAnswer; afterAnswer != nil {
+		c.afterAnswer = nil
+		// Call afterAnswer even if the answer could not be sent: the stream that it starts releases what the command has opened.
+		afterAnswer()
 	}
 	return err
 }
 
-// allowed returns an error unless the caller's user or auth key permits the command. An untrusted caller over TCP may also
+// checkCaller returns an error unless the caller's user or auth key permits the command. An untrusted caller over TCP may also
 // stop its own streams, and read what its token permits. An untrusted caller on a unix socket may do neither here, but mayRun
 // can still permit a command because of the caller's token.
-func (c *session) allowed(ctx context.Context, head *requestHeader, need access) error {
+func (c *session) checkCaller(ctx context.Context, head *requestHeader, need access) error {
 	command := head.Command
-	onlyReads := need == read || need == readAgent
+	onlyReads := need == accessReadMembers || need == accessReadAgent
+	overTCP := !c.caller.Socket
+	stopsOwnStream := command == cmdStop && overTCP
 	switch {
-	case need == open, need == anyone, c.trusted, command == cmdStop && !c.caller.Socket:
+	case need == accessBeforeAuth, need == accessAnyone, c.trusted, stopsOwnStream:
 		return nil
-	case onlyReads && !c.caller.Socket:
-		return c.s.backend.MayRead(ctx, head.token(), need == readAgent)
+	case onlyReads && overTCP:
+		return c.s.backend.MayRead(ctx, head.token(), need == accessReadAgent)
 	case c.caller.InSocketGroup:
 		return fmt.Errorf("Permission denied: %s can read or change gossip keys, which the group in unix_sockets may not do. "+
 			"Run the command as root, as the agent's own user, or as the user in unix_sockets", command)
@@ -284,8 +286,8 @@ func (c *session) send(ctx context.Context, timeout time.Duration, head *respons
 	if err != nil {
 		return err
 	}
-	c.write.Lock()
-	defer c.write.Unlock()
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
 	if err := ctx.Err(); err != nil {
 		return err
 	}

@@ -234,11 +234,13 @@ func TestAuthWithoutAKeySet(t *testing.T) {
 func TestEveryCommandSaysWhoMay(t *testing.T) {
 	t.Parallel()
 	everybody := map[string]access{
-		cmdHandshake: open, cmdAuth: open, cmdStop: read, cmdStats: readAgent, cmdEncryption: readAgent, cmdGetCoordinate: read,
-		cmdAgent: anyone, cmdMembers: read, cmdMembersFiltered: read, cmdMembersLAN: read, cmdMembersWAN: read,
+		cmdHandshake: accessBeforeAuth, cmdAuth: accessBeforeAuth, cmdStop: accessReadMembers,
+		cmdStats: accessReadAgent, cmdEncryption: accessReadAgent, cmdGetCoordinate: accessReadMembers,
+		cmdAgent: accessAnyone, cmdMembers: accessReadMembers, cmdMembersFiltered: accessReadMembers,
+		cmdMembersLAN: accessReadMembers, cmdMembersWAN: accessReadMembers,
 	}
 	for name, r := range table {
-		want := change
+		want := accessPrivileged
 		if a, ok := everybody[name]; ok {
 			want = a
 		}
@@ -247,8 +249,9 @@ func TestEveryCommandSaysWhoMay(t *testing.T) {
 		}
 		for _, may := range []string{"", "members", "agent"} { // what the token of the stranger permits to read
 			stranger := session{caller: peercred.User{Name: "user 7"}, s: &Server{backend: &fakeAgent{mayRead: may}}}
-			permitted := want == open || want == anyone || name == cmdStop || want == read && may == "members" || want == readAgent && may == "agent"
-			if err := stranger.allowed(t.Context(), &requestHeader{Command: name}, r.access); (err == nil) != permitted {
+			permitted := want == accessBeforeAuth || want == accessAnyone || name == cmdStop ||
+				want == accessReadMembers && may == "members" || want == accessReadAgent && may == "agent"
+			if err := stranger.checkCaller(t.Context(), &requestHeader{Command: name}, r.access); (err == nil) != permitted {
 				t.Errorf("%s for a stranger who may read %q: %v", name, may, err)
 			}
 		}
@@ -259,12 +262,12 @@ func TestEveryCommandSaysWhoMay(t *testing.T) {
 func TestUnknownCallerIsTold(t *testing.T) {
 	t.Parallel()
 	s := session{caller: peercred.User{Name: "unknown user", Unknown: peercred.ErrNoLookup}}
-	err := s.allowed(t.Context(), &requestHeader{Command: cmdLeave}, change)
+	err := s.checkCaller(t.Context(), &requestHeader{Command: cmdLeave}, accessPrivileged)
 	if err == nil || !strings.Contains(err.Error(), "rpc_auth_key") || !strings.Contains(err.Error(), "unix://") {
 		t.Fatal(err)
 	}
 	s.s = &Server{backend: &fakeAgent{mayRead: "members"}}
-	if err := s.allowed(t.Context(), &requestHeader{Command: cmdMembers}, read); err != nil {
+	if err := s.checkCaller(t.Context(), &requestHeader{Command: cmdMembers}, accessReadMembers); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -45,26 +45,26 @@ var ErrNotLocal = errors.New("not a loopback address, and no auth key is set: " 
 	"use 127.0.0.1, a unix:// socket, or set rpc_auth_key")
 
 // Listen listens on host:port, tcp://host:port or unix:///path. The caller closes the
-// listener. auth says that callers must authenticate; without it, only a loopback address
+// listener. hasAuthKey says that callers must authenticate; without it, only a loopback address
 // or a unix socket is allowed.
 //
 // A unix socket has its owner and mode before it appears at its path. Listen replaces a stale socket, on which no
 // process listens. It returns an error for anything else at the path, including a symbolic link. Closing the listener
 // removes the socket.
-func Listen(ctx context.Context, addr string, auth bool, opts SocketOptions) (net.Listener, error) {
-	network, where := splitAddr(addr)
+func Listen(ctx context.Context, addr string, hasAuthKey bool, opts SocketOptions) (net.Listener, error) {
+	network, address := splitAddr(addr)
 	if network == "unix" {
-		ln, err := listenUnix(ctx, where, opts)
+		ln, err := listenUnix(ctx, address, opts)
 		if err != nil {
 			return nil, fmt.Errorf("listen on %s: %w", addr, err)
 		}
 		return ln, nil
 	}
-	tcp, err := net.ResolveTCPAddr("tcp", where)
+	tcp, err := net.ResolveTCPAddr("tcp", address)
 	if err != nil {
 		return nil, fmt.Errorf("listen on %s: %w", addr, err)
 	}
-	if !auth && !tcp.IP.IsLoopback() {
+	if !hasAuthKey && !tcp.IP.IsLoopback() {
 		return nil, fmt.Errorf("listen on %s: %w", addr, ErrNotLocal)
 	}
 	return new(net.ListenConfig).Listen(ctx, "tcp", tcp.String())
@@ -77,7 +77,7 @@ func listenUnix(ctx context.Context, path string, opts SocketOptions) (_ net.Lis
 	if err != nil {
 		return nil, err
 	}
-	if err := clearSocket(ctx, path); err != nil {
+	if err := removeStaleSocket(ctx, path); err != nil {
 		return nil, err
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil { // the socket's own mode says who may connect
@@ -99,7 +99,7 @@ func listenUnix(ctx context.Context, path string, opts SocketOptions) (_ net.Lis
 	}
 	ln := inner.(*net.UnixListener)
 	ln.SetUnlinkOnClose(false)
-	st, err := place(tmp, path, mode, uid, gid)
+	st, err := installSocket(tmp, path, mode, uid, gid)
 	if err != nil {
 		ln.Close()
 		return nil, err
@@ -107,8 +107,8 @@ func listenUnix(ctx context.Context, path string, opts SocketOptions) (_ net.Lis
 	return &unixListener{UnixListener: ln, path: path, file: st}, nil
 }
 
-// place sets the owner and the mode of the socket at tmp, and moves it to path.
-func place(tmp, path string, mode fs.FileMode, uid, gid int) (fs.FileInfo, error) {
+// installSocket sets the owner and the mode of the socket at tmp, and moves it to path.
+func installSocket(tmp, path string, mode fs.FileMode, uid, gid int) (fs.FileInfo, error) {
 	if uid >= 0 || gid >= 0 {
 		if err := os.Lchown(tmp, uid, gid); err != nil {
 			return nil, err
@@ -162,9 +162,9 @@ func lookupID(kind, name string) (int, error) {
 	return n, nil
 }
 
-// clearSocket removes a stale socket at path, on which no process listens. It returns an error if anything else is
+// removeStaleSocket removes a stale socket at path, on which no process listens. It returns an error if anything else is
 // there.
-func clearSocket(ctx context.Context, path string) error {
+func removeStaleSocket(ctx context.Context, path string) error {
 	st, err := os.Lstat(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):

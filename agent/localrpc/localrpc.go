@@ -51,9 +51,9 @@ import (
 // callers may operate this agent without a token. Actions that affect the whole cluster need a token; "" means the
 // agent's default token.
 type Backend interface {
-	// MayRead returns an error if the token may not read the member list or, if agent is true, the information about
+	// MayRead returns an error if the token may not read the member list or, if agentInfo is true, the information about
 	// this agent. It is called for untrusted callers.
-	MayRead(ctx context.Context, token string, agent bool) error
+	MayRead(ctx context.Context, token string, agentInfo bool) error
 	// Members returns the members of a pool. It returns nil for the WAN pool if the agent
 	// is not in one.
 	Members(wan bool) []serf.Member
@@ -67,9 +67,8 @@ type Backend interface {
 	Stats() map[string]map[string]string
 	Describe() *Agent
 	Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error)
-	// Encryption returns how the agents that req selects encrypt their traffic. With
-	// self, it returns this for the agent alone.
-	Encryption(ctx context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error)
+	// Encryption returns how the agents that req selects encrypt their traffic. If thisAgentOnly is set, it describes only this agent.
+	Encryption(ctx context.Context, req wire.EncryptionRequest, thisAgentOnly bool) (*wire.EncryptionStatus, error)
 	// VerifyEncryption probes what the ports of every live member accept.
 	VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Report, error)
 	// VerifyDatacenter asks a server of the datacenter in req to run VerifyEncryption.
@@ -91,7 +90,7 @@ type Config struct {
 	Log     hclog.Logger // nil: no log
 	Limits  Limits
 	Audit   *audit.Log // nil: off
-	// DefaultToken returns the token for callers that send none, and the name of its slot, for the audit log. It may be nil.
+	// DefaultToken returns the token for callers that send none, and its name in acl.tokens, for the audit log. It may be nil.
 	DefaultToken func() (secret, slot string)
 	// Permits returns an error unless the token has the permission. For acl.Agent, it fills in this agent's name. It is
 	// nil if access control is off.

@@ -17,19 +17,19 @@ func (c *session) mayRun(ctx context.Context, head *requestHeader, need access, 
 	if c.caller.InSocketGroup && !concernsGossipKeys(head.Command, body) {
 		return nil
 	}
-	refusal := c.allowed(ctx, head, need)
+	refusal := c.checkCaller(ctx, head, need)
 	if refusal == nil || c.s.permits == nil || head.token() == "" {
 		return refusal
 	}
-	right, hasRight := rightFor(head.Command, body)
-	reads := need == read || need == readAgent
+	right, tokenCanPermit := rightFor(head.Command, body)
+	onlyReads := need == accessReadMembers || need == accessReadAgent
 	switch {
-	case hasRight:
+	case tokenCanPermit:
 		return c.s.permits(ctx, head.token(), right)
 	case head.Command == cmdStop: // stop needs no permission, because it ends only the caller's own streams
 		return nil
-	case reads && c.caller.Socket: // for a caller over TCP, allowed has already checked the token
-		return c.s.backend.MayRead(ctx, head.token(), need == readAgent)
+	case onlyReads && c.caller.Socket: // for a caller over TCP, checkCaller has already checked the token
+		return c.s.backend.MayRead(ctx, head.token(), need == accessReadAgent)
 	}
 	return refusal
 }
@@ -39,8 +39,8 @@ func concernsGossipKeys(command string, body any) bool {
 	if q, isQuery := body.(*queryRequest); isQuery {
 		return strings.HasPrefix(q.Name, serf.InternalQueryPrefix) // Serf lists and changes keys with such queries
 	}
-	right, hasRight := rightFor(command, body)
-	return hasRight && right.Resource == acl.Keyring
+	right, tokenCanPermit := rightFor(command, body)
+	return tokenCanPermit && right.Resource == acl.Keyring
 }
 
 // hangUpWhenRefused ends the connection when the token that has opened a stream loses the right to it. The protocol has no record
@@ -58,7 +58,7 @@ func (c *session) hangUpWhenRefused(ctx context.Context, head *requestHeader) {
 
 // rightFor returns the permission that an untrusted caller's token needs for a command. It is the same as on the HTTP
 // API. body is the body of the request. rightFor returns false for commands that only Serf has, which no token permits.
-// It also returns false for commands with the access level read or readAgent: Backend.MayRead decides about those.
+// It also returns false for commands with accessReadMembers or accessReadAgent: Backend.MayRead decides about those.
 func rightFor(command string, body any) (acl.Permission, bool) {
 	switch command {
 	case cmdJoin, cmdLeave, cmdReload, cmdReloadRun:

@@ -30,7 +30,7 @@ func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 	}
 	controlled, uncontrolled := &Server{backend: &fakeAgent{mayRead: "members"}, permits: permits}, &Server{backend: &fakeAgent{mayRead: "all"}}
 	for name, r := range table {
-		if r.access != change {
+		if r.access != accessPrivileged {
 			continue
 		}
 		body := r.body(&requestHeader{Token: new("")})

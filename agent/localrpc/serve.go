@@ -15,15 +15,15 @@ import (
 // once, and running requests have Limits.StopTimeout to end.
 func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
-	// The end of ctx stops new requests. hard ends StopTimeout later, and closes the connections that are still open.
-	hard, hardCancel := context.WithCancel(context.WithoutCancel(ctx))
+	// The end of ctx stops new requests. forceCtx ends StopTimeout later, and closes the connections that are still open.
+	forceCtx, forceClose := context.WithCancel(context.WithoutCancel(ctx))
 	var conns sync.WaitGroup
 	defer func() {
 		cancel()
-		timer := time.AfterFunc(s.limits.StopTimeout, hardCancel)
+		timer := time.AfterFunc(s.limits.StopTimeout, forceClose)
 		conns.Wait()
 		timer.Stop()
-		hardCancel()
+		forceClose()
 	}()
 	defer ln.Close()
 	defer context.AfterFunc(ctx, func() { ln.Close() })()
@@ -37,12 +37,12 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 			return nil
 		case err != nil:
 			return fmt.Errorf("accept: %w", err)
-		case s.conns.Add(1) > s.limits.MaxConns: // handle subtracts it when the connection ends
+		case s.conns.Add(1) > s.limits.MaxConns: // handle decrements the count when the connection ends
 			s.conns.Add(-1)
 			s.warn("connection refused: too many", "limit", s.limits.MaxConns)
 			nc.Close()
 		default:
-			conns.Go(func() { s.handle(ctx, hard, nc) })
+			conns.Go(func() { s.handle(ctx, forceCtx, nc) })
 		}
 	}
 }

@@ -66,8 +66,8 @@ func (s *streams) stop(seq uint64) {
 	}
 }
 
-// check returns an error if no stream can be opened for this request.
-func (s *streams) check(h *requestHeader) error {
+// checkCanOpen returns an error if no stream can be opened for this request.
+func (s *streams) checkCanOpen(h *requestHeader) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, o := range s.open {
@@ -85,13 +85,13 @@ func (s *streams) check(h *requestHeader) error {
 }
 
 // start runs a stream after the answer to the current request is sent. The result of
-// check is still valid then, because only the session's own goroutine opens streams.
+// checkCanOpen is still valid then, because only the session's own goroutine opens streams.
 func (s *streams) start(h *requestHeader, run func(ctx context.Context, send func(record any) error)) {
-	s.c.after = func() {
+	s.c.afterAnswer = func() {
 		ctx, cancel := context.WithCancel(s.ctx)
-		this := &openStream{isMonitor: h.Command == cmdMonitor, cancel: cancel}
+		opened := &openStream{isMonitor: h.Command == cmdMonitor, cancel: cancel}
 		s.mu.Lock()
-		s.open[h.Seq] = this
+		s.open[h.Seq] = opened
 		s.mu.Unlock()
 		s.done.Go(func() {
 			defer cancel()
@@ -99,12 +99,12 @@ func (s *streams) start(h *requestHeader, run func(ctx context.Context, send fun
 				return s.c.send(ctx, streamTimeout, &responseHeader{Seq: h.Seq}, record)
 			})
 			s.mu.Lock()
-			if s.open[h.Seq] == this {
+			if s.open[h.Seq] == opened {
 				delete(s.open, h.Seq)
 			}
-			left := len(s.open)
+			remaining := len(s.open)
 			s.mu.Unlock()
-			if left == 0 {
+			if remaining == 0 {
 				s.c.streamEnded()
 			}
 		})
@@ -112,7 +112,7 @@ func (s *streams) start(h *requestHeader, run func(ctx context.Context, send fun
 }
 
 func monitor(_ context.Context, c *session, h *requestHeader, req *monitorRequest) (any, error) {
-	if err := c.streams.check(h); err != nil {
+	if err := c.streams.checkCanOpen(h); err != nil {
 		return nil, err
 	}
 	lines, err := c.s.backend.Monitor(req.LogLevel, req.LogJSON)
@@ -194,13 +194,13 @@ func stream(_ context.Context, c *session, h *requestHeader, req *streamRequest)
 	if err != nil {
 		return nil, err
 	}
-	if err := c.streams.check(h); err != nil {
+	if err := c.streams.checkCanOpen(h); err != nil {
 		return nil, err
 	}
 	sub := c.s.backend.LAN().Subscribe(eventBuffer)
 	c.streams.start(h, func(ctx context.Context, send func(any) error) {
 		defer sub.Close()
-		for lost := uint64(0); ; {
+		for reportedDrops := uint64(0); ; {
 			select {
 			case <-ctx.Done():
 				return
@@ -209,26 +209,26 @@ func stream(_ context.Context, c *session, h *requestHeader, req *streamRequest)
 					return
 				}
 				if slices.ContainsFunc(filters, func(f eventFilter) bool { return f.matches(e) }) {
-					if rec := c.streams.record(e); rec != nil && send(rec) != nil {
+					if rec := c.streams.eventRecord(e); rec != nil && send(rec) != nil {
 						return
 					}
 				}
 			}
-			if n := sub.Dropped(); n > lost {
-				c.s.warn("events dropped: the reader of a stream is too slow", "count", n-lost, "from", c.caller.Name)
-				if send(&droppedRecord{Event: "dropped", Dropped: n - lost}) != nil {
+			if n := sub.Dropped(); n > reportedDrops {
+				c.s.warn("events dropped: the reader of a stream is too slow", "count", n-reportedDrops, "from", c.caller.Name)
+				if send(&droppedRecord{Event: "dropped", Dropped: n - reportedDrops}) != nil {
 					return
 				}
-				lost = n
+				reportedDrops = n
 			}
 		}
 	})
 	return nil, nil
 }
 
-// record returns an event in the format of Serf's protocol, or nil if the protocol has no
-// such event.
-func (s *streams) record(e serf.Event) any {
+// eventRecord returns an event in the format of Serf's protocol, or nil if the protocol has no
+// such event. It also registers a query, so that the client can respond to it.
+func (s *streams) eventRecord(e serf.Event) any {
 	switch e := e.(type) {
 	case serf.MemberEvent:
 		return &memberEventRecord{Event: e.String(), Members: toMembers(e.Members)}
@@ -278,7 +278,7 @@ func query(_ context.Context, c *session, h *requestHeader, req *queryRequest) (
 	if req.Timeout < 0 || req.Timeout > maxQueryTime {
 		return nil, fmt.Errorf("query timeout %s is not between 0 and %s", req.Timeout, maxQueryTime)
 	}
-	if err := c.streams.check(h); err != nil {
+	if err := c.streams.checkCanOpen(h); err != nil {
 		return nil, err
 	}
 	res, err := c.s.backend.LAN().Query(req.Name, req.Payload, &serf.QueryParam{
@@ -300,15 +300,15 @@ func query(_ context.Context, c *session, h *requestHeader, req *queryRequest) (
 
 // sendQuery sends the answers to a query until its deadline.
 func sendQuery(ctx context.Context, res *serf.QueryResponse, send func(any) error) {
-	over := time.NewTimer(time.Until(res.Deadline()))
-	defer over.Stop()
+	timeout := time.NewTimer(time.Until(res.Deadline()))
+	defer timeout.Stop()
 	acks, answers := res.AckCh(), res.ResponseCh()
 	for {
 		rec := queryRecord{}
 		select {
 		case <-ctx.Done():
 			return
-		case <-over.C:
+		case <-timeout.C:
 			_ = send(&queryRecord{Type: "done"}) // this is the last record, and a failure has closed the connection
 			return
 		case from, ok := <-acks:
