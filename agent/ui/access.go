@@ -11,7 +11,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file has the login, the lists of tokens, policies and roles, and the question who may use a key. These pages have no
+// This file has the login, the lists of tokens, policies and roles, and the list of tokens that may use a key. These pages have no
 // live updates: lists of tokens are long, and an update must not replace a form or a secret.
 
 // accessPage is any page of Access. The fields that are set select the page.
@@ -50,7 +50,7 @@ type accessPage struct {
 	Secret        string     // the secret of a token that was just made
 }
 
-// aclKind is a kind of objects, by its name in the addresses of lists.
+// aclKind is a kind of objects, by its name in the URLs of lists.
 type aclKind string
 
 const (
@@ -61,9 +61,11 @@ const (
 
 var aclKinds = map[aclKind]string{tokens: "token", policies: "policy", roles: "role"}
 
-// One returns the word for one object, and Heading that for the list.
+// One returns the singular, such as "policy", or "" for an unknown kind. Heading returns the title of the list.
 func (k aclKind) One() string     { return aclKinds[k] }
 func (k aclKind) Heading() string { return strings.ToUpper(string(k[:1])) + string(k[1:]) }
+
+func (k aclKind) isKnown() bool { return k.One() != "" }
 
 // Kinds returns the kinds in the order of the menu.
 func (*accessPage) Kinds() []aclKind { return []aclKind{tokens, policies, roles} }
@@ -79,18 +81,18 @@ func (p *accessPage) Subject() string {
 var errNoPage = failure{http.StatusNotFound, "There is no such page."}
 
 // access returns the page KIND, KIND?new, KIND/ID, KIND/ID?edit, KIND/ID?delete or who?q=KEY.
-func (u *UI) access(v *visit, rest string) (any, error) {
-	name, id, _ := strings.Cut(rest, "/")
+func (u *UI) access(v *visit, subpath string) (any, error) {
+	name, id, _ := strings.Cut(subpath, "/")
 	kind := cmp.Or(aclKind(name), tokens)
-	if kind.One() == "" && rest != "who" {
+	if !kind.isKnown() && subpath != "who" {
 		return nil, errNoPage
 	}
 	p, query := newAccessPage(v, kind), v.r.URL.Query()
-	p.Front = rest == ""
+	p.Front = subpath == ""
 	var err error
 	switch {
-	case rest == "who":
-		err = p.askWho(v, query.Get("q"))
+	case subpath == "who":
+		err = p.loadKeyPermissions(v, query.Get("q"))
 	case id != "":
 		err = p.show(v, id, query.Has("edit"), query.Has("delete"))
 	case query.Has("new") && p.MayChange:
@@ -124,15 +126,15 @@ func newAccessPage(v *visit, kind aclKind) *accessPage {
 	err = v.call(http.MethodPost, "/v1/internal/acl/authorize", nil, `[{"Resource":"acl","Access":"write"}]`, &answers)
 	answeredNo := len(answers) == 1 && !answers[0].Allow // old servers of Consul do not answer this question
 	refused := denied(err) || answeredNo
-	p.MayChange = v.mayWrite() == nil && !refused
+	p.MayChange = v.checkMayWrite() == nil && !refused
 	return p
 }
 
-// in returns a copy of the visit whose calls go to the datacenter dc. If dc is "", the datacenter stays the same.
-func (v *visit) in(dc string) *visit {
-	there := *v
-	there.dc = cmp.Or(dc, v.dc)
-	return &there
+// inDatacenter returns a copy of the visit whose calls go to the datacenter dc. If dc is "", the datacenter stays the same.
+func (v *visit) inDatacenter(dc string) *visit {
+	other := *v
+	other.dc = cmp.Or(dc, v.dc)
+	return &other
 }
 
 // self returns the visitor's token. It asks the datacenter that the page shows, and then this agent's datacenter, because a local token
@@ -140,7 +142,7 @@ func (v *visit) in(dc string) *visit {
 func (v *visit) self() (token *aclObject, err error) {
 	err = v.get("/v1/acl/token/self", nil, &token)
 	if err != nil && !v.inOwnDatacenter() {
-		err = v.in(v.u.cfg.Datacenter).get("/v1/acl/token/self", nil, &token)
+		err = v.inDatacenter(v.u.cfg.Datacenter).get("/v1/acl/token/self", nil, &token)
 	}
 	return token, err
 }
@@ -149,27 +151,27 @@ func (v *visit) self() (token *aclObject, err error) {
 // tokens, the tokens are the global ones of the primary datacenter.
 func (p *accessPage) objects(v *visit, kind aclKind, filter url.Values) (list []*aclObject, err error) {
 	if kind == tokens && p.tokensNotReplicated {
-		err = v.in(p.Primary).get("/v1/acl/tokens", filter, &list)
+		err = v.inDatacenter(p.Primary).get("/v1/acl/tokens", filter, &list)
 		list = slices.DeleteFunc(list, func(t *aclObject) bool { return t.Local })
 	} else {
 		err = v.get("/v1/acl/"+string(kind), filter, &list)
 	}
 	slices.SortFunc(list, func(a, b *aclObject) int {
-		return cmp.Or(rank(a.AccessorID)-rank(b.AccessorID), strings.Compare(a.Title(), b.Title()),
+		return cmp.Or(anonymousFirst(a.AccessorID)-anonymousFirst(b.AccessorID), strings.Compare(a.Title(), b.Title()),
 			strings.Compare(a.AccessorID, b.AccessorID))
 	})
 	return list, err
 }
 
-// rank puts the anonymous token before the others, because everybody has its rights.
-func rank(accessor string) int {
+// anonymousFirst puts the anonymous token before the others, because everybody has its rights.
+func anonymousFirst(accessor string) int {
 	if accessor == wire.ACLAnonymousAccessor {
 		return 0
 	}
 	return 1
 }
 
-// readRoles sets p.Roles, and returns them in order.
+// readRoles sets p.Roles, and returns the sorted roles.
 func (p *accessPage) readRoles(v *visit) ([]*aclObject, error) {
 	list, err := p.objects(v, roles, nil)
 	p.Roles = map[string]*aclObject{}
@@ -211,13 +213,13 @@ func (o *aclObject) texts() []string {
 
 const permittedPath = "/v1/acl/permitted"
 
-// ToWho returns the address of the page that says who may use a key.
+// ToWho returns the URL of the page that says who may use a key.
 func (s pageData) ToWho(key string) string {
 	return s.Link("access", "who", "q") + url.QueryEscape(key) // the link ends in "q=", because parameters are sorted by name
 }
 
-// askWho asks the servers which tokens may write or read a key.
-func (p *accessPage) askWho(v *visit, key string) error {
+// loadKeyPermissions asks the servers which tokens may write or read a key.
+func (p *accessPage) loadKeyPermissions(v *visit, key string) error {
 	query := url.Values{}
 	p.Key = key
 	if key != "" {
@@ -231,7 +233,7 @@ func (p *accessPage) askWho(v *visit, key string) error {
 	}
 	list := p.Permitted.Tokens
 	slices.SortStableFunc(list, func(a, b wire.ACLPermit) int { // "write" sorts before "read"
-		return cmp.Or(strings.Compare(b.Access, a.Access), rank(a.AccessorID)-rank(b.AccessorID),
+		return cmp.Or(strings.Compare(b.Access, a.Access), anonymousFirst(a.AccessorID)-anonymousFirst(b.AccessorID),
 			strings.Compare(a.Description, b.Description))
 	})
 	for p.Writers < len(list) && list[p.Writers].Access == "write" {
@@ -243,12 +245,12 @@ func (p *accessPage) askWho(v *visit, key string) error {
 }
 
 // changeAccess does what a form of Access asks for.
-func (u *UI) changeAccess(v *visit, rest string) (string, error) {
-	name, id, _ := strings.Cut(rest, "/")
+func (u *UI) changeAccess(v *visit, subpath string) (string, error) {
+	name, id, _ := strings.Cut(subpath, "/")
 	switch kind := aclKind(name); {
-	case rest == "" || rest == "logout":
-		return u.changeLogin(v, rest)
-	case kind.One() == "":
+	case subpath == "" || subpath == "logout":
+		return u.changeLogin(v, subpath)
+	case !kind.isKnown():
 		return "", errNoPage
 	case v.r.PostForm.Has("delete"):
 		return newAccessPage(v, kind).delete(v, id)
@@ -258,29 +260,29 @@ func (u *UI) changeAccess(v *visit, rest string) (string, error) {
 }
 
 // changeLogin begins or ends a session.
-func (u *UI) changeLogin(v *visit, rest string) (string, error) {
+func (u *UI) changeLogin(v *visit, subpath string) (string, error) {
 	v.logOut()
-	if rest == "logout" {
+	if subpath == "logout" {
 		v.setSessionCookie("")
-		return u.address("access", "", v.dc), nil
+		return u.pageURL("access", "", v.dc), nil
 	}
 	v.loginToken = strings.TrimSpace(v.r.PostForm.Get("token"))
 	if v.loginToken == "" || v.loginToken == wire.ACLAnonymousSecret {
-		return "", v.notLoggedIn(failure{http.StatusBadRequest, "Give a token to log in."})
+		return "", v.loginFailure(failure{http.StatusBadRequest, "Give a token to log in."})
 	}
 	if _, err := v.self(); err != nil {
-		return "", v.notLoggedIn(err)
+		return "", v.loginFailure(err)
 	}
 	v.setSessionCookie(u.sessions.begin(v.loginToken, v.from))
-	return u.address("access", "", v.dc), nil
+	return u.pageURL("access", "", v.dc), nil
 }
 
-// notLoggedIn returns why a login has failed, together with the form for another try.
-func (v *visit) notLoggedIn(err error) error {
+// loginFailure returns why a login has failed, together with the form for another try.
+func (v *visit) loginFailure(err error) error {
 	v.loginToken = ""
 	if denied(err) && errors.Is(err, wire.ErrACLNotFound) {
 		err = failure{statusOf(err), "This token is not known in " + v.datacenter() + " (ACL not found). " +
 			"Look for a typing mistake, and give its SecretID, not its AccessorID."}
 	}
-	return notSaved{err, &accessPage{}}
+	return formError{err, &accessPage{}}
 }

@@ -129,8 +129,8 @@ func (p *accessPage) form(v *visit, o *aclObject) *aclForm {
 	return f
 }
 
-// typed returns the form as the visitor has sent it.
-func (p *accessPage) typed(v *visit, id string) *aclForm {
+// submittedForm returns the form as the visitor has sent it.
+func (p *accessPage) submittedForm(v *visit, id string) *aclForm {
 	sent := v.r.PostForm
 	inputs := p.inputs(v, func(f aclField) []string {
 		if !f.IsList() {
@@ -148,9 +148,9 @@ func (p *accessPage) typed(v *visit, id string) *aclForm {
 func (p *accessPage) inputs(v *visit, values func(aclField) []string) (inputs []aclInput) {
 	for _, f := range aclFields {
 		if slices.Contains(f.kinds, p.Kind) {
-			in := aclInput{aclField: f, Values: values(f)}
-			in.Choices = slices.DeleteFunc(p.choices(v, f), func(choice string) bool { return slices.Contains(in.Values, choice) })
-			inputs = append(inputs, in)
+			input := aclInput{aclField: f, Values: values(f)}
+			input.Choices = slices.DeleteFunc(p.choices(v, f), func(choice string) bool { return slices.Contains(input.Values, choice) })
+			inputs = append(inputs, input)
 		}
 	}
 	return inputs
@@ -173,41 +173,41 @@ func (p *accessPage) choices(v *visit, f aclField) (names []string) {
 	return names
 }
 
-// body returns the request body that applies the form to the object old. The API replaces all fields of an object. So the
+// body returns the request body that applies the form to oldObject. The API replaces all fields of an object. So the
 // body repeats the stored object, except for the texts and items that the visitor has changed.
-func (f *aclForm) body(old *aclObject) (string, error) {
+func (f *aclForm) body(oldObject *aclObject) (string, error) {
 	fields := map[string]any{}
-	if old.json != nil {
-		if err := json.Unmarshal(old.json, &fields); err != nil {
+	if oldObject.json != nil {
+		if err := json.Unmarshal(oldObject.json, &fields); err != nil {
 			return "", err
 		}
 	}
 	for _, name := range []string{"SecretID", "CreateIndex", "ModifyIndex", "Legacy"} {
 		delete(fields, name)
 	}
-	if old.Legacy { // a legacy token loses its rules when it gets other rights
+	if oldObject.Legacy { // a legacy token loses its rules when it gets other rights
 		delete(fields, "Rules")
 	}
-	for _, in := range f.Inputs {
-		oldValues := in.values(old)
-		if !in.IsList() {
-			if in.Values[0] != oldValues[0] {
-				fields[in.Name] = in.Values[0]
+	for _, input := range f.Inputs {
+		oldValues := input.values(oldObject)
+		if !input.IsList() {
+			if input.Values[0] != oldValues[0] {
+				fields[input.Name] = input.Values[0]
 			}
 			continue
 		}
-		stored, _ := fields[in.Name].([]any)
+		stored, _ := fields[input.Name].([]any)
 		var items []any
-		for _, text := range in.Values {
+		for _, text := range input.Values {
 			if i := slices.Index(oldValues, text); i >= 0 { // an unchanged item is sent back as it is stored
 				items = append(items, stored[i])
 			} else {
-				items = append(items, in.item(text))
+				items = append(items, input.item(text))
 			}
 		}
-		delete(fields, in.Name)
+		delete(fields, input.Name)
 		if items != nil {
-			fields[in.Name] = items
+			fields[input.Name] = items
 		}
 	}
 	// Only a new token takes these fields from the form, and only if they are set.
@@ -220,10 +220,10 @@ func (f *aclForm) body(old *aclObject) (string, error) {
 	return string(b), err
 }
 
-// save creates or updates an object, and returns the address of its page. For a new token, it also sets v.showOnce, which shows the secret.
+// save creates or updates an object, and returns the URL of its page. For a new token, it also sets v.showOnce, which shows the secret.
 // If saving fails, the error carries the form with the visitor's input.
 func (p *accessPage) save(v *visit, id string) (string, error) {
-	p.Form = p.typed(v, id)
+	p.Form = p.submittedForm(v, id)
 	var saved struct{ ID, AccessorID, SecretID string }
 	if err := p.write(v, &saved); err != nil {
 		text := "Saving has failed. " + strings.ReplaceAll(err.Error(), "rpc error making call: ", "")
@@ -235,44 +235,45 @@ func (p *accessPage) save(v *visit, id string) (string, error) {
 		case p.Kind == policies:
 			text += wrongLine(err, v.r.PostForm)
 		}
-		return "", notSaved{failure{statusOf(err), text}, p}
+		return "", formError{failure{statusOf(err), text}, p}
 	}
 	if p.Kind == tokens && id == "" {
 		v.showOnce = &accessPage{Kind: tokens, Secret: saved.SecretID,
 			Object: &aclObject{AccessorID: saved.AccessorID, Description: v.r.PostForm.Get("Description")}}
 	}
-	return v.u.address("access", string(p.Kind)+"/"+cmp.Or(saved.ID, saved.AccessorID), v.dc), nil
+	return v.u.pageURL("access", string(p.Kind)+"/"+cmp.Or(saved.ID, saved.AccessorID), v.dc), nil
 }
 
 // write sends the form to the API, unless somebody else has changed the object since the form was made.
 func (p *accessPage) write(v *visit, saved any) (err error) {
-	if err := v.mayWrite(); err != nil {
+	if err := v.checkMayWrite(); err != nil {
 		return err
 	}
-	f, old := p.Form, &aclObject{Local: p.Form.Local}
+	f, oldObject := p.Form, &aclObject{Local: p.Form.Local}
 	if _, err := time.ParseDuration(f.TTL); f.TTL != "" && err != nil {
 		return failure{http.StatusBadRequest,
 			fmt.Sprintf("A token cannot end after %.20q: give minutes or hours, such as 30m or 720h.", f.TTL)}
 	}
 	if f.ID != "" {
-		if old, err = p.read(v, p.Kind, f.ID, false); err != nil {
+		oldObject, err = p.read(v, p.Kind, f.ID, withoutFallback)
+		if err != nil {
 			return err
 		}
-		if old.Version() != f.Version {
-			f.Version, p.Current = old.Version(), old
+		if oldObject.Version() != f.Version {
+			f.Version, p.Current = oldObject.Version(), oldObject
 			return failure{http.StatusConflict, "Somebody has changed this " + p.Kind.One() + " in the meantime. Nothing was saved. " +
 				"Below are that version and yours: save again to replace it."}
 		}
 	}
-	body, err := f.body(old)
+	body, err := f.body(oldObject)
 	if err != nil {
 		return err
 	}
-	err = p.writeTarget(v, old.Local).call(http.MethodPut, p.Kind.path(old.Key()), nil, body, saved)
+	err = p.writeTarget(v, oldObject.Local).call(http.MethodPut, p.Kind.path(oldObject.Key()), nil, body, saved)
 	if errors.Is(err, errAccessorInUse) { // the visitor has submitted the form for a new token twice
-		made := f.AccessorID
+		existingID := f.AccessorID
 		f.AccessorID, _ = uuid.GenerateUUID()
-		return failure{http.StatusConflict, "This form has made the token " + made + " already, and its secret is shown only once. " +
+		return failure{http.StatusConflict, "This form has made the token " + existingID + " already, and its secret is shown only once. " +
 			"If you have lost it, delete that token and make another one."}
 	}
 	return err

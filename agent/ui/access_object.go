@@ -72,9 +72,9 @@ func linkNames(links []wire.ACLLink) []string {
 	return convert(links, func(l wire.ACLLink) string { return l.Name })
 }
 
-func convert[T, U any](list []T, to func(T) U) (out []U) {
+func convert[T, U any](list []T, f func(T) U) (out []U) {
 	for _, item := range list {
-		out = append(out, to(item))
+		out = append(out, f(item))
 	}
 	return out
 }
@@ -102,48 +102,52 @@ func (v *visit) object(kind aclKind, id string) (*aclObject, error) {
 	return o, json.Unmarshal(o.json, o)
 }
 
+// Values for the argument replicaOnError of read.
+const fallBackToReplica, withoutFallback = true, false
+
 // read returns an object from the datacenter that accepts writes to it, because a replica may be stale. That is the primary datacenter,
 // except for local tokens. If replicaOnError is set and the request to the primary fails, read returns the replica.
 func (p *accessPage) read(v *visit, kind aclKind, id string, replicaOnError bool) (*aclObject, error) {
-	here, errHere := v.object(kind, id)
-	isLocalToken := errHere == nil && here.Local
+	replica, replicaErr := v.object(kind, id)
+	isLocalToken := replicaErr == nil && replica.Local
 	if p.Primary == "" || isLocalToken {
-		return here, errHere
+		return replica, replicaErr
 	}
-	o, err := v.in(p.Primary).object(kind, id)
+	o, err := v.inDatacenter(p.Primary).object(kind, id)
 	isLocalToPrimary := err == nil && o.Local // such a token is not valid in the datacenter of the visit
 	useReplica := replicaOnError && err != nil && statusOf(err) != http.StatusNotFound
 	if isLocalToPrimary || useReplica {
-		return here, errHere
+		return replica, replicaErr
 	}
 	return o, err
 }
 
-// writeTarget returns the visit for the datacenter that accepts writes to an object. local is true for a local token.
-func (p *accessPage) writeTarget(v *visit, local bool) *visit {
-	if local {
+// writeTarget returns the visit for the datacenter that accepts writes to an object.
+func (p *accessPage) writeTarget(v *visit, isLocalToken bool) *visit {
+	if isLocalToken {
 		return v
 	}
-	return v.in(p.Primary)
+	return v.inDatacenter(p.Primary)
 }
 
 // show loads an object with the roles and tokens that use it. It adds the confirmation of a deletion if confirmDelete is set, the form
 // if edit is set, and otherwise the object's rules. A visitor who may not make the change gets the rules too.
 func (p *accessPage) show(v *visit, id string, edit, confirmDelete bool) (err error) {
-	if p.Object, err = p.read(v, p.Kind, id, true); err != nil {
-		return err
-	}
-	all, err := p.readRoles(v)
+	p.Object, err = p.read(v, p.Kind, id, fallBackToReplica)
 	if err != nil {
 		return err
 	}
-	if err := p.readUsers(v, all); err != nil {
+	allRoles, err := p.readRoles(v)
+	if err != nil {
+		return err
+	}
+	if err := p.readUsers(v, allRoles); err != nil {
 		return err
 	}
 	p.ConfirmDelete = confirmDelete && p.MayChange && !p.Object.Builtin()
 	showsForm := edit && p.MayChange
 	if p.ConfirmDelete || showsForm {
-		p.Last = p.isLast(v)
+		p.Last = p.isNeededToManageACLs(v)
 		if !p.ConfirmDelete {
 			p.Form = p.form(v, p.Object)
 		}
@@ -208,54 +212,56 @@ func (p *accessPage) readUsers(v *visit, allRoles []*aclObject) error {
 	return err
 }
 
-// isLast reports whether removing the object would leave no token with acl:write, either at once or when the remaining tokens expire.
-// It returns false if the servers cannot tell.
-func (p *accessPage) isLast(v *visit) bool {
-	// managers counts the tokens that would have acl:write without the object with this ID. lasting counts those that never expire.
-	managers := func(without string) (all, lasting int, err error) {
+// isNeededToManageACLs reports whether removing the object would leave no token with acl:write, either at once or when the remaining
+// tokens expire. It returns false if the servers cannot tell.
+func (p *accessPage) isNeededToManageACLs(v *visit) bool {
+	// countManagers counts the tokens that would have acl:write if the object removedID were deleted. Permanent tokens never expire.
+	countManagers := func(removedID string) (total, permanent int, err error) {
 		query := url.Values{"resource": {"acl"}}
 		if p.Kind != tokens {
-			query.Set("without", without)
+			query.Set("without", removedID)
 		}
 		var answer wire.ACLPermitted
-		err = v.in(p.Primary).get(permittedPath, query, &answer)
+		err = v.inDatacenter(p.Primary).get(permittedPath, query, &answer)
 		for _, t := range answer.Tokens {
-			isRemoved := p.Kind == tokens && t.AccessorID == without
+			isRemoved := p.Kind == tokens && t.AccessorID == removedID
 			if t.Access == "write" && !isRemoved {
-				all++
+				total++
 				if t.ExpirationTime == nil {
-					lasting++
+					permanent++
 				}
 			}
 		}
-		return all, lasting, err
+		return total, permanent, err
 	}
-	left, lasting, err := managers(p.Object.Key())
-	if err != nil || lasting > 0 {
+	remaining, permanent, err := countManagers(p.Object.Key())
+	if err != nil || permanent > 0 {
 		return false
 	}
-	// No lasting token would be left. That is worth a warning if no token at all would be left, or if a lasting one exists today.
-	_, lastingToday, _ := managers("")
-	return left == 0 || lastingToday > 0
+	// No permanent token would remain. That is worth a warning if no token at all would remain, or if a permanent token exists today.
+	_, permanentToday, _ := countManagers("")
+	return remaining == 0 || permanentToday > 0
 }
 
 // delete deletes an object, unless the object has changed since the visitor was asked to confirm.
 func (p *accessPage) delete(v *visit, id string) (string, error) {
-	if err := v.mayWrite(); err != nil {
+	if err := v.checkMayWrite(); err != nil {
 		return "", err
 	}
-	o, err := p.read(v, p.Kind, id, false)
+	o, err := p.read(v, p.Kind, id, withoutFallback)
 	if err != nil {
 		return "", err
 	}
 	if o.Version() != v.r.PostForm.Get("version") {
-		if err := p.show(v, id, false, true); err != nil {
+		const edit, confirmDelete = false, true
+		if err := p.show(v, id, edit, confirmDelete); err != nil {
 			return "", err
 		}
-		return "", notSaved{
+		return "", formError{
 			failure{http.StatusConflict,
 				"Somebody has changed this " + p.Kind.One() + " in the meantime. It was not deleted: look at it again."}, p}
 	}
-	return v.u.address("access", string(p.Kind), v.dc),
-		p.writeTarget(v, o.Local).call(http.MethodDelete, p.Kind.path(o.Key()), nil, "", nil)
+	listURL := v.u.pageURL("access", string(p.Kind), v.dc)
+	err = p.writeTarget(v, o.Local).call(http.MethodDelete, p.Kind.path(o.Key()), nil, "", nil)
+	return listURL, err
 }

@@ -24,18 +24,18 @@ type serverRow struct {
 }
 
 type clusterPage struct {
-	Lost        *losses // nil if no server is lost
+	Lost        *losses // servers that are gone without having left; nil if there are none
 	Servers     []*serverRow
 	Clients     int
 	Others      int // nodes that are not agents
 	Failing     []nodeRow
-	MoreFailing int    // failing nodes that are not shown
-	Maintenance int    // the number of nodes in maintenance mode
-	Left        []left // agents that have left the cluster on purpose
+	MoreFailing int             // failing nodes that are not shown
+	Maintenance int             // the number of nodes in maintenance mode
+	Left        []departedAgent // agents that have left the cluster on purpose
 	Map         *distances
 }
 
-type left struct {
+type departedAgent struct {
 	Name string
 	At   time.Time
 }
@@ -67,7 +67,7 @@ func (u *UI) cluster(v *visit) (any, error) {
 	}
 	p.Servers = health.Servers
 	slices.SortFunc(p.Servers, func(a, b *serverRow) int { return strings.Compare(a.Name, b.Name) })
-	servers := map[string]bool{}
+	isServer := map[string]bool{}
 	for _, n := range convert(nodes, (*node).row) {
 		if isOutage(n.Status) {
 			p.Failing = append(p.Failing, n)
@@ -76,7 +76,7 @@ func (u *UI) cluster(v *visit) (any, error) {
 		}
 		switch n.Role {
 		case "server":
-			servers[n.Node] = true
+			isServer[n.Node] = true
 			if at := slices.IndexFunc(p.Servers, func(s *serverRow) bool { return s.Name == n.Node }); at >= 0 {
 				p.Servers[at].Failed = n.Failed
 			}
@@ -96,9 +96,9 @@ func (u *UI) cluster(v *visit) (any, error) {
 	}
 	for _, m := range members {
 		if m.Status == serf.StatusLeft && !p.Lost.has(m.Name) {
-			p.Left = append(p.Left, left{m.Name, u.cfg.LeftAt(m.Name)})
+			p.Left = append(p.Left, departedAgent{m.Name, u.cfg.LeftAt(m.Name)})
 		}
 	}
-	p.Map = v.drawDistances(servers)
+	p.Map = v.drawDistances(isServer)
 	return p, nil
 }

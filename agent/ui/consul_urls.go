@@ -9,7 +9,7 @@ import (
 )
 
 // This file translates the URLs of Consul's web pages, which people have in alerts and wikis. They have the form
-// DATACENTER/SECTION/..., as in dc1/services/web/instances. Every result comes from UI.address, which escapes a name, and
+// DATACENTER/SECTION/..., as in dc1/services/web/instances. Every result comes from UI.pageURL, which escapes a name, and
 // puts it only after the name of a page. So no URL can redirect to another site.
 
 // fromConsul returns the URL of the page that matches the requested URL, or "" if that is not a URL of Consul's pages.
@@ -36,13 +36,13 @@ func (u *UI) fromConsul(v *visit) string {
 	case "": // the URL has only one part, which is a datacenter or "settings"
 		isDatacenter := len(parts) <= 2 && slices.Contains(u.newPageData(v, u.pages[0]).Datacenters(), dc)
 		if isDatacenter {
-			return u.address("", "", dc)
+			return u.pageURL("", "", dc)
 		}
 		if dc == "settings" { // where Consul asks for the token
-			return u.address("access", "", "")
+			return u.pageURL("access", "", "")
 		}
 	case "overview":
-		return u.address("cluster", "", dc)
+		return u.pageURL("cluster", "", dc)
 	case "services", "nodes":
 		query := consulSearch(v.r.URL.Query())
 		if name != "" {
@@ -51,22 +51,22 @@ func (u *UI) fromConsul(v *visit) string {
 		if section == "services" && part(3) == "instances" && part(5) != "" { // DC/services/NAME/instances/NODE/ID
 			query = url.Values{"node": {part(4)}, "instance": {part(5)}}
 		}
-		return withQuery(u.address(section, name, dc), query)
+		return withQuery(u.pageURL(section, name, dc), query)
 	case "kv":
-		return u.address("keys", consulKey(parts[2:]), dc)
+		return u.pageURL("keys", consulKey(parts[2:]), dc)
 	case "acls":
 		switch id := part(3); {
-		case aclKind(name).One() == "": // an unknown kind; drop the rest, which may be the secret of a legacy token
-			return u.address("access", "", dc)
+		case !aclKind(name).isKnown(): // drop the rest, which may be the secret of a legacy token
+			return u.pageURL("access", "", dc)
 		case id == "":
-			return u.address("access", name, dc)
+			return u.pageURL("access", name, dc)
 		case id == "create":
-			return u.address("access", name, dc, "new")
+			return u.pageURL("access", name, dc, "new")
 		default:
-			return u.address("access", name+"/"+id, dc)
+			return u.pageURL("access", name+"/"+id, dc)
 		}
 	case "intentions", "peers", "namespaces", "partitions", "routing-config": // Lictor has no such pages, so go to the front page
-		return u.address("", "", dc)
+		return u.pageURL("", "", dc)
 	}
 	return ""
 }

@@ -35,7 +35,7 @@ func (v *visit) sessionFormToken() string { return v.sign("session", v.sessionID
 // browserFormToken returns the form token for browserCookie. Another site in the same domain can set that cookie to a value for which it
 // has fetched the form token itself. So the form token also covers everything that gives this visitor rights.
 func (v *visit) browserFormToken() string {
-	return v.sign("browser", v.browserID, v.from.binding(), strconv.FormatBool(v.writesWithoutToken()), v.r.Header.Get(tokenHeader))
+	return v.sign("browser", v.browserID, v.from.binding(), strconv.FormatBool(v.mayWriteWithoutToken()), v.r.Header.Get(tokenHeader))
 }
 
 func (v *visit) sign(fields ...string) string {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// This file decides which datacenter a page shows. The query parameter dc selects the datacenter. UI.address adds the
+// This file decides which datacenter a page shows. The query parameter dc selects the datacenter. UI.pageURL adds the
 // parameter to each link and to the action of each form, and visit.call passes it to the API.
 
 // datacenter returns the name of the datacenter that the page shows, and in which its forms act.
@@ -24,18 +24,18 @@ func (s pageData) PageDatacenter() string { return s.Visitor.datacenter() }
 func (s pageData) IsRemote() bool { return !s.Visitor.inOwnDatacenter() }
 
 // In returns the URL of the current menu page in another datacenter. The URL never leads to a confirmation.
-func (s pageData) In(dc string) string { return s.address(s.Current(), "", dc) }
+func (s pageData) In(dc string) string { return s.pageURL(s.Current(), "", dc) }
 
-// switchTimeout limits how long a page waits for the list of datacenters. The page also works without the list.
-const switchTimeout = time.Second
+// datacenterListTimeout limits how long a page waits for the list of datacenters. The page also works without the list.
+const datacenterListTimeout = time.Second
 
 // Datacenters returns the sorted names for the datacenter selector. If the servers do not answer, it uses their last answer.
 func (s pageData) Datacenters() []string {
-	ctx, cancel := context.WithTimeout(s.Visitor.r.Context(), switchTimeout)
+	ctx, cancel := context.WithTimeout(s.Visitor.r.Context(), datacenterListTimeout)
 	defer cancel()
-	home := visit{u: s.UI, r: s.Visitor.r.WithContext(ctx), loginToken: s.Visitor.loginToken}
+	localVisit := visit{u: s.UI, r: s.Visitor.r.WithContext(ctx), loginToken: s.Visitor.loginToken}
 	var answer []string
-	if home.get("/v1/catalog/datacenters", nil, &answer) == nil {
+	if localVisit.get("/v1/catalog/datacenters", nil, &answer) == nil {
 		s.datacenters.Store(answer)
 	}
 	known, _ := s.datacenters.Load().([]string)

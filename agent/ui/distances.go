@@ -47,9 +47,9 @@ const (
 	maxLabels = 25 // on a map with more points, only servers have a label
 )
 
-// drawDistances returns the map. It returns nil if there are fewer than three coordinates, or if coordinates are turned off. servers
-// has the names of the nodes that are servers.
-func (v *visit) drawDistances(servers map[string]bool) *distances {
+// drawDistances returns the map. It returns nil if there are fewer than three coordinates, or if coordinates are turned off. The keys
+// of isServer are node names.
+func (v *visit) drawDistances(isServer map[string]bool) *distances {
 	var coords []struct {
 		Node  string
 		Coord *coordinate.Coordinate
@@ -59,12 +59,12 @@ func (v *visit) drawDistances(servers map[string]bool) *distances {
 	}
 	d := &distances{}
 	var drawn []*coordinate.Coordinate
-	for _, ofServers := range []bool{false, true} { // servers are drawn last, on top
+	for _, drawingServers := range []bool{false, true} { // servers are drawn last, on top
 		for _, c := range coords {
 			drawable := c.Coord != nil && len(c.Coord.Vec) > 1
-			hasRoom := ofServers || len(drawn) < maxPoints
-			if servers[c.Node] == ofServers && drawable && hasRoom {
-				d.Points, drawn = append(d.Points, point{Name: c.Node, Server: ofServers}), append(drawn, c.Coord)
+			hasRoom := drawingServers || len(drawn) < maxPoints
+			if isServer[c.Node] == drawingServers && drawable && hasRoom {
+				d.Points, drawn = append(d.Points, point{Name: c.Node, Server: drawingServers}), append(drawn, c.Coord)
 			}
 		}
 	}
@@ -80,23 +80,23 @@ func (v *visit) drawDistances(servers map[string]bool) *distances {
 // label finds a position for the name of each point, the last point first. A name must lie inside the map, and must cover
 // neither another name nor a point that may get a name. A name without such a position is left out.
 func label(points []point) {
-	var wanted []*point
-	var taken []image.Rectangle
+	var toLabel []*point
+	var occupied []image.Rectangle
 	for i := range slices.Backward(points) {
 		if p := &points[i]; p.Server || len(points) <= maxLabels {
-			wanted, taken = append(wanted, p), append(taken, image.Rect(p.X, p.Y, p.X, p.Y).Inset(-p.Radius()))
+			toLabel, occupied = append(toLabel, p), append(occupied, image.Rect(p.X, p.Y, p.X, p.Y).Inset(-p.Radius()))
 		}
 	}
 	const gap = 11 // from the middle of a point
-	for _, p := range wanted {
+	for _, p := range toLabel {
 		w, h := letterWidth*utf8.RuneCountInString(p.Name), lineHeight
 		for _, corner := range []image.Point{
 			{-w / 2, -gap - h}, {-w / 2, gap}, {gap, -h / 2}, {-gap - w, -h / 2}, // above, below, right, left
 			{0, -gap - h}, {-w, -gap - h}, {0, gap}, {-w, gap},
 		} {
 			box := image.Rect(0, 0, w, h).Add(corner).Add(image.Pt(p.X, p.Y))
-			if box.In(image.Rect(0, 0, mapWidth, mapHeight)) && !slices.ContainsFunc(taken, box.Overlaps) {
-				p.Label, taken = &image.Point{box.Min.X, box.Max.Y - descent}, append(taken, box)
+			if box.In(image.Rect(0, 0, mapWidth, mapHeight)) && !slices.ContainsFunc(occupied, box.Overlaps) {
+				p.Label, occupied = &image.Point{box.Min.X, box.Max.Y - descent}, append(occupied, box)
 				break
 			}
 		}

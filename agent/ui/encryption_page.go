@@ -57,8 +57,8 @@ type pair struct{ Datacenter, Node, With, Address string }
 
 type encryptionPage struct {
 	encryption.Conclusion
-	Command      string // to copy; "" if nothing is left to do
-	Words        []encryption.Line
+	Command      string            // the next command that the operator should run; "" if nothing is left to do
+	Words        []encryption.Line // the state of the encryption, in sentences
 	StepGroups   []stepGroup
 	Certificates []certificate // the next ones to expire
 	Issued       int           // certificates that agents renew by themselves
@@ -78,7 +78,7 @@ func (u *UI) encryption(v *visit) (any, error) {
 	}
 	p := &encryptionPage{
 		Conclusion: encryption.Conclude(&s.EncryptionStatus), Words: encryption.Words(&s.EncryptionStatus, u.cfg.Program),
-		Refusals: refusals(s.Rows), Proof: s.Verified, MayProve: v.mayWrite() == nil,
+		Refusals: refusals(s.Rows), Proof: s.Verified, MayProve: v.checkMayWrite() == nil,
 	}
 	p.StepGroups = groupByStep(s.Rows)
 	p.Everywhere = slices.ContainsFunc(s.Rows, func(r wire.EncryptionRow) bool { return r.Datacenter != v.datacenter() })
@@ -127,18 +127,18 @@ func groupByStep(rows []wire.EncryptionRow) []stepGroup {
 		}
 		s := stepAgent{Name: r.Node, Datacenter: r.Datacenter,
 			Title: "gossip " + cmp.Or(r.Gossip, "unknown") + ", RPC " + cmp.Or(r.RPC, "unknown")}
-		if seen := encryption.PlaintextSeen(r); seen != "" {
-			s.Title += "; accepted plaintext: " + seen
+		if plaintext := encryption.PlaintextSeen(r); plaintext != "" {
+			s.Title += "; accepted plaintext: " + plaintext
 		}
-		at := encryption.Lowest(r)
-		if r.Source != wire.EncryptionFromReport && at != tlsutil.Unknown { // the step is only from gossip tags
-			at, s.Title = tlsutil.Unknown, "last announced: "+s.Title
+		step := encryption.Lowest(r)
+		if r.Source != wire.EncryptionFromReport && step != tlsutil.Unknown { // the step is only from gossip tags
+			step, s.Title = tlsutil.Unknown, "last announced: "+s.Title
 		}
 		if r.Status != "alive" {
 			s.Class = "bad"
 			s.Title += "; " + r.Status
 		}
-		list[at].Agents = append(list[at].Agents, s)
+		list[step].Agents = append(list[step].Agents, s)
 	}
 	for i := range list {
 		r := &list[i]
@@ -171,8 +171,8 @@ func certificates(rows []wire.EncryptionRow) (list []certificate, issued int) {
 			issued++
 			continue
 		}
-		left := r.CertNotAfter.Sub(now)
-		list = append(list, certificate{Node: r.Node, Datacenter: r.Datacenter, Left: left, Class: certificateClass(r, left)})
+		remaining := r.CertNotAfter.Sub(now)
+		list = append(list, certificate{Node: r.Node, Datacenter: r.Datacenter, Left: remaining, Class: certificateClass(r, remaining)})
 	}
 	slices.SortFunc(list, func(a, b certificate) int {
 		return cmp.Or(cmp.Compare(a.Left, b.Left), strings.Compare(a.Node, b.Node))
@@ -181,11 +181,11 @@ func certificates(rows []wire.EncryptionRow) (list []certificate, issued int) {
 }
 
 // certificateClass returns the CSS class for the remaining time of an agent's certificate.
-func certificateClass(agent *wire.EncryptionRow, left time.Duration) string {
+func certificateClass(agent *wire.EncryptionRow, remaining time.Duration) string {
 	switch t := encryption.Thresholds(agent); {
-	case left < time.Duration(t.CriticalDays)*24*time.Hour:
+	case remaining < time.Duration(t.CriticalDays)*24*time.Hour:
 		return "bad"
-	case left < t.Soon():
+	case remaining < t.Soon():
 		return "fair"
 	}
 	return "good"
@@ -211,12 +211,12 @@ func refusals(rows []wire.EncryptionRow) []*refusal {
 				list = append(list, r)
 			}
 			r.Count += t.Count
-			who := pair{Datacenter: rows[i].Datacenter, Node: rows[i].Node, With: t.Node}
+			agents := pair{Datacenter: rows[i].Datacenter, Node: rows[i].Node, With: t.Node}
 			if t.Node == "" {
-				who.Address = t.Peer
+				agents.Address = t.Peer
 			}
-			if !slices.Contains(r.Agents, who) && len(r.Agents) < 10 {
-				r.Agents = append(r.Agents, who)
+			if !slices.Contains(r.Agents, agents) && len(r.Agents) < 10 {
+				r.Agents = append(r.Agents, agents)
 			}
 		}
 	}
@@ -227,11 +227,11 @@ func refusals(rows []wire.EncryptionRow) []*refusal {
 }
 
 // testEncryption answers the forms of the page Encryption.
-func (u *UI) testEncryption(v *visit, rest string) (string, error) {
-	if rest == "report" {
+func (u *UI) testEncryption(v *visit, subpath string) (string, error) {
+	if subpath == "report" {
 		return "", u.downloadReport(v)
 	}
-	return u.prove(v, rest)
+	return u.prove(v, subpath)
 }
 
 // reportFormats has the formats of the report, by the extension of the file.
@@ -252,7 +252,7 @@ func (u *UI) downloadReport(v *visit) error {
 	}
 	r := report.Make(report.Source{From: u.cfg.Node + "." + u.cfg.Datacenter, Status: &status,
 		Verify: func(dc string) (p *proof.Report, err error) {
-			if err := v.mayWrite(); err != nil {
+			if err := v.checkMayWrite(); err != nil {
 				return nil, errors.New("the visitor of the web page had not logged in, and was not on the agent's machine")
 			}
 			p = &proof.Report{}
@@ -265,11 +265,11 @@ func (u *UI) downloadReport(v *visit) error {
 
 // prove tests the ports of all agents, as "lictor encryption verify" does.
 func (u *UI) prove(v *visit, _ string) (string, error) {
-	if err := v.mayWrite(); err != nil {
+	if err := v.checkMayWrite(); err != nil {
 		return "", err
 	}
 	if err := v.call(http.MethodPut, "/v1/operator/encryption/verify", nil, "", nil); err != nil {
 		return "", err
 	}
-	return u.address("encryption", "", v.dc) + "#proof", nil
+	return u.pageURL("encryption", "", v.dc) + "#proof", nil
 }

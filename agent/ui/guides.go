@@ -32,7 +32,7 @@ type guideLink struct{ File, Title string }
 // Subject returns the title for the browser's tab.
 func (p *guidesPage) Subject() string { return p.Title }
 
-// Guide returns the address of the guide for this page, or "" if there is none.
+// Guide returns the URL of the guide for this page, or "" if there is none.
 func (s pageData) Guide() string {
 	if s.Page.guide == "" {
 		return ""
@@ -51,7 +51,7 @@ func (u *UI) guides(v *visit, file string) (any, error) {
 		return nil, failure{http.StatusNotFound, "There is no such guide."}
 	}
 	if ext := path.Ext(file); ext != ".md" {
-		return download{contentType: types[ext], data: source}, nil
+		return download{contentType: contentTypes[ext], data: source}, nil
 	}
 	// goldmark leaves out HTML that is in the source, so its output is safe as template.HTML.
 	markdown := goldmark.New(goldmark.WithExtensions(extension.Table), goldmark.WithParserOptions(parser.WithAutoHeadingID()))
@@ -71,13 +71,13 @@ func (v *visit) resolveLinks(parent ast.Node, folder string) {
 		if !ok {
 			continue
 		}
-		to, err := url.Parse(string(link.Destination))
-		if err != nil || to.IsAbs() || to.Path == "" {
+		target, err := url.Parse(string(link.Destination))
+		if err != nil || target.IsAbs() || target.Path == "" {
 			continue
 		}
-		file := path.Join(folder, to.Path)
+		file := path.Join(folder, target.Path)
 		if _, err := fs.Stat(docs.Files, file); err == nil {
-			link.Destination = []byte(strings.TrimSuffix(v.u.address("docs", file, v.dc)+"#"+to.Fragment, "#"))
+			link.Destination = []byte(strings.TrimSuffix(v.u.pageURL("docs", file, v.dc)+"#"+target.Fragment, "#"))
 			continue
 		}
 		words := ast.NewEmphasis(1)

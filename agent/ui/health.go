@@ -46,7 +46,7 @@ func (c check) Word() string {
 	return c.Status
 }
 
-// effectiveState returns the state that the check counts as. A failure during maintenance is not an outage.
+// effectiveState returns the state of the check for sorting and colouring. A failure during maintenance is not an outage.
 func (c check) effectiveState() string {
 	if c.Maintenance && c.Status != wire.HealthPassing {
 		return wire.HealthMaint
@@ -81,7 +81,8 @@ func (c check) ShortNote() string { return firstLine(c.Note()) }
 // firstLine returns the first line of a text that is not blank, cut to maxLine.
 func firstLine(text string) string {
 	for line := range strings.Lines(text) {
-		if line = strings.TrimSpace(line); line != "" {
+		line = strings.TrimSpace(line)
+		if line != "" {
 			return clip(line)
 		}
 	}
@@ -122,9 +123,9 @@ func byState(a, b string) int {
 // isOutage reports whether a state is an unplanned failure: critical or warning.
 func isOutage(state string) bool { return byState(state, wire.HealthMaint) < 0 }
 
-// worstFirst sorts checks by their state. Within a state, the check with the reason for maintenance comes first, and then
+// sortWorstFirst sorts checks by their state. Within a state, the check with the reason for maintenance comes first, and then
 // the newest failures.
-func worstFirst(checks []check) []check {
+func sortWorstFirst(checks []check) []check {
 	slices.SortStableFunc(checks, func(a, b check) int {
 		return cmp.Or(byState(a.effectiveState(), b.effectiveState()), trueFirst(a.IsReason(), b.IsReason()),
 			strings.Compare(b.FailingSince(), a.FailingSince()))
@@ -144,7 +145,7 @@ func trueFirst(a, b bool) int {
 
 // failing returns the checks that do not pass, the worst first.
 func failing(checks []check) []check {
-	return worstFirst(slices.DeleteFunc(slices.Clone(checks), func(c check) bool { return c.Status == wire.HealthPassing }))
+	return sortWorstFirst(slices.DeleteFunc(slices.Clone(checks), func(c check) bool { return c.Status == wire.HealthPassing }))
 }
 
 // worst returns the state of a node or an instance that has these checks. Maintenance mode takes precedence over other states.
@@ -190,14 +191,14 @@ func (s since) Clock() string {
 // Ago returns how long ago it was.
 func (s since) Ago() string {
 	d := s.now.Sub(s.at)
-	in := func(unit time.Duration, name string) string { return fmt.Sprintf("%d %s", d/unit, name) }
+	format := func(unit time.Duration, name string) string { return fmt.Sprintf("%d %s", d/unit, name) }
 	switch {
 	case d < time.Minute: // or the clock of the server is ahead
 		return "less than 1 min"
 	case d < 2*time.Hour:
-		return in(time.Minute, "min")
+		return format(time.Minute, "min")
 	case d < 48*time.Hour:
-		return in(time.Hour, "h")
+		return format(time.Hour, "h")
 	}
-	return in(24*time.Hour, "days")
+	return format(24*time.Hour, "days")
 }

@@ -114,7 +114,7 @@ func (u *UI) keys(v *visit, key string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &keysPage{Folder: key, Parents: parents(key), Count: len(keys), MayWrite: v.mayWrite() == nil}
+	p := &keysPage{Folder: key, Parents: parents(key), Count: len(keys), MayWrite: v.checkMayWrite() == nil}
 	keys, p.pagination = paginate(v.r.URL, keys)
 	for _, k := range keys {
 		l := keyLink{Name: strings.TrimPrefix(k, key), Key: k, Folder: strings.HasSuffix(k, "/")}
@@ -129,7 +129,8 @@ func (u *UI) keys(v *visit, key string) (any, error) {
 // keys returns the keys that begin with prefix. The list is empty if there are none, or if the visitor may not see them.
 func (v *visit) keys(prefix string, query url.Values) (keys []string, err error) {
 	query.Set("keys", "")
-	if err = v.get(keyPath+prefix, query, &keys); statusOf(err) == http.StatusNotFound {
+	err = v.get(keyPath+prefix, query, &keys)
+	if statusOf(err) == http.StatusNotFound {
 		err = nil
 	}
 	return keys, err
@@ -143,9 +144,9 @@ func askToDelete(v *visit, folder string) (*keysPage, error) {
 	if err != nil {
 		return nil, err
 	}
-	named, more := head(keys, maxNamed)
-	return &keysPage{Folder: folder, Parents: parents(folder), MayWrite: v.mayWrite() == nil,
-		Delete: &deleteConfirmation{Keys: named, Count: len(keys), More: more, Index: v.index}}, nil
+	listed, more := head(keys, maxNamed)
+	return &keysPage{Folder: folder, Parents: parents(folder), MayWrite: v.checkMayWrite() == nil,
+		Delete: &deleteConfirmation{Keys: listed, Count: len(keys), More: more, Index: v.index}}, nil
 }
 
 // maxOps is how many operations the API takes in one transaction.
@@ -155,7 +156,7 @@ const maxOps = 128
 // or that the visitor may not see.
 //
 // index is the Raft index of the list that the visitor has confirmed. If the folder has changed since, nothing is deleted. The result
-// is the address of the parent folder.
+// is the URL of the parent folder.
 func (u *UI) deleteFolder(v *visit, folder, index string) (string, error) {
 	keys, err := v.keys(folder, url.Values{})
 	if err != nil {
@@ -166,7 +167,7 @@ func (u *UI) deleteFolder(v *visit, folder, index string) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		return "", notSaved{
+		return "", formError{
 			failure{http.StatusConflict,
 				"Somebody has changed something in this folder in the meantime. Nothing was deleted: look at the list again."}, p}
 	}
@@ -184,7 +185,8 @@ func (u *UI) deleteFolder(v *visit, folder, index string) (string, error) {
 			return "", failure{statusOf(err), "Not everything was deleted. Open the folder to see what is left. " + txnFailure(err)}
 		}
 	}
-	return u.address("keys", folder[:strings.LastIndexByte(folder[:len(folder)-1], '/')+1], v.dc), nil
+	parentFolder := folder[:strings.LastIndexByte(folder[:len(folder)-1], '/')+1]
+	return u.pageURL("keys", parentFolder, v.dc), nil
 }
 
 // txnFailure returns why a transaction failed.
@@ -197,7 +199,7 @@ func txnFailure(err error) string {
 }
 
 func keyPage(v *visit, value *keyValue) *keysPage {
-	return &keysPage{Parents: parents(value.Key), Value: value, MayWrite: v.mayWrite() == nil}
+	return &keysPage{Parents: parents(value.Key), Value: value, MayWrite: v.checkMayWrite() == nil}
 }
 
 // maxLinkedFolder is the length of the longest folder that gets a link above a key, in bytes. Each link has the whole name of its
@@ -263,7 +265,7 @@ func isText(b []byte) bool {
 // visitor's text. That is why a visitor who may not write is refused only after the form has been read.
 func (u *UI) changeKey(v *visit, key string) (string, error) {
 	form := v.r.PostForm
-	errDenied := v.mayWrite()
+	errDenied := v.checkMayWrite()
 	deletes := form.Has("folder") || form.Has("delete")
 	if errDenied != nil && deletes { // a deletion has no text to show again, so refuse it at once
 		return "", errDenied
@@ -275,13 +277,13 @@ func (u *UI) changeKey(v *visit, key string) (string, error) {
 	value := &keyValue{Key: key + name, Text: form.Get("value"), CRLF: form.Has("crlf"), Unsaved: true}
 	if value.Key == "" || strings.HasSuffix(name, "/") {
 		value.Key = name
-		return "", notSaved{failure{http.StatusBadRequest, "The key has no name: what ends in a slash is a folder."},
+		return "", formError{failure{http.StatusBadRequest, "The key has no name: what ends in a slash is a folder."},
 			&keysPage{Folder: key, Parents: parents(key), Typed: value}}
 	}
-	var err1, err2 error
-	value.Index, err1 = strconv.ParseUint(form.Get("index"), 10, 64)
-	value.Flags, err2 = strconv.ParseUint(cmp.Or(form.Get("flags"), "0"), 10, 64)
-	if errors.Join(err1, err2) != nil {
+	var indexErr, flagsErr error
+	value.Index, indexErr = strconv.ParseUint(form.Get("index"), 10, 64)
+	value.Flags, flagsErr = strconv.ParseUint(cmp.Or(form.Get("flags"), "0"), 10, 64)
+	if errors.Join(indexErr, flagsErr) != nil {
 		return "", failure{http.StatusBadRequest, "The form is not complete."}
 	}
 	if !value.CRLF {
@@ -294,30 +296,30 @@ func (u *UI) changeKey(v *visit, key string) (string, error) {
 		if u.cfg.NoACLs {
 			advice = "Your text is below."
 		}
-		return "", notSaved{failure{statusOf(errDenied), errDenied.Error() + " Nothing was written. " + advice}, p}
+		return "", formError{failure{statusOf(errDenied), errDenied.Error() + " Nothing was written. " + advice}, p}
 	}
 	query := url.Values{"cas": {strconv.FormatUint(value.Index, 10)}}
-	var done bool
+	var applied bool
 	if form.Has("delete") {
-		if err := v.call(http.MethodDelete, keyPath+value.Key, query, "", &done); err != nil {
+		if err := v.call(http.MethodDelete, keyPath+value.Key, query, "", &applied); err != nil {
 			return "", err
 		}
-		if !done {
+		if !applied {
 			return "", u.deleteConflict(v, value.Key)
 		}
-		return u.address("keys", value.Key[:strings.LastIndexByte(value.Key, '/')+1], v.dc), nil
+		return u.pageURL("keys", value.Key[:strings.LastIndexByte(value.Key, '/')+1], v.dc), nil
 	}
 	query.Set("flags", strconv.FormatUint(value.Flags, 10))
-	if err := v.call(http.MethodPut, keyPath+value.Key, query, value.Text, &done); err != nil {
-		return "", notSaved{err, keyPage(v, value)}
+	if err := v.call(http.MethodPut, keyPath+value.Key, query, value.Text, &applied); err != nil {
+		return "", formError{err, keyPage(v, value)}
 	}
-	if !done {
+	if !applied {
 		return "", u.saveConflict(v, value)
 	}
 	if strings.HasSuffix(value.Key, "/") {
-		return u.address("keys", value.Key, v.dc, "value"), nil
+		return u.pageURL("keys", value.Key, v.dc, "value"), nil
 	}
-	return u.address("keys", value.Key, v.dc), nil
+	return u.pageURL("keys", value.Key, v.dc), nil
 }
 
 // deleteConflict returns the error for a key that has changed since the visitor saw it, with its current value.
@@ -327,28 +329,28 @@ func (u *UI) deleteConflict(v *visit, key string) error {
 	if err != nil {
 		return conflict
 	}
-	return notSaved{conflict, keyPage(v, current)}
+	return formError{conflict, keyPage(v, current)}
 }
 
 // saveConflict returns the error for a key that has changed since its form was rendered. The error's page shows both
 // values. Saving that page overwrites only the version that the page shows.
-func (u *UI) saveConflict(v *visit, typed *keyValue) error {
-	p := keyPage(v, typed)
-	current, err := u.value(v, typed.Key)
+func (u *UI) saveConflict(v *visit, submitted *keyValue) error {
+	p := keyPage(v, submitted)
+	current, err := u.value(v, submitted.Key)
 	var text string
 	switch {
 	case err != nil:
 		text = "Somebody else has changed %q in the meantime, and the other value cannot be read. Nothing was written. Your text is below."
 	case current.Index == 0:
 		text = "Somebody else has deleted %q in the meantime. Nothing was written. Your text is below: save it again to create the key."
-		typed.Index = 0
+		submitted.Index = 0
 	default:
 		text = "Somebody else has changed %q in the meantime. Nothing was written. " +
 			"Both values are below: save yours again to replace the other one."
-		if typed.Index == 0 { // the visitor wanted to create the key
+		if submitted.Index == 0 { // the visitor wanted to create the key
 			text = "The key %q exists already. Nothing was written. Both values are below: save yours again to replace the other one."
 		}
-		p.Other, typed.Index, typed.Flags = current, current.Index, current.Flags
+		p.Other, submitted.Index, submitted.Flags = current, current.Index, current.Flags
 	}
-	return notSaved{failure{http.StatusConflict, fmt.Sprintf(text, typed.Key)}, p}
+	return formError{failure{http.StatusConflict, fmt.Sprintf(text, submitted.Key)}, p}
 }

@@ -35,24 +35,24 @@ func search[R row](v *visit, rows []R) []R {
 // pagination has the URLs of the previous and the next page of a list. A URL is "" if there is no such page.
 type pagination struct{ Before, After string }
 
-// paginate returns the page of a list that the URL at asks for, and the links to its neighbours.
-func paginate[T any](at *url.URL, list []T) (rows []T, around pagination) {
-	page, _ := strconv.Atoi(at.Query().Get("page"))
-	last := max(len(list)-1, 0) / perPage
-	page = min(max(page, 0), last)
+// paginate returns the page of a list that requestURL asks for, and the links to its neighbours.
+func paginate[T any](requestURL *url.URL, list []T) (rows []T, links pagination) {
+	page, _ := strconv.Atoi(requestURL.Query().Get("page"))
+	lastPage := max(len(list)-1, 0) / perPage
+	page = min(max(page, 0), lastPage)
 	address := func(n int) string {
-		q := at.Query()
+		q := requestURL.Query()
 		q.Del("live")
 		q.Set("page", strconv.Itoa(n))
 		return "?" + q.Encode()
 	}
 	if page > 0 {
-		around.Before = address(page - 1)
+		links.Before = address(page - 1)
 	}
-	if page < last {
-		around.After = address(page + 1)
+	if page < lastPage {
+		links.After = address(page + 1)
 	}
-	return list[page*perPage : min((page+1)*perPage, len(list))], around
+	return list[page*perPage : min((page+1)*perPage, len(list))], links
 }
 
 // listPage is the list of all services or all nodes.

@@ -11,16 +11,16 @@ import (
 
 // Limits on how often an open page is rendered again.
 const (
-	// The pause after a render is shareOfTime times as long as the render. So a page of a large cluster takes no larger
-	// share of the time than a page of a small cluster. The faster of the last two renders counts, so that a single slow
+	// The pause after a render is pauseFactor times as long as the render. So a page of a large cluster takes no larger
+	// share of the time than a page of a small cluster. The faster of the last two renders is used, so that a single slow
 	// one causes no long pause.
-	shareOfTime = 20
+	pauseFactor = 20
 	minPause    = 300 * time.Millisecond // changes may come in bursts
 )
 
 // live sends the dynamic part of a page whenever it has changed, as server-sent events, until the visitor leaves. Each
 // event has the HTML as a JSON string, because a line break would end the event's data.
-func (u *UI) live(w http.ResponseWriter, r *http.Request, p *page, rest string) {
+func (u *UI) live(w http.ResponseWriter, r *http.Request, p *page, subpath string) {
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("X-Accel-Buffering", "no") // nginx would keep events until its buffer is full
 	rc := http.NewResponseController(w)
@@ -28,12 +28,12 @@ func (u *UI) live(w http.ResponseWriter, r *http.Request, p *page, rest string) 
 	index := ""
 	var lastTook time.Duration // how long the previous render took
 	for ctx := r.Context(); ; {
-		index = u.visit(r).wait(p, rest, index)
+		index = u.visit(r).wait(p, subpath, index)
 		if ctx.Err() != nil {
 			return
 		}
 		start := time.Now()
-		s, _ := u.load(u.visit(r), p, rest) // a new visit, because the visitor may have logged out
+		s, _ := u.load(u.visit(r), p, subpath) // a new visit, because the visitor may have logged out
 		var b bytes.Buffer
 		if err := p.template().ExecuteTemplate(&b, "live", s); err != nil {
 			u.cfg.Log.Error("a page could not be made", "page", p.Title, "error", err)
@@ -41,7 +41,7 @@ func (u *UI) live(w http.ResponseWriter, r *http.Request, p *page, rest string) 
 		}
 		line := []byte("event: alive\ndata:\n\n") // sent if the page has not changed
 		took := time.Since(start)
-		pause := max(minPause, shareOfTime*min(took, lastTook))
+		pause := max(minPause, pauseFactor*min(took, lastTook))
 		lastTook = took
 		if index == "" { // no blocking query tells of changes, so poll
 			pause = max(pause, p.refresh)
@@ -65,11 +65,11 @@ func (u *UI) live(w http.ResponseWriter, r *http.Request, p *page, rest string) 
 
 // wait runs a blocking query that returns when the page may have changed since index, or after p.refresh. It returns the
 // index for the next call, or "" if the API cannot tell when the page changes. If index is "", wait does not block.
-func (v *visit) wait(p *page, rest, index string) string {
+func (v *visit) wait(p *page, subpath, index string) string {
 	if p.watch == nil {
 		return ""
 	}
-	path, query := p.watch(v, rest)
+	path, query := p.watch(v, subpath)
 	if index != "" {
 		query.Set("index", index)
 		query.Set("wait", p.refresh.String())

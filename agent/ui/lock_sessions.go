@@ -16,7 +16,7 @@ type lockSession struct {
 	ServiceChecks                 []struct{ ID string }
 }
 
-// EndsWith returns the IDs of the checks whose failure ends the session.
+// EndsWith returns the IDs of the checks whose failure invalidates the session.
 func (h lockSession) EndsWith() []string {
 	ids := slices.Concat(h.NodeChecks, h.Checks)
 	for _, c := range h.ServiceChecks {

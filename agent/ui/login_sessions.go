@@ -23,19 +23,25 @@ const (
 
 // sessions holds the tokens of visitors who have logged in. The tokens are only in memory, and never in a file or in the browser.
 type sessions struct {
-	mu   sync.Mutex // guards list
-	list map[string]*session
+	mu   sync.Mutex // guards byID
+	byID map[string]*session
 }
 
 // session is the login of a visitor. It is bound to its source (see source.binding), because a browser also sends the cookie to
 // other programs on the agent's machine.
 type session struct {
-	token string
-	from  source
-	used  time.Time
+	token    string
+	from     source
+	lastUsed time.Time
 }
 
-func (s *session) expired() bool { return time.Since(s.used) > sessionIdle }
+func (s *session) expired() bool { return time.Since(s.lastUsed) > sessionIdle }
+
+// acceptsSource reports whether a request may use the session. The request must come from the address of the login, unless both have
+// come through a proxy.
+func (s *session) acceptsSource(from source) bool {
+	return s.from.addr == from.addr || s.from.binding() == from.binding()
+}
 
 // owner tells the sessions of different visitors apart: by their address or, behind a proxy, by their token.
 func (s *session) owner() string {
@@ -49,15 +55,15 @@ func (s *session) owner() string {
 func (s *sessions) begin(token string, from source) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.list == nil {
-		s.list = map[string]*session{}
+	if s.byID == nil {
+		s.byID = map[string]*session{}
 	}
-	maps.DeleteFunc(s.list, func(_ string, login *session) bool { return login.expired() })
-	if len(s.list) >= maxSessions {
+	maps.DeleteFunc(s.byID, func(_ string, login *session) bool { return login.expired() })
+	if len(s.byID) >= maxSessions {
 		s.evictLocked()
 	}
 	id := rand.Text()
-	s.list[id] = &session{token, from, time.Now()}
+	s.byID[id] = &session{token, from, time.Now()}
 	return id
 }
 
@@ -65,12 +71,12 @@ func (s *sessions) begin(token string, from source) string {
 // not end the sessions of others.
 func (s *sessions) evictLocked() {
 	byOwner := map[string][]string{}
-	for id, login := range s.list {
+	for id, login := range s.byID {
 		owner := login.owner()
 		byOwner[owner] = append(byOwner[owner], id)
 	}
-	most := slices.MaxFunc(slices.Collect(maps.Values(byOwner)), func(a, b []string) int { return cmp.Compare(len(a), len(b)) })
-	delete(s.list, slices.MinFunc(most, func(a, b string) int { return s.list[a].used.Compare(s.list[b].used) }))
+	largestGroup := slices.MaxFunc(slices.Collect(maps.Values(byOwner)), func(a, b []string) int { return cmp.Compare(len(a), len(b)) })
+	delete(s.byID, slices.MinFunc(largestGroup, func(a, b string) int { return s.byID[a].lastUsed.Compare(s.byID[b].lastUsed) }))
 }
 
 // token returns the token of a session, or "" if the session is unknown, has expired, or is bound to another source. If extend
@@ -78,15 +84,15 @@ func (s *sessions) evictLocked() {
 func (s *sessions) token(id string, from source, extend bool) (token string, otherSource bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	login := s.list[id]
+	login := s.byID[id]
 	switch {
 	case login == nil || login.expired():
-		delete(s.list, id)
+		delete(s.byID, id)
 		return "", false
-	case login.from.addr != from.addr && login.from.binding() != from.binding():
+	case !login.acceptsSource(from):
 		return "", true
 	case extend:
-		login.used = time.Now()
+		login.lastUsed = time.Now()
 	}
 	return login.token, false
 }
@@ -94,10 +100,10 @@ func (s *sessions) token(id string, from source, extend bool) (token string, oth
 func (s *sessions) end(id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.list, id)
+	delete(s.byID, id)
 }
 
-// resumeSession finds the session of the visitor's cookie, or the reason why the visitor's login does not count.
+// resumeSession finds the session of the visitor's cookie, or the reason why the visitor's login is not valid here.
 func (v *visit) resumeSession() {
 	otherSource := false
 	if c, err := v.r.Cookie(v.cookieName()); err == nil {

@@ -162,14 +162,14 @@ type nodePage struct {
 
 func (p *nodePage) Class() string { return stateClasses[p.Status] }
 
-// CertificateClass returns the CSS class for the remaining life of the agent's certificate. A certificate that renews
+// CertificateClass returns the CSS class for the remaining lifetime of the agent's certificate. A certificate that renews
 // automatically is good until it expires.
 func (p *nodePage) CertificateClass() string {
-	left := time.Until(p.Agent.CertNotAfter)
-	if p.Agent.CertIssued && left > 0 {
+	remaining := time.Until(p.Agent.CertNotAfter)
+	if p.Agent.CertIssued && remaining > 0 {
 		return "good"
 	}
-	return certificateClass(p.Agent, left)
+	return certificateClass(p.Agent, remaining)
 }
 
 // nodeInstance is an instance of a service on the node.
@@ -205,9 +205,9 @@ func (u *UI) node(v *visit, name string) (any, error) {
 	}
 	markMaintenance(n.Checks)
 	p := &nodePage{Lost: lost, Name: n.Node, Address: n.Address, Version: n.version(), Role: n.role(),
-		Meta: n.userMeta(), Failed: failing(n.Checks), Checks: worstFirst(n.nodeChecks())}
+		Meta: n.userMeta(), Failed: failing(n.Checks), Checks: sortWorstFirst(n.nodeChecks())}
 	if len(n.Checks) > 0 {
-		p.Status = worstFirst(n.Checks)[0].effectiveState()
+		p.Status = sortWorstFirst(n.Checks)[0].effectiveState()
 	}
 	for _, s := range n.Services {
 		checks := slices.DeleteFunc(slices.Clone(n.Checks), func(c check) bool { return c.ServiceID != "" && c.ServiceID != s.ID })
@@ -235,17 +235,17 @@ func (u *UI) node(v *visit, name string) (any, error) {
 }
 
 // distance returns the round-trip time between this agent and another one, or "" if it is unknown.
-func (v *visit) distance(to string) string {
-	var ends [2]*coordinate.Coordinate
-	for i, name := range []string{v.u.cfg.Node, to} {
+func (v *visit) distance(otherNode string) string {
+	var coords [2]*coordinate.Coordinate
+	for i, name := range []string{v.u.cfg.Node, otherNode} {
 		var list []struct{ Coord *coordinate.Coordinate }
 		if err := v.get("/v1/coordinate/node/"+name, nil, &list); err != nil || len(list) == 0 { // coordinates may be turned off
 			return ""
 		}
-		ends[i] = list[0].Coord
+		coords[i] = list[0].Coord
 	}
-	if to == v.u.cfg.Node || ends[0] == nil || ends[1] == nil || !ends[0].IsCompatibleWith(ends[1]) {
+	if otherNode == v.u.cfg.Node || coords[0] == nil || coords[1] == nil || !coords[0].IsCompatibleWith(coords[1]) {
 		return ""
 	}
-	return fmt.Sprint(ends[0].DistanceTo(ends[1]).Round(10 * time.Microsecond))
+	return fmt.Sprint(coords[0].DistanceTo(coords[1]).Round(10 * time.Microsecond))
 }

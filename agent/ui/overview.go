@@ -29,7 +29,7 @@ type overview struct {
 
 	Problems                wire.Problems
 	CatalogNotRead          bool
-	Lost                    *losses             // nil if no server is lost
+	Lost                    *losses             // servers that are gone without having left; nil if there are none
 	Backup                  *wire.BackupTrouble // nil unless a backup is overdue
 	Unprotected             []wire.UnprotectedServer
 	AuditSinks              []wire.FailingSink
@@ -64,14 +64,14 @@ type trouble struct {
 	Node, Service string
 	wire.Trouble
 	Instances, Failing int
-	Maintenance        int // the number of instances in maintenance mode; withoutMaintenance subtracts it from Failing
+	Maintenance        int // the number of instances in maintenance mode; separateMaintenance subtracts it from Failing
 }
 
 func (t trouble) Class() string { return stateClasses[t.Status] }
 
-// withoutMaintenance returns the unplanned failures, the worst first. It appends the entries that fail only because of maintenance mode
+// separateMaintenance returns the unplanned failures, the worst first. It appends the entries that fail only because of maintenance mode
 // to p.Maintenance. An entry with both kinds of checks keeps only the unplanned ones.
-func (p *overview) withoutMaintenance(all []trouble) (outages []trouble) {
+func (p *overview) separateMaintenance(all []trouble) (outages []trouble) {
 	for _, t := range all {
 		// Older servers do not set Maintenance in checks. If they have cut the list of checks, a real failure may be among
 		// the omitted ones.
@@ -125,7 +125,7 @@ func withExplain(query url.Values) url.Values {
 // overview returns the front page. If the servers of this agent's datacenter do not answer, the page still shows what gossip knows.
 func (u *UI) overview(v *visit) (any, error) {
 	p := &overview{}
-	var f struct {
+	var report struct {
 		Services, Nodes []trouble
 		NodesNotRead    int
 		Problems        wire.Problems
@@ -135,24 +135,24 @@ func (u *UI) overview(v *visit) (any, error) {
 		Unprotected     []wire.UnprotectedServer
 		AuditSinks      []wire.FailingSink
 	}
-	if err := v.get(failingPath, withExplain(url.Values{}), &f); err != nil {
+	if err := v.get(failingPath, withExplain(url.Values{}), &report); err != nil {
 		if statusOf(err) < http.StatusInternalServerError || !v.inOwnDatacenter() {
 			return nil, err
 		}
 		p.ServersError = err.Error() // gossip still knows something
 	}
-	p.Lost, p.Backup, p.Unprotected, p.AuditSinks = f.Lost, f.Backup, f.Unprotected, f.AuditSinks
-	p.Problems, p.CatalogNotRead = f.Problems, f.CatalogNotRead
+	p.Lost, p.Backup, p.Unprotected, p.AuditSinks = report.Lost, report.Backup, report.Unprotected, report.AuditSinks
+	p.Problems, p.CatalogNotRead = report.Problems, report.CatalogNotRead
 	// The API repeats the problems and the lost servers as entries of Services and Nodes. The page shows both separately, so drop those
 	// entries.
-	f.Services = slices.DeleteFunc(f.Services, func(t trouble) bool { return len(f.Problems) > 0 && t.OnlyProblems() })
-	f.Nodes = slices.DeleteFunc(f.Nodes, func(t trouble) bool {
-		return f.Lost != nil && len(t.Checks) == 1 && t.Checks[0].CheckID == wire.LostHealth
+	report.Services = slices.DeleteFunc(report.Services, func(t trouble) bool { return len(report.Problems) > 0 && t.OnlyProblems() })
+	report.Nodes = slices.DeleteFunc(report.Nodes, func(t trouble) bool {
+		return report.Lost != nil && len(t.Checks) == 1 && t.Checks[0].CheckID == wire.LostHealth
 	})
-	p.Nodes, p.MoreNodes = head(p.withoutMaintenance(f.Nodes), maxTroubles)
-	p.Services, p.MoreServices = head(p.withoutMaintenance(f.Services), maxTroubles)
+	p.Nodes, p.MoreNodes = head(p.separateMaintenance(report.Nodes), maxTroubles)
+	p.Services, p.MoreServices = head(p.separateMaintenance(report.Services), maxTroubles)
 	p.Maintenance, p.MoreMaintenance = head(p.Maintenance, maxTroubles)
-	p.NodesNotRead = f.NodesNotRead
+	p.NodesNotRead = report.NodesNotRead
 	var leader string
 	// If writes fail, further requests would block on the servers.
 	serversWork := p.ServersError == "" && !p.Problems.StopWrites()
@@ -162,7 +162,7 @@ func (u *UI) overview(v *visit) (any, error) {
 	if !v.inOwnDatacenter() {
 		p.Unknown = !serversWork
 		if serversWork {
-			p.countElsewhere(v, leader)
+			p.countRemoteNodes(v, leader)
 		}
 		return p, nil
 	}
@@ -186,7 +186,8 @@ func (u *UI) overview(v *visit) (any, error) {
 		}
 		if m.Status == serf.StatusFailed && onlyGossip && len(p.Nodes) < maxTroubles {
 			down := trouble{Node: m.Name}
-			down.Add(wire.FailingCheck{Node: m.Name, Name: "gossip", Status: wire.HealthCritical, Output: "it does not answer"}, 1)
+			const maxChecks = 1
+			down.Add(wire.FailingCheck{Node: m.Name, Name: "gossip", Status: wire.HealthCritical, Output: "it does not answer"}, maxChecks)
 			p.Nodes = append(p.Nodes, down)
 		}
 	}
@@ -206,9 +207,9 @@ func (p *overview) concludeEncryption(reports *encryption.Gathered, members []se
 	p.Encryption, p.ReportsAge = new(reports.Conclude()), ageOf(reports)
 }
 
-// countElsewhere counts the nodes of another datacenter. This agent knows only the members of its own datacenter, and
+// countRemoteNodes counts the nodes of another datacenter. This agent knows only the members of its own datacenter, and
 // reading the whole catalog of another one for each render would be too costly.
-func (p *overview) countElsewhere(v *visit, leader string) {
+func (p *overview) countRemoteNodes(v *visit, leader string) {
 	var servers []struct {
 		Node, Address   string
 		TaggedAddresses map[string]string
@@ -223,12 +224,12 @@ func (p *overview) countElsewhere(v *visit, leader string) {
 			p.Leader = s.Node
 		}
 	}
-	var all struct {
+	var answer struct {
 		Usage map[string]struct{ Nodes int }
 	}
-	v.get("/v1/operator/usage", nil, &all)
-	for _, here := range all.Usage { // only this datacenter
-		p.Others = max(0, here.Nodes-p.Servers)
+	v.get("/v1/operator/usage", nil, &answer)
+	for _, usage := range answer.Usage { // only this datacenter
+		p.Others = max(0, usage.Nodes-p.Servers)
 	}
 }
 
@@ -237,7 +238,8 @@ func (v *visit) members() (list []serf.Member, err error) {
 	if !v.inOwnDatacenter() {
 		return nil, nil
 	}
-	if err = v.get("/v1/agent/members", nil, &list); denied(err) {
+	err = v.get("/v1/agent/members", nil, &list)
+	if denied(err) {
 		return nil, nil
 	}
 	return list, err

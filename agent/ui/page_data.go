@@ -42,33 +42,33 @@ func (s pageData) Tab() string {
 	return strings.Join(slices.DeleteFunc(parts, func(part string) bool { return part == "" }), " · ")
 }
 
-// To returns the address of a page in the same datacenter.
-func (s pageData) To(page string) string { return s.address(page, "", s.DC) }
+// To returns the URL of a page in the same datacenter.
+func (s pageData) To(page string) string { return s.pageURL(page, "", s.DC) }
 
 // Link returns the URL of a named object on a page, in the same datacenter. params are added as query parameters without a
 // value. Link is for links and for the actions of forms.
 func (s pageData) Link(page, name string, params ...string) string {
-	return s.address(page, name, s.DC, params...)
+	return s.pageURL(page, name, s.DC, params...)
 }
 
-// ToKey returns the address of a key or a folder, with more parameters.
+// ToKey returns the URL of a key or a folder, with more parameters.
 func (s pageData) ToKey(key string, params ...string) string { return s.Link("keys", key, params...) }
 
-// ToState returns the address of a list with only the rows of one class.
+// ToState returns the URL of a list with only the rows of one class.
 func (s pageData) ToState(page, class string) string {
-	to, query, _ := strings.Cut(s.To(page), "?")
-	return to + "?" + strings.TrimSuffix("status="+class+"&"+query, "&")
+	link, query, _ := strings.Cut(s.To(page), "?")
+	return link + "?" + strings.TrimSuffix("status="+class+"&"+query, "&")
 }
 
-// ToService and ToNode return the address of a service and of a node.
-func (s pageData) ToService(name string) string    { return s.address("services", name, s.DC) }
-func (s pageData) ToNode(name string) string       { return s.address("nodes", name, s.DC) }
-func (s pageData) ToNodeIn(dc, name string) string { return s.address("nodes", name, dc) }
+// ToService and ToNode return the URL of a service and of a node.
+func (s pageData) ToService(name string) string    { return s.pageURL("services", name, s.DC) }
+func (s pageData) ToNode(name string) string       { return s.pageURL("nodes", name, s.DC) }
+func (s pageData) ToNodeIn(dc, name string) string { return s.pageURL("nodes", name, dc) }
 
-// address returns the URL of a page or, if name is not "", of the object with that name on the page. name may have any
+// pageURL returns the URL of a page or, if name is not "", of the object with that name on the page. name may have any
 // bytes. Browsers normalize "." and ".." in a path, so a name with such a segment becomes a query parameter. params are
 // added as query parameters without a value.
-func (u *UI) address(page, name, dc string, params ...string) string {
+func (u *UI) pageURL(page, name, dc string, params ...string) string {
 	q := url.Values{}
 	for _, p := range params {
 		q.Set(p, "")
@@ -76,22 +76,22 @@ func (u *UI) address(page, name, dc string, params ...string) string {
 	if dc != "" && dc != u.cfg.Datacenter {
 		q.Set("dc", dc)
 	}
-	to, parts := u.cfg.Path+page, strings.Split(name, "/")
+	link, parts := u.cfg.Path+page, strings.Split(name, "/")
 	if slices.Contains(parts, ".") || slices.Contains(parts, "..") {
 		q.Set("name", name)
 	} else if name != "" {
 		for i, part := range parts {
 			parts[i] = url.PathEscape(part)
 		}
-		to += "/" + strings.Join(parts, "/")
+		link += "/" + strings.Join(parts, "/")
 	}
 	if len(q) > 0 {
-		to += "?" + q.Encode()
+		link += "?" + q.Encode()
 	}
-	return to
+	return link
 }
 
-// partData is a part of what a page shows, for templates that also need the addresses of other pages.
+// partData is a part of what a page shows, for templates that also need the URLs of other pages.
 type partData struct {
 	pageData
 	Of any

@@ -120,7 +120,7 @@ func (u *UI) service(v *visit, name string) (any, error) {
 	}
 	for _, i := range list {
 		markMaintenance(i.Checks)
-		worstFirst(i.Checks)
+		sortWorstFirst(i.Checks)
 	}
 	slices.SortFunc(list, func(a, b instance) int {
 		return cmp.Or(byState(a.Status(), b.Status()), strings.Compare(a.Node.Node, b.Node.Node),

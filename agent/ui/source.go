@@ -42,10 +42,11 @@ func (s source) binding() string {
 	return s.addr.String()
 }
 
-// mayWrite returns an error unless the pages pass the visitor's changes on to the API, which has the last word.
-func (v *visit) mayWrite() error {
+// checkMayWrite returns an error if the pages are read-only for the visitor. Otherwise they pass the visitor's changes on to the API,
+// which may still refuse them.
+func (v *visit) checkMayWrite() error {
 	switch {
-	case v.HasToken(), v.writesWithoutToken():
+	case v.HasToken(), v.mayWriteWithoutToken():
 		return nil
 	case v.u.cfg.NoACLs:
 		return failure{http.StatusForbidden, "To change something here, open this page on the agent's own machine, or list " +
@@ -54,17 +55,18 @@ func (v *visit) mayWrite() error {
 	return failure{http.StatusForbidden, "To change something here, log in with a token, or open this page on the agent's own machine."}
 }
 
-// WhyReadOnly returns the text of the error of mayWrite, or "" if there is none.
+// WhyReadOnly returns the text of the error of checkMayWrite, or "" if there is none.
 func (v *visit) WhyReadOnly() string {
-	if err := v.mayWrite(); err != nil {
+	if err := v.checkMayWrite(); err != nil {
 		return err.Error()
 	}
 	return ""
 }
 
-// writesWithoutToken reports whether the connection alone lets the visitor change something. A connection from the agent's machine does,
-// also that of a proxy. Without access control nobody can log in, so a connection that the agent's settings single out does too.
-func (v *visit) writesWithoutToken() bool {
+// mayWriteWithoutToken reports whether the connection alone lets the visitor change something. That is true for a connection from the
+// agent's machine, even from a proxy. Without access control nobody can log in, so a verified client certificate or an address in
+// allow_write_http_from is then enough too.
+func (v *visit) mayWriteWithoutToken() bool {
 	if v.connectsLocally() {
 		return true
 	}
@@ -94,8 +96,8 @@ func (v *visit) isLocal(addr netip.Addr) bool {
 // local IP address.
 func (v *visit) onMachine() bool {
 	host := (&url.URL{Host: v.r.Host}).Hostname()
-	asked, _ := netip.ParseAddr(host)
-	hostIsLocal := host == "localhost" || v.isLocal(asked.Unmap())
+	hostAddr, _ := netip.ParseAddr(host)
+	hostIsLocal := host == "localhost" || v.isLocal(hostAddr.Unmap())
 	return !v.from.proxied && v.isLocal(v.from.addr) && hostIsLocal
 }
 

@@ -3,6 +3,10 @@
 //
 // Pages are rendered on the agent, and can be read without JavaScript. A page shows only what the agent's HTTP API returns
 // to the visitor, plus the time at which each listed agent has left. No page loads anything from other machines.
+//
+// A visitor is the person at the browser, and a visit is one request. Each page has a function that loads its content, and a template
+// in templates/. The exported fields and methods of this package's unexported types are mostly for the templates. A method named Class
+// returns a CSS class: good, fair, bad or planned.
 package ui
 
 import (
@@ -69,21 +73,21 @@ type page struct {
 	Name, Title string
 	// template parses the template at its first call: most agents never show a page.
 	template func() *template.Template
-	// load returns what the template shows. rest is the path after the name.
-	load func(v *visit, rest string) (any, error)
-	// act does what the form in v.r.PostForm asks for, and returns the address of the page to go to.
-	act func(v *visit, rest string) (to string, err error)
+	// load returns what the template shows. subpath is the path after the name.
+	load func(v *visit, subpath string) (any, error)
+	// act does what the form in v.r.PostForm asks for, and returns the URL to which the browser is redirected.
+	act func(v *visit, subpath string) (location string, err error)
 	// watch returns an API request with a short answer, whose index rises when the page may have changed. Live updates use
 	// it as a blocking query. watch is nil if there is no such request.
-	watch   func(v *visit, rest string) (path string, query url.Values)
+	watch   func(v *visit, subpath string) (path string, query url.Values)
 	refresh time.Duration // the longest interval between two renders of an open page; 0 if the page has no live updates
 	guide   string        // the file in docs/guides that explains its subject; "" if there is none
 }
 
-// single adapts load for a page that has no subpages.
-func single(load func(*visit) (any, error)) func(*visit, string) (any, error) {
-	return func(v *visit, rest string) (any, error) {
-		if rest != "" {
+// withoutSubpages adapts load for a page that has no subpages.
+func withoutSubpages(load func(*visit) (any, error)) func(*visit, string) (any, error) {
+	return func(v *visit, subpath string) (any, error) {
+		if subpath != "" {
 			return nil, errNoPage
 		}
 		return load(v)
@@ -95,13 +99,13 @@ func New(cfg Config) *UI {
 	u := &UI{cfg: cfg}
 	rand.Read(u.formKey[:])
 	u.pages = []*page{
-		{Name: "", Title: "Overview", load: single(u.overview), act: u.prove,
+		{Name: "", Title: "Overview", load: withoutSubpages(u.overview), act: u.prove,
 			watch: watchFailing, refresh: 10 * time.Second, guide: "web-pages.md"},
 		{Name: "services", Title: "Services", load: u.services, watch: watchServices, refresh: 30 * time.Second, guide: "dns.md"},
 		{Name: "nodes", Title: "Nodes", load: u.nodes, watch: watchNodes, refresh: 10 * time.Second, guide: "web-pages.md"},
-		{Name: "cluster", Title: "Cluster", load: single(u.cluster), watch: watchNodes, refresh: 10 * time.Second, guide: "servers.md"},
+		{Name: "cluster", Title: "Cluster", load: withoutSubpages(u.cluster), watch: watchNodes, refresh: 10 * time.Second, guide: "servers.md"},
 		{Name: "keys", Title: "Keys", load: u.keys, act: u.changeKey, watch: watchKeys, refresh: 30 * time.Second, guide: "web-pages.md"},
-		{Name: "encryption", Title: "Encryption", load: single(u.encryption),
+		{Name: "encryption", Title: "Encryption", load: withoutSubpages(u.encryption),
 			act: u.testEncryption, refresh: 5 * time.Second, guide: "encryption.md"},
 		{Name: "access", Title: "Access", load: u.access, act: u.changeAccess, guide: "access-control.md"},
 		{Name: "docs", Title: "Guides", load: u.guides},
@@ -134,15 +138,15 @@ func (u *UI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("Content-Security-Policy", policy)
 	h.Set("Referrer-Policy", "same-origin") // with no-referrer, browsers would hide the Origin of a form from the agent
 	h.Set("Cross-Origin-Opener-Policy", "same-origin")
-	below := strings.TrimPrefix(r.URL.Path, u.cfg.Path)
-	if file, ok := strings.CutPrefix(below, "static/"); ok {
-		u.file(w, r, file)
+	relativePath := strings.TrimPrefix(r.URL.Path, u.cfg.Path)
+	if file, ok := strings.CutPrefix(relativePath, "static/"); ok {
+		u.serveStatic(w, r, file)
 		return
 	}
 	h.Set("Cache-Control", "no-store")
-	name, rest, _ := strings.Cut(below, "/")
+	name, subpath, _ := strings.Cut(relativePath, "/")
 	query := r.URL.Query()
-	rest = cmp.Or(query.Get("key"), query.Get("name"), rest) // a name that cannot be part of a path is a parameter: see address
+	subpath = cmp.Or(query.Get("key"), query.Get("name"), subpath) // a name that cannot be part of a path is a parameter: see pageURL
 	v := u.visit(r)
 	i := slices.IndexFunc(u.pages, func(p *page) bool { return p.Name == name })
 	if i < 0 {
@@ -153,42 +157,42 @@ func (u *UI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case r.Method == http.MethodGet || r.Method == http.MethodHead:
 		if query.Has("live") && !query.Has("raw") && p.refresh > 0 {
-			u.live(w, r, p, rest)
+			u.live(w, r, p, subpath)
 			return
 		}
-		u.show(w, v, p, rest)
+		u.show(w, v, p, subpath)
 	case r.Method == http.MethodPost && p.act != nil:
-		u.do(w, v, p, rest)
+		u.serveForm(w, v, p, subpath)
 	default:
 		u.fail(w, v, p, failure{http.StatusMethodNotAllowed, "This page has no form."})
 	}
 }
 
-// serveUnknown answers a request for an address that no page has.
+// serveUnknown answers a request for a URL that no page has.
 func (u *UI) serveUnknown(w http.ResponseWriter, v *visit) {
-	to := ""
+	location := ""
 	if v.r.Method == http.MethodGet || v.r.Method == http.MethodHead {
-		to = u.fromConsul(v)
+		location = u.fromConsul(v)
 	}
-	if to == "" {
+	if location == "" {
 		u.fail(w, v, u.pages[0], errNoPage)
 		return
 	}
-	w.Header().Set("Location", to) // http.Redirect would change keys with two slashes
+	w.Header().Set("Location", location) // http.Redirect would change keys with two slashes
 	w.WriteHeader(http.StatusFound)
 }
 
-// types maps the extension of a file to its Content-Type.
-var types = map[string]string{".css": "text/css; charset=utf-8",
+// contentTypes maps the extension of a file to its Content-Type.
+var contentTypes = map[string]string{".css": "text/css; charset=utf-8",
 	".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml", ".png": "image/png"}
 
-func (u *UI) file(w http.ResponseWriter, r *http.Request, name string) {
+func (u *UI) serveStatic(w http.ResponseWriter, r *http.Request, name string) {
 	b, err := fs.ReadFile(files, path.Join("static", path.Clean("/"+name)))
 	if err != nil {
 		http.NotFound(w, r)
 		return
 	}
-	w.Header().Set("Content-Type", types[path.Ext(name)])
+	w.Header().Set("Content-Type", contentTypes[path.Ext(name)])
 	w.Header().Set("Cache-Control", "max-age=31536000, immutable") // see pageData.File
 	w.Write(b)
 }
@@ -202,10 +206,11 @@ type failure struct {
 func (f failure) Error() string { return f.text }
 
 // load returns a page with its contents, or with the reason why there are none.
-func (u *UI) load(v *visit, p *page, rest string) (s pageData, err error) {
+func (u *UI) load(v *visit, p *page, subpath string) (s pageData, err error) {
 	s = u.newPageData(v, p)
-	s.Rest = rest
-	if s.Content, err = p.load(v, rest); err != nil {
+	s.Rest = subpath
+	s.Content, err = p.load(v, subpath)
+	if err != nil {
 		s.Content, s.Error, s.Denied = nil, err.Error(), denied(err)
 	}
 	return s, err
@@ -229,8 +234,8 @@ func (d download) send(w http.ResponseWriter) {
 	w.Write(d.data)
 }
 
-func (u *UI) show(w http.ResponseWriter, v *visit, p *page, rest string) {
-	s, err := u.load(v, p, rest)
+func (u *UI) show(w http.ResponseWriter, v *visit, p *page, subpath string) {
+	s, err := u.load(v, p, subpath)
 	if d, ok := s.Content.(download); ok {
 		d.send(w)
 		return
@@ -238,7 +243,7 @@ func (u *UI) show(w http.ResponseWriter, v *visit, p *page, rest string) {
 	u.write(w, s, statusOf(err))
 }
 
-// denied reports whether another token might have helped.
+// denied reports whether err is a refusal, which another token might have avoided.
 func denied(err error) bool {
 	code := statusOf(err)
 	return code == http.StatusForbidden || code == http.StatusUnauthorized
@@ -255,20 +260,20 @@ func statusOf(err error) int {
 	return http.StatusInternalServerError
 }
 
-// notSaved is the error of a failed form. page is the content that shows the form again, with the visitor's input.
-type notSaved struct {
+// formError is the error of a failed form. page is the content that shows the form again, with the visitor's input.
+type formError struct {
 	error
 	page any
 }
 
-func (n notSaved) Unwrap() error { return n.error }
+func (n formError) Unwrap() error { return n.error }
 
-// fail shows an error. If the error is a notSaved, the form with the visitor's input follows.
+// fail shows an error. If the error is a formError, the form with the visitor's input follows.
 func (u *UI) fail(w http.ResponseWriter, v *visit, p *page, err error) {
 	s := u.newPageData(v, p)
 	s.Error, s.Live, s.Denied = err.Error(), "", denied(err)
-	if typed, ok := errors.AsType[notSaved](err); ok {
-		s.Content = typed.page
+	if formErr, ok := errors.AsType[formError](err); ok {
+		s.Content = formErr.page
 	}
 	u.write(w, s, statusOf(err))
 }
@@ -286,20 +291,20 @@ func (u *UI) write(w http.ResponseWriter, s pageData, code int) {
 	w.Write(b.Bytes())
 }
 
-// do runs the action of a form, and then redirects the browser to a page. If the action has set v.showOnce, do answers with that
-// content instead.
-func (u *UI) do(w http.ResponseWriter, v *visit, p *page, rest string) {
+// serveForm runs the action of a form, and then redirects the browser to a page. If the action has set v.showOnce, serveForm answers
+// with that content instead.
+func (u *UI) serveForm(w http.ResponseWriter, v *visit, p *page, subpath string) {
 	if err := v.r.ParseForm(); err != nil {
 		u.fail(w, v, p, failure{http.StatusBadRequest, "The form could not be read: " + err.Error()})
 		return
 	}
-	isLogin := p.Name == "access" && rest == ""
+	isLogin := p.Name == "access" && subpath == ""
 	if err := v.checkForm(isLogin); err != nil {
 		u.fail(w, v, p, err)
 		return
 	}
 	v.w, v.dc = w, cmp.Or(wire.Fold(v.r.PostForm.Get("dc")), v.dc)
-	to, err := p.act(v, rest)
+	location, err := p.act(v, subpath)
 	if err != nil {
 		u.fail(w, v, p, err)
 		return
@@ -314,6 +319,6 @@ func (u *UI) do(w http.ResponseWriter, v *visit, p *page, rest string) {
 		u.write(w, s, http.StatusOK)
 		return
 	}
-	w.Header().Set("Location", to) // http.Redirect would change keys with two slashes
+	w.Header().Set("Location", location) // http.Redirect would change keys with two slashes
 	w.WriteHeader(http.StatusSeeOther)
 }

@@ -132,18 +132,18 @@ func TestSessionsEnd(t *testing.T) {
 	}
 	other := s.begin("of somebody else", elsewhere)
 	first := s.begin("first", from)
-	s.list[first].used = time.Now().Add(-time.Minute)
+	s.byID[first].lastUsed = time.Now().Add(-time.Minute)
 	for range maxSessions {
 		s.begin("other", from)
 	}
 	if !lives(other, elsewhere) {
 		t.Error("many sessions of one address ended that of another")
 	}
-	if len(s.list) > maxSessions || lives(first, from) {
-		t.Errorf("%d sessions are kept, and the oldest is among them: %t", len(s.list), lives(first, from))
+	if len(s.byID) > maxSessions || lives(first, from) {
+		t.Errorf("%d sessions are kept, and the oldest is among them: %t", len(s.byID), lives(first, from))
 	}
 	last := s.begin("last", from)
-	s.list[last].used = time.Now().Add(-2 * sessionIdle)
+	s.byID[last].lastUsed = time.Now().Add(-2 * sessionIdle)
 	if lives(last, from) {
 		t.Error("a session did not end")
 	}
@@ -410,7 +410,7 @@ func TestLivePagesWaitForNews(t *testing.T) {
 func TestOddKeysHaveAddresses(t *testing.T) {
 	for _, key := range []string{"a b", "a%2Fb", "100%", "a?b#c", "a+b&c=d", "/a", "a//b", "../x", "a/./b", "Grüße", "a/", "//"} {
 		u, a := pagesOf(t, map[string]string{"PUT /v1/kv/" + key: "true"})
-		to, err := url.Parse("http://127.0.0.1" + u.address("keys", key, ""))
+		to, err := url.Parse("http://127.0.0.1" + u.pageURL("keys", key, ""))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -25,7 +25,7 @@ type visit struct {
 	loginToken string // "" if the visitor has not logged in
 	sessionID  string // the ID of the login session; "" if there is none
 	browserID  string // the value of browserCookie; "" if there is none
-	// LostLogin says why the visitor's login does not count for this request. It is "" if there is no such login.
+	// LostLogin says why the visitor's login is not valid for this request. It is "" if there is no such login.
 	LostLogin string
 
 	// showOnce is the content that the response to a form shows in place of a redirect. It is for content that no URL may show
@@ -77,9 +77,9 @@ const maxAnswer = 64 << 20
 // exactPath escapes double slashes and dot segments in a path. Otherwise the API would redirect to a path without them.
 var exactPath = strings.NewReplacer("//", "/%2F", "/.", "/%2E")
 
-// call sends a request to this agent's API, on behalf of the visitor and with the visitor's token. into may be nil, a
+// call sends a request to this agent's API, on behalf of the visitor and with the visitor's token. result may be nil, a
 // *[]byte for the raw answer, or a value into which the JSON is decoded.
-func (v *visit) call(method, path string, query url.Values, body string, into any) error {
+func (v *visit) call(method, path string, query url.Values, body string, result any) error {
 	if query == nil {
 		query = url.Values{}
 	}
@@ -116,14 +116,14 @@ func (v *visit) call(method, path string, query url.Values, body string, into an
 	if resp.StatusCode != http.StatusOK && !unhealthy {
 		return failure{resp.StatusCode, strings.TrimSpace(string(b))}
 	}
-	switch to := into.(type) {
+	switch raw := result.(type) {
 	case nil:
 		return nil
 	case *[]byte:
-		*to = b
+		*raw = b
 		return nil
 	}
-	return json.Unmarshal(b, into)
+	return json.Unmarshal(b, result)
 }
 
 // Errors of the API that have no status of their own. They reach the pages as text, and failure.Is finds them.
@@ -137,6 +137,6 @@ const (
 // Is lets errors.Is find a wire.Error in a failure that call has returned. The API sends its errors as text.
 func (f failure) Is(target error) bool { return wire.Error(f.text).Is(target) }
 
-func (v *visit) get(path string, query url.Values, into any) error {
-	return v.call(http.MethodGet, path, query, "", into)
+func (v *visit) get(path string, query url.Values, result any) error {
+	return v.call(http.MethodGet, path, query, "", result)
 }

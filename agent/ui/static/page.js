@@ -1,17 +1,18 @@
 // Keeps the changing part of a page up to date, searches while somebody types, and copies commands. Every page works
-// without it.
+// without this script. The agent sends each update as the whole HTML of the element #live.
+// A part is one child of that element.
 "use strict";
 
 const live = document.getElementById("live");
 let source;
-let news; // the latest HTML, while a part of it is not shown yet
-let searched = false; // the next news are the result of a search, not a change
+let pendingHTML; // the latest HTML, until all of it is shown
+let searched = false; // the next update is the result of a search, not a change
 
-// twin returns the link of a new part that has the focus in the old one.
+// twin returns the link in a new part that equals the focused link, if there is one.
 const twin = (part) => [...part.querySelectorAll("a")].find((link) => link.isEqualNode(document.activeElement));
 
 // busy reports whether somebody uses a part of the page that next would replace: it has the focus, selected text, an
-// open question or something typed.
+// open <details> element or typed text.
 function busy(part, next) {
   const selected = getSelection();
   return part.contains(document.activeElement) && !twin(next) || !selected.isCollapsed && selected.containsNode(part, true) ||
@@ -19,7 +20,7 @@ function busy(part, next) {
     [...part.querySelectorAll("input, textarea")].some((field) => field.value !== field.defaultValue);
 }
 
-// lines returns the smallest pieces of a part that say something, by their text. The time that has passed is no news.
+// lines returns the innermost text elements of a part, each with its text. It leaves out times, which change by themselves.
 function lines(part) {
   const pieces = "tr, li, p, dd, h1";
   return [...part.querySelectorAll(pieces)].filter((piece) => !piece.querySelector(pieces)).map((piece) => {
@@ -29,12 +30,12 @@ function lines(part) {
   });
 }
 
-// mark shows for a moment what is new. Nothing moves: the colour ends at once for people who do not want animations.
+// mark highlights new lines for a moment. Nothing moves: the colour ends at once for people who do not want animations.
 function mark(parts, known) {
-  const still = matchMedia("(prefers-reduced-motion: reduce)").matches;
+  const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)").matches;
   const colour = getComputedStyle(document.documentElement).getPropertyValue("--news");
   for (const [text, piece] of parts.flatMap(lines)) {
-    if (!known.has(text)) piece.animate({ backgroundColor: [colour, still ? colour : "transparent"] }, 3000);
+    if (!known.has(text)) piece.animate({ backgroundColor: [colour, reducedMotion ? colour : "transparent"] }, 3000);
   }
 }
 
@@ -47,39 +48,39 @@ function replace(change, next) {
 
 // show replaces the parts of the page that have changed, and leaves those that somebody uses for later.
 function show() {
-  if (news === undefined) return;
+  if (pendingHTML === undefined) return;
   const next = document.createElement("template");
-  next.innerHTML = news;
-  const now = [...live.children], parts = [...next.content.children];
+  next.innerHTML = pendingHTML;
+  const oldParts = [...live.children], parts = [...next.content.children];
   const known = new Set(lines(live).map(([text]) => text));
   const shown = [];
-  let left = false;
-  if (now.length !== parts.length) {
-    left = busy(live, next.content);
-    if (!left) {
+  let postponed = false;
+  if (oldParts.length !== parts.length) {
+    postponed = busy(live, next.content);
+    if (!postponed) {
       replace(() => live.replaceChildren(...parts), next.content);
       shown.push(...parts);
     }
   } else {
     parts.forEach((part, i) => {
-      if (now[i].isEqualNode(part)) return;
-      if (busy(now[i], part)) {
-        left = true;
+      if (oldParts[i].isEqualNode(part)) return;
+      if (busy(oldParts[i], part)) {
+        postponed = true;
         return;
       }
-      replace(() => now[i].replaceWith(part), part);
+      replace(() => oldParts[i].replaceWith(part), part);
       shown.push(part);
     });
   }
   if (!searched) mark(shown, known);
-  if (!left) news = undefined;
+  if (!postponed) pendingHTML = undefined;
 }
 
 const stale = document.getElementById("stale");
 const retryPause = 2000;
 const maxSilence = 75000; // the agent sends something at least every 30 s, unless it is very busy
 let retry; // the timer of the next try
-let heard = new Date(); // when the page was last known to be up to date
+let lastContact = new Date(); // when the page was last known to be up to date
 
 // lost makes the page grey, and says since when.
 function lost(since) {
@@ -88,24 +89,24 @@ function lost(since) {
   stale.hidden = false;
 }
 
-// follow asks for the news at an address, or for none. It tries again by itself: an EventSource gives up for good when a
-// proxy answers with an error, and does not notice a machine that is switched off.
+// follow subscribes to the updates at a URL, or unsubscribes if that is "". It reconnects by itself: an EventSource
+// gives up for good when a proxy answers with an error, and does not notice a machine that is switched off.
 function follow(address) {
   source?.close();
   clearTimeout(retry);
   if (!address) return;
   source = new EventSource(address);
   const later = (pause, action) => { clearTimeout(retry); retry = setTimeout(action, pause); };
-  const watch = () => later(maxSilence, () => { lost(heard); follow(address); });
+  const watch = () => later(maxSilence, () => { lost(lastContact); follow(address); });
   let connected = false;
-  const alive = () => { connected = true; heard = new Date(); stale.hidden = true; watch(); };
+  const alive = () => { connected = true; lastContact = new Date(); stale.hidden = true; watch(); };
   watch();
   source.onopen = alive;
   source.addEventListener("alive", alive);
-  source.onmessage = (event) => { alive(); news = JSON.parse(event.data); show(); searched = false; };
+  source.onmessage = (event) => { alive(); pendingHTML = JSON.parse(event.data); show(); searched = false; };
   source.onerror = () => {
     source.close();
-    lost(connected ? new Date() : heard);
+    lost(connected ? new Date() : lastContact);
     later(retryPause, () => follow(address));
   };
 }
@@ -114,7 +115,7 @@ document.addEventListener("focusout", () => setTimeout(show));
 document.addEventListener("selectionchange", show);
 
 let address = live.dataset.live;
-setTimeout(() => { if (!source && !document.hidden) follow(address); }, 500); // the page has the news of now
+setTimeout(() => { if (!source && !document.hidden) follow(address); }, 500); // no hurry: the page was just rendered
 
 // A page that nobody sees costs the agent nothing, and no connection.
 document.addEventListener("visibilitychange", () => follow(document.hidden ? "" : address));
