@@ -38,26 +38,26 @@ func (p *accessPart) token(slot tokens.Slot) string {
 	return secret
 }
 
-// tokensEvery is how often the agent checks that the servers know its tokens. It also checks when a token changes.
-const tokensEvery = 5 * time.Minute
+// checkTokensEvery is how often the agent checks that the servers know its tokens. It also checks when a token changes.
+const checkTokensEvery = 5 * time.Minute
 
 // open creates the slots for this agent's own tokens, the resolver for the tokens of callers, and the checker.
 func (p *accessPart) open(cfg *config.Config, servers tokens.RPC, agentLog hclog.Logger) {
 	log := agentLog.Named("acl")
 	p.changed = make(chan struct{}, 1)
 	p.slots = tokens.Open(configuredTokens(cfg.ACL), tokens.Options{Dir: cfg.Node.StateDir(), Persist: cfg.ACL.TokenPersistence, Log: log})
-	// ask has the datacenters that the resolver asks about a token. Only this datacenter knows its local tokens.
-	ask := []string{cfg.Node.Datacenter}
+	// The resolver asks this datacenter first, which alone knows its local tokens, and then the primary datacenter.
+	datacentersToAsk := []string{cfg.Node.Datacenter}
 	if cfg.Node.Server {
-		ask = nil // a server finds local tokens in its own state
+		datacentersToAsk = nil // a server finds local tokens in its own state
 	}
 	if cfg.Node.PrimaryDatacenter != cfg.Node.Datacenter {
-		ask = append(ask, cfg.Node.PrimaryDatacenter)
+		datacentersToAsk = append(datacentersToAsk, cfg.Node.PrimaryDatacenter)
 	}
 	p.useReportMode(cfg.ACL)
 	p.resolver = tokens.NewResolver(tokens.ResolverConfig{
-		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Ask: ask, Server: cfg.Node.Server,
-		RPC: servers, Unanswered: undecided, Slots: p.slots,
+		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Ask: datacentersToAsk, Server: cfg.Node.Server,
+		RPC: servers, Unanswered: lacksVerdict, Slots: p.slots,
 		DefaultPolicy: cfg.ACL.DefaultPolicy, DownPolicy: cfg.ACL.DownPolicy,
 		TokenTTL: cfg.ACL.TokenTTL, PolicyTTL: cfg.ACL.PolicyTTL, RoleTTL: cfg.ACL.RoleTTL,
 		Log: log,
@@ -115,8 +115,8 @@ func (a *Agent) isWeakerThanServers(protections members.Protections) bool {
 }
 
 // firesThroughServer reports whether this agent must fire its events through a server, so that the server checks the token. If
-// this agent has ACLs disabled, any server with ACLs counts: a Consul server, or one in report mode, too. Otherwise only servers
-// that announce Enforcing count.
+// this agent has ACLs disabled, it compares itself with all servers that have ACLs, including Consul servers and servers in
+// report mode. Otherwise it compares itself only with servers that announce Enforcing.
 func (a *Agent) firesThroughServer() bool {
 	if !a.cfg.Load().ACL.Enabled {
 		return a.isWeakerThanServers(members.AccessControl) // Consul servers announce only this protection
@@ -124,23 +124,23 @@ func (a *Agent) firesThroughServer() bool {
 	return a.isWeakerThanServers(members.Enforcing)
 }
 
-// mayForceLeave asks the servers whether the token may remove members, if their access control is stricter than this agent's. It
+// authorizeForceLeave asks the servers whether the token may remove members, if their access control is stricter than this agent's. It
 // returns nil if the force-leave may proceed.
 //
-// Unlike firesThroughServer, it counts only servers that announce Enforcing, even if this agent has ACLs disabled. A server in
+// Unlike firesThroughServer, it considers only servers that announce Enforcing, even if this agent has ACLs disabled. A server in
 // report mode would refuse nothing. Consul servers never announce Enforcing, so if all servers run Consul, this agent decides
 // alone.
-func (a *Agent) mayForceLeave(ctx context.Context, token string) error {
+func (a *Agent) authorizeForceLeave(ctx context.Context, token string) error {
 	if !a.isWeakerThanServers(members.Enforcing) {
 		return nil
 	}
 	return acl.AskServers(ctx, a.RPC, a.cfg.Load().Node.Datacenter, token, acl.Operator, acl.Write)
 }
 
-// undecided reports whether err leaves it unknown whether the token is valid. Only an ACL error from a server is a
+// lacksVerdict reports whether err leaves it unknown whether the token is valid. Only an ACL error from a server is a
 // verdict: a server that cannot reach the primary datacenter returns many different errors, and a Consul 1.7 server
 // gives no verdict until it has seen the other servers.
-func undecided(err error) bool {
+func lacksVerdict(err error) bool {
 	if remote := rpc.RemoteError(""); errors.As(err, &remote) {
 		return !wire.RefusedByACLs(err) && !wire.WithoutACLs(err)
 	}
@@ -199,7 +199,7 @@ func (p *accessPart) useReportMode(c config.ACL) {
 }
 
 // TokenFor returns the token that this agent uses for a purpose, and the slot that has it.
-func (a *Agent) TokenFor(slot tokens.Slot) (secret string, from tokens.Slot) {
+func (a *Agent) TokenFor(slot tokens.Slot) (secret string, source tokens.Slot) {
 	return a.access.slots.For(slot)
 }
 

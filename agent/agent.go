@@ -68,7 +68,7 @@ type Options struct {
 // returned.
 type Agent struct {
 	load      func() (*config.Config, error)
-	waits     func()               // see Options.Waits
+	onWait    func()               // see Options.Waits
 	adjustLAN func(*gossip.Config) // see Options.AdjustLAN
 	dataDir   *datadir.Dir
 	nodeID    string
@@ -88,7 +88,7 @@ type Agent struct {
 	directory *members.Directory
 	home      *members.Home               // decides which cluster a client agent uses; nil on servers
 	cluster   func() wire.ClusterIdentity // returns the identity of this agent's cluster
-	servers   servers
+	servers   servers                     // this field and the next two hide whether the agent is a server: see servers.go
 	reports   roleReports
 	role      role
 	registry  *registry.Registry
@@ -108,19 +108,19 @@ type Agent struct {
 	triedJoin atomic.Bool  // each address of retry_join was tried
 	verifying sync.Mutex   // held while VerifyEncryption runs
 	proofs    proof.Latest // the latest results of VerifyEncryption
-	life      lifecycle
+	lifecycle lifecycle
 }
 
 // New locks the data directory, opens the log, loads the TLS certificates and keys, and
 // checks everything that can be checked without binding a port. If it returns an error,
 // the data directory and the log are closed. The metric sinks belong to the process, and stay open.
 func New(cfg *config.Config, o Options) (_ *Agent, err error) {
-	a := &Agent{load: o.Load, waits: o.Waits, adjustLAN: o.AdjustLAN, events: userevents.NewRing()}
+	a := &Agent{load: o.Load, onWait: o.Waits, adjustLAN: o.AdjustLAN, events: userevents.NewRing()}
 	a.announcer = newAnnouncer(a)
 	a.cluster = func() wire.ClusterIdentity { return wire.ClusterIdentity{} }
 	a.servers, a.reports, a.role = remoteServers{a}, clientReports{a}, clientRole{a} // until build has started a server
-	a.life.ended, a.life.stop = context.WithCancelCause(context.Background())
-	a.life.leave = onceError(a.leave)
+	a.lifecycle.stopRequested, a.lifecycle.requestStop = context.WithCancelCause(context.Background())
+	a.lifecycle.leave = runOnce(a.leave)
 	a.cfg.Store(cfg)
 
 	if cfg.Member.Wanted() { // the caller has not called Enroll
@@ -142,7 +142,7 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 			a.log.CloseFailed(err)
 		}
 	}()
-	a.life.log = a.log
+	a.lifecycle.log = a.log
 	// Faults are mistakes in the configuration that do not keep the agent from starting.
 	for _, f := range cfg.Faults {
 		a.log.Error(f)
@@ -208,17 +208,17 @@ func (a *Agent) tlsConfig(cfg *config.Config) tlsutil.Config {
 // everything that it started has stopped.
 func (a *Agent) Start(ctx context.Context) (err error) {
 	cfg := a.cfg.Load()
-	a.life.run, a.life.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	a.life.reload.Lock() // a reload must wait until the parts are running
+	a.lifecycle.ctx, a.lifecycle.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	a.lifecycle.reloadMu.Lock() // a reload must wait until the parts are running
 	defer func() {
-		a.life.halted = err != nil
-		a.life.reload.Unlock()
+		a.lifecycle.halted = err != nil
+		a.lifecycle.reloadMu.Unlock()
 		if err != nil {
 			a.halt()
 			a.log.CloseFailed(err)
 		}
 	}()
-	a.life.Every(telemetry.GaugeInterval, nil, a.metrics.Measure)
+	a.lifecycle.Every(telemetry.GaugeInterval, nil, a.metrics.Measure)
 	if err := a.build(ctx, cfg); err != nil {
 		return err
 	}
@@ -235,17 +235,18 @@ func (a *Agent) Start(ctx context.Context) (err error) {
 // other part, and Raft calls only parts that were created before it.
 func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	auditConfig := audit.Config{
-		Sinks: cfg.Audit, Identify: a.identify, IsSecret: a.isSecret, Changed: a.announcer.soon, Log: a.log.Named("audit"),
+		Sinks: cfg.Audit, Identify: a.identify, IsSecret: a.isSecret, Changed: a.announcer.retagSoon, Log: a.log.Named("audit"),
 	}
 	if a.audit, err = audit.Open(auditConfig); err != nil {
 		return err
 	}
 	// With auto_encrypt, the agent needs its first certificate before it goes on. That may have to wait for the servers.
 	if cfg.AutoEncrypt.TLS {
-		if err := a.autoEncrypt.First(ctx, identitySettings(cfg), a.waits); err != nil {
+		if err := a.autoEncrypt.First(ctx, identitySettings(cfg), a.onWait); err != nil {
 			return err
 		}
 	}
+	// If the servers would refuse cert_file, the agent may fall back to a certificate from auto_encrypt.
 	a.autoEncrypt.TryFallback(ctx, identitySettings(cfg))
 	if a.listeners, err = bindListeners(ctx, cfg, a.log); err != nil {
 		return err
@@ -256,14 +257,14 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	}
 	a.openRouter(cfg)
 	var raftLog *server.RaftLog
-	var local identity.Server // nil on clients
+	var ownServer identity.Server // nil on clients
 	if cfg.Node.Server {
 		// Detect a bad Raft log before this server announces itself in gossip.
 		if raftLog, err = server.OpenLog(a.partsForServer(), serverSettings(cfg)); err != nil {
 			return err
 		}
 		defer func() {
-			if local == nil { // no server was started; a server closes the log itself when it stops
+			if ownServer == nil { // no server was started; a server closes the log itself when it stops
 				raftLog.Close()
 			}
 		}()
@@ -278,7 +279,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 		Datacenter: cfg.Node.Datacenter, NodeID: a.nodeID, LAN: a.lan, LeftAt: a.lan.LeftAt, Router: a.router, Conns: a.conns,
 		Home: a.home, Cluster: a.cluster,
 		NeedsACLs: cfg.ACL.Enabled && !cfg.Node.Server,
-		Remote:    func() []serf.Member { return append(a.Members(true), a.areas.Members()...) },
+		Remote:    func() []serf.Member { return append(a.Members(inWANPool), a.areas.Members()...) },
 	})
 	a.openViews(cfg)
 	gather := encryption.Config{Node: a.lan.LocalMember().Name, LAN: a.lan, Self: a.encryptionReport, Log: a.log.Named("encryption")}
@@ -290,11 +291,11 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 		return err
 	}
 	if cfg.Node.Server {
-		if local, err = a.startServer(cfg, raftLog); err != nil {
+		if ownServer, err = a.startServer(cfg, raftLog); err != nil {
 			return err
 		}
 	}
-	a.identity = a.newKeeper(local)
+	a.identity = a.newKeeper(ownServer)
 	if err := a.newAPIs(cfg); err != nil {
 		return err
 	}
@@ -333,27 +334,27 @@ func (a *Agent) openRouter(cfg *config.Config) {
 // everything.
 func (a *Agent) runParts(cfg *config.Config) {
 	a.watchPools()
-	a.life.Go("questions about tokens", a.access.resolver.Run)
+	a.lifecycle.Go("questions about tokens", a.access.resolver.Run)
 	a.role.run()
 	a.serveAPIs()
-	a.dns.serve(&a.life)
+	a.dns.serve(&a.lifecycle)
 	if d := a.metrics.Dogstatsd; d != nil {
-		a.life.Go("dogstatsd", d.Run)
+		a.lifecycle.Go("dogstatsd", d.Run)
 	}
-	a.life.Every(recheckEvery, nil, a.closeRefused)
-	a.life.Go("expiry warnings", a.tls.WatchExpiry)
-	a.life.Go("identity", a.identity.Run)
-	a.life.Every(outdatedCheck, nil, a.identity.FollowCAs(a.api.OutdateLeaves))
-	a.life.Go("address of calls", a.announcer.callsFrom.follow)
-	a.life.Every(encryptionEvery, a.announcer.now, a.announcer.updater())
-	a.life.Go("encryption for the web pages", a.gatherer.Run)
-	a.life.Go("services and checks", a.registry.Run)
-	a.life.Go("watches", a.watches.Run)
+	a.lifecycle.Every(recheckEvery, nil, a.closeRefused)
+	a.lifecycle.Go("expiry warnings", a.tls.WatchExpiry)
+	a.lifecycle.Go("identity", a.identity.Run)
+	a.lifecycle.Every(checkServiceCertsEvery, nil, a.identity.FollowCAs(a.api.OutdateLeaves))
+	a.lifecycle.Go("address of calls", a.announcer.callsFrom.follow)
+	a.lifecycle.Every(retagEvery, a.announcer.retagRequested, a.announcer.updater())
+	a.lifecycle.Go("encryption for the web pages", a.gatherer.Run)
+	a.lifecycle.Go("services and checks", a.registry.Run)
+	a.lifecycle.Go("watches", a.watches.Run)
 	if cfg.ACL.Enabled {
-		a.life.Every(tokensEvery, a.access.changed, func() { a.access.checker.Check(a.life.run) })
+		a.lifecycle.Every(checkTokensEvery, a.access.changed, func() { a.access.checker.Check(a.lifecycle.ctx) })
 	}
 	if !cfg.HTTP.DisableCoordinates {
-		a.life.Go("coordinates", a.sendCoordinates)
+		a.lifecycle.Go("coordinates", a.sendCoordinates)
 	}
 	a.join(cfg)
 }
@@ -368,7 +369,7 @@ func (a *Agent) join(cfg *config.Config) {
 		}
 		hasTargets := len(o.Addrs) > 0 || o.Find != nil
 		if pool != nil && hasTargets {
-			a.life.Go(name, func(ctx context.Context) error { return pool.RetryJoin(ctx, o) })
+			a.lifecycle.Go(name, func(ctx context.Context) error { return pool.RetryJoin(ctx, o) })
 		}
 	}
 	retry("retry_join", a.lan, j.CloudLAN, gossip.RetryOptions{
@@ -376,10 +377,10 @@ func (a *Agent) join(cfg *config.Config) {
 	})
 	retry("retry_join_wan", a.wan, j.CloudWAN, gossip.RetryOptions{Addrs: j.RetryWAN, Interval: j.RetryIntervalWAN, Max: j.RetryMaxWAN})
 	if a.wan != nil {
-		a.life.Go("WAN flood", func(ctx context.Context) error { return gossip.Flood(ctx, a.lan, a.wan) })
+		a.lifecycle.Go("WAN flood", func(ctx context.Context) error { return gossip.Flood(ctx, a.lan, a.wan) })
 	}
-	a.life.Go("router", a.router.Run)
+	a.lifecycle.Go("router", a.router.Run)
 	if cfg.RunTime.AutoReload && a.load != nil {
-		a.life.Every(autoReloadEvery, nil, a.autoReload(time.Now))
+		a.lifecycle.Every(autoReloadEvery, nil, a.autoReload(time.Now))
 	}
 }

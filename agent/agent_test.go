@@ -19,7 +19,7 @@ import (
 func TestLeaveOutlivesItsCaller(t *testing.T) {
 	begun, finish := make(chan struct{}), make(chan struct{})
 	var ended error
-	leave := onceError(func(ctx context.Context) error {
+	leave := runOnce(func(ctx context.Context) error {
 		close(begun)
 		select {
 		case <-finish:
@@ -49,7 +49,7 @@ func TestEveryEnds(t *testing.T) {
 		for range 20 {
 			ctx, cancel := context.WithCancel(t.Context())
 			calls := 0
-			life := lifecycle{run: ctx}
+			life := lifecycle{ctx: ctx}
 			life.Every(time.Second, nil, func() {
 				calls++
 				time.Sleep(3 * time.Second)

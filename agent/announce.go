@@ -22,27 +22,27 @@ import (
 // announcer keeps this agent's gossip tags up to date. Among other things, the tags have the agent's posture: how strictly it
 // encrypts gossip and RPC (see tlsutil.Posture).
 type announcer struct {
-	a            *Agent
-	now          chan struct{} // signaled to update the tags at once
-	callsFrom    *callerAddrs  // the source addresses of this agent's calls; see calleraddr.go
-	warnedNoRoom atomic.Bool   // the warning that the posture does not fit into the tags was logged
-	lanSize      atomic.Int64  // size of the LAN pool at the last update
-	adoptionKey  identity.AdoptionKey
+	a              *Agent
+	retagRequested chan struct{} // signaled to update the tags at once
+	callsFrom      *callerAddrs  // the source addresses of this agent's calls; see calleraddr.go
+	warnedNoRoom   atomic.Bool   // the warning that the posture does not fit into the tags was logged
+	lanSize        atomic.Int64  // size of the LAN pool at the last update
+	adoptionKey    identity.AdoptionKey
 
 	mu       sync.Mutex // held while the tags change; guards schedule
 	schedule members.TagSchedule
 }
 
 func newAnnouncer(a *Agent) *announcer {
-	return &announcer{a: a, now: make(chan struct{}, 1), callsFrom: &callerAddrs{a: a, started: time.Now()}}
+	return &announcer{a: a, retagRequested: make(chan struct{}, 1), callsFrom: &callerAddrs{a: a, started: time.Now()}}
 }
 
-// encryptionEvery is how often this agent updates the posture in its gossip tags. It can
-// change without a reload, for example when the agent accepts plaintext.
-const encryptionEvery = 5 * time.Second
+// retagEvery is how often this agent updates the posture in its gossip tags. The posture can change without a reload, for example
+// when the agent accepts plaintext.
+const retagEvery = 5 * time.Second
 
-// soon requests an immediate retag. It does not wait for the update.
-func (n *announcer) soon() { signal(n.now) }
+// retagSoon requests an immediate retag. It does not wait for the update.
+func (n *announcer) retagSoon() { signal(n.retagRequested) }
 
 // updater returns a function that brings the posture in the gossip tags and the
 // metrics up to date.
@@ -51,7 +51,7 @@ func (n *announcer) updater() func() {
 	return func() {
 		n.a.tls.MeasureExpiry()
 		err := n.retag(n.a.cfg.Load())
-		if err != nil && !failedLastTime && n.a.life.run.Err() == nil {
+		if err != nil && !failedLastTime && n.a.lifecycle.ctx.Err() == nil {
 			n.a.log.Warn("could not update the gossip tags, so other agents see the old encryption of this one", "error", err)
 		}
 		failedLastTime = err != nil
@@ -92,7 +92,7 @@ func (n *announcer) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
 // areaTags returns what this server announces in its network areas.
 func (n *announcer) areaTags() members.Tags {
 	tags := n.tags(n.a.cfg.Load(), gossip.Area)
-	tags.Encryption = n.a.encryptionSummary(true) // the same as in the WAN pool
+	tags.Encryption = n.a.encryptionSummary(inWANPool) // areas announce the same as the WAN pool
 	return tags
 }
 
@@ -101,7 +101,7 @@ func (n *announcer) areaTags() members.Tags {
 func (n *announcer) retag(cfg *config.Config) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.a.life.run.Err() != nil {
+	if n.a.lifecycle.ctx.Err() != nil {
 		return nil // the agent stops, and SetTags would wait for pools that send nothing any more
 	}
 	report := n.a.encryptionParts().Brief()
@@ -142,8 +142,8 @@ func (n *announcer) retag(cfg *config.Config) error {
 // replaceTags returns the tags to announce in place of the current tags. If the operator's own tags leave no room
 // for the encryption posture, it logs a warning once.
 func (n *announcer) replaceTags(current map[string]string, tags members.Tags) map[string]string {
-	next, full := tags.Replace(current)
-	if full && !n.warnedNoRoom.Swap(true) {
+	next, postureDoesNotFit := tags.Replace(current)
+	if postureDoesNotFit && !n.warnedNoRoom.Swap(true) {
 		n.a.log.Warn("the gossip tags have no room for this agent's encryption posture, so other agents do not see it",
 			"tag", members.EncryptionTag)
 	}

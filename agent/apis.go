@@ -63,7 +63,8 @@ func (a *Agent) apiConfig(cfg *config.Config) httpapi.Config {
 	}
 }
 
-// socketOwners returns the user and the group that get rights from unix_sockets. With access control there are none: their tokens decide.
+// socketOwners returns the user and the group that get rights from unix_sockets. With access control, the result is empty,
+// because only tokens give rights then.
 func socketOwners(cfg *config.Config) peercred.SocketOwners {
 	if cfg.ACL.Enabled {
 		return peercred.SocketOwners{}
@@ -87,7 +88,8 @@ func (a *Agent) newAPIs(cfg *config.Config) (err error) {
 	if a.views != nil { // an interface with a nil pointer would not be nil
 		ac.Views = a.views
 	}
-	if ac.PagesPath = cfg.HTTP.UIPath; ac.PagesPath != "" {
+	ac.PagesPath = cfg.HTTP.UIPath
+	if ac.PagesPath != "" {
 		pages := ui.New(ui.Config{
 			// The pages are a part of the API, and call it.
 			API:  http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { a.api.Handler().ServeHTTP(w, r) }),
@@ -130,6 +132,6 @@ func (a *Agent) serveAPIs() {
 		a.serveAPI(ln)
 	}
 	for _, ln := range a.listeners.ofKind(listenLocalRPC) {
-		a.life.Go(string(listenLocalRPC), func(ctx context.Context) error { return a.localRPC.Serve(ctx, ln) })
+		a.lifecycle.Go(string(listenLocalRPC), func(ctx context.Context) error { return a.localRPC.Serve(ctx, ln) })
 	}
 }

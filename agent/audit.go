@@ -11,33 +11,34 @@ import (
 // identifyTimeout is how long a request waits for the servers to identify its token for the audit log.
 const identifyTimeout = time.Second
 
-// identify implements audit.Config.Identify. It returns the token that has a secret, or false if the token is unknown. It uses
-// cached knowledge, however old, because the result only names the caller in the audit log. It asks the servers only if nothing
-// is cached and wait is true.
-func (a *Agent) identify(ctx context.Context, secret string, wait bool) (audit.Token, bool) {
+// identify implements audit.Config.Identify. It returns the token that has the given secret, or false if the token is unknown. It
+// uses cached knowledge, however old, because the result only names the caller in the audit log. It asks the servers only if
+// nothing is cached and mayAskServers is true.
+func (a *Agent) identify(ctx context.Context, secret string, mayAskServers bool) (audit.Token, bool) {
 	if !a.cfg.Load().ACL.Enabled {
 		return audit.Token{}, true
 	}
-	c := a.servers.Known(secret)
-	if c == nil || c.Unknown { // the cached permissions may have expired, or the servers may be unreachable
-		c = cmp.Or(a.access.resolver.Last(secret), c)
+	caller := a.servers.Known(secret)    // never blocks
+	if caller == nil || caller.Unknown { // the cached permissions may have expired, or the servers may be unreachable
+		caller = cmp.Or(a.access.resolver.Last(secret), caller)
 	}
-	unresolved := c == nil || c.Unknown
+	unresolved := caller == nil || caller.Unknown
 	if secret == "" && unresolved {
 		return audit.Anonymous, true
 	}
-	if c == nil && wait {
+	if caller == nil && mayAskServers {
 		ctx, cancel := context.WithTimeout(ctx, identifyTimeout)
 		defer cancel()
-		c, _ = a.Authorize(ctx, secret) // the request itself reports the error
+		caller, _ = a.Authorize(ctx, secret) // the request itself reports the error
 	}
-	if c == nil || c.Unknown {
+	if caller == nil || caller.Unknown {
 		return audit.Token{}, false
 	}
-	return audit.Token{Accessor: c.Accessor, Description: c.Description, Created: c.Created}, true
+	return audit.Token{Accessor: caller.Accessor, Description: caller.Description, Created: caller.Created}, true
 }
 
-// isSecret implements audit.Config.IsSecret. It asks no server, so a client agent knows only the tokens that it has seen.
+// isSecret implements audit.Config.IsSecret. It reports whether text is the secret of a token. It asks no server, so a client
+// agent knows only the tokens that it has seen.
 func (a *Agent) isSecret(text string) bool {
 	if local, ok := a.servers.(localServer); ok {
 		if _, token := local.State().ACLTokenBySecret(nil, text); token != nil {

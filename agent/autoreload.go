@@ -75,26 +75,26 @@ const (
 // behind.
 func (a *Agent) autoReload(clock func() time.Time) func() {
 	loaded := watchedFiles(a.cfg.Load())
-	last := loaded
-	var pause time.Duration // backoff after the last reload; 0 if it succeeded
+	previous := loaded
+	var backoff time.Duration // backoff after the last reload; 0 if it succeeded
 	var lastAttempt time.Time
 	return func() {
 		current := watchedFiles(a.cfg.Load())
-		settled := maps.Equal(current, last)
-		last = current
+		settled := maps.Equal(current, previous)
+		previous = current
 		switch {
 		case !settled:
 			return
 		case !maps.Equal(current, loaded):
 			a.log.Info("configuration or certificate files have changed")
-			pause = 0
-		case pause == 0 || clock().Sub(lastAttempt) < pause: // no file has changed, and no retry is due
+			backoff = 0
+		case backoff == 0 || clock().Sub(lastAttempt) < backoff: // no file has changed, and no retry is due
 			return
 		}
-		if _, err := a.Reload(a.life.run, wire.ReloadRequest{}); err != nil { // Reload has logged it
-			pause = min(max(2*pause, firstReloadPause), longestReloadPause)
+		if _, err := a.Reload(a.lifecycle.ctx, wire.ReloadRequest{}); err != nil { // Reload has logged it
+			backoff = min(max(2*backoff, firstReloadPause), longestReloadPause)
 		} else {
-			pause = 0
+			backoff = 0
 		}
 		loaded, lastAttempt = watchedFiles(a.cfg.Load()), clock()
 		// The new configuration may name other files. Known files keep their state from before the reload, so that a change
@@ -104,6 +104,6 @@ func (a *Agent) autoReload(clock func() time.Time) func() {
 				loaded[path] = before
 			}
 		}
-		last = loaded
+		previous = loaded
 	}
 }

@@ -23,6 +23,12 @@ import (
 // This file has the methods that both the HTTP API and the local RPC call, so that a command gives the same answer over
 // either.
 
+// Values for the parameters with the name wan.
+const (
+	inLANPool = false
+	inWANPool = true
+)
+
 // errNoWAN is returned for a WAN request if this agent is not in a WAN pool.
 var errNoWAN = errors.New("this agent is not in a WAN pool: only servers are, and only where ports.serf_wan is on")
 
@@ -67,7 +73,7 @@ func (a *Agent) Join(ctx context.Context, addrs []string, wan bool) (int, error)
 			return 0, errors.New(`an address has no "=": a query for a cloud belongs in retry_join`)
 		}
 	}
-	n, failed := pool.Join(ctx, addrs)
+	joined, failed := pool.Join(ctx, addrs)
 	var errs []error
 	kind := gossip.LAN
 	if wan {
@@ -79,21 +85,21 @@ func (a *Agent) Join(ctx context.Context, addrs []string, wan bool) (int, error)
 		a.log.Warn("join failed", "pool", kind, "addr", wire.Redact(f.Addr), "error", wire.RedactIf(f.Err.Error(), isFromCaller))
 		errs = append(errs, fmt.Errorf("%s: %w", f.Addr, f.Err))
 	}
-	return n, errors.Join(errs...)
+	return joined, errors.Join(errs...)
 }
 
 // ForceLeave marks a failed member as left. With prune, it also removes the member from the list. Unless wan is set, it
 // also asks the leader to remove its own records of the node. If neither gossip nor the leader knows the node, the
 // error has the text that existing clients expect.
 func (a *Agent) ForceLeave(ctx context.Context, token, node string, prune, wan bool) error {
-	if err := a.mayForceLeave(ctx, token); err != nil {
+	if err := a.authorizeForceLeave(ctx, token); err != nil {
 		return err
 	}
 	// With wan, only the WAN pool is changed. Without it, a server changes both pools, and adds the datacenter to the name for
 	// the WAN pool.
 	pools := []*gossip.Pool{a.lan}
 	if wan {
-		pool, err := a.pool(true)
+		pool, err := a.pool(inWANPool)
 		if err != nil {
 			return err
 		}
@@ -118,7 +124,7 @@ func (a *Agent) ForceLeave(ctx context.Context, token, node string, prune, wan b
 		}
 	}
 	if !wan {
-		known, err := a.forceLeaveAtLeader(ctx, token, node)
+		knownToLeader, err := a.forceLeaveAtLeader(ctx, token, node)
 		switch {
 		case err != nil && !found:
 			return fmt.Errorf("agent: No node found with name '%s' in gossip, and the servers did not remove it: %w", node, err)
@@ -126,7 +132,7 @@ func (a *Agent) ForceLeave(ctx context.Context, token, node string, prune, wan b
 			a.log.Warn("the leader has not heard of a force-leave: repeat it if lictor health still shows the node",
 				"node", node, "error", err)
 		}
-		found = found || known
+		found = found || knownToLeader
 	}
 	if !found {
 		return fmt.Errorf("agent: No node found with name '%s'", node)
@@ -178,8 +184,8 @@ func (a *Agent) RPC(ctx context.Context, method string, args, reply any) error {
 }
 
 // Snapshot saves or restores the state of a datacenter. For a save, the result has the archive, which the caller must close.
-func (a *Agent) Snapshot(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
-	return a.servers.Snapshot(ctx, req, in)
+func (a *Agent) Snapshot(ctx context.Context, req *wire.SnapshotRequest, archive io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
+	return a.servers.Snapshot(ctx, req, archive)
 }
 
 // ImportCA makes a CA of the operator the one that signs new certificates. It returns an error on a client agent.
@@ -190,19 +196,20 @@ func (a *Agent) ImportCA(ctx context.Context, ca []byte, caller wire.WriteReques
 // FireEvent sends a user event to a datacenter and sets its ID. An empty dc means this agent's own datacenter, for
 // which the caller must have authorized the token. Another datacenter authorizes the token itself.
 func (a *Agent) FireEvent(ctx context.Context, dc, token string, ev *wire.UserEvent) error {
-	blob, err := userevents.Encode(ev)
+	payload, err := userevents.Encode(ev)
 	if err != nil {
 		return err
 	}
-	own := a.cfg.Load().Node.Datacenter
-	dc = cmp.Or(dc, own)
-	if dc == own && !a.firesThroughServer() {
-		if err := a.lan.UserEvent(wire.EventPrefix+ev.Name, blob, false); err != nil {
+	ownDC := a.cfg.Load().Node.Datacenter
+	dc = cmp.Or(dc, ownDC)
+	if dc == ownDC && !a.firesThroughServer() {
+		const coalesce = false
+		if err := a.lan.UserEvent(wire.EventPrefix+ev.Name, payload, coalesce); err != nil {
 			return fmt.Errorf("error broadcasting event: %w", err)
 		}
 		return nil
 	}
-	req := &wire.EventFireRequest{Datacenter: dc, Name: ev.Name, Payload: blob,
+	req := &wire.EventFireRequest{Datacenter: dc, Name: ev.Name, Payload: payload,
 		QueryOptions: wire.QueryOptions{AllowStale: true, Token: token}}
 	return a.RPC(ctx, wire.MethodInternalEventFire, req, &wire.EventFireResponse{})
 }
@@ -250,7 +257,7 @@ func (a *Agent) info() wire.NodeStatus {
 		Address:    a.lan.LocalMember().Addr.String(),
 		Build:      version.Tag(),
 		Server:     cfg.Node.Server,
-		Place:      wire.PlaceStays,
+		Place:      wire.PlaceStays, // the agent is not leaving the cluster
 		GossipLAN:  a.lan.Posture().String(),
 		RPC:        settings.Posture().String(),
 	}

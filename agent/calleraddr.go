@@ -30,10 +30,10 @@ const (
 	// maxCallerAddrs is how many addresses the agent announces in a pool. A new one replaces the oldest.
 	maxCallerAddrs = 6
 
-	// introduction is how long gossip may need to bring a new address to all servers. During that time, a refused call
-	// is retried after introductionPause.
-	introduction      = 5 * time.Second
-	introductionPause = 50 * time.Millisecond
+	// announcementSpreadTime is how long gossip may need to bring a new address to all servers. During that time, a refused call
+	// is retried after refusedCallPause.
+	announcementSpreadTime = 5 * time.Second
+	refusedCallPause       = 50 * time.Millisecond
 )
 
 // callerAddr is a source address of this agent's calls that differs from its advertised address.
@@ -68,21 +68,23 @@ func (c *callerAddrs) announced(remote bool) (addrs []netip.Addr) {
 // Introduce implements rpc.Introducer. It is called after a server has refused a call from an unknown caller. It announces the
 // source address that this server sees, and reports whether the call should be retried.
 func (c *callerAddrs) Introduce(ctx context.Context, server rpc.Target) bool {
-	since, err := c.ask(ctx, server)
-	return err == nil && awaitIntroduction(ctx, since)
+	announcedAt, err := c.ask(ctx, server)
+	return err == nil && pauseIfSpreading(ctx, announcedAt)
 }
 
-// starting reports whether to retry a refused call because the agent has just started and the servers may not know it
+// pauseIfJustStarted reports whether to retry a refused call because the agent has just started and the servers may not know it
 // yet. It pauses before it returns true.
-func (c *callerAddrs) starting(ctx context.Context) bool { return awaitIntroduction(ctx, c.started) }
+func (c *callerAddrs) pauseIfJustStarted(ctx context.Context) bool {
+	return pauseIfSpreading(ctx, c.started)
+}
 
-// awaitIntroduction reports whether an announcement made at the time since may still be spreading through gossip. If
-// so, it pauses for introductionPause first. It returns false if ctx ends.
-func awaitIntroduction(ctx context.Context, since time.Time) bool {
-	if time.Since(since) > introduction {
+// pauseIfSpreading reports whether an announcement made at announcedAt may still be spreading through gossip. If
+// so, it pauses for refusedCallPause first. It returns false if ctx ends.
+func pauseIfSpreading(ctx context.Context, announcedAt time.Time) bool {
+	if time.Since(announcedAt) > announcementSpreadTime {
 		return false
 	}
-	return sleep.For(ctx, introductionPause)
+	return sleep.For(ctx, refusedCallPause)
 }
 
 // follow keeps the addresses up to date. It returns when ctx ends.
@@ -125,7 +127,7 @@ func (c *callerAddrs) confirm(ctx context.Context) {
 // ask asks a server for the source address of this agent's calls, and records the answer. The zero Target means any
 // server of this datacenter. ask returns the time at which the agent began to announce that address, or the zero time
 // if it is the advertised address.
-func (c *callerAddrs) ask(ctx context.Context, server rpc.Target) (since time.Time, err error) {
+func (c *callerAddrs) ask(ctx context.Context, server rpc.Target) (announcedAt time.Time, err error) {
 	var text string
 	if server.Addr == "" {
 		err = c.a.servers.askCallerAddr(ctx, &text)
@@ -133,16 +135,17 @@ func (c *callerAddrs) ask(ctx context.Context, server rpc.Target) (since time.Ti
 		err = c.a.conns.Call(ctx, server, wire.MethodStatusCallerAddress, &wire.Empty{}, &text)
 	}
 	if err != nil {
-		return since, err
+		return time.Time{}, err
 	}
 	addr, err := netip.ParseAddr(text)
 	if err != nil {
-		return since, err
+		return time.Time{}, err
 	}
 	cfg := c.a.cfg.Load()
 	seen := callerAddr{addr: addr.Unmap().WithZone(""), seenBy: server, since: time.Now()}
 	advertised := cfg.Network.AdvertiseLAN
-	if seen.remote = server.Addr != "" && server.Datacenter != cfg.Node.Datacenter; seen.remote {
+	seen.remote = server.Addr != "" && server.Datacenter != cfg.Node.Datacenter
+	if seen.remote {
 		advertised = cfg.Network.AdvertiseWAN
 	}
 	if seen.addr == advertised.Unmap() {
@@ -154,18 +157,18 @@ func (c *callerAddrs) ask(ctx context.Context, server rpc.Target) (since time.Ti
 // record replaces the address that the server seen.seenBy reported earlier, and updates the gossip tags. seen.addr is
 // zero if there is nothing to announce for that server. record returns the time at which the agent began to announce
 // the address, or the zero time.
-func (c *callerAddrs) record(seen callerAddr) (since time.Time) {
+func (c *callerAddrs) record(seen callerAddr) (announcedAt time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	before := len(c.list)
 	c.list = slices.DeleteFunc(c.list, func(known callerAddr) bool { return known.seenBy == seen.seenBy && known.addr != seen.addr })
 	if len(c.list) < before {
-		c.a.announcer.soon()
+		c.a.announcer.retagSoon()
 	}
 	if !seen.addr.IsValid() {
 		return time.Time{}
 	}
-	var samePool []int
+	var samePool []int // indexes in c.list
 	for i, known := range c.list {
 		if known.remote != seen.remote {
 			continue
@@ -181,6 +184,6 @@ func (c *callerAddrs) record(seen callerAddr) (since time.Time) {
 	c.list = append(c.list, seen)
 	c.a.log.Info("calls of this agent reach the servers from another address than the one that it advertises, so it announces both",
 		"address", seen.addr, "other_datacenter", seen.remote)
-	c.a.announcer.soon()
+	c.a.announcer.retagSoon()
 	return seen.since
 }

@@ -26,7 +26,7 @@ const (
 )
 
 func (r clientRole) run() {
-	r.a.life.Every(sendUsesEvery, nil, r.sendUses)
+	r.a.lifecycle.Every(sendUsesEvery, nil, r.sendUses)
 	r.a.followHomeCluster()
 }
 
@@ -36,7 +36,7 @@ func (r clientRole) sendUses() {
 	unsent := r.a.access.report.Take()
 	for len(unsent) > 0 {
 		batch := unsent[:min(len(unsent), maxUsesSent)]
-		if err := r.a.servers.Call(r.a.life.run, wire.MethodACLObserved, &wire.ACLObservedRequest{Uses: batch}, &wire.Empty{}); err != nil {
+		if err := r.a.servers.Call(r.a.lifecycle.ctx, wire.MethodACLObserved, &wire.ACLObservedRequest{Uses: batch}, &wire.Empty{}); err != nil {
 			r.a.log.Debug("could not send the report about tokens to the servers, will retry", "error", err)
 			r.a.access.report.Add(unsent...)
 			return
@@ -60,9 +60,9 @@ func (r clientRole) Notice(ev serf.Event) {
 		return
 	}
 	r.a.router.ExpectBusyServers()
-	r.a.life.tasks.Go(func() {
-		err := r.a.gatherer.Deliver(r.a.life.run, statement.Round, func() error {
-			ctx, cancel := context.WithTimeout(r.a.life.run, statementTimeout)
+	r.a.lifecycle.tasks.Go(func() {
+		err := r.a.gatherer.Deliver(r.a.lifecycle.ctx, statement.Round, func() error {
+			ctx, cancel := context.WithTimeout(r.a.lifecycle.ctx, statementTimeout)
 			defer cancel()
 			statement.Report.Inventory = r.a.inventory()
 			return r.a.router.Call(ctx, wire.MethodInternalStateEncryption, &statement, nil, rpc.CallOptions{})

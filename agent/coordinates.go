@@ -10,25 +10,25 @@ import (
 	"lictor/rpc/wire"
 )
 
-// coordinateFirst is the shortest delay before an agent first reports its coordinate.
-const coordinateFirst = time.Second
+// firstCoordinateDelay is the shortest delay before an agent first reports its coordinate.
+const firstCoordinateDelay = time.Second
 
 // sendCoordinates sends this agent's network coordinate to the servers until ctx ends. It
 // does so at the configured interval, or less often in a large cluster, so that the whole
 // cluster keeps to the configured rate. It does not retry a failed report, because the
 // next one follows soon.
 func (a *Agent) sendCoordinates(ctx context.Context) error {
-	h, warnedOfACLs := a.cfg.Load().HTTP, false
-	for minInterval := coordinateFirst; ; minInterval = h.CoordinateInterval {
-		if !awaitTurn(ctx, minInterval, h.CoordinateRate, a.lan.NumAlive) {
+	httpCfg, warnedOfACLs := a.cfg.Load().HTTP, false
+	for minInterval := firstCoordinateDelay; ; minInterval = httpCfg.CoordinateInterval {
+		if !awaitTurn(ctx, minInterval, httpCfg.CoordinateRate, a.lan.NumAlive) {
 			return nil
 		}
 		cfg := a.cfg.Load()
-		c, ok := a.lan.Coordinate(cfg.Node.Name)
+		coord, ok := a.lan.Coordinate(cfg.Node.Name)
 		if !ok {
 			continue
 		}
-		req := &wire.CoordinateUpdateRequest{Datacenter: cfg.Node.Datacenter, Node: cfg.Node.Name, Coord: c}
+		req := &wire.CoordinateUpdateRequest{Datacenter: cfg.Node.Datacenter, Node: cfg.Node.Name, Coord: coord}
 		req.Token, _ = a.TokenFor(tokens.Agent)
 		err := a.RPC(ctx, wire.MethodCoordinateUpdate, req, &wire.Empty{})
 		denied := wire.RefusedByACLs(err)
@@ -45,18 +45,18 @@ func (a *Agent) sendCoordinates(ctx context.Context) error {
 	}
 }
 
-// awaitTurn waits for one to two intervals, and returns false if ctx ends first. The interval is agents()/rate seconds,
+// awaitTurn waits for one to two intervals, and returns false if ctx ends first. The interval is countAgents()/rate seconds,
 // so that the whole cluster sends at most rate reports per second, but not shorter than minInterval. It is recomputed after
 // each wait, because an agent that has just started knows no other members yet.
-func awaitTurn(ctx context.Context, minInterval time.Duration, rate float64, agents func() int) bool {
+func awaitTurn(ctx context.Context, minInterval time.Duration, rate float64, countAgents func() int) bool {
 	begun, intervals := time.Now(), 1+rand.Float64()
 	for {
-		interval := max(minInterval.Seconds(), float64(agents())/rate)
-		left := time.Duration(intervals*interval*float64(time.Second)) - time.Since(begun)
-		if left <= 0 {
+		interval := max(minInterval.Seconds(), float64(countAgents())/rate)
+		remaining := time.Duration(intervals*interval*float64(time.Second)) - time.Since(begun)
+		if remaining <= 0 {
 			return true
 		}
-		if !sleep.For(ctx, left) {
+		if !sleep.For(ctx, remaining) {
 			return false
 		}
 	}

@@ -143,7 +143,8 @@ func tcpAddr(ip string, port int) string { return "tcp://" + net.JoinHostPort(ip
 func listenURLs(scheme string, addrs []string) []string {
 	out := make([]string, len(addrs))
 	for i, addr := range addrs {
-		if out[i] = addr; !strings.Contains(addr, "://") {
+		out[i] = addr
+		if !strings.Contains(addr, "://") {
 			out[i] = scheme + addr
 		}
 	}

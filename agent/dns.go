@@ -64,13 +64,13 @@ func (a *Agent) newDNS(cfg *config.Config) (err error) {
 	return err
 }
 
-func (d dnsPart) serve(life *lifecycle) {
+func (d dnsPart) serve(tasks *lifecycle) {
 	if d.server == nil {
 		return
 	}
-	life.Go("DNS cache", d.server.Run)
+	tasks.Go("DNS cache", d.server.Run)
 	for _, l := range d.listeners {
-		life.Go("DNS", func(ctx context.Context) error { return d.server.Serve(ctx, l) })
+		tasks.Go("DNS", func(ctx context.Context) error { return d.server.Serve(ctx, l) })
 	}
 }
 
@@ -90,7 +90,7 @@ func (d dnsSource) RPC(ctx context.Context, method string, args, reply any) erro
 	if r, ok := args.(wire.WithToken); ok {
 		r.SetToken(d.a.access.token(tokens.DNS))
 	}
-	if viewedForDNS(ctx, d.a.views, method, args, reply) {
+	if answerDNSFromView(ctx, d.a.views, method, args, reply) {
 		return nil
 	}
 	if d.a.servers.noneKnown() {

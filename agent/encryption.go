@@ -69,26 +69,26 @@ const (
 )
 
 // Encryption returns how agents encrypt their traffic, and a verdict on the cluster. req selects one datacenter or all
-// reachable datacenters. With self, the result covers only this agent. If no server answers, a client agent queries the
+// reachable datacenters. With selfOnly, the result covers only this agent. If no server answers, a client agent queries the
 // agents of its own datacenter directly, and marks the other datacenters as unreachable. Encryption returns an error
 // only if no query was possible.
-func (a *Agent) Encryption(ctx context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error) {
+func (a *Agent) Encryption(ctx context.Context, req wire.EncryptionRequest, selfOnly bool) (*wire.EncryptionStatus, error) {
 	reply := &wire.EncryptionStatus{}
-	if self {
+	if selfOnly {
 		reply.Rows = []wire.EncryptionRow{a.gatherer.Self()}
 		reply.Verdict = encryption.Judge(reply.Rows, time.Now())
 		return reply, nil
 	}
 	// Ask for the progress of "lictor secure" in the background, while the reports are collected.
-	progress, stop := context.WithCancel(ctx)
-	defer stop()
-	secure := make(chan []wire.SecureSummary, 1)
-	go func() { secure <- a.secureProgress(progress, &req) }()
+	progressCtx, cancelProgress := context.WithCancel(ctx)
+	defer cancelProgress()
+	progress := make(chan []wire.SecureSummary, 1)
+	go func() { progress <- a.secureProgress(progressCtx, &req) }()
 	if err := a.servers.askEncryption(ctx, &req, reply); err != nil {
 		return nil, err
 	}
-	defer time.AfterFunc(secureGrace, stop).Stop() // wait at most secureGrace for the progress
-	reply.Secure = <-secure
+	defer time.AfterFunc(secureGrace, cancelProgress).Stop() // wait at most secureGrace for the progress
+	reply.Secure = <-progress
 	reply.Verdict = encryption.JudgeSecured(reply.Rows, reply.Secure, time.Now())
 	return reply, nil
 }
@@ -97,15 +97,16 @@ func (a *Agent) Encryption(ctx context.Context, req wire.EncryptionRequest, self
 // if the leader does not answer.
 func (a *Agent) secureProgress(ctx context.Context, req *wire.EncryptionRequest) []wire.SecureSummary {
 	var status wire.SecureStatus
-	ask := &wire.SecureStatusRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly || req.Datacenter != ""}
-	ask.SetToken(req.Token)
-	if err := a.RPC(ctx, wire.MethodSecureStatus, ask, &status); err != nil {
+	statusReq := &wire.SecureStatusRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly || req.Datacenter != ""}
+	statusReq.SetToken(req.Token)
+	if err := a.RPC(ctx, wire.MethodSecureStatus, statusReq, &status); err != nil {
 		a.log.Debug("could not ask how far lictor secure is", "error", err)
 		return nil
 	}
 	var out []wire.SecureSummary
 	for i := range status.Datacenters {
 		if p := &status.Datacenters[i]; p.Plan.Decides() {
+			// "lictor secure" has run in this datacenter.
 			out = append(out, p.Summary())
 		}
 	}

@@ -24,9 +24,9 @@ var errPoolStopped = errors.New("the pool stopped by itself: most members say th
 func (a *Agent) watchPools() {
 	for _, pool := range a.pools() {
 		sub := pool.Subscribe(watchBuffer)
-		a.life.Go("gossip pool", func(ctx context.Context) error {
+		a.lifecycle.Go("gossip pool", func(ctx context.Context) error {
 			defer sub.Close()
-			var refreshedAt uint64
+			var changesAtLastRefresh uint64
 			for events := sub.C; ; {
 				select {
 				case <-ctx.Done():
@@ -38,8 +38,8 @@ func (a *Agent) watchPools() {
 						events = nil // the pool is about to stop
 						continue
 					}
-					if changes := pool.ServerChanges(); changes != refreshedAt {
-						refreshedAt = changes
+					if changes := pool.ServerChanges(); changes != changesAtLastRefresh {
+						changesAtLastRefresh = changes
 						a.directory.Refresh()
 					}
 					a.handleEvent(ev)
@@ -69,22 +69,22 @@ func (a *Agent) handleEvent(ev serf.Event) {
 			return
 		}
 		if e.Name == wire.EvictedEvent {
-			a.life.tasks.Go(func() { a.identity.CheckEviction(a.life.run, string(e.Payload)) })
+			a.lifecycle.tasks.Go(func() { a.identity.CheckEviction(a.lifecycle.ctx, string(e.Payload)) })
 			return
 		}
 		name, ok := strings.CutPrefix(e.Name, wire.EventPrefix)
 		if !ok {
 			return
 		}
-		u, err := userevents.Decode(e.Payload)
+		userEvent, err := userevents.Decode(e.Payload)
 		if err != nil {
 			a.log.Warn("ignoring a malformed user event", "event", name, "error", err)
 			return
 		}
-		u.Name = name // use the name that a server authorized, not the name in the payload
-		u.LTime = uint64(e.LTime)
-		if userevents.IsFor(u, a.cfg.Load().Node.Name, a.registry.Services()) {
-			a.events.Add(u)
+		userEvent.Name = name // use the name that a server authorized, not the name in the payload
+		userEvent.LTime = uint64(e.LTime)
+		if userevents.IsFor(userEvent, a.cfg.Load().Node.Name, a.registry.Services()) {
+			a.events.Add(userEvent)
 		}
 	}
 }

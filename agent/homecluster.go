@@ -46,24 +46,25 @@ func (a *Agent) loadHomeCluster(cfg *config.Config) {
 func (a *Agent) followHomeCluster() {
 	file, stored := homeFile(a.cfg.Load()), a.home.Memory()
 	cluster, lastWarning := stored.Cluster, ""
-	a.life.Every(time.Minute, a.directory.Changed(), func() {
+	a.lifecycle.Every(time.Minute, a.directory.Changed(), func() {
 		current := a.home.Memory()
 		if current.Cluster != cluster {
 			if cluster != "" {
 				a.log.Info("the cluster of this agent was replaced, and it uses the new servers")
 			}
 			cluster = current.Cluster
-			a.announcer.soon()
+			a.announcer.retagSoon()
 			a.registry.SyncSoon()
 		}
-		others, advice := a.directory.OtherServers(), wire.TwoClustersAdvice
+		foreignServers, advice := a.directory.OtherServers(), wire.TwoClustersAdvice
 		if a.knowsOnlyForeignServers() {
 			advice = wire.OtherClusterAdvice
 		}
-		if others != "" && others+advice != lastWarning {
-			a.log.Warn("gossip has servers of another cluster, which this agent does not use. "+advice, "servers", others)
+		warning := foreignServers + advice
+		if foreignServers != "" && warning != lastWarning {
+			a.log.Warn("gossip has servers of another cluster, which this agent does not use. "+advice, "servers", foreignServers)
 		}
-		lastWarning = others + advice
+		lastWarning = warning
 		if file == "" || current.Equal(stored) {
 			return
 		}

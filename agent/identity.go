@@ -9,8 +9,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// outdatedCheck is how often the agent checks whether service certificates were issued by a previous CA.
-const outdatedCheck = 10 * time.Second
+// checkServiceCertsEvery is how often the agent checks whether service certificates were issued by a previous CA.
+const checkServiceCertsEvery = 10 * time.Second
 
 // Enroll creates or joins a cluster, if cfg asks for that: see identity.Enroll. It must be called before New. If it returns true,
 // the caller must load the configuration again.
@@ -21,11 +21,11 @@ func Enroll(ctx context.Context, cfg *config.Config, o identity.EnrollOptions) (
 // identitySettings returns the settings of package identity that are in force.
 func (a *Agent) identitySettings() *identity.Settings { return identitySettings(a.cfg.Load()) }
 
-// newKeeper returns the Keeper of this agent's membership. local is nil on clients.
-func (a *Agent) newKeeper(local identity.Server) *identity.Keeper {
+// newKeeper returns the Keeper of this agent's membership. ownServer is nil on clients.
+func (a *Agent) newKeeper(ownServer identity.Server) *identity.Keeper {
 	return identity.New(identity.Config{
 		Settings: a.identitySettings, TLS: a.tls, LAN: a.lan, WAN: a.wan, Pools: a.pools, Router: a.router, Conns: a.conns,
-		Server: local, AutoEncrypt: a.autoEncrypt,
+		Server: ownServer, AutoEncrypt: a.autoEncrypt,
 		Call: a.RPC, FollowCluster: a.followCluster, ReplaceTLS: a.replaceTLS, UpdateTLS: a.updateTLS,
 		CloseRefused: a.closeRefused, Log: a.log,
 	})
@@ -36,7 +36,7 @@ func (a *Agent) newKeeper(local identity.Server) *identity.Keeper {
 func (a *Agent) followCluster(allowLowerSecurity bool) error {
 	load := func() (*config.Config, error) { return a.cfg.Load().Follow() }
 	// The cluster is waiting for this agent, so update the gossip tags in the background.
-	announceSoon := func(*config.Config) error { a.announcer.soon(); return nil }
+	announceSoon := func(*config.Config) error { a.announcer.retagSoon(); return nil }
 	_, err := a.reload(load, wire.ReloadRequest{AllowLowerSecurity: allowLowerSecurity}, announceSoon)
 	return err
 }
@@ -47,9 +47,9 @@ func (a *Agent) updateTLS() error { return a.tls.UpdateRenewed(a.tlsConfig(a.cfg
 // replaceTLS calls replace, which installs a new certificate, and then renews connections. Unlike a reload, it reads no
 // configuration. It does nothing if the agent is stopping.
 func (a *Agent) replaceTLS(replace func() error) error {
-	a.life.reload.Lock()
-	defer a.life.reload.Unlock()
-	if a.life.halted {
+	a.lifecycle.reloadMu.Lock()
+	defer a.lifecycle.reloadMu.Unlock()
+	if a.lifecycle.halted {
 		return nil
 	}
 	before := a.tls.RPC()

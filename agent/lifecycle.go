@@ -15,43 +15,44 @@ import (
 // lifecycle runs the tasks of the agent, and says when the agent stops. It implements server.Tasks.
 type lifecycle struct {
 	log    hclog.Logger
-	run    context.Context // the context of all tasks; ends when the agent stops
+	ctx    context.Context // the context of all tasks; ends when the agent stops
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
 	leave  func(context.Context) error // calls Agent.leave once; later callers wait for the same result
 
-	reload     sync.Mutex       // one reload at a time; guards the two fields below
+	reloadMu   sync.Mutex       // one reload at a time; guards the two fields below
 	halted     bool             // set when the agent stops; no new reload may start
-	refusedTLS tlsutil.Settings // the last TLS settings that the servers refused in a trial
+	refusedTLS tlsutil.Settings // the last TLS settings that the servers refused: see tlstrial.go
 
-	// ended ends when the agent asks its owner to call Shutdown: see Agent.Done. The tasks go on until run ends, too.
-	ended context.Context
-	stop  context.CancelCauseFunc // cancels ended, with an error or nil; only the first call counts
+	// stopRequested is canceled when the agent asks its owner to call Shutdown: see Agent.Done. The tasks go on until ctx is
+	// canceled, too.
+	stopRequested context.Context
+	requestStop   context.CancelCauseFunc // cancels stopRequested, with an error or nil; later calls do nothing
 }
 
 // Go runs a part of the agent until the agent stops. If the part returns an error earlier, the whole agent stops.
 func (l *lifecycle) Go(name string, run func(context.Context) error) {
 	l.tasks.Go(func() {
-		if err := run(l.run); err != nil && l.run.Err() == nil {
+		if err := run(l.ctx); err != nil && l.ctx.Err() == nil {
 			if !errors.Is(err, ErrStartAgain) {
 				l.log.Error("a part of the agent stopped", "part", name, "error", err)
 			}
-			l.stop(fmt.Errorf("%s: %w", name, err))
+			l.requestStop(fmt.Errorf("%s: %w", name, err))
 		}
 	})
 }
 
-// Every calls fn immediately, then at each interval and whenever now is signaled, until the agent stops. now may be
+// Every calls fn immediately, then at each interval and whenever trigger is signaled, until the agent stops. trigger may be
 // nil.
-func (l *lifecycle) Every(interval time.Duration, now <-chan struct{}, fn func()) {
+func (l *lifecycle) Every(interval time.Duration, trigger <-chan struct{}, fn func()) {
 	l.tasks.Go(func() {
 		tick := time.NewTicker(interval)
 		defer tick.Stop()
-		for l.run.Err() == nil { // select may pick a pending tick although the agent has stopped
+		for l.ctx.Err() == nil { // select may pick a pending tick although the agent has stopped
 			fn()
 			select {
-			case <-l.run.Done():
-			case <-now:
+			case <-l.ctx.Done():
+			case <-trigger:
 			case <-tick.C:
 			}
 		}
@@ -69,14 +70,14 @@ func signal(c chan<- struct{}) {
 // endReloads waits for a running reload, because it may start parts of the agent, and
 // prevents new ones.
 func (l *lifecycle) endReloads() {
-	l.reload.Lock()
-	defer l.reload.Unlock()
+	l.reloadMu.Lock()
+	defer l.reloadMu.Unlock()
 	l.halted = true
 }
 
-// onceError returns a function that runs fn once, in the background, and returns its
+// runOnce returns a function that runs fn once, in the background, and returns its
 // result to every caller. A caller stops waiting when its ctx ends, but fn continues.
-func onceError(fn func(context.Context) error) func(context.Context) error {
+func runOnce(fn func(context.Context) error) func(context.Context) error {
 	var once sync.Once
 	var err error
 	done := make(chan struct{})

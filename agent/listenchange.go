@@ -42,11 +42,11 @@ func (r *reloading) prepareListeners() error {
 	if len(c.opening) == 0 {
 		return nil
 	}
-	return r.mustWaitFor("http_config.", "the API cannot listen on a new address")
+	return r.refuseIfRestartNeeded("http_config.", "the API cannot listen on a new address")
 }
 
-// blocking returns the old listeners that must be closed before addr can be bound.
-func (c *listenChange) blocking(addr string) []*listener {
+// conflictsWith returns the old listeners that must be closed before addr can be bound.
+func (c *listenChange) conflictsWith(addr string) []*listener {
 	var found []*listener
 	for _, ln := range c.closing {
 		if !slices.Contains(c.closedByApply, ln) && overlap(ln.addr, addr) {
@@ -70,13 +70,13 @@ func overlap(x, y string) bool {
 // Apply implements change.
 func (c *listenChange) Apply() error {
 	// Bind free addresses first, so that a failure there leaves all old listeners open.
-	slices.SortStableFunc(c.opening, func(x, y *listener) int { return len(c.blocking(x.addr)) - len(c.blocking(y.addr)) })
+	slices.SortStableFunc(c.opening, func(x, y *listener) int { return len(c.conflictsWith(x.addr)) - len(c.conflictsWith(y.addr)) })
 	for _, ln := range c.opening {
-		for _, old := range c.blocking(ln.addr) {
+		for _, old := range c.conflictsWith(ln.addr) {
 			old.retire()
 			c.closedByApply = append(c.closedByApply, old)
 		}
-		if err := ln.bind(c.a.life.run, c.next); err != nil {
+		if err := ln.bind(c.a.lifecycle.ctx, c.next); err != nil {
 			return undo(c, err)
 		}
 	}
@@ -93,7 +93,7 @@ func (c *listenChange) Undo() error {
 	var errs []error
 	for _, closed := range c.closedByApply {
 		ln := &listener{kind: closed.kind, addr: closed.addr}
-		if err := ln.bind(c.a.life.run, c.old); err != nil {
+		if err := ln.bind(c.a.lifecycle.ctx, c.old); err != nil {
 			errs = append(errs, err)
 			continue
 		}
@@ -109,10 +109,10 @@ func (c *listenChange) Weakens() []string {
 	isTCP := func(addr string) bool { return !strings.HasPrefix(addr, "unix://") }
 	isOpenToOthers := func(addr string) bool { return !isLocal(addr) }
 	var lines []string
-	reportEach := func(matches func(string) bool, how string) {
+	reportEach := func(matches func(string) bool, transition string) {
 		for _, addr := range c.next.Listeners.HTTP {
 			if matches(addr) {
-				lines = append(lines, "plain HTTP on "+addr+": "+how)
+				lines = append(lines, "plain HTTP on "+addr+": "+transition)
 			}
 		}
 	}

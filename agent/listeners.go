@@ -128,7 +128,7 @@ func (l *listener) bind(ctx context.Context, cfg *config.Config) (err error) {
 // serveAPI serves the API on a listener until the agent stops or the listener is retired.
 func (a *Agent) serveAPI(ln *listener) {
 	ln.api = a.api.Listener(ln.Listener, ln.kind == listenHTTPS)
-	a.life.Go(string(ln.kind), ln.api.Serve)
+	a.lifecycle.Go(string(ln.kind), ln.api.Serve)
 }
 
 // logLocalRPC logs the address of the local RPC if it is not one of the client addresses in the start banner. The local

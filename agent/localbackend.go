@@ -22,8 +22,8 @@ func (b localBackend) orDefault(secret string) string {
 	return cmp.Or(secret, b.access.token(tokens.Default))
 }
 
-// require returns an error unless the token may write a resource.
-func (b localBackend) require(ctx context.Context, secret string, res acl.Resource, name string) error {
+// requireWrite returns an error unless the token may write a resource.
+func (b localBackend) requireWrite(ctx context.Context, secret string, res acl.Resource, name string) error {
 	c, err := b.Authorize(ctx, secret)
 	if err != nil {
 		return err
@@ -31,13 +31,14 @@ func (b localBackend) require(ctx context.Context, secret string, res acl.Resour
 	return c.Require(res, name, acl.Write)
 }
 
-// MayRead implements localrpc.Backend.
-func (b localBackend) MayRead(ctx context.Context, token string, agent bool) error {
+// MayRead implements localrpc.Backend. With agentInfo, the token needs agent:read on this agent. Otherwise it needs node:read on
+// all nodes.
+func (b localBackend) MayRead(ctx context.Context, token string, agentInfo bool) error {
 	c, err := b.Authorize(ctx, b.orDefault(token))
 	if err != nil {
 		return err
 	}
-	if agent {
+	if agentInfo {
 		return c.Require(acl.Agent, b.cfg.Load().Node.Name, acl.Read)
 	}
 	return c.RequireAll(acl.Node, "", acl.Read)
@@ -76,7 +77,7 @@ func (b localBackend) Describe() *localrpc.Agent {
 
 // ForceLeave implements localrpc.Backend.
 func (b localBackend) ForceLeave(ctx context.Context, token, node string, prune, wan bool) error {
-	if err := b.require(ctx, b.orDefault(token), acl.Operator, ""); err != nil {
+	if err := b.requireWrite(ctx, b.orDefault(token), acl.Operator, ""); err != nil {
 		return err
 	}
 	return b.Agent.ForceLeave(ctx, b.orDefault(token), node, prune, wan)
@@ -86,7 +87,7 @@ func (b localBackend) ForceLeave(ctx context.Context, token, node string, prune,
 func (b localBackend) FireEvent(ctx context.Context, dc, token string, ev *wire.UserEvent) error {
 	token = b.orDefault(token)
 	if dc == "" || dc == b.cfg.Load().Node.Datacenter { // another datacenter authorizes the token itself
-		if err := b.require(ctx, token, acl.Event, ev.Name); err != nil {
+		if err := b.requireWrite(ctx, token, acl.Event, ev.Name); err != nil {
 			return err
 		}
 	}
@@ -100,7 +101,7 @@ func (b localBackend) Keyring(ctx context.Context, req *wire.KeyringRequest) (*w
 }
 
 // Encryption implements localrpc.Backend.
-func (b localBackend) Encryption(ctx context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error) {
+func (b localBackend) Encryption(ctx context.Context, req wire.EncryptionRequest, selfOnly bool) (*wire.EncryptionStatus, error) {
 	req.Token = b.orDefault(req.Token)
-	return b.Agent.Encryption(ctx, req, self)
+	return b.Agent.Encryption(ctx, req, selfOnly)
 }

@@ -137,7 +137,7 @@ func (r *reloading) preparePools() error {
 			return err
 		}
 		if c.From == tlsutil.Plain { // the pool is not encrypted yet
-			if err := r.mustWaitFor("disable_keyring_file", "the agent cannot take its first gossip key"); err != nil {
+			if err := r.refuseIfRestartNeeded("disable_keyring_file", "the agent cannot take its first gossip key"); err != nil {
 				return err
 			}
 		}

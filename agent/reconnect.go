@@ -18,12 +18,10 @@ func (a *Agent) closeRefused() {
 
 // renewConns replaces connections after a change of the TLS settings: connections that the new settings refuse, and
 // long-lived connections that were opened with the old settings.
-//
-// before has the RPC settings from before the change.
-func (a *Agent) renewConns(before tlsutil.Settings) {
+func (a *Agent) renewConns(oldRPCSettings tlsutil.Settings) {
 	a.conns.Recheck()
 	a.closeRefused()
-	if before == a.tls.RPC() {
+	if oldRPCSettings == a.tls.RPC() {
 		return
 	}
 	a.streams.Reset()

@@ -56,19 +56,18 @@ func (a *Agent) Reload(_ context.Context, req wire.ReloadRequest) (*wire.ReloadR
 // reload applies the configuration that load returns. It calls announce to tell the other agents.
 func (a *Agent) reload(load func() (*config.Config, error), req wire.ReloadRequest,
 	announce func(*config.Config) error) (*reloading, error) {
-	a.life.reload.Lock()
-	defer a.life.reload.Unlock()
-	if a.life.halted {
+	a.lifecycle.reloadMu.Lock()
+	defer a.lifecycle.reloadMu.Unlock()
+	if a.lifecycle.halted {
 		return nil, errors.New("this agent is stopping")
 	}
 	r, err := prepareReload(a, load, req)
-	// Note the agents that this agent cannot talk to already, so that warnOfEarlyStep names only those that the reload cuts
-	// off.
-	const wan = false
-	before := a.encryptionSummary(wan)
+	// Remember which agents are cut off from this agent already, so that warnOfEarlyStep names only the agents that the reload
+	// cuts off.
+	before := a.encryptionSummary(inLANPool)
 	brokenBefore := a.gatherer.Broken(before)
 	if err == nil {
-		err = r.tryTLS(a.life.run)
+		err = r.tryTLS(a.lifecycle.ctx)
 	}
 	if err == nil {
 		err = applyAll(r.changes)
@@ -80,7 +79,7 @@ func (a *Agent) reload(load func() (*config.Config, error), req wire.ReloadReque
 		return nil, err
 	}
 	r.finish(announce)
-	if after := a.encryptionSummary(wan); after != before {
+	if after := a.encryptionSummary(inLANPool); after != before {
 		r.warnOfEarlyStep(brokenBefore, a.gatherer.Broken(after))
 	}
 	return r, nil
@@ -130,7 +129,7 @@ func undo(r replacement, err error) error {
 	return err
 }
 
-// reloading is one reload.
+// reloading is the state of a reload in progress.
 type reloading struct {
 	a         *Agent
 	old, next *config.Config
@@ -138,18 +137,18 @@ type reloading struct {
 	changes   []change // in the order in which they are applied
 	listen    *listenChange
 	tls       *tlsChange
-	rpcBefore tlsutil.Settings
+	rpcBefore tlsutil.Settings // the TLS settings for RPC before the reload
 	report    *wire.ReloadReport
 }
 
 // prepareReload reads the new configuration with load, and prepares the change of every part.
 func prepareReload(a *Agent, load func() (*config.Config, error), req wire.ReloadRequest) (*reloading, error) {
-	read, err := load()
+	loaded, err := load()
 	if err != nil {
 		return nil, err
 	}
 	r := &reloading{a: a, old: a.cfg.Load(), rpcBefore: a.tls.RPC(), report: &wire.ReloadReport{}}
-	if r.next, r.keys, r.report.RestartNeeded, err = config.Reloaded(r.old, read); err != nil {
+	if r.next, r.keys, r.report.RestartNeeded, err = config.Reloaded(r.old, loaded); err != nil {
 		return nil, err
 	}
 	// The changes that are easiest to undo come first.
@@ -178,9 +177,9 @@ func prepareReload(a *Agent, load func() (*config.Config, error), req wire.Reloa
 // securityLowered begins the warning about a reload that has lowered security.
 const securityLowered = "SECURITY WAS LOWERED: "
 
-// mustWaitFor returns an error if settings with this prefix have changed, but need a
+// refuseIfRestartNeeded returns an error if settings with this prefix have changed, but need a
 // restart. consequence says what the reload may not do before that.
-func (r *reloading) mustWaitFor(prefix, consequence string) error {
+func (r *reloading) refuseIfRestartNeeded(prefix, consequence string) error {
 	keys := slices.DeleteFunc(slices.Clone(r.report.RestartNeeded), func(key string) bool { return !strings.HasPrefix(key, prefix) })
 	if len(keys) == 0 {
 		return nil
@@ -231,7 +230,7 @@ func (harmless) Describe(*wire.ReloadReport) {}
 // prepareSettings prepares the change of the simple settings (see Agent.useSettings), of the tokens, and of the services and
 // checks.
 func (r *reloading) prepareSettings() error {
-	r.changes = append(r.changes, harmless{settings{r.a, r.old, r.next}},
+	r.changes = append(r.changes, harmless{settingsChange{r.a, r.old, r.next}},
 		&aclChange{r.a.access.slots.Prepare(configuredTokens(r.next.ACL)), r.a, r.old.ACL, r.next.ACL})
 	services, err := r.a.registry.Prepare(r.next.Services, r.next.Checks)
 	if err != nil {
@@ -241,20 +240,20 @@ func (r *reloading) prepareSettings() error {
 	return nil
 }
 
-// settings is the change of the parts that take their settings in one call.
-type settings struct {
+// settingsChange is the change of the parts that take their settings in one call.
+type settingsChange struct {
 	a         *Agent
 	old, next *config.Config
 }
 
-func (s settings) Apply() error {
+func (s settingsChange) Apply() error {
 	if err := s.a.useSettings(s.next); err != nil {
 		return undo(s, err) // Raft may have taken some of its settings
 	}
 	return nil
 }
 
-func (s settings) Undo() error { return s.a.useSettings(s.old) }
+func (s settingsChange) Undo() error { return s.a.useSettings(s.old) }
 
 // useSettings passes the settings in cfg to every part that has no change type of its own. Only Raft can refuse its settings.
 func (a *Agent) useSettings(cfg *config.Config) error {
@@ -278,20 +277,20 @@ func (a *Agent) useSettings(cfg *config.Config) error {
 	return nil
 }
 
-// maxEarly is the maximum number of agents that the warnings about an early step name.
-const maxEarly = 5
+// maxCutOffWarnings is the maximum number of agents that warnOfEarlyStep names.
+const maxCutOffWarnings = 5
 
 // warnOfEarlyStep warns about each agent that this agent could talk to before the reload, but cannot talk to after it.
-// Encryption is turned on in steps, and that happens if this agent takes a step before the other agent is ready for it. before
-// and after map node names to the reason why traffic with the node fails.
-func (r *reloading) warnOfEarlyStep(before, after map[string]string) {
-	cutOff := slices.DeleteFunc(slices.Sorted(maps.Keys(after)), func(node string) bool { return before[node] != "" })
+// Encryption is turned on in steps, and that happens if this agent takes a step before the other agent is ready for it.
+// brokenBefore and brokenAfter map node names to the reason why traffic with the node fails.
+func (r *reloading) warnOfEarlyStep(brokenBefore, brokenAfter map[string]string) {
+	cutOff := slices.DeleteFunc(slices.Sorted(maps.Keys(brokenAfter)), func(node string) bool { return brokenBefore[node] != "" })
 	for i, node := range cutOff {
-		if i == maxEarly {
+		if i == maxCutOffWarnings {
 			r.report.Warnings = append(r.report.Warnings,
 				fmt.Sprintf("this step was too early for %s: run lictor encryption status", plural.Count(len(cutOff)-i, "more agent")))
 			return
 		}
-		r.report.Warnings = append(r.report.Warnings, "this step was too early: "+after[node])
+		r.report.Warnings = append(r.report.Warnings, "this step was too early: "+brokenAfter[node])
 	}
 }

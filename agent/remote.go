@@ -26,14 +26,14 @@ type remoteServers struct{ a *Agent }
 // the call. Call retries for that time.
 func (r remoteServers) Call(ctx context.Context, method string, args, reply any) error {
 	err := r.a.router.Call(ctx, method, args, reply, rpc.CallOptions{})
-	for errors.Is(err, wire.ErrUnknownCaller) && r.a.announcer.callsFrom.starting(ctx) {
+	for errors.Is(err, wire.ErrUnknownCaller) && r.a.announcer.callsFrom.pauseIfJustStarted(ctx) {
 		err = r.a.router.Call(ctx, method, args, reply, rpc.CallOptions{})
 	}
 	return members.ExplainUnknown(method, r.a.explainNoServers(err), r.a.lan.ServerMembers)
 }
 
 func (r remoteServers) Snapshot(ctx context.Context, req *wire.SnapshotRequest,
-	in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
+	archive io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
 	dc := r.a.cfg.Load().Node.Datacenter
 	named := *req
 	named.Datacenter = cmp.Or(req.Datacenter, dc) // servers of Consul need the name
@@ -43,9 +43,10 @@ func (r remoteServers) Snapshot(ctx context.Context, req *wire.SnapshotRequest,
 		if conn, err = r.a.router.Dial(ctx, dc, addr, rpc.ByteSnapshot); err != nil {
 			continue
 		}
-		resp, out, callErr := server.SnapshotOver(ctx, conn, &named, in)
-		if in != nil || !rpc.Lost(callErr) { // retry only a save, and only if the connection was lost
-			return resp, out, callErr
+		resp, savedArchive, callErr := server.SnapshotOver(ctx, conn, &named, archive)
+		isRestore := archive != nil
+		if isRestore || !rpc.Lost(callErr) { // retry only a save, and only if the connection was lost
+			return resp, savedArchive, callErr
 		}
 		err = callErr
 	}
@@ -58,11 +59,12 @@ func (remoteServers) ImportCA(context.Context, []byte, wire.WriteRequest) error 
 }
 
 // Authorize asks the servers, or the cache, what a token permits. In report mode, a token that the servers do not know is not
-// refused: it counts as the anonymous token.
+// refused: it gets the rights of the anonymous token.
 func (r remoteServers) Authorize(ctx context.Context, secret string) (*acl.Caller, error) {
 	access := &r.a.access
 	caller, err := access.resolver.Resolve(ctx, secret)
-	if errors.Is(err, wire.ErrACLNotFound) && access.report.Observer() != nil { // there is an observer only in report mode
+	inReportMode := func() bool { return access.report.Observer() != nil }
+	if errors.Is(err, wire.ErrACLNotFound) && inReportMode() {
 		if caller, err = access.resolver.Resolve(ctx, ""); err == nil {
 			caller = caller.AsUnknown()
 		}
@@ -83,8 +85,8 @@ func (r remoteServers) noneKnown() bool {
 	return len(r.a.router.Servers(r.a.cfg.Load().Node.Datacenter)) == 0
 }
 
-func (r remoteServers) resolveFingerprints(reply *wire.KeyringResponses, asked string) {
-	reply.RenameKeys(gossip.KeyFinder(asked, r.a.lan))
+func (r remoteServers) resolveFingerprints(reply *wire.KeyringResponses, requestedKey string) {
+	reply.RenameKeys(gossip.KeyFinder(requestedKey, r.a.lan))
 }
 
 // askCallerAddr asks the server in use. All agents do that regularly, so it must not use FailFast, which connects to every server.
@@ -98,16 +100,16 @@ func (r remoteServers) askCallerAddr(ctx context.Context, addr *string) error {
 // serversTimeout limits the wait for the servers' answer about encryption.
 const serversTimeout = 15 * time.Second
 
-// askEncryption asks the servers. If no server answers, it queries the agents of this datacenter directly.
+// askEncryption asks the servers. If that call fails, it queries the agents of this datacenter directly.
 func (r remoteServers) askEncryption(ctx context.Context, req *wire.EncryptionRequest, reply *wire.EncryptionStatus) error {
-	call, cancel := context.WithTimeout(ctx, serversTimeout)
-	err := r.a.router.Call(call, wire.MethodOperatorEncryptionStatus, req, reply, rpc.CallOptions{FailFast: true})
+	callCtx, cancel := context.WithTimeout(ctx, serversTimeout)
+	err := r.a.router.Call(callCtx, wire.MethodOperatorEncryptionStatus, req, reply, rpc.CallOptions{FailFast: true})
 	cancel()
 	forOtherDatacenter := req.Datacenter != "" && req.Datacenter != r.a.cfg.Load().Node.Datacenter
 	if err == nil || forOtherDatacenter {
 		return err
 	}
-	if denied := r.maySeeEncryption(ctx, req.Token); denied != nil {
+	if denied := r.authorizeEncryptionStatus(ctx, req.Token); denied != nil {
 		return denied
 	}
 	rows, gatherErr := r.a.gatherer.Rows(ctx)
@@ -122,9 +124,9 @@ func (r remoteServers) askEncryption(ctx context.Context, req *wire.EncryptionRe
 	return nil
 }
 
-// maySeeEncryption returns an error if the token may not read the encryption status of all agents. It is used only if
-// no server answers. In that case agent:write on this agent is sufficient, as well as operator:read.
-func (r remoteServers) maySeeEncryption(ctx context.Context, secret string) error {
+// authorizeEncryptionStatus returns an error if the token may not read the encryption status of all agents. It is used only after
+// the call to the servers has failed. In that case agent:write on this agent is sufficient, as well as operator:read.
+func (r remoteServers) authorizeEncryptionStatus(ctx context.Context, secret string) error {
 	c, err := r.a.Authorize(ctx, secret)
 	if err != nil || c.Rules().Allow(acl.Agent, r.a.cfg.Load().Node.Name, acl.Write) {
 		return err

@@ -25,17 +25,17 @@ import (
 // servers answers the requests that need the servers of this datacenter.
 type servers interface {
 	Call(ctx context.Context, method string, args, reply any) error
-	Snapshot(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error)
+	Snapshot(ctx context.Context, req *wire.SnapshotRequest, archive io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error)
 	ImportCA(ctx context.Context, ca []byte, caller wire.WriteRequest) error
 	Authorize(ctx context.Context, secret string) (*acl.Caller, error)
-	Known(secret string) *acl.Caller
+	Known(secret string) *acl.Caller // like Authorize, but never blocks; nil if it would have to wait
 
 	// noneKnown reports whether no server of this datacenter is known.
 	noneKnown() bool
 	// proveGossipKey returns the proof that this agent has the gossip key, for a keyring request.
 	proveGossipKey(claim string) []byte
 	// resolveFingerprints replaces the fingerprints in a reply from a remote server with the keys that this agent has.
-	resolveFingerprints(reply *wire.KeyringResponses, asked string)
+	resolveFingerprints(reply *wire.KeyringResponses, requestedKey string)
 	// askCallerAddr asks another server for the source address of this agent's calls.
 	askCallerAddr(ctx context.Context, addr *string) error
 	// askEncryption asks for the encryption status of the agents.
@@ -84,7 +84,7 @@ func (a *Agent) partsForServer() server.AgentParts {
 		ManualCAs:       func() []byte { return identity.ManualCAs(a.identitySettings(), a.tls) },
 		RotateKeysEvery: func() time.Duration { return a.cfg.Load().Gossip.RotateInterval },
 		Encryption:      a.encryptionRows, EncryptionOf: a.encryptionRowsOf, LocalEncryption: a.localRow, VerifyEncryption: a.verifyEncryptionAsJSON,
-		Subscribe: a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announcer.soon, CloseRefused: a.closeRefused,
+		Subscribe: a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announcer.retagSoon, CloseRefused: a.closeRefused,
 	}
 	if a.dev != nil {
 		parts.DevCA = a.dev.CA
@@ -127,7 +127,7 @@ type localServer struct {
 	a *Agent
 }
 
-func (s localServer) run()                                             { s.Run(&s.a.life, s.a.listeners.ofKind(listenRPC)[0]) }
+func (s localServer) run()                                             { s.Run(&s.a.lifecycle, s.a.listeners.ofKind(listenRPC)[0]) }
 func (s localServer) stateFor(secret string) dns.State                 { return s.ViewFor(secret) }
 func (localServer) noneKnown() bool                                    { return false }
 func (localServer) proveGossipKey(string) []byte                       { return nil }

@@ -110,6 +110,6 @@ func (t registryTokens) Accessor(ctx context.Context, secret string) string {
 
 // mayRead returns whether the holder of a token may read a health check.
 func (t registryTokens) mayRead(secret string, c *wire.HealthCheck) bool {
-	caller, err := t.a.Authorize(t.a.life.run, secret)
+	caller, err := t.a.Authorize(t.a.lifecycle.ctx, secret)
 	return err == nil && caller.MayReadCheck(c)
 }

@@ -17,7 +17,7 @@ import (
 
 // subscribe opens a stream of changes from a server. A server agent asks the datacenter
 // that the request names. A client agent asks its own datacenter, whose servers forward
-// the request. subscribe tries all known servers; attempt selects the first one.
+// the request. subscribe tries all known servers; the number attempt selects the server that it tries first.
 func (a *Agent) subscribe(ctx context.Context, attempt int, req *subscribe.Request) (stream *subscribe.Stream, err error) {
 	node := &a.cfg.Load().Node
 	dc, err := node.Datacenter, wire.ErrNoServers // err is the result if no server is known
@@ -52,27 +52,27 @@ func (a *Agent) openViews(cfg *config.Config) {
 	}
 }
 
-// viewedForDNS answers a blocking query for the instances of a service from a streaming view. set may be nil. If the
-// view cannot answer, viewedForDNS reduces the wait time in args to what remains and returns false. The caller then
+// answerDNSFromView answers a blocking query for the instances of a service from a streaming view. serviceViews may be nil. If the
+// view cannot answer, answerDNSFromView reduces the wait time in args to what remains and returns false. The caller then
 // sends args to the servers.
-func viewedForDNS(ctx context.Context, set *views.Set, method string, args, reply any) bool {
+func answerDNSFromView(ctx context.Context, serviceViews *views.Set, method string, args, reply any) bool {
 	req, ok := args.(*wire.ServiceSpecificRequest)
-	if set == nil || !ok || method != wire.MethodHealthServiceNodes {
+	if serviceViews == nil || !ok || method != wire.MethodHealthServiceNodes {
 		return false
 	}
 	isStaleBlockingQuery := req.MinQueryIndex != 0 && req.AllowStale
 	if !isStaleBlockingQuery {
 		return false
 	}
-	end := time.Now().Add(req.MaxQueryTime)
+	deadline := time.Now().Add(req.MaxQueryTime)
 	service := views.Service{Datacenter: req.Datacenter, Name: req.ServiceName, Token: req.Token}
-	revision, err := set.GetWithRights(ctx, service, req.MinQueryIndex, req.KnownRights, req.MaxQueryTime)
+	revision, err := serviceViews.GetWithRights(ctx, service, req.MinQueryIndex, req.KnownRights, req.MaxQueryTime)
 	switch {
 	case errors.Is(err, views.ErrBehind):
 		req.MinQueryIndex, req.MaxQueryTime = 0, 0 // the wait is over
 		return false
 	case err != nil:
-		req.MaxQueryTime = max(time.Until(end), time.Millisecond)
+		req.MaxQueryTime = max(time.Until(deadline), time.Millisecond)
 		return false
 	}
 	out := reply.(*wire.IndexedCheckServiceNodes)

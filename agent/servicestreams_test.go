@@ -54,7 +54,7 @@ func TestServersAnswerWhatAViewCannot(t *testing.T) {
 				}})
 				defer set.Close()
 				req := &wire.ServiceSpecificRequest{ServiceName: "web", QueryOptions: wire.QueryOptions{AllowStale: true, MinQueryIndex: after, MaxQueryTime: wait}}
-				if viewedForDNS(t.Context(), set, "Health.ServiceNodes", req, &wire.IndexedCheckServiceNodes{}) {
+				if answerDNSFromView(t.Context(), set, "Health.ServiceNodes", req, &wire.IndexedCheckServiceNodes{}) {
 					t.Fatal("the view has answered")
 				}
 				if req.MinQueryIndex != row.index || req.MaxQueryTime > row.atMostLeft || row.index > 0 && req.MaxQueryTime <= 0 {

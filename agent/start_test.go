@@ -15,13 +15,13 @@ import (
 func TestPartsExistBeforeTheyRun(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, true)
-	n.life.run, n.life.cancel = context.WithCancel(t.Context())
+	n.lifecycle.ctx, n.lifecycle.cancel = context.WithCancel(t.Context())
 	defer n.halt()
 	if err := n.Agent.build(t.Context(), n.cfg.Load()); err != nil {
 		t.Fatal(err)
 	}
 	idle := make(chan struct{})
-	go func() { n.life.tasks.Wait(); close(idle) }()
+	go func() { n.lifecycle.tasks.Wait(); close(idle) }()
 	select {
 	case <-idle:
 	case <-time.After(30 * time.Second):

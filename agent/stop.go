@@ -15,11 +15,11 @@ import (
 
 // Done returns a channel that is closed when the agent wants to stop: after a leave, or
 // because a part of it has failed. The owner must then call Shutdown.
-func (a *Agent) Done() <-chan struct{} { return a.life.ended.Done() }
+func (a *Agent) Done() <-chan struct{} { return a.lifecycle.stopRequested.Done() }
 
 // ExitError returns why Done was closed. It is nil after a successful leave.
 func (a *Agent) ExitError() error {
-	if err := context.Cause(a.life.ended); err != context.Canceled { // a nil cause is stored as context.Canceled
+	if err := context.Cause(a.lifecycle.stopRequested); err != context.Canceled { // a nil cause is stored as context.Canceled
 		return err
 	}
 	return nil
@@ -28,7 +28,7 @@ func (a *Agent) ExitError() error {
 // Leave leaves the cluster gracefully, so that other members see this node as left and not as failed. It blocks until
 // they have had time to notice, or until ctx ends. The leave continues even if ctx ends, and Done is closed afterwards.
 // A second call waits for the first.
-func (a *Agent) Leave(ctx context.Context) error { return a.life.leave(ctx) }
+func (a *Agent) Leave(ctx context.Context) error { return a.lifecycle.leave(ctx) }
 
 // leave leaves Raft, the WAN pool, the network areas and finally the LAN pool. It goes on after an error, and then closes Done.
 func (a *Agent) leave(ctx context.Context) error {
@@ -44,7 +44,7 @@ func (a *Agent) leave(ctx context.Context) error {
 	cancel()
 	errs = append(errs, a.lan.Leave(ctx), a.role.Drain(ctx))
 	err := errors.Join(errs...)
-	a.life.stop(err)
+	a.lifecycle.requestStop(err)
 	return err
 }
 
@@ -59,19 +59,19 @@ const (
 // stopped. First it hands over the leadership and answers the requests that have arrived,
 // both within a time limit. Then it stops the parts in the reverse order of Start.
 func (a *Agent) Shutdown() {
-	a.life.stop(nil)
-	a.life.endReloads()
+	a.lifecycle.requestStop(nil)
+	a.lifecycle.endReloads()
 	a.registry.StopChecks()
 	a.role.HandOver(context.Background())
-	a.finish()
+	a.finishRequests()
 	a.halt()
 	a.log.Info("agent stopped")
 	a.log.Close()
 	removePidFile(a.cfg.Load().Node.PidFile)
 }
 
-// finish stops accepting requests and waits until those that have arrived are answered.
-func (a *Agent) finish() {
+// finishRequests stops accepting requests and waits until those that have arrived are answered.
+func (a *Agent) finishRequests() {
 	ctx, cancel := context.WithTimeout(context.Background(), finishTimeout)
 	defer cancel()
 	var parts sync.WaitGroup
@@ -88,9 +88,9 @@ func (a *Agent) finish() {
 // halt stops all parts without waiting for requests, and releases the data directory. Start also calls it after an error, so
 // some parts may be nil.
 func (a *Agent) halt() {
-	a.life.endReloads()
+	a.lifecycle.endReloads()
 	a.announcer.mu.Lock() // wait for a running tag update, which needs the pools
-	a.life.cancel()
+	a.lifecycle.cancel()
 	a.announcer.mu.Unlock()
 	a.listeners.close()
 	a.dns.close()
@@ -103,7 +103,7 @@ func (a *Agent) halt() {
 		}
 	}
 	a.role.Stop()
-	a.life.tasks.Wait()
+	a.lifecycle.tasks.Wait()
 	a.audit.Close()
 	if a.views != nil {
 		a.views.Close()

@@ -80,22 +80,22 @@ func (c protocolChange) weakens() []string {
 		out = append(out, c.name+" CA: one -> none")
 	}
 	if c.to.MinVersion < c.from.MinVersion {
-		out = append(out, c.minVersion())
+		out = append(out, c.describeMinVersion())
 	}
 	dropsPostQuantum := c.to.OnlyClassical && !c.from.OnlyClassical
 	addsClassical := c.from.OnlyPostQuantum && !c.to.OnlyPostQuantum
 	weakerKeyExchange := dropsPostQuantum || addsClassical
 	if c.from.Curves != c.to.Curves && weakerKeyExchange {
-		out = append(out, c.curves())
+		out = append(out, c.describeCurves())
 	}
 	return out
 }
 
-func (c protocolChange) curves() string {
+func (c protocolChange) describeCurves() string {
 	return fmt.Sprintf("%s tls_ecdh_curves: %s -> %s", c.name, cmp.Or(c.from.Curves, "the default"), cmp.Or(c.to.Curves, "the default"))
 }
 
-func (c protocolChange) minVersion() string {
+func (c protocolChange) describeMinVersion() string {
 	return fmt.Sprintf("%s tls_min_version: %s -> %s", c.name, tls.VersionName(c.from.MinVersion), tls.VersionName(c.to.MinVersion))
 }
 
@@ -109,20 +109,20 @@ func (c *tlsChange) Describe(rep *wire.ReloadReport) {
 			}
 		}
 		if p.from.MinVersion != p.to.MinVersion {
-			rep.Changed = append(rep.Changed, p.minVersion())
+			rep.Changed = append(rep.Changed, p.describeMinVersion())
 		}
 		if p.from.Curves != p.to.Curves {
-			rep.Changed = append(rep.Changed, p.curves())
+			rep.Changed = append(rep.Changed, p.describeCurves())
 		}
 		if p.from.Material != p.to.Material {
-			rep.Changed = append(rep.Changed, p.name+" certificates: "+material(p.to))
+			rep.Changed = append(rep.Changed, p.name+" certificates: "+describeCertificates(p.to))
 		}
 	}
 	rep.Warnings = append(rep.Warnings, c.Warnings()...)
 }
 
-// material describes the loaded certificate and CAs, with their expiry.
-func material(s tlsutil.Settings) string {
+// describeCertificates describes the loaded certificate and CAs, with their expiry.
+func describeCertificates(s tlsutil.Settings) string {
 	var parts []string
 	if s.HasCert {
 		role := ""

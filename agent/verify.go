@@ -65,7 +65,8 @@ func (a *Agent) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Repo
 
 // verifyEncryptionAsJSON is VerifyEncryption for an operator who asks through another agent. The result is JSON.
 func (a *Agent) verifyEncryptionAsJSON(ctx context.Context) ([]byte, error) {
-	report, err := a.VerifyEncryption(ctx, false)
+	const lanOnly = false
+	report, err := a.VerifyEncryption(ctx, lanOnly)
 	if err != nil {
 		return nil, err
 	}
