@@ -139,11 +139,11 @@ func (n *announcer) retag(cfg *config.Config) error {
 	return errors.Join(errs...)
 }
 
-// replaceTags returns the tags to announce in place of the current tags. If the operator's own tags leave no room
-// for the encryption posture, it logs a warning once.
+// replaceTags returns the tags to announce in place of the current tags. If the tags exceed their size limit, it drops optional
+// tags, which may include the posture, and logs a warning once.
 func (n *announcer) replaceTags(current map[string]string, tags members.Tags) map[string]string {
-	next, postureDoesNotFit := tags.Replace(current)
-	if postureDoesNotFit && !n.warnedNoRoom.Swap(true) {
+	next, someTagsDropped := tags.Replace(current)
+	if someTagsDropped && !n.warnedNoRoom.Swap(true) {
 		n.a.log.Warn("the gossip tags have no room for this agent's encryption posture, so other agents do not see it",
 			"tag", members.EncryptionTag)
 	}
