@@ -38,27 +38,27 @@ const (
 // resource has the facts about a Resource.
 type resource struct {
 	name  string
-	named bool
-	// folded means that the names of the objects are case-insensitive, so that a rule for "web" also applies to "WEB".
-	folded bool
+	named bool // rules have the name of an object, or a prefix of names
+	// ignoresCase means that the names of the objects are case-insensitive, so that a rule for "web" also applies to "WEB".
+	ignoresCase bool
 	// parent is the resource whose rule applies if this resource has no rule.
 	parent Resource
 }
 
 var resources = [endOfResources]resource{
 	ACL:       {name: "acl"},
-	Agent:     {name: "agent", named: true, folded: true},
+	Agent:     {name: "agent", named: true, ignoresCase: true},
 	Event:     {name: "event", named: true},
-	Intention: {name: "intention", named: true, folded: true},
+	Intention: {name: "intention", named: true, ignoresCase: true},
 	Key:       {name: "key", named: true},
 	Keyring:   {name: "keyring"},
 	Mesh:      {name: "mesh", parent: Operator},
-	Node:      {name: "node", named: true, folded: true},
+	Node:      {name: "node", named: true, ignoresCase: true},
 	Operator:  {name: "operator"},
 	Peering:   {name: "peering", parent: Operator},
-	Query:     {name: "query", named: true, folded: true},
-	Service:   {name: "service", named: true, folded: true},
-	Session:   {name: "session", named: true, folded: true},
+	Query:     {name: "query", named: true, ignoresCase: true},
+	Service:   {name: "service", named: true, ignoresCase: true},
+	Session:   {name: "session", named: true, ignoresCase: true},
 }
 
 // ParseResource returns the resource with a name such as "key", or 0 if there is none.
@@ -114,8 +114,10 @@ func (l Level) String() string {
 	return levels[l]
 }
 
-// includes reports whether l permits everything that want permits.
-func (l Level) includes(want Level) bool { return want > Deny && want <= Write && l >= want }
+// includes reports whether l permits everything that wantedLevel permits.
+func (l Level) includes(wantedLevel Level) bool {
+	return wantedLevel > Deny && wantedLevel <= Write && l >= wantedLevel
+}
 
 // Permission is something that a token may or may not do.
 type Permission struct {

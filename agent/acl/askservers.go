@@ -32,17 +32,17 @@ func ReadGrant(ctx context.Context, call func(ctx context.Context, method string
 	token *wire.ACLToken) (*Grant, error) {
 	options := wire.QueryOptions{Token: secret, AllowStale: true}
 	g := &Grant{Token: token}
-	ids := linked(token.Policies)
+	ids := linkIDs(token.Policies)
 	if len(token.Roles) > 0 {
 		var roles wire.ACLRoleResolveReply
-		req := &wire.ACLRoleResolveRequest{RoleIDs: linked(token.Roles), Datacenter: dc, QueryOptions: options}
+		req := &wire.ACLRoleResolveRequest{RoleIDs: linkIDs(token.Roles), Datacenter: dc, QueryOptions: options}
 		if err := call(ctx, wire.MethodACLRoleResolve, req, &roles); err != nil {
 			return nil, err
 		}
 		for _, role := range roles.Roles {
 			if role != nil {
 				g.Roles = append(g.Roles, role)
-				ids = append(ids, linked(role.Policies)...)
+				ids = append(ids, linkIDs(role.Policies)...)
 			}
 		}
 	}
@@ -63,8 +63,8 @@ func ReadGrant(ctx context.Context, call func(ctx context.Context, method string
 	return g, nil
 }
 
-// linked returns the IDs of links.
-func linked(links []wire.ACLLink) []string {
+// linkIDs returns the IDs of links.
+func linkIDs(links []wire.ACLLink) []string {
 	ids := make([]string, len(links))
 	for i, l := range links {
 		ids[i] = l.ID

@@ -72,12 +72,12 @@ func (c *Caller) Rules() *Rules {
 }
 
 // May reports whether the caller has a permission. Use it to filter lists.
-func (c *Caller) May(res Resource, name string, want Level) bool {
-	return c != nil && c.decided(Permission{res, name, want}, c.rules.Allow(res, name, want))
+func (c *Caller) May(res Resource, name string, level Level) bool {
+	return c != nil && c.finalDecision(Permission{res, name, level}, c.rules.Allow(res, name, level))
 }
 
-// decided returns the final decision about p. allowed is what the rules say, which report mode records and may override.
-func (c *Caller) decided(p Permission, allowed bool) bool {
+// finalDecision returns the final decision about p. allowed is what the rules say, which report mode records and may override.
+func (c *Caller) finalDecision(p Permission, allowed bool) bool {
 	if c.Observe == nil {
 		return allowed
 	}
@@ -88,20 +88,20 @@ func (c *Caller) decided(p Permission, allowed bool) bool {
 
 // MayAll reports whether the caller has a permission for all objects whose names begin with prefix, including objects that do not
 // exist.
-func (c *Caller) MayAll(res Resource, prefix string, want Level) bool {
-	return c != nil && c.decided(Permission{res, prefix, want}, c.rules.AllowTree(res, prefix, want))
+func (c *Caller) MayAll(res Resource, prefix string, level Level) bool {
+	return c != nil && c.finalDecision(Permission{res, prefix, level}, c.rules.AllowTree(res, prefix, level))
 }
 
 // SeesAll reports whether the caller may read all objects of these resources, so that a list needs no filter. It returns false in
 // report mode, which must record each object.
-func (c *Caller) SeesAll(all ...Resource) bool {
+func (c *Caller) SeesAll(kinds ...Resource) bool {
 	if c == unrestricted {
 		return true
 	}
 	if c == nil || c.Observe != nil {
 		return false
 	}
-	for _, res := range all {
+	for _, res := range kinds {
 		if !c.rules.AllowTree(res, "", Read) {
 			return false
 		}
@@ -112,18 +112,18 @@ func (c *Caller) SeesAll(all ...Resource) bool {
 // MaySome reports whether the caller has a permission for at least one name that begins with prefix. If not, a handler can answer
 // as if there were no such objects, without checking each object. In report mode, MaySome is true except for the resource ACL, so
 // that the decisions about single objects are recorded.
-func (c *Caller) MaySome(res Resource, prefix string, want Level) bool {
+func (c *Caller) MaySome(res Resource, prefix string, level Level) bool {
 	if c == nil {
 		return false
 	}
 	waivedInReportMode := c.Observe != nil && res != ACL
-	return waivedInReportMode || c.rules.AllowSome(res, prefix, want)
+	return waivedInReportMode || c.rules.AllowSome(res, prefix, level)
 }
 
 // MayOther checks a request for an object that does not exist. Like MaySome, it permits a caller that has the permission for at
 // least one name. Report mode records the name that the caller has given.
-func (c *Caller) MayOther(res Resource, name string, want Level) bool {
-	return c != nil && c.decided(Permission{res, name, want}, c.rules.AllowSome(res, "", want))
+func (c *Caller) MayOther(res Resource, name string, level Level) bool {
+	return c != nil && c.finalDecision(Permission{res, name, level}, c.rules.AllowSome(res, "", level))
 }
 
 // RequireSomeWrite returns a *Denied error if the caller may write nothing at all. In report mode, it returns nil.
@@ -137,11 +137,11 @@ func (c *Caller) RequireSomeWrite() error {
 }
 
 // Require returns a *Denied error if the caller does not have a permission.
-func (c *Caller) Require(res Resource, name string, want Level) error {
-	if c.May(res, name, want) {
+func (c *Caller) Require(res Resource, name string, level Level) error {
+	if c.May(res, name, level) {
 		return nil
 	}
-	return c.Deny(res, name, want)
+	return c.Deny(res, name, level)
 }
 
 // RequireOwn is like Require, for a caller that is admitted only because of its token. The servers must know the token, the token
@@ -158,11 +158,11 @@ func (c *Caller) RequireOwn(p Permission) error {
 }
 
 // RequireAll is like Require, for all objects whose names begin with prefix.
-func (c *Caller) RequireAll(res Resource, prefix string, want Level) error {
-	if c.MayAll(res, prefix, want) {
+func (c *Caller) RequireAll(res Resource, prefix string, level Level) error {
+	if c.MayAll(res, prefix, level) {
 		return nil
 	}
-	return c.deny(&Denied{Permission: Permission{res, prefix, want}, Below: c.Rules().Allow(res, prefix, want)})
+	return c.deny(&Denied{Permission: Permission{res, prefix, level}, Below: c.Rules().Allow(res, prefix, level)})
 }
 
 // The following methods are for objects that a request names by ID. Such an object can have any name, and may belong to somebody
@@ -170,15 +170,15 @@ func (c *Caller) RequireAll(res Resource, prefix string, want Level) error {
 
 // RequireService returns an error if the caller lacks a permission for the service with an ID. names has the names of the services
 // with that ID. If there are none, the caller needs the permission for at least one service.
-func (c *Caller) RequireService(id string, names []string, want Level) error {
-	may := len(names) > 0 || c.MayOther(Service, id, want)
+func (c *Caller) RequireService(id string, names []string, level Level) error {
+	allowed := len(names) > 0 || c.MayOther(Service, id, level)
 	for _, name := range names {
-		may = may && c.May(Service, name, want)
+		allowed = allowed && c.May(Service, name, level)
 	}
-	if may {
+	if allowed {
 		return nil
 	}
-	return c.DenyWith(fmt.Sprintf("'%s:%s' on the service with the ID %q", Service, want, id))
+	return c.DenyWith(fmt.Sprintf("'%s:%s' on the service with the ID %q", Service, level, id))
 }
 
 // DenyCheck returns the error for a check that the caller may not change. Changing a check needs write permission for its service
@@ -188,15 +188,17 @@ func (c *Caller) DenyCheck(id string) error {
 }
 
 // DenyWith is like Deny, for an object that the request has not named, for example because it has only an ID. The error has the
-// text in lacks instead of the permission, because the permission would reveal the name of the object.
-func (c *Caller) DenyWith(lacks string) error { return c.deny(&Denied{Lacks: lacks}) }
-
-// Deny returns the error for a permission that the caller does not have.
-func (c *Caller) Deny(res Resource, name string, want Level) error {
-	return c.deny(&Denied{Permission: Permission{res, name, want}})
+// text missingPermission instead of a Permission, which would reveal the name of the object.
+func (c *Caller) DenyWith(missingPermission string) error {
+	return c.deny(&Denied{Lacks: missingPermission})
 }
 
-// deny names the caller in d.
+// Deny returns the error for a permission that the caller does not have.
+func (c *Caller) Deny(res Resource, name string, level Level) error {
+	return c.deny(&Denied{Permission: Permission{res, name, level}})
+}
+
+// deny adds the identity of the caller to d, and returns d.
 func (c *Caller) deny(d *Denied) error {
 	if c != nil {
 		d.Accessor, d.Anonymous, d.DecidedBy = c.Accessor, c.Anonymous, c.DecidedBy
@@ -216,19 +218,19 @@ type Denied struct {
 }
 
 func (d *Denied) Error() string {
-	lacks, by := cmp.Or(d.Lacks, d.Permission.String()), ""
+	missingPermission, suffix := cmp.Or(d.Lacks, d.Permission.String()), ""
 	if d.Below {
-		lacks += " and everything that begins with it"
+		missingPermission += " and everything that begins with it"
 	}
 	if d.DecidedBy != "" {
-		by = DecidedBy(d.DecidedBy)
+		suffix = DecidedBy(d.DecidedBy)
 	}
 	if d.Anonymous {
 		return fmt.Sprintf("%s: anonymous token lacks permission %s. "+
 			"The anonymous token is used implicitly when a request does not specify a token.%s",
-			wire.ErrPermissionDenied, lacks, by)
+			wire.ErrPermissionDenied, missingPermission, suffix)
 	}
-	return fmt.Sprintf("%s: token with AccessorID '%s' lacks permission %s%s", wire.ErrPermissionDenied, d.Accessor, lacks, by)
+	return fmt.Sprintf("%s: token with AccessorID '%s' lacks permission %s%s", wire.ErrPermissionDenied, d.Accessor, missingPermission, suffix)
 }
 
 // DecidedBy returns the suffix of every *Denied error that the agent of a node creates.

@@ -17,12 +17,12 @@ type Grant struct {
 }
 
 // Merge returns the rights of the token in datacenter dc. It leaves out policies and identities that are limited to other
-// datacenters. See the function Merge for fallback.
+// datacenters. fallback is the default policy: Write permits, and every other level denies.
 //
 // It returns an error if a policy cannot be parsed: without that policy, the token might have more rights than it should.
 func (g *Grant) Merge(dc string, fallback Level) (*Rules, error) {
 	shared := cmp.Or(g.Shared, &Shared{})
-	var all []*compiled
+	var policies []*compiled
 	seen := map[string]bool{}
 	for _, p := range g.Policies {
 		isDuplicate := p.ID != "" && seen[p.ID]
@@ -34,29 +34,29 @@ func (g *Grant) Merge(dc string, fallback Level) (*Rules, error) {
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, c)
+		policies = append(policies, c)
 	}
 	if g.Token != nil && g.Token.Legacy() {
 		c, err := shared.legacy(g.Token)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, c)
+		policies = append(policies, c)
 	}
-	identities := func(ids *wire.ACLIdentities) {
+	addIdentities := func(ids *wire.ACLIdentities) {
 		for _, u := range templateUses(ids) {
 			if validIn(u.datacenters, dc) {
-				all = append(all, shared.template(u))
+				policies = append(policies, shared.template(u))
 			}
 		}
 	}
 	if g.Token != nil {
-		identities(&g.Token.ACLIdentities)
+		addIdentities(&g.Token.ACLIdentities)
 	}
 	for _, r := range g.Roles {
-		identities(&r.ACLIdentities)
+		addIdentities(&r.ACLIdentities)
 	}
-	return shared.merge(fallback, all), nil
+	return shared.merge(fallback, policies), nil
 }
 
 // validIn reports whether a policy or identity with this list of datacenters applies in dc. An empty list means all.

@@ -18,7 +18,7 @@ func HashToken(t *wire.ACLToken) []byte {
 	if t.Local {
 		locality = "local"
 	}
-	return hashOf(t.Description, t.Type, t.Rules, locality, linkIDs(t.Policies), linkIDs(t.Roles), identityText(&t.ACLIdentities))
+	return hashOf(t.Description, t.Type, t.Rules, locality, joinLinkIDs(t.Policies), joinLinkIDs(t.Roles), identityText(&t.ACLIdentities))
 }
 
 // HashRenewedToken is HashToken for a token whose expiry was extended. A secondary datacenter of Consul copies the new
@@ -37,7 +37,7 @@ func HashPolicy(p *wire.ACLPolicy) []byte {
 
 // HashRole returns the Hash field of a role.
 func HashRole(r *wire.ACLRole) []byte {
-	return hashOf(r.Name, r.Description, linkIDs(r.Policies), identityText(&r.ACLIdentities))
+	return hashOf(r.Name, r.Description, joinLinkIDs(r.Policies), identityText(&r.ACLIdentities))
 }
 
 // hashOf returns the hash of the texts, joined without a separator as Consul does.
@@ -46,7 +46,7 @@ func hashOf(texts ...string) []byte {
 	return sum[:]
 }
 
-func linkIDs(links []wire.ACLLink) string {
+func joinLinkIDs(links []wire.ACLLink) string {
 	var b strings.Builder
 	for _, l := range links {
 		b.WriteString(l.ID)

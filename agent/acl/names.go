@@ -19,7 +19,7 @@ var (
 // CheckPolicyName returns an error if a new policy must not have the name.
 func CheckPolicyName(name string) error {
 	if strings.HasPrefix(name, "builtin/") {
-		return fmt.Errorf("names that begin with builtin/ are for built-in policies: %s", shorten(name))
+		return fmt.Errorf("names that begin with builtin/ are for built-in policies: %s", quoteShort(name))
 	}
 	return checkName(name, 128, policyName, "letters, digits, '-', '_' and one '/' that is not the first character")
 }
@@ -38,14 +38,14 @@ func CheckIdentityName(name string) error {
 	return checkName(name, 256, identityName, "lower-case letters, digits, '-' and '_', and begins and ends with a letter or a digit")
 }
 
-func checkName(name string, most int, valid *regexp.Regexp, permitted string) error {
+func checkName(name string, maxLength int, pattern *regexp.Regexp, patternInWords string) error {
 	switch {
 	case name == "":
 		return errors.New("no Name is set")
-	case len(name) > most:
-		return fmt.Errorf("the name %s is longer than %d characters", shorten(name), most)
-	case !valid.MatchString(name):
-		return fmt.Errorf("the name %s is not valid: a name has only %s", shorten(name), permitted)
+	case len(name) > maxLength:
+		return fmt.Errorf("the name %s is longer than %d characters", quoteShort(name), maxLength)
+	case !pattern.MatchString(name):
+		return fmt.Errorf("the name %s is not valid: a name has only %s", quoteShort(name), patternInWords)
 	}
 	return nil
 }

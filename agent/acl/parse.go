@@ -20,11 +20,13 @@ import (
 //
 // It returns an error for everything that it does not understand. Rules for the resources of
 // Consul Enterprise (namespaces, partitions, sentinel code) have no effect.
-func Parse(text string) ([]Rule, error) { return parse(text, readNew, true) }
+func Parse(text string) ([]Rule, error) { return parse(text, readNew, policyParser{strict: true}) }
 
 // ParseStored is like Parse, for a policy that is already stored. The agent that accepted the policy may have accepted unknown
 // names, so ParseStored ignores them.
-func ParseStored(text string) ([]Rule, error) { return parse(text, readStored, false) }
+func ParseStored(text string) ([]Rule, error) {
+	return parse(text, readStored, policyParser{strict: false})
+}
 
 // ParseLegacy reads the rules of a legacy token. In such a token, every name is a prefix, and resources such as key_prefix have no
 // effect.
@@ -37,12 +39,11 @@ func ParseLegacy(text string) ([]Rule, error) {
 	return rules, err
 }
 
-func parse(text string, read func(string) ([]entry, error), strict bool) ([]Rule, error) {
+func parse(text string, read func(string) ([]entry, error), p policyParser) ([]Rule, error) {
 	entries, err := readSafely(read, text)
 	if err != nil {
 		return nil, syntaxError(err)
 	}
-	p := policyParser{strict: strict}
 	for _, e := range entries {
 		if err := p.resource(e); err != nil {
 			return nil, err
@@ -64,16 +65,16 @@ func parse(text string, read func(string) ([]entry, error), strict bool) ([]Rule
 
 // syntaxError returns an error with the beginning that existing clients know.
 func syntaxError(err error) error {
-	const most = 300 // the library quotes the text, which may be long
+	const maxLength = 300 // the library quotes the text, which may be long
 	message := err.Error()
-	if len(message) > most {
-		message = strings.ToValidUTF8(message[:most], "") + "..."
+	if len(message) > maxLength {
+		message = strings.ToValidUTF8(message[:maxLength], "") + "..."
 	}
 	return errors.New("Failed to parse ACL rules: " + message)
 }
 
-func errorAt(at token.Pos, format string, args ...any) error {
-	return syntaxError(&hclparser.PosError{Pos: at, Err: fmt.Errorf(format, args...)})
+func errorAt(pos token.Pos, format string, args ...any) error {
+	return syntaxError(&hclparser.PosError{Pos: pos, Err: fmt.Errorf(format, args...)})
 }
 
 // ineffective are resources that have no effect here, as in the free edition of Consul.
@@ -89,15 +90,15 @@ type policyParser struct {
 // key "a" { policy = "read" }.
 func (p *policyParser) resource(e entry) error {
 	name := strings.ToLower(e.key)
-	base, prefix := strings.CutSuffix(name, "_prefix")
+	base, isPrefix := strings.CutSuffix(name, "_prefix")
 	if slices.Contains(ineffective, base) {
 		return nil
 	}
 	res := ParseResource(base)
-	hasInvalidPrefix := prefix && !res.Named()
+	hasInvalidPrefix := isPrefix && !res.Named()
 	if res == 0 || res == Intention || hasInvalidPrefix {
 		if p.strict {
-			return errorAt(e.at, "unknown resource %s%s", shorten(e.key), didYouMean(name, resourceKeys()))
+			return errorAt(e.pos, "unknown resource %s%s", quoteShort(e.key), didYouMean(name, resourceKeys()))
 		}
 		return nil
 	}
@@ -105,17 +106,17 @@ func (p *policyParser) resource(e entry) error {
 		return p.unnamed[res].put(e, p.strict)
 	}
 	if e.kind != blockKind {
-		return errorAt(e.at, "%s needs a name and a block, as in %s", name, example(name))
+		return errorAt(e.pos, "%s needs a name and a block, as in %s", name, example(name))
 	}
 	for _, label := range e.block {
 		if label.kind != blockKind {
 			// Consul reads key { policy = "read" } as a rule for the key "policy".
 			if p.strict || !strings.EqualFold(label.key, "policy") {
-				return errorAt(e.at, "%s needs a name, as in %s", name, example(name))
+				return errorAt(e.pos, "%s needs a name, as in %s", name, example(name))
 			}
 			label.block = []entry{label}
 		}
-		if err := p.block(Rule{Resource: res, Name: label.key, Prefix: prefix}, name, label); err != nil {
+		if err := p.block(Rule{Resource: res, Name: label.key, Prefix: isPrefix}, name, label); err != nil {
 			return err
 		}
 	}
@@ -135,7 +136,7 @@ func (p *policyParser) block(r Rule, resource string, b entry) error {
 			err = intentions.put(e, p.strict)
 		case key == "sentinel" && r.Resource == Key: // code that only other editions run
 		case p.strict:
-			err = errorAt(e.at, "unknown key %s in %s %s%s", shorten(e.key), resource, shorten(b.key),
+			err = errorAt(e.pos, "unknown key %s in %s %s%s", quoteShort(e.key), resource, quoteShort(b.key),
 				didYouMean(key, []string{"policy", "intentions"}))
 		}
 		if err != nil {
@@ -143,7 +144,7 @@ func (p *policyParser) block(r Rule, resource string, b entry) error {
 		}
 	}
 	if policy.text == "" {
-		return fmt.Errorf("Invalid %s policy: %s at %s has no level: add policy = \"read\"", resource, shorten(b.key), b.at)
+		return fmt.Errorf("Invalid %s policy: %s at %s has no level: add policy = \"read\"", resource, quoteShort(b.key), b.pos)
 	}
 	var err error
 	r.Level, err = policy.level(r.Resource, resource)
@@ -177,10 +178,10 @@ type setting struct{ entry }
 // put stores the entry. A second entry is an error if strict is true. Otherwise the last entry wins.
 func (s *setting) put(e entry, strict bool) error {
 	if e.kind != stringKind {
-		return errorAt(e.at, "%s needs a level, as in %s = \"read\"", e.key, e.key)
+		return errorAt(e.pos, "%s needs a level, as in %s = \"read\"", e.key, e.key)
 	}
 	if strict && s.key != "" {
-		return syntaxError(fmt.Errorf("The argument %q at %s was already set. Each argument can only be defined once", e.key, e.at))
+		return syntaxError(fmt.Errorf("The argument %q at %s was already set. Each argument can only be defined once", e.key, e.pos))
 	}
 	s.entry = e
 	return nil
@@ -188,7 +189,7 @@ func (s *setting) put(e entry, strict bool) error {
 
 // level returns the level that the setting has. The error begins as in Consul, for
 // example with: Invalid service intentions policy.
-func (s *setting) level(res Resource, what string) (Level, error) {
+func (s *setting) level(res Resource, keyName string) (Level, error) {
 	l := ParseLevel(s.text)
 	isMisplacedList := l == List && res != Key // only keys have the level list
 	if l == Unset || isMisplacedList {
@@ -196,7 +197,7 @@ func (s *setting) level(res Resource, what string) (Level, error) {
 		if res == Key {
 			levels = "read, list, write and deny"
 		}
-		return Unset, fmt.Errorf("Invalid %s policy: %s at %s: the levels are %s", what, shorten(s.text), s.value.at, levels)
+		return Unset, fmt.Errorf("Invalid %s policy: %s at %s: the levels are %s", keyName, quoteShort(s.text), s.value.pos, levels)
 	}
 	return l, nil
 }

@@ -51,12 +51,12 @@ const (
 // Start begins report mode with an empty report. It does nothing if report mode is on.
 func (r *Report) Start() {
 	if !r.on.Swap(true) {
-		r.empty()
-		r.announce()
+		r.reset()
+		r.notifyToggled()
 	}
 }
 
-func (r *Report) empty() {
+func (r *Report) reset() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.groups, r.dropped = nil, 0
@@ -65,7 +65,7 @@ func (r *Report) empty() {
 // Stop ends report mode. The report can still be read.
 func (r *Report) Stop() {
 	if r.on.Swap(false) {
-		r.announce()
+		r.notifyToggled()
 	}
 }
 
@@ -79,7 +79,7 @@ func (r *Report) Toggled() <-chan struct{} {
 	return r.toggled
 }
 
-func (r *Report) announce() {
+func (r *Report) notifyToggled() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.toggled != nil {
@@ -119,13 +119,13 @@ func (r *Report) observe(c *Caller, p Permission, allowed bool) {
 }
 
 // Add adds uses that another agent has seen.
-func (r *Report) Add(all ...wire.ACLUse) {
+func (r *Report) Add(uses ...wire.ACLUse) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.groups == nil {
 		r.groups = map[useGroup]*useCounts{}
 	}
-	for _, u := range all {
+	for _, u := range uses {
 		key := useGroup{u.Accessor, u.From, u.Resource, u.Access, u.Allowed}
 		g := r.groups[key]
 		if g == nil {
@@ -159,7 +159,7 @@ func (g *useCounts) add(u wire.ACLUse) {
 	if len(g.exact) <= maxUseNames {
 		return
 	}
-	for p, names := range cover(slices.Collect(maps.Keys(g.exact)), usePrefixes) {
+	for p, names := range groupByPrefix(slices.Collect(maps.Keys(g.exact)), usePrefixes) {
 		for _, name := range names {
 			count(g.prefix, p, g.exact[name].count, g.exact[name].last)
 			delete(g.exact, name)
@@ -167,21 +167,21 @@ func (g *useCounts) add(u wire.ACLUse) {
 	}
 }
 
-func count(in map[string]tally, name string, n int, last time.Time) {
-	t := in[name]
+func count(tallies map[string]tally, name string, n int, last time.Time) {
+	t := tallies[name]
 	t.count += n
 	if last.After(t.last) {
 		t.last = last
 	}
-	in[name] = t
+	tallies[name] = t
 }
 
 // separators are the characters after which the prefix of a name may end.
 const separators = "/-.:_ "
 
-// cover groups names under at most limit prefixes, and returns the names by prefix. The prefixes end after a separator, and are as
+// groupByPrefix groups names under at most limit prefixes, and returns the names by prefix. The prefixes end after a separator, and are as
 // long as possible.
-func cover(names []string, limit int) map[string][]string {
+func groupByPrefix(names []string, limit int) map[string][]string {
 	// parentPrefix cuts the last part off a name: "app/db/host" and "app/db/host/" both become "app/db/".
 	parentPrefix := func(p string) string { return p[:strings.LastIndexAny(strings.TrimRight(p, separators), separators)+1] }
 	found := map[string][]string{}
@@ -202,39 +202,39 @@ func cover(names []string, limit int) map[string][]string {
 
 // Uses returns the recorded uses, beginning with those that would be refused. dropped is the number of uses for which there was no
 // room.
-func (r *Report) Uses() (all []wire.ACLUse, dropped int) {
+func (r *Report) Uses() (uses []wire.ACLUse, dropped int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.usesLocked(), r.dropped
 }
 
-func (r *Report) usesLocked() (all []wire.ACLUse) {
+func (r *Report) usesLocked() (uses []wire.ACLUse) {
 	for k, g := range r.groups {
 		for prefix, names := range map[bool]map[string]tally{false: g.exact, true: g.prefix} {
 			for name, t := range names {
-				all = append(all, wire.ACLUse{
+				uses = append(uses, wire.ACLUse{
 					Accessor: k.accessor, From: k.from, Resource: k.resource, Name: name, Prefix: prefix, Access: k.access,
 					Allowed: k.allowed, Count: t.count, Last: t.last,
 				})
 			}
 		}
 	}
-	sortUses(all)
-	return all
+	sortUses(uses)
+	return uses
 }
 
 // Take returns the report like Uses, and empties it.
 func (r *Report) Take() []wire.ACLUse {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	all := r.usesLocked()
+	uses := r.usesLocked()
 	r.groups, r.dropped = nil, 0
-	return all
+	return uses
 }
 
 // sortUses sorts uses: those that would be refused first, then by caller and object.
-func sortUses(all []wire.ACLUse) {
-	slices.SortFunc(all, func(a, b wire.ACLUse) int {
+func sortUses(uses []wire.ACLUse) {
+	slices.SortFunc(uses, func(a, b wire.ACLUse) int {
 		if a.Allowed != b.Allowed {
 			if b.Allowed {
 				return -1

@@ -46,14 +46,14 @@ func quote(name string) string {
 
 // Rules are the merged rules of a token. They are immutable, so any goroutine may use them.
 type Rules struct {
-	of [endOfResources]*ruleSet // nil for a resource without rules
+	byResource [endOfResources]*ruleSet // nil for a resource without rules
 	// fallback applies if no rule matches: Write if the default policy is "allow", else Deny.
 	fallback Level
 	digest   uint64 // see Caller.Stamp
 }
 
-// ruleSet has the rules for one resource. Their names are folded, and each list is sorted by name. A ruleSet is immutable, and
-// tokens share it.
+// ruleSet has the rules for one resource. Their names are case-folded (see Resource.fold), and each list is sorted by name. A
+// ruleSet is immutable, and tokens share it.
 type ruleSet struct {
 	exact  []*Rule
 	prefix []*Rule
@@ -68,31 +68,31 @@ type ruleSet struct {
 	bytes  int        // memory of this set, without its parts
 }
 
-// lastSet is the last id of a ruleSet.
-var lastSet atomic.Uint64
+// lastSetID is the last id of a ruleSet.
+var lastSetID atomic.Uint64
 
 // compiled has the rules of one policy, by resource. Shared keeps only a weak pointer to it. So each of its sets points back
 // to it, which keeps it in memory while a token uses the set.
-type compiled struct{ of [endOfResources]*ruleSet }
+type compiled struct{ byResource [endOfResources]*ruleSet }
 
 // The size of a Rule, and of a ruleSet without its lists.
 const ruleBytes, setBytes = 40, 128
 
 // compile returns rules in the form in which they are looked up.
 func compile(rules []Rule) *compiled {
-	var of [endOfResources][]Rule
+	var byResource [endOfResources][]Rule
 	for _, r := range rules {
 		if !r.Resource.valid() || r.Level == Unset || r.Level > Write {
 			continue
 		}
 		r.Name = r.Resource.fold(r.Name)
-		of[r.Resource] = append(of[r.Resource], r)
+		byResource[r.Resource] = append(byResource[r.Resource], r)
 	}
 	c := &compiled{}
-	for res, rules := range of {
+	for res, rules := range byResource {
 		if len(rules) > 0 {
-			c.of[res] = newRuleSet(slices.Clip(rules))
-			c.of[res].policy = c
+			c.byResource[res] = newRuleSet(slices.Clip(rules))
+			c.byResource[res].policy = c
 		}
 	}
 	return c
@@ -120,7 +120,7 @@ func newRuleSet(rules []Rule) *ruleSet {
 
 // complete computes the fields that are derived from the lists.
 func (s *ruleSet) complete() {
-	s.id = lastSet.Add(1)
+	s.id = lastSetID.Add(1)
 	s.shorter = make([]int32, len(s.prefix))
 	for i, r := range s.prefix {
 		s.shorter[i] = s.longestPrefix(r.Name, int32(i)-1)
@@ -145,19 +145,19 @@ func merge(fallback Level, policies []*compiled, mergeSets func([]*ruleSet) *rul
 		fallback = Deny
 	}
 	m := &Rules{fallback: fallback}
-	for res := range m.of {
+	for res := range m.byResource {
 		var sets []*ruleSet
 		for _, p := range policies {
-			if s := p.of[res]; s != nil {
+			if s := p.byResource[res]; s != nil {
 				sets = append(sets, s)
 			}
 		}
 		switch len(sets) {
 		case 0:
 		case 1:
-			m.of[res] = sets[0]
+			m.byResource[res] = sets[0]
 		default:
-			m.of[res] = mergeSets(sets)
+			m.byResource[res] = mergeSets(sets)
 		}
 	}
 	m.digest = m.digestOfSets()
@@ -192,9 +192,9 @@ func mergeLists(lists [][]*Rule) []*Rule {
 	return mergeInto(make([]*Rule, n), make([]*Rule, n), lists)
 }
 
-// mergeInto merges sorted lists into the buffer room, and uses spare as scratch space. Both buffers must be large enough for all
+// mergeInto merges sorted lists into the buffer dst. Both dst and scratch must be large enough for all
 // rules. If there is only one list, mergeInto returns that list.
-func mergeInto(room, spare []*Rule, lists [][]*Rule) []*Rule {
+func mergeInto(dst, scratch []*Rule, lists [][]*Rule) []*Rule {
 	if len(lists) == 1 {
 		return lists[0]
 	}
@@ -202,10 +202,9 @@ func mergeInto(room, spare []*Rule, lists [][]*Rule) []*Rule {
 	for _, l := range lists[:half] {
 		n += len(l)
 	}
-	// As in a merge sort, each half is merged into spare, with room as its scratch space. The halves are then merged into
-	// room.
-	a, b := mergeInto(spare[:n], room[:n], lists[:half]), mergeInto(spare[n:], room[n:], lists[half:])
-	merged := room[:0]
+	// As in a merge sort, each half is merged into scratch, with dst as its scratch space. The halves are then merged into dst.
+	a, b := mergeInto(scratch[:n], dst[:n], lists[:half]), mergeInto(scratch[n:], dst[n:], lists[half:])
+	merged := dst[:0]
 	if a[len(a)-1].Name < b[0].Name {
 		return append(append(merged, a...), b...)
 	}
@@ -248,7 +247,7 @@ func (r Resource) fold(name string) string {
 	switch {
 	case !resources[r].named:
 		return ""
-	case resources[r].folded:
+	case resources[r].ignoresCase:
 		return wire.Fold(name)
 	}
 	return name
@@ -305,7 +304,7 @@ func (m *Rules) ID() (id RulesID) {
 	if m == nil {
 		return id
 	}
-	for res, set := range m.of {
+	for res, set := range m.byResource {
 		if set != nil {
 			id.sets[res] = set.id
 		}
@@ -327,9 +326,9 @@ func (m *Rules) find(res Resource, name string) *Rule {
 	if m == nil || !res.valid() {
 		return nil
 	}
-	r := m.of[res].find(res.fold(name))
+	r := m.byResource[res].find(res.fold(name))
 	if r == nil && resources[res].parent != 0 {
-		r = m.of[resources[res].parent].find("")
+		r = m.byResource[resources[res].parent].find("")
 	}
 	return r
 }
@@ -342,40 +341,42 @@ func (m *Rules) defaultLevel(res Resource) Level {
 	return m.fallback
 }
 
-// Allow reports whether the rules permit want for an object.
-func (m *Rules) Allow(res Resource, name string, want Level) bool {
-	return m.permits(m.find(res, name), res, want)
+// Allow reports whether the rules permit a level of access for an object.
+func (m *Rules) Allow(res Resource, name string, level Level) bool {
+	return m.permits(m.find(res, name), res, level)
 }
 
-// permits reports whether a rule permits want, or the default policy if the rule is nil.
-func (m *Rules) permits(r *Rule, res Resource, want Level) bool {
+// permits reports whether a rule permits a level of access. If the rule is nil, the default policy decides.
+func (m *Rules) permits(r *Rule, res Resource, level Level) bool {
 	if r == nil {
-		return m.defaultLevel(res).includes(want)
+		return m.defaultLevel(res).includes(level)
 	}
-	return r.Level.includes(want)
+	return r.Level.includes(level)
 }
 
-// AllowTree reports whether the rules permit want for every name that begins with prefix,
+// AllowTree reports whether the rules permit a level of access for every name that begins with prefix,
 // whether such an object exists or not.
-func (m *Rules) AllowTree(res Resource, prefix string, want Level) bool {
-	return !m.anyName(res, prefix, want, false)
+func (m *Rules) AllowTree(res Resource, prefix string, level Level) bool {
+	const denied = false
+	return !m.someNameGets(res, prefix, level, denied)
 }
 
-// AllowSome reports whether the rules permit want for at least one name that begins with prefix,
+// AllowSome reports whether the rules permit a level of access for at least one name that begins with prefix,
 // whether such an object exists or not.
-func (m *Rules) AllowSome(res Resource, prefix string, want Level) bool {
-	return m.anyName(res, prefix, want, true)
+func (m *Rules) AllowSome(res Resource, prefix string, level Level) bool {
+	const allowed = true
+	return m.someNameGets(res, prefix, level, allowed)
 }
 
-// anyName reports whether Allow returns allowed for at least one name that begins with prefix.
-func (m *Rules) anyName(res Resource, prefix string, want Level, allowed bool) bool {
-	if m == nil || !res.Named() || m.of[res] == nil {
-		return m.Allow(res, "", want) == allowed // all names are alike
+// someNameGets reports whether Allow returns the given decision for at least one name that begins with prefix.
+func (m *Rules) someNameGets(res Resource, prefix string, level Level, decision bool) bool {
+	if m == nil || !res.Named() || m.byResource[res] == nil {
+		return m.Allow(res, "", level) == decision // all names are alike
 	}
-	set, prefix := m.of[res], res.fold(prefix)
+	set, prefix := m.byResource[res], res.fold(prefix)
 	// First try the rule for the prefix itself. It always decides about some names, because narrower rules cannot cover all
 	// names with that prefix. Then try each narrower rule.
-	if m.permits(set.findPrefix(prefix), res, want) == allowed {
+	if m.permits(set.findPrefix(prefix), res, level) == decision {
 		return true
 	}
 	for _, rules := range [...][]*Rule{set.exact, set.prefix} {
@@ -383,7 +384,7 @@ func (m *Rules) anyName(res Resource, prefix string, want Level, allowed bool) b
 			if !strings.HasPrefix(r.Name, prefix) {
 				break
 			}
-			if r.Level.includes(want) == allowed {
+			if r.Level.includes(level) == decision {
 				return true
 			}
 		}

@@ -87,38 +87,38 @@ type interned[K comparable, V any] struct {
 	values map[K]weak.Pointer[V]
 }
 
-// get returns the value for a key. If there is none, it calls fn. Two callers may do that at the same
+// get returns the value for a key. If there is none, it calls create. Two callers may do that at the same
 // time, but they get the same value.
-func (in *interned[K, V]) get(key K, fn func() (*V, error)) (*V, error) {
-	in.mu.Lock()
-	v := in.values[key].Value()
-	in.mu.Unlock()
+func (m *interned[K, V]) get(key K, create func() (*V, error)) (*V, error) {
+	m.mu.Lock()
+	v := m.values[key].Value()
+	m.mu.Unlock()
 	if v != nil {
 		return v, nil
 	}
-	v, err := fn()
+	v, err := create()
 	if err != nil {
 		return nil, err
 	}
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	if other := in.values[key].Value(); other != nil {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if other := m.values[key].Value(); other != nil {
 		return other, nil
 	}
-	if in.values == nil {
-		in.values = map[K]weak.Pointer[V]{}
+	if m.values == nil {
+		m.values = map[K]weak.Pointer[V]{}
 	}
-	in.values[key] = weak.Make(v)
-	runtime.AddCleanup(v, in.forget, key)
+	m.values[key] = weak.Make(v)
+	runtime.AddCleanup(v, m.forget, key)
 	return v, nil
 }
 
 // forget removes the entry for a key if its value has been garbage collected.
-func (in *interned[K, V]) forget(key K) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	if p, ok := in.values[key]; ok && p.Value() == nil {
-		delete(in.values, key)
+func (m *interned[K, V]) forget(key K) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if p, ok := m.values[key]; ok && p.Value() == nil {
+		delete(m.values, key)
 	}
 }
 
@@ -134,31 +134,31 @@ func (f *Footprint) Add(rules *Rules) { f.countRules(rules, 1) }
 // Remove removes rules that were added.
 func (f *Footprint) Remove(rules *Rules) { f.countRules(rules, -1) }
 
-func (f *Footprint) countRules(rules *Rules, by int) {
+func (f *Footprint) countRules(rules *Rules, delta int) {
 	if f.users == nil {
 		f.users = map[*ruleSet]int{}
 	}
 	if rules != nil {
-		f.countSets(rules.of[:], by)
+		f.countSets(rules.byResource[:], delta)
 	}
 }
 
-// countSets adds by, which is 1 or -1, to the reference count of each set. The memory of a set and of its parts counts while the
+// countSets adds delta, which is 1 or -1, to the reference count of each set. The memory of a set and of its parts counts while the
 // reference count is above 0.
-func (f *Footprint) countSets(sets []*ruleSet, by int) {
+func (f *Footprint) countSets(sets []*ruleSet, delta int) {
 	for _, s := range sets {
 		if s == nil {
 			continue
 		}
 		before := f.users[s]
-		f.users[s] += by
+		f.users[s] += delta
 		if f.users[s] == 0 {
 			delete(f.users, s)
 		}
 		// The set has got its first user, or lost its last one.
-		if before == 0 || before+by == 0 {
-			f.Bytes += by * s.bytes
-			f.countSets(s.parts, by)
+		if before == 0 || before+delta == 0 {
+			f.Bytes += delta * s.bytes
+			f.countSets(s.parts, delta)
 		}
 	}
 }

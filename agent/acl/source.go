@@ -28,7 +28,7 @@ const maxSize = 1 << 20
 // key "a" {} is the same as key { a {} }, and a list of blocks is the same as one block.
 type entry struct {
 	key string
-	at  token.Pos // of the key
+	pos token.Pos // of the key
 	value
 }
 
@@ -37,7 +37,7 @@ type value struct {
 	kind  kind
 	text  string  // of a string
 	block []entry // of a block
-	at    token.Pos
+	pos   token.Pos
 }
 
 type kind uint8
@@ -57,13 +57,13 @@ func readNew(text string) ([]entry, error) {
 		return readJSON(text)
 	}
 	if m := textfile.HCLMistake([]byte(text)); m != nil {
-		return nil, mistake(m)
+		return nil, toPosError(m)
 	}
 	return readHCL(text, hclparser.Parse)
 }
 
-// mistake converts m to the error type of the HCL parser.
-func mistake(m *textfile.Mistake) error {
+// toPosError converts m to the error type of the HCL parser.
+func toPosError(m *textfile.Mistake) error {
 	return &hclparser.PosError{Pos: token.Pos{Line: m.Line, Column: m.Column}, Err: errors.New(m.What)}
 }
 
@@ -81,7 +81,7 @@ func readStored(text string) ([]entry, error) {
 }
 
 func readHCL(text string, parse func([]byte) (*ast.File, error)) ([]entry, error) {
-	if strings.Contains(text, "\x00") { // the scanners take it for the end of the text
+	if strings.Contains(text, "\x00") { // the scanners treat it as the end of the text
 		return nil, errors.New("the text has a character with the code 0")
 	}
 	file, err := parse([]byte(text))
@@ -132,11 +132,11 @@ func convertList(list *ast.ObjectList) ([]entry, error) {
 			if err != nil {
 				return nil, err
 			}
-			e := entry{key: key, at: tok.Pos, value: v}
+			e := entry{key: key, pos: tok.Pos, value: v}
 			if i == 0 {
 				entries = append(entries, e)
 			}
-			v = value{kind: blockKind, block: []entry{e}, at: tok.Pos}
+			v = value{kind: blockKind, block: []entry{e}, pos: tok.Pos}
 		}
 	}
 	return entries, nil
@@ -146,9 +146,9 @@ func convertValue(node ast.Node) (value, error) {
 	switch node := node.(type) {
 	case *ast.ObjectType:
 		block, err := convertList(node.List)
-		return value{kind: blockKind, block: block, at: node.Lbrace}, err
+		return value{kind: blockKind, block: block, pos: node.Lbrace}, err
 	case *ast.ListType:
-		list := value{kind: blockKind, at: node.Lbrack}
+		list := value{kind: blockKind, pos: node.Lbrack}
 		for _, item := range node.List {
 			v, err := convertValue(item)
 			if err != nil {
@@ -158,7 +158,7 @@ func convertValue(node ast.Node) (value, error) {
 		}
 		return list, nil
 	case *ast.LiteralType:
-		v := value{at: node.Token.Pos}
+		v := value{pos: node.Token.Pos}
 		if node.Token.Type != token.STRING {
 			return v, nil
 		}
@@ -189,7 +189,7 @@ func tokenText(tok token.Token) (text string, err error) {
 		text, err = hclstrconv.Unquote(tok.Text)
 	}
 	if err != nil {
-		return "", &hclparser.PosError{Pos: tok.Pos, Err: fmt.Errorf("%s is not a valid string", shorten(tok.Text))}
+		return "", &hclparser.PosError{Pos: tok.Pos, Err: fmt.Errorf("%s is not a valid string", quoteShort(tok.Text))}
 	}
 	return text, nil
 }
@@ -203,7 +203,7 @@ type jsonReader struct {
 
 func readJSON(text string) ([]entry, error) {
 	if m := textfile.JSONMistake([]byte(text)); m != nil {
-		return nil, mistake(m)
+		return nil, toPosError(m)
 	}
 	r := &jsonReader{text: text, dec: json.NewDecoder(strings.NewReader(text))}
 	r.dec.UseNumber()
@@ -211,8 +211,8 @@ func readJSON(text string) ([]entry, error) {
 	return v.block, err
 }
 
-// next returns the position of the next token.
-func (r *jsonReader) next() token.Pos {
+// nextPos returns the position of the next token.
+func (r *jsonReader) nextPos() token.Pos {
 	i := int(r.dec.InputOffset())
 	for i < len(r.text) && strings.IndexByte(" \t\r\n,:", r.text[i]) >= 0 {
 		i++
@@ -221,7 +221,7 @@ func (r *jsonReader) next() token.Pos {
 }
 
 func (r *jsonReader) value() (value, error) {
-	v := value{at: r.next()}
+	v := value{pos: r.nextPos()}
 	tok, err := r.dec.Token()
 	if err != nil {
 		return v, err
@@ -244,20 +244,20 @@ func (r *jsonReader) value() (value, error) {
 }
 
 // item reads one value of a list, or a key with its value, and adds it to v.
-func (r *jsonReader) item(v *value, keyed bool) error {
-	e := entry{at: r.next()}
-	if keyed {
+func (r *jsonReader) item(v *value, hasKey bool) error {
+	e := entry{pos: r.nextPos()}
+	if hasKey {
 		tok, err := r.dec.Token()
 		if err != nil {
 			return err
 		}
-		e.key, _ = tok.(string) // the decoder makes sure that it is one
+		e.key, _ = tok.(string) // the decoder makes sure that a key is a string
 	}
 	item, err := r.value()
 	if err != nil {
 		return err
 	}
-	if !keyed {
+	if !hasKey {
 		v.join(item)
 		return nil
 	}
@@ -282,11 +282,11 @@ func (c *lineCounter) position(text string, offset int) token.Pos {
 	return token.Pos{Offset: offset, Line: c.line + 1, Column: c.column + 1}
 }
 
-// shorten quotes and truncates a text for an error. The text is untrusted and may be long.
-func shorten(text string) string {
-	const most = 64
-	if len(text) > most {
-		return strconv.Quote(text[:most]) + "..."
+// quoteShort quotes and truncates a text for an error. The text is untrusted and may be long.
+func quoteShort(text string) string {
+	const maxLength = 64
+	if len(text) > maxLength {
+		return strconv.Quote(text[:maxLength]) + "..."
 	}
 	return strconv.Quote(text)
 }

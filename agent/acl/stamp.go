@@ -16,8 +16,8 @@ import (
 // Stamp identifies the caller's rights: the rules, the default policy and the mode. It is the same on all agents that
 // decide alike, and is never 0. It takes the same time for any number of rules.
 func (c *Caller) Stamp() uint64 {
-	const always, reportMode, unknownToken = 1, 2, 1 << 63
-	stamp := uint64(always)
+	const neverZero, reportMode, unknownToken = 1, 2, 1 << 63
+	stamp := uint64(neverZero)
 	if c.rules != nil {
 		stamp |= c.rules.digest << 2
 	}
@@ -52,14 +52,14 @@ func AwaitChange(ctx context.Context, stamp uint64, lookup func(context.Context)
 
 // Changed reports whether the result of a lookup shows that a token's rights differ from stamp. A refusal of the token counts as a
 // change, and any other error does not.
-func Changed(stamp uint64, now *Caller, err error) bool {
+func Changed(stamp uint64, current *Caller, err error) bool {
 	if err != nil {
 		return wire.RefusedByACLs(err)
 	}
-	return now.Stamp() != stamp
+	return current.Stamp() != stamp
 }
 
-// digestOfRules returns a hash of what the rules permit. The names of their policies do not count.
+// digestOfRules returns a hash of what the rules permit. The names of their policies are not hashed.
 func digestOfRules(rules []Rule) uint64 {
 	var b []byte
 	for _, r := range rules {
@@ -76,7 +76,7 @@ func digestOfRules(rules []Rule) uint64 {
 // digestOfSets returns a hash of the sets and of the default policy.
 func (m *Rules) digestOfSets() uint64 {
 	b := []byte{byte(m.fallback)}
-	for _, s := range m.of {
+	for _, s := range m.byResource {
 		if s != nil {
 			b = binary.LittleEndian.AppendUint64(b, s.digest)
 		}

@@ -22,11 +22,11 @@ const maxSuggested = 8
 
 // Suggest returns a small policy for each caller in a report. Each policy permits everything that the
 // caller did, and little more.
-func Suggest(all []wire.ACLUse) []Suggestion {
+func Suggest(uses []wire.ACLUse) []Suggestion {
 	type caller struct{ accessor, from string }
 	levels := map[caller]map[Rule]Level{} // the highest level that each caller has used; the Rule in the key has no Level
 	refused := map[caller]int{}
-	for _, u := range all {
+	for _, u := range uses {
 		res, level := ParseResource(u.Resource), ParseLevel(u.Access)
 		if res == 0 || level == Unset || res == Intention {
 			continue
@@ -42,10 +42,10 @@ func Suggest(all []wire.ACLUse) []Suggestion {
 		levels[c][rule] = max(levels[c][rule], level)
 	}
 	var out []Suggestion
-	for c, by := range levels {
+	for c, usedLevels := range levels {
 		var text strings.Builder
 		for res := range endOfResources {
-			for _, r := range fewRules(res, by) {
+			for _, r := range fewRules(res, usedLevels) {
 				text.WriteString(r.String())
 				if r.Resource == ACL && r.Level == Write {
 					text.WriteString(" # permits everything, because tokens can be made with it; snapshots need it")
@@ -80,12 +80,12 @@ func fewRules(res Resource, levels map[Rule]Level) []Rule {
 				names = append(names, r.Name)
 			}
 			rules = nil
-			for p := range cover(names, maxSuggested) {
+			for p := range groupByPrefix(names, maxSuggested) {
 				rules = append(rules, Rule{Resource: res, Name: p, Prefix: true, Level: level})
 			}
 		}
 		for _, r := range rules {
-			if !permitted(out, r) {
+			if !isCovered(out, r) {
 				out = append(out, r)
 			}
 		}
@@ -103,8 +103,8 @@ func fewRules(res Resource, levels map[Rule]Level) []Rule {
 	return out
 }
 
-// permitted reports whether one of the rules permits everything that r permits.
-func permitted(rules []Rule, r Rule) bool {
+// isCovered reports whether one of the rules permits everything that r permits.
+func isCovered(rules []Rule, r Rule) bool {
 	return slices.ContainsFunc(rules, func(o Rule) bool {
 		coversByPrefix := o.Prefix && strings.HasPrefix(r.Name, o.Name)
 		coversExactly := !r.Prefix && !o.Prefix && o.Name == r.Name

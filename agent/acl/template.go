@@ -21,11 +21,11 @@ type Template struct {
 	// HasVariable is true if the template needs the variable "name".
 	HasVariable bool
 
-	rules []Rule // their names may contain the constant variable
+	rules []Rule // their names may contain namePlaceholder
 }
 
-// variable stands for the name in the text of a template.
-const variable = "{{.Name}}"
+// namePlaceholder stands for the name in the text of a template.
+const namePlaceholder = "{{.Name}}"
 
 var (
 	readServices = Rule{Resource: Service, Prefix: true, Level: Read}
@@ -36,15 +36,15 @@ var (
 		ID: wire.ACLReservedPrefix + "03", Name: "builtin/service", HasVariable: true,
 		Description: "Lets an instance of the service and its sidecar proxy register, and find other services",
 		rules: []Rule{
-			{Resource: Service, Name: variable, Level: Write},
-			{Resource: Service, Name: variable + "-sidecar-proxy", Level: Write},
+			{Resource: Service, Name: namePlaceholder, Level: Write},
+			{Resource: Service, Name: namePlaceholder + "-sidecar-proxy", Level: Write},
 			readServices, readNodes,
 		},
 	}
 	nodeTemplate = &Template{
 		ID: wire.ACLReservedPrefix + "04", Name: "builtin/node", HasVariable: true,
 		Description: "Lets the agent of the node register the node, and find services",
-		rules:       []Rule{{Resource: Node, Name: variable, Level: Write}, readServices},
+		rules:       []Rule{{Resource: Node, Name: namePlaceholder, Level: Write}, readServices},
 	}
 	templates = []*Template{
 		serviceTemplate,
@@ -67,7 +67,7 @@ var (
 			Description: "Lets an API gateway register, and read the mesh and its services",
 			rules: []Rule{
 				{Resource: Mesh, Level: Read}, readNodes, readServices,
-				{Resource: Service, Name: variable, Level: Write},
+				{Resource: Service, Name: namePlaceholder, Level: Write},
 			},
 		},
 		{
@@ -114,7 +114,7 @@ func (t *Template) Text() string { return policyText(t.rules) }
 // Rules returns the rules for a name.
 func (t *Template) Rules(name string) []Rule {
 	var all []Rule
-	for _, r := range t.named(name) {
+	for _, r := range t.withName(name) {
 		all = append(all, r)
 		if r.Resource == Service {
 			all = append(all, r.intention())
@@ -123,10 +123,10 @@ func (t *Template) Rules(name string) []Rule {
 	return all
 }
 
-func (t *Template) named(name string) []Rule {
+func (t *Template) withName(name string) []Rule {
 	rules := slices.Clone(t.rules)
 	for i := range rules {
-		rules[i].Name = strings.ReplaceAll(rules[i].Name, variable, name)
+		rules[i].Name = strings.ReplaceAll(rules[i].Name, namePlaceholder, name)
 	}
 	return rules
 }
@@ -136,7 +136,7 @@ func (t *Template) named(name string) []Rule {
 func (t *Template) Policy(name string, datacenters []string) *wire.ACLPolicy {
 	p := &wire.ACLPolicy{
 		Description: "Rules of the template " + t.Name,
-		Rules:       policyText(t.named(name)),
+		Rules:       policyText(t.withName(name)),
 		Datacenters: datacenters,
 	}
 	if t.HasVariable {
