@@ -20,23 +20,23 @@ import (
 // value.node_name == "${node}". This file checks the assertions when the configuration is read, and evaluates them for a
 // token.
 
-// variable matches a variable in an assertion.
-var variable = regexp.MustCompile(`\$\{([^}]*)\}`)
+// variablePattern matches a variable in an assertion.
+var variablePattern = regexp.MustCompile(`\$\{([^}]*)\}`)
 
 var errNoFilter = errors.New(`it is not a filter expression, such as value.node_name == "${node}"; write "${node}" with quotes`)
 
-// sample stands for the name of a node while an assertion is checked.
-const sample = "lictor-sample-node"
+// sampleNode stands for the name of a node while an assertion is checked.
+const sampleNode = "lictor-sample-node"
 
 // BindsNode reports whether an assertion compares something with the name of the node.
 func (c Config) BindsNode() bool {
-	return slices.ContainsFunc(c.Assertions, func(a string) bool { return a != withNode(a, sample) })
+	return slices.ContainsFunc(c.Assertions, func(a string) bool { return a != withNode(a, sampleNode) })
 }
 
-// withNode replaces ${node}. The name must be one that tlsutil.FitsInURI accepts: it could
-// otherwise change the meaning of the expression.
+// withNode replaces ${node}. tlsutil.FitsInURI must accept the node name, because other names could change the meaning of the
+// expression.
 func withNode(assertion, node string) string {
-	return variable.ReplaceAllStringFunc(assertion, func(v string) string {
+	return variablePattern.ReplaceAllStringFunc(assertion, func(v string) string {
 		if strings.TrimSpace(v[2:len(v)-1]) != "node" {
 			return v
 		}
@@ -57,9 +57,9 @@ func (c Config) checkAssertions() error {
 }
 
 func (c Config) checkAssertion(assertion string) error {
-	text := withNode(assertion, sample)
+	text := withNode(assertion, sampleNode)
 	// ${node} is replaced, so any variable that is left is a mistake.
-	switch v := variable.FindStringSubmatch(text); {
+	switch v := variablePattern.FindStringSubmatch(text); {
 	case v == nil:
 	case strings.TrimSpace(v[1]) == "segment" || strings.TrimSpace(v[1]) == "partition":
 		return fmt.Errorf("there are no segments and partitions to compare with; remove %s", v[0])
@@ -77,20 +77,20 @@ func (c Config) checkAssertion(assertion string) error {
 }
 
 // checkExpression checks a part of an expression: each selector must name a claim, and ${node} must be compared as a whole.
-// bound has the variables that the enclosing "any" and "all" expressions declare.
-func (c Config) checkExpression(part any, bound []string) error {
+// declaredVars has the variables that the enclosing "any" and "all" expressions declare.
+func (c Config) checkExpression(part any, declaredVars []string) error {
 	switch p := part.(type) {
 	case *grammar.UnaryExpression:
-		return c.checkExpression(p.Operand, bound)
+		return c.checkExpression(p.Operand, declaredVars)
 	case *grammar.BinaryExpression:
-		return errors.Join(c.checkExpression(p.Left, bound), c.checkExpression(p.Right, bound))
+		return errors.Join(c.checkExpression(p.Left, declaredVars), c.checkExpression(p.Right, declaredVars))
 	case *grammar.CollectionExpression:
 		b := p.NameBinding
-		inner := append(slices.Clone(bound), b.Default, b.Index, b.Value)
-		return errors.Join(c.checkSelector(p.Selector, bound), c.checkExpression(p.Inner, inner))
+		inner := append(slices.Clone(declaredVars), b.Default, b.Index, b.Value)
+		return errors.Join(c.checkSelector(p.Selector, declaredVars), c.checkExpression(p.Inner, inner))
 	case *grammar.MatchExpression:
-		comparesNodeName := p.Value != nil && strings.Contains(p.Value.Raw, sample)
-		if err := c.checkSelector(p.Selector, bound); err != nil || !comparesNodeName {
+		comparesNodeName := p.Value != nil && strings.Contains(p.Value.Raw, sampleNode)
+		if err := c.checkSelector(p.Selector, declaredVars); err != nil || !comparesNodeName {
 			return err
 		}
 		switch p.Operator {
@@ -108,8 +108,8 @@ func (c Config) checkExpression(part any, bound []string) error {
 }
 
 // checkSelector returns an error if a selector names no claim. An expression with != would always be true for such a selector.
-func (c Config) checkSelector(s grammar.Selector, bound []string) error {
-	if len(s.Path) > 0 && slices.Contains(bound, s.Path[0]) {
+func (c Config) checkSelector(s grammar.Selector, declaredVars []string) error {
+	if len(s.Path) > 0 && slices.Contains(declaredVars, s.Path[0]) {
 		return nil
 	}
 	if len(s.Path) == 1 {

@@ -5,7 +5,7 @@
 // A token says nothing about its holder except what the assertions compare. Without an
 // assertion about ${node}, whoever has a token can use it for any node name.
 //
-// No error has a part of a token or of its claims.
+// No error contains any part of a token or of its claims.
 package introtoken
 
 import (
