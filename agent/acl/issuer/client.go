@@ -21,10 +21,10 @@ import (
 
 // Limits for requests to the issuer.
 const (
-	askTimeout = 10 * time.Second
-	askBytes   = 1 << 20
-	askEvery   = time.Second
-	askBurst   = 5
+	requestTimeout   = 10 * time.Second
+	maxResponseBytes = 1 << 20
+	requestInterval  = time.Second
+	requestBurst     = 5
 )
 
 var (
@@ -54,7 +54,8 @@ func Transport(urlName, address, caName, ca string) (http.RoundTripper, error) {
 		}
 	}
 	transport := http.DefaultTransport.(*http.Transport).Clone()
-	transport.TLSClientConfig = tlsutil.CheckConfig(trust, "", false)
+	const serverName, skipVerify = "", false
+	transport.TLSClientConfig = tlsutil.CheckConfig(trust, serverName, skipVerify)
 	return restricted{transport, u.Scheme == "https"}, nil
 }
 
@@ -64,7 +65,7 @@ func clientContext(urlName, address, caName, ca string) (context.Context, error)
 	if err != nil {
 		return nil, err
 	}
-	client := &http.Client{Transport: &rateLimited{transport, rate.NewLimiter(rate.Every(askEvery), askBurst)}}
+	client := &http.Client{Transport: &rateLimited{transport, rate.NewLimiter(rate.Every(requestInterval), requestBurst)}}
 	return context.WithValue(context.Background(), oauth2.HTTPClient, client), nil
 }
 
@@ -84,28 +85,28 @@ func (s *rateLimited) RoundTrip(r *http.Request) (*http.Response, error) {
 // restricted is a transport that limits the duration of a request, the size of its response, and where redirects may lead.
 type restricted struct {
 	http.RoundTripper
-	tls bool // only HTTPS requests are allowed
+	httpsOnly bool
 }
 
 // RoundTrip reads the whole response, so that it can remove or refuse what the JWT library cannot handle: see keyset.go and
 // fips.go.
 func (l restricted) RoundTrip(r *http.Request) (*http.Response, error) {
-	if from := r.Response; from != nil { // r follows a redirect
-		sameOrigin := from.Request.URL.Host == r.URL.Host && from.Request.URL.Scheme == r.URL.Scheme
+	if redirect := r.Response; redirect != nil { // r follows a redirect
+		sameOrigin := redirect.Request.URL.Host == r.URL.Host && redirect.Request.URL.Scheme == r.URL.Scheme
 		if !sameOrigin {
 			return nil, errRedirected
 		}
 	}
-	if l.tls && r.URL.Scheme != "https" {
+	if l.httpsOnly && r.URL.Scheme != "https" {
 		return nil, errPlaintext
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), askTimeout)
+	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
 	defer cancel()
 	resp, err := l.RoundTripper.RoundTrip(r.WithContext(ctx))
 	if err != nil {
 		return nil, err
 	}
-	body, err := io.ReadAll(io.LimitReader(resp.Body, askBytes))
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	resp.Body.Close()
 	if err == nil && fips140.Enforced() {
 		err = checkIDToken(body)

@@ -1,7 +1,7 @@
 // Package issuer verifies JSON Web Tokens (JWT) that third parties have issued, and asks these
 // third parties for their keys.
 //
-// No error has a part of a token or of its claims.
+// No error contains any part of a token or of its claims.
 package issuer
 
 import (
@@ -38,9 +38,10 @@ type Config struct {
 	// Issuer must match the token's claim iss. "" means DiscoveryURL, as OpenID Connect requires, or any issuer if there is no
 	// DiscoveryURL.
 	Issuer     string
-	Audiences  []string // one of them must be in the token; none means any
-	Algorithms []string // none means RS256 with a DiscoveryURL, as in OpenID Connect, and otherwise all that fit the keys
-	// The leeways allow for clock skew. 0 means the default of 150s, anyLifetime and 60s, and a negative number means no leeway.
+	Audiences  []string // one of them must be in the token; if empty, any audience is accepted
+	Algorithms []string // if empty: RS256 with a DiscoveryURL, as in OpenID Connect, and otherwise all that fit the keys
+	// The leeways allow for clock skew. A negative number means no leeway. 0 means the default: 150s for ExpirationLeeway, no
+	// limit for NotBeforeLeeway (see times.go), and 60s for ClockSkewLeeway.
 	ExpirationLeeway, NotBeforeLeeway, ClockSkewLeeway time.Duration
 
 	Names Names
@@ -54,12 +55,12 @@ type Names struct {
 }
 
 const (
-	// maxToken is the largest size of a token in bytes.
-	maxToken = 16 << 10
+	// maxTokenBytes is the largest size of a token in bytes.
+	maxTokenBytes = 16 << 10
 	// keysTTL is how long the keys of an issuer are cached. An issuer revokes a key by removing it from the published set.
 	keysTTL = time.Hour
-	// retryKeys is how long old keys are used after the issuer did not answer.
-	retryKeys = time.Minute
+	// staleKeysTTL is how long old keys are used after the issuer did not answer.
+	staleKeysTTL = time.Minute
 )
 
 // algorithms are the signature algorithms that a token can have. All are asymmetric, so a forged token cannot choose an algorithm
@@ -68,10 +69,10 @@ var algorithms = []string{"RS256", "RS384", "RS512", "ES256", "ES384", "ES512", 
 
 // Verifier verifies tokens. It is safe for concurrent use.
 type Verifier struct {
-	cfg      Config
-	expected jwt.Expected
-	static   bool                       // the keys are in the settings
-	open     func() (jwt.KeySet, error) // may send a request to the issuer
+	cfg        Config
+	expected   jwt.Expected
+	static     bool                       // the keys are in the settings
+	openKeySet func() (jwt.KeySet, error) // may send a request to the issuer
 
 	fetching chan struct{} // holds a value while a call fetches the keys
 	keys     atomic.Pointer[keys]
@@ -107,14 +108,14 @@ func New(cfg Config) (*Verifier, error) {
 		}
 		v.expected.SigningAlgorithms = append(v.expected.SigningAlgorithms, jwt.Alg(name))
 	}
-	if err := errors.Join(append(errs, v.source())...); err != nil {
+	if err := errors.Join(append(errs, v.chooseKeySource())...); err != nil {
 		return nil, err
 	}
 	return v, nil
 }
 
-// source checks the settings that say where the keys are, and sets v.open.
-func (v *Verifier) source() error {
+// chooseKeySource checks the settings that say where the keys are, and sets v.openKeySet.
+func (v *Verifier) chooseKeySource() error {
 	c := &v.cfg
 	sources := 0
 	for _, set := range []bool{len(c.PublicKeys) > 0, c.JWKSURL != "", c.DiscoveryURL != ""} {
@@ -127,11 +128,11 @@ func (v *Verifier) source() error {
 		return fmt.Errorf("exactly one of %s, %s and %s must be set", c.Names.PublicKeys, c.Names.JWKSURL, c.Names.DiscoveryURL)
 	case c.JWKSURL != "":
 		ctx, err := clientContext(c.Names.JWKSURL, c.JWKSURL, c.Names.JWKSCACert, c.JWKSCACert)
-		v.open = func() (jwt.KeySet, error) { return jwt.NewJSONWebKeySet(ctx, c.JWKSURL, "") }
+		v.openKeySet = func() (jwt.KeySet, error) { return jwt.NewJSONWebKeySet(ctx, c.JWKSURL, "") }
 		return err
 	case c.DiscoveryURL != "":
 		ctx, err := clientContext(c.Names.DiscoveryURL, c.DiscoveryURL, c.Names.DiscoveryCACert, c.DiscoveryCACert)
-		v.open = func() (jwt.KeySet, error) { return jwt.NewOIDCDiscoveryKeySet(ctx, c.DiscoveryURL, "") }
+		v.openKeySet = func() (jwt.KeySet, error) { return jwt.NewOIDCDiscoveryKeySet(ctx, c.DiscoveryURL, "") }
 		return err
 	}
 	var keys []crypto.PublicKey
@@ -146,7 +147,7 @@ func (v *Verifier) source() error {
 		keys = append(keys, key)
 	}
 	v.static = true
-	v.open = func() (jwt.KeySet, error) { return jwt.NewStaticKeySet(keys) }
+	v.openKeySet = func() (jwt.KeySet, error) { return jwt.NewStaticKeySet(keys) }
 	return nil
 }
 
@@ -171,8 +172,8 @@ func (e *KeysError) Error() string {
 }
 func (e *KeysError) Unwrap() error { return e.Err }
 
-// noKeys returns a KeysError. It shortens err, because errors of the library can contain the whole response of the issuer.
-func noKeys(err error) error { return &KeysError{fmt.Errorf("%.300q", err.Error())} }
+// newKeysError returns a KeysError. It shortens err, because errors of the library can contain the whole response of the issuer.
+func newKeysError(err error) error { return &KeysError{fmt.Errorf("%.300q", err.Error())} }
 
 // InvalidError means that a token is not valid. A retry does not help.
 type InvalidError struct {
@@ -204,8 +205,8 @@ func (v *Verifier) Claims(ctx context.Context, token string) (map[string]any, er
 	switch {
 	case token == "":
 		return nil, &InvalidError{Missing, "there is none"}
-	case len(token) > maxToken:
-		return nil, &InvalidError{Malformed, fmt.Sprintf("it has more than %d bytes", maxToken)}
+	case len(token) > maxTokenBytes:
+		return nil, &InvalidError{Malformed, fmt.Sprintf("it has more than %d bytes", maxTokenBytes)}
 	}
 	if err := checkDepth(token); err != nil {
 		return nil, &InvalidError{Malformed, "its " + err.Error()}
@@ -219,7 +220,7 @@ func (v *Verifier) Claims(ctx context.Context, token string) (map[string]any, er
 		return claims, nil
 	}
 	err = v.explain(err)
-	if invalid, is := errors.AsType[*InvalidError](err); is {
+	if invalid, ok := errors.AsType[*InvalidError](err); ok {
 		return nil, v.explainMissingTime(token, invalid)
 	}
 	return nil, err
@@ -262,7 +263,7 @@ func (v *Verifier) validate(ctx context.Context, token string) (map[string]any, 
 		select {
 		case v.fetching <- struct{}{}:
 		case <-ctx.Done():
-			return nil, noKeys(context.Cause(ctx))
+			return nil, newKeysError(context.Cause(ctx))
 		}
 	}
 	defer func() { <-v.fetching }()
@@ -274,16 +275,16 @@ func (v *Verifier) validate(ctx context.Context, token string) (map[string]any, 
 	if err == nil {
 		var claims map[string]any
 		claims, err = next.Validate(ctx, token, v.expected)
-		if !notFetched(err) {
+		if !isFetchError(err) {
 			v.keys.Store(next)
 			return claims, err
 		}
 	}
-	// The issuer has not answered. Keep the old keys for retryKeys, if there are any.
+	// The issuer has not answered. Keep the old keys for staleKeysTTL, if there are any.
 	if cached == nil {
-		return nil, noKeys(err)
+		return nil, newKeysError(err)
 	}
-	v.keys.Store(&keys{cached.Validator, time.Now().Add(retryKeys)})
+	v.keys.Store(&keys{cached.Validator, time.Now().Add(staleKeysTTL)})
 	return cached.Validate(ctx, token, v.expected)
 }
 
@@ -292,7 +293,7 @@ func (v *Verifier) isFresh(k *keys) bool { return v.static || time.Now().Before(
 
 // newKeys returns a key set. The library fetches the keys from the issuer when it needs them.
 func (v *Verifier) newKeys() (*keys, error) {
-	set, err := v.open()
+	set, err := v.openKeySet()
 	if err != nil {
 		return nil, err
 	}
@@ -300,17 +301,17 @@ func (v *Verifier) newKeys() (*keys, error) {
 	return &keys{validator, time.Now().Add(keysTTL)}, err
 }
 
-// notFetched reports whether an error of the library means that it could not fetch the keys of the issuer.
-func notFetched(err error) bool {
+// isFetchError reports whether an error of the library means that it could not fetch the keys of the issuer.
+func isFetchError(err error) bool {
 	return err != nil && strings.HasPrefix(err.Error(), "error verifying token signature: fetching keys")
 }
 
 // Ask asks the issuer for its keys. It returns a *KeysError if that fails.
 func (v *Verifier) Ask(ctx context.Context) error {
 	// No known key has signed this token, so the library fetches the keys.
-	unknown := encode(fmt.Sprintf(`{"alg":%q,"kid":"lictor"}`, v.expected.SigningAlgorithms[0])) + "." + encode("{}") + "." + encode("x")
-	_, err := v.Claims(ctx, unknown)
-	if _, is := errors.AsType[*KeysError](err); is {
+	probeToken := encode(fmt.Sprintf(`{"alg":%q,"kid":"lictor"}`, v.expected.SigningAlgorithms[0])) + "." + encode("{}") + "." + encode("x")
+	_, err := v.Claims(ctx, probeToken)
+	if _, ok := errors.AsType[*KeysError](err); ok {
 		return err
 	}
 	return nil
@@ -318,11 +319,11 @@ func (v *Verifier) Ask(ctx context.Context) error {
 
 // explain converts an error of the library to an error of this package, because the library's errors can quote the token.
 func (v *Verifier) explain(err error) error {
-	if _, is := errors.AsType[*KeysError](err); is {
+	if _, ok := errors.AsType[*KeysError](err); ok {
 		return err
 	}
-	if notFetched(err) {
-		return noKeys(err)
+	if isFetchError(err) {
+		return newKeysError(err)
 	}
 	if errors.Is(err, errCertificates) {
 		return &InvalidError{Malformed, err.Error()}

@@ -23,7 +23,7 @@ var toRawURLBase64 = strings.NewReplacer("+", "-", "/", "_", "=", "")
 
 // normalizeKey returns a published key in the form that the library accepts. Some issuers write the numbers of a key with padding,
 // or in standard base64. The certificates and their thumbprints are removed: no signature is verified with them, but the library
-// refuses a key if they have a fault. fips.go has another reason.
+// refuses a key if they have a fault. With fips140=only, certificates also make the library panic: see fips.go.
 func normalizeKey(key json.RawMessage) json.RawMessage {
 	var fields map[string]any
 	if json.Unmarshal(key, &fields) != nil {
