@@ -19,11 +19,11 @@ import (
 // BindTypes are the kinds of rights that a binding rule can give.
 var BindTypes = []string{"service", "role", "node", "policy", "templated-policy"}
 
-// variable matches a variable in a BindName.
-var variable = regexp.MustCompile(`\$\{([^}]*)\}`)
+// variablePattern matches a variable in a BindName.
+var variablePattern = regexp.MustCompile(`\$\{([^}]*)\}`)
 
-// sample stands for the value of an attribute while a rule is checked.
-const sample = "a"
+// sampleValue stands for the value of an attribute while a rule is checked.
+const sampleValue = "a"
 
 // CheckRule returns an error if a binding rule of this method is malformed, or can never match.
 func (m *Method) CheckRule(r *wire.ACLBindingRule) error {
@@ -52,7 +52,7 @@ func (m *Method) checkRule(r *wire.ACLBindingRule) error {
 	// Try the rule on an identity that has a sample value for each variable, to see whether it gives a valid name.
 	values := map[string]any{}
 	for _, format := range formats {
-		for _, v := range variable.FindAllStringSubmatch(format, -1) {
+		for _, v := range variablePattern.FindAllStringSubmatch(format, -1) {
 			name := strings.TrimSpace(v[1])
 			if m.attributes[name] != oneText {
 				return fmt.Errorf("%.64q is not a variable of auth method %s: it has %s", v[0], m.Name, m.variables())
@@ -61,7 +61,7 @@ func (m *Method) checkRule(r *wire.ACLBindingRule) error {
 			if values[group] == nil {
 				values[group] = map[string]string{}
 			}
-			values[group].(map[string]string)[key] = sample
+			values[group].(map[string]string)[key] = sampleValue
 		}
 	}
 	return (&Rights{}).add(r, &Identity{groups: values}, "dc")
@@ -87,13 +87,13 @@ type Rights struct {
 
 // Rights returns the rights that the binding rules of the method give to an identity, in datacenter dc. The error is a
 // *RefusedError if no rule matches, or if a matching rule gives an invalid name. A rule is skipped if the identity has no
-// value for one of its variables. A rule with an invalid selector is skipped too, and is passed to the function invalid.
-func (m *Method) Rights(id *Identity, rules []*wire.ACLBindingRule, dc string, invalid func(*wire.ACLBindingRule, error)) (*Rights, error) {
+// value for one of its variables. A rule with an invalid selector is skipped too, and is passed to onInvalid.
+func (m *Method) Rights(id *Identity, rules []*wire.ACLBindingRule, dc string, onInvalid func(*wire.ACLBindingRule, error)) (*Rights, error) {
 	rights, matched := &Rights{}, false
 	for _, r := range rules {
 		ok, err := m.attributes.matches(r.Selector, id)
 		if err != nil {
-			invalid(r, err)
+			onInvalid(r, err)
 		}
 		if !ok {
 			continue
@@ -196,7 +196,7 @@ var errLongName = fmt.Errorf("its variables make a name of more than %d bytes", 
 func (id *Identity) expand(text string) (string, error) {
 	var err error
 	inserted := 0
-	text = variable.ReplaceAllStringFunc(text, func(v string) string {
+	text = variablePattern.ReplaceAllStringFunc(text, func(v string) string {
 		value, ok := id.value(strings.TrimSpace(v[2 : len(v)-1]))
 		if !ok || value == "" {
 			err = errNoValue

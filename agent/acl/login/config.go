@@ -75,14 +75,14 @@ func (a attributes) addClaims(key, group string, k kind, mappings map[string]str
 }
 
 // decodeConfig reads the Config of an auth method into a struct. Its errors never quote a value, because a value can be a secret.
-func decodeConfig(config map[string]any, to any) error {
-	fields := reflect.TypeOf(to).Elem()
-	usual := map[string]any{}
+func decodeConfig(config map[string]any, target any) error {
+	fields := reflect.TypeOf(target).Elem()
+	normalized := map[string]any{}
 	for key, value := range config {
 		field, _ := fields.FieldByNameFunc(func(name string) bool { return strings.EqualFold(name, key) })
-		usual[key] = usualForm(value, field.Type)
+		normalized[key] = normalizeValue(value, field.Type)
 	}
-	err := decode.Into(usual, to)
+	err := decode.Into(normalized, target)
 	var unknown *decode.UnknownKey
 	switch {
 	case errors.As(err, &unknown):
@@ -93,9 +93,9 @@ func decodeConfig(config map[string]any, to any) error {
 	return nil
 }
 
-// usualForm converts two forms that Consul accepts and stores unchanged: a single string in place of a list, and a map inside a
+// normalizeValue converts two forms that Consul accepts and stores unchanged: a single string in place of a list, and a map inside a
 // list, as converters from HCL write it.
-func usualForm(value any, field reflect.Type) any {
+func normalizeValue(value any, field reflect.Type) any {
 	switch v := value.(type) {
 	case string:
 		if field == reflect.TypeFor[[]string]() {

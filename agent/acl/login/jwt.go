@@ -55,7 +55,7 @@ func (m *Method) useClaims(cfg *tokenConfig) error {
 		m.attributes.addClaims("ListClaimMappings", "list", textList, cfg.ListClaimMappings))
 }
 
-func (t *jwtLogin) ask(ctx context.Context) error {
+func (t *jwtLogin) testSettings(ctx context.Context) error {
 	// These two mistakes are refused here and not in New, because New must accept stored methods that have them.
 	switch c := t.cfg; {
 	case c.JWKSCACert != "" && c.JWKSURL == "":
@@ -82,7 +82,7 @@ func (t *jwtLogin) verify(ctx context.Context, bearer string) (*Identity, error)
 func (c *tokenConfig) identity(claims map[string]any) (*Identity, error) {
 	groups, err := issuer.Attributes(claims, c.ClaimMappings, c.ListClaimMappings)
 	if err != nil {
-		return nil, providerError(err)
+		return nil, convertIssuerError(err)
 	}
 	return &Identity{groups: groups}, nil
 }

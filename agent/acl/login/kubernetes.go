@@ -18,10 +18,10 @@ import (
 
 // kubernetes asks the API server of a Kubernetes cluster about the tokens of its service accounts.
 type kubernetes struct {
-	host   *url.URL
-	token  string // of the service account that reviews tokens; a secret
-	client *http.Client
-	slots  chan struct{} // limits concurrent requests, which unauthenticated callers can cause
+	host      *url.URL
+	token     string // of the service account that reviews tokens; a secret
+	client    *http.Client
+	semaphore chan struct{} // limits concurrent requests, which unauthenticated callers can cause
 }
 
 const (
@@ -97,8 +97,8 @@ func (k *kubernetes) review(ctx context.Context, token string) (*tokenReview, er
 	return answer, nil
 }
 
-// ask reviews the method's own token, which needs the same Kubernetes permission as a login.
-func (k *kubernetes) ask(ctx context.Context) error {
+// testSettings reviews the method's own token, which needs the same Kubernetes permission as a login.
+func (k *kubernetes) testSettings(ctx context.Context) error {
 	r, err := k.review(ctx, k.token)
 	if err == nil && !r.Status.Authenticated {
 		err = errors.New("the API server does not accept ServiceAccountJWT")
@@ -128,7 +128,8 @@ func (k *kubernetes) verify(ctx context.Context, bearer string) (*Identity, erro
 		}
 	}
 	namespace, name, ok := strings.Cut(strings.TrimPrefix(r.Status.User.Username, accountPrefix), ":")
-	if !ok || !strings.HasPrefix(r.Status.User.Username, accountPrefix) || namespace == "" || name == "" {
+	isServiceAccount := ok && strings.HasPrefix(r.Status.User.Username, accountPrefix) && namespace != "" && name != ""
+	if !isServiceAccount {
 		return nil, &RefusedError{issuer.Malformed, "the bearer token is not the token of a service account"}
 	}
 	var account struct {
@@ -145,8 +146,8 @@ func (k *kubernetes) verify(ctx context.Context, bearer string) (*Identity, erro
 	if status == http.StatusNotFound || account.Metadata.UID != r.Status.User.UID {
 		return nil, &RefusedError{issuer.Expired, "the service account has been deleted"}
 	}
-	if other := account.Metadata.Annotations[nameAnnotation]; other != "" {
-		name = other
+	if annotatedName := account.Metadata.Annotations[nameAnnotation]; annotatedName != "" {
+		name = annotatedName
 	}
 	return &Identity{groups: map[string]any{"serviceaccount": map[string]string{
 		"namespace": namespace, "name": name, "uid": account.Metadata.UID,
@@ -156,8 +157,8 @@ func (k *kubernetes) verify(ctx context.Context, bearer string) (*Identity, erro
 // call sends a request to the API server. Its errors never quote the response, which can contain the token.
 func (k *kubernetes) call(ctx context.Context, method string, body, reply any, path ...string) (status int, err error) {
 	select {
-	case k.slots <- struct{}{}:
-		defer func() { <-k.slots }()
+	case k.semaphore <- struct{}{}:
+		defer func() { <-k.semaphore }()
 	case <-ctx.Done():
 		return 0, context.Cause(ctx)
 	}

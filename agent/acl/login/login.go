@@ -25,8 +25,8 @@ type Method struct {
 
 // source is what differs between the types of auth methods.
 type source interface {
-	// ask tests the settings with a request to the third party that each login depends on.
-	ask(ctx context.Context) error
+	// testSettings sends a request to the third party that each login depends on.
+	testSettings(ctx context.Context) error
 	verify(ctx context.Context, bearer string) (*Identity, error)
 }
 
@@ -56,8 +56,8 @@ func New(m *wire.ACLAuthMethod) (*Method, error) {
 // Ask tests the settings with a request to the third party that each login depends on. The error is for the operator. Nomad looks
 // for the words "error checking JWKSURL" in it.
 func (m *Method) Ask(ctx context.Context) error {
-	err := providerError(m.source.ask(ctx))
-	if provider, is := errors.AsType[*ProviderError](err); is {
+	err := convertIssuerError(m.source.testSettings(ctx))
+	if provider, ok := errors.AsType[*ProviderError](err); ok {
 		return fmt.Errorf("Invalid Auth Method: error checking %s: %w", m.addressKey, provider.Err)
 	}
 	return err
@@ -68,7 +68,7 @@ func (m *Method) Ask(ctx context.Context) error {
 func (m *Method) Verify(ctx context.Context, bearer string) (*Identity, error) {
 	id, err := m.source.verify(ctx, strings.TrimSpace(bearer))
 	if err != nil {
-		return nil, providerError(err)
+		return nil, convertIssuerError(err)
 	}
 	return id, nil
 }
@@ -79,13 +79,13 @@ type Identity struct {
 	// groups has the attributes as selectors need them: first by the part of the name before the
 	// dot, and then by the rest.
 	groups map[string]any
-	// incomplete means that the third party has not told all attributes. An absent attribute may then exist, with any value.
+	// incomplete means that the third party has not reported all attributes. An absent attribute may then exist, with any value.
 	incomplete bool
 }
 
-// mayHide reports whether the identity may have more of an attribute than the third party has told. name is that of one attribute,
-// such as list.groups, or of a whole map, such as list.
-func (id *Identity) mayHide(name string) bool {
+// mayHaveUnreported reports whether the identity may have values of an attribute that the third party has not reported. The name
+// stands for one attribute, such as list.groups, or for a whole map, such as list.
+func (id *Identity) mayHaveUnreported(name string) bool {
 	_, isValue := id.value(name)
 	group, key, _ := strings.Cut(name, ".")
 	lists, _ := id.groups[group].(map[string][]string)
@@ -135,12 +135,12 @@ func (e *ProviderError) Error() string {
 }
 func (e *ProviderError) Unwrap() error { return e.Err }
 
-// providerError converts an error of package issuer to an error of this package.
-func providerError(err error) error {
-	if keys, is := errors.AsType[*issuer.KeysError](err); is {
+// convertIssuerError converts an error of package issuer to an error of this package.
+func convertIssuerError(err error) error {
+	if keys, ok := errors.AsType[*issuer.KeysError](err); ok {
 		return &ProviderError{keys.Err}
 	}
-	if invalid, is := errors.AsType[*issuer.InvalidError](err); is {
+	if invalid, ok := errors.AsType[*issuer.InvalidError](err); ok {
 		return &RefusedError{invalid.Reason, "the bearer token is not accepted: " + invalid.Error()}
 	}
 	return err

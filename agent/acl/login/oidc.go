@@ -48,12 +48,12 @@ type provider struct {
 }
 
 const (
-	// attemptTime is how long a person can take to log in.
-	attemptTime = 10 * time.Minute
-	// maxUsed limits the number of states that are remembered.
-	maxUsed = 20_000
-	// maxState limits the length of a state. Providers accept only short ones.
-	maxState = 1500
+	// attemptTTL is how long a person can take to log in.
+	attemptTTL = 10 * time.Minute
+	// maxUsedStates limits the number of states that are remembered.
+	maxUsedStates = 20_000
+	// maxStateLength limits the length of a state. Providers accept only short ones.
+	maxStateLength = 1500
 )
 
 func (m *Method) useOIDC(config map[string]any) error {
@@ -115,8 +115,9 @@ func isRedirectURI(uri string) bool {
 	isHTTP := u.Scheme == "https" || u.Scheme == "http"
 	return isHTTP && u.Host != "" && u.Fragment == ""
 }
-func (p *browserLogin) ask(context.Context) error {
-	_, err := p.open()
+
+func (p *browserLogin) testSettings(context.Context) error {
+	_, err := p.discoverProvider()
 	return err
 }
 
@@ -124,19 +125,19 @@ func (p *browserLogin) verify(context.Context, string) (*Identity, error) {
 	return nil, &RefusedError{useBrowser, "this auth method is for people with a browser: use lictor login -type=oidc"}
 }
 
-// open returns the provider. It repeats the discovery if the cached result is old, and keeps the old result if the provider does
-// not answer. Only callers without a usable result wait for a discovery that another caller runs.
-func (p *browserLogin) open() (*oidc.Provider, error) {
-	known := p.cached.Load()
-	// Whoever gets past this switch holds p.discovering, from Lock or from TryLock.
+// discoverProvider returns the provider. It repeats the discovery if the cached result is old, and keeps the old result if the
+// provider does not answer. Only callers without a usable result wait for a discovery that another caller runs.
+func (p *browserLogin) discoverProvider() (*oidc.Provider, error) {
+	cached := p.cached.Load()
+	// After this switch, the goroutine holds p.discovering, from Lock or from TryLock.
 	switch {
-	case known == nil, known.Provider == nil && time.Now().After(known.until): // there is no usable result
+	case cached == nil, cached.Provider == nil && time.Now().After(cached.until): // there is no usable result
 		p.discovering.Lock()
-	case time.Now().Before(known.until) || !p.discovering.TryLock(): // the result is fresh, or another caller is renewing it
-		return known.Provider, known.err
+	case time.Now().Before(cached.until) || !p.discovering.TryLock(): // the result is fresh, or another caller is renewing it
+		return cached.Provider, cached.err
 	}
 	defer p.discovering.Unlock()
-	if latest := p.cached.Load(); latest != known { // another caller has finished a discovery meanwhile
+	if latest := p.cached.Load(); latest != cached { // another caller has finished a discovery meanwhile
 		return latest.Provider, latest.err
 	}
 	// A result is cached for an hour. After a failure, the old provider is kept for a minute, or else the error for a second.
@@ -145,13 +146,19 @@ func (p *browserLogin) open() (*oidc.Provider, error) {
 	next.Provider, err = oidc.NewProvider(p.oidc)
 	if err != nil {
 		next = &provider{err: &ProviderError{fmt.Errorf("%.300q", err.Error())}, until: time.Now().Add(time.Second)}
-		if known != nil && known.Provider != nil {
-			next = &provider{Provider: known.Provider, until: time.Now().Add(time.Minute)}
+		if cached != nil && cached.Provider != nil {
+			next = &provider{Provider: cached.Provider, until: time.Now().Add(time.Minute)}
 		}
 	}
 	p.cached.Store(next)
 	return next.Provider, next.err
 }
+
+// The state parameter is a signature followed by a body. The body has random bytes, the expiry as 8 bytes, and the attempt.
+const (
+	stateRandomBytes = 16
+	stateHeaderBytes = stateRandomBytes + 8
+)
 
 // attempt is the JSON payload of the state parameter. It is signed, but not encrypted.
 type attempt struct {
@@ -164,27 +171,26 @@ var errNotOIDC = errors.New("the auth method is not of type oidc")
 // Begin returns the URL at which a person authenticates. The provider then sends the browser to redirect, with a code and a state.
 // clientNonce is a secret of the client, which the client also passes to Finish.
 func (m *Method) Begin(redirect, clientNonce string, meta map[string]string) (string, error) {
-	p, is := m.source.(*browserLogin)
-	if !is {
+	p, ok := m.source.(*browserLogin)
+	if !ok {
 		return "", errNotOIDC
 	}
 	text, err := json.Marshal(attempt{redirect, meta})
 	if err != nil {
 		return "", err
 	}
-	// The state is: signature, 16 random bytes, expiry as 8 bytes, attempt as JSON.
-	random := make([]byte, 16, 24+len(text))
+	random := make([]byte, stateRandomBytes, stateHeaderBytes+len(text))
 	rand.Read(random)
-	body := append(binary.BigEndian.AppendUint64(random, uint64(time.Now().Add(attemptTime).Unix())), text...)
+	body := append(binary.BigEndian.AppendUint64(random, uint64(time.Now().Add(attemptTTL).Unix())), text...)
 	state := encode(append(p.sign("state", clientNonce, body), body...))
-	if len(state) > maxState {
+	if len(state) > maxStateLength {
 		return "", errors.New("the redirect URI and Meta are too long")
 	}
-	provider, err := p.open()
+	provider, err := p.discoverProvider()
 	if err != nil {
 		return "", err
 	}
-	r, err := p.request(state, redirect, time.Now().Add(attemptTime))
+	r, err := p.request(state, redirect, time.Now().Add(attemptTTL))
 	address := ""
 	if err == nil {
 		address, err = provider.AuthURL(context.Background(), r)
@@ -206,7 +212,7 @@ func (p *browserLogin) sign(purpose, clientNonce string, body []byte) []byte {
 }
 
 // request returns the description of an attempt that the library needs.
-func (p *browserLogin) request(state, redirect string, end time.Time) (*oidc.Req, error) {
+func (p *browserLogin) request(state, redirect string, expiry time.Time) (*oidc.Req, error) {
 	options := []oidc.Option{
 		oidc.WithState(state), oidc.WithNonce(encode(p.sign("nonce", "", []byte(state)))), oidc.WithACRValues(p.cfg.OIDCACRValues...),
 	}
@@ -217,25 +223,25 @@ func (p *browserLogin) request(state, redirect string, end time.Time) (*oidc.Req
 		}
 		options = append(options, oidc.WithPKCE(verifier))
 	}
-	return oidc.NewRequest(time.Until(end), redirect, options...)
+	return oidc.NewRequest(time.Until(expiry), redirect, options...)
 }
 
 // Finish returns the identity of a person, and the metadata that Begin got. The error is as for
 // Verify.
 func (m *Method) Finish(ctx context.Context, state, code, clientNonce string) (*Identity, map[string]string, error) {
-	p, is := m.source.(*browserLogin)
-	if !is {
+	p, ok := m.source.(*browserLogin)
+	if !ok {
 		return nil, nil, errNotOIDC
 	}
-	a, end, err := p.resume(state, clientNonce)
+	a, expiry, err := p.redeemState(state, clientNonce)
 	if err != nil {
 		return nil, nil, err
 	}
-	provider, err := p.open()
+	provider, err := p.discoverProvider()
 	if err != nil {
 		return nil, nil, err
 	}
-	r, err := p.request(state, a.Redirect, end)
+	r, err := p.request(state, a.Redirect, expiry)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -254,63 +260,62 @@ func (m *Method) Finish(ctx context.Context, state, code, clientNonce string) (*
 // errAttempt is the error for every fault of a state, so that it reveals nothing to an attacker.
 var errAttempt = &RefusedError{badAttempt, "this login was not begun here, has been finished already, or took too long: begin again"}
 
-// resume checks the state of an attempt, and remembers that it was used.
-func (p *browserLogin) resume(state, clientNonce string) (a attempt, end time.Time, err error) {
+// redeemState checks the state of an attempt, and remembers that it was used.
+func (p *browserLogin) redeemState(state, clientNonce string) (a attempt, expiry time.Time, err error) {
 	raw, err := base64.RawURLEncoding.Strict().DecodeString(state)
-	if err != nil || len(state) > maxState || len(raw) < sha256.Size+24 {
-		return a, end, errAttempt
+	if err != nil || len(state) > maxStateLength || len(raw) < sha256.Size+stateHeaderBytes {
+		return a, expiry, errAttempt
 	}
-	// Begin describes the layout of the state.
 	signature, body := raw[:sha256.Size], raw[sha256.Size:]
-	end = time.Unix(int64(binary.BigEndian.Uint64(body[16:])), 0)
-	if !hmac.Equal(signature, p.sign("state", clientNonce, body)) || time.Now().After(end) {
-		return a, end, errAttempt
+	expiry = time.Unix(int64(binary.BigEndian.Uint64(body[stateRandomBytes:])), 0)
+	if !hmac.Equal(signature, p.sign("state", clientNonce, body)) || time.Now().After(expiry) {
+		return a, expiry, errAttempt
 	}
-	if err := json.Unmarshal(body[24:], &a); err != nil {
-		return a, end, errAttempt
+	if err := json.Unmarshal(body[stateHeaderBytes:], &a); err != nil {
+		return a, expiry, errAttempt
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if _, again := p.used[string(signature)]; again {
-		return a, end, errAttempt
+	if _, isReplay := p.used[string(signature)]; isReplay {
+		return a, expiry, errAttempt
 	}
-	if len(p.used) >= maxUsed {
-		maps.DeleteFunc(p.used, func(_ string, end time.Time) bool { return time.Now().After(end) })
+	if len(p.used) >= maxUsedStates {
+		maps.DeleteFunc(p.used, func(_ string, expiry time.Time) bool { return time.Now().After(expiry) })
 	}
-	if len(p.used) >= maxUsed {
-		return a, end, errors.New("too many people log in at the moment: try again in a few minutes")
+	if len(p.used) >= maxUsedStates {
+		return a, expiry, errors.New("too many people log in at the moment: try again in a few minutes")
 	}
-	p.used[string(signature)] = end
-	return a, end, nil
+	p.used[string(signature)] = expiry
+	return a, expiry, nil
 }
 
 // identity returns the identity that the claims of an ID token describe. If the token lacks a mapped claim, such as groups, identity
 // asks the provider's UserInfo endpoint for more claims. If that fails, the login goes on with an incomplete identity, because some
 // providers never answer there.
 func (p *browserLogin) identity(ctx context.Context, provider *oidc.Provider, token *oidc.Tk, claims map[string]any) (*Identity, error) {
-	known, err := p.cfg.identity(claims)
+	id, err := p.cfg.identity(claims)
 	if err != nil {
 		return nil, err
 	}
-	hasAllValues := len(known.groups["value"].(map[string]string)) == len(p.cfg.ClaimMappings)
-	hasAllLists := len(known.groups["list"].(map[string][]string)) == len(p.cfg.ListClaimMappings)
+	hasAllValues := len(id.groups["value"].(map[string]string)) == len(p.cfg.ClaimMappings)
+	hasAllLists := len(id.groups["list"].(map[string][]string)) == len(p.cfg.ListClaimMappings)
 	if hasAllValues && hasAllLists {
-		return known, nil
+		return id, nil
 	}
 	subject, _ := claims["sub"].(string)
-	more := map[string]any{}
+	userInfo := map[string]any{}
 	source := oauth2.StaticTokenSource(&oauth2.Token{AccessToken: string(token.AccessToken())})
-	if token.AccessToken() == "" || provider.UserInfo(ctx, source, subject, &more) != nil {
-		known.incomplete = true
-		return known, nil
+	if token.AccessToken() == "" || provider.UserInfo(ctx, source, subject, &userInfo) != nil {
+		id.incomplete = true
+		return id, nil
 	}
-	maps.Copy(more, claims) // the signed claims win
-	return p.cfg.identity(more)
+	maps.Copy(userInfo, claims) // the signed claims win
+	return p.cfg.identity(userInfo)
 }
 
 // explain converts an error of the library to an error of this package, because the library's errors can quote claims and codes.
 func explain(err error) error {
-	if answer, is := errors.AsType[*oauth2.RetrieveError](err); is {
+	if answer, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
 		if answer.ErrorCode == "invalid_grant" {
 			return &RefusedError{badCode, "the provider does not accept the code: begin again"}
 		}
@@ -332,7 +337,7 @@ func explain(err error) error {
 			return &RefusedError{r.reason, "the provider's token about the person is not accepted"}
 		}
 	}
-	if failed, is := errors.AsType[*url.Error](err); is {
+	if failed, ok := errors.AsType[*url.Error](err); ok {
 		return &ProviderError{failed}
 	}
 	return &ProviderError{errors.New("the provider did not exchange a code for a token that the server can verify")}

@@ -47,14 +47,14 @@ func (a attributes) matches(selector string, id *Identity) (bool, error) {
 		return false, errNoFilter
 	}
 	c := &selectorCheck{attributes: a}
-	possible := c.canBe(true, tree, nil)
+	canMatch := c.canBe(true, tree, nil)
 	if c.fault != nil {
 		return false, c.fault
 	}
-	if !possible {
-		return false, fmt.Errorf("it is never true: %w", a.unknown(c.unmapped))
+	if !canMatch {
+		return false, fmt.Errorf("it is never true: %w", a.unknownAttributeError(c.unmapped))
 	}
-	if slices.ContainsFunc(c.absenceHelps, id.mayHide) {
+	if slices.ContainsFunc(c.matchIfAbsent, id.mayHaveUnreported) {
 		return false, nil // otherwise an outage of the provider would give rights: "contractors" not in list.groups
 	}
 	ok, err := eval.Evaluate(id.groups)
@@ -63,7 +63,7 @@ func (a attributes) matches(selector string, id *Identity) (bool, error) {
 
 var errNoFilter = errors.New(`it is not a filter expression, such as value.team == "ops"`)
 
-func (a attributes) unknown(name string) error {
+func (a attributes) unknownAttributeError(name string) error {
 	return fmt.Errorf("the auth method has no attribute %.64q, only %s", name, strings.Join(slices.Sorted(maps.Keys(a)), ", "))
 }
 
@@ -72,37 +72,37 @@ type selectorCheck struct {
 	attributes attributes
 	fault      error  // a reason why the selector must not be used
 	unmapped   string // a name that no identity has, and that keeps a part of the selector from matching
-	// absenceHelps has the attributes whose absence can make the selector match.
-	absenceHelps []string
+	// matchIfAbsent has the attributes whose absence can make the selector match.
+	matchIfAbsent []string
 }
 
-// canBe reports whether a part of a selector can evaluate to want. bound has the variables that the enclosing "any" and "all"
-// expressions declare.
-func (c *selectorCheck) canBe(want bool, part any, bound attributes) bool {
+// canBe reports whether a part of a selector can evaluate to the given outcome. declaredVars has the variables that the enclosing
+// "any" and "all" expressions declare.
+func (c *selectorCheck) canBe(outcome bool, part any, declaredVars attributes) bool {
 	switch p := part.(type) {
 	case *grammar.UnaryExpression: // not
-		return c.canBe(!want, p.Operand, bound)
+		return c.canBe(!outcome, p.Operand, declaredVars)
 	case *grammar.BinaryExpression:
-		left, right := c.canBe(want, p.Left, bound), c.canBe(want, p.Right, bound)
+		left, right := c.canBe(outcome, p.Left, declaredVars), c.canBe(outcome, p.Right, declaredVars)
 		// For "and" to be true, or "or" to be false, both sides must have that value. Otherwise one side is enough.
-		if want == (p.Operator == grammar.BinaryOpAnd) {
+		if outcome == (p.Operator == grammar.BinaryOpAnd) {
 			return left && right
 		}
 		return left || right
 	case *grammar.MatchExpression:
-		return c.matchCanBe(want, p, bound)
+		return c.matchCanBe(outcome, p, declaredVars)
 	case *grammar.CollectionExpression:
-		return c.collectionCanBe(want, p, bound)
+		return c.collectionCanBe(outcome, p, declaredVars)
 	}
 	c.fault = errNoFilter
 	return false
 }
 
 // matchCanBe is canBe for one comparison. It sets c.fault if the operator does not fit the kind of the attribute.
-func (c *selectorCheck) matchCanBe(want bool, m *grammar.MatchExpression, bound attributes) bool {
+func (c *selectorCheck) matchCanBe(outcome bool, m *grammar.MatchExpression, declaredVars attributes) bool {
 	// NotPresentDisposition is the result of the operator for an attribute that the identity does not have.
-	absenceMatches := want == m.Operator.NotPresentDisposition()
-	k := c.kindOf(m.Selector, bound, absenceMatches)
+	absenceMatches := outcome == m.Operator.NotPresentDisposition()
+	k := c.kindOf(m.Selector, declaredVars, absenceMatches)
 	if k == 0 {
 		return false
 	}
@@ -139,12 +139,12 @@ func (c *selectorCheck) matchCanBe(want bool, m *grammar.MatchExpression, bound 
 }
 
 // collectionCanBe is canBe for an "any" or "all" expression.
-func (c *selectorCheck) collectionCanBe(want bool, e *grammar.CollectionExpression, bound attributes) bool {
+func (c *selectorCheck) collectionCanBe(outcome bool, e *grammar.CollectionExpression, declaredVars attributes) bool {
 	// For an empty collection, "all" is true and "any" is false.
-	emptyMatches := want == (e.Op == grammar.CollectionOpAll)
+	emptyMatches := outcome == (e.Op == grammar.CollectionOpAll)
 	// These are the kinds of the variables that the expression declares: one in "as single", or two in "as index, element".
 	var single, index, element kind
-	switch c.kindOf(e.Selector, bound, emptyMatches) {
+	switch c.kindOf(e.Selector, declaredVars, emptyMatches) {
 	case 0:
 		return false
 	case textList:
@@ -158,7 +158,7 @@ func (c *selectorCheck) collectionCanBe(want bool, e *grammar.CollectionExpressi
 		return false
 	}
 	inner := attributes{}
-	maps.Copy(inner, bound)
+	maps.Copy(inner, declaredVars)
 	for _, b := range []struct {
 		name string
 		kind kind
@@ -167,17 +167,17 @@ func (c *selectorCheck) collectionCanBe(want bool, e *grammar.CollectionExpressi
 			inner[b.name] = b.kind
 		}
 	}
-	return c.canBe(want, e.Inner, inner) || emptyMatches
+	return c.canBe(outcome, e.Inner, inner) || emptyMatches
 }
 
 // kindOf returns the kind of a name, or 0 if no identity has that attribute. Such a name is harmless if it is a claim without a
 // mapping, and its absence does not help the selector to match. Otherwise kindOf sets c.fault.
-func (c *selectorCheck) kindOf(s grammar.Selector, bound attributes, absenceMatches bool) kind {
+func (c *selectorCheck) kindOf(s grammar.Selector, declaredVars attributes, absenceMatches bool) kind {
 	name, scope := strings.Join(s.Path, "."), c.attributes
-	if len(s.Path) > 0 && bound[s.Path[0]] != 0 {
-		scope = bound
+	if len(s.Path) > 0 && declaredVars[s.Path[0]] != 0 {
+		scope = declaredVars
 	} else if absenceMatches {
-		c.absenceHelps = append(c.absenceHelps, name)
+		c.matchIfAbsent = append(c.matchIfAbsent, name)
 	}
 	if len(s.Path) <= 2 && scope[name] != 0 {
 		return scope[name]
@@ -185,7 +185,7 @@ func (c *selectorCheck) kindOf(s grammar.Selector, bound attributes, absenceMatc
 	c.unmapped = name
 	isUnmappedClaim := len(s.Path) == 2 && scope[s.Path[0]].isMap()
 	if absenceMatches || !isUnmappedClaim {
-		c.fault = c.attributes.unknown(name)
+		c.fault = c.attributes.unknownAttributeError(name)
 	}
 	return 0
 }
