@@ -13,23 +13,23 @@ import (
 
 // This file has the requests with which a Resolver reads a token, its roles and its policies from the servers.
 
-// grant reads a token with its roles and policies from the first datacenter that knows the token, and also returns the name of
-// that datacenter. It starts with last, the datacenter that knew the token before, because only that datacenter can tell that the
+// findGrant reads a token with its roles and policies from the first datacenter that knows the token, and also returns the name of
+// that datacenter. It starts with lastDC, the datacenter that knew the token before, because only that datacenter can tell that the
 // token was deleted.
-func (r *Resolver) grant(ctx context.Context, secret, last string) (g *acl.Grant, from string, err error) {
-	ask := r.cfg.Ask
-	if i := slices.Index(ask, last); i > 0 {
-		ask = slices.Concat(ask[i:i+1], ask[:i], ask[i+1:])
+func (r *Resolver) findGrant(ctx context.Context, secret, lastDC string) (g *acl.Grant, dc string, err error) {
+	datacenters := r.cfg.Ask
+	if i := slices.Index(datacenters, lastDC); i > 0 {
+		datacenters = slices.Concat(datacenters[i:i+1], datacenters[:i], datacenters[i+1:])
 	}
-	// notFound is set once a datacenter has answered that it does not know the token. The next ones then get less time.
+	// notFound is set once a datacenter has answered that it does not know the token. The remaining datacenters then get less time.
 	var notFound error
-	for _, from = range ask {
+	for _, dc = range datacenters {
 		if notFound != nil {
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, otherDatacenterTimeout)
 			defer cancel()
 		}
-		err = r.retryUntilAnswered(ctx, func() (err error) { g, err = r.grantFrom(ctx, from, secret); return err })
+		err = r.retryUntilAnswered(ctx, func() (err error) { g, err = r.grantFrom(ctx, dc, secret); return err })
 		if !errors.Is(err, wire.ErrACLNotFound) {
 			break
 		}
@@ -38,7 +38,7 @@ func (r *Resolver) grant(ctx context.Context, secret, last string) (g *acl.Grant
 	if notFound != nil && !r.isAnswer(ctx, err) {
 		err = notFound // the servers that did answer do not know the token
 	}
-	return g, from, err
+	return g, dc, err
 }
 
 // grantFrom reads a token with its roles and policies from one datacenter. If that datacenter has no access control, the token
@@ -79,10 +79,10 @@ func (r *Resolver) readGrant(ctx context.Context, dc, secret string) (*acl.Grant
 }
 
 // learnDefaultPolicy stores the default policy in a reply, if it is the policy of this agent's own datacenter. The primary
-// datacenter may allow what this datacenter denies. asked is the datacenter to which the request went.
-func (r *Resolver) learnDefaultPolicy(asked string, reply *wire.ACLTokenReadReply) {
-	owner := cmp.Or(reply.DefaultPolicyOf, reply.SourceDatacenter, asked)
-	if reply.AgentACLDefaultPolicy == "" || !wire.SameName(owner, r.cfg.Datacenter) {
+// datacenter may allow what this datacenter denies. askedDC is the datacenter to which the request went.
+func (r *Resolver) learnDefaultPolicy(askedDC string, reply *wire.ACLTokenReadReply) {
+	policyDC := cmp.Or(reply.DefaultPolicyOf, reply.SourceDatacenter, askedDC)
+	if reply.AgentACLDefaultPolicy == "" || !wire.SameName(policyDC, r.cfg.Datacenter) {
 		return
 	}
 	r.mu.Lock()

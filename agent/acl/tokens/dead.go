@@ -33,16 +33,16 @@ func (c *Checker) isDead(slot Slot) bool {
 // Check asks the servers about each token. It must not be called from several goroutines.
 func (c *Checker) Check(ctx context.Context) {
 	var dead []Slot
-	found := map[string]error{} // by token, which may be in several slots
+	resultBySecret := map[string]error{} // by token, which may be in several slots
 	for _, s := range c.Slots.States() {
 		if s.Slot == Recovery {
 			continue // the servers need not know it
 		}
 		secret, _ := c.Slots.For(s.Slot)
-		err, asked := found[secret]
+		err, asked := resultBySecret[secret]
 		if !asked {
 			err = c.findToken(ctx, s.Slot, secret)
-			found[secret] = err
+			resultBySecret[secret] = err
 		}
 		slot, wasDead := s.Slot, c.isDead(s.Slot)
 		switch {
@@ -88,9 +88,9 @@ func (c *Checker) findToken(ctx context.Context, slot Slot, secret string) error
 	return err
 }
 
-func (c *Checker) readToken(ctx context.Context, dc, secret string, stale bool) error {
+func (c *Checker) readToken(ctx context.Context, dc, secret string, allowStale bool) error {
 	req := &wire.ACLTokenReadRequest{TokenID: secret, TokenIDType: "secret", Datacenter: dc}
-	req.Token, req.AllowStale = secret, stale
+	req.Token, req.AllowStale = secret, allowStale
 	var reply wire.ACLTokenReadReply
 	err := c.RPC.Call(ctx, wire.MethodACLTokenRead, req, &reply)
 	if err == nil && reply.Token == nil {

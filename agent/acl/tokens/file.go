@@ -52,22 +52,22 @@ func (t *stored) slots() map[Slot]*string {
 // source is what sourcesFile has for a slot.
 type source struct {
 	Token      string    // fingerprint of the token from the API, to detect that Consul has since written another token
-	Configured string    // see setToken.replaces
+	Configured string    // fingerprint of the configured token that it has replaced
 	Since      time.Time // when the token was set
 }
 
 // fingerprint returns an HMAC of a configured token. The key is the token that was set with the API, so the result cannot be
 // compared with other hashes of the configured token.
-func fingerprint(apiToken, configured string) string {
+func fingerprint(apiSecret, configured string) string {
 	// A token may be shorter than FIPS 140-3 permits for a key. The hash only shows that a token has changed.
 	var h hash.Hash
-	fips140.WithoutEnforcement(func() { h = hmac.New(sha256.New, []byte(apiToken)) })
+	fips140.WithoutEnforcement(func() { h = hmac.New(sha256.New, []byte(apiSecret)) })
 	h.Write([]byte(configured))
 	return hex.EncodeToString(h.Sum(nil))
 }
 
 // load reads the tokens that were set earlier.
-func (s *Slots) load() map[Slot]setToken {
+func (s *Slots) load() map[Slot]apiToken {
 	if s.opts.Dir == "" || !s.opts.Persist {
 		return nil
 	}
@@ -82,12 +82,12 @@ func (s *Slots) load() map[Slot]setToken {
 		s.opts.Log.Warn("it is not known whether the tokens that were set with the API are newer than those in the configuration",
 			"error", err)
 	}
-	out := map[Slot]setToken{}
+	out := map[Slot]apiToken{}
 	for slot, token := range tokens.slots() {
 		if *token == "" {
 			continue
 		}
-		t := setToken{token: *token}
+		t := apiToken{token: *token}
 		if src := sources[slot]; src.Token == fingerprint(t.token, t.token) {
 			t.replaces, t.since = src.Configured, src.Since
 		}
@@ -128,14 +128,14 @@ func (s *Slots) read(name string, v any) error {
 }
 
 // saveLocked writes the tokens that were set with the API.
-func (s *Slots) saveLocked(set map[Slot]setToken) error {
+func (s *Slots) saveLocked(apiTokens map[Slot]apiToken) error {
 	if s.opts.Dir == "" || !s.opts.Persist {
 		return nil
 	}
 	var tokens stored
 	sources := map[Slot]source{}
 	for slot, token := range tokens.slots() {
-		if t := set[slot]; t.token != "" {
+		if t := apiTokens[slot]; t.token != "" {
 			*token = t.token
 			sources[slot] = source{Token: fingerprint(t.token, t.token), Configured: t.replaces, Since: t.since}
 		}

@@ -46,9 +46,9 @@ type lookups struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
-	open        map[string]*lookup // by secret
-	silentSince time.Time          // start of the first lookup since the last answer; zero if there is none
-	pausedUntil time.Time          // no lookup starts before this time; zero while the servers answer
+	bySecret    map[string]*lookup
+	silentSince time.Time // start of the first lookup since the last answer; zero if there is none
+	pausedUntil time.Time // no lookup starts before this time; zero while the servers answer
 }
 
 // Run cancels all lookups when ctx ends, and returns when they have ended.
@@ -62,21 +62,21 @@ func (r *Resolver) Run(ctx context.Context) error {
 }
 
 // startLookup returns the running lookup of a token, or starts one. It returns nil if no lookup may start, because the servers did
-// not answer a moment ago. The errors are those of acl.Guesses. old is the cache entry of the token, or nil.
-func (r *Resolver) startLookup(secret string, old *cacheEntry) (*lookup, error) {
-	recovery := r.IsRecovery(secret)
+// not answer a moment ago. The errors are those of acl.Guesses. oldEntry is the cache entry of the token, or nil.
+func (r *Resolver) startLookup(secret string, oldEntry *cacheEntry) (*lookup, error) {
+	isRecovery := r.IsRecovery(secret)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	all, now := &r.lookups, time.Now()
-	if l := all.open[secret]; l != nil {
+	state, now := &r.lookups, time.Now()
+	if l := state.bySecret[secret]; l != nil {
 		return l, nil
 	}
-	if now.Before(all.pausedUntil) || all.base.Err() != nil {
+	if now.Before(state.pausedUntil) || state.base.Err() != nil {
 		return nil, nil
 	}
 	// A token that is not in the cache may be a guess. The rate of such lookups is limited: see acl.Guesses.
-	guess := old == nil && !recovery && secret != wire.ACLAnonymousSecret
-	if guess {
+	isGuess := oldEntry == nil && !isRecovery && secret != wire.ACLAnonymousSecret
+	if isGuess {
 		if len(secret) > maxSecret {
 			return nil, wire.ErrACLNotFound
 		}
@@ -84,54 +84,54 @@ func (r *Resolver) startLookup(secret string, old *cacheEntry) (*lookup, error) 
 			return nil, err
 		}
 	}
-	if !all.pausedUntil.IsZero() {
-		all.pausedUntil = now.Add(outagePause) // one lookup is enough to find out whether the servers are back
+	if !state.pausedUntil.IsZero() {
+		state.pausedUntil = now.Add(outagePause) // one lookup is enough to find out whether the servers are back
 	}
-	if all.silentSince.IsZero() {
-		all.silentSince = now
+	if state.silentSince.IsZero() {
+		state.silentSince = now
 	}
 	l := &lookup{begun: now, done: make(chan struct{})}
-	all.open[secret] = l
-	from := ""
-	if old != nil {
-		from = old.from
+	state.bySecret[secret] = l
+	lastDC := ""
+	if oldEntry != nil {
+		lastDC = oldEntry.datacenter
 	}
-	all.running.Go(func() {
-		ctx, cancel := context.WithTimeout(all.base, askTimeout)
+	state.running.Go(func() {
+		ctx, cancel := context.WithTimeout(state.base, askTimeout)
 		defer cancel()
-		l.caller, l.err = r.ask(ctx, secret, from, recovery)
+		l.caller, l.err = r.ask(ctx, secret, lastDC, isRecovery)
 		l.answered = r.isAnswer(ctx, l.err)
-		r.finishLookup(l, secret, guess)
+		r.finishLookup(l, secret, isGuess)
 	})
 	return l, nil
 }
 
 // finishLookup wakes the callers of a lookup, and records whether the servers have answered.
-func (r *Resolver) finishLookup(l *lookup, secret string, guess bool) {
+func (r *Resolver) finishLookup(l *lookup, secret string, isGuess bool) {
 	foundOrUnanswered := l.err == nil || !l.answered
-	if guess && foundOrUnanswered {
+	if isGuess && foundOrUnanswered {
 		r.guesses.TakeBack(secret)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	defer close(l.done)
-	all := &r.lookups
-	delete(all.open, secret)
+	state := &r.lookups
+	delete(state.bySecret, secret)
 	switch {
-	case all.base.Err() != nil, errors.Is(l.err, wire.ErrRateLimited): // a shutdown or a rate limit is no sign of an outage
-		if all.silentSince.Equal(l.begun) {
-			all.silentSince = time.Time{}
+	case state.base.Err() != nil, errors.Is(l.err, wire.ErrRateLimited): // a shutdown or a rate limit is no sign of an outage
+		if state.silentSince.Equal(l.begun) {
+			state.silentSince = time.Time{}
 		}
 	case l.answered:
-		if !all.pausedUntil.IsZero() {
+		if !state.pausedUntil.IsZero() {
 			r.cfg.Log.Info("the servers answer questions about tokens again")
 		}
-		all.silentSince, all.pausedUntil = time.Time{}, time.Time{}
-	case !all.silentSince.IsZero() && !all.silentSince.After(l.begun): // no other lookup was answered meanwhile
-		if all.pausedUntil.IsZero() {
+		state.silentSince, state.pausedUntil = time.Time{}, time.Time{}
+	case !state.silentSince.IsZero() && !state.silentSince.After(l.begun): // no other lookup was answered meanwhile
+		if state.pausedUntil.IsZero() {
 			r.cfg.Log.Warn("no server answers questions about tokens; acl.down_policy counts", "policy", r.cfg.DownPolicy, "error", l.err)
 		}
-		all.pausedUntil = time.Now().Add(outagePause)
+		state.pausedUntil = time.Now().Add(outagePause)
 	}
 }
 
@@ -167,7 +167,7 @@ func (r *Resolver) isAnswer(ctx context.Context, err error) bool {
 	return ctx.Err() == nil && !r.unanswered(err)
 }
 
-// unanswered reports whether err means that no server has answered. A rate limit does not count: otherwise a caller could trigger
+// unanswered reports whether err means that no server has answered. A rate limit is an answer: otherwise a caller could trigger
 // the down policy by sending many requests.
 func (r *Resolver) unanswered(err error) bool {
 	return err != nil && !errors.Is(err, wire.ErrRateLimited) && r.cfg.Unanswered(err)

@@ -15,8 +15,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Values of acl.down_policy. With any value except downAllow and downDeny, the cached rights of a token stay valid while no server
-// answers. With downAsync, they are also used while they are refreshed in the background.
+// Values of acl.down_policy, which decides about rights while no server answers. With any value except downAllow and downDeny,
+// the cached rights of a token stay valid while no server answers. With downAsync, they are also used while they are refreshed in
+// the background.
 const (
 	downAllow = "allow"
 	downDeny  = "deny"
@@ -96,13 +97,13 @@ type Resolver struct {
 
 // cacheEntry has the rights of a token.
 type cacheEntry struct {
-	caller  *acl.Caller
-	from    string    // the datacenter that knows the token; "" if none does
-	until   time.Time // when the servers must be asked again
-	expires time.Time // when the token expires, which may be before until; zero for never
-	used    time.Time
+	caller     *acl.Caller
+	datacenter string    // the datacenter that knows the token; "" if none does
+	until      time.Time // the end of the TTL, when the servers must be asked again
+	expires    time.Time // when the token expires, which may be within the TTL; zero for never
+	lastUsed   time.Time
 
-	recovery bool // caller has the rights of the recovery token
+	isRecovery bool // caller has the rights of the recovery token
 }
 
 // NewResolver returns a resolver that does not know any token yet. The caller calls Run.
@@ -111,7 +112,7 @@ func NewResolver(cfg ResolverConfig) *Resolver {
 		cfg.Log = hclog.NewNullLogger()
 	}
 	cfg.MaxMemory = cmp.Or(cfg.MaxMemory, maxMemory)
-	r := &Resolver{cfg: cfg, cache: map[string]*cacheEntry{}, lookups: lookups{open: map[string]*lookup{}}}
+	r := &Resolver{cfg: cfg, cache: map[string]*cacheEntry{}, lookups: lookups{bySecret: map[string]*lookup{}}}
 	r.lookups.base, r.lookups.cancel = context.WithCancel(context.Background())
 	return r
 }
@@ -138,22 +139,22 @@ func (r *Resolver) fallback() acl.Level {
 // down policy gives: see callerWhileDown.
 func (r *Resolver) Resolve(ctx context.Context, secret string) (*acl.Caller, error) {
 	secret = cmp.Or(secret, wire.ACLAnonymousSecret)
-	old, fresh := r.cached(secret)
+	oldEntry, fresh := r.cached(secret)
 	if fresh {
 		metrics.IncrCounter([]string{"acl", "token", "cache_hit"}, 1)
-		return old.caller, nil
+		return oldEntry.caller, nil
 	}
 	metrics.IncrCounter([]string{"acl", "token", "cache_miss"}, 1)
-	if old != nil && r.cfg.DownPolicy == downAsync {
+	if oldEntry != nil && r.cfg.DownPolicy == downAsync {
 		if c := r.Known(secret); c != nil {
 			return c, nil
 		}
 	}
-	l, err := r.startLookup(secret, old)
+	l, err := r.startLookup(secret, oldEntry)
 	if err != nil {
 		return nil, err
 	}
-	caller, maxWait := r.callerWhileDown(secret, old)
+	caller, maxWait := r.callerWhileDown(secret, oldEntry)
 	if l == nil { // the servers count as down
 		return caller, nil
 	}
@@ -164,7 +165,7 @@ func (r *Resolver) Resolve(ctx context.Context, secret string) (*acl.Caller, err
 		if l.answered {
 			return l.caller, l.err
 		}
-		caller, _ = r.callerWhileDown(secret, old)
+		caller, _ = r.callerWhileDown(secret, oldEntry)
 		return caller, nil
 	case <-time.After(max(maxWait-r.silence(), maxWait/minWaitDivisor-time.Since(l.begun))):
 		return caller, nil
@@ -174,33 +175,34 @@ func (r *Resolver) Resolve(ctx context.Context, secret string) (*acl.Caller, err
 }
 
 // Known is like Resolve, but never waits. If the cached rights are old, it starts a lookup. Meanwhile it returns the old rights
-// only if their TTL ended a moment ago, or if the down policy says so. It returns nil if only Resolve can tell.
+// only if their TTL ended a moment ago, or if the down policy says so. It returns nil if the caller has to wait for the servers,
+// with Resolve.
 func (r *Resolver) Known(secret string) *acl.Caller {
 	secret = cmp.Or(secret, wire.ACLAnonymousSecret)
-	old, fresh := r.cached(secret)
+	oldEntry, fresh := r.cached(secret)
 	if fresh {
-		return old.caller
+		return oldEntry.caller
 	}
-	l, err := r.startLookup(secret, old)
+	l, err := r.startLookup(secret, oldEntry)
 	if err != nil {
 		return nil
 	}
-	caller, maxWait := r.callerWhileDown(secret, old)
+	caller, maxWait := r.callerWhileDown(secret, oldEntry)
 	switch {
 	case l == nil, r.silence() >= maxWait:
 		return caller
-	case old == nil:
+	case oldEntry == nil:
 		return nil
-	case r.cfg.DownPolicy == downAsync, time.Since(old.until) < cachedRightsWait:
-		return old.caller
+	case r.cfg.DownPolicy == downAsync, time.Since(oldEntry.until) < cachedRightsWait:
+		return oldEntry.caller
 	}
 	return nil
 }
 
 // Last returns the cached holder of a token, however old the entry is, or nil. Use it to name the holder, never to decide.
 func (r *Resolver) Last(secret string) *acl.Caller {
-	if old, _ := r.cached(cmp.Or(secret, wire.ACLAnonymousSecret)); old != nil {
-		return old.caller
+	if oldEntry, _ := r.cached(cmp.Or(secret, wire.ACLAnonymousSecret)); oldEntry != nil {
+		return oldEntry.caller
 	}
 	return nil
 }
@@ -216,29 +218,29 @@ func (r *Resolver) cached(secret string) (entry *cacheEntry, fresh bool) {
 		return nil, false
 	}
 	expired := !entry.expires.IsZero() && !now.Before(entry.expires)
-	replaced := entry.recovery && !r.IsRecovery(secret)
+	replaced := entry.isRecovery && !r.IsRecovery(secret)
 	if expired || replaced {
 		r.dropLocked(secret)
 		return nil, false
 	}
-	entry.used = now
+	entry.lastUsed = now
 	return entry, now.Before(entry.until)
 }
 
-// ask asks the servers for the rights of a token, and caches them. from is the datacenter that knew the token the last time,
-// or "". recovery says that the secret is this agent's recovery token. That token and the anonymous token get rights even if
+// ask asks the servers for the rights of a token, and caches them. lastDC is the datacenter that knew the token the last time,
+// or "". isRecovery says that the secret is this agent's recovery token. That token and the anonymous token get rights even if
 // the servers do not know them.
 //
 // If the servers do not answer, or limit the rate, the old cache entry stays for the down policy. If they refuse the token,
 // the entry is removed.
-func (r *Resolver) ask(ctx context.Context, secret, from string, recovery bool) (*acl.Caller, error) {
+func (r *Resolver) ask(ctx context.Context, secret, lastDC string, isRecovery bool) (*acl.Caller, error) {
 	defer metrics.MeasureSince([]string{"acl", "ResolveToken"}, time.Now())
 	begun := time.Now() // the rights are at least as new as this
-	grant, from, err := r.grant(ctx, secret, from)
-	entry, ttl := &cacheEntry{from: from, used: begun, recovery: recovery}, r.cfg.TokenTTL
+	grant, datacenter, err := r.findGrant(ctx, secret, lastDC)
+	entry, ttl := &cacheEntry{datacenter: datacenter, lastUsed: begun, isRecovery: isRecovery}, r.cfg.TokenTTL
 	switch {
 	case err == nil:
-		entry.caller, err = r.caller(grant, recovery)
+		entry.caller, err = r.caller(grant, isRecovery)
 		if err != nil {
 			return nil, err
 		}
@@ -253,7 +255,7 @@ func (r *Resolver) ask(ctx context.Context, secret, from string, recovery bool) 
 		}
 	case wire.WithoutACLs(err):
 		entry.caller = r.callerWithoutACLs()
-	case errors.Is(err, wire.ErrACLNotFound) && recovery:
+	case errors.Is(err, wire.ErrACLNotFound) && isRecovery:
 		entry.caller = r.recoveryCaller()
 	case errors.Is(err, wire.ErrACLNotFound) && secret == wire.ACLAnonymousSecret: // the cluster has no tokens yet
 		entry.caller = acl.NewCaller(wire.ACLAnonymousAccessor, acl.Merge(r.fallback()))
@@ -274,8 +276,8 @@ func (r *Resolver) ask(ctx context.Context, secret, from string, recovery bool) 
 }
 
 // caller returns the holder of a token. If the token is also the recovery token, the holder gets the recovery rights too.
-func (r *Resolver) caller(grant *acl.Grant, recovery bool) (*acl.Caller, error) {
-	if recovery {
+func (r *Resolver) caller(grant *acl.Grant, isRecovery bool) (*acl.Caller, error) {
+	if isRecovery {
 		p := &wire.ACLPolicy{Name: string(Recovery)}
 		for _, rule := range recoveryRules(r.cfg.Node) {
 			p.Rules += rule.String() + "\n"
@@ -320,25 +322,25 @@ func (r *Resolver) remember(secret string, entry *cacheEntry) {
 	}
 }
 
-// leastUsedLocked returns the least recently used token of a small random sample. It never returns keep.
-func (r *Resolver) leastUsedLocked(keep string) (least string) {
-	looked := 0
+// leastUsedLocked returns the least recently used token of a small random sample. It never returns keptSecret.
+func (r *Resolver) leastUsedLocked(keptSecret string) (oldest string) {
+	sampled := 0
 	for s, entry := range r.cache { // in random order
-		isOlder := least == "" || entry.used.Before(r.cache[least].used)
-		if s != keep && isOlder {
-			least = s
+		isOlder := oldest == "" || entry.lastUsed.Before(r.cache[oldest].lastUsed)
+		if s != keptSecret && isOlder {
+			oldest = s
 		}
-		looked++
-		if looked == 8 && least != "" {
+		sampled++
+		if sampled == 8 && oldest != "" {
 			break
 		}
 	}
-	return least
+	return oldest
 }
 
 func (r *Resolver) dropLocked(secret string) {
-	if old := r.cache[secret]; old != nil {
-		r.memory.Remove(old.caller.Rules())
+	if oldEntry := r.cache[secret]; oldEntry != nil {
+		r.memory.Remove(oldEntry.caller.Rules())
 		r.memory.Bytes -= entryBytes + len(secret)
 		delete(r.cache, secret)
 	}
@@ -351,14 +353,14 @@ func (r *Resolver) forget(secret string) {
 }
 
 // callerWhileDown applies the down policy. It returns the rights of a token for the case that no server answers, and how long to
-// wait for an answer first. old is the cache entry of the token, or nil.
-func (r *Resolver) callerWhileDown(secret string, old *cacheEntry) (*acl.Caller, time.Duration) {
+// wait for an answer first. oldEntry is the cache entry of the token, or nil.
+func (r *Resolver) callerWhileDown(secret string, oldEntry *cacheEntry) (*acl.Caller, time.Duration) {
 	extendsCache := r.cfg.DownPolicy != downAllow && r.cfg.DownPolicy != downDeny
 	switch {
-	case r.IsRecovery(secret) && old == nil:
+	case r.IsRecovery(secret) && oldEntry == nil:
 		return r.recoveryCaller(), cachedRightsWait
-	case r.IsRecovery(secret), old != nil && extendsCache:
-		return old.caller, cachedRightsWait
+	case r.IsRecovery(secret), oldEntry != nil && extendsCache:
+		return oldEntry.caller, cachedRightsWait
 	}
 	level := r.fallback()
 	switch r.cfg.DownPolicy {
@@ -380,8 +382,8 @@ const primaryDown = "primary-dc-down"
 
 // IsRecovery reports whether secret is the agent's recovery token.
 func (r *Resolver) IsRecovery(secret string) bool {
-	recovery, _ := r.cfg.Slots.For(Recovery)
-	return recovery != "" && subtle.ConstantTimeCompare([]byte(recovery), []byte(secret)) == 1
+	recoveryToken, _ := r.cfg.Slots.For(Recovery)
+	return recoveryToken != "" && subtle.ConstantTimeCompare([]byte(recoveryToken), []byte(secret)) == 1
 }
 
 // recoveryCaller returns the holder of the recovery token, for the case that the servers do not know that token.

@@ -73,11 +73,11 @@ type Slots struct {
 
 	mu         sync.Mutex // guards the fields below, and the files
 	configured map[Slot]string
-	set        map[Slot]setToken
+	fromAPI    map[Slot]apiToken
 }
 
-// setToken is a token that was set with the API.
-type setToken struct {
+// apiToken is a token that was set with the API.
+type apiToken struct {
 	token string // "" if the slot was cleared; it stays empty until the next reload
 	since time.Time
 	// replaces is the fingerprint of the configured token that this token replaces, or "" if Consul wrote the file.
@@ -93,14 +93,14 @@ func Open(configured map[Slot]string, o Options) *Slots {
 	s := &Slots{opts: o}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.set = s.load()
-	s.useLocked(configured)
+	s.fromAPI = s.load()
+	s.setConfiguredLocked(configured)
 	return s
 }
 
 // For returns the token to use for a purpose, and the slot that it is from. An empty slot falls back to Default, except for
 // Recovery and Replication. The result "" means the anonymous token.
-func (s *Slots) For(slot Slot) (secret string, from Slot) {
+func (s *Slots) For(slot Slot) (secret string, sourceSlot Slot) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if t := s.tokenLocked(slot); t != "" || slot == Recovery || slot == Replication {
@@ -110,24 +110,24 @@ func (s *Slots) For(slot Slot) (secret string, from Slot) {
 }
 
 func (s *Slots) tokenLocked(slot Slot) string {
-	if t, ok := s.set[slot]; ok {
+	if t, ok := s.fromAPI[slot]; ok {
 		return t.token
 	}
 	return s.configured[slot]
 }
 
 // Set replaces the token in a slot. An empty secret clears the slot; the configured token then
-// counts again after a reload or a restart. If Set returns an error, the old token stays.
+// applies again after a reload or a restart. If Set returns an error, the old token stays.
 func (s *Slots) Set(slot Slot, secret string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	next := map[Slot]setToken{}
-	maps.Copy(next, s.set)
-	next[slot] = setToken{token: secret, since: time.Now(), replaces: fingerprint(secret, s.configured[slot])}
+	next := map[Slot]apiToken{}
+	maps.Copy(next, s.fromAPI)
+	next[slot] = apiToken{token: secret, since: time.Now(), replaces: fingerprint(secret, s.configured[slot])}
 	if err := s.saveLocked(next); err != nil {
 		return err
 	}
-	s.set = next
+	s.fromAPI = next
 	return nil
 }
 
@@ -145,7 +145,7 @@ func (s *Slots) States() []State {
 	var out []State
 	for _, slot := range All {
 		if s.tokenLocked(slot) != "" {
-			t, ok := s.set[slot]
+			t, ok := s.fromAPI[slot]
 			out = append(out, State{Slot: slot, API: ok, Since: t.since})
 		}
 	}
@@ -158,7 +158,7 @@ type Change struct {
 	next   map[Slot]string
 	before struct {
 		configured map[Slot]string
-		set        map[Slot]setToken
+		fromAPI    map[Slot]apiToken
 	}
 }
 
@@ -171,8 +171,8 @@ func (s *Slots) Prepare(configured map[Slot]string) *Change {
 func (c *Change) Apply() error {
 	c.slots.mu.Lock()
 	defer c.slots.mu.Unlock()
-	c.before.configured, c.before.set = c.slots.configured, c.slots.set
-	c.slots.useLocked(c.next)
+	c.before.configured, c.before.fromAPI = c.slots.configured, c.slots.fromAPI
+	c.slots.setConfiguredLocked(c.next)
 	return nil
 }
 
@@ -180,15 +180,15 @@ func (c *Change) Apply() error {
 func (c *Change) Undo() error {
 	c.slots.mu.Lock()
 	defer c.slots.mu.Unlock()
-	c.slots.configured, c.slots.set = c.before.configured, c.before.set
-	return c.slots.saveLocked(c.slots.set)
+	c.slots.configured, c.slots.fromAPI = c.before.configured, c.before.fromAPI
+	return c.slots.saveLocked(c.slots.fromAPI)
 }
 
-// useLocked replaces the configured tokens. It drops a token from the API if the configured token of the same slot has changed
+// setConfiguredLocked replaces the configured tokens. It drops a token from the API if the configured token of the same slot has changed
 // since.
-func (s *Slots) useLocked(configured map[Slot]string) {
-	next, changed := map[Slot]setToken{}, false
-	for slot, t := range s.set {
+func (s *Slots) setConfiguredLocked(configured map[Slot]string) {
+	next, changed := map[Slot]apiToken{}, false
+	for slot, t := range s.fromAPI {
 		inConfig := configured[slot]
 		configFingerprint := fingerprint(t.token, inConfig)
 		knowsReplaced := t.replaces != ""
@@ -210,7 +210,7 @@ func (s *Slots) useLocked(configured map[Slot]string) {
 		}
 		next[slot] = t
 	}
-	s.configured, s.set = maps.Clone(configured), next
+	s.configured, s.fromAPI = maps.Clone(configured), next
 	if changed {
 		if err := s.saveLocked(next); err != nil {
 			s.opts.Log.Error("cannot update the tokens in the data directory; an old one may count again after a restart", "error", err)
