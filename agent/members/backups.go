@@ -25,22 +25,22 @@ func parseBackupEncryption(tag string) BackupEncryption {
 	return BackupEncryption(max(0, slices.Index(backupEncryptionTags, tag)))
 }
 
-// Lacks returns the configuration key that a server with e needs to protect its backups as well as a server with other. It returns ""
+// Lacks returns the configuration key that a server must set to raise its encryption from e to target. It returns ""
 // if nothing is lacking, or if the server makes no backups.
-func (e BackupEncryption) Lacks(other BackupEncryption) string {
+func (e BackupEncryption) Lacks(target BackupEncryption) string {
 	switch {
-	case e == NoBackups, e >= other:
+	case e == NoBackups, e >= target:
 		return ""
-	case other == BackupsEncryptedByBucket:
+	case target == BackupsEncryptedByBucket:
 		return "backup.s3.server_side_encryption"
 	}
 	return "backup.encrypt_to"
 }
 
-// BestBackupEncryption returns the best encryption that a server other than except announces, and the name of that server. A
-// server that is down counts, because that is just when another one leads.
-func BestBackupEncryption(lan []serf.Member, except string) (best BackupEncryption, server string) {
-	others := slices.DeleteFunc(Servers(lan), func(s Member) bool { return s.Status == serf.StatusLeft || s.Name == except })
+// BestBackupEncryption returns the best encryption that any server but excludedServer announces, and the name of that server. It
+// includes failed servers, because another server makes the backups just when such a server is down.
+func BestBackupEncryption(lan []serf.Member, excludedServer string) (best BackupEncryption, server string) {
+	others := slices.DeleteFunc(Servers(lan), func(s Member) bool { return s.Status == serf.StatusLeft || s.Name == excludedServer })
 	if len(others) == 0 {
 		return NoBackups, ""
 	}

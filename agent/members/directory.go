@@ -16,6 +16,9 @@ import (
 	"lictor/tlsutil"
 )
 
+// This file turns the gossip member lists into two things that RPC needs: the servers that this agent may call, and the role of
+// the caller at an address. A member "answers" if gossip has it as alive or leaving.
+
 // DirectoryConfig configures a Directory.
 type DirectoryConfig struct {
 	Datacenter, NodeID string // of this agent
@@ -57,8 +60,8 @@ type serverAddrs struct {
 type entry struct {
 	name string
 	role tlsutil.Role // RoleNone if the member cannot be called
-	// until is when the role of a client agent that has left expires. It is zero for other members.
-	until time.Time
+	// roleExpiry is when the role of a client agent that has left expires. It is zero for other members.
+	roleExpiry time.Time
 }
 
 // leaveGrace is how long a client agent may still call the servers after it has left. It needs that time to finish the requests
@@ -91,7 +94,7 @@ func (d *Directory) Role(addr netip.Addr) tlsutil.Role {
 		return tlsutil.RoleServer
 	}
 	found := d.entryAt(addr)
-	if !found.until.IsZero() && time.Now().After(found.until) {
+	if !found.roleExpiry.IsZero() && time.Now().After(found.roleExpiry) {
 		return tlsutil.RoleNone
 	}
 	return found.role
@@ -123,9 +126,9 @@ func (d *Directory) entryAt(addr netip.Addr) entry {
 		}
 		switch {
 		case answers(m.Status):
-			found.role, found.until = tlsutil.RoleClient, time.Time{}
+			found.role, found.roleExpiry = tlsutil.RoleClient, time.Time{}
 		case m.Status == serf.StatusLeft && found.role == tlsutil.RoleNone && d.cfg.LeftAt != nil:
-			found.role, found.until = tlsutil.RoleClient, d.cfg.LeftAt(m.Name).Add(leaveGrace)
+			found.role, found.roleExpiry = tlsutil.RoleClient, d.cfg.LeftAt(m.Name).Add(leaveGrace)
 		}
 	}
 	return found
@@ -135,12 +138,12 @@ func (d *Directory) entryAt(addr netip.Addr) entry {
 // a remote server that does not answer gets a name, but no role.
 func addrsOf(local, remote []Member) *serverAddrs {
 	addrs := &serverAddrs{local: map[netip.Addr]bool{}, remote: map[netip.Addr]entry{}}
-	for _, s := range keep(local, Member.Answers) {
+	for _, s := range filterMembers(local, Member.Answers) {
 		addrs.local[s.RPCAddr.Addr()] = true
 	}
-	for _, s := range keep(remote, Member.Answers) {
-		for _, from := range CallerAddrs(s.Member.Tags) {
-			addrs.remote[from] = entry{name: s.Name, role: tlsutil.RoleRemoteServer}
+	for _, s := range filterMembers(remote, Member.Answers) {
+		for _, callerAddr := range CallerAddrs(s.Member.Tags) {
+			addrs.remote[callerAddr] = entry{name: s.Name, role: tlsutil.RoleRemoteServer}
 		}
 	}
 	for _, s := range remote { // advertised addresses take precedence, so they come last
@@ -154,10 +157,10 @@ func addrsOf(local, remote []Member) *serverAddrs {
 	return addrs
 }
 
-// StreamsReadable reports whether Member.StreamsAll is true of all live servers of this datacenter.
+// StreamsReadable reports whether Lictor can decode the streams of all live servers of this datacenter: see Member.StreamsAll.
 func (d *Directory) StreamsReadable() bool { return !d.streamsUnreadable.Load() }
 
-// ServersHaveACLs reports whether a server of this datacenter announces access control. One that has failed counts, too.
+// ServersHaveACLs reports whether a server of this datacenter announces access control. It includes failed servers.
 func (d *Directory) ServersHaveACLs() bool { return d.haveACLs.Load() }
 
 // Changed returns a channel that receives a value after each Refresh. It supports only one receiver.
@@ -169,12 +172,12 @@ func (d *Directory) OtherServers() string {
 	return names
 }
 
-// ownServers returns the servers of this datacenter that answer and are of this agent's cluster. On a client agent, Home chooses
-// that cluster, and ownServers also updates the result of OtherServers.
-func (d *Directory) ownServers(local []Member) []Member {
+// chooseOwnServers returns the servers of this datacenter that answer and are of this agent's cluster. On a client agent, Home chooses
+// that cluster, and chooseOwnServers also updates the result of OtherServers.
+func (d *Directory) chooseOwnServers(local []Member) []Member {
 	if d.cfg.Home == nil {
 		isForeign := func(s Member) bool { return d.cfg.Cluster != nil && d.cfg.Cluster().Excludes(s.Cluster) }
-		return keep(local, func(s Member) bool { return s.Answers() && !isForeign(s) })
+		return filterMembers(local, func(s Member) bool { return s.Answers() && !isForeign(s) })
 	}
 	own := d.cfg.Home.Choose(local)
 	cluster := wire.ClusterIdentity{ID: d.cfg.Home.Memory().Cluster}
@@ -182,9 +185,9 @@ func (d *Directory) ownServers(local []Member) []Member {
 	return own
 }
 
-// remoteServers returns the servers of other datacenters that answer. If a datacenter has servers of several clusters, a Home for
-// that datacenter chooses one cluster. remoteServers drops the Homes of datacenters that have no server in remote.
-func (d *Directory) remoteServers(remote []Member) (list []Member) {
+// chooseRemoteServers returns the servers of other datacenters that answer. If a datacenter has servers of several clusters, a Home for
+// that datacenter chooses one cluster. chooseRemoteServers drops the Homes of datacenters that have no server in remote.
+func (d *Directory) chooseRemoteServers(remote []Member) (list []Member) {
 	byDatacenter := map[string][]Member{}
 	for _, s := range remote {
 		byDatacenter[s.Datacenter] = append(byDatacenter[s.Datacenter], s)
@@ -204,7 +207,7 @@ func (d *Directory) Refresh() {
 	d.refreshing.Lock()
 	defer d.refreshing.Unlock()
 	local := Servers(d.cfg.LAN.ServerMembers())
-	own := d.ownServers(local)
+	own := d.chooseOwnServers(local)
 	d.streamsUnreadable.Store(slices.ContainsFunc(local, func(s Member) bool { return s.Alive() && !s.StreamsAll() }))
 	d.haveACLs.Store(slices.ContainsFunc(local, func(s Member) bool { return s.ACLs && s.Status != serf.StatusLeft }))
 	onlyWithACLs := d.cfg.NeedsACLs && slices.ContainsFunc(own, func(s Member) bool { return s.ACLs })
@@ -223,7 +226,7 @@ func (d *Directory) Refresh() {
 	for _, s := range remote {
 		targets[s.Datacenter] = nil // a datacenter stays known if none of its servers answers
 	}
-	for _, s := range d.remoteServers(remote) {
+	for _, s := range d.chooseRemoteServers(remote) {
 		targets[s.Datacenter] = append(targets[s.Datacenter], s.Target())
 	}
 	for _, s := range own {

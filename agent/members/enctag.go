@@ -32,8 +32,7 @@ type Encryption struct {
 	// Whether the agent accepted plaintext within the last minute.
 	PlaintextGossip, PlaintextRPC bool
 	// Whether the agent refuses plaintext: encrypt_verify_incoming and verify_incoming.
-	// Older builds do not announce these two; with them, only Strict means that they
-	// refuse.
+	// Older builds do not announce these two; such an agent is known to refuse plaintext only if its posture is Strict.
 	RefusesGossip, RefusesRPC bool
 	PlainAPI                  bool // plain HTTP is open to other machines
 	Issued                    bool // the servers issued its certificate, and the agent renews it
@@ -113,21 +112,21 @@ func (e Encryption) String() string {
 	return strings.Join(fields, ":")
 }
 
-// letters encodes flags as letters. all has one letter for each flag, in the same order, and the result has the letters of the
+// letters encodes flags as letters. alphabet has one letter for each flag, in the same order, and the result has the letters of the
 // flags that are true. For example, letters("gr", false, true) is "r".
-func letters(all string, flags ...bool) (text string) {
-	for i, set := range flags {
-		if set {
-			text += all[i : i+1]
+func letters(alphabet string, flags ...bool) (text string) {
+	for i, flag := range flags {
+		if flag {
+			text += alphabet[i : i+1]
 		}
 	}
 	return text
 }
 
 // parseLetters is the opposite of letters. It returns false if text has other letters, or another order.
-func parseLetters(text, all string, flags ...*bool) bool {
-	for i, set := range flags {
-		text, *set = strings.CutPrefix(text, all[i:i+1])
+func parseLetters(text, alphabet string, flags ...*bool) bool {
+	for i, flag := range flags {
+		text, *flag = strings.CutPrefix(text, alphabet[i:i+1])
 	}
 	return text == ""
 }

@@ -10,12 +10,12 @@ import (
 )
 
 // ExplainUnknown adds an explanation to the error of a client agent's call, if the server did not know the method, the method is
-// a feature of Lictor, and a server of the datacenter runs Consul. Otherwise it returns err. list returns the servers of the
+// a feature of Lictor, and a server of the datacenter runs Consul. Otherwise it returns err. listServers returns the servers of the
 // datacenter.
-func ExplainUnknown(method string, err error, list func() []serf.Member) error {
-	unknown := errors.Is(err, wire.ErrNoService) || errors.Is(err, wire.ErrNoMethod)
+func ExplainUnknown(method string, err error, listServers func() []serf.Member) error {
+	isUnknownMethod := errors.Is(err, wire.ErrNoService) || errors.Is(err, wire.ErrNoMethod)
 	onlyInLictor := wire.Methods[method].Program >= wire.LictorFeature
-	if unknown && onlyInLictor && HaveConsul(list()) {
+	if isUnknownMethod && onlyInLictor && HaveConsul(listServers()) {
 		return fmt.Errorf("%w: %w", wire.ErrMayGoBack, err)
 	}
 	return err

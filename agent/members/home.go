@@ -15,6 +15,8 @@ import (
 // happens when a reinstalled server bootstraps a new cluster during a partition. The agent stays with its home cluster, even while
 // all servers of that cluster are down. It switches only to a cluster that has the home cluster's data, or if the home cluster's
 // servers are permanently gone.
+// In this file, a server "answers" if gossip has it as alive or leaving. Choosing "from scratch" means taking the largest
+// cluster, regardless of earlier choices.
 //
 // The zero value knows no cluster yet. It is safe for concurrent use.
 type Home struct {
@@ -61,11 +63,11 @@ const settleTime = time.Second
 func (h *Home) Choose(servers []Member) []Member {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	live := keep(servers, Member.Answers)
-	withData := keep(live, func(s Member) bool { return s.Cluster != wire.NoCluster })
+	live := filterMembers(servers, Member.Answers)
+	withData := filterMembers(live, func(s Member) bool { return s.Cluster != wire.NoCluster })
 	m := &h.memory
 	neverChosen := len(m.Servers) == 0
-	fromScratch := neverChosen || m.follow(servers, withData, h.remote)
+	fromScratch := neverChosen || m.updateCluster(servers, withData, h.remote)
 	if fromScratch && len(withData) == 0 {
 		*m = HomeMemory{}
 		return live // servers without data answer that there is no leader yet
@@ -75,13 +77,13 @@ func (h *Home) Choose(servers []Member) []Member {
 	}
 	// A choice from scratch takes the largest cluster, and is repeated at each call within settleTime.
 	if time.Since(h.chosenAt) < settleTime && len(withData) > 0 {
-		*m = HomeMemory{Cluster: largest(withData)}
+		*m = HomeMemory{Cluster: largestCluster(withData)}
 	}
 	return m.remember(servers)
 }
 
-// largest returns the ID of the cluster with the most servers. In a tie, it returns the oldest.
-func largest(servers []Member) string {
+// largestCluster returns the ID of the cluster with the most servers. In a tie, it returns the oldest.
+func largestCluster(servers []Member) string {
 	size := map[string]int{}
 	for _, s := range servers {
 		size[s.Cluster.ID]++
@@ -91,21 +93,22 @@ func largest(servers []Member) string {
 	}).Cluster.ID
 }
 
-// follow changes m.Cluster if the agent has to move to another cluster. all has all servers in gossip, and live those that answer
-// and have data. remote is Home.remote. follow returns true if the caller has to choose a cluster from scratch, because all servers
-// of the home cluster were replaced or, for a remote one, reaped.
+// updateCluster changes m.Cluster if the agent has to move to another cluster. The list servers has all servers in gossip, and
+// liveServers has those that answer and have data. isRemote says that the servers are in another datacenter. updateCluster
+// returns true if the caller has to choose a cluster from scratch, because all servers of the home cluster were replaced or, in
+// another datacenter, reaped.
 //
 // The cluster ID "" stands for servers that announce no ID: those of Consul, and those of an older release.
-func (m *HomeMemory) follow(all, live []Member, remote bool) (fromScratch bool) {
+func (m *HomeMemory) updateCluster(servers, liveServers []Member, isRemote bool) (fromScratch bool) {
 	isUp := func(id string) bool {
-		return slices.ContainsFunc(live, func(s Member) bool { return s.Cluster.ID == id })
+		return slices.ContainsFunc(liveServers, func(s Member) bool { return s.Cluster.ID == id })
 	}
 	// Return to the previous home cluster if it is back.
 	if m.Before != "" && isUp(m.Before) {
 		m.Cluster, m.Before = m.Before, ""
 	}
 	// If the home cluster had no ID, and one of its servers announces the ID that it has got since, adopt that ID.
-	for _, s := range live {
+	for _, s := range liveServers {
 		gotClusterID := m.Cluster == "" && s.Cluster.From == wire.FromUnnamed
 		if gotClusterID && m.remembersNodeID(s) {
 			m.Cluster, m.Before = s.Cluster.ID, ""
@@ -116,24 +119,24 @@ func (m *HomeMemory) follow(all, live []Member, remote bool) (fromScratch bool) 
 	}
 
 	// No server announces the home cluster and answers. Prefer a cluster that has the home cluster's data.
-	if successors := keep(live, m.isSuccessor); len(successors) > 0 {
-		m.Cluster, m.Before = largest(successors), ""
+	if successors := filterMembers(liveServers, m.isSuccessor); len(successors) > 0 {
+		m.Cluster, m.Before = largestCluster(successors), ""
 		return false
 	}
 	serversWithoutIDAreUp := m.Cluster != "" && isUp("")
-	isForgotten := remote && len(m.homeServers(all)) == 0
-	isGone := isForgotten || m.allServersMatch(all, m.showsGone)
+	isForgotten := isRemote && len(m.homeServers(servers)) == 0
+	isGone := isForgotten || m.allServersMatch(servers, m.showsGone)
 	switch {
 	case serversWithoutIDAreUp:
-		// These servers may be those of the home cluster. Use them, and return if the home cluster's ID appears again.
+		// These servers may be those of the home cluster. Use them, and switch back if the home cluster's ID appears again.
 		m.Cluster, m.Before = "", m.Cluster
-	case m.allServersMatch(all, m.replaces):
+	case m.allServersMatch(servers, m.replaces):
 		// Another cluster has taken the name or the address of every home server.
 		return true
-	case m.Cluster != "" && len(live) > 0 && isGone:
-		// The home cluster seems to be gone. Use the largest other cluster, and return if the home cluster comes back.
-		m.Cluster, m.Before = largest(live), m.Cluster
-	case remote && !slices.ContainsFunc(all, m.isHomeServer):
+	case m.Cluster != "" && len(liveServers) > 0 && isGone:
+		// The home cluster seems to be gone. Use the largest other cluster, and switch back if the home cluster comes back.
+		m.Cluster, m.Before = largestCluster(liveServers), m.Cluster
+	case isRemote && !slices.ContainsFunc(servers, m.isHomeServer):
 		// Gossip has reaped all servers of a remote home cluster. A cluster without an ID is given up only here, and not in the
 		// case above, because Before cannot name it, and so the agent could not return to it.
 		return true
@@ -147,10 +150,10 @@ func (m *HomeMemory) isSuccessor(s Member) bool {
 	return s.Cluster.From == wire.FromUnknown || s.Cluster.From == cmp.Or(m.Cluster, wire.FromUnnamed)
 }
 
-// allServersMatch reports whether, for each remembered server of the home cluster, some member of all matches.
-func (m *HomeMemory) allServersMatch(all []Member, match func(HomeServer, Member) bool) bool {
+// allServersMatch reports whether, for each remembered server of the home cluster, one of the given servers matches.
+func (m *HomeMemory) allServersMatch(servers []Member, match func(HomeServer, Member) bool) bool {
 	for _, remembered := range m.Servers {
-		if !slices.ContainsFunc(all, func(s Member) bool { return match(remembered, s) }) {
+		if !slices.ContainsFunc(servers, func(s Member) bool { return match(remembered, s) }) {
 			return false
 		}
 	}
@@ -184,14 +187,14 @@ func (m *HomeMemory) isHomeServer(s Member) bool {
 }
 
 // homeServers returns the servers of the home cluster that have not left.
-func (m *HomeMemory) homeServers(all []Member) []Member {
-	return keep(all, func(s Member) bool { return m.isHomeServer(s) && s.Status != serf.StatusLeft })
+func (m *HomeMemory) homeServers(servers []Member) []Member {
+	return filterMembers(servers, func(s Member) bool { return m.isHomeServer(s) && s.Status != serf.StatusLeft })
 }
 
 // remember stores the servers of the home cluster, unless all are down. It returns those that answer.
-func (m *HomeMemory) remember(all []Member) []Member {
-	own := m.homeServers(all)
-	live := keep(own, Member.Answers)
+func (m *HomeMemory) remember(servers []Member) []Member {
+	own := m.homeServers(servers)
+	live := filterMembers(own, Member.Answers)
 	if len(live) == 0 {
 		return nil
 	}
@@ -203,19 +206,19 @@ func (m *HomeMemory) remember(all []Member) []Member {
 	return live
 }
 
-// keep returns the members that match, in a new list.
-func keep(list []Member, match func(Member) bool) []Member {
+// filterMembers returns the members that match, in a new list.
+func filterMembers(list []Member, match func(Member) bool) []Member {
 	return slices.DeleteFunc(slices.Clone(list), func(m Member) bool { return !match(m) })
 }
 
-// OtherServers returns the sorted names of the live servers that are not of the cluster own.
-func OtherServers(lan []serf.Member, own wire.ClusterIdentity) []string {
-	return otherServers(Servers(lan), own)
+// OtherServers returns the sorted names of the live servers that do not belong to ownCluster.
+func OtherServers(lan []serf.Member, ownCluster wire.ClusterIdentity) []string {
+	return otherServers(Servers(lan), ownCluster)
 }
 
-func otherServers(servers []Member, own wire.ClusterIdentity) (names []string) {
+func otherServers(servers []Member, ownCluster wire.ClusterIdentity) (names []string) {
 	for _, s := range servers {
-		if s.Alive() && own.Excludes(s.Cluster) {
+		if s.Alive() && ownCluster.Excludes(s.Cluster) {
 			names = append(names, s.Name)
 		}
 	}

@@ -57,16 +57,16 @@ type TagSchedule struct {
 	due time.Time // when the postponed announcement is due; zero if there is none
 }
 
-// IsDue reports whether the agent must now replace its announced tags with next. alive is the number of live members. The caller
-// must call IsDue whenever the tags may have changed, and every few seconds.
-func (s *TagSchedule) IsDue(announced, next map[string]string, alive int, now time.Time) bool {
-	if maps.Equal(announced, next) {
+// IsDue reports whether the agent must now replace oldTags with newTags. If the update may be postponed, the first call chooses a
+// random time for it. The caller must call IsDue whenever the tags may have changed, and every few seconds.
+func (s *TagSchedule) IsDue(oldTags, newTags map[string]string, liveMembers int, now time.Time) bool {
+	if maps.Equal(oldTags, newTags) {
 		s.due = time.Time{}
 		return false
 	}
-	if TagsMayLag(next["role"], alive) && mayWait(announced, next) {
+	if TagsMayLag(newTags["role"], liveMembers) && mayPostpone(oldTags, newTags) {
 		if s.due.IsZero() {
-			size := max(alive, smallPool) // a pool that counts as large in a test waits as long as a real one
+			size := max(liveMembers, smallPool) // a pool that counts as large in a test waits as long as a real one
 			s.due = now.Add(rand.N(time.Duration(size) * announceEvery))
 		}
 		if now.Before(s.due) {
@@ -77,18 +77,18 @@ func (s *TagSchedule) IsDue(announced, next map[string]string, alive int, now ti
 	return true
 }
 
-// mayWait reports whether the update from announced to next may be postponed. It may if only the tags for encryption and for the
-// cluster change, and the encryption does not become weaker. Readers rely on that: see TagsMayLag.
-func mayWait(announced, next map[string]string) bool {
+// mayPostpone reports whether the update from oldTags to newTags may be postponed. It may if only the tags for encryption and for
+// the cluster change, and the encryption does not become weaker. Readers rely on that: see TagsMayLag.
+func mayPostpone(oldTags, newTags map[string]string) bool {
 	otherTags := func(tags map[string]string) map[string]string {
 		tags = maps.Clone(tags)
 		delete(tags, EncryptionTag)
 		delete(tags, clusterTag)
 		return tags
 	}
-	old, _ := ParseEncryption(announced[EncryptionTag]) // a tag that cannot be read is unknown
-	current, _ := ParseEncryption(next[EncryptionTag])
-	return old.Known() && !current.isWeakerThan(old) && maps.Equal(otherTags(announced), otherTags(next))
+	old, _ := ParseEncryption(oldTags[EncryptionTag]) // a tag that cannot be read is unknown
+	current, _ := ParseEncryption(newTags[EncryptionTag])
+	return old.Known() && !current.isWeakerThan(old) && maps.Equal(otherTags(oldTags), otherTags(newTags))
 }
 
 // isWeakerThan reports whether e lacks any protection that o has. A certificate that expires sooner counts as weaker, unless the

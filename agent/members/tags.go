@@ -228,12 +228,12 @@ func IsReserved(name string) bool {
 	return slices.Contains(reserved, name) || strings.HasPrefix(name, "ft_") || strings.HasPrefix(name, "lictor")
 }
 
-// Replace returns the next tags of an agent whose current tags are old. The result has the tags of t, and those tags in old that
-// an operator has set. If the result exceeds the size limit, full is true, and Replace drops optional tags until the rest fits,
-// in this order: FailingSink, AdoptionKey, Backups, AlsoFrom, Encryption, ElectionTimeout and Cluster.
-func (t Tags) Replace(old map[string]string) (m map[string]string, full bool) {
+// Replace returns the next tags of an agent. The result has the tags of t, and those in currentTags that
+// an operator has set. If the result exceeds the size limit, exceededLimit is true, and Replace drops optional tags until the
+// rest fits, in this order: FailingSink, AdoptionKey, Backups, AlsoFrom, Encryption, ElectionTimeout and Cluster.
+func (t Tags) Replace(currentTags map[string]string) (m map[string]string, exceededLimit bool) {
 	m = t.Map()
-	for name, value := range old {
+	for name, value := range currentTags {
 		if !IsReserved(name) {
 			m[name] = value
 		}
@@ -241,16 +241,16 @@ func (t Tags) Replace(old map[string]string) (m map[string]string, full bool) {
 	for _, optional := range []string{failingSinkTag, adoptionKeyTag, backupsTag, alsoFromTag, EncryptionTag, electionTag, clusterTag} {
 		if !fits(m) {
 			delete(m, optional)
-			full = true
+			exceededLimit = true
 		}
 	}
-	return m, full
+	return m, exceededLimit
 }
 
 // The limit on the size of a member's tags, and the overhead of Serf's encoding: one
 // magic byte, then a msgpack map of strings in the old msgpack format.
 const (
-	maxTags      = 512 // memberlist.MetaMaxSize
+	maxTagsBytes = 512 // memberlist.MetaMaxSize
 	tagsMagic    = 1
 	mapHeader    = 3  // 1 for a map with fewer than 16 entries
 	shortString  = 32 // a string below this length has a header of one byte
@@ -269,5 +269,5 @@ func fits(tags map[string]string) bool {
 			}
 		}
 	}
-	return n <= maxTags
+	return n <= maxTagsBytes
 }

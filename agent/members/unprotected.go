@@ -12,39 +12,39 @@ import (
 )
 
 // Unprotected returns the live servers of a datacenter that protect its data less than another server does: by access control, by
-// the verification of TLS peers, or by the encryption of backups. plan is that of lictor secure, and may be nil.
+// the verification of TLS peers, or by the encryption of backups. plan is the datacenter's plan for "lictor secure", and may be nil.
 //
-// While no server enforces, access control is only being tried out, and the servers may differ in that.
+// While no server enforces, access control is only being tried out, and the servers may have different ACL settings.
 func Unprotected(lan []serf.Member, plan *wire.SecurePlan) (list []wire.UnprotectedServer) {
 	servers := slices.DeleteFunc(Servers(lan), func(s Member) bool { return !s.Alive() })
-	var wanted Protections
-	var verified Verification
+	var wantedProtections Protections
+	var wantedVerification Verification
 	primaries := 0
 	for _, s := range servers {
 		if s.Has().Includes(Enforcing) {
-			wanted |= s.Has()
+			wantedProtections |= s.Has()
 		}
 		if s.Has().IsPrimary() {
 			primaries++
 		}
-		verified |= s.Verifies()
+		wantedVerification |= s.Verifies()
 	}
 	// If the servers disagree about the primary datacenter, the minority is more likely to be wrong.
 	isPrimaryDatacenter := primaries > len(servers)/2
 	if isPrimaryDatacenter {
-		wanted &^= Secondary | ClosedWhileDown
+		wantedProtections &^= Secondary | ClosedWhileDown
 	}
 	bestBackups, _ := BestBackupEncryption(lan, "")
 	for _, s := range servers {
-		lacks := slices.Concat((wanted & s.Lacks()).Lines(), (verified & s.LacksVerification(plan)).Lines())
+		missingSettings := slices.Concat((wantedProtections & s.Lacks()).Lines(), (wantedVerification & s.LacksVerification(plan)).Lines())
 		if isPrimaryDatacenter && s.Has().Includes(Secondary) {
-			lacks = append(lacks, fmt.Sprintf("primary_datacenter = %q", s.Datacenter))
+			missingSettings = append(missingSettings, fmt.Sprintf("primary_datacenter = %q", s.Datacenter))
 		}
-		if key := s.Backups.Lacks(bestBackups); key != "" {
-			lacks = append(lacks, key)
+		if missingKey := s.Backups.Lacks(bestBackups); missingKey != "" {
+			missingSettings = append(missingSettings, missingKey)
 		}
-		if len(lacks) > 0 {
-			list = append(list, wire.UnprotectedServer{Node: s.Name, Lacks: lacks})
+		if len(missingSettings) > 0 {
+			list = append(list, wire.UnprotectedServer{Node: s.Name, Lacks: missingSettings})
 		}
 	}
 	slices.SortFunc(list, func(a, b wire.UnprotectedServer) int { return strings.Compare(a.Node, b.Node) })
@@ -86,11 +86,13 @@ func (t Tags) Verifies() (v Verification) {
 	return v
 }
 
-// LacksVerification returns the verification that the files of a server are known to lack. A server of Consul announces nothing
-// about it. The files do not matter if the server follows the plan of lictor secure: all agents do during a change, and afterwards
-// the servers that have their certificate and their data from the cluster. plan may be nil.
+// LacksVerification returns the verification that the configuration files of a server are known to lack. A server of Consul
+// announces nothing about it. The files do not matter if the server takes its settings from the plan of "lictor secure". During a
+// change, all agents do that. Afterwards, only the servers do that have their certificate and their data from the cluster. plan
+// may be nil.
 func (t Tags) LacksVerification(plan *wire.SecurePlan) Verification {
-	isMemberWithPlan := plan.Decides() && t.Encryption.Issued && t.Cluster != wire.NoCluster
+	hasPlan := plan.Decides()
+	isMemberWithPlan := hasPlan && t.Encryption.Issued && t.Cluster != wire.NoCluster
 	if !t.Encryption.Known() || plan.Changes() || isMemberWithPlan {
 		return 0
 	}
