@@ -19,9 +19,9 @@ func (s *Set) Accept(c net.Conn, peer rpc.Peer) {
 		return
 	}
 	l, refusal := s.admit(g, &peer)
-	if err := answer(c, refusal); refusal != nil || err != nil {
+	if err := answerGreeting(c, refusal); refusal != nil || err != nil {
 		// Do not log a refused server of this datacenter: it may only have opened a new area earlier than this server.
-		isLocalServer := g.from == s.cfg.Datacenter && hasServerRights(&peer)
+		isLocalServer := g.senderDC == s.cfg.Datacenter && hasServerRights(&peer)
 		if refusal != nil && !isLocalServer && s.limit.Allow("area", peer.IP().String()) {
 			s.log.Warn("refused a connection for a network area", "from", peer.String(), "reason", refusal)
 		}
@@ -41,37 +41,38 @@ func hasServerRights(peer *rpc.Peer) bool { return peer.Classes()&wire.AllowServ
 // admit returns the area that a connection is for, or the reason to refuse it. An area's pool has the servers of both
 // datacenters, so the peer is either a server of this datacenter (claimsLocal) or a server of the other one.
 func (s *Set) admit(g greeting, peer *rpc.Peer) (*Link, error) {
-	local, id := s.cfg.Datacenter, peer.Identity
-	claimsLocal, hasCertificate := g.from == local, id.Serial != ""
+	ownDC, id := s.cfg.Datacenter, peer.Identity
+	claimsLocal, hasCertificate := g.senderDC == ownDC, id.Serial != ""
 	// Links are stored by the name of the datacenter that is not ours.
-	other := g.from
+	remoteDC := g.senderDC
 	if claimsLocal {
-		other = g.peer
+		remoteDC = g.otherDC
 	}
 	switch {
-	case !claimsLocal && g.peer != local:
+	case !claimsLocal && g.otherDC != ownDC:
 		return nil, fmt.Errorf("this server is in datacenter %s, and the area links %s and %s: check the addresses in retry_join",
-			local, g.from, g.peer)
+			ownDC, g.senderDC, g.otherDC)
 	case claimsLocal && !hasServerRights(peer):
-		return nil, fmt.Errorf("only servers of datacenter %s can join the area for it", local)
-	case !claimsLocal && hasCertificate && !id.IsServerOf(g.from):
-		return nil, fmt.Errorf("the peer says that it is a server of datacenter %s, but its certificate is that of %s", g.from, id)
+		return nil, fmt.Errorf("only servers of datacenter %s can join the area for it", ownDC)
+	case !claimsLocal && hasCertificate && !id.IsServerOf(g.senderDC):
+		return nil, fmt.Errorf("the peer says that it is a server of datacenter %s, but its certificate is that of %s", g.senderDC, id)
 	}
 	s.mu.Lock()
-	l := s.links[other]
+	l := s.links[remoteDC]
 	s.mu.Unlock()
 	if l == nil {
 		return nil, fmt.Errorf("this server of datacenter %s has no network area with datacenter %s: "+
 			"create it there, too (lictor operator area create -peer-datacenter=%s), or wait until the server has started",
-			local, other, wire.ShellWord(other))
+			ownDC, remoteDC, wire.ShellWord(remoteDC))
 	}
 	// Members of an area can call this server. So if gossip requires a key, a server of another datacenter must either
 	// present a certificate or connect from a known address.
 	requiresKey, _ := s.cfg.LAN.Verifies()
-	if requiresKey && !claimsLocal && !hasCertificate && !l.knowsAddr(peer.IP()) {
+	isUnauthenticatedRemote := !claimsLocal && !hasCertificate
+	if requiresKey && isUnauthenticatedRemote && !l.knowsAddr(peer.IP()) {
 		return nil, fmt.Errorf("%s shows no certificate, and this server of datacenter %s does not know it: "+
 			"name it there in -retry-join of the area, or turn on TLS for the area in datacenter %s (-use-tls)",
-			peer.IP(), local, g.from)
+			peer.IP(), ownDC, g.senderDC)
 	}
 	return l, nil
 }

@@ -170,7 +170,7 @@ func (s *Set) remove(l *Link) {
 // open creates the link and the gossip pool of an area. The caller must start the link and add it to s.links.
 func (s *Set) open(area wire.Area) (*Link, error) {
 	l := &Link{s: s, net: newNetwork(), area: area, retryJoinChanged: make(chan struct{}, 1)}
-	l.life, l.cancel = context.WithCancel(context.Background())
+	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.net.encrypts, l.net.isMember = l.Encrypts, l.isMember
 	l.net.dial = func(ctx context.Context, addr string, kind byte) (net.Conn, error) {
 		return l.dial(ctx, addr, kind, l.Area().UseTLS)
@@ -188,7 +188,7 @@ func (s *Set) open(area wire.Area) (*Link, error) {
 		RejoinAfterLeave: s.cfg.RejoinAfterLeave, ReconnectTimeout: s.cfg.ReconnectTimeout,
 		Network: l.net, Log: s.log.With("peer_datacenter", area.PeerDatacenter),
 	}
-	pool, err := gossip.Open(l.life, pc)
+	pool, err := gossip.Open(l.ctx, pc)
 	if err != nil {
 		l.cancel()
 		l.net.close()

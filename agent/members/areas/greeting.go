@@ -21,8 +21,8 @@ import (
 // After the greeting, a packet connection carries the sender's packets, each with a two-byte length prefix. A stream
 // connection carries the gossip stream unchanged.
 type greeting struct {
-	kind       byte
-	from, peer string // the sender's datacenter, and the area's other datacenter
+	kind              byte
+	senderDC, otherDC string // the sender's datacenter, and the area's other datacenter
 }
 
 const (
@@ -45,7 +45,7 @@ func greet(c net.Conn, g greeting) error {
 	c.SetDeadline(time.Now().Add(greetingTimeout))
 	defer c.SetDeadline(time.Time{})
 	b := []byte{greetingVersion, g.kind}
-	for _, name := range []string{g.from, g.peer} {
+	for _, name := range []string{g.senderDC, g.otherDC} {
 		b = append(append(b, byte(len(name))), name...)
 	}
 	if _, err := c.Write(b); err != nil {
@@ -66,7 +66,7 @@ func greet(c net.Conn, g greeting) error {
 	return fmt.Errorf("%w: %s", ErrRefused, printable(string(reason)))
 }
 
-// readGreeting reads a greeting. The caller answers it with answer.
+// readGreeting reads a greeting. The caller must then call answerGreeting.
 func readGreeting(c net.Conn) (g greeting, err error) {
 	c.SetDeadline(time.Now().Add(greetingTimeout))
 	var head [2]byte
@@ -78,7 +78,7 @@ func readGreeting(c net.Conn) (g greeting, err error) {
 		return g, errors.New("the greeting is not that of a network area, or of another version")
 	}
 	g.kind = head[1]
-	for _, name := range []*string{&g.from, &g.peer} {
+	for _, name := range []*string{&g.senderDC, &g.otherDC} {
 		var size [1]byte
 		if _, err := io.ReadFull(c, size[:]); err != nil {
 			return g, err
@@ -95,8 +95,8 @@ func readGreeting(c net.Conn) (g greeting, err error) {
 	return g, nil
 }
 
-// answer accepts a connection, or refuses it if there is a reason.
-func answer(c net.Conn, reason error) error {
+// answerGreeting accepts a connection, or refuses it if there is a reason.
+func answerGreeting(c net.Conn, reason error) error {
 	text := ""
 	if reason != nil {
 		text = reason.Error()

@@ -19,10 +19,10 @@ func TestGreeting(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
-			answer(far, refusal)
+			answerGreeting(far, refusal)
 			got <- g
 		}()
-		err := greet(near, greeting{kind: kindStream, from: "DC1", peer: "dc2"})
+		err := greet(near, greeting{kind: kindStream, senderDC: "DC1", otherDC: "dc2"})
 		if g := <-got; g != (greeting{kindStream, "dc1", "dc2"}) {
 			t.Errorf("got %+v", g)
 		}
@@ -46,7 +46,8 @@ func FuzzGreeting(f *testing.F) {
 			near.Write(b)
 			near.Close()
 		}()
-		if g, err := readGreeting(far); err == nil && (4+len(g.from)+len(g.peer) > len(b) || !tlsutil.IsDatacenterName(g.from) || !tlsutil.IsDatacenterName(g.peer)) {
+		if g, err := readGreeting(far); err == nil && (4+len(g.senderDC)+len(g.otherDC) > len(b) ||
+			!tlsutil.IsDatacenterName(g.senderDC) || !tlsutil.IsDatacenterName(g.otherDC)) {
 			t.Errorf("%+v from %d bytes", g, len(b))
 		}
 		far.Close()

@@ -29,7 +29,7 @@ type Link struct {
 	retryJoinAddrs   map[netip.Addr]bool // the resolved addresses of RetryJoin
 	retryJoinChanged chan struct{}       // signaled when RetryJoin has changed
 
-	life   context.Context // ends when the link stops
+	ctx    context.Context // ends when the link stops
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
 }
@@ -145,7 +145,7 @@ const rejoinEvery = time.Minute
 // the peer datacenter.
 func (l *Link) start() {
 	l.tasks.Go(l.watchMembers)
-	l.tasks.Go(func() { gossip.Flood(l.life, l.s.cfg.LAN, l.Pool) })
+	l.tasks.Go(func() { gossip.Flood(l.ctx, l.s.cfg.LAN, l.Pool) })
 	l.tasks.Go(l.keepJoined)
 }
 
@@ -155,7 +155,7 @@ func (l *Link) watchMembers() {
 	defer sub.Close()
 	for {
 		select {
-		case <-l.life.Done():
+		case <-l.ctx.Done():
 			return
 		case ev, ok := <-sub.C:
 			if !ok {
@@ -172,17 +172,17 @@ func (l *Link) watchMembers() {
 // joins them if no server of the peer datacenter is alive, and then waits for rejoinEvery. A change of RetryJoin cancels the round,
 // so that the next round begins at once.
 func (l *Link) keepJoined() {
-	for l.life.Err() == nil {
-		round, stop := context.WithCancel(l.life)
+	for l.ctx.Err() == nil {
+		roundCtx, cancelRound := context.WithCancel(l.ctx)
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			l.resolve(round)
+			l.resolve(roundCtx)
 			if addrs := l.Area().RetryJoin; len(addrs) > 0 && !l.hasLivePeer() {
-				l.Pool.RetryJoin(round, gossip.RetryOptions{Addrs: addrs, Interval: l.s.cfg.RetryInterval})
+				l.Pool.RetryJoin(roundCtx, gossip.RetryOptions{Addrs: addrs, Interval: l.s.cfg.RetryInterval})
 			}
 			select {
-			case <-round.Done():
+			case <-roundCtx.Done():
 			case <-time.After(rejoinEvery):
 			}
 		}()
@@ -190,7 +190,7 @@ func (l *Link) keepJoined() {
 		case <-done:
 		case <-l.retryJoinChanged:
 		}
-		stop()
+		cancelRound()
 		<-done
 	}
 }

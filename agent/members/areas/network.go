@@ -39,8 +39,8 @@ type network struct {
 	// isMember reports whether the server at an address is a member of the area, or a server of this datacenter.
 	isMember func(addr string) bool
 
-	life      context.Context // ends when the network is closed
-	end       context.CancelFunc
+	ctx       context.Context // ends when the network is closed
+	cancel    context.CancelFunc
 	localAddr *net.TCPAddr
 	streams   chan net.Conn // incoming streams, for listener.Accept
 	packets   chan packet   // incoming packets, for socket.ReadFromUDPAddrPort
@@ -58,27 +58,27 @@ type packet struct {
 
 func newNetwork() *network {
 	n := &network{streams: make(chan net.Conn), packets: make(chan packet, maxQueued), senders: map[string]*packetSender{}}
-	n.life, n.end = context.WithCancel(context.Background())
+	n.ctx, n.cancel = context.WithCancel(context.Background())
 	return n
 }
 
 // Listen implements gossip.Network. The server's RPC port is open already.
-func (n *network) Listen(at netip.AddrPort) (net.Listener, gossip.PacketSocket, error) {
-	n.localAddr = net.TCPAddrFromAddrPort(at)
+func (n *network) Listen(addr netip.AddrPort) (net.Listener, gossip.PacketSocket, error) {
+	n.localAddr = net.TCPAddrFromAddrPort(addr)
 	return listener{n}, socket{n}, nil
 }
 
 // Dial implements gossip.Network. The source address is that of all RPC connections.
-func (n *network) Dial(ctx context.Context, _ *net.TCPAddr, to string, timeout time.Duration) (net.Conn, error) {
+func (n *network) Dial(ctx context.Context, _ *net.TCPAddr, destination string, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return n.dial(ctx, to, kindStream)
+	return n.dial(ctx, destination, kindStream)
 }
 
 // close closes all connections for packets, and waits until nothing uses them.
 func (n *network) close() {
 	n.mu.Lock()
-	n.end()
+	n.cancel()
 	n.mu.Unlock()
 	n.tasks.Wait()
 }
@@ -88,16 +88,16 @@ func (n *network) close() {
 func (n *network) deliver(c net.Conn, kind byte) {
 	if kind == kindStream {
 		s := &stream{Conn: c}
-		s.cancelAutoClose = context.AfterFunc(n.life, func() { c.Close() })
+		s.cancelAutoClose = context.AfterFunc(n.ctx, func() { c.Close() })
 		select {
 		case n.streams <- s:
-		case <-n.life.Done():
+		case <-n.ctx.Done():
 			c.Close()
 		}
 		return
 	}
 	defer c.Close()
-	defer context.AfterFunc(n.life, func() { c.Close() })()
+	defer context.AfterFunc(n.ctx, func() { c.Close() })()
 	from := c.RemoteAddr().(*net.TCPAddr).AddrPort()
 	buf := make([]byte, math.MaxUint16)
 	for {
@@ -107,7 +107,7 @@ func (n *network) deliver(c net.Conn, kind byte) {
 		}
 		select {
 		case n.packets <- packet{slices.Clone(b), from}:
-		case <-n.life.Done():
+		case <-n.ctx.Done():
 			return
 		}
 	}
@@ -144,38 +144,38 @@ func (l listener) Accept() (net.Conn, error) {
 	select {
 	case c := <-l.n.streams:
 		return c, nil
-	case <-l.n.life.Done():
+	case <-l.n.ctx.Done():
 		return nil, net.ErrClosed
 	}
 }
 
 func (l listener) Addr() net.Addr { return l.n.localAddr }
-func (l listener) Close() error   { l.n.end(); return nil }
+func (l listener) Close() error   { l.n.cancel(); return nil }
 
 // socket sends and receives the packets of an area.
 type socket struct{ n *network }
 
 func (s socket) LocalAddr() net.Addr     { return net.UDPAddrFromAddrPort(s.n.localAddr.AddrPort()) }
 func (s socket) SetReadBuffer(int) error { return nil }
-func (s socket) Close() error            { s.n.end(); return nil }
+func (s socket) Close() error            { s.n.cancel(); return nil }
 
 func (s socket) ReadFromUDPAddrPort(b []byte) (int, netip.AddrPort, error) {
 	select {
 	case p := <-s.n.packets:
 		return copy(b, p.b), p.from, nil
-	case <-s.n.life.Done():
+	case <-s.n.ctx.Done():
 		return 0, netip.AddrPort{}, net.ErrClosed
 	}
 }
 
-// WriteToUDPAddrPort queues a packet for the server at the address to. Like UDP, it reports success even if it drops the packet,
+// WriteToUDPAddrPort queues a packet for the server at destination. Like UDP, it reports success even if it drops the packet,
 // which it does if the queue is full or if there are too many senders.
-func (s socket) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error) {
+func (s socket) WriteToUDPAddrPort(b []byte, destination netip.AddrPort) (int, error) {
 	if len(b) > math.MaxUint16 {
 		return 0, errors.New("the packet is too large")
 	}
 	frame := append(binary.BigEndian.AppendUint16(make([]byte, 0, 2+len(b)), uint16(len(b))), b...)
-	n, addr := s.n, to.String()
+	n, addr := s.n, destination.String()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	c := n.senders[addr]
@@ -186,7 +186,7 @@ func (s socket) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error) {
 		n.mu.Lock()
 		c = n.senderLocked(addr, toNonMember)
 	}
-	if n.life.Err() != nil {
+	if n.ctx.Err() != nil {
 		return 0, net.ErrClosed
 	}
 	if c != nil {
@@ -206,7 +206,7 @@ func (n *network) senderLocked(addr string, toNonMember bool) *packetSender {
 		return c
 	}
 	tooManyNonMembers := toNonMember && n.nonMemberSenders >= maxNonMemberSenders
-	if n.life.Err() != nil || len(n.senders) >= maxSenders || tooManyNonMembers {
+	if n.ctx.Err() != nil || len(n.senders) >= maxSenders || tooManyNonMembers {
 		return nil
 	}
 	c = &packetSender{n: n, addr: addr, toNonMember: toNonMember, queue: make(chan []byte, maxQueued)}
@@ -227,7 +227,7 @@ type packetSender struct {
 
 	conn      net.Conn
 	encrypted bool            // what network.encrypts returned when conn was opened
-	connLife  context.Context // ends when the server has closed conn
+	connCtx   context.Context // ends when the server has closed conn
 }
 
 // run sends the queued packets until the network is closed. After idleOutgoing without a packet, it removes the sender from the
@@ -238,7 +238,7 @@ func (c *packetSender) run() {
 	defer idle.Stop()
 	for {
 		select {
-		case <-c.n.life.Done():
+		case <-c.n.ctx.Done():
 			return
 		case <-idle.C:
 			c.n.mu.Lock()
@@ -256,10 +256,10 @@ func (c *packetSender) run() {
 			idle.Reset(idleOutgoing)
 		case frame := <-c.queue:
 			idle.Reset(idleOutgoing)
-			if err := c.send(frame); err != nil && c.n.life.Err() == nil {
+			if err := c.send(frame); err != nil && c.n.ctx.Err() == nil {
 				c.n.failed(c.addr, err)
 				select {
-				case <-c.n.life.Done():
+				case <-c.n.ctx.Done():
 				case <-time.After(dialPause):
 				}
 				for len(c.queue) > 0 { // drop the queued packets: they are stale, and each would cause another dial
@@ -275,7 +275,7 @@ func (c *packetSender) run() {
 func (c *packetSender) send(frame []byte) error {
 	justConnected := false
 	for {
-		if c.conn == nil || c.connLife.Err() != nil || c.encrypted != c.n.encrypts() {
+		if c.conn == nil || c.connCtx.Err() != nil || c.encrypted != c.n.encrypts() {
 			if err := c.connect(); err != nil {
 				return err
 			}
@@ -295,7 +295,7 @@ func (c *packetSender) send(frame []byte) error {
 
 // connect opens a new connection. It closes the previous connection afterwards, even if the new one could not be opened.
 func (c *packetSender) connect() error {
-	ctx, cancel := context.WithTimeout(c.n.life, dialTimeout)
+	ctx, cancel := context.WithTimeout(c.n.ctx, dialTimeout)
 	defer cancel()
 	encrypted := c.n.encrypts()
 	conn, err := c.n.dial(ctx, c.addr, kindPackets)
@@ -303,10 +303,10 @@ func (c *packetSender) connect() error {
 	if err != nil {
 		return err
 	}
-	connLife, endConnLife := context.WithCancel(c.n.life)
-	c.conn, c.encrypted, c.connLife = conn, encrypted, connLife
+	connCtx, cancelConnCtx := context.WithCancel(c.n.ctx)
+	c.conn, c.encrypted, c.connCtx = conn, encrypted, connCtx
 	c.n.tasks.Go(func() {
-		defer endConnLife()
+		defer cancelConnCtx()
 		io.Copy(io.Discard, conn) // the server sends nothing; this ends with the connection
 	})
 	return nil
