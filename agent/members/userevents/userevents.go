@@ -59,25 +59,30 @@ func (e *Ring) Changed() <-chan struct{} {
 	return e.changed
 }
 
-// maxDepth is the maximum nesting of an encoded event. A valid one is flat.
+// maxDepth is the maximum nesting of an encoded event. A valid event is flat.
 const maxDepth = 4
+
+// maxPreallocated is the most elements that the decoder allocates in advance for a list or a map. The length in a message comes
+// from another agent, and may be false.
+const maxPreallocated = 16
 
 func eventHandle() *codec.MsgpackHandle {
 	h := &codec.MsgpackHandle{WriteExt: true}
 	h.RawToString = true
 	h.MaxDepth = maxDepth
-	h.MaxInitLen = 16
+	h.MaxInitLen = maxPreallocated
 	return h
 }
 
 // maxSize is the limit for the name, the payload and the filters of an event together, in bytes.
 const maxSize = 512
 
-// sizeOf returns the bytes of an event that count for maxSize.
+// sizeOf returns the size of the fields of an event that maxSize limits.
 func sizeOf(ev *wire.UserEvent) int {
 	return len(ev.Name) + len(ev.Payload) + len(ev.NodeFilter) + len(ev.ServiceFilter) + len(ev.TagFilter)
 }
 
+// checkSize returns an error if size exceeds maxSize. The error says "configured limit", but no setting changes the limit.
 func checkSize(size int) error {
 	if size <= maxSize {
 		return nil
@@ -86,8 +91,11 @@ func checkSize(size int) error {
 		"store the data as a key, and send its name", maxSize, size)
 }
 
-// CheckEncoded returns an error if an event that another program has encoded is too large. If payload is the result of Encode for
-// an event with this name, the decoded fields count, as in Encode. Any other payload counts with all its bytes.
+// CheckEncoded returns an error if an event that another program has encoded exceeds maxSize.
+//
+// If payload decodes to an event with this name, CheckEncoded measures the same fields as Encode, so that it accepts every result
+// of Encode. It does not measure the ID, unknown fields, or bytes after the event: only the gossip pool's limit for a whole
+// message applies to them. For any other payload, it measures the name and all bytes of the payload.
 func CheckEncoded(name string, payload []byte) error {
 	ev, err := Decode(payload)
 	if err != nil || ev.Name != name {
