@@ -18,10 +18,10 @@ import (
 // exists only during a restore. If a crash leaves it behind, the next start removes it.
 const restoreFolder = "restore"
 
-// stateMemory is how much free memory a restore needs, as a multiple of the snapshot's
+// memoryPerStateByte is how much free memory a restore needs, as a multiple of the snapshot's
 // size. The old state stays in memory until the new one is complete. The values of keys
 // take little more memory than their size in the snapshot.
-const stateMemory = 2
+const memoryPerStateByte = 2
 
 // errRestoring means that another restore is running.
 var errRestoring = errors.New("this server is restoring another snapshot: try again when that has ended")
@@ -37,8 +37,9 @@ func makeRestoreFolder(dataDir string) (string, error) {
 
 // restore checks an archive, and then replaces the state of the cluster by the one in it.
 // The check includes a trial restore of the state, because Raft cannot undo a restore
-// that fails. fsm.Merge says what happens to tokens and policies, and what withACL means.
-func (s *Snapshots) restore(ctx context.Context, in io.Reader, withACL bool) (_ *wire.SnapshotResponse, err error) {
+// that fails. The cluster usually keeps its current tokens and policies; restoreACLs asks for those of the archive instead.
+// fsm.Merge has the exact rules.
+func (s *Snapshots) restore(ctx context.Context, upload io.Reader, restoreACLs bool) (_ *wire.SnapshotResponse, err error) {
 	if !s.restoring.TryLock() {
 		return nil, errRestoring
 	}
@@ -52,7 +53,7 @@ func (s *Snapshots) restore(ctx context.Context, in io.Reader, withACL bool) (_ 
 			s.log.Warn("could not remove a temporary folder", "error", err)
 		}
 	}()
-	a, err := s.open(in, dir)
+	a, err := s.open(upload, dir)
 	if err != nil {
 		return nil, err
 	}
@@ -69,7 +70,7 @@ func (s *Snapshots) restore(ctx context.Context, in io.Reader, withACL bool) (_ 
 	// Raft does not restore the archive itself, but a file in which the archive is merged with parts of the current state.
 	var report *wire.RestoreReport
 	writeMerged := func() (_ io.Reader, size int64, err error) {
-		report, err = s.merge(merged, a, withACL)
+		report, err = s.merge(merged, a, restoreACLs)
 		if err == nil {
 			size, err = rewind(merged)
 		}
@@ -79,7 +80,8 @@ func (s *Snapshots) restore(ctx context.Context, in io.Reader, withACL bool) (_ 
 		return nil, fmt.Errorf("restore the snapshot: %w", err)
 	}
 	hasRestoredTokens := report.ACL == wire.ACLRestored || report.ACL == wire.ACLLocalRestored
-	if report.Unguarded = hasRestoredTokens && s.cfg.NoAccessControl; report.Unguarded {
+	report.Unguarded = hasRestoredTokens && s.cfg.NoAccessControl
+	if report.Unguarded {
 		s.log.Warn("the restored snapshot has tokens, and this server lacks acl.enabled = true: anybody can read their secrets")
 	}
 	if len(report.LeftOut) > 0 {
@@ -90,11 +92,11 @@ func (s *Snapshots) restore(ctx context.Context, in io.Reader, withACL bool) (_ 
 
 // merge writes the snapshot that replaces the present state to file: the data of the archive,
 // and the join tokens, CA certificates and revocations that the cluster has now.
-func (s *Snapshots) merge(file *os.File, a *archive.Archive, withACL bool) (*wire.RestoreReport, error) {
-	now := s.cfg.FSM.State().Snapshot()
-	defer now.Close()
-	last := max(s.cfg.Raft.LastIndex(), a.Meta.Index)
-	return fsm.Merge(file, a.State(), now, withACL, s.cfg.FSM.Format1(), last)
+func (s *Snapshots) merge(file *os.File, a *archive.Archive, restoreACLs bool) (*wire.RestoreReport, error) {
+	currentState := s.cfg.FSM.State().Snapshot()
+	defer currentState.Close()
+	lastIndex := max(s.cfg.Raft.LastIndex(), a.Meta.Index)
+	return fsm.Merge(file, a.State(), currentState, restoreACLs, s.cfg.FSM.Format1(), lastIndex)
 }
 
 // rewind goes back to the start of a file that has just been written, and returns its size.
@@ -109,20 +111,20 @@ func rewind(file *os.File) (int64, error) {
 
 // open unpacks an archive to dir. It returns an error if this machine, or the container of this server, does not have
 // enough memory to restore the state.
-func (s *Snapshots) open(in io.Reader, dir string) (*archive.Archive, error) {
+func (s *Snapshots) open(upload io.Reader, dir string) (*archive.Archive, error) {
 	limit := s.cfg.MaxState
 	mem, err := memory.Read()
 	if err != nil { // the operating system does not report its free memory
-		return archive.Open(in, dir, limit)
+		return archive.Open(upload, dir, limit)
 	}
-	fitsInMemory := int64(mem.Free / stateMemory)
+	fitsInMemory := int64(mem.Free / memoryPerStateByte)
 	if fitsInMemory >= limit {
-		return archive.Open(in, dir, limit)
+		return archive.Open(upload, dir, limit)
 	}
-	a, err := archive.Open(in, dir, fitsInMemory)
+	a, err := archive.Open(upload, dir, fitsInMemory)
 	if errors.Is(err, archive.ErrTooLarge) {
 		err = fmt.Errorf("%w (a restore needs %d times the size of the state, and this server has %d MiB of memory left)",
-			err, stateMemory, mem.Free>>20)
+			err, memoryPerStateByte, mem.Free>>20)
 	}
 	return a, err
 }

@@ -29,8 +29,9 @@ func newSaves() *saves {
 	return &saves{slots: make(chan struct{}, maxSaves), open: map[*saveReader]struct{}{}}
 }
 
-// enter waits for a free slot, which leave releases. While it waits, it regularly aborts the slowest running save.
-func (s *saves) enter(ctx context.Context, abortEvery time.Duration) (leave func(), err error) {
+// acquireSlot waits for a free slot, and returns a function that releases the slot. While it waits, it regularly aborts the
+// slowest running save.
+func (s *saves) acquireSlot(ctx context.Context, abortEvery time.Duration) (release func(), err error) {
 	for {
 		select {
 		case s.slots <- struct{}{}:
@@ -38,13 +39,13 @@ func (s *saves) enter(ctx context.Context, abortEvery time.Duration) (leave func
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		case <-time.After(abortEvery):
-			s.endSlowest()
+			s.abortSlowest()
 		}
 	}
 }
 
-// endSlowest ends the save whose reader has received the fewest bytes per second.
-func (s *saves) endSlowest() {
+// abortSlowest aborts the save whose reader has received the fewest bytes per second.
+func (s *saves) abortSlowest() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var slowest *saveReader
@@ -63,7 +64,7 @@ func (s *saves) endSlowest() {
 // everything, or when the save has ended in another way.
 func (s *saves) send(ctx context.Context, write func(io.Writer) error, done func()) io.ReadCloser {
 	r, w := io.Pipe()
-	save := &saveReader{PipeReader: r, w: w, since: time.Now()}
+	save := &saveReader{PipeReader: r, w: w, startedAt: time.Now()}
 	save.stop = context.AfterFunc(ctx, func() { r.CloseWithError(ctx.Err()) })
 	s.mu.Lock()
 	s.open[save] = struct{}{}
@@ -83,8 +84,8 @@ type saveReader struct {
 	*io.PipeReader
 	w         *io.PipeWriter
 	stop      func() bool
-	since     time.Time
-	bytesRead atomic.Int64 // bytes that were read
+	startedAt time.Time
+	bytesRead atomic.Int64
 }
 
 func (s *saveReader) Read(p []byte) (int, error) {
@@ -94,7 +95,7 @@ func (s *saveReader) Read(p []byte) (int, error) {
 }
 
 func (s *saveReader) speed() float64 {
-	return float64(s.bytesRead.Load()) / time.Since(s.since).Seconds()
+	return float64(s.bytesRead.Load()) / time.Since(s.startedAt).Seconds()
 }
 
 func (s *saveReader) Close() error {

@@ -40,21 +40,23 @@ type Config struct {
 	FSM          *fsm.FSM
 	// Servers returns the addresses of another datacenter's servers, the best one first.
 	Servers func(dc string) []string
-	// Dial opens a connection with first byte 5 to the server at addr.
+	// Dial opens a connection with the first byte rpc.ByteSnapshot to the server at addr.
 	Dial func(ctx context.Context, dc, addr string) (net.Conn, error)
 	// Restored is called after a restore. It is usually leader.Leader.Restored.
 	Restored func()
 	// Authorize returns what the holder of a token may do. The default permits everything.
 	Authorize func(ctx context.Context, token string) (*acl.Caller, error)
-	// NoAccessControl is true unless acl.enabled is.
+	// NoAccessControl is true if acl.enabled is false.
 	NoAccessControl bool
-	// RemoteToken is access.Control.RemoteToken. The default sends all tokens to other datacenters.
+	// RemoteToken returns the token to send to another datacenter. withheld is true if the secret must not leave this datacenter.
+	// The default sends all tokens to other datacenters.
 	RemoteToken func(ctx context.Context, secret string) (token string, withheld bool, err error)
-	// Relay is call.Methods.Relay. It may be nil.
+	// Relay returns the address of the server that answers in place of this server while it is behind or cut off, or "". It may
+	// be nil.
 	Relay func() (addr string, valid context.Context)
-	// CAKey is that of backup.Config. No snapshot has the key.
+	// CAKey returns the CA for encrypted backups. The snapshot itself does not contain the CA's key.
 	CAKey func() (backup.CAKey, error)
-	// ServerMembers is that of backup.Config.
+	// ServerMembers returns the gossip members of the servers, for backups.
 	ServerMembers func() []serf.Member
 	// DataDir is the folder in which a restore unpacks its archive. If it is "", the
 	// restore uses the system's folder for temporary files.
@@ -136,32 +138,32 @@ func (s *Snapshots) Serve(conn net.Conn, peer rpc.Peer) {
 
 func (s *Snapshots) serve(conn net.Conn, peer rpc.Peer) error {
 	conn.SetDeadline(time.Now().Add(requestTimeout))
-	p := &deadlineConn{Conn: conn}
-	in := bufio.NewReader(p)
+	timedConn := &deadlineConn{Conn: conn}
+	reader := bufio.NewReader(timedConn)
 	var req wire.SnapshotRequest
-	if err := rpc.ReadObject(in, maxHeader, &req); err != nil {
+	if err := rpc.ReadObject(reader, maxHeader, &req); err != nil {
 		return fmt.Errorf("read the request: %w", err)
 	}
 	conn.SetDeadline(time.Time{})
-	p.limitReads = true
+	timedConn.limitReads = true
 	if err := s.admit(peer, &req); err != nil {
 		return refuse(conn, err)
 	}
 	ctx, cancel := context.WithCancel(s.ctx)
 	defer cancel()
-	resp, out, err := s.Do(ctx, &req, in)
+	resp, download, err := s.Do(ctx, &req, reader)
 	if err != nil {
 		return refuse(conn, err)
 	}
-	defer out.Close()
+	defer download.Close()
 	b, err := rpc.AppendObject(nil, resp)
 	if err != nil {
 		return err
 	}
-	if _, err := p.Write(b); err != nil {
+	if _, err := timedConn.Write(b); err != nil {
 		return err
 	}
-	if _, err := io.Copy(p, out); err != nil {
+	if _, err := io.Copy(timedConn, download); err != nil {
 		return err
 	}
 	if !errors.Is(rpc.CloseWrite(conn), errors.ErrUnsupported) { // without a half-close, only Close ends the archive
@@ -180,7 +182,7 @@ func (s *Snapshots) admit(peer rpc.Peer, req *wire.SnapshotRequest) error {
 		return fmt.Errorf("%w: only %s may ask a server for its own backups, and this connection is %s",
 			wire.ErrPermissionDenied, wire.AllowServer, classes)
 	case !s.isForThisDatacenter(req) && classes&snapshotAccess == wire.AllowRemoteServer:
-		return call.ErrSecondHop
+		return call.ErrSecondHop // a request from another datacenter is not forwarded to a third one
 	}
 	return nil
 }
@@ -222,12 +224,11 @@ func (c *deadlineConn) Write(b []byte) (int, error) {
 }
 
 // Call asks a server to save or restore a snapshot. conn is a new connection to
-// any server of the datacenter, over which the first byte, 5, was sent. Call
-// closes it in the end. in is the archive of a restore, or nil for a save. The caller
-// reads the returned archive of a save to its end, and closes it. If the server answers
-// with an error, Call returns it as an rpc.RemoteError.
+// any server of the datacenter, over which rpc.ByteSnapshot was sent. conn is closed after an error, or together with the
+// returned archive. upload is the archive of a restore, or nil for a save. The caller reads the returned archive of a save to its
+// end, and closes it. If the server answers with an error, Call returns it as an rpc.RemoteError.
 func Call(
-	ctx context.Context, conn net.Conn, req *wire.SnapshotRequest, in io.Reader,
+	ctx context.Context, conn net.Conn, req *wire.SnapshotRequest, upload io.Reader,
 ) (_ *wire.SnapshotResponse, _ io.ReadCloser, err error) {
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer func() {
@@ -237,7 +238,7 @@ func Call(
 			if ctx.Err() != nil {
 				err = ctx.Err()
 			}
-			if in != nil && rpc.Lost(err) {
+			if upload != nil && rpc.Lost(err) {
 				err = fmt.Errorf("%w: %w", err, wire.ErrOutcomeUnknown)
 			}
 		}
@@ -250,11 +251,11 @@ func Call(
 		return nil, nil, fmt.Errorf("send the snapshot request: %w", err)
 	}
 	var sendErr error
-	if in != nil {
+	if upload != nil {
 		// If the server refuses the archive, it answers before it has read everything,
 		// and the write fails. Read the answer anyway: it says more than the error of the
 		// write.
-		_, sendErr = io.Copy(conn, in)
+		_, sendErr = io.Copy(conn, upload)
 		if sendErr == nil {
 			sendErr = rpc.CloseWrite(conn)
 			if errors.Is(sendErr, errors.ErrUnsupported) {
@@ -264,9 +265,9 @@ func Call(
 	} else {
 		rpc.CloseWrite(conn) // a Consul server ends its archive only after this half-close; a failure shows in the answer
 	}
-	out := bufio.NewReader(conn)
+	reader := bufio.NewReader(conn)
 	resp := &wire.SnapshotResponse{}
-	if err := rpc.ReadObject(out, maxHeader, resp); err != nil {
+	if err := rpc.ReadObject(reader, maxHeader, resp); err != nil {
 		return nil, nil, fmt.Errorf("read the answer to the snapshot request: %w", errors.Join(sendErr, err))
 	}
 	if resp.Error != "" {
@@ -275,7 +276,7 @@ func Call(
 	if sendErr != nil {
 		return nil, nil, fmt.Errorf("send the snapshot: %w", sendErr)
 	}
-	return resp, &archiveReader{Reader: out, conn: conn, stop: stop}, nil
+	return resp, &archiveReader{Reader: reader, conn: conn, stop: stop}, nil
 }
 
 // archiveReader reads the archive that follows the answer.
@@ -291,25 +292,24 @@ func (e *archiveReader) Close() error {
 }
 
 // Do saves or restores a snapshot. If another server must do it, because it is the leader
-// or because the request names another datacenter, Do forwards the request. in is the
-// archive of a restore, which Do reads to its end. A save returns its archive, which the
-// caller closes. If the archive is incomplete, reading it ends with an error other than
-// io.EOF.
+// or because the request names another datacenter, Do forwards the request. upload is the archive of a restore, which Do reads to
+// its end. A save returns its archive, which the caller closes. If the archive is incomplete, reading it ends with an error other
+// than io.EOF.
 //
 // Do also answers the requests for the list of backups, and for one backup.
-func (s *Snapshots) Do(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
+func (s *Snapshots) Do(ctx context.Context, req *wire.SnapshotRequest, upload io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
 	switch {
 	case req.Op == wire.SnapshotList && req.Local && req.Summary: // the leader asks on its own behalf, and has no token
 		return s.answerAboutBackups(ctx, req)
 	case isBackupRequest(req) && req.Local: // another server asks for this server's own backups
-		return s.doHere(ctx, req, nil)
+		return s.handleLocally(ctx, req, nil)
 	case isBackupRequest(req):
-		in = nil
+		upload = nil
 	case req.Op != wire.SnapshotSave && req.Op != wire.SnapshotRestore:
 		return nil, nil, fmt.Errorf("unknown snapshot operation %d", req.Op)
 	case req.Op == wire.SnapshotSave:
-		in = nil
-	case in == nil:
+		upload = nil
+	case upload == nil:
 		return nil, nil, errors.New("a restore needs an archive")
 	}
 	if req.Datacenter == "" { // the leader may be a Consul server, which needs the name of the datacenter
@@ -318,7 +318,7 @@ func (s *Snapshots) Do(ctx context.Context, req *wire.SnapshotRequest, in io.Rea
 		req = &named
 	}
 	if !s.isForThisDatacenter(req) {
-		return s.forwardToDatacenter(ctx, req, in)
+		return s.forwardToDatacenter(ctx, req, upload)
 	}
 	// Retry until the deadline while there is no leader, or if the connection of a request that only reads is lost.
 	deadline := time.Now().Add(s.cfg.HoldTimeout)
@@ -326,11 +326,11 @@ func (s *Snapshots) Do(ctx context.Context, req *wire.SnapshotRequest, in io.Rea
 		conn, err := s.chooseServer(ctx, req)
 		switch {
 		case err == nil && conn == nil:
-			return s.doHere(ctx, req, in)
+			return s.handleLocally(ctx, req, upload)
 		case err == nil: // conn leads to the server that must handle the request
-			resp, out, err := withForwardingPrefix(Call(ctx, conn, req, in))
-			if !mayRepeat(in, err) || time.Now().After(deadline) {
-				return resp, out, err
+			resp, download, err := withForwardingPrefix(Call(ctx, conn, req, upload))
+			if !mayRepeat(upload, err) || time.Now().After(deadline) {
+				return resp, download, err
 			}
 		case !errors.Is(err, wire.ErrNoLeader):
 			return nil, nil, err
@@ -340,7 +340,7 @@ func (s *Snapshots) Do(ctx context.Context, req *wire.SnapshotRequest, in io.Rea
 			if neverHeardFromLeader {
 				return nil, nil, errUnknownState
 			}
-			return s.doHere(ctx, req, in)
+			return s.handleLocally(ctx, req, upload)
 		case time.Now().After(deadline):
 			return nil, nil, err
 		}
@@ -351,7 +351,7 @@ func (s *Snapshots) Do(ctx context.Context, req *wire.SnapshotRequest, in io.Rea
 }
 
 // mayRepeat reports whether a request may be retried: it only reads, and the connection to its server was lost.
-func mayRepeat(in io.Reader, err error) bool { return in == nil && rpc.Lost(err) }
+func mayRepeat(upload io.Reader, err error) bool { return upload == nil && rpc.Lost(err) }
 
 // allowsFollower reports whether a request may be handled by a server that is not the leader.
 func allowsFollower(req *wire.SnapshotRequest) bool {
@@ -368,15 +368,15 @@ func (s *Snapshots) isForThisDatacenter(req *wire.SnapshotRequest) bool {
 }
 
 // withForwardingPrefix adds the prefix of a forwarded call to an error. Clients expect this prefix.
-func withForwardingPrefix(resp *wire.SnapshotResponse, out io.ReadCloser, err error) (*wire.SnapshotResponse, io.ReadCloser, error) {
+func withForwardingPrefix(resp *wire.SnapshotResponse, download io.ReadCloser, err error) (*wire.SnapshotResponse, io.ReadCloser, error) {
 	if err != nil {
 		err = fmt.Errorf("rpc error making call: %w", err)
 	}
-	return resp, out, err
+	return resp, download, err
 }
 
-// chooseServer decides where a request is handled. It returns a connection to the leader, or nil if this server can handle the
-// request. A server that has just started may lack writes, so it is not chosen until it has caught up.
+// chooseServer decides where a request is handled. It returns a connection to the leader or the relay, or nil if this server can
+// handle the request. A server that has just started may lack writes, so it is not chosen until it has caught up.
 func (s *Snapshots) chooseServer(ctx context.Context, req *wire.SnapshotRequest) (net.Conn, error) {
 	if s.cfg.Raft.IsLeader() {
 		if !s.cfg.Raft.ReadyForConsistentReads() {
@@ -384,7 +384,7 @@ func (s *Snapshots) chooseServer(ctx context.Context, req *wire.SnapshotRequest)
 		}
 		return nil, nil
 	}
-	if conn := s.dialIfBehind(ctx); conn != nil {
+	if conn := s.dialRelay(ctx); conn != nil {
 		return conn, nil
 	}
 	if allowsFollower(req) && s.cfg.Raft.CaughtUp() {
@@ -401,8 +401,8 @@ func (s *Snapshots) chooseServer(ctx context.Context, req *wire.SnapshotRequest)
 	return conn, nil
 }
 
-// dialIfBehind returns a connection to the leader if this server is behind it and can reach it, and otherwise nil.
-func (s *Snapshots) dialIfBehind(ctx context.Context) net.Conn {
+// dialRelay returns a connection to the server that Config.Relay names, or nil if there is no such server or the dial fails.
+func (s *Snapshots) dialRelay(ctx context.Context) net.Conn {
 	if s.cfg.Relay == nil {
 		return nil
 	}
@@ -420,7 +420,7 @@ func (s *Snapshots) dialIfBehind(ctx context.Context) net.Conn {
 // forwardToDatacenter forwards a request to another datacenter. It tries the servers there in order. A token that is local to
 // this datacenter is withheld: the request is sent without it.
 func (s *Snapshots) forwardToDatacenter(
-	ctx context.Context, req *wire.SnapshotRequest, in io.Reader,
+	ctx context.Context, req *wire.SnapshotRequest, upload io.Reader,
 ) (*wire.SnapshotResponse, io.ReadCloser, error) {
 	dc, withheld := wire.Fold(req.Datacenter), false
 	if s.cfg.RemoteToken != nil {
@@ -436,13 +436,13 @@ func (s *Snapshots) forwardToDatacenter(
 		var conn net.Conn
 		if conn, err = s.cfg.Dial(ctx, dc, addr); err == nil {
 			var resp *wire.SnapshotResponse
-			var out io.ReadCloser
-			resp, out, err = withForwardingPrefix(Call(ctx, conn, req, in))
+			var download io.ReadCloser
+			resp, download, err = withForwardingPrefix(Call(ctx, conn, req, upload))
 			if withheld && errors.Is(err, wire.ErrPermissionDenied) {
 				err = access.ErrOnlyHere(err, s.cfg.Datacenter, dc)
 			}
-			if !mayRepeat(in, err) {
-				return resp, out, err
+			if !mayRepeat(upload, err) {
+				return resp, download, err
 			}
 		}
 		err = fmt.Errorf("%w: %w", wire.ErrRemoteDCUnreachable, err)
@@ -450,8 +450,8 @@ func (s *Snapshots) forwardToDatacenter(
 	return nil, nil, err
 }
 
-// doHere checks the token of a request, and handles the request on this server.
-func (s *Snapshots) doHere(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
+// handleLocally checks the token of a request, and handles the request on this server.
+func (s *Snapshots) handleLocally(ctx context.Context, req *wire.SnapshotRequest, upload io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
 	// Every request needs acl:write, because a snapshot has the secrets of all tokens.
 	if s.cfg.Authorize != nil {
 		caller, err := s.cfg.Authorize(ctx, req.Token)
@@ -469,7 +469,7 @@ func (s *Snapshots) doHere(ctx context.Context, req *wire.SnapshotRequest, in io
 		return s.answerAboutBackups(ctx, req)
 	}
 	if req.Op == wire.SnapshotRestore {
-		resp, err := s.restore(ctx, in, req.RestoreACL)
+		resp, err := s.restore(ctx, upload, req.RestoreACL)
 		return resp, io.NopCloser(strings.NewReader("")), err
 	}
 	return s.save(ctx, req.AllowStale)
@@ -478,13 +478,13 @@ func (s *Snapshots) doHere(ctx context.Context, req *wire.SnapshotRequest, in io
 // save takes a snapshot and returns its archive. The archive is written while the caller reads it. Unless stale is true, a
 // quorum must first confirm that this server is the leader.
 func (s *Snapshots) save(ctx context.Context, stale bool) (_ *wire.SnapshotResponse, _ io.ReadCloser, err error) {
-	leave, err := s.saves.enter(ctx, s.cfg.HoldTimeout)
+	releaseSlot, err := s.saves.acquireSlot(ctx, s.cfg.HoldTimeout)
 	if err != nil {
 		return nil, nil, err
 	}
 	defer func() {
 		if err != nil {
-			leave()
+			releaseSlot()
 		}
 	}()
 	node := s.cfg.Raft
@@ -509,7 +509,7 @@ func (s *Snapshots) save(ctx context.Context, stale bool) (_ *wire.SnapshotRespo
 		return nil, nil, fmt.Errorf("read the snapshot: %w", err)
 	}
 	archived := s.saves.send(ctx, func(w io.Writer) error { return archive.Write(w, meta, portable, consulCanRestore) },
-		func() { state.Close(); leave() })
+		func() { state.Close(); releaseSlot() })
 	addr, _ := node.Leader()
 	resp := &wire.SnapshotResponse{QueryMeta: wire.QueryMeta{Index: meta.Index, LastContact: node.Age(), KnownLeader: addr != ""}}
 	return resp, archived, nil
