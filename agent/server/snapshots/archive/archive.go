@@ -52,11 +52,11 @@ const (
 	MaxState int64 = 4 << 30
 )
 
-// Limits against decompression bombs. An archive may unpack to maxRatio times its size, and always to freeSize. A state
+// Limits against decompression bombs. An archive may unpack to maxRatio times its size, and always to alwaysAllowedSize. A state
 // with many nearly equal records can reach a ratio of about 200. An archive that was made to fill a disk reaches 1,000.
 const (
-	maxRatio = 250
-	freeSize = 64 << 20
+	maxRatio          = 250
+	alwaysAllowedSize = 64 << 20
 )
 
 // Errors of Open that callers can test for. Existing tools match the texts of its errors.
@@ -119,9 +119,9 @@ func Write(w io.Writer, meta *raft.SnapshotMeta, state io.Reader, consulCanResto
 type Archive struct {
 	Meta raft.SnapshotMeta
 	// Shared says that Consul can restore the archive, too.
-	Shared bool
-	file   *os.File
-	named  bool // the file still has a name, because the system cannot remove an open file
+	Shared        bool
+	file          *os.File
+	removeOnClose bool // the file still has a name, because the system cannot remove an open file
 }
 
 // Open reads a whole archive and checks it. It writes the state, of at most limit bytes, to
@@ -134,7 +134,7 @@ func Open(r io.Reader, dir string, limit int64) (*Archive, error) {
 		if a.file, err = os.CreateTemp(dir, "snapshot-*.tmp"); err != nil {
 			return err
 		}
-		a.named = os.Remove(a.file.Name()) != nil
+		a.removeOnClose = os.Remove(a.file.Name()) != nil
 		return copyTo(a.file)(state)
 	})
 	if err != nil {
@@ -155,16 +155,16 @@ func Check(r io.Reader, limit int64) (*raft.SnapshotMeta, error) {
 	})
 }
 
-// read reads and checks an archive. It passes the state to use, before the checksums are known.
-func (a *Archive) read(r io.Reader, limit int64, use func(state io.Reader) error) error {
-	packed := &counted{Reader: r}
-	in := bufio.NewReader(packed)
-	z, err := gzip.NewReader(in)
+// read reads and checks an archive. It passes the state to consume, before the checksums are known.
+func (a *Archive) read(r io.Reader, limit int64, consume func(state io.Reader) error) error {
+	packed := &countingReader{Reader: r}
+	buffered := bufio.NewReader(packed)
+	z, err := gzip.NewReader(buffered)
 	if err != nil {
 		return fmt.Errorf("failed to decompress snapshot: %w", err)
 	}
 	z.Multistream(false)
-	t := tar.NewReader(&unpacked{z: z, packed: packed})
+	t := tar.NewReader(&ratioLimitedReader{z: z, packed: packed})
 	var head, sums bytes.Buffer
 	metaSum, err := readFile(t, metaName, maxMeta, copyTo(&head))
 	if err != nil {
@@ -173,10 +173,10 @@ func (a *Archive) read(r io.Reader, limit int64, use func(state io.Reader) error
 	if err := a.readMeta(head.Bytes(), limit); err != nil {
 		return err
 	}
-	state := &counted{}
+	state := &countingReader{}
 	stateSum, err := readFile(t, stateName, a.Meta.Size, func(r io.Reader) error {
 		state.Reader = r
-		return use(state)
+		return consume(state)
 	})
 	if err != nil {
 		return err
@@ -187,7 +187,7 @@ func (a *Archive) read(r io.Reader, limit int64, use func(state io.Reader) error
 	if _, err := readFile(t, sumsName, maxSums, copyTo(&sums)); err != nil {
 		return err
 	}
-	if err := compare(sums.String(), map[string][]byte{metaName: metaSum.Sum(nil), stateName: stateSum.Sum(nil)}); err != nil {
+	if err := verifySums(sums.String(), map[string][]byte{metaName: metaSum.Sum(nil), stateName: stateSum.Sum(nil)}); err != nil {
 		return err
 	}
 	// Nothing may follow the three files: not in the tar, not in the gzip stream, and not after it.
@@ -203,7 +203,7 @@ func (a *Archive) read(r io.Reader, limit int64, use func(state io.Reader) error
 	} else if err != io.EOF {
 		return fmt.Errorf("failed to decompress snapshot: %w", err)
 	}
-	if _, err := in.ReadByte(); err == nil {
+	if _, err := buffered.ReadByte(); err == nil {
 		return errors.New("something follows the end of the archive")
 	} else if err != io.EOF {
 		return fmt.Errorf("failed to read the archive: %w", err)
@@ -218,29 +218,29 @@ func copyTo(w io.Writer) func(io.Reader) error {
 	}
 }
 
-// counted counts the bytes that are read.
-type counted struct {
+// countingReader counts the bytes that are read.
+type countingReader struct {
 	io.Reader
 	n int64
 }
 
-func (c *counted) Read(b []byte) (int, error) {
+func (c *countingReader) Read(b []byte) (int, error) {
 	n, err := c.Reader.Read(b)
 	c.n += int64(n)
 	return n, err
 }
 
-// unpacked reads the decompressed bytes. It returns an error above maxRatio.
-type unpacked struct {
+// ratioLimitedReader reads the decompressed bytes. It returns an error above maxRatio.
+type ratioLimitedReader struct {
 	z      io.Reader
 	n      int64
-	packed *counted
+	packed *countingReader
 }
 
-func (u *unpacked) Read(b []byte) (int, error) {
+func (u *ratioLimitedReader) Read(b []byte) (int, error) {
 	n, err := u.z.Read(b)
 	u.n += int64(n)
-	if u.n > freeSize && u.n/maxRatio > u.packed.n {
+	if u.n > alwaysAllowedSize && u.n/maxRatio > u.packed.n {
 		return n, fmt.Errorf("%w: it unpacks to more than %d times its size", ErrTooLarge, maxRatio)
 	}
 	return n, err
@@ -249,9 +249,9 @@ func (u *unpacked) Read(b []byte) (int, error) {
 // maxTrail is the largest padding that a tar may end with, in bytes.
 const maxTrail = 1 << 20
 
-// readFile passes the next file of the archive to use, which reads all of it, and returns its hash. The file must
+// readFile passes the next file of the archive to consume, which reads all of it, and returns its hash. The file must
 // have this name and at most limit bytes.
-func readFile(t *tar.Reader, name string, limit int64, use func(io.Reader) error) (hash.Hash, error) {
+func readFile(t *tar.Reader, name string, limit int64, consume func(io.Reader) error) (hash.Hash, error) {
 	h, err := t.Next()
 	if err == io.EOF {
 		return nil, fmt.Errorf("%s is missing: %w", name, io.ErrUnexpectedEOF)
@@ -262,21 +262,21 @@ func readFile(t *tar.Reader, name string, limit int64, use func(io.Reader) error
 	switch {
 	case h.Name != name || h.Typeflag != tar.TypeReg:
 		return nil, fmt.Errorf("there is %.64q where %s should be", h.Name, name)
-	case sparse(h):
+	case isSparse(h):
 		return nil, fmt.Errorf("%s is a sparse file", name)
 	case h.Size > limit:
 		return nil, fmt.Errorf("%s has %d bytes, and may have %d: %w", name, h.Size, limit, ErrTooLarge)
 	}
 	sum := sha256.New()
-	if err := use(io.TeeReader(t, sum)); err != nil {
+	if err := consume(io.TeeReader(t, sum)); err != nil {
 		return nil, fmt.Errorf("failed to read %s: %w", name, err)
 	}
 	return sum, nil
 }
 
-// sparse reports whether a file is sparse. The holes of such a file are not in the archive,
+// isSparse reports whether a file is sparse. The holes of such a file are not in the archive,
 // so the file can be far larger than the data that was read.
-func sparse(h *tar.Header) bool {
+func isSparse(h *tar.Header) bool {
 	for k := range h.PAXRecords {
 		if strings.HasPrefix(k, "GNU.sparse") {
 			return true
@@ -306,8 +306,8 @@ func (a *Archive) readMeta(b []byte, limit int64) error {
 	return nil
 }
 
-// compare checks the text of SHA256SUMS. It must list each of the sums once, and no others.
-func compare(file string, sums map[string][]byte) error {
+// verifySums checks the text of SHA256SUMS. It must list each of the sums once, and no others.
+func verifySums(file string, sums map[string][]byte) error {
 	seen := map[string]bool{}
 	for line := range strings.Lines(file) {
 		sum, name, ok := strings.Cut(strings.TrimRight(line, "\r\n"), "  ")
@@ -332,7 +332,7 @@ func (a *Archive) State() io.Reader { return io.NewSectionReader(a.file, 0, a.Me
 // Close removes the temporary file.
 func (a *Archive) Close() error {
 	err := a.file.Close()
-	if a.named {
+	if a.removeOnClose {
 		err = errors.Join(err, os.Remove(a.file.Name()))
 	}
 	return err

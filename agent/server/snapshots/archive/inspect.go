@@ -36,11 +36,11 @@ type KVDetails struct {
 // InspectState counts the records of a state machine's snapshot. kv may be nil.
 func InspectState(state io.Reader, kv *KVDetails) (*Report, error) {
 	types, keys := map[string]*Stat{}, map[string]*Stat{}
-	add := func(to map[string]*Stat, name string, size int) {
-		s := to[name]
+	add := func(stats map[string]*Stat, name string, size int) {
+		s := stats[name]
 		if s == nil {
 			s = &Stat{Name: name}
-			to[name] = s
+			stats[name] = s
 		}
 		s.Sum += size
 		s.Count++
