@@ -41,10 +41,10 @@ type Settings struct {
 	ServerSideEncryption, KMSKeyID, ACL string
 }
 
-func (s Settings) on() bool { return s.Path != "" || s.Bucket != "" }
+func (s Settings) enabled() bool { return s.Path != "" || s.Bucket != "" }
 
-// place names the folder or the bucket.
-func (s Settings) place() string {
+// destination names the folder or the bucket.
+func (s Settings) destination() string {
 	if s.Bucket != "" {
 		return "s3://" + s.Bucket + "/" + s.Prefix
 	}
@@ -54,7 +54,7 @@ func (s Settings) place() string {
 // target identifies the destination, the recipients and the CA of a backup. If it differs from that of the last backup,
 // a new backup is due at once.
 func (s Settings) target(ca CAKey) string {
-	return s.Endpoint + " " + s.place() + " " + s.EncryptTo + ca.ID
+	return s.Endpoint + " " + s.destination() + " " + s.EncryptTo + ca.ID
 }
 
 // Server is a server of this datacenter.
@@ -86,8 +86,8 @@ type Config struct {
 const (
 	retryPause     = time.Minute      // after a failure, unless the interval is shorter
 	maxUploadPause = time.Hour        // see nextUploadPause
-	attemptTime    = 15 * time.Minute // for one backup, unless the interval is longer
-	listTime       = 20 * time.Second // for the list of a folder or a bucket
+	attemptTimeout = 15 * time.Minute // for one backup, unless the interval is longer
+	listTimeout    = 20 * time.Second // for the list of a folder or a bucket
 )
 
 // Backups makes, lists and reads the backups of one server. Its methods are safe for concurrent use.
@@ -100,8 +100,9 @@ type Backups struct {
 	settings Settings
 	since    time.Time          // when these settings took effect
 	restart  context.CancelFunc // cancels the current round of Lead; nil until Lead has run
-	// confirmedAfter is the target of the last backup at the time of AllowLowerSecurity, or nil.
-	confirmedAfter *string
+	// plaintextAllowedAfter is set if the operator has allowed backups without encryption (AllowLowerSecurity). It has the
+	// Settings.target of the last backup at that time, and the permission holds while that is still the last target.
+	plaintextAllowedAfter *string
 	// uploadPause is the last result of nextUploadPause. A good backup or new settings reset it.
 	uploadPause time.Duration
 }
@@ -127,7 +128,7 @@ func (b *Backups) Use(s Settings) {
 	}
 	b.settings, b.since, b.uploadPause = s, time.Now(), 0
 	if s.EncryptTo != "" {
-		b.confirmedAfter = nil
+		b.plaintextAllowedAfter = nil
 	}
 	if b.restart != nil {
 		b.restart()
@@ -158,37 +159,38 @@ func (b *Backups) Lead(ctx context.Context) {
 	}
 }
 
-var errNoNote = errors.New("backups begin when all servers run this release and the takeover from Consul has ended. Until then, use: lictor snapshot save")
+var errCannotWriteNote = errors.New(
+	"backups begin when all servers run this release and the takeover from Consul has ended. Until then, use: lictor snapshot save")
 
 // step makes a backup if one is due, and returns how long to wait for the next step. A backup is due if the last good one is
 // older than the interval, if the last attempt has failed, or if the target (see Settings.target) has changed.
 func (b *Backups) step(ctx context.Context, s Settings) time.Duration {
-	if !s.on() {
-		b.standBy(ctx)
+	if !s.enabled() {
+		b.stepWithoutSettings(ctx)
 		return retryPause
 	}
 	retry := min(retryPause, s.Interval)
 	if !b.cfg.MayNote() {
-		b.cfg.Log.Warn(errNoNote.Error())
+		b.cfg.Log.Warn(errCannotWriteNote.Error())
 		return retry
 	}
 	// Record the schedule. The first time, this also creates the ID of the cluster for the file names.
-	err := b.note(ctx, func(n *state.Backups) {
-		if n.Cluster == "" {
-			n.Cluster = newClusterID()
+	err := b.updateNote(ctx, func(note *state.Backups) {
+		if note.Cluster == "" {
+			note.Cluster = newClusterID()
 		}
-		if n.Interval == 0 {
-			n.Since = time.Now().UTC()
+		if note.Interval == 0 {
+			note.Since = time.Now().UTC()
 		}
-		n.Interval = s.Interval
+		note.Interval = s.Interval
 	})
 	if err == nil {
-		n := b.cfg.State().Backups()
+		note := b.cfg.State().Backups()
 		ca, caErr := b.caKey(s)
-		// The age is negative if the clock of the last leader was ahead. A backup that is far in the future does not count.
-		age := time.Since(n.LastGood)
+		// The age is negative if the clock of the last leader was ahead. A backup that is far in the future is not recent.
+		age := time.Since(note.LastGood)
 		isRecent := age > -retry && age < s.Interval
-		if n.Target == s.target(ca) && n.Error == "" && isRecent {
+		if note.Target == s.target(ca) && note.Error == "" && isRecent {
 			// No backup is due. Look again within retryPause, so that a new CA does not wait for the end of the interval.
 			return min(s.Interval-age, retryPause)
 		}
@@ -196,7 +198,7 @@ func (b *Backups) step(ctx context.Context, s Settings) time.Duration {
 			b.cfg.Log.Warn("the backup will lack the private key of the CA: copy data_dir/authority/ca-key.pem from another server",
 				"error", caErr)
 		}
-		err = b.attempt(ctx, s, n, ca)
+		err = b.attempt(ctx, s, note, ca)
 	}
 	if err == nil || ctx.Err() != nil {
 		b.mu.Lock()
@@ -207,7 +209,7 @@ func (b *Backups) step(ctx context.Context, s Settings) time.Duration {
 	if s.Bucket != "" && errors.Is(err, errReadBack) {
 		retry = b.nextUploadPause(s.Interval)
 	}
-	b.cfg.Log.Error("no backup was made, will try again", "to", s.place(), "in", retry, "error", err)
+	b.cfg.Log.Error("no backup was made, will try again", "to", s.destination(), "in", retry, "error", err)
 	b.noteFailure(ctx, err)
 	return retry
 }
@@ -235,37 +237,39 @@ func newClusterID() string {
 	return hex.EncodeToString(id[:])
 }
 
-// note applies edit to the leader's note, and writes the note to Raft if it has changed.
-func (b *Backups) note(ctx context.Context, edit func(*state.Backups)) error {
+// updateNote applies edit to the leader's note, and writes the note to Raft if it has changed.
+func (b *Backups) updateNote(ctx context.Context, edit func(*state.Backups)) error {
 	before := b.cfg.State().Backups()
-	n := before
-	if edit(&n); n == before {
+	note := before
+	edit(&note)
+	if note == before {
 		return nil
 	}
-	return b.cfg.Note(ctx, n)
+	return b.cfg.Note(ctx, note)
 }
 
 func (b *Backups) noteFailure(ctx context.Context, cause error) {
 	isOnPurpose := errors.Is(cause, errHeld) || errors.Is(cause, errLessEncrypted)
-	err := b.note(ctx, func(n *state.Backups) { n.Error, n.Held = cause.Error(), isOnPurpose })
+	err := b.updateNote(ctx, func(note *state.Backups) { note.Error, note.Held = cause.Error(), isOnPurpose })
 	if err != nil && ctx.Err() == nil {
 		b.cfg.Log.Warn("could not note why there is no backup", "error", err)
 	}
 }
 
-// standBy runs in place of a backup if the leader has no backup block. It turns backups off only if no server has such a block.
-func (b *Backups) standBy(ctx context.Context) {
+// stepWithoutSettings runs in place of a backup if the leader's configuration has no backup block. It turns backups off only if
+// no server has such a block.
+func (b *Backups) stepWithoutSettings(ctx context.Context) {
 	if b.cfg.State().Backups().Interval == 0 {
 		return
 	}
-	switch list, err := b.list(ctx, Settings{}, forLeader); {
+	switch list, err := b.list(ctx, Settings{}, leaderListRequest); {
 	case err != nil: // the next step tries again
 	case list.Place != "": // another server has a backup block
 		err := fmt.Errorf("the leader, %s, has no backup block: give all servers the same one", b.cfg.Node)
 		b.cfg.Log.Error("no backup was made", "error", err)
 		b.noteFailure(ctx, err)
 	case len(list.Missing) == 0: // all servers have answered, and none has a backup block
-		if b.note(ctx, func(n *state.Backups) { n.Interval, n.Error, n.Held = 0, "", false }) == nil {
+		if b.updateNote(ctx, func(note *state.Backups) { note.Interval, note.Error, note.Held = 0, "", false }) == nil {
 			b.cfg.Log.Info("backups are off")
 		}
 	}
@@ -275,42 +279,42 @@ func (b *Backups) standBy(ctx context.Context) {
 var errHeld = errors.New("this cluster is new, and makes no backups beside those of another one")
 
 // attempt makes one backup, and then deletes old ones.
-func (b *Backups) attempt(ctx context.Context, s Settings, n state.Backups, ca CAKey) error {
+func (b *Backups) attempt(ctx context.Context, s Settings, note state.Backups, ca CAKey) error {
 	if err := b.checkOtherServers(s); err != nil {
 		return err
 	}
-	limit := max(attemptTime, s.Interval)
-	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%s has not taken the backup within %s", s.place(), limit))
+	limit := max(attemptTimeout, s.Interval)
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%s has not taken the backup within %s", s.destination(), limit))
 	defer cancel()
-	made := wire.Backup{Time: time.Now().UTC(), Cluster: n.Cluster, Encrypted: s.EncryptTo != "", Restored: b.cfg.State().WasRestored()}
-	var to store
+	newBackup := wire.Backup{Time: time.Now().UTC(), Cluster: note.Cluster, Encrypted: s.EncryptTo != "", Restored: b.cfg.State().WasRestored()}
+	var dest store
 	err := b.detach(ctx, func() (err error) {
-		isFirstOfNewCluster := n.Newest == "" && !made.Restored
+		isFirstOfNewCluster := note.Newest == "" && !newBackup.Restored
 		if isFirstOfNewCluster {
-			if err := b.mayBegin(ctx, s, n); err != nil {
+			if err := b.checkFirstBackup(ctx, s, note); err != nil {
 				return err
 			}
 		}
-		if to, err = b.open(ctx, s); err != nil {
+		if dest, err = b.open(ctx, s); err != nil {
 			return err
 		}
-		if err := b.checkLastBackup(ctx, to, s, n); err != nil {
+		if err := b.checkLastBackup(ctx, dest, s, note); err != nil {
 			return err
 		}
-		return b.write(ctx, to, s.EncryptTo, ca.PEM, &made)
+		return b.write(ctx, dest, s.EncryptTo, ca.PEM, &newBackup)
 	})
 	if err != nil {
 		return err
 	}
 	// Writing the note also proves that this server is still the leader, before it deletes anything.
-	if err := b.note(ctx, func(n *state.Backups) {
-		n.LastGood, n.Newest, n.Target, n.Error, n.Held = made.Time, made.Name, s.target(ca), "", false
+	if err := b.updateNote(ctx, func(note *state.Backups) {
+		note.LastGood, note.Newest, note.Target, note.Error, note.Held = newBackup.Time, newBackup.Name, s.target(ca), "", false
 	}); err != nil {
 		return err
 	}
-	b.cfg.Log.Info("saved a backup and read it back", "to", s.place(), "name", made.Name, "bytes", made.Size)
-	if err := b.detach(ctx, func() error { return b.prune(ctx, to, made, s.Keep) }); err != nil && !errors.Is(err, context.Canceled) {
-		b.cfg.Log.Warn("could not delete old backups", "from", s.place(), "error", err)
+	b.cfg.Log.Info("saved a backup and read it back", "to", s.destination(), "name", newBackup.Name, "bytes", newBackup.Size)
+	if err := b.detach(ctx, func() error { return b.prune(ctx, dest, newBackup, s.Keep) }); err != nil && !errors.Is(err, context.Canceled) {
+		b.cfg.Log.Warn("could not delete old backups", "from", s.destination(), "error", err)
 	}
 	return nil
 }
@@ -336,19 +340,19 @@ func (b *Backups) detach(ctx context.Context, work func() error) error {
 	}
 }
 
-// mayBegin returns an error if this cluster must not write its first backup yet, because the destination has, or may
+// checkFirstBackup returns an error if this cluster must not write its first backup yet, because the destination has, or may
 // have, the backups of another cluster.
-func (b *Backups) mayBegin(ctx context.Context, s Settings, n state.Backups) error {
-	list, err := b.list(ctx, s, forLeader)
+func (b *Backups) checkFirstBackup(ctx context.Context, s Settings, note state.Backups) error {
+	list, err := b.list(ctx, s, leaderListRequest)
 	if err != nil {
 		return err
 	}
-	if slices.ContainsFunc(list.Backups, func(x wire.Backup) bool { return x.Cluster != n.Cluster }) {
+	if slices.ContainsFunc(list.Backups, func(x wire.Backup) bool { return x.Cluster != note.Cluster }) {
 		return fmt.Errorf("%w in %s. To go on with their data: lictor snapshot restore latest. Otherwise, set another backup.path or backup.s3.prefix",
-			errHeld, s.place())
+			errHeld, s.destination())
 	}
 	// Wait only for a while: an unreachable server must not prevent all backups.
-	if len(list.Missing) > 0 && time.Since(n.Since) < retryPause {
+	if len(list.Missing) > 0 && time.Since(note.Since) < retryPause {
 		return fmt.Errorf("the first backup waits for the list of %s", list.Missing[0])
 	}
 	return nil

@@ -100,7 +100,7 @@ func (c *cluster) restore(saved []byte) {
 
 // backUp makes a backup, although none is due, and returns the note.
 func (c *cluster) backUp(ctx context.Context) state.Backups {
-	must(c.t, c.note(ctx, func(n *state.Backups) { n.Target = "" }))
+	must(c.t, c.updateNote(ctx, func(n *state.Backups) { n.Target = "" }))
 	c.step(ctx, c.s)
 	return c.machine.State().Backups()
 }

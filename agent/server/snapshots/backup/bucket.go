@@ -64,7 +64,7 @@ func (b *bucket) list(ctx context.Context, prefix string) (map[string]int64, err
 		if _, err := b.call(ctx, request{permission: "s3:ListBucket", method: http.MethodGet, query: query, into: &page}); err != nil {
 			return nil, err
 		}
-		known := len(sizes)
+		countBefore := len(sizes)
 		for _, o := range page.Contents {
 			sizes[b.name(o.Key)] = o.Size
 		}
@@ -73,7 +73,7 @@ func (b *bucket) list(ctx context.Context, prefix string) (map[string]int64, err
 			return sizes, nil
 		case token != "" && token != query.Get("continuation-token"):
 			query.Set("continuation-token", token)
-		case token == "" && len(sizes) > known: // the store supports only version 1 of ListObjects
+		case token == "" && len(sizes) > countBefore: // the store supports only version 1 of ListObjects
 			query.Set("marker", page.Contents[len(page.Contents)-1].Key)
 		default:
 			return nil, fmt.Errorf("the bucket %s gives only the beginning of its list: lower backup.keep", b.settings.Bucket)
@@ -180,10 +180,10 @@ type listedVersion struct {
 	IsLatest bool
 }
 
-// hidden lists the deleted files whose names begin with prefix. A bucket with versioning only hides such a file behind a delete
+// listDeleted lists the deleted files whose names begin with prefix. A bucket with versioning only hides such a file behind a delete
 // marker, and keeps its versions. The result has the version IDs by file name. Delete markers come last in each list: if a
 // marker were removed first, its file would reappear.
-func (b *bucket) hidden(ctx context.Context, prefix string) (map[string][]string, error) {
+func (b *bucket) listDeleted(ctx context.Context, prefix string) (map[string][]string, error) {
 	if !b.hasVersions || b.hasGenerations { // with generations, remove has deleted the file permanently
 		return nil, nil
 	}
@@ -221,7 +221,7 @@ func (b *bucket) hidden(ctx context.Context, prefix string) (map[string][]string
 	return deleted, nil
 }
 
-// removeVersions permanently deletes the versions ids, in order. It stops at the first error.
+// removeVersions permanently deletes the given versions of a file, in order. It stops at the first error.
 func (b *bucket) removeVersions(ctx context.Context, name string, ids []string) error {
 	for _, id := range ids {
 		_, err := b.call(ctx, request{

@@ -24,8 +24,8 @@ import (
 
 // This file finds the region, the address and the credentials of a bucket.
 
-// answerTime is how long a bucket may take to begin its answer.
-const answerTime = time.Minute
+// responseTimeout is how long a bucket may take to begin its answer.
+const responseTimeout = time.Minute
 
 // minFIPSSecret is the shortest secret key for fips140=only. The signing key is "AWS4" followed by the secret, and a
 // signing key of less than 112 bits causes a panic in that mode.
@@ -33,13 +33,13 @@ const minFIPSSecret = 10
 
 // openBucket looks for the credentials as Amazon's tools do. Each backup calls it, so new credentials need no reload.
 func openBucket(ctx context.Context, s Settings, tempDir string, transport ...func(*http.Transport)) (store, error) {
-	ctx, cancel := context.WithTimeout(ctx, listTime)
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	options := []func(*config.LoadOptions) error{
 		config.WithRegion(s.Region),
 		config.WithLogger(logging.Nop{}),
 		config.WithHTTPClient(awshttp.NewBuildableClient().WithTransportOptions(func(t *http.Transport) {
-			t.ResponseHeaderTimeout, t.DisableKeepAlives = answerTime, true
+			t.ResponseHeaderTimeout, t.DisableKeepAlives = responseTimeout, true
 		}).WithTransportOptions(transport...)),
 	}
 	if s.Endpoint == "" { // the bucket is Amazon's, so an EC2 machine may supply the region
@@ -75,7 +75,7 @@ func openBucket(ctx context.Context, s Settings, tempDir string, transport ...fu
 		UseDualStack:                new(shared.EndpointOptions.UseDualStackEndpoint == aws.DualStackEndpointStateEnabled),
 		DisableS3ExpressSessionAuth: new(true),
 	}
-	// Amazon's tools take fips-us-east-1 and us-east-1-fips for the FIPS endpoint of us-east-1.
+	// Amazon's tools read fips-us-east-1 and us-east-1-fips as the FIPS endpoint of us-east-1.
 	region := strings.NewReplacer("fips-", "", "-fips", "").Replace(cfg.Region)
 	if region != cfg.Region {
 		b.endpoint.UseFIPS = new(true)

@@ -29,7 +29,7 @@ const (
 	retained   = `(?i)object.?lock|retention|immutable|\bWORM\b|ObjectUnderActiveHold`
 )
 
-// advice says what to do about a refusal. The first row that matches counts.
+// advice says what to do about a refusal. The first row that matches applies.
 var advice = []struct {
 	refusal string
 	text    string
@@ -106,13 +106,13 @@ type errorDocument struct {
 }
 
 // refusal returns the error for a response of the bucket. A response to HEAD, or from a proxy, has only a status.
-func (b *bucket) refusal(permission string, status int, said errorDocument) *bucketError {
-	if said.Code == "" && said.Message == "" {
-		said.Code = strings.ReplaceAll(http.StatusText(status), " ", "")
+func (b *bucket) refusal(permission string, status int, doc errorDocument) *bucketError {
+	if doc.Code == "" && doc.Message == "" {
+		doc.Code = strings.ReplaceAll(http.StatusText(status), " ", "")
 	}
 	return &bucketError{
 		bucket: b.settings.Bucket, permission: permission, status: status,
-		code: regexp.MustCompile(errorCode).FindString(b.redact(said.Code)), message: b.redact(said.Message),
+		code: regexp.MustCompile(errorCode).FindString(b.redact(doc.Code)), message: b.redact(doc.Message),
 	}
 }
 

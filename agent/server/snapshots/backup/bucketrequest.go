@@ -107,12 +107,12 @@ func (b *bucket) send(ctx context.Context, r request) (*http.Response, error) {
 
 // signedRequest returns the HTTP request for r, with the credentials that are valid at this time.
 func (b *bucket) signedRequest(ctx context.Context, r request) (*http.Request, error) {
-	at, err := b.locate(ctx, r.key)
+	loc, err := b.locate(ctx, r.key)
 	if err != nil {
 		return nil, err
 	}
-	at.url.RawQuery = r.query.Encode()
-	out, err := http.NewRequestWithContext(ctx, r.method, at.url.String(), nil)
+	loc.url.RawQuery = r.query.Encode()
+	out, err := http.NewRequestWithContext(ctx, r.method, loc.url.String(), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -125,7 +125,7 @@ func (b *bucket) signedRequest(ctx context.Context, r request) (*http.Request, e
 	out.Header.Set("X-Amz-Content-Sha256", hex.EncodeToString(payloadHash))
 	signer := v4.NewSigner(func(o *v4.SignerOptions) { o.DisableURIPathEscaping = true })
 	err = signer.SignHTTP(ctx, b.currentCredentials(ctx), out, hex.EncodeToString(payloadHash),
-		at.service, at.region, time.Now().Add(b.skew))
+		loc.service, loc.region, time.Now().Add(b.skew))
 	if err != nil {
 		return nil, err
 	}
@@ -152,30 +152,30 @@ func (b *bucket) locate(ctx context.Context, key string) (location, error) {
 	if err != nil {
 		return location{}, fmt.Errorf("find the address of the bucket %s: %w", b.settings.Bucket, err)
 	}
-	at := location{url: found.URI, service: "s3", region: aws.ToString(parameters.Region)}
-	at.url.RawPath = smithyhttp.JoinPath(found.URI.EscapedPath(), "/"+httpbinding.EscapePath(key, false))
-	at.url.Path = smithyhttp.JoinPath(found.URI.Path, "/"+key)
+	loc := location{url: found.URI, service: "s3", region: aws.ToString(parameters.Region)}
+	loc.url.RawPath = smithyhttp.JoinPath(found.URI.EscapedPath(), "/"+httpbinding.EscapePath(key, false))
+	loc.url.Path = smithyhttp.JoinPath(found.URI.Path, "/"+key)
 	schemes, _ := auth.GetAuthOptions(&found.Properties)
 	for _, scheme := range schemes {
 		if scheme.SchemeID == "sigv4" {
 			service, _ := smithyhttp.GetSigV4SigningName(&scheme.SignerProperties)
 			region, _ := smithyhttp.GetSigV4SigningRegion(&scheme.SignerProperties)
-			at.service, at.region = cmp.Or(service, at.service), cmp.Or(region, at.region)
+			loc.service, loc.region = cmp.Or(service, loc.service), cmp.Or(region, loc.region)
 		}
 	}
-	return at, nil
+	return loc, nil
 }
 
-// correctClock returns refused. If clock skew has caused the refusal, it marks the error as retryable, and the next
+// correctClock returns the refusal as an error. If clock skew has caused the refusal, it marks the error as retryable, and the next
 // attempt is signed with the store's time.
-func (b *bucket) correctClock(refused *bucketError, answer http.Header) error {
-	storeTime, err := http.ParseTime(answer.Get("Date"))
-	mayBeTheClock := refused.code == "RequestTimeTooSkewed" || refused.code == "SignatureDoesNotMatch"
+func (b *bucket) correctClock(refusal *bucketError, header http.Header) error {
+	storeTime, err := http.ParseTime(header.Get("Date"))
+	mayBeTheClock := refusal.code == "RequestTimeTooSkewed" || refusal.code == "SignatureDoesNotMatch"
 	if err != nil || !mayBeTheClock || (time.Until(storeTime)-b.skew).Abs() < maxSkew {
-		return refused
+		return refusal
 	}
 	b.skew = time.Until(storeTime)
-	return correctedError{refused}
+	return correctedError{refusal}
 }
 
 // correctedError is a refusal whose cause has been corrected, so that a retry may succeed.

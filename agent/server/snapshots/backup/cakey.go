@@ -26,9 +26,9 @@ type CAKey struct {
 }
 
 // sealCAKey encrypts CAKey.PEM to the recipients, and returns the stanza that contains the result.
-func sealCAKey(pem []byte, to []age.Recipient) (*age.Stanza, error) {
+func sealCAKey(pem []byte, recipients []age.Recipient) (*age.Stanza, error) {
 	var body bytes.Buffer
-	w, err := age.Encrypt(&body, to...)
+	w, err := age.Encrypt(&body, recipients...)
 	if err != nil {
 		return nil, err
 	}

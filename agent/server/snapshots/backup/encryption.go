@@ -12,13 +12,13 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Each server has its own backup block, and any server can lead. This file makes sure that a line which is missing on one of them
-// does not put the secrets of the cluster into a file in plaintext.
+// Each server has its own backup block in its configuration, and any server can become the leader. This file makes sure that a
+// setting which is missing on one server does not put the secrets of the cluster into a file in plaintext.
 
 // Encryption returns who encrypts the backups that are made with these settings.
 func (s Settings) Encryption() members.BackupEncryption {
 	switch {
-	case !s.on():
+	case !s.enabled():
 		return members.NoBackups
 	case s.EncryptTo != "":
 		return members.BackupsEncryptedByServer
@@ -37,25 +37,25 @@ func (b *Backups) checkOtherServers(s Settings) error {
 		return nil
 	}
 	best, server := members.BestBackupEncryption(b.cfg.ServerMembers(), b.cfg.Node)
-	if key := s.Encryption().Lacks(best); key != "" {
+	if missingKey := s.Encryption().Lacks(best); missingKey != "" {
 		return fmt.Errorf("%w: the leader, %s, lacks %s, which %s has. Give all servers the same backup block, "+
-			"or force-leave that server if it is gone for good", errLessEncrypted, b.cfg.Node, key, server)
+			"or force-leave that server if it is gone for good", errLessEncrypted, b.cfg.Node, missingKey, server)
 	}
 	return nil
 }
 
-// checkLastBackup returns an error if the last backup is encrypted, and the key is gone without the operator's confirmation. If this
-// cluster has made no backup yet, the last one is that of its predecessor in the store.
-func (b *Backups) checkLastBackup(ctx context.Context, in store, s Settings, n state.Backups) error {
+// checkLastBackup returns an error if the last backup is encrypted, and encrypt_to was removed without the operator's
+// confirmation. If this cluster has made no backup yet, checkLastBackup looks at the newest backup of any cluster in the store.
+func (b *Backups) checkLastBackup(ctx context.Context, dest store, s Settings, note state.Backups) error {
 	b.mu.Lock()
-	isConfirmed := b.confirmedAfter != nil && *b.confirmedAfter == n.Target
+	isConfirmed := b.plaintextAllowedAfter != nil && *b.plaintextAllowedAfter == note.Target
 	b.mu.Unlock()
 	if s.EncryptTo != "" || isConfirmed {
 		return nil
 	}
-	last, isOwn := parseName(b.cfg.Datacenter, n.Newest)
-	if !isOwn {
-		found, _, err := b.files(ctx, in)
+	last, hasOwnBackup := parseName(b.cfg.Datacenter, note.Newest)
+	if !hasOwnBackup {
+		found, _, err := b.listStore(ctx, dest)
 		if err != nil || len(found) == 0 {
 			return err
 		}
@@ -68,18 +68,18 @@ func (b *Backups) checkLastBackup(ctx context.Context, in store, s Settings, n s
 	return nil
 }
 
-// AllowLowerSecurity records that the operator wants the present settings, even if they have no key. That lasts until they have one,
-// or until the backups of the cluster get another target, such as a key on another server.
+// AllowLowerSecurity records that the operator accepts backups without encrypt_to. The permission ends when this server gets
+// encrypt_to, or when the cluster makes a backup with another Settings.target, for example on a leader that has encrypt_to.
 func (b *Backups) AllowLowerSecurity() {
-	n := b.cfg.State().Backups()
+	note := b.cfg.State().Backups()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.settings.EncryptTo != "" {
 		return
 	}
-	isNew := b.confirmedAfter == nil || *b.confirmedAfter != n.Target
-	b.confirmedAfter = &n.Target
-	if isNew && b.restart != nil { // a backup may be held
+	isNew := b.plaintextAllowedAfter == nil || *b.plaintextAllowedAfter != note.Target
+	b.plaintextAllowedAfter = &note.Target
+	if isNew && b.restart != nil { // a backup may be waiting for this permission
 		b.restart()
 	}
 }

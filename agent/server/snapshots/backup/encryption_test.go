@@ -24,7 +24,7 @@ func TestLeaderEncryptsNoLessThanOthers(t *testing.T) {
 				lan := []serf.Member{server("s1", own, serf.StatusAlive), server("s2", other, status)}
 				err := New(Config{Node: "s1", ServerMembers: func() []serf.Member { return lan }}).checkOtherServers(own)
 				named := members.Unprotected(lan, nil)
-				isWeaker, isNamed := own.on() && i < j && status != serf.StatusLeft, len(named) > 0 && named[0].Node == "s1"
+				isWeaker, isNamed := own.enabled() && i < j && status != serf.StatusLeft, len(named) > 0 && named[0].Node == "s1"
 				if (err != nil) != isWeaker || isNamed != isWeaker {
 					t.Errorf("%+v beside %+v (%s): %v, %v", own, other, status, err, named)
 				}

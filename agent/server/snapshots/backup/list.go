@@ -25,8 +25,8 @@ import (
 const maxList = 64 << 20
 
 var (
-	errOff    error = wire.ErrNoBackups
-	errNoSuch error = wire.ErrNoSuchBackup
+	errOff          error = wire.ErrNoBackups
+	errNoSuchBackup error = wire.ErrNoSuchBackup
 )
 
 // Answer returns a wire.BackupList as JSON, or the bytes of a backup. The caller has checked the rights, and closes the result.
@@ -49,9 +49,9 @@ func (b *Backups) Answer(ctx context.Context, req *wire.SnapshotRequest) (io.Rea
 		if list.Place == "" && len(list.Missing) == 0 { // all servers have answered, and none has a backup block
 			return nil, errOff
 		}
-		n := b.cfg.State().Backups()
-		list.Cluster = n.Cluster
-		if list.Latest, err = latest(list, n); err != nil {
+		note := b.cfg.State().Backups()
+		list.Cluster = note.Cluster
+		if list.Latest, err = latest(list, note); err != nil {
 			list.NoLatest = err.Error()
 		}
 	}
@@ -62,18 +62,19 @@ func (b *Backups) Answer(ctx context.Context, req *wire.SnapshotRequest) (io.Rea
 	return io.NopCloser(bytes.NewReader(text)), err
 }
 
-// files returns the backups of this datacenter in a store, and those that were not finished.
-func (b *Backups) files(ctx context.Context, in store) (good, unfinished []wire.Backup, err error) {
-	ctx, cancel := context.WithTimeout(ctx, listTime)
+// listStore returns the backups of this datacenter in a store, and those that were not finished.
+func (b *Backups) listStore(ctx context.Context, source store) (good, unfinished []wire.Backup, err error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
-	sizes, err := in.list(ctx, b.namePrefix())
+	sizes, err := source.list(ctx, b.namePrefix())
 	if err != nil {
 		return nil, nil, fmt.Errorf("list the backups: %w", err)
 	}
 	for name, size := range sizes {
 		name, isPartial := strings.CutSuffix(name, partial)
 		x, ok := parseName(b.cfg.Datacenter, name)
-		switch x.Size = size; {
+		x.Size = size
+		switch {
 		case ok && isPartial:
 			unfinished = append(unfinished, x)
 		case ok:
@@ -85,15 +86,15 @@ func (b *Backups) files(ctx context.Context, in store) (good, unfinished []wire.
 
 // listHere returns the backups in this server's folder or bucket.
 func (b *Backups) listHere(ctx context.Context, s Settings) (*wire.BackupList, error) {
-	list := &wire.BackupList{Place: s.place(), Backups: []wire.Backup{}}
-	if !s.on() {
+	list := &wire.BackupList{Place: s.destination(), Backups: []wire.Backup{}}
+	if !s.enabled() {
 		return list, nil
 	}
-	from, err := b.open(ctx, s)
+	source, err := b.open(ctx, s)
 	if err != nil {
 		return nil, err
 	}
-	found, _, err := b.files(ctx, from)
+	found, _, err := b.listStore(ctx, source)
 	for _, x := range found {
 		if s.Path != "" {
 			x.Servers = []string{b.cfg.Node}
@@ -104,20 +105,20 @@ func (b *Backups) listHere(ctx context.Context, s Settings) (*wire.BackupList, e
 }
 
 // list returns the backups in the bucket, or those in the folders of all servers. The newest comes first.
-func (b *Backups) list(ctx context.Context, s Settings, asked *wire.SnapshotRequest) (*wire.BackupList, error) {
+func (b *Backups) list(ctx context.Context, s Settings, req *wire.SnapshotRequest) (*wire.BackupList, error) {
 	list, err := b.listHere(ctx, s)
 	if err != nil {
 		return nil, err
 	}
 	if s.Bucket == "" {
-		b.addOthers(ctx, list, asked)
+		b.addFromOtherServers(ctx, list, req)
 	}
 	slices.SortFunc(list.Backups, func(x, y wire.Backup) int { return cmp.Or(y.Time.Compare(x.Time), cmp.Compare(y.Index, x.Index)) })
 	return list, nil
 }
 
-// forLeader takes the place of a user's request when the leader needs a list for its own duty.
-var forLeader = &wire.SnapshotRequest{Summary: true}
+// leaderListRequest takes the place of a user's request when the leader needs a list for its own duty.
+var leaderListRequest = &wire.SnapshotRequest{Summary: true}
 
 // summary returns what a caller without a token may learn of a list: whether the server makes backups, and one entry for each
 // cluster that has backups there. See wire.SnapshotRequest.Summary.
@@ -134,15 +135,15 @@ func summary(list *wire.BackupList) *wire.BackupList {
 	return short
 }
 
-// forOneServer returns the request with which another server is asked for its own backups, with the token of the user.
-func forOneServer(asked *wire.SnapshotRequest, op int) *wire.SnapshotRequest {
-	return &wire.SnapshotRequest{Op: op, Name: asked.Name, Local: true, Summary: asked.Summary, Token: asked.Token, From: asked.From}
+// localRequest returns the request with which another server is asked for its own backups, with the token of the user.
+func localRequest(req *wire.SnapshotRequest, op int) *wire.SnapshotRequest {
+	return &wire.SnapshotRequest{Op: op, Name: req.Name, Local: true, Summary: req.Summary, Token: req.Token, From: req.From}
 }
 
-// addOthers adds the backups of the other servers to list. Several servers may share one folder, so a backup can be
+// addFromOtherServers adds the backups of the other servers to list. Several servers may share one folder, so a backup can be
 // listed by more than one.
-func (b *Backups) addOthers(ctx context.Context, list *wire.BackupList, asked *wire.SnapshotRequest) {
-	ctx, cancel := context.WithTimeout(ctx, listTime)
+func (b *Backups) addFromOtherServers(ctx context.Context, list *wire.BackupList, req *wire.SnapshotRequest) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	others := b.cfg.Others()
 	lists, errs := make([]wire.BackupList, len(others)), make([]error, len(others))
@@ -150,16 +151,17 @@ func (b *Backups) addOthers(ctx context.Context, list *wire.BackupList, asked *w
 	for i, server := range others {
 		asking.Go(func() {
 			var answer io.ReadCloser
-			if answer, errs[i] = b.cfg.Ask(ctx, server.Addr, forOneServer(asked, wire.SnapshotList)); errs[i] == nil {
+			answer, errs[i] = b.cfg.Ask(ctx, server.Addr, localRequest(req, wire.SnapshotList))
+			if errs[i] == nil {
 				defer answer.Close()
 				errs[i] = json.NewDecoder(io.LimitReader(answer, maxList)).Decode(&lists[i])
 			}
 		})
 	}
 	asking.Wait()
-	known := map[string]int{} // where in the list, by name
+	positionByName := map[string]int{}
 	for i, x := range list.Backups {
-		known[x.Name] = i
+		positionByName[x.Name] = i
 	}
 	for i, other := range lists {
 		if errs[i] != nil {
@@ -168,11 +170,11 @@ func (b *Backups) addOthers(ctx context.Context, list *wire.BackupList, asked *w
 		}
 		list.Place = cmp.Or(list.Place, other.Place)
 		for _, x := range other.Backups {
-			if at, ok := known[x.Name]; ok {
-				list.Backups[at].Servers = append(list.Backups[at].Servers, x.Servers...)
+			if position, ok := positionByName[x.Name]; ok {
+				list.Backups[position].Servers = append(list.Backups[position].Servers, x.Servers...)
 				continue
 			}
-			known[x.Name] = len(list.Backups)
+			positionByName[x.Name] = len(list.Backups)
 			list.Backups = append(list.Backups, x)
 		}
 	}
@@ -180,17 +182,17 @@ func (b *Backups) addOthers(ctx context.Context, list *wire.BackupList, asked *w
 
 // latest returns the name of the newest backup of this cluster. If this cluster has none, it chooses among the backups
 // of the cluster that made the most recent one. It returns an error if the choice is ambiguous.
-func latest(list *wire.BackupList, n state.Backups) (string, error) {
+func latest(list *wire.BackupList, note state.Backups) (string, error) {
 	hasBackup := func(match func(wire.Backup) bool) bool { return slices.ContainsFunc(list.Backups, match) }
-	if len(list.Missing) > 0 && !hasBackup(func(x wire.Backup) bool { return x.Name == n.Newest }) {
+	if len(list.Missing) > 0 && !hasBackup(func(x wire.Backup) bool { return x.Name == note.Newest }) {
 		return "", errors.New("a server whose folder could not be read may have the newest backup")
 	}
 	if len(list.Backups) == 0 {
 		return "", errors.New("there is no backup of this datacenter in " + list.Place)
 	}
 	cluster := list.Backups[0].Cluster
-	if hasBackup(func(x wire.Backup) bool { return x.Cluster == n.Cluster }) {
-		cluster = n.Cluster
+	if hasBackup(func(x wire.Backup) bool { return x.Cluster == note.Cluster }) {
+		cluster = note.Cluster
 	}
 	ofCluster := slices.DeleteFunc(slices.Clone(list.Backups), func(x wire.Backup) bool { return x.Cluster != cluster })
 	byIndex := func(x, y wire.Backup) int { return cmp.Compare(x.Index, y.Index) }
@@ -201,9 +203,9 @@ func latest(list *wire.BackupList, n state.Backups) (string, error) {
 		var isAmbiguous bool
 		switch {
 		case x.Cluster == cluster:
-		case cluster == n.Cluster:
-			// This cluster was chosen. x is older than its backups, and may have appeared only after mayBegin had looked.
-			isAmbiguous = !last.Restored && x.Time.Before(n.Since)
+		case cluster == note.Cluster:
+			// This cluster was chosen. x is older than its backups, and may have appeared only after checkFirstBackup had looked.
+			isAmbiguous = !last.Restored && x.Time.Before(note.Since)
 		default:
 			// Another cluster was chosen. It must have been restored, and must not have run at the same time as the cluster of x.
 			isAmbiguous = !last.Restored || x.Time.After(first.Time)
@@ -216,40 +218,40 @@ func latest(list *wire.BackupList, n state.Backups) (string, error) {
 }
 
 // fetch opens a backup. Unless the request is Local, it may be in the folder of another server.
-func (b *Backups) fetch(ctx context.Context, s Settings, asked *wire.SnapshotRequest) (io.ReadCloser, error) {
-	name := asked.Name
+func (b *Backups) fetch(ctx context.Context, s Settings, req *wire.SnapshotRequest) (io.ReadCloser, error) {
+	name := req.Name
 	if _, ok := parseName(b.cfg.Datacenter, name); !ok {
-		return nil, errNoSuch
+		return nil, errNoSuchBackup
 	}
 	err := errOff
-	if s.on() {
-		var from store
+	if s.enabled() {
+		var source store
 		var file io.ReadCloser
-		if from, err = b.open(ctx, s); err == nil {
-			file, err = from.get(ctx, name)
+		if source, err = b.open(ctx, s); err == nil {
+			file, err = source.get(ctx, name)
 		}
 		if err == nil {
 			return file, nil
 		}
 	}
 	// This server does not have the backup. Find the servers that list it, and try each of them.
-	if !asked.Local && s.Bucket == "" {
+	if !req.Local && s.Bucket == "" {
 		others := &wire.BackupList{}
-		b.addOthers(ctx, others, asked)
+		b.addFromOtherServers(ctx, others, req)
 		i := slices.IndexFunc(others.Backups, func(x wire.Backup) bool { return x.Name == name })
 		for _, server := range b.cfg.Others() {
 			if i < 0 || !mayHave(server, others.Backups[i]) {
 				continue
 			}
 			var file io.ReadCloser
-			file, err = b.cfg.Ask(ctx, server.Addr, forOneServer(asked, wire.SnapshotFetch))
+			file, err = b.cfg.Ask(ctx, server.Addr, localRequest(req, wire.SnapshotFetch))
 			if err == nil {
 				return file, nil
 			}
 		}
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, errNoSuch
+		return nil, errNoSuchBackup
 	}
 	return nil, err
 }

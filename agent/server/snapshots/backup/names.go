@@ -41,11 +41,11 @@ func parseName(dc, name string) (wire.Backup, bool) {
 	if m == nil || m[1] != dc {
 		return wire.Backup{}, false
 	}
-	at, badTime := time.Parse(timeInName, m[2])
-	index, badIndex := strconv.ParseUint(m[4], 10, 64)
+	createdAt, timeErr := time.Parse(timeInName, m[2])
+	index, indexErr := strconv.ParseUint(m[4], 10, 64)
 	return wire.Backup{
-		Name: name, Time: at, Cluster: m[3], Index: index, Restored: m[5] != "", Encrypted: m[6] != "",
-	}, badTime == nil && badIndex == nil
+		Name: name, Time: createdAt, Cluster: m[3], Index: index, Restored: m[5] != "", Encrypted: m[6] != "",
+	}, timeErr == nil && indexErr == nil
 }
 
 // IsName reports whether name is that of a backup.

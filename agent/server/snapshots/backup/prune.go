@@ -15,18 +15,18 @@ import (
 // hold, or a longer retention than the next ones.
 const maxRefusals = 10
 
-// prune deletes the oldest backups of this cluster, so that keep backups are left, including made.
-func (b *Backups) prune(ctx context.Context, from store, made wire.Backup, keep int) error {
-	all, _, err := b.files(ctx, from)
+// prune deletes the oldest backups of this cluster, so that keepCount backups are left, including newBackup.
+func (b *Backups) prune(ctx context.Context, dest store, newBackup wire.Backup, keepCount int) error {
+	backups, _, err := b.listStore(ctx, dest)
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(all, func(x wire.Backup) bool { return x.Name == made.Name && x.Size == made.Size }) {
-		return fmt.Errorf("the list lacks the new one, %s", made.Name)
+	if !slices.ContainsFunc(backups, func(x wire.Backup) bool { return x.Name == newBackup.Name && x.Size == newBackup.Size }) {
+		return fmt.Errorf("the list lacks the new one, %s", newBackup.Name)
 	}
-	err = b.removeEach(ctx, surplus(all, made, keep), func(name string) error { return from.remove(ctx, name) })
-	if versioned, ok := from.(*bucket); ok {
-		err = cmp.Or(err, b.pruneVersions(ctx, versioned, all, made, keep))
+	err = b.removeEach(ctx, surplus(backups, newBackup, keepCount), func(name string) error { return dest.remove(ctx, name) })
+	if versioned, ok := dest.(*bucket); ok {
+		err = cmp.Or(err, b.pruneVersions(ctx, versioned, backups, newBackup, keepCount))
 	}
 	return err
 }
@@ -34,14 +34,14 @@ func (b *Backups) prune(ctx context.Context, from store, made wire.Backup, keep 
 // pruneVersions frees the space of deleted backups in a bucket with versioning. It removes the versions only of backups that
 // are too old to be kept. If somebody else has deleted a newer backup, its versions stay, because versioning exists to undo
 // such deletions.
-func (b *Backups) pruneVersions(ctx context.Context, from *bucket, listed []wire.Backup, made wire.Backup, keep int) error {
-	hidden, err := from.hidden(ctx, b.namePrefix())
+func (b *Backups) pruneVersions(ctx context.Context, dest *bucket, listed []wire.Backup, newBackup wire.Backup, keepCount int) error {
+	deletedVersions, err := dest.listDeleted(ctx, b.namePrefix())
 	if err != nil {
 		return fmt.Errorf("list the old versions: %w", err)
 	}
-	all := slices.DeleteFunc(slices.Clone(listed), func(x wire.Backup) bool { return hidden[x.Name] != nil })
+	backups := slices.DeleteFunc(slices.Clone(listed), func(x wire.Backup) bool { return deletedVersions[x.Name] != nil })
 	var unfinished []wire.Backup
-	for name := range hidden {
+	for name := range deletedVersions {
 		final, isPartial := strings.CutSuffix(name, partial)
 		x, ok := parseName(b.cfg.Datacenter, final)
 		x.Name = name
@@ -49,27 +49,29 @@ func (b *Backups) pruneVersions(ctx context.Context, from *bucket, listed []wire
 		case ok && isPartial:
 			unfinished = append(unfinished, x)
 		case ok:
-			all = append(all, x)
+			backups = append(backups, x)
 		}
 	}
-	remove := func(name string) error { return from.removeVersions(ctx, name, hidden[name]) }
-	return cmp.Or(b.removeEach(ctx, surplus(all, made, keep), remove), b.removeEach(ctx, surplus(unfinished, made, 1), remove))
+	remove := func(name string) error { return dest.removeVersions(ctx, name, deletedVersions[name]) }
+	const keepOnlyNewBackup = 1
+	return cmp.Or(b.removeEach(ctx, surplus(backups, newBackup, keepCount), remove),
+		b.removeEach(ctx, surplus(unfinished, newBackup, keepOnlyNewBackup), remove))
 }
 
-// surplus returns the backups to delete, the oldest first: those of made's cluster that are older than made, except the newest
-// keep-1 of them. The Raft index gives their order, because the clocks of the servers may differ.
-func surplus(all []wire.Backup, made wire.Backup, keep int) []wire.Backup {
-	old := slices.DeleteFunc(slices.Clone(all), func(x wire.Backup) bool { return x.Cluster != made.Cluster || x.Index >= made.Index })
+// surplus returns the backups to delete, the oldest first: those that the same cluster made before newBackup, except the newest
+// keepCount-1 of them. The Raft index gives their order, because the clocks of the servers may differ.
+func surplus(backups []wire.Backup, newBackup wire.Backup, keepCount int) []wire.Backup {
+	old := slices.DeleteFunc(slices.Clone(backups), func(x wire.Backup) bool { return x.Cluster != newBackup.Cluster || x.Index >= newBackup.Index })
 	slices.SortFunc(old, func(x, y wire.Backup) int { return cmp.Compare(x.Index, y.Index) })
-	return old[:max(0, len(old)-(keep-1))]
+	return old[:max(0, len(old)-(keepCount-1))]
 }
 
-// removeEach calls remove for each backup. It continues after an error, and returns the first one. It is not an error
-// if the bucket must retain a backup: a later call deletes that backup.
-func (b *Backups) removeEach(ctx context.Context, old []wire.Backup, remove func(name string) error) (first error) {
+// removeEach calls remove for each backup. It continues after an error, up to maxRefusals consecutive failures, and returns the
+// first error. It is not an error if the bucket must retain a backup: a later call deletes that backup.
+func (b *Backups) removeEach(ctx context.Context, old []wire.Backup, remove func(name string) error) (firstErr error) {
 	refusals := 0
 	for i := 0; i < len(old) && ctx.Err() == nil; i += max(1, refusals-maxRefusals) {
-		if first != nil && refusals >= maxRefusals { // the caller warns
+		if firstErr != nil && refusals >= maxRefusals { // the caller warns
 			break
 		}
 		x := old[i]
@@ -80,9 +82,9 @@ func (b *Backups) removeEach(ctx context.Context, old []wire.Backup, remove func
 			b.cfg.Log.Debug("the bucket retains an old backup", "name", x.Name, "reason", err)
 			refusals++
 		default:
-			first = cmp.Or(first, err)
+			firstErr = cmp.Or(firstErr, err)
 			refusals++
 		}
 	}
-	return cmp.Or(ctx.Err(), first)
+	return cmp.Or(ctx.Err(), firstErr)
 }

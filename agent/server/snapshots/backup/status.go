@@ -14,34 +14,35 @@ import (
 // status returns the leader's note (the record about backups in Raft), and the time since the last good backup. If backups were
 // turned on later than that, the time counts from then. If the note has no schedule and this server's configuration has a backup
 // block, the time counts from when that block took effect.
-func (b *Backups) status() (n state.Backups, age time.Duration) {
-	n = b.cfg.State().Backups()
-	if s, since := b.current(); n.Interval == 0 && s.on() {
-		n.Interval, n.Since = s.Interval, since
+func (b *Backups) status() (note state.Backups, age time.Duration) {
+	note = b.cfg.State().Backups()
+	if s, since := b.current(); note.Interval == 0 && s.enabled() {
+		note.Interval, note.Since = s.Interval, since
 		// The leader must not write the note while the log has format 1, or while Consul servers may come back. Without the note
 		// it makes no backups. Held means that backups are on, but that the leader deliberately makes none.
 		if !b.cfg.MayNote() {
-			n.Error, n.Held = errNoNote.Error(), true
+			note.Error, note.Held = errCannotWriteNote.Error(), true
 		}
 	}
-	if n.Interval == 0 {
-		return n, 0
+	if note.Interval == 0 {
+		return note, 0
 	}
-	return n, min(time.Since(n.LastGood), time.Since(n.Since))
+	return note, min(time.Since(note.LastGood), time.Since(note.Since))
 }
 
-// Trouble returns nil if backups are off, or if the last good one is not older than two intervals. But if backups are held, it
-// reports that at once, whatever their age. They are held if the leader must not write its note yet (errNoNote), if a new
-// cluster has found the backups of another cluster (errHeld), or if the leader lacks their encryption (errLessEncrypted).
+// Trouble returns nil if backups are off, or if the last good one is not older than two intervals. But if backups are held
+// (suspended on purpose), it reports that at once, whatever their age. They are held if the leader must not write its note yet
+// (errCannotWriteNote), if a new cluster has found the backups of another cluster (errHeld), or if the leader lacks their
+// encryption (errLessEncrypted).
 func (b *Backups) Trouble() *wire.BackupTrouble {
-	n, age := b.status()
-	withinTwoIntervals := age/2 <= n.Interval
-	if !n.Held && withinTwoIntervals {
+	note, age := b.status()
+	withinTwoIntervals := age/2 <= note.Interval
+	if !note.Held && withinTwoIntervals {
 		return nil
 	}
-	t := &wire.BackupTrouble{Interval: n.Interval.String(), Error: n.Error}
-	if !n.LastGood.IsZero() {
-		t.LastGood = n.LastGood.Format(time.RFC3339)
+	t := &wire.BackupTrouble{Interval: note.Interval.String(), Error: note.Error}
+	if !note.LastGood.IsZero() {
+		t.LastGood = note.LastGood.Format(time.RFC3339)
 	}
 	return t
 }
@@ -62,7 +63,7 @@ func (b *Backups) Inventory() *wire.BucketInventory {
 
 // Measure sets the gauges about backups, which are 0 while backups are off. It must be called regularly.
 func (b *Backups) Measure() {
-	n, age := b.status()
+	note, age := b.status()
 	metrics.SetGauge([]string{"backup", "age_seconds"}, float32(max(age, 0).Seconds()))
-	metrics.SetGauge([]string{"backup", "interval_seconds"}, float32(n.Interval.Seconds()))
+	metrics.SetGauge([]string{"backup", "interval_seconds"}, float32(note.Interval.Seconds()))
 }

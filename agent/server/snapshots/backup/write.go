@@ -16,39 +16,40 @@ import (
 // errReadBack marks the failure of a backup that the store has already accepted.
 var errReadBack = errors.New("read the backup back")
 
-// write saves a snapshot and reads it back. Only a good archive gets its final name. write sets made.Index, made.Name and made.Size.
+// write saves a snapshot and reads it back. Only a good archive gets its final name. write sets the Index, Name and Size of
+// newBackup.
 //
 // A folder gets the file under a temporary name, and the file is renamed after it was read back. A bucket cannot rename, so the
 // archive is checked before the upload, which uses the final name. After an error, write removes the file.
-func (b *Backups) write(ctx context.Context, to store, encryptTo string, caKey []byte, made *wire.Backup) (err error) {
-	_, unfinished, err := b.files(ctx, to)
+func (b *Backups) write(ctx context.Context, dest store, encryptTo string, caKey []byte, newBackup *wire.Backup) (err error) {
+	_, unfinished, err := b.listStore(ctx, dest)
 	if err != nil {
 		return err
 	}
 	var saved io.ReadCloser
-	if made.Index, saved, err = b.cfg.Save(ctx); err != nil {
+	if newBackup.Index, saved, err = b.cfg.Save(ctx); err != nil {
 		return err
 	}
 	defer saved.Close()
 	for _, x := range unfinished { // left by a leader that crashed; a failed removal only wastes space
-		if x.Cluster == made.Cluster && x.Index < made.Index {
-			to.remove(ctx, x.Name+partial)
+		if x.Cluster == newBackup.Cluster && x.Index < newBackup.Index {
+			dest.remove(ctx, x.Name+partial)
 		}
 	}
-	made.Name = nameOf(b.cfg.Datacenter, *made)
-	name, copyArchive := made.Name, b.copyChecked
-	renamer, canRename := to.(renamer)
+	newBackup.Name = nameOf(b.cfg.Datacenter, *newBackup)
+	name, copyArchive := newBackup.Name, b.copyChecked
+	renamer, canRename := dest.(renamer)
 	if canRename {
-		name, copyArchive = made.Name+partial, io.Copy
+		name, copyArchive = newBackup.Name+partial, io.Copy
 	}
 	key := fileKey{caKey: caKey}
 	mayExist := canRename // a failed put can leave a file in a folder, but not in a bucket
 	defer func() {
 		if err != nil && mayExist {
-			to.remove(ctx, name)
+			dest.remove(ctx, name)
 		}
 	}()
-	err = to.put(ctx, name, func(w io.Writer) error {
+	err = dest.put(ctx, name, func(w io.Writer) error {
 		sealed, err := key.encrypt(w, encryptTo)
 		if err != nil {
 			return err
@@ -62,13 +63,13 @@ func (b *Backups) write(ctx context.Context, to store, encryptTo string, caKey [
 		return fmt.Errorf("write the backup: %w", err)
 	}
 	mayExist = true
-	if made.Size, err = b.readBack(ctx, to, name, key.bytes, made.Index); err != nil {
+	if newBackup.Size, err = b.readBack(ctx, dest, name, key.bytes, newBackup.Index); err != nil {
 		return fmt.Errorf("%w: %w", errReadBack, err)
 	}
 	if !canRename {
 		return nil
 	}
-	if err := renamer.rename(ctx, name, made.Name); err != nil {
+	if err := renamer.rename(ctx, name, newBackup.Name); err != nil {
 		return fmt.Errorf("give the backup its name: %w", err)
 	}
 	return nil
@@ -82,8 +83,8 @@ func (b *Backups) copyChecked(w io.Writer, saved io.Reader) (int64, error) {
 }
 
 // readBack checks that a file has the snapshot with this index, and returns its size. key is nil if it is not encrypted.
-func (b *Backups) readBack(ctx context.Context, from store, name string, key []byte, index uint64) (int64, error) {
-	file, err := from.get(ctx, name)
+func (b *Backups) readBack(ctx context.Context, source store, name string, key []byte, index uint64) (int64, error) {
+	file, err := source.get(ctx, name)
 	if err != nil {
 		return 0, err
 	}
@@ -116,16 +117,16 @@ func (c *counter) Write(p []byte) (int, error) {
 // fileKey is an age recipient that remembers the random key with which age encrypts one file. With that key, the leader
 // can read this file back, and no other. The file itself holds the key only encrypted to the operator's keys.
 type fileKey struct {
-	to    []age.Recipient
-	caKey []byte // goes into the header, unless it is nil
-	bytes []byte
+	recipients []age.Recipient
+	caKey      []byte // goes into the header, unless it is nil
+	bytes      []byte
 }
 
 // Wrap implements age.Recipient.
 func (k *fileKey) Wrap(key []byte) ([]*age.Stanza, error) {
 	k.bytes = append([]byte(nil), key...)
 	var all []*age.Stanza
-	for _, recipient := range k.to {
+	for _, recipient := range k.recipients {
 		stanzas, err := recipient.Wrap(key)
 		if err != nil {
 			return nil, err
@@ -135,7 +136,7 @@ func (k *fileKey) Wrap(key []byte) ([]*age.Stanza, error) {
 	if k.caKey == nil {
 		return all, nil
 	}
-	stanza, err := sealCAKey(k.caKey, k.to)
+	stanza, err := sealCAKey(k.caKey, k.recipients)
 	return append(all, stanza), err
 }
 
@@ -145,7 +146,7 @@ func (k *fileKey) encrypt(w io.Writer, publicKeys string) (_ io.WriteCloser, err
 	if publicKeys == "" {
 		return nopCloser{w}, nil
 	}
-	if k.to, err = age.ParseRecipients(strings.NewReader(publicKeys)); err != nil {
+	if k.recipients, err = age.ParseRecipients(strings.NewReader(publicKeys)); err != nil {
 		return nil, err
 	}
 	return age.Encrypt(w, k)
