@@ -46,10 +46,10 @@ type difference struct {
 // suspects counts, for each difference, the consecutive rounds in which it was seen.
 type suspects map[difference]int
 
-// round records the differences of one round. bad names the objects that have differed for compareRounds rounds. same
-// is true if there is no difference, or if all differences of the previous round have gone. In that case the servers
-// agree, and any new difference comes from concurrent writes.
-func (s suspects) round(seen []difference) (bad []string, same bool) {
+// recordRound records the differences of one round. The list persistent names the objects that have differed for compareRounds
+// rounds. statesAgree is true if there is no difference, or if all differences of the previous round have gone. In that case the
+// servers agree, and any new difference comes from concurrent writes.
+func (s suspects) recordRound(seen []difference) (persistent []string, statesAgree bool) {
 	hadSuspects := len(s) > 0
 	seenNow := map[difference]bool{}
 	for _, d := range seen {
@@ -57,15 +57,15 @@ func (s suspects) round(seen []difference) (bad []string, same bool) {
 	}
 	maps.DeleteFunc(s, func(d difference, _ int) bool { return !seenNow[d] })
 	earlierOnesAreGone := hadSuspects && len(s) == 0
-	same = len(seen) == 0 || earlierOnesAreGone
+	statesAgree = len(seen) == 0 || earlierOnesAreGone
 	for d := range seenNow {
 		s[d]++
 		if s[d] >= compareRounds {
-			bad = append(bad, d.name)
+			persistent = append(persistent, d.name)
 		}
 	}
-	slices.Sort(bad)
-	return bad, same
+	slices.Sort(persistent)
+	return persistent, statesAgree
 }
 
 // CompareState compares the state of this server with that of each other server, until the states are the same or a difference
@@ -80,11 +80,11 @@ func (e *Manager) CompareState(ctx context.Context, announce func(result string)
 			return nil
 		}
 	}
-	if !e.cfg.State().MayGoBack() {
+	if !e.takeoverInProgress() {
 		return nil
 	}
-	// Lictor refuses to take over data with such services. So these services were registered after Lictor replaced Consul on
-	// this server.
+	// Lictor refuses to take over data with services that only Consul serves. So any such services were registered after Lictor
+	// replaced Consul on this server.
 	if unserved := e.notServed(); len(unserved) > 0 {
 		e.log.Warn("this server does not serve some services, and would refuse this data if Consul had used it since",
 			"services", len(unserved), "for_example", unserved[:min(len(unserved), 20)])
@@ -97,27 +97,27 @@ func (e *Manager) CompareState(ctx context.Context, announce func(result string)
 	if !e.cfg.Access && e.cfg.State().ACLBootstrapIndex() != 0 { // the cluster has bootstrapped its ACLs
 		return errNoACLs
 	}
-	if what := e.oversizedPart(); what != "" {
-		e.log.Warn("cannot compare the state of this server with that of the others: they cannot send so much in one answer", "what", what)
+	if description := e.oversizedPart(); description != "" {
+		e.log.Warn("cannot compare the state of this server with that of the others: they cannot send so much in one answer", "what", description)
 		e.announceUntilFinish(ctx, announce, wire.StateNotCompared)
 		return nil
 	}
 	announce(wire.StateUnknown)
 	seen := suspects{}
-	for ctx.Err() == nil && e.cfg.State().MayGoBack() {
+	for ctx.Err() == nil && e.takeoverInProgress() {
 		begun := time.Now()
 		different, err := e.compareOnce(ctx)
 		if err != nil {
 			e.log.Debug("could not compare the state with that of the other servers, will try again", "error", err)
-		} else if bad, same := seen.round(different); same {
+		} else if persistent, statesAgree := seen.recordRound(different); statesAgree {
 			e.log.Info("this server has the same state as the others")
 			e.announceUntilFinish(ctx, announce, wire.StateSame)
 			return nil
-		} else if len(bad) > 0 {
+		} else if len(persistent) > 0 {
 			e.log.Error("this server has another state than the others. Give it back to Consul: stop it, remove it from Raft (operator raft remove-peer), "+
 				"delete the folder raft in its data_dir, and start Consul there",
-				"objects", len(bad), "for_example", bad[:min(len(bad), 20)])
-			announce(wire.StateDiffers + strconv.Itoa(len(bad)))
+				"objects", len(persistent), "for_example", persistent[:min(len(persistent), 20)])
+			announce(wire.StateDiffers + strconv.Itoa(len(persistent)))
 			return nil
 		}
 		sleep.For(ctx, max(compareEvery, 5*time.Since(begun)))
@@ -131,7 +131,7 @@ const maxCompared = 48 << 20
 
 // oversizedPart names the part of this server's state whose reply would exceed maxCompared, or returns "". The other servers
 // have the same amount of data.
-func (e *Manager) oversizedPart() (what string) {
+func (e *Manager) oversizedPart() (description string) {
 	s := e.cfg.State().Snapshot()
 	defer s.Close()
 	if encodedSize(s.Entries()) > maxCompared {
@@ -161,8 +161,8 @@ func (e *Manager) notServed() (list []string) {
 	s := e.cfg.State().Snapshot()
 	defer s.Close()
 	for i := range s.Services() {
-		if what := fsm.NotServed(i.Node, i.Service); what != "" {
-			list = append(list, what)
+		if description := fsm.NotServed(i.Node, i.Service); description != "" {
+			list = append(list, description)
 		}
 	}
 	return list
@@ -171,7 +171,7 @@ func (e *Manager) notServed() (list []string) {
 // announceUntilFinish announces a result, and withdraws it when the takeover has finished.
 func (e *Manager) announceUntilFinish(ctx context.Context, announce func(result string), result string) {
 	announce(result)
-	for e.cfg.State().MayGoBack() {
+	for e.takeoverInProgress() {
 		if !sleep.For(ctx, compareEvery) {
 			return
 		}
@@ -298,7 +298,7 @@ func compareACL[T any](
 		IncludeLocal, IncludeGlobal bool
 		Datacenter                  string
 		wire.QueryOptions
-	}{true, true, c.cfg.Datacenter, o})
+	}{IncludeLocal: true, IncludeGlobal: true, Datacenter: c.cfg.Datacenter, QueryOptions: o})
 	theirs := slices.Concat(r.Tokens, r.Policies, r.Objects)
 	if len(theirs) == 0 {
 		return // a cluster always has tokens and policies, so the reply has an unknown format
@@ -369,28 +369,28 @@ func (e *Manager) catalogSummarizer() func(wire.RaftIndex, ...any) objectSummary
 	if !e.cfg.State().FromBefore("1.10") {
 		return summarize
 	}
-	return func(at wire.RaftIndex, parts ...any) objectSummary {
-		return objectSummary{at.ModifyIndex, summarize(wire.RaftIndex{}, parts...).sum}
+	return func(indexes wire.RaftIndex, parts ...any) objectSummary {
+		return objectSummary{indexes.ModifyIndex, summarize(wire.RaftIndex{}, parts...).sum}
 	}
 }
 
-// compare compares the objects of one kind. theirs and index are from the other server's reply. Objects that have
+// compare compares the objects of one kind. theirObjects and index are from the other server's reply. Objects that have
 // changed after the lower of the two servers' indexes are skipped.
 func compare[T any](
-	c *comparison, index uint64, theirs []T, ours func(*state.Snapshot) iter.Seq[T], describe func(T) (name string, o objectSummary),
+	c *comparison, index uint64, theirObjects []T, ourObjects func(*state.Snapshot) iter.Seq[T], describe func(T) (name string, o objectSummary),
 ) {
 	if c.err != nil {
 		return
 	}
 	theirsByName := map[string]objectSummary{}
-	for _, o := range theirs {
+	for _, o := range theirObjects {
 		name, obj := describe(o)
 		theirsByName[name], index = obj, max(index, obj.modified)
 	}
 	s := c.cfg.State().Snapshot()
 	defer s.Close()
 	commonIndex := min(index, s.LastIndex())
-	for o := range ours(s) {
+	for o := range ourObjects(s) {
 		name, mine := describe(o)
 		other, found := theirsByName[name]
 		switch {
@@ -398,7 +398,7 @@ func compare[T any](
 		case !found:
 			c.different = append(c.different, difference{name, mine.modified})
 		case other.modified <= commonIndex && other.sum != mine.sum:
-			c.different = append(c.different, difference{name, 0})
+			c.different = append(c.different, difference{name: name})
 		}
 		delete(theirsByName, name)
 	}
@@ -413,10 +413,10 @@ func compare[T any](
 var sumSeed = maphash.MakeSeed()
 
 // summarize returns the summary of an object with these indexes and contents.
-func summarize(at wire.RaftIndex, parts ...any) objectSummary {
+func summarize(indexes wire.RaftIndex, parts ...any) objectSummary {
 	var h maphash.Hash
 	h.SetSeed(sumSeed)
-	maphash.WriteComparable(&h, at)
+	maphash.WriteComparable(&h, indexes)
 	for _, part := range parts {
 		b, ok := part.([]byte)
 		if !ok {
@@ -425,5 +425,5 @@ func summarize(at wire.RaftIndex, parts ...any) objectSummary {
 		maphash.WriteComparable(&h, len(b))
 		h.Write(b)
 	}
-	return objectSummary{at.ModifyIndex, h.Sum64()}
+	return objectSummary{indexes.ModifyIndex, h.Sum64()}
 }

@@ -64,14 +64,16 @@ func mayReadEntry(a *call.Asker, req *wire.ConfigEntryQuery) error {
 	return requireEntry(a, req.Kind, req.Name)
 }
 
+// seesEntries reports whether the caller has a right with which it could read some config entry.
 func seesEntries(a *call.Asker, _ *wire.ConfigEntryQuery) bool {
 	return seesMesh(a) || a.Rules().Allow(acl.Mesh, "", acl.Read) || a.SeesSome(acl.Service) || a.SeesSome(acl.Intention)
 }
 
+// hideEntries removes the entries that the caller may not read, and reports whether it has removed any.
 func hideEntries(a *call.Asker, r *wire.ConfigEntries) bool {
-	all := len(r.Entries)
+	countBefore := len(r.Entries)
 	r.Entries = slices.DeleteFunc(r.Entries, func(e wire.ConfigEntry) bool { return requireEntry(a, e.Kind, e.Name) != nil })
-	return len(r.Entries) < all
+	return len(r.Entries) < countBefore
 }
 
 func hideList(a *call.Asker, r *wire.ConfigEntryList) bool { return hideEntries(a, &r.ConfigEntries) }
@@ -162,12 +164,12 @@ func (e *Manager) caConfiguration(_ context.Context, _ *wire.DCSpecificRequest, 
 	return err
 }
 
-func readCAConfiguration(s *state.Store, ws state.WatchSet, to *wire.CAConfiguration) (uint64, error) {
+func readCAConfiguration(s *state.Store, ws state.WatchSet, config *wire.CAConfiguration) (uint64, error) {
 	idx, all := s.ConsulObjects(ws, state.KindCAConfig)
 	if len(all) == 0 {
 		return idx, wire.ErrNoCAConfiguration
 	}
-	return idx, wire.Fields(wire.HideSecrets(fieldsOf(all[0]))).Into(to)
+	return idx, wire.Fields(wire.HideSecrets(fieldsOf(all[0]))).Into(config)
 }
 
 func mayReadMeshData(a *call.Asker, req *wire.MeshDataRequest) error {
@@ -191,16 +193,16 @@ func meshDataAsJSON(s *state.Store, ws state.WatchSet, req *wire.MeshDataRequest
 		}
 		answer = c
 	case req.What == wire.MeshDataIntentions:
-		idx, answer, err = intentions(s, ws, false)
+		idx, answer, err = intentions(s, ws, allIntentions)
 	case req.Name == "":
 		var list []wire.ConfigEntry
 		idx, list = publicEntries(s, ws, req.What)
 		answer = append([]wire.ConfigEntry{}, list...)
 	default:
-		var one wire.ConfigEntryReply
-		idx, err = getEntry(s, ws, query, &one)
+		var entryReply wire.ConfigEntryReply
+		idx, err = getEntry(s, ws, query, &entryReply)
 		if err == nil {
-			answer = one.Entries[0]
+			answer = entryReply.Entries[0]
 		}
 	}
 	if err == nil {

@@ -16,5 +16,5 @@ type Suspects = suspects
 
 // Round takes a round in which one difference was seen.
 func (s suspects) Round(name string, lacks uint64) (bad []string, same bool) {
-	return s.round([]difference{{name, lacks}})
+	return s.recordRound([]difference{{name, lacks}})
 }

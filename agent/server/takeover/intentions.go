@@ -17,12 +17,15 @@ import (
 // config entries of the kind service-intentions. In earlier releases, each intention is an object of its own, which is called a
 // legacy intention.
 
-// fromSource maps the field names of a source to the field names of an intention.
-var fromSource = map[string]string{
+// intentionFieldOf maps the field names of a source to the field names of an intention.
+var intentionFieldOf = map[string]string{
 	"LegacyID": "ID", "LegacyMeta": "Meta", "LegacyCreateTime": "CreatedAt", "LegacyUpdateTime": "UpdatedAt",
 	"Name": "SourceName", "Peer": "SourcePeer", "SamenessGroup": "SourceSamenessGroup", "Type": "SourceType",
 	"Description": "Description", "Action": "Action", "Permissions": "Permissions", "Precedence": "Precedence",
 }
+
+// allIntentions is a value for the parameter onlyLegacy.
+const allIntentions = false
 
 // intentions returns all intentions, or with onlyLegacy those that are objects of their own. The list is sorted by
 // precedence: if several intentions match a connection, the first one applies.
@@ -61,9 +64,9 @@ func sourcesOf(e wire.ConfigEntry) (all []wire.Fields) {
 		for _, name := range []string{"Meta", "JWT", "CreateIndex", "ModifyIndex"} {
 			fields[name] = e.Fields[name]
 		}
-		for from, to := range fromSource {
-			if source[from] != nil {
-				fields[to] = source[from]
+		for sourceField, intentionField := range intentionFieldOf {
+			if source[sourceField] != nil {
+				fields[intentionField] = source[sourceField]
 			}
 		}
 		all = append(all, fields)
@@ -101,14 +104,14 @@ func listIntentions(s *state.Store, ws state.WatchSet, req *wire.IntentionQuery,
 func getIntention(
 	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.IntentionQuery, reply *wire.IndexedIntentions,
 ) (uint64, error) {
-	ends := req.Exact
-	if ends != nil && !seesIntention(a, ends.SourceName, ends.DestinationName) {
-		return 0, a.Deny(acl.Intention, ends.DestinationName, acl.Read)
+	servicePair := req.Exact
+	if servicePair != nil && !seesIntention(a, servicePair.SourceName, servicePair.DestinationName) {
+		return 0, a.Deny(acl.Intention, servicePair.DestinationName, acl.Read)
 	}
-	idx, all, err := intentions(s, ws, false)
+	idx, all, err := intentions(s, ws, allIntentions)
 	i := slices.IndexFunc(all, func(i *wire.Intention) bool {
-		if ends != nil {
-			return i.SourceName == ends.SourceName && fromSameCluster(i, ends) && i.DestinationName == ends.DestinationName
+		if servicePair != nil {
+			return i.SourceName == servicePair.SourceName && fromSameCluster(i, servicePair) && i.DestinationName == servicePair.DestinationName
 		}
 		return i.ID != "" && wire.SameName(i.ID, req.IntentionID) && seesIntention(a, i.SourceName, i.DestinationName)
 	})
@@ -120,8 +123,8 @@ func getIntention(
 }
 
 // fromSameCluster reports whether an intention and a request name the same peer and sameness group as the source.
-func fromSameCluster(i *wire.Intention, ends *wire.IntentionEnds) bool {
-	return i.SourcePeer == ends.SourcePeer && i.SourceSamenessGroup == ends.SourceSamenessGroup
+func fromSameCluster(i *wire.Intention, servicePair *wire.IntentionEnds) bool {
+	return i.SourcePeer == servicePair.SourcePeer && i.SourceSamenessGroup == servicePair.SourceSamenessGroup
 }
 
 // matchesName reports whether the name in an intention matches a service.
@@ -155,7 +158,7 @@ func mayMatch(a *call.Asker, req *wire.IntentionQuery) error {
 }
 
 func matchIntentions(s *state.Store, ws state.WatchSet, req *wire.IntentionQuery, reply *wire.IntentionMatches) (uint64, error) {
-	idx, all, err := intentions(s, ws, false)
+	idx, all, err := intentions(s, ws, allIntentions)
 	reply.Matches = make([][]*wire.Intention, len(req.Match.Entries))
 	for n, service := range req.Match.Entries {
 		for _, i := range all {
@@ -188,7 +191,7 @@ func (e *Manager) checkIntention(_ context.Context, req *wire.IntentionQuery, re
 	if t := req.Check.SourceType; t != "" && t != "consul" {
 		return fmt.Errorf("unsupported SourceType: %.64q", t)
 	}
-	_, all, err := intentions(e.cfg.State(), nil, false)
+	_, all, err := intentions(e.cfg.State(), nil, allIntentions)
 	reply.Allowed = e.cfg.AllowsByDefault
 	first := slices.IndexFunc(all, func(i *wire.Intention) bool {
 		return fromSameCluster(i, req.Check) && matchesName(i.SourceName, req.Check.SourceName) &&

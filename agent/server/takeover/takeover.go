@@ -76,27 +76,30 @@ func (e *Manager) methods(calls *call.Methods) []call.Method {
 	}
 }
 
+// takeoverInProgress reports whether the cluster can still roll back to Consul.
+func (e *Manager) takeoverInProgress() bool { return e.cfg.State().MayGoBack() }
+
 // errConsulServers means that a takeover cannot finish, because some servers still run Consul.
 var errConsulServers = errors.New("these servers still run Consul: replace them first, or remove them (lictor operator raft remove-peer)")
 
-// finishTakeover enables the features that only Lictor has. After that, the cluster cannot go back to Consul.
+// finishTakeover enables the features that only Lictor has. After that, the cluster cannot roll back to Consul.
 func (e *Manager) finishTakeover(ctx context.Context, _ *wire.FinishTakeoverRequest, _ *wire.Empty) error {
-	if !e.cfg.State().MayGoBack() {
+	if !e.takeoverInProgress() {
 		return nil
 	}
 	var raft wire.RaftConfiguration
 	if err := e.cfg.Raft.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &raft); err != nil {
 		return err
 	}
-	known := members.Servers(e.cfg.ServerMembers())
-	var others []string
+	gossipServers := members.Servers(e.cfg.ServerMembers())
+	var notOnLictor []string
 	for _, s := range raft.Servers {
-		if !slices.ContainsFunc(known, func(m members.Member) bool { return m.ID == s.ID && m.IsLictor() }) {
-			others = append(others, s.Node+" ("+s.Address+")")
+		if !slices.ContainsFunc(gossipServers, func(m members.Member) bool { return m.ID == s.ID && m.IsLictor() }) {
+			notOnLictor = append(notOnLictor, s.Node+" ("+s.Address+")")
 		}
 	}
-	if len(others) > 0 {
-		return fmt.Errorf("%w: %s", errConsulServers, strings.Join(others, ", "))
+	if len(notOnLictor) > 0 {
+		return fmt.Errorf("%w: %s", errConsulServers, strings.Join(notOnLictor, ", "))
 	}
 	if _, err := e.cfg.Consensus.ApplyEntry(ctx, fsm.FinishTakeover()); err != nil {
 		return err
