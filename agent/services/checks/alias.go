@@ -63,18 +63,18 @@ func (c *alias) runLocal(ctx context.Context) {
 // runRemote follows checks of another node, with blocking queries. If the servers return an error, the check becomes critical
 // at once. If no server answers, it keeps its status for aliasPatience.
 func (c *alias) runRemote(ctx context.Context) {
-	index, wait := uint64(0), aliasRetry
+	index, backoff := uint64(0), aliasRetry
 	var failingSince time.Time // zero while the servers answer
 	for {
-		status, output, next, err := c.judgeRemote(ctx, index)
+		status, output, nextIndex, err := c.judgeRemote(ctx, index)
 		if ctx.Err() != nil {
 			return
 		}
 		if err == nil {
 			failingSince = time.Time{}
 			c.opts.Notify.UpdateCheck(c.id, status, output)
-			if next >= max(index, 1) { // otherwise the index went back or is 0: back off and restart from index 0
-				index, wait = next, aliasRetry
+			if nextIndex >= max(index, 1) { // otherwise the index went back or is 0: back off and restart from index 0
+				index, backoff = nextIndex, aliasRetry
 				continue
 			}
 		} else {
@@ -85,18 +85,18 @@ func (c *alias) runRemote(ctx context.Context) {
 			}
 		}
 		index = 0
-		if !sleep.For(ctx, wait+rand.N(wait)) {
+		if !sleep.For(ctx, backoff+rand.N(backoff)) {
 			return
 		}
-		wait = min(2*wait, aliasRetryMax)
+		backoff = min(2*backoff, aliasRetryMax)
 	}
 }
 
 func (c *alias) unanswered(err error) bool { return c.opts.Unanswered != nil && c.opts.Unanswered(err) }
 
 // judgeRemote waits until the checks of the other node have changed after index, and returns the result with their new index.
-func (c *alias) judgeRemote(ctx context.Context, index uint64) (status, output string, next uint64, err error) {
-	list, next, err := c.fetchChecks(ctx, index)
+func (c *alias) judgeRemote(ctx context.Context, index uint64) (status, output string, nextIndex uint64, err error) {
+	list, nextIndex, err := c.fetchChecks(ctx, index)
 	if err != nil {
 		return "", "", 0, err
 	}
@@ -104,7 +104,7 @@ func (c *alias) judgeRemote(ctx context.Context, index uint64) (status, output s
 		has, err = c.remoteHasService(ctx, id)
 		return has
 	})
-	return status, output, next, err
+	return status, output, nextIndex, err
 }
 
 func (c *alias) fetchChecks(ctx context.Context, index uint64) ([]*wire.HealthCheck, uint64, error) {
@@ -142,17 +142,17 @@ func (c *alias) remoteHasService(ctx context.Context, id string) (bool, error) {
 // It ignores this check itself, and all alias checks that do not belong to the service. Otherwise two aliases that
 // watch each other would stay critical forever.
 func (c *alias) judge(list []*wire.HealthCheck, hasService func(id string) bool) (status, output string) {
-	status, found := wire.HealthPassing, false // found: the aliased service or node has a check
+	status, targetHasCheck := wire.HealthPassing, false
 	ofService := func(hc *wire.HealthCheck) bool { return c.service != "" && wire.SameName(hc.ServiceID, c.service) }
 	list = slices.DeleteFunc(slices.Clone(list), func(hc *wire.HealthCheck) bool {
 		isThisCheck := wire.SameName(hc.Node, c.opts.Node) && hc.CheckID == c.id
 		judgesNode := hc.ServiceID == "" && hc.Type != KindAlias
-		counts := ofService(hc) || judgesNode
-		return isThisCheck || !counts
+		isRelevant := ofService(hc) || judgesNode
+		return isThisCheck || !isRelevant
 	})
 	slices.SortFunc(list, func(a, b *wire.HealthCheck) int { return strings.Compare(a.CheckID, b.CheckID) })
 	for _, hc := range list {
-		found = found || c.service == "" || ofService(hc)
+		targetHasCheck = targetHasCheck || c.service == "" || ofService(hc)
 		reason := fmt.Sprintf("Aliased check %q failing", hc.Name)
 		if hc.Type != KindAlias {
 			reason += ": " + hc.Output
@@ -168,11 +168,11 @@ func (c *alias) judge(list []*wire.HealthCheck, hasService func(id string) bool)
 		}
 	}
 	switch {
-	case c.service != "" && !found && !hasService(c.service):
+	case c.service != "" && !targetHasCheck && !hasService(c.service):
 		return wire.HealthCritical, fmt.Sprintf("Service %s could not be found on node %s", c.service, cmp.Or(c.node, c.opts.Node))
 	case status != wire.HealthPassing:
 		return status, output
-	case !found:
+	case !targetHasCheck:
 		return status, "No checks found."
 	}
 	return status, "All checks passing."

@@ -182,7 +182,7 @@ func newPeriodic(d *Definition, o Options, timeout time.Duration, p probe) *peri
 	}
 	// Set the counters as if the last status had just been confirmed, so that only a change needs consecutive results.
 	switch o.LastStatus {
-	case "": // there is no last status, so the first result counts at once
+	case "": // there is no last status, so the first result sets the status at once
 		c.passes, c.failures = d.SuccessBeforePassing, d.FailuresBeforeCritical
 	case wire.HealthPassing:
 		c.passes = d.SuccessBeforePassing
@@ -210,18 +210,18 @@ func (c *periodic) Run(ctx context.Context) {
 }
 
 func (c *periodic) runOnce(ctx context.Context) {
-	limited, cancel := context.WithTimeout(ctx, c.timeout)
+	probeCtx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	found := c.awaitProbe(limited)
+	probed := c.awaitProbe(probeCtx)
 	if ctx.Err() != nil {
 		return // the check was stopped, so the result means nothing
 	}
-	status, ok := c.count(found.status)
-	if !ok {
-		c.opts.Log.Debug("ignoring a result that has not repeated often enough", "status", found.status)
+	status, reachedThreshold := c.count(probed.status)
+	if !reachedThreshold {
+		c.opts.Log.Debug("ignoring a result that has not repeated often enough", "status", probed.status)
 		return
 	}
-	c.opts.Notify.UpdateCheck(c.def.ID, status, c.filter.Replace(found.output))
+	c.opts.Notify.UpdateCheck(c.def.ID, status, c.filter.Replace(probed.output))
 }
 
 // awaitProbe runs a probe and returns its result. A program that hangs in the kernel, or belongs to another user, cannot be
@@ -254,13 +254,12 @@ func (c *periodic) awaitProbe(ctx context.Context) result {
 
 func (c *periodic) timedOut() string { return fmt.Sprintf("Timed out (%s) running check", c.timeout) }
 
-// count returns the status of the check after one more result. ok is false if the result
-// does not count yet. A warning counts like a passing result, because the target has
-// answered.
-func (c *periodic) count(found string) (status string, ok bool) {
-	if found != wire.HealthCritical {
+// count counts one more result, and returns the new status of the check. reachedThreshold is false if the result has not repeated
+// often enough to set the status. A warning is counted as a pass, because the target has answered.
+func (c *periodic) count(probeStatus string) (status string, reachedThreshold bool) {
+	if probeStatus != wire.HealthCritical {
 		c.passes, c.failures = c.passes+1, 0
-		return found, c.passes >= c.def.SuccessBeforePassing
+		return probeStatus, c.passes >= c.def.SuccessBeforePassing
 	}
 	c.passes, c.failures = 0, c.failures+1
 	switch {

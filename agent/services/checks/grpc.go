@@ -39,17 +39,17 @@ func (c *periodic) probeGRPC(ctx context.Context) (status, output string) {
 	} else {
 		protocols.SetUnencryptedHTTP2(true)
 	}
-	what := "gRPC check " + c.def.GRPC
+	probeName := "gRPC check " + c.def.GRPC
 	tr := &http.Transport{Protocols: protocols, TLSClientConfig: c.tlsConfig(), MaxResponseHeaderBytes: maxHeader}
 	defer tr.CloseIdleConnections()
 	state, err := grpcHealth(ctx, tr, target.String(), service)
 	switch {
 	case err != nil:
-		return c.failure(ctx, what, unwrapURL(err))
+		return c.failure(ctx, probeName, unwrapURL(err))
 	case state != grpcServing:
-		return wire.HealthCritical, what + ": the service is " + cmp.Or(grpcStates[state], fmt.Sprint(state))
+		return wire.HealthCritical, probeName + ": the service is " + cmp.Or(grpcStates[state], fmt.Sprint(state))
 	}
-	return wire.HealthPassing, what + ": success"
+	return wire.HealthPassing, probeName + ": success"
 }
 
 // grpcHealth makes the call and returns the serving status in the answer.
@@ -100,20 +100,21 @@ func grpcHealth(ctx context.Context, tr http.RoundTripper, target, service strin
 
 // grpcState returns field 1 of the message in the answer, or 0 if it is missing.
 func grpcState(body []byte) (uint64, error) {
-	bad := errors.New("the answer is not a valid gRPC health message")
+	errMalformed := errors.New("the answer is not a valid gRPC health message")
 	// The body must be exactly one message that is not compressed.
 	if len(body) < grpcHeader || body[0] != 0 || uint64(binary.BigEndian.Uint32(body[1:])) != uint64(len(body)-grpcHeader) {
-		return 0, bad
+		return 0, errMalformed
 	}
 	state := uint64(0)
 	for msg := body[grpcHeader:]; len(msg) > 0; {
 		num, typ, n := protowire.ConsumeTag(msg)
 		if n < 0 {
-			return 0, bad
+			return 0, errMalformed
 		}
 		msg = msg[n:]
-		if n = protowire.ConsumeFieldValue(num, typ, msg); n < 0 {
-			return 0, bad
+		n = protowire.ConsumeFieldValue(num, typ, msg)
+		if n < 0 {
+			return 0, errMalformed
 		}
 		if num == 1 && typ == protowire.VarintType {
 			state, _ = protowire.ConsumeVarint(msg)

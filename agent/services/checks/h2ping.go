@@ -18,16 +18,16 @@ const h2MaxFrame = 16 << 10
 
 // probeH2Ping passes if the target answers an HTTP/2 ping.
 func (c *periodic) probeH2Ping(ctx context.Context) (status, output string) {
-	what := "HTTP2 ping " + c.def.H2Ping
+	probeName := "HTTP2 ping " + c.def.H2Ping
 	conn, err := c.dial(ctx, c.def.H2Ping, c.def.H2PingUseTLS, "h2")
 	if err != nil {
-		return c.failure(ctx, what, err)
+		return c.failure(ctx, probeName, err)
 	}
 	defer conn.Close()
 	if err := h2Ping(conn); err != nil {
-		return c.failure(ctx, what, err)
+		return c.failure(ctx, probeName, err)
 	}
-	return wire.HealthPassing, what + ": Success"
+	return wire.HealthPassing, probeName + ": Success"
 }
 
 // h2Ping opens an HTTP/2 connection, sends a ping and waits for the answer. The deadline
@@ -40,12 +40,15 @@ func h2Ping(conn io.ReadWriter) error {
 	frames.SetMaxReadFrameSize(h2MaxFrame)
 	_, _ = out.WriteString(http2.ClientPreface)
 	_ = frames.WriteSettings()
-	_ = frames.WritePing(false, data)
+	const isAck = false
+	_ = frames.WritePing(isAck, data)
 	for {
 		if err := out.Flush(); err != nil {
 			return err
 		}
 		frame, err := frames.ReadFrame()
+		// A frame begins with its length in three bytes. If the target answers with text, such as "HTTP/1.1 400", the first three
+		// characters are read as a length far above h2MaxFrame.
 		if errors.Is(err, http2.ErrFrameTooLarge) {
 			return errors.New("the target does not speak HTTP/2")
 		}

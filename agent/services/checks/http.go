@@ -39,7 +39,7 @@ const Mark = "X-Lictor-Health-Check"
 // for all others.
 func (c *periodic) probeHTTP(ctx context.Context) (status, output string) {
 	method := cmp.Or(strings.ToUpper(c.def.Method), http.MethodGet)
-	what := "HTTP " + method + " " + c.def.HTTP
+	probeName := "HTTP " + method + " " + c.def.HTTP
 	tr := &http.Transport{
 		Proxy:                  http.ProxyFromEnvironment,
 		DisableKeepAlives:      true, // the check includes opening a connection
@@ -61,24 +61,25 @@ func (c *periodic) probeHTTP(ctx context.Context) (status, output string) {
 	}}
 	req, err := c.def.request(ctx, method)
 	if err != nil {
-		return wire.HealthCritical, what + ": cannot create the request"
+		return wire.HealthCritical, probeName + ": cannot create the request"
 	}
 	resp, err := client.Do(req)
 	if err != nil {
-		if err = unwrapURL(err); redirectedTo != "" && mayQuoteAnswer(err) {
+		err = unwrapURL(err)
+		if redirectedTo != "" && mayQuoteAnswer(err) {
 			err = fmt.Errorf("no valid answer from %s after a redirect", redirectedTo)
 		}
-		return c.failure(ctx, what, err)
+		return c.failure(ctx, probeName, err)
 	}
 	defer resp.Body.Close()
-	text := fmt.Sprintf("%s: %.256s Output: ", what, resp.Status)
+	text := fmt.Sprintf("%s: %.256s Output: ", probeName, resp.Status)
 	out := script.NewOutput(c.opts.MaxOutput)
 	size, err := io.Copy(out, io.LimitReader(resp.Body, maxBody))
 	// A timeout while the body is read makes the check critical, unless the page is large. After any other error in the body,
 	// the status code decides.
 	hangs := err != nil && ctx.Err() != nil && size < largePage
 	if hangs {
-		return wire.HealthCritical, fmt.Sprintf("%s: %s: the status was %.256s, but the page did not end", what, c.timedOut(), resp.Status)
+		return wire.HealthCritical, fmt.Sprintf("%s: %s: the status was %.256s, but the page did not end", probeName, c.timedOut(), resp.Status)
 	}
 	// Do not show the body after such a redirect: the target has chosen the address, and perhaps only the agent can reach it.
 	if redirectedTo != "" {
@@ -135,19 +136,19 @@ func stripRequest(req *http.Request) {
 
 // sameTarget reports whether a redirect stays on the same target. That is the case if host, scheme and port are the
 // same, or if it upgrades from http to https on the same host, either on the same port or from port 80 to 443.
-func sameTarget(target, to *url.URL) bool {
-	if !strings.EqualFold(target.Hostname(), to.Hostname()) {
+func sameTarget(target, redirect *url.URL) bool {
+	if !strings.EqualFold(target.Hostname(), redirect.Hostname()) {
 		return false
 	}
-	from, next := portOf(target), portOf(to)
-	if target.Scheme == to.Scheme {
-		return from == next
+	targetPort, redirectPort := portOf(target), portOf(redirect)
+	if target.Scheme == redirect.Scheme {
+		return targetPort == redirectPort
 	}
-	if target.Scheme != "http" || to.Scheme != "https" {
+	if target.Scheme != "http" || redirect.Scheme != "https" {
 		return false
 	}
-	defaultPorts := from == "80" && next == "443"
-	return from == next || defaultPorts
+	defaultPorts := targetPort == "80" && redirectPort == "443"
+	return targetPort == redirectPort || defaultPorts
 }
 
 func portOf(u *url.URL) string {

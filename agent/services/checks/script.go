@@ -37,8 +37,8 @@ func (c *periodic) probeOSService(ctx context.Context) (status, output string) {
 	return c.unitState(ctx, []string{"systemctl", "is-active", "--", c.def.OSService})
 }
 
-func (c *periodic) unitState(ctx context.Context, ask []string) (status, output string) {
-	r, err := script.Command{Args: ask, MaxOutput: 256}.Run(ctx)
+func (c *periodic) unitState(ctx context.Context, command []string) (status, output string) {
+	r, err := script.Command{Args: command, MaxOutput: 256}.Run(ctx)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return wire.HealthCritical, c.timedOut()
 	}

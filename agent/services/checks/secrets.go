@@ -28,33 +28,33 @@ type replacement struct{ secret, public string }
 // newSecretFilter returns a filter that hides the secrets of d: the user information and the query of URLs, and passwords
 // and tokens in URLs, headers and arguments.
 func (d *Definition) newSecretFilter() *secretFilter {
-	var all secrets
+	var found secrets
 	for _, target := range []string{d.HTTP, d.GRPC, d.TCP, d.UDP, d.H2Ping} {
-		all.inTarget(target)
+		found.addFromTarget(target)
 	}
 	for name, values := range d.Header {
 		for _, v := range values {
 			if wire.IsSecretName(name) {
-				all.add(v)
+				found.add(v)
 			}
-			all.inWords(name + ": " + v)
+			found.addFromWords(name + ": " + v)
 		}
 	}
-	all.inWords(strings.Join(d.Args, " "))
+	found.addFromWords(strings.Join(d.Args, " "))
 	// The replacer uses the first secret that matches, and one secret can be a prefix of another. So the longest comes
 	// first.
-	slices.SortStableFunc(all, func(a, b replacement) int { return cmp.Compare(len(b.secret), len(a.secret)) })
+	slices.SortStableFunc(found, func(a, b replacement) int { return cmp.Compare(len(b.secret), len(a.secret)) })
 	var pairs []string
-	for _, r := range all {
+	for _, r := range found {
 		pairs = append(pairs, r.secret, r.public)
 	}
-	return &secretFilter{all, strings.NewReplacer(pairs...)}
+	return &secretFilter{found, strings.NewReplacer(pairs...)}
 }
 
 // secretFilter hides secrets in outputs.
 type secretFilter struct {
-	secrets secrets
-	whole   *strings.Replacer
+	secrets  secrets
+	replacer *strings.Replacer
 }
 
 // minRest is the length of the shortest suffix of a secret that is hidden at the start of a truncated output.
@@ -66,12 +66,12 @@ func (p *secretFilter) Replace(output string) string {
 		for _, r := range p.secrets { // a truncated output may begin in the middle of a secret
 			for i := 1; i <= len(r.secret)-minRest; i++ {
 				if rest, ok := strings.CutPrefix(output[begin:], r.secret[i:]); ok {
-					return output[:begin] + hidden + p.whole.Replace(rest)
+					return output[:begin] + hidden + p.replacer.Replace(rest)
 				}
 			}
 		}
 	}
-	return p.whole.Replace(output)
+	return p.replacer.Replace(output)
 }
 
 type secrets []replacement
@@ -82,8 +82,8 @@ func (s *secrets) add(secret string) {
 	}
 }
 
-// inTarget finds the secrets in a URL, or in a target of the form host:port/service.
-func (s *secrets) inTarget(target string) {
+// addFromTarget finds the secrets in a URL, or in a target of the form host:port/service.
+func (s *secrets) addFromTarget(target string) {
 	if _, rest, ok := strings.Cut(target, "://"); ok {
 		target = rest
 	}
@@ -121,13 +121,13 @@ func (s *secrets) addEscaped(part string) {
 	}
 }
 
-// inWords finds the secrets in a header or a command line: URLs, --password=X, --password X, X-Api-Key: X, and
+// addFromWords finds the secrets in a header or a command line: URLs, --password=X, --password X, X-Api-Key: X, and
 // Authorization: Bearer X.
-func (s *secrets) inWords(line string) {
+func (s *secrets) addFromWords(line string) {
 	nextIsSecret := false
 	for _, word := range strings.FieldsFunc(line, func(r rune) bool { return strings.ContainsRune(" \t\r\n'\"", r) }) {
 		if strings.Contains(word, "://") {
-			s.inTarget(word)
+			s.addFromTarget(word)
 			continue
 		}
 		if strings.EqualFold(word, "bearer") || strings.EqualFold(word, "basic") {

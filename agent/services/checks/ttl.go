@@ -44,8 +44,8 @@ func (c *ttl) Report(status, output string) {
 func (c *ttl) Run(ctx context.Context) {
 	for {
 		var due <-chan time.Time // an expired check waits only for a report
-		if left := c.expire(); left > 0 {
-			due = time.After(left)
+		if remaining := c.expireIfDue(); remaining > 0 {
+			due = time.After(remaining)
 		}
 		select {
 		case <-ctx.Done():
@@ -56,15 +56,15 @@ func (c *ttl) Run(ctx context.Context) {
 	}
 }
 
-// expire makes the check critical if its TTL has expired. Otherwise it returns how much time is left.
-func (c *ttl) expire() time.Duration {
+// expireIfDue makes the check critical if its TTL has expired. Otherwise it returns how much time is left.
+func (c *ttl) expireIfDue() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.expires.IsZero() { // the first TTL begins with Run, because no program can report to an agent that is still starting
 		c.expires = time.Now().Add(cmp.Or(max(c.opts.FirstTTL, 0), c.def.TTL))
 	}
-	if left := time.Until(c.expires); left > 0 {
-		return left
+	if remaining := time.Until(c.expires); remaining > 0 {
+		return remaining
 	}
 	output := fmt.Sprintf("TTL expired: no report for %s", c.def.TTL)
 	if c.lastOutput != "" {
