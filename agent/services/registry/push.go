@@ -16,7 +16,8 @@ import (
 )
 
 // This file is the sending half of anti-entropy: it sends the local changes to the catalog. sync.go finds the
-// differences.
+// differences. A check is "undecided" while it has no reliable status after a restart of the agent. Such a check is not sent, and
+// may withhold its service too: see restart.go.
 
 // refusal records that the servers refused to register or to remove an item: a service, a check or the node. The item
 // is retried with its own backoff, so that it does not delay other items.
@@ -24,28 +25,28 @@ type refusal struct {
 	version any           // what was sent; a newer version is sent at once
 	reason  string        // error of the servers, as it was logged
 	pause   time.Duration // pause before the next attempt; grows with each refusal
-	until   time.Time     // time of the next attempt
+	retryAt time.Time     // time of the next attempt
 }
 
 // round is one attempt to send everything that is not in sync.
 type round struct {
-	log        hclog.Logger
-	blocked    int // number of ACL refusals logged in this round
-	unanswered func(error) bool
-	maxPause   time.Duration       // limits the backoff; grows with the cluster, as all agents may lack a token
-	last       map[string]refusal  // refusals of the previous round, by item
-	refused    map[string]refusal  // refusals of this round, by item
-	toLog      map[string][]string // refused items by reason, for reasons that were not logged yet
-	err        error               // set if no server answers, which ends the round
+	log          hclog.Logger
+	blocked      int // number of ACL refusals logged in this round
+	unanswered   func(error) bool
+	maxPause     time.Duration       // limits the backoff; grows with the cluster, as all agents may lack a token
+	lastRefusals map[string]refusal  // refusals of the previous round, by item
+	refused      map[string]refusal  // refusals of this round, by item
+	toLog        map[string][]string // refused items by reason, for reasons that were not logged yet
+	err          error               // set if no server answers, which ends the round
 }
 
 // push sends everything that is not in sync to the servers: first the node, then removals, and a
-// service before its checks. last has the refusals of the previous round. It returns the
+// service before its checks. lastRefusals has the refusals of the previous round. It returns the
 // remaining refusals, and an error if no server answers.
-func (reg *Registry) push(ctx context.Context, last map[string]refusal) (map[string]refusal, error) {
+func (reg *Registry) push(ctx context.Context, lastRefusals map[string]refusal) (map[string]refusal, error) {
 	r := &round{
 		log: reg.log, unanswered: reg.cfg.Unanswered, maxPause: max(syncRetry, spread(reg.cfg.Nodes())),
-		last: last, refused: map[string]refusal{}, toLog: map[string][]string{},
+		lastRefusals: lastRefusals, refused: map[string]refusal{}, toLog: map[string][]string{},
 	}
 	reg.pushNode(ctx, r)
 	reg.pushRemovals(ctx, r)
@@ -56,7 +57,7 @@ func (reg *Registry) push(ctx context.Context, last map[string]refusal) (map[str
 			"items", strings.Join(items[:min(len(items), maxNamed)], ", "), "count", len(items), "error", reason)
 	}
 	if r.err != nil { // the items after the error were not tried
-		for item, old := range last {
+		for item, old := range lastRefusals {
 			if _, ok := r.refused[item]; !ok {
 				r.refused[item] = old
 			}
@@ -77,8 +78,8 @@ func sendEach[V any](r *round, kind string, pending map[string]V, send func(id s
 			return
 		}
 		item, version := strings.TrimSpace(kind+" "+id), any(pending[id])
-		old := r.last[item]
-		if old.version == version && time.Now().Before(old.until) {
+		old := r.lastRefusals[item]
+		if old.version == version && time.Now().Before(old.retryAt) {
 			r.refused[item] = old
 			continue
 		}
@@ -94,7 +95,7 @@ func sendEach[V any](r *round, kind string, pending map[string]V, send func(id s
 			old.pause = 0
 		}
 		next := refusal{version: version, reason: err.Error(), pause: backoff(old.pause, r.maxPause)}
-		next.until = time.Now().Add(jitter(next.pause))
+		next.retryAt = time.Now().Add(jitter(next.pause))
 		r.refused[item] = next
 		var b *blockedError
 		switch {
@@ -110,25 +111,25 @@ func sendEach[V any](r *round, kind string, pending map[string]V, send func(id s
 
 // nextRetry returns the time of the next attempt for any refused item.
 func nextRetry(refused map[string]refusal) time.Time {
-	first := slices.MinFunc(slices.Collect(maps.Values(refused)), func(a, b refusal) int { return a.until.Compare(b.until) })
-	return first.until
+	first := slices.MinFunc(slices.Collect(maps.Values(refused)), func(a, b refusal) int { return a.retryAt.Compare(b.retryAt) })
+	return first.retryAt
 }
 
 // pushRemovals removes services and checks from the catalog. It removes nothing while the node in the catalog belongs
 // to another agent with the same name, because the services on that node belong to the other agent too.
 func (reg *Registry) pushRemovals(ctx context.Context, r *round) {
 	reg.mu.Lock()
-	services, checks, taken := byID(reg.removedServices), byID(reg.removedChecks), reg.nodeTaken
+	services, checks, nodeTaken := byID(reg.removedServices), byID(reg.removedChecks), reg.nodeTaken
 	if len(services)+len(checks) == 0 { // iterating over a map costs as much as its peak size, so replace the empty maps
 		reg.removedServices, reg.removedChecks = map[key]removal{}, map[key]removal{}
 	}
 	reg.mu.Unlock()
-	if taken {
+	if nodeTaken {
 		return
 	}
 	checksOf := map[key][]string{}
-	for id, gone := range checks {
-		checksOf[gone.service] = append(checksOf[gone.service], id)
+	for id, removed := range checks {
+		checksOf[removed.service] = append(checksOf[removed.service], id)
 	}
 	sendEach(r, "removal of service", services, func(id string) error {
 		if err := reg.deregisterRemote(ctx, services[id].token, id, ""); err != nil {
@@ -159,8 +160,8 @@ func (reg *Registry) pushRemovals(ctx context.Context, r *round) {
 
 func byID(removed map[key]removal) map[string]removal {
 	out := make(map[string]removal, len(removed))
-	for _, gone := range removed {
-		out[gone.id] = gone
+	for _, item := range removed {
+		out[item.id] = item
 	}
 	return out
 }
@@ -174,26 +175,26 @@ func (reg *Registry) write(ctx context.Context, method string, req any) error {
 	return err
 }
 
-// deregisterRemote removes a service or a check from the catalog. It tries the agent's token first, and then token, which
+// deregisterRemote removes a service or a check from the catalog. It tries the agent's token first, and then itemToken, which
 // belongs to that service or check and may have been deleted.
-func (reg *Registry) deregisterRemote(ctx context.Context, token, service, check string) error {
+func (reg *Registry) deregisterRemote(ctx context.Context, itemToken, service, check string) error {
 	send := func(token string) error {
 		req := &wire.DeregisterRequest{Datacenter: reg.cfg.Node.Datacenter, Node: reg.cfg.Node.Node, ServiceID: service, CheckID: check}
 		req.Token = token
 		return reg.write(ctx, wire.MethodCatalogDeregister, req)
 	}
 	err := send(reg.cfg.Tokens.ForNode())
-	if token != "" && wire.RefusedByACLs(err) {
-		err = send(token)
+	if itemToken != "" && wire.RefusedByACLs(err) {
+		err = send(itemToken)
 	}
 	if err == nil {
 		reg.log.Info("deregistered", "service", service, "check", check)
 	} else if wire.RefusedByACLs(err) {
-		what := "check"
+		kind := "check"
 		if service != "" {
-			what = "service"
+			kind = "service"
 		}
-		metrics.IncrCounter([]string{"acl", "blocked", what, "deregistration"}, 1)
+		metrics.IncrCounter([]string{"acl", "blocked", kind, "deregistration"}, 1)
 	}
 	return err
 }
@@ -216,9 +217,9 @@ func (reg *Registry) registrationLocked(token string) *wire.RegisterRequest {
 	return req
 }
 
-// registerRemote sends one registration. If the servers accept it, it calls done with
+// registerRemote sends one registration. If the servers accept it, it calls onAccepted with
 // reg.mu held.
-func (reg *Registry) registerRemote(ctx context.Context, req *wire.RegisterRequest, done func()) error {
+func (reg *Registry) registerRemote(ctx context.Context, req *wire.RegisterRequest, onAccepted func()) error {
 	err := reg.write(ctx, wire.MethodCatalogRegister, req)
 	if err != nil {
 		if errors.Is(err, wire.ErrMissingService) || errors.Is(err, wire.ErrUnknownService) {
@@ -228,7 +229,7 @@ func (reg *Registry) registerRemote(ctx context.Context, req *wire.RegisterReque
 	}
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
-	done()
+	onAccepted()
 	return nil
 }
 
@@ -251,7 +252,7 @@ func (reg *Registry) pushNode(ctx context.Context, r *round) {
 			reg.nodeBlocked = true
 			reg.mu.Unlock()
 		}
-		return reg.blocked(ctx, err, "Node info update blocked by ACLs", "node", node.ID, req.Token)
+		return reg.wrapACLRefusal(ctx, err, "Node info update blocked by ACLs", "node", node.ID, req.Token)
 	})
 }
 
@@ -295,24 +296,24 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 		return reg.registerRemote(ctx, &attempt, func() {
 			e.inCatalog = true
 			if e.ns == sent { // the service has not changed since it was sent
-				reg.unsentServices.put(e, false)
+				reg.unsentServices.remove(e)
 			}
 			for c, hc := range sentChecks {
-				c.sentLocked(hc)
+				c.markSentLocked(hc)
 			}
 		})
 	})
 	if err == nil {
 		reg.log.Debug("registered", "service", id)
 	}
-	return reg.blocked(ctx, err, "Service registration blocked by ACLs", "service", id, token)
+	return reg.wrapACLRefusal(ctx, err, "Service registration blocked by ACLs", "service", id, token)
 }
 
-// sentLocked marks a check as in sync, unless it has changed since hc was sent. It also
+// markSentLocked marks a check as in sync, unless it has changed since hc was sent. It also
 // stops the timer for a later update of the output.
-func (c *check) sentLocked(hc *wire.HealthCheck) {
+func (c *check) markSentLocked(hc *wire.HealthCheck) {
 	if c.hc == hc {
-		c.registry.unsentChecks.put(c, false)
+		c.registry.unsentChecks.remove(c)
 		c.stopOutputTimerLocked()
 	}
 }
@@ -347,10 +348,10 @@ func (reg *Registry) pushCheck(ctx context.Context, id string) error {
 	err := reg.withToken("check "+id, token, func(token string) error {
 		hc, attempt := *sent, *req
 		attempt.Check, attempt.Token = &hc, token
-		return reg.registerRemote(ctx, &attempt, func() { e.sentLocked(sent) })
+		return reg.registerRemote(ctx, &attempt, func() { e.markSentLocked(sent) })
 	})
 	if err == nil {
 		reg.log.Debug("registered", "check", id)
 	}
-	return reg.blocked(ctx, err, "Check registration blocked by ACLs", "check", id, token)
+	return reg.wrapACLRefusal(ctx, err, "Check registration blocked by ACLs", "check", id, token)
 }

@@ -15,42 +15,42 @@ import (
 // run. A check whose definition has changed keeps its status. With replaceChecks, checks of the service that are not in
 // svc are removed. If the registration cannot be saved to disk, nothing changes.
 func (reg *Registry) RegisterService(svc *Service, replaceChecks bool) error {
-	ready, err := reg.checkService(svc)
+	prepared, err := reg.prepareService(svc)
 	if err != nil {
 		return err
 	}
-	for _, d := range ready.Checks {
+	for _, d := range prepared.Checks {
 		if err := reg.checkScriptsAllowed(d); err != nil {
 			return err
 		}
 	}
 	reg.registering.Lock()
 	defer reg.registering.Unlock()
-	return reg.register(ready, ready.Checks, replaceChecks)
+	return reg.register(prepared, prepared.Checks, replaceChecks)
 }
 
-// checkService returns a copy of svc with all defaults set, or an error if it is invalid. If several checks have the
+// prepareService returns a copy of svc with all defaults set, or an error if it is invalid. If several checks have the
 // same ID, the last one wins.
-func (reg *Registry) checkService(svc *Service) (*Service, error) {
+func (reg *Registry) prepareService(svc *Service) (*Service, error) {
 	if err := svc.Validate(); err != nil {
 		return nil, invalid("%s", err)
 	}
-	ready := svc.withIDs()
-	if len(ready.Ignored) > 0 {
+	prepared := svc.withIDs()
+	if len(prepared.Ignored) > 0 {
 		reg.log.Warn("a service was registered with keys that this agent ignores",
-			"service", ready.ID, "keys", strings.Join(ready.Ignored, ", "))
+			"service", prepared.ID, "keys", strings.Join(prepared.Ignored, ", "))
 	}
-	ready.Source = cmp.Or(ready.Source, checks.SourceRemote)
-	last := map[key]*checks.Definition{}
-	for _, d := range ready.Checks {
-		d.Source = ready.Source
-		if other := last[keyOf(d.ID)]; other != nil {
+	prepared.Source = cmp.Or(prepared.Source, checks.SourceRemote)
+	lastByID := map[key]*checks.Definition{}
+	for _, d := range prepared.Checks {
+		d.Source = prepared.Source
+		if other := lastByID[keyOf(d.ID)]; other != nil {
 			reg.logReplaced("check", other.ID, d.ID)
 		}
-		last[keyOf(d.ID)] = d
+		lastByID[keyOf(d.ID)] = d
 	}
-	ready.Checks = slices.DeleteFunc(ready.Checks, func(d *checks.Definition) bool { return last[keyOf(d.ID)] != d })
-	return ready, nil
+	prepared.Checks = slices.DeleteFunc(prepared.Checks, func(d *checks.Definition) bool { return lastByID[keyOf(d.ID)] != d })
+	return prepared, nil
 }
 
 // logReplaced logs a warning if a service or a check replaces another whose ID differs only in case. The owner of the
@@ -79,7 +79,7 @@ func (reg *Registry) checkScriptsAllowed(d *checks.Definition) error {
 // definition is already registered. There are two exceptions: an alias check that is registered again keeps the status of its
 // target, and a check that cannot run stays critical.
 func (reg *Registry) RegisterCheck(def *checks.Definition) error {
-	d, err := checkDefinition(def)
+	d, err := prepareCheck(def)
 	if err == nil {
 		err = reg.checkScriptsAllowed(d)
 	}
@@ -96,7 +96,7 @@ func (reg *Registry) RegisterCheck(def *checks.Definition) error {
 		d.ServiceID = svc.id
 		d.Token = cmp.Or(d.Token, svc.svc.Token)
 	}
-	if err := reg.register(nil, []*checks.Definition{d}, false); err != nil {
+	if err := reg.register(nil, []*checks.Definition{d}, keepOtherChecks); err != nil {
 		return err
 	}
 	if d.Status != "" && d.Kind() != checks.KindAlias {
@@ -112,8 +112,8 @@ func (reg *Registry) RegisterCheck(def *checks.Definition) error {
 	return nil
 }
 
-// checkDefinition is like checkService, for a check that is registered by itself.
-func checkDefinition(def *checks.Definition) (*checks.Definition, error) {
+// prepareCheck is like prepareService, for a check that is registered by itself.
+func prepareCheck(def *checks.Definition) (*checks.Definition, error) {
 	d := *def
 	if err := d.ValidateAlone(); err != nil {
 		return nil, invalid("%s", err)
@@ -129,6 +129,9 @@ func (reg *Registry) serviceEntry(id string) (*service, bool) {
 	return e, ok
 }
 
+// keepOtherChecks is a value for the parameter replaceChecks.
+const keepOtherChecks = false
+
 // register writes the files and then changes the registry. svc is nil if only checks are registered. With replaceChecks, the
 // other checks of svc are removed, except its maintenance check. The caller holds reg.registering.
 func (reg *Registry) register(svc *Service, defs []*checks.Definition, replaceChecks bool) error {
@@ -136,22 +139,24 @@ func (reg *Registry) register(svc *Service, defs []*checks.Definition, replaceCh
 	for i, d := range defs {
 		entries[i] = reg.newCheck(d, nil)
 	}
-	var drop []string
+	var droppedChecks []string
 	if svc != nil && replaceChecks {
-		stay := map[key]bool{}
+		keptChecks := map[key]bool{}
 		for _, e := range entries {
-			stay[e.key] = true
+			keptChecks[e.key] = true
 		}
-		drop = slices.DeleteFunc(reg.checkIDsOf(keyOf(svc.ID)), func(id string) bool { return stay[keyOf(id)] || isMaintenance(keyOf(id)) })
+		droppedChecks = slices.DeleteFunc(reg.checkIDsOf(keyOf(svc.ID)), func(id string) bool {
+			return keptChecks[keyOf(id)] || isMaintenance(keyOf(id))
+		})
 	}
 	oldService, oldChecks := reg.replacedIDsInOtherCase(svc, entries)
 	// Files of checks are about to be removed. Keep reports to TTL checks from writing them again.
-	if len(drop)+len(oldChecks) > 0 {
+	if len(droppedChecks)+len(oldChecks) > 0 {
 		reg.reporting.Lock()
 		defer reg.reporting.Unlock()
 	}
 	if reg.files != nil {
-		if err := reg.files.register(svc, defs, oldService, append(oldChecks, drop...)); err != nil {
+		if err := reg.files.register(svc, defs, oldService, append(oldChecks, droppedChecks...)); err != nil {
 			return err
 		}
 	}
@@ -160,7 +165,7 @@ func (reg *Registry) register(svc *Service, defs []*checks.Definition, replaceCh
 	// This comes before applyLocked requests a push, so that the round of sync that sends the registration also wakes its
 	// waiting readers.
 	reg.settling.add()
-	reg.applyLocked(svc, entries, drop)
+	reg.applyLocked(svc, entries, droppedChecks)
 	return nil
 }
 
@@ -207,11 +212,11 @@ func (reg *Registry) checkIDsOf(service key) []string {
 	return out
 }
 
-// applyLocked changes the registry: it adds or replaces a service and checks, and removes the checks in drop. svc may be nil.
+// applyLocked changes the registry: it adds or replaces a service and checks, and removes droppedChecks. svc may be nil.
 // A check with an unchanged definition keeps running. A changed check keeps its status, unless the new definition has one; an
 // alias check keeps it even then.
-func (reg *Registry) applyLocked(svc *Service, entries []*check, drop []string) {
-	for _, id := range drop {
+func (reg *Registry) applyLocked(svc *Service, entries []*check, droppedChecks []string) {
+	for _, id := range droppedChecks {
 		reg.dropCheckLocked(id)
 	}
 	if svc != nil {
@@ -239,7 +244,7 @@ func (reg *Registry) applyLocked(svc *Service, entries []*check, drop []string) 
 				e.hc.Output = "" // safe in place, because e is not shared yet
 			}
 		}
-		if e.undecided && reg.resumed { // it replaces a withheld check
+		if e.undecided && reg.resumed { // the old check was still waiting for its first result: see restart.go
 			reg.withholdLocked(e)
 		} else {
 			reg.putCheckLocked(e)
@@ -257,7 +262,7 @@ func (reg *Registry) putServiceLocked(svc *Service) {
 		e = &service{}
 		reg.services[k] = e
 		delete(reg.removedServices, k)
-		reg.changedLocked(anyUnregistered)
+		reg.notifyChangedLocked(anyUnregistered)
 	} else {
 		reg.logReplaced("service", e.id, svc.ID)
 		if e.ns.EnableTagOverride && ns.EnableTagOverride && slices.Equal(e.svc.Tags, svc.Tags) {
@@ -268,7 +273,7 @@ func (reg *Registry) putServiceLocked(svc *Service) {
 	// An unchanged service that is still unsent gets a new entry too. That ends its backoff, because the registration may have
 	// a new token.
 	if e.ns == nil || reg.unsentServices[e] || !sameService(e.ns, ns) {
-		reg.unsentServices.put(e, true)
+		reg.unsentServices.add(e)
 		reg.setServiceLocked(e, ns)
 	}
 }
@@ -280,7 +285,7 @@ func (reg *Registry) setServiceLocked(e *service, ns *wire.NodeService) {
 	for _, c := range reg.checksOf[k] {
 		reg.copyServiceFieldsLocked(c)
 	}
-	reg.changedLocked(k)
+	reg.notifyChangedLocked(k)
 }
 
 // putCheckLocked adds or replaces a check, and starts it.
@@ -292,10 +297,10 @@ func (reg *Registry) putCheckLocked(e *check) {
 		reg.checksOf[e.service] = map[key]*check{}
 	}
 	reg.checks[e.key], reg.checksOf[e.service][e.key] = e, e
-	reg.unsentChecks.put(e, true)
+	reg.unsentChecks.add(e)
 	delete(reg.removedChecks, e.key)
 	reg.copyServiceFieldsLocked(e)
-	reg.changedLocked(e.service)
+	reg.notifyChangedLocked(e.service)
 	e.startLocked()
 }
 
@@ -307,8 +312,8 @@ func (reg *Registry) forgetCheckLocked(e *check) {
 	if len(reg.checksOf[e.service]) == 0 {
 		delete(reg.checksOf, e.service)
 	}
-	reg.unsentChecks.put(e, false)
-	reg.changedLocked(e.service)
+	reg.unsentChecks.remove(e)
+	reg.notifyChangedLocked(e.service)
 }
 
 // copyServiceFieldsLocked copies the ID, the name and the tags of a service to its check e.
@@ -323,7 +328,7 @@ func (reg *Registry) copyServiceFieldsLocked(e *check) {
 	hc := *e.hc
 	hc.ServiceID, hc.ServiceName, hc.ServiceTags = svc.id, svc.ns.Service, svc.ns.Tags
 	e.hc = &hc
-	reg.unsentChecks.put(e, true)
+	reg.unsentChecks.add(e)
 }
 
 // DeregisterService removes a service with its checks. If there is none with this ID, the
@@ -342,24 +347,24 @@ func (reg *Registry) deregister(id string) error {
 			ErrUnknownService}
 	}
 	id, k := svc.id, keyOf(id)
-	drop := reg.checkIDsOf(k)
+	droppedChecks := reg.checkIDsOf(k)
 	reg.reporting.Lock()
 	defer reg.reporting.Unlock()
 	if reg.files != nil {
-		if err := reg.files.removeService(id, drop); err != nil {
+		if err := reg.files.removeService(id, droppedChecks); err != nil {
 			return err
 		}
 	}
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
-	for _, check := range drop {
+	for _, check := range droppedChecks {
 		reg.dropCheckLocked(check)
 	}
 	reg.removedServices[k] = removal{id: id, token: svc.svc.Token}
 	delete(reg.services, k)
 	delete(reg.deadTokens, keyOf("service "+id))
-	reg.unsentServices.put(svc, false)
-	reg.changedLocked(k)
+	reg.unsentServices.remove(svc)
+	reg.notifyChangedLocked(k)
 	reg.settling.add()
 	reg.requestPush()
 	return nil

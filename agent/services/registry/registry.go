@@ -139,19 +139,28 @@ type Registry struct {
 // set is a set that is briefly large, and small most of the time.
 type set[T comparable] map[T]bool
 
-// put adds or removes v. It drops the map when it becomes empty, because iterating over a map costs as much as its peak
+func (s *set[T]) add(v T) {
+	if *s == nil {
+		*s = set[T]{}
+	}
+	(*s)[v] = true
+}
+
+// remove removes v. It drops the map when it becomes empty, because iterating over a map costs as much as its peak
 // size.
-func (s *set[T]) put(v T, in bool) {
-	if in {
-		if *s == nil {
-			*s = set[T]{}
-		}
-		(*s)[v] = true
+func (s *set[T]) remove(v T) {
+	delete(*s, v)
+	if len(*s) == 0 {
+		*s = nil
+	}
+}
+
+// put adds or removes v.
+func (s *set[T]) put(v T, isMember bool) {
+	if isMember {
+		s.add(v)
 	} else {
-		delete(*s, v)
-		if len(*s) == 0 {
-			*s = nil
-		}
+		s.remove(v)
 	}
 }
 
@@ -313,9 +322,9 @@ func (reg *Registry) Changed(serviceID string) <-chan struct{} {
 	return reg.waiting[k]
 }
 
-// changedLocked wakes the callers of Changed for a service. A change of a node-level check, whose key is "", wakes all
+// notifyChangedLocked wakes the callers of Changed for a service. A change of a node-level check, whose key is "", wakes all
 // callers.
-func (reg *Registry) changedLocked(service key) {
+func (reg *Registry) notifyChangedLocked(service key) {
 	if service == "" {
 		for _, changed := range reg.waiting {
 			close(changed)

@@ -35,11 +35,12 @@ func (reg *Registry) Prepare(services []*Service, defs []*checks.Definition) (*R
 	for _, k := range slices.Sorted(maps.Keys(next.checks)) {
 		d := next.checks[k]
 		e, ok := reg.serviceEntry(d.ServiceID)
-		_, runs := reg.Check(d.ID)
+		_, isRegistered := reg.Check(d.ID)
 		// The agent already runs without this check, so the check does not make the reload fail.
-		skippedEarlier := reg.fromFiles.checks[k] != nil && !runs
+		skippedEarlier := reg.fromFiles.checks[k] != nil && !isRegistered
 		serviceFromAPI := ok && e.svc.Source != checks.SourceLocal
-		if d.ServiceID != "" && next.services[keyOf(d.ServiceID)] == nil && !serviceFromAPI && !skippedEarlier {
+		lacksService := d.ServiceID != "" && next.services[keyOf(d.ServiceID)] == nil && !serviceFromAPI
+		if lacksService && !skippedEarlier {
 			return nil, noService(d)
 		}
 	}
@@ -81,7 +82,7 @@ func (reg *Registry) replace(next definitions) error {
 	for _, id := range reg.checkIDs(func(e *check) bool { return e.def.Source == checks.SourceLocal && next.checks[e.key] == nil }) {
 		errs = append(errs, reg.deregisterCheck(id))
 	}
-	reg.logLeftOut(errors.Join(append(errs, reg.registerFiles(next))...))
+	reg.logLeftOut(errors.Join(append(errs, reg.registerConfigured(next))...))
 	return nil
 }
 
@@ -99,57 +100,57 @@ func (reg *Registry) define(services []*Service, defs []*checks.Definition) (def
 	for _, svc := range services {
 		c := *svc
 		c.Source = checks.SourceLocal
-		ready, err := reg.checkService(&c)
+		prepared, err := reg.prepareService(&c)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("service %q: %w", svc.Service, err))
 			continue
 		}
-		if old := out.services[keyOf(ready.ID)]; old != nil {
-			reg.logReplaced("service", old.ID, ready.ID)
+		if old := out.services[keyOf(prepared.ID)]; old != nil {
+			reg.logReplaced("service", old.ID, prepared.ID)
 		}
-		out.services[keyOf(ready.ID)] = ready
-		for _, d := range ready.Checks {
+		out.services[keyOf(prepared.ID)] = prepared
+		for _, d := range prepared.Checks {
 			addCheck(d)
 		}
 	}
 	for _, d := range defs {
 		c := *d
 		c.Source = checks.SourceLocal
-		ready, err := checkDefinition(&c)
+		prepared, err := prepareCheck(&c)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("check %q: %w", d.Name, err))
 			continue
 		}
-		addCheck(ready)
+		addCheck(prepared)
 	}
 	return out, errors.Join(errs...)
 }
 
-// registerFiles registers services and checks from configuration files. The caller holds
+// registerConfigured registers services and checks from configuration files. The caller holds
 // reg.registering.
-func (reg *Registry) registerFiles(f definitions) error {
+func (reg *Registry) registerConfigured(f definitions) error {
 	reg.fromFiles = f
 	var errs []error
 	checksOf := map[key][]*checks.Definition{}
-	var others []*checks.Definition
+	var standaloneChecks []*checks.Definition
 	for _, k := range slices.Sorted(maps.Keys(f.checks)) {
 		d := f.checks[k]
 		if service := keyOf(d.ServiceID); f.services[service] != nil {
 			checksOf[service] = append(checksOf[service], d)
 		} else {
-			others = append(others, d)
+			standaloneChecks = append(standaloneChecks, d)
 		}
 	}
 	// Register each service together with its checks, so that it never looks healthy without them.
 	for _, k := range slices.Sorted(maps.Keys(f.services)) {
-		errs = append(errs, reg.register(f.services[k], checksOf[k], false))
+		errs = append(errs, reg.register(f.services[k], checksOf[k], keepOtherChecks))
 	}
-	for _, d := range others {
+	for _, d := range standaloneChecks {
 		if _, ok := reg.serviceEntry(d.ServiceID); d.ServiceID != "" && !ok {
 			errs = append(errs, noService(d))
 			continue
 		}
-		errs = append(errs, reg.register(nil, []*checks.Definition{d}, false))
+		errs = append(errs, reg.register(nil, []*checks.Definition{d}, keepOtherChecks))
 	}
 	return errors.Join(errs...)
 }

@@ -38,7 +38,7 @@ type lastResult struct {
 	Status, Output string
 
 	ttlLeft  time.Duration // of a TTL check
-	doubtful bool          // the result may be very old, so the check probes at once, and its first result counts
+	doubtful bool          // the result may be very old, so the check probes at once, and its first result sets the status
 }
 
 // storedStatuses is the content of the file that the agent writes when it stops.
@@ -62,9 +62,9 @@ func (reg *Registry) saveStatuses() {
 			saved.Checks[k] = lastResult{Status: e.hc.Status, Output: e.hc.Output}
 		}
 	}
-	none := len(reg.checks) == 0
+	hasNoChecks := len(reg.checks) == 0
 	reg.mu.Unlock()
-	if none {
+	if hasNoChecks {
 		return
 	}
 	b, err := json.Marshal(saved)
@@ -105,12 +105,12 @@ func (reg *Registry) resumeFromDisk() {
 		case e.unusable:
 		case e.def.Kind() == checks.KindTTL:
 			if report := reg.files.report(e.id); report != nil {
-				left := time.Until(time.Unix(report.Expires, 0))
+				remaining := time.Until(time.Unix(report.Expires, 0))
 				if saved != nil { // a short restart: the program may have tried to report while the agent was down
-					left += shortRestart
+					remaining += shortRestart
 				}
-				left = min(max(left, reportGrace), e.def.TTL)
-				reg.resumeLocked(e, lastResult{Status: report.Status, Output: report.Output, ttlLeft: left})
+				remaining = min(max(remaining, reportGrace), e.def.TTL)
+				reg.resumeLocked(e, lastResult{Status: report.Status, Output: report.Output, ttlLeft: remaining})
 			}
 		case e.runsByItself() && checks.ValidStatus(saved[k].Status):
 			reg.resumeLocked(e, saved[k])
@@ -120,24 +120,24 @@ func (reg *Registry) resumeFromDisk() {
 
 // resumeFromCatalogLocked gives the undecided checks their results from the catalog, if the node's serfHealth check is
 // passing. Only the first comparison has an effect, because a later comparison would read back what this agent has
-// sent. hidden means that ACLs may have filtered remote.
-func (reg *Registry) resumeFromCatalogLocked(remote []*wire.HealthCheck, hidden bool) {
+// sent. maybeFiltered means that ACLs may have removed entries from catalogChecks.
+func (reg *Registry) resumeFromCatalogLocked(catalogChecks []*wire.HealthCheck, maybeFiltered bool) {
 	if reg.resumed {
 		return
 	}
 	reg.resumed = true
-	var alive *wire.HealthCheck
-	for _, r := range remote {
+	var passingSerfHealth *wire.HealthCheck
+	for _, r := range catalogChecks {
 		if r.CheckID == wire.SerfHealth && r.Status == wire.HealthPassing && reg.nodeInCatalog {
-			alive = r
+			passingSerfHealth = r
 		}
 	}
-	for _, r := range remote {
-		if e := reg.checks[keyOf(r.CheckID)]; alive != nil && e != nil && e.undecided {
+	for _, r := range catalogChecks {
+		if e := reg.checks[keyOf(r.CheckID)]; passingSerfHealth != nil && e != nil && e.undecided {
 			// If serfHealth changed after the check did, the node has been down since the check's last change. The
 			// indexes do not tell whether that was a moment ago or months ago. serfHealth does not change if the servers
 			// are down too.
-			doubtful := reg.longDowntime || r.ModifyIndex < alive.ModifyIndex
+			doubtful := reg.longDowntime || r.ModifyIndex < passingSerfHealth.ModifyIndex
 			addsNothing := doubtful || r.Status == e.hc.Status
 			if e.earlyResults > 0 && addsNothing {
 				continue // the check keeps its own result
@@ -145,7 +145,7 @@ func (reg *Registry) resumeFromCatalogLocked(remote []*wire.HealthCheck, hidden 
 			reg.resumeLocked(e, lastResult{Status: r.Status, Output: r.Output, doubtful: doubtful})
 		}
 	}
-	if alive != nil && hidden {
+	if passingSerfHealth != nil && maybeFiltered {
 		reg.withholdUndecidedLocked()
 	} else {
 		reg.decideAllLocked()
@@ -208,8 +208,8 @@ func (reg *Registry) resumeLocked(e *check, last lastResult) {
 	reg.putCheckLocked(reg.newCheck(e.def, &last))
 }
 
-// countEarlyResultLocked decides a check once it has as many results as a change to status requires. Until then, the status
-// in the catalog takes precedence, so that a single result cannot bypass the thresholds of the check.
+// countEarlyResultLocked decides a check once it has as many results as its threshold for the given status requires. Until then,
+// the status in the catalog takes precedence, so that a single result cannot bypass the thresholds of the check.
 func (e *check) countEarlyResultLocked(status string) {
 	if !e.undecided {
 		return
@@ -218,7 +218,8 @@ func (e *check) countEarlyResultLocked(status string) {
 	if status == wire.HealthCritical {
 		required = e.def.FailuresBeforeCritical
 	}
-	if e.earlyResults++; e.earlyResults >= required || e.registry.resumed {
+	e.earlyResults++
+	if e.earlyResults >= required || e.registry.resumed {
 		e.decideLocked()
 	}
 }
@@ -227,7 +228,7 @@ func (e *check) countEarlyResultLocked(status string) {
 func (e *check) decideLocked() {
 	if e.undecided {
 		e.undecided = false
-		e.registry.changedLocked(e.service)
+		e.registry.notifyChangedLocked(e.service)
 		e.registry.requestPush()
 	}
 }

@@ -48,9 +48,9 @@ func (reg *Registry) StopChecks() {
 }
 
 // newCheck returns the entry of a check. The check runs after startLocked. A check that cannot run, or is not allowed
-// to, stays registered as critical, because its service would count as healthy without it. last is nil unless the check
+// to, stays registered as critical, because its service would count as healthy without it. savedResult is nil unless the check
 // resumes after a restart.
-func (reg *Registry) newCheck(d *checks.Definition, last *lastResult) *check {
+func (reg *Registry) newCheck(d *checks.Definition, savedResult *lastResult) *check {
 	e := &check{registry: reg, id: d.ID, key: keyOf(d.ID), service: keyOf(d.ServiceID), def: d}
 	hc := &wire.HealthCheck{
 		Node: reg.cfg.Node.Node, CheckID: d.ID, Name: d.Name, Status: cmp.Or(d.Status, wire.HealthCritical),
@@ -64,14 +64,14 @@ func (reg *Registry) newCheck(d *checks.Definition, last *lastResult) *check {
 		Unanswered: reg.cfg.Unanswered, AwaitsTarget: e.awaitsTarget,
 	}
 	// A check from a configuration file may read all other checks, because the operator has written it.
-	if may := reg.cfg.MayRead; may != nil && d.Source != checks.SourceLocal {
-		o.MayRead = func(other *wire.HealthCheck) bool { return may(reg.tokenOf(d.Token, d.Source), other) }
+	if mayRead := reg.cfg.MayRead; mayRead != nil && d.Source != checks.SourceLocal {
+		o.MayRead = func(other *wire.HealthCheck) bool { return mayRead(reg.tokenOf(d.Token, d.Source), other) }
 	}
-	if last != nil {
-		hc.Status, hc.Output, e.hadOutput = last.Status, last.Output, last.Output != ""
-		o.FirstTTL, o.ProbeAtOnce = last.ttlLeft, last.doubtful
-		if !last.doubtful {
-			o.LastStatus = last.Status
+	if savedResult != nil {
+		hc.Status, hc.Output, e.hadOutput = savedResult.Status, savedResult.Output, savedResult.Output != ""
+		o.FirstTTL, o.ProbeAtOnce = savedResult.ttlLeft, savedResult.doubtful
+		if !savedResult.doubtful {
+			o.LastStatus = savedResult.Status
 		}
 	}
 	// A maintenance check has nothing to run. It is critical for as long as it is registered.
@@ -173,20 +173,20 @@ func (e *check) update(status, output string) *wire.HealthCheck {
 		return e.hc
 	}
 	hc := *e.hc
-	before, isFirstOutput := hc.Status, !e.hadOutput && output != ""
+	oldStatus, isFirstOutput := hc.Status, !e.hadOutput && output != ""
 	e.hadOutput = e.hadOutput || isFirstOutput
 	hc.Status, hc.Output = status, output
 	e.hc = &hc
-	reg.changedLocked(e.service)
-	canWait := before == status && !isFirstOutput && !reg.unsentChecks[e]
+	reg.notifyChangedLocked(e.service)
+	canWait := oldStatus == status && !isFirstOutput && !reg.unsentChecks[e]
 	if canWait && reg.cfg.UpdateDelay > 0 {
 		e.sendOutputLaterLocked()
 		return e.hc
 	}
-	if before != status {
-		reg.log.Info("the status of a check changed", "check", e.def.ID, "status", status, "was", before)
+	if oldStatus != status {
+		reg.log.Info("the status of a check changed", "check", e.def.ID, "status", status, "was", oldStatus)
 	}
-	reg.unsentChecks.put(e, true)
+	reg.unsentChecks.add(e)
 	reg.requestPush()
 	return e.hc
 }
@@ -204,7 +204,7 @@ func (e *check) sendOutputLaterLocked() {
 		defer reg.mu.Unlock()
 		if reg.checks[e.key] == e && e.outputTimer != nil {
 			e.outputTimer = nil
-			reg.unsentChecks.put(e, true)
+			reg.unsentChecks.add(e)
 			reg.requestPush()
 		}
 	})
@@ -266,9 +266,9 @@ func (reg *Registry) overdue() map[string]string {
 	defer reg.mu.Unlock()
 	out := map[string]string{}
 	for _, e := range reg.checks {
-		after := e.def.DeregisterCriticalAfter
-		if after > 0 && e.def.ServiceID != "" && !e.criticalSince.IsZero() &&
-			time.Since(e.criticalSince) > max(after, checks.MinDeregister) {
+		criticalLimit := e.def.DeregisterCriticalAfter
+		if criticalLimit > 0 && e.def.ServiceID != "" && !e.criticalSince.IsZero() &&
+			time.Since(e.criticalSince) > max(criticalLimit, checks.MinDeregister) {
 			out[e.hc.ServiceID] = e.id
 		}
 	}
@@ -305,18 +305,18 @@ func (reg *Registry) NodeMaintenance(enable bool, reason, token string) error {
 }
 
 // maintenance registers or removes the check d. The caller holds reg.registering.
-func (reg *Registry) maintenance(d *checks.Definition, enable bool, what string) error {
+func (reg *Registry) maintenance(d *checks.Definition, enable bool, kind string) error {
 	if !enable {
 		if _, err := reg.checkEntry(d.ID); err != nil {
 			return nil // not in maintenance mode
 		}
-		reg.log.Info("left maintenance mode", "what", what, "service", d.ServiceID)
+		reg.log.Info("left maintenance mode", "what", kind, "service", d.ServiceID)
 		return reg.deregisterCheck(d.ID)
 	}
 	if d.Notes == "" {
-		d.Notes = "Maintenance mode is enabled for this " + what + ", but no reason was provided. This is a default message."
+		d.Notes = "Maintenance mode is enabled for this " + kind + ", but no reason was provided. This is a default message."
 	}
 	d.Status, d.Source = wire.HealthCritical, checks.SourceRemote
-	reg.log.Info("entered maintenance mode", "what", what, "service", d.ServiceID)
-	return reg.register(nil, []*checks.Definition{d}, false)
+	reg.log.Info("entered maintenance mode", "what", kind, "service", d.ServiceID)
+	return reg.register(nil, []*checks.Definition{d}, keepOtherChecks)
 }

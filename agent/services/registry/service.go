@@ -59,7 +59,7 @@ func ParseService(raw map[string]any) (*Service, error) { return parseService(ra
 // set: the warning weight is then 0 in a request, and 1 in a file.
 func ParseServiceRequest(raw map[string]any) (*Service, error) { return parseService(raw, 0) }
 
-func parseService(raw map[string]any, defaultWarning int) (*Service, error) {
+func parseService(raw map[string]any, defaultWarningWeight int) (*Service, error) {
 	var b body
 	if err := decode.Into(raw, &b); err != nil {
 		return nil, err
@@ -77,7 +77,7 @@ func parseService(raw map[string]any, defaultWarning int) (*Service, error) {
 	case w.Passing == nil:
 		s.Weights = &wire.Weights{Passing: 1, Warning: *cmp.Or(w.Warning, new(1))}
 	default:
-		s.Weights = &wire.Weights{Passing: *w.Passing, Warning: *cmp.Or(w.Warning, &defaultWarning)}
+		s.Weights = &wire.Weights{Passing: *w.Passing, Warning: *cmp.Or(w.Warning, &defaultWarningWeight)}
 	}
 	// Clients send an empty Check to mean no check. The order of the checks decides their default IDs.
 	if b.Check != nil && !reflect.ValueOf(*b.Check.Parsed()).IsZero() {

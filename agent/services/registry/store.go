@@ -57,14 +57,14 @@ func storedFrom(d *checks.Definition) storedCheck {
 	return storedCheck{&storedNames{d.ID, d.Name, d.Notes, d.ServiceID, d.Status}, d.Stored(), d.Token, d.Source}
 }
 
-// definition returns the check that was stored, with a Fault if it is not valid. k.Check must be set.
-func (k *storedCheck) definition() *checks.Definition {
-	d, err := checks.ParseStored(k.ChkType)
+// definition returns the check that was stored, with a Fault if it is not valid. stored.Check must be set.
+func (stored *storedCheck) definition() *checks.Definition {
+	d, err := checks.ParseStored(stored.ChkType)
 	if err != nil {
 		d = &checks.Definition{}
 	}
-	d.ID, d.Name, d.Notes, d.ServiceID = k.Check.CheckID, k.Check.Name, k.Check.Notes, k.Check.ServiceID
-	d.Token, d.Source = k.Token, checks.SourceRemote
+	d.ID, d.Name, d.Notes, d.ServiceID = stored.Check.CheckID, stored.Check.Name, stored.Check.Notes, stored.Check.ServiceID
+	d.Token, d.Source = stored.Token, checks.SourceRemote
 	if isMaintenance(keyOf(d.ID)) && d.Kind() == "" {
 		d.Status = wire.HealthCritical
 	} else if err := cmp.Or(err, d.Validate()); err != nil {
@@ -114,17 +114,17 @@ func openStore(dataDir string, log hclog.Logger) (*store, error) {
 // name, but remove only files with MD5 names. So in a directory that such a release has used, new files also get MD5
 // names, which keeps a rollback possible.
 func (f *store) path(dir, id string) string {
-	current := fileName(dir, id)
+	sha256Path := fileName(dir, id)
 	if !f.md5 {
-		return current
+		return sha256Path
 	}
 	var sum [md5.Size]byte
 	fips140.WithoutEnforcement(func() { sum = md5.Sum([]byte(id)) }) // only a file name; not used for security
-	old := filepath.Join(dir, hex.EncodeToString(sum[:]))
-	if !exists(old) && exists(current) {
-		return current
+	md5Path := filepath.Join(dir, hex.EncodeToString(sum[:]))
+	if !exists(md5Path) && exists(sha256Path) {
+		return sha256Path
 	}
-	return old
+	return md5Path
 }
 
 func exists(path string) bool {
@@ -132,10 +132,10 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// isCurrentFile reports whether path is the current file for an ID. If an old release of Consul has stored the same ID again
-// under its MD5 name, isCurrentFile removes the outdated file at path. It returns errOtherName if path is not a name for that
+// keepIfCurrent reports whether path is the current file for an ID. If an old release of Consul has stored the same ID again
+// under its MD5 name, keepIfCurrent removes the outdated file at path. It returns errOtherName if path is not a name for that
 // ID at all.
-func (f *store) isCurrentFile(path, id string) (bool, error) {
+func (f *store) keepIfCurrent(path, id string) (bool, error) {
 	switch dir := filepath.Dir(path); path {
 	case f.path(dir, id):
 		return true, nil
@@ -153,9 +153,9 @@ func fileName(dir, id string) string {
 }
 
 // register saves registrations from the API. If a service or a check comes from a configuration file, register instead removes
-// the saved registration with the same ID. It also removes the files of the service oldService (unless that is "") and of the
-// checks in drop. After an error it restores all files.
-func (f *store) register(svc *Service, defs []*checks.Definition, oldService string, drop []string) error {
+// the saved registration with the same ID. It also removes the files of the service oldService (unless that is "") and of
+// droppedChecks. After an error it restores all files.
+func (f *store) register(svc *Service, defs []*checks.Definition, oldService string, droppedChecks []string) error {
 	var undo []func()
 	fail := func(err error) error {
 		for _, fn := range undo {
@@ -215,7 +215,7 @@ func (f *store) register(svc *Service, defs []*checks.Definition, oldService str
 			return fail(err)
 		}
 	}
-	for _, id := range drop {
+	for _, id := range droppedChecks {
 		if err := errors.Join(put(f.path(f.checks, id), nil), put(f.path(f.reports, id), nil)); err != nil {
 			return fail(err)
 		}
@@ -226,55 +226,55 @@ func (f *store) register(svc *Service, defs []*checks.Definition, oldService str
 // Consul may have written a file, and may read it again after a rollback. So the functions below preserve the fields
 // that only Consul reads, and leave the file as it is if the registration has not changed.
 
-// mergeServiceFile returns the new content of a service's file: next, plus the fields of old that only Consul reads.
-func mergeServiceFile(old, next []byte) []byte {
-	var k storedService
-	if json.Unmarshal(old, &k) != nil {
-		return next
+// mergeServiceFile returns the new content of a service's file: newJSON, plus the fields of oldJSON that only Consul reads.
+func mergeServiceFile(oldJSON, newJSON []byte) []byte {
+	var stored storedService
+	if json.Unmarshal(oldJSON, &stored) != nil {
+		return newJSON
 	}
-	read, err := json.Marshal(k)
+	reencoded, err := json.Marshal(stored)
 	if err != nil {
-		return next
+		return newJSON
 	}
-	return addUnread(old, read, next)
+	return addUnknownFields(oldJSON, reencoded, newJSON)
 }
 
 // mergeCheckFile is like mergeServiceFile, for a check. The fields that only Consul reads are derived from the other fields,
 // so they are kept only if the check has not changed.
-func mergeCheckFile(old, next []byte) []byte {
-	var k storedCheck
-	if json.Unmarshal(old, &k) != nil || k.Check == nil {
-		return next
+func mergeCheckFile(oldJSON, newJSON []byte) []byte {
+	var stored storedCheck
+	if json.Unmarshal(oldJSON, &stored) != nil || stored.Check == nil {
+		return newJSON
 	}
-	if read, err := json.Marshal(storedFrom(k.definition())); err == nil && bytes.Equal(read, next) {
-		return old
+	if reencoded, err := json.Marshal(storedFrom(stored.definition())); err == nil && bytes.Equal(reencoded, newJSON) {
+		return oldJSON
 	}
-	return next
+	return newJSON
 }
 
-// addUnread adds to next the fields that old has and read lacks. read is old after decoding and encoding it again, so
-// it lacks the fields that this agent does not know.
-func addUnread(old, read, next json.RawMessage) json.RawMessage {
-	if bytes.Equal(read, next) {
-		return old
+// addUnknownFields adds to newJSON the fields of oldJSON that this agent does not know. It finds them by a comparison with
+// reencoded, which is oldJSON after this agent has decoded and encoded it again.
+func addUnknownFields(oldJSON, reencoded, newJSON json.RawMessage) json.RawMessage {
+	if bytes.Equal(reencoded, newJSON) {
+		return oldJSON
 	}
-	was, known, out := fieldsOf(old), fieldsOf(read), fieldsOf(next)
-	if was == nil || known == nil || out == nil {
-		return next
+	oldFields, known, out := fieldsOf(oldJSON), fieldsOf(reencoded), fieldsOf(newJSON)
+	if oldFields == nil || known == nil || out == nil {
+		return newJSON
 	}
-	for key, value := range was {
+	for key, value := range oldFields {
 		_, isKnown := known[key]
-		now, isSet := out[key]
+		newValue, isSet := out[key]
 		switch {
 		case isKnown && isSet:
-			out[key] = addUnread(value, known[key], now)
+			out[key] = addUnknownFields(value, known[key], newValue)
 		case !isKnown && !isSet:
 			out[key] = value
 		}
 	}
 	b, err := json.Marshal(out)
 	if err != nil {
-		return next
+		return newJSON
 	}
 	return b
 }
@@ -312,12 +312,12 @@ func remove(path string) error {
 	return nil
 }
 
-func (f *store) saveReport(k storedReport) error {
-	b, err := json.Marshal(k)
+func (f *store) saveReport(stored storedReport) error {
+	b, err := json.Marshal(stored)
 	if err != nil {
 		return err
 	}
-	return atomicfile.WriteUnsynced(f.path(f.reports, k.CheckID), b, 0o600)
+	return atomicfile.WriteUnsynced(f.path(f.reports, stored.CheckID), b, 0o600)
 }
 
 // report returns the last report to a TTL check, or nil if there is none or it expired more than shortRestart ago. A
@@ -329,15 +329,15 @@ func (f *store) report(id string) *storedReport {
 	if isEmpty || errors.Is(statErr, fs.ErrNotExist) {
 		return nil // an empty file is left if the machine crashes soon after a report
 	}
-	var k storedReport
-	if err := readFile(path, maxStoredSize, &k); err != nil || k.CheckID != id || !checks.ValidStatus(k.Status) {
-		f.damaged(path, err)
+	var stored storedReport
+	if err := readFile(path, maxStoredSize, &stored); err != nil || stored.CheckID != id || !checks.ValidStatus(stored.Status) {
+		f.logDamaged(path, err)
 		return nil
 	}
-	if k.Status != wire.HealthCritical && time.Since(time.Unix(k.Expires, 0)) > shortRestart {
+	if stored.Status != wire.HealthCritical && time.Since(time.Unix(stored.Expires, 0)) > shortRestart {
 		return nil
 	}
-	return &k
+	return &stored
 }
 
 // readEachFile reads all files of a directory, the newest one last, and calls fn with their contents. Files that cannot be
@@ -366,13 +366,13 @@ func readEachFile[T any](f *store, dir string, fn func(path string, v *T) error)
 			err = fn(path, v)
 		}
 		if err != nil {
-			f.damaged(path, err)
+			f.logDamaged(path, err)
 		}
 	}
 }
 
-// damaged logs that a file is ignored. A nil err means that the file could be read, but its content does not fit its name.
-func (f *store) damaged(path string, err error) {
+// logDamaged logs that a file is ignored. A nil err means that the file could be read, but its content does not fit its name.
+func (f *store) logDamaged(path string, err error) {
 	if err == nil {
 		err = errOtherName
 	}
@@ -417,7 +417,7 @@ func (reg *Registry) restore(services []*Service, defs []*checks.Definition) {
 	if reg.files != nil {
 		readEachFile(reg.files, reg.files.services, reg.restoreService)
 	}
-	reg.logLeftOut(errors.Join(err, reg.registerFiles(defined)))
+	reg.logLeftOut(errors.Join(err, reg.registerConfigured(defined)))
 	if reg.files != nil {
 		readEachFile(reg.files, reg.files.checks, reg.restoreCheck)
 	}
@@ -433,19 +433,19 @@ func (reg *Registry) restore(services []*Service, defs []*checks.Definition) {
 
 // restoreService registers a saved service, without writing its file again. If the service replaces one whose ID differs in
 // case, the file of that one is removed.
-func (reg *Registry) restoreService(path string, k *storedService) error {
-	if k.Service == nil {
+func (reg *Registry) restoreService(path string, stored *storedService) error {
+	if stored.Service == nil {
 		return errOtherName
 	}
-	if ok, err := reg.files.isCurrentFile(path, k.Service.ID); !ok {
+	if ok, err := reg.files.keepIfCurrent(path, stored.Service.ID); !ok {
 		return err
 	}
-	svc := &Service{NodeService: *k.Service, Token: k.Token, Source: checks.SourceRemote}
+	svc := &Service{NodeService: *stored.Service, Token: stored.Token, Source: checks.SourceRemote}
 	if err := svc.Validate(); err != nil {
 		return err
 	}
 	if reg.HasService(svc.ID) { // already registered with an ID that differs in case
-		return reg.register(svc, nil, false)
+		return reg.register(svc, nil, keepOtherChecks)
 	}
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
@@ -455,14 +455,14 @@ func (reg *Registry) restoreService(path string, k *storedService) error {
 
 // restoreCheck registers a saved check. If a configuration file has a check with the same ID, restoreCheck removes the saved
 // check instead.
-func (reg *Registry) restoreCheck(path string, k *storedCheck) error {
-	if k.Check == nil || k.Check.CheckID == "" {
+func (reg *Registry) restoreCheck(path string, stored *storedCheck) error {
+	if stored.Check == nil || stored.Check.CheckID == "" {
 		return errOtherName
 	}
-	if ok, err := reg.files.isCurrentFile(path, k.Check.CheckID); !ok {
+	if ok, err := reg.files.keepIfCurrent(path, stored.Check.CheckID); !ok {
 		return err
 	}
-	d := k.definition()
+	d := stored.definition()
 	d.ID = checks.UsableID(d.ID)
 	if _, ok := reg.serviceEntry(d.ServiceID); d.ServiceID != "" && !ok {
 		return errors.New("its service is not registered")
@@ -472,7 +472,7 @@ func (reg *Registry) restoreCheck(path string, k *storedCheck) error {
 			reg.logReplaced("check", d.ID, old.id)
 			return reg.files.removeChecks([]string{d.ID})
 		}
-		return reg.register(nil, []*checks.Definition{d}, false)
+		return reg.register(nil, []*checks.Definition{d}, keepOtherChecks)
 	}
 	e := reg.newCheck(d, nil)
 	reg.mu.Lock()

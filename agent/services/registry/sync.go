@@ -26,71 +26,71 @@ const (
 // at once, and compares everything at an interval. While no server answers, changes wait
 // for the next comparison.
 func (reg *Registry) sync(ctx context.Context) {
-	next, retry := newSchedule(reg.cfg.Nodes), time.NewTimer(0) // retry fires when a refused item is due again
+	plan, retry := newSchedule(reg.cfg.Nodes), time.NewTimer(0) // retry fires when a refused item is due again
 	retry.Stop()
 	var (
-		refused  map[string]refusal
-		compared bool   // everything was compared since the servers last became reachable
-		logged   string // level and error of the last log line about unreachable servers
-		failing  loglimit.Streak
+		refused     map[string]refusal
+		compared    bool   // everything was compared since the servers last became reachable
+		lastLogLine string // level and error of the last log line about unreachable servers
+		failing     loglimit.Streak
 	)
 	// Each round waits for an event, compares if that is due, and then sends the changes. The first round does not wait, and
 	// always compares.
-	for compare := true; ; compare = false {
-		if !compare {
+	for mustCompare := true; ; mustCompare = false {
+		if !mustCompare {
 			select {
 			case <-ctx.Done():
 				return
 			case <-reg.compareRequested:
-				next.requestedHere()
+				plan.requestedHere()
 				continue
 			case <-reg.clusterCompareRequested:
-				next.requestedEverywhere()
+				plan.requestedEverywhere()
 				continue
 			case <-reg.pushRequested:
-				next.changed()
+				plan.changed()
 				// Normally a change is sent without a comparison. But after an outage, a requested comparison means that the
 				// servers are probably back. Run it now, so that the change need not wait.
-				compare = next.requested && !compared
+				mustCompare = plan.requested && !compared
 			case <-retry.C:
-			case <-next.timer.C:
-				compare = true
+			case <-plan.timer.C:
+				mustCompare = true
 			}
 		}
-		next.requested = next.requested && !compare // this comparison fulfills the request
+		plan.requested = plan.requested && !mustCompare // this comparison fulfills the request
 		var err error
 		reg.sending <- struct{}{} // makes Leave wait for this round
-		left := reg.left.Load()
-		if compare && !left {
+		hasLeft := reg.left.Load()
+		if mustCompare && !hasLeft {
 			if err = reg.compare(ctx); err == nil {
 				compared = true
-				next.compared()
+				plan.compared()
 			}
 		}
-		settled := reg.settling.begin()
-		if err == nil && compared && !left {
+		wakeReaders := reg.settling.begin()
+		if err == nil && compared && !hasLeft {
 			refused, err = reg.push(ctx, refused)
-			next.unsent = err != nil
+			plan.unsent = err != nil
 		}
-		settled()
+		wakeReaders()
 		<-reg.sending
 		switch {
 		case ctx.Err() != nil:
 			return
 		case err != nil:
 			compared = false
-			next.failed()
+			plan.failed()
 			level := failing.Failed()
-			if line := level.String() + err.Error(); line != logged {
-				logged = line
+			if line := level.String() + err.Error(); line != lastLogLine {
+				lastLogLine = line
 				reg.log.Log(level, "could not register services and checks with the servers, will retry", "error", err)
 			}
 		case compared:
-			if logged != "" {
+			if lastLogLine != "" {
 				reg.log.Info("registering with the servers works again")
 			}
-			logged = ""
-			next.succeeded()
+			lastLogLine = ""
+			plan.succeeded()
 			failing.End()
 			if len(refused) > 0 {
 				// Wait at least syncFirst, because each round visits all refused items.
@@ -121,7 +121,7 @@ func (reg *Registry) call(ctx context.Context, method string, args, reply any) e
 // compare finds the differences between this agent and the catalog, and marks them to be
 // sent by push.
 func (reg *Registry) compare(ctx context.Context) error {
-	node, services, hidden, err := reg.remoteServices(ctx)
+	node, services, maybeFiltered, err := reg.remoteServices(ctx)
 	if err != nil {
 		return err
 	}
@@ -134,9 +134,9 @@ func (reg *Registry) compare(ctx context.Context) error {
 	reg.nodeInCatalog = node != nil && wire.SameName(node.ID, reg.node.ID)
 	reg.nodeInSync = reg.nodeInCatalog && sameNode(node, reg.node)
 	reg.nodeTaken = node != nil && node.ID != "" && !reg.nodeInCatalog
-	hidden = hidden || node == nil // a missing node looks the same as a node that ACLs hide
-	reg.compareServicesLocked(services, hidden)
-	reg.compareChecksLocked(reply.HealthChecks, hidden || reply.ResultsFilteredByACLs)
+	maybeFiltered = maybeFiltered || node == nil // a missing node looks the same as a node that ACLs hide
+	reg.compareServicesLocked(services, maybeFiltered)
+	reg.compareChecksLocked(reply.HealthChecks, maybeFiltered || reply.ResultsFilteredByACLs)
 	return nil
 }
 
@@ -154,8 +154,8 @@ func (reg *Registry) readRequest() *wire.NodeSpecificRequest {
 }
 
 // remoteServices returns the node and its services as they are in the catalog. The node is nil if the servers do not
-// know it. hidden is true if ACLs filtered the result. With older servers it falls back to Catalog.NodeServices.
-func (reg *Registry) remoteServices(ctx context.Context) (node *wire.Node, services []*wire.NodeService, hidden bool, err error) {
+// know it. maybeFiltered is true if ACLs filtered the result. With older servers it falls back to Catalog.NodeServices.
+func (reg *Registry) remoteServices(ctx context.Context) (node *wire.Node, services []*wire.NodeService, maybeFiltered bool, err error) {
 	var list wire.IndexedNodeServiceList
 	err = reg.read(ctx, wire.MethodCatalogNodeServiceList, &list)
 	if err == nil {
@@ -177,10 +177,11 @@ func (reg *Registry) remoteServices(ctx context.Context) (node *wire.Node, servi
 // compareServicesLocked compares the local services with the services in the catalog. It marks those that must be sent, and
 // those that must be removed from the catalog. With EnableTagOverride, the tags in the catalog replace the local ones.
 //
-// hidden means that ACLs may have filtered remote. A pending removal is then kept even if remote lacks its service.
-func (reg *Registry) compareServicesLocked(remote []*wire.NodeService, hidden bool) {
+// maybeFiltered means that ACLs may have removed entries from catalogServices. A pending removal is then kept even if that list
+// lacks its service.
+func (reg *Registry) compareServicesLocked(catalogServices []*wire.NodeService, maybeFiltered bool) {
 	inCatalog := map[key]bool{}
-	for _, r := range remote {
+	for _, r := range catalogServices {
 		k := keyOf(r.ID)
 		inCatalog[k] = true
 		e := reg.services[k]
@@ -198,22 +199,23 @@ func (reg *Registry) compareServicesLocked(remote []*wire.NodeService, hidden bo
 		reg.unsentServices.put(e, !sameService(e.ns, r))
 	}
 	for k, e := range reg.services {
-		if e.inCatalog = inCatalog[k]; !e.inCatalog {
-			reg.unsentServices.put(e, true)
+		e.inCatalog = inCatalog[k]
+		if !e.inCatalog {
+			reg.unsentServices.add(e)
 		}
 	}
 	for k := range reg.removedServices {
-		if !inCatalog[k] && !hidden {
+		if !inCatalog[k] && !maybeFiltered {
 			delete(reg.removedServices, k)
 		}
 	}
 }
 
 // compareChecksLocked is like compareServicesLocked, for checks. It leaves the checks alone that the servers maintain.
-func (reg *Registry) compareChecksLocked(remote []*wire.HealthCheck, hidden bool) {
-	reg.resumeFromCatalogLocked(remote, hidden)
+func (reg *Registry) compareChecksLocked(catalogChecks []*wire.HealthCheck, maybeFiltered bool) {
+	reg.resumeFromCatalogLocked(catalogChecks, maybeFiltered)
 	inCatalog := map[key]bool{}
-	for _, r := range remote {
+	for _, r := range catalogChecks {
 		k := keyOf(r.CheckID)
 		inCatalog[k] = true
 		e := reg.checks[k]
@@ -230,11 +232,11 @@ func (reg *Registry) compareChecksLocked(remote []*wire.HealthCheck, hidden bool
 	}
 	for k, e := range reg.checks {
 		if !inCatalog[k] {
-			reg.unsentChecks.put(e, true)
+			reg.unsentChecks.add(e)
 		}
 	}
 	for k := range reg.removedChecks {
-		if !inCatalog[k] && !hidden {
+		if !inCatalog[k] && !maybeFiltered {
 			delete(reg.removedChecks, k)
 		}
 	}

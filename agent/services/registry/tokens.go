@@ -31,10 +31,10 @@ func (noTokens) ForNode() string                         { return "" }
 func (noTokens) ForService(bool) string                  { return "" }
 func (noTokens) Accessor(context.Context, string) string { return "" }
 
-// tokenOf returns the token with which a service or a check is registered. given is the token in its definition.
-func (reg *Registry) tokenOf(given, source string) string {
-	if given != "" {
-		return given
+// tokenOf returns the token with which a service or a check is registered. ownToken is the token in its definition.
+func (reg *Registry) tokenOf(ownToken, source string) string {
+	if ownToken != "" {
+		return ownToken
 	}
 	return reg.cfg.Tokens.ForService(source == checks.SourceLocal)
 }
@@ -49,8 +49,8 @@ type blockedError struct {
 
 func (e *blockedError) Unwrap() error { return e.error }
 
-// blocked wraps an ACL refusal in a blockedError and counts it. It returns other errors unchanged.
-func (reg *Registry) blocked(ctx context.Context, err error, text, key, id, token string) error {
+// wrapACLRefusal wraps an ACL refusal in a blockedError and counts it. It returns other errors unchanged.
+func (reg *Registry) wrapACLRefusal(ctx context.Context, err error, text, key, id, token string) error {
 	if !wire.RefusedByACLs(err) {
 		return err
 	}
@@ -63,17 +63,17 @@ func (reg *Registry) blocked(ctx context.Context, err error, text, key, id, toke
 // safe because the agent authorized the token when the service was registered.
 func (reg *Registry) withToken(item, token string, send func(token string) error) error {
 	err := send(token)
-	dead := token != "" && errors.Is(err, wire.ErrACLNotFound)
+	tokenIsUnknown := token != "" && errors.Is(err, wire.ErrACLNotFound)
 	reg.mu.Lock()
-	if dead {
+	if tokenIsUnknown {
 		reg.deadTokens[keyOf(item)] = item
 	} else if err == nil {
 		delete(reg.deadTokens, keyOf(item))
 	}
 	reg.mu.Unlock()
-	if agent := reg.cfg.Tokens.ForNode(); dead && agent != token && agent != "" {
-		if retried := send(agent); !wire.RefusedByACLs(retried) {
-			return retried
+	if agentToken := reg.cfg.Tokens.ForNode(); tokenIsUnknown && agentToken != token && agentToken != "" {
+		if retryErr := send(agentToken); !wire.RefusedByACLs(retryErr) {
+			return retryErr
 		}
 	}
 	return err
