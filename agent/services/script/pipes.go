@@ -1,7 +1,8 @@
 package script
 
-// This file has the pipes of a program. The jobs of the program inherit them, so they stay open after the program has ended.
-// Package exec would close its own pipes then: a job would lose its input, and die of SIGPIPE when it prints.
+// This file has the pipes of a program. The jobs of the program (the processes that it leaves running) inherit the pipes, so the
+// pipes stay open after the program has ended. Package exec would close its own pipes then: a job would lose its input, and die
+// of SIGPIPE when it prints.
 
 import (
 	"io"
@@ -10,7 +11,7 @@ import (
 	"time"
 )
 
-// lateOutputWait is how long output still counts after the program has ended. The program may print through a filter such as
+// lateOutputWait is how long output is still collected after the program has ended. The program may print through a filter such as
 // tee, which ends a moment later.
 const lateOutputWait = time.Second
 
@@ -84,12 +85,12 @@ func (p *outputPipe) keep(data []byte) bool {
 	return true
 }
 
-// collect waits up to wait for the end of the output, and returns the output. Later output is discarded. collect must
+// collect waits up to timeout for the end of the output, and returns the output. Later output is discarded. collect must
 // be called only once.
-func (p *outputPipe) collect(wait time.Duration) string {
+func (p *outputPipe) collect(timeout time.Duration) string {
 	select {
 	case <-p.done:
-	case <-time.After(wait):
+	case <-time.After(timeout):
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

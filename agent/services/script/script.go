@@ -18,7 +18,8 @@ import (
 	"time"
 )
 
-// killAgainAfter is when package exec kills a program that has survived the killing of its tree, because it has left the tree.
+// killAgainAfter is when package exec kills a program that has survived the killing of its process tree, because it has left the
+// tree.
 const killAgainAfter = time.Second
 
 // Command describes a program to run.
