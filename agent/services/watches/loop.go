@@ -30,34 +30,36 @@ func backoff(failures int) time.Duration {
 // Lictor does not use the loop of the client library (package watch). After each error, that loop runs a handler
 // again for unchanged data, and gives it old events a second time. That loop's backoff also overflows during a long outage.
 type Loop struct {
-	read      func(ctx context.Context, known Version) (any, Version, error) // see Query.Read
-	unordered bool                                                           // see Kind.unordered
+	read      func(ctx context.Context, knownVersion Version) (any, Version, error) // see Query.Read
+	unordered bool                                                                  // a lower index may belong to newer data, as with events
 	failed    func(err error, wait time.Duration)
 }
 
-// NewLoop returns a Loop that reads q with c. The Loop calls failed after each failed query, before it waits and tries again.
-func NewLoop(q Query, c *api.Client, failed func(err error, wait time.Duration)) *Loop {
+// NewLoop returns a Loop that reads q with c. The Loop calls onFailure after each failed query, before it waits and tries again.
+func NewLoop(q Query, c *api.Client, onFailure func(err error, wait time.Duration)) *Loop {
 	return &Loop{
-		read:      func(ctx context.Context, known Version) (any, Version, error) { return q.Read(ctx, c, known) },
+		read: func(ctx context.Context, knownVersion Version) (any, Version, error) {
+			return q.Read(ctx, c, knownVersion)
+		},
 		unordered: Kinds[q.Type].unordered,
-		failed:    failed,
+		failed:    onFailure,
 	}
 }
 
-// Run calls changed with the current data as a line of JSON, and again after each change. It returns nil when ctx ends, or the
-// error of changed.
-func (l *Loop) Run(ctx context.Context, changed func(version Version, data []byte) error) error {
-	var known Version
-	var reported []byte // the data of the last call of changed; nil before the first call
+// Run calls onChange with the current data as a line of JSON, and again after each change. It returns nil when ctx ends, or the
+// error of onChange.
+func (l *Loop) Run(ctx context.Context, onChange func(version Version, data []byte) error) error {
+	var knownVersion Version
+	var reported []byte // the data of the last call of onChange; nil before the first call
 	failures := 0
 	for ctx.Err() == nil {
-		data, version, err := l.read(ctx, known)
+		data, version, err := l.read(ctx, knownVersion)
 		if ctx.Err() != nil {
 			break
 		}
 		if err != nil {
 			if !l.unordered {
-				known = Version{} // the servers may come back with an older state
+				knownVersion = Version{} // the servers may come back with an older state
 			}
 			failures++
 			wait := backoff(failures)
@@ -68,13 +70,13 @@ func (l *Loop) Run(ctx context.Context, changed func(version Version, data []byt
 		failures = 0
 		// If the rights of the token change, the data may change while its version stays the same. So the data is compared, except for
 		// events: their query returns only the new ones.
-		if reported != nil && version == known && l.unordered {
+		if reported != nil && version == knownVersion && l.unordered {
 			continue
 		}
-		if version.Index < known.Index && !l.unordered {
-			known = Version{} // an old snapshot was restored: start again
+		if version.Index < knownVersion.Index && !l.unordered {
+			knownVersion = Version{} // an old snapshot was restored: start again
 		} else {
-			known = version
+			knownVersion = version
 		}
 		text, err := json.Marshal(data)
 		if err != nil {
@@ -84,7 +86,7 @@ func (l *Loop) Run(ctx context.Context, changed func(version Version, data []byt
 			continue
 		}
 		reported = text
-		if err := changed(version, append(slices.Clip(text), '\n')); err != nil {
+		if err := onChange(version, append(slices.Clip(text), '\n')); err != nil {
 			return err
 		}
 	}

@@ -60,10 +60,10 @@ var Kinds = map[string]Kind{
 	"agent_service": {read: readAgentService, Parameters: []string{"service_id"}, AgentOnly: true},
 }
 
-// Read returns the data and its version. It blocks while the data has the version known, but not beyond the server's time limit.
+// Read returns the data and its version. It blocks while the data still has knownVersion, but not beyond the server's time limit.
 // q.Type must be in Kinds.
-func (q Query) Read(ctx context.Context, c *api.Client, known Version) (any, Version, error) {
-	opts := &api.QueryOptions{AllowStale: q.Stale, Filter: q.Filter, WaitIndex: known.Index, WaitHash: known.Hash}
+func (q Query) Read(ctx context.Context, c *api.Client, knownVersion Version) (any, Version, error) {
+	opts := &api.QueryOptions{AllowStale: q.Stale, Filter: q.Filter, WaitIndex: knownVersion.Index, WaitHash: knownVersion.Hash}
 	return Kinds[q.Type].read(q, c, opts.WithContext(ctx))
 }
 

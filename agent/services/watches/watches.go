@@ -6,8 +6,9 @@
 // Set runs the watches of an agent. The command "watch" uses the same types of watches (Kinds, Query) and the same Loop.
 //
 // The data is untrusted, because other users write it to the cluster. So it is passed only as input, and never on the
-// command line. A handler has no time limit; the next change waits until the handler has ended. If a reload removes or
-// changes the watch, a running handler may finish. If the agent stops, the handler is killed.
+// command line. The next change waits until the handler has ended. A program has no time limit, and may finish if a reload
+// removes or changes its watch. An HTTP request has a timeout, and such a reload cancels it. If the agent stops, all handlers are
+// stopped.
 package watches
 
 import (
@@ -125,8 +126,8 @@ func (s *Set) updateLocked() {
 	}
 }
 
-// watch runs one watch until ctx ends. A handler that is still running is killed only when runCtx ends: it may be in the middle of
-// its work, or have asked for the reload itself.
+// watch runs one watch until ctx ends. An HTTP handler is canceled with ctx. A program that is still running is killed only when
+// runCtx ends: it may be in the middle of its work, or have asked for the reload itself.
 func (s *Set) watch(ctx, runCtx context.Context, def *Definition) {
 	handlerCtx := runCtx
 	if def.HTTP != nil {
