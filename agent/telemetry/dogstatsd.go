@@ -54,9 +54,9 @@ type dogstatsdConn struct {
 	log  metrics.SinkLogger
 	ctx  context.Context // cancels the DNS lookup of the address
 
-	mu    sync.Mutex // guards the fields below
-	conn  net.Conn   // nil after a failure
-	retry time.Time  // when to connect again
+	mu      sync.Mutex // guards the fields below
+	conn    net.Conn   // nil after a failure
+	retryAt time.Time  // when to connect again
 }
 
 // connect dials the server. The caller must hold c.mu, unless the client is not running yet.
@@ -72,7 +72,7 @@ func (c *dogstatsdConn) connect() (err error) {
 }
 
 func (c *dogstatsdConn) failed(err error) {
-	c.conn, c.retry = nil, time.Now().Add(dogstatsdRetry)
+	c.conn, c.retryAt = nil, time.Now().Add(dogstatsdRetry)
 	if c.ctx.Err() == nil {
 		c.log.Error("cannot send metrics", "error", err)
 	}
@@ -83,7 +83,7 @@ func (c *dogstatsdConn) Write(p []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.conn == nil {
-		if time.Now().Before(c.retry) || c.connect() != nil {
+		if time.Now().Before(c.retryAt) || c.connect() != nil {
 			return 0, net.ErrClosed
 		}
 	}
@@ -127,7 +127,8 @@ func send[V any](d *Dogstatsd, method func(*statsd.Client, string, V, []string, 
 			tags[i] += ":" + dogstatsdWord(l.Value)
 		}
 	}
-	_ = method(client, dogstatsdWord(strings.Join(key, ".")), v, tags, 1)
+	const sampleRate = 1
+	_ = method(client, dogstatsdWord(strings.Join(key, ".")), v, tags, sampleRate)
 }
 
 // The methods below implement metrics.MetricSink. DogStatsD has nothing for EmitKey.

@@ -60,8 +60,8 @@ func Encryption(r *wire.EncryptionReport) {
 	set(boolGauge(verifies), "https", "verify_incoming")
 }
 
-func boolGauge(is bool) uint64 {
-	if is {
+func boolGauge(value bool) uint64 {
+	if value {
 		return 1
 	}
 	return 0

@@ -92,7 +92,7 @@ func TestWhatReceiversGet(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	name := "consul." + s.all.HostName + ".expiry.x,y"
+	name := "consul." + s.global.HostName + ".expiry.x,y"
 	for _, r := range []io.Reader{statsd, conn} {
 		receives(t, r, name+":0.000000|g", name+":-3.000000|g")
 	}

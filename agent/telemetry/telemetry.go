@@ -2,8 +2,7 @@
 // and to statsd, statsite and DogStatsD servers.
 //
 // The parts of the agent, and the libraries for gossip and Raft, report their metrics to package
-// go-metrics. The names are those that Consul documents, so that dashboards for it work. See
-// documented for the list.
+// go-metrics. The names are those that Consul documents, so that dashboards for it work. The list is in documented.go.
 package telemetry
 
 import (
@@ -36,8 +35,8 @@ type Sinks struct {
 	Memory    *metrics.InmemSink
 	Dogstatsd *Dogstatsd // nil without dogstatsd_addr
 
-	all  *metrics.Metrics
-	prom *prometheus.Registry // nil while prometheus_retention_time is 0
+	global *metrics.Metrics
+	prom   *prometheus.Registry // nil while prometheus_retention_time is 0
 }
 
 // Agent identifies the agent that the metrics belong to.
@@ -90,7 +89,7 @@ func Open(cfg config.Telemetry, agent Agent, log hclog.Logger) (*Sinks, error) {
 	mc.FilterDefault = cfg.FilterDefault
 	mc.AllowedPrefixes, mc.BlockedPrefixes = cfg.AllowedPrefixes, cfg.BlockedPrefixes
 	var err error
-	if t.all, err = metrics.NewGlobal(mc, out); err != nil {
+	if t.global, err = metrics.NewGlobal(mc, out); err != nil {
 		return nil, fmt.Errorf("telemetry: %w", err)
 	}
 	if err := forwardArmon(); err != nil {
@@ -103,16 +102,16 @@ func Open(cfg config.Telemetry, agent Agent, log hclog.Logger) (*Sinks, error) {
 	return t, nil
 }
 
-var build = []metrics.Label{{Name: "version", Value: version.Level}, {Name: "pre_release", Value: ""}}
+var versionLabels = []metrics.Label{{Name: "version", Value: version.Level}, {Name: "pre_release", Value: ""}}
 
 // Measure sets the gauges about the process. The caller calls it every GaugeInterval, and never twice
 // at the same time. The library could do it, but begins only after the first interval.
 func (t *Sinks) Measure() {
-	if t.all != metrics.Default() {
+	if t.global != metrics.Default() {
 		return // a test runs several agents in this process, and only the last one gets its metrics
 	}
-	t.all.SetGaugeWithLabels([]string{"version"}, 1, build)
-	t.all.EmitRuntimeStats()
+	t.global.SetGaugeWithLabels([]string{"version"}, 1, versionLabels)
+	t.global.EmitRuntimeStats()
 }
 
 // Gatherer returns the source of the metrics for Prometheus, or nil if Prometheus is off.
@@ -123,13 +122,13 @@ func (t *Sinks) Gatherer() prometheus.Gatherer {
 	return t.prom
 }
 
-// filter guards the prefix filter, which all agents of the process share.
-var filter sync.Mutex
+// filterMu guards the prefix filter, which all agents of the process share.
+var filterMu sync.Mutex
 
 // Reload applies the prefix filter, the only part of telemetry that can change while the agent
 // runs.
 func (t *Sinks) Reload(cfg config.Telemetry) {
-	filter.Lock()
-	defer filter.Unlock()
+	filterMu.Lock()
+	defer filterMu.Unlock()
 	metrics.UpdateFilter(cfg.AllowedPrefixes, cfg.BlockedPrefixes)
 }
