@@ -47,9 +47,9 @@ var Anonymous = Token{Accessor: wire.ACLAnonymousAccessor, Description: "Anonymo
 // Config configures a Log.
 type Config struct {
 	Sinks []Sink
-	// Identify returns the token that has this secret, or false if the token is unknown. If wait is true, it may block
+	// Identify returns the token that has this secret, or false if the token is unknown. If mayBlock is true, it may block
 	// briefly to ask the servers.
-	Identify func(ctx context.Context, secret string, wait bool) (Token, bool)
+	Identify func(ctx context.Context, secret string, mayBlock bool) (Token, bool)
 	// IsSecret reports whether a text is the secret of a token. It must not wait. It may be nil.
 	IsSecret func(text string) bool
 	// Changed is called when Begin starts to refuse requests, and when it admits them again. It must not block. It may
@@ -61,7 +61,7 @@ type Config struct {
 // Log is the audit log of an agent. It is safe for concurrent use.
 type Log struct {
 	sinks    []sink
-	identify func(ctx context.Context, secret string, wait bool) (Token, bool)
+	identify func(ctx context.Context, secret string, mayBlock bool) (Token, bool)
 	isSecret func(text string) bool
 	changed  func()
 	refusing atomic.Bool // Begin has refused the last request
@@ -123,7 +123,7 @@ type Request struct {
 	NamesObject bool   // if the request succeeds, Name is the name of an object and not a secret
 
 	Secret      string // of the token; never written
-	AgentToken  string // the slot of the agent's token that is used, if the caller sent none
+	AgentToken  string // which of the agent's own tokens is used, such as "default", if the caller sent none
 	User        string // who the caller is on this machine
 	Certificate string // the subject of the caller's verified certificate
 }
@@ -137,15 +137,15 @@ type Param struct{ Name, Value string }
 
 // Entry is a request that has begun. One goroutine at a time may use it. The methods of a nil Entry do nothing.
 type Entry struct {
-	kind     string
-	id       [idLength]byte // of the line that is written
-	request  []byte         // the JSON after Entry.auth, up to the closing brace of the object "request"
-	success  []byte         // replaces request if the request succeeds; nil if it is the same
-	objects  []object
-	writes   bool // the operation is not GET
-	rejected bool
-	admitted bool // Begin has returned no error
-	line     []byte
+	kind             string
+	id               [idLength]byte // of the line that is written
+	request          []byte         // the JSON after Entry.auth, up to the closing brace of the object "request"
+	requestOnSuccess []byte         // replaces request if the request succeeds; nil if it is the same
+	objects          []object
+	isWrite          bool // the operation is not GET
+	rejected         bool
+	admitted         bool // Begin has returned no error
+	line             []byte
 
 	// The fields below stay valid in the pool, so the next request with the same token can reuse them.
 	log        *Log
@@ -159,11 +159,11 @@ type Entry struct {
 
 var entries = sync.Pool{New: func() any { return new(Entry) }}
 
-// authLife is how long reads with the same token reuse one result of Config.Identify.
-const authLife = time.Second
+// identifyTTL is how long reads with the same token reuse one result of Config.Identify.
+const identifyTTL = time.Second
 
-func (e *Entry) identify(ctx context.Context, wait bool) {
-	token, known := e.log.identify(ctx, e.secret, wait)
+func (e *Entry) identify(ctx context.Context, mayBlock bool) {
+	token, known := e.log.identify(ctx, e.secret, mayBlock)
 	e.known, e.valid = known, known && token.Accessor != ""
 	if known {
 		e.auth = appendToken(e.auth[:0], token)
@@ -177,36 +177,38 @@ func (e *Entry) identify(ctx context.Context, wait bool) {
 func (l *Log) Begin(ctx context.Context, r *Request) (*Entry, error) {
 	e := entries.Get().(*Entry)
 	now := time.Now()
-	e.writes, e.rejected, e.admitted = r.Operation != "GET", false, false
+	e.isWrite, e.rejected, e.admitted = r.Operation != "GET", false, false
 	// A pooled entry may still describe the same token. A read reuses that, and a write always identifies its token again.
-	hasFreshToken := e.log == l && e.secret == r.Secret && e.known && now.Sub(e.identified) <= authLife
-	if e.writes || !hasFreshToken {
+	hasFreshToken := e.log == l && e.secret == r.Secret && e.known && now.Sub(e.identified) <= identifyTTL
+	if e.isWrite || !hasFreshToken {
 		e.log, e.secret, e.identified = l, r.Secret, now
-		e.identify(ctx, true)
+		const mayBlock = true
+		e.identify(ctx, mayBlock)
 		now = time.Now()
 	}
 	newID(&e.id)
 	e.kind, e.objects = r.Type, e.objects[:0]
 	name := clip(r.Name, MaxName)
 	redacted := wire.Redact(name)
-	e.request, e.success = e.appendRequest(e.request[:0], r, redacted), nil
+	e.request, e.requestOnSuccess = e.appendRequest(e.request[:0], r, redacted), nil
 	if r.NamesObject && redacted != name {
-		e.success = e.appendRequest(nil, r, e.objectName(name))
+		e.requestOnSuccess = e.appendRequest(nil, r, e.objectName(name))
 	}
 	e.line = append(e.appendEvent(e.line[:0], now), `},"stage":"OperationStart"}}`+"\n"...)
 
 	// Queue the line for all sinks first, so that they write it in parallel. Then wait for the enforced ones.
 	positions := make([]uint64, 0, 4)
 	for _, s := range l.sinks {
-		positions = append(positions, s.Add(e.line, false))
+		const evenIfFull = false
+		positions = append(positions, s.Add(e.line, evenIfFull))
 	}
 	for i, s := range l.sinks {
 		if !s.Enforced {
 			continue
 		}
 		if err := s.Await(ctx, positions[i]); err != nil {
-			if inFile := (*fs.PathError)(nil); errors.As(err, &inFile) { // hide the path: the caller may be unauthenticated
-				err = inFile.Err
+			if pathErr := (*fs.PathError)(nil); errors.As(err, &pathErr) { // hide the path: the caller may be unauthenticated
+				err = pathErr.Err
 			}
 			l.setRefusing(true)
 			return e, fmt.Errorf("the request was refused, because the agent cannot write its audit log (sink %q, delivery_guarantee is enforced): %w",
@@ -273,11 +275,11 @@ func (e *Entry) End(status int) {
 	// The request has succeeded, but Begin could not identify its token in time. Try again. Only a write waits for the
 	// servers, because the log must name the author of a change.
 	if !e.known && status < 400 {
-		e.identify(context.Background(), e.writes)
+		e.identify(context.Background(), e.isWrite)
 	}
 	succeeded := status == http.StatusOK && !e.rejected
-	if succeeded && e.success != nil {
-		e.request = e.success
+	if succeeded && e.requestOnSuccess != nil {
+		e.request = e.requestOnSuccess
 	}
 	e.id[0] = nextDigit(e.id[0]) // each line has its own ID
 	e.line = e.appendEnd(e.appendEvent(e.line[:0], time.Now()), status, succeeded)

@@ -112,20 +112,20 @@ func (e *Entry) hideOwnSecret(text string) string {
 // appendRequest appends the text for Entry.request: the last fields of the object "auth", and the object "request" without its
 // closing brace. It writes name in place of r.Name.
 func (e *Entry) appendRequest(b []byte, r *Request, name string) []byte {
-	public := func(text string) string { return redact(e.hideOwnSecret(text)) }
+	sanitize := func(text string) string { return redact(e.hideOwnSecret(text)) }
 	b = appendIfSet(b, `,"agent_token":`, r.AgentToken)
 	b = appendIfSet(b, `,"user":`, r.User)
 	b = appendIfSet(b, `,"certificate":`, r.Certificate)
 	b = append(append(b, `},"request":{"id":"`...), e.id[:]...)
-	b = appendText(b, `","operation":`, public(r.Operation), maxText)
+	b = appendText(b, `","operation":`, sanitize(r.Operation), maxText)
 	b = appendText(b, `,"endpoint":`, e.hideOwnSecret(r.Endpoint+name), MaxName)
 	b = appendText(b, `,"remote_addr":`, r.RemoteAddr, maxText)
-	b = appendText(b, `,"user_agent":`, public(r.UserAgent), maxText)
-	b = appendText(b, `,"host":`, public(r.Host), maxText)
+	b = appendText(b, `,"user_agent":`, sanitize(r.UserAgent), maxText)
+	b = appendText(b, `,"host":`, sanitize(r.Host), maxText)
 	b = e.appendHeaders(b, r.Header)
 	prefix := `,"query_params":{`
 	for _, p := range r.Params {
-		b = appendText(appendText(b, prefix, public(p.Name), maxText), ":", public(p.Value), maxText)
+		b = appendText(appendText(b, prefix, sanitize(p.Name), maxText), ":", sanitize(p.Value), maxText)
 		prefix = ","
 	}
 	if len(r.Params) > 0 {
@@ -160,14 +160,14 @@ func (e *Entry) appendObjects(b []byte, succeeded bool) []byte {
 	if len(e.objects) == 0 {
 		return b
 	}
-	public := wire.Redact
+	sanitize := wire.Redact
 	if succeeded {
-		public = e.objectName
+		sanitize = e.objectName
 	}
 	prefix := `,"objects":[{"kind":`
 	for _, o := range e.objects {
-		b = appendText(appendText(b, prefix, o.kind, maxText), `,"name":`, public(e.hideOwnSecret(o.name)), MaxName)
-		b = appendIfSet(b, `,"node":`, public(e.hideOwnSecret(o.node)))
+		b = appendText(appendText(b, prefix, o.kind, maxText), `,"name":`, sanitize(e.hideOwnSecret(o.name)), MaxName)
+		b = appendIfSet(b, `,"node":`, sanitize(e.hideOwnSecret(o.node)))
 		b = append(appendIfSet(b, `,"verb":`, redact(o.verb)), '}')
 		prefix = `,{"kind":`
 	}
@@ -175,14 +175,14 @@ func (e *Entry) appendObjects(b []byte, succeeded bool) []byte {
 }
 
 // appendEvent appends the part that the first and the last line of a request have in common.
-func (e *Entry) appendEvent(b []byte, at time.Time) []byte {
+func (e *Entry) appendEvent(b []byte, eventTime time.Time) []byte {
 	b = append(b, `{"created_at":"`...)
 	start := len(b)
-	b = e.clock.append(b, at)
-	now := b[start:]
+	b = e.clock.append(b, eventTime)
+	timestamp := b[start:]
 	b = append(append(b, `","event_type":"audit","payload":{"id":"`...), e.id[:]...)
 	b = append(append(b, `","version":"1","type":"`...), e.kind...)
-	b = append(append(b, `","timestamp":"`...), now...)
+	b = append(append(b, `","timestamp":"`...), timestamp...)
 	return append(append(append(b, `","auth":{`...), e.auth...), e.request...)
 }
 
