@@ -15,7 +15,7 @@ import (
 
 // FileOptions are the log_file settings.
 type FileOptions struct {
-	Path     string        // if it ends with a separator, a file in that folder, see nameIn; without extension, ".log" is added
+	Path     string        // a folder if it ends with a separator (see nameIn); a file name without an extension gets ".log"
 	Duration time.Duration // maximum age of a file before it is rotated; 0 means no limit
 	Bytes    int           // maximum size of a file before it is rotated; 0 means no limit
 	MaxFiles int           // number of rotated files to keep; 0 means all, -1 means none
@@ -108,7 +108,8 @@ func (l *file) ensureOpen() error {
 	if err != nil {
 		return err
 	}
-	if info, err = f.Stat(); err == nil && l.chmod && info.Mode().IsRegular() && info.Mode().Perm() != l.mode {
+	info, err = f.Stat()
+	if err == nil && l.chmod && info.Mode().IsRegular() && info.Mode().Perm() != l.mode {
 		err = f.Chmod(l.mode)
 	}
 	if err != nil {
@@ -124,13 +125,13 @@ func (l *file) ensureOpen() error {
 	return nil
 }
 
-// rotationDue reports whether the file must be rotated before next more bytes are written.
-func (l *file) rotationDue(next int) bool {
+// rotationDue reports whether the file must be rotated before a write of writeSize bytes.
+func (l *file) rotationDue(writeSize int) bool {
 	size := l.info.Size()
 	if size == 0 || !l.info.Mode().IsRegular() {
 		return false
 	}
-	tooLarge := l.opts.Bytes > 0 && size+int64(next) > int64(l.opts.Bytes)
+	tooLarge := l.opts.Bytes > 0 && size+int64(writeSize) > int64(l.opts.Bytes)
 	tooOld := l.opts.Duration > 0 && time.Since(l.opened) >= l.opts.Duration
 	return tooLarge || tooOld
 }

@@ -51,10 +51,10 @@ type Queue struct {
 
 // line is one write to the output: a single line, or a batch of lines if the queue joins them.
 type line struct {
-	level hclog.Level
-	text  []byte
-	open  bool              // a batch that takes more lines
-	room  *[batchBytes]byte // the pooled buffer that holds text; nil if text is not pooled
+	level  hclog.Level
+	text   []byte
+	open   bool              // a batch that takes more lines
+	buffer *[batchBytes]byte // the pooled buffer that holds text; nil if text is not pooled
 }
 
 var batches = sync.Pool{New: func() any { return new([batchBytes]byte) }}
@@ -78,13 +78,14 @@ func (q *Queue) Write(p []byte) (int, error) { return q.LevelWrite(hclog.Info, p
 
 // LevelWrite implements hclog.LevelWriter.
 func (q *Queue) LevelWrite(level hclog.Level, p []byte) (int, error) {
-	q.add(level, p, false)
+	const evenIfFull = false
+	q.add(level, p, evenIfFull)
 	return len(p), nil
 }
 
-// add queues one line. If always is true, it does so even if the queue is full. It returns the value that q.written
+// add queues one line. If evenIfFull is true, it does so even if the queue is full. It returns the value that q.written
 // will have once the line is written, or 0 if the line was dropped.
-func (q *Queue) add(level hclog.Level, p []byte, always bool) uint64 {
+func (q *Queue) add(level hclog.Level, p []byte, evenIfFull bool) uint64 {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	last := len(q.lines) - 1
@@ -92,7 +93,7 @@ func (q *Queue) add(level hclog.Level, p []byte, always bool) uint64 {
 	switch {
 	case q.closed:
 		return 0
-	case full && !always:
+	case full && !evenIfFull:
 		countDropped(q.name)
 		q.dropped++
 		if q.dropped == 1 {
@@ -103,8 +104,8 @@ func (q *Queue) add(level hclog.Level, p []byte, always bool) uint64 {
 	case last >= 0 && q.lines[last].open && len(q.lines[last].text)+len(p) <= q.batch: // the line fits into the last batch
 		q.lines[last].text = append(q.lines[last].text, p...)
 	case q.batch == batchBytes && len(p) < batchBytes: // start a batch in a pooled buffer
-		room := batches.Get().(*[batchBytes]byte)
-		q.lines = append(q.lines, line{text: append(room[:0], p...), open: true, room: room})
+		buffer := batches.Get().(*[batchBytes]byte)
+		q.lines = append(q.lines, line{text: append(buffer[:0], p...), open: true, buffer: buffer})
 	default:
 		q.lines = append(q.lines, line{level: level, text: bytes.Clone(p), open: q.batch > 0})
 	}
@@ -124,17 +125,17 @@ func (q *Queue) Hold() {
 	q.held = len(q.lines) == 0
 }
 
-// Release ends a Hold. The text in first is written before the lines that were held. Without a Hold, that text goes to the end
+// Release ends a Hold. The preamble is written before the lines that were held. Without a Hold, that text goes to the end
 // of the queue.
-func (q *Queue) Release(first string) {
+func (q *Queue) Release(preamble string) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	noDrainRuns, at := q.held || len(q.lines) == 0, len(q.lines)
+	noDrainRuns, position := q.held || len(q.lines) == 0, len(q.lines)
 	if q.held {
-		q.held, at = false, 0
+		q.held, position = false, 0
 	}
-	if first != "" && !q.closed {
-		q.lines, q.size = slices.Insert(q.lines, at, line{level: hclog.Info, text: []byte(first)}), q.size+len(first)
+	if preamble != "" && !q.closed {
+		q.lines, q.size = slices.Insert(q.lines, position, line{level: hclog.Info, text: []byte(preamble)}), q.size+len(preamble)
 	}
 	if noDrainRuns && len(q.lines) > 0 {
 		go q.drain()
@@ -186,7 +187,7 @@ func writeLevel(w io.Writer, level hclog.Level, p []byte) (int, error) {
 // dropped lines.
 func (q *Queue) account(n int, err error) {
 	q.mu.Lock()
-	log, failed, dropped := q.log, q.failure != nil, 0
+	log, wasFailing, dropped := q.log, q.failure != nil, 0
 	q.lines[0].text, q.size, q.failure = q.lines[0].text[n:], q.size-n, err
 	q.written += uint64(n)
 	if err == nil && q.size <= q.limit/2 {
@@ -194,11 +195,11 @@ func (q *Queue) account(n int, err error) {
 	}
 	q.mu.Unlock()
 	switch {
-	case err != nil && !failed:
+	case err != nil && !wasFailing:
 		log.Error("cannot write to an output of the log, and will try again", "error", err)
 	case dropped > 0:
 		log.Error(linesDropped, "lines", dropped)
-	case err == nil && failed:
+	case err == nil && wasFailing:
 		log.Info("an output of the log works again")
 	}
 }
@@ -209,8 +210,8 @@ func (q *Queue) advance(err error) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if err == nil {
-		if room := q.lines[0].room; room != nil {
-			batches.Put(room)
+		if buffer := q.lines[0].buffer; buffer != nil {
+			batches.Put(buffer)
 		}
 		q.lines[0] = line{}
 		q.lines, q.givenUp = q.lines[1:], false
@@ -228,10 +229,10 @@ func (q *Queue) Flush() {
 	q.Release("")
 	timeout := time.After(flushTimeout)
 	const firstWait, laterWait = false, true
-	for progress := q.awaited(firstWait); progress != nil; {
+	for progress := q.nextWriteForFlush(firstWait); progress != nil; {
 		select {
 		case <-progress:
-			progress = q.awaited(laterWait)
+			progress = q.nextWriteForFlush(laterWait)
 			continue
 		case <-time.After(flushStall):
 		case <-timeout:
@@ -243,12 +244,12 @@ func (q *Queue) Flush() {
 	}
 }
 
-// awaited returns a channel that is closed after the next write, or nil if there is no reason to
-// wait for one. tried says whether the caller has waited for a write already.
-func (q *Queue) awaited(tried bool) <-chan struct{} {
+// nextWriteForFlush returns a channel that is closed after the next write, or nil if there is no reason to
+// wait for one. hasWaited says whether the caller has waited for a write already.
+func (q *Queue) nextWriteForFlush(hasWaited bool) <-chan struct{} {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	failedAgain := q.failure != nil && tried
+	failedAgain := q.failure != nil && hasWaited
 	if len(q.lines) == 0 || q.givenUp || q.closed || failedAgain {
 		return nil
 	}

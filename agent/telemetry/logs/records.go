@@ -71,7 +71,8 @@ func OpenRecords(name string, o RecordOptions, log hclog.Logger) (*Records, erro
 	r.q.reportTo(log)
 	// A crash of the machine may have left a partial line. End it, so that the next record has a line of its own.
 	if r.file != nil && endsInMidLine(o.Path, r.file.info) {
-		r.Add([]byte("\n"), true)
+		const evenIfFull = true
+		r.Add([]byte("\n"), evenIfFull)
 	}
 	return r, nil
 }
@@ -142,15 +143,17 @@ func (w wholeLines) Write(p []byte) (int, error) {
 }
 
 // Add queues one line, and never blocks. It returns the position of the line for Await, or 0 if the line was dropped.
-// If always is true, the line is queued even if the queue is full.
-func (r *Records) Add(line []byte, always bool) uint64 { return r.q.add(hclog.Info, line, always) }
+// With evenIfFull, the line is queued beyond the size limit of the queue.
+func (r *Records) Add(line []byte, evenIfFull bool) uint64 {
+	return r.q.add(hclog.Info, line, evenIfFull)
+}
 
 // Await waits until the line at a position is written. After an error, the line stays in the queue.
 func (r *Records) Await(ctx context.Context, position uint64) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, awaitTimeout, errStuck)
 	defer cancel()
-	for tried := false; ; tried = true {
-		progress, err := r.reached(position, tried)
+	for hasWaited := false; ; hasWaited = true {
+		progress, err := r.checkWritten(position, hasWaited)
 		if progress == nil {
 			return err
 		}
@@ -175,10 +178,10 @@ func (r *Records) Failing() bool {
 	return q.failure != nil || q.dropped > 0 || q.written < r.overdue.Load()
 }
 
-// reached returns a nil channel and the result for Await, if the line at position is written or has failed. Otherwise it
-// returns a channel that is closed after the next write. tried says whether Await has already waited for a write: an older
-// failure does not count until the write has been tried again.
-func (r *Records) reached(position uint64, tried bool) (<-chan struct{}, error) {
+// checkWritten returns a nil channel and the result for Await, if the line at position is written or has failed. Otherwise it
+// returns a channel that is closed after the next write. hasWaited says whether Await has already waited for a write: an older
+// failure is ignored until the write has been tried again.
+func (r *Records) checkWritten(position uint64, hasWaited bool) (<-chan struct{}, error) {
 	q := r.q
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -188,7 +191,7 @@ func (r *Records) reached(position uint64, tried bool) (<-chan struct{}, error) 
 		return nil, cmp.Or(q.failure, errors.New("too many lines wait for the file"))
 	case q.written >= position:
 		return nil, nil
-	case q.failure != nil && tried:
+	case q.failure != nil && hasWaited:
 		return nil, q.failure
 	}
 	return q.nextWriteLocked(), nil
