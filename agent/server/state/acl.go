@@ -23,9 +23,9 @@ const ACLBootstrapScope = "acl-token-bootstrap"
 // findByName is like find, for the name of a policy or a role. The lookup ignores case, unless several stored names differ
 // only in case. Then the name must match exactly.
 func (t table[T]) findByName(tx *memdb.Txn, ws WatchSet, name string) (uint64, *T) {
-	all := collect(t.watchList(tx, ws, byFolded+"_prefix", fold(name)))
-	if len(all) == 1 {
-		return indexesOf(all[0]).ModifyIndex, all[0]
+	matches := collect(t.watchList(tx, ws, byFolded+"_prefix", fold(name)))
+	if len(matches) == 1 {
+		return indexesOf(matches[0]).ModifyIndex, matches[0]
 	}
 	return t.find(tx, nil, byName, name)
 }
@@ -46,8 +46,8 @@ func expiryKey(t *wire.ACLToken) []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(t.ExpirationTime.Unix())^1<<63)
 }
 
-// liveToken is like find, for a token. It returns nil if the token has expired.
-func liveToken(tx *memdb.Txn, ws WatchSet, index, arg string) (uint64, *wire.ACLToken) {
+// findUnexpiredToken is like find, for a token. It returns nil if the token has expired.
+func findUnexpiredToken(tx *memdb.Txn, ws WatchSet, index, arg string) (uint64, *wire.ACLToken) {
 	idx, t := tableTokens.find(tx, ws, index, arg)
 	if t != nil && t.Expired(time.Now()) {
 		return lastIndex(tx, nil, string(tableTokens)), nil
@@ -58,12 +58,12 @@ func liveToken(tx *memdb.Txn, ws WatchSet, index, arg string) (uint64, *wire.ACL
 // ACLTokenBySecret returns the token with a secret, or nil if there is none. It returns the same
 // pointer until the token changes.
 func (s *Store) ACLTokenBySecret(ws WatchSet, secret string) (uint64, *wire.ACLToken) {
-	return liveToken(s.read(ws), ws, bySecret, secret)
+	return findUnexpiredToken(s.read(ws), ws, bySecret, secret)
 }
 
 // ACLToken returns the token with an accessor ID, or nil if there is none.
 func (s *Store) ACLToken(ws WatchSet, accessor string) (uint64, *wire.ACLToken) {
-	return liveToken(s.read(ws), ws, byID, fold(accessor))
+	return findUnexpiredToken(s.read(ws), ws, byID, fold(accessor))
 }
 
 // ACLPolicy returns the policy with an ID, or nil if there is none. It returns the same pointer
@@ -129,9 +129,9 @@ func hasLink(links []wire.ACLLink, id string) bool {
 	return slices.ContainsFunc(links, func(l wire.ACLLink) bool { return fold(l.ID) == fold(id) })
 }
 
-// hasServiceIdentity reports whether one of the identities is that of a service.
-func hasServiceIdentity(i *wire.ACLIdentities, name string) bool {
-	return slices.ContainsFunc(i.ServiceIdentities, func(s *wire.ACLServiceIdentity) bool { return fold(s.ServiceName) == fold(name) })
+// hasServiceIdentity reports whether the identities include a service identity with this name.
+func hasServiceIdentity(identities *wire.ACLIdentities, name string) bool {
+	return slices.ContainsFunc(identities.ServiceIdentities, func(s *wire.ACLServiceIdentity) bool { return fold(s.ServiceName) == fold(name) })
 }
 
 // ACLPolicies returns all policies.
@@ -203,9 +203,9 @@ func (t table[T]) withNames(tx *memdb.Txn, links []wire.ACLLink, nameOf func(*T)
 // to reset the bootstrap.
 func (s *Store) ACLBootstrapIndex() uint64 { return lastIndex(s.read(nil), nil, ACLBootstrapScope) }
 
-// ACLExpiredTokens returns the accessor IDs of up to limit tokens that have expired. next is the expiration time of the first
+// ACLExpiredTokens returns the accessor IDs of up to limit tokens that have expired. nextExpiry is the expiration time of the first
 // token that is not returned, so it is in the past if the limit was reached. It is zero if no other token expires.
-func (s *Store) ACLExpiredTokens(ws WatchSet, now time.Time, limit int) (accessors []string, next time.Time) {
+func (s *Store) ACLExpiredTokens(ws WatchSet, now time.Time, limit int) (accessors []string, nextExpiry time.Time) {
 	for t := range tableTokens.watchList(s.read(ws), ws, byExpiry) {
 		if !t.Expired(now) || len(accessors) == limit {
 			return accessors, *t.ExpirationTime

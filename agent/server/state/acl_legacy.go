@@ -13,12 +13,13 @@ import (
 
 const provisionalPrefix = "00000000-0000-0000-0001-"
 
-// provisionalAccessor returns an accessor ID for the token with a secret that was made at an index.
-func provisionalAccessor(secret string, created uint64) string {
+// provisionalAccessor returns the provisional accessor ID of a legacy token, which is derived from the token's CreateIndex. The
+// anonymous token gets its fixed accessor ID.
+func provisionalAccessor(secret string, createIndex uint64) string {
 	if secret == wire.ACLAnonymousSecret {
 		return wire.ACLAnonymousAccessor
 	}
-	return fmt.Sprintf("%s%012x", provisionalPrefix, created)
+	return fmt.Sprintf("%s%012x", provisionalPrefix, createIndex)
 }
 
 // provisionalToken returns the token with a secret if its accessor ID is provisional, and otherwise nil.

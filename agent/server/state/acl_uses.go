@@ -19,15 +19,15 @@ type ACLTokenUse struct {
 	wire.RaftIndex `json:"-" codec:"-"`
 }
 
-// ACLTokenUses records that tokens were in use at a time. It skips tokens that do not exist. The first call starts the
+// ACLTokenUses records that tokens were in use at the time usedAt. It skips tokens that do not exist. The first call starts the
 // tracking, even if it names no token.
-func (w *Write) ACLTokenUses(at time.Time, accessors []string) {
+func (w *Write) ACLTokenUses(usedAt time.Time, accessors []string) {
 	if tableUses.get(w.Txn, byID, usesSince) == nil {
-		tableUses.insert(w, &ACLTokenUse{Time: at})
+		tableUses.insert(w, &ACLTokenUse{Time: usedAt})
 	}
 	for _, id := range accessors {
 		if t := tableTokens.get(w.Txn, byID, fold(id)); t != nil {
-			tableUses.insert(w, &ACLTokenUse{AccessorID: t.AccessorID, Time: at})
+			tableUses.insert(w, &ACLTokenUse{AccessorID: t.AccessorID, Time: usedAt})
 		}
 	}
 }

@@ -90,8 +90,8 @@ func (s *Store) ACLTokenSet(idx uint64, req *ACLTokenSetRequest) error {
 	return writeEach(s, req.Tokens, func(w *Write, t *wire.ACLToken) error { return w.putACLToken(idx, t, req.ACLTokenOptions) })
 }
 
-// putACLToken creates or replaces a token. With o.CAS, it skips a token whose ModifyIndex is out of date, and returns no error.
-func (w *Write) putACLToken(idx uint64, t *wire.ACLToken, o ACLTokenOptions) error {
+// putACLToken creates or replaces a token. With opts.CAS, it skips a token whose ModifyIndex is out of date, and returns no error.
+func (w *Write) putACLToken(idx uint64, t *wire.ACLToken, opts ACLTokenOptions) error {
 	if t == nil || t.AccessorID == "" || t.SecretID == "" {
 		return errors.New("a token needs an AccessorID and a SecretID")
 	}
@@ -101,36 +101,36 @@ func (w *Write) putACLToken(idx uint64, t *wire.ACLToken, o ACLTokenOptions) err
 		old = w.provisionalToken(t.SecretID)
 	}
 	switch {
-	case o.CAS && t.ModifyIndex != indexesOf(old).ModifyIndex:
+	case opts.CAS && t.ModifyIndex != indexesOf(old).ModifyIndex:
 		return nil
 	case old != nil && old.SecretID != t.SecretID:
 		return errors.New("Changing a token's SecretID is not permitted")
 	case old == nil && tableTokens.get(w.Txn, bySecret, t.SecretID) != nil:
 		return ErrSecretInUse
-	case o.FromReplication && t.Local:
+	case opts.FromReplication && t.Local:
 		return errors.New("a token that is for one datacenter cannot be copied to another")
-	case t.AuthMethod != "" && !o.FromReplication && tableMethods.get(w.Txn, byID, t.AuthMethod) == nil:
+	case t.AuthMethod != "" && !opts.FromReplication && tableMethods.get(w.Txn, byID, t.AuthMethod) == nil:
 		return fmt.Errorf("%w: auth method %.128q not found", wire.ErrACLNotFound, t.AuthMethod)
 	}
-	n := *t
-	n.ExpirationTTL, n.ACLIdentities = 0, withoutNil(t.ACLIdentities)
-	n.Policies, n.Roles = storedLinks(t.Policies), storedLinks(t.Roles)
-	existingPolicies, errPolicies := tablePolicies.checkLinks(w, "policy", n.Policies)
-	existingRoles, errRoles := tableRoles.checkLinks(w, "role", n.Roles)
-	if err := errors.Join(errPolicies, errRoles); err != nil && !o.AllowMissingLinks {
+	stored := *t
+	stored.ExpirationTTL, stored.ACLIdentities = 0, withoutNil(t.ACLIdentities)
+	stored.Policies, stored.Roles = storedLinks(t.Policies), storedLinks(t.Roles)
+	existingPolicies, errPolicies := tablePolicies.checkLinks(w, "policy", stored.Policies)
+	existingRoles, errRoles := tableRoles.checkLinks(w, "role", stored.Roles)
+	if err := errors.Join(errPolicies, errRoles); err != nil && !opts.AllowMissingLinks {
 		return err
 	}
-	grants := existingPolicies + existingRoles + len(n.ServiceIdentities) + len(n.NodeIdentities) + len(n.TemplatedPolicies)
-	if o.ProhibitUnprivileged && grants == 0 {
+	grants := existingPolicies + existingRoles + len(stored.ServiceIdentities) + len(stored.NodeIdentities) + len(stored.TemplatedPolicies)
+	if opts.ProhibitUnprivileged && grants == 0 {
 		return wire.ErrPermissionDenied
 	}
-	if len(n.Hash) == 0 {
-		n.Hash = acl.HashToken(&n)
+	if len(stored.Hash) == 0 {
+		stored.Hash = acl.HashToken(&stored)
 	}
-	if old != nil && fold(old.AccessorID) != fold(n.AccessorID) { // old is the legacy token, under its provisional accessor ID
+	if old != nil && fold(old.AccessorID) != fold(stored.AccessorID) { // old is the legacy token, under its provisional accessor ID
 		w.deleteACLToken(idx, old.AccessorID)
 	}
-	tableTokens.put(w, idx, old, &n)
+	tableTokens.put(w, idx, old, &stored)
 	return nil
 }
 
@@ -181,9 +181,12 @@ func (s *Store) ACLTokenDelete(idx uint64, req *ACLTokenDeleteRequest) error {
 	})
 }
 
+// deleteACLToken deletes a token and the record of its last use.
+//
+// A prepared query refers to its token by the accessor ID, but by the secret on a server that has restored a snapshot (see
+// withSecret). A later token could reuse only one of the two values, and the servers would then disagree about the query's token.
+// So deleteACLToken first makes the token's queries refer to the secret on all servers.
 func (w *Write) deleteACLToken(idx uint64, accessor string) {
-	// On a server that has restored a snapshot, the token's queries hold its secret. They must do so on all servers from here on,
-	// because a later token can have the same secret with another accessor ID, or the other way round.
 	for _, q := range collect(tableQueries.list(w.Txn, byToken, fold(accessor))) {
 		tableQueries.insert(w, withSecret(w.Txn, q))
 	}
@@ -198,7 +201,7 @@ func (s *Store) ACLPolicySet(idx uint64, req *ACLPolicySetRequest) error {
 			return errors.New("a policy needs an ID and a Name")
 		}
 		old := tablePolicies.get(w.Txn, byID, fold(p.ID))
-		if same := tablePolicies.get(w.Txn, byName, p.Name); same != nil && same != old {
+		if sameName := tablePolicies.get(w.Txn, byName, p.Name); sameName != nil && sameName != old {
 			return fmt.Errorf("Invalid Policy: A Policy with Name %.128q already exists", p.Name)
 		}
 		n := *p
@@ -228,7 +231,7 @@ func (s *Store) ACLRoleSet(idx uint64, req *ACLRoleSetRequest) error {
 			return errors.New("a role needs an ID and a Name")
 		}
 		old := tableRoles.get(w.Txn, byID, fold(r.ID))
-		if same := tableRoles.get(w.Txn, byName, r.Name); same != nil && same != old {
+		if sameName := tableRoles.get(w.Txn, byName, r.Name); sameName != nil && sameName != old {
 			return fmt.Errorf("Invalid Role: A Role with Name %.256q already exists", r.Name)
 		}
 		n := *r

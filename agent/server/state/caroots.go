@@ -24,33 +24,33 @@ func (s *Store) CARoots(ws WatchSet) (uint64, []*wire.CARoot) {
 	return idx, roots
 }
 
-// consulRoots returns the CA certificates that Consul has left.
+// consulRoots decodes Consul's objects of the kind KindCARoot.
 func consulRoots(objects iter.Seq[*ConsulObject]) []*wire.CARoot {
 	out := []*wire.CARoot{}
-	for k := range objects {
-		o, ok := k.Body.(map[string]any)
+	for obj := range objects {
+		body, ok := obj.Body.(map[string]any)
 		if !ok {
 			continue
 		}
-		text := func(field string) string { return Text(o, field) }
-		timeIn := func(field string) (t time.Time) {
-			if t.UnmarshalBinary([]byte(text(field))) != nil {
+		textField := func(field string) string { return Text(body, field) }
+		timeField := func(field string) (t time.Time) {
+			if t.UnmarshalBinary([]byte(textField(field))) != nil {
 				return time.Time{}
 			}
 			return t.UTC()
 		}
-		active, _ := o["Active"].(bool)
+		active, _ := body["Active"].(bool)
 		root := &wire.CARoot{
-			ID: k.Key, Name: text("Name"), SerialNumber: Number(o, "SerialNumber"), SigningKeyID: text("SigningKeyID"),
-			ExternalTrustDomain: text("ExternalTrustDomain"), NotBefore: timeIn("NotBefore"),
-			NotAfter: timeIn("NotAfter"), RootCert: text("RootCert"),
-			Active: active, PrivateKeyType: text("PrivateKeyType"), PrivateKeyBits: int(Number(o, "PrivateKeyBits")),
-			RaftIndex: k.RaftIndex,
+			ID: obj.Key, Name: textField("Name"), SerialNumber: Number(body, "SerialNumber"), SigningKeyID: textField("SigningKeyID"),
+			ExternalTrustDomain: textField("ExternalTrustDomain"), NotBefore: timeField("NotBefore"),
+			NotAfter: timeField("NotAfter"), RootCert: textField("RootCert"),
+			Active: active, PrivateKeyType: textField("PrivateKeyType"), PrivateKeyBits: int(Number(body, "PrivateKeyBits")),
+			RaftIndex: obj.RaftIndex,
 		}
 		if !active {
-			root.Replaced = timeIn("RotatedOutAt")
+			root.Replaced = timeField("RotatedOutAt")
 		}
-		if certs, ok := o["IntermediateCerts"].([]any); ok {
+		if certs, ok := body["IntermediateCerts"].([]any); ok {
 			for _, c := range certs {
 				if pem, ok := c.(string); ok {
 					root.IntermediateCerts = append(root.IntermediateCerts, pem)
@@ -62,7 +62,8 @@ func consulRoots(objects iter.Seq[*ConsulObject]) []*wire.CARoot {
 	return out
 }
 
-// SharedCAKey returns the private key of a CA certificate, in PEM, if Consul has left it in the state.
+// SharedCAKey returns the private key of a CA certificate in PEM, or "" if the state does not have it. Only the key of a CA that
+// was taken over from Consul is in the state, where all servers share it.
 func (s *Store) SharedCAKey(root *wire.CARoot) string {
 	for k := range tableConsul.list(s.read(nil), byPrefix, string(KindCAKey)) {
 		o, _ := k.Body.(map[string]any)
@@ -77,14 +78,14 @@ func (s *Store) SharedCAKey(root *wire.CARoot) string {
 // and reports whether it did. If there are no certificates yet, expectedIndex must be 0.
 func (w *Write) CARootsCAS(idx, expectedIndex uint64, roots []*wire.CARoot) bool {
 	old := collect(tableCARoots.list(w.Txn, byID))
-	created := map[string]uint64{} // by ID; a certificate that stays keeps its CreateIndex
+	createIndexByID := map[string]uint64{} // a certificate that stays keeps its CreateIndex
 	var currentIndex uint64
 	for _, r := range old {
-		created[r.ID], currentIndex = r.CreateIndex, max(currentIndex, r.ModifyIndex)
+		createIndexByID[r.ID], currentIndex = r.CreateIndex, max(currentIndex, r.ModifyIndex)
 	}
 	if len(old) == 0 {
 		for _, r := range w.rules.inheritedRoots() {
-			created[r.ID], currentIndex = r.CreateIndex, max(currentIndex, r.ModifyIndex)
+			createIndexByID[r.ID], currentIndex = r.CreateIndex, max(currentIndex, r.ModifyIndex)
 		}
 	}
 	if currentIndex != expectedIndex {
@@ -95,7 +96,7 @@ func (w *Write) CARootsCAS(idx, expectedIndex uint64, roots []*wire.CARoot) bool
 	}
 	for _, r := range roots {
 		n := *r
-		stamp(&n.RaftIndex, created[n.ID], idx)
+		stamp(&n.RaftIndex, createIndexByID[n.ID], idx)
 		tableCARoots.insert(w, &n)
 	}
 	w.touch(idx, scopeCARoots)
@@ -105,8 +106,8 @@ func (w *Write) CARootsCAS(idx, expectedIndex uint64, roots []*wire.CARoot) bool
 // inheritedRoots returns Consul's CA certificates. CARootsCAS compares with these until Lictor has written its own.
 func (w format2) inheritedRoots() []*wire.CARoot { return consulRoots(w.ConsulObjects(KindCARoot)) }
 
-// dropConsulCA removes the CA that Consul has left, with its private key, once the cluster has stopped trusting that CA.
-func (w *Write) dropConsulCA(idx uint64) {
+// dropConsulCAIfUntrusted removes the CA that Consul has left, with its private key, once the cluster has stopped trusting that CA.
+func (w *Write) dropConsulCAIfUntrusted(idx uint64) {
 	roots := collect(tableCARoots.list(w.Txn, byID))
 	for _, old := range consulRoots(w.ConsulObjects(KindCARoot)) {
 		if len(roots) == 0 || slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return r.ID == old.ID }) {

@@ -52,7 +52,7 @@ func (w *Write) EnsureRegistration(idx uint64, r *wire.RegisterRequest) error {
 	}
 	cur := w.node(node)
 	if cur == nil || !r.SkipNodeUpdate {
-		if err := w.rules.nameIsFree(cur, r.ID); err != nil {
+		if err := w.rules.checkNodeName(cur, r.ID); err != nil {
 			return err
 		}
 		// Nothing below can fail, so a registration is never written in part.
@@ -79,7 +79,7 @@ func completeServiceID(svc *wire.NodeService) error {
 	return nil
 }
 
-// completeService sets the default values of optional fields. While the cluster may go back to Consul, it also checks the metadata.
+// completeService sets the default values of optional fields. While the cluster may roll back to Consul, it also checks the metadata.
 func (w format2) completeService(svc *wire.NodeService) error {
 	if err := completeServiceID(svc); err != nil {
 		return err
@@ -88,7 +88,7 @@ func (w format2) completeService(svc *wire.NodeService) error {
 		svc.Weights = &wire.Weights{Passing: 1, Warning: 1}
 	}
 	svc.MeshSettings = svc.MeshSettings.Normal()
-	if mayGoBack(w.Txn) {
+	if mayRollBack(w.Txn) {
 		return checkMeta(svc.Meta)
 	}
 	return nil
@@ -138,14 +138,14 @@ func (w *Write) nodeByID(id string) *wire.Node { return tableNodes.get(w.Txn, by
 // service returns a service of a node, or nil. The first lookup ignores the case of the ID. Under the rules of format 1, IDs are
 // case-sensitive, so a second lookup with the exact ID may be needed.
 func (w *Write) service(node, id string) *wire.NodeService {
-	i := tableServices.get(w.Txn, byPrefix, fold(node), fold(id))
-	if i != nil && !w.rules.sameID(i.Service.ID, id) {
-		i = tableServices.get(w.Txn, byID, fold(node), fold(id), id)
+	instance := tableServices.get(w.Txn, byPrefix, fold(node), fold(id))
+	if instance != nil && !w.rules.sameID(instance.Service.ID, id) {
+		instance = tableServices.get(w.Txn, byID, fold(node), fold(id), id)
 	}
-	if i == nil {
+	if instance == nil {
 		return nil
 	}
-	return i.Service
+	return instance.Service
 }
 
 // check is like service, for a check.
@@ -160,9 +160,9 @@ func (w *Write) check(node, id string) *wire.HealthCheck {
 // ErrNameTaken means that a node cannot have a name because another node has it, and is alive.
 var ErrNameTaken = errors.New("another node has this name, and is alive")
 
-// nameIsFree returns an error if a node with this ID cannot take the name of cur, which may be nil. The name is taken only if the
+// checkNodeName returns an error if a node with this ID cannot take the name of cur, which may be nil. The name is taken only if the
 // two nodes have different IDs, and cur is alive: it has a serfHealth check that is not critical.
-func (w format2) nameIsFree(cur *wire.Node, id string) error {
+func (w format2) checkNodeName(cur *wire.Node, id string) error {
 	if cur == nil || id == "" || cur.ID == "" || fold(cur.ID) == fold(id) {
 		return nil
 	}
@@ -173,17 +173,18 @@ func (w format2) nameIsFree(cur *wire.Node, id string) error {
 }
 
 // ensureNode writes n and returns the node that is in the store afterwards. A renamed node keeps its CreateIndex. The
-// caller must have checked nameIsFree. The store takes ownership of n.
+// caller must have called checkNodeName. The store takes ownership of n.
 func (w format2) ensureNode(idx uint64, n *wire.Node) *wire.Node {
-	created := w.deleteOldName(idx, n)
+	createIndex := w.deleteOldName(idx, n)
 	cur := w.node(n.Node)
 	if cur != nil && sameNode(cur, n) {
 		return cur
 	}
-	return w.putNode(idx, cmp.Or(created, indexesOf(cur).CreateIndex), n)
+	return w.putNode(idx, cmp.Or(createIndex, indexesOf(cur).CreateIndex), n)
 }
 
-// deleteOldName deletes the node that has the ID of n and another name. It returns its CreateIndex, or 0 if there is none.
+// deleteOldName deletes the node that has the ID of n and another name. It returns the CreateIndex of that node, or 0 if there is
+// no such node.
 func (w *Write) deleteOldName(idx uint64, n *wire.Node) uint64 {
 	old := w.nodeByID(n.ID)
 	if old == nil || fold(old.Node) == fold(n.Node) {
@@ -193,8 +194,8 @@ func (w *Write) deleteOldName(idx uint64, n *wire.Node) uint64 {
 	return old.CreateIndex
 }
 
-func (w *Write) putNode(idx, created uint64, n *wire.Node) *wire.Node {
-	stamp(&n.RaftIndex, created, idx)
+func (w *Write) putNode(idx, createIndex uint64, n *wire.Node) *wire.Node {
+	stamp(&n.RaftIndex, createIndex, idx)
 	tableNodes.insert(w, n)
 	name := fold(n.Node)
 	w.touch(idx, scopeNodes, scopeNode+name)
@@ -203,10 +204,10 @@ func (w *Write) putNode(idx, created uint64, n *wire.Node) *wire.Node {
 }
 
 // touchServicesOf touches, for each service on the node, the scopes with these prefixes.
-func (w *Write) touchServicesOf(idx uint64, node string, scopes ...string) {
-	for i := range tableServices.list(w.Txn, byPrefix, node) {
-		for _, k := range scopes {
-			w.touch(idx, k+fold(i.Service.Service))
+func (w *Write) touchServicesOf(idx uint64, node string, scopePrefixes ...string) {
+	for instance := range tableServices.list(w.Txn, byPrefix, node) {
+		for _, prefix := range scopePrefixes {
+			w.touch(idx, prefix+fold(instance.Service.Service))
 		}
 	}
 }
@@ -234,22 +235,22 @@ func (w *Write) putService(idx uint64, node *wire.Node, cur, svc *wire.NodeServi
 		w.touch(idx, scopeNames)
 	}
 	if cur != nil && fold(cur.Service) != fold(svc.Service) {
-		w.instanceGone(idx, cur.Service)
+		w.updateScopesAfterRemoval(idx, cur.Service)
 	}
 }
 
-// instanceGone updates the scopes of a service that has lost an instance.
-func (w *Write) instanceGone(idx uint64, service string) {
+// updateScopesAfterRemoval updates the scopes of a service that has lost an instance.
+func (w *Write) updateScopesAfterRemoval(idx uint64, service string) {
 	name := fold(service)
 	if tableServices.get(w.Txn, byName, name) != nil {
 		w.touch(idx, scopeCatalog+name, scopeHealth+name)
 		return
 	}
 	// That was the last instance, so the scopes of the service are deleted. The scope of its checks may have to stay.
-	w.forget(scopeCatalog+name, scopeHealth+name)
+	w.deleteScopes(scopeCatalog+name, scopeHealth+name)
 	w.touch(idx, scopeServicesGone)
 	if !w.rules.tracksOldNames() || !w.hasChecks(name) {
-		w.forget(scopeSvcChecks + name)
+		w.deleteScopes(scopeSvcChecks + name)
 	}
 }
 
@@ -309,12 +310,12 @@ func (w *Write) putCheck(idx uint64, cur, c *wire.HealthCheck) *wire.HealthCheck
 // passes or the log entry has no time. c replaces cur, which may be nil.
 func (w *Write) failingSince(cur, c *wire.HealthCheck) string {
 	switch {
-	case c.Status == wire.HealthPassing || w.store.now.IsZero():
+	case c.Status == wire.HealthPassing || w.store.entryTime.IsZero():
 		return ""
 	case cur != nil && cur.Status == c.Status:
 		return cur.Since
 	}
-	return w.store.now.UTC().Format(time.RFC3339)
+	return w.store.entryTime.UTC().Format(time.RFC3339)
 }
 
 // touchCheck touches every scope that c is part of.
@@ -338,7 +339,7 @@ func (w *Write) touchCheck(idx uint64, c *wire.HealthCheck) {
 	case w.hasChecks(name):
 		w.touch(idx, scopeSvcChecks+name)
 	default:
-		w.forget(scopeSvcChecks + name)
+		w.deleteScopes(scopeSvcChecks + name)
 		w.touch(idx, scopeServicesGone)
 	}
 }
@@ -388,7 +389,7 @@ func (w *Write) deleteNode(idx uint64, n *wire.Node) {
 	}
 	tableNodes.remove(w, n)
 	w.touch(idx, scopeNodes, scopeNodesGone)
-	w.forget(scopeNode+name, scopeNodeChecks+name, scopeNodeSessions+name)
+	w.deleteScopes(scopeNode+name, scopeNodeChecks+name, scopeNodeSessions+name)
 }
 
 // checksOf returns the checks of a service.
@@ -403,7 +404,7 @@ func (w *Write) deleteService(idx uint64, node string, svc *wire.NodeService) {
 	}
 	tableServices.remove(w, &Instance{node, svc})
 	w.touch(idx, scopeServices, scopeNames, scopeNode+fold(node))
-	w.instanceGone(idx, svc.Service)
+	w.updateScopesAfterRemoval(idx, svc.Service)
 }
 
 func (w *Write) deleteCheck(idx uint64, c *wire.HealthCheck) {

@@ -11,6 +11,10 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file reads the catalog. Each read watches the scopes that cover its answer, and returns their index. A node or a service
+// that does not exist has no scope, so the read returns the index of the last deletion instead (scopeNodesGone or
+// scopeServicesGone). Answers that are expensive to compute are cached in their scope: see cachedView.
+
 // Nodes returns the nodes that have all key-value pairs of meta, ordered by name.
 func (s *Store) Nodes(ws WatchSet, meta map[string]string) (uint64, []*wire.Node) {
 	idx, nodes := tableNodes.all(s, ws, byID)
@@ -30,7 +34,7 @@ func (s *Store) Node(ws WatchSet, name string) (uint64, *wire.Node) {
 // NodesBelow returns the names of the nodes that are below name in DNS: those that end in a dot followed by name.
 func (s *Store) NodesBelow(name string) iter.Seq[string] {
 	return func(yield func(string) bool) {
-		for n := range tableNodes.list(s.read(nil), byEnd+"_prefix", reversed("."+fold(name))) {
+		for n := range tableNodes.list(s.read(nil), byReversedName+"_prefix", reversed("."+fold(name))) {
 			if !yield(n.Node) {
 				return
 			}
@@ -71,13 +75,13 @@ func (s *Store) Services(ws WatchSet, nodeMeta map[string]string) (uint64, map[s
 	if len(nodeMeta) > 0 {
 		return max(sc.Index, lastIndex(tx, ws, scopeNodes)), services(tx, nodeMeta)
 	}
-	all := viewOf(sc, func() map[string][]string { return services(tx, nil) })
+	all := cachedView(sc, func() map[string][]string { return services(tx, nil) })
 	return sc.Index, maps.Clone(all)
 }
 
 // services computes the result of Store.Services. The tags of each name are sorted, and have no duplicates.
 func services(tx *memdb.Txn, nodeMeta map[string]string) map[string][]string {
-	out := map[string][]string{}
+	tagsByService := map[string][]string{}
 	// The instances of one node are adjacent, so the metadata of each node is compared only once.
 	node, nodeMatches := "", true
 	for i := range tableServices.list(tx, byID) {
@@ -87,23 +91,23 @@ func services(tx *memdb.Txn, nodeMeta map[string]string) map[string][]string {
 		if !nodeMatches {
 			continue
 		}
-		tags := out[i.Service.Service]
+		tags := tagsByService[i.Service.Service]
 		if tags == nil {
 			tags = []string{}
 		}
 		for _, t := range i.Service.Tags {
-			if at, ok := slices.BinarySearch(tags, t); !ok {
-				tags = slices.Insert(tags, at, t)
+			if position, isListed := slices.BinarySearch(tags, t); !isListed {
+				tags = slices.Insert(tags, position, t)
 			}
 		}
-		out[i.Service.Service] = tags
+		tagsByService[i.Service.Service] = tags
 	}
-	return out
+	return tagsByService
 }
 
-// viewOf returns the result of compute, and caches it in sc for later reads. compute must read from the transaction in
+// cachedView returns the result of compute, and caches it in sc for later reads. compute must read from the transaction in
 // which sc was found. One change may wake many readers, so only one of them computes the result, and the rest wait.
-func viewOf[T any](sc *scope, compute func() T) T {
+func cachedView[T any](sc *scope, compute func() T) T {
 	if v, ok := sc.view.Load().(T); ok {
 		return v
 	}
@@ -122,11 +126,11 @@ func viewOf[T any](sc *scope, compute func() T) T {
 func (s *Store) ServiceNodes(ws WatchSet, service string, tags []string, nodeMeta map[string]string) (uint64, []*wire.ServiceNode) {
 	tx := s.read(ws)
 	name := fold(service)
-	sc, idx := lastIndexOr(tx, ws, scopeCatalog+name, scopeServicesGone)
+	sc, idx := scopeAndIndex(tx, ws, scopeCatalog+name, scopeServicesGone)
 	if sc == nil {
 		return idx, []*wire.ServiceNode{}
 	}
-	all := viewOf(sc, func() (out []*wire.ServiceNode) {
+	all := cachedView(sc, func() (out []*wire.ServiceNode) {
 		for i := range tableServices.list(tx, byName, name) {
 			out = append(out, ServiceNode(tableNodes.get(tx, byID, fold(i.Node)), i.Service))
 		}
@@ -189,7 +193,7 @@ func (s *Store) ChecksWithID(node, id string) []*wire.HealthCheck {
 func (s *Store) NodeServices(ws WatchSet, node string) (uint64, *wire.NodeServices) {
 	tx := s.read(ws)
 	name := fold(node)
-	_, idx := lastIndexOr(tx, ws, scopeNode+name, scopeNodesGone)
+	_, idx := scopeAndIndex(tx, ws, scopeNode+name, scopeNodesGone)
 	n := tableNodes.get(tx, byID, name)
 	if n == nil {
 		return idx, nil
@@ -206,7 +210,7 @@ func (s *Store) NodeServices(ws WatchSet, node string) (uint64, *wire.NodeServic
 func (s *Store) NodeInfo(ws WatchSet, node string) (uint64, []*wire.NodeInfo) {
 	tx := s.read(ws)
 	name := fold(node)
-	_, idx := lastIndexOr(tx, ws, scopeNode+name, scopeNodesGone)
+	_, idx := scopeAndIndex(tx, ws, scopeNode+name, scopeNodesGone)
 	n := tableNodes.get(tx, byID, name)
 	if n == nil {
 		return idx, []*wire.NodeInfo{}

@@ -31,8 +31,8 @@ const (
 )
 
 // NewMetadata returns the object for an entry of the system metadata.
-func NewMetadata(key, value string, at wire.RaftIndex) *ConsulObject {
-	return &ConsulObject{Kind: KindMetadata, Key: key, Body: map[string]any{"Key": key, "Value": value}, RaftIndex: at}
+func NewMetadata(key, value string, indexes wire.RaftIndex) *ConsulObject {
+	return &ConsulObject{Kind: KindMetadata, Key: key, Body: map[string]any{"Key": key, "Value": value}, RaftIndex: indexes}
 }
 
 // metadata returns an entry of the system metadata, or nil, and adds it to ws.
@@ -40,26 +40,26 @@ func metadata(tx *memdb.Txn, ws WatchSet, key string) *ConsulObject {
 	return tableConsul.watch(tx, ws, byID, string(KindMetadata), key)
 }
 
-// MetadataKey returns the key of k if it is system metadata, and otherwise "".
-func (k *ConsulObject) MetadataKey() string {
-	if k.Kind != KindMetadata {
+// MetadataKey returns the key of obj if it is system metadata, and otherwise "".
+func (obj *ConsulObject) MetadataKey() string {
+	if obj.Kind != KindMetadata {
 		return ""
 	}
-	return k.Key
+	return obj.Key
 }
 
-// metadataValue returns the text of an entry of the system metadata, or "" if k is nil.
-func (k *ConsulObject) metadataValue() string {
-	if k == nil {
+// metadataValue returns the text of an entry of the system metadata, or "" if obj is nil.
+func (obj *ConsulObject) metadataValue() string {
+	if obj == nil {
 		return ""
 	}
-	body, _ := k.Body.(map[string]any)
+	body, _ := obj.Body.(map[string]any)
 	return Text(body, "Value")
 }
 
 // ConsulObject returns the object of a kind with this key, or nil.
-func (w *Write) ConsulObject(kind byte, id string) *ConsulObject {
-	return tableConsul.get(w.Txn, byID, string(kind), id)
+func (w *Write) ConsulObject(kind byte, key string) *ConsulObject {
+	return tableConsul.get(w.Txn, byID, string(kind), key)
 }
 
 // ConsulObjects returns all objects of a kind, ordered by key.
@@ -68,23 +68,23 @@ func (w *Write) ConsulObjects(kind byte) iter.Seq[*ConsulObject] {
 }
 
 // PutConsulObject writes an object.
-func (w *Write) PutConsulObject(idx uint64, kind byte, id string, body any) {
-	n := &ConsulObject{Kind: kind, Key: id, Body: body}
-	tableConsul.put(w, idx, w.ConsulObject(kind, id), n)
-	w.touchLost(idx, n)
+func (w *Write) PutConsulObject(idx uint64, kind byte, key string, body any) {
+	n := &ConsulObject{Kind: kind, Key: key, Body: body}
+	tableConsul.put(w, idx, w.ConsulObject(kind, key), n)
+	w.touchIfLostServersNote(idx, n)
 }
 
 // DeleteConsulObject deletes an object, if there is one.
-func (w *Write) DeleteConsulObject(idx uint64, kind byte, id string) {
-	if old := w.ConsulObject(kind, id); old != nil {
+func (w *Write) DeleteConsulObject(idx uint64, kind byte, key string) {
+	if old := w.ConsulObject(kind, key); old != nil {
 		tableConsul.delete(w, idx, old)
-		w.touchLost(idx, old)
+		w.touchIfLostServersNote(idx, old)
 	}
 }
 
-// touchLost wakes the readers of FailingChecks if k is the note about lost servers (see Store.Lost).
-func (w *Write) touchLost(idx uint64, k *ConsulObject) {
-	if k.MetadataKey() == LostKey {
+// touchIfLostServersNote wakes the readers of FailingChecks if obj is the note about lost servers (see Store.Lost).
+func (w *Write) touchIfLostServersNote(idx uint64, obj *ConsulObject) {
+	if obj.MetadataKey() == LostKey {
 		w.touch(idx, scopeStatus+wire.HealthCritical)
 	}
 }
@@ -93,8 +93,8 @@ func (w *Write) touchLost(idx uint64, k *ConsulObject) {
 func (w *Write) Counter(name string) uint64 { return lastIndex(w.Txn, nil, name) }
 
 // SetCounter sets an index that Consul keeps by name.
-func (w *Write) SetCounter(name string, to uint64) {
-	tableIndex.insert(w, &scope{Key: name, Index: to})
+func (w *Write) SetCounter(name string, index uint64) {
+	tableIndex.insert(w, &scope{Key: name, Index: index})
 }
 
 // ConsulObjects returns all objects of a kind, ordered by key, and the index of the last change of any kind.
@@ -103,11 +103,11 @@ func (s *Store) ConsulObjects(ws WatchSet, kind byte) (uint64, []*ConsulObject) 
 }
 
 // Text returns a field of the body of an object, or "" if the field is not a string.
-func Text(o map[string]any, field string) string { s, _ := o[field].(string); return s }
+func Text(body map[string]any, field string) string { s, _ := body[field].(string); return s }
 
 // Number returns a field of the body of an object, or 0 if the field is not a positive integer.
-func Number(o map[string]any, field string) uint64 {
-	switch v := o[field].(type) {
+func Number(body map[string]any, field string) uint64 {
+	switch v := body[field].(type) {
 	case uint64:
 		return v
 	case int64:

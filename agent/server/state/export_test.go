@@ -3,13 +3,13 @@ package state
 // Waits makes w as it is while its reader waits: its channels are closed by changes of what was read,
 // and by nothing else.
 func Waits(w WatchSet) {
-	all, _ := w.join()
+	all, _ := w.register()
 	w.exact, w.byPath = all, nil
 }
 
 // LastTombstone returns the highest index of all tombstones, or 0 if there are none.
 func (s *Store) LastTombstone() (idx uint64) {
-	return tombstones(s.read(nil)).lastBelow("", false, false)
+	return tombstones(s.read(nil)).maxIndexWithPrefix("")
 }
 
 // Waiting returns for how many different objects and prefixes somebody waits.
@@ -26,7 +26,7 @@ func (s *Store) TombstoneDepth() int {
 		if t == nil {
 			return 0
 		}
-		return 1 + max(depth(t.before), depth(t.after))
+		return 1 + max(depth(t.left), depth(t.right))
 	}
 	return depth(tombstones(s.read(nil)))
 }

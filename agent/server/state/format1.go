@@ -18,14 +18,14 @@ import (
 type rules interface {
 	sameID(a, b string) bool
 	completeService(svc *wire.NodeService) error
-	nameIsFree(cur *wire.Node, id string) error
+	checkNodeName(cur *wire.Node, id string) error
 	ensureNode(idx uint64, n *wire.Node) *wire.Node
 	ensureService(idx uint64, node *wire.Node, svc *wire.NodeService) *wire.NodeService
 	ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck) *wire.HealthCheck
 	tracksOldNames() bool
 	isSessionCheck(c *wire.HealthCheck) bool
 	dropSession(idx uint64, sess *wire.Session)
-	changeKey(idx uint64, op wire.KVOp, e *wire.DirEntry) (written *wire.DirEntry, done bool, err error)
+	changeKey(idx uint64, op wire.KVOp, e *wire.DirEntry) (written *wire.DirEntry, succeeded bool, err error)
 	reapTombstones(idx, upTo uint64) bool
 	inheritedRoots() []*wire.CARoot
 }
@@ -36,9 +36,9 @@ type (
 )
 
 // UseFormat1 sets whether the next operations follow the rules of format 1.
-func (w *Write) UseFormat1(yes bool) {
+func (w *Write) UseFormat1(isFormat1 bool) {
 	w.rules = format2{w}
-	if yes {
+	if isFormat1 {
 		w.rules = format1{w}
 	}
 }
@@ -57,20 +57,20 @@ func (format1) sameID(a, b string) bool { return a == b }
 func (format1) completeService(svc *wire.NodeService) error { return completeServiceID(svc) }
 
 // A node can take the name of another node that is alive.
-func (format1) nameIsFree(*wire.Node, string) error { return nil }
+func (format1) checkNodeName(*wire.Node, string) error { return nil }
 
 // A node that is written without an ID keeps its ID. A renamed node that replaces another node gets the CreateIndex of
 // the replaced node. Here and below, all fields are compared to detect a change, and a nil map or slice equals an empty
 // one.
 func (w format1) ensureNode(idx uint64, n *wire.Node) *wire.Node {
-	created := w.deleteOldName(idx, n)
+	createIndex := w.deleteOldName(idx, n)
 	if cur := w.node(n.Node); cur != nil {
-		n.ID, created = cmp.Or(n.ID, cur.ID), cur.CreateIndex
+		n.ID, createIndex = cmp.Or(n.ID, cur.ID), cur.CreateIndex
 		if similarNode(cur, n) && cur.Node == n.Node && samePtr(cur.Locality, n.Locality) {
 			return cur
 		}
 	}
-	return w.putNode(idx, created, n)
+	return w.putNode(idx, createIndex, n)
 }
 
 // The checks of a service get its new name and tags at once.
@@ -115,7 +115,7 @@ func (w format1) dropSession(idx uint64, sess *wire.Session) { w.endSession(idx,
 
 // Only locks change the LockIndex. "cas" writes even an equal entry, "delete-cas" fails if there is no such key, and
 // "delete-tree" leaves a tombstone for each key.
-func (w format1) changeKey(idx uint64, op wire.KVOp, e *wire.DirEntry) (written *wire.DirEntry, done bool, err error) {
+func (w format1) changeKey(idx uint64, op wire.KVOp, e *wire.DirEntry) (written *wire.DirEntry, succeeded bool, err error) {
 	cur := w.entry(e.Key)
 	e = new(*e)
 	e.LockIndex = 0
@@ -132,8 +132,8 @@ func (w format1) changeKey(idx uint64, op wire.KVOp, e *wire.DirEntry) (written 
 	case op == wire.KVDeleteCAS && cur == nil:
 		return nil, false, nil
 	case op == wire.KVDeleteTree:
-		for _, below := range slices.Collect(w.keys().below(e.Key)) {
-			w.deleteEntry(idx, below)
+		for _, entry := range slices.Collect(w.keys().withPrefix(e.Key)) {
+			w.deleteEntry(idx, entry)
 		}
 		return nil, true, nil
 	}

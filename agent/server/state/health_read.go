@@ -14,7 +14,7 @@ import (
 func (s *Store) NodeChecks(ws WatchSet, node string) (uint64, []*wire.HealthCheck) {
 	tx := s.read(ws)
 	name := fold(node)
-	_, idx := lastIndexOr(tx, ws, scopeNodeChecks+name, scopeNodesGone)
+	_, idx := scopeAndIndex(tx, ws, scopeNodeChecks+name, scopeNodesGone)
 	return idx, checksOf(tx, nil, byPrefix, name)
 }
 
@@ -23,7 +23,7 @@ func (s *Store) NodeChecks(ws WatchSet, node string) (uint64, []*wire.HealthChec
 func (s *Store) ServiceChecks(ws WatchSet, service string, nodeMeta map[string]string) (uint64, []*wire.HealthCheck) {
 	tx := s.read(ws)
 	name := fold(service)
-	_, idx := lastIndexOr(tx, ws, scopeSvcChecks+name, scopeServicesGone)
+	_, idx := scopeAndIndex(tx, ws, scopeSvcChecks+name, scopeServicesGone)
 	if len(nodeMeta) > 0 {
 		idx = max(idx, lastIndex(tx, ws, scopeNodes))
 	}
@@ -72,7 +72,7 @@ func checksOf(tx *memdb.Txn, nodeMeta map[string]string, index string, args ...a
 // channels to ws. It costs one lookup. While the index stays the same, so does the answer
 // of CheckServiceNodes.
 func (s *Store) HealthIndex(ws WatchSet, service string) uint64 {
-	_, idx := lastIndexOr(s.read(ws), ws, scopeHealth+fold(service), scopeServicesGone)
+	_, idx := scopeAndIndex(s.read(ws), ws, scopeHealth+fold(service), scopeServicesGone)
 	return idx
 }
 
@@ -80,17 +80,17 @@ func (s *Store) HealthIndex(ws WatchSet, service string) uint64 {
 // that have all pairs of nodeMeta. They are ordered by node. Each comes with its node, the
 // checks of the node, and then its own checks.
 //
-// The store keeps the unfiltered answer until it changes.
+// The store caches the unfiltered answer until it changes.
 func (s *Store) CheckServiceNodes(
 	ws WatchSet, service string, tags []string, nodeMeta map[string]string,
 ) (uint64, []wire.CheckServiceNode) {
 	tx := s.read(ws)
 	name := fold(service)
-	sc, idx := lastIndexOr(tx, ws, scopeHealth+name, scopeServicesGone)
+	sc, idx := scopeAndIndex(tx, ws, scopeHealth+name, scopeServicesGone)
 	if sc == nil {
 		return idx, []wire.CheckServiceNode{}
 	}
-	all := viewOf(sc, func() (out []wire.CheckServiceNode) {
+	all := cachedView(sc, func() (out []wire.CheckServiceNode) {
 		for i := range tableServices.list(tx, byName, name) {
 			out = append(out, withChecks(tx, i))
 		}
@@ -131,7 +131,7 @@ func (s *Store) ServiceDump(ws WatchSet, kind string, useKind bool) (uint64, []w
 }
 
 // Overview counts the nodes, the instances of each service, and the checks of each name.
-// A node or an instance counts with the worst status among its checks.
+// The status of a node or an instance is the worst status among its checks.
 func (s *Store) Overview(ws WatchSet) (uint64, *wire.CatalogOverview) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeNodes, scopeServices, scopeChecks)
@@ -152,15 +152,15 @@ func (s *Store) Overview(ws WatchSet) (uint64, *wire.CatalogOverview) {
 // summaries are counts of nodes, instances or checks, by name.
 type summaries map[string]wire.HealthSummary
 
-func (all summaries) sorted() []wire.HealthSummary {
-	out := slices.AppendSeq([]wire.HealthSummary{}, maps.Values(all))
+func (s summaries) sorted() []wire.HealthSummary {
+	out := slices.AppendSeq([]wire.HealthSummary{}, maps.Values(s))
 	slices.SortFunc(out, func(a, b wire.HealthSummary) int { return cmp.Compare(a.Name, b.Name) })
 	return out
 }
 
 // count adds one node, instance or check. Its status is the worst of these checks.
-func (all summaries) count(name string, checks ...*wire.HealthCheck) {
-	h := all[name]
+func (s summaries) count(name string, checks ...*wire.HealthCheck) {
+	h := s[name]
 	h.Name, h.Total = name, h.Total+1
 	switch {
 	case slices.ContainsFunc(checks, func(c *wire.HealthCheck) bool {
@@ -172,5 +172,5 @@ func (all summaries) count(name string, checks ...*wire.HealthCheck) {
 	default:
 		h.Passing++
 	}
-	all[name] = h
+	s[name] = h
 }

@@ -14,9 +14,9 @@ import (
 // maxJoinTokens is how many join tokens there can be.
 const maxJoinTokens = 1000
 
-// endedTokenKept is how long a join token is kept after it has expired or was revoked. An agent that comes too late
+// expiredTokenRetention is how long a join token is kept after it has expired or was revoked. An agent that comes too late
 // then learns what is wrong with its token.
-const endedTokenKept = 24 * time.Hour
+const expiredTokenRetention = 24 * time.Hour
 
 // JoinAttempt is what a new agent presents to join the cluster.
 type JoinAttempt struct {
@@ -27,25 +27,25 @@ type JoinAttempt struct {
 }
 
 // check returns one of the errors wire.ErrToken... if the agent may not join with the token t. t is nil if no token has
-// the ID. again is true if the agent has used the token before, with the same name and key. Such a retry does not count
-// against the limit of uses, because the first answer may have been lost. If a has no key yet, check ignores the
+// the ID. isRetry is true if the agent has used the token before, with the same name and key. Such a retry does not count
+// against the limit of uses, because the first answer may have been lost. If the attempt has no key yet, check ignores the
 // earlier uses.
-func (a *JoinAttempt) check(t *wire.JoinToken) (again bool, err error) {
+func (attempt *JoinAttempt) check(t *wire.JoinToken) (isRetry bool, err error) {
 	switch {
-	case t == nil || subtle.ConstantTimeCompare(t.Hash, a.Hash) != 1:
+	case t == nil || subtle.ConstantTimeCompare(t.Hash, attempt.Hash) != 1:
 		return false, wire.ErrTokenUnknown
 	case t.Revoked:
 		return false, wire.ErrTokenRevoked
-	case !a.Use.Time.Before(t.Expires):
+	case !attempt.Use.Time.Before(t.Expires):
 		return false, wire.ErrTokenExpired
-	case t.Server != a.Server:
+	case t.Server != attempt.Server:
 		return false, wire.ErrTokenRole
-	case t.Node != "" && fold(t.Node) != fold(a.Use.Node):
+	case t.Node != "" && fold(t.Node) != fold(attempt.Use.Node):
 		return false, wire.ErrTokenNode
-	case len(a.Use.Key) == 0:
+	case len(attempt.Use.Key) == 0:
 		return false, nil
 	case slices.ContainsFunc(t.UsedBy, func(u wire.JoinTokenUse) bool {
-		return bytes.Equal(u.Key, a.Use.Key) && fold(u.Node) == fold(a.Use.Node)
+		return bytes.Equal(u.Key, attempt.Use.Key) && fold(u.Node) == fold(attempt.Use.Node)
 	}):
 		return true, nil
 	case len(t.UsedBy) >= t.Uses:
@@ -54,10 +54,10 @@ func (a *JoinAttempt) check(t *wire.JoinToken) (again bool, err error) {
 	return false, nil
 }
 
-// CheckJoin returns the error that JoinTokenUse would return for a, and whether the agent has
-// used the token before. If a has no key yet, CheckJoin does not look at the earlier uses.
-func (s *Store) CheckJoin(a *JoinAttempt) (again bool, err error) {
-	return a.check(tableJoinTokens.get(s.read(nil), byID, a.TokenID))
+// CheckJoin returns the error that JoinTokenUse would return for the attempt, and whether the agent has
+// used the token before. If the attempt has no key yet, CheckJoin does not look at the earlier uses.
+func (s *Store) CheckJoin(attempt *JoinAttempt) (isRetry bool, err error) {
+	return attempt.check(tableJoinTokens.get(s.read(nil), byID, attempt.TokenID))
 }
 
 // JoinTokenUses returns how many agents have used a join token.
@@ -82,32 +82,32 @@ func (w *Write) JoinTokenCreate(idx uint64, t *wire.JoinToken) error {
 	if w.joinToken(t.ID) != nil {
 		return fmt.Errorf("there is already a join token %.64q", t.ID)
 	}
-	all := collect(tableJoinTokens.list(w.Txn, byID))
-	retention := endedTokenKept
-	if len(all) >= maxJoinTokens {
+	tokens := collect(tableJoinTokens.list(w.Txn, byID))
+	retention := expiredTokenRetention
+	if len(tokens) >= maxJoinTokens {
 		retention = 0
 	}
-	ended := slices.DeleteFunc(slices.Clone(all), func(old *wire.JoinToken) bool { return !old.Expires.Add(retention).Before(t.Created) })
-	if len(all)-len(ended) >= maxJoinTokens {
-		return fmt.Errorf("there are already %d join tokens: revoke those that nobody needs (see lictor join-token list)", len(all))
+	removable := slices.DeleteFunc(slices.Clone(tokens), func(old *wire.JoinToken) bool { return !old.Expires.Add(retention).Before(t.Created) })
+	if len(tokens)-len(removable) >= maxJoinTokens {
+		return fmt.Errorf("there are already %d join tokens: revoke those that nobody needs (see lictor join-token list)", len(tokens))
 	}
-	for _, old := range ended {
+	for _, old := range removable {
 		tableJoinTokens.remove(w, old)
 	}
 	tableJoinTokens.put(w, idx, nil, new(*t))
 	return nil
 }
 
-// JoinTokenRevoke revokes a join token, and makes it expire at the time at if it would expire later.
-func (w *Write) JoinTokenRevoke(idx uint64, id string, at time.Time) error {
+// JoinTokenRevoke revokes a join token, and moves its expiry to revokedAt, unless the token expires earlier.
+func (w *Write) JoinTokenRevoke(idx uint64, id string, revokedAt time.Time) error {
 	old := w.joinToken(id)
 	if old == nil {
 		return fmt.Errorf("%w %.64q (see lictor join-token list)", wire.ErrNoJoinToken, id)
 	}
 	n := *old
 	n.Revoked = true
-	if at.Before(n.Expires) {
-		n.Expires = at
+	if revokedAt.Before(n.Expires) {
+		n.Expires = revokedAt
 	}
 	tableJoinTokens.put(w, idx, old, &n)
 	return nil
@@ -115,8 +115,8 @@ func (w *Write) JoinTokenRevoke(idx uint64, id string, at time.Time) error {
 
 // JoinTokenUse records that an agent joins with a join token. It returns one of the errors
 // wire.ErrToken... if the agent may not.
-func (w *Write) JoinTokenUse(idx uint64, a *JoinAttempt) error {
-	return w.JoinTokenUseAll(idx, []*JoinAttempt{a})[0]
+func (w *Write) JoinTokenUse(idx uint64, attempt *JoinAttempt) error {
+	return w.JoinTokenUseAll(idx, []*JoinAttempt{attempt})[0]
 }
 
 // JoinTokenUseAll is JoinTokenUse for several agents, in order. It returns one result for each attempt, and copies each
@@ -124,19 +124,19 @@ func (w *Write) JoinTokenUse(idx uint64, a *JoinAttempt) error {
 func (w *Write) JoinTokenUseAll(idx uint64, attempts []*JoinAttempt) []error {
 	results := make([]error, len(attempts))
 	var changed []*wire.JoinToken // copies of the tokens that have been used, with the uses of the earlier attempts
-	for i, a := range attempts {
-		if len(a.Use.Key) == 0 {
+	for i, attempt := range attempts {
+		if len(attempt.Use.Key) == 0 {
 			results[i] = errors.New("only an agent with a key can use a join token")
 			continue
 		}
-		t := w.joinToken(a.TokenID)
-		copyIndex := slices.IndexFunc(changed, func(t *wire.JoinToken) bool { return t.ID == a.TokenID })
+		t := w.joinToken(attempt.TokenID)
+		copyIndex := slices.IndexFunc(changed, func(t *wire.JoinToken) bool { return t.ID == attempt.TokenID })
 		if copyIndex >= 0 {
 			t = changed[copyIndex]
 		}
-		again, err := a.check(t)
+		isRetry, err := attempt.check(t)
 		results[i] = err
-		if again || err != nil {
+		if isRetry || err != nil {
 			continue
 		}
 		if copyIndex < 0 {
@@ -144,7 +144,7 @@ func (w *Write) JoinTokenUseAll(idx uint64, attempts []*JoinAttempt) []error {
 			t.UsedBy = slices.Clip(t.UsedBy) // append must not write into the array of the stored token
 			changed = append(changed, t)
 		}
-		t.UsedBy = append(t.UsedBy, a.Use)
+		t.UsedBy = append(t.UsedBy, attempt.Use)
 	}
 	for _, t := range changed {
 		tableJoinTokens.put(w, idx, w.joinToken(t.ID), t)

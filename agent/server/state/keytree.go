@@ -61,8 +61,8 @@ func (t *keyTree) get(key string) *wire.DirEntry {
 	return e
 }
 
-// below returns the entries whose keys begin with prefix, ordered by key. The loop over its result must not change t.
-func (t *keyTree) below(prefix string) iter.Seq[*wire.DirEntry] {
+// withPrefix returns the entries whose keys begin with prefix, ordered by key. The loop over its result must not change t.
+func (t *keyTree) withPrefix(prefix string) iter.Seq[*wire.DirEntry] {
 	return func(yield func(*wire.DirEntry) bool) {
 		t.entries.AscendGreaterOrEqual(&wire.DirEntry{Key: prefix}, func(e *wire.DirEntry) bool {
 			return strings.HasPrefix(e.Key, prefix) && yield(e)
@@ -75,7 +75,7 @@ func (t *keyTree) count(prefix string, limit int) (n int) {
 	if prefix == "" {
 		return t.entries.Len()
 	}
-	for range t.below(prefix) {
+	for range t.withPrefix(prefix) {
 		n++
 		if n > limit {
 			break
@@ -127,8 +127,8 @@ func (w *Write) keys() *keyTree {
 	return keysIn(w.Txn)
 }
 
-// changeKeys records that the log entry at idx changes e, and returns the writable tree in which the caller puts or removes e.
-func (w *Write) changeKeys(idx uint64, e *wire.DirEntry) *keyTree {
+// beginKeyChange records that the log entry at idx changes e, and returns the writable tree in which the caller puts or removes e.
+func (w *Write) beginKeyChange(idx uint64, e *wire.DirEntry) *keyTree {
 	if w.changedKeys == nil {
 		w.changedKeys = keysIn(w.Txn).writable()
 		tableKVS.insert(w, w.changedKeys)
@@ -141,8 +141,8 @@ func (w *Write) changeKeys(idx uint64, e *wire.DirEntry) *keyTree {
 // writeEntry writes e with the log entry at idx. It replaces old, which is nil for a new key.
 func (w *Write) writeEntry(idx uint64, old, e *wire.DirEntry) {
 	stamp(&e.RaftIndex, indexesOf(old).CreateIndex, idx)
-	w.changeKeys(idx, e).put(e)
+	w.beginKeyChange(idx, e).put(e)
 }
 
 // removeEntry deletes e with the log entry at idx. It leaves no tombstone.
-func (w *Write) removeEntry(idx uint64, e *wire.DirEntry) { w.changeKeys(idx, e).remove(e) }
+func (w *Write) removeEntry(idx uint64, e *wire.DirEntry) { w.beginKeyChange(idx, e).remove(e) }

@@ -11,6 +11,10 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file has the operations of the key-value store. The index of a list of keys must not fall when its newest key is deleted,
+// or blocking queries would miss the deletion. So a deletion leaves a tombstone, which holds the index of the deletion until the
+// leader reaps it.
+
 // ChangesKeys reports whether op is a write operation, which Write.KVS accepts.
 func ChangesKeys(op wire.KVOp) bool {
 	switch op {
@@ -27,17 +31,17 @@ func ChangesKeys(op wire.KVOp) bool {
 //   - "cas" does so only if e has the key's ModifyIndex, or 0 if there is no such key. If nothing changes, the key keeps its
 //     ModifyIndex, and a second writer that knows it succeeds, too.
 //   - "lock" writes the key and locks it for e.Session, unless another session holds the lock. Each new lock raises the
-//     LockIndex by one. An unknown session is an error. Lock delays do not count here: see KVSLockDelay.
+//     LockIndex by one. An unknown session is an error. Lock delays are not checked here: see KVSLockDelay.
 //   - "unlock" writes the key and releases its lock, if e.Session holds it.
 //   - "delete" deletes the key, and "delete-cas" does so if e has its ModifyIndex. Both succeed if there is no such key.
 //   - "delete-tree" deletes all keys that begin with that of e.
 func (w *Write) KVS(idx uint64, op wire.KVOp, e *wire.DirEntry) (bool, error) {
-	_, done, err := w.rules.changeKey(idx, op, e)
-	return done, err
+	_, succeeded, err := w.rules.changeKey(idx, op, e)
+	return succeeded, err
 }
 
 // changeKey is KVS. It also returns the entry that is in the store after an operation that writes one.
-func (w format2) changeKey(idx uint64, op wire.KVOp, e *wire.DirEntry) (written *wire.DirEntry, done bool, err error) {
+func (w format2) changeKey(idx uint64, op wire.KVOp, e *wire.DirEntry) (written *wire.DirEntry, succeeded bool, err error) {
 	cur := w.entry(e.Key)
 	switch op {
 	case wire.KVDelete, wire.KVDeleteCAS:
@@ -72,43 +76,44 @@ func (w *Write) nextEntry(op wire.KVOp, cur, e *wire.DirEntry) (*wire.DirEntry, 
 	if cur != nil {
 		old = *cur
 	}
-	n := &wire.DirEntry{Key: e.Key, Flags: e.Flags, Value: e.Value, LockIndex: old.LockIndex}
+	next := &wire.DirEntry{Key: e.Key, Flags: e.Flags, Value: e.Value, LockIndex: old.LockIndex}
 	switch {
 	case e.Key == "":
 		return nil, ErrMissingKey
 	case op == wire.KVCAS && !isCurrent(cur, e.ModifyIndex):
 		return nil, nil
 	case op == wire.KVSet || op == wire.KVCAS:
-		n.Session, n.LockIndex = old.Session, e.LockIndex
+		next.Session, next.LockIndex = old.Session, e.LockIndex
 	case e.Session == "":
 		return nil, ErrMissingSession
 	case op == wire.KVUnlock:
 		if old.Session != e.Session {
 			return nil, nil
 		}
-		// n has no session, so writing it releases the lock.
+		// next has no session, so writing it releases the lock.
 	case w.session(e.Session) == nil: // from here on, op is "lock"
 		return nil, fmt.Errorf("%w %q", ErrInvalidSession, e.Session)
 	case old.Session == "":
-		n.Session, n.LockIndex = e.Session, old.LockIndex+1
+		next.Session, next.LockIndex = e.Session, old.LockIndex+1
 	case old.Session == e.Session:
-		n.Session = e.Session
+		next.Session = e.Session
 	default: // another session holds the lock
 		return nil, nil
 	}
-	return n, nil
+	return next, nil
 }
 
 func (w *Write) entry(key string) *wire.DirEntry { return w.keys().get(key) }
 
-// putEntry replaces cur by n unless they are equal. It returns the entry that is in the
+// putEntry replaces cur by next unless they are equal. It returns the entry that is in the
 // store afterwards.
-func (w *Write) putEntry(idx uint64, cur, n *wire.DirEntry) *wire.DirEntry {
-	if cur != nil && cur.Flags == n.Flags && cur.Session == n.Session && cur.LockIndex == n.LockIndex && bytes.Equal(cur.Value, n.Value) {
+func (w *Write) putEntry(idx uint64, cur, next *wire.DirEntry) *wire.DirEntry {
+	if cur != nil && cur.Flags == next.Flags && cur.Session == next.Session && cur.LockIndex == next.LockIndex &&
+		bytes.Equal(cur.Value, next.Value) {
 		return cur
 	}
-	w.writeEntry(idx, cur, n)
-	return n
+	w.writeEntry(idx, cur, next)
+	return next
 }
 
 // deleteEntry deletes e and leaves a tombstone, so that the index of a prefix does not fall
@@ -120,7 +125,7 @@ func (w *Write) deleteEntry(idx uint64, e *wire.DirEntry) {
 
 // deleteTree deletes all keys that begin with prefix, and leaves one tombstone for them.
 func (w *Write) deleteTree(idx uint64, prefix string) {
-	deleted := slices.Collect(w.keys().below(prefix))
+	deleted := slices.Collect(w.keys().withPrefix(prefix))
 	for _, e := range deleted {
 		w.removeEntry(idx, e)
 	}
@@ -166,30 +171,32 @@ type treeVersion struct {
 	index uint64 // the index that KVSList returns
 }
 
-// readTree calls see for each entry whose key begins with prefix, and adds the prefix to ws.
-func (s *Store) readTree(ws WatchSet, prefix string, see func(*wire.DirEntry)) treeVersion {
+// readTree calls visit for each entry whose key begins with prefix, and adds the prefix to ws.
+func (s *Store) readTree(ws WatchSet, prefix string, visit func(*wire.DirEntry)) treeVersion {
 	tx := s.read(ws)
 	keys, anyChange := watchKeysIn(tx)
 	var count int
 	var newest uint64
-	for e := range keys.below(prefix) {
+	for e := range keys.withPrefix(prefix) {
 		count, newest = count+1, max(newest, e.ModifyIndex)
-		see(e)
+		visit(e)
 	}
-	read := treeVersion{count, treeIndex(tx, prefix, newest)}
+	version := treeVersion{count, treeIndex(tx, prefix, newest)}
 	if ws != nil {
 		ws.addKeyPath(prefixPath(prefix), anyChange, func() bool {
-			now := s.readTree(nil, prefix, func(*wire.DirEntry) {})
+			current := s.readTree(nil, prefix, func(*wire.DirEntry) {})
 			// An empty list has the index of the last write to any key, so a change of that index does not count.
-			stillEmpty := read.count == 0 && now.count == 0
-			return now == read || stillEmpty
+			stillEmpty := version.count == 0 && current.count == 0
+			return current == version || stillEmpty
 		})
 	}
-	return read
+	return version
 }
 
-// KVSCount returns the number of keys that begin with prefix. It may stop counting once the number exceeds most.
-func (s *Store) KVSCount(prefix string, most int) int { return keysIn(s.read(nil)).count(prefix, most) }
+// KVSCount returns the number of keys that begin with prefix. It may stop counting once the number exceeds limit.
+func (s *Store) KVSCount(prefix string, limit int) int {
+	return keysIn(s.read(nil)).count(prefix, limit)
+}
 
 // KVSListKeys is like KVSList, but returns only the keys that keep permits, or all if keep is
 // nil. If separator is not empty, each key is cut after the first separator that follows the
@@ -214,27 +221,28 @@ func (s *Store) KVSListKeys(ws WatchSet, prefix, separator string, keep func(key
 	return version.index, out
 }
 
-// treeIndex returns the index of the last write or deletion among the keys that begin with prefix. idx is the highest ModifyIndex
-// among these keys. If there are none, idx is 0, and the result is the index of the last change of any key.
-func treeIndex(tx *memdb.Txn, prefix string, idx uint64) uint64 {
-	if idx == 0 {
+// treeIndex returns the index of the last write or deletion among the keys that begin with prefix. newestIndex is the highest
+// ModifyIndex among these keys. If there are no such keys, newestIndex is 0, and the result is the index of the last change of
+// any key.
+func treeIndex(tx *memdb.Txn, prefix string, newestIndex uint64) uint64 {
+	if newestIndex == 0 {
 		return lastIndex(tx, nil, scopeKVS, scopeTombstones)
 	}
 	if prefix == "" {
 		return lastIndex(tx, nil, scopeKVS)
 	}
-	return max(idx, tombstones(tx).lastBelow(prefix, false, false))
+	return max(newestIndex, tombstones(tx).maxIndexWithPrefix(prefix))
 }
 
 // ReapTombstones removes the tombstones with an index up to and including upTo.
 func (w *Write) ReapTombstones(idx, upTo uint64) { w.rules.reapTombstones(idx, upTo) }
 
-// reapTombstones is ReapTombstones. It reports whether there were any.
+// reapTombstones is ReapTombstones. It reports whether it has removed a tombstone.
 func (w format2) reapTombstones(_, upTo uint64) bool {
 	old := w.allTombstones()
-	left := old.newerThan(upTo)
-	if left != old {
-		w.setTombstones(left)
+	remaining := old.newerThan(upTo)
+	if remaining != old {
+		w.setTombstones(remaining)
 	}
-	return left != old
+	return remaining != old
 }

@@ -27,9 +27,9 @@ type metadataKind struct {
 	table string
 	// id returns the ID in an object's metadata key "lictor/KIND/ID". Unless oneID is set, the object's primary key in the table
 	// begins with that ID, so a prefix lookup finds the objects that are stored under it.
-	id    func(obj any) string
-	oneID bool // all objects have the same id
-	many  bool // the JSON value is a list of all objects with the id; otherwise it is one object
+	id     func(obj any) string
+	oneID  bool // all objects have the same id
+	isList bool // the JSON value is a list of all objects with the id; otherwise it is one object
 	// decode returns the objects in a JSON value.
 	decode func(text []byte) ([]any, error)
 }
@@ -45,7 +45,7 @@ func storedSingly[T any](t table[T], id func(*T) string) metadataKind {
 // storedInLists is the kind of a table whose objects are stored together if they have the same id.
 func storedInLists[T any](t table[T], id func(*T) string) metadataKind {
 	k := storedSingly(t, id)
-	k.many = true
+	k.isList = true
 	k.decode = func(text []byte) (objects []any, err error) {
 		var list []T
 		err = json.Unmarshal(text, &list)
@@ -63,6 +63,7 @@ func (k metadataKind) underOneID() metadataKind {
 	return k
 }
 
+// metadataKinds has each kind under its name, which is KIND in the key "lictor/KIND/ID".
 var metadataKinds = map[string]metadataKind{
 	"join-token": storedSingly(tableJoinTokens, func(t *wire.JoinToken) string { return t.ID }),
 	"revocation": storedSingly(tableRevocations, func(r *wire.Revocation) string { return fold(r.Node) }),
@@ -105,23 +106,23 @@ func (k metadataKind) encode(objects []any) ([]byte, error) {
 	switch {
 	case len(objects) == 0:
 		return nil, nil
-	case k.many:
+	case k.isList:
 		return json.Marshal(objects)
 	}
 	return json.Marshal(objects[0])
 }
 
-// decodeAt decodes the objects in text, and gives them the indexes in at. A CA certificate keeps its own CreateIndex.
-func (k metadataKind) decodeAt(text []byte, at wire.RaftIndex) ([]any, error) {
+// decodeWithIndexes decodes the objects in text, and sets their Raft indexes. A CA certificate keeps its own CreateIndex.
+func (k metadataKind) decodeWithIndexes(text []byte, indexes wire.RaftIndex) ([]any, error) {
 	objects, err := k.decode(text)
 	if err != nil {
 		return nil, err
 	}
 	for _, obj := range objects {
 		if root, ok := obj.(*wire.CARoot); ok {
-			at.CreateIndex = cmp.Or(root.CreateIndex, at.ModifyIndex)
+			indexes.CreateIndex = cmp.Or(root.CreateIndex, indexes.ModifyIndex)
 		}
-		*obj.(indexed).Indexes() = at
+		*obj.(indexed).Indexes() = indexes
 	}
 	return objects, nil
 }
@@ -138,26 +139,26 @@ type MetadataChange struct {
 // The leader runs an operation, collects its changes, and aborts the write. Only the changes go into the log. So Consul
 // servers, which cannot run the operation, get the same data.
 func (w *Write) MetadataChanges() ([]MetadataChange, error) {
-	names := map[string]string{} // by table
+	kindNameByTable := map[string]string{}
 	for name, kind := range metadataKinds {
-		names[kind.table] = name
+		kindNameByTable[kind.table] = name
 	}
 	var out []MetadataChange
 	for _, c := range w.changes {
-		name, ok := names[c.table]
+		name, ok := kindNameByTable[c.table]
 		if !ok {
 			return nil, fmt.Errorf("a change of %s cannot be stored as metadata", c.table)
 		}
 		kind := metadataKinds[name]
-		k := LictorPrefix + name + "/" + kind.id(c.obj)
-		if slices.ContainsFunc(out, func(o MetadataChange) bool { return o.Key == k }) {
+		metadataKey := LictorPrefix + name + "/" + kind.id(c.obj)
+		if slices.ContainsFunc(out, func(o MetadataChange) bool { return o.Key == metadataKey }) {
 			continue
 		}
 		value, err := kind.encode(kind.objects(w.Txn, kind.id(c.obj)))
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, MetadataChange{k, value})
+		out = append(out, MetadataChange{metadataKey, value})
 	}
 	return out, nil
 }
@@ -165,8 +166,8 @@ func (w *Write) MetadataChanges() ([]MetadataChange, error) {
 // ChangeMetadata applies a change of the system metadata. If the key belongs to one of Lictor's tables, the objects in
 // that table are replaced. Any other key is stored among Consul's objects.
 func (w *Write) ChangeMetadata(idx uint64, c MetadataChange) error {
-	kind, id, ok := kindOf(c.Key)
-	if !ok {
+	kind, id, hasTable := kindOf(c.Key)
+	if !hasTable {
 		if c.Value == nil {
 			w.DeleteConsulObject(idx, KindMetadata, c.Key)
 		} else {
@@ -175,11 +176,11 @@ func (w *Write) ChangeMetadata(idx uint64, c MetadataChange) error {
 		return nil
 	}
 	// Remove the objects that are stored under the key. The new objects inherit the CreateIndex of the first one.
-	var at wire.RaftIndex
+	var indexes wire.RaftIndex
 	for i, old := range kind.objects(w.Txn, id) {
 		w.remove(kind.table, old)
 		if i == 0 {
-			at = *old.(indexed).Indexes()
+			indexes = *old.(indexed).Indexes()
 		}
 	}
 	if kind.table != string(tableUses) { // tableUses has no scope
@@ -188,8 +189,8 @@ func (w *Write) ChangeMetadata(idx uint64, c MetadataChange) error {
 	if c.Value == nil {
 		return nil
 	}
-	stamp(&at, at.CreateIndex, idx)
-	objects, err := kind.decodeAt(c.Value, at)
+	stamp(&indexes, indexes.CreateIndex, idx)
+	objects, err := kind.decodeWithIndexes(c.Value, indexes)
 	if err != nil {
 		return err
 	}
@@ -197,7 +198,7 @@ func (w *Write) ChangeMetadata(idx uint64, c MetadataChange) error {
 		w.insert(kind.table, obj)
 	}
 	if kind.table == scopeCARoots { // the new certificates may have replaced the CA that Consul has left
-		w.dropConsulCA(idx)
+		w.dropConsulCAIfUntrusted(idx)
 	}
 	return nil
 }
@@ -220,8 +221,8 @@ func (s *Snapshot) Metadata() ([]*Metadata, error) {
 				return nil, err
 			}
 			// A group gets the indexes of its first object. They are at least 1, because format 1 has stored some objects without any.
-			at := groups[id][0].(indexed).Indexes()
-			out = append(out, &Metadata{max(at.CreateIndex, 1), max(at.ModifyIndex, 1), LictorPrefix + name + "/" + id, string(text)})
+			indexes := groups[id][0].(indexed).Indexes()
+			out = append(out, &Metadata{max(indexes.CreateIndex, 1), max(indexes.ModifyIndex, 1), LictorPrefix + name + "/" + id, string(text)})
 		}
 	}
 	return out, nil
@@ -229,13 +230,13 @@ func (s *Snapshot) Metadata() ([]*Metadata, error) {
 
 // Objects returns the objects that m stands for, as Restore.Put takes them.
 func (m *Metadata) Objects() ([]any, error) {
-	at := wire.RaftIndex{CreateIndex: m.CreateIndex, ModifyIndex: m.ModifyIndex}
-	kind, _, ok := kindOf(m.Key)
-	if !ok {
-		return []any{NewMetadata(m.Key, m.Value, at)}, nil
+	indexes := wire.RaftIndex{CreateIndex: m.CreateIndex, ModifyIndex: m.ModifyIndex}
+	kind, _, hasTable := kindOf(m.Key)
+	if !hasTable {
+		return []any{NewMetadata(m.Key, m.Value, indexes)}, nil
 	}
 	if m.Value == "" {
 		return nil, errors.New("metadata without a value")
 	}
-	return kind.decodeAt([]byte(m.Value), at)
+	return kind.decodeWithIndexes([]byte(m.Value), indexes)
 }

@@ -38,7 +38,7 @@ func noteChange(key string, note any) MetadataChange {
 // Lost is what the leader has noted about lost servers.
 type Lost struct {
 	wire.Losses
-	// Voters has the IDs of the servers that do not count as the replacement of a lost server: they were voters at the
+	// Voters has the IDs of the servers that cannot be the replacement of a lost server: they were voters at the
 	// time of the loss, or have replaced a lost server since.
 	Voters []string
 }
@@ -64,7 +64,7 @@ type LeftClient struct {
 	HasLeft bool       `json:",omitempty"` // it left gossip gracefully, as during a restart
 }
 
-// LeftBehind returns the client agents that the leader has noted, which the caller may change.
+// LeftBehind returns the client agents that "lictor secure" has left behind. The caller may modify the result.
 func (s *Store) LeftBehind(ws WatchSet) []LeftClient {
 	return readNote[[]LeftClient](metadata(s.read(ws), ws, LeftBehindKey))
 }

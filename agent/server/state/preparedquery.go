@@ -77,7 +77,7 @@ func (s *Store) CheckQueryName(q *wire.PreparedQuery) error {
 // putQuery writes a query. It returns an error if the name is the ID of a query, or if another query of the same sort has the
 // name. The two sorts are templates and ordinary queries.
 //
-// A clash between the two sorts is refused here only while the cluster may go back to Consul. Otherwise CheckQueryName keeps it
+// A clash between the two sorts is refused here only while the cluster may roll back to Consul. Otherwise CheckQueryName keeps it
 // out of new log entries, but the log of a cluster that never ran Consul may already have a template with the name of an ordinary
 // query. A lookup of that name then finds the ordinary query.
 func (w *Write) putQuery(idx uint64, old, q *wire.PreparedQuery) error {
@@ -93,7 +93,7 @@ func (w *Write) putQuery(idx uint64, old, q *wire.PreparedQuery) error {
 	if hasName && otherQueryHasName(w.Txn, index, q) {
 		return errQueryName(q)
 	}
-	if nameTaken(w.Txn, q) && mayGoBack(w.Txn) {
+	if nameTaken(w.Txn, q) && mayRollBack(w.Txn) {
 		return errQueryName(q)
 	}
 	if n.Session != "" && w.session(n.Session) == nil {

@@ -23,42 +23,43 @@ func (w *Write) Revoke(idx uint64, r *wire.Revocation) error {
 	if r.Node == "" || r.Time.IsZero() {
 		return errors.New("a revocation needs a node and a time")
 	}
-	n := *r
+	stored := *r
 	// Revoke the join tokens that the node has used. The revocation must not be dated before any of these uses.
 	for t := range tableJoinTokens.list(w.Txn, byID) {
-		used := false
+		usedByNode := false
 		for _, u := range t.UsedBy {
 			if fold(u.Node) != fold(r.Node) {
 				continue
 			}
-			used = true
-			if u.Time.After(n.Time) { // the clock of an earlier leader was ahead
-				n.Time = u.Time
+			usedByNode = true
+			if u.Time.After(stored.Time) { // the clock of an earlier leader was ahead
+				stored.Time = u.Time
 			}
 		}
-		if used && !t.Revoked {
+		if usedByNode && !t.Revoked {
 			if err := w.JoinTokenRevoke(idx, t.ID, r.Time); err != nil {
 				return err
 			}
 		}
 	}
-	// Merge an earlier revocation of the same node into n, keeping the later times, and remove the expired ones of other nodes.
+	// Merge an earlier revocation of the same node into the new one, keeping the later times, and remove the expired ones of
+	// other nodes.
 	for old := range tableRevocations.list(w.Txn, byID) {
 		switch {
 		case fold(old.Node) == fold(r.Node):
-			if old.Time.After(n.Time) {
-				n.Time = old.Time
+			if old.Time.After(stored.Time) {
+				stored.Time = old.Time
 			}
-			if old.Until.After(n.Until) {
-				n.Until = old.Until
+			if old.Until.After(stored.Until) {
+				stored.Until = old.Until
 			}
-			n.CreateIndex = old.CreateIndex
+			stored.CreateIndex = old.CreateIndex
 		case old.Until.Before(r.Time):
 			tableRevocations.remove(w, old)
 		}
 	}
-	stamp(&n.RaftIndex, n.CreateIndex, idx)
-	tableRevocations.insert(w, &n)
+	stamp(&stored.RaftIndex, stored.CreateIndex, idx)
+	tableRevocations.insert(w, &stored)
 	w.touch(idx, scopeRevocations)
 	return nil
 }

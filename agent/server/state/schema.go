@@ -39,26 +39,27 @@ const (
 	tableIndex       table[scope]                = "index"
 )
 
-// Names of the indexes. The primary keys of services and checks contain the ID twice: in lower case, and unchanged.
-// Clusters of format 1 may have two IDs that differ only in case.
+// Names of go-memdb's indexes, which have nothing to do with Raft indexes. The suffix "_prefix" makes a lookup match by prefix.
+// The primary keys of services and checks contain the ID twice: in lower case, and unchanged. Clusters of format 1 may have two
+// IDs that differ only in case.
 const (
-	byID      = "id"
-	byPrefix  = "id_prefix"
-	byUUID    = "uuid"
-	byName    = "name"
-	byService = "service" // checks of one service of one node
-	byStatus  = "status"
-	bySession = "session"
-	byToken   = "token" // prepared queries, by the accessor ID of their token
-	byNode    = "node"
-	byCheck   = "check"
-	byAddress = "address" // only addresses that are IP addresses, not host names
-	byPattern = "pattern" // templates, by the prefix of the names that they match
-	byEnd     = "end"     // nodes with a dot in their names, by the reversed name
-	bySecret  = "secret"  // SHA-256 of the secret
-	byExpiry  = "expiry"
-	byMethod  = "method"
-	byFolded  = "folded" // the name in lower case, followed by the unchanged name
+	byID           = "id"
+	byPrefix       = "id_prefix"
+	byUUID         = "uuid"
+	byName         = "name"
+	byService      = "service" // checks of one service of one node
+	byStatus       = "status"
+	bySession      = "session"
+	byToken        = "token" // prepared queries, by the accessor ID of their token
+	byNode         = "node"
+	byCheck        = "check"
+	byAddress      = "address" // only addresses that are IP addresses, not host names
+	byPattern      = "pattern" // templates, by the prefix of the names that they match
+	byReversedName = "end"     // nodes with a dot in their names, by the reversed name
+	bySecret       = "secret"  // SHA-256 of the secret
+	byExpiry       = "expiry"
+	byMethod       = "method"
+	byFolded       = "folded" // the name in lower case, followed by the unchanged name
 )
 
 // Instance is one service of one node.
@@ -79,7 +80,7 @@ type NodeCoordinate struct {
 type scope struct {
 	Key   string
 	Index uint64       // of the last change
-	view  atomic.Value // result that viewOf caches
+	view  atomic.Value // result that cachedView caches
 
 	computing sync.Mutex // held by the reader that computes view
 }
@@ -199,8 +200,8 @@ func unique[T any](name string, keyOf func(T) []byte) *memdb.IndexSchema {
 	return uniqueWith(name, nil, keyOf)
 }
 
-// many is like unique, for an index in which several objects may have the same key.
-func many[T any](name string, keyOf func(T) []byte) *memdb.IndexSchema {
+// nonUnique is like unique, for an index in which several objects may have the same key.
+func nonUnique[T any](name string, keyOf func(T) []byte) *memdb.IndexSchema {
 	return &memdb.IndexSchema{Name: name, AllowMissing: true, Indexer: indexer[T]{keyOf: keyOf}}
 }
 
@@ -211,11 +212,11 @@ func uniqueWith[T any](name string, argKey func(...string) []byte, keyOf func(T)
 
 // define adds the table to a schema.
 func (t table[T]) define(s *memdb.DBSchema, indexes ...*memdb.IndexSchema) {
-	byName := map[string]*memdb.IndexSchema{}
+	indexByName := map[string]*memdb.IndexSchema{}
 	for _, x := range indexes {
-		byName[x.Name] = x
+		indexByName[x.Name] = x
 	}
-	s.Tables[string(t)] = &memdb.TableSchema{Name: string(t), Indexes: byName}
+	s.Tables[string(t)] = &memdb.TableSchema{Name: string(t), Indexes: indexByName}
 }
 
 // schema defines all tables and their indexes. A table that holds at most one object gives it the constant key "".
@@ -224,24 +225,24 @@ func schema() *memdb.DBSchema {
 	tableNodes.define(s,
 		unique(byID, func(n *wire.Node) []byte { return key(fold(n.Node)) }),
 		unique(byUUID, func(n *wire.Node) []byte { return keyIf(n.ID != "", fold(n.ID)) }),
-		many(byAddress, func(n *wire.Node) []byte { return addressKey(n.Address) }),
-		&memdb.IndexSchema{Name: byEnd, AllowMissing: true, Indexer: indexer[*wire.Node]{argKey: rawKey, keyOf: func(n *wire.Node) []byte {
+		nonUnique(byAddress, func(n *wire.Node) []byte { return addressKey(n.Address) }),
+		&memdb.IndexSchema{Name: byReversedName, AllowMissing: true, Indexer: indexer[*wire.Node]{argKey: rawKey, keyOf: func(n *wire.Node) []byte {
 			return keyIf(strings.Contains(n.Node, "."), reversed(fold(n.Node)))
 		}}})
 	tableServices.define(s,
 		unique(byID, func(i *Instance) []byte { return key(fold(i.Node), fold(i.Service.ID), i.Service.ID) }),
-		many(byName, func(i *Instance) []byte { return key(fold(i.Service.Service)) }),
-		many(byAddress, func(i *Instance) []byte { return addressKey(i.Service.Address) }))
+		nonUnique(byName, func(i *Instance) []byte { return key(fold(i.Service.Service)) }),
+		nonUnique(byAddress, func(i *Instance) []byte { return addressKey(i.Service.Address) }))
 	tableChecks.define(s,
 		unique(byID, func(c *wire.HealthCheck) []byte { return key(fold(c.Node), fold(c.CheckID), c.CheckID) }),
-		many(byService, func(c *wire.HealthCheck) []byte { return key(fold(c.Node), fold(c.ServiceID)) }),
-		many(byName, func(c *wire.HealthCheck) []byte { return keyIf(c.ServiceID != "", fold(c.ServiceName)) }),
-		many(byStatus, func(c *wire.HealthCheck) []byte { return key(c.Status) }))
+		nonUnique(byService, func(c *wire.HealthCheck) []byte { return key(fold(c.Node), fold(c.ServiceID)) }),
+		nonUnique(byName, func(c *wire.HealthCheck) []byte { return keyIf(c.ServiceID != "", fold(c.ServiceName)) }),
+		nonUnique(byStatus, func(c *wire.HealthCheck) []byte { return key(c.Status) }))
 	tableKVS.define(s, unique(byID, func(*keyTree) []byte { return key("") }))
 	tableTombstones.define(s, unique(byID, func(*tombstone) []byte { return key("") }))
 	tableSessions.define(s,
 		unique(byID, func(s *wire.Session) []byte { return key(fold(s.ID)) }),
-		many(byNode, func(s *wire.Session) []byte { return key(fold(s.Node)) }),
+		nonUnique(byNode, func(s *wire.Session) []byte { return key(fold(s.Node)) }),
 		&memdb.IndexSchema{Name: byCheck, AllowMissing: true, Indexer: checkIndexer{}})
 	tableCoordinates.define(s, unique(byID, func(c *NodeCoordinate) []byte { return key(fold(c.Coordinate.Node), c.Coordinate.Segment) }))
 	tableAutopilot.define(s, unique(byID, func(*wire.AutopilotConfig) []byte { return key("") }))
@@ -254,8 +255,8 @@ func schema() *memdb.DBSchema {
 			}
 			return patternKey(fold(q.Name))
 		}),
-		many(byToken, func(q *wire.PreparedQuery) []byte { return keyIf(q.TokenAccessor != "", fold(q.TokenAccessor)) }),
-		many(bySession, func(q *wire.PreparedQuery) []byte { return keyIf(q.Session != "", fold(q.Session)) }))
+		nonUnique(byToken, func(q *wire.PreparedQuery) []byte { return keyIf(q.TokenAccessor != "", fold(q.TokenAccessor)) }),
+		nonUnique(bySession, func(q *wire.PreparedQuery) []byte { return keyIf(q.Session != "", fold(q.Session)) }))
 	tableCARoots.define(s, unique(byID, func(r *wire.CARoot) []byte { return key(r.ID) }))
 	tableJoinTokens.define(s, unique(byID, func(t *wire.JoinToken) []byte { return key(t.ID) }))
 	tableRevocations.define(s, unique(byID, func(r *wire.Revocation) []byte { return key(fold(r.Node)) }))
@@ -264,8 +265,8 @@ func schema() *memdb.DBSchema {
 	tableTokens.define(s,
 		unique(byID, func(t *wire.ACLToken) []byte { return key(fold(t.AccessorID)) }),
 		uniqueWith(bySecret, secretKey, func(t *wire.ACLToken) []byte { return secretKey(t.SecretID) }),
-		many(byMethod, func(t *wire.ACLToken) []byte { return keyIf(t.AuthMethod != "", t.AuthMethod) }),
-		many(byExpiry, expiryKey))
+		nonUnique(byMethod, func(t *wire.ACLToken) []byte { return keyIf(t.AuthMethod != "", t.AuthMethod) }),
+		nonUnique(byExpiry, expiryKey))
 	tablePolicies.define(s,
 		unique(byID, func(p *wire.ACLPolicy) []byte { return key(fold(p.ID)) }),
 		unique(byName, func(p *wire.ACLPolicy) []byte { return key(p.Name) }),
@@ -277,7 +278,7 @@ func schema() *memdb.DBSchema {
 	tableMethods.define(s, unique(byID, func(m *wire.ACLAuthMethod) []byte { return key(m.Name) }))
 	tableRules.define(s,
 		unique(byID, func(r *wire.ACLBindingRule) []byte { return key(fold(r.ID)) }),
-		many(byMethod, func(r *wire.ACLBindingRule) []byte { return key(r.AuthMethod) }))
+		nonUnique(byMethod, func(r *wire.ACLBindingRule) []byte { return key(r.AuthMethod) }))
 	tableUses.define(s, uniqueWith(byID, rawKey, func(u *ACLTokenUse) []byte { return []byte(usesKey(u.AccessorID)) }))
 	tableConsul.define(s, unique(byID, func(k *ConsulObject) []byte { return key(string(k.Kind), k.Key) }))
 	tableIndex.define(s, uniqueWith(byID, rawKey, func(c *scope) []byte { return []byte(c.Key) }))

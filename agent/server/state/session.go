@@ -172,6 +172,6 @@ func (s *Store) SessionList(ws WatchSet) (uint64, []*wire.Session) {
 func (s *Store) NodeSessions(ws WatchSet, node string) (uint64, []*wire.Session) {
 	tx := s.read(ws)
 	name := fold(node)
-	_, idx := lastIndexOr(tx, ws, scopeNodeSessions+name, scopeNodesGone)
+	_, idx := scopeAndIndex(tx, ws, scopeNodeSessions+name, scopeNodesGone)
 	return idx, collect(tableSessions.list(tx, byNode, name))
 }

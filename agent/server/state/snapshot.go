@@ -55,7 +55,7 @@ var (
 
 // IsMembershipScope reports whether a scope is that of the CA certificates, the join tokens, the revocations or the plan
 // for encryption. These decide which agents belong to the cluster, and how its members recognize each other.
-// The network areas are in membershipTables too, but their scope does not count, because a restore may add areas.
+// The network areas are in membershipTables too, but the result is false for their scope, because a restore may add areas.
 func IsMembershipScope(scope string) bool {
 	return scope != scopeAreas && slices.Contains(membershipTables, scope)
 }
@@ -88,7 +88,7 @@ func (s *Snapshot) objects(tables []string) iter.Seq[any] {
 				case *scope:
 					more = yield(&ScopeIndex{o.Key, o.Index})
 				case *keyTree:
-					for e := range o.below("") {
+					for e := range o.withPrefix("") {
 						if !yield(e) {
 							return
 						}
@@ -112,9 +112,9 @@ func withSecret(tx *memdb.Txn, q *wire.PreparedQuery) *wire.PreparedQuery {
 	if t == nil {
 		return q
 	}
-	whole := *q
-	whole.Token, whole.TokenAccessor = t.SecretID, ""
-	return &whole
+	copied := *q
+	copied.Token, copied.TokenAccessor = t.SecretID, ""
+	return &copied
 }
 
 // Indexes returns the names and indexes of all scopes.
@@ -134,7 +134,7 @@ func (s *Snapshot) Services() iter.Seq[*Instance] { return tableServices.list(s.
 func (s *Snapshot) Checks() iter.Seq[*wire.HealthCheck] { return tableChecks.list(s.tx, byID) }
 
 // Entries returns all entries of the key-value store.
-func (s *Snapshot) Entries() iter.Seq[*wire.DirEntry] { return keysIn(s.tx).below("") }
+func (s *Snapshot) Entries() iter.Seq[*wire.DirEntry] { return keysIn(s.tx).withPrefix("") }
 
 // Sessions returns all sessions.
 func (s *Snapshot) Sessions() iter.Seq[*wire.Session] { return tableSessions.list(s.tx, byID) }
@@ -239,10 +239,10 @@ func (r *Restore) Put(obj any) error {
 
 func (t table[T]) restore(r *Restore, obj *T) error { return r.tx.Insert(string(t), obj) }
 
-// restoreIf restores an object if it is valid. Otherwise it returns an error with the text fault.
-func (t table[T]) restoreIf(r *Restore, obj *T, valid bool, fault string) error {
+// restoreIf restores an object if it is valid. Otherwise it returns errorText as an error.
+func (t table[T]) restoreIf(r *Restore, obj *T, valid bool, errorText string) error {
 	if !valid {
-		return errors.New(fault)
+		return errors.New(errorText)
 	}
 	return t.restore(r, obj)
 }

@@ -25,6 +25,10 @@
 //   - Format 2 is the normal format of the log, which is Consul's. Format 1 is that of Lictor's first release. An operation that
 //     differs between them is a method of the types format2 and format1, and is called through Write.rules.
 //   - To fold a name is to convert it to lower case.
+//   - A takeover replaces the servers of a Consul cluster by Lictor's. Until an operator finishes the takeover, the cluster may
+//     roll back to Consul (see MayGoBack).
+//   - In code, idx is a Raft index. The argument index of a lookup names an index of go-memdb, such as byID. cur is the object
+//     that is stored before a write, or nil.
 package state
 
 import (
@@ -46,9 +50,10 @@ type Store struct {
 	abandon   sync.Once
 	delays    *lockDelays
 	hook      *tombstoneHook
-	now       time.Time // the time of the log entry that is being applied (see At); only for the goroutine that writes
+	entryTime time.Time // the time of the log entry that is being applied (see At); only for the goroutine that writes
 
-	// RestoredAt is wire.QueryMeta.RestoredAt. It is set before the store has readers.
+	// RestoredAt is the highest index from before the restore that has made this store, or 0 (see wire.QueryMeta.RestoredAt). It
+	// is set before the store has readers.
 	RestoredAt uint64
 }
 
@@ -79,7 +84,7 @@ func (s *Store) ID() uint64 { return s.id }
 
 // At sets the time of the writes that follow. t is when the leader appended their log entry, so it is the same on all
 // servers. Only the writing goroutine may call At.
-func (s *Store) At(t time.Time) { s.now = t }
+func (s *Store) At(t time.Time) { s.entryTime = t }
 
 // AbandonCh returns a channel that is closed by Abandon. Reads add it to their watch sets.
 func (s *Store) AbandonCh() <-chan struct{} { return s.abandoned }
@@ -107,15 +112,15 @@ const maxLockDelay = time.Minute
 // lockDelays remembers the keys that nobody may lock yet, because the session that held
 // them was invalidated.
 type lockDelays struct {
-	mu    sync.Mutex // guards the fields below
-	until map[string]time.Time
-	sweep time.Time // when add next removes expired entries, at the earliest
+	mu        sync.Mutex // guards the fields below
+	until     map[string]time.Time
+	nextSweep time.Time // when add next removes expired entries, at the earliest
 }
 
 // isReplaying reports whether the current write replays an old log entry, as when a server applies its log at start. The
 // lock delays of such an entry have already ended. The factor 2 allows for clock skew.
 func (s *Store) isReplaying() bool {
-	return !s.now.IsZero() && time.Since(s.now) > 2*maxLockDelay
+	return !s.entryTime.IsZero() && time.Since(s.entryTime) > 2*maxLockDelay
 }
 
 func (d *lockDelays) add(keys []string, delay time.Duration) {
@@ -125,9 +130,9 @@ func (d *lockDelays) add(keys []string, delay time.Duration) {
 	if d.until == nil {
 		d.until = map[string]time.Time{}
 	}
-	if now.After(d.sweep) {
+	if now.After(d.nextSweep) {
 		maps.DeleteFunc(d.until, func(_ string, t time.Time) bool { return !t.After(now) })
-		d.sweep = now.Add(maxLockDelay)
+		d.nextSweep = now.Add(maxLockDelay)
 	}
 	until := now.Add(min(delay, maxLockDelay))
 	for _, k := range keys {

@@ -119,11 +119,11 @@ func indexesOf[T any](obj *T) *wire.RaftIndex {
 	return any(obj).(indexed).Indexes()
 }
 
-// stamp sets the indexes of an object that is written at idx. Created is the CreateIndex of
+// stamp sets the indexes of an object that is written at idx. createIndex is the CreateIndex of
 // the object that it replaces, or 0 if there is none.
-func stamp(i *wire.RaftIndex, created, idx uint64) {
-	if created == 0 {
-		created = idx
+func stamp(indexes *wire.RaftIndex, createIndex, idx uint64) {
+	if createIndex == 0 {
+		createIndex = idx
 	}
-	i.CreateIndex, i.ModifyIndex = created, idx
+	indexes.CreateIndex, indexes.ModifyIndex = createIndex, idx
 }

@@ -14,13 +14,13 @@ import (
 // under which a leader registers the servers.
 
 // MayGoBack reports whether Consul has created the cluster, and no operator has finished the takeover yet. Until then,
-// Consul servers may come back, so only data that Consul understands may be written.
-func (s *Store) MayGoBack() bool { return mayGoBack(s.read(nil)) }
+// the cluster may roll back to Consul, so only data that Consul understands may be written.
+func (s *Store) MayGoBack() bool { return mayRollBack(s.read(nil)) }
 
 // MayGoBack is like Store.MayGoBack.
-func (s *Snapshot) MayGoBack() bool { return mayGoBack(s.tx) }
+func (s *Snapshot) MayGoBack() bool { return mayRollBack(s.tx) }
 
-func mayGoBack(tx *memdb.Txn) bool {
+func mayRollBack(tx *memdb.Txn) bool {
 	return metadata(tx, nil, FinishedKey) == nil && foundedByConsul(tx)
 }
 
@@ -31,7 +31,7 @@ func foundedByConsul(tx *memdb.Txn) bool {
 	if tableConsul.get(tx, byPrefix, string(KindFederation)) != nil || tableConsul.get(tx, byPrefix, string(KindCAConfig)) != nil {
 		return true
 	}
-	// Only Lictor writes tableCARoots, and not while the cluster may go back to Consul.
+	// Only Lictor writes tableCARoots, and not while the cluster may roll back to Consul.
 	return tableCARoots.get(tx, byID) == nil && RegisteredByOldConsul(consulServices(tx))
 }
 
@@ -51,44 +51,44 @@ func RegisteredByOldConsul(services []*wire.NodeService) bool {
 func lacksReadReplicaMeta(server *wire.NodeService) bool { return server.Meta[ReadReplicaMeta] == "" }
 
 // consulServices returns all instances with the name "consul".
-func consulServices(tx *memdb.Txn) (all []*wire.NodeService) {
+func consulServices(tx *memdb.Txn) (instances []*wire.NodeService) {
 	for i := range tableServices.list(tx, byName, wire.ConsulService) {
-		all = append(all, i.Service)
+		instances = append(instances, i.Service)
 	}
-	return all
+	return instances
 }
 
 // serverInstances returns the instances that represent servers. Users may register other instances named "consul", but those
-// lack the metadata that a leader writes. If no instance has that metadata, a very old Consul has registered them, and all count.
+// lack the metadata that a leader writes. If no instance has that metadata, a very old Consul has registered the servers, and no
+// instance is left out for lack of metadata.
 func serverInstances(services []*wire.NodeService) []*wire.NodeService {
-	all := slices.DeleteFunc(slices.Clone(services), func(svc *wire.NodeService) bool {
+	instances := slices.DeleteFunc(slices.Clone(services), func(svc *wire.NodeService) bool {
 		return svc.ID != wire.ConsulService || svc.Service != wire.ConsulService
 	})
-	return filterIfAny(all, func(svc *wire.NodeService) bool { return svc.Meta[RaftVersionMeta] != "" })
+	return filterIfAny(instances, func(svc *wire.NodeService) bool { return svc.Meta[RaftVersionMeta] != "" })
 }
 
-// filterIfAny returns the instances for which fits is true, or all instances if there is no such instance. It modifies
-// the slice all.
-func filterIfAny(all []*wire.NodeService, fits func(*wire.NodeService) bool) []*wire.NodeService {
-	if !slices.ContainsFunc(all, fits) {
-		return all
+// filterIfAny returns the matching instances, or all instances if no instance matches. It modifies the slice that it is given.
+func filterIfAny(instances []*wire.NodeService, matches func(*wire.NodeService) bool) []*wire.NodeService {
+	if !slices.ContainsFunc(instances, matches) {
+		return instances
 	}
-	return slices.DeleteFunc(all, func(svc *wire.NodeService) bool { return !fits(svc) })
+	return slices.DeleteFunc(instances, func(svc *wire.NodeService) bool { return !matches(svc) })
 }
 
 // OldestServer returns the "consul" service instance with the oldest release, or nil if the catalog has no server.
 // During a takeover the leader does not update these instances, so the result names the release of Consul to which the
-// cluster would go back.
+// cluster would roll back.
 func (s *Store) OldestServer() *wire.NodeService {
 	// The servers that a leader of Consul before 1.9 has registered are preferred, if there are any.
-	all := filterIfAny(serverInstances(consulServices(s.read(nil))), lacksReadReplicaMeta)
-	if len(all) == 0 {
+	instances := filterIfAny(serverInstances(consulServices(s.read(nil))), lacksReadReplicaMeta)
+	if len(instances) == 0 {
 		return nil
 	}
-	return slices.MinFunc(all, func(a, b *wire.NodeService) int { return semver.Compare(releaseOf(a), releaseOf(b)) })
+	return slices.MinFunc(instances, func(a, b *wire.NodeService) int { return semver.Compare(releaseOf(a), releaseOf(b)) })
 }
 
-// FromBefore reports whether the cluster may go back to a release of Consul that is older than release, such as "1.10".
+// FromBefore reports whether the cluster may roll back to a release of Consul that is older than release, such as "1.10".
 func (s *Store) FromBefore(release string) bool {
 	oldest := s.OldestServer()
 	return oldest != nil && semver.Compare(releaseOf(oldest), "v"+release) < 0 && s.MayGoBack()
@@ -102,13 +102,13 @@ func releaseOf(server *wire.NodeService) string { return "v" + server.Meta["vers
 const ManagementToken = "server-management-token"
 
 // ServersToken returns the secret under ManagementToken, or "" if there is none. The secret is valid only while the
-// cluster may go back to Consul. expired reports whether a secret is stored but has lost its validity.
+// cluster may roll back to Consul. expired reports whether a secret is stored but has lost its validity.
 func (s *Store) ServersToken(ws WatchSet) (secret string, expired bool) {
 	tx := s.read(ws)
-	k := metadata(tx, ws, ManagementToken)
+	entry := metadata(tx, ws, ManagementToken)
 	metadata(tx, ws, FinishedKey) // only adds a watch, so that the end of the takeover wakes the caller
-	if k == nil || !mayGoBack(tx) {
-		return "", k != nil
+	if entry == nil || !mayRollBack(tx) {
+		return "", entry != nil
 	}
-	return k.metadataValue(), false
+	return entry.metadataValue(), false
 }

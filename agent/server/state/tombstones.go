@@ -13,11 +13,11 @@ import (
 //
 // Nodes are immutable. A new tree shares its unchanged nodes with the old tree.
 type tombstone struct {
-	Key           string
-	Index         uint64
-	before, after *tombstone // the tombstones with lower and with higher keys; may be nil
-	first, last   uint64     // lowest and highest index in this subtree
-	// rank is random, and at least that of before and after. This keeps the tree balanced (a treap).
+	Key                string
+	Index              uint64
+	left, right        *tombstone // the tombstones with lower and with higher keys; may be nil
+	minIndex, maxIndex uint64     // lowest and highest index in this subtree
+	// rank is random, and at least the rank of each child. This keeps the tree balanced (a treap).
 	rank uint32
 }
 
@@ -32,18 +32,18 @@ func (t *tombstone) put(k string, idx uint64) *tombstone {
 	case k == t.Key:
 		n.Index = idx
 	case k < t.Key:
-		n.before = t.before.put(k, idx)
-		if n.before.rank > n.rank {
-			top := n.before // a new node from put, so it is not shared yet
-			n.before, top.after = top.after, &n
+		n.left = t.left.put(k, idx)
+		if n.left.rank > n.rank {
+			top := n.left // a new node from put, so it is not shared yet
+			n.left, top.right = top.right, &n
 			n.updateIndexRange()
 			return top.updateIndexRange()
 		}
 	default:
-		n.after = t.after.put(k, idx)
-		if n.after.rank > n.rank {
-			top := n.after
-			n.after, top.before = top.before, &n
+		n.right = t.right.put(k, idx)
+		if n.right.rank > n.rank {
+			top := n.right
+			n.right, top.left = top.left, &n
 			n.updateIndexRange()
 			return top.updateIndexRange()
 		}
@@ -51,12 +51,12 @@ func (t *tombstone) put(k string, idx uint64) *tombstone {
 	return n.updateIndexRange()
 }
 
-// updateIndexRange recomputes first and last from t and its children, and returns t.
+// updateIndexRange recomputes minIndex and maxIndex from t and its children, and returns t.
 func (t *tombstone) updateIndexRange() *tombstone {
-	t.first, t.last = t.Index, t.Index
-	for _, part := range [...]*tombstone{t.before, t.after} {
-		if part != nil {
-			t.first, t.last = min(t.first, part.first), max(t.last, part.last)
+	t.minIndex, t.maxIndex = t.Index, t.Index
+	for _, child := range [...]*tombstone{t.left, t.right} {
+		if child != nil {
+			t.minIndex, t.maxIndex = min(t.minIndex, child.minIndex), max(t.maxIndex, child.maxIndex)
 		}
 	}
 	return t
@@ -65,15 +65,15 @@ func (t *tombstone) updateIndexRange() *tombstone {
 // newerThan returns the tree without the tombstones with an index up to and including upTo.
 func (t *tombstone) newerThan(upTo uint64) *tombstone {
 	switch {
-	case t == nil || t.first > upTo:
+	case t == nil || t.minIndex > upTo:
 		return t
-	case t.last <= upTo:
+	case t.maxIndex <= upTo:
 		return nil
 	}
 	n := *t
-	n.before, n.after = t.before.newerThan(upTo), t.after.newerThan(upTo)
+	n.left, n.right = t.left.newerThan(upTo), t.right.newerThan(upTo)
 	if n.Index <= upTo {
-		return mergeTombstones(n.before, n.after)
+		return mergeTombstones(n.left, n.right)
 	}
 	return n.updateIndexRange()
 }
@@ -87,29 +87,35 @@ func mergeTombstones(a, b *tombstone) *tombstone {
 		return a
 	case a.rank > b.rank:
 		n := *a
-		n.after = mergeTombstones(a.after, b)
+		n.right = mergeTombstones(a.right, b)
 		return n.updateIndexRange()
 	}
 	n := *b
-	n.before = mergeTombstones(a, b.before)
+	n.left = mergeTombstones(a, b.left)
 	return n.updateIndexRange()
 }
 
-// lastBelow returns the highest index of the keys that begin with prefix, or 0. The two flags serve the recursion, and other
-// callers pass false. noneBefore means that no key of t sorts before the range of keys with the prefix, and noneAfter that no key
-// sorts after it. If both are true, the whole subtree has the prefix, and t.last is the answer.
-func (t *tombstone) lastBelow(prefix string, noneBefore, noneAfter bool) uint64 {
+// maxIndexWithPrefix returns the highest index of the keys that begin with prefix, or 0.
+func (t *tombstone) maxIndexWithPrefix(prefix string) uint64 {
+	const noneBefore, noneAfter = false, false // nothing is known about the keys yet
+	return t.searchPrefix(prefix, noneBefore, noneAfter)
+}
+
+// searchPrefix is the recursion of maxIndexWithPrefix. noneBefore means that no key of t sorts before the range of keys with the
+// prefix, and noneAfter that no key sorts after it. If both are true, the whole subtree has the prefix, and t.maxIndex is the
+// answer.
+func (t *tombstone) searchPrefix(prefix string, noneBefore, noneAfter bool) uint64 {
 	switch {
 	case t == nil:
 		return 0
 	case noneBefore && noneAfter:
-		return t.last
+		return t.maxIndex
 	case strings.HasPrefix(t.Key, prefix):
-		return max(t.Index, t.before.lastBelow(prefix, noneBefore, true), t.after.lastBelow(prefix, true, noneAfter))
+		return max(t.Index, t.left.searchPrefix(prefix, noneBefore, true), t.right.searchPrefix(prefix, true, noneAfter))
 	case t.Key < prefix:
-		return t.after.lastBelow(prefix, noneBefore, noneAfter)
+		return t.right.searchPrefix(prefix, noneBefore, noneAfter)
 	}
-	return t.before.lastBelow(prefix, noneBefore, noneAfter)
+	return t.left.searchPrefix(prefix, noneBefore, noneAfter)
 }
 
 // each calls yield for all tombstones in the order of their keys. It stops and returns false when yield does.
@@ -117,7 +123,7 @@ func (t *tombstone) each(yield func(*tombstone) bool) bool {
 	if t == nil {
 		return true
 	}
-	return t.before.each(yield) && yield(t) && t.after.each(yield)
+	return t.left.each(yield) && yield(t) && t.right.each(yield)
 }
 
 // tombstones returns the tree of all tombstones, or nil.

@@ -17,7 +17,7 @@ func (s *Store) TxnRW(idx uint64, ops []*wire.TxnOp) ([]*wire.TxnResult, []*wire
 // commitOps runs the operations of a transaction, and ends w.
 func (w *Write) commitOps(idx uint64, ops []*wire.TxnOp) ([]*wire.TxnResult, []*wire.TxnError) {
 	defer w.Abort()
-	results, errs := w.runOps(idx, ops, false)
+	results, errs := w.runOps(idx, ops, permitWrites)
 	if len(errs) == 0 {
 		w.Commit()
 	}
@@ -29,7 +29,7 @@ func (w *Write) commitOps(idx uint64, ops []*wire.TxnOp) ([]*wire.TxnResult, []*
 func (s *Store) TxnRO(ops []*wire.TxnOp) (uint64, []*wire.TxnResult, []*wire.TxnError) {
 	w := s.beginWith(s.read(nil))
 	idx := lastIndex(w.Txn, nil, scopeKVS, scopeTombstones, scopeNodes, scopeServices, scopeChecks)
-	results, errs := w.runOps(0, ops, true)
+	results, errs := w.runOps(0, ops, refuseWrites)
 	return idx, results, errs
 }
 
@@ -42,7 +42,7 @@ func (s *Store) TxnIdle(ops []*wire.TxnOp) (results []*wire.TxnResult, errs []*w
 			return nil, nil, false
 		}
 	}
-	results, errs = w.runOps(0, ops, false)
+	results, errs = w.runOps(0, ops, permitWrites) // the deletions find nothing to delete, so they need no index
 	return results, errs, true
 }
 
@@ -65,28 +65,28 @@ func (w *Write) deletesNothing(op *wire.TxnOp) bool {
 	return false
 }
 
-// maxRelistedKeys is how many more keys than the store has a transaction may list. It can exceed the store's size because several
-// get-tree operations may list the same keys.
+// maxRelistedKeys limits the results of a transaction in which several get-tree operations list the same keys. The transaction
+// may list as many keys as the store has, plus this number.
 const maxRelistedKeys = 1 << 16
 
-// TooLong returns the index of the first operation at which a transaction would have listed more keys than the store
+// TooLong returns the position in ops of the first operation at which a transaction would have listed more keys than the store
 // has, plus maxRelistedKeys. It returns -1 if there is no such operation. The leader calls TooLong before it collects
 // the results, or writes the transaction to the log, where every server would collect them.
 func (s *Store) TooLong(ops []*wire.TxnOp) int {
-	left := maxRelistedKeys // how many keys the remaining operations may still list
-	addedStoreSize := false // the number of keys in the store is added to left only once left proves too small
+	budget := maxRelistedKeys // how many keys the remaining operations may still list
+	addedStoreSize := false   // the number of keys in the store is added to the budget only if the budget proves too small
 	for i, op := range ops {
 		if op == nil || op.KV == nil || op.KV.Verb != wire.KVGetTree {
 			continue
 		}
-		n := s.KVSCount(op.KV.DirEnt.Key, left)
-		if n > left && !addedStoreSize {
-			left += s.KVSCount("", math.MaxInt)
+		n := s.KVSCount(op.KV.DirEnt.Key, budget)
+		if n > budget && !addedStoreSize {
+			budget += s.KVSCount("", math.MaxInt)
 			addedStoreSize = true
-			n = s.KVSCount(op.KV.DirEnt.Key, left)
+			n = s.KVSCount(op.KV.DirEnt.Key, budget)
 		}
-		left -= n
-		if left < 0 {
+		budget -= n
+		if budget < 0 {
 			return i
 		}
 	}
@@ -101,24 +101,30 @@ var errTooManyResults = fmt.Errorf("the results of the transaction are more than
 
 var errReadOnly = errors.New("a transaction that only reads cannot write")
 
+// Values for the argument readOnly of runOps.
+const (
+	refuseWrites = true
+	permitWrites = false
+)
+
 // runOps returns the results of the operations, or the errors of those that failed.
 func (w *Write) runOps(idx uint64, ops []*wire.TxnOp, readOnly bool) ([]*wire.TxnResult, []*wire.TxnError) {
 	results := make([]*wire.TxnResult, 0, len(ops))
 	var errs []*wire.TxnError
 	for i, op := range ops {
-		var got []*wire.TxnResult
+		var opResults []*wire.TxnResult
 		err := errReadOnly // stays the result if the operation is not run
 		if !readOnly || OnlyReads(op) {
-			got, err = w.runOp(idx, op)
+			opResults, err = w.runOp(idx, op)
 		}
 		if err != nil {
 			errs = append(errs, &wire.TxnError{OpIndex: i, What: err.Error()})
 			continue
 		}
-		if len(results)+len(got) > maxTxnResults {
+		if len(results)+len(opResults) > maxTxnResults {
 			return nil, append(errs, &wire.TxnError{OpIndex: i, What: errTooManyResults.Error()})
 		}
-		results = append(results, got...)
+		results = append(results, opResults...)
 	}
 	if len(errs) > 0 {
 		return nil, errs
@@ -196,11 +202,11 @@ func (w *Write) kvOp(idx uint64, op *wire.TxnKVOp) ([]*wire.TxnResult, error) {
 	if !ChangesKeys(op.Verb) {
 		return w.kvRead(op)
 	}
-	written, done, err := w.rules.changeKey(idx, op.Verb, &op.DirEnt)
+	written, succeeded, err := w.rules.changeKey(idx, op.Verb, &op.DirEnt)
 	switch {
 	case written != nil:
 		return withoutValue(written), nil
-	case err == nil && !done:
+	case err == nil && !succeeded:
 		err = fmt.Errorf(failedConditions[op.Verb], op.DirEnt.Key)
 	}
 	return nil, err
@@ -212,7 +218,7 @@ func (w *Write) kvRead(op *wire.TxnKVOp) ([]*wire.TxnResult, error) {
 	switch op.Verb {
 	case wire.KVGetTree:
 		results := []*wire.TxnResult{}
-		for e := range w.keys().below(e.Key) {
+		for e := range w.keys().withPrefix(e.Key) {
 			results = append(results, &wire.TxnResult{KV: e})
 		}
 		return results, nil
@@ -262,9 +268,9 @@ func objectName(op *wire.TxnOp) string {
 }
 
 // runVerb applies the verb of an operation to a node, a service or a check. cur is the stored object, or nil. The verbs
-// cas and delete-cas compare want with the ModifyIndex of cur. runVerb returns the resulting object, if the verb has a
+// cas and delete-cas compare expectedIndex with the ModifyIndex of cur. runVerb returns the resulting object, if the verb has a
 // result.
-func runVerb[T any](op *wire.TxnOp, verb string, cur *T, want uint64, set func() (*T, error), remove func()) (*T, error) {
+func runVerb[T any](op *wire.TxnOp, verb string, cur *T, expectedIndex uint64, set func() (*T, error), remove func()) (*T, error) {
 	switch verb {
 	case wire.VerbGet:
 		if cur == nil {
@@ -272,12 +278,12 @@ func runVerb[T any](op *wire.TxnOp, verb string, cur *T, want uint64, set func()
 		}
 		return cur, nil
 	case wire.VerbSet, wire.VerbCAS:
-		if verb == wire.VerbCAS && indexesOf(cur).ModifyIndex != want {
+		if verb == wire.VerbCAS && indexesOf(cur).ModifyIndex != expectedIndex {
 			return nil, fmt.Errorf("failed to set %s, index is stale", objectName(op))
 		}
 		return set()
 	case wire.VerbDelete, wire.VerbDeleteCAS:
-		indexIsStale := want == 0 || !isCurrent(cur, want)
+		indexIsStale := expectedIndex == 0 || !isCurrent(cur, expectedIndex)
 		if verb == wire.VerbDeleteCAS && indexIsStale {
 			return nil, fmt.Errorf("failed to delete %s, index is stale", objectName(op))
 		}
@@ -306,7 +312,7 @@ func (w *Write) nodeOp(idx uint64, op *wire.TxnOp) (*wire.Node, error) {
 		if n.Node == "" {
 			return nil, errors.New("Must provide node")
 		}
-		if err := w.rules.nameIsFree(w.node(n.Node), n.ID); err != nil {
+		if err := w.rules.checkNodeName(w.node(n.Node), n.ID); err != nil {
 			return nil, err
 		}
 		return w.rules.ensureNode(idx, &n), nil

@@ -28,14 +28,14 @@ type WatchSet = *watchSet
 // since the read. To be woken by relevant changes alone, the reader registers with the store's waiters. All readers of
 // KV entries do the same, because a keyTree has one channel for all its entries.
 type watchSet struct {
-	exact  memdb.WatchSet // channels that only a relevant change closes
-	byPath []pathWatch
-	from   *waiters // the waiters of the store that is being read; Store.read sets it
+	exact    memdb.WatchSet // channels that only a relevant change closes
+	byPath   []pathWatch
+	registry *waiters // the waiters of the store that is being read; Store.read sets it
 }
 
 // pathWatch is a watch for an object that has no channel, or for all objects whose keys have a prefix.
 type pathWatch struct {
-	from       *waiters
+	registry   *waiters
 	path       string          // see waitPath
 	nearby     <-chan struct{} // closed when the watched data or a neighbor changes
 	sameResult func() bool     // reads again, and reports whether the result is the same; may be nil
@@ -80,14 +80,14 @@ func (w *watchSet) AddAll(other WatchSet) {
 // channel that go-memdb gives for it.
 func (w *watchSet) addPath(nearby <-chan struct{}, table, index string, args []any) {
 	if w != nil {
-		w.byPath = append(w.byPath, pathWatch{from: w.from, path: w.from.pathOf(table, index, args), nearby: nearby})
+		w.byPath = append(w.byPath, pathWatch{registry: w.registry, path: w.registry.pathOf(table, index, args), nearby: nearby})
 	}
 }
 
 // addKeyPath adds a key or a prefix of the key-value store. A write to any key closes anyChange, so the function sameResult
 // must tell whether the reader's result has changed.
 func (w *watchSet) addKeyPath(path string, anyChange <-chan struct{}, sameResult func() bool) {
-	w.byPath = append(w.byPath, pathWatch{from: w.from, path: path, nearby: anyChange, sameResult: sameResult})
+	w.byPath = append(w.byPath, pathWatch{registry: w.registry, path: path, nearby: anyChange, sameResult: sameResult})
 }
 
 // Channels returns channels of which one is closed when something may have changed since it was read.
@@ -108,17 +108,17 @@ func (w *watchSet) Changed() bool { return slices.ContainsFunc(w.Channels(), isC
 
 // WatchCtx waits until something has changed since it was read. It returns an error if ctx ends first.
 func (w *watchSet) WatchCtx(ctx context.Context) error {
-	all, leave := w.join()
-	defer leave()
+	all, unregister := w.register()
+	defer unregister()
 	return all.WatchCtx(ctx)
 }
 
-// Await calls done with the current store, and again whenever the data that done has read changes, until done returns
-// true. Await returns false if ctx ends first.
-func Await(ctx context.Context, current func() *Store, done func(*Store, WatchSet) bool) bool {
+// Await evaluates condition on the current store, and again whenever the data that condition has read changes, until the result
+// is true. Await returns false if ctx ends first.
+func Await(ctx context.Context, currentStore func() *Store, condition func(*Store, WatchSet) bool) bool {
 	for {
 		ws := NewWatchSet()
-		if done(current(), ws) {
+		if condition(currentStore(), ws) {
 			return true
 		}
 		if ws.WatchCtx(ctx) != nil || ctx.Err() != nil {
@@ -134,28 +134,28 @@ func (w *watchSet) WatchFor(ctx context.Context, d time.Duration) error {
 	return w.WatchCtx(ctx)
 }
 
-// join registers with the store's waiters, and returns a set of channels. One of them is closed when the watched data
-// has changed since it was read. The caller calls leave when it has stopped waiting.
+// register adds the reader to the store's waiters, and returns a set of channels. One of them is closed when the watched data
+// has changed since it was read. The caller calls unregister when it has stopped waiting.
 //
-// No change is lost, because Write.Commit closes the nearby channels before it wakes the waiters, and join registers
-// its waiter before it checks for a change. If join finds the nearby channel open, or reads the same result again, then
-// the change is still to come, and will find the waiter.
-func (w *watchSet) join() (all memdb.WatchSet, leave func()) {
+// No change is lost, because Write.Commit closes the nearby channels before it wakes the waiters, and register adds its waiter
+// before it checks for a change. If register finds the nearby channel open, or reads the same result again, then the change is still
+// to come, and will find the waiter.
+func (w *watchSet) register() (all memdb.WatchSet, unregister func()) {
 	if len(w.byPath) == 0 {
 		return w.exact, func() {}
 	}
 	all = maps.Clone(w.exact)
-	joined := make([]*waiter, len(w.byPath))
+	registered := make([]*waiter, len(w.byPath))
 	for i, watch := range w.byPath {
-		joined[i] = watch.from.join(watch.path)
-		all.Add(joined[i].changed)
+		registered[i] = watch.registry.register(watch.path)
+		all.Add(registered[i].changed)
 		if watch.changed() {
 			all.Add(watch.nearby) // this channel is closed already, so the wait ends at once
 		}
 	}
 	return all, func() {
 		for i, watch := range w.byPath {
-			watch.from.leave(watch.path, joined[i])
+			watch.registry.unregister(watch.path, registered[i])
 		}
 	}
 }
@@ -190,19 +190,19 @@ func prefixPath(prefix string) string { return strings.TrimSuffix(keyPath(prefix
 // pathOf returns the path of an object that does not exist. For a prefix, it returns the beginning of
 // the paths of all objects that have it.
 func (w *waiters) pathOf(table, index string, args []any) string {
-	index, prefix := strings.CutSuffix(index, "_prefix")
+	index, isPrefix := strings.CutSuffix(index, "_prefix")
 	k, err := w.tables[table].Indexes[index].Indexer.FromArgs(args...)
 	if err != nil {
 		panic(fmt.Sprintf("state: wait for %s by %s: %v", table, index, err)) // the lookup succeeded with the same arguments
 	}
 	path := waitPath(table, index, k)
-	if prefix {
+	if isPrefix {
 		return strings.TrimSuffix(path, endOfPart)
 	}
 	return path
 }
 
-func (w *waiters) join(path string) *waiter {
+func (w *waiters) register(path string) *waiter {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	known, ok := w.byPath.Get(path)
@@ -215,7 +215,7 @@ func (w *waiters) join(path string) *waiter {
 	return shared
 }
 
-func (w *waiters) leave(path string, shared *waiter) {
+func (w *waiters) unregister(path string, shared *waiter) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	shared.readers--
@@ -254,10 +254,10 @@ func (w *waiters) wakeKeys(entries []*wire.DirEntry) {
 	}
 }
 
-// wakeLocked wakes the readers that wait on the path changed, or on a prefix of that path.
-func (w *waiters) wakeLocked(changed string) {
+// wakeLocked wakes the readers that wait on changedPath, or on a prefix of that path.
+func (w *waiters) wakeLocked(changedPath string) {
 	var woken []string
-	w.byPath.WalkPath(changed, func(path string, shared any) bool {
+	w.byPath.WalkPath(changedPath, func(path string, shared any) bool {
 		close(shared.(*waiter).changed)
 		woken = append(woken, path)
 		return false

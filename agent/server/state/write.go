@@ -153,10 +153,11 @@ func (w *Write) touch(idx uint64, scopes ...string) {
 	}
 }
 
-// forget deletes the scopes.
-func (w *Write) forget(scopes ...string) {
+// deleteScopes marks the scopes for deletion by Commit.
+func (w *Write) deleteScopes(scopes ...string) {
 	for _, k := range scopes {
-		// Commit sees no change in a scope that comes and goes in this write. But a reader may have seen it on another server.
+		// If this write both creates and deletes a scope, Commit sees no change. The readers of the scope must be woken anyway,
+		// because they may have seen the scope on another server.
 		if w.touched[k] > 0 {
 			w.changes = append(w.changes, change{string(tableIndex), &scope{Key: k}})
 		}
@@ -168,7 +169,7 @@ func (w *Write) forget(scopes ...string) {
 func (s *Store) read(ws WatchSet) *memdb.Txn {
 	if ws != nil {
 		ws.Add(s.abandoned)
-		ws.from = s.waiters
+		ws.registry = s.waiters
 	}
 	return s.db.Txn(false)
 }
@@ -183,12 +184,11 @@ func lastIndex(tx *memdb.Txn, ws WatchSet, scopes ...string) (idx uint64) {
 	return idx
 }
 
-// lastIndexOr returns the scope k and its index, and adds k to ws. If there is no such scope, it returns nil and the
-// index of the scope that the argument gone names. That scope is not added to ws: only the creation of k changes the
-// answer.
-func lastIndexOr(tx *memdb.Txn, ws WatchSet, k, gone string) (*scope, uint64) {
-	if sc := tableIndex.watch(tx, ws, byID, k); sc != nil {
+// scopeAndIndex returns a scope and its index, and adds the scope to ws. If the scope does not exist, it returns nil and the
+// index of deletionScope. deletionScope is not added to ws: only the creation of the missing scope changes the answer.
+func scopeAndIndex(tx *memdb.Txn, ws WatchSet, scopeKey, deletionScope string) (*scope, uint64) {
+	if sc := tableIndex.watch(tx, ws, byID, scopeKey); sc != nil {
 		return sc, sc.Index
 	}
-	return nil, lastIndex(tx, nil, gone)
+	return nil, lastIndex(tx, nil, deletionScope)
 }
