@@ -15,7 +15,8 @@ import (
 // While a cluster is taken over, some of its servers and clients run Consul. This file handles the methods that only one of
 // the two programs has, and the calls for which Consul's agents need a special error.
 
-// AfterTakeover returns an error if a method has to wait for the end of the takeover.
+// AfterTakeover returns wire.ErrMayGoBack if the method makes a change that only Lictor knows, and the cluster may still roll
+// back to Consul. It does not wait.
 func (ms *Methods) AfterTakeover(method string) error {
 	if wire.Methods[method].Program == wire.LictorChange && ms.cfg.State().MayGoBack() {
 		return wire.ErrMayGoBack
@@ -23,7 +24,7 @@ func (ms *Methods) AfterTakeover(method string) error {
 	return nil
 }
 
-// RunsConsul reports whether any live server of dc runs Consul. Gossip remembers departed servers for days, and those do not count.
+// RunsConsul reports whether any live server of dc runs Consul. Gossip remembers departed servers for days, so they are ignored.
 func (ms *Methods) RunsConsul(dc string) bool {
 	return slices.ContainsFunc(members.Servers(ms.cfg.AllServers()), func(m members.Member) bool {
 		return wire.SameName(m.Datacenter, dc) && m.Answers() && !m.IsLictor()

@@ -18,6 +18,10 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file forwards calls: to another datacenter (forward), and to the leader of this datacenter (AtLeader). While there is no
+// leader, a server holds a call: it retries with a backoff, for up to the hold timeout (rpc_hold_timeout). The states "behind"
+// and "cut off" are defined in monitor.go.
+
 // ErrSecondHop means that a request came from another datacenter and is for a third one.
 // Such requests are not forwarded.
 var ErrSecondHop = fmt.Errorf("%w: the request is from another datacenter, and is not for this one", wire.ErrNoPath)
@@ -41,7 +45,7 @@ func Hop(err error) error {
 	if err == nil {
 		return nil
 	}
-	if _, remote := errors.AsType[rpc.RemoteError](err); !remote {
+	if _, isRemoteError := errors.AsType[rpc.RemoteError](err); !isRemoteError {
 		for _, notSent := range [...]wire.Error{wire.ErrNoPath, wire.ErrNoServers, wire.ErrRemoteDCUnreachable, wire.ErrRateLimited} {
 			if errors.Is(err, notSent) {
 				return err
@@ -68,39 +72,37 @@ func (c LeaderCall) onlyReads() bool {
 // blocks reports whether the call is a blocking query.
 func (c LeaderCall) blocks() bool { return c.Read != nil && c.Read.MinQueryIndex > 0 }
 
-// AtLeader calls the function here if this server is the leader. Otherwise it forwards the call to the leader. If there is no
+// AtLeader calls runLocally if this server is the leader. Otherwise it forwards the call to the leader. If there is no
 // leader, it retries until the hold timeout. It also retries a failed call that certainly did not run, or that may run twice.
 // A write that was sent and has no answer is not retried, because it may have run.
 //
-// The hold timeout (rpc_hold_timeout) is how long a server keeps a call while it waits for a leader.
-//
 // Forwarding cannot loop. A server forwards a call only to the leader of a later term than any in which it was the leader itself.
-func (ms *Methods) AtLeader(ctx context.Context, c LeaderCall, here func(context.Context) error) (result error) {
+func (ms *Methods) AtLeader(ctx context.Context, c LeaderCall, runLocally func(context.Context) error) (result error) {
 	attempts := rpc.Attempts{Method: c.Method}
 	defer func() { result = attempts.Result(result) }()
-	var h Hold
-	var interrupted error // the error of an attempt during which this server has lost the leadership
+	var hold Hold
+	var leadershipLost error // the error of an attempt during which this server has lost the leadership
 	arrived := time.Now()
 	for {
 		begun := time.Now()
-		changed := ms.cfg.Consensus.LeaderChanged()
-		retry, err := ms.tryLeader(ctx, c, here)
+		leaderChanged := ms.cfg.Consensus.LeaderChanged()
+		retry, err := ms.tryLeader(ctx, c, runLocally)
 		if err == nil || !retry {
 			return markOutcomeUnknown(err)
 		}
 		attempts.Failed(err)
 		if c.blocks() && ms.cfg.Router.Interrupted(c.Read, err, begun) {
-			h = Hold{} // the query has waited at a leader, so the search for the next leader gets the whole hold timeout
+			hold = Hold{} // the query has waited at a leader, so the search for the next leader gets the whole hold timeout
 		}
 		if errors.Is(err, raft.ErrLeadershipLost) {
-			interrupted = err
+			leadershipLost = err
 		}
-		if ms.stopsHolding(ctx, c, time.Since(arrived)) {
+		if ms.mustStopHolding(ctx, c, time.Since(arrived)) {
 			// The caller must try another server. It does so after wire.ErrNoLeader, but perhaps not after err.
-			return cmp.Or[error](interrupted, wire.ErrNoLeader)
+			return cmp.Or[error](leadershipLost, wire.ErrNoLeader)
 		}
-		if !h.waitFor(ctx, ms.cfg.Router.HoldTimeout, changed) {
-			return cmp.Or(interrupted, err)
+		if !hold.waitFor(ctx, ms.cfg.Router.HoldTimeout, leaderChanged) {
+			return cmp.Or(leadershipLost, err)
 		}
 	}
 }
@@ -120,21 +122,21 @@ type overNetworkKey struct{}
 // elected a leader that this server does not know. The caller needs the rest of its own hold timeout to ask them.
 const cutOffHold = 500 * time.Millisecond
 
-// stopsHolding reports whether a call that has found no leader must fail now, because its caller may find the leader through
+// mustStopHolding reports whether a call that has found no leader must fail now, because its caller may find the leader through
 // another server. For blocking queries, route makes that decision.
-func (ms *Methods) stopsHolding(ctx context.Context, c LeaderCall, held time.Duration) bool {
+func (ms *Methods) mustStopHolding(ctx context.Context, c LeaderCall, heldFor time.Duration) bool {
 	if c.blocks() || ctx.Value(overNetworkKey{}) == nil {
 		return false
 	}
 	lostItsLeader := ms.cfg.Consensus.CaughtUp() && ms.isCutOff()
-	heldLongEnough := lostItsLeader && held >= cutOffHold
+	heldLongEnough := lostItsLeader && heldFor >= cutOffHold
 	return ms.behind.Load() || heldLongEnough
 }
 
 // tryLeader is one attempt of AtLeader. retry means that AtLeader may retry. There are four cases: this server is the leader, there
 // is no leader, the leader runs Consul and lacks the method, or the call is forwarded to the leader.
-func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, here func(context.Context) error) (retry bool, err error) {
-	leadership := ms.leadership()
+func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, runLocally func(context.Context) error) (retry bool, err error) {
+	leadership := ms.refreshLeadership()
 	if leadership.value.self {
 		// A new leader may not have applied all acknowledged writes yet. Writes must wait
 		// too, because they read the state first, for example for a lock-delay.
@@ -153,7 +155,7 @@ func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, here func(contex
 				metrics.MeasureSince([]string{"rpc", "consistentRead"}, begun)
 			}
 		}
-		err := runWriter(ctx, here)
+		err := runWriter(ctx, runLocally)
 		if errors.Is(err, raft.ErrLeadershipLost) {
 			return wire.Methods[c.Method].Repeatable, err
 		}
@@ -163,13 +165,13 @@ func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, here func(contex
 	if leader == (peer{}) {
 		// After a restart, MayAnswer becomes true once this server has waited long enough for a leader.
 		if c.Read != nil && ms.MayAnswer(c.Read) {
-			return false, here(ctx)
+			return false, runLocally(ctx)
 		}
 		return true, wire.ErrNoLeader
 	}
 	if ms.lacksMethod(leader, c.Method) {
 		if c.Read != nil {
-			return false, here(ctx) // Consul cannot answer the read, so this server answers from its replica of the state
+			return false, runLocally(ctx) // Consul cannot answer the read, so this server answers from its replica of the state
 		}
 		return false, wire.ErrMayGoBack
 	}
@@ -178,16 +180,16 @@ func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, here func(contex
 		ctx, cancel = ms.withForwardTimeout(ctx, c.Read)
 		defer cancel()
 	}
-	call := ctx
+	callCtx := ctx
 	if c.onlyReads() {
 		// Abandon a read when the leader changes. A former leader that hangs does not answer, and does not close its connections.
 		var cancel context.CancelFunc
-		call, cancel = leadership.during(ctx)
+		callCtx, cancel = leadership.during(ctx)
 		defer cancel()
 	}
-	err = ms.CallServer(call, leader.addr, c.Method, c.Args, c.Reply)
-	leaderChanged := call.Err() != nil && ctx.Err() == nil
-	_, remote := errors.AsType[rpc.RemoteError](err)
+	err = ms.CallServer(callCtx, leader.addr, c.Method, c.Args, c.Reply)
+	leaderChanged := callCtx.Err() != nil && ctx.Err() == nil
+	_, isRemoteError := errors.AsType[rpc.RemoteError](err)
 	switch {
 	case err == nil:
 		return false, nil
@@ -195,9 +197,9 @@ func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, here func(contex
 		return false, errMoved
 	case leaderChanged:
 		return true, wire.ErrNoLeader
-	case ctx.Err() != nil, rpc.Unfit(err):
+	case ctx.Err() != nil, rpc.Unfit(err): // Unfit: the request cannot be encoded, or the reply cannot be decoded
 		retry = false
-	case remote:
+	case isRemoteError:
 		retry = rpc.Retryable(err) && !errors.Is(err, wire.ErrBusy)
 	default:
 		retry = wire.Methods[c.Method].Repeatable || rpc.NotSent(err)
@@ -249,22 +251,22 @@ type Hold struct {
 const firstPause = 16 * time.Millisecond
 
 // Wait sleeps before the next attempt. Each pause is about twice as long as the one before,
-// up to a 16th of the total time. It returns false if the time is over or ctx has ended.
-func (h *Hold) Wait(ctx context.Context, total func() time.Duration) bool {
-	return h.waitFor(ctx, total, nil)
+// up to a 16th of the timeout. It returns false if the time is over or ctx has ended.
+func (h *Hold) Wait(ctx context.Context, timeout func() time.Duration) bool {
+	return h.waitFor(ctx, timeout, nil)
 }
 
 // waitFor is like Wait. It also returns when wake is closed, and then begins again with short pauses.
-func (h *Hold) waitFor(ctx context.Context, total func() time.Duration, wake <-chan struct{}) bool {
+func (h *Hold) waitFor(ctx context.Context, timeout func() time.Duration, wake <-chan struct{}) bool {
 	if h.end.IsZero() {
-		t := total()
+		t := timeout()
 		h.end, h.max, h.pause = time.Now().Add(t), t/16, firstPause
 	}
-	left := time.Until(h.end)
-	if left <= 0 || ctx.Err() != nil {
+	remaining := time.Until(h.end)
+	if remaining <= 0 || ctx.Err() != nil {
 		return false
 	}
-	pause := min(h.pause/2+rand.N(h.pause/2+1), left)
+	pause := min(h.pause/2+rand.N(h.pause/2+1), remaining)
 	h.pause = min(2*h.pause, max(h.max, firstPause))
 	select {
 	case <-ctx.Done():

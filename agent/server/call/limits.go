@@ -33,7 +33,7 @@ func (ms *Methods) SetLimits(l RequestLimits) {
 		return // new limiters would permit a new burst
 	}
 	var next *requestLimiter
-	for counted, perSecond := range [...]float64{wire.Reads: l.ReadRate, wire.Writes: l.WriteRate} {
+	for requestKind, perSecond := range [...]float64{wire.Reads: l.ReadRate, wire.Writes: l.WriteRate} {
 		if perSecond <= 0 {
 			continue
 		}
@@ -41,14 +41,14 @@ func (ms *Methods) SetLimits(l RequestLimits) {
 			next = &requestLimiter{limits: l}
 		}
 		burst := min(max(burstSeconds*perSecond, 1), math.MaxInt32)
-		next.rates[counted] = rate.NewLimiter(rate.Limit(perSecond), int(burst))
+		next.rates[requestKind] = rate.NewLimiter(rate.Limit(perSecond), int(burst))
 	}
 	ms.limiter.Store(next)
 }
 
-// Admit returns an error if a request exceeds the limits and must not be answered. from is the address
+// Admit returns an error if a request exceeds the limits and must not be answered. sender is the address
 // of the agent that sent it, or the zero Addr for a request from within this process.
-func (ms *Methods) Admit(method string, from netip.Addr) error {
+func (ms *Methods) Admit(method string, sender netip.Addr) error {
 	l := ms.limiter.Load()
 	if l == nil {
 		return nil
@@ -57,7 +57,7 @@ func (ms *Methods) Admit(method string, from netip.Addr) error {
 	if m.Counted == wire.Uncounted || l.rates[m.Counted] == nil || l.rates[m.Counted].Allow() {
 		return nil
 	}
-	ms.reportExceeded(l, method, from)
+	ms.reportExceeded(l, method, sender)
 	if !l.limits.Enforce {
 		return nil
 	}
@@ -73,7 +73,7 @@ func (ms *Methods) Admit(method string, from netip.Addr) error {
 
 // reportExceeded counts and logs a request that exceeds the limits. The log line and the metrics have Consul's wording,
 // because operators search for it.
-func (ms *Methods) reportExceeded(l *requestLimiter, method string, from netip.Addr) {
+func (ms *Methods) reportExceeded(l *requestLimiter, method string, sender netip.Addr) {
 	limit, mode, source := "global/read", "permissive", "this agent"
 	if wire.Methods[method].Counted == wire.Writes {
 		limit = "global/write"
@@ -81,8 +81,8 @@ func (ms *Methods) reportExceeded(l *requestLimiter, method string, from netip.A
 	if l.limits.Enforce {
 		mode = "enforcing"
 	}
-	if from.IsValid() {
-		source = from.String()
+	if sender.IsValid() {
+		source = sender.String()
 	}
 	labels := []metrics.Label{{Name: "limit_type", Value: limit}, {Name: "op", Value: method}, {Name: "mode", Value: mode}}
 	metrics.IncrCounterWithLabels([]string{"rpc", "rate_limit", "exceeded"}, 1, labels)

@@ -10,6 +10,10 @@ import (
 	"lictor/tlsutil"
 )
 
+// This file has the constructors of methods. They differ in which server runs the method's function: the called server (Raw,
+// Unary), or a server of the datacenter that the request names (Routed, ToLeader). read.go has the constructors for reads.
+// Instead, Permitted and WithCertificate wrap an existing method.
+
 // Method is an RPC method. wire.Methods says who may call it, and whether the leader must
 // answer it. The same typed function answers calls over the network and calls from within
 // this process (Methods.Call), so both are forwarded and checked in the same way.
@@ -88,8 +92,8 @@ func Unary[Req, Reply any](ms *Methods, name string, right Right, run Func[Req, 
 	return unary(ms, signatureOf[Req, Reply](name), right, withRights(ms, name, right, untyped(run)))
 }
 
-// Instead returns a variant of m that is answered by run. run may call the original function of m as next. Rights and limits
-// are applied inside m, not to run.
+// Instead returns a variant of m that is answered by the function run. The argument next of that function is the original
+// function of m. Rights and limits are applied inside m, not to run.
 func Instead[Req, Reply any](m Method, run func(ctx context.Context, req *Req, reply *Reply, next Func[Req, Reply]) error) Method {
 	next := func(ctx context.Context, req *Req, reply *Reply) error { return m.call(ctx, req, reply) }
 	wrapped := func(ctx context.Context, req, reply any) error { return run(ctx, req.(*Req), reply.(*Reply), next) }
@@ -108,8 +112,8 @@ func unary(ms *Methods, sig signature, right Right, run untypedFunc) Method {
 				return err
 			}
 			ctx = ms.ForItself(ctx, c.Peer, req)
-			waits := blocks(req)
-			if waits {
+			isBlocking := blocks(req)
+			if isBlocking {
 				done, err := c.AdmitWait()
 				if err != nil {
 					return err
@@ -126,7 +130,7 @@ func unary(ms *Methods, sig signature, right Right, run untypedFunc) Method {
 					r.Meta().ServerBehind = ms.behind.Load() // describes this server, even if another one has answered
 				}
 				return c.Reply(wire.ReplyTo(req, reply))
-			case waits && ctx.Err() != nil:
+			case isBlocking && ctx.Err() != nil:
 				// Either the caller has gone and does not see this error, or this server is stopping and the caller's router
 				// asks another server.
 				return wire.ErrStopping
@@ -189,7 +193,8 @@ func routed(ms *Methods, sig signature, right Right, check func(req any) error, 
 	})
 }
 
-// ToLeader is like Routed, but run starts on the called server, and must call the leader itself.
+// ToLeader is like Routed, but forwards a call only to another datacenter, never to the leader. If run needs the leader, run must
+// call AtLeader itself.
 func ToLeader[Req, Reply any, P datacenter[Req]](ms *Methods, name string, right Right, run Func[Req, Reply]) Method {
 	return inDatacenter(ms, signatureOf[Req, Reply](name), right, withRights(ms, name, right, untyped(run)))
 }

@@ -119,8 +119,8 @@ func New(cfg Config) *Methods {
 }
 
 // Add adds methods. It panics if a method does not say what the caller's token must permit.
-func (ms *Methods) Add(all ...Method) {
-	for _, m := range all {
+func (ms *Methods) Add(methods ...Method) {
+	for _, m := range methods {
 		if !m.right.isSet() {
 			panic(fmt.Sprintf("call: the row of %s does not say what a token must permit", m.Name))
 		}

@@ -95,7 +95,7 @@ func (ms *Methods) Monitor(ctx context.Context) error {
 func (ms *Methods) followLeader(ctx context.Context) {
 	for {
 		changed := ms.cfg.Consensus.LeaderChanged()
-		ms.leadership() // ends the period of the former leader, which the waiting queries watch
+		ms.refreshLeadership() // ends the period of the former leader, which the waiting queries watch
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -112,7 +112,7 @@ func (ms *Methods) Observe(ctx context.Context) {
 	behind := consensus.Behind() && !isStarting
 	cutOff := ms.cutOff.set(ms.isCutOff()).value
 	ms.outdated.set(ms.isOutdated())
-	leader := ms.leadership().value.other
+	leader := ms.refreshLeadership().value.other
 	relay, oldRelay := peer{}, ms.relay.Load().value
 	// A server that is cut off keeps a relay only while that relay has a leader.
 	othersHaveLeader := cutOff && oldRelay != peer{}
@@ -138,11 +138,12 @@ func (ms *Methods) Observe(ctx context.Context) {
 // isCutOff reports whether this server has been without a leader, or without a majority, for longer than an election takes. It
 // cannot tell whether the other servers have a leader.
 func (ms *Methods) isCutOff() bool {
-	return ms.leadership().value.other == peer{} && ms.cfg.Consensus.Age() > cutOffAfter
+	return ms.refreshLeadership().value.other == peer{} && ms.cfg.Consensus.Age() > cutOffAfter
 }
 
-// cutOffNow returns the current period of isCutOff. It does not wait for Monitor to notice a new leader.
-func (ms *Methods) cutOffNow() *period[bool] {
+// refreshCutOff returns the current period of ms.cutOff. If that says "cut off", refreshCutOff first updates it, so that the
+// caller need not wait until Monitor notices a new leader.
+func (ms *Methods) refreshCutOff() *period[bool] {
 	if cutOff := ms.cutOff.Load(); !cutOff.value {
 		return cutOff
 	}
@@ -154,21 +155,21 @@ func (ms *Methods) isOutdated() bool { return ms.isCutOff() || ms.cfg.Consensus.
 // serverWithLeader returns another server that has a leader, or the zero peer. It asks preferred first, so that relayed
 // queries stay at that server.
 func (ms *Methods) serverWithLeader(ctx context.Context, preferred peer) peer {
-	var self string
-	var others []peer
+	var ownAddr string
+	var candidates []peer
 	for _, m := range members.Servers(ms.cfg.ServerMembers()) {
 		s := peer{m.RPCAddr.String(), m.ID}
 		switch {
 		case m.ID == ms.cfg.NodeID:
-			self = s.addr
+			ownAddr = s.addr
 		case s == preferred:
-			others = slices.Insert(others, 0, s)
+			candidates = slices.Insert(candidates, 0, s)
 		case m.Answers():
-			others = append(others, s)
+			candidates = append(candidates, s)
 		}
 	}
-	for _, s := range others {
-		if leader := ms.leaderOf(ctx, s); leader != "" && leader != self {
+	for _, s := range candidates {
+		if leader := ms.leaderOf(ctx, s); leader != "" && leader != ownAddr {
 			return s
 		}
 		if !ms.isCutOff() {
@@ -188,21 +189,21 @@ func (ms *Methods) leaderOf(ctx context.Context, s peer) (leader string) {
 	return leader
 }
 
-// leadership updates ms.leader from Raft, and returns the period of the current leader.
-func (ms *Methods) leadership() *period[leadership] {
-	var now leadership
+// refreshLeadership updates ms.leader from Raft, and returns the period of the current leader.
+func (ms *Methods) refreshLeadership() *period[leadership] {
+	var current leadership
 	addr, id := ms.cfg.Consensus.Leader()
 	switch {
 	case ms.cfg.Consensus.IsLeader():
-		now.self = true
+		current.self = true
 	case addr != "" && id != ms.cfg.NodeID: // otherwise there is no leader, or this server is about to lead
-		now.other = peer{addr, id}
+		current.other = peer{addr, id}
 	}
-	if ms.leader.Load().value != now { // tell the router, which ends the calls that wait for a silent former leader
+	if ms.leader.Load().value != current { // tell the router, which ends the calls that wait for a silent former leader
 		addr, _ := ms.cfg.Consensus.Leader()
 		ms.cfg.Router.SetLeaderAddr(ms.cfg.Datacenter, addr)
 	}
-	return ms.leader.set(now)
+	return ms.leader.set(current)
 }
 
 // confirmsLeadership asks s whether it is the leader. Only a leader, of Lictor or of Consul, reports "0" as its last contact.

@@ -16,6 +16,11 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file builds the methods that read, and answers reads from the state of this server. route.go decides which server answers.
+//
+// A blocking query also ends when the rights of its caller change. To notice that, it compares stamps: a stamp (acl.Caller.Stamp)
+// is a number that changes when the rights do.
+
 // ReadRequest is a pointer to a request that has wire.QueryOptions.
 type ReadRequest[Req any] interface {
 	*Req
@@ -65,7 +70,7 @@ func queryWithRights(ms *Methods, r Right, query untypedQuery) untypedQuery {
 				return 0, err
 			}
 		}
-		if r.sees != nil && !r.sees(a, req) {
+		if r.mayReadSome != nil && !r.mayReadSome(a, req) {
 			// The caller may read none of the data, and gets the answer of an empty cluster: see OnlyIf.
 			_, err := query(a, emptyStore(), nil, req, reply)
 			reply.Meta().SeesNothing = true
@@ -93,12 +98,12 @@ func ReadAs[Req, Reply any, P ReadRequest[Req], R ReadReply[Reply]](ms *Methods,
 }
 
 func readMethod(ms *Methods, sig signature, r Right, check func(req any) error, query untypedQuery) Method {
-	here := func(ctx context.Context, moved <-chan struct{}, req wire.ReadRequest, out any) error {
+	answerLocally := func(ctx context.Context, moved <-chan struct{}, req wire.ReadRequest, out any) error {
 		reply := out.(hasMeta)
-		ask := func(ctx context.Context, s *state.Store, ws state.WatchSet) (*Asker, error) {
+		resolveCaller := func(ctx context.Context, s *state.Store, ws state.WatchSet) (*Asker, error) {
 			return ms.asker(ctx, r, s, ws, req)
 		}
-		return ms.query(ctx, moved, req.Options(), reply.Meta(), ask, func(a *Asker, ws state.WatchSet) (uint64, error) {
+		return ms.query(ctx, moved, req.Options(), reply.Meta(), resolveCaller, func(a *Asker, ws state.WatchSet) (uint64, error) {
 			clearReply(reply)
 			s := a.State
 			if p, ok := req.(interface{ ForPeer() bool }); ok && p.ForPeer() {
@@ -112,11 +117,11 @@ func readMethod(ms *Methods, sig signature, r Right, check func(req any) error, 
 			return idx, err
 		})
 	}
-	method := read{sig.name, ms.MayAnswer, here}
+	method := read{sig.name, ms.MayAnswer, answerLocally}
 	return unary(ms, sig, r, func(ctx context.Context, args, reply any) error {
 		req := args.(wire.ReadRequest)
 		if dc := req.RequestDatacenter(); !ms.Here(dc) {
-			req = startWait(ms, req)
+			req = withWaitEnd(ms, req)
 			ctx, cancel := ms.withForwardTimeout(ctx, req.Options())
 			defer cancel()
 			return ms.forward(ctx, sig.name, dc, req, reply)
@@ -129,14 +134,14 @@ func readMethod(ms *Methods, sig signature, r Right, check func(req any) error, 
 	})
 }
 
-// OrError returns a variant of the read method m that returns the error missing if found reports that the reply is empty. For
+// OrError returns a variant of the read method m that returns errNotFound if the function found reports that the reply is empty. For
 // some methods, Consul's client agents expect that. A blocking query still waits for the object.
-func OrError[Req, Reply any](m Method, found func(*Reply) bool, missing error) Method {
+func OrError[Req, Reply any](m Method, found func(*Reply) bool, errNotFound error) Method {
 	return Instead(m, func(ctx context.Context, req *Req, reply *Reply, read Func[Req, Reply]) error {
 		if err := read(ctx, req, reply); err != nil || found(reply) {
 			return err
 		}
-		return missing
+		return errNotFound
 	})
 }
 
@@ -151,11 +156,11 @@ func ReadOnce[Req, Reply any, P ReadRequest[Req]](
 
 func readOnce(ms *Methods, sig signature, right Right, mayAnswer func(*wire.QueryOptions) bool, run untypedFunc) Method {
 	run = withRights(ms, sig.name, right, run)
-	here := func(ctx context.Context, _ <-chan struct{}, req wire.ReadRequest, reply any) error {
+	answerLocally := func(ctx context.Context, _ <-chan struct{}, req wire.ReadRequest, reply any) error {
 		return run(ctx, req, reply)
 	}
 	return inDatacenter(ms, sig, right, func(ctx context.Context, req, reply any) error {
-		return route(ctx, ms, read{sig.name, mayAnswer, here}, req.(wire.ReadRequest), reply)
+		return route(ctx, ms, read{sig.name, mayAnswer, answerLocally}, req.(wire.ReadRequest), reply)
 	})
 }
 
@@ -202,8 +207,9 @@ func (ms *Methods) AwaitLog(ctx context.Context) error {
 	return ms.refuseIfBehind()
 }
 
+// refuseIfBehind returns errBehind while this server has a relay, which means that its own state must not be used.
 func (ms *Methods) refuseIfBehind() error {
-	if leader, _ := ms.Relay(); leader != "" {
+	if relayAddr, _ := ms.Relay(); relayAddr != "" {
 		return errBehind
 	}
 	return nil
@@ -267,20 +273,20 @@ func (ms *Methods) withForwardTimeout(ctx context.Context, o *wire.QueryOptions)
 	return context.WithTimeout(ctx, Longest(wait)+ms.cfg.Router.HoldTimeout())
 }
 
-// askFunc resolves the caller of a read. It adds to ws the channels that announce a change of the caller's rights.
-type askFunc = func(ctx context.Context, s *state.Store, ws state.WatchSet) (*Asker, error)
+// resolveFunc resolves the caller of a read. It adds to ws the channels that announce a change of the caller's rights.
+type resolveFunc = func(ctx context.Context, s *state.Store, ws state.WatchSet) (*Asker, error)
 
 // runFunc runs a query for a caller, and returns its index.
 type runFunc = func(*Asker, state.WatchSet) (uint64, error)
 
 // query answers a read from the state of this server, and fills m.
 func (ms *Methods) query(
-	ctx context.Context, moved <-chan struct{}, o *wire.QueryOptions, m *wire.QueryMeta, ask askFunc, run runFunc,
+	ctx context.Context, moved <-chan struct{}, o *wire.QueryOptions, m *wire.QueryMeta, resolveCaller resolveFunc, run runFunc,
 ) error {
 	if o.MinQueryIndex > 0 {
-		return ms.blockingQuery(ctx, moved, o, m, ask, run)
+		return ms.blockingQuery(ctx, moved, o, m, resolveCaller, run)
 	}
-	a, err := ask(ctx, ms.cfg.State(), nil)
+	a, err := resolveCaller(ctx, ms.cfg.State(), nil)
 	if err != nil {
 		return err
 	}
@@ -299,17 +305,18 @@ func (ms *Methods) query(
 // If a restore replaces the store, the query runs once more and answers with any index. It does not wait at all if an earlier
 // restore has rolled back o.MinQueryIndex.
 //
-// If ctx ends, blockingQuery returns the error of ctx. If moved is closed while it waits, it returns errMoved.
+// If ctx ends, blockingQuery returns the error of ctx. The channel moved is closed when another server should answer the query. A
+// waiting query then returns errMoved.
 func (ms *Methods) blockingQuery(
-	ctx context.Context, moved <-chan struct{}, o *wire.QueryOptions, m *wire.QueryMeta, ask askFunc, run runFunc,
+	ctx context.Context, moved <-chan struct{}, o *wire.QueryOptions, meta *wire.QueryMeta, resolveCaller resolveFunc, run runFunc,
 ) error {
 	ms.countBlocking(1)
 	defer ms.countBlocking(-1)
 	wait := ms.waitTime(o)
-	timed, cancel := context.WithTimeout(ctx, wait+rand.N(wait/waitJitter+1))
+	waitCtx, cancel := context.WithTimeout(ctx, wait+rand.N(wait/waitJitter+1))
 	defer cancel()
 	lookup := func(ctx context.Context) (*acl.Caller, error) {
-		a, err := ask(ctx, ms.cfg.State(), nil)
+		a, err := resolveCaller(ctx, ms.cfg.State(), nil)
 		if err != nil {
 			return nil, err
 		}
@@ -324,7 +331,7 @@ func (ms *Methods) blockingQuery(
 		ws := state.NewWatchSet()
 		ws.Add(s.AbandonCh())
 		ws.Add(moved)
-		a, err := ask(ctx, s, ws)
+		a, err := resolveCaller(ctx, s, ws)
 		if err != nil {
 			return err
 		}
@@ -332,19 +339,19 @@ func (ms *Methods) blockingQuery(
 		if err != nil && err != ErrNothing {
 			return err
 		}
-		ms.Meta(m, idx)
+		ms.Meta(meta, idx)
 		knownRights = cmp.Or(knownRights, a.Stamp())
-		m.RightsChanged = knownRights != a.Stamp()
+		meta.RightsChanged = knownRights != a.Stamp()
 		// If the object is still missing, only other objects have raised the index: see ErrNothing.
 		stillNothing := foundNothing && err == ErrNothing
 		hasNews := idx > o.MinQueryIndex && !stillNothing
-		m.RestoredAt = s.RestoredAt
-		if isLastRun || hasNews || m.RightsChanged || wire.RolledBack(o.MinQueryIndex, m.Index, s.RestoredAt) {
+		meta.RestoredAt = s.RestoredAt
+		if isLastRun || hasNews || meta.RightsChanged || wire.RolledBack(o.MinQueryIndex, meta.Index, s.RestoredAt) {
 			return nil
 		}
 		// A caller with a higher index may have seen the object on another server.
-		foundNothing = err == ErrNothing && m.Index >= o.MinQueryIndex
-		timedOut := !Watch(timed, ws, a.Caller, lookup)
+		foundNothing = err == ErrNothing && meta.Index >= o.MinQueryIndex
+		timedOut := !Watch(waitCtx, ws, a.Caller, lookup)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -355,7 +362,7 @@ func (ms *Methods) blockingQuery(
 		}
 		rightsHaveExpired := !a.Until.IsZero() && !time.Now().Before(a.Until)
 		if timedOut && !ws.Changed() && !rightsHaveExpired {
-			ms.Meta(m, idx) // the last result is still the answer, and only its LastContact must be updated
+			ms.Meta(meta, idx) // the last result is still the answer, and only its LastContact must be updated
 			return nil
 		}
 		select {

@@ -19,12 +19,12 @@ type Refusals struct {
 // NewRefusals returns Refusals that write to log.
 func NewRefusals(log hclog.Logger) *Refusals { return &Refusals{log: log} }
 
-// Log logs that the agent at the address from was refused. action says what the agent wanted to do. Retryable errors are not
+// Log logs that the agent at addr was refused. action says what the agent wanted to do. Retryable errors are not
 // logged, because the agent sends its request again.
-func (r *Refusals) Log(action, from string, reason error, args ...any) {
+func (r *Refusals) Log(action, addr string, reason error, args ...any) {
 	kind, _, _ := strings.Cut(reason.Error(), ":") // the peer may have chosen the rest of the text
-	if !rpc.Retryable(reason) && r.limit.Allow(action+": "+kind, from) {
-		r.log.Warn("refused an agent that wants to "+action, append([]any{"from", from, "reason", reason}, args...)...)
+	if !rpc.Retryable(reason) && r.limit.Allow(action+": "+kind, addr) {
+		r.log.Warn("refused an agent that wants to "+action, append([]any{"from", addr, "reason", reason}, args...)...)
 	}
 }
 

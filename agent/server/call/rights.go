@@ -17,6 +17,9 @@ import (
 	"lictor/rpc/wire/filter"
 )
 
+// This file applies ACLs to calls. Each method has a Right, which can refuse a request before it runs, and can remove objects
+// from the reply. In report mode, the decisions of the ACL rules are recorded, and enforced only for the resource acl.
+
 // Asker is the caller of a method, together with the state store from which the call is answered.
 type Asker struct {
 	*acl.Caller
@@ -31,7 +34,7 @@ type Right struct {
 	free, inHandler bool                               // see Free and InHandler
 	need            func(a *Asker, req any) error      // refuses the request; see Needs and To
 	hide            func(a *Asker, reply any) bool     // removes objects from the reply; see Shows
-	sees            func(a *Asker, req any) bool       // see OnlyIf
+	mayReadSome     func(a *Asker, req any) bool       // see OnlyIf
 	filter          func(reply any, expr string) error // see Filters
 }
 
@@ -46,7 +49,7 @@ var (
 // isSet reports whether the right says anything about the caller's token.
 func (r Right) isSet() bool { return r.free || r.inHandler || r.need != nil || r.hide != nil }
 
-// Needs returns the right for a method that refuses a request if need returns an error.
+// Needs returns the right for a method that refuses a request if the function need returns an error.
 func Needs[Req any](need func(a *Asker, req *Req) error) Right {
 	return Right{need: func(a *Asker, req any) error {
 		r, ok := req.(*Req)
@@ -76,46 +79,49 @@ func Filters[Reply any](apply func(reply *Reply, expr string) error) Right {
 	return Right{filter: func(reply any, expr string) error { return apply(reply.(*Reply), expr) }}
 }
 
-// Lists is Shows and Filters for a reply with one list. The caller gets the objects that sees permits.
-func Lists[Reply, T any](list func(*Reply) *[]T, sees func(*Asker, T) bool) Right {
-	return Shows(func(a *Asker, r *Reply) (hid bool) {
-		*list(r), hid = Keep(a, *list(r), sees)
-		return hid
+// Lists is Shows and Filters for a reply with one list. The caller gets the objects that mayRead permits.
+func Lists[Reply, T any](list func(*Reply) *[]T, mayRead func(*Asker, T) bool) Right {
+	return Shows(func(a *Asker, r *Reply) (hidSome bool) {
+		*list(r), hidSome = Keep(a, *list(r), mayRead)
+		return hidSome
 	}).And(Filters(func(r *Reply, expr string) (err error) {
 		*list(r), err = filter.List(expr, *list(r))
 		return err
 	}))
 }
 
-// Keep returns the items that sees permits, and whether it has left any out. It does not change
+// Keep returns the items that mayRead permits, and whether it has left any out. It does not change
 // the list, which may be shared.
-func Keep[T any](a *Asker, items []T, sees func(*Asker, T) bool) ([]T, bool) {
-	i := slices.IndexFunc(items, func(v T) bool { return !sees(a, v) })
-	if i < 0 {
+func Keep[T any](a *Asker, items []T, mayRead func(*Asker, T) bool) ([]T, bool) {
+	firstHidden := slices.IndexFunc(items, func(v T) bool { return !mayRead(a, v) })
+	if firstHidden < 0 {
 		return items, false
 	}
-	seen := append(make([]T, 0, len(items)-1), items[:i]...)
-	for _, v := range items[i+1:] {
-		if sees(a, v) {
-			seen = append(seen, v)
+	readable := append(make([]T, 0, len(items)-1), items[:firstHidden]...)
+	for _, v := range items[firstHidden+1:] {
+		if mayRead(a, v) {
+			readable = append(readable, v)
 		}
 	}
-	return seen, true
+	return readable, true
 }
 
-// OnlyIf returns the right r, restricted to callers for whom sees reports that they may read some of the requested data. Other
+// OnlyIf returns the right r, restricted to callers for whom mayReadSome reports that they may read some of the requested data. Other
 // callers must not learn whether the data exists: not from the index of the reply, not from the time at which a blocking query
 // ends, and not from a note that results are hidden. They get the answer of an empty cluster. That answer is cheap, and
 // changes only when their rights change.
-func OnlyIf[Req any](sees func(a *Asker, req *Req) bool, r Right) Right {
-	r.sees = func(a *Asker, req any) bool { return a.Observe != nil || sees(a, req.(*Req)) } // report mode hides nothing
+func OnlyIf[Req any](mayReadSome func(a *Asker, req *Req) bool, r Right) Right {
+	r.mayReadSome = func(a *Asker, req any) bool {
+		inReportMode := a.Observe != nil // report mode hides nothing
+		return inReportMode || mayReadSome(a, req.(*Req))
+	}
 	return r
 }
 
 // And combines rights of different kinds: one of Needs or To, one of Shows, one of Filters. It panics if other
 // is from Needs, To or OnlyIf.
 func (r Right) And(other Right) Right {
-	if other.need != nil || other.sees != nil {
+	if other.need != nil || other.mayReadSome != nil {
 		panic("call: the right that refuses callers comes first")
 	}
 	if other.hide != nil {
@@ -142,8 +148,8 @@ func (r Right) hideUnreadable(a *Asker, req, reply any) {
 }
 
 // SeesSome reports whether the caller may read some objects of each resource.
-func (a *Asker) SeesSome(all ...acl.Resource) bool {
-	return !slices.ContainsFunc(all, func(res acl.Resource) bool { return !a.MaySome(res, "", acl.Read) })
+func (a *Asker) SeesSome(resources ...acl.Resource) bool {
+	return !slices.ContainsFunc(resources, func(res acl.Resource) bool { return !a.MaySome(res, "", acl.Read) })
 }
 
 // emptyStore returns a store without objects.
@@ -192,17 +198,17 @@ func (ms *Methods) asker(ctx context.Context, r Right, s *state.Store, ws state.
 	if needsNoToken {
 		return &Asker{Caller: acl.Unrestricted(), State: s}, nil
 	}
-	sent, ok := req.(wire.WithToken)
-	if !ok {
-		sent = &wire.WriteRequest{} // anonymous
+	withToken, carriesToken := req.(wire.WithToken)
+	if !carriesToken {
+		withToken = &wire.WriteRequest{} // anonymous
 	}
-	c, err := ms.cfg.Caller(ctx, ws, sent.RequestToken())
+	c, err := ms.cfg.Caller(ctx, ws, withToken.RequestToken())
 	if err != nil {
 		return nil, err
 	}
-	if c.Observe != nil && ok {
+	if c.Observe != nil && carriesToken {
 		// Report mode records who has sent the request. c may be changed, because in this mode every request gets its own copy.
-		c.From = cmp.Or(*sent.Caller(), "agent "+c.DecidedBy)
+		c.From = cmp.Or(*withToken.Caller(), "agent "+c.DecidedBy)
 	}
 	return &Asker{c, s, ms.cfg.ListKeys}, nil
 }

@@ -32,15 +32,15 @@ type read struct {
 	method string
 	// mayAnswer reports whether a server that is not the leader may answer.
 	mayAnswer func(*wire.QueryOptions) bool
-	// here answers from the state of this server. A blocking query returns errMoved when moved is closed.
-	here func(ctx context.Context, moved <-chan struct{}, req wire.ReadRequest, reply any) error
+	// answerLocally answers from the state of this server. A blocking query returns errMoved when moved is closed.
+	answerLocally func(ctx context.Context, moved <-chan struct{}, req wire.ReadRequest, reply any) error
 }
 
 // route answers a read on the right server. That is the leader, or this server if the read may be stale. A server that has a
 // relay forwards stale reads to the relay, and answers them itself only if the relay does not answer.
 func route(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, reply any) error {
 	leaveAfter := req.Options().LeaveAfter
-	req = startWait(ms, req)
+	req = withWaitEnd(ms, req)
 	for pause := firstRelayPause; ; pause = min(2*pause, maxRelayPause) {
 		attempt, stop := ms.untilCutOff(ctx, req.Options(), leaveAfter)
 		err := routeOnce(attempt, ms, r, req, reply, pause)
@@ -68,9 +68,9 @@ func route(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, reply
 	}
 }
 
-// startWait returns a copy of a blocking query with WaitEnd set, so that all attempts end at the same time. It returns other
+// withWaitEnd returns a copy of a blocking query with WaitEnd set, so that all attempts end at the same time. It returns other
 // reads unchanged.
-func startWait(ms *Methods, req wire.ReadRequest) wire.ReadRequest {
+func withWaitEnd(ms *Methods, req wire.ReadRequest) wire.ReadRequest {
 	if req.Options().MinQueryIndex == 0 {
 		return req
 	}
@@ -85,12 +85,12 @@ func startWait(ms *Methods, req wire.ReadRequest) wire.ReadRequest {
 // off from the leader, if the caller has set leaveAfter or MaxStaleDuration. The context ends with the cause wire.ErrCutOff
 // after leaveAfter. It ends with errMoved when the state becomes too stale, or when isCutOff changes.
 func (ms *Methods) untilCutOff(ctx context.Context, o *wire.QueryOptions, leaveAfter time.Duration) (context.Context, func()) {
-	canStay := leaveAfter <= 0 && o.MaxStaleDuration <= 0
-	if o.MinQueryIndex == 0 || canStay {
+	hasNoLimit := leaveAfter <= 0 && o.MaxStaleDuration <= 0
+	if o.MinQueryIndex == 0 || hasNoLimit {
 		return ctx, func() {}
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	cutOff := ms.cutOffNow()
+	cutOff := ms.refreshCutOff()
 	unregister := context.AfterFunc(cutOff.ctx, func() { cancel(errMoved) })
 	stop := func() { unregister(); cancel(nil) }
 	if !cutOff.value {
@@ -118,14 +118,14 @@ func routeOnce(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, r
 	c := LeaderCall{r.method, req, reply, o}
 	if !r.mayAnswer(o) {
 		if !c.blocks() && ms.mayReadUnderLease(o) {
-			return r.here(ctx, nil, req, reply)
+			return r.answerLocally(ctx, nil, req, reply)
 		}
-		leadership := ms.leadership()
-		return ms.AtLeader(ctx, c, func(ctx context.Context) error { return r.here(ctx, leadership.ctx.Done(), req, reply) })
+		leadership := ms.refreshLeadership()
+		return ms.AtLeader(ctx, c, func(ctx context.Context) error { return r.answerLocally(ctx, leadership.ctx.Done(), req, reply) })
 	}
 	relay := ms.relay.Load()
 	if relay.value == (peer{}) || ms.lacksMethod(relay.value, r.method) || ms.cfg.Consensus.IsLeader() {
-		return r.here(ctx, relay.ctx.Done(), req, reply)
+		return r.answerLocally(ctx, relay.ctx.Done(), req, reply)
 	}
 	answered, err := ms.relayRead(ctx, relay, c)
 	switch {
@@ -137,7 +137,7 @@ func routeOnce(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, r
 	clearReply(reply)
 	untilNextRelayAttempt, cancel := context.WithTimeout(relay.ctx, pause+rand.N(pause))
 	defer cancel()
-	return r.here(ctx, untilNextRelayAttempt.Done(), req, reply)
+	return r.answerLocally(ctx, untilNextRelayAttempt.Done(), req, reply)
 }
 
 // relayRead sends a stale read to the relay, and gives up when the relay changes. A final refusal of the request also counts

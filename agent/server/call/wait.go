@@ -14,8 +14,8 @@ import (
 // another datacenter. To notice these changes, Watch calls lookup at the time c.Until.
 func Watch(ctx context.Context, ws state.WatchSet, c *acl.Caller, lookup func(context.Context) (*acl.Caller, error)) bool {
 	stamp := c.Stamp()
-	for until := c.Until; !until.IsZero(); {
-		if ws.WatchFor(ctx, max(time.Until(until), acl.RecheckEvery)) == nil {
+	for recheckAt := c.Until; !recheckAt.IsZero(); {
+		if ws.WatchFor(ctx, max(time.Until(recheckAt), acl.RecheckEvery)) == nil {
 			return true
 		}
 		if ctx.Err() != nil {
@@ -26,7 +26,7 @@ func Watch(ctx context.Context, ws state.WatchSet, c *acl.Caller, lookup func(co
 			return true
 		}
 		if err == nil {
-			until = current.Until
+			recheckAt = current.Until
 		}
 	}
 	return ws.WatchCtx(ctx) == nil
