@@ -24,7 +24,8 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file creates and changes network areas. Package areas runs their gossip on every server.
+// This file creates and changes network areas. An area is a gossip pool that links the servers of two datacenters. Package areas
+// runs their gossip on every server.
 
 func (e *admin) areaMethods() []call.Method {
 	return []call.Method{
@@ -52,6 +53,7 @@ func (e *admin) mayChangeArea(_ context.Context, peer rpc.Peer, req *wire.AreaRe
 		return nil
 	}
 	fromServerOrCLI := peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0
+	// The servers of another datacenter decide about their own areas. With access control, the token decides.
 	if !e.calls.Here(req.Datacenter) || e.cfg.Access.Enabled() || fromServerOrCLI {
 		return nil
 	}
@@ -121,14 +123,14 @@ func (e *admin) checkAreaJoin(req *wire.AreaSpecificRequest) error {
 
 // applyArea creates, updates or deletes an area, and replies with its ID. It turns on TLS only if all servers of this
 // datacenter can use it.
-func (e *admin) applyArea(ctx context.Context, in *wire.AreaRequest, id *string) error {
-	req := *in
-	_, all := e.cfg.State().Areas(nil)
-	samePeer := slices.IndexFunc(all, func(a *wire.Area) bool { return a.PeerDatacenter == req.Area.PeerDatacenter })
+func (e *admin) applyArea(ctx context.Context, original *wire.AreaRequest, id *string) error {
+	req := *original
+	_, existing := e.cfg.State().Areas(nil)
+	samePeerIndex := slices.IndexFunc(existing, func(a *wire.Area) bool { return a.PeerDatacenter == req.Area.PeerDatacenter })
 	old := e.areaByID(req.Area.ID)
 	switch {
-	case req.Op == wire.AreaCreate && samePeer >= 0:
-		return badArea("there is one with datacenter %s already: %s", req.Area.PeerDatacenter, all[samePeer].ID)
+	case req.Op == wire.AreaCreate && samePeerIndex >= 0:
+		return badArea("there is one with datacenter %s already: %s", req.Area.PeerDatacenter, existing[samePeerIndex].ID)
 	case req.Op == wire.AreaCreate:
 		req.Area.ID = call.NewID()
 	case old == nil:
@@ -153,7 +155,7 @@ func (e *admin) applyArea(ctx context.Context, in *wire.AreaRequest, id *string)
 	}
 	*id = req.Area.ID
 	if req.Op == wire.AreaCreate && e.cfg.Areas != nil {
-		if _, err := e.link(ctx, *id); err != nil { // wait for the pool, so that the operator can join it at once
+		if _, err := e.awaitLink(ctx, *id); err != nil { // wait for the pool, so that the operator can join it at once
 			e.log.Warn("a new network area is not open yet", "id", *id, "reason", err)
 		}
 	}
@@ -194,7 +196,7 @@ func (e *admin) readyForAreaTLS(ctx context.Context, area *wire.Area) error {
 	}
 	// The area exists, so each live server can try a TLS connection to the other servers in it.
 	var tests sync.WaitGroup
-	failed := make([]error, len(servers))
+	errs := make([]error, len(servers))
 	for i, m := range servers {
 		if !m.Alive() {
 			continue
@@ -202,17 +204,17 @@ func (e *admin) readyForAreaTLS(ctx context.Context, area *wire.Area) error {
 		tests.Go(func() {
 			req := &wire.AreaSpecificRequest{ID: area.ID}
 			if m.ID == e.cfg.NodeID {
-				failed[i] = e.tryAreaTLS(ctx, req, &wire.Empty{})
+				errs[i] = e.tryAreaTLS(ctx, req, &wire.Empty{})
 			} else {
-				failed[i] = e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, m.RPCAddr.String(), wire.MethodOperatorAreaTryTLS, req, nil)
+				errs[i] = e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, m.RPCAddr.String(), wire.MethodOperatorAreaTryTLS, req, nil)
 			}
-			if failed[i] != nil {
-				failed[i] = fmt.Errorf("from %s: %w", m.Name, failed[i])
+			if errs[i] != nil {
+				errs[i] = fmt.Errorf("from %s: %w", m.Name, errs[i])
 			}
 		})
 	}
 	tests.Wait()
-	if err := errors.Join(failed...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("this network area cannot use TLS yet, and stays as it is: %w", err)
 	}
 	return nil
@@ -220,7 +222,7 @@ func (e *admin) readyForAreaTLS(ctx context.Context, area *wire.Area) error {
 
 // tryAreaTLS tests TLS from this server to all other servers in an area.
 func (e *admin) tryAreaTLS(ctx context.Context, req *wire.AreaSpecificRequest, _ *wire.Empty) error {
-	l, err := e.link(ctx, req.ID)
+	l, err := e.awaitLink(ctx, req.ID)
 	if err != nil {
 		return err
 	}
@@ -230,9 +232,9 @@ func (e *admin) tryAreaTLS(ctx context.Context, req *wire.AreaSpecificRequest, _
 // areaWait is how long a request waits until this server has opened the pool of a new area.
 const areaWait = 5 * time.Second
 
-// link returns this server's side of an area. A server opens the pool of a new area in the background, so link waits for up to
-// areaWait. It fails at once if the leader does not know the area.
-func (e *admin) link(ctx context.Context, id string) (*areas.Link, error) {
+// awaitLink returns this server's side of an area. A server opens the pool of a new area in the background, so awaitLink waits
+// for up to areaWait. It fails at once if the leader does not know the area.
+func (e *admin) awaitLink(ctx context.Context, id string) (*areas.Link, error) {
 	ctx, cancel := context.WithTimeout(ctx, areaWait)
 	defer cancel()
 	exists := false
@@ -259,19 +261,19 @@ func (e *admin) link(ctx context.Context, id string) (*areas.Link, error) {
 }
 
 func (e *admin) areaMembers(ctx context.Context, req *wire.AreaSpecificRequest, reply *wire.AreaMembersReply) error {
-	l, err := e.link(ctx, req.ID)
+	l, err := e.awaitLink(ctx, req.ID)
 	if err != nil {
 		return err
 	}
-	here, _ := l.Pool.Coordinate(l.Pool.LocalMember().Name)
+	ownCoordinate, _ := l.Pool.Coordinate(l.Pool.LocalMember().Name)
 	reply.Members = []wire.AreaMember{}
 	for _, m := range members.Servers(l.Pool.ServerMembers()) {
 		out := wire.AreaMember{
 			ID: m.ID, Name: m.Name, Datacenter: m.Datacenter, Addr: m.RPCAddr.Addr().String(), Port: m.RPCAddr.Port(),
 			Build: m.Release(), Protocol: m.Protocol, Status: m.Status.String(), RTT: -1,
 		}
-		if c, ok := l.Pool.Coordinate(m.Name); ok && here != nil {
-			out.RTT = here.DistanceTo(c)
+		if c, ok := l.Pool.Coordinate(m.Name); ok && ownCoordinate != nil {
+			out.RTT = ownCoordinate.DistanceTo(c)
 		}
 		if m.Name == l.Pool.LocalMember().Name {
 			out.RTT = 0
@@ -282,7 +284,7 @@ func (e *admin) areaMembers(ctx context.Context, req *wire.AreaSpecificRequest, 
 }
 
 func (e *admin) joinArea(ctx context.Context, req *wire.AreaSpecificRequest, reply *wire.AreaJoinReply) error {
-	l, err := e.link(ctx, req.ID)
+	l, err := e.awaitLink(ctx, req.ID)
 	if err != nil {
 		return err
 	}

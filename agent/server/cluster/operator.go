@@ -46,6 +46,11 @@ func (e *admin) statusMethods() []call.Method {
 	}
 }
 
+func (e *admin) leader(_ context.Context, _ *wire.DCSpecificRequest, reply *string) error {
+	*reply, _ = e.cfg.Consensus.Leader()
+	return nil
+}
+
 func (e *admin) operatorMethods() []call.Method {
 	return []call.Method{
 		call.ReadOnce(e.calls, wire.MethodOperatorRaftGetConfiguration, call.To(acl.Operator, acl.Read),
@@ -79,7 +84,9 @@ func (e *admin) mayForceLeave(a *call.Asker, req *wire.ForceLeaveRequest) error 
 		return err
 	}
 	s := e.cfg.State()
-	if _, n := s.Node(nil, req.Node); n == nil || len(s.ChecksWithID(req.Node, wire.SerfHealth)) > 0 { // only agents have this check
+	_, node := s.Node(nil, req.Node)
+	registeredByHand := node != nil && len(s.ChecksWithID(req.Node, wire.SerfHealth)) == 0 // only agents have this check
+	if !registeredByHand {
 		return nil
 	}
 	return a.Require(acl.Node, req.Node, acl.Write)
@@ -139,30 +146,33 @@ func (e *admin) serverAnswers(ctx context.Context, addr string) bool {
 // usageMethod returns a method that counts the nodes and services of one datacenter, or of
 // each datacenter if the request is global. A blocking query waits only for a change in the datacenter that the request names.
 func (e *admin) usageMethod() call.Method {
-	one := call.Read(e.calls, wire.MethodOperatorUsage, call.To(acl.Operator, acl.Read), nil,
+	singleDatacenter := call.Read(e.calls, wire.MethodOperatorUsage, call.To(acl.Operator, acl.Read), nil,
 		func(s *state.Store, ws state.WatchSet, _ *wire.UsageRequest, reply *wire.UsageResponse) (uint64, error) {
 			idx, usage := s.Usage(ws)
 			reply.Usage = map[string]wire.ServiceUsage{e.cfg.Datacenter: usage}
 			return idx, nil
 		})
-	return call.Instead(one, func(
-		ctx context.Context, in *wire.UsageRequest, reply *wire.UsageResponse, next call.Func[wire.UsageRequest, wire.UsageResponse],
+	return call.Instead(singleDatacenter, func(
+		ctx context.Context, original *wire.UsageRequest, reply *wire.UsageResponse, next call.Func[wire.UsageRequest, wire.UsageResponse],
 	) error {
-		if err := next(ctx, in, reply); err != nil || !in.Global || !e.calls.Here(in.Datacenter) {
+		if err := next(ctx, original, reply); err != nil {
 			return err
 		}
-		req := *in
+		if !original.Global || !e.calls.Here(original.Datacenter) {
+			return nil
+		}
+		req := *original
 		req.Global, req.MinQueryIndex = false, 0
 		for _, dc := range e.cfg.Datacenters() {
 			if dc == e.cfg.Datacenter {
 				continue
 			}
-			var other wire.UsageResponse
+			var remote wire.UsageResponse
 			req.Datacenter = dc
-			if err := next(ctx, &req, &other); err != nil {
+			if err := next(ctx, &req, &remote); err != nil {
 				return fmt.Errorf("datacenter %s: %w", dc, err)
 			}
-			reply.Usage[dc] = other.Usage[dc]
+			reply.Usage[dc] = remote.Usage[dc]
 		}
 		return nil
 	})

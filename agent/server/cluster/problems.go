@@ -18,10 +18,10 @@ const (
 
 // problemsMethod returns the method Health.Servers. The server that is called answers it, because there may be no leader.
 func (e *admin) problemsMethod() call.Method {
-	type next = call.Func[wire.DCSpecificRequest, wire.ServerProblems]
+	type answerFunc = call.Func[wire.DCSpecificRequest, wire.ServerProblems]
 	m := call.ToLeader(e.calls, wire.MethodHealthServers, call.InHandler, e.problems)
-	return call.Instead(m, func(ctx context.Context, in *wire.DCSpecificRequest, reply *wire.ServerProblems, answer next) error {
-		req := *in
+	return call.Instead(m, func(ctx context.Context, original *wire.DCSpecificRequest, reply *wire.ServerProblems, answer answerFunc) error {
+		req := *original
 		req.HeadStart = remoteHeadStart
 		return answer(ctx, &req, reply)
 	})
@@ -55,9 +55,9 @@ func (e *admin) problems(ctx context.Context, req *wire.DCSpecificRequest, reply
 		reply.Problems, _ = problems.For(seesNoNode, isOperator)
 		return nil
 	}
-	sees := func(node string) bool { return a.May(acl.Node, node, acl.Read) }
+	mayReadNode := func(node string) bool { return a.May(acl.Node, node, acl.Read) }
 	readsOperator := len(problems) > 0 && a.May(acl.Operator, "", acl.Read) // ask only if needed: report mode records each check
-	seen, hid := problems.For(sees, readsOperator)
-	reply.Problems, reply.ResultsFilteredByACLs = seen, hid && a.SeesSome(acl.Node)
+	visible, hidSome := problems.For(mayReadNode, readsOperator)
+	reply.Problems, reply.ResultsFilteredByACLs = visible, hidSome && a.SeesSome(acl.Node)
 	return nil
 }

@@ -44,7 +44,7 @@ func (r round) difference() *finding {
 		return nil
 	}
 	for _, p := range r.compared {
-		if r.agreeWith(p) > len(r.servers)/2 {
+		if r.countAgreeing(p) > len(r.servers)/2 {
 			f.hasMajority = true
 		} else {
 			f.names, f.ids = append(f.names, p.Node), append(f.ids, p.ID)
@@ -54,8 +54,8 @@ func (r round) difference() *finding {
 	return f
 }
 
-// agreeWith returns how many servers have the digests of p, including p.
-func (r round) agreeWith(p *participant) (n int) {
+// countAgreeing returns how many servers have the digests of p, including p.
+func (r round) countAgreeing(p *participant) (n int) {
 	for _, other := range r.compared {
 		if maps.EqualFunc(p.digests.Tables, other.digests.Tables, bytes.Equal) {
 			n++
@@ -77,7 +77,7 @@ func (r round) differentTables() (names []string) {
 }
 
 // covers reports whether this round has checked the finding f again: each server of f was compared with another server,
-// or has left the cluster. A server that is only down still has its data, so it does not count.
+// or has left the cluster. A server that is only down still has its data, so the finding stays until that server is compared.
 func (r round) covers(f *finding) bool {
 	switch {
 	case len(r.servers) == 0:

@@ -50,9 +50,9 @@ type schedule struct {
 	awaitsRepair bool          // a round has found a difference, and no complete round has followed without one
 }
 
-// next returns the pause after a round. It is shorter than the interval after an incomplete round, after a new difference that
-// must be confirmed, and while a difference awaits its repair. But it is always at least restFactor times as long as the
-// digests took.
+// next records the result of a round, and returns the pause after it. The pause is shorter than the interval after an incomplete
+// round, after a new difference that must be confirmed, and while a difference awaits its repair. But it is always at least
+// restFactor times as long as the digests took.
 func (s *schedule) next(r round, differs bool) time.Duration {
 	pause := s.interval
 	if r.complete {
@@ -71,19 +71,19 @@ func (s *schedule) next(r round, differs bool) time.Duration {
 	return max(pause, restFactor*r.took())
 }
 
-// report makes the result of a round known. found is nil if the compared servers have the same data.
+// report logs the result of a round, and stores it for Problems. found is nil if the compared servers have the same data.
 func (v *Verifier) report(r round, found *finding) {
-	known := v.finding.Load()
+	previous := v.finding.Load()
 	switch {
 	case found != nil:
 		v.finding.Store(found)
-		if reflect.DeepEqual(known, found) {
+		if reflect.DeepEqual(previous, found) {
 			return
 		}
 		for _, p := range found.problems() {
 			v.cfg.Log.Error(p.Text+" "+p.Advice, "index", r.index)
 		}
-	case known != nil && r.covers(known):
+	case previous != nil && r.covers(previous):
 		v.finding.Store(nil)
 		v.cfg.Log.Info("the servers have the same data again")
 	case len(r.compared) > 1:

@@ -41,11 +41,11 @@ func (v *Verifier) compare(ctx context.Context) round {
 	if err := v.cfg.Raft.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &raft); err != nil {
 		return round{}
 	}
-	all := v.participants(raft.Servers)
-	if len(all) < 2 {
+	participants := v.participants(raft.Servers)
+	if len(participants) < 2 {
 		return round{servers: raft.Servers, complete: true}
 	}
-	begun := v.askEach(ctx, slices.Clone(all), beginTimeout, func(ctx context.Context, p *participant) error {
+	begun := v.askEach(ctx, slices.Clone(participants), beginTimeout, func(ctx context.Context, p *participant) error {
 		if err := v.call(ctx, p, wire.MethodVerificationBegin, &wire.Empty{}, &p.start); err != nil {
 			return err
 		}
@@ -61,7 +61,7 @@ func (v *Verifier) compare(ctx context.Context) round {
 	compared := v.askEach(ctx, begun, digestsTimeout, func(ctx context.Context, p *participant) error {
 		return v.call(ctx, p, wire.MethodVerificationDigests, &req, &p.digests)
 	})
-	return round{servers: raft.Servers, compared: compared, index: req.Index, complete: len(compared) == len(all)}
+	return round{servers: raft.Servers, compared: compared, index: req.Index, complete: len(compared) == len(participants)}
 }
 
 // participants returns the servers that announce this release in gossip.
@@ -75,7 +75,7 @@ func (v *Verifier) participants(servers []*wire.RaftServer) (list []*participant
 	return list
 }
 
-// askEach calls ask for all servers at the same time, and removes those from the list for which it fails.
+// askEach calls ask for all servers at the same time, and returns the servers for which ask has succeeded. It modifies list.
 func (v *Verifier) askEach(
 	ctx context.Context, list []*participant, timeout time.Duration, ask func(context.Context, *participant) error,
 ) []*participant {
@@ -84,7 +84,8 @@ func (v *Verifier) askEach(
 	var calls sync.WaitGroup
 	for _, p := range list {
 		calls.Go(func() {
-			if p.err = ask(ctx, p); p.err != nil {
+			p.err = ask(ctx, p)
+			if p.err != nil {
 				v.cfg.Log.Debug("could not compare the data of a server", "server", p.Node, "error", p.err)
 			}
 		})

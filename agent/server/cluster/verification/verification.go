@@ -55,9 +55,9 @@ type Verifier struct {
 	calls   *call.Methods
 	finding atomic.Pointer[finding] // nil if no difference is known
 
-	mu     sync.Mutex // held while digests are computed; guards the fields below
-	latest stateID
-	tables map[string][]byte // the digests of latest
+	mu          sync.Mutex // held while digests are computed; guards the fields below
+	cachedState stateID
+	tables      map[string][]byte // the digests of cachedState
 }
 
 // stateID identifies one state of this process.
@@ -94,11 +94,11 @@ func (v *Verifier) digests(ctx context.Context, req *wire.DigestsRequest, reply 
 	if !v.cfg.Enabled {
 		return errDisabled
 	}
-	catchUp, cancel := context.WithTimeout(ctx, catchUpTimeout)
+	catchUpCtx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	// After an operator's restore, the leader's state has an index from before the restore. A server that still waits
 	// for the snapshot has different data at that index. So wait until this server has applied as much as the leader.
-	kept, err := v.cfg.FSM.StateAt(catchUp, req.Index, func(ctx context.Context) error {
+	stateAtIndex, err := v.cfg.FSM.StateAt(catchUpCtx, req.Index, func(ctx context.Context) error {
 		for v.cfg.AppliedIndex() < req.Applied {
 			if !sleep.For(ctx, catchUpPoll) {
 				return ctx.Err()
@@ -111,13 +111,13 @@ func (v *Verifier) digests(ctx context.Context, req *wire.DigestsRequest, reply 
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if id := (stateID{kept.Store, kept.Index}); id != v.latest {
+	if id := (stateID{stateAtIndex.Store, stateAtIndex.Index}); id != v.cachedState {
 		begun := time.Now()
-		tables, err := kept.Digests(ctx)
+		tables, err := stateAtIndex.Digests(ctx)
 		if err != nil {
 			return err
 		}
-		v.latest, v.tables, reply.Took = id, tables, time.Since(begun)
+		v.cachedState, v.tables, reply.Took = id, tables, time.Since(begun)
 	}
 	reply.Tables = v.tables
 	return nil

@@ -11,6 +11,9 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file has the methods that this server's agent answers, without the state store: it describes itself, fires a user event,
+// or streams its log.
+
 // internalMethods returns methods that agents need for their own work.
 func (e *admin) internalMethods() []call.Method {
 	return []call.Method{
@@ -36,12 +39,8 @@ func (e *admin) eventFire(_ context.Context, req *wire.EventFireRequest, _ *wire
 	if err := userevents.CheckEncoded(req.Name, req.Payload); err != nil {
 		return err
 	}
-	return e.cfg.LAN.UserEvent(wire.EventPrefix+req.Name, req.Payload, false)
-}
-
-func (e *admin) leader(_ context.Context, _ *wire.DCSpecificRequest, reply *string) error {
-	*reply, _ = e.cfg.Consensus.Leader()
-	return nil
+	const coalesce = false
+	return e.cfg.LAN.UserEvent(wire.EventPrefix+req.Name, req.Payload, coalesce)
 }
 
 // monitorIdle is how often monitor sends an empty frame while nothing is logged, to find out
@@ -55,16 +54,16 @@ func (e *admin) monitor(ctx context.Context, c *rpc.Call) error {
 	if err := c.Decode(&req); err != nil {
 		return err
 	}
-	var permitted uint64 // stamp of the rights that were last checked
-	permit := func() error {
+	var checkedStamp uint64 // identifies the rights that were last checked; the same rights need no second check
+	checkToken := func() error {
 		a, err := e.calls.Asker(ctx, &req)
-		if err != nil || a.Stamp() == permitted {
+		if err != nil || a.Stamp() == checkedStamp {
 			return err
 		}
-		permitted = a.Stamp()
+		checkedStamp = a.Stamp()
 		return a.Require(acl.Agent, e.cfg.Node, acl.Read)
 	}
-	if err := permit(); err != nil {
+	if err := checkToken(); err != nil {
 		return err
 	}
 	stream, err := e.cfg.Monitor(req.LogLevel, req.LogJSON)
@@ -89,7 +88,7 @@ func (e *admin) monitor(ctx context.Context, c *rpc.Call) error {
 			frame.Log = line
 		case <-idle.C:
 		}
-		if err := permit(); err != nil {
+		if err := checkToken(); err != nil {
 			return err
 		}
 		if err := c.Send(frame); err != nil {
