@@ -1,6 +1,8 @@
 // Package access is the servers' side of access control. It stores tokens, policies, roles and auth methods, replicates them
 // between datacenters, and resolves the secret of a token to its rules. Package acl decides what the rules permit. Package
 // acl/tokens has an agent's own tokens, and the token cache of client agents.
+// In report mode (acl.mode = "report"), access control records its decisions, and enforces only those about the resource acl.
+// datacenters.go explains the primary datacenter, and local and global tokens.
 //
 // If access control is off, the RPC methods return wire.ErrACLDisabled. Existing clients depend on the texts of many errors.
 package access
@@ -68,7 +70,7 @@ type Control struct {
 	logLimit  loglimit.Limiter // limits log lines that callers can cause
 	calls     *call.Methods
 	callers   callerCache
-	shared    acl.Shared   // rules of tokens
+	shared    acl.Shared   // lets tokens share their rules in memory
 	cacheHits atomic.Int64 // since the last call of Measure
 	// writeLock holds a value while a request changes tokens, policies or roles (see serialized).
 	writeLock    chan struct{}
@@ -78,15 +80,15 @@ type Control struct {
 	replication  replicationState           // used on the leader of a secondary datacenter
 
 	// While this server is behind the leader:
-	leadersCallers callerCache                       // caches the leader's answers
-	leaderLookups  flight.Group[string, *acl.Caller] // running lookups at the leader
+	callersFromLeader callerCache                       // caches the leader's answers
+	leaderLookups     flight.Group[string, *acl.Caller] // running lookups at the leader
 }
 
 // New returns the access control of a server. It starts no goroutines.
 func New(cfg Config) *Control {
 	e := &Control{cfg: cfg, log: cfg.Log, writeLock: make(chan struct{}, 1)}
 	e.callers.known, e.callers.limit = map[string]*resolvedCaller{}, maxCacheBytes
-	e.leadersCallers.known, e.leadersCallers.limit = map[string]*resolvedCaller{}, maxCacheBytes/8
+	e.callersFromLeader.known, e.callersFromLeader.limit = map[string]*resolvedCaller{}, maxCacheBytes/8
 	e.authMethods.known = map[string]*authMethod{}
 	return e
 }
@@ -102,6 +104,9 @@ func (e *Control) AddTo(calls *call.Methods) {
 func (e *Control) Measure() {
 	metrics.IncrCounter([]string{"acl", "token", "cache_hit"}, float32(e.cacheHits.Swap(0)))
 }
+
+// inReportMode reports whether acl.mode is "report".
+func (e *Control) inReportMode() bool { return e.cfg.Settings.Report.Observer() != nil }
 
 // Enabled reports whether access control is on.
 func (e *Control) Enabled() bool { return e.cfg.Settings.Enabled }

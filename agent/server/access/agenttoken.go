@@ -19,7 +19,7 @@ import (
 // begin to enforce.
 func (e *Control) ForClients() *wire.MemberACL {
 	s := e.cfg.Settings
-	if !s.Enabled || s.Report.Observer() != nil {
+	if !s.Enabled || e.inReportMode() {
 		return nil
 	}
 	return &wire.MemberACL{
@@ -85,6 +85,6 @@ func deriveAccessor(text string) string {
 
 // hasOnlyIdentity reports whether a token is local, never expires, and has the identity of the node as its only right.
 func hasOnlyIdentity(t *wire.ACLToken, node string) bool {
-	others := len(t.Policies) + len(t.Roles) + len(t.ServiceIdentities) + len(t.TemplatedPolicies)
-	return t.Local && t.ExpirationTime == nil && others == 0 && len(t.NodeIdentities) == 1 && t.NodeIdentities[0].NodeName == node
+	otherRights := len(t.Policies) + len(t.Roles) + len(t.ServiceIdentities) + len(t.TemplatedPolicies)
+	return t.Local && t.ExpirationTime == nil && otherRights == 0 && len(t.NodeIdentities) == 1 && t.NodeIdentities[0].NodeName == node
 }

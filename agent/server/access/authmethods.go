@@ -41,7 +41,7 @@ func (e *Control) authMethodSet(ctx context.Context, req *wire.ACLSetRequest[wir
 		if err := e.apply(ctx, fsm.ACLAuthMethod, &state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{m}}); err != nil {
 			return err
 		}
-		return authMethodKind.stored(e.cfg.State(), m.Name, reply)
+		return authMethodKind.readBack(e.cfg.State(), m.Name, reply)
 	})(ctx, &m, reply)
 }
 
@@ -49,21 +49,21 @@ func (e *Control) authMethodSet(ctx context.Context, req *wire.ACLSetRequest[wir
 func (e *Control) authMethodDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLAuthMethod], _ *wire.ACLDeleteReply) error {
 	_, m := e.cfg.State().ACLAuthMethod(nil, req.ID)
 	if m == nil {
-		return authMethodKind.missing()
+		return authMethodKind.errNotFound()
 	}
 	// If the method's locality is local, the state machine deletes only local tokens. The method may have issued global tokens
 	// under an earlier locality. Those are deleted first, so that the command can be repeated if that fails.
-	var global state.ACLTokenDeleteRequest
+	var globalTokens state.ACLTokenDeleteRequest
 	if !e.Secondary() && m.TokenLocality != "global" {
 		_, tokens := e.cfg.State().ACLTokens(nil, &wire.ACLListRequest{AuthMethod: req.ID})
 		for _, t := range tokens {
 			if !t.Local {
-				global.TokenIDs = append(global.TokenIDs, t.AccessorID)
+				globalTokens.TokenIDs = append(globalTokens.TokenIDs, t.AccessorID)
 			}
 		}
 	}
-	if len(global.TokenIDs) > 0 {
-		if err := e.apply(ctx, fsm.ACLTokenDelete, &global); err != nil {
+	if len(globalTokens.TokenIDs) > 0 {
+		if err := e.apply(ctx, fsm.ACLTokenDelete, &globalTokens); err != nil {
 			return err
 		}
 	}
@@ -85,7 +85,7 @@ func hideMethodSecrets(a *call.Asker, r *wire.ACLReadReply[wire.ACLAuthMethod]) 
 	return false
 }
 
-// hideMethodConfigs removes the settings of auth methods from a list.
+// hideMethodConfigs removes the settings of auth methods from a list. Like hideMethodSecrets, it returns false.
 func hideMethodConfigs(_ *call.Asker, r *wire.ACLListReply[wire.ACLAuthMethod]) bool {
 	for i, m := range r.Objects {
 		public := *m
@@ -116,13 +116,13 @@ func (e *Control) bindingRuleSet(ctx context.Context, req *wire.ACLSetRequest[wi
 	if err := e.apply(ctx, fsm.ACLBindingRule, &state.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{&r}}); err != nil {
 		return err
 	}
-	return bindingRuleKind.stored(e.cfg.State(), r.ID, reply)
+	return bindingRuleKind.readBack(e.cfg.State(), r.ID, reply)
 }
 
 func (e *Control) bindingRuleDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLBindingRule], _ *wire.ACLDeleteReply) error {
 	_, r := e.cfg.State().ACLBindingRule(nil, req.ID)
 	if r == nil {
-		return bindingRuleKind.missing()
+		return bindingRuleKind.errNotFound()
 	}
 	return e.apply(ctx, fsm.ACLBindingRuleDelete, &state.ACLBindingRuleDeleteRequest{BindingRuleIDs: []string{r.ID}})
 }

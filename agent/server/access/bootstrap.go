@@ -18,6 +18,9 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file creates the first management token of a cluster (the ACL bootstrap). The call needs no token, so it works only once.
+// A further bootstrap is called a reset, and needs a proof of access to the leader's machine: see mayReset.
+
 // BootstrapResetFile is the name of a file in the leader's data directory. An operator who has lost all management tokens writes
 // this file to get a new token. The file holds the reset index that ACL.BootstrapTokens names in its error. This is Consul's
 // procedure.
@@ -40,8 +43,10 @@ func (e *Control) bootstrapTokens(ctx context.Context, req *wire.ACLBootstrapReq
 	}
 	s := e.cfg.State()
 	bootstrapIndex := s.ACLBootstrapIndex()
-	if _, t := s.ACLTokenBySecret(nil, req.Secret); t != nil && bootstrapIndex != 0 && t.CreateIndex == bootstrapIndex {
-		*reply = *s.ACLTokenWithNames(t)
+	_, existing := s.ACLTokenBySecret(nil, req.Secret)
+	isRepeatedCall := existing != nil && bootstrapIndex != 0 && existing.CreateIndex == bootstrapIndex
+	if isRepeatedCall {
+		*reply = *s.ACLTokenWithNames(existing)
 		return nil
 	}
 	isReset := bootstrapped(s)
@@ -68,7 +73,7 @@ func (e *Control) bootstrapTokens(ctx context.Context, req *wire.ACLBootstrapReq
 	} else {
 		e.log.Info("made the first management token", "accessor", t.AccessorID)
 	}
-	return tokenKind.stored(e.cfg.State(), t.AccessorID, reply)
+	return tokenKind.readBack(e.cfg.State(), t.AccessorID, reply)
 }
 
 // bootstrapped reports whether this cluster has or had tokens. A secondary datacenter that has become the primary has replicated
@@ -77,9 +82,9 @@ func bootstrapped(s *state.Store) bool {
 	if s.ACLBootstrapIndex() != 0 {
 		return true
 	}
-	all := s.Snapshot()
-	defer all.Close()
-	for t := range all.ACLTokens() {
+	snapshot := s.Snapshot()
+	defer snapshot.Close()
+	for t := range snapshot.ACLTokens() {
 		if !isAnonymous(t) {
 			return true
 		}
@@ -161,9 +166,9 @@ func (e *Control) mayReset(req *wire.ACLBootstrapRequest, bootstrapIndex uint64)
 		return fmt.Errorf("Invalid bootstrap reset index (specified %d, reset index: %d)", index, bootstrapIndex)
 	}
 	secret = strings.TrimSpace(secret)
-	anyOperatorMay := secret == "" && req.ByOperator
+	operatorNeedsNoSecret := secret == "" && req.ByOperator
 	knowsSecret := secret != "" && subtle.ConstantTimeCompare([]byte(secret), []byte(req.Secret)) == 1
-	if anyOperatorMay || knowsSecret {
+	if operatorNeedsNoSecret || knowsSecret {
 		return nil
 	}
 	e.log.Warn("refused to make another management token for a caller who may not be the one who wrote the file "+BootstrapResetFile,

@@ -76,7 +76,7 @@ type movableRead[Req any] interface {
 // atHome wraps the method m. In a secondary datacenter, the wrapper forwards a request to the primary datacenter if the object
 // belongs to the primary. If the home is unknown, this datacenter tries first, and forwards the request only if it does not have
 // the token. The primary's local tokens stay hidden from the caller.
-func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, find findHome[Req]) call.Method {
+func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, homeOf findHome[Req]) call.Method {
 	if !e.Secondary() {
 		return m
 	}
@@ -84,10 +84,10 @@ func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, find find
 		if !e.calls.Here(P(req).RequestDatacenter()) {
 			return next(ctx, req, reply)
 		}
-		at := find(e.cfg.State(), req)
-		if at != homePrimary {
+		objectHome := homeOf(e.cfg.State(), req)
+		if objectHome != homePrimary {
 			err := next(ctx, req, reply)
-			if at == homeHere || !isUnknownToken(err) {
+			if objectHome == homeHere || !isUnknownToken(err) {
 				return err
 			}
 		}
@@ -95,16 +95,16 @@ func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, find find
 			return fmt.Errorf("%w: only datacenter %s can do this: send the request there",
 				call.ErrSecondHop, e.cfg.Settings.PrimaryDatacenter)
 		}
-		there := *req
-		P(&there).SetDatacenter(e.cfg.Settings.PrimaryDatacenter)
-		if list, ok := any(&there).(*wire.ACLListRequest); ok {
+		forPrimary := *req
+		P(&forPrimary).SetDatacenter(e.cfg.Settings.PrimaryDatacenter)
+		if list, ok := any(&forPrimary).(*wire.ACLListRequest); ok {
 			if list.LocalOnly { // the caller wants the local tokens of this datacenter, so the request stays here
 				return next(ctx, req, reply)
 			}
 			list.GlobalOnly = true
 		}
-		err := next(ctx, &there, reply)
-		if err == nil && showsLocalToken(req, reply) {
+		err := next(ctx, &forPrimary, reply)
+		if err == nil && revealsLocalToken(req, reply) {
 			*reply = *new(Reply)
 			return errNoToken
 		}
@@ -138,12 +138,12 @@ func (e *Control) tokenReadMethod() call.Method {
 			return wire.ErrNoLeader
 		}
 		err := next(ctx, req, reply)
-		if err == nil && req.AllowStale && rpc.FromRemote(ctx) && showsLocalToken(req, reply) {
+		if err == nil && req.AllowStale && rpc.FromRemote(ctx) && revealsLocalToken(req, reply) {
 			return errNoToken
 		}
 		return err
 	})
-	m = atHome[wire.ACLTokenReadReply](e, m, readsTokens(e, func(s *state.Store, req *wire.ACLTokenReadRequest) home {
+	m = atHome[wire.ACLTokenReadReply](e, m, homeForRead(e, func(s *state.Store, req *wire.ACLTokenReadRequest) home {
 		_, t := requestedToken(s, nil, req)
 		return e.tokenHome(t)
 	}))
@@ -164,9 +164,9 @@ func (e *Control) withOwnDefaultPolicy(ctx context.Context, req *wire.ACLTokenRe
 	return nil
 }
 
-// showsLocalToken reports whether a reply gives an agent the rights of a local token. Agents of Consul 1.7 do not check which
+// revealsLocalToken reports whether a reply gives an agent the rights of a local token. Agents of Consul 1.7 do not check which
 // datacenter the token belongs to.
-func showsLocalToken(req, reply any) bool {
+func revealsLocalToken(req, reply any) bool {
 	r, ok := req.(*wire.ACLTokenReadRequest)
 	if !ok || r.TokenIDType != "secret" {
 		return false
@@ -214,12 +214,12 @@ func homeOfCaller[Req any, P movable[Req]](e *Control) findHome[Req] {
 	}
 }
 
-// readsTokens adapts find to a method that only reads. A datacenter that has all tokens answers such a request itself.
-func readsTokens[Req any](e *Control, find findHome[Req]) findHome[Req] {
+// homeForRead adapts homeOf to a method that only reads. A datacenter that has all tokens answers such a request itself.
+func homeForRead[Req any](e *Control, homeOf findHome[Req]) findHome[Req] {
 	if !e.lacksGlobalTokens() {
 		return func(*state.Store, *Req) home { return homeHere }
 	}
-	return find
+	return homeOf
 }
 
 // tokenTimeout is how long another datacenter may take to answer a question about a token. The agent that asked does not wait
@@ -264,10 +264,10 @@ func (e *Control) CallRemote(ctx context.Context, method string, req, reply any,
 	return err
 }
 
-// ErrOnlyHere explains the refusal of a request that went to the datacenter dc without its token.
-func ErrOnlyHere(err error, here, dc string) error {
+// ErrOnlyHere explains the refusal of a request that went to remoteDC without its token.
+func ErrOnlyHere(err error, ownDC, remoteDC string) error {
 	return fmt.Errorf("%w (the token of this request is only valid in datacenter %s, so it was not sent to %s; use a global token)",
-		err, here, dc)
+		err, ownDC, remoteDC)
 }
 
 // shallowCopy returns a copy of the request that r points to. The caller of a method may use the
@@ -284,14 +284,14 @@ func (e *Control) RemoteToken(ctx context.Context, secret string) (token string,
 	if !e.Enabled() || secret == "" || secret == wire.ACLAnonymousSecret {
 		return secret, false, nil
 	}
-	if agent := e.cfg.Settings.AgentCaller; agent != nil && agent(secret) != nil {
+	if agentCaller := e.cfg.Settings.AgentCaller; agentCaller != nil && agentCaller(secret) != nil {
 		return "", true, nil
 	}
 	_, t := e.cfg.State().ACLTokenBySecret(nil, secret)
 	if t == nil && !e.lacksGlobalTokens() && !e.cfg.Consensus.IsLeader() {
 		// The secret may belong to a new local token that this follower does not have yet.
 		fromLeader := func() (bool, error) { return e.awaitTokenFromLeader(secret) }
-		if _, err := e.tokenLookups.Do(ctx, secret, false, fromLeader); err != nil {
+		if _, err := e.tokenLookups.Do(ctx, secret, joinRunning, fromLeader); err != nil {
 			return "", false, err
 		}
 		_, t = e.cfg.State().ACLTokenBySecret(nil, secret)
@@ -323,9 +323,9 @@ func (e *Control) awaitTokenFromPrimary(secret string) (bool, error) {
 	req.Token = secret
 	var reply wire.ACLTokenReadReply
 	// The secret may be sent: this datacenter does not know it, so it does not belong to a local token.
-	asked, cancelAsked := context.WithTimeout(ctx, primaryTimeout)
-	defer cancelAsked()
-	err := e.cfg.Router.Call(asked, wire.MethodACLTokenRead, req, &reply, rpc.CallOptions{Datacenter: primary})
+	callCtx, cancelCall := context.WithTimeout(ctx, primaryTimeout)
+	defer cancelCall()
+	err := e.cfg.Router.Call(callCtx, wire.MethodACLTokenRead, req, &reply, rpc.CallOptions{Datacenter: primary})
 	if err != nil || reply.Token == nil || reply.Token.Local {
 		return false, nil
 	}

@@ -9,9 +9,9 @@ import (
 )
 
 // EndTokens deletes the tokens that have the identity of a node, as the agent token of an evicted machine does. It returns the
-// number of deleted tokens. A secondary datacenter can delete only its local tokens; left is the number of global tokens that
-// remain.
-func (e *Control) EndTokens(ctx context.Context, node string) (ended, left int, err error) {
+// number of deleted tokens. A secondary datacenter can delete only its local tokens; remaining is the number of global tokens
+// that it could not delete.
+func (e *Control) EndTokens(ctx context.Context, node string) (deleted, remaining int, err error) {
 	if !e.Enabled() {
 		return 0, 0, nil
 	}
@@ -23,15 +23,17 @@ func (e *Control) EndTokens(ctx context.Context, node string) (ended, left int, 
 		case t.Local || !e.Secondary():
 			req.TokenIDs = append(req.TokenIDs, t.AccessorID)
 		default:
-			left++
+			remaining++
 		}
 	}
 	if len(req.TokenIDs) == 0 {
-		return 0, left, nil
+		return 0, remaining, nil
 	}
-	return len(req.TokenIDs), left, e.apply(ctx, fsm.ACLTokenDelete, &req)
+	return len(req.TokenIDs), remaining, e.apply(ctx, fsm.ACLTokenDelete, &req)
 }
 
+// isForNode reports whether a token has the node identity of a node in the datacenter dc, or the templated policy builtin/node
+// with the name of that node.
 func isForNode(t *wire.ACLToken, node, dc string) bool {
 	for _, i := range t.NodeIdentities {
 		inDatacenter := i.Datacenter == "" || wire.SameName(i.Datacenter, dc)

@@ -10,29 +10,29 @@ import (
 
 // checkIdentities completes the identities of a token or a role, and returns an error if one is invalid. It changes only copies,
 // because the request belongs to the caller.
-func checkIdentities(in wire.ACLIdentities) (out wire.ACLIdentities, err error) {
-	for _, s := range in.ServiceIdentities {
+func checkIdentities(identities wire.ACLIdentities) (result wire.ACLIdentities, err error) {
+	for _, s := range identities.ServiceIdentities {
 		if s == nil {
 			continue
 		}
 		if err := acl.CheckIdentityName(s.ServiceName); err != nil {
-			return out, fmt.Errorf("Service identity: %w", err)
+			return result, fmt.Errorf("Service identity: %w", err)
 		}
-		out.ServiceIdentities = append(out.ServiceIdentities, s)
+		result.ServiceIdentities = append(result.ServiceIdentities, s)
 	}
-	for _, n := range in.NodeIdentities {
+	for _, n := range identities.NodeIdentities {
 		if n == nil {
 			continue
 		}
 		if err := acl.CheckIdentityName(n.NodeName); err != nil {
-			return out, fmt.Errorf("Node identity: %w", err)
+			return result, fmt.Errorf("Node identity: %w", err)
 		}
 		if n.Datacenter == "" {
-			return out, fmt.Errorf("Node identity %q is missing the Datacenter field", n.NodeName)
+			return result, fmt.Errorf("Node identity %q is missing the Datacenter field", n.NodeName)
 		}
-		out.NodeIdentities = append(out.NodeIdentities, n)
+		result.NodeIdentities = append(result.NodeIdentities, n)
 	}
-	for _, t := range in.TemplatedPolicies {
+	for _, t := range identities.TemplatedPolicies {
 		if t == nil {
 			continue
 		}
@@ -46,13 +46,13 @@ func checkIdentities(in wire.ACLIdentities) (out wire.ACLIdentities, err error) 
 		}
 		switch {
 		case template == nil:
-			return out, fmt.Errorf("templated policy %.128q does not exist", t.TemplateName+t.TemplateID)
+			return result, fmt.Errorf("templated policy %.128q does not exist", t.TemplateName+t.TemplateID)
 		case template.HasVariable:
 			if err := acl.CheckIdentityName(name); err != nil {
-				return out, fmt.Errorf("templated policy %s: %w", template.Name, err)
+				return result, fmt.Errorf("templated policy %s: %w", template.Name, err)
 			}
 		case name != "":
-			return out, fmt.Errorf("templated policy %s has no variables", template.Name)
+			return result, fmt.Errorf("templated policy %s has no variables", template.Name)
 		}
 		n := *t
 		n.TemplateID, n.TemplateName = template.ID, template.Name
@@ -60,36 +60,36 @@ func checkIdentities(in wire.ACLIdentities) (out wire.ACLIdentities, err error) 
 			// Servers of other versions crash on a token whose template has no variables.
 			n.TemplateVariables = &wire.ACLTemplateVariables{}
 		}
-		out.TemplatedPolicies = append(out.TemplatedPolicies, &n)
+		result.TemplatedPolicies = append(result.TemplatedPolicies, &n)
 	}
-	return mergeIdentities(out), nil
+	return mergeIdentities(result), nil
 }
 
 // mergeIdentities merges duplicate identities of a service or a node. The rights stay the same. So does the order, because
 // programs compare a stored object with the object that they wrote.
-func mergeIdentities(in wire.ACLIdentities) wire.ACLIdentities {
-	out := wire.ACLIdentities{TemplatedPolicies: in.TemplatedPolicies}
-	indexOf := map[string]int{} // index in out.ServiceIdentities, by service name
-	for _, s := range in.ServiceIdentities {
+func mergeIdentities(identities wire.ACLIdentities) wire.ACLIdentities {
+	result := wire.ACLIdentities{TemplatedPolicies: identities.TemplatedPolicies}
+	indexOf := map[string]int{} // index in result.ServiceIdentities, by service name
+	for _, s := range identities.ServiceIdentities {
 		i, seen := indexOf[s.ServiceName]
 		if !seen {
-			indexOf[s.ServiceName] = len(out.ServiceIdentities)
-			out.ServiceIdentities = append(out.ServiceIdentities, s)
+			indexOf[s.ServiceName] = len(result.ServiceIdentities)
+			result.ServiceIdentities = append(result.ServiceIdentities, s)
 			continue
 		}
-		var both []string // an empty list means all datacenters
-		if other := out.ServiceIdentities[i]; len(s.Datacenters) > 0 && len(other.Datacenters) > 0 {
-			both = slices.Concat(s.Datacenters, other.Datacenters)
-			slices.Sort(both)
+		var datacenters []string // an empty list means all datacenters
+		if other := result.ServiceIdentities[i]; len(s.Datacenters) > 0 && len(other.Datacenters) > 0 {
+			datacenters = slices.Concat(s.Datacenters, other.Datacenters)
+			slices.Sort(datacenters)
 		}
-		out.ServiceIdentities[i] = &wire.ACLServiceIdentity{ServiceName: s.ServiceName, Datacenters: slices.Compact(both)}
+		result.ServiceIdentities[i] = &wire.ACLServiceIdentity{ServiceName: s.ServiceName, Datacenters: slices.Compact(datacenters)}
 	}
-	nodes := map[wire.ACLNodeIdentity]bool{}
-	for _, n := range in.NodeIdentities {
-		if !nodes[*n] {
-			nodes[*n] = true
-			out.NodeIdentities = append(out.NodeIdentities, n)
+	seenNodes := map[wire.ACLNodeIdentity]bool{}
+	for _, n := range identities.NodeIdentities {
+		if !seenNodes[*n] {
+			seenNodes[*n] = true
+			result.NodeIdentities = append(result.NodeIdentities, n)
 		}
 	}
-	return out
+	return result
 }

@@ -10,7 +10,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// kind says how the objects of one kind are found in the state.
+// kind says how the ACL objects of one kind, such as tokens or policies, are found in the state. A link is a reference from a
+// token or a role to a policy or a role.
 type kind[T any] struct {
 	name         string // for errors
 	byID, byName func(*state.Store, state.WatchSet, string) (uint64, *T)
@@ -56,22 +57,22 @@ func (k kind[T]) read(s *state.Store, ws state.WatchSet, req *wire.ACLReadReques
 }
 
 func (k kind[T]) batchRead(s *state.Store, ws state.WatchSet, req *wire.ACLBatchReadRequest[T],
-	reply *wire.ACLListReply[T]) (last uint64, _ error) {
+	reply *wire.ACLListReply[T]) (highestIndex uint64, _ error) {
 	for _, id := range req.IDs {
 		idx, object := k.find(s, ws, id, "")
-		last = max(last, idx)
+		highestIndex = max(highestIndex, idx)
 		if object != nil {
 			reply.Objects = append(reply.Objects, object)
 		}
 	}
-	return last, nil
+	return highestIndex, nil
 }
 
 // errChanged means that another request deleted or changed the object during this request.
 var errChanged = errors.New("the object was changed at the same time: read it and try again")
 
-// stored sets reply to an object that was just written.
-func (k kind[T]) stored(s *state.Store, id string, reply *T) error {
+// readBack sets reply to an object that was just written.
+func (k kind[T]) readBack(s *state.Store, id string, reply *T) error {
 	_, object := k.find(s, nil, id, "")
 	if object == nil {
 		return errChanged
@@ -80,8 +81,8 @@ func (k kind[T]) stored(s *state.Store, id string, reply *T) error {
 	return nil
 }
 
-// missing returns the error for an object that a request names, and that does not exist.
-func (k kind[T]) missing() error { return fmt.Errorf("%s %w", k.name, wire.ErrNoACLObject) }
+// errNotFound returns the error for an object that a request names, and that does not exist.
+func (k kind[T]) errNotFound() error { return fmt.Errorf("%s %w", k.name, wire.ErrNoACLObject) }
 
 // resolveLinks returns links to existing objects, each once. A request names them by ID or by name.
 func (k kind[T]) resolveLinks(s *state.Store, links []wire.ACLLink) (found []wire.ACLLink, _ error) {
@@ -103,8 +104,8 @@ func (k kind[T]) resolveLinks(s *state.Store, links []wire.ACLLink) (found []wir
 	return found, nil
 }
 
-// exist reports whether all links lead to objects.
-func (k kind[T]) exist(s *state.Store, ws state.WatchSet, links []wire.ACLLink) bool {
+// allExist reports whether all links lead to objects.
+func (k kind[T]) allExist(s *state.Store, ws state.WatchSet, links []wire.ACLLink) bool {
 	return !slices.ContainsFunc(links, func(l wire.ACLLink) bool {
 		_, object := k.byID(s, ws, l.ID)
 		return object == nil

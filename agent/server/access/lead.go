@@ -18,11 +18,11 @@ import (
 // This file has the work that only the leader does for access control. A new leader creates the objects that every cluster needs
 // (Seed). For the rest of its term it deletes expired tokens and, in a secondary datacenter, runs the replication.
 
-// retryACL is the pause after the leader could not write an object of access control.
-const retryACL = 3 * time.Second
+// writeRetryPause is the pause after the leader could not write an object of access control.
+const writeRetryPause = 3 * time.Second
 
-// maxExpired is how many expired tokens one log entry deletes.
-const maxExpired = 256
+// maxExpiredPerEntry is how many expired tokens one log entry deletes.
+const maxExpiredPerEntry = 256
 
 // builtinPolicies exist in every cluster with access control.
 func builtinPolicies() []*wire.ACLPolicy {
@@ -55,7 +55,7 @@ func (e *Control) Lead(ctx context.Context) {
 		}
 		if ctx.Err() == nil {
 			e.log.Error("could not make the built-in policies and tokens, and tries again", "error", err)
-			sleep.For(ctx, retryACL)
+			sleep.For(ctx, writeRetryPause)
 		}
 	}
 	var replication sync.WaitGroup
@@ -173,29 +173,29 @@ func (e *Control) deleteConsulServersToken(ctx context.Context) {
 	deletion := fsm.MetadataEntry(state.MetadataChange{Key: state.ManagementToken})
 	if _, err := e.cfg.Consensus.ApplyEntry(ctx, deletion); err != nil && ctx.Err() == nil {
 		e.log.Warn("could not delete the token of Consul's servers; it is not valid any more", "error", err)
-		sleep.For(ctx, retryACL)
+		sleep.For(ctx, writeRetryPause)
 	}
 }
 
 // deleteExpiredTokens deletes a batch of expired tokens. If there are none, it waits until the next token expires, the tokens
 // change, or something else in ws changes.
 func (e *Control) deleteExpiredTokens(ctx context.Context, s *state.Store, ws state.WatchSet) {
-	accessors, next := s.ACLExpiredTokens(ws, time.Now(), maxExpired)
+	accessors, nextExpiry := s.ACLExpiredTokens(ws, time.Now(), maxExpiredPerEntry)
 	if len(accessors) > 0 {
 		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: accessors}); err != nil {
 			if ctx.Err() == nil {
 				e.log.Warn("could not delete tokens that have expired; they are not valid any more", "error", err)
-				sleep.For(ctx, retryACL)
+				sleep.For(ctx, writeRetryPause)
 			}
 			return
 		}
 		e.log.Info("deleted tokens that have expired", "accessors", accessors)
 		return
 	}
-	if !next.IsZero() {
-		timed, cancel := context.WithDeadline(ctx, next)
+	if !nextExpiry.IsZero() {
+		untilExpiry, cancel := context.WithDeadline(ctx, nextExpiry)
 		defer cancel()
-		ctx = timed
+		ctx = untilExpiry
 	}
 	ws.WatchCtx(ctx)
 }

@@ -107,16 +107,16 @@ func (e *Control) login(ctx context.Context, req *wire.ACLLoginRequest, reply *w
 	if err != nil {
 		return err
 	}
-	id, err := m.Verify(ctx, req.BearerToken)
+	identity, err := m.Verify(ctx, req.BearerToken)
 	if err != nil {
-		return e.loginFailed(m, err)
+		return e.logLoginError(m, err)
 	}
-	return e.createLogin(ctx, m, id, req.Meta, reply)
+	return e.createLogin(ctx, m, identity, req.Meta, reply)
 }
 
-// loginFailed logs why a login failed, and returns err. It logs nothing if err is nil. The log lines are rate limited, because
+// logLoginError logs why a login failed, and returns err. It logs nothing if err is nil. The log lines are rate limited, because
 // unauthenticated callers can cause them.
-func (e *Control) loginFailed(m *authMethod, err error) error {
+func (e *Control) logLoginError(m *authMethod, err error) error {
 	provider, refused := (*login.ProviderError)(nil), (*login.RefusedError)(nil)
 	switch {
 	case errors.As(err, &provider):
@@ -133,10 +133,12 @@ func (e *Control) loginFailed(m *authMethod, err error) error {
 }
 
 // createLogin makes a token with the rights of an identity.
-func (e *Control) createLogin(ctx context.Context, m *authMethod, id *login.Identity, meta map[string]string, reply *wire.ACLToken) error {
+func (e *Control) createLogin(
+	ctx context.Context, m *authMethod, identity *login.Identity, meta map[string]string, reply *wire.ACLToken,
+) error {
 	t := &wire.ACLToken{
 		AccessorID: call.NewID(), SecretID: call.NewID(), AuthMethod: m.Name, Description: "token created via login",
-		Name: id.TokenName(m.stored), CreateTime: time.Now().UTC(),
+		Name: identity.TokenName(m.stored), CreateTime: time.Now().UTC(),
 		// A secondary datacenter makes only local tokens, even with a global method from a time when it was a primary.
 		Local: m.stored.TokenLocality != "global" || e.Secondary(),
 	}
@@ -147,21 +149,21 @@ func (e *Control) createLogin(ctx context.Context, m *authMethod, id *login.Iden
 		}
 		t.Description += ": " + string(text)
 	}
-	return e.saveLogin(ctx, m, id, t, reply)
+	return e.grantAndWriteLogin(ctx, m, identity, t, reply)
 }
 
-// saveLogin gives a token the rights of an identity, and writes it.
-func (e *Control) saveLogin(ctx context.Context, m *authMethod, id *login.Identity, t *wire.ACLToken, reply *wire.ACLToken) error {
+// grantAndWriteLogin gives a token the rights of an identity, and writes it.
+func (e *Control) grantAndWriteLogin(ctx context.Context, m *authMethod, identity *login.Identity, t, reply *wire.ACLToken) error {
 	s := e.cfg.State()
 	_, rules := s.ACLBindingRules(nil, m.Name)
-	rights, err := m.Rights(id, rules, e.cfg.Datacenter, func(r *wire.ACLBindingRule, err error) {
+	rights, err := m.Rights(identity, rules, e.cfg.Datacenter, func(r *wire.ACLBindingRule, err error) {
 		if e.logLimit.Allow("invalid selector", r.ID) {
 			e.log.Warn("a binding rule matches nobody, because its selector is invalid: change or delete it",
 				"method", m.Name, "rule", r.ID, "error", err)
 		}
 	})
 	if err != nil {
-		return e.loginFailed(m, err)
+		return e.logLoginError(m, err)
 	}
 	t.ACLIdentities = mergeIdentities(rights.ACLIdentities)
 	t.Roles, t.Policies = nil, nil
@@ -192,7 +194,7 @@ func (e *Control) saveLogin(ctx context.Context, m *authMethod, id *login.Identi
 		}
 		return err
 	}
-	return e.storedLogin(t.AccessorID, reply)
+	return e.readBackLogin(t.AccessorID, reply)
 }
 
 // loginExpiry returns when a login token expires, or nil if it never does.
@@ -200,10 +202,11 @@ func loginExpiry(m *wire.ACLAuthMethod, local bool, now time.Time) *time.Time {
 	if m.MaxTokenTTL == 0 && !local {
 		return nil // a datacenter that is cut off from the primary could not extend a global token
 	}
-	end := now.Add(cmp.Or(m.MaxTokenTTL, loginIdleTimeout)).UTC()
-	return &end
+	expiry := now.Add(cmp.Or(m.MaxTokenTTL, loginIdleTimeout)).UTC()
+	return &expiry
 }
 
+// writeLogin writes a new or renewed login token. It returns wire.ErrPermissionDenied if the token would have no rights.
 func (e *Control) writeLogin(ctx context.Context, t *wire.ACLToken) error {
 	isRenewal := t.ModifyIndex != 0
 	if isRenewal {
@@ -255,13 +258,14 @@ func (e *Control) renewLogin(ctx context.Context, req *wire.ACLRenewLoginRequest
 		return err
 	}
 	t := *old
+	// A token must not outlive MaxTokenTTL by renewing itself.
 	needsCredential := m.stored.MaxTokenTTL != 0
 	if req.BearerToken != "" || needsCredential {
-		id, err := m.Verify(ctx, req.BearerToken)
+		identity, err := m.Verify(ctx, req.BearerToken)
 		if err != nil {
-			return e.loginFailed(m, err)
+			return e.logLoginError(m, err)
 		}
-		return e.saveLogin(ctx, m, id, &t, reply)
+		return e.grantAndWriteLogin(ctx, m, identity, &t, reply)
 	}
 	if t.ExpirationTime != nil {
 		t.ExpirationTime = loginExpiry(m.stored, t.Local, time.Now())
@@ -269,12 +273,12 @@ func (e *Control) renewLogin(ctx context.Context, req *wire.ACLRenewLoginRequest
 			return err
 		}
 	}
-	return e.storedLogin(t.AccessorID, reply)
+	return e.readBackLogin(t.AccessorID, reply)
 }
 
-// storedLogin sets reply to the token as it is stored.
-func (e *Control) storedLogin(accessor string, reply *wire.ACLToken) error {
-	if tokenKind.stored(e.cfg.State(), accessor, reply) != nil {
+// readBackLogin sets reply to the token as it is stored.
+func (e *Control) readBackLogin(accessor string, reply *wire.ACLToken) error {
+	if tokenKind.readBack(e.cfg.State(), accessor, reply) != nil {
 		return fmt.Errorf("%w: somebody has deleted the token at the same time", wire.ErrACLNotFound)
 	}
 	return nil
@@ -321,7 +325,7 @@ func (e *Control) beginLogin(_ context.Context, req *wire.ACLOIDCAuthURLRequest,
 		return err
 	}
 	*reply, err = m.Begin(req.RedirectURI, req.ClientNonce, req.Meta)
-	return e.loginFailed(m, err)
+	return e.logLoginError(m, err)
 }
 
 // finishLogin ends an OIDC login: it exchanges the provider's code for the user's identity, and makes a token.
@@ -330,9 +334,9 @@ func (e *Control) finishLogin(ctx context.Context, req *wire.ACLOIDCCallbackRequ
 	if err != nil {
 		return err
 	}
-	id, meta, err := m.Finish(ctx, req.State, req.Code, req.ClientNonce)
+	identity, meta, err := m.Finish(ctx, req.State, req.Code, req.ClientNonce)
 	if err != nil {
-		return e.loginFailed(m, err)
+		return e.logLoginError(m, err)
 	}
-	return e.createLogin(ctx, m, id, meta, reply)
+	return e.createLogin(ctx, m, identity, meta, reply)
 }

@@ -11,9 +11,11 @@ import (
 	"lictor/rpc/wire"
 )
 
-// manyIDs is the size limit of a batch read request. A new secondary datacenter of Consul asks for all objects at once.
-const manyIDs = rpc.AnyBody
+// batchReadBodyLimit is the size limit of a batch read request. A new secondary datacenter of Consul asks for all objects at once.
+const batchReadBodyLimit = rpc.AnyBody
 
+// methods returns the RPC methods of access control. The helpers reads, listsTokens, sets, setsForLogins and deletes, which
+// follow below, each build one method.
 func (e *Control) methods() []call.Method {
 	return []call.Method{
 		// The bootstrap needs no token, because it works only once.
@@ -24,21 +26,21 @@ func (e *Control) methods() []call.Method {
 		e.tokenReadMethod(),
 		e.agentTokenMethod(),
 		listsTokens(e, wire.MethodACLTokenList, e.tokenList),
-		listsTokens(e, wire.MethodACLTokenBatchRead, tokenKind.batchRead).WithBody(manyIDs),
+		listsTokens(e, wire.MethodACLTokenBatchRead, tokenKind.batchRead).WithBody(batchReadBodyLimit),
 
 		sets(e, wire.MethodACLPolicySet, inPrimary, e.policySet),
 		deletes(e, wire.MethodACLPolicyDelete, inPrimary, e.policyDelete, nil),
 		reads(e, wire.MethodACLPolicyRead, mayRead, policyKind.read),
 		reads(e, wire.MethodACLPolicyList, mayRead, policyList),
-		reads(e, wire.MethodACLPolicyBatchRead, mayRead, policyKind.batchRead).WithBody(manyIDs),
-		resolving(e, wire.MethodACLPolicyResolve, policyResolve).AskAgain(),
+		reads(e, wire.MethodACLPolicyBatchRead, mayRead, policyKind.batchRead).WithBody(batchReadBodyLimit),
+		resolveMethod(e, wire.MethodACLPolicyResolve, policyResolve).AskAgain(),
 
 		sets(e, wire.MethodACLRoleSet, inPrimary, e.roleSet),
 		deletes(e, wire.MethodACLRoleDelete, inPrimary, e.roleDelete, nil),
 		reads(e, wire.MethodACLRoleRead, mayRead, roleKind.read),
 		reads(e, wire.MethodACLRoleList, mayRead, roleList),
-		reads(e, wire.MethodACLRoleBatchRead, mayRead, roleKind.batchRead).WithBody(manyIDs),
-		resolving(e, wire.MethodACLRoleResolve, roleResolve).AskAgain(),
+		reads(e, wire.MethodACLRoleBatchRead, mayRead, roleKind.batchRead).WithBody(batchReadBodyLimit),
+		resolveMethod(e, wire.MethodACLRoleResolve, roleResolve).AskAgain(),
 
 		setsForLogins(e, wire.MethodACLAuthMethodSet, e.authMethodSet),
 		deletes(e, wire.MethodACLAuthMethodDelete, nil, e.authMethodDelete, wire.ErrNoAuthMethodToDelete),
@@ -83,13 +85,13 @@ func reads[Req, Reply any, P call.ReadRequest[Req], R call.ReadReply[Reply]](e *
 func listsTokens[Req any, P movableRead[Req]](e *Control, name string,
 	query call.Query[Req, wire.ACLListReply[wire.ACLToken]]) call.Method {
 	m := reads[Req, wire.ACLListReply[wire.ACLToken], P](e, name, mayRead.And(call.Shows(hideTokenSecrets)), query)
-	return atHome[wire.ACLListReply[wire.ACLToken], Req, P](e, m, readsTokens(e, inPrimary[Req]))
+	return atHome[wire.ACLListReply[wire.ACLToken], Req, P](e, m, homeForRead(e, inPrimary[Req]))
 }
 
-// sets returns a method that creates or replaces an object, in the datacenter that find names.
-func sets[T any](e *Control, name string, find findHome[wire.ACLSetRequest[T]], run call.Func[wire.ACLSetRequest[T], T]) call.Method {
+// sets returns a method that creates or replaces an object, in the datacenter that homeOf names.
+func sets[T any](e *Control, name string, homeOf findHome[wire.ACLSetRequest[T]], run call.Func[wire.ACLSetRequest[T], T]) call.Method {
 	m := call.Routed(e.calls, name, mayWrite, ifEnabled[wire.ACLSetRequest[T]](e), serialized(e, run))
-	return atHome[T](e, m.WithBody(rpc.AnyBody), find)
+	return atHome[T](e, m.WithBody(rpc.AnyBody), homeOf)
 }
 
 // setsForLogins is like sets, for auth methods and binding rules. These objects stay in their datacenter, which must be able to
@@ -99,22 +101,22 @@ func setsForLogins[T any](e *Control, name string, run call.Func[wire.ACLSetRequ
 	return call.Routed(e.calls, name, mayWrite, check, run).WithBody(rpc.AnyBody)
 }
 
-// deletes returns a method that deletes an object, in the datacenter that find names, or in this datacenter if find is nil.
+// deletes returns a method that deletes an object, in the datacenter that homeOf names, or in this datacenter if homeOf is nil.
 //
 // Agents of older Lictor releases send the request in an old form (see FromOlder), and expect another result if the object does not
-// exist. They get the error in missing, or success if missing is nil. The server that the agent has called must replace the error,
+// exist. They get errForOlderAgents, or success if that is nil. The server that the agent has called must replace the error,
 // because the next server cannot tell from a forwarded request which form the agent has sent.
-func deletes[T any](e *Control, name string, find findHome[wire.ACLDeleteRequest[T]],
-	run call.Func[wire.ACLDeleteRequest[T], wire.ACLDeleteReply], missing error) call.Method {
+func deletes[T any](e *Control, name string, homeOf findHome[wire.ACLDeleteRequest[T]],
+	run call.Func[wire.ACLDeleteRequest[T], wire.ACLDeleteReply], errForOlderAgents error) call.Method {
 	m := call.Routed(e.calls, name, mayWrite, ifEnabled[wire.ACLDeleteRequest[T]](e), serialized(e, run))
-	if find != nil {
-		m = atHome[wire.ACLDeleteReply](e, m, find)
+	if homeOf != nil {
+		m = atHome[wire.ACLDeleteReply](e, m, homeOf)
 	}
 	return call.Instead(m, func(ctx context.Context, req *wire.ACLDeleteRequest[T], reply *wire.ACLDeleteReply,
 		next call.Func[wire.ACLDeleteRequest[T], wire.ACLDeleteReply]) error {
 		err := next(ctx, req, reply)
 		if req.FromOlder() && errors.Is(err, wire.ErrNoACLObject) {
-			return missing
+			return errForOlderAgents
 		}
 		return err
 	})

@@ -8,11 +8,12 @@ import (
 
 // permitted answers which tokens may use an object. It finds their rights in the same way as resolve.
 //
-// A datacenter without token replication cannot answer, and names the primary datacenter in reply.TokensIn. If the request has For,
-// the primary answers in place of that datacenter: only with global tokens, and with that datacenter's default policy.
+// A datacenter without token replication cannot answer, and names the primary datacenter in reply.TokensIn. If req.For names such
+// a datacenter, the primary answers in place of that datacenter: only with global tokens, and with that datacenter's default
+// policy.
 func (e *Control) permitted(s *state.Store, ws state.WatchSet, req *wire.ACLPermittedRequest,
 	reply *wire.ACLPermittedReply) (uint64, error) {
-	reply.DefaultPolicy, reply.ReportMode = defaultPolicy(e.cfg.Settings.Default), e.cfg.Settings.Report.Observer() != nil
+	reply.DefaultPolicy, reply.ReportMode = defaultPolicy(e.cfg.Settings.Default), e.inReportMode()
 	res := acl.ParseResource(req.Resource)
 	if res == 0 { // the request names no known resource, so the reply has only the settings
 		return 0, nil
@@ -21,16 +22,16 @@ func (e *Control) permitted(s *state.Store, ws state.WatchSet, req *wire.ACLPerm
 		reply.TokensIn = e.cfg.Settings.PrimaryDatacenter
 		return 0, nil
 	}
-	dc, fallback := e.cfg.Datacenter, e.cfg.Settings.Default
+	dc, defaultLevel := e.cfg.Datacenter, e.cfg.Settings.Default
 	if req.For != "" {
-		dc, fallback = req.For, acl.Deny
+		dc, defaultLevel = req.For, acl.Deny
 		if req.DefaultPolicy == defaultPolicy(acl.Write) {
-			fallback = acl.Write
+			defaultLevel = acl.Write
 		}
 	}
 	idx, tokens := s.ACLTokens(ws, &wire.ACLListRequest{GlobalOnly: req.For != ""})
 	for _, t := range tokens {
-		rules, err := e.grantOf(s, nil, t, req.Without).Merge(dc, fallback)
+		rules, err := e.grantOf(s, nil, t, req.Without).Merge(dc, defaultLevel)
 		if err != nil || !rules.Allow(res, req.Segment, acl.Read) { // rules that cannot be read permit nothing
 			continue
 		}

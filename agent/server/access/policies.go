@@ -13,6 +13,9 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file has the methods for policies and roles: those with which operators manage them, and those with which any caller reads
+// the rights of its own token.
+
 func (e *Control) policySet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLPolicy], reply *wire.ACLPolicy) error {
 	s, p := e.cfg.State(), req.Object
 	var old *wire.ACLPolicy
@@ -29,7 +32,7 @@ func (e *Control) policySet(ctx context.Context, req *wire.ACLSetRequest[wire.AC
 			return fmt.Errorf("Invalid Policy: %w", err)
 		}
 	}
-	if _, same := s.ACLPolicyByName(nil, p.Name); same != nil && same != old {
+	if _, sameName := s.ACLPolicyByName(nil, p.Name); sameName != nil && sameName != old {
 		return fmt.Errorf("Invalid Policy: A Policy with Name %.128q already exists", p.Name)
 	}
 	if old != nil && state.BuiltinACL(old.ID) {
@@ -46,14 +49,14 @@ func (e *Control) policySet(ctx context.Context, req *wire.ACLSetRequest[wire.AC
 	if err := e.apply(ctx, fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{&p}}); err != nil {
 		return err
 	}
-	return policyKind.stored(e.cfg.State(), p.ID, reply)
+	return policyKind.readBack(e.cfg.State(), p.ID, reply)
 }
 
 func (e *Control) policyDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLPolicy], reply *wire.ACLDeleteReply) error {
 	_, p := e.cfg.State().ACLPolicy(nil, req.ID)
 	switch {
 	case p == nil:
-		return policyKind.missing()
+		return policyKind.errNotFound()
 	case state.BuiltinACL(p.ID):
 		return fmt.Errorf("Delete operation not permitted on the builtin %s policy", p.Name)
 	}
@@ -86,7 +89,7 @@ func (e *Control) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLR
 	if err := acl.CheckRoleName(r.Name); err != nil {
 		return fmt.Errorf("Invalid Role: %w", err)
 	}
-	if _, same := s.ACLRoleByName(nil, r.Name); same != nil && same != old {
+	if _, sameName := s.ACLRoleByName(nil, r.Name); sameName != nil && sameName != old {
 		return fmt.Errorf("Invalid Role: A Role with Name %.256q already exists", r.Name)
 	}
 	r.Policies, err = policyKind.resolveLinks(s, r.Policies)
@@ -101,13 +104,13 @@ func (e *Control) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLR
 	if err := e.apply(ctx, fsm.ACLRole, &state.ACLRoleSetRequest{Roles: []*wire.ACLRole{&r}}); err != nil {
 		return err
 	}
-	return roleKind.stored(e.cfg.State(), r.ID, reply)
+	return roleKind.readBack(e.cfg.State(), r.ID, reply)
 }
 
 func (e *Control) roleDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLRole], reply *wire.ACLDeleteReply) error {
 	_, r := e.cfg.State().ACLRole(nil, req.ID)
 	if r == nil {
-		return roleKind.missing()
+		return roleKind.errNotFound()
 	}
 	reply.Deleted = r.Name
 	return e.apply(ctx, fsm.ACLRoleDelete, &state.ACLRoleDeleteRequest{RoleIDs: []string{r.ID}})
@@ -138,7 +141,7 @@ func policyResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wir
 			add(r.Policies)
 		}
 	}
-	last := t.ModifyIndex
+	highestIndex := t.ModifyIndex
 	for _, id := range req.PolicyIDs {
 		if !linked[id] {
 			return 0, wire.ErrPermissionDenied
@@ -147,16 +150,16 @@ func policyResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wir
 		if p == nil {
 			return 0, errLinkedGone
 		}
-		last = max(last, idx)
+		highestIndex = max(highestIndex, idx)
 		reply.Policies = append(reply.Policies, p)
 	}
-	return last, nil
+	return highestIndex, nil
 }
 
 // roleResolve returns the requested roles. Each must belong to the caller's own token t.
 func roleResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wire.ACLRoleResolveRequest,
 	reply *wire.ACLRoleResolveReply) (uint64, error) {
-	last := t.ModifyIndex
+	highestIndex := t.ModifyIndex
 	for _, id := range req.RoleIDs {
 		if !slices.ContainsFunc(t.Roles, func(l wire.ACLLink) bool { return l.ID == id }) {
 			return 0, wire.ErrPermissionDenied
@@ -165,18 +168,18 @@ func roleResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wire.
 		if r == nil {
 			return 0, errLinkedGone
 		}
-		last = max(last, idx)
+		highestIndex = max(highestIndex, idx)
 		reply.Roles = append(reply.Roles, s.ACLRoleWithNames(r))
 	}
-	return last, nil
+	return highestIndex, nil
 }
 
-// resolving returns a method with which any caller may read the policies or roles of its own token.
+// resolveMethod returns a method with which any caller may read the policies or roles of its own token.
 //
 // A datacenter without token replication forwards the request to the primary. While the primary is unreachable, this server
 // answers for the tokens that it has cached, from its replicated policies and roles. That matters because client agents of Consul
 // forget a token if they get no answer.
-func resolving[Req, Reply any, P movableRead[Req], R call.ReadReply[Reply]](e *Control, name string,
+func resolveMethod[Req, Reply any, P movableRead[Req], R call.ReadReply[Reply]](e *Control, name string,
 	query func(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error)) call.Method {
 	m := call.ReadAs[Req, Reply, P, R](e.calls, name, call.InHandler, ifEnabled[Req](e), func(
 		_ *call.Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply,
@@ -187,7 +190,7 @@ func resolving[Req, Reply any, P movableRead[Req], R call.ReadReply[Reply]](e *C
 		}
 		return query(t, s, ws, req, reply)
 	})
-	m = atHome[Reply, Req, P](e, m, readsTokens(e, homeOfCaller[Req, P](e)))
+	m = atHome[Reply, Req, P](e, m, homeForRead(e, homeOfCaller[Req, P](e)))
 	if !e.lacksGlobalTokens() || e.cfg.Settings.PrimaryKnown == nil {
 		return m
 	}
@@ -197,13 +200,13 @@ func resolving[Req, Reply any, P movableRead[Req], R call.ReadReply[Reply]](e *C
 			return err
 		}
 		// PrimaryKnown is also called after a success, so that the token is in the cache when the primary fails later.
-		known := e.cfg.Settings.PrimaryKnown(P(req).RequestToken())
-		if err == nil || known == nil || len(known.Policies)+len(known.Roles) == 0 {
+		cached := e.cfg.Settings.PrimaryKnown(P(req).RequestToken())
+		if err == nil || cached == nil || len(cached.Policies)+len(cached.Roles) == 0 {
 			return err
 		}
 		// The primary has not answered. Answer from the cached links of the token.
 		*reply = *new(Reply)
-		idx, err := query(&wire.ACLToken{Policies: known.Policies, Roles: known.Roles}, e.cfg.State(), nil, req, reply)
+		idx, err := query(&wire.ACLToken{Policies: cached.Policies, Roles: cached.Roles}, e.cfg.State(), nil, req, reply)
 		e.calls.Meta(R(reply).Meta(), idx)
 		return err
 	})

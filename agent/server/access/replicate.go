@@ -40,15 +40,15 @@ const (
 // replicator describes how the objects of one kind are replicated.
 type replicator[T any] struct {
 	kind      string // plural, for messages
-	list      string // methods of the primary datacenter
-	batchRead string // "" if the list has the whole objects
+	list      string // the RPC method that lists the objects
+	batchRead string // the RPC method that reads whole objects, or "" if the list has them
 	// batch is the maximum number of objects in a reply and in a log entry. Policies can be large.
 	batch int
 	id    func(*T) string
 	// version returns a text that changes whenever the object changes. The field Hash is not enough, because it joins names without
 	// a separator: the service identity web:dc1 has the same hash as the node identity web:dc1.
 	version func(*T) string
-	// check returns an error if the answer to list must not be used.
+	// check returns an error if the primary's list must not be used.
 	check  func([]*T) error
 	local  func(*state.Store) []*T
 	write  func(ctx context.Context, s *state.Store, objects []*T) error
@@ -70,7 +70,7 @@ func identitiesVersion(ids *wire.ACLIdentities) string {
 	}
 	for _, p := range ids.TemplatedPolicies {
 		if p != nil {
-			fmt.Fprintf(&b, "template %q %q", p.TemplateName, p.Datacenters) // with these, the hash determines the variable
+			fmt.Fprintf(&b, "template %q %q", p.TemplateName, p.Datacenters) // given these, the hash reveals a change of the variable
 		}
 	}
 	return b.String()
@@ -80,20 +80,20 @@ func identitiesVersion(ids *wire.ACLIdentities) string {
 func (e *Control) replicate(ctx context.Context) {
 	e.replication.begin(e.cfg.Settings.ReplicateTokens)
 	defer e.replication.end()
-	var kinds sync.WaitGroup
-	defer kinds.Wait()
-	kinds.Go(func() { replicateKind(ctx, e, e.policyReplicator()) })
-	kinds.Go(func() { replicateKind(ctx, e, e.roleReplicator()) })
+	var loops sync.WaitGroup
+	defer loops.Wait()
+	loops.Go(func() { replicateKind(ctx, e, e.policyReplicator()) })
+	loops.Go(func() { replicateKind(ctx, e, e.roleReplicator()) })
 	if e.cfg.Settings.ReplicateTokens {
-		kinds.Go(func() { replicateKind(ctx, e, e.tokenReplicator()) })
+		loops.Go(func() { replicateKind(ctx, e, e.tokenReplicator()) })
 	}
 }
 
 // replicateKind replicates the objects of one kind until ctx ends, with a backoff after failures.
 func replicateKind[T any](ctx context.Context, e *Control, c replicator[T]) {
 	pause, failed := copyRetry, false
-	for seen := uint64(0); ctx.Err() == nil; {
-		idx, err := replicateOnce(ctx, e, c, seen)
+	for knownIndex := uint64(0); ctx.Err() == nil; {
+		idx, err := replicateOnce(ctx, e, c, knownIndex)
 		if ctx.Err() != nil {
 			return
 		}
@@ -103,7 +103,7 @@ func replicateKind[T any](ctx context.Context, e *Control, c replicator[T]) {
 			if failed {
 				e.log.Info("copies "+c.kind+" from the primary datacenter again", "datacenter", e.cfg.Settings.PrimaryDatacenter)
 			}
-			seen, pause, failed = idx, copyRetry, false
+			knownIndex, pause, failed = idx, copyRetry, false
 			sleep.For(ctx, copyPause)
 			continue
 		}
@@ -111,7 +111,7 @@ func replicateKind[T any](ctx context.Context, e *Control, c replicator[T]) {
 			e.log.Warn("cannot copy "+c.kind+" from the primary datacenter, and goes on with those that it has; it tries again",
 				"datacenter", e.cfg.Settings.PrimaryDatacenter, "error", err)
 		}
-		seen, failed = 0, true
+		knownIndex, failed = 0, true
 		sleep.For(ctx, pause/2+rand.N(pause/2))
 		pause = min(2*pause, copyRetryMax)
 	}
@@ -120,19 +120,19 @@ func replicateKind[T any](ctx context.Context, e *Control, c replicator[T]) {
 // measureCopy sets the replication gauges of a kind: whether the last round succeeded, and the index that it reached in the
 // primary datacenter.
 func measureCopy(kind string, idx uint64, err error) {
-	works := float32(0)
+	status := float32(0)
 	if err == nil {
-		works = 1
+		status = 1
 		metrics.SetGauge([]string{"leader", "replication", "acl-" + kind, "index"}, float32(idx))
 	}
-	metrics.SetGauge([]string{"leader", "replication", "acl-" + kind, "status"}, works)
+	metrics.SetGauge([]string{"leader", "replication", "acl-" + kind, "status"}, status)
 }
 
-// replicateOnce waits until the primary's index differs from seen, or for copyWait. Then it makes the local copies equal to the
+// replicateOnce waits until the primary's index differs from knownIndex, or for copyWait. Then it makes the local copies equal to the
 // primary's objects. It returns the index for the next call.
-func replicateOnce[T any](ctx context.Context, e *Control, c replicator[T], seen uint64) (uint64, error) {
+func replicateOnce[T any](ctx context.Context, e *Control, c replicator[T], knownIndex uint64) (uint64, error) {
 	var listed wire.ACLListReply[T]
-	list := &wire.ACLListRequest{GlobalOnly: true, QueryOptions: wire.QueryOptions{MinQueryIndex: seen, MaxQueryTime: copyWait}}
+	list := &wire.ACLListRequest{GlobalOnly: true, QueryOptions: wire.QueryOptions{MinQueryIndex: knownIndex, MaxQueryTime: copyWait}}
 	list.Datacenter = e.cfg.Settings.PrimaryDatacenter
 	if err := e.askPrimary(ctx, c.list, list, &list.QueryOptions, &listed); err != nil {
 		return 0, fmt.Errorf("failed to retrieve remote ACL %s: %w", c.kind, err)
@@ -140,29 +140,29 @@ func replicateOnce[T any](ctx context.Context, e *Control, c replicator[T], seen
 	if err := c.check(listed.Objects); err != nil {
 		return 0, err
 	}
-	changed, gone := c.diff(e.cfg.State(), listed.Objects)
-	if len(changed)+len(gone) > 0 {
+	changed, obsolete := c.diff(e.cfg.State(), listed.Objects)
+	if len(changed)+len(obsolete) > 0 {
 		if err := e.checkPrimary(ctx); err != nil {
 			return 0, fmt.Errorf("%s: %w", c.kind, err)
 		}
 	}
-	if err := deleteCopies(ctx, e, c, gone); err != nil {
+	if err := deleteCopies(ctx, e, c, obsolete); err != nil {
 		return 0, err
 	}
 	var failures []error
-	for some := range slices.Chunk(changed, c.batch) {
+	for batchObjects := range slices.Chunk(changed, c.batch) {
 		if c.batchRead != "" { // the list has only summaries, so read the whole objects
 			read := &wire.ACLBatchReadRequest[T]{Datacenter: e.cfg.Settings.PrimaryDatacenter}
-			for _, o := range some {
+			for _, o := range batchObjects {
 				read.IDs = append(read.IDs, c.id(o))
 			}
 			var reply wire.ACLListReply[T]
 			if err := e.askPrimary(ctx, c.batchRead, read, &read.QueryOptions, &reply); err != nil {
 				return 0, fmt.Errorf("failed to retrieve remote ACL %s: %w", c.kind, err)
 			}
-			some = reply.Objects
+			batchObjects = reply.Objects
 		}
-		if err := writeCopies(ctx, e, c, some); err != nil {
+		if err := writeCopies(ctx, e, c, batchObjects); err != nil {
 			if errors.Is(err, wire.ErrNoLeader) || ctx.Err() != nil {
 				return 0, err
 			}
@@ -172,7 +172,7 @@ func replicateOnce[T any](ctx context.Context, e *Control, c replicator[T], seen
 	if len(failures) > 0 {
 		return 0, fmt.Errorf("failed to write copies of ACL %s: %w", c.kind, errors.Join(failures...))
 	}
-	if listed.Index < seen {
+	if listed.Index < knownIndex {
 		// The primary datacenter was restored from a snapshot. With the index 0, the next query does not block.
 		return 0, nil
 	}
@@ -181,21 +181,21 @@ func replicateOnce[T any](ctx context.Context, e *Control, c replicator[T], seen
 
 // diff compares the local copies with the objects that the primary has listed. It returns the listed objects that are new or
 // changed, and the copies that the primary does not have, as a map from ID to version.
-func (c replicator[T]) diff(s *state.Store, listed []*T) (changed []*T, gone map[string]string) {
-	gone = map[string]string{}
+func (c replicator[T]) diff(s *state.Store, listed []*T) (changed []*T, obsolete map[string]string) {
+	obsolete = map[string]string{}
 	for _, o := range c.local(s) {
-		gone[wire.Fold(c.id(o))] = c.version(o)
+		obsolete[wire.Fold(c.id(o))] = c.version(o)
 	}
 	for _, o := range listed {
 		id := wire.Fold(c.id(o))
-		if version, known := gone[id]; !known || version != c.version(o) {
+		if version, known := obsolete[id]; !known || version != c.version(o) {
 			changed = append(changed, o)
 		}
-		delete(gone, id)
+		delete(obsolete, id)
 	}
 	// Built-in objects are never deleted. The primary may lack some, because older releases of Consul have fewer of them.
-	maps.DeleteFunc(gone, func(id, _ string) bool { return state.BuiltinACL(id) })
-	return changed, gone
+	maps.DeleteFunc(obsolete, func(id, _ string) bool { return state.BuiltinACL(id) })
+	return changed, obsolete
 }
 
 // checkPrimary returns an error if the primary datacenter has lost its data and was set up again. The copies in this datacenter
@@ -211,8 +211,8 @@ func (e *Control) checkPrimary(ctx context.Context) error {
 		return nil
 	}
 	_, copies := s.ACLTokens(nil, &wire.ACLListRequest{GlobalOnly: true})
-	anonymous := slices.IndexFunc(copies, isAnonymous)
-	onlyAnonymous := len(copies) == 1 && anonymous == 0
+	anonymousIndex := slices.IndexFunc(copies, isAnonymous)
+	onlyAnonymous := len(copies) == 1 && anonymousIndex == 0
 	if len(copies) == 0 || onlyAnonymous {
 		return nil // nothing can be lost
 	}
@@ -229,7 +229,7 @@ func (e *Control) checkPrimary(ctx context.Context) error {
 			return nil
 		}
 		// Every cluster has an anonymous token with the same ID. Only its creation time tells the clusters apart.
-		if anonymous >= 0 && t.CreateTime.Equal(copies[anonymous].CreateTime) {
+		if anonymousIndex >= 0 && t.CreateTime.Equal(copies[anonymousIndex].CreateTime) {
 			return nil
 		}
 	}
@@ -241,8 +241,8 @@ func (e *Control) checkPrimary(ctx context.Context) error {
 func isAnonymous(t *wire.ACLToken) bool { return t.AccessorID == wire.ACLAnonymousAccessor }
 
 // deleteCopies deletes the objects that the primary datacenter does not have.
-func deleteCopies[T any](ctx context.Context, e *Control, c replicator[T], gone map[string]string) error {
-	for ids := range slices.Chunk(slices.Collect(maps.Keys(gone)), c.batch) {
+func deleteCopies[T any](ctx context.Context, e *Control, c replicator[T], obsolete map[string]string) error {
+	for ids := range slices.Chunk(slices.Collect(maps.Keys(obsolete)), c.batch) {
 		if err := c.delete(ctx, ids); err != nil {
 			return fmt.Errorf("failed to delete ACL %s that the primary datacenter does not have: %w", c.kind, err)
 		}
@@ -306,7 +306,7 @@ func (e *Control) awaitLinked(ctx context.Context, policies, roles []wire.ACLLin
 	ctx, cancel := context.WithTimeout(ctx, newTokenTimeout)
 	defer cancel()
 	state.Await(ctx, e.cfg.State, func(s *state.Store, ws state.WatchSet) bool {
-		return policyKind.exist(s, ws, policies) && roleKind.exist(s, ws, roles)
+		return policyKind.allExist(s, ws, policies) && roleKind.allExist(s, ws, roles)
 	})
 }
 
@@ -326,12 +326,12 @@ func (e *Control) policyReplicator() replicator[wire.ACLPolicy] {
 		local: func(s *state.Store) []*wire.ACLPolicy { _, list := s.ACLPolicies(nil); return list },
 		write: func(ctx context.Context, s *state.Store, objects []*wire.ACLPolicy) error {
 			// Names are unique. A stored policy that has the name of a new one is renamed first, in the same log entry.
-			var all []*wire.ACLPolicy
+			var toWrite []*wire.ACLPolicy
 			for _, p := range objects {
 				if _, other := s.ACLPolicyByName(nil, p.Name); other != nil && other.Name == p.Name && !wire.SameName(other.ID, p.ID) {
 					renamed := *other
 					renamed.Name, renamed.Hash = nameUntilCopied(other.ID), []byte("renamed")
-					all = append(all, &renamed)
+					toWrite = append(toWrite, &renamed)
 				}
 			}
 			for _, p := range objects {
@@ -339,9 +339,9 @@ func (e *Control) policyReplicator() replicator[wire.ACLPolicy] {
 				if _, old := s.ACLPolicy(nil, p.ID); old != nil && state.BuiltinACL(p.ID) {
 					copied.Rules = old.Rules // releases have different texts, and servers of Consul refuse a change
 				}
-				all = append(all, &copied)
+				toWrite = append(toWrite, &copied)
 			}
-			return e.applyReplicated(ctx, fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: all})
+			return e.applyReplicated(ctx, fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: toWrite})
 		},
 		delete: func(ctx context.Context, ids []string) error {
 			return e.applyReplicated(ctx, fsm.ACLPolicyDelete, &state.ACLPolicyDeleteRequest{PolicyIDs: ids})
@@ -363,18 +363,18 @@ func (e *Control) roleReplicator() replicator[wire.ACLRole] {
 		local:   func(s *state.Store) []*wire.ACLRole { _, list := s.ACLRoles(nil, ""); return list },
 		write: func(ctx context.Context, s *state.Store, objects []*wire.ACLRole) error {
 			// Names are unique. A stored role that has the name of a new one is renamed first, in the same log entry.
-			var all []*wire.ACLRole
+			var toWrite []*wire.ACLRole
 			var policies []wire.ACLLink
 			for _, r := range objects {
 				policies = append(policies, r.Policies...)
 				if _, other := s.ACLRoleByName(nil, r.Name); other != nil && other.Name == r.Name && !wire.SameName(other.ID, r.ID) {
 					renamed := *other
 					renamed.Name, renamed.Hash = nameUntilCopied(other.ID), []byte("renamed")
-					all = append(all, &renamed)
+					toWrite = append(toWrite, &renamed)
 				}
 			}
 			e.awaitLinked(ctx, policies, nil)
-			return e.applyReplicated(ctx, fsm.ACLRole, &state.ACLRoleSetRequest{Roles: append(all, objects...), AllowMissingLinks: true})
+			return e.applyReplicated(ctx, fsm.ACLRole, &state.ACLRoleSetRequest{Roles: append(toWrite, objects...), AllowMissingLinks: true})
 		},
 		delete: func(ctx context.Context, ids []string) error {
 			return e.applyReplicated(ctx, fsm.ACLRoleDelete, &state.ACLRoleDeleteRequest{RoleIDs: ids})
@@ -386,7 +386,7 @@ func (e *Control) roleReplicator() replicator[wire.ACLRole] {
 var errRedacted = errors.New("failed to retrieve unredacted tokens - replication token in use does not grant acl:write")
 
 func (e *Control) tokenReplicator() replicator[wire.ACLToken] {
-	usable := func(list []*wire.ACLToken) error {
+	checkNotRedacted := func(list []*wire.ACLToken) error {
 		if slices.ContainsFunc(list, func(t *wire.ACLToken) bool { return t.SecretID == wire.HiddenToken }) {
 			return errRedacted
 		}
@@ -398,24 +398,24 @@ func (e *Control) tokenReplicator() replicator[wire.ACLToken] {
 		// The hash misses some changes. CreateTime reveals a token that was deleted and created again with another secret (the lists of
 		// Consul 1.7 have no secrets). ExpirationTime reveals a renewed login. Name is not part of the hash.
 		version: func(t *wire.ACLToken) string {
-			ends := ""
+			expiry := ""
 			if t.ExpirationTime != nil {
-				ends = t.ExpirationTime.UTC().String()
+				expiry = t.ExpirationTime.UTC().String()
 			}
-			return t.CreateTime.UTC().String() + ends + t.Name + string(t.Hash) + identitiesVersion(&t.ACLIdentities)
+			return t.CreateTime.UTC().String() + expiry + t.Name + string(t.Hash) + identitiesVersion(&t.ACLIdentities)
 		},
 		check: func(list []*wire.ACLToken) error {
 			if len(list) == 0 {
 				return errors.New("failed to retrieve remote ACL tokens: the answer does not have the anonymous token, which always exists")
 			}
-			return usable(list)
+			return checkNotRedacted(list)
 		},
 		local: func(s *state.Store) []*wire.ACLToken {
 			_, list := s.ACLTokens(nil, &wire.ACLListRequest{GlobalOnly: true})
 			return list
 		},
 		write: func(ctx context.Context, s *state.Store, objects []*wire.ACLToken) error {
-			if err := usable(objects); err != nil {
+			if err := checkNotRedacted(objects); err != nil {
 				return err
 			}
 			var recreated []string // tokens with a new secret, which must be deleted first
@@ -444,31 +444,31 @@ func (e *Control) tokenReplicator() replicator[wire.ACLToken] {
 
 // replicationState is the progress of replication on the leader of a secondary datacenter. The zero value is ready to use.
 type replicationState struct {
-	mu     sync.Mutex // guards the fields below
-	status wire.ACLReplicationStatus
-	works  map[string]bool // by kind: whether the last attempt succeeded; nil while replication does not run
+	mu        sync.Mutex // guards the fields below
+	status    wire.ACLReplicationStatus
+	succeeded map[string]bool // by kind: whether the last attempt succeeded; nil while replication does not run
 }
 
-func (c *replicationState) begin(tokens bool) {
+func (c *replicationState) begin(replicatesTokens bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.status, c.works = wire.ACLReplicationStatus{}, map[string]bool{"policies": false, "roles": false}
-	if tokens {
-		c.works["tokens"] = false
+	c.status, c.succeeded = wire.ACLReplicationStatus{}, map[string]bool{"policies": false, "roles": false}
+	if replicatesTokens {
+		c.succeeded["tokens"] = false
 	}
 }
 
 func (c *replicationState) end() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.works = nil
+	c.succeeded = nil
 }
 
 // recordAttempt records the result of an attempt. If err is nil, all objects up to the index idx are replicated.
 func (c *replicationState) recordAttempt(kind string, idx uint64, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.works[kind] = err == nil
+	c.succeeded[kind] = err == nil
 	if err != nil {
 		c.status.LastError, c.status.LastErrorMessage = time.Now(), err.Error()
 		return
@@ -494,13 +494,13 @@ func (e *Control) replicationStatus(_ context.Context, _ *wire.DCSpecificRequest
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	*reply = c.status
-	reply.Enabled, reply.Running = true, c.works != nil
+	reply.Enabled, reply.Running = true, c.succeeded != nil
 	reply.SourceDatacenter, reply.ReplicationType = e.cfg.Settings.PrimaryDatacenter, "policies"
 	if e.cfg.Settings.ReplicateTokens {
 		reply.ReplicationType = "tokens"
 	}
-	for _, works := range c.works {
-		reply.Running = reply.Running && works
+	for _, succeeded := range c.succeeded {
+		reply.Running = reply.Running && succeeded
 	}
 	return nil
 }

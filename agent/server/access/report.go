@@ -10,7 +10,7 @@ import (
 )
 
 // This file has the RPC methods of report mode (acl.mode = "report"), in which access control records every decision and refuses
-// nothing.
+// only requests that need a right for the resource acl.
 
 // reportTimeout is how long accessReport waits for another server.
 const reportTimeout = 5 * time.Second
@@ -26,28 +26,28 @@ func (e *Control) accessReport(ctx context.Context, req *wire.ACLReportRequest, 
 	if req.LocalOnly {
 		return nil
 	}
-	all := &acl.Report{}
-	all.Add(reply.Uses...)
+	merged := &acl.Report{}
+	merged.Add(reply.Uses...)
 	for _, s := range e.cfg.Router.Servers(e.cfg.Datacenter) {
 		if s.Name == e.cfg.Settings.Node {
 			continue
 		}
-		only := *req
-		only.LocalOnly = true
-		var other wire.ACLReportReply
-		asked, cancel := context.WithTimeout(ctx, reportTimeout)
-		err := e.cfg.Router.CallServer(asked, e.cfg.Datacenter, s.Addr, wire.MethodACLReport, &only, &other)
+		localReq := *req
+		localReq.LocalOnly = true
+		var serverReply wire.ACLReportReply
+		callCtx, cancel := context.WithTimeout(ctx, reportTimeout)
+		err := e.cfg.Router.CallServer(callCtx, e.cfg.Datacenter, s.Addr, wire.MethodACLReport, &localReq, &serverReply)
 		cancel()
 		if err != nil {
 			reply.Missing = append(reply.Missing, s.Name)
 			continue
 		}
-		all.Add(other.Uses...)
-		reply.Dropped += other.Dropped
+		merged.Add(serverReply.Uses...)
+		reply.Dropped += serverReply.Dropped
 	}
-	var more int
-	reply.Uses, more = all.Uses()
-	reply.Dropped += more
+	var droppedInMerge int
+	reply.Uses, droppedInMerge = merged.Uses()
+	reply.Dropped += droppedInMerge
 	return nil
 }
 

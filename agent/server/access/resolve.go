@@ -32,14 +32,15 @@ func (e *Control) Known(secret string) *acl.Caller {
 	if !e.Enabled() {
 		return acl.Unrestricted()
 	}
-	if e.leaderFor(nil, secret) != "" {
+	mustAskLeader := e.leaderFor(nil, secret) != ""
+	if mustAskLeader {
 		return nil
 	}
 	if c, err := e.resolveCached(e.cfg.State(), nil, secret); err == nil {
 		return c
 	}
-	if known := e.cfg.Settings.PrimaryKnown; known != nil && e.lacksGlobalTokens() {
-		if c := known(secret); c != nil {
+	if cachedFromPrimary := e.cfg.Settings.PrimaryKnown; cachedFromPrimary != nil && e.lacksGlobalTokens() {
+		if c := cachedFromPrimary(secret); c != nil {
 			return e.cfg.Settings.Report.Watch(c)
 		}
 	}
@@ -78,28 +79,28 @@ func (e *Control) Caller(ctx context.Context, ws state.WatchSet, secret string) 
 func (e *Control) resolveCached(s *state.Store, ws state.WatchSet, secret string) (*acl.Caller, error) {
 	if secret == "" {
 		secret = wire.ACLAnonymousSecret
-	} else if agent := e.cfg.Settings.AgentCaller; agent != nil {
-		if c := agent(secret); c != nil {
+	} else if agentCaller := e.cfg.Settings.AgentCaller; agentCaller != nil {
+		if c := agentCaller(secret); c != nil {
 			return c, nil
 		}
 	}
-	known := e.callers.get(secret)
-	if known != nil && known.valid(s) {
+	entry := e.callers.get(secret)
+	if entry != nil && entry.valid(s) {
 		e.cacheHits.Add(1)
 	} else {
 		metrics.IncrCounter([]string{"acl", "token", "cache_miss"}, 1)
 		var err error
-		known, err = e.resolve(s, secret)
+		entry, err = e.resolve(s, secret)
 		if err != nil {
 			return nil, err
 		}
-		e.callers.put(secret, known)
+		e.callers.put(secret, entry)
 	}
-	if !known.used.Load() { // a load is cheap, but a store invalidates the cache line on other CPUs
-		known.used.Store(true)
+	if !entry.used.Load() { // a load is cheap, but a store invalidates the cache line on other CPUs
+		entry.used.Store(true)
 	}
-	ws.AddAll(known.depends)
-	return e.cfg.Settings.Report.Watch(known.caller), nil
+	ws.AddAll(entry.watches)
+	return e.cfg.Settings.Report.Watch(entry.caller), nil
 }
 
 // resolve reads a token and everything that it refers to.
@@ -131,22 +132,22 @@ func (e *Control) resolve(s *state.Store, secret string) (*resolvedCaller, error
 	if err != nil {
 		return nil, err
 	}
-	known := &resolvedCaller{caller: c, store: s, depends: ws, changed: ws.Channels()}
+	entry := &resolvedCaller{caller: c, store: s, watches: ws, changed: ws.Channels()}
 	if token.ExpirationTime != nil {
-		known.expires = *token.ExpirationTime
+		entry.expires = *token.ExpirationTime
 		// The cache entry of a login token expires early, so that a later request comes here again and extends the token.
-		if nextExtension := e.extendLogin(token); !nextExtension.IsZero() && nextExtension.Before(known.expires) {
-			known.expires = nextExtension
+		if nextExtension := e.extendLogin(token); !nextExtension.IsZero() && nextExtension.Before(entry.expires) {
+			entry.expires = nextExtension
 		}
-		c.Until = known.expires
+		c.Until = entry.expires
 	}
-	return known, nil
+	return entry, nil
 }
 
 // isServersToken reports whether a secret is the one with which Consul's servers call each other during a takeover.
 func isServersToken(s *state.Store, ws state.WatchSet, secret string) bool {
-	servers, _ := s.ServersToken(ws)
-	return servers != "" && subtle.ConstantTimeCompare([]byte(secret), []byte(servers)) == 1
+	serversSecret, _ := s.ServersToken(ws)
+	return serversSecret != "" && subtle.ConstantTimeCompare([]byte(secret), []byte(serversSecret)) == 1
 }
 
 // callerOf returns a Caller with the merged rules of a grant.
@@ -163,18 +164,18 @@ func (e *Control) callerOf(grant *acl.Grant) (*acl.Caller, error) {
 	return c, nil
 }
 
-// grantOf returns a token with its roles and policies. It leaves out the role or policy whose ID is in without.
-func (e *Control) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLToken, without string) *acl.Grant {
+// grantOf returns a token with its roles and policies. It leaves out the role or policy with the ID excludedID, which may be "".
+func (e *Control) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLToken, excludedID string) *acl.Grant {
 	grant := &acl.Grant{Token: token, Shared: &e.shared}
 	policies := token.Policies
 	for _, link := range token.Roles {
-		if _, role := s.ACLRole(ws, link.ID); role != nil && role.ID != without {
+		if _, role := s.ACLRole(ws, link.ID); role != nil && role.ID != excludedID {
 			grant.Roles = append(grant.Roles, role)
 			policies = append(policies[:len(policies):len(policies)], role.Policies...)
 		}
 	}
 	for _, link := range policies {
-		if _, policy := s.ACLPolicy(ws, link.ID); policy != nil && policy.ID != without {
+		if _, policy := s.ACLPolicy(ws, link.ID); policy != nil && policy.ID != excludedID {
 			grant.Policies = append(grant.Policies, policy)
 		}
 	}
@@ -185,7 +186,7 @@ func (e *Control) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLToke
 // global token may exist only in the primary datacenter. In report mode, an unknown token gets the rights of the anonymous token.
 func (e *Control) resolveElsewhere(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
 	notFound := error(wire.ErrACLNotFound)
-	reporting := e.cfg.Settings.Report.Observer() != nil
+	reporting := e.inReportMode()
 	switch {
 	case e.lacksGlobalTokens():
 		// The leader has no global tokens either, so only the primary datacenter is asked.
@@ -194,11 +195,11 @@ func (e *Control) resolveElsewhere(ctx context.Context, ws state.WatchSet, secre
 			return nil, wire.ErrNotReady // a new leader may not have applied the entry with the token yet
 		}
 	default:
-		known, err := e.tokenLookups.Do(ctx, secret, false, func() (bool, error) { return e.awaitTokenFromLeader(secret) })
+		exists, err := e.tokenLookups.Do(ctx, secret, joinRunning, func() (bool, error) { return e.awaitTokenFromLeader(secret) })
 		if err != nil {
 			return nil, err
 		}
-		if known {
+		if exists {
 			return e.resolveCached(e.cfg.State(), ws, secret)
 		}
 	}
@@ -239,15 +240,19 @@ func (e *Control) resolveInPrimary(ctx context.Context, ws state.WatchSet, secre
 		}
 		return e.cfg.Settings.Report.Watch(c), nil
 	}
-	known, err := e.tokenLookups.Do(ctx, "primary "+secret, false, func() (bool, error) { return e.awaitTokenFromPrimary(secret) })
+	fromPrimary := func() (bool, error) { return e.awaitTokenFromPrimary(secret) }
+	exists, err := e.tokenLookups.Do(ctx, "primary "+secret, joinRunning, fromPrimary)
 	if err != nil {
 		return nil, err
 	}
-	if !known {
+	if !exists {
 		return nil, wire.ErrACLNotFound
 	}
 	return e.resolveCached(e.cfg.State(), ws, secret)
 }
+
+// joinRunning is the value for the argument fresh of flight.Group.Do with which a caller accepts the result of a running lookup.
+const joinRunning = false
 
 // newTokenTimeout is how long a follower waits for a new token.
 const newTokenTimeout = 5 * time.Second
@@ -291,8 +296,8 @@ func (e *Control) awaitToken(ctx context.Context, secret string) bool {
 type resolvedCaller struct {
 	caller  *acl.Caller
 	store   *state.Store
-	depends state.WatchSet    // the token, and its roles and policies
-	changed []<-chan struct{} // one is closed when something in depends may have changed
+	watches state.WatchSet    // the token, and its roles and policies
+	changed []<-chan struct{} // one is closed when something in watches may have changed
 	expires time.Time         // when the token must be resolved again; zero means never
 	used    atomic.Bool       // the token was used since the last call of callerCache.takeUsed
 }
@@ -325,7 +330,7 @@ type callerCache struct {
 	known  map[string]*resolvedCaller
 	memory acl.Footprint
 	limit  int      // in bytes
-	used   []string // accessor IDs for takeUsed, in addition to the marked entries of known
+	used   []string // accessor IDs for takeUsed, in addition to the entries that are marked as used
 }
 
 func (c *callerCache) get(secret string) *resolvedCaller {
@@ -338,7 +343,7 @@ func (c *callerCache) get(secret string) *resolvedCaller {
 func (c *callerCache) put(secret string, r *resolvedCaller) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.drop(secret)
+	c.dropLocked(secret)
 	c.known[secret] = r
 	c.memory.Add(r.caller.Rules())
 	c.memory.Bytes += r.bytes()
@@ -347,13 +352,13 @@ func (c *callerCache) put(secret string, r *resolvedCaller) {
 			break
 		}
 		if other != secret {
-			c.drop(other) // random eviction is enough: a miss costs only one read of the state
+			c.dropLocked(other) // random eviction is enough: a miss costs only one read of the state
 		}
 	}
 }
 
-// drop removes a token. The caller holds c.mu.
-func (c *callerCache) drop(secret string) {
+// dropLocked removes a token. If the token was used, it is remembered for takeUsed.
+func (c *callerCache) dropLocked(secret string) {
 	old := c.known[secret]
 	if old == nil {
 		return
@@ -366,5 +371,5 @@ func (c *callerCache) drop(secret string) {
 	delete(c.known, secret)
 }
 
-// bytes returns the memory that r takes besides the rules.
+// bytes estimates the memory that r takes besides the rules.
 func (r *resolvedCaller) bytes() int { return 768 + 32*len(r.changed) }

@@ -44,7 +44,7 @@ func (e *Control) callerAtLeader(ctx context.Context, ws state.WatchSet, addr, s
 		return nil, false, nil
 	case secret == "": // the anonymous token is valid even before the leader has made it
 		return nil, false, nil
-	case e.cfg.Settings.Report.Observer() == nil:
+	case !e.inReportMode():
 		return nil, true, err
 	}
 	// The leader has refused the token. In report mode, an unknown token gets the rights of the anonymous token.
@@ -57,18 +57,18 @@ func (e *Control) callerAtLeader(ctx context.Context, ws state.WatchSet, addr, s
 
 // needsNoLeader reports whether the rights of a secret do not depend on the tokens of this datacenter.
 func (e *Control) needsNoLeader(secret string) bool {
-	agent := e.cfg.Settings.AgentCaller
-	isAgentSecret := agent != nil && secret != "" && agent(secret) != nil
+	agentCaller := e.cfg.Settings.AgentCaller
+	isAgentSecret := agentCaller != nil && secret != "" && agentCaller(secret) != nil
 	return isAgentSecret || e.lacksGlobalTokens() || isServersToken(e.cfg.State(), nil, secret)
 }
 
 // rightsAtLeader resolves a token at the leader, whose address is addr.
 func (e *Control) rightsAtLeader(ctx context.Context, addr, secret string) (*acl.Caller, error) {
-	if known := e.leadersCallers.get(secret); known != nil && known.valid(nil) {
-		return known.caller, nil
+	if entry := e.callersFromLeader.get(secret); entry != nil && entry.valid(nil) {
+		return entry.caller, nil
 	}
-	return e.leaderLookups.Do(ctx, secret, false, func() (*acl.Caller, error) {
-		until := time.Now().Add(leaderRightsTTL)
+	return e.leaderLookups.Do(ctx, secret, joinRunning, func() (*acl.Caller, error) {
+		cachedUntil := time.Now().Add(leaderRightsTTL)
 		grant, err := e.readGrant(ctx, addr, secret)
 		if err != nil {
 			return nil, err
@@ -77,11 +77,11 @@ func (e *Control) rightsAtLeader(ctx context.Context, addr, secret string) (*acl
 		if err != nil {
 			return nil, err
 		}
-		c.Until = until
-		if end := grant.Token.ExpirationTime; end != nil && end.Before(until) {
-			c.Until = *end
+		c.Until = cachedUntil
+		if expiry := grant.Token.ExpirationTime; expiry != nil && expiry.Before(cachedUntil) {
+			c.Until = *expiry
 		}
-		e.leadersCallers.put(secret, &resolvedCaller{caller: c, expires: c.Until})
+		e.callersFromLeader.put(secret, &resolvedCaller{caller: c, expires: c.Until})
 		return c, nil
 	})
 }

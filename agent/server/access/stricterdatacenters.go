@@ -42,7 +42,7 @@ func (e *Control) askPermission(ctx context.Context, dc, token string, res acl.R
 func (e *Control) stricterDatacenters() (names []string) {
 	var lacking members.Protections // a server that has all of these settings is stricter than this server
 	switch settings := e.cfg.Settings; {
-	case !settings.Enabled || settings.Report.Observer() != nil:
+	case !settings.Enabled || e.inReportMode():
 		lacking = members.Enforcing
 	case settings.Default == acl.Write:
 		lacking = members.Enforcing | members.DenyByDefault
@@ -64,11 +64,12 @@ func (e *Control) CopiesEnforcedTokens() (copies, known bool) {
 	if !e.Secondary() {
 		return false, true
 	}
-	primary := slices.DeleteFunc(members.Servers(e.calls.AllServers()), func(s members.Member) bool {
+	primaryServers := slices.DeleteFunc(members.Servers(e.calls.AllServers()), func(s members.Member) bool {
 		return s.Status == serf.StatusLeft || !wire.SameName(s.Datacenter, e.cfg.Settings.PrimaryDatacenter)
 	})
-	if slices.ContainsFunc(primary, func(s members.Member) bool { return !s.Lacks().Includes(members.Enforcing) }) {
+	mayEnforce := func(s members.Member) bool { return !s.Lacks().Includes(members.Enforcing) }
+	if slices.ContainsFunc(primaryServers, mayEnforce) {
 		return true, e.cfg.Settings.ReplicateTokens
 	}
-	return false, len(primary) > 0
+	return false, len(primaryServers) > 0
 }

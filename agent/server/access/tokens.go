@@ -17,9 +17,9 @@ import (
 // minTokenTTL is the shortest lifetime of a token.
 const minTokenTTL = time.Minute
 
-var errNoToken = tokenKind.missing()
+var errNoToken = tokenKind.errNotFound()
 
-// tokenSet creates a token, or replaces everything about one that may change.
+// tokenSet creates a token, or replaces the mutable fields of an existing token.
 func (e *Control) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
 	s, t := e.cfg.State(), req.Object
 	if t.Local && e.lacksGlobalTokens() {
@@ -45,7 +45,7 @@ func (e *Control) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACL
 	if req.Create {
 		err = completeToken(s, &t, time.Now())
 	} else {
-		err = updateToken(s, &t)
+		err = keepImmutableFields(s, &t)
 	}
 	if err != nil {
 		return err
@@ -76,7 +76,8 @@ func checkNewID(s *state.Store, field, id string) error {
 		return fmt.Errorf("Invalid Token: %s - %w", field, err)
 	}
 	_, byAccessor := s.ACLToken(nil, id)
-	if _, bySecret := s.ACLTokenBySecret(nil, id); byAccessor != nil || bySecret != nil {
+	_, bySecret := s.ACLTokenBySecret(nil, id)
+	if byAccessor != nil || bySecret != nil {
 		return fmt.Errorf("Invalid Token: %s is already in use", field)
 	}
 	return nil
@@ -91,21 +92,21 @@ func setExpiration(t *wire.ACLToken, now time.Time) error {
 	case t.ExpirationTTL > 0 && hasTime:
 		return errors.New("Token Expiration TTL and Expiration Time cannot both be set")
 	case t.ExpirationTTL > 0:
-		end := now.Add(t.ExpirationTTL).UTC()
-		t.ExpirationTime = &end
+		expiry := now.Add(t.ExpirationTTL).UTC()
+		t.ExpirationTime = &expiry
 	case !hasTime:
 		t.ExpirationTime = nil
 		return nil
 	}
 	t.ExpirationTTL = 0
-	if left := t.ExpirationTime.Sub(now); left < minTokenTTL {
-		return fmt.Errorf("ExpirationTime cannot be less than %s in the future (was %s)", minTokenTTL, left.Round(time.Second))
+	if lifetime := t.ExpirationTime.Sub(now); lifetime < minTokenTTL {
+		return fmt.Errorf("ExpirationTime cannot be less than %s in the future (was %s)", minTokenTTL, lifetime.Round(time.Second))
 	}
 	return nil
 }
 
-// updateToken copies the immutable fields of the stored token to t. It returns an error if t tries to change one of them.
-func updateToken(s *state.Store, t *wire.ACLToken) error {
+// keepImmutableFields copies the immutable fields of the stored token to t. It returns an error if t tries to change one of them.
+func keepImmutableFields(s *state.Store, t *wire.ACLToken) error {
 	_, old := s.ACLToken(nil, t.AccessorID)
 	switch {
 	case old == nil:
@@ -203,7 +204,8 @@ func (e *Control) tokenDelete(ctx context.Context, req *wire.ACLDeleteRequest[wi
 func (e *Control) tokenRead(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ACLTokenReadRequest,
 	reply *wire.ACLTokenReadReply) (uint64, error) {
 	reply.SourceDatacenter, reply.AgentACLDefaultPolicy = e.cfg.Datacenter, defaultPolicy(e.cfg.Settings.Default)
-	if req.TokenIDType != "secret" {
+	knowsSecret := req.TokenIDType == "secret"
+	if !knowsSecret {
 		if err := a.Require(acl.ACL, "", acl.Read); err != nil {
 			return 0, err
 		}
@@ -213,7 +215,7 @@ func (e *Control) tokenRead(a *call.Asker, s *state.Store, ws state.WatchSet, re
 		return 0, errNoToken
 	}
 	reply.Token, reply.Use = s.ACLTokenWithNames(t), e.tokenUse(s, t)
-	if req.TokenIDType != "secret" && !a.May(acl.ACL, "", acl.Write) {
+	if !knowsSecret && !a.May(acl.ACL, "", acl.Write) {
 		reply.Token.SecretID, reply.Redacted = wire.HiddenToken, true
 	}
 	if req.Expanded {

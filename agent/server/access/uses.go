@@ -64,10 +64,10 @@ func (e *Control) LastTokenUses(ctx context.Context) {
 
 func (e *Control) reportTokenUses(ctx context.Context) {
 	used := tokensDueForRecord(e.cfg.State(), e.callers.takeUsed(), time.Now())
-	for some := range slices.Chunk(used, maxUses) {
-		req := &wire.ACLTokensUsedRequest{TokenIDs: some, Datacenter: e.cfg.Datacenter}
+	for batch := range slices.Chunk(used, maxUses) {
+		req := &wire.ACLTokensUsedRequest{TokenIDs: batch, Datacenter: e.cfg.Datacenter}
 		if err := e.calls.Call(ctx, wire.MethodACLTokensUsed, req, nil); err != nil {
-			e.callers.keepUsed(some...)
+			e.callers.keepUsed(batch...)
 			e.log.Debug("could not record which tokens are in use, and tries again later", "error", err)
 		}
 	}
@@ -188,12 +188,12 @@ func (e *Control) stopTrackingTokenUse(ctx context.Context) {
 		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLTokenUses, &fsm.ACLTokenUsesRequest{End: true}); err == nil {
 			return
 		}
-		sleep.For(ctx, retryACL)
+		sleep.For(ctx, writeRetryPause)
 	}
 }
 
-// tokenUse returns the last recorded use of a token, and since when all its uses are known. A secondary datacenter leaves out the
-// second time for a global token, because only the primary datacenter learns of all uses of such a token.
+// tokenUse returns the last recorded use of a token, and since when all its uses are known. A secondary datacenter leaves out
+// UsesKnownSince for a global token, because only the primary datacenter learns of all uses of such a token.
 func (e *Control) tokenUse(s *state.Store, t *wire.ACLToken) wire.ACLTokenUse {
 	u := wire.ACLTokenUse{LastUsed: s.ACLTokenLastUse(t.AccessorID)}
 	if e.Secondary() && !t.Local {

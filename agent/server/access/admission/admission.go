@@ -73,8 +73,8 @@ func New(cfg Config) *Gate {
 }
 
 // Use records the protections that are in force from now on. The caller has made sure that the operator wants them.
-func (g *Gate) Use(has members.Protections) {
-	g.update(func(r Record) Record { return r.with(has) })
+func (g *Gate) Use(protections members.Protections) {
+	g.update(func(r Record) Record { return r.withProtections(protections) })
 }
 
 // Record returns the protections of this server.
@@ -125,7 +125,7 @@ func (g *Gate) Run(ctx context.Context) error {
 			return err
 		}
 		g.update(g.pruneLowered)
-		g.update(g.noteCopies)
+		g.update(g.withCurrentCopiesFlag)
 		select {
 		case <-ctx.Done():
 			return nil
@@ -138,7 +138,7 @@ func (g *Gate) Run(ctx context.Context) error {
 // MayReplicate reports whether this server may accept a Raft connection. A leader sends its log to every server in its Raft
 // configuration, also to one that has lost its data and its settings. MayReplicate can take as long as askTimeout.
 func (g *Gate) MayReplicate(ctx context.Context) bool {
-	hasNothingToCompare := g.cfg.Raft.LastIndex() == 0 && len(g.others()) == 0
+	hasNothingToCompare := g.cfg.Raft.LastIndex() == 0 && len(g.otherServers()) == 0
 	if hasNothingToCompare {
 		return false // the leader tries again
 	}
@@ -155,8 +155,8 @@ type otherServer struct {
 	member         *members.Member
 }
 
-// others returns the other servers: those that are alive in gossip, and those in this server's Raft configuration.
-func (g *Gate) others() (list []otherServer) {
+// otherServers returns the other servers: those that are alive in gossip, and those in this server's Raft configuration.
+func (g *Gate) otherServers() (list []otherServer) {
 	for _, s := range members.Servers(g.cfg.ServerMembers()) {
 		if s.Alive() && s.ID != g.cfg.NodeID {
 			list = append(list, otherServer{s.ID, s.Name, s.RPCAddr.String(), &s})
@@ -176,9 +176,9 @@ const askTimeout = 2 * time.Second
 
 // answer is the result of asking another server for its protections.
 type answer struct {
-	name  string
-	more  members.Protections // the other server has these protections, and this server lacks them
-	known bool                // false if the other server has not answered
+	name     string
+	extra    members.Protections // the other server has these protections, and this server lacks them
+	answered bool
 }
 
 // errUnanswered means that a server without data has to wait. It is not refused.
@@ -191,11 +191,12 @@ func (g *Gate) compare(ctx context.Context) error {
 		return nil
 	}
 	record, isNew := g.Record(), g.cfg.Raft.LastIndex() == 0
-	// This server is refused if quorum other servers have one of the protections in lacking. See the rules in the package comment.
-	lacking, quorum := members.AllProtections&^record.Has, 1
+	// This server is refused if enough other servers (the threshold) have a protection that it lacks. See the rules in the
+	// package comment.
+	lacking, threshold := members.AllProtections&^record.Has, 1
 	if !isNew {
 		lacking &^= record.Lowered
-		quorum = len(g.cfg.Raft.Servers())/2 + 1
+		threshold = len(g.cfg.Raft.Servers())/2 + 1
 	}
 	if g.isOnlyServer() {
 		g.admitted.Store(true)
@@ -210,20 +211,20 @@ func (g *Gate) compare(ctx context.Context) error {
 
 	// The gossip tags often suffice to admit this server. They never suffice to refuse it, because anybody with the gossip key can
 	// forge them. The suspects are the servers that may have a protection that this server lacks.
-	others := g.others()
-	suspects := slices.DeleteFunc(others, func(s otherServer) bool { return s.member != nil && s.member.Has()&lacking == 0 })
-	if len(suspects) < quorum {
-		g.admit(isNew)
+	otherServers := g.otherServers()
+	suspects := slices.DeleteFunc(otherServers, func(s otherServer) bool { return s.member != nil && s.member.Has()&lacking == 0 })
+	if len(suspects) < threshold {
+		g.admitUnlessNew(isNew)
 		return nil
 	}
 
-	return g.askSuspects(ctx, suspects, len(others), lacking, quorum, isNew)
+	return g.askSuspects(ctx, suspects, len(otherServers), lacking, threshold, isNew)
 }
 
 // askSuspects is the second half of compare. It asks the suspects in parallel, and returns as soon as the answers decide.
 // otherCount is the number of all other servers.
 func (g *Gate) askSuspects(ctx context.Context, suspects []otherServer, otherCount int,
-	lacking members.Protections, quorum int, isNew bool) error {
+	lacking members.Protections, threshold int, isNew bool) error {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
@@ -231,24 +232,24 @@ func (g *Gate) askSuspects(ctx context.Context, suspects []otherServer, otherCou
 	answers := make(chan answer, len(suspects))
 	for _, s := range suspects {
 		asking.Go(func() {
-			has, known := g.protectionsOf(ctx, s)
-			answers <- answer{s.name, has & lacking, known}
+			protections, answered := g.protectionsOf(ctx, s)
+			answers <- answer{s.name, protections & lacking, answered}
 		})
 	}
 	var stronger []answer
 	remaining := len(suspects) // the suspects that are stronger, or have not answered
 	for range suspects {
 		switch a := <-answers; {
-		case a.more != 0:
+		case a.extra != 0:
 			stronger = append(stronger, a)
-		case a.known:
+		case a.answered:
 			remaining--
 		}
-		if err := refusal(stronger, quorum); err != nil {
+		if err := refusal(stronger, threshold); err != nil {
 			return err
 		}
-		if remaining < quorum {
-			g.admit(isNew)
+		if remaining < threshold {
+			g.admitUnlessNew(isNew)
 			return nil
 		}
 	}
@@ -263,14 +264,14 @@ func (g *Gate) askSuspects(ctx context.Context, suspects []otherServer, otherCou
 // that names another primary datacenter. Such a server only seems stricter: it would accept the tokens of that datacenter, or apply
 // its down policy to everybody.
 func (g *Gate) checkSecondary(ctx context.Context) error {
-	withData := slices.DeleteFunc(g.others(), func(s otherServer) bool { return s.member == nil || s.member.Cluster == wire.NoCluster })
+	withData := slices.DeleteFunc(g.otherServers(), func(s otherServer) bool { return s.member == nil || s.member.Cluster == wire.NoCluster })
 	if slices.ContainsFunc(withData, func(s otherServer) bool { return !s.member.Has().IsPrimary() }) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	for _, s := range withData { // as in compare, the gossip tags alone refuse nobody
-		if has, _ := g.protectionsOf(ctx, s); has.IsPrimary() {
+		if protections, _ := g.protectionsOf(ctx, s); protections.IsPrimary() {
 			return fmt.Errorf("this server has another primary_datacenter than its cluster (%s), so it gets no data and no vote. "+
 				"Set primary_datacenter = %q. If the cluster is to become a secondary datacenter, change its running servers first",
 				s.name, s.member.Datacenter)
@@ -279,9 +280,9 @@ func (g *Gate) checkSecondary(ctx context.Context) error {
 	return nil
 }
 
-// admit ends the comparison, unless this server has no data yet. A new server must also be compared with the servers that it meets
-// later.
-func (g *Gate) admit(isNew bool) {
+// admitUnlessNew ends the comparison, unless this server has no data yet. A new server must also be compared with the servers
+// that it meets later.
+func (g *Gate) admitUnlessNew(isNew bool) {
 	if !isNew {
 		g.admitted.Store(true)
 	}
@@ -293,8 +294,9 @@ func (g *Gate) isOnlyServer() bool {
 	return len(servers) == 1 && string(servers[0].ID) == g.cfg.NodeID
 }
 
-// protectionsOf asks a server for its protections. If the server answers without them, as Consul does, its gossip tags count.
-func (g *Gate) protectionsOf(ctx context.Context, s otherServer) (has members.Protections, known bool) {
+// protectionsOf asks a server for its protections. If the server answers without them, as Consul does, they are taken from its
+// gossip tags.
+func (g *Gate) protectionsOf(ctx context.Context, s otherServer) (protections members.Protections, answered bool) {
 	status, err := g.cfg.Ask(ctx, s.addr)
 	_, lacksMethod := errors.AsType[rpc.RemoteError](err)
 	isExpectedServer := err == nil && status.ID == s.id
@@ -309,17 +311,17 @@ func (g *Gate) protectionsOf(ctx context.Context, s otherServer) (has members.Pr
 	return 0, false
 }
 
-// refusal returns an error if at least quorum servers have the same protection that this server lacks.
-func refusal(stronger []answer, quorum int) error {
+// refusal returns an error if this server lacks a protection, and the number of servers that have it reaches the threshold.
+func refusal(stronger []answer, threshold int) error {
 	var missing members.Protections
 	for p := members.AccessControl; p&members.AllProtections != 0; p <<= 1 {
 		count := 0
 		for _, a := range stronger {
-			if a.more.Includes(p) {
+			if a.extra.Includes(p) {
 				count++
 			}
 		}
-		if count >= quorum {
+		if count >= threshold {
 			missing |= p
 		}
 	}
@@ -337,13 +339,13 @@ func refusal(stronger []answer, quorum int) error {
 }
 
 // pruneLowered removes from r.Lowered the protections that no other server has any more. If the cluster turns one of them on
-// again while this server is down, the operator's earlier decision to turn it off does not count.
+// again while this server is down, the operator's earlier decision to turn it off must not exempt this server.
 func (g *Gate) pruneLowered(r Record) Record {
 	if r.Lowered == 0 {
 		return r
 	}
 	var othersMayHave members.Protections
-	for _, s := range g.others() {
+	for _, s := range g.otherServers() {
 		if s.member == nil {
 			return r // a server that is down may still have any protection
 		}
@@ -353,8 +355,8 @@ func (g *Gate) pruneLowered(r Record) Record {
 	return r
 }
 
-// noteCopies updates r.CopiesEnforcedTokens. The last value stays while the primary datacenter is not known.
-func (g *Gate) noteCopies(r Record) Record {
+// withCurrentCopiesFlag updates r.CopiesEnforcedTokens. The last value stays while the primary datacenter is not known.
+func (g *Gate) withCurrentCopiesFlag(r Record) Record {
 	if copies, known := g.cfg.CopiesEnforcedTokens(); known {
 		r.CopiesEnforcedTokens = copies
 	}

@@ -11,6 +11,9 @@ import (
 	"lictor/internal/atomicfile"
 )
 
+// This file stores which protections a server had in its last run. With that record, a server notices at its next start that a
+// setting has disappeared from its configuration.
+
 // Settings is what a server's configuration says about its protections.
 type Settings struct {
 	Has members.Protections
@@ -21,15 +24,15 @@ type Settings struct {
 
 // turnsOff returns the protections that the configuration turns off explicitly.
 func (s Settings) turnsOff() members.Protections {
-	off := s.Written &^ s.Has
+	turnedOff := s.Written &^ s.Has
 	// Turning off a protection also turns off the protections that depend on it.
-	if off.Includes(members.AccessControl) {
+	if turnedOff.Includes(members.AccessControl) {
 		return members.AllProtections
 	}
-	if off.Includes(members.Secondary) {
-		off |= members.ClosedWhileDown
+	if turnedOff.Includes(members.Secondary) {
+		turnedOff |= members.ClosedWhileDown
 	}
-	return off
+	return turnedOff
 }
 
 // Record is what a server remembers of its protections between two starts.
@@ -69,10 +72,10 @@ func (r Record) write(dataDir string) error {
 	return atomicfile.Write(RecordFile(dataDir), append(text, '\n'), 0o600)
 }
 
-// with returns the record of a server that continues with the protections in has. Each protection that the server had and
-// no longer has counts as lowered.
-func (r Record) with(has members.Protections) Record {
-	r.Has, r.Lowered = has, (r.Lowered|r.Has)&^has
+// withProtections returns the record of a server that continues with these protections. Each protection that the server loses by
+// this change is added to Lowered.
+func (r Record) withProtections(protections members.Protections) Record {
+	r.Has, r.Lowered = protections, (r.Lowered|r.Has)&^protections
 	return r
 }
 
@@ -86,14 +89,14 @@ func (r Record) Permits(s Settings) error {
 	if missing == 0 || leavesReportMode {
 		return nil
 	}
-	instead := "set the key to the weaker value"
+	howToTurnOff := "set the key to the weaker value"
 	switch {
 	case missing.Includes(members.AccessControl):
-		instead = "set acl.enabled = false"
+		howToTurnOff = "set acl.enabled = false"
 	case missing.Includes(members.Secondary):
 		missing &^= members.ClosedWhileDown // this protection depends on primary_datacenter
-		instead = "set primary_datacenter to the name of this server's own datacenter"
+		howToTurnOff = "set primary_datacenter to the name of this server's own datacenter"
 	}
 	return fmt.Errorf("this server has protected its data with settings that its configuration lacks now: %s. Nothing was changed. "+
-		"Put them back. To turn the protection off, %s", strings.Join(missing.Lines(), ", "), instead)
+		"Put them back. To turn the protection off, %s", strings.Join(missing.Lines(), ", "), howToTurnOff)
 }
