@@ -28,17 +28,17 @@ func (e *API) catalogMethods() []call.Method {
 		call.Routed(e.calls, wire.MethodCatalogDeregister, call.InHandler, checkDeregister, e.deregister),
 		call.Unary(e.calls, wire.MethodCatalogListDatacenters, call.Free, e.listDatacenters),
 		call.Read(e.calls, wire.MethodCatalogListNodes,
-			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), nodeList), nil, e.listNodes),
+			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), readableNodes), nil, e.listNodes),
 		// The handler checks the rights, because a filter in the request applies to instances, which the reply does not have.
 		call.ReadAs(e.calls, wire.MethodCatalogListServices, call.InHandler, nil, e.listServices),
 		call.Read(e.calls, wire.MethodCatalogServiceList,
 			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Service, acl.Node), call.Shows(hideServiceList)), nil, e.serviceList),
 		call.Read(e.calls, wire.MethodCatalogServiceNodes,
-			call.OnlyIf(seesInstancesOf, serviceNodeList), serviceNamedOrAddressed, e.serviceNodes),
+			call.OnlyIf(seesInstancesOf, readableServiceNodes), requireServiceNameOrAddress, e.serviceNodes),
 		call.Read(e.calls, wire.MethodCatalogAddressOwners, call.Shows(hideOwners), nil, e.addressOwners),
-		// The handler checks the rights, because a caller who may not see the node may still see the nodes below its name.
-		call.ReadAs(e.calls, wire.MethodCatalogNodeServices, call.InHandler, nodeNamed, e.nodeServices),
-		call.ReadAs(e.calls, wire.MethodCatalogNodeServiceList, call.InHandler, nodeNamed, e.nodeServiceList),
+		// The handler checks the rights, because a caller who may not see the node may still see the nodes below its name in DNS.
+		call.ReadAs(e.calls, wire.MethodCatalogNodeServices, call.InHandler, requireNodeName, e.nodeServices),
+		call.ReadAs(e.calls, wire.MethodCatalogNodeServiceList, call.InHandler, requireNodeName, e.nodeServiceList),
 	}
 }
 
@@ -53,27 +53,27 @@ var (
 	errNoCheck       = errors.New("Must provide check name or ID (Check.CheckID)")
 )
 
-// required returns the error missing if a field of a request is empty.
-func required(field string, missing error) error {
-	if field == "" {
-		return missing
+// required returns errIfEmpty if the value of a field is empty.
+func required(value string, errIfEmpty error) error {
+	if value == "" {
+		return errIfEmpty
 	}
 	return nil
 }
 
-func nodeNamed(req *wire.NodeSpecificRequest) error { return required(req.Node, errNoNode) }
+func requireNodeName(req *wire.NodeSpecificRequest) error { return required(req.Node, errNoNode) }
 
-func serviceNamed(req *wire.ServiceSpecificRequest) error {
-	return cmp.Or(required(req.ServiceName, errNoService), noPeering(req.SamenessGroup))
+func requireServiceName(req *wire.ServiceSpecificRequest) error {
+	return cmp.Or(required(req.ServiceName, errNoService), refusePeering(req.SamenessGroup))
 }
 
-func serviceNamedOrAddressed(req *wire.ServiceSpecificRequest) error {
-	return cmp.Or(required(cmp.Or(req.ServiceName, req.ServiceAddress), errNoService), noPeering(req.SamenessGroup))
+func requireServiceNameOrAddress(req *wire.ServiceSpecificRequest) error {
+	return cmp.Or(required(cmp.Or(req.ServiceName, req.ServiceAddress), errNoService), refusePeering(req.SamenessGroup))
 }
 
-// noPeering returns an error if a request names a peer or a sameness group. The catalog cannot store the objects of a
+// refusePeering returns an error if a request names a peer or a sameness group. The catalog cannot store the objects of a
 // peer, so such a write would change the local object with the same name.
-func noPeering(name string) error {
+func refusePeering(name string) error {
 	if name != "" {
 		return wire.ErrNoPeering
 	}
@@ -112,22 +112,22 @@ func checkService(s *wire.NodeService) error {
 		return fmt.Errorf("Invalid service address: nobody can connect to %s", addr)
 	}
 	return errors.Join(checkPlainName("Service.Service", s.Service), checkPlainName("Service.ID", s.ID),
-		s.MeshSettings.Check(), noPeering(s.PeerName))
+		s.MeshSettings.Check(), refusePeering(s.PeerName))
 }
 
-// checkCheck validates a check that is registered for node.
-func checkCheck(c *wire.HealthCheck, node string) error {
+// checkHealthCheck validates a check that is registered for node.
+func checkHealthCheck(c *wire.HealthCheck, node string) error {
 	switch {
 	case c.CheckID == "" && c.Name == "":
 		return errNoCheck
 	case c.Node != "" && !wire.SameName(c.Node, node):
 		return fmt.Errorf("check %q is of node %q, and is registered for node %q", c.IDOrName(), c.Node, node)
 	}
-	return errors.Join(checkPlainName("Check.CheckID", c.IDOrName()), checkPlainName("Check.ServiceID", c.ServiceID), noPeering(c.PeerName))
+	return errors.Join(checkPlainName("Check.CheckID", c.IDOrName()), checkPlainName("Check.ServiceID", c.ServiceID), refusePeering(c.PeerName))
 }
 
 func checkRegister(req *wire.RegisterRequest) error {
-	if err := cmp.Or(checkNode(req.ID, req.Node, req.Address, !req.SkipNodeUpdate), noPeering(req.PeerName)); err != nil {
+	if err := cmp.Or(checkNode(req.ID, req.Node, req.Address, !req.SkipNodeUpdate), refusePeering(req.PeerName)); err != nil {
 		return err
 	}
 	if req.Service != nil {
@@ -136,7 +136,7 @@ func checkRegister(req *wire.RegisterRequest) error {
 		}
 	}
 	for _, c := range checksOf(req) {
-		if err := checkCheck(c, req.Node); err != nil {
+		if err := checkHealthCheck(c, req.Node); err != nil {
 			return err
 		}
 	}
@@ -170,24 +170,24 @@ func completedCheck(c *wire.HealthCheck, node string) *wire.HealthCheck {
 	return &out
 }
 
-func (e *API) register(ctx context.Context, in *wire.RegisterRequest, _ *wire.Empty) error {
-	a, release, err := e.beginCatalogWrite(ctx, in)
+func (e *API) register(ctx context.Context, original *wire.RegisterRequest, _ *wire.Empty) error {
+	a, release, err := e.beginCatalogWrite(ctx, original)
 	if err != nil {
 		return err
 	}
 	defer release()
-	if err := mayRegister(a, in); err != nil {
+	if err := mayRegister(a, original); err != nil {
 		return err
 	}
-	if err := checkRegisterLimits(a.State, in); err != nil {
+	if err := checkRegisterLimits(a.State, original); err != nil {
 		return err
 	}
-	req := *in // a copy, because the caller may keep in
+	req := *original // a copy, because the caller may use its request again
 	req.Datacenter = e.cfg.Datacenter
 	if req.Service != nil {
 		req.Service = completedService(req.Service)
 	}
-	req.Check, req.Checks = nil, checksOf(in)
+	req.Check, req.Checks = nil, checksOf(original)
 	for i, c := range req.Checks {
 		req.Checks[i] = completedCheck(c, req.Node)
 	}
@@ -196,7 +196,7 @@ func (e *API) register(ctx context.Context, in *wire.RegisterRequest, _ *wire.Em
 }
 
 func checkDeregister(req *wire.DeregisterRequest) error {
-	return cmp.Or(required(req.Node, errNoNode), noPeering(req.PeerName))
+	return cmp.Or(required(req.Node, errNoNode), refusePeering(req.PeerName))
 }
 
 func (e *API) deregister(ctx context.Context, req *wire.DeregisterRequest, _ *wire.Empty) error {
@@ -214,7 +214,7 @@ func (e *API) deregister(ctx context.Context, req *wire.DeregisterRequest, _ *wi
 
 func (e *API) listNodes(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedNodes) (uint64, error) {
 	idx, nodes := s.Nodes(ws, req.NodeMetaFilters)
-	reply.Nodes = orEmpty(near(s, e.cfg.Datacenter, req.Source, nodes, func(n *wire.Node) string { return n.Node }))
+	reply.Nodes = orEmpty(nearestFirst(s, e.cfg.Datacenter, req.Source, nodes, func(n *wire.Node) string { return n.Node }))
 	return idx, nil
 }
 
@@ -243,18 +243,18 @@ func (e *API) listServices(
 func (e *API) filteredServices(
 	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServices,
 ) (uint64, error) {
-	idx, all := allInstances(s, ws, req.NodeMetaFilters)
-	all, hid := call.Keep(a, all, seesServiceNode)
-	reply.ResultsFilteredByACLs = hid && !req.HasConditions()
-	all, err := filter.List(req.Filter, all) // filter after the ACL check: see call.Filters
+	idx, instances := allInstances(s, ws, req.NodeMetaFilters)
+	instances, hidSome := call.Keep(a, instances, seesServiceNode)
+	reply.ResultsFilteredByACLs = hidSome && !req.HasConditions()
+	instances, err := filter.List(req.Filter, instances) // filter after the ACL check: see call.Filters
 	if err != nil {
 		return 0, err
 	}
 	reply.Services = map[string][]string{}
-	for _, in := range all {
-		tags := append(orEmpty(reply.Services[in.ServiceName]), in.ServiceTags...)
+	for _, instance := range instances {
+		tags := append(orEmpty(reply.Services[instance.ServiceName]), instance.ServiceTags...)
 		slices.Sort(tags)
-		reply.Services[in.ServiceName] = slices.Compact(tags)
+		reply.Services[instance.ServiceName] = slices.Compact(tags)
 	}
 	return idx, nil
 }
@@ -283,7 +283,7 @@ func (e *API) serviceNodes(
 	if asksForMesh(req) {
 		nodes = nil
 	}
-	reply.ServiceNodes = orEmpty(near(s, e.cfg.Datacenter, req.Source, nodes, func(n *wire.ServiceNode) string { return n.Node }))
+	reply.ServiceNodes = orEmpty(nearestFirst(s, e.cfg.Datacenter, req.Source, nodes, func(n *wire.ServiceNode) string { return n.Node }))
 	countServiceQuery(req, len(nodes))
 	return idx, nil
 }
@@ -319,11 +319,12 @@ func tagsOf(req *wire.ServiceSpecificRequest) []string {
 
 // allInstances returns all instances of all services on nodes that have the given metadata.
 func allInstances(s *state.Store, ws state.WatchSet, meta map[string]string) (uint64, []*wire.ServiceNode) {
-	idx, all := s.ServiceDump(ws, "", false)
-	out := make([]*wire.ServiceNode, 0, len(all))
-	for _, in := range all {
-		if in.Node != nil && in.Service != nil && wire.HasMeta(in.Node.Meta, meta) {
-			out = append(out, state.ServiceNode(in.Node, in.Service))
+	const useKind = false // all kinds of services
+	idx, instances := s.ServiceDump(ws, "", useKind)
+	out := make([]*wire.ServiceNode, 0, len(instances))
+	for _, instance := range instances {
+		if instance.Node != nil && instance.Service != nil && wire.HasMeta(instance.Node.Meta, meta) {
+			out = append(out, state.ServiceNode(instance.Node, instance.Service))
 		}
 	}
 	return idx, out
@@ -331,23 +332,23 @@ func allInstances(s *state.Store, ws state.WatchSet, meta map[string]string) (ui
 
 // nodeName returns the name of the node that a request gives by its name or its ID. A name wins over an ID. An ID is not
 // resolved if the caller may not read that node.
-func nodeName(a *call.Asker, s *state.Store, ws state.WatchSet, asked string) string {
-	if _, err := uuid.ParseUUID(asked); err != nil {
-		return asked
+func nodeName(a *call.Asker, s *state.Store, ws state.WatchSet, nameOrID string) string {
+	if _, err := uuid.ParseUUID(nameOrID); err != nil {
+		return nameOrID
 	}
-	if _, named := s.Node(ws, asked); named == nil {
-		if n := s.NodeByID(ws, asked); n != nil && a.May(acl.Node, n.Node, acl.Read) {
+	if _, nodeWithName := s.Node(ws, nameOrID); nodeWithName == nil {
+		if n := s.NodeByID(ws, nameOrID); n != nil && a.May(acl.Node, n.Node, acl.Read) {
 			return n.Node
 		}
 	}
-	return asked
+	return nameOrID
 }
 
 // maxBelow limits the names in IndexedNodeServices.Below. The caller needs only one name, but may lack the right to see
 // some of them.
 const maxBelow = 16
 
-// readNode returns a node with its services, or with none if nodeOnly is set. It returns nil if there is no such node.
+// readNode returns a node with its services, or without them if nodeOnly is set. It returns nil if there is no such node.
 func readNode(s *state.Store, ws state.WatchSet, name string, nodeOnly bool) (uint64, *wire.NodeServices) {
 	if !nodeOnly {
 		return s.NodeServices(ws, name)
@@ -401,8 +402,8 @@ func (e *API) nodeServiceList(
 	if err != nil {
 		return idx, err
 	}
-	all := slices.SortedFunc(maps.Values(found.NodeServices.Services), func(a, b *wire.NodeService) int { return cmp.Compare(a.ID, b.ID) })
-	reply.NodeServices = wire.NodeServiceList{Node: found.NodeServices.Node, Services: all}
+	services := slices.SortedFunc(maps.Values(found.NodeServices.Services), func(a, b *wire.NodeService) int { return cmp.Compare(a.ID, b.ID) })
+	reply.NodeServices = wire.NodeServiceList{Node: found.NodeServices.Node, Services: services}
 	return idx, nil
 }
 

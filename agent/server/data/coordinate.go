@@ -23,9 +23,9 @@ func (e *API) coordinateMethods() []call.Method {
 		call.Routed(e.calls, wire.MethodCoordinateUpdate, call.Needs(mayUpdateCoordinate), checkCoordinate, e.updateCoordinate),
 		call.Unary(e.calls, wire.MethodCoordinateListDatacenters, call.Free, e.listDatacenterCoordinates),
 		call.Read(e.calls, wire.MethodCoordinateListNodes,
-			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), coordinateList), nil, e.coordinates),
+			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), readableCoordinates), nil, e.coordinates),
 		call.Read(e.calls, wire.MethodCoordinateNode,
-			call.Needs(mayReadNode).And(call.Filters(filterCoordinates)), nodeNamed, e.nodeCoordinates),
+			call.Needs(mayReadNode).And(call.Filters(filterCoordinates)), requireNodeName, e.nodeCoordinates),
 	}
 }
 
@@ -122,30 +122,30 @@ func (e *API) listDatacenters(_ context.Context, _ *wire.DatacentersRequest, rep
 	return nil
 }
 
-// nearestDatacenters returns the names of all known datacenters. This server's own comes
-// first, then the nearest one.
+// nearestDatacenters returns the names of all known datacenters. This server's datacenter comes first, and the rest follow by
+// their distance.
 func (e *API) nearestDatacenters() []string {
 	dcs := e.Datacenters()
-	nearest := map[string]float64{}
+	distanceByDC := map[string]float64{}
 	for _, p := range e.cfg.Remote() {
-		from, _ := p.Coordinate(p.LocalMember().Name)
-		for dc, d := range distances(from, p.coordinates()) {
-			if known, ok := nearest[dc]; !ok || d < known {
-				nearest[dc] = d
+		origin, _ := p.Coordinate(p.LocalMember().Name)
+		for dc, d := range distances(origin, p.coordinates()) {
+			if shortest, ok := distanceByDC[dc]; !ok || d < shortest {
+				distanceByDC[dc] = d
 			}
 		}
 	}
-	sortByDistance(dcs, e.cfg.Datacenter, nearest)
+	sortByDistance(dcs, e.cfg.Datacenter, distanceByDC)
 	return dcs
 }
 
 // distances returns the median distance of the servers of each datacenter.
-func distances(from *coordinate.Coordinate, servers map[string][]*wire.Coordinate) map[string]float64 {
+func distances(origin *coordinate.Coordinate, servers map[string][]*wire.Coordinate) map[string]float64 {
 	out := map[string]float64{}
 	for dc, list := range servers {
 		all := []float64{}
 		for _, s := range list {
-			all = append(all, distance(from, s.Coord))
+			all = append(all, distance(origin, s.Coord))
 		}
 		slices.Sort(all)
 		out[dc] = all[len(all)/2]
@@ -153,11 +153,11 @@ func distances(from *coordinate.Coordinate, servers map[string][]*wire.Coordinat
 	return out
 }
 
-// sortByDistance sorts datacenters by their distance. The datacenter named by here comes first. Those without a known
+// sortByDistance sorts datacenters by their distance. ownDC comes first. Datacenters without a known
 // distance come last, and keep their order.
-func sortByDistance(dcs []string, here string, distance map[string]float64) {
+func sortByDistance(dcs []string, ownDC string, distance map[string]float64) {
 	distanceOf := func(dc string) float64 {
-		if dc == here {
+		if dc == ownDC {
 			return -1
 		}
 		if d, ok := distance[dc]; ok {

@@ -1,6 +1,9 @@
 // Package data has the RPC methods for the data that a cluster stores for its users: nodes, services and checks, keys,
 // transactions, sessions, prepared queries and coordinates. It also serves the streams over which client agents follow
 // services.
+//
+// A file with methods lists them at the top, in rows: the name, the right that the token needs, the validation of the
+// request, and the handler (see package call). The rights are defined in the files rights_*.go.
 package data
 
 import (
@@ -71,11 +74,11 @@ func New(cfg Config, calls *call.Methods) *API {
 	cfg.FailoverNext = cmp.Or(cfg.FailoverNext, time.Second)
 	cfg.FailoverTotal = cmp.Or(cfg.FailoverTotal, 7*time.Second)
 	e := &API{cfg: cfg, log: cfg.Log, calls: calls, nameLocks: newNameLocks()}
-	for _, kind := range [][]call.Method{
+	for _, methods := range [][]call.Method{
 		e.catalogMethods(), e.dumpMethods(), e.healthMethods(), e.kvsMethods(), e.sessionMethods(),
 		e.preparedQueryMethods(), e.txnMethods(), e.coordinateMethods(),
 	} {
-		calls.Add(kind...)
+		calls.Add(methods...)
 	}
 	return e
 }

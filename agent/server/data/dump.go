@@ -10,11 +10,11 @@ import (
 // dumpMethods returns the methods with which the web pages and programs read much of the catalog at once.
 func (e *API) dumpMethods() []call.Method {
 	return []call.Method{
-		call.Read(e.calls, wire.MethodInternalNodeInfo, call.OnlyIf(seesAskedNode, nodeInfoList), nodeNamed, e.nodeInfo),
+		call.Read(e.calls, wire.MethodInternalNodeInfo, call.OnlyIf(seesAskedNode, readableNodeInfos), requireNodeName, e.nodeInfo),
 		call.Read(e.calls, wire.MethodInternalNodeDump,
-			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), nodeInfoList), nil, e.nodeDump),
+			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), readableNodeInfos), nil, e.nodeDump),
 		call.Read(e.calls, wire.MethodInternalServiceDump,
-			call.OnlyIf(seesSome[wire.ServiceDumpRequest](acl.Service, acl.Node), instanceList), nil, e.serviceDump),
+			call.OnlyIf(seesSome[wire.ServiceDumpRequest](acl.Service, acl.Node), readableInstances), nil, e.serviceDump),
 		call.Read(e.calls, wire.MethodInternalCatalogOverview, call.To(acl.Operator, acl.Read), nil, e.catalogOverview),
 	}
 }
@@ -35,7 +35,7 @@ func (e *API) serviceDump(
 	s *state.Store, ws state.WatchSet, req *wire.ServiceDumpRequest, reply *wire.IndexedCheckServiceNodes,
 ) (uint64, error) {
 	idx, nodes := s.ServiceDump(ws, req.ServiceKind, req.UseServiceKind)
-	reply.Nodes = orEmpty(near(s, e.cfg.Datacenter, req.Source, nodes, instanceNode))
+	reply.Nodes = orEmpty(nearestFirst(s, e.cfg.Datacenter, req.Source, nodes, nodeOfInstance))
 	return idx, nil
 }
 

@@ -5,9 +5,9 @@ import "sync"
 // Limits of the cache of encoded answers. Each distinct request adds an answer, so a client could add any number of
 // them. When the cache is full, a new answer evicts old ones.
 const (
-	encodedEntries = 256
-	encodedBytes   = 32 << 20
-	encodedBody    = encodedBytes / 8 // larger answers are not cached
+	maxCachedAnswers     = 256
+	maxCachedBytes       = 32 << 20
+	maxCachedAnswerBytes = maxCachedBytes / 8 // larger answers are not cached
 )
 
 // encodedAnswers is a cache of encoded answers. An answer serves equal requests for as long
@@ -33,7 +33,7 @@ func (e *encodedAnswers) get(store <-chan struct{}, key []byte, index uint64) ([
 }
 
 func (e *encodedAnswers) put(store <-chan struct{}, key []byte, index uint64, body []byte) {
-	if len(key)+len(body) > encodedBody {
+	if len(key)+len(body) > maxCachedAnswerBytes {
 		return
 	}
 	e.mu.Lock()
@@ -41,21 +41,21 @@ func (e *encodedAnswers) put(store <-chan struct{}, key []byte, index uint64, bo
 	if e.store != store {
 		e.store, e.entries, e.bytes = store, map[string]encodedAnswer{}, 0
 	}
-	e.drop(string(key))
+	e.dropLocked(string(key))
 	e.entries[string(key)] = encodedAnswer{index, body}
 	e.bytes += len(key) + len(body)
 	// Evict arbitrary answers: a miss costs only one encoding.
 	for other := range e.entries {
-		if len(e.entries) <= encodedEntries && e.bytes <= encodedBytes {
+		if len(e.entries) <= maxCachedAnswers && e.bytes <= maxCachedBytes {
 			return
 		}
 		if other != string(key) {
-			e.drop(other)
+			e.dropLocked(other)
 		}
 	}
 }
 
-func (e *encodedAnswers) drop(key string) {
+func (e *encodedAnswers) dropLocked(key string) {
 	if a, ok := e.entries[key]; ok {
 		e.bytes -= len(key) + len(a.body)
 		delete(e.entries, key)

@@ -19,23 +19,23 @@ func (e *API) healthFailing(
 	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedFailing,
 ) (uint64, error) {
 	var idx uint64
-	var all []*wire.HealthCheck
+	var checks []*wire.HealthCheck
 	var lost state.Lost
 	reply.SeesNothing = !a.SeesSome(acl.Node)
 	if !reply.SeesNothing {
-		idx, all = s.FailingChecks(ws)
+		idx, checks = s.FailingChecks(ws)
 		lost = s.Lost()
 	}
-	seen, hidChecks := call.Keep(a, all, seesCheck)
-	// fails has the node and the service ID of each failing check. The ID is "" for a check of the node itself. It is filled
-	// before the filter applies, so the numbers of instances do not depend on the filter.
-	fails := map[[2]string]bool{}
+	visibleChecks, hidChecks := call.Keep(a, checks, seesCheck)
+	// hasFailingCheck has the node and the service ID of each failing check. The ID is "" for a check of the node itself. It is
+	// filled before the filter applies, so the numbers of instances do not depend on the filter.
+	hasFailingCheck := map[[2]string]bool{}
 	key := func(node, id string) [2]string { return [2]string{wire.Fold(node), wire.Fold(id)} }
-	for _, c := range seen {
-		fails[key(c.Node, c.ServiceID)] = true
+	for _, c := range visibleChecks {
+		hasFailingCheck[key(c.Node, c.ServiceID)] = true
 	}
-	maintenance := wire.MaintenanceOf(seen)
-	seen, err := filter.List(req.Filter, seen) // filter after the ACL check: see call.Filters
+	maintenance := wire.MaintenanceOf(visibleChecks)
+	visibleChecks, err := filter.List(req.Filter, visibleChecks) // filter after the ACL check: see call.Filters
 	if err != nil {
 		return 0, err
 	}
@@ -61,7 +61,7 @@ func (e *API) healthFailing(
 					continue
 				}
 				svc.Instances++
-				if fails[key(node, "")] || fails[key(node, id)] {
+				if hasFailingCheck[key(node, "")] || hasFailingCheck[key(node, id)] {
 					svc.Failing++
 				}
 				if maintenance.Covers(node, id) {
@@ -70,13 +70,13 @@ func (e *API) healthFailing(
 			}
 		}
 	}
-	reply.Failing = *wire.NewFailing(seen, setServicesOfNodes, countInstances)
+	reply.Failing = *wire.NewFailing(visibleChecks, setServicesOfNodes, countInstances)
 
 	// The rest of the reply is not about checks: lost servers, servers with too little protection, failing audit sinks,
 	// and backups. The caller learns only about the nodes that it may read.
-	allLost := len(lost.Servers)
+	lostCount := len(lost.Servers)
 	lost.Servers = slices.DeleteFunc(lost.Servers, func(l wire.LostServer) bool { return !a.May(acl.Node, l.Node, acl.Read) })
-	reply.ResultsFilteredByACLs = hidChecks || len(lost.Servers) < allLost
+	reply.ResultsFilteredByACLs = hidChecks || len(lost.Servers) < lostCount
 	reply.SetLost(lost.Losses)
 	lan := e.cfg.Members()
 	_, plan := s.SecurePlan(nil)

@@ -16,17 +16,17 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file serves one stream in which a client follows the instances of a service. The client first gets all instances, and
-// then their changes. subscriptions.go accepts the streams.
+// This file serves one stream in which a client follows the instances of a service. The client first gets all instances (a
+// "snapshot", which has nothing to do with Raft's), and then their changes. subscriptions.go accepts the streams.
 
 // topic is a service that one or more streams follow. The streams share the changes that are
 // computed and encoded for them.
 type topic struct {
 	streams atomic.Int64 // number of streams; changed while Subscriptions.mu is held
 
-	mu     sync.Mutex // guards the fields below
-	latest *revision
-	next   time.Time // latest is not replaced before this time
+	mu       sync.Mutex // guards the fields below
+	latest   *revision
+	pauseEnd time.Time // latest is not replaced before this time
 }
 
 // Each revision costs a pass over all instances, and a message in each stream. So each revision is followed by a pause
@@ -46,9 +46,9 @@ type revision struct {
 	// partial means that some instances were removed because the client may not see them.
 	partial bool
 
-	mu      sync.Mutex // guards the fields below
-	from    uint64     // index of the older revision to which changes refers
-	changes []byte     // encoded message with the changes since then
+	mu          sync.Mutex // guards the fields below
+	changesBase uint64     // index of the older revision to which changes refers
+	changes     []byte     // encoded message with the changes since then
 }
 
 // join returns the topic of a service, and counts one more stream in it until leave is called.
@@ -56,7 +56,8 @@ func (s *Subscriptions) join(service string) (t *topic, leave func()) {
 	name := wire.Fold(service)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if t = s.topics[name]; t == nil {
+	t = s.topics[name]
+	if t == nil {
 		t = &topic{}
 		s.topics[name] = t
 	}
@@ -70,24 +71,24 @@ func (s *Subscriptions) join(service string) (t *topic, leave func()) {
 	}
 }
 
-// read returns the current instances of the service, and adds a watch for their next change to ws. last is the result of the
+// read returns the current instances of the service, and adds a watch for their next change to ws. previous is the result of the
 // stream's previous call, or nil.
 //
 // The exception is a change during the pause after a revision. A stream with a previous result then gets an outdated revision,
-// though never one older than last. read adds nothing to ws in that case, and left is the rest of the pause. A new stream does
-// not wait for the pause: it gets a revision of its own.
-func (t *topic) read(s *state.Store, ws state.WatchSet, service string, last *revision) (_ *revision, left time.Duration) {
+// though never one older than previous. read adds nothing to ws in that case, and pauseLeft is the rest of the pause. A new
+// stream does not wait for the pause: it gets a revision of its own.
+func (t *topic) read(s *state.Store, ws state.WatchSet, service string, previous *revision) (_ *revision, pauseLeft time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	hasLatest := t.latest != nil && t.latest.store == s.AbandonCh()
 	isLatest := func(idx uint64) bool { return hasLatest && t.latest.index == max(idx, 1) }
-	left = time.Until(t.next)
-	inPause := hasLatest && left > 0
-	if inPause && last != nil && !isLatest(s.HealthIndex(nil, service)) {
-		if last.index >= t.latest.index {
-			return last, left
+	pauseLeft = time.Until(t.pauseEnd)
+	inPause := hasLatest && pauseLeft > 0
+	if inPause && previous != nil && !isLatest(s.HealthIndex(nil, service)) {
+		if previous.index >= t.latest.index {
+			return previous, pauseLeft
 		}
-		return t.latest, left
+		return t.latest, pauseLeft
 	}
 	if isLatest(s.HealthIndex(ws, service)) {
 		return t.latest, 0
@@ -96,7 +97,7 @@ func (t *topic) read(s *state.Store, ws state.WatchSet, service string, last *re
 	current := &revision{store: s.AbandonCh(), index: max(idx, 1), nodes: nodes}
 	if !inPause { // during a pause, the other streams keep using latest
 		pause := time.Duration(len(nodes))*pausePerInstance + time.Duration(t.streams.Load())*pausePerStream
-		t.latest, t.next = current, time.Now().Add(min(pause, maxRevisionPause))
+		t.latest, t.pauseEnd = current, time.Now().Add(min(pause, maxRevisionPause))
 	}
 	return current, 0
 }
@@ -108,7 +109,7 @@ type subscriber struct {
 	token      string
 	rights     uint64 // the stamp (see acl.Caller.Stamp) of the rights by which the instances were filtered
 	restoredAt uint64 // RestoredAt of the store that the instances are from
-	canMove    bool   // the client tries another server if this one ends the stream
+	canMove    bool   // the client runs Lictor, and tries another server if this one ends the stream
 }
 
 // Errors that make a client of Lictor subscribe to another server.
@@ -120,28 +121,28 @@ var (
 // errNewSource makes a client subscribe again, to any server.
 var errNewSource = subscribe.Status(subscribe.Aborted, "this server has fallen behind the leader, or has caught up: subscribe again")
 
-func (f *subscriber) send(b []byte) error {
-	if err := f.allow(); err != nil {
+func (client *subscriber) send(b []byte) error {
+	if err := client.allow(); err != nil {
 		return err
 	}
-	return f.out.send(b)
+	return client.out.send(b)
 }
 
 // followHere serves a stream for a service of this datacenter. If this server is behind the leader, it sends the client
 // to another server. If the client cannot move, this server subscribes to another server, and relays the events.
-func (s *Subscriptions) followHere(ctx context.Context, req *subscribe.Request, f *subscriber) error {
+func (s *Subscriptions) followHere(ctx context.Context, req *subscribe.Request, client *subscriber) error {
 	relay, untilRelayChanges := s.e.calls.Relay()
 	if relay == "" { // this server's own state is recent enough
-		return s.follow(ctx, untilRelayChanges, req, f)
+		return s.follow(ctx, untilRelayChanges, req, client)
 	}
-	if f.canMove {
+	if client.canMove {
 		return errBehind
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(untilRelayChanges, cancel)()
 	req.Datacenter = s.e.cfg.Datacenter
-	err := s.forward(ctx, req, f) // a server that is also behind refuses, so the relay cannot loop
+	err := s.forward(ctx, req, client) // a server that is also behind refuses, so the relay cannot loop
 	if untilRelayChanges.Err() != nil {
 		return errNewSource
 	}
@@ -150,7 +151,7 @@ func (s *Subscriptions) followHere(ctx context.Context, req *subscribe.Request, 
 
 // follow sends the instances of a service and then their changes, until ctx ends or the state is replaced. upToDate ends when
 // this server falls behind the leader.
-func (s *Subscriptions) follow(ctx, upToDate context.Context, req *subscribe.Request, f *subscriber) error {
+func (s *Subscriptions) follow(ctx, upToDate context.Context, req *subscribe.Request, client *subscriber) error {
 	// Until the log is applied, the state would tell clients that existing services are gone.
 	if s.e.calls.AwaitLog(ctx) != nil {
 		return subscribe.Status(subscribe.Unavailable, "this server has just started and does not know the catalog yet")
@@ -158,50 +159,50 @@ func (s *Subscriptions) follow(ctx, upToDate context.Context, req *subscribe.Req
 	t, leave := s.join(req.Key)
 	defer leave()
 	store := s.e.cfg.State()
-	f.restoredAt = store.RestoredAt
-	lookup := func(ctx context.Context) (*acl.Caller, error) { return s.e.cfg.Access.Authorize(ctx, f.token) }
-	var read, sent *revision // sent is the part of read that the client may see
+	client.restoredAt = store.RestoredAt
+	lookup := func(ctx context.Context) (*acl.Caller, error) { return s.e.cfg.Access.Authorize(ctx, client.token) }
+	var lastRead, lastSent *revision // lastSent is the part of lastRead that the client may see
 	for {
 		ws := state.NewWatchSet()
 		ws.Add(store.AbandonCh())
-		if err := s.checkFresh(upToDate, ws, f); err != nil {
+		if err := s.checkFresh(upToDate, ws, client); err != nil {
 			return err
 		}
-		current, pause := t.read(store, ws, req.Key, read)
-		read = current
-		caller, err := s.e.cfg.Access.Caller(ctx, ws, f.token)
+		current, pause := t.read(store, ws, req.Key, lastRead)
+		lastRead = current
+		caller, err := s.e.cfg.Access.Caller(ctx, ws, client.token)
 		if err != nil {
 			return subscribe.Status(subscribe.Unknown, "%s", err)
 		}
-		if sent != nil && caller.Stamp() != f.rights {
+		if lastSent != nil && caller.Stamp() != client.rights {
 			return errNewRights
 		}
-		f.rights = caller.Stamp()
+		client.rights = caller.Stamp()
 		current = current.seenBy(&call.Asker{Caller: caller, State: store}, req.Key)
 		if req.Topic != subscribe.ServiceHealth || req.Peer != "" {
 			// The request is for mesh proxies or for a peer cluster. There are none.
 			current = &revision{store: current.store, index: current.index}
 		}
 		switch {
-		case sent == nil:
-			err = f.sendAll(current, req.Index > 0) // a client that names an index has instances from an earlier stream
-		case current.index > sent.index && len(current.nodes)+len(sent.nodes) == 0 && f.canMove:
+		case lastSent == nil:
+			err = client.sendAll(current, req.Index > 0) // a client that names an index has instances from an earlier stream
+		case current.index > lastSent.index && len(current.nodes)+len(lastSent.nodes) == 0 && client.canMove:
 			// An instance may have come and gone, and a program may have seen it on another server. Without instances, only a snapshot
-			// can carry the new index. A client of Consul gets none, because it might wake all its callers.
-			err = f.sendAll(current, true)
-		case current.index > sent.index:
-			if changes := current.changesSince(sent); changes != nil {
-				err = f.send(changes)
+			// can carry the new index. A client of Consul gets no such snapshot, because it might wake all its callers.
+			err = client.sendAll(current, replaceInstances)
+		case current.index > lastSent.index:
+			if changes := current.changesSince(lastSent); changes != nil {
+				err = client.send(changes)
 			} else { // the changes are too large for one message
-				err = f.sendAll(current, true)
+				err = client.sendAll(current, replaceInstances)
 			}
 		}
 		if err != nil {
 			return err
 		}
-		sent = current
+		lastSent = current
 		// Wake up at least once per UseStep to use the token again. Otherwise it would count as unused.
-		if err := f.wait(ctx, cmp.Or(pause, access.UseStep), ws, caller, lookup); err != nil {
+		if err := client.wait(ctx, cmp.Or(pause, access.UseStep), ws, caller, lookup); err != nil {
 			return err
 		}
 		select {
@@ -217,14 +218,14 @@ func (s *Subscriptions) follow(ctx, upToDate context.Context, req *subscribe.Req
 //
 // A server that is behind the leader ends all streams. A server that is only outdated (see call.Methods.Outdated) ends the
 // streams of the clients that can move to another server.
-func (s *Subscriptions) checkFresh(upToDate context.Context, ws state.WatchSet, f *subscriber) error {
+func (s *Subscriptions) checkFresh(upToDate context.Context, ws state.WatchSet, client *subscriber) error {
 	ws.Add(upToDate.Done())
 	switch behind := upToDate.Err() != nil; {
-	case behind && f.canMove:
+	case behind && client.canMove:
 		return errBehind
 	case behind:
 		return errNewSource
-	case !f.canMove:
+	case !client.canMove:
 		return nil
 	}
 	outdated, changed := s.e.calls.Outdated()
@@ -247,32 +248,35 @@ func (r *revision) seenBy(a *call.Asker, service string) *revision {
 		// The index is constant, so that the client does not learn when the service changes.
 		return &revision{store: r.store, index: 1}
 	}
-	nodes, hid := call.Keep(a, r.nodes, seesInstance)
-	if !hid {
+	nodes, hidSome := call.Keep(a, r.nodes, seesInstance)
+	if !hidSome {
 		return r
 	}
 	return &revision{store: r.store, index: r.index, nodes: nodes, partial: true}
 }
 
 // wait blocks until a watch in ws fires, the caller's rights change, or d has passed. It returns an error if ctx has ended.
-func (f *subscriber) wait(ctx context.Context, d time.Duration, ws state.WatchSet, c *acl.Caller,
+func (client *subscriber) wait(ctx context.Context, d time.Duration, ws state.WatchSet, c *acl.Caller,
 	lookup func(context.Context) (*acl.Caller, error)) error {
-	timed, cancel := context.WithTimeout(ctx, d)
+	waitCtx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
-	call.Watch(timed, ws, c, lookup)
+	call.Watch(waitCtx, ws, c, lookup)
 	return ctx.Err()
 }
 
-// Messages are batched into writes of about sendBytes. If the message with the changes would be larger than maxChanges,
+// Messages are batched into writes of about sendBytes. If the message with the changes would be larger than maxChangesBytes,
 // a new snapshot is sent instead.
 const (
-	sendBytes  = 32 << 10
-	maxChanges = subscribe.MaxMessage / 2
+	sendBytes       = 32 << 10
+	maxChangesBytes = subscribe.MaxMessage / 2
 )
+
+// replaceInstances is for the argument replace of sendAll.
+const replaceInstances = true
 
 // sendAll sends all instances as a snapshot. replace means that the client already has
 // instances, which the snapshot replaces.
-func (f *subscriber) sendAll(r *revision, replace bool) error {
+func (client *subscriber) sendAll(r *revision, replace bool) error {
 	var b []byte
 	if replace {
 		b = subscribe.AppendEvent(b, &subscribe.Event{NewSnapshotToFollow: true})
@@ -281,14 +285,14 @@ func (f *subscriber) sendAll(r *revision, replace bool) error {
 		event := changedEvent(r.index, &r.nodes[i])
 		b = subscribe.AppendEvent(b, &event)
 		if len(b) >= sendBytes {
-			if err := f.send(b); err != nil {
+			if err := client.send(b); err != nil {
 				return err
 			}
 			b = b[:0]
 		}
 	}
-	return f.send(subscribe.AppendEvent(b,
-		&subscribe.Event{Index: r.index, EndOfSnapshot: true, Rights: f.rights, RestoredAt: f.restoredAt}))
+	return client.send(subscribe.AppendEvent(b,
+		&subscribe.Event{Index: r.index, EndOfSnapshot: true, Rights: client.rights, RestoredAt: client.restoredAt}))
 }
 
 func changedEvent(index uint64, i *wire.CheckServiceNode) subscribe.Event {
@@ -310,7 +314,7 @@ func (r *revision) changesSince(old *revision) []byte {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.from == old.index {
+	if r.changesBase == old.index {
 		return r.changes
 	}
 	events := r.compare(old)
@@ -324,8 +328,8 @@ func (r *revision) changesSince(old *revision) []byte {
 	if len(events) > 1 {
 		event = &subscribe.Event{Index: r.index, Batch: events}
 	}
-	r.from, r.changes = old.index, subscribe.AppendEvent(nil, event)
-	if len(r.changes) > maxChanges {
+	r.changesBase, r.changes = old.index, subscribe.AppendEvent(nil, event)
+	if len(r.changes) > maxChangesBytes {
 		r.changes = nil
 	}
 	return r.changes

@@ -20,9 +20,9 @@ import (
 func (e *API) healthMethods() []call.Method {
 	return []call.Method{
 		call.Read(e.calls, wire.MethodHealthChecksInState,
-			call.OnlyIf(seesSome[wire.ChecksInStateRequest](acl.Node), checkList), stateNamed, e.checksInState),
-		call.Read(e.calls, wire.MethodHealthNodeChecks, call.OnlyIf(seesAskedNode, checkList), nodeNamed, e.nodeChecks),
-		call.Read(e.calls, wire.MethodHealthServiceChecks, call.OnlyIf(seesInstancesOf, checkList), serviceNamed, e.serviceChecks),
+			call.OnlyIf(seesSome[wire.ChecksInStateRequest](acl.Node), readableChecks), requireState, e.checksInState),
+		call.Read(e.calls, wire.MethodHealthNodeChecks, call.OnlyIf(seesAskedNode, readableChecks), requireNodeName, e.nodeChecks),
+		call.Read(e.calls, wire.MethodHealthServiceChecks, call.OnlyIf(seesInstancesOf, readableChecks), requireServiceName, e.serviceChecks),
 		call.ReadAs(e.calls, wire.MethodHealthServiceNodes, call.InHandler, checkInstancesRequest, e.healthServiceNodes),
 		call.ReadAs(e.calls, wire.MethodHealthServiceNodesJSON, call.InHandler, func(req *wire.ServiceNodesJSONRequest) error {
 			return checkInstancesRequest(&req.ServiceSpecificRequest)
@@ -33,14 +33,14 @@ func (e *API) healthMethods() []call.Method {
 
 var errNoState = errors.New("Must provide check state")
 
-func stateNamed(req *wire.ChecksInStateRequest) error { return required(req.State, errNoState) }
+func requireState(req *wire.ChecksInStateRequest) error { return required(req.State, errNoState) }
 
 func checkInstancesRequest(req *wire.ServiceSpecificRequest) error {
 	if req.HealthFilterType < wire.HealthFilterNone || req.HealthFilterType > wire.HealthFilterPassing {
 		return fmt.Errorf("Invalid HealthFilterType %d: it must be 0 (all instances), 1 (not critical) or 2 (passing)",
 			req.HealthFilterType)
 	}
-	return serviceNamed(req)
+	return requireServiceName(req)
 }
 
 // filterByHealth removes the instances that a value of HealthFilterType excludes. It changes the list.
@@ -57,13 +57,13 @@ func filterByHealth(instances []wire.CheckServiceNode, filterType int) []wire.Ch
 	return slices.DeleteFunc(instances, func(i wire.CheckServiceNode) bool { return slices.ContainsFunc(i.Checks, excludes) })
 }
 
-func checkNodeName(c *wire.HealthCheck) string { return c.Node }
+func nodeOfCheck(c *wire.HealthCheck) string { return c.Node }
 
 func (e *API) checksInState(
 	s *state.Store, ws state.WatchSet, req *wire.ChecksInStateRequest, reply *wire.IndexedHealthChecks,
 ) (uint64, error) {
 	idx, checks := s.ChecksInState(ws, req.State, req.NodeMetaFilters)
-	reply.HealthChecks = orEmpty(near(s, e.cfg.Datacenter, req.Source, checks, checkNodeName))
+	reply.HealthChecks = orEmpty(nearestFirst(s, e.cfg.Datacenter, req.Source, checks, nodeOfCheck))
 	return idx, nil
 }
 
@@ -79,11 +79,11 @@ func (e *API) serviceChecks(
 	s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedHealthChecks,
 ) (uint64, error) {
 	idx, checks := s.ServiceChecks(ws, req.ServiceName, req.NodeMetaFilters)
-	reply.HealthChecks = orEmpty(near(s, e.cfg.Datacenter, req.Source, checks, checkNodeName))
+	reply.HealthChecks = orEmpty(nearestFirst(s, e.cfg.Datacenter, req.Source, checks, nodeOfCheck))
 	return idx, nil
 }
 
-func instanceNode(n wire.CheckServiceNode) string {
+func nodeOfInstance(n wire.CheckServiceNode) string {
 	if n.Node == nil {
 		return ""
 	}
@@ -113,11 +113,11 @@ func (e *API) healthServiceNodes(
 	}
 	idx, nodes := s.CheckServiceNodes(ws, req.ServiceName, tagsOf(req), req.NodeMetaFilters)
 	if !asksForMesh(req) {
-		reply.Nodes = orEmpty(near(s, e.cfg.Datacenter, req.Source, nodes, instanceNode))
+		reply.Nodes = orEmpty(nearestFirst(s, e.cfg.Datacenter, req.Source, nodes, nodeOfInstance))
 	}
 	if !seesAllInstances(a, req.ServiceName) {
-		seen, hid := call.Keep(a, reply.Nodes, seesInstance)
-		reply.Nodes, reply.ResultsFilteredByACLs = seen, hid && !req.HasConditions()
+		visible, hidSome := call.Keep(a, reply.Nodes, seesInstance)
+		reply.Nodes, reply.ResultsFilteredByACLs = visible, hidSome && !req.HasConditions()
 	}
 	// Filter by health after the ACL check. Otherwise ResultsFilteredByACLs would reveal the health of hidden instances.
 	reply.Nodes = filterByHealth(reply.Nodes, req.HealthFilterType)
@@ -158,14 +158,14 @@ func (e *API) healthServiceNodesJSON(
 			return idx, nil
 		}
 	}
-	var plain wire.IndexedCheckServiceNodes
-	whole := req.ServiceSpecificRequest
-	whole.IndexOnly = false // other callers get this answer, too
-	idx, err := e.healthServiceNodes(a, s, ws, &whole, &plain)
+	var unencoded wire.IndexedCheckServiceNodes
+	fullReq := req.ServiceSpecificRequest
+	fullReq.IndexOnly = false // other callers get this answer, too
+	idx, err := e.healthServiceNodes(a, s, ws, &fullReq, &unencoded)
 	if err != nil {
 		return idx, err
 	}
-	reply.Body, reply.QueryMeta = answers.AppendInstances(nil, plain.Nodes, req.Passing), plain.QueryMeta
+	reply.Body, reply.QueryMeta = answers.AppendInstances(nil, unencoded.Nodes, req.Passing), unencoded.QueryMeta
 	if cacheable {
 		e.encoded.put(s.AbandonCh(), key, idx, reply.Body)
 	}
@@ -175,19 +175,19 @@ func (e *API) healthServiceNodesJSON(
 // serviceNodesKey appends to b the parts of a request on which a cached answer depends. Each
 // part follows its length, so two different requests never have the same key.
 func serviceNodesKey(b []byte, req *wire.ServiceNodesJSONRequest) []byte {
-	part := func(s string) { b = append(binary.AppendUvarint(b, uint64(len(s))), s...) }
-	part(req.ServiceName)
-	part(req.Filter)
-	part(strconv.FormatBool(req.Passing))
-	part(strconv.Itoa(req.HealthFilterType))
+	appendPart := func(s string) { b = append(binary.AppendUvarint(b, uint64(len(s))), s...) }
+	appendPart(req.ServiceName)
+	appendPart(req.Filter)
+	appendPart(strconv.FormatBool(req.Passing))
+	appendPart(strconv.Itoa(req.HealthFilterType))
 	tags := tagsOf(&req.ServiceSpecificRequest)
 	b = binary.AppendUvarint(b, uint64(len(tags)))
 	for _, tag := range tags {
-		part(tag)
+		appendPart(tag)
 	}
 	for _, k := range slices.Sorted(maps.Keys(req.NodeMetaFilters)) {
-		part(k)
-		part(req.NodeMetaFilters[k])
+		appendPart(k)
+		appendPart(req.NodeMetaFilters[k])
 	}
 	return b
 }

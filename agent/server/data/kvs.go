@@ -39,13 +39,13 @@ func checkKVS(req *wire.KVSRequest) error {
 // lockDelayed reports whether a key cannot be locked yet because of a lock-delay. The leader
 // checks this before it writes to the log, because the state machine must not depend on the
 // clock. The session that holds the lock may lock the key again.
-func (e *API) lockDelayed(want *wire.DirEntry) bool {
+func (e *API) lockDelayed(requested *wire.DirEntry) bool {
 	s := e.cfg.State()
-	if !s.KVSLockDelay(want.Key).After(time.Now()) {
+	if !s.KVSLockDelay(requested.Key).After(time.Now()) {
 		return false
 	}
-	_, entry := s.KVSGet(nil, want.Key)
-	return entry == nil || entry.Session == "" || entry.Session != want.Session
+	_, entry := s.KVSGet(nil, requested.Key)
+	return entry == nil || entry.Session == "" || entry.Session != requested.Session
 }
 
 // lockTaken reports whether another session holds the lock of a key.
@@ -57,12 +57,12 @@ func (e *API) lockDelayed(want *wire.DirEntry) bool {
 //
 // The answer is a read of the current state, so a quorum must confirm that this server is still the leader. If the
 // caller's own session does not exist, lockTaken returns false, and the state machine returns the error.
-func (e *API) lockTaken(ctx context.Context, want *wire.DirEntry) (bool, error) {
+func (e *API) lockTaken(ctx context.Context, requested *wire.DirEntry) (bool, error) {
 	s := e.cfg.State()
-	if _, entry := s.KVSGet(nil, want.Key); entry == nil || entry.Session == "" || entry.Session == want.Session {
+	if _, entry := s.KVSGet(nil, requested.Key); entry == nil || entry.Session == "" || entry.Session == requested.Session {
 		return false, nil
 	}
-	if _, session := s.SessionGet(nil, want.Session); session == nil {
+	if _, session := s.SessionGet(nil, requested.Session); session == nil {
 		return false, nil
 	}
 	return true, e.cfg.Consensus.VerifyLeader(ctx)
@@ -77,18 +77,19 @@ func canonicalSessionID(s *state.Store, id string) string {
 	return id
 }
 
-func (e *API) kvsApply(ctx context.Context, in *wire.KVSRequest, reply *bool) error {
+func (e *API) kvsApply(ctx context.Context, original *wire.KVSRequest, reply *bool) error {
 	*reply = false
-	req := new(*in) // a copy, because the caller may keep in
+	req := new(*original) // a copy, because the caller may use its request again
 	if req.DirEnt.Session != "" {
 		req.DirEnt.Session = canonicalSessionID(e.cfg.State(), req.DirEnt.Session)
 	}
 	if req.Op == wire.KVLock {
-		if taken, err := e.lockTaken(ctx, &req.DirEnt); taken || err != nil {
+		taken, err := e.lockTaken(ctx, &req.DirEnt)
+		if err != nil {
 			return err
 		}
-		if e.lockDelayed(&req.DirEnt) {
-			return nil
+		if taken || e.lockDelayed(&req.DirEnt) {
+			return nil // the reply is false
 		}
 	}
 	result, err := e.write(ctx, fsm.KVS, req, "raft apply failed")
@@ -132,9 +133,9 @@ func (e *API) kvsListKeys(
 		return 0, call.ErrNothing
 	}
 	idx, keys := s.KVSListKeys(ws, req.Prefix, req.Seperator, func(key string) bool {
-		sees := a.May(acl.Key, key, acl.Read)
-		reply.ResultsFilteredByACLs = reply.ResultsFilteredByACLs || !sees
-		return sees
+		mayRead := a.May(acl.Key, key, acl.Read)
+		reply.ResultsFilteredByACLs = reply.ResultsFilteredByACLs || !mayRead
+		return mayRead
 	})
 	reply.Keys = keys
 	if len(keys) == 0 {

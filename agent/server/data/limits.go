@@ -18,8 +18,11 @@ import (
 
 // checkRegisterLimits returns an error if a registration exceeds a limit.
 func checkRegisterLimits(s *state.Store, req *wire.RegisterRequest) error {
-	if err := checkNodeLimits(s, req.Node, req.NodeMeta); err != nil || req.Service == nil {
+	if err := checkNodeLimits(s, req.Node, req.NodeMeta); err != nil {
 		return err
+	}
+	if req.Service == nil {
+		return nil
 	}
 	return checkServiceLimits(s, req.Node, req.Service)
 }

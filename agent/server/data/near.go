@@ -28,37 +28,36 @@ func distance(a, b *coordinate.Coordinate) float64 {
 	return a.DistanceTo(b).Seconds()
 }
 
-// near returns a copy of l that is sorted by the distance of each element's node from the
-// source. Elements on the source itself come first. Those without a known distance come
-// last. Elements at the same distance keep their order. If there is no source in this
-// datacenter, near returns l itself.
-func near[T any](s *state.Store, dc string, src wire.QuerySource, l []T, node func(T) string) []T {
+// nearestFirst returns a copy of the list, sorted by the distance of each element's node from the source. Elements on the source
+// itself come first, and elements without a known distance come last. Elements at the same distance keep their order. If there is
+// no source in this datacenter, nearestFirst returns the list itself.
+func nearestFirst[T any](s *state.Store, dc string, src wire.QuerySource, list []T, nodeOf func(T) string) []T {
 	inOtherDatacenter := src.Datacenter != "" && !wire.SameName(src.Datacenter, dc)
-	if src.NearNode() == "" || len(l) < 2 || inOtherDatacenter {
-		return l
+	if src.NearNode() == "" || len(list) < 2 || inOtherDatacenter {
+		return list
 	}
-	from := coordinateOf(s, src.Node) // nil for a node that has just joined
+	origin := coordinateOf(s, src.Node) // nil for a node that has just joined
 	type measured struct {
 		distance float64
 		element  T
 	}
-	byNode := map[string]float64{}
-	all := make([]measured, len(l))
-	for i, element := range l {
-		name := node(element)
-		d, known := byNode[name]
+	distanceByNode := map[string]float64{}
+	measurements := make([]measured, len(list))
+	for i, element := range list {
+		name := nodeOf(element)
+		d, known := distanceByNode[name]
 		if !known {
-			d = distance(from, coordinateOf(s, name))
+			d = distance(origin, coordinateOf(s, name))
 			if wire.SameName(name, src.Node) {
 				d = -1 // the estimated distance of a node from itself is not 0
 			}
-			byNode[name] = d
+			distanceByNode[name] = d
 		}
-		all[i] = measured{d, element}
+		measurements[i] = measured{d, element}
 	}
-	slices.SortStableFunc(all, func(a, b measured) int { return cmp.Compare(a.distance, b.distance) })
-	out := make([]T, len(all))
-	for i, m := range all {
+	slices.SortStableFunc(measurements, func(a, b measured) int { return cmp.Compare(a.distance, b.distance) })
+	out := make([]T, len(measurements))
+	for i, m := range measurements {
 		out[i] = m.element
 	}
 	return out

@@ -117,8 +117,8 @@ func checkQueryTTL(ttl string) error {
 	return nil
 }
 
-func (e *API) preparedQueryApply(ctx context.Context, in *wire.PreparedQueryRequest, id *string) error {
-	req := *in
+func (e *API) preparedQueryApply(ctx context.Context, original *wire.PreparedQueryRequest, id *string) error {
+	req := *original
 	// Check the template here, and not when the log entry is applied. Servers that were
 	// built with different versions of Go could disagree about a regular expression.
 	if req.Op != wire.QueryDelete {
@@ -129,7 +129,7 @@ func (e *API) preparedQueryApply(ctx context.Context, in *wire.PreparedQueryRequ
 	if req.Op == wire.QueryCreate {
 		req.Query.ID = call.NewID()
 	} else if _, stored := e.cfg.State().PreparedQuery(nil, req.Query.ID); stored == nil {
-		// The request fails without a log entry. As in runIdle, a quorum must first confirm that this server has the newest
+		// The request fails without a log entry. As in runIfNoChange, a quorum must first confirm that this server has the newest
 		// state.
 		return cmp.Or(e.cfg.Consensus.VerifyLeader(ctx), state.NoQuery(req.Query.ID))
 	}

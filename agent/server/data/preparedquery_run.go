@@ -41,11 +41,11 @@ func (e *API) findQuery(req *wire.PreparedQueryExecuteRequest) (*wire.PreparedQu
 	if q.Template.Type == "" {
 		return q, nil
 	}
-	made, err := template.Generate(q, req.QueryIDOrName, req.Agent.Segment)
+	generated, err := template.Generate(q, req.QueryIDOrName, req.Agent.Segment)
 	if err != nil {
 		return nil, fmt.Errorf("prepared query %s: %w", q.ID, err)
 	}
-	return made, nil
+	return generated, nil
 }
 
 func (e *API) explainQuery(ctx context.Context, req *wire.PreparedQueryExecuteRequest, reply *wire.PreparedQueryExplainResponse) error {
@@ -99,15 +99,17 @@ func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 	reply.Service, reply.Rights = q.Service.Service, a.Stamp()
 	reply.ResultsFilteredByACLs = hideQueryNodes(a, reply) && !q.HasConditions()
 	s := e.cfg.State()
-	reply.Nodes = limited(near(s, e.cfg.Datacenter, distanceSource(s, q, req), reply.Nodes, instanceNode), req.Limit)
+	reply.Nodes = limited(nearestFirst(s, e.cfg.Datacenter, distanceSource(s, q, req), reply.Nodes, nodeOfInstance), req.Limit)
 	if len(reply.Nodes) > 0 || q.Service.Service == "" {
 		return nil
 	}
 	remote := *req
 	remote.Token = token
 	err = e.failover(ctx, q, &remote, reply)
-	if wire.OtherRights(req.KnownRights, a.Stamp()) {
-		return nil // after an error, the caller's cache would keep the instances that the old rights have shown
+	rightsHaveChanged := wire.OtherRights(req.KnownRights, a.Stamp())
+	if rightsHaveChanged {
+		// Report no error, because the caller's cache would then keep the instances that only the old rights could read.
+		return nil
 	}
 	return err
 }
@@ -134,43 +136,44 @@ func limited[T any](l []T, limit int) []T {
 
 // runQuery finds the instances of this datacenter that match a query, in random order.
 func (e *API) runQuery(q *wire.PreparedQuery, connect bool, reply *wire.PreparedQueryExecuteResponse) {
-	want := &q.Service
-	with, without := splitTags(want.Tags)
-	idx, all := e.cfg.State().CheckServiceNodes(nil, want.Service, with, want.NodeMeta)
-	if connect || want.Connect {
-		all = nil // there is no service mesh
+	criteria := &q.Service
+	requiredTags, excludedTags := splitTags(criteria.Tags)
+	idx, instances := e.cfg.State().CheckServiceNodes(nil, criteria.Service, requiredTags, criteria.NodeMeta)
+	if connect || criteria.Connect {
+		instances = nil // there is no service mesh
 	}
-	if want.Peer != "" || want.SamenessGroup != "" { // only a server of Consul accepts such a query
-		all = nil
+	if criteria.Peer != "" || criteria.SamenessGroup != "" { // only a server of Consul accepts such a query
+		instances = nil
 	}
-	reply.Nodes = orEmpty(slices.DeleteFunc(all, func(n wire.CheckServiceNode) bool {
+	reply.Nodes = orEmpty(slices.DeleteFunc(instances, func(n wire.CheckServiceNode) bool {
 		excluded := func(tag string) bool { return wire.HasTags(n.Service.Tags, []string{tag}) }
-		return !healthy(n.Checks, want) || slices.ContainsFunc(without, excluded) || !wire.HasMeta(n.Service.Meta, want.ServiceMeta)
+		return !healthy(n.Checks, criteria) || slices.ContainsFunc(excludedTags, excluded) ||
+			!wire.HasMeta(n.Service.Meta, criteria.ServiceMeta)
 	}))
 	rand.Shuffle(len(reply.Nodes), func(i, j int) { reply.Nodes[i], reply.Nodes[j] = reply.Nodes[j], reply.Nodes[i] })
-	reply.Service, reply.DNS, reply.Datacenter = want.Service, q.DNS, e.cfg.Datacenter
+	reply.Service, reply.DNS, reply.Datacenter = criteria.Service, q.DNS, e.cfg.Datacenter
 	e.calls.Meta(&reply.QueryMeta, idx)
 }
 
 // splitTags splits the tags of a query into those that an instance must have, and those
 // that it must not have. The latter begin with "!".
-func splitTags(tags []string) (with, without []string) {
+func splitTags(tags []string) (requiredTags, excludedTags []string) {
 	for _, tag := range tags {
-		if not, ok := strings.CutPrefix(tag, "!"); ok {
-			without = append(without, not)
+		if excludedTag, ok := strings.CutPrefix(tag, "!"); ok {
+			excludedTags = append(excludedTags, excludedTag)
 		} else {
-			with = append(with, tag)
+			requiredTags = append(requiredTags, tag)
 		}
 	}
-	return with, without
+	return requiredTags, excludedTags
 }
 
 // healthy reports whether the checks of an instance are good enough for a query.
-func healthy(checks []*wire.HealthCheck, want *wire.ServiceQuery) bool {
+func healthy(checks []*wire.HealthCheck, criteria *wire.ServiceQuery) bool {
 	return !slices.ContainsFunc(checks, func(c *wire.HealthCheck) bool {
-		toleratedWarning := c.Status == wire.HealthWarning && !want.OnlyPassing
+		toleratedWarning := c.Status == wire.HealthWarning && !criteria.OnlyPassing
 		good := c.Status == wire.HealthPassing || toleratedWarning
-		return !good && !slices.Contains(want.IgnoreCheckIDs, c.CheckID)
+		return !good && !slices.Contains(criteria.IgnoreCheckIDs, c.CheckID)
 	})
 }
 
@@ -247,10 +250,10 @@ func (e *API) failover(
 		err   error
 	}
 	answers := make(chan answer, len(dcs))
-	asked := 0
-	ask := func() {
-		dc := dcs[asked]
-		asked++
+	askedCount := 0
+	askNext := func() {
+		dc := dcs[askedCount]
+		askedCount++
 		remote := &wire.PreparedQueryExecuteRemoteRequest{
 			Datacenter: dc, Query: *q, Limit: req.Limit, Connect: req.Connect, QueryOptions: req.QueryOptions,
 		}
@@ -262,38 +265,38 @@ func (e *API) failover(
 			answers <- answer{dc, reply, err}
 		})
 	}
-	var silent []string
-	ask()
-	next := time.NewTicker(e.cfg.FailoverNext)
-	defer next.Stop()
-	for ended := 0; ended < len(dcs); {
+	var unansweredDCs []string
+	askNext()
+	askNextTicker := time.NewTicker(e.cfg.FailoverNext)
+	defer askNextTicker.Stop()
+	for finishedCount := 0; finishedCount < len(dcs); {
 		select {
 		case a := <-answers:
 			if a.err == nil && len(a.reply.Nodes) > 0 {
 				*reply = *a.reply
 				reply.Rights = 0 // the answer depends on the rights in two datacenters, and no stamp covers both
-				reply.Datacenter, reply.Failovers = cmp.Or(a.reply.Datacenter, a.dc), asked
+				reply.Datacenter, reply.Failovers = cmp.Or(a.reply.Datacenter, a.dc), askedCount
 				return nil
 			}
 			if a.err != nil {
 				e.log.Debug("a datacenter does not answer a prepared query", "datacenter", a.dc, "query", wire.Redact(q.ID), "error", a.err)
-				silent = append(silent, a.dc)
+				unansweredDCs = append(unansweredDCs, a.dc)
 			}
-			ended++
-			if asked < len(dcs) {
-				ask()
-				next.Reset(e.cfg.FailoverNext)
+			finishedCount++
+			if askedCount < len(dcs) {
+				askNext()
+				askNextTicker.Reset(e.cfg.FailoverNext)
 			}
-		case <-next.C:
-			if asked < len(dcs) {
-				ask()
+		case <-askNextTicker.C:
+			if askedCount < len(dcs) {
+				askNext()
 			}
 		}
 	}
-	if len(silent) > 0 {
+	if len(unansweredDCs) > 0 {
 		return fmt.Errorf("there is no instance of %.200q in this datacenter, and %s did not answer",
-			q.Service.Service, strings.Join(silent, ", "))
+			q.Service.Service, strings.Join(unansweredDCs, ", "))
 	}
-	reply.Failovers = asked
+	reply.Failovers = askedCount
 	return nil
 }

@@ -17,14 +17,14 @@ import (
 //   - sees... reports whether the caller may read an object.
 //   - hide... removes from a reply the objects that the caller may not read, and reports whether it has removed any.
 
-// The lists in replies, each with the function that decides whether the caller may see an element.
+// The rights of methods that reply with a list. Each right keeps only the elements that the caller may read.
 var (
-	nodeList        = call.Lists(func(r *wire.IndexedNodes) *[]*wire.Node { return &r.Nodes }, seesNode)
-	serviceNodeList = call.Lists(func(r *wire.IndexedServiceNodes) *[]*wire.ServiceNode { return &r.ServiceNodes }, seesServiceNode)
-	checkList       = call.Lists(func(r *wire.IndexedHealthChecks) *[]*wire.HealthCheck { return &r.HealthChecks }, seesCheck)
-	instanceList    = call.Lists(func(r *wire.IndexedCheckServiceNodes) *[]wire.CheckServiceNode { return &r.Nodes }, seesInstance)
-	coordinateList  = call.Lists(func(r *wire.IndexedCoordinates) *[]*wire.Coordinate { return &r.Coordinates }, seesCoordinate)
-	nodeInfoList    = call.Shows(hideNodeInfo).And(call.Filters(filterNodeInfo))
+	readableNodes        = call.Lists(func(r *wire.IndexedNodes) *[]*wire.Node { return &r.Nodes }, seesNode)
+	readableServiceNodes = call.Lists(func(r *wire.IndexedServiceNodes) *[]*wire.ServiceNode { return &r.ServiceNodes }, seesServiceNode)
+	readableChecks       = call.Lists(func(r *wire.IndexedHealthChecks) *[]*wire.HealthCheck { return &r.HealthChecks }, seesCheck)
+	readableInstances    = call.Lists(func(r *wire.IndexedCheckServiceNodes) *[]wire.CheckServiceNode { return &r.Nodes }, seesInstance)
+	readableCoordinates  = call.Lists(func(r *wire.IndexedCoordinates) *[]*wire.Coordinate { return &r.Coordinates }, seesCoordinate)
+	readableNodeInfos    = call.Shows(hideNodeInfo).And(call.Filters(filterNodeInfo))
 )
 
 func seesNode(a *call.Asker, n *wire.Node) bool { return a.May(acl.Node, n.Node, acl.Read) }
@@ -52,8 +52,8 @@ func seesServiceNode(a *call.Asker, n *wire.ServiceNode) bool {
 }
 
 // seesSome returns a condition for call.OnlyIf: the caller may read at least some objects of each of these resources.
-func seesSome[Req any](all ...acl.Resource) func(*call.Asker, *Req) bool {
-	return func(a *call.Asker, _ *Req) bool { return a.SeesSome(all...) }
+func seesSome[Req any](resources ...acl.Resource) func(*call.Asker, *Req) bool {
+	return func(a *call.Asker, _ *Req) bool { return a.SeesSome(resources...) }
 }
 
 func seesAskedNode(a *call.Asker, req *wire.NodeSpecificRequest) bool {
@@ -76,14 +76,14 @@ func servicesOnVisibleNodes(a *call.Asker) map[string][]string {
 	if a.SeesAll(acl.Node) {
 		return nil
 	}
-	found := map[string][]string{}
-	_, all := allInstances(a.State, nil, nil)
-	for _, i := range all {
+	tagsByService := map[string][]string{}
+	_, instances := allInstances(a.State, nil, nil)
+	for _, i := range instances {
 		if a.May(acl.Node, i.Node, acl.Read) {
-			found[i.ServiceName] = append(found[i.ServiceName], i.ServiceTags...)
+			tagsByService[i.ServiceName] = append(tagsByService[i.ServiceName], i.ServiceTags...)
 		}
 	}
-	return found
+	return tagsByService
 }
 
 // hideServices removes the services that the caller may not read, or that run only on nodes that it may not read. It also
@@ -93,34 +93,34 @@ func hideServices(a *call.Asker, r *wire.IndexedServices) bool {
 		return false
 	}
 	visible := servicesOnVisibleNodes(a)
-	shown := make(map[string][]string, len(r.Services))
-	hid := false
+	readable := make(map[string][]string, len(r.Services))
+	hidSome := false
 	for name, tags := range r.Services {
 		visibleTags, found := visible[name]
 		onlyOnHiddenNodes := visible != nil && !found
 		if onlyOnHiddenNodes || !a.May(acl.Service, name, acl.Read) {
-			hid = true
+			hidSome = true
 			continue
 		}
 		if visible != nil {
 			var hidTags bool
 			tags, hidTags = call.Keep(a, tags, func(_ *call.Asker, tag string) bool { return slices.Contains(visibleTags, tag) })
-			hid = hid || hidTags
+			hidSome = hidSome || hidTags
 		}
-		shown[name] = tags
+		readable[name] = tags
 	}
-	r.Services = shown
-	return hid
+	r.Services = readable
+	return hidSome
 }
 
-func hideServiceList(a *call.Asker, r *wire.IndexedServiceList) (hid bool) {
+func hideServiceList(a *call.Asker, r *wire.IndexedServiceList) (hidSome bool) {
 	visible := servicesOnVisibleNodes(a)
-	r.Services, hid = call.Keep(a, r.Services, func(a *call.Asker, s wire.ServiceName) bool {
+	r.Services, hidSome = call.Keep(a, r.Services, func(a *call.Asker, s wire.ServiceName) bool {
 		_, found := visible[s.Name]
 		onVisibleNode := visible == nil || found
 		return onVisibleNode && a.May(acl.Service, s.Name, acl.Read)
 	})
-	return hid
+	return hidSome
 }
 
 // hideOwners removes the owners that the caller may not see. It always returns false, so that the reply does not reveal
@@ -133,22 +133,22 @@ func hideOwners(a *call.Asker, r *wire.AddressOwners) bool {
 	return false
 }
 
-func hideNodeInfo(a *call.Asker, r *wire.IndexedNodeDump) (hid bool) {
-	r.Dump, hid = call.Keep(a, r.Dump, func(a *call.Asker, n *wire.NodeInfo) bool { return a.May(acl.Node, n.Node, acl.Read) })
+func hideNodeInfo(a *call.Asker, r *wire.IndexedNodeDump) (hidSome bool) {
+	r.Dump, hidSome = call.Keep(a, r.Dump, func(a *call.Asker, n *wire.NodeInfo) bool { return a.May(acl.Node, n.Node, acl.Read) })
 	if a.SeesAll(acl.Service) {
-		return hid
+		return hidSome
 	}
 	dump := make([]*wire.NodeInfo, 0, len(r.Dump))
 	for _, n := range r.Dump {
 		var hidServices, hidChecks bool
-		seen := *n
-		seen.Services, hidServices = call.Keep(a, n.Services, seesService)
-		seen.Checks, hidChecks = call.Keep(a, n.Checks, seesCheck)
-		dump = append(dump, &seen)
-		hid = hid || hidServices || hidChecks
+		filtered := *n
+		filtered.Services, hidServices = call.Keep(a, n.Services, seesService)
+		filtered.Checks, hidChecks = call.Keep(a, n.Checks, seesCheck)
+		dump = append(dump, &filtered)
+		hidSome = hidSome || hidServices || hidChecks
 	}
 	r.Dump = dump
-	return hid
+	return hidSome
 }
 
 func filterNodeInfo(r *wire.IndexedNodeDump, expr string) (err error) {
@@ -224,11 +224,11 @@ func mayChangeService(a *call.Asker, node, id string) error {
 // check.
 func mayChangeCheck(a *call.Asker, node, id string) error {
 	found := a.State.ChecksWithID(node, id)
-	may := len(found) > 0 || a.May(acl.Node, node, acl.Write) || a.MaySome(acl.Service, "", acl.Write)
+	permitted := len(found) > 0 || a.May(acl.Node, node, acl.Write) || a.MaySome(acl.Service, "", acl.Write)
 	for _, c := range found {
-		may = may && mayWriteCheckOf(a, node, c.ServiceID) == nil
+		permitted = permitted && mayWriteCheckOf(a, node, c.ServiceID) == nil
 	}
-	if !may {
+	if !permitted {
 		return a.DenyCheck(id)
 	}
 	return nil
@@ -253,11 +253,11 @@ func mayWriteCheckOf(a *call.Asker, node, serviceID string) error {
 // mayDeregister checks the rights for a deregistration. node:write also permits removing a service or a check, so that
 // the agent's own token can remove a service whose token is gone.
 func mayDeregister(a *call.Asker, req *wire.DeregisterRequest) error {
+	hasNodeWrite := a.Rules().Allow(acl.Node, req.Node, acl.Write)
 	switch {
-	case a.Rules().Allow(acl.Node, req.Node, acl.Write): // permitted: go on to the Require below
-	case req.ServiceID != "":
+	case !hasNodeWrite && req.ServiceID != "":
 		return mayChangeService(a, req.Node, req.ServiceID)
-	case req.CheckID != "":
+	case !hasNodeWrite && req.CheckID != "":
 		return mayChangeCheck(a, req.Node, req.CheckID)
 	}
 	return a.Require(acl.Node, req.Node, acl.Write) // unlike Rules().Allow, Require is recorded in report mode

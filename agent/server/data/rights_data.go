@@ -12,7 +12,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file says what a token must permit for the methods about keys, sessions and prepared queries.
+// This file says what a token must permit for the methods about keys, sessions and prepared queries. rights_catalog.go explains
+// the names may..., sees... and hide... of the functions.
 
 func mayChangeKey(a *call.Asker, req *wire.KVSRequest) error {
 	return mayWriteKey(a, req.Op, req.DirEnt.Key)
@@ -43,9 +44,9 @@ func seesEntries(a *call.Asker, req *wire.KeyRequest) bool {
 	return a.MaySome(acl.Key, req.Key, acl.Read)
 }
 
-func hideEntries(a *call.Asker, r *wire.IndexedDirEntries) (hid bool) {
-	r.Entries, hid = call.Keep(a, r.Entries, func(a *call.Asker, e *wire.DirEntry) bool { return a.May(acl.Key, e.Key, acl.Read) })
-	return hid
+func hideEntries(a *call.Asker, r *wire.IndexedDirEntries) (hidSome bool) {
+	r.Entries, hidSome = call.Keep(a, r.Entries, func(a *call.Asker, e *wire.DirEntry) bool { return a.May(acl.Key, e.Key, acl.Read) })
+	return hidSome
 }
 
 func mayChangeSession(a *call.Asker, req *wire.SessionRequest) error {
@@ -76,9 +77,9 @@ func seesSessionsOf(a *call.Asker, req *wire.NodeSpecificRequest) bool {
 	return a.May(acl.Session, req.Node, acl.Read)
 }
 
-func hideSessions(a *call.Asker, r *wire.IndexedSessions) (hid bool) {
-	r.Sessions, hid = call.Keep(a, r.Sessions, func(a *call.Asker, s *wire.Session) bool { return a.May(acl.Session, s.Node, acl.Read) })
-	return hid
+func hideSessions(a *call.Asker, r *wire.IndexedSessions) (hidSome bool) {
+	r.Sessions, hidSome = call.Keep(a, r.Sessions, func(a *call.Asker, s *wire.Session) bool { return a.May(acl.Session, s.Node, acl.Read) })
+	return hidSome
 }
 
 // isNamedQuery reports whether a prepared query is protected by the ACL rules for its name. A template always is, even with an
@@ -122,10 +123,14 @@ func mayReadQuery(a *call.Asker, req *wire.PreparedQuerySpecificRequest) error {
 	return maySeeQuery(a, q, req.QueryID)
 }
 
+// hasACLWrite reports whether the caller's rules permit acl:write. Such a caller could give itself any right, so no query and no
+// secret is hidden from it. Unlike a.May, hasACLWrite is not recorded in report mode.
+func hasACLWrite(a *call.Asker) bool { return a.Rules().Allow(acl.ACL, "", acl.Write) }
+
 // maySeeQuery requires query:read for the name of a query, or acl:write. A missing or unnamed query needs no right. askedAs is
 // the name or ID by which the caller has asked for the query.
 func maySeeQuery(a *call.Asker, q *wire.PreparedQuery, askedAs string) error {
-	if q == nil || !isNamedQuery(q) || a.Rules().Allow(acl.ACL, "", acl.Write) || a.May(acl.Query, q.Name, acl.Read) {
+	if q == nil || !isNamedQuery(q) || hasACLWrite(a) || a.May(acl.Query, q.Name, acl.Read) {
 		return nil
 	}
 	return denyQuery(a, askedAs)
@@ -139,19 +144,19 @@ func denyQuery(a *call.Asker, askedAs string) error {
 
 // showQueryTokens adds the token secrets to the queries if the caller has acl:write. It hides nothing, and always returns false.
 func showQueryTokens(a *call.Asker, r *wire.IndexedPreparedQueries) bool {
-	if !slices.ContainsFunc(r.Queries, func(q *wire.PreparedQuery) bool { return q.Token != "" }) ||
-		!a.Rules().Allow(acl.ACL, "", acl.Write) {
+	someHaveToken := slices.ContainsFunc(r.Queries, func(q *wire.PreparedQuery) bool { return q.Token != "" })
+	if !someHaveToken || !hasACLWrite(a) {
 		return false
 	}
-	shown := slices.Clone(r.Queries)
-	for i, q := range shown {
+	queries := slices.Clone(r.Queries)
+	for i, q := range queries {
 		if secret := querySecret(a, q.ID); secret != "" {
-			with := *q
-			with.Token = secret
-			shown[i] = &with
+			withSecret := *q
+			withSecret.Token = secret
+			queries[i] = &withSecret
 		}
 	}
-	r.Queries = shown
+	r.Queries = queries
 	return false
 }
 
@@ -192,7 +197,7 @@ func (e *API) setQueryToken(ctx context.Context, req *wire.PreparedQueryRequest)
 		if stored.TokenAccessor == "" && stored.StoredSecret() == "" { // the stored query has no token
 			return nil
 		}
-		if !returnsTheSame(stored, q) && !a.Rules().Allow(acl.ACL, "", acl.Write) {
+		if !returnsTheSame(stored, q) && !hasACLWrite(a) {
 			return errQueryToken
 		}
 		q.Token, q.TokenAccessor, req.KeepToken = stored.Token, stored.TokenAccessor, stored.StoredSecret() != ""
@@ -221,12 +226,12 @@ func returnsTheSame(a, b *wire.PreparedQuery) bool {
 }
 
 // queryToken returns the token with whose rights a query runs: its own, or that of the caller.
-func (e *API) queryToken(q *wire.PreparedQuery, caller string) (string, error) {
+func (e *API) queryToken(q *wire.PreparedQuery, callerToken string) (string, error) {
 	switch {
 	case !e.cfg.Access.Enabled():
-		return caller, nil
+		return callerToken, nil
 	case q.TokenAccessor == "":
-		return cmp.Or(q.StoredSecret(), caller), nil
+		return cmp.Or(q.StoredSecret(), callerToken), nil
 	}
 	_, t := e.cfg.State().ACLToken(nil, q.TokenAccessor)
 	if t == nil {
@@ -237,12 +242,12 @@ func (e *API) queryToken(q *wire.PreparedQuery, caller string) (string, error) {
 
 // hideQueries removes the queries that the caller may not list. For a caller with acl:write, it adds the token secrets instead.
 // A caller who may read no query at all is not told that some were hidden.
-func hideQueries(a *call.Asker, r *wire.IndexedPreparedQueries) (hid bool) {
+func hideQueries(a *call.Asker, r *wire.IndexedPreparedQueries) (hidSome bool) {
 	showQueryTokens(a, r)
-	if a.Rules().Allow(acl.ACL, "", acl.Write) {
-		return false // this caller could give itself any right, so it sees all queries, also unnamed ones
+	if hasACLWrite(a) {
+		return false // this caller sees all queries, also unnamed ones
 	}
-	r.Queries, hid = call.Keep(a, r.Queries, func(a *call.Asker, q *wire.PreparedQuery) bool {
+	r.Queries, hidSome = call.Keep(a, r.Queries, func(a *call.Asker, q *wire.PreparedQuery) bool {
 		// The caller lacks acl:write, so this hides every unnamed query. May is called so that report mode records the
 		// decision.
 		if !isNamedQuery(q) {
@@ -250,13 +255,13 @@ func hideQueries(a *call.Asker, r *wire.IndexedPreparedQueries) (hid bool) {
 		}
 		return a.May(acl.Query, q.Name, acl.Read)
 	})
-	return hid && a.SeesSome(acl.Query)
+	return hidSome && a.SeesSome(acl.Query)
 }
 
-func hideQueryNodes(a *call.Asker, r *wire.PreparedQueryExecuteResponse) (hid bool) {
+func hideQueryNodes(a *call.Asker, r *wire.PreparedQueryExecuteResponse) (hidSome bool) {
 	if a.SeesAll(acl.Node, acl.Service) {
 		return false
 	}
-	r.Nodes, hid = call.Keep(a, r.Nodes, seesInstance)
-	return hid
+	r.Nodes, hidSome = call.Keep(a, r.Nodes, seesInstance)
+	return hidSome
 }

@@ -25,8 +25,8 @@ func (t *txnOps) add(op *wire.TxnOp, position int, errorText string) {
 	t.errorTexts = append(t.errorTexts, errorText)
 }
 
-// inRequest rewrites errors so that they refer to the operations of the original request, and returns them.
-func (t *txnOps) inRequest(errs []*wire.TxnError) []*wire.TxnError {
+// mapErrorsToRequest rewrites errors so that they refer to the operations of the original request, and returns them.
+func (t *txnOps) mapErrorsToRequest(errs []*wire.TxnError) []*wire.TxnError {
 	for _, e := range errs {
 		if text := t.errorTexts[e.OpIndex]; text != "" {
 			e.What = text
@@ -44,15 +44,15 @@ func (t *txnOps) inRequest(errs []*wire.TxnError) []*wire.TxnError {
 //
 // permittedOps also normalizes two kinds of operations: a node that is given by both ID and name, and the letter case of a
 // session ID.
-func permittedOps(a *call.Asker, all []*wire.TxnOp) (run txnOps, refused []*wire.TxnError) {
-	for i, op := range all {
+func permittedOps(a *call.Asker, requested []*wire.TxnOp) (toRun txnOps, refused []*wire.TxnError) {
+	for i, op := range requested {
 		switch err := mayRunOp(a, op); {
 		case err != nil:
 			refused = append(refused, &wire.TxnError{OpIndex: i, What: err.Error()})
 		case seesNothing(a, op):
-			run.dropped = true
+			toRun.dropped = true
 		case readsHidden(a, op):
-			run.add(readOfMissingObject(op), i, state.NotThere(op).Error())
+			toRun.add(readOfMissingObject(op), i, state.NotThere(op).Error())
 		case findsNodeByIDAndName(op):
 			// The ID and the name may identify different nodes, so only one is kept. Consul servers read by the ID and
 			// delete by the name.
@@ -62,16 +62,16 @@ func permittedOps(a *call.Asker, all []*wire.TxnOp) (run txnOps, refused []*wire
 			} else {
 				node.Node.ID = ""
 			}
-			run.add(&wire.TxnOp{Node: &node}, i, notThere)
+			toRun.add(&wire.TxnOp{Node: &node}, i, notThere)
 		case op != nil && op.KV != nil && op.KV.DirEnt.Session != "":
 			kv := *op.KV
 			kv.DirEnt.Session = canonicalSessionID(a.State, kv.DirEnt.Session)
-			run.add(&wire.TxnOp{KV: &kv}, i, "")
+			toRun.add(&wire.TxnOp{KV: &kv}, i, "")
 		default:
-			run.add(op, i, "")
+			toRun.add(op, i, "")
 		}
 	}
-	return run, refused
+	return toRun, refused
 }
 
 // findsNodeByIDAndName reports whether op reads or deletes a node, and has both an ID and a name for it.
@@ -101,13 +101,16 @@ func mayRunOp(a *call.Asker, op *wire.TxnOp) error {
 		return mayWriteNode(a, &op.Node.Node)
 	case op.Service != nil && op.Service.Verb != wire.VerbGet:
 		s := &op.Service.Service
-		if err := mayChangeService(a, op.Service.Node, s.IDOrName()); err != nil || s.Service == "" {
+		if err := mayChangeService(a, op.Service.Node, s.IDOrName()); err != nil {
 			return err
+		}
+		if s.Service == "" {
+			return nil
 		}
 		return a.Require(acl.Service, s.Service, acl.Write)
 	case op.Check != nil && op.Check.Verb != wire.VerbGet:
 		c := &op.Check.Check
-		if !isSetVerb(op.Check.Verb) { // only the ID of the check counts
+		if !isSetVerb(op.Check.Verb) { // a deletion ignores the ServiceID in the request
 			return mayChangeCheck(a, c.Node, c.IDOrName())
 		}
 		return maySetCheck(a, c.Node, c)
@@ -158,8 +161,11 @@ func readOfMissingObject(op *wire.TxnOp) *wire.TxnOp {
 // mayWriteNode requires node:write for the name in n, and for the current name of the node with the ID in n. n may lack the
 // name or the ID. If no node has the ID, the caller must be able to write some node.
 func mayWriteNode(a *call.Asker, n *wire.Node) error {
-	if n.Node != "" || n.ID == "" {
-		if err := a.Require(acl.Node, n.Node, acl.Write); err != nil || n.ID == "" {
+	if n.ID == "" {
+		return a.Require(acl.Node, n.Node, acl.Write)
+	}
+	if n.Node != "" {
+		if err := a.Require(acl.Node, n.Node, acl.Write); err != nil {
 			return err
 		}
 	}
@@ -174,8 +180,8 @@ func mayWriteNode(a *call.Asker, n *wire.Node) error {
 }
 
 // hideResults leaves out results that the caller may not see.
-func hideResults(a *call.Asker, r *wire.TxnResponse) (hid bool) {
-	r.Results, hid = call.Keep(a, r.Results, func(a *call.Asker, r *wire.TxnResult) bool {
+func hideResults(a *call.Asker, r *wire.TxnResponse) (hidSome bool) {
+	r.Results, hidSome = call.Keep(a, r.Results, func(a *call.Asker, r *wire.TxnResult) bool {
 		switch {
 		case r == nil:
 			return true
@@ -190,5 +196,5 @@ func hideResults(a *call.Asker, r *wire.TxnResponse) (hid bool) {
 		}
 		return true
 	})
-	return hid
+	return hidSome
 }

@@ -17,13 +17,13 @@ import (
 func (e *API) sessionMethods() []call.Method {
 	return []call.Method{
 		call.Routed(e.calls, wire.MethodSessionApply, call.Needs(mayChangeSession), e.checkSession, e.sessionApply),
-		call.Routed(e.calls, wire.MethodSessionRenew, call.Needs(mayRenewSession), sessionNamed, e.sessionRenew),
+		call.Routed(e.calls, wire.MethodSessionRenew, call.Needs(mayRenewSession), requireSessionID, e.sessionRenew),
 		// The handler checks the right, because it depends on the node of the session.
-		call.ReadAs(e.calls, wire.MethodSessionGet, call.InHandler, sessionNamed, e.sessionGet),
+		call.ReadAs(e.calls, wire.MethodSessionGet, call.InHandler, requireSessionID, e.sessionGet),
 		call.Read(e.calls, wire.MethodSessionList,
 			call.OnlyIf(seesSome[wire.SessionSpecificRequest](acl.Session), call.Shows(hideSessions)), nil, e.sessionList),
 		call.Read(e.calls, wire.MethodSessionNodeSessions,
-			call.OnlyIf(seesSessionsOf, call.Shows(hideSessions)), nodeNamed, e.nodeSessions),
+			call.OnlyIf(seesSessionsOf, call.Shows(hideSessions)), requireNodeName, e.nodeSessions),
 	}
 }
 
@@ -42,7 +42,7 @@ var (
 // sessionID returns the id of the requested session. Older agents send it in another field.
 func sessionID(req *wire.SessionSpecificRequest) string { return cmp.Or(req.SessionID, req.Session) }
 
-func sessionNamed(req *wire.SessionSpecificRequest) error {
+func requireSessionID(req *wire.SessionSpecificRequest) error {
 	return required(sessionID(req), errNoSession)
 }
 
@@ -86,8 +86,8 @@ func (e *API) sessionTTL(s *wire.Session) (time.Duration, error) {
 	return ttl, nil
 }
 
-func (e *API) sessionApply(ctx context.Context, in *wire.SessionRequest, id *string) error {
-	req := *in
+func (e *API) sessionApply(ctx context.Context, original *wire.SessionRequest, id *string) error {
+	req := *original
 	s := &req.Session
 	if req.Op == wire.SessionDestroy {
 		if _, err := e.write(ctx, fsm.Session, &req, "apply failed"); err != nil {
@@ -135,7 +135,7 @@ func (e *API) sessionRenew(_ context.Context, req *wire.SessionSpecificRequest, 
 	return nil
 }
 
-// sessionGet finds nothing if the caller may not see the session.
+// sessionGet replies with a session. It finds nothing if the caller may not see the session.
 func (e *API) sessionGet(
 	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.SessionSpecificRequest, reply *wire.IndexedSessions,
 ) (uint64, error) {

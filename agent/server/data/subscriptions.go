@@ -60,11 +60,11 @@ type Subscriptions struct {
 	serving  sync.WaitGroup
 	conns    atomic.Int64 // open connections
 
-	mu     sync.Mutex // guards the fields below
-	ending bool       // Close was called
-	open   int
-	openOf map[string]int // number of open streams, by the client's address
-	topics map[string]*topic
+	mu         sync.Mutex // guards the fields below
+	closing    bool       // Close was called
+	open       int
+	openByHost map[string]int // number of open streams, by the client's address
+	topics     map[string]*topic
 }
 
 // NewSubscriptions returns a server for streams that follow the state of e. The caller
@@ -72,7 +72,7 @@ type Subscriptions struct {
 func NewSubscriptions(e *API) *Subscriptions {
 	s := &Subscriptions{
 		e: e, log: e.log.Named("subscribe"), accepted: make(chan net.Conn), closed: make(chan struct{}),
-		openOf: map[string]int{}, topics: map[string]*topic{}, maxOpen: memory.Streams(),
+		openByHost: map[string]int{}, topics: map[string]*topic{}, maxOpen: memory.Streams(),
 	}
 	protocols := new(http.Protocols)
 	protocols.SetUnencryptedHTTP2(true) // the RPC server has done the TLS handshake
@@ -107,7 +107,7 @@ func (s *Subscriptions) Accept(c net.Conn, allow rpc.Allow) {
 // Close ends all streams, and returns when they have ended.
 func (s *Subscriptions) Close() {
 	s.mu.Lock()
-	s.ending = true
+	s.closing = true
 	s.mu.Unlock()
 	close(s.closed)
 	s.http.Close()
@@ -189,15 +189,15 @@ func (s *Subscriptions) serve(r *http.Request, out *eventWriter) error {
 	if err := allow(); err != nil {
 		return err
 	}
-	from, _ := netip.ParseAddrPort(r.RemoteAddr)
-	if err := s.e.calls.Admit(wire.MethodHealthServiceNodes, from.Addr()); err != nil {
+	peerAddr, _ := netip.ParseAddrPort(r.RemoteAddr)
+	if err := s.e.calls.Admit(wire.MethodHealthServiceNodes, peerAddr.Addr()); err != nil {
 		return subscribe.Status(subscribe.ResourceExhausted, "%s", err)
 	}
-	leave, ok := s.enter(r.RemoteAddr, rpc.IsFromServer(conn.Conn))
+	release, ok := s.admitStream(r.RemoteAddr, rpc.IsFromServer(conn.Conn))
 	if !ok {
 		return subscribe.Status(subscribe.ResourceExhausted, "too many open streams")
 	}
-	defer leave()
+	defer release()
 	out.control.SetReadDeadline(time.Now().Add(requestTimeout))
 	b, err := subscribe.ReadMessage(r.Body, subscribe.MaxRequest)
 	if err != nil {
@@ -210,7 +210,7 @@ func (s *Subscriptions) serve(r *http.Request, out *eventWriter) error {
 	}
 	metrics.IncrCounter([]string{"rpc", "subscribe"}, 1)
 	metrics.IncrCounterWithLabels([]string{"grpc", "server", "request", "count"}, 1, internalLabel)
-	f := &subscriber{out: out, allow: allow, token: req.Token, canMove: r.Header.Get(subscribe.ContactHeader) != ""}
+	client := &subscriber{out: out, allow: allow, token: req.Token, canMove: r.Header.Get(subscribe.ContactHeader) != ""}
 	switch {
 	case !s.e.calls.Here(req.Datacenter):
 		// A request that a server of another datacenter has forwarded is not forwarded again.
@@ -219,30 +219,30 @@ func (s *Subscriptions) serve(r *http.Request, out *eventWriter) error {
 			return subscribe.Status(subscribe.InvalidArgument, "%s", call.ErrSecondHop)
 		}
 		req.Datacenter = wire.Fold(req.Datacenter)
-		return s.forwardToDatacenter(r.Context(), req, f)
+		return s.forwardToDatacenter(r.Context(), req, client)
 	case req.Topic != subscribe.ServiceHealth && req.Topic != subscribe.ServiceHealthConnect:
 		return subscribe.Status(subscribe.Unimplemented, "topic %d is not served by this agent", req.Topic)
 	case req.Key == "":
 		return subscribe.Status(subscribe.InvalidArgument, "the request names no service")
 	}
-	return s.followHere(r.Context(), req, f)
+	return s.followHere(r.Context(), req, client)
 }
 
-// enter counts a new stream. The caller ends it with leave. ok is false if there are too many streams. Servers are
-// exempt from the limit for one address, because a server forwards the streams of all its agents.
-func (s *Subscriptions) enter(remote string, fromServer bool) (leave func(), ok bool) {
+// admitStream counts a new stream. The caller calls release when the stream has ended. ok is false if there are too many streams.
+// Servers are exempt from the limit for one address, because a server forwards the streams of all its agents.
+func (s *Subscriptions) admitStream(remote string, fromServer bool) (release func(), ok bool) {
 	host, _, err := net.SplitHostPort(remote)
 	if err != nil {
 		host = remote
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	atAddressLimit := !fromServer && s.openOf[host] >= maxSubscriptions
-	if s.ending || s.open >= s.maxOpen || atAddressLimit {
+	atAddressLimit := !fromServer && s.openByHost[host] >= maxSubscriptions
+	if s.closing || s.open >= s.maxOpen || atAddressLimit {
 		return nil, false
 	}
 	s.open++
-	s.openOf[host]++
+	s.openByHost[host]++
 	metrics.IncrCounterWithLabels([]string{"grpc", "server", "stream", "count"}, 1, internalLabel)
 	s.serving.Add(1)
 	return func() {
@@ -250,25 +250,27 @@ func (s *Subscriptions) enter(remote string, fromServer bool) (leave func(), ok 
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.open--
-		s.openOf[host]--
-		if s.openOf[host] == 0 {
-			delete(s.openOf, host)
+		s.openByHost[host]--
+		if s.openByHost[host] == 0 {
+			delete(s.openByHost, host)
 		}
 	}, true
 }
 
 // forwardToDatacenter is like forward, for another datacenter. A token that is local to this datacenter is not forwarded.
-func (s *Subscriptions) forwardToDatacenter(ctx context.Context, req *subscribe.Request, f *subscriber) (err error) {
-	if req.Token, _, err = s.e.cfg.Access.RemoteToken(ctx, req.Token); err != nil {
+func (s *Subscriptions) forwardToDatacenter(ctx context.Context, req *subscribe.Request, client *subscriber) (err error) {
+	req.Token, _, err = s.e.cfg.Access.RemoteToken(ctx, req.Token)
+	if err != nil {
 		return err
 	}
-	return s.forward(ctx, req, f)
+	return s.forward(ctx, req, client)
 }
 
 // forward passes a request to another server, and its events to the client. If that server is behind, the
 // next stream goes to another one.
-func (s *Subscriptions) forward(ctx context.Context, req *subscribe.Request, f *subscriber) error {
-	stream, err := s.e.cfg.Subscribe(ctx, 0, req)
+func (s *Subscriptions) forward(ctx context.Context, req *subscribe.Request, client *subscriber) error {
+	const firstAttempt = 0
+	stream, err := s.e.cfg.Subscribe(ctx, firstAttempt, req)
 	if err != nil {
 		return err
 	}
@@ -284,7 +286,7 @@ func (s *Subscriptions) forward(ctx context.Context, req *subscribe.Request, f *
 		if err != nil {
 			return err
 		}
-		if err := f.send(subscribe.Frame(b)); err != nil {
+		if err := client.send(subscribe.Frame(b)); err != nil {
 			return err
 		}
 	}

@@ -23,7 +23,7 @@ func TestStreamsAreBounded(t *testing.T) {
 	defer s.Close()
 	var leave []func()
 	enter := func(from string) bool {
-		done, ok := s.enter(from, false)
+		done, ok := s.admitStream(from, false)
 		if ok {
 			leave = append(leave, done)
 		}
@@ -37,7 +37,7 @@ func TestStreamsAreBounded(t *testing.T) {
 	if enter("10.0.0.1:4712") {
 		t.Error("there is no bound for one address")
 	}
-	if done, ok := s.enter("10.0.0.1:4712", true); ok {
+	if done, ok := s.admitStream("10.0.0.1:4712", true); ok {
 		done()
 	} else {
 		t.Error("a server, which forwards the streams of many clients, has the bound of one")

@@ -23,13 +23,13 @@ func (e *API) txnMethods() []call.Method {
 		// The handler checks the rights, because the reply must say which operation is refused.
 		call.Routed(e.calls, wire.MethodTxnApply, call.InHandler, checkTxn, e.txnApply).WithBody(rpc.AnyBody),
 		call.Instead(reads, func(
-			ctx context.Context, in *wire.TxnReadRequest, reply *wire.TxnReadResponse,
+			ctx context.Context, original *wire.TxnReadRequest, reply *wire.TxnReadResponse,
 			next call.Func[wire.TxnReadRequest, wire.TxnReadResponse],
 		) error {
-			if err := checkOps(in.Ops); err != nil {
+			if err := checkOps(original.Ops); err != nil {
 				return err
 			}
-			req := *in
+			req := *original
 			req.MinQueryIndex = 0 // the read watches nothing, so it cannot block
 			return next(ctx, &req, reply)
 		}).WithBody(rpc.AnyBody),
@@ -51,50 +51,52 @@ func checkOps(ops []*wire.TxnOp) error {
 
 // txnApply runs a transaction. If the transaction fails, the errors are in the reply.
 // Registrations in a transaction are validated like those of Catalog.Register.
-func (e *API) txnApply(ctx context.Context, in *wire.TxnRequest, reply *wire.TxnResponse) error {
-	a, release, err := e.beginCatalogWrite(ctx, in)
+func (e *API) txnApply(ctx context.Context, original *wire.TxnRequest, reply *wire.TxnResponse) error {
+	a, release, err := e.beginCatalogWrite(ctx, original)
 	if err != nil {
 		return err
 	}
 	defer release()
 	// Before anything is written, the operations are checked for rights, size limits, locks that other sessions hold, valid
-	// fields, and the number of listed keys. failed collects the errors, with the positions that the operations have in the
+	// fields, and the number of listed keys. opErrors collects the errors, with the positions that the operations have in the
 	// request.
-	run, failed := permittedOps(a, in.Ops)
-	if failed == nil {
-		if err := checkTxnLimits(a.State, in.Ops); err != nil {
+	toRun, opErrors := permittedOps(a, original.Ops)
+	if opErrors == nil {
+		if err := checkTxnLimits(a.State, original.Ops); err != nil {
 			return err
 		}
-		taken, err := e.takenLocks(ctx, run.ops)
+		taken, err := e.takenLocks(ctx, toRun.ops)
 		if err != nil {
 			return err
 		}
-		failed = run.inRequest(taken)
+		opErrors = toRun.mapErrorsToRequest(taken)
 	}
-	for i, op := range run.ops {
+	for i, op := range toRun.ops {
 		var err error
-		if run.ops[i], err = e.checkOp(op); err != nil {
-			failed = append(failed, &wire.TxnError{OpIndex: run.positions[i], What: err.Error()})
+		toRun.ops[i], err = e.checkOp(op)
+		if err != nil {
+			opErrors = append(opErrors, &wire.TxnError{OpIndex: toRun.positions[i], What: err.Error()})
 		}
 	}
-	if failed == nil {
-		failed = run.inRequest(tooLong(a.State, run.ops))
+	if opErrors == nil {
+		opErrors = toRun.mapErrorsToRequest(checkListedKeys(a.State, toRun.ops))
 	}
-	if failed != nil || len(run.ops) == 0 {
-		*reply = wire.TxnResponse{Errors: failed}
+	if opErrors != nil || len(toRun.ops) == 0 {
+		*reply = wire.TxnResponse{Errors: opErrors}
 		return nil
 	}
-	if *reply, err = e.runTxn(ctx, in.Datacenter, run.ops); err != nil {
+	*reply, err = e.runTxn(ctx, original.Datacenter, toRun.ops)
+	if err != nil {
 		return err
 	}
-	run.inRequest(reply.Errors)
+	toRun.mapErrorsToRequest(reply.Errors)
 	hideResults(a, reply)
 	return nil
 }
 
 // runTxn runs a transaction as a log entry, unless it changes nothing.
 func (e *API) runTxn(ctx context.Context, dc string, ops []*wire.TxnOp) (reply wire.TxnResponse, err error) {
-	if results, errs, changesNothing, err := e.runIdle(ctx, ops); changesNothing || err != nil {
+	if results, errs, changesNothing, err := e.runIfNoChange(ctx, ops); changesNothing || err != nil {
 		return wire.TxnResponse{Results: results, Errors: errs}, err
 	}
 	result, err := e.calls.WriteAs(ctx, fsm.Txn, &wire.TxnRequest{Datacenter: dc, Ops: ops}, "raft apply failed")
@@ -108,8 +110,8 @@ func (e *API) runTxn(ctx context.Context, dc string, ops []*wire.TxnOp) (reply w
 	return *resp, nil
 }
 
-// tooLong returns an error for the operation with which a transaction lists too many keys. See state.Store.TooLong.
-func tooLong(s *state.Store, ops []*wire.TxnOp) []*wire.TxnError {
+// checkListedKeys returns an error for the operation with which a transaction lists too many keys. See state.Store.TooLong.
+func checkListedKeys(s *state.Store, ops []*wire.TxnOp) []*wire.TxnError {
 	if i := s.TooLong(ops); i >= 0 {
 		return []*wire.TxnError{{
 			OpIndex: i, What: "the transaction lists the same keys too often: list them once, or in several transactions",
@@ -119,9 +121,9 @@ func tooLong(s *state.Store, ops []*wire.TxnOp) []*wire.TxnError {
 }
 
 // takenLocks returns an error for each lock that another session holds. See lockTaken.
-func (e *API) takenLocks(ctx context.Context, ops []*wire.TxnOp) (failed []*wire.TxnError, err error) {
+func (e *API) takenLocks(ctx context.Context, ops []*wire.TxnOp) (opErrors []*wire.TxnError, err error) {
 	for i, op := range ops {
-		if mayRelease(op) {
+		if mayReleaseLock(op) {
 			break // this operation may release the locks that later operations want
 		}
 		if op == nil || op.KV == nil || op.KV.Verb != wire.KVLock {
@@ -132,16 +134,16 @@ func (e *API) takenLocks(ctx context.Context, ops []*wire.TxnOp) (failed []*wire
 			return nil, err
 		}
 		if taken {
-			failed = append(failed, &wire.TxnError{
+			opErrors = append(opErrors, &wire.TxnError{
 				OpIndex: i, What: fmt.Sprintf("failed to lock key %q, lock is already held", op.KV.DirEnt.Key),
 			})
 		}
 	}
-	return failed, nil
+	return opErrors, nil
 }
 
-// mayRelease reports whether an operation may release a lock.
-func mayRelease(op *wire.TxnOp) bool {
+// mayReleaseLock reports whether an operation may release a lock.
+func mayReleaseLock(op *wire.TxnOp) bool {
 	if op != nil && op.KV != nil {
 		switch op.KV.Verb {
 		case wire.KVSet, wire.KVCAS, wire.KVLock:
@@ -164,19 +166,20 @@ func (e *API) checkOp(op *wire.TxnOp) (*wire.TxnOp, error) {
 	case op.KV != nil:
 		return op, e.checkKVOp(op.KV)
 	case op.Node != nil && isSetVerb(op.Node.Verb):
-		set := *op.Node
-		set.Node.Datacenter = e.cfg.Datacenter
-		return &wire.TxnOp{Node: &set}, checkNode(set.Node.ID, set.Node.Node, set.Node.Address, true)
+		completed := *op.Node
+		completed.Node.Datacenter = e.cfg.Datacenter
+		const updatesNode = true
+		return &wire.TxnOp{Node: &completed}, checkNode(completed.Node.ID, completed.Node.Node, completed.Node.Address, updatesNode)
 	case op.Service != nil && isSetVerb(op.Service.Verb):
-		set := *op.Service
-		set.Service = *completedService(&set.Service)
-		err := errors.Join(checkPlainName("Node", set.Node), checkService(&op.Service.Service))
-		return &wire.TxnOp{Service: &set}, cmp.Or(required(set.Node, errNoNode), err)
+		completed := *op.Service
+		completed.Service = *completedService(&completed.Service)
+		err := errors.Join(checkPlainName("Node", completed.Node), checkService(&op.Service.Service))
+		return &wire.TxnOp{Service: &completed}, cmp.Or(required(completed.Node, errNoNode), err)
 	case op.Check != nil && isSetVerb(op.Check.Verb):
 		c := &op.Check.Check
-		set := wire.TxnCheckOp{Verb: op.Check.Verb, Check: *completedCheck(c, c.Node)}
-		err := errors.Join(checkPlainName("Node", c.Node), checkCheck(c, c.Node))
-		return &wire.TxnOp{Check: &set}, cmp.Or(required(c.Node, errNoNode), err)
+		completed := wire.TxnCheckOp{Verb: op.Check.Verb, Check: *completedCheck(c, c.Node)}
+		err := errors.Join(checkPlainName("Node", c.Node), checkHealthCheck(c, c.Node))
+		return &wire.TxnOp{Check: &completed}, cmp.Or(required(c.Node, errNoNode), err)
 	}
 	return op, nil
 }
@@ -199,25 +202,25 @@ func (e *API) txnRead(
 	a *call.Asker, s *state.Store, _ state.WatchSet, req *wire.TxnReadRequest, reply *wire.TxnReadResponse,
 ) (uint64, error) {
 	defer metrics.MeasureSince([]string{"txn", "read"}, time.Now())
-	run, failed := permittedOps(a, req.Ops)
+	toRun, opErrors := permittedOps(a, req.Ops)
 	for i, op := range req.Ops {
-		if what := whyNotARead(op); what != "" {
-			failed = append(failed, &wire.TxnError{OpIndex: i, What: what})
+		if reason := whyNotARead(op); reason != "" {
+			opErrors = append(opErrors, &wire.TxnError{OpIndex: i, What: reason})
 		}
 	}
-	if failed == nil {
-		failed = run.inRequest(tooLong(s, run.ops))
+	if opErrors == nil {
+		opErrors = toRun.mapErrorsToRequest(checkListedKeys(s, toRun.ops))
 	}
-	if failed != nil {
-		reply.Errors = failed
+	if opErrors != nil {
+		reply.Errors = opErrors
 		return 0, nil
 	}
-	idx, results, errs := s.TxnRO(run.ops)
-	reply.Results, reply.Errors = results, run.inRequest(errs)
-	hid := hideResults(a, &reply.TxnResponse)
-	reply.SeesNothing = len(run.ops) == 0 && run.dropped
+	idx, results, errs := s.TxnRO(toRun.ops)
+	reply.Results, reply.Errors = results, toRun.mapErrorsToRequest(errs)
+	hidSome := hideResults(a, &reply.TxnResponse)
+	reply.SeesNothing = len(toRun.ops) == 0 && toRun.dropped
 	if !reply.SeesNothing {
-		reply.ResultsFilteredByACLs = hid || run.dropped
+		reply.ResultsFilteredByACLs = hidSome || toRun.dropped
 	}
 	return idx, nil
 }

@@ -7,28 +7,31 @@ import (
 	"lictor/rpc/wire"
 )
 
-// write commits a log entry, and returns its result. prefix begins the text of an error from the write. A request that only
+// write commits a log entry, and returns its result. errorPrefix begins the text of an error from the write. A request that only
 // deletes a missing object gets no entry, so such requests cannot fill the disk.
-func (e *API) write(ctx context.Context, t fsm.MessageType, msg any, prefix string) (any, error) {
+func (e *API) write(ctx context.Context, t fsm.MessageType, msg any, errorPrefix string) (any, error) {
 	if op := deletion(msg); op != nil {
-		if _, _, idle, err := e.runIdle(ctx, []*wire.TxnOp{op}); idle || err != nil {
+		if _, _, changesNothing, err := e.runIfNoChange(ctx, []*wire.TxnOp{op}); changesNothing || err != nil {
 			return nil, err
 		}
 	}
-	return e.calls.WriteAs(ctx, t, msg, prefix)
+	return e.calls.WriteAs(ctx, t, msg, errorPrefix)
 }
 
-// runIdle runs a transaction that changes nothing, without a log entry. idle is false if the transaction would change
+// runIfNoChange runs a transaction that changes nothing, without a log entry. changesNothing is false if the transaction would change
 // something. A quorum must confirm that this server is still the leader, and therefore has the newest state.
-func (e *API) runIdle(ctx context.Context, ops []*wire.TxnOp) (results []*wire.TxnResult, errs []*wire.TxnError, idle bool, err error) {
-	if _, _, idle = e.cfg.State().TxnIdle(ops); !idle {
+func (e *API) runIfNoChange(
+	ctx context.Context, ops []*wire.TxnOp,
+) (results []*wire.TxnResult, errs []*wire.TxnError, changesNothing bool, err error) {
+	_, _, changesNothing = e.cfg.State().TxnIdle(ops)
+	if !changesNothing {
 		return nil, nil, false, nil
 	}
 	if err := e.cfg.Consensus.VerifyLeader(ctx); err != nil {
 		return nil, nil, false, err
 	}
-	results, errs, idle = e.cfg.State().TxnIdle(ops) // again, because the state may have changed during VerifyLeader
-	return results, errs, idle, nil
+	results, errs, changesNothing = e.cfg.State().TxnIdle(ops) // again, because the state may have changed during VerifyLeader
+	return results, errs, changesNothing, nil
 }
 
 // deletion returns the operation of a transaction that is equivalent to a delete request, or nil for other requests.

@@ -54,8 +54,11 @@ func CheckTexts(q *wire.PreparedQuery) error {
 // Check returns an error if the regular expression or a variable of a template is invalid. It can take a second, so the rights of
 // the caller must be checked first.
 func Check(q *wire.PreparedQuery) error {
-	if err := CheckTexts(q); err != nil || q.Template.Type == "" {
+	if err := CheckTexts(q); err != nil {
 		return err
+	}
+	if q.Template.Type == "" {
+		return nil
 	}
 	if err := parselimit.Regexps(q.Template.Regexp); err != nil {
 		return fmt.Errorf("Template.Regexp is too complex: %w", err)
@@ -93,7 +96,7 @@ func steps(re *syntax.Regexp) int {
 // Generate returns the query that the template q makes for a requested name. It does not
 // change q. The result may share data with q.
 func Generate(q *wire.PreparedQuery, name, segment string) (*wire.PreparedQuery, error) {
-	v := variables{name: name, prefix: q.Name, segment: segment, room: maxGenerated}
+	v := variables{name: name, prefix: q.Name, segment: segment, bytesLeft: maxGenerated}
 	if q.Template.Regexp != "" {
 		re, err := regexp.Compile(q.Template.Regexp)
 		if err != nil {
@@ -102,11 +105,11 @@ func Generate(q *wire.PreparedQuery, name, segment string) (*wire.PreparedQuery,
 		v.match = re.FindStringSubmatch(name)
 	}
 	out := *q
-	if err := v.service(&out.Service); err != nil {
+	if err := v.expandService(&out.Service); err != nil {
 		return nil, err
 	}
 	if q.Template.RemoveEmptyTags {
-		// Tags is a copy, so q is not changed: see variables.list.
+		// Tags is a copy, so q is not changed: see variables.expandList.
 		out.Service.Tags = slices.DeleteFunc(out.Service.Tags, func(tag string) bool { return tag == "" })
 	}
 	return &out, nil
@@ -116,21 +119,21 @@ func Generate(q *wire.PreparedQuery, name, segment string) (*wire.PreparedQuery,
 type variables struct {
 	name, prefix, segment string
 	match                 []string
-	room                  int // how many more bytes may be written
+	bytesLeft             int // how many more bytes may be written
 	err                   error
 }
 
-// service expands the variables in all texts of s. It replaces the lists and maps of s by copies, because s shares them with
+// expandService expands the variables in all texts of s. It replaces the lists and maps of s by copies, because s shares them with
 // the template.
-func (v *variables) service(s *wire.ServiceQuery) error {
+func (v *variables) expandService(s *wire.ServiceQuery) error {
 	for _, text := range []*string{&s.Service, &s.SamenessGroup, &s.Near, &s.Peer} {
 		*text = v.expand("Service", *text)
 	}
-	s.Tags = v.list("Tags", s.Tags)
-	s.IgnoreCheckIDs = v.list("IgnoreCheckIDs", s.IgnoreCheckIDs)
-	s.NodeMeta = v.values("NodeMeta", s.NodeMeta)
-	s.ServiceMeta = v.values("ServiceMeta", s.ServiceMeta)
-	s.Failover.Datacenters = v.list("Failover.Datacenters", s.Failover.Datacenters)
+	s.Tags = v.expandList("Tags", s.Tags)
+	s.IgnoreCheckIDs = v.expandList("IgnoreCheckIDs", s.IgnoreCheckIDs)
+	s.NodeMeta = v.expandValues("NodeMeta", s.NodeMeta)
+	s.ServiceMeta = v.expandValues("ServiceMeta", s.ServiceMeta)
+	s.Failover.Datacenters = v.expandList("Failover.Datacenters", s.Failover.Datacenters)
 	if len(s.Failover.Targets) > 0 {
 		targets := make([]wire.QueryFailoverTarget, len(s.Failover.Targets))
 		for i, t := range s.Failover.Targets {
@@ -141,7 +144,7 @@ func (v *variables) service(s *wire.ServiceQuery) error {
 	return v.err
 }
 
-func (v *variables) list(field string, texts []string) []string {
+func (v *variables) expandList(field string, texts []string) []string {
 	if len(texts) == 0 {
 		return texts
 	}
@@ -152,7 +155,7 @@ func (v *variables) list(field string, texts []string) []string {
 	return out
 }
 
-func (v *variables) values(field string, texts map[string]string) map[string]string {
+func (v *variables) expandValues(field string, texts map[string]string) map[string]string {
 	if len(texts) == 0 {
 		return texts
 	}
@@ -193,7 +196,8 @@ func (v *variables) expand(field, text string) string {
 }
 
 func (v *variables) write(out *strings.Builder, text string) {
-	if v.room -= len(text); v.room < 0 {
+	v.bytesLeft -= len(text)
+	if v.bytesLeft < 0 {
 		if v.err == nil {
 			v.err = fmt.Errorf("the template makes a query of more than %d bytes", maxGenerated)
 		}
