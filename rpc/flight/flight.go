@@ -1,7 +1,7 @@
 // Package flight lets callers that want the same result at the same time share one call.
 //
 // It differs from golang.org/x/sync/singleflight in two ways. A caller stops waiting when
-// its context ends. And a caller can ask for a result that is not older than its question,
+// its context ends. And a caller can ask for a result from a call that begins after it has asked,
 // as a consistent read needs.
 package flight
 
@@ -56,8 +56,8 @@ func (g *Group[K, V]) Do(ctx context.Context, key K, fresh bool, fn func() (V, e
 				return previous.value, previous.err
 			}
 		case <-ctx.Done():
-			var none V
-			return none, ctx.Err()
+			var zero V
+			return zero, ctx.Err()
 		}
 	}
 }
@@ -82,7 +82,8 @@ func (g *Group[K, V]) run(ctx context.Context, key K, c, previous *call[V], fn f
 		c.begun = true
 		g.mu.Unlock()
 	}
-	if c.err = ctx.Err(); c.err == nil {
+	c.err = ctx.Err()
+	if c.err == nil {
 		c.value, c.err = fn()
 	}
 	c.abandoned = c.err != nil && ctx.Err() != nil

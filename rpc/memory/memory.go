@@ -15,11 +15,11 @@ import (
 // Size is the memory of this process, in bytes.
 type Size struct {
 	Total uint64
-	Free  uint64 // what is left of it
+	Free  uint64 // the part of Total that is still available
 }
 
 // Read returns the memory of this machine or, if that is less, what the control groups of this process permit it: those of
-// a container or of a service. It returns an error if the operating system does not tell.
+// a container or of a service. It returns an error if the operating system does not report the size.
 func Read() (Size, error) {
 	machine, err := mem.VirtualMemory()
 	if err != nil {
@@ -48,7 +48,7 @@ const (
 	streamBytes = 32 << 10
 	minConns    = 4096
 	minStreams  = 65536
-	// assumedTotal is the memory of a machine whose operating system does not tell.
+	// assumedTotal is the memory of a machine whose operating system does not report the size.
 	assumedTotal = 8 << 30
 )
 
@@ -58,8 +58,10 @@ func Conns() int { return fitting(total(), connBytes, minConns) }
 // Streams returns how many streams of one protocol a server has memory for.
 func Streams() int { return fitting(total(), streamBytes, minStreams) }
 
-// fitting returns how many objects of the size each fit into half of total, but no fewer than least.
-func fitting(total, each uint64, least int) int { return max(int(total/2/each), least) }
+// fitting returns how many objects fit into half of totalBytes, but at least minCount.
+func fitting(totalBytes, objectBytes uint64, minCount int) int {
+	return max(int(totalBytes/2/objectBytes), minCount)
+}
 
 func total() uint64 {
 	size, err := Read()
@@ -79,9 +81,9 @@ func limit(root fs.FS, machine Size) Size {
 		if len(fields) != 3 {
 			continue
 		}
-		top, limitFile, usedLine := "sys/fs/cgroup", "memory.max", "anon" // the names in cgroup v2
+		mountPoint, limitFile, usedLine := "sys/fs/cgroup", "memory.max", "anon" // the names in cgroup v2
 		if isCgroupV1 := fields[1] != ""; isCgroupV1 {
-			top, limitFile, usedLine = "sys/fs/cgroup/memory", "memory.limit_in_bytes", "total_rss"
+			mountPoint, limitFile, usedLine = "sys/fs/cgroup/memory", "memory.limit_in_bytes", "total_rss"
 			if !slices.Contains(strings.Split(fields[1], ","), "memory") {
 				continue
 			}
@@ -89,11 +91,11 @@ func limit(root fs.FS, machine Size) Size {
 		// Walk up to the root, because the limits of the parent groups apply too. Some folders may be missing: a container may get
 		// the path that its group has on the host, but see that group as the root.
 		for group := path.Join("/", fields[2]); ; group = path.Dir(group) {
-			folder := path.Join(top, group)
-			if most, ok := number(root, path.Join(folder, limitFile), ""); ok {
-				used, _ := number(root, path.Join(folder, "memory.stat"), usedLine)
-				size.Total = min(size.Total, most)
-				size.Free = min(size.Free, most-min(most, used))
+			folder := path.Join(mountPoint, group)
+			if groupLimit, ok := readNumber(root, path.Join(folder, limitFile), ""); ok {
+				used, _ := readNumber(root, path.Join(folder, "memory.stat"), usedLine)
+				size.Total = min(size.Total, groupLimit)
+				size.Free = min(size.Free, groupLimit-min(groupLimit, used))
 			}
 			if group == "/" {
 				break
@@ -103,8 +105,8 @@ func limit(root fs.FS, machine Size) Size {
 	return size
 }
 
-// number reads a number from the line of a file that begins with name.
-func number(root fs.FS, file, name string) (n uint64, ok bool) {
+// readNumber reads a number from the line of a file that begins with name.
+func readNumber(root fs.FS, file, name string) (n uint64, ok bool) {
 	b, _ := fs.ReadFile(root, file)
 	for line := range strings.Lines(string(b)) {
 		if value, found := strings.CutPrefix(line, name); found {

@@ -34,16 +34,16 @@ var (
 	errOverBudget = errors.New("message with too many empty elements")
 )
 
-// A decoded message may take memoryAtLeast bytes, and memoryPerByte for each byte of its
+// A decoded message may take baseMemory bytes, and memoryPerByte for each byte of its
 // length. Without this limit, a short message of empty elements could fill the memory.
 const (
 	memoryPerByte = 32
-	memoryAtLeast = 4 << 10
+	baseMemory    = 4 << 10
 )
 
 // decode decodes b into v. visit is the function for v's type in messages.go.
 func decode[T any](b []byte, v *T, visit func(*fields, *T)) error {
-	budget := memoryPerByte*len(b) + memoryAtLeast
+	budget := memoryPerByte*len(b) + baseMemory
 	return decodeInto(b, v, visit, &budget)
 }
 
@@ -76,8 +76,8 @@ func decodeInto[T any](b []byte, v *T, visit func(*fields, *T), budget *int) err
 	return nil
 }
 
-// read reports whether field n has arrived. It sets f.err if the field has the wrong type.
-func (f *fields) read(n protowire.Number, kind protowire.Type) bool {
+// arrived reports whether field n has arrived. It sets f.err if the field has the wrong type.
+func (f *fields) arrived(n protowire.Number, kind protowire.Type) bool {
 	if f.number != n {
 		return false
 	}
@@ -87,9 +87,9 @@ func (f *fields) read(n protowire.Number, kind protowire.Type) bool {
 	return f.err == nil
 }
 
-// element is like fields.read, for a field that may be repeated. It also charges the memory for another T.
-func element[T any](f *fields, n protowire.Number) bool {
-	return f.read(n, protowire.BytesType) && f.charge(int(reflect.TypeFor[T]().Size()))
+// elementArrived is like fields.arrived, for a field that may be repeated. It also charges the memory for another T.
+func elementArrived[T any](f *fields, n protowire.Number) bool {
+	return f.arrived(n, protowire.BytesType) && f.charge(int(reflect.TypeFor[T]().Size()))
 }
 
 // charge subtracts n bytes from the memory budget. It sets f.err and returns false if the budget is exceeded.
@@ -110,7 +110,7 @@ func (f *fields) text(n protowire.Number, v *string) {
 		if *v != "" {
 			f.appendText(n, *v)
 		}
-	case f.read(n, protowire.BytesType):
+	case f.arrived(n, protowire.BytesType):
 		*v = string(f.bytes)
 	}
 }
@@ -131,7 +131,7 @@ func (f *fields) texts(n protowire.Number, v *[]string) {
 		for _, s := range *v {
 			f.appendText(n, s)
 		}
-	case element[string](f, n):
+	case elementArrived[string](f, n):
 		*v = append(*v, string(f.bytes))
 	}
 }
@@ -143,7 +143,7 @@ func (f *fields) flag(n protowire.Number, v *bool) {
 		if *v {
 			f.out = protowire.AppendVarint(protowire.AppendTag(f.out, n, protowire.VarintType), 1)
 		}
-	case f.read(n, protowire.VarintType):
+	case f.arrived(n, protowire.VarintType):
 		*v = f.varint != 0
 	}
 }
@@ -155,7 +155,7 @@ func integer[T int | int64 | uint64](f *fields, n protowire.Number, v *T) {
 		if *v != 0 {
 			f.out = protowire.AppendVarint(protowire.AppendTag(f.out, n, protowire.VarintType), uint64(*v))
 		}
-	case f.read(n, protowire.VarintType):
+	case f.arrived(n, protowire.VarintType):
 		*v = T(f.varint)
 	}
 }
@@ -185,7 +185,7 @@ func message[T any](f *fields, n protowire.Number, v *T, visit func(*fields, *T)
 		visit(f, v)
 		var length [10]byte
 		f.out = slices.Insert(f.out, start, protowire.AppendVarint(length[:0], uint64(len(f.out)-start))...)
-	case f.read(n, protowire.BytesType):
+	case f.arrived(n, protowire.BytesType):
 		f.err = decodeInto(f.bytes, v, visit, f.budget)
 	}
 }
@@ -197,7 +197,7 @@ func optional[T any](f *fields, n protowire.Number, v **T, visit func(*fields, *
 		if *v != nil {
 			message(f, n, *v, visit)
 		}
-	case element[T](f, n):
+	case elementArrived[T](f, n):
 		if *v == nil {
 			*v = new(T)
 		}
@@ -212,7 +212,7 @@ func messages[T any](f *fields, n protowire.Number, v *[]T, visit func(*fields, 
 		for i := range *v {
 			message(f, n, &(*v)[i], visit)
 		}
-	case element[T](f, n):
+	case elementArrived[T](f, n):
 		var next T
 		f.err = decodeInto(f.bytes, &next, visit, f.budget)
 		*v = append(*v, next)
@@ -226,7 +226,7 @@ func pointers[T any](f *fields, n protowire.Number, v *[]*T, visit func(*fields,
 		for _, next := range *v {
 			message(f, n, next, visit)
 		}
-	case element[T](f, n):
+	case elementArrived[T](f, n):
 		next := new(T)
 		f.err = decodeInto(f.bytes, next, visit, f.budget)
 		*v = append(*v, next)
@@ -251,7 +251,7 @@ func dictionary[T any](f *fields, n protowire.Number, v *map[string]T, value fun
 		for _, key := range slices.Sorted(maps.Keys(*v)) {
 			message(f, n, &entry{key, (*v)[key]}, visit)
 		}
-	case element[[2]entry](f, n): // a map takes about twice the size of its entries
+	case elementArrived[[2]entry](f, n): // a map takes about twice the size of its entries
 		var e entry
 		f.err = decodeInto(f.bytes, &e, visit, f.budget)
 		if *v == nil {

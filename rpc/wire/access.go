@@ -3,7 +3,7 @@ package wire
 import "strings"
 
 // Access is a set of classes of callers. If verify_incoming is off, callers have no
-// certificate. A caller then counts as an agent if its address is that of an agent in
+// certificate. A caller is then treated as an agent if its address is that of an agent in
 // gossip.
 type Access uint8
 

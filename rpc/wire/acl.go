@@ -36,11 +36,11 @@ type ACLTemplatedPolicy struct {
 // have sent.
 func (p *ACLTemplatedPolicy) MarshalJSON() ([]byte, error) {
 	type fields ACLTemplatedPolicy
-	shown := fields(*p)
-	if v := shown.TemplateVariables; v != nil && *v == (ACLTemplateVariables{}) {
-		shown.TemplateVariables = nil
+	copied := fields(*p)
+	if v := copied.TemplateVariables; v != nil && *v == (ACLTemplateVariables{}) {
+		copied.TemplateVariables = nil
 	}
-	return json.Marshal(shown)
+	return json.Marshal(copied)
 }
 
 // ACLTemplateVariables are the variables of a template. The key is in lower case in JSON only.
@@ -87,7 +87,7 @@ func (t *ACLToken) Legacy() bool {
 	return t.Rules != "" || isManagementByType
 }
 
-// Expired reports whether the token's time is over.
+// Expired reports whether the token has expired.
 func (t *ACLToken) Expired(now time.Time) bool {
 	return t.ExpirationTime != nil && !t.ExpirationTime.IsZero() && !now.Before(*t.ExpirationTime)
 }
@@ -358,7 +358,7 @@ type ACLAuthorizeRequest struct {
 type ACLPermittedRequest struct {
 	Resource string // "" asks only for the settings in the reply
 	Segment  string // name of the object
-	Without  string // ID of a policy or a role, which counts as deleted
+	Without  string // ID of a policy or a role; the answer is computed as if it were deleted
 	// For names a datacenter that has no copies of the tokens, so that the primary datacenter answers in its place.
 	// DefaultPolicy is the default policy of that datacenter.
 	For, DefaultPolicy string

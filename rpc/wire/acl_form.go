@@ -161,21 +161,21 @@ func (f *idForm[T]) fields() (id, name *string) {
 // set stores an ID and a name in the fields of both forms. An empty name is skipped, because for some kinds it would overwrite the
 // ID.
 func (f *idForm[T]) set(id, name string) {
-	toID, toName := f.fields()
-	*toID = id
+	idField, nameField := f.fields()
+	*idField = id
 	if name != "" {
-		*toName = name
+		*nameField = name
 	}
 	f.ID, f.Name = &id, &name
 }
 
 // get returns the ID and the name from the fields of Consul's form. If these are empty and the old form is present, it returns the
-// fields of the old form, and old is true.
-func (f *idForm[T]) get() (id, name string, old older) {
-	fromID, fromName := f.fields()
-	id = *fromID
-	if hasNameField := fromName != fromID; hasNameField {
-		name = *fromName
+// fields of the old form, and isOldForm is true.
+func (f *idForm[T]) get() (id, name string, isOldForm older) {
+	idField, nameField := f.fields()
+	id = *idField
+	if hasNameField := nameField != idField; hasNameField {
+		name = *nameField
 	}
 	hasConsulForm, hasOldForm := id != "" || name != "", f.ID != nil
 	if hasConsulForm || !hasOldForm {

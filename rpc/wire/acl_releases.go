@@ -3,7 +3,7 @@ package wire
 import "slices"
 
 // Old releases of Consul silently drop the fields of access control that they do not know. That matters while such a server runs, or
-// while the cluster may go back to one. This file says which release each of the newer fields needs.
+// while the cluster may roll back to such a release. This file says which release each of the newer fields needs.
 
 // NewerFeature is something in a request that Consul 1.7 does not have.
 type NewerFeature struct {
@@ -20,16 +20,16 @@ func NewerFeatures(object any) (list []NewerFeature) {
 			list = append(list, NewerFeature{name, since})
 		}
 	}
-	identities := func(i *ACLIdentities) {
+	addIdentities := func(i *ACLIdentities) {
 		add(hasSome(i.NodeIdentities), "NodeIdentities", "1.8.1")
 		add(hasSome(i.TemplatedPolicies), "TemplatedPolicies", "1.17")
 	}
 	switch o := object.(type) {
 	case *ACLToken:
 		add(o.Name != "", "Name", "")
-		identities(&o.ACLIdentities)
+		addIdentities(&o.ACLIdentities)
 	case *ACLRole:
-		identities(&o.ACLIdentities)
+		addIdentities(&o.ACLIdentities)
 	case *ACLAuthMethod:
 		add(o.Type == "jwt" || o.Type == "oidc", "Type "+o.Type, "1.8")
 		add(o.DisplayName != "", "DisplayName", "")

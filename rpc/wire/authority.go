@@ -89,7 +89,7 @@ type CreateJoinTokenReply struct {
 	Expires time.Time
 }
 
-// RevokeJoinTokenRequest makes a join token useless.
+// RevokeJoinTokenRequest revokes a join token.
 type RevokeJoinTokenRequest struct {
 	Datacenter string
 	ID         string
@@ -133,7 +133,7 @@ type JoinRequest struct {
 	Secret  []byte
 	Node    string // the agent's name
 	Server  bool   // the agent will be a server
-	Request []byte // certificate request in DER; only its public key counts
+	Request []byte // certificate request in DER; only its public key is used
 	// From is the address that the agent called from. A server sets it when it forwards the request. A value from the agent is
 	// ignored.
 	From string
@@ -142,7 +142,7 @@ type JoinRequest struct {
 // RenewRequest asks for a new certificate in place of the one that the caller presents in
 // the TLS handshake. That certificate may have expired.
 type RenewRequest struct {
-	Request []byte // certificate request in DER; only its public key counts
+	Request []byte // certificate request in DER; only its public key is used
 	// WantsToken asks for Membership.AgentToken. Only an agent that has joined with auto_config gets one.
 	WantsToken bool `codec:",omitempty"`
 }
@@ -204,7 +204,7 @@ type RotateCARequest struct {
 
 // CAChangeReply is the reply of Authority.RotateCA and Authority.DropOldCAs.
 type CAChangeReply struct {
-	Away []AwayAgent `codec:",omitempty"`
+	Away []AwayAgent `codec:",omitempty"` // the agents that are down, and have missed the change
 }
 
 // DropOldCAsRequest ends a change of the CA: the agents no longer trust any CA but the active

@@ -29,21 +29,21 @@ const statusFailed = "failed"
 // IsAway reports whether the row is that of an agent that is away.
 func (r *EncryptionRow) IsAway() bool { return r.Status == statusFailed }
 
-// WithAway returns a copy of rows, sorted by name, with an added row for each agent in away that has none. Such a row is missing for
-// a lost server, because gossip no longer lists that server.
-func WithAway(rows []EncryptionRow, away []AwayAgent) []EncryptionRow {
+// WithAway returns a copy of rows, sorted by name, with an added row for each of awayAgents that has no row. Such a row is
+// missing for a lost server, because gossip no longer lists that server.
+func WithAway(rows []EncryptionRow, awayAgents []AwayAgent) []EncryptionRow {
 	listed := map[string]bool{}
 	for i := range rows {
 		listed[Fold(rows[i].Node)] = true
 	}
-	all := slices.Clone(rows)
-	for _, a := range away {
+	result := slices.Clone(rows)
+	for _, a := range awayAgents {
 		if !listed[Fold(a.Node)] {
-			all = append(all, EncryptionRow{
+			result = append(result, EncryptionRow{
 				Node: a.Node, Datacenter: a.Datacenter, Server: a.Server, Status: statusFailed, CertIssued: a.CatchesUp,
 			})
 		}
 	}
-	slices.SortStableFunc(all, func(a, b EncryptionRow) int { return strings.Compare(a.Node, b.Node) })
-	return all
+	slices.SortStableFunc(result, func(a, b EncryptionRow) int { return strings.Compare(a.Node, b.Node) })
+	return result
 }

@@ -28,7 +28,8 @@ func CopyRead(req ReadRequest) ReadRequest {
 	return c.Interface().(ReadRequest)
 }
 
-// RolledBack reports whether a restore has undone the change that a caller has seen at the index known. index is the index of
-// the current answer, and restoredAt is QueryMeta.RestoredAt. Such a caller must not wait, because its data is already
-// outdated.
-func RolledBack(known, index, restoredAt uint64) bool { return index < known && known <= restoredAt }
+// RolledBack reports whether a restore has undone the change that a caller has seen at seenIndex. currentIndex is the index of
+// the current answer, and restoredAt is QueryMeta.RestoredAt. Such a caller must not wait, because its data is already outdated.
+func RolledBack(seenIndex, currentIndex, restoredAt uint64) bool {
+	return currentIndex < seenIndex && seenIndex <= restoredAt
+}

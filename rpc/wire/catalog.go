@@ -377,9 +377,9 @@ type CatalogOverview struct {
 	QueryMeta
 }
 
-// HasTags reports whether tags contains all of want. It ignores case.
-func HasTags(tags, want []string) bool {
-	for _, t := range want {
+// HasTags reports whether tags contains all the required tags. It ignores case.
+func HasTags(tags, required []string) bool {
+	for _, t := range required {
 		if !slices.ContainsFunc(tags, func(s string) bool { return strings.EqualFold(s, t) }) {
 			return false
 		}
@@ -387,9 +387,9 @@ func HasTags(tags, want []string) bool {
 	return true
 }
 
-// HasMeta reports whether meta contains all pairs of want.
-func HasMeta(meta, want map[string]string) bool {
-	for k, v := range want {
+// HasMeta reports whether meta contains all the required pairs.
+func HasMeta(meta, required map[string]string) bool {
+	for k, v := range required {
 		if got, ok := meta[k]; !ok || got != v {
 			return false
 		}

@@ -130,8 +130,11 @@ func (r *AllConfigEntries) UnmarshalBinary(b []byte) error {
 // readEntry reads a kind and, unless that is "", an entry.
 func (r *ConfigEntries) readEntry(d *codec.Decoder) error {
 	var kind string
-	if err := d.Decode(&kind); err != nil || kind == "" {
+	if err := d.Decode(&kind); err != nil {
 		return err
+	}
+	if kind == "" {
+		return nil
 	}
 	var v any
 	if err := d.Decode(&v); err != nil {
@@ -207,13 +210,13 @@ func (f Fields) MarshalJSON() ([]byte, error) {
 	return json.Marshal(apiForm(f, timeoutsAsText))
 }
 
-// Into stores the fields in the struct that to points at.
-func (f Fields) Into(to any) error {
+// Into stores the fields in the struct that target points to.
+func (f Fields) Into(target any) error {
 	b, err := pack(f)
 	if err != nil {
 		return err
 	}
-	return codec.NewDecoderBytes(b, innerHandle).Decode(to)
+	return codec.NewDecoderBytes(b, innerHandle).Decode(target)
 }
 
 // freeForm lists the fields whose content users choose freely. Empty values inside these fields are kept.

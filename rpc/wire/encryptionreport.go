@@ -122,16 +122,16 @@ func (r *EncryptionRow) TrustsCA(ca string) *bool {
 	if len(r.Trusts) == 0 && listMayBeMissing {
 		return nil
 	}
-	yes := slices.Contains(r.Trusts, ca)
-	return &yes
+	trusts := slices.Contains(r.Trusts, ca)
+	return &trusts
 }
 
 // signedByOtherCA is one of the reasons that NeedsOtherCA and NeedsOldCA return.
 const signedByOtherCA = "its certificate is from another CA"
 
 // NeedsOtherCA is used before the cluster drops all CAs but the one with the fingerprint ca. It returns the reason why this agent
-// still needs another CA, or "" if it does not. Without that CA, the agent would be shut out. A server also counts if it lacks the
-// private key of ca, because that key could be lost with another server.
+// still needs another CA, or "" if it does not. Without that CA, the agent would be shut out. There is also a reason for a server
+// that lacks the private key of ca, because that key could be lost with another server.
 func (r *EncryptionRow) NeedsOtherCA(ca string) string {
 	trusts := r.TrustsCA(ca)
 	switch {
@@ -147,17 +147,17 @@ func (r *EncryptionRow) NeedsOtherCA(ca string) string {
 	return r.LacksCAKey(ca)
 }
 
-// NeedsOldCA is like NeedsOtherCA, for the case that only the CAs with the fingerprints old are about to go. An agent with a
-// certificate that was made by hand may need none of them.
-func (r *EncryptionRow) NeedsOldCA(ca string, old []string) string {
+// NeedsOldCA is like NeedsOtherCA, for the case that only the CAs with the fingerprints in oldCAs are about to be dropped. An
+// agent with a certificate that was made by hand may need none of them.
+func (r *EncryptionRow) NeedsOldCA(ca string, oldCAs []string) string {
 	signer := r.CA
 	if signer == "" && r.Report != nil {
 		signer = r.Report.IssuedBy
 	}
 	switch {
-	case slices.Contains(old, signer):
+	case slices.Contains(oldCAs, signer):
 		return signedByOtherCA
-	case signer == "" || slices.ContainsFunc(r.Trusts, func(t string) bool { return slices.Contains(old, t) }):
+	case signer == "" || slices.ContainsFunc(r.Trusts, func(t string) bool { return slices.Contains(oldCAs, t) }):
 		return r.NeedsOtherCA(ca)
 	}
 	return r.LacksCAKey(ca)
@@ -324,7 +324,7 @@ type EncryptionTrouble struct {
 // EncryptionVerdict is the conclusion from all rows.
 type EncryptionVerdict struct {
 	// Strict is true if every agent encrypts all that it sends to other agents, refuses plaintext from them, and
-	// serves the HTTP API without TLS only to its own machine. All live agents have said so. DNS and the local RPC do not count.
+	// serves the HTTP API without TLS only to its own machine. All live agents have said so. DNS and the local RPC are ignored.
 	Strict  bool
 	Weakest string // the weakest agent and the reason; "" if all agents have reported or announced strict settings
 	// Silent are the live agents that did not answer. What they announced before may be out of date.

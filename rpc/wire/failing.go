@@ -135,7 +135,7 @@ func (s *FailingService) Add(c FailingCheck, maxChecks int) {
 	s.Trouble.Add(c, maxChecks)
 }
 
-// Note updates Status and Since with a check that has had a failing status from the time since.
+// Note updates Status and Since with the status of a failing check, and the time at which the check got that status.
 func (t *Trouble) Note(status, since string) {
 	switch {
 	case t.Status == status:
@@ -145,7 +145,7 @@ func (t *Trouble) Note(status, since string) {
 	}
 }
 
-// Outage returns t without the checks that maintenance mode covers. If it covers all, the result has no Status.
+// Outage returns t without the checks that maintenance mode covers. If maintenance mode covers all checks, the result has no Status.
 func (t Trouble) Outage() Trouble {
 	var outage Trouble
 	for _, c := range t.Checks {
@@ -164,9 +164,9 @@ func (t Trouble) Outage() Trouble {
 const maxFailingChecks = 20
 
 // NewFailing groups checks that do not pass by their nodes and services. It first calls setServices, which sets the services
-// that run on each failing node: those services fail too. Finally it calls count, which sets the numbers of instances. Both
+// that run on each failing node: those services fail too. Finally it calls countInstances, which sets the numbers of instances. Both
 // functions get their entries sorted, the worst first.
-func NewFailing(checks []*HealthCheck, setServices func([]*FailingNode), count func([]*FailingService)) *Failing {
+func NewFailing(checks []*HealthCheck, setServices func([]*FailingNode), countInstances func([]*FailingService)) *Failing {
 	nodes, services := map[string]*FailingNode{}, map[string]*FailingService{}
 	maintenance := MaintenanceOf(checks)
 	addTo := func(service string, c *HealthCheck) {
@@ -196,7 +196,7 @@ func NewFailing(checks []*HealthCheck, setServices func([]*FailingNode), count f
 		}
 	}
 	f.Services = worstFirst(services, func(s *FailingService) *Trouble { return &s.Trouble })
-	count(f.Services)
+	countInstances(f.Services)
 	return f
 }
 

@@ -56,23 +56,24 @@ func (c ClusterIdentity) String() string { return strings.TrimSuffix(c.ID+","+c.
 // Named reports whether c identifies a cluster.
 func (c ClusterIdentity) Named() bool { return c.ID != "" && c != NoCluster }
 
-// Excludes reports whether a member that announces other is certainly not of the cluster c. That needs another ID. If c has no
-// identity, a member with FromUnnamed is not excluded: it may belong to this cluster, and have got the identity first.
-func (c ClusterIdentity) Excludes(other ClusterIdentity) bool {
-	if c == NoCluster || !other.Named() || other.ID == c.ID {
+// Excludes reports whether a member with the announced identity is certainly not of the cluster c. Only a member with another ID
+// can be excluded. If c has no identity, a member with FromUnnamed is not excluded: it may belong to this cluster, and have got
+// the identity first.
+func (c ClusterIdentity) Excludes(announced ClusterIdentity) bool {
+	if c == NoCluster || !announced.Named() || announced.ID == c.ID {
 		return false
 	}
-	return c.Named() || other.From != FromUnnamed
+	return c.Named() || announced.From != FromUnnamed
 }
 
-// AfterRestore returns the new identity of the cluster c after it has restored a snapshot. saved is the identity in the snapshot. The
-// ID stays, and From records where the data comes from. FromUnnamed stays after a snapshot without an identity, which may be an old
-// snapshot of this same cluster.
-func (c ClusterIdentity) AfterRestore(saved ClusterIdentity) ClusterIdentity {
+// AfterRestore returns the new identity of the cluster c after it has restored a snapshot. inSnapshot is the identity in the
+// snapshot. The ID stays, and From records where the data comes from. FromUnnamed stays after a snapshot without an identity,
+// which may be an old snapshot of this same cluster.
+func (c ClusterIdentity) AfterRestore(inSnapshot ClusterIdentity) ClusterIdentity {
 	switch {
-	case saved.Named() && saved.ID != c.ID:
-		c.From = saved.ID
-	case !saved.Named() && c.From != FromUnnamed:
+	case inSnapshot.Named() && inSnapshot.ID != c.ID:
+		c.From = inSnapshot.ID
+	case !inSnapshot.Named() && c.From != FromUnnamed:
 		c.From = FromUnknown
 	}
 	return c

@@ -12,7 +12,7 @@ type Losses struct {
 	MayFail int
 }
 
-// LostServer is a server that is gone without having left. It counts as lost until it is back and votes, another server has
+// LostServer is a server that is gone without a graceful leave. It stays lost until it is back and votes, another server has
 // replaced it, or an operator forces it to leave.
 type LostServer struct {
 	Node, ID, Address string
@@ -58,7 +58,7 @@ func (f *Failing) SetLost(l Losses) {
 			c.Status, c.Output = HealthWarning, "it is back, and has no vote yet; "+l.Margin()
 		}
 		n := &FailingNode{Node: s.Node, Services: []string{}}
-		n.Add(c, 1)
+		n.Add(c, maxFailingChecks)
 		f.Nodes = append(f.Nodes, n)
 	}
 	slices.SortStableFunc(f.Nodes, func(a, b *FailingNode) int { return a.compare(&b.Trouble) })

@@ -67,25 +67,25 @@ func (m MeshSettings) Check() error {
 	return nil
 }
 
-// fitsJSON reports whether value can be written as JSON and is nested at most levels deep.
-func fitsJSON(value any, levels int) bool {
+// fitsJSON reports whether value can be written as JSON and has at most maxDepth levels of nesting.
+func fitsJSON(value any, maxDepth int) bool {
 	switch v := value.(type) {
 	case nil, bool, string, []byte, int, int64, uint64:
 		return true
 	case float32:
-		return fitsJSON(float64(v), levels)
+		return fitsJSON(float64(v), maxDepth)
 	case float64:
 		return !math.IsNaN(v) && !math.IsInf(v, 0)
 	case []any:
 		for _, item := range v {
-			if levels == 0 || !fitsJSON(item, levels-1) {
+			if maxDepth == 0 || !fitsJSON(item, maxDepth-1) {
 				return false
 			}
 		}
 		return true
 	case map[string]any:
 		for _, item := range v {
-			if levels == 0 || !fitsJSON(item, levels-1) {
+			if maxDepth == 0 || !fitsJSON(item, maxDepth-1) {
 				return false
 			}
 		}
@@ -215,26 +215,26 @@ type AccessLogs struct {
 func (m MeshSettings) Normal() MeshSettings {
 	if m.Proxy != nil {
 		p := *m.Proxy
-		p.TransparentProxy, p.AccessLogs = unlessZero(p.TransparentProxy), unlessZero(p.AccessLogs)
-		p.LocalServicePorts = unlessEmpty(p.LocalServicePorts)
+		p.TransparentProxy, p.AccessLogs = nilIfZero(p.TransparentProxy), nilIfZero(p.AccessLogs)
+		p.LocalServicePorts = nilIfEmpty(p.LocalServicePorts)
 		m.Proxy = &p
 		if reflect.DeepEqual(p, ProxySettings{}) {
 			m.Proxy = nil
 		}
 	}
-	m.Connect, m.AI, m.Ports = unlessZero(m.Connect), unlessZero(m.AI), unlessEmpty(m.Ports)
+	m.Connect, m.AI, m.Ports = nilIfZero(m.Connect), nilIfZero(m.AI), nilIfEmpty(m.Ports)
 	return m
 }
 
-// unlessZero returns nil if p points to a zero value.
-func unlessZero[T comparable](p *T) *T {
+// nilIfZero returns nil if p points to a zero value.
+func nilIfZero[T comparable](p *T) *T {
 	if p != nil && *p == *new(T) {
 		return nil
 	}
 	return p
 }
 
-func unlessEmpty(ports []ServicePort) []ServicePort {
+func nilIfEmpty(ports []ServicePort) []ServicePort {
 	if len(ports) == 0 {
 		return nil
 	}

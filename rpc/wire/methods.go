@@ -38,9 +38,9 @@ const leader, anyServer = true, false
 type repetition uint8
 
 const (
-	once repetition = iota
-	repeatable
-	idempotent
+	once       repetition = iota // a call must not run twice
+	repeatable                   // sets Facts.Repeatable
+	idempotent                   // sets Facts.Repeatable and Facts.IdempotentWrite
 )
 
 // Counted is a rate of limits.request_limits.
@@ -74,7 +74,7 @@ const (
 // Every member learns from gossip what Status.* and Internal.AgentInfo tell, so anybody
 // may call them. Status.RaftStats is for autopilot. All agents may call Operator.* for
 // the users of their HTTP API. The user's token decides. Without access control, these users
-// count as operators.
+// are treated as operators.
 var (
 	MethodStatusPing          = row("Status.Ping", anyServer, repeatable, Uncounted, AllowAll, AnyProgram)
 	MethodStatusCallerAddress = row("Status.CallerAddress", anyServer, repeatable, Uncounted, AllowAll, AnyProgram)

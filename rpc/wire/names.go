@@ -12,7 +12,7 @@ import (
 // The state store finds objects by the folded name, and access control checks rights for the folded name too. If any code compared
 // names in another way, a caller could change an object that its token does not permit.
 
-// Fold returns the form in which a name is compared: upper and lower case do not count. Different forms of
+// Fold returns the form in which a name is compared: in lower case. Different forms of
 // Unicode for the same letter, and spaces, make different names.
 func Fold(name string) string { return strings.ToLower(name) }
 
@@ -25,9 +25,7 @@ func (s *NodeService) IDOrName() string { return cmp.Or(s.ID, s.Service) }
 // IDOrName returns the ID of a check. Callers may leave it out if it is the name.
 func (c *HealthCheck) IDOrName() string { return cmp.Or(c.CheckID, c.Name) }
 
-// PlainName reports whether the catalog accepts name: it must have no control characters.
-// The keys of the state store are names joined by NUL bytes. With a NUL byte in its name,
-// a node could reach into another node's entries.
+// PlainName reports whether the catalog accepts name: it must have no ASCII control characters.
 func PlainName(name string) bool {
 	return !strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r == 0x7f })
 }

@@ -251,7 +251,7 @@ type Area struct {
 const (
 	AreaCreate = "create" // Area has no ID; the reply has it
 	AreaUpdate = "update"
-	AreaDelete = "delete" // only Area.ID counts
+	AreaDelete = "delete" // only Area.ID is used
 )
 
 // AreaRequest is the request of Operator.AreaApply. The reply is the ID of the area. Consul has

@@ -40,7 +40,7 @@ type ServiceQuery struct {
 	SamenessGroup  string
 	Failover       QueryFailover
 	OnlyPassing    bool     // leave out instances with a warning
-	IgnoreCheckIDs []string // checks that do not count
+	IgnoreCheckIDs []string // checks whose status is ignored
 	Near           string   // sort by distance from this node; "_agent" and "_ip" stand for the caller's
 	Tags           []string // the instance has the tag, or with "!tag" does not have it
 	NodeMeta       map[string]string
@@ -81,8 +81,8 @@ type PreparedQueryRequest struct {
 	Datacenter string
 	Op         string
 	Query      PreparedQuery
-	// KeepToken stores the secret in Query.Token. Only the leader sets it, for a token that it does not
-	// know.
+	// KeepToken stores the secret in Query.Token. Only the leader sets it: for a token that it does not know, or while the
+	// cluster may roll back to Consul.
 	KeepToken bool `json:"-" codec:"-"`
 	WriteRequest
 }

@@ -90,28 +90,28 @@ func (ps Problems) Sorted() Problems {
 	return append(stopping, others...)
 }
 
-// For returns the problems as a caller may see them, and whether it has left any out. sees reports whether the caller may read a
-// node. Every caller learns that writes fail, but not the names of hidden servers. Only an operator gets the details.
-func (ps Problems) For(sees func(node string) bool, operator bool) (seen Problems, hid bool) {
-	hidden := func(node string) bool { return node != "" && !sees(node) }
+// For returns the problems as a caller may see them, and whether it has left any out. Every caller learns that writes fail, but
+// not the names of hidden servers. Only an operator gets the details.
+func (ps Problems) For(mayReadNode func(node string) bool, isOperator bool) (visible Problems, hidSome bool) {
+	isHidden := func(node string) bool { return node != "" && !mayReadNode(node) }
 	for _, p := range ps {
-		if !operator {
+		if !isOperator {
 			p.Detail = ""
 		}
 		switch {
-		case !hidden(p.Node) && !slices.ContainsFunc(p.Others, hidden):
-			seen = append(seen, p)
+		case !isHidden(p.Node) && !slices.ContainsFunc(p.Others, isHidden):
+			visible = append(visible, p)
 		case p.StopsWrites:
-			seen = append(seen, Problem{
+			visible = append(visible, Problem{
 				Kind: p.Kind, StopsWrites: true, Text: cmp.Or(ProblemKinds[p.Kind], "A server has a problem."),
 				Advice: "To see more, ask with a token that has node:read for the servers. " +
 					"If yours has that right, this agent cannot check it: read the agent's log, or ask another server.",
 			})
 		default:
-			hid = true
+			hidSome = true
 		}
 	}
-	return seen, hid
+	return visible, hidSome
 }
 
 // ProblemHealth is the check for a problem in Failing.Services. The catalog does not have it.

@@ -30,7 +30,7 @@ func findPrefixedToken(text string) (start, end int) {
 // findUUID also finds a UUID whose last group is cut.
 func findUUID(text string) (start, end int) {
 	const shape, shortest = "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx", 25
-	fits := func(c, wanted byte) bool {
+	matches := func(c, wanted byte) bool {
 		if wanted == '-' {
 			return c == '-'
 		}
@@ -38,7 +38,7 @@ func findUUID(text string) (start, end int) {
 	}
 	for ; start+shortest <= len(text); start++ {
 		n := 0
-		for n < len(shape) && start+n < len(text) && fits(text[start+n], shape[n]) {
+		for n < len(shape) && start+n < len(text) && matches(text[start+n], shape[n]) {
 			n++
 		}
 		if n >= shortest {
@@ -51,7 +51,8 @@ func findUUID(text string) (start, end int) {
 // findBase64Key finds a run of base64 digits that looks random, together with its padding.
 func findBase64Key(text string) (start, end int) {
 	for {
-		if start, end = findRun(text, end, base64Digits, shortestForm); end == 0 {
+		start, end = findRun(text, end, base64Digits, shortestForm)
+		if end == 0 {
 			return 0, 0
 		}
 		for range 2 {
@@ -68,15 +69,16 @@ func findBase64Key(text string) (start, end int) {
 // findLongWord finds 24 or more letters and digits, of which at least one is a digit.
 func findLongWord(text string) (start, end int) {
 	for {
-		if start, end = findRun(text, end, alphanumerics, 24); end == 0 || hasDigit(text[start:end]) {
+		start, end = findRun(text, end, alphanumerics, 24)
+		if end == 0 || hasDigit(text[start:end]) {
 			return start, end
 		}
 	}
 }
 
-// findRun returns the bounds of the first run of at least minLength bytes of set in text[from:], and zeros if there is none.
-func findRun(text string, from int, set *byteSet, minLength int) (start, end int) {
-	for start = from; start+minLength <= len(text); start = end + 1 {
+// findRun returns the bounds of the first run of at least minLength bytes of set in text[offset:], and zeros if there is none.
+func findRun(text string, offset int, set *byteSet, minLength int) (start, end int) {
+	for start = offset; start+minLength <= len(text); start = end + 1 {
 		end = start
 		for end < len(text) && set[text[end]] {
 			end++
@@ -111,7 +113,7 @@ const shortestForm = 22
 
 func hasDigit(text string) bool { return strings.ContainsAny(text, "0123456789") }
 
-// isRandomBase64 tells a key in base64 from a path of words, which has the same characters.
+// isRandomBase64 distinguishes a key in base64 from a path of words, which has the same characters.
 func isRandomBase64(text string) bool {
 	var upper, lower int
 	for _, c := range text {

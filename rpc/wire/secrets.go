@@ -77,38 +77,38 @@ func hideFields(object map[string]any, insideSecret bool) map[string]any {
 		}
 		// In {"Name": "Authorization", "Exact": "..."}, for example, the value of Exact is a secret.
 		matchesSecret := slices.Contains(matcherFields, normalized) && IsSecretName(subject)
-		secret := insideSecret || normalized == loginParams || containsSecretName(normalized) || matchesSecret
+		isSecret := insideSecret || normalized == loginParams || containsSecretName(normalized) || matchesSecret
 		if _, isObject := v.(map[string]any); !isObject {
-			secret = secret || hasAnySuffix(normalized, secretTextSuffixes)
+			isSecret = isSecret || hasAnySuffix(normalized, secretTextSuffixes)
 		}
-		out[name] = hideValue(v, secret && !hasAnySuffix(normalized, publicSuffixes))
+		out[name] = hideValue(v, isSecret && !hasAnySuffix(normalized, publicSuffixes))
 	}
 	return out
 }
 
 // hideValue returns the public form of the value of a field. If the field is secret, HiddenToken replaces its numbers and its texts,
 // but nil, booleans and empty texts stay. In a field that is not secret, only a URL with a user is changed.
-func hideValue(v any, secret bool) any {
+func hideValue(v any, isSecret bool) any {
 	switch v := v.(type) {
 	case map[string]any:
-		return hideFields(v, secret)
+		return hideFields(v, isSecret)
 	case []any:
 		out := make([]any, len(v))
 		for i := range v {
-			out[i] = hideValue(v[i], secret)
+			out[i] = hideValue(v[i], isSecret)
 		}
 		return out
 	case nil, bool:
 		return v
 	case string:
-		if !secret {
+		if !isSecret {
 			return withoutUser(v)
 		}
 		if v == "" {
 			return v
 		}
 	}
-	if secret {
+	if isSecret {
 		return HiddenToken
 	}
 	return v

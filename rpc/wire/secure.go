@@ -49,7 +49,7 @@ func (s SecureStep) Settings() MemberSettings {
 	}
 }
 
-// AtLeast returns s with each verification that other has.
+// AtLeast returns s, in which each verification is also turned on if it is on in the other settings.
 func (s MemberSettings) AtLeast(other MemberSettings) MemberSettings {
 	s.VerifyIncoming = s.VerifyIncoming || other.VerifyIncoming
 	s.VerifyOutgoing = s.VerifyOutgoing || other.VerifyOutgoing
@@ -135,7 +135,7 @@ func (p *SecurePlan) Settings() MemberSettings {
 	return s
 }
 
-// Passed reports whether an agent that is at step has already gone beyond p.Step, towards p.Target. That happens if the agent has
+// Passed reports whether an agent at the given step has already gone beyond p.Step, towards p.Target. That happens if the agent has
 // heard of the next step from another server, and this copy of the plan is older.
 func (p *SecurePlan) Passed(step SecureStep) bool {
 	if p.Lowering {
@@ -194,13 +194,13 @@ func (k *KeyChange) Lacks(dc, node string) bool {
 	return dc == k.Origin && slices.ContainsFunc(k.Without, func(name string) bool { return SameName(name, node) })
 }
 
-// Covers reports whether k withholds the new key from all the agents that other withholds it from.
+// Covers reports whether k withholds the new key from all the agents that the other change withholds it from.
 func (k *KeyChange) Covers(other *KeyChange) bool {
 	return !slices.ContainsFunc(other.Without, func(node string) bool { return !k.Lacks(other.Origin, node) })
 }
 
-// Yields reports whether a change gives way to other, which another datacenter has begun at the same time. All datacenters must come
-// to the same result. The first of these rules that applies chooses the winner:
+// Yields reports whether k gives way to the other change, which another datacenter has begun at the same time. All datacenters
+// must come to the same result. The first of these rules that applies chooses the winner:
 //   - The change with Force wins. It has replaced a change that was stuck, and the stuck change must not come back.
 //   - The change that evicts agents wins.
 //   - The change whose Origin sorts first wins.
@@ -500,7 +500,7 @@ type SecureOutdated struct {
 type AdoptRequest struct {
 	Node    string
 	Server  bool
-	Request []byte // certificate request in DER; only its public key counts
+	Request []byte // certificate request in DER; only its public key is used
 	// AutoEncryptCert is the certificate that the agent has from auto_encrypt, in PEM. The new one gets its additional names.
 	AutoEncryptCert []byte `codec:",omitempty"`
 }

@@ -4,6 +4,8 @@
 //
 // A released field keeps its name and its type: peers of other versions decode these maps by name, and skip the fields that
 // they do not know.
+//
+// A takeover replaces the servers of a Consul cluster by Lictor's. Until it is finished, the cluster may roll back to Consul.
 package wire
 
 import (
@@ -170,14 +172,14 @@ type KeyringResponses struct {
 }
 
 // RenameKeys replaces the name of each key.
-func (r *KeyringResponses) RenameKeys(name func(string) string) {
+func (r *KeyringResponses) RenameKeys(newName func(string) string) {
 	rename := func(counts map[string]int) map[string]int {
 		if counts == nil {
 			return nil
 		}
 		out := make(map[string]int, len(counts))
 		for key, n := range counts {
-			out[name(key)] = n
+			out[newName(key)] = n
 		}
 		return out
 	}
@@ -253,9 +255,9 @@ type NodeStatus struct {
 	RPC          string // posture
 	Certificate  string // role in the agent's own certificate, or ""
 	CertNotAfter time.Time
-	// Access is nil if the agent is no server, or does not tell.
+	// Access is nil if the agent is not a server, or does not send this field.
 	Access *ServerAccess `codec:",omitempty" json:",omitempty"`
-	// Gossip is nil if the agent is no server, or does not tell.
+	// Gossip is nil if the agent is not a server, or does not send this field.
 	Gossip *ServerGossip `codec:",omitempty" json:",omitempty"`
 }
 

@@ -2,8 +2,8 @@
 // reflection. Servers use it too: they encode an answer once for all callers that wait
 // for it, and client agents pass the bytes on.
 //
-// This takes a fifth of the CPU time of encoding/json, with which a request for 50 instances
-// in the catalog would cost 1.7 times as much in all.
+// This takes a fifth of the CPU time of encoding/json. With encoding/json, a whole request for
+// 50 instances in the catalog would cost 1.7 times as much.
 //
 // The output is the same as that of encoding/json, except for two rules of the API: lists
 // are never null, and services include the empty settings of the service mesh, because
@@ -72,13 +72,13 @@ func appendIndexes(b []byte, i *wire.RaftIndex) []byte {
 }
 
 // AppendList appends a list. A nil list becomes [].
-func AppendList[T any](b []byte, list []T, item func([]byte, T) []byte) []byte {
+func AppendList[T any](b []byte, list []T, appendItem func([]byte, T) []byte) []byte {
 	b = append(b, '[')
 	for i, v := range list {
 		if i > 0 {
 			b = append(b, ',')
 		}
-		b = item(b, v)
+		b = appendItem(b, v)
 	}
 	return append(b, ']')
 }
@@ -87,13 +87,13 @@ func AppendList[T any](b []byte, list []T, item func([]byte, T) []byte) []byte {
 func AppendStrings(b []byte, list []string) []byte { return AppendList(b, list, appendString) }
 
 // AppendMap appends a map with sorted keys. For a nil map it appends the JSON text ifNil.
-func AppendMap[T any](b []byte, m map[string]T, ifNil string, item func([]byte, T) []byte) []byte {
+func AppendMap[T any](b []byte, m map[string]T, ifNil string, appendItem func([]byte, T) []byte) []byte {
 	if m == nil {
 		return append(b, ifNil...)
 	}
 	b = append(b, '{')
-	var room [16]string
-	keys := room[:0]
+	var keyBuffer [16]string
+	keys := keyBuffer[:0]
 	for k := range m {
 		keys = append(keys, k)
 	}
@@ -103,7 +103,7 @@ func AppendMap[T any](b []byte, m map[string]T, ifNil string, item func([]byte, 
 			b = append(b, ',')
 		}
 		b = append(appendString(b, k), ':')
-		b = item(b, m[k])
+		b = appendItem(b, m[k])
 	}
 	return append(b, '}')
 }
@@ -326,13 +326,13 @@ func appendInstance(b []byte, i *wire.CheckServiceNode) []byte {
 	return append(b, '}')
 }
 
-// AppendInstances appends the instances of a service. With passing, it appends only those
+// AppendInstances appends the instances of a service. With onlyPassing, it appends only those
 // whose checks all pass.
-func AppendInstances(b []byte, list []wire.CheckServiceNode, passing bool) []byte {
+func AppendInstances(b []byte, list []wire.CheckServiceNode, onlyPassing bool) []byte {
 	b = append(b, '[')
 	first := true
 	for i := range list {
-		if passing && !allPass(list[i].Checks) {
+		if onlyPassing && !allPass(list[i].Checks) {
 			continue
 		}
 		if !first {

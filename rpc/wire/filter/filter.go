@@ -22,6 +22,10 @@ import (
 	"lictor/rpc/wire/parselimit"
 )
 
+// Parsing is expensive, so it is limited in two stages. A short expression is first parsed with few steps (cheapSteps), which is
+// enough for most. A long or costly expression is parsed with the full number of steps. Each stage has its own semaphore, so that
+// cheap expressions do not wait for costly ones.
+
 // Limits of a filter expression. They are needed because the cost of an expression can be
 // much higher than its length suggests: the parser backtracks, and collection expressions
 // inside each other multiply.
@@ -87,8 +91,8 @@ func ParseTree(expr string) (*bexpr.Evaluator, grammar.Expression, error) {
 		return nil, nil, err
 	}
 	text := quotePaths(expr)
-	tree, done, err := parseInTurn(text)
-	defer done()
+	tree, release, err := parseInTurn(text)
+	defer release()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -111,8 +115,8 @@ const cheapSteps = 100_000
 var firstAttempts = make(chan struct{}, cap(parsers))
 
 // parseInTurn returns the syntax tree of an expression. Unless the expression is cheap, it first waits for a slot in parsers. With or
-// without an error, the caller must call done, after it has built the evaluator.
-func parseInTurn(text string) (tree grammar.Expression, done func(), err error) {
+// without an error, the caller must call release, after it has built the evaluator.
+func parseInTurn(text string) (tree grammar.Expression, release func(), err error) {
 	if len(text) <= maxRecentLength {
 		firstAttempts <- struct{}{}
 		tree, err := parseWithin(text, cheapSteps)
@@ -126,7 +130,7 @@ func parseInTurn(text string) (tree grammar.Expression, done func(), err error) 
 	return tree, func() { <-parsers }, err
 }
 
-// parseWithin returns the syntax tree of an expression, or an error if the parser needs more steps.
+// parseWithin returns the syntax tree of an expression, or an error if the parser needs more than the given number of steps.
 func parseWithin(text string, steps uint64) (grammar.Expression, error) {
 	ast, err := grammar.Parse("", []byte(text), grammar.MaxExpressions(steps))
 	if err != nil {
@@ -220,7 +224,7 @@ func Matcher[T any](expr string) (func(T) (bool, error), error) {
 // evaluator applies an expression to the elements of one answer.
 type evaluator struct {
 	*expression
-	end time.Time // deadline for evaluating elements
+	deadline time.Time // for evaluating elements
 }
 
 func newEvaluator(expr string, t reflect.Type) (*evaluator, error) {
@@ -241,15 +245,15 @@ func parse(u typedText) (*expression, error) {
 		return nil, err
 	}
 	return &expression{eval, sync.OnceValues(func() (*bexpr.Evaluator, error) {
-		_, done, _ := parseInTurn(eval.Expression()) // only for the slot: the expression is valid
-		defer done()
+		_, release, _ := parseInTurn(eval.Expression()) // only for the slot: the expression is valid
+		defer release()
 		return bexpr.CreateEvaluator(eval.Expression(), bexpr.WithMaxExpressions(maxSteps(u.text)), bexpr.WithUnknownValue(""))
 	})}, nil
 }
 
 // matches reports whether the element v matches the expression. A missing map entry counts as an empty value.
 func (f *evaluator) matches(v any) (bool, error) {
-	if time.Now().After(f.end) {
+	if time.Now().After(f.deadline) {
 		return false, errFilterTime
 	}
 	ok, err := f.eval.Evaluate(v)
@@ -364,18 +368,18 @@ func (s filterScope) resolve(sel grammar.Selector) (reflect.Type, error) {
 
 // checkMatch returns an error if an operator or its value does not fit the type t.
 func checkMatch(e *grammar.MatchExpression, t reflect.Type) error {
-	unfit := fmt.Errorf("Invalid match operator %q for selector %q", e.Operator, e.Selector)
+	errWrongType := fmt.Errorf("Invalid match operator %q for selector %q", e.Operator, e.Selector)
 	switch e.Operator {
 	case grammar.MatchEqual, grammar.MatchNotEqual:
-		return checkValue(e, t, unfit)
+		return checkValue(e, t, errWrongType)
 	case grammar.MatchIn, grammar.MatchNotIn, grammar.MatchContains, grammar.MatchNotContains:
 		switch t.Kind() {
 		case reflect.String:
 			return nil
 		case reflect.Map:
-			return checkValue(e, t.Key(), unfit)
+			return checkValue(e, t.Key(), errWrongType)
 		case reflect.Slice, reflect.Array:
-			return checkValue(e, deref(t.Elem()), unfit)
+			return checkValue(e, deref(t.Elem()), errWrongType)
 		}
 	case grammar.MatchIsEmpty, grammar.MatchIsNotEmpty:
 		if slices.Contains([]reflect.Kind{reflect.String, reflect.Map, reflect.Slice, reflect.Array}, t.Kind()) {
@@ -391,14 +395,14 @@ func checkMatch(e *grammar.MatchExpression, t reflect.Type) error {
 			return err
 		}
 	}
-	return unfit
+	return errWrongType
 }
 
-// checkValue returns an error if the value in e cannot be converted to the type t. It returns unfit if values of that type cannot be
-// compared.
-func checkValue(e *grammar.MatchExpression, t reflect.Type, unfit error) (err error) {
+// checkValue returns an error if the value in e cannot be converted to the type t. It returns errWrongType if values of that type
+// cannot be compared.
+func checkValue(e *grammar.MatchExpression, t reflect.Type, errWrongType error) (err error) {
 	if e.Value == nil {
-		return unfit
+		return errWrongType
 	}
 	switch t.Kind() {
 	case reflect.String:
@@ -411,7 +415,7 @@ func checkValue(e *grammar.MatchExpression, t reflect.Type, unfit error) (err er
 	case reflect.Float32, reflect.Float64:
 		_, err = bexpr.CoerceFloat64(e.Value.Raw)
 	default:
-		return unfit
+		return errWrongType
 	}
 	if err != nil {
 		return fmt.Errorf("value %.64q for selector %q: %w", e.Value.Raw, e.Selector, err)

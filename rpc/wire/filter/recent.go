@@ -8,15 +8,15 @@ import (
 	"github.com/hashicorp/go-bexpr"
 )
 
-// Limits of the cache recent. An expression that is longer than maxRecentLength is parsed for each answer.
+// Limits of parsedCache. An expression that is longer than maxRecentLength is parsed for each answer.
 const (
 	maxRecent       = 256
-	maxRecentLength = 1 << 10 // bytes; what is kept takes about 25 times as much memory
+	maxRecentLength = 1 << 10 // bytes; the parsed expression takes about 25 times as much memory
 )
 
-// recent keeps parsed expressions. Parsing one takes longer than filtering most answers, and a blocking
+// parsedCache keeps recently parsed expressions. Parsing one takes longer than filtering most answers, and a blocking
 // query applies its filter again after each change.
-var recent struct {
+var parsedCache struct {
 	mu    sync.Mutex // guards known
 	known map[typedText]*expression
 }
@@ -36,15 +36,15 @@ type expression struct {
 	withMissingAsEmpty func() (*bexpr.Evaluator, error)
 }
 
-// parseCached is like parse, but uses and fills the cache recent. It does not cache an expression that is long, or that may have a
+// parseCached is like parse, but uses and fills parsedCache. It does not cache an expression that is long, or that may have a
 // regular expression and so cannot be shared. When the cache is full, it is emptied.
 func parseCached(u typedText) (*expression, error) {
 	if len(u.text) > maxRecentLength || strings.Contains(u.text, "matches") { // "matches" is the operator for regular expressions
 		return parse(u)
 	}
-	recent.mu.Lock()
-	e := recent.known[u]
-	recent.mu.Unlock()
+	parsedCache.mu.Lock()
+	e := parsedCache.known[u]
+	parsedCache.mu.Unlock()
 	if e != nil {
 		return e, nil
 	}
@@ -52,14 +52,14 @@ func parseCached(u typedText) (*expression, error) {
 	if err != nil {
 		return nil, err
 	}
-	recent.mu.Lock()
-	defer recent.mu.Unlock()
-	if len(recent.known) >= maxRecent {
-		clear(recent.known)
+	parsedCache.mu.Lock()
+	defer parsedCache.mu.Unlock()
+	if len(parsedCache.known) >= maxRecent {
+		clear(parsedCache.known)
 	}
-	if recent.known == nil {
-		recent.known = map[typedText]*expression{}
+	if parsedCache.known == nil {
+		parsedCache.known = map[typedText]*expression{}
 	}
-	recent.known[u] = e
+	parsedCache.known[u] = e
 	return e, nil
 }

@@ -16,10 +16,10 @@ func TestAFilterHasABoundForItsTime(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if wait := time.Until(f.end); wait > maxFilterTime {
+	if wait := time.Until(f.deadline); wait > maxFilterTime {
 		t.Errorf("it may take %s", wait)
 	}
-	f.end = time.Now().Add(20 * time.Millisecond)
+	f.deadline = time.Now().Add(20 * time.Millisecond)
 	for range 100_000 {
 		if _, err = f.matches(check{Output: strings.Repeat("a", 4096)}); err != nil {
 			break

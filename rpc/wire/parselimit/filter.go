@@ -7,14 +7,15 @@ import "strings"
 // The parser also descends for each "and" and "or". Callers list thousands of names in that way, so only the length of an
 // expression limits such a chain. See filter.ParseTree for the memory that it takes.
 func Filter(text string) error {
-	var brackets, nots depth
+	var brackets, negations depth
 	for text != "" {
 		var token string
-		switch token, text = nextToken(text); token {
+		token, text = nextToken(text)
+		switch token {
 		case " ", "\t", "\r", "\n":
 			continue
 		case "not":
-			if !nots.open() {
+			if !negations.open() {
 				return tooDeep(`negations ("not")`)
 			}
 			continue
@@ -25,7 +26,7 @@ func Filter(text string) error {
 		case ")", "}":
 			brackets.close()
 		}
-		nots = 0
+		negations = 0
 	}
 	return nil
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // Limits for all regular expressions of one request together. Package regexp has limits of its own, but they permit
-// programs of 128 MB, for which 21 KiB of "a{1000}" are enough.
+// programs of 128 MB, for which 21 KiB of "a{1000}" are enough. A step is one instruction of such a program.
 const (
 	// maxWideClasses limits the classes that are costly to parse: \p{Name} has kilobytes of ranges, and a range beyond ASCII
 	// is folded character by character if case is ignored.
@@ -31,12 +31,13 @@ var (
 
 // Regexps returns an error if regular expressions are nested too deeply, or if they are too costly to compile together.
 func Regexps(exprs ...string) error {
-	wide, stepsLeft := 0, maxExtraSteps
+	wideCount, stepsLeft := 0, maxExtraSteps
 	for _, expr := range exprs {
 		if err := regexpDepth(expr); err != nil {
 			return err
 		}
-		if wide += wideClasses(expr); wide > maxWideClasses {
+		wideCount += wideClasses(expr)
+		if wideCount > maxWideClasses {
 			return errWideClasses
 		}
 		stepsLeft += len(expr)
@@ -46,7 +47,8 @@ func Regexps(exprs ...string) error {
 		if err != nil {
 			continue // regexp.Compile stops at the same error
 		}
-		if stepsLeft -= steps(tree, stepsLeft+1); stepsLeft < 0 {
+		stepsLeft -= steps(tree, stepsLeft+1)
+		if stepsLeft < 0 {
 			return errSteps
 		}
 	}
@@ -67,8 +69,10 @@ func regexpDepth(expr string) error {
 			i += len(charClass.FindString(expr[i:])) - 1
 		case c == ')':
 			groups.close()
-		case c == '(' && !groups.open():
-			return tooDeep("the groups of a regular expression")
+		case c == '(':
+			if !groups.open() {
+				return tooDeep("the groups of a regular expression")
+			}
 		}
 	}
 	return nil
