@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -46,7 +47,25 @@ func checkOps(ops []*wire.TxnOp) error {
 	if len(ops) > maxTxnOps {
 		return fmt.Errorf("Transaction contains too many operations (%d > %d)", len(ops), maxTxnOps)
 	}
+	if i := slices.IndexFunc(ops, hasSeveralObjects); i >= 0 {
+		return fmt.Errorf("operation %d has more than one of KV, Node, Service, Check and Session: send each as an operation of its own", i)
+	}
 	return nil
+}
+
+// hasSeveralObjects reports whether more than one field of op is set. Such an operation must be refused before anything else reads it:
+// otherwise the rights could be checked for one object, and another object be written.
+func hasSeveralObjects(op *wire.TxnOp) bool {
+	if op == nil {
+		return false
+	}
+	objects := 0
+	for _, isSet := range []bool{op.KV != nil, op.Node != nil, op.Service != nil, op.Check != nil, op.Session != nil} {
+		if isSet {
+			objects++
+		}
+	}
+	return objects > 1
 }
 
 // txnApply runs a transaction. If the transaction fails, the errors are in the reply.

@@ -1,6 +1,8 @@
 package data_test
 
 import (
+	"math/bits"
+	"reflect"
 	"testing"
 	"time"
 
@@ -21,6 +23,35 @@ func TestTxnHasABoundForItsOperations(t *testing.T) {
 		t.Error("it is in the log")
 	}
 	servertest.AnswerTo[wire.TxnResponse](t, e, "Txn.Apply", &wire.TxnRequest{Ops: ops[:128]})
+}
+
+// With several objects in one operation, the server could check the rights for one object, and write another.
+func TestTxnRefusesAnOperationWithSeveralObjects(t *testing.T) {
+	e, r := servertest.Alone(t)
+	full := reflect.ValueOf(wire.TxnOp{
+		KV:      &wire.TxnKVOp{Verb: wire.KVGetOrEmpty, DirEnt: wire.DirEntry{Key: "k"}},
+		Node:    &wire.TxnNodeOp{Verb: wire.VerbDelete, Node: wire.Node{Node: "n", ID: "11111111-2222-3333-4444-555555555555"}},
+		Service: &wire.TxnServiceOp{Verb: wire.VerbSet, Node: "n", Service: wire.NodeService{Service: "web"}},
+		Check:   &wire.TxnCheckOp{Verb: wire.VerbSet, Check: wire.HealthCheck{Node: "n", Name: "alive"}},
+		Session: &wire.TxnSessionOp{Verb: wire.VerbDelete},
+	})
+	for fields := range uint(1) << full.NumField() {
+		if bits.OnesCount(fields) < 2 {
+			continue
+		}
+		op := &wire.TxnOp{}
+		for i := range full.NumField() {
+			if fields&(1<<i) != 0 {
+				reflect.ValueOf(op).Elem().Field(i).Set(full.Field(i))
+			}
+		}
+		const want = "operation 0 has more than one of KV, Node, Service, Check and Session: send each as an operation of its own"
+		servertest.Refused(t, e, "Txn.Apply", &wire.TxnRequest{Ops: []*wire.TxnOp{op}}, want)
+		servertest.Refused(t, e, "Txn.Read", &wire.TxnReadRequest{Ops: []*wire.TxnOp{op}}, want)
+	}
+	if r.Applies != 0 {
+		t.Errorf("%d transactions are in the log", r.Applies)
+	}
 }
 
 // A transaction cannot take a lock whose holder is lost just before the write: the lock-delay has begun by
