@@ -63,7 +63,7 @@ func (p *Pool) Keyring(op, key string, relay uint8) (*KeyResult, error) {
 	p.keyringOpMu.Lock()
 	defer p.keyringOpMu.Unlock()
 	if op == "remove" {
-		if err := p.checkKeyUnused(key, relay); err != nil {
+		if err := p.checkKeyUnused(raw, relay); err != nil {
 			return &KeyResult{NumNodes: p.NumAlive()}, err
 		}
 	}
@@ -72,9 +72,9 @@ func (p *Pool) Keyring(op, key string, relay uint8) (*KeyResult, error) {
 
 // checkKeyUnused returns an error if a member still encrypts with the key. Members that have
 // removed the key could not decrypt that member's gossip.
-func (p *Pool) checkKeyUnused(key string, relay uint8) error {
+func (p *Pool) checkKeyUnused(key []byte, relay uint8) error {
 	r, err := p.askKeyrings("list", nil, relay)
-	if n := r.PrimaryKeys[key]; n > 0 {
+	if n := r.PrimaryKeys[base64.StdEncoding.EncodeToString(key)]; n > 0 {
 		return fmt.Errorf("Removing the primary key is not allowed: %d of %s %s with it",
 			n, plural.Count(r.NumNodes, "node"), plural.Pick(n, "encrypts", "encrypt"))
 	}

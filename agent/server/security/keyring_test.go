@@ -85,9 +85,15 @@ func TestKeyringRemovesEverywhereOrNowhere(t *testing.T) {
 	if _, err := wan.Keyring("use", b, 0); err != nil { // one pool is ahead of the other
 		t.Fatal(err)
 	}
-	for _, r := range run(wire.KeyringRemove, a).Responses {
-		if refused := strings.Contains(r.Error, "Removing the primary key is not allowed"); refused == r.WAN {
-			t.Errorf("WAN %t: %q", r.WAN, r.Error)
+	// A decoder of base64 ignores line breaks, and the unused bits of the last character.
+	for _, spelling := range []string{a, a + "\n", a[:8] + "\r\n" + a[8:], strings.Replace(a, "E=", "F=", 1)} {
+		if _, err := lan.Keyring("remove", spelling, 0); err == nil || !strings.Contains(err.Error(), "1 of 1 node encrypts with it") {
+			t.Errorf("%q, in one pool: %v", spelling, err)
+		}
+		for _, r := range run(wire.KeyringRemove, spelling).Responses {
+			if refused := strings.Contains(r.Error, "Removing the primary key is not allowed"); refused == r.WAN {
+				t.Errorf("%q, WAN %t: %q", spelling, r.WAN, r.Error)
+			}
 		}
 	}
 	for _, r := range run(wire.KeyringList, "").Responses {

@@ -148,7 +148,7 @@ func (k *Manager) run(ctx context.Context, req *wire.KeyringRequest) []*wire.Key
 	listRequest.Operation = wire.KeyringList
 	responses, refused := k.runOnAllPools(ctx, &listRequest), false
 	for _, r := range responses {
-		n := r.PrimaryKeys[req.Key] // the number of nodes that encrypt with the key
+		n := nodesEncryptingWith(r, req.Key)
 		if r.Error != "" {
 			r.Error = "nothing was removed, because it is not known whether every node has stopped using the key: " + r.Error
 		} else if n > 0 {
@@ -162,6 +162,18 @@ func (k *Manager) run(ctx context.Context, req *wire.KeyringRequest) []*wire.Key
 		return responses
 	}
 	return k.runOnAllPools(ctx, req)
+}
+
+// nodesEncryptingWith returns how many nodes of a pool encrypt with a key. It compares fingerprints, because one key has several
+// spellings in base64, for example with a line break at the end.
+func nodesEncryptingWith(list *wire.KeyringResponse, key string) int {
+	total := 0
+	for primaryKey, nodes := range list.PrimaryKeys {
+		if gossip.KeyName(primaryKey) == gossip.KeyName(key) {
+			total += nodes
+		}
+	}
+	return total
 }
 
 // runOnAllPools runs an operation on all pools at the same time.
