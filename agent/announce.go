@@ -3,7 +3,6 @@ package agent
 import (
 	"cmp"
 	"errors"
-	"maps"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -112,15 +111,13 @@ func (n *announcer) retag(cfg *config.Config) error {
 		if pool.Leaving() {
 			return // memberlist ignores the tags, and SetTags would wait for it in vain
 		}
-		current := pool.LocalMember().Tags
-		next := n.replaceTags(current, tags)
-		due := !maps.Equal(next, current)
-		if pool == n.a.lan {
-			due = n.schedule.IsDue(current, next, pool.NumAlive(), time.Now())
-		}
-		if due {
-			errs = append(errs, pool.SetTags(next))
-		}
+		errs = append(errs, pool.UpdateTags(func(current map[string]string) map[string]string {
+			next := n.replaceTags(current, tags)
+			if pool == n.a.lan && !n.schedule.IsDue(current, next, pool.NumAlive(), time.Now()) {
+				return current
+			}
+			return next
+		}))
 	}
 	for kind, pool := range n.a.pools() {
 		tags := n.tags(cfg, kind)

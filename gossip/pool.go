@@ -85,6 +85,7 @@ type Pool struct {
 	markedUntried bool       // the marker file says that no other member has used the keys yet; see keyringfile.go
 
 	keyringOpMu sync.Mutex // held during an operation on the keyrings of all members
+	tagsMu      sync.Mutex // held during UpdateTags
 
 	moves           moveTracker
 	advertised      netip.AddrPort // where other members reach this node
@@ -241,6 +242,19 @@ func (p *Pool) SetTags(tags map[string]string) error {
 		// higher incarnation, so memberlist has ignored the new tags. Try again.
 	}
 	return errTagsIgnored
+}
+
+// UpdateTags calls edit with a copy of this node's tags. If edit returns different tags, UpdateTags sets them, like SetTags. Calls of
+// UpdateTags run one at a time, so that no call undoes the change of another call.
+func (p *Pool) UpdateTags(edit func(tags map[string]string) map[string]string) error {
+	p.tagsMu.Lock()
+	defer p.tagsMu.Unlock()
+	current := p.LocalMember().Tags
+	next := edit(maps.Collect(maps.All(current)))
+	if maps.Equal(next, current) {
+		return nil
+	}
+	return p.SetTags(next)
 }
 
 // tagAttempts is how often SetTags tries.

@@ -168,13 +168,13 @@ func setTags(_ context.Context, c *session, _ *requestHeader, req *tagsRequest) 
 			return nil, fmt.Errorf("tag %.64q is the agent's own and follows its configuration", name)
 		}
 	}
-	tags := map[string]string{}
-	maps.Copy(tags, c.s.backend.LAN().LocalMember().Tags)
-	for _, name := range req.DeleteTags {
-		delete(tags, name)
-	}
-	maps.Copy(tags, req.Tags)
-	return nil, c.s.backend.LAN().SetTags(tags)
+	return nil, c.s.backend.LAN().UpdateTags(func(tags map[string]string) map[string]string {
+		for _, name := range req.DeleteTags {
+			delete(tags, name)
+		}
+		maps.Copy(tags, req.Tags)
+		return tags
+	})
 }
 
 // fireSerfEvent runs Serf's command event. It checks the size, and sends the name and the payload unchanged to the LAN pool.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -85,6 +86,27 @@ func TestSerfClient(t *testing.T) {
 	if err := c.Leave(); err != nil || !slices.Contains(f.list(), "leave") {
 		t.Fatal(err)
 	}
+}
+
+func TestConcurrentChangesOfTags(t *testing.T) {
+	t.Parallel()
+	f := newFake(t)
+	addr := start(t, Config{Backend: f})
+	var clients sync.WaitGroup
+	for _, name := range []string{"a", "b", "c", "d"} {
+		c := dialSerf(t, addr, "")
+		clients.Go(func() {
+			for i := range 100 {
+				want := strconv.Itoa(i)
+				err := c.UpdateTags(map[string]string{name: want}, nil)
+				if got := f.pool.LocalMember().Tags[name]; err != nil || got != want {
+					t.Errorf("tag %s is %q, want %q: %v", name, got, want, err)
+					return
+				}
+			}
+		})
+	}
+	clients.Wait()
 }
 
 func TestSerfClientKeys(t *testing.T) {
