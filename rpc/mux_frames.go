@@ -56,9 +56,9 @@ type frameWatch struct {
 func (f *frameWatch) feed(p []byte) (sawGoAway bool) {
 	for len(p) > 0 {
 		if f.body > 0 {
-			n := min(len(p), int(f.body))
+			n := min(int64(len(p)), int64(f.body)) // f.body may not fit into an int of 32 bits
 			f.body -= uint32(n)
-			f.data += int64(n)
+			f.data += n
 			p = p[n:]
 			continue
 		}

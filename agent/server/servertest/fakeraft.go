@@ -129,8 +129,11 @@ func (n *FakeRaft) LeaderChanged() <-chan struct{} {
 // after the first entry, the request may have taken effect in part, and the error is consensus.ErrLeadershipLost.
 func (n *FakeRaft) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, error) {
 	prepared, err := n.FSM.Encode(t, msg)
-	if err != nil || len(prepared.Entries) == 0 {
-		return prepared.Answer, err
+	if err != nil {
+		return nil, err
+	}
+	if len(prepared.Entries) == 0 {
+		return prepared.Answer, nil
 	}
 	var result any
 	for appliedEntries, data := range prepared.Entries {
