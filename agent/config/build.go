@@ -21,8 +21,8 @@ import (
 // builder builds a Config from the merged sources. The type of each value has already been checked; builder checks ranges, and
 // settings that depend on each other.
 //
-// A mistake is reported in one of three ways. errorf prevents the start. fault lets the agent start, and replaces the value in
-// the tree with its default, so a key may be read again after a fault (see faults.go). warnf only adds a warning.
+// A mistake is reported in one of three ways. errorf prevents the start. faultAndReset lets the agent start, and replaces the
+// value in the tree with its default, so a key may be read again after a fault (see faults.go). warnf only adds a warning.
 type builder struct {
 	*problems
 	tree     *treeNode
@@ -31,12 +31,12 @@ type builder struct {
 	dev      bool
 
 	running  bool              // the Config is for an agent that is already running
-	joining  Member            // the fields that finish knows before the build: File, Step, API and Token
+	joining  Member            // the fields that are known before the build: File, Step, API and Token
 	sources  sources           // for Config.Follow
 	resolved map[string]string // addresses after templates and defaults, by key
 
 	missing        []string // for Config.Missing
-	templateMisses bool     // an address template did not find exactly one address on this machine
+	templateFailed bool     // an address template did not find exactly one address on this machine
 }
 
 func (b *builder) isSet(key string) bool { return b.tree.get(key) != nil }
@@ -47,7 +47,7 @@ func (b *builder) configured(key string) bool {
 	return n != nil && n.place.file != builtInName
 }
 
-// keyAt returns the start of an error message: the place where key is set, and its name.
+// keyAt returns the start of an error message: the file and line where key is set, and its name.
 func (b *builder) keyAt(key string) string {
 	if n := b.tree.get(key); n != nil && n.place.file != builtInName {
 		if n.oldKey != "" {
@@ -58,23 +58,23 @@ func (b *builder) keyAt(key string) string {
 	return "key \"" + key + "\""
 }
 
-// read decodes the value of key, which may be a whole stanza, into *to. It leaves *to unchanged if the key is not set.
-func (b *builder) read(key string, to any) {
+// read decodes the value of key, which may be a whole stanza, into *target. It leaves *target unchanged if the key is not set.
+func (b *builder) read(key string, target any) {
 	n := b.tree.get(key)
 	if n == nil {
 		return
 	}
-	if err := decode.KnownInto(n.raw(nil), to); err != nil { // problems.check has found all wrong types
+	if err := decode.KnownInto(n.raw(nil), target); err != nil { // problems.check has found all wrong types
 		b.errorf("%s: %w", b.keyAt(key), err)
 	}
 }
 
 func (b *builder) str(key string) string { return b.tree.stringAt(key) }
 
-// boolean returns the value of key, or unset if the key is not set.
-func (b *builder) boolean(key string, unset bool) bool {
-	b.read(key, &unset)
-	return unset
+// boolean returns the value of key, or fallback if the key is not set.
+func (b *builder) boolean(key string, fallback bool) bool {
+	b.read(key, &fallback)
+	return fallback
 }
 
 func (b *builder) num(key string) (n int) {
@@ -103,20 +103,20 @@ func (b *builder) checkRange(f *field) {
 	if f.kind == kindDuration {
 		n = float64(b.duration(f.path))
 	}
-	least, most := 0.0, math.Inf(1)
-	_, _ = fmt.Sscan(strings.Replace(f.limits, "..", " ", 1), &least, &most) // either may be missing
+	lowest, highest := 0.0, math.Inf(1)
+	_, _ = fmt.Sscan(strings.Replace(f.limits, "..", " ", 1), &lowest, &highest) // either may be missing
 	switch {
-	case f.limits == ">0" && n <= 0 && f.own && f.protects:
+	case f.limits == ">0" && n <= 0 && f.lictorOnly && f.protects:
 		b.errorf("%s must be more than zero", b.keyAt(f.path))
 	case f.limits == ">0" && n <= 0:
-		b.fault(f.path, "must be more than zero")
-	case n >= least && n <= most: // the value is in its range
-	case least == most:
-		b.fault(f.path, "must be %.0f", least)
-	case math.IsInf(most, 1):
-		b.fault(f.path, "must be %.0f or more", least)
+		b.faultAndReset(f.path, "must be more than zero")
+	case n >= lowest && n <= highest: // the value is in its range
+	case lowest == highest:
+		b.faultAndReset(f.path, "must be %.0f", lowest)
+	case math.IsInf(highest, 1):
+		b.faultAndReset(f.path, "must be %.0f or more", lowest)
 	default:
-		b.fault(f.path, "must be %.0f to %.0f", least, most)
+		b.faultAndReset(f.path, "must be %.0f to %.0f", lowest, highest)
 	}
 }
 
@@ -149,16 +149,16 @@ func (b *builder) dict(key string) map[string]string {
 // has items but none is valid.
 func (b *builder) prefixes(key string) []netip.Prefix {
 	var out []netip.Prefix
-	given := len(b.list(key))
-	b.each(key, func(item *treeNode) error {
-		pre, err := netip.ParsePrefix(strings.TrimSpace(item.str))
+	itemCount := len(b.list(key))
+	b.filterItems(key, func(item *treeNode) error {
+		prefix, err := netip.ParsePrefix(strings.TrimSpace(item.str))
 		if err != nil {
 			return errors.New("not a CIDR such as 10.0.0.0/8")
 		}
-		out = append(out, pre.Masked())
+		out = append(out, prefix.Masked())
 		return nil
 	})
-	if given > 0 && len(out) == 0 {
+	if itemCount > 0 && len(out) == 0 {
 		b.errorf("%s has no valid CIDR, and without one the agent would accept everybody", b.keyAt(key))
 	}
 	return out
@@ -220,7 +220,7 @@ func (b *builder) node(n *Node) {
 		}
 		n.Name = strings.TrimSpace(host)
 		// The second -dev agent on a machine is called HOST-2, and so on, because names must differ if the agents join.
-		if earlierAgents := b.sources.devPorts / devPortStep; earlierAgents > 0 {
+		if earlierAgents := b.sources.devPortOffset / devPortStep; earlierAgents > 0 {
 			n.Name = fmt.Sprintf("%s-%d", n.Name, earlierAgents+1)
 		}
 	}
@@ -238,12 +238,12 @@ func (b *builder) join(j *Join, n Node) {
 		b.warnf("%s has no effect on a client agent", b.keyAt("retry_join_wan"))
 	}
 	if j.AdvertiseReconnectTimeout > 0 && n.Server {
-		b.fault("advertise_reconnect_timeout", "is for client agents only")
+		b.faultAndReset("advertise_reconnect_timeout", "is for client agents only")
 		j.AdvertiseReconnectTimeout = 0
 	}
 	if j.ServerRejoinAgeMax < 6*time.Hour {
-		b.fault("server_rejoin_age_max", "must be 6h or more")
-		j.ServerRejoinAgeMax = b.duration("server_rejoin_age_max") // fault has put the default there
+		b.faultAndReset("server_rejoin_age_max", "must be 6h or more")
+		j.ServerRejoinAgeMax = b.duration("server_rejoin_age_max") // faultAndReset has put the default there
 	}
 }
 
@@ -294,8 +294,8 @@ func (b *builder) gossipKey() Secret {
 
 // limits completes the limits. It lowers the limits on connections to what the process's limit on open files allows.
 func (b *builder) limits(l *Limits, node Node) {
-	l.HTTPMaxConnsPerClient = noLimit(b.num("limits.http_max_conns_per_client"))
-	l.RPCMaxConnsPerClient = noLimit(b.num("limits.rpc_max_conns_per_client"))
+	l.HTTPMaxConnsPerClient = connLimit(b.num("limits.http_max_conns_per_client"))
+	l.RPCMaxConnsPerClient = connLimit(b.num("limits.rpc_max_conns_per_client"))
 	l.RPCRate, l.RPCMaxBurst = max(l.RPCRate, 0), b.positiveNum("limits.rpc_max_burst")
 	l.HTTPMaxBodySize = b.positiveNum("limits.http_max_request_body_size")
 	l.KVMaxValueSize = b.positiveNum("limits.kv_max_value_size")
@@ -306,23 +306,23 @@ func (b *builder) limits(l *Limits, node Node) {
 		l.RPCClientTimeout = time.Hour
 	}
 	const reserved = 20 // files and connections besides those of the HTTP API
-	most, limited := b.env.maxFiles()
-	if free := max(int(min(most, math.MaxInt32))-reserved, 1); limited && l.HTTPMaxConnsPerClient > free {
+	maxFiles, limited := b.env.maxFiles()
+	if availableFiles := max(int(min(maxFiles, math.MaxInt32))-reserved, 1); limited && l.HTTPMaxConnsPerClient > availableFiles {
 		b.warnf("%s is %d, but this process may open %d files and needs %d of them for itself; "+
 			"lower the setting, or raise the limit with ulimit -n, or LimitNOFILE in the systemd unit",
-			b.keyAt("limits.http_max_conns_per_client"), l.HTTPMaxConnsPerClient, most, reserved)
-		l.HTTPMaxConnsPerClient = free
+			b.keyAt("limits.http_max_conns_per_client"), l.HTTPMaxConnsPerClient, maxFiles, reserved)
+		l.HTTPMaxConnsPerClient = availableFiles
 	}
 	if limited {
-		l.divideFiles(int(min(most, math.MaxInt32)), node.Server)
+		l.divideFiles(int(min(maxFiles, math.MaxInt32)), node.Server)
 	}
 }
 
 // How an agent divides its limit of open files.
 const (
-	// A server reserves half of its files for the HTTP API, up to fewHTTPFiles, but at least a quarter. A client agent
+	// A server reserves half of its files for the HTTP API, up to preferredHTTPFiles, but at least a quarter. A client agent
 	// reserves half.
-	fewHTTPFiles = 4096
+	preferredHTTPFiles = 4096
 	// maxHTTPFiles is the most files that a server reserves for the HTTP API.
 	maxHTTPFiles = 16384
 	// A server keeps an eighth, and at most maxOtherFiles, for the disk, gossip, DNS and the connections that it opens itself.
@@ -333,7 +333,7 @@ const (
 func (l *Limits) divideFiles(files int, server bool) {
 	http := files / 2
 	if server {
-		http = min(max(min(http, fewHTTPFiles), files/4), maxHTTPFiles)
+		http = min(max(min(http, preferredHTTPFiles), files/4), maxHTTPFiles)
 		l.RPCMaxConns = max(files-http-min(files/8, maxOtherFiles), 1)
 	}
 	l.HTTPMaxConns = max(http, l.HTTPMaxConnsPerClient)
@@ -358,9 +358,9 @@ func (b *builder) requestLimits(l *RequestLimits) {
 	}
 }
 
-// noLimit converts a configured connection limit. As in Consul, zero or less means no limit. That becomes -1, because
+// connLimit converts a configured connection limit. As in Consul, zero or less means no limit. That becomes -1, because
 // the parts of the agent read zero as their default.
-func noLimit(n int) int {
+func connLimit(n int) int {
 	if n <= 0 {
 		return -1
 	}
@@ -412,9 +412,9 @@ func (b *builder) uiPath() string {
 	}
 	switch first, _, _ := strings.Cut(strings.Trim(b.str(key), "/"), "/"); {
 	case !uiPathPattern.MatchString(b.str(key)):
-		b.fault(key, "must be a path such as /ui/, of letters, digits, \"-\" and \"_\"")
+		b.faultAndReset(key, "must be a path such as /ui/, of letters, digits, \"-\" and \"_\"")
 	case first == "v1" || first == "debug":
-		b.fault(key, "must not begin with /%s/, because the HTTP API uses these paths", first)
+		b.faultAndReset(key, "must not begin with /%s/, because the HTTP API uses these paths", first)
 	}
 	path := strings.Trim(b.str(key), "/") + "/"
 	switch {
@@ -431,7 +431,7 @@ func (b *builder) uiPath() string {
 // allowedHosts returns the additional names under which browsers may use the API.
 func (b *builder) allowedHosts() []string {
 	var out []string
-	b.each("http_config.allowed_hosts", func(item *treeNode) error {
+	b.filterItems("http_config.allowed_hosts", func(item *treeNode) error {
 		name := strings.ToLower(strings.TrimSuffix(item.str, "."))
 		labels := strings.Split(strings.TrimPrefix(name, "*."), ".")
 		if slices.ContainsFunc(labels, func(l string) bool { return !isDNSLabel(l) }) {
@@ -465,10 +465,10 @@ func (b *builder) responseHeaders() map[string]string {
 func (b *builder) log(l *Log) {
 	levels := map[string]string{"TRACE": "TRACE", "DEBUG": "DEBUG", "INFO": "INFO", "WARN": "WARN", "ERROR": "ERROR", "ERR": "ERROR"}
 	if levels[strings.ToUpper(b.str("log_level"))] == "" {
-		b.fault("log_level", "must be trace, debug, info, warn or error, not %.64q", b.str("log_level"))
+		b.faultAndReset("log_level", "must be trace, debug, info, warn or error, not %.64q", b.str("log_level"))
 	}
 	if !slices.Contains(syslogFacilities, strings.ToUpper(b.str("syslog_facility"))) {
-		b.fault("syslog_facility", "is %.64q, which is not a syslog facility", b.str("syslog_facility"))
+		b.faultAndReset("syslog_facility", "is %.64q, which is not a syslog facility", b.str("syslog_facility"))
 	}
 	l.Level, l.SyslogFacility = levels[strings.ToUpper(b.str("log_level"))], strings.ToUpper(b.str("syslog_facility"))
 	l.RotateBytes, l.RotateMaxFiles = max(b.num("log_rotate_bytes"), 0), max(b.num("log_rotate_max_files"), -1)

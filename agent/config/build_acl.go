@@ -5,10 +5,11 @@ import (
 	"time"
 )
 
-// ACL has the settings of access control.
+// ACL has the settings of the stanza "acl". Package decode matches a key to the field of the same name, without the
+// underscores. A json tag names the key if the two names differ.
 type ACL struct {
 	Enabled bool
-	// DefaultPolicy decides if a token has no rule for an object: "allow" or "deny". It is ""
+	// DefaultPolicy applies when no rule of a token matches: "allow" or "deny". It is ""
 	// on client agents that take the policy of their servers.
 	DefaultPolicy string
 	// DownPolicy applies if a client agent must resolve a token while no server answers: "allow", "deny",
@@ -56,12 +57,14 @@ func (b *builder) acl(a *ACL, n Node) {
 	a.Mode, a.DownPolicy = cmp.Or(a.Mode, ACLEnforce), cmp.Or(a.DownPolicy, b.defaults.stringAt("acl.down_policy"))
 	switch {
 	case !a.Enabled:
-		report := b.warnf
-		if n.Server && !b.isSet(aclEnabled) { // a client agent may take access control from its servers
-			report = b.unprotectedf
+		// The operator expects "deny" to protect something. If a server has no acl.enabled at all, the validate command must
+		// fail too, which unprotectedf causes. A client agent may take access control from its servers.
+		warnf := b.warnf
+		if n.Server && !b.isSet(aclEnabled) {
+			warnf = b.unprotectedf
 		}
 		if a.DefaultPolicy == "deny" {
-			report("%s has no effect, because \"acl.enabled\" is not true", b.keyAt(aclDefaultPolicy))
+			warnf("%s has no effect, because \"acl.enabled\" is not true", b.keyAt(aclDefaultPolicy))
 		}
 		return
 	case a.DefaultPolicy == "allow":
@@ -78,6 +81,3 @@ func (b *builder) acl(a *ACL, n Node) {
 		b.warnf("%s is \"report\": nothing is refused; to see what would be, run: lictor acl report", b.keyAt("acl.mode"))
 	}
 }
-
-// IsWritten reports whether a file or a flag sets a key. A default does not count.
-func (c *Config) IsWritten(key string) bool { return c.builder.configured(key) }

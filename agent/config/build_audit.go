@@ -26,17 +26,17 @@ func (b *builder) audit() []audit.Sink {
 	if b.boolean("audit.rpc_enabled", false) {
 		b.warnf("%s has no effect: the audit log has no calls between agents", b.keyAt("audit.rpc_enabled"))
 	}
-	all := b.tree.get("audit.sink")
-	if all == nil || len(all.keys) == 0 {
+	sinkNodes := b.tree.get("audit.sink")
+	if sinkNodes == nil || len(sinkNodes.keys) == 0 {
 		b.errorf(`%s needs a sink, such as: sink "file" { path = "/var/log/lictor/audit.json" }`, b.keyAt("audit.enabled"))
 		return nil
 	}
 	var sinks []audit.Sink
-	for _, name := range slices.Sorted(slices.Values(all.keys)) {
-		s := b.auditSink(name, all.obj[name])
-		same := func(other audit.Sink) bool { return filepath.Clean(other.File.Path) == filepath.Clean(s.File.Path) }
-		if i := slices.IndexFunc(sinks, same); i >= 0 && s.File.Path != "" {
-			b.errorf("%s: the audit sinks %q and %q have the same path; give each its own file", all.obj[name].place, sinks[i].Name, name)
+	for _, name := range slices.Sorted(slices.Values(sinkNodes.keys)) {
+		s := b.auditSink(name, sinkNodes.obj[name])
+		hasSamePath := func(other audit.Sink) bool { return filepath.Clean(other.File.Path) == filepath.Clean(s.File.Path) }
+		if i := slices.IndexFunc(sinks, hasSamePath); i >= 0 && s.File.Path != "" {
+			b.errorf("%s: the audit sinks %q and %q have the same path; give each its own file", sinkNodes.obj[name].place, sinks[i].Name, name)
 		}
 		sinks = append(sinks, s)
 	}
@@ -47,7 +47,7 @@ func (b *builder) audit() []audit.Sink {
 // dots.
 func (b *builder) auditSink(name string, n *treeNode) audit.Sink {
 	value := func(key string) *treeNode { return cmp.Or(n.obj[key], &treeNode{place: n.place}) }
-	wrong := func(key, text string) {
+	refuse := func(key, text string) {
 		b.errorf("%s: key %q %s", value(key).place, fmt.Sprintf("audit.sink.%s.%s", name, key), text)
 	}
 	s := audit.Sink{Name: name, File: logs.FileOptions{
@@ -58,27 +58,28 @@ func (b *builder) auditSink(name string, n *treeNode) audit.Sink {
 		s.File.Duration = 24 * time.Hour
 	}
 	if cmp.Or(value("type").str, "file") != "file" {
-		wrong("type", `must be "file"`)
+		refuse("type", `must be "file"`)
 	}
 	if cmp.Or(value("format").str, "json") != "json" {
-		wrong("format", `must be "json"`)
+		refuse("format", `must be "json"`)
 	}
 	if _, file := filepath.Split(s.File.Path); file == "" {
-		wrong("path", "must name a file, or /dev/stdout")
+		refuse("path", "must name a file, or /dev/stdout")
 	} else if log := b.str("log_file"); log != "" && filepath.Clean(log) == filepath.Clean(s.File.Path) {
-		wrong("path", `is the same as "log_file"; give each its own file`)
+		refuse("path", `is the same as "log_file"; give each its own file`)
 	}
 	switch value("delivery_guarantee").str {
 	case "", "best-effort":
 	case "enforced":
 		s.Enforced = true
 	default:
-		wrong("delivery_guarantee", `must be "best-effort" or "enforced"`)
+		refuse("delivery_guarantee", `must be "best-effort" or "enforced"`)
 	}
 	if text := value("mode").str; text != "" {
 		mode, err := strconv.ParseUint(text, 8, 9)
-		if s.Mode = fs.FileMode(mode); err != nil || mode&0o200 == 0 {
-			wrong("mode", `must be permissions in quotes that let the owner write, such as "0600"`)
+		s.Mode = fs.FileMode(mode)
+		if err != nil || mode&0o200 == 0 {
+			refuse("mode", `must be permissions in quotes that let the owner write, such as "0600"`)
 		}
 	}
 	return s

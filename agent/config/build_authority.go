@@ -23,7 +23,8 @@ func (b *builder) authority(a *Authority) {
 	b.caConfig(a)
 }
 
-// member reads how this agent becomes a member of a cluster that issues certificates.
+// member reads how this agent becomes a member of a cluster that issues certificates. Member.Found means that this server
+// founds (creates) the cluster.
 func (b *builder) member(c *Config) Member {
 	const enabled = "authority.enabled"
 	m := b.joining

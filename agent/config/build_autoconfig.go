@@ -30,8 +30,8 @@ type AutoConfig struct {
 
 // HasToken reports whether this agent can ask for its configuration.
 func (a AutoConfig) HasToken() bool {
-	given := !a.Token.Empty() || a.TokenFile != ""
-	return a.Enabled && given
+	tokenIsSet := !a.Token.Empty() || a.TokenFile != ""
+	return a.Enabled && tokenIsSet
 }
 
 // autoConfig completes c.AutoConfig, and checks that the other settings fit it. If auto_config is enabled, it also changes the

@@ -11,9 +11,9 @@ type AutoEncrypt struct {
 	AllowTLS bool `key:"auto_encrypt.allow_tls"` // a server gives certificates to client agents
 	TLS      bool `key:"auto_encrypt.tls"`       // this client agent gets its certificate from the servers
 	// Fallback is set in place of TLS if cert_file is from the configured CA. The agent then uses a certificate from the servers
-	// only if they would refuse that one.
+	// only if they would refuse the one in cert_file.
 	Fallback bool
-	// DNSNames and IPs are additional names for that certificate.
+	// DNSNames and IPs are additional names for the certificate from the servers.
 	DNSNames []string
 	IPs      []net.IP
 }
@@ -43,7 +43,7 @@ func (b *builder) autoEncrypt(c *Config) {
 	case a.TLS && c.Node.Server:
 		b.errorf("%s is for client agents only", b.keyAt(tlsKey))
 	case a.AllowTLS && !c.Node.Server:
-		b.fault(allowKey, "is for servers only")
+		b.faultAndReset(allowKey, "is for servers only")
 		a.AllowTLS = false
 	case a.TLS && b.boolean("auto_config.enabled", false):
 		b.errorf("%s and \"auto_config.enabled\" cannot be used together", b.keyAt(tlsKey))

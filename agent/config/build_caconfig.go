@@ -45,40 +45,41 @@ func (b *builder) caConfigKeys() map[string]string {
 		b.warnf("%s has no effect yet: the servers issue certificates from a CA of their own, and not from %.32q",
 			b.keyAt("connect.ca_provider"), provider)
 	}
-	set := map[string]string{}
+	userKeys := map[string]string{}
 	n := b.tree.get("connect.ca_config")
 	if n == nil {
-		return set
+		return userKeys
 	}
 	for _, key := range n.keys {
-		spells := func(name string) bool {
+		matchesKey := func(name string) bool {
 			return strings.EqualFold(key, name) || strings.EqualFold(key, strings.ReplaceAll(name, "_", ""))
 		}
-		switch i := slices.IndexFunc(known, spells); {
+		switch i := slices.IndexFunc(known, matchesKey); {
 		case i < 0:
 			b.warnf("%s has no effect yet", b.keyAt(caConfig+key))
 		case !n.obj[key].isEmpty():
-			set[known[i]] = caConfig + key
+			userKeys[known[i]] = caConfig + key
 		}
 	}
-	return set
+	return userKeys
 }
 
 // caConfig reads the settings for the CA that is created if the cluster has none.
 func (b *builder) caConfig(a *Authority) {
-	set := b.caConfigKeys()
-	if key := set["cluster_id"]; key != "" {
-		if a.ClusterID = b.str(key); !isDNSLabel(a.ClusterID) {
+	userKeys := b.caConfigKeys()
+	if key := userKeys["cluster_id"]; key != "" {
+		a.ClusterID = b.str(key)
+		if !isDNSLabel(a.ClusterID) {
 			b.errorf("%s must be a UUID, or another name that can be part of a DNS name", b.keyAt(key))
 		}
 	}
 	// Lictor's own key takes precedence over Consul's leaf_cert_ttl.
-	if ttl := b.caLifetime(set["leaf_cert_ttl"]); !b.configured("authority.certificate_ttl") {
+	if ttl := b.caLifetime(userKeys["leaf_cert_ttl"]); !b.configured("authority.certificate_ttl") {
 		a.CertificateTTL = cmp.Or(ttl, a.CertificateTTL)
 	}
-	a.CALifetime = b.caLifetime(set["root_cert_ttl"])
-	b.caKeyType(a, set["private_key_type"], set["private_key_bits"])
-	if cert, key := set["root_cert"], set["private_key"]; cert != "" || key != "" {
+	a.CALifetime = b.caLifetime(userKeys["root_cert_ttl"])
+	b.caKeyType(a, userKeys["private_key_type"], userKeys["private_key_bits"])
+	if cert, key := userKeys["root_cert"], userKeys["private_key"]; cert != "" || key != "" {
 		a.Own = b.ownCA(cert, key)
 	}
 }
@@ -90,7 +91,7 @@ func (b *builder) caLifetime(key string) time.Duration {
 	}
 	d, err := time.ParseDuration(b.str(key))
 	if err != nil || d < minCertificateTTL {
-		b.fault(key, "must be a duration of 1h or more")
+		b.faultAndReset(key, "must be a duration of 1h or more")
 		return 0
 	}
 	return d
@@ -119,16 +120,16 @@ func (b *builder) caKeyType(a *Authority, typeKey, bitsKey string) {
 func (b *builder) ownCA(certKey, privateKeyKey string) *OwnCA {
 	const effect = "if the cluster has no CA yet, it gets none"
 	cert, key := []byte(b.str(certKey)), []byte(b.str(privateKeyKey))
-	_, badKey := tlsutil.ParseKey(key)
-	_, badCA := tlsutil.ParseCA(slices.Concat(cert, []byte("\n"), key))
+	_, keyErr := tlsutil.ParseKey(key)
+	_, caErr := tlsutil.ParseCA(slices.Concat(cert, []byte("\n"), key))
 	switch {
 	case privateKeyKey == "":
 		b.faultf("", "%s needs \"%sprivate_key\"; %s", b.keyAt(certKey), caConfig, effect)
-	case badKey != nil:
+	case keyErr != nil:
 		b.faultf("", "%s must be the text of a private key in PEM, not the name of a file: %w; %s",
-			b.keyAt(privateKeyKey), badKey, effect)
-	case certKey != "" && badCA != nil:
-		b.faultf("", "%s must be the text of the certificate for private_key in PEM: %w; %s", b.keyAt(certKey), badCA, effect)
+			b.keyAt(privateKeyKey), keyErr, effect)
+	case certKey != "" && caErr != nil:
+		b.faultf("", "%s must be the text of the certificate for private_key in PEM: %w; %s", b.keyAt(certKey), caErr, effect)
 	}
 	return &OwnCA{NewSecret(cert), NewSecret(key)}
 }

@@ -19,11 +19,12 @@ func (b *builder) dns(d *dns.Settings, listeners []string) {
 	b.oneOf("dns_config.recursor_strategy", "sequential", "random")
 	d.RandomRecursor = b.str("dns_config.recursor_strategy") == "random"
 	if !isTTL(d.NodeTTL) {
-		b.fault("dns_config.node_ttl", "must be 0s to %ds", maxTTL)
+		b.faultAndReset("dns_config.node_ttl", "must be 0s to %ds", maxTTL)
 		d.NodeTTL = 0
 	}
 	d.ServiceTTL = b.serviceTTLs()
-	if d.Recursors = b.recursors(); len(d.Recursors) > 0 {
+	d.Recursors = b.recursors()
+	if len(d.Recursors) > 0 {
 		b.warnOpenResolver(listeners)
 	}
 }
@@ -32,7 +33,7 @@ func (b *builder) dns(d *dns.Settings, listeners []string) {
 // Attackers use such open resolvers to amplify attacks.
 func (b *builder) warnOpenResolver(listeners []string) {
 	for _, l := range listeners {
-		if at, err := netip.ParseAddrPort(l); err == nil && !at.Addr().IsLoopback() {
+		if addr, err := netip.ParseAddrPort(l); err == nil && !addr.Addr().IsLoopback() {
 			b.warnf("%s: everyone who can reach DNS on %s can look up any name there; "+
 				"restrict access with a firewall, or set \"addresses.dns\" to a loopback address",
 				b.keyAt("recursors"), l)
@@ -48,7 +49,7 @@ func isTTL(d time.Duration) bool { return d >= 0 && d <= maxTTL*time.Second }
 
 func (b *builder) serviceTTLs() map[string]time.Duration {
 	out := map[string]time.Duration{}
-	b.pairs("dns_config.service_ttl", func(name, text string) error {
+	b.filterPairs("dns_config.service_ttl", func(name, text string) error {
 		d, err := time.ParseDuration(text)
 		switch {
 		case err != nil:
@@ -67,19 +68,19 @@ func (b *builder) serviceTTLs() map[string]time.Duration {
 // recursors returns the upstream DNS servers in the configured order, without duplicates.
 func (b *builder) recursors() []netip.AddrPort {
 	var out []netip.AddrPort
-	b.each("recursors", func(item *treeNode) error {
+	b.filterItems("recursors", func(item *treeNode) error {
 		words, err := expandAddr(item.str)
 		if err != nil {
 			return err
 		}
 		for _, word := range words {
-			switch at, err := parseRecursor(word); {
+			switch addr, err := parseRecursor(word); {
 			case err != nil:
 				return errors.New("must be an IP address, with or without a port")
-			case at.Addr().IsUnspecified() || at.Port() == 0:
+			case addr.Addr().IsUnspecified() || addr.Port() == 0:
 				return errors.New("not the address of a DNS server")
-			case !slices.Contains(out, at):
-				out = append(out, at)
+			case !slices.Contains(out, addr):
+				out = append(out, addr)
 			}
 		}
 		return nil
@@ -89,11 +90,11 @@ func (b *builder) recursors() []netip.AddrPort {
 
 // parseRecursor parses an IP address with or without a port.
 func parseRecursor(word string) (netip.AddrPort, error) {
-	at, err := netip.ParseAddrPort(word)
+	addr, err := netip.ParseAddrPort(word)
 	if err != nil {
 		var a netip.Addr
 		a, err = parseAddr(word)
-		at = netip.AddrPortFrom(a, portDNS)
+		addr = netip.AddrPortFrom(a, portDNS)
 	}
-	return netip.AddrPortFrom(at.Addr().Unmap(), at.Port()), err
+	return netip.AddrPortFrom(addr.Addr().Unmap(), addr.Port()), err
 }

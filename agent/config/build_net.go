@@ -36,9 +36,9 @@ func parseAddr(text string) (netip.Addr, error) {
 	return a.Unmap(), nil
 }
 
-// words returns the addresses in the value of key, which may be an address template. It adds an error if the template cannot
+// addrWords returns the addresses in the value of key, which may be an address template. It adds an error if the template cannot
 // be evaluated.
-func (b *builder) words(key string) []string {
+func (b *builder) addrWords(key string) []string {
 	words, err := expandAddr(b.str(key))
 	if err != nil {
 		b.errorf("%s: %w", b.keyAt(key), err)
@@ -49,7 +49,7 @@ func (b *builder) words(key string) []string {
 // machineErrorf adds an error about a setting that does not fit this machine. If the
 // configuration may be for another machine, it adds to Config.Missing instead.
 func (b *builder) machineErrorf(format string, args ...any) {
-	if b.env.elsewhere {
+	if b.env.mayBeOtherMachine {
 		b.missing = append(b.missing, fmt.Sprintf(format, args...))
 	} else {
 		b.errorf(format, args...)
@@ -59,15 +59,15 @@ func (b *builder) machineErrorf(format string, args ...any) {
 // isTemplate reports whether the value of key is an address template.
 func (b *builder) isTemplate(key string) bool { return strings.Contains(b.str(key), "{{") }
 
-// advertised returns the address at key, or the result of unset if the key is not set. It also
-// calls unset if a template finds no address on this machine, because the agent can usually be
+// advertised returns the address at key, or the result of fallback if the key is not set. It also
+// calls fallback if a template finds no address on this machine, because the agent can usually be
 // reached at the default address.
-func (b *builder) advertised(key string, unset func() netip.Addr) netip.Addr {
+func (b *builder) advertised(key string, fallback func() netip.Addr) netip.Addr {
 	if b.str(key) == "" {
-		return unset()
+		return fallback()
 	}
 	if words, err := expandAddr(b.str(key)); b.isTemplate(key) && len(words) == 0 && err == nil {
-		addr := unset()
+		addr := fallback()
 		if addr.IsValid() {
 			b.warnf("%s: the template finds no address on this machine; the agent advertises %s", b.keyAt(key), addr)
 		}
@@ -90,7 +90,7 @@ func (b *builder) ipAddr(key string) netip.Addr {
 	case len(words) == 1:
 		b.resolved[key] = addr.String()
 	case b.isTemplate(key):
-		b.templateMisses = true
+		b.templateFailed = true
 		b.machineErrorf("%s must be exactly one IP address, but the template finds %d", b.keyAt(key), len(words))
 	default:
 		b.errorf("%s must be exactly one IP address, not %d", b.keyAt(key), len(words))
@@ -98,18 +98,18 @@ func (b *builder) ipAddr(key string) netip.Addr {
 	return addr
 }
 
-// ipAddrOr returns the IP address at key, or unset if the key is not set or not valid.
-func (b *builder) ipAddrOr(key string, unset netip.Addr) netip.Addr {
+// ipAddrOr returns the IP address at key, or fallback if the key is not set or not valid.
+func (b *builder) ipAddrOr(key string, fallback netip.Addr) netip.Addr {
 	if b.str(key) == "" {
-		return unset
+		return fallback
 	}
-	return cmp.Or(b.ipAddr(key), unset)
+	return cmp.Or(b.ipAddr(key), fallback)
 }
 
 // joinAddrs returns the addresses to join, and the queries that find more addresses at cloud
 // providers.
 func (b *builder) joinAddrs(key string) (addrs []string, clouds []*discover.Query) {
-	b.each(key, func(item *treeNode) error {
+	b.filterItems(key, func(item *treeNode) error {
 		if !discover.IsQuery(item.str) {
 			words, err := expandAddr(item.str)
 			addrs = append(addrs, words...)
@@ -181,7 +181,7 @@ func (b *builder) network(n *Network) {
 		}
 	}
 	// A template for another machine may find no address here. Any address will do to check the remaining settings.
-	if !n.Bind.IsValid() && b.env.elsewhere {
+	if !n.Bind.IsValid() && b.env.mayBeOtherMachine {
 		n.Bind = netip.IPv4Unspecified()
 	}
 	if !n.Bind.IsValid() {
@@ -193,7 +193,7 @@ func (b *builder) network(n *Network) {
 
 	n.AdvertiseLAN = b.advertised("advertise_addr", func() netip.Addr {
 		if n.Bind.IsUnspecified() {
-			return b.detect(n.Bind)
+			return b.detectAdvertiseAddr(n.Bind)
 		}
 		return n.Bind
 	})
@@ -219,17 +219,18 @@ func (b *builder) tagAddrs(n *Network, name, key string, addr netip.Addr) {
 	if addr.IsValid() {
 		n.TaggedAddrs[name] = addr.String()
 	}
-	for version, fits := range map[string]func(netip.Addr) bool{"IPv4": netip.Addr.Is4, "IPv6": netip.Addr.Is6} {
+	for version, hasVersion := range map[string]func(netip.Addr) bool{"IPv4": netip.Addr.Is4, "IPv6": netip.Addr.Is6} {
 		suffix, errsBefore := "_"+strings.ToLower(version), len(b.errs)
 		a := b.advertised(key+suffix, func() netip.Addr { return netip.Addr{} })
-		usable := fits(a) && !a.IsUnspecified()
+		usable := hasVersion(a) && !a.IsUnspecified()
 		wrongAddress := a.IsValid() && !usable
 		if len(b.errs) > errsBefore || wrongAddress {
 			// The agent can run without this address, so one fault replaces the errors that advertised has added.
 			b.errs, a = b.errs[:errsBefore], netip.Addr{}
-			b.fault(key+suffix, "must be an %s address that other agents can connect to", version)
+			b.faultAndReset(key+suffix, "must be an %s address that other agents can connect to", version)
 		}
-		if a = cmp.Or(a, addr); fits(a) {
+		a = cmp.Or(a, addr)
+		if hasVersion(a) {
 			n.TaggedAddrs[name+suffix] = a.String()
 		}
 	}
@@ -241,28 +242,28 @@ var localhost = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 // internally.
 var sharedRange = netip.MustParsePrefix("100.64.0.0/10")
 
-// detect chooses the address to advertise if the agent listens on all addresses: the only
+// detectAdvertiseAddr chooses the address to advertise if the agent listens on all addresses: the only
 // private IPv4 address of this machine, or the only public IPv6 address if bind is IPv6. On
 // a machine without a network it is the loopback address.
-func (b *builder) detect(bind netip.Addr) netip.Addr {
+func (b *builder) detectAdvertiseAddr(bind netip.Addr) netip.Addr {
 	addrs, err := b.env.addrs()
 	if err != nil {
 		b.errorf("key \"advertise_addr\" is not set: %w", err)
 		return netip.Addr{}
 	}
 	kind, loopback := "private IPv4", localhost
-	fits := func(a netip.Addr) bool {
+	isCandidate := func(a netip.Addr) bool {
 		private := a.IsPrivate() || sharedRange.Contains(a)
 		return a.Is4() && private
 	}
 	if bind.Is6() {
 		kind, loopback = "public IPv6", netip.IPv6Loopback()
-		fits = func(a netip.Addr) bool { return a.Is6() && a.IsGlobalUnicast() && !a.IsPrivate() }
+		isCandidate = func(a netip.Addr) bool { return a.Is6() && a.IsGlobalUnicast() && !a.IsPrivate() }
 	}
 	var found []netip.Addr
 	noNetwork := true // all addresses are loopback or link-local
 	for _, a := range addrs {
-		if fits(a) && !slices.Contains(found, a) {
+		if isCandidate(a) && !slices.Contains(found, a) {
 			found = append(found, a)
 		}
 		if a.Is4() == bind.Is4() && !a.IsLoopback() && !a.IsLinkLocalUnicast() {
@@ -298,16 +299,16 @@ func addrListText(list []netip.Addr) string {
 // is an error.
 func (b *builder) addrs(key string, words []string) []netip.Addr {
 	var out []netip.Addr
-	var wrong []error
+	var parseErrs []error
 	for _, w := range words {
 		a, err := parseAddr(w)
 		if err != nil {
-			wrong = append(wrong, fmt.Errorf("%s: %w", b.keyAt(key), err))
+			parseErrs = append(parseErrs, fmt.Errorf("%s: %w", b.keyAt(key), err))
 		} else if !slices.Contains(out, a) {
 			out = append(out, a)
 		}
 	}
-	for _, err := range wrong {
+	for _, err := range parseErrs {
 		if len(out) == 0 {
 			b.errorf("%w", err)
 		} else {
@@ -318,7 +319,7 @@ func (b *builder) addrs(key string, words []string) []netip.Addr {
 }
 
 func (b *builder) clientAddrs() []netip.Addr {
-	out := b.addrs("client_addr", b.words("client_addr"))
+	out := b.addrs("client_addr", b.addrWords("client_addr"))
 	if len(out) == 0 {
 		b.warnf("%s has no address: the API, DNS and the local RPC are off, except where \"addresses\" sets one", b.keyAt("client_addr"))
 	}
@@ -330,23 +331,23 @@ func (b *builder) clientAddrs() []netip.Addr {
 // local RPC may listen beyond loopback only with rpc_auth_key.
 func (b *builder) listeners(c *Config) Listeners {
 	var l Listeners
-	l.HTTP = b.listen("http", c.Ports.HTTP, c.Network.Client)
+	l.HTTP = b.listenAddrs("http", c.Ports.HTTP, c.Network.Client)
 	if b.joining.API == onlyHTTPS {
-		l.HTTP = b.onlyLocal(l.HTTP, c.Ports.HTTP)
+		l.HTTP = b.localHTTPAddrs(l.HTTP, c.Ports.HTTP)
 	}
-	l.HTTPS = b.listen("https", c.Ports.HTTPS, c.Network.Client)
+	l.HTTPS = b.listenAddrs("https", c.Ports.HTTPS, c.Network.Client)
 	if len(l.HTTPS) > 0 && !b.hasHTTPSCertificate(c) {
 		b.warnf("%s: HTTPS is off, because it has no certificate; set \"cert_file\" and \"key_file\"", b.keyAt("ports.https"))
 		l.HTTPS = nil
 	}
-	l.DNS = b.listen("dns", c.Ports.DNS, c.Network.Client)
+	l.DNS = b.listenAddrs("dns", c.Ports.DNS, c.Network.Client)
 	// The local RPC stays on loopback unless addresses.rpc sets another address. Opening the
 	// API to the network with client_addr must not open the local RPC too.
 	loopback := slices.DeleteFunc(slices.Clone(c.Network.Client), func(a netip.Addr) bool { return !a.IsLoopback() })
 	if len(loopback) == 0 && len(c.Network.Client) > 0 {
 		loopback = []netip.Addr{localhost}
 	}
-	l.RPC = b.listen("rpc", c.Ports.RPC, loopback)
+	l.RPC = b.listenAddrs("rpc", c.Ports.RPC, loopback)
 	l.RPCByDefault = !b.configured("ports.rpc") && !b.configured("addresses.rpc") && !b.configured("rpc_auth_key")
 	if c.HTTP.RPCAuthKey.Empty() {
 		for _, addr := range l.RPC {
@@ -366,9 +367,9 @@ func (b *builder) hasHTTPSCertificate(c *Config) bool {
 	return b.dev || inFiles || fromAutoEncrypt || c.Member.Wanted()
 }
 
-// onlyLocal returns the plain HTTP addresses that only this machine can reach. If addrs has no such address, it
+// localHTTPAddrs returns the plain HTTP addresses that only this machine can reach. If addrs has no such address, it
 // substitutes localhost, because the command line and local programs need plain HTTP.
-func (b *builder) onlyLocal(addrs []string, port int) []string {
+func (b *builder) localHTTPAddrs(addrs []string, port int) []string {
 	local := slices.DeleteFunc(slices.Clone(addrs), func(text string) bool {
 		addr, err := netip.ParseAddrPort(text)
 		return err == nil && !addr.Addr().IsLoopback()
@@ -379,12 +380,12 @@ func (b *builder) onlyLocal(addrs []string, port int) []string {
 	return local
 }
 
-// listen returns the addresses of one interface: those in addresses.<name>, or the addresses in unset if that key is not set.
-// If the port is turned off, it returns nil, even if there are unix sockets.
-func (b *builder) listen(name string, port int, unset []netip.Addr) (out []string) {
-	key, addrs := "addresses."+name, unset
+// listenAddrs returns the addresses of one interface: those in addresses.<name>, or the addresses in defaultAddrs if that key
+// is not set. If the port is turned off, it returns nil, even if there are unix sockets.
+func (b *builder) listenAddrs(name string, port int, defaultAddrs []netip.Addr) (out []string) {
+	key, addrs := "addresses."+name, defaultAddrs
 	if strings.TrimSpace(b.str(key)) != "" {
-		words := b.words(key)
+		words := b.addrWords(key)
 		if len(words) == 0 && port > 0 {
 			b.warnf("%s: the template finds no address on this machine, so this interface is off", b.keyAt(key))
 		}

@@ -30,7 +30,7 @@ func inDefinition(kind, name string, err error) error {
 // f is nil, these keys are kept, for a command that sends the services to the API.
 func (b *builder) services(h Health, f *field) []*registry.Service {
 	var out []*registry.Service
-	b.each("services", func(n *treeNode) error {
+	b.filterItems("services", func(n *treeNode) error {
 		raw := n.raw(f).(map[string]any)
 		// The checks are parsed one by one below, so that an invalid check does not remove its service.
 		delete(raw, "checks")
@@ -70,7 +70,7 @@ func (b *builder) services(h Health, f *field) []*registry.Service {
 // checks returns the checks that stand outside of services.
 func (b *builder) checks(h Health) []*checks.Definition {
 	var out []*checks.Definition
-	b.each("checks", func(n *treeNode) error {
+	b.filterItems("checks", func(n *treeNode) error {
 		name := cmp.Or(n.stringAt("name"), n.stringAt("id"))
 		if name == "" && n.stringAt("service_id") == "" {
 			return errors.New("Missing check name")
@@ -89,7 +89,7 @@ func (b *builder) checks(h Health) []*checks.Definition {
 }
 
 // healthCheck returns the definition of the check n. An invalid check is returned too, with the reason in its field Fault: the
-// agent keeps it critical, because its service would count as healthy without it. owner names the check or its service in
+// agent keeps it critical, because its service would look healthy without the check. owner names the check or its service in
 // messages.
 func (b *builder) healthCheck(n *treeNode, h Health, owner string) *checks.Definition {
 	d, err := checks.Parse(n.raw(nil).(map[string]any))
@@ -101,7 +101,8 @@ func (b *builder) healthCheck(n *treeNode, h Health, owner string) *checks.Defin
 	if !checks.ValidStatus(d.Status) { // Consul accepts any text in files
 		d.Status = ""
 	}
-	if err = cmp.Or(err, d.Validate()); err == nil && d.RunsPrograms() && !h.EnableLocalScripts {
+	err = cmp.Or(err, d.Validate())
+	if err == nil && d.RunsPrograms() && !h.EnableLocalScripts {
 		err = errScriptsOff
 	}
 	switch targetErr, kinds := d.ValidateTarget(), d.Kinds(); {
@@ -133,8 +134,8 @@ func (b *builder) usableID(n *treeNode, id, name string, replace func(string) st
 func (b *builder) warnOfSharedIDs(services []*registry.Service, standalone []*checks.Definition) {
 	var ids []string
 	for _, s := range services {
-		_, ofService := s.IDs()
-		ids = append(ids, ofService...)
+		_, checkIDs := s.IDs()
+		ids = append(ids, checkIDs...)
 	}
 	for _, d := range standalone {
 		ids = append(ids, cmp.Or(d.ID, d.Name))
@@ -150,7 +151,7 @@ func (b *builder) warnOfSharedIDs(services []*registry.Service, standalone []*ch
 
 func (b *builder) watches() []*watches.Definition {
 	var out []*watches.Definition
-	b.each("watches", func(n *treeNode) error {
+	b.filterItems("watches", func(n *treeNode) error {
 		d, err := watches.Parse(n.raw(schema().lookup("watches")).(map[string]any))
 		if err == nil {
 			out = append(out, d)

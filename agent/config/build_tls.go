@@ -37,7 +37,7 @@ func (b *builder) thresholds() tlsutil.Thresholds {
 
 // stanza returns the TLS settings of one protocol. Unset keys are read from tls.defaults.
 func (b *builder) stanza(prefix string) tlsutil.Stanza {
-	from := func(key string) string { // the full key that the value comes from
+	sourceKey := func(key string) string { // the full key that the value comes from
 		if b.isSet(prefix + key) {
 			return prefix + key
 		}
@@ -49,49 +49,49 @@ func (b *builder) stanza(prefix string) tlsutil.Stanza {
 	if user := b.sources.user; user.has(prefix+"ca_path") && user.inheritsCAFile(prefix) {
 		b.unprotectedf(`%s has no effect, because the inherited "ca_file" takes precedence; write ca_file = "" beside it`, b.keyAt(prefix+"ca_path"))
 	}
-	version := from("tls_min_version")
-	known, ok := tlsVersions[b.str(version)]
+	versionKey := sourceKey("tls_min_version")
+	minVersion, ok := tlsVersions[b.str(versionKey)]
 	if !ok {
-		b.errorOnce(version, "%s must be one of TLS_AUTO, TLSv1_0, TLSv1_1, TLSv1_2, TLSv1_3", b.keyAt(version))
+		b.errorOnce(versionKey, "%s must be one of TLS_AUTO, TLSv1_0, TLSv1_1, TLSv1_2, TLSv1_3", b.keyAt(versionKey))
 	}
-	s.MinVersion = known
-	if b.str(version) == "" && b.str("tls.defaults.tls_min_version") == "TLSv1_3" {
-		b.warnf("%s is empty, which means TLSv1_2; to inherit TLSv1_3, remove the key", b.keyAt(version))
+	s.MinVersion = minVersion
+	if b.str(versionKey) == "" && b.str("tls.defaults.tls_min_version") == "TLSv1_3" {
+		b.warnf("%s is empty, which means TLSv1_2; to inherit TLSv1_3, remove the key", b.keyAt(versionKey))
 	}
-	if known == "TLSv1_0" || known == "TLSv1_1" {
-		b.warnOnce(version, "%s: versions below TLSv1_2 are not secure", b.keyAt(version))
+	if minVersion == "TLSv1_0" || minVersion == "TLSv1_1" {
+		b.warnOnce(versionKey, "%s: versions below TLSv1_2 are not secure", b.keyAt(versionKey))
 	}
-	suites := from("tls_cipher_suites")
-	if text := b.str(suites); text != "" {
+	suitesKey := sourceKey("tls_cipher_suites")
+	if text := b.str(suitesKey); text != "" {
 		// TLS 1.3 has no choice of cipher suites. That is worth no warning if only this protocol asks for TLS 1.3, because the
 		// suites in tls.defaults may be meant for the other protocol.
-		onlyInherited := strings.HasPrefix(suites, "tls.defaults.") && b.isSet(prefix+"tls_min_version")
+		onlyInherited := strings.HasPrefix(suitesKey, "tls.defaults.") && b.isSet(prefix+"tls_min_version")
 		switch {
-		case known == "TLSv1_3" && onlyInherited:
-		case known == "TLSv1_3":
-			b.warnOnce(suites, "%s has no effect with TLSv1_3", b.keyAt(suites))
+		case minVersion == "TLSv1_3" && onlyInherited:
+		case minVersion == "TLSv1_3":
+			b.warnOnce(suitesKey, "%s has no effect with TLSv1_3", b.keyAt(suitesKey))
 		default:
-			s.CipherSuites = b.suites(suites, text)
+			s.CipherSuites = b.suites(suitesKey, text)
 		}
 	}
-	curves := from("tls_ecdh_curves")
+	curvesKey := sourceKey("tls_ecdh_curves")
 	var err error
-	if s.Curves, err = tlsutil.ParseCurves(b.str(curves)); err == nil {
+	if s.Curves, err = tlsutil.ParseCurves(b.str(curvesKey)); err == nil {
 		err = s.CheckCurves()
 	}
 	if err != nil { // an error, because skipping an entry could drop the post-quantum key exchange
-		b.errorOnce(curves, "%s %w", b.keyAt(curves), err)
+		b.errorOnce(curvesKey, "%s %w", b.keyAt(curvesKey), err)
 	}
 	if (s.CertFile == "") != (s.KeyFile == "") {
-		set, missing := from("cert_file"), from("key_file")
+		setKey, missingKey := sourceKey("cert_file"), sourceKey("key_file")
 		if s.CertFile == "" {
-			set, missing = missing, set
+			setKey, missingKey = missingKey, setKey
 		}
 		// If the user has written the old top-level key, name the missing key in its old form too.
-		if n := b.tree.get(set); n != nil && n.oldKey != "" {
-			missing = strings.TrimPrefix(missing, "tls.defaults.")
+		if n := b.tree.get(setKey); n != nil && n.oldKey != "" {
+			missingKey = strings.TrimPrefix(missingKey, "tls.defaults.")
 		}
-		b.errorOnce(set, "%s is set, but \"%s\" is not", b.keyAt(set), missing)
+		b.errorOnce(setKey, "%s is set, but \"%s\" is not", b.keyAt(setKey), missingKey)
 	}
 	return s
 }
@@ -111,7 +111,7 @@ func (b *builder) suites(key, text string) []string {
 			continue
 		}
 		if _, err := tlsutil.ParseCipherSuites([]string{name}); err != nil {
-			if b.isFirstReport(key + name) {
+			if b.markReported(key + name) {
 				b.faultf(runsWithout, "%s: %.64q is not a supported cipher suite", b.keyAt(key), name)
 			}
 			continue
@@ -129,9 +129,9 @@ func (b *builder) suites(key, text string) []string {
 // for.
 func (b *builder) checkTLS(c *Config) {
 	rpc, https := c.TLS.InternalRPC, c.TLS.HTTPS
-	// need adds an error if a setting of a protocol is on, and the files that it needs are not set.
-	need := func(on bool, protocol, setting string, filesAreSet bool, needed string) {
-		if !on || filesAreSet {
+	// requireFiles adds an error if a setting of a protocol is on, and the files that it needs are not set.
+	requireFiles := func(enabled bool, protocol, setting string, filesAreSet bool, needed string) {
+		if !enabled || filesAreSet {
 			return
 		}
 		key := "tls." + protocol + "." + setting
@@ -143,12 +143,12 @@ func (b *builder) checkTLS(c *Config) {
 	hasCA := rpc.CAFile != "" || rpc.CAPath != ""
 	const ca, cert = `"ca_file" or "ca_path"`, `"cert_file" and "key_file"`
 	if rpc.VerifyServerHostname { // it implies verify_outgoing, so one error is enough
-		need(rpc.VerifyServerHostname, "internal_rpc", "verify_server_hostname", hasCA, ca)
+		requireFiles(rpc.VerifyServerHostname, "internal_rpc", "verify_server_hostname", hasCA, ca)
 	} else {
-		need(rpc.VerifyOutgoing, "internal_rpc", "verify_outgoing", hasCA, ca)
+		requireFiles(rpc.VerifyOutgoing, "internal_rpc", "verify_outgoing", hasCA, ca)
 	}
-	need(rpc.VerifyIncoming, "internal_rpc", "verify_incoming", hasCA, ca)
-	need(rpc.VerifyIncoming, "internal_rpc", "verify_incoming", rpc.CertFile != "", cert)
+	requireFiles(rpc.VerifyIncoming, "internal_rpc", "verify_incoming", hasCA, ca)
+	requireFiles(rpc.VerifyIncoming, "internal_rpc", "verify_incoming", rpc.CertFile != "", cert)
 	// A plaintext connection has no key exchange, so require_post_quantum needs the settings that rule plaintext out.
 	acceptsPlaintext := c.Node.Server && !rpc.VerifyIncoming
 	usesPlaintext := acceptsPlaintext || !rpc.VerifyOutgoing
@@ -159,7 +159,7 @@ func (b *builder) checkTLS(c *Config) {
 			b.keyAt(key))
 	}
 	if len(c.Listeners.HTTPS) > 0 {
-		need(https.VerifyIncoming, "https", "verify_incoming", https.CAFile != "" || https.CAPath != "", ca)
+		requireFiles(https.VerifyIncoming, "https", "verify_incoming", https.CAFile != "" || https.CAPath != "", ca)
 	}
 }
 

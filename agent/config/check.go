@@ -12,6 +12,12 @@ import (
 // This file checks the keys and value types of one source against the schema, before the sources are merged. The
 // builder checks ranges and combinations of settings later.
 
+// The values of the parameter silent.
+const (
+	withWarnings    = false
+	withoutWarnings = true
+)
+
 // check reports whether the caller should keep n as the value of the key f. It returns false for an invalid value, for which
 // it adds an error or a fault, and for null, which counts as not set. It converts n if the value only has another form, such
 // as "8500" for 8500. It also checks everything below n, and removes what is null or invalid. silent turns off warnings about
@@ -25,7 +31,7 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 		n.unwrap()
 	}
 	// An empty security setting is an error only if the key is Lictor's own, because files of Consul must still load.
-	if f.own && f.protects && !f.isBlock() && n.isEmpty() {
+	if f.lictorOnly && f.protects && !f.isBlock() && n.isEmpty() {
 		p.errorf("%s: key %q is empty; give it a value, or remove it", n.place, path)
 		return false
 	}
@@ -33,7 +39,7 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 	if n.kind == nullNode || emptyServiceDuration {
 		return false
 	}
-	if f.later {
+	if f.later { // the key is not implemented yet
 		if !silent && n.turnsSomethingOn() {
 			p.warnOnce(f.path, "%s: key %q has no effect yet", n.place, f.path)
 		}
@@ -48,8 +54,8 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 		p.errorf("%s: key %q must be permissions in quotes, such as \"0600\"", n.place, path)
 		return false
 	}
-	if was := n.kind; n.convert(f.kind) {
-		p.faultf("reads it as one", "%s: key %q wants %s, not %s", n.place, path, want.wants, was)
+	if writtenKind := n.kind; n.convert(f.kind) {
+		p.faultf("reads it as one", "%s: key %q wants %s, not %s", n.place, path, want.wants, writtenKind)
 	}
 	// First check the type of n itself.
 	switch {
@@ -66,7 +72,7 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 		return false
 	case f.kind == kindInt && n.kind == intNode, f.kind == kindInt && n.kind == floatNode && n.json:
 		if n.number > math.MaxInt32 || n.number < math.MinInt32 {
-			p.beyondRange(f, "%s: key %q is out of range", n.place, path)
+			p.outOfRangef(f, "%s: key %q is out of range", n.place, path)
 			return false
 		}
 		*n = *newInt(int64(n.number), n.place) // like Consul, which reads 8500.5 as 8500
@@ -76,7 +82,7 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 		p.faultf(runsWithout, "%s: key %q wants %s, not %s", n.place, path, want.wants, n.kind)
 		return false
 	default:
-		p.wrongf(f, "%s: key %q wants %s, not %s", n.place, path, want.wants, n.kind)
+		p.invalidValuef(f, "%s: key %q wants %s, not %s", n.place, path, want.wants, n.kind)
 		return false
 	}
 	// Then check the content.
@@ -101,9 +107,9 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 func (p *problems) checkDuration(f *field, n *treeNode, path string) bool {
 	switch d, err := time.ParseDuration(n.str); {
 	case err != nil:
-		p.wrongf(f, "%s: key %q wants %s", n.place, path, kinds[kindDuration].wants)
+		p.invalidValuef(f, "%s: key %q wants %s", n.place, path, kinds[kindDuration].wants)
 	case d < 0 && !f.inService():
-		p.beyondRange(f, "%s: key %q must not be negative", n.place, path)
+		p.outOfRangef(f, "%s: key %q must not be negative", n.place, path)
 	default:
 		return true
 	}
@@ -121,7 +127,7 @@ func (p *problems) checkItems(f *field, n *treeNode, path func(int) string, sile
 		if f.isCheck() && item.kind == objectNode {
 			p.keepCritical(item, errsBefore)
 		}
-		if !f.isDefinition() || !p.leaveOut(errsBefore) {
+		if !f.isDefinition() || !p.demoteToFaults(errsBefore) {
 			valid = append(valid, item)
 		}
 	}
@@ -203,7 +209,7 @@ func (p *problems) checkStrings(f *field, n *treeNode, path string) {
 		item.index = i
 		skipped := item.kind == nullNode && !f.protects // in a protecting list, a skipped item could lift a restriction
 		if item.kind != stringNode && !skipped {
-			p.wrongItem(f, "%s: key \"%s[%d]\" wants a string, not %s", item.place, path, i, item.kind)
+			p.invalidItemf(f, "%s: key \"%s[%d]\" wants a string, not %s", item.place, path, i, item.kind)
 		}
 	}
 	n.list = slices.DeleteFunc(n.list, func(item *treeNode) bool { return item.kind != stringNode })
@@ -217,7 +223,7 @@ func (p *problems) checkMap(f *field, n *treeNode, path string) {
 			continue
 		}
 		if item.kind != nullNode {
-			p.wrongItem(f, "%s: key %.128q wants a string, not %s", item.place, path+"."+key, item.kind)
+			p.invalidItemf(f, "%s: key %.128q wants a string, not %s", item.place, path+"."+key, item.kind)
 		}
 		n.remove(key)
 	}
@@ -255,13 +261,13 @@ func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) 
 				continue
 			}
 		}
-		first := len(p.errs)
+		errsBefore := len(p.errs)
 		if p.check(child, value, prefix+name, silent) {
 			n.set(name, value)
 		}
 		// Set these errors aside, because a later source may turn the audit log off: see judgeAudit.
 		if child.path == "audit.sink" {
-			p.auditErrs, p.errs = append(p.auditErrs, p.errs[first:]...), p.errs[:first]
+			p.auditErrs, p.errs = append(p.auditErrs, p.errs[errsBefore:]...), p.errs[:errsBefore]
 		}
 	}
 	return true

@@ -1,7 +1,11 @@
-// Package config reads the agent's configuration files and flags into one validated Config.
-// The agent and the validate command use the same loader. Nothing changes a Config after
-// Load has returned it. The keys, and the rules for merging several files, are those of
-// Consul.
+// Package config reads the agent's configuration files and flags into one validated Config. The agent and the validate command
+// use the same loader. Nothing changes a Config after Load has returned it. The keys, and the rules for merging several files,
+// are those of Consul.
+//
+// Load parses each source (a file, or flags) into a tree, checks the tree against the schema, merges the trees, and builds the
+// Config from the result. A mistake is an error if it prevents the start. It is a "fault" if the agent can start without the
+// setting: the agent logs it, and the validate command fails. A "protecting key" is a security setting. A "member" is an agent
+// that has got its certificate and some settings from its cluster.
 //
 // Every error and warning names the file, the line and the key. None contains the value of a
 // secret, even if the file is so broken that the loader cannot tell which part is secret.
@@ -169,7 +173,7 @@ type Join struct {
 // its agents. An agent that is a member already needs none of it.
 type Member struct {
 	File      string // the file with the settings from the cluster; "" if the agent is not a member
-	Step      string // the step that the cluster decided with lictor secure; "" for none
+	Step      string // the encryption step that the cluster decided with lictor secure; "" for none
 	API       string // the cluster's decision for the HTTP API: https, only-https, or "" for none
 	Found     bool   // authority.enabled: create a new cluster
 	Introduce bool   // auto_config.enabled: join with the token in Config.AutoConfig
@@ -400,3 +404,6 @@ func (c *Config) Paths() []string {
 	}
 	return paths
 }
+
+// IsWritten reports whether a file or a flag sets a key. It returns false if the key only has its default.
+func (c *Config) IsWritten(key string) bool { return c.builder.configured(key) }

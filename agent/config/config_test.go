@@ -441,7 +441,7 @@ func TestDetectAdvertise(t *testing.T) {
 			t.Errorf("%s: %s, want %q", addrs, got, want)
 		}
 		// For another machine, a missing address is no error.
-		e.elsewhere = true
+		e.mayBeOtherMachine = true
 		c, err = loadArgs(t, e, "-data-dir", t.TempDir())
 		if err != nil || strings.Contains(want, "private") != strings.Contains(fmt.Sprint(c.Missing), want) {
 			t.Errorf("%s, for another machine: %v", addrs, err)
@@ -467,7 +467,7 @@ func TestTemplateWithoutAnAddress(t *testing.T) {
 		t.Errorf("%v", err)
 	}
 	e := testEnv()
-	e.elsewhere = true
+	e.mayBeOtherMachine = true
 	if _, err := loadArgs(t, e, "-data-dir", t.TempDir(), "-config-file", path); err != nil {
 		t.Errorf("for another machine: %v", err)
 	}
@@ -639,7 +639,7 @@ func fuzz(t *testing.T, format, head string, data []byte) {
 	for _, text := range []string{head + string(data), string(data)} {
 		p := &problems{}
 		root := newObject(place{})
-		p.foldText(root, "a."+format, format, []byte(text))
+		p.mergeText(root, "a."+format, format, []byte(text))
 		p.fillLegacyTLS(root)
 		for _, err := range p.errs {
 			if strings.Contains(err.Error(), "CANARY") {

@@ -7,8 +7,8 @@ import "sync"
 var defaults = sync.OnceValue(func() *treeNode {
 	root := newObject(place{file: "defaults"})
 	schema().walk(func(f *field) {
-		if f.preset != nil {
-			root.put(f.path, f.preset)
+		if f.defaultValue != nil {
+			root.put(f.path, f.defaultValue)
 		}
 	})
 	return root

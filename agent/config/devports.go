@@ -11,16 +11,16 @@ import (
 
 // A second -dev agent on a machine adds devPortStep to all default ports, the third one twice that, and so on.
 const (
-	devPortStep = 10
-	maxDevPorts = 9 * devPortStep // with a larger offset, the server RPC port would reach the local RPC's ports
+	devPortStep      = 10
+	maxDevPortOffset = 9 * devPortStep // with a larger offset, the server RPC port would reach the local RPC's ports
 )
 
-// movePorts adds by to the default ports in root.
-func movePorts(root *treeNode, by int) {
+// movePorts adds offset to the default ports in root.
+func movePorts(root *treeNode, offset int) {
 	ports := root.get("ports")
 	for _, key := range ports.keys {
 		if n := ports.obj[key]; n.integer > 0 {
-			n.integer += int64(by)
+			n.integer += int64(offset)
 			n.number = float64(n.integer)
 		}
 	}
@@ -36,7 +36,8 @@ func (c *Config) UseFreePorts() (*Config, int, error) {
 	}
 	next := c
 	for next.defaultPortInUse() {
-		if src.devPorts += devPortStep; src.devPorts > maxDevPorts {
+		src.devPortOffset += devPortStep
+		if src.devPortOffset > maxDevPortOffset {
 			return c, 0, nil
 		}
 		var err error
@@ -45,7 +46,7 @@ func (c *Config) UseFreePorts() (*Config, int, error) {
 		}
 		next.Warnings = c.Warnings // includes the warnings from reading the files
 	}
-	return next, src.devPorts, nil
+	return next, src.devPortOffset, nil
 }
 
 // defaultPortInUse reports whether another program uses a port that the agent needs and that the user has not set.

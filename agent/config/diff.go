@@ -14,19 +14,19 @@ import (
 
 // value is the value of one key, in a form that can be shown to people and compared. Secrets are only in the digest.
 type value struct {
-	shown  any               // for people: string, bool, int64, float64, []string or map[string]string
-	digest [sha256.Size]byte // of the whole value, if shown has only a part of it
+	display any               // for people: string, bool, int64, float64, []string or map[string]string
+	digest  [sha256.Size]byte // of the whole value, if display has only a part of it
 }
 
 // isOff reports whether a value is missing or empty. The two are equivalent.
 func (v value) isOff() bool {
-	switch shown := v.shown.(type) {
+	switch display := v.display.(type) {
 	case []string:
-		return len(shown) == 0
+		return len(display) == 0
 	case map[string]string:
-		return len(shown) == 0
+		return len(display) == 0
 	}
-	return v.shown == nil || v.shown == ""
+	return v.display == nil || v.display == ""
 }
 
 // flatten returns the values of all keys that are set, for DebugMap and Diff. It leaves out
@@ -37,7 +37,7 @@ func (b *builder) flatten() map[string]value {
 	walk = func(f *field, n *treeNode) {
 		for key, item := range n.obj {
 			switch child := f.children[key]; {
-			case child == nil || child.later || child.quiet:
+			case child == nil || child.later || child.quiet: // unknown, not implemented yet, or without effect
 			case child.kind == kindObject:
 				walk(child, item)
 			default:
@@ -47,7 +47,7 @@ func (b *builder) flatten() map[string]value {
 	}
 	walk(schema(), b.tree)
 	for key, text := range b.resolved {
-		out[key] = value{shown: text}
+		out[key] = value{display: text}
 	}
 	return out
 }
@@ -65,22 +65,22 @@ func (b *builder) valueOf(f *field, n *treeNode) value {
 	case kindSecret:
 		return value{"hidden", sha256.Sum256([]byte(n.str))}
 	case kindBool, kindInt:
-		return value{shown: n.raw(nil)}
+		return value{display: n.raw(nil)}
 	case kindFloat:
-		return value{shown: n.number}
+		return value{display: n.number}
 	case kindList:
 		if strings.HasPrefix(f.path, "retry_join") {
 			return value{hideQueries(b.list(f.path)), digest(nil, n)}
 		}
-		return value{shown: b.list(f.path)}
+		return value{display: b.list(f.path)}
 	case kindOneOrList:
 		if n.kind == listNode {
-			return value{shown: b.list(f.path)}
+			return value{display: b.list(f.path)}
 		}
 	case kindMap:
-		return value{shown: b.dict(f.path)}
+		return value{display: b.dict(f.path)}
 	}
-	return value{shown: n.str}
+	return value{display: n.str}
 }
 
 // hideQueries replaces each cloud query in a list of addresses with a text that names only
@@ -120,7 +120,7 @@ func digest(f *field, n *treeNode) [sha256.Size]byte {
 func (c *Config) DebugMap() map[string]any {
 	out := make(map[string]any, len(c.settings))
 	for key, v := range c.settings {
-		out[key] = v.shown
+		out[key] = v.display
 	}
 	return out
 }
@@ -133,8 +133,8 @@ func Diff(old, new *Config) (reloadable, restart []string) {
 	both := maps.Clone(old.settings)
 	maps.Copy(both, new.settings)
 	for _, key := range slices.Sorted(maps.Keys(both)) {
-		switch was, is := old.settings[key], new.settings[key]; {
-		case reflect.DeepEqual(was, is), was.isOff() && is.isOff():
+		switch oldValue, newValue := old.settings[key], new.settings[key]; {
+		case reflect.DeepEqual(oldValue, newValue), oldValue.isOff() && newValue.isOff():
 		case schema().lookup(key).reload:
 			reloadable = append(reloadable, key)
 		default:

@@ -44,7 +44,7 @@ func knownDifferences() []knownDifference {
 	return []knownDifference{
 		// Programs would notice these.
 		{
-			key: aclDefaultPolicy, consulDefault: "allow", applies: on(aclEnabled),
+			key: aclDefaultPolicy, consulDefault: "allow", applies: anyEnabled(aclEnabled),
 			effect: "Without acl.default_policy, Consul permits what no rule denies, and Lictor denies it: " +
 				"programs without a token would get 403, and DNS would know no names",
 			advice: "To keep Consul's behavior, add: " + lineFor(aclDefaultPolicy, "allow"),
@@ -85,7 +85,7 @@ func knownDifferences() []knownDifference {
 			advice: "Rename the node, such as: " + lineFor("node_name", "web-1"),
 		},
 		{
-			key: DockerKey, applies: on(DockerKey),
+			key: DockerKey, applies: anyEnabled(DockerKey),
 			effect: "Lictor does not run checks with docker_container_id, so they would be critical, " +
 				"and their services would get no traffic",
 			advice: `In place of that key, write: args = ["docker", "exec", "CONTAINER", "PROGRAM"]`,
@@ -96,35 +96,35 @@ func knownDifferences() []knownDifference {
 			advice: "When nothing needs it any more, write: " + lineFor("disable_remote_exec", "true"),
 		},
 		{
-			key: "telemetry.circonus_submission_url", applies: on("telemetry.circonus_submission_url", "telemetry.circonus_api_app"),
+			key: "telemetry.circonus_submission_url", applies: anyEnabled("telemetry.circonus_submission_url", "telemetry.circonus_api_app"),
 			effect: "Lictor sends no metrics to Circonus",
 			advice: "Remove the keys telemetry.circonus_*, and use another receiver, such as: " +
 				lineFor("telemetry.statsd_address", "127.0.0.1:8125"),
 		},
 
 		// These do not break programs.
-		{key: "acl.enable_token_persistence", consulDefault: "false", applies: on(aclEnabled)},
-		{key: "acl.role_ttl", consulDefault: "0s", applies: on(aclEnabled)},
-		{key: "connect.enabled", consulDefault: "false", applies: on("server")},
-		{key: "performance.raft_multiplier", consulDefault: "5", applies: on("server")},
+		{key: "acl.enable_token_persistence", consulDefault: "false", applies: anyEnabled(aclEnabled)},
+		{key: "acl.role_ttl", consulDefault: "0s", applies: anyEnabled(aclEnabled)},
+		{key: "connect.enabled", consulDefault: "false", applies: anyEnabled("server")},
+		{key: "performance.raft_multiplier", consulDefault: "5", applies: anyEnabled("server")},
 		{key: "disable_kv_key_validation", consulDefault: "false"},
 		{key: "ui_config.enabled", consulDefault: "false"},
 		{key: "unix_sockets.mode", applies: hasSocketWithoutMode},
 		{key: "dns_config.udp_answer_limit", applies: equals("dns_config.udp_answer_limit", "0")},
 		{key: "telemetry.disable_hostname", applies: showsHostToPrometheus},
-		{key: "telemetry.enable_host_metrics", applies: on("telemetry.enable_host_metrics")},
-		{key: "enable_syslog", applies: on("enable_syslog")},
-		{key: "auto_config.enabled", applies: on("auto_config.enabled")},
-		{key: "ui_config.dir", applies: on("ui_config.dir")},
-		{key: "ports.grpc", applies: on("ports.grpc")},
-		{key: "server_name", applies: on("server_name")},
-		{key: "read_replica", applies: on("read_replica")},
-		{key: "locality.region", applies: on("locality.region")},
+		{key: "telemetry.enable_host_metrics", applies: anyEnabled("telemetry.enable_host_metrics")},
+		{key: "enable_syslog", applies: anyEnabled("enable_syslog")},
+		{key: "auto_config.enabled", applies: anyEnabled("auto_config.enabled")},
+		{key: "ui_config.dir", applies: anyEnabled("ui_config.dir")},
+		{key: "ports.grpc", applies: anyEnabled("ports.grpc")},
+		{key: "server_name", applies: anyEnabled("server_name")},
+		{key: "read_replica", applies: anyEnabled("read_replica")},
+		{key: "locality.region", applies: anyEnabled("locality.region")},
 	}
 }
 
-// on returns a condition that holds if one of the keys turns something on.
-func on(keys ...string) func(InForce) bool {
+// anyEnabled returns a condition that holds if one of the keys turns something on.
+func anyEnabled(keys ...string) func(InForce) bool {
 	return func(s InForce) bool { return slices.ContainsFunc(keys, s.isOn) }
 }
 
@@ -132,8 +132,8 @@ func equals(key, value string) func(InForce) bool {
 	return func(s InForce) bool { return s.is(key, value) }
 }
 
-func anyValue(key string, fits func(string) bool) func(InForce) bool {
-	return func(s InForce) bool { return slices.ContainsFunc(s[key], fits) }
+func anyValue(key string, matches func(string) bool) func(InForce) bool {
+	return func(s InForce) bool { return slices.ContainsFunc(s[key], matches) }
 }
 
 // skipsNodeRules reports whether acl_enforce_version_8 = false has an effect. Consul ignores the key from release 1.8 on.
@@ -253,15 +253,15 @@ func (k knownDifference) appliesToWritten(written InForce) bool {
 // files have changed since Consul read them, or if Consul has flags that Lictor would not get.
 func changedValues(consul, written, lictor InForce) (found []Difference) {
 	for _, s := range consulSettings {
-		_, isShown := consul[s.key]
+		_, isReported := consul[s.key]
 		isUnusedACLSetting := strings.HasPrefix(s.key, "acl.") && s.key != aclEnabled && !consul.isOn(aclEnabled)
-		// Skip a setting if programs that use the cluster would not notice another value (see consulSetting.noticed), if Consul
-		// does not report it, if it is an ACL setting while ACLs are disabled, or if both values mean the same.
-		if !s.noticed || !isShown || isUnusedACLSetting || consul.Same(lictor, s.key) || hasOtherZero(s.key, consul, lictor) {
+		// Skip a setting if programs that use the cluster would not notice another value (see consulSetting.affectsPrograms),
+		// if Consul does not report it, if it is an ACL setting while ACLs are disabled, or if both values mean the same.
+		if !s.affectsPrograms || !isReported || isUnusedACLSetting || consul.Same(lictor, s.key) || differsOnlyByDefault(s.key, consul, lictor) {
 			continue
 		}
-		// The files have Consul's value, so no line would help. Lictor reads the value as the default, which permits more, or
-		// reports it among the faults of the files.
+		// The files have Consul's value, so there is no change of the files to advise. Lictor reads the value as the default,
+		// which permits more, or reports it among the faults of the files.
 		if len(written[s.key]) > 0 && consul.Same(written, s.key) {
 			continue
 		}
@@ -275,9 +275,9 @@ func changedValues(consul, written, lictor InForce) (found []Difference) {
 	return found
 }
 
-// hasOtherZero reports whether two different values of a key mean the same, because Consul reports the value before it applies
-// its default. For example, Consul reports session_ttl_min = "0s" but uses 10 seconds, and Lictor reports "10s".
-func hasOtherZero(key string, consul, lictor InForce) bool {
+// differsOnlyByDefault reports whether two different values of a key mean the same, because Consul reports the value before it
+// applies its default. For example, Consul reports session_ttl_min = "0s" but uses 10 seconds, and Lictor reports "10s".
+func differsOnlyByDefault(key string, consul, lictor InForce) bool {
 	switch key {
 	case "session_ttl_min":
 		return !consul.isOn(key) && lictor.is(key, sessionTTLMin.String())

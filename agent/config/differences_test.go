@@ -127,7 +127,7 @@ func TestValuesThatTheFilesLack(t *testing.T) {
 	special := map[string]string{aclDefaultPolicy: "deny", "acl.down_policy": "deny", "ports.dns": "53", "ports.http": "80", "ports.https": "443"}
 	plain := mustLoad(t, `server = false`)
 	for _, s := range consulSettings {
-		if !s.noticed {
+		if !s.affectsPrograms {
 			continue
 		}
 		value, ok := special[s.key]
@@ -157,7 +157,7 @@ func TestNoAdviceThatTheFilesFollow(t *testing.T) {
 	t.Parallel()
 	zeros := map[valueKind]string{kindBool: "false", kindInt: "0", kindDuration: "0s"}
 	for _, s := range consulSettings {
-		if !s.noticed || zeros[schema().lookup(s.key).kind] == "" {
+		if !s.affectsPrograms || zeros[schema().lookup(s.key).kind] == "" {
 			continue
 		}
 		zero := zeros[schema().lookup(s.key).kind]

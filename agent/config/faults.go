@@ -45,25 +45,25 @@ func faultTexts(faults []fault) (texts []string) {
 
 // problems collects errors, faults and warnings. They must not contain the value of a secret.
 type problems struct {
-	errs            []error
-	faults          []fault
-	faultsAreErrors bool // the validate command reads the files
-	forRegistration bool // a command reads definitions to register them: unknown keys are errors
-	warnings        []string
-	unprotected     []string         // see Config.Unprotected
-	reported        map[string]bool  // keys for warnOnce and errorOnce
-	unread          bool             // a source could not be read, so other keys may seem to be missing
-	outdated        []string         // see Config.Outdated
-	empty           []string         // the sources that contain nothing
-	guesses         map[string]guess // cache for unknownKey, by parent object and key
-	unknown         []unknown        // keys that judgeUnknown judges when all sources are read
-	strays          []stray          // keys that judgeStrays judges when all sources are read
-	auditErrs       []error          // mistakes that do not matter if the audit log is turned off; see judgeAudit
+	errs             []error
+	faults           []fault
+	faultsAreErrors  bool // the validate command reads the files
+	forRegistration  bool // a command reads definitions to register them: unknown keys are errors
+	warnings         []string
+	unprotected      []string         // see Config.Unprotected
+	reported         map[string]bool  // keys for warnOnce and errorOnce
+	sourceUnreadable bool             // a source could not be read, so other keys may seem to be missing
+	outdated         []string         // see Config.Outdated
+	emptySources     []string         // the sources that contain nothing
+	guesses          map[string]guess // cache for unknownKey, by parent object and key
+	unknown          []unknown        // keys that judgeUnknown judges when all sources are read
+	strays           []stray          // keys that judgeStrays judges when all sources are read
+	auditErrs        []error          // mistakes that do not matter if the audit log is turned off; see judgeAudit
 }
 
 // cannotRead adds an error about a source that could not be read.
 func (p *problems) cannotRead(format string, args ...any) {
-	p.unread = true
+	p.sourceUnreadable = true
 	p.errorf(format, args...)
 }
 
@@ -84,20 +84,20 @@ func (p *problems) unprotectedf(format string, args ...any) {
 
 // warnOnce adds a warning, but only one for each key.
 func (p *problems) warnOnce(key, format string, args ...any) {
-	if p.isFirstReport("warning " + key) {
+	if p.markReported("warning " + key) {
 		p.warnf(format, args...)
 	}
 }
 
 // errorOnce adds an error, but only one for each key.
 func (p *problems) errorOnce(key, format string, args ...any) {
-	if p.isFirstReport("error " + key) {
+	if p.markReported("error " + key) {
 		p.errorf(format, args...)
 	}
 }
 
-// isFirstReport reports whether it is called for the first time with this key.
-func (p *problems) isFirstReport(key string) bool {
+// markReported records key, and reports whether this is the first call with that key.
+func (p *problems) markReported(key string) bool {
 	if p.reported == nil {
 		p.reported = map[string]bool{}
 	}
@@ -127,8 +127,8 @@ func (p *problems) err() error {
 	return errors.Join(all...)
 }
 
-// wrongf adds an error about the value of the key f, or a fault if the agent can use the default.
-func (p *problems) wrongf(f *field, format string, args ...any) {
+// invalidValuef adds an error about the value of the key f, or a fault if the agent can use the default.
+func (p *problems) invalidValuef(f *field, format string, args ...any) {
 	if f.isEssential() {
 		p.errorf(format, args...)
 	} else {
@@ -136,19 +136,19 @@ func (p *problems) wrongf(f *field, format string, args ...any) {
 	}
 }
 
-// beyondRange is like wrongf, for a number that is too large or a negative duration. Consul reads such a value as "no limit".
+// outOfRangef is like invalidValuef, for a number that is too large or a negative duration. Consul reads such a value as "no limit".
 // The default is stricter than no limit, so even a security setting can fall back to it. Only vital keys and Lictor's own keys
 // cause an error.
-func (p *problems) beyondRange(f *field, format string, args ...any) {
-	if f.vital || f.own {
+func (p *problems) outOfRangef(f *field, format string, args ...any) {
+	if f.vital || f.lictorOnly {
 		p.errorf(format, args...)
 	} else {
 		p.faultf(usesDefault, format, args...)
 	}
 }
 
-// wrongItem is like wrongf for one item of a list or a map.
-func (p *problems) wrongItem(f *field, format string, args ...any) {
+// invalidItemf is like invalidValuef for one item of a list or a map.
+func (p *problems) invalidItemf(f *field, format string, args ...any) {
 	if f.isEssential() {
 		p.errorf(format, args...)
 	} else {
@@ -156,19 +156,19 @@ func (p *problems) wrongItem(f *field, format string, args ...any) {
 	}
 }
 
-// leaveOut turns the errors p.errs[first:], which are all about one definition, into faults: the agent runs without
+// demoteToFaults turns the errors p.errs[first:], which are all about one definition, into faults: the agent runs without
 // that definition. It reports whether there were any such errors.
-func (p *problems) leaveOut(first int) bool {
-	wrong := slices.Clone(p.errs[first:])
+func (p *problems) demoteToFaults(first int) bool {
+	errs := slices.Clone(p.errs[first:])
 	p.errs = p.errs[:first]
-	for _, err := range wrong {
+	for _, err := range errs {
 		p.faultf("runs without this definition", "%w", err)
 	}
-	return len(wrong) > 0
+	return len(errs) > 0
 }
 
 // keepCritical turns the errors p.errs[first:] into faults of the health check n. The check stays registered as critical,
-// because its service would count as healthy without it.
+// because its service would look healthy without the check.
 func (p *problems) keepCritical(n *treeNode, first int) {
 	for _, err := range p.errs[first:] {
 		p.faultf(keepsCritical, "%w", err)
@@ -177,8 +177,8 @@ func (p *problems) keepCritical(n *treeNode, first int) {
 	p.errs = p.errs[:first]
 }
 
-// fault adds a fault about the value of key, and puts the default in its place.
-func (b *builder) fault(key, format string, args ...any) {
+// faultAndReset adds a fault about the value of key, and puts the default in its place.
+func (b *builder) faultAndReset(key, format string, args ...any) {
 	at, fallback := b.keyAt(key), runsWithout
 	if def := b.defaults.get(key); def != nil {
 		fallback = "uses " + def.text()
@@ -189,16 +189,16 @@ func (b *builder) fault(key, format string, args ...any) {
 	b.faultf(fallback, "%s %s", at, fmt.Sprintf(format, args...))
 }
 
-// each calls use for each item of the list at key. If use returns an error, each adds a fault, and removes the item from the
-// list.
-func (b *builder) each(key string, use func(item *treeNode) error) {
+// filterItems calls accept for each item of the list at key. If accept returns an error, filterItems adds a fault, and removes
+// the item from the list.
+func (b *builder) filterItems(key string, accept func(item *treeNode) error) {
 	n := b.tree.get(key)
 	if n == nil {
 		return
 	}
 	var valid []*treeNode
 	for i, item := range n.list {
-		if err := use(item); err != nil {
+		if err := accept(item); err != nil {
 			b.faultf(runsWithout, "%s: %w", n.itemAt(key, i), err)
 		} else {
 			valid = append(valid, item)
@@ -213,14 +213,14 @@ func (n *treeNode) itemAt(key string, i int) string {
 	return fmt.Sprintf("%s: key \"%s[%d]\"", n.list[i].place, key, n.list[i].index)
 }
 
-// pairs is like each, for the pairs of the map at key.
-func (b *builder) pairs(key string, use func(name, value string) error) {
+// filterPairs is like filterItems, for the pairs of the map at key.
+func (b *builder) filterPairs(key string, accept func(name, value string) error) {
 	n := b.tree.get(key)
 	if n == nil {
 		return
 	}
 	for _, name := range n.keys {
-		if err := use(name, n.obj[name].str); err != nil {
+		if err := accept(name, n.obj[name].str); err != nil {
 			b.faultf(runsWithout, "%s: %w", b.keyAt(key), err)
 			n.remove(name)
 		}

@@ -119,7 +119,7 @@ var flagKeys = []struct{ name, key, usage string }{
 // Register defines every flag of the agent command on fs. It parses only the type of each
 // value; Load checks the rest. Its errors do not contain values, which may be secret.
 func (f *Flags) Register(fs *flag.FlagSet) {
-	path := func(v string) error {
+	addPath := func(v string) error {
 		if v == "" {
 			return errors.New("needs a path")
 		}
@@ -127,8 +127,8 @@ func (f *Flags) Register(fs *flag.FlagSet) {
 		return nil
 	}
 	const repeat = " May be given several times."
-	fs.Func("config-file", "Read this configuration `file`."+repeat, path)
-	fs.Func("config-dir", "Read all configuration files in this `folder`."+repeat, path)
+	fs.Func("config-file", "Read this configuration `file`."+repeat, addPath)
+	fs.Func("config-dir", "Read all configuration files in this `folder`."+repeat, addPath)
 	fs.StringVar(&f.Format, "config-format", "", "Read every configuration file as this `format`: hcl or json.")
 	fs.BoolVar(&f.Dev, "dev", false,
 		"Run a server for development. It uses encryption, and writes nothing to disk. If its ports are taken, it uses others. "+
@@ -140,23 +140,24 @@ func (f *Flags) Register(fs *flag.FlagSet) {
 	fs.Func("join-token",
 		"Join a cluster with this `token`. Other users of this machine may see it in the process list: prefer -join-token-file or LICTOR_JOIN_TOKEN.",
 		func(v string) error {
-			if f.JoinToken = NewSecret([]byte(v)); f.JoinToken.Empty() {
+			f.JoinToken = NewSecret([]byte(v))
+			if f.JoinToken.Empty() {
 				return errors.New("needs a token")
 			}
 			return nil
 		})
 	for _, fk := range flagKeys {
-		known, usage := schema().lookup(fk.key), fk.usage
-		repeatable := known.kind == kindList || known.kind == kindMap
+		keyField, usage := schema().lookup(fk.key), fk.usage
+		repeatable := keyField.kind == kindList || keyField.kind == kindMap
 		if repeatable && strings.HasSuffix(usage, ".") {
 			usage += repeat
 		}
 		define := fs.Func
-		if known.kind == kindBool {
+		if keyField.kind == kindBool {
 			define = fs.BoolFunc
 		}
 		define(fk.name, usage, func(text string) error {
-			value, err := parseFlag(known.kind, text, place{file: "flag -" + fk.name})
+			value, err := parseFlag(keyField.kind, text, place{file: "flag -" + fk.name})
 			if err == nil {
 				f.set = append(f.set, setting{fk.key, value})
 			}
@@ -198,18 +199,18 @@ func parseFlag(k valueKind, text string, at place) (*treeNode, error) {
 	return newString(text, at), nil
 }
 
-// tree returns the flags that set lists, or all others. Lists are merged before the files,
+// tree returns the flags that set lists if wantLists is true, and otherwise all other flags. Lists are merged before the files,
 // so that their values come first. Other flags are merged after the files, so that they
 // take precedence.
-func (f *Flags) tree(lists bool) *treeNode {
+func (f *Flags) tree(wantLists bool) *treeNode {
 	root := newObject(place{file: "flags"})
 	for _, s := range f.set {
-		if (s.value.kind == listNode) != lists {
+		if (s.value.kind == listNode) != wantLists {
 			continue
 		}
-		one := newObject(s.value.place)
-		one.put(s.key, clone(s.value))
-		merge(schema(), root, one)
+		flagTree := newObject(s.value.place)
+		flagTree.put(s.key, clone(s.value))
+		merge(schema(), root, flagTree)
 	}
 	return root
 }

@@ -25,12 +25,13 @@ const DockerKey = "docker_container_id"
 type consulSetting struct {
 	key    string
 	fields []string // fields of DebugConfig in /v1/agent/self; they differ between releases
-	// noticed means that programs would notice a different value, and that all servers of a datacenter usually have the
+	// affectsPrograms means that programs would notice a different value, and that all servers of a datacenter usually have the
 	// same value.
-	noticed bool
+	affectsPrograms bool
 }
 
-// consulSettings are the settings that are compared with those of Consul.
+// consulSettings are the settings that are compared with those of Consul. Each line has the key, the fields of DebugConfig, and
+// the word "noticed" if the setting affects programs.
 var consulSettings = parseConsulSettings(`
 version Version
 server ServerMode

@@ -29,8 +29,8 @@ func TestNoOutputHasAMisplacedSecret(t *testing.T) {
 			}
 			tried++
 			p, user := &problems{}, newObject(place{})
-			p.foldText(user, "a.json", "json", []byte(text))
-			p.foldText(user, "b.json", "json", []byte(`{"data_dir":"/x"}`))
+			p.mergeText(user, "a.json", "json", []byte(text))
+			p.mergeText(user, "b.json", "json", []byte(`{"data_dir":"/x"}`))
 			_, _ = p.finish(sources{user: user, env: testEnv()})
 			if said := fmt.Sprint(p.errs, faultTexts(p.faults), p.warnings); strings.Contains(said, canary) {
 				t.Errorf("%s: %s", text, said)

@@ -22,9 +22,9 @@ type env struct {
 	addrs    func() ([]netip.Addr, error) // of this machine's network interfaces
 	maxFiles func() (uint64, bool)        // the limit on open files, and whether there is one
 	inUse    func(network, addr string) bool
-	// elsewhere is set if the configuration may be for another machine, with other
+	// mayBeOtherMachine is set if the configuration may be for another machine, with other
 	// addresses. Addresses that do not fit this machine are then warnings, not errors.
-	elsewhere bool
+	mayBeOtherMachine bool
 }
 
 func realEnv() env {
@@ -54,7 +54,7 @@ func Load(f Flags) (*Config, error) { return load(f, realEnv()) }
 // "json", "hcl", or "" to infer it from the file names.
 func LoadPaths(paths []string, format string) (*Config, error) {
 	e := realEnv()
-	e.elsewhere = true
+	e.mayBeOtherMachine = true
 	return load(Flags{Paths: paths, Format: format}, e)
 }
 
@@ -65,27 +65,27 @@ func load(f Flags, e env) (*Config, error) {
 	if format != "" && format != "json" && format != "hcl" {
 		return nil, fmt.Errorf("flag -config-format must be \"hcl\" or \"json\", not %.64q", f.Format)
 	}
-	p := &problems{faultsAreErrors: e.elsewhere}
+	p := &problems{faultsAreErrors: e.mayBeOtherMachine}
 	user := newObject(place{file: "flags"}) // what the files and the flags say
 	const listFlags, otherFlags = true, false
-	p.fold(user, f.tree(listFlags))
+	p.mergeSource(user, f.tree(listFlags))
 	var files, dirs []string
 	for _, path := range f.Paths {
 		if info, err := os.Stat(path); err == nil && info.IsDir() {
 			dirs = append(dirs, path)
 		}
-		for _, src := range p.expand(path, format) {
+		for _, src := range p.readPath(path, format) {
 			files = append(files, src.path)
-			p.foldText(user, src.path, src.format, src.data)
+			p.mergeText(user, src.path, src.format, src.data)
 		}
 	}
-	p.fold(user, f.tree(otherFlags))
+	p.mergeSource(user, f.tree(otherFlags))
 	for i, text := range f.HCL {
-		p.foldText(user, fmt.Sprintf("flag -hcl #%d", i+1), "hcl", []byte(text))
+		p.mergeText(user, fmt.Sprintf("flag -hcl #%d", i+1), "hcl", []byte(text))
 	}
 	// An empty file is an error only if there are no settings at all.
 	if len(user.keys) == 0 && !f.Dev {
-		for _, name := range p.empty {
+		for _, name := range p.emptySources {
 			p.cannotRead("%s: the file is empty", name)
 		}
 	}
@@ -107,7 +107,7 @@ func load(f Flags, e env) (*Config, error) {
 		user.put("data_dir", newString(f.DevDir, place{file: "flag -dev"}))
 	}
 	return p.finish(sources{user: user, files: files, dirs: dirs, dev: f.Dev, devMember: f.DevDir != "",
-		devPorts: f.DevPorts, env: e, joinToken: f.JoinToken, introToken: f.IntroToken, faults: slices.Clip(p.faults)})
+		devPortOffset: f.DevPorts, env: e, joinToken: f.JoinToken, introToken: f.IntroToken, faults: slices.Clip(p.faults)})
 }
 
 // sources has the user's settings, and where they were read from.
@@ -116,7 +116,7 @@ type sources struct {
 	files, dirs           []string
 	dev                   bool
 	devMember             bool // with dev: joins another agent
-	devPorts              int  // with dev: see Config.UseFreePorts
+	devPortOffset         int  // with dev: see Config.UseFreePorts
 	env                   env
 	joinToken, introToken Secret
 	faults                []fault // faults found while reading the sources
@@ -129,22 +129,22 @@ func (p *problems) finish(src sources) (*Config, error) {
 	joining := Member{Token: src.joinToken}
 	var m membership
 	if src.dev {
-		p.fold(root, builtIn(devHCL))
-		movePorts(root, src.devPorts)
+		p.mergeSource(root, builtIn(devHCL))
+		movePorts(root, src.devPortOffset)
 	}
 	if src.devMember {
-		p.fold(root, builtIn(devMemberHCL))
+		p.mergeSource(root, builtIn(devMemberHCL))
 	}
 	// A -dev agent that joins no other agent has no data directory, and the membership file of another machine is not here.
 	standaloneDev := src.dev && !src.devMember
-	if !standaloneDev && !src.env.elsewhere {
-		m = p.foldMembership(root, user)
+	if !standaloneDev && !src.env.mayBeOtherMachine {
+		m = p.mergeMembership(root, user)
 		joining.File, joining.Step, joining.API = m.file, m.step, m.api
 	}
 	if src.devMember && root.get("retry_join") == nil && user.get("retry_join") == nil {
 		root.put("retry_join", newList(place{file: builtInName}, newString(firstDevAgent, place{})))
 	}
-	if p.unread {
+	if p.sourceUnreadable {
 		return nil, p.err() // stop here: a key that seems to be missing may be in the unread file
 	}
 	withoutUser := clone(root)
@@ -153,11 +153,11 @@ func (p *problems) finish(src sources) (*Config, error) {
 
 	b := &builder{problems: p, tree: root, defaults: withoutUser, env: src.env, dev: standaloneDev, joining: joining, sources: src}
 	// build ranges over maps, so sort the messages that it adds. The earlier messages keep the order of the files.
-	errs, faults, warnings := len(p.errs), len(p.faults), len(p.warnings)
+	errsBefore, faultsBefore, warningsBefore := len(p.errs), len(p.faults), len(p.warnings)
 	c := b.build()
-	slices.SortStableFunc(p.errs[errs:], func(x, y error) int { return strings.Compare(x.Error(), y.Error()) })
-	slices.SortFunc(p.faults[faults:], func(x, y fault) int { return strings.Compare(x.String(), y.String()) })
-	slices.Sort(p.warnings[warnings:])
+	slices.SortStableFunc(p.errs[errsBefore:], func(x, y error) int { return strings.Compare(x.Error(), y.Error()) })
+	slices.SortFunc(p.faults[faultsBefore:], func(x, y fault) int { return strings.Compare(x.String(), y.String()) })
+	slices.Sort(p.warnings[warningsBefore:])
 	if err := p.err(); err != nil {
 		return nil, err
 	}
@@ -171,29 +171,29 @@ func (p *problems) finish(src sources) (*Config, error) {
 // Follow builds the configuration again, with the cluster's latest decisions. It reads the agent's membership file, but
 // not the user's files, because an operator may be in the middle of editing them.
 func (c *Config) Follow() (*Config, error) {
-	p := &problems{faults: c.builder.sources.faults, faultsAreErrors: c.builder.env.elsewhere}
+	p := &problems{faults: c.builder.sources.faults, faultsAreErrors: c.builder.env.mayBeOtherMachine}
 	return p.finish(c.builder.sources)
 }
 
-// fold checks the keys and types of one source, and merges it into root.
-func (p *problems) fold(root, src *treeNode) {
-	p.checkObject(schema(), src, "", false)
+// mergeSource checks the keys and types of one source, and merges it into root.
+func (p *problems) mergeSource(root, src *treeNode) {
+	p.checkObject(schema(), src, "", withWarnings)
 	p.renameKeys(src)
 	p.warnOfEmptied(schema(), root, src)
 	merge(schema(), root, src)
 }
 
-// foldText parses one source and folds it into root.
-func (p *problems) foldText(root *treeNode, name, format string, data []byte) {
+// mergeText parses one source and merges it into root.
+func (p *problems) mergeText(root *treeNode, name, format string, data []byte) {
 	src, err := p.parse(name, format, data)
 	switch {
 	case err != nil:
 		p.cannotRead("%w", err)
 	case src == nil:
-		p.empty = append(p.empty, name)
+		p.emptySources = append(p.emptySources, name)
 	default:
 		p.noteStrays(schema(), src, "", 0)
-		p.fold(root, src)
+		p.mergeSource(root, src)
 	}
 }
 
@@ -202,11 +202,11 @@ type source struct {
 	data         []byte
 }
 
-// expand reads a file, or the files in a folder sorted by name. It does not read subfolders.
-func (p *problems) expand(path, format string) []source {
+// readPath reads a file, or the files in a folder sorted by name. It does not read subfolders.
+func (p *problems) readPath(path, format string) []source {
 	info, err := os.Stat(path)
 	if err != nil {
-		p.cannotRead("open failed on %s: %w", path, reason(err))
+		p.cannotRead("open failed on %s: %w", path, withoutPath(err))
 		return nil
 	}
 	if !info.IsDir() {
@@ -220,7 +220,7 @@ func (p *problems) expand(path, format string) []source {
 	}
 	entries, err := os.ReadDir(path)
 	if err != nil {
-		p.cannotRead("open failed on %s: %w", path, reason(err))
+		p.cannotRead("open failed on %s: %w", path, withoutPath(err))
 		return nil
 	}
 	var out []source
@@ -228,7 +228,7 @@ func (p *problems) expand(path, format string) []source {
 		full := filepath.Join(path, entry.Name())
 		switch info, err := os.Stat(full); {
 		case err != nil:
-			p.cannotRead("open failed on %s: %w", full, reason(err))
+			p.cannotRead("open failed on %s: %w", full, withoutPath(err))
 		case info.IsDir():
 		case format == "" && formatOf(full) == "":
 			p.warnf("%s: skipped, because the file name does not end in .json or .hcl", full)
@@ -243,14 +243,14 @@ func (p *problems) expand(path, format string) []source {
 func (p *problems) read(out []source, path, format string) []source {
 	file, err := os.Open(path)
 	if err != nil {
-		p.cannotRead("open failed on %s: %w", path, reason(err))
+		p.cannotRead("open failed on %s: %w", path, withoutPath(err))
 		return out
 	}
 	defer file.Close()
 	data, err := io.ReadAll(io.LimitReader(file, maxFileBytes+1))
 	switch {
 	case err != nil:
-		p.cannotRead("read failed on %s: %w", path, reason(err))
+		p.cannotRead("read failed on %s: %w", path, withoutPath(err))
 		return out
 	case len(data) > maxFileBytes:
 		p.cannotRead("%s: larger than %d MiB; divide it into several files in one folder, and name that with -config-dir",
@@ -260,9 +260,9 @@ func (p *problems) read(out []source, path, format string) []source {
 	return append(out, source{path, format, data})
 }
 
-// reason returns the cause of err without the path, because our messages already contain
+// withoutPath returns the cause of err without the path, because our messages already contain
 // the path.
-func reason(err error) error {
+func withoutPath(err error) error {
 	if pe, ok := errors.AsType[*os.PathError](err); ok {
 		return pe.Err
 	}

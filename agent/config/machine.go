@@ -29,10 +29,10 @@ func checkMachine(c *Config, e env, now time.Time) (warnings []string, err error
 		warnings, tlsErr = tlsutil.Check(c.TLSUtil(), now)
 		errs = append(errs, tlsErr)
 	}
-	elsewhere, err := missingAddrs(c, e)
-	warnings, errs = append(warnings, elsewhere...), append(errs, err)
+	addrWarnings, err := missingAddrs(c, e)
+	warnings, errs = append(warnings, addrWarnings...), append(errs, err)
 	if dir := c.Node.DataDir; dir != "" {
-		errs = append(errs, writable("data_dir", dir))
+		errs = append(errs, checkWritable("data_dir", dir))
 	}
 	if f := c.Node.PidFile; f != "" {
 		errs = append(errs, c.checkFolder("pid_file", f))
@@ -52,7 +52,7 @@ func checkMachine(c *Config, e env, now time.Time) (warnings []string, err error
 // ForAnotherMachine reports whether c names addresses that this machine does not have.
 func ForAnotherMachine(c *Config) bool {
 	missing, _ := missingAddrs(c, realEnv())
-	return len(missing) > 0 || c.builder.templateMisses
+	return len(missing) > 0 || c.builder.templateFailed
 }
 
 // usesFiles reports whether s names any file. With -dev, certificates are usually only in
@@ -64,12 +64,12 @@ func usesFiles(s tlsutil.Stanza) bool {
 // missingAddrs returns a warning for each address that c listens on and this machine does
 // not have.
 func missingAddrs(c *Config, e env) (warnings []string, err error) {
-	here, err := e.addrs()
+	localAddrs, err := e.addrs()
 	if err != nil {
 		return nil, err
 	}
 	check := func(key string, a netip.Addr) {
-		if !a.IsValid() || a.IsUnspecified() || a.IsLoopback() || slices.Contains(here, a.WithZone("")) {
+		if !a.IsValid() || a.IsUnspecified() || a.IsLoopback() || slices.Contains(localAddrs, a.WithZone("")) {
 			return
 		}
 		warnings = append(warnings, fmt.Sprintf("key %q: %s is not an address of this machine, so an agent would not start here", key, a))
@@ -94,15 +94,15 @@ func missingAddrs(c *Config, e env) (warnings []string, err error) {
 	return warnings, nil
 }
 
-// writable returns an error if the agent cannot write to dir. If dir does not exist, it only checks that the nearest existing
+// checkWritable returns an error if the agent cannot write to dir. If dir does not exist, it only checks that the nearest existing
 // parent is a directory, because the agent creates dir when it starts.
-func writable(key, dir string) error {
+func checkWritable(key, dir string) error {
 	if existing, err := nearestFolder(key, dir); err != nil || existing != dir {
 		return err
 	}
 	f, err := os.CreateTemp(dir, ".check-*")
 	if err != nil {
-		return fmt.Errorf("key %q: %s cannot be written: %w", key, dir, reason(err))
+		return fmt.Errorf("key %q: %s cannot be written: %w", key, dir, withoutPath(err))
 	}
 	return errors.Join(f.Close(), os.Remove(f.Name()))
 }
@@ -114,12 +114,12 @@ func (c *Config) checkFolder(key, file string) error {
 	if err != nil || existing == dir {
 		return err
 	}
-	if below, err := filepath.Rel(c.Node.DataDir, dir); c.Node.DataDir != "" && err == nil && filepath.IsLocal(below) {
+	if relative, err := filepath.Rel(c.Node.DataDir, dir); c.Node.DataDir != "" && err == nil && filepath.IsLocal(relative) {
 		return nil // the check of data_dir covers it
 	}
 	trial, err := os.MkdirTemp(existing, ".check-*")
 	if err != nil {
-		return fmt.Errorf("key %q: the folder %s does not exist, and this user cannot create it: %w", key, dir, reason(err))
+		return fmt.Errorf("key %q: the folder %s does not exist, and this user cannot create it: %w", key, dir, withoutPath(err))
 	}
 	return os.Remove(trial)
 }

@@ -15,7 +15,7 @@ import (
 // in its data directory. These settings override the defaults. The user's settings override the membership file, with
 // two exceptions.
 //
-// First, if the cluster has decided on a step with "lictor secure", the file has cluster_step. The agent then encrypts
+// First, if the cluster has decided on an encryption step with "lictor secure", the file has cluster_step. The agent then encrypts
 // at least as much as the step requires, even if the user's files require less. Otherwise a restart with old files
 // would cut the agent off.
 //
@@ -59,15 +59,15 @@ type membership struct {
 	cert  *treeNode // replaces the user's certificate for internal RPC; nil if there is none
 }
 
-// readOwnFile reads a file that the agent writes itself, and that may have only the keys allowed. It returns nil if
+// readOwnFile reads a file that the agent writes itself, and that may have only allowedKeys. It returns nil if
 // the file is missing or cannot be read.
-func (p *problems) readOwnFile(path string, allowed []string) *treeNode {
+func (p *problems) readOwnFile(path string, allowedKeys []string) *treeNode {
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
-		p.cannotRead("open failed on %s: %w", path, reason(err))
+		p.cannotRead("open failed on %s: %w", path, withoutPath(err))
 		return nil
 	}
 	src, err := parseJSON(path, data)
@@ -76,17 +76,17 @@ func (p *problems) readOwnFile(path string, allowed []string) *treeNode {
 		return nil
 	}
 	for _, key := range src.keys {
-		if !slices.Contains(allowed, key) {
+		if !slices.Contains(allowedKeys, key) {
 			p.errorf("%s: key %.128q is not allowed in this file, which the agent writes itself", src.obj[key].place, key)
 		}
 	}
 	return src
 }
 
-// foldMembership merges the settings that this agent got from its cluster into root. It skips the settings that the user
+// mergeMembership merges the settings that this agent got from its cluster into root. It skips the settings that the user
 // overrides, and adds an error if the user has set another datacenter or domain than the cluster has. It returns the cluster's
 // decisions, for enforce. Without a membership file, it returns the zero value.
-func (p *problems) foldMembership(root, user *treeNode) (m membership) {
+func (p *problems) mergeMembership(root, user *treeNode) (m membership) {
 	dir := user.stringAt("data_dir")
 	if dir == "" {
 		return m
@@ -107,14 +107,14 @@ func (p *problems) foldMembership(root, user *treeNode) (m membership) {
 	for _, key := range []string{stepKey, apiKey, certificateKey} {
 		src.remove(key)
 	}
-	p.checkObject(schema(), src, "", false)
+	p.checkObject(schema(), src, "", withWarnings)
 	p.judgeUnknown(src)
 	for _, key := range []string{"datacenter", "domain"} {
-		set, cluster := user.get(key), src.get(key)
-		if set != nil && cluster != nil && !strings.EqualFold(strings.TrimSuffix(set.str, "."), strings.TrimSuffix(cluster.str, ".")) {
+		userValue, clusterValue := user.get(key), src.get(key)
+		if userValue != nil && clusterValue != nil && !strings.EqualFold(strings.TrimSuffix(userValue.str, "."), strings.TrimSuffix(clusterValue.str, ".")) {
 			p.errorf("%s: key %q is %.64q, but this agent is a member of a cluster whose %s is %.64q (%s); "+
 				"remove the key, or give the agent another data_dir",
-				set.place, key, set.str, key, cluster.str, path)
+				userValue.place, key, userValue.str, key, clusterValue.str, path)
 		}
 	}
 	if m.step != "" {
@@ -140,7 +140,7 @@ func (p *problems) foldMembership(root, user *treeNode) (m membership) {
 	if cert := src.get("tls.defaults.cert_file"); cert != nil && replacesUserCert {
 		m.cert = clone(cert)
 	}
-	src.yieldTo(user)
+	src.dropOverridden(user)
 	merge(schema(), root, src)
 	return m
 }
@@ -151,13 +151,13 @@ var floorKeys = []string{"encrypt_verify_incoming", "encrypt_verify_outgoing",
 
 // floor returns the settings of floorKeys that are on.
 func (n *treeNode) floor() *treeNode {
-	on := newObject(n.place)
+	enabled := newObject(n.place)
 	for _, key := range floorKeys {
 		if v := n.get(key); v != nil && v.boolean {
-			on.put(key, clone(v))
+			enabled.put(key, clone(v))
 		}
 	}
-	return on
+	return enabled
 }
 
 // enforce applies the cluster's decisions over the user's settings in root. It puts the cluster's certificate in place, and
@@ -168,15 +168,16 @@ func (p *problems) enforce(root, user *treeNode, m membership) {
 		return
 	}
 	for _, key := range floorKeys {
-		set := cmp.Or(user.get(key), user.get(strings.Replace(key, "internal_rpc", "defaults", 1)))
-		if m.floor.get(key) == nil || set == nil || set.boolean {
+		userValue := cmp.Or(user.get(key), user.get(strings.Replace(key, "internal_rpc", "defaults", 1)))
+		userLowersFloor := m.floor.get(key) != nil && userValue != nil && !userValue.boolean
+		if !userLowersFloor {
 			continue
 		}
 		name := key[strings.LastIndexByte(key, '.')+1:]
-		p.outdated = append(p.outdated, fmt.Sprintf("%s: set %s to true, or remove it", set.place, name))
+		p.outdated = append(p.outdated, fmt.Sprintf("%s: set %s to true, or remove it", userValue.place, name))
 		p.warnf("%s: key %q is false, but the cluster has decided on the step %q (lictor secure), so the agent treats it as true; "+
 			"set it to true, or remove it",
-			set.place, name, m.step)
+			userValue.place, name, m.step)
 		root.put(key, clone(m.floor.get(key)))
 	}
 }
@@ -187,20 +188,20 @@ func (p *problems) replaceCertificate(root, user *treeNode, m membership) {
 	if m.cert == nil {
 		return
 	}
-	if set := cmp.Or(user.get("tls.internal_rpc.cert_file"), user.get("tls.defaults.cert_file")); set != nil {
+	if userValue := cmp.Or(user.get("tls.internal_rpc.cert_file"), user.get("tls.defaults.cert_file")); userValue != nil {
 		p.outdated = append(p.outdated, fmt.Sprintf(
 			"%s: internal RPC uses the certificate from the cluster, because the one in cert_file names no role or is from another CA; "+
 				"remove cert_file and key_file, or set them only in tls.https",
-			set.place))
+			userValue.place))
 	}
 	for _, key := range []string{"cert_file", "key_file"} { // the cluster's file has both the certificate and its private key
 		root.put("tls.internal_rpc."+key, clone(m.cert))
 	}
 }
 
-// yieldTo removes from n the settings that the user overrides. merge would handle most of them, but it would
+// dropOverridden removes from n the settings that the user overrides. merge would handle most of them, but it would
 // concatenate lists, and mix settings that belong together, such as cert_file and key_file.
-func (n *treeNode) yieldTo(user *treeNode) {
+func (n *treeNode) dropOverridden(user *treeNode) {
 	if user.get("retry_join") != nil {
 		n.drop("retry_join")
 	}
@@ -227,8 +228,8 @@ func (n *treeNode) yieldTo(user *treeNode) {
 	}
 }
 
-// joinsAsMember reports whether retry_join comes from the membership file.
-func (c *Config) joinsAsMember() bool {
+// retryJoinIsFromCluster reports whether retry_join comes from the membership file.
+func (c *Config) retryJoinIsFromCluster() bool {
 	n := c.builder.tree.get("retry_join")
 	return n != nil && c.Member.File != "" && n.place.file == c.Member.File
 }

@@ -23,7 +23,7 @@ func (p *problems) parse(name, format string, data []byte) (top *treeNode, err e
 	case err != nil: // the text could be parsed, but it is not valid UTF-8
 		p.faultf("reads such characters as "+string(utf8.RuneError), "%w", err)
 	}
-	p.settleRepeated(schema(), top, "", format == "hcl")
+	p.resolveRepeated(schema(), top, "", format == "hcl")
 	return top, nil
 }
 
@@ -46,7 +46,7 @@ func (p *problems) parseText(name, format string, text []byte) (*treeNode, error
 	}
 	top, err := parseJSON(name, text)
 	if err != nil && !isJSON {
-		if _, asHCL := parseHCL(name, text); asHCL == nil {
+		if _, hclErr := parseHCL(name, text); hclErr == nil {
 			return nil, fmt.Errorf("%s: contains HCL, not JSON: let the name of the file end in .hcl%s",
 				name, p.flagAdvice(", or set the flag -config-format=hcl"))
 		}

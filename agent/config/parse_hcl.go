@@ -29,7 +29,9 @@ func parseHCL(file string, data []byte) (n *treeNode, err error) {
 		return nil, fmt.Errorf("%s: not valid HCL: syntax error", file)
 	}
 	c := &hclConverter{file: file}
-	if n = c.object(tree.Node.(*ast.ObjectList), 1); c.err != nil {
+	const firstLine = 1
+	n = c.object(tree.Node.(*ast.ObjectList), firstLine)
+	if c.err != nil {
 		return nil, c.err
 	}
 	return n, nil

@@ -26,19 +26,19 @@ func parseJSON(file string, data []byte) (*treeNode, error) {
 
 // jsonParser reads a text that is known to be valid JSON.
 type jsonParser struct {
-	file string
-	data []byte
-	dec  *json.Decoder
-	off  int64
-	line int
+	file   string
+	data   []byte
+	dec    *json.Decoder
+	offset int64
+	line   int
 }
 
 // token returns the next token, and sets p.line to the line in which it ends.
 func (p *jsonParser) token() json.Token {
 	tok, _ := p.dec.Token()
-	off := p.dec.InputOffset()
-	p.line += bytes.Count(p.data[p.off:off], []byte("\n"))
-	p.off = off
+	offset := p.dec.InputOffset()
+	p.line += bytes.Count(p.data[p.offset:offset], []byte("\n"))
+	p.offset = offset
 	return tok
 }
 

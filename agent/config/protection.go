@@ -17,16 +17,16 @@ import (
 var protectingKeys = sync.OnceValue(func() map[string][]*field {
 	byName := map[string][]*field{}
 	for level := []*field{schema()}; len(level) > 0; {
-		var below []*field
+		var nextLevel []*field
 		for _, f := range level {
 			if f.protects && !f.hasNoEffect() {
 				byName[f.name()] = append(byName[f.name()], f)
 			}
 			for _, name := range slices.Sorted(maps.Keys(f.children)) {
-				below = append(below, f.children[name])
+				nextLevel = append(nextLevel, f.children[name])
 			}
 		}
-		level = below
+		level = nextLevel
 	}
 	return byName
 })
@@ -79,19 +79,19 @@ func (u unknown) misplaced(user *treeNode) *field {
 	// f is a protecting key with the same name as a key that the user has written, with this value, in this block.
 	return findKey(u.parent.name(), u.key, u.value, func(f *field, block string, value *treeNode) bool {
 		switch {
-		// In a service, a check or a watch, the key counts only if no protecting key of that name is set in its right place.
+		// In a service, a check or a watch, the key is misplaced only if no protecting key of that name is set in its right place.
 		case u.parent.inDefinition():
 			return f.hasDistinctiveName() && !f.quiet && f.fits(value) && !slices.ContainsFunc(protectingKeys()[f.name()], isSet)
 		case f.hasDistinctiveName():
 			return true
 		case isSet(f) || !f.fits(value) || isTurnedOff(f, user):
 			return false
-		// The key is inside the value of u. It counts if the block around it has the name of the right block, or nearly that
+		// The key is inside the value of u. It is misplaced if the block around it has the name of the right block, or nearly that
 		// name.
 		case value != u.value:
 			return block == f.parent.name() || spelling.LacksWord(f.parent.name(), block)
 		}
-		// The key has a common name. It counts as misplaced if the user has set its block, or if it is written below
+		// The key has a common name. It is misplaced if the user has set its block, or if it is written below
 		// the same top-level key.
 		top, _, _ := strings.Cut(f.path, ".")
 		return isSet(f.parent) || isBelow(u.parent.path, []string{top})
@@ -150,9 +150,9 @@ func (u unknown) resemblesProtection() bool {
 // later release of Consul may have such a key.
 func soundsProtecting(key string, value *treeNode) bool {
 	key = lastName(key)
-	begins := func(start string) bool { return strings.HasPrefix(key, start) }
+	hasPrefix := func(prefix string) bool { return strings.HasPrefix(key, prefix) }
 	decidedByCluster := slices.Contains([]string{stepKey, apiKey, certificateKey}, key)
-	if decidedByCluster || slices.ContainsFunc([]string{"acl_", "encrypt", "tls_", "verify_"}, begins) {
+	if decidedByCluster || slices.ContainsFunc([]string{"acl_", "encrypt", "tls_", "verify_"}, hasPrefix) {
 		return true
 	}
 	for _, block := range value.items() {

@@ -193,7 +193,7 @@ func protectionSamples(t *testing.T) map[string]protectionSample {
 		}
 	}
 	for _, key := range slices.Concat(oldKeys, legacyTLS) {
-		if sample, ok := samples[key.now]; ok {
+		if sample, ok := samples[key.replacement]; ok {
 			samples[key.old] = sample
 		}
 	}
@@ -312,7 +312,7 @@ func (s *slips) voidValues() {
 		c, err := s.load(s.withValue(value))
 		switch {
 		case err != nil, value == nil && s.format == "hcl":
-		case s.field.own:
+		case s.field.lictorOnly:
 			s.Errorf("the agent starts with %#v", value)
 		case !sameEffect(c, s.without) && len(c.Warnings)+len(c.Faults) == 0:
 			s.Errorf("%#v is not the same as no value", value)
@@ -448,7 +448,7 @@ func (s *slips) reloadWithout() {
 	now := s.field
 	for _, key := range slices.Concat(oldKeys, legacyTLS) {
 		if key.old == s.field.path {
-			now = schema().lookup(key.now)
+			now = schema().lookup(key.replacement)
 		}
 	}
 	switch {
@@ -457,7 +457,7 @@ func (s *slips) reloadWithout() {
 		if !sameEffect(c, s.meant) || len(restart) == 0 {
 			s.Errorf("a reload without the key has changed %q, and wants a restart for %q", changed, restart)
 		}
-	case now.keep && !strings.HasPrefix(now.path, "tls.defaults.ca_"): // without any CA, the agent's TLS change objects
+	case now.guardRemoval && !strings.HasPrefix(now.path, "tls.defaults.ca_"): // without any CA, the agent's TLS change objects
 		if lines := Weakened(s.meant, c, changed); !strings.Contains(fmt.Sprint(lines), s.field.path) {
 			s.Errorf("a reload without the key lowers security in these ways: %q", lines)
 		}

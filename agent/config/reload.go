@@ -19,8 +19,8 @@ func Reloaded(old, next *Config) (c *Config, changed, restart []string, err erro
 	changed, restart = Diff(old, next)
 	// A retry_join that the agent wrote into its membership file needs no restart. The old configuration may have no
 	// retry_join at all, if lictor secure made the agent a member.
-	hadNoOwnRetryJoin := old.joinsAsMember() || old.builder.tree.get("retry_join") == nil
-	if hadNoOwnRetryJoin && next.joinsAsMember() {
+	hadNoOwnRetryJoin := old.retryJoinIsFromCluster() || old.builder.tree.get("retry_join") == nil
+	if hadNoOwnRetryJoin && next.retryJoinIsFromCluster() {
 		restart = slices.DeleteFunc(restart, func(key string) bool { return key == "retry_join" })
 	}
 	b := next.builder.withValuesFrom(old, restart...)
@@ -32,9 +32,9 @@ func Reloaded(old, next *Config) (c *Config, changed, restart []string, err erro
 	}
 	// Do not report keys whose value is only spelled differently, such as the domain in the membership file. To find them,
 	// build the configuration again with the key's value from the other side, and compare the results.
-	sameWithValueFrom := func(from *Config) func(string) bool {
+	sameWithValueFrom := func(source *Config) func(string) bool {
 		return func(key string) bool {
-			other := b.withValuesFrom(from, key)
+			other := b.withValuesFrom(source, key)
 			return other.build().sameAs(c) && len(other.errs) == 0
 		}
 	}

@@ -6,13 +6,13 @@ import (
 	"strings"
 )
 
-// settleRepeated resolves keys that appear twice in one object, in n and below it. As in Consul, the lists and blocks
+// resolveRepeated resolves keys that appear twice in one object, in n and below it. As in Consul, the lists and blocks
 // of an HCL file are joined, and otherwise the last value wins. No value is dropped without a message.
 //
 // f is the schema of n, or nil if n may have any keys. Keys of the schema are case-insensitive; free-form keys are not.
-func (p *problems) settleRepeated(f *field, n *treeNode, path string, hcl bool) {
+func (p *problems) resolveRepeated(f *field, n *treeNode, path string, isHCL bool) {
 	for _, item := range n.list {
-		p.settleRepeated(f, item, path, hcl)
+		p.resolveRepeated(f, item, path, isHCL)
 	}
 	if n.kind != objectNode {
 		return
@@ -30,14 +30,14 @@ func (p *problems) settleRepeated(f *field, n *treeNode, path string, hcl bool) 
 			}
 		}
 		path := strings.TrimPrefix(path+"."+key, ".")
-		p.settleRepeated(child, value, path, hcl)
-		switch before := n.obj[key]; {
-		case before == nil:
-		case hcl && before.isListOrObject() && value.isListOrObject(): // join them in one list
-			blocks := before.blocks || before.kind == objectNode || value.kind == objectNode
-			value = &treeNode{kind: listNode, place: before.place, blocks: blocks, list: append(before.items(), value.items()...)}
+		p.resolveRepeated(child, value, path, isHCL)
+		switch previous := n.obj[key]; {
+		case previous == nil:
+		case isHCL && previous.isListOrObject() && value.isListOrObject(): // join them in one list
+			blocks := previous.blocks || previous.kind == objectNode || value.kind == objectNode
+			value = &treeNode{kind: listNode, place: previous.place, blocks: blocks, list: append(previous.items(), value.items()...)}
 		default:
-			p.replaced(child, before, value, path)
+			p.reportReplaced(child, previous, value, path)
 		}
 		n.set(key, value)
 	}
@@ -66,21 +66,21 @@ func (n *treeNode) items() []*treeNode {
 	return []*treeNode{n}
 }
 
-// replaced reports that the value dropped is lost, because its key appears again with the value last. Losing a single value is
+// reportReplaced adds a message that oldValue is lost, because its key appears again with newValue. Losing a single value is
 // a warning. Losing a list or an object is a fault, or an error if it has a security setting. f is nil for a key of a map.
-func (p *problems) replaced(f *field, dropped, last *treeNode, path string) {
+func (p *problems) reportReplaced(f *field, oldValue, newValue *treeNode, path string) {
 	const twice = "%s: key %.128q is written twice"
 	wantsList := f != nil && f.kind == kindList
 	switch {
-	case dropped.kind == nullNode, dropped.isListOrObject() && len(dropped.list)+len(dropped.keys) == 0,
-		reflect.DeepEqual(dropped.raw(nil), last.raw(nil)):
+	case oldValue.kind == nullNode, oldValue.isListOrObject() && len(oldValue.list)+len(oldValue.keys) == 0,
+		reflect.DeepEqual(oldValue.raw(nil), newValue.raw(nil)):
 		// Nothing is lost: the dropped value is empty, or equal to the last one.
-	case !dropped.isListOrObject() && !wantsList: // a later file would replace a single value in the same way
-		p.warnf(twice+"; the agent ignores the one at %s", last.place, path, dropped.place)
-	case dropped.protects(path):
-		p.errorf(twice+", and the one at %s would not count: join them", last.place, path, dropped.place)
+	case !oldValue.isListOrObject() && !wantsList: // a later file would replace a single value in the same way
+		p.warnf(twice+"; the agent ignores the one at %s", newValue.place, path, oldValue.place)
+	case oldValue.protects(path):
+		p.errorf(twice+", and the one at %s would not count: join them", newValue.place, path, oldValue.place)
 	default:
-		p.faultf("ignores the one at "+dropped.place.String(), twice+": join them", last.place, path)
+		p.faultf("ignores the one at "+oldValue.place.String(), twice+": join them", newValue.place, path)
 	}
 }
 
@@ -91,20 +91,20 @@ func (n *treeNode) protects(path string) bool {
 	return schema().hasProtectedPath(path) || slices.ContainsFunc(n.keys, inKey) || slices.ContainsFunc(n.list, inItem)
 }
 
-// warnOfEmptied warns about each protecting value in earlier that the source later removes. An empty string replaces a value, as
+// warnOfEmptied warns about each protecting value in merged that nextSource removes. An empty string replaces a value, as
 // in Consul, but it often comes from a template with an unset variable. f is the schema of both objects.
-func (p *problems) warnOfEmptied(f *field, earlier, later *treeNode) {
-	for _, key := range earlier.keys {
-		child, before, after := f.child(key), earlier.obj[key], later.obj[key]
-		if isSink := f.path == "audit.sink" && f.kind == kindObject; isSink && after == nil {
-			after = newString("", later.place) // a sink replaces the whole sink of the same name
+func (p *problems) warnOfEmptied(f *field, merged, nextSource *treeNode) {
+	for _, key := range merged.keys {
+		child, oldValue, newValue := f.child(key), merged.obj[key], nextSource.obj[key]
+		if isSink := f.path == "audit.sink" && f.kind == kindObject; isSink && newValue == nil {
+			newValue = newString("", nextSource.place) // a sink replaces the whole sink of the same name
 		}
 		switch {
-		case child == nil, after == nil, child.later:
+		case child == nil, newValue == nil, child.later:
 		case child.isBlock():
-			p.warnOfEmptied(child, before, after)
-		case child.protects && after.kind == stringNode && after.isEmpty() && !before.isEmpty():
-			p.warnf("%s: an empty or missing value removes the value of %q that is set at %s", after.place, child.path, before.place)
+			p.warnOfEmptied(child, oldValue, newValue)
+		case child.protects && newValue.kind == stringNode && newValue.isEmpty() && !oldValue.isEmpty():
+			p.warnf("%s: an empty or missing value removes the value of %q that is set at %s", newValue.place, child.path, oldValue.place)
 		}
 	}
 }

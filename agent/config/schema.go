@@ -48,19 +48,19 @@ var kinds = map[valueKind]struct {
 
 // field is one key of the schema.
 type field struct {
-	path     string
-	kind     valueKind
-	preset   *treeNode // the default; nil if there is none
-	limits   string    // the range of the value; "" if there is none
-	reload   bool      // a reload applies a change
-	later    bool      // has no effect yet; setting it gives a warning
-	quiet    bool      // has no effect, and gives no warning from problems.check
-	vital    bool      // a wrong value prevents the start: the key has the flag V, or an object around it has V or P
-	protects bool      // the key is a security setting (flag P)
-	keep     bool      // a reload without the key may lower security
-	own      bool      // only Lictor has this key
-	parent   *field    // the object around the key; nil for the root
-	children map[string]*field
+	path         string
+	kind         valueKind
+	defaultValue *treeNode // the default; nil if there is none
+	limits       string    // the range of the value; "" if there is none
+	reload       bool      // a reload applies a change
+	later        bool      // not implemented yet; setting it gives a warning. test/upgrade/promise needs this name
+	quiet        bool      // has no effect, and gives no warning from problems.check
+	vital        bool      // a wrong value prevents the start: the key has the flag V, or an object around it has V or P
+	protects     bool      // the key is a security setting (flag P)
+	guardRemoval bool      // a reload without the key may lower security (flag "keep")
+	lictorOnly   bool      // only Lictor has this key (flag "own")
+	parent       *field    // the object around the key; nil for the root
+	children     map[string]*field
 }
 
 // schema returns the tree of all known keys. It must not be modified.
@@ -78,8 +78,8 @@ var schema = sync.OnceValue(func() *field {
 	load(watchTable, "watches")
 	for _, key := range slices.Concat(oldKeys, legacyTLS) {
 		if root.lookup(key.old) == nil {
-			now := root.lookup(key.now)
-			root.add(&field{path: key.old, kind: now.kind, vital: now.vital, protects: now.protects})
+			replacement := root.lookup(key.replacement)
+			root.add(&field{path: key.old, kind: replacement.kind, vital: replacement.vital, protects: replacement.protects})
 		}
 	}
 	return root
@@ -103,12 +103,12 @@ func (f *field) load(prefix, table string) {
 			case word == "P":
 				key.protects = true
 			case word == "keep":
-				key.keep = true
+				key.guardRemoval = true
 			case word == "own":
-				key.own = true
+				key.lictorOnly = true
 			case word[0] == '=':
-				key.preset = newString(word[1:], place{file: builtInName})
-				key.preset.convert(key.kind)
+				key.defaultValue = newString(word[1:], place{file: builtInName})
+				key.defaultValue.convert(key.kind)
 			default:
 				key.limits = word
 			}
@@ -127,7 +127,7 @@ func (f *field) add(key *field) {
 	}
 	f.children[key.name()] = key
 	key.parent = f
-	key.own = key.own || f.own
+	key.lictorOnly = key.lictorOnly || f.lictorOnly
 	key.vital = key.vital || f.vital || f.protects
 }
 
@@ -156,7 +156,7 @@ func (f *field) name() string { return f.path[strings.LastIndexByte(f.path, '.')
 // isBlock reports whether the schema has keys below f.
 func (f *field) isBlock() bool { return len(f.children) > 0 }
 
-// hasNoEffect reports whether f or an object around it has the flag later.
+// hasNoEffect reports whether f or an object around it is not implemented yet (flag "later").
 func (f *field) hasNoEffect() bool {
 	if f == nil {
 		return false

@@ -566,7 +566,7 @@ var removedKeys = map[string]string{
 }
 
 // renamedKey is an old key. It has the kind and the flags V and P of the key that replaces it, unless it is in schemaTable.
-type renamedKey struct{ old, now string }
+type renamedKey struct{ old, replacement string }
 
 // oldKeys maps old keys to the keys that replace them, or to "" if the key has no effect.
 var oldKeys = []renamedKey{

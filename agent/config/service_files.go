@@ -25,7 +25,7 @@ func ServiceFiles(paths []string) (services []*registry.Service, warnings []stri
 // is invalid.
 func ServiceIDs(paths []string) (ids []string, err error) {
 	b := readServices(paths, func(service *treeNode) { service.keepOnly("id", "name") })
-	b.each("services", func(n *treeNode) error {
+	b.filterItems("services", func(n *treeNode) error {
 		id := cmp.Or(n.stringAt("id"), n.stringAt("name"))
 		if id == "" {
 			return errors.New("Missing service name")
@@ -41,7 +41,7 @@ func ServiceIDs(paths []string) (ids []string, err error) {
 func readServices(paths []string, trim func(service *treeNode)) *builder {
 	b := &builder{problems: &problems{forRegistration: true}, tree: newObject(place{})}
 	for _, path := range paths {
-		for _, src := range b.expand(path, "") {
+		for _, src := range b.readPath(path, "") {
 			top, err := b.parse(src.path, src.format, src.data)
 			if top == nil && err == nil {
 				err = fmt.Errorf("%s: the file is empty", src.path)
@@ -63,7 +63,7 @@ func readServices(paths []string, trim func(service *treeNode)) *builder {
 			if !found {
 				b.errorf("%s: the file defines no service", src.path)
 			}
-			b.checkObject(schema(), top, "", true) // no warnings about keys of the service mesh, because the API accepts them
+			b.checkObject(schema(), top, "", withoutWarnings) // the API accepts the keys of the service mesh
 			b.renameKeys(top)
 			merge(schema(), b.tree, top)
 		}
@@ -88,7 +88,7 @@ func (n *treeNode) keepOnly(keys ...string) {
 	}
 }
 
-// refusals returns the errors and the faults.
+// refusals returns the errors and the faults as one error, because a registration refuses both.
 func (p *problems) refusals() error {
 	all := slices.Clip(p.errs)
 	for _, f := range p.faults {

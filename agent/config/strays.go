@@ -14,9 +14,9 @@ import (
 
 // stray is a protecting key that is nested too deeply.
 type stray struct {
-	meant *field
-	path  string // as it is written
-	value *treeNode
+	intended *field // the key that the user probably wanted to set
+	path     string // as it is written
+	value    *treeNode
 	// mayBeData is set if the key may be the user's own data, such as a text in node_meta.
 	mayBeData bool
 }
@@ -24,6 +24,7 @@ type stray struct {
 // noteStrays records the strays in n, the value at path. f is the innermost key around n that the schema has, and depth is the
 // number of other keys between f and n.
 func (p *problems) noteStrays(f *field, n *treeNode, path string, depth int) {
+	// The keys of the schema stand directly in f. In a map of objects, they stand one level deeper, below each object's name.
 	hasKnownKeys := depth == 0
 	if f.kind == kindObjectMap {
 		hasKnownKeys = depth == 1
@@ -35,11 +36,11 @@ func (p *problems) noteStrays(f *field, n *treeNode, path string, depth int) {
 				p.noteStrays(child, value, path, 0)
 				continue
 			}
-			before := len(p.strays)
-			for _, meant := range f.outerKeys(name, depth) {
-				p.noteStray(stray{meant, path, value, f.mayHaveData(meant, value, depth)})
+			straysBefore := len(p.strays)
+			for _, intended := range f.outerKeys(name, depth) {
+				p.noteStray(stray{intended, path, value, f.mayHaveData(intended, value, depth)})
 			}
-			if len(p.strays) == before {
+			if len(p.strays) == straysBefore {
 				p.noteStrays(f, value, path, depth+1)
 			}
 		}
@@ -67,10 +68,10 @@ func (f *field) outerKeys(name string, depth int) (keys []*field) {
 	return keys
 }
 
-// mayHaveData reports whether a value in f may be the user's own data, although it has the name of the key meant.
-func (f *field) mayHaveData(meant *field, value *treeNode, depth int) bool {
+// mayHaveData reports whether a value in f may be the user's own data, although it has the name of the intended key.
+func (f *field) mayHaveData(intended *field, value *treeNode, depth int) bool {
 	switch {
-	case meant.own, meant.path == "encrypt", f.parent.isProtected():
+	case intended.lictorOnly, intended.path == "encrypt", f.parent.isProtected():
 		return false
 	case f.kind == kindMap:
 		return value.kind == stringNode // Consul refuses other values
@@ -80,9 +81,9 @@ func (f *field) mayHaveData(meant *field, value *treeNode, depth int) bool {
 
 // noteStray records s if it is a protecting key with a suitable value. If s is a block, it records such keys in s.
 func (p *problems) noteStray(s stray) {
-	f := s.meant
+	f := s.intended
 	switch {
-	case f == nil, f.quiet, f.later, s.value.isEmpty():
+	case f == nil, f.quiet, f.later, s.value.isEmpty(): // the key would have no effect in its right place either
 	case f.isBlock():
 		for _, object := range s.value.items() {
 			for _, key := range object.keys {
@@ -109,18 +110,18 @@ func (p *problems) judgeStrays(user *treeNode) {
 	}
 	for _, s := range p.strays {
 		const text = "%s: key %.128q does not set %q (is a closing brace in the wrong place?)"
-		set := user.get(s.meant.path)
-		if isTopLevel := s.meant.parent == schema(); isTopLevel { // the TLS keys may also be set in a stanza
-			for _, namesake := range protectingKeys()[s.meant.name()] {
-				set = cmp.Or(set, user.get(namesake.path))
+		userValue := user.get(s.intended.path)
+		if isTopLevel := s.intended.parent == schema(); isTopLevel { // the TLS keys may also be set in a stanza
+			for _, namesake := range protectingKeys()[s.intended.name()] {
+				userValue = cmp.Or(userValue, user.get(namesake.path))
 			}
 		}
 		switch {
-		case isTurnedOff(s.meant, user), set != nil && reflect.DeepEqual(set.raw(nil), s.value.raw(nil)):
-		case s.mayBeData, set != nil:
-			p.warnOnce("stray "+s.path, text, s.value.place, s.path, s.meant.path)
+		case isTurnedOff(s.intended, user), userValue != nil && reflect.DeepEqual(userValue.raw(nil), s.value.raw(nil)):
+		case s.mayBeData, userValue != nil:
+			p.warnOnce("stray "+s.path, text, s.value.place, s.path, s.intended.path)
 		default:
-			p.errorf(text+": the agent would run without this protection; move the key, or remove it", s.value.place, s.path, s.meant.path)
+			p.errorf(text+": the agent would run without this protection; move the key, or remove it", s.value.place, s.path, s.intended.path)
 		}
 	}
 }

@@ -40,7 +40,7 @@ type treeNode struct {
 
 	keys []string // the keys of an object, in the order of the source
 	obj  map[string]*treeNode
-	// written has all keys of an object as the parser read them, including repeated keys. See settleRepeated.
+	// written has all keys of an object as the parser read them, including repeated keys. See resolveRepeated.
 	written []writtenKey
 
 	fault  string // of a health check: why it cannot be used

@@ -18,26 +18,26 @@ import (
 // dot.
 //
 // It returns the known key to read in its place, or "" to drop the value. A known key is returned only in a service or a
-// check: for the spelling of the HTTP API, and for a certain typo. Otherwise one wrong letter would remove the service from
+// check: for the spelling of the HTTP API, and for an unmistakable typo. Otherwise one wrong letter would remove the service from
 // the catalog.
 //
 // A key that Consul has removed is not an error, because it has no effect in Consul either. The exception is "script" in a
 // check. Keys that depend on the settings of other sources are recorded in p.unknown, for judgeUnknown.
 func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string) (readAs string) {
-	if name := parent.keyOfAPI(key); name != "" {
+	if name := parent.keyForAPISpelling(key); name != "" {
 		return name
 	}
 	at, path := value.place, prefix+key
-	now, removed := removedKeys[prefix+strings.ToLower(key)]
+	replacement, removed := removedKeys[prefix+strings.ToLower(key)]
 	switch {
 	case strings.EqualFold(key, "script") && parent.isCheck():
 		p.errorf("%s: key %q was removed; use \"args\"", at, path)
 		return ""
-	case removed && now == "":
+	case removed && replacement == "":
 		p.warnf("%s: key %q was removed from Consul, and has no effect", at, path)
 		return ""
 	case removed:
-		p.faultf(runsWithout, "%s: key %q was removed; use %q", at, path, now)
+		p.faultf(runsWithout, "%s: key %q was removed; use %q", at, path, replacement)
 		return ""
 	}
 	meant, ok := p.guesses[parent.path+" "+key]
@@ -75,10 +75,10 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 		p.faultf(runsWithout, "%s%s", u, u.hint)
 	case meant.mistyped && parent.inDefinition(): // in a watch
 		p.errorf("%s%s", u, u.hint)
-	case parent.own && !meant.sibling: // only Lictor has this object, so the key is not from a later Consul
+	case parent.lictorOnly && !meant.sibling: // only Lictor has this object, so the key is not from a later Consul
 		p.errorf("%s%s: %q has only the keys %s", u, u.hint, parent.path, strings.Join(slices.Sorted(maps.Keys(parent.children)), ", "))
 		return ""
-	case meant.mistyped, parent.own:
+	case meant.mistyped, parent.lictorOnly:
 		p.errorf("%s%s", u, u.hint)
 		return ""
 	}
@@ -121,11 +121,11 @@ func (p *problems) judgeUnknown(user *treeNode) {
 	for _, u := range p.unknown {
 		const remove = "to run without it, remove the key"
 		inLimits := u.parent.path == "limits"
-		switch home := u.misplaced(user); {
-		case home != nil && u.key == home.name():
-			p.errorf("%s (did you mean %q?): it may protect something, but not in this place; %s", u, home.path, remove)
-		case home != nil:
-			p.errorf("%s%s: it may protect something, because it contains %q; %s", u, u.hint, home.name(), remove)
+		switch intended := u.misplaced(user); {
+		case intended != nil && u.key == intended.name():
+			p.errorf("%s (did you mean %q?): it may protect something, but not in this place; %s", u, intended.path, remove)
+		case intended != nil:
+			p.errorf("%s%s: it may protect something, because it contains %q; %s", u, u.hint, intended.name(), remove)
 		case u.parent.hasNoEffect(), u.meant.mistyped: // check or unknownKey has reported it
 		case inLimits && user.stringAt(requestLimitsMode) == RequestsEnforcing:
 			p.errorf("%s%s: it may be a limit, which this version would not enforce; %s, or set %q to %q",
@@ -139,9 +139,9 @@ func (p *problems) judgeUnknown(user *treeNode) {
 	p.unknown = nil
 }
 
-// keyOfAPI returns the name in files for a key of a service or a check that is spelled as in the HTTP API, such
+// keyForAPISpelling returns the name in files for a key of a service or a check that is spelled as in the HTTP API, such
 // as TLSSkipVerify. It returns "" for other keys.
-func (f *field) keyOfAPI(key string) string {
+func (f *field) keyForAPISpelling(key string) string {
 	bare := func(key string) string { return strings.ReplaceAll(strings.ToLower(key), "_", "") }
 	switch key = bare(key); {
 	case !f.inService():
@@ -218,9 +218,9 @@ func nearest(parent *field, key string) guess {
 	// which may get keys of the same name, such as idle_timeout. Nor does it hold for one-word names, such as enabled,
 	// which many objects have.
 	for _, path := range namesakes {
-		home := strings.TrimSuffix(path, key)
-		here := strings.TrimPrefix(parent.path+".", ".")
-		nested := strings.HasPrefix(home, here) || strings.HasPrefix(here, home)
+		namesakePrefix := strings.TrimSuffix(path, key)
+		parentPrefix := strings.TrimPrefix(parent.path+".", ".")
+		nested := strings.HasPrefix(namesakePrefix, parentPrefix) || strings.HasPrefix(parentPrefix, namesakePrefix)
 		if len(spelling.Words(key)) > 1 && nested {
 			return guess{path: path, mistyped: true}
 		}

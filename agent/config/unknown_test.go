@@ -34,7 +34,7 @@ func TestKeysOfLaterReleases(t *testing.T) {
 			}
 			for _, file := range []string{"a.json", "a.hcl"} { // HCL may contain JSON
 				p, user := &problems{}, newObject(place{})
-				p.foldText(user, file, strings.TrimPrefix(file, "a."), []byte(text))
+				p.mergeText(user, file, strings.TrimPrefix(file, "a."), []byte(text))
 				p.judgeUnknown(user)
 				p.judgeAudit(user)
 				said := fmt.Sprint(p.errs)

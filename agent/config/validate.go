@@ -40,7 +40,7 @@ func (b *builder) checkNode(n *Node) {
 	}
 	n.PrimaryDatacenter = cmp.Or(n.PrimaryDatacenter, n.Datacenter)
 	if n.Domain == "" {
-		b.fault("domain", "is empty")
+		b.faultAndReset("domain", "is empty")
 		n.Domain = strings.TrimSuffix(b.str("domain"), ".")
 	}
 	if strings.ContainsAny(n.Domain, " /\\\r\n\x00") {
@@ -50,7 +50,7 @@ func (b *builder) checkNode(n *Node) {
 	// ambiguous.
 	first, _, _ := strings.Cut(strings.ToLower(n.AltDomain), ".")
 	if slices.Contains([]string{"service", "connect", "node", "query", "addr", n.Datacenter}, first) && n.AltDomain != "" {
-		b.fault("alt_domain", "must not begin with %q", first)
+		b.faultAndReset("alt_domain", "must not begin with %q", first)
 		n.AltDomain = ""
 	}
 	n.Meta = b.meta()
@@ -59,8 +59,8 @@ func (b *builder) checkNode(n *Node) {
 
 func (b *builder) meta() map[string]string {
 	const key = "node_meta"
-	valid := 0
-	b.pairs(key, func(name, value string) error {
+	validPairs := 0
+	b.filterPairs(key, func(name, value string) error {
 		switch {
 		case len(name) > 128 || !metaKey.MatchString(name):
 			return fmt.Errorf("name %.64q must have 1 to 128 characters of A-Z, a-z, 0-9, - and _", name)
@@ -68,10 +68,10 @@ func (b *builder) meta() map[string]string {
 			return fmt.Errorf("names that begin with \"consul-\" are reserved (%q)", name)
 		case len(value) > 512:
 			return fmt.Errorf("the value of %q is longer than 512 bytes", name)
-		case valid == 64:
+		case validPairs == 64:
 			return fmt.Errorf("at most 64 pairs are allowed, and %q is one more", name)
 		}
-		valid++
+		validPairs++
 		return nil
 	})
 	return b.dict(key)
@@ -87,7 +87,7 @@ func (b *builder) checkDataDir(n *Node) {
 	}
 	if n.DataDir == "" {
 		hint := ""
-		if b.env.elsewhere {
+		if b.env.mayBeOtherMachine {
 			hint = ". To check a part of a configuration, such as files with services, also give a file that has data_dir"
 		}
 		b.errorf("key \"data_dir\" must be set, or the flag -data-dir%s", hint)
@@ -111,10 +111,10 @@ func (b *builder) checkBootstrap(n Node, s *ServerOptions) {
 	}
 	switch e := s.BootstrapExpect; {
 	case e < 0:
-		b.fault("bootstrap_expect", "must not be negative")
+		b.faultAndReset("bootstrap_expect", "must not be negative")
 		s.BootstrapExpect = 0
 	case e > 0 && b.dev:
-		b.fault("bootstrap_expect", "cannot be used with -dev")
+		b.faultAndReset("bootstrap_expect", "cannot be used with -dev")
 		s.BootstrapExpect = 0
 	case e > 0 && !n.Server:
 		b.errorf("%s needs \"server\"", b.keyAt("bootstrap_expect"))
@@ -148,13 +148,13 @@ func (b *builder) checkCombinations(c *Config) {
 	}
 }
 
-// oneOf adds a fault if key is set to a text that is not one of known, or an error if the key is essential.
-func (b *builder) oneOf(key string, known ...string) {
+// oneOf adds a fault if key is set to a text that is not one of choices, or an error if the key is essential.
+func (b *builder) oneOf(key string, choices ...string) {
 	switch text := b.str(key); {
-	case text == "" || slices.Contains(known, text):
+	case text == "" || slices.Contains(choices, text):
 	case schema().lookup(key).isEssential():
-		b.errorf("%s must be one of %s", b.keyAt(key), strings.Join(known, ", "))
+		b.errorf("%s must be one of %s", b.keyAt(key), strings.Join(choices, ", "))
 	default:
-		b.fault(key, "must be one of %s", strings.Join(known, ", "))
+		b.faultAndReset(key, "must be one of %s", strings.Join(choices, ", "))
 	}
 }

@@ -9,12 +9,12 @@ import (
 )
 
 // Weakened returns a line for each protection that a reload would lose because its key was removed from the files. It
-// checks the keys with the flag keep in schemaTable. A changed value is not reported, because the operator wrote it on
+// checks the keys with the flag "keep" in schemaTable. A changed value is not reported, because the operator wrote it on
 // purpose. next and changed are results of Reloaded.
 func Weakened(old, next *Config, changed []string) (lines []string) {
 	oldSettings, nextSettings := old.builder.sources.user, next.builder.sources.user
 	schema().walk(func(f *field) {
-		if !f.keep || !oldSettings.has(f.path) || nextSettings.has(f.path) {
+		if !f.guardRemoval || !oldSettings.has(f.path) || nextSettings.has(f.path) {
 			return
 		}
 		hasEffect := slices.ContainsFunc(changed, func(key string) bool { return isBelow(key, []string{f.path}) })
@@ -35,7 +35,7 @@ func (n *treeNode) has(path string) bool {
 
 // defaultIsWeaker reports whether next, which lacks the key f, protects less than old, which has it.
 func (f *field) defaultIsWeaker(old, next *Config) bool {
-	value, settings := old.builder.sources.user.get(f.path), next.builder.sources.user
+	oldValue, nextSettings := old.builder.sources.user.get(f.path), next.builder.sources.user
 	switch {
 	case f.path == "ports.http", f.path == "addresses.http":
 		return widestReach(next.Listeners.HTTP) > widestReach(old.Listeners.HTTP)
@@ -46,17 +46,17 @@ func (f *field) defaultIsWeaker(old, next *Config) bool {
 	case f.path == "limits.rpc_max_burst" && next.Limits.RPCRate == 0,
 		f.path == "cache.entry_fetch_max_burst" && next.HTTP.CacheFetchRate == 0:
 		return false // without a rate, the size of a burst limits nothing
-	case f.path == "backup.s3.server_side_encryption" && settings.has("backup.s3.kms_key_id"):
+	case f.path == "backup.s3.server_side_encryption" && nextSettings.has("backup.s3.kms_key_id"):
 		return false // a KMS key implies encryption
 	// The key belongs to a feature of Lictor, such as backup. If the whole stanza is gone, nothing is left to protect.
-	case f.parent.own:
-		return settings.has(f.parent.path)
+	case f.parent.lictorOnly:
+		return nextSettings.has(f.parent.path)
 	case f.kind == kindInt, f.kind == kindFloat: // a limit; zero and less mean none
-		preset := f.preset.number
-		defaultIsLooser := preset <= 0 || preset > value.number
-		return value.number > 0 && defaultIsLooser
+		defaultLimit := f.defaultValue.number
+		defaultIsLooser := defaultLimit <= 0 || defaultLimit > oldValue.number
+		return oldValue.number > 0 && defaultIsLooser
 	case f.kind == kindDuration:
-		d, _ := time.ParseDuration(value.str) // problems.check has rejected invalid values
+		d, _ := time.ParseDuration(oldValue.str) // problems.check has rejected invalid values
 		return d > 0
 	}
 	return true
@@ -93,12 +93,12 @@ const (
 
 func widestReach(listeners []string) (widest reach) {
 	for _, listener := range listeners {
-		switch at, _ := netip.ParseAddrPort(listener); {
+		switch addr, _ := netip.ParseAddrPort(listener); {
 		case strings.HasPrefix(listener, "unix://"):
 			widest = max(widest, reachSocketUsers)
-		case at.Addr().IsLoopback():
+		case addr.Addr().IsLoopback():
 			widest = max(widest, reachMachine)
-		case at.Addr().IsUnspecified():
+		case addr.Addr().IsUnspecified():
 			widest = max(widest, reachAllNetworks)
 		default:
 			widest = max(widest, reachOneNetwork)

@@ -23,12 +23,12 @@ import (
 	"time"
 )
 
-// Into decodes a value from a JSON or HCL parser into *to. Fields without a key keep their values. If several keys are
+// Into decodes a value from a JSON or HCL parser into *target. Fields without a key keep their values. If several keys are
 // invalid, the error is about the first in alphabetical order.
-func Into(value, to any) error { return into(&input{value: value}, to) }
+func Into(value, target any) error { return into(&input{value: value}, target) }
 
 // KnownInto is like Into, but ignores unknown keys.
-func KnownInto(value, to any) error { return into(&input{value: value, anyKeys: true}, to) }
+func KnownInto(value, target any) error { return into(&input{value: value, anyKeys: true}, target) }
 
 // UnknownKey is the error for a key that an object does not have.
 type UnknownKey struct {
@@ -44,9 +44,9 @@ type Ignored struct{}
 type Signed time.Duration
 
 // into returns the error that the hooks have recorded in d.err, and never an error of mapstructure, which may quote a value.
-func into(in *input, to any) error {
-	d := newDecoder(to)
-	if err := d.decode(in, to); err != nil && d.err == nil {
+func into(in *input, target any) error {
+	d := newDecoder(target)
+	if err := d.decode(in, target); err != nil && d.err == nil {
 		return errors.New("does not have the expected form")
 	}
 	return d.err

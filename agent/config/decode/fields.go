@@ -11,20 +11,20 @@ import (
 type field struct {
 	// index is for reflect.Value.FieldByIndex. It is nil for the keys that name a namespace or a partition, which every object
 	// accepts and no field stores.
-	index   []int
-	anyKeys bool // see the tag "keys"
-	text    bool // it is a string
-	ignored bool // see Ignored
+	index    []int
+	anyKeys  bool // see the tag "keys"
+	isString bool
+	ignored  bool // see Ignored
 }
 
-// fields has the fields of a struct by their keys, in the spelling of Go and in that of fold.
+// fields has the fields of a struct by their keys, in the spelling of Go and as fold returns them.
 type fields map[string]*field
 
-// known caches the fields of each struct type.
-var known sync.Map
+// fieldCache caches the fields of each struct type.
+var fieldCache sync.Map
 
 func fieldsOf(t reflect.Type) fields {
-	if all, ok := known.Load(t); ok {
+	if all, ok := fieldCache.Load(t); ok {
 		return all.(fields)
 	}
 	all := fields{}
@@ -36,14 +36,14 @@ func fieldsOf(t reflect.Type) fields {
 		for _, key := range append(strings.Fields(f.Tag.Get("also")), cmp.Or(name, f.Name)) {
 			all.add(key, &field{
 				index: f.Index, anyKeys: f.Tag.Get("keys") == "any",
-				text: f.Type.Kind() == reflect.String, ignored: f.Type == reflect.TypeFor[Ignored](),
+				isString: f.Type.Kind() == reflect.String, ignored: f.Type == reflect.TypeFor[Ignored](),
 			})
 		}
 	}
 	for _, key := range []string{"Namespace", "Partition", "AuthMethodNamespace"} {
 		all.add(key, &field{})
 	}
-	known.Store(t, all)
+	fieldCache.Store(t, all)
 	return all
 }
 

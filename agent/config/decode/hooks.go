@@ -51,8 +51,8 @@ func (in *input) errorf(format string, args ...any) error {
 	return err
 }
 
-func (in *input) wants(what string) error {
-	return in.errorf("wants %s, not %s", what, kindOf(in.value))
+func (in *input) wrongType(wanted string) error {
+	return in.errorf("wants %s, not %s", wanted, kindOf(in.value))
 }
 
 func kindOf(value any) string {
@@ -78,43 +78,47 @@ type decoder struct {
 	err     error // the alphabetically first error, because mapstructure reads maps in random order
 }
 
-func newDecoder(to any) *decoder {
+func newDecoder(target any) *decoder {
 	d := &decoder{}
-	d.config = mapstructure.DecoderConfig{Result: to, DecodeHook: mapstructure.DecodeHookFuncValue(d.hook)}
+	d.config = mapstructure.DecoderConfig{Result: target, DecodeHook: mapstructure.DecodeHookFuncValue(d.hook)}
 	var err error
 	if d.decoder, err = mapstructure.NewDecoder(&d.config); err != nil {
-		panic(err) // to is not a pointer
+		panic(err) // target is not a pointer
 	}
 	return d
 }
 
-// decode stores a value in *to. All values of a document share one mapstructure.Decoder, which reads Result only at the
+// decode stores a value in *target. All values of a document share one mapstructure.Decoder, which reads Result only at the
 // start of Decode. A decoder for each value would cost about 50% more.
-func (d *decoder) decode(in *input, to any) error {
-	d.config.Result = to
+func (d *decoder) decode(in *input, target any) error {
+	d.config.Result = target
 	return d.decoder.Decode(in)
 }
 
 // hook replaces each input by a value that fits its target exactly.
-func (d *decoder) hook(from, to reflect.Value) (any, error) {
-	in, ok := from.Interface().(*input)
-	if !ok || to.Kind() == reflect.Pointer {
-		return from.Interface(), nil
+func (d *decoder) hook(source, target reflect.Value) (any, error) {
+	in, ok := source.Interface().(*input)
+	if !ok || target.Kind() == reflect.Pointer {
+		return source.Interface(), nil
 	}
-	if to.Kind() != reflect.Struct {
-		value, err := in.fit(to)
-		return value, d.note(err)
+	if target.Kind() != reflect.Struct {
+		value, err := in.valueFor(target)
+		return value, d.recordError(err)
 	}
-	filled := to.Addr().Interface() // fill the struct here: mapstructure would compare each key with each field
+	filled := target.Addr().Interface() // fill the struct here: mapstructure would compare each key with each field
 	if text, ok := filled.(encoding.TextUnmarshaler); ok {
-		return filled, d.note(in.text(text))
+		return filled, d.recordError(in.text(text))
 	}
-	return filled, d.object(in, to)
+	return filled, d.object(in, target)
 }
 
-// note records an error of this package, because mapstructure would return only its text.
-func (d *decoder) note(err error) error {
-	if err != nil && (d.err == nil || err.Error() < d.err.Error()) {
+// recordError records an error of this package, because mapstructure would return only its text. Of several errors, it keeps
+// the first in alphabetical order. It returns err.
+func (d *decoder) recordError(err error) error {
+	if err == nil {
+		return nil
+	}
+	if d.err == nil || err.Error() < d.err.Error() {
 		d.err = err
 	}
 	return err
@@ -127,83 +131,83 @@ var (
 	typeStrings  = reflect.TypeFor[[]string]()
 )
 
-// fit returns the value in a form that mapstructure stores in the target without conversion. The elements of lists and
+// valueFor returns the value in a form that mapstructure stores in the target without conversion. The elements of lists and
 // objects are returned as inputs, so that the hook checks them too.
-func (in *input) fit(to reflect.Value) (any, error) {
-	switch to.Type() {
+func (in *input) valueFor(target reflect.Value) (any, error) {
+	switch target.Type() {
 	case typeDuration, typeSigned:
-		return in.duration(to.Type() == typeSigned)
+		return in.duration(target.Type() == typeSigned)
 	case typeBytes:
 		s, ok := in.value.(string)
 		b, err := base64.StdEncoding.DecodeString(s)
 		if !ok || err != nil {
 			return nil, in.errorf("wants base64")
 		}
-		to.SetBytes(b)
+		target.SetBytes(b)
 		return []byte(nil), nil // mapstructure would copy byte by byte; it leaves the target as it is for nil
 	}
-	switch to.Kind() {
+	switch target.Kind() {
 	case reflect.String:
 		if s, ok := in.value.(string); ok {
 			return s, nil
 		}
-		return nil, in.wants("a string")
+		return nil, in.wrongType("a string")
 	case reflect.Bool:
 		if b, ok := in.value.(bool); ok {
 			return b, nil
 		}
-		return nil, in.wants("true or false")
+		return nil, in.wrongType("true or false")
 	case reflect.Int, reflect.Int64, reflect.Int32, reflect.Int16, reflect.Int8:
 		n, ok := wholeNumber(in.value)
 		switch {
 		case !ok && kindOf(in.value) == "a number":
 			return nil, in.errorf("wants a whole number")
 		case !ok:
-			return nil, in.wants("a whole number")
-		case n < math.MinInt32 || n > math.MaxInt32 || to.OverflowInt(n):
+			return nil, in.wrongType("a whole number")
+		case n < math.MinInt32 || n > math.MaxInt32 || target.OverflowInt(n):
 			return nil, in.errorf("is out of range")
 		}
 		return n, nil
 	case reflect.Uint, reflect.Uint64, reflect.Uint32, reflect.Uint16, reflect.Uint8:
 		n, ok := unsigned(in.value)
-		if !ok || to.OverflowUint(n) {
+		if !ok || target.OverflowUint(n) {
 			return nil, in.errorf("wants a whole number that is not negative")
 		}
 		return n, nil
 	case reflect.Float64, reflect.Float32:
-		f, err := plain(in.value)
+		f, err := asJSONValue(in.value)
 		if _, ok := f.(float64); !ok || err != nil {
-			return nil, in.wants("a number")
+			return nil, in.wrongType("a number")
 		}
 		return f, nil
 	case reflect.Interface:
-		return in.plain()
+		return in.asJSONValue()
 	case reflect.Slice:
-		return in.list(to)
+		return in.list(target)
 	case reflect.Map:
-		return in.dict(to)
+		return in.dict(target)
 	}
-	panic(fmt.Sprintf("decode: no way to fill a %s", to.Type()))
+	panic(fmt.Sprintf("decode: no way to fill a %s", target.Type()))
 }
 
 // text fills a type that has a text form: a time, or a secret, which can be any text.
-func (in *input) text(to encoding.TextUnmarshaler) error {
+func (in *input) text(target encoding.TextUnmarshaler) error {
 	s, ok := in.value.(string)
 	switch {
 	case !ok:
-		return in.wants("a string")
-	case to.UnmarshalText([]byte(s)) != nil:
+		return in.wrongType("a string")
+	case target.UnmarshalText([]byte(s)) != nil:
 		return in.errorf("wants a time such as 2026-01-02T15:04:05Z")
 	}
 	return nil
 }
 
-func (in *input) list(to reflect.Value) (any, error) {
+func (in *input) list(target reflect.Value) (any, error) {
 	items, ok := in.value.([]any)
 	if !ok {
-		return nil, in.wants(listOf(to.Type().Elem()))
+		return nil, in.wrongType(listOf(target.Type().Elem()))
 	}
-	to.SetZero() // mapstructure would keep the old elements after the new ones
+	target.SetZero() // mapstructure would keep the old elements after the new ones
 	parts := make([]*input, 0, len(items))
 	for i, item := range items {
 		if item != nil {
@@ -224,21 +228,21 @@ func listOf(item reflect.Type) string {
 }
 
 // dict returns the value for a map, which accepts any keys.
-func (in *input) dict(to reflect.Value) (any, error) {
-	item := to.Type().Elem()
+func (in *input) dict(target reflect.Value) (any, error) {
+	item := target.Type().Elem()
 	raw, ok := in.value.(map[string]any)
 	if !ok {
 		switch {
 		case item.Kind() == reflect.String:
-			return nil, in.wants("a map of strings")
+			return nil, in.wrongType("a map of strings")
 		case item == typeStrings:
-			return nil, in.wants("a map of lists of strings")
+			return nil, in.wrongType("a map of lists of strings")
 		}
-		return nil, in.wants("an object")
+		return nil, in.wrongType("an object")
 	}
-	to.SetZero()
+	target.SetZero()
 	if item.Kind() == reflect.Interface {
-		return in.plain()
+		return in.asJSONValue()
 	}
 	parts := make(map[string]*input, len(raw))
 	for key, value := range raw {
@@ -253,22 +257,22 @@ func (in *input) dict(to reflect.Value) (any, error) {
 }
 
 // object fills the fields of a struct.
-func (d *decoder) object(in *input, to reflect.Value) error {
+func (d *decoder) object(in *input, target reflect.Value) error {
 	raw, ok := in.value.(map[string]any)
 	if !ok {
-		return d.note(in.wants("an object"))
+		return d.recordError(in.wrongType("an object"))
 	}
 	keys := make([]string, 0, len(raw))
 	for key := range raw {
 		keys = append(keys, key)
 	}
 	slices.Sort(keys) // always report the same one of several mistakes
-	fields := fieldsOf(to.Type())
+	fields := fieldsOf(target.Type())
 	filled := make([]*field, 0, min(len(raw), len(fields)))
 	for i, key := range keys {
 		f := fields.find(key)
-		if s, ok := raw[key].(string); ok && f != nil && f.text && !slices.Contains(filled, f) {
-			to.FieldByIndex(f.index).SetString(s) // fast path for strings; mapstructure takes ten times as long
+		if s, ok := raw[key].(string); ok && f != nil && f.isString && !slices.Contains(filled, f) {
+			target.FieldByIndex(f.index).SetString(s) // fast path for strings; mapstructure takes ten times as long
 			filled = append(filled, f)
 			continue
 		}
@@ -278,20 +282,20 @@ func (d *decoder) object(in *input, to reflect.Value) error {
 		case f != nil && part.value == nil: // null counts as missing
 		case f != nil && f.ignored:
 		case f == nil:
-			return d.note(&UnknownKey{part.path()})
+			return d.recordError(&UnknownKey{part.path()})
 		case f.index == nil: // the key names a namespace or a partition
 			s, ok := part.value.(string)
-			namesOther := s != "" && s != "default"
-			if !ok || namesOther {
-				return d.note(part.errorf(`can only be "default": namespaces and partitions are a Consul Enterprise feature`))
+			isNotDefault := s != "" && s != "default"
+			if !ok || isNotDefault {
+				return d.recordError(part.errorf(`can only be "default": namespaces and partitions are a Consul Enterprise feature`))
 			}
 		case slices.Contains(filled, f):
 			other := input{parent: in, key: keys[slices.IndexFunc(keys[:i], func(key string) bool { return fields.find(key) == f })]}
-			return d.note(fmt.Errorf("keys %q and %q are two spellings of the same key", other.path(), part.path()))
+			return d.recordError(fmt.Errorf("keys %q and %q are two spellings of the same key", other.path(), part.path()))
 		default:
 			filled = append(filled, f)
 			part.anyKeys = part.anyKeys || f.anyKeys
-			if err := d.decode(part, to.FieldByIndex(f.index).Addr().Interface()); err != nil {
+			if err := d.decode(part, target.FieldByIndex(f.index).Addr().Interface()); err != nil {
 				return err
 			}
 		}
@@ -359,16 +363,16 @@ func unsigned(value any) (uint64, bool) {
 	return uint64(n), ok && n >= 0
 }
 
-func (in *input) plain() (any, error) {
-	v, err := plain(in.value)
+func (in *input) asJSONValue() (any, error) {
+	v, err := asJSONValue(in.value)
 	if err != nil {
 		return nil, in.errorf("%w", err)
 	}
 	return v, nil
 }
 
-// plain returns a value as encoding/json delivers it, with all numbers as float64.
-func plain(value any) (any, error) {
+// asJSONValue returns a value as encoding/json delivers it, with all numbers as float64.
+func asJSONValue(value any) (any, error) {
 	var err error
 	switch v := value.(type) {
 	case json.Number:
@@ -380,7 +384,7 @@ func plain(value any) (any, error) {
 	case []any:
 		out := make([]any, len(v))
 		for i := range v {
-			if out[i], err = plain(v[i]); err != nil {
+			if out[i], err = asJSONValue(v[i]); err != nil {
 				return nil, err
 			}
 		}
@@ -388,7 +392,7 @@ func plain(value any) (any, error) {
 	case map[string]any:
 		out := make(map[string]any, len(v))
 		for key := range v {
-			if out[key], err = plain(v[key]); err != nil {
+			if out[key], err = asJSONValue(v[key]); err != nil {
 				return nil, err
 			}
 		}

@@ -71,8 +71,8 @@ func (q *Query) Check() (warnings []string, err error) {
 	return warnings, nil
 }
 
-// defaulted returns a warning if a setting is not one of values. The provider then uses values[0].
-func defaulted(args map[string]string, key string, values ...string) []string {
+// warnOfUnknownValue returns a warning if a setting is not one of values. The provider then uses values[0].
+func warnOfUnknownValue(args map[string]string, key string, values ...string) []string {
 	if args[key] == "" || slices.Contains(values, args[key]) {
 		return nil
 	}
@@ -83,7 +83,7 @@ func checkAmazon(args map[string]string) ([]string, error) {
 	if args["service"] == "ecs" {
 		return nil, errors.New("Lictor does not support service=ecs; give addresses instead, or a DNS name that has them")
 	}
-	return append(defaulted(args, "service", "ec2"), defaulted(args, "addr_type", "private_v4", "public_v4", "public_v6")...), nil
+	return append(warnOfUnknownValue(args, "service", "ec2"), warnOfUnknownValue(args, "addr_type", "private_v4", "public_v4", "public_v6")...), nil
 }
 
 func checkAzure(args map[string]string) ([]string, error) {
@@ -112,7 +112,7 @@ func checkGoogle(args map[string]string) ([]string, error) {
 }
 
 func checkLinode(args map[string]string) ([]string, error) {
-	return defaulted(args, "address_type", "private_v4", "public_v4", "private_v6", "public_v6", "vpc_v4"), nil
+	return warnOfUnknownValue(args, "address_type", "private_v4", "public_v4", "private_v6", "public_v6", "vpc_v4"), nil
 }
 
 func checkMDNS(args map[string]string) ([]string, error) {

@@ -79,8 +79,8 @@ func Parse(text string) (*Query, error) {
 }
 
 // word splits text after its first word. The word is in quotes, or ends at one of the
-// characters in end.
-func word(text, end string) (value, rest string, err error) {
+// characters in delimiters.
+func word(text, delimiters string) (value, rest string, err error) {
 	if strings.HasPrefix(text, `"`) {
 		quoted, err := strconv.QuotedPrefix(text)
 		if err != nil {
@@ -91,14 +91,14 @@ func word(text, end string) (value, rest string, err error) {
 	}
 	if inner, ok := strings.CutPrefix(text, "'"); ok {
 		for i := range len(inner) {
-			endsWord := i+1 == len(inner) || strings.IndexByte(end, inner[i+1]) >= 0
+			endsWord := i+1 == len(inner) || strings.IndexByte(delimiters, inner[i+1]) >= 0
 			if inner[i] == '\'' && endsWord {
 				return inner[:i], inner[i+1:], nil
 			}
 		}
 		// The quote is not closed, so it belongs to the word: a password may begin with one.
 	}
-	if i := strings.IndexAny(text, end); i >= 0 {
+	if i := strings.IndexAny(text, delimiters); i >= 0 {
 		return text[:i], text[i:], nil
 	}
 	return text, "", nil

@@ -50,34 +50,34 @@ func (amazon) Addrs(args map[string]string, l *log.Logger) ([]string, error) {
 		return nil, err
 	}
 	var addrs []string
-	for next := ""; ; {
+	for pageToken := ""; ; {
 		form := url.Values{
 			"Action": {"DescribeInstances"}, "Version": {"2016-11-15"},
 			"Filter.1.Name": {"tag:" + args["tag_key"]}, "Filter.1.Value.1": {args["tag_value"]},
 			"Filter.2.Name": {"instance-state-name"}, "Filter.2.Value.1": {"running"},
 		}
-		if next != "" {
-			form.Set("NextToken", next)
+		if pageToken != "" {
+			form.Set("NextToken", pageToken)
 		}
 		found, err := api.describe(ctx, form.Encode())
 		if err != nil {
 			return nil, fmt.Errorf("list the instances in %s: %w", cfg.Region, err)
 		}
 		for _, m := range found.Instances {
-			here := []string{m.PrivateIP}
+			instanceAddrs := []string{m.PrivateIP}
 			switch args["addr_type"] {
 			case "public_v4":
-				here = []string{m.PublicIP}
+				instanceAddrs = []string{m.PublicIP}
 			case "public_v6":
-				here = m.IPv6
+				instanceAddrs = m.IPv6
 			}
-			for _, addr := range here {
+			for _, addr := range instanceAddrs {
 				if addr != "" {
 					addrs = append(addrs, addr)
 				}
 			}
 		}
-		if next = found.NextToken; next == "" {
+		if pageToken = found.NextToken; pageToken == "" {
 			break
 		}
 	}

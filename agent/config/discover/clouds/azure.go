@@ -22,7 +22,7 @@ import (
 // go-discover. Microsoft's library finds the credentials, and decides when to try again. Its package
 // for networks is not used, because compiling it takes more than half a minute, and only two lists are needed.
 type azure struct {
-	transport http.RoundTripper // nil means that of the library
+	transport http.RoundTripper // nil means the library's transport
 }
 
 // networkInterfaces is one page of an answer of Azure.
@@ -43,15 +43,15 @@ func (a azure) Addrs(args map[string]string, l *log.Logger) ([]string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	subscription := argOrEnv(args, "subscription_id", "ARM_SUBSCRIPTION_ID")
-	tag, value, group, set := args["tag_name"], args["tag_value"], args["resource_group"], args["vm_scale_set"]
+	tag, value, group, scaleSet := args["tag_name"], args["tag_value"], args["resource_group"], args["vm_scale_set"]
 	path := "/subscriptions/" + url.PathEscape(subscription)
 	switch {
 	case subscription == "":
 		return nil, errors.New("subscription_id is missing: set it, or the environment variable ARM_SUBSCRIPTION_ID")
-	case tag != "" && value != "" && group == "" && set == "":
+	case tag != "" && value != "" && group == "" && scaleSet == "":
 		path += "/providers/Microsoft.Network/networkInterfaces?api-version=2022-01-01"
-	case tag == "" && value == "" && group != "" && set != "":
-		path += "/resourceGroups/" + url.PathEscape(group) + "/providers/microsoft.Compute/virtualMachineScaleSets/" + url.PathEscape(set) +
+	case tag == "" && value == "" && group != "" && scaleSet != "":
+		path += "/resourceGroups/" + url.PathEscape(group) + "/providers/microsoft.Compute/virtualMachineScaleSets/" + url.PathEscape(scaleSet) +
 			"/networkInterfaces?api-version=2018-10-01"
 	default:
 		return nil, errors.New("set either tag_name and tag_value, or resource_group and vm_scale_set")
@@ -62,8 +62,8 @@ func (a azure) Addrs(args map[string]string, l *log.Logger) ([]string, error) {
 	}
 	var addrs []string
 	interfaces := 0
-	for next := client.Endpoint() + path; next != ""; {
-		page, err := listInterfaces(ctx, client, next)
+	for pageURL := client.Endpoint() + path; pageURL != ""; {
+		page, err := listInterfaces(ctx, client, pageURL)
 		if err != nil {
 			return nil, fmt.Errorf("list the network interfaces: %w", err)
 		}
@@ -75,7 +75,7 @@ func (a azure) Addrs(args map[string]string, l *log.Logger) ([]string, error) {
 				}
 			}
 		}
-		next, interfaces = page.NextLink, interfaces+len(page.Value)
+		pageURL, interfaces = page.NextLink, interfaces+len(page.Value)
 	}
 	if interfaces == 0 {
 		return nil, errors.New("there are no interfaces, or the credentials may not read them")
@@ -106,8 +106,8 @@ func (a azure) client(args map[string]string) (_ *arm.Client, err error) {
 	return arm.NewClient("lictor", "v1.0.0", credential, &arm.ClientOptions{ClientOptions: options})
 }
 
-func listInterfaces(ctx context.Context, client *arm.Client, at string) (*networkInterfaces, error) {
-	req, err := runtime.NewRequest(ctx, http.MethodGet, at)
+func listInterfaces(ctx context.Context, client *arm.Client, pageURL string) (*networkInterfaces, error) {
+	req, err := runtime.NewRequest(ctx, http.MethodGet, pageURL)
 	if err != nil {
 		return nil, err
 	}

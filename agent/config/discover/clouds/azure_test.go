@@ -66,7 +66,7 @@ func TestAzure(t *testing.T) {
 		{query: `tag_name=role tag_value=consul subscription_id=""`, err: "subscription_id is missing"},
 	} {
 		f, log := finder(t, "provider=azure tenant_id=tenant client_id=client secret_access_key=SECRET-CANARY "+tt.query)
-		f.ask = azure{transport: fakeAzure{}}
+		f.provider = azure{transport: fakeAzure{}}
 		addrs, err := f.Addrs(t.Context())
 		if !slices.Equal(addrs, tt.want) || (err == nil) != (tt.err == "") || !strings.Contains(fmt.Sprint(err), tt.err) {
 			t.Errorf("%s: %v, %v", tt.query, addrs, err)

@@ -50,14 +50,14 @@ const timeout = time.Minute
 // Finder runs a query each time that Addrs is called. It is safe for concurrent use.
 type Finder struct {
 	query    *discover.Query
-	ask      provider
+	provider provider
 	log      hclog.Logger
 	searches singleflight.Group
 }
 
 // NewFinder returns a Finder for a query.
 func NewFinder(q *discover.Query, l hclog.Logger) *Finder {
-	return &Finder{query: q, ask: providers[q.Provider()], log: l}
+	return &Finder{query: q, provider: providers[q.Provider()], log: l}
 }
 
 // Addrs returns the addresses of the machines. They have a port only if the cloud names
@@ -86,7 +86,7 @@ func (f *Finder) search() (addrs any, err error) {
 			err = errors.New(f.query.Hide(fmt.Sprint("the library of the cloud cannot work with these settings or credentials: ", p)))
 		}
 	}()
-	addrs, err = f.ask.Addrs(f.query.Args(), log.New(LogWriter(f.log, f.query), "", 0))
+	addrs, err = f.provider.Addrs(f.query.Args(), log.New(LogWriter(f.log, f.query), "", 0))
 	if err != nil {
 		err = errors.New(f.query.Hide(err.Error())) // the error may contain credentials
 	}
@@ -120,11 +120,11 @@ func Find(queries []*discover.Query, log hclog.Logger) func(context.Context) ([]
 	}
 	return func(ctx context.Context) (found []string, err error) {
 		for _, f := range finders {
-			addrs, failed := f.Addrs(ctx)
-			if failed == nil && len(addrs) == 0 {
-				failed = fmt.Errorf("%s: no running machine matches, or none has an address of that type", f.query)
+			addrs, findErr := f.Addrs(ctx)
+			if findErr == nil && len(addrs) == 0 {
+				findErr = fmt.Errorf("%s: no running machine matches, or none has an address of that type", f.query)
 			}
-			found, err = append(found, addrs...), errors.Join(err, failed)
+			found, err = append(found, addrs...), errors.Join(err, findErr)
 		}
 		return found, err
 	}

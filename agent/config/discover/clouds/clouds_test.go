@@ -132,7 +132,7 @@ func TestGoogle(t *testing.T) {
 		{query: "tag_value=consul project_name=other", err: `list the machines of project "other": the answer was 403`},
 	} {
 		f, _ := finder(t, "provider=gce credentials_file="+file+" "+row.query)
-		f.ask = &google{compute: api.URL}
+		f.provider = &google{compute: api.URL}
 		addrs, err := f.Addrs(t.Context())
 		if strings.Join(addrs, " ") != row.want || (err == nil) != (row.err == "") || !strings.Contains(fmt.Sprint(err), row.err) {
 			t.Errorf("%s: %v, %v", row.query, addrs, err)
@@ -191,7 +191,7 @@ func TestOneSearchAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, _ := finder(t, "provider=aws")
 		s := &slow{answer: make(chan struct{})}
-		f.ask = s
+		f.provider = s
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if _, err := f.Addrs(ctx); !errors.Is(err, context.Canceled) {

@@ -45,7 +45,7 @@ func newEC2(ctx context.Context, cfg aws.Config, url string) (*ec2, error) {
 	}
 	// The host names of STS and EC2 follow the same rules, and differ only in the first word. So ask the resolver of STS, and
 	// replace "sts" with "ec2".
-	at, err := c.EndpointResolverV2.ResolveEndpoint(ctx, sts.EndpointParameters{
+	endpoint, err := c.EndpointResolverV2.ResolveEndpoint(ctx, sts.EndpointParameters{
 		Region:       &c.Region,
 		UseFIPS:      aws.Bool(c.EndpointOptions.UseFIPSEndpoint == aws.FIPSEndpointStateEnabled),
 		UseDualStack: aws.Bool(c.EndpointOptions.UseDualStackEndpoint == aws.DualStackEndpointStateEnabled),
@@ -53,7 +53,7 @@ func newEC2(ctx context.Context, cfg aws.Config, url string) (*ec2, error) {
 	if err != nil {
 		return nil, fmt.Errorf("find the API of region %q: %w", c.Region, err)
 	}
-	c.url = "https://ec2" + strings.TrimPrefix(at.URI.Host, "sts")
+	c.url = "https://ec2" + strings.TrimPrefix(endpoint.URI.Host, "sts")
 	return c, nil
 }
 

@@ -24,7 +24,7 @@ func TestCloudsInFIPSMode(t *testing.T) {
 			t.Errorf("a cloud that always needs SHA-1: %v", err)
 		}
 		f, _ := finder(t, "provider=azure")
-		f.ask = withSHA1{}
+		f.provider = withSHA1{}
 		if _, err := f.Addrs(t.Context()); err == nil || !strings.Contains(err.Error(), "SHA-1 is not allowed") {
 			t.Errorf("credentials that need SHA-1: %v", err)
 		}

@@ -85,15 +85,15 @@ func (g *google) Addrs(args map[string]string, l *log.Logger) ([]string, error) 
 		return nil, err
 	}
 	var addrs, unreachable []string
-	for page := ""; ; {
+	for pageToken := ""; ; {
 		// Without returnPartialSuccess, the outage of any zone in the world fails the request.
 		q := url.Values{"filter": {"status = RUNNING"}, "maxResults": {"500"}, "returnPartialSuccess": {"true"}}
-		if page != "" {
-			q.Set("pageToken", page)
+		if pageToken != "" {
+			q.Set("pageToken", pageToken)
 		}
-		at := cmp.Or(g.compute, googleCompute) + "/compute/v1/projects/" + url.PathEscape(project) + "/aggregated/instances?" + q.Encode()
+		requestURL := cmp.Or(g.compute, googleCompute) + "/compute/v1/projects/" + url.PathEscape(project) + "/aggregated/instances?" + q.Encode()
 		var found machines
-		b, err := get(ctx, client, at)
+		b, err := get(ctx, client, requestURL)
 		if err := cmp.Or(err, json.Unmarshal(b, &found)); err != nil {
 			return nil, fmt.Errorf("list the machines of project %q: %w", project, err)
 		}
@@ -111,7 +111,7 @@ func (g *google) Addrs(args map[string]string, l *log.Logger) ([]string, error) 
 			}
 		}
 		unreachable = append(unreachable, found.Unreachables...)
-		if page = found.NextPageToken; page == "" {
+		if pageToken = found.NextPageToken; pageToken == "" {
 			break
 		}
 	}
@@ -149,8 +149,8 @@ func (g *google) project(ctx context.Context) (string, error) {
 	return strings.TrimSpace(string(b)), err
 }
 
-func get(ctx context.Context, c *http.Client, at string) ([]byte, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, at, nil)
+func get(ctx context.Context, c *http.Client, requestURL string) ([]byte, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, requestURL, nil)
 	if err != nil {
 		return nil, err
 	}
