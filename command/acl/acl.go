@@ -23,12 +23,12 @@ import (
 // update, delete and list objects are the same for every kind; see commands. T is the object,
 // and E is its entry in a list.
 type aclKind[T, E any] struct {
-	word string // "auth-method", as in "acl auth-method read"
-	noun string // "an auth method"
+	subcommand string // "auth-method", as in "acl auth-method read"
+	noun       string // "an auth method"
 
-	idFlag string            // the flag that identifies an object
-	names  map[string]string // IDs of built-in objects that people may call by name
-	id     func(*T) string
+	idFlag     string            // the flag that identifies an object
+	builtInIDs map[string]string // IDs of built-in objects that people may call by name
+	id         func(*T) string
 
 	create     func(*api.ACL, *T, *api.WriteOptions) (*T, *api.WriteMeta, error)
 	update     func(*api.ACL, *T, *api.WriteOptions) (*T, *api.WriteMeta, error)
@@ -42,9 +42,9 @@ type aclKind[T, E any] struct {
 	define func(fs *flag.FlagSet, update bool) aclChange[T]
 	// required are the flags that the create command needs.
 	required []string
-	// bare returns a copy of an object with only the fields that never change. With -no-merge, the update command starts
-	// from this copy. If bare is nil, the command has no flag -no-merge.
-	bare func(*T) *T
+	// fixedFields returns a copy of an object with only the fields that never change. With -no-merge, the update command starts
+	// from this copy. If fixedFields is nil, the command has no flag -no-merge.
+	fixedFields func(*T) *T
 	// secret returns a pointer to the field that holds the object's secret. If secret is not nil, the create command can
 	// write the secret to a file.
 	secret func(*T) *string
@@ -61,6 +61,9 @@ type aclKind[T, E any] struct {
 	example     string         // arguments of a create command
 	values      complete.Flags // completes the values of flags
 }
+
+// The values of the argument update of aclKind.define.
+const forCreate, forUpdate = false, true
 
 // aclChange sets the fields of obj that were given as flags.
 type aclChange[T any] func(in *cli.Invocation, obj *T) error
@@ -140,7 +143,7 @@ func (k *aclKind[T, E]) name() string {
 
 // command returns a command with the parts that all commands for the kind share.
 func (k *aclKind[T, E]) command(verb, synopsis, about, example string, define func(*flag.FlagSet) cli.Action) *cli.Command {
-	name := "acl " + k.word + " " + verb
+	name := "acl " + k.subcommand + " " + verb
 	return &cli.Command{
 		Name: name, Summary: synopsis, About: about, Example: strings.TrimSpace(name + " " + example),
 		Reaches: cli.TheServers, FlagValues: k.values, Define: define,
@@ -155,7 +158,7 @@ func (k *aclKind[T, E]) createCommand() *cli.Command {
 		} else if k.hide != nil { // the secrets of this kind come from the user, so the output may hide them
 			out.registerShow(fs)
 		}
-		change := k.define(fs, false)
+		change := k.define(fs, forCreate)
 		return func(in *cli.Invocation) int {
 			for _, name := range k.required {
 				if fs.Lookup(name).Value.String() == "" {
@@ -169,11 +172,11 @@ func (k *aclKind[T, E]) createCommand() *cli.Command {
 			if err := change(in, obj); err != nil {
 				return in.Fail("%s", err)
 			}
-			made, _, err := k.create(in.API().ACL(), obj, nil)
+			created, _, err := k.create(in.API().ACL(), obj, nil)
 			if err != nil {
 				return in.Fail("Failed to create new %s: %s", k.name(), err)
 			}
-			return k.printNew(in, out, made)
+			return k.printNew(in, out, created)
 		}
 	})
 	// The action refuses arguments itself, after it has checked the required flags. So a user who gives the name as an
@@ -183,14 +186,14 @@ func (k *aclKind[T, E]) createCommand() *cli.Command {
 }
 
 func (k *aclKind[T, E]) readCommand() *cli.Command {
-	return k.command("read", "Show "+k.noun, "Prints "+k.noun+".", k.sample(), func(fs *flag.FlagSet) cli.Action {
+	return k.command("read", "Show "+k.noun, "Prints "+k.noun+".", k.exampleSelector(), func(fs *flag.FlagSet) cli.Action {
 		out := aclFormatFlags(fs)
 		if k.hide != nil {
 			out.registerShow(fs)
 		}
-		which := k.selector(fs, true)
+		selector := k.registerSelector(fs, withNameFlag)
 		return func(in *cli.Invocation) int {
-			obj, err := k.find(in, which)
+			obj, err := k.find(in, selector)
 			if err != nil {
 				return in.Fail("%s", err)
 			}
@@ -201,28 +204,28 @@ func (k *aclKind[T, E]) readCommand() *cli.Command {
 
 func (k *aclKind[T, E]) updateCommand() *cli.Command {
 	about := "Changes " + k.noun + ". What you do not give stays as it is. " + k.aboutUpdate
-	return k.command("update", "Change "+k.noun, about, k.sample()+` -description="a new text"`, func(fs *flag.FlagSet) cli.Action {
+	return k.command("update", "Change "+k.noun, about, k.exampleSelector()+` -description="a new text"`, func(fs *flag.FlagSet) cli.Action {
 		var replace bool
 		out := aclFormatFlags(fs)
 		if k.hide != nil {
 			out.registerShow(fs)
 		}
-		which := k.selector(fs, false)
-		change := k.define(fs, true)
-		if k.bare != nil {
+		selector := k.registerSelector(fs, withoutNameFlag)
+		change := k.define(fs, forUpdate)
+		if k.fixedFields != nil {
 			fs.BoolVar(&replace, "no-merge", false, "Clear everything that is not given.")
 		}
 		return func(in *cli.Invocation) int {
 			// Without an ID, the flag -name selects the object. With an ID, -name is the new name of the object.
-			if which.name == "" && k.readByName != nil {
-				which.name = fs.Lookup("name").Value.String()
+			if selector.name == "" && k.readByName != nil {
+				selector.name = fs.Lookup("name").Value.String()
 			}
-			obj, err := k.find(in, which)
+			obj, err := k.find(in, selector)
 			if err != nil {
 				return in.Fail("%s", err)
 			}
 			if replace {
-				obj = k.bare(obj)
+				obj = k.fixedFields(obj)
 			}
 			if err := change(in, obj); err != nil {
 				return in.Fail("%s", err)
@@ -237,10 +240,10 @@ func (k *aclKind[T, E]) updateCommand() *cli.Command {
 }
 
 func (k *aclKind[T, E]) deleteCommand() *cli.Command {
-	return k.command("delete", "Delete "+k.noun, "Deletes "+k.noun+".", k.sample(), func(fs *flag.FlagSet) cli.Action {
-		which := k.selector(fs, true)
+	return k.command("delete", "Delete "+k.noun, "Deletes "+k.noun+".", k.exampleSelector(), func(fs *flag.FlagSet) cli.Action {
+		selector := k.registerSelector(fs, withNameFlag)
 		return func(in *cli.Invocation) int {
-			id, err := k.findID(in, which)
+			id, err := k.findID(in, selector)
 			if err != nil {
 				return in.Fail("%s", err)
 			}
@@ -254,8 +257,8 @@ func (k *aclKind[T, E]) deleteCommand() *cli.Command {
 
 func (k *aclKind[T, E]) listCommand() *cli.Command {
 	name := k.name()
-	many := plural.Of(name)
-	return k.command("list", "List the "+many, "Lists the "+many+" of the cluster.", "", func(fs *flag.FlagSet) cli.Action {
+	pluralName := plural.Of(name)
+	return k.command("list", "List the "+pluralName, "Lists the "+pluralName+" of the cluster.", "", func(fs *flag.FlagSet) cli.Action {
 		out := aclFormatFlags(fs)
 		return func(in *cli.Invocation) int {
 			entries, _, err := k.list(in.API().ACL(), in.QueryOptions())
@@ -266,7 +269,7 @@ func (k *aclKind[T, E]) listCommand() *cli.Command {
 				return in.PrintJSON(entries, aclIndent)
 			}
 			for _, e := range entries {
-				in.UI.Output(k.text(asObject[T](e), out.meta, true))
+				in.UI.Output(k.text(asObject[T](e), out.meta, k.heading))
 			}
 			return 0
 		}
@@ -284,7 +287,8 @@ func (k *aclKind[T, E]) print(in *cli.Invocation, out *aclFormat, obj *T) int {
 	if out.format == "json" {
 		return in.PrintJSON(obj, aclIndent)
 	}
-	return in.Print(k.text(obj, out.meta, false))
+	const noHeading = ""
+	return in.Print(k.text(obj, out.meta, noHeading))
 }
 
 // printNew is like print, for an object that was just created. With -token-sink-file, it writes the secret to that file and hides the
@@ -301,13 +305,10 @@ func (k *aclKind[T, E]) printNew(in *cli.Invocation, out *aclFormat, obj *T) int
 	return k.print(in, out, obj)
 }
 
-// text returns the lines about an object. meta adds the hash and the indexes, and listed formats the object as an entry of a
-// list.
-func (k *aclKind[T, E]) text(obj *T, meta, listed bool) string {
-	d := &description{meta: meta}
-	if listed {
-		d.heading = k.heading
-	}
+// text returns the lines about an object. meta adds the hash and the indexes. heading is k.heading for an entry of a list, and
+// "" for a single object.
+func (k *aclKind[T, E]) text(obj *T, meta bool, heading string) string {
+	d := &description{meta: meta, heading: heading}
 	k.describe(d, obj)
 	text := d.String()
 	if k.heading == "" {
@@ -316,10 +317,10 @@ func (k *aclKind[T, E]) text(obj *T, meta, listed bool) string {
 	return strings.TrimSuffix(text, "\n")
 }
 
-// sample returns a flag that identifies an object, for examples.
-func (k *aclKind[T, E]) sample() string {
+// exampleSelector returns a flag that identifies an object, for examples.
+func (k *aclKind[T, E]) exampleSelector() string {
 	if k.readByName != nil || k.idFlag == "name" {
-		return "-name=" + cmp.Or(exampleNames[k.word], "web")
+		return "-name=" + cmp.Or(exampleNames[k.subcommand], "web")
 	}
 	return "-" + k.idFlag + "=6b85cc8f"
 }
@@ -332,9 +333,12 @@ const accessorFlag = "accessor-id"
 // aclSelector has the flags that identify one object.
 type aclSelector struct{ id, name string }
 
-// selector registers the flags that identify an object. It leaves out -name if withName is false: the update command has
+// The values of the argument withName of registerSelector.
+const withNameFlag, withoutNameFlag = true, false
+
+// registerSelector registers the flags that identify an object. It leaves out -name if withName is false: the update command has
 // its own flag -name, which can also rename the object.
-func (k *aclKind[T, E]) selector(fs *flag.FlagSet, withName bool) *aclSelector {
+func (k *aclKind[T, E]) registerSelector(fs *flag.FlagSet, withName bool) *aclSelector {
 	s := &aclSelector{}
 	if k.idFlag == "name" {
 		fs.StringVar(&s.id, k.idFlag, "", "`name` of the "+k.name()+".")
@@ -352,12 +356,12 @@ func (k *aclKind[T, E]) selector(fs *flag.FlagSet, withName bool) *aclSelector {
 
 // find reads the object that the flags identify. An ID takes precedence over a name. If the flags give neither, the error is
 // the usage error of findID.
-func (k *aclKind[T, E]) find(in *cli.Invocation, which *aclSelector) (*T, error) {
-	read, key := k.readByName, which.name
-	if byName := which.id == "" && key != ""; !byName {
+func (k *aclKind[T, E]) find(in *cli.Invocation, selector *aclSelector) (*T, error) {
+	read, key := k.readByName, selector.name
+	if byName := selector.id == "" && key != ""; !byName {
 		read = k.read
 		var err error
-		if key, err = k.findID(in, which); err != nil {
+		if key, err = k.findID(in, selector); err != nil {
 			return nil, err
 		}
 	}
@@ -372,19 +376,19 @@ func (k *aclKind[T, E]) find(in *cli.Invocation, which *aclSelector) (*T, error)
 }
 
 // findID returns the ID of the object that the flags identify. It warns of an outdated flag.
-func (k *aclKind[T, E]) findID(in *cli.Invocation, which *aclSelector) (string, error) {
+func (k *aclKind[T, E]) findID(in *cli.Invocation, selector *aclSelector) (string, error) {
 	if k.idFlag == accessorFlag && in.Given("id") {
 		in.UI.Warn("-id is outdated: use -" + accessorFlag + ".")
 	}
 	switch {
-	case which.id != "":
-		return k.fullID(in, which.id)
+	case selector.id != "":
+		return k.fullID(in, selector.id)
 	case k.readByName == nil:
 		return "", cli.UsageError(fmt.Sprintf("Missing required '-%s' flag", k.idFlag))
-	case which.name == "":
+	case selector.name == "":
 		return "", cli.UsageError(fmt.Sprintf("Must specify either the -%s or -name parameters", k.idFlag))
 	}
-	obj, err := k.find(in, which)
+	obj, err := k.find(in, selector)
 	if err != nil {
 		return "", err
 	}
@@ -394,7 +398,7 @@ func (k *aclKind[T, E]) findID(in *cli.Invocation, which *aclSelector) (string, 
 // fullID returns the ID that begins with prefix. prefix may also be the name of a built-in object, such as "anonymous". For a
 // kind whose ID is its name, fullID returns prefix unchanged. It lists the objects only if prefix is not a complete ID.
 func (k *aclKind[T, E]) fullID(in *cli.Invocation, prefix string) (string, error) {
-	if id := k.names[prefix]; id != "" {
+	if id := k.builtInIDs[prefix]; id != "" {
 		return id, nil
 	}
 	if prefix == "" || k.idFlag == "name" {

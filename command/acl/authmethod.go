@@ -18,15 +18,15 @@ import (
 
 func aclAuthMethods() *aclKind[api.ACLAuthMethod, *api.ACLAuthMethodListEntry] {
 	return &aclKind[api.ACLAuthMethod, *api.ACLAuthMethodListEntry]{
-		word: "auth-method", noun: "an auth method",
+		subcommand: "auth-method", noun: "an auth method",
 		idFlag: "name",
 		id:     func(m *api.ACLAuthMethod) string { return m.Name },
 		create: (*api.ACL).AuthMethodCreate, update: (*api.ACL).AuthMethodUpdate, read: (*api.ACL).AuthMethodRead,
 		remove: (*api.ACL).AuthMethodDelete, list: (*api.ACL).AuthMethodList,
 		define: defineAuthMethod, required: []string{"name", "type"},
-		bare:     func(m *api.ACLAuthMethod) *api.ACLAuthMethod { return &api.ACLAuthMethod{Name: m.Name, Type: m.Type} },
-		hide:     hideAuthMethod,
-		describe: describeAuthMethod, heading: "Name",
+		fixedFields: func(m *api.ACLAuthMethod) *api.ACLAuthMethod { return &api.ACLAuthMethod{Name: m.Name, Type: m.Type} },
+		hide:        hideAuthMethod,
+		describe:    describeAuthMethod, heading: "Name",
 		about: "An auth method lets people and programs log in with a credential of another system, such as a signed JWT. " +
 			"Binding rules say which rights they get.",
 		example: "-name=ci -type=jwt -config=@jwt.json",

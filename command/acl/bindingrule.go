@@ -12,7 +12,7 @@ import (
 
 func aclBindingRules() *aclKind[api.ACLBindingRule, *api.ACLBindingRule] {
 	return &aclKind[api.ACLBindingRule, *api.ACLBindingRule]{
-		word: "binding-rule", noun: "a binding rule",
+		subcommand: "binding-rule", noun: "a binding rule",
 		idFlag: "id",
 		id:     func(r *api.ACLBindingRule) string { return r.ID },
 		create: (*api.ACL).BindingRuleCreate, update: (*api.ACL).BindingRuleUpdate, read: (*api.ACL).BindingRuleRead,
@@ -21,7 +21,7 @@ func aclBindingRules() *aclKind[api.ACLBindingRule, *api.ACLBindingRule] {
 			return a.BindingRuleList("", q)
 		},
 		define: defineBindingRule, required: []string{"method", "bind-name"},
-		bare: func(r *api.ACLBindingRule) *api.ACLBindingRule {
+		fixedFields: func(r *api.ACLBindingRule) *api.ACLBindingRule {
 			return &api.ACLBindingRule{ID: r.ID, AuthMethod: r.AuthMethod}
 		},
 		describe: describeBindingRule, heading: "ID",

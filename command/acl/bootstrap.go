@@ -38,7 +38,7 @@ var aclBootstrapCommand = &cli.Command{
 			secret := ""
 			if len(in.Args) == 1 {
 				var err error
-				if secret, err = secretFile(in, in.Args[0]); err != nil {
+				if secret, err = readSecretFile(in, in.Args[0]); err != nil {
 					return in.Fail("Error reading the secret for the token: %s", err)
 				}
 			}
@@ -50,8 +50,8 @@ var aclBootstrapCommand = &cli.Command{
 	},
 }
 
-// secretFile returns the content of a file. The name - means standard input.
-func secretFile(in *cli.Invocation, name string) (string, error) {
+// readSecretFile returns the content of a file. The name - means standard input.
+func readSecretFile(in *cli.Invocation, name string) (string, error) {
 	if name == "-" {
 		return cli.SecretArgument(in, name)
 	}
@@ -81,19 +81,19 @@ func bootstrapAgain(in *cli.Invocation, secret string, out *aclFormat) int {
 	body := struct {
 		BootstrapSecret string
 		Reset           bool
-	}{secret, true}
+	}{BootstrapSecret: secret, Reset: true}
 	var t api.ACLToken
 	if _, err := in.API().Raw().Write("/v1/acl/bootstrap", body, &t, nil); err != nil {
 		return in.Fail("Error making another management token: %s", cli.AsExplained(err))
 	}
 	status := aclTokens().printNew(in, out, &t)
-	old, _, err := in.API().ACL().TokenListFiltered(api.ACLTokenFilterOptions{Policy: wire.ACLManagementPolicy},
+	managementTokens, _, err := in.API().ACL().TokenListFiltered(api.ACLTokenFilterOptions{Policy: wire.ACLManagementPolicy},
 		&api.QueryOptions{Token: t.SecretID})
 	if err != nil {
 		return in.Fail("Error listing the old management tokens: %s", cli.AsExplained(err))
 	}
 	rows := [][]string{}
-	for _, o := range old {
+	for _, o := range managementTokens {
 		if o.AccessorID != t.AccessorID {
 			rows = append(rows, []string{o.AccessorID, o.CreateTime.Format(time.DateOnly), o.Description})
 		}
@@ -109,11 +109,11 @@ func bootstrapAgain(in *cli.Invocation, secret string, out *aclFormat) int {
 // as "SecretID", because scripts search for the labels in standard output and standard error together. sink is the file
 // that has the secret, or "".
 func afterBootstrap(sink string) string {
-	use := "1. Write the secret to a file that only you can read, and use it:\n"
+	firstStep := "1. Write the secret to a file that only you can read, and use it:\n"
 	if sink != "" {
-		use = "1. Use it:\n"
+		firstStep = "1. Use it:\n"
 	}
-	return "The holder of this token may do everything: keep its secret in a safe place. Next:\n" + use +
+	return "The holder of this token may do everything: keep its secret in a safe place. Next:\n" + firstStep +
 		"\texport LICTOR_HTTP_TOKEN_FILE=" + wire.ShellWord(cmp.Or(sink, "FILE")) + "\n" +
 		"2. Make a token for each agent, and give it to the agent:\n" +
 		"\t" + cli.Program + " acl token create -node-identity=NODE:DATACENTER -token-sink-file=FILE\n" +

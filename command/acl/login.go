@@ -24,7 +24,7 @@ var loginCommand = &cli.Command{
 		o := &loginOptions{}
 		fs.StringVar(&o.method, "method", "", "`name` of the auth method.")
 		fs.StringVar(&o.kind, "type", "", "`type` of the auth method. Only oidc is necessary.")
-		fs.StringVar(&o.credential, "bearer-token-file", "", "`file` with the credential, such as a signed JWT.")
+		fs.StringVar(&o.credentialFile, "bearer-token-file", "", "`file` with the credential, such as a signed JWT.")
 		fs.StringVar(&o.sink, "token-sink-file", "", "`file` that gets the secret of the new token.")
 		fs.StringVar(&o.callback, "oidc-callback-listen-addr", "localhost:8550",
 			"`address` at which this command waits for the browser. The auth method must allow http://ADDRESS"+callbackPath+
@@ -39,12 +39,12 @@ var loginCommand = &cli.Command{
 const typeOIDC = "oidc"
 
 type loginOptions struct {
-	method, kind, credential, sink, callback string
-	meta                                     cli.PairsFlag
+	method, kind, credentialFile, sink, callback string
+	meta                                         cli.PairsFlag
 }
 
 func (o *loginOptions) login(in *cli.Invocation) int {
-	required := []struct{ name, value string }{{"method", o.method}, {"token-sink-file", o.sink}, {"bearer-token-file", o.credential}}
+	required := []struct{ name, value string }{{"method", o.method}, {"token-sink-file", o.sink}, {"bearer-token-file", o.credentialFile}}
 	if o.kind == typeOIDC {
 		required = required[:2] // a login with a browser needs no -bearer-token-file
 	}
@@ -59,7 +59,7 @@ func (o *loginOptions) login(in *cli.Invocation) int {
 		t, err = o.loginWithBrowser(in)
 	} else {
 		var credential string
-		if credential, err = cli.ReadSecret(o.credential); err != nil {
+		if credential, err = cli.ReadSecret(o.credentialFile); err != nil {
 			return in.Fail("Error reading the credential: %s", err)
 		}
 		t, _, err = in.API().ACL().Login(&api.ACLLoginParams{AuthMethod: o.method, BearerToken: credential, Meta: o.meta}, nil)
@@ -69,7 +69,7 @@ func (o *loginOptions) login(in *cli.Invocation) int {
 	}
 	if err := in.WriteToken(o.sink, t.SecretID); err != nil {
 		// The secret is lost, so the user could never log this token out. Log it out now.
-		if _, outErr := in.API().ACL().Logout(&api.WriteOptions{Token: t.SecretID}); outErr != nil {
+		if _, logoutErr := in.API().ACL().Logout(&api.WriteOptions{Token: t.SecretID}); logoutErr != nil {
 			return in.Fail("Error writing the token: %s\nThe token %s still exists. To delete it: %s acl token delete -accessor-id=%s",
 				err, t.AccessorID, cli.Program, wire.ShellWord(t.AccessorID))
 		}

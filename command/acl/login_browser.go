@@ -44,12 +44,12 @@ func (o *loginOptions) loginWithBrowser(in *cli.Invocation) (*api.ACLToken, erro
 	params := &api.ACLOIDCAuthURLParams{
 		AuthMethod: o.method, RedirectURI: "http://" + net.JoinHostPort(host, port) + callbackPath, ClientNonce: rand.Text(), Meta: o.meta,
 	}
-	address, _, err := in.API().ACL().OIDCAuthURL(params, nil)
+	loginURL, _, err := in.API().ACL().OIDCAuthURL(params, nil)
 	if err != nil {
 		return nil, err
 	}
-	in.UI.Error("To log in, open this address in a browser on this machine:\n\n" + cli.Escape(address) + "\n")
-	code, state, err := receiveCode(ctx, ln, address)
+	in.UI.Error("To log in, open this address in a browser on this machine:\n\n" + cli.Escape(loginURL) + "\n")
+	code, state, err := receiveCode(ctx, ln, loginURL)
 	if err != nil {
 		return nil, err
 	}
@@ -58,13 +58,13 @@ func (o *loginOptions) loginWithBrowser(in *cli.Invocation) (*api.ACLToken, erro
 	return t, err
 }
 
-// receiveCode serves ln until the browser delivers the code of the login that began at address.
-func receiveCode(ctx context.Context, ln net.Listener, address string) (code, state string, err error) {
-	begun, err := url.Parse(address)
+// receiveCode serves ln until the browser delivers the code of the login that began at loginURL.
+func receiveCode(ctx context.Context, ln net.Listener, loginURL string) (code, state string, err error) {
+	parsedURL, err := url.Parse(loginURL)
 	if err != nil {
 		return "", "", errors.New("the agent did not return the address of a login")
 	}
-	state = begun.Query().Get("state")
+	state = parsedURL.Query().Get("state")
 	results := make(chan url.Values, 1)
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+callbackPath, func(w http.ResponseWriter, r *http.Request) {
@@ -87,9 +87,9 @@ func receiveCode(ctx context.Context, ln net.Listener, address string) (code, st
 		srv.Serve(ln) // until Shutdown
 	}()
 	defer func() {
-		stop, cancel := context.WithTimeout(context.Background(), time.Second) // for the answer to the browser
+		shutdownCtx, cancel := context.WithTimeout(context.Background(), time.Second) // for the answer to the browser
 		defer cancel()
-		if srv.Shutdown(stop) != nil {
+		if srv.Shutdown(shutdownCtx) != nil {
 			srv.Close()
 		}
 		<-served

@@ -19,22 +19,22 @@ import (
 
 func aclPolicies() *aclKind[api.ACLPolicy, *api.ACLPolicyListEntry] {
 	return &aclKind[api.ACLPolicy, *api.ACLPolicyListEntry]{
-		word: "policy", noun: "a policy",
-		idFlag: "id", names: map[string]string{"global-management": wire.ACLManagementPolicy},
+		subcommand: "policy", noun: "a policy",
+		idFlag: "id", builtInIDs: map[string]string{"global-management": wire.ACLManagementPolicy},
 		id:     func(p *api.ACLPolicy) string { return p.ID },
 		create: (*api.ACL).PolicyCreate, update: (*api.ACL).PolicyUpdate,
 		read: (*api.ACL).PolicyRead, readByName: (*api.ACL).PolicyReadByName,
 		remove: (*api.ACL).PolicyDelete, list: (*api.ACL).PolicyList,
 		define: definePolicy, required: []string{"name"},
-		bare:     func(p *api.ACLPolicy) *api.ACLPolicy { return &api.ACLPolicy{ID: p.ID, Name: p.Name} },
-		describe: describePolicy, heading: "Name",
+		fixedFields: func(p *api.ACLPolicy) *api.ACLPolicy { return &api.ACLPolicy{ID: p.ID, Name: p.Name} },
+		describe:    describePolicy, heading: "Name",
 		about:   "The rules say what the holders of the policy's tokens may do.",
 		example: `-name=kv-read -rules='key_prefix "app/" { policy = "read" }'`,
 	}
 }
 
 func definePolicy(fs *flag.FlagSet, update bool) aclChange[api.ACLPolicy] {
-	name := fs.String("name", "", "`name` of the policy."+renames(update))
+	name := fs.String("name", "", "`name` of the policy."+renameHelp(update))
 	description := fs.String("description", "", "Any `text`.")
 	rules := fs.String("rules", "", "The `rules`. @FILE reads them from a file, and - from standard input.")
 	var dcs cli.ListFlag
@@ -51,13 +51,13 @@ func definePolicy(fs *flag.FlagSet, update bool) aclChange[api.ACLPolicy] {
 			p.Rules = ""
 			// Only errors of the text itself, such as a wrong encoding, stop the command. Rules that do not parse are sent all
 			// the same: the servers judge them, and may run another version. An empty text gives a policy without rules.
-			var invalid error
+			var rulesErr error
 			err = textfile.Parse(cli.SourceName(*rules), text, func(text []byte) error {
 				p.Rules = string(text)
-				_, invalid = acl.Parse(p.Rules)
-				return invalid
+				_, rulesErr = acl.Parse(p.Rules)
+				return rulesErr
 			})
-			if err != invalid && !errors.Is(err, textfile.ErrEmpty) {
+			if err != rulesErr && !errors.Is(err, textfile.ErrEmpty) {
 				return err
 			}
 		}
@@ -65,8 +65,8 @@ func definePolicy(fs *flag.FlagSet, update bool) aclChange[api.ACLPolicy] {
 	}
 }
 
-// renames is the part of the help text of -name that only the update commands have.
-func renames(update bool) string {
+// renameHelp is the part of the help text of -name that only the update commands have.
+func renameHelp(update bool) string {
 	if update {
 		return " Together with -id, it is the new name."
 	}

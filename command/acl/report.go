@@ -68,24 +68,24 @@ func readReport(in *cli.Invocation) (r wire.ACLReportReply, err error) {
 	return r, nil
 }
 
-func reportText(uses []wire.ACLUse, all bool) string {
+func reportText(uses []wire.ACLUse, showPermitted bool) string {
 	header := []string{"Caller", "Requests", "Last", "Rule that permits it"}
-	if all {
+	if showPermitted {
 		header = append(header, "Now")
 	}
 	rows := [][]string{header}
 	for _, u := range uses {
-		if u.Allowed && !all {
+		if u.Allowed && !showPermitted {
 			continue
 		}
 		rule := acl.Rule{Resource: acl.ParseResource(u.Resource), Name: u.Name, Prefix: u.Prefix, Level: acl.ParseLevel(u.Access)}
 		row := []string{callerName(u.Accessor, u.From), fmt.Sprint(u.Count), u.Last.Local().Format(time.DateTime), rule.String()}
-		if all {
-			now := "refused"
+		if showPermitted {
+			verdict := "refused"
 			if u.Allowed {
-				now = "permitted"
+				verdict = "permitted"
 			}
-			row = append(row, now)
+			row = append(row, verdict)
 		}
 		rows = append(rows, row)
 	}
@@ -96,9 +96,9 @@ func reportText(uses []wire.ACLUse, all bool) string {
 }
 
 // callerName names a caller in a report.
-func callerName(accessor, from string) string {
+func callerName(accessor, addr string) string {
 	if accessor == wire.ACLAnonymousAccessor {
-		return "no token, " + cmp.Or(from, "unknown address")
+		return "no token, " + cmp.Or(addr, "unknown address")
 	}
 	return accessor
 }
@@ -126,16 +126,16 @@ var aclSuggestCommand = &cli.Command{
 	},
 }
 
-// suggest prints the suggested policy of each caller below a heading. If only is not "", it prints just the rules of that
+// suggest prints the suggested policy of each caller below a heading. If caller is not "", it prints just the rules of that
 // caller.
-func suggest(in *cli.Invocation, all []acl.Suggestion, only string) int {
+func suggest(in *cli.Invocation, suggestions []acl.Suggestion, caller string) int {
 	var text []string
-	for _, s := range all {
+	for _, s := range suggestions {
 		switch {
-		case only == "":
+		case caller == "":
 			text = append(text, fmt.Sprintf("# %s: %s would be refused now\n%s",
 				cli.Escape(callerName(s.Accessor, s.From)), plural.Count(s.Refused, "request"), cli.EscapeCode(s.Rules)))
-		case only == s.Accessor || only == s.From || only == callerName(s.Accessor, s.From):
+		case caller == s.Accessor || caller == s.From || caller == callerName(s.Accessor, s.From):
 			text = append(text, cli.EscapeCode(s.Rules))
 		}
 	}

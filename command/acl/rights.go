@@ -48,27 +48,31 @@ func (r aclRights) giveTo(t *api.ACLToken) {
 	t.Policies, t.Roles, t.ServiceIdentities, t.NodeIdentities, t.TemplatedPolicies = r.policies, r.roles, r.services, r.nodes, r.templates
 }
 
+// The values of the argument replace of aclRights.with.
+const replaceExisting, keepExisting = true, false
+
 // with returns r plus the rights of other that r lacks. If replace is set, each kind of right that other has, such as
 // policies, replaces all rights of that kind in r.
 func (r aclRights) with(other aclRights, replace bool) aclRights {
-	r.policies = merged(r.policies, other.policies, replace, sameLink)
-	r.roles = merged(r.roles, other.roles, replace, sameLink)
-	r.services = merged(r.services, other.services, replace, func(a, b *api.ACLServiceIdentity) bool {
+	r.policies = mergeItems(r.policies, other.policies, replace, sameLink)
+	r.roles = mergeItems(r.roles, other.roles, replace, sameLink)
+	r.services = mergeItems(r.services, other.services, replace, func(a, b *api.ACLServiceIdentity) bool {
 		return a.ServiceName == b.ServiceName && slices.Equal(a.Datacenters, b.Datacenters)
 	})
-	r.nodes = merged(r.nodes, other.nodes, replace, func(a, b *api.ACLNodeIdentity) bool { return *a == *b })
-	r.templates = merged(r.templates, other.templates, replace, func(a, b *api.ACLTemplatedPolicy) bool {
-		return a.TemplateName == b.TemplateName && variable(a) == variable(b) && slices.Equal(a.Datacenters, b.Datacenters)
+	r.nodes = mergeItems(r.nodes, other.nodes, replace, func(a, b *api.ACLNodeIdentity) bool { return *a == *b })
+	r.templates = mergeItems(r.templates, other.templates, replace, func(a, b *api.ACLTemplatedPolicy) bool {
+		return a.TemplateName == b.TemplateName && nameVariable(a) == nameVariable(b) && slices.Equal(a.Datacenters, b.Datacenters)
 	})
 	return r
 }
 
-// merged appends the items of more that list lacks. If replace is set and more is not empty, the old items are dropped first.
-func merged[T any](list, more []T, replace bool, same func(a, b T) bool) []T {
-	if replace && len(more) > 0 {
+// mergeItems appends the items of additions that list lacks. If replace is set and additions is not empty, the old items are
+// dropped first.
+func mergeItems[T any](list, additions []T, replace bool, same func(a, b T) bool) []T {
+	if replace && len(additions) > 0 {
 		list = nil
 	}
-	for _, v := range more {
+	for _, v := range additions {
 		if !slices.ContainsFunc(list, func(old T) bool { return same(old, v) }) {
 			list = append(list, v)
 		}
@@ -82,8 +86,8 @@ func sameLink(a, b *api.ACLLink) bool {
 	return sameID || sameName
 }
 
-// variable returns the value of "name", the only variable that templates have, or "" if it is not set.
-func variable(t *api.ACLTemplatedPolicy) string {
+// nameVariable returns the value of "name", the only variable that templates have, or "" if it is not set.
+func nameVariable(t *api.ACLTemplatedPolicy) string {
 	if t.TemplateVariables == nil {
 		return ""
 	}
@@ -97,22 +101,25 @@ type rightsFlags struct {
 	template, templateFile                     string
 }
 
+// The values of the argument hasRoles of rightsFlags.register.
+const withRoles, withoutRoles = true, false
+
 // register registers the flags. prefix begins their names, such as "append-", and templatePrefix begins the names of the flags for
-// templates. does begins each help text, such as "Give the token". The flags for roles exist only if roles is set.
-func (f *rightsFlags) register(fs *flag.FlagSet, roles bool, prefix, templatePrefix, does string) {
-	again := " May be given several times."
-	fs.Var(&f.policyIDs, prefix+"policy-id", does+" the policy with this `ID`. Its first characters are enough."+again)
-	fs.Var(&f.policyNames, prefix+"policy-name", does+" the policy with this `name`."+again)
-	if roles {
-		fs.Var(&f.roleIDs, prefix+"role-id", does+" the role with this `ID`. Its first characters are enough."+again)
-		fs.Var(&f.roleNames, prefix+"role-name", does+" the role with this `name`."+again)
+// templates. helpStart begins each help text, such as "Give the token". The flags for roles exist only if hasRoles is set.
+func (f *rightsFlags) register(fs *flag.FlagSet, hasRoles bool, prefix, templatePrefix, helpStart string) {
+	repeatHelp := " May be given several times."
+	fs.Var(&f.policyIDs, prefix+"policy-id", helpStart+" the policy with this `ID`. Its first characters are enough."+repeatHelp)
+	fs.Var(&f.policyNames, prefix+"policy-name", helpStart+" the policy with this `name`."+repeatHelp)
+	if hasRoles {
+		fs.Var(&f.roleIDs, prefix+"role-id", helpStart+" the role with this `ID`. Its first characters are enough."+repeatHelp)
+		fs.Var(&f.roleNames, prefix+"role-name", helpStart+" the role with this `name`."+repeatHelp)
 	}
 	fs.Var(&f.services, prefix+"service-identity",
-		does+" the rights that a `service` needs: NAME, or NAME:DC1,DC2 for some datacenters."+again)
-	fs.Var(&f.nodes, prefix+"node-identity", does+" the rights that the agent of a `node` needs: NODE:DATACENTER."+again)
+		helpStart+" the rights that a `service` needs: NAME, or NAME:DC1,DC2 for some datacenters."+repeatHelp)
+	fs.Var(&f.nodes, prefix+"node-identity", helpStart+" the rights that the agent of a `node` needs: NODE:DATACENTER."+repeatHelp)
 	fs.StringVar(&f.template, templatePrefix+"templated-policy", "",
-		does+" the rights of the template with this `name`, such as builtin/dns. See also -var.")
-	fs.StringVar(&f.templateFile, templatePrefix+"templated-policy-file", "", does+" the rights of the templates in this `file`.")
+		helpStart+" the rights of the template with this `name`, such as builtin/dns. See also -var.")
+	fs.StringVar(&f.templateFile, templatePrefix+"templated-policy-file", "", helpStart+" the rights of the templates in this `file`.")
 }
 
 // registerVar registers the flag for the variables of templates.

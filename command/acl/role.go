@@ -11,14 +11,14 @@ import (
 
 func aclRoles() *aclKind[api.ACLRole, *api.ACLRole] {
 	return &aclKind[api.ACLRole, *api.ACLRole]{
-		word: "role", noun: "a role",
+		subcommand: "role", noun: "a role",
 		idFlag: "id",
 		id:     func(r *api.ACLRole) string { return r.ID },
 		create: (*api.ACL).RoleCreate, update: (*api.ACL).RoleUpdate, read: (*api.ACL).RoleRead, readByName: (*api.ACL).RoleReadByName,
 		remove: (*api.ACL).RoleDelete, list: (*api.ACL).RoleList,
 		define: defineRole, required: []string{"name"},
-		bare:     func(r *api.ACLRole) *api.ACLRole { return &api.ACLRole{ID: r.ID, Name: r.Name} },
-		describe: describeRole, heading: "Name",
+		fixedFields: func(r *api.ACLRole) *api.ACLRole { return &api.ACLRole{ID: r.ID, Name: r.Name} },
+		describe:    describeRole, heading: "Name",
 		about:       "A role is a set of policies and identities that many tokens can have.",
 		aboutUpdate: "New policies and identities are added to the ones that the role has. With -no-merge, they replace all of them.",
 		example:     "-name=ops -policy-name=kv-read -policy-name=services-read",
@@ -26,19 +26,20 @@ func aclRoles() *aclKind[api.ACLRole, *api.ACLRole] {
 }
 
 func defineRole(fs *flag.FlagSet, update bool) aclChange[api.ACLRole] {
-	name := fs.String("name", "", "`name` of the role."+renames(update))
+	name := fs.String("name", "", "`name` of the role."+renameHelp(update))
 	description := fs.String("description", "", "Any `text`.")
-	var give rightsFlags
-	give.register(fs, false, "", "", "Give the role")
+	var granted rightsFlags
+	const noPrefix = ""
+	granted.register(fs, withoutRoles, noPrefix, noPrefix, "Give the role")
 	vars := registerVar(fs)
 	return func(in *cli.Invocation, r *api.ACLRole) error {
 		r.Name = cmp.Or(*name, r.Name)
 		cli.SetIfGiven(in, "description", &r.Description, *description)
-		rights, err := rightsFrom(in, *vars, &give)
+		rights, err := rightsFrom(in, *vars, &granted)
 		if err != nil {
 			return err
 		}
-		all := roleRights(r).with(rights[0], false)
+		all := roleRights(r).with(rights[0], keepExisting)
 		r.Policies, r.ServiceIdentities, r.NodeIdentities, r.TemplatedPolicies = all.policies, all.services, all.nodes, all.templates
 		if !update && all.empty() {
 			return errNoRights

@@ -86,7 +86,7 @@ func (d *description) rights(r aclRights) {
 	}
 	for _, t := range r.templates {
 		templates = append(templates, t.TemplateName)
-		if name := variable(t); name != "" {
+		if name := nameVariable(t); name != "" {
 			templates = append(templates, "   Name: "+name)
 		}
 		templates = append(templates, "   Datacenters: "+datacenters(t.Datacenters))

@@ -16,8 +16,8 @@ import (
 
 func aclTokens() *aclKind[api.ACLToken, *api.ACLTokenListEntry] {
 	return &aclKind[api.ACLToken, *api.ACLTokenListEntry]{
-		word: "token", noun: "a token",
-		idFlag: accessorFlag, names: map[string]string{"anonymous": wire.ACLAnonymousAccessor},
+		subcommand: "token", noun: "a token",
+		idFlag: accessorFlag, builtInIDs: map[string]string{"anonymous": wire.ACLAnonymousAccessor},
 		id:     func(t *api.ACLToken) string { return t.AccessorID },
 		create: (*api.ACL).TokenCreate, update: (*api.ACL).TokenUpdate, read: (*api.ACL).TokenRead,
 		remove: (*api.ACL).TokenDelete, list: (*api.ACL).TokenList,
@@ -63,11 +63,12 @@ func defineToken(fs *flag.FlagSet, update bool) aclChange[api.ACLToken] {
 			"prefer @FILE, or - for standard input.")
 	ttl := cli.DurationFlag(fs, "expires-ttl", 0, "The token expires after this `duration`, such as 12h or 30d.")
 	local := fs.Bool("local", false, "The token is only for the datacenter in which it is made.")
-	var give rightsFlags
-	give.register(fs, true, "", "", "Give the token")
+	var granted rightsFlags
+	const noPrefix = ""
+	granted.register(fs, withRoles, noPrefix, noPrefix, "Give the token")
 	vars := registerVar(fs)
 	return func(in *cli.Invocation, t *api.ACLToken) error {
-		rights, err := rightsFrom(in, *vars, &give)
+		rights, err := rightsFrom(in, *vars, &granted)
 		if err != nil {
 			return err
 		}
@@ -75,7 +76,7 @@ func defineToken(fs *flag.FlagSet, update bool) aclChange[api.ACLToken] {
 			return errNoRights
 		}
 		// Merging the rights into an empty set removes duplicates.
-		aclRights{}.with(rights[0], false).giveTo(t)
+		aclRights{}.with(rights[0], keepExisting).giveTo(t)
 		t.AccessorID, t.Description, t.Local, t.ExpirationTTL = *accessor, *description, *local, *ttl
 		t.SecretID, err = cli.SecretArgument(in, *secret)
 		return err
@@ -87,29 +88,29 @@ var errNoRights = errors.New("Give at least one policy, role or identity, for ex
 func defineTokenUpdate(fs *flag.FlagSet) aclChange[api.ACLToken] {
 	var replace, add rightsFlags
 	description := fs.String("description", "", "Any `text`, such as who uses the token.")
-	replace.register(fs, true, "", "replace-", "Give the token")
-	add.register(fs, true, "append-", "append-", "Also give the token")
+	replace.register(fs, withRoles, "", "replace-", "Give the token")
+	add.register(fs, withRoles, "append-", "append-", "Also give the token")
 	vars := registerVar(fs)
 	// Consul has deprecated these flags in favour of the -append flags. Each one moves the values of some replacing flags
 	// to the matching -append flags. In each pair, the first flag gets the values of the second.
-	merge := map[string][][2]*cli.ListFlag{
+	pairsByFlag := map[string][][2]*cli.ListFlag{
 		"merge-policies":           {{&add.policyIDs, &replace.policyIDs}, {&add.policyNames, &replace.policyNames}},
 		"merge-roles":              {{&add.roleIDs, &replace.roleIDs}, {&add.roleNames, &replace.roleNames}},
 		"merge-service-identities": {{&add.services, &replace.services}},
 		"merge-node-identities":    {{&add.nodes, &replace.nodes}},
 	}
-	merges := map[string]*bool{}
-	for name := range merge {
-		merges[name] = fs.Bool(name, false, "Outdated: use the flags that begin with -append.")
+	flagIsSet := map[string]*bool{}
+	for name := range pairsByFlag {
+		flagIsSet[name] = fs.Bool(name, false, "Outdated: use the flags that begin with -append.")
 	}
 	return func(in *cli.Invocation, t *api.ACLToken) error {
 		cli.SetIfGiven(in, "description", &t.Description, *description)
-		for _, name := range slices.Sorted(maps.Keys(merge)) {
-			if !*merges[name] {
+		for _, name := range slices.Sorted(maps.Keys(pairsByFlag)) {
+			if !*flagIsSet[name] {
 				continue
 			}
 			in.UI.Warn("-" + name + " is outdated: use the flags that begin with -append.")
-			for _, flags := range merge[name] {
+			for _, flags := range pairsByFlag[name] {
 				to, from := flags[0], flags[1]
 				*to = append(*to, *from...)
 				*from = nil
@@ -120,7 +121,7 @@ func defineTokenUpdate(fs *flag.FlagSet) aclChange[api.ACLToken] {
 			return err
 		}
 		replacing, appended := rights[0], rights[1]
-		tokenRights(t).with(replacing, true).with(appended, false).giveTo(t)
+		tokenRights(t).with(replacing, replaceExisting).with(appended, keepExisting).giveTo(t)
 		return nil
 	}
 }
@@ -128,20 +129,20 @@ func defineTokenUpdate(fs *flag.FlagSet) aclChange[api.ACLToken] {
 func aclTokenReadCommand() *cli.Command {
 	k := aclTokens()
 	about := "Prints a token. The output contains its secret only if your own token has the right acl:write."
-	return k.command("read", "Show a token", about, k.sample()+"\nacl token read -self", func(fs *flag.FlagSet) cli.Action {
+	return k.command("read", "Show a token", about, k.exampleSelector()+"\nacl token read -self", func(fs *flag.FlagSet) cli.Action {
 		out := aclFormatFlags(fs)
-		which := k.selector(fs, true)
+		selector := k.registerSelector(fs, withNameFlag)
 		self := fs.Bool("self", false, "Show the token that this command uses.")
 		expanded := fs.Bool("expanded", false,
 			"Also print the rules of all policies that the token has, and what the agent does if there is no rule.")
 		return func(in *cli.Invocation) int {
 			if *self {
-				if *expanded || which.id != "" {
+				if *expanded || selector.id != "" {
 					return in.Misuse("-self cannot be given together with -%s or -expanded", accessorFlag)
 				}
 				return printToken(in, out, "self", "token")
 			}
-			id, err := k.findID(in, which)
+			id, err := k.findID(in, selector)
 			if err != nil {
 				return in.Fail("%s", err)
 			}
@@ -153,23 +154,23 @@ func aclTokenReadCommand() *cli.Command {
 	})
 }
 
-// printToken reads and prints a token. what is the token's name in an error message.
-func printToken(in *cli.Invocation, out *aclFormat, id, what string) int {
-	t := new(usedToken)
+// printToken reads and prints a token. label is the token's name in an error message.
+func printToken(in *cli.Invocation, out *aclFormat, id, label string) int {
+	t := new(tokenWithUse)
 	if _, err := in.API().Raw().Query(tokenPath+id, t, in.QueryOptions()); err != nil {
-		return in.Fail("Error reading %s: %s", what, err)
+		return in.Fail("Error reading %s: %s", label, err)
 	}
 	if out.format == "json" {
 		return in.PrintJSON(t, aclIndent)
 	}
 	d := &description{meta: out.meta}
-	describeUsedToken(d, &t.ACLToken, t.ACLTokenUse)
+	describeTokenWithUse(d, &t.ACLToken, t.ACLTokenUse)
 	return in.Print(d.String())
 }
 
 // readExpanded prints a token with the rules of all its policies.
 func readExpanded(in *cli.Invocation, out *aclFormat, id string) int {
-	t := new(usedTokenExpanded)
+	t := new(expandedTokenWithUse)
 	_, err := in.API().Raw().Query(tokenPath+id, t, in.QueryOptions().WithContext(cli.WithParameter("expanded=true")))
 	switch {
 	case err != nil:
@@ -178,7 +179,7 @@ func readExpanded(in *cli.Invocation, out *aclFormat, id string) int {
 		return in.PrintJSON(t, aclIndent)
 	}
 	d := &description{meta: out.meta}
-	describeUsedToken(d, &t.ACLToken, t.ACLTokenUse)
+	describeTokenWithUse(d, &t.ACLToken, t.ACLTokenUse)
 	for _, r := range t.ExpandedRoles {
 		d.width = 14
 		d.b.WriteString("\nRole " + cli.Escape(r.Name) + ":\n")
@@ -199,14 +200,14 @@ func readExpanded(in *cli.Invocation, out *aclFormat, id string) int {
 func aclTokenCloneCommand() *cli.Command {
 	k := aclTokens()
 	about := "Creates a token with the same rights as another one, but with its own secret."
-	return k.command("clone", "Create a token with the rights of another one", about, k.sample()+` -description="second frontend"`,
+	return k.command("clone", "Create a token with the rights of another one", about, k.exampleSelector()+` -description="second frontend"`,
 		func(fs *flag.FlagSet) cli.Action {
 			out := aclFormatFlags(fs)
 			out.registerSink(fs)
-			which := k.selector(fs, true)
+			selector := k.registerSelector(fs, withNameFlag)
 			description := fs.String("description", "", "Any `text`, such as who uses the token. The default is that of the other token.")
 			return func(in *cli.Invocation) int {
-				id, err := k.findID(in, which)
+				id, err := k.findID(in, selector)
 				if err != nil {
 					return in.Fail("%s", err)
 				}

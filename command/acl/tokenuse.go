@@ -14,15 +14,15 @@ import (
 // The types of the API module lack the fields that say when a token was last used. Commands that show these fields send raw
 // requests, and decode the answers into the types below.
 type (
-	usedToken struct {
+	tokenWithUse struct {
 		api.ACLToken
 		wire.ACLTokenUse
 	}
-	usedTokenExpanded struct {
+	expandedTokenWithUse struct {
 		api.ACLTokenExpanded
 		wire.ACLTokenUse
 	}
-	usedTokenEntry struct {
+	tokenEntryWithUse struct {
 		api.ACLTokenListEntry
 		wire.ACLTokenUse
 	}
@@ -31,7 +31,7 @@ type (
 // tokenPath is followed by the ID of a token, or by "self".
 const tokenPath = "/v1/acl/token/"
 
-func describeUsedToken(d *description, t *api.ACLToken, u wire.ACLTokenUse) {
+func describeTokenWithUse(d *description, t *api.ACLToken, u wire.ACLTokenUse) {
 	describeTokenHead(d, t)
 	switch {
 	case !u.LastUsed.IsZero():
@@ -55,7 +55,7 @@ func aclTokenListCommand() *cli.Command {
 			if in.Given("unused-for") && *unused <= 0 {
 				return in.Misuse("-unused-for: give a time such as 30d or 12h")
 			}
-			var tokens []usedTokenEntry
+			var tokens []tokenEntryWithUse
 			if _, err := in.API().Raw().Query("/v1/acl/tokens", &tokens, in.QueryOptions()); err != nil {
 				return in.Fail("Failed to retrieve the token list: %s", err)
 			}
@@ -76,7 +76,7 @@ func aclTokenListCommand() *cli.Command {
 			}
 			for _, e := range tokens {
 				d := &description{meta: out.meta}
-				describeUsedToken(d, asObject[api.ACLToken](e.ACLTokenListEntry), e.ACLTokenUse)
+				describeTokenWithUse(d, asObject[api.ACLToken](e.ACLTokenListEntry), e.ACLTokenUse)
 				in.UI.Output(d.String())
 			}
 			return 0
@@ -84,36 +84,36 @@ func aclTokenListCommand() *cli.Command {
 	})
 }
 
-// unusedTokens returns the tokens that were not used after since. It leaves out the tokens for which the servers cannot
-// tell, and problems has warnings that say why.
-func unusedTokens(all []usedTokenEntry, since time.Time) (unused []usedTokenEntry, problems []string) {
-	unused = []usedTokenEntry{}
-	var unknown int            // tokens whose uses this datacenter does not record
-	var recordedTooBriefly int // tokens without a recorded use, whose recording began after since
-	var begun time.Time        // when that recording began
+// unusedTokens returns the tokens that were not used after cutoff. It leaves out the tokens for which the servers cannot
+// tell, and returns warnings that say why.
+func unusedTokens(all []tokenEntryWithUse, cutoff time.Time) (unused []tokenEntryWithUse, warnings []string) {
+	unused = []tokenEntryWithUse{}
+	var unknown int              // tokens whose uses this datacenter does not record
+	var recordedTooBriefly int   // tokens without a recorded use, whose recording began after cutoff
+	var recordingStart time.Time // when that recording began
 	for _, t := range all {
 		last, isRecorded := t.UnusedSince()
 		switch {
 		case t.AccessorID == wire.ACLAnonymousAccessor: // the anonymous token cannot be deleted
-		case isRecorded && !last.After(since):
+		case isRecorded && !last.After(cutoff):
 			unused = append(unused, t)
-		case t.CreateTime.After(since) || t.LastUsed.After(since): // the token is new, or in use
+		case t.CreateTime.After(cutoff) || t.LastUsed.After(cutoff): // the token is new, or in use
 		case isRecorded:
 			recordedTooBriefly++
-			begun = t.UsesKnownSince
+			recordingStart = t.UsesKnownSince
 		default:
 			unknown++
 		}
 	}
 	if recordedTooBriefly > 0 {
-		problems = append(problems, fmt.Sprintf("Left out, because the servers record uses only since %s: %d not used since then.",
-			cli.FormatTime(begun), recordedTooBriefly))
+		warnings = append(warnings, fmt.Sprintf("Left out, because the servers record uses only since %s: %d not used since then.",
+			cli.FormatTime(recordingStart), recordedTooBriefly))
 	}
 	if unknown > 0 {
-		problems = append(problems,
+		warnings = append(warnings,
 			fmt.Sprintf("Left out, because this datacenter does not know their uses: %d. "+
 				"If it copies its tokens from the primary datacenter, ask there, with -datacenter.",
 				unknown))
 	}
-	return unused, problems
+	return unused, warnings
 }

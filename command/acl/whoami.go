@@ -56,10 +56,10 @@ func whoamiText(c *cli.HTTPClient, t *api.ACLToken) string {
 		d.row("Expiration Time", fmt.Sprint(*t.ExpirationTime))
 	}
 	d.rights(tokenRights(t))
-	if may, err := overallRights(c); err == nil {
-		d.optional("May write", strings.Join(may[acl.Write], ", "))
-		d.optional("May read", strings.Join(may[acl.Read], ", "))
-		if len(may) == 0 {
+	if resourcesByLevel, err := overallRights(c); err == nil {
+		d.optional("May write", strings.Join(resourcesByLevel[acl.Write], ", "))
+		d.optional("May read", strings.Join(resourcesByLevel[acl.Read], ", "))
+		if len(resourcesByLevel) == 0 {
 			d.row("May use", "only the objects that its rules name")
 		}
 	}
@@ -77,18 +77,18 @@ func overallRights(h *cli.HTTPClient) (map[acl.Level][]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	may := map[acl.Level][]string{}
+	resourcesByLevel := map[acl.Level][]string{}
 	// For each resource, the answer for write comes before the answer for read. A resource is listed only for the first answer
 	// that allows it.
-	last := ""
+	lastListed := ""
 	for _, a := range answers {
-		if a.Allow && a.Resource != last {
+		if a.Allow && a.Resource != lastListed {
 			level := acl.ParseLevel(a.Access)
-			may[level] = append(may[level], a.Resource)
-			last = a.Resource
+			resourcesByLevel[level] = append(resourcesByLevel[level], a.Resource)
+			lastListed = a.Resource
 		}
 	}
-	return may, nil
+	return resourcesByLevel, nil
 }
 
 // question asks whether the token may do something. See wire.ACLAuthorization for the answer.
