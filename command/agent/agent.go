@@ -88,7 +88,7 @@ func runAgent(ctx context.Context, in *cli.Invocation, flags *config.Flags, sign
 		signals = c
 	}
 
-	// Settle the environment before the agent sends a request or starts a child process.
+	// Change the environment variables before the agent sends a request or starts a child process.
 	clouds.BypassProxy()
 	takeJoinToken(in, flags)
 	super := takeSupervisor(in)
@@ -115,25 +115,27 @@ func runAgent(ctx context.Context, in *cli.Invocation, flags *config.Flags, sign
 	stopExtending := super.extendStart()
 	defer stopExtending()
 
-	// An agent that has to enroll does so before it starts. Enrolling can change the configuration, so cfg is replaced.
+	// An agent that has to enroll (get its certificate from the cluster) does so before it starts. Enrolling can change the
+	// configuration, so cfg is replaced.
 	if cfg.Member.Wanted() {
-		super.waits("Joining the cluster")
+		super.notifyWaiting("Joining the cluster")
 	}
 	r := &agentRun{in: in, signals: signals, quiet: cfg.Log.JSON, stdout: out.Stdout, super: super}
-	err = r.untilStopped(ctx, func(ctx context.Context) (err error) {
+	nothingToUndo := func() {}
+	err = r.runInterruptibly(ctx, func(ctx context.Context) (err error) {
 		cfg, err = enroll(ctx, in, cfg, load)
 		return err
-	}, func() {})
+	}, nothingToUndo)
 	if err != nil {
-		return r.notStarted("==> ", err)
+		return r.reportFailedStart("==> ", err)
 	}
 	r.leaveOnInterrupt, r.leaveOnTerminate = !cfg.Join.SkipLeaveOnInterrupt, cfg.Join.LeaveOnTerminate
 	r.leaveMax = max(leaveTimeout, cfg.Join.LeaveDrainTime+leaveTimeout/2)
 	// The log is held back until the banner is printed. If the start has to wait for the servers, the log says why, so it is
 	// released early.
-	waits := func() {
+	onWaiting := func() {
 		r.stdout.Release("")
-		super.waits("Waiting for the servers")
+		super.notifyWaiting("Waiting for the servers")
 	}
 	started := false
 	return r.run(ctx, func() (node, error) {
@@ -145,7 +147,7 @@ func runAgent(ctx context.Context, in *cli.Invocation, flags *config.Flags, sign
 			}
 		}
 		started = true
-		n, err := agent.New(cfg, agent.Options{Output: r.stdout, Program: cli.Program, Load: load, Waits: waits})
+		n, err := agent.New(cfg, agent.Options{Output: r.stdout, Program: cli.Program, Load: load, Waits: onWaiting})
 		if err != nil {
 			return nil, err
 		}
@@ -167,12 +169,12 @@ type node interface {
 
 // agentRun runs one agent from its start to its end.
 type agentRun struct {
-	in          *cli.Invocation
-	signals     <-chan os.Signal
-	quiet       bool        // print no banner and no progress, because the output is JSON
-	stdout      *logs.Queue // carries the log and the messages of in.UI
-	super       *supervisor // nil in tests
-	reloadLater bool        // a SIGHUP arrived during the start, so the loaded configuration may be out of date
+	in            *cli.Invocation
+	signals       <-chan os.Signal
+	quiet         bool        // print no banner and no progress, because the output is JSON
+	stdout        *logs.Queue // carries the log and the messages of in.UI
+	super         *supervisor // nil in tests
+	reloadPending bool        // a SIGHUP arrived during the start, so the loaded configuration may be out of date
 
 	leaveOnInterrupt, leaveOnTerminate bool          // whether to leave the cluster on an interrupt, and on SIGTERM
 	leaveMax                           time.Duration // the timeout of a graceful leave
@@ -204,10 +206,10 @@ func (r *agentRun) runOnce(ctx context.Context, build func() (node, error)) int 
 	r.stdout.Hold() // the banner comes before the log
 	n, err := build()
 	if err == nil {
-		err = r.untilStopped(ctx, n.Start, n.Shutdown)
+		err = r.runInterruptibly(ctx, n.Start, n.Shutdown)
 	}
 	if err != nil {
-		return r.notStarted("==> Error starting agent: ", err)
+		return r.reportFailedStart("==> Error starting agent: ", err)
 	}
 	bannerText := ""
 	if !r.quiet {
@@ -218,8 +220,8 @@ func (r *agentRun) runOnce(ctx context.Context, build func() (node, error)) int 
 	return r.wait(ctx, n)
 }
 
-// notStarted prints why the start failed, and returns the exit status. A start that a signal has interrupted is not a failure.
-func (r *agentRun) notStarted(prefix string, err error) int {
+// reportFailedStart prints why the start failed, and returns the exit status. A start that a signal has interrupted is not a failure.
+func (r *agentRun) reportFailedStart(prefix string, err error) int {
 	if errors.Is(err, errStopped) {
 		return 0
 	}
@@ -246,9 +248,9 @@ func startHint(err error) string {
 // errStopped means that a signal has interrupted the start.
 var errStopped = errors.New("stopped by a signal")
 
-// untilStopped runs one step of the start. A signal other than SIGHUP cancels the step's context. untilStopped then waits
+// runInterruptibly runs one step of the start. A signal other than SIGHUP cancels the step's context. runInterruptibly then waits
 // for the step, calls undo if the step succeeded anyway, and returns errStopped. A second signal ends that wait.
-func (r *agentRun) untilStopped(ctx context.Context, step func(context.Context) error, undo func()) error {
+func (r *agentRun) runInterruptibly(ctx context.Context, step func(context.Context) error, undo func()) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	ended := make(chan error, 1)
@@ -266,7 +268,7 @@ func (r *agentRun) untilStopped(ctx context.Context, step func(context.Context) 
 		case s := <-r.signals:
 			switch {
 			case s == syscall.SIGHUP:
-				r.reloadLater = true
+				r.reloadPending = true
 			case interrupted:
 				return fmt.Errorf("caught second signal: %s", s)
 			default:
@@ -282,18 +284,18 @@ func (r *agentRun) untilStopped(ctx context.Context, step func(context.Context) 
 // status.
 func (r *agentRun) wait(ctx context.Context, n node) int {
 	reloads := make(chan struct{}, 1) // one waiting reload is enough for any number of SIGHUPs
-	if r.reloadLater {
+	if r.reloadPending {
 		reloads <- struct{}{}
 	}
 	var reloader sync.WaitGroup
 	reloader.Go(func() {
 		for range reloads {
-			r.super.tell(reloadBegins(), "")
+			r.super.notify(reloadingState(), "")
 			status := ""
 			if _, err := n.Reload(ctx, wire.ReloadRequest{}); err != nil { // the agent logs the error, too
 				status = "Reload refused: " + err.Error()
 			}
-			r.super.tell(daemon.SdNotifyReady, status)
+			r.super.notify(daemon.SdNotifyReady, status)
 		}
 	})
 	endReloads := func() { close(reloads); reloader.Wait() }
@@ -321,7 +323,7 @@ func (r *agentRun) wait(ctx context.Context, n node) int {
 				continue
 			}
 			r.say("==> Caught signal: %s", s)
-			if !r.leavesAt(s) {
+			if !r.leavesOn(s) {
 				return r.shutdown(n, endReloads, 0)
 			}
 			return r.shutdown(n, endReloads, r.leave(ctx, n))
@@ -329,8 +331,8 @@ func (r *agentRun) wait(ctx context.Context, n node) int {
 	}
 }
 
-// leavesAt reports whether the signal s makes the agent leave the cluster before it stops.
-func (r *agentRun) leavesAt(s os.Signal) bool {
+// leavesOn reports whether the signal s makes the agent leave the cluster before it stops.
+func (r *agentRun) leavesOn(s os.Signal) bool {
 	switch s {
 	case os.Interrupt:
 		return r.leaveOnInterrupt
@@ -344,7 +346,7 @@ func (r *agentRun) leavesAt(s os.Signal) bool {
 // second signal.
 func (r *agentRun) leave(ctx context.Context, n node) int {
 	r.say("==> Gracefully shutting down agent...")
-	r.super.tell(daemon.SdNotifyStopping+"\n"+extension(r.leaveMax+leaveTimeout), "Leaving the cluster")
+	r.super.notify(daemon.SdNotifyStopping+"\n"+extendTimeoutState(r.leaveMax+leaveTimeout), "Leaving the cluster")
 	ctx, cancel := context.WithTimeout(ctx, r.leaveMax)
 	defer cancel()
 	left := make(chan error, 1)
@@ -370,7 +372,7 @@ func (r *agentRun) leave(ctx context.Context, n node) int {
 // shutdown stops n and returns status. If another signal arrives, it returns 1 at once.
 func (r *agentRun) shutdown(n node, endReloads func(), status int) int {
 	if status != startAgain { // with startAgain, the process keeps running
-		r.super.tell(daemon.SdNotifyStopping, "")
+		r.super.notify(daemon.SdNotifyStopping, "")
 	}
 	stopped := make(chan struct{})
 	go func() {

@@ -24,11 +24,11 @@ func makeDevDir(in *cli.Invocation, flags *config.Flags) (remove func(), err err
 
 // avoidUsedPorts gives a -dev agent other ports if the default ones are in use, and tells the user.
 func avoidUsedPorts(in *cli.Invocation, flags *config.Flags, cfg *config.Config) (*config.Config, error) {
-	cfg, moved, err := cfg.UseFreePorts()
-	if err != nil || moved == 0 {
+	cfg, offset, err := cfg.UseFreePorts()
+	if err != nil || offset == 0 {
 		return cfg, err
 	}
-	flags.DevPorts = moved
+	flags.DevPorts = offset
 	say := earlyPrinter(in, cfg, "agent")
 	say("The default ports are in use, so this agent has others")
 	switch l := cfg.Listeners; {

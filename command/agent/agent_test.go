@@ -165,7 +165,7 @@ func TestSupervisorWaitsForASlowStart(t *testing.T) {
 		signals := make(chan os.Signal)
 		n := &fakeNode{starts: make(chan struct{}), done: make(chan struct{})}
 		r := &agentRun{in: &cli.Invocation{UI: hashicli.NewMockUi()}, signals: signals, quiet: true, leaveMax: leaveTimeout, stdout: logs.NewQueue("stdout", io.Discard), super: super}
-		super.waits("Waiting for the servers")
+		super.notifyWaiting("Waiting for the servers")
 		exited := make(chan int, 1)
 		go func() { exited <- r.run(t.Context(), func() (node, error) { return n, nil }) }()
 		want := func(messages ...string) {
@@ -207,7 +207,7 @@ func TestSupervisorIsNotInherited(t *testing.T) {
 	for _, name := range supervisorVariables {
 		t.Setenv(name, path)
 	}
-	takeSupervisor(&cli.Invocation{UI: hashicli.NewMockUi(), Env: &cli.Environment{Getenv: os.Getenv}}).tell("READY=1", "")
+	takeSupervisor(&cli.Invocation{UI: hashicli.NewMockUi(), Env: &cli.Environment{Getenv: os.Getenv}}).notify("READY=1", "")
 	b := make([]byte, 100)
 	if n, err := sock.Read(b); err != nil || string(b[:n]) != "READY=1" {
 		t.Errorf("heard %q, %v", b[:n], err)

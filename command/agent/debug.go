@@ -86,12 +86,12 @@ func (o *debugOptions) run(in *cli.Invocation) int {
 	in.UI.Output("==> Starting debugger and capturing static information...")
 	for _, row := range [][2]string{
 		{"Agent Version", cli.Escape(agentVersion)}, {"Interval", o.interval.String()}, {"Duration", o.duration.String()},
-		{"Output", o.result()}, {"Capture", strings.Join(o.capture, ", ")},
+		{"Output", o.resultPath()}, {"Capture", strings.Join(o.capture, ", ")},
 	} {
 		in.UI.Output(fmt.Sprintf("%18s: '%s'", row[0], row[1]))
 	}
 	d := &debugCapture{
-		c: c, dir: o.output, targets: o.capture, command: in.Ctx,
+		c: c, dir: o.output, targets: o.capture, commandCtx: in.Ctx,
 		warn: func(what string, err error) {
 			in.UI.Warn(fmt.Sprintf("[WARN] Unable to capture %s: %s", what, c.Explain(err)))
 		},
@@ -104,20 +104,20 @@ func (o *debugOptions) run(in *cli.Invocation) int {
 		return in.Fail("Error encountered during capture: %s", err)
 	}
 	d.recordOnce(self)
-	if d.has("metrics") || d.has("logs") || d.has("pprof") {
+	if d.hasTarget("metrics") || d.hasTarget("logs") || d.hasTarget("pprof") {
 		in.UI.Output("==> Capturing dynamic information for " + o.duration.String() + ". Press Ctrl-C to end it early.")
-		d.follow(in.Ctx, o.duration, o.interval)
+		d.recordFor(in.Ctx, o.duration, o.interval)
 	}
 	if !o.archive {
 		return in.Print("Saved debug directory: " + o.output)
 	}
-	if err := archiveFolder(o.output, o.result()); err != nil {
+	if err := archiveFolder(o.output, o.resultPath()); err != nil {
 		return in.Fail("Archive creation failed: %s\nThe files are in the folder %s", err, o.output)
 	}
 	if err := os.RemoveAll(o.output); err != nil {
 		return in.Fail("Error removing %s: %s", o.output, err)
 	}
-	return in.Print("Saved debug archive: " + o.result())
+	return in.Print("Saved debug archive: " + o.resultPath())
 }
 
 // check validates the options and fills in the default targets.
@@ -143,8 +143,8 @@ func (o *debugOptions) check() error {
 	return cli.CheckFolderName(o.output)
 }
 
-// result returns the path of the archive or, with -archive=false, of the folder.
-func (o *debugOptions) result() string {
+// resultPath returns the path of the archive or, with -archive=false, of the folder.
+func (o *debugOptions) resultPath() string {
 	if o.archive {
 		return o.output + ".tar.gz"
 	}
@@ -154,14 +154,14 @@ func (o *debugOptions) result() string {
 // debugCapture records the state of an agent into files in dir. It calls warn for
 // everything that cannot be recorded.
 type debugCapture struct {
-	c       *cli.HTTPClient
-	dir     string
-	targets []string
-	warn    func(what string, err error)
-	command context.Context // ends when the command is interrupted
+	c          *cli.HTTPClient
+	dir        string
+	targets    []string
+	warn       func(what string, err error)
+	commandCtx context.Context // ends when the command is interrupted
 }
 
-func (d *debugCapture) has(target string) bool { return slices.Contains(d.targets, target) }
+func (d *debugCapture) hasTarget(target string) bool { return slices.Contains(d.targets, target) }
 
 // write writes v to a file as JSON, without secrets.
 func (d *debugCapture) write(name string, v any) error {
@@ -182,7 +182,7 @@ func (d *debugCapture) write(name string, v any) error {
 // recordOnce records the targets that need only a single request. self is the agent's answer to /v1/agent/self.
 func (d *debugCapture) recordOnce(self map[string]map[string]any) {
 	save := func(target, name string, get func() (any, error)) {
-		if !d.has(target) {
+		if !d.hasTarget(target) {
 			return
 		}
 		v, err := get()
@@ -201,38 +201,38 @@ func (d *debugCapture) recordOnce(self map[string]map[string]any) {
 	})
 }
 
-// follow records logs, metrics and profiles for the duration, or until ctx ends. It returns
+// recordFor records logs, metrics and profiles for the duration, or until ctx ends. It returns
 // when all files are complete.
-func (d *debugCapture) follow(ctx context.Context, duration, interval time.Duration) {
+func (d *debugCapture) recordFor(ctx context.Context, duration, interval time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, duration)
 	defer cancel()
-	var all sync.WaitGroup
+	var recorders sync.WaitGroup
 	capture := func(name string, f func(context.Context, io.Writer) error) {
-		all.Go(func() {
-			if err := d.stream(ctx, name, f); err != nil {
+		recorders.Go(func() {
+			if err := d.recordFile(ctx, name, f); err != nil {
 				d.warn(name, err)
 			}
 		})
 	}
-	if d.has("logs") {
+	if d.hasTarget("logs") {
 		capture("consul.log", d.logs)
 	}
-	if d.has("metrics") {
-		capture("metrics.json", copying(d.c.Agent().MetricsStream))
+	if d.hasTarget("metrics") {
+		capture("metrics.json", copyFrom(d.c.Agent().MetricsStream))
 	}
-	if d.has("pprof") {
+	if d.hasTarget("pprof") {
 		// These two profiles take the whole time, and must be complete before ctx ends.
 		seconds := int(duration/time.Second) - 1
 		capture("profile.prof", d.profile("profile", seconds))
 		capture("trace.out", d.profile("trace", seconds))
-		all.Go(func() { d.profiles(ctx, interval) })
+		recorders.Go(func() { d.recordProfiles(ctx, interval) })
 	}
-	all.Wait()
+	recorders.Wait()
 }
 
-// stream calls f to write a file. It ignores errors of f after ctx has ended, and removes
+// recordFile calls f to write a file. It ignores errors of f after ctx has ended, and removes
 // the file if it is empty.
-func (d *debugCapture) stream(ctx context.Context, name string, f func(context.Context, io.Writer) error) error {
+func (d *debugCapture) recordFile(ctx context.Context, name string, f func(context.Context, io.Writer) error) error {
 	path := filepath.Join(d.dir, name)
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -240,7 +240,7 @@ func (d *debugCapture) stream(ctx context.Context, name string, f func(context.C
 	}
 	err = f(ctx, file)
 	// An interrupt can end the request a moment before it ends ctx, so both contexts are checked.
-	if ctx.Err() != nil || d.command.Err() != nil {
+	if ctx.Err() != nil || d.commandCtx.Err() != nil {
 		err = nil
 	}
 	info, statErr := file.Stat()
@@ -252,17 +252,18 @@ func (d *debugCapture) stream(ctx context.Context, name string, f func(context.C
 }
 
 func (d *debugCapture) logs(ctx context.Context, w io.Writer) error {
-	var failed error
-	err := d.c.Monitor(ctx, "DEBUG", false, func(line string) {
+	var writeErr error
+	const asJSON = false
+	err := d.c.Monitor(ctx, "DEBUG", asJSON, func(line string) {
 		if _, err := fmt.Fprintln(w, d.hide(line)); err != nil {
-			failed = err
+			writeErr = err
 		}
 	})
-	return errors.Join(err, failed)
+	return errors.Join(err, writeErr)
 }
 
-// copying returns a function that copies the reader from open to a writer. It is an argument for debugCapture.stream.
-func copying(open func(context.Context) (io.ReadCloser, error)) func(context.Context, io.Writer) error {
+// copyFrom returns a function that copies the reader from open to a writer. It is an argument for debugCapture.recordFile.
+func copyFrom(open func(context.Context) (io.ReadCloser, error)) func(context.Context, io.Writer) error {
 	return func(ctx context.Context, w io.Writer) error {
 		body, err := open(ctx)
 		if err != nil {
@@ -275,11 +276,11 @@ func copying(open func(context.Context) (io.ReadCloser, error)) func(context.Con
 }
 
 func (d *debugCapture) profile(name string, seconds int) func(context.Context, io.Writer) error {
-	return copying(func(ctx context.Context) (io.ReadCloser, error) { return d.c.Debug().PProf(ctx, name, seconds) })
+	return copyFrom(func(ctx context.Context) (io.ReadCloser, error) { return d.c.Debug().PProf(ctx, name, seconds) })
 }
 
-// state is like copying, for a profile that get returns as a whole.
-func (d *debugCapture) state(get func() ([]byte, error)) func(context.Context, io.Writer) error {
+// wholeProfile is like copyFrom, for a profile that get returns as a whole.
+func (d *debugCapture) wholeProfile(get func() ([]byte, error)) func(context.Context, io.Writer) error {
 	return func(_ context.Context, w io.Writer) error {
 		b, err := get()
 		if err == nil {
@@ -289,20 +290,20 @@ func (d *debugCapture) state(get func() ([]byte, error)) func(context.Context, i
 	}
 }
 
-// profiles records the profiles of memory and goroutines, now and after every interval,
+// recordProfiles records the profiles of memory and goroutines, now and after every interval,
 // each time in a new folder. It ends at the first failure, or when ctx ends.
-func (d *debugCapture) profiles(ctx context.Context, interval time.Duration) {
+func (d *debugCapture) recordProfiles(ctx context.Context, interval time.Duration) {
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
-	heap, goroutine := d.state(d.c.Debug().Heap), d.state(d.c.Debug().Goroutine)
-	for since := time.Duration(0); ; since += interval {
-		sub := since.String()
-		err := os.Mkdir(filepath.Join(d.dir, sub), 0o700)
+	heap, goroutine := d.wholeProfile(d.c.Debug().Heap), d.wholeProfile(d.c.Debug().Goroutine)
+	for elapsed := time.Duration(0); ; elapsed += interval {
+		folder := elapsed.String()
+		err := os.Mkdir(filepath.Join(d.dir, folder), 0o700)
 		if err == nil {
-			err = d.stream(ctx, filepath.Join(sub, "heap.prof"), heap)
+			err = d.recordFile(ctx, filepath.Join(folder, "heap.prof"), heap)
 		}
 		if err == nil {
-			err = d.stream(ctx, filepath.Join(sub, "goroutine.prof"), goroutine)
+			err = d.recordFile(ctx, filepath.Join(folder, "goroutine.prof"), goroutine)
 		}
 		if err != nil {
 			d.warn("pprof, for which the agent needs enable_debug", err)

@@ -19,7 +19,7 @@ import (
 const hidden = "hidden"
 
 // scrub replaces every secret in v, which is the decoded JSON value of key, and returns the result. Lictor's agents hide
-// their secrets themselves; scrub protects the secrets of other agents.
+// their secrets themselves; scrub protects the secrets of agents that run another program, such as Consul.
 func (d *debugCapture) scrub(key string, v any) any {
 	switch v := v.(type) {
 	case string:

@@ -60,9 +60,9 @@ func (o *membersOptions) run(in *cli.Invocation) int {
 	if err != nil {
 		return in.Fail("-status=%s is not a regular expression: %s", o.status, err)
 	}
-	var matches *bexpr.Evaluator
+	var evaluator *bexpr.Evaluator
 	if o.filter != "" {
-		if matches, err = filter.Parse(o.filter); err != nil {
+		if evaluator, err = filter.Parse(o.filter); err != nil {
 			return in.Fail("-filter=%s is not a filter expression such as 'Tags.dc == dc1': %s", o.filter, err)
 		}
 	}
@@ -71,21 +71,21 @@ func (o *membersOptions) run(in *cli.Invocation) int {
 	if _, overRPC := c.(*cli.RPCClient); overRPC && cli.IsKind(err, wire.ErrPermissionDenied) {
 		// The local RPC trusts root and the user that runs the agent. To any other user of the machine it shows either all
 		// members or none. The HTTP API shows the members that the token may read.
-		if some, httpErr := in.API().Members(in.Ctx, o.wan); httpErr == nil && len(some) > 0 {
-			all, err = some, nil
+		if readable, httpErr := in.API().Members(in.Ctx, o.wan); httpErr == nil && len(readable) > 0 {
+			all, err = readable, nil
 		}
 	}
 	if err != nil {
 		return in.Fail("Error retrieving members: %s", err)
 	}
-	var shown []*api.AgentMember
+	var selected []*api.AgentMember
 	for _, m := range all {
 		if m == nil || !status.MatchString(statusName(m)) || !o.inSegment(m) {
 			continue
 		}
-		if matches != nil {
+		if evaluator != nil {
 			// A member without a tag that the expression uses does not match.
-			ok, err := matches.Evaluate(m)
+			ok, err := evaluator.Evaluate(m)
 			lacksTag := errors.Is(err, pointerstructure.ErrNotFound) || errors.Is(err, pointerstructure.ErrInvalidKind)
 			if err != nil && !lacksTag {
 				return in.Fail("Error evaluating -filter: %s", err)
@@ -94,18 +94,18 @@ func (o *membersOptions) run(in *cli.Invocation) int {
 				continue
 			}
 		}
-		shown = append(shown, m)
+		selected = append(selected, m)
 	}
-	if len(shown) == 0 {
+	if len(selected) == 0 {
 		return 2
 	}
-	slices.SortStableFunc(shown, compareMembers)
+	slices.SortStableFunc(selected, compareMembers)
 	if o.detailed {
-		in.UI.Output(detailedMembers(shown))
+		in.UI.Output(detailedMembers(selected))
 	} else {
-		in.UI.Output(standardMembers(shown))
+		in.UI.Output(standardMembers(selected))
 	}
-	for _, line := range o.troubles(in.Ctx, c, all, shown) {
+	for _, line := range o.troubles(in.Ctx, c, all, selected) {
 		in.UI.Error(line)
 	}
 	return 0
@@ -121,9 +121,10 @@ const (
 // troubles returns a line for each listed member with which the agent's gossip or RPC has failed, and for each refused peer
 // that is not a member. The caller prints the lines to standard error, because scripts parse the table. troubles returns
 // nil if the agent does not report such failures.
-func (o *membersOptions) troubles(ctx context.Context, c cli.AgentClient, all, shown []*api.AgentMember) []string {
+func (o *membersOptions) troubles(ctx context.Context, c cli.AgentClient, all, selected []*api.AgentMember) []string {
 	// The agent's report on its own encryption also lists the peers with which traffic has failed.
-	status, err := c.Encryption(ctx, wire.EncryptionRequest{}, true)
+	const onlySelf = true
+	status, err := c.Encryption(ctx, wire.EncryptionRequest{}, onlySelf)
 	if err != nil || status == nil || len(status.Rows) != 1 || status.Rows[0].Report == nil {
 		return nil
 	}
@@ -131,20 +132,20 @@ func (o *membersOptions) troubles(ctx context.Context, c cli.AgentClient, all, s
 	for _, t := range status.Rows[0].Report.Troubles {
 		isPeer := func(m *api.AgentMember) bool { return m != nil && m.Addr == t.Peer }
 		// A failure without a time counts as old.
-		ago := maxNonMemberTroubleAge
+		age := maxNonMemberTroubleAge
 		if t.Last != nil && t.Last.AgoSeconds >= 0 {
-			ago = time.Duration(t.Last.AgoSeconds) * time.Second
+			age = time.Duration(t.Last.AgoSeconds) * time.Second
 		}
 		name := ""
-		for _, m := range shown {
-			stillMatters := serf.MemberStatus(m.Status) == serf.StatusFailed || ago < maxTroubleAge
+		for _, m := range selected {
+			stillMatters := serf.MemberStatus(m.Status) == serf.StatusFailed || age < maxTroubleAge
 			if isPeer(m) && stillMatters {
 				name = m.Name
 			}
 		}
 		// A peer that is not a member is reported only below the complete list.
 		isNonMember := name == "" && !slices.ContainsFunc(all, isPeer)
-		if isNonMember && o.showsAll() && ago < maxNonMemberTroubleAge {
+		if isNonMember && o.showsAll() && age < maxNonMemberTroubleAge {
 			name = t.Peer + " (not a member)"
 			if t.Node != "" {
 				name = t.Node + " (not in this list)" // a member of the WAN pool
@@ -152,7 +153,7 @@ func (o *membersOptions) troubles(ctx context.Context, c cli.AgentClient, all, s
 		}
 		if name != "" {
 			out = append(out, cli.Escape(fmt.Sprintf("%s: %s with %s failed (%s, last %s ago): %s",
-				name, t.Traffic, t.Peer, plural.Count(t.Count, "time"), ago, t.Reason)))
+				name, t.Traffic, t.Peer, plural.Count(t.Count, "time"), age, t.Reason)))
 		}
 	}
 	return out
@@ -177,8 +178,8 @@ func segment(m *api.AgentMember) string {
 
 // compareMembers sorts servers first, then by segment and by name.
 func compareMembers(a, b *api.AgentMember) int {
-	if as, bs := cli.IsServer(a), cli.IsServer(b); as != bs {
-		if as {
+	if aIsServer, bIsServer := cli.IsServer(a), cli.IsServer(b); aIsServer != bIsServer {
+		if aIsServer {
 			return -1
 		}
 		return 1

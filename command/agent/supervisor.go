@@ -26,8 +26,8 @@ const (
 	extendBy = time.Minute
 	// extendEvery is the time between these messages.
 	extendEvery = 10 * time.Second
-	// tellTimeout limits the wait for a supervisor that does not read its socket.
-	tellTimeout = 2 * time.Second
+	// notifyTimeout limits the wait for a supervisor that does not read its socket.
+	notifyTimeout = 2 * time.Second
 	// maxStatus limits the text for systemctl status.
 	maxStatus = 500
 )
@@ -54,7 +54,7 @@ func takeSupervisor(in *cli.Invocation) *supervisor {
 				return err
 			}
 			defer conn.Close()
-			_ = conn.SetWriteDeadline(time.Now().Add(tellTimeout)) // if this fails, Write fails too
+			_ = conn.SetWriteDeadline(time.Now().Add(notifyTimeout)) // if this fails, Write fails too
 			_, err = conn.Write([]byte(message))
 			return err
 		}
@@ -65,15 +65,16 @@ func takeSupervisor(in *cli.Invocation) *supervisor {
 	return s
 }
 
-// tell sends a state of the sd_notify protocol, such as READY=1. status is the text for "systemctl status", and is sent only
-// if it has changed. tell does nothing if there is no supervisor.
-func (s *supervisor) tell(state, status string) {
+// notify sends a state of the sd_notify protocol, such as READY=1. status is the text for "systemctl status", and is sent only
+// if it has changed. notify does nothing if there is no supervisor.
+func (s *supervisor) notify(state, status string) {
 	if s == nil || s.send == nil {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if status = cli.Escape(strings.ReplaceAll(status, "\n", "; ")); len(status) > maxStatus {
+	status = cli.Escape(strings.ReplaceAll(status, "\n", "; "))
+	if len(status) > maxStatus {
 		status = strings.ToValidUTF8(status[:maxStatus], "") + "..."
 	}
 	if status != s.status {
@@ -85,13 +86,13 @@ func (s *supervisor) tell(state, status string) {
 	}
 }
 
-// extension returns the state that asks the supervisor to wait longer.
-func extension(by time.Duration) string {
-	return fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", by.Microseconds())
+// extendTimeoutState returns the state that asks the supervisor to wait longer.
+func extendTimeoutState(extra time.Duration) string {
+	return fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", extra.Microseconds())
 }
 
-// waits tells the supervisor why the start takes long.
-func (s *supervisor) waits(why string) { s.tell(extension(extendBy), why) }
+// notifyWaiting tells the supervisor why the start takes long.
+func (s *supervisor) notifyWaiting(reason string) { s.notify(extendTimeoutState(extendBy), reason) }
 
 // extendStart keeps extending the supervisor's start timeout, until ready or the returned function is called.
 func (s *supervisor) extendStart() (stop func()) {
@@ -102,7 +103,7 @@ func (s *supervisor) extendStart() (stop func()) {
 			s.mu.Lock()
 			status := s.status
 			s.mu.Unlock()
-			s.tell(extension(extendBy), status)
+			s.notify(extendTimeoutState(extendBy), status)
 		}
 	})
 	s.stop = func() { cancel(); sender.Wait() }
@@ -113,12 +114,12 @@ func (s *supervisor) extendStart() (stop func()) {
 func (s *supervisor) ready() {
 	if s != nil {
 		s.stop()
-		s.tell(daemon.SdNotifyReady, "")
+		s.notify(daemon.SdNotifyReady, "")
 	}
 }
 
-// reloadBegins returns the state to send before a reload. After the reload, send
+// reloadingState returns the state to send before a reload. After the reload, send
 // SdNotifyReady.
-func reloadBegins() string {
+func reloadingState() string {
 	return daemon.SdNotifyReloading + "\n" + daemon.SdNotifyMonotonicUsec()
 }

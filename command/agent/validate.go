@@ -47,20 +47,20 @@ var validateCommand = &cli.Command{
 				warnings = cfg.Warnings
 			}
 			if err == nil {
-				var more []string
-				more, err = config.CheckMachine(cfg)
-				warnings = append(warnings, more...)
+				var moreWarnings []string
+				moreWarnings, err = config.CheckMachine(cfg)
+				warnings = append(warnings, moreWarnings...)
 			}
 			if err == nil {
-				var more []string
-				more, err = httpapi.CheckBlocked(cfg.HTTP.BlockEndpoints, cfg.HTTP.UIPath)
-				warnings = append(warnings, more...)
+				var moreWarnings []string
+				moreWarnings, err = httpapi.CheckBlocked(cfg.HTTP.BlockEndpoints, cfg.HTTP.UIPath)
+				warnings = append(warnings, moreWarnings...)
 			}
 			if err == nil {
 				warnings = append(warnings, linkWarnings(cfg.Node.DataDir)...)
 			}
-			unprotected := err == nil && len(cfg.Unprotected) > 0 && !*partial
-			if unprotected { // the error names them
+			lacksProtection := err == nil && len(cfg.Unprotected) > 0 && !*partial
+			if lacksProtection { // these warnings are printed below, as the error
 				warnings = slices.DeleteFunc(warnings, func(w string) bool { return slices.Contains(cfg.Unprotected, w) })
 			}
 			if !*quiet {
@@ -71,17 +71,17 @@ var validateCommand = &cli.Command{
 			if err != nil {
 				return in.Fail("Config validation failed: %s", err)
 			}
-			if unprotected {
+			if lacksProtection {
 				in.Fail("Config validation failed: an agent would run without a protection that the files ask for: "+
 					"%s\nIf flags or other files have the missing settings, give -partial.", strings.Join(cfg.Unprotected, "\n"))
 				return 2
 			}
 			// The files have no error. They may still lack settings that an agent needs to start (cfg.Missing), or name the
 			// addresses of another machine.
-			verdict, elsewhere := "Configuration is valid!", config.ForAnotherMachine(cfg)
+			verdict, forAnotherMachine := "Configuration is valid!", config.ForAnotherMachine(cfg)
 			switch {
 			case cli.AsConsul && *partial: // keep Consul's verdict, because scripts search for its text
-			case elsewhere:
+			case forAnotherMachine:
 				verdict = "Configuration is valid for another machine, but not for this one."
 			case len(cfg.Missing) > 0 && *partial:
 				verdict = "Configuration is valid, but not complete."

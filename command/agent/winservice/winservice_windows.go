@@ -15,7 +15,7 @@ const stopWait = 60_000
 // of the service manager as signals: SIGTERM to stop, SIGHUP for changed parameters. Otherwise it
 // gets nil.
 func Run(run func(requests <-chan os.Signal) int) (int, error) {
-	if is, err := svc.IsWindowsService(); err != nil || !is {
+	if isService, err := svc.IsWindowsService(); err != nil || !isService {
 		return run(nil), nil
 	}
 	s := &service{run: run}
@@ -28,7 +28,7 @@ type service struct {
 	status int
 }
 
-// Execute implements svc.Handler. The service counts as running at once: the manager waits only
+// Execute implements svc.Handler. The service reports at once that it runs: the manager waits only
 // 30 seconds, and an agent may wait much longer for its servers.
 func (s *service) Execute(_ []string, requests <-chan svc.ChangeRequest, state chan<- svc.Status) (isOwnCode bool, status uint32) {
 	signals, ended := make(chan os.Signal, 8), make(chan int, 1)
