@@ -23,10 +23,10 @@ type ArgumentRule func(args []string) (problem string)
 // AnyNumber is the rule that accepts any number of arguments.
 func AnyNumber([]string) string { return "" }
 
-// Between is the rule for least to most arguments. problem is the message for any other number.
-func Between(least, most int, problem string) ArgumentRule {
+// Between is the rule for minArgs to maxArgs arguments. problem is the message for any other number.
+func Between(minArgs, maxArgs int, problem string) ArgumentRule {
 	return func(args []string) string {
-		if len(args) < least || len(args) > most {
+		if len(args) < minArgs || len(args) > maxArgs {
 			return problem
 		}
 		return ""
@@ -57,8 +57,8 @@ func OneName(problem string) ArgumentRule {
 }
 
 // OneOperand is like OneName, with a message of its own for too many arguments.
-func OneOperand(missing string) ArgumentRule {
-	return func(args []string) string { return cmp.Or(AtMost(1, "1")(args), OneName(missing)(args)) }
+func OneOperand(missingText string) ArgumentRule {
+	return func(args []string) string { return cmp.Or(AtMost(1, "1")(args), OneName(missingText)(args)) }
 }
 
 // SecretArgument returns the secret that an argument names. For @FILE, it reads the file. For -, it

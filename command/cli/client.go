@@ -35,17 +35,17 @@ type AgentClient interface {
 	Stats(ctx context.Context) (map[string]map[string]string, error)
 	// Keyring runs one operation. It returns an error if any node reports one.
 	Keyring(ctx context.Context, req *wire.KeyringRequest) ([]*wire.KeyringResponse, error)
-	// Encryption returns how the agents that req selects encrypt their traffic. If self is
+	// Encryption returns how the agents that req selects encrypt their traffic. If onlySelf is
 	// set, it returns only the report of the connected agent.
-	Encryption(ctx context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error)
+	Encryption(ctx context.Context, req wire.EncryptionRequest, onlySelf bool) (*wire.EncryptionStatus, error)
 	// VerifyEncryption makes the agent test what the ports of every live member accept. If dc is not "", a server of that
 	// datacenter runs the test.
 	VerifyEncryption(ctx context.Context, dc string, lanOnly bool) (*proof.Report, error)
 	// FireEvent returns the event's id.
 	FireEvent(ctx context.Context, dc string, ev *wire.UserEvent) (string, error)
-	// Monitor calls line for each log line. It returns nil when ctx is done, and
+	// Monitor calls onLine for each log line. It returns nil when ctx is done, and
 	// localrpc.ErrStreamEnded if the agent ends the stream.
-	Monitor(ctx context.Context, level string, json bool, line func(string)) error
+	Monitor(ctx context.Context, level string, json bool, onLine func(string)) error
 	io.Closer
 }
 
@@ -57,6 +57,9 @@ const (
 	// MaxSecretFile is the largest file that is read as an auth key, a token or a gossip key.
 	MaxSecretFile = 64 << 10
 )
+
+// lanPool is the value of the argument wan that selects the LAN gossip pool.
+const lanPool = false
 
 // Target says how to reach one agent: over the HTTP API if HTTP is set, else over its local
 // RPC.
@@ -94,7 +97,7 @@ func Dial(ctx context.Context, t Target) (AgentClient, error) {
 	if t.Fallback != nil {
 		// Commands for data, such as kv, always use the HTTP API. If the local RPC belongs to another agent, prefer the HTTP
 		// API here too, so that all commands reach the same agent.
-		if h, err := t.Fallback(); err == nil && apiIsElsewhere(ctx, t, h) {
+		if h, err := t.Fallback(); err == nil && apiIsOfOtherAgent(ctx, t, h) {
 			return DialHTTP(ctx, h)
 		}
 	}
@@ -194,7 +197,7 @@ func (f *TargetFlags) resolve(getenv func(string) string) (Target, error) {
 	}
 	usesHTTP := httpFlag != ""
 	if rpcFlag == "" && httpFlag == "" {
-		usesHTTP = tokenFlag || httpByEnv(getenv)
+		usesHTTP = tokenFlag || envSelectsHTTP(getenv)
 	}
 	if usesHTTP {
 		h, err := f.HTTP(getenv)
@@ -238,8 +241,8 @@ func socketURL(addr string) string {
 	return addr
 }
 
-// httpByEnv reports whether the environment selects the HTTP API.
-func httpByEnv(getenv func(string) string) bool {
+// envSelectsHTTP reports whether the environment selects the HTTP API.
+func envSelectsHTTP(getenv func(string) string) bool {
 	for _, prefix := range EnvPrefixes {
 		if getenv(prefix+"HTTP_ADDR") != "" {
 			return true
@@ -255,7 +258,7 @@ func httpByEnv(getenv func(string) string) bool {
 // has that agent in its field Agent, and DialHTTP asks the agent for the address of its API.
 func (f *TargetFlags) HTTP(getenv func(string) string) (*HTTPTarget, error) {
 	s := f.sources(getenv)
-	var addr choice
+	var addr settingValue
 	if f.rpcAddr == "" { // with -rpc-addr, HTTP_ADDR is ignored, and that agent is asked for the address of its API
 		addr = s.choose(httpAddrSetting)
 	}

@@ -27,16 +27,16 @@ import (
 // context, so every request also ends with the context that was given to DialHTTP.
 type HTTPClient struct {
 	*api.Client
-	Config    *api.Config // the configuration of Client
-	Err       error       // if not nil, why there is no connection; every request then fails. See Invocation.API
-	Addr      string
-	elsewhere string   // tells the user how to name another agent
-	rpcTried  string   // the address of the local RPC that was tried before, or ""
-	Token     string   // a secret
-	TokenFrom string   // the flag or the variable that Token comes from, or ""
-	omit      []string // see HTTPTarget
-	transport *http.Transport
-	Filtered  atomic.Bool // a response has omitted results that the token may not read
+	Config      *api.Config // the configuration of Client
+	Err         error       // if not nil, why there is no connection; every request then fails. See Invocation.API
+	Addr        string
+	addressHint string   // tells the user how to name another agent
+	rpcTried    string   // the address of the local RPC that was tried before, or ""
+	Token       string   // a secret
+	TokenFrom   string   // the flag or the variable that Token comes from, or ""
+	omit        []string // see HTTPTarget
+	transport   *http.Transport
+	Filtered    atomic.Bool // a response has omitted results that the token may not read
 
 	beforeChange func() // called before each request that may change something
 }
@@ -68,17 +68,17 @@ func WithResponseHeader(ctx context.Context, header *http.Header) context.Contex
 	return context.WithValue(ctx, answerHeaderKey{}, header)
 }
 
-// send sends a request. When limit ends, the request and the read of the response body are cancelled. send sets h.Filtered
+// send sends a request. When clientCtx ends, the request and the read of the response body are cancelled. send sets h.Filtered
 // if the agent has omitted results that the token may not read.
-func (h *HTTPClient) send(limit context.Context, r *http.Request) (*http.Response, error) {
+func (h *HTTPClient) send(clientCtx context.Context, r *http.Request) (*http.Response, error) {
 	if r.Method != http.MethodGet {
 		h.beforeChange()
 	}
 	ctx, cancel := context.WithCancel(r.Context())
-	stop := context.AfterFunc(limit, cancel)
+	stop := context.AfterFunc(clientCtx, cancel)
 	release := func() { stop(); cancel() }
 	r = r.Clone(ctx)
-	h.undoVariables(r)
+	h.overrideEnvSettings(r)
 	if alter, ok := ctx.Value(alterationKey{}).(Alteration); ok {
 		alter(r)
 	}
@@ -87,10 +87,10 @@ func (h *HTTPClient) send(limit context.Context, r *http.Request) (*http.Respons
 		release()
 		return nil, err
 	}
-	if h.missesAPI(r, resp) {
+	if h.isNotFromAPI(r, resp) {
 		resp.Body.Close()
 		release()
-		return nil, h.notTheAPI(errors.New("status 404 without an index"))
+		return nil, h.wrongAddressAdvice(errors.New("status 404 without an index"))
 	}
 	if resp.Header.Get("X-Consul-Results-Filtered-By-Acls") == "true" || resp.Header.Get("X-Lictor-Sees-Nothing") == "true" {
 		h.Filtered.Store(true)
@@ -102,16 +102,16 @@ func (h *HTTPClient) send(limit context.Context, r *http.Request) (*http.Respons
 	return resp, nil
 }
 
-// tokenStandIn is a placeholder that the API module gets in place of the real token; undoVariables swaps the two in each
+// tokenPlaceholder is what the API module gets in place of the real token; overrideEnvSettings swaps the two in each
 // request. The module reads CONSUL_HTTP_TOKEN and CONSUL_HTTP_TOKEN_FILE itself, and would use them if its token were empty
 // or equal to CONSUL_HTTP_TOKEN.
-var tokenStandIn = rand.Text()
+var tokenPlaceholder = rand.Text()
 
-// undoVariables reverts what the API module takes from environment variables. It replaces tokenStandIn with the token that
+// overrideEnvSettings reverts what the API module takes from environment variables. It replaces tokenPlaceholder with the token that
 // the command has chosen, and removes the query parameters that flags override.
-func (h *HTTPClient) undoVariables(r *http.Request) {
+func (h *HTTPClient) overrideEnvSettings(r *http.Request) {
 	const header = "X-Consul-Token"
-	if r.Header.Get(header) == tokenStandIn {
+	if r.Header.Get(header) == tokenPlaceholder {
 		r.Header.Del(header)
 		if h.Token != "" {
 			r.Header.Set(header, h.Token)
@@ -160,7 +160,7 @@ func DialHTTP(ctx context.Context, h *HTTPTarget) (*HTTPClient, error) {
 		TLSHandshakeTimeout: 10 * time.Second,
 		DisableKeepAlives:   true,
 	}
-	conf := &api.Config{Address: h.Addr, Scheme: "http", Token: tokenStandIn,
+	conf := &api.Config{Address: h.Addr, Scheme: "http", Token: tokenPlaceholder,
 		Datacenter: h.Datacenter, TLSConfig: h.TLS, Transport: transport}
 	if h.SSL {
 		conf.Scheme = "https"
@@ -173,7 +173,7 @@ func DialHTTP(ctx context.Context, h *HTTPTarget) (*HTTPClient, error) {
 		}
 	}
 	client := &HTTPClient{
-		Config: conf, Addr: h.Addr, elsewhere: elsewhereBoth, Token: h.Token, TokenFrom: h.TokenFrom, omit: h.Omit,
+		Config: conf, Addr: h.Addr, addressHint: bothAddressesHint, Token: h.Token, TokenFrom: h.TokenFrom, omit: h.Omit,
 		transport: transport, beforeChange: func() {},
 	}
 	conf.HttpClient = &http.Client{
@@ -340,9 +340,9 @@ func (h *HTTPClient) Keyring(_ context.Context, req *wire.KeyringRequest) ([]*wi
 }
 
 // Encryption implements AgentClient.
-func (h *HTTPClient) Encryption(_ context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error) {
+func (h *HTTPClient) Encryption(_ context.Context, req wire.EncryptionRequest, onlySelf bool) (*wire.EncryptionStatus, error) {
 	path := "/v1/operator/encryption"
-	if self {
+	if onlySelf {
 		path = "/v1/agent/encryption"
 	}
 	var out wire.EncryptionStatus
@@ -367,7 +367,7 @@ func (h *HTTPClient) FireEvent(_ context.Context, dc string, ev *wire.UserEvent)
 }
 
 // Monitor implements AgentClient.
-func (h *HTTPClient) Monitor(ctx context.Context, level string, json bool, line func(string)) error {
+func (h *HTTPClient) Monitor(ctx context.Context, level string, json bool, onLine func(string)) error {
 	start := h.Agent().Monitor
 	if json {
 		start = h.Agent().MonitorJSON
@@ -388,7 +388,7 @@ func (h *HTTPClient) Monitor(ctx context.Context, level string, json bool, line 
 		case text == "": // the API module sends this at the end of the stream
 			return localrpc.ErrStreamEnded
 		}
-		line(text)
+		onLine(text)
 	}
 }
 

@@ -56,8 +56,8 @@ func (r *RPCClient) Members(ctx context.Context, wan bool) ([]*api.AgentMember, 
 func (r *RPCClient) Keyring(ctx context.Context, req *wire.KeyringRequest) ([]*wire.KeyringResponse, error) {
 	res, err := r.Client.Keyring(ctx, req)
 	if IsKind(err, wire.ErrNoServers) {
-		if members, listErr := r.Members(ctx, false); listErr == nil {
-			return nil, advise(err, string(wire.ErrNoServers)+": "+quorum(members, nil), "")
+		if members, listErr := r.Members(ctx, lanPool); listErr == nil {
+			return nil, advise(err, string(wire.ErrNoServers)+": "+quorumAdvice(members, nil), "")
 		}
 	}
 	return res, cmp.Or(err, httpapi.KeyringErrors(res, Escape))

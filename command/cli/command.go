@@ -82,7 +82,7 @@ type Invocation struct {
 // argument, Misuse reports that flag in place of the given message, because it is the likely cause.
 func (in *Invocation) Misuse(format string, args ...any) int {
 	text := fmt.Sprintf(format, args...)
-	if f := in.misplaced(); f != "" {
+	if f := in.misplacedFlag(); f != "" {
 		text = f + " must come before the other arguments"
 	}
 	in.UI.Error(Escape(text))
@@ -96,9 +96,9 @@ type UsageError string
 
 func (e UsageError) Error() string { return string(e) }
 
-// misplaced returns the first flag that follows an argument, or "". Package flag stops at the
+// misplacedFlag returns the first flag that follows an argument, or "". Package flag stops at the
 // first argument, so such a flag would have no effect. After "--" any argument is allowed.
-func (in *Invocation) misplaced() string {
+func (in *Invocation) misplacedFlag() string {
 	if len(in.Args) == 0 || strings.HasPrefix(in.Args[0], "-") {
 		return ""
 	}
@@ -179,7 +179,7 @@ func (c *Command) Run(args []string) int {
 		return in.Misuse("%s", explainFlag(in.Flags, err))
 	}
 	in.Args = in.Flags.Args()
-	if !c.DashedArgs && in.misplaced() != "" {
+	if !c.DashedArgs && in.misplacedFlag() != "" {
 		return in.Misuse("") // Misuse names the misplaced flag itself
 	}
 	takes := c.Takes

@@ -43,7 +43,7 @@ func NodeNames(c *api.Client, _ string) (names []string) {
 
 // MemberNames is like NodeNames, and adds the members that only gossip knows.
 func MemberNames(c *api.Client, word string) (names []string) {
-	members, _ := c.Agent().Members(false)
+	members, _ := c.Agent().Members(lanPool)
 	for _, m := range members {
 		if m != nil {
 			names = append(names, m.Name)
@@ -82,8 +82,8 @@ func datacenterNames(c *api.Client, _ string) []string {
 	return names
 }
 
-// typed parses the complete words of a partly typed command line, and returns them as an invocation.
-func (c *Command) typed(a complete.Args) *Invocation {
+// parsePartialLine parses the complete words of a partly typed command line, and returns them as an invocation.
+func (c *Command) parsePartialLine(a complete.Args) *Invocation {
 	var args []string
 	// The shell passes the words as they were typed, so remove quotes, and expand variables and "~/".
 	for _, word := range a.Completed {
@@ -100,13 +100,13 @@ func (c *Command) typed(a complete.Args) *Invocation {
 
 // predictNames completes the value of a flag.
 func (c *Command) predictNames(source NameSource) complete.Predictor {
-	return complete.PredictFunc(func(a complete.Args) []string { return c.typed(a).findNames(source, a.Last) })
+	return complete.PredictFunc(func(a complete.Args) []string { return c.parsePartialLine(a).findNames(source, a.Last) })
 }
 
 // predictArgument completes an argument with the names for its position, or else with c.Positional.
 func (c *Command) predictArgument(a complete.Args) []string {
 	if len(c.Names) > 0 {
-		in := c.typed(a)
+		in := c.parsePartialLine(a)
 		if source := c.Names[strconv.Itoa(in.Flags.NArg()+1)]; source != nil {
 			return in.findNames(source, a.Last)
 		}

@@ -23,9 +23,9 @@ func (in *Invocation) API() *HTTPClient {
 func (in *Invocation) ConnectAPI(ctx context.Context) *HTTPClient {
 	c, err := in.dialAPI(ctx)
 	if err != nil {
-		return in.notConnected(err)
+		return in.useFailingClient(err)
 	}
-	c.elsewhere = elsewhereHTTP
+	c.addressHint = httpAddressHint
 	return in.useHTTP(ctx, c)
 }
 
@@ -44,15 +44,16 @@ func (in *Invocation) dialAPI(ctx context.Context) (*HTTPClient, error) {
 func (in *Invocation) Agent() AgentClient {
 	c, t, err := in.DialAgent(in.Ctx)
 	if err != nil {
-		return in.notConnected(err)
+		return in.useFailingClient(err)
 	}
 	in.client = c
 	switch c := c.(type) {
 	case *HTTPClient:
 		in.useHTTP(in.Ctx, c)
 	case *RPCClient:
-		c.BeforeChange = sync.OnceFunc(func() { in.nameRPC(in.Ctx, t) })
-		in.warnOfTwoAgents(in.Ctx, false)
+		c.BeforeChange = sync.OnceFunc(func() { in.announceRPCAgent(in.Ctx, t) })
+		const usesHTTP = false
+		in.warnOfTwoAgents(in.Ctx, usesHTTP)
 	}
 	return c
 }
@@ -71,21 +72,23 @@ func (in *Invocation) DialAgent(ctx context.Context) (AgentClient, Target, error
 }
 
 // useHTTP makes c the client that API returns. Before its first change, c prints which agent it goes to, where that is needed;
-// see nameAgent.
+// see announceAgent.
 func (in *Invocation) useHTTP(ctx context.Context, c *HTTPClient) *HTTPClient {
 	in.http = c
-	c.beforeChange = sync.OnceFunc(func() { in.nameHTTP(ctx, c) })
-	in.warnOfTwoAgents(ctx, true)
+	c.beforeChange = sync.OnceFunc(func() { in.announceHTTPAgent(ctx, c) })
+	const usesHTTP = true
+	in.warnOfTwoAgents(ctx, usesHTTP)
 	return c
 }
 
-// notConnected returns a client whose requests all fail with an advice that says why there is no connection.
-func (in *Invocation) notConnected(err error) *HTTPClient {
-	why := cmp.Or(adviceIn(err), &advice{happened: "Error connecting to the agent: " + err.Error(), err: err})
-	refuse := roundTripper(func(*http.Request) (*http.Response, error) { return nil, why })
-	conf := &api.Config{Address: "localhost", Token: tokenStandIn, HttpClient: &http.Client{Transport: refuse}}
+// useFailingClient returns a client whose requests all fail with the reason why there is no connection. API returns that client
+// from then on.
+func (in *Invocation) useFailingClient(err error) *HTTPClient {
+	reason := cmp.Or(adviceIn(err), &advice{happened: "Error connecting to the agent: " + err.Error(), err: err})
+	refuse := roundTripper(func(*http.Request) (*http.Response, error) { return nil, reason })
+	conf := &api.Config{Address: "localhost", Token: tokenPlaceholder, HttpClient: &http.Client{Transport: refuse}}
 	client, _ := api.NewClient(conf) // with an address and a token, it reads no file and cannot fail
-	in.http = &HTTPClient{Client: client, Config: conf, transport: &http.Transport{}, Err: why}
+	in.http = &HTTPClient{Client: client, Config: conf, transport: &http.Transport{}, Err: reason}
 	return in.http
 }
 

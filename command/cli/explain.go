@@ -56,16 +56,16 @@ func HasAdvice(err error) bool { return adviceIn(err) != nil }
 
 // These phrases tell the user how to select another agent. They end a sentence.
 const (
-	elsewhereHTTP = "give its address with -http-addr or LICTOR_HTTP_ADDR"
-	elsewhereBoth = "give its address: -http-addr or LICTOR_HTTP_ADDR for its HTTP API, -rpc-addr or LICTOR_RPC_ADDR for its local RPC"
+	httpAddressHint   = "give its address with -http-addr or LICTOR_HTTP_ADDR"
+	bothAddressesHint = "give its address: -http-addr or LICTOR_HTTP_ADDR for its HTTP API, -rpc-addr or LICTOR_RPC_ADDR for its local RPC"
 )
 
-// unreachable explains why no agent could be reached at place.
-func unreachable(place, elsewhere string, err error) *advice {
-	a := &advice{happened: fmt.Sprintf("No agent answers at %s: %s.", place, cause(err)),
-		toDo: "Start the agent, or " + elsewhere + ".", err: err}
+// unreachable explains why no agent could be reached at addr.
+func unreachable(addr, addressHint string, err error) *advice {
+	a := &advice{happened: fmt.Sprintf("No agent answers at %s: %s.", addr, cause(err)),
+		toDo: "Start the agent, or " + addressHint + ".", err: err}
 	if errors.Is(err, fs.ErrPermission) {
-		a.happened = fmt.Sprintf("This user may not use %s: permission denied.", place)
+		a.happened = fmt.Sprintf("This user may not use %s: permission denied.", addr)
 		a.toDo = "Run the command as the agent's user or as root, or give other users access with unix_sockets in the agent's " +
 			"configuration."
 	}
@@ -118,7 +118,7 @@ func explainRPC(addr string, err error) error {
 	toDo := "The local RPC is on port " + defaultRPCPort + " by default. For the HTTP API, use -http-addr."
 	switch {
 	case isDialError(err):
-		return unreachable(addr, elsewhereBoth, err)
+		return unreachable(addr, bothAddressesHint, err)
 	case errors.As(err, new(localrpc.RemoteError)):
 		return err
 	case errors.Is(err, localrpc.ErrProtocol):
@@ -130,8 +130,8 @@ func explainRPC(addr string, err error) error {
 // Explain replaces an error of the HTTP API with an advice if it recognizes the cause. Other errors keep their text, and
 // may get a hint about the token. Explain returns err unchanged if h is nil, or if err is already explained.
 func (h *HTTPClient) Explain(err error) error {
-	var name x509.HostnameError
-	var invalid x509.CertificateInvalidError
+	var hostnameErr x509.HostnameError
+	var certErr x509.CertificateInvalidError
 	var op *net.OpError
 	switch {
 	case err == nil, h == nil:
@@ -142,26 +142,26 @@ func (h *HTTPClient) Explain(err error) error {
 	case errors.As(err, new(*advice)), errors.As(err, new(explained)):
 		return err
 	case isDialError(err):
-		place := h.Addr
+		addr := h.Addr
 		if errors.As(err, &op) && op.Addr != nil && op.Net == "tcp" {
-			if _, port, _ := net.SplitHostPort(op.Addr.String()); !strings.Contains(place, ":"+port) {
-				place += " port " + port // the default port of http:// or https://
+			if _, port, _ := net.SplitHostPort(op.Addr.String()); !strings.Contains(addr, ":"+port) {
+				addr += " port " + port // the default port of http:// or https://
 			}
 		}
 		if h.rpcTried != "" {
-			place += " (HTTP API) or " + h.rpcTried + " (local RPC)"
+			addr += " (HTTP API) or " + h.rpcTried + " (local RPC)"
 		}
-		return unreachable(place, h.elsewhere, err)
-	case errors.As(err, &name):
-		return advise(err, fmt.Sprintf("The agent's %s.", strings.TrimPrefix(name.Error(), "x509: ")),
+		return unreachable(addr, h.addressHint, err)
+	case errors.As(err, &hostnameErr):
+		return advise(err, fmt.Sprintf("The agent's %s.", strings.TrimPrefix(hostnameErr.Error(), "x509: ")),
 			"Give a name that is in the certificate with -tls-server-name, or make a certificate for this address: "+
 				Program+" tls cert create -additional-ipaddress or -additional-dnsname.")
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		return advise(err, fmt.Sprintf("The certificate of the agent at %s is signed by an unknown CA.", h.Addr),
 			"Give the certificate file of that CA with -ca-file or LICTOR_CACERT.")
-	case errors.As(err, &invalid):
+	case errors.As(err, &certErr):
 		return advise(err,
-			fmt.Sprintf("The certificate of the agent at %s is not valid: %s.", h.Addr, strings.TrimPrefix(invalid.Error(), "x509: ")),
+			fmt.Sprintf("The certificate of the agent at %s is not valid: %s.", h.Addr, strings.TrimPrefix(certErr.Error(), "x509: ")),
 			"If it has expired, renew it with "+Program+" tls cert renew, and run "+Program+" reload on the agent's machine.")
 	case errors.Is(err, http.ErrSchemeMismatch):
 		return advise(err, fmt.Sprintf("The agent speaks plain HTTP at %s, not HTTPS.", h.Addr),
@@ -178,7 +178,7 @@ func (h *HTTPClient) Explain(err error) error {
 			fmt.Sprintf("The agent at %s does not know this feature: it runs Consul, or an older version of Lictor.", h.Addr),
 			"Give the address of another agent with -http-addr. If servers still run Consul, run "+Program+" takeover first.")
 	case speaksNoHTTP(err):
-		return h.notTheAPI(err)
+		return h.wrongAddressAdvice(err)
 	}
 	if why := h.whyNoLeader(err); why != "" {
 		return &advice{happened: why, err: err}
@@ -199,8 +199,8 @@ func AsExplained(err error) error { return explained{err} }
 
 // Reason is like Explain, but shortens an error response of the API to its body, without the HTTP status.
 func (in *Invocation) Reason(err error) error {
-	if better := in.API().Explain(err); adviceIn(better) != nil {
-		return better
+	if explanation := in.API().Explain(err); adviceIn(explanation) != nil {
+		return explanation
 	}
 	if status, ok := errors.AsType[api.StatusError](err); ok && status.Body != "" {
 		err = errors.New(status.Body)

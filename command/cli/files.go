@@ -52,21 +52,21 @@ func (r interruptibleInput) Read(p []byte) (int, error) {
 	return copy(p, buffer[:n]), err
 }
 
-// untilInterrupt returns the result of wait, or an error as soon as ctx ends. It is for calls on a pipe or a terminal, which can
-// block for ever. wait may keep running until the process exits.
-func untilInterrupt[T any](ctx context.Context, wait func() (T, error)) (T, error) {
-	var result, none T
+// untilInterrupt returns the result of blockingCall, or an error as soon as ctx ends. It is for calls on a pipe or a terminal,
+// which can block for ever. blockingCall may keep running until the process exits.
+func untilInterrupt[T any](ctx context.Context, blockingCall func() (T, error)) (T, error) {
+	var result, zero T
 	done := make(chan error, 1)
 	go func() {
 		var err error
-		result, err = wait()
+		result, err = blockingCall()
 		done <- err
 	}()
 	select {
 	case err := <-done:
 		return result, err
 	case <-ctx.Done():
-		return none, ctx.Err()
+		return zero, ctx.Err()
 	}
 }
 
@@ -137,12 +137,12 @@ func isSharedFolder(dir string) bool {
 
 // Stream opens an output that is a stream, and passes it to write. A pipe can block for ever if it has no reader, so Stream
 // returns on an interrupt. write may then keep running until the process exits.
-func (in *Invocation) Stream(to OutputFile, write func(io.Writer) error) error {
+func (in *Invocation) Stream(output OutputFile, write func(io.Writer) error) error {
 	run := func() error {
-		if to.IsStdout {
+		if output.IsStdout {
 			return write(in.Env.Stdout)
 		}
-		f, err := os.OpenFile(to.Path, os.O_WRONLY|os.O_APPEND, 0)
+		f, err := os.OpenFile(output.Path, os.O_WRONLY|os.O_APPEND, 0)
 		if err != nil {
 			return err
 		}
@@ -154,12 +154,12 @@ func (in *Invocation) Stream(to OutputFile, write func(io.Writer) error) error {
 	case err := <-done:
 		return err
 	case <-in.Ctx.Done():
-		return fmt.Errorf("write to %s: %w", to.Path, context.Cause(in.Ctx))
+		return fmt.Errorf("write to %s: %w", output.Path, context.Cause(in.Ctx))
 	}
 }
 
-func (in *Invocation) streamBytes(to OutputFile, b []byte) error {
-	return in.Stream(to, func(w io.Writer) error {
+func (in *Invocation) streamBytes(output OutputFile, b []byte) error {
+	return in.Stream(output, func(w io.Writer) error {
 		_, err := w.Write(b)
 		return err
 	})
@@ -167,31 +167,31 @@ func (in *Invocation) streamBytes(to OutputFile, b []byte) error {
 
 // WriteToken writes a secret to a stream, or to a file that only its owner can read.
 func (in *Invocation) WriteToken(name, secret string) error {
-	to, err := in.FindResultOutput(name)
+	output, err := in.FindResultOutput(name)
 	switch {
 	case err != nil:
 		return err
-	case to.IsStream:
-		return in.streamBytes(to, []byte(secret))
+	case output.IsStream:
+		return in.streamBytes(output, []byte(secret))
 	}
-	return atomicfile.Write(to.Path, []byte(secret), 0o600)
+	return atomicfile.Write(output.Path, []byte(secret), 0o600)
 }
 
 // SaveNew writes to a stream, or to a file that does not exist yet.
-func (in *Invocation) SaveNew(to OutputFile, b []byte, mode fs.FileMode) error {
-	if to.IsStream {
-		return in.streamBytes(to, b)
+func (in *Invocation) SaveNew(output OutputFile, b []byte, mode fs.FileMode) error {
+	if output.IsStream {
+		return in.streamBytes(output, b)
 	}
-	return tlsutil.SaveNew(to.Path, b, mode)
+	return tlsutil.SaveNew(output.Path, b, mode)
 }
 
 // FindResultOutput is like FindOutput. If the result goes to the standard output, the command's messages go to standard error.
 func (in *Invocation) FindResultOutput(name string) (OutputFile, error) {
-	to, err := in.FindOutput(name)
-	if to.IsStdout {
+	output, err := in.FindOutput(name)
+	if output.IsStdout {
 		in.UI = stderrUI{in.UI}
 	}
-	return to, err
+	return output, err
 }
 
 type stderrUI struct{ hashicli.Ui }

@@ -69,16 +69,16 @@ func (c *Command) Help() string {
 	}
 	// The flags are listed in three sections: the command's own, those without effect, and those that say how to reach the
 	// agent.
-	own, reach := &strings.Builder{}, &strings.Builder{}
+	ownFlags, connectionFlags := &strings.Builder{}, &strings.Builder{}
 	var ignored []string // flags that are accepted but have no effect
 	in.Flags.VisitAll(func(f *flag.Flag) {
 		if strings.HasSuffix(f.Usage, "accepted, without effect") {
 			ignored = append(ignored, "-"+f.Name)
 			return
 		}
-		out := own
+		out := ownFlags
 		if c.Reaches != 0 && isTargetFlag(f.Name) {
-			out = reach
+			out = connectionFlags
 		}
 		kind, text := flag.UnquoteUsage(f)
 		if kind != "" {
@@ -89,14 +89,14 @@ func (c *Command) Help() string {
 		}
 		fmt.Fprintf(out, "\n  -%s%s\n%s", f.Name, kind, Indent(wrap(UpperFirst(text), 72), "     "))
 	})
-	if own.Len() > 0 {
-		b.WriteString("\n\nOptions\n" + own.String())
+	if ownFlags.Len() > 0 {
+		b.WriteString("\n\nOptions\n" + ownFlags.String())
 	}
 	if len(ignored) > 0 {
 		b.WriteString("\n\nAccepted, without effect\n\n" + Indent(wrap(strings.Join(ignored, " "), 76), "  "))
 	}
-	if reach.Len() > 0 {
-		b.WriteString("\n\nReaching the agent\n" + reach.String())
+	if connectionFlags.Len() > 0 {
+		b.WriteString("\n\nReaching the agent\n" + connectionFlags.String())
 	}
 	return strings.TrimRight(b.String(), "\n")
 }

@@ -44,7 +44,7 @@ func (h *HTTPClient) whyNoLeader(err error) string {
 	if why := h.whyCutOff(); why != "" {
 		return text + ": " + why
 	}
-	list, err := h.Agent().Members(false)
+	list, err := h.Agent().Members(lanPool)
 	if err != nil {
 		return ""
 	}
@@ -59,11 +59,11 @@ func (h *HTTPClient) whyNoLeader(err error) string {
 	if err != nil {
 		raft = &api.RaftConfiguration{}
 	}
-	return text + ": " + quorum(list, raft.Servers)
+	return text + ": " + quorumAdvice(list, raft.Servers)
 }
 
 // whyCutOff returns what is wrong and what to do if the agent, or the server that the agent asks, cannot reach the servers
-// or is kept out of their cluster. Otherwise it returns "".
+// or is not admitted to their cluster. Otherwise it returns "".
 func (h *HTTPClient) whyCutOff() string {
 	problems, _ := h.Problems(&api.QueryOptions{})
 	for _, p := range problems {
@@ -87,14 +87,13 @@ func (h *HTTPClient) Problems(q *api.QueryOptions) (wire.Problems, json.RawMessa
 	return f.Problems, body
 }
 
-// quorum returns a sentence that says how many servers are up, how many are needed to elect a leader, and what to do. list has
-// the gossip members, and voters the servers of the Raft configuration. If voters is empty, because that configuration is
-// unknown, quorum counts the members that are servers.
-func quorum(list []*api.AgentMember, voters []*api.RaftServer) string {
+// quorumAdvice returns a sentence that says how many servers are up, how many are needed to elect a leader, and what to do. If
+// raftServers is empty, because the Raft configuration is unknown, quorumAdvice counts the members that are servers.
+func quorumAdvice(gossipMembers []*api.AgentMember, raftServers []*api.RaftServer) string {
 	alive := map[string]bool{} // by node ID
 	var names, down []string
 	expect := 0
-	for _, m := range list {
+	for _, m := range gossipMembers {
 		if !IsServer(m) || serf.MemberStatus(m.Status) == serf.StatusLeft {
 			continue
 		}
@@ -117,10 +116,10 @@ func quorum(list []*api.AgentMember, voters []*api.RaftServer) string {
 	// If the Raft configuration is known, its voters replace the servers from gossip, because only voters count for the
 	// quorum.
 	total := 0
-	if len(voters) > 0 {
+	if len(raftServers) > 0 {
 		down = nil
 	}
-	for _, v := range voters {
+	for _, v := range raftServers {
 		if v == nil || !v.Voter {
 			continue
 		}
@@ -132,16 +131,16 @@ func quorum(list []*api.AgentMember, voters []*api.RaftServer) string {
 	if total == 0 { // there are no voters, so the cluster has probably never had a leader
 		if len(alive) < expect {
 			return fmt.Sprintf("%s, and bootstrap_expect waits for all of them. Start the others, and make them join this one.",
-				isUp(len(alive), expect))
+				serversUpText(len(alive), expect))
 		}
 		return "the servers have not elected a first leader. Set bootstrap_expect on every server to the number of servers."
 	}
-	need, up := total/2+1, total-len(down)
-	if up >= need {
+	needed, up := total/2+1, total-len(down)
+	if up >= needed {
 		return fmt.Sprintf("%s, which is enough to elect a leader. Try again in a few seconds. If the error stays, read the servers' logs.",
-			isUp(up, total))
+			serversUpText(up, total))
 	}
-	return fmt.Sprintf("%s, %d %s needed. Start %s.", isUp(up, total), need, plural.Pick(need, "is", "are"), plural.List(down))
+	return fmt.Sprintf("%s, %d %s needed. Start %s.", serversUpText(up, total), needed, plural.Pick(needed, "is", "are"), plural.List(down))
 }
 
 // voterName returns the name of a server, or its address if the server has not been seen in gossip since the agent started.
@@ -152,8 +151,8 @@ func voterName(v *api.RaftServer) string {
 	return v.Node
 }
 
-// isUp returns a text such as "1 of 3 servers is up".
-func isUp(up, total int) string {
+// serversUpText returns a text such as "1 of 3 servers is up".
+func serversUpText(up, total int) string {
 	return fmt.Sprintf("%d of %s %s up", up, plural.Count(total, "server"), plural.Pick(up, "is", "are"))
 }
 

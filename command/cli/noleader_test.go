@@ -30,7 +30,7 @@ func TestQuorum(t *testing.T) {
 		"all down":                   {append(serverMembers(0, 2, ""), client), voters(2), "no server is up. Start s1 and s2."},
 		"a client that never joined": {[]*api.AgentMember{client}, nil, "this agent knows no server. Join a cluster with lictor join"},
 	} {
-		if got := quorum(c.members, c.voters); !strings.Contains(got, c.want) {
+		if got := quorumAdvice(c.members, c.voters); !strings.Contains(got, c.want) {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}

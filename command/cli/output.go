@@ -23,7 +23,7 @@ type QueuedOutput struct{ Stdout, stderr *logs.Queue }
 // QueueOutput sends the messages of in.UI through queues. The caller must close the output.
 func (in *Invocation) QueueOutput() QueuedOutput {
 	stdout := logs.NewQueue("stdout", Unchecked(in.Env.Stdout))
-	o := QueuedOutput{stdout, logs.NewQueue("stderr", writesAfter{stdout, in.Env.Stderr})}
+	o := QueuedOutput{stdout, logs.NewQueue("stderr", orderedWriter{stdout, in.Env.Stderr})}
 	in.UI = EscapingUI{&hashicli.ConcurrentUi{Ui: &hashicli.BasicUi{Writer: o.Stdout, ErrorWriter: o.stderr}}}
 	// Catch SIGPIPE, or a write to a closed pipe would end the process. signal.Ignore is no option, because children would inherit it.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
@@ -43,15 +43,15 @@ func (o QueuedOutput) Close() {
 	o.stderr.Close()
 }
 
-// writesAfter writes to w, but flushes the other queue, first, before each write. That keeps the order of the lines if
+// orderedWriter writes to w, but flushes the queue flushFirst before each write. That keeps the order of the lines if
 // standard output and standard error go to the same reader.
-type writesAfter struct {
-	first *logs.Queue
-	w     io.Writer
+type orderedWriter struct {
+	flushFirst *logs.Queue
+	w          io.Writer
 }
 
-func (a writesAfter) Write(p []byte) (int, error) {
-	a.first.Flush()
+func (a orderedWriter) Write(p []byte) (int, error) {
+	a.flushFirst.Flush()
 	return a.w.Write(p)
 }
 
@@ -93,8 +93,8 @@ func isYes(answer string) bool { return answer == "y" || answer == "yes" }
 // checkedOutput wraps standard output and records a failed write. So no command reports success if its result is lost, for
 // example on a full disk.
 type checkedOutput struct {
-	w      io.Writer
-	failed atomic.Pointer[error]
+	w       io.Writer
+	lastErr atomic.Pointer[error]
 }
 
 // NewCheckedOutput returns a checkedOutput that writes to w.
@@ -102,7 +102,7 @@ func NewCheckedOutput(w io.Writer) *checkedOutput { return &checkedOutput{w: w} 
 
 // Err returns the error of the last write that has failed, or nil.
 func (o *checkedOutput) Err() error {
-	if err := o.failed.Load(); err != nil {
+	if err := o.lastErr.Load(); err != nil {
 		return *err
 	}
 	return nil
@@ -112,7 +112,7 @@ func (o *checkedOutput) Err() error {
 func (o *checkedOutput) Write(p []byte) (int, error) {
 	n, err := o.w.Write(p)
 	if err != nil {
-		o.failed.Store(&err)
+		o.lastErr.Store(&err)
 	}
 	return n, err
 }

@@ -29,11 +29,11 @@ var (
 	serverNameSetting = setting{{"tls-server-name", "TLS_SERVER_NAME"}}
 )
 
-// choice is the value of a setting. It is zero if no flag and no variable gives one.
-type choice struct {
+// settingValue is the value of a setting. It is zero if no flag and no variable gives one.
+type settingValue struct {
 	value  string
 	form   string // the flag that names the chosen form, even if the value is from the form's variable
-	from   string // the flag, with its dash, or the whole name of the variable
+	source string // the flag, with its dash, or the whole name of the variable
 	isFlag bool
 }
 
@@ -56,59 +56,59 @@ func (f *TargetFlags) sources(getenv func(string) string) *sources {
 
 // choose returns the value of a setting. An empty flag counts as not given, as in Consul, because scripts write
 // -token="$TOKEN" even if they have no token.
-func (s *sources) choose(of setting) choice {
-	for _, f := range of {
+func (s *sources) choose(forms setting) settingValue {
+	for _, f := range forms {
 		if value := s.flags[f.flag]; value != "" {
-			return choice{value: value, form: f.flag, from: "-" + f.flag, isFlag: true}
+			return settingValue{value: value, form: f.flag, source: "-" + f.flag, isFlag: true}
 		}
 	}
-	return s.variable(of)
+	return s.variable(forms)
 }
 
-func (s *sources) variable(of setting) choice {
+func (s *sources) variable(forms setting) settingValue {
 	for _, prefix := range EnvPrefixes {
-		for _, f := range of {
+		for _, f := range forms {
 			if f.variable == "" {
 				continue
 			}
 			if value := s.getenv(prefix + f.variable); value != "" {
-				return choice{value: value, form: f.flag, from: prefix + f.variable}
+				return settingValue{value: value, form: f.flag, source: prefix + f.variable}
 			}
 		}
 	}
-	return choice{}
+	return settingValue{}
 }
 
 // secret returns the value of a secret setting. Such a setting has two forms: the first names a file that holds the secret,
-// and the second is the secret itself. from is the flag or the variable that was used, or "" if there is none. An error from
+// and the second is the secret itself. source is the flag or the variable that was used, or "" if there is none. An error from
 // reading the file goes to s.err.
-func (s *sources) secret(of setting) (value, from string) {
-	c := s.choose(of)
+func (s *sources) secret(forms setting) (value, source string) {
+	c := s.choose(forms)
 	if c.value == "" {
 		return "", ""
 	}
-	if namesFile := c.form == of[0].flag; !namesFile {
-		return c.value, c.from
+	if namesFile := c.form == forms[0].flag; !namesFile {
+		return c.value, c.source
 	}
 	value, err := readCredential(s.pipes, c.value, ReadSecret)
 	if errors.Is(err, errEmptySecret) && !c.isFlag {
 		// The variable holds for all commands of a shell, including the login that fills the file. Consul also skips an empty file.
-		c = s.variable(of[1:])
-		return c.value, c.from
+		c = s.variable(forms[1:])
+		return c.value, c.source
 	}
 	if err != nil {
-		s.err = cmp.Or(s.err, fmt.Errorf("%s: %w", c.from, err))
+		s.err = cmp.Or(s.err, fmt.Errorf("%s: %w", c.source, err))
 	}
-	return value, c.from
+	return value, c.source
 }
 
 // boolean returns the value of a variable that has no flag. An unknown word is an error, because these variables decide about TLS.
-func (s *sources) boolean(name string, byDefault bool) bool {
+func (s *sources) boolean(name string, fallback bool) bool {
 	value, variable := lookupEnv(s.getenv, name)
 	word := strings.ToLower(strings.TrimSpace(value))
 	switch word {
 	case "":
-		return byDefault
+		return fallback
 	case "yes", "y", "on":
 		return true
 	case "no", "n", "off":

@@ -14,12 +14,12 @@ func UpperFirst(s string) string {
 	return strings.ToUpper(s[:1]) + s[1:]
 }
 
-// Indent puts by before each line of text that is not empty.
-func Indent(text, by string) string {
+// Indent puts prefix before each line of text that is not empty.
+func Indent(text, prefix string) string {
 	lines := strings.Split(text, "\n")
 	for i, l := range lines {
 		if l != "" {
-			lines[i] = by + l
+			lines[i] = prefix + l
 		}
 	}
 	return strings.Join(lines, "\n")
@@ -35,7 +35,8 @@ func ByteText(n int) string {
 	}
 	v, unit := float64(n), ""
 	for _, unit = range []string{"KB", "MB", "GB", "TB"} {
-		if v /= 1 << 10; v < 1<<10 {
+		v /= 1 << 10
+		if v < 1<<10 {
 			break
 		}
 	}

@@ -27,11 +27,11 @@ const IdentifyTimeout = time.Second
 func IdentifyAgent(ctx context.Context, t Target) (*localrpc.Agent, error) {
 	ctx, cancel := context.WithTimeout(ctx, IdentifyTimeout)
 	defer cancel()
-	return describe(ctx, t)
+	return queryIdentity(ctx, t)
 }
 
-// describe is like IdentifyAgent, without its timeout. Older agents do not support this request, and return an error.
-func describe(ctx context.Context, t Target) (*localrpc.Agent, error) {
+// queryIdentity is like IdentifyAgent, without its timeout. Older agents do not support this request, and return an error.
+func queryIdentity(ctx context.Context, t Target) (*localrpc.Agent, error) {
 	c, err := localrpc.Dial(ctx, t.RPCAddr, localrpc.Options{AuthKey: t.RPCAuth})
 	if err != nil {
 		return nil, err
@@ -40,8 +40,8 @@ func describe(ctx context.Context, t Target) (*localrpc.Agent, error) {
 	return c.Agent(ctx)
 }
 
-// idAt returns the node ID of the agent whose HTTP API is at h, or "" if the agent does not report one.
-func idAt(ctx context.Context, h *HTTPTarget) (string, error) {
+// nodeIDAt returns the node ID of the agent whose HTTP API is at h, or "" if the agent does not report one.
+func nodeIDAt(ctx context.Context, h *HTTPTarget) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, IdentifyTimeout)
 	defer cancel()
 	c, err := DialHTTP(ctx, h)
@@ -56,15 +56,15 @@ func idAt(ctx context.Context, h *HTTPTarget) (string, error) {
 
 // agentAnswers reports whether there is an agent at h, even if it answers with an error.
 func agentAnswers(ctx context.Context, h *HTTPTarget) bool {
-	_, err := idAt(ctx, h)
+	_, err := nodeIDAt(ctx, h)
 	code := StatusCode(err)
 	isErrorOfAgent := code != 0 && code != http.StatusNotFound && code != http.StatusBadRequest
 	return err == nil || isErrorOfAgent
 }
 
-// apiIsElsewhere reports whether the HTTP API at h belongs to another agent than the local RPC
+// apiIsOfOtherAgent reports whether the HTTP API at h belongs to another agent than the local RPC
 // at t.
-func apiIsElsewhere(ctx context.Context, t Target, h *HTTPTarget) bool {
+func apiIsOfOtherAgent(ctx context.Context, t Target, h *HTTPTarget) bool {
 	a, err := IdentifyAgent(ctx, t)
 	return err == nil && !servesAPI(a, h.Addr) && agentAnswers(ctx, h)
 }
@@ -75,10 +75,10 @@ func apiIsElsewhere(ctx context.Context, t Target, h *HTTPTarget) bool {
 // If the agent cannot say, h keeps the default address. There are two exceptions, because another agent may have the default
 // address: findAPI fails if the agent does not answer in time, and if the agent is down and h.OnlyAgent is set.
 func findAPI(ctx context.Context, h *HTTPTarget) (*HTTPTarget, error) {
-	a, err := describe(ctx, *h.Agent)
+	a, err := queryIdentity(ctx, *h.Agent)
 	requiredAgentIsDown := h.OnlyAgent && isDialError(err)
 	if requiredAgentIsDown || errors.Is(err, context.DeadlineExceeded) {
-		return nil, unreachable(h.Agent.RPCAddr, elsewhereHTTP, err)
+		return nil, unreachable(h.Agent.RPCAddr, httpAddressHint, err)
 	}
 	if err != nil {
 		return h, nil
@@ -92,19 +92,20 @@ func findAPI(ctx context.Context, h *HTTPTarget) (*HTTPTarget, error) {
 	}
 	if len(addrs) == 0 {
 		return nil, advise(nil, fmt.Sprintf("The agent at %s serves no HTTP API.", h.Agent.RPCAddr),
-			"Set ports.http or ports.https in its configuration, or "+elsewhereHTTP+".")
+			"Set ports.http or ports.https in its configuration, or "+httpAddressHint+".")
 	}
 	found := *h
-	if found.Addr = addrs[0]; strings.HasPrefix(found.Addr, "unix://") {
+	found.Addr = addrs[0]
+	if strings.HasPrefix(found.Addr, "unix://") {
 		return &found, nil
 	}
 	// If the API listens on all addresses, use the host at which the local RPC was reached.
-	if listens, err := netip.ParseAddrPort(found.Addr); err == nil && listens.Addr().IsUnspecified() {
+	if listenAddr, err := netip.ParseAddrPort(found.Addr); err == nil && listenAddr.Addr().IsUnspecified() {
 		host, _, err := net.SplitHostPort(strings.TrimPrefix(h.Agent.RPCAddr, "tcp://"))
 		if err != nil { // a unix socket
 			host = "127.0.0.1"
 		}
-		found.Addr = net.JoinHostPort(host, fmt.Sprint(listens.Port()))
+		found.Addr = net.JoinHostPort(host, fmt.Sprint(listenAddr.Port()))
 	}
 	found.Addr = scheme + found.Addr
 	return &found, nil
@@ -114,8 +115,8 @@ func findAPI(ctx context.Context, h *HTTPTarget) (*HTTPTarget, error) {
 func servesAPI(a *localrpc.Agent, addr string) bool {
 	want, _ := netip.ParseAddrPort(addr)
 	return slices.ContainsFunc(slices.Concat(a.HTTP, a.HTTPS), func(s string) bool {
-		listens, _ := netip.ParseAddrPort(s)
-		onAllAddresses := listens.Addr().IsUnspecified() && listens.Port() == want.Port()
+		listenAddr, _ := netip.ParseAddrPort(s)
+		onAllAddresses := listenAddr.Addr().IsUnspecified() && listenAddr.Port() == want.Port()
 		return s == addr || onAllAddresses
 	})
 }
@@ -151,10 +152,10 @@ func (h *HTTPClient) Identity() (name, id string) {
 	return name, id
 }
 
-// otherAgents returns the IDs of the agents at the default addresses of this machine. It returns nil if both default
+// defaultAgentIDs returns the IDs of the agents at the default addresses of this machine. It returns nil if both default
 // addresses belong to the agent whose API is at addr. It also returns nil if the program was called as consul, because
 // scripts for Consul may read standard error together with the output.
-func (in *Invocation) otherAgents(ctx context.Context, addr string) []string {
+func (in *Invocation) defaultAgentIDs(ctx context.Context, addr string) []string {
 	if AsConsul {
 		return nil
 	}
@@ -172,44 +173,44 @@ func (in *Invocation) otherAgents(ctx context.Context, addr string) []string {
 	if addr == defaultHTTP { // the agent at the default HTTP address is the one that the command uses
 		return ids
 	}
-	if id, _ := idAt(ctx, &HTTPTarget{Addr: defaultHTTP}); id != "" {
+	if id, _ := nodeIDAt(ctx, &HTTPTarget{Addr: defaultHTTP}); id != "" {
 		ids = append(ids, id)
 	}
 	return ids
 }
 
-// nameAgent prints which agent a command is about to change, if the command changes a single agent, or if other agents run on
+// announceAgent prints which agent a command is about to change, if the command changes a single agent, or if other agents run on
 // this machine. It prints to standard error, because scripts read the output. variable is the environment variable that has
-// selected the agent, or "". others is the result of otherAgents, and may include id.
-func (in *Invocation) nameAgent(others []string, name, id, addr, variable string) {
+// selected the agent, or "". localIDs is the result of defaultAgentIDs, and may include id.
+func (in *Invocation) announceAgent(localIDs []string, name, id, addr, variable string) {
 	if variable != "" {
 		addr += " (" + variable + ")"
 	}
 	switch {
-	case id != "" && slices.ContainsFunc(others, func(other string) bool { return other != id }):
+	case id != "" && slices.ContainsFunc(localIDs, func(other string) bool { return other != id }):
 		in.UI.Warn(Escape(fmt.Sprintf("Several agents run on this machine. This command goes to %s at %s.", name, addr)))
 	case name != "" && in.cmd.ChangesAgent && !AsConsul:
 		in.UI.Warn(Escape(fmt.Sprintf("This command goes to %s at %s.", name, addr)))
 	}
 }
 
-// nameHTTP calls nameAgent for the agent whose API c uses.
-func (in *Invocation) nameHTTP(ctx context.Context, c *HTTPClient) {
-	var others []string
+// announceHTTPAgent calls announceAgent for the agent whose API c uses.
+func (in *Invocation) announceHTTPAgent(ctx context.Context, c *HTTPClient) {
+	var localIDs []string
 	if isOnThisMachine(c.Addr) {
-		others = in.otherAgents(ctx, strings.TrimPrefix(c.Addr, "http://"))
+		localIDs = in.defaultAgentIDs(ctx, strings.TrimPrefix(c.Addr, "http://"))
 	}
-	alwaysNames := in.cmd.ChangesAgent && !AsConsul
-	if len(others) > 0 || alwaysNames {
+	alwaysAnnounces := in.cmd.ChangesAgent && !AsConsul
+	if len(localIDs) > 0 || alwaysAnnounces {
 		name, id := c.Identity()
-		in.nameAgent(others, name, id, c.Addr, cmp.Or(in.addressVariable("HTTP_ADDR"), in.addressVariable("RPC_ADDR")))
+		in.announceAgent(localIDs, name, id, c.Addr, cmp.Or(in.addressVariable("HTTP_ADDR"), in.addressVariable("RPC_ADDR")))
 	}
 }
 
-// nameRPC calls nameAgent for the agent whose local RPC is at t.
-func (in *Invocation) nameRPC(ctx context.Context, t Target) {
+// announceRPCAgent calls announceAgent for the agent whose local RPC is at t.
+func (in *Invocation) announceRPCAgent(ctx context.Context, t Target) {
 	if a, err := IdentifyAgent(ctx, t); err == nil {
-		in.nameAgent(in.otherAgents(ctx, ""), cmp.Or(a.Name, "the agent"), a.ID, t.RPCAddr, in.addressVariable("RPC_ADDR"))
+		in.announceAgent(in.defaultAgentIDs(ctx, ""), cmp.Or(a.Name, "the agent"), a.ID, t.RPCAddr, in.addressVariable("RPC_ADDR"))
 	}
 }
 
@@ -249,7 +250,7 @@ func (in *Invocation) namesTwoAgents(ctx context.Context) bool {
 		return false
 	}
 	if a.ID != "" {
-		if id, _ := idAt(ctx, h); id != "" {
+		if id, _ := nodeIDAt(ctx, h); id != "" {
 			return id != a.ID
 		}
 	}
