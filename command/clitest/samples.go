@@ -14,7 +14,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// InUTF16 returns a text in ASCII as PowerShell saves it.
+// InUTF16 returns an ASCII text in UTF-16 with a byte order mark, as PowerShell saves it.
 func InUTF16(text string) string {
 	out := []byte("\xff\xfe")
 	for _, c := range []byte(text) {
@@ -84,7 +84,8 @@ func MakeSnapshot(t testing.TB) (packed, meta, state []byte) {
 	snap.Release()
 	head := &raft.SnapshotMeta{Version: 1, ID: "2-7-1", Index: 7, Term: 2, Size: int64(s.Len())}
 	var b bytes.Buffer
-	if err := archive.Write(&b, head, bytes.NewReader(s.Bytes()), false); err != nil {
+	const consulCanRestore = false
+	if err := archive.Write(&b, head, bytes.NewReader(s.Bytes()), consulCanRestore); err != nil {
 		t.Fatal(err)
 	}
 	text, err := json.Marshal(head)
