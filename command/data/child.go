@@ -23,15 +23,15 @@ const (
 
 // child is a program that a command runs for its user.
 type child struct {
-	args  []string // the program and its arguments, or the words of a shell command
-	shell bool     // run args with the system's shell
-	stdin io.Reader
-	env   []string        // added to the environment of this process
-	kill  context.Context // when kill ends, the program gets SIGKILL without further grace; may be nil
+	args    []string // the program and its arguments, or the words of a shell command
+	shell   bool     // run args with the system's shell
+	stdin   io.Reader
+	env     []string        // added to the environment of this process
+	killCtx context.Context // when killCtx ends, the program gets SIGKILL without further grace; may be nil
 }
 
 // run runs the program and waits until it exits. The program writes to env's output. If ctx ends first, the program's
-// process group gets SIGTERM. Processes that still run get SIGKILL after childGrace, or as soon as c.kill ends. If the
+// process group gets SIGTERM. Processes that still run get SIGKILL after childGrace, or as soon as c.killCtx ends. If the
 // program starts and then fails, the error is an *exec.ExitError.
 func (c child) run(ctx context.Context, env *cli.Environment) error {
 	args := c.args
@@ -42,7 +42,7 @@ func (c child) run(ctx context.Context, env *cli.Environment) error {
 	cmd.Stdout, cmd.Stderr = cli.Unchecked(env.Stdout), env.Stderr
 	cmd.Env = append(os.Environ(), c.env...)
 	cmd.WaitDelay = childOutputWait
-	ownGroup(cmd)
+	useOwnProcessGroup(cmd)
 	if file, ok := c.stdin.(*os.File); ok && !term.IsTerminal(int(file.Fd())) {
 		cmd.Stdin = file // a job of the child can go on reading after this command has ended
 	} else if c.stdin != nil {
@@ -67,13 +67,13 @@ func (c child) run(ctx context.Context, env *cli.Environment) error {
 	// ctx has ended. Ask the process group to stop, and kill what still runs when the grace period ends.
 	grace, cancel := context.WithTimeout(context.Background(), childGrace)
 	defer cancel()
-	if c.kill != nil {
-		defer context.AfterFunc(c.kill, cancel)()
+	if c.killCtx != nil {
+		defer context.AfterFunc(c.killCtx, cancel)()
 	}
 	terminateGroup(cmd)
 	select {
 	case err := <-ended:
-		waitGroup(cmd, grace.Done())
+		waitForGroup(cmd, grace.Done())
 		killGroup(cmd) // processes that ignored SIGTERM
 		return err
 	case <-grace.Done():

@@ -10,10 +10,10 @@ import (
 // This system has no process groups. Only the program itself is killed, and without a grace
 // period.
 
-func ownGroup(*exec.Cmd)                   {}
-func terminateGroup(cmd *exec.Cmd)         { _ = cmd.Process.Kill() }
-func killGroup(cmd *exec.Cmd)              { _ = cmd.Process.Kill() }
-func waitGroup(*exec.Cmd, <-chan struct{}) {}
+func useOwnProcessGroup(*exec.Cmd)            {}
+func terminateGroup(cmd *exec.Cmd)            { _ = cmd.Process.Kill() }
+func killGroup(cmd *exec.Cmd)                 { _ = cmd.Process.Kill() }
+func waitForGroup(*exec.Cmd, <-chan struct{}) {}
 
 // On this system, signals do not end processes.
 

@@ -8,21 +8,21 @@ import (
 	"time"
 )
 
-// ownGroup puts the program and all processes that it starts into a new process group.
-func ownGroup(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} }
+// useOwnProcessGroup puts the program and all processes that it starts into a new process group.
+func useOwnProcessGroup(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} }
 
 func terminateGroup(cmd *exec.Cmd) { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
 
 func killGroup(cmd *exec.Cmd) { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 
-// waitGroup returns when all processes of the group have exited, or when limit is closed.
-func waitGroup(cmd *exec.Cmd, limit <-chan struct{}) {
-	look := time.NewTicker(20 * time.Millisecond)
-	defer look.Stop()
+// waitForGroup returns when all processes of the group have exited, or when timeout is closed.
+func waitForGroup(cmd *exec.Cmd, timeout <-chan struct{}) {
+	poll := time.NewTicker(20 * time.Millisecond)
+	defer poll.Stop()
 	for syscall.Kill(-cmd.Process.Pid, 0) == nil {
 		select {
-		case <-look.C:
-		case <-limit:
+		case <-poll.C:
+		case <-timeout:
 			return
 		}
 	}

@@ -22,8 +22,8 @@ func kvKey(arg string) string { return strings.TrimPrefix(arg, "/") }
 // survivesInPath reports whether a key survives unchanged in the path of a URL. Agents refuse control characters in a path, the
 // API module removes a leading slash, and agents or proxies redirect a path with //, /./ or /../.
 func survivesInPath(key string) bool {
-	whole := "/" + strings.TrimSuffix(key, "/")
-	return wire.PlainName(key) && !strings.HasPrefix(key, "/") && path.Clean(whole) == whole
+	urlPath := "/" + strings.TrimSuffix(key, "/")
+	return wire.PlainName(key) && !strings.HasPrefix(key, "/") && path.Clean(urlPath) == urlPath
 }
 
 // inTransaction runs one KV operation as a transaction. Unlike a URL path, a transaction can carry any key that is valid UTF-8.
@@ -36,11 +36,11 @@ func inTransaction(h *cli.HTTPClient, op *api.KVTxnOp, q *api.QueryOptions) (pai
 		return nil, err
 	}
 	if !ok && len(reply.Errors) > 0 {
-		what := reply.Errors[0].What
+		message := reply.Errors[0].What
 		// A transaction fails if it reads a key that does not exist. For the caller, that is an empty result.
-		readsMissingKey := op.Verb == api.KVGet && strings.HasSuffix(what, "doesn't exist")
+		readsMissingKey := op.Verb == api.KVGet && strings.HasSuffix(message, "doesn't exist")
 		if !readsMissingKey {
-			return nil, errors.New(what)
+			return nil, errors.New(message)
 		}
 		return nil, nil
 	}
@@ -49,6 +49,9 @@ func inTransaction(h *cli.HTTPClient, op *api.KVTxnOp, q *api.QueryOptions) (pai
 	}
 	return pairs, nil
 }
+
+// recursive is the value of the argument recurse that makes readKeys read a whole prefix.
+const recursive = true
 
 // readKeys returns a key or, with recurse, all keys that begin with it. A script may build a key with an extra slash. If
 // that exact key does not exist, readKeys follows the agent's redirect to the cleaned key.
@@ -77,23 +80,23 @@ func readKeys(h *cli.HTTPClient, key string, recurse bool, q *api.QueryOptions) 
 }
 
 // writeKey writes a key with the verb set, cas, lock or unlock. It returns false if the condition does not hold.
-func writeKey(h *cli.HTTPClient, verb api.KVOp, p *api.KVPair) (done bool, err error) {
+func writeKey(h *cli.HTTPClient, verb api.KVOp, p *api.KVPair) (written bool, err error) {
 	switch kv := h.KV(); {
 	case !survivesInPath(p.Key):
 		_, err = inTransaction(h,
 			&api.KVTxnOp{Verb: verb, Key: p.Key, Value: p.Value, Flags: p.Flags, Index: p.ModifyIndex, Session: p.Session}, nil)
-		done = err == nil
+		written = err == nil
 	case verb == api.KVCAS:
-		done, _, err = kv.CAS(p, nil)
+		written, _, err = kv.CAS(p, nil)
 	case verb == api.KVLock:
-		done, _, err = kv.Acquire(p, nil)
+		written, _, err = kv.Acquire(p, nil)
 	case verb == api.KVUnlock:
-		done, _, err = kv.Release(p, nil)
+		written, _, err = kv.Release(p, nil)
 	default:
 		_, err = kv.Put(p, nil)
-		done = err == nil
+		written = err == nil
 	}
-	return done, err
+	return written, err
 }
 
 // kvText returns a value as it is printed: in base64 if encode is set.

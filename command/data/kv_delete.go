@@ -45,7 +45,7 @@ func (o *kvDeleteOptions) run(in *cli.Invocation) int {
 	case in.Given("modify-index") && !o.cas:
 		return in.Fail("Error! Cannot specify -modify-index without -cas")
 	}
-	done, err := o.remove(in.API(), key)
+	deleted, err := o.remove(in.API(), key)
 	key = cli.Escape(key)
 	switch {
 	case err != nil && o.recurse:
@@ -54,7 +54,7 @@ func (o *kvDeleteOptions) run(in *cli.Invocation) int {
 		return in.Fail("Error! Did not delete key %s: %s", key, err)
 	case err != nil:
 		return in.Fail("Error deleting key %s: %s", key, err)
-	case !done:
+	case !deleted:
 		return in.Fail("Error! Did not delete key %s: CAS failed", key)
 	case o.recurse:
 		return in.Print("Success! Deleted keys with prefix: " + key)
@@ -63,7 +63,7 @@ func (o *kvDeleteOptions) run(in *cli.Invocation) int {
 }
 
 // remove deletes the key, or all keys that begin with it. It returns false if the key has changed.
-func (o *kvDeleteOptions) remove(c *cli.HTTPClient, key string) (done bool, err error) {
+func (o *kvDeleteOptions) remove(c *cli.HTTPClient, key string) (deleted bool, err error) {
 	kv, verb := c.KV(), api.KVDelete
 	switch {
 	case o.recurse:
@@ -77,8 +77,8 @@ func (o *kvDeleteOptions) remove(c *cli.HTTPClient, key string) (done bool, err 
 	case o.recurse:
 		_, err = kv.DeleteTree(key, nil)
 	case o.cas:
-		done, _, err = kv.DeleteCAS(&api.KVPair{Key: key, ModifyIndex: o.modifyIndex}, nil)
-		return done, err
+		deleted, _, err = kv.DeleteCAS(&api.KVPair{Key: key, ModifyIndex: o.modifyIndex}, nil)
+		return deleted, err
 	default:
 		_, err = kv.Delete(key, nil)
 	}

@@ -22,7 +22,7 @@ var kvFields = []string{"key", "flags", "value", "namespace", "partition", "crea
 
 // readKVDocument returns the entries of a document, and a message for each invalid entry. The messages never quote a value,
 // because values may be secret. name says where the document is from. If hasPrefix is set, an entry may have an empty key.
-func readKVDocument(name string, data []byte, hasPrefix bool) (entries []kvEntry, wrong []string, err error) {
+func readKVDocument(name string, data []byte, hasPrefix bool) (entries []kvEntry, problems []string, err error) {
 	var document json.RawMessage
 	if err := textfile.Unmarshal(name, data, &document); err != nil {
 		return nil, nil, err
@@ -40,12 +40,12 @@ func readKVDocument(name string, data []byte, hasPrefix bool) (entries []kvEntry
 		case err == nil:
 			entries = append(entries, entry)
 		case entry.Key == "":
-			wrong = append(wrong, fmt.Sprintf("entry %d: %s", i+1, err))
+			problems = append(problems, fmt.Sprintf("entry %d: %s", i+1, err))
 		default:
-			wrong = append(wrong, fmt.Sprintf("entry %d, key %.256q: %s", i+1, entry.Key, err))
+			problems = append(problems, fmt.Sprintf("entry %d, key %.256q: %s", i+1, entry.Key, err))
 		}
 	}
-	return entries, wrong, nil
+	return entries, problems, nil
 }
 
 // readKVEntry reads one entry. With an error, it still returns the key if there is one.
@@ -73,12 +73,12 @@ func readKVEntry(item json.RawMessage) (kvEntry, error) {
 	if entry.Value, err = base64.StdEncoding.DecodeString(written.Value); err != nil {
 		return entry, errors.New(`"value" is not in base64 (with + and /, and with = at the end). To encode it: printf %s VALUE | base64`)
 	}
-	return entry, misspelledValue(slices.Sorted(maps.Keys(fields)))
+	return entry, checkValueField(slices.Sorted(maps.Keys(fields)))
 }
 
-// misspelledValue returns an error if an entry has an unknown field and no "value". Importing such an entry would erase the
+// checkValueField returns an error if an entry has an unknown field and no "value". Importing such an entry would erase the
 // key's current value.
-func misspelledValue(fields []string) error {
+func checkValueField(fields []string) error {
 	hasValue := slices.ContainsFunc(fields, func(field string) bool { return strings.EqualFold(field, "value") })
 	unknown := slices.IndexFunc(fields, func(field string) bool { return !slices.Contains(kvFields, strings.ToLower(field)) })
 	if hasValue || unknown < 0 {
@@ -89,16 +89,16 @@ func misspelledValue(fields []string) error {
 
 // warnOfLosses warns of what an import drops: the earlier values of repeated keys, and namespaces and partitions.
 func warnOfLosses(in *cli.Invocation, entries []kvEntry) {
-	var repeated, moved []string
+	var repeated, namespaced []string
 	isDefault := func(name string) bool { return name == "" || name == "default" }
-	times := map[string]int{}
+	occurrences := map[string]int{}
 	for _, e := range entries {
-		times[e.Key]++
-		if times[e.Key] == 2 {
+		occurrences[e.Key]++
+		if occurrences[e.Key] == 2 {
 			repeated = append(repeated, e.Key)
 		}
 		if !isDefault(e.Namespace) || !isDefault(e.Partition) {
-			moved = append(moved, e.Key)
+			namespaced = append(namespaced, e.Key)
 		}
 	}
 	warn := func(text string, keys []string) {
@@ -107,5 +107,5 @@ func warnOfLosses(in *cli.Invocation, entries []kvEntry) {
 		}
 	}
 	warn("These keys are in the document more than once, and the last value counts: ", repeated)
-	warn("There are no namespaces or partitions, so these keys are imported without theirs: ", moved)
+	warn("There are no namespaces or partitions, so these keys are imported without theirs: ", namespaced)
 }

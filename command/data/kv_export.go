@@ -42,7 +42,7 @@ var kvExportCommand = &cli.Command{
 		var dir cli.DestinationFlag
 		fs.Var(&dir, "dir", "Write the keys to files in this `folder`, which must be new or empty.")
 		return func(in *cli.Invocation) int {
-			pairs, err := readKeys(in.API(), kvKey(in.Flags.Arg(0)), true, in.QueryOptions())
+			pairs, err := readKeys(in.API(), kvKey(in.Flags.Arg(0)), recursive, in.QueryOptions())
 			if err != nil {
 				return in.Fail("Error querying agent: %s", err)
 			}
@@ -102,7 +102,7 @@ var kvImportCommand = &cli.Command{
 			if err != nil {
 				return in.Fail("Error! %s", err)
 			}
-			entries, wrong, err := readKVDocument(cli.SourceName(in.Args[0]), data, *prefix != "")
+			entries, problems, err := readKVDocument(cli.SourceName(in.Args[0]), data, *prefix != "")
 			if err != nil {
 				// The argument may be the name of a file or folder without its @.
 				if st, statErr := os.Stat(in.Args[0]); statErr == nil && st.Mode().IsRegular() {
@@ -115,9 +115,9 @@ var kvImportCommand = &cli.Command{
 				}
 				return in.Fail("The data is not a document of kv export: %s", err)
 			}
-			if len(wrong) > 0 {
+			if len(problems) > 0 {
 				return in.Fail("Error! Nothing was imported, because these entries of %s are wrong:\n\t%s",
-					cli.SourceName(in.Args[0]), strings.Join(in.Env.Terminal().First(wrong), "\n\t"))
+					cli.SourceName(in.Args[0]), strings.Join(in.Env.Terminal().First(problems), "\n\t"))
 			}
 			if len(entries) == 0 {
 				in.UI.Warn("The document has no keys, so nothing was imported")
@@ -146,31 +146,31 @@ func importEntries(in *cli.Invocation, entries []kvEntry, prefix string) int {
 
 // Limits of a transaction. Agents accept at least this much, unless they are configured otherwise.
 const (
-	txnOps   = 64
-	txnBytes = 384 << 10 // of JSON
+	maxTxnOps   = 64
+	maxTxnBytes = 384 << 10 // of JSON
 )
 
 // importPairs writes all pairs in their order, several in each transaction where possible. It stops at the first key that
 // fails.
 func importPairs(in *cli.Invocation, pairs []*api.KVPair) int {
-	for done := 0; done < len(pairs); {
-		n := transactionSize(pairs[done:])
-		if n > 1 && writeTogether(in.API(), pairs[done:done+n]) {
-			for _, p := range pairs[done : done+n] {
+	for imported := 0; imported < len(pairs); {
+		n := transactionSize(pairs[imported:])
+		if n > 1 && writeInTransaction(in.API(), pairs[imported:imported+n]) {
+			for _, p := range pairs[imported : imported+n] {
 				in.UI.Output("Imported: " + cli.Escape(p.Key))
 			}
-			done += n
+			imported += n
 			continue
 		}
 		// Write the keys one by one. A key may succeed outside of the transaction, and an error names the key that has caused it.
-		for _, p := range pairs[done : done+max(n, 1)] {
+		for _, p := range pairs[imported : imported+max(n, 1)] {
 			if _, err := writeKey(in.API(), api.KVSet, p); err != nil {
 				return in.Fail("Error! Failed writing data for key %s: %s\nImported %d of %s. "+
 					"To import the others, mend the cause and run the same command again.",
-					p.Key, err, done, plural.Count(len(pairs), "key"))
+					p.Key, err, imported, plural.Count(len(pairs), "key"))
 			}
 			in.UI.Output("Imported: " + cli.Escape(p.Key))
-			done++
+			imported++
 		}
 	}
 	return 0
@@ -180,18 +180,18 @@ func importPairs(in *cli.Invocation, pairs []*api.KVPair) int {
 // cannot carry: an empty one, or one that is not UTF-8. So the result can be 0.
 func transactionSize(pairs []*api.KVPair) int {
 	size := 0
-	for i, p := range pairs[:min(len(pairs), txnOps)] {
+	for i, p := range pairs[:min(len(pairs), maxTxnOps)] {
 		// This estimates the JSON of one operation, with room for the names of its fields and for escapes in the key.
 		size += 200 + 2*len(p.Key) + base64.StdEncoding.EncodedLen(len(p.Value))
-		if size > txnBytes || p.Key == "" || !utf8.ValidString(p.Key) {
+		if size > maxTxnBytes || p.Key == "" || !utf8.ValidString(p.Key) {
 			return i
 		}
 	}
-	return min(len(pairs), txnOps)
+	return min(len(pairs), maxTxnOps)
 }
 
-// writeTogether writes pairs in one transaction, and reports success. After a failure, either all pairs are written or none.
-func writeTogether(c *cli.HTTPClient, pairs []*api.KVPair) bool {
+// writeInTransaction writes pairs in one transaction, and reports success. After a failure, either all pairs are written or none.
+func writeInTransaction(c *cli.HTTPClient, pairs []*api.KVPair) bool {
 	ops := make(api.TxnOps, len(pairs))
 	for i, p := range pairs {
 		ops[i] = &api.TxnOp{KV: &api.KVTxnOp{Verb: api.KVSet, Key: p.Key, Value: p.Value, Flags: p.Flags}}

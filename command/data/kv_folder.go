@@ -33,13 +33,13 @@ func isFolder(path string) bool {
 
 // importFolder writes the keys of a folder. It writes none if a file cannot be a key.
 func importFolder(in *cli.Invocation, dir, prefix string) int {
-	entries, wrong, err := readFolder(dir)
+	entries, problems, err := readFolder(dir)
 	switch {
 	case err != nil:
 		return in.Fail("Error! Failed to read the folder: %s", err)
-	case len(wrong) > 0:
+	case len(problems) > 0:
 		return in.Fail("Error! Nothing was imported, because these files cannot be keys:\n\t%s",
-			strings.Join(in.Env.Terminal().First(wrong), "\n\t"))
+			strings.Join(in.Env.Terminal().First(problems), "\n\t"))
 	case len(entries) == 0:
 		in.UI.Warn(cli.EscapeText(fmt.Sprintf("%s has no files, so nothing was imported", dir)))
 		return 0
@@ -58,13 +58,13 @@ func importFolder(in *cli.Invocation, dir, prefix string) int {
 }
 
 // readFolder returns the keys of a folder, and a line for each file that cannot be a key. It does not follow symlinks.
-func readFolder(dir string) (entries []kvEntry, wrong []string, err error) {
+func readFolder(dir string) (entries []kvEntry, problems []string, err error) {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return nil, nil, err
 	}
 	defer root.Close()
-	refuse := func(name string, why any) { wrong = append(wrong, fmt.Sprintf("%s: %v", name, why)) }
+	refuse := func(name string, why any) { problems = append(problems, fmt.Sprintf("%s: %v", name, why)) }
 	err = fs.WalkDir(root.FS(), ".", func(name string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
@@ -89,7 +89,7 @@ func readFolder(dir string) (entries []kvEntry, wrong []string, err error) {
 		}
 		return nil
 	})
-	return entries, wrong, err
+	return entries, problems, err
 }
 
 // exportFolder writes each key to a file below dir. It skips the keys that cannot be files, and lists them.
@@ -136,9 +136,9 @@ func exportFolder(in *cli.Invocation, dir string, pairs api.KVPairs) int {
 
 // folderWriter writes keys to files below root.
 type folderWriter struct {
-	root  *os.Root
-	below map[string]string // maps each folder that is needed to one of the keys below it
-	made  map[string]bool   // the folders that exist
+	root           *os.Root
+	keyInFolder    map[string]string // maps each folder that is needed to one of the keys below it
+	createdFolders map[string]bool   // the folders that exist
 }
 
 // newFolderWriter opens a folder that is empty, or makes it.
@@ -159,13 +159,13 @@ func newFolderWriter(dir string, pairs api.KVPairs) (*folderWriter, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &folderWriter{root: root, below: map[string]string{}, made: map[string]bool{".": true}}
+	w := &folderWriter{root: root, keyInFolder: map[string]string{}, createdFolders: map[string]bool{".": true}}
 	for _, p := range pairs {
 		if !fs.ValidPath(p.Key) {
 			continue
 		}
 		for parent := path.Dir(p.Key); parent != "."; parent = path.Dir(parent) {
-			w.below[parent] = p.Key
+			w.keyInFolder[parent] = p.Key
 		}
 	}
 	return w, nil
@@ -180,7 +180,7 @@ func (w *folderWriter) write(key string, value []byte) error {
 	if err != nil {
 		return errors.New("this system does not allow the name for a file")
 	}
-	if other, ok := w.below[key]; ok {
+	if other, ok := w.keyInFolder[key]; ok {
 		return fmt.Errorf("it would have to be a file, and a folder for %q", other)
 	}
 	if err := w.mkdir(path.Dir(key)); err != nil {
@@ -188,7 +188,7 @@ func (w *folderWriter) write(key string, value []byte) error {
 	}
 	f, err := w.root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
-		return sameName(err)
+		return explainNameClash(err)
 	}
 	_, err = f.Write(value)
 	if err = errors.Join(err, f.Close()); err != nil {
@@ -199,22 +199,22 @@ func (w *folderWriter) write(key string, value []byte) error {
 
 // mkdir makes a folder and those above it.
 func (w *folderWriter) mkdir(dir string) error {
-	if w.made[dir] {
+	if w.createdFolders[dir] {
 		return nil
 	}
 	if err := w.mkdir(path.Dir(dir)); err != nil {
 		return err
 	}
 	if err := w.root.Mkdir(filepath.FromSlash(dir), 0o700); err != nil {
-		return sameName(err)
+		return explainNameClash(err)
 	}
-	w.made[dir] = true
+	w.createdFolders[dir] = true
 	return nil
 }
 
-// sameName explains an error that says that a new file or folder already exists. That happens on file systems that ignore
+// explainNameClash explains an error that says that a new file or folder already exists. That happens on file systems that ignore
 // the case of names.
-func sameName(err error) error {
+func explainNameClash(err error) error {
 	if errors.Is(err, fs.ErrExist) {
 		return errors.New("to this file system, its name is the same as that of another key")
 	}

@@ -88,7 +88,7 @@ func listKeys(c *cli.HTTPClient, prefix, separator string, q *api.QueryOptions) 
 		keys, _, err = c.KV().Keys(prefix, separator, q)
 		return keys, err
 	}
-	pairs, err := readKeys(c, prefix, true, q)
+	pairs, err := readKeys(c, prefix, recursive, q)
 	for _, p := range pairs {
 		rest, exact := strings.CutPrefix(p.Key, prefix)
 		if !exact { // the agent has redirected to a cleaned prefix

@@ -83,12 +83,12 @@ func (o *kvPutOptions) run(in *cli.Invocation) int {
 	case o.release:
 		verb, success, refusal = api.KVUnlock, "Lock released on", "release lock"
 	}
-	switch done, err := writeKey(in.API(), verb, p); {
+	switch written, err := writeKey(in.API(), verb, p); {
 	case err != nil && o.cas:
 		return in.Fail("Error! Did not write to %s: %s", p.Key, err)
 	case err != nil:
 		return in.Fail("Error! Failed writing data: %s", err)
-	case !done:
+	case !written:
 		return in.Fail("Error! Did not %s", refusal)
 	}
 	return in.Printf("Success! %s: %s", success, p.Key)

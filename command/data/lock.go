@@ -49,7 +49,7 @@ var lockCommand = &cli.Command{
 	Names:          cli.NameSources{"1": cli.KeyNames},
 	Takes:          cli.AtLeast(2, "Key prefix and child command must be specified"),
 	Define: func(fs *flag.FlagSet) cli.Action {
-		o := &lockOptions{patience: lockTTL}
+		o := &lockOptions{releaseTimeout: lockTTL}
 		fs.IntVar(&o.limit, "n", 1,
 			"Let up to this `number` of holders have the lock at the same time. All users of PREFIX must give the same number.")
 		fs.StringVar(&o.name, "name", "", "`name` of the session that holds the lock. The default names CHILD's program and PREFIX.")
@@ -73,7 +73,7 @@ type lockOptions struct {
 	timeout                    time.Duration
 	exitCode, passStdin, shell bool
 	verbose                    bool
-	patience                   time.Duration // how long the agent may take to release the lock
+	releaseTimeout             time.Duration // how long the agent may take to release the lock
 }
 
 // locker is a lock or a semaphore of the API module.
@@ -82,9 +82,9 @@ type locker struct {
 	release, destroy func() error
 }
 
-// run holds the lock while the child runs. When ctx ends, run stops the child, or stops waiting for the lock. When kill
+// run holds the lock while the child runs. When ctx ends, run stops the child, or stops waiting for the lock. When killCtx
 // ends, run kills the child.
-func (o *lockOptions) run(ctx, kill context.Context, in *cli.Invocation) int {
+func (o *lockOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int {
 	switch {
 	case o.limit <= 0:
 		return in.Misuse("Lock holder limit must be positive")
@@ -106,32 +106,32 @@ func (o *lockOptions) run(ctx, kill context.Context, in *cli.Invocation) int {
 	// be destroyed.
 	//
 	// An agent that does not answer must not block the command for ever. So sessionCtx, and with it every request, is
-	// cancelled o.patience after the signal or the child's exit. The session then expires on the servers.
+	// cancelled o.releaseTimeout after the signal or the child's exit. The session then expires on the servers.
 	sessionCtx, giveUp := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer giveUp(nil)
 	giveUpSoon := func() {
-		time.AfterFunc(o.patience, func() { giveUp(fmt.Errorf("the agent did not answer within %s", o.patience)) })
+		time.AfterFunc(o.releaseTimeout, func() { giveUp(fmt.Errorf("the agent did not answer within %s", o.releaseTimeout)) })
 	}
 	lockCtx, cancel := context.WithCancel(sessionCtx)
 	defer cancel()
 	stopWatchingSignal := context.AfterFunc(ctx, func() { cancel(); giveUpSoon() })
-	c := in.ConnectAPI(lockCtx)
-	if c.Err != nil {
-		return in.Fail("%s", c.Err)
+	lockClient := in.ConnectAPI(lockCtx)
+	if lockClient.Err != nil {
+		return in.Fail("%s", lockClient.Err)
 	}
-	sessions := in.ConnectAPI(sessionCtx)
-	session, err := o.session(sessions.Client, in.Args)
+	sessionClient := in.ConnectAPI(sessionCtx)
+	session, err := o.createSession(sessionClient.Client, in.Args)
 	switch {
 	case err != nil && ctx.Err() != nil:
-		return stoppedWaiting(ctx, in)
+		return reportInterruptedWait(ctx, in)
 	case err != nil:
 		return in.Fail("Lock acquisition failed: failed to create session: %s", err)
 	}
-	expired, destroy := keepSession(sessions.Client, session)
-	defer destroy()
-	defer giveUpSoon() // runs before destroy, and so limits how long destroy can take
+	expired, destroySession := keepSession(sessionClient.Client, session)
+	defer destroySession()
+	defer giveUpSoon() // runs before destroySession, and so limits how long that can take
 
-	h, err := o.prepare(c.Client, prefix, session)
+	lock, err := o.newLocker(lockClient.Client, prefix, session)
 	if err != nil {
 		return in.Fail("Lock setup failed: %s", err)
 	}
@@ -141,36 +141,36 @@ func (o *lockOptions) run(ctx, kill context.Context, in *cli.Invocation) int {
 		say("Setting up semaphore (limit %d) at prefix: %s", o.limit, prefix)
 	}
 	say("Attempting lock acquisition")
-	transport := &retryTransport{ctx: lockCtx, next: c.Config.HttpClient.Transport, retries: o.retries}
-	c.Config.HttpClient.Transport = transport
+	transport := &retryTransport{ctx: lockCtx, next: lockClient.Config.HttpClient.Transport, retries: o.retries}
+	lockClient.Config.HttpClient.Transport = transport
 	if o.timeout > 0 {
 		transport.deadline.Store(new(time.Now().Add(o.timeout)))
 	}
-	lost, err := h.acquire(ctx.Done())
-	transport.suspended.Store(true)
+	lost, err := lock.acquire(ctx.Done())
+	transport.suspended.Store(true) // retries would delay the report of a lost lock
 	transport.deadline.Store(nil)
 	switch {
 	// stopWatchingSignal returns false if a signal has already cancelled lockCtx. ctx is checked too, because it ends a moment
 	// before its AfterFunc starts.
 	case !stopWatchingSignal(), ctx.Err() != nil:
-		return stoppedWaiting(ctx, in)
+		return reportInterruptedWait(ctx, in)
 	case err != nil:
-		return in.Fail("Lock acquisition failed: %s", c.Explain(err))
+		return in.Fail("Lock acquisition failed: %s", lockClient.Explain(err))
 	case lost == nil:
 		return in.Fail("Lock acquisition failed: it was not free within %s", o.timeout)
 	}
 	say("Starting handler")
 	out.Flush()
-	status := o.handle(ctx, kill, in, lost, expired)
+	status := o.runChild(ctx, killCtx, in, lost, expired)
 	transport.suspended.Store(false)
 	giveUpSoon()
-	explain := func(err error) error { return cmp.Or(context.Cause(sessionCtx), c.Explain(err)) }
+	explain := func(err error) error { return cmp.Or(context.Cause(sessionCtx), lockClient.Explain(err)) }
 	say("Child terminated, releasing lock")
-	if err := h.release(); err != nil {
+	if err := lock.release(); err != nil {
 		in.UI.Error(fmt.Sprintf("Lock release failed: %s", explain(err)))
 		return 1
 	}
-	switch err := h.destroy(); {
+	switch err := lock.destroy(); {
 	case errors.Is(err, api.ErrLockInUse), errors.Is(err, api.ErrSemaphoreInUse):
 		say("Cleanup aborted, lock in use")
 	case err != nil:
@@ -187,15 +187,15 @@ func (o *lockOptions) run(ctx, kill context.Context, in *cli.Invocation) int {
 	return status
 }
 
-// stoppedWaiting returns the exit status after a signal has interrupted the wait for the lock. The process ends by that
+// reportInterruptedWait returns the exit status after a signal has interrupted the wait for the lock. The process ends by that
 // signal. systemd does not count that as a failure, and a script, whose child has not run, does not count it as a success.
-func stoppedWaiting(ctx context.Context, in *cli.Invocation) int {
+func reportInterruptedWait(ctx context.Context, in *cli.Invocation) int {
 	in.UI.Error("Shutdown triggered during lock acquisition")
 	return in.EndBy(stopSignal(ctx))
 }
 
-// session creates the session that will hold the lock, and returns its id.
-func (o *lockOptions) session(c *api.Client, args []string) (string, error) {
+// createSession creates the session that will hold the lock, and returns its id.
+func (o *lockOptions) createSession(c *api.Client, args []string) (string, error) {
 	s := &api.SessionEntry{
 		Name: o.name, TTL: lockTTL.String(), LockDelay: 15 * time.Second, Behavior: api.SessionBehaviorRelease,
 	}
@@ -213,14 +213,15 @@ func (o *lockOptions) session(c *api.Client, args []string) (string, error) {
 // may have expired on the servers.
 func keepSession(c *api.Client, id string) (expired <-chan struct{}, destroy func()) {
 	ctx, stop := context.WithCancel(context.Background())
-	dropped, ended := make(chan struct{}), make(chan struct{})
+	mayHaveExpired, ended := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(ended)
-		if renewSession(ctx, c, id); ctx.Err() == nil {
-			close(dropped)
+		renewSession(ctx, c, id)
+		if ctx.Err() == nil {
+			close(mayHaveExpired)
 		}
 	}()
-	return dropped, func() {
+	return mayHaveExpired, func() {
 		stop()
 		<-ended
 		_, _ = c.Session().Destroy(id, nil) // if this fails, the session expires by its TTL
@@ -229,11 +230,11 @@ func keepSession(c *api.Client, id string) (expired <-chan struct{}, destroy fun
 
 // renewSession renews a session until ctx ends, the session is gone, or no renewal was answered for lockTTL.
 func renewSession(ctx context.Context, c *api.Client, id string) {
-	renewed, wait := time.Now(), lockTTL/2
+	renewedAt, wait := time.Now(), lockTTL/2
 	for {
-		untilExpiry, cancel := context.WithDeadline(ctx, renewed.Add(lockTTL))
+		untilExpiry, cancel := context.WithDeadline(ctx, renewedAt.Add(lockTTL))
 		sleep.For(untilExpiry, wait) // if untilExpiry has ended, the request below fails at once
-		begun := time.Now()
+		sentAt := time.Now()
 		session, _, err := c.Session().Renew(id, new(api.WriteOptions).WithContext(untilExpiry))
 		isGone := err == nil && session == nil
 		outOfTime := err != nil && untilExpiry.Err() != nil
@@ -244,13 +245,13 @@ func renewSession(ctx context.Context, c *api.Client, id string) {
 		case err != nil:
 			wait = time.Second
 		default:
-			renewed, wait = begun, lockTTL/2
+			renewedAt, wait = sentAt, lockTTL/2
 		}
 	}
 }
 
-// prepare returns a lock or, with -n above 1, a semaphore. It does not acquire it yet.
-func (o *lockOptions) prepare(c *api.Client, prefix, session string) (*locker, error) {
+// newLocker returns a lock or, with -n above 1, a semaphore. It does not acquire it yet.
+func (o *lockOptions) newLocker(c *api.Client, prefix, session string) (*locker, error) {
 	if o.limit > 1 {
 		s, err := c.SemaphoreOpts(&api.SemaphoreOptions{
 			Prefix: prefix, Limit: o.limit, Session: session, MonitorRetries: o.retries, MonitorRetryTime: time.Second,
@@ -271,32 +272,32 @@ func (o *lockOptions) prepare(c *api.Client, prefix, session string) (*locker, e
 	return &locker{l.Lock, l.Unlock, l.Destroy}, nil
 }
 
-// handle runs the child until it ends, or until the lock is lost or its session has expired. It returns the exit status.
-func (o *lockOptions) handle(ctx, kill context.Context, in *cli.Invocation, lost, expired <-chan struct{}) int {
-	run, end := context.WithCancel(ctx)
-	defer end()
+// runChild runs the child until it ends, or until the lock is lost or its session has expired. It returns the exit status.
+func (o *lockOptions) runChild(ctx, killCtx context.Context, in *cli.Invocation, lost, expired <-chan struct{}) int {
+	childCtx, stopChild := context.WithCancel(ctx)
+	defer stopChild()
 	var isLost atomic.Bool
 	go func() {
 		select {
 		case <-lost:
 		case <-expired: // an agent that does not answer cannot report that the lock is lost
-		case <-run.Done():
+		case <-childCtx.Done():
 			return
 		}
 		isLost.Store(true)
-		end()
+		stopChild()
 	}()
-	c := child{args: in.Args[1:], shell: o.shell, env: []string{"LICTOR_LOCK_HELD=true", "CONSUL_LOCK_HELD=true"}, kill: kill}
+	c := child{args: in.Args[1:], shell: o.shell, env: []string{"LICTOR_LOCK_HELD=true", "CONSUL_LOCK_HELD=true"}, killCtx: killCtx}
 	if o.passStdin {
 		c.stdin = in.Env.Stdin
 	}
-	err := c.run(run, in.Env)
+	err := c.run(childCtx, in.Env)
 	var exit *exec.ExitError
 	switch {
 	case isLost.Load():
 		return in.Fail("Lock lost, the child was stopped")
 	case ctx.Err() != nil:
-		reportStop(in, kill, err)
+		reportStop(in, killCtx, err)
 		return 0 // as in Consul: a systemd unit that a signal has stopped must not count as failed
 	case errors.As(err, &exit):
 		in.UI.Error(fmt.Sprintf("Error running handler: %s", err))
@@ -311,17 +312,17 @@ func (o *lockOptions) handle(ctx, kill context.Context, in *cli.Invocation, lost
 }
 
 // reportStop prints how a child has ended after SIGTERM, unless that was as expected.
-func reportStop(in *cli.Invocation, kill context.Context, err error) {
+func reportStop(in *cli.Invocation, killCtx context.Context, err error) {
 	var exit *exec.ExitError
-	var by syscall.Signal
+	var fatalSignal syscall.Signal
 	if errors.As(err, &exit) {
-		by = killedBy(exit)
+		fatalSignal = killedBy(exit)
 	}
 	switch {
-	case err == nil, by == syscall.SIGTERM, errors.Is(err, exec.ErrWaitDelay): // ErrWaitDelay: the child has left its output open
-	case by == syscall.SIGKILL && kill.Err() != nil:
+	case err == nil, fatalSignal == syscall.SIGTERM, errors.Is(err, exec.ErrWaitDelay): // ErrWaitDelay: the child has left its output open
+	case fatalSignal == syscall.SIGKILL && killCtx.Err() != nil:
 		in.UI.Error("The child was killed, because of the second signal")
-	case by == syscall.SIGKILL:
+	case fatalSignal == syscall.SIGKILL:
 		in.UI.Error(fmt.Sprintf("The child was killed, because it had not ended %s after SIGTERM", childGrace))
 	default:
 		in.UI.Error(fmt.Sprintf("Error running handler: %s", err))

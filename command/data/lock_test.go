@@ -329,7 +329,7 @@ func TestLockWithASilentAgent(t *testing.T) {
 			}
 			_, in := lockCommand.WithEnvironment(env).NewInvocation()
 			in.Args = []string{"p", "true"}
-			o := &lockOptions{limit: 1, shell: true, patience: 100 * time.Millisecond}
+			o := &lockOptions{limit: 1, shell: true, releaseTimeout: 100 * time.Millisecond}
 			if status := o.run(ctx, t.Context(), in); !strings.Contains(stderr.String(), errOut) {
 				t.Errorf("status %d, errors %q, want %q", status, &stderr, errOut)
 			}
@@ -402,10 +402,10 @@ func TestUntilSignals(t *testing.T) {
 		if first.Err() == nil || second.Err() != nil || stopSignal(first) != syscall.SIGINT {
 			t.Errorf("after a signal: %v, %v, %s", first.Err(), second.Err(), stopSignal(first))
 		}
-		time.Sleep(sameStop)
+		time.Sleep(duplicateSignalWindow)
 		signals <- syscall.SIGTERM
 		synctest.Wait()
-		time.Sleep(sameStop)
+		time.Sleep(duplicateSignalWindow)
 		synctest.Wait()
 		if second.Err() == nil || !released || stopSignal(first) != syscall.SIGINT {
 			t.Errorf("after another one: %v, released %t", second.Err(), released)

@@ -68,7 +68,7 @@ func (o *servicesRegisterOptions) run(in *cli.Invocation) int {
 		}
 		services = []*registry.Service{&o.svc}
 	default:
-		read, warnings, err := config.ServiceFiles(in.Args)
+		fromFiles, warnings, err := config.ServiceFiles(in.Args)
 		if err != nil {
 			return in.Fail("Error reading service definitions: %s%s", err,
 				nameHint(err, in.Args, "To register a service without a file: %s services register -name=%s -port=8080"))
@@ -76,7 +76,7 @@ func (o *servicesRegisterOptions) run(in *cli.Invocation) int {
 		for _, warning := range warnings {
 			in.UI.Warn(warning)
 		}
-		services = read
+		services = fromFiles
 	}
 	for _, s := range services {
 		if _, err := in.API().Raw().Write("/v1/agent/service/register", registrationOf(s), nil, nil); err != nil {

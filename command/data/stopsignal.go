@@ -14,18 +14,18 @@ import (
 // A command that runs a child program, such as lock or watch, must not leave the child running when a signal ends the
 // command. This file turns signals into two contexts: one says when to stop the child, and the other when to kill it.
 
-// sameStop is the window in which several signals count as one. The program timeout(1), for example, sends two: one to its
-// child, and one to the process group.
-const sameStop = time.Second
+// duplicateSignalWindow is the window in which several signals count as one. The program timeout(1), for example, sends two:
+// one to its child, and one to the process group.
+const duplicateSignalWindow = time.Second
 
 // withChild returns the action of a command that runs a child program. The first stop signal cancels ctx, and run must then
-// stop the child. The second signal cancels kill, and run must then kill the child.
-func withChild(run func(ctx, kill context.Context, in *cli.Invocation) int) cli.Action {
+// stop the child. The second signal cancels killCtx, and run must then kill the child.
+func withChild(run func(ctx, killCtx context.Context, in *cli.Invocation) int) cli.Action {
 	return func(in *cli.Invocation) int {
 		signals, release := stopSignals()
-		ctx, kill, stop := untilSignals(in.Ctx, signals, release)
+		ctx, killCtx, stop := untilSignals(in.Ctx, signals, release)
 		defer stop()
-		return run(ctx, kill, in)
+		return run(ctx, killCtx, in)
 	}
 }
 
@@ -40,45 +40,45 @@ func stopSignals() (signals <-chan os.Signal, release func()) {
 	return c, func() { signal.Stop(c) }
 }
 
-// received is the cause of a context that a signal has ended.
-type received struct{ syscall.Signal }
+// signalError is the cause of a context that a signal has ended.
+type signalError struct{ syscall.Signal }
 
-func (r received) Error() string { return "received the signal " + r.String() }
+func (r signalError) Error() string { return "received the signal " + r.String() }
 
-// untilSignals returns two contexts: first ends at the first signal or with ctx, and second ends at the second signal.
+// untilSignals returns two contexts: stopCtx ends at the first signal or with ctx, and killCtx ends at the second signal.
 // Shortly after the second signal, release is called, so that a third signal ends this process. The caller must call stop.
-func untilSignals(ctx context.Context, signals <-chan os.Signal, release func()) (first, second context.Context, stop func()) {
-	first, end := context.WithCancelCause(ctx)
-	second, kill := context.WithCancel(context.WithoutCancel(ctx))
+func untilSignals(ctx context.Context, signals <-chan os.Signal, release func()) (stopCtx, killCtx context.Context, stop func()) {
+	stopCtx, cancelStop := context.WithCancelCause(ctx)
+	killCtx, cancelKill := context.WithCancel(context.WithoutCancel(ctx))
 	stopped := make(chan struct{})
 	go func() {
 		defer release()
-		var began time.Time         // when the first signal arrived
-		var killed <-chan time.Time // nil until the second signal; fires sameStop after it
+		var firstSignalAt time.Time       // when the first signal arrived
+		var releaseTimer <-chan time.Time // nil until the second signal; fires duplicateSignalWindow after it
 		for {
 			select {
 			case <-stopped:
 				return
-			case <-killed:
+			case <-releaseTimer:
 				return
 			case s := <-signals:
-				if began.IsZero() {
-					began = time.Now()
+				if firstSignalAt.IsZero() {
+					firstSignalAt = time.Now()
 					n, _ := s.(syscall.Signal)
-					end(received{n})
-				} else if killed == nil && time.Since(began) >= sameStop {
-					kill()
-					killed = time.After(sameStop)
+					cancelStop(signalError{n})
+				} else if releaseTimer == nil && time.Since(firstSignalAt) >= duplicateSignalWindow {
+					cancelKill()
+					releaseTimer = time.After(duplicateSignalWindow)
 				}
 			}
 		}
 	}()
-	return first, second, func() { close(stopped); kill(); end(nil) }
+	return stopCtx, killCtx, func() { close(stopped); cancelKill(); cancelStop(nil) }
 }
 
 // stopSignal returns the signal that has ended ctx. It returns SIGTERM if something else has ended it.
 func stopSignal(ctx context.Context) syscall.Signal {
-	r := received{syscall.SIGTERM}
+	r := signalError{syscall.SIGTERM}
 	errors.As(context.Cause(ctx), &r)
 	return r.Signal
 }

@@ -87,9 +87,9 @@ func (o *watchOptions) check(in *cli.Invocation) error {
 	return nil
 }
 
-// run prints the data once, or runs the child after each change. If ctx ends, it stops the child. If kill ends, it
+// run prints the data once, or runs the child after each change. If ctx ends, it stops the child. If killCtx ends, it
 // kills the child.
-func (o *watchOptions) run(ctx, kill context.Context, in *cli.Invocation) int {
+func (o *watchOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int {
 	if err := o.check(in); err != nil {
 		return in.Misuse("%s", err)
 	}
@@ -117,7 +117,7 @@ func (o *watchOptions) run(ctx, kill context.Context, in *cli.Invocation) int {
 		index := version.String()
 		err := child{
 			args: in.Args, shell: o.shell, stdin: bytes.NewReader(data),
-			env: []string{"LICTOR_INDEX=" + index, "CONSUL_INDEX=" + index}, kill: kill,
+			env: []string{"LICTOR_INDEX=" + index, "CONSUL_INDEX=" + index}, killCtx: killCtx,
 		}.run(ctx, in.Env)
 		// If the child runs and fails, the watch continues. Any other error, such as a program that cannot start, ends the
 		// watch.

@@ -23,9 +23,9 @@ type retryTransport struct {
 
 // RoundTrip implements http.RoundTripper.
 func (t *retryTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	for left := t.retries; ; left-- {
+	for retriesLeft := t.retries; ; retriesLeft-- {
 		resp, err := t.next.RoundTrip(r)
-		if left == 0 || !isRetryable(r, resp, err) || !t.pause() {
+		if retriesLeft == 0 || !isRetryable(r, resp, err) || !t.pause() {
 			return resp, err
 		}
 		if err == nil {
