@@ -16,8 +16,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// noneHere is what a table shows for an empty value.
-const noneHere = "(none)"
+// emptyCell is what a table shows for an empty value.
+const emptyCell = "(none)"
 
 var areaCreateCommand = &cli.Command{
 	Name:    "operator area create",
@@ -88,9 +88,9 @@ var areaDeleteCommand = &cli.Command{
 	Example: "operator area delete -peer-datacenter=dc2",
 	Reaches: cli.TheServers,
 	Define: func(fs *flag.FlagSet) cli.Action {
-		which := defineArea(fs)
+		selector := defineArea(fs)
 		return func(in *cli.Invocation) int {
-			a, err := which.find(in)
+			a, err := selector.find(in)
 			if err != nil {
 				return in.Fail("%s", err)
 			}
@@ -111,9 +111,9 @@ var areaJoinCommand = &cli.Command{
 	Reaches: cli.TheServers,
 	Takes:   cli.AtLeast(1, "Must provide at least one address to join"),
 	Define: func(fs *flag.FlagSet) cli.Action {
-		which := defineArea(fs)
+		selector := defineArea(fs)
 		return func(in *cli.Invocation) int {
-			a, err := which.find(in)
+			a, err := selector.find(in)
 			if err != nil {
 				return in.Fail("%s", err)
 			}
@@ -123,7 +123,7 @@ var areaJoinCommand = &cli.Command{
 			}
 			rows := [][]string{{"Address", "Joined", "Error"}}
 			for _, r := range results {
-				rows = append(rows, []string{r.Address, strconv.FormatBool(r.Joined), cmp.Or(r.Error, noneHere)})
+				rows = append(rows, []string{r.Address, strconv.FormatBool(r.Joined), cmp.Or(r.Error, emptyCell)})
 			}
 			in.UI.Output(cli.Table(rows))
 			if !slices.ContainsFunc(results, func(r *api.AreaJoinResponse) bool { return r.Joined }) {
@@ -147,7 +147,7 @@ var areaListCommand = &cli.Command{
 		}
 		rows := [][]string{{"Area", "PeerDC", "RetryJoin"}}
 		for _, a := range all {
-			rows = append(rows, []string{a.ID, a.PeerDatacenter, cmp.Or(strings.Join(a.RetryJoin, ","), noneHere)})
+			rows = append(rows, []string{a.ID, a.PeerDatacenter, cmp.Or(strings.Join(a.RetryJoin, ","), emptyCell)})
 		}
 		return in.Print(cli.Table(rows))
 	},
@@ -161,23 +161,23 @@ var areaMembersCommand = &cli.Command{
 	Example: "operator area members\noperator area members -peer-datacenter=dc2",
 	Reaches: cli.TheServers,
 	Define: func(fs *flag.FlagSet) cli.Action {
-		which := defineArea(fs)
+		selector := defineArea(fs)
 		return func(in *cli.Invocation) int {
-			var some []*api.Area
-			if *which.id == "" && *which.peer == "" {
+			var areas []*api.Area
+			if *selector.id == "" && *selector.peer == "" {
 				var err error
-				if some, _, err = in.API().Operator().AreaList(in.QueryOptions()); err != nil {
+				if areas, _, err = in.API().Operator().AreaList(in.QueryOptions()); err != nil {
 					return in.Fail("Error listing areas: %s", err)
 				}
 			} else {
-				a, err := which.find(in)
+				a, err := selector.find(in)
 				if err != nil {
 					return in.Fail("%s", err)
 				}
-				some = []*api.Area{a}
+				areas = []*api.Area{a}
 			}
 			rows := [][]string{{"Area", "Node", "Address", "Status", "Build", "Protocol", "DC", "RTT"}}
-			for _, a := range some {
+			for _, a := range areas {
 				members, _, err := in.API().Operator().AreaMembers(a.ID, in.QueryOptions())
 				if err != nil {
 					return in.Fail("Error listing the members of area %s: %s", a.ID, err)
@@ -207,13 +207,13 @@ var areaUpdateCommand = &cli.Command{
 	Example: "operator area update -peer-datacenter=dc2 -use-tls=true",
 	Reaches: cli.TheServers,
 	Define: func(fs *flag.FlagSet) cli.Action {
-		which := defineArea(fs)
+		selector := defineArea(fs)
 		useTLS := fs.Bool("use-tls", false, "Encrypt the gossip of the area with TLS.")
 		return func(in *cli.Invocation) int {
 			if !in.Given("use-tls") {
 				return in.Misuse("Must provide -use-tls=true or -use-tls=false")
 			}
-			a, err := which.find(in)
+			a, err := selector.find(in)
 			if err != nil {
 				return in.Fail("%s", err)
 			}

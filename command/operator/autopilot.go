@@ -65,11 +65,11 @@ var autopilotSetConfigCommand = &cli.Command{
 			cli.SetIfGiven(in, "redundancy-zone-tag", &conf.RedundancyZoneTag, *zoneTag)
 			cli.SetIfGiven(in, "disable-upgrade-migration", &conf.DisableUpgradeMigration, *noMigration)
 			cli.SetIfGiven(in, "upgrade-version-tag", &conf.UpgradeVersionTag, *versionTag)
-			done, err := op.AutopilotCASConfiguration(conf, nil)
+			written, err := op.AutopilotCASConfiguration(conf, nil)
 			if err != nil {
 				return in.Fail("Error setting Autopilot configuration: %s", err)
 			}
-			if !done {
+			if !written {
 				return in.Fail("Configuration could not be updated: somebody else has changed it. Please try again.")
 			}
 			return in.Print("Configuration updated!")

@@ -51,7 +51,7 @@ const (
 )
 
 // run prints the report once or, with -watch, after each change. The report is about one node, one service, or the whole
-// datacenter. Each has its own route, and its own function that reads the answer.
+// datacenter. Each has its own route, and its own function that parses the answer.
 func (o *healthOptions) run(in *cli.Invocation) int {
 	if len(in.Args) == 1 && o.node != "" {
 		return in.Misuse("Give either a service or -node, not both")
@@ -60,18 +60,18 @@ func (o *healthOptions) run(in *cli.Invocation) int {
 	if c.Err != nil { // -watch would try again for ever
 		return in.Fail("%s", c.Err)
 	}
-	path, read := cli.FailingPath, readFailing
+	path, parse := cli.FailingPath, readFailing
 	switch {
 	case o.node != "":
-		path, read = "/v1/internal/ui/node/"+o.node, readNodeHealth
+		path, parse = "/v1/internal/ui/node/"+o.node, readNodeHealth
 	case len(in.Args) == 1:
-		path, read = "/v1/health/service/"+in.Args[0], readServiceHealth
+		path, parse = "/v1/health/service/"+in.Args[0], readServiceHealth
 	}
 	q := in.QueryOptions()
 	if path == cli.FailingPath {
 		q = cli.WithProblems(q)
 	}
-	var last []byte // the answer that was printed last
+	var lastPrinted []byte // the answer that was printed last
 	for {
 		term := in.Env.Terminal() // its width may change
 		if o.all {
@@ -85,11 +85,11 @@ func (o *healthOptions) run(in *cli.Invocation) int {
 			problems, body = c.Problems(in.QueryOptions())
 		}
 		c.Filtered.Store(false) // the token may have gained rights since the last request
-		read := read            // a copy, because this round may choose another reader
+		parse := parse          // a copy, because this round may choose another parser
 		meta := &api.QueryMeta{}
 		var err error
 		if problems.StopWrites() {
-			read = readProblems
+			parse = readProblems
 		} else {
 			body = nil
 			meta, err = c.Raw().Query(path, &body, q)
@@ -100,24 +100,24 @@ func (o *healthOptions) run(in *cli.Invocation) int {
 		if o.node != "" && cli.StatusCode(err) == http.StatusNotFound {
 			// The catalog lacks the node. It may be a lost server, which only the report on the whole datacenter lists.
 			meta, err = c.Raw().Query(cli.FailingPath, &body, in.QueryOptions())
-			read = o.readLostServer
+			parse = o.readLostServer
 		}
-		code := 0
+		exitStatus := 0
 		var report *healthReport
 		if err == nil {
-			report, err = read(body, time.Now())
+			report, err = parse(body, time.Now())
 		}
 		switch {
 		case err != nil:
-			code, q.WaitIndex = in.Fail("Error asking for the health: %s", err), 0
+			exitStatus, q.WaitIndex = in.Fail("Error asking for the health: %s", err), 0
 		case report.unanswered:
-			code = 1
+			exitStatus = 1
 		case report.fails():
-			code = 2
+			exitStatus = 2
 		case c.Filtered.Load(): // checks that the token may not read could be failing
-			code, report.title = 2, "Nothing that this token may read is failing."
+			exitStatus, report.title = 2, "Nothing that this token may read is failing."
 		}
-		needsPrinting := term.Redraw || !bytes.Equal(body, last)
+		needsPrinting := term.Redraw || !bytes.Equal(body, lastPrinted)
 		if err == nil && needsPrinting {
 			text := string(body)
 			if !o.json {
@@ -127,10 +127,10 @@ func (o *healthOptions) run(in *cli.Invocation) int {
 				fmt.Fprint(in.Env.Stdout, cli.ClearScreen)
 			}
 			in.UI.Output(text)
-			last = body
+			lastPrinted = body
 		}
 		if !o.watch {
-			return code
+			return exitStatus
 		}
 		if err == nil {
 			// The next request is a blocking query, which returns at the next change.

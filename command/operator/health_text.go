@@ -16,7 +16,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file turns the answers of the health API into the report of "lictor health", and fits the report to a terminal.
+// This file turns the answers of the health API into the report of "lictor health", and fits the report to a terminal. A "lost"
+// server is one that has failed without leaving the cluster.
 
 // healthReport is what lictor health shows.
 type healthReport struct {
@@ -37,9 +38,9 @@ type healthRow struct {
 	wire.Trouble          // Status is "" if everything passes
 	cells        []string // the last cell has the reason
 
-	// names fill the cell before the last one. If the list is incomplete, allNames is the full count; otherwise it is 0.
-	names    []string
-	allNames int
+	// names fill the cell before the last one. If the list is incomplete, totalNames is the full count; otherwise it is 0.
+	names      []string
+	totalNames int
 }
 
 // Limits on a terminal, so that everything fits on a screen.
@@ -82,27 +83,27 @@ func (t healthTable) text(width int) string {
 	}
 	// First lay out the table with an empty last column. Then append the reason to each line, shortened to the room that is
 	// left.
-	last := len(t.head) - 1
-	cells := [][]string{append(slices.Clone(t.head[:last]), "")}
+	reasonColumn := len(t.head) - 1
+	cells := [][]string{append(slices.Clone(t.head[:reasonColumn]), "")}
 	for _, row := range rows {
-		shown := append(slices.Clone(row.cells[:last]), "")
+		rowCells := append(slices.Clone(row.cells[:reasonColumn]), "")
 		if row.names != nil {
-			shown[last-1] = firstNames(row.names, row.allNames, width)
+			rowCells[reasonColumn-1] = firstNames(row.names, row.totalNames, width)
 		}
-		cells = append(cells, shown)
+		cells = append(cells, rowCells)
 	}
 	lines := strings.Split(cli.Table(cells), "\n")
-	lines[0] += t.head[last]
+	lines[0] += t.head[reasonColumn]
 	for i, row := range rows {
-		line, why := lines[i+1], row.cells[last]
+		line, reason := lines[i+1], row.cells[reasonColumn]
 		room := width - utf8.RuneCountInString(line)
-		switch short := shortReason(why, room); {
+		switch short := shortReason(reason, room); {
 		case width == 0:
-			line += cli.Escape(strings.Join(strings.Fields(why), " "))
+			line += cli.Escape(strings.Join(strings.Fields(reason), " "))
 		case utf8.RuneCountInString(short) <= max(room, 1):
 			line += short
 		default:
-			line = strings.TrimRight(line, " ") + "\n  " + cutMiddle(shortReason(why, width-2), width-2)
+			line = strings.TrimRight(line, " ") + "\n  " + cutMiddle(shortReason(reason, width-2), width-2)
 		}
 		lines[i+1] = line
 	}
@@ -114,8 +115,8 @@ func (t healthTable) text(width int) string {
 
 // reasonShortcuts remove the parts of a check's output that are not the cause of the failure, the least important part first.
 var reasonShortcuts = []struct {
-	pattern *regexp.Regexp
-	with    string
+	pattern     *regexp.Regexp
+	replacement string
 }{
 	{regexp.MustCompile(` Output: .*`), " …"},                                                     // the body of an HTTP response
 	{regexp.MustCompile(`\b(?:HTTP [A-Z]+|[A-Z][a-z]+) "?\w+://\S*: ((dial|read|write) )`), "$1"}, // the address is repeated later
@@ -123,15 +124,16 @@ var reasonShortcuts = []struct {
 	{regexp.MustCompile(`\b\w+://([^/\s"]+)/[^\s"]*[^\s":]`), "$1/…"},
 }
 
-// shortReason returns the first line of why. It applies reasonShortcuts until the line fits into room characters, or none is left.
-func shortReason(why string, room int) string {
-	short, _, more := strings.Cut(why, "\n")
-	if short = cli.Escape(strings.TrimSpace(short)); more {
+// shortReason returns the first line of reason. It applies reasonShortcuts until the line fits into room characters, or none is left.
+func shortReason(reason string, room int) string {
+	short, _, hasMoreLines := strings.Cut(reason, "\n")
+	short = cli.Escape(strings.TrimSpace(short))
+	if hasMoreLines {
 		short += " …"
 	}
 	for _, s := range reasonShortcuts {
 		if utf8.RuneCountInString(short) > room {
-			short = s.pattern.ReplaceAllString(short, s.with)
+			short = s.pattern.ReplaceAllString(short, s.replacement)
 		}
 	}
 	return short
@@ -170,14 +172,15 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 	}
 	nodes := healthTable{head: []string{"Node", "State", "Since", "Runs", "Why"}}
 	for _, n := range f.Nodes {
-		n.Trouble = withoutMaintenance(n.Trouble, false)
+		const preferMaintenance = false
+		n.Trouble = outageOrMaintenance(n.Trouble, preferMaintenance)
 		nodes.rows = append(nodes.rows, healthRow{Trouble: n.Trouble, names: n.Services,
 			cells: []string{n.Node, n.Status, sinceText(n.Since, now), "-", whyText(n.Trouble)}})
 	}
 	services := healthTable{head: []string{"Service", "State", "Since", "Failing", "On", "Why"}}
 	for _, s := range f.Services {
 		allInMaintenance := s.Maintenance > 0 && s.Maintenance == s.Failing
-		s.Trouble = withoutMaintenance(s.Trouble, allInMaintenance)
+		s.Trouble = outageOrMaintenance(s.Trouble, allInMaintenance)
 		// If a service really fails, its instances in maintenance mode are not counted. OnNodes includes them, so it is dropped.
 		if s.Status != wire.HealthMaint && s.Maintenance > 0 {
 			s.Failing, s.OnNodes = s.Failing-s.Maintenance, 0
@@ -186,23 +189,23 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 		if s.Instances > 0 {
 			failing = fmt.Sprintf("%d of %d", s.Failing, s.Instances)
 		}
-		var on []string
+		var nodeNames []string
 		for _, c := range s.Checks {
-			on = append(on, c.Node)
+			nodeNames = append(nodeNames, c.Node)
 		}
-		slices.Sort(on)
+		slices.Sort(nodeNames)
 		services.rows = append(services.rows, healthRow{
-			Trouble: s.Trouble, names: slices.Compact(on), allNames: s.OnNodes,
+			Trouble: s.Trouble, names: slices.Compact(nodeNames), totalNames: s.OnNodes,
 			cells: []string{s.Service, s.Status, sinceText(s.Since, now), failing, "-", whyText(s.Trouble)},
 		})
 	}
 	// Sort both tables, and count for the title what fails outside of maintenance mode. If the services of some nodes were not
 	// read, more services may fail than the table has.
 	var counts []string
-	if n, _ := nodes.sort(); n > 0 {
+	if n, _ := nodes.sortAndCount(); n > 0 {
 		counts = append(counts, plural.Count(n, "node"))
 	}
-	n, _ := services.sort()
+	n, _ := services.sortAndCount()
 	anythingFails := len(counts) > 0 || n > 0
 	if f.NodesNotRead > 0 && anythingFails {
 		counts = append(counts, "at least "+plural.Count(n, "service"))
@@ -219,10 +222,10 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 	return r, nil
 }
 
-// withoutMaintenance decides whether t is shown as an outage or as maintenance. Normally it returns only the checks that fail
+// outageOrMaintenance decides whether t is shown as an outage or as maintenance. Normally it returns only the checks that fail
 // outside of maintenance mode. If there are none, or if preferMaintenance is set, it returns the checks that give the reason
 // for the maintenance, with the state HealthMaint. If t has neither kind of check, it returns t unchanged.
-func withoutMaintenance(t wire.Trouble, preferMaintenance bool) wire.Trouble {
+func outageOrMaintenance(t wire.Trouble, preferMaintenance bool) wire.Trouble {
 	var reasons wire.Trouble
 	for _, c := range t.Checks {
 		if c.Maintenance && wire.IsMaintenance(c.CheckID) {
@@ -356,7 +359,7 @@ func readServiceHealth(body []byte, now time.Time) (*healthReport, error) {
 			cells: []string{i.Service.ID, i.Node.Node, cmp.Or(trouble.Status, wire.HealthPassing),
 				sinceText(trouble.Since, now), whyText(trouble)}})
 	}
-	return &healthReport{title: instances[0].Service.Service + ": " + t.summary("instance"), tables: []healthTable{t}}, nil
+	return &healthReport{title: instances[0].Service.Service + ": " + t.sortAndSummarize("instance"), tables: []healthTable{t}}, nil
 }
 
 // readNodeHealth returns the report on one node, with a row for each check.
@@ -375,7 +378,7 @@ func readNodeHealth(body []byte, now time.Time) (*healthReport, error) {
 			cells: []string{c.Name, cmp.Or(c.ServiceID, "-"), cmp.Or(trouble.Status, c.Status),
 				sinceText(trouble.Since, now), whyText(trouble)}})
 	}
-	return &healthReport{title: n.Node + " (" + n.Address + "): " + t.summary("check"), tables: []healthTable{t}}, nil
+	return &healthReport{title: n.Node + " (" + n.Address + "): " + t.sortAndSummarize("check"), tables: []healthTable{t}}, nil
 }
 
 // troubleOf returns what is wrong with an instance or a node that has these checks. Maintenance mode takes precedence over
@@ -387,11 +390,12 @@ func troubleOf(checks []wire.FailingCheck) (t wire.Trouble) {
 			t.Add(c, len(checks))
 		}
 	}
-	return withoutMaintenance(t, true)
+	const preferMaintenance = true
+	return outageOrMaintenance(t, preferMaintenance)
 }
 
-// sort puts the worst and the newest rows first. It returns how many fail, and how many are in maintenance mode.
-func (t *healthTable) sort() (failing, maintenance int) {
+// sortAndCount puts the worst and the newest rows first. It returns how many fail, and how many are in maintenance mode.
+func (t *healthTable) sortAndCount() (failing, maintenance int) {
 	order := []string{wire.HealthCritical, wire.HealthWarning, wire.HealthMaint, ""}
 	slices.SortStableFunc(t.rows, func(a, b healthRow) int {
 		return cmp.Or(slices.Index(order, a.Status)-slices.Index(order, b.Status), strings.Compare(b.Since, a.Since))
@@ -406,9 +410,9 @@ func (t *healthTable) sort() (failing, maintenance int) {
 	return failing, maintenance
 }
 
-// summary sorts the rows, and says how many of them fail.
-func (t *healthTable) summary(noun string) string {
-	failing, maintenance := t.sort()
+// sortAndSummarize sorts the rows, and says how many of them fail.
+func (t *healthTable) sortAndSummarize(noun string) string {
+	failing, maintenance := t.sortAndCount()
 	all := plural.Count(len(t.rows), noun)
 	switch {
 	case failing > 0:
@@ -446,22 +450,22 @@ func sinceText(since string, now time.Time) string {
 func whyText(t wire.Trouble) string {
 	for _, c := range t.Checks {
 		if c.Status == t.Status {
-			why := strings.TrimSpace(cmp.Or(strings.TrimSpace(c.Output), c.Notes))
-			return strings.TrimSuffix(c.Name+": "+why, ": ")
+			reason := strings.TrimSpace(cmp.Or(strings.TrimSpace(c.Output), c.Notes))
+			return strings.TrimSuffix(c.Name+": "+reason, ": ")
 		}
 	}
 	return "-"
 }
 
-// firstNames returns the first names of a list, and how many more there are. If the list is incomplete, all is the full
-// count; otherwise all is 0. If width is 0, firstNames returns the whole list.
-func firstNames(names []string, all, width int) string {
-	shown := len(names)
+// firstNames returns the first names of a list, and how many more there are. If the list is incomplete, total is the full
+// count; otherwise total is 0. If width is 0, firstNames returns the whole list.
+func firstNames(names []string, total, width int) string {
+	listed := len(names)
 	if width > 0 {
-		shown = min(shown, maxHealthList)
+		listed = min(listed, maxHealthList)
 	}
-	text := strings.Join(names[:shown], ", ")
-	if more := max(len(names), all) - shown; more > 0 {
+	text := strings.Join(names[:listed], ", ")
+	if more := max(len(names), total) - listed; more > 0 {
 		text += fmt.Sprintf(" and %d more", more)
 	}
 	return cmp.Or(text, "-")

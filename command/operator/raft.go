@@ -72,16 +72,16 @@ var raftRemovePeerCommand = &cli.Command{
 			case *id != "" && *addr != "":
 				return in.Fail("Error removing peer: cannot give both an address and id")
 			}
-			op, done, err := in.API().Operator(), "", error(nil)
+			op, successText, err := in.API().Operator(), "", error(nil)
 			if *id != "" {
-				done, err = fmt.Sprintf("Removed peer with id %q", *id), op.RaftRemovePeerByID(*id, nil)
+				successText, err = fmt.Sprintf("Removed peer with id %q", *id), op.RaftRemovePeerByID(*id, nil)
 			} else {
-				done, err = fmt.Sprintf("Removed peer with address %q", *addr), op.RaftRemovePeerByAddress(*addr, nil)
+				successText, err = fmt.Sprintf("Removed peer with address %q", *addr), op.RaftRemovePeerByAddress(*addr, nil)
 			}
 			if err != nil {
 				return in.Fail("Error removing peer: %s", err)
 			}
-			return in.Print(done)
+			return in.Print(successText)
 		}
 	},
 }

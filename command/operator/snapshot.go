@@ -36,25 +36,25 @@ var snapshotSaveCommand = &cli.Command{
 	Positional: complete.PredictFiles("*"),
 	Takes:      cli.OneOperand("Missing FILE argument"),
 	Define: func(fs *flag.FlagSet) cli.Action {
-		add := fs.String("append-filename", "",
+		nameParts := fs.String("append-filename", "",
 			"Add these `parts`, separated by commas, to the file's name before its extension: version, dc, node, status.")
 		return func(in *cli.Invocation) int {
-			to, err := snapshotOutput(in, *add)
+			output, err := snapshotOutput(in, *nameParts)
 			if err != nil {
 				return in.Fail("Error naming the snapshot: %s", err)
 			}
 			saved := savedSnapshot{client: in.API(), query: in.QueryOptions()}
-			if to.IsStream {
-				err = in.Stream(to, saved.sendTo)
+			if output.IsStream {
+				err = in.Stream(output, saved.sendTo)
 			} else {
-				err = saved.replace(to.Path)
+				err = saved.replace(output.Path)
 			}
 			if err != nil {
 				return in.Fail("Error saving snapshot: %s", err)
 			}
 			in.UI.Output(fmt.Sprintf("Saved and verified snapshot to index %d", saved.index))
-			if saved.forConsul != "" && !cli.AsConsul {
-				in.UI.Output(saved.forConsul)
+			if saved.consulNote != "" && !cli.AsConsul {
+				in.UI.Output(saved.consulNote)
 			}
 			meta := saved.meta
 			// With -stale, warn how old the snapshot may be. If the program was called as consul, warn only if there is no
@@ -72,22 +72,22 @@ var snapshotSaveCommand = &cli.Command{
 func snapshotOutput(in *cli.Invocation, facts string) (cli.OutputFile, error) {
 	name := in.Args[0]
 	if facts != "" {
-		if to, _ := in.FindOutput(name); to.IsStream {
-			return to, fmt.Errorf("-append-filename needs the name of a file, and %s is none", name)
+		if output, _ := in.FindOutput(name); output.IsStream {
+			return output, fmt.Errorf("-append-filename needs the name of a file, and %s is none", name)
 		}
 		var err error
 		if name, err = appendFacts(in.API(), name, strings.Split(facts, ",")); err != nil {
 			return cli.OutputFile{}, err
 		}
 	}
-	to, err := in.FindResultOutput(name)
-	if to.IsStdout {
+	output, err := in.FindResultOutput(name)
+	if output.IsStdout {
 		in.ReserveStdout()
 	}
-	if to.IsStdout && in.Env.OnTerminal {
+	if output.IsStdout && in.Env.OnTerminal {
 		err = errors.New("a snapshot is not for a terminal: redirect the output, or give the name of a file")
 	}
-	return to, err
+	return output, err
 }
 
 // snapshotAge says how out of date a snapshot may be that was saved with -stale.
@@ -139,9 +139,9 @@ type savedSnapshot struct {
 	query  *api.QueryOptions
 
 	// receive sets these.
-	meta      *api.QueryMeta
-	index     uint64
-	forConsul string // the line that says what Consul could do with the snapshot; see inConsul
+	meta       *api.QueryMeta
+	index      uint64
+	consulNote string // the line that says what Consul could do with the snapshot; see consulCompatibility
 }
 
 // receive writes a new snapshot to file, and verifies it.
@@ -160,7 +160,7 @@ func (s *savedSnapshot) receive(file *os.File) error {
 		return fmt.Errorf("verify the snapshot: %w", err)
 	}
 	s.meta, s.index = meta, a.Meta.Index
-	s.forConsul, err = inConsul(a)
+	s.consulNote, err = consulCompatibility(a)
 	if err := errors.Join(err, a.Close()); err != nil {
 		return fmt.Errorf("verify the snapshot: %w", err)
 	}
@@ -218,9 +218,9 @@ var lictorData = []struct{ kind, name string }{
 	{"token-uses", "when tokens were last used"},
 }
 
-// inConsul returns a line that says whether Consul can restore a snapshot, and which data Consul would not use. It returns
+// consulCompatibility returns a line that says whether Consul can restore a snapshot, and which data Consul would not use. It returns
 // "" if Consul can use everything.
-func inConsul(a *archive.Archive) (string, error) {
+func consulCompatibility(a *archive.Archive) (string, error) {
 	if !a.Shared {
 		return "Consul cannot restore it: upgrade all servers of this cluster, and save it again", nil
 	}
@@ -278,7 +278,7 @@ func (o *restoreOptions) run(in *cli.Invocation) int {
 	case err == nil:
 		source = file
 		defer file.Close()
-	case !errors.Is(err, os.ErrNotExist) || !namesBackup(name):
+	case !errors.Is(err, os.ErrNotExist) || !isBackupName(name):
 		return in.Fail("Error opening snapshot file: %s", err)
 	}
 	if source == nil {
@@ -293,7 +293,7 @@ func (o *restoreOptions) run(in *cli.Invocation) int {
 	} else if name == latestBackup && !cli.AsConsul {
 		in.UI.Warn("Restoring the file ./latest, and not the newest backup of the servers")
 	}
-	snapshot, encrypted, err := decrypted(source, o.identity)
+	snapshot, encrypted, err := decryptIfNeeded(source, o.identity)
 	if err != nil {
 		return in.Fail("Error reading snapshot: %s", err)
 	}
@@ -304,16 +304,16 @@ func (o *restoreOptions) run(in *cli.Invocation) int {
 	if o.acl {
 		ctx = cli.WithParameter("acl")
 	}
-	var answer http.Header
-	if err := in.API().Snapshot().Restore(new(api.WriteOptions).WithContext(cli.WithResponseHeader(ctx, &answer)), snapshot); err != nil {
+	var responseHeader http.Header
+	if err := in.API().Snapshot().Restore(new(api.WriteOptions).WithContext(cli.WithResponseHeader(ctx, &responseHeader)), snapshot); err != nil {
 		return in.Fail("Error restoring snapshot: %s", err)
 	}
 	in.UI.Output("Restored snapshot")
-	for _, note := range restoreNotes(answer) {
+	for _, note := range restoreNotes(responseHeader) {
 		in.UI.Warn(note)
 	}
 	return 0
 }
 
-// namesBackup reports whether name has the form of a backup's name, or stands for the latest backup.
-func namesBackup(name string) bool { return name == latestBackup || backup.IsName(name) }
+// isBackupName reports whether name has the form of a backup's name, or stands for the latest backup.
+func isBackupName(name string) bool { return name == latestBackup || backup.IsName(name) }

@@ -96,7 +96,8 @@ func (o *restoreOptions) openBackup(in *cli.Invocation, name string) (io.ReadClo
 		return nil, err
 	}
 	if name == latestBackup {
-		if name = list.Latest; name == "" {
+		name = list.Latest
+		if name == "" {
 			return nil, fmt.Errorf("No backup counts as the latest, because %s. To restore one, give its name from: %s snapshot list",
 				cli.Escape(list.NoLatest), cli.Program)
 		}
@@ -142,9 +143,10 @@ func peekEncrypted(r io.Reader) (io.Reader, bool) {
 	return in, string(head) == ageMagic
 }
 
-// decrypted returns the archive in r, and whether it was encrypted.
-func decrypted(r io.Reader, identityFile string) (_ io.Reader, encrypted bool, err error) {
-	if r, encrypted = peekEncrypted(r); !encrypted {
+// decryptIfNeeded returns the archive in r, and whether it was encrypted.
+func decryptIfNeeded(r io.Reader, identityFile string) (_ io.Reader, encrypted bool, err error) {
+	r, encrypted = peekEncrypted(r)
+	if !encrypted {
 		return r, false, nil
 	}
 	identities, err := readIdentities(identityFile)

@@ -38,9 +38,9 @@ var snapshotCAKeyCommand = &cli.Command{
 			if err != nil {
 				return in.Fail("Error reading the backup: %s", err)
 			}
-			to, err := in.FindResultOutput(string(out))
+			output, err := in.FindResultOutput(string(out))
 			if err == nil {
-				err = in.SaveNew(to, key, tlsutil.KeyMode)
+				err = in.SaveNew(output, key, tlsutil.KeyMode)
 			}
 			if err != nil {
 				return in.Fail("Error writing the key: %s", err)

@@ -20,16 +20,16 @@ import (
 	"lictor/command/cli"
 )
 
-// rawState is the file name of a snapshot's state in a server's data directory. The file
+// stateFileName is the file name of a snapshot's state in a server's data directory. The file
 // meta.json in the same folder describes it.
-const rawState = "state.bin"
+const stateFileName = "state.bin"
 
 var snapshotInspectCommand = &cli.Command{
 	Name:    "snapshot inspect",
 	Args:    "FILE",
 	Summary: "Show what a snapshot file contains",
 	About: "Verifies a snapshot, and prints its metadata and how many records of each type it contains. " +
-		"FILE may also be a " + rawState + " in a server's data directory.",
+		"FILE may also be a " + stateFileName + " in a server's data directory.",
 	Example:    "snapshot inspect backup.snap\nsnapshot inspect -kvdetails -kvdepth=3 -kvfilter=vault/ backup.snap",
 	Positional: complete.PredictFiles("*"),
 	Takes:      cli.OneOperand("Missing FILE argument"),
@@ -72,11 +72,11 @@ func (o *inspectOptions) run(in *cli.Invocation) int {
 	if selectsKeys && !o.details {
 		return in.Fail("-kvdepth and -kvfilter need -kvdetails")
 	}
-	meta, state, done, err := openSnapshot(in, in.Args[0], o.identity)
+	meta, state, closeSnapshot, err := openSnapshot(in, in.Args[0], o.identity)
 	if err != nil {
 		return in.Fail("Error reading snapshot: %s", err)
 	}
-	defer done()
+	defer closeSnapshot()
 	var kv *archive.KVDetails
 	if o.details {
 		kv = &o.kv
@@ -107,9 +107,9 @@ func (r *inspected) text(details bool) string {
 	return out
 }
 
-func statsText(what string, stats []archive.Stat, total int) string {
+func statsText(title string, stats []archive.Stat, total int) string {
 	rule := []string{" ----", "----", "----"}
-	rows := [][]string{{" " + what, "Count", "Size"}, rule}
+	rows := [][]string{{" " + title, "Count", "Size"}, rule}
 	for _, s := range stats {
 		rows = append(rows, []string{" " + s.Name, strconv.Itoa(s.Count), cli.ByteText(s.Sum)})
 	}
@@ -117,13 +117,13 @@ func statsText(what string, stats []archive.Stat, total int) string {
 }
 
 // openSnapshot opens an archive, or the state in a server's data directory. The caller must
-// call done, which closes it.
-func openSnapshot(in *cli.Invocation, path, identity string) (meta *raft.SnapshotMeta, state io.Reader, done func(), err error) {
+// call closeSnapshot.
+func openSnapshot(in *cli.Invocation, path, identity string) (meta *raft.SnapshotMeta, state io.Reader, closeSnapshot func(), err error) {
 	file, err := in.OpenInput(path)
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	if filepath.Base(path) == rawState {
+	if filepath.Base(path) == stateFileName {
 		meta, err := readMeta(filepath.Join(filepath.Dir(path), "meta.json"))
 		if err != nil {
 			file.Close()
@@ -132,7 +132,7 @@ func openSnapshot(in *cli.Invocation, path, identity string) (meta *raft.Snapsho
 		return meta, file, func() { file.Close() }, nil
 	}
 	defer file.Close()
-	plain, _, err := decrypted(file, identity)
+	plain, _, err := decryptIfNeeded(file, identity)
 	if err != nil {
 		return nil, nil, nil, err
 	}
@@ -173,14 +173,14 @@ var snapshotDecodeCommand = &cli.Command{
 		var identity string
 		identityFlag(fs, &identity)
 		return func(in *cli.Invocation) int {
-			meta, state, done, err := openSnapshot(in, in.Args[0], identity)
+			meta, state, closeSnapshot, err := openSnapshot(in, in.Args[0], identity)
 			if err != nil {
 				return in.Fail("Error reading snapshot: %s", err)
 			}
-			defer done()
+			defer closeSnapshot()
 			out := bufio.NewWriter(in.Env.Stdout)
 			lines := json.NewEncoder(out)
-			line := func(name string, data any) error {
+			writeLine := func(name string, data any) error {
 				if err := in.Ctx.Err(); err != nil {
 					return err
 				}
@@ -189,9 +189,9 @@ var snapshotDecodeCommand = &cli.Command{
 					Type string
 				}{data, name})
 			}
-			err = line("SnapshotHeader", meta)
+			err = writeLine("SnapshotHeader", meta)
 			if err == nil {
-				err = fsm.Inspect(state, func(r fsm.Record) error { return line(r.Type, r.Data()) })
+				err = fsm.Inspect(state, func(r fsm.Record) error { return writeLine(r.Type, r.Data()) })
 			}
 			if err = errors.Join(err, out.Flush()); err != nil {
 				return in.Fail("Error decoding snapshot: %s", err)

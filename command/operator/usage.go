@@ -21,13 +21,13 @@ var usageInstancesCommand = &cli.Command{
 	Example: "operator usage instances\noperator usage instances -all-datacenters",
 	Reaches: cli.TheServers,
 	Define: func(fs *flag.FlagSet) cli.Action {
-		all := fs.Bool("all-datacenters", false, "Count in all datacenters.")
+		allDatacenters := fs.Bool("all-datacenters", false, "Count in all datacenters.")
 		billable := fs.Bool("billable", false,
 			"Count only ordinary services, without those of a service mesh and of the servers themselves.")
 		connect := fs.Bool("connect", false, "Count only services of a service mesh.")
 		return func(in *cli.Invocation) int {
 			q := in.QueryOptions()
-			q.Global = *all
+			q.Global = *allDatacenters
 			res, _, err := in.API().Operator().Usage(q)
 			if err != nil {
 				return in.Fail("Error fetching usage information: %s", err)
@@ -36,13 +36,13 @@ var usageInstancesCommand = &cli.Command{
 			// section.
 			var parts []string
 			if !*connect || *billable {
-				parts = append(parts, billableUsage(res.Usage, *all))
+				parts = append(parts, billableUsage(res.Usage, *allDatacenters))
 			}
 			if !*connect && !*billable {
 				parts = append(parts, nodeUsage(res.Usage))
 			}
 			if !*billable || *connect {
-				parts = append(parts, connectUsage(res.Usage, *all))
+				parts = append(parts, connectUsage(res.Usage, *allDatacenters))
 			}
 			return in.Print(strings.Join(parts, "\n\n"))
 		}
@@ -51,7 +51,7 @@ var usageInstancesCommand = &cli.Command{
 
 // billableUsage returns the section of ordinary services: a row for each datacenter and, if
 // all datacenters are shown, a total.
-func billableUsage(usage map[string]api.ServiceUsage, all bool) string {
+func billableUsage(usage map[string]api.ServiceUsage, allDatacenters bool) string {
 	var b strings.Builder
 	rows := [][]string{{"Datacenter", "Services", "Service instances"}}
 	var services, instances int
@@ -67,10 +67,10 @@ func billableUsage(usage map[string]api.ServiceUsage, all bool) string {
 		fmt.Fprintf(&b, "%s Billable Service Instances: %d\n", cli.Escape(dc), usage[dc].BillableServiceInstances)
 	}
 	b.WriteString("\nBillable Services\n")
-	if all {
+	if allDatacenters {
 		rows = append(rows, nil, []string{"Total", strconv.Itoa(services), strconv.Itoa(instances)})
 	} else {
-		rows = withoutFirst(rows)
+		rows = withoutFirstColumn(rows)
 	}
 	b.WriteString(cli.WideTable(rows))
 	return b.String()
@@ -88,7 +88,7 @@ func nodeUsage(usage map[string]api.ServiceUsage) string {
 }
 
 // connectUsage returns the section of services of a service mesh.
-func connectUsage(usage map[string]api.ServiceUsage, all bool) string {
+func connectUsage(usage map[string]api.ServiceUsage, allDatacenters bool) string {
 	rows, total := [][]string{{"Datacenter", "Type", "Service instances"}}, 0
 	for _, dc := range slices.Sorted(maps.Keys(usage)) {
 		kinds := usage[dc].ConnectServiceInstances
@@ -97,16 +97,16 @@ func connectUsage(usage map[string]api.ServiceUsage, all bool) string {
 			rows = append(rows, []string{dc, kind, strconv.Itoa(kinds[kind])})
 		}
 	}
-	if all {
+	if allDatacenters {
 		rows = append(rows, nil, []string{"Total", "", strconv.Itoa(total)})
 	} else {
-		rows = withoutFirst(rows)
+		rows = withoutFirstColumn(rows)
 	}
 	return "Connect Services\n" + cli.WideTable(rows)
 }
 
-// withoutFirst returns the rows without their first column.
-func withoutFirst(rows [][]string) [][]string {
+// withoutFirstColumn returns the rows without their first column.
+func withoutFirstColumn(rows [][]string) [][]string {
 	out := make([][]string, len(rows))
 	for i, row := range rows {
 		out[i] = row[1:]
