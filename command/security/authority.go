@@ -88,61 +88,61 @@ func authorityText(s *httpapi.AuthorityStatus, term cli.Terminal) string {
 
 // oldCAText says which agents still need an old CA.
 func oldCAText(agents []httpapi.AuthorityAgent, term cli.Terminal) string {
-	var need []string
+	var needOldCA []string
 	for _, a := range agents {
 		if a.NeedsOldCA != "" {
-			need = append(need, a.Node+" ("+a.NeedsOldCA+")")
+			needOldCA = append(needOldCA, a.Node+" ("+a.NeedsOldCA+")")
 		}
 	}
-	if len(need) == 0 {
+	if len(needOldCA) == 0 {
 		return "The CA is being changed, and no agent needs the old one any more. " +
 			"The servers keep it for machines that have left, and may come back. To drop it at once: " +
 			cli.Program + " authority rotate -finish"
 	}
-	return cli.EscapeText("The CA is being changed. These agents still need the old one: " + term.SomeOf(need) + ".")
+	return cli.EscapeText("The CA is being changed. These agents still need the old one: " + term.SomeOf(needOldCA) + ".")
 }
 
 // certificateRows counts the agents with each kind of certificate.
 func certificateRows(agents []httpapi.AuthorityAgent) [][]string {
 	rows := [][]string{{"Certificate", "Agents", "Expires first"}}
 	for _, kind := range []string{httpapi.CertificateIssued, httpapi.CertificateByHand, httpapi.CertificateNone, ""} {
-		n, first := 0, httpapi.AuthorityAgent{}
+		n, earliest := 0, httpapi.AuthorityAgent{}
 		for _, a := range agents {
 			if a.Certificate != kind {
 				continue
 			}
 			n++
-			expiresFirst := first.NotAfter.IsZero() || a.NotAfter.Before(first.NotAfter)
+			expiresFirst := earliest.NotAfter.IsZero() || a.NotAfter.Before(earliest.NotAfter)
 			if !a.NotAfter.IsZero() && expiresFirst {
-				first = a
+				earliest = a
 			}
 		}
 		if n == 0 {
 			continue
 		}
-		ends := "-"
-		if !first.NotAfter.IsZero() {
-			ends = cli.FormatTime(first.NotAfter) + ", " + first.Node
+		expires := "-"
+		if !earliest.NotAfter.IsZero() {
+			expires = cli.FormatTime(earliest.NotAfter) + ", " + earliest.Node
 		}
-		rows = append(rows, []string{cmp.Or(kind, "unknown"), strconv.Itoa(n), ends})
+		rows = append(rows, []string{cmp.Or(kind, "unknown"), strconv.Itoa(n), expires})
 	}
 	return rows
 }
 
 // trustText says which agents do not trust the active CA.
 func trustText(agents []httpapi.AuthorityAgent, term cli.Terminal) string {
-	var no, unknown []string
+	var distrusting, unknown []string
 	for _, a := range agents {
 		switch {
 		case a.TrustsCA == nil:
 			unknown = append(unknown, a.Node)
 		case !*a.TrustsCA:
-			no = append(no, a.Node)
+			distrusting = append(distrusting, a.Node)
 		}
 	}
-	text := fmt.Sprintf("Agents that trust the CA for new certificates: %d of %d.", len(agents)-len(no)-len(unknown), len(agents))
-	if len(no) > 0 {
-		text += "\nThese do not: " + term.SomeOf(no) + "."
+	text := fmt.Sprintf("Agents that trust the CA for new certificates: %d of %d.", len(agents)-len(distrusting)-len(unknown), len(agents))
+	if len(distrusting) > 0 {
+		text += "\nThese do not: " + term.SomeOf(distrusting) + "."
 	}
 	if len(unknown) > 0 {
 		text += "\nThese have not said: " + term.SomeOf(unknown) + "."

@@ -30,13 +30,13 @@ var authorityCreateCommand = &cli.Command{
 			if _, err := in.API().Raw().Query("/v1/authority", &status, nil); err != nil {
 				return in.Fail("Error asking for the cluster's authority: %s", in.Reason(err))
 			}
-			var distrust []string
+			var distrusting []string
 			for _, a := range status.Agents {
 				if a.TrustsCA == nil || !*a.TrustsCA {
-					distrust = append(distrust, a.Node)
+					distrusting = append(distrusting, a.Node)
 				}
 			}
-			if len(distrust) == 0 {
+			if len(distrusting) == 0 {
 				return in.Print("All agents trust the CA of the cluster, and the servers issue certificates from it. To add an agent: " +
 					cli.Program + " join-token create")
 			}
@@ -55,21 +55,21 @@ var authorityCreateCommand = &cli.Command{
 			}
 			return in.Print(cli.EscapeText(fmt.Sprintf("The certificate of the CA is in %s. These agents do not trust it yet: %s.\n"+
 				"Add it to the file in their tls.internal_rpc.ca_file, and reload them (%s reload). "+
-				"After that, the servers issue certificates from this CA.", *out, in.Env.Terminal().SomeOf(distrust), cli.Program)))
+				"After that, the servers issue certificates from this CA.", *out, in.Env.Terminal().SomeOf(distrusting), cli.Program)))
 		}
 	},
 }
 
 // saveCA writes a CA certificate to a new file. It does nothing if the file already has the same certificate.
 func saveCA(in *cli.Invocation, name string, ca []byte) error {
-	to, err := in.FindResultOutput(name)
+	output, err := in.FindResultOutput(name)
 	if err != nil {
 		return err
 	}
-	if !to.IsStream {
-		if old, err := os.ReadFile(to.Path); err == nil && bytes.Equal(old, ca) {
+	if !output.IsStream {
+		if old, err := os.ReadFile(output.Path); err == nil && bytes.Equal(old, ca) {
 			return nil
 		}
 	}
-	return in.SaveNew(to, ca, tlsutil.CertMode)
+	return in.SaveNew(output, ca, tlsutil.CertMode)
 }

@@ -23,14 +23,14 @@ var authorityRevokeCommand = &cli.Command{
 	Takes:   cli.OneName("Give the name of one node"),
 	Action: func(in *cli.Invocation) int {
 		node := in.Args[0]
-		var done wire.RevokeReply
-		if _, err := in.API().Raw().Write("/v1/authority/revoke/"+url.PathEscape(node), nil, &done, nil); err != nil {
+		var reply wire.RevokeReply
+		if _, err := in.API().Raw().Write("/v1/authority/revoke/"+url.PathEscape(node), nil, &reply, nil); err != nil {
 			return in.Fail("Error revoking the certificates of %s: %s", node, in.Reason(err))
 		}
 		in.UI.Output(cli.EscapeText("The servers refuse all certificates that " + node + " had until now.\n" +
 			"The machine still knows the gossip key, and can read and send gossip. Change the key next: " +
 			"see \"When a machine was stolen\" in the guide on key rotation."))
-		if !done.Known {
+		if inCatalog := reply.Known; !inCatalog {
 			in.UI.Warn(cli.EscapeText("The catalog has no node with this name: check the spelling (" + cli.Program + " members)."))
 		}
 		return 0

@@ -11,72 +11,72 @@ import (
 // awayAdvice says what a change of the cluster means for agents that are away, that is, down or unreachable during the
 // change. All texts are whole sentences.
 type awayAdvice struct {
-	catchUp string // for agents with a certificate from the cluster's own CA
-	others  string // for all other agents
-	adopts  string // for clients that missed "lictor secure" and can still get a certificate; "" falls back to others
+	withCert    string // for agents with a certificate from the cluster's own CA
+	withoutCert string // for all other agents
+	lateClient  string // for clients that missed "lictor secure" and can still get a certificate; "" falls back to withoutCert
 }
 
-var adoptsLater = fmt.Sprintf("A client without a certificate gets one by itself if it is back within %.0f hours of lictor secure.",
+var lateClientAdvice = fmt.Sprintf("A client without a certificate gets one by itself if it is back within %.0f hours of lictor secure.",
 	wire.AdoptionPeriod.Hours())
 
 // The advice for each kind of change.
 var (
 	// missesSteps is for "lictor secure" if it raises the encryption.
 	missesSteps = awayAdvice{
-		catchUp: "An agent with a certificate from the cluster takes the steps by itself when it is back.",
-		others:  "An agent without a certificate from the cluster needs a join token if the others begin to encrypt without it.",
-		adopts:  adoptsLater + " If you do not know it, shut it out: " + cli.Program + " evict NODE.",
+		withCert:    "An agent with a certificate from the cluster takes the steps by itself when it is back.",
+		withoutCert: "An agent without a certificate from the cluster needs a join token if the others begin to encrypt without it.",
+		lateClient:  lateClientAdvice + " If you do not know it, shut it out: " + cli.Program + " evict NODE.",
 	}
 	// missesLowering is for "lictor secure" if it lowers the encryption.
-	missesLowering = forAll("An agent that is left out keeps its encryption, and may not understand the others when it is back.")
+	missesLowering = sameAdviceForAll("An agent that is left out keeps its encryption, and may not understand the others when it is back.")
 	// missesKey is for a change of the gossip key.
 	missesKey = awayAdvice{
-		catchUp: "An agent with a certificate from the cluster gets the gossip key by itself when it is back.",
-		others: "An agent without a certificate from the cluster is refused once the others use another key. " +
+		withCert: "An agent with a certificate from the cluster gets the gossip key by itself when it is back.",
+		withoutCert: "An agent without a certificate from the cluster is refused once the others use another key. " +
 			"Put that key into its encrypt.",
-		adopts: adoptsLater + " If it has an older gossip key, put the new one into its encrypt.",
+		lateClient: lateClientAdvice + " If it has an older gossip key, put the new one into its encrypt.",
 	}
 	// missesNewCA is for the beginning of a change of the CA.
 	missesNewCA = awayAdvice{
-		catchUp: "An agent with a certificate from the cluster renews it when it is back. Until then, -finish keeps the old CA.",
-		others:  "An agent without a certificate from the cluster gets none by itself. While it is away, -finish keeps the old CA.",
-		adopts:  adoptsLater + " Until then, -finish keeps the old CA.",
+		withCert:    "An agent with a certificate from the cluster renews it when it is back. Until then, -finish keeps the old CA.",
+		withoutCert: "An agent without a certificate from the cluster gets none by itself. While it is away, -finish keeps the old CA.",
+		lateClient:  lateClientAdvice + " Until then, -finish keeps the old CA.",
 	}
 	// lostItsCA is for the end of a change of the CA, when the old CA is dropped.
-	lostItsCA = forAll("An agent without a certificate from the new CA is shut out. Start it with a join token.")
+	lostItsCA = sameAdviceForAll("An agent without a certificate from the new CA is shut out. Start it with a join token.")
 )
 
-// forAll returns an advice that is the same for all agents.
-func forAll(text string) awayAdvice { return awayAdvice{catchUp: text, others: text} }
+// sameAdviceForAll returns an advice that is the same for all agents.
+func sameAdviceForAll(text string) awayAdvice { return awayAdvice{withCert: text, withoutCert: text} }
 
 // text names the agents that are away, and gives the advice for each group. It returns "" if no agent is away.
 func (a awayAdvice) text(term cli.Terminal, away []wire.AwayAgent) string {
 	groups := map[string][]string{}              // the names of the agents, by the advice for them
 	for _, server := range []bool{true, false} { // servers first, because a terminal shows only some names
 		for _, agent := range away {
-			meaning := a.others
+			advice := a.withoutCert
 			switch {
 			case agent.CatchesUp:
-				meaning = a.catchUp
-			case agent.Adopts && a.adopts != "":
-				meaning = a.adopts
+				advice = a.withCert
+			case agent.Adopts && a.lateClient != "":
+				advice = a.lateClient
 			}
 			if agent.Server == server {
-				groups[meaning] = append(groups[meaning], awayName(agent))
+				groups[advice] = append(groups[advice], awayName(agent))
 			}
 		}
 	}
 	var lines []string
-	for _, meaning := range []string{a.others, a.adopts, a.catchUp} {
-		if names := groups[meaning]; len(names) > 0 {
-			lines = append(lines, "Away: "+term.SomeOf(names)+". "+meaning)
-			delete(groups, meaning) // print each group once, even if two kinds of agents get the same advice
+	for _, advice := range []string{a.withoutCert, a.lateClient, a.withCert} {
+		if names := groups[advice]; len(names) > 0 {
+			lines = append(lines, "Away: "+term.SomeOf(names)+". "+advice)
+			delete(groups, advice) // print each group once, even if two kinds of agents get the same advice
 		}
 	}
 	return strings.Join(lines, "\n")
 }
 
-// warn prints text as a warning, if an agent is away.
+// warn prints the result of the method text as a warning, if an agent is away.
 func (a awayAdvice) warn(in *cli.Invocation, away []wire.AwayAgent) {
 	if len(away) > 0 {
 		in.UI.Warn(a.text(in.Env.Terminal(), away))

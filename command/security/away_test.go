@@ -30,7 +30,7 @@ func TestCommandsNameWhoIsAway(t *testing.T) {
 		"authority rotate ADDR": missesNewCA, "authority rotate ADDR -finish -force": lostItsCA,
 	} {
 		o := clitest.RunWithInput(t.Context(), nil, "", nil, clitest.Words(strings.Replace(command, "ADDR", "-http-addr="+agent.Addr, 1))...)
-		for _, want := range []string{"c7 (client in dc1). " + meaning.others, "s3 (server in dc1)", meaning.catchUp} {
+		for _, want := range []string{"c7 (client in dc1). " + meaning.withoutCert, "s3 (server in dc1)", meaning.withCert} {
 			if o.Status != 0 || !strings.Contains(o.ErrOut, want) {
 				t.Errorf("%s: exit %d, want %q in:\n%s", command, o.Status, want, o.ErrOut)
 			}
@@ -49,12 +49,12 @@ func TestSecureWithALostServer(t *testing.T) {
 		want, not  string
 		setsTarget bool
 	}{
-		"it catches up":    {"-yes", wire.SecureReady, true, false, "done\n\n" + named + missesSteps.catchUp, inTheWay, true},
+		"it catches up":    {"-yes", wire.SecureReady, true, false, "done\n\n" + named + missesSteps.withCert, inTheWay, true},
 		"the repetition":   {"-yes", wire.SecureStrict, true, false, named, inTheWay, false},
 		"as JSON":          {"-yes -json", wire.SecureReady, true, false, `"Node": "s3"`, named, true},
 		"no certificate":   {"-plan", wire.SecurePlain, false, false, inTheWay, "Nothing is in the way", false},
-		"it is left out":   {"-yes -except=s3", wire.SecurePlain, false, false, named + missesSteps.others, "has this name", true},
-		"on the way down":  {"-plan -to=plain", wire.SecureStrict, true, false, inTheWay, missesSteps.catchUp, false},
+		"it is left out":   {"-yes -except=s3", wire.SecurePlain, false, false, named + missesSteps.withoutCert, "has this name", true},
+		"on the way down":  {"-plan -to=plain", wire.SecureStrict, true, false, inTheWay, missesSteps.withCert, false},
 		"at the last step": {"-yes -to=ready -except=s3", wire.SecureReady, false, true, named, "already", true},
 	} {
 		lost := wire.AwayAgent{Node: "s3", Datacenter: "dc1", Server: true, CatchesUp: c.catchesUp}

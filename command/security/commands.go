@@ -1,8 +1,14 @@
 // Package security has the commands that encrypt a cluster and keep it private: secure, encryption, keyring, authority,
 // join-token, evict and tls. A command that changes the whole cluster names the agents that have missed the change.
+//
+// A cluster goes from plaintext to full encryption in "steps": ready (agents accept both), sending (they encrypt what they
+// send) and strict (they refuse plaintext). An agent is "away" if it is down or unreachable during a change.
 package security
 
 import "lictor/command/cli"
+
+// The values of the argument onlySelf of cli.AgentClient.Encryption.
+const allAgents, onlySelf = false, true
 
 // Commands returns the commands of this package.
 func Commands() []*cli.Command {

@@ -68,12 +68,12 @@ const kitConfig = "zz-encryption.json"
 func (k *kit) run(in *cli.Invocation) int {
 	k.domain = strings.TrimSuffix(strings.ToLower(k.domain), ".")
 	var err error
-	if k.ca, err = readCA(strings.ReplaceAll(k.caFile, domainMark, k.domain),
-		strings.ReplaceAll(k.keyFile, domainMark, k.domain)); err != nil {
+	if k.ca, err = readCA(strings.ReplaceAll(k.caFile, domainPlaceholder, k.domain),
+		strings.ReplaceAll(k.keyFile, domainPlaceholder, k.domain)); err != nil {
 		return in.Fail("%s", err)
 	}
 	c := in.Agent()
-	status, err := c.Encryption(in.Ctx, wire.EncryptionRequest{}, false)
+	status, err := c.Encryption(in.Ctx, wire.EncryptionRequest{}, allAgents)
 	if err != nil {
 		return in.Fail("Error asking for the agents of the cluster: %s", err)
 	}

@@ -30,57 +30,58 @@ var encryptionReportCommand = &cli.Command{
 		o := &encryptionReportOptions{}
 		fs.BoolVar(&o.json, "json", false, "Print JSON, for programs and for -since.")
 		fs.BoolVar(&o.html, "html", false, "Print one HTML file, for a browser or for printing.")
-		fs.StringVar(&o.since, "since", "", "Begin with what has changed since the report in this `file`, which -json has written.")
+		fs.StringVar(&o.oldReportFile, "since", "", "Begin with what has changed since the report in this `file`, which -json has written.")
 		return o.run
 	},
 }
 
 type encryptionReportOptions struct {
-	json, html bool
-	since      string
-	old        *report.Report // read from since
+	json, html    bool
+	oldReportFile string
+	oldReport     *report.Report // read from oldReportFile, the value of -since
 }
 
 func (o *encryptionReportOptions) run(in *cli.Invocation) int {
 	if o.json && o.html {
 		return in.Fail("Give either -json or -html, not both")
 	}
-	if o.since != "" {
-		b, err := os.ReadFile(o.since)
+	if o.oldReportFile != "" {
+		b, err := os.ReadFile(o.oldReportFile)
 		if err == nil {
-			o.old, err = report.Parse(textfile.Decode(b))
+			o.oldReport, err = report.Parse(textfile.Decode(b))
 		}
 		if err != nil {
-			return o.failSince(in, err)
+			return o.failComparison(in, err)
 		}
 	}
 	return o.write(in.Ctx, in, in.Agent())
 }
 
-func (o *encryptionReportOptions) failSince(in *cli.Invocation, err error) int {
+func (o *encryptionReportOptions) failComparison(in *cli.Invocation, err error) int {
 	return in.Fail("Error comparing with %s: %s. -since takes a file that \"%s encryption report -json\" has written for this cluster",
-		o.since, err, cli.Program)
+		o.oldReportFile, err, cli.Program)
 }
 
 func (o *encryptionReportOptions) write(ctx context.Context, in *cli.Invocation, c cli.AgentClient) int {
-	status, err := c.Encryption(ctx, wire.EncryptionRequest{}, false)
+	status, err := c.Encryption(ctx, wire.EncryptionRequest{}, allAgents)
 	if err != nil {
 		return in.Fail("Error asking for the cluster's encryption: %s", err)
 	}
 	source := report.Source{Status: status, Verify: func(dc string) (*proof.Report, error) {
-		return c.VerifyEncryption(ctx, dc, false)
+		const lanOnly = false
+		return c.VerifyEncryption(ctx, dc, lanOnly)
 	}}
 	// Name the agent from which the report is made. This request needs another permission, so its failure is ignored.
-	if self, err := c.Encryption(ctx, wire.EncryptionRequest{}, true); err == nil && len(self.Rows) == 1 {
+	if self, err := c.Encryption(ctx, wire.EncryptionRequest{}, onlySelf); err == nil && len(self.Rows) == 1 {
 		source.From = self.Rows[0].Node + "." + self.Rows[0].Datacenter
 	}
 	r := report.Make(source, time.Now())
 	if ctx.Err() != nil {
 		return in.Fail("Interrupted: no report was written")
 	}
-	if o.old != nil {
-		if err := r.Compare(o.old); err != nil {
-			return o.failSince(in, err)
+	if o.oldReport != nil {
+		if err := r.Compare(o.oldReport); err != nil {
+			return o.failComparison(in, err)
 		}
 	}
 	format := r.Markdown

@@ -105,7 +105,7 @@ func (o *encryptionStatusOptions) ask(ctx context.Context, in *cli.Invocation) (
 		return nil, err
 	}
 	defer c.Close()
-	return c.Encryption(ctx, wire.EncryptionRequest{Datacenter: o.dc, LocalOnly: o.local}, false)
+	return c.Encryption(ctx, wire.EncryptionRequest{Datacenter: o.dc, LocalOnly: o.local}, allAgents)
 }
 
 // encryptionText returns the table of the agents, followed by the verdict in words.
@@ -182,10 +182,10 @@ func encryptionCells(r *wire.EncryptionRow, now time.Time) []string {
 		cmp.Or(r.Certificate, none), days, cmp.Or(encryption.PlaintextSeen(r), none)}
 }
 
-// paint returns s in the colour of the escape code with. It returns s unchanged if colour is false or with is "".
-func paint(s, with string, colour bool) string {
-	if !colour || with == "" {
+// paint returns s in the colour of escapeCode. It returns s unchanged if useColour is false or escapeCode is "".
+func paint(s, escapeCode string, useColour bool) string {
+	if !useColour || escapeCode == "" {
 		return s
 	}
-	return with + s + cli.ColourOff
+	return escapeCode + s + cli.ColourOff
 }

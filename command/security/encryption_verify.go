@@ -66,15 +66,15 @@ var (
 // members whose RPC was tested, the failures, and the verdict.
 func proofText(r *proof.Report) string {
 	rows := [][]string{{"Node", "Pool", "Address", "Status"}}
-	rpc := [][]string{{"Node", "Pool"}}
+	rpcRows := [][]string{{"Node", "Pool"}}
 	for _, c := range proofColumns {
 		rows[0] = append(rows[0], c.title)
 	}
 	for _, c := range proofRPCColumns {
-		rpc[0] = append(rpc[0], c.title)
+		rpcRows[0] = append(rpcRows[0], c.title)
 	}
 	rows[0] = append(rows[0], "Strict")
-	var why strings.Builder
+	var failures strings.Builder
 	for _, m := range r.Members {
 		row := []string{m.Name, m.Pool, m.Address, m.Status}
 		for _, c := range proofColumns {
@@ -90,24 +90,24 @@ func proofText(r *proof.Report) string {
 			strict = "not proven"
 		}
 		rows = append(rows, append(row, strict))
-		row, tried := []string{m.Name, m.Pool}, false
+		row, rpcTested := []string{m.Name, m.Pool}, false
 		for _, c := range proofRPCColumns {
 			row = append(row, probeResult(m, c.probe))
-			tried = tried || row[len(row)-1] != "-"
+			rpcTested = rpcTested || row[len(row)-1] != "-"
 		}
-		if tried {
-			rpc = append(rpc, row)
+		if rpcTested {
+			rpcRows = append(rpcRows, row)
 		}
 		for _, w := range m.Why {
-			fmt.Fprintf(&why, "\n  %s (%s, %s): %s", cli.Escape(m.Name), cli.Escape(m.Pool), cli.Escape(m.Address), cli.Escape(w))
+			fmt.Fprintf(&failures, "\n  %s (%s, %s): %s", cli.Escape(m.Name), cli.Escape(m.Pool), cli.Escape(m.Address), cli.Escape(w))
 		}
 	}
 	text := cli.Table(rows) + "\n"
-	if len(rpc) > 1 {
-		text += "\n" + cli.Table(rpc) + "\n"
+	if len(rpcRows) > 1 {
+		text += "\n" + cli.Table(rpcRows) + "\n"
 	}
-	if why.Len() > 0 {
-		text += "\nNot strict:" + why.String() + "\n"
+	if failures.Len() > 0 {
+		text += "\nNot strict:" + failures.String() + "\n"
 	}
 	if r.Key != "" {
 		text += fmt.Sprintf("\nTested from %s with the gossip key %s.", cli.Escape(r.Node), cli.Escape(r.Key))

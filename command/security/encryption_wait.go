@@ -28,37 +28,38 @@ func (o *encryptionStatusOptions) await(ctx context.Context, in *cli.Invocation)
 	case o.timeout <= 0:
 		return in.Fail("-timeout must be positive")
 	}
-	limited, cancel := context.WithTimeout(ctx, o.timeout)
+	timeoutCtx, cancel := context.WithTimeout(ctx, o.timeout)
 	defer cancel()
 	var status *wire.EncryptionStatus // the last answer
-	var behind []wire.EncryptionFinding
+	var lagging []wire.EncryptionFinding
 	lastPrinted := ""
 	requestCtx := ctx // until the first answer, requests ignore the timeout, so that there is a status to report
 	for {
 		answer, err := o.ask(requestCtx, in)
 		if err == nil {
-			status, requestCtx = answer, limited
-			if behind = encryption.Behind(status.Rows, tlsutil.ParsePosture(o.wait), time.Now()); len(behind) == 0 {
-				return o.reached(in, status)
+			status, requestCtx = answer, timeoutCtx
+			lagging = encryption.Behind(status.Rows, tlsutil.ParsePosture(o.wait), time.Now())
+			if len(lagging) == 0 {
+				return o.reportReached(in, status)
 			}
-			text := fmt.Sprintf("Waiting for %s to reach %q.", cli.Escape(encryption.FindingNames(behind)), o.wait)
+			text := fmt.Sprintf("Waiting for %s to reach %q.", cli.Escape(encryption.FindingNames(lagging)), o.wait)
 			if text != lastPrinted && !o.json {
 				in.UI.Output(text)
 				lastPrinted = text
 			}
 		}
 		switch {
-		case sleep.For(limited, watchEvery): // there is time left, so ask again
+		case sleep.For(timeoutCtx, watchEvery): // there is time left, so ask again
 		case status == nil:
 			return in.Fail("Error asking for the cluster's encryption: %s", err)
 		default:
-			return o.late(in, status, behind)
+			return o.reportTimeout(in, status, lagging)
 		}
 	}
 }
 
-// reached says that all agents have reached the step.
-func (o *encryptionStatusOptions) reached(in *cli.Invocation, status *wire.EncryptionStatus) int {
+// reportReached says that all agents have reached the step.
+func (o *encryptionStatusOptions) reportReached(in *cli.Invocation, status *wire.EncryptionStatus) int {
 	if o.json {
 		return in.PrintJSON(status, 2)
 	}
@@ -72,18 +73,19 @@ func (o *encryptionStatusOptions) reached(in *cli.Invocation, status *wire.Encry
 	return 0
 }
 
-// late names the agents that have not reached the step in time.
-func (o *encryptionStatusOptions) late(in *cli.Invocation, status *wire.EncryptionStatus, behind []wire.EncryptionFinding) int {
+// reportTimeout names the agents that have not reached the step in time.
+func (o *encryptionStatusOptions) reportTimeout(in *cli.Invocation, status *wire.EncryptionStatus, lagging []wire.EncryptionFinding) int {
 	if o.json {
 		in.PrintJSON(status, 2)
 	}
 	lines := []string{fmt.Sprintf("Not every agent has reached %q after %s:", o.wait, o.timeout)}
-	for _, f := range behind {
+	for _, f := range lagging {
 		lines = append(lines, "  "+cli.Escape(encryption.FindingText(f)))
 	}
 	// Also show how far an unfinished "lictor secure" is, because a single agent may hold back all others.
 	running := slices.DeleteFunc(slices.Clone(status.Secure), func(s wire.SecureSummary) bool { return s.Done })
-	lines = append(lines, linesText(encryption.Progress(running, cli.Program), false)...)
+	const useColour = false
+	lines = append(lines, linesText(encryption.Progress(running, cli.Program), useColour)...)
 	in.UI.Error(strings.Join(lines, "\n"))
 	return 2
 }

@@ -44,19 +44,20 @@ var evictCommand = &cli.Command{
 
 // evict prints what it will do, asks for confirmation, and has the servers shut out the node. It returns the exit status,
 // which is 2 if the machine may still have a valid secret.
-func evict(in *cli.Invocation, node string, yes, dry, force bool) int {
+func evict(in *cli.Invocation, node string, confirmed, dryRun, force bool) int {
 	c := in.API()
-	members, err := c.Members(in.Ctx, false)
+	const wan = false
+	members, err := c.Members(in.Ctx, wan)
 	if err != nil {
 		return in.Fail("Error asking for the members: %s", err)
 	}
-	known, server := false, false
+	isMember, isServer := false, false
 	for _, m := range members {
 		if wire.SameName(m.Name, node) {
-			node, known, server = m.Name, true, cli.IsServer(m)
+			node, isMember, isServer = m.Name, true, cli.IsServer(m)
 		}
 	}
-	if !known {
+	if !isMember {
 		in.UI.Warn(cli.EscapeText("No member has the name " + node +
 			". Unless you have shut it out before, check the spelling: " + cli.Program + " members"))
 	}
@@ -65,46 +66,46 @@ func evict(in *cli.Invocation, node string, yes, dry, force bool) int {
 	if asksClient {
 		return in.Fail("Only a server can shut out a machine. Run the same command on one.")
 	}
-	in.UI.Output(cli.EscapeText(evictionPlan(node, server)))
-	if dry {
+	in.UI.Output(cli.EscapeText(evictionPlan(node, isServer)))
+	if dryRun {
 		return 0
 	}
-	if !yes && !in.Confirm("\nShut out "+cli.Escape(node)+" now?") {
+	if !confirmed && !in.Confirm("\nShut out "+cli.Escape(node)+" now?") {
 		in.UI.Output("Nothing was changed.")
 		return 1
 	}
-	done, err := awaitEviction(in, c, node, force)
+	eviction, err := awaitEviction(in, c, node, force)
 	if err != nil {
 		return in.Fail("Error shutting out %s: %s", node, in.Reason(err))
 	}
-	text, complete := evictionText(node, done)
+	text, complete := evictionText(node, eviction)
 	in.UI.Output(cli.EscapeText(text))
 	// Warn of the agents that have missed the new gossip key. If the machine was a server, leave out those of its datacenter:
 	// they have missed the new CA too, and evictionText has already said that they need a join token.
-	needsToken := func(a wire.AwayAgent) bool { return done.Server && a.Datacenter == done.Datacenter }
-	missesKey.warn(in, slices.DeleteFunc(done.GossipKey.Away, needsToken))
+	needsToken := func(a wire.AwayAgent) bool { return eviction.Server && a.Datacenter == eviction.Datacenter }
+	missesKey.warn(in, slices.DeleteFunc(eviction.GossipKey.Away, needsToken))
 	if !complete {
 		return 2
 	}
 	return 0
 }
 
-// evictionPatience is the interval at which the command evict says that it is still waiting.
-const evictionPatience = 15 * time.Second
+// evictionNoticeInterval is the interval at which the command evict says that it is still waiting.
+const evictionNoticeInterval = 15 * time.Second
 
 // awaitEviction makes the cluster shut out a machine, and waits for the result.
 func awaitEviction(in *cli.Invocation, c *cli.HTTPClient, node string, force bool) (*httpapi.Eviction, error) {
-	var done httpapi.Eviction
+	var eviction httpapi.Eviction
 	result := make(chan error, 1)
 	go func() {
-		_, err := c.Raw().Write("/v1/operator/evict/"+url.PathEscape(node), map[string]bool{"Force": force}, &done, nil)
+		_, err := c.Raw().Write("/v1/operator/evict/"+url.PathEscape(node), map[string]bool{"Force": force}, &eviction, nil)
 		result <- err
 	}()
 	for {
 		select {
 		case err := <-result:
-			return &done, err
-		case <-time.After(evictionPatience):
+			return &eviction, err
+		case <-time.After(evictionNoticeInterval):
 			in.UI.Warn("Still waiting for the leader, or for agents that do not answer. " +
 				"If you interrupt this, run the same command again to finish.")
 		}
@@ -173,7 +174,7 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 		lines = append(lines, fmt.Sprintf("%s only the new gossip key %s.", others, e.GossipKey.Key))
 	} else {
 		complete = false
-		lines = append(lines, rotationWaits(e.GossipKey, "Until then, "+node+
+		lines = append(lines, pendingRotationText(e.GossipKey, "Until then, "+node+
 			" can read gossip. If you do not know one of them, or can do without it: "+
 			cli.Program+" evict -force "+wire.ShellArgument(node)))
 	}
@@ -203,8 +204,8 @@ func agentLines(list []string) string {
 	return "  " + strings.Join(list, "\n  ")
 }
 
-// rotationWaits says for which agents a change of the gossip key waits, and what that means.
-func rotationWaits(r *httpapi.KeyRotation, consequence string) string {
+// pendingRotationText says for which agents a change of the gossip key waits, and what that means.
+func pendingRotationText(r *httpapi.KeyRotation, consequence string) string {
 	first := fmt.Sprintf("The change to the gossip key %s waits for these agents, and goes on by itself when they answer. %s",
 		r.Key, consequence)
 	return strings.Join(append([]string{first}, waitingLines(r.Waiting)...), "\n")

@@ -67,8 +67,8 @@ type keyringWrite struct{ operation, progress, key string }
 
 func (o *keyringOptions) run(in *cli.Invocation) int {
 	actions := 0 // an empty flag is no action, as in Consul
-	for _, on := range []bool{o.install != "", o.use != "", o.remove != "", o.rotate, o.list, o.listPrimary} {
-		if on {
+	for _, isGiven := range []bool{o.install != "", o.use != "", o.remove != "", o.rotate, o.list, o.listPrimary} {
+		if isGiven {
 			actions++
 		}
 	}
@@ -145,21 +145,21 @@ func (o *keyringOptions) run(in *cli.Invocation) int {
 
 // rotateKeys changes the gossip key of all datacenters.
 func rotateKeys(in *cli.Invocation) int {
-	var done httpapi.KeyRotation
-	_, err := in.API().Raw().Write("/v1/operator/keyring/rotate", nil, &done, nil)
+	var rotation httpapi.KeyRotation
+	_, err := in.API().Raw().Write("/v1/operator/keyring/rotate", nil, &rotation, nil)
 	if noMemberHasKey(nil, err) {
 		return in.Fail("Error changing the gossip key: "+noKeys, cli.Program)
 	}
 	if err != nil {
 		return in.Fail("Error changing the gossip key: %s", in.Reason(err))
 	}
-	missesKey.warn(in, done.Away)
-	if !done.Done {
-		in.UI.Error(cli.EscapeText(rotationWaits(&done, "Every agent understands all others meanwhile.")))
+	missesKey.warn(in, rotation.Away)
+	if !rotation.Done {
+		in.UI.Error(cli.EscapeText(pendingRotationText(&rotation, "Every agent understands all others meanwhile.")))
 		return 2
 	}
 	return in.Printf("%d of %s %s the new gossip key %s. The old one is removed.",
-		done.Agents, plural.Count(done.Agents, "agent"), plural.Pick(done.Agents, "uses", "use"), cli.Escape(done.Key))
+		rotation.Agents, plural.Count(rotation.Agents, "agent"), plural.Pick(rotation.Agents, "uses", "use"), cli.Escape(rotation.Key))
 }
 
 // format lists the keys of each pool, in the order of the answer.

@@ -41,15 +41,15 @@ var secureCommand = &cli.Command{
 	FlagValues: complete.Flags{"-to": complete.PredictSet(secureTargets...)},
 	Names:      cli.NameSources{"-except": cli.MemberNames},
 	Define: func(fs *flag.FlagSet) cli.Action {
-		s := &securing{}
-		fs.StringVar(&s.to, "to", wire.SecureStrict.String(),
+		s := &secureRun{}
+		fs.StringVar(&s.targetName, "to", wire.SecureStrict.String(),
 			"The `step` to reach: ready (agents have certificates, and accept both plaintext and encryption), sending (they encrypt "+
 				"what they send), strict (they refuse plaintext), or plain.")
 		fs.BoolVar(&s.plan, "plan", false, "Show what would happen and what is in the way. Change nothing.")
 		fs.BoolVar(&s.config, "config", false,
 			"Show which lines in the configuration of the agents say less than the cluster has decided. They have no effect.")
 		fs.BoolVar(&s.yes, "yes", false, "Do not ask.")
-		fs.BoolVar(&s.lower, "allow-lower-security", false,
+		fs.BoolVar(&s.allowLower, "allow-lower-security", false,
 			"Let -to choose a lower step than the cluster has reached. Traffic is then less protected.")
 		fs.Var(&s.api, "api",
 			"Also serve the HTTPS API on every agent (port 8501). With -api=only-https, plain HTTP is closed to other machines: "+
@@ -58,8 +58,8 @@ var secureCommand = &cli.Command{
 		cli.DurationVar(fs, &s.wait, "wait", 10*time.Minute, "Give up if no agent makes progress for this `duration`.")
 		fs.BoolVar(&s.json, "json", false, "Print only the result, as JSON. Needs -yes or -plan.")
 		return func(in *cli.Invocation) int {
-			s.target = wire.ParseSecureStep(s.to)
-			if !slices.Contains(secureTargets, s.to) {
+			s.target = wire.ParseSecureStep(s.targetName)
+			if !slices.Contains(secureTargets, s.targetName) {
 				return in.Fail("-to must be one of %s", strings.Join(secureTargets, ", "))
 			}
 			if s.json && !s.yes && !s.plan && !s.config {
@@ -75,12 +75,12 @@ var secureCommand = &cli.Command{
 
 var secureTargets = []string{wire.SecurePlain.String(), wire.SecureReady.String(), wire.SecureSending.String(), wire.SecureStrict.String()}
 
-// securing is one run of the command secure.
-type securing struct {
-	to              string
+// secureRun is one run of the command secure.
+type secureRun struct {
+	targetName      string
 	target          wire.SecureStep
 	plan, yes, json bool
-	lower           bool // the operator allows a lower step, with -allow-lower-security or by confirming it
+	allowLower      bool // the operator allows a lower step, with -allow-lower-security or by confirming it
 	config          bool
 	except          cli.ListFlag
 	api             apiMode
@@ -127,52 +127,52 @@ type secureResult struct {
 
 // run examines the cluster and prints the plan. Unless there is nothing to do or -plan is given, it then asks the operator,
 // starts the change and follows it to its end. It returns the exit status.
-func (s *securing) run(ctx context.Context) int {
+func (s *secureRun) run(ctx context.Context) int {
 	if s.config {
-		return s.outdated()
+		return s.printOutdated()
 	}
-	found, err := s.look(ctx)
+	cluster, err := s.survey(ctx)
 	if err != nil {
 		return s.in.Fail("Error asking for the agents of the cluster: %s", err)
 	}
-	result := &secureResult{Target: s.to, Problems: found.Obstacles, Forecast: found.forecast, Away: found.away}
-	for _, name := range found.unknown(s.except) {
+	result := &secureResult{Target: s.targetName, Problems: cluster.Obstacles, Forecast: cluster.forecast, Away: cluster.away}
+	for _, name := range cluster.unknownNames(s.except) {
 		s.say("-except=%s: no agent and no datacenter has this name.", name)
 	}
-	s.say("%s", strings.TrimSuffix(found.text(s.target), "\n"))
+	s.say("%s", strings.TrimSuffix(cluster.text(s.target), "\n"))
 	if s.api != "" {
 		s.say("\n%s", apiTexts[s.api])
 	}
-	s.sayAway(found, found.away)
+	s.sayAway(cluster, cluster.away)
 	switch {
-	case found.nothingToDo:
+	case cluster.nothingToDo:
 		result.Reached = true
-		if others := found.NotKnownAt(s.target); others != "" {
-			s.say("\nThere is no step to take, but not every agent has confirmed the step %q: %s.", s.to, others)
+		if unconfirmed := cluster.NotKnownAt(s.target); unconfirmed != "" {
+			s.say("\nThere is no step to take, but not every agent has confirmed the step %q: %s.", s.targetName, unconfirmed)
 		} else {
-			s.say("\nEvery agent is at the step %q already.", s.to)
+			s.say("\nEvery agent is at the step %q already.", s.targetName)
 		}
-		return s.finish(ctx, result, found.datacenters())
+		return s.finish(ctx, result, cluster.datacenters())
 	case s.plan && s.json:
 		return s.in.PrintJSON(result, 2)
-	case s.plan && found.refused != "":
+	case s.plan && cluster.refusal != "":
 		s.say("Nothing was changed.")
 		return 0
 	case s.plan:
 		s.say("Nothing was changed. To begin, run the same command without -plan.")
 		return 0
-	case found.refused != "":
-		return s.in.Fail("Error changing the encryption of the cluster: %s", found.refused)
-	case found.lowers(s.target) && found.isClient(s.c):
+	case cluster.refusal != "":
+		return s.in.Fail("Error changing the encryption of the cluster: %s", cluster.refusal)
+	case cluster.lowers(s.target) && cluster.isClient(s.c):
 		return s.in.Fail("Only a server can lower the encryption of the cluster. Run the same command on one.")
-	case !s.yes && !s.agreed(ctx, found):
+	case !s.yes && !s.confirm(ctx, cluster):
 		s.say("Nothing was changed.")
 		return 1
 	}
 	if err := s.begin(); err != nil {
 		return s.in.Fail("Error changing the encryption of the cluster: %s", s.in.Reason(err))
 	}
-	if result.Datacenters, err = s.follow(ctx, found.start(s.target)); err != nil {
+	if result.Datacenters, err = s.follow(ctx, cluster.startStep(s.target)); err != nil {
 		if errors.Is(err, context.Canceled) {
 			return s.hold()
 		}
@@ -183,23 +183,23 @@ func (s *securing) run(ctx context.Context) int {
 		return 2
 	}
 	result.Reached, result.Away = true, awayIn(result.Datacenters)
-	s.sayAway(found, result.Away)
-	return s.finish(ctx, result, found.datacenters())
+	s.sayAway(cluster, result.Away)
+	return s.finish(ctx, result, cluster.datacenters())
 }
 
 // sayAway names the agents that are away, if there are any.
-func (s *securing) sayAway(found *foundCluster, away []wire.AwayAgent) {
-	meaning := missesSteps
-	if found.lowers(s.target) {
-		meaning = missesLowering
+func (s *secureRun) sayAway(cluster *clusterState, away []wire.AwayAgent) {
+	advice := missesSteps
+	if cluster.lowers(s.target) {
+		advice = missesLowering
 	}
 	if len(away) > 0 {
-		s.say("\n%s", meaning.text(s.term, away))
+		s.say("\n%s", advice.text(s.term, away))
 	}
 }
 
-// outdated prints the settings of agents that the cluster has overruled.
-func (s *securing) outdated() int {
+// printOutdated prints the settings of agents that the cluster has overruled.
+func (s *secureRun) printOutdated() int {
 	status, err := s.status()
 	if err != nil {
 		return s.in.Fail("Error asking how the agents are configured: %s", s.in.Reason(err))
@@ -224,26 +224,26 @@ func (s *securing) outdated() int {
 }
 
 // say prints a text for people.
-func (s *securing) say(format string, args ...any) {
+func (s *secureRun) say(format string, args ...any) {
 	if !s.json {
 		s.in.UI.Output(cli.EscapeText(fmt.Sprintf(format, args...)))
 	}
 }
 
-// agreed asks the operator for confirmation. To lower the encryption, the operator must type the name of the target step,
-// which also sets s.lower.
-func (s *securing) agreed(ctx context.Context, found *foundCluster) bool {
+// confirm asks the operator for confirmation. To lower the encryption, the operator must type the name of the target step,
+// which also sets s.allowLower.
+func (s *secureRun) confirm(ctx context.Context, cluster *clusterState) bool {
 	question, want := "Encrypt the cluster now? [y/N] ", []string{"y", "yes"}
 	switch {
-	case found.reached(s.target) && found.unfinished:
+	case cluster.reached(s.target) && cluster.unfinished:
 		question = "Finish the change now? [y/N] "
-	case found.reached(s.target) && s.api == "": // the only change is that -except names a datacenter
+	case cluster.reached(s.target) && s.api == "": // the only change is that -except names a datacenter
 		question = fmt.Sprintf("Do without %s from now on? Nobody waits for it any more, nor trusts its CA if it is off. [y/N] ",
-			strings.Join(found.nonAgentNames(s.except), ", "))
-	case found.reached(s.target):
+			strings.Join(cluster.nonAgentNames(s.except), ", "))
+	case cluster.reached(s.target):
 		question = "Change the API of all agents now? [y/N] "
-	case found.lowers(s.target):
-		question, want = fmt.Sprintf("This lowers the encryption of the cluster. To go on, type %q: ", s.to), []string{s.to}
+	case cluster.lowers(s.target):
+		question, want = fmt.Sprintf("This lowers the encryption of the cluster. To go on, type %q: ", s.targetName), []string{s.targetName}
 	}
 	answer := make(chan string, 1)
 	go func() { answer <- s.in.Ask("\n" + question) }()
@@ -253,8 +253,8 @@ func (s *securing) agreed(ctx context.Context, found *foundCluster) bool {
 		return false
 	case given := <-answer:
 		yes := slices.Contains(want, given)
-		if yes && found.lowers(s.target) {
-			s.lower = true
+		if yes && cluster.lowers(s.target) {
+			s.allowLower = true
 		}
 		return yes
 	}
@@ -262,13 +262,13 @@ func (s *securing) agreed(ctx context.Context, found *foundCluster) bool {
 
 // begin gives the cluster its target. A change that may reduce protection goes to a separate route, which needs more rights.
 // -api=own is such a change, because it can open plain HTTP again.
-func (s *securing) begin() error {
+func (s *secureRun) begin() error {
 	path := cli.SecurePath
-	if s.lower || s.api == apiMode(wire.APIAsConfigured.String()) {
+	if s.allowLower || s.api == apiMode(wire.APIAsConfigured.String()) {
 		path += "/lower"
 	}
 	var reply struct{ Unreachable []wire.SecureWaiting }
-	if _, err := s.c.Raw().Write(path, map[string]any{"Target": s.to, "Except": s.except, "API": string(s.api)}, &reply, nil); err != nil {
+	if _, err := s.c.Raw().Write(path, map[string]any{"Target": s.targetName, "Except": s.except, "API": string(s.api)}, &reply, nil); err != nil {
 		return err
 	}
 	for _, w := range reply.Unreachable {
@@ -278,9 +278,9 @@ func (s *securing) begin() error {
 }
 
 // hold tells the cluster to stay at its current step, after the operator has interrupted the command. It returns the exit status.
-func (s *securing) hold() int {
+func (s *secureRun) hold() int {
 	if _, err := s.c.Raw().Write(cli.SecurePath, map[string]any{"Hold": true}, nil, nil); err != nil {
-		return s.in.Fail("\nInterrupted. The cluster could not be told to stop, and goes on to %q by itself: %s", s.to, s.in.Reason(err))
+		return s.in.Fail("\nInterrupted. The cluster could not be told to stop, and goes on to %q by itself: %s", s.targetName, s.in.Reason(err))
 	}
 	s.in.UI.Error(fmt.Sprintf("\nInterrupted. The cluster stays at its present step, where all agents understand each other. "+
 		"To go on: %s secure",
@@ -289,14 +289,14 @@ func (s *securing) hold() int {
 }
 
 // status asks how far the cluster is.
-func (s *securing) status() (*httpapi.SecureStatus, error) {
+func (s *secureRun) status() (*httpapi.SecureStatus, error) {
 	var status httpapi.SecureStatus
 	_, err := s.c.Raw().Query(cli.SecurePath, &status, nil)
 	return &status, err
 }
 
 // finish proves that the cluster is strict, if that was the target, and prints the result.
-func (s *securing) finish(ctx context.Context, result *secureResult, dcs []string) int {
+func (s *secureRun) finish(ctx context.Context, result *secureResult, dcs []string) int {
 	code := 0
 	if s.target == wire.SecureStrict {
 		s.say("")
@@ -308,11 +308,11 @@ func (s *securing) finish(ctx context.Context, result *secureResult, dcs []strin
 			if ctx.Err() != nil {
 				return s.in.Fail("\nInterrupted. The cluster has reached the step %q. Only the test of the ports is missing: "+
 					"%s encryption verify",
-					s.to, cli.Program)
+					s.targetName, cli.Program)
 			}
 			if err != nil {
 				return s.in.Fail("The cluster has reached the step %q, but testing it in datacenter %s failed: %s",
-					s.to, dc, s.in.Reason(err))
+					s.targetName, dc, s.in.Reason(err))
 			}
 			result.Proof = append(result.Proof, &report)
 			if !report.Strict {

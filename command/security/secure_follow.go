@@ -19,32 +19,32 @@ import (
 const (
 	// followEvery is the minimum interval between two requests for the progress.
 	followEvery = 200 * time.Millisecond
-	// followShare times the number of agents is the interval in a large cluster. The leader examines every agent for each
+	// followTimePerAgent times the number of agents is the interval in a large cluster. The leader examines every agent for each
 	// answer, so a large cluster is asked less often.
-	followShare = 200 * time.Microsecond
-	// awaitedAfter is how long progress may stall before the command names the agents that the cluster waits for.
-	awaitedAfter = 3 * time.Second
+	followTimePerAgent = 200 * time.Microsecond
+	// stallNoticeDelay is how long progress may stall before the command names the agents that the cluster waits for.
+	stallNoticeDelay = 3 * time.Second
 )
 
-// follow prints the progress until the cluster has reached the target. from is the step at which the cluster begins. follow
+// follow prints the progress until the cluster has reached the target. startStep is the step at which the cluster begins. follow
 // returns an error if there is no progress for s.wait, or the error of ctx.
-func (s *securing) follow(ctx context.Context, from wire.SecureStep) ([]wire.SecureSummary, error) {
-	p := &progress{s: s, at: from, moved: time.Now(), shown: map[string]bool{}}
+func (s *secureRun) follow(ctx context.Context, startStep wire.SecureStep) ([]wire.SecureSummary, error) {
+	p := &progress{s: s, currentStep: startStep, lastProgress: time.Now(), printed: map[string]bool{}}
 	s.say("")
 	for {
 		status, err := s.status()
 		switch {
 		case ctx.Err() != nil:
-			p.end()
+			p.closeBar()
 			return nil, ctx.Err()
 		case err == nil:
-			if p.show(status.Datacenters) {
+			if reached := p.show(status.Datacenters); reached {
 				return status.Datacenters, nil
 			}
 		}
-		if time.Since(p.moved) > s.wait {
-			p.awaited(status.Datacenters)
-			p.end()
+		if time.Since(p.lastProgress) > s.wait {
+			p.printAwaited(status.Datacenters)
+			p.closeBar()
 			if err != nil {
 				return nil, fmt.Errorf("the cluster does not answer: %w", s.in.Reason(err))
 			}
@@ -53,73 +53,74 @@ func (s *securing) follow(ctx context.Context, from wire.SecureStep) ([]wire.Sec
 					"%s encryption status",
 					s.wait, cli.Program)
 		}
-		sleep.For(ctx, max(followEvery, followShare*time.Duration(p.agents))) // the next round sees that ctx has ended
+		sleep.For(ctx, max(followEvery, followTimePerAgent*time.Duration(p.agents))) // the next round sees that ctx has ended
 	}
 }
 
 // progress prints how far the cluster is: a line for each step and, on a terminal, a bar that moves.
 type progress struct {
-	s      *securing
-	at     wire.SecureStep // the step that the last line shows, or at which the cluster began
-	began  bool            // the cluster has moved to at while this command watched
-	last   string          // the last step and counts, to detect progress
-	moved  time.Time       // the time of the last progress
-	agents int             // the highest number of agents at any step
-	bar    bool            // the last line is a progress bar, without a line break yet
-	shown  map[string]bool // the agents and reasons that were already printed
+	s            *secureRun
+	currentStep  wire.SecureStep // the step that the last line shows, or at which the cluster began
+	hasMoved     bool            // the cluster has moved to currentStep while this command watched
+	lastCounts   string          // the last step and counts, to detect progress
+	lastProgress time.Time       // the time of the last progress
+	agents       int             // the highest number of agents at any step
+	barIsOpen    bool            // the last line is a progress bar, without a line break yet
+	printed      map[string]bool // the agents and reasons that were already printed
 }
 
 // show prints what has changed. It returns true when all datacenters have reached the target.
 func (p *progress) show(dcs []wire.SecureSummary) (reached bool) {
 	reached = len(dcs) > 0
-	// Find the step to show. agents counts the agents of the datacenters at that step, and taken those that have taken it.
-	step, target, agents, taken := wire.SecureUnknown, p.s.target, 0, 0
+	// Find the step to show. agents counts the agents of the datacenters at that step, and confirmed counts those of them that
+	// have confirmed the step.
+	step, target, agents, confirmed := wire.SecureUnknown, p.s.target, 0, 0
 	for _, dc := range dcs {
-		reached = reached && dc.Done && dc.Step == p.s.to
+		reached = reached && dc.Done && dc.Step == p.s.targetName
 		dcStep := wire.ParseSecureStep(dc.Step)
 		if dcStep == wire.SecureUnknown {
 			continue
 		}
-		// The datacenters may be at different steps. The one that is farthest from the target counts.
+		// The datacenters may be at different steps. Show the step that is farthest from the target.
 		fartherBelow := dcStep < target && dcStep < step
 		fartherAbove := dcStep > target && dcStep > step
 		if step == wire.SecureUnknown || fartherBelow || fartherAbove {
-			step, agents, taken = dcStep, 0, 0
+			step, agents, confirmed = dcStep, 0, 0
 		}
 		if dcStep == step {
-			agents, taken = agents+dc.Agents, taken+dc.Taken
+			agents, confirmed = agents+dc.Agents, confirmed+dc.Taken
 		}
 	}
 	p.agents = max(p.agents, agents)
-	if count := fmt.Sprint(step, taken, agents); count != p.last {
-		p.last, p.moved = count, time.Now()
+	if count := fmt.Sprint(step, confirmed, agents); count != p.lastCounts {
+		p.lastCounts, p.lastProgress = count, time.Now()
 	}
 	if step != wire.SecureUnknown {
 		p.goTo(step)
 	}
 	if reached {
-		p.done()
+		p.finishStep()
 		return true
 	}
-	if p.began && p.s.term.Redraw && !p.s.json {
-		full := barWidth * taken / max(agents, 1)
+	if p.hasMoved && p.s.term.Redraw && !p.s.json {
+		full := barWidth * confirmed / max(agents, 1)
 		fmt.Fprintf(p.s.in.Env.Stdout, "\r\x1b[K%s %s%s %d/%d",
-			p.text(), strings.Repeat("█", full), strings.Repeat("░", barWidth-full), taken, agents)
-		p.bar = true
+			p.text(), strings.Repeat("█", full), strings.Repeat("░", barWidth-full), confirmed, agents)
+		p.barIsOpen = true
 	}
-	if time.Since(p.moved) > awaitedAfter {
-		p.awaited(dcs)
+	if time.Since(p.lastProgress) > stallNoticeDelay {
+		p.printAwaited(dcs)
 	}
 	return false
 }
 
 // goTo completes the lines of all steps before step. The cluster may have taken several steps since the last request.
 func (p *progress) goTo(step wire.SecureStep) {
-	for p.at != step {
-		if p.began {
-			p.done()
+	for p.currentStep != step {
+		if p.hasMoved {
+			p.finishStep()
 		}
-		p.at, p.began = p.at.Towards(step), true
+		p.currentStep, p.hasMoved = p.currentStep.Towards(step), true
 	}
 }
 
@@ -129,28 +130,28 @@ const barWidth = 20
 // text returns the beginning of the line for the present step.
 func (p *progress) text() string {
 	// The cluster has taken no step while the command watched, as when only -api changes.
-	if !p.began {
+	if !p.hasMoved {
 		return fmt.Sprintf("  %-62s", "All agents have the new settings")
 	}
-	endsLowering := p.at == p.s.target && p.s.lower
-	goesDown := p.at > p.s.target || endsLowering
-	return fmt.Sprintf("  %-62s", stepText(p.at, goesDown))
+	endsLowering := p.currentStep == p.s.target && p.s.allowLower
+	goesDown := p.currentStep > p.s.target || endsLowering
+	return fmt.Sprintf("  %-62s", stepText(p.currentStep, goesDown))
 }
 
-// done ends the line of a step that all agents have taken.
-func (p *progress) done() {
-	if p.bar {
+// finishStep ends the line of a step that all agents have taken.
+func (p *progress) finishStep() {
+	if p.barIsOpen {
 		fmt.Fprint(p.s.in.Env.Stdout, "\r\x1b[K")
-		p.bar = false
+		p.barIsOpen = false
 	}
 	p.s.say("%s done", p.text())
 }
 
-// end ends the line of the bar.
-func (p *progress) end() {
-	if p.bar {
+// closeBar ends the line of the bar.
+func (p *progress) closeBar() {
+	if p.barIsOpen {
 		fmt.Fprintln(p.s.in.Env.Stdout)
-		p.bar = false
+		p.barIsOpen = false
 	}
 }
 
@@ -164,18 +165,18 @@ func withoutDigits(reason string) string {
 	}, reason)
 }
 
-// awaited prints the agents that the cluster waits for. It prints each agent only once for the same reason.
-func (p *progress) awaited(dcs []wire.SecureSummary) {
+// printAwaited prints the agents that the cluster waits for. It prints each agent only once for the same reason.
+func (p *progress) printAwaited(dcs []wire.SecureSummary) {
 	for _, dc := range dcs {
 		named := false
 		for _, w := range dc.Waiting {
 			name := waitingName(w)
-			known := name + ": " + withoutDigits(w.Why)
-			if p.shown[known] {
+			key := name + ": " + withoutDigits(w.Why)
+			if p.printed[key] {
 				continue
 			}
-			p.shown[known] = true
-			p.end()
+			p.printed[key] = true
+			p.closeBar()
 			p.s.say("    waits for %s: %s", name, w.Why)
 			named = true
 		}

@@ -17,19 +17,19 @@ import (
 // This file makes the plan that "lictor secure" prints before it changes anything: how the agents encrypt now, which steps
 // lead to the target, and what is in the way.
 
-// foundCluster is what the command secure has found before the first change.
-type foundCluster struct {
+// clusterState is what the command secure has found before the first change.
+type clusterState struct {
 	*encryption.Survey
-	refused     string               // why the servers would refuse to begin; "" if they would not
+	refusal     string               // why the servers would refuse to begin; "" if they would not
 	nothingToDo bool                 // the cluster is at the target, and the flags ask for no other change
 	forecast    *encryption.Forecast // nil unless the target is strict, which the command tests at the end
 	away        []wire.AwayAgent
 	unfinished  bool // a change to the target is under way; its last step may wait for an agent that is away
 }
 
-// look asks all agents how they encrypt now, and the servers whether they would begin the change. It collects the obstacles.
-func (s *securing) look(ctx context.Context) (*foundCluster, error) {
-	agents, err := s.c.Encryption(ctx, wire.EncryptionRequest{}, false)
+// survey asks all agents how they encrypt now, and the servers whether they would begin the change. It collects the obstacles.
+func (s *secureRun) survey(ctx context.Context) (*clusterState, error) {
+	agents, err := s.c.Encryption(ctx, wire.EncryptionRequest{}, allAgents)
 	if err != nil {
 		return nil, err
 	}
@@ -41,26 +41,26 @@ func (s *securing) look(ctx context.Context) (*foundCluster, error) {
 	} else if err != nil {
 		return nil, s.in.Reason(err)
 	}
-	f := &foundCluster{Survey: encryption.NewSurvey(agents.Rows, s.except, time.Now())}
-	f.away = awayIn(servers.Datacenters)
-	f.AddAway(f.away, s.except, s.target)
-	for i := range f.Obstacles {
-		f.Obstacles[i].Fix = strings.ReplaceAll(f.Obstacles[i].Fix, "lictor ", cli.Program+" ")
+	cluster := &clusterState{Survey: encryption.NewSurvey(agents.Rows, s.except, time.Now())}
+	cluster.away = awayIn(servers.Datacenters)
+	cluster.AddAway(cluster.away, s.except, s.target)
+	for i := range cluster.Obstacles {
+		cluster.Obstacles[i].Fix = strings.ReplaceAll(cluster.Obstacles[i].Fix, "lictor ", cli.Program+" ")
 	}
 	for i, dc := range servers.Datacenters {
 		if dc.Refused != "" {
-			f.Obstacles = append(f.Obstacles, encryption.Obstacle{Datacenter: dc.Datacenter, Why: dc.Refused})
+			cluster.Obstacles = append(cluster.Obstacles, encryption.Obstacle{Datacenter: dc.Datacenter, Why: dc.Refused})
 		}
 		// Only the first datacenter decides whether the change can begin. The others get the target later.
 		if i == 0 {
-			f.refused, f.unfinished = dc.Refused, dc.Target == s.to && !dc.Done
+			cluster.refusal, cluster.unfinished = dc.Refused, dc.Target == s.targetName && !dc.Done
 		}
 	}
-	f.nothingToDo = f.reached(s.target) && !f.unfinished && s.api == "" && len(f.nonAgentNames(s.except)) == 0
+	cluster.nothingToDo = cluster.reached(s.target) && !cluster.unfinished && s.api == "" && len(cluster.nonAgentNames(s.except)) == 0
 	if s.target == wire.SecureStrict {
-		f.forecast = f.Forecast(s.change(f, servers.Datacenters))
+		cluster.forecast = cluster.Forecast(s.change(cluster, servers.Datacenters))
 	}
-	return f, nil
+	return cluster, nil
 }
 
 // awayIn returns the agents of all datacenters that are away.
@@ -74,11 +74,11 @@ func awayIn(dcs []wire.SecureSummary) []wire.AwayAgent {
 
 // change returns what this run does to the cluster, for the forecast of the final test. dcs has the settings that the
 // datacenters have from earlier runs.
-func (s *securing) change(f *foundCluster, dcs []wire.SecureSummary) encryption.Change {
+func (s *secureRun) change(cluster *clusterState, dcs []wire.SecureSummary) encryption.Change {
 	onlyHTTPS := wire.APIOnlyHTTPS.String()
 	closesHTTP := func(dc wire.SecureSummary) bool { return dc.API == onlyHTTPS }
 	leavesHTTPOpen := func(dc wire.SecureSummary) bool { return !closesHTTP(dc) }
-	c := encryption.Change{Steps: !f.nothingToDo}
+	c := encryption.Change{Steps: !cluster.nothingToDo}
 	switch string(s.api) {
 	case onlyHTTPS:
 		c.ClosesHTTP = true
@@ -91,26 +91,26 @@ func (s *securing) change(f *foundCluster, dcs []wire.SecureSummary) encryption.
 }
 
 // reached reports whether all agents have taken the step already.
-func (f *foundCluster) reached(target wire.SecureStep) bool {
-	return len(f.Agents) > 0 && f.Lowest == target && f.Highest == target
+func (cluster *clusterState) reached(target wire.SecureStep) bool {
+	return len(cluster.Agents) > 0 && cluster.Lowest == target && cluster.Highest == target
 }
 
 // lowers reports whether an agent is at a higher step than the target, so that the change lowers the encryption.
-func (f *foundCluster) lowers(target wire.SecureStep) bool { return f.Highest > target }
+func (cluster *clusterState) lowers(target wire.SecureStep) bool { return cluster.Highest > target }
 
-// unknown returns the names that match neither an agent nor a datacenter.
-func (f *foundCluster) unknown(names []string) []string {
-	return slices.DeleteFunc(f.nonAgentNames(names), func(name string) bool {
-		return slices.ContainsFunc(f.All, func(r wire.EncryptionRow) bool { return r.Datacenter == name })
+// unknownNames returns the names that match neither an agent nor a datacenter.
+func (cluster *clusterState) unknownNames(names []string) []string {
+	return slices.DeleteFunc(cluster.nonAgentNames(names), func(name string) bool {
+		return slices.ContainsFunc(cluster.All, func(r wire.EncryptionRow) bool { return r.Datacenter == name })
 	})
 }
 
 // nonAgentNames returns the names that match no agent, and so should be datacenters. The servers must be told if -except names a
 // datacenter, because they otherwise wait for that datacenter, and trust its CA.
-func (f *foundCluster) nonAgentNames(names []string) (list []string) {
+func (cluster *clusterState) nonAgentNames(names []string) (list []string) {
 	for _, name := range names {
-		isAway := slices.ContainsFunc(f.away, func(a wire.AwayAgent) bool { return a.Node == name })
-		if !isAway && !slices.ContainsFunc(f.All, func(r wire.EncryptionRow) bool { return r.Node == name }) {
+		isAway := slices.ContainsFunc(cluster.away, func(a wire.AwayAgent) bool { return a.Node == name })
+		if !isAway && !slices.ContainsFunc(cluster.All, func(r wire.EncryptionRow) bool { return r.Node == name }) {
 			list = append(list, name)
 		}
 	}
@@ -118,38 +118,38 @@ func (f *foundCluster) nonAgentNames(names []string) (list []string) {
 }
 
 // isClient reports whether the agent that answers is known as a client.
-func (f *foundCluster) isClient(c *cli.HTTPClient) bool {
+func (cluster *clusterState) isClient(c *cli.HTTPClient) bool {
 	name, _ := c.Identity()
-	return slices.ContainsFunc(f.All, func(r wire.EncryptionRow) bool { return r.Node == name && !r.Server })
+	return slices.ContainsFunc(cluster.All, func(r wire.EncryptionRow) bool { return r.Node == name && !r.Server })
 }
 
 // datacenters returns the names of the datacenters, sorted.
-func (f *foundCluster) datacenters() []string {
+func (cluster *clusterState) datacenters() []string {
 	var list []string
-	for _, r := range f.Agents {
+	for _, r := range cluster.Agents {
 		list = append(list, r.Datacenter)
 	}
 	slices.Sort(list)
 	return slices.Compact(list)
 }
 
-// start returns the step from which the cluster goes to the target.
-func (f *foundCluster) start(target wire.SecureStep) wire.SecureStep {
-	if f.lowers(target) {
-		return f.Highest
+// startStep returns the step from which the cluster goes to the target.
+func (cluster *clusterState) startStep(target wire.SecureStep) wire.SecureStep {
+	if cluster.lowers(target) {
+		return cluster.Highest
 	}
-	return f.Lowest
+	return cluster.Lowest
 }
 
 // text describes the cluster, what is going to happen and what is in the way.
-func (f *foundCluster) text(target wire.SecureStep) string {
+func (cluster *clusterState) text(target wire.SecureStep) string {
 	var b strings.Builder
 	rows := [][]string{{"Datacenter", "Servers", "Clients", "Gossip", "RPC"}}
 	var servers []string
-	for _, dc := range f.datacenters() {
+	for _, dc := range cluster.datacenters() {
 		var serverCount, clientCount int
 		var gossip, rpc []string
-		for _, r := range f.Agents {
+		for _, r := range cluster.Agents {
 			if r.Datacenter != dc {
 				continue
 			}
@@ -166,42 +166,42 @@ func (f *foundCluster) text(target wire.SecureStep) string {
 	}
 	b.WriteString(cli.Table(rows) + "\n")
 	switch {
-	case f.nothingToDo:
-		return b.String() + f.forecastText()
-	case f.reached(target):
-		return b.String() + obstaclesText("In the way:", f.Obstacles) + f.forecastText()
+	case cluster.nothingToDo:
+		return b.String() + cluster.forecastText()
+	case cluster.reached(target):
+		return b.String() + obstaclesText("In the way:", cluster.Obstacles) + cluster.forecastText()
 	}
-	issuesCertificates := f.Lowest < wire.SecureReady && target > wire.SecurePlain
+	issuesCertificates := cluster.Lowest < wire.SecureReady && target > wire.SecurePlain
 	if issuesCertificates {
 		fmt.Fprintf(&b, "\nServers: %s.\nEach of them gets the key of the cluster's new CA, and each client gets a certificate.\n"+
 			"Make sure that you know them all: somebody who is in the cluster now stays in it.\n", strings.Join(servers, ", "))
 	}
 	b.WriteString("\nThe way to " + target.String() + ":\n")
-	for step := f.start(target); step != target; {
+	for step := cluster.startStep(target); step != target; {
 		step = step.Towards(target)
-		goesDown := step < f.Highest && f.lowers(target)
+		goesDown := step < cluster.Highest && cluster.lowers(target)
 		b.WriteString("  " + stepText(step, goesDown) + "\n")
 	}
-	if len(f.Obstacles) == 0 && !f.testMayFail() {
+	if len(cluster.Obstacles) == 0 && !cluster.testMayFail() {
 		b.WriteString("\nNothing is in the way.\n")
 	}
-	return b.String() + obstaclesText("In the way:", f.Obstacles) + f.forecastText()
+	return b.String() + obstaclesText("In the way:", cluster.Obstacles) + cluster.forecastText()
 }
 
 // testMayFail reports whether there is a reason why the test at the end could fail.
-func (f *foundCluster) testMayFail() bool {
-	return f.forecast != nil && len(f.forecast.WillFail)+len(f.forecast.MayFail) > 0
+func (cluster *clusterState) testMayFail() bool {
+	return cluster.forecast != nil && len(cluster.forecast.WillFail)+len(cluster.forecast.MayFail) > 0
 }
 
 // forecastText says what will still be open when the cluster has reached the target.
-func (f *foundCluster) forecastText() string {
-	if f.forecast == nil {
+func (cluster *clusterState) forecastText() string {
+	if cluster.forecast == nil {
 		return ""
 	}
-	text := obstaclesText(`The test at the end will say "Not strict":`, f.forecast.WillFail) +
-		obstaclesText("The test at the end may fail:", f.forecast.MayFail)
-	if len(f.forecast.Limits) > 0 {
-		text += "\nThe steps cover the traffic between agents. " + strings.Join(f.forecast.Limits, " ") + "\n"
+	text := obstaclesText(`The test at the end will say "Not strict":`, cluster.forecast.WillFail) +
+		obstaclesText("The test at the end may fail:", cluster.forecast.MayFail)
+	if len(cluster.forecast.Limits) > 0 {
+		text += "\nThe steps cover the traffic between agents. " + strings.Join(cluster.forecast.Limits, " ") + "\n"
 	}
 	return text
 }
@@ -225,18 +225,18 @@ func distinct(list []string) string {
 	return strings.Join(slices.Compact(list), ", ")
 }
 
-// stepText says what agents do at a step. down means that the cluster is lowering its encryption.
-func stepText(step wire.SecureStep, down bool) string {
+// stepText says what agents do at a step. lowering means that the cluster is on its way to a lower step.
+func stepText(step wire.SecureStep, lowering bool) string {
 	switch {
 	case step == wire.SecurePlain:
 		return "All agents forget the key and certificates, and use plaintext"
 	case step == wire.SecureServers:
 		return "The servers have a CA, certificates and a gossip key"
-	case step == wire.SecureReady && down:
+	case step == wire.SecureReady && lowering:
 		return "All agents send plaintext, and accept both"
 	case step == wire.SecureReady:
 		return "All agents have certificates and the key, and accept both"
-	case step == wire.SecureSending && down:
+	case step == wire.SecureSending && lowering:
 		return "All agents accept plaintext again"
 	case step == wire.SecureSending:
 		return "All agents encrypt what they send, and verify the servers"

@@ -97,11 +97,13 @@ func (c *tlsCheck) run(in *cli.Invocation) int {
 	} else {
 		in.UI.Output(cli.EscapeText(checkReport(r)))
 	}
+	// With auto_encrypt, the agent would have a certificate from the servers, which this command does not have.
+	onlyLacksCert := r.RequiresCert && !r.HaveCert && r.Why == r.CertWhy
 	switch {
 	case r.Err != "":
 		in.UI.Error(cli.EscapeText(fmt.Sprintf("%s: %s", r.Addr, r.Err)))
 		return checkOther
-	case c.autoEncrypt && !c.https && r.RequiresCert && !r.HaveCert && r.Why == r.CertWhy:
+	case c.autoEncrypt && !c.https && onlyLacksCert:
 		in.UI.Error("The test is incomplete: the server requires a certificate. With auto_encrypt the agent gets one at its start, " +
 			"but this command does not ask for one. Give -cert-file and -key-file, or see lictor encryption status")
 		return checkRefused
@@ -121,17 +123,17 @@ func (c *tlsCheck) run(in *cli.Invocation) int {
 // stricterSettings warns which verify settings, if they were turned on, would refuse this
 // connection.
 func stricterSettings(r rpc.ProbeResult) string {
-	var fail []string
+	var failing []string
 	for _, v := range r.Verdicts {
 		onlyAffectsIncoming := v.Setting == "verify_incoming" && v.End == "here" // this command tests an outgoing connection
 		if !v.Pass && !onlyAffectsIncoming {
-			fail = append(fail, v.Setting+" "+v.End)
+			failing = append(failing, v.Setting+" "+v.End)
 		}
 	}
-	if len(fail) == 0 {
+	if len(failing) == 0 {
 		return ""
 	}
-	return " It could NOT with " + strings.Join(fail, ", or ") + ": the table says why."
+	return " It could NOT with " + strings.Join(failing, ", or ") + ": the table says why."
 }
 
 // config returns the settings for the test: those of the configuration, changed by the flags.
@@ -271,8 +273,8 @@ func checkReport(r rpc.ProbeResult) string {
 		default:
 			row("Our certificate", "refused: %s", r.CertWhy)
 		}
-		row("Signed by our CA", "%s", passed(r.CertificateOK, r.CertificateWhy))
-		row("Valid for the name", "%s: %s", r.NameWanted, passed(r.NameOK, r.NameWhy))
+		row("Signed by our CA", "%s", verdictText(r.CertificateOK, r.CertificateWhy))
+		row("Valid for the name", "%s: %s", r.NameWanted, verdictText(r.NameOK, r.NameWhy))
 	}
 	for i, c := range r.Chain {
 		fmt.Fprintf(&b, "\n\n  Certificate %d\n", i+1)
@@ -289,18 +291,18 @@ func checkReport(r rpc.ProbeResult) string {
 	if len(r.Verdicts) > 0 {
 		rows := [][]string{{"Setting", "On", "Passes", "Based on", "Why not"}}
 		for _, v := range r.Verdicts {
-			how := "the certificates"
+			evidence := "the certificates"
 			if v.Seen {
-				how = "a connection"
+				evidence = "a connection"
 			}
-			rows = append(rows, []string{v.Setting, v.End, yesNo(v.Pass), how, cmp.Or(v.Why, "-")})
+			rows = append(rows, []string{v.Setting, v.End, yesNo(v.Pass), evidence, cmp.Or(v.Why, "-")})
 		}
 		b.WriteString("\n\n" + cli.Indent(cli.Table(rows), "  "))
 	}
 	return b.String() + "\n"
 }
 
-func passed(ok bool, why string) string {
+func verdictText(ok bool, why string) string {
 	if ok {
 		return "yes"
 	}

@@ -13,8 +13,8 @@ import (
 	"lictor/tlsutil"
 )
 
-// domainMark is replaced with the domain in the names of the CA's files.
-const domainMark = "#DOMAIN#"
+// domainPlaceholder is replaced with the domain in the names of the CA's files.
+const domainPlaceholder = "#DOMAIN#"
 
 var tlsCACreateCommand = &cli.Command{
 	Name:    "tls ca create",
@@ -53,7 +53,7 @@ func savePair(in *cli.Invocation, cert, key string, p *tlsutil.Pair) int {
 	return in.Print("==> Saved " + key)
 }
 
-const oneKind = "Please provide either -server, -client, or -cli"
+const needsOneKindText = "Please provide either -server, -client, or -cli"
 
 const serverWarning = `==> WARNING: anyone who has a server certificate and its key can
     act as a server of this datacenter and read all of its data.
@@ -67,7 +67,7 @@ var tlsCertCreateCommand = &cli.Command{
 	About: "Makes a private key and a certificate, signed by the CA in the current folder: " +
 		"with -server for a server agent, with -client for a client agent, " +
 		"and with -cli for an operator. The name in the certificate decides what its holder may do. It never overwrites files.",
-	Takes: cli.Between(0, 0, oneKind),
+	Takes: cli.Between(0, 0, needsOneKindText),
 	Define: func(fs *flag.FlagSet) cli.Action {
 		var r tlsutil.CertRequest
 		var server, client, operator bool
@@ -95,7 +95,7 @@ var tlsCertCreateCommand = &cli.Command{
 				}
 			}
 			if n != 1 {
-				return in.Misuse(oneKind)
+				return in.Misuse(needsOneKindText)
 			}
 			if r.Node != "" && operator {
 				return in.Misuse("-node requires -server or -client")
@@ -116,13 +116,13 @@ var tlsCertCreateCommand = &cli.Command{
 
 // caFlags registers the flags that name the CA's files.
 func caFlags(fs *flag.FlagSet, ca, key *string) {
-	fs.StringVar(ca, "ca", domainMark+"-agent-ca.pem", "`file` of the CA's certificate. "+domainMark+" is replaced with -domain.")
-	fs.StringVar(key, "key", domainMark+"-agent-ca-key.pem", "`file` of the CA's private key. "+domainMark+" is replaced with -domain.")
+	fs.StringVar(ca, "ca", domainPlaceholder+"-agent-ca.pem", "`file` of the CA's certificate. "+domainPlaceholder+" is replaced with -domain.")
+	fs.StringVar(key, "key", domainPlaceholder+"-agent-ca-key.pem", "`file` of the CA's private key. "+domainPlaceholder+" is replaced with -domain.")
 }
 
 func issueCertificate(in *cli.Invocation, r tlsutil.CertRequest, caFile, keyFile string) int {
-	caFile = strings.ReplaceAll(caFile, domainMark, r.Domain)
-	keyFile = strings.ReplaceAll(keyFile, domainMark, r.Domain)
+	caFile = strings.ReplaceAll(caFile, domainPlaceholder, r.Domain)
+	keyFile = strings.ReplaceAll(keyFile, domainPlaceholder, r.Domain)
 	ca, err := readCA(caFile, keyFile)
 	if err != nil {
 		return in.Fail("%s", err)

@@ -136,22 +136,22 @@ var tlsCertRenewCommand = &cli.Command{
 			if *days <= 0 {
 				return in.Misuse("-days must be positive")
 			}
-			caFile = strings.ReplaceAll(caFile, domainMark, *domain)
-			keyFile = strings.ReplaceAll(keyFile, domainMark, *domain)
+			caFile = strings.ReplaceAll(caFile, domainPlaceholder, *domain)
+			keyFile = strings.ReplaceAll(keyFile, domainPlaceholder, *domain)
 			return renewCertificate(in, in.Args[0], string(out), caFile, keyFile, *days)
 		}
 	},
 }
 
-func renewCertificate(in *cli.Invocation, file, out, caFile, keyFile string, days int) int {
-	to, err := in.FindResultOutput(cmp.Or(out, file))
+func renewCertificate(in *cli.Invocation, file, outFile, caFile, keyFile string, days int) int {
+	output, err := in.FindResultOutput(cmp.Or(outFile, file))
 	if err != nil {
 		return in.Fail("%s", err)
 	}
-	if out == "" && to.IsStream {
+	if outFile == "" && output.IsStream {
 		return in.Fail("%s is not a file that can be replaced: say with -out where the new certificate goes", file)
 	}
-	old, err := tlsutil.ReadPEM(file)
+	oldPEM, err := tlsutil.ReadPEM(file)
 	if err != nil {
 		return in.Fail("Error reading the certificate: %s", err)
 	}
@@ -160,17 +160,17 @@ func renewCertificate(in *cli.Invocation, file, out, caFile, keyFile string, day
 		return in.Fail("%s", err)
 	}
 	in.UI.Output(fmt.Sprintf("==> Using %s and %s", caFile, keyFile))
-	renewed, err := tlsutil.Renew(ca, old, days)
+	renewed, err := tlsutil.Renew(ca, oldPEM, days)
 	if err != nil {
 		return in.Fail("Error renewing %s: %s", file, err)
 	}
-	if out != "" {
-		if err := in.SaveNew(to, renewed, tlsutil.CertMode); err != nil {
+	if outFile != "" {
+		if err := in.SaveNew(output, renewed, tlsutil.CertMode); err != nil {
 			return in.Fail("%s", err)
 		}
-		return in.Print("==> Saved " + out)
+		return in.Print("==> Saved " + outFile)
 	}
-	if err := replaceCertificate(to.Path, file+".bak", old, renewed); err != nil {
+	if err := replaceCertificate(output.Path, file+".bak", oldPEM, renewed); err != nil {
 		return in.Fail("%s", err)
 	}
 	in.UI.Output("==> Saved the old certificate as " + file + ".bak")
