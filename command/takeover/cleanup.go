@@ -12,8 +12,11 @@ import (
 // cleanup off. If the command ends early, it leaves the cleanup off and says so, because the operator may be replacing a
 // server just then.
 
+// The arguments of setCleanup and cleanupCommand.
+const cleanupOn, cleanupOff = true, false
+
 // setCleanup turns the removal of dead servers on or off. changed is false if the setting already had that value.
-func (t *takeover) setCleanup(on bool) (changed bool, err error) {
+func (t *takeover) setCleanup(enabled bool) (changed bool, err error) {
 	op := t.c.Operator()
 	conf, err := op.AutopilotGetConfiguration(nil)
 	if err != nil {
@@ -21,18 +24,19 @@ func (t *takeover) setCleanup(on bool) (changed bool, err error) {
 	}
 	// Until the write has succeeded, assume that the removal is off if it was off or is being turned off. A write that returns
 	// an error may still have been applied.
-	t.mustTellCleanupOff = !conf.CleanupDeadServers || !on
-	if changed = conf.CleanupDeadServers != on; changed {
-		conf.CleanupDeadServers = on
-		done, err := op.AutopilotCASConfiguration(conf, nil)
+	t.mustTellCleanupOff = !conf.CleanupDeadServers || !enabled
+	changed = conf.CleanupDeadServers != enabled
+	if changed {
+		conf.CleanupDeadServers = enabled
+		written, err := op.AutopilotCASConfiguration(conf, nil)
 		if err != nil {
 			return false, err
 		}
-		if !done {
+		if !written {
 			return false, errors.New("somebody else has changed it: try again")
 		}
 	}
-	t.mustTellCleanupOff = !on
+	t.mustTellCleanupOff = !enabled
 	return changed, nil
 }
 
@@ -42,10 +46,10 @@ func (t *takeover) restoreCleanup() error {
 	if t.cleanupWasOff {
 		return nil
 	}
-	changed, err := t.setCleanup(true)
+	changed, err := t.setCleanup(cleanupOn)
 	if changed {
 		t.say("Autopilot removes dead servers again (cleanup_dead_servers). If you had turned that off yourself:\n  %s",
-			t.cleanupCommand(false))
+			t.cleanupCommand(cleanupOff))
 	}
 	return err
 }
@@ -56,15 +60,15 @@ func (t *takeover) tellCleanupOff() {
 		return
 	}
 	t.mustTellCleanupOff = false
-	why := "The end of the takeover turns it on. To do that yourself"
+	advice := "The end of the takeover turns it on. To do that yourself"
 	if t.cleanupWasOff {
-		why = "It was off before this command. If an earlier run has turned it off"
+		advice = "It was off before this command. If an earlier run has turned it off"
 	}
 	t.say("Autopilot does not remove dead servers (cleanup_dead_servers). %s, wait until no server is being replaced, and run:\n  %s",
-		why, t.cleanupCommand(true))
+		advice, t.cleanupCommand(cleanupOn))
 }
 
 // cleanupCommand returns the command that turns the removal of dead servers on or off, at the agent that this command asks.
-func (t *takeover) cleanupCommand(on bool) string {
-	return fmt.Sprintf("%s operator autopilot set-config -cleanup-dead-servers=%t -http-addr=%s", cli.Program, on, wire.ShellWord(t.c.Addr))
+func (t *takeover) cleanupCommand(enabled bool) string {
+	return fmt.Sprintf("%s operator autopilot set-config -cleanup-dead-servers=%t -http-addr=%s", cli.Program, enabled, wire.ShellWord(t.c.Addr))
 }

@@ -60,14 +60,14 @@ func TestTakeoverLeavesNoCleanupOffSilently(t *testing.T) {
 	leader.Leader = true
 	type servers = []takeoverServer
 	for name, c := range map[string]struct {
-		first, later  servers // later is from the first minute on
-		wasOff, stays bool
-		back, yes, on bool
-		status        int
+		first, later      servers // later is from the first minute on
+		wasOff, stays     bool
+		rollback, yes, on bool
+		status            int
 	}{
 		"Ctrl-C":                           {first: servers{lictor, consul}, later: servers{lictor, consul}, status: 1},
 		"Ctrl-C in a second run":           {first: servers{lictor, consul}, later: servers{lictor, consul}, wasOff: true, status: 1},
-		"Ctrl-C on the way back":           {first: servers{lictor, consul}, later: servers{lictor, consul}, back: true, status: 1},
+		"Ctrl-C on the way back":           {first: servers{lictor, consul}, later: servers{lictor, consul}, rollback: true, status: 1},
 		"a server is in the way":           {first: servers{sick, consul}, later: servers{sick, consul}, status: 2},
 		"a server differs":                 {first: servers{lictor, consul}, later: servers{lictor, differing}, status: 2},
 		"a server is removed":              {first: servers{lictor, consul}, later: servers{lictor}, status: 2},
@@ -75,11 +75,11 @@ func TestTakeoverLeavesNoCleanupOffSilently(t *testing.T) {
 		"it stays open in a second run":    {first: servers{lictor, replaced}, wasOff: true},
 		"the takeover ends":                {first: servers{lictor, consul}, later: servers{lictor, replaced}, yes: true, on: true},
 		"it ends in a second run":          {first: servers{lictor, replaced}, wasOff: true, yes: true, on: true},
-		"all go back":                      {first: servers{lictor, consul}, later: servers{returned, consul}, back: true, on: true},
-		"back, while Lictor leads":         {first: servers{leader, consul}, later: servers{returned, consul}, back: true, on: true},
-		"no way back":                      {first: servers{leader}, stays: true, back: true, on: true, status: 2},
-		"no way back, Consul has joined":   {first: servers{leader, crashed}, stays: true, back: true, on: true, status: 2},
-		"back, before a server has Lictor": {first: servers{returned, consul}, wasOff: true, back: true},
+		"all go back":                      {first: servers{lictor, consul}, later: servers{returned, consul}, rollback: true, on: true},
+		"back, while Lictor leads":         {first: servers{leader, consul}, later: servers{returned, consul}, rollback: true, on: true},
+		"no way back":                      {first: servers{leader}, stays: true, rollback: true, on: true, status: 2},
+		"no way back, Consul has joined":   {first: servers{leader, crashed}, stays: true, rollback: true, on: true, status: 2},
+		"back, before a server has Lictor": {first: servers{returned, consul}, wasOff: true, rollback: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			cluster, ui, begun := &autopilotCluster{cleanup: !c.wasOff, stays: c.stays}, hashicli.NewMockUi(), time.Now()
@@ -91,7 +91,7 @@ func TestTakeoverLeavesNoCleanupOffSilently(t *testing.T) {
 			ctx, interrupt := context.WithCancel(t.Context())
 			defer time.AfterFunc(time.Hour, interrupt).Stop()
 			env := &cli.Environment{Stdin: strings.NewReader(""), Stdout: ui.OutputWriter}
-			run := &takeover{in: &cli.Invocation{Ctx: t.Context(), Env: env, UI: ui}, back: c.back, yes: c.yes}
+			run := &takeover{in: &cli.Invocation{Ctx: t.Context(), Env: env, UI: ui}, rollback: c.rollback, yes: c.yes}
 			run.c = &cli.HTTPClient{Client: client, Config: conf, Addr: conf.Address}
 			run.clients = func() ([]takeoverClient, error) { return nil, nil }
 			run.servers = func() (servers, error) {

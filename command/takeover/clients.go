@@ -26,7 +26,8 @@ type takeoverClient struct {
 
 // clientsOf asks an agent for the client agents of its datacenter.
 func clientsOf(c *cli.HTTPClient) (clients []takeoverClient, _ error) {
-	list, err := c.Agent().Members(false)
+	const wan = false
+	list, err := c.Agent().Members(wan)
 	for _, m := range list {
 		tags := members.ParseTags(m.Tags)
 		if tags.Role == members.RoleClient && serf.MemberStatus(m.Status) == serf.StatusAlive {
@@ -36,68 +37,69 @@ func clientsOf(c *cli.HTTPClient) (clients []takeoverClient, _ error) {
 	return clients, err
 }
 
-// clientsLeft maps each client that is not replaced yet to the time when it was last seen.
-type clientsLeft map[string]time.Time
+// pendingClients maps each client that is not replaced yet to the time when it was last seen.
+type pendingClients map[string]time.Time
 
-// update records the clients that are alive now, and removes the replaced ones. A client is down for a moment while it is
-// being replaced. update removes and returns the clients that have been down for longer than awayFor. back is true on the way
-// back to Consul.
-func (left clientsLeft) update(alive []takeoverClient, back bool, now time.Time) (gone []string) {
-	for _, c := range alive {
-		left[c.name] = now
-		if isReplaced := c.lictor != back; isReplaced {
-			delete(left, c.name)
+// update records the clients that are alive now, and removes the replaced ones. A client is down for a moment while it is being
+// replaced. update removes and returns the clients that have been down for longer than maxDowntime. In a rollback, a client is
+// replaced when it runs Consul.
+func (pending pendingClients) update(liveClients []takeoverClient, rollback bool, now time.Time) (timedOut []string) {
+	for _, c := range liveClients {
+		pending[c.name] = now
+		if isReplaced := c.lictor != rollback; isReplaced {
+			delete(pending, c.name)
 		}
 	}
-	for name, seen := range left {
-		if now.Sub(seen) > awayFor {
-			gone = append(gone, name)
-			delete(left, name)
+	for name, lastSeen := range pending {
+		if now.Sub(lastSeen) > maxDowntime {
+			timedOut = append(timedOut, name)
+			delete(pending, name)
 		}
 	}
-	return gone
+	return timedOut
 }
 
 // text returns how many clients are left, and some of their names.
-func (left clientsLeft) text(term cli.Terminal) string {
-	return fmt.Sprintf("%d to go: %s", len(left), term.SomeOf(slices.Sorted(maps.Keys(left))))
+func (pending pendingClients) text(term cli.Terminal) string {
+	return fmt.Sprintf("%d to go: %s", len(pending), term.SomeOf(slices.Sorted(maps.Keys(pending))))
 }
 
 // awaitClients waits until the clients run Lictor, or until the operator replaces a server anyway. It returns the current
 // list of servers.
 func (t *takeover) awaitClients(ctx context.Context, servers []takeoverServer) ([]takeoverServer, error) {
-	alive, err := t.clients()
+	liveClients, err := t.clients()
 	if err != nil {
 		return nil, fmt.Errorf("asking for the clients of the cluster: %s", t.c.Explain(err))
 	}
-	left := clientsLeft{}
-	left.update(alive, false, time.Now())
-	if len(left) == 0 {
+	pending := pendingClients{}
+	const rollback = false // a rollback does not wait for the clients
+	pending.update(liveClients, rollback, time.Now())
+	if len(pending) == 0 {
 		return servers, nil
 	}
 	t.say("\nFirst the clients, in any order, several at a time: those of Lictor ask again if their server stops. %s",
-		left.text(t.in.Env.Terminal()))
-	t.tellHow("each of them")
+		pending.text(t.in.Env.Terminal()))
+	t.tellHowToReplace("each of them")
 	t.say("Waiting until they are back ... (to begin with the servers: %s takeover -servers-first)", cli.Program)
-	for lastCount := len(left); ; {
+	for lastCount := len(pending); ; {
 		if !sleep.For(ctx, time.Second) {
 			return nil, ctx.Err()
 		}
-		if alive, err = t.clients(); err != nil {
+		if liveClients, err = t.clients(); err != nil {
 			continue // the agent that answers may be the one that is being replaced
 		}
-		if gone := left.update(alive, false, time.Now()); len(gone) > 0 {
+		if timedOut := pending.update(liveClients, rollback, time.Now()); len(timedOut) > 0 {
 			t.say("Not back, and no longer waited for: %s. To see why Lictor does not run, type there: journalctl -u consul -n 20",
-				t.in.Env.Terminal().SomeOf(slices.Sorted(slices.Values(gone))))
+				t.in.Env.Terminal().SomeOf(slices.Sorted(slices.Values(timedOut))))
 		}
-		if len(left) != lastCount && len(left) > 0 {
-			t.say("%s", left.text(t.in.Env.Terminal()))
+		if len(pending) != lastCount && len(pending) > 0 {
+			t.say("%s", pending.text(t.in.Env.Terminal()))
 		}
-		lastCount = len(left)
+		lastCount = len(pending)
 		if servers, err = t.servers(); err != nil {
 			continue
 		}
-		if len(left) == 0 {
+		if len(pending) == 0 {
 			t.say("All clients that are alive run Lictor.")
 			return servers, nil
 		}
@@ -109,11 +111,11 @@ func (t *takeover) awaitClients(ctx context.Context, servers []takeoverServer) (
 
 // tellClientsLeft names the clients that are not replaced yet. They work as they are, so the command does not wait for them.
 func (t *takeover) tellClientsLeft() {
-	alive, _ := t.clients() // after an error the list is empty, and the hint is left out
-	left := clientsLeft{}
-	left.update(alive, t.back, time.Now())
-	if len(left) > 0 {
-		t.say("Replace the clients when you like, in any order, several at a time. %s", left.text(t.in.Env.Terminal()))
-		t.tellHow("each of them")
+	liveClients, _ := t.clients() // after an error the list is empty, and the hint is left out
+	pending := pendingClients{}
+	pending.update(liveClients, t.rollback, time.Now())
+	if len(pending) > 0 {
+		t.say("Replace the clients when you like, in any order, several at a time. %s", pending.text(t.in.Env.Terminal()))
+		t.tellHowToReplace("each of them")
 	}
 }

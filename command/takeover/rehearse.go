@@ -34,7 +34,7 @@ func (t *takeover) rehearse(ctx context.Context) int {
 	if err != nil {
 		return t.in.Fail("Error in the rehearsal: %s", t.explain(err))
 	}
-	for _, err := range []error{tooOld(servers), t.inTheWay(servers)} {
+	for _, err := range []error{checkVersions(servers), t.findObstacle(servers)} {
 		if err != nil {
 			report.InTheWay = append(report.InTheWay, err.Error())
 		}
@@ -92,17 +92,17 @@ func (t *takeover) tellRehearsal(r *rehearsal.Report) {
 // countsText returns the table of results by kind. The columns for objects that were not compared appear only if there are
 // such objects.
 func countsText(counts []rehearsal.Count) string {
-	changing := slices.ContainsFunc(counts, func(c rehearsal.Count) bool { return c.Changing > 0 })
-	hidden := slices.ContainsFunc(counts, func(c rehearsal.Count) bool { return c.Hidden > 0 })
+	anyChanging := slices.ContainsFunc(counts, func(c rehearsal.Count) bool { return c.Changing > 0 })
+	anyHidden := slices.ContainsFunc(counts, func(c rehearsal.Count) bool { return c.Hidden > 0 })
 	var rows [][]string
-	add := func(always []string, ifChanging, ifHidden string) {
-		if changing {
-			always = append(always, ifChanging)
+	add := func(row []string, changingCell, hiddenCell string) {
+		if anyChanging {
+			row = append(row, changingCell)
 		}
-		if hidden {
-			always = append(always, ifHidden)
+		if anyHidden {
+			row = append(row, hiddenCell)
 		}
-		rows = append(rows, always)
+		rows = append(rows, row)
 	}
 	add([]string{"Kind", "Same", "Different"}, "Changed too often to compare", "Hidden from the token")
 	for _, c := range counts {
@@ -114,7 +114,8 @@ func countsText(counts []rehearsal.Count) string {
 func differencesText(all []rehearsal.Difference, term cli.Terminal) string {
 	rows, seen := [][]string{{"Kind", "Object", "Field", "Cluster", "Lictor"}}, map[string]int{}
 	for _, d := range all {
-		if seen[d.Kind]++; seen[d.Kind] <= maxDifferences || term.Width == 0 {
+		seen[d.Kind]++
+		if seen[d.Kind] <= maxDifferences || term.Width == 0 {
 			rows = append(rows, []string{d.Kind, d.Object, d.Field, d.Cluster, d.Lictor})
 		}
 	}

@@ -19,7 +19,7 @@ import (
 func (t *takeover) checkCluster(ctx context.Context) int {
 	report, err := rehearsal.CompareSettings(ctx, rehearsal.API(t.c.RawAPI()), t.options)
 	if ctx.Err() != nil {
-		return t.stopped(ctx.Err())
+		return t.reportStop(ctx.Err())
 	}
 	if err != nil {
 		return t.in.Fail("Error asking for the settings of the agents: %s", t.explain(err))
@@ -69,28 +69,28 @@ func (t *takeover) tellSettings(report *rehearsal.Report) {
 	for _, what := range report.NotAsked {
 		t.say("Not compared: %s.", cli.Escape(what))
 	}
-	var others, stopping []string
+	var harmlessKeys, stoppingKeys []string
 	for _, s := range report.Settings {
 		if s.Stops {
-			stopping = append(stopping, s.Key)
+			stoppingKeys = append(stoppingKeys, s.Key)
 		} else {
-			others = append(others, s.Key)
+			harmlessKeys = append(harmlessKeys, s.Key)
 		}
 	}
-	if len(others) > 0 {
+	if len(harmlessKeys) > 0 {
 		t.say("Lictor differs from these agents in %s. That stops nothing: see docs/reference/differences.md.",
-			plural.List(sortedSet(others)))
+			plural.List(sortedSet(harmlessKeys)))
 	}
-	if len(stopping) > 0 {
-		t.tellStopping(report, stopping)
+	if len(stoppingKeys) > 0 {
+		t.tellStopping(report, stoppingKeys)
 	}
-	if len(stopping) > 0 || len(t.options.Accept) > 0 {
+	if len(stoppingKeys) > 0 || len(t.options.Accept) > 0 {
 		t.say("-accept is for this command alone: a server does not start on Consul's data while its own files have such a setting.")
 	}
 }
 
-// tellStopping prints the settings that stop a takeover, whose keys are in stopping.
-func (t *takeover) tellStopping(report *rehearsal.Report, stopping []string) {
+// tellStopping prints the settings that stop a takeover, whose keys are in stoppingKeys.
+func (t *takeover) tellStopping(report *rehearsal.Report, stoppingKeys []string) {
 	t.say("Programs would notice these differences:")
 	for _, s := range report.Settings {
 		if !s.Stops {
@@ -106,7 +106,7 @@ func (t *takeover) tellStopping(report *rehearsal.Report, stopping []string) {
 		t.say("Consul does not say what stands in its files. If the line is there already, give the servers' files with -config-dir, " +
 			"or run this command as root on the agent's machine.")
 	}
-	t.say("To go on all the same: -accept=%s", strings.Join(sortedSet(stopping), ","))
+	t.say("To go on all the same: -accept=%s", strings.Join(sortedSet(stoppingKeys), ","))
 }
 
 func sortedSet(words []string) []string { return slices.Compact(slices.Sorted(slices.Values(words))) }

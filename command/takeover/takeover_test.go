@@ -35,7 +35,7 @@ func TestTakeoverSaysWhereToLook(t *testing.T) {
 			}
 			return []takeoverServer{s, {Name: "s2", id: "2"}}, nil
 		}
-		if _, err := run.await(t.Context(), "1"); err != nil {
+		if _, err := run.awaitReplacement(t.Context(), "1"); err != nil {
 			t.Fatal(err)
 		}
 		if out := ui.OutputWriter.String(); strings.Count(out, "journalctl -u consul -n 20") != 1 || !strings.Contains(out, "sudo rm "+dropIn) {
@@ -56,11 +56,11 @@ func TestTakeoverStopsOneServerAtATime(t *testing.T) {
 	sick := func(s *takeoverServer) { s.Healthy = false }
 	state := func(state string) func(*takeoverServer) { return func(s *takeoverServer) { s.State = state } }
 	for name, c := range map[string]struct {
-		first takeoverServer
-		third takeoverServer
-		back  bool
-		later func(*takeoverServer) // how the first server is after ten seconds
-		next  string                // the server to stop, or "" if the command ends
+		first    takeoverServer
+		third    takeoverServer
+		rollback bool
+		later    func(*takeoverServer) // how the first server is after ten seconds
+		next     string                // the server to stop, or "" if the command ends
 	}{
 		"all are well":                           {first: lictor, third: consul("s3"), next: "s2"},
 		"the first was not compared":             {first: changed(lictor, state(wire.StateNotCompared)), third: consul("s3"), next: "s2"},
@@ -68,7 +68,7 @@ func TestTakeoverStopsOneServerAtATime(t *testing.T) {
 		"the first is not healthy":               {first: changed(lictor, sick), third: consul("s3")},
 		"the first is down for a moment":         {first: changed(lictor, down), third: consul("s3"), later: func(s *takeoverServer) { *s = lictor }, next: "s2"},
 		"the first differs":                      {first: changed(lictor, state(wire.StateDiffers+"7")), third: consul("s3")},
-		"the first differs, on the way back":     {first: changed(lictor, state(wire.StateDiffers+"7")), third: consul("s3"), back: true, next: "s1"},
+		"the first differs, on the way back":     {first: changed(lictor, state(wire.StateDiffers+"7")), third: consul("s3"), rollback: true, next: "s1"},
 		"the next one is down":                   {first: lictor, third: changed(consul("s3"), down), next: "s3"},
 		"a server without a vote is not healthy": {first: changed(lictor, func(s *takeoverServer) { s.Healthy, s.Voter = false, false }), third: consul("s3"), next: "s2"},
 	} {
@@ -76,7 +76,7 @@ func TestTakeoverStopsOneServerAtATime(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				begun, ui := time.Now(), hashicli.NewMockUi()
-				run := &takeover{in: &cli.Invocation{Env: &cli.Environment{}, UI: ui}, back: c.back}
+				run := &takeover{in: &cli.Invocation{Env: &cli.Environment{}, UI: ui}, rollback: c.rollback}
 				run.servers = func() ([]takeoverServer, error) {
 					first := c.first
 					if c.later != nil && time.Since(begun) > 10*time.Second {
@@ -87,7 +87,7 @@ func TestTakeoverStopsOneServerAtATime(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 				defer cancel()
 				servers, _ := run.servers()
-				code := run.exchange(ctx, servers)
+				code := run.replaceServers(ctx, servers)
 				told := ""
 				if _, after, ok := strings.Cut(ui.OutputWriter.String(), "Next: "); ok {
 					told, _, _ = strings.Cut(after, " ")
@@ -110,10 +110,11 @@ func TestAbsence(t *testing.T) {
 		up   bool
 		want bool
 	}{
-		{0, true, false}, {time.Hour, false, false}, {time.Hour + awayFor - 1, false, false}, {time.Hour + awayFor, false, true}, {2 * time.Hour, false, false},
-		{3 * time.Hour, true, false}, {4 * time.Hour, false, false}, {4*time.Hour + awayFor, false, true},
+		{0, true, false}, {time.Hour, false, false}, {time.Hour + maxDowntime - 1, false, false}, {time.Hour + maxDowntime, false, true},
+		{2 * time.Hour, false, false},
+		{3 * time.Hour, true, false}, {4 * time.Hour, false, false}, {4*time.Hour + maxDowntime, false, true},
 	} {
-		if got := a.lasts(c.up, begun.Add(c.at)); got != c.want {
+		if got := a.observe(c.up, begun.Add(c.at)); got != c.want {
 			t.Errorf("after %s: %t", c.at, got)
 		}
 	}
@@ -175,12 +176,12 @@ func TestTakeoverOfAFinishedCluster(t *testing.T) {
 func TestTakeoverWaitsForTheClients(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		back, server time.Duration // when the client c2 is back, and a server has Lictor; 0 is never
-		took         time.Duration
-		want         string
+		rollback, server time.Duration // when the client c2 is back, and a server has Lictor; 0 is never
+		took             time.Duration
+		want             string
 	}{
-		"all come back":            {back: 70 * time.Second, took: 70 * time.Second, want: "All clients that are alive run Lictor"},
-		"one stays away":           {took: time.Minute + awayFor, want: "no longer waited for: c2."},
+		"all come back":            {rollback: 70 * time.Second, took: 70 * time.Second, want: "All clients that are alive run Lictor"},
+		"one stays away":           {took: time.Minute + maxDowntime, want: "no longer waited for: c2."},
 		"a server is replaced now": {server: 30 * time.Second, took: 30 * time.Second, want: "\n1 to go: c2\n"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -190,8 +191,8 @@ func TestTakeoverWaitsForTheClients(t *testing.T) {
 			run.servers = func() ([]takeoverServer, error) { return []takeoverServer{{Lictor: past(c.server)}}, nil }
 			run.clients = func() ([]takeoverClient, error) {
 				alive := []takeoverClient{{"c0", true}, {"c1", past(10 * time.Second)}}
-				if !past(time.Minute) || past(c.back) {
-					alive = append(alive, takeoverClient{"c2", past(c.back)})
+				if !past(time.Minute) || past(c.rollback) {
+					alive = append(alive, takeoverClient{"c2", past(c.rollback)})
 				}
 				return alive, nil
 			}
@@ -210,7 +211,7 @@ func TestTakeoverRefusesOldServers(t *testing.T) {
 		{"1.7.0", "3", ""}, {"1.10.11", "3", ""}, {"2.1.0dev", "3", ""}, {"", "unknown", ""},
 		{"1.6.10", "3", "upgrade the servers to 1.7"}, {"1.8.7", "2", "raft_protocol = 3"},
 	} {
-		err := tooOld([]takeoverServer{{release: c.release, raft: c.raft}})
+		err := checkVersions([]takeoverServer{{release: c.release, raftProtocol: c.raft}})
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%+v: %v", c, err)
 		}

@@ -28,7 +28,7 @@ type agent struct {
 	isServer, hasACLs bool
 	settings          config.InForce // nil if the agent has not answered
 	dataDir           string
-	isAsked           bool // the command talks to this agent
+	isContact         bool // the command talks to this agent
 }
 
 // selfAnswer is the part of /v1/agent/self that is needed here.
@@ -74,23 +74,24 @@ func (r *run) consulAgents(ctx context.Context) ([]*agent, error) {
 // askAgents asks each agent for its settings, and stores the answers in agents. The agent that the command talks to is asked
 // with the command's token; see askOther for the others. An agent that refuses or does not answer keeps nil settings.
 func (r *run) askAgents(ctx context.Context, agents []*agent) error {
-	var own selfAnswer
-	if err := r.decode(ctx, "/v1/agent/self", &own); err != nil && status(err) != http.StatusForbidden {
+	var contactAnswer selfAnswer
+	if err := r.decode(ctx, "/v1/agent/self", &contactAnswer); err != nil && status(err) != http.StatusForbidden {
 		return err
 	}
 	var raft api.RaftConfiguration
 	if err := r.decode(ctx, "/v1/operator/raft/configuration", &raft); err != nil {
 		return err
 	}
-	limited, cancel := context.WithTimeout(ctx, agentsTimeout)
+	timeoutCtx, cancel := context.WithTimeout(ctx, agentsTimeout)
 	defer cancel()
 	var g errgroup.Group
 	g.SetLimit(parallelAgents)
 	for _, a := range agents {
 		g.Go(func() error {
-			self := own
-			if a.isAsked = a.name == own.Config.NodeName; !a.isAsked {
-				self = r.askOther(limited, a.addr, hasServerAt(raft, a.addr))
+			self := contactAnswer
+			a.isContact = a.name == contactAnswer.Config.NodeName
+			if !a.isContact {
+				self = r.askOther(timeoutCtx, a.addr, hasServerAt(raft, a.addr))
 			}
 			if self.Config.NodeName == a.name { // another agent, or another program, may have that port
 				a.settings, a.dataDir = config.ReadDebugConfig(self.DebugConfig), text(self.DebugConfig, "DataDir")

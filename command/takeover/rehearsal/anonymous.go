@@ -70,37 +70,37 @@ const rounds = 3
 
 // compareWithoutToken records the objects that only the cluster, or only Lictor, shows to a caller without a token. Lictor
 // runs with the default policy that matches the cluster's answers best, and permitsByDefault reports whether that policy is
-// "allow". restored returns the server with the snapshot. If the comparison is not possible, the report says why in NotAsked.
-func (r *run) compareWithoutToken(ctx context.Context, restored func() (*standby, error)) (permitsByDefault bool, err error) {
+// "allow". getStandby returns the server with the snapshot. If the comparison is not possible, the report says why in NotAsked.
+func (r *run) compareWithoutToken(ctx context.Context, getStandby func() (*standby, error)) (permitsByDefault bool, err error) {
 	const skipped = "what a caller without a token may read: %s"
-	s, err := restored()
+	s, err := getStandby()
 	if errors.Is(err, errTooLittleMemory) {
-		r.notAsked(skipped, err)
+		r.noteNotAsked(skipped, err)
 		return false, nil
 	}
 	if err != nil {
 		return false, err
 	}
 	if !s.hasTokens() {
-		r.notAsked(skipped, "only the primary datacenter has the tokens")
+		r.noteNotAsked(skipped, "only the primary datacenter has the tokens")
 		return false, nil
 	}
-	found, permitsByDefault, err := r.bestFit(ctx, s)
+	found, permitsByDefault, err := r.inferDefaultPolicy(ctx, s)
 	if status(err) != 0 { // an API has answered with an error, for example because acl.tokens.default does not exist
-		r.notAsked(skipped, err)
+		r.noteNotAsked(skipped, err)
 		return false, nil
 	}
 	if len(found.lost) > 0 {
 		r.noteSetting("", config.Difference{
 			Key: keyAnonymous, Effect: "With Lictor, a caller without a token could no longer read " + someOf(found.lost),
 			Advice: "Give the anonymous token a policy that permits it. A service needs service:read, and node:read for one of its nodes",
-		}, false)
+		})
 	}
 	if len(found.gained) > 0 {
 		r.noteSetting("", config.Difference{
 			Key: keyAnonymous, Effect: "With Lictor, a caller without a token could also read " + someOf(found.gained),
 			Advice: "Give the anonymous token a policy that denies it",
-		}, false)
+		})
 	}
 	return permitsByDefault, err
 }
@@ -117,8 +117,8 @@ func (r *run) defaultSecret(ctx context.Context) string {
 	return cmp.Or(text(token, "SecretID"), wire.ACLAnonymousSecret)
 }
 
-// bestFit compares the views under the default policies "deny" and "allow", and returns the smaller difference.
-func (r *run) bestFit(ctx context.Context, s *standby) (found viewDifference, permitsByDefault bool, err error) {
+// inferDefaultPolicy compares the views under the default policies "deny" and "allow", and returns the smaller difference.
+func (r *run) inferDefaultPolicy(ctx context.Context, s *standby) (found viewDifference, permitsByDefault bool, err error) {
 	secret := r.defaultSecret(ctx)
 	ifDenies, err := r.compareViews(ctx, s, secret, acl.Deny)
 	if err != nil || ifDenies.size() == 0 {
@@ -133,8 +133,8 @@ func (r *run) bestFit(ctx context.Context, s *standby) (found viewDifference, pe
 
 // compareViews compares the cluster's view without a token with Lictor's view for a secret and a default policy. It ignores
 // objects that exist on only one side.
-func (r *run) compareViews(ctx context.Context, s *standby, secret string, byDefault acl.Level) (d viewDifference, err error) {
-	enforcing, err := s.withDefault(byDefault)
+func (r *run) compareViews(ctx context.Context, s *standby, secret string, defaultPolicy acl.Level) (d viewDifference, err error) {
+	enforcing, err := s.withDefaultPolicy(defaultPolicy)
 	if err != nil {
 		return d, err
 	}

@@ -19,18 +19,18 @@ type mismatch struct {
 	cluster, lictor string // as the report shows them
 }
 
-// freeMaps are the fields that hold maps with user-defined keys. In these maps, a missing key is a real difference, and
+// userMaps are the fields that hold maps with user-defined keys. In these maps, a missing key is a real difference, and
 // never a difference between releases.
-var freeMaps = []string{"Meta", "NodeMeta", "ServiceMeta", "TaggedAddresses", "ServiceTaggedAddresses", "Header", "Config"}
+var userMaps = []string{"Meta", "NodeMeta", "ServiceMeta", "TaggedAddresses", "ServiceTaggedAddresses", "Header", "Config"}
 
 // unsaved lists, by the name of a kind, the fields that a snapshot does not preserve. They are not compared.
 type unsaved map[string][]string
 
-// newUnsaved returns the fields to leave out. undatedNodes says that the snapshot lacks the Raft indexes of nodes, so that a
+// newUnsaved returns the fields to leave out. nodesLackIndexes says that the snapshot lacks the Raft indexes of nodes, so that a
 // restored node has other indexes than in the cluster.
-func newUnsaved(undatedNodes bool) unsaved {
+func newUnsaved(nodesLackIndexes bool) unsaved {
 	u := unsaved{aclTokens.name: {"LastUsed", "UsesKnownSince"}}
-	if undatedNodes {
+	if nodesLackIndexes {
 		u[nodes.name], u[health.name] = []string{"CreateIndex", "ModifyIndex"}, []string{"Node.CreateIndex", "Node.ModifyIndex"}
 	}
 	return u
@@ -43,11 +43,14 @@ func (u unsaved) mismatches(k *kind, cluster, lictor object) (found []mismatch) 
 		return []mismatch{{"", exists[cluster != nil], exists[lictor != nil]}}
 	}
 	if !reflect.DeepEqual(cluster, lictor) {
-		walk(nil, cluster, lictor, false, &found)
+		walk(nil, cluster, lictor, fixedKeys, &found)
 	}
 	slices.SortFunc(found, func(a, b mismatch) int { return strings.Compare(a.field, b.field) })
 	return slices.DeleteFunc(found, func(m mismatch) bool { return slices.Contains(u[k.name], m.field) })
 }
+
+// fixedKeys is the value of walk's argument userKeys for a value whose keys users do not choose.
+const fixedKeys = false
 
 // walk compares two values at a path, and appends their mismatches to found. A field that only Lictor has is ignored, because a later
 // release has added it. userKeys says that users choose the keys of this object, as in Meta. A key that only Lictor has is
@@ -66,19 +69,19 @@ func walk(path []string, cluster, lictor any, userKeys bool, found *[]mismatch) 
 	switch {
 	case aIsObject && bIsObject:
 		for name, v := range a {
-			walk(append(path, name), v, b[name], slices.Contains(freeMaps, name), found)
+			walk(append(path, name), v, b[name], slices.Contains(userMaps, name), found)
 		}
 		for name, v := range b {
 			if _, known := a[name]; !known && userKeys {
-				walk(append(path, name), nil, v, false, found)
+				walk(append(path, name), nil, v, fixedKeys, found)
 			}
 		}
 	case len(listA) > 0 && len(listA) == len(listB):
 		for i := range listA {
-			walk(append(path, strconv.Itoa(i)), listA[i], listB[i], false, found)
+			walk(append(path, strconv.Itoa(i)), listA[i], listB[i], fixedKeys, found)
 		}
 	case !reflect.DeepEqual(cluster, lictor) && !(isEmpty(cluster) && isEmpty(lictor)):
-		*found = append(*found, mismatch{strings.Join(path, "."), shown(path, cluster), shown(path, lictor)})
+		*found = append(*found, mismatch{strings.Join(path, "."), displayValue(path, cluster), displayValue(path, lictor)})
 	}
 }
 
@@ -110,18 +113,18 @@ func isEmpty(v any) bool {
 	return v == nil || v == false || v == "" || v == json.Number("0") || v == "0s" || v == "0001-01-01T00:00:00Z"
 }
 
-// public lists the fields whose string values the report shows. Any other string may be a secret: the values of keys,
+// publicFields lists the fields whose string values the report shows. Any other string may be a secret: the values of keys,
 // tokens, metadata, the output and the definition of checks, and the settings of auth methods.
-var public = []string{
+var publicFields = []string{
 	"Node", "Address", "Datacenter", "Name", "Status", "Type", "Kind",
 	"Service", "ServiceID", "ServiceName", "ServiceAddress", "ServiceKind",
 	"CheckID", "Behavior", "TTL", "CreateTime", "ExpirationTime", "AuthMethod",
 }
 
-// shown returns the value at a path as the report shows it. To keep secrets out of the report, it shows only numbers, booleans
-// and the strings in public, and none of these inside a map of freeMaps.
-func shown(path []string, v any) string {
-	inFreeMap := slices.ContainsFunc(path, func(name string) bool { return slices.Contains(freeMaps, name) })
+// displayValue returns the value at a path as the report shows it. To keep secrets out of the report, it shows only numbers, booleans
+// and the strings in publicFields, and none of these inside a map of userMaps.
+func displayValue(path []string, v any) string {
+	inFreeMap := slices.ContainsFunc(path, func(name string) bool { return slices.Contains(userMaps, name) })
 	isFalseOrZero := v == false || v == json.Number("0")
 	if isEmpty(v) && !isFalseOrZero {
 		return "empty"
@@ -132,7 +135,7 @@ func shown(path []string, v any) string {
 			return fmt.Sprint(v)
 		}
 	case string:
-		if !inFreeMap && slices.Contains(public, path[len(path)-1]) {
+		if !inFreeMap && slices.Contains(publicFields, path[len(path)-1]) {
 			return fmt.Sprintf("%.100q", v)
 		}
 	case []any:
@@ -141,21 +144,21 @@ func shown(path []string, v any) string {
 	return "(not shown)"
 }
 
-// newest returns the highest value of an index, such as ModifyIndex, in an object and its parts.
-func newest(v any, index string) (highest uint64) {
+// highestIndex returns the highest value of an index, such as ModifyIndex, in an object and its parts.
+func highestIndex(v any, index string) (highest uint64) {
 	switch v := v.(type) {
 	case object:
 		if n, ok := v[index].(json.Number); ok {
 			highest, _ = strconv.ParseUint(string(n), 10, 64) // 0 if it is no index
 		}
 		for name, field := range v {
-			if !slices.Contains(freeMaps, name) {
-				highest = max(highest, newest(field, index))
+			if !slices.Contains(userMaps, name) {
+				highest = max(highest, highestIndex(field, index))
 			}
 		}
 	case []any:
 		for _, element := range v {
-			highest = max(highest, newest(element, index))
+			highest = max(highest, highestIndex(element, index))
 		}
 	}
 	return highest
@@ -163,58 +166,58 @@ func newest(v any, index string) (highest uint64) {
 
 // suspect is an object for which the cluster's answer differs from Lictor's answer with the first snapshot.
 type suspect struct {
-	id              string
-	cluster, before object // the object in the cluster and in the first snapshot; nil if it does not exist there
-	answerIndex     uint64 // the Raft index of the cluster's whole answer
+	id               string
+	cluster, inFirst object // the object in the cluster and in the first snapshot; nil if it does not exist there
+	answerIndex      uint64 // the Raft index of the cluster's whole answer
 }
 
 // maxSkew is the clock skew that is tolerated between this machine and the servers.
 const maxSkew = time.Minute
 
-// judge returns the real mismatches of a suspect. after is the object in the second snapshot, and firstIndex is the Raft index
+// judge returns the real mismatches of a suspect. inSecond is the object in the second snapshot, and firstIndex is the Raft index
 // of the first snapshot. If there is no real mismatch, changed reports whether the object could not be compared, because neither
 // snapshot has the version that the cluster returned.
-func (u unsaved) judge(k *kind, s suspect, after object, firstIndex uint64) (real []mismatch, changed bool) {
-	later := u.mismatches(k, s.cluster, after)
-	if len(later) == 0 { // the second snapshot agrees with the cluster, so a write explains the difference
+func (u unsaved) judge(k *kind, s suspect, inSecond object, firstIndex uint64) (confirmed []mismatch, changed bool) {
+	secondMismatches := u.mismatches(k, s.cluster, inSecond)
+	if len(secondMismatches) == 0 { // the second snapshot agrees with the cluster, so a write explains the difference
 		return nil, false
 	}
 	// A token expires without a write, so no index shows that change. A token that has expired, or is about to, is not
 	// compared.
-	for _, o := range []object{s.cluster, s.before, after} {
-		end, err := time.Parse(time.RFC3339, text(o, "ExpirationTime"))
-		if err == nil && !end.IsZero() && time.Until(end) < maxSkew {
+	for _, o := range []object{s.cluster, s.inFirst, inSecond} {
+		expires, err := time.Parse(time.RFC3339, text(o, "ExpirationTime"))
+		if err == nil && !expires.IsZero() && time.Until(expires) < maxSkew {
 			return nil, true
 		}
 	}
 	// Find out from the Raft indexes whether the cluster has returned a version that neither snapshot can have.
-	modified := newest(s.cluster, "ModifyIndex")
+	modified := highestIndex(s.cluster, "ModifyIndex")
 	switch {
-	case k.joined && s.answerIndex > firstIndex:
+	case k.hasUnindexedParts && s.answerIndex > firstIndex:
 		// Something in the answer has changed since the first snapshot, and it may be a part of this object without an index.
 		return nil, true
 	case s.cluster == nil:
 		// The cluster lacked the object. It may have been deleted, and created again before the second snapshot.
-		changed = newest(after, "CreateIndex") > firstIndex
-	case s.before == nil:
+		changed = highestIndex(inSecond, "CreateIndex") > firstIndex
+	case s.inFirst == nil:
 		// The first snapshot lacks the object. It may have been created later.
-		changed = newest(s.cluster, "CreateIndex") > firstIndex
+		changed = highestIndex(s.cluster, "CreateIndex") > firstIndex
 	default:
 		// The object may have been written after the first snapshot, and once more before the second.
-		changed = modified > firstIndex && modified != newest(after, "ModifyIndex")
+		changed = modified > firstIndex && modified != highestIndex(inSecond, "ModifyIndex")
 	}
 	if changed {
 		return nil, true
 	}
 	// A field really differs if neither snapshot has the cluster's value. Report the mismatch with the snapshot that should have
 	// had that value: the second one if the object was written after the first, and otherwise the first.
-	for _, m := range u.mismatches(k, s.cluster, s.before) {
-		i := slices.IndexFunc(later, func(l mismatch) bool { return l.field == m.field })
+	for _, m := range u.mismatches(k, s.cluster, s.inFirst) {
+		i := slices.IndexFunc(secondMismatches, func(l mismatch) bool { return l.field == m.field })
 		if i >= 0 && modified > firstIndex {
-			real = append(real, later[i])
+			confirmed = append(confirmed, secondMismatches[i])
 		} else if i >= 0 {
-			real = append(real, m)
+			confirmed = append(confirmed, m)
 		}
 	}
-	return real, len(real) == 0
+	return confirmed, len(confirmed) == 0
 }

@@ -37,9 +37,9 @@ type kind struct {
 	id, label func(object) string
 	// objects extracts the objects from an answer. If objects is nil, the answer is a list of objects, or a single object.
 	objects func(answer any) []object
-	// joined means that an object has parts without a Raft index. Only the index of the whole answer then shows the
+	// hasUnindexedParts means that an object has parts without a Raft index. Only the index of the whole answer then shows the
 	// object's age.
-	joined bool
+	hasUnindexedParts bool
 	// single means that the request is for one object, or for keys. If nothing matches, the answer is an error, and not an empty list.
 	single bool
 	// detail is the path at which one object is read in full, because lists omit fields. The object's id is appended to the path.
@@ -66,8 +66,8 @@ func onNode(id string) func(object) string {
 var (
 	keys     = &kind{name: "keys", id: field("Key"), single: true}
 	nodes    = &kind{name: "nodes", id: field("Node")}
-	services = &kind{name: "services", id: field("Name"), objects: serviceNames, joined: true}
-	catalog  = &kind{name: "instances", id: onNode("ServiceID"), joined: true}
+	services = &kind{name: "services", id: field("Name"), objects: serviceNames, hasUnindexedParts: true}
+	catalog  = &kind{name: "instances", id: onNode("ServiceID"), hasUnindexedParts: true}
 	health   = &kind{name: "instances", id: func(o object) string { return text(o, "Service", "ID") + " on " + text(o, "Node", "Node") }}
 	checks   = &kind{name: "checks", id: onNode("CheckID")}
 	sessions = &kind{name: "sessions", id: field("ID")}
@@ -100,8 +100,8 @@ var kindNames = []string{
 	aclTokens.name, policies.name, roles.name, authMethods.name, bindingRules.name,
 }
 
-// about returns the follow-up questions for the object of a list that has the given id.
-func (k *kind) about(id string) []question {
+// followUps returns the follow-up questions for the object of a list that has the given id.
+func (k *kind) followUps(id string) []question {
 	if k == services {
 		return []question{{health, "/v1/health/service/" + id, ""}, {catalog, "/v1/catalog/service/" + id, ""}}
 	}
@@ -151,9 +151,9 @@ func serviceNames(answer any) (all []object) {
 	return all
 }
 
-// askable reports whether a name reaches the agent unchanged as the end of a URL path. Consul redirects or refuses other
+// survivesInPath reports whether a name reaches the agent unchanged as the end of a URL path. Consul redirects or refuses other
 // names, and a name that is not UTF-8 was already altered by JSON.
-func askable(name string) bool {
+func survivesInPath(name string) bool {
 	clean := path.Clean("/" + name)
 	isCleanPath := clean == "/"+name || clean+"/" == "/"+name
 	hasUnprintable := strings.ContainsFunc(name, func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) })
@@ -166,36 +166,36 @@ type sizedKey struct {
 	size int
 }
 
-// keyQuestions returns requests that together read each key in all exactly once. The keys must be sorted and begin with
+// keyQuestions returns requests that together read each of sortedKeys exactly once. The keys must begin with
 // prefix. keyQuestions splits them by longer prefixes until each answer has at most about limit bytes, except where a
-// prefix would not be askable.
-func keyQuestions(prefix string, all []sizedKey, limit int) (questions []question) {
-	whole := []question{{keys, "/v1/kv/" + prefix, "recurse"}}
+// prefix would not survive in a URL path.
+func keyQuestions(prefix string, sortedKeys []sizedKey, limit int) (questions []question) {
+	wholePrefix := []question{{keys, "/v1/kv/" + prefix, "recurse"}}
 	size := 0
-	for _, k := range all {
+	for _, k := range sortedKeys {
 		size += k.size
 	}
 	if size <= limit {
-		return whole
+		return wholePrefix
 	}
-	for len(all) > 0 {
-		name := all[0].name
+	for len(sortedKeys) > 0 {
+		name := sortedKeys[0].name
 		if name == prefix { // this key is the prefix itself, so it gets a request of its own
-			questions, all = append(questions, question{keys, "/v1/kv/" + name, ""}), all[1:]
+			questions, sortedKeys = append(questions, question{keys, "/v1/kv/" + name, ""}), sortedKeys[1:]
 			continue
 		}
-		// Take the shortest longer prefix of the first key that is askable, and split off the n keys that begin with it.
+		// Take the shortest longer prefix of the first key that survives in a URL path, and split off the n keys that begin with it.
 		end := len(prefix) + 1
-		for ; !askable(name[:end]); end++ {
+		for ; !survivesInPath(name[:end]); end++ {
 			if end == len(name) {
-				return whole
+				return wholePrefix
 			}
 		}
 		n := 1
-		for n < len(all) && strings.HasPrefix(all[n].name, name[:end]) {
+		for n < len(sortedKeys) && strings.HasPrefix(sortedKeys[n].name, name[:end]) {
 			n++
 		}
-		questions, all = append(questions, keyQuestions(name[:end], all[:n], limit)...), all[n:]
+		questions, sortedKeys = append(questions, keyQuestions(name[:end], sortedKeys[:n], limit)...), sortedKeys[n:]
 	}
 	return questions
 }

@@ -78,15 +78,15 @@ type Difference struct {
 const Parallel = 4
 
 const (
-	keyAnswer = 4 << 20 // the target for the largest answer with keys, in bytes
-	keyFields = 120     // the size of a key in an answer without its name and value, in bytes
+	maxKeyAnswerBytes = 4 << 20 // the target for the largest answer with keys, in bytes
+	keyOverheadBytes  = 120     // the size of a key in an answer without its name and value, in bytes
 )
 
 // Run rehearses a takeover of the cluster of an agent. It calls progress with a sentence before each step. If the cluster
 // refuses a request, the error wraps an api.StatusError.
 func Run(ctx context.Context, cluster API, opts Options, progress func(string)) (*Report, error) {
 	r := newRun(cluster, opts)
-	err := r.all(ctx, progress)
+	err := r.runSteps(ctx, progress)
 	if err = cmp.Or(ctx.Err(), err); err != nil {
 		return nil, err
 	}
@@ -127,10 +127,10 @@ const (
 	different
 )
 
-// all runs the steps of a rehearsal, and fills in the report. It saves the second snapshot only if there are suspects.
-func (r *run) all(ctx context.Context, progress func(string)) error {
+// runSteps runs the steps of a rehearsal, and fills in the report. It saves the second snapshot only if there are suspects.
+func (r *run) runSteps(ctx context.Context, progress func(string)) error {
 	progress("Saving a snapshot of the cluster, and restoring it into a server of Lictor ...")
-	first, err := r.start(ctx, true)
+	first, err := r.newStandby(ctx, withExamination)
 	if errors.Is(err, fsm.ErrSnapshotCorrupt) { // the checksums are valid, so a real server would refuse the snapshot too
 		r.report.InTheWay = append(r.report.InTheWay, "Lictor cannot read the snapshot: "+err.Error())
 		return nil
@@ -151,16 +151,19 @@ func (r *run) all(ctx context.Context, progress func(string)) error {
 	}
 	progress("Saving a second snapshot, to see what has changed meanwhile ...")
 	runtime.GC() // the first server is no longer needed, and the second one takes as much memory
-	second, err := r.start(ctx, false)
+	second, err := r.newStandby(ctx, withoutExamination)
 	if err != nil {
 		return err
 	}
-	return each(ctx, slices.Collect(maps.Keys(r.suspects)), func(ctx context.Context, q question) error { return r.judge(ctx, q, second) })
+	return forEachQuestion(ctx, slices.Collect(maps.Keys(r.suspects)), func(ctx context.Context, q question) error { return r.judge(ctx, q, second) })
 }
 
-// start saves a new snapshot of the cluster, and restores it into a server. If examine is set, start first records what
+// The values of the argument examine of newStandby.
+const withExamination, withoutExamination = true, false
+
+// newStandby saves a new snapshot of the cluster, and restores it into a server. If examine is set, it first records what
 // Lictor would not serve, and checks that this machine has enough memory.
-func (r *run) start(ctx context.Context, examine bool) (*standby, error) {
+func (r *run) newStandby(ctx context.Context, examine bool) (*standby, error) {
 	a, err := Save(ctx, r.cluster)
 	if err != nil {
 		return nil, fmt.Errorf("save a snapshot: %w", err)
@@ -184,8 +187,8 @@ func (r *run) start(ctx context.Context, examine bool) (*standby, error) {
 	return restore(ctx, a)
 }
 
-// each calls fn for all questions, Parallel at a time, until a call fails.
-func each(ctx context.Context, questions []question, fn func(context.Context, question) error) error {
+// forEachQuestion calls fn for all questions, Parallel at a time, until a call fails.
+func forEachQuestion(ctx context.Context, questions []question, fn func(context.Context, question) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(Parallel)
 	for _, q := range questions {
@@ -207,12 +210,12 @@ func (r *run) askAll(ctx context.Context, s *standby) error {
 		return err
 	}
 	var followUps []question
-	err = each(ctx, slices.Concat(lists, forACLs, forKeys), func(ctx context.Context, q question) error {
+	err = forEachQuestion(ctx, slices.Concat(lists, forACLs, forKeys), func(ctx context.Context, q question) error {
 		ids, err := r.ask(ctx, q, s)
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		for _, id := range ids {
-			if next := q.kind.about(id); next != nil && !askable(id) {
+			if next := q.kind.followUps(id); next != nil && !survivesInPath(id) {
 				r.report.NotAsked = append(r.report.NotAsked,
 					fmt.Sprintf("details of %q, one of the %s: its name cannot be part of a URL", id, q.kind.name))
 			} else {
@@ -224,7 +227,7 @@ func (r *run) askAll(ctx context.Context, s *standby) error {
 	if err != nil {
 		return err
 	}
-	return each(ctx, followUps, func(ctx context.Context, q question) error {
+	return forEachQuestion(ctx, followUps, func(ctx context.Context, q question) error {
 		_, err := r.ask(ctx, q, s)
 		return err
 	})
@@ -286,16 +289,16 @@ func (r *run) keyQuestions(ctx context.Context, s *standby) ([]question, error) 
 	}
 	var all []sizedKey
 	for _, name := range slices.Sorted(maps.Keys(sizes)) {
-		all = append(all, sizedKey{name, keyFields + len(name) + sizes[name]})
+		all = append(all, sizedKey{name, keyOverheadBytes + len(name) + sizes[name]})
 	}
-	return keyQuestions("", all, keyAnswer), nil
+	return keyQuestions("", all, maxKeyAnswerBytes), nil
 }
 
 // objects sends a question to the standby server, and returns the objects of the answer by ID.
 func (s *standby) objects(ctx context.Context, q question) (map[string]object, error) {
 	answer, _, err := s.api.get(ctx, q.path, q.query)
 	if err != nil && !q.findsNothing(err) {
-		// The error is not wrapped, because callers would take its HTTP status for an answer of the cluster.
+		// The error is not wrapped, because callers would mistake its HTTP status for an answer of the cluster.
 		return nil, fmt.Errorf("GET %s at the server of Lictor: %s", q.path, err)
 	}
 	return q.kind.byID(answer), nil
@@ -347,21 +350,21 @@ func (r *run) ask(ctx context.Context, q question, s *standby) ([]string, error)
 }
 
 // noteLocked records the result for an object, unless the object already has a higher one. The caller holds r.mu.
-func (r *run) noteLocked(k *kind, id string, is result) {
+func (r *run) noteLocked(k *kind, id string, outcome result) {
 	key := objectID{k.name, id}
-	r.results[key] = max(r.results[key], is)
+	r.results[key] = max(r.results[key], outcome)
 }
 
 // judge decides which suspects of a question really differ. second is the server with the second snapshot.
 func (r *run) judge(ctx context.Context, q question, second *standby) error {
-	after, err := second.objects(ctx, q)
+	inSecond, err := second.objects(ctx, q)
 	if err != nil {
 		return err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range r.suspects[q] {
-		found, changed := r.unsaved.judge(q.kind, s, after[s.id], r.report.Snapshot.Index)
+		found, changed := r.unsaved.judge(q.kind, s, inSecond[s.id], r.report.Snapshot.Index)
 		switch {
 		case changed:
 			r.noteLocked(q.kind, s.id, changing)
@@ -386,15 +389,15 @@ func (s suspect) name(k *kind) string {
 	case s.cluster != nil:
 		return k.label(s.cluster)
 	}
-	return k.label(s.before)
+	return k.label(s.inFirst)
 }
 
 // finish counts the results, and returns the report.
 func (r *run) finish() *Report {
 	counts := map[string][different + 1]int{}
-	for id, is := range r.results {
+	for id, outcome := range r.results {
 		c := counts[id.kind]
-		c[is]++
+		c[outcome]++
 		counts[id.kind] = c
 	}
 	rep := &r.report

@@ -38,8 +38,8 @@ type standby struct {
 
 // A rehearsal takes about this much memory for each byte of a snapshot, and for each of its records.
 const (
-	byteMemory   = 3
-	recordMemory = 4 << 10
+	memoryPerByte   = 3
+	memoryPerRecord = 4 << 10
 )
 
 var errTooLittleMemory = errors.New("too little memory")
@@ -47,7 +47,7 @@ var errTooLittleMemory = errors.New("too little memory")
 // checkMemory returns an error if a rehearsal could exhaust the memory of this machine, which may be one of the cluster's servers.
 func checkMemory(bytes int64, records int) error {
 	size, err := memory.Read()
-	need := byteMemory*bytes + recordMemory*int64(records)
+	need := memoryPerByte*bytes + memoryPerRecord*int64(records)
 	if freeIsKnown := err == nil; freeIsKnown && need > int64(size.Free) {
 		return fmt.Errorf("%w: it needs about %d MiB, and this machine has %d MiB left: run it on another one",
 			errTooLittleMemory, need>>20, size.Free>>20)
@@ -99,24 +99,24 @@ func restore(ctx context.Context, a *archive.Archive) (*standby, error) {
 	s := &standby{state: machine.State(),
 		info: Snapshot{Index: a.Meta.Index, Bytes: a.Meta.Size, RestoreSeconds: time.Since(begun).Seconds()}}
 	var err error
-	s.api, err = s.withDefault(acl.Deny)
+	s.api, err = s.withDefaultPolicy(acl.Deny)
 	return s, err
 }
 
-// withDefault returns an API of the server that uses byDefault as the default ACL policy.
-func (s *standby) withDefault(byDefault acl.Level) (API, error) {
-	handler, err := serve(func() *state.Store { return s.state }, byDefault)
+// withDefaultPolicy returns an API of the server that uses defaultPolicy as the default ACL policy.
+func (s *standby) withDefaultPolicy(defaultPolicy acl.Level) (API, error) {
+	handler, err := serve(func() *state.Store { return s.state }, defaultPolicy)
 	return API{Client: &http.Client{Transport: inprocess.RoundTripper(handler)}, URL: url.URL{Scheme: "http", Host: "localhost"}}, err
 }
 
 // serve returns the HTTP API of a server with a state. Requests without a token get a random default token, which may read
-// everything. Requests with a token are checked against the tokens in the state, with byDefault as the default ACL policy.
-func serve(current func() *state.Store, byDefault acl.Level) (http.Handler, error) {
+// everything. Requests with a token are checked against the tokens in the state, with defaultPolicy as the default ACL policy.
+func serve(current func() *state.Store, defaultPolicy acl.Level) (http.Handler, error) {
 	secret, dc := rand.Text(), datacenterOf(current())
 	s, err := server.New(server.Config{
 		AgentParts: server.AgentParts{Log: hclog.NewNullLogger(), Lookup: members.List(func() []serf.Member { return nil })},
 		Datacenter: dc, StandIn: server.RaftParts{Raft: readOnly{}, State: current},
-		ACL: access.Settings{Enabled: true, Default: byDefault, AgentCaller: func(presented string) *acl.Caller {
+		ACL: access.Settings{Enabled: true, Default: defaultPolicy, AgentCaller: func(presented string) *acl.Caller {
 			if presented != secret {
 				return nil
 			}

@@ -43,36 +43,36 @@ type Setting struct {
 // Settings and NotAsked of the report. It saves and restores a snapshot only if the cluster has access control.
 func CompareSettings(ctx context.Context, cluster API, opts Options) (*Report, error) {
 	r := newRun(cluster, opts)
-	err := r.compareSettings(ctx, func() (*standby, error) { return r.start(ctx, true) })
+	err := r.compareSettings(ctx, func() (*standby, error) { return r.newStandby(ctx, withExamination) })
 	return &Report{Settings: r.report.Settings, NotAsked: r.report.NotAsked}, err
 }
 
-// compareSettings records the settings that differ. It calls restored only if it needs a server with the state of the cluster.
-func (r *run) compareSettings(ctx context.Context, restored func() (*standby, error)) error {
+// compareSettings records the settings that differ. It calls getStandby only if it needs a server with the state of the cluster.
+func (r *run) compareSettings(ctx context.Context, getStandby func() (*standby, error)) error {
 	agents, err := r.consulAgents(ctx)
 	if err != nil || len(agents) == 0 {
 		return err
 	}
-	var silent, unread []string
+	var unanswered, withUnreadFiles []string
 	for _, a := range agents {
 		if a.settings == nil {
-			silent = append(silent, a.name)
+			unanswered = append(unanswered, a.name)
 		} else if next := r.compareAgent(a); next == nil {
-			unread = append(unread, a.name)
+			withUnreadFiles = append(withUnreadFiles, a.name)
 		} else {
 			r.compareTokens(ctx, a, next)
 		}
 	}
-	if len(silent) > 0 {
-		r.notAsked("the settings of %s (%s): their API does not answer this command. Run it on one machine of each kind, too",
-			plural.Count(len(silent), "agent"), someOf(silent))
+	if len(unanswered) > 0 {
+		r.noteNotAsked("the settings of %s (%s): their API does not answer this command. Run it on one machine of each kind, too",
+			plural.Count(len(unanswered), "agent"), someOf(unanswered))
 	}
-	if len(unread) > 0 {
-		r.notAsked("the files of %s (%s). To see whether Lictor starts with them, run there: lictor validate /etc/consul.d",
-			plural.Count(len(unread), "agent"), someOf(unread))
+	if len(withUnreadFiles) > 0 {
+		r.noteNotAsked("the files of %s (%s). To see whether Lictor starts with them, run there: lictor validate /etc/consul.d",
+			plural.Count(len(withUnreadFiles), "agent"), someOf(withUnreadFiles))
 	}
 	if slices.ContainsFunc(agents, (*agent).forgetsTokens) {
-		r.notAsked(`tokens from "consul acl set-agent-token". Without %s, they are lost when Consul stops: `+
+		r.noteNotAsked(`tokens from "consul acl set-agent-token". Without %s, they are lost when Consul stops: `+
 			"write them into acl.tokens first", keyPersistence)
 	}
 	if err := r.findDockerChecks(ctx, agents); err != nil {
@@ -84,7 +84,7 @@ func (r *run) compareSettings(ctx context.Context, restored func() (*standby, er
 	if err := r.findAuthMethods(ctx); err != nil {
 		return err
 	}
-	permitsByDefault, err := r.compareWithoutToken(ctx, restored)
+	permitsByDefault, err := r.compareWithoutToken(ctx, getStandby)
 	serverHasAnswered := slices.ContainsFunc(agents, func(a *agent) bool { return a.isServer && a.settings != nil })
 	// No server has reported its settings, but what a caller without a token may read shows that the default policy is
 	// "allow". Compare at least that setting.
@@ -102,10 +102,10 @@ func (r *run) compareAgent(a *agent) *config.Config {
 	switch {
 	case err != nil:
 		effect, advice := "Lictor would not start with the files and flags of this agent", strings.ReplaceAll(err.Error(), "\n", "; ")
-		r.noteSetting(a.name, config.Difference{Key: keyFiles, Effect: effect, Advice: advice}, false)
+		r.noteSetting(a.name, config.Difference{Key: keyFiles, Effect: effect, Advice: advice})
 	case next != nil && len(next.Faults) > 0:
 		effect, advice := "Lictor would leave out a part of the files and flags of this agent", strings.Join(next.Faults, "; ")
-		r.noteSetting(a.name, config.Difference{Key: keyFiles, Effect: effect, Advice: advice}, false)
+		r.noteSetting(a.name, config.Difference{Key: keyFiles, Effect: effect, Advice: advice})
 	}
 	filesUnread := next == nil
 	found := config.Differences(a.settings, next)
@@ -113,7 +113,8 @@ func (r *run) compareAgent(a *agent) *config.Config {
 		found = append(found, misspelledBlocks(a, next)...)
 	}
 	for _, d := range found {
-		r.noteSetting(a.name, d, filesUnread)
+		entry := r.noteSetting(a.name, d)
+		entry.FilesUnread = entry.FilesUnread || filesUnread
 	}
 	return next
 }
@@ -149,8 +150,8 @@ func (r *run) configOf(a *agent) (*config.Config, error) {
 }
 
 // noteSetting adds a difference to the report. agentName is "" if the difference concerns the whole cluster. Agents with the
-// same difference share one entry. For filesUnread, see Setting.FilesUnread.
-func (r *run) noteSetting(agentName string, d config.Difference, filesUnread bool) {
+// same difference share one entry. noteSetting returns that entry, which is valid until the next call.
+func (r *run) noteSetting(agentName string, d config.Difference) *Setting {
 	i := slices.IndexFunc(r.report.Settings, func(s Setting) bool { return s.Key == d.Key && s.Effect == d.Effect && s.Advice == d.Advice })
 	if i < 0 {
 		i = len(r.report.Settings)
@@ -159,23 +160,23 @@ func (r *run) noteSetting(agentName string, d config.Difference, filesUnread boo
 			Setting{Key: d.Key, Agents: []string{}, Effect: d.Effect, Advice: d.Advice, Stops: stops})
 	}
 	s := &r.report.Settings[i]
-	s.FilesUnread = s.FilesUnread || filesUnread
 	if agentName != "" && !slices.Contains(s.Agents, agentName) {
 		s.Agents = append(s.Agents, agentName)
 	}
+	return s
 }
 
-func (r *run) notAsked(format string, args ...any) {
+func (r *run) noteNotAsked(format string, args ...any) {
 	r.report.NotAsked = append(r.report.NotAsked, fmt.Sprintf(format, args...))
 }
 
 // someOf returns the first few of some names.
 func someOf(names []string) string {
-	const most = 3
-	if len(names) <= most {
+	const maxNames = 3
+	if len(names) <= maxNames {
 		return plural.List(names)
 	}
-	return strings.Join(names[:most], ", ") + " ..."
+	return strings.Join(names[:maxNames], ", ") + " ..."
 }
 
 // findDockerChecks records the Docker checks of the agents. It searches the catalog, which also has the checks that were
@@ -190,7 +191,7 @@ func (r *run) findDockerChecks(ctx context.Context, agents []*agent) error {
 			continue
 		}
 		for _, d := range config.Differences(config.InForce{config.DockerKey: {text(check, "CheckID")}}, nil) {
-			r.noteSetting(node, d, false)
+			r.noteSetting(node, d)
 		}
 	}
 	return err
@@ -200,7 +201,7 @@ func (r *run) findDockerChecks(ctx context.Context, agents []*agent) error {
 func (r *run) findAuthMethods(ctx context.Context) error {
 	answer, _, err := r.get(ctx, "/v1/acl/auth-methods", "")
 	if status(err) != 0 { // a secondary datacenter without local tokens refuses the question
-		r.notAsked("the types of auth methods: %s", err)
+		r.noteNotAsked("the types of auth methods: %s", err)
 		return nil
 	}
 	all, _ := answer.([]any)
@@ -211,7 +212,7 @@ func (r *run) findAuthMethods(ctx context.Context) error {
 				Effect: fmt.Sprintf("Nobody could log in with the auth method %q, because Lictor lacks the type %s",
 					text(method, "Name"), text(method, "Type")),
 				Advice: "Move its users to a method of one of these types, and delete it: " + strings.Join(login.Types, ", "),
-			}, false)
+			})
 		}
 	}
 	return err

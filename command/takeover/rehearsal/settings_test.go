@@ -23,10 +23,10 @@ import (
 // consulCluster is a cluster with a server s1 and the clients c1 and c2. The command asks c1. No request leaves the process.
 type consulCluster struct {
 	*cluster
-	byDefault acl.Level
-	shown     map[string]string // the DebugConfig of each agent that answers
-	answers   map[string]string // by path, in place of Lictor's
-	anonymous func(body string) string
+	defaultPolicy acl.Level
+	shown         map[string]string // the DebugConfig of each agent that answers
+	answers       map[string]string // by path, in place of Lictor's
+	anonymous     func(body string) string
 
 	mu       sync.Mutex
 	gotToken []string // the hosts
@@ -41,7 +41,7 @@ const (
 var agentAt = map[string]string{"192.0.2.1": "s1", "192.0.2.2": "c1", "192.0.2.3": "c2"}
 
 func newConsulCluster(t *testing.T) *consulCluster {
-	c := &consulCluster{cluster: newCluster(t), byDefault: acl.Deny, shown: map[string]string{"s1": denies, "c1": denies, "c2": denies}}
+	c := &consulCluster{cluster: newCluster(t), defaultPolicy: acl.Deny, shown: map[string]string{"s1": denies, "c1": denies, "c2": denies}}
 	c.anonymous = func(body string) string { return body }
 	var list []string
 	for addr, name := range agentAt {
@@ -78,7 +78,7 @@ func (c *consulCluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case hasToken:
 		c.cluster.ServeHTTP(w, r)
 	default:
-		enforcing, _ := (&standby{state: c.machine.State()}).withDefault(c.byDefault) // newCluster has made such an API already
+		enforcing, _ := (&standby{state: c.machine.State()}).withDefaultPolicy(c.defaultPolicy) // newCluster has made such an API already
 		answer, _, err := enforcing.withToken(wire.ACLAnonymousSecret).get(r.Context(), path, "")
 		if err != nil {
 			http.Error(w, err.Error(), status(err))
@@ -114,8 +114,8 @@ func serverFiles(t *testing.T, hcl string) Options {
 
 func TestSettingsThatStop(t *testing.T) {
 	t.Parallel()
-	permissive := func(c *consulCluster) { c.byDefault, c.shown["s1"] = acl.Write, permits }
-	silent := func(c *consulCluster) { c.byDefault, c.shown["s1"] = acl.Write, "" }
+	permissive := func(c *consulCluster) { c.defaultPolicy, c.shown["s1"] = acl.Write, permits }
+	silent := func(c *consulCluster) { c.defaultPolicy, c.shown["s1"] = acl.Write, "" }
 	withLine, withoutLine := serverFiles(t, `acl { enabled = true, default_policy = "allow" }`), serverFiles(t, `acl { enabled = true }`)
 	for name, test := range map[string]struct {
 		change func(*consulCluster)

@@ -19,26 +19,26 @@ func (a *agent) forgetsTokens() bool {
 	return slices.Contains(a.settings["acl.enabled"], "true") && slices.Contains(a.settings[keyPersistence], "false")
 }
 
-// compareTokens records the tokens that an agent on this machine would lose or gain with the configuration next.
-func (r *run) compareTokens(ctx context.Context, a *agent, next *config.Config) {
+// compareTokens records the tokens that an agent on this machine would lose or gain with nextConfig, its configuration for Lictor.
+func (r *run) compareTokens(ctx context.Context, a *agent, nextConfig *config.Config) {
 	if !a.forgetsTokens() || !isLocal(a.addr) {
 		return
 	}
-	stored := filepath.Join(a.dataDir, "acl-tokens.json")
-	if _, err := os.Lstat(stored); err == nil && next.ACL.TokenPersistence {
+	tokenFile := filepath.Join(a.dataDir, "acl-tokens.json")
+	if _, err := os.Lstat(tokenFile); err == nil && nextConfig.ACL.TokenPersistence {
 		r.noteSetting(a.name, config.Difference{
-			Key: keyPersistence, Effect: "Consul ignores the tokens in " + stored + ", and Lictor would use them",
+			Key: keyPersistence, Effect: "Consul ignores the tokens in " + tokenFile + ", and Lictor would use them",
 			Advice: "Delete the file, or add: acl { enable_token_persistence = false }",
-		}, false)
+		})
 	}
-	if !a.isAsked {
+	if !a.isContact {
 		return
 	}
-	if secret := r.defaultSecret(ctx); secret != wire.ACLAnonymousSecret && secret != string(next.ACL.Tokens.Default.Bytes()) {
+	if secret := r.defaultSecret(ctx); secret != wire.ACLAnonymousSecret && secret != string(nextConfig.ACL.Tokens.Default.Bytes()) {
 		r.noteSetting(a.name, config.Difference{
 			Key:    "acl.tokens.default",
 			Effect: "Consul has a default token that is not in its files, so DNS and programs without a token would lose its rights",
 			Advice: `Add the token: acl { tokens { default = "SECRET" } }`,
-		}, false)
+		})
 	}
 }

@@ -1,0 +1,123 @@
+package takeover
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"lictor/agent/httpapi"
+	"lictor/command/cli"
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+)
+
+// When all servers run Lictor, a rollback to Consul is still possible until the operator ends the takeover. This file ends the
+// takeover, and finds out whether it has ended already.
+
+// finish ends the takeover or the rollback. It returns the exit status.
+func (t *takeover) finish(servers []takeoverServer) int {
+	if t.rollback {
+		if err := t.restoreCleanup(); err != nil {
+			return t.in.Fail("All servers run Consul again, but autopilot's cleanup could not be turned on: %s", err)
+		}
+		t.say("\nAll servers run Consul again.")
+		t.tellClientsLeft()
+		return 0
+	}
+	t.say("\nAll servers run Lictor. The way back is open until you end the takeover: %s takeover -back", cli.Program)
+	t.tellClientsLeft()
+	if t.agentRunsConsul() {
+		t.in.Fail("The agent that answers this command runs Consul, which cannot end the takeover. To end it, ask a server:\n  %s",
+			t.commandAtServer(servers))
+		if t.yes { // -yes asks to end the takeover, which was not possible
+			return 2
+		}
+		return 0
+	}
+	if !t.yes {
+		t.tellCleanupOff() // the operator may end the command at the question
+	}
+	if !t.yes &&
+		!t.in.Confirm("End the takeover, and stay with Lictor? Then you can use secure, evict, join tokens and areas, and only a "+
+			"snapshot leads back to Consul.") {
+		t.say("Stay as long as you like: the way back is still open. To end the takeover, run the same command again.")
+		return 0
+	}
+	if _, err := t.c.Raw().Write("/v1/operator/takeover/finish", nil, nil, nil); err != nil {
+		return t.in.Fail("Error ending the takeover: %s", t.in.Reason(err))
+	}
+	if err := t.restoreCleanup(); err != nil {
+		return t.in.Fail("The takeover has ended, but autopilot's cleanup could not be turned on: %s", err)
+	}
+	t.say("The takeover has ended. If the traffic between agents is not encrypted yet, run: %s secure", cli.Program)
+	return 0
+}
+
+// agentRunsConsul reports whether the agent that answers runs Consul. It asks for a route that only Lictor has.
+func (t *takeover) agentRunsConsul() bool {
+	_, err := t.c.Raw().Query(cli.SecurePath, new(httpapi.SecureStatus), &api.QueryOptions{LocalOnly: true})
+	return cli.StatusCode(err) == http.StatusNotFound
+}
+
+// commandAtServer returns the command line that runs the takeover against a server. Gossip does not announce the HTTP API, so
+// commandAtServer assumes the scheme and the port of the agent that answers.
+func (t *takeover) commandAtServer(servers []takeoverServer) string {
+	s := servers[max(0, slices.IndexFunc(servers, func(s takeoverServer) bool { return s.Healthy }))]
+	scheme, port := "http", "8500"
+	if _, p, err := net.SplitHostPort(t.c.Config.Address); err == nil {
+		scheme, port = t.c.Config.Scheme, p
+	}
+	host, _, _ := net.SplitHostPort(s.Address)
+	return fmt.Sprintf("%s takeover -http-addr=%s\nIf the API of %s listens only on loopback, run %[1]s takeover on that machine.",
+		cli.Program, wire.ShellWord(scheme+"://"+net.JoinHostPort(host, port)), s.Name)
+}
+
+// hasEnded reports whether the takeover has ended, so that a rollback is not possible. That needs all servers to run
+// Lictor. The leader then knows the answer: it refuses "lictor secure" with wire.ErrMayGoBack until the end.
+//
+// If the agent that answers runs Consul, it cannot ask the leader for this. hasEnded then uses the servers' gossip tags. A
+// Lictor server announces the result of its state comparison from shortly after its start until shortly after the end of the
+// takeover. So the takeover counts as ended if no server announces a result for five seconds.
+func (t *takeover) hasEnded(ctx context.Context, servers []takeoverServer) bool {
+	for range 10 {
+		if slices.ContainsFunc(servers, func(s takeoverServer) bool { return !s.Lictor }) {
+			return false
+		}
+		if canRollBack, err := t.canRollBack(); err == nil {
+			return !canRollBack
+		}
+		if slices.ContainsFunc(servers, func(s takeoverServer) bool { return s.State != "" }) {
+			return false
+		}
+		if !sleep.For(ctx, 500*time.Millisecond) {
+			return false
+		}
+		if latest, err := t.servers(); err == nil {
+			servers = latest
+		}
+	}
+	return true
+}
+
+// canRollBack asks a leader that runs Lictor whether a rollback to Consul is possible.
+func (t *takeover) canRollBack() (bool, error) {
+	var status httpapi.SecureStatus
+	_, err := t.c.Raw().Query(cli.SecurePath, &status, &api.QueryOptions{LocalOnly: true})
+	return slices.ContainsFunc(status.Datacenters,
+		func(dc wire.SecureSummary) bool { return wire.Error(dc.Refused).Is(wire.ErrMayGoBack) }), err
+}
+
+// leaderRefusesRollback reports whether the leader says that a rollback is not possible. A Consul server among the
+// servers does not prove the opposite: somebody may have started it after the end of the takeover.
+func (t *takeover) leaderRefusesRollback(servers []takeoverServer) bool {
+	if !slices.ContainsFunc(servers, func(s takeoverServer) bool { return s.Leader && s.Lictor }) {
+		return false
+	}
+	canRollBack, err := t.canRollBack()
+	return err == nil && !canRollBack
+}

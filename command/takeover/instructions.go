@@ -1,0 +1,53 @@
+package takeover
+
+import (
+	"lictor/command/cli"
+)
+
+// This file has the shell commands that the operator types to replace an agent. The agent must stop without leaving the
+// cluster, or it would lose its locks or its vote.
+
+// dropIn is the systemd drop-in file that makes Consul's unit start Lictor.
+const dropIn = "/etc/systemd/system/consul.service.d/lictor.conf"
+
+// These shell commands switch Consul's systemd unit to the other program, without a graceful leave. Consul is stopped with SIGKILL,
+// because a Consul client leaves on SIGINT and SIGTERM. ExecStop is cleared, because some units run "consul leave" there.
+const (
+	installDropIn = "sudo install -m 644 -D /dev/stdin " + dropIn
+	reloadUnits   = "sudo systemctl daemon-reload"
+	restartUnit   = "sudo systemctl restart consul"
+
+	toLictor = `printf '[Service]\nExecStart=\nExecStart=%s agent -config-dir=/etc/consul.d\nExecStop=\nKillMode=process\nRestartKillSignal=SIGQUIT\n' ` +
+		`"$(command -v lictor)" | ` + installDropIn + "\n  " +
+		reloadUnits + " && sudo systemctl kill --kill-who=main --signal=KILL consul\n  " +
+		restartUnit
+	toConsul = `printf '[Service]\nExecStop=\nKillMode=process\nKillSignal=SIGQUIT\n' | ` + installDropIn + "\n  " +
+		reloadUnits + " && " + restartUnit + "\n  " +
+		"sudo rm " + dropIn + " && " + reloadUnits
+)
+
+// tellHowToReplace says what to type on a machine, so that it runs the other program.
+func (t *takeover) tellHowToReplace(machine string) {
+	oldProgram, newProgram, signal := "consul", cli.Program, "KILL"
+	if t.rollback {
+		oldProgram, newProgram, signal = newProgram, oldProgram, "QUIT"
+		t.say("On %s:\n  %s", machine, toConsul)
+	} else {
+		t.say("If Consul has other arguments than -config-dir=/etc/consul.d (see systemctl cat consul), write those into ExecStart below.")
+		t.say("On %s, if Consul's configuration is in /etc/consul.d:\n  %s", machine, toLictor)
+	}
+	t.say("Without systemd: pkill -%s -f '^[^ ]*%s agent', and as soon as it has ended, %s agent with the same arguments. "+
+		"Do not use %s leave, or another signal: the agent may leave the cluster, and lose its locks or its vote.", signal, oldProgram, newProgram, oldProgram)
+}
+
+// tellStillDown says where to look if the next server does not come back.
+func (t *takeover) tellStillDown() {
+	if t.rollback {
+		t.say("It is still away. If you have restarted it, see there why Consul does not run: " +
+			"journalctl -u consul -n 20, or the output of consul agent.")
+		return
+	}
+	t.say("It is still away. If you have restarted it, see there why Lictor does not run: "+
+		"journalctl -u consul -n 20, or the output of %s agent. To go back to Consul there: sudo rm %s && %s && %s",
+		cli.Program, dropIn, reloadUnits, restartUnit)
+}
