@@ -19,18 +19,18 @@ func Args() []string {
 		if i == 0 {
 			continue
 		}
-		name, value, joined := strings.Cut(strings.TrimLeft(arg, "-"), "=")
+		name, value, hasValue := strings.Cut(strings.TrimLeft(arg, "-"), "=")
 		isSecretFlag := strings.HasPrefix(arg, "-") && cli.SecretFlags[name]
 		switch {
 		case isSecretValue:
 			overwrite(arg)
-		case isSecretFlag && joined:
+		case isSecretFlag && hasValue:
 			overwrite(value)
 		case takesSecretArg && !strings.HasPrefix(arg, "-"):
 			overwrite(arg)
 		}
 		takesSecretArg = takesSecretArg || args[i] == "set-agent-token"
-		isSecretValue = isSecretFlag && !joined && !isSecretValue
+		isSecretValue = isSecretFlag && !hasValue && !isSecretValue
 	}
 	return args[1:]
 }

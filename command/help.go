@@ -78,30 +78,30 @@ func helpArgs(args []string) []string {
 // unknownCommand returns the message for a word that is not a command of group. The group ""
 // is the program itself. names are all commands.
 func unknownCommand(group, word string, names []string) string {
-	asked := strings.TrimSpace(group + " " + word)
-	text := fmt.Sprintf("Unknown command %q.", asked)
-	feature, missing := missingCommands[asked]
-	like := likeCommand(group, word, names)
+	typed := strings.TrimSpace(group + " " + word)
+	text := fmt.Sprintf("Unknown command %q.", typed)
+	feature, missing := missingCommands[typed]
+	suggestions := similarCommands(group, word, names)
 	switch {
 	case missing && feature != "":
-		text = fmt.Sprintf("Lictor does not have Consul's command %q: it has no %s yet.", asked, feature)
+		text = fmt.Sprintf("Lictor does not have Consul's command %q: it has no %s yet.", typed, feature)
 	case missing:
-		text = fmt.Sprintf("Lictor does not have Consul's command %q.", asked)
+		text = fmt.Sprintf("Lictor does not have Consul's command %q.", typed)
 	case strings.HasPrefix(word, "-"):
 		text = fmt.Sprintf("%q needs a subcommand before the flags.", cli.Program+" "+group)
-	case otherNames[asked] != "":
-		text += fmt.Sprintf(" Did you mean %q?", cli.Program+" "+otherNames[asked])
-	case len(like) > 0:
-		text += " Did you mean " + strings.Join(like, " or ") + "?"
+	case suggestedCommands[typed] != "":
+		text += fmt.Sprintf(" Did you mean %q?", cli.Program+" "+suggestedCommands[typed])
+	case len(suggestions) > 0:
+		text += " Did you mean " + strings.Join(suggestions, " or ") + "?"
 	}
 	return text + "\nAll commands: " + strings.TrimSpace(cli.Program+" help "+group)
 }
 
-// likeCommand suggests up to three command lines for a word that is not a command of group:
+// similarCommands suggests up to three command lines for a word that is not a command of group:
 // the command of group with the most similar name or, if there is none, commands of other
 // groups whose name is exactly word.
-func likeCommand(group, word string, names []string) []string {
-	var inGroup, elsewhere []string
+func similarCommands(group, word string, names []string) []string {
+	var inGroup, inOtherGroups []string
 	for _, name := range names {
 		parent, last := "", name
 		if i := strings.LastIndexByte(name, ' '); i >= 0 {
@@ -111,12 +111,12 @@ func likeCommand(group, word string, names []string) []string {
 			inGroup = append(inGroup, last)
 		}
 		if last == word {
-			elsewhere = append(elsewhere, fmt.Sprintf("%q", cli.Program+" "+name))
+			inOtherGroups = append(inOtherGroups, fmt.Sprintf("%q", cli.Program+" "+name))
 		}
 	}
 	if near := spelling.Nearest(word, inGroup); near != "" {
 		return []string{fmt.Sprintf("%q", strings.Join(strings.Fields(cli.Program+" "+group+" "+near), " "))}
 	}
-	slices.Sort(elsewhere)
-	return elsewhere[:min(len(elsewhere), 3)]
+	slices.Sort(inOtherGroups)
+	return inOtherGroups[:min(len(inOtherGroups), 3)]
 }

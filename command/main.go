@@ -78,7 +78,7 @@ func Run(env *cli.Environment, args []string, stdout, stderr io.Writer) int {
 	c := hashicli.NewCLI(cli.Program, "")
 	c.Args = args
 	c.Commands = commands(env)
-	for short, name := range shortNames {
+	for short, name := range aliases {
 		c.Commands[short] = c.Commands[name]
 		c.HiddenCommands = append(c.HiddenCommands, short)
 	}
@@ -121,11 +121,11 @@ func commands(env *cli.Environment) map[string]hashicli.CommandFactory {
 	return all
 }
 
-// shortNames are aliases of commands, which people are likely to try. Help texts do not list them.
-var shortNames = map[string]string{"tls inspect": "tls cert inspect"}
+// aliases are other names of commands, which people are likely to try. Help texts do not list them.
+var aliases = map[string]string{"tls inspect": "tls cert inspect"}
 
-// otherNames maps names that people know from other programs to the command to suggest.
-var otherNames = map[string]string{"kv ls": "kv get -keys", "kv list": "kv get -keys"}
+// suggestedCommands maps names that people know from other programs to the command to suggest.
+var suggestedCommands = map[string]string{"kv ls": "kv get -keys", "kv list": "kv get -keys"}
 
 // Features that Lictor does not have; see missingCommands.
 const (
