@@ -21,13 +21,13 @@ func Write(path string, b []byte, mode fs.FileMode) error {
 	return SyncDir(filepath.Dir(path))
 }
 
-// WriteLike is like Write, but the file gets the mode, the owner and the group of the file other.
-func WriteLike(path string, b []byte, other fs.FileInfo) error {
+// WriteLike is like Write, but the file gets the mode, the owner and the group of model.
+func WriteLike(path string, b []byte, model fs.FileInfo) error {
 	finish := func(f *os.File) error {
-		if err := chownLike(f, other); err != nil {
+		if err := chownLike(f, model); err != nil {
 			return err
 		}
-		return errors.Join(f.Chmod(other.Mode().Perm()), f.Sync())
+		return errors.Join(f.Chmod(model.Mode().Perm()), f.Sync())
 	}
 	if err := write(path, b, 0o600, finish); err != nil {
 		return err

@@ -8,9 +8,9 @@ import (
 	"syscall"
 )
 
-// chownLike gives f the owner and the group of the file other.
-func chownLike(f *os.File, other fs.FileInfo) error {
-	st, ok := other.Sys().(*syscall.Stat_t)
+// chownLike gives f the owner and the group of model.
+func chownLike(f *os.File, model fs.FileInfo) error {
+	st, ok := model.Sys().(*syscall.Stat_t)
 	if !ok {
 		return nil
 	}

@@ -47,8 +47,8 @@ func AddrPort(a net.Addr) netip.AddrPort {
 // Share returns how much of a limited resource one network may hold. total is the limit, and used is the amount that all
 // networks hold together. The share is a quarter of the unused amount, so an attacker needs dozens of networks to use up
 // nearly everything. A quarter of total is reserved for known networks: the networks of members and of this machine.
-func Share(total, used int, known bool) int {
-	if !known {
+func Share(total, used int, isKnownNetwork bool) int {
+	if !isKnownNetwork {
 		total -= total / 4
 	}
 	return (max(total-used, 0) + 3) / 4 // rounded up
@@ -80,16 +80,16 @@ type network[C comparable] struct {
 
 func (n *network[C]) oldest() entry[C] { return n.queue.Front().Value.(entry[C]) }
 
-// Add adds c as the newest connection of its network. c must not be in the set.
-func (s *Set[C]) Add(from netip.Addr, c C) {
+// Add adds c as the newest connection of its network. networkAddr is a result of Network. c must not be in the set.
+func (s *Set[C]) Add(networkAddr netip.Addr, c C) {
 	if s.conns == nil {
 		s.conns, s.networks = map[C]*list.Element{}, map[netip.Addr]*network[C]{}
 	}
-	n := s.networks[from]
+	n := s.networks[networkAddr]
 	isNew := n == nil
 	if isNew {
-		n = &network[C]{addr: from}
-		s.networks[from] = n
+		n = &network[C]{addr: networkAddr}
+		s.networks[networkAddr] = n
 	}
 	s.added++
 	s.conns[c] = n.queue.PushBack(entry[C]{c, n, s.added})
@@ -145,16 +145,16 @@ func (s *Set[C]) Evict() C {
 func (s *Set[C]) Len() int { return len(s.conns) }
 
 // Count returns the number of connections of one network.
-func (s *Set[C]) Count(from netip.Addr) int {
-	if n := s.networks[from]; n != nil {
+func (s *Set[C]) Count(networkAddr netip.Addr) int {
+	if n := s.networks[networkAddr]; n != nil {
 		return n.queue.Len()
 	}
 	return 0
 }
 
 // Oldest returns the oldest connection of one network. ok is false if it has none.
-func (s *Set[C]) Oldest(from netip.Addr) (c C, ok bool) {
-	if n := s.networks[from]; n != nil {
+func (s *Set[C]) Oldest(networkAddr netip.Addr) (c C, ok bool) {
+	if n := s.networks[networkAddr]; n != nil {
 		return n.oldest().conn, true
 	}
 	return c, false

@@ -19,7 +19,7 @@ func Entries(dir string) ([]fs.DirEntry, error) {
 	return slices.DeleteFunc(entries, IsLostAndFound), err
 }
 
-// HasFiles reports whether there is a file in dir or below it. A folder that cannot be read may have some.
+// HasFiles reports whether there is a file in dir or below it. It also returns true if a folder cannot be read.
 func HasFiles(dir string) bool {
 	entries, err := Entries(dir)
 	if err != nil {

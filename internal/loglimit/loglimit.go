@@ -19,9 +19,9 @@ const (
 // Limiter decides which lines are logged: one for each reason and peer in ten seconds. The
 // zero Limiter is ready to use. It is safe for concurrent use.
 type Limiter struct {
-	mu    sync.Mutex // guards the fields below
-	last  map[line]time.Time
-	swept time.Time // when old entries were last removed
+	mu        sync.Mutex // guards the fields below
+	last      map[line]time.Time
+	lastSweep time.Time // when old entries were last removed
 }
 
 type line struct{ reason, peer string }
@@ -39,8 +39,8 @@ func (l *Limiter) Allow(reason, peer string) bool {
 	if l.recentLocked(k, now) {
 		return false
 	}
-	if len(l.last) >= maxPeers && now.Sub(l.swept) >= sweepPause {
-		l.swept = now
+	if len(l.last) >= maxPeers && now.Sub(l.lastSweep) >= sweepPause {
+		l.lastSweep = now
 		for k := range l.last {
 			if !l.recentLocked(k, now) {
 				delete(l.last, k)

@@ -10,7 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// tcpEstablished is the kernel's number for the state of a connected socket. Only such a socket counts: see errNotEstablished.
+// tcpEstablished is the kernel's number for the state of a connected socket. Only such a socket shows its real owner: the
+// kernel lists a closed socket as owned by root.
 const tcpEstablished = 1
 
 // Sizes and offsets in the structs of sock_diag(7), in bytes.
@@ -25,7 +26,7 @@ const (
 
 // diagOwner returns the owner of one socket. It asks the kernel over netlink; see
 // sock_diag(7).
-func diagOwner(self, peer netip.AddrPort) (uint32, error) {
+func diagOwner(callerAddr, agentAddr netip.AddrPort) (uint32, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, unix.NETLINK_SOCK_DIAG)
 	if err != nil {
 		return 0, fmt.Errorf("open netlink socket: %w", err)
@@ -35,23 +36,24 @@ func diagOwner(self, peer netip.AddrPort) (uint32, error) {
 	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Sec: 1}); err != nil {
 		return 0, fmt.Errorf("netlink: %w", err)
 	}
-	req := diagRequest(self, peer)
+	req := diagRequest(callerAddr, agentAddr)
 	if err := unix.Sendto(fd, req, 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK}); err != nil {
 		return 0, fmt.Errorf("ask netlink: %w", err)
 	}
 	buf := make([]byte, 4096)
-	n, from, err := unix.Recvfrom(fd, buf, 0)
+	n, sender, err := unix.Recvfrom(fd, buf, 0)
 	if err != nil {
 		return 0, fmt.Errorf("read netlink: %w", err)
 	}
-	if nl, ok := from.(*unix.SockaddrNetlink); !ok || nl.Pid != 0 {
+	if nl, ok := sender.(*unix.SockaddrNetlink); !ok || nl.Pid != 0 {
 		return 0, errors.New("netlink: the answer is not the kernel's")
 	}
-	return parseDiag(buf[:n], self, peer)
+	return parseDiag(buf[:n], callerAddr, agentAddr)
 }
 
-// diagRequest returns the netlink message that asks for the TCP socket with the local address self and the remote address peer.
-func diagRequest(self, peer netip.AddrPort) []byte {
+// diagRequest returns the netlink message that asks for the TCP socket with the local address callerAddr and the remote address
+// agentAddr.
+func diagRequest(callerAddr, agentAddr netip.AddrPort) []byte {
 	b := make([]byte, 0, unix.NLMSG_HDRLEN+diagReqLen)
 	ne := binary.NativeEndian
 	b = ne.AppendUint32(b, unix.NLMSG_HDRLEN+diagReqLen)
@@ -60,22 +62,22 @@ func diagRequest(self, peer netip.AddrPort) []byte {
 	b = ne.AppendUint32(b, 1) // sequence
 	b = ne.AppendUint32(b, 0) // port id: the kernel
 	family := byte(unix.AF_INET6)
-	if self.Addr().Unmap().Is4() {
+	if callerAddr.Addr().Unmap().Is4() {
 		family = unix.AF_INET
 	}
 	b = append(b, family, unix.IPPROTO_TCP, 0, 0)
 	b = ne.AppendUint32(b, 1<<tcpEstablished)
-	b = append(b, diagAddrs(family, self, peer)...)
+	b = append(b, diagAddrs(family, callerAddr, agentAddr)...)
 	b = ne.AppendUint32(b, 0)                           // any interface
 	return append(b, slices.Repeat([]byte{0xff}, 8)...) // no cookie
 }
 
 // diagAddrs returns the ports and addresses of a socket, as the kernel reports them for a
 // socket of this family. An IPv6 socket may have IPv4 addresses.
-func diagAddrs(family byte, self, peer netip.AddrPort) []byte {
-	b := binary.BigEndian.AppendUint16(make([]byte, 0, addrsLen), self.Port())
-	b = binary.BigEndian.AppendUint16(b, peer.Port())
-	for _, a := range []netip.Addr{self.Addr(), peer.Addr()} {
+func diagAddrs(family byte, callerAddr, agentAddr netip.AddrPort) []byte {
+	b := binary.BigEndian.AppendUint16(make([]byte, 0, addrsLen), callerAddr.Port())
+	b = binary.BigEndian.AppendUint16(b, agentAddr.Port())
+	for _, a := range []netip.Addr{callerAddr.Addr(), agentAddr.Addr()} {
 		raw := a.As16()
 		if family == unix.AF_INET {
 			raw = [16]byte{}
@@ -87,7 +89,7 @@ func diagAddrs(family byte, self, peer netip.AddrPort) []byte {
 }
 
 // parseDiag returns the owner of the socket from the kernel's answer.
-func parseDiag(b []byte, self, peer netip.AddrPort) (uint32, error) {
+func parseDiag(b []byte, callerAddr, agentAddr netip.AddrPort) (uint32, error) {
 	if len(b) < unix.NLMSG_HDRLEN+4 {
 		return 0, errors.New("netlink: the answer is cut short")
 	}
@@ -105,10 +107,11 @@ func parseDiag(b []byte, self, peer netip.AddrPort) (uint32, error) {
 	}
 	family, state := body[0], body[1]
 	// If no socket matches exactly, the kernel answers with a listening socket.
-	if string(body[diagMsgSock:][:addrsLen]) != string(diagAddrs(family, self, peer)) {
+	if string(body[diagMsgSock:][:addrsLen]) != string(diagAddrs(family, callerAddr, agentAddr)) {
 		return 0, errNotEstablished
 	}
-	if state != tcpEstablished || binary.NativeEndian.Uint32(body[diagInode:]) == 0 {
+	isClosed := state != tcpEstablished || binary.NativeEndian.Uint32(body[diagInode:]) == 0
+	if isClosed {
 		return 0, errNotEstablished
 	}
 	return binary.NativeEndian.Uint32(body[diagUID:]), nil

@@ -16,6 +16,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// Linux reports the peer's user only for unix sockets. For a TCP connection within this machine, the caller's end is a socket
+// in the same kernel, so this file looks up the owner of that socket. Its local address is callerAddr, and its remote address
+// is agentAddr.
+
 // haveUnixPeers says whether this system tells the user at the other end of a unix socket.
 const haveUnixPeers = true
 
@@ -50,24 +54,23 @@ func supplementaryGroups(fd int) []uint32 {
 
 // errNotEstablished is returned if the caller's socket is not connected any more. The
 // kernel lists a closed socket without an inode and as owned by root. So a caller that
-// closes its socket right after sending must not be taken for root.
+// closes its socket right after sending must not be mistaken for root.
 var errNotEstablished = errors.New("the caller has closed its end of the connection")
 
-// lookups is how often to read the socket table. If the table changes while it is read, a
-// socket may be missing from the output.
-const lookups = 3
+// maxTableReads limits the attempts to find a socket in /proc/net. One read is not enough: if the table changes while it is
+// read, a socket may be missing from the output.
+const maxTableReads = 3
 
-// socketOwner returns the user who owns the TCP socket with the local address self and
-// the remote address peer. It asks over netlink for this one socket. If netlink is not
-// available, it reads the table of all sockets, which takes longer on a busy machine.
-func socketOwner(self, peer netip.AddrPort) (uint32, error) {
-	uid, diagErr := diagOwner(self, peer)
+// socketOwner returns the user who owns the caller's TCP socket. It asks over netlink for this one socket. If that request
+// fails, it reads the table of all sockets, which takes longer on a busy machine.
+func socketOwner(callerAddr, agentAddr netip.AddrPort) (uint32, error) {
+	uid, diagErr := diagOwner(callerAddr, agentAddr)
 	if diagErr == nil || errors.Is(diagErr, errNotEstablished) {
 		return uid, diagErr
 	}
 	var err error
-	for range lookups {
-		if uid, err = procOwner(self, peer); err == nil {
+	for range maxTableReads {
+		if uid, err = procOwner(callerAddr, agentAddr); err == nil {
 			return uid, nil
 		}
 	}
@@ -75,9 +78,9 @@ func socketOwner(self, peer netip.AddrPort) (uint32, error) {
 }
 
 // procOwner is like diagOwner, but searches the socket tables in /proc/net.
-func procOwner(self, peer netip.AddrPort) (uint32, error) {
+func procOwner(callerAddr, agentAddr netip.AddrPort) (uint32, error) {
 	tables := []string{"/proc/net/tcp6"} // an IPv6 socket may hold an IPv4 connection
-	if self.Addr().Unmap().Is4() {
+	if callerAddr.Addr().Unmap().Is4() {
 		tables = []string{"/proc/net/tcp", "/proc/net/tcp6"}
 	}
 	err := errNotEstablished
@@ -90,7 +93,7 @@ func procOwner(self, peer netip.AddrPort) (uint32, error) {
 			}
 			continue
 		}
-		uid, ok, scanErr := scanProc(f, procAddr(self, isIPv6Table), procAddr(peer, isIPv6Table))
+		uid, ok, scanErr := scanProc(f, procAddr(callerAddr, isIPv6Table), procAddr(agentAddr, isIPv6Table))
 		f.Close()
 		if ok {
 			return uid, nil
@@ -103,13 +106,13 @@ func procOwner(self, peer netip.AddrPort) (uint32, error) {
 }
 
 // scanProc searches a socket table for the connected socket with these addresses, and returns its owner.
-func scanProc(r io.Reader, self, peer string) (uid uint32, ok bool, err error) {
+func scanProc(r io.Reader, callerAddr, agentAddr string) (uid uint32, ok bool, err error) {
 	const localColumn, remoteColumn, stateColumn, uidColumn, inodeColumn = 1, 2, 3, 7, 9
 	const established = "01"
 	sc := bufio.NewScanner(r)
 	for sc.Scan() {
 		f := strings.Fields(sc.Text())
-		if len(f) <= inodeColumn || f[localColumn] != self || f[remoteColumn] != peer {
+		if len(f) <= inodeColumn || f[localColumn] != callerAddr || f[remoteColumn] != agentAddr {
 			continue
 		}
 		if isConnected := f[stateColumn] == established && f[inodeColumn] != "0"; !isConnected {
@@ -129,7 +132,8 @@ func scanProc(r io.Reader, self, peer string) (uid uint32, ok bool, err error) {
 func procAddr(a netip.AddrPort, isIPv6Table bool) string {
 	raw := a.Addr().Unmap().AsSlice()
 	if isIPv6Table {
-		raw = new(a.Addr().As16())[:]
+		ipv6 := a.Addr().As16() // maps an IPv4 address to ::ffff:a.b.c.d
+		raw = ipv6[:]
 	}
 	var out []byte
 	for i := 0; i < len(raw); i += 4 {

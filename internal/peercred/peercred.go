@@ -39,8 +39,8 @@ func userOf(uid uint32, err error) User {
 	if err != nil {
 		return User{Name: "unknown user", Unknown: err}
 	}
-	agent := int64(os.Geteuid()) // -1 on systems where users have no numeric IDs
-	return User{Operator: uid == 0 || int64(uid) == agent, Name: fmt.Sprintf("user %d", uid)}
+	agentUID := int64(os.Geteuid()) // -1 on systems where users have no numeric IDs
+	return User{Operator: uid == 0 || int64(uid) == agentUID, Name: fmt.Sprintf("user %d", uid)}
 }
 
 func tcpPeer(conn net.Conn) (uint32, error) {
@@ -60,18 +60,18 @@ func tcpPeer(conn net.Conn) (uint32, error) {
 	return socketOwner(remote.AddrPort(), local.AddrPort())
 }
 
-// onThisMachine reports whether a is an address of this machine. It also returns true if that cannot be determined, so
+// onThisMachine reports whether addr is an address of this machine. It also returns true if that cannot be determined, so
 // that the caller's user is still looked up.
-func onThisMachine(a netip.Addr) bool {
-	if a.IsLoopback() {
+func onThisMachine(addr netip.Addr) bool {
+	if addr.IsLoopback() {
 		return true
 	}
-	own, err := net.InterfaceAddrs()
+	interfaceAddrs, err := net.InterfaceAddrs()
 	if err != nil {
 		return true
 	}
-	for _, o := range own {
-		if n, ok := o.(*net.IPNet); ok && n.IP.Equal(a.AsSlice()) {
+	for _, o := range interfaceAddrs {
+		if n, ok := o.(*net.IPNet); ok && n.IP.Equal(addr.AsSlice()) {
 			return true
 		}
 	}
@@ -79,10 +79,10 @@ func onThisMachine(a netip.Addr) bool {
 	// this for load balancers. The kernel uses such an address as the source of packets
 	// to the same address, so see which source it chooses. Connecting a UDP socket sends
 	// nothing.
-	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(a, 9)))
+	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(addr, 9)))
 	if err != nil {
 		return false
 	}
 	defer c.Close()
-	return c.LocalAddr().(*net.UDPAddr).IP.Equal(a.AsSlice())
+	return c.LocalAddr().(*net.UDPAddr).IP.Equal(addr.AsSlice())
 }

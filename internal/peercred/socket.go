@@ -13,7 +13,7 @@ type SocketOwners struct {
 
 // Identify is like the function Identify. On a unix socket, it also makes o.User an operator, and finds the members of o.Group.
 //
-// That a caller could connect does not show a membership, because the mode of the socket may let everybody in.
+// A caller that can connect need not be in the group, because the mode of the socket may let everybody in.
 func (o SocketOwners) Identify(conn net.Conn) User {
 	c, isSocket := conn.(*net.UnixConn)
 	if !isSocket {

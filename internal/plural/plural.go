@@ -15,12 +15,12 @@ func Count[N integer](n N, noun string) string {
 	return fmt.Sprintf("%d %s", n, Pick(n, noun, Of(noun)))
 }
 
-// Pick returns one if n is 1, and otherwise many.
-func Pick[N integer](n N, one, many string) string {
+// Pick returns singular if n is 1, and otherwise plural.
+func Pick[N integer](n N, singular, plural string) string {
 	if n == 1 {
-		return one
+		return singular
 	}
-	return many
+	return plural
 }
 
 // Of returns the plural of a regular noun.

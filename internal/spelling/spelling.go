@@ -43,7 +43,7 @@ func Mistyped(key string, known []string, isWord func(string) bool) string {
 		if !hasUnknownWord {
 			continue
 		}
-		// Only the differing words set the allowed distance, so that error_threshold is not taken for info_threshold.
+		// Only the differing words set the allowed distance, so that error_threshold is not mistaken for info_threshold.
 		differing := slices.DeleteFunc(slices.Clone(words), func(word string) bool { return slices.Contains(Words(k), word) })
 		allowed := max(1, len(strings.Join(differing, "_"))/3)
 		if d := distance(key, k); d < bestDistance && d < len(key) && d <= allowed {
@@ -62,7 +62,7 @@ func sameWords(a, b []string, isWord func(string) bool) bool {
 		slices.EqualFunc(slices.Sorted(slices.Values(a)), slices.Sorted(slices.Values(b)), same)
 }
 
-// LacksWord reports whether key has all words of the known key but one, as bind has of bind_addr.
+// LacksWord reports whether key has all words of the known key except one. For example, "bind" lacks one word of "bind_addr".
 func LacksWord(key, known string) bool {
 	words, all := Words(key), Words(known)
 	for i := range all {

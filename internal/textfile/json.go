@@ -39,18 +39,18 @@ func Unmarshal(name string, b []byte, v any) error {
 		if m := JSONMistake(text); m != nil {
 			return m.In(name, "JSON")
 		}
-		if key, at := repeatedKey(text); at > 0 {
-			return fmt.Errorf("%s:%d: key %.128q is written twice in one object: remove one", name, lineAt(text, at), key)
+		if key, offset := repeatedKey(text); offset > 0 {
+			return fmt.Errorf("%s:%d: key %.128q is written twice in one object: remove one", name, lineAt(text, offset), key)
 		}
 		var wrongType *json.UnmarshalTypeError
 		switch err := json.Unmarshal(text, v); {
 		case errors.As(err, &wrongType):
-			what := "the document"
+			subject := "the document"
 			if wrongType.Field != "" {
-				what = fmt.Sprintf("key %q", wrongType.Field)
+				subject = fmt.Sprintf("key %q", wrongType.Field)
 			}
 			kind, _, _ := strings.Cut(wrongType.Value, " ") // Value may be "number 5": drop the value
-			return fmt.Errorf("%s:%d: %s has a value of the wrong type (%s)", name, lineAt(text, int(wrongType.Offset)-1), what, kind)
+			return fmt.Errorf("%s:%d: %s has a value of the wrong type (%s)", name, lineAt(text, int(wrongType.Offset)-1), subject, kind)
 		case err != nil:
 			return fmt.Errorf("%s: a value cannot be read", name)
 		}

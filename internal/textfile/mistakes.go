@@ -25,7 +25,7 @@ type Mistake struct {
 	Key          string // in HCL, the key that lacks a value; must not appear in messages
 }
 
-// In returns the mistake as an error about the file name. format is "HCL" or "JSON".
+// In returns the mistake as an error that begins with name, the name of the file. format is "HCL" or "JSON".
 func (m *Mistake) In(name, format string) error {
 	return fmt.Errorf("%s:%d: not valid %s: %s (column %d)", name, m.Line, format, m.What, m.Column)
 }
@@ -33,10 +33,10 @@ func (m *Mistake) In(name, format string) error {
 // LacksValue reports whether a key has nothing after its = or its colon.
 func (m *Mistake) LacksValue() bool { return m.What == missingValue }
 
-func mistakeAt(text []byte, offset int, what string) *Mistake {
+func mistakeAt(text []byte, offset int, problem string) *Mistake {
 	offset = min(max(offset, 0), len(text))
 	line := text[1+bytes.LastIndexByte(text[:offset], '\n') : offset]
-	return &Mistake{Line: lineAt(text, offset), Column: 1 + utf8.RuneCount(line), What: what}
+	return &Mistake{Line: lineAt(text, offset), Column: 1 + utf8.RuneCount(line), What: problem}
 }
 
 // What people get wrong in both formats.
@@ -89,9 +89,9 @@ type hclChecker struct {
 }
 
 // fail records a mistake at a token, unless an earlier mistake is recorded.
-func (c *hclChecker) fail(at token.Token, what string) {
+func (c *hclChecker) fail(tok token.Token, problem string) {
 	if c.mistake == nil {
-		c.mistake = mistakeAt(c.text, at.Pos.Offset, what)
+		c.mistake = mistakeAt(c.text, tok.Pos.Offset, problem)
 	}
 }
 
@@ -144,8 +144,9 @@ func (c *hclChecker) badToken() string {
 	return bareValue
 }
 
-// glued returns the mistake if the current token follows a value without a space, as the s in 10s does. Otherwise it returns "".
-func (c *hclChecker) glued() string {
+// gluedMistake returns the mistake if the current token follows a value without a space, as the s in 10s does. Otherwise it
+// returns "".
+func (c *hclChecker) gluedMistake() string {
 	t := c.tok.Type
 	followsNumber := c.prev.Type == token.NUMBER || c.prev.Type == token.FLOAT
 	continuesWord := t.IsIdentifier() || t == token.SUB || t == token.PERIOD
@@ -161,10 +162,10 @@ func (c *hclChecker) glued() string {
 
 // item reads the next item of a block or of the top level: a key with its value, or the end of the block.
 func (c *hclChecker) item() {
-	first, glued, keys := c.tok, c.glued(), 0
-	// A block may have labels after its key, so the parser would take a stray word for the key of the next block, and the real key
+	first, gluedMistake, keys := c.tok, c.gluedMistake(), 0
+	// A block may have labels after its key, so the parser would mistake a stray word for the key of the next block, and the real key
 	// for a label. The first word counts as stray if it is glued to the previous value, or if a word on a later line follows it.
-	stray := glued != ""
+	stray := gluedMistake != ""
 	atKey := func() bool { return c.tok.Type == token.IDENT || c.tok.Type == token.STRING }
 	for ; c.mistake == nil && atKey(); keys++ {
 		isWordOnLaterLine := c.tok.Type == token.IDENT && c.tok.Pos.Line > first.Pos.Line
@@ -181,8 +182,8 @@ func (c *hclChecker) item() {
 		if !c.value() {
 			c.noValue(first)
 		}
-	case glued != "":
-		c.fail(first, glued)
+	case gluedMistake != "":
+		c.fail(first, gluedMistake)
 	case keys > 0:
 		c.fail(first, "a key has no = with a value after it, and no block; several values need [ ] around them")
 	case t == token.RBRACE && len(c.open) > 0:
@@ -217,28 +218,29 @@ func (c *hclChecker) noValue(key token.Token) {
 
 // element reads the next element of a list, or the end of the list.
 func (c *hclChecker) element() {
-	at, glued := c.tok, c.glued()
+	tok, gluedMistake := c.tok, c.gluedMistake()
 	// A comma must precede each element but the first. After an inner list, HCL needs none.
 	separated := c.prev.Type == token.LBRACK || c.prev.Type == token.COMMA || c.prev.Type == token.RBRACK
 	switch {
-	case at.Type == token.COMMA:
+	case tok.Type == token.COMMA:
 		c.next()
-	case at.Type == token.RBRACK:
+	case tok.Type == token.RBRACK:
 		c.close()
-	case at.Type == token.EOF || at.Type == token.RBRACE:
+	case tok.Type == token.EOF || tok.Type == token.RBRACE:
 		c.failUnclosed()
 	case separated && c.value(): // value has read a valid element
-	case glued != "":
-		c.fail(at, glued)
-	case at.Type == token.ASSIGN:
-		c.fail(at, "a list has no keys: write { } around them")
-	case at.Type != token.IDENT && !separated:
-		c.fail(at, missingComma)
+	case gluedMistake != "":
+		c.fail(tok, gluedMistake)
+	case tok.Type == token.ASSIGN:
+		c.fail(tok, "a list has no keys: write { } around them")
+	case tok.Type != token.IDENT && !separated:
+		c.fail(tok, missingComma)
 	default:
-		if c.next(); c.tok.Type == token.ASSIGN || c.tok.Type == token.LBRACE { // the word is the next key, so the list lacks its ]
+		c.next()
+		if c.tok.Type == token.ASSIGN || c.tok.Type == token.LBRACE { // the word is the next key, so the list lacks its ]
 			c.failUnclosed()
 		}
-		c.fail(at, bareValue)
+		c.fail(tok, bareValue)
 	}
 }
 
@@ -277,16 +279,16 @@ func JSONMistake(text []byte) *Mistake {
 	if !errors.As(json.Unmarshal(text, new(json.RawMessage)), &syntax) {
 		return nil
 	}
-	says := func(words string) bool { return strings.Contains(syntax.Error(), words) }
-	at := max(int(syntax.Offset)-1, 0)
-	if says("unexpected end") {
-		at = len(text)
+	errorContains := func(words string) bool { return strings.Contains(syntax.Error(), words) }
+	offset := max(int(syntax.Offset)-1, 0)
+	if errorContains("unexpected end") {
+		offset = len(text)
 	}
-	open, inString := openBrackets(text[:at])
-	before := bytes.TrimRight(text[:at], " \t\r\n") // the text up to the mistake, without white space at its end
-	var c byte                                      // the byte at the mistake, or 0 at the end of the text
-	if at < len(text) {
-		c = text[at]
+	open, inString := openBrackets(text[:offset])
+	before := bytes.TrimRight(text[:offset], " \t\r\n") // the text up to the mistake, without white space at its end
+	var c byte                                          // the byte at the mistake, or 0 at the end of the text
+	if offset < len(text) {
+		c = text[offset]
 	}
 	closes := c == '}' || c == ']'
 	atLineEnd := c == '\n' || c == '\r' || c == 0
@@ -294,48 +296,48 @@ func JSONMistake(text []byte) *Mistake {
 	colonInList := c == ':' && len(open) > 0 && text[open[len(open)-1]] == '['
 	// These characters show that the innermost open bracket should have been closed before them.
 	missesBracket := closes || c == 0 || colonInList
-	what := bareValue // the empty cases below keep this text
+	problem := bareValue // the empty cases below keep this text
 	switch {
-	case says("max depth"):
-		what = "objects and lists are nested too deeply"
-	case says("escape"):
-		what = badEscape
+	case errorContains("max depth"):
+		problem = "objects and lists are nested too deeply"
+	case errorContains("escape"):
+		problem = badEscape
 	case inString && atLineEnd:
-		what = openString
+		problem = openString
 	case inString:
-		what = `a string has a control character: write \t for a tab`
+		problem = `a string has a control character: write \t for a tab`
 	case len(before) == 0 && c == 0:
-		what = "the text is empty"
-	case says("after top-level") && closes:
-		what = "this bracket closes nothing"
-	case says("after top-level"):
-		what = "there is text after the end of the document: is a closing bracket too many, or the first { missing?"
+		problem = "the text is empty"
+	case errorContains("after top-level") && closes:
+		problem = "this bracket closes nothing"
+	case errorContains("after top-level"):
+		problem = "there is text after the end of the document: is a closing bracket too many, or the first { missing?"
 	case closes && bytes.HasSuffix(before, []byte(",")):
-		at, what = len(before)-1, extraComma
+		offset, problem = len(before)-1, extraComma
 	case endsValue && bytes.HasSuffix(before, []byte(":")):
-		what = missingValue
-	case says("after object key") && !says("pair"):
-		what = "a key needs a colon and a value after it"
-	case says("in literal") || says("numeric literal"):
+		problem = missingValue
+	case errorContains("after object key") && !errorContains("pair"):
+		problem = "a key needs a colon and a value after it"
+	case errorContains("in literal") || errorContains("numeric literal"):
 	case len(open) > 0 && missesBracket:
 		return unclosed(text, open[len(open)-1])
 	case c == '\'' || c == '`':
-		what = singleQuotes
+		problem = singleQuotes
 	case c == ';':
-		what = semicolon
+		problem = semicolon
 	case c == ',':
-		what = extraComma
-	case c == '{' && bytes.HasSuffix(text[:at], []byte("{")):
-		what = template
-	case says("beginning of object key"):
-		what = "a key in double quotes is missing here"
-	case says("beginning of value"):
-	case len(before) < at || c == '"' || c == '{' || c == '[':
-		what = missingComma
+		problem = extraComma
+	case c == '{' && bytes.HasSuffix(text[:offset], []byte("{")):
+		problem = template
+	case errorContains("beginning of object key"):
+		problem = "a key in double quotes is missing here"
+	case errorContains("beginning of value"):
+	case len(before) < offset || c == '"' || c == '{' || c == '[':
+		problem = missingComma
 	case bytes.HasSuffix(before, []byte(`"`)):
-		what = innerQuote
+		problem = innerQuote
 	}
-	return mistakeAt(text, at, what)
+	return mistakeAt(text, offset, problem)
 }
 
 // openBrackets scans a valid prefix of a JSON text. It returns the offsets of the brackets that are still open at the end,

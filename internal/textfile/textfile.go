@@ -50,8 +50,9 @@ func Parse(name string, b []byte, parse func(text []byte) error) error {
 		return fmt.Errorf("%s: %w", name, ErrEmpty)
 	}
 	err := parse(plainJSON(text))
-	if wrong := wrongCharacter(name, text, err != nil); wrong != nil {
-		return wrong
+	parseFailed := err != nil
+	if charErr := wrongCharacter(name, text, parseFailed); charErr != nil {
+		return charErr
 	}
 	return err
 }
@@ -64,32 +65,32 @@ var spanForm = regexp.MustCompile(stringForm + `|` + commentForm + `|<<-?(\w+)\r
 // not printable ASCII.
 func spans(text []byte) iter.Seq2[int, int] {
 	return func(yield func(begin, end int) bool) {
-		for at := 0; ; {
-			m := spanForm.FindSubmatchIndex(text[at:])
+		for offset := 0; ; {
+			m := spanForm.FindSubmatchIndex(text[offset:])
 			if m == nil {
 				return
 			}
-			begin, end := at+m[0], at+m[1]
+			begin, end := offset+m[0], offset+m[1]
 			if isHeredoc := m[2] >= 0; isHeredoc { // m[2] and m[3] are the bounds of its marker
-				end = heredocEnd(text, end, text[at+m[2]:at+m[3]])
+				end = heredocEnd(text, end, text[offset+m[2]:offset+m[3]])
 			}
 			if !yield(begin, end) {
 				return
 			}
-			at = end
+			offset = end
 		}
 	}
 }
 
-// heredocEnd returns the end of a heredoc whose text begins at the offset at: after the line that has only the marker.
-func heredocEnd(text []byte, at int, marker []byte) int {
-	for line := range bytes.Lines(text[at:]) {
-		at += len(line)
+// heredocEnd returns the end of a heredoc whose text begins at offset: after the line that has only the marker.
+func heredocEnd(text []byte, offset int, marker []byte) int {
+	for line := range bytes.Lines(text[offset:]) {
+		offset += len(line)
 		if bytes.Equal(bytes.TrimSpace(line), marker) {
 			break
 		}
 	}
-	return at
+	return offset
 }
 
 // decodeComments converts each comment that is not valid UTF-8 from Windows-1252 to UTF-8. The rest of the text is unchanged.
@@ -98,15 +99,15 @@ func decodeComments(text []byte) []byte {
 		return text
 	}
 	var out []byte
-	done := 0
+	copied := 0
 	for begin, end := range spans(text) {
 		isComment := text[begin] == '#' || text[begin] == '/'
 		if isComment && !utf8.Valid(text[begin:end]) {
-			out = append(append(out, text[done:begin]...), fromWindows1252(text[begin:end])...)
-			done = end
+			out = append(append(out, text[copied:begin]...), fromWindows1252(text[begin:end])...)
+			copied = end
 		}
 	}
-	return append(out, text[done:]...)
+	return append(out, text[copied:]...)
 }
 
 // fromWindows1252 returns text in UTF-8. Windows-1252 has a character for every byte.
@@ -132,12 +133,12 @@ func wrongCharacter(name string, text []byte, parseFailed bool) error {
 		}
 		// Look at the first character of each span. Strings, comments and heredocs begin with ASCII, so their content is not
 		// reported.
-		for at := range spans(readable) {
-			r, _ := utf8.DecodeRune(readable[at:])
+		for offset := range spans(readable) {
+			r, _ := utf8.DecodeRune(readable[offset:])
 			if fix := plainFor(r); fix != "" {
-				line := readable[1+bytes.LastIndexByte(readable[:at], '\n') : at]
+				line := readable[1+bytes.LastIndexByte(readable[:offset], '\n') : offset]
 				return fmt.Errorf("%s:%d: column %d has the character %q (%U): %s",
-					name, lineAt(readable, at), 1+utf8.RuneCount(line), r, r, fix)
+					name, lineAt(readable, offset), 1+utf8.RuneCount(line), r, r, fix)
 			}
 		}
 	}
