@@ -22,7 +22,7 @@ type Cryptography struct {
 
 // Crypto returns the module and the mode of this process. They do not change while it runs.
 func Crypto() Cryptography {
-	c := cryptoModule(recorded().Settings)
+	c := cryptoModule(buildInfo().Settings)
 	switch {
 	case enforced:
 		c.FIPS = FIPSOnly

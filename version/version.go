@@ -23,8 +23,8 @@ var (
 // inDevelopment is the Prerelease of a build that is not a release.
 const inDevelopment = "dev"
 
-// Level is the release of Consul whose API and protocols this program speaks. An agent reports Level as its version to
-// programs and to other agents, because they require a minimum release before they use an agent or a feature.
+// Level is the compatibility level: the version of Consul whose API and protocols this program speaks. An agent reports Level
+// as its version to programs and to other agents, because they require a minimum release before they use an agent or a feature.
 //
 // Level must stay below 2.1.0. A Consul leader turns a feature gate on when all servers have the release that the gate
 // needs. The first gate needs 2.1.0, and this program has none of the gated features.
@@ -53,28 +53,28 @@ func Get() Info { return get() }
 
 var get = sync.OnceValue(func() Info {
 	i := Info{Revision: Revision, BuildDate: BuildDate}
-	i.Version, i.Prerelease = release(recorded().Main.Version)
-	return fill(i, recorded().Settings)
+	i.Version, i.Prerelease = release(buildInfo().Main.Version)
+	return fill(i, buildInfo().Settings)
 })
 
-// recorded returns what the toolchain recorded of this build.
-var recorded = sync.OnceValue(func() *debug.BuildInfo {
+// buildInfo returns what the toolchain recorded of this build.
+var buildInfo = sync.OnceValue(func() *debug.BuildInfo {
 	if bi, ok := debug.ReadBuildInfo(); ok {
 		return bi
 	}
 	return &debug.BuildInfo{}
 })
 
-// release returns the version of this build. tag is the version of the main module. The tag is used only if the linker has
-// set no release, and if the build is of exactly the tagged commit, without local changes.
-func release(tag string) (version, prerelease string) {
+// release returns the version of this build. moduleVersion is the version that the toolchain has recorded for the main module.
+// It is used only if the linker has set no release, and if the build is of a commit with a Git tag, without local changes.
+func release(moduleVersion string) (version, prerelease string) {
 	setByLinker := Prerelease != inDevelopment
-	// The toolchain appends +dirty for local changes, and records a pseudo-version for a commit without a tag.
-	isExactTag := semver.IsValid(tag) && semver.Build(tag) == "" && !module.IsPseudoVersion(tag)
-	if setByLinker || !isExactTag {
+	// The toolchain appends +dirty for local changes, and records a pseudo-version for a commit without a Git tag.
+	isTaggedCommit := semver.IsValid(moduleVersion) && semver.Build(moduleVersion) == "" && !module.IsPseudoVersion(moduleVersion)
+	if setByLinker || !isTaggedCommit {
 		return Version, Prerelease
 	}
-	version, prerelease, _ = strings.Cut(strings.TrimPrefix(tag, "v"), "-")
+	version, prerelease, _ = strings.Cut(strings.TrimPrefix(moduleVersion, "v"), "-")
 	return version, prerelease
 }
 
@@ -109,12 +109,15 @@ func fill(i Info, settings []debug.BuildSetting) Info {
 
 // String returns the version as people write it: "0.1.0" or "0.1.0-dev".
 func String() string {
-	version, prerelease := release(recorded().Main.Version)
+	version, prerelease := release(buildInfo().Main.Version)
 	if prerelease == "" {
 		return version
 	}
 	return version + "-" + prerelease
 }
+
+// The rest of this file is about gossip tags, the key-value pairs that each agent announces to the others. The gossip tag
+// "build" has the version of the agent.
 
 // tagMark precedes the version of Lictor in the gossip tag "build". It is a variable because tests build a program with
 // -ldflags "-X lictor/version.tagMark=", whose servers look like Consul's.
@@ -126,8 +129,8 @@ func Tag() string { return Level + ":" + tagMark + String() }
 // OfMember returns the version of Lictor that a member runs, given its gossip tag "build". It returns "" for every other
 // program. Lictor up to 0.1.0 announces "<version>:<revision>". That is unambiguous, because no Consul with such a low
 // version can be in a cluster with Lictor.
-func OfMember(tag string) string {
-	level, build, _ := strings.Cut(tag, ":")
+func OfMember(buildTag string) string {
+	level, build, _ := strings.Cut(buildTag, ":")
 	if v, ok := strings.CutPrefix(build, tagMark); ok {
 		return v
 	}
@@ -138,10 +141,10 @@ func OfMember(tag string) string {
 }
 
 // MemberBuild returns a member's gossip tag "build" for display: "lictor-0.1.0", or the bare version of another program.
-func MemberBuild(tag string) string {
-	if v := OfMember(tag); v != "" {
+func MemberBuild(buildTag string) string {
+	if v := OfMember(buildTag); v != "" {
 		return tagMark + v
 	}
-	level, _, _ := strings.Cut(tag, ":")
+	level, _, _ := strings.Cut(buildTag, ":")
 	return level
 }
