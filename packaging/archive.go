@@ -82,7 +82,7 @@ func writeZip(w io.Writer, date time.Time, entries []entry) error {
 	return z.Close()
 }
 
-// createFile creates a file with what write writes.
+// createFile creates a file, and calls write to fill it.
 func createFile(name string, write func(io.Writer) error) error {
 	f, err := os.Create(name)
 	if err != nil {

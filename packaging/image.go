@@ -16,7 +16,7 @@ const imageUser = 65532
 
 // imageName is the name of the image, without its tag. If an image is missing, Docker asks the
 // host in its name for it. For a name without a host it asks a public registry, where the name
-// may belong to a stranger.
+// may belong to somebody else.
 const imageName = "localhost/lictor"
 
 // writeImage writes a container image as a tar archive in the OCI image layout. The image
@@ -67,7 +67,7 @@ func (r *release) writeImage(name string, p platform, binary string, licenses []
 		"architecture": p.arch,
 		"config": map[string]any{
 			"User":       fmt.Sprintf("%d:%d", imageUser, imageUser),
-			"Entrypoint": []string{installed},
+			"Entrypoint": []string{installedPath},
 			"Cmd":        []string{"agent", "-config-dir=/etc/lictor.d", "-data-dir=/var/lib/lictor"},
 			"Volumes":    map[string]any{"/var/lib/lictor": struct{}{}},
 		},

@@ -101,7 +101,7 @@ func newRelease(program string) (*release, error) {
 	r := &release{version: v.Version, date: v.BuildDate.UTC(), shells: map[string][]byte{}}
 	if v.Prerelease != "" {
 		r.version += "-" + v.Prerelease
-	} else if err := inChangelog(v.Version); err != nil {
+	} else if err := checkChangelog(v.Version); err != nil {
 		return nil, err
 	}
 	for _, shell := range []string{"bash", "zsh", "fish"} {
@@ -116,8 +116,8 @@ func newRelease(program string) (*release, error) {
 	return r, err
 }
 
-// inChangelog returns an error if CHANGELOG.md has no section about a version.
-func inChangelog(version string) error {
+// checkChangelog returns an error if CHANGELOG.md has no section about a version.
+func checkChangelog(version string) error {
 	b, err := os.ReadFile(filepath.Join(repository, "CHANGELOG.md"))
 	if err == nil && !strings.Contains(string(b), "\n## "+version+" ") {
 		err = fmt.Errorf("CHANGELOG.md has no part about version %s", version)

@@ -61,7 +61,7 @@ func (r *release) writeSBOM(name, binary string) error {
 var licenseFile = regexp.MustCompile(`(?i)^(licen[cs]e|copying|notice|copyright)`)
 
 // licenses returns the licenses of Go and of all modules in the program, for the platform
-// in env. It prints equal texts only once.
+// in env. Equal texts appear only once.
 func licenses(env []string) ([]byte, error) {
 	list := exec.Command("go", "list", "-deps", "-f", "{{with .Module}}{{if not .Main}}{{.Path}} {{.Dir}}{{end}}{{end}}", ".")
 	list.Dir, list.Env, list.Stderr = repository, env, os.Stderr
@@ -76,7 +76,7 @@ func licenses(env []string) ([]byte, error) {
 	lines := strings.Split(strings.TrimSpace(string(modules)), "\n")
 	lines = append(lines, "Go "+strings.TrimSpace(string(root)))
 	slices.Sort(lines)
-	users := map[string][]string{} // the modules with each text
+	modulesByText := map[string][]string{}
 	for _, line := range slices.Compact(lines) {
 		path, dir, _ := strings.Cut(line, " ")
 		files, err := os.ReadDir(dir)
@@ -92,7 +92,7 @@ func licenses(env []string) ([]byte, error) {
 			if err != nil {
 				return nil, err
 			}
-			users[string(b)] = append(users[string(b)], path)
+			modulesByText[string(b)] = append(modulesByText[string(b)], path)
 			found = true
 		}
 		if !found {
@@ -100,10 +100,10 @@ func licenses(env []string) ([]byte, error) {
 		}
 	}
 	var all bytes.Buffer
-	for _, text := range slices.SortedFunc(maps.Keys(users), func(a, b string) int {
-		return strings.Compare(users[a][0]+a, users[b][0]+b)
+	for _, text := range slices.SortedFunc(maps.Keys(modulesByText), func(a, b string) int {
+		return strings.Compare(modulesByText[a][0]+a, modulesByText[b][0]+b)
 	}) {
-		fmt.Fprintf(&all, "==== %s\n\n%s\n\n", strings.Join(users[text], ", "), strings.TrimSpace(text))
+		fmt.Fprintf(&all, "==== %s\n\n%s\n\n", strings.Join(modulesByText[text], ", "), strings.TrimSpace(text))
 	}
 	return all.Bytes(), nil
 }

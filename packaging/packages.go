@@ -20,9 +20,9 @@ import (
 	_ "github.com/goreleaser/nfpm/v2/rpm"
 )
 
-// writePackages writes name.deb and name.rpm, as nfpm.yaml describes them. work is the
+// writePackages writes name.deb and name.rpm, as nfpm.yaml describes them. workDir is the
 // folder with the program; the other generated files are added to it.
-func (r *release) writePackages(name string, p platform, work string, licenses []byte) error {
+func (r *release) writePackages(name string, p platform, workDir string, licenses []byte) error {
 	generated := map[string][]byte{
 		"lictor.1.gz": compressed(r.manPage), "changelog.gz": compressed(r.debianChangelog()), "doc/THIRD-PARTY-LICENSES": licenses,
 	}
@@ -33,12 +33,12 @@ func (r *release) writePackages(name string, p platform, work string, licenses [
 		generated["completion."+shell] = script
 	}
 	for file, b := range generated {
-		file = filepath.Join(work, file)
+		file = filepath.Join(workDir, file)
 		if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, b, 0o644)); err != nil {
 			return err
 		}
 	}
-	variables := map[string]string{"VERSION": r.version, "ARCH": p.arch, "MAINTAINER": r.maintainer, "WORK": work}
+	variables := map[string]string{"VERSION": r.version, "ARCH": p.arch, "MAINTAINER": r.maintainer, "WORK": workDir}
 	config, err := nfpm.ParseFileWithEnvMapping("nfpm.yaml", func(key string) string { return variables[key] })
 	if err != nil {
 		return err

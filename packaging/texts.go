@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// installed is where the packages install the program.
-const installed = "/usr/bin/lictor"
+// installedPath is where the packages install the program.
+const installedPath = "/usr/bin/lictor"
 
 // completion returns the completion script of a shell, for the installed program.
 func completion(program, shell string) ([]byte, error) {
@@ -18,11 +18,11 @@ func completion(program, shell string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	b = bytes.ReplaceAll(b, []byte(program), []byte(installed))
+	b = bytes.ReplaceAll(b, []byte(program), []byte(installedPath))
 	if shell == "zsh" {
 		// zsh reads this file when somebody completes the command for the first time. The
 		// script only prepares the next time, so the last line completes this one.
-		b = fmt.Appendf(nil, "#compdef lictor\n%s_bash_complete -o nospace -C %s\n", b, installed)
+		b = fmt.Appendf(nil, "#compdef lictor\n%s_bash_complete -o nospace -C %s\n", b, installedPath)
 	}
 	return b, nil
 }
@@ -34,8 +34,8 @@ var (
 	heading = regexp.MustCompile(`(?m)^(?:[A-Z].*|  \\-.*)$`)
 )
 
-// reaching begins the last section of many help texts.
-const reaching = "\nReaching the agent\n"
+// connectionHeading begins the last section of many help texts.
+const connectionHeading = "\nReaching the agent\n"
 
 // manFrame is the manual page without the commands.
 //
@@ -46,7 +46,7 @@ var manFrame string
 // are printed, because they are made for 80 columns.
 func manPage(program, version string, date time.Time) ([]byte, error) {
 	var page strings.Builder
-	reachedLike := map[string]string{} // the first command that has a section "Reaching the agent"
+	firstCommandWith := map[string]string{} // by the text of the section "Reaching the agent", which is printed only once
 
 	var add func(command ...string) error
 	add = func(command ...string) error {
@@ -55,15 +55,17 @@ func manPage(program, version string, date time.Time) ([]byte, error) {
 			return err
 		}
 		title, text := strings.Join(command, " "), string(b)
-		if before, section, ok := strings.Cut(text, reaching); ok {
-			if first := reachedLike[section]; first != "" {
-				text = before + reaching + "\n  The same options as for lictor " + first + ".\n"
+		if before, section, ok := strings.Cut(text, connectionHeading); ok {
+			if first := firstCommandWith[section]; first != "" {
+				text = before + connectionHeading + "\n  The same options as for lictor " + first + ".\n"
 			} else {
-				reachedLike[section] = title
+				firstCommandWith[section] = title
 			}
 		}
 		fmt.Fprintf(&page, ".SS %s\n.in 0\n.nf\n%s.fi\n", strings.ReplaceAll(strings.TrimSpace("lictor "+title), "-", `\-`), roff(text))
-		if usage, _, _ := strings.Cut(text, "\n"); !strings.Contains(usage, "command>") {
+		usage, _, _ := strings.Cut(text, "\n")
+		hasSubcommands := strings.Contains(usage, "command>") // <command> or <subcommand>
+		if !hasSubcommands {
 			return nil
 		}
 		for _, m := range subcommand.FindAllStringSubmatch(text, -1) {
