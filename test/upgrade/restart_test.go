@@ -35,8 +35,8 @@ var waysToRestart = []struct{ file, expr string }{
 	{"docs/guides/servers.md", `kill -([A-Z]+) `},
 	{"docs/guides/moving.md", `ExecStop=\\nKillMode=process\\n(?:Restart)?KillSignal=SIG(\w+)`},
 	{"docs/guides/moving.md", `(?:--signal=|pkill -)([A-Z]+) `},
-	{"command/takeover/takeover.go", `KillMode=process\\n(?:Restart)?KillSignal=SIG(\w+)`},
-	{"command/takeover/takeover.go", `(?:--signal=|signal :?= .*")([A-Z]+)`},
+	{"command/takeover/instructions.go", `KillMode=process\\n(?:Restart)?KillSignal=SIG(\w+)`},
+	{"command/takeover/instructions.go", `(?:--signal=|signal :?= .*")([A-Z]+)`},
 }
 
 var signalsByName = map[string]syscall.Signal{
