@@ -78,3 +78,24 @@ func TestCloudQueries(t *testing.T) {
 		}
 	}
 }
+
+// No list of addresses shows the credentials of a query, whether the list is in use or not. No cloud is asked here.
+func TestCloudCredentialsAreHidden(t *testing.T) {
+	const list = `["provider=aws tag_key=a tag_value=b region=r access_key_id=i secret_access_key=CANARY"]`
+	for _, format := range []string{
+		`retry_join = %s`, `start_join = %s`, `server = true, retry_join_wan = %s`, `server = true, start_join_wan = %s`,
+		`auto_config { server_addresses = %s }`,
+		`auto_config { enabled = true, intro_token = "t", server_addresses = %s }, ca_file = "ca.pem"`,
+	} {
+		c, err := loadText(t, "a.hcl", fmt.Sprintf(format, list))
+		if err != nil {
+			t.Errorf("%s: %v", format, err)
+			continue
+		}
+		for key, value := range c.DebugMap() {
+			if strings.Contains(fmt.Sprint(value), "CANARY") {
+				t.Errorf("%s: %s shows the secret", format, key)
+			}
+		}
+	}
+}

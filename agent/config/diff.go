@@ -7,7 +7,6 @@ import (
 	"maps"
 	"reflect"
 	"slices"
-	"strings"
 
 	"lictor/agent/config/discover"
 )
@@ -69,7 +68,7 @@ func (b *builder) valueOf(f *field, n *treeNode) value {
 	case kindFloat:
 		return value{display: n.number}
 	case kindList:
-		if strings.HasPrefix(f.path, "retry_join") {
+		if slices.Contains(joinLists, f.path) {
 			return value{hideQueries(b.list(f.path)), digest(nil, n)}
 		}
 		return value{display: b.list(f.path)}
@@ -82,6 +81,9 @@ func (b *builder) valueOf(f *field, n *treeNode) value {
 	}
 	return value{display: n.str}
 }
+
+// joinLists are the keys that may have cloud queries: see builder.joinAddrs.
+var joinLists = []string{"retry_join", "retry_join_wan", "auto_config.server_addresses"}
 
 // hideQueries replaces each cloud query in a list of addresses with a text that names only
 // its provider, because a query may contain credentials.
