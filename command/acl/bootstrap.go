@@ -86,9 +86,9 @@ func bootstrapAgain(in *cli.Invocation, secret string, out *aclFormat) int {
 	if _, err := in.API().Raw().Write("/v1/acl/bootstrap", body, &t, nil); err != nil {
 		return in.Fail("Error making another management token: %s", cli.AsExplained(err))
 	}
+	withNewToken := &api.QueryOptions{Token: t.SecretID} // printNew may overwrite the secret, to hide it
 	status := aclTokens().printNew(in, out, &t)
-	managementTokens, _, err := in.API().ACL().TokenListFiltered(api.ACLTokenFilterOptions{Policy: wire.ACLManagementPolicy},
-		&api.QueryOptions{Token: t.SecretID})
+	managementTokens, _, err := in.API().ACL().TokenListFiltered(api.ACLTokenFilterOptions{Policy: wire.ACLManagementPolicy}, withNewToken)
 	if err != nil {
 		return in.Fail("Error listing the old management tokens: %s", cli.AsExplained(err))
 	}
