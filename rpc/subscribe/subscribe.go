@@ -81,10 +81,16 @@ type InstanceChange struct {
 	Instance wire.CheckServiceNode
 }
 
-// Compare orders instances as servers list them: by node name, ignoring case, and then by
-// service ID.
+// Compare orders instances as servers list them: by node name and then by service ID, both ignoring case.
+//
+// Service IDs that differ only in case are not equal. If an ID changes its case, a stream reports the old spelling as gone,
+// and that event must not remove the instance with the new spelling.
 func Compare(a, b *wire.CheckServiceNode) int {
-	return cmp.Or(strings.Compare(wire.Fold(a.Node.Node), wire.Fold(b.Node.Node)), strings.Compare(a.Service.ID, b.Service.ID))
+	return cmp.Or(
+		strings.Compare(wire.Fold(a.Node.Node), wire.Fold(b.Node.Node)),
+		strings.Compare(wire.Fold(a.Service.ID), wire.Fold(b.Service.ID)),
+		strings.Compare(a.Service.ID, b.Service.ID),
+	)
 }
 
 // Code is the gRPC status code with which a stream ended.

@@ -3,7 +3,10 @@ package data_test
 import (
 	"context"
 	"errors"
+	"maps"
+	"math/rand/v2"
 	"net"
+	"slices"
 	"sync/atomic"
 	"testing"
 
@@ -107,6 +110,58 @@ func TestStreamOfAServiceThatCameAndWent(t *testing.T) {
 		}
 		if event, err := subscribe.DecodeEvent(b); err == nil && event.Index == index {
 			return
+		}
+	}
+}
+
+// A client that applies the events of a stream has the instances of the store, in the same order, whatever the case of their names.
+func TestStreamWithNamesInMixedCase(t *testing.T) {
+	e, r := servertest.Alone(t)
+	servertest.Register(t, e, "first", "other") // an index of 1 also stands for "no such service"
+	servertest.Register(t, e, "first", "web")
+	stream := followWeb(t, e.Data)
+	key := func(i wire.CheckServiceNode) string { return wire.Fold(i.Node.Node) + "/" + i.Service.ID }
+	known, knownIndex := map[string]bool{}, uint64(0)
+	names := []string{"a", "A", "b", "B", "a-", "_", "é", "É"}
+	random := rand.New(rand.NewPCG(1, 2))
+	for step := range 300 {
+		node, id := names[random.IntN(len(names))], names[random.IntN(len(names))]
+		if random.IntN(3) == 0 {
+			servertest.AnswerTo[wire.Empty](t, e, "Catalog.Deregister", &wire.DeregisterRequest{Node: node, ServiceID: id})
+		} else {
+			service := &wire.NodeService{ID: id, Service: "web", Port: step}
+			servertest.AnswerTo[wire.Empty](t, e, "Catalog.Register", &wire.RegisterRequest{Node: node, Address: "127.0.0.1", Service: service})
+		}
+		index, stored := r.FSM.State().CheckServiceNodes(nil, "web", nil, nil)
+		for hasSnapshot := step > 0; !hasSnapshot || knownIndex < index; {
+			b, err := stream.Next()
+			if err != nil {
+				t.Fatal(err)
+			}
+			event, err := subscribe.DecodeEvent(b)
+			if err != nil {
+				t.Fatal(err)
+			}
+			knownIndex, hasSnapshot = event.Index, hasSnapshot || event.EndOfSnapshot
+			for _, part := range append(event.Batch, *event) {
+				switch change := part.Health; {
+				case change == nil:
+				case change.Gone:
+					delete(known, key(change.Instance))
+				default:
+					known[key(change.Instance)] = true
+				}
+			}
+		}
+		want := map[string]bool{}
+		for _, instance := range stored {
+			want[key(instance)] = true
+		}
+		if !maps.Equal(known, want) {
+			t.Fatalf("step %d: the client has %v, want %v", step, known, want)
+		}
+		if !slices.IsSortedFunc(stored, func(a, b wire.CheckServiceNode) int { return subscribe.Compare(&a, &b) }) {
+			t.Fatalf("step %d: the store and subscribe.Compare have different orders", step)
 		}
 	}
 }
