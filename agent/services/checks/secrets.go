@@ -62,19 +62,34 @@ const minRest = 3
 
 // Replace returns an output without the secrets.
 func (p *secretFilter) Replace(output string) string {
-	if begin := script.CutAt(output); begin > 0 {
-		for _, r := range p.secrets { // a truncated output may begin in the middle of a secret
-			for i := 1; i <= len(r.secret)-minRest; i++ {
-				if rest, ok := strings.CutPrefix(output[begin:], r.secret[i:]); ok {
-					return output[:begin] + hidden + p.replacer.Replace(rest)
-				}
+	if begin := script.FindCut(output); begin > 0 { // the kept part may begin in the middle of a secret
+		kept := output[begin:]
+		n := p.secrets.longestSuffixAtStart(kept)
+		if rest, ok := strings.CutPrefix(kept, "?"); ok { // a cut inside a character leaves a question mark
+			if length := p.secrets.longestSuffixAtStart(rest); length > 0 {
+				n = max(n, len("?")+length)
 			}
+		}
+		if n > 0 {
+			return p.replacer.Replace(output[:begin]) + hidden + p.replacer.Replace(kept[n:])
 		}
 	}
 	return p.replacer.Replace(output)
 }
 
 type secrets []replacement
+
+// longestSuffixAtStart returns the length of the longest suffix of a secret with which text begins, or 0 if it is below minRest.
+func (s *secrets) longestSuffixAtStart(text string) (longest int) {
+	for _, r := range *s {
+		for n := min(len(r.secret), len(text)); n >= minRest && n > longest; n-- {
+			if strings.HasSuffix(r.secret, text[:n]) {
+				longest = n
+			}
+		}
+	}
+	return longest
+}
 
 func (s *secrets) add(secret string) {
 	if len(secret) >= minSecret {

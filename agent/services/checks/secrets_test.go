@@ -1,13 +1,17 @@
 package checks_test
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"strings"
 	"testing"
+	"time"
 
 	"lictor/agent/services/checks"
+	"lictor/agent/services/script"
 )
 
 // Everybody who may read a service sees the outputs of its checks.
@@ -43,3 +47,32 @@ func TestOutputsHaveNoSecretsOfTheirDefinition(t *testing.T) {
 		}
 	}
 }
+
+// Truncation can cut a secret at any byte, and a probe can put its own text before the truncated part.
+func TestTruncatedOutputsHaveNoPartOfASecret(t *testing.T) {
+	for _, secret := range []string{"0123456789-CANARY", "01ä23€45-CANARY"} {
+		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, secret) }))
+		defer srv.Close()
+		target := srv.URL + "/?token=" + url.QueryEscape(secret)
+		for kept := 3; kept < len(secret); kept++ {
+			want := fmt.Sprintf("Captured %d of %d bytes\n...\nhidden", kept, len(secret))
+			got := ask(t, `{"http":"`+target+`"}`, checks.Options{MaxOutput: kept})
+			if got.output != "HTTP GET "+srv.URL+"/?hidden: 200 OK Output: "+want {
+				t.Errorf("HTTP: %q", got.output)
+			}
+			for _, before := range []string{"", "timed out\n\n"} { // as for scripts
+				var published lastOutput
+				probe := func(context.Context) (string, string) { return "critical", before + script.Clip(secret, kept) }
+				d := &checks.Definition{Args: []string{"program", "--token=" + secret}}
+				checks.Once(t.Context(), checks.NewProbe(d, checks.Options{Notify: &published}, time.Minute, probe))
+				if published.text != before+want {
+					t.Errorf("script: %q", published.text)
+				}
+			}
+		}
+	}
+}
+
+type lastOutput struct{ text string }
+
+func (o *lastOutput) UpdateCheck(_, _, output string) { o.text = output }

@@ -14,6 +14,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"regexp"
 	"strings"
 	"time"
 )
@@ -142,6 +143,16 @@ func CutAt(output string) int {
 		return 0
 	}
 	return len(first) + len(afterCut)
+}
+
+var cutNotice = regexp.MustCompile(`Captured \d+ of \d+ bytes` + regexp.QuoteMeta(afterCut))
+
+// FindCut is like CutAt, but other text may come before the truncated output.
+func FindCut(text string) int {
+	if match := cutNotice.FindStringIndex(text); match != nil {
+		return match[1]
+	}
+	return 0
 }
 
 // String returns the part that was kept. If bytes are missing, the text says so first.
