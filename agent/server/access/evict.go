@@ -2,6 +2,7 @@ package access
 
 import (
 	"context"
+	"slices"
 
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
@@ -33,7 +34,7 @@ func (e *Control) EndTokens(ctx context.Context, node string) (deleted, remainin
 }
 
 // isForNode reports whether a token has the node identity of a node in the datacenter dc, or the templated policy builtin/node
-// with the name of that node.
+// with the name of that node. The policy counts only if it applies in dc.
 func isForNode(t *wire.ACLToken, node, dc string) bool {
 	for _, i := range t.NodeIdentities {
 		inDatacenter := i.Datacenter == "" || wire.SameName(i.Datacenter, dc)
@@ -42,7 +43,8 @@ func isForNode(t *wire.ACLToken, node, dc string) bool {
 		}
 	}
 	for _, p := range t.TemplatedPolicies {
-		if p.TemplateName == "builtin/node" && p.TemplateVariables != nil && wire.SameName(p.TemplateVariables.Name, node) {
+		inDatacenter := len(p.Datacenters) == 0 || slices.ContainsFunc(p.Datacenters, func(name string) bool { return wire.SameName(name, dc) })
+		if p.TemplateName == "builtin/node" && p.TemplateVariables != nil && wire.SameName(p.TemplateVariables.Name, node) && inDatacenter {
 			return true
 		}
 	}
