@@ -137,10 +137,11 @@ func (n *announcer) retag(cfg *config.Config) error {
 }
 
 // replaceTags returns the tags to announce in place of the current tags. If the tags exceed their size limit, it drops optional
-// tags, which may include the posture, and logs a warning once.
+// tags. If the posture is among them, it logs a warning once.
 func (n *announcer) replaceTags(current map[string]string, tags members.Tags) map[string]string {
 	next, someTagsDropped := tags.Replace(current)
-	if someTagsDropped && !n.warnedNoRoom.Swap(true) {
+	postureDropped := someTagsDropped && tags.Encryption.Known() && next[members.EncryptionTag] == ""
+	if postureDropped && !n.warnedNoRoom.Swap(true) {
 		n.a.log.Warn("the gossip tags have no room for this agent's encryption posture, so other agents do not see it",
 			"tag", members.EncryptionTag)
 	}

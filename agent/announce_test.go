@@ -46,3 +46,22 @@ func TestPostureGivesWayToOtherTags(t *testing.T) {
 		t.Error("it does not come back")
 	}
 }
+
+// Other optional tags are dropped before the posture. The warning comes only when the posture itself is dropped.
+func TestPostureWarningOnlyIfPostureIsDropped(t *testing.T) {
+	var out bytes.Buffer
+	log, err := logs.New(logs.Options{Level: "INFO", Output: &out})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer log.Close()
+	a := newAnnouncer(&Agent{log: log})
+	tags := members.Tags{Role: members.RoleClient, Datacenter: "dc1", FailingSink: "audit", AdoptionKey: "00112233aabbccdd",
+		Encryption: members.Encryption{Gossip: tlsutil.Strict, RPC: tlsutil.Strict}}
+	for size := range memberlist.MetaMaxSize {
+		_, hasPosture := a.replaceTags(map[string]string{"mine": strings.Repeat("x", size)}, tags)[members.EncryptionTag]
+		if warned := strings.Contains(out.String(), "no room"); warned == hasPosture {
+			t.Fatalf("with a tag of %d bytes: posture announced: %v, warned: %v", size, hasPosture, warned)
+		}
+	}
+}
