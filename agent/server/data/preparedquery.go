@@ -29,7 +29,8 @@ func (e *API) preparedQueryMethods() []call.Method {
 		call.ReadOnce(e.calls, wire.MethodPreparedQueryExplain, call.InHandler, e.calls.MayAnswer, e.explainQuery),
 		// The handler checks the rights, because a query may have a token of its own.
 		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecute, call.InHandler, e.calls.MayAnswer, e.executeQuery),
-		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecuteRemote, call.Shows(hideQueryNodes), e.calls.MayAnswer, e.executeRemoteQuery).
+		// The handler checks the rights, because the limit counts only the instances that the token may read.
+		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecuteRemote, call.InHandler, e.calls.MayAnswer, e.executeRemoteQuery).
 			WithBody(rpc.AnyBody), // the request has the whole query
 	}
 }

@@ -117,12 +117,17 @@ func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 // executeRemoteQuery runs a query for a server of another datacenter. It looks for instances only in this datacenter.
 // If there are none, the calling server asks the next datacenter.
 func (e *API) executeRemoteQuery(
-	_ context.Context, req *wire.PreparedQueryExecuteRemoteRequest, reply *wire.PreparedQueryExecuteResponse,
+	ctx context.Context, req *wire.PreparedQueryExecuteRemoteRequest, reply *wire.PreparedQueryExecuteResponse,
 ) error {
 	if req.Limit < 0 {
 		return fmt.Errorf("Bad limit: %d, must not be negative", req.Limit)
 	}
+	a, err := e.calls.Asker(ctx, req)
+	if err != nil {
+		return err
+	}
 	e.runQuery(&req.Query, req.Connect, reply)
+	reply.ResultsFilteredByACLs = hideQueryNodes(a, reply) && !req.HasConditions()
 	reply.Nodes = limited(reply.Nodes, req.Limit)
 	return nil
 }

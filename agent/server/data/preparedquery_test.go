@@ -330,3 +330,29 @@ func TestFailoverPassesWhoHangs(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 }
+
+// The limit of a failover counts only the instances that the token may read.
+func TestRemoteQueryLimitsReadableInstances(t *testing.T) {
+	e, r := servertest.Bootstrapped(t)
+	for _, node := range strings.Fields("a b c d e f g h open1 open2") {
+		req := &wire.RegisterRequest{Node: node, Address: "127.0.0.1", Service: &wire.NodeService{ID: "web", Service: "web", Tags: []string{"v1"}}}
+		if _, err := r.Apply(t.Context(), fsm.Register, req); err != nil {
+			t.Fatal(err)
+		}
+	}
+	token := servertest.GiveToken(t, r, "reader", `service "web" { policy = "read" } node_prefix "open" { policy = "read" }`)
+	for limit, want := range []int{2, 1, 2, 2} {
+		for _, tags := range [][]string{nil, {"v1"}} {
+			for range 10 { // the order of the instances is random
+				got := servertest.AnswerTo[wire.PreparedQueryExecuteResponse](t, e, "PreparedQuery.ExecuteRemote", &wire.PreparedQueryExecuteRemoteRequest{
+					Query: wire.PreparedQuery{Service: wire.ServiceQuery{Service: "web", Tags: tags}}, Limit: limit,
+					QueryOptions: wire.QueryOptions{Token: token},
+				})
+				showsHidden := slices.ContainsFunc(nodeNames(got), func(node string) bool { return !strings.HasPrefix(node, "open") })
+				if len(got.Nodes) != want || showsHidden || got.ResultsFilteredByACLs != (tags == nil) {
+					t.Fatalf("limit %d, tags %v: nodes %v, filtered by ACLs: %v", limit, tags, nodeNames(got), got.ResultsFilteredByACLs)
+				}
+			}
+		}
+	}
+}
