@@ -89,7 +89,7 @@ func (a Agent) Found(f Founding) error {
 	if err != nil {
 		return err
 	}
-	key, cert, err := a.issue(ca, root, f.Lifetime)
+	key, cert, err := a.issue(ca, root, time.Time{}, f.Lifetime)
 	if err != nil {
 		return err
 	}
@@ -103,8 +103,8 @@ func (a Agent) Found(f Founding) error {
 	return a.save(m, key, &settings{NodeName: a.ChosenNode, BootstrapExpect: 1})
 }
 
-// issue returns a new key, and a certificate that this server issues to itself.
-func (a Agent) issue(ca *authority.Authority, root *wire.CARoot, lifetime time.Duration) (key, cert []byte, err error) {
+// issue returns a new key, and a certificate that this server issues to itself. since is the join time; the zero time means now.
+func (a Agent) issue(ca *authority.Authority, root *wire.CARoot, since time.Time, lifetime time.Duration) (key, cert []byte, err error) {
 	key, request, err := tlsutil.NewRequest()
 	if err != nil {
 		return nil, nil, err
@@ -113,7 +113,7 @@ func (a Agent) issue(ca *authority.Authority, root *wire.CARoot, lifetime time.D
 	if err != nil {
 		return nil, nil, err
 	}
-	server := authority.Member{Role: tlsutil.RoleServer, Datacenter: a.Datacenter, Domain: a.Domain, Node: a.Node}
+	server := authority.Member{Role: tlsutil.RoleServer, Datacenter: a.Datacenter, Domain: a.Domain, Node: a.Node, Since: since}
 	cert, err = ca.Issue(root, pub, server, lifetime)
 	return key, cert, err
 }

@@ -109,7 +109,12 @@ func (a Agent) IssueSelf(lifetime time.Duration) (bool, error) {
 	if !slices.ContainsFunc(trustedCAs, storedCA[0].Equal) {
 		return false, nil // the cluster uses another CA
 	}
-	key, cert, err := a.issue(ca, root, lifetime)
+	oldCerts, err := a.readCertificates(certName)
+	if err != nil {
+		return false, err
+	}
+	// The join time stays, as in every renewal. With a later time, a revocation of this server would no longer apply.
+	key, cert, err := a.issue(ca, root, tlsutil.MemberSince(oldCerts[0]), lifetime)
 	if err != nil {
 		return false, err
 	}
@@ -211,14 +216,17 @@ func (a Agent) settings() (*settings, error) {
 }
 
 // roots returns the CAs that the agent trusts.
-func (a Agent) roots() ([]*x509.Certificate, error) {
-	text, err := os.ReadFile(a.path(rootsName))
+func (a Agent) roots() ([]*x509.Certificate, error) { return a.readCertificates(rootsName) }
+
+// readCertificates returns the certificates in the file with this name.
+func (a Agent) readCertificates(name string) ([]*x509.Certificate, error) {
+	text, err := os.ReadFile(a.path(name))
 	if err != nil {
 		return nil, err
 	}
 	certs, err := tlsutil.ParseCertificates(text)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", a.path(rootsName), err)
+		return nil, fmt.Errorf("%s: %w", a.path(name), err)
 	}
 	return certs, nil
 }

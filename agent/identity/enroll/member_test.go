@@ -1,0 +1,53 @@
+package enroll_test
+
+import (
+	"os"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"lictor/agent/identity/authority"
+	"lictor/agent/identity/enroll"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// A revocation applies to the certificate that a server issues to itself if, and only if, it applied to the expired certificate.
+func TestIssueSelfKeepsJoinTime(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		joinedAfter time.Duration // relative to the revocation; 0 means that the server has created the cluster
+		wantRevoked bool
+	}{
+		"the first server":                  {0, true},
+		"joined before the revocation":      {-time.Second, true},
+		"joined again after the revocation": {time.Nanosecond, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				a := enroll.Agent{DataDir: t.TempDir(), Node: "s1", Server: true, Datacenter: "dc1", Domain: "consul"}
+				must(t, a.Found(enroll.Founding{GossipKey: gossipKey, Lifetime: time.Hour}))
+				revokedAt := time.Now().Add(time.Minute)
+				if row.joinedAfter != 0 {
+					ca := []byte(read(t, a, "ca-key.pem"))
+					pair, err := tlsutil.IssueCertificate(&tlsutil.Pair{Cert: ca, Key: ca}, tlsutil.CertRequest{
+						Kind: tlsutil.RoleServer, Datacenter: "dc1", Domain: "consul", Node: "s1", Days: 1, Since: revokedAt.Add(row.joinedAfter),
+					})
+					must(t, err)
+					must(t, os.WriteFile(a.CertFile(), slices.Concat(pair.Cert, pair.Key), tlsutil.KeyMode))
+				}
+				time.Sleep(48 * time.Hour)
+				if issued, err := a.IssueSelf(time.Hour); !issued || err != nil {
+					t.Fatalf("%t, %v", issued, err)
+				}
+				certs, err := tlsutil.ParseCertificates([]byte(read(t, a, "member.pem")))
+				must(t, err)
+				isRevoked := authority.Revoked([]*wire.Revocation{{Node: "s1", Time: revokedAt}}, "dc1", "consul")
+				if got := isRevoked(certs[0]); got != row.wantRevoked {
+					t.Errorf("revoked: %t, want %t", got, row.wantRevoked)
+				}
+			})
+		})
+	}
+}
