@@ -2,6 +2,7 @@ package gossipkeys
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -118,9 +119,16 @@ func (k *Manager) followOrigin(ctx context.Context, req *wire.KeyPhaseRequest, c
 	}
 	if currentChange.Phase != nextChange.Phase || currentChange.Key != nextChange.Key {
 		err := k.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
+			if anotherChangeBegan(p, &currentChange) {
+				currentChange = p.Keys
+				return errChangeInProgress
+			}
 			p.Keys = nextChange
 			return nil
 		})
+		if errors.Is(err, errChangeInProgress) { // decide again which change wins
+			return k.followOrigin(ctx, req, currentChange, reply)
+		}
 		if err != nil {
 			return err
 		}

@@ -64,15 +64,18 @@ func (k *Manager) startRotation(ctx context.Context, evictedNodes []string, forc
 }
 
 // beginChange writes a change with a new key into the plan. plan is the version that the caller has seen. If another change has begun
-// since that version, beginChange returns errChangeInProgress. It does not check that if plan is nil.
+// since that version, beginChange returns errChangeInProgress. plan is nil if the caller has seen no plan.
 func (k *Manager) beginChange(ctx context.Context, plan *wire.SecurePlan, evictedNodes []string, force bool) (*wire.KeyChange, error) {
 	key := gossip.NewKey()
 	change := wire.KeyChange{
 		Phase: wire.KeysInstall, Key: gossip.Fingerprint(key), Origin: k.cfg.Datacenter, Without: evictedNodes, Force: force,
 	}
+	var seen wire.KeyChange
+	if plan != nil {
+		seen = plan.Keys
+	}
 	err := k.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
-		anotherChangeBegan := plan != nil && p.Keys.Key != plan.Keys.Key && p.Keys.Phase != wire.KeysSettled
-		if anotherChangeBegan {
+		if anotherChangeBegan(p, &seen) {
 			return errChangeInProgress
 		}
 		if p.Keys.Origin == change.Origin { // the nodes that the replaced change has excluded stay excluded
@@ -90,6 +93,11 @@ func (k *Manager) beginChange(ctx context.Context, plan *wire.SecurePlan, evicte
 		k.log.Info("the gossip key changes", "key", change.Key, "without", strings.Join(change.Without, " "))
 	}
 	return &change, err
+}
+
+// anotherChangeBegan reports whether the plan has a running key change other than the one that the caller has seen.
+func anotherChangeBegan(plan *wire.SecurePlan, seen *wire.KeyChange) bool {
+	return plan.Keys.Phase != wire.KeysSettled && plan.Keys.Key != seen.Key
 }
 
 // isOrphaned reports whether the origin of a change is gone, or no longer has the change in its plan. In the second case, this
