@@ -288,7 +288,7 @@ soak:
 	$(GO) test -timeout 15m -v ./test/hostile -run '^(TestMemoryOfRequests|TestHostileSnapshots)$$' -queries 1500 -state 750 -honest 300
 	$(GO) test -count 5 -timeout 15m -v ./test/operations -run '^TestAgentsStartTogether$$' -together 80
 	$(GO) test -count 20 -timeout 15m -v ./gossip -run '^TestManyMembersStartTogether$$' -within 20s
-	$(GO) test -timeout 2h -v ./gossip -run '^TestManyMembersStartTogether$$' -crowd 1000 -within 2s
+	$(GO) test -timeout 2h -v ./gossip -run '^TestManyMembersStartTogether$$' -starting 1000 -within 2s
 
 lint:
 	@unformatted=$$(gofmt -l *.go $(filter-out bin/ dist/,$(filter %/,$(wildcard */)))) || exit; \

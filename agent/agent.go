@@ -170,7 +170,7 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 		return nil, err
 	}
 	a.autoEncrypt = identity.NewAutoEncrypt(a.tls, a.updateTLS, registryTokens{a}.ForNode, a.log)
-	identity.RefuseKnown(identitySettings(cfg), a.tls, a.log) // refuse the certificates that are known to be revoked
+	identity.ApplyStoredRevocations(identitySettings(cfg), a.tls, a.log) // refuse the certificates that are known to be revoked
 	return a, nil
 }
 
@@ -344,7 +344,7 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.lifecycle.Every(recheckEvery, nil, a.closeRefused)
 	a.lifecycle.Go("expiry warnings", a.tls.WatchExpiry)
 	a.lifecycle.Go("identity", a.identity.Run)
-	a.lifecycle.Every(checkServiceCertsEvery, nil, a.identity.FollowCAs(a.api.OutdateLeaves))
+	a.lifecycle.Every(checkServiceCertsEvery, nil, a.identity.FollowCAs(a.api.MarkLeavesForRenewal))
 	a.lifecycle.Go("address of calls", a.announcer.callsFrom.follow)
 	a.lifecycle.Every(retagEvery, a.announcer.retagRequested, a.announcer.updater())
 	a.lifecycle.Go("encryption for the web pages", a.gatherer.Run)

@@ -23,8 +23,8 @@ func (a *Agent) encryptionSummary(wan bool) members.Encryption {
 // encryptionParts returns the parts of this agent from which package encryption builds a report.
 func (a *Agent) encryptionParts() *encryption.Parts {
 	parts := &encryption.Parts{TLS: a.tls, LAN: a.lan, WAN: a.wan, Dialled: a.conns, API: a.apiListeners(), Ports: a.plainPorts()}
-	parts.IsShutOut = func(name string) bool {
-		return members.Revoked(a.reports.WasRevoked).IsShutOut(name, a.cfg.Load().Node.Datacenter, a.lan)
+	parts.IsEvicted = func(name string) bool {
+		return members.Revoked(a.reports.WasRevoked).IsEvicted(name, a.cfg.Load().Node.Datacenter, a.lan)
 	}
 	a.reports.AddEncryption(parts)
 	for _, l := range a.areas.Links() {
@@ -105,7 +105,7 @@ func (a *Agent) secureProgress(ctx context.Context, req *wire.EncryptionRequest)
 	}
 	var out []wire.SecureSummary
 	for i := range status.Datacenters {
-		if p := &status.Datacenters[i]; p.Plan.Decides() {
+		if p := &status.Datacenters[i]; p.Plan.HasStep() {
 			// "lictor secure" has run in this datacenter.
 			out = append(out, p.Summary())
 		}

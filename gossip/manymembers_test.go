@@ -19,7 +19,7 @@ var startDelays = expect.Random(1)
 // thousand, which takes 8 minutes of processor time and 8 GB of memory. They must not all
 // start in the same instant: a member accepts 128 joins at a time and refuses the others.
 var (
-	manyMembers = flag.Int("crowd", 80, "how many members start together in the simulated network")
+	manyMembers = flag.Int("starting", 80, "how many members start together in the simulated network")
 	within      = flag.Duration("within", 0, "the time in which they start")
 )
 

@@ -24,7 +24,7 @@ var copiesMembers = map[string][]string{
 	"an operator asks about all members": {
 		"encryption.ask", "encryption.Collect", "proof.Run", "httpapi.agentMembers",
 		"localrpc.membersFiltered", "localrpc.listMembers", "data.healthFailing", "security.replaceCA", "security.presentStep",
-		"security.agentsTrust", "gossipkeys.NeedGossip", "secureplan.Away", "gossip.missingMembers", "gossip.sendBroadcastsNow",
+		"security.checkAgentsTrust", "gossipkeys.TLSRotationObstacle", "secureplan.Away", "gossip.missingMembers", "gossip.sendBroadcastsNow",
 	},
 	"a server makes a pass at an interval, or for a batch of events": {
 		"leader.Measure", "leader.checkAll", "leader.checkChanged", "gossipkeys.phaseProgress", "security.stepProgress",

@@ -120,9 +120,9 @@ func (c *Caller) MaySome(res Resource, prefix string, level Level) bool {
 	return waivedInReportMode || c.rules.AllowSome(res, prefix, level)
 }
 
-// MayOther checks a request for an object that does not exist. Like MaySome, it permits a caller that has the permission for at
+// MayNonexistent checks a request for an object that does not exist. Like MaySome, it permits a caller that has the permission for at
 // least one name. Report mode records the name that the caller has given.
-func (c *Caller) MayOther(res Resource, name string, level Level) bool {
+func (c *Caller) MayNonexistent(res Resource, name string, level Level) bool {
 	return c != nil && c.finalDecision(Permission{res, name, level}, c.rules.AllowSome(res, "", level))
 }
 
@@ -171,7 +171,7 @@ func (c *Caller) RequireAll(res Resource, prefix string, level Level) error {
 // RequireService returns an error if the caller lacks a permission for the service with an ID. names has the names of the services
 // with that ID. If there are none, the caller needs the permission for at least one service.
 func (c *Caller) RequireService(id string, names []string, level Level) error {
-	allowed := len(names) > 0 || c.MayOther(Service, id, level)
+	allowed := len(names) > 0 || c.MayNonexistent(Service, id, level)
 	for _, name := range names {
 		allowed = allowed && c.May(Service, name, level)
 	}

@@ -27,9 +27,9 @@ type Parts struct {
 	Ports    wire.EncryptionPlainPorts
 	Areas    []wire.EncryptionArea
 	CAKey    string // see wire.EncryptionReport
-	// IsShutOut reports whether an operator has evicted the member with this name. Reports leave out failures with such a member.
-	// IsShutOut may be nil.
-	IsShutOut func(name string) bool
+	// IsEvicted reports whether an operator has evicted the member with this name. Reports leave out failures with such a member.
+	// IsEvicted may be nil.
+	IsEvicted func(name string) bool
 }
 
 // Brief describes how this agent encrypts now, without the gossip of each peer. It is enough for gossip tags and metrics.
@@ -142,7 +142,7 @@ func (p *Parts) gossipTroubles(pool *gossip.Pool, kind gossip.Kind, now time.Tim
 	var out []wire.EncryptionTrouble
 	self := pool.LocalMember().Name
 	for _, t := range list {
-		shutOut := p.IsShutOut != nil && p.IsShutOut(t.Name)
+		shutOut := p.IsEvicted != nil && p.IsEvicted(t.Name)
 		if shutOut || isOutdated(t, pool.MembersAt(t.Peer), now) {
 			continue
 		}

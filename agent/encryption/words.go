@@ -390,9 +390,9 @@ func FindingText(f wire.EncryptionFinding) string {
 // Lowest returns the lowest step that an agent has reported or last announced, for RPC and the gossip of each pool.
 func Lowest(r *wire.EncryptionRow) tlsutil.Posture { return newAgent(r).lowest() }
 
-// Certain returns the row without the fields that may be wrong because its tag lags. A strict posture stays, because an agent
+// WithoutStaleFields returns the row without the fields that may be wrong because its tag lags. A strict posture stays, because an agent
 // encrypts at least as well as its tag says.
-func Certain(r wire.EncryptionRow) wire.EncryptionRow {
+func WithoutStaleFields(r wire.EncryptionRow) wire.EncryptionRow {
 	if !r.TagMayLag {
 		return r
 	}

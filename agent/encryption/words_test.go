@@ -18,7 +18,7 @@ func TestCertainOmitsWhatMayLag(t *testing.T) {
 		{row("c2", "ready", "strict", fromTag, lags), "", "strict", ""},
 		{row("c3", "strict", "ready", fromTag, lags), "strict", "", ""},
 	} {
-		if got := encryption.Certain(c.row); got.Gossip != c.gossip || got.RPC != c.rpc || got.Key != c.key {
+		if got := encryption.WithoutStaleFields(c.row); got.Gossip != c.gossip || got.RPC != c.rpc || got.Key != c.key {
 			t.Errorf("%s: gossip %q, RPC %q, key %q", got.Node, got.Gossip, got.RPC, got.Key)
 		}
 	}

@@ -78,7 +78,7 @@ func (a *API) accessRefusal(r *http.Request, row *compiledRoute, sent credential
 // crossesNetworkInPlaintext reports whether a request has come over plain HTTP from another machine.
 func crossesNetworkInPlaintext(r *http.Request) bool {
 	conn, isPlainHTTP := listener.PlainConn(r)
-	return isPlainHTTP && errors.Is(peercred.Identify(conn.Conn).Unknown, peercred.ErrElsewhere)
+	return isPlainHTTP && errors.Is(peercred.Identify(conn.Conn).Unknown, peercred.ErrRemotePeer)
 }
 
 // refuseCaller returns an error if the user, the machine or the certificate of a caller does not satisfy the access of a route.
@@ -107,7 +107,7 @@ func concernsSecrets(row route) bool {
 // refuseUser is the part of refuseCaller for plain HTTP.
 func refuseUser(user peercred.User, row route) error {
 	need := row.access
-	onOtherMachine := errors.Is(user.Unknown, peercred.ErrElsewhere)
+	onOtherMachine := errors.Is(user.Unknown, peercred.ErrRemotePeer)
 	mustStayOnMachine := need == secrets || need == authority
 	anyUserMay := need == local && !onOtherMachine
 	switch {

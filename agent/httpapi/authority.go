@@ -183,7 +183,7 @@ func (a *API) awayAgents(r *request) (away []wire.AwayAgent, err error) {
 	var status wire.SecureStatus
 	req := &wire.SecureStatusRequest{Datacenter: r.dc(), LocalOnly: true, WriteRequest: r.withToken()}
 	err = a.cfg.Backend.RPC(r.Context(), wire.MethodSecureStatus, req, &status)
-	if errors.Is(err, wire.ErrMayGoBack) || errors.Is(err, wire.ErrNoMethod) || errors.Is(err, wire.ErrNoService) {
+	if errors.Is(err, wire.ErrMayRollBack) || errors.Is(err, wire.ErrNoMethod) || errors.Is(err, wire.ErrNoService) {
 		return nil, nil
 	}
 	for _, dc := range status.Datacenters {

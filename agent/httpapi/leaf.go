@@ -37,5 +37,5 @@ func (a *API) caLeaf(w http.ResponseWriter, r *request) error {
 	})
 }
 
-// OutdateLeaves marks the leaf certificates of services for renewal, because the CA has changed.
-func (a *API) OutdateLeaves() { a.leaves.Outdate() }
+// MarkLeavesForRenewal marks the leaf certificates of services for renewal, because the CA has changed.
+func (a *API) MarkLeavesForRenewal() { a.leaves.Outdate() }

@@ -179,7 +179,7 @@ func (f *secureFollower) followPlan(ctx context.Context, reply *wire.SecurePlanR
 	if mustRetry := f.followKeys(ctx, &reply.Plan.Keys); mustRetry {
 		return f.retryInTurn(retryShare)
 	}
-	if !reply.Plan.Decides() || reply.Plan.Excepts(k.cfg.Settings().Self.Node) {
+	if !reply.Plan.HasStep() || reply.Plan.Excepts(k.cfg.Settings().Self.Node) {
 		f.index, f.failures = reply.Index, 0
 		return 0
 	}

@@ -295,7 +295,7 @@ func (k *Keeper) useRenewed(m *wire.Membership) error {
 		if err := k.cfg.UpdateTLS(); err != nil {
 			return err
 		}
-		RefuseKnown(k.cfg.Settings(), k.cfg.TLS, k.log)
+		ApplyStoredRevocations(k.cfg.Settings(), k.cfg.TLS, k.log)
 		return nil
 	})
 	if clockWarning := enroll.ClockWarning(m.Time, time.Now()); err == nil && clockWarning != "" {

@@ -62,7 +62,7 @@ func (r *revocations) applyList(k *Keeper, reply *wire.SecurePlanReply) {
 		return
 	}
 	if r.listFingerprint == "" && len(list) == 0 {
-		// The first list is empty, and RefuseKnown has applied the stored list at the start. Returning here saves a disk write in each
+		// The first list is empty, and ApplyStoredRevocations has applied the stored list at the start. Returning here saves a disk write in each
 		// start of an agent.
 		r.listFingerprint = fingerprint
 		return
@@ -138,9 +138,9 @@ func (k *Keeper) awaitRevocation(ctx context.Context, dc, addr, node string) boo
 	return true
 }
 
-// RefuseKnown makes a client agent refuse the revoked certificates that are listed in its data directory. It does nothing on a
+// ApplyStoredRevocations makes a client agent refuse the revoked certificates that are listed in its data directory. It does nothing on a
 // server, which has the revocations in its Raft state, or on an agent that uses no certificate from the cluster.
-func RefuseKnown(cfg *Settings, conf *tlsutil.Configurator, log hclog.Logger) {
+func ApplyStoredRevocations(cfg *Settings, conf *tlsutil.Configurator, log hclog.Logger) {
 	self := cfg.Self
 	if cfg.Self.Server || !cfg.usesClusterCertificate() {
 		return

@@ -16,7 +16,7 @@ func ExplainUnknown(method string, err error, listServers func() []serf.Member) 
 	isUnknownMethod := errors.Is(err, wire.ErrNoService) || errors.Is(err, wire.ErrNoMethod)
 	onlyInLictor := wire.Methods[method].Program >= wire.LictorFeature
 	if isUnknownMethod && onlyInLictor && HaveConsul(listServers()) {
-		return fmt.Errorf("%w: %w", wire.ErrMayGoBack, err)
+		return fmt.Errorf("%w: %w", wire.ErrMayRollBack, err)
 	}
 	return err
 }

@@ -26,9 +26,9 @@ func (revoked Revoked) ServerAddrs(router *rpc.Router, dc string) []string {
 	return addrs
 }
 
-// IsShutOut reports whether the member with this name, in any gossip pool, was evicted and has not joined lan again. lan is the
+// IsEvicted reports whether the member with this name, in any gossip pool, was evicted and has not joined lan again. lan is the
 // pool of the datacenter dc.
-func (revoked Revoked) IsShutOut(name, dc string, lan Lookup) bool {
+func (revoked Revoked) IsEvicted(name, dc string, lan Lookup) bool {
 	node := strings.TrimSuffix(name, "."+dc) // in the WAN pool, a member is called <node>.<dc>
 	return node != "" && revoked(node) && len(Live(lan.MembersNamed(node))) == 0
 }

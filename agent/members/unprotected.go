@@ -91,7 +91,7 @@ func (t Tags) Verifies() (v Verification) {
 // change, all agents do that. Afterwards, only the servers do that have their certificate and their data from the cluster. plan
 // may be nil.
 func (t Tags) LacksVerification(plan *wire.SecurePlan) Verification {
-	hasPlan := plan.Decides()
+	hasPlan := plan.HasStep()
 	isMemberWithPlan := hasPlan && t.Encryption.Issued && t.Cluster != wire.NoCluster
 	if !t.Encryption.Known() || plan.Changes() || isMemberWithPlan {
 		return 0

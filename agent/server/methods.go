@@ -41,7 +41,7 @@ type RaftParts struct {
 	Operator cluster.Operator
 
 	// FSM and AppliedIndex are required only if Config.Verification is enabled. Without FSM, the server writes none of Lictor's
-	// notes to the log (see fsm.FSM.TakesNotes).
+	// notes to the log (see fsm.FSM.MayWriteNotes).
 	FSM          *fsm.FSM
 	AppliedIndex func() uint64
 }
@@ -100,7 +100,7 @@ func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTro
 	}, m.calls)
 	m.Security = security.New(security.Config{
 		Server: server, LAN: cfg.LAN, WAN: cfg.WAN, Remote: m.remoteGossip, Raft: raft.Operator, Access: m.Access, Settings: cfg.Security,
-		TakesNotes: func() bool { return raft.FSM != nil && raft.FSM.TakesNotes() },
+		MayWriteNotes: func() bool { return raft.FSM != nil && raft.FSM.MayWriteNotes() },
 	}, m.calls)
 	m.Takeover = takeover.New(takeover.Config{
 		Server: server, Raft: raft.Operator,

@@ -60,7 +60,7 @@ type LogSettings struct {
 func NewLog(rc consensus.Config, settings LogSettings, log hclog.Logger) (*RaftLog, error) {
 	machine := fsm.New(log.Named("fsm"))
 	rc.FSM, rc.CheckSnapshot, rc.CheckEntry, rc.Log = machine, fsm.CheckSnapshot, fsm.CheckEntry, log.Named("raft")
-	rc.Bolt.MayGoBack = func() bool { return machine.State().MayGoBack() }
+	rc.Bolt.MayRollBack = func() bool { return machine.State().MayRollBack() }
 	rc.Bolt.NeedsFreelist = func() bool { return needsFreelist(machine.State()) }
 	l := &RaftLog{FSM: machine, dataDir: rc.DataDir, configuredProtections: settings.Access.Has}
 	if err := l.checkData(&rc, settings); err != nil {

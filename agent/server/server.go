@@ -113,7 +113,7 @@ func (s *Server) startRaft(cfg *Config) error {
 	s.createGate(cfg)
 	// In a cluster that Consul has created, the private key of the CA is in the state. Let the authority find it there.
 	if ca := cfg.Security.Authority; ca != nil {
-		ca.Share(func(id string) string { return certificates.SharedCA(machine.State(), id) })
+		ca.Share(func(id string) string { return certificates.ConsulCAKeyPair(machine.State(), id) })
 	}
 
 	// The leader, the snapshots and the methods call each other. The closures below refer to parts that are built further down,
@@ -320,7 +320,7 @@ const (
 // HandOver transfers the leadership to another server, if this server is the leader. Before that, it reports its
 // pending token uses to the leader.
 func (s *Server) HandOver(ctx context.Context) {
-	s.Access.LastTokenUses(ctx)
+	s.Access.FlushTokenUses(ctx)
 	ctx, cancel := context.WithTimeout(ctx, handOverTimeout)
 	defer cancel()
 	if err := s.Leader.HandOver(ctx); err != nil {

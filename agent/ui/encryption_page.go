@@ -104,7 +104,7 @@ func (p *nodePage) describeAgent(reports *encryption.Gathered) {
 		return
 	}
 	p.Agent.TagMayLag = true // assume a large pool, because the visitor may see too few members to tell its size
-	p.Agent = new(encryption.Certain(*p.Agent))
+	p.Agent = new(encryption.WithoutStaleFields(*p.Agent))
 	i := slices.IndexFunc(reports.Rows, func(r wire.EncryptionRow) bool { return r.Node == p.Agent.Node && r.ID == p.Agent.ID })
 	if i >= 0 && reports.Rows[i].Report != nil && p.Agent.Status != "failed" {
 		p.Agent, p.ReportAge = &reports.Rows[i], ageOf(reports)

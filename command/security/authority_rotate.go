@@ -13,7 +13,7 @@ var authorityRotateCommand = &cli.Command{
 	Summary: "Give the cluster a new CA while it runs",
 	About: "Makes a new CA, which signs new certificates from then on. The old CA signs the new one, so no agent refuses another one. " +
 		"All agents that have their certificate from the servers renew it within minutes, and trust both CAs.\n" +
-		"The servers drop the old CA when the last certificate from it has ended, which takes about a month because of machines that " +
+		"The servers drop the old CA when the last certificate from it has expired, which takes about a month because of machines that " +
 		"are switched off. To drop it earlier, use -finish. " +
 		"If agents still need the old CA or are away, -finish names them and changes nothing: " +
 		"give those with certificates that were made by hand a join token, or new certificates. " +

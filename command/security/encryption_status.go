@@ -112,7 +112,7 @@ func (o *encryptionStatusOptions) ask(ctx context.Context, in *cli.Invocation) (
 func encryptionText(s *wire.EncryptionStatus, now time.Time, colour bool) string {
 	rows := [][]string{{"Node", "DC", "Gossip", "Key", "RPC", "Role", "Days left", "Plaintext seen"}}
 	for i := range s.Rows {
-		rows = append(rows, encryptionCells(new(encryption.Certain(s.Rows[i])), now))
+		rows = append(rows, encryptionCells(new(encryption.WithoutStaleFields(s.Rows[i])), now))
 	}
 	lines := strings.Split(cli.Table(rows), "\n")
 	for i := range s.Rows {

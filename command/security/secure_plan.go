@@ -36,8 +36,8 @@ func (s *secureRun) survey(ctx context.Context) (*clusterState, error) {
 	servers, err := s.status()
 	// If the leader still runs Consul, the request itself fails. Treat that as a refusal by the servers, so that the plan is
 	// printed.
-	if cli.IsKind(err, wire.ErrMayGoBack) {
-		servers.Datacenters = []wire.SecureSummary{{Refused: string(wire.ErrMayGoBack)}}
+	if cli.IsKind(err, wire.ErrMayRollBack) {
+		servers.Datacenters = []wire.SecureSummary{{Refused: string(wire.ErrMayRollBack)}}
 	} else if err != nil {
 		return nil, s.in.Reason(err)
 	}

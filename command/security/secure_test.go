@@ -189,7 +189,7 @@ func TestSecureIsRefused(t *testing.T) {
 		args string
 		code int
 	}{{"-plan", 0}, {"", 1}, {"-yes", 1}, {"-yes -json", 1}} {
-		agent := &secureAgent{step: wire.SecurePlain, target: wire.SecurePlain, refused: string(wire.ErrMayGoBack)}
+		agent := &secureAgent{step: wire.SecurePlain, target: wire.SecurePlain, refused: string(wire.ErrMayRollBack)}
 		server := httptest.NewServer(agent)
 		defer server.Close()
 		o := clitest.RunWithInput(t.Context(), nil, "y\n", nil, append([]string{"secure", "-http-addr=" + server.URL}, strings.Fields(c.args)...)...)

@@ -38,7 +38,7 @@ func (c *autopilotCluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		json.NewDecoder(r.Body).Decode(&conf)
 		c.cleanup = conf.CleanupDeadServers
 	case "GET " + cli.SecurePath:
-		answer = httpapi.SecureStatus{Datacenters: []wire.SecureSummary{{Refused: string(wire.ErrMayGoBack)}}}
+		answer = httpapi.SecureStatus{Datacenters: []wire.SecureSummary{{Refused: string(wire.ErrMayRollBack)}}}
 		if c.stays {
 			answer = httpapi.SecureStatus{Datacenters: []wire.SecureSummary{{}}}
 		}

@@ -78,7 +78,7 @@ func (t *takeover) commandAtServer(servers []takeoverServer) string {
 }
 
 // hasEnded reports whether the takeover has ended, so that a rollback is not possible. That needs all servers to run
-// Lictor. The leader then knows the answer: it refuses "lictor secure" with wire.ErrMayGoBack until the end.
+// Lictor. The leader then knows the answer: it refuses "lictor secure" with wire.ErrMayRollBack until the end.
 //
 // If the agent that answers runs Consul, it cannot ask the leader for this. hasEnded then uses the servers' gossip tags. A
 // Lictor server announces the result of its state comparison from shortly after its start until shortly after the end of the
@@ -109,7 +109,7 @@ func (t *takeover) canRollBack() (bool, error) {
 	var status httpapi.SecureStatus
 	_, err := t.c.Raw().Query(cli.SecurePath, &status, &api.QueryOptions{LocalOnly: true})
 	return slices.ContainsFunc(status.Datacenters,
-		func(dc wire.SecureSummary) bool { return wire.Error(dc.Refused).Is(wire.ErrMayGoBack) }), err
+		func(dc wire.SecureSummary) bool { return wire.Error(dc.Refused).Is(wire.ErrMayRollBack) }), err
 }
 
 // leaderRefusesRollback reports whether the leader says that a rollback is not possible. A Consul server among the

@@ -15,8 +15,8 @@ import (
 )
 
 var (
-	// ErrElsewhere is User.Unknown for a connection from another machine.
-	ErrElsewhere = errors.New("the connection is not from this machine")
+	// ErrRemotePeer is User.Unknown for a connection from another machine.
+	ErrRemotePeer = errors.New("the connection is not from this machine")
 	// ErrNoLookup is User.Unknown for a TCP connection on a system other than Linux.
 	ErrNoLookup = errors.New("this system does not tell who is at the other end of a loopback connection")
 )
@@ -54,7 +54,7 @@ func tcpPeer(conn net.Conn) (uint32, error) {
 		return 0, errors.New("the connection is closed")
 	}
 	if !onThisMachine(remote.AddrPort().Addr().Unmap()) {
-		return 0, ErrElsewhere
+		return 0, ErrRemotePeer
 	}
 	// The caller's socket has the two addresses the other way round.
 	return socketOwner(remote.AddrPort(), local.AddrPort())

@@ -113,9 +113,9 @@ const (
 	// requests (see acl_form.go).
 	ErrNoTokenToDelete      Error = "Cannot find token to delete"
 	ErrNoAuthMethodToDelete Error = "Cannot find auth method to delete"
-	// ErrMayGoBack means that a feature cannot be used yet, because the takeover from Consul is not finished and may still be
+	// ErrMayRollBack means that a feature cannot be used yet, because the takeover from Consul is not finished and may still be
 	// rolled back.
-	ErrMayGoBack Error = "this cluster can still go back to Consul, which does not know this feature: run lictor takeover to its end first"
+	ErrMayRollBack Error = "this cluster can still go back to Consul, which does not know this feature: run lictor takeover to its end first"
 	// ErrNoRoom means that the servers refuse a write because their disks are nearly
 	// full.
 	ErrNoRoom Error = "Writes are refused, because the disks of the servers are nearly full"

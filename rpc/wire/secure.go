@@ -150,11 +150,11 @@ func (p *SecurePlan) Excepts(node string) bool {
 }
 
 // Changes reports whether the datacenter is changing its encryption now.
-func (p *SecurePlan) Changes() bool { return p.Decides() && !p.Settled }
+func (p *SecurePlan) Changes() bool { return p.HasStep() && !p.Settled }
 
 // Has reports whether the datacenter has already reached what a request asks for. p may be nil.
 func (p *SecurePlan) Has(r *SecureSetRequest) bool {
-	if !p.Decides() || !p.Settled {
+	if !p.HasStep() || !p.Settled {
 		return false
 	}
 	hasAPI := r.API == nil || p.API == *r.API
@@ -162,8 +162,8 @@ func (p *SecurePlan) Has(r *SecureSetRequest) bool {
 	return r.Hold || hasTargetAndAPI
 }
 
-// Decides reports whether the datacenter has a plan with a step, which is so once "lictor secure" has run there. p may be nil.
-func (p *SecurePlan) Decides() bool { return p != nil && p.Step != SecureUnknown }
+// HasStep reports whether the datacenter has a plan with a step, which is so once "lictor secure" has run there. p may be nil.
+func (p *SecurePlan) HasStep() bool { return p != nil && p.Step != SecureUnknown }
 
 // KeyPhase is a phase of a change of the gossip key. The next one begins when all agents have done it.
 type KeyPhase uint8

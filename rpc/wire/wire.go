@@ -70,8 +70,8 @@ type QueryMeta struct {
 	RestoredAt uint64 `json:"-" codec:",omitempty"`
 }
 
-// OtherRights reports whether two values of QueryMeta.Rights are both known, and differ.
-func OtherRights(a, b uint64) bool { return a != 0 && b != 0 && a != b }
+// RightsDiffer reports whether two values of QueryMeta.Rights are both known, and differ.
+func RightsDiffer(a, b uint64) bool { return a != 0 && b != 0 && a != b }
 
 // QuerySource says where a request comes from. Answers are sorted by distance from there.
 type QuerySource struct {

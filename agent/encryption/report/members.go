@@ -58,7 +58,7 @@ func collectAgents(rows []wire.EncryptionRow, proofs []*proof.Report) (list []*a
 	}
 	for _, row := range rows {
 		if row.Node != "" {
-			add(encryption.Certain(row))
+			add(encryption.WithoutStaleFields(row))
 		}
 	}
 	for _, p := range proofs {

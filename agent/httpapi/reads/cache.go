@@ -245,7 +245,7 @@ func (c *Cache) put(e *cacheEntry, answer *Answer) {
 	}
 	if old := e.answer; old != nil {
 		// After a restore or a change of the rights, an index no longer tells whether a caller has this answer.
-		if answer.Meta.Index < old.Meta.Index || wire.OtherRights(old.Meta.Rights, answer.Meta.Rights) {
+		if answer.Meta.Index < old.Meta.Index || wire.RightsDiffer(old.Meta.Rights, answer.Meta.Rights) {
 			e.resets++
 			e.restoredAt = max(e.restoredAt, old.Meta.Index) // servers of Consul do not report RestoredAt
 		}

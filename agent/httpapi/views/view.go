@@ -170,7 +170,7 @@ func (v *view) get(ctx context.Context, minIndex, rights uint64, wait time.Durat
 			return &known, nil
 		case unavailable:
 			return nil, ErrNoView
-		case latest != nil && wire.OtherRights(rights, latest.Rights):
+		case latest != nil && wire.RightsDiffer(rights, latest.Rights):
 			return nil, ErrBehind
 		case latest != nil && hasNews:
 			return latest, nil
@@ -370,7 +370,7 @@ func (f *subscription) publish() error {
 	reset := f.reset
 	switch previous := f.view.current(); {
 	case previous == nil || reset:
-	case wire.OtherRights(previous.Rights, f.rights): // the rights have changed between two streams
+	case wire.RightsDiffer(previous.Rights, f.rights): // the rights have changed between two streams
 		reset = true
 	case f.index >= previous.Index: // the usual case; in all following cases the index has gone down
 	case sameInstances(previous.Nodes, f.nodes):

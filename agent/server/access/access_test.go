@@ -554,7 +554,7 @@ func TestEvictionEndsTokensOfTheNode(t *testing.T) {
 	} {
 		newToken(t, e, wire.ACLToken{Description: name, ACLIdentities: identity})
 	}
-	if n, left, err := e.Access.EndTokens(servertest.Context(t), "N1"); n != 1 || left != 0 || err != nil {
+	if n, left, err := e.Access.DeleteNodeTokens(servertest.Context(t), "N1"); n != 1 || left != 0 || err != nil {
 		t.Errorf("%d tokens deleted, %d left, %v", n, left, err)
 	}
 	_, left := r.FSM.State().ACLTokens(nil, &wire.ACLListRequest{})

@@ -36,7 +36,7 @@ func (e *Control) AgentToken(ctx context.Context, node string) (string, error) {
 	}
 	var token wire.ACLToken
 	err := e.calls.Call(ctx, wire.MethodACLAgentToken, &wire.ACLAgentTokenRequest{Node: node, Datacenter: e.cfg.Datacenter}, &token)
-	if errors.Is(err, wire.ErrMayGoBack) || errors.Is(err, wire.ErrNoMethod) {
+	if errors.Is(err, wire.ErrMayRollBack) || errors.Is(err, wire.ErrNoMethod) {
 		return "", nil
 	}
 	return token.SecretID, err

@@ -101,7 +101,7 @@ func (e *Control) adoptReplicatedTokens(ctx context.Context) error {
 		return nil
 	}
 	_, t := s.ACLToken(nil, wire.ACLAnonymousAccessor)
-	if t == nil || s.MayGoBack() { // Consul's servers may not accept the entries below
+	if t == nil || s.MayRollBack() { // Consul's servers may not accept the entries below
 		return nil
 	}
 	// Stop the tracking of token use, so that Seed starts it anew. The uses that were recorded so far are incomplete, because other

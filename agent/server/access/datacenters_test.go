@@ -515,7 +515,7 @@ func TestEvictionInASecondaryCountsTokensOfThePrimary(t *testing.T) {
 	d.lead(d.west[0])
 	newToken(t, d.east.Methods, wire.ACLToken{ACLIdentities: wire.ACLIdentities{NodeIdentities: []*wire.ACLNodeIdentity{{NodeName: "n1", Datacenter: "dc2"}}}})
 	expect.Eventually(t, "the token is copied", func() bool {
-		_, left, err := d.west[0].Access.EndTokens(servertest.Context(t), "n1")
+		_, left, err := d.west[0].Access.DeleteNodeTokens(servertest.Context(t), "n1")
 		return err == nil && left == 1
 	})
 }

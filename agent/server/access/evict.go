@@ -9,10 +9,10 @@ import (
 	"lictor/rpc/wire"
 )
 
-// EndTokens deletes the tokens that have the identity of a node, as the agent token of an evicted machine does. It returns the
+// DeleteNodeTokens deletes the tokens that have the identity of a node, as the agent token of an evicted machine does. It returns the
 // number of deleted tokens. A secondary datacenter can delete only its local tokens; remaining is the number of global tokens
 // that it could not delete.
-func (e *Control) EndTokens(ctx context.Context, node string) (deleted, remaining int, err error) {
+func (e *Control) DeleteNodeTokens(ctx context.Context, node string) (deleted, remaining int, err error) {
 	if !e.Enabled() {
 		return 0, 0, nil
 	}

@@ -16,7 +16,7 @@ func TestEvictionRespectsDatacentersOfTemplatedPolicy(t *testing.T) {
 			TemplateName: "builtin/node", TemplateVariables: &wire.ACLTemplateVariables{Name: "n1"}, Datacenters: strings.Fields(datacenters),
 		}
 		token := newToken(t, e, wire.ACLToken{ACLIdentities: wire.ACLIdentities{TemplatedPolicies: []*wire.ACLTemplatedPolicy{policy}}})
-		if _, _, err := e.Access.EndTokens(servertest.Context(t), "n1"); err != nil {
+		if _, _, err := e.Access.DeleteNodeTokens(servertest.Context(t), "n1"); err != nil {
 			t.Fatal(err)
 		}
 		if _, stored := r.FSM.State().ACLToken(nil, token.AccessorID); (stored == nil) != wantDeleted {

@@ -112,7 +112,7 @@ func (e *Control) seedPolicies(ctx context.Context, s *state.Store) error {
 		// While a rollback to Consul is possible, only a missing global-management policy is written. The releases of Consul have
 		// different rule texts, and old releases have no other built-in policy.
 		isMissingManagement := old == nil && p.ID == wire.ACLManagementPolicy
-		if s.MayGoBack() && !isMissingManagement {
+		if s.MayRollBack() && !isMissingManagement {
 			continue
 		}
 		if old != nil {

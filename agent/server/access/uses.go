@@ -51,9 +51,9 @@ func (e *Control) FollowTokenUses(ctx context.Context) error {
 	}
 }
 
-// LastTokenUses sends the uses that FollowTokenUses has not reported yet. Call it before the server stops. It returns soon, even
+// FlushTokenUses sends the uses that FollowTokenUses has not reported yet. Call it before the server stops. It returns soon, even
 // if there is no leader.
-func (e *Control) LastTokenUses(ctx context.Context) {
+func (e *Control) FlushTokenUses(ctx context.Context) {
 	if addr, _ := e.cfg.Consensus.Leader(); addr == "" {
 		return
 	}

@@ -49,7 +49,7 @@ func TestUsesOfGlobalTokensReachThePrimary(t *testing.T) {
 		n.Router.SetServers("dc1", nil)
 	}
 	d.east.Listener.Cut()
-	west.Access.LastTokenUses(servertest.Context(t))
+	west.Access.FlushTokenUses(servertest.Context(t))
 	if !recentlyUsed(t, west, local.AccessorID) {
 		t.Error("without the primary datacenter, the use of a local token is not recorded")
 	}
@@ -58,7 +58,7 @@ func TestUsesOfGlobalTokensReachThePrimary(t *testing.T) {
 	}
 	d.connect()
 	expect.Eventually(t, "the primary datacenter knows of the use", func() bool {
-		west.Access.LastTokenUses(servertest.Context(t))
+		west.Access.FlushTokenUses(servertest.Context(t))
 		return recentlyUsed(t, east, global.AccessorID)
 	})
 	if _, known := useOf(t, east, global.AccessorID).UnusedSince(); !known {
@@ -88,7 +88,7 @@ func TestGlobalLoginInUseElsewhere(t *testing.T) {
 	d.lead(d.west[0])
 	west := d.west[1].Methods
 	useIn(t, west, "secret of used")
-	west.Access.LastTokenUses(servertest.Context(t))
+	west.Access.FlushTokenUses(servertest.Context(t))
 	ends := func(n *servertest.Node, id string) *time.Time {
 		_, tok := n.Raft.FSM.State().ACLToken(nil, id)
 		if tok == nil {
@@ -170,14 +170,14 @@ func TestUsesInADatacenterOfConsulAreUnknown(t *testing.T) {
 	d := startDatacenters(t, nil)
 	east := d.east.Methods
 	token := newToken(t, east, wire.ACLToken{})
-	east.Access.LastTokenUses(servertest.Context(t))
+	east.Access.FlushTokenUses(servertest.Context(t))
 	if _, known := useOf(t, east, token.AccessorID).UnusedSince(); !known {
 		t.Fatal("uses are unknown without Consul, too")
 	}
 	other := servertest.Consul(d.west[0])
 	other.Tags["dc"] = "dc2"
 	d.east.Raft.See(other)
-	east.Access.LastTokenUses(servertest.Context(t))
+	east.Access.FlushTokenUses(servertest.Context(t))
 	if since, known := useOf(t, east, token.AccessorID).UnusedSince(); known {
 		t.Errorf("the token counts as unused since %v", since)
 	}

@@ -99,20 +99,20 @@ func TestTokenUsesOfFollowers(t *testing.T) {
 	if _, err := b.Access.Authorize(servertest.Context(t), tok.SecretID); err != nil {
 		t.Fatal(err)
 	}
-	a.Access.LastTokenUses(servertest.Context(t))
+	a.Access.FlushTokenUses(servertest.Context(t))
 	if got := useOf(t, b.Methods, tok.AccessorID); !got.LastUsed.IsZero() {
 		t.Errorf("the leader knows of the use already: %+v", got)
 	}
 	c.Lead(nil)
-	b.Access.LastTokenUses(servertest.Context(t))
+	b.Access.FlushTokenUses(servertest.Context(t))
 	c.Lead(a.Raft)
 	a.Raft.Locked(func() { a.Raft.Space = 2 })
-	b.Access.LastTokenUses(servertest.Context(t))
+	b.Access.FlushTokenUses(servertest.Context(t))
 	a.Raft.Locked(func() { a.Raft.Space = 0 })
 	if got := useOf(t, a.Methods, tok.AccessorID); !got.LastUsed.IsZero() {
 		t.Errorf("written without room: %+v", got)
 	}
-	b.Access.LastTokenUses(servertest.Context(t))
+	b.Access.FlushTokenUses(servertest.Context(t))
 	for name, e := range map[string]*server.Methods{"leader": a.Methods, "follower": b.Methods} {
 		if got := useOf(t, e, tok.AccessorID); time.Since(got.LastUsed) > time.Minute {
 			t.Errorf("the %s says %+v", name, got)

@@ -42,7 +42,7 @@ func TestQueryEndsWithItsRights(t *testing.T) {
 		change()
 		for _, waits := range []<-chan servertest.Answer[wire.IndexedDirEntries]{waits, waitForKeys(t, e, token.SecretID, before.Rights)} {
 			got := servertest.Now(t, waits, "the policy has other rules")
-			if got.Err != nil || !got.Reply.RightsChanged || !wire.OtherRights(before.Rights, got.Reply.Rights) {
+			if got.Err != nil || !got.Reply.RightsChanged || !wire.RightsDiffer(before.Rights, got.Reply.Rights) {
 				t.Errorf("got %+v", got)
 			}
 		}

@@ -15,11 +15,11 @@ import (
 // While a cluster is taken over, some of its servers and clients run Consul. This file handles the methods that only one of
 // the two programs has, and the calls for which Consul's agents need a special error.
 
-// AfterTakeover returns wire.ErrMayGoBack if the method makes a change that only Lictor knows, and the cluster may still roll
+// RefuseDuringTakeover returns wire.ErrMayRollBack if the method makes a change that only Lictor knows, and the cluster may still roll
 // back to Consul. It does not wait.
-func (ms *Methods) AfterTakeover(method string) error {
-	if wire.Methods[method].Program == wire.LictorChange && ms.cfg.State().MayGoBack() {
-		return wire.ErrMayGoBack
+func (ms *Methods) RefuseDuringTakeover(method string) error {
+	if wire.Methods[method].Program == wire.LictorChange && ms.cfg.State().MayRollBack() {
+		return wire.ErrMayRollBack
 	}
 	return nil
 }

@@ -143,7 +143,7 @@ func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, runLocally func(
 		if !ms.cfg.Consensus.ReadyForConsistentReads() {
 			return true, wire.ErrNotReady
 		}
-		if err := ms.AfterTakeover(c.Method); err != nil {
+		if err := ms.RefuseDuringTakeover(c.Method); err != nil {
 			return false, err
 		}
 		if c.Read != nil && !ms.mayReadUnderLease(c.Read) {
@@ -173,7 +173,7 @@ func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, runLocally func(
 		if c.Read != nil {
 			return false, runLocally(ctx) // Consul cannot answer the read, so this server answers from its replica of the state
 		}
-		return false, wire.ErrMayGoBack
+		return false, wire.ErrMayRollBack
 	}
 	if c.Read != nil {
 		var cancel context.CancelFunc

@@ -11,7 +11,7 @@ import (
 )
 
 // This file has the constructors of methods. They differ in which server runs the method's function: the called server (Raw,
-// Unary), or a server of the datacenter that the request names (Routed, ToLeader). read.go has the constructors for reads.
+// Unary), or a server of the datacenter that the request names (Routed, InDatacenter). read.go has the constructors for reads.
 // Instead, Permitted and WithCertificate wrap an existing method.
 
 // Method is an RPC method. wire.Methods says who may call it, and whether the leader must
@@ -183,7 +183,7 @@ func routed(ms *Methods, sig signature, right Right, check func(req any) error, 
 	return inDatacenter(ms, sig, right, func(ctx context.Context, req, reply any) error {
 		if err := check(req); err != nil {
 			// If the method is not available during a takeover, that reason comes before the error of the check.
-			return cmp.Or(ms.AfterTakeover(name), err)
+			return cmp.Or(ms.RefuseDuringTakeover(name), err)
 		}
 		if !needsLeader {
 			return run(ctx, req, reply)
@@ -193,9 +193,9 @@ func routed(ms *Methods, sig signature, right Right, check func(req any) error, 
 	})
 }
 
-// ToLeader is like Routed, but forwards a call only to another datacenter, never to the leader. If run needs the leader, run must
+// InDatacenter is like Routed, but forwards a call only to another datacenter, never to the leader. If run needs the leader, run must
 // call AtLeader itself.
-func ToLeader[Req, Reply any, P datacenter[Req]](ms *Methods, name string, right Right, run Func[Req, Reply]) Method {
+func InDatacenter[Req, Reply any, P datacenter[Req]](ms *Methods, name string, right Right, run Func[Req, Reply]) Method {
 	return inDatacenter(ms, signatureOf[Req, Reply](name), right, withRights(ms, name, right, untyped(run)))
 }
 

@@ -188,7 +188,8 @@ func (e *admin) readyForAreaTLS(ctx context.Context, area *wire.Area) error {
 		}
 	}
 	if len(withoutTLS) > 0 {
-		return fmt.Errorf("these servers have no certificate or no CA, so they cannot use TLS in a network area: %s. Set ca_file, cert_file and key_file there, or run lictor secure",
+		return fmt.Errorf("these servers have no certificate or no CA, so they cannot use TLS in a network area: %s. "+
+			"Set ca_file, cert_file and key_file there, or run lictor secure",
 			strings.Join(withoutTLS, ", "))
 	}
 	if area == nil {

@@ -19,7 +19,7 @@ const (
 // problemsMethod returns the method Health.Servers. The server that is called answers it, because there may be no leader.
 func (e *admin) problemsMethod() call.Method {
 	type answerFunc = call.Func[wire.DCSpecificRequest, wire.ServerProblems]
-	m := call.ToLeader(e.calls, wire.MethodHealthServers, call.InHandler, e.problems)
+	m := call.InDatacenter(e.calls, wire.MethodHealthServers, call.InHandler, e.problems)
 	return call.Instead(m, func(ctx context.Context, original *wire.DCSpecificRequest, reply *wire.ServerProblems, answer answerFunc) error {
 		req := *original
 		req.HeadStart = remoteHeadStart

@@ -34,8 +34,8 @@ type BoltSettings struct {
 	NeedsFreelist func() bool
 	// Keep is true if the operator has chosen raft.db. Then the log never moves to the folder wal.
 	Keep bool
-	// MayGoBack reports whether the cluster may still roll back to Consul, which needs raft.db. If it is nil, the log never moves.
-	MayGoBack func() bool
+	// MayRollBack reports whether the cluster may still roll back to Consul, which needs raft.db. If it is nil, the log never moves.
+	MayRollBack func() bool
 }
 
 var (

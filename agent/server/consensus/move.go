@@ -45,10 +45,10 @@ func (n *Node) moveLog() {
 		n.log.Warn("no_freelist_sync has no effect until the takeover is finished: " +
 			"after a crash, Consul before 1.11 could not open raft.db")
 	}
-	if bolt.Keep || bolt.MayGoBack == nil {
+	if bolt.Keep || bolt.MayRollBack == nil {
 		return
 	}
-	if n.pollUntil(n.runCtx, moveEvery, func() bool { return !bolt.MayGoBack() }) != nil {
+	if n.pollUntil(n.runCtx, moveEvery, func() bool { return !bolt.MayRollBack() }) != nil {
 		return
 	}
 	for pause := moveRetry; ; pause = min(2*pause, moveRetryMax) {

@@ -48,7 +48,7 @@ func TestTheLogMovesWhenTheTakeoverIsFinished(t *testing.T) {
 					return 1 << 30, 1 << 30, nil
 				}
 				state := c.FSM.(*machine)
-				c.Bolt = consensus.BoltSettings{Keep: i == 1, MayGoBack: func() bool { // an empty state does not show who has founded the cluster
+				c.Bolt = consensus.BoltSettings{Keep: i == 1, MayRollBack: func() bool { // an empty state does not show who has founded the cluster
 					entries := state.all()
 					return len(entries) > 0 && !slices.Contains(entries, "finished")
 				}}
@@ -103,7 +103,7 @@ func TestTheMoveKeepsAllKeysOfRaft(t *testing.T) {
 		var finished atomic.Bool
 		s := leader(t, nw.start("a", dir, func(c *consensus.Config) {
 			alone(c)
-			c.Bolt.MayGoBack = func() bool { return !finished.Load() }
+			c.Bolt.MayRollBack = func() bool { return !finished.Load() }
 		}))
 		before := keysIn(t, filepath.Join(copyTree(t, dir), "raft", "raft.db"), "conf")
 		finished.Store(true)

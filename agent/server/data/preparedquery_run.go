@@ -106,7 +106,7 @@ func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 	remote := *req
 	remote.Token = token
 	err = e.failover(ctx, q, &remote, reply)
-	rightsHaveChanged := wire.OtherRights(req.KnownRights, a.Stamp())
+	rightsHaveChanged := wire.RightsDiffer(req.KnownRights, a.Stamp())
 	if rightsHaveChanged {
 		// Report no error, because the caller's cache would then keep the instances that only the old rights could read.
 		return nil

@@ -64,7 +64,7 @@ func mayRenewSession(a *call.Asker, req *wire.SessionSpecificRequest) error {
 // able to write some session.
 func mayWriteSession(a *call.Asker, id string) error {
 	_, s := a.State.SessionGet(nil, id)
-	if s == nil && a.MayOther(acl.Session, "", acl.Write) {
+	if s == nil && a.MayNonexistent(acl.Session, "", acl.Write) {
 		return nil
 	}
 	if s != nil && a.May(acl.Session, s.Node, acl.Write) {
@@ -111,7 +111,7 @@ func mayChangeQuery(a *call.Asker, req *wire.PreparedQueryRequest) error {
 func mayWriteQuery(a *call.Asker, q *wire.PreparedQuery) bool {
 	switch {
 	case q == nil:
-		return a.MayOther(acl.Query, "", acl.Write) || a.MaySome(acl.Session, "", acl.Write)
+		return a.MayNonexistent(acl.Query, "", acl.Write) || a.MaySome(acl.Session, "", acl.Write)
 	case isNamedQuery(q):
 		return a.May(acl.Query, q.Name, acl.Write)
 	}
@@ -204,7 +204,7 @@ func (e *API) setQueryToken(ctx context.Context, req *wire.PreparedQueryRequest)
 		return nil
 	}
 	s := e.cfg.State()
-	if _, t := s.ACLTokenBySecret(nil, q.Token); t != nil && !s.MayGoBack() {
+	if _, t := s.ACLTokenBySecret(nil, q.Token); t != nil && !s.MayRollBack() {
 		q.TokenAccessor = t.AccessorID
 	} else {
 		req.KeepToken = true
@@ -213,7 +213,8 @@ func (e *API) setQueryToken(ctx context.Context, req *wire.PreparedQueryRequest)
 }
 
 // errQueryToken means that a caller wants to change what a query returns, but does not know the query's token.
-var errQueryToken = fmt.Errorf("%w: the query runs with the rights of its own token: to change what it returns, send that token again in the field Token, or another one",
+var errQueryToken = fmt.Errorf("%w: the query runs with the rights of its own token: "+
+	"to change what it returns, send that token again in the field Token, or another one",
 	wire.ErrPermissionDenied)
 
 // returnsTheSame reports whether two versions of a query look for the same instances.

@@ -172,7 +172,8 @@ func (s *Subscriptions) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (s *Subscriptions) serve(r *http.Request, out *eventWriter) error {
 	switch {
 	case r.URL.Path == transferMethod:
-		return subscribe.Status(subscribe.Unimplemented, "the leader is a Lictor server: to make another server the leader, send the request to the HTTP API of a Lictor server")
+		return subscribe.Status(subscribe.Unimplemented, "the leader is a Lictor server: "+
+			"to make another server the leader, send the request to the HTTP API of a Lictor server")
 	case s.e.cfg.NoStreaming:
 		return subscribe.Status(subscribe.Unimplemented, "rpc.enable_streaming is false on this server")
 	case r.URL.Path != subscribe.Method:

@@ -129,9 +129,9 @@ func (e *API) runTxn(ctx context.Context, dc string, ops []*wire.TxnOp) (reply w
 	return *resp, nil
 }
 
-// checkListedKeys returns an error for the operation with which a transaction lists too many keys. See state.Store.TooLong.
+// checkListedKeys returns an error for the operation with which a transaction lists too many keys. See state.Store.FirstOpOverListLimit.
 func checkListedKeys(s *state.Store, ops []*wire.TxnOp) []*wire.TxnError {
-	if i := s.TooLong(ops); i >= 0 {
+	if i := s.FirstOpOverListLimit(ops); i >= 0 {
 		return []*wire.TxnError{{
 			OpIndex: i, What: "the transaction lists the same keys too often: list them once, or in several transactions",
 		}}

@@ -18,7 +18,7 @@ import (
 // decide runs a request in a write that it then aborts. It returns the answer, and the metadata entries that have the same
 // effect. body is the copy of the request that bodyOf has made.
 //
-// While the cluster may roll back to Consul, no data that only Lictor has may be written, and decide returns wire.ErrMayGoBack.
+// While the cluster may roll back to Consul, no data that only Lictor has may be written, and decide returns wire.ErrMayRollBack.
 func (f *FSM) decide(t MessageType, body any) (*Prepared, error) {
 	setTimesToUTC(body)
 	cmd, err := entryTypes[t].command(body)
@@ -26,11 +26,11 @@ func (f *FSM) decide(t MessageType, body any) (*Prepared, error) {
 		return nil, fmt.Errorf("fsm: the request cannot be stored: %w", err)
 	}
 	store := f.State()
-	if store.MayGoBack() {
+	if store.MayRollBack() {
 		if t == ACLTokenUses { // the uses of tokens are only for information, so they are dropped without an error
 			return &Prepared{Decided: true}, nil
 		}
-		return nil, wire.ErrMayGoBack
+		return nil, wire.ErrMayRollBack
 	}
 	w := store.Begin()
 	defer w.Abort()

@@ -90,7 +90,7 @@ func FinishTakeover() []byte {
 	return MetadataEntry(state.MetadataChange{Key: state.FinishedKey, Value: []byte("true")})
 }
 
-// TakesNotes reports whether notes may be written to the log. A note is system metadata in which Lictor records a fact about
+// MayWriteNotes reports whether notes may be written to the log. A note is system metadata in which Lictor records a fact about
 // the cluster, such as its lost servers or its backups (see state/notes.go). No notes are written while the log has format 1,
 // or while the cluster may roll back to Consul, because the older servers could not read them.
-func (f *FSM) TakesNotes() bool { return !f.Format1() && !f.State().MayGoBack() }
+func (f *FSM) MayWriteNotes() bool { return !f.Format1() && !f.State().MayRollBack() }

@@ -144,14 +144,14 @@ func (x *Examiner) examineRegistration(m *wire.RegisterRequest) {
 	}
 	id := serviceKey(m.Node, m.Service.ID)
 	delete(x.meshServices, id)
-	if description := NotServed(m.Node, m.Service); description != "" {
+	if description := DescribeMeshService(m.Node, m.Service); description != "" {
 		x.meshServices[id] = description
 	}
 }
 
-// NotServed returns a description of s if s belongs to a service mesh, which Lictor stores but does not serve.
+// DescribeMeshService returns a description of s if s belongs to a service mesh, which Lictor stores but does not serve.
 // Otherwise it returns "".
-func NotServed(node string, s *wire.NodeService) string {
+func DescribeMeshService(node string, s *wire.NodeService) string {
 	switch {
 	case s.Kind != "":
 		return fmt.Sprintf("the %s %s on node %s", strings.ReplaceAll(s.Kind, "-", " "), s.ID, node)

@@ -5,7 +5,7 @@
 // is called format 2. Format 1 is that of Lictor's first release (commit 84fec28), and its code is in format1.go.
 //
 // In a takeover, Lictor replaces the servers of a running Consul cluster. Until the operator finishes the takeover, the cluster
-// may roll back to Consul (state.Store.MayGoBack), and nothing that only Lictor has is written. Afterwards, such data is stored
+// may roll back to Consul (state.Store.MayRollBack), and nothing that only Lictor has is written. Afterwards, such data is stored
 // as system metadata: a table of texts by key that is part of Consul's format (see decide.go).
 //
 // A server stops at an entry that it does not understand. If it skipped the entry, its state would differ from that of
@@ -156,7 +156,8 @@ func (f *FSM) beginEntry(entry *raft.Log) (cmd command, format1 bool, result any
 func (f *FSM) logSkipped(index uint64, t MessageType) {
 	switch {
 	case isPeering(t):
-		f.log.Error("passed over a log entry about cluster peering, which this program does not have: if this cluster goes back to Consul, make the peering again there",
+		f.log.Error("passed over a log entry about cluster peering, which this program does not have: "+
+			"if this cluster goes back to Consul, make the peering again there",
 			"index", index)
 	case t == featureGates:
 		f.log.Debug("passed over a log entry about feature gates, which this program does not have", "index", index)

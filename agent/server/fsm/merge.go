@@ -37,14 +37,14 @@ import (
 // The cluster keeps its identity, and adds a reference to the cluster of the snapshot, so that the client agents of
 // that cluster may move to this one.
 func Merge(dst io.Writer, saved io.Reader, current *state.Snapshot, withACL, format1 bool, lastIndex uint64) (*wire.RestoreReport, error) {
-	m := &merging{out: newWriter(dst, format1, lastIndex), mayRollBack: current.MayGoBack()}
+	m := &merging{out: newWriter(dst, format1, lastIndex), mayRollBack: current.MayRollBack()}
 	m.addCurrent(current)
 	if _, err := readRecords(saved, func(r Record) error { return r.putObjects(m.addSaved) }); err != nil {
 		return nil, err
 	}
 	m.createdByConsul = m.createdByConsul || state.RegisteredByOldConsul(m.consulServices)
 	if m.mayRollBack && !m.createdByConsul { // the restored state would not show that the cluster may roll back to Consul
-		return nil, fmt.Errorf("%w (restoring the snapshot of a cluster that Consul has not founded)", wire.ErrMayGoBack)
+		return nil, fmt.Errorf("%w (restoring the snapshot of a cluster that Consul has not founded)", wire.ErrMayRollBack)
 	}
 	// The remaining decisions need facts from the whole snapshot. They follow the rules in the comment above.
 	if m.sameCA {
@@ -72,7 +72,7 @@ func Merge(dst io.Writer, saved io.Reader, current *state.Snapshot, withACL, for
 		m.write(state.NewMetadata(change.Key, string(change.Value), raftIndex))
 	}
 	// If the two sides have different IDs for their backups, the snapshot is from another cluster (see state.Store.WasRestored).
-	mayWriteNotes := !m.mayRollBack && !format1 // see FSM.TakesNotes
+	mayWriteNotes := !m.mayRollBack && !format1 // see FSM.MayWriteNotes
 	if m.saved.backupsID != m.current.backupsID && !m.markedRestored && mayWriteNotes {
 		m.write(state.NewMetadata(state.RestoredKey, "true", raftIndex))
 	}

@@ -16,7 +16,7 @@ import (
 func checkRelease(store *state.Store, msg any) error {
 	for _, f := range featuresOf(msg) {
 		if f.Since != "" && store.FromBefore(f.Since) {
-			return fmt.Errorf("%w (%s came with Consul %s)", wire.ErrMayGoBack, f.Name, f.Since)
+			return fmt.Errorf("%w (%s came with Consul %s)", wire.ErrMayRollBack, f.Name, f.Since)
 		}
 	}
 	return nil

@@ -62,7 +62,7 @@ func TestOnlyWhatTheReleaseKnowsIsWritten(t *testing.T) {
 			if err := restore(f, snapshot(t, ofRelease(t, release))); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := f.Encode(c.t, c.msg); errors.Is(err, wire.ErrMayGoBack) != (i < c.refused) {
+			if _, err := f.Encode(c.t, c.msg); errors.Is(err, wire.ErrMayRollBack) != (i < c.refused) {
 				t.Errorf("%s with %s: %v", name, release, err)
 			}
 			end := fsm.FinishTakeover()
@@ -88,7 +88,7 @@ func TestServiceConsulOfAUser(t *testing.T) {
 	for _, f := range []*fsm.FSM{ours, theirs, old} {
 		register(f, 4, "elsewhere", nil)
 	}
-	if ours.State().MayGoBack() {
+	if ours.State().MayRollBack() {
 		t.Error("a cluster without a CA counts as one that Consul has founded")
 	}
 	if theirs.State().FromBefore("1.21") {
@@ -99,7 +99,7 @@ func TestServiceConsulOfAUser(t *testing.T) {
 	}
 	now := theirs.State().Snapshot()
 	defer now.Close()
-	if _, err := fsm.Merge(io.Discard, bytes.NewReader(snapshot(t, ours)), now, true, false, 10); !errors.Is(err, wire.ErrMayGoBack) {
+	if _, err := fsm.Merge(io.Discard, bytes.NewReader(snapshot(t, ours)), now, true, false, 10); !errors.Is(err, wire.ErrMayRollBack) {
 		t.Errorf("a restore that would close the way back: %v", err)
 	}
 }
@@ -109,7 +109,7 @@ func TestRestoreAndTheWayBack(t *testing.T) {
 	t.Parallel()
 	now := ofRelease(t, "1.7.3").State().Snapshot()
 	defer now.Close()
-	if _, err := fsm.Merge(io.Discard, bytes.NewReader(snapshot(t, newFSM(t))), now, true, false, 10); !errors.Is(err, wire.ErrMayGoBack) {
+	if _, err := fsm.Merge(io.Discard, bytes.NewReader(snapshot(t, newFSM(t))), now, true, false, 10); !errors.Is(err, wire.ErrMayRollBack) {
 		t.Errorf("the snapshot of a cluster of Lictor: %v", err)
 	}
 	finished := ofRelease(t, "1.21.4")
@@ -124,10 +124,10 @@ func TestRestoreAndTheWayBack(t *testing.T) {
 		t.Error("a cluster that may go back has got data that only Lictor has")
 	}
 	old := snapshot(t, ofRelease(t, "1.7.3"))
-	if !restoreInto(t, ofRelease(t, "1.7.3"), old, true, false, 10).State().MayGoBack() {
+	if !restoreInto(t, ofRelease(t, "1.7.3"), old, true, false, 10).State().MayRollBack() {
 		t.Error("a snapshot of Consul has closed the way back")
 	}
-	if restoreInto(t, newFSM(t), old, true, false, 10).State().MayGoBack() {
+	if restoreInto(t, newFSM(t), old, true, false, 10).State().MayRollBack() {
 		t.Error("a new cluster waits for the end of a takeover")
 	}
 }

@@ -218,7 +218,7 @@ func TestRestoreKeepsTheEndOfATakeover(t *testing.T) {
 		now.Close()
 		f := newFSM(t)
 		load(t, f, merged.Bytes())
-		if got := f.State().MayGoBack(); got != test.goBack {
+		if got := f.State().MayRollBack(); got != test.goBack {
 			t.Errorf("a snapshot %s: the cluster may go back: %t", name, got)
 		}
 	}

@@ -167,8 +167,8 @@ func (p *pilot) isReplaced(id raft.ServerID, knownServers map[raft.ServerID]*aut
 	if !hasLost(lost.Servers, string(id)) {
 		// The server is not in the record of lost servers (see lost.go). If the catalog has no node with this ID either, then
 		// another machine has taken the server's name. This conclusion is valid only while the leader may write the record,
-		// which TakesNotes reports: not while the log has format 1, and not while Consul servers may come back.
-		return p.l.cfg.FSM.TakesNotes() && p.l.state().NodeByID(nil, string(id)) == nil
+		// which MayWriteNotes reports: not while the log has format 1, and not while Consul servers may come back.
+		return p.l.cfg.FSM.MayWriteNotes() && p.l.state().NodeByID(nil, string(id)) == nil
 	}
 	// lost.Voters has the servers that were voters at the time of the loss, and those that have replaced a lost server since. Any
 	// other server that is alive and answers is a replacement.

@@ -125,7 +125,7 @@ func (m *memberSync) registration(member members.Member, e catalogEntry, status,
 		req.NodeMeta = map[string]string{}
 	}
 	// Old releases of Consul do not write the version, so it is not added while the cluster may roll back.
-	if _, hasVersion := req.NodeMeta[versionMeta]; hasVersion || !m.state().MayGoBack() {
+	if _, hasVersion := req.NodeMeta[versionMeta]; hasVersion || !m.state().MayRollBack() {
 		req.NodeMeta[versionMeta] = member.Release()
 	}
 	if e.node == nil || e.node.Address != addr {
@@ -221,7 +221,7 @@ func consulService(s members.Member) *wire.NodeService {
 func (m *memberSync) serviceOf(server members.Member, e catalogEntry) *wire.NodeService {
 	svc, s := consulService(server), m.state()
 	metaSource := s.OldestServer()
-	if metaSource == nil || !s.MayGoBack() {
+	if metaSource == nil || !s.MayRollBack() {
 		return svc
 	}
 	if !server.IsLictor() && e.service != nil {

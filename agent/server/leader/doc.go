@@ -11,7 +11,7 @@
 //   - A poll is the call of Status.RaftStats with which autopilot regularly checks each server.
 //   - Room is free disk space (see consensus.Room).
 //   - In a takeover, Lictor replaces the servers of a running Consul cluster. Until the operator finishes the takeover,
-//     the cluster may roll back to Consul (state.Store.MayGoBack).
+//     the cluster may roll back to Consul (state.Store.MayRollBack).
 //
 // # Map of the source files
 //

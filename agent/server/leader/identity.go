@@ -18,8 +18,8 @@ import (
 
 // ensureIdentity gives the cluster an identity, unless it has one or some of its servers could not read it.
 func (l *Leader) ensureIdentity(ctx context.Context) {
-	// TakesNotes is false while the log has format 1, or while Consul servers may come back.
-	if l.state().Identity(nil).Named() || !l.cfg.FSM.TakesNotes() || members.HaveConsul(members.Live(l.cfg.LAN.ServerMembers())) {
+	// MayWriteNotes is false while the log has format 1, or while Consul servers may come back.
+	if l.state().Identity(nil).Named() || !l.cfg.FSM.MayWriteNotes() || members.HaveConsul(members.Live(l.cfg.LAN.ServerMembers())) {
 		return
 	}
 	// Keep the announced identity, if there is one. A leader of an older release drops the identity from the state when it

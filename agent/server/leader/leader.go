@@ -227,7 +227,7 @@ func (l *Leader) lead(ctx context.Context) {
 		l.seedCA, l.endFormat1, l.reconcileMembers, l.sessions.run, l.tombstones.run, l.coords.run,
 		l.handOverIfDiskFull, l.markSilentVoters, l.watchLost, l.runAutopilot, l.promoteWhenStable,
 	}, l.cfg.Duties...)
-	if l.state().MayGoBack() { // checked before the duties start, so that no duty can miss the end of the takeover
+	if l.state().MayRollBack() { // checked before the duties start, so that no duty can miss the end of the takeover
 		duties = append(duties, l.awaitEndOfTakeover)
 	}
 	var tasks sync.WaitGroup
@@ -267,7 +267,7 @@ func (l *Leader) seedCA(ctx context.Context) {
 		if len(roots) > 0 {
 			return
 		}
-		if l.state().MayGoBack() {
+		if l.state().MayRollBack() {
 			ws.WatchCtx(ctx)
 			continue
 		}

@@ -49,7 +49,7 @@ func (l *Leader) noteLost(ctx context.Context, edit func(serverView, *state.Lost
 // gossip has it, its node is also removed from the catalog.
 func (l *Leader) noteLostLocked(ctx context.Context, edit func(serverView, *state.Lost)) error {
 	// The record must not be written while the log has format 1, or while Consul servers may come back.
-	if !l.cfg.FSM.TakesNotes() {
+	if !l.cfg.FSM.MayWriteNotes() {
 		return nil
 	}
 	lost := l.state().Lost()
@@ -216,7 +216,7 @@ func (l *Leader) removeFailed(ctx context.Context, id, name string) error {
 	}
 	l.log.Info("removing a failed server", "server", name, "id", id)
 	defer l.forceLeaveRemotePools(name)
-	if !l.cfg.FSM.TakesNotes() && m.Status == serf.StatusFailed && m.IsLictor() {
+	if !l.cfg.FSM.MayWriteNotes() && m.Status == serf.StatusFailed && m.IsLictor() {
 		// The state cannot have the record (see noteLostLocked), so a failed Lictor server stays in gossip to show the loss.
 		return l.autopilot.RemoveServer(raftID(id))
 	}

@@ -231,7 +231,7 @@ func TestALostServer(t *testing.T) {
 			c.lead.Must(t, fsm.Register, &wire.RegisterRequest{Node: "old", Address: "10.0.0.9", Service: &wire.NodeService{
 				ID: wire.ConsulService, Service: wire.ConsulService, Meta: map[string]string{"raft_version": "3", "version": "1.7.3"},
 			}})
-			if !c.lead.State().MayGoBack() {
+			if !c.lead.State().MayRollBack() {
 				t.Fatal("the cluster may not go back")
 			}
 			c.kill("c")

@@ -18,7 +18,7 @@ import (
 // markSilentVoters adds and removes these checks until ctx ends.
 func (l *Leader) markSilentVoters(ctx context.Context) {
 	for sleep.For(ctx, l.cfg.Times.AutopilotHealth) {
-		if l.state().MayGoBack() {
+		if l.state().MayRollBack() {
 			continue // a leader of Consul would never remove the check
 		}
 		_, servers := l.state().CheckServiceNodes(nil, wire.ConsulService, nil, nil)

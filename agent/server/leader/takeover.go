@@ -66,7 +66,7 @@ const (
 func (l *Leader) watchConsulLeader(ctx context.Context) {
 	goneLeader := "" // the id of the leader that was found gone, until a leader is heard from again
 	for sleep.For(ctx, leaderSilence/2) {
-		if !l.state().MayGoBack() {
+		if !l.state().MayRollBack() {
 			sleep.For(ctx, l.cfg.Times.Retry) // a server that has just started may not have the state yet
 			continue
 		}
@@ -129,7 +129,7 @@ func (l *Leader) refusesConnection(ctx context.Context, addr string) bool {
 func (l *Leader) awaitEndOfTakeover(ctx context.Context) {
 	ended := state.Await(ctx, l.state, func(s *state.Store, ws state.WatchSet) bool {
 		s.ConsulObjects(ws, state.KindMetadata) // only adds a watch: the end of the takeover is recorded in the metadata
-		return !s.MayGoBack()
+		return !s.MayRollBack()
 	})
 	if ended && ctx.Err() == nil {
 		l.Restored()

@@ -87,8 +87,8 @@ func TestServersAreRegisteredAsConsulDoes(t *testing.T) {
 		c.Join(c.Start("b", nil))
 		expect.Eventually(t, "the first server is registered as before", registered("node-a", true))
 		expect.Eventually(t, "the second server is registered like the first", registered("node-b", true))
-		if meta := c.Node(a, "node-b").Meta; len(meta) > 0 || !a.State().MayGoBack() {
-			t.Errorf("the new node has the metadata %v, and the way back is open: %t", meta, a.State().MayGoBack())
+		if meta := c.Node(a, "node-b").Meta; len(meta) > 0 || !a.State().MayRollBack() {
+			t.Errorf("the new node has the metadata %v, and the way back is open: %t", meta, a.State().MayRollBack())
 		}
 		_, err := a.ApplyEntry(t.Context(), fsm.FinishTakeover())
 		if err != nil {
@@ -121,7 +121,7 @@ func TestAnElectionFollowsALeaderOfConsul(t *testing.T) {
 				}
 			})
 			foundByOldConsul(t, nodes[0])
-			expect.Eventually(t, "the followers have that", func() bool { return nodes[1].State().MayGoBack() && nodes[2].State().MayGoBack() })
+			expect.Eventually(t, "the followers have that", func() bool { return nodes[1].State().MayRollBack() && nodes[2].State().MayRollBack() })
 			c.Stop(nodes[0])
 			time.Sleep(2 * time.Second) // of the fake clock; Raft's timers have at least 5
 			if leads := nodes[1].IsLeader() || nodes[2].IsLeader(); leads != refused {

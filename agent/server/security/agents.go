@@ -143,7 +143,7 @@ func (e *Enforcer) announceCAs(ctx context.Context, activeCA *wire.CARoot) (refu
 // the agents trust.
 func (e *Enforcer) hasPlan() bool {
 	_, plan := e.cfg.State().SecurePlan(nil)
-	return plan.Decides()
+	return plan.HasStep()
 }
 
 // serversRefusingCA returns the servers of this datacenter that would refuse a certificate from ca. It omits servers that do not

@@ -420,7 +420,7 @@ func TestOldCAGoesByItself(t *testing.T) {
 func takeCAOver(t *testing.T, n *servertest.Node, own *authority.Authority) *wire.CARoot {
 	t.Helper()
 	store := n.Raft.FSM.State
-	own.Share(func(id string) string { return certificates.SharedCA(store(), id) })
+	own.Share(func(id string) string { return certificates.ConsulCAKeyPair(store(), id) })
 	consuls := authority.New("", "")
 	root, err := consuls.Root()
 	if err != nil {
@@ -478,7 +478,7 @@ func TestEndOfATakeoverReplacesTheCA(t *testing.T) {
 		roots = servertest.AnswerTo[wire.IndexedCARoots](t, n.Methods, "ConnectCA.Roots", &wire.DCSpecificRequest{})
 		return roots.ActiveRootID != old.ID
 	})
-	if len(roots.Roots) != 2 || roots.TrustDomain != authority.TrustDomain(old.ExternalTrustDomain) || certificates.SharedCA(store(), roots.ActiveRootID) != "" {
+	if len(roots.Roots) != 2 || roots.TrustDomain != authority.TrustDomain(old.ExternalTrustDomain) || certificates.ConsulCAKeyPair(store(), roots.ActiveRootID) != "" {
 		t.Fatalf("the cluster is another one, or its clients are shut out: %+v", roots)
 	}
 	active := roots.Roots[slices.IndexFunc(roots.Roots, func(r *wire.CARoot) bool { return r.Active })]
@@ -515,7 +515,7 @@ func TestEndOfATakeoverKeepsTheConfiguredCA(t *testing.T) {
 	own, c := authority.NewWith("", authority.Options{Cert: ca.Cert, Key: ca.Key}), &servertest.Cluster{}
 	n := servertest.StartNode(t, c, "a", servertest.Options{Authority: own, AutoEncrypt: true})
 	store := n.Raft.FSM.State
-	own.Share(func(id string) string { return certificates.SharedCA(store(), id) })
+	own.Share(func(id string) string { return certificates.ConsulCAKeyPair(store(), id) })
 	w := store().Begin()
 	w.PutConsulObject(1, state.KindCARoot, "sha1", map[string]any{"RootCert": string(ca.Cert), "Active": true, "ExternalTrustDomain": "id"})
 	w.PutConsulObject(1, state.KindCAKey, "1", map[string]any{"ID": "1", "RootCert": string(ca.Cert), "PrivateKey": string(ca.Key)})

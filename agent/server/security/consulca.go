@@ -33,7 +33,7 @@ func (e *Enforcer) replaceCAAfterTakeover(ctx context.Context) {
 			e.warnOfUnusedCA(root)
 			return
 		}
-		isTakeoverFinished := root != nil && !s.MayGoBack() // no rollback to Consul is possible
+		isTakeoverFinished := root != nil && !s.MayRollBack() // no rollback to Consul is possible
 		if isTakeoverFinished && !members.HaveConsul(e.calls.AllServers()) {
 			if _, err := e.replaceConsulCA(ctx); err != nil && ctx.Err() == nil {
 				e.log.Warn("could not replace the CA of Consul, will try again", "error", err)

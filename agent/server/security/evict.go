@@ -42,7 +42,7 @@ func (e *Enforcer) evictMethod() call.Method {
 		}
 		return e.awaitRevocation(ctx, req.Node)
 	}
-	return call.WithCertificate(call.ToLeader(e.calls, wire.MethodSecureEvict, call.Needs(mayEvict), run))
+	return call.WithCertificate(call.InDatacenter(e.calls, wire.MethodSecureEvict, call.Needs(mayEvict), run))
 }
 
 // evictAttempts is how often an eviction is sent to the leader if connections end without an answer, or leaders step down.
@@ -223,7 +223,7 @@ func (e *Enforcer) evict(ctx context.Context, req *wire.EvictRequest) (*wire.Evi
 	}
 	reply.Known = revoked.Known
 	var err error
-	reply.Tokens, reply.TokensLeft, err = e.cfg.Access.EndTokens(ctx, req.Node)
+	reply.Tokens, reply.TokensLeft, err = e.cfg.Access.DeleteNodeTokens(ctx, req.Node)
 	if err != nil {
 		return nil, fmt.Errorf("the certificates of %s are revoked, but its tokens were not deleted: %w", req.Node, err)
 	}
@@ -262,7 +262,7 @@ func (e *Enforcer) evictionObstacle(ctx context.Context, req *wire.EvictRequest)
 	case req.Force:
 		return ""
 	}
-	if why := e.Keys.NeedGossip(ctx, req.Node); why != "" {
+	if why := e.Keys.TLSRotationObstacle(ctx, req.Node); why != "" {
 		return why + ", so it would not get the new gossip key. Run lictor secure first. " +
 			"If you do not know that agent, or can do without it, run this command with -force"
 	}

@@ -54,7 +54,7 @@ func leftClient(m *members.Member) state.LeftClient {
 func (e *Enforcer) markAdoptions(plan *wire.SecurePlan, awayAgents []wire.AwayAgent) {
 	// nextPlan is the plan that a run of "lictor secure" would follow now.
 	nextPlan := wire.SecurePlan{Step: wire.SecurePlain, Target: wire.SecureStrict}
-	if plan.Decides() {
+	if plan.HasStep() {
 		nextPlan.Step, nextPlan.Except, nextPlan.Lowering = plan.Step, plan.Except, plan.Lowering && !plan.Settled
 	}
 	outlook := e.Plan.Outlook()
@@ -80,7 +80,7 @@ var beforeRevocations = time.Unix(1, 0)
 // token.
 func (e *Enforcer) adoptLate(plan *wire.SecurePlan, peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
 	isJoiningClient := peer.Joining && !req.Server
-	clientsGetCertificates := plan.Decides() && plan.Step >= wire.SecureReady
+	clientsGetCertificates := plan.HasStep() && plan.Step >= wire.SecureReady
 	if !isJoiningClient || !clientsGetCertificates {
 		return nil, nil
 	}

@@ -138,7 +138,7 @@ func checkSecureSet(req *wire.SecureSetRequest) error {
 
 // issuingCA returns the CA that issues the certificates for "lictor secure". An error says why the command cannot run now.
 func (e *Enforcer) issuingCA() (*wire.CARoot, error) {
-	if err := e.calls.AfterTakeover(wire.MethodSecureSet); err != nil {
+	if err := e.calls.RefuseDuringTakeover(wire.MethodSecureSet); err != nil {
 		return nil, err
 	}
 	root, err := e.Certificates.Signer()
@@ -176,7 +176,7 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 	if issuesCertificates && !req.Hold {
 		// The agents are about to get certificates. Their CA must be one that all agents accept, and must not be a CA left by
 		// Consul, whose private key is in the Raft log.
-		if err := e.agentsTrust(ctx, root); err != nil {
+		if err := e.checkAgentsTrust(ctx, root); err != nil {
 			return err
 		}
 		if _, err := e.replaceConsulCA(ctx); err != nil {
@@ -266,7 +266,7 @@ func (e *Enforcer) setTarget(p *wire.SecurePlan, req *wire.SecureSetRequest, fir
 // That is safe when the encryption is raised. When it is lowered, agents would skip steps, so the client agents of a large pool must
 // report how they encrypt.
 func (e *Enforcer) presentStep(ctx context.Context, req *wire.SecureSetRequest) (wire.SecureStep, error) {
-	if _, plan := e.cfg.State().SecurePlan(nil); plan.Decides() {
+	if _, plan := e.cfg.State().SecurePlan(nil); plan.HasStep() {
 		return plan.Step, nil
 	}
 	announcedStep := encryption.CommonStep(members.Live(e.cfg.Members()))
@@ -289,10 +289,10 @@ func (e *Enforcer) presentStep(ctx context.Context, req *wire.SecureSetRequest) 
 	return step, nil
 }
 
-// agentsTrust returns an error if an agent with a hand-made certificate would refuse certificates from root. If the servers are about
+// checkAgentsTrust returns an error if an agent with a hand-made certificate would refuse certificates from root. If the servers are about
 // to present such certificates in place of their own, every agent that has a CA must accept them. An agent that does not report its CAs
 // causes no error.
-func (e *Enforcer) agentsTrust(ctx context.Context, root *wire.CARoot) error {
+func (e *Enforcer) checkAgentsTrust(ctx context.Context, root *wire.CARoot) error {
 	madeByHand := func(m serf.Member) bool {
 		enc := members.ParseTags(m.Tags).Encryption
 		return enc.Role != "" && !enc.Issued

@@ -55,7 +55,7 @@ func (e *Enforcer) Lead(ctx context.Context) {
 			}
 			continue
 		}
-		if !plan.Decides() { // nobody has run "lictor secure", so only scheduled key rotations remain
+		if !plan.HasStep() { // nobody has run "lictor secure", so only scheduled key rotations remain
 			e.Keys.WatchAndRotate(ctx, ws)
 			continue
 		}

@@ -51,8 +51,8 @@ type Config struct {
 	Remote func() []*gossip.Pool
 	Raft   RaftOperator
 	Access *access.Control
-	// TakesNotes reports whether the Raft log can store entries that only Lictor knows: see fsm.FSM.TakesNotes.
-	TakesNotes func() bool
+	// MayWriteNotes reports whether the Raft log can store entries that only Lictor knows: see fsm.FSM.MayWriteNotes.
+	MayWriteNotes func() bool
 
 	Settings
 }
@@ -106,11 +106,11 @@ type Enforcer struct {
 func New(cfg Config, calls *call.Methods) *Enforcer {
 	e := &Enforcer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
 	e.Certificates = certificates.New(certificates.Config{
-		Server: cfg.Server, LAN: cfg.LAN, RaftServers: e.raftServers, Access: cfg.Access, TakesNotes: cfg.TakesNotes,
+		Server: cfg.Server, LAN: cfg.LAN, RaftServers: e.raftServers, Access: cfg.Access, MayWriteNotes: cfg.MayWriteNotes,
 		Settings: cfg.Settings.Settings,
 	}, calls)
 	e.Plan = secureplan.New(secureplan.Config{
-		Server: cfg.Server, WAN: cfg.WAN, Remote: cfg.Remote, Access: cfg.Access, TakesNotes: cfg.TakesNotes, Memory: cfg.Datacenters,
+		Server: cfg.Server, WAN: cfg.WAN, Remote: cfg.Remote, Access: cfg.Access, MayWriteNotes: cfg.MayWriteNotes, Memory: cfg.Datacenters,
 	}, calls)
 	e.Keys = gossipkeys.New(gossipkeys.Config{
 		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, Access: cfg.Access, Plan: e.Plan,

@@ -28,7 +28,7 @@ func (s *Snapshots) newBackups() *backup.Backups {
 			return err
 		},
 		CAKey:   s.cfg.CAKey,
-		MayNote: s.cfg.FSM.TakesNotes,
+		MayNote: s.cfg.FSM.MayWriteNotes,
 		Others:  s.otherServers,
 		Ask: func(ctx context.Context, addr string, req *wire.SnapshotRequest) (io.ReadCloser, error) {
 			conn, err := s.cfg.Dial(ctx, s.cfg.Datacenter, addr)

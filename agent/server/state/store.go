@@ -26,7 +26,7 @@
 //     differs between them is a method of the types format2 and format1, and is called through Write.rules.
 //   - To fold a name is to convert it to lower case.
 //   - A takeover replaces the servers of a Consul cluster by Lictor's. Until an operator finishes the takeover, the cluster may
-//     roll back to Consul (see MayGoBack).
+//     roll back to Consul (see MayRollBack).
 //   - In code, idx is a Raft index. The argument index of a lookup names an index of go-memdb, such as byID. cur is the object
 //     that is stored before a write, or nil.
 package state

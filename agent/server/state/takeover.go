@@ -13,12 +13,12 @@ import (
 // mark for that, so the answer comes from data that only Consul's leaders write, and from the metadata of the service "consul",
 // under which a leader registers the servers.
 
-// MayGoBack reports whether Consul has created the cluster, and no operator has finished the takeover yet. Until then,
+// MayRollBack reports whether Consul has created the cluster, and no operator has finished the takeover yet. Until then,
 // the cluster may roll back to Consul, so only data that Consul understands may be written.
-func (s *Store) MayGoBack() bool { return mayRollBack(s.read(nil)) }
+func (s *Store) MayRollBack() bool { return mayRollBack(s.read(nil)) }
 
-// MayGoBack is like Store.MayGoBack.
-func (s *Snapshot) MayGoBack() bool { return mayRollBack(s.tx) }
+// MayRollBack is like Store.MayRollBack.
+func (s *Snapshot) MayRollBack() bool { return mayRollBack(s.tx) }
 
 func mayRollBack(tx *memdb.Txn) bool {
 	return metadata(tx, nil, FinishedKey) == nil && foundedByConsul(tx)
@@ -91,7 +91,7 @@ func (s *Store) OldestServer() *wire.NodeService {
 // FromBefore reports whether the cluster may roll back to a release of Consul that is older than release, such as "1.10".
 func (s *Store) FromBefore(release string) bool {
 	oldest := s.OldestServer()
-	return oldest != nil && semver.Compare(releaseOf(oldest), "v"+release) < 0 && s.MayGoBack()
+	return oldest != nil && semver.Compare(releaseOf(oldest), "v"+release) < 0 && s.MayRollBack()
 }
 
 // releaseOf returns the release of a server in the form of package semver. Very old servers register no release, which

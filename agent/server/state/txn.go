@@ -69,10 +69,10 @@ func (w *Write) deletesNothing(op *wire.TxnOp) bool {
 // may list as many keys as the store has, plus this number.
 const maxRelistedKeys = 1 << 16
 
-// TooLong returns the position in ops of the first operation at which a transaction would have listed more keys than the store
-// has, plus maxRelistedKeys. It returns -1 if there is no such operation. The leader calls TooLong before it collects
+// FirstOpOverListLimit returns the position in ops of the first operation at which a transaction would have listed more keys than the store
+// has, plus maxRelistedKeys. It returns -1 if there is no such operation. The leader calls FirstOpOverListLimit before it collects
 // the results, or writes the transaction to the log, where every server would collect them.
-func (s *Store) TooLong(ops []*wire.TxnOp) int {
+func (s *Store) FirstOpOverListLimit(ops []*wire.TxnOp) int {
 	budget := maxRelistedKeys // how many keys the remaining operations may still list
 	addedStoreSize := false   // the number of keys in the store is added to the budget only if the budget proves too small
 	for i, op := range ops {

@@ -32,7 +32,8 @@ const (
 )
 
 // errNoACLs stops a server that has access control turned off, although the data that it has taken over has access control.
-var errNoACLs = errors.New("this cluster has access control, and acl.enabled is not true here: everybody could read everything from this server. Set acl.enabled = true, as on the other servers")
+var errNoACLs = errors.New("this cluster has access control, and acl.enabled is not true here: " +
+	"everybody could read everything from this server. Set acl.enabled = true, as on the other servers")
 
 // difference names an object that differs between two servers.
 type difference struct {
@@ -161,7 +162,7 @@ func (e *Manager) notServed() (list []string) {
 	s := e.cfg.State().Snapshot()
 	defer s.Close()
 	for i := range s.Services() {
-		if description := fsm.NotServed(i.Node, i.Service); description != "" {
+		if description := fsm.DescribeMeshService(i.Node, i.Service); description != "" {
 			list = append(list, description)
 		}
 	}

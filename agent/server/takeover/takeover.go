@@ -77,7 +77,7 @@ func (e *Manager) methods(calls *call.Methods) []call.Method {
 }
 
 // takeoverInProgress reports whether the cluster can still roll back to Consul.
-func (e *Manager) takeoverInProgress() bool { return e.cfg.State().MayGoBack() }
+func (e *Manager) takeoverInProgress() bool { return e.cfg.State().MayRollBack() }
 
 // errConsulServers means that a takeover cannot finish, because some servers still run Consul.
 var errConsulServers = errors.New("these servers still run Consul: replace them first, or remove them (lictor operator raft remove-peer)")

@@ -83,7 +83,7 @@ func TestCallsThatConsulDoesNotKnow(t *testing.T) {
 	if err := e.Call(t.Context(), "Takeover.Kept", &wire.MeshDataRequest{What: "service-defaults"}, &kept); err != nil || !strings.Contains(string(kept.Body), `"Protocol":"http"`) {
 		t.Errorf("config entries: %s, %v", kept.Body, err)
 	}
-	if err := e.Call(t.Context(), "Takeover.Finish", &wire.FinishTakeoverRequest{}, nil); !errors.Is(err, wire.ErrMayGoBack) {
+	if err := e.Call(t.Context(), "Takeover.Finish", &wire.FinishTakeoverRequest{}, nil); !errors.Is(err, wire.ErrMayRollBack) {
 		t.Errorf("a write: %v", err)
 	}
 }
@@ -131,7 +131,7 @@ func TestCallsOfClientsThatConsulDoesNotKnow(t *testing.T) {
 			}
 			return c.servers
 		})
-		if !errors.Is(got, c.err) || errors.Is(got, wire.ErrMayGoBack) != c.waits {
+		if !errors.Is(got, c.err) || errors.Is(got, wire.ErrMayRollBack) != c.waits {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
@@ -152,14 +152,14 @@ func TestFeaturesWaitForTheEndOfATakeover(t *testing.T) {
 		t.Errorf("without a takeover, the plan says %q", why)
 	}
 	takenOver(t, nodes...)
-	if why := refused(); why != string(wire.ErrMayGoBack) {
+	if why := refused(); why != string(wire.ErrMayRollBack) {
 		t.Errorf("the plan says %q", why)
 	}
 	for method, req := range map[string]any{
 		"Secure.Set": &wire.SecureSetRequest{Target: wire.SecureStrict}, "Authority.CreateToken": &wire.CreateJoinTokenRequest{},
 		"Authority.RotateCA": &wire.RotateCARequest{}, "Operator.AreaApply": &wire.AreaRequest{Op: wire.AreaCreate, Area: wire.Area{PeerDatacenter: "dc2"}},
 	} {
-		if err := nodes[0].Call(t.Context(), method, req, nil); !errors.Is(err, wire.ErrMayGoBack) {
+		if err := nodes[0].Call(t.Context(), method, req, nil); !errors.Is(err, wire.ErrMayRollBack) {
 			t.Errorf("%s: %v", method, err)
 		}
 	}

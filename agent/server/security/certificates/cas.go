@@ -115,9 +115,9 @@ func (iss *Issuer) MemberTrust() string {
 	return authority.Trust(t, revoked)
 }
 
-// SharedCA returns the certificate and the private key of the CA with this ID, in PEM, if the key is in the Raft state, which all
+// ConsulCAKeyPair returns the certificate and the private key of the CA with this ID, in PEM, if the key is in the Raft state, which all
 // servers share. Otherwise it returns "".
-func SharedCA(s *state.Store, id string) string {
+func ConsulCAKeyPair(s *state.Store, id string) string {
 	_, roots := s.CARoots(nil)
 	for _, r := range roots {
 		if r.ID == id {
@@ -131,7 +131,7 @@ func SharedCA(s *state.Store, id string) string {
 
 // KeyIsInState reports whether the Raft state has the private key of the CA with this ID. That is so only for a CA that the cluster has
 // inherited from Consul, because Lictor keeps its keys in files.
-func KeyIsInState(s *state.Store, id string) bool { return SharedCA(s, id) != "" }
+func KeyIsInState(s *state.Store, id string) bool { return ConsulCAKeyPair(s, id) != "" }
 
 // signerFor returns the CA that signs the certificates of agents with this role. It is like MemberSigner, with one exception. A
 // server that issues certificates to client agents (auto_config, auto_encrypt) accepts client agents with a certificate from the

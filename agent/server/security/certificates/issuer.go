@@ -32,8 +32,8 @@ type Config struct {
 	// RaftServers returns the servers in the Raft configuration.
 	RaftServers func(context.Context) ([]*wire.RaftServer, error)
 	Access      Access
-	// TakesNotes reports whether the log has format 2, and so can store entries that only Lictor knows: see fsm.FSM.TakesNotes.
-	TakesNotes func() bool
+	// MayWriteNotes reports whether the log has format 2, and so can store entries that only Lictor knows: see fsm.FSM.MayWriteNotes.
+	MayWriteNotes func() bool
 
 	Settings
 }

@@ -44,7 +44,7 @@ func (iss *Issuer) Membership(root *wire.CARoot, pub crypto.PublicKey, m authori
 	// The plan (wire.SecurePlan) is what the datacenter has decided about its encryption with "lictor secure". Its settings
 	// replace this server's own, because this server may not have applied the plan's current step yet. But the plan is ignored if
 	// nothing was decided, or if this server has not caught up with the log and may have an old plan.
-	if _, plan := iss.cfg.State().SecurePlan(nil); plan.Decides() && iss.cfg.Consensus.CaughtUp() {
+	if _, plan := iss.cfg.State().SecurePlan(nil); plan.HasStep() && iss.cfg.Consensus.CaughtUp() {
 		serverSettings := out.Settings
 		out.Step, out.Settings = plan.Step, plan.Settings()
 		// A plan may begin below the settings of the servers. An agent with auto_config has no stricter settings in its own files,

@@ -105,7 +105,7 @@ func (k *Manager) endOrphanedChange(ctx context.Context) (askAgain bool) {
 // startScheduledRotation starts a scheduled rotation, and reports whether that succeeded.
 func (k *Manager) startScheduledRotation(ctx context.Context) bool {
 	var err error
-	if why := k.NeedGossip(ctx, ""); why != "" {
+	if why := k.TLSRotationObstacle(ctx, ""); why != "" {
 		err = fmt.Errorf("not all agents can get a new key over TLS: %s. Run lictor secure", why)
 	} else {
 		const force = false

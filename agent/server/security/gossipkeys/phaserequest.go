@@ -55,7 +55,7 @@ func (k *Manager) authorizeKeyPhase(peer rpc.Peer, req *wire.KeyPhaseRequest) er
 	if peer.Classes()&wire.AllowServer != 0 {
 		return nil // a server of this datacenter has checked the request that it forwards
 	}
-	if onlyAnnouncesCAs && !plan.Decides() {
+	if onlyAnnouncesCAs && !plan.HasStep() {
 		return nil // without a plan, this datacenter does not store the CAs
 	}
 	isServerOfOrigin := peer.Identity.Role == tlsutil.RoleRemoteServer && peer.Identity.IsServerOf(origin)
@@ -79,7 +79,7 @@ func (k *Manager) keyPhase(ctx context.Context, req *wire.KeyPhaseRequest, reply
 	}
 	_, plan := k.cfg.State().SecurePlan(nil)
 	originDropsCAs := req.OnlyCA != ""
-	if originDropsCAs && !plan.Decides() {
+	if originDropsCAs && !plan.HasStep() {
 		return k.reportDistrust(ctx, req.OnlyCA, reply)
 	}
 	var current wire.KeyChange
@@ -143,7 +143,7 @@ func (k *Manager) storeRemoteCAs(ctx context.Context, dc, cas string) error {
 	isSender := func(d wire.SecureDatacenter) bool { return d.Name == dc }
 	isUpToDate := func(d wire.SecureDatacenter) bool { return isSender(d) && d.CAs == cas }
 	_, plan := k.cfg.State().SecurePlan(nil)
-	if cas == "" || !plan.Decides() || slices.ContainsFunc(plan.Datacenters, isUpToDate) {
+	if cas == "" || !plan.HasStep() || slices.ContainsFunc(plan.Datacenters, isUpToDate) {
 		return nil
 	}
 	if _, err := tlsutil.ParseCertificates([]byte(cas)); err != nil {

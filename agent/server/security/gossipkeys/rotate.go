@@ -136,7 +136,7 @@ func (k *Manager) rotateKeys(ctx context.Context, req *wire.RotateKeysRequest, r
 	if err := k.requireEverywhere(ctx, req.Token, acl.Write); err != nil {
 		return err
 	}
-	why := k.NeedGossip(ctx, "")
+	why := k.TLSRotationObstacle(ctx, "")
 	if allUseTLS := why == ""; allUseTLS {
 		const force = false
 		err := k.Replace(ctx, nil, force, reply)
@@ -243,11 +243,11 @@ func (k *Manager) startWhenPossible(ctx context.Context, evictedNodes []string, 
 	}
 }
 
-// NeedGossip names an agent that cannot fetch a new key over TLS, with the reason, or returns "" if all agents can. It does not check
+// TLSRotationObstacle names an agent that cannot fetch a new key over TLS, with the reason, or returns "" if all agents can. It does not check
 // ignoredNode, which may be "".
-func (k *Manager) NeedGossip(ctx context.Context, ignoredNode string) string {
+func (k *Manager) TLSRotationObstacle(ctx context.Context, ignoredNode string) string {
 	_, plan := k.cfg.State().SecurePlan(nil)
-	planRequiresTLS := plan.Decides() && plan.Settled && plan.Step >= wire.SecureSending // gossip tags may not show that yet
+	planRequiresTLS := plan.HasStep() && plan.Settled && plan.Step >= wire.SecureSending // gossip tags may not show that yet
 	poolSize := k.cfg.Plan.PoolSize()
 	reportsTLS := sync.OnceValue(func() map[string]bool { return k.askAgentsAboutTLS(ctx) })
 	for _, m := range members.Live(k.cfg.Members()) {

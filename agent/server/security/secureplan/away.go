@@ -102,7 +102,7 @@ func (o *Outlook) IsCertified(m *members.Member) bool {
 // member is neither excepted nor left behind.
 func (o *Outlook) PlanImpliesCertificate(m *members.Member) bool {
 	tagIsOld := members.TagsMayLag(m.Role, o.poolSize) && m.AdoptionKey != "" && m.Encryption.Role == ""
-	allHaveCertificates := o.plan.Decides() && o.plan.Step >= wire.SecureSending
+	allHaveCertificates := o.plan.HasStep() && o.plan.Step >= wire.SecureSending
 	return tagIsOld && allHaveCertificates && !o.plan.Excepts(m.Name) && !o.IsLeftBehind(m.Name)
 }
 
@@ -118,7 +118,7 @@ func (o *Outlook) CanFetchMissedKey(m *members.Member) bool {
 // member may have got a key since. Under a plan, that key came with a certificate, with which the member can fetch the next key.
 // Without a plan, an operator may have configured the key, so the result is false.
 func (o *Outlook) HasNoKey(m *members.Member) bool {
-	mayHaveConfiguredKey := members.TagsMayLag(m.Role, o.poolSize) && !o.plan.Decides()
+	mayHaveConfiguredKey := members.TagsMayLag(m.Role, o.poolSize) && !o.plan.HasStep()
 	return m.Encryption.Known() && m.Encryption.Key == "" && !mayHaveConfiguredKey
 }
 

@@ -27,8 +27,8 @@ type Config struct {
 	// Remote returns the pools that have servers of other datacenters.
 	Remote func() []*gossip.Pool
 	Access *access.Control
-	// TakesNotes reports whether the Raft log can store entries that only Lictor knows: see fsm.FSM.TakesNotes.
-	TakesNotes func() bool
+	// MayWriteNotes reports whether the Raft log can store entries that only Lictor knows: see fsm.FSM.MayWriteNotes.
+	MayWriteNotes func() bool
 	Memory
 }
 

@@ -38,12 +38,12 @@ func (k *Keeper) MayAdopt(c state.LeftClient) bool {
 // MayLeaveBehind reports whether a node may be in the list. It may not if the cluster needs no certificates, if the plan
 // excepts the node, or if the node's certificates were ever revoked.
 func MayLeaveBehind(s *state.Store, plan *wire.SecurePlan, node string) bool {
-	encrypts := plan.Decides() && max(plan.Step, plan.Target) > wire.SecurePlain
+	encrypts := plan.HasStep() && max(plan.Step, plan.Target) > wire.SecurePlain
 	return encrypts && !plan.Excepts(node) && s.Revocation(node) == nil
 }
 
 // CanStoreLeftBehind reports whether the format of the Raft log can store the list.
-func (k *Keeper) CanStoreLeftBehind() bool { return k.cfg.TakesNotes() }
+func (k *Keeper) CanStoreLeftBehind() bool { return k.cfg.MayWriteNotes() }
 
 // LeaveBehind adds client agents to the list. Only the leader may call it.
 func (k *Keeper) LeaveBehind(ctx context.Context, clients []state.LeftClient) error {

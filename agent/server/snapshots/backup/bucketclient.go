@@ -54,7 +54,8 @@ func openBucket(ctx context.Context, s Settings, tempDir string, transport ...fu
 	// The cause is left out: it can quote the output of a credential_process.
 	credentials, err := cfg.Credentials.Retrieve(ctx)
 	if err != nil {
-		return nil, errors.New("found no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, write ~/.aws/credentials, or give the machine a role")
+		return nil, errors.New("found no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, " +
+			"write ~/.aws/credentials, or give the machine a role")
 	}
 	if fips140.Enforced() && len(credentials.SecretAccessKey) < minFIPSSecret {
 		return nil, fmt.Errorf("the secret key for S3 is too short for fips140=only: use one with at least %s",

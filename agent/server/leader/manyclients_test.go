@@ -14,29 +14,29 @@ import (
 	"lictor/rpc/wire"
 )
 
-// crowd is a gossipNet with many clients. A commit takes 20 ms, so the leader needs 12 s if it writes them one by one.
-type crowd struct {
+// largePool is a gossipNet with many clients. A commit takes 20 ms, so the leader needs 12 s if it writes them one by one.
+type largePool struct {
 	*gossipNet
 	t       *testing.T
 	view    *servertest.GossipPool // of the leader
 	clients []serf.Member
 }
 
-const crowdSize = leader.PingsAtOnce + 88
+const largePoolSize = leader.PingsAtOnce + 88
 
-func newCrowd(t *testing.T) crowd {
-	c := crowd{gossipNet: newGossipNet(t), t: t}
+func newLargePool(t *testing.T) largePool {
+	c := largePool{gossipNet: newGossipNet(t), t: t}
 	c.view = c.views["node-a"]
 	c.raftDelay.Store(int64(20 * time.Millisecond))
 	t.Cleanup(func() { c.raftDelay.Store(0) })
-	for i := range crowdSize {
+	for i := range largePoolSize {
 		c.clients = append(c.clients, servertest.Client(fmt.Sprint("client-", i), fmt.Sprintf("10.2.%d.%d", i/250, 1+i%250)))
 	}
 	return c
 }
 
 // become gives all clients a status. gap is the time between two of them.
-func (c crowd) become(status serf.MemberStatus, event serf.EventType, gap time.Duration) {
+func (c largePool) become(status serf.MemberStatus, event serf.EventType, gap time.Duration) {
 	for _, m := range c.clients {
 		m.Status = status
 		c.view.Set(m, event)
@@ -45,7 +45,7 @@ func (c crowd) become(status serf.MemberStatus, event serf.EventType, gap time.D
 }
 
 // have checks the health of all clients after a time. It is "" for a client that is not in the catalog.
-func (c crowd) have(health string, after time.Duration, what string) {
+func (c largePool) have(health string, after time.Duration, what string) {
 	c.t.Helper()
 	time.Sleep(after)
 	n := 0
@@ -63,7 +63,7 @@ func (c crowd) have(health string, after time.Duration, what string) {
 func TestManyMembersChangeAtOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := newCrowd(t)
+		c := newLargePool(t)
 		c.become(serf.StatusAlive, serf.EventMemberJoin, 0)
 		c.have(wire.HealthPassing, time.Second, "they joined")
 
@@ -94,7 +94,7 @@ func TestManyMembersChangeAtOnce(t *testing.T) {
 func TestMembersThatReturnAfterAPrune(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := newCrowd(t)
+		c := newLargePool(t)
 		c.clients = c.clients[:3]
 		c.become(serf.StatusLeaving, serf.EventMemberJoin, 0)
 		c.have("", 200*time.Millisecond, "they joined as leaving")
@@ -108,7 +108,7 @@ func TestMembersThatReturnAfterAPrune(t *testing.T) {
 func TestANewLeaderWritesManyMembersAtOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := newCrowd(t)
+		c := newLargePool(t)
 		for _, m := range c.clients {
 			c.view.Know(m)
 		}
@@ -126,7 +126,7 @@ func TestANewLeaderWritesManyMembersAtOnce(t *testing.T) {
 func TestEventsThatFollowEachOtherShareARound(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := newCrowd(t)
+		c := newLargePool(t)
 		c.raftDelay.Store(0)
 		woken := make(chan int)
 		go func() {
@@ -134,13 +134,13 @@ func TestEventsThatFollowEachOtherShareARound(t *testing.T) {
 			state.Await(t.Context(), c.nodes[0].State, func(s *state.Store, ws state.WatchSet) bool {
 				moments[time.Now()] = true
 				_, nodes := s.Nodes(ws, nil)
-				return len(nodes) == len(c.all)+crowdSize
+				return len(nodes) == len(c.all)+largePoolSize
 			})
 			woken <- len(moments)
 		}()
 		c.become(serf.StatusAlive, serf.EventMemberJoin, time.Millisecond)
-		if n := <-woken; n > crowdSize/4 {
-			t.Errorf("a query was woken at %d moments for %d events", n, crowdSize)
+		if n := <-woken; n > largePoolSize/4 {
+			t.Errorf("a query was woken at %d moments for %d events", n, largePoolSize)
 		}
 	})
 }
