@@ -93,10 +93,19 @@ func (p *Pool) Keys() (raw [][]byte, changedAt time.Time) {
 	for _, key := range p.rawKeys() {
 		raw = append(raw, slices.Clone(key))
 	}
-	if st, err := os.Lstat(p.cfg.Keyring.Path); err == nil && raw != nil {
-		changedAt = st.ModTime()
+	if raw == nil {
+		return nil, time.Time{}
 	}
-	return raw, changedAt
+	return raw, p.keyringChangedAt()
+}
+
+// keyringChangedAt returns the modification time of the keyring file, or zero without a file. The caller holds keyMu.
+func (p *Pool) keyringChangedAt() time.Time {
+	info, err := os.Lstat(p.cfg.Keyring.Path)
+	if err != nil {
+		return time.Time{}
+	}
+	return info.ModTime()
 }
 
 // ReplaceKeys replaces this agent's keyring with the given one, which has the primary key first. Both arguments are the
@@ -115,13 +124,9 @@ func (p *Pool) ReplaceKeys(keyring [][]byte, changedAt time.Time) (changed bool,
 			return false, fmt.Errorf("gossip: %w", err)
 		}
 	}
-	_, ownChangedAt := p.Keys()
-	oursIsNewer := ownChangedAt.After(changedAt) && !p.link.untried.Load()
-	if oursIsNewer {
-		return false, nil
-	}
 	err = p.changeKeys(func(current *keys) (*keys, error) {
-		if slices.EqualFunc(current.raw, keyring, bytes.Equal) {
+		oursIsNewer := p.keyringChangedAt().After(changedAt) && !p.link.untried.Load()
+		if oursIsNewer || slices.EqualFunc(current.raw, keyring, bytes.Equal) {
 			return current, nil
 		}
 		changed = true
