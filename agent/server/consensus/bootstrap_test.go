@@ -3,6 +3,7 @@ package consensus_test
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -138,4 +139,20 @@ func TestMessagesOfAnotherClusterAreRefused(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A server that cannot store its first configuration would never lead, so it does not start.
+func TestAFailedBootstrapStopsTheStart(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var disk badDisk
+		disk.failIf(func(write string) bool { return write == "entries" })
+		_, err := newNetwork(t).open("a", t.TempDir(), func(c *consensus.Config) {
+			alone(c)
+			disk.use(c)
+		})
+		if err == nil || !strings.Contains(err.Error(), errDisk.Error()) { // Raft keeps only the text of the cause
+			t.Errorf("the start returns %v, want the error of the disk", err)
+		}
+	})
 }

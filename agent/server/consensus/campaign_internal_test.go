@@ -20,9 +20,14 @@ func TestAnElectionIsAwaitedWhileTheDiskWrites(t *testing.T) {
 		if n.awaitsElection(timeout) {
 			t.Error("the server still waits after the timeout")
 		}
-		n.diskWatch.inFlight.Add(1)
-		if !n.awaitsElection(timeout) {
-			t.Error("the server does not wait for its write")
+		noError(t, n.diskWatch.timed(hangsAfter, func() error {
+			if !n.awaitsElection(timeout) {
+				t.Error("the server does not wait for its write")
+			}
+			return nil
+		}))
+		if n.awaitsElection(timeout) {
+			t.Error("the server still waits after its write")
 		}
 	})
 }
