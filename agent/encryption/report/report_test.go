@@ -196,6 +196,16 @@ func TestSaysWhatWasShown(t *testing.T) {
 	}
 }
 
+func TestSummaryMentionsDamageAndWarnings(t *testing.T) {
+	c := newCluster()
+	summary := func() string { return strings.Join(c.report().Summary, "\n") }
+	wantTexts(t, summary(), "!cannot talk", "!warning")
+	c.members[1].row.CertNotAfter = now.Add(time.Hour)
+	wantTexts(t, summary(), "!cannot talk", "There is 1 warning.")
+	c.members[1].row.Key = "ffeeddccbbaa9988"
+	wantTexts(t, summary(), "Some members cannot talk to each other now.")
+}
+
 // Only the table of certificates grows with the cluster.
 func TestManyMembers(t *testing.T) {
 	c := newCluster()
