@@ -582,3 +582,18 @@ func TestAgentThatReachesNoServer(t *testing.T) {
 	v := encryption.Judge([]wire.EncryptionRow{row("s1", "strict", "strict"), row("c2", "strict", "strict", cutOff)}, now)
 	want(t, "damage", v.Damage, "c2…its RPC fails with every server…10.0.0.1…timeout")
 }
+
+// The row of a datacenter that does not answer is not an agent. An agent without a report counts, and is unknown.
+func TestLaddersCountAgents(t *testing.T) {
+	rows := []wire.EncryptionRow{
+		row("s1", "ready", "ready"), row("c2", "ready", "ready"), row("c3", "ready", "ready", failed), row("c4", "ready", "ready", silent),
+		{Datacenter: "dc2", Source: wire.EncryptionUnreachable},
+	}
+	ladders := encryption.Judge(rows, now).Ladders
+	for _, traffic := range []string{"gossip", "rpc"} {
+		i := slices.IndexFunc(ladders, func(l wire.EncryptionLadder) bool { return l.Traffic == traffic })
+		if i < 0 || ladders[i].Agents != 4 || ladders[i].Unknown != 2 {
+			t.Errorf("%s: want 4 agents, of which 2 are unknown: %+v", traffic, ladders)
+		}
+	}
+}
