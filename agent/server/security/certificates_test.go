@@ -431,6 +431,29 @@ func TestServerWithoutTheKeyAsksAnother(t *testing.T) {
 	}
 }
 
+// A server without the CA's key forwards the request of a client, but not that of a server. Otherwise two servers without the key
+// would send a request back and forth.
+func TestCertificateRequestIsForwardedOnlyOnce(t *testing.T) {
+	t.Parallel()
+	a := startAuthority(t, nil, nil)
+	_, request, err := tlsutil.NewNamedRequest("", tlsutil.NamedRequest{Subject: tlsutil.Subject{Datacenter: "dc1", Service: "web"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for role, want := range map[tlsutil.Role]error{tlsutil.RoleClient: nil, tlsutil.RoleServer: wire.ErrNoCAKey} {
+		conf, err := tlsutil.New(tlsutil.Config{Datacenter: "dc1", Domain: "consul", InternalRPC: a.stanza(role)}, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		pool := rpc.NewPool(rpc.PoolConfig{TLS: conf})
+		t.Cleanup(func() { pool.Close() })
+		err = pool.Call(servertest.Context(t), a.follower.Target, wire.MethodConnectCASign, &wire.SignRequest{CSR: string(request)}, &wire.IssuedCert{})
+		if !errors.Is(err, want) {
+			t.Errorf("the request of a %s: %v, want %v", role, err, want)
+		}
+	}
+}
+
 // A server that has just started may have an old snapshot, with a CA that the cluster has dropped since. It issues nothing,
 // and gives no key away, before it has applied its log.
 func TestSecretsWaitForTheLog(t *testing.T) {

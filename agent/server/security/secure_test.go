@@ -2,6 +2,7 @@ package security_test
 
 import (
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 
@@ -103,5 +104,20 @@ func TestChangeOfAnOutdatedPlanFails(t *testing.T) {
 	})
 	if err == nil || a.plan().Target != wire.SecureStrict {
 		t.Errorf("the target is %v, and the error is %v", a.plan().Target, err)
+	}
+}
+
+// Gossip lists its members in any order. The status sorts the agents for which a step waits, so that it is the same in each call.
+func TestStatusSortsAwaitedAgentsByName(t *testing.T) {
+	t.Parallel()
+	a := startAuthority(t, nil, nil, servertest.Client("web", "127.0.0.2"), servertest.Client("db", "127.0.0.3"))
+	a.decide(wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecureStrict})
+	status := servertest.AnswerTo[wire.SecureStatus](t, a.leader.Methods, wire.MethodSecureStatus, &wire.SecureStatusRequest{})
+	var names []string
+	for _, w := range status.Datacenters[0].Waiting {
+		names = append(names, w.Node)
+	}
+	if want := []string{"alive", "db", "web"}; !slices.Equal(names, want) {
+		t.Errorf("the step waits for %q, want %q", names, want)
 	}
 }
