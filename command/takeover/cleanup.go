@@ -8,25 +8,45 @@ import (
 	"lictor/rpc/wire"
 )
 
-// If Autopilot removes dead servers, a server that is stopped for a few seconds loses its vote. So a takeover turns this
-// cleanup off. If the command ends early, it leaves the cleanup off and says so, because the operator may be replacing a
-// server just then.
+// The "cleanup" is Autopilot's removal of dead servers. It would take the vote from a server that is stopped for a few seconds.
+// So the command turns the cleanup off before the first server stops, and on again at the end of the takeover. If the command
+// exits before that end, the operator may be replacing a server just then. The command therefore leaves the cleanup off, and
+// prints a reminder.
+//
+// The command stores nothing between its runs. A run that finds the cleanup off must guess who has turned it off:
+//   - If all servers run Consul, it was probably the operator. The run sets t.keepCleanupOff, and never turns the cleanup on.
+//   - If a server runs Lictor, it was probably an earlier run. The cleanup is turned on at the end.
 
 // The arguments of setCleanup and cleanupCommand.
 const cleanupOn, cleanupOff = true, false
 
-// setCleanup turns the removal of dead servers on or off. changed is false if the setting already had that value.
+// suspendCleanup turns the cleanup off, before servers are replaced.
+func (t *takeover) suspendCleanup(allRunConsul bool) error {
+	changed, err := t.setCleanup(cleanupOff)
+	if err != nil {
+		return err
+	}
+	if !changed { // the cleanup was off already
+		t.keepCleanupOff = allRunConsul
+		return nil
+	}
+	t.say("Servers that are stopped now stay in the cluster (autopilot cleanup_dead_servers is off until the end).")
+	t.say("If you give up before the end, turn it on again:\n  %s", t.cleanupCommand(cleanupOn))
+	return nil
+}
+
+// setCleanup turns the cleanup on or off, and records whether the reminder is due. changed is false if the setting already had
+// that value.
 func (t *takeover) setCleanup(enabled bool) (changed bool, err error) {
 	op := t.c.Operator()
 	conf, err := op.AutopilotGetConfiguration(nil)
 	if err != nil {
 		return false, err
 	}
-	// Until the write has succeeded, assume that the removal is off if it was off or is being turned off. A write that returns
-	// an error may still have been applied.
-	t.mustTellCleanupOff = !conf.CleanupDeadServers || !enabled
 	changed = conf.CleanupDeadServers != enabled
 	if changed {
+		// A write that returns an error may or may not have been applied. So after an error, the cleanup may be off.
+		t.cleanupReminderDue = true
 		conf.CleanupDeadServers = enabled
 		written, err := op.AutopilotCASConfiguration(conf, nil)
 		if err != nil {
@@ -36,14 +56,14 @@ func (t *takeover) setCleanup(enabled bool) (changed bool, err error) {
 			return false, errors.New("somebody else has changed it: try again")
 		}
 	}
-	t.mustTellCleanupOff = !enabled
+	t.cleanupReminderDue = !enabled
 	return changed, nil
 }
 
-// restoreCleanup turns the removal of dead servers back on, unless it was off when the takeover began. A run that resumes a
-// takeover does not know the original setting, so restoreCleanup prints what it has changed.
+// restoreCleanup turns the cleanup on at the end, unless t.keepCleanupOff is set. It also prints how to undo that, because the
+// guess that an earlier run had turned the cleanup off may be wrong.
 func (t *takeover) restoreCleanup() error {
-	if t.cleanupWasOff {
+	if t.keepCleanupOff {
 		return nil
 	}
 	changed, err := t.setCleanup(cleanupOn)
@@ -54,21 +74,23 @@ func (t *takeover) restoreCleanup() error {
 	return err
 }
 
-// tellCleanupOff prints how to turn the removal of dead servers on, if the removal is off. It prints that only once.
-func (t *takeover) tellCleanupOff() {
-	if !t.mustTellCleanupOff {
+// remindOfCleanup says that the cleanup is off, and how to turn it on, if that reminder is due.
+func (t *takeover) remindOfCleanup() {
+	if !t.cleanupReminderDue {
 		return
 	}
-	t.mustTellCleanupOff = false
-	advice := "The end of the takeover turns it on. To do that yourself"
-	if t.cleanupWasOff {
-		advice = "It was off before this command. If an earlier run has turned it off"
+	t.cleanupReminderDue = false
+	if t.keepCleanupOff {
+		// An earlier run may have exited before any server was replaced. Then the setting is not the operator's choice after all.
+		t.say("Autopilot does not remove dead servers (cleanup_dead_servers). It was off before this command. "+
+			"If an earlier run has turned it off, wait until no server is being replaced, and run:\n  %s", t.cleanupCommand(cleanupOn))
+		return
 	}
-	t.say("Autopilot does not remove dead servers (cleanup_dead_servers). %s, wait until no server is being replaced, and run:\n  %s",
-		advice, t.cleanupCommand(cleanupOn))
+	t.say("Autopilot does not remove dead servers (cleanup_dead_servers). The end of the takeover turns it on. "+
+		"To do that yourself, wait until no server is being replaced, and run:\n  %s", t.cleanupCommand(cleanupOn))
 }
 
-// cleanupCommand returns the command that turns the removal of dead servers on or off, at the agent that this command asks.
+// cleanupCommand returns the command that turns the cleanup on or off, at the agent that this command asks.
 func (t *takeover) cleanupCommand(enabled bool) string {
 	return fmt.Sprintf("%s operator autopilot set-config -cleanup-dead-servers=%t -http-addr=%s", cli.Program, enabled, wire.ShellWord(t.c.Addr))
 }

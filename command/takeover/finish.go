@@ -40,13 +40,13 @@ func (t *takeover) finish(servers []takeoverServer) int {
 		return 0
 	}
 	if !t.yes {
-		t.tellCleanupOff() // the operator may end the command at the question
-	}
-	if !t.yes &&
-		!t.in.Confirm("End the takeover, and stay with Lictor? Then you can use secure, evict, join tokens and areas, and only a "+
-			"snapshot leads back to Consul.") {
-		t.say("Stay as long as you like: the way back is still open. To end the takeover, run the same command again.")
-		return 0
+		t.remindOfCleanup() // before the question, at which the operator may kill the command
+		confirmed := t.in.Confirm("End the takeover, and stay with Lictor? Then you can use secure, evict, join tokens and areas, and only a " +
+			"snapshot leads back to Consul.")
+		if !confirmed {
+			t.say("Stay as long as you like: the way back is still open. To end the takeover, run the same command again.")
+			return 0
+		}
 	}
 	if _, err := t.c.Raw().Write("/v1/operator/takeover/finish", nil, nil, nil); err != nil {
 		return t.in.Fail("Error ending the takeover: %s", t.in.Reason(err))
@@ -77,12 +77,12 @@ func (t *takeover) commandAtServer(servers []takeoverServer) string {
 		cli.Program, wire.ShellWord(scheme+"://"+net.JoinHostPort(host, port)), s.Name)
 }
 
-// hasEnded reports whether the takeover has ended, so that a rollback is not possible. That needs all servers to run
-// Lictor. The leader then knows the answer: it refuses "lictor secure" with wire.ErrMayRollBack until the end.
-//
-// If the agent that answers runs Consul, it cannot ask the leader for this. hasEnded then uses the servers' gossip tags. A
-// Lictor server announces the result of its state comparison from shortly after its start until shortly after the end of the
-// takeover. So the takeover counts as ended if no server announces a result for five seconds.
+// hasEnded reports whether the takeover has ended, so that a rollback is not possible. The first of these rules that applies decides:
+//  1. If a server runs Consul, the takeover has not ended.
+//  2. If the leader answers canRollBack, that answer counts. The request fails if the command talks to an agent of Consul.
+//  3. If a server has a State, the takeover has not ended. State is a gossip tag that a Lictor server announces from shortly after
+//     its start until shortly after the end of the takeover.
+//  4. If none of these rules applies for five seconds, the takeover has ended. The wait is for servers that have just started.
 func (t *takeover) hasEnded(ctx context.Context, servers []takeoverServer) bool {
 	for range 10 {
 		if slices.ContainsFunc(servers, func(s takeoverServer) bool { return !s.Lictor }) {
@@ -104,7 +104,8 @@ func (t *takeover) hasEnded(ctx context.Context, servers []takeoverServer) bool 
 	return true
 }
 
-// canRollBack asks a leader that runs Lictor whether a rollback to Consul is possible.
+// canRollBack asks a leader that runs Lictor whether a rollback to Consul is possible. While it is possible, the leader
+// reports that it would refuse "lictor secure" with wire.ErrMayRollBack.
 func (t *takeover) canRollBack() (bool, error) {
 	var status httpapi.SecureStatus
 	_, err := t.c.Raw().Query(cli.SecurePath, &status, &api.QueryOptions{LocalOnly: true})
@@ -112,8 +113,8 @@ func (t *takeover) canRollBack() (bool, error) {
 		func(dc wire.SecureSummary) bool { return wire.Error(dc.Refused).Is(wire.ErrMayRollBack) }), err
 }
 
-// leaderRefusesRollback reports whether the leader says that a rollback is not possible. A Consul server among the
-// servers does not prove the opposite: somebody may have started it after the end of the takeover.
+// leaderRefusesRollback reports whether the leader says that a rollback is not possible. Unlike hasEnded, it asks even if
+// a server runs Consul, because somebody may have started that server after the end of the takeover.
 func (t *takeover) leaderRefusesRollback(servers []takeoverServer) bool {
 	if !slices.ContainsFunc(servers, func(s takeoverServer) bool { return s.Leader && s.Lictor }) {
 		return false

@@ -13,9 +13,14 @@ import (
 
 // Servers are replaced one at a time, so that the cluster keeps its quorum. This file chooses the next server, waits until it
 // is safe to stop, and then waits until the operator has replaced it.
+//
+// A server that has moved to Lictor compares its data with that of the other servers. takeoverServer.State has the result:
+// same, different, still comparing, or wire.StateNotCompared. The last one is final: it means that no comparison is possible.
 
-// maxDowntime is how long an agent may be down while it is being replaced. After that time, the command prints a hint for a
-// server, stops waiting for a client, and gives up on an obstacle.
+// maxDowntime is how long an agent may be down while it is being replaced. After that time:
+//   - awaitReplacement prints a hint, and goes on waiting for the server;
+//   - awaitClients stops waiting for the client;
+//   - awaitSafeToStop fails.
 const maxDowntime = 20 * time.Second
 
 // replaceServers guides the operator from server to server.
@@ -73,8 +78,8 @@ func (t *takeover) awaitSafeToStop(ctx context.Context, servers []takeoverServer
 }
 
 // findObstacle returns why the next server must not be stopped now, or nil. If another voter is unavailable at the same time, the
-// cluster can lose its quorum. A replaced server whose state differs from that of the others, or is not compared yet, is an
-// obstacle too.
+// cluster can lose its quorum. A replaced server whose state differs from that of the others, or is still being compared, is
+// an obstacle too.
 func (t *takeover) findObstacle(servers []takeoverServer) error {
 	next, _ := t.nextServer(servers)
 	for _, s := range servers {
@@ -108,8 +113,8 @@ func (t *takeover) beginReplacement(s takeoverServer, remaining int) {
 	t.say("Waiting until it is back ...")
 }
 
-// maxTransfers is the maximum number of leadership transfers in moveLeadership. Lictor's servers hand the leadership back three
-// times before they keep it.
+// maxTransfers is the maximum number of leadership transfers in moveLeadership. During a takeover, a Lictor server that
+// becomes the leader hands the leadership back to a Consul server. It does so three times before it stays the leader.
 const maxTransfers = 5
 
 // moveLeadership transfers the leadership away from s before s is stopped. A transfer takes a moment, while an election takes seconds.

@@ -72,7 +72,8 @@ var takeoverCommand = &cli.Command{
 				return t.checkFile(f)
 			}
 			c := in.API()
-			t.c, t.servers = c, func() ([]takeoverServer, error) { return serversOf(c) }
+			t.c = c
+			t.servers = func() ([]takeoverServer, error) { return serversOf(c) }
 			t.clients = func() ([]takeoverClient, error) { return clientsOf(c) }
 			if *rehearse {
 				return t.rehearse(in.Ctx)
@@ -91,8 +92,9 @@ type takeover struct {
 	serversFirst bool
 	options      rehearsal.Options
 
-	cleanupWasOff      bool // Autopilot's removal of dead servers was off before the takeover began
-	mustTellCleanupOff bool // the removal may be off now, and the operator has not been told how to turn it on
+	// The "cleanup" is Autopilot's removal of dead servers; see cleanup.go.
+	keepCleanupOff     bool // this run has found the cleanup off while all servers ran Consul, and so does not turn it on
+	cleanupReminderDue bool // the cleanup may be off, and the operator has not been told how to turn it on
 
 	in      *cli.Invocation
 	c       *cli.HTTPClient
@@ -134,20 +136,7 @@ func (t *takeover) run(ctx context.Context) int {
 	// Before the first server is replaced, check the releases, the data and the settings, and wait for the clients. A run that
 	// resumes a takeover skips this.
 	if allRunConsul && !t.rollback {
-		if err := checkVersions(servers); err != nil {
-			t.in.Fail("%s. Nothing was changed.", err)
-			return 2
-		}
-		saved, err := rehearsal.Save(ctx, rehearsal.API(t.c.RawAPI()))
-		if err != nil {
-			return t.in.Fail("Error saving a snapshot of the cluster: %s", t.explain(err))
-		}
-		_, code := t.examine(saved)
-		saved.Close()
-		if code == 0 {
-			code = t.checkCluster(ctx)
-		}
-		if code != 0 {
+		if code := t.preflight(ctx, servers); code != 0 {
 			return code
 		}
 		if !t.serversFirst {
@@ -156,24 +145,35 @@ func (t *takeover) run(ctx context.Context) int {
 			}
 		}
 	}
-	defer t.tellCleanupOff()
+	defer t.remindOfCleanup()
 	if next, _ := t.nextServer(servers); next == nil && !t.rollback { // no server will stop, so Autopilot can stay as it is
 		conf, err := t.c.Operator().AutopilotGetConfiguration(nil)
-		t.mustTellCleanupOff = err == nil && !conf.CleanupDeadServers
+		t.cleanupReminderDue = err == nil && !conf.CleanupDeadServers
 		return t.finish(servers)
 	}
 	// Autopilot must not remove the servers that are stopped for their replacement; see cleanup.go.
-	if changed, err := t.setCleanup(cleanupOff); err != nil {
+	if err := t.suspendCleanup(allRunConsul); err != nil {
 		return t.in.Fail("Error changing the configuration of Autopilot: %s", err)
-	} else if changed {
-		t.say("Servers that are stopped now stay in the cluster (autopilot cleanup_dead_servers is off until the end).")
-		t.say("If you give up before the end, turn it on again:\n  %s", t.cleanupCommand(cleanupOn))
-	} else {
-		// The removal was off already. If the takeover has not begun, that is taken as the operator's choice. Otherwise an
-		// earlier run has probably turned it off.
-		t.cleanupWasOff = allRunConsul
 	}
 	return t.replaceServers(ctx, servers)
+}
+
+// preflight checks the releases of the servers, their data, and the settings of all agents. It returns the exit status, or 0 to go on.
+func (t *takeover) preflight(ctx context.Context, servers []takeoverServer) int {
+	if err := checkVersions(servers); err != nil {
+		t.in.Fail("%s. Nothing was changed.", err)
+		return 2
+	}
+	saved, err := rehearsal.Save(ctx, rehearsal.API(t.c.RawAPI()))
+	if err != nil {
+		return t.in.Fail("Error saving a snapshot of the cluster: %s", t.explain(err))
+	}
+	_, code := t.examine(saved)
+	saved.Close()
+	if code != 0 {
+		return code
+	}
+	return t.checkCluster(ctx)
 }
 
 // reportStop says why the command does not go on, and returns its exit status.

@@ -75,29 +75,29 @@ func (r *run) compareWithoutToken(ctx context.Context, getStandby func() (*stand
 	const skipped = "what a caller without a token may read: %s"
 	s, err := getStandby()
 	if errors.Is(err, errTooLittleMemory) {
-		r.noteNotAsked(skipped, err)
+		r.addNotAsked(skipped, err)
 		return false, nil
 	}
 	if err != nil {
 		return false, err
 	}
 	if !s.hasTokens() {
-		r.noteNotAsked(skipped, "only the primary datacenter has the tokens")
+		r.addNotAsked(skipped, "only the primary datacenter has the tokens")
 		return false, nil
 	}
 	found, permitsByDefault, err := r.inferDefaultPolicy(ctx, s)
 	if status(err) != 0 { // an API has answered with an error, for example because acl.tokens.default does not exist
-		r.noteNotAsked(skipped, err)
+		r.addNotAsked(skipped, err)
 		return false, nil
 	}
 	if len(found.lost) > 0 {
-		r.noteSetting("", config.Difference{
+		r.addSetting("", config.Difference{
 			Key: keyAnonymous, Effect: "With Lictor, a caller without a token could no longer read " + someOf(found.lost),
 			Advice: "Give the anonymous token a policy that permits it. A service needs service:read, and node:read for one of its nodes",
 		})
 	}
 	if len(found.gained) > 0 {
-		r.noteSetting("", config.Difference{
+		r.addSetting("", config.Difference{
 			Key: keyAnonymous, Effect: "With Lictor, a caller without a token could also read " + someOf(found.gained),
 			Advice: "Give the anonymous token a policy that denies it",
 		})
@@ -138,29 +138,29 @@ func (r *run) compareViews(ctx context.Context, s *standby, secret string, defau
 	if err != nil {
 		return d, err
 	}
-	// Begin with all objects of the snapshot: s.api may read everything. Each round below removes the objects on which both
-	// sides agree, and those that the cluster no longer has.
+	// suspects begins as all objects of the snapshot, because s.api may read everything. Each round below removes the objects
+	// that both sides show or both sides hide, and the objects that the cluster no longer has.
 	suspects, err := viewOf(ctx, s.api)
 	if err != nil {
 		return d, err
 	}
-	lictor, err := viewOf(ctx, enforcing.withToken(secret))
+	shownByLictor, err := viewOf(ctx, enforcing.withToken(secret))
 	if err != nil {
 		return d, err
 	}
 	for round := 0; round < rounds && len(suspects) > 0; round++ {
-		cluster, err := viewOf(ctx, r.cluster.withToken(""))
+		shownByCluster, err := viewOf(ctx, r.cluster.withToken(""))
 		if err != nil {
 			return d, err
 		}
-		existing, err := viewOf(ctx, r.cluster)
+		existing, err := viewOf(ctx, r.cluster) // with the operator's token
 		if err != nil {
 			return d, err
 		}
-		maps.DeleteFunc(suspects, func(name string, _ bool) bool { return cluster[name] == lictor[name] || !existing[name] })
+		maps.DeleteFunc(suspects, func(name string, _ bool) bool { return shownByCluster[name] == shownByLictor[name] || !existing[name] })
 	}
 	for _, name := range slices.Sorted(maps.Keys(suspects)) {
-		if lictor[name] {
+		if shownByLictor[name] {
 			d.gained = append(d.gained, name)
 		} else {
 			d.lost = append(d.lost, name)

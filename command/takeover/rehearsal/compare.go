@@ -124,18 +124,18 @@ var publicFields = []string{
 // displayValue returns the value at a path as the report shows it. To keep secrets out of the report, it shows only numbers, booleans
 // and the strings in publicFields, and none of these inside a map of userMaps.
 func displayValue(path []string, v any) string {
-	inFreeMap := slices.ContainsFunc(path, func(name string) bool { return slices.Contains(userMaps, name) })
+	inUserMap := slices.ContainsFunc(path, func(name string) bool { return slices.Contains(userMaps, name) })
 	isFalseOrZero := v == false || v == json.Number("0")
 	if isEmpty(v) && !isFalseOrZero {
 		return "empty"
 	}
 	switch v := v.(type) {
 	case json.Number, bool:
-		if !inFreeMap {
+		if !inUserMap {
 			return fmt.Sprint(v)
 		}
 	case string:
-		if !inFreeMap && slices.Contains(publicFields, path[len(path)-1]) {
+		if !inUserMap && slices.Contains(publicFields, path[len(path)-1]) {
 			return fmt.Sprintf("%.100q", v)
 		}
 	case []any:
@@ -174,10 +174,12 @@ type suspect struct {
 // maxSkew is the clock skew that is tolerated between this machine and the servers.
 const maxSkew = time.Minute
 
-// judge returns the real mismatches of a suspect. inSecond is the object in the second snapshot, and firstIndex is the Raft index
-// of the first snapshot. If there is no real mismatch, changed reports whether the object could not be compared, because neither
-// snapshot has the version that the cluster returned.
-func (u unsaved) judge(k *kind, s suspect, inSecond object, firstIndex uint64) (confirmed []mismatch, changed bool) {
+// judge decides whether a suspect really differs. inSecond is the object in the second snapshot, and firstIndex is the Raft index
+// of the first snapshot. There are three outcomes:
+//   - confirmed is not empty: these fields really differ.
+//   - changing is true: the object cannot be compared, because the snapshots may both lack the version that the cluster returned.
+//   - Neither: the object is the same on both sides.
+func (u unsaved) judge(k *kind, s suspect, inSecond object, firstIndex uint64) (confirmed []mismatch, changing bool) {
 	secondMismatches := u.mismatches(k, s.cluster, inSecond)
 	if len(secondMismatches) == 0 { // the second snapshot agrees with the cluster, so a write explains the difference
 		return nil, false
@@ -190,34 +192,41 @@ func (u unsaved) judge(k *kind, s suspect, inSecond object, firstIndex uint64) (
 			return nil, true
 		}
 	}
-	// Find out from the Raft indexes whether the cluster has returned a version that neither snapshot can have.
-	modified := highestIndex(s.cluster, "ModifyIndex")
-	switch {
-	case k.hasUnindexedParts && s.answerIndex > firstIndex:
-		// Something in the answer has changed since the first snapshot, and it may be a part of this object without an index.
-		return nil, true
-	case s.cluster == nil:
-		// The cluster lacked the object. It may have been deleted, and created again before the second snapshot.
-		changed = highestIndex(inSecond, "CreateIndex") > firstIndex
-	case s.inFirst == nil:
-		// The first snapshot lacks the object. It may have been created later.
-		changed = highestIndex(s.cluster, "CreateIndex") > firstIndex
-	default:
-		// The object may have been written after the first snapshot, and once more before the second.
-		changed = modified > firstIndex && modified != highestIndex(inSecond, "ModifyIndex")
-	}
-	if changed {
+	if s.mayBeBetweenSnapshots(k, inSecond, firstIndex) {
 		return nil, true
 	}
 	// A field really differs if neither snapshot has the cluster's value. Report the mismatch with the snapshot that should have
 	// had that value: the second one if the object was written after the first, and otherwise the first.
-	for _, m := range u.mismatches(k, s.cluster, s.inFirst) {
-		i := slices.IndexFunc(secondMismatches, func(l mismatch) bool { return l.field == m.field })
-		if i >= 0 && modified > firstIndex {
+	writtenAfterFirst := highestIndex(s.cluster, "ModifyIndex") > firstIndex
+	for _, firstMismatch := range u.mismatches(k, s.cluster, s.inFirst) {
+		i := slices.IndexFunc(secondMismatches, func(m mismatch) bool { return m.field == firstMismatch.field })
+		switch {
+		case i < 0: // the second snapshot has the cluster's value
+		case writtenAfterFirst:
 			confirmed = append(confirmed, secondMismatches[i])
-		} else if i >= 0 {
-			confirmed = append(confirmed, m)
+		default:
+			confirmed = append(confirmed, firstMismatch)
 		}
 	}
+	// If nothing is confirmed, the cluster's version has some fields from each snapshot, so it lies between the two.
 	return confirmed, len(confirmed) == 0
+}
+
+// mayBeBetweenSnapshots reports, from the Raft indexes, whether the cluster's version of the object may have existed only between
+// the two snapshots.
+func (s suspect) mayBeBetweenSnapshots(k *kind, inSecond object, firstIndex uint64) bool {
+	switch {
+	case k.hasUnindexedParts && s.answerIndex > firstIndex:
+		// Something in the answer has changed since the first snapshot, and it may be a part of this object without an index.
+		return true
+	case s.cluster == nil:
+		// The cluster lacked the object. It may have been deleted, and created again before the second snapshot.
+		return highestIndex(inSecond, "CreateIndex") > firstIndex
+	case s.inFirst == nil:
+		// The first snapshot lacks the object. It may have been created later.
+		return highestIndex(s.cluster, "CreateIndex") > firstIndex
+	}
+	// The object may have been written after the first snapshot, and once more before the second.
+	modified := highestIndex(s.cluster, "ModifyIndex")
+	return modified > firstIndex && modified != highestIndex(inSecond, "ModifyIndex")
 }

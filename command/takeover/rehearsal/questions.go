@@ -26,7 +26,7 @@ type question struct {
 // token or policy.
 func (q question) findsNothing(err error) bool {
 	isMissing := status(err) == http.StatusNotFound || isUnknownToken(err)
-	return q.kind.single && isMissing
+	return q.kind.errorIfMissing && isMissing
 }
 
 // kind describes one kind of object, such as nodes, and how to find such objects in an answer.
@@ -37,11 +37,12 @@ type kind struct {
 	id, label func(object) string
 	// objects extracts the objects from an answer. If objects is nil, the answer is a list of objects, or a single object.
 	objects func(answer any) []object
-	// hasUnindexedParts means that an object has parts without a Raft index. Only the index of the whole answer then shows the
-	// object's age.
+	// hasUnindexedParts means that an object has parts without a Raft index. Only the index of the whole answer then shows
+	// whether the object may have changed.
 	hasUnindexedParts bool
-	// single means that the request is for one object, or for keys. If nothing matches, the answer is an error, and not an empty list.
-	single bool
+	// errorIfMissing means that the answer is an error, and not an empty list, if nothing matches. That holds for keys, and for
+	// all requests for one object.
+	errorIfMissing bool
 	// detail is the path at which one object is read in full, because lists omit fields. The object's id is appended to the path.
 	detail string
 }
@@ -64,7 +65,7 @@ func onNode(id string) func(object) string {
 }
 
 var (
-	keys     = &kind{name: "keys", id: field("Key"), single: true}
+	keys     = &kind{name: "keys", id: field("Key"), errorIfMissing: true}
 	nodes    = &kind{name: "nodes", id: field("Node")}
 	services = &kind{name: "services", id: field("Name"), objects: serviceNames, hasUnindexedParts: true}
 	catalog  = &kind{name: "instances", id: onNode("ServiceID"), hasUnindexedParts: true}
@@ -108,7 +109,7 @@ func (k *kind) followUps(id string) []question {
 	if k.detail == "" {
 		return nil
 	}
-	return []question{{&kind{name: k.name, id: k.id, label: k.label, single: true}, k.detail + id, ""}}
+	return []question{{&kind{name: k.name, id: k.id, label: k.label, errorIfMissing: true}, k.detail + id, ""}}
 }
 
 // byID returns the objects of an answer.
@@ -181,7 +182,8 @@ func keyQuestions(prefix string, sortedKeys []sizedKey, limit int) (questions []
 	for len(sortedKeys) > 0 {
 		name := sortedKeys[0].name
 		if name == prefix { // this key is the prefix itself, so it gets a request of its own
-			questions, sortedKeys = append(questions, question{keys, "/v1/kv/" + name, ""}), sortedKeys[1:]
+			questions = append(questions, question{keys, "/v1/kv/" + name, ""})
+			sortedKeys = sortedKeys[1:]
 			continue
 		}
 		// Take the shortest longer prefix of the first key that survives in a URL path, and split off the n keys that begin with it.
@@ -195,7 +197,8 @@ func keyQuestions(prefix string, sortedKeys []sizedKey, limit int) (questions []
 		for n < len(sortedKeys) && strings.HasPrefix(sortedKeys[n].name, name[:end]) {
 			n++
 		}
-		questions, sortedKeys = append(questions, keyQuestions(name[:end], sortedKeys[:n], limit)...), sortedKeys[n:]
+		questions = append(questions, keyQuestions(name[:end], sortedKeys[:n], limit)...)
+		sortedKeys = sortedKeys[n:]
 	}
 	return questions
 }

@@ -106,8 +106,8 @@ func newRun(cluster API, opts Options) *run {
 type run struct {
 	cluster API
 	opts    Options
-	seesAll bool // the token is known to permit everything
-	unsaved unsaved
+	seesAll bool    // the token is known to permit everything
+	unsaved unsaved // the fields that a snapshot does not preserve, and that are therefore not compared
 
 	mu       sync.Mutex // guards the fields below
 	report   Report
@@ -117,7 +117,7 @@ type run struct {
 
 type objectID struct{ kind, id string }
 
-// result is the outcome of comparing an object. If several questions cover the object, the highest result counts.
+// result is the outcome of comparing an object; see Count. If several questions cover the object, the highest result counts.
 type result uint8
 
 const (
@@ -308,8 +308,8 @@ func (s *standby) objects(ctx context.Context, q question) (map[string]object, e
 func (r *run) ask(ctx context.Context, q question, s *standby) ([]string, error) {
 	answer, index, err := r.get(ctx, q.path, q.query)
 	if q.findsNothing(err) {
-		// "ACL not found" can mean that the object is missing, or that the caller's own token is. A second request tells the
-		// two apart: it fails in the second case.
+		// A missing object is no error. But the status 403 ("ACL not found") can also mean that the command's own token does not
+		// exist. A request for any ACL list tells the two apart: it fails if the token does not exist.
 		if status(err) == http.StatusForbidden {
 			_, _, err = r.get(ctx, "/v1/acl/roles", "")
 		} else {
@@ -341,7 +341,7 @@ func (r *run) ask(ctx context.Context, q question, s *standby) ([]string, error)
 	r.report.Questions++
 	for _, id := range ids {
 		// Suspects also count as the same for now. judge raises their result later.
-		r.noteLocked(q.kind, id, same)
+		r.raiseResultLocked(q.kind, id, same)
 	}
 	if suspects != nil {
 		r.suspects[q] = suspects
@@ -349,8 +349,8 @@ func (r *run) ask(ctx context.Context, q question, s *standby) ([]string, error)
 	return ids, nil
 }
 
-// noteLocked records the result for an object, unless the object already has a higher one. The caller holds r.mu.
-func (r *run) noteLocked(k *kind, id string, outcome result) {
+// raiseResultLocked records the result for an object, unless the object already has a higher one. The caller holds r.mu.
+func (r *run) raiseResultLocked(k *kind, id string, outcome result) {
 	key := objectID{k.name, id}
 	r.results[key] = max(r.results[key], outcome)
 }
@@ -364,14 +364,14 @@ func (r *run) judge(ctx context.Context, q question, second *standby) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range r.suspects[q] {
-		found, changed := r.unsaved.judge(q.kind, s, inSecond[s.id], r.report.Snapshot.Index)
+		found, isChanging := r.unsaved.judge(q.kind, s, inSecond[s.id], r.report.Snapshot.Index)
 		switch {
-		case changed:
-			r.noteLocked(q.kind, s.id, changing)
+		case isChanging:
+			r.raiseResultLocked(q.kind, s.id, changing)
 		case len(found) > 0 && s.cluster == nil && !r.seesAll: // the cluster may have the object, and hide it from the token
-			r.noteLocked(q.kind, s.id, hidden)
+			r.raiseResultLocked(q.kind, s.id, hidden)
 		case len(found) > 0:
-			r.noteLocked(q.kind, s.id, different)
+			r.raiseResultLocked(q.kind, s.id, different)
 			for _, m := range found {
 				r.report.Differences = append(r.report.Differences,
 					Difference{q.kind.name, s.name(q.kind), m.field, m.cluster, m.lictor, q.path})

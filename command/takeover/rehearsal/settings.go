@@ -57,22 +57,25 @@ func (r *run) compareSettings(ctx context.Context, getStandby func() (*standby, 
 	for _, a := range agents {
 		if a.settings == nil {
 			unanswered = append(unanswered, a.name)
-		} else if next := r.compareAgent(a); next == nil {
-			withUnreadFiles = append(withUnreadFiles, a.name)
-		} else {
-			r.compareTokens(ctx, a, next)
+			continue
 		}
+		nextConfig := r.compareAgent(a)
+		if nextConfig == nil {
+			withUnreadFiles = append(withUnreadFiles, a.name)
+			continue
+		}
+		r.compareTokens(ctx, a, nextConfig)
 	}
 	if len(unanswered) > 0 {
-		r.noteNotAsked("the settings of %s (%s): their API does not answer this command. Run it on one machine of each kind, too",
+		r.addNotAsked("the settings of %s (%s): their API does not answer this command. Run it on one machine of each kind, too",
 			plural.Count(len(unanswered), "agent"), someOf(unanswered))
 	}
 	if len(withUnreadFiles) > 0 {
-		r.noteNotAsked("the files of %s (%s). To see whether Lictor starts with them, run there: lictor validate /etc/consul.d",
+		r.addNotAsked("the files of %s (%s). To see whether Lictor starts with them, run there: lictor validate /etc/consul.d",
 			plural.Count(len(withUnreadFiles), "agent"), someOf(withUnreadFiles))
 	}
 	if slices.ContainsFunc(agents, (*agent).forgetsTokens) {
-		r.noteNotAsked(`tokens from "consul acl set-agent-token". Without %s, they are lost when Consul stops: `+
+		r.addNotAsked(`tokens from "consul acl set-agent-token". Without %s, they are lost when Consul stops: `+
 			"write them into acl.tokens first", keyPersistence)
 	}
 	if err := r.findDockerChecks(ctx, agents); err != nil {
@@ -95,38 +98,38 @@ func (r *run) compareSettings(ctx context.Context, getStandby func() (*standby, 
 	return err
 }
 
-// compareAgent notes the differences of an agent whose settings are known. It returns the configuration that the agent will
+// compareAgent records the differences of an agent whose settings are known. It returns the configuration that the agent will
 // have with Lictor, or nil if that is unknown or invalid.
 func (r *run) compareAgent(a *agent) *config.Config {
-	next, err := r.configOf(a)
+	nextConfig, err := r.configOf(a)
 	switch {
 	case err != nil:
 		effect, advice := "Lictor would not start with the files and flags of this agent", strings.ReplaceAll(err.Error(), "\n", "; ")
-		r.noteSetting(a.name, config.Difference{Key: keyFiles, Effect: effect, Advice: advice})
-	case next != nil && len(next.Faults) > 0:
-		effect, advice := "Lictor would leave out a part of the files and flags of this agent", strings.Join(next.Faults, "; ")
-		r.noteSetting(a.name, config.Difference{Key: keyFiles, Effect: effect, Advice: advice})
+		r.addSetting(a.name, config.Difference{Key: keyFiles, Effect: effect, Advice: advice})
+	case nextConfig != nil && len(nextConfig.Faults) > 0:
+		effect, advice := "Lictor would leave out a part of the files and flags of this agent", strings.Join(nextConfig.Faults, "; ")
+		r.addSetting(a.name, config.Difference{Key: keyFiles, Effect: effect, Advice: advice})
 	}
-	filesUnread := next == nil
-	found := config.Differences(a.settings, next)
+	filesUnread := nextConfig == nil
+	found := config.Differences(a.settings, nextConfig)
 	if !slices.ContainsFunc(found, func(d config.Difference) bool { return d.Key == keyBlocked }) {
-		found = append(found, misspelledBlocks(a, next)...)
+		found = append(found, misspelledBlocks(a, nextConfig)...)
 	}
 	for _, d := range found {
-		entry := r.noteSetting(a.name, d)
+		entry := r.addSetting(a.name, d)
 		entry.FilesUnread = entry.FilesUnread || filesUnread
 	}
-	return next
+	return nextConfig
 }
 
 const keyBlocked = "http_config.block_endpoints"
 
 // misspelledBlocks returns a difference if the HTTP API would refuse to start with the blocked paths of an agent. Package config
-// cannot find that, because it does not know the routes. next may be nil.
-func misspelledBlocks(a *agent, next *config.Config) []config.Difference {
+// cannot find that, because it does not know the routes. nextConfig may be nil.
+func misspelledBlocks(a *agent, nextConfig *config.Config) []config.Difference {
 	entries, pagesPath := a.settings[keyBlocked], "/ui/"
-	if next != nil {
-		entries, pagesPath = next.HTTP.BlockEndpoints, next.HTTP.UIPath
+	if nextConfig != nil {
+		entries, pagesPath = nextConfig.HTTP.BlockEndpoints, nextConfig.HTTP.UIPath
 	}
 	_, err := httpapi.CheckBlocked(entries, pagesPath)
 	if err == nil {
@@ -149,9 +152,9 @@ func (r *run) configOf(a *agent) (*config.Config, error) {
 	return configOfProcess(a.name, a.dataDir)
 }
 
-// noteSetting adds a difference to the report. agentName is "" if the difference concerns the whole cluster. Agents with the
-// same difference share one entry. noteSetting returns that entry, which is valid until the next call.
-func (r *run) noteSetting(agentName string, d config.Difference) *Setting {
+// addSetting adds a difference to the report. agentName is "" if the difference concerns the whole cluster. Agents with the
+// same difference share one entry. addSetting returns that entry, which is valid until the next call.
+func (r *run) addSetting(agentName string, d config.Difference) *Setting {
 	i := slices.IndexFunc(r.report.Settings, func(s Setting) bool { return s.Key == d.Key && s.Effect == d.Effect && s.Advice == d.Advice })
 	if i < 0 {
 		i = len(r.report.Settings)
@@ -166,7 +169,7 @@ func (r *run) noteSetting(agentName string, d config.Difference) *Setting {
 	return s
 }
 
-func (r *run) noteNotAsked(format string, args ...any) {
+func (r *run) addNotAsked(format string, args ...any) {
 	r.report.NotAsked = append(r.report.NotAsked, fmt.Sprintf(format, args...))
 }
 
@@ -191,7 +194,7 @@ func (r *run) findDockerChecks(ctx context.Context, agents []*agent) error {
 			continue
 		}
 		for _, d := range config.Differences(config.InForce{config.DockerKey: {text(check, "CheckID")}}, nil) {
-			r.noteSetting(node, d)
+			r.addSetting(node, d)
 		}
 	}
 	return err
@@ -201,13 +204,13 @@ func (r *run) findDockerChecks(ctx context.Context, agents []*agent) error {
 func (r *run) findAuthMethods(ctx context.Context) error {
 	answer, _, err := r.get(ctx, "/v1/acl/auth-methods", "")
 	if status(err) != 0 { // a secondary datacenter without local tokens refuses the question
-		r.noteNotAsked("the types of auth methods: %s", err)
+		r.addNotAsked("the types of auth methods: %s", err)
 		return nil
 	}
 	all, _ := answer.([]any)
 	for _, v := range all {
 		if method, _ := v.(object); !slices.Contains(login.Types, text(method, "Type")) {
-			r.noteSetting("", config.Difference{
+			r.addSetting("", config.Difference{
 				Key: keyAuthMethods,
 				Effect: fmt.Sprintf("Nobody could log in with the auth method %q, because Lictor lacks the type %s",
 					text(method, "Name"), text(method, "Type")),

@@ -26,7 +26,7 @@ func (r *run) compareTokens(ctx context.Context, a *agent, nextConfig *config.Co
 	}
 	tokenFile := filepath.Join(a.dataDir, "acl-tokens.json")
 	if _, err := os.Lstat(tokenFile); err == nil && nextConfig.ACL.TokenPersistence {
-		r.noteSetting(a.name, config.Difference{
+		r.addSetting(a.name, config.Difference{
 			Key: keyPersistence, Effect: "Consul ignores the tokens in " + tokenFile + ", and Lictor would use them",
 			Advice: "Delete the file, or add: acl { enable_token_persistence = false }",
 		})
@@ -35,7 +35,7 @@ func (r *run) compareTokens(ctx context.Context, a *agent, nextConfig *config.Co
 		return
 	}
 	if secret := r.defaultSecret(ctx); secret != wire.ACLAnonymousSecret && secret != string(nextConfig.ACL.Tokens.Default.Bytes()) {
-		r.noteSetting(a.name, config.Difference{
+		r.addSetting(a.name, config.Difference{
 			Key:    "acl.tokens.default",
 			Effect: "Consul has a default token that is not in its files, so DNS and programs without a token would lose its rights",
 			Advice: `Add the token: acl { tokens { default = "SECRET" } }`,
