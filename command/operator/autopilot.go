@@ -114,13 +114,13 @@ func autopilotText(s *api.AutopilotState) string {
 	for _, id := range slices.Sorted(maps.Keys(s.Servers)) {
 		srv := s.Servers[id]
 		fmt.Fprintf(&b, "   %s\n", cli.Escape(id))
-		for _, row := range [][2]string{
+		for _, row := range []struct{ label, value string }{
 			{"Name", srv.Name}, {"Address", srv.Address}, {"Version", srv.Version},
 			{"Status", string(srv.Status)}, {"Node Type", string(srv.NodeType)}, {"Node Status", srv.NodeStatus},
 			{"Healthy", fmt.Sprint(srv.Healthy)}, {"Last Contact", srv.LastContact.String()},
 			{"Last Term", fmt.Sprint(srv.LastTerm)}, {"Last Index", fmt.Sprint(srv.LastIndex)},
 		} {
-			fmt.Fprintf(&b, "      %-14s%s\n", row[0]+":", cli.Escape(row[1]))
+			fmt.Fprintf(&b, "      %-14s%s\n", row.label+":", cli.Escape(row.value))
 		}
 		if len(srv.Meta) > 0 {
 			fmt.Fprintf(&b, "      Meta\n")

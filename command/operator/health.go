@@ -51,7 +51,7 @@ const (
 )
 
 // run prints the report once or, with -watch, after each change. The report is about one node, one service, or the whole
-// datacenter. Each has its own route, and its own function that parses the answer.
+// datacenter.
 func (o *healthOptions) run(in *cli.Invocation) int {
 	if len(in.Args) == 1 && o.node != "" {
 		return in.Misuse("Give either a service or -node, not both")
@@ -60,84 +60,104 @@ func (o *healthOptions) run(in *cli.Invocation) int {
 	if c.Err != nil { // -watch would try again for ever
 		return in.Fail("%s", c.Err)
 	}
-	path, parse := cli.FailingPath, readFailing
-	switch {
-	case o.node != "":
-		path, parse = "/v1/internal/ui/node/"+o.node, readNodeHealth
-	case len(in.Args) == 1:
-		path, parse = "/v1/health/service/"+in.Args[0], readServiceHealth
-	}
 	q := in.QueryOptions()
-	if path == cli.FailingPath {
-		q = cli.WithProblems(q)
-	}
-	var lastPrinted []byte // the answer that was printed last
+	var lastPrinted []byte // the body of the answer that was printed last
 	for {
 		term := in.Env.Terminal() // its width may change
 		if o.all {
 			term.Width = 0
 		}
-		var problems wire.Problems
-		var body json.RawMessage
-		// While writes fail, the checks in the catalog are out of date. So a report on a node or a service first asks for the
-		// problems of the servers, and shows only those if they stop writes.
-		if path != cli.FailingPath {
-			problems, body = c.Problems(in.QueryOptions())
-		}
-		c.Filtered.Store(false) // the token may have gained rights since the last request
-		parse := parse          // a copy, because this round may choose another parser
-		meta := &api.QueryMeta{}
-		var err error
-		if problems.StopWrites() {
-			parse = readProblems
-		} else {
-			body = nil
-			meta, err = c.Raw().Query(path, &body, q)
-		}
+		answer, err := o.ask(in, q)
 		if in.Ctx.Err() != nil && o.watch {
 			return 0 // interrupted
 		}
 		if o.node != "" && cli.StatusCode(err) == http.StatusNotFound {
-			// The catalog lacks the node. It may be a lost server, which only the report on the whole datacenter lists.
-			meta, err = c.Raw().Query(cli.FailingPath, &body, in.QueryOptions())
-			parse = o.readLostServer
+			// The catalog lacks the node. It may be a server that has failed, which only the route for the datacenter lists.
+			answer, err = queryHealth(c, datacenterHealthPath, in.QueryOptions(), o.readLostServer)
 		}
-		exitStatus := 0
 		var report *healthReport
 		if err == nil {
-			report, err = parse(body, time.Now())
+			report, err = answer.parse(answer.body, time.Now())
 		}
-		switch {
-		case err != nil:
-			exitStatus, q.WaitIndex = in.Fail("Error asking for the health: %s", err), 0
-		case report.unanswered:
-			exitStatus = 1
-		case report.fails():
-			exitStatus = 2
-		case c.Filtered.Load(): // checks that the token may not read could be failing
-			exitStatus, report.title = 2, "Nothing that this token may read is failing."
-		}
-		needsPrinting := term.Redraw || !bytes.Equal(body, lastPrinted)
-		if err == nil && needsPrinting {
-			text := string(body)
-			if !o.json {
-				text = report.text(term.Width)
+		var exitStatus int
+		if err != nil {
+			exitStatus = in.Fail("Error asking for the health: %s", err)
+			q.WaitIndex = 0 // the next request does not block
+		} else {
+			exitStatus = report.exitStatus()
+			if exitStatus == 0 && c.Filtered.Load() { // ACLs have hidden some checks, and those could be failing
+				exitStatus = 2
+				report.title = "Nothing that this token may read is failing."
 			}
-			if o.watch && term.Redraw {
-				fmt.Fprint(in.Env.Stdout, cli.ClearScreen)
+			if term.Redraw || !bytes.Equal(answer.body, lastPrinted) {
+				o.print(in, term, answer.body, report)
+				lastPrinted = answer.body
 			}
-			in.UI.Output(text)
-			lastPrinted = body
+			q.WaitIndex, q.WaitTime = answer.index, healthRedraw // the next request blocks until something changes
 		}
 		if !o.watch {
 			return exitStatus
-		}
-		if err == nil {
-			// The next request is a blocking query, which returns at the next change.
-			q.WaitIndex, q.WaitTime = meta.LastIndex, healthRedraw
 		}
 		if !sleep.For(in.Ctx, healthPause) {
 			return 0
 		}
 	}
+}
+
+// datacenterHealthPath is the route for the whole datacenter. It lists all failing nodes and services, and the problems of the
+// servers, such as a missing leader.
+const datacenterHealthPath = cli.FailingPath
+
+// healthParser turns the JSON of one route into a report.
+type healthParser func(body []byte, now time.Time) (*healthReport, error)
+
+// healthAnswer is an answer of the HTTP API, with the parser that fits its route.
+type healthAnswer struct {
+	body  json.RawMessage
+	parse healthParser
+	index uint64 // for the next blocking query; 0 if the next request must not block
+}
+
+// ask requests the health of the node, the service or the datacenter that the command line names.
+func (o *healthOptions) ask(in *cli.Invocation, q *api.QueryOptions) (healthAnswer, error) {
+	c := in.API()
+	wholeDatacenter := o.node == "" && len(in.Args) == 0
+	// The routes for a node and for a service do not report the problems of the servers, so those need a request of their own.
+	var problems wire.Problems
+	var problemsBody json.RawMessage
+	if !wholeDatacenter {
+		problems, problemsBody = c.Problems(in.QueryOptions())
+	}
+	c.Filtered.Store(false) // forget that ACLs have filtered an earlier answer: the token may have gained rights
+	switch {
+	case wholeDatacenter:
+		return queryHealth(c, datacenterHealthPath, cli.WithProblems(q), readFailing)
+	case problems.StopWrites():
+		// While writes fail, the checks in the catalog are out of date. Show only the problems.
+		return healthAnswer{body: problemsBody, parse: readProblems}, nil
+	case o.node != "":
+		return queryHealth(c, "/v1/internal/ui/node/"+o.node, q, readNodeHealth)
+	}
+	return queryHealth(c, "/v1/health/service/"+in.Args[0], q, readServiceHealth)
+}
+
+func queryHealth(c *cli.HTTPClient, path string, q *api.QueryOptions, parse healthParser) (healthAnswer, error) {
+	var body json.RawMessage
+	meta, err := c.Raw().Query(path, &body, q)
+	if err != nil {
+		return healthAnswer{}, err
+	}
+	return healthAnswer{body: body, parse: parse, index: meta.LastIndex}, nil
+}
+
+// print prints the report or, with -json, the body that the report was made from.
+func (o *healthOptions) print(in *cli.Invocation, term cli.Terminal, body []byte, report *healthReport) {
+	text := string(body)
+	if !o.json {
+		text = report.text(term.Width)
+	}
+	if o.watch && term.Redraw {
+		fmt.Fprint(in.Env.Stdout, cli.ClearScreen)
+	}
+	in.UI.Output(text)
 }

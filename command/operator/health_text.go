@@ -17,7 +17,8 @@ import (
 )
 
 // This file turns the answers of the health API into the report of "lictor health", and fits the report to a terminal. A "lost"
-// server is one that has failed without leaving the cluster.
+// server is one that has failed without leaving the cluster. A wire.Trouble has the failing checks of one node or service, and
+// their worst status.
 
 // healthReport is what lictor health shows.
 type healthReport struct {
@@ -49,7 +50,18 @@ const (
 	maxHealthList = 3  // names in one cell
 )
 
-// fails reports whether the command must exit with the status 2.
+// exitStatus returns the exit status of the command for this report.
+func (r *healthReport) exitStatus() int {
+	switch {
+	case r.unanswered:
+		return 1
+	case r.fails():
+		return 2
+	}
+	return 0
+}
+
+// fails reports whether there is an alert, or a row that counts as a failure.
 func (r *healthReport) fails() bool {
 	if len(r.alerts) > 0 {
 		return true
@@ -170,35 +182,7 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 		}
 		return &healthReport{title: "Everything is healthy."}, nil
 	}
-	nodes := healthTable{head: []string{"Node", "State", "Since", "Runs", "Why"}}
-	for _, n := range f.Nodes {
-		const preferMaintenance = false
-		n.Trouble = outageOrMaintenance(n.Trouble, preferMaintenance)
-		nodes.rows = append(nodes.rows, healthRow{Trouble: n.Trouble, names: n.Services,
-			cells: []string{n.Node, n.Status, sinceText(n.Since, now), "-", whyText(n.Trouble)}})
-	}
-	services := healthTable{head: []string{"Service", "State", "Since", "Failing", "On", "Why"}}
-	for _, s := range f.Services {
-		allInMaintenance := s.Maintenance > 0 && s.Maintenance == s.Failing
-		s.Trouble = outageOrMaintenance(s.Trouble, allInMaintenance)
-		// If a service really fails, its instances in maintenance mode are not counted. OnNodes includes them, so it is dropped.
-		if s.Status != wire.HealthMaint && s.Maintenance > 0 {
-			s.Failing, s.OnNodes = s.Failing-s.Maintenance, 0
-		}
-		failing := "-"
-		if s.Instances > 0 {
-			failing = fmt.Sprintf("%d of %d", s.Failing, s.Instances)
-		}
-		var nodeNames []string
-		for _, c := range s.Checks {
-			nodeNames = append(nodeNames, c.Node)
-		}
-		slices.Sort(nodeNames)
-		services.rows = append(services.rows, healthRow{
-			Trouble: s.Trouble, names: slices.Compact(nodeNames), totalNames: s.OnNodes,
-			cells: []string{s.Service, s.Status, sinceText(s.Since, now), failing, "-", whyText(s.Trouble)},
-		})
-	}
+	nodes, services := failingNodesTable(f.Nodes, now), failingServicesTable(f.Services, now)
 	// Sort both tables, and count for the title what fails outside of maintenance mode. If the services of some nodes were not
 	// read, more services may fail than the table has.
 	var counts []string
@@ -222,24 +206,66 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 	return r, nil
 }
 
-// outageOrMaintenance decides whether t is shown as an outage or as maintenance. Normally it returns only the checks that fail
-// outside of maintenance mode. If there are none, or if preferMaintenance is set, it returns the checks that give the reason
-// for the maintenance, with the state HealthMaint. If t has neither kind of check, it returns t unchanged.
+func failingNodesTable(list []*wire.FailingNode, now time.Time) healthTable {
+	nodes := healthTable{head: []string{"Node", "State", "Since", "Runs", "Why"}}
+	for _, n := range list {
+		const preferMaintenance = false
+		n.Trouble = outageOrMaintenance(n.Trouble, preferMaintenance)
+		nodes.rows = append(nodes.rows, healthRow{Trouble: n.Trouble, names: n.Services,
+			cells: []string{n.Node, n.Status, sinceText(n.Since, now), "-", whyText(n.Trouble)}})
+	}
+	return nodes
+}
+
+func failingServicesTable(list []*wire.FailingService, now time.Time) healthTable {
+	services := healthTable{head: []string{"Service", "State", "Since", "Failing", "On", "Why"}}
+	for _, s := range list {
+		allInMaintenance := s.Maintenance > 0 && s.Maintenance == s.Failing
+		s.Trouble = outageOrMaintenance(s.Trouble, allInMaintenance)
+		// If a service really fails, its instances in maintenance mode are not counted.
+		if s.Status != wire.HealthMaint && s.Maintenance > 0 {
+			s.Failing -= s.Maintenance
+			s.OnNodes = 0 // this total includes the nodes of those instances; with 0, the row counts only nodeNames
+		}
+		failing := "-"
+		if s.Instances > 0 {
+			failing = fmt.Sprintf("%d of %d", s.Failing, s.Instances)
+		}
+		var nodeNames []string
+		for _, c := range s.Checks {
+			nodeNames = append(nodeNames, c.Node)
+		}
+		slices.Sort(nodeNames)
+		services.rows = append(services.rows, healthRow{
+			Trouble: s.Trouble, names: slices.Compact(nodeNames), totalNames: s.OnNodes,
+			cells: []string{s.Service, s.Status, sinceText(s.Since, now), failing, "-", whyText(s.Trouble)},
+		})
+	}
+	return services
+}
+
+// outageOrMaintenance returns the part of t to show. t may have two parts:
+//   - an outage: the checks that fail on nodes and instances that are not in maintenance mode;
+//   - maintenance: the checks that turn maintenance mode on, which have the operator's reason. They get the state HealthMaint.
+//
+// If t has both parts, preferMaintenance chooses. If t has neither, it is returned unchanged.
 func outageOrMaintenance(t wire.Trouble, preferMaintenance bool) wire.Trouble {
-	var reasons wire.Trouble
+	var maintenance wire.Trouble
 	for _, c := range t.Checks {
 		if c.Maintenance && wire.IsMaintenance(c.CheckID) {
 			c.Status = wire.HealthMaint
-			reasons.Add(c, len(t.Checks))
+			maintenance.Add(c, len(t.Checks))
 		}
 	}
 	outage := t.Outage()
-	prefersReasons := preferMaintenance || outage.Status == ""
+	hasMaintenance := len(maintenance.Checks) > 0
 	switch {
-	case len(reasons.Checks) > 0 && prefersReasons:
-		return reasons
+	case hasMaintenance && preferMaintenance:
+		return maintenance
 	case outage.Status != "":
 		return outage
+	case hasMaintenance:
+		return maintenance
 	}
 	return t
 }

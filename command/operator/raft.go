@@ -72,11 +72,15 @@ var raftRemovePeerCommand = &cli.Command{
 			case *id != "" && *addr != "":
 				return in.Fail("Error removing peer: cannot give both an address and id")
 			}
-			op, successText, err := in.API().Operator(), "", error(nil)
+			op := in.API().Operator()
+			var successText string
+			var err error
 			if *id != "" {
-				successText, err = fmt.Sprintf("Removed peer with id %q", *id), op.RaftRemovePeerByID(*id, nil)
+				err = op.RaftRemovePeerByID(*id, nil)
+				successText = fmt.Sprintf("Removed peer with id %q", *id)
 			} else {
-				successText, err = fmt.Sprintf("Removed peer with address %q", *addr), op.RaftRemovePeerByAddress(*addr, nil)
+				err = op.RaftRemovePeerByAddress(*addr, nil)
+				successText = fmt.Sprintf("Removed peer with address %q", *addr)
 			}
 			if err != nil {
 				return in.Fail("Error removing peer: %s", err)

@@ -221,7 +221,7 @@ var lictorData = []struct{ kind, name string }{
 // consulCompatibility returns a line that says whether Consul can restore a snapshot, and which data Consul would not use. It returns
 // "" if Consul can use everything.
 func consulCompatibility(a *archive.Archive) (string, error) {
-	if !a.Shared {
+	if consulCanRestore := a.Shared; !consulCanRestore {
 		return "Consul cannot restore it: upgrade all servers of this cluster, and save it again", nil
 	}
 	kinds, err := fsm.LictorKinds(a.State())
@@ -265,34 +265,40 @@ var snapshotRestoreCommand = &cli.Command{
 }
 
 type restoreOptions struct {
-	identity string
+	identity string // the file with the private key for an encrypted backup
 	yes, acl bool
 }
 
-// run restores the file that the argument names. If there is no such file and the name may be that of a backup, run downloads
-// the backup from the servers.
-func (o *restoreOptions) run(in *cli.Invocation) int {
-	name := in.Args[0]
-	var source io.ReadCloser
-	switch file, err := in.OpenInput(name); {
-	case err == nil:
-		source = file
-		defer file.Close()
-	case !errors.Is(err, os.ErrNotExist) || !isBackupName(name):
-		return in.Fail("Error opening snapshot file: %s", err)
-	}
-	if source == nil {
-		var err error
-		if source, err = o.openBackup(in, name); errors.Is(err, errDeclined) {
-			in.UI.Output("Nothing was changed.")
-			return 1
-		} else if err != nil {
-			return in.Fail("%s", err)
+// open opens the file with this name. If there is no such file and the name may be that of a backup, open asks the user, and
+// downloads the backup from the servers. If that fails or the user declines, open prints why, and returns false.
+func (o *restoreOptions) open(in *cli.Invocation, name string) (source io.ReadCloser, ok bool) {
+	file, err := in.OpenInput(name)
+	if err == nil {
+		if name == latestBackup && !cli.AsConsul {
+			in.UI.Warn("Restoring the file ./latest, and not the newest backup of the servers")
 		}
-		defer source.Close()
-	} else if name == latestBackup && !cli.AsConsul {
-		in.UI.Warn("Restoring the file ./latest, and not the newest backup of the servers")
+		return file, true
 	}
+	if mayBeBackup := errors.Is(err, os.ErrNotExist) && isBackupName(name); !mayBeBackup {
+		in.Fail("Error opening snapshot file: %s", err)
+		return nil, false
+	}
+	download, err := o.openBackup(in, name)
+	if errors.Is(err, errDeclined) {
+		in.UI.Output("Nothing was changed.")
+	} else if err != nil {
+		in.Fail("%s", err)
+	}
+	return download, err == nil
+}
+
+// run restores the file or the backup that the argument names.
+func (o *restoreOptions) run(in *cli.Invocation) int {
+	source, ok := o.open(in, in.Args[0])
+	if !ok {
+		return 1
+	}
+	defer source.Close()
 	snapshot, encrypted, err := decryptIfNeeded(source, o.identity)
 	if err != nil {
 		return in.Fail("Error reading snapshot: %s", err)

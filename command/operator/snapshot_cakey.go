@@ -50,6 +50,7 @@ var snapshotCAKeyCommand = &cli.Command{
 	},
 }
 
+// caKeyIn returns the certificate and the key of the CA in a backup. identityFile has the private key that decrypts the backup.
 func caKeyIn(file io.Reader, identityFile string) ([]byte, error) {
 	r, encrypted := peekEncrypted(file)
 	if !encrypted {
