@@ -24,15 +24,12 @@ var authorityRotateCommand = &cli.Command{
 		finish := fs.Bool("finish", false, "End the change of the CA: drop the old one now.")
 		force := fs.Bool("force", false, "With -finish, drop the old CA even if agents need it. They are then shut out.")
 		return func(in *cli.Invocation) int {
-			path, successText := "/v1/authority/rotate",
-				"The cluster has a new CA, and the agents renew their certificates now. To see how far they are: "+cli.Program+
-					" authority status"
-			awayText := missesNewCA
-			switch {
-			case *force && !*finish:
+			if *force && !*finish {
 				return in.Misuse("-force needs -finish")
-			case *finish:
-				path, successText, awayText = "/v1/authority/finish", "The cluster trusts only its new CA now.", lostItsCA
+			}
+			path := "/v1/authority/rotate"
+			if *finish {
+				path = "/v1/authority/finish"
 			}
 			var reply wire.CAChangeReply
 			_, err := in.API().Raw().Write(path, map[string]bool{"Force": *force}, &reply, nil)
@@ -45,8 +42,13 @@ var authorityRotateCommand = &cli.Command{
 			default:
 				return in.Fail("Error changing the CA: %s", in.Reason(err))
 			}
-			awayText.warn(in, reply.Away)
-			return in.Print(successText)
+			if *finish {
+				lostItsCA.warn(in, reply.Away)
+				return in.Print("The cluster trusts only its new CA now.")
+			}
+			missesNewCA.warn(in, reply.Away)
+			return in.Print("The cluster has a new CA, and the agents renew their certificates now. To see how far they are: " +
+				cli.Program + " authority status")
 		}
 	},
 }

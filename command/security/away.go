@@ -49,19 +49,25 @@ var (
 // sameAdviceForAll returns an advice that is the same for all agents.
 func sameAdviceForAll(text string) awayAdvice { return awayAdvice{withCert: text, withoutCert: text} }
 
+// forAgent returns the sentence that applies to an agent.
+func (a awayAdvice) forAgent(agent wire.AwayAgent) string {
+	hasClusterCert, canStillGetCert := agent.CatchesUp, agent.Adopts
+	switch {
+	case hasClusterCert:
+		return a.withCert
+	case canStillGetCert && a.lateClient != "":
+		return a.lateClient
+	}
+	return a.withoutCert
+}
+
 // text names the agents that are away, and gives the advice for each group. It returns "" if no agent is away.
 func (a awayAdvice) text(term cli.Terminal, away []wire.AwayAgent) string {
 	groups := map[string][]string{}              // the names of the agents, by the advice for them
 	for _, server := range []bool{true, false} { // servers first, because a terminal shows only some names
 		for _, agent := range away {
-			advice := a.withoutCert
-			switch {
-			case agent.CatchesUp:
-				advice = a.withCert
-			case agent.Adopts && a.lateClient != "":
-				advice = a.lateClient
-			}
 			if agent.Server == server {
+				advice := a.forAgent(agent)
 				groups[advice] = append(groups[advice], awayName(agent))
 			}
 		}

@@ -150,6 +150,7 @@ var colours = map[encryption.Mood]string{encryption.Good: cli.ColourGood, encryp
 // encryptionCells returns the row of one agent. A cell has "-" if the agent has no such thing, and "?" if that is unknown.
 func encryptionCells(r *wire.EncryptionRow, now time.Time) []string {
 	unknown, none := "?", "-"
+	// The agent has not reported, or the row comes from gossip tags that may be out of date.
 	isUncertain := r.Source == wire.EncryptionFromNothing || r.Source == wire.EncryptionUnreachable || r.TagMayLag
 	if isUncertain {
 		none = unknown // the agent may have a key and a certificate, and may have seen plaintext

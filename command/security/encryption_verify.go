@@ -90,13 +90,15 @@ func proofText(r *proof.Report) string {
 			strict = "not proven"
 		}
 		rows = append(rows, append(row, strict))
-		row, rpcTested := []string{m.Name, m.Pool}, false
+		rpcRow := []string{m.Name, m.Pool}
+		rpcTested := false
 		for _, c := range proofRPCColumns {
-			row = append(row, probeResult(m, c.probe))
-			rpcTested = rpcTested || row[len(row)-1] != "-"
+			result := probeResult(m, c.probe)
+			rpcRow = append(rpcRow, result)
+			rpcTested = rpcTested || result != "-"
 		}
 		if rpcTested {
-			rpcRows = append(rpcRows, row)
+			rpcRows = append(rpcRows, rpcRow)
 		}
 		for _, w := range m.Why {
 			fmt.Fprintf(&failures, "\n  %s (%s, %s): %s", cli.Escape(m.Name), cli.Escape(m.Pool), cli.Escape(m.Address), cli.Escape(w))

@@ -37,7 +37,8 @@ func (o *encryptionStatusOptions) await(ctx context.Context, in *cli.Invocation)
 	for {
 		answer, err := o.ask(requestCtx, in)
 		if err == nil {
-			status, requestCtx = answer, timeoutCtx
+			status = answer
+			requestCtx = timeoutCtx
 			lagging = encryption.Behind(status.Rows, tlsutil.ParsePosture(o.wait), time.Now())
 			if len(lagging) == 0 {
 				return o.reportReached(in, status)

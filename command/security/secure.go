@@ -66,7 +66,7 @@ var secureCommand = &cli.Command{
 				return in.Fail("-json needs -yes or -plan, because there is nobody to ask")
 			}
 			s.in, s.term = in, in.Env.Terminal()
-			// The client must outlive an interrupt, because the command then tells the cluster to stop; see hold.
+			// The client must outlive an interrupt, because the command then tells the cluster to stop; see stopAtCurrentStep.
 			s.c = in.ConnectAPI(context.WithoutCancel(in.Ctx))
 			return s.run(in.Ctx)
 		}
@@ -81,7 +81,7 @@ type secureRun struct {
 	target          wire.SecureStep
 	plan, yes, json bool
 	allowLower      bool // the operator allows a lower step, with -allow-lower-security or by confirming it
-	config          bool
+	config          bool // -config: only print the settings that the cluster has overruled
 	except          cli.ListFlag
 	api             apiMode
 	wait            time.Duration
@@ -163,21 +163,28 @@ func (s *secureRun) run(ctx context.Context) int {
 		return 0
 	case cluster.refusal != "":
 		return s.in.Fail("Error changing the encryption of the cluster: %s", cluster.refusal)
-	case cluster.lowers(s.target) && cluster.isClient(s.c):
+	case cluster.lowers(s.target) && cluster.talksToClient(s.c):
 		return s.in.Fail("Only a server can lower the encryption of the cluster. Run the same command on one.")
 	case !s.yes && !s.confirm(ctx, cluster):
 		s.say("Nothing was changed.")
 		return 1
 	}
-	if err := s.begin(); err != nil {
+	return s.apply(ctx, cluster, result)
+}
+
+// apply starts the change, follows it to its end, and completes result. It returns the exit status.
+func (s *secureRun) apply(ctx context.Context, cluster *clusterState, result *secureResult) int {
+	err := s.begin()
+	if err != nil {
 		return s.in.Fail("Error changing the encryption of the cluster: %s", s.in.Reason(err))
 	}
 	if result.Datacenters, err = s.follow(ctx, cluster.startStep(s.target)); err != nil {
 		if errors.Is(err, context.Canceled) {
-			return s.hold()
+			return s.stopAtCurrentStep()
 		}
 		if s.json {
-			return max(2, s.in.PrintJSON(result, 2))
+			s.in.PrintJSON(result, 2)
+			return 2
 		}
 		s.in.Fail("%s", err)
 		return 2
@@ -235,7 +242,7 @@ func (s *secureRun) say(format string, args ...any) {
 func (s *secureRun) confirm(ctx context.Context, cluster *clusterState) bool {
 	question, want := "Encrypt the cluster now? [y/N] ", []string{"y", "yes"}
 	switch {
-	case cluster.reached(s.target) && cluster.unfinished:
+	case cluster.reached(s.target) && cluster.unfinished: // the servers have not completed an earlier change to this target
 		question = "Finish the change now? [y/N] "
 	case cluster.reached(s.target) && s.api == "": // the only change is that -except names a datacenter
 		question = fmt.Sprintf("Do without %s from now on? Nobody waits for it any more, nor trusts its CA if it is off. [y/N] ",
@@ -243,7 +250,8 @@ func (s *secureRun) confirm(ctx context.Context, cluster *clusterState) bool {
 	case cluster.reached(s.target):
 		question = "Change the API of all agents now? [y/N] "
 	case cluster.lowers(s.target):
-		question, want = fmt.Sprintf("This lowers the encryption of the cluster. To go on, type %q: ", s.targetName), []string{s.targetName}
+		question = fmt.Sprintf("This lowers the encryption of the cluster. To go on, type %q: ", s.targetName)
+		want = []string{s.targetName}
 	}
 	answer := make(chan string, 1)
 	go func() { answer <- s.in.Ask("\n" + question) }()
@@ -277,8 +285,8 @@ func (s *secureRun) begin() error {
 	return nil
 }
 
-// hold tells the cluster to stay at its current step, after the operator has interrupted the command. It returns the exit status.
-func (s *secureRun) hold() int {
+// stopAtCurrentStep tells the cluster to stay at its current step, after the operator has interrupted the command. It returns the exit status.
+func (s *secureRun) stopAtCurrentStep() int {
 	if _, err := s.c.Raw().Write(cli.SecurePath, map[string]any{"Hold": true}, nil, nil); err != nil {
 		return s.in.Fail("\nInterrupted. The cluster could not be told to stop, and goes on to %q by itself: %s", s.targetName, s.in.Reason(err))
 	}

@@ -69,28 +69,36 @@ type progress struct {
 	printed      map[string]bool // the agents and reasons that were already printed
 }
 
-// show prints what has changed. It returns true when all datacenters have reached the target.
-func (p *progress) show(dcs []wire.SecureSummary) (reached bool) {
-	reached = len(dcs) > 0
-	// Find the step to show. agents counts the agents of the datacenters at that step, and confirmed counts those of them that
-	// have confirmed the step.
-	step, target, agents, confirmed := wire.SecureUnknown, p.s.target, 0, 0
+// slowestStep returns the step of the datacenter that is farthest from the target, or wire.SecureUnknown if no datacenter names a
+// step. agents is the number of agents in all datacenters at that step, and confirmed is how many of these agents have taken it.
+func slowestStep(dcs []wire.SecureSummary, target wire.SecureStep) (step wire.SecureStep, agents, confirmed int) {
+	step = wire.SecureUnknown
 	for _, dc := range dcs {
-		reached = reached && dc.Done && dc.Step == p.s.targetName
 		dcStep := wire.ParseSecureStep(dc.Step)
 		if dcStep == wire.SecureUnknown {
 			continue
 		}
-		// The datacenters may be at different steps. Show the step that is farthest from the target.
 		fartherBelow := dcStep < target && dcStep < step
 		fartherAbove := dcStep > target && dcStep > step
 		if step == wire.SecureUnknown || fartherBelow || fartherAbove {
-			step, agents, confirmed = dcStep, 0, 0
+			step = dcStep
+			agents, confirmed = 0, 0
 		}
 		if dcStep == step {
-			agents, confirmed = agents+dc.Agents, confirmed+dc.Taken
+			agents += dc.Agents
+			confirmed += dc.Taken
 		}
 	}
+	return step, agents, confirmed
+}
+
+// show prints what has changed. It returns true when all datacenters have reached the target.
+func (p *progress) show(dcs []wire.SecureSummary) (reached bool) {
+	reached = len(dcs) > 0
+	for _, dc := range dcs {
+		reached = reached && dc.Done && dc.Step == p.s.targetName
+	}
+	step, agents, confirmed := slowestStep(dcs, p.s.target)
 	p.agents = max(p.agents, agents)
 	if count := fmt.Sprint(step, confirmed, agents); count != p.lastCounts {
 		p.lastCounts, p.lastProgress = count, time.Now()
@@ -120,7 +128,8 @@ func (p *progress) goTo(step wire.SecureStep) {
 		if p.hasMoved {
 			p.finishStep()
 		}
-		p.currentStep, p.hasMoved = p.currentStep.Towards(step), true
+		p.currentStep = p.currentStep.Towards(step)
+		p.hasMoved = true
 	}
 }
 
@@ -133,6 +142,7 @@ func (p *progress) text() string {
 	if !p.hasMoved {
 		return fmt.Sprintf("  %-62s", "All agents have the new settings")
 	}
+	// A step has another text if the encryption is being lowered. At the target itself, only allowLower shows the direction.
 	endsLowering := p.currentStep == p.s.target && p.s.allowLower
 	goesDown := p.currentStep > p.s.target || endsLowering
 	return fmt.Sprintf("  %-62s", stepText(p.currentStep, goesDown))
@@ -180,6 +190,7 @@ func (p *progress) printAwaited(dcs []wire.SecureSummary) {
 			p.s.say("    waits for %s: %s", name, w.Why)
 			named = true
 		}
+		// The servers shorten a long list. Its last entry then says how many agents are left out.
 		if named && dc.Waiting[len(dc.Waiting)-1].Others > 0 {
 			p.s.say("    and for %s", plural.Count(dc.Waiting[len(dc.Waiting)-1].Others, "other"))
 		}

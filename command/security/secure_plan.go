@@ -19,6 +19,7 @@ import (
 
 // clusterState is what the command secure has found before the first change.
 type clusterState struct {
+	// Survey has the reports of the agents. Its fields Lowest and Highest are the lowest and the highest step of any agent.
 	*encryption.Survey
 	refusal     string               // why the servers would refuse to begin; "" if they would not
 	nothingToDo bool                 // the cluster is at the target, and the flags ask for no other change
@@ -53,7 +54,8 @@ func (s *secureRun) survey(ctx context.Context) (*clusterState, error) {
 		}
 		// Only the first datacenter decides whether the change can begin. The others get the target later.
 		if i == 0 {
-			cluster.refusal, cluster.unfinished = dc.Refused, dc.Target == s.targetName && !dc.Done
+			cluster.refusal = dc.Refused
+			cluster.unfinished = dc.Target == s.targetName && !dc.Done
 		}
 	}
 	cluster.nothingToDo = cluster.reached(s.target) && !cluster.unfinished && s.api == "" && len(cluster.nonAgentNames(s.except)) == 0
@@ -90,7 +92,8 @@ func (s *secureRun) change(cluster *clusterState, dcs []wire.SecureSummary) encr
 	return c
 }
 
-// reached reports whether all agents have taken the step already.
+// reached reports whether all agents of the survey are at the target. The change may be unfinished all the same, if the servers
+// wait for an agent that is away.
 func (cluster *clusterState) reached(target wire.SecureStep) bool {
 	return len(cluster.Agents) > 0 && cluster.Lowest == target && cluster.Highest == target
 }
@@ -117,8 +120,8 @@ func (cluster *clusterState) nonAgentNames(names []string) (list []string) {
 	return list
 }
 
-// isClient reports whether the agent that answers is known as a client.
-func (cluster *clusterState) isClient(c *cli.HTTPClient) bool {
+// talksToClient asks the agent at c for its name, and reports whether that agent is known as a client.
+func (cluster *clusterState) talksToClient(c *cli.HTTPClient) bool {
 	name, _ := c.Identity()
 	return slices.ContainsFunc(cluster.All, func(r wire.EncryptionRow) bool { return r.Node == name && !r.Server })
 }

@@ -33,7 +33,7 @@ const (
 type tlsCheck struct {
 	paths      cli.ListFlag
 	format     string
-	material   tlsutil.Stanza // the files of -ca-file, -cert-file and -key-file
+	flagFiles  tlsutil.Stanza // the files of -ca-file, -cert-file and -key-file
 	dc, domain string
 	serverName string
 	https      bool
@@ -62,9 +62,9 @@ var tlsCheckCommand = &cli.Command{
 		fs.Var(&c.paths, "config-file", "Configuration `file` of the agent. May be given several times.")
 		fs.Var(&c.paths, "config-dir", "`folder` with configuration files of the agent. May be given several times.")
 		fs.StringVar(&c.format, "config-format", "", "Read every configuration file as this `format`: hcl or json.")
-		fs.StringVar(&c.material.CAFile, "ca-file", "", "`file` of the CA to verify with. The default is the configuration's.")
-		fs.StringVar(&c.material.CertFile, "cert-file", "", "`file` of the certificate to present. The default is the configuration's.")
-		fs.StringVar(&c.material.KeyFile, "key-file", "", "`file` of the private key for -cert-file.")
+		fs.StringVar(&c.flagFiles.CAFile, "ca-file", "", "`file` of the CA to verify with. The default is the configuration's.")
+		fs.StringVar(&c.flagFiles.CertFile, "cert-file", "", "`file` of the certificate to present. The default is the configuration's.")
+		fs.StringVar(&c.flagFiles.KeyFile, "key-file", "", "`file` of the private key for -cert-file.")
 		fs.StringVar(&c.dc, "dc", "", "`datacenter` of the server. The default is the configuration's, or dc1.")
 		fs.StringVar(&c.domain, "domain", "", "`domain` of the agents. The default is the configuration's, or consul.")
 		fs.StringVar(&c.serverName, "server-name", "",
@@ -84,7 +84,7 @@ func (c *tlsCheck) run(in *cli.Invocation) int {
 	case c.format != "" && c.format != "hcl" && c.format != "json":
 		return in.Misuse("-config-format must be either 'hcl' or 'json'")
 	}
-	probe, err := c.config(in.Args[0])
+	probe, err := c.loadConfig(in.Args[0])
 	if err != nil {
 		return in.Fail("Error: %s", err)
 	}
@@ -97,8 +97,10 @@ func (c *tlsCheck) run(in *cli.Invocation) int {
 	} else {
 		in.UI.Output(cli.EscapeText(checkReport(r)))
 	}
-	// With auto_encrypt, the agent would have a certificate from the servers, which this command does not have.
-	onlyLacksCert := r.RequiresCert && !r.HaveCert && r.Why == r.CertWhy
+	// r.Why is the reason why an agent could not connect, and r.CertWhy is the reason why the server refuses our certificate, or
+	// its absence. If the two are the same, the certificate is what stops the connection.
+	failsAtOurCert := r.Why == r.CertWhy
+	onlyLacksCert := r.RequiresCert && !r.HaveCert && failsAtOurCert
 	switch {
 	case r.Err != "":
 		in.UI.Error(cli.EscapeText(fmt.Sprintf("%s: %s", r.Addr, r.Err)))
@@ -121,7 +123,7 @@ func (c *tlsCheck) run(in *cli.Invocation) int {
 }
 
 // stricterSettings warns which verify settings, if they were turned on, would refuse this
-// connection.
+// connection. The End of a verdict says which side has the setting: "here" (ours) or "there".
 func stricterSettings(r rpc.ProbeResult) string {
 	var failing []string
 	for _, v := range r.Verdicts {
@@ -136,8 +138,8 @@ func stricterSettings(r rpc.ProbeResult) string {
 	return " It could NOT with " + strings.Join(failing, ", or ") + ": the table says why."
 }
 
-// config returns the settings for the test: those of the configuration, changed by the flags.
-func (c *tlsCheck) config(addr string) (rpc.ProbeConfig, error) {
+// loadConfig returns the settings for the test: those of the configuration, changed by the flags. It also sets c.autoEncrypt.
+func (c *tlsCheck) loadConfig(addr string) (rpc.ProbeConfig, error) {
 	tc := tlsutil.Config{Datacenter: "dc1", Domain: "consul"}
 	probe := rpc.ProbeConfig{ServerName: c.serverName, Datacenter: strings.ToLower(c.dc), HTTPS: c.https, Timeout: c.timeout}
 	port := serverPort
@@ -149,7 +151,8 @@ func (c *tlsCheck) config(addr string) (rpc.ProbeConfig, error) {
 		if err != nil {
 			return probe, err
 		}
-		tc, c.autoEncrypt = cfg.TLSUtil(), cfg.AutoEncrypt.TLS
+		tc = cfg.TLSUtil()
+		c.autoEncrypt = cfg.AutoEncrypt.TLS
 		if bind := cfg.Network.Bind; !bind.IsUnspecified() && isLocal(bind) {
 			probe.LocalAddr = bind // the agent connects from this address too
 		}
@@ -160,7 +163,7 @@ func (c *tlsCheck) config(addr string) (rpc.ProbeConfig, error) {
 		if configured > 0 {
 			port = configured
 		}
-	} else if c.material.CAFile != "" {
+	} else if c.flagFiles.CAFile != "" {
 		// With a CA and no configuration, act as an agent that verifies servers and their names.
 		tc.InternalRPC.VerifyOutgoing, tc.InternalRPC.VerifyServerHostname = true, true
 	}
@@ -171,18 +174,9 @@ func (c *tlsCheck) config(addr string) (rpc.ProbeConfig, error) {
 	if c.domain != "" {
 		tc.Domain = strings.TrimSuffix(strings.ToLower(c.domain), ".")
 	}
-	err := c.readFiles()
+	err := c.applyFileFlags(&tc)
 	if err != nil {
 		return probe, err
-	}
-	for _, s := range []*tlsutil.Stanza{&tc.InternalRPC, &tc.HTTPS} {
-		if c.material.CAFile != "" {
-			s.CAFile, s.CAPath, s.CAPEM = c.material.CAFile, "", c.material.CAPEM
-		}
-		if c.material.CertFile != "" || c.material.KeyFile != "" {
-			s.CertFile, s.KeyFile = c.material.CertFile, c.material.KeyFile
-			s.CertPEM, s.KeyPEM = c.material.CertPEM, c.material.KeyPEM
-		}
 	}
 	if probe.TLS, err = tlsutil.New(tc, nil); err != nil {
 		return probe, err
@@ -191,9 +185,28 @@ func (c *tlsCheck) config(addr string) (rpc.ProbeConfig, error) {
 	return probe, err
 }
 
-// readFiles reads the files of the flags into c.material. Both stanzas need them, and a pipe gives its content only once.
+// applyFileFlags replaces the CA, the certificate and the key in tc with the files that the flags name, for both RPC and HTTPS.
+func (c *tlsCheck) applyFileFlags(tc *tlsutil.Config) error {
+	// Give tlsutil the contents too. With only the paths, it would read each file for RPC and again for HTTPS. That fails if the
+	// file is a pipe, as in -key-file=<(COMMAND).
+	if err := c.readFiles(); err != nil {
+		return err
+	}
+	for _, s := range []*tlsutil.Stanza{&tc.InternalRPC, &tc.HTTPS} {
+		if c.flagFiles.CAFile != "" {
+			s.CAFile, s.CAPath, s.CAPEM = c.flagFiles.CAFile, "", c.flagFiles.CAPEM
+		}
+		if c.flagFiles.CertFile != "" || c.flagFiles.KeyFile != "" {
+			s.CertFile, s.KeyFile = c.flagFiles.CertFile, c.flagFiles.KeyFile
+			s.CertPEM, s.KeyPEM = c.flagFiles.CertPEM, c.flagFiles.KeyPEM
+		}
+	}
+	return nil
+}
+
+// readFiles reads the files that c.flagFiles names into its PEM fields.
 func (c *tlsCheck) readFiles() error {
-	m := &c.material
+	m := &c.flagFiles
 	var caErr, certErr, keyErr error
 	if m.CAFile != "" {
 		m.CAPEM, caErr = tlsutil.ReadPEM(m.CAFile)

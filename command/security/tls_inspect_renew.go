@@ -110,7 +110,8 @@ func inspectText(file string, r *tlsutil.Report, now time.Time) string {
 		row("Signed by the CA", "%s", r.Chain)
 	}
 	for _, v := range r.Verdicts {
-		row(v[0], "%s", v[1])
+		setting, verdict := v[0], v[1]
+		row(setting, "%s", verdict)
 	}
 	return strings.TrimSuffix(b.String(), "\n")
 }
