@@ -32,8 +32,8 @@ type aclKind[T, E any] struct {
 
 	create     func(*api.ACL, *T, *api.WriteOptions) (*T, *api.WriteMeta, error)
 	update     func(*api.ACL, *T, *api.WriteOptions) (*T, *api.WriteMeta, error)
-	read       func(*api.ACL, string, *api.QueryOptions) (*T, *api.QueryMeta, error)
-	readByName func(*api.ACL, string, *api.QueryOptions) (*T, *api.QueryMeta, error) // nil if the objects have no names beside their IDs
+	read       aclRead[T]
+	readByName aclRead[T] // nil if the objects have no names beside their IDs
 	remove     func(*api.ACL, string, *api.WriteOptions) (*api.WriteMeta, error)
 	list       func(*api.ACL, *api.QueryOptions) ([]E, *api.QueryMeta, error)
 
@@ -45,10 +45,10 @@ type aclKind[T, E any] struct {
 	// fixedFields returns a copy of an object with only the fields that never change. With -no-merge, the update command starts
 	// from this copy. If fixedFields is nil, the command has no flag -no-merge.
 	fixedFields func(*T) *T
-	// secret returns a pointer to the field that holds the object's secret. If secret is not nil, the create command can
-	// write the secret to a file.
+	// secret returns a pointer to the field that holds the secret that the servers generate. Only tokens have this function. Their
+	// create command can write the secret to a file.
 	secret func(*T) *string
-	// hide replaces the secrets in an object. It is nil for kinds without secrets.
+	// hide replaces all secrets in an object with a placeholder, for the output. It is nil for kinds without secrets.
 	hide func(*T)
 	// describe writes the lines about an object.
 	describe func(d *description, obj *T)
@@ -312,7 +312,8 @@ func (k *aclKind[T, E]) text(obj *T, meta bool, heading string) string {
 	k.describe(d, obj)
 	text := d.String()
 	if k.heading == "" {
-		return text // the printer adds another line break, which gives the empty line
+		// For a kind without headings, an empty line follows each object. So the last line break stays, and UI.Output adds another.
+		return text
 	}
 	return strings.TrimSuffix(text, "\n")
 }
@@ -357,14 +358,21 @@ func (k *aclKind[T, E]) registerSelector(fs *flag.FlagSet, withName bool) *aclSe
 // find reads the object that the flags identify. An ID takes precedence over a name. If the flags give neither, the error is
 // the usage error of findID.
 func (k *aclKind[T, E]) find(in *cli.Invocation, selector *aclSelector) (*T, error) {
-	read, key := k.readByName, selector.name
-	if byName := selector.id == "" && key != ""; !byName {
-		read = k.read
-		var err error
-		if key, err = k.findID(in, selector); err != nil {
-			return nil, err
-		}
+	if selector.id == "" && selector.name != "" {
+		return k.fetch(in, k.readByName, selector.name)
 	}
+	id, err := k.findID(in, selector)
+	if err != nil {
+		return nil, err
+	}
+	return k.fetch(in, k.read, id)
+}
+
+// aclRead is an API call that reads an object by a key, which is its ID or its name.
+type aclRead[T any] func(*api.ACL, string, *api.QueryOptions) (*T, *api.QueryMeta, error)
+
+// fetch reads one object. A missing object is an error.
+func (k *aclKind[T, E]) fetch(in *cli.Invocation, read aclRead[T], key string) (*T, error) {
 	obj, _, err := read(in.API().ACL(), key, in.QueryOptions())
 	if err != nil {
 		return nil, fmt.Errorf("Error reading %s %q: %w", k.name(), key, err)
@@ -388,7 +396,7 @@ func (k *aclKind[T, E]) findID(in *cli.Invocation, selector *aclSelector) (strin
 	case selector.name == "":
 		return "", cli.UsageError(fmt.Sprintf("Must specify either the -%s or -name parameters", k.idFlag))
 	}
-	obj, err := k.find(in, selector)
+	obj, err := k.fetch(in, k.readByName, selector.name)
 	if err != nil {
 		return "", err
 	}

@@ -43,26 +43,35 @@ func definePolicy(fs *flag.FlagSet, update bool) aclChange[api.ACLPolicy] {
 		p.Name = cmp.Or(*name, p.Name)
 		cli.SetIfGiven(in, "description", &p.Description, *description)
 		cli.SetIfGiven(in, "valid-datacenter", &p.Datacenters, []string(dcs))
-		if in.Given("rules") {
-			text, err := cli.DataArgument(in, *rules)
-			if err != nil {
-				return err
-			}
-			p.Rules = ""
-			// Only errors of the text itself, such as a wrong encoding, stop the command. Rules that do not parse are sent all
-			// the same: the servers judge them, and may run another version. An empty text gives a policy without rules.
-			var rulesErr error
-			err = textfile.Parse(cli.SourceName(*rules), text, func(text []byte) error {
-				p.Rules = string(text)
-				_, rulesErr = acl.Parse(p.Rules)
-				return rulesErr
-			})
-			if err != rulesErr && !errors.Is(err, textfile.ErrEmpty) {
-				return err
-			}
+		if !in.Given("rules") {
+			return nil
 		}
-		return nil
+		var err error
+		p.Rules, err = readRules(in, *rules)
+		return err
 	}
+}
+
+// readRules returns the text of the rules that the value of -rules names. It fails if the text cannot be read or decoded. Rules
+// that do not parse are no error here: the servers judge them, and may run another version.
+func readRules(in *cli.Invocation, arg string) (rules string, err error) {
+	data, err := cli.DataArgument(in, arg)
+	if err != nil {
+		return "", err
+	}
+	// textfile.Parse decodes data and calls the parser. It returns an error of its own for a fault of the text, such as a wrong
+	// encoding. Otherwise it returns the parser's result unchanged.
+	var syntaxErr error
+	err = textfile.Parse(cli.SourceName(arg), data, func(decoded []byte) error {
+		rules = string(decoded)
+		_, syntaxErr = acl.Parse(rules)
+		return syntaxErr
+	})
+	isTextFault := err != syntaxErr
+	if isTextFault && !errors.Is(err, textfile.ErrEmpty) { // a policy may have no rules
+		return rules, err
+	}
+	return rules, nil
 }
 
 // renameHelp is the part of the help text of -name that only the update commands have.

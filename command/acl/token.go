@@ -88,32 +88,32 @@ var errNoRights = errors.New("Give at least one policy, role or identity, for ex
 func defineTokenUpdate(fs *flag.FlagSet) aclChange[api.ACLToken] {
 	var replace, add rightsFlags
 	description := fs.String("description", "", "Any `text`, such as who uses the token.")
-	replace.register(fs, withRoles, "", "replace-", "Give the token")
+	replace.register(fs, withRoles, "", "replace-", "Give the token") // -policy-name and so on, but -replace-templated-policy
 	add.register(fs, withRoles, "append-", "append-", "Also give the token")
 	vars := registerVar(fs)
-	// Consul has deprecated these flags in favour of the -append flags. Each one moves the values of some replacing flags
-	// to the matching -append flags. In each pair, the first flag gets the values of the second.
-	pairsByFlag := map[string][][2]*cli.ListFlag{
-		"merge-policies":           {{&add.policyIDs, &replace.policyIDs}, {&add.policyNames, &replace.policyNames}},
-		"merge-roles":              {{&add.roleIDs, &replace.roleIDs}, {&add.roleNames, &replace.roleNames}},
-		"merge-service-identities": {{&add.services, &replace.services}},
-		"merge-node-identities":    {{&add.nodes, &replace.nodes}},
+	// The deprecated -merge flags make other flags add rights, and not replace them. For example, with -merge-policies, the values
+	// of -policy-name move to -append-policy-name.
+	type move struct{ from, to *cli.ListFlag }
+	movesByFlag := map[string][]move{
+		"merge-policies":           {{&replace.policyIDs, &add.policyIDs}, {&replace.policyNames, &add.policyNames}},
+		"merge-roles":              {{&replace.roleIDs, &add.roleIDs}, {&replace.roleNames, &add.roleNames}},
+		"merge-service-identities": {{&replace.services, &add.services}},
+		"merge-node-identities":    {{&replace.nodes, &add.nodes}},
 	}
 	flagIsSet := map[string]*bool{}
-	for name := range pairsByFlag {
+	for name := range movesByFlag {
 		flagIsSet[name] = fs.Bool(name, false, "Outdated: use the flags that begin with -append.")
 	}
 	return func(in *cli.Invocation, t *api.ACLToken) error {
 		cli.SetIfGiven(in, "description", &t.Description, *description)
-		for _, name := range slices.Sorted(maps.Keys(pairsByFlag)) {
+		for _, name := range slices.Sorted(maps.Keys(movesByFlag)) {
 			if !*flagIsSet[name] {
 				continue
 			}
 			in.UI.Warn("-" + name + " is outdated: use the flags that begin with -append.")
-			for _, flags := range pairsByFlag[name] {
-				to, from := flags[0], flags[1]
-				*to = append(*to, *from...)
-				*from = nil
+			for _, m := range movesByFlag[name] {
+				*m.to = append(*m.to, *m.from...)
+				*m.from = nil
 			}
 		}
 		rights, err := rightsFrom(in, *vars, &replace, &add)

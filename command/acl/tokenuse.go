@@ -92,10 +92,10 @@ func unusedTokens(all []tokenEntryWithUse, cutoff time.Time) (unused []tokenEntr
 	var recordedTooBriefly int   // tokens without a recorded use, whose recording began after cutoff
 	var recordingStart time.Time // when that recording began
 	for _, t := range all {
-		last, isRecorded := t.UnusedSince()
+		unusedSince, isRecorded := t.UnusedSince() // the last use or, if there is none, the start of the recording
 		switch {
 		case t.AccessorID == wire.ACLAnonymousAccessor: // the anonymous token cannot be deleted
-		case isRecorded && !last.After(cutoff):
+		case isRecorded && !unusedSince.After(cutoff):
 			unused = append(unused, t)
 		case t.CreateTime.After(cutoff) || t.LastUsed.After(cutoff): // the token is new, or in use
 		case isRecorded:

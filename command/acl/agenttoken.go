@@ -1,0 +1,67 @@
+package acl
+
+import (
+	"flag"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/hashicorp/consul/api"
+	"github.com/posener/complete"
+
+	"lictor/command/cli"
+)
+
+// agentTokens maps each type of an agent's own tokens to the API call that sets the token.
+var agentTokens = map[string]func(*api.Agent, string, *api.WriteOptions) (*api.WriteMeta, error){
+	"default":                          (*api.Agent).UpdateDefaultACLToken,
+	"agent":                            (*api.Agent).UpdateAgentACLToken,
+	"recovery":                         (*api.Agent).UpdateAgentRecoveryACLToken,
+	"replication":                      (*api.Agent).UpdateReplicationACLToken,
+	"config_file_service_registration": (*api.Agent).UpdateConfigFileRegistrationToken,
+	"dns":                              (*api.Agent).UpdateDNSToken,
+}
+
+var agentTokenTypes = slices.Sorted(maps.Keys(agentTokens))
+
+var aclSetAgentTokenCommand = &cli.Command{
+	Name:    "acl set-agent-token",
+	Args:    "TYPE TOKEN",
+	Summary: "Give an agent a token that it uses itself",
+	About: "Gives the agent a token for one purpose:\n" +
+		"  default      requests without a token, and every purpose that has no token\n" +
+		"  agent        the agent's own node in the catalog\n" +
+		"  recovery     operating this agent while no server answers\n" +
+		"  replication  copying tokens and policies from the primary datacenter\n" +
+		"  dns          answers to DNS queries\n" +
+		"  config_file_service_registration\n" +
+		"               services and checks in configuration files\n" +
+		"TOKEN is the secret of the token. Other users of this machine may see it in the process list: " +
+		"prefer @FILE, or - for standard input. An empty TOKEN removes it.",
+	Example:      "acl set-agent-token agent @agent-token",
+	Reaches:      cli.TheAPI,
+	Positional:   complete.PredictSet(agentTokenTypes...),
+	ChangesAgent: true,
+	Takes:        cli.AnyNumber,
+	Define: func(fs *flag.FlagSet) cli.Action {
+		cli.EnterpriseFlags(fs)
+		return func(in *cli.Invocation) int {
+			if len(in.Args) != 2 {
+				return in.Misuse("Give a type and a token (expected 2 arguments, got %d)", len(in.Args))
+			}
+			name := in.Args[0]
+			set, ok := agentTokens[name]
+			if !ok {
+				return in.Misuse("Unknown token type: give one of %s", strings.Join(agentTokenTypes, ", "))
+			}
+			secret, err := cli.SecretArgument(in, in.Args[1])
+			if err != nil {
+				return in.Fail("Error reading the token: %s", err)
+			}
+			if _, err := set(in.API().Agent(), secret, nil); err != nil {
+				return in.Fail("Failed to set ACL token %q: %s", name, err)
+			}
+			return in.Printf("ACL token %q set successfully", name)
+		}
+	},
+}
