@@ -85,7 +85,7 @@ type HTTPTarget struct {
 	Omit       []string // query parameters to remove: the API module sets them from variables, but a flag overrides them
 	SSL        bool
 	TLS        api.TLSConfig
-	pipes      *pipeCache // for the files of TLS; may be nil
+	pipes      *pipeCache // has the content of TLS files that are pipes, and so can be read only once; may be nil
 }
 
 // Dial connects to the agent at t. If t has a Fallback, Dial uses that HTTP API in place of the local RPC in two cases: if the
@@ -177,9 +177,11 @@ func (f *TargetFlags) registerHTTP(fs *flag.FlagSet, addrUsage string) {
 	fs.String("tls-server-name", "", "`name` to expect in the server's certificate. Also LICTOR_TLS_SERVER_NAME or CONSUL_TLS_SERVER_NAME.")
 }
 
-// resolve chooses between the local RPC and the HTTP API, and finds the address. Flags take precedence over the
-// environment, LICTOR_ variables over CONSUL_ variables, and HTTP_ADDR over RPC_ADDR with the same prefix. Both protocols
-// accept a token, but -token and -token-file select the HTTP API unless another flag selects the local RPC.
+// resolve chooses between the local RPC and the HTTP API, and finds the address. The first of these rules that applies decides:
+//  1. A flag that only one protocol has, such as -rpc-addr or -ca-file, selects that protocol.
+//  2. -token and -token-file select the HTTP API, although both protocols accept a token.
+//  3. The first of these variables that is set selects its protocol: LICTOR_HTTP_ADDR, LICTOR_RPC_ADDR, CONSUL_HTTP_ADDR, CONSUL_RPC_ADDR.
+//  4. The command uses the local RPC at its default address, with the HTTP API as the fallback.
 func (f *TargetFlags) resolve(getenv func(string) string) (Target, error) {
 	var rpcFlag, httpFlag string // the name of a given flag that is only for that protocol, or ""
 	tokenFlag := false
@@ -274,14 +276,14 @@ func (f *TargetFlags) HTTP(getenv func(string) string) (*HTTPTarget, error) {
 	}
 	h.BasicAuth, _ = lookupEnv(getenv, "HTTP_AUTH")
 	h.Token, h.TokenFrom = s.secret(tokenSetting)
-	// The API module sets these two query parameters from environment variables. The flags have no effect of their own, but
-	// they override the variables, so the parameter is removed.
+	// -namespace and -partition are accepted for compatibility, and their values are ignored. But like all flags they override
+	// environment variables. So if such a flag is given, omit the query parameter that the API module makes from the variable.
 	for _, f := range []struct{ flag, parameter string }{{"namespace", "ns"}, {"partition", "partition"}} {
 		if _, given := s.flags[f.flag]; given {
 			h.Omit = append(h.Omit, f.parameter)
 		}
 	}
-	if s.err != nil {
+	if s.err != nil { // one of the settings above could not be read
 		return nil, s.err
 	}
 	if addr.value == "" {
@@ -300,7 +302,7 @@ func (f *TargetFlags) HTTP(getenv func(string) string) (*HTTPTarget, error) {
 func chooseTLS(s *sources) api.TLSConfig {
 	ca, cert, key := s.choose(caSetting), s.choose(clientCertSetting), s.choose(clientKeySetting)
 	c := api.TLSConfig{Address: s.choose(serverNameSetting).value, CertFile: cert.value, KeyFile: key.value}
-	if ca.form == "ca-path" {
+	if ca.form == "ca-path" { // the CA was given as a folder
 		c.CAPath = ca.value
 	} else {
 		c.CAFile = ca.value

@@ -102,9 +102,9 @@ func (h *HTTPClient) send(clientCtx context.Context, r *http.Request) (*http.Res
 	return resp, nil
 }
 
-// tokenPlaceholder is what the API module gets in place of the real token; overrideEnvSettings swaps the two in each
-// request. The module reads CONSUL_HTTP_TOKEN and CONSUL_HTTP_TOKEN_FILE itself, and would use them if its token were empty
-// or equal to CONSUL_HTTP_TOKEN.
+// tokenPlaceholder keeps the API module from choosing a token itself. The module would take one from CONSUL_HTTP_TOKEN or
+// CONSUL_HTTP_TOKEN_FILE if its configured token were empty, or equal to CONSUL_HTTP_TOKEN. So the module is configured with this
+// random text, and overrideEnvSettings puts the real token into each request.
 var tokenPlaceholder = rand.Text()
 
 // overrideEnvSettings reverts what the API module takes from environment variables. It replaces tokenPlaceholder with the token that
@@ -222,7 +222,8 @@ func clientTLS(c api.TLSConfig, pipes *pipeCache) (*tls.Config, error) {
 		if err != nil {
 			return nil, err
 		}
-		roots, c.CAFile, c.CAPath = tlsutil.Pool(cas...), "", ""
+		roots = tlsutil.Pool(cas...)
+		c.CAFile, c.CAPath = "", "" // so that the API module does not read them
 	}
 	// Read the client's certificate and key, and give their content to the API module in place of their paths. files keeps the
 	// paths for the error message.

@@ -71,8 +71,8 @@ func (in *Invocation) DialAgent(ctx context.Context) (AgentClient, Target, error
 	return c, t, err
 }
 
-// useHTTP makes c the client that API returns. Before its first change, c prints which agent it goes to, where that is needed;
-// see announceAgent.
+// useHTTP makes c the client that API returns. It also arranges that announceHTTPAgent runs before the first write request, to
+// tell the user which agent is about to be changed.
 func (in *Invocation) useHTTP(ctx context.Context, c *HTTPClient) *HTTPClient {
 	in.http = c
 	c.beforeChange = sync.OnceFunc(func() { in.announceHTTPAgent(ctx, c) })

@@ -218,21 +218,20 @@ func StatusCode(err error) int {
 // not replace it, because scripts search for the text of the error.
 func (h *HTTPClient) tokenHint(err error) string {
 	status, _ := errors.AsType[api.StatusError](err)
-	token := "the token from " + h.TokenFrom
-	if h.TokenFrom == "" {
-		token = "the agent's default token, which counts because you gave none,"
-	}
+	isUnknownToken := strings.TrimPrefix(status.Body, "rpc error making call: ") == string(wire.ErrACLNotFound)
 	switch {
 	case status.Body == string(wire.ErrACLDisabled):
 		return "To turn on access control, set acl.enabled in the configuration of all agents."
 	case status.Code != http.StatusForbidden:
 		return ""
-	case strings.TrimPrefix(status.Body, "rpc error making call: ") == string(wire.ErrACLNotFound):
-		return UpperFirst(token) + " does not exist, or has expired."
+	case isUnknownToken && h.TokenFrom == "":
+		return "The agent's default token, which counts because you gave none, does not exist, or has expired."
+	case isUnknownToken:
+		return "The token from " + h.TokenFrom + " does not exist, or has expired."
 	case !wire.Error(status.Body).Is(wire.ErrPermissionDenied):
 		return ""
 	case h.TokenFrom == "":
 		return "Give a token with -token-file or LICTOR_HTTP_TOKEN_FILE."
 	}
-	return "The command used " + token + "."
+	return "The command used the token from " + h.TokenFrom + "."
 }

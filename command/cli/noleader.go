@@ -67,7 +67,8 @@ func (h *HTTPClient) whyNoLeader(err error) string {
 func (h *HTTPClient) whyCutOff() string {
 	problems, _ := h.Problems(&api.QueryOptions{})
 	for _, p := range problems {
-		isKeptOut := p.Kind == wire.ProblemKeptOut && p.StopsWrites // otherwise the problem is that of another server
+		// The answer may also list other servers that are not admitted. Their problems do not stop writes.
+		isKeptOut := p.Kind == wire.ProblemKeptOut && p.StopsWrites
 		if isKeptOut || p.Kind == wire.ProblemCutOff || p.Kind == wire.ProblemUnreachable {
 			return Escape(p.Text + " " + p.Advice)
 		}
@@ -87,60 +88,56 @@ func (h *HTTPClient) Problems(q *api.QueryOptions) (wire.Problems, json.RawMessa
 	return f.Problems, body
 }
 
-// quorumAdvice returns a sentence that says how many servers are up, how many are needed to elect a leader, and what to do. If
-// raftServers is empty, because the Raft configuration is unknown, quorumAdvice counts the members that are servers.
+// quorumAdvice returns a sentence that says how many servers are up, how many are needed to elect a leader, and what to do.
+// Gossip says which servers are up, and raftServers says which of them vote. raftServers is empty if the Raft configuration is unknown.
 func quorumAdvice(gossipMembers []*api.AgentMember, raftServers []*api.RaftServer) string {
 	alive := map[string]bool{} // by node ID
-	var names, down []string
-	expect := 0
+	var downServers []string
+	expect := 0 // the highest bootstrap_expect
 	for _, m := range gossipMembers {
 		if !IsServer(m) || serf.MemberStatus(m.Status) == serf.StatusLeft {
 			continue
 		}
 		tags := members.ParseTags(m.Tags)
 		expect = max(expect, tags.Expect)
-		names = append(names, m.Name)
 		if serf.MemberStatus(m.Status) == serf.StatusAlive {
 			alive[tags.ID] = true
 		} else {
-			down = append(down, m.Name)
+			downServers = append(downServers, m.Name)
 		}
 	}
-	if len(names) == 0 {
+	if len(alive) == 0 && len(downServers) == 0 {
 		return "this agent knows no server. Join a cluster with " + Program +
 			" join ADDRESS, or with retry_join in the agent's configuration."
 	}
 	if len(alive) == 0 {
-		return fmt.Sprintf("no server is up. Start %s.", plural.List(down))
+		return fmt.Sprintf("no server is up. Start %s.", plural.List(downServers))
 	}
-	// If the Raft configuration is known, its voters replace the servers from gossip, because only voters count for the
-	// quorum.
-	total := 0
-	if len(raftServers) > 0 {
-		down = nil
-	}
+	voters := 0
+	var downVoters []string
 	for _, v := range raftServers {
 		if v == nil || !v.Voter {
 			continue
 		}
-		total++
+		voters++
 		if !alive[v.ID] {
-			down = append(down, voterName(v))
+			downVoters = append(downVoters, voterName(v))
 		}
 	}
-	if total == 0 { // there are no voters, so the cluster has probably never had a leader
+	if voters == 0 { // the cluster has probably never had a leader
 		if len(alive) < expect {
 			return fmt.Sprintf("%s, and bootstrap_expect waits for all of them. Start the others, and make them join this one.",
 				serversUpText(len(alive), expect))
 		}
 		return "the servers have not elected a first leader. Set bootstrap_expect on every server to the number of servers."
 	}
-	needed, up := total/2+1, total-len(down)
+	needed := voters/2 + 1
+	up := voters - len(downVoters)
 	if up >= needed {
 		return fmt.Sprintf("%s, which is enough to elect a leader. Try again in a few seconds. If the error stays, read the servers' logs.",
-			serversUpText(up, total))
+			serversUpText(up, voters))
 	}
-	return fmt.Sprintf("%s, %d %s needed. Start %s.", serversUpText(up, total), needed, plural.Pick(needed, "is", "are"), plural.List(down))
+	return fmt.Sprintf("%s, %d %s needed. Start %s.", serversUpText(up, voters), needed, plural.Pick(needed, "is", "are"), plural.List(downVoters))
 }
 
 // voterName returns the name of a server, or its address if the server has not been seen in gossip since the agent started.

@@ -16,7 +16,9 @@ func readCredential[T any](cache *pipeCache, path string, read func(string) (T, 
 	if cache == nil || err != nil || info.Mode().IsRegular() || info.IsDir() {
 		return read(path)
 	}
-	type key struct{ path string } // a distinct type for each T
+	// A type that is declared in a generic function is a different type for each T. So the entry for a key has the right T, even
+	// if the same path is also read as another type.
+	type key struct{ path string }
 	once, _ := cache.byPath.LoadOrStore(key{path}, sync.OnceValues(func() (T, error) { return read(path) }))
 	return once.(func() (T, error))()
 }

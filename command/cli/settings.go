@@ -32,7 +32,7 @@ var (
 // settingValue is the value of a setting. It is zero if no flag and no variable gives one.
 type settingValue struct {
 	value  string
-	form   string // the flag that names the chosen form, even if the value is from the form's variable
+	form   string // the chosen form, by the name of its flag: "ca-path" for both -ca-path and LICTOR_CAPATH
 	source string // the flag, with its dash, or the whole name of the variable
 	isFlag bool
 }
@@ -83,17 +83,19 @@ func (s *sources) variable(forms setting) settingValue {
 // and the second is the secret itself. source is the flag or the variable that was used, or "" if there is none. An error from
 // reading the file goes to s.err.
 func (s *sources) secret(forms setting) (value, source string) {
+	fileForm, directForms := forms[0], forms[1:]
 	c := s.choose(forms)
 	if c.value == "" {
 		return "", ""
 	}
-	if namesFile := c.form == forms[0].flag; !namesFile {
+	if namesFile := c.form == fileForm.flag; !namesFile {
 		return c.value, c.source
 	}
 	value, err := readCredential(s.pipes, c.value, ReadSecret)
 	if errors.Is(err, errEmptySecret) && !c.isFlag {
-		// The variable holds for all commands of a shell, including the login that fills the file. Consul also skips an empty file.
-		c = s.variable(forms[1:])
+		// A user may export HTTP_TOKEN_FILE first, and then run "login" to fill that file. So an empty file that a variable names
+		// is skipped, as in Consul, and the variable with the secret itself is used.
+		c = s.variable(directForms)
 		return c.value, c.source
 	}
 	if err != nil {

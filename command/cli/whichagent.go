@@ -72,8 +72,11 @@ func apiIsOfOtherAgent(ctx context.Context, t Target, h *HTTPTarget) bool {
 // findAPI is for a user who gave the address of a local RPC (h.Agent), but none of an HTTP API. It asks that agent where its
 // API is, and returns a copy of h with that address.
 //
-// If the agent cannot say, h keeps the default address. There are two exceptions, because another agent may have the default
-// address: findAPI fails if the agent does not answer in time, and if the agent is down and h.OnlyAgent is set.
+// If the agent gives no address, findAPI returns h, which has the default address. But another agent may listen there, so
+// findAPI fails instead in these cases:
+//   - The agent does not answer in time.
+//   - The agent is down, and h.OnlyAgent is set.
+//   - The agent says that it serves no API.
 func findAPI(ctx context.Context, h *HTTPTarget) (*HTTPTarget, error) {
 	a, err := queryIdentity(ctx, *h.Agent)
 	requiredAgentIsDown := h.OnlyAgent && isDialError(err)
@@ -152,18 +155,18 @@ func (h *HTTPClient) Identity() (name, id string) {
 	return name, id
 }
 
-// defaultAgentIDs returns the IDs of the agents at the default addresses of this machine. It returns nil if both default
-// addresses belong to the agent whose API is at addr. It also returns nil if the program was called as consul, because
-// scripts for Consul may read standard error together with the output.
+// defaultAgentIDs asks the two default addresses of this machine for the node IDs of their agents. announceAgent uses the IDs to
+// find out whether an agent other than the command's own runs here. So the ID of the command's own agent may be left out, where
+// that saves a request. addr is the HTTP API that the command uses, or "" if it uses the local RPC.
 func (in *Invocation) defaultAgentIDs(ctx context.Context, addr string) []string {
-	if AsConsul {
+	if AsConsul { // announce nothing: scripts for Consul may read standard error together with the output
 		return nil
 	}
 	var ids []string
 	defaultHTTP := in.Env.Defaults.HTTP
 	a, err := IdentifyAgent(ctx, Target{RPCAddr: in.Env.Defaults.RPC})
 	if err == nil {
-		if servesAPI(a, addr) && servesAPI(a, defaultHTTP) {
+		if servesAPI(a, addr) && servesAPI(a, defaultHTTP) { // the command's own agent has both default addresses
 			return nil
 		}
 		if a.ID != "" {
@@ -227,12 +230,13 @@ func (in *Invocation) addressVariable(name string) string {
 // warnOfTwoAgents warns if HTTP_ADDR and RPC_ADDR point to different agents, and says which variable the command uses.
 // People set one variable for a command, and forget that they have exported the other.
 func (in *Invocation) warnOfTwoAgents(ctx context.Context, usesHTTP bool) {
-	used, unused := in.addressVariable("RPC_ADDR"), in.addressVariable("HTTP_ADDR")
-	if used == "" || unused == "" || AsConsul || !in.namesTwoAgents(ctx) {
+	rpcVariable, httpVariable := in.addressVariable("RPC_ADDR"), in.addressVariable("HTTP_ADDR")
+	if rpcVariable == "" || httpVariable == "" || AsConsul || !in.namesTwoAgents(ctx) {
 		return
 	}
+	used, unused := rpcVariable, httpVariable
 	if usesHTTP {
-		used, unused = unused, used
+		used, unused = httpVariable, rpcVariable
 	}
 	in.UI.Warn(Escape(fmt.Sprintf("%s and %s name different agents. This command uses %[1]s (%[3]s). To use the other agent, unset it.",
 		used, unused, in.Env.Getenv(used))))
@@ -254,5 +258,6 @@ func (in *Invocation) namesTwoAgents(ctx context.Context) bool {
 			return id != a.ID
 		}
 	}
+	// One of the two node IDs is unknown. Compare the addresses instead, in the form in which the agent lists them.
 	return !servesAPI(a, strings.NewReplacer("http://", "", "https://", "", "localhost:", "127.0.0.1:").Replace(h.Addr))
 }
