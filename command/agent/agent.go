@@ -75,20 +75,21 @@ func runAgent(ctx context.Context, in *cli.Invocation, flags *config.Flags, sign
 		}
 		return in.Fail("==> Unexpected extra arguments: %q.%s", in.Args, hint)
 	}
-	if signals != nil {
+	isWindowsService := signals != nil
+	if isWindowsService {
 		in.Env.Stdout, in.Env.Stderr = io.Discard, io.Discard // a service has neither
 	}
 	out := in.QueueOutput()
 	defer out.Close()
 	in.Env.Stdout = out.Stdout
-	if signals == nil {
+	if !isWindowsService {
 		c := make(chan os.Signal, 8)
 		signal.Notify(c, os.Interrupt, syscall.SIGTERM, restartSignal, syscall.SIGHUP)
 		defer signal.Stop(c)
 		signals = c
 	}
 
-	// Change the environment variables before the agent sends a request or starts a child process.
+	// These three calls change environment variables, so they come before the agent sends a request or starts a child process.
 	clouds.BypassProxy()
 	takeJoinToken(in, flags)
 	super := takeSupervisor(in)
@@ -131,29 +132,35 @@ func runAgent(ctx context.Context, in *cli.Invocation, flags *config.Flags, sign
 	}
 	r.leaveOnInterrupt, r.leaveOnTerminate = !cfg.Join.SkipLeaveOnInterrupt, cfg.Join.LeaveOnTerminate
 	r.leaveMax = max(leaveTimeout, cfg.Join.LeaveDrainTime+leaveTimeout/2)
-	// The log is held back until the banner is printed. If the start has to wait for the servers, the log says why, so it is
-	// released early.
+	return r.run(ctx, r.nodeBuilder(cfg, load))
+}
+
+// nodeBuilder returns the function with which run builds an agent. Its first call uses firstConfig. Any later call is for a restart
+// within this process, and loads the configuration again, because a reload may have changed it.
+func (r *agentRun) nodeBuilder(firstConfig *config.Config, load func() (*config.Config, error)) func() (node, error) {
+	// r.stdout buffers the log until the banner is printed. If the start has to wait for the servers, the log says why, so the
+	// buffer is printed early, without a banner.
 	onWaiting := func() {
 		r.stdout.Release("")
-		super.notifyWaiting("Waiting for the servers")
+		r.super.notifyWaiting("Waiting for the servers")
 	}
-	started := false
-	return r.run(ctx, func() (node, error) {
-		// run calls this function again if the agent must restart. A reload may have changed the configuration since the first
-		// start.
-		if started {
+	isRestart := false
+	return func() (node, error) {
+		cfg := firstConfig
+		if isRestart {
+			var err error
 			if cfg, err = load(); err != nil {
 				return nil, err
 			}
 		}
-		started = true
+		isRestart = true
 		n, err := agent.New(cfg, agent.Options{Output: r.stdout, Program: cli.Program, Load: load, Waits: onWaiting})
 		if err != nil {
 			return nil, err
 		}
 		log.SetOutput(n.LibraryLog())
 		return n, nil
-	})
+	}
 }
 
 // node is the part of *agent.Agent that agentRun uses. Tests replace it.
@@ -203,7 +210,7 @@ const startAgain = -1
 
 func (r *agentRun) runOnce(ctx context.Context, build func() (node, error)) int {
 	r.say("==> Starting %s agent...", cli.Product)
-	r.stdout.Hold() // the banner comes before the log
+	r.stdout.Hold() // buffer the log until Release, so that the banner comes first
 	n, err := build()
 	if err == nil {
 		err = r.runInterruptibly(ctx, n.Start, n.Shutdown)
@@ -326,7 +333,8 @@ func (r *agentRun) wait(ctx context.Context, n node) int {
 			if !r.leavesOn(s) {
 				return r.shutdown(n, endReloads, 0)
 			}
-			return r.shutdown(n, endReloads, r.leave(ctx, n))
+			status := r.leave(ctx, n)
+			return r.shutdown(n, endReloads, status)
 		}
 	}
 }
@@ -400,7 +408,7 @@ func banner(b agent.Banner) string {
 		text = "==> Starting " + cli.Product + " agent RPC...\n"
 	}
 	text += "==> " + cli.Product + " agent running!\n"
-	for _, line := range [][2]string{
+	for _, line := range []struct{ label, value string }{
 		{"Node name", fmt.Sprintf("'%s'", cli.Escape(b.NodeName))},
 		{"Datacenter", fmt.Sprintf("'%s'", cli.Escape(b.Datacenter))},
 		{"Server", fmt.Sprintf("%t (bootstrap: %t)", b.Server, b.Bootstrap)},
@@ -408,7 +416,7 @@ func banner(b agent.Banner) string {
 		{"Cluster Addr", fmt.Sprintf("%s (LAN: %d, WAN: %d)", b.ClusterAddr, b.LAN, b.WAN)},
 		{"Gossip encrypt", fmt.Sprintf("%t, RPC-TLS: %t, TLS-Incoming: %t", b.GossipEncrypt, b.RPCTLS, b.TLSIncoming)},
 	} {
-		text += fmt.Sprintf("%18s: %s\n", line[0], line[1])
+		text += fmt.Sprintf("%18s: %s\n", line.label, line.value)
 	}
 	if crypto := version.Crypto(); crypto.InFIPSMode() {
 		text += fmt.Sprintf("%18s: %s\n", "Cryptography", crypto)

@@ -84,11 +84,11 @@ func (o *debugOptions) run(in *cli.Invocation) int {
 		agentVersion, _ = self["Config"]["Version"].(string)
 	}
 	in.UI.Output("==> Starting debugger and capturing static information...")
-	for _, row := range [][2]string{
+	for _, row := range []struct{ label, value string }{
 		{"Agent Version", cli.Escape(agentVersion)}, {"Interval", o.interval.String()}, {"Duration", o.duration.String()},
 		{"Output", o.resultPath()}, {"Capture", strings.Join(o.capture, ", ")},
 	} {
-		in.UI.Output(fmt.Sprintf("%18s: '%s'", row[0], row[1]))
+		in.UI.Output(fmt.Sprintf("%18s: '%s'", row.label, row.value))
 	}
 	d := &debugCapture{
 		c: c, dir: o.output, targets: o.capture, commandCtx: in.Ctx,

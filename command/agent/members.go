@@ -69,8 +69,8 @@ func (o *membersOptions) run(in *cli.Invocation) int {
 	c := in.Agent()
 	all, err := c.Members(in.Ctx, o.wan)
 	if _, overRPC := c.(*cli.RPCClient); overRPC && cli.IsKind(err, wire.ErrPermissionDenied) {
-		// The local RPC trusts root and the user that runs the agent. To any other user of the machine it shows either all
-		// members or none. The HTTP API shows the members that the token may read.
+		// The local RPC trusts root and the user that runs the agent. It refuses any other user whose token may not read
+		// all members. Try the HTTP API, which shows the members that the token may read.
 		if readable, httpErr := in.API().Members(in.Ctx, o.wan); httpErr == nil && len(readable) > 0 {
 			all, err = readable, nil
 		}
@@ -111,11 +111,11 @@ func (o *membersOptions) run(in *cli.Invocation) int {
 	return 0
 }
 
-// These limits say how long the command reports failed traffic: maxTroubleAge with a live member, and maxNonMemberTroubleAge
-// with an address that belongs to no member. Failed traffic with a failed member is always reported.
+// The command reports failed traffic with a peer only if the last failure is newer than these limits. There is no limit for a
+// member with the status "failed".
 const (
-	maxTroubleAge          = time.Minute
-	maxNonMemberTroubleAge = 10 * time.Minute
+	maxTroubleAge          = time.Minute      // for a member
+	maxNonMemberTroubleAge = 10 * time.Minute // for an address that belongs to no member
 )
 
 // troubles returns a line for each listed member with which the agent's gossip or RPC has failed, and for each refused peer
@@ -130,12 +130,24 @@ func (o *membersOptions) troubles(ctx context.Context, c cli.AgentClient, all, s
 	}
 	var out []string
 	for _, t := range status.Rows[0].Report.Troubles {
-		isPeer := func(m *api.AgentMember) bool { return m != nil && m.Addr == t.Peer }
 		// A failure without a time counts as old.
 		age := maxNonMemberTroubleAge
 		if t.Last != nil && t.Last.AgoSeconds >= 0 {
 			age = time.Duration(t.Last.AgoSeconds) * time.Second
 		}
+		if name := o.troubledPeerName(t, age, all, selected); name != "" {
+			out = append(out, cli.Escape(fmt.Sprintf("%s: %s with %s failed (%s, last %s ago): %s",
+				name, t.Traffic, t.Peer, plural.Count(t.Count, "time"), age, t.Reason)))
+		}
+	}
+	return out
+}
+
+// troubledPeerName returns the name under which a failure is reported, or "" if it is not reported. age is the time since the
+// failure. all has the members of the pool, and selected has those in the table.
+func (o *membersOptions) troubledPeerName(t wire.EncryptionTrouble, age time.Duration, all, selected []*api.AgentMember) string {
+	isPeer := func(m *api.AgentMember) bool { return m != nil && m.Addr == t.Peer }
+	if isMember := slices.ContainsFunc(all, isPeer); isMember {
 		name := ""
 		for _, m := range selected {
 			stillMatters := serf.MemberStatus(m.Status) == serf.StatusFailed || age < maxTroubleAge
@@ -143,20 +155,16 @@ func (o *membersOptions) troubles(ctx context.Context, c cli.AgentClient, all, s
 				name = m.Name
 			}
 		}
-		// A peer that is not a member is reported only below the complete list.
-		isNonMember := name == "" && !slices.ContainsFunc(all, isPeer)
-		if isNonMember && o.showsAll() && age < maxNonMemberTroubleAge {
-			name = t.Peer + " (not a member)"
-			if t.Node != "" {
-				name = t.Node + " (not in this list)" // a member of the WAN pool
-			}
-		}
-		if name != "" {
-			out = append(out, cli.Escape(fmt.Sprintf("%s: %s with %s failed (%s, last %s ago): %s",
-				name, t.Traffic, t.Peer, plural.Count(t.Count, "time"), age, t.Reason)))
-		}
+		return name
 	}
-	return out
+	// A peer that is not a member is reported only below the complete list.
+	if !o.showsAll() || age >= maxNonMemberTroubleAge {
+		return ""
+	}
+	if t.Node != "" { // a member of the WAN pool
+		return t.Node + " (not in this list)"
+	}
+	return t.Peer + " (not a member)"
 }
 
 // showsAll reports whether the command lists the whole LAN pool.

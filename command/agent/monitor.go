@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"context"
 	"errors"
 	"flag"
 	"fmt"
@@ -32,12 +31,14 @@ var monitorCommand = &cli.Command{
 			}()
 			// Monitor runs in a goroutine because printing blocks if nothing reads the output. After a signal, the command
 			// waits for it no longer than lastLineWait.
-			stuck := make(chan struct{})
-			defer context.AfterFunc(in.Ctx, func() { time.AfterFunc(lastLineWait, func() { close(stuck) }) })()
 			var err error
 			select {
 			case err = <-ended:
-			case <-stuck:
+			case <-in.Ctx.Done():
+				select {
+				case err = <-ended:
+				case <-time.After(lastLineWait):
+				}
 			}
 			switch {
 			case in.Ctx.Err() != nil, err == nil:

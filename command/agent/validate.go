@@ -41,24 +41,9 @@ var validateCommand = &cli.Command{
 			default:
 				return in.Fail("-config-format must be either 'hcl' or 'json'")
 			}
-			cfg, err := config.LoadPaths(in.Args, *format)
-			var warnings []string
-			if cfg != nil {
-				warnings = cfg.Warnings
-			}
-			if err == nil {
-				var moreWarnings []string
-				moreWarnings, err = config.CheckMachine(cfg)
-				warnings = append(warnings, moreWarnings...)
-			}
-			if err == nil {
-				var moreWarnings []string
-				moreWarnings, err = httpapi.CheckBlocked(cfg.HTTP.BlockEndpoints, cfg.HTTP.UIPath)
-				warnings = append(warnings, moreWarnings...)
-			}
-			if err == nil {
-				warnings = append(warnings, linkWarnings(cfg.Node.DataDir)...)
-			}
+			cfg, warnings, err := loadAndCheck(in.Args, *format)
+			// cfg.Unprotected has the warnings about protections that the files ask for, and that need more settings to take
+			// effect. Without -partial, these warnings are an error.
 			lacksProtection := err == nil && len(cfg.Unprotected) > 0 && !*partial
 			if lacksProtection { // these warnings are printed below, as the error
 				warnings = slices.DeleteFunc(warnings, func(w string) bool { return slices.Contains(cfg.Unprotected, w) })
@@ -78,7 +63,8 @@ var validateCommand = &cli.Command{
 			}
 			// The files have no error. They may still lack settings that an agent needs to start (cfg.Missing), or name the
 			// addresses of another machine.
-			verdict, forAnotherMachine := "Configuration is valid!", config.ForAnotherMachine(cfg)
+			verdict := "Configuration is valid!"
+			forAnotherMachine := config.ForAnotherMachine(cfg)
 			switch {
 			case cli.AsConsul && *partial: // keep Consul's verdict, because scripts search for its text
 			case forAnotherMachine:
@@ -100,6 +86,29 @@ var validateCommand = &cli.Command{
 			return 0
 		}
 	},
+}
+
+// loadAndCheck loads the configuration, and runs the checks that an agent runs at its start. It stops at the first error, and
+// then returns the warnings so far.
+func loadAndCheck(paths []string, format string) (cfg *config.Config, warnings []string, err error) {
+	cfg, err = config.LoadPaths(paths, format)
+	if cfg != nil {
+		warnings = cfg.Warnings
+	}
+	if err != nil {
+		return cfg, warnings, err
+	}
+	machineWarnings, err := config.CheckMachine(cfg)
+	warnings = append(warnings, machineWarnings...)
+	if err != nil {
+		return cfg, warnings, err
+	}
+	endpointWarnings, err := httpapi.CheckBlocked(cfg.HTTP.BlockEndpoints, cfg.HTTP.UIPath)
+	warnings = append(warnings, endpointWarnings...)
+	if err != nil {
+		return cfg, warnings, err
+	}
+	return cfg, append(warnings, linkWarnings(cfg.Node.DataDir)...), nil
 }
 
 // linkWarnings names a symlink in data_dir that the agent would refuse. That is no error, because the command can only guess the agent's user.
