@@ -44,9 +44,11 @@ func (c child) run(ctx context.Context, env *cli.Environment) error {
 	cmd.WaitDelay = childOutputWait
 	useOwnProcessGroup(cmd)
 	if file, ok := c.stdin.(*os.File); ok && !term.IsTerminal(int(file.Fd())) {
-		cmd.Stdin = file // a job of the child can go on reading after this command has ended
+		// Pass the file itself, so that a background process of the child can go on reading after this command has ended.
+		cmd.Stdin = file
 	} else if c.stdin != nil {
-		// A terminal needs the pipe too: the child's process group is in the background, and may not read from a terminal.
+		// Copy any other input through a pipe. That includes a terminal: the child's process group is in the background, and so
+		// is not allowed to read from the terminal itself.
 		in, err := script.InputPipe(c.stdin)
 		if err != nil {
 			return err

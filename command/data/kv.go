@@ -53,8 +53,10 @@ func inTransaction(h *cli.HTTPClient, op *api.KVTxnOp, q *api.QueryOptions) (pai
 // recursive is the value of the argument recurse that makes readKeys read a whole prefix.
 const recursive = true
 
-// readKeys returns a key or, with recurse, all keys that begin with it. A script may build a key with an extra slash. If
-// that exact key does not exist, readKeys follows the agent's redirect to the cleaned key.
+// readKeys returns a key or, with recurse, all keys that begin with it.
+//
+// For a key such as "a//b", it first looks for exactly that key, in a transaction. If there is none, a script has probably added
+// the extra slash by mistake. readKeys then uses the ordinary route, where the agent redirects to "a/b".
 func readKeys(h *cli.HTTPClient, key string, recurse bool, q *api.QueryOptions) (pairs api.KVPairs, err error) {
 	if !survivesInPath(key) {
 		op := &api.KVTxnOp{Verb: api.KVGet, Key: key}
@@ -62,7 +64,7 @@ func readKeys(h *cli.HTTPClient, key string, recurse bool, q *api.QueryOptions) 
 			op.Verb = api.KVGetTree
 		}
 		pairs, err = inTransaction(h, op, q)
-		// If such a key does not survive in a path, the reason is //, /./ or /../, and the agent redirects to the cleaned key.
+		// The ordinary route is of no use for a key with control characters or a leading slash.
 		agentRedirects := wire.PlainName(key) && !strings.HasPrefix(key, "/")
 		if len(pairs) > 0 || err != nil || !agentRedirects {
 			return pairs, err

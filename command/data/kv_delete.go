@@ -64,7 +64,8 @@ func (o *kvDeleteOptions) run(in *cli.Invocation) int {
 
 // remove deletes the key, or all keys that begin with it. It returns false if the key has changed.
 func (o *kvDeleteOptions) remove(c *cli.HTTPClient, key string) (deleted bool, err error) {
-	kv, verb := c.KV(), api.KVDelete
+	kv := c.KV()
+	verb := api.KVDelete
 	switch {
 	case o.recurse:
 		verb = api.KVDeleteTree

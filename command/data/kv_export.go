@@ -190,7 +190,8 @@ func transactionSize(pairs []*api.KVPair) int {
 	return min(len(pairs), maxTxnOps)
 }
 
-// writeInTransaction writes pairs in one transaction, and reports success. After a failure, either all pairs are written or none.
+// writeInTransaction writes pairs in one transaction, and reports success. If it returns false, the pairs may have
+// been written anyway, because only the answer may be lost.
 func writeInTransaction(c *cli.HTTPClient, pairs []*api.KVPair) bool {
 	ops := make(api.TxnOps, len(pairs))
 	for i, p := range pairs {

@@ -106,7 +106,7 @@ func listKeys(c *cli.HTTPClient, prefix, separator string, q *api.QueryOptions) 
 // details returns the key's value and metadata, one line for each.
 func (o *kvGetOptions) details(p *api.KVPair) string {
 	var b strings.Builder
-	for _, row := range [][2]string{
+	for _, row := range []struct{ label, value string }{
 		{"CreateIndex", fmt.Sprint(p.CreateIndex)},
 		{"Flags", fmt.Sprint(p.Flags)},
 		{"Key", cli.Escape(p.Key)},
@@ -115,7 +115,7 @@ func (o *kvGetOptions) details(p *api.KVPair) string {
 		{"Session", cmp.Or(cli.Escape(p.Session), "-")},
 		{"Value", kvText(p.Value, o.base64)},
 	} {
-		fmt.Fprintf(&b, "%-17s%s\n", row[0], row[1])
+		fmt.Fprintf(&b, "%-17s%s\n", row.label, row.value)
 	}
 	return b.String()
 }

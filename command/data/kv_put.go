@@ -72,26 +72,45 @@ func (o *kvPutOptions) run(in *cli.Invocation) int {
 		}
 		p.Value = data
 	}
-	verb, success, refusal := api.KVSet, "Data written to", ""
+	written, err := writeKey(in.API(), o.verb(), p)
 	switch {
-	case o.cas && o.modifyIndex == 0:
-		verb, refusal = api.KVCAS, "write to "+p.Key+": CAS performed with index=0 and key already exists."
-	case o.cas:
-		verb, refusal = api.KVCAS, "write to "+p.Key+": CAS failed"
-	case o.acquire:
-		verb, success, refusal = api.KVLock, "Lock acquired on", "acquire lock"
-	case o.release:
-		verb, success, refusal = api.KVUnlock, "Lock released on", "release lock"
-	}
-	switch written, err := writeKey(in.API(), verb, p); {
 	case err != nil && o.cas:
 		return in.Fail("Error! Did not write to %s: %s", p.Key, err)
 	case err != nil:
 		return in.Fail("Error! Failed writing data: %s", err)
 	case !written:
-		return in.Fail("Error! Did not %s", refusal)
+		return o.reportRefusal(in, p.Key)
+	case o.acquire:
+		return in.Printf("Success! Lock acquired on: %s", p.Key)
+	case o.release:
+		return in.Printf("Success! Lock released on: %s", p.Key)
 	}
-	return in.Printf("Success! %s: %s", success, p.Key)
+	return in.Printf("Success! Data written to: %s", p.Key)
+}
+
+func (o *kvPutOptions) verb() api.KVOp {
+	switch {
+	case o.cas:
+		return api.KVCAS
+	case o.acquire:
+		return api.KVLock
+	case o.release:
+		return api.KVUnlock
+	}
+	return api.KVSet
+}
+
+// reportRefusal says that the condition of -acquire, -release or -cas does not hold. It returns the exit status.
+func (o *kvPutOptions) reportRefusal(in *cli.Invocation, key string) int {
+	switch {
+	case o.acquire:
+		return in.Fail("Error! Did not acquire lock")
+	case o.release:
+		return in.Fail("Error! Did not release lock")
+	case o.modifyIndex == 0:
+		return in.Fail("Error! Did not write to %s: CAS performed with index=0 and key already exists.", key)
+	}
+	return in.Fail("Error! Did not write to %s: CAS failed", key)
 }
 
 // changesLock reports whether the write acquires or releases the lock of its key.

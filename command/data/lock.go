@@ -82,6 +82,37 @@ type locker struct {
 	release, destroy func() error
 }
 
+// lockContexts has the contexts for the requests of the command. The command cannot simply cancel all requests at a signal,
+// because it must still release its lock and destroy its session.
+type lockContexts struct {
+	// sessionCtx is for the requests that create, renew and destroy the session. It outlives a signal.
+	sessionCtx context.Context
+	// lockCtx is for the requests that acquire and release the lock. A signal cancels it, until ignoreSignals is called.
+	lockCtx context.Context
+
+	ignoreSignals  func() (inTime bool)    // returns false if a signal has already cancelled lockCtx
+	cancelAll      context.CancelCauseFunc // cancels both contexts
+	releaseTimeout time.Duration
+}
+
+// newLockContexts returns the contexts for a command whose signalCtx ends at a signal. The caller must call cancelAll.
+func newLockContexts(signalCtx context.Context, releaseTimeout time.Duration) *lockContexts {
+	sessionCtx, cancelAll := context.WithCancelCause(context.WithoutCancel(signalCtx))
+	lockCtx, cancelLock := context.WithCancel(sessionCtx)
+	c := &lockContexts{sessionCtx: sessionCtx, lockCtx: lockCtx, cancelAll: cancelAll, releaseTimeout: releaseTimeout}
+	c.ignoreSignals = context.AfterFunc(signalCtx, func() {
+		cancelLock()
+		c.startReleaseTimeout()
+	})
+	return c
+}
+
+// startReleaseTimeout cancels all requests after c.releaseTimeout, so that an agent that does not answer cannot keep the command
+// from exiting. The session then expires on the servers. If it is called several times, the first call counts.
+func (c *lockContexts) startReleaseTimeout() {
+	time.AfterFunc(c.releaseTimeout, func() { c.cancelAll(fmt.Errorf("the agent did not answer within %s", c.releaseTimeout)) })
+}
+
 // run holds the lock while the child runs. When ctx ends, run stops the child, or stops waiting for the lock. When killCtx
 // ends, run kills the child.
 func (o *lockOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int {
@@ -100,26 +131,13 @@ func (o *lockOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int 
 		}
 	}
 
-	// The command has two clients of the API, each with its own context. Requests for the lock use lockCtx. A signal (the end
-	// of ctx) cancels lockCtx while the command waits for the lock, but not once it holds the lock, which has to be released.
-	// Requests for the session use sessionCtx, the parent of lockCtx. A signal does not cancel it, because the session has to
-	// be destroyed.
-	//
-	// An agent that does not answer must not block the command for ever. So sessionCtx, and with it every request, is
-	// cancelled o.releaseTimeout after the signal or the child's exit. The session then expires on the servers.
-	sessionCtx, giveUp := context.WithCancelCause(context.WithoutCancel(ctx))
-	defer giveUp(nil)
-	giveUpSoon := func() {
-		time.AfterFunc(o.releaseTimeout, func() { giveUp(fmt.Errorf("the agent did not answer within %s", o.releaseTimeout)) })
-	}
-	lockCtx, cancel := context.WithCancel(sessionCtx)
-	defer cancel()
-	stopWatchingSignal := context.AfterFunc(ctx, func() { cancel(); giveUpSoon() })
-	lockClient := in.ConnectAPI(lockCtx)
+	requests := newLockContexts(ctx, o.releaseTimeout)
+	defer requests.cancelAll(nil)
+	lockClient := in.ConnectAPI(requests.lockCtx)
 	if lockClient.Err != nil {
 		return in.Fail("%s", lockClient.Err)
 	}
-	sessionClient := in.ConnectAPI(sessionCtx)
+	sessionClient := in.ConnectAPI(requests.sessionCtx)
 	session, err := o.createSession(sessionClient.Client, in.Args)
 	switch {
 	case err != nil && ctx.Err() != nil:
@@ -129,7 +147,7 @@ func (o *lockOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int 
 	}
 	expired, destroySession := keepSession(sessionClient.Client, session)
 	defer destroySession()
-	defer giveUpSoon() // runs before destroySession, and so limits how long that can take
+	defer requests.startReleaseTimeout() // runs before destroySession, and so limits how long that can take
 
 	lock, err := o.newLocker(lockClient.Client, prefix, session)
 	if err != nil {
@@ -141,7 +159,7 @@ func (o *lockOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int 
 		say("Setting up semaphore (limit %d) at prefix: %s", o.limit, prefix)
 	}
 	say("Attempting lock acquisition")
-	transport := &retryTransport{ctx: lockCtx, next: lockClient.Config.HttpClient.Transport, retries: o.retries}
+	transport := &retryTransport{ctx: requests.lockCtx, next: lockClient.Config.HttpClient.Transport, retries: o.retries}
 	lockClient.Config.HttpClient.Transport = transport
 	if o.timeout > 0 {
 		transport.deadline.Store(new(time.Now().Add(o.timeout)))
@@ -149,22 +167,23 @@ func (o *lockOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int 
 	lost, err := lock.acquire(ctx.Done())
 	transport.suspended.Store(true) // retries would delay the report of a lost lock
 	transport.deadline.Store(nil)
+	// From here on, a signal must not cancel the requests for the lock. ctx is checked too, because it ends a moment before
+	// lockCtx is cancelled.
+	interrupted := !requests.ignoreSignals() || ctx.Err() != nil
 	switch {
-	// stopWatchingSignal returns false if a signal has already cancelled lockCtx. ctx is checked too, because it ends a moment
-	// before its AfterFunc starts.
-	case !stopWatchingSignal(), ctx.Err() != nil:
+	case interrupted:
 		return reportInterruptedWait(ctx, in)
 	case err != nil:
 		return in.Fail("Lock acquisition failed: %s", lockClient.Explain(err))
-	case lost == nil:
+	case lost == nil: // this is how the API module reports the end of -timeout
 		return in.Fail("Lock acquisition failed: it was not free within %s", o.timeout)
 	}
 	say("Starting handler")
 	out.Flush()
 	status := o.runChild(ctx, killCtx, in, lost, expired)
 	transport.suspended.Store(false)
-	giveUpSoon()
-	explain := func(err error) error { return cmp.Or(context.Cause(sessionCtx), lockClient.Explain(err)) }
+	requests.startReleaseTimeout()
+	explain := func(err error) error { return cmp.Or(context.Cause(requests.sessionCtx), lockClient.Explain(err)) }
 	say("Child terminated, releasing lock")
 	if err := lock.release(); err != nil {
 		in.UI.Error(fmt.Sprintf("Lock release failed: %s", explain(err)))
@@ -230,14 +249,15 @@ func keepSession(c *api.Client, id string) (expired <-chan struct{}, destroy fun
 
 // renewSession renews a session until ctx ends, the session is gone, or no renewal was answered for lockTTL.
 func renewSession(ctx context.Context, c *api.Client, id string) {
-	renewedAt, wait := time.Now(), lockTTL/2
+	renewedAt := time.Now()
+	wait := lockTTL / 2
 	for {
-		untilExpiry, cancel := context.WithDeadline(ctx, renewedAt.Add(lockTTL))
-		sleep.For(untilExpiry, wait) // if untilExpiry has ended, the request below fails at once
+		ttlCtx, cancel := context.WithDeadline(ctx, renewedAt.Add(lockTTL))
+		sleep.For(ttlCtx, wait) // if ttlCtx has ended, the request below fails at once
 		sentAt := time.Now()
-		session, _, err := c.Session().Renew(id, new(api.WriteOptions).WithContext(untilExpiry))
+		session, _, err := c.Session().Renew(id, new(api.WriteOptions).WithContext(ttlCtx))
 		isGone := err == nil && session == nil
-		outOfTime := err != nil && untilExpiry.Err() != nil
+		outOfTime := err != nil && ttlCtx.Err() != nil
 		cancel()
 		switch {
 		case isGone, outOfTime:
@@ -245,7 +265,8 @@ func renewSession(ctx context.Context, c *api.Client, id string) {
 		case err != nil:
 			wait = time.Second
 		default:
-			renewedAt, wait = sentAt, lockTTL/2
+			renewedAt = sentAt
+			wait = lockTTL / 2
 		}
 	}
 }
@@ -331,7 +352,7 @@ func reportStop(in *cli.Invocation, killCtx context.Context, err error) {
 
 // childName returns only the program's name, because arguments may contain secrets.
 func childName(args []string) string {
-	if words := strings.Fields(strings.Join(args[:1], "")); len(words) > 0 {
+	if words := strings.Fields(args[0]); len(words) > 0 {
 		return words[0]
 	}
 	return ""

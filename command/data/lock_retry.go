@@ -31,7 +31,7 @@ func (t *retryTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		if err == nil {
 			resp.Body.Close()
 		}
-		// The next attempt does not block, because a second full wait would outlast -timeout.
+		// Remove the index of a blocking query, so that the next attempt returns at once. A second full wait would outlast -timeout.
 		r = r.Clone(r.Context())
 		query := r.URL.Query()
 		query.Del("index")
