@@ -16,8 +16,7 @@ import (
 )
 
 // This file has the two halves of a view. The type view holds the instances, and callers wait on it. The type subscription feeds the
-// view from a server's stream, which sends a snapshot of all instances first, and then each change. A value named rights is a stamp
-// that changes when the rights of the token do (wire.QueryMeta.Rights).
+// view from a server's stream, which sends a snapshot of all instances first, and then each change.
 
 // view has the instances of one service as this agent knows them.
 type view struct {
@@ -26,9 +25,9 @@ type view struct {
 	mu          sync.Mutex    // guards the fields below
 	changed     chan struct{} // closed and replaced when a field below changes
 	latest      *Revision     // nil until a server has answered
-	resets      int           // how often the state of the servers was replaced, as by restoring a snapshot
-	restoredAt  uint64        // highest index from before the last reset, or that the servers have reported: see wire.RolledBack
-	awaited     uint64        // highest index of the callers that have begun to wait since changed was replaced
+	resets      int           // counts the resets: restores of the servers, and changes of the token's rights
+	restoredAt  uint64        // highest index that a restore may have undone: see wire.RolledBack
+	awaited     uint64        // highest minIndex that a caller has asked for since the last wakeLocked
 	lostSince   time.Time     // when the view lost its server; zero while it has one
 	unavailable bool          // the view cannot answer, so callers have to ask the servers
 	timer       *time.Timer   // sets unavailable
@@ -109,17 +108,17 @@ func (v *view) publish(index, rights, restoredAt uint64, nodes []wire.CheckServi
 	if reset && v.latest != nil {
 		v.restoredAt = max(v.restoredAt, v.latest.Index) // servers of Consul do not report RestoredAt
 	}
-	same := v.latest != nil && sameInstances(v.latest.Nodes, nodes)
+	unchanged := v.latest != nil && sameInstances(v.latest.Nodes, nodes)
 	callerIsAhead := v.latest != nil && v.awaited > v.latest.Index
 	if v.latest != nil && !reset {
 		index = max(index, v.latest.Index)
 	}
-	if !same || v.latest.Index != index || v.latest.Rights != rights {
+	if !unchanged || v.latest.Index != index || v.latest.Rights != rights {
 		v.latest = &Revision{Index: index, Rights: rights, Nodes: nodes, shared: &shared{results: map[string]func() any{}}}
 	}
-	// A new server usually sends the same instances. Then nobody has to be woken, except for a caller that has got
-	// its index from a server: it may have seen instances that the view has never had.
-	if !same || reset || callerIsAhead {
+	// After a change of server, the instances are usually the same, and nobody has to be woken. The exception is a caller whose index was
+	// higher than the view's. That caller has read from a server directly, so its instances may differ from the view's.
+	if !unchanged || reset || callerIsAhead {
 		v.wakeLocked()
 	}
 }
@@ -215,8 +214,8 @@ const (
 )
 
 var (
-	errBehind = errors.New("this server has an older state than the one before it")
-	errLarge  = errors.New("the stream has reached its maximum size")
+	errServerLags = errors.New("this server has an older state than the one before it")
+	errLarge      = errors.New("the stream has reached its maximum size")
 )
 
 // run keeps a view up to date until ctx ends.
@@ -247,7 +246,8 @@ func (s *Set) run(ctx context.Context, service Service, v *view) {
 		s.cfg.Log.Debug("the stream for a service ended, will retry",
 			"service", wire.Redact(service.Name), "error", wire.Redact(fmt.Sprint(err)))
 		if f.hasSnapshot { // the stream has worked, so the backoff starts again
-			pause, f.attempt = min(max(firstPause, time.Duration(s.cfg.Nodes())*pausePerNode), maxFirstPause), 0
+			pause = min(max(firstPause, time.Duration(s.cfg.Nodes())*pausePerNode), maxFirstPause)
+			f.attempt = 0
 		} else {
 			f.attempt++
 		}
@@ -260,12 +260,12 @@ func (s *Set) run(ctx context.Context, service Service, v *view) {
 
 // subscription keeps one view up to date. Only one goroutine uses it.
 type subscription struct {
-	set         *Set
-	service     Service
-	view        *view
-	attempt     int       // failed attempts in a row; it selects the server: see Config.Subscribe
-	reset       bool      // the state of the servers was replaced since the last snapshot
-	behindSince time.Time // since when every server that was tried has been behind the view; zero if the last server was not
+	set          *Set
+	service      Service
+	view         *view
+	attempt      int       // failed attempts in a row; it selects the server: see Config.Subscribe
+	reset        bool      // a server has reported a restore or new rights, so the next publish resets the view
+	laggingSince time.Time // since when every server that was tried has had a lower index than the view; otherwise zero
 
 	hasSnapshot  bool // the stream has sent all instances, and now sends changes
 	hasPublished bool // the view has instances from this stream
@@ -317,7 +317,8 @@ func (f *subscription) follow(ctx context.Context) error {
 	}
 }
 
-// apply applies an event to the instances. It returns true if they are complete.
+// apply applies an event to the instances. It returns true if the result is to be published: at the end of the snapshot, and
+// after each later change.
 func (f *subscription) apply(e *subscribe.Event) bool {
 	switch {
 	case e.NewSnapshotToFollow:
@@ -325,13 +326,15 @@ func (f *subscription) apply(e *subscribe.Event) bool {
 		return false
 	case e.EndOfSnapshot:
 		slices.SortFunc(f.nodes, compare)
-		f.hasSnapshot, f.index, f.rights, f.restoredAt = true, e.Index, e.Rights, e.RestoredAt
+		f.hasSnapshot = true
+		f.index, f.rights, f.restoredAt = e.Index, e.Rights, e.RestoredAt
 		return true
 	case e.Batch == nil && e.Health == nil:
 		return false // a kind of event that this version does not know
 	}
 	if f.hasSnapshot {
-		f.nodes, f.index = slices.Clone(f.nodes), max(f.index, e.Index)
+		f.nodes = slices.Clone(f.nodes) // the view shares the old slice with its callers
+		f.index = max(f.index, e.Index)
 	}
 	for i := range e.Batch {
 		f.change(e.Batch[i].Health)
@@ -364,12 +367,12 @@ func (f *subscription) change(c *subscribe.InstanceChange) {
 }
 
 // publish gives the instances of the stream to the view. If their index is lower than that of the view, either the servers were
-// restored, or this server lags. A restore resets the view. For a server that lags, publish returns errBehind. If all servers have
+// restored, or this server lags. A restore resets the view. For a server that lags, publish returns errServerLags. If all servers have
 // lagged for assumeRestoreAfter, publish assumes a restore too.
 func (f *subscription) publish() error {
 	reset := f.reset
 	switch previous := f.view.current(); {
-	case previous == nil || reset:
+	case previous == nil || reset: // any index is acceptable
 	case wire.RightsDiffer(previous.Rights, f.rights): // the rights have changed between two streams
 		reset = true
 	case f.index >= previous.Index: // the usual case; in all following cases the index has gone down
@@ -380,17 +383,19 @@ func (f *subscription) publish() error {
 		reset = true
 	case f.hasPublished: // within one stream, the index goes down only if the servers were restored from a backup
 		reset = true
-	default:
-		if f.behindSince.IsZero() {
-			f.behindSince = time.Now()
+	default: // either this server lags, or no server has reported the restore
+		if f.laggingSince.IsZero() {
+			f.laggingSince = time.Now()
 		}
-		if time.Since(f.behindSince) < assumeRestoreAfter {
-			f.hasSnapshot = false // so that run tries another server
-			return errBehind
+		if time.Since(f.laggingSince) < assumeRestoreAfter {
+			f.hasSnapshot = false // discard the snapshot: run then counts a failed attempt, and tries another server
+			return errServerLags
 		}
 		reset = true
 	}
-	f.reset, f.behindSince, f.hasPublished = false, time.Time{}, true
+	f.reset = false
+	f.laggingSince = time.Time{}
+	f.hasPublished = true
 	f.view.publish(f.index, f.rights, f.restoredAt, f.nodes, reset)
 	return nil
 }

@@ -1,15 +1,20 @@
-// Package views keeps the instances of services up to date on a client agent. Each
-// service that a caller waits for has one view, which subscribes to changes at a server.
-// All callers share it.
+// Package views keeps the instances of services up to date on a client agent. A view is a copy
+// of the instances of one service, which a stream from a server updates. All callers that ask
+// for the same service with the same token share one view.
 //
 // A view lives for some minutes after its last caller has left. If it loses its server,
 // it keeps its instances. If it finds no other server within seconds, it becomes
 // unavailable, and callers have to ask the servers themselves. A view without instances
 // becomes unavailable as soon as a stream fails.
 //
-// The index of a view does not go down, unless the token has other rights or the state of the servers was
-// replaced. The view learns that from a server, from a change with a lower index, or when all servers have been
-// behind it for a long time.
+// The index of a view goes down only in a reset. A view is reset if the token's rights have
+// changed, or if the servers were restored from a snapshot. It assumes a restore in three cases:
+//   - A server reports the restore.
+//   - The index goes down within one stream.
+//   - For ten seconds, every server that the view tries has a lower index than the view.
+//
+// A value named rights is a hash of the token's ACL rights, which the server sends with the
+// instances (wire.QueryMeta.Rights). 0 means that the rights are unknown.
 package views
 
 import (
@@ -41,8 +46,9 @@ const (
 // ErrNoView is returned if no view can answer. The caller has to ask the servers.
 var ErrNoView = errors.New("views: no view can answer")
 
-// ErrBehind is returned if the wait has ended and the view may be older than what the caller
-// has. The caller has to ask the servers.
+// ErrBehind means that the caller may already have newer instances than the view, and has to
+// ask the servers. There are two causes: the view's index is still below the caller's when the
+// wait time is over, or the rights given to GetWithRights differ from those of the view.
 var ErrBehind = errors.New("views: the view is older than the caller's index")
 
 // Config has what a Set needs from its agent.
@@ -56,7 +62,8 @@ type Config struct {
 	// LostAfter is how long a view may be without a server before it becomes unavailable.
 	// 0 means 3 seconds.
 	LostAfter time.Duration
-	// Nodes returns the size of the cluster. nil means 1.
+	// Nodes returns the number of nodes in the cluster. The more there are, the longer a view may
+	// pause before it reconnects. If the function is nil, the number is 1.
 	Nodes func() int
 	Log   hclog.Logger
 }
@@ -121,12 +128,13 @@ func (s *Set) Close() {
 // waits only for the first answer of a server. It returns ErrNoView, ErrBehind, or the
 // error of ctx.
 func (s *Set) Get(ctx context.Context, service Service, minIndex uint64, wait time.Duration) (*Revision, error) {
-	return s.GetWithRights(ctx, service, minIndex, 0, wait)
+	const unknownRights = 0
+	return s.GetWithRights(ctx, service, minIndex, unknownRights, wait)
 }
 
-// GetWithRights is like Get, for a caller that already has instances. rights identifies the token's rights with which those were read
-// (wire.QueryMeta.Rights). If the view's instances were read with other rights, GetWithRights returns ErrBehind at once, because only
-// the servers know which rights are current.
+// GetWithRights is like Get, but also detects a change of the token's rights. rights is the hash that came with the caller's last
+// answer. If the view has another hash, GetWithRights returns ErrBehind at once, because only the servers know which of the two is
+// current. A hash of 0 matches any other, and a minIndex of 0 skips the comparison.
 func (s *Set) GetWithRights(ctx context.Context, service Service, minIndex, rights uint64, wait time.Duration) (*Revision, error) {
 	e := s.enter(service)
 	if e == nil {
@@ -227,7 +235,7 @@ func (s *Set) markUnsupported() {
 type Revision struct {
 	Index uint64
 	Nodes []wire.CheckServiceNode // in the order that the servers use
-	// Rights is the stamp of the rights with which the server has sent Nodes: see wire.QueryMeta.
+	// Rights is the hash of the ACL rights by which the server has filtered Nodes; 0 if it is unknown.
 	Rights uint64
 	// Lost is when the view lost its server, so that changes since then are missing. It is
 	// zero while the view has a server.
