@@ -46,9 +46,9 @@ type Certs struct {
 	cfg     Config
 	renewal flight.Group[string, *entry]
 
-	mu       sync.Mutex // guards certs, entry.lastUsed, and outdated
-	certs    map[string]*entry
-	outdated chan struct{} // closed by the next Outdate
+	mu        sync.Mutex // guards certs, entry.lastUsed, and caChanged
+	certs     map[string]*entry
+	caChanged chan struct{} // Outdate closes and replaces it
 }
 
 type entry struct {
@@ -59,7 +59,7 @@ type entry struct {
 
 // New returns an empty set of certificates.
 func New(cfg Config) *Certs {
-	return &Certs{cfg: cfg, certs: map[string]*entry{}, outdated: make(chan struct{})}
+	return &Certs{cfg: cfg, certs: map[string]*entry{}, caChanged: make(chan struct{})}
 }
 
 // Outdate marks all certificates for renewal, because the CA has changed. The next request for a certificate gets a new one, and
@@ -68,12 +68,12 @@ func (c *Certs) Outdate() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for name, e := range c.certs {
-		old := *e
-		old.renewAt = time.Time{}
-		c.certs[name] = &old
+		due := *e // a copy, because renewAt is read without the lock
+		due.renewAt = time.Time{}
+		c.certs[name] = &due
 	}
-	close(c.outdated)
-	c.outdated = make(chan struct{})
+	close(c.caChanged)
+	c.caChanged = make(chan struct{})
 }
 
 // Request asks for the certificate of a service.
@@ -92,7 +92,7 @@ func (c *Certs) Get(ctx context.Context, r Request) (*Cert, error) {
 	timeout := time.After(r.Wait)
 	for {
 		c.mu.Lock()
-		outdated := c.outdated
+		caChanged := c.caChanged
 		c.mu.Unlock()
 		e, err := c.getOrRenew(ctx, r.Service, r.Token)
 		if err != nil {
@@ -102,7 +102,7 @@ func (c *Certs) Get(ctx context.Context, r Request) (*Cert, error) {
 			select {
 			case <-time.After(time.Until(e.renewAt)):
 				continue
-			case <-outdated:
+			case <-caChanged:
 				continue
 			case <-timeout:
 			case <-ctx.Done():
@@ -117,7 +117,7 @@ func (c *Certs) Get(ctx context.Context, r Request) (*Cert, error) {
 func (c *Certs) getOrRenew(ctx context.Context, service, token string) (*entry, error) {
 	now := time.Now()
 	c.mu.Lock()
-	old, outdated := c.certs[service], c.outdated
+	old, caChanged := c.certs[service], c.caChanged
 	if old != nil {
 		old.lastUsed = now
 	}
@@ -132,13 +132,14 @@ func (c *Certs) getOrRenew(ctx context.Context, service, token string) (*entry, 
 		switch {
 		case err == nil:
 			half := max(cert.ValidBefore.Sub(now)/2, 0) // never negative, even if the clock of this machine is ahead
-			next.cert, next.renewAt = cert, now.Add(half+rand.N(half/4+1))
+			jitter := rand.N(half/4 + 1)
+			next.cert, next.renewAt = cert, now.Add(half+jitter)
 		case old != nil && now.Before(old.cert.ValidBefore):
 			next.cert, next.renewAt = old.cert, now.Add(retryPause)
 		default:
 			return nil, err
 		}
-		c.store(service, next, outdated)
+		c.store(service, next, caChanged)
 		return next, nil
 	})
 }
@@ -164,12 +165,12 @@ func (c *Certs) issue(ctx context.Context, service, token string) (*Cert, error)
 	return cert, nil
 }
 
-// store stores the entry of a service. At maxCerts, it first evicts the least recently used entry. outdated is the value of
-// c.outdated from before the certificate was requested.
-func (c *Certs) store(service string, e *entry, outdated chan struct{}) {
+// store stores the entry of a service. At maxCerts, it first evicts the least recently used entry. caChanged is the value of
+// c.caChanged from before the certificate was requested.
+func (c *Certs) store(service string, e *entry, caChanged chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if outdated != c.outdated { // the CA has changed meanwhile, so the old CA may have signed the certificate
+	if caChanged != c.caChanged { // the CA has changed meanwhile, so the old CA may have signed the certificate
 		e.renewAt = time.Time{}
 	}
 	if _, known := c.certs[service]; !known && len(c.certs) >= maxCerts {
