@@ -13,28 +13,29 @@ import (
 // This file decides whether a caller may use a route, by the caller's user, machine and certificate. The check applies with and without
 // ACLs. rights.go has the second check, which looks at the ACL token.
 
-// access says who may use a route over plain HTTP. A caller that HTTPS has accepted may use all routes, except those marked
-// authority. With access control, a token with the right for the route is also enough: see acceptToken.
+// access says who may use a route. With ACLs, a caller that access refuses is still let in if it sends a token with the permission for
+// the route: see acceptToken. API.table shows the same rules as a table.
 type access uint8
 
+// Over HTTPS, only authority restricts the callers. On a unix socket, the user in unix_sockets counts as root. So does the group there,
+// except on the routes of concernsSecrets.
 const (
 	_ access = iota // a route with this zero value is a bug, and nobody may use that route
-	// anyone means every caller that the listener's address and allow_write_http_from let in.
+	// anyone permits every caller that the listener's address and allow_write_http_from let in.
 	anyone
-	// operators means root and the agent's own user, as on the local RPC. This applies only to callers on this machine. Callers on
-	// other machines are allowed: their users are unknown, and the operator has explicitly opened plain HTTP to them.
-	// Config.SocketOwners adds callers on a unix socket.
+	// operators permits, over plain HTTP on this machine, only root and the agent's own user. It permits all callers on other
+	// machines: their users are unknown, and the operator has explicitly opened plain HTTP to them.
 	operators
 	// operatorWrites means anyone for GET and operators for other methods.
 	operatorWrites
-	// secrets means operators on this machine only, because the answer must not cross the
-	// network in plaintext.
+	// secrets permits, over plain HTTP, only root and the agent's own user on this machine. Other machines are refused, because the
+	// answer would cross the network in plaintext.
 	secrets
-	// authority is like secrets. Over HTTPS, it also requires the certificate of a server or an operator, because whoever can
-	// create a join token can become a server.
+	// authority permits, over plain HTTP, only root and the agent's own user on this machine. Over HTTPS, it requires the certificate
+	// of a server or an operator, because whoever can create a join token can become a server.
 	authority
-	// local means anyone on this machine, because the answer must not cross the network in
-	// plaintext.
+	// local permits, over plain HTTP, every user of this machine. Other machines are refused, because the answer would cross the
+	// network in plaintext.
 	local
 )
 

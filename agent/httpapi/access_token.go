@@ -19,8 +19,8 @@ const (
 	leafPath      = "/v1/agent/connect/ca/leaf/"
 )
 
-// operatorRight returns the permission that a token needs for a route that is not open to anyone. The servers may require more.
-func (a *API) operatorRight(r *http.Request, row *compiledRoute) acl.Permission {
+// permissionForRoute returns the permission that a token needs for a route that is not open to anyone. The servers may require more.
+func (a *API) permissionForRoute(r *http.Request, row *compiledRoute) acl.Permission {
 	p := acl.Permission{Resource: acl.Operator, Level: acl.Write}
 	if r.Method == http.MethodGet {
 		p.Level = acl.Read
@@ -51,7 +51,7 @@ func (a *API) acceptToken(r *http.Request, row *compiledRoute, sent credential, 
 	if row.path == importPath && crossesNetworkInPlaintext(r) { // the cluster must not use a CA key that an eavesdropper may have read
 		return refusal
 	}
-	right := a.operatorRight(r, row)
+	right := a.permissionForRoute(r, row)
 	clientSentToken := sent.secret != "" && !sent.isAgentToken()
 	if !clientSentToken {
 		return failure(http.StatusForbidden, "%s. Or send a token with %s", refusal, right)

@@ -54,15 +54,18 @@ func (a *API) aclPermitted(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	permitted := reply.ACLPermitted
-	if reply.TokensIn != "" { // the datacenter does not replicate tokens, so ask the primary
-		toPrimary.Datacenter, toPrimary.DefaultPolicy = reply.TokensIn, reply.DefaultPolicy
-		toPrimary.For = cmp.Or(req.Datacenter, a.cfg.Data.Datacenter)
-		reply, err = readFromServers[wire.ACLPermittedReply](a, w, r, plainRead, wire.MethodACLPermitted, &toPrimary)
+	if primary := reply.TokensIn; primary != "" {
+		// The requested datacenter does not replicate tokens, and has answered only with its settings. The primary datacenter lists
+		// the tokens in its place.
+		toPrimary.Datacenter = primary
+		toPrimary.For, toPrimary.DefaultPolicy = cmp.Or(req.Datacenter, a.cfg.Data.Datacenter), reply.DefaultPolicy
+		fromPrimary, err := readFromServers[wire.ACLPermittedReply](a, w, r, plainRead, wire.MethodACLPermitted, &toPrimary)
 		if err != nil {
 			return err
 		}
+		permitted.Tokens = fromPrimary.Tokens
 	}
-	permitted.Tokens = orEmpty(reply.Tokens)
+	permitted.Tokens = orEmpty(permitted.Tokens)
 	return a.writeJSON(w, r, permitted)
 }
 

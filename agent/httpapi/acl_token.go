@@ -20,7 +20,8 @@ import (
 // tokenBody is a token from a client.
 type tokenBody struct {
 	wire.ACLToken
-	// A client may send back a token that it has read. The following fields of such a token are accepted, and change nothing.
+	// A client may send back a token that it has read. The following fields of such a token are accepted, and change nothing. The tag
+	// "also" lists further field names that the decoder accepts.
 	wire.ACLTokenUse
 	ExpandedPolicies ignored `also:"ExpandedRoles NamespaceDefaultPolicyIDs NamespaceDefaultRoleIDs AgentACLDefaultPolicy AgentACLDownPolicy ResolvedByAgent"`
 }
@@ -193,8 +194,8 @@ func (a *API) agentToken(w http.ResponseWriter, r *request) error {
 	if slot == "" {
 		return failure(http.StatusNotFound, "Token %.100q is unknown", name)
 	}
-	// The table of routes already requires agent:write, but report mode does not enforce that. So check it again here. A token that is
-	// set now may still be there when report mode ends, and in the slot agent_recovery it would have rights then.
+	// The table of routes already requires agent:write, but report mode does not enforce that. c.Rules ignores report mode. Without this
+	// check, anybody could put a secret into the slot agent_recovery, and keep the rights of that slot after report mode has ended.
 	c, err := a.caller(r)
 	if err != nil {
 		return err

@@ -9,12 +9,15 @@
 //     this package a second time (listener/parked.go).
 //   - A token slot is one of the agent's own tokens, such as acl.tokens.default. A request without a token uses the default token.
 //   - In report mode (acl.mode), ACLs only record most of the requests that they would refuse.
+//   - A stamp is a hash of the rights of a token (acl.Caller.Stamp). Two stamps differ if the rights have changed in between.
+//   - An operator on this machine is a caller that runs as root or as the agent's own user.
 //
 // The package protects the agent before a handler runs. It limits the connections of each client, and the size of headers and
 // bodies. It refuses a browser that asks for the agent by an unknown name, because a foreign web page may be behind the request.
 //
-// On the plain HTTP listener, anybody who can reach it may use data, subject to allow_write_http_from. Only root and the agent's
-// own user may operate the agent there; see access. To control who reads and writes data, use HTTPS with verify_incoming.
+// Without ACLs, anybody who can reach a listener may read and write data, subject to allow_write_http_from. Routes that operate the
+// agent or handle keys also check the caller's user, machine or certificate. The comment on API.table in routes.go has these rules, and
+// says when an ACL token overrides them.
 package httpapi
 
 import (
@@ -129,7 +132,7 @@ type Config struct {
 	DrainTimeout       time.Duration // for running answers when Recheck refuses a connection or a listener is retired; 0: 5s
 	MaxHeaderBytes     int           // 0: 1 MiB
 	MaxBodyBytes       int64         // limits.http_max_request_body_size; 0: 512 KiB. For keys and transactions, see the field Data
-	MaxMemory          int64         // bytes that arriving bodies may use at one time; running requests may use as much again; 0: 512 MiB
+	MaxMemory          int64         // bytes for each of two budgets, arriving bodies and running requests (memory.go); 0: 512 MiB
 	BlockEndpoints     []string
 	ResponseHeaders    map[string]string
 	AllowWriteHTTPFrom []netip.Prefix // empty: everyone
@@ -216,7 +219,7 @@ type API struct {
 	defaultToken   defaultToken
 	leaves         *leaf.Certs // certificates of services
 	debug          atomic.Bool // enable_debug
-	missingMethods sync.Map    // by [2]string{datacenter, method}: the time.Time at which a server lacked that method
+	missingMethods sync.Map    // by methodInDC: the time.Time at which a server lacked that method
 	// stopping is a context that ends when the agent begins to stop. Requests then no longer wait for changes.
 	stopping context.Context
 	endWaits context.CancelFunc // cancels the context a.stopping
@@ -246,11 +249,11 @@ func New(cfg Config) (*API, error) {
 	a := &API{cfg: cfg, log: cfg.Log, memory: newMemory(&cfg), encode: reads.NewEncoders()}
 	a.stopping, a.endWaits = context.WithCancel(context.Background())
 	a.cache = reads.NewCache(reads.CacheConfig{
-		MaxQueryTime: cfg.Data.MaxQueryTime, ConfirmAfter: cfg.Data.ConfirmAfter, Finishing: a.stopping,
+		MaxQueryTime: cfg.Data.MaxQueryTime, ConfirmAfter: cfg.Data.ConfirmAfter, StopCtx: a.stopping,
 		AccessControl: func() bool { return cfg.Backend.AccessControl().Enabled },
 	})
 	a.listeners = listener.NewGroup(listener.Config{
-		Handler: a.serveHTTP, Log: cfg.Log, TLS: cfg.TLS, OnServe: a.cache.Use, Finishing: a.stopping, EndWaits: a.endWaits,
+		Handler: a.serveHTTP, Log: cfg.Log, TLS: cfg.TLS, OnServe: a.cache.Use, StopCtx: a.stopping, EndWaits: a.endWaits,
 		HeaderMemory: a.memory.headers, MaxHeaderBytes: cfg.MaxHeaderBytes,
 		MaxConnsPerClient: cfg.MaxConnsPerClient, MaxConns: cfg.MaxConns,
 		HandshakeTimeout: cfg.HandshakeTimeout, HeaderTimeout: cfg.HeaderTimeout, IdleTimeout: cfg.IdleTimeout,

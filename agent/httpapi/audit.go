@@ -13,10 +13,13 @@ import (
 // This file writes requests to the audit log. Each request has one audit.Entry, which writes two lines: the first before the request
 // runs, and the last with the status of the answer and the objects that the request has named.
 //
-// The log must contain no secret, but any name from a client may be a secret that was pasted by mistake. Many IDs have the same form as
-// secrets. So package audit redacts every name of that form, except in the last line of a successful request: success suggests that the
-// name belongs to an object. If a request succeeds with any name, this file keeps the name redacted. redact.go decides which parts of a
-// URL the log may contain.
+// The log must contain no secret. But a client may paste a secret in place of a name, and many IDs look like secrets. A name that looks
+// like a secret is logged as follows:
+//   - In the first line, and in the last line of a failed request, package audit redacts the name.
+//   - In the last line of a successful request, package audit shows the name: success suggests that an object has that name.
+//   - Some requests succeed even if no object has the name. For those, this file keeps the name redacted in the last line too.
+//
+// redact.go decides which parts of a URL the log may contain.
 //
 // A blocking query may be parked: it leaves its handler while it waits, and is then served a second time (listener/parked.go). Its
 // connection keeps the entry in between, so such a request has two lines too.
@@ -144,8 +147,8 @@ func auditCall(r *request, args, reply any, succeeded bool) {
 			e.Object("encryption", req.Target.String(), "")
 		}
 	case *wire.ACLSetRequest[wire.ACLToken]:
-		// The token in the reply is added below. The ID in the request differs for a clone, where it names the original, and after a
-		// failure, where the reply is empty. After a failure, package audit redacts the ID if it has the form of a secret.
+		// The next switch adds the ID in the reply. Add the ID in the request only if it is another one. That happens for a clone,
+		// whose request names the original token, and for a failed call, whose reply is empty.
 		if stored, ok := reply.(*wire.ACLToken); ok && stored.AccessorID != req.Object.AccessorID {
 			e.Object("token", req.Object.AccessorID, "")
 		}

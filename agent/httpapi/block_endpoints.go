@@ -37,9 +37,9 @@ func CheckBlocked(entries []string, pagesPath string) (warnings []string, err er
 		isBelowEntry := func(route string) bool { return strings.HasPrefix(route, entry) }
 		switch {
 		case blocksPages: // the entry has an effect
-		case leavesOpen && slices.ContainsFunc(routes, isBelowEntry):
+		case leavesOpen && slices.ContainsFunc(routes, isBelowEntry): // such as /v1/snapshot/, which blocks /v1/snapshot/backups
 			warnings = append(warnings, fmt.Sprintf("%s: %.128q blocks only the paths below it, and leaves %.128q open", key, entry, intended))
-		case leavesOpen && !consulOnlyRoutes.blockedBy(entry):
+		case leavesOpen && !consulOnlyRoutes.blockedBy(entry): // such as /v1/snapshto
 			errs = append(errs, fmt.Errorf("%s: %.128q does not block %.128q (did you mean that?)", key, entry, intended))
 		case routes.blockedBy(entry), pagesPath == "/": // the entry blocks a route, or it may be the path of a web page
 		default:
@@ -69,6 +69,7 @@ func (routes routePaths) intendedRoute(entry string) string {
 	if routes.blockedBy(entry) {
 		return ""
 	}
+	// Try three corrections: lower case without extra slashes, a missing /v1, and a misspelled part.
 	clean := path.Clean(strings.ToLower(entry))
 	for _, candidate := range []string{clean, "/v1" + clean, routes.respelled(clean)} {
 		if candidate != "" && routes.blockedBy(candidate) {

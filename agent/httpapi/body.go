@@ -59,7 +59,8 @@ func (a *API) limitBody(w http.ResponseWriter, r *request) error {
 		closeGently(w)
 		return err
 	}
-	r.Body = &limitedBody{ReadCloser: http.MaxBytesReader(w, r.Body, r.row.limit), api: a, r: r, permitted: r.ContentLength >= 0}
+	sizeIsChecked := r.ContentLength >= 0 // a body of unknown size is checked while it is read
+	r.Body = &limitedBody{ReadCloser: http.MaxBytesReader(w, r.Body, r.row.limit), api: a, r: r, tokenChecked: sizeIsChecked}
 	return nil
 }
 
@@ -100,27 +101,28 @@ type limitedBody struct {
 	api  *API
 	r    *request
 	size int64 // bytes read so far
-	// permitted means that the token needs no further check: it may send more than unprivilegedBodyBytes, or limitBody has already
+	// tokenChecked means that the token needs no further check: it may send more than unprivilegedBodyBytes, or limitBody has already
 	// checked the Content-Length.
-	permitted bool
+	tokenChecked bool
 }
 
 func (b *limitedBody) Read(p []byte) (int, error) {
-	if !b.permitted { // read at most one byte beyond unprivilegedBodyBytes
+	if !b.tokenChecked { // read at most one byte beyond unprivilegedBodyBytes
 		p = p[:min(int64(len(p)), unprivilegedBodyBytes+1-b.size)]
 	}
 	n, err := b.ReadCloser.Read(p)
 	b.size += int64(n)
 	var large *http.MaxBytesError
 	exceedsRoute := errors.As(err, &large)
-	// n does not include the byte beyond the limit of the route. If both limits are equal, that byte is beyond unprivilegedBodyBytes too.
+	// http.MaxBytesReader returns no byte beyond the limit of the route. If that limit equals unprivilegedBodyBytes, b.size stops there,
+	// and only the error shows that the body is longer.
 	bothLimitsExceeded := exceedsRoute && b.size == unprivilegedBodyBytes
 	needsWritePermission := b.size > unprivilegedBodyBytes || bothLimitsExceeded
-	if !b.permitted && needsWritePermission {
+	if !b.tokenChecked && needsWritePermission {
 		if refusal := b.api.requireSomeWrite(b.r); refusal != nil {
 			return n, statusError{statusOf(refusal), refusal.Error()}
 		}
-		b.permitted = true
+		b.tokenChecked = true
 	}
 	if exceedsRoute {
 		const unknownSize = -1
@@ -147,12 +149,9 @@ func readBody(w http.ResponseWriter, r *request) ([]byte, error) {
 		switch {
 		case err == io.EOF:
 			http.NewResponseController(w).SetReadDeadline(time.Time{})
-			if limit := r.row.limitAfterCut; limit > 0 && int64(len(b)) > limit {
-				n := len(b)
-				b = cutOutputs(b)
-				if int64(len(b)) > limit {
-					return nil, tooLarge(int64(n), r.row)
-				}
+			b, err = fitOutputs(b, r.row)
+			if err != nil {
+				return nil, err
 			}
 			return b, r.reserveForBody(b)
 		case errors.As(err, &status):
@@ -169,6 +168,20 @@ func readBody(w http.ResponseWriter, r *request) ([]byte, error) {
 	}
 }
 
+// fitOutputs shortens the outputs of checks in a body that exceeds row.limitAfterCut. It returns an error if the body is still too
+// large. On routes without that limit, it returns the body unchanged.
+func fitOutputs(body []byte, row *compiledRoute) ([]byte, error) {
+	limit := row.limitAfterCut
+	if limit <= 0 || int64(len(body)) <= limit {
+		return body, nil
+	}
+	shortened := cutOutputs(body)
+	if int64(len(shortened)) > limit {
+		return nil, tooLarge(int64(len(body)), row)
+	}
+	return shortened, nil
+}
+
 // cutNoteSize is the room, in bytes, for the note "Captured N of M bytes" with which a shortened output begins.
 const cutNoteSize = 64
 
@@ -179,7 +192,7 @@ func (a *API) limitOutputs(healthChecks ...*wire.HealthCheck) {
 		if c == nil {
 			continue
 		}
-		noteSize := min(script.CutAt(c.Output), cutNoteSize)
+		noteSize := min(script.CutAt(c.Output), cutNoteSize) // 0 if the output was never shortened
 		if len(c.Output)-noteSize > a.cfg.Data.MaxCheckOutput {
 			c.Output = script.Clip(c.Output, a.cfg.Data.MaxCheckOutput)
 		}

@@ -18,7 +18,8 @@ func deleteFields(body map[string]any, fields ...string) {
 	}
 }
 
-// serviceAsDefined turns a service that the client has read into its definition.
+// serviceAsDefined turns a service that the client has read into its definition. An answer has the name of the service in the
+// field Service, and a definition has it in Name. If the two fields disagree, Service stays in the body.
 func serviceAsDefined(body map[string]any) map[string]any {
 	name, ok := body["Service"].(string)
 	hasOtherName := body["Name"] != nil && body["Name"] != name
@@ -33,7 +34,7 @@ func serviceAsDefined(body map[string]any) map[string]any {
 // checkAsDefined turns a check that the client has read from this agent into its definition. node is the agent's name. The client must
 // add the target, such as HTTP or TTL, because answers do not contain it.
 func checkAsDefined(body map[string]any, node string) map[string]any {
-	if body["Node"] == node {
+	if readFromThisAgent := body["Node"] == node; readFromThisAgent {
 		deleteFields(body, "Node", "Output", "ServiceName", "ServiceTags", "Type", "ExposedPort", "Since", "PeerName")
 		if definition, ok := body["Definition"].(map[string]any); ok && len(definition) == 0 {
 			deleteFields(body, "Definition")

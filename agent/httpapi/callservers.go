@@ -39,7 +39,8 @@ func parseCacheControl(header string, o *wire.QueryOptions) error {
 			o.MustRevalidate = true
 		case "max-age":
 			seconds, err = strconv.ParseUint(strings.TrimSpace(value), 10, 31)
-			o.MaxAge, o.MustRevalidate = time.Duration(seconds)*time.Second, o.MustRevalidate || seconds == 0
+			o.MaxAge = time.Duration(seconds) * time.Second
+			o.MustRevalidate = o.MustRevalidate || seconds == 0 // a MaxAge of 0 alone would mean no limit
 		case "stale-if-error":
 			seconds, err = strconv.ParseUint(strings.TrimSpace(value), 10, 31)
 			o.StaleIfError = time.Duration(seconds) * time.Second

@@ -32,7 +32,7 @@ type timedWriter struct {
 	rc      *http.ResponseController
 	timeout time.Duration
 	// isHTTP2 is true for HTTP/2. There, a deadline that passes between writes ends the
-	// isHTTP2, so each deadline is removed after its write.
+	// stream, so each deadline is removed after its write.
 	isHTTP2  bool
 	stopping context.Context // ends when the agent begins to stop
 

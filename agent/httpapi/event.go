@@ -45,7 +45,7 @@ func (a *API) eventList(w http.ResponseWriter, r *request) error {
 		if err != nil {
 			return err
 		}
-		list, complete := filterEvents(a.cfg.Backend.Events(), r.q.get("name"), c)
+		list, someHidden := filterEvents(a.cfg.Backend.Events(), r.q.get("name"), c)
 		current := eventIndex(list)
 		if index > 0 && current == index {
 			select {
@@ -56,26 +56,26 @@ func (a *API) eventList(w http.ResponseWriter, r *request) error {
 			}
 		}
 		// With ?name, the header would tell the caller that an event of that name exists.
-		markFiltered(w, !complete && !r.q.has("name"), c, acl.Event)
+		markFiltered(w, someHidden && !r.q.has("name"), c, acl.Event)
 		w.Header().Set("X-Consul-Index", strconv.FormatUint(current, 10))
 		return a.writeJSON(w, r, list)
 	}
 }
 
 // filterEvents returns the events with a name, or all if the name is "". It leaves out those
-// that the caller may not read; complete is then false.
-func filterEvents(events []wire.UserEvent, name string, c *acl.Caller) (list []wire.UserEvent, complete bool) {
-	list, complete = []wire.UserEvent{}, true
+// that the caller may not read; someHidden is then true.
+func filterEvents(events []wire.UserEvent, name string, c *acl.Caller) (list []wire.UserEvent, someHidden bool) {
+	list = []wire.UserEvent{}
 	for _, e := range events {
 		switch {
 		case name != "" && e.Name != name:
 		case !c.May(acl.Event, e.Name, acl.Read):
-			complete = false
+			someHidden = true
 		default:
 			list = append(list, e)
 		}
 	}
-	return list, complete
+	return list, someHidden
 }
 
 // eventIndex returns the index of a list of events. Clients know it as the XOR of the two

@@ -10,7 +10,7 @@ import (
 type Eviction struct {
 	Known      bool     // the cluster knows a machine with this name
 	Server     bool     // it was a server, so the cluster has a new CA, too
-	ByHand     bool     // hand-made certificates are accepted, so such a certificate without a node name is still valid
+	ByHand     bool     // the cluster accepts hand-made certificates; if the machine has one without a node name, that one stays valid
 	NeedOldCA  []string // live agents that still accept the old CA, each with the reason
 	Rejoin     []string // agents that were down while the CA changed, and need a join token
 	GossipKey  *KeyRotation
@@ -21,7 +21,7 @@ type Eviction struct {
 	Datacenter string
 }
 
-// evict evicts the machine in the path. With "Force" in the body, it does not wait for agents that do not answer.
+// evict shuts the machine in the path out of the cluster. With "Force" in the body, it does not wait for agents that do not answer.
 func (a *API) evict(w http.ResponseWriter, r *request) error {
 	var body struct{ Force bool }
 	if err := decodeOptional(w, r, &body); err != nil {

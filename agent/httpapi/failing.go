@@ -19,8 +19,8 @@ import (
 // (wire.Problems), such as a missing leader. The route is needed most when the servers have problems, so it answers with as much as it
 // can still read.
 
-// healthFailing answers with everything that is not healthy. If the problems of the servers have prevented the read of the catalog, it
-// returns an error like any other read. With ?explain, it answers with the problems instead.
+// healthFailing answers with everything that is not healthy. A problem of the servers may prevent the read of the catalog, or the read
+// from the leader (reply.Unanswered). The answer is then an error, as for any other read. With ?explain, it is the list of problems.
 func (a *API) healthFailing(w http.ResponseWriter, r *request) error {
 	req := wire.DCSpecificRequest{Datacenter: r.dc()}
 	if err := a.parseReadOptions(r, discoveryRead, &req.QueryOptions); err != nil {
@@ -40,8 +40,9 @@ func (a *API) healthFailing(w http.ResponseWriter, r *request) error {
 
 // failingWithProblems reads the catalog, and adds the problems of the servers.
 //
-// Problems have no index. An answer with problems has the index 1, so that the next blocking query returns at once if the problems
-// have ended. While the problems last, a blocking query waits only for problemsInterval.
+// Problems have no index, so a blocking query cannot wait for their end. The client polls instead:
+//   - An answer with problems has the lowest index, 1. The client's next blocking query therefore does not wait for the catalog.
+//   - If there are still problems, that query sleeps for problemsInterval before it is answered.
 func (a *API) failingWithProblems(r *request, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
 	report, err := a.askProblems(r.Context(), r)
 	if err == nil && len(report.Problems) > 0 && req.MinQueryIndex > 0 { // pause in place of the blocking query
@@ -71,8 +72,8 @@ func (a *API) failingWithProblems(r *request, req wire.DCSpecificRequest) (*wire
 }
 
 // readUntilProblems reads the failing checks from the catalog. The read can take long, because it is a blocking query or because
-// the leader hangs. Meanwhile readUntilProblems polls for problems. If there is a new problem, it returns the problems and no
-// reply.
+// the leader hangs. Meanwhile readUntilProblems polls for problems. Usually it returns the reply and knownProblems. If a new problem
+// appears, it abandons the read, and returns a nil reply, the latest problems and no error.
 func (a *API) readUntilProblems(r *request, req wire.DCSpecificRequest, knownProblems *wire.ServerProblems) (
 	*wire.IndexedFailing, *wire.ServerProblems, error) {
 	ctx, cancel := context.WithCancel(r.Context())
@@ -97,15 +98,16 @@ func (a *API) readUntilProblems(r *request, req wire.DCSpecificRequest, knownPro
 	switch {
 	case newProblems != nil:
 		return nil, newProblems, nil
-	case unanswered(err) && r.Context().Err() == nil: // the servers have stopped answering during the read
+	case meansNoAnswer(err) && r.Context().Err() == nil: // the servers have stopped answering during the read
 		return nil, a.noAnswerProblem(r.Context(), r, err), nil
 	}
 	return reply, knownProblems, err
 }
 
 // readDespiteProblems reads the failing checks from the catalog while the servers have problems. If writes fail, the leader may be
-// gone, so any server may answer. The reply is then marked as Unanswered if the caller has asked for the leader and there is none. If
-// no server answers, the reply is empty and marked as not read, because the problems alone are worth an answer.
+// gone, so it asks any server, unless the request has ?consistent. Two flags in the reply tell what is missing:
+//   - Unanswered alone: the request has asked for the leader, but there is none. The data may be stale.
+//   - Unanswered and CatalogNotRead: no server has answered. The reply has no data, but the caller can still add the problems.
 func (a *API) readDespiteProblems(ctx context.Context, req wire.DCSpecificRequest, problems wire.Problems) (*wire.IndexedFailing, error) {
 	req.MinQueryIndex = 0
 	if !problems.StopWrites() {
@@ -120,9 +122,10 @@ func (a *API) readDespiteProblems(ctx context.Context, req wire.DCSpecificReques
 	shortCtx, cancel := context.WithTimeout(ctx, lastResortTimeout)
 	defer cancel()
 	needsLeader := !req.AllowStale
-	req.AllowStale, req.HeadStart = !req.RequireConsistent, lastResortHeadStart
+	req.AllowStale = !req.RequireConsistent
+	req.HeadStart = lastResortHeadStart // after this time, other servers are asked too
 	reply, err := a.readFailing(shortCtx, req)
-	gaveUp := shortCtx.Err() != nil || unanswered(err)
+	gaveUp := shortCtx.Err() != nil || meansNoAnswer(err)
 	if err != nil && gaveUp && ctx.Err() == nil {
 		return notRead, nil
 	}
@@ -167,7 +170,7 @@ func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) 
 	defer cancel()
 	var nodesRead atomic.Int64
 	findServices := func(nodes []*wire.FailingNode) {
-		inParallel(nodes, func(n *wire.FailingNode) {
+		readFirstDetails(nodes, func(n *wire.FailingNode) {
 			nodeRequest := &wire.NodeSpecificRequest{Datacenter: req.Datacenter, Node: n.Node, QueryOptions: o}
 			reply, err := sendRead[wire.IndexedNodeServices](detailsCtx, a, wire.MethodCatalogNodeServices, nodeRequest)
 			if err != nil {
@@ -185,7 +188,7 @@ func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) 
 		})
 	}
 	countInstances := func(services []*wire.FailingService) {
-		inParallel(services, func(s *wire.FailingService) {
+		readFirstDetails(services, func(s *wire.FailingService) {
 			serviceRequest := &wire.ServiceSpecificRequest{Datacenter: req.Datacenter, ServiceName: s.Service, QueryOptions: o}
 			reply, err := sendRead[wire.IndexedCheckServiceNodes](detailsCtx, a, wire.MethodHealthServiceNodes, serviceRequest)
 			if err != nil {
@@ -216,8 +219,9 @@ func (a *API) waitForFailing(ctx context.Context, req wire.ChecksInStateRequest)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var waits sync.WaitGroup
-	for _, req.State = range []string{wire.HealthCritical, wire.HealthWarning} {
+	for _, state := range []string{wire.HealthCritical, wire.HealthWarning} {
 		stateReq := req
+		stateReq.State = state
 		waits.Go(func() {
 			defer cancel() // a change of one state is enough
 			sendRead[wire.IndexedHealthChecks](ctx, a, wire.MethodHealthChecksInState, &stateReq)
@@ -258,14 +262,16 @@ func (a *API) failingChecks(ctx context.Context, req wire.ChecksInStateRequest) 
 			}
 			index = min(critical.Index, warning.Index) // so that the next blocking query returns at once with any missed change
 		}
-		warning.HealthChecks = append(critical.HealthChecks, warning.HealthChecks...)
-		warning.Index, warning.ResultsFilteredByACLs = index, critical.ResultsFilteredByACLs || warning.ResultsFilteredByACLs
-		return warning, nil
+		merged := warning // keeps the metadata of the latest read
+		merged.HealthChecks = append(critical.HealthChecks, warning.HealthChecks...)
+		merged.Index = index
+		merged.ResultsFilteredByACLs = critical.ResultsFilteredByACLs || warning.ResultsFilteredByACLs
+		return merged, nil
 	}
 }
 
-// inParallel calls readDetails for the first maxFailingDetails elements of a list, and returns when all calls have ended.
-func inParallel[T any](list []T, readDetails func(T)) {
+// readFirstDetails calls readDetails for the first maxFailingDetails elements of a list, and returns when all calls have ended.
+func readFirstDetails[T any](list []T, readDetails func(T)) {
 	var calls errgroup.Group
 	calls.SetLimit(failingAtOnce)
 	for _, v := range list[:min(len(list), maxFailingDetails)] {

@@ -44,16 +44,16 @@ func (a *API) healthService(w http.ResponseWriter, r *request) error {
 	if err := a.parseReadOptions(r, cacheableRead, req.Options()); err != nil {
 		return err
 	}
-	if r.resumed.AnswerNow {
+	if r.resumed.AnswerNow { // while the request was parked, its rights have changed or the servers were restored
 		req.MinQueryIndex, req.MaxQueryTime = 0, 0
 	}
-	name := wire.MethodHealthServiceNodes + " " + strconv.FormatBool(onlyPassing)
-	read := reads.Read{Name: name, Req: req, Fetch: a.instances(req.Datacenter, onlyPassing)}
-	if a.viewable(r, req) && a.seesInstances(r, req) {
+	name := wire.MethodHealthServiceNodes + " " + strconv.FormatBool(onlyPassing) // part of the cache key, because req does not have ?passing
+	read := reads.Read{Name: name, Req: req, Fetch: a.instancesFetcher(req.Datacenter, onlyPassing)}
+	if a.viewMayAnswer(r, req) && a.mayReadAllInstances(r, req) {
 		if answered, err := a.answerFromView(w, r, read, req, onlyPassing); answered || err != nil {
 			return err
 		}
-	} else if wasParked := !r.resumed.End.IsZero(); wasParked {
+	} else if r.resumed.WasParked() {
 		// The view could answer this request before it was parked, so its token has lost rights since. Answer at once.
 		req.MinQueryIndex, req.MaxQueryTime = 0, 0
 	}
@@ -63,10 +63,13 @@ func (a *API) healthService(w http.ResponseWriter, r *request) error {
 // missingMethodTTL is how long the API avoids an RPC method after a server did not know it.
 const missingMethodTTL = time.Minute
 
+// methodInDC is an RPC method of the servers of one datacenter.
+type methodInDC struct{ datacenter, method string }
+
 // callLictor is like sendRead, for a method that only Lictor's servers have. It returns wire.ErrNoMethod if the servers do not
 // know the method, and for a while after that without asking them.
 func callLictor[R any, P withMeta[R]](ctx context.Context, a *API, method string, req wire.ReadRequest) (P, error) {
-	key := [2]string{cmp.Or(req.RequestDatacenter(), a.cfg.Data.Datacenter), method}
+	key := methodInDC{cmp.Or(req.RequestDatacenter(), a.cfg.Data.Datacenter), method}
 	if at, ok := a.missingMethods.Load(key); ok && time.Since(at.(time.Time)) < missingMethodTTL {
 		return nil, wire.ErrNoMethod
 	}
@@ -77,10 +80,10 @@ func callLictor[R any, P withMeta[R]](ctx context.Context, a *API, method string
 	return reply, err
 }
 
-// instances returns the reads.FetchFunc for the instances of a service in a datacenter. For this agent's own datacenter, the servers
+// instancesFetcher returns the reads.FetchFunc for the instances of a service in a datacenter. For this agent's own datacenter, the servers
 // encode the JSON, which saves a conversion on both sides. For other datacenters, and if the servers lack that method, this agent
 // encodes it.
-func (a *API) instances(dc string, onlyPassing bool) reads.FetchFunc {
+func (a *API) instancesFetcher(dc string, onlyPassing bool) reads.FetchFunc {
 	encodeHere := fetcher(a, wire.MethodHealthServiceNodes, func(b []byte, reply *wire.IndexedCheckServiceNodes) []byte {
 		return answers.AppendInstances(b, wanAll(a.translates(dc), reply.Nodes, wanInstance), onlyPassing)
 	})

@@ -39,11 +39,10 @@ func (a *API) checkHost(r *http.Request) error {
 			"If it is one, add it to http_config.allowed_hosts in the agent's configuration; the agent's address works without", r.Host)
 }
 
-// fromBrowser returns whether a browser may have sent these headers. Over plain HTTP,
-// browsers send no Sec-Fetch-Site header to a name other than localhost, and a page can
-// set or remove most other headers. But a page cannot remove Accept-Language. Node.js sends
-// that header too. It is recognized by a Sec-Fetch-Mode header without Sec-Fetch-Site,
-// which no page can send.
+// fromBrowser reports whether a browser may have sent these headers. The sign is Accept-Language, which a page cannot remove.
+// Sec-Fetch-Site would not do: over plain HTTP, browsers send it only to localhost.
+//
+// Node.js sends Accept-Language too. It also sends Sec-Fetch-Mode without Sec-Fetch-Site, which no page can imitate.
 func fromBrowser(h http.Header) bool {
 	_, hasLanguage := h["Accept-Language"]
 	looksLikeNodeJS := len(h["Sec-Fetch-Mode"]) > 0 && len(h["Sec-Fetch-Site"]) == 0
@@ -107,26 +106,30 @@ func (a *API) isCrossSite(r *http.Request) bool {
 	if u.Host == r.Host {
 		return false
 	}
-	// A proxy may have replaced the original name in Host by the agent's address.
-	name, _ := hostName(u.Host)
-	switch {
-	case !a.knownHost(u.Host): // the site may use DNS rebinding, which checkHost cannot see behind such a proxy
-		return true
-	case site == "same-origin":
-		return false
-	case r.Method == http.MethodPost && a.isPage(r.URL.Path):
-		// The pages check the CSRF token of the form, so it is enough that the origin may be a proxy.
-		onlyPortRemoved := r.Host == strings.TrimSuffix(u.Host, ":"+u.Port())
-		mayBeProxy := onlyPortRemoved || r.Header.Get("X-Forwarded-Host") == u.Host || matchHost(a.cfg.Hosts.Allowed, name)
-		return !mayBeProxy
-	}
-	return !a.isProxy(r, name)
+	return !a.originIsProxy(r, u)
 }
 
-// isProxy reports whether origin, the name in the Origin header, is the name of a proxy in front of this agent. Over plain HTTP,
-// browsers send no Sec-Fetch-Site header that would tell. A match with "*.example.com" is no proof, because other sites have such
-// names too.
-func (a *API) isProxy(r *http.Request, origin string) bool {
+// originIsProxy decides about a request whose Origin differs from its Host. It reports whether the origin counts as a proxy in front of
+// this agent, and not as another site. A proxy may replace Host by the agent's address, or remove the port, but leaves Origin unchanged.
+func (a *API) originIsProxy(r *http.Request, origin *url.URL) bool {
+	originName, _ := hostName(origin.Host)
+	switch {
+	case !a.knownHost(origin.Host): // the site may use DNS rebinding, which checkHost cannot see if Host was replaced
+		return false
+	case r.Header.Get("Sec-Fetch-Site") == "same-origin": // the browser has sent the request to the origin itself
+		return true
+	case r.Method == http.MethodPost && a.isPage(r.URL.Path):
+		// The pages also check the CSRF token of the form, so any sign of a proxy is enough.
+		onlyPortRemoved := r.Host == strings.TrimSuffix(origin.Host, ":"+origin.Port())
+		return onlyPortRemoved || r.Header.Get("X-Forwarded-Host") == origin.Host || matchHost(a.cfg.Hosts.Allowed, originName)
+	}
+	return a.isListedProxy(r, originName)
+}
+
+// isListedProxy reports whether allowed_hosts identifies origin, the name in the Origin header, as a proxy in front of this agent. It is
+// needed over plain HTTP, where browsers send no Sec-Fetch-Site. The list must have the exact name, because "*.example.com" matches
+// other sites too. The site in Access-Control-Allow-Origin never counts as a proxy.
+func (a *API) isListedProxy(r *http.Request, origin string) bool {
 	if !slices.Contains(a.cfg.Hosts.Allowed, origin) || a.isCORSOrigin(r) {
 		return false
 	}

@@ -23,23 +23,23 @@ func (a *API) agentHost(w http.ResponseWriter, r *request) error {
 		Errors         []string
 	}{CollectionTime: time.Now().UnixNano()}
 	ctx := r.Context()
-	note := func(err error) {
+	recordError := func(err error) {
 		if err != nil {
 			info.Errors = append(info.Errors, err.Error())
 		}
 	}
 	var err error
 	info.Memory, err = mem.VirtualMemoryWithContext(ctx)
-	note(err)
+	recordError(err)
 	info.CPU, err = cpu.InfoWithContext(ctx)
-	note(err)
+	recordError(err)
 	info.Host, err = host.InfoWithContext(ctx)
-	note(err)
+	recordError(err)
 	root := "/"
 	if runtime.GOOS == "windows" {
 		root = `C:\`
 	}
 	info.Disk, err = disk.UsageWithContext(ctx, root)
-	note(err)
+	recordError(err)
 	return a.writeJSON(w, r, info)
 }

@@ -21,13 +21,11 @@ import (
 // address.
 const maxMemory = 512 << 20
 
-// These factors say how much memory the body of a request needs, in multiples of its size. An arriving body is copied whenever its
-// buffer grows. A KV value is copied into the message for a server. JSON is first decoded into maps and lists; jsonMemory is enough for
-// what honest clients send (see also decodedSize).
+// These factors say how much memory the body of a request needs, in multiples of its size.
 const (
-	arrivingMemory = 2
-	valueMemory    = 3
-	jsonMemory     = 16
+	arrivingMemory = 2  // an arriving body is copied whenever its buffer grows
+	valueMemory    = 3  // a KV value is copied into the message for a server
+	jsonMemory     = 16 // usual JSON, decoded into maps and lists; it sets limits, while decodedSize estimates an actual body
 )
 
 // headerMemory is how much memory the header of a waiting request needs, in multiples of
@@ -46,7 +44,8 @@ type memory struct {
 }
 
 func newMemory(cfg *Config) memory {
-	// One address has room for the largest body that the settings permit, also on a small machine.
+	// One address may use half of a budget. So a budget is at least twice the largest reservation that the settings permit, even if
+	// MaxMemory is lower.
 	budget := func(largest int64) *rpc.Budget {
 		total := max(cmp.Or(cfg.MaxMemory, maxMemory), 2*largest)
 		return rpc.NewBudget(total/2, total)
@@ -93,7 +92,7 @@ func (r *request) growReservation(reservation *rpc.Reservation, n int) error {
 		// Other users of this machine must not lock out its operators, so only the total
 		// limit applies to operators.
 		reservation.Release()
-		reservation.Peer = netip.Addr{}
+		reservation.Peer = netip.Addr{} // the zero address has no limit of its own
 		err = reservation.Cover(int64(n))
 	}
 	return rpcError(err)
@@ -105,7 +104,8 @@ func (r *request) reserveForAnswer(n int) error {
 	if !r.needsReservation(n) {
 		return nil
 	}
-	r.memory.answerSize, r.memory.noRoomForAnswer = n, r.reserve(n)
+	r.memory.answerSize = n
+	r.memory.noRoomForAnswer = r.reserve(n)
 	return r.memory.noRoomForAnswer
 }
 
@@ -148,12 +148,12 @@ func headerSize(r *http.Request) int {
 
 // reserveForText reserves the memory to parse a header or a form of n bytes, and to repeat it in the answer. It does not wait, because
 // the text takes memory already. Without an error, the caller must release the reservation.
-func (a *API) reserveForText(r *http.Request, n int) (held rpc.Reservation, err error) {
+func (a *API) reserveForText(r *http.Request, n int) (reservation rpc.Reservation, err error) {
 	if cost := listener.HeaderCost(n); cost > 0 {
-		held = rpc.Reservation{Budget: a.memory.headers, Peer: listener.BudgetAddr(remoteAddr(r))}
-		err = rpcError(held.Cover(cost))
+		reservation = rpc.Reservation{Budget: a.memory.headers, Peer: listener.BudgetAddr(remoteAddr(r))}
+		err = rpcError(reservation.Cover(cost))
 	}
-	return held, err
+	return reservation, err
 }
 
 // reserveForBody waits until there is memory to process a body that has arrived.
@@ -162,7 +162,8 @@ func (r *request) reserveForBody(b []byte) error {
 		return r.awaitMemory(valueMemory * len(b))
 	}
 	listMemory := longListsSize(b)
-	// A small body that needs the memory of a large body also needs the same permission: see unprivilegedBodyBytes.
+	// A body beyond unprivilegedBodyBytes needs some write permission. A smaller body with very long lists can take as much memory, so
+	// it needs that permission too.
 	needsWritePermission := listMemory > jsonMemory*unprivilegedBodyBytes
 	if body, ok := r.Body.(*limitedBody); ok && needsWritePermission {
 		if err := body.api.requireSomeWrite(r); err != nil {
@@ -172,10 +173,12 @@ func (r *request) reserveForBody(b []byte) error {
 	return r.awaitMemory(decodedSize(b) + listMemory)
 }
 
-// longListsSize estimates the memory that the elements of a JSON text need on top of decodedSize. "{}" can become a struct with dozens of
-// fields, which are all in the message for a server, and each wrong element becomes an error. Usual bodies have too few elements to count.
+// longListsSize estimates the memory that long lists in a JSON text need in addition to decodedSize. The two bytes "{}" can become a
+// struct with dozens of fields, and each invalid element becomes an error. The first objects and elements are free, so the result is 0
+// for usual bodies.
 func longListsSize(b []byte) int {
-	const perObject, freeObjects, perElement, freeElements = 3000, 64, 600, 1024
+	const perObject, perElement = 3000, 600 // bytes
+	const freeObjects, freeElements = 64, 1024
 	objects, elements, inString := 0, 0, false
 	for i := 0; i < len(b); i++ {
 		switch c := b[i]; {

@@ -14,8 +14,8 @@ import (
 
 var errNoMesh = failure(http.StatusBadRequest, "%s", wire.ErrNoMesh)
 
-// onlyReading returns a handler that refuses all changes, and says why.
-func onlyReading(read handler) handler {
+// refuseMeshWrites returns a handler that calls read for GET, and answers all other methods with errNoMesh.
+func refuseMeshWrites(read handler) handler {
 	return func(w http.ResponseWriter, r *request) error {
 		if r.Method != http.MethodGet {
 			return errNoMesh

@@ -46,8 +46,9 @@ func (a *API) askProblems(ctx context.Context, r *request) (*wire.ServerProblems
 	if err == nil {
 		return reply, nil
 	}
-	noAnswer := shortCtx.Err() != nil || unanswered(err)
-	if !noAnswer || ctx.Err() != nil {
+	noAnswer := shortCtx.Err() != nil || meansNoAnswer(err)
+	requestEnded := ctx.Err() != nil
+	if !noAnswer || requestEnded {
 		return nil, err
 	}
 	if a.serverAnswers(ctx, req) { // a server is reachable, so the failed call has waited for a leader
@@ -73,8 +74,8 @@ func (a *API) serverAnswers(ctx context.Context, req wire.DCSpecificRequest) boo
 	return a.cfg.Backend.RPC(ctx, wire.MethodStatusLeader, &req, &leader) == nil
 }
 
-// unanswered reports whether an error means that no server or no leader could be reached.
-func unanswered(err error) bool {
+// meansNoAnswer reports whether an error means that no server or no leader could be reached.
+func meansNoAnswer(err error) bool {
 	kinds := []error{wire.ErrNoServers, wire.ErrRemoteDCUnreachable, wire.ErrNoLeader, wire.ErrNotReady, context.DeadlineExceeded}
 	_, network := errors.AsType[net.Error](err)
 	return network || slices.ContainsFunc(kinds, func(kind error) bool { return errors.Is(err, kind) })
@@ -86,10 +87,11 @@ func (a *API) noAnswerProblem(ctx context.Context, r *request, err error) *wire.
 	p.StopsWrites = true
 	ctx, cancel := context.WithTimeout(ctx, lastResortTimeout)
 	defer cancel()
-	caller, err := a.cfg.Backend.Authorize(ctx, r.token())
-	tokenIsKnown := err == nil // without servers, this agent knows only the tokens in its cache
+	caller, authErr := a.cfg.Backend.Authorize(ctx, r.token())
+	tokenIsKnown := authErr == nil // without servers, this agent knows only the tokens in its cache
 	mayReadNode := func(node string) bool { return tokenIsKnown && caller.May(acl.Node, node, acl.Read) }
-	visible, _ := wire.Problems{p}.For(mayReadNode, tokenIsKnown && caller.May(acl.Operator, "", acl.Read))
+	hasOperatorRead := tokenIsKnown && caller.May(acl.Operator, "", acl.Read)
+	visible, _ := wire.Problems{p}.For(mayReadNode, hasOperatorRead)
 	return &wire.ServerProblems{Problems: visible}
 }
 
@@ -115,7 +117,8 @@ func (a *API) whyNoAnswer(dc string, err error) wire.Problem {
 	someServerAlive := false
 	const wan = false
 	for _, m := range a.cfg.Backend.Members(wan) {
-		if m.Tags["role"] == wire.ConsulService && m.Status != serf.StatusLeft {
+		isServer := m.Tags["role"] == wire.ConsulService
+		if isServer && m.Status != serf.StatusLeft {
 			p.Others = append(p.Others, m.Name)
 			someServerAlive = someServerAlive || m.Status == serf.StatusAlive
 		}

@@ -41,7 +41,8 @@ func fetcher[R any, P withMeta[R]](a *API, method string, encode func([]byte, P)
 func (a *API) newAnswer(weight int, encode func([]byte) []byte) *reads.Answer {
 	const usualObject = 512 // bytes
 	answer := &reads.Answer{}
-	a.encode.Run(weight, func() { answer.Body = encode(make([]byte, 0, usualObject*min(max(weight, 1), reads.SmallWeight))) })
+	capacity := usualObject * min(max(weight, 1), reads.SmallWeight)
+	a.encode.Run(weight, func() { answer.Body = encode(make([]byte, 0, capacity)) })
 	return answer
 }
 
@@ -54,8 +55,10 @@ func answerRead[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request,
 	return a.serveRead(w, r, kind, reads.Read{Name: method, Req: req, Fetch: fetcher(a, method, encode)})
 }
 
+// serveRead answers a read from the cache, from a shared call, or from a call of its own.
 func (a *API) serveRead(w http.ResponseWriter, r *request, kind readKind, read reads.Read) (err error) {
 	a.pace(r, read.Req.Options())
+	// A paced request belongs to a large group of callers for the same path: see joinPacing.
 	worthSharing := func() bool { return r.pacing.IsPaced() || a.shared.IsLarge(r.URL.Path) }
 	var answer *reads.Answer
 	switch {
@@ -74,7 +77,7 @@ func (a *API) serveRead(w http.ResponseWriter, r *request, kind readKind, read r
 	if answer.Err != nil {
 		return answer.Err
 	}
-	a.shared.NoteSize(r.URL.Path, len(answer.Body))
+	a.shared.RecordSize(r.URL.Path, len(answer.Body))
 	return a.writeReserved(w, r, answer)
 }
 
@@ -84,7 +87,8 @@ func (a *API) writeReserved(w http.ResponseWriter, r *request, answer *reads.Ans
 	if r.needsReservation(len(answer.Body)) {
 		reserve := func(shared *rpc.Reservation) error {
 			*shared = rpc.Reservation{Budget: r.memory.work.Budget, Peer: r.memory.work.Peer}
-			r.memory.answerSize, r.memory.noRoomForAnswer = len(answer.Body), r.growReservation(shared, len(answer.Body))
+			r.memory.answerSize = len(answer.Body)
+			r.memory.noRoomForAnswer = r.growReservation(shared, len(answer.Body))
 			return r.memory.noRoomForAnswer
 		}
 		if err := answer.Hold(reserve); err != nil {
@@ -123,7 +127,8 @@ func (a *API) serveCached(w http.ResponseWriter, r *request, read reads.Read) er
 	}
 	setMeta(w.Header(), cacheableRead, &answer.Meta)
 	setCacheHeaders(w.Header(), hit, age)
-	return a.writeEncoded(w, r, http.StatusOK, answer.Body) // a compressed copy in the answer would not count for reads.CacheBytes
+	// writeAnswer would store a compressed copy in the answer, and the cache would not count the memory of that copy.
+	return a.writeEncoded(w, r, http.StatusOK, answer.Body)
 }
 
 func setCacheHeaders(h http.Header, hit bool, age time.Duration) {

@@ -25,19 +25,19 @@ type Views interface {
 	Queue(service views.Service, minIndex uint64) *views.Ticket
 }
 
-// viewable returns whether a view may answer the request. It may answer requests with
+// viewMayAnswer returns whether a view may answer the request. It may answer requests with
 // ?index or ?cached, unless they sort by distance or choose a consistency, which only
 // servers can do.
-func (a *API) viewable(r *request, req *wire.ServiceSpecificRequest) bool {
+func (a *API) viewMayAnswer(r *request, req *wire.ServiceSpecificRequest) bool {
 	o := &req.QueryOptions
 	acceptsView := o.MinQueryIndex > 0 || o.UseCache
 	return a.cfg.Views != nil && acceptsView &&
 		req.Source.Node == "" && !req.MergeCentralConfig && !o.RequireConsistent && o.MaxStaleDuration == 0 && !r.q.flag("leader")
 }
 
-// seesInstances reports whether the caller may read a service and all nodes. Only such a caller is answered from a view, because a
+// mayReadAllInstances reports whether the caller may read a service and all nodes. Only such a caller is answered from a view, because a
 // view does not know whether the servers have filtered its instances.
-func (a *API) seesInstances(r *request, req *wire.ServiceSpecificRequest) bool {
+func (a *API) mayReadAllInstances(r *request, req *wire.ServiceSpecificRequest) bool {
 	if !a.cfg.Backend.AccessControl().Enabled {
 		return true
 	}
@@ -52,14 +52,14 @@ func (a *API) answerFromView(w http.ResponseWriter, r *request, read reads.Read,
 	onlyPassing bool) (bool, error) {
 	o := &req.QueryOptions
 	service := views.Service{Datacenter: req.Datacenter, Name: req.ServiceName, Token: r.token()}
-	minIndex, deadline := o.MinQueryIndex, time.Now().Add(reads.WithJitter(o.MaxQueryTime))
-	resumed := r.resumed
-	if resumed.End.IsZero() {
+	minIndex := o.MinQueryIndex
+	deadline := time.Now().Add(reads.WithJitter(o.MaxQueryTime))
+	if r.resumed.WasParked() { // the first pass has set the deadline, and has waited for the pause of its pacing group
+		deadline = r.resumed.Deadline
+	} else {
 		a.joinPacing(r, o)
-	} else { // the request was parked, and has been paced already
-		deadline = resumed.End
 	}
-	mayPark := minIndex > 0 && !resumed.Stay && time.Now().Before(deadline)
+	mayPark := minIndex > 0 && !r.resumed.DoNotPark && time.Now().Before(deadline)
 	if mayPark && a.park(w, r, service, minIndex, deadline) {
 		return true, nil
 	}
@@ -70,7 +70,7 @@ func (a *API) answerFromView(w http.ResponseWriter, r *request, read reads.Read,
 		revision, err = a.cfg.Views.Get(context.WithoutCancel(r.Context()), service, lowestIndex, noWait)
 	}
 	switch {
-	case errors.Is(err, views.ErrBehind):
+	case errors.Is(err, views.ErrBehind): // the view has not reached the caller's index
 		o.MinQueryIndex, o.MaxQueryTime = 0, 0 // the wait is over
 		return false, nil
 	case errors.Is(err, views.ErrNoView):
@@ -79,29 +79,36 @@ func (a *API) answerFromView(w http.ResponseWriter, r *request, read reads.Read,
 	case err != nil:
 		return true, err
 	}
+	return true, a.writeRevision(w, r, revision, read, req, onlyPassing)
+}
+
+// writeRevision answers a request with the instances that a view has returned.
+func (a *API) writeRevision(w http.ResponseWriter, r *request, revision *views.Revision, read reads.Read, req *wire.ServiceSpecificRequest,
+	onlyPassing bool) (err error) {
 	// Requests with the same key share one encoded answer. The full key is costly, and only needed if the request filters the
 	// instances.
 	key := read.Name
-	if o.Filter != "" || req.TagFilter || len(req.NodeMetaFilters) > 0 {
+	if req.Filter != "" || req.TagFilter || len(req.NodeMetaFilters) > 0 {
 		key, err = read.CacheKey()
 		if err != nil {
-			return true, err
+			return err
 		}
 	}
 	answer := revision.Once(key, func() any { return a.encodeRevision(revision, req, onlyPassing) }).(*reads.Answer)
 	if answer.Err != nil {
 		setUnknownMeta(w.Header())
-		return true, answer.Err
+		return answer.Err
 	}
+	hasServer := revision.Lost.IsZero()
 	setMeta(w.Header(), cacheableRead, &wire.QueryMeta{
-		Index: revision.Index, KnownLeader: revision.Lost.IsZero(), LastContact: reads.AgeSince(revision.Lost),
+		Index: revision.Index, KnownLeader: hasServer, LastContact: reads.AgeSince(revision.Lost),
 		ConsistencyLevel: "stale", Backend: streamingBackend,
 	})
-	if o.UseCache {
+	if req.UseCache {
 		const hit = true
 		setCacheHeaders(w.Header(), hit, reads.AgeSince(revision.Lost))
 	}
-	return true, a.writeAnswer(w, r, answer)
+	return a.writeAnswer(w, r, answer)
 }
 
 // encodeRevision encodes the answer that all requests with the same parameters share.
@@ -125,15 +132,15 @@ func (a *API) encodeRevision(revision *views.Revision, req *wire.ServiceSpecific
 
 // park parks a request that waits for a service until deadline. It returns false if that is not possible. The handler must then wait itself.
 func (a *API) park(w http.ResponseWriter, r *request, service views.Service, minIndex uint64, deadline time.Time) bool {
-	if r.head {
+	if r.head { // r.Method is GET, so the second pass would answer with a body
 		return false
 	}
 	parked, ok := listener.CanPark(r.Request)
 	if !ok {
 		return false
 	}
-	ticket := a.cfg.Views.Queue(service, minIndex)
-	if ticket == nil && !r.pacing.IsPaced() { // there is neither a change nor a pause to wait for
+	ticket := a.cfg.Views.Queue(service, minIndex) // nil if there is no need to wait for the view
+	if ticket == nil && !r.pacing.IsPaced() {      // there is neither a change nor a pause to wait for
 		return false
 	}
 	if !parked.Hijack(w, deadline) {
@@ -145,7 +152,7 @@ func (a *API) park(w http.ResponseWriter, r *request, service views.Service, min
 		parked.KeepAudit(t.audit)
 		t.audit, r.audit = nil, nil
 	}
-	parked.Wait(a.whileCredential(r), ticket, r.pacing)
+	parked.Wait(a.credentialContext(r), ticket, r.pacing)
 	r.pacing = nil // the parked request leaves its pacing group itself
 	return true
 }

@@ -114,19 +114,23 @@ func (a *API) splitPath(path string) (route, name string) {
 	case row != nil:
 		return row.path, publicName(row.path, strings.TrimPrefix(path, row.path))
 	case a.isPage(path):
-		name = strings.TrimPrefix(path, a.cfg.PagesPath)
-		if strings.HasPrefix(name, "access/") {
-			name = strings.TrimPrefix(hideAfter("/"+name, 2), "/")
-		}
-		// An address of Consul's pages may have the secret of a token.
-		if before, _, found := strings.Cut(name, "/acls/"); found && !strings.HasPrefix(name, "keys/") {
-			name = before + "/acls/" + wire.HiddenToken
-		}
-		return a.cfg.PagesPath, name
+		return a.cfg.PagesPath, publicPageName(strings.TrimPrefix(path, a.cfg.PagesPath))
 	case strings.HasPrefix(path, debugPath):
 		return "", path
 	}
-	return "", hideAfter(path, 2)
+	return "", hideAfter(path, 2) // an unknown path, such as /v1/acl/info/SECRET, becomes /v1/acl/<hidden>
+}
+
+// publicPageName hides the parts of a web page's path that may be the secret of a token.
+func publicPageName(name string) string {
+	if strings.HasPrefix(name, "access/") { // access/tokens/ID becomes access/tokens/<hidden>
+		name = strings.TrimPrefix(hideAfter("/"+name, 2), "/")
+	}
+	// Consul's pages have paths like dc1/acls/SECRET. Below keys/, "acls" is only the name of a folder.
+	if before, _, found := strings.Cut(name, "/acls/"); found && !strings.HasPrefix(name, "keys/") {
+		name = before + "/acls/" + wire.HiddenToken
+	}
+	return name
 }
 
 // publicName hides the name after a route if that name may be a secret of any form.
@@ -169,14 +173,16 @@ func (a *API) publicError(w *timedWriter, r *http.Request, err error) string {
 		return text
 	}
 	sent := a.parse(w, r)
-	// Collect the parts of the request that may be secrets. A text in the error is hidden only if it is among them.
+	// A part of the error is hidden if it looks like a secret, and also occurs among the suspects. These are the token, a name in the
+	// path that the log hides, and the parameters. The IDs of prepared queries, sessions and servers are no suspects.
 	suspects := []string{sent.credential.secret}
 	if route, name := a.splitPath(r.URL.Path); name == wire.HiddenToken && route != queryPath {
 		suspects = append(suspects, strings.TrimPrefix(r.URL.Path, route))
 	}
 	for _, p := range sent.q {
 		if !slices.Contains(idParams, p.name) {
-			suspects = append(suspects, cmp.Or(strings.ReplaceAll(p.value, " ", "+"), p.name))
+			asWritten := strings.ReplaceAll(p.value, " ", "+")     // see publicValue
+			suspects = append(suspects, cmp.Or(asWritten, p.name)) // in "?SECRET", the secret is the name
 		}
 	}
 	suspectText := strings.ToLower(strings.Join(suspects, " ")) // errors have names of datacenters in lower case

@@ -25,45 +25,54 @@ var errRetired = errors.New("the listener of the request is closed")
 // defaultToken notifies requests without a token when the agent's default token changes. The zero value is ready to use, and is
 // safe for concurrent use.
 type defaultToken struct {
-	mu           sync.Mutex // guards the fields below
-	secret       string
-	whileCurrent context.Context // ends when secret is replaced
-	markReplaced context.CancelFunc
+	mu     sync.Mutex // guards the fields below
+	secret string
+	ctx    context.Context // ends when secret is replaced
+	cancel context.CancelFunc
 }
 
-// TokensChanged ends the waits of requests without a token, if the agent's default token has changed. whileDefault does that as a side
-// effect.
-func (a *API) TokensChanged() { a.whileDefault("") }
+// updateLocked records the agent's current default token. If the token has changed, it ends the context of the old token.
+func (d *defaultToken) updateLocked(backend Tokens) {
+	current, _ := backend.TokenFor(tokens.Default)
+	if d.ctx != nil {
+		if current == d.secret {
+			return
+		}
+		d.cancel()
+	}
+	d.secret = current
+	d.ctx, d.cancel = context.WithCancel(context.Background())
+}
 
-// whileDefault returns a context that ends when secret is not the agent's default token any more. If the default token has changed
-// since the last call, whileDefault first ends the context of the old token.
-func (a *API) whileDefault(secret string) context.Context {
+// TokensChanged ends the waits of requests without a token, if the agent's default token has changed.
+func (a *API) TokensChanged() {
 	d := &a.defaultToken
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	current, _ := a.cfg.Backend.TokenFor(tokens.Default)
-	if d.whileCurrent == nil || current != d.secret {
-		if d.whileCurrent != nil {
-			d.markReplaced()
-		}
-		d.secret = current
-		d.whileCurrent, d.markReplaced = context.WithCancel(context.Background())
-	}
+	d.updateLocked(a.cfg.Backend)
+}
+
+// defaultTokenContext returns a context that ends when secret is not the agent's default token any more.
+func (a *API) defaultTokenContext(secret string) context.Context {
+	d := &a.defaultToken
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.updateLocked(a.cfg.Backend)
 	if secret == d.secret {
-		return d.whileCurrent
+		return d.ctx
 	}
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()
 	return ended
 }
 
-// whileCredential returns a context that ends when the request would get another token. That happens only to a request that uses the
+// credentialContext returns a context that ends when the request would get another token. That happens only to a request that uses the
 // agent's default token.
-func (a *API) whileCredential(r *request) context.Context {
+func (a *API) credentialContext(r *request) context.Context {
 	if r.sentToken() != "" {
 		return context.Background()
 	}
-	return a.whileDefault(r.token())
+	return a.defaultTokenContext(r.token())
 }
 
 // serveWaiting serves a blocking query or a stream. If the rights of the request change, a blocking query is answered at once with
@@ -79,7 +88,7 @@ func (a *API) serveWaiting(w *timedWriter, r *request) error {
 	})()
 	var watching sync.WaitGroup
 	// Two things cancel the handler with errNewRights: a new default token, and new rights of a token that this agent checks itself.
-	stopWatchingDefault := context.AfterFunc(a.whileCredential(r), func() { cancel(errNewRights) })
+	stopWatchingDefault := context.AfterFunc(a.credentialContext(r), func() { cancel(errNewRights) })
 	if a.agentAuthorizes(r) {
 		c, err := a.caller(r)
 		if err != nil {
@@ -95,12 +104,14 @@ func (a *API) serveWaiting(w *timedWriter, r *request) error {
 			}
 		})
 	}
-	r.Request, r.waits = original.WithContext(ctx), true
+	r.Request = original.WithContext(ctx)
+	r.waits = true
 	err := a.authorizeAndHandle(w, r)
 	stopWatchingDefault()
 	cancel(nil)
 	watching.Wait()
-	r.Request, r.waits = original, false
+	r.Request = original
+	r.waits = false
 	cause := context.Cause(ctx)
 	interrupted := errors.Is(err, errNewRights) || errors.Is(cause, errNewRights) || errors.Is(cause, errRetired)
 	answerHasBegun := w.status != 0
@@ -144,15 +155,15 @@ func (a *API) awaitNewRights(r *request, stamp uint64) bool {
 		if !r.row.stream || a.tokenIsRefused(r) {
 			return true
 		}
-		if err == nil {
+		if err == nil { // the stream may go on, so wait for the next change
 			stamp = c.Stamp()
 		}
 	}
 	return false
 }
 
-// tokenIsRefused reports whether the token of a request fails checkAccess or authorize. In report mode, only checkAccess can fail: see
-// acceptToken.
+// tokenIsRefused reports whether the token of a request fails one of the two checks of its route. authorize alone is not enough: in
+// report mode it lets the token pass, while checkAccess still enforces the token's rights.
 func (a *API) tokenIsRefused(r *request) bool {
 	return wire.RefusedByACLs(a.checkAccess(r.Request, r.row, r.credential)) || wire.RefusedByACLs(a.authorize(r))
 }

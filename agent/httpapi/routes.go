@@ -12,15 +12,12 @@ import (
 // handler answers one request, or returns the error to answer with.
 type handler func(w http.ResponseWriter, r *request) error
 
-// route is one route of the API: its path, its methods, who may use it over plain HTTP, who
-// decides whether a token permits it, and its handler. A path that ends in "/" is followed by
-// a name. allow_write_http_from applies to all methods that may write, that is, not to GET,
-// HEAD and OPTIONS.
+// route is one route of the API. The comment on API.table explains the values of access and right.
 type route struct {
-	path    string
+	path    string // a path that ends in "/" is followed by a name
 	methods []string
-	access  access
-	right   right
+	access  access // who the caller must be
+	right   right  // who checks the ACL token
 	serve   handler
 }
 
@@ -35,18 +32,25 @@ func named(description string, h handler) handler {
 	}
 }
 
-// table returns all routes. There are no others. A row has the path, the methods, two conditions, and the handler. A request must meet
-// both conditions.
+// table returns all routes. There are no others. A request must pass two checks, access and right. Before both, allow_write_http_from
+// applies to all methods except GET, HEAD and OPTIONS.
 //
-// The first condition says who the caller must be (access.go). An ACL token with the right for the route can replace it:
-//   - anyone: every caller that can reach the listener.
-//   - operators: like anyone, but a caller on this machine who uses plain HTTP must be root or the agent's own user.
-//   - operatorWrites: anyone for GET, and operators for other methods.
-//   - secrets: like operators, and never over plain HTTP from another machine.
-//   - authority: like secrets, and over HTTPS only with the certificate of a server or an operator.
-//   - local: anyone, but never over plain HTTP from another machine.
+// The column access says who may call a route without a token (access.go):
 //
-// The second condition says who checks the ACL token (rights.go):
+//	access      plain HTTP, this machine   plain HTTP, other machine   HTTPS
+//	anyone      everybody                  everybody                   everybody
+//	local       everybody                  nobody                      everybody
+//	operators   root, the agent's user     everybody                   everybody
+//	secrets     root, the agent's user     nobody                      everybody
+//	authority   root, the agent's user     nobody                      the certificate of a server or an operator
+//
+// operatorWrites selects a line by the method: anyone for GET, and operators for other methods. There are three exceptions:
+//   - With ACLs, a caller passes in every cell if it sends a token with the permission for the route (access_token.go). The token also
+//     overrides "nobody" and the certificate. Only the import of a CA is never accepted over plain HTTP from another machine.
+//   - On a unix socket, the user in unix_sockets counts as root. So does the group there, except on routes for keys and tokens.
+//   - Health checks and web pages of other sites pass only in the line anyone, even if they send a token.
+//
+// The column right says who checks the ACL token (rights.go):
 //   - noRightNeeded: nobody does.
 //   - byServers, byHandler: the servers do, or the handler does.
 //   - agentRights, nodeRights, operatorRights, aclRights: this agent does, before the handler runs. The token needs a right for the
@@ -106,12 +110,13 @@ func (a *API) table() []route {
 		{"/v1/connect/ca/roots", get, anyone, noRightNeeded, a.caRoots},
 		{"/v1/agent/connect/ca/roots", get, anyone, noRightNeeded, a.agentCARoots},
 		{"/v1/connect/ca/configuration", get, anyone, byServers, a.caConfiguration},
-		{"/v1/connect/intentions", []string{http.MethodGet, http.MethodPost}, anyone, byServers, onlyReading(a.intentions)},
-		{"/v1/connect/intentions/", getPutDelete, anyone, byServers, onlyReading(named("intention ID", a.intention))},
+		{"/v1/connect/intentions", []string{http.MethodGet, http.MethodPost}, anyone, byServers, refuseMeshWrites(a.intentions)},
+		{"/v1/connect/intentions/", getPutDelete, anyone, byServers, refuseMeshWrites(named("intention ID", a.intention))},
 		{"/v1/connect/intentions/match", get, anyone, byServers, a.intentionMatch},
 		{"/v1/connect/intentions/check", get, anyone, byServers, a.intentionCheck},
-		{"/v1/config", put, anyone, byServers, onlyReading(a.configEntries)},
-		{"/v1/config/", []string{http.MethodGet, http.MethodDelete}, anyone, byServers, onlyReading(a.configEntries)},
+		// Config entries are read-only. The route for PUT exists so that its error can say why.
+		{"/v1/config", put, anyone, byServers, refuseMeshWrites(a.configEntries)},
+		{"/v1/config/", []string{http.MethodGet, http.MethodDelete}, anyone, byServers, refuseMeshWrites(a.configEntries)},
 		{"/v1/operator/takeover/finish", put, operators, byServers, a.takeoverFinish},
 		{"/v1/authority", get, anyone, operatorRights, a.authorityStatus},
 		{importPath, put, authority, aclRights, a.authorityImport},
@@ -147,7 +152,7 @@ func (a *API) table() []route {
 
 		{keyringPath, []string{http.MethodGet, http.MethodPost, http.MethodPut, http.MethodDelete}, secrets, byServers, a.operatorKeyring},
 		{rotateKeyPath, put, operators, byServers, a.keyringRotate},
-		{"/v1/operator/evict/", put, authority, byServers, named("the name of the node", a.onlyOnServers(shutOut, a.evict))},
+		{"/v1/operator/evict/", put, authority, byServers, named("the name of the node", a.onlyOnServers(evictMachine, a.evict))},
 		{"/v1/operator/encryption/verify", put, operators, operatorRights, a.encryptionVerify},
 		{"/v1/operator/raft/configuration", get, anyone, byServers, a.raftConfiguration},
 		{"/v1/operator/raft/peer", []string{http.MethodDelete}, operators, byServers, a.raftRemovePeer},
@@ -215,8 +220,8 @@ const (
 	rootText        = "This is an agent of Lictor. The paths of its HTTP API begin with /v1/.\n"
 )
 
-// router finds the route of a request. It decodes a path once and compares it exactly, so
-// "%2F%2F", ".." and ";x" are part of a name and have no special meaning. See also meantPath.
+// router finds the route for a decoded path. Unlike http.ServeMux, it does not clean the path: /v1/kv/a/../b names the key "a/../b".
+// Paths with a doubled or a missing slash are redirected before they are routed (redirect.go).
 type router struct {
 	exact  map[string]*compiledRoute
 	prefix map[string]*compiledRoute // by path; the longest match wins

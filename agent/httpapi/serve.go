@@ -253,7 +253,8 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 	var err error
 	if req.mayWait() && req.isRead() {
 		err = a.serveWaiting(w, req)
-		// The stop of the agent may have cancelled a call that is not the wait itself, such as the first read for the cache.
+		// A handler answers by itself if the stop of the agent ends its wait. But the stop may cancel another call, such as the first
+		// read for the cache. Then run the handler again without a wait, and with a context that the stop does not cancel.
 		cancelledByStop := errors.Is(err, context.Canceled) && a.stopping.Err() != nil
 		answerHasBegun := w.status != 0
 		if cancelledByStop && !row.stream && !answerHasBegun {

@@ -65,10 +65,11 @@ func (a *API) uiServices(w http.ResponseWriter, r *request) error {
 // and checks. A check of a node counts once for each service on the node.
 func summaries(instances []wire.CheckServiceNode) []*serviceSummary {
 	byName := map[string]*serviceSummary{}
-	seen := map[[3]string]bool{}
+	type item struct{ service, kind, name string }
+	seen := map[item]bool{}
 	// markSeen records a tag, a node or a check of a service. It returns true the first time.
 	markSeen := func(service, kind, name string) bool {
-		id := [3]string{service, kind, name}
+		id := item{service, kind, name}
 		seenBefore := seen[id]
 		seen[id] = true
 		return !seenBefore
@@ -130,14 +131,14 @@ func (s *serviceSummary) addInstance(checks []*wire.HealthCheck) {
 		s.InstancesMaintenance++
 		return
 	}
-	var worst wire.Trouble
+	var ofInstance wire.Trouble // Note keeps the worst status that it is given, and since when a check has had that status
 	for _, c := range checks {
 		if c.Status != wire.HealthPassing {
-			worst.Note(c.Status, c.Since)
+			ofInstance.Note(c.Status, c.Since)
 			s.worst.Note(c.Status, c.Since)
 		}
 	}
-	switch worst.Status {
+	switch ofInstance.Status {
 	case "":
 		s.InstancesPassing++
 	case wire.HealthWarning:

@@ -27,8 +27,8 @@ var (
 	backendStream   = []string{"streaming"}
 )
 
-// bufferedBody is the size up to which net/http buffers a whole body, and sets Content-Length itself. That is cheaper: a KV read
-// then has eight headers, and a ninth would make their map grow.
+// bufferedBody is the size up to which net/http buffers a whole body, and sets Content-Length itself. Leaving that header to net/http
+// saves an allocation: the answer to a KV read has eight other headers, and a ninth would make the header map grow.
 const bufferedBody = 2048
 
 // writeWhole answers with b as it is.

@@ -12,13 +12,13 @@ import (
 // socket is a listening socket that knows whether it was closed. The error of Accept does not always tell a close from a failure.
 type socket struct {
 	net.Listener
-	open       context.Context // cancelled by Close
+	openCtx    context.Context // cancelled by Close
 	markClosed context.CancelFunc
 }
 
 func newSocket(ln net.Listener) *socket {
 	s := &socket{Listener: ln}
-	s.open, s.markClosed = context.WithCancel(context.Background())
+	s.openCtx, s.markClosed = context.WithCancel(context.Background())
 	return s
 }
 
@@ -40,7 +40,7 @@ type limitListener struct {
 
 	parking    parking         // parked requests of a plain HTTP listener
 	ready      chan accepted   // connections and errors on their way to Accept
-	running    context.Context // cancelled by the method stop
+	runCtx     context.Context // cancelled by the method stop
 	quit       context.CancelFunc
 	pending    sync.WaitGroup // all goroutines of this listener
 	handshakes sync.WaitGroup // the goroutines in pending that run TLS handshakes
@@ -49,10 +49,10 @@ type limitListener struct {
 // startAccepting begins to accept connections. The caller must call stop.
 func (l *Listener) startAccepting(socketsCtx context.Context) *limitListener {
 	limited := &limitListener{
-		socket: l.ln, group: l.group, secure: l.secure, retired: l.retired.Done(), socketsCtx: socketsCtx, ready: make(chan accepted),
-		parking: parking{conns: map[*Conn]struct{}{}, turns: make(chan struct{}, maxTurns)},
+		socket: l.ln, group: l.group, secure: l.secure, retired: l.retiredCtx.Done(), socketsCtx: socketsCtx, ready: make(chan accepted),
+		parking: parking{conns: map[*Conn]struct{}{}, resumeSlots: make(chan struct{}, maxResuming)},
 	}
-	limited.running, limited.quit = context.WithCancel(context.Background())
+	limited.runCtx, limited.quit = context.WithCancel(context.Background())
 	limited.pending.Go(limited.accept)
 	return limited
 }
@@ -70,7 +70,7 @@ func (l *limitListener) Accept() (net.Conn, error) {
 	select {
 	case a := <-l.ready:
 		return a.conn, a.err
-	case <-l.running.Done():
+	case <-l.runCtx.Done():
 		return nil, net.ErrClosed
 	}
 }
@@ -85,7 +85,7 @@ func (l *limitListener) stop() {
 func (l *limitListener) deliver(a accepted) {
 	select {
 	case l.ready <- a:
-	case <-l.running.Done():
+	case <-l.runCtx.Done():
 		if a.conn != nil {
 			a.conn.Close()
 		}
@@ -100,7 +100,7 @@ func (l *limitListener) accept() {
 		}
 	}
 	for {
-		c, err := accept.Next(l.socket.open, l.socket, logFailure)
+		c, err := accept.Next(l.socket.openCtx, l.socket, logFailure)
 		if err != nil {
 			// The socket is closed. The error ends the HTTP server's Serve, so first give the server the connections that it still
 			// has to answer: those in a handshake, if the listener is retired, and the parked ones.
@@ -126,22 +126,25 @@ func (l *limitListener) accept() {
 			l.deliver(accepted{conn: &Conn{Conn: c, done: done, headers: l.group.newHeaderMeter(c), listener: l}})
 			continue
 		}
-		// For HTTPS, run the handshake in the background. The socket is closed early if l.socketsCtx ends, or if the listener stops during
-		// the handshake.
-		raw := c
-		stopWatching := context.AfterFunc(l.socketsCtx, func() { raw.Close() })
-		c = &Conn{Conn: raw, done: func() { stopWatching(); done() }, headers: l.group.newHeaderMeter(raw)}
-		l.handshakes.Add(1)
-		l.pending.Go(func() {
-			defer l.handshakes.Done()
-			stop := context.AfterFunc(l.running, func() { c.Close() })
-			t, err := l.group.startTLS(c)
-			stop()
-			if err != nil {
-				c.Close()
-				return
-			}
-			l.deliver(accepted{conn: t})
-		})
+		l.startHandshake(c, done)
 	}
+}
+
+// startHandshake runs the TLS handshake of an accepted socket in the background, and then delivers the connection. The socket is closed
+// early if l.socketsCtx ends, or if the listener stops during the handshake. done is called when the connection is closed.
+func (l *limitListener) startHandshake(raw net.Conn, done func()) {
+	stopWatching := context.AfterFunc(l.socketsCtx, func() { raw.Close() })
+	c := &Conn{Conn: raw, done: func() { stopWatching(); done() }, headers: l.group.newHeaderMeter(raw)}
+	l.handshakes.Add(1)
+	l.pending.Go(func() {
+		defer l.handshakes.Done()
+		cancelClose := context.AfterFunc(l.runCtx, func() { c.Close() })
+		t, err := l.group.startTLS(c)
+		cancelClose()
+		if err != nil {
+			c.Close()
+			return
+		}
+		l.deliver(accepted{conn: t})
+	})
 }

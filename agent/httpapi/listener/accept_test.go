@@ -37,7 +37,7 @@ func TestFailedAcceptsAreRetried(t *testing.T) {
 		group := NewGroup(Config{
 			Handler: func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) },
 			Log:     hclog.New(&hclog.LoggerOptions{Output: log}),
-			OnServe: func() func() { return func() {} }, Finishing: t.Context(), DrainTimeout: time.Second,
+			OnServe: func() func() { return func() {} }, StopCtx: t.Context(), DrainTimeout: time.Second,
 		})
 		pipes := bufconn.Listen(64 << 10)
 		ln := &failingListener{Listener: pipes}

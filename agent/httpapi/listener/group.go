@@ -29,9 +29,9 @@ type Config struct {
 
 	// OnServe is called when a listener begins to serve. done is called when all handlers of that listener have returned.
 	OnServe func() (done func())
-	// The context Finishing is cancelled when the agent stops. Listener.Finish calls EndWaits, which must cancel it.
-	Finishing context.Context
-	EndWaits  func()
+	// StopCtx is cancelled when the agent stops. Listener.Finish calls EndWaits, which must cancel it.
+	StopCtx  context.Context
+	EndWaits func()
 
 	HeaderMemory      *rpc.Budget // counts large headers while they arrive
 	MaxHeaderBytes    int         // 0: 1 MiB

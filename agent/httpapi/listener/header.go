@@ -34,18 +34,19 @@ const MaxHeaderCost = textGrowth * maxHeaderBytes
 // handler counts the memory of its request itself.
 type headerMeter struct {
 	mu       sync.Mutex // guards the fields below
-	held     rpc.Reservation
+	reserved rpc.Reservation
 	bytes    int
 	handlers int
-	// refusal is the first error of add. It ends the connection, because the refused bytes are lost. net/http ignores some errors of
-	// a read, and would serve a request with a gap.
+	// refusal is the first error of add. All later reads fail with it too, because the refused bytes are lost. Otherwise net/http, which
+	// ignores some read errors, could serve a request in which bytes are missing.
 	refusal error
-	// http2 means that the bytes may be those of a body whose handler has not begun. textGrowth does not apply to them.
+	// http2 is true for HTTP/2. There, a body can arrive before its handler has begun, and is counted like a header. So add counts the
+	// plain size of the bytes, without textGrowth.
 	http2 bool
 }
 
 func (g *Group) newHeaderMeter(c net.Conn) *headerMeter {
-	return &headerMeter{held: rpc.Reservation{Budget: g.cfg.HeaderMemory, Peer: BudgetAddr(connlimit.AddrPort(c.RemoteAddr()).Addr())}}
+	return &headerMeter{reserved: rpc.Reservation{Budget: g.cfg.HeaderMemory, Peer: BudgetAddr(connlimit.AddrPort(c.RemoteAddr()).Addr())}}
 }
 
 // add counts n bytes that have arrived, unless a handler runs. It returns an error if there is no memory for them.
@@ -60,7 +61,7 @@ func (m *headerMeter) add(n int) error {
 	if m.http2 {
 		cost /= textGrowth
 	}
-	m.refusal = m.held.Cover(cost)
+	m.refusal = m.reserved.Cover(cost)
 	return m.refusal
 }
 
@@ -77,7 +78,7 @@ func (m *headerMeter) addHandlers(n int) {
 	defer m.mu.Unlock()
 	m.handlers += n
 	m.bytes = 0
-	m.held.Release()
+	m.reserved.Release()
 }
 
 // release releases the counted memory.
@@ -89,7 +90,8 @@ var headerRefusal = []byte("HTTP/1.1 431 ")
 // Write appends advice to an answer that begins with headerRefusal. It passes all other data through.
 func (c *Conn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
-	if err == nil && c.listener != nil && bytes.HasPrefix(p, headerRefusal) {
+	isPlainHTTP := c.listener != nil
+	if err == nil && isPlainHTTP && bytes.HasPrefix(p, headerRefusal) {
 		_, err = fmt.Fprintf(c.Conn, ": at most %d bytes. To allow more, set http_config.max_header_bytes "+
 			"in the configuration of this agent.\n", c.listener.group.cfg.MaxHeaderBytes)
 	}

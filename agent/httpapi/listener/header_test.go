@@ -11,7 +11,7 @@ import (
 func TestUnfinishedHeadersAreCounted(t *testing.T) {
 	budget := rpc.NewBudget(MaxHeaderCost, MaxHeaderCost)
 	client := func() *headerMeter {
-		return &headerMeter{held: rpc.Reservation{Budget: budget, Peer: netip.IPv6Loopback()}}
+		return &headerMeter{reserved: rpc.Reservation{Budget: budget, Peer: netip.IPv6Loopback()}}
 	}
 	first, second, small := client(), client(), client()
 	if err := first.add(900 << 10); err != nil {

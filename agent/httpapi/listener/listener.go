@@ -19,12 +19,12 @@ import (
 
 // Listener is one socket on which the API answers.
 type Listener struct {
-	group   *Group
-	ln      *socket
-	secure  bool
-	retired context.Context // ended by Retire
-	retire  context.CancelFunc
-	done    chan struct{} // closed when Serve returns
+	group      *Group
+	ln         *socket
+	secure     bool
+	retiredCtx context.Context // ended by Retire
+	retire     context.CancelFunc
+	done       chan struct{} // closed when Serve returns
 
 	open       atomic.Int64 // connections that the HTTP server has
 	running    atomic.Int64 // requests that are running
@@ -35,7 +35,7 @@ type Listener struct {
 // call Serve, which closes ln.
 func (g *Group) Listener(ln net.Listener, secure bool) *Listener {
 	l := &Listener{group: g, ln: newSocket(ln), secure: secure, done: make(chan struct{})}
-	l.retired, l.retire = context.WithCancel(context.Background())
+	l.retiredCtx, l.retire = context.WithCancel(context.Background())
 	return l
 }
 
@@ -46,7 +46,7 @@ type listenerKey struct{}
 // answered then, because its connection closes after DrainTimeout.
 func UntilRetired(r *http.Request) context.Context {
 	if l, ok := r.Context().Value(listenerKey{}).(*Listener); ok {
-		return l.retired
+		return l.retiredCtx
 	}
 	return context.Background() // the caller is in this process
 }
@@ -79,15 +79,17 @@ func (l *Listener) Running() int64 { return l.running.Load() }
 // this time to learn from the next answer that it must close the connection.
 const idlePause = 250 * time.Millisecond
 
-// drain returns when the retired listener has no connection left, when the agent stops and the listener has been idle for
-// idlePause, after DrainTimeout, or when ctx ends.
+// drain waits for the connections of a retired listener. It returns as soon as one of these is true:
+//   - No connection is left.
+//   - The agent stops, and the listener has been idle for idlePause.
+//   - DrainTimeout has passed, or ctx has ended.
 func (l *Listener) drain(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, l.group.cfg.DrainTimeout)
 	defer cancel()
 	isIdle := func() bool {
 		return l.running.Load() == 0 && time.Since(time.Unix(0, l.lastActive.Load())) >= idlePause
 	}
-	mayCloseIdle := func() bool { return l.group.cfg.Finishing.Err() != nil && isIdle() }
+	mayCloseIdle := func() bool { return l.group.cfg.StopCtx.Err() != nil && isIdle() }
 	for l.open.Load() > 0 && !mayCloseIdle() {
 		if !sleep.For(ctx, idlePause/25) {
 			return
@@ -114,17 +116,63 @@ func (l *Listener) Serve(ctx context.Context) error {
 	doneServing := g.cfg.OnServe()
 	defer doneServing()
 	var handlers sync.WaitGroup
-	srv := &http.Server{
+	srv := l.newServer(base, &handlers)
+
+	socketsCtx, closeSockets := context.WithCancel(context.WithoutCancel(ctx))
+	defer closeSockets()
+	// The server closes its connections one after the other, and TLS waits up to 5 s for each
+	// client that does not read. closeWithinGrace closes the sockets if that takes too long.
+	closeWithinGrace := func(closeServer func()) {
+		defer time.AfterFunc(ShutdownGrace, closeSockets).Stop()
+		closeServer()
+	}
+	limited := l.startAccepting(socketsCtx)
+	stopped := make(chan struct{})
+	// When ctx ends, shut the server down gracefully.
+	cancelShutdown := context.AfterFunc(ctx, func() {
+		defer close(stopped)
+		closeWithinGrace(func() {
+			grace, done := context.WithTimeout(context.WithoutCancel(ctx), ShutdownGrace)
+			defer done()
+			if srv.Shutdown(grace) != nil {
+				srv.Close()
+			}
+		})
+	})
+	err := srv.Serve(limited)
+	limited.stop()
+	select {
+	case <-l.retiredCtx.Done():
+		l.drain(ctx)
+		err = nil
+	default:
+	}
+	if cancelShutdown() {
+		closeWithinGrace(func() { srv.Close() }) // ctx has not ended, so the listener was retired or has failed
+	} else {
+		<-stopped // ctx has ended, and the shutdown is running
+		err = nil
+	}
+	cancel()
+	handlers.Wait()
+	return err
+}
+
+// newServer returns the HTTP server of the listener. The contexts of its requests derive from base, and handlers counts its running
+// handlers. The server keeps the counters of l up to date, which drain reads.
+func (l *Listener) newServer(base context.Context, handlers *sync.WaitGroup) *http.Server {
+	g := l.group
+	return &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			handlers.Add(1)
 			defer handlers.Done()
 			headers := ConnOf(r).headers
-			headers.addHandlers(1)
+			headers.addHandlers(1) // while a handler runs, arriving bytes do not count as a header
 			defer headers.addHandlers(-1)
 			l.running.Add(1)
 			defer func() { l.lastActive.Store(time.Now().UnixNano()); l.running.Add(-1) }()
 			select {
-			case <-l.retired.Done():
+			case <-l.retiredCtx.Done():
 				// Let the client close the connection. http.Server.Shutdown would drop requests that are on their way.
 				w.Header().Set("Connection", "close")
 			default:
@@ -152,42 +200,4 @@ func (l *Listener) Serve(ctx context.Context) error {
 			}
 		},
 	}
-	socketsCtx, closeSockets := context.WithCancel(context.WithoutCancel(ctx))
-	defer closeSockets()
-	// The server closes its connections one after the other, and TLS waits up to 5 s for each
-	// client that does not read. closeWithinGrace closes the sockets if that takes too long.
-	closeWithinGrace := func(close func()) {
-		defer time.AfterFunc(ShutdownGrace, closeSockets).Stop()
-		close()
-	}
-	limited := l.startAccepting(socketsCtx)
-	stopped := make(chan struct{})
-	// When ctx ends, shut the server down gracefully.
-	cancelShutdown := context.AfterFunc(ctx, func() {
-		defer close(stopped)
-		closeWithinGrace(func() {
-			grace, done := context.WithTimeout(context.WithoutCancel(ctx), ShutdownGrace)
-			defer done()
-			if srv.Shutdown(grace) != nil {
-				srv.Close()
-			}
-		})
-	})
-	err := srv.Serve(limited)
-	limited.stop()
-	select {
-	case <-l.retired.Done():
-		l.drain(ctx)
-		err = nil
-	default:
-	}
-	if cancelShutdown() {
-		closeWithinGrace(func() { srv.Close() }) // ctx has not ended, so the listener was retired or has failed
-	} else {
-		<-stopped // ctx has ended, and the shutdown is running
-		err = nil
-	}
-	cancel()
-	handlers.Wait()
-	return err
 }

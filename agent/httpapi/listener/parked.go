@@ -24,21 +24,21 @@ type parking struct {
 	mu     sync.Mutex // guards the fields below
 	closed bool
 	conns  map[*Conn]struct{}
-	tasks  sync.WaitGroup
+	tasks  sync.WaitGroup // counts each connection from enter until the server has it back, or it is closed
 
-	turns chan struct{} // a semaphore for resumed connections that the server has not read yet
+	resumeSlots chan struct{} // a semaphore for resumed connections that the server has not read yet
 }
 
-// maxTurns is the maximum number of connections that the server gets back at once. If
+// maxResuming is the maximum number of connections that the server gets back at once. If
 // thousands of requests wait for the same change, this keeps them from using memory all
 // at the same time.
-const maxTurns = 32
+const maxResuming = 32
 
-// awaitTurn waits until the server can take one more connection. The caller must call done
+// acquireResumeSlot waits until the server can take one more connection. The caller must call done
 // when the server has read from it.
-func (p *parking) awaitTurn() (done func()) {
-	p.turns <- struct{}{}
-	return sync.OnceFunc(func() { <-p.turns })
+func (p *parking) acquireResumeSlot() (done func()) {
+	p.resumeSlots <- struct{}{}
+	return sync.OnceFunc(func() { <-p.resumeSlots })
 }
 
 // maxParked is the maximum size of a parked request, in bytes. The text that is kept can
@@ -100,16 +100,19 @@ func (p *parking) close() {
 
 // Resumed is the state of a request that was parked.
 type Resumed struct {
-	End       time.Time // end of the wait
+	Deadline  time.Time // when the request's wait time is over
 	AnswerNow bool      // the servers' state was replaced, or the request has other rights: answer regardless of the index
-	Stay      bool      // the client has already sent more: do not park the request again
+	DoNotPark bool      // the client has already sent its next request, so this one must wait in the handler
 }
+
+// WasParked reports whether the request is in its second pass. It is false for the zero value.
+func (r Resumed) WasParked() bool { return !r.Deadline.IsZero() }
 
 // TakeResumed returns the state of a request that was parked, and clears that state in the connection. It returns the zero value if the
 // request was not parked.
 func TakeResumed(r *http.Request) Resumed {
 	c, ok := PlainConn(r)
-	if !ok || c.resumed.End.IsZero() {
+	if !ok || !c.resumed.WasParked() {
 		return Resumed{}
 	}
 	defer func() { c.resumed = Resumed{} }() // the state does not apply to the next request on this connection
@@ -149,7 +152,7 @@ func (p Parkable) Hijack(w http.ResponseWriter, deadline time.Time) bool {
 	}
 	more, _ := buffered.Reader.Peek(buffered.Reader.Buffered()) // the client may have sent the next request
 	c.replay = append(p.text, more...)
-	c.resumed = Resumed{End: deadline, Stay: len(more) > 0}
+	c.resumed = Resumed{Deadline: deadline, DoNotPark: len(more) > 0}
 	parking.setDeadline(c, deadline)
 	return true
 }
@@ -171,11 +174,13 @@ type Pause interface {
 	Leave()
 }
 
-// Wait starts a goroutine that waits for the end of the pause. It then waits for the change, the end of the wait time, or the end of
-// credentialCtx, which ends when the request would get another token.
+// Wait returns at once, and waits in a goroutine. The goroutine first waits for the end of the pause, and then for one of these events:
+//   - The change happens.
+//   - The deadline of Hijack passes, or the listener closes.
+//   - credentialCtx ends, because the request uses the agent's default token and that token was replaced.
+//   - The client sends more bytes, or hangs up.
 //
-// The goroutine calls Leave of the change and of the pause. It gives the connection back to the HTTP server, unless the client has hung
-// up.
+// It calls Leave of the change and of the pause, and gives the connection back to the HTTP server, unless the client has hung up.
 func (p Parkable) Wait(credentialCtx context.Context, change Change, pause Pause) {
 	go p.conn.wait(credentialCtx, change, pause)
 }
@@ -183,7 +188,7 @@ func (p Parkable) Wait(credentialCtx context.Context, change Change, pause Pause
 func (c *Conn) wait(credentialCtx context.Context, change Change, pause Pause) {
 	defer c.listener.parking.tasks.Done()
 	defer pause.Leave()
-	pause.AwaitTurn(c.listener.group.cfg.Finishing)
+	pause.AwaitTurn(c.listener.group.cfg.StopCtx)
 	// Every reason to end the wait ends the Read below: the wait time is its deadline, the other events move the deadline into the
 	// past, and a client that hangs up causes another error.
 	change.Notify(func() { c.SetReadDeadline(pastTime) })
@@ -199,9 +204,9 @@ func (c *Conn) wait(credentialCtx context.Context, change Change, pause Pause) {
 	}
 	if n > 0 { // the client has sent its next request before the answer
 		c.replay = append(c.replay, next[0])
-		c.resumed.Stay = true
+		c.resumed.DoNotPark = true
 	}
 	c.SetReadDeadline(time.Time{})
-	c.onReplayed = c.listener.parking.awaitTurn()
+	c.onReplayed = c.listener.parking.acquireResumeSlot()
 	c.listener.deliver(accepted{conn: c})
 }

@@ -22,7 +22,8 @@ import (
 //
 // An answer must not outlive the rights with which it was read. So the token is part of the key, and an entry is dropped when the
 // token's rights change on this agent, or when the servers refuse the token. A value named rights is a stamp: a number that changes
-// when the rights of the token do.
+// when the rights of the token do. There are two stamps: this agent computes cacheEntry.rights, and the servers report Meta.Rights with
+// each answer.
 
 // Limits of the agent's cache. Every new combination of parameters creates an entry, so a client can create as many as it likes
 // (CVE-2020-13250). Beyond the limits, each new entry evicts the least recently used one.
@@ -46,7 +47,7 @@ type CacheConfig struct {
 	MaxQueryTime  time.Duration   // the wait time of the blocking queries that keep entries fresh
 	ConfirmAfter  time.Duration   // how long the answer to a Volatile read is used without a check of its rights; 0: no limit
 	AccessControl func() bool     // reports whether access control is on
-	Finishing     context.Context // ends when the agent stops; reads then no longer wait for a change
+	StopCtx       context.Context // ends when the agent stops; reads then no longer wait for a change
 }
 
 // NewCache returns an empty cache, without a limit on its rate.
@@ -108,15 +109,15 @@ type cacheEntry struct {
 	fetchedAt time.Time // when answer was fetched
 	err       error     // why there is no answer
 	lostAt    time.Time // when the servers stopped answering; zero if they answer
-	resets    int       // how often the index has decreased, or the servers have answered with other rights
-	// restoredAt is the highest index from before the last reset, or the highest that the servers have reported: see
-	// wire.RolledBack.
+	resets    int       // counts the answers with a lower index than the one before, as after a restore, or with other rights
+	// restoredAt is the highest index that a restore may have undone. A caller whose index is above that of answer, but not above
+	// restoredAt, has outdated data and must not wait (wire.RolledBack).
 	restoredAt uint64
 	changed    chan struct{} // closed and replaced when one of the fields above changes
 
 	// The following fields are for entries that are not refreshed in the background: see confirm.
-	confirmed  time.Time     // when the servers were last asked whether the rights behind answer still hold
-	confirming chan struct{} // closed when the servers have answered; nil if no such request is running
+	confirmAskedAt time.Time     // when the servers were last asked whether the rights behind answer still hold
+	confirmDone    chan struct{} // closed when the servers have answered; nil if no such request is running
 }
 
 // errDropped is returned to callers that wait for an entry that was dropped.
@@ -152,7 +153,7 @@ func (c *Cache) Use() (done func()) {
 // drop removes an entry. Callers that wait for it get err. If err is nil, they get the answer that the entry has. The caller must hold
 // c.mu.
 func (c *Cache) drop(e *cacheEntry, err error) {
-	if e.element == nil {
+	if e.isDropped() {
 		return
 	}
 	c.recent.Remove(e.element)
@@ -166,6 +167,8 @@ func (c *Cache) drop(e *cacheEntry, err error) {
 		e.wake()
 	}
 }
+
+func (e *cacheEntry) isDropped() bool { return e.element == nil }
 
 func (e *cacheEntry) size() int {
 	n := len(e.key)
@@ -240,7 +243,7 @@ func (c *Cache) lookupOrAdd(key string, rights uint64, refresh func(context.Cont
 func (c *Cache) put(e *cacheEntry, answer *Answer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if e.element != nil {
+	if !e.isDropped() {
 		c.bytes -= e.size()
 	}
 	if old := e.answer; old != nil {
@@ -251,10 +254,11 @@ func (c *Cache) put(e *cacheEntry, answer *Answer) {
 		}
 	}
 	e.restoredAt = max(e.restoredAt, answer.Meta.RestoredAt)
-	e.confirmed = time.Now()
-	e.answer, e.fetchedAt, e.err, e.lostAt = answer, time.Now(), nil, time.Time{}
+	e.confirmAskedAt = time.Now()
+	e.answer, e.fetchedAt = answer, time.Now()
+	e.err, e.lostAt = nil, time.Time{}
 	e.wake()
-	if e.element == nil {
+	if e.isDropped() {
 		return
 	}
 	c.bytes += e.size()
@@ -293,8 +297,9 @@ const unstampedWait = time.Minute
 // that nobody has used for CacheTTL.
 func (c *Cache) refresh(ctx context.Context, e *cacheEntry, read Read, maxWait time.Duration, accessControl bool) {
 	o := read.Req.Options()
-	o.AllowStale, o.MaxStaleDuration, o.MinQueryIndex, o.MaxQueryTime = true, 0, 0, maxWait
-	pause := RefreshPause
+	o.AllowStale, o.MaxStaleDuration = true, 0   // any server may answer
+	o.MinQueryIndex, o.MaxQueryTime = 0, maxWait // the first read does not block
+	backoff := RefreshPause
 	var limiter *rate.Limiter
 	for {
 		if p := c.fetchRate.Load(); limiter == nil || limiter.Limit() != p.limit || limiter.Burst() != p.burst {
@@ -307,19 +312,20 @@ func (c *Cache) refresh(ctx context.Context, e *cacheEntry, read Read, maxWait t
 		if ctx.Err() != nil {
 			return
 		}
-		wait := time.Duration(0)
+		var pause time.Duration // before the next read
 		switch {
 		case err != nil:
 			c.recordFailure(e, err)
 			o.MinQueryIndex = 0 // the servers may come back with an older state
-			wait = pause/2 + rand.N(pause/2)
-			pause = min(2*pause, RefreshMaxPause)
+			pause = backoff/2 + rand.N(backoff/2)
+			backoff = min(2*backoff, RefreshMaxPause)
 		default:
 			if got.Meta.Index <= o.MinQueryIndex {
-				wait = RefreshPause // nothing new: avoid a tight loop with a server that does not block
+				pause = RefreshPause // nothing new: avoid a tight loop with a server that does not block
 			}
-			pause = RefreshPause
-			o.MinQueryIndex, o.KnownRights, o.MaxQueryTime = got.Meta.Index, got.Meta.Rights, maxWait
+			backoff = RefreshPause
+			o.MinQueryIndex, o.KnownRights = got.Meta.Index, got.Meta.Rights // the next read waits until one of them changes
+			o.MaxQueryTime = maxWait
 			if accessControl && got.Meta.Rights == 0 {
 				o.MaxQueryTime = min(maxWait, unstampedWait)
 			}
@@ -331,7 +337,7 @@ func (c *Cache) refresh(ctx context.Context, e *cacheEntry, read Read, maxWait t
 			c.drop(e, errDropped)
 		}
 		c.mu.Unlock()
-		if !sleep.For(ctx, wait) {
+		if !sleep.For(ctx, pause) {
 			return
 		}
 	}
@@ -344,15 +350,15 @@ func (c *Cache) refresh(ctx context.Context, e *cacheEntry, read Read, maxWait t
 // hit is true if the answer was already there. If the entry was dropped, it has no later answers, and wait returns errDropped.
 func (c *Cache) wait(ctx context.Context, e *cacheEntry, minIndex uint64,
 	timeout <-chan time.Time) (answer *Answer, age time.Duration, hit bool, err error) {
-	resets := -1 // e.resets at the start of the wait; the first round sets it
-	for hit = true; ; hit = false {
+	var resetsAtStart int
+	for firstRound := true; ; firstRound = false {
 		c.mu.Lock()
 		answer, err = e.answer, e.err
-		changed, lostAt, dropped := e.changed, e.lostAt, e.element == nil
-		if resets < 0 {
-			resets = e.resets
+		changed, lostAt, dropped := e.changed, e.lostAt, e.isDropped()
+		if firstRound {
+			resetsAtStart = e.resets
 		}
-		reset := e.resets != resets
+		reset := e.resets != resetsAtStart
 		if answer != nil && wire.RolledBack(minIndex, answer.Meta.Index, e.restoredAt) {
 			reset = true
 		}
@@ -364,7 +370,7 @@ func (c *Cache) wait(ctx context.Context, e *cacheEntry, minIndex uint64,
 		case err != nil:
 			return nil, 0, false, err
 		case answer != nil && hasNews:
-			return answer, age, hit, nil
+			return answer, age, firstRound, nil
 		case dropped:
 			return nil, 0, false, errDropped
 		}
@@ -373,7 +379,7 @@ func (c *Cache) wait(ctx context.Context, e *cacheEntry, minIndex uint64,
 		case <-ctx.Done():
 			return nil, 0, false, ctx.Err()
 		case <-timeout:
-			if answer == nil {
+			if answer == nil { // errDropped makes Get ask the servers itself
 				return nil, 0, false, errDropped
 			}
 			return answer, age, false, nil
@@ -431,14 +437,14 @@ func (c *Cache) Get(ctx context.Context, rights uint64, read Read) (got *Answer,
 			timeout = time.After(WithJitter(o.MaxQueryTime))
 		}
 		got, age, hit, err = c.wait(ctx, e, o.MinQueryIndex, timeout)
-		if err != nil && c.cfg.Finishing.Err() != nil { // the agent stops: answer now, as if the wait were over
+		if err != nil && c.cfg.StopCtx.Err() != nil { // the agent stops: answer now, as if the wait were over
 			got, age, hit, err = c.wait(ctx, e, 0, nil)
 		}
 		if !errors.Is(err, errDropped) {
 			return got, age, hit && !created, err
 		}
 		if last, _ := c.lastAnswer(e); last != nil {
-			o.KnownRights = last.Meta.Rights
+			o.KnownRights = last.Meta.Rights // the servers answer at once if the rights have changed since
 		}
 	}
 	// The cache is not in use, or the entry was dropped: ask the servers, for the rest of the wait.

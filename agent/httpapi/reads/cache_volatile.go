@@ -18,7 +18,7 @@ const confirmTimeout = 2 * time.Second
 //
 // If the stored answer is too old, getVolatile asks the servers. If that fails, stale-if-error may still permit the old answer.
 func (c *Cache) getVolatile(ctx context.Context, e *cacheEntry, read Read,
-	confirmAfter time.Duration) (*Answer, time.Duration, bool, error) {
+	confirmAfter time.Duration) (got *Answer, age time.Duration, hit bool, err error) {
 	o := read.Req.Options()
 	old, age := c.lastAnswer(e)
 	if old != nil {
@@ -31,10 +31,10 @@ func (c *Cache) getVolatile(ctx context.Context, e *cacheEntry, read Read,
 		if err := c.confirm(ctx, e, read, confirmAfter); err != nil {
 			return nil, 0, false, err
 		}
-		got, age := c.lastAnswer(e)
+		got, age = c.lastAnswer(e) // confirm may have replaced the answer
 		return got, age, got == old, nil
 	}
-	got, err := read.fetchCounted(ctx)
+	got, err = read.fetchCounted(ctx)
 	staleIfError := old != nil && o.StaleIfError > 0 && age <= o.MaxAge+o.StaleIfError
 	switch {
 	case err == nil:
@@ -60,14 +60,14 @@ func youngEnough(o *wire.QueryOptions, age time.Duration) bool {
 // most confirmTimeout, and returns an error if the servers refuse the request.
 func (c *Cache) confirm(ctx context.Context, e *cacheEntry, read Read, interval time.Duration) error {
 	c.mu.Lock()
-	if e.confirming == nil && e.element != nil && time.Since(e.confirmed) >= interval {
-		e.confirming, e.confirmed = make(chan struct{}), time.Now()
-		whileInUse, clone := c.ctx, read.clone()
-		c.refreshers.Go(func() { c.askAgain(whileInUse, e, clone) })
+	if e.confirmDone == nil && !e.isDropped() && time.Since(e.confirmAskedAt) >= interval {
+		e.confirmDone, e.confirmAskedAt = make(chan struct{}), time.Now()
+		cacheCtx, clone := c.ctx, read.clone()
+		c.refreshers.Go(func() { c.askAgain(cacheCtx, e, clone) })
 	}
-	done, begun := e.confirming, e.confirmed
+	done, begun := e.confirmDone, e.confirmAskedAt
 	c.mu.Unlock()
-	if done != nil {
+	if done != nil { // askAgain is running, and all requests share one timeout from its start
 		select {
 		case <-done:
 		case <-time.After(confirmTimeout - time.Since(begun)):
@@ -97,6 +97,6 @@ func (c *Cache) askAgain(ctx context.Context, e *cacheEntry, read Read) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	close(e.confirming)
-	e.confirming, e.confirmed = nil, time.Now()
+	close(e.confirmDone)
+	e.confirmDone, e.confirmAskedAt = nil, time.Now()
 }

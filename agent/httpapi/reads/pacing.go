@@ -10,15 +10,15 @@ import (
 // soon as it has an answer, and that query returns at once. However cheap an answer is, these queries take all processors and
 // delay writes.
 //
-// So the queries for one path form a group. If the group is large, new queries are held for a pause, and then continue together.
+// So the queries for one path form a group. If the group is large, new queries wait for the end of a pause, and then continue together.
 // They get the latest state, and can share one answer. Queries that are already waiting for a change are answered at once.
 
 const (
-	SmallGroup     = 32                     // a group of up to this many callers is never held
+	SmallGroup     = 32                     // a group of up to this many callers is never paused
 	PausePerCaller = 500 * time.Microsecond // several times the cost of a small answer
 	MaxPause       = time.Second
-	// If answers are large or the machine is busy, the pause is longer: restFactor times as long as the last round of answers
-	// took. Answers belong to one round unless there is a gap of roundGap between them.
+	// A round is a series of answers to one group, with less than roundGap between them. If answers are large or the machine is busy,
+	// rounds are slow, and the pause is extended. With a restFactor of 4, a round of 50 ms extends it until 200 ms after the round began.
 	restFactor = 4
 	roundGap   = 100 * time.Millisecond
 )
@@ -45,7 +45,7 @@ type queryGroup struct {
 type PacingSlot struct {
 	pacer *Pacer
 	path  string
-	turn  <-chan struct{} // closed when the request may go on; nil if it is not held
+	turn  <-chan struct{} // closed when the request may go on; nil if the group was not paused
 }
 
 // Enter adds a caller to the group of a path. The caller must call Leave on the result.
@@ -62,7 +62,7 @@ func (pc *Pacer) Enter(path string) *PacingSlot {
 	}
 	group.callers++
 	group.peak = max(group.peak, group.callers)
-	pc.pauseLocked(path, group)
+	pc.pauseOrRemoveLocked(path, group)
 	return &PacingSlot{pc, path, group.pause}
 }
 
@@ -84,8 +84,8 @@ func (pc *Pacer) afterFunc(d time.Duration, f func()) {
 	time.AfterFunc(d, f)
 }
 
-// pauseLocked begins a pause if the group is large and is not paused. It removes a small group whose callers have all left.
-func (pc *Pacer) pauseLocked(path string, group *queryGroup) {
+// pauseOrRemoveLocked begins a pause if the group is large and is not paused. It removes a small group whose callers have all left.
+func (pc *Pacer) pauseOrRemoveLocked(path string, group *queryGroup) {
 	switch {
 	case group.pause != nil: // the group is paused already
 	case group.peak > SmallGroup:
@@ -101,8 +101,8 @@ func (pc *Pacer) pauseLocked(path string, group *queryGroup) {
 func (pc *Pacer) endPause(path string, group *queryGroup, latestEnd time.Time) {
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
-	rested := group.roundStart.Add(restFactor * group.roundEnd.Sub(group.roundStart))
-	if rest := min(time.Until(rested), time.Until(latestEnd)); rest > 0 {
+	earliestEnd := group.roundStart.Add(restFactor * group.roundEnd.Sub(group.roundStart))
+	if rest := min(time.Until(earliestEnd), time.Until(latestEnd)); rest > 0 {
 		pc.afterFunc(rest, func() { pc.endPause(path, group, latestEnd) })
 		return
 	}
@@ -113,7 +113,7 @@ func (pc *Pacer) endPause(path string, group *queryGroup, latestEnd time.Time) {
 	}
 }
 
-// Leave removes the request from its group.
+// Leave removes the request from its group, and counts it as an answer of the current round.
 func (p *PacingSlot) Leave() {
 	if p == nil {
 		return
@@ -127,7 +127,7 @@ func (p *PacingSlot) Leave() {
 	group.roundEnd = now
 	group.callers--
 	if group.callers == 0 {
-		p.pacer.pauseLocked(p.path, group) // a large group stays for one more pause, because its callers may be back in a moment
+		p.pacer.pauseOrRemoveLocked(p.path, group) // a large group stays for one more pause, because its callers may be back in a moment
 	}
 }
 

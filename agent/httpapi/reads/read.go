@@ -65,8 +65,10 @@ func (rd Read) clone() Read {
 
 // clearFreshnessOptions clears the options that are not part of a cache key.
 func clearFreshnessOptions(o *wire.QueryOptions) {
-	o.MinQueryIndex, o.MaxQueryTime, o.MaxAge, o.MustRevalidate, o.StaleIfError = 0, 0, 0, false, 0
-	o.AllowStale, o.MaxStaleDuration, o.From, o.KnownRights = false, 0, "", 0
+	o.MinQueryIndex, o.MaxQueryTime, o.KnownRights = 0, 0, 0
+	o.MaxAge, o.MustRevalidate, o.StaleIfError = 0, false, 0
+	o.AllowStale, o.MaxStaleDuration = false, 0
+	o.From = ""
 }
 
 // CacheKey returns a string that is equal for all reads that may share a stored answer.

@@ -26,8 +26,8 @@ type Sharer struct {
 // IsLarge reports whether the last answer for a path was so large that sharing pays.
 func (s *Sharer) IsLarge(path string) bool { return s.large.has(path) }
 
-// NoteSize remembers the size of an answer for IsLarge.
-func (s *Sharer) NoteSize(path string, size int) { s.large.note(path, size) }
+// RecordSize remembers the size of an answer for IsLarge.
+func (s *Sharer) RecordSize(path string, size int) { s.large.record(path, size) }
 
 var hashSeed = maphash.MakeSeed()
 
@@ -45,8 +45,8 @@ func (p *largePaths) has(path string) bool {
 	return slot.Load() == hash
 }
 
-// note remembers the size of an answer.
-func (p *largePaths) note(path string, size int) {
+// record remembers the size of an answer.
+func (p *largePaths) record(path string, size int) {
 	slot, hash := p.slot(path)
 	if size >= LargeAnswer {
 		slot.Store(hash)
