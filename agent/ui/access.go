@@ -28,7 +28,7 @@ type accessPage struct {
 	Roles map[string]*aclObject // all roles by ID, to show which rights a role gives
 
 	// Rows has one page of a list of objects, or of the tokens that use Object. Found counts the rows of all pages, and All counts
-	// the objects before the search. On the page about a key, Found is the number of tokens that may only read the key.
+	// the objects before the search.
 	Rows       []*aclObject
 	Found, All int
 	pagination
@@ -37,13 +37,14 @@ type accessPage struct {
 	Permitted *wire.ACLPermitted
 	Key       string // the key that the visitor has asked about
 	Writers   int    // the number of tokens that may write Key
+	Readers   int    // the number of tokens that may only read Key
 
 	// The following fields are for the page of one token, policy or role.
 	Object        *aclObject
 	Rules         []*wire.ACLPolicy // the policies of Object
 	InRoles       []*aclObject      // the roles that have Object
 	Own           bool              // Object is the visitor's token, or the visitor's token links to Object
-	Last          bool              // without Object, no token without an expiry may manage access control
+	Last          bool              // deleting Object would leave no permanent token with acl:write
 	Form          *aclForm
 	Current       *aclObject // what somebody else has saved since Form was made
 	ConfirmDelete bool       // the page asks whether to delete Object
@@ -80,7 +81,12 @@ func (p *accessPage) Subject() string {
 
 var errNoPage = failure{http.StatusNotFound, "There is no such page."}
 
-// access returns the page KIND, KIND?new, KIND/ID, KIND/ID?edit, KIND/ID?delete or who?q=KEY.
+// access returns one of these pages. KIND is tokens, policies or roles, and an empty subpath means tokens.
+//
+//	KIND             the list
+//	KIND?new         the form for a new object
+//	KIND/ID          one object; with ?edit its form, and with ?delete the confirmation
+//	who?q=KEY        the tokens that may use a key
 func (u *UI) access(v *visit, subpath string) (any, error) {
 	name, id, _ := strings.Cut(subpath, "/")
 	kind := cmp.Or(aclKind(name), tokens)
@@ -120,7 +126,8 @@ func newAccessPage(v *visit, kind aclKind) *accessPage {
 	}
 	var replication wire.ACLReplicationStatus
 	if v.get("/v1/acl/replication", nil, &replication) == nil && replication.Enabled {
-		p.Primary, p.tokensNotReplicated = replication.SourceDatacenter, replication.ReplicationType != "tokens"
+		p.Primary = replication.SourceDatacenter
+		p.tokensNotReplicated = replication.ReplicationType != "tokens"
 	}
 	var answers []wire.ACLAuthorization
 	err = v.call(http.MethodPost, "/v1/internal/acl/authorize", nil, `[{"Resource":"acl","Access":"write"}]`, &answers)
@@ -239,7 +246,7 @@ func (p *accessPage) loadKeyPermissions(v *visit, key string) error {
 	for p.Writers < len(list) && list[p.Writers].Access == "write" {
 		p.Writers++
 	}
-	p.Found = len(list) - p.Writers
+	p.Readers = len(list) - p.Writers
 	p.Permitted.Tokens, p.pagination = paginate(v.r.URL, list)
 	return nil
 }

@@ -22,54 +22,54 @@ import (
 
 // This file has the form that creates and edits tokens, policies and roles. The servers validate all values.
 
-// aclField is a field of the form. It is a list if item is set, and a text otherwise.
+// aclField is a field of the form. It is a list if parseItem is set, and a text otherwise.
 type aclField struct {
 	Name        string // in the form and in the API
 	Label, Hint string
 	Rows        int                       // the height of a multi-line text
 	kinds       []aclKind                 // the kinds of objects that have this field
-	values      func(*aclObject) []string // returns the values that an object has in this field; one value for a text
-	item        func(text string) any     // converts one value of a list field to the item that the API takes
+	valuesIn    func(*aclObject) []string // returns the values that an object has in this field; one value for a text
+	parseItem   func(text string) any     // converts one value of a list field to the item that the API takes
 }
 
 var aclFields = []aclField{
-	{Name: "Name", Label: "Name", kinds: []aclKind{policies, roles}, values: func(o *aclObject) []string { return []string{o.Name} }},
+	{Name: "Name", Label: "Name", kinds: []aclKind{policies, roles}, valuesIn: func(o *aclObject) []string { return []string{o.Name} }},
 	{Name: "Description", Label: "Description", Rows: 2, kinds: []aclKind{tokens, policies, roles},
-		values: func(o *aclObject) []string { return []string{lineFeeds(o.Description)} }},
+		valuesIn: func(o *aclObject) []string { return []string{lineFeeds(o.Description)} }},
 	{Name: "Rules", Label: "Rules, in HCL or JSON", Hint: `key_prefix "app/" { policy = "read" }`, Rows: 14, kinds: []aclKind{policies},
-		values: func(o *aclObject) []string { return []string{lineFeeds(o.Rules)} }},
+		valuesIn: func(o *aclObject) []string { return []string{lineFeeds(o.Rules)} }},
 	{Name: "Datacenters", Label: "Only in these datacenters; none means all", Hint: "names of datacenters", kinds: []aclKind{policies},
-		values: func(o *aclObject) []string { return o.Datacenters }, item: func(dc string) any { return dc }},
+		valuesIn: func(o *aclObject) []string { return o.Datacenters }, parseItem: func(dc string) any { return dc }},
 	{Name: "Policies", Label: "Policies", Hint: "names of policies", kinds: []aclKind{tokens, roles},
-		values: func(o *aclObject) []string { return linkNames(o.Policies) }, item: linkTo},
+		valuesIn: func(o *aclObject) []string { return linkNames(o.Policies) }, parseItem: linkTo},
 	{Name: "Roles", Label: "Roles", Hint: "names of roles", kinds: []aclKind{tokens},
-		values: func(o *aclObject) []string { return linkNames(o.Roles) }, item: linkTo},
+		valuesIn: func(o *aclObject) []string { return linkNames(o.Roles) }, parseItem: linkTo},
 	{Name: "ServiceIdentities", Label: "Service identities", Hint: "SERVICE or SERVICE:DC1,DC2", kinds: []aclKind{tokens, roles},
-		values: func(o *aclObject) []string {
+		valuesIn: func(o *aclObject) []string {
 			return convert(o.ServiceIdentities, func(s *wire.ACLServiceIdentity) string {
 				return joinItem(s.ServiceName, strings.Join(s.Datacenters, ","))
 			})
 		},
-		item: func(text string) any {
+		parseItem: func(text string) any {
 			name, datacenters := cutDatacenters(text)
 			return wire.ACLServiceIdentity{ServiceName: name, Datacenters: datacenters}
 		}},
 	{Name: "NodeIdentities", Label: "Node identities", Hint: "NODE:DC", kinds: []aclKind{tokens, roles},
-		values: func(o *aclObject) []string {
+		valuesIn: func(o *aclObject) []string {
 			return convert(o.NodeIdentities, func(n *wire.ACLNodeIdentity) string { return joinItem(n.NodeName, n.Datacenter) })
 		},
-		item: func(text string) any {
+		parseItem: func(text string) any {
 			name, dc, _ := strings.Cut(text, ":")
 			return wire.ACLNodeIdentity{NodeName: name, Datacenter: dc}
 		}},
 	{Name: "TemplatedPolicies", Label: "Templated policies", Hint: "TEMPLATE:NAME or TEMPLATE:NAME:DC1,DC2",
 		kinds: []aclKind{tokens, roles},
-		values: func(o *aclObject) []string {
+		valuesIn: func(o *aclObject) []string {
 			return convert(o.TemplatedPolicies, func(t *wire.ACLTemplatedPolicy) string {
 				return joinItem(t.TemplateName, variableOf(t), strings.Join(t.Datacenters, ","))
 			})
 		},
-		item: func(text string) any {
+		parseItem: func(text string) any {
 			template, rest, _ := strings.Cut(text, ":")
 			name, datacenters := cutDatacenters(rest)
 			return &wire.ACLTemplatedPolicy{TemplateName: template,
@@ -94,7 +94,7 @@ var lineFeeds = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace
 func (o *aclObject) Version() string {
 	sum := sha256.New()
 	for _, f := range aclFields {
-		fmt.Fprintf(sum, "%q", f.values(o))
+		fmt.Fprintf(sum, "%q", f.valuesIn(o))
 	}
 	return fmt.Sprintf("%x", sum.Sum(nil))
 }
@@ -117,14 +117,14 @@ type aclInput struct {
 }
 
 // IsList tells the template which kind of field it shows.
-func (f aclField) IsList() bool { return f.item != nil }
+func (f aclField) IsList() bool { return f.parseItem != nil }
 
 // maxChoices is how many policies or roles the form offers. With more, people type the names.
 const maxChoices = 60
 
 // form returns the form for an object, which may be empty.
 func (p *accessPage) form(v *visit, o *aclObject) *aclForm {
-	f := &aclForm{ID: o.Key(), Version: o.Version(), Inputs: p.inputs(v, func(f aclField) []string { return f.values(o) })}
+	f := &aclForm{ID: o.Key(), Version: o.Version(), Inputs: p.inputs(v, func(f aclField) []string { return f.valuesIn(o) })}
 	f.AccessorID, _ = uuid.GenerateUUID() // if this fails, the servers choose the ID
 	return f
 }
@@ -136,12 +136,18 @@ func (p *accessPage) submittedForm(v *visit, id string) *aclForm {
 		if !f.IsList() {
 			return []string{lineFeeds(sent.Get(f.Name))}
 		}
-		// A list has the ticked checkboxes, and the words in its text box. A comma after a word is dropped. A comma within a word
-		// stays, because it separates datacenters.
-		return slices.Concat(sent[f.Name], strings.Fields(strings.ReplaceAll(sent.Get("more"+f.Name)+" ", ", ", " ")))
+		ticked := sent[f.Name]                         // the checkboxes
+		typed := splitItems(sent.Get("more" + f.Name)) // the text box
+		return slices.Concat(ticked, typed)
 	})
 	return &aclForm{ID: id, Version: sent.Get("version"), Inputs: inputs,
 		AccessorID: sent.Get("AccessorID"), TTL: strings.TrimSpace(sent.Get("ExpirationTTL")), Local: sent.Has("Local")}
+}
+
+// splitItems splits a text at white space, and drops a comma at the end of an item. A comma within an item stays, because it separates
+// datacenters: "web:dc1,dc2, db" has the items "web:dc1,dc2" and "db".
+func splitItems(text string) []string {
+	return strings.Fields(strings.ReplaceAll(text+" ", ", ", " "))
 }
 
 // inputs returns the fields of the form for p.Kind. values gives the values that a field starts with.
@@ -176,48 +182,79 @@ func (p *accessPage) choices(v *visit, f aclField) (names []string) {
 // body returns the request body that applies the form to oldObject. The API replaces all fields of an object. So the
 // body repeats the stored object, except for the texts and items that the visitor has changed.
 func (f *aclForm) body(oldObject *aclObject) (string, error) {
-	fields := map[string]any{}
-	if oldObject.json != nil {
-		if err := json.Unmarshal(oldObject.json, &fields); err != nil {
-			return "", err
-		}
-	}
-	for _, name := range []string{"SecretID", "CreateIndex", "ModifyIndex", "Legacy"} {
-		delete(fields, name)
-	}
-	if oldObject.Legacy { // a legacy token loses its rules when it gets other rights
-		delete(fields, "Rules")
+	fields, err := oldObject.fieldsToSendBack()
+	if err != nil {
+		return "", err
 	}
 	for _, input := range f.Inputs {
-		oldValues := input.values(oldObject)
-		if !input.IsList() {
-			if input.Values[0] != oldValues[0] {
-				fields[input.Name] = input.Values[0]
-			}
-			continue
-		}
-		stored, _ := fields[input.Name].([]any)
-		var items []any
-		for _, text := range input.Values {
-			if i := slices.Index(oldValues, text); i >= 0 { // an unchanged item is sent back as it is stored
-				items = append(items, stored[i])
-			} else {
-				items = append(items, input.item(text))
-			}
-		}
-		delete(fields, input.Name)
-		if items != nil {
-			fields[input.Name] = items
+		if input.IsList() {
+			input.applyList(fields, oldObject)
+		} else {
+			input.applyText(fields, oldObject)
 		}
 	}
-	// Only a new token takes these fields from the form, and only if they are set.
-	for name, value := range map[string]any{"AccessorID": f.AccessorID, "ExpirationTTL": f.TTL, "Local": f.Local} {
-		if f.ID == "" && value != "" && value != false {
-			fields[name] = value
-		}
+	if f.ID == "" {
+		f.addNewTokenFields(fields)
 	}
 	b, err := json.Marshal(fields)
 	return string(b), err
+}
+
+// fieldsToSendBack returns the JSON fields of a stored object that an update repeats. For a new object, the map is empty.
+func (o *aclObject) fieldsToSendBack() (map[string]any, error) {
+	fields := map[string]any{}
+	if o.json != nil {
+		if err := json.Unmarshal(o.json, &fields); err != nil {
+			return nil, err
+		}
+	}
+	for _, readOnly := range []string{"SecretID", "CreateIndex", "ModifyIndex", "Legacy"} {
+		delete(fields, readOnly)
+	}
+	if o.Legacy { // the API shows the rules of a legacy token, but refuses a request that has them
+		delete(fields, "Rules")
+	}
+	return fields, nil
+}
+
+// applyText puts the submitted text into fields, if the visitor has changed it. An unchanged text keeps its stored line endings.
+func (input aclInput) applyText(fields map[string]any, oldObject *aclObject) {
+	submitted, old := input.Values[0], input.valuesIn(oldObject)[0] // a text has exactly one value
+	if submitted != old {
+		fields[input.Name] = submitted
+	}
+}
+
+// applyList replaces a list in fields with the submitted items. An item that oldObject already has is sent back as it is stored.
+func (input aclInput) applyList(fields map[string]any, oldObject *aclObject) {
+	// Both slices come from the same JSON list, so oldTexts[i] is how the form shows oldItems[i].
+	oldTexts := input.valuesIn(oldObject)
+	oldItems, _ := fields[input.Name].([]any)
+	var items []any
+	for _, text := range input.Values {
+		if i := slices.Index(oldTexts, text); i >= 0 {
+			items = append(items, oldItems[i])
+		} else {
+			items = append(items, input.parseItem(text))
+		}
+	}
+	delete(fields, input.Name)
+	if items != nil {
+		fields[input.Name] = items
+	}
+}
+
+// addNewTokenFields adds the fields that only the form of a new token sends, if they are set.
+func (f *aclForm) addNewTokenFields(fields map[string]any) {
+	if f.AccessorID != "" {
+		fields["AccessorID"] = f.AccessorID
+	}
+	if f.TTL != "" {
+		fields["ExpirationTTL"] = f.TTL
+	}
+	if f.Local {
+		fields["Local"] = true
+	}
 }
 
 // save creates or updates an object, and returns the URL of its page. For a new token, it also sets v.showOnce, which shows the secret.
@@ -249,18 +286,20 @@ func (p *accessPage) write(v *visit, saved any) (err error) {
 	if err := v.checkMayWrite(); err != nil {
 		return err
 	}
-	f, oldObject := p.Form, &aclObject{Local: p.Form.Local}
+	f := p.Form
 	if _, err := time.ParseDuration(f.TTL); f.TTL != "" && err != nil {
 		return failure{http.StatusBadRequest,
 			fmt.Sprintf("A token cannot end after %.20q: give minutes or hours, such as 30m or 720h.", f.TTL)}
 	}
+	oldObject := &aclObject{Local: f.Local} // for a new object; Local selects the datacenter that gets the request
 	if f.ID != "" {
 		oldObject, err = p.read(v, p.Kind, f.ID, withoutFallback)
 		if err != nil {
 			return err
 		}
 		if oldObject.Version() != f.Version {
-			f.Version, p.Current = oldObject.Version(), oldObject
+			p.Current = oldObject
+			f.Version = oldObject.Version() // so that saving the form again succeeds
 			return failure{http.StatusConflict, "Somebody has changed this " + p.Kind.One() + " in the meantime. Nothing was saved. " +
 				"Below are that version and yours: save again to replace it."}
 		}

@@ -110,7 +110,8 @@ const fallBackToReplica, withoutFallback = true, false
 func (p *accessPage) read(v *visit, kind aclKind, id string, replicaOnError bool) (*aclObject, error) {
 	replica, replicaErr := v.object(kind, id)
 	isLocalToken := replicaErr == nil && replica.Local
-	if p.Primary == "" || isLocalToken {
+	visitsPrimary := p.Primary == ""
+	if visitsPrimary || isLocalToken {
 		return replica, replicaErr
 	}
 	o, err := v.inDatacenter(p.Primary).object(kind, id)
@@ -145,15 +146,16 @@ func (p *accessPage) show(v *visit, id string, edit, confirmDelete bool) (err er
 		return err
 	}
 	p.ConfirmDelete = confirmDelete && p.MayChange && !p.Object.Builtin()
-	showsForm := edit && p.MayChange
-	if p.ConfirmDelete || showsForm {
+	switch {
+	case p.ConfirmDelete:
 		p.Last = p.isNeededToManageACLs(v)
-		if !p.ConfirmDelete {
-			p.Form = p.form(v, p.Object)
-		}
-		return nil
+	case edit && p.MayChange:
+		p.Last = p.isNeededToManageACLs(v)
+		p.Form = p.form(v, p.Object)
+	default:
+		return p.readRules(v)
 	}
-	return p.readRules(v)
+	return nil
 }
 
 // readRules collects the rules of all policies and identities that the object has, directly or through its roles.
@@ -202,12 +204,15 @@ func (p *accessPage) readUsers(v *visit, allRoles []*aclObject) error {
 	filter := url.Values{p.Kind.One(): {id}}
 	for _, role := range allRoles {
 		if linksToObject(role) {
-			p.InRoles, ids[role.ID], filter = append(p.InRoles, role), true, nil
+			p.InRoles = append(p.InRoles, role)
+			ids[role.ID] = true // linksToObject then also finds the tokens with this role
+			filter = nil
 		}
 	}
 	list, err := p.objects(v, tokens, filter)
 	list = slices.DeleteFunc(list, func(t *aclObject) bool { return !linksToObject(t) })
-	p.Found, p.Own = len(list), p.Self != nil && linksToObject(p.Self)
+	p.Found = len(list)
+	p.Own = p.Self != nil && linksToObject(p.Self)
 	p.Rows, p.pagination = paginate(v.r.URL, list)
 	return err
 }
@@ -218,7 +223,7 @@ func (p *accessPage) isNeededToManageACLs(v *visit) bool {
 	// countManagers counts the tokens that would have acl:write if the object removedID were deleted. Permanent tokens never expire.
 	countManagers := func(removedID string) (total, permanent int, err error) {
 		query := url.Values{"resource": {"acl"}}
-		if p.Kind != tokens {
+		if p.Kind != tokens { // the servers can leave out a policy or a role; a token is skipped in the loop below
 			query.Set("without", removedID)
 		}
 		var answer wire.ACLPermitted

@@ -32,8 +32,9 @@ func (v *visit) FormToken() string {
 
 func (v *visit) sessionFormToken() string { return v.sign("session", v.sessionID) }
 
-// browserFormToken returns the form token for browserCookie. Another site in the same domain can set that cookie to a value for which it
-// has fetched the form token itself. So the form token also covers everything that gives this visitor rights.
+// browserFormToken returns the form token of a visitor who has not logged in. Signing browserCookie alone would not be enough: an
+// attacker could fetch a cookie with its form token, and plant that cookie from another site in the same domain. So the HMAC also
+// covers the sources of the visitor's rights: the address, the connection, and the ACL token that a proxy has added.
 func (v *visit) browserFormToken() string {
 	return v.sign("browser", v.browserID, v.from.binding(), strconv.FormatBool(v.mayWriteWithoutToken()), v.r.Header.Get(tokenHeader))
 }
@@ -57,17 +58,20 @@ func (v *visit) identifyBrowser(w http.ResponseWriter) {
 	}
 }
 
-// checkForm returns an error unless the form is from a page that this agent has given to the visitor. A visitor who has logged in needs
-// the form token of the session. For other visitors, and for the login form (isLogin), the form token of the browser cookie is enough,
-// or a request that certainly has this agent's origin.
+// checkForm returns an error unless the form is from a page that this agent has given to the visitor. There are three proofs:
+//   - the form token of the login session;
+//   - the form token of the browser cookie;
+//   - a request that certainly has this agent's origin.
+//
+// A visitor who has logged in needs the first proof, except for the login form (isLogin).
 func (v *visit) checkForm(isLogin bool) error {
 	// The login form may have been rendered without the session, because a browser that follows a link from another site
 	// does not send the session cookie.
-	usesSession := v.LoggedIn() && !isLogin
+	needsSessionToken := v.LoggedIn() && !isLogin
 	switch {
 	case v.LoggedIn() && v.hasFormToken(v.sessionFormToken()):
 		return nil
-	case usesSession:
+	case needsSessionToken:
 		return errForeignForm
 	case v.browserID != "" && v.hasFormToken(v.browserFormToken()):
 		return nil

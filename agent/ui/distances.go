@@ -64,7 +64,8 @@ func (v *visit) drawDistances(isServer map[string]bool) *distances {
 			drawable := c.Coord != nil && len(c.Coord.Vec) > 1
 			hasRoom := drawingServers || len(drawn) < maxPoints
 			if isServer[c.Node] == drawingServers && drawable && hasRoom {
-				d.Points, drawn = append(d.Points, point{Name: c.Node, Server: drawingServers}), append(drawn, c.Coord)
+				d.Points = append(d.Points, point{Name: c.Node, Server: drawingServers})
+				drawn = append(drawn, c.Coord)
 			}
 		}
 	}
@@ -73,18 +74,19 @@ func (v *visit) drawDistances(isServer map[string]bool) *distances {
 		d.Points[i].X, d.Points[i].Y = xy[0], xy[1]
 	}
 	d.Across = time.Duration(width * float64(time.Second)).Round(10 * time.Microsecond)
-	label(d.Points)
+	placeLabels(d.Points)
 	return d
 }
 
-// label finds a position for the name of each point, the last point first. A name must lie inside the map, and must cover
+// placeLabels finds a position for the name of each point, the last point first. A name must lie inside the map, and must cover
 // neither another name nor a point that may get a name. A name without such a position is left out.
-func label(points []point) {
+func placeLabels(points []point) {
 	var toLabel []*point
 	var occupied []image.Rectangle
 	for i := range slices.Backward(points) {
 		if p := &points[i]; p.Server || len(points) <= maxLabels {
-			toLabel, occupied = append(toLabel, p), append(occupied, image.Rect(p.X, p.Y, p.X, p.Y).Inset(-p.Radius()))
+			toLabel = append(toLabel, p)
+			occupied = append(occupied, image.Rect(p.X, p.Y, p.X, p.Y).Inset(-p.Radius()))
 		}
 	}
 	const gap = 11 // from the middle of a point
@@ -96,7 +98,8 @@ func label(points []point) {
 		} {
 			box := image.Rect(0, 0, w, h).Add(corner).Add(image.Pt(p.X, p.Y))
 			if box.In(image.Rect(0, 0, mapWidth, mapHeight)) && !slices.ContainsFunc(occupied, box.Overlaps) {
-				p.Label, occupied = &image.Point{box.Min.X, box.Max.Y - descent}, append(occupied, box)
+				p.Label = &image.Point{box.Min.X, box.Max.Y - descent}
+				occupied = append(occupied, box)
 				break
 			}
 		}
@@ -104,7 +107,8 @@ func label(points []point) {
 }
 
 // flatten projects coordinates onto the map, so that the distances change as little as possible: the two directions in
-// which the points spread most become the axes. width is the round-trip time across the map, in seconds.
+// which the points spread most become the axes. out has the x and y of each coordinate.
+// width is the round-trip time across the map, in seconds.
 func flatten(list []*coordinate.Coordinate) (out [][2]int, width float64) {
 	if len(list) == 0 {
 		return nil, 0
@@ -119,22 +123,24 @@ func flatten(list []*coordinate.Coordinate) (out [][2]int, width float64) {
 		addScaled(centred[i], 1, c.Vec)
 		addScaled(centred[i], -1, mean)
 	}
-	first := principalAxis(centred, nil)
-	second := principalAxis(centred, first)
-	xy := make([][2]float64, len(list))
-	low, high := [2]float64{math.Inf(1), math.Inf(1)}, [2]float64{math.Inf(-1), math.Inf(-1)}
+	xAxis := principalAxis(centred, nil)
+	yAxis := principalAxis(centred, xAxis)
+	xs, ys := make([]float64, len(list)), make([]float64, len(list))
 	for i, c := range centred {
-		xy[i] = [2]float64{dot(c, first), dot(c, second)}
-		for d, at := range xy[i] {
-			low[d], high[d] = min(low[d], at), max(high[d], at)
-		}
+		xs[i], ys[i] = dot(c, xAxis), dot(c, yAxis)
 	}
-	scale := min((mapWidth-2*mapEdge)/(high[0]-low[0]), (mapHeight-2*mapEdge)/(high[1]-low[1]))
-	if scale == 0 || math.IsNaN(scale) || math.IsInf(scale, 0) {
+
+	// Centre the points on the map, at the largest scale that fits in both directions.
+	left, right := slices.Min(xs), slices.Max(xs)
+	top, bottom := slices.Min(ys), slices.Max(ys)
+	scale := min((mapWidth-2*mapEdge)/(right-left), (mapHeight-2*mapEdge)/(bottom-top))
+	if scale == 0 || math.IsNaN(scale) || math.IsInf(scale, 0) { // for example, all points are at one place
 		scale = 1
 	}
-	for _, p := range xy {
-		out = append(out, [2]int{int(mapWidth/2 + scale*(p[0]-(low[0]+high[0])/2)), int(mapHeight/2 + scale*(p[1]-(low[1]+high[1])/2))})
+	for i := range list {
+		x := mapWidth/2 + scale*(xs[i]-(left+right)/2)
+		y := mapHeight/2 + scale*(ys[i]-(top+bottom)/2)
+		out = append(out, [2]int{int(x), int(y)})
 	}
 	return out, mapWidth / scale
 }

@@ -97,9 +97,10 @@ func ageOf(reports *encryption.Gathered) string {
 	return time.Since(reports.Asked).Round(time.Second).String()
 }
 
-// describeAgent handles client agents in a large pool, whose gossip tags may be out of date. It replaces the data from the
-// tags with the agent's last report. Without a report, it keeps only the part of the tags that is certain.
-func (p *nodePage) describeAgent(reports *encryption.Gathered) {
+// replaceStaleTags corrects p.Agent on the page of a node. p.Agent comes from gossip tags, which may be out of date for a client agent
+// in a large pool. If the agent has sent a report and has not failed, the report replaces the tags. Otherwise the fields that may be
+// stale are cleared. reports is nil if the tags are reliable.
+func (p *nodePage) replaceStaleTags(reports *encryption.Gathered) {
 	if reports == nil || p.Agent.Server || p.Agent.Source != wire.EncryptionFromTag {
 		return
 	}
@@ -130,9 +131,10 @@ func groupByStep(rows []wire.EncryptionRow) []stepGroup {
 		if plaintext := encryption.PlaintextSeen(r); plaintext != "" {
 			s.Title += "; accepted plaintext: " + plaintext
 		}
-		step := encryption.Lowest(r)
+		step := encryption.Lowest(r)                                          // gossip and RPC may be at different steps
 		if r.Source != wire.EncryptionFromReport && step != tlsutil.Unknown { // the step is only from gossip tags
-			step, s.Title = tlsutil.Unknown, "last announced: "+s.Title
+			step = tlsutil.Unknown
+			s.Title = "last announced: " + s.Title
 		}
 		if r.Status != "alive" {
 			s.Class = "bad"
@@ -226,8 +228,8 @@ func refusals(rows []wire.EncryptionRow) []*refusal {
 	return list[:min(len(list), maxRefusals)]
 }
 
-// testEncryption answers the forms of the page Encryption.
-func (u *UI) testEncryption(v *visit, subpath string) (string, error) {
+// actOnEncryption answers the forms of the page Encryption.
+func (u *UI) actOnEncryption(v *visit, subpath string) (string, error) {
 	if subpath == "report" {
 		return "", u.downloadReport(v)
 	}

@@ -24,7 +24,7 @@ func checksOf(t wire.Trouble) []check {
 
 // markMaintenance sets Maintenance in each check whose node or instance is in maintenance mode, according to the checks in the list.
 func markMaintenance(checks []check) {
-	var m wire.Maintenance
+	var m wire.Maintenance // collects the nodes and instances that have a maintenance check
 	for _, c := range checks {
 		m.Note(&wire.HealthCheck{Node: c.Node, CheckID: c.CheckID, ServiceID: c.ServiceID, Status: c.Status})
 	}
@@ -65,8 +65,8 @@ func (c check) Text() string {
 	return c.Notes
 }
 
-// Note returns the notes that the check's author has written, such as the URL of a runbook. Notes that agents generate are
-// shown by Text and FailingSince instead.
+// Note returns the notes that the check's author has written, such as the URL of a runbook. It returns "" for two checks that use the
+// field for something else: the maintenance check has its reason there (see Text), and serfHealth a time (see FailingSince).
 func (c check) Note() string {
 	if c.IsReason() || c.CheckID == wire.SerfHealth {
 		return ""

@@ -64,7 +64,7 @@ type keyValue struct {
 	Flags   uint64
 	Session string
 	Holder  *lockSession // the session that holds the lock; nil if there is none that the visitor may see
-	CRLF    bool         // the lines of Text end in CR LF; otherwise changeKey converts the form's line ends to LF
+	CRLF    bool         // the lines of Text end in CR LF; otherwise submittedValue converts the form's line ends to LF
 	Unsaved bool         // Text is from a form, and the size and the lock of the stored value are unknown
 }
 
@@ -76,6 +76,7 @@ const (
 
 const keyPath = "/v1/kv/"
 
+// watchKeys returns the blocking query for the live updates of the page: see page.watch.
 func watchKeys(v *visit, key string) (string, url.Values) {
 	switch query := v.r.URL.Query(); {
 	case isValue(v, key):
@@ -146,7 +147,7 @@ func askToDelete(v *visit, folder string) (*keysPage, error) {
 	}
 	listed, more := head(keys, maxNamed)
 	return &keysPage{Folder: folder, Parents: parents(folder), MayWrite: v.checkMayWrite() == nil,
-		Delete: &deleteConfirmation{Keys: listed, Count: len(keys), More: more, Index: v.index}}, nil
+		Delete: &deleteConfirmation{Keys: listed, Count: len(keys), More: more, Index: v.lastIndex}}, nil
 }
 
 // maxOps is how many operations the API takes in one transaction.
@@ -162,7 +163,7 @@ func (u *UI) deleteFolder(v *visit, folder, index string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if v.index != index {
+	if v.lastIndex != index { // v.keys has set v.lastIndex
 		p, err := askToDelete(v, folder)
 		if err != nil {
 			return "", err
@@ -266,28 +267,16 @@ func isText(b []byte) bool {
 func (u *UI) changeKey(v *visit, key string) (string, error) {
 	form := v.r.PostForm
 	errDenied := v.checkMayWrite()
-	deletes := form.Has("folder") || form.Has("delete")
-	if errDenied != nil && deletes { // a deletion has no text to show again, so refuse it at once
+	deletes := form.Has("folder") || form.Has("delete") // "folder" asks to delete a folder, and "delete" one key
+	if errDenied != nil && deletes {                    // a deletion has no text to show again, so refuse it at once
 		return "", errDenied
 	}
 	if form.Has("folder") && strings.HasSuffix(key, "/") {
 		return u.deleteFolder(v, key, form.Get("index"))
 	}
-	name := form.Get("name") // the name of a new key; only the form of a folder has this field
-	value := &keyValue{Key: key + name, Text: form.Get("value"), CRLF: form.Has("crlf"), Unsaved: true}
-	if value.Key == "" || strings.HasSuffix(name, "/") {
-		value.Key = name
-		return "", formError{failure{http.StatusBadRequest, "The key has no name: what ends in a slash is a folder."},
-			&keysPage{Folder: key, Parents: parents(key), Typed: value}}
-	}
-	var indexErr, flagsErr error
-	value.Index, indexErr = strconv.ParseUint(form.Get("index"), 10, 64)
-	value.Flags, flagsErr = strconv.ParseUint(cmp.Or(form.Get("flags"), "0"), 10, 64)
-	if errors.Join(indexErr, flagsErr) != nil {
-		return "", failure{http.StatusBadRequest, "The form is not complete."}
-	}
-	if !value.CRLF {
-		value.Text = strings.ReplaceAll(value.Text, "\r\n", "\n") // browsers always send CR LF
+	value, err := submittedValue(form, key)
+	if err != nil {
+		return "", err
 	}
 	if errDenied != nil {
 		p := keyPage(v, value)
@@ -298,18 +287,52 @@ func (u *UI) changeKey(v *visit, key string) (string, error) {
 		}
 		return "", formError{failure{statusOf(errDenied), errDenied.Error() + " Nothing was written. " + advice}, p}
 	}
+	if form.Has("delete") {
+		return u.deleteKey(v, value)
+	}
+	return u.saveKey(v, value)
+}
+
+// submittedValue returns the key and the value that a form has sent. pageKey is the key or the folder whose page has the form. The form
+// of a folder has the field "name", which is appended to the folder.
+func submittedValue(form url.Values, pageKey string) (*keyValue, error) {
+	name := form.Get("name")
+	value := &keyValue{Key: pageKey + name, Text: form.Get("value"), CRLF: form.Has("crlf"), Unsaved: true}
+	if value.Key == "" || strings.HasSuffix(name, "/") {
+		value.Key = name // the form shows again what the visitor has typed
+		return nil, formError{failure{http.StatusBadRequest, "The key has no name: what ends in a slash is a folder."},
+			&keysPage{Folder: pageKey, Parents: parents(pageKey), Typed: value}}
+	}
+	var indexErr, flagsErr error
+	value.Index, indexErr = strconv.ParseUint(form.Get("index"), 10, 64)
+	value.Flags, flagsErr = strconv.ParseUint(cmp.Or(form.Get("flags"), "0"), 10, 64)
+	if errors.Join(indexErr, flagsErr) != nil {
+		return nil, failure{http.StatusBadRequest, "The form is not complete."}
+	}
+	if !value.CRLF {
+		value.Text = strings.ReplaceAll(value.Text, "\r\n", "\n") // browsers always send CR LF
+	}
+	return value, nil
+}
+
+// deleteKey deletes a key if it still has value.Index, and returns the URL of its folder.
+func (u *UI) deleteKey(v *visit, value *keyValue) (string, error) {
 	query := url.Values{"cas": {strconv.FormatUint(value.Index, 10)}}
 	var applied bool
-	if form.Has("delete") {
-		if err := v.call(http.MethodDelete, keyPath+value.Key, query, "", &applied); err != nil {
-			return "", err
-		}
-		if !applied {
-			return "", u.deleteConflict(v, value.Key)
-		}
-		return u.pageURL("keys", value.Key[:strings.LastIndexByte(value.Key, '/')+1], v.dc), nil
+	if err := v.call(http.MethodDelete, keyPath+value.Key, query, "", &applied); err != nil {
+		return "", err
 	}
-	query.Set("flags", strconv.FormatUint(value.Flags, 10))
+	if !applied {
+		return "", u.deleteConflict(v, value.Key)
+	}
+	folder := value.Key[:strings.LastIndexByte(value.Key, '/')+1]
+	return u.pageURL("keys", folder, v.dc), nil
+}
+
+// saveKey writes a key if it still has value.Index, and returns the URL of the page with the value.
+func (u *UI) saveKey(v *visit, value *keyValue) (string, error) {
+	query := url.Values{"cas": {strconv.FormatUint(value.Index, 10)}, "flags": {strconv.FormatUint(value.Flags, 10)}}
+	var applied bool
 	if err := v.call(http.MethodPut, keyPath+value.Key, query, value.Text, &applied); err != nil {
 		return "", formError{err, keyPage(v, value)}
 	}
@@ -350,7 +373,8 @@ func (u *UI) saveConflict(v *visit, submitted *keyValue) error {
 		if submitted.Index == 0 { // the visitor wanted to create the key
 			text = "The key %q exists already. Nothing was written. Both values are below: save yours again to replace the other one."
 		}
-		p.Other, submitted.Index, submitted.Flags = current, current.Index, current.Flags
+		p.Other = current
+		submitted.Index, submitted.Flags = current.Index, current.Flags
 	}
 	return formError{failure{http.StatusConflict, fmt.Sprintf(text, submitted.Key)}, p}
 }

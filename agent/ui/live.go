@@ -51,7 +51,8 @@ func (u *UI) live(w http.ResponseWriter, r *http.Request, p *page, subpath strin
 			if err != nil {
 				return
 			}
-			line, lastHTML = fmt.Appendf(nil, "data: %s\n\n", text), b.Bytes()
+			line = fmt.Appendf(nil, "data: %s\n\n", text)
+			lastHTML = b.Bytes()
 		}
 		if _, err := w.Write(line); err != nil || rc.Flush() != nil {
 			return
@@ -77,7 +78,7 @@ func (v *visit) wait(p *page, subpath, index string) string {
 	if err := v.get(path, query, nil); err != nil && statusOf(err) != http.StatusNotFound {
 		return ""
 	}
-	return v.index
+	return v.lastIndex
 }
 
 // noEntries returns a filter that matches no entry: it asks for entries in which field is empty, and every entry has that field. The

@@ -226,7 +226,7 @@ func (u *UI) node(v *visit, name string) (any, error) {
 	p.Agent = agents[n.Node]
 	if p.Agent != nil {
 		p.Version = cmp.Or(p.Agent.Build, p.Version)
-		p.describeAgent(u.cfg.Reports())
+		p.replaceStaleTags(u.cfg.Reports())
 	}
 	if v.inOwnDatacenter() {
 		p.RoundTrip = v.distance(n.Node)
@@ -244,8 +244,9 @@ func (v *visit) distance(otherNode string) string {
 		}
 		coords[i] = list[0].Coord
 	}
-	if otherNode == v.u.cfg.Node || coords[0] == nil || coords[1] == nil || !coords[0].IsCompatibleWith(coords[1]) {
+	own, other := coords[0], coords[1]
+	if otherNode == v.u.cfg.Node || own == nil || other == nil || !own.IsCompatibleWith(other) {
 		return ""
 	}
-	return fmt.Sprint(coords[0].DistanceTo(coords[1]).Round(10 * time.Microsecond))
+	return fmt.Sprint(own.DistanceTo(other).Round(10 * time.Microsecond))
 }

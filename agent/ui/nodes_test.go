@@ -74,7 +74,7 @@ func TestLabelsDoNotOverlap(t *testing.T) {
 	}
 	points = append(points, point{Name: "at-the-left-edge", X: mapEdge, Y: mapEdge}, point{Name: "at-the-right-edge", X: mapWidth - mapEdge, Y: 300},
 		point{Name: "server", X: 230, Y: 151, Server: true})
-	label(points)
+	placeLabels(points)
 	var boxes []image.Rectangle
 	for _, p := range points {
 		if p.Label == nil {

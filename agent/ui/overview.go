@@ -69,34 +69,46 @@ type trouble struct {
 
 func (t trouble) Class() string { return stateClasses[t.Status] }
 
-// separateMaintenance returns the unplanned failures, the worst first. It appends the entries that fail only because of maintenance mode
-// to p.Maintenance. An entry with both kinds of checks keeps only the unplanned ones.
-func (p *overview) separateMaintenance(all []trouble) (outages []trouble) {
+// separateMaintenance splits failing nodes or services into the unplanned outages, the worst first, and the entries that fail only
+// because of maintenance mode. An entry with both kinds of checks is an outage, and keeps only the unplanned checks.
+func separateMaintenance(all []trouble) (outages, planned []trouble) {
 	for _, t := range all {
-		// Older servers do not set Maintenance in checks. If they have cut the list of checks, a real failure may be among
-		// the omitted ones.
-		mayHideOutage := t.Service != "" && t.MoreChecks > 0 &&
-			!slices.ContainsFunc(t.Checks, func(c wire.FailingCheck) bool { return c.Maintenance })
+		// Older servers do not mark the checks that maintenance mode covers. If such a server has left out some checks of a service,
+		// an unplanned failure may be among them.
+		markedByServer := slices.ContainsFunc(t.Checks, func(c wire.FailingCheck) bool { return c.Maintenance })
+		mayHideOutage := t.Service != "" && t.MoreChecks > 0 && !markedByServer
+
 		checks := checksOf(t.Trouble)
 		markMaintenance(checks)
 		t.Checks = convert(failing(checks), func(c check) wire.FailingCheck { return c.FailingCheck })
 		t.Failing -= t.Maintenance
-		outage := t.Outage()
-		onlyMaintenanceFails := t.Maintenance > 0 && t.Failing == 0
+
+		unplanned := t.Outage() // t without the checks that maintenance mode covers
+		allChecksUnplanned := len(unplanned.Checks) == len(t.Checks)
+		allChecksPlanned := unplanned.Status == ""
+		allInstancesPlanned := t.Maintenance > 0 && t.Failing == 0
 		switch {
-		case mayHideOutage || len(outage.Checks) == len(t.Checks):
+		case mayHideOutage || allChecksUnplanned:
 			outages = append(outages, t)
-		case outage.Status == "" || onlyMaintenanceFails:
-			t.Status, t.Checks = wire.HealthMaint, slices.DeleteFunc(t.Checks, func(c wire.FailingCheck) bool { return !c.Maintenance })
-			t.Maintenance, t.Since = t.Maintenance+t.Failing, t.Checks[0].Since
-			p.Maintenance = append(p.Maintenance, t)
+		case allChecksPlanned || allInstancesPlanned:
+			planned = append(planned, t.asMaintenance())
 		default:
-			t.Trouble = outage
+			t.Trouble = unplanned
 			outages = append(outages, t)
 		}
 	}
 	slices.SortStableFunc(outages, func(a, b trouble) int { return byState(a.Status, b.Status) })
-	return outages
+	return outages, planned
+}
+
+// asMaintenance returns t with only the checks that maintenance mode covers. There must be at least one. All failing instances count as
+// in maintenance.
+func (t trouble) asMaintenance() trouble {
+	t.Status = wire.HealthMaint
+	t.Checks = slices.DeleteFunc(t.Checks, func(c wire.FailingCheck) bool { return !c.Maintenance })
+	t.Since = t.Checks[0].Since
+	t.Maintenance += t.Failing
+	return t
 }
 
 // maxReasons is how many checks the front page shows of one node or service, so that all troubles fit on a screen.
@@ -149,9 +161,11 @@ func (u *UI) overview(v *visit) (any, error) {
 	report.Nodes = slices.DeleteFunc(report.Nodes, func(t trouble) bool {
 		return report.Lost != nil && len(t.Checks) == 1 && t.Checks[0].CheckID == wire.LostHealth
 	})
-	p.Nodes, p.MoreNodes = head(p.separateMaintenance(report.Nodes), maxTroubles)
-	p.Services, p.MoreServices = head(p.separateMaintenance(report.Services), maxTroubles)
-	p.Maintenance, p.MoreMaintenance = head(p.Maintenance, maxTroubles)
+	nodeOutages, plannedNodes := separateMaintenance(report.Nodes)
+	serviceOutages, plannedServices := separateMaintenance(report.Services)
+	p.Nodes, p.MoreNodes = head(nodeOutages, maxTroubles)
+	p.Services, p.MoreServices = head(serviceOutages, maxTroubles)
+	p.Maintenance, p.MoreMaintenance = head(append(plannedNodes, plannedServices...), maxTroubles)
 	p.NodesNotRead = report.NodesNotRead
 	var leader string
 	// If writes fail, further requests would block on the servers.
@@ -171,30 +185,45 @@ func (u *UI) overview(v *visit) (any, error) {
 		return nil, err
 	}
 	p.Unknown = err != nil // without servers, this agent may be unable to check the visitor's token
-	// Count the servers and the clients. If the catalog could not be read, list the members that gossip knows as failed.
-	onlyGossip := p.ServersError != "" || p.CatalogNotRead
+	p.countMembers(members, leader)
+	if p.ServersError != "" || p.CatalogNotRead {
+		p.addFailedMembers(members)
+	}
+	seesAllMembers := len(members) > 0 && !v.lastFiltered // v.members has set lastFiltered if ACLs hide a member
+	if seesAllMembers {
+		p.concludeEncryption(u.cfg.Reports(), members)
+	}
+	return p, nil
+}
+
+// countMembers counts the servers and the clients that have not left, and finds the name of the server at leaderAddr.
+func (p *overview) countMembers(members []serf.Member, leaderAddr string) {
 	for _, m := range members {
-		switch port, err := strconv.Atoi(m.Tags["port"]); {
+		rpcPort, err := strconv.Atoi(m.Tags["port"])
+		isServer := err == nil && m.Tags["role"] == wire.ConsulService
+		switch {
 		case m.Status == serf.StatusLeft:
-		case err != nil || m.Tags["role"] != wire.ConsulService:
-			p.Clients++
-		default:
+		case isServer:
 			p.Servers++
-			if hostPort(m.Addr.String(), port) == leader {
+			if hostPort(m.Addr.String(), rpcPort) == leaderAddr {
 				p.Leader = m.Name
 			}
+		default:
+			p.Clients++
 		}
-		if m.Status == serf.StatusFailed && onlyGossip && len(p.Nodes) < maxTroubles {
+	}
+}
+
+// addFailedMembers lists the members that gossip knows as failed, for a page that could not read the catalog.
+func (p *overview) addFailedMembers(members []serf.Member) {
+	for _, m := range members {
+		if m.Status == serf.StatusFailed && len(p.Nodes) < maxTroubles {
 			down := trouble{Node: m.Name}
 			const maxChecks = 1
 			down.Add(wire.FailingCheck{Node: m.Name, Name: "gossip", Status: wire.HealthCritical, Output: "it does not answer"}, maxChecks)
 			p.Nodes = append(p.Nodes, down)
 		}
 	}
-	if len(members) > 0 && !v.lastFiltered { // a conclusion needs all members
-		p.concludeEncryption(u.cfg.Reports(), members)
-	}
-	return p, nil
 }
 
 // concludeEncryption sums up the encryption from the last reports, or from gossip tags if reports is nil. It does not ask

@@ -91,10 +91,10 @@ func (v *visit) isLocal(addr netip.Addr) bool {
 	return addr.IsLoopback() || isListener
 }
 
-// onMachine reports whether the visitor's browser runs on the agent's machine. The source address is not enough, because a
+// browserIsLocal reports whether the visitor's browser runs on the agent's machine. The source address is not enough, because a
 // local proxy may forward a remote request. Such a request has a proxy header, or a Host that is neither localhost nor a
 // local IP address.
-func (v *visit) onMachine() bool {
+func (v *visit) browserIsLocal() bool {
 	host := (&url.URL{Host: v.r.Host}).Hostname()
 	hostAddr, _ := netip.ParseAddr(host)
 	hostIsLocal := host == "localhost" || v.isLocal(hostAddr.Unmap())
@@ -103,7 +103,7 @@ func (v *visit) onMachine() bool {
 
 // SendsPlaintext reports whether the visitor's requests cross the network in plaintext, before a proxy or after it.
 func (v *visit) SendsPlaintext() bool {
-	leavesBrowserPlain := v.scheme() == "http" && !v.onMachine()
+	leavesBrowserPlain := v.scheme() == "http" && !v.browserIsLocal()
 	reachesAgentPlain := v.r.TLS == nil && !v.connectsLocally()
 	return leavesBrowserPlain || reachesAgentPlain
 }

@@ -106,7 +106,7 @@ func New(cfg Config) *UI {
 		{Name: "cluster", Title: "Cluster", load: withoutSubpages(u.cluster), watch: watchNodes, refresh: 10 * time.Second, guide: "servers.md"},
 		{Name: "keys", Title: "Keys", load: u.keys, act: u.changeKey, watch: watchKeys, refresh: 30 * time.Second, guide: "web-pages.md"},
 		{Name: "encryption", Title: "Encryption", load: withoutSubpages(u.encryption),
-			act: u.testEncryption, refresh: 5 * time.Second, guide: "encryption.md"},
+			act: u.actOnEncryption, refresh: 5 * time.Second, guide: "encryption.md"},
 		{Name: "access", Title: "Access", load: u.access, act: u.changeAccess, guide: "access-control.md"},
 		{Name: "docs", Title: "Guides", load: u.guides},
 	}
@@ -271,7 +271,8 @@ func (n formError) Unwrap() error { return n.error }
 // fail shows an error. If the error is a formError, the form with the visitor's input follows.
 func (u *UI) fail(w http.ResponseWriter, v *visit, p *page, err error) {
 	s := u.newPageData(v, p)
-	s.Error, s.Live, s.Denied = err.Error(), "", denied(err)
+	s.Error, s.Denied = err.Error(), denied(err)
+	s.Live = "" // a live update would replace the error
 	if formErr, ok := errors.AsType[formError](err); ok {
 		s.Content = formErr.page
 	}
@@ -303,7 +304,8 @@ func (u *UI) serveForm(w http.ResponseWriter, v *visit, p *page, subpath string)
 		u.fail(w, v, p, err)
 		return
 	}
-	v.w, v.dc = w, cmp.Or(wire.Fold(v.r.PostForm.Get("dc")), v.dc)
+	v.w = w
+	v.dc = cmp.Or(wire.Fold(v.r.PostForm.Get("dc")), v.dc)
 	location, err := p.act(v, subpath)
 	if err != nil {
 		u.fail(w, v, p, err)

@@ -184,7 +184,7 @@ func TestProxiesAreNotTheMachine(t *testing.T) {
 		if c.header != "" {
 			r.Header.Set(c.header, "192.0.2.1")
 		}
-		if got := u.visit(r).onMachine(); got != c.want {
+		if got := u.visit(r).browserIsLocal(); got != c.want {
 			t.Errorf("%+v: %v", c, got)
 		}
 	}

@@ -34,7 +34,7 @@ type visit struct {
 
 	// Filtered is true if ACLs have filtered any answer of the API during this visit.
 	Filtered     bool
-	index        string // the X-Consul-Index of the last answer, for the next blocking query
+	lastIndex    string // the X-Consul-Index of the last answer, for the next blocking query
 	lastFiltered bool   // ACLs have filtered the last answer
 }
 
@@ -105,7 +105,7 @@ func (v *visit) call(method, path string, query url.Values, body string, result 
 		return err
 	}
 	defer resp.Body.Close()
-	v.index = resp.Header.Get("X-Consul-Index")
+	v.lastIndex = resp.Header.Get("X-Consul-Index")
 	v.lastFiltered = resp.Header.Get("X-Consul-Results-Filtered-By-ACLs") == "true" || resp.Header.Get("X-Lictor-Sees-Nothing") == "true"
 	v.Filtered = v.Filtered || v.lastFiltered
 	b, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
