@@ -34,7 +34,7 @@ type session struct {
 	nc                      net.Conn
 	caller                  peercred.User
 	opened                  time.Time
-	handshakeDone           bool   // the handshake is done
+	handshakeDone           bool
 	trusted                 bool   // the caller may use every command: it has the auth key or, if none is set, is an operator
 	authFailures            int    // number of wrong auth keys
 	stopCountingAsUntrusted func() // removes the connection from Server.untrusted; may be called more than once
@@ -141,7 +141,7 @@ func (c *session) requestStarted() {
 	c.nc.SetReadDeadline(time.Now().Add(c.s.limits.RequestTimeout))
 }
 
-// streamEnded restarts the idle timeout.
+// streamEnded starts the idle timeout after the last stream has ended. If a request is running, expectRequest does that later.
 func (c *session) streamEnded() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -150,6 +150,7 @@ func (c *session) streamEnded() {
 	}
 }
 
+// serve reads and answers requests until hangUp is called or an error ends the connection.
 func (c *session) serve(ctx context.Context) error {
 	br := bufio.NewReader(c.nc)
 	for {
@@ -231,31 +232,6 @@ func (c *session) serveRequest(ctx context.Context, br *bufio.Reader, head *requ
 		afterAnswer()
 	}
 	return err
-}
-
-// checkCaller returns an error unless the caller's user or auth key permits the command. An untrusted caller over TCP may also
-// stop its own streams, and read what its token permits. An untrusted caller on a unix socket may do neither here, but mayRun
-// can still permit a command because of the caller's token.
-func (c *session) checkCaller(ctx context.Context, head *requestHeader, need access) error {
-	command := head.Command
-	onlyReads := need == accessReadMembers || need == accessReadAgent
-	overTCP := !c.caller.Socket
-	stopsOwnStream := command == cmdStop && overTCP
-	switch {
-	case need == accessBeforeAuth, need == accessAnyone, c.trusted, stopsOwnStream:
-		return nil
-	case onlyReads && overTCP:
-		return c.s.backend.MayRead(ctx, head.token(), need == accessReadAgent)
-	case c.caller.InSocketGroup:
-		return fmt.Errorf("Permission denied: %s can read or change gossip keys, which the group in unix_sockets may not do. "+
-			"Run the command as root, as the agent's own user, or as the user in unix_sockets", command)
-	case c.caller.Unknown != nil:
-		return fmt.Errorf("Permission denied: %s is for the agent's own user and root, and the user of this caller is unknown: %w: "+
-			"use a unix:// socket or rpc_auth_key",
-			command, c.caller.Unknown)
-	}
-	return fmt.Errorf("Permission denied: %s is for the agent's own user and root, not for %s",
-		command, c.caller.Name)
 }
 
 // answer sends the answer to a request. If body is nil, the answer is only a header.

@@ -1,14 +1,17 @@
 // Package localrpc serves the agent's RPC for its own machine, on port 8400 or a unix
 // socket. The CLI uses it, and so can Serf's client library.
 //
-// Only trusted callers may change anything or see keys. If there is an auth key, a caller
-// is trusted once it has presented the key, and may do nothing before. Without a key, a
-// caller is trusted if the kernel says that it runs as root or as the agent's own user.
-// The kernel can tell this for a unix socket and, on Linux, for a loopback connection.
-// Other callers may then read membership and statistics over TCP, and nothing over a unix
-// socket. With access control, they may also use the commands that their token permits: see
-// rightFor. The table in table.go says who may call each command. A command without a row
-// cannot be called.
+// A trusted caller may use every command. If there is an auth key, a caller is trusted once
+// it has presented the key, and may do nothing before. Without a key, these rules apply:
+//   - Root, the agent's own user and, on a unix socket, the user in unix_sockets are trusted.
+//     The kernel tells the user for a unix socket and, on Linux, for a loopback connection.
+//   - On a unix socket, the group in unix_sockets may do all that does not concern gossip keys.
+//   - Other callers over TCP may read membership and statistics, unless ACLs forbid that.
+//   - With ACLs, any caller may also use the commands that its own token permits (rights.go).
+//   - Every caller may ask for the agent's API addresses and process ID.
+//
+// The table in table.go has the access level of each command. A command without a row cannot
+// be called.
 //
 // The protocol is that of the Serf agent: a stream of msgpack maps. A request is a header
 // {Command, Seq} and, for most commands, a body. An answer is a header {Seq, Error} and,

@@ -2,6 +2,7 @@ package localrpc
 
 import (
 	"context"
+	"fmt"
 	"strings"
 
 	"github.com/hashicorp/serf/serf"
@@ -11,14 +12,17 @@ import (
 	"lictor/rpc/wire"
 )
 
-// mayRun returns an error unless the caller may run a request. The caller's user, group or auth key decides first. If that
-// refuses and access control is on, the token in the request can still permit it.
+// mayRun returns an error unless the caller may run a request. Each of these three rules can permit the request:
+//  1. The caller is in the group of the unix socket, and the request does not concern gossip keys.
+//  2. checkCaller permits the request.
+//  3. ACLs are on, and the caller has sent a token that permits the request.
 func (c *session) mayRun(ctx context.Context, head *requestHeader, need access, body any) error {
 	if c.caller.InSocketGroup && !concernsGossipKeys(head.Command, body) {
 		return nil
 	}
 	refusal := c.checkCaller(ctx, head, need)
-	if refusal == nil || c.s.permits == nil || head.token() == "" {
+	aclsAreOff := c.s.permits == nil
+	if refusal == nil || aclsAreOff || head.token() == "" {
 		return refusal
 	}
 	right, tokenCanPermit := rightFor(head.Command, body)
@@ -32,6 +36,33 @@ func (c *session) mayRun(ctx context.Context, head *requestHeader, need access, 
 		return c.s.backend.MayRead(ctx, head.token(), need == accessReadAgent)
 	}
 	return refusal
+}
+
+// checkCaller permits the requests for which a caller need not send a token, and returns the refusal for all others:
+//   - Every caller may use the commands with accessBeforeAuth and accessAnyone.
+//   - A trusted caller may use every command.
+//   - An untrusted caller over TCP may stop its own streams, and may read if Backend.MayRead agrees. MayRead checks the caller's
+//     token, or else the agent's default token.
+func (c *session) checkCaller(ctx context.Context, head *requestHeader, need access) error {
+	command := head.Command
+	onlyReads := need == accessReadMembers || need == accessReadAgent
+	overTCP := !c.caller.Socket
+	stopsOwnStream := command == cmdStop && overTCP
+	switch {
+	case need == accessBeforeAuth, need == accessAnyone, c.trusted, stopsOwnStream:
+		return nil
+	case onlyReads && overTCP:
+		return c.s.backend.MayRead(ctx, head.token(), need == accessReadAgent)
+	case c.caller.InSocketGroup: // mayRun has already permitted all other commands of this group
+		return fmt.Errorf("Permission denied: %s can read or change gossip keys, which the group in unix_sockets may not do. "+
+			"Run the command as root, as the agent's own user, or as the user in unix_sockets", command)
+	case c.caller.Unknown != nil:
+		return fmt.Errorf("Permission denied: %s is for the agent's own user and root, and the user of this caller is unknown: %w: "+
+			"use a unix:// socket or rpc_auth_key",
+			command, c.caller.Unknown)
+	}
+	return fmt.Errorf("Permission denied: %s is for the agent's own user and root, not for %s",
+		command, c.caller.Name)
 }
 
 // concernsGossipKeys reports whether a request can read or change gossip keys.

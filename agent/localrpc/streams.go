@@ -99,7 +99,7 @@ func (s *streams) start(h *requestHeader, run func(ctx context.Context, send fun
 				return s.c.send(ctx, streamTimeout, &responseHeader{Seq: h.Seq}, record)
 			})
 			s.mu.Lock()
-			if s.open[h.Seq] == opened {
+			if s.open[h.Seq] == opened { // the client may have stopped this stream, and reused its number
 				delete(s.open, h.Seq)
 			}
 			remaining := len(s.open)
@@ -119,10 +119,10 @@ func monitor(_ context.Context, c *session, h *requestHeader, req *monitorReques
 	if err != nil {
 		return nil, err
 	}
-	onlyByToken := !c.trusted && !c.caller.InSocketGroup
+	permittedOnlyByToken := !c.trusted && !c.caller.InSocketGroup
 	c.streams.start(h, func(ctx context.Context, send func(any) error) {
 		defer lines.Close()
-		if onlyByToken {
+		if permittedOnlyByToken {
 			c.streams.done.Go(func() { c.hangUpWhenRefused(ctx, h) })
 		}
 		sendLines(ctx, lines, send)

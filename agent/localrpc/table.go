@@ -5,7 +5,8 @@ import (
 	"context"
 )
 
-// access says who may use a command. The group of a unix socket has its own rule: see mayRun.
+// access says who may use a command. Two kinds of callers pass every level: trusted callers (see the package comment) and, except for
+// gossip keys, the group of the unix socket. The levels say who else is permitted. mayRun applies them.
 type access uint8
 
 const (
@@ -15,12 +16,12 @@ const (
 	accessBeforeAuth
 	// accessAnyone permits every caller. If the agent has an auth key, the caller must have presented it, as for all levels below.
 	accessAnyone
-	// accessReadMembers permits trusted callers, and other local users whose token may read the members. A caller is trusted if it has
-	// presented the auth key or, if there is no key, if it is an operator (see peercred.User).
+	// accessReadMembers permits callers whose token may read all nodes. Over TCP, the agent's default token counts too, and without ACLs
+	// every caller is permitted. On a unix socket, ACLs must be on, and the caller must send the token.
 	accessReadMembers
-	// accessReadAgent is like accessReadMembers, but the token must be allowed to read the information about this agent.
+	// accessReadAgent has the same rules as accessReadMembers, for the permission agent:read.
 	accessReadAgent
-	// accessPrivileged permits trusted callers and, with access control, callers whose token has the permission that rightFor names.
+	// accessPrivileged permits, if ACLs are on, callers that send a token with the permission that rightFor names.
 	accessPrivileged
 )
 
@@ -80,7 +81,7 @@ func (r row) withRequestBodyOnlyForConsul() row {
 var table = map[string]row{
 	cmdHandshake: newRow(accessBeforeAuth, handshake),
 	cmdAuth:      newRow(accessBeforeAuth, auth),
-	cmdStop:      newRow(accessReadMembers, stopStream),
+	cmdStop:      newRow(accessReadMembers, stopStream), // mayRun does not check the rights of the token for this command
 
 	cmdMembers:         newRow(accessReadMembers, listMembers).withAnswerBody(),
 	cmdMembersFiltered: newRow(accessReadMembers, membersFiltered).withAnswerBody(),
