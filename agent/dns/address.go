@@ -15,7 +15,7 @@ import (
 type address struct {
 	addr   netip.Addr
 	host   string // a domain name with the final dot
-	isNode bool   // it is the address of the node
+	isNode bool   // addr comes from the node, and equals Node.Address; an SRV record can then have the node's name as its target
 }
 
 // parseAddress parses an IP address or a host name. It returns the zero value if the caller cannot use the text.
@@ -47,7 +47,8 @@ func instanceAddress(instance *wire.CheckServiceNode, wan bool, kind recordKind)
 	if a := reachableAddress(instance, wire.Reach{WAN: wan, IPVersion: ipVersions[kind]}); a != (address{}) {
 		return a
 	}
-	// The tagged address for the other IP version may be a host name. That makes an alias, which applies to all types (RFC 1034).
+	// There is no address for this IP version. Look again without a version, but accept only a host name: a host name becomes a
+	// CNAME record, which answers questions of all types (RFC 1034).
 	return address{host: reachableAddress(instance, wire.Reach{WAN: wan}).host}
 }
 

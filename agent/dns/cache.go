@@ -11,9 +11,10 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file caches the results of lookups, one entry for each. On a server, an entry is valid until the state store
-// signals a change. On a client agent with use_cache, a blocking query keeps the entry up to date. Without use_cache, a
-// server confirms the entry for each query: see Server.update.
+// This file caches the results of lookups, one entry for each. An entry stays current in one of three ways:
+//   - On a server, the entry is valid until the state store signals a change (data.watch).
+//   - On a client agent with use_cache, a refresh task updates the entry with blocking queries (Server.keepFresh).
+//   - On a client agent without use_cache, a server confirms the entry for each query (Server.update).
 
 // Limits of the cache. A query adds an entry only for a name that exists, because anyone can ask for any number of names
 // that do not. A client that asks for every existing name and tag can fill the cache, but then each new entry evicts
@@ -48,7 +49,7 @@ type data struct {
 	registered    int                     // number of instances, healthy or not
 	sorted        bool                    // answers keep the order of the instances
 	watch         []<-chan struct{}       // only for data from this server's own state; one is closed when the data may have changed
-	rights        uint64                  // the rights that the data was read with: State.Rights if watch is set, else wire.QueryMeta.Rights
+	rights        uint64                  // identifies the ACL permissions that the data was read with: State.Rights if watch is set, else wire.QueryMeta.Rights
 	lastContact   time.Duration           // age of the server's state when it answered
 	index         uint64
 	epoch         uint64 // the same epoch and index mean the same instances; 0 if the server makes no such promise
@@ -148,15 +149,13 @@ func (c *cache) get(k key, now time.Time) *data {
 func (c *cache) put(k key, d *data, now time.Time, refresh func(context.Context, *cacheEntry)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	entry := c.entries[k]
-	reusable := entry != nil && entry.stopRefresh != nil && entry.data.Load().settings == d.settings
-	if entry != nil && !reusable {
-		c.dropLocked(entry) // no task keeps it up to date, or the settings have changed
-		entry = nil
-	}
-	if entry != nil {
-		c.replaceLocked(entry, nil, d)
-		return
+	if old := c.entries[k]; old != nil {
+		hasRefreshTask := old.stopRefresh != nil
+		if hasRefreshTask && old.data.Load().settings == d.settings {
+			c.replaceUnlessOlderLocked(old, d) // keep the entry, so that its task goes on
+			return
+		}
+		c.dropLocked(old)
 	}
 	if refresh != nil {
 		if c.ctx == nil {
@@ -166,7 +165,7 @@ func (c *cache) put(k key, d *data, now time.Time, refresh func(context.Context,
 			return
 		}
 	}
-	entry = &cacheEntry{key: k}
+	entry := &cacheEntry{key: k}
 	entry.data.Store(d)
 	entry.lastUsed.Store(now.Unix())
 	c.entries[k] = entry
@@ -180,28 +179,33 @@ func (c *cache) put(k key, d *data, now time.Time, refresh func(context.Context,
 	c.shrinkLocked(entry)
 }
 
-// replace stores d for the task that keeps entry up to date. oldData is the data that the entry had when the task began to wait.
+// replace stores the result d of the refresh task of entry. oldData is the data that the entry had when the task began to wait.
 func (c *cache) replace(entry *cacheEntry, oldData, d *data) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.entries[entry.key] == entry {
-		c.replaceLocked(entry, oldData, d)
+	switch {
+	case c.entries[entry.key] != entry: // the entry was dropped
+	case entry.data.Load() == oldData:
+		c.replaceLocked(entry, d) // even if d has a lower index: the servers may have come back with an older state
+	default: // another lookup has stored its result while the task waited
+		c.replaceUnlessOlderLocked(entry, d)
 	}
 }
 
-// replaceLocked stores d in entry. If the entry no longer has oldData, because another lookup has replaced it, d is stored only if it
-// is not older than the entry's data.
-func (c *cache) replaceLocked(entry *cacheEntry, oldData, d *data) {
-	current := entry.data.Load()
-	if current != oldData && d.index < current.index {
-		return
+func (c *cache) replaceUnlessOlderLocked(entry *cacheEntry, d *data) {
+	if d.index >= entry.data.Load().index {
+		c.replaceLocked(entry, d)
 	}
+}
+
+func (c *cache) replaceLocked(entry *cacheEntry, d *data) {
+	current := entry.data.Load()
 	c.instances += len(d.instances) - len(current.instances)
 	entry.data.Store(d)
 	c.shrinkLocked(entry)
 }
 
-// shrinkLocked drops arbitrary entries, but never spared, until the cache is within its limits.
+// shrinkLocked drops arbitrary entries until the cache is within its limits. It never drops the entry spared.
 func (c *cache) shrinkLocked(spared *cacheEntry) {
 	for _, entry := range c.entries {
 		if len(c.entries) <= maxEntries && c.instances <= maxInstances {
@@ -263,7 +267,7 @@ func (s *Server) keepFresh(ctx context.Context, entry *cacheEntry) {
 		if oldData.unreachableSince.Load() != 0 {
 			query = readOptions{} // the servers may come back with an older state
 		}
-		callCtx, cancel := context.WithTimeout(ctx, refreshWait+refreshWait/16+refreshSlack)
+		callCtx, cancel := context.WithTimeout(ctx, refreshWait+refreshWait/16+refreshSlack) // servers add up to 1/16 as jitter
 		d, err := s.fetch(callCtx, oldData.settings, entry.key, query)
 		cancel()
 		if ctx.Err() != nil {

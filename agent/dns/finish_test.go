@@ -65,7 +65,7 @@ func TestFinishLate(t *testing.T) {
 	}
 	finished := make(chan struct{})
 	go func() { defer close(finished); l.Finish(t.Context()) }()
-	<-l.finishing.Done()
+	<-l.finishCtx.Done()
 	time.Sleep(3 * drainTime)
 	if err := newServer(t, filled(true)).Serve(t.Context(), l); err != nil {
 		t.Fatal(err)

@@ -40,12 +40,13 @@ func (q *query) maxRecords(size int) int {
 // message allow. If no host names have to be looked up, it returns no message, and the
 // answer is in q.packed.
 func (s *Server) choose(ctx context.Context, q *query, set *recordSet, ttl uint32) (*dns.Msg, error) {
-	// complete is the number of records in an answer that leaves nothing out. Records beyond a_record_limit do not count as left out.
-	complete := len(set.candidates)
+	// An answer with fewer than the eligible records counts as incomplete. Records beyond a_record_limit are not eligible.
+	eligible := len(set.candidates)
 	if limit := q.settings.ARecordLimit; limit > 0 && q.Qtype != dns.TypeSRV {
-		complete = min(complete, limit)
+		eligible = min(eligible, limit)
 	}
-	p := &packedAnswer{set: set, order: set.pick(len(set.candidates), min(complete, q.maxRecords(set.minSize))), complete: complete}
+	count := min(eligible, q.maxRecords(set.minSize))
+	p := &packedAnswer{set: set, eligible: eligible, picked: set.pick(len(set.candidates), count)}
 	if !set.hasHosts {
 		q.packed = p
 		return nil, nil
@@ -57,11 +58,11 @@ func (s *Server) choose(ctx context.Context, q *query, set *recordSet, ttl uint3
 // their addresses have to be looked up.
 func (s *Server) chooseHosts(ctx context.Context, q *query, p *packedAnswer, ttl uint32) (*dns.Msg, error) {
 	m := q.authoritative()
-	m.Answer = withOwners(p.set.candidates, p.order, q.Name)
+	m.Answer = withOwners(p.set.candidates, p.picked, q.Name)
 	// Add the addresses of the targets to the additional section: first the known ones, then those that have to be looked up.
 	seen := map[string]bool{}
 	var hosts []string
-	for _, index := range p.order {
+	for _, index := range p.picked {
 		c := &p.set.candidates[index]
 		target := c.host
 		if srv, ok := c.rr.(*dns.SRV); ok {
@@ -87,7 +88,7 @@ func (s *Server) chooseHosts(ctx context.Context, q *query, p *packedAnswer, ttl
 	// Add the metadata of the nodes, but only if all of it fits.
 	addedTXT := map[*extra]bool{}
 	lenWithoutTXT := len(m.Extra)
-	for _, index := range p.order {
+	for _, index := range p.picked {
 		if t := p.set.candidates[index].txt; t != nil && !addedTXT[t] {
 			addedTXT[t] = true
 			m.Extra = append(m.Extra, t.records()...)
@@ -97,7 +98,7 @@ func (s *Server) chooseHosts(ctx context.Context, q *query, p *packedAnswer, ttl
 		m.Extra = m.Extra[:lenWithoutTXT]
 	}
 	droppedAnswers := s.dropUntilFits(q, m)
-	incomplete := droppedAnswers || len(p.order) < p.complete
+	incomplete := droppedAnswers || len(p.picked) < p.eligible
 	reportsIncomplete := incomplete && q.settings.EnableTruncate
 	m.Truncated = len(m.Answer) == 0 || reportsIncomplete
 	return m, nil

@@ -23,7 +23,7 @@ type Listener struct {
 	// answer then has to be sent from the address that the question was sent to.
 	wildcard bool
 
-	finishing context.Context // canceled by Finish
+	finishCtx context.Context // canceled by Finish
 	finish    context.CancelFunc
 	done      chan struct{} // closed when Serve returns
 }
@@ -52,7 +52,7 @@ func Listen(ctx context.Context, addr string) (*Listener, error) {
 		}
 		udp := pc.(*net.UDPConn)
 		l := &Listener{udp: udp, tcp: tcp, wildcard: connlimit.AddrPort(udp.LocalAddr()).Addr().IsUnspecified(), done: make(chan struct{})}
-		l.finishing, l.finish = context.WithCancel(context.Background())
+		l.finishCtx, l.finish = context.WithCancel(context.Background())
 		udp.SetReadBuffer(udpBuffer) // a smaller buffer works, too
 		if l.wildcard {
 			// One of the two calls fails, because the socket is for IPv4 or for IPv6.
@@ -70,9 +70,12 @@ func (l *Listener) Addr() netip.AddrPort { return connlimit.AddrPort(l.udp.Local
 // drainTime is how long the listener keeps reading after Finish, to get the questions that are queued or in flight.
 const drainTime = 20 * time.Millisecond
 
-// lastRead repeats a read that failed at the deadline that Finish set. Such a read can fail although a question arrived
-// in time, if this process was too busy to run. lastRead sets a new deadline of drainTime, and reads again
-// whenever the timeout is noticed late.
+// isFinishing reports whether Finish was called.
+func (l *Listener) isFinishing() bool { return l.finishCtx.Err() != nil }
+
+// lastRead repeats a read that failed at the deadline that Finish set. A timeout does not prove that no question is queued: if
+// this process is too busy, the deadline passes before the read runs. So lastRead gives the read another drainTime. It believes
+// a timeout only if the read returned soon after the deadline, and otherwise tries again.
 func lastRead(setDeadline func(time.Time) error, read func() error) error {
 	for {
 		begun := time.Now()

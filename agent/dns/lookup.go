@@ -43,10 +43,10 @@ func (s *Server) find(ctx context.Context, q *query, k key) (*data, error) {
 	if cached != nil && cached.settings != g {
 		cached = nil
 	}
-	// First try the ways that need no wait. A server reads its own state, unless the cached data is still current. For a client agent,
-	// and for another datacenter, use_cache may permit the cached data.
+	// First try the ways that need no wait.
 	ownState := s.cfg.Source.State()
-	if ownState != nil && k.dc == "" {
+	isServerOfDC := ownState != nil && k.dc == "" // false on a client agent, and for a name in another datacenter
+	if isServerOfDC {
 		if s.canUseState(g, ownState) {
 			fromOwnState := cached != nil && cached.watch != nil
 			if fromOwnState && cached.rights == ownState.Rights() && !cached.changed() {
@@ -69,27 +69,35 @@ func (s *Server) find(ctx context.Context, q *query, k key) (*data, error) {
 	defer done()
 	needsNewCall := !g.AllowStale // a call that began before this query arrived may return stale data
 	found, err := s.lookups.Do(ctx, lookup{k, g}, needsNewCall, func() (result, error) {
-		needsRPC := ownState == nil || k.dc != ""
-		if g.UseCache && needsRPC { // cache the result, and keep it up to date in the background
-			found, err := s.update(ctx, g, k, nil)
-			if err == nil && found.data.exists() {
-				s.cache.put(k, found.data, q.start, s.keepFresh)
-			}
-			return found, err
+		if g.UseCache && !isServerOfDC {
+			return s.fetchAndKeepFresh(ctx, g, k, q.start)
 		}
-		// Nothing keeps this result up to date. It is worth caching if a server can confirm it for the next query, and it must replace
-		// outdated data in the cache.
-		found, err := s.update(ctx, g, k, cached)
-		if err != nil || found.data == cached {
-			return found, err
-		}
-		if cached != nil || found.data.confirmable() {
-			s.cache.put(k, found.data, q.start, nil)
-		}
-		return found, err
+		return s.updateAndCache(ctx, g, k, cached, q.start)
 	})
 	s.counters.countIfStale(found.lastContact)
 	return found.data, err
+}
+
+// fetchAndKeepFresh asks the servers for k. If k exists, it caches the result, with a background task that keeps the entry up to date.
+func (s *Server) fetchAndKeepFresh(ctx context.Context, g *generation, k key, now time.Time) (result, error) {
+	found, err := s.update(ctx, g, k, nil)
+	if err == nil && found.data.exists() {
+		s.cache.put(k, found.data, now, s.keepFresh)
+	}
+	return found, err
+}
+
+// updateAndCache calls update, and caches new data without a background task. Such an entry is useful only if a server can confirm
+// it for the next query. Data that cannot be confirmed is stored only to replace an outdated entry.
+func (s *Server) updateAndCache(ctx context.Context, g *generation, k key, cached *data, now time.Time) (result, error) {
+	found, err := s.update(ctx, g, k, cached)
+	if err != nil || found.data == cached {
+		return found, err
+	}
+	if cached != nil || found.data.confirmable() {
+		s.cache.put(k, found.data, now, nil)
+	}
+	return found, nil
 }
 
 // beginLookup acquires a slot for q in s.serverLookups, and another in extraLimit unless that is nil. It returns the context for the
@@ -143,6 +151,9 @@ const (
 // update returns the servers' current data for k. cached is the result of an earlier lookup, or nil. If cached is
 // confirmable, update first asks only for the index. So the lookup of an unchanged service costs the same for any
 // number of instances.
+//
+// Two indexes can be compared only within one epoch, which identifies the server's state store and this agent's ACL
+// permissions. A server without epochs, such as Consul's, replies with epoch 0 and always sends the instances.
 func (s *Server) update(ctx context.Context, g *generation, k key, cached *data) (result, error) {
 	r := readOptions{indexOnly: cached != nil && cached.confirmable()}
 	latest, err := s.fetch(ctx, g, k, r)
@@ -154,8 +165,8 @@ func (s *Server) update(ctx context.Context, g *generation, k key, cached *data)
 	case latest.epoch == cached.epoch && latest.index == cached.index: // nothing has changed
 		return result{cached, latest.lastContact}, nil
 	case latest.epoch == cached.epoch && latest.index > cached.index && cached.registered >= largeService:
-		// The source answers a blocking query from a stream if it can. Any data that has reached latest.index is fresh
-		// enough.
+		// A large service has changed. Wait for latest.index with a blocking query, because the Source answers such queries
+		// from its stream of changes if it can. A stale read is fresh enough once it has reached that index.
 		const allowStale = true
 		d, err := s.call(ctx, g, k, readOptions{minIndex: latest.index - 1, wait: streamWait}, allowStale)
 		if err == nil && d.index >= latest.index {
@@ -206,15 +217,16 @@ func (s *Server) canUseCached(g *generation, d *data) bool {
 		return false
 	}
 	now := s.now()
-	// The age of the data is the lag of the server when it answered, plus the time since that answer.
+	// cache_max_age limits the lag of the server when it answered, plus the time since that answer.
 	if g.CacheMaxAge > 0 && d.lastContact > g.CacheMaxAge-now.Sub(time.Unix(0, d.confirmedAt.Load())) {
 		return false // too old, even if no change was reported: the server may hang
 	}
-	age := d.lastContact
-	if lost := d.unreachableSince.Load(); lost != 0 {
-		age += now.Sub(time.Unix(0, lost))
+	// For the metric, the time since the answer counts only while the servers are unreachable.
+	staleness := d.lastContact
+	if since := d.unreachableSince.Load(); since != 0 {
+		staleness += now.Sub(time.Unix(0, since))
 	}
-	s.counters.countIfStale(age)
+	s.counters.countIfStale(staleness)
 	return true
 }
 
@@ -322,8 +334,10 @@ func (d *data) byPort() map[string]*data {
 				continue // an earlier port of this instance has the same name
 			}
 			s := *instance.Service
-			s.Port, s.TaggedAddresses = port.Port, make(map[string]wire.ServiceAddress, len(s.TaggedAddresses))
-			for tag, a := range instance.Service.TaggedAddresses { // drop their ports, which replace only the main port
+			s.Port = port.Port
+			// Copy the tagged addresses without their ports. Those are alternatives to the main port, and not to a named one.
+			s.TaggedAddresses = make(map[string]wire.ServiceAddress, len(s.TaggedAddresses))
+			for tag, a := range instance.Service.TaggedAddresses {
 				s.TaggedAddresses[tag] = wire.ServiceAddress{Address: a.Address}
 			}
 			if byName[name] == nil {

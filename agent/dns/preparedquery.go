@@ -29,9 +29,11 @@ func (s *Server) respondQuery(ctx context.Context, q *query, z zone, n name) (*d
 // It first asks for a few instances. If they do not fill the answer to a question of type qtype, it asks again with a
 // higher limit.
 func (s *Server) runQuery(ctx context.Context, q *query, z zone, n name, qtype uint16) (*data, name, uint32, error) {
-	wanted := max(q.maxRecords(sizeA), maxChainNoEDNS) + 1 // one extra record shows that the answer is incomplete
-	// The first attempt has a quarter in reserve, because some instances may give no record.
-	firstLimit, secondLimit := wanted+wanted/4, max(manyInstances, 1+q.maxSize()/sizeA)
+	// The records go into a direct answer, or at the end of a CNAME chain, which takes up to maxChainNoEDNS of them. sizeA is the
+	// size of the smallest record. One record more shows whether the answer is incomplete.
+	wanted := max(q.maxRecords(sizeA), maxChainNoEDNS) + 1
+	firstLimit := wanted + wanted/4 // a quarter more, because some instances may give no record
+	secondLimit := max(manyInstances, 1+q.maxSize()/sizeA)
 	if firstLimit < secondLimit {
 		d, resultName, ttl, err := s.queryInstances(ctx, q, n, firstLimit)
 		// The first result is enough if the query has no more instances, or if they give enough records.

@@ -35,7 +35,7 @@ type recordSet struct {
 	aliases    []string // addresses of instances that are host names; one may become a CNAME record: see host
 	minSize    int      // size in bytes that even the shortest candidate adds to an answer
 	extraCount int      // number of different groups of additional records: see extra
-	zone       []byte   // common suffix, in wire format, of the targets with extras and of the owner names of extras
+	zone       []byte   // for SRV only: the suffix of the .node and .addr names in the set, such as dc1.consul, in wire format
 	hasHosts   bool     // some targets are host names whose addresses have to be looked up
 	sorted     bool     // the first candidates are the best ones
 }

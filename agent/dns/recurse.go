@@ -16,7 +16,7 @@ import (
 // Limits on a chain of CNAME records.
 const (
 	maxZoneNames   = 3   // names in our zones
-	maxChainNoEDNS = 5   // records from a recursor, for a client without EDNS
+	maxChainNoEDNS = 5   // records from a recursor, for a client without EDNS; also records of a service, for every client
 	maxChainEDNS   = 256 // records from a recursor, for a client with EDNS
 )
 
@@ -86,7 +86,7 @@ func (s *Server) alias(ctx context.Context, q *query, owner, host string, qtype 
 // number of names in our zones that the chain has already gone through.
 func (s *Server) chase(ctx context.Context, q *query, host string, qtype uint16, ttl uint32, depth int) ([]dns.RR, error) {
 	if z, n, ok := s.nameInZone(lower(host)); ok {
-		return s.chaseInZone(ctx, q, z, n, host, qtype, ttl, depth)
+		return s.chaseInZone(ctx, q, z, n, host, qtype, depth)
 	}
 	if len(q.settings.recursors) == 0 {
 		return nil, nil
@@ -153,33 +153,31 @@ func (s *Server) follow(ctx context.Context, q *query, answer *dns.Msg, qtype ui
 	return out, nil
 }
 
-// chaseInZone is like chase for a host name that is the name n in the zone z.
-func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, n name, host string, qtype uint16, ttl uint32,
-	depth int) ([]dns.RR, error) {
+// chaseInZone is like chase for a host name that is the name n in the zone z. The records have the TTL that is configured for n.
+func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, n name, host string, qtype uint16, depth int) ([]dns.RR, error) {
 	if depth > maxZoneNames {
 		s.log.warnLimited("Infinite recursion detected", "name", host) // the text that Consul logs
 		return nil, nil
 	}
-	// Find the address that the name has. Some cases return their records directly.
-	var a address
 	switch n.form {
 	case formAddr:
-		a = address{addr: n.addr}
-		ttl = q.settings.nodeTTL
+		return s.chaseAddress(ctx, q, host, address{addr: n.addr}, qtype, q.settings.nodeTTL, depth)
 	case formNode:
 		d, err := s.find(ctx, q, key{form: formNode, dc: n.dc, text: n.text})
 		if err != nil || d.node == nil {
 			return nil, chainError(err)
 		}
-		a, ttl = nodeAddress(d.node, s.translatesWAN(n.dc), kindOf(qtype)), q.settings.nodeTTL
 		if qtype == dns.TypeTXT && len(d.node.Meta) > 0 {
-			return metaTXT(host, d.node.Meta, ttl), nil
+			return metaTXT(host, d.node.Meta, q.settings.nodeTTL), nil
 		}
+		a := nodeAddress(d.node, s.translatesWAN(n.dc), kindOf(qtype))
+		return s.chaseAddress(ctx, q, host, a, qtype, q.settings.nodeTTL, depth)
 	case formService, formQuery:
 		var d *data
+		var ttl uint32
 		var err error
 		if n.form == formQuery {
-			d, n, ttl, err = s.runQuery(ctx, q, z, n, qtype)
+			d, n, ttl, err = s.runQuery(ctx, q, z, n, qtype) // n gets the datacenter in which the instances were found
 		} else {
 			d, err = s.findService(ctx, q, n)
 			ttl = q.settings.ttlOf(n.text)
@@ -191,17 +189,23 @@ func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, n name, host
 		if len(set.candidates) > 0 && serviceHasType(qtype) {
 			return withOwners(set.candidates, set.pick(len(set.candidates), maxChainNoEDNS), host), nil
 		}
-		a = address{host: set.host()}
+		return s.chaseAddress(ctx, q, host, address{host: set.host()}, qtype, ttl, depth)
 	}
+	return nil, nil
+}
+
+// chaseAddress returns the records of the name owner, which has the address a in the catalog. An IP address ends the chain, and a
+// host name continues it.
+func (s *Server) chaseAddress(ctx context.Context, q *query, owner string, a address, qtype uint16, ttl uint32, depth int) ([]dns.RR, error) {
 	switch {
 	case a.addr.IsValid():
-		rr := addressRR(host, a.addr, ttl)
+		rr := addressRR(owner, a.addr, ttl)
 		if t := rr.Header().Rrtype; qtype != dns.TypeANY && qtype != t {
 			return nil, nil
 		}
 		return []dns.RR{rr}, nil
 	case a.host != "":
-		return s.alias(ctx, q, host, a.host, qtype, ttl, depth)
+		return s.alias(ctx, q, owner, a.host, qtype, ttl, depth)
 	}
 	return nil, nil
 }

@@ -50,17 +50,18 @@ func reverseAddr(name string) (addr netip.Addr, ok bool) {
 // isNetwork reports whether a name in the reverse zones stands for a network, as 10.in-addr.arpa
 // does. The names of its addresses are below it.
 func isNetwork(name string) bool {
-	for zone, labels := range map[string]int{zone4: 4, zone6: 32} {
+	for zone, addressLabels := range map[string]int{zone4: 4, zone6: 32} {
 		rest, ok := trimZone(name, zone)
 		if !ok {
 			continue
 		}
+		missingLabels := addressLabels
 		if rest != "" {
-			labels -= 1 + strings.Count(rest, ".")
+			missingLabels -= 1 + strings.Count(rest, ".")
 		}
-		// labels is the number of labels that a full address still needs. The name is valid if zeros complete it to an address.
-		addr, _ := reverseAddr(strings.Repeat("0.", max(labels, 0)) + name)
-		return labels > 0 && addr.IsValid()
+		// The name is valid if zeros complete it to an address.
+		addr, _ := reverseAddr(strings.Repeat("0.", max(missingLabels, 0)) + name)
+		return missingLabels > 0 && addr.IsValid()
 	}
 	return false
 }

@@ -46,7 +46,7 @@ func (s *Server) Serve(ctx context.Context, l *Listener) error {
 	defer l.Close()
 
 	fail := func(err error) {
-		if l.finishing.Err() == nil { // during Finish the error is expected, and answers may still be sent
+		if !l.isFinishing() { // during Finish the error is expected, and answers may still be sent
 			cancel(err)
 		}
 	}
@@ -93,7 +93,7 @@ func (s *Server) serveUDP(ctx context.Context, l *Listener, tasks *sync.WaitGrou
 	}
 	for {
 		err := read()
-		if err != nil && l.finishing.Err() != nil { // Finish has ended the read: take the questions that are still queued
+		if err != nil && l.isFinishing() { // Finish has ended the read: take the questions that are still queued
 			err = lastRead(l.udp.SetReadDeadline, read)
 			if err != nil {
 				return nil

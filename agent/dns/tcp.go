@@ -30,15 +30,15 @@ func newConn(c net.Conn) *conn {
 	return &conn{Conn: c, from: connlimit.AddrPort(c.RemoteAddr()), waiting: semaphore.NewWeighted(maxWaitingPerConn)}
 }
 
-// readFull fills b. Once the listener is finishing, it only reads what has arrived.
-func (c *conn) readFull(b []byte, finishing context.Context) error {
+// readFull fills b. After Listener.Finish has canceled finishCtx, it only reads what has arrived.
+func (c *conn) readFull(b []byte, finishCtx context.Context) error {
 	read := func() error {
 		n, err := io.ReadFull(c, b)
 		b = b[n:]
 		return err
 	}
 	err := read()
-	if err != nil && finishing.Err() != nil {
+	if err != nil && finishCtx.Err() != nil {
 		err = lastRead(c.SetReadDeadline, read)
 	}
 	return err
@@ -50,15 +50,15 @@ func (s *Server) serveTCP(ctx context.Context, l *Listener, tasks *sync.WaitGrou
 		s.log.warnLimited("accepting on "+l.Addr().String()+" failed, will retry", "error", err)
 	}
 	for {
-		accepted, err := accept.Next(l.finishing, l.tcp, logFailure)
+		accepted, err := accept.Next(l.finishCtx, l.tcp, logFailure)
 		// After Finish, still accept the connections that are queued, and close the socket when there are no more.
-		if tcp, ok := l.tcp.(*net.TCPListener); ok && err != nil && l.finishing.Err() != nil {
+		if tcp, ok := l.tcp.(*net.TCPListener); ok && err != nil && l.isFinishing() {
 			err = lastRead(tcp.SetDeadline, func() (err error) {
 				accepted, err = tcp.Accept()
 				return err
 			})
 		}
-		if err != nil && l.finishing.Err() != nil {
+		if err != nil && l.isFinishing() {
 			return l.tcp.Close()
 		}
 		if err != nil {
@@ -73,15 +73,16 @@ func (s *Server) serveTCP(ctx context.Context, l *Listener, tasks *sync.WaitGrou
 			defer c.Close()
 			stop := context.AfterFunc(ctx, func() { c.Close() })
 			defer stop()
-			defer context.AfterFunc(l.finishing, func() { c.SetReadDeadline(time.Now().Add(drainTime)) })()
-			s.serveConn(ctx, c, l.finishing)
+			stopWatchingFinish := context.AfterFunc(l.finishCtx, func() { c.SetReadDeadline(time.Now().Add(drainTime)) })
+			defer stopWatchingFinish()
+			s.serveConn(ctx, c, l.finishCtx)
 		})
 	}
 }
 
 // serveConn answers the questions of one connection until it is idle for too long. A question that has to wait does not
 // delay later questions (RFC 7766, section 6.2.1.1), unless too many are waiting.
-func (s *Server) serveConn(ctx context.Context, c *conn, finishing context.Context) {
+func (s *Server) serveConn(ctx context.Context, c *conn, finishCtx context.Context) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	readBuf := make([]byte, 2, 512)
@@ -89,10 +90,10 @@ func (s *Server) serveConn(ctx context.Context, c *conn, finishing context.Conte
 		// The deadline is for the whole question, so a client cannot keep the connection by
 		// sending it slowly.
 		c.SetReadDeadline(time.Now().Add(idleTimeout))
-		if finishing.Err() != nil {
+		if finishCtx.Err() != nil {
 			c.SetReadDeadline(time.Now().Add(drainTime))
 		}
-		if err := c.readFull(readBuf[:2], finishing); err != nil {
+		if err := c.readFull(readBuf[:2], finishCtx); err != nil {
 			return
 		}
 		n := int(binary.BigEndian.Uint16(readBuf[:2]))
@@ -102,7 +103,7 @@ func (s *Server) serveConn(ctx context.Context, c *conn, finishing context.Conte
 		if cap(readBuf) < n {
 			readBuf = make([]byte, n)
 		}
-		if err := c.readFull(readBuf[:n], finishing); err != nil {
+		if err := c.readFull(readBuf[:n], finishCtx); err != nil {
 			return
 		}
 		s.limits.markUsed(c)

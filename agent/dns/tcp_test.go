@@ -94,7 +94,7 @@ func TestIdleConnectionsMakeRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dialed := make(inProcess)
 		l := &Listener{tcp: dialed}
-		l.finishing, l.finish = context.WithCancel(t.Context())
+		l.finishCtx, l.finish = context.WithCancel(t.Context())
 		s := newServer(t, filled(true))
 		var tasks sync.WaitGroup
 		tasks.Go(func() {

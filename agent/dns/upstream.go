@@ -50,10 +50,10 @@ func (u *upstreamQuestions) do(ctx context.Context, k string, client netip.Addr,
 type resolver struct {
 	addr netip.AddrPort
 	send func(ctx context.Context, timeout time.Duration, m *dns.Msg, network string, to netip.AddrPort) (*dns.Msg, error)
-	// lastAnswer is when the recursor last answered any question. If it has stopped answering, it is asked last until
-	// demotedUntil, which is 0 otherwise. Both are in Unix nanoseconds.
-	lastAnswer, demotedUntil atomic.Int64
-	unanswered               atomic.Int64 // questions without an answer since lastAnswer
+
+	lastAnswer   atomic.Int64 // when the recursor last answered any question, in Unix nanoseconds
+	demotedUntil atomic.Int64 // until then the recursor is asked last, in Unix nanoseconds; 0 while it answers
+	unanswered   atomic.Int64 // questions without an answer since lastAnswer
 }
 
 // A recursor that did not answer demoteAfter questions in a row is asked after all others
@@ -132,13 +132,16 @@ func (r *resolver) exchange(ctx context.Context, timeout time.Duration, m *dns.M
 	answer, err := r.send(ctx, timeout, question, network, r.addr)
 	now := time.Now()
 	// A failure counts against the recursor only if the question had time to be answered, and no other answer came meanwhile.
+	// ctx may end before timeout: a lookup of SRV targets gives up after chaseTimeout.
 	waitedLong := now.Sub(begun) >= min(timeout, chaseTimeout)/2
 	if err == nil {
 		r.lastAnswer.Store(now.UnixNano())
 		r.unanswered.Store(0)
 		r.demotedUntil.Store(0)
-	} else if waitedLong && r.lastAnswer.Load() < begun.UnixNano() && r.unanswered.Add(1) >= demoteAfter {
-		r.demotedUntil.Store(now.Add(demoteFor).UnixNano())
+	} else if waitedLong && r.lastAnswer.Load() < begun.UnixNano() {
+		if r.unanswered.Add(1) >= demoteAfter {
+			r.demotedUntil.Store(now.Add(demoteFor).UnixNano())
+		}
 	}
 	switch {
 	case err != nil:

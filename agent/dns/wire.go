@@ -10,7 +10,10 @@ import (
 // a compression pointer to the name in the question. The owner name of an additional record points to the target of its
 // SRV record (RFC 1035, section 4.1.4). So the size of the message is known before it is written.
 //
-// A candidate is one record that the answer could have, together with its additional records (records.go).
+// A candidate is one record that the answer could have, together with its additional records (records.go). Only SRV
+// candidates have additional records: the addresses of the target, and the metadata of the node as TXT records. A set with a
+// target that is a host name is not assembled here (see choose). So every target, and the owner name of every additional
+// record, ends in recordSet.zone, such as dc1.consul.
 //
 // The dns library packs all other answers. With the library, a service query that fills an answer of 1232 bytes would
 // take almost twice the CPU time (docs/benchmarks.md).
@@ -38,10 +41,10 @@ func packName(name string) []byte {
 	return b[:n]
 }
 
-// extra is a group of additional records with the same owner name. The candidates of a set
-// share equal extras.
+// extra is a group of records for the additional section, all with the same owner name: the addresses of one target, or the
+// metadata of one node. Candidates with the same target or node point to the same group, and a message has each group once.
 type extra struct {
-	id       int // number within its set
+	id       int // from 0 to recordSet.extraCount-1
 	owner    []byte
 	rrs      []packedRR
 	size     int // total size of rrs
@@ -52,7 +55,8 @@ func newExtra(id int, owner string, rrs []dns.RR) *extra {
 	e := &extra{id: id, owner: packName(owner), unpacked: rrs}
 	for _, rr := range rrs {
 		if b := packRR(rr); b != nil {
-			e.rrs, e.size = append(e.rrs, b), e.size+len(b)
+			e.rrs = append(e.rrs, b)
+			e.size += len(b)
 		}
 	}
 	return e
@@ -74,11 +78,12 @@ const (
 	targetOffset = 16 // offset of the target in an SRV record, after the owner name
 )
 
-// packedAnswer is an answer that is assembled from packed records.
+// packedAnswer is an answer that is assembled from packed records. It can lose candidates in two steps. For example, a service
+// has 20 eligible candidates, udp_answer_limit lets choose pick 3, and assemble finds that only 2 fit into the message.
 type packedAnswer struct {
 	set      *recordSet
-	order    []int // indexes of the candidates, in the order of the answer
-	complete int   // number of candidates in a complete answer
+	eligible int   // number of candidates in set, capped by a_record_limit; with enable_truncate, an answer with fewer gets the TC flag
+	picked   []int // indexes into set.candidates, in the order of the answer
 }
 
 // bitset is a set of small numbers.
@@ -101,9 +106,9 @@ func (m bitset) add(n int) bool {
 	return true
 }
 
-// assemble writes the answer p, to buf if buf is large enough. The answer has as many candidates as fit together with the
-// addresses of their targets. It has the metadata of the nodes only if all the metadata fits. Over TCP, where a client
-// cannot retry with a larger size, assemble leaves out addresses to fit more candidates.
+// assemble writes the answer p, to buf if buf is large enough. writer.plan decides how many candidates the answer has. The
+// remaining room goes to the addresses of their targets. The metadata of the nodes is added only if all picked candidates and
+// all addresses are in the message.
 func (s *Server) assemble(q *query, p *packedAnswer, buf []byte) ([]byte, error) {
 	var nameRoom [256]byte
 	n, err := dns.PackDomainName(q.Name, nameRoom[:], 0, nil, false)
@@ -111,19 +116,10 @@ func (s *Server) assemble(q *query, p *packedAnswer, buf []byte) ([]byte, error)
 		return nil, err
 	}
 	w := writer{compress: !q.settings.DisableCompression, question: nameRoom[:n], room: q.maxSize() - q.optSize()}
-	const withAddresses, withoutAddresses = true, false
-	count, size := w.measure(p, withAddresses)
-	incompleteOverTCP := q.tcp && count < len(p.order)
-	if count == 0 || incompleteOverTCP {
-		bareCount, bareSize := w.measure(p, withoutAddresses)
-		if !q.tcp {
-			bareCount = min(bareCount, 1) // not even one candidate fits with its address, so send one without
-		}
-		count, size = bareCount, bareSize
-	}
-	reportsIncomplete := count < p.complete && q.settings.EnableTruncate
-	nothingFits := count == 0 && len(p.order) > 0
-	truncated := reportsIncomplete || nothingFits
+	count, size := w.plan(p, q.tcp)
+	reportsOmissions := count < p.eligible && q.settings.EnableTruncate
+	nothingFits := count == 0 && len(p.picked) > 0
+	truncated := reportsOmissions || nothingFits
 
 	if cap(buf) < size {
 		buf = make([]byte, 0, size+q.optSize())
@@ -131,11 +127,9 @@ func (s *Server) assemble(q *query, p *packedAnswer, buf []byte) ([]byte, error)
 	w.b = buf[:0]
 	w.writeHeader(q, truncated, count)
 	w.writeAnswers(p, count)
-	const addresses, metadata = false, true
-	if w.writeExtras(p, count, addresses) && count == len(p.order) {
-		if before, extras := len(w.b), w.extras; !w.writeExtras(p, count, metadata) {
-			w.b, w.extras = w.b[:before], extras // not all metadata fits, so take it all back
-		}
+	allAddressesFit := w.writeExtras(p, count, targetAddresses)
+	if allAddressesFit && count == len(p.picked) {
+		w.writeAllMetadataOrNone(p)
 	}
 	if opt := q.answerOPT(); opt != nil {
 		size := dns.Len(opt)
@@ -143,9 +137,9 @@ func (s *Server) assemble(q *query, p *packedAnswer, buf []byte) ([]byte, error)
 		if _, err := dns.PackRR(opt, w.b, len(w.b)-size, nil, false); err != nil {
 			return nil, err
 		}
-		w.extras++
+		w.arCount++
 	}
-	binary.BigEndian.PutUint16(w.b[10:], uint16(w.extras)) // ARCOUNT in the header
+	binary.BigEndian.PutUint16(w.b[10:], uint16(w.arCount)) // ARCOUNT in the header
 	return w.b, nil
 }
 
@@ -155,11 +149,11 @@ type writer struct {
 	compress bool
 	question []byte // name in the question, in wire format
 	room     int    // maximum size of the message without the OPT record
-	extras   int    // the number of additional records that are written
+	arCount  int    // number of records written to the additional section so far
 }
 
-// start returns the size of header and question.
-func (w *writer) start() int { return headerSize + len(w.question) + 4 } // 4 bytes for type and class
+// answersOffset returns the offset of the first answer record, which follows the header and the question.
+func (w *writer) answersOffset() int { return headerSize + len(w.question) + 4 } // 4 bytes for type and class
 
 // ownerSize returns the size of an answer's owner name.
 func (w *writer) ownerSize() int {
@@ -169,10 +163,11 @@ func (w *writer) ownerSize() int {
 	return len(w.question)
 }
 
-// zoneOffset returns the offset in the message of the common suffix of the set's names. The suffix is in the target of
-// the first answer.
+// zoneOffset returns an offset at which the message has p.set.zone. It is valid only for a set of SRV records: such a record
+// ends with its uncompressed target, and the target ends with the zone. So the zone is in the last bytes of the first answer.
 func (w *writer) zoneOffset(p *packedAnswer) int {
-	return w.start() + w.ownerSize() + len(p.set.candidates[p.order[0]].body) - len(p.set.zone)
+	firstAnswerEnd := w.answersOffset() + w.ownerSize() + len(p.set.candidates[p.picked[0]].body)
+	return firstAnswerEnd - len(p.set.zone)
 }
 
 // extraOwnerSize returns the size of an additional record's owner name. The same name is
@@ -183,9 +178,26 @@ func (w *writer) extraOwnerSize(p *packedAnswer, name []byte, nameOffset int) in
 		return len(name)
 	case nameOffset <= maxPointer:
 		return pointerSize
-	default:
+	default: // the first labels and a pointer to the zone, as writeOwner writes them
 		return len(name) - len(p.set.zone) + pointerSize
 	}
+}
+
+// plan returns how many of the picked candidates the answer gets, and the size to allocate for the message. Normally a
+// candidate is sent only if the address of its target fits, too. The two cases below are the exceptions.
+func (w *writer) plan(p *packedAnswer, overTCP bool) (count, size int) {
+	const withAddresses, withoutAddresses = true, false
+	count, size = w.measure(p, withAddresses)
+	switch {
+	case overTCP && count < len(p.picked):
+		// The client cannot retry with a larger size, so leave out addresses to fit more candidates.
+		return w.measure(p, withoutAddresses)
+	case count == 0:
+		// Not even one candidate fits with its address, so send one without.
+		count, size = w.measure(p, withoutAddresses)
+		return min(count, 1), size
+	}
+	return count, size
 }
 
 // measure returns how many candidates fit, and the size of the message with them. withAddresses says
@@ -193,11 +205,11 @@ func (w *writer) extraOwnerSize(p *packedAnswer, name []byte, nameOffset int) in
 func (w *writer) measure(p *packedAnswer, withAddresses bool) (count, size int) {
 	var scratch [4]uint64
 	seen := newBitset(p.set.extraCount, scratch[:])
-	size = w.start()
+	size = w.answersOffset()
 	// The answers come before the additional records, so the offsets of their targets are
 	// known.
 	offset := size
-	for i, index := range p.order {
+	for i, index := range p.picked {
 		c := &p.set.candidates[index]
 		candidateSize := w.ownerSize() + len(c.body)
 		if withAddresses && c.addrs != nil && seen.add(c.addrs.id) {
@@ -209,7 +221,7 @@ func (w *writer) measure(p *packedAnswer, withAddresses bool) (count, size int) 
 		size += candidateSize
 		offset += w.ownerSize() + len(c.body)
 	}
-	return len(p.order), size
+	return len(p.picked), size
 }
 
 func (w *writer) writeHeader(q *query, truncated bool, answers int) {
@@ -234,7 +246,7 @@ func (w *writer) writeHeader(q *query, truncated bool, answers int) {
 }
 
 func (w *writer) writeAnswers(p *packedAnswer, count int) {
-	for _, index := range p.order[:count] {
+	for _, index := range p.picked[:count] {
 		if w.compress {
 			w.b = append(w.b, 0xc0, headerSize) // a pointer to the name in the question
 		} else {
@@ -244,37 +256,54 @@ func (w *writer) writeAnswers(p *packedAnswer, count int) {
 	}
 }
 
-// writeExtras writes additional records for the first count candidates: the metadata of
-// their nodes if metadata is true, and otherwise the addresses of their targets. It stops at
-// the first group that does not fit. It reports whether all fitted.
-func (w *writer) writeExtras(p *packedAnswer, count int, metadata bool) bool {
+// writeAllMetadataOrNone writes the metadata of the nodes of all picked candidates. If a part does not fit, it writes nothing.
+func (w *writer) writeAllMetadataOrNone(p *packedAnswer) {
+	sizeBefore, countBefore := len(w.b), w.arCount
+	if allFit := w.writeExtras(p, len(p.picked), nodeMetadata); !allFit {
+		w.b, w.arCount = w.b[:sizeBefore], countBefore
+	}
+}
+
+// extraKind selects one of the two groups of additional records that a candidate can have.
+type extraKind uint8
+
+const (
+	targetAddresses extraKind = iota // candidate.addrs
+	nodeMetadata                     // candidate.txt
+)
+
+// writeExtras writes one kind of additional records for the first count candidates. It stops at the first group that does not fit.
+func (w *writer) writeExtras(p *packedAnswer, count int, kind extraKind) (allFit bool) {
 	var scratch [4]uint64
 	seen := newBitset(p.set.extraCount, scratch[:])
-	offset := w.start()
-	for _, index := range p.order[:count] {
+	offset := w.answersOffset()
+	for _, index := range p.picked[:count] {
 		c := &p.set.candidates[index]
-		target := offset + w.ownerSize() + targetOffset
+		srvTargetAt := offset + w.ownerSize() + targetOffset
 		offset += w.ownerSize() + len(c.body)
 		e := c.addrs
-		if metadata {
+		if kind == nodeMetadata {
 			e = c.txt
 		}
 		if e == nil || !seen.add(e.id) {
 			continue
 		}
 		groupStart := len(w.b)
-		if metadata && !c.txtOnTarget { // the owner name is not the target and not yet in the message
-			target = groupStart
+		ownerAt := srvTargetAt // where the message has the owner name of the group
+		if kind == nodeMetadata && !c.txtOnTarget {
+			// The owner is the node's name, but the target is an .addr name. The first record of the group spells the owner
+			// out, and the other records point to the first.
+			ownerAt = groupStart
 		}
 		for _, rr := range e.rrs {
-			w.writeOwner(p, e.owner, target)
+			w.writeOwner(p, e.owner, ownerAt)
 			w.b = append(w.b, rr...)
 		}
 		if len(w.b) > w.room {
 			w.b = w.b[:groupStart]
 			return false
 		}
-		w.extras += len(e.rrs)
+		w.arCount += len(e.rrs)
 	}
 	return true
 }
@@ -287,7 +316,7 @@ func (w *writer) writeOwner(p *packedAnswer, owner []byte, nameOffset int) {
 		w.b = append(w.b, owner...)
 	case nameOffset < len(w.b) && nameOffset <= maxPointer:
 		w.b = append(w.b, 0xc0|byte(nameOffset>>8), byte(nameOffset))
-	default: // no pointer can reach the whole name, so write its first labels, and point to the common suffix
+	default: // no pointer can reach the whole name, so write its first labels, and point to the zone
 		zone := w.zoneOffset(p)
 		w.b = append(w.b, owner[:len(owner)-len(p.set.zone)]...)
 		w.b = append(w.b, 0xc0|byte(zone>>8), byte(zone))
