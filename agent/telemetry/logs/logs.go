@@ -41,7 +41,7 @@ type Options struct {
 	Output  io.Writer
 	File    FileOptions // no file if Path is ""
 	Syslog  string      // the facility; "" means no syslog
-	Program string      // the tag in syslog, and the name of the file in a folder; "" means lictor
+	Program string      // the tag in syslog, and the base name of the log file if File.Path is a folder; "" means lictor
 }
 
 // ParseLevel parses the name of a log level, in upper or lower case. The HTTP API returns
@@ -58,15 +58,17 @@ func ParseLevel(name string) (hclog.Level, error) {
 	return hclog.NoLevel, fmt.Errorf("Unknown log level: %.32s", name)
 }
 
-// New returns the logger of the agent. The caller must close it after everything that logs has stopped. If the file or
-// syslog cannot be opened, the error is logged to the other outputs, and the open is retried.
+// New returns the logger of the agent. The caller must close it after everything that logs has stopped. New fails
+// only for an unknown level. It logs other problems to the outputs that work:
+//   - If the file cannot be opened, or no syslog daemon listens, the queue of that output keeps trying.
+//   - If the syslog facility is unknown, or the system has no syslog, the agent runs without syslog.
 func New(o Options) (*Log, error) {
 	level, err := ParseLevel(o.Level)
 	if err != nil {
 		return nil, err
 	}
 	l := &Log{json: o.JSON, outputs: []io.Writer{o.Output}}
-	l.InterceptLogger = hclog.NewInterceptLogger(format((*fanout)(l), level, o.JSON))
+	l.InterceptLogger = hclog.NewInterceptLogger(loggerOptions((*fanout)(l), level, o.JSON))
 	program := cmp.Or(o.Program, "lictor")
 	if o.File.Path != "" {
 		f := newFile(o.File, program, l)
@@ -124,11 +126,11 @@ func (l *Log) Close() {
 	}
 }
 
-// CloseFailed is Close for an agent that could not start. It first writes the reason to the log
-// file and syslog. The caller prints it on the standard error.
+// CloseFailed closes the log of an agent that failed to start. It first writes the reason to the log file and syslog. It
+// skips Options.Output, because the caller prints the reason on the standard error.
 func (l *Log) CloseFailed(reason error) {
 	for _, q := range l.queues {
-		hclog.New(format(q, hclog.Error, l.json)).Error("the agent could not start", "error", reason)
+		hclog.New(loggerOptions(q, hclog.Error, l.json)).Error("the agent could not start", "error", reason)
 	}
 	l.Close()
 }
@@ -150,7 +152,7 @@ func (s *Stream) Gap() string {
 		return ""
 	}
 	var line strings.Builder
-	hclog.New(format(&line, hclog.Warn, s.json)).Warn("log lines were dropped, because the monitor reads too slowly",
+	hclog.New(loggerOptions(&line, hclog.Warn, s.json)).Warn("log lines were dropped, because the monitor reads too slowly",
 		"lines", s.dropped.Swap(0))
 	return strings.TrimSuffix(line.String(), "\n")
 }
@@ -167,7 +169,7 @@ func (l *Log) Monitor(level string, json bool) (*Stream, error) {
 	}
 	lines := make(chan string, streamBuffer)
 	s := &Stream{C: lines, lines: lines, json: json}
-	sink := hclog.NewSinkAdapter(format((*streamWriter)(s), lv, json))
+	sink := hclog.NewSinkAdapter(loggerOptions((*streamWriter)(s), lv, json))
 	s.stop = sync.OnceFunc(func() {
 		l.DeregisterSink(sink) // waits for a write in progress; no write follows
 		close(lines)
@@ -176,8 +178,8 @@ func (l *Log) Monitor(level string, json bool) (*Stream, error) {
 	return s, nil
 }
 
-// format returns the options of a logger that writes the agent's lines to w.
-func format(w io.Writer, level hclog.Level, json bool) *hclog.LoggerOptions {
+// loggerOptions returns the options of a logger that writes the agent's lines to w.
+func loggerOptions(w io.Writer, level hclog.Level, json bool) *hclog.LoggerOptions {
 	return &hclog.LoggerOptions{
 		Name: "agent", Level: level, Output: w, JSONFormat: json,
 		TimeFormat: timeFormat, TimeFn: func() time.Time { return time.Now().UTC() },

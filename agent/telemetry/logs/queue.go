@@ -38,13 +38,13 @@ type Queue struct {
 
 	mu       sync.Mutex   // guards the fields below; never held while the queue writes or logs
 	log      hclog.Logger // receives reports of failures and dropped lines
-	lines    []line       // drain runs while there are lines, unless held is set; it removes each line after writing it
+	lines    []line       // drain runs while there are lines, unless paused is set; it removes each line after writing it
 	size     int          // total bytes in lines
 	dropped  int          // lines dropped since the queue became full; 0 while it accepts lines
 	written  uint64       // bytes since the beginning
 	failure  error        // of the last write
 	givenUp  bool         // Flush timed out, and nothing has been written since
-	held     bool         // see Hold
+	paused   bool         // lines are queued but not written: see Hold
 	closed   bool
 	progress chan struct{} // nil, or closed after the next write
 }
@@ -70,7 +70,8 @@ func NewQueue(name string, out io.Writer) *Queue {
 func (q *Queue) reportTo(log hclog.Logger) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.log, q.failure = log.With("output", q.name), nil // so that an earlier failure is reported to the new log
+	q.log = log.With("output", q.name)
+	q.failure = nil // so that an earlier failure is reported to the new log
 }
 
 // Write queues one line. It never fails.
@@ -106,38 +107,41 @@ func (q *Queue) add(level hclog.Level, p []byte, evenIfFull bool) uint64 {
 	case q.batch == batchBytes && len(p) < batchBytes: // start a batch in a pooled buffer
 		buffer := batches.Get().(*[batchBytes]byte)
 		q.lines = append(q.lines, line{text: append(buffer[:0], p...), open: true, buffer: buffer})
-	default:
+	default: // a line by itself, or the start of a batch for which a pooled buffer has the wrong size
 		q.lines = append(q.lines, line{level: level, text: bytes.Clone(p), open: q.batch > 0})
 	}
 	q.size += len(p)
-	if last < 0 && !q.held { // the queue was empty, so no goroutine drains it
+	if last < 0 && !q.paused { // the queue was empty, so no goroutine drains it
 		go q.drain()
 	}
 	return q.written + uint64(q.size)
 }
 
-// Hold flushes the queue, and then keeps new lines in it until Release or Flush.
+// Hold flushes the queue, and then pauses it: new lines are queued, but not written, until Release or Flush.
 func (q *Queue) Hold() {
 	q.Flush()
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	// If lines are left, drain is stuck and cannot be stopped, so the queue is not held.
-	q.held = len(q.lines) == 0
+	// If lines are left, drain is stuck and cannot be stopped, so the queue is not paused.
+	q.paused = len(q.lines) == 0
 }
 
-// Release ends a Hold. The preamble is written before the lines that were held. Without a Hold, that text goes to the end
-// of the queue.
+// Release ends a Hold. The preamble is written before the lines that were queued since Hold. If the queue is not paused, the
+// preamble goes to the end of the queue.
 func (q *Queue) Release(preamble string) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	noDrainRuns, position := q.held || len(q.lines) == 0, len(q.lines)
-	if q.held {
-		q.held, position = false, 0
+	drainRuns := !q.paused && len(q.lines) > 0
+	position := len(q.lines)
+	if q.paused {
+		position = 0
 	}
+	q.paused = false
 	if preamble != "" && !q.closed {
-		q.lines, q.size = slices.Insert(q.lines, position, line{level: hclog.Info, text: []byte(preamble)}), q.size+len(preamble)
+		q.lines = slices.Insert(q.lines, position, line{level: hclog.Info, text: []byte(preamble)})
+		q.size += len(preamble)
 	}
-	if noDrainRuns && len(q.lines) > 0 {
+	if !drainRuns && len(q.lines) > 0 {
 		go q.drain()
 	}
 }
@@ -187,9 +191,13 @@ func writeLevel(w io.Writer, level hclog.Level, p []byte) (int, error) {
 // dropped lines.
 func (q *Queue) account(n int, err error) {
 	q.mu.Lock()
-	log, wasFailing, dropped := q.log, q.failure != nil, 0
-	q.lines[0].text, q.size, q.failure = q.lines[0].text[n:], q.size-n, err
+	log := q.log
+	wasFailing := q.failure != nil
+	q.failure = err
+	q.lines[0].text = q.lines[0].text[n:]
+	q.size -= n
 	q.written += uint64(n)
+	dropped := 0
 	if err == nil && q.size <= q.limit/2 {
 		dropped, q.dropped = q.dropped, 0
 	}
@@ -214,7 +222,8 @@ func (q *Queue) advance(err error) bool {
 			batches.Put(buffer)
 		}
 		q.lines[0] = line{}
-		q.lines, q.givenUp = q.lines[1:], false
+		q.lines = q.lines[1:]
+		q.givenUp = false
 	}
 	if q.progress != nil {
 		close(q.progress)
@@ -224,7 +233,7 @@ func (q *Queue) advance(err error) bool {
 }
 
 // Flush waits until all lines are written. It gives up if the output fails again, is stuck or is too slow. After a
-// timeout, later calls do not wait until the output has accepted another line.
+// timeout, further calls of Flush return at once. They wait again only when the output has accepted another line.
 func (q *Queue) Flush() {
 	q.Release("")
 	timeout := time.After(flushTimeout)

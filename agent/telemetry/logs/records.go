@@ -63,7 +63,8 @@ func OpenRecords(name string, o RecordOptions, log hclog.Logger) (*Records, erro
 	}
 	r.q.limit, r.q.batch = recordBytes, batchBytes
 	if o.Bytes > 0 {
-		r.q.batch = min(batchBytes, o.Bytes/8+1) // a file is rotated between two batches
+		// A file is rotated only between two batches, so a batch must be small compared with the maximum size of the file.
+		r.q.batch = min(batchBytes, o.Bytes/8+1)
 	}
 	if !o.Sync {
 		r.q.linger = recordLinger
@@ -143,7 +144,8 @@ func (w wholeLines) Write(p []byte) (int, error) {
 }
 
 // Add queues one line, and never blocks. It returns the position of the line for Await, or 0 if the line was dropped.
-// With evenIfFull, the line is queued beyond the size limit of the queue.
+// A position is the number of bytes that were queued up to the end of the line. With evenIfFull, the line is queued
+// beyond the size limit of the queue.
 func (r *Records) Add(line []byte, evenIfFull bool) uint64 {
 	return r.q.add(hclog.Info, line, evenIfFull)
 }
