@@ -119,7 +119,7 @@ type Request struct {
 	Params                      []Param     // each name once
 	Header                      http.Header // only ForwardingHeaders are written
 
-	Name        string // the rest of the endpoint, which the caller has chosen
+	Name        string // the part of the path after Endpoint, which the caller has chosen, such as a key or an ID
 	NamesObject bool   // if the request succeeds, Name is the name of an object and not a secret
 
 	Secret      string // of the token; never written
@@ -142,19 +142,19 @@ type Entry struct {
 	request          []byte         // the JSON after Entry.auth, up to the closing brace of the object "request"
 	requestOnSuccess []byte         // replaces request if the request succeeds; nil if it is the same
 	objects          []object
-	isWrite          bool // the operation is not GET
-	rejected         bool
-	admitted         bool // Begin has returned no error
-	line             []byte
+	isWrite          bool   // the operation is not GET
+	notApplied       bool   // see Reject
+	admitted         bool   // Begin has returned no error
+	line             []byte // the buffer for the first line, and then for the last one
 
 	// The fields below stay valid in the pool, so the next request with the same token can reuse them.
-	log        *Log
-	secret     string
-	auth       []byte // the JSON fields about the token, for the object "auth"
-	known      bool   // Config.Identify knows the token
-	valid      bool   // the token has an accessor
-	identified time.Time
-	clock      clock
+	log          *Log
+	secret       string
+	auth         []byte // the JSON fields about the token, for the object "auth"
+	tokenKnown   bool   // Config.Identify knows the token
+	tokenValid   bool   // the token is known and has an accessor; with access control off, it is known but has none
+	identifiedAt time.Time
+	clock        clock
 }
 
 var entries = sync.Pool{New: func() any { return new(Entry) }}
@@ -164,7 +164,7 @@ const identifyTTL = time.Second
 
 func (e *Entry) identify(ctx context.Context, mayBlock bool) {
 	token, known := e.log.identify(ctx, e.secret, mayBlock)
-	e.known, e.valid = known, known && token.Accessor != ""
+	e.tokenKnown, e.tokenValid = known, known && token.Accessor != ""
 	if known {
 		e.auth = appendToken(e.auth[:0], token)
 	} else {
@@ -177,20 +177,25 @@ func (e *Entry) identify(ctx context.Context, mayBlock bool) {
 func (l *Log) Begin(ctx context.Context, r *Request) (*Entry, error) {
 	e := entries.Get().(*Entry)
 	now := time.Now()
-	e.isWrite, e.rejected, e.admitted = r.Operation != "GET", false, false
+	e.isWrite = r.Operation != "GET"
+	e.notApplied, e.admitted = false, false
 	// A pooled entry may still describe the same token. A read reuses that, and a write always identifies its token again.
-	hasFreshToken := e.log == l && e.secret == r.Secret && e.known && now.Sub(e.identified) <= identifyTTL
+	hasFreshToken := e.log == l && e.secret == r.Secret && e.tokenKnown && now.Sub(e.identifiedAt) <= identifyTTL
 	if e.isWrite || !hasFreshToken {
-		e.log, e.secret, e.identified = l, r.Secret, now
+		e.log, e.secret, e.identifiedAt = l, r.Secret, now
 		const mayBlock = true
 		e.identify(ctx, mayBlock)
 		now = time.Now()
 	}
 	newID(&e.id)
-	e.kind, e.objects = r.Type, e.objects[:0]
+	e.kind = r.Type
+	e.objects = e.objects[:0]
+	// The name may be a secret, or the ID of an object that only looks like one. So the first line has it redacted. Prepare a
+	// second version with the ID for End, which uses it if the request succeeds.
 	name := clip(r.Name, MaxName)
 	redacted := wire.Redact(name)
-	e.request, e.requestOnSuccess = e.appendRequest(e.request[:0], r, redacted), nil
+	e.request = e.appendRequest(e.request[:0], r, redacted)
+	e.requestOnSuccess = nil
 	if r.NamesObject && redacted != name {
 		e.requestOnSuccess = e.appendRequest(nil, r, e.objectName(name))
 	}
@@ -263,7 +268,7 @@ func (e *Entry) objectName(name string) string {
 // Reject records that the request changed nothing despite its status, as when a check-and-set fails.
 func (e *Entry) Reject() {
 	if e != nil {
-		e.rejected = true
+		e.notApplied = true
 	}
 }
 
@@ -272,12 +277,12 @@ func (e *Entry) End(status int) {
 	if e == nil {
 		return
 	}
-	// The request has succeeded, but Begin could not identify its token in time. Try again. Only a write waits for the
-	// servers, because the log must name the author of a change.
-	if !e.known && status < 400 {
+	// If the request was accepted, an unknown token means that Begin could not identify it in time. Try again. Only a write
+	// waits for the servers, because the log must name the author of a change.
+	if !e.tokenKnown && status < 400 {
 		e.identify(context.Background(), e.isWrite)
 	}
-	succeeded := status == http.StatusOK && !e.rejected
+	succeeded := status == http.StatusOK && !e.notApplied
 	if succeeded && e.requestOnSuccess != nil {
 		e.request = e.requestOnSuccess
 	}
@@ -299,6 +304,7 @@ const maxPooled = 8 << 10
 // Shrink frees the memory that a request does not need while it waits for a long time.
 func (e *Entry) Shrink() {
 	if e != nil {
-		e.line, e.objects, e.auth, e.request = nil, nil, slices.Clone(e.auth), slices.Clone(e.request)
+		e.line, e.objects = nil, nil
+		e.auth, e.request = slices.Clone(e.auth), slices.Clone(e.request) // drops the spare capacity of the pooled buffers
 	}
 }

@@ -13,7 +13,12 @@ import (
 	"lictor/rpc/wire/answers"
 )
 
-// This file builds the JSON lines by hand, because encoding/json would be several times too slow.
+// This file builds the JSON lines by hand, because encoding/json would be several times too slow. A line has this form:
+//
+//	{"created_at":..., "payload":{"id":..., "auth":{...}, "request":{...}, "response":{...}, "stage":...}}
+//
+// Only the last line of a request has "response". The functions append fragments of a line, so one function may close an
+// object that another has opened. An argument named prefix is the literal JSON before a value, such as `,"user":`.
 
 // Longer texts are cut, so that one request cannot fill a queue.
 const (
@@ -103,7 +108,7 @@ const minSecret = 16
 // hideOwnSecret hides the secret of the request's token in text, even if it does not look like a secret. It does so
 // only for a valid token. Otherwise a caller could hide any text from the log by sending that text as the token.
 func (e *Entry) hideOwnSecret(text string) string {
-	if e.valid && len(e.secret) >= minSecret && len(text) >= len(e.secret) {
+	if e.tokenValid && len(e.secret) >= minSecret && len(text) >= len(e.secret) {
 		return strings.ReplaceAll(text, e.secret, wire.HiddenToken)
 	}
 	return text
@@ -190,7 +195,7 @@ func (e *Entry) appendEvent(b []byte, eventTime time.Time) []byte {
 func (e *Entry) appendEnd(b []byte, status int, succeeded bool) []byte {
 	b = e.appendObjects(b, succeeded)
 	b = append(strconv.AppendInt(append(b, `},"response":{"status":"`...), int64(status), 10), '"')
-	if e.rejected {
+	if e.notApplied {
 		b = append(b, `,"applied":false`...)
 	}
 	return append(b, `},"stage":"OperationComplete"}}`+"\n"...)
