@@ -70,9 +70,9 @@ func HCLMistake(text []byte) *Mistake {
 	isComplete := func() bool { return c.tok.Type == token.EOF && len(c.open) == 0 }
 	for c.next(); c.mistake == nil && !isComplete(); {
 		if inList := len(c.open) > 0 && c.text[c.open[len(c.open)-1]] == '['; inList {
-			c.element()
+			c.readElement()
 		} else {
-			c.item()
+			c.readItem()
 		}
 	}
 	return c.mistake
@@ -160,34 +160,31 @@ func (c *hclChecker) gluedMistake() string {
 	return ""
 }
 
-// item reads the next item of a block or of the top level: a key with its value, or the end of the block.
-func (c *hclChecker) item() {
-	first, gluedMistake, keys := c.tok, c.gluedMistake(), 0
-	// A block may have labels after its key, so the parser would mistake a stray word for the key of the next block, and the real key
-	// for a label. The first word counts as stray if it is glued to the previous value, or if a word on a later line follows it.
-	stray := gluedMistake != ""
-	atKey := func() bool { return c.tok.Type == token.IDENT || c.tok.Type == token.STRING }
-	for ; c.mistake == nil && atKey(); keys++ {
-		isWordOnLaterLine := c.tok.Type == token.IDENT && c.tok.Pos.Line > first.Pos.Line
-		stray = stray || isWordOnLaterLine
-		c.next()
-	}
-	hasLabels := keys > 1 && !stray
+// readItem reads the next item of a block or of the top level: a key with its value, or the end of the block.
+func (c *hclChecker) readItem() {
+	first := c.tok
+	gluedMistake := c.gluedMistake()
+	keys, hasWordOnLaterLine := c.readKeys()
+	// Several keys before a { are normally a block's name and labels, as in: service "web" {. But the first key may be a stray
+	// word, which the library's parser would take for the name of the block. The signs of a stray word are that it touches the
+	// previous value, as the s in 10s does, or that the real name follows on a later line.
+	firstIsStray := gluedMistake != "" || hasWordOnLaterLine
+	hasLabels := keys > 1 && !firstIsStray
 	mayBeginBlock := keys == 1 || hasLabels
 	switch t := c.tok.Type; {
 	case t == token.LBRACE && mayBeginBlock:
-		c.value()
+		c.readValue()
 	case keys == 1 && t == token.ASSIGN:
 		c.next()
-		if !c.value() {
-			c.noValue(first)
+		if !c.readValue() {
+			c.failNoValue(first)
 		}
 	case gluedMistake != "":
 		c.fail(first, gluedMistake)
 	case keys > 0:
 		c.fail(first, "a key has no = with a value after it, and no block; several values need [ ] around them")
 	case t == token.RBRACE && len(c.open) > 0:
-		c.close()
+		c.readClosingBracket()
 	case t == token.RBRACE:
 		c.fail(first, "this } has no opening brace {")
 	case len(c.open) > 0 && t == token.EOF, len(c.open) > 0 && t == token.RBRACK:
@@ -196,15 +193,34 @@ func (c *hclChecker) item() {
 		c.fail(first, "this ] has no opening bracket [")
 	case t == token.COMMA:
 		c.fail(first, extraComma)
-	case t == token.LBRACE && bytes.Contains(c.text[max(first.Pos.Offset-1, 0):min(first.Pos.Offset+2, len(c.text))], []byte("{{")):
+	case t == token.LBRACE && c.inDoubleBrace(first.Pos.Offset):
 		c.fail(first, template)
 	default:
 		c.fail(first, "a key is missing here")
 	}
 }
 
-// noValue names the mistake of a key whose = is followed by something that is no value.
-func (c *hclChecker) noValue(key token.Token) {
+// readKeys reads a run of unquoted words and strings, and counts them. hasWordOnLaterLine says whether an unquoted word is on a
+// later line than the start of the run.
+func (c *hclChecker) readKeys() (count int, hasWordOnLaterLine bool) {
+	firstLine := c.tok.Pos.Line
+	atKey := func() bool { return c.tok.Type == token.IDENT || c.tok.Type == token.STRING }
+	for ; c.mistake == nil && atKey(); count++ {
+		if c.tok.Type == token.IDENT && c.tok.Pos.Line > firstLine {
+			hasWordOnLaterLine = true
+		}
+		c.next()
+	}
+	return count, hasWordOnLaterLine
+}
+
+// inDoubleBrace reports whether the { at offset is one half of a {{.
+func (c *hclChecker) inDoubleBrace(offset int) bool {
+	return bytes.Contains(c.text[max(offset-1, 0):min(offset+2, len(c.text))], []byte("{{"))
+}
+
+// failNoValue records the mistake of a key whose = is followed by something that is no value.
+func (c *hclChecker) failNoValue(key token.Token) {
 	switch t := c.tok.Type; {
 	case t == token.ASSIGN:
 		c.fail(c.tok, "there is an = too many")
@@ -216,8 +232,8 @@ func (c *hclChecker) noValue(key token.Token) {
 	}
 }
 
-// element reads the next element of a list, or the end of the list.
-func (c *hclChecker) element() {
+// readElement reads the next element of a list, or the end of the list.
+func (c *hclChecker) readElement() {
 	tok, gluedMistake := c.tok, c.gluedMistake()
 	// A comma must precede each element but the first. After an inner list, HCL needs none.
 	separated := c.prev.Type == token.LBRACK || c.prev.Type == token.COMMA || c.prev.Type == token.RBRACK
@@ -225,10 +241,10 @@ func (c *hclChecker) element() {
 	case tok.Type == token.COMMA:
 		c.next()
 	case tok.Type == token.RBRACK:
-		c.close()
+		c.readClosingBracket()
 	case tok.Type == token.EOF || tok.Type == token.RBRACE:
 		c.failUnclosed()
-	case separated && c.value(): // value has read a valid element
+	case separated && c.readValue(): // readValue has read a valid element
 	case gluedMistake != "":
 		c.fail(tok, gluedMistake)
 	case tok.Type == token.ASSIGN:
@@ -239,35 +255,36 @@ func (c *hclChecker) element() {
 		c.next()
 		if c.tok.Type == token.ASSIGN || c.tok.Type == token.LBRACE { // the word is the next key, so the list lacks its ]
 			c.failUnclosed()
+		} else {
+			c.fail(tok, bareValue)
 		}
-		c.fail(tok, bareValue)
 	}
 }
 
-// value reads a literal, or the bracket that opens a block or a list. It returns false for other tokens.
-func (c *hclChecker) value() bool {
+// readValue reads a literal, or the bracket that opens a block or a list. It returns false for other tokens.
+func (c *hclChecker) readValue() bool {
 	switch t := c.tok.Type; {
 	case t == token.LBRACE || t == token.LBRACK:
 		c.open = append(c.open, c.tok.Pos.Offset)
 		c.next()
 	case t.IsLiteral():
 		c.next()
-		c.endValue()
+		c.skipComma()
 	default:
 		return false
 	}
 	return true
 }
 
-// close reads the bracket that ends a block or a list.
-func (c *hclChecker) close() {
+// readClosingBracket reads the bracket that ends a block or a list.
+func (c *hclChecker) readClosingBracket() {
 	c.open = c.open[:len(c.open)-1]
 	c.next()
-	c.endValue()
+	c.skipComma()
 }
 
-// endValue reads the comma that may follow a value.
-func (c *hclChecker) endValue() {
+// skipComma reads the comma that may follow a value.
+func (c *hclChecker) skipComma() {
 	if c.tok.Type == token.COMMA {
 		c.next()
 	}
@@ -290,13 +307,14 @@ func JSONMistake(text []byte) *Mistake {
 	if offset < len(text) {
 		c = text[offset]
 	}
+	followsSpace := len(before) < offset
 	closes := c == '}' || c == ']'
 	atLineEnd := c == '\n' || c == '\r' || c == 0
 	endsValue := closes || c == ','
 	colonInList := c == ':' && len(open) > 0 && text[open[len(open)-1]] == '['
 	// These characters show that the innermost open bracket should have been closed before them.
 	missesBracket := closes || c == 0 || colonInList
-	problem := bareValue // the empty cases below keep this text
+	var problem string
 	switch {
 	case errorContains("max depth"):
 		problem = "objects and lists are nested too deeply"
@@ -316,9 +334,10 @@ func JSONMistake(text []byte) *Mistake {
 		offset, problem = len(before)-1, extraComma
 	case endsValue && bytes.HasSuffix(before, []byte(":")):
 		problem = missingValue
-	case errorContains("after object key") && !errorContains("pair"):
+	case errorContains("after object key") && !errorContains("pair"): // "after object key:value pair" is another error
 		problem = "a key needs a colon and a value after it"
-	case errorContains("in literal") || errorContains("numeric literal"):
+	case errorContains("in literal") || errorContains("numeric literal"): // a word that begins like true, false, null or a number
+		problem = bareValue
 	case len(open) > 0 && missesBracket:
 		return unclosed(text, open[len(open)-1])
 	case c == '\'' || c == '`':
@@ -332,10 +351,14 @@ func JSONMistake(text []byte) *Mistake {
 	case errorContains("beginning of object key"):
 		problem = "a key in double quotes is missing here"
 	case errorContains("beginning of value"):
-	case len(before) < offset || c == '"' || c == '{' || c == '[':
+		problem = bareValue
+		// In the remaining cases, c follows a complete value.
+	case followsSpace || c == '"' || c == '{' || c == '[': // [1 2]
 		problem = missingComma
-	case bytes.HasSuffix(before, []byte(`"`)):
+	case bytes.HasSuffix(before, []byte(`"`)): // "say "hello""
 		problem = innerQuote
+	default: // 10s
+		problem = bareValue
 	}
 	return mistakeAt(text, offset, problem)
 }
