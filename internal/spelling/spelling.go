@@ -17,7 +17,7 @@ func Nearest(word string, candidates []string) string {
 	for _, c := range slices.Sorted(slices.Values(candidates)) {
 		d := distance(word, c)
 		if len(word) >= 3 && strings.HasPrefix(c, word) {
-			d = min(d, 1)
+			d = min(d, 1) // an abbreviation counts as one wrong letter
 		}
 		if d < bestDistance && d < len(word) {
 			best, bestDistance = c, d
@@ -29,13 +29,14 @@ func Nearest(word string, candidates []string) string {
 // Mistyped returns the known key of which key is a misspelling, or "" if key seems to be a different key. isWord reports
 // whether a word occurs in any known key.
 //
-// Keys consist of words, and a new key often differs from a known key in a single word: grpc_max_conns from
-// rpc_max_conns. So a small edit distance means a misspelling only if key has a word that no known key has. The same
-// words in another form are always a misspelling: see sameWords.
+// Keys consist of words. key is a misspelling in two cases:
+//   - It has the words of a known key in another form, such as bind_address for bind_addr: see sameWords.
+//   - It differs from a known key in a few letters, and has a word that no known key has, such as bind_adrr. Without such a
+//     word, key may be a new key: grpc_max_conns is no misspelling of rpc_max_conns.
 func Mistyped(key string, known []string, isWord func(string) bool) string {
 	words := Words(key)
 	hasUnknownWord := slices.ContainsFunc(words, func(word string) bool { return !isWord(word) })
-	best, bestDistance := "", max(1, len(key)/4)+1
+	best, bestDistance := "", max(1, len(key)/4)+1 // at most a quarter of all letters may be wrong
 	for _, k := range slices.Sorted(slices.Values(known)) {
 		if sameWords(words, Words(k), isWord) {
 			return k
@@ -43,7 +44,8 @@ func Mistyped(key string, known []string, isWord func(string) bool) string {
 		if !hasUnknownWord {
 			continue
 		}
-		// Only the differing words set the allowed distance, so that error_threshold is not mistaken for info_threshold.
+		// A second limit: at most a third of the letters in the words that k lacks may be wrong. Otherwise a long common word
+		// would make error_threshold look like a misspelling of info_threshold.
 		differing := slices.DeleteFunc(slices.Clone(words), func(word string) bool { return slices.Contains(Words(k), word) })
 		allowed := max(1, len(strings.Join(differing, "_"))/3)
 		if d := distance(key, k); d < bestDistance && d < len(key) && d <= allowed {
