@@ -14,9 +14,9 @@ import (
 // imageUser is the user and the group that the agent runs as in a container.
 const imageUser = 65532
 
-// imageName is the name of the image, without its tag. If an image is missing, Docker asks the
-// host in its name for it. For a name without a host it asks a public registry, where the name
-// may belong to somebody else.
+// imageName is the name of the image, without its tag. Docker downloads a missing image from the
+// host that the name begins with. Without "localhost/", Docker would ask a public registry, where
+// the name may belong to somebody else.
 const imageName = "localhost/lictor"
 
 // writeImage writes a container image as a tar archive in the OCI image layout. The image
@@ -54,14 +54,15 @@ func (r *release) writeImage(name string, p platform, binary string, licenses []
 	}
 
 	var image []entry
-	blob := func(mediaType string, b []byte) map[string]any {
+	// addBlob adds b to the image. It returns the OCI descriptor that refers to b, and the path of b in the archive.
+	addBlob := func(mediaType string, b []byte) (descriptor map[string]any, path string) {
 		sum := fmt.Sprintf("%x", sha256.Sum256(b))
-		image = append(image, entry{name: "blobs/sha256/" + sum, mode: 0o644, data: b})
-		return map[string]any{"mediaType": mediaType, "digest": "sha256:" + sum, "size": len(b)}
+		path = "blobs/sha256/" + sum
+		image = append(image, entry{name: path, mode: 0o644, data: b})
+		return map[string]any{"mediaType": mediaType, "digest": "sha256:" + sum, "size": len(b)}, path
 	}
-	layerBlob := blob("application/vnd.oci.image.layer.v1.tar+gzip", layer.Bytes())
-	layerName := image[0].name
-	config := blob("application/vnd.oci.image.config.v1+json", encode(map[string]any{
+	layerBlob, layerName := addBlob("application/vnd.oci.image.layer.v1.tar+gzip", layer.Bytes())
+	config, configName := addBlob("application/vnd.oci.image.config.v1+json", encode(map[string]any{
 		"created":      r.date.Format(time.RFC3339),
 		"os":           p.os,
 		"architecture": p.arch,
@@ -73,9 +74,8 @@ func (r *release) writeImage(name string, p platform, binary string, licenses []
 		},
 		"rootfs": map[string]any{"type": "layers", "diff_ids": []string{fmt.Sprintf("sha256:%x", sha256.Sum256(files.Bytes()))}},
 	}))
-	configName := image[1].name
 	const manifestType = "application/vnd.oci.image.manifest.v1+json"
-	manifest := blob(manifestType, encode(map[string]any{
+	manifest, _ := addBlob(manifestType, encode(map[string]any{
 		"schemaVersion": 2, "mediaType": manifestType, "config": config, "layers": []any{layerBlob},
 	}))
 	manifest["platform"] = map[string]any{"os": p.os, "architecture": p.arch}

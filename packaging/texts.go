@@ -21,7 +21,7 @@ func completion(program, shell string) ([]byte, error) {
 	b = bytes.ReplaceAll(b, []byte(program), []byte(installedPath))
 	if shell == "zsh" {
 		// zsh reads this file when somebody completes the command for the first time. The
-		// script only prepares the next time, so the last line completes this one.
+		// script only registers a handler for later completions. So an added last line performs the first completion.
 		b = fmt.Appendf(nil, "#compdef lictor\n%s_bash_complete -o nospace -C %s\n", b, installedPath)
 	}
 	return b, nil
