@@ -21,14 +21,18 @@ import (
 // builder builds a Config from the merged sources. The type of each value has already been checked; builder checks ranges, and
 // settings that depend on each other.
 //
-// A mistake is reported in one of three ways. errorf prevents the start. faultAndReset lets the agent start, and replaces the
-// value in the tree with its default, so a key may be read again after a fault (see faults.go). warnf only adds a warning.
+// A mistake is reported in one of these ways (see faults.go):
+//   - errorf prevents the start.
+//   - faultAndReset lets the agent start. It replaces the value in the tree with its default, so a caller that reads the key
+//     again gets a valid value.
+//   - unprotectedf adds a warning that also makes the validate command fail.
+//   - warnf only adds a warning.
 type builder struct {
 	*problems
 	tree     *treeNode
 	defaults *treeNode // the tree without the user's settings
 	env      env
-	dev      bool
+	dev      bool // a -dev agent that runs alone; false for one that joins another agent (sources.devMember)
 
 	running  bool              // the Config is for an agent that is already running
 	joining  Member            // the fields that are known before the build: File, Step, API and Token
@@ -39,6 +43,7 @@ type builder struct {
 	templateFailed bool     // an address template did not find exactly one address on this machine
 }
 
+// isSet reports whether key has a value, which may be its default.
 func (b *builder) isSet(key string) bool { return b.tree.get(key) != nil }
 
 // configured reports whether a file or a flag sets key. A default does not count.
@@ -93,8 +98,8 @@ func (b *builder) fill(v reflect.Value) {
 	}
 }
 
-// checkRange adds a fault if the value of a key is outside of the range in schemaTable. For a security setting that only
-// Lictor has, a value that must be positive and is not is an error.
+// checkRange adds a fault if the value of a key is outside of the range in schemaTable. It adds an error instead
+// if the range is ">0" and the key is a security setting that only Lictor has.
 func (b *builder) checkRange(f *field) {
 	if f.limits == "" || !b.isSet(f.path) {
 		return
@@ -103,13 +108,20 @@ func (b *builder) checkRange(f *field) {
 	if f.kind == kindDuration {
 		n = float64(b.duration(f.path))
 	}
+	if f.limits == ">0" {
+		switch {
+		case n > 0:
+		case f.lictorOnly && f.protects:
+			b.errorf("%s must be more than zero", b.keyAt(f.path))
+		default:
+			b.faultAndReset(f.path, "must be more than zero")
+		}
+		return
+	}
+	// The other ranges have the form "2..3" or "1..". In the second form, Sscan leaves highest unchanged.
 	lowest, highest := 0.0, math.Inf(1)
-	_, _ = fmt.Sscan(strings.Replace(f.limits, "..", " ", 1), &lowest, &highest) // either may be missing
+	_, _ = fmt.Sscan(strings.Replace(f.limits, "..", " ", 1), &lowest, &highest)
 	switch {
-	case f.limits == ">0" && n <= 0 && f.lictorOnly && f.protects:
-		b.errorf("%s must be more than zero", b.keyAt(f.path))
-	case f.limits == ">0" && n <= 0:
-		b.faultAndReset(f.path, "must be more than zero")
 	case n >= lowest && n <= highest: // the value is in its range
 	case lowest == highest:
 		b.faultAndReset(f.path, "must be %.0f", lowest)
@@ -189,7 +201,9 @@ func (b *builder) build() *Config {
 	c.Audit = b.audit()
 	b.telemetry(&c.Telemetry)
 	c.Health.EnableLocalScripts = b.boolean("enable_local_script_checks", c.Health.EnableScripts)
-	c.Services, c.Checks, c.Watches = b.services(c.Health, schema().lookup("services")), b.checks(c.Health), b.watches()
+	c.Services = b.services(c.Health, schema().lookup("services"))
+	c.Checks = b.checks(c.Health)
+	c.Watches = b.watches()
 	b.warnOfSharedIDs(c.Services, c.Checks)
 	b.checkCombinations(c)
 	return c
@@ -307,15 +321,17 @@ func (b *builder) limits(l *Limits, node Node) {
 	}
 	const reserved = 20 // files and connections besides those of the HTTP API
 	maxFiles, limited := b.env.maxFiles()
-	if availableFiles := max(int(min(maxFiles, math.MaxInt32))-reserved, 1); limited && l.HTTPMaxConnsPerClient > availableFiles {
+	if !limited {
+		return
+	}
+	files := int(min(maxFiles, math.MaxInt32))
+	if availableFiles := max(files-reserved, 1); l.HTTPMaxConnsPerClient > availableFiles {
 		b.warnf("%s is %d, but this process may open %d files and needs %d of them for itself; "+
 			"lower the setting, or raise the limit with ulimit -n, or LimitNOFILE in the systemd unit",
 			b.keyAt("limits.http_max_conns_per_client"), l.HTTPMaxConnsPerClient, maxFiles, reserved)
 		l.HTTPMaxConnsPerClient = availableFiles
 	}
-	if limited {
-		l.divideFiles(int(min(maxFiles, math.MaxInt32)), node.Server)
-	}
+	l.divideFiles(files, node.Server)
 }
 
 // How an agent divides its limit of open files.
@@ -333,8 +349,11 @@ const (
 func (l *Limits) divideFiles(files int, server bool) {
 	http := files / 2
 	if server {
-		http = min(max(min(http, preferredHTTPFiles), files/4), maxHTTPFiles)
-		l.RPCMaxConns = max(files-http-min(files/8, maxOtherFiles), 1)
+		http = min(http, preferredHTTPFiles)
+		http = max(http, files/4)
+		http = min(http, maxHTTPFiles)
+		other := min(files/8, maxOtherFiles)
+		l.RPCMaxConns = max(files-http-other, 1)
 	}
 	l.HTTPMaxConns = max(http, l.HTTPMaxConnsPerClient)
 }

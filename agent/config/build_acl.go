@@ -57,14 +57,8 @@ func (b *builder) acl(a *ACL, n Node) {
 	a.Mode, a.DownPolicy = cmp.Or(a.Mode, ACLEnforce), cmp.Or(a.DownPolicy, b.defaults.stringAt("acl.down_policy"))
 	switch {
 	case !a.Enabled:
-		// The operator expects "deny" to protect something. If a server has no acl.enabled at all, the validate command must
-		// fail too, which unprotectedf causes. A client agent may take access control from its servers.
-		warnf := b.warnf
-		if n.Server && !b.isSet(aclEnabled) {
-			warnf = b.unprotectedf
-		}
 		if a.DefaultPolicy == "deny" {
-			warnf("%s has no effect, because \"acl.enabled\" is not true", b.keyAt(aclDefaultPolicy))
+			b.warnOfUnusedDeny(n)
 		}
 		return
 	case a.DefaultPolicy == "allow":
@@ -79,5 +73,17 @@ func (b *builder) acl(a *ACL, n Node) {
 	}
 	if a.Mode == ACLReport {
 		b.warnf("%s is \"report\": nothing is refused; to see what would be, run: lictor acl report", b.keyAt("acl.mode"))
+	}
+}
+
+// warnOfUnusedDeny warns that default_policy = "deny" protects nothing while access control is off. If a server has no
+// acl.enabled at all, the warning also makes the validate command fail. A client agent may lack that key, because it can take
+// access control from its servers.
+func (b *builder) warnOfUnusedDeny(n Node) {
+	const text = "%s has no effect, because \"acl.enabled\" is not true"
+	if n.Server && !b.isSet(aclEnabled) {
+		b.unprotectedf(text, b.keyAt(aclDefaultPolicy))
+	} else {
+		b.warnf(text, b.keyAt(aclDefaultPolicy))
 	}
 }

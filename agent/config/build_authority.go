@@ -27,8 +27,10 @@ func (b *builder) authority(a *Authority) {
 // founds (creates) the cluster.
 func (b *builder) member(c *Config) Member {
 	const enabled = "authority.enabled"
-	m := b.joining
-	m.Found, m.TokenFile, m.Introduce = b.boolean(enabled, false), b.str("join_token_file"), b.boolean("auto_config.enabled", false)
+	m := b.joining // has the join token from a flag or the environment, and the path of the membership file if there is one
+	m.Found = b.boolean(enabled, false)
+	m.TokenFile = b.str("join_token_file")
+	m.Introduce = b.boolean("auto_config.enabled", false)
 	if b.configured("node_name") {
 		m.Node = c.Node.Name
 	}
@@ -45,6 +47,8 @@ func (b *builder) member(c *Config) Member {
 		b.errorf("%s is true, but \"connect.enabled\" is false, which leaves the cluster without a CA; remove one of them",
 			b.keyAt(enabled))
 	}
+	isMember := m.File != ""
+	// b.dev is set only for a -dev agent that runs alone. With a join token from a flag or the environment, devMember is set instead.
 	switch {
 	case b.dev && m.HasToken():
 		b.errorf("%s cannot be used with -dev; use the flag -join-token-file", b.keyAt("join_token_file"))
@@ -55,7 +59,7 @@ func (b *builder) member(c *Config) Member {
 	case b.dev && m.Found:
 		b.warnf("%s has no effect with -dev, which encrypts without it", b.keyAt(enabled))
 		m.Found = false
-	case m.File == "" && m.HasToken() && len(c.Join.RetryLAN)+len(c.Join.CloudLAN) == 0:
+	case !isMember && m.HasToken() && len(c.Join.RetryLAN)+len(c.Join.CloudLAN) == 0:
 		b.machineErrorf(
 			"there is a join token, but \"retry_join\" is not set; set it, or the flag -retry-join, " +
 				"to the address of a server of the cluster")

@@ -17,7 +17,7 @@ import (
 type Backup struct {
 	Interval  time.Duration
 	Keep      int
-	EncryptTo string // public keys of age, one on each line
+	EncryptTo string // public keys for the encryption tool age (age-encryption.org), one on each line
 
 	Path string
 
@@ -131,7 +131,8 @@ func (b *builder) recipients() string {
 		}
 		lines, all = append(lines, text), append(all, recipients...)
 	}
-	// age refuses a mixture of key types, because a classical key would defeat the post-quantum protection.
+	// Try an encryption: the library age refuses a mixture of key types, because a classical key would defeat the post-quantum
+	// protection.
 	if _, err := age.Encrypt(io.Discard, all...); err != nil && len(all) > 0 {
 		b.errorf(`%s: age cannot encrypt to these keys; either all of them must be post-quantum keys ("age1pq1..."), or none`, b.keyAt(key))
 	}

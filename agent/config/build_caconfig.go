@@ -17,9 +17,11 @@ const caConfig = "connect.ca_config."
 
 func (f *field) isCAConfig() bool { return f.path == "connect.ca_config" }
 
-// caKeys are the keys of connect.ca_config that have an effect. With another provider than "consul", only cluster_id
-// and leaf_cert_ttl have one.
-var caKeys = []string{"cluster_id", "leaf_cert_ttl", "root_cert", "private_key", "private_key_type", "private_key_bits", "root_cert_ttl"}
+// The keys of connect.ca_config that have an effect: with every provider, and with the default provider "consul".
+var (
+	anyProviderCAKeys = []string{"cluster_id", "leaf_cert_ttl"}
+	caKeys            = slices.Concat(anyProviderCAKeys, []string{"root_cert", "private_key", "private_key_type", "private_key_bits", "root_cert_ttl"})
+)
 
 // CAOptions has the fields of authority.Options. It has a private key in clear text.
 type CAOptions struct {
@@ -41,7 +43,7 @@ func (a Authority) CAOptions() CAOptions {
 func (b *builder) caConfigKeys() map[string]string {
 	known := caKeys
 	if provider := b.str("connect.ca_provider"); provider != "" && provider != "consul" {
-		known = caKeys[:2] // cluster_id and leaf_cert_ttl
+		known = anyProviderCAKeys
 		b.warnf("%s has no effect yet: the servers issue certificates from a CA of their own, and not from %.32q",
 			b.keyAt("connect.ca_provider"), provider)
 	}
@@ -116,7 +118,7 @@ func (b *builder) caKeyType(a *Authority, typeKey, bitsKey string) {
 
 // ownCA reads the CA that the operator provides. certKey and privateKeyKey are the configuration keys of root_cert and
 // private_key, and one of them may be "". An unusable CA is only a fault, because the cluster may already have a CA. ownCA
-// returns it all the same.
+// returns the unusable CA too: with nil, the servers would generate a CA that the operator does not want.
 func (b *builder) ownCA(certKey, privateKeyKey string) *OwnCA {
 	const effect = "if the cluster has no CA yet, it gets none"
 	cert, key := []byte(b.str(certKey)), []byte(b.str(privateKeyKey))

@@ -213,27 +213,38 @@ func (b *builder) network(n *Network) {
 	}
 }
 
-// tagAddrs sets the tagged address name ("lan" or "wan") to addr, which is the advertised address at key. It also sets
-// name_ipv4 and name_ipv6: to the value of key_ipv4 or key_ipv6, or else to addr if addr has that IP version.
+// tagAddrs sets the tagged addresses of one network. addr is the advertised address at key. For example, with the name "lan"
+// and the key "advertise_addr":
+//   - "lan" gets addr.
+//   - "lan_ipv4" gets the value of advertise_addr_ipv4, or else addr if addr is an IPv4 address.
+//   - "lan_ipv6" is set in the same way.
 func (b *builder) tagAddrs(n *Network, name, key string, addr netip.Addr) {
 	if addr.IsValid() {
 		n.TaggedAddrs[name] = addr.String()
 	}
 	for version, hasVersion := range map[string]func(netip.Addr) bool{"IPv4": netip.Addr.Is4, "IPv6": netip.Addr.Is6} {
-		suffix, errsBefore := "_"+strings.ToLower(version), len(b.errs)
-		a := b.advertised(key+suffix, func() netip.Addr { return netip.Addr{} })
-		usable := hasVersion(a) && !a.IsUnspecified()
-		wrongAddress := a.IsValid() && !usable
-		if len(b.errs) > errsBefore || wrongAddress {
-			// The agent can run without this address, so one fault replaces the errors that advertised has added.
-			b.errs, a = b.errs[:errsBefore], netip.Addr{}
-			b.faultAndReset(key+suffix, "must be an %s address that other agents can connect to", version)
-		}
-		a = cmp.Or(a, addr)
+		suffix := "_" + strings.ToLower(version)
+		a := cmp.Or(b.advertisedForVersion(key+suffix, version, hasVersion), addr)
 		if hasVersion(a) {
 			n.TaggedAddrs[name+suffix] = a.String()
 		}
 	}
+}
+
+// advertisedForVersion returns the address at a key for one IP version, such as advertise_addr_ipv6. It returns the zero Addr
+// if the key is not set or is wrong. A wrong value is only a fault, because the agent can run without this address.
+func (b *builder) advertisedForVersion(key, version string, hasVersion func(netip.Addr) bool) netip.Addr {
+	errsBefore := len(b.errs)
+	a := b.advertised(key, func() netip.Addr { return netip.Addr{} })
+	malformed := len(b.errs) > errsBefore
+	usable := hasVersion(a) && !a.IsUnspecified()
+	unsuitable := a.IsValid() && !usable
+	if malformed || unsuitable {
+		b.errs = b.errs[:errsBefore] // the fault replaces the errors that b.advertised has added
+		b.faultAndReset(key, "must be an %s address that other agents can connect to", version)
+		return netip.Addr{}
+	}
+	return a
 }
 
 var localhost = netip.AddrFrom4([4]byte{127, 0, 0, 1})
@@ -457,7 +468,7 @@ func (s socket) clashes(o socket) bool {
 }
 
 // checkListeners adds an error if two interfaces use the same port or unix socket. If the local RPC is enabled only by
-// default, its conflicting addresses are dropped instead.
+// default, a starting agent drops the conflicting addresses of the local RPC instead. A reload cannot change those addresses.
 func (b *builder) checkListeners(c *Config) {
 	if all := c.sockets(); c.Listeners.RPCByDefault && !b.running {
 		c.Listeners.RPC = slices.DeleteFunc(c.Listeners.RPC, func(s string) bool {

@@ -97,7 +97,8 @@ func (b *builder) healthCheck(n *treeNode, h Health, owner string) *checks.Defin
 		d = &checks.Definition{ID: n.stringAt("id"), Name: n.stringAt("name"), ServiceID: n.stringAt("service_id"),
 			Token: n.stringAt("token")}
 	}
-	d.Source, d.Fault = checks.SourceLocal, n.fault
+	d.Source = checks.SourceLocal
+	d.Fault = n.fault                  // set if problems.check has found a mistake in n
 	if !checks.ValidStatus(d.Status) { // Consul accepts any text in files
 		d.Status = ""
 	}
@@ -119,10 +120,11 @@ func (b *builder) healthCheck(n *treeNode, h Health, owner string) *checks.Defin
 	return d
 }
 
-// usableID returns id, or a substitute if the catalog does not allow it. name is the default of id.
-func (b *builder) usableID(n *treeNode, id, name string, replace func(string) string) string {
+// usableID returns the ID for the definition n. If id is "", name serves as the ID. makeUsable returns a substitute for an ID
+// that the catalog does not allow. usableID then warns and returns the substitute. Otherwise it returns id, even if that is "".
+func (b *builder) usableID(n *treeNode, id, name string, makeUsable func(string) string) string {
 	given := cmp.Or(id, name)
-	usable := replace(given)
+	usable := makeUsable(given)
 	if usable == given {
 		return id
 	}

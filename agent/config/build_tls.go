@@ -63,11 +63,11 @@ func (b *builder) stanza(prefix string) tlsutil.Stanza {
 	}
 	suitesKey := sourceKey("tls_cipher_suites")
 	if text := b.str(suitesKey); text != "" {
-		// TLS 1.3 has no choice of cipher suites. That is worth no warning if only this protocol asks for TLS 1.3, because the
-		// suites in tls.defaults may be meant for the other protocol.
-		onlyInherited := strings.HasPrefix(suitesKey, "tls.defaults.") && b.isSet(prefix+"tls_min_version")
+		// TLS 1.3 has no choice of cipher suites, so the agent warns about them. It does not warn if the suites are in tls.defaults
+		// and the version is in this stanza: the other protocol (HTTPS or internal RPC) may use the suites with TLS 1.2.
+		mayServeOtherProtocol := strings.HasPrefix(suitesKey, "tls.defaults.") && b.isSet(prefix+"tls_min_version")
 		switch {
-		case minVersion == "TLSv1_3" && onlyInherited:
+		case minVersion == "TLSv1_3" && mayServeOtherProtocol:
 		case minVersion == "TLSv1_3":
 			b.warnOnce(suitesKey, "%s has no effect with TLSv1_3", b.keyAt(suitesKey))
 		default:

@@ -18,15 +18,17 @@ const (
 	withoutWarnings = true
 )
 
-// check reports whether the caller should keep n as the value of the key f. It returns false for an invalid value, for which
-// it adds an error or a fault, and for null, which counts as not set. It converts n if the value only has another form, such
-// as "8500" for 8500. It also checks everything below n, and removes what is null or invalid. silent turns off warnings about
-// keys that have no effect.
+// check validates n, the value of the key f, and reports whether the caller should keep n. It returns false for null, which
+// counts as not set, and for an invalid value, for which it adds an error or a fault.
+//
+// check also changes n: it converts a value that only has another form, such as "8500" for 8500, and removes everything
+// below n that is null or invalid. silent turns off warnings about keys that have no effect.
 func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 	if f.kind == kindObjectMap {
 		n.joinBlocks()
 	}
-	wantsObject := f.kind == kindObject || f.kind == kindMap || f.kind == kindObjectMap || f.name() == "header" || f.isCAConfig()
+	isFreeFormObject := f.name() == "header" || f.isCAConfig() // objects that the schema lists as kindAny
+	wantsObject := f.kind == kindObject || f.kind == kindMap || f.kind == kindObjectMap || isFreeFormObject
 	if wantsObject {
 		n.unwrap()
 	}
@@ -43,34 +45,40 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 		if !silent && n.turnsSomethingOn() {
 			p.warnOnce(f.path, "%s: key %q has no effect yet", n.place, f.path)
 		}
-		p.noteUnknownKeys(f, n, path)
+		p.collectUnknownKeys(f, n, path)
 		return true // other mistakes below this key have no effect either
 	}
 	silent = silent || f.quiet
-	want := kinds[f.kind]
-	// HCL and YAML read an unquoted 0660 as the number 432, and the mode "432" is world-writable. An octal mode is at
-	// most 511 in decimal, so a number of 600 or more was not converted this way.
+	// HCL and YAML read an unquoted 0660 as the number 432, and the mode "432" is world-writable. An unquoted 660 is
+	// safe to read as "660": the highest octal mode, 0777, is 511, so a number from 600 on was written without a leading zero.
 	if f.isFileMode() && n.kind == intNode && n.number < 600 {
 		p.errorf("%s: key %q must be permissions in quotes, such as \"0600\"", n.place, path)
 		return false
 	}
 	if writtenKind := n.kind; n.convert(f.kind) {
-		p.faultf("reads it as one", "%s: key %q wants %s, not %s", n.place, path, want.wants, writtenKind)
+		p.faultf("reads it as one", "%s: key %q wants %s, not %s", n.place, path, kinds[f.kind].wants, writtenKind)
 	}
-	// First check the type of n itself.
 	switch {
 	case f.kind == kindAny:
 		return true
 	case f.kind == kindObject:
 		return p.checkObject(f, n, path, silent)
-	case f.kind == kindObjects && n.kind == objectNode: // a list with one element
+	case f.kind == kindObjects && n.kind == objectNode: // a single object stands for a list with one element
 		*n = *newList(n.place, new(*n))
 		p.checkItems(f, n, func(int) string { return path }, silent)
 		return true
-	case f.kind == kindMap && n.blocks:
+	}
+	return p.checkType(f, n, path) && p.checkContent(f, n, path, silent)
+}
+
+// checkType reports whether n has the type that the key f wants. If not, it adds an error or a fault.
+func (p *problems) checkType(f *field, n *treeNode, path string) bool {
+	want := kinds[f.kind]
+	switch {
+	case f.kind == kindMap && n.repeatedBlocks:
 		p.errorf("%s: key %q is written more than once in one file", n.place, path)
 		return false
-	case f.kind == kindInt && n.kind == intNode, f.kind == kindInt && n.kind == floatNode && n.json:
+	case f.kind == kindInt && n.kind == intNode, f.kind == kindInt && n.kind == floatNode && n.fromJSON:
 		if n.number > math.MaxInt32 || n.number < math.MinInt32 {
 			p.outOfRangef(f, "%s: key %q is out of range", n.place, path)
 			return false
@@ -85,7 +93,11 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 		p.invalidValuef(f, "%s: key %q wants %s, not %s", n.place, path, want.wants, n.kind)
 		return false
 	}
-	// Then check the content.
+	return true
+}
+
+// checkContent checks the text of a duration, and the items of a list or a map. It returns false only for an invalid duration.
+func (p *problems) checkContent(f *field, n *treeNode, path string, silent bool) bool {
 	switch f.kind {
 	case kindDuration:
 		return p.checkDuration(f, n, path)
@@ -125,11 +137,14 @@ func (p *problems) checkItems(f *field, n *treeNode, path func(int) string, sile
 		errsBefore := len(p.errs)
 		p.checkObject(f, item, path(i), silent)
 		if f.isCheck() && item.kind == objectNode {
-			p.keepCritical(item, errsBefore)
+			p.keepCritical(item, errsBefore) // turns the check's errors into faults, so the step below finds none
 		}
-		if !f.isDefinition() || !p.demoteToFaults(errsBefore) {
-			valid = append(valid, item)
+		if f.isDefinition() {
+			if hadErrors := p.demoteToFaults(errsBefore); hadErrors {
+				continue
+			}
 		}
+		valid = append(valid, item)
 	}
 	n.list = valid
 }
@@ -232,7 +247,7 @@ func (p *problems) checkMap(f *field, n *treeNode, path string) {
 // checkObject checks an object with known keys. It rebuilds n with only the keys that the schema has and whose values are
 // valid, in lower case. It returns false if n is not an object.
 func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) bool {
-	if n.kind == listNode && n.blocks {
+	if n.kind == listNode && n.repeatedBlocks {
 		p.errorf("%s: key %q is written more than once in one file", n.place, path)
 		return false
 	}
@@ -249,7 +264,7 @@ func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) 
 	for _, key := range keys {
 		value, name := values[key], strings.ToLower(key)
 		child := f.children[name]
-		if child == nil && n.label {
+		if child == nil && n.hasLabel {
 			p.errorf("%s: unknown key %.128q: the block %q must not have a label; write its name inside, as in name = \"web\"",
 				value.place, prefix+key, path)
 			continue
@@ -267,7 +282,8 @@ func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) 
 		}
 		// Set these errors aside, because a later source may turn the audit log off: see judgeAudit.
 		if child.path == "audit.sink" {
-			p.auditErrs, p.errs = append(p.auditErrs, p.errs[errsBefore:]...), p.errs[:errsBefore]
+			p.auditErrs = append(p.auditErrs, p.errs[errsBefore:]...)
+			p.errs = p.errs[:errsBefore]
 		}
 	}
 	return true

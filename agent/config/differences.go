@@ -188,10 +188,12 @@ func KnownDifferences() (all []Difference) {
 }
 
 // Differences returns what would change if Lictor replaced a Consul agent with the settings in running. next is the
-// configuration that Lictor would get. If next is nil, a value that equals Consul's default is treated as not set,
-// because Consul does not report where a value comes from.
+// configuration that Lictor would get, and may be nil.
 //
-// With next, the result leaves out the known differences that the settings of next resolve. It also has the keys for which
+// Without next, the result has every known difference that may apply. Consul does not report where a value comes from, so a
+// value that equals Consul's default is treated as not set.
+//
+// With next, the result leaves out the known differences that the files and flags of next resolve. It adds the keys for which
 // next has another value than the running agent.
 func Differences(running InForce, next *Config) (found []Difference) {
 	var written InForce
@@ -251,6 +253,9 @@ func (k knownDifference) appliesToWritten(written InForce) bool {
 
 // changedValues returns the settings for which Lictor would have a different value than Consul has. That happens if the
 // files have changed since Consul read them, or if Consul has flags that Lictor would not get.
+//
+// consul has the values that Consul runs with. written has the values in Lictor's files and flags. lictor has the values that
+// Lictor would run with, after it has applied its defaults and dropped invalid values.
 func changedValues(consul, written, lictor InForce) (found []Difference) {
 	for _, s := range consulSettings {
 		_, isReported := consul[s.key]
@@ -260,8 +265,8 @@ func changedValues(consul, written, lictor InForce) (found []Difference) {
 		if !s.affectsPrograms || !isReported || isUnusedACLSetting || consul.Same(lictor, s.key) || differsOnlyByDefault(s.key, consul, lictor) {
 			continue
 		}
-		// The files have Consul's value, so there is no change of the files to advise. Lictor reads the value as the default,
-		// which permits more, or reports it among the faults of the files.
+		// Skip a setting whose files already have Consul's value, because the advice below would change nothing. Lictor has
+		// replaced that value with a more permissive default, or already reports the value as a fault.
 		if len(written[s.key]) > 0 && consul.Same(written, s.key) {
 			continue
 		}

@@ -12,7 +12,7 @@ import (
 // an error and runs without the setting or the definition. The validate command reports faults as errors.
 //
 // A mistake prevents the start only if running would lose something: a protection that the user relies on, data, or the
-// identity that other agents know. The flags P and V in schemaTable mark these keys.
+// identity that other agents know. Such keys are "essential". schemaTable marks them with P (protecting) or V (vital).
 
 // fault is a mistake in the configuration that does not prevent the start.
 type fault struct {
@@ -28,7 +28,8 @@ const (
 	keepsCritical = "keeps the check critical"
 )
 
-// String returns the text for the log of a starting agent. A reload and a registration refuse the mistake, and report only that.
+// String returns the text for the log of a starting agent: the mistake and the fallback. A reload and the registration of service
+// files use no fallback, but fail. So they report f.mistake, and do not call String.
 func (f fault) String() string {
 	if f.fallback == "" {
 		return f.mistake.Error()
@@ -127,7 +128,7 @@ func (p *problems) err() error {
 	return errors.Join(all...)
 }
 
-// invalidValuef adds an error about the value of the key f, or a fault if the agent can use the default.
+// invalidValuef reports an invalid value of the key f. That is an error if f is essential, and otherwise a fault.
 func (p *problems) invalidValuef(f *field, format string, args ...any) {
 	if f.isEssential() {
 		p.errorf(format, args...)
@@ -136,9 +137,9 @@ func (p *problems) invalidValuef(f *field, format string, args ...any) {
 	}
 }
 
-// outOfRangef is like invalidValuef, for a number that is too large or a negative duration. Consul reads such a value as "no limit".
-// The default is stricter than no limit, so even a security setting can fall back to it. Only vital keys and Lictor's own keys
-// cause an error.
+// outOfRangef reports a number that is too large, or a negative duration. That is an error if f is vital or only Lictor has it, and
+// otherwise a fault. A fault is enough even for a protecting key: Consul reads such a value as "no limit", and the default is
+// stricter than that.
 func (p *problems) outOfRangef(f *field, format string, args ...any) {
 	if f.vital || f.lictorOnly {
 		p.errorf(format, args...)
@@ -147,7 +148,7 @@ func (p *problems) outOfRangef(f *field, format string, args ...any) {
 	}
 }
 
-// invalidItemf is like invalidValuef for one item of a list or a map.
+// invalidItemf reports an invalid item of the list or map f. That is an error if f is essential, and otherwise a fault.
 func (p *problems) invalidItemf(f *field, format string, args ...any) {
 	if f.isEssential() {
 		p.errorf(format, args...)

@@ -25,8 +25,8 @@ const DockerKey = "docker_container_id"
 type consulSetting struct {
 	key    string
 	fields []string // fields of DebugConfig in /v1/agent/self; they differ between releases
-	// affectsPrograms means that programs would notice a different value, and that all servers of a datacenter usually have the
-	// same value.
+	// affectsPrograms means that applications that use the cluster would notice a different value, and that all servers of a
+	// datacenter usually have the same value.
 	affectsPrograms bool
 }
 
@@ -115,7 +115,7 @@ var otherPaths = map[string][]string{
 func parseConsulSettings(table string) (settings []consulSetting) {
 	for line := range strings.Lines(strings.TrimSpace(table)) {
 		words := strings.Fields(line)
-		settings = append(settings, consulSetting{words[0], strings.Split(words[1], ","), slices.Contains(words, "noticed")})
+		settings = append(settings, consulSetting{key: words[0], fields: strings.Split(words[1], ","), affectsPrograms: slices.Contains(words, "noticed")})
 	}
 	return settings
 }
@@ -137,7 +137,7 @@ func ReadDebugConfig(debugConfig map[string]any) InForce {
 	for _, s := range consulSettings {
 		settings.read(s.key, debugConfig, s.fields)
 	}
-	// Consul shows the multiplier only as the timeouts that follow from it, which are that many seconds.
+	// Consul does not show the multiplier, so the loop has read the election timeout in its place: "5s" means a multiplier of 5.
 	if timeout, err := time.ParseDuration(settings.text("performance.raft_multiplier")); err == nil {
 		settings["performance.raft_multiplier"] = []string{strconv.Itoa(int(timeout.Seconds()))}
 	}

@@ -65,8 +65,8 @@ func load(f Flags, e env) (*Config, error) {
 	if format != "" && format != "json" && format != "hcl" {
 		return nil, fmt.Errorf("flag -config-format must be \"hcl\" or \"json\", not %.64q", f.Format)
 	}
-	p := &problems{faultsAreErrors: e.mayBeOtherMachine}
-	user := newObject(place{file: "flags"}) // what the files and the flags say
+	p := &problems{faultsAreErrors: e.mayBeOtherMachine} // true only for LoadPaths
+	user := newObject(place{file: "flags"})              // what the files and the flags say
 	const listFlags, otherFlags = true, false
 	p.mergeSource(user, f.tree(listFlags))
 	var files, dirs []string
@@ -122,12 +122,14 @@ type sources struct {
 	faults                []fault // faults found while reading the sources
 }
 
-// finish merges the user's settings with the defaults and the cluster's decisions, and builds the configuration.
+// finish builds the configuration from these layers. Each overrides the earlier ones:
+//  1. the defaults, and the defaults of -dev
+//  2. the settings that the agent got from its cluster, which are in the membership file
+//  3. the user's files and flags
+//  4. the cluster's decisions about encryption, which the user cannot lower
 func (p *problems) finish(src sources) (*Config, error) {
 	user := clone(src.user)
 	root := clone(defaults())
-	joining := Member{Token: src.joinToken}
-	var m membership
 	if src.dev {
 		p.mergeSource(root, builtIn(devHCL))
 		movePorts(root, src.devPortOffset)
@@ -137,9 +139,9 @@ func (p *problems) finish(src sources) (*Config, error) {
 	}
 	// A -dev agent that joins no other agent has no data directory, and the membership file of another machine is not here.
 	standaloneDev := src.dev && !src.devMember
+	var m membership
 	if !standaloneDev && !src.env.mayBeOtherMachine {
 		m = p.mergeMembership(root, user)
-		joining.File, joining.Step, joining.API = m.file, m.step, m.api
 	}
 	if src.devMember && root.get("retry_join") == nil && user.get("retry_join") == nil {
 		root.put("retry_join", newList(place{file: builtInName}, newString(firstDevAgent, place{})))
@@ -151,6 +153,7 @@ func (p *problems) finish(src sources) (*Config, error) {
 	merge(schema(), root, user)
 	p.enforce(root, user, m)
 
+	joining := Member{Token: src.joinToken, File: m.file, Step: m.step, API: m.api}
 	b := &builder{problems: p, tree: root, defaults: withoutUser, env: src.env, dev: standaloneDev, joining: joining, sources: src}
 	// build ranges over maps, so sort the messages that it adds. The earlier messages keep the order of the files.
 	errsBefore, faultsBefore, warningsBefore := len(p.errs), len(p.faults), len(p.warnings)
@@ -192,7 +195,7 @@ func (p *problems) mergeText(root *treeNode, name, format string, data []byte) {
 	case src == nil:
 		p.emptySources = append(p.emptySources, name)
 	default:
-		p.noteStrays(schema(), src, "", 0)
+		p.collectStrays(schema(), src, "", 0)
 		p.mergeSource(root, src)
 	}
 }

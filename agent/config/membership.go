@@ -109,18 +109,11 @@ func (p *problems) mergeMembership(root, user *treeNode) (m membership) {
 	}
 	p.checkObject(schema(), src, "", withWarnings)
 	p.judgeUnknown(src)
-	for _, key := range []string{"datacenter", "domain"} {
-		userValue, clusterValue := user.get(key), src.get(key)
-		if userValue != nil && clusterValue != nil && !strings.EqualFold(strings.TrimSuffix(userValue.str, "."), strings.TrimSuffix(clusterValue.str, ".")) {
-			p.errorf("%s: key %q is %.64q, but this agent is a member of a cluster whose %s is %.64q (%s); "+
-				"remove the key, or give the agent another data_dir",
-				userValue.place, key, userValue.str, key, clusterValue.str, path)
-		}
-	}
+	p.checkSameCluster(user, src, path)
 	if m.step != "" {
 		m.floor = src.floor()
-		// A user who has set a gossip key relies on the defaults of these two settings, which are true. The values of an early
-		// step of the cluster must not lower them.
+		// A user who has set a gossip key relies on the defaults of these two settings, which are true. During the first steps of
+		// "lictor secure", the membership file may set them to false. That must not weaken this agent.
 		if user.get("encrypt") != nil {
 			src.drop("encrypt_verify_incoming")
 			src.drop("encrypt_verify_outgoing")
@@ -143,6 +136,21 @@ func (p *problems) mergeMembership(root, user *treeNode) (m membership) {
 	src.dropOverridden(user)
 	merge(schema(), root, src)
 	return m
+}
+
+// checkSameCluster adds an error if the user has set another datacenter or domain than the membership file at path has.
+func (p *problems) checkSameCluster(user, fromCluster *treeNode, path string) {
+	for _, key := range []string{"datacenter", "domain"} {
+		userValue, clusterValue := user.get(key), fromCluster.get(key)
+		if userValue == nil || clusterValue == nil {
+			continue
+		}
+		if !strings.EqualFold(strings.TrimSuffix(userValue.str, "."), strings.TrimSuffix(clusterValue.str, ".")) {
+			p.errorf("%s: key %q is %.64q, but this agent is a member of a cluster whose %s is %.64q (%s); "+
+				"remove the key, or give the agent another data_dir",
+				userValue.place, key, userValue.str, key, clusterValue.str, path)
+		}
+	}
 }
 
 // floorKeys are the settings that an agent must not lower below the step of its cluster.
@@ -214,13 +222,14 @@ func (n *treeNode) dropOverridden(user *treeNode) {
 			n.drop(key)
 		}
 	}
-	for _, pair := range [][2]string{{"tls.defaults.ca_file", "tls.defaults.ca_path"},
-		{"tls.defaults.cert_file", "tls.defaults.key_file"}} {
-		if user.get(pair[0]) != nil || user.get(pair[1]) != nil {
-			n.drop(pair[0])
-			n.drop(pair[1])
+	dropBothIfUserSetsOne := func(key, partner string) {
+		if user.get(key) != nil || user.get(partner) != nil {
+			n.drop(key)
+			n.drop(partner)
 		}
 	}
+	dropBothIfUserSetsOne("tls.defaults.ca_file", "tls.defaults.ca_path")
+	dropBothIfUserSetsOne("tls.defaults.cert_file", "tls.defaults.key_file")
 	for _, key := range []string{"verify_incoming", "verify_outgoing", "verify_server_hostname"} {
 		if user.get("tls.defaults."+key) != nil { // the user's value in tls.defaults also applies to internal_rpc
 			n.drop("tls.internal_rpc." + key)

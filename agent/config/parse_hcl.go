@@ -55,7 +55,8 @@ func (c *hclConverter) object(list *ast.ObjectList, line int) *treeNode {
 		for _, label := range slices.Backward(item.Keys[1:]) {
 			outer := newObject(place{c.file, label.Pos().Line})
 			outer.add(label.Token.Value().(string), value)
-			value, outer.label = outer, true
+			outer.hasLabel = true
+			value = outer
 		}
 		value.place.line = line
 		n.add(item.Keys[0].Token.Value().(string), value)

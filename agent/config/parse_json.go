@@ -58,7 +58,7 @@ func (p *jsonParser) value() *treeNode {
 		if err != nil {
 			f = 1e300 // too high for every key, so that problems.check refuses it
 		}
-		return &treeNode{kind: floatNode, place: at, number: f, json: true}
+		return &treeNode{kind: floatNode, place: at, number: f, fromJSON: true}
 	case json.Delim:
 		defer p.token() // the closing bracket
 		if v == '[' {

@@ -75,27 +75,33 @@ func isTurnedOff(f *field, settings *treeNode) bool {
 // misplaced returns the protecting key that the user has written in the wrong place, or nil if there is none. That key is the
 // unknown key u itself, or a key inside its value. user has the settings of all sources.
 func (u unknown) misplaced(user *treeNode) *field {
-	isSet := func(f *field) bool { return user.get(f.path) != nil }
-	// f is a protecting key with the same name as a key that the user has written, with this value, in this block.
 	return findKey(u.parent.name(), u.key, u.value, func(f *field, block string, value *treeNode) bool {
-		switch {
-		// In a service, a check or a watch, the key is misplaced only if no protecting key of that name is set in its right place.
-		case u.parent.inDefinition():
-			return f.hasDistinctiveName() && !f.quiet && f.fits(value) && !slices.ContainsFunc(protectingKeys()[f.name()], isSet)
-		case f.hasDistinctiveName():
-			return true
-		case isSet(f) || !f.fits(value) || isTurnedOff(f, user):
-			return false
-		// The key is inside the value of u. It is misplaced if the block around it has the name of the right block, or nearly that
-		// name.
-		case value != u.value:
-			return block == f.parent.name() || spelling.LacksWord(f.parent.name(), block)
-		}
-		// The key has a common name. It is misplaced if the user has set its block, or if it is written below
-		// the same top-level key.
-		top, _, _ := strings.Cut(f.path, ".")
-		return isSet(f.parent) || isBelow(u.parent.path, []string{top})
+		return u.isMeantAs(f, block, value, user)
 	})
+}
+
+// isMeantAs reports whether a written key is meant as the protecting key f, which has the same name. The written key is u, or a
+// key nested in u. block is the name of the object around the written key, and value is the written value.
+func (u unknown) isMeantAs(f *field, block string, value, user *treeNode) bool {
+	isSet := func(key *field) bool { return user.get(key.path) != nil }
+	if u.parent.inDefinition() {
+		// In a service, a check or a watch, the key counts only if no protecting key of that name is set in its right place.
+		return f.hasDistinctiveName() && !f.quiet && f.fits(value) && !slices.ContainsFunc(protectingKeys()[f.name()], isSet)
+	}
+	if f.hasDistinctiveName() {
+		return true
+	}
+	// The name is a common word, so more evidence is needed. The examples below are for f = acl.enabled.
+	if isSet(f) || !f.fits(value) || isTurnedOff(f, user) {
+		return false
+	}
+	if isNested := value != u.value; isNested {
+		// The block must have the right name, or that name and one more word: acl_config { enabled = true }.
+		return block == f.parent.name() || spelling.LacksWord(f.parent.name(), block)
+	}
+	// The user has a block acl that lacks the key, or has written the key somewhere below acl.
+	top, _, _ := strings.Cut(f.path, ".")
+	return isSet(f.parent) || isBelow(u.parent.path, []string{top})
 }
 
 // findKey returns the first protecting key that match accepts, and that has the same name as key or as a key inside
@@ -136,11 +142,12 @@ func (u unknown) resemblesProtection() bool {
 			return true
 		}
 	}
+	// u.meant is the known key that is most similar to u.
 	switch {
-	case u.meant.path == "", u.meant.namesake:
+	case u.meant.path == "", u.meant.namesake: // there is none, or only a key of the same name in an unrelated block
 		return false
-	case u.meant.sibling:
-		// Consul adds limits whose names differ from the others in one word.
+	case u.meant.sibling: // a key of the same block; path has only its name
+		// In "limits", similar names prove nothing: Consul adds limits whose names differ from the others in one word.
 		return u.parent.path != "limits" && u.parent.children[u.meant.path].protects
 	}
 	return schema().lookup(u.meant.path).isProtected()

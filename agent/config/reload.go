@@ -30,20 +30,19 @@ func Reloaded(old, next *Config) (c *Config, changed, restart []string, err erro
 			"the new settings cannot be combined with the current values of those that need a restart (%s); restart the agent: %w",
 			strings.Join(restart, ", "), errors.Join(b.errs...))
 	}
-	// Do not report keys whose value is only spelled differently, such as the domain in the membership file. To find them,
-	// build the configuration again with the key's value from the other side, and compare the results.
-	sameWithValueFrom := func(source *Config) func(string) bool {
-		return func(key string) bool {
-			other := b.withValuesFrom(source, key)
-			return other.build().sameAs(c) && len(other.errs) == 0
-		}
+	// Do not report a key whose old and new values have the same effect, such as a domain with and without the final dot. To
+	// find such a key, build the configuration with the value that c does not have, and compare the result with c.
+	sameEffect := func(key string, source *Config) bool {
+		other := b.withValuesFrom(source, key)
+		return other.build().sameAs(c) && len(other.errs) == 0
 	}
-	changed, restart = slices.DeleteFunc(changed, sameWithValueFrom(old)), slices.DeleteFunc(restart, sameWithValueFrom(next))
+	changed = slices.DeleteFunc(changed, func(key string) bool { return sameEffect(key, old) })  // c has the values of next
+	restart = slices.DeleteFunc(restart, func(key string) bool { return sameEffect(key, next) }) // c has the values of old
 	c.settings, c.builder = b.flatten(), b
 	c.RunTime.Files, c.RunTime.Dirs = next.RunTime.Files, next.RunTime.Dirs
 	c.faults, c.Faults, c.Warnings, c.Outdated = next.faults, next.Faults, next.Warnings, next.Outdated
 
-	// Keep the addresses from startup, because other agents know this agent by them.
+	// Keep the addresses from startup, because other agents know this agent by them. Only client_addr may change.
 	client := c.Network.Client
 	c.Network = old.Network
 	c.Network.Client = client

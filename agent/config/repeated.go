@@ -17,6 +17,7 @@ func (p *problems) resolveRepeated(f *field, n *treeNode, path string, isHCL boo
 	if n.kind != objectNode {
 		return
 	}
+	// Rebuild the object from n.written, which has all keys as the parser read them, including the repeated ones.
 	written := n.written
 	n.keys, n.obj, n.written = nil, make(map[string]*treeNode, len(written)), nil
 	for _, w := range written {
@@ -34,8 +35,8 @@ func (p *problems) resolveRepeated(f *field, n *treeNode, path string, isHCL boo
 		switch previous := n.obj[key]; {
 		case previous == nil:
 		case isHCL && previous.isListOrObject() && value.isListOrObject(): // join them in one list
-			blocks := previous.blocks || previous.kind == objectNode || value.kind == objectNode
-			value = &treeNode{kind: listNode, place: previous.place, blocks: blocks, list: append(previous.items(), value.items()...)}
+			blocks := previous.repeatedBlocks || previous.kind == objectNode || value.kind == objectNode
+			value = &treeNode{kind: listNode, place: previous.place, repeatedBlocks: blocks, list: append(previous.items(), value.items()...)}
 		default:
 			p.reportReplaced(child, previous, value, path)
 		}
@@ -96,8 +97,10 @@ func (n *treeNode) protects(path string) bool {
 func (p *problems) warnOfEmptied(f *field, merged, nextSource *treeNode) {
 	for _, key := range merged.keys {
 		child, oldValue, newValue := f.child(key), merged.obj[key], nextSource.obj[key]
+		// merge replaces an audit sink as a whole, so a key that the new sink lacks is removed too. The map of all sinks has the
+		// same path as a single sink, but another kind: see child.
 		if isSink := f.path == "audit.sink" && f.kind == kindObject; isSink && newValue == nil {
-			newValue = newString("", nextSource.place) // a sink replaces the whole sink of the same name
+			newValue = newString("", nextSource.place)
 		}
 		switch {
 		case child == nil, newValue == nil, child.later:

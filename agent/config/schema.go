@@ -119,16 +119,17 @@ func (f *field) load(prefix, table string) {
 
 // add adds a key to the root f. The key's parent object must already be there.
 func (f *field) add(key *field) {
+	parent := f
 	if i := strings.LastIndexByte(key.path, '.'); i >= 0 {
-		f = f.lookup(key.path[:i])
+		parent = f.lookup(key.path[:i])
 	}
-	if f.children == nil {
-		f.children = map[string]*field{}
+	if parent.children == nil {
+		parent.children = map[string]*field{}
 	}
-	f.children[key.name()] = key
-	key.parent = f
-	key.lictorOnly = key.lictorOnly || f.lictorOnly
-	key.vital = key.vital || f.vital || f.protects
+	parent.children[key.name()] = key
+	key.parent = parent
+	key.lictorOnly = key.lictorOnly || parent.lictorOnly
+	key.vital = key.vital || parent.vital || parent.protects
 }
 
 // lookup returns the field at a path such as "ports.http", or nil if there is no such key.

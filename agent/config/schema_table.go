@@ -24,8 +24,9 @@ package config
 //   - keep: the default of this protecting key may protect less, so a reload without the key lowers
 //     security (see Weakened). The other keys with P and R have a safe default, or the part of the
 //     agent that uses them judges their change.
-//   - own: only Lictor has the key and everything below it, so no file of Consul has to load with it.
-//     An unknown key in it is an error, and so is a protecting key that is null or empty.
+//   - own: only Lictor has the key and everything below it. Files written for Consul never have such a
+//     key, so the rules can be stricter: an unknown key below it is an error, and so is a protecting
+//     key that is null or empty.
 const schemaTable = `
 node_name s V
 node_id s V

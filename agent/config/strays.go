@@ -8,8 +8,15 @@ import (
 	"strings"
 )
 
-// A closing brace that comes too late moves the next settings into the block before them. judgeUnknown finds that in most
-// blocks. It does not see maps, free-form blocks, and blocks that the agent drops. So this file searches each source before
+// A closing brace that comes too late moves the next settings into the block before them:
+//
+//	node_meta {
+//	  rack = "a"
+//	  bind_addr = "10.0.0.1"
+//	}
+//
+// In most blocks, the moved setting is an unknown key, which judgeUnknown reports. But maps and free-form blocks (kindAny)
+// accept any key, and the agent drops some blocks. So this file searches each source for moved security settings, before
 // anything is dropped.
 
 // stray is a protecting key that is nested too deeply.
@@ -21,9 +28,9 @@ type stray struct {
 	mayBeData bool
 }
 
-// noteStrays records the strays in n, the value at path. f is the innermost key around n that the schema has, and depth is the
-// number of other keys between f and n.
-func (p *problems) noteStrays(f *field, n *treeNode, path string, depth int) {
+// collectStrays adds the strays in n, the value at path, to p.strays. f is the last key in path that the schema has, and depth is
+// the number of keys that follow f. For the path service.proxy.config, f is service.proxy and depth is 1.
+func (p *problems) collectStrays(f *field, n *treeNode, path string, depth int) {
 	// The keys of the schema stand directly in f. In a map of objects, they stand one level deeper, below each object's name.
 	hasKnownKeys := depth == 0
 	if f.kind == kindObjectMap {
@@ -33,22 +40,22 @@ func (p *problems) noteStrays(f *field, n *treeNode, path string, depth int) {
 		for _, key := range object.keys {
 			name, value, path := strings.ToLower(key), object.obj[key], strings.TrimPrefix(path+"."+key, ".")
 			if child := f.children[name]; child != nil && hasKnownKeys {
-				p.noteStrays(child, value, path, 0)
+				p.collectStrays(child, value, path, 0)
 				continue
 			}
 			straysBefore := len(p.strays)
 			for _, intended := range f.outerKeys(name, depth) {
-				p.noteStray(stray{intended, path, value, f.mayHaveData(intended, value, depth)})
+				p.recordIfStray(stray{intended: intended, path: path, value: value, mayBeData: f.mayHaveData(intended, value, depth)})
 			}
-			if len(p.strays) == straysBefore {
-				p.noteStrays(f, value, path, depth+1)
+			if len(p.strays) == straysBefore { // the key is no stray, but its value may contain one
+				p.collectStrays(f, value, path, depth+1)
 			}
 		}
 	}
 }
 
-// outerKeys returns the keys with this name in f and in the blocks around f. It returns none if the name is likely to have
-// another meaning at this depth in f.
+// outerKeys returns the keys of the schema that a misplaced name may stand for: those with this name in f and in the blocks
+// around f. A common word, such as "enabled", counts only if it names a block, or is written directly in a free-form block.
 func (f *field) outerKeys(name string, depth int) (keys []*field) {
 	// These blocks have the TLS settings of other programs, such as Vault and gateways.
 	hasOwnTLS := isBelow(f.path, []string{"connect.ca_config", "config_entries", "snapshot_agent"})
@@ -71,7 +78,9 @@ func (f *field) outerKeys(name string, depth int) (keys []*field) {
 // mayHaveData reports whether a value in f may be the user's own data, although it has the name of the intended key.
 func (f *field) mayHaveData(intended *field, value *treeNode, depth int) bool {
 	switch {
-	case intended.lictorOnly, intended.path == "encrypt", f.parent.isProtected():
+	case intended.lictorOnly, f.parent.isProtected():
+		return false
+	case intended.path == "encrypt": // recordIfStray accepts only a valid gossip key
 		return false
 	case f.kind == kindMap:
 		return value.kind == stringNode // Consul refuses other values
@@ -79,15 +88,15 @@ func (f *field) mayHaveData(intended *field, value *treeNode, depth int) bool {
 	return f.kind == kindAny && depth > 0 // such as the configuration of a proxy
 }
 
-// noteStray records s if it is a protecting key with a suitable value. If s is a block, it records such keys in s.
-func (p *problems) noteStray(s stray) {
+// recordIfStray records s if it is a protecting key with a suitable value. If s is a block, it records such keys in s.
+func (p *problems) recordIfStray(s stray) {
 	f := s.intended
 	switch {
 	case f == nil, f.quiet, f.later, s.value.isEmpty(): // the key would have no effect in its right place either
 	case f.isBlock():
 		for _, object := range s.value.items() {
 			for _, key := range object.keys {
-				p.noteStray(stray{f.child(key), s.path + "." + key, object.obj[key], s.mayBeData})
+				p.recordIfStray(stray{f.child(key), s.path + "." + key, object.obj[key], s.mayBeData})
 			}
 		}
 	case f.path == "encrypt" && !isGossipKey(s.value.str):
@@ -102,8 +111,8 @@ func isGossipKey(text string) bool {
 	return err == nil && slices.Contains([]int{16, 24, 32}, len(raw))
 }
 
-// judgeStrays adds an error for each stray. If the key may be data, or is also set in its right place, it adds only a warning.
-// user has the settings of all sources.
+// judgeStrays adds an error for each stray that costs a protection. If the key may be data, or has another value in its right
+// place, it adds only a warning. user has the settings of all sources.
 func (p *problems) judgeStrays(user *treeNode) {
 	if len(p.errs) > 0 { // these errors may be about the same keys
 		return
@@ -111,13 +120,14 @@ func (p *problems) judgeStrays(user *treeNode) {
 	for _, s := range p.strays {
 		const text = "%s: key %.128q does not set %q (is a closing brace in the wrong place?)"
 		userValue := user.get(s.intended.path)
-		if isTopLevel := s.intended.parent == schema(); isTopLevel { // the TLS keys may also be set in a stanza
+		if isTopLevel := s.intended.parent == schema(); isTopLevel { // for example, tls.defaults.ca_file counts for ca_file
 			for _, namesake := range protectingKeys()[s.intended.name()] {
 				userValue = cmp.Or(userValue, user.get(namesake.path))
 			}
 		}
 		switch {
-		case isTurnedOff(s.intended, user), userValue != nil && reflect.DeepEqual(userValue.raw(nil), s.value.raw(nil)):
+		case isTurnedOff(s.intended, user): // the key would have no effect in its right place either
+		case userValue != nil && reflect.DeepEqual(userValue.raw(nil), s.value.raw(nil)): // the right place has the same value
 		case s.mayBeData, userValue != nil:
 			p.warnOnce("stray "+s.path, text, s.value.place, s.path, s.intended.path)
 		default:

@@ -43,11 +43,11 @@ type treeNode struct {
 	// written has all keys of an object as the parser read them, including repeated keys. See resolveRepeated.
 	written []writtenKey
 
-	fault  string // of a health check: why it cannot be used
-	oldKey string // the key in the source, if it was moved to a newer key
-	json   bool   // a floatNode in a JSON document
-	blocks bool   // a list of HCL blocks with the same name
-	label  bool   // an HCL block with a label, which is its only key
+	fault          string // of a health check: why it cannot be used
+	oldKey         string // the key in the source, if it was moved to a newer key
+	fromJSON       bool   // a floatNode in a JSON document
+	repeatedBlocks bool   // a list of HCL blocks with the same name
+	hasLabel       bool   // an HCL block with a label, which is its only key
 }
 
 type writtenKey struct {

@@ -22,7 +22,7 @@ import (
 // the catalog.
 //
 // A key that Consul has removed is not an error, because it has no effect in Consul either. The exception is "script" in a
-// check. Keys that depend on the settings of other sources are recorded in p.unknown, for judgeUnknown.
+// check.
 func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string) (readAs string) {
 	if name := parent.keyForAPISpelling(key); name != "" {
 		return name
@@ -40,25 +40,9 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 		p.faultf(runsWithout, "%s: key %q was removed; use %q", at, path, replacement)
 		return ""
 	}
-	meant, ok := p.guesses[parent.path+" "+key]
-	if !ok { // the same key may be in thousands of definitions
-		if p.guesses == nil {
-			p.guesses = map[string]guess{}
-		}
-		meant = nearest(parent, key)
-		p.guesses[parent.path+" "+key] = meant
-	}
-	u := unknown{parent: parent, key: strings.ToLower(key), path: path, value: value, meant: meant}
-	if meant.sibling {
-		meant.path = prefix + meant.path
-	}
-	if block, inner, dotted := strings.Cut(key, "."); dotted && parent.children[block] != nil && parent.children[block].isBlock() {
-		u.hint = fmt.Sprintf(" (a dot does not open a block: write %.128q inside of %q)", inner, block)
-	} else if meant.path != "" {
-		u.hint = fmt.Sprintf(" (did you mean %q?)", meant.path)
-	}
+	meant := p.cachedNearest(parent, key)
+	u := unknown{parent: parent, key: strings.ToLower(key), path: path, value: value, meant: meant, hint: hintFor(parent, prefix, key, meant)}
 	isDefault := value.str == "" || value.str == "default"
-	// The cases that do not return leave the key for judgeUnknown too, which checks whether it is a misplaced security setting.
 	switch {
 	case p.forRegistration && slices.Contains([]string{"namespace", "partition"}, u.key) && isDefault:
 		return ""
@@ -70,7 +54,7 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 		return ""
 	case meant.mistyped && parent.inService() && meant.sibling:
 		p.faultf("reads it as that key", "%s%s", u, u.hint)
-		return strings.TrimPrefix(meant.path, prefix)
+		return meant.path
 	case meant.mistyped && parent.inService():
 		p.faultf(runsWithout, "%s%s", u, u.hint)
 	case meant.mistyped && parent.inDefinition(): // in a watch
@@ -82,7 +66,37 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 		p.errorf("%s%s", u, u.hint)
 		return ""
 	}
+	// The key is no typo, or is a typo in a definition. It may be a misplaced security setting, which judgeUnknown decides when
+	// all sources are read.
 	p.unknown = append(p.unknown, u)
+	return ""
+}
+
+// cachedNearest calls nearest once for each key of an object, because the same key may be in thousands of definitions.
+func (p *problems) cachedNearest(parent *field, key string) guess {
+	cacheKey := parent.path + " " + key
+	meant, ok := p.guesses[cacheKey]
+	if !ok {
+		if p.guesses == nil {
+			p.guesses = map[string]guess{}
+		}
+		meant = nearest(parent, key)
+		p.guesses[cacheKey] = meant
+	}
+	return meant
+}
+
+// hintFor returns the advice at the end of a message about an unknown key, or "". prefix is the path of parent, with a final dot.
+func hintFor(parent *field, prefix, key string, meant guess) string {
+	block, inner, dotted := strings.Cut(key, ".")
+	switch {
+	case dotted && parent.children[block] != nil && parent.children[block].isBlock():
+		return fmt.Sprintf(" (a dot does not open a block: write %.128q inside of %q)", inner, block)
+	case meant.sibling:
+		return fmt.Sprintf(" (did you mean %q?)", prefix+meant.path)
+	case meant.path != "":
+		return fmt.Sprintf(" (did you mean %q?)", meant.path)
+	}
 	return ""
 }
 
@@ -98,9 +112,9 @@ type unknown struct {
 
 func (u unknown) String() string { return fmt.Sprintf("%s: unknown key %.128q", u.value.place, u.path) }
 
-// noteUnknownKeys records the unknown keys of n for judgeUnknown. f is an object that has no effect, but a misplaced
+// collectUnknownKeys records the unknown keys of n for judgeUnknown. f is an object that has no effect, but a misplaced
 // brace can put other settings into it.
-func (p *problems) noteUnknownKeys(f *field, n *treeNode, path string) {
+func (p *problems) collectUnknownKeys(f *field, n *treeNode, path string) {
 	if !f.isBlock() {
 		return
 	}
@@ -108,7 +122,7 @@ func (p *problems) noteUnknownKeys(f *field, n *treeNode, path string) {
 		for _, key := range block.keys {
 			name, value := strings.ToLower(key), block.obj[key]
 			if child := f.children[name]; child != nil {
-				p.noteUnknownKeys(child, value, path+"."+key)
+				p.collectUnknownKeys(child, value, path+"."+key)
 			} else {
 				p.unknown = append(p.unknown, unknown{parent: f, key: name, path: path + "." + key, value: value})
 			}
@@ -183,7 +197,7 @@ var knownWords = sync.OnceValue(func() map[string]bool {
 
 // guess is the known key that the user may have meant by an unknown key.
 type guess struct {
-	path     string // or the name, if sibling is true; "" if no key is similar
+	path     string // relative to the object if sibling is true, and otherwise the full path; "" if no key is similar
 	sibling  bool   // the key belongs to the same object
 	namesake bool   // the key has the same name in an unrelated object, which may be by chance
 	mistyped bool   // certainly a typo; otherwise the unknown key may belong to a later release
@@ -231,5 +245,7 @@ func nearest(parent *field, key string) guess {
 	if len(namesakes) > 0 {
 		return guess{path: namesakes[0], namesake: true}
 	}
-	return guess{path: spelling.Mistyped(strings.ReplaceAll(strings.TrimPrefix(parent.path+"."+key, "."), ".", "_"), paths, isWord)}
+	// Compare whole paths as lists of words, so that http_port finds ports.http.
+	flatPath := strings.ReplaceAll(strings.TrimPrefix(parent.path+"."+key, "."), ".", "_")
+	return guess{path: spelling.Mistyped(flatPath, paths, isWord)}
 }

@@ -42,7 +42,7 @@ func (f *field) defaultIsWeaker(old, next *Config) bool {
 	case f.path == "addresses.https":
 		return widestReach(next.Listeners.HTTPS) > widestReach(old.Listeners.HTTPS)
 	case f.name() == "ca_file", f.name() == "ca_path":
-		return inheritsCA(f.parent.path, next)
+		return inheritsCA(f.parent.path, next) // the protocol would trust the certificates of another CA
 	case f.path == "limits.rpc_max_burst" && next.Limits.RPCRate == 0,
 		f.path == "cache.entry_fetch_max_burst" && next.HTTP.CacheFetchRate == 0:
 		return false // without a rate, the size of a burst limits nothing
@@ -55,7 +55,7 @@ func (f *field) defaultIsWeaker(old, next *Config) bool {
 		defaultLimit := f.defaultValue.number
 		defaultIsLooser := defaultLimit <= 0 || defaultLimit > oldValue.number
 		return oldValue.number > 0 && defaultIsLooser
-	case f.kind == kindDuration:
+	case f.kind == kindDuration: // encrypt_rotate_interval; zero and the default mean never
 		d, _ := time.ParseDuration(oldValue.str) // problems.check has rejected invalid values
 		return d > 0
 	}

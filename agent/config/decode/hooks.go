@@ -95,7 +95,8 @@ func (d *decoder) decode(in *input, target any) error {
 	return d.decoder.Decode(in)
 }
 
-// hook replaces each input by a value that fits its target exactly.
+// hook returns the value that mapstructure stores in target, in place of source. It passes on a source that is not an input. It
+// also passes on the input for a pointer: mapstructure allocates the element, and calls hook again for that.
 func (d *decoder) hook(source, target reflect.Value) (any, error) {
 	in, ok := source.Interface().(*input)
 	if !ok || target.Kind() == reflect.Pointer {
@@ -105,7 +106,9 @@ func (d *decoder) hook(source, target reflect.Value) (any, error) {
 		value, err := in.valueFor(target)
 		return value, d.recordError(err)
 	}
-	filled := target.Addr().Interface() // fill the struct here: mapstructure would compare each key with each field
+	// Fill a struct here, because mapstructure would compare each key with each field. mapstructure then gets a pointer to the
+	// filled struct, and only copies the struct onto itself.
+	filled := target.Addr().Interface()
 	if text, ok := filled.(encoding.TextUnmarshaler); ok {
 		return filled, d.recordError(in.text(text))
 	}
@@ -190,7 +193,7 @@ func (in *input) valueFor(target reflect.Value) (any, error) {
 	panic(fmt.Sprintf("decode: no way to fill a %s", target.Type()))
 }
 
-// text fills a type that has a text form: a time, or a secret, which can be any text.
+// text fills a type that has a text form: a time or a secret. A secret accepts any text, so only a time can fail to parse.
 func (in *input) text(target encoding.TextUnmarshaler) error {
 	s, ok := in.value.(string)
 	switch {
@@ -290,7 +293,8 @@ func (d *decoder) object(in *input, target reflect.Value) error {
 				return d.recordError(part.errorf(`can only be "default": namespaces and partitions are a Consul Enterprise feature`))
 			}
 		case slices.Contains(filled, f):
-			other := input{parent: in, key: keys[slices.IndexFunc(keys[:i], func(key string) bool { return fields.find(key) == f })]}
+			earlier := slices.IndexFunc(keys[:i], func(key string) bool { return fields.find(key) == f })
+			other := input{parent: in, key: keys[earlier]}
 			return d.recordError(fmt.Errorf("keys %q and %q are two spellings of the same key", other.path(), part.path()))
 		default:
 			filled = append(filled, f)

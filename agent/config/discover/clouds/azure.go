@@ -75,7 +75,8 @@ func (a azure) Addrs(args map[string]string, l *log.Logger) ([]string, error) {
 				}
 			}
 		}
-		pageURL, interfaces = page.NextLink, interfaces+len(page.Value)
+		interfaces += len(page.Value)
+		pageURL = page.NextLink
 	}
 	if interfaces == 0 {
 		return nil, errors.New("there are no interfaces, or the credentials may not read them")
