@@ -27,7 +27,7 @@ import (
 type accessPart struct {
 	slots    *tokens.Slots    // this agent's own tokens; a slot holds the token for one purpose, such as DNS
 	resolver *tokens.Resolver // asks the servers what a caller's token permits
-	report   acl.Report       // what this agent would refuse; on in report mode
+	report   acl.Report       // in report mode (acl.mode), records what this agent would refuse
 	changed  chan struct{}    // signaled when the token in a slot changes
 	checker  *tokens.Checker  // finds the slots whose tokens the servers do not know
 }
@@ -114,9 +114,10 @@ func (a *Agent) isWeakerThanServers(protections members.Protections) bool {
 	})
 }
 
-// firesThroughServer reports whether this agent must fire its events through a server, so that the server checks the token. If
-// this agent has ACLs disabled, it compares itself with all servers that have ACLs, including Consul servers and servers in
-// report mode. Otherwise it compares itself only with servers that announce Enforcing.
+// firesThroughServer reports whether this agent must fire its events through a server, so that the server checks the token. That
+// is so for a client agent in two cases:
+//   - The agent has ACLs disabled, and a server has them enabled. That server may run Consul, or be in report mode.
+//   - The agent has ACLs enabled, but is weaker than a server that announces Enforcing.
 func (a *Agent) firesThroughServer() bool {
 	if !a.cfg.Load().ACL.Enabled {
 		return a.isWeakerThanServers(members.AccessControl) // Consul servers announce only this protection
@@ -127,7 +128,7 @@ func (a *Agent) firesThroughServer() bool {
 // authorizeForceLeave asks the servers whether the token may remove members, if their access control is stricter than this agent's. It
 // returns nil if the force-leave may proceed.
 //
-// Unlike firesThroughServer, it considers only servers that announce Enforcing, even if this agent has ACLs disabled. A server in
+// Only servers that announce Enforcing count as stricter, even if this agent has ACLs disabled. A server in
 // report mode would refuse nothing. Consul servers never announce Enforcing, so if all servers run Consul, this agent decides
 // alone.
 func (a *Agent) authorizeForceLeave(ctx context.Context, token string) error {
@@ -137,9 +138,11 @@ func (a *Agent) authorizeForceLeave(ctx context.Context, token string) error {
 	return acl.AskServers(ctx, a.RPC, a.cfg.Load().Node.Datacenter, token, acl.Operator, acl.Write)
 }
 
-// lacksVerdict reports whether err leaves it unknown whether the token is valid. Only an ACL error from a server is a
-// verdict: a server that cannot reach the primary datacenter returns many different errors, and a Consul 1.7 server
-// gives no verdict until it has seen the other servers.
+// lacksVerdict reports whether err leaves it unknown whether the token is valid.
+//
+// Among the errors that a server returns, only two kinds are a verdict: ACLs refuse the token, or the server has no ACLs. The
+// other errors cannot be listed: a server that cannot reach the primary datacenter returns many different ones, and a Consul 1.7
+// server gives no verdict until it has seen the other servers.
 func lacksVerdict(err error) bool {
 	if remote := rpc.RemoteError(""); errors.As(err, &remote) {
 		return !wire.RefusedByACLs(err) && !wire.WithoutACLs(err)

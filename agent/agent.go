@@ -117,13 +117,14 @@ type Agent struct {
 func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	a := &Agent{load: o.Load, onWait: o.Waits, adjustLAN: o.AdjustLAN, events: userevents.NewRing()}
 	a.announcer = newAnnouncer(a)
+	// These are first values. build replaces a.cluster, and on a server also the other three.
 	a.cluster = func() wire.ClusterIdentity { return wire.ClusterIdentity{} }
-	a.servers, a.reports, a.role = remoteServers{a}, clientReports{a}, clientRole{a} // until build has started a server
+	a.servers, a.reports, a.role = remoteServers{a}, clientReports{a}, clientRole{a}
 	a.lifecycle.stopRequested, a.lifecycle.requestStop = context.WithCancelCause(context.Background())
 	a.lifecycle.leave = runOnce(a.leave)
 	a.cfg.Store(cfg)
 
-	if cfg.Member.Wanted() { // the caller has not called Enroll
+	if cfg.Member.Wanted() { // the configuration asks to create or join a cluster, but the caller has not called Enroll
 		return nil, errors.New("this agent has to found or join its cluster before it starts, and has no certificate yet")
 	}
 	if a.dataDir, err = datadir.Open(cfg.Node.StateDir()); err != nil {
@@ -356,12 +357,15 @@ func (a *Agent) runParts(cfg *config.Config) {
 	if !cfg.HTTP.DisableCoordinates {
 		a.lifecycle.Go("coordinates", a.sendCoordinates)
 	}
-	a.join(cfg)
+	a.startJoining(cfg)
+	a.lifecycle.Go("router", a.router.Run)
+	if cfg.RunTime.AutoReload && a.load != nil {
+		a.lifecycle.Every(autoReloadEvery, nil, a.autoReload(time.Now))
+	}
 }
 
-// join starts the tasks that keep this agent connected: retry_join for both pools, the flooding of this datacenter's
-// servers into the WAN pool, and the RPC router. It also starts the automatic reload.
-func (a *Agent) join(cfg *config.Config) {
+// startJoining starts retry_join for both pools, and the flooding of this datacenter's servers into the WAN pool.
+func (a *Agent) startJoining(cfg *config.Config) {
 	j := cfg.Join
 	retry := func(name string, pool *gossip.Pool, queries []*discover.Query, o gossip.RetryOptions) {
 		if len(queries) > 0 {
@@ -378,9 +382,5 @@ func (a *Agent) join(cfg *config.Config) {
 	retry("retry_join_wan", a.wan, j.CloudWAN, gossip.RetryOptions{Addrs: j.RetryWAN, Interval: j.RetryIntervalWAN, Max: j.RetryMaxWAN})
 	if a.wan != nil {
 		a.lifecycle.Go("WAN flood", func(ctx context.Context) error { return gossip.Flood(ctx, a.lan, a.wan) })
-	}
-	a.lifecycle.Go("router", a.router.Run)
-	if cfg.RunTime.AutoReload && a.load != nil {
-		a.lifecycle.Every(autoReloadEvery, nil, a.autoReload(time.Now))
 	}
 }

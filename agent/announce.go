@@ -72,7 +72,8 @@ func (n *announcer) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
 		}
 	}
 	if !cfg.Node.Server {
-		t.ReconnectTimeout, t.AdoptionKey = cfg.Join.AdvertiseReconnectTimeout, n.adoptionKey.Fingerprint(identitySettings(cfg), n.a.log)
+		t.ReconnectTimeout = cfg.Join.AdvertiseReconnectTimeout
+		t.AdoptionKey = n.adoptionKey.Fingerprint(identitySettings(cfg), n.a.log)
 		return t
 	}
 	t.Role, t.RPCPort, t.RaftProtocol = members.RoleServer, uint16(cfg.Ports.Server), members.RaftProtocol
@@ -82,7 +83,8 @@ func (n *announcer) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
 	s := n.a.tls.RPC()
 	t.TLS = s.HasCA && s.HasCert
 	if kind == gossip.LAN {
-		t.WANPort, t.ElectionTimeout = uint16(max(cfg.Ports.SerfWAN, 0)), electionTimeout(cfg)
+		t.WANPort = uint16(max(cfg.Ports.SerfWAN, 0)) // a negative port turns the WAN pool off
+		t.ElectionTimeout = electionTimeout(cfg)
 		t.Backups = server.BackupSettings(cfg.Server.Backup).Encryption()
 	}
 	return t

@@ -11,9 +11,13 @@ import (
 // identifyTimeout is how long a request waits for the servers to identify its token for the audit log.
 const identifyTimeout = time.Second
 
-// identify implements audit.Config.Identify. It returns the token that has the given secret, or false if the token is unknown. It
-// uses cached knowledge, however old, because the result only names the caller in the audit log. It asks the servers only if
-// nothing is cached and mayAskServers is true.
+// identify implements audit.Config.Identify. It returns the token that has the given secret, or false if the token is unknown.
+// The result only names the caller in the audit log, so it may be out of date. identify tries three sources in order:
+//   - the rights that are known without waiting;
+//   - the cache of the resolver, however old the entry is;
+//   - the servers, if mayAskServers is true and neither source has returned a caller.
+//
+// A caller with the flag Unknown has rights, but no identity: no server has identified its token.
 func (a *Agent) identify(ctx context.Context, secret string, mayAskServers bool) (audit.Token, bool) {
 	if !a.cfg.Load().ACL.Enabled {
 		return audit.Token{}, true

@@ -74,9 +74,9 @@ const (
 // reload, because the cause may lie outside these files: a server may not have the new CA yet, or its clock may be
 // behind.
 func (a *Agent) autoReload(clock func() time.Time) func() {
-	loaded := watchedFiles(a.cfg.Load())
-	previous := loaded
-	var backoff time.Duration // backoff after the last reload; 0 if it succeeded
+	loaded := watchedFiles(a.cfg.Load()) // the files at the last reload, even a failed one
+	previous := loaded                   // the files at the previous call
+	var backoff time.Duration            // backoff after the last reload; 0 if it succeeded
 	var lastAttempt time.Time
 	return func() {
 		current := watchedFiles(a.cfg.Load())
@@ -96,7 +96,8 @@ func (a *Agent) autoReload(clock func() time.Time) func() {
 		} else {
 			backoff = 0
 		}
-		loaded, lastAttempt = watchedFiles(a.cfg.Load()), clock()
+		loaded = watchedFiles(a.cfg.Load())
+		lastAttempt = clock()
 		// The new configuration may name other files. Known files keep their state from before the reload, so that a change
 		// during the reload causes another one.
 		for path := range loaded {

@@ -95,49 +95,67 @@ func (a *Agent) ForceLeave(ctx context.Context, token, node string, prune, wan b
 	if err := a.authorizeForceLeave(ctx, token); err != nil {
 		return err
 	}
-	// With wan, only the WAN pool is changed. Without it, a server changes both pools, and adds the datacenter to the name for
-	// the WAN pool.
-	pools := []*gossip.Pool{a.lan}
+	var found bool
+	var err error
 	if wan {
-		pool, err := a.pool(inWANPool)
-		if err != nil {
-			return err
-		}
-		if err := a.role.MayRemoveFromWAN(ctx, token, node); err != nil {
-			return err
-		}
-		pools = []*gossip.Pool{pool}
-	} else if a.wan != nil {
-		pools = append(pools, a.wan)
+		found, err = a.forceLeaveWAN(ctx, token, node, prune)
+	} else {
+		found, err = a.forceLeaveDatacenter(ctx, token, node, prune)
 	}
-	found := false
-	for _, p := range pools {
-		name := node
-		if p == a.wan && !wan {
-			name = node + "." + a.cfg.Load().Node.Datacenter
-		}
-		switch err := p.ForceLeave(name, prune); {
-		case err == nil:
-			found = true
-		case !errors.Is(err, gossip.ErrNoMember):
-			return err
-		}
-	}
-	if !wan {
-		knownToLeader, err := a.forceLeaveAtLeader(ctx, token, node)
-		switch {
-		case err != nil && !found:
-			return fmt.Errorf("agent: No node found with name '%s' in gossip, and the servers did not remove it: %w", node, err)
-		case err != nil: // operators also need force-leave while there is no leader
-			a.log.Warn("the leader has not heard of a force-leave: repeat it if lictor health still shows the node",
-				"node", node, "error", err)
-		}
-		found = found || knownToLeader
+	if err != nil {
+		return err
 	}
 	if !found {
 		return fmt.Errorf("agent: No node found with name '%s'", node)
 	}
 	return nil
+}
+
+// forceLeaveWAN forces a member to leave the WAN pool only. The name of such a member has the form <node>.<datacenter>.
+func (a *Agent) forceLeaveWAN(ctx context.Context, token, member string, prune bool) (found bool, err error) {
+	pool, err := a.pool(inWANPool)
+	if err != nil {
+		return false, err
+	}
+	if err := a.role.MayRemoveFromWAN(ctx, token, member); err != nil {
+		return false, err
+	}
+	return forceLeavePool(pool, member, prune)
+}
+
+// forceLeaveDatacenter forces a node of this datacenter to leave each pool that this agent is in, and then tells the leader. found
+// reports whether a pool or the leader knew the node.
+func (a *Agent) forceLeaveDatacenter(ctx context.Context, token, node string, prune bool) (found bool, err error) {
+	inGossip := false
+	for kind, pool := range a.pools() {
+		member := node
+		if kind == gossip.WAN {
+			member = node + "." + a.cfg.Load().Node.Datacenter
+		}
+		inPool, err := forceLeavePool(pool, member, prune)
+		if err != nil {
+			return false, err
+		}
+		inGossip = inGossip || inPool
+	}
+	knownToLeader, err := a.forceLeaveAtLeader(ctx, token, node)
+	switch {
+	case err != nil && !inGossip:
+		return false, fmt.Errorf("agent: No node found with name '%s' in gossip, and the servers did not remove it: %w", node, err)
+	case err != nil: // operators also need force-leave while there is no leader
+		a.log.Warn("the leader has not heard of a force-leave: repeat it if lictor health still shows the node",
+			"node", node, "error", err)
+	}
+	return inGossip || knownToLeader, nil
+}
+
+// forceLeavePool forces a member to leave one pool. It is not an error if the pool has no such member.
+func forceLeavePool(pool *gossip.Pool, member string, prune bool) (found bool, err error) {
+	err = pool.ForceLeave(member, prune)
+	if errors.Is(err, gossip.ErrNoMember) {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 // forceLeaveTimeout limits the wait for the leader, which may first have to ask a server that does not answer.

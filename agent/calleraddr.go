@@ -89,16 +89,16 @@ func pauseIfSpreading(ctx context.Context, announcedAt time.Time) bool {
 
 // follow keeps the addresses up to date. It returns when ctx ends.
 func (c *callerAddrs) follow(ctx context.Context) error {
-	checked := time.Now()
+	lastConfirmed := time.Now()
 	for ctx.Err() == nil {
 		pause := callerAddrEvery
 		// Servers of Consul and of older releases lack the method, so a quick retry would not help.
 		if _, err := c.ask(ctx, rpc.Target{}); err != nil && !errors.Is(err, wire.ErrNoMethod) {
 			pause = callerAddrRetry
 		}
-		if time.Since(checked) >= callerAddrEvery {
+		if time.Since(lastConfirmed) >= callerAddrEvery {
 			c.confirm(ctx)
-			checked = time.Now()
+			lastConfirmed = time.Now()
 		}
 		select {
 		case <-ctx.Done():
@@ -108,8 +108,9 @@ func (c *callerAddrs) follow(ctx context.Context) error {
 	return nil
 }
 
-// confirm asks again each server that reported an address after refusing a call. If a server does not answer, confirm
-// forgets its address. If another server needs that address, its next refusal restores it.
+// confirm checks that the addresses from Introduce are still right, by asking the same servers again. If a server does not
+// answer, confirm forgets the address that this server reported. Another server may see the same address. That server then
+// refuses a call, and Introduce announces the address again.
 func (c *callerAddrs) confirm(ctx context.Context) {
 	c.mu.Lock()
 	list := slices.Clone(c.list)
@@ -119,7 +120,7 @@ func (c *callerAddrs) confirm(ctx context.Context) {
 			continue
 		}
 		if _, err := c.ask(ctx, known.seenBy); err != nil {
-			c.record(callerAddr{seenBy: known.seenBy})
+			c.record(callerAddr{seenBy: known.seenBy}) // a record without an address forgets the old one
 		}
 	}
 }
@@ -149,7 +150,7 @@ func (c *callerAddrs) ask(ctx context.Context, server rpc.Target) (announcedAt t
 		advertised = cfg.Network.AdvertiseWAN
 	}
 	if seen.addr == advertised.Unmap() {
-		seen.addr = netip.Addr{}
+		seen.addr = netip.Addr{} // gossip has this address already, so there is nothing to announce
 	}
 	return c.record(seen), nil
 }

@@ -49,7 +49,7 @@ func (r clientRole) sendUses() {
 const statementTimeout = 5 * time.Second
 
 // Notice sends this agent's encryption report to a server, if ev is a gossip query that asks for it. Only client agents need
-// this, because a server is asked for its report over RPC.
+// this, because a server is asked for its report over RPC. A report that is sent in this way is called a statement.
 func (r clientRole) Notice(ev serf.Event) {
 	query, ok := ev.(*serf.Query)
 	if !ok {
@@ -59,7 +59,7 @@ func (r clientRole) Notice(ev serf.Event) {
 	if !ok {
 		return
 	}
-	r.a.router.ExpectBusyServers()
+	r.a.router.ExpectBusyServers() // the other client agents have got the query too
 	r.a.lifecycle.tasks.Go(func() {
 		err := r.a.gatherer.Deliver(r.a.lifecycle.ctx, statement.Round, func() error {
 			ctx, cancel := context.WithTimeout(r.a.lifecycle.ctx, statementTimeout)

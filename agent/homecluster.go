@@ -44,27 +44,21 @@ func (a *Agent) loadHomeCluster(cfg *config.Config) {
 // followHomeCluster stores and announces the agent's home cluster whenever it changes. It logs a warning if gossip has servers
 // of another cluster.
 func (a *Agent) followHomeCluster() {
-	file, stored := homeFile(a.cfg.Load()), a.home.Memory()
-	cluster, lastWarning := stored.Cluster, ""
+	file := homeFile(a.cfg.Load())
+	stored := a.home.Memory() // what the file has
+	announcedCluster := stored.Cluster
+	warnOfForeignServers := a.foreignServersWarner()
 	a.lifecycle.Every(time.Minute, a.directory.Changed(), func() {
 		current := a.home.Memory()
-		if current.Cluster != cluster {
-			if cluster != "" {
+		if current.Cluster != announcedCluster {
+			if announcedCluster != "" {
 				a.log.Info("the cluster of this agent was replaced, and it uses the new servers")
 			}
-			cluster = current.Cluster
+			announcedCluster = current.Cluster
 			a.announcer.retagSoon()
 			a.registry.SyncSoon()
 		}
-		foreignServers, advice := a.directory.OtherServers(), wire.TwoClustersAdvice
-		if a.knowsOnlyForeignServers() {
-			advice = wire.OtherClusterAdvice
-		}
-		warning := foreignServers + advice
-		if foreignServers != "" && warning != lastWarning {
-			a.log.Warn("gossip has servers of another cluster, which this agent does not use. "+advice, "servers", foreignServers)
-		}
-		lastWarning = warning
+		warnOfForeignServers()
 		if file == "" || current.Equal(stored) {
 			return
 		}
@@ -75,6 +69,24 @@ func (a *Agent) followHomeCluster() {
 		}
 		stored = current
 	})
+}
+
+// foreignServersWarner returns a function that logs a warning if gossip has servers of another cluster. The function repeats the
+// warning only if the servers or the advice have changed.
+func (a *Agent) foreignServersWarner() func() {
+	var lastServers, lastAdvice string
+	return func() {
+		foreignServers := a.directory.OtherServers()
+		advice := wire.TwoClustersAdvice
+		if a.knowsOnlyForeignServers() {
+			advice = wire.OtherClusterAdvice
+		}
+		changed := foreignServers != lastServers || advice != lastAdvice
+		if foreignServers != "" && changed {
+			a.log.Warn("gossip has servers of another cluster, which this agent does not use. "+advice, "servers", foreignServers)
+		}
+		lastServers, lastAdvice = foreignServers, advice
+	}
 }
 
 // knowsOnlyForeignServers reports whether all known servers belong to another cluster.

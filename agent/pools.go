@@ -101,8 +101,8 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 	if dir := cfg.Node.StateDir(); dir != "" {
 		pc.SnapshotPath = filepath.Join(dir, "serf", fileName+".snapshot")
 		keyring := filepath.Join(dir, "serf", fileName+".keyring")
-		// With disable_keyring_file, the file is never written. Like all files in Others, it is read only if there is no other
-		// key.
+		// The pool reads and writes Keyring.Path. It never writes the files in Keyring.Others, and reads them only if it has no
+		// other key.
 		if cfg.Gossip.DisableKeyringFile {
 			pc.Keyring.Others = append(pc.Keyring.Others, keyring)
 		} else {

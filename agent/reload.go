@@ -218,25 +218,26 @@ func addPosture(rep *wire.ReloadReport, name string, before, after tlsutil.Postu
 	}
 }
 
-// harmless wraps a replacement that lowers security in no way beyond what config.Weakened detects.
-type harmless struct{ replacement }
+// plainChange turns a replacement into a change that has nothing of its own to report. If its settings lower security,
+// config.Weakened detects that.
+type plainChange struct{ replacement }
 
 // Weakens implements change.
-func (harmless) Weakens() []string { return nil }
+func (plainChange) Weakens() []string { return nil }
 
 // Describe implements change. It adds nothing, because the report already lists the keys of the changed settings.
-func (harmless) Describe(*wire.ReloadReport) {}
+func (plainChange) Describe(*wire.ReloadReport) {}
 
 // prepareSettings prepares the change of the simple settings (see Agent.useSettings), of the tokens, and of the services and
 // checks.
 func (r *reloading) prepareSettings() error {
-	r.changes = append(r.changes, harmless{settingsChange{r.a, r.old, r.next}},
+	r.changes = append(r.changes, plainChange{settingsChange{r.a, r.old, r.next}},
 		&aclChange{r.a.access.slots.Prepare(configuredTokens(r.next.ACL)), r.a, r.old.ACL, r.next.ACL})
 	services, err := r.a.registry.Prepare(r.next.Services, r.next.Checks)
 	if err != nil {
 		return err
 	}
-	r.changes = append(r.changes, harmless{services})
+	r.changes = append(r.changes, plainChange{services})
 	return nil
 }
 
@@ -280,8 +281,9 @@ func (a *Agent) useSettings(cfg *config.Config) error {
 // maxCutOffWarnings is the maximum number of agents that warnOfEarlyStep names.
 const maxCutOffWarnings = 5
 
-// warnOfEarlyStep warns about each agent that this agent could talk to before the reload, but cannot talk to after it.
-// Encryption is turned on in steps, and that happens if this agent takes a step before the other agent is ready for it.
+// warnOfEarlyStep warns about each agent that this agent could talk to before the reload, but cannot talk to after it. Encryption
+// is turned on in steps. Two agents lose contact if one of them takes a step before the other is ready.
+//
 // brokenBefore and brokenAfter map node names to the reason why traffic with the node fails.
 func (r *reloading) warnOfEarlyStep(brokenBefore, brokenAfter map[string]string) {
 	cutOff := slices.DeleteFunc(slices.Sorted(maps.Keys(brokenAfter)), func(node string) bool { return brokenBefore[node] != "" })

@@ -103,29 +103,29 @@ const serversTimeout = 15 * time.Second
 // askEncryption asks the servers. If that call fails, it queries the agents of this datacenter directly.
 func (r remoteServers) askEncryption(ctx context.Context, req *wire.EncryptionRequest, reply *wire.EncryptionStatus) error {
 	callCtx, cancel := context.WithTimeout(ctx, serversTimeout)
-	err := r.a.router.Call(callCtx, wire.MethodOperatorEncryptionStatus, req, reply, rpc.CallOptions{FailFast: true})
+	serversErr := r.a.router.Call(callCtx, wire.MethodOperatorEncryptionStatus, req, reply, rpc.CallOptions{FailFast: true})
 	cancel()
 	forOtherDatacenter := req.Datacenter != "" && req.Datacenter != r.a.cfg.Load().Node.Datacenter
-	if err == nil || forOtherDatacenter {
-		return err
+	if serversErr == nil || forOtherDatacenter {
+		return serversErr
 	}
 	if denied := r.authorizeEncryptionStatus(ctx, req.Token); denied != nil {
 		return denied
 	}
 	rows, gatherErr := r.a.gatherer.Rows(ctx)
 	if gatherErr != nil {
-		return errors.Join(err, gatherErr)
+		return errors.Join(serversErr, gatherErr)
 	}
 	reply.Rows = rows
 	// The request is also for the other datacenters, which only a server can ask.
 	if !req.LocalOnly && req.Datacenter == "" {
-		reply.Rows = append(reply.Rows, encryption.Unreachable("", nil, fmt.Errorf("no server answered: %w", err))...)
+		reply.Rows = append(reply.Rows, encryption.Unreachable("", nil, fmt.Errorf("no server answered: %w", serversErr))...)
 	}
 	return nil
 }
 
 // authorizeEncryptionStatus returns an error if the token may not read the encryption status of all agents. It is used only after
-// the call to the servers has failed. In that case agent:write on this agent is sufficient, as well as operator:read.
+// the call to the servers has failed. The token needs either agent:write on this agent, or operator:read.
 func (r remoteServers) authorizeEncryptionStatus(ctx context.Context, secret string) error {
 	c, err := r.a.Authorize(ctx, secret)
 	if err != nil || c.Rules().Allow(acl.Agent, r.a.cfg.Load().Node.Name, acl.Write) {

@@ -57,19 +57,24 @@ type roleReports interface {
 type role interface {
 	// run starts the tasks of the role.
 	run()
+	// Notice handles a gossip event.
 	Notice(serf.Event)
+	// MayRemoveFromWAN returns an error if the token may not force the member to leave the WAN pool.
 	MayRemoveFromWAN(ctx context.Context, token, member string) error
 
+	// These methods are for a change of settings or certificates.
 	Reload(server.Reloadable) error
-	AllowLowerSecurity()
+	AllowLowerSecurity() // the operator has confirmed the present settings
+	// WouldRefuse returns the connected callers that other TLS settings would refuse: those that use TLS, and those that do not.
 	WouldRefuse(*tlsutil.Configurator) (refused, plaintext []netip.Addr)
-	Recheck()
-	RenewConns()
+	Recheck()    // closes the connections that the current TLS settings would refuse
+	RenewConns() // makes Raft reconnect
 
-	HandOver(context.Context)
-	Leave(context.Context)
-	Drain(context.Context) error
-	Finish(context.Context)
+	// These methods are for leaving and stopping: see stop.go.
+	HandOver(context.Context)    // transfers the leadership
+	Leave(context.Context)       // gives up the leadership, before the agent leaves gossip
+	Drain(context.Context) error // waits for the last calls, after the agent has left gossip
+	Finish(context.Context)      // stops accepting calls, and answers those that have arrived
 	Stop()
 }
 

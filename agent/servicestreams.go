@@ -20,11 +20,16 @@ import (
 // the request. subscribe tries all known servers; the number attempt selects the server that it tries first.
 func (a *Agent) subscribe(ctx context.Context, attempt int, req *subscribe.Request) (stream *subscribe.Stream, err error) {
 	node := &a.cfg.Load().Node
-	dc, err := node.Datacenter, wire.ErrNoServers // err is the result if no server is known
+	dc := node.Datacenter
+	errIfNoServer := wire.ErrNoServers
 	if node.Server && req.Datacenter != dc {
-		dc, err = cmp.Or(req.Datacenter, dc), wire.ErrNoPath
+		dc = cmp.Or(req.Datacenter, dc)
+		errIfNoServer = wire.ErrNoPath
 	}
 	targets := a.router.Servers(dc)
+	if len(targets) == 0 {
+		return nil, errIfNoServer
+	}
 	for i := range targets {
 		if stream, err = a.streams.Subscribe(ctx, targets[(attempt+i)%len(targets)], req); err == nil {
 			return stream, nil
@@ -69,7 +74,8 @@ func answerDNSFromView(ctx context.Context, serviceViews *views.Set, method stri
 	revision, err := serviceViews.GetWithRights(ctx, service, req.MinQueryIndex, req.KnownRights, req.MaxQueryTime)
 	switch {
 	case errors.Is(err, views.ErrBehind):
-		req.MinQueryIndex, req.MaxQueryTime = 0, 0 // the wait is over
+		// The wait time is used up, and the view may be older than the data of the caller. The servers must answer at once.
+		req.MinQueryIndex, req.MaxQueryTime = 0, 0
 		return false
 	case err != nil:
 		req.MaxQueryTime = max(time.Until(deadline), time.Millisecond)

@@ -29,7 +29,8 @@ import (
 // unreachable.
 const trialTimeout = 3 * time.Second
 
-// tryTLS runs the trial, and adds warnings to the report of the reload. It returns an error in three cases:
+// tryTLS runs the trial, and adds warnings to the report of the reload. A server confirms the new settings by accepting them,
+// provided that the new certificate is valid already. tryTLS returns an error in three cases:
 //   - No server accepts the new settings, and at least one server refuses them but accepts the old settings.
 //   - No server confirms the new settings, and the servers have refused the same settings in an earlier trial.
 //   - No server confirms the new settings, verify_outgoing is on, and the CAs of this agent would stop verifying its certificate.
@@ -122,7 +123,7 @@ func (r *reloading) agentsUnableToUseTLS(ctx context.Context, newTLS *tlsutil.Co
 		r.a.log.Warn("could not ask which agents have a certificate", "error", err)
 	}
 	self := r.a.gatherer.Self()
-	self.Trusts = slices.Concat(newTLS.Trust().CAs, newTLS.DatacenterCAs())
+	self.Trusts = slices.Concat(newTLS.Trust().CAs, newTLS.DatacenterCAs()) // as they will be after the reload
 	for i, name := range agentsAt(r.a.lan, addrs) {
 		rowIndex := slices.IndexFunc(rows, func(row wire.EncryptionRow) bool { return row.Node == name })
 		if rowIndex < 0 {

@@ -36,11 +36,12 @@ func (a *Agent) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Repo
 		return nil, err
 	}
 	cfg := a.cfg.Load()
-	key, _ := a.lan.Fingerprints()
+	keyFingerprint, _ := a.lan.Fingerprints()
+	// The witness supplies what each agent says about itself, as opposed to what the probes find.
 	witness := proof.Witness{Node: a.lan.LocalMember().Name, Self: a.localRow, TLS: a.tls, Conns: a.conns,
 		Statements: statements.Statements, Failed: statementsErr}
 	pc := proof.Config{
-		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Key: key, LAN: a.lan, TLS: a.tls, Source: cfg.Network.Source(),
+		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Key: keyFingerprint, LAN: a.lan, TLS: a.tls, Source: cfg.Network.Source(),
 		HTTPPort: cmp.Or(max(cfg.Ports.HTTP, 0), defaultHTTPPort), HTTPSPort: cfg.Ports.HTTPS,
 		APIPorts: proof.APIPorts(rows), Says: witness.Says, Areas: a.areas.Members,
 	}
