@@ -120,8 +120,8 @@ func (c *Caller) MaySome(res Resource, prefix string, level Level) bool {
 	return waivedInReportMode || c.rules.AllowSome(res, prefix, level)
 }
 
-// MayNonexistent checks a request for an object that does not exist. Like MaySome, it permits a caller that has the permission for at
-// least one name. Report mode records the name that the caller has given.
+// MayNonexistent checks a request for an object that does not exist. It permits a caller that has the level for any object of the
+// resource. name does not affect the decision: it is only recorded, in report mode.
 func (c *Caller) MayNonexistent(res Resource, name string, level Level) bool {
 	return c != nil && c.finalDecision(Permission{res, name, level}, c.rules.AllowSome(res, "", level))
 }
@@ -144,8 +144,9 @@ func (c *Caller) Require(res Resource, name string, level Level) error {
 	return c.Deny(res, name, level)
 }
 
-// RequireOwn is like Require, for a caller that is admitted only because of its token. The servers must know the token, the token
-// must not be the anonymous token, and report mode makes no exception.
+// RequireOwn returns an error unless the caller has a token of its own with the permission p. The servers must know the token,
+// and it must not be the anonymous token. Report mode makes no exception. Use RequireOwn for a caller that is admitted only
+// because of its token.
 func (c *Caller) RequireOwn(p Permission) error {
 	hasToken := c != nil && c.Accessor != "" && !c.Anonymous && !c.Unknown
 	if !hasToken {
@@ -162,7 +163,8 @@ func (c *Caller) RequireAll(res Resource, prefix string, level Level) error {
 	if c.MayAll(res, prefix, level) {
 		return nil
 	}
-	return c.deny(&Denied{Permission: Permission{res, prefix, level}, Below: c.Rules().Allow(res, prefix, level)})
+	allowsPrefixItself := c.Rules().Allow(res, prefix, level)
+	return c.deny(&Denied{Permission: Permission{res, prefix, level}, Below: allowsPrefixItself})
 }
 
 // The following methods are for objects that a request names by ID. Such an object can have any name, and may belong to somebody

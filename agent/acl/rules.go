@@ -71,8 +71,8 @@ type ruleSet struct {
 // lastSetID is the last id of a ruleSet.
 var lastSetID atomic.Uint64
 
-// compiled has the rules of one policy, by resource. Shared keeps only a weak pointer to it. So each of its sets points back
-// to it, which keeps it in memory while a token uses the set.
+// compiled has the rules of one policy, by resource. The cache in Shared has only a weak pointer to a compiled, and tokens point
+// only to its ruleSets. ruleSet.policy points back, so that the compiled stays in the cache while a token uses one of the sets.
 type compiled struct{ byResource [endOfResources]*ruleSet }
 
 // The size of a Rule, and of a ruleSet without its lists.
@@ -125,7 +125,7 @@ func (s *ruleSet) complete() {
 	for i, r := range s.prefix {
 		s.shorter[i] = s.longestPrefix(r.Name, int32(i)-1)
 	}
-	s.bytes += setBytes + 8*(cap(s.exact)+cap(s.prefix)+len(s.parts)) + 4*len(s.shorter)
+	s.bytes += setBytes + 8*(cap(s.exact)+cap(s.prefix)+len(s.parts)) + 4*len(s.shorter) // 8 bytes per pointer, 4 per index
 }
 
 // Merge merges the rules of several policies. If two policies have a rule for the same name, the precedence is deny, write, list,
@@ -278,8 +278,11 @@ func (s *ruleSet) find(name string) *Rule {
 	return s.findPrefix(name)
 }
 
-// findPrefix returns the rule with the longest prefix of name, or nil. In the sorted list, all rules between that rule and name
-// begin with that prefix. So the result is the last rule before name, or one of its ancestors in s.shorter.
+// findPrefix returns the rule with the longest prefix of name, or nil. It starts at the last rule that does not sort after name,
+// and follows s.shorter from there. For example, with rules for "a/", "a/b/" and "b/", the search for "a/c" starts at "a/b/", and
+// ends at "a/".
+//
+// The search cannot miss the wanted prefix, because everything that sorts between that prefix and name begins with that prefix.
 func (s *ruleSet) findPrefix(name string) *Rule {
 	i := int32(search(s.prefix, name))
 	if int(i) == len(s.prefix) || s.prefix[i].Name != name {

@@ -20,7 +20,12 @@ type Shared struct {
 	rules    interned[RulesID, Rules]
 }
 
-// policyKey is what a policy was compiled from.
+// policyKey is what a policy was compiled from. The fields depend on the source:
+//
+//	source         name                    rules      template
+//	policy         name of the policy      its text   ""
+//	legacy token   ""                      its text   "legacy token"
+//	template       value of the variable   ""         ID of the template
 type policyKey struct{ name, rules, template string }
 
 // policy returns the rules of a policy.

@@ -16,14 +16,21 @@ import (
 // Stamp identifies the caller's rights: the rules, the default policy and the mode. It is the same on all agents that
 // decide alike, and is never 0. It takes the same time for any number of rules.
 func (c *Caller) Stamp() uint64 {
-	const neverZero, reportMode, unknownToken = 1, 2, 1 << 63
+	// The two lowest bits are flags, and the other bits are from the digest of the rules.
+	const (
+		neverZero    = 1 << 0
+		reportMode   = 1 << 1
+		unknownToken = 1 << 63 // flips a bit of the digest
+	)
 	stamp := uint64(neverZero)
 	if c.rules != nil {
 		stamp |= c.rules.digest << 2
 	}
 	if c.Observe != nil {
 		stamp |= reportMode
-		if c.Unknown { // a deleted token may keep the same rules, but RequireOwn refuses it
+		// In report mode, a deleted token gets the rules of the anonymous token, which may equal its old rules. The stamp must
+		// change all the same, because RequireOwn refuses an unknown token.
+		if c.Unknown {
 			stamp ^= unknownToken
 		}
 	}
