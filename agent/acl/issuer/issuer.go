@@ -270,22 +270,27 @@ func (v *Verifier) validate(ctx context.Context, token string) (map[string]any, 
 	if latest := v.keys.Load(); latest != cached { // another call has stored keys meanwhile
 		return latest.Validate(ctx, token, v.expected)
 	}
-	// The library fetches the keys during Validate, so only the error of Validate shows whether the issuer has answered.
-	next, err := v.newKeys()
-	if err == nil {
-		var claims map[string]any
-		claims, err = next.Validate(ctx, token, v.expected)
+	return v.fetchAndValidate(ctx, token, cached)
+}
+
+// fetchAndValidate validates a token with new keys from the issuer, and caches them. If the issuer does not answer, it uses oldKeys,
+// and keeps them for staleKeysTTL. oldKeys is nil if there are none. The caller holds v.fetching.
+func (v *Verifier) fetchAndValidate(ctx context.Context, token string, oldKeys *keys) (map[string]any, error) {
+	next, fetchErr := v.newKeys()
+	if fetchErr == nil {
+		// The library fetches the keys during Validate, so only the error of Validate shows whether the issuer has answered.
+		claims, err := next.Validate(ctx, token, v.expected)
 		if !isFetchError(err) {
 			v.keys.Store(next)
 			return claims, err
 		}
+		fetchErr = err
 	}
-	// The issuer has not answered. Keep the old keys for staleKeysTTL, if there are any.
-	if cached == nil {
-		return nil, newKeysError(err)
+	if oldKeys == nil {
+		return nil, newKeysError(fetchErr)
 	}
-	v.keys.Store(&keys{cached.Validator, time.Now().Add(staleKeysTTL)})
-	return cached.Validate(ctx, token, v.expected)
+	v.keys.Store(&keys{oldKeys.Validator, time.Now().Add(staleKeysTTL)})
+	return oldKeys.Validate(ctx, token, v.expected)
 }
 
 // isFresh reports whether the cached keys can be used without a request to the issuer.
