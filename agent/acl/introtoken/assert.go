@@ -59,12 +59,12 @@ func (c Config) checkAssertions() error {
 func (c Config) checkAssertion(assertion string) error {
 	text := withNode(assertion, sampleNode)
 	// ${node} is replaced, so any variable that is left is a mistake.
-	switch v := variablePattern.FindStringSubmatch(text); {
-	case v == nil:
-	case strings.TrimSpace(v[1]) == "segment" || strings.TrimSpace(v[1]) == "partition":
-		return fmt.Errorf("there are no segments and partitions to compare with; remove %s", v[0])
-	default:
-		return fmt.Errorf("%s is unknown: there is only ${node}", v[0])
+	if match := variablePattern.FindStringSubmatch(text); match != nil {
+		variable, name := match[0], strings.TrimSpace(match[1])
+		if name == "segment" || name == "partition" {
+			return fmt.Errorf("there are no segments and partitions to compare with; remove %s", variable)
+		}
+		return fmt.Errorf("%s is unknown: there is only ${node}", variable)
 	}
 	_, tree, err := filter.ParseTree(text)
 	if errors.Is(err, wire.ErrOverLimit) {
