@@ -45,26 +45,36 @@ func (m *Method) checkRule(r *wire.ACLBindingRule) error {
 	if _, err := m.attributes.matches(r.Selector, &Identity{}); err != nil {
 		return fmt.Errorf("Selector is invalid: %w", err)
 	}
+	// Try the rule, to see whether it gives a valid name.
+	sample, err := m.sampleIdentity(r)
+	if err != nil {
+		return err
+	}
+	return (&Rights{}).add(r, sample, "dc")
+}
+
+// sampleIdentity returns an identity that has sampleValue for each variable of a rule. It returns an error if a variable is not an
+// attribute of the method with a single value.
+func (m *Method) sampleIdentity(r *wire.ACLBindingRule) (*Identity, error) {
 	formats := []string{r.BindName}
 	if r.BindVars != nil {
 		formats = append(formats, r.BindVars.Name)
 	}
-	// Try the rule on an identity that has a sample value for each variable, to see whether it gives a valid name.
-	values := map[string]any{}
+	groups := map[string]any{}
 	for _, format := range formats {
-		for _, v := range variablePattern.FindAllStringSubmatch(format, -1) {
-			name := strings.TrimSpace(v[1])
+		for _, match := range variablePattern.FindAllStringSubmatch(format, -1) {
+			variable, name := match[0], strings.TrimSpace(match[1]) // such as "${value.team}" and "value.team"
 			if m.attributes[name] != oneText {
-				return fmt.Errorf("%.64q is not a variable of auth method %s: it has %s", v[0], m.Name, m.variables())
+				return nil, fmt.Errorf("%.64q is not a variable of auth method %s: it has %s", variable, m.Name, m.variables())
 			}
 			group, key, _ := strings.Cut(name, ".")
-			if values[group] == nil {
-				values[group] = map[string]string{}
+			if groups[group] == nil {
+				groups[group] = map[string]string{}
 			}
-			values[group].(map[string]string)[key] = sampleValue
+			groups[group].(map[string]string)[key] = sampleValue
 		}
 	}
-	return (&Rights{}).add(r, &Identity{groups: values}, "dc")
+	return &Identity{groups: groups}, nil
 }
 
 // variables lists the variables that a BindName can have.

@@ -66,7 +66,7 @@ func (c *tokenConfig) requireUnset(keys []string, methodType string) error {
 // addClaims adds an attribute for each claim in mappings. key is the name of the setting, for errors.
 func (a attributes) addClaims(key, group string, k kind, mappings map[string]string) error {
 	for _, name := range mappings {
-		if a[group+"."+name] != 0 {
+		if a[group+"."+name] != noAttribute {
 			return fmt.Errorf("%s: two claims have the name %.64q", key, name)
 		}
 		a[group+"."+name] = k

@@ -129,29 +129,37 @@ func (p *browserLogin) verify(context.Context, string) (*Identity, error) {
 // provider does not answer. Only callers without a usable result wait for a discovery that another caller runs.
 func (p *browserLogin) discoverProvider() (*oidc.Provider, error) {
 	cached := p.cached.Load()
-	// After this switch, the goroutine holds p.discovering, from Lock or from TryLock.
+	hasExpiredError := cached != nil && cached.Provider == nil && time.Now().After(cached.until)
 	switch {
-	case cached == nil, cached.Provider == nil && time.Now().After(cached.until): // there is no usable result
+	case cached == nil, hasExpiredError: // there is no usable result
 		p.discovering.Lock()
-	case time.Now().Before(cached.until) || !p.discovering.TryLock(): // the result is fresh, or another caller is renewing it
+	case time.Now().Before(cached.until):
 		return cached.Provider, cached.err
+	default: // the result is old, but usable while another caller renews it
+		if !p.discovering.TryLock() {
+			return cached.Provider, cached.err
+		}
 	}
 	defer p.discovering.Unlock()
 	if latest := p.cached.Load(); latest != cached { // another caller has finished a discovery meanwhile
 		return latest.Provider, latest.err
 	}
-	// A result is cached for an hour. After a failure, the old provider is kept for a minute, or else the error for a second.
-	next := &provider{until: time.Now().Add(time.Hour)}
-	var err error
-	next.Provider, err = oidc.NewProvider(p.oidc)
-	if err != nil {
-		next = &provider{err: &ProviderError{fmt.Errorf("%.300q", err.Error())}, until: time.Now().Add(time.Second)}
-		if cached != nil && cached.Provider != nil {
-			next = &provider{Provider: cached.Provider, until: time.Now().Add(time.Minute)}
-		}
-	}
+	next := p.runDiscovery(cached)
 	p.cached.Store(next)
 	return next.Provider, next.err
+}
+
+// runDiscovery fetches the discovery document, and returns the result to cache. previous is the last result, or nil.
+func (p *browserLogin) runDiscovery(previous *provider) *provider {
+	begun := time.Now()
+	discovered, err := oidc.NewProvider(p.oidc)
+	switch {
+	case err == nil:
+		return &provider{Provider: discovered, until: begun.Add(time.Hour)}
+	case previous != nil && previous.Provider != nil:
+		return &provider{Provider: previous.Provider, until: time.Now().Add(time.Minute)}
+	}
+	return &provider{err: &ProviderError{fmt.Errorf("%.300q", err.Error())}, until: time.Now().Add(time.Second)}
 }
 
 // The state parameter is a signature followed by a body. The body has random bytes, the expiry as 8 bytes, and the attempt.

@@ -16,16 +16,24 @@ import (
 
 // This file checks the selectors of binding rules before they are evaluated. The filter library treats an unknown attribute like
 // an absent attribute. So != would be true for a mistyped name, and would give rights to everybody.
+//
+// A claim is "unmapped" if the auth method gives it no name in ClaimMappings or ListClaimMappings. No identity then has that
+// attribute. For example, if value.team is mapped and value.typo is not:
+//
+//	value.typo != "x"                          invalid: it would match everybody
+//	value.typo == "x"                          invalid: it would match nobody
+//	value.typo == "x" or value.team == "ops"   valid: the second part decides
 
 // kind is what a name in a selector stands for.
 type kind int
 
 const (
-	oneText   kind = iota + 1 // value.team
-	textList                  // list.groups
-	textMap                   // value
-	listMap                   // list
-	listIndex                 // i in: any list.groups as i, group { ... }
+	noAttribute kind = iota // a name that no identity has
+	oneText                 // value.team
+	textList                // list.groups
+	textMap                 // value
+	listMap                 // list
+	listIndex               // i in: any list.groups as i, group { ... }
 )
 
 func (k kind) isMap() bool { return k == textMap || k == listMap }
@@ -76,8 +84,9 @@ type selectorCheck struct {
 	matchIfAbsent []string
 }
 
-// canBe reports whether a part of a selector can evaluate to the given outcome. declaredVars has the variables that the enclosing
-// "any" and "all" expressions declare.
+// canBe reports whether a part of a selector can evaluate to outcome, and records in c what it finds on the way. outcome is the
+// value that helps the whole selector to match: it is true at the top, and each "not" inverts it. declaredVars has the variables
+// that the enclosing "any" and "all" expressions declare.
 func (c *selectorCheck) canBe(outcome bool, part any, declaredVars attributes) bool {
 	switch p := part.(type) {
 	case *grammar.UnaryExpression: // not
@@ -102,8 +111,8 @@ func (c *selectorCheck) canBe(outcome bool, part any, declaredVars attributes) b
 func (c *selectorCheck) matchCanBe(outcome bool, m *grammar.MatchExpression, declaredVars attributes) bool {
 	// NotPresentDisposition is the result of the operator for an attribute that the identity does not have.
 	absenceMatches := outcome == m.Operator.NotPresentDisposition()
-	k := c.kindOf(m.Selector, declaredVars, absenceMatches)
-	if k == 0 {
+	k := c.checkName(m.Selector, declaredVars, absenceMatches)
+	if k == noAttribute {
 		return false
 	}
 	fits := false
@@ -125,7 +134,7 @@ func (c *selectorCheck) matchCanBe(outcome bool, m *grammar.MatchExpression, dec
 		// On a map, these operators test for a key. A key without a mapping is never present, so only a test for its absence can
 		// succeed.
 		name := m.Selector.Path[0] + "." + m.Value.Raw
-		isUnmappedKey := k.isMap() && c.attributes[name] == 0
+		isUnmappedKey := k.isMap() && c.attributes[name] == noAttribute
 		if isUnmappedKey && !absenceMatches {
 			c.unmapped = name
 			return false
@@ -144,8 +153,8 @@ func (c *selectorCheck) collectionCanBe(outcome bool, e *grammar.CollectionExpre
 	emptyMatches := outcome == (e.Op == grammar.CollectionOpAll)
 	// These are the kinds of the variables that the expression declares: one in "as single", or two in "as index, element".
 	var single, index, element kind
-	switch c.kindOf(e.Selector, declaredVars, emptyMatches) {
-	case 0:
+	switch c.checkName(e.Selector, declaredVars, emptyMatches) {
+	case noAttribute:
 		return false
 	case textList:
 		single, index, element = oneText, listIndex, oneText
@@ -170,16 +179,19 @@ func (c *selectorCheck) collectionCanBe(outcome bool, e *grammar.CollectionExpre
 	return c.canBe(outcome, e.Inner, inner) || emptyMatches
 }
 
-// kindOf returns the kind of a name, or 0 if no identity has that attribute. Such a name is harmless if it is a claim without a
-// mapping, and its absence does not help the selector to match. Otherwise kindOf sets c.fault.
-func (c *selectorCheck) kindOf(s grammar.Selector, declaredVars attributes, absenceMatches bool) kind {
+// checkName returns the kind of a name in a selector. absenceMatches says that an identity without this attribute would satisfy
+// the part of the selector that has the name. Such an attribute is added to c.matchIfAbsent.
+//
+// For an unknown name, checkName returns noAttribute and sets c.unmapped. It also sets c.fault, with one exception: an unmapped
+// claim is harmless if absenceMatches is false.
+func (c *selectorCheck) checkName(s grammar.Selector, declaredVars attributes, absenceMatches bool) kind {
 	name, scope := strings.Join(s.Path, "."), c.attributes
-	if len(s.Path) > 0 && declaredVars[s.Path[0]] != 0 {
+	if len(s.Path) > 0 && declaredVars[s.Path[0]] != noAttribute {
 		scope = declaredVars
 	} else if absenceMatches {
 		c.matchIfAbsent = append(c.matchIfAbsent, name)
 	}
-	if len(s.Path) <= 2 && scope[name] != 0 {
+	if len(s.Path) <= 2 && scope[name] != noAttribute {
 		return scope[name]
 	}
 	c.unmapped = name
@@ -187,5 +199,5 @@ func (c *selectorCheck) kindOf(s grammar.Selector, declaredVars attributes, abse
 	if absenceMatches || !isUnmappedClaim {
 		c.fault = c.attributes.unknownAttributeError(name)
 	}
-	return 0
+	return noAttribute
 }
