@@ -41,17 +41,18 @@ func (r *Resolver) findGrant(ctx context.Context, secret, lastDC string) (g *acl
 	return g, dc, err
 }
 
-// grantFrom reads a token with its roles and policies from one datacenter. If that datacenter has no access control, the token
-// counts as unknown there. The exception is a client agent that asks its own datacenter: it gets the servers' error, and then
-// works without access control like its servers (see callerWithoutACLs).
+// grantFrom reads a token with its roles and policies from one datacenter. If dc has no access control, the error depends on who
+// asks:
+//   - A client agent of dc gets the error of the servers. callerWithoutACLs then decides about the rights.
+//   - A server, or an agent of another datacenter, gets wire.ErrACLNotFound.
 func (r *Resolver) grantFrom(ctx context.Context, dc, secret string) (*acl.Grant, error) {
 	g, err := r.readGrant(ctx, dc, secret)
 	// The token may have lost a policy between the requests of readGrant, so read it once more.
 	if errors.Is(err, wire.ErrPermissionDenied) {
 		g, err = r.readGrant(ctx, dc, secret)
 	}
-	followsServers := !r.cfg.Server && dc == r.cfg.Datacenter
-	if wire.WithoutACLs(err) && !followsServers {
+	isClientOfDC := !r.cfg.Server && dc == r.cfg.Datacenter
+	if wire.WithoutACLs(err) && !isClientOfDC {
 		return nil, fmt.Errorf("%w: datacenter %s has no access control, and so no tokens; set acl.enabled on its servers",
 			wire.ErrACLNotFound, dc)
 	}

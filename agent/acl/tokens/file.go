@@ -19,9 +19,10 @@ import (
 	"lictor/internal/atomicfile"
 )
 
-// Two files store the tokens that were set with the API. tokensFile has the format of Consul, which can read it after a downgrade.
-// sourcesFile says which token the configuration had when a token was set. If that is not known, the token from the API applies
-// until the configuration changes.
+// Two files store the tokens that were set with the API:
+//   - tokensFile has the tokens. It has the format of Consul, so that Consul can read it after a downgrade.
+//   - sourcesFile says for each of these tokens which configured token it overrides. Consul does not update this file, so an
+//     entry is used only if it matches the token in tokensFile.
 const (
 	tokensFile  = "acl-tokens.json"
 	sourcesFile = "acl-tokens-sources.json"
@@ -66,6 +67,9 @@ func fingerprint(apiSecret, configured string) string {
 	return hex.EncodeToString(h.Sum(nil))
 }
 
+// ownFingerprint identifies the token in sourcesFile, which has no secrets.
+func (t apiToken) ownFingerprint() string { return fingerprint(t.token, t.token) }
+
 // load reads the tokens that were set earlier.
 func (s *Slots) load() map[Slot]apiToken {
 	if s.opts.Dir == "" || !s.opts.Persist {
@@ -88,8 +92,8 @@ func (s *Slots) load() map[Slot]apiToken {
 			continue
 		}
 		t := apiToken{token: *token}
-		if src := sources[slot]; src.Token == fingerprint(t.token, t.token) {
-			t.replaces, t.since = src.Configured, src.Since
+		if src := sources[slot]; src.Token == t.ownFingerprint() {
+			t.configFingerprint, t.since = src.Configured, src.Since
 		}
 		out[slot] = t
 	}
@@ -137,7 +141,7 @@ func (s *Slots) saveLocked(apiTokens map[Slot]apiToken) error {
 	for slot, token := range tokens.slots() {
 		if t := apiTokens[slot]; t.token != "" {
 			*token = t.token
-			sources[slot] = source{Token: fingerprint(t.token, t.token), Configured: t.replaces, Since: t.since}
+			sources[slot] = source{Token: t.ownFingerprint(), Configured: t.configFingerprint, Since: t.since}
 		}
 	}
 	for _, f := range []struct {

@@ -14,6 +14,9 @@ import (
 // This file runs the lookups of tokens at the servers, and detects that the servers are down. All callers with the same token
 // share one lookup. A lookup continues when its callers have given up, so that an outage is detected even if all callers have
 // short deadlines.
+//
+// The servers are "silent" from the start of a lookup until they answer any lookup. They count as "down" once a lookup has ended
+// without an answer during that silence. While they are down, at most one lookup starts per outagePause.
 
 const (
 	// askTimeout is how long the servers may take to answer. After that, they count as down.
@@ -51,6 +54,8 @@ type lookups struct {
 	pausedUntil time.Time // no lookup starts before this time; zero while the servers answer
 }
 
+func (s *lookups) serversAreDown() bool { return !s.pausedUntil.IsZero() }
+
 // Run cancels all lookups when ctx ends, and returns when they have ended.
 func (r *Resolver) Run(ctx context.Context) error {
 	<-ctx.Done()
@@ -84,7 +89,7 @@ func (r *Resolver) startLookup(secret string, oldEntry *cacheEntry) (*lookup, er
 			return nil, err
 		}
 	}
-	if !state.pausedUntil.IsZero() {
+	if state.serversAreDown() {
 		state.pausedUntil = now.Add(outagePause) // one lookup is enough to find out whether the servers are back
 	}
 	if state.silentSince.IsZero() {
@@ -117,18 +122,19 @@ func (r *Resolver) finishLookup(l *lookup, secret string, isGuess bool) {
 	defer close(l.done)
 	state := &r.lookups
 	delete(state.bySecret, secret)
+	silentDuringLookup := !state.silentSince.IsZero() && !state.silentSince.After(l.begun)
 	switch {
 	case state.base.Err() != nil, errors.Is(l.err, wire.ErrRateLimited): // a shutdown or a rate limit is no sign of an outage
-		if state.silentSince.Equal(l.begun) {
+		if state.silentSince.Equal(l.begun) { // the silence began with this lookup
 			state.silentSince = time.Time{}
 		}
 	case l.answered:
-		if !state.pausedUntil.IsZero() {
+		if state.serversAreDown() {
 			r.cfg.Log.Info("the servers answer questions about tokens again")
 		}
 		state.silentSince, state.pausedUntil = time.Time{}, time.Time{}
-	case !state.silentSince.IsZero() && !state.silentSince.After(l.begun): // no other lookup was answered meanwhile
-		if state.pausedUntil.IsZero() {
+	case silentDuringLookup: // no other lookup was answered meanwhile
+		if !state.serversAreDown() {
 			r.cfg.Log.Warn("no server answers questions about tokens; acl.down_policy counts", "policy", r.cfg.DownPolicy, "error", l.err)
 		}
 		state.pausedUntil = time.Now().Add(outagePause)
@@ -145,8 +151,8 @@ func (r *Resolver) silence() time.Duration {
 	return time.Since(r.lookups.silentSince)
 }
 
-// retryUntilAnswered calls fn until a server has answered or ctx ends. If the servers already count as down, it calls fn only
-// once.
+// retryUntilAnswered calls fn at least once. It repeats the call until a server has answered, ctx ends, or the servers have been
+// silent for askTimeout.
 func (r *Resolver) retryUntilAnswered(ctx context.Context, fn func() error) error {
 	for {
 		err := fn()
@@ -159,7 +165,9 @@ func (r *Resolver) retryUntilAnswered(ctx context.Context, fn func() error) erro
 	}
 }
 
-// isAnswer reports whether err, the result of a lookup, is an answer of the servers. ctx is the context of the lookup.
+// isAnswer reports whether err, the result of a whole lookup, is an answer of the servers. It is the opposite of unanswered until
+// ctx, the context of the lookup, ends. After that, only success and wire.ErrACLNotFound are answers, because the end of ctx may
+// have caused any other error.
 func (r *Resolver) isAnswer(ctx context.Context, err error) bool {
 	if err == nil || errors.Is(err, wire.ErrACLNotFound) {
 		return true

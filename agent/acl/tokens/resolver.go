@@ -15,9 +15,12 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Values of acl.down_policy, which decides about rights while no server answers. With any value except downAllow and downDeny,
-// the cached rights of a token stay valid while no server answers. With downAsync, they are also used while they are refreshed in
-// the background.
+// Values of acl.down_policy, which decides about rights while no server answers:
+//   - "allow" and "deny" ignore the cache. A token gets the rights that a default policy of that name gives.
+//   - Any other value, such as "extend-cache", keeps cached rights valid. A token that is not cached gets the default policy.
+//   - "async-cache" in addition uses old rights while the servers are up, and refreshes them in the background.
+//
+// The recovery token keeps its rights under every down policy.
 const (
 	downAllow = "allow"
 	downDeny  = "deny"
@@ -154,29 +157,36 @@ func (r *Resolver) Resolve(ctx context.Context, secret string) (*acl.Caller, err
 	if err != nil {
 		return nil, err
 	}
-	caller, maxWait := r.callerWhileDown(secret, oldEntry)
+	byDownPolicy, maxWait := r.callerWhileDown(secret, oldEntry)
 	if l == nil { // the servers count as down
-		return caller, nil
+		return byDownPolicy, nil
 	}
-	// The time for which the servers have already been silent counts towards maxWait. But the lookup always gets a short
-	// time from its start, because the servers may be back.
 	select {
 	case <-l.done:
 		if l.answered {
 			return l.caller, l.err
 		}
-		caller, _ = r.callerWhileDown(secret, oldEntry)
-		return caller, nil
-	case <-time.After(max(maxWait-r.silence(), maxWait/minWaitDivisor-time.Since(l.begun))):
-		return caller, nil
+		byDownPolicy, _ = r.callerWhileDown(secret, oldEntry)
+		return byDownPolicy, nil
+	case <-time.After(r.remainingWait(l, maxWait)):
+		return byDownPolicy, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
-// Known is like Resolve, but never waits. If the cached rights are old, it starts a lookup. Meanwhile it returns the old rights
-// only if their TTL ended a moment ago, or if the down policy says so. It returns nil if the caller has to wait for the servers,
-// with Resolve.
+// remainingWait returns how much longer a caller waits for the lookup l. The wait ends when both of these are true:
+//   - The servers have answered no lookup for maxWait. During an outage, that is true from the start.
+//   - l has run for a fraction of maxWait. That gives the servers a chance to answer if they are back.
+func (r *Resolver) remainingWait(l *lookup, maxWait time.Duration) time.Duration {
+	return max(maxWait-r.silence(), maxWait/minWaitDivisor-time.Since(l.begun))
+}
+
+// Known returns what the holder of a token may do, without waiting. If the cache has no fresh rights, Known starts a lookup in
+// the background, and returns the first of these that applies:
+//   - the rights from the down policy, if the servers are down, or have not answered for as long as a caller would wait;
+//   - the old rights from the cache, if the down policy is "async-cache", or if their TTL ended a moment ago;
+//   - nil, which means that the caller must use Resolve.
 func (r *Resolver) Known(secret string) *acl.Caller {
 	secret = cmp.Or(secret, wire.ACLAnonymousSecret)
 	oldEntry, fresh := r.cached(secret)
@@ -187,10 +197,10 @@ func (r *Resolver) Known(secret string) *acl.Caller {
 	if err != nil {
 		return nil
 	}
-	caller, maxWait := r.callerWhileDown(secret, oldEntry)
+	byDownPolicy, maxWait := r.callerWhileDown(secret, oldEntry)
 	switch {
 	case l == nil, r.silence() >= maxWait:
-		return caller
+		return byDownPolicy
 	case oldEntry == nil:
 		return nil
 	case r.cfg.DownPolicy == downAsync, time.Since(oldEntry.until) < cachedRightsWait:
@@ -237,7 +247,8 @@ func (r *Resolver) ask(ctx context.Context, secret, lastDC string, isRecovery bo
 	defer metrics.MeasureSince([]string{"acl", "ResolveToken"}, time.Now())
 	begun := time.Now() // the rights are at least as new as this
 	grant, datacenter, err := r.findGrant(ctx, secret, lastDC)
-	entry, ttl := &cacheEntry{datacenter: datacenter, lastUsed: begun, isRecovery: isRecovery}, r.cfg.TokenTTL
+	entry := &cacheEntry{datacenter: datacenter, lastUsed: begun, isRecovery: isRecovery}
+	ttl := r.cfg.TokenTTL
 	switch {
 	case err == nil:
 		entry.caller, err = r.caller(grant, isRecovery)
@@ -266,7 +277,8 @@ func (r *Resolver) ask(ctx context.Context, secret, lastDC string, isRecovery bo
 		r.forget(secret)
 		return nil, err
 	}
-	entry.caller.DecidedBy, entry.until = r.cfg.Node, begun.Add(ttl)
+	entry.caller.DecidedBy = r.cfg.Node
+	entry.until = begun.Add(ttl)
 	entry.caller.Until = entry.until
 	if !entry.expires.IsZero() && entry.expires.Before(entry.until) {
 		entry.caller.Until = entry.expires

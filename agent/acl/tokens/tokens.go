@@ -21,7 +21,7 @@ type Slot string
 
 // The slots.
 const (
-	// Default is for requests without a token, and for every purpose whose slot is empty.
+	// Default is for requests without a token, and stands in for Agent, Registration and DNS if they are empty.
 	Default Slot = "default"
 	// Agent is for what the agent does itself, such as updating its own node in the catalog.
 	Agent Slot = "agent"
@@ -66,8 +66,8 @@ type Options struct {
 
 // Slots has the tokens of one agent. It is safe for concurrent use. The zero value has no tokens, and keeps nothing on disk.
 //
-// A token comes from the configuration or from Set. The newer source wins: a token from Set replaces the configured token until
-// the configured token changes.
+// A token comes from the configuration, or from the API, which calls Set. A token from the API overrides the configured token,
+// until the configuration gets a new token for that slot. If the configured token is only removed, the token from the API stays.
 type Slots struct {
 	opts Options
 
@@ -80,8 +80,9 @@ type Slots struct {
 type apiToken struct {
 	token string // "" if the slot was cleared; it stays empty until the next reload
 	since time.Time
-	// replaces is the fingerprint of the configured token that this token replaces, or "" if Consul wrote the file.
-	replaces string
+	// configFingerprint is the fingerprint of the configured token that this token overrides. A later reload or start compares it, to
+	// detect a new token in the configuration. It is "" if it is unknown, as in a file that Consul wrote.
+	configFingerprint string
 }
 
 // Open returns slots with the configured tokens, and with the tokens that were set earlier and saved on disk. If the file cannot
@@ -123,7 +124,7 @@ func (s *Slots) Set(slot Slot, secret string) error {
 	defer s.mu.Unlock()
 	next := map[Slot]apiToken{}
 	maps.Copy(next, s.fromAPI)
-	next[slot] = apiToken{token: secret, since: time.Now(), replaces: fingerprint(secret, s.configured[slot])}
+	next[slot] = apiToken{token: secret, since: time.Now(), configFingerprint: fingerprint(secret, s.configured[slot])}
 	if err := s.saveLocked(next); err != nil {
 		return err
 	}
@@ -162,7 +163,7 @@ type Change struct {
 	}
 }
 
-// Prepare returns the change to other configured tokens, and changes nothing yet.
+// Prepare returns a Change that replaces the configured tokens with the given ones. Nothing changes until Apply is called.
 func (s *Slots) Prepare(configured map[Slot]string) *Change {
 	return &Change{slots: s, next: configured}
 }
@@ -184,35 +185,36 @@ func (c *Change) Undo() error {
 	return c.slots.saveLocked(c.slots.fromAPI)
 }
 
-// setConfiguredLocked replaces the configured tokens. It drops a token from the API if the configured token of the same slot has changed
-// since.
+// setConfiguredLocked replaces the configured tokens, and decides for each token from the API whether it stays.
 func (s *Slots) setConfiguredLocked(configured map[Slot]string) {
-	next, changed := map[Slot]apiToken{}, false
+	kept := map[Slot]apiToken{}
+	mustSave := false
 	for slot, t := range s.fromAPI {
 		inConfig := configured[slot]
-		configFingerprint := fingerprint(t.token, inConfig)
-		knowsReplaced := t.replaces != ""
+		currentFingerprint := fingerprint(t.token, inConfig)
 		switch {
 		case t.token == "": // the slot was cleared, and gets its configured token back
 			continue
-		case t.replaces == configFingerprint: // the configured token is unchanged
-		case inConfig == "" || inConfig == t.token || !knowsReplaced:
-			// The configuration has no other token that is known to be newer, so the token from the API stays.
-			if inConfig != "" && inConfig != t.token {
-				s.opts.Log.Warn("a token was set with the API, and the configuration has another one; "+
-					"the one from the API counts until the configuration changes", "slot", slot)
-			}
-			t.replaces, changed = configFingerprint, true
-		default:
-			s.opts.Log.Info("the token in the configuration is newer than the one that was set with the API, and replaces it", "slot", slot)
-			changed = true
+		case t.configFingerprint == currentFingerprint: // the configured token is unchanged
+			kept[slot] = t
 			continue
 		}
-		next[slot] = t
+		mustSave = true
+		if configHasOtherToken := inConfig != "" && inConfig != t.token; configHasOtherToken {
+			if t.configFingerprint != "" {
+				s.opts.Log.Info("the token in the configuration is newer than the one that was set with the API, and replaces it", "slot", slot)
+				continue
+			}
+			// Without a fingerprint, it is unknown which of the two tokens is newer.
+			s.opts.Log.Warn("a token was set with the API, and the configuration has another one; "+
+				"the one from the API counts until the configuration changes", "slot", slot)
+		}
+		t.configFingerprint = currentFingerprint
+		kept[slot] = t
 	}
-	s.configured, s.fromAPI = maps.Clone(configured), next
-	if changed {
-		if err := s.saveLocked(next); err != nil {
+	s.configured, s.fromAPI = maps.Clone(configured), kept
+	if mustSave {
+		if err := s.saveLocked(kept); err != nil {
 			s.opts.Log.Error("cannot update the tokens in the data directory; an old one may count again after a restart", "error", err)
 		}
 	}
