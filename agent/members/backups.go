@@ -18,7 +18,8 @@ const (
 	BackupsEncryptedByServer
 )
 
-// backupEncryptionTags has the value of the gossip tag for each BackupEncryption.
+// backupEncryptionTags has the value of the gossip tag for each BackupEncryption. "age" is the name of the
+// encryption format that a server uses.
 var backupEncryptionTags = []string{"", "plain", "s3", "age"}
 
 func parseBackupEncryption(tag string) BackupEncryption {
@@ -37,8 +38,9 @@ func (e BackupEncryption) Lacks(target BackupEncryption) string {
 	return "backup.encrypt_to"
 }
 
-// BestBackupEncryption returns the best encryption that any server but excludedServer announces, and the name of that server. It
-// includes failed servers, because another server makes the backups just when such a server is down.
+// BestBackupEncryption returns the best encryption that any server but excludedServer announces, and the name of that server. In
+// a tie, the name that sorts first wins. Failed servers count too: when the server with the best encryption fails, a server with
+// weaker encryption may take over the backups.
 func BestBackupEncryption(lan []serf.Member, excludedServer string) (best BackupEncryption, server string) {
 	others := slices.DeleteFunc(Servers(lan), func(s Member) bool { return s.Status == serf.StatusLeft || s.Name == excludedServer })
 	if len(others) == 0 {

@@ -206,35 +206,12 @@ func (d *Directory) chooseRemoteServers(remote []Member) (list []Member) {
 func (d *Directory) Refresh() {
 	d.refreshing.Lock()
 	defer d.refreshing.Unlock()
-	local := Servers(d.cfg.LAN.ServerMembers())
-	own := d.chooseOwnServers(local)
+	local := Servers(d.cfg.LAN.ServerMembers()) // of any status and any cluster
+	own := d.chooseOwnServers(local)            // those that answer and are of this agent's cluster
 	d.streamsUnreadable.Store(slices.ContainsFunc(local, func(s Member) bool { return s.Alive() && !s.StreamsAll() }))
 	d.haveACLs.Store(slices.ContainsFunc(local, func(s Member) bool { return s.ACLs && s.Status != serf.StatusLeft }))
-	onlyWithACLs := d.cfg.NeedsACLs && slices.ContainsFunc(own, func(s Member) bool { return s.ACLs })
-	var remote []Member
-	if d.cfg.Remote != nil {
-		// A server is in one datacenter only. A member that claims to be in another one is
-		// lying, and requests for that datacenter would come back to this one.
-		remote = slices.DeleteFunc(Servers(d.cfg.Remote()), func(s Member) bool {
-			hasSameAddr := func(l Member) bool { return l.RPCAddr == s.RPCAddr && l.Answers() }
-			return s.Datacenter == d.cfg.Datacenter || slices.ContainsFunc(local, hasSameAddr)
-		})
-	}
-
-	// Collect the servers that this agent may call, by datacenter. A server does not call itself.
-	targets := map[string][]rpc.Target{d.cfg.Datacenter: nil}
-	for _, s := range remote {
-		targets[s.Datacenter] = nil // a datacenter stays known if none of its servers answers
-	}
-	for _, s := range d.chooseRemoteServers(remote) {
-		targets[s.Datacenter] = append(targets[s.Datacenter], s.Target())
-	}
-	for _, s := range own {
-		lacksACLs := onlyWithACLs && !s.ACLs
-		if s.ID != d.cfg.NodeID && !lacksACLs {
-			targets[s.Datacenter] = append(targets[s.Datacenter], s.Target())
-		}
-	}
+	remote := d.remoteServers(local)
+	targets := d.chooseTargets(own, remote)
 	d.servers.Store(addrsOf(local, remote))
 
 	// Tell the connection pool which servers refuse plaintext, before the router offers them as targets.
@@ -258,4 +235,37 @@ func (d *Directory) Refresh() {
 	case d.changed <- struct{}{}:
 	default:
 	}
+}
+
+// remoteServers returns the servers of other datacenters. local has the servers of this datacenter.
+//
+// It leaves out a member that claims to be in another datacenter, but has the address of a local server that answers. Requests for
+// the other datacenter would otherwise come back to this datacenter.
+func (d *Directory) remoteServers(local []Member) []Member {
+	if d.cfg.Remote == nil {
+		return nil
+	}
+	return slices.DeleteFunc(Servers(d.cfg.Remote()), func(s Member) bool {
+		hasSameAddr := func(l Member) bool { return l.RPCAddr == s.RPCAddr && l.Answers() }
+		return s.Datacenter == d.cfg.Datacenter || slices.ContainsFunc(local, hasSameAddr)
+	})
+}
+
+// chooseTargets returns the servers that this agent may call, by datacenter. A server does not call itself.
+func (d *Directory) chooseTargets(own, remote []Member) map[string][]rpc.Target {
+	onlyWithACLs := d.cfg.NeedsACLs && slices.ContainsFunc(own, func(s Member) bool { return s.ACLs })
+	targets := map[string][]rpc.Target{d.cfg.Datacenter: nil}
+	for _, s := range remote {
+		targets[s.Datacenter] = nil // a datacenter stays known if none of its servers answers
+	}
+	for _, s := range d.chooseRemoteServers(remote) {
+		targets[s.Datacenter] = append(targets[s.Datacenter], s.Target())
+	}
+	for _, s := range own {
+		lacksACLs := onlyWithACLs && !s.ACLs
+		if s.ID != d.cfg.NodeID && !lacksACLs {
+			targets[s.Datacenter] = append(targets[s.Datacenter], s.Target())
+		}
+	}
+	return targets
 }

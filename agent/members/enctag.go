@@ -106,7 +106,7 @@ func (e Encryption) String() string {
 	fields = append(fields,
 		letters("gran", e.RefusesGossip, e.RefusesRPC, e.PlainAPI, e.Issued), e.MemberTrust,
 		letters("pdl", e.PortsKnown, e.PlainDNS, e.PlainLocal))
-	for len(fields) > encryptionFields && fields[len(fields)-1] == "" {
+	for len(fields) > requiredFields && fields[len(fields)-1] == "" {
 		fields = fields[:len(fields)-1]
 	}
 	return strings.Join(fields, ":")
@@ -134,15 +134,22 @@ func parseLetters(text, alphabet string, flags ...*bool) bool {
 // errEncryption is returned for a text that is not a tag. It does not repeat the text.
 var errEncryption = errors.New("not a valid enc tag")
 
-// encryptionFields is the minimum number of fields in version 1. Later builds may append more.
-const encryptionFields = 7
-
-// The positions of the optional fields, which follow the required ones.
+// The positions of the fields in the tag. Later builds may append more.
 const (
-	settingsField = encryptionFields + iota // the letters "gran"
+	versionField = iota
+	gossipField
+	keyField
+	rpcField
+	roleField
+	dayField
+	plaintextField // the letters "gr"
+	settingsField  // the letters "gran"
 	trustField
 	portsField // the letters "pdl"
 )
+
+// requiredFields is the number of fields that every tag has. The fields after plaintextField are optional.
+const requiredFields = plaintextField + 1
 
 // fingerprintDigits is the length of a fingerprint.
 const fingerprintDigits = 16
@@ -157,31 +164,30 @@ func ParseEncryption(text string) (Encryption, error) {
 	if len(text) > MaxEncryption {
 		return e, fmt.Errorf("%w: %d bytes, at most %d", errEncryption, len(text), MaxEncryption)
 	}
-	// The required fields are: 0 version, 1 gossip posture, 2 key, 3 RPC posture, 4 role, 5 day, 6 accepted plaintext.
 	f := strings.Split(text, ":")
-	if f[0] != encryptionVersion {
+	if f[versionField] != encryptionVersion {
 		return e, fmt.Errorf("%w of version %s", errEncryption, encryptionVersion)
 	}
-	if len(f) < encryptionFields {
+	if len(f) < requiredFields {
 		return e, errEncryption
 	}
-	rpc, hostname := strings.CutSuffix(f[3], "h")
-	role, knownRole := roles[f[4]]
-	e = Encryption{Gossip: parseLetter(f[1]), Key: f[2], RPC: parseLetter(rpc), Hostname: hostname, Role: role}
+	rpc, hostname := strings.CutSuffix(f[rpcField], "h")
+	role, knownRole := roles[f[roleField]]
+	e = Encryption{Gossip: parseLetter(f[gossipField]), Key: f[keyField], RPC: parseLetter(rpc), Hostname: hostname, Role: role}
 	knownPostures := e.Gossip != tlsutil.Unknown && e.RPC != tlsutil.Unknown
 	keyMatchesPosture := (e.Key == "") == (e.Gossip == tlsutil.Plain)
 	if !knownPostures || !knownRole || !IsFingerprint(e.Key) || !keyMatchesPosture {
 		return Encryption{}, errEncryption
 	}
-	if f[5] != "" {
-		day, err := strconv.ParseUint(f[5], 10, 32)
-		isCanonical := strconv.FormatUint(day, 10) == f[5] // no leading zeros
+	if f[dayField] != "" {
+		day, err := strconv.ParseUint(f[dayField], 10, 32)
+		isCanonical := strconv.FormatUint(day, 10) == f[dayField] // no leading zeros
 		if err != nil || day == 0 || day > maxDay || !isCanonical {
 			return Encryption{}, errEncryption
 		}
 		e.NotAfter = int(day)
 	}
-	if !parseLetters(f[6], "gr", &e.PlaintextGossip, &e.PlaintextRPC) {
+	if !parseLetters(f[plaintextField], "gr", &e.PlaintextGossip, &e.PlaintextRPC) {
 		return Encryption{}, errEncryption
 	}
 	if len(f) > settingsField && !parseLetters(f[settingsField], "gran", &e.RefusesGossip, &e.RefusesRPC, &e.PlainAPI, &e.Issued) {

@@ -15,8 +15,13 @@ import (
 // happens when a reinstalled server bootstraps a new cluster during a partition. The agent stays with its home cluster, even while
 // all servers of that cluster are down. It switches only to a cluster that has the home cluster's data, or if the home cluster's
 // servers are permanently gone.
+//
 // In this file, a server "answers" if gossip has it as alive or leaving. Choosing "from scratch" means taking the largest
 // cluster, regardless of earlier choices.
+//
+// Each server announces the ID of its cluster (Cluster.ID), and where the data of that cluster came from (Cluster.From). From can
+// be the ID of an earlier cluster, wire.FromUnnamed if the same cluster had no ID before, or wire.FromUnknown after the restore
+// of a snapshot without an ID. A server that has no data yet announces wire.NoCluster.
 //
 // The zero value knows no cluster yet. It is safe for concurrent use.
 type Home struct {
@@ -66,8 +71,10 @@ func (h *Home) Choose(servers []Member) []Member {
 	live := filterMembers(servers, Member.Answers)
 	withData := filterMembers(live, func(s Member) bool { return s.Cluster != wire.NoCluster })
 	m := &h.memory
-	neverChosen := len(m.Servers) == 0
-	fromScratch := neverChosen || m.updateCluster(servers, withData, h.remote)
+	fromScratch := true
+	if hasChosenBefore := len(m.Servers) > 0; hasChosenBefore {
+		fromScratch = m.updateCluster(servers, withData, h.remote)
+	}
 	if fromScratch && len(withData) == 0 {
 		*m = HomeMemory{}
 		return live // servers without data answer that there is no leader yet
@@ -105,13 +112,13 @@ func (m *HomeMemory) updateCluster(servers, liveServers []Member, isRemote bool)
 	}
 	// Return to the previous home cluster if it is back.
 	if m.Before != "" && isUp(m.Before) {
-		m.Cluster, m.Before = m.Before, ""
+		m.switchPermanently(m.Before)
 	}
 	// If the home cluster had no ID, and one of its servers announces the ID that it has got since, adopt that ID.
 	for _, s := range liveServers {
 		gotClusterID := m.Cluster == "" && s.Cluster.From == wire.FromUnnamed
 		if gotClusterID && m.remembersNodeID(s) {
-			m.Cluster, m.Before = s.Cluster.ID, ""
+			m.switchPermanently(s.Cluster.ID)
 		}
 	}
 	if isUp(m.Cluster) {
@@ -120,29 +127,34 @@ func (m *HomeMemory) updateCluster(servers, liveServers []Member, isRemote bool)
 
 	// No server announces the home cluster and answers. Prefer a cluster that has the home cluster's data.
 	if successors := filterMembers(liveServers, m.isSuccessor); len(successors) > 0 {
-		m.Cluster, m.Before = largestCluster(successors), ""
+		m.switchPermanently(largestCluster(successors))
 		return false
 	}
-	serversWithoutIDAreUp := m.Cluster != "" && isUp("")
-	isForgotten := isRemote && len(m.homeServers(servers)) == 0
-	isGone := isForgotten || m.allServersMatch(servers, m.showsGone)
+	homeHasID := m.Cluster != ""
+	remoteLeftOrReaped := isRemote && len(m.homeServers(servers)) == 0
+	seemsGone := remoteLeftOrReaped || m.allServersMatch(servers, m.showsGone)
 	switch {
-	case serversWithoutIDAreUp:
-		// These servers may be those of the home cluster. Use them, and switch back if the home cluster's ID appears again.
-		m.Cluster, m.Before = "", m.Cluster
+	case homeHasID && isUp(""):
+		// The servers without an ID may be those of the home cluster.
+		m.switchUntilHomeReturns("")
 	case m.allServersMatch(servers, m.replaces):
 		// Another cluster has taken the name or the address of every home server.
 		return true
-	case m.Cluster != "" && len(liveServers) > 0 && isGone:
-		// The home cluster seems to be gone. Use the largest other cluster, and switch back if the home cluster comes back.
-		m.Cluster, m.Before = largestCluster(liveServers), m.Cluster
+	case homeHasID && len(liveServers) > 0 && seemsGone:
+		m.switchUntilHomeReturns(largestCluster(liveServers))
 	case isRemote && !slices.ContainsFunc(servers, m.isHomeServer):
-		// Gossip has reaped all servers of a remote home cluster. A cluster without an ID is given up only here, and not in the
-		// case above, because Before cannot name it, and so the agent could not return to it.
+		// Gossip has reaped all servers of a remote home cluster.
 		return true
 	}
 	return false
 }
+
+// switchPermanently makes the cluster with this ID the home cluster, and forgets the previous one.
+func (m *HomeMemory) switchPermanently(id string) { m.Cluster, m.Before = id, "" }
+
+// switchUntilHomeReturns makes the cluster with this ID the home cluster, until the present home cluster is up again. The present
+// home cluster must have an ID, because an empty Before means that there is no cluster to return to.
+func (m *HomeMemory) switchUntilHomeReturns(id string) { m.Cluster, m.Before = id, m.Cluster }
 
 // isSuccessor reports whether the cluster of s has, or may have, the data of the home cluster. That is so if its data comes from
 // the home cluster, or from a snapshot of an unknown cluster.

@@ -91,8 +91,10 @@ func mayPostpone(oldTags, newTags map[string]string) bool {
 	return old.Known() && !current.isWeakerThan(old) && maps.Equal(otherTags(oldTags), otherTags(newTags))
 }
 
-// isWeakerThan reports whether e lacks any protection that o has. A certificate that expires sooner counts as weaker, unless the
-// agent renews it by itself. So does a certificate with another role, unless the new role is that of a client agent.
+// isWeakerThan reports whether e lacks any protection that o has. The certificate of e counts as weaker in three cases:
+//   - It has another role, and that role is not "client".
+//   - It expires sooner, and the agent does not renew it by itself.
+//   - The servers have issued the certificate of o, but not that of e.
 func (e Encryption) isWeakerThan(o Encryption) bool {
 	lost := func(had, has bool) bool { return had && !has }
 	opened := func(was, is bool) bool { return is && !was }

@@ -12,21 +12,24 @@ import (
 // Lookup finds the members of a gossip pool, whatever their status. *gossip.Pool implements it. The caller may change
 // the slices.
 type Lookup interface {
-	// Members copies all members, which can be thousands. The cost of the other methods does not grow with the pool.
+	// Members returns a copy of all members, which can be thousands. Prefer the other methods: in a *gossip.Pool, their cost does not
+	// grow with the number of members.
 	Members() []serf.Member
-	// ServerMembers returns the members that say that they are servers.
+	// ServerMembers returns the members whose gossip tags have the role of a server.
 	ServerMembers() []serf.Member
-	// MembersNamed returns the members with a name. Upper and lower case do not matter.
+	// MembersNamed returns the members that have the given name, ignoring case.
 	MembersNamed(name string) []serf.Member
-	// MembersAt returns the members that advertise an address.
+	// MembersAt returns the members whose advertised gossip address is addr.
 	MembersAt(addr netip.Addr) []serf.Member
-	// MembersCallingFrom returns the members that have an address among their CallerAddrs.
+	// MembersCallingFrom returns the members that announce addr as a source address of their RPC calls. A member announces such an
+	// address only if it differs from the advertised one, as it does behind NAT: see CallerAddrs.
 	MembersCallingFrom(addr netip.Addr) []serf.Member
 	// CountMembers returns how many members have one of the statuses.
 	CountMembers(statuses ...serf.MemberStatus) int
 }
 
-// List is a Lookup that searches all members which the function returns. It is for short lists, as tests have them.
+// List turns a function that returns all members into a Lookup. Each method calls the function and scans the whole result, so
+// List suits only small pools, such as those in tests.
 type List func() []serf.Member
 
 func (l List) where(matches func(serf.Member) bool) (found []serf.Member) {

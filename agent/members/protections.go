@@ -72,7 +72,8 @@ func (p Protections) String() string {
 	return string(letters)
 }
 
-// Lines returns the settings that an operator has to write to get the protections.
+// Lines returns the settings that an operator has to write to get the protections. If acl.enabled is among them, Lines leaves out
+// the protections that acl.enabled turns on by default.
 func (p Protections) Lines() (lines []string) {
 	for _, row := range protectionRows {
 		implied := row.isDefault && p.Includes(AccessControl)

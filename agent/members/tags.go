@@ -74,8 +74,8 @@ type Tags struct {
 	Backups     BackupEncryption
 	Expect      int  // bootstrap_expect
 	TLS         bool // the server has a certificate and a CA for RPC
-	// LogFormat is the newest format of log entries that the server reads; it is 0 if the server announces
-	// none, like Consul's and those that read only format 1.
+	// LogFormat is the newest version of the encoding of Raft log entries that the server reads. It is 0 if the server announces
+	// none. Consul's servers announce none, nor do releases of Lictor that read only version 1.
 	LogFormat int
 	// ElectionTimeout is how long the server tolerates a silent leader. It is 0 if the server has only Raft's timers, like
 	// Consul's.

@@ -17,6 +17,7 @@ import (
 // While no server enforces, access control is only being tried out, and the servers may have different ACL settings.
 func Unprotected(lan []serf.Member, plan *wire.SecurePlan) (list []wire.UnprotectedServer) {
 	servers := slices.DeleteFunc(Servers(lan), func(s Member) bool { return !s.Alive() })
+	// Each server should have every protection of an enforcing server, and every verification of any server.
 	var wantedProtections Protections
 	var wantedVerification Verification
 	primaries := 0
@@ -32,7 +33,7 @@ func Unprotected(lan []serf.Member, plan *wire.SecurePlan) (list []wire.Unprotec
 	// If the servers disagree about the primary datacenter, the minority is more likely to be wrong.
 	isPrimaryDatacenter := primaries > len(servers)/2
 	if isPrimaryDatacenter {
-		wantedProtections &^= Secondary | ClosedWhileDown
+		wantedProtections &^= Secondary | ClosedWhileDown // these exist only in a secondary datacenter
 	}
 	bestBackups, _ := BestBackupEncryption(lan, "")
 	for _, s := range servers {
@@ -86,14 +87,16 @@ func (t Tags) Verifies() (v Verification) {
 	return v
 }
 
-// LacksVerification returns the verification that the configuration files of a server are known to lack. A server of Consul
-// announces nothing about it. The files do not matter if the server takes its settings from the plan of "lictor secure". During a
-// change, all agents do that. Afterwards, only the servers do that have their certificate and their data from the cluster. plan
-// may be nil.
+// LacksVerification returns the verification that the configuration files of a server are known to lack. plan may be nil. The
+// result is 0 if the tags say nothing about the files:
+//   - The server announces no encryption, like a server of Consul.
+//   - "lictor secure" is changing the encryption. All agents then take their settings from the plan, and not from their files.
+//   - "lictor secure" has run, and the server has its certificate and its data from the cluster. Such a server keeps following
+//     the plan.
 func (t Tags) LacksVerification(plan *wire.SecurePlan) Verification {
 	hasPlan := plan.HasStep()
-	isMemberWithPlan := hasPlan && t.Encryption.Issued && t.Cluster != wire.NoCluster
-	if !t.Encryption.Known() || plan.Changes() || isMemberWithPlan {
+	followsPlan := hasPlan && t.Encryption.Issued && t.Cluster != wire.NoCluster
+	if !t.Encryption.Known() || plan.Changes() || followsPlan {
 		return 0
 	}
 	return allVerification &^ t.Verifies()
