@@ -241,16 +241,7 @@ func (c *packetSender) run() {
 		case <-c.n.ctx.Done():
 			return
 		case <-idle.C:
-			c.n.mu.Lock()
-			done := len(c.queue) == 0
-			if done {
-				delete(c.n.senders, c.addr)
-				if c.toNonMember {
-					c.n.nonMemberSenders--
-				}
-			}
-			c.n.mu.Unlock()
-			if done {
+			if c.removeIfIdle() {
 				return
 			}
 			idle.Reset(idleOutgoing)
@@ -268,6 +259,21 @@ func (c *packetSender) run() {
 			}
 		}
 	}
+}
+
+// removeIfIdle removes the sender from the network, unless a packet is queued. Packets are queued under the same lock, so none can
+// arrive after the removal.
+func (c *packetSender) removeIfIdle() (removed bool) {
+	c.n.mu.Lock()
+	defer c.n.mu.Unlock()
+	if len(c.queue) > 0 {
+		return false
+	}
+	delete(c.n.senders, c.addr)
+	if c.toNonMember {
+		c.n.nonMemberSenders--
+	}
+	return true
 }
 
 // send sends a packet. It first connects if there is no open connection, or if the TLS setting has changed. If the write fails on
