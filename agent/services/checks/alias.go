@@ -100,11 +100,12 @@ func (c *alias) judgeRemote(ctx context.Context, index uint64) (status, output s
 	if err != nil {
 		return "", "", 0, err
 	}
+	var serviceErr error // set if judge asks for the service, and that request fails
 	status, output = c.judge(list, func(id string) (has bool) {
-		has, err = c.remoteHasService(ctx, id)
+		has, serviceErr = c.remoteHasService(ctx, id)
 		return has
 	})
-	return status, output, nextIndex, err
+	return status, output, nextIndex, serviceErr
 }
 
 func (c *alias) fetchChecks(ctx context.Context, index uint64) ([]*wire.HealthCheck, uint64, error) {
@@ -135,24 +136,13 @@ func (c *alias) remoteHasService(ctx context.Context, id string) (bool, error) {
 	return false, nil
 }
 
-// judge returns the worst status among the node-level checks and, if a service is named, the checks of that service.
-//
-// If the service has no checks, judge calls hasService, and a service that does not exist is critical.
-//
-// It ignores this check itself, and all alias checks that do not belong to the service. Otherwise two aliases that
-// watch each other would stay critical forever.
+// judge returns the worst status among the relevant checks in list. If the alias names a service that has no checks, judge calls
+// hasService, and a service that does not exist is critical.
 func (c *alias) judge(list []*wire.HealthCheck, hasService func(id string) bool) (status, output string) {
-	status, targetHasCheck := wire.HealthPassing, false
-	ofService := func(hc *wire.HealthCheck) bool { return c.service != "" && wire.SameName(hc.ServiceID, c.service) }
-	list = slices.DeleteFunc(slices.Clone(list), func(hc *wire.HealthCheck) bool {
-		isThisCheck := wire.SameName(hc.Node, c.opts.Node) && hc.CheckID == c.id
-		judgesNode := hc.ServiceID == "" && hc.Type != KindAlias
-		isRelevant := ofService(hc) || judgesNode
-		return isThisCheck || !isRelevant
-	})
-	slices.SortFunc(list, func(a, b *wire.HealthCheck) int { return strings.Compare(a.CheckID, b.CheckID) })
-	for _, hc := range list {
-		targetHasCheck = targetHasCheck || c.service == "" || ofService(hc)
+	status = wire.HealthPassing
+	targetHasCheck := false // the target is the service if the alias names one, and otherwise the node
+	for _, hc := range c.relevantChecks(list) {
+		targetHasCheck = targetHasCheck || c.service == "" || c.isOfService(hc)
 		reason := fmt.Sprintf("Aliased check %q failing", hc.Name)
 		if hc.Type != KindAlias {
 			reason += ": " + hc.Output
@@ -176,4 +166,22 @@ func (c *alias) judge(list []*wire.HealthCheck, hasService func(id string) bool)
 		return status, "No checks found."
 	}
 	return status, "All checks passing."
+}
+
+// relevantChecks returns the checks of the aliased service and the node-level checks, sorted by ID. It leaves out this check itself.
+// It also leaves out node-level alias checks, because two of them would follow each other and stay critical forever.
+func (c *alias) relevantChecks(list []*wire.HealthCheck) []*wire.HealthCheck {
+	list = slices.DeleteFunc(slices.Clone(list), func(hc *wire.HealthCheck) bool {
+		isThisCheck := wire.SameName(hc.Node, c.opts.Node) && hc.CheckID == c.id
+		judgesNode := hc.ServiceID == "" && hc.Type != KindAlias
+		isRelevant := c.isOfService(hc) || judgesNode
+		return isThisCheck || !isRelevant
+	})
+	slices.SortFunc(list, func(a, b *wire.HealthCheck) int { return strings.Compare(a.CheckID, b.CheckID) })
+	return list
+}
+
+// isOfService reports whether the alias names a service, and hc belongs to that service.
+func (c *alias) isOfService(hc *wire.HealthCheck) bool {
+	return c.service != "" && wire.SameName(hc.ServiceID, c.service)
 }

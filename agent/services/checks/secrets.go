@@ -61,23 +61,31 @@ type secretFilter struct {
 const minRest = 3
 
 // Replace returns an output without the secrets.
+//
+// A long output has lost its beginning, and the cut may be in the middle of a secret. Of "password", the kept part may have only
+// "word". Replace hides such a rest too.
 func (p *secretFilter) Replace(output string) string {
-	if begin := script.FindCut(output); begin > 0 { // the kept part may begin in the middle of a secret
-		kept := output[begin:]
-		n := p.secrets.longestSuffixAtStart(kept)
-		if rest, ok := strings.CutPrefix(kept, "?"); ok { // a cut inside a character leaves a question mark
-			if length := p.secrets.longestSuffixAtStart(rest); length > 0 {
-				n = max(n, len("?")+length)
-			}
-		}
-		if n > 0 {
-			return p.replacer.Replace(output[:begin]) + hidden + p.replacer.Replace(kept[n:])
+	if cut := script.FindCut(output); cut > 0 {
+		notice, kept := output[:cut], output[cut:]
+		if n := p.secrets.restAfterCut(kept); n > 0 {
+			return p.replacer.Replace(notice) + hidden + p.replacer.Replace(kept[n:])
 		}
 	}
 	return p.replacer.Replace(output)
 }
 
 type secrets []replacement
+
+// restAfterCut returns how many bytes at the start of kept are the rest of a secret that was cut.
+func (s *secrets) restAfterCut(kept string) int {
+	n := s.longestSuffixAtStart(kept)
+	if afterMark, ok := strings.CutPrefix(kept, "?"); ok { // a cut inside a character leaves a question mark
+		if length := s.longestSuffixAtStart(afterMark); length > 0 {
+			n = max(n, len("?")+length)
+		}
+	}
+	return n
+}
 
 // longestSuffixAtStart returns the length of the longest suffix of a secret with which text begins, or 0 if it is below minRest.
 func (s *secrets) longestSuffixAtStart(text string) (longest int) {
@@ -151,16 +159,17 @@ func (s *secrets) addFromWords(line string) {
 		}
 		if nextIsSecret {
 			s.add(word)
+			nextIsSecret = false
+			continue
 		}
 		name, value := word, ""
 		if i := strings.IndexAny(word, "=:"); i >= 0 {
 			name, value = word[:i], word[i+1:]
 		}
 		isFlagOrPair := len(name) < len(word) || strings.HasPrefix(name, "-")
-		namesSecret := !nextIsSecret && isFlagOrPair && wire.IsSecretName(name)
-		if namesSecret {
+		if isFlagOrPair && wire.IsSecretName(name) {
 			s.add(value)
+			nextIsSecret = value == "" // as in "--password X"
 		}
-		nextIsSecret = namesSecret && value == ""
 	}
 }
