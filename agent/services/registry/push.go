@@ -91,21 +91,28 @@ func sendEach[V any](r *round, kind string, pending map[string]V, send func(id s
 			r.err = err
 			return
 		}
-		if old.version != version {
-			old.pause = 0
-		}
-		next := refusal{version: version, reason: err.Error(), pause: backoff(old.pause, r.maxPause)}
-		next.retryAt = time.Now().Add(jitter(next.pause))
-		r.refused[item] = next
-		var b *blockedError
-		switch {
-		case next.reason == old.reason: // it was logged in an earlier round
-		case errors.As(err, &b) && r.blocked < maxNamed:
-			r.blocked++
-			r.log.Warn(b.text, b.key, b.id, "accessorID", b.accessor, "error", b.error)
-		default:
-			r.toLog[next.reason] = append(r.toLog[next.reason], item)
-		}
+		r.recordRefusal(item, version, err)
+	}
+}
+
+// recordRefusal records that the servers have refused a version of an item, and sets the time of the next attempt. A new reason is
+// logged: the first maxNamed refusals by ACLs each get their own line, and push logs all others together.
+func (r *round) recordRefusal(item string, version any, err error) {
+	old := r.lastRefusals[item]
+	if old.version != version {
+		old.pause = 0
+	}
+	next := refusal{version: version, reason: err.Error(), pause: backoff(old.pause, r.maxPause)}
+	next.retryAt = time.Now().Add(jitter(next.pause))
+	r.refused[item] = next
+	var b *blockedError
+	switch {
+	case next.reason == old.reason: // it was logged in an earlier round
+	case errors.As(err, &b) && r.blocked < maxNamed:
+		r.blocked++
+		r.log.Warn(b.text, b.key, b.id, "accessorID", b.accessor, "error", b.error)
+	default:
+		r.toLog[next.reason] = append(r.toLog[next.reason], item)
 	}
 }
 
@@ -119,12 +126,12 @@ func nextRetry(refused map[string]refusal) time.Time {
 // to another agent with the same name, because the services on that node belong to the other agent too.
 func (reg *Registry) pushRemovals(ctx context.Context, r *round) {
 	reg.mu.Lock()
-	services, checks, nodeTaken := byID(reg.removedServices), byID(reg.removedChecks), reg.nodeTaken
+	services, checks, nodeOwnedByOther := byID(reg.removedServices), byID(reg.removedChecks), reg.nodeOwnedByOther
 	if len(services)+len(checks) == 0 { // iterating over a map costs as much as its peak size, so replace the empty maps
 		reg.removedServices, reg.removedChecks = map[key]removal{}, map[key]removal{}
 	}
 	reg.mu.Unlock()
-	if nodeTaken {
+	if nodeOwnedByOther {
 		return
 	}
 	checksOf := map[key][]string{}
@@ -207,7 +214,7 @@ func (reg *Registry) deregisterRemote(ctx context.Context, itemToken, service, c
 // If the entry belongs to another agent with the same name, the request does not skip it. The servers then either replace the
 // entry or refuse the request, so no service is added to the other agent's node.
 func (reg *Registry) registrationLocked(token string) *wire.RegisterRequest {
-	onlyNodeBlocked := reg.nodeBlocked && !reg.nodeTaken
+	onlyNodeBlocked := reg.nodeBlockedByACLs && !reg.nodeOwnedByOther
 	req := &wire.RegisterRequest{
 		Datacenter: reg.node.Datacenter, ID: reg.node.ID, Node: reg.node.Node, Address: reg.node.Address,
 		TaggedAddresses: reg.node.TaggedAddresses, NodeMeta: reg.node.Meta, Locality: reg.node.Locality,
@@ -244,12 +251,13 @@ func (reg *Registry) pushNode(ctx context.Context, r *round) {
 	req.SkipNodeUpdate = false
 	sendEach(r, "node", map[string]*wire.Node{"": node}, func(string) error {
 		err := reg.registerRemote(ctx, req, func() {
-			reg.nodeInCatalog, reg.nodeInSync = true, reg.node == node
-			reg.nodeTaken, reg.nodeBlocked = false, false
+			reg.nodeInCatalog = true
+			reg.nodeInSync = reg.node == node // a reload may have replaced the node during the call
+			reg.nodeOwnedByOther, reg.nodeBlockedByACLs = false, false
 		})
 		if wire.RefusedByACLs(err) {
 			reg.mu.Lock()
-			reg.nodeBlocked = true
+			reg.nodeBlockedByACLs = true
 			reg.mu.Unlock()
 		}
 		return reg.wrapACLRefusal(ctx, err, "Node info update blocked by ACLs", "node", node.ID, req.Token)
@@ -285,7 +293,8 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 	for _, c := range reg.checksOf[k] {
 		if reg.unsentChecks[c] && !c.undecided && reg.tokenOf(c.def.Token, c.def.Source) == token {
 			hc := *c.hc
-			req.Checks, sentChecks[c] = append(req.Checks, &hc), c.hc
+			req.Checks = append(req.Checks, &hc)
+			sentChecks[c] = c.hc
 		}
 	}
 	slices.SortFunc(req.Checks, func(a, b *wire.HealthCheck) int { return cmp.Compare(a.CheckID, b.CheckID) })

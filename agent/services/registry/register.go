@@ -102,11 +102,11 @@ func (reg *Registry) RegisterCheck(def *checks.Definition) error {
 	if d.Status != "" && d.Kind() != checks.KindAlias {
 		reg.mu.Lock()
 		e := reg.checks[keyOf(d.ID)]
-		e.decideLocked()
+		e.decideLocked() // after a restart, the status in the catalog must not replace the given one
 		output := e.hc.Output
 		reg.mu.Unlock()
 		if !e.unusable {
-			e.report(d.Status, output)
+			e.setStatus(d.Status, output)
 		}
 	}
 	return nil
@@ -162,8 +162,8 @@ func (reg *Registry) register(svc *Service, defs []*checks.Definition, replaceCh
 	}
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
-	// This comes before applyLocked requests a push, so that the round of sync that sends the registration also wakes its
-	// waiting readers.
+	// Make reads of the catalog wait until this registration is sent: see Settle. This must come before applyLocked requests a push,
+	// or the push could begin too early to wake these reads.
 	reg.settling.add()
 	reg.applyLocked(svc, entries, droppedChecks)
 	return nil
@@ -212,9 +212,8 @@ func (reg *Registry) checkIDsOf(service key) []string {
 	return out
 }
 
-// applyLocked changes the registry: it adds or replaces a service and checks, and removes droppedChecks. svc may be nil.
-// A check with an unchanged definition keeps running. A changed check keeps its status, unless the new definition has one; an
-// alias check keeps it even then.
+// applyLocked changes the registry: it adds or replaces a service and checks, and removes droppedChecks. svc may be nil. A check
+// with an unchanged definition keeps running.
 func (reg *Registry) applyLocked(svc *Service, entries []*check, droppedChecks []string) {
 	for _, id := range droppedChecks {
 		reg.dropCheckLocked(id)
@@ -229,14 +228,7 @@ func (reg *Registry) applyLocked(svc *Service, entries []*check, droppedChecks [
 		}
 		if old != nil {
 			reg.logReplaced("check", old.id, e.id)
-			bothAreAliases := e.def.Kind() == checks.KindAlias && old.def.Kind() == checks.KindAlias
-			keepsStatus := e.def.Status == "" || bothAreAliases
-			if !e.unusable && !old.unusable && keepsStatus {
-				hc := *e.hc
-				hc.Status, hc.Output = old.hc.Status, old.hc.Output
-				e.hc, e.hadOutput, e.criticalSince = &hc, old.hadOutput, old.criticalSince
-				e.undecided = old.undecided && e.runsByItself()
-			}
+			e.inheritStatusLocked(old)
 		}
 		if e.unusable {
 			reg.log.Warn("a check cannot run, and stays critical", "check", e.id, "reason", e.hc.Output)
@@ -244,13 +236,31 @@ func (reg *Registry) applyLocked(svc *Service, entries []*check, droppedChecks [
 				e.hc.Output = "" // safe in place, because e is not shared yet
 			}
 		}
-		if e.undecided && reg.resumed { // the old check was still waiting for its first result: see restart.go
+		// After a restart, the old check may have been kept from the servers until its first result. Then the new check must wait
+		// for a result too: see restart.go.
+		if e.undecided && reg.catalogWasRead {
 			reg.withholdLocked(e)
 		} else {
 			reg.putCheckLocked(e)
 		}
 	}
 	reg.requestPush()
+}
+
+// inheritStatusLocked copies the status of old to the check e that replaces it, except in two cases:
+//   - One of the two checks cannot run.
+//   - The new definition has a status, and the checks are not both alias checks.
+func (e *check) inheritStatusLocked(old *check) {
+	bothAreAliases := e.def.Kind() == checks.KindAlias && old.def.Kind() == checks.KindAlias
+	usesDefinedStatus := e.def.Status != "" && !bothAreAliases
+	if e.unusable || old.unusable || usesDefinedStatus {
+		return
+	}
+	hc := *e.hc
+	hc.Status, hc.Output = old.hc.Status, old.hc.Output
+	e.hc = &hc
+	e.hadOutput, e.criticalSince = old.hadOutput, old.criticalSince
+	e.undecided = old.undecided && e.runsByItself()
 }
 
 // putServiceLocked adds or replaces a service. Its checks stay.
@@ -270,8 +280,8 @@ func (reg *Registry) putServiceLocked(svc *Service) {
 		}
 	}
 	e.id, e.svc = svc.ID, svc
-	// An unchanged service that is still unsent gets a new entry too. That ends its backoff, because the registration may have
-	// a new token.
+	// The servers may have refused an unsent service, and this registration may have a better token. So replace e.ns even if its
+	// content is the same: push sends a new e.ns without waiting for the backoff.
 	if e.ns == nil || reg.unsentServices[e] || !sameService(e.ns, ns) {
 		reg.unsentServices.add(e)
 		reg.setServiceLocked(e, ns)

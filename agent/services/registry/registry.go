@@ -114,26 +114,26 @@ type Registry struct {
 	// checks are removed. It is locked before mu.
 	reporting sync.RWMutex
 
-	mu              sync.Mutex      // guards the fields below
-	checksCtx       context.Context // context of the checks; nil unless Run is active
-	node            *wire.Node      // immutable, but can be replaced
-	nodeInSync      bool
-	nodeInCatalog   bool      // the catalog has this node with its ID, maybe in an older version
-	nodeTaken       bool      // the catalog's node of this name belongs to another agent
-	nodeBlocked     bool      // the agent's token may not change the node's entry
-	resumed         bool      // the checks have taken their statuses from the catalog, as far as possible
-	longDowntime    bool      // the agent had been stopped for longer than shortRestart
-	lastWrite       time.Time // when a change was last sent to the servers
-	discardOutput   bool
-	services        map[key]*service
-	checks          map[key]*check
-	checksOf        map[key]map[key]*check // checks by service; "" has the node-level checks
-	unsentServices  set[*service]          // missing from the catalog, or outdated there
-	unsentChecks    set[*check]
-	removedServices map[key]removal
-	removedChecks   map[key]removal
-	deadTokens      map[key]string        // services and checks whose token the servers do not know, such as "service web"
-	waiting         map[key]chan struct{} // by service; see Changed
+	mu                sync.Mutex      // guards the fields below
+	checksCtx         context.Context // context of the checks; nil unless Run is active
+	node              *wire.Node      // immutable, but can be replaced
+	nodeInSync        bool
+	nodeInCatalog     bool      // the catalog has this node with its ID, maybe in an older version
+	nodeOwnedByOther  bool      // the catalog's node of this name belongs to another agent
+	nodeBlockedByACLs bool      // the agent's token may not change the node's entry
+	catalogWasRead    bool      // the first comparison since the start has run: see resumeFromCatalogLocked
+	longDowntime      bool      // the agent had been stopped for longer than shortRestart
+	lastWrite         time.Time // when a change was last sent to the servers
+	discardOutput     bool
+	services          map[key]*service
+	checks            map[key]*check
+	checksOf          map[key]map[key]*check // checks by service; "" has the node-level checks
+	unsentServices    set[*service]          // missing from the catalog, or outdated there
+	unsentChecks      set[*check]
+	removedServices   map[key]removal
+	removedChecks     map[key]removal
+	deadTokens        map[key]string        // services and checks whose token the servers do not know, such as "service web"
+	waiting           map[key]chan struct{} // by service; see Changed
 }
 
 // set is a set that is briefly large, and small most of the time.
@@ -190,14 +190,14 @@ type check struct {
 	def      *checks.Definition
 	hc       *wire.HealthCheck // the entry that the catalog should have; its ServiceID has the same case as the service's ID
 
-	runner        checks.Check // nil for maintenance checks and unusable checks
-	unusable      bool         // the check cannot run; it is critical, with the reason as its output
-	cancel        context.CancelFunc
-	outputTimer   *time.Timer // sends a new output to the servers; nil if there is none to send
-	hadOutput     bool        // the check has reported an output before
-	undecided     bool        // loaded at startup and without enough results yet; may take its status from the catalog
-	earlyResults  int         // number of results while undecided
-	criticalSince time.Time   // start of the current run of critical results; zero if there is none
+	runner           checks.Check // nil for maintenance checks and unusable checks
+	unusable         bool         // the check cannot run; it is critical, with the reason as its output
+	cancel           context.CancelFunc
+	outputTimer      *time.Timer // sends a new output to the servers; nil if there is none to send
+	hadOutput        bool        // the check has reported an output before
+	undecided        bool        // loaded at startup and without enough results yet; may take its status from the catalog
+	undecidedResults int         // number of results while undecided
+	criticalSince    time.Time   // start of the current run of critical results; zero if there is none
 }
 
 // removal is a service or a check that the servers still have to remove.

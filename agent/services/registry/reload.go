@@ -23,8 +23,10 @@ type Replacement struct {
 	old, next definitions
 }
 
-// Prepare checks the services and checks that are to replace those from configuration files. It changes nothing. The service
-// of each check must be in the files, or be registered through the API.
+// Prepare validates the services and checks of a new configuration. It changes nothing.
+//
+// It returns an error if the service of a check is neither in the new configuration nor registered through the API. The exception
+// is a check that the old configuration had too, and that is not registered: the agent already runs without that check.
 func (reg *Registry) Prepare(services []*Service, defs []*checks.Definition) (*Replacement, error) {
 	reg.registering.Lock()
 	defer reg.registering.Unlock()
@@ -36,7 +38,6 @@ func (reg *Registry) Prepare(services []*Service, defs []*checks.Definition) (*R
 		d := next.checks[k]
 		e, ok := reg.serviceEntry(d.ServiceID)
 		_, isRegistered := reg.Check(d.ID)
-		// The agent already runs without this check, so the check does not make the reload fail.
 		skippedEarlier := reg.fromFiles.checks[k] != nil && !isRegistered
 		serviceFromAPI := ok && e.svc.Source != checks.SourceLocal
 		lacksService := d.ServiceID != "" && next.services[keyOf(d.ServiceID)] == nil && !serviceFromAPI

@@ -20,6 +20,9 @@ import (
 // A TTL check has its last report on disk. The other checks get their status from a file that the agent writes when it
 // stops. That file is missing after a crash, or after Consul or an earlier release has run. Then the status comes from
 // the catalog. A check is "undecided" from the start until it has a status from one of these sources, or from its own probes.
+//
+// Normally, the first read of the catalog decides all checks. But ACLs may hide a check's entry from the agent. Such a check is
+// "withheld": it stays undecided, and is not sent to the servers, until its first probe has ended or maxWithheld has passed.
 
 const (
 	// shortRestart is the longest downtime after which the saved statuses are still trusted. After a longer downtime
@@ -37,8 +40,8 @@ const (
 type lastResult struct {
 	Status, Output string
 
-	ttlLeft  time.Duration // of a TTL check
-	doubtful bool          // the result may be very old, so the check probes at once, and its first result sets the status
+	ttlLeft    time.Duration // of a TTL check
+	maybeStale bool          // the result may be very old, so the check probes at once, and its first result sets the status
 }
 
 // storedStatuses is the content of the file that the agent writes when it stops.
@@ -122,41 +125,52 @@ func (reg *Registry) resumeFromDisk() {
 // passing. Only the first comparison has an effect, because a later comparison would read back what this agent has
 // sent. maybeFiltered means that ACLs may have removed entries from catalogChecks.
 func (reg *Registry) resumeFromCatalogLocked(catalogChecks []*wire.HealthCheck, maybeFiltered bool) {
-	if reg.resumed {
+	if reg.catalogWasRead {
 		return
 	}
-	reg.resumed = true
+	reg.catalogWasRead = true
 	var passingSerfHealth *wire.HealthCheck
 	for _, r := range catalogChecks {
 		if r.CheckID == wire.SerfHealth && r.Status == wire.HealthPassing && reg.nodeInCatalog {
 			passingSerfHealth = r
 		}
 	}
+	if passingSerfHealth == nil {
+		reg.decideAllLocked()
+		return
+	}
 	for _, r := range catalogChecks {
-		if e := reg.checks[keyOf(r.CheckID)]; passingSerfHealth != nil && e != nil && e.undecided {
-			// If serfHealth changed after the check did, the node has been down since the check's last change. The
-			// indexes do not tell whether that was a moment ago or months ago. serfHealth does not change if the servers
-			// are down too.
-			doubtful := reg.longDowntime || r.ModifyIndex < passingSerfHealth.ModifyIndex
-			addsNothing := doubtful || r.Status == e.hc.Status
-			if e.earlyResults > 0 && addsNothing {
-				continue // the check keeps its own result
-			}
-			reg.resumeLocked(e, lastResult{Status: r.Status, Output: r.Output, doubtful: doubtful})
+		if e := reg.checks[keyOf(r.CheckID)]; e != nil && e.undecided {
+			reg.resumeFromEntryLocked(e, r, passingSerfHealth)
 		}
 	}
-	if passingSerfHealth != nil && maybeFiltered {
+	if maybeFiltered {
 		reg.withholdUndecidedLocked()
 	} else {
 		reg.decideAllLocked()
 	}
 }
 
+// resumeFromEntryLocked gives the undecided check e the result that its entry in the catalog has. If e has probed already, it takes
+// that result only if the entry is recent and has another status.
+func (reg *Registry) resumeFromEntryLocked(e *check, entry, serfHealth *wire.HealthCheck) {
+	// serfHealth changes when the node fails and returns. The indexes do not tell whether the node was down for a moment or for months.
+	nodeWasDownSinceEntry := entry.ModifyIndex < serfHealth.ModifyIndex
+	// If the servers were down together with the node, serfHealth has not changed, and only longDowntime shows the outage.
+	maybeStale := reg.longDowntime || nodeWasDownSinceEntry
+	hasProbed := e.undecidedResults > 0
+	entryAddsNothing := maybeStale || entry.Status == e.hc.Status
+	if hasProbed && entryAddsNothing {
+		return
+	}
+	reg.resumeLocked(e, lastResult{Status: entry.Status, Output: entry.Output, maybeStale: maybeStale})
+}
+
 // withholdUndecidedLocked is for checks whose status in the catalog the agent may not read. They probe at once, and stay
 // undecided until they have a result. push skips them and their services meanwhile, so the catalog keeps the status that it has.
 func (reg *Registry) withholdUndecidedLocked() {
 	for _, e := range maps.Clone(reg.checks) {
-		if e.earlyResults > 0 {
+		if e.undecidedResults > 0 {
 			e.decideLocked()
 		} else if e.undecided {
 			reg.withholdLocked(e)
@@ -177,7 +191,7 @@ func (reg *Registry) withholdUndecidedLocked() {
 
 // withholdLocked registers an undecided copy of e that probes at once.
 func (reg *Registry) withholdLocked(e *check) {
-	reg.resumeLocked(e, lastResult{Status: e.hc.Status, doubtful: true})
+	reg.resumeLocked(e, lastResult{Status: e.hc.Status, maybeStale: true})
 	reg.checks[e.key].undecided = true
 }
 
@@ -200,7 +214,7 @@ func (reg *Registry) decideAllLocked() {
 	}
 }
 
-// resumeLocked replaces a check with a new check that starts from the last result.
+// resumeLocked replaces a check with a new check that starts from the last result. The new check is decided.
 func (reg *Registry) resumeLocked(e *check, last lastResult) {
 	if reg.discardOutput {
 		last.Output = ""
@@ -208,9 +222,11 @@ func (reg *Registry) resumeLocked(e *check, last lastResult) {
 	reg.putCheckLocked(reg.newCheck(e.def, &last))
 }
 
-// countEarlyResultLocked decides a check once it has as many results as its threshold for the given status requires. Until then,
-// the status in the catalog takes precedence, so that a single result cannot bypass the thresholds of the check.
-func (e *check) countEarlyResultLocked(status string) {
+// countResultIfUndecidedLocked counts a result of an undecided check, and decides the check if it has enough results:
+//   - Before the catalog was read, the check needs as many results as its threshold for this status. So a single result cannot
+//     override the status in the catalog.
+//   - Afterwards, only withheld checks are undecided. They get no status from the catalog, so one result is enough.
+func (e *check) countResultIfUndecidedLocked(status string) {
 	if !e.undecided {
 		return
 	}
@@ -218,8 +234,8 @@ func (e *check) countEarlyResultLocked(status string) {
 	if status == wire.HealthCritical {
 		required = e.def.FailuresBeforeCritical
 	}
-	e.earlyResults++
-	if e.earlyResults >= required || e.registry.resumed {
+	e.undecidedResults++
+	if e.undecidedResults >= required || e.registry.catalogWasRead {
 		e.decideLocked()
 	}
 }
@@ -233,8 +249,8 @@ func (e *check) decideLocked() {
 	}
 }
 
-// awaitsTarget reports whether the alias check e follows a check that is undecided.
-func (e *check) awaitsTarget() bool {
+// followsUndecidedCheck reports whether the alias check e follows a check that is undecided.
+func (e *check) followsUndecidedCheck() bool {
 	reg := e.registry
 	reg.mu.Lock()
 	defer reg.mu.Unlock()

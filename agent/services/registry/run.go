@@ -58,21 +58,9 @@ func (reg *Registry) newCheck(d *checks.Definition, savedResult *lastResult) *ch
 		ServiceTags: []string{}, Type: d.Kind(), Interval: durationText(d.Interval), Timeout: durationText(d.Timeout),
 	}
 	e.hc = hc
-	o := checks.Options{
-		Notify: e, Log: reg.log, MaxOutput: reg.cfg.MaxOutput, TLS: reg.cfg.TLS,
-		Node: reg.cfg.Node.Node, Datacenter: reg.cfg.Node.Datacenter, Registry: reg, RPC: reg.cfg.RPC,
-		Unanswered: reg.cfg.Unanswered, AwaitsTarget: e.awaitsTarget,
-	}
-	// A check from a configuration file may read all other checks, because the operator has written it.
-	if mayRead := reg.cfg.MayRead; mayRead != nil && d.Source != checks.SourceLocal {
-		o.MayRead = func(other *wire.HealthCheck) bool { return mayRead(reg.tokenOf(d.Token, d.Source), other) }
-	}
 	if savedResult != nil {
-		hc.Status, hc.Output, e.hadOutput = savedResult.Status, savedResult.Output, savedResult.Output != ""
-		o.FirstTTL, o.ProbeAtOnce = savedResult.ttlLeft, savedResult.doubtful
-		if !savedResult.doubtful {
-			o.LastStatus = savedResult.Status
-		}
+		hc.Status, hc.Output = savedResult.Status, savedResult.Output
+		e.hadOutput = savedResult.Output != ""
 	}
 	// A maintenance check has nothing to run. It is critical for as long as it is registered.
 	if isMaintenance(e.key) && d.Kind() == "" {
@@ -84,17 +72,45 @@ func (reg *Registry) newCheck(d *checks.Definition, savedResult *lastResult) *ch
 	}
 	err := reg.checkScriptsAllowed(d)
 	if err == nil {
-		e.runner, err = checks.New(d, o)
+		e.runner, err = checks.New(d, e.runnerOptions(savedResult))
 	}
 	if err != nil {
-		e.unusable, hc.Status, hc.Output = true, wire.HealthCritical, "This check cannot run: "+err.Error()
-		// Start the timer for deregister_critical_service_after only for an invalid target, which fails in Consul too.
-		// With any other error the service may be healthy, and must not be removed.
+		e.unusable = true
+		hc.Status, hc.Output = wire.HealthCritical, "This check cannot run: "+err.Error()
+		// criticalSince starts the time for deregister_critical_service_after. With an invalid target, the check would be critical in
+		// Consul too, so its service may be removed. After any other error, such as disabled scripts, the service may be healthy, and
+		// must stay.
 		if d.ValidateTarget() != nil {
 			e.criticalSince = time.Now()
 		}
 	}
 	return e
+}
+
+// runnerOptions returns the options with which package checks runs e. savedResult is the result from before a restart, or nil.
+func (e *check) runnerOptions(savedResult *lastResult) checks.Options {
+	reg, d := e.registry, e.def
+	o := checks.Options{
+		Notify: e, Log: reg.log, MaxOutput: reg.cfg.MaxOutput, TLS: reg.cfg.TLS,
+		// The other options are for alias checks, which copy the status of other checks.
+		Node: reg.cfg.Node.Node, Datacenter: reg.cfg.Node.Datacenter, Registry: reg, RPC: reg.cfg.RPC,
+		Unanswered:   reg.cfg.Unanswered,      // recognizes the errors which mean that no server has answered
+		AwaitsTarget: e.followsUndecidedCheck, // a check is undecided until it has a reliable status after a restart
+	}
+	// A check from a configuration file may read all other checks, because the operator has written it.
+	if mayRead := reg.cfg.MayRead; mayRead != nil && d.Source != checks.SourceLocal {
+		o.MayRead = func(other *wire.HealthCheck) bool { return mayRead(reg.tokenOf(d.Token, d.Source), other) }
+	}
+	if savedResult == nil {
+		return o
+	}
+	o.FirstTTL = savedResult.ttlLeft
+	if savedResult.maybeStale {
+		o.ProbeAtOnce = true // without a LastStatus, the first probe replaces the saved status
+	} else {
+		o.LastStatus = savedResult.Status // stays until enough probes in a row have another result
+	}
+	return o
 }
 
 func durationText(d time.Duration) string {
@@ -138,6 +154,7 @@ func (e *check) UpdateCheck(_, status, output string) {
 		e.update(status, output)
 		return
 	}
+	// The removal of a check takes this lock for writing. So the file of a removed check cannot be written again here.
 	reg.reporting.RLock()
 	defer reg.reporting.RUnlock()
 	hc := e.update(status, output)
@@ -159,7 +176,7 @@ func (e *check) update(status, output string) *wire.HealthCheck {
 	if reg.checks[e.key] != e {
 		return nil
 	}
-	e.countEarlyResultLocked(status)
+	e.countResultIfUndecidedLocked(status) // after a restart, enough results make the status reliable: see restart.go
 	if reg.discardOutput {
 		output = ""
 	}
@@ -173,7 +190,8 @@ func (e *check) update(status, output string) *wire.HealthCheck {
 		return e.hc
 	}
 	hc := *e.hc
-	oldStatus, isFirstOutput := hc.Status, !e.hadOutput && output != ""
+	oldStatus := hc.Status
+	isFirstOutput := !e.hadOutput && output != ""
 	e.hadOutput = e.hadOutput || isFirstOutput
 	hc.Status, hc.Output = status, output
 	e.hc = &hc
@@ -210,8 +228,8 @@ func (e *check) sendOutputLaterLocked() {
 	})
 }
 
-// report sets the status of a check from outside.
-func (e *check) report(status, output string) {
+// setStatus gives a check the status that a caller of the API has asked for. For a TTL check, it also starts the TTL again.
+func (e *check) setStatus(status, output string) {
 	if r, ok := e.runner.(checks.Reporter); ok {
 		r.Report(status, output)
 		return

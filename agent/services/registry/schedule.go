@@ -72,17 +72,18 @@ func (s *schedule) planWithin(d time.Duration) {
 	}
 }
 
-// requestedHere schedules a comparison after an event that affects only this agent.
-func (s *schedule) requestedHere() {
+// onLocalRequest schedules a comparison after an event that affects only this agent.
+func (s *schedule) onLocalRequest() {
 	s.requested = true
 	s.planWithin(rand.N(syncSoon))
 }
 
-// requestedEverywhere schedules a comparison after an event that all agents see, at a random time within the spread
-// window. But an agent that has just started and finds its first server should not wait that long. So after failures,
-// the window is no longer than the failures have lasted: the longer the servers were unreachable, the more agents are
-// waiting for them.
-func (s *schedule) requestedEverywhere() {
+// onClusterRequest schedules a comparison after an event that all agents see, at a random time within the spread window.
+//
+// If calls to the servers are failing, the window shrinks to the duration of that outage, but not below syncSoon. So an agent
+// that has just started compares soon after it finds its first server. After a long outage, many agents are waiting, and they use
+// the whole window.
+func (s *schedule) onClusterRequest() {
 	if s.requested {
 		return
 	}
@@ -94,25 +95,25 @@ func (s *schedule) requestedEverywhere() {
 	s.planWithin(rand.N(window))
 }
 
-// changed records that this agent has a change to send. If the agent is backing off and had no change before, the next
-// attempt comes earlier.
-func (s *schedule) changed() {
+// onChange records that this agent has a change to send. During an outage, onFailure gives an extra delay to an agent without
+// changes. The first change cancels that extra delay.
+func (s *schedule) onChange() {
 	if !s.unsent && !s.failingSince.IsZero() {
 		s.planWithin(jitter(s.pause))
 	}
 	s.unsent = true
 }
 
-// compared plans the next regular comparison.
-func (s *schedule) compared() {
+// onCompared plans the next regular comparison.
+func (s *schedule) onCompared() {
 	s.planAfter(jitter(syncInterval * time.Duration(intervalFactor(s.nodes()))))
 }
 
-// succeeded notes that the servers have answered everything.
-func (s *schedule) succeeded() { s.failingSince, s.pause = time.Time{}, 0 }
+// onSuccess ends the backoff, after the servers have answered all calls of a round.
+func (s *schedule) onSuccess() { s.failingSince, s.pause = time.Time{}, 0 }
 
-// failed plans the next attempt after no server has answered. In a large cluster, agents without a change wait longer.
-func (s *schedule) failed() {
+// onFailure plans the next attempt after no server has answered. In a large cluster, agents without a change wait longer.
+func (s *schedule) onFailure() {
 	if s.failingSince.IsZero() {
 		s.failingSince = time.Now()
 	}

@@ -139,7 +139,7 @@ func (f *store) keepIfCurrent(path, id string) (bool, error) {
 	switch dir := filepath.Dir(path); path {
 	case f.path(dir, id):
 		return true, nil
-	case fileName(dir, id):
+	case fileName(dir, id): // the SHA-256 name, while a file with the MD5 name exists too
 		return false, remove(path)
 	}
 	return false, errOtherName
@@ -147,6 +147,7 @@ func (f *store) keepIfCurrent(path, id string) (bool, error) {
 
 var errOtherName = errors.New("the file name does not match the ID in the file")
 
+// fileName returns the usual path of the file for an ID, which is named by the SHA-256 of the ID.
 func fileName(dir, id string) string {
 	sum := sha256.Sum256([]byte(id))
 	return filepath.Join(dir, hex.EncodeToString(sum[:]))
@@ -320,8 +321,9 @@ func (f *store) saveReport(stored storedReport) error {
 	return atomicfile.WriteUnsynced(f.path(f.reports, stored.CheckID), b, 0o600)
 }
 
-// report returns the last report to a TTL check, or nil if there is none or it expired more than shortRestart ago. A
-// critical report is returned regardless of its age, because the TTL may have expired while the agent was running.
+// report returns the last report to a TTL check, or nil if there is none. A passing or warning report is ignored if it expired
+// more than shortRestart ago. A critical report is never too old: the agent itself saves one when the TTL expires, and the check
+// stays critical until the next report.
 func (f *store) report(id string) *storedReport {
 	path := f.path(f.reports, id)
 	info, statErr := os.Lstat(path)
@@ -423,7 +425,7 @@ func (reg *Registry) restore(services []*Service, defs []*checks.Definition) {
 	}
 	reg.mu.Lock()
 	for _, e := range reg.checks {
-		e.undecided = e.runsByItself()
+		e.undecided = e.runsByItself() // a check that the agent runs has no reliable status yet: see restart.go
 	}
 	reg.mu.Unlock()
 	if reg.files != nil {

@@ -26,77 +26,107 @@ const (
 // at once, and compares everything at an interval. While no server answers, changes wait
 // for the next comparison.
 func (reg *Registry) sync(ctx context.Context) {
-	plan, retry := newSchedule(reg.cfg.Nodes), time.NewTimer(0) // retry fires when a refused item is due again
-	retry.Stop()
-	var (
-		refused     map[string]refusal
-		compared    bool   // everything was compared since the servers last became reachable
-		lastLogLine string // level and error of the last log line about unreachable servers
-		failing     loglimit.Streak
-	)
-	// Each round waits for an event, compares if that is due, and then sends the changes. The first round does not wait, and
-	// always compares.
-	for mustCompare := true; ; mustCompare = false {
-		if !mustCompare {
-			select {
-			case <-ctx.Done():
-				return
-			case <-reg.compareRequested:
-				plan.requestedHere()
-				continue
-			case <-reg.clusterCompareRequested:
-				plan.requestedEverywhere()
-				continue
-			case <-reg.pushRequested:
-				plan.changed()
-				// Normally a change is sent without a comparison. But after an outage, a requested comparison means that the
-				// servers are probably back. Run it now, so that the change need not wait.
-				mustCompare = plan.requested && !compared
-			case <-retry.C:
-			case <-plan.timer.C:
-				mustCompare = true
-			}
-		}
-		plan.requested = plan.requested && !mustCompare // this comparison fulfills the request
-		var err error
-		reg.sending <- struct{}{} // makes Leave wait for this round
-		hasLeft := reg.left.Load()
-		if mustCompare && !hasLeft {
-			if err = reg.compare(ctx); err == nil {
-				compared = true
-				plan.compared()
-			}
-		}
-		wakeReaders := reg.settling.begin()
-		if err == nil && compared && !hasLeft {
-			refused, err = reg.push(ctx, refused)
-			plan.unsent = err != nil
-		}
-		wakeReaders()
-		<-reg.sending
+	s := &syncLoop{reg: reg, plan: newSchedule(reg.cfg.Nodes), retry: time.NewTimer(0)}
+	s.retry.Stop()
+	mustCompare := true // the first round always compares
+	for {
+		err := s.runRound(ctx, mustCompare)
 		switch {
 		case ctx.Err() != nil:
 			return
 		case err != nil:
-			compared = false
-			plan.failed()
-			level := failing.Failed()
-			if line := level.String() + err.Error(); line != lastLogLine {
-				lastLogLine = line
-				reg.log.Log(level, "could not register services and checks with the servers, will retry", "error", err)
-			}
-		case compared:
-			if lastLogLine != "" {
-				reg.log.Info("registering with the servers works again")
-			}
-			lastLogLine = ""
-			plan.succeeded()
-			failing.End()
-			if len(refused) > 0 {
-				// Wait at least syncFirst, because each round visits all refused items.
-				retry.Reset(max(time.Until(nextRetry(refused)), syncFirst))
-			}
+			s.recordFailure(err)
+		case s.hasCompared:
+			s.recordSuccess()
 		}
+		if mustCompare, err = s.awaitRound(ctx); err != nil {
+			return
+		}
+	}
+}
+
+// syncLoop is the state that sync keeps between its rounds.
+type syncLoop struct {
+	reg  *Registry
+	plan *schedule
+	// hasCompared is true if a comparison has succeeded, and no round has failed since. Changes are sent only while it is true.
+	hasCompared bool
+	refused     map[string]refusal // the items that the servers have refused
+	retry       *time.Timer        // fires when a refused item is due again
+
+	failing     loglimit.Streak
+	lastLogLine string // level and error of the last log line about unreachable servers
+}
+
+// awaitRound waits until the next round is due, and reports whether that round must compare. It returns an error if ctx ends.
+func (s *syncLoop) awaitRound(ctx context.Context) (mustCompare bool, err error) {
+	for {
+		select {
+		case <-ctx.Done():
+			return false, ctx.Err()
+		case <-s.reg.compareRequested:
+			s.plan.onLocalRequest()
+		case <-s.reg.clusterCompareRequested:
+			s.plan.onClusterRequest()
+		case <-s.reg.pushRequested:
+			s.plan.onChange()
+			// Normally a change is sent without a comparison. But after an outage, a requested comparison means that the
+			// servers are probably back. Run it now, so that the change need not wait.
+			return s.plan.requested && !s.hasCompared, nil
+		case <-s.retry.C:
+			return false, nil
+		case <-s.plan.timer.C:
+			return true, nil
+		}
+	}
+}
+
+// runRound compares if mustCompare is true, and then sends the changes. After Leave, it does neither.
+func (s *syncLoop) runRound(ctx context.Context, mustCompare bool) (err error) {
+	reg := s.reg
+	if mustCompare {
+		s.plan.requested = false // this comparison fulfills the request
+	}
+	reg.sending <- struct{}{} // makes Leave wait for this round
+	hasLeft := reg.left.Load()
+	if mustCompare && !hasLeft {
+		if err = reg.compare(ctx); err == nil {
+			s.hasCompared = true
+			s.plan.onCompared()
+		}
+	}
+	wakeReaders := reg.settling.begin() // reads of the catalog wait in Settle until the changes are sent
+	if err == nil && s.hasCompared && !hasLeft {
+		s.refused, err = reg.push(ctx, s.refused)
+		s.plan.unsent = err != nil
+	}
+	wakeReaders()
+	<-reg.sending
+	return err
+}
+
+// recordFailure plans the next attempt after a failed round. It logs err, unless that would repeat the last log line.
+func (s *syncLoop) recordFailure(err error) {
+	s.hasCompared = false
+	s.plan.onFailure()
+	level := s.failing.Failed()
+	if line := level.String() + err.Error(); line != s.lastLogLine {
+		s.lastLogLine = line
+		s.reg.log.Log(level, "could not register services and checks with the servers, will retry", "error", err)
+	}
+}
+
+// recordSuccess ends the backoff, and plans the next attempt for the items that the servers have refused.
+func (s *syncLoop) recordSuccess() {
+	if s.lastLogLine != "" {
+		s.reg.log.Info("registering with the servers works again")
+	}
+	s.lastLogLine = ""
+	s.plan.onSuccess()
+	s.failing.End()
+	if len(s.refused) > 0 {
+		// Wait at least syncFirst, because each round visits all refused items.
+		s.retry.Reset(max(time.Until(nextRetry(s.refused)), syncFirst))
 	}
 }
 
@@ -133,7 +163,7 @@ func (reg *Registry) compare(ctx context.Context) error {
 	defer reg.mu.Unlock()
 	reg.nodeInCatalog = node != nil && wire.SameName(node.ID, reg.node.ID)
 	reg.nodeInSync = reg.nodeInCatalog && sameNode(node, reg.node)
-	reg.nodeTaken = node != nil && node.ID != "" && !reg.nodeInCatalog
+	reg.nodeOwnedByOther = node != nil && node.ID != "" && !reg.nodeInCatalog
 	maybeFiltered = maybeFiltered || node == nil // a missing node looks the same as a node that ACLs hide
 	reg.compareServicesLocked(services, maybeFiltered)
 	reg.compareChecksLocked(reply.HealthChecks, maybeFiltered || reply.ResultsFilteredByACLs)
