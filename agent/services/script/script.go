@@ -19,8 +19,8 @@ import (
 	"time"
 )
 
-// killAgainAfter is when package exec kills a program that has survived the killing of its process tree, because it has left the
-// tree.
+// killAgainAfter is the delay of a second attempt to kill a program. The first attempt kills the process tree (on Unix, the
+// process group), and misses a program that has left the tree. Package exec then kills the program itself.
 const killAgainAfter = time.Second
 
 // Command describes a program to run.
