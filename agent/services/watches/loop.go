@@ -68,9 +68,10 @@ func (l *Loop) Run(ctx context.Context, onChange func(version Version, data []by
 			continue
 		}
 		failures = 0
-		// If the rights of the token change, the data may change while its version stays the same. So the data is compared, except for
-		// events: their query returns only the new ones.
-		if reported != nil && version == knownVersion && l.unordered {
+		// A query for events (l.unordered) returns only the new events. If the version is the same, there are none to report. Other
+		// data is compared below even if the version is the same, because the rights of the token may have changed.
+		noNewEvents := reported != nil && version == knownVersion && l.unordered
+		if noNewEvents {
 			continue
 		}
 		if version.Index < knownVersion.Index && !l.unordered {
