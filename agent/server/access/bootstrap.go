@@ -93,15 +93,16 @@ func bootstrapped(s *state.Store) bool {
 }
 
 // adoptReplicatedTokens sets the ACLBootstrapIndex of a secondary datacenter that has become the primary, and so makes the
-// replicated tokens its own. Without the index, a new cluster would not take the tokens from a snapshot. In any other datacenter,
-// the function does nothing.
+// replicated tokens its own. In any other datacenter, the function does nothing.
+//
+// The index matters for backups: a new cluster that restores a snapshot takes the snapshot's tokens only if the snapshot has the index.
 func (e *Control) adoptReplicatedTokens(ctx context.Context) error {
 	s := e.cfg.State()
 	if e.Secondary() || s.ACLBootstrapIndex() != 0 || !bootstrapped(s) {
 		return nil
 	}
 	_, t := s.ACLToken(nil, wire.ACLAnonymousAccessor)
-	if t == nil || s.MayRollBack() { // Consul's servers may not accept the entries below
+	if t == nil || s.MayRollBack() { // while a rollback to Consul is possible, its servers may not accept the entries below
 		return nil
 	}
 	// Stop the tracking of token use, so that Seed starts it anew. The uses that were recorded so far are incomplete, because other

@@ -75,7 +75,7 @@ type movableRead[Req any] interface {
 
 // atHome wraps the method m. In a secondary datacenter, the wrapper forwards a request to the primary datacenter if the object
 // belongs to the primary. If the home is unknown, this datacenter tries first, and forwards the request only if it does not have
-// the token. The primary's local tokens stay hidden from the caller.
+// the token.
 func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, homeOf findHome[Req]) call.Method {
 	if !e.Secondary() {
 		return m
@@ -91,31 +91,37 @@ func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, homeOf fi
 				return err
 			}
 		}
-		if rpc.FromRemote(ctx) {
-			return fmt.Errorf("%w: only datacenter %s can do this: send the request there",
-				call.ErrSecondHop, e.cfg.Settings.PrimaryDatacenter)
-		}
-		forPrimary := *req
-		P(&forPrimary).SetDatacenter(e.cfg.Settings.PrimaryDatacenter)
-		if list, ok := any(&forPrimary).(*wire.ACLListRequest); ok {
-			if list.LocalOnly { // the caller wants the local tokens of this datacenter, so the request stays here
-				return next(ctx, req, reply)
-			}
-			list.GlobalOnly = true
-		}
-		err := next(ctx, &forPrimary, reply)
-		if err == nil && revealsLocalToken(req, reply) {
-			*reply = *new(Reply)
-			return errNoToken
-		}
-		if wire.WithoutACLs(err) {
-			// The primary's error must not be passed on. Client agents would conclude from it that this datacenter has no access
-			// control, and permit everything.
-			return fmt.Errorf("%w: the primary datacenter has no access control: set acl.enabled on the servers of %s",
-				wire.ErrACLNotFound, e.cfg.Settings.PrimaryDatacenter)
-		}
-		return err
+		return forwardToPrimary[Reply, Req, P](ctx, e, req, reply, next)
 	})
+}
+
+// forwardToPrimary sends a request for this datacenter to the primary instead, and hides the primary's local tokens from the caller.
+// next routes a request to the datacenter that the request names.
+func forwardToPrimary[Reply, Req any, P movable[Req]](ctx context.Context, e *Control, req *Req, reply *Reply, next call.Func[Req, Reply]) error {
+	if rpc.FromRemote(ctx) { // the request has come from another datacenter already
+		return fmt.Errorf("%w: only datacenter %s can do this: send the request there",
+			call.ErrSecondHop, e.cfg.Settings.PrimaryDatacenter)
+	}
+	forPrimary := *req
+	P(&forPrimary).SetDatacenter(e.cfg.Settings.PrimaryDatacenter)
+	if list, ok := any(&forPrimary).(*wire.ACLListRequest); ok {
+		if list.LocalOnly { // the caller wants the local tokens of this datacenter, so the request stays here
+			return next(ctx, req, reply)
+		}
+		list.GlobalOnly = true
+	}
+	err := next(ctx, &forPrimary, reply)
+	if err == nil && revealsLocalToken(req, reply) {
+		*reply = *new(Reply)
+		return errNoToken
+	}
+	if wire.WithoutACLs(err) {
+		// The primary's error must not be passed on. Client agents would conclude from it that this datacenter has no access
+		// control, and permit everything.
+		return fmt.Errorf("%w: the primary datacenter has no access control: set acl.enabled on the servers of %s",
+			wire.ErrACLNotFound, e.cfg.Settings.PrimaryDatacenter)
+	}
+	return err
 }
 
 // isUnknownToken reports whether err says that the requested token, or the caller's token, does not exist.
@@ -125,8 +131,9 @@ func isUnknownToken(err error) bool {
 
 // tokenReadMethod returns the method ACL.TokenRead. A caller that knows the secret of a token may read that token.
 //
-// The method hides the rights of a local token from agents of other datacenters, which it recognizes by AllowStale. Servers of
-// Consul 1.7 would accept the foreign token, and servers of Consul 1.8 would accept it for one request.
+// There is one exception. An agent of another datacenter that resolves a local token of this datacenter is told that the token does
+// not exist. Otherwise servers of Consul 1.7 would accept the foreign token, and servers of Consul 1.8 would accept it for one
+// request. Agents set AllowStale when they resolve a token, and the method recognizes them by that.
 func (e *Control) tokenReadMethod() call.Method {
 	m := call.ReadAs(e.calls, wire.MethodACLTokenRead, call.InHandler, ifEnabled[wire.ACLTokenReadRequest](e), e.tokenRead)
 	m = call.Instead(m, func(ctx context.Context, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply,
@@ -178,7 +185,7 @@ func revealsLocalToken(req, reply any) bool {
 // inPrimary is the findHome of objects that only the primary datacenter changes.
 func inPrimary[Req any](*state.Store, *Req) home { return homePrimary }
 
-// tokenHome returns the datacenter that has a token.
+// tokenHome returns the home of a token. t is nil if this server does not have the token.
 func (e *Control) tokenHome(t *wire.ACLToken) home {
 	switch {
 	case t != nil && t.Local:
@@ -244,24 +251,31 @@ func (e *Control) CallRemote(ctx context.Context, method string, req, reply any,
 			return ErrOnlyHere(wire.ErrACLNotFound, e.cfg.Datacenter, o.Datacenter)
 		}
 	}
-	withheld := false
-	if r, ok := req.(wire.WithToken); ok && r.RequestToken() != "" {
-		token, mustStayHere, err := e.RemoteToken(ctx, r.RequestToken())
-		if err != nil {
-			return err
-		}
-		withheld = mustStayHere
-		if withheld {
-			r = shallowCopy(r)
-			r.SetToken(token)
-			req = r
-		}
+	outgoing, withheld, err := e.withoutLocalToken(ctx, req)
+	if err != nil {
+		return err
 	}
-	err := e.cfg.Router.Call(ctx, method, req, reply, o)
+	err = e.cfg.Router.Call(ctx, method, outgoing, reply, o)
 	if withheld && errors.Is(err, wire.ErrPermissionDenied) {
 		return ErrOnlyHere(err, e.cfg.Datacenter, o.Datacenter)
 	}
 	return err
+}
+
+// withoutLocalToken returns req itself if its token may leave this datacenter. Otherwise it returns a copy without the token, and
+// withheld is true.
+func (e *Control) withoutLocalToken(ctx context.Context, req any) (outgoing any, withheld bool, err error) {
+	r, ok := req.(wire.WithToken)
+	if !ok || r.RequestToken() == "" {
+		return req, false, nil
+	}
+	token, withheld, err := e.RemoteToken(ctx, r.RequestToken())
+	if err != nil || !withheld {
+		return req, false, err
+	}
+	r = shallowCopy(r)
+	r.SetToken(token)
+	return r, true, nil
 }
 
 // ErrOnlyHere explains the refusal of a request that went to remoteDC without its token.

@@ -8,9 +8,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// checkIdentities completes the identities of a token or a role, and returns an error if one is invalid. It changes only copies,
+// normalizeIdentities completes the identities of a token or a role, and returns an error if one is invalid. It changes only copies,
 // because the request belongs to the caller.
-func checkIdentities(identities wire.ACLIdentities) (result wire.ACLIdentities, err error) {
+func normalizeIdentities(identities wire.ACLIdentities) (result wire.ACLIdentities, err error) {
 	for _, s := range identities.ServiceIdentities {
 		if s == nil {
 			continue

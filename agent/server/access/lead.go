@@ -68,11 +68,12 @@ func (e *Control) Lead(ctx context.Context) {
 	}
 	for ctx.Err() == nil {
 		s, ws := e.cfg.State(), state.NewWatchSet()
+		// The secret of Consul's servers becomes obsolete when the takeover from Consul is finished.
 		if _, isObsolete := s.ServersToken(ws); isObsolete {
 			e.deleteConsulServersToken(ctx)
 			continue
 		}
-		e.deleteExpiredTokens(ctx, s, ws) // also returns when the takeover ends, because ws watches that
+		e.deleteExpiredTokens(ctx, s, ws) // also returns when the takeover ends, because ServersToken has added that to ws
 	}
 }
 

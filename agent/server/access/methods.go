@@ -14,43 +14,42 @@ import (
 // batchReadBodyLimit is the size limit of a batch read request. A new secondary datacenter of Consul asks for all objects at once.
 const batchReadBodyLimit = rpc.AnyBody
 
-// methods returns the RPC methods of access control. The helpers reads, listsTokens, sets, setsForLogins and deletes, which
-// follow below, each build one method.
+// methods returns the RPC methods of access control.
 func (e *Control) methods() []call.Method {
 	return []call.Method{
 		// The bootstrap needs no token, because it works only once.
 		call.Routed(e.calls, wire.MethodACLBootstrapTokens, call.Free, ifEnabled[wire.ACLBootstrapRequest](e), e.bootstrapTokens),
-		sets(e, wire.MethodACLTokenSet, e.homeOfSet, e.tokenSet),
-		sets(e, wire.MethodACLTokenClone, e.homeOfClone, e.tokenClone),
-		deletes(e, wire.MethodACLTokenDelete, e.homeOfDelete, e.tokenDelete, wire.ErrNoTokenToDelete),
+		setMethod(e, wire.MethodACLTokenSet, e.homeOfSet, e.tokenSet),
+		setMethod(e, wire.MethodACLTokenClone, e.homeOfClone, e.tokenClone),
+		deleteMethod(e, wire.MethodACLTokenDelete, e.homeOfDelete, e.tokenDelete, wire.ErrNoTokenToDelete),
 		e.tokenReadMethod(),
 		e.agentTokenMethod(),
-		listsTokens(e, wire.MethodACLTokenList, e.tokenList),
-		listsTokens(e, wire.MethodACLTokenBatchRead, tokenKind.batchRead).WithBody(batchReadBodyLimit),
+		tokenListMethod(e, wire.MethodACLTokenList, e.tokenList),
+		tokenListMethod(e, wire.MethodACLTokenBatchRead, tokenKind.batchRead).WithBody(batchReadBodyLimit),
 
-		sets(e, wire.MethodACLPolicySet, inPrimary, e.policySet),
-		deletes(e, wire.MethodACLPolicyDelete, inPrimary, e.policyDelete, nil),
-		reads(e, wire.MethodACLPolicyRead, mayRead, policyKind.read),
-		reads(e, wire.MethodACLPolicyList, mayRead, policyList),
-		reads(e, wire.MethodACLPolicyBatchRead, mayRead, policyKind.batchRead).WithBody(batchReadBodyLimit),
+		setMethod(e, wire.MethodACLPolicySet, inPrimary, e.policySet),
+		deleteMethod(e, wire.MethodACLPolicyDelete, inPrimary, e.policyDelete, nil),
+		readMethod(e, wire.MethodACLPolicyRead, mayRead, policyKind.read),
+		readMethod(e, wire.MethodACLPolicyList, mayRead, policyList),
+		readMethod(e, wire.MethodACLPolicyBatchRead, mayRead, policyKind.batchRead).WithBody(batchReadBodyLimit),
 		resolveMethod(e, wire.MethodACLPolicyResolve, policyResolve).AskAgain(),
 
-		sets(e, wire.MethodACLRoleSet, inPrimary, e.roleSet),
-		deletes(e, wire.MethodACLRoleDelete, inPrimary, e.roleDelete, nil),
-		reads(e, wire.MethodACLRoleRead, mayRead, roleKind.read),
-		reads(e, wire.MethodACLRoleList, mayRead, roleList),
-		reads(e, wire.MethodACLRoleBatchRead, mayRead, roleKind.batchRead).WithBody(batchReadBodyLimit),
+		setMethod(e, wire.MethodACLRoleSet, inPrimary, e.roleSet),
+		deleteMethod(e, wire.MethodACLRoleDelete, inPrimary, e.roleDelete, nil),
+		readMethod(e, wire.MethodACLRoleRead, mayRead, roleKind.read),
+		readMethod(e, wire.MethodACLRoleList, mayRead, roleList),
+		readMethod(e, wire.MethodACLRoleBatchRead, mayRead, roleKind.batchRead).WithBody(batchReadBodyLimit),
 		resolveMethod(e, wire.MethodACLRoleResolve, roleResolve).AskAgain(),
 
-		setsForLogins(e, wire.MethodACLAuthMethodSet, e.authMethodSet),
-		deletes(e, wire.MethodACLAuthMethodDelete, nil, e.authMethodDelete, wire.ErrNoAuthMethodToDelete),
-		reads(e, wire.MethodACLAuthMethodRead, mayRead.And(call.Shows(hideMethodSecrets)), authMethodKind.read),
-		reads(e, wire.MethodACLAuthMethodList, mayRead.And(call.Shows(hideMethodConfigs)), authMethodList),
+		loginConfigSetMethod(e, wire.MethodACLAuthMethodSet, e.authMethodSet),
+		deleteMethod(e, wire.MethodACLAuthMethodDelete, nil, e.authMethodDelete, wire.ErrNoAuthMethodToDelete),
+		readMethod(e, wire.MethodACLAuthMethodRead, mayRead.And(call.Shows(hideMethodSecrets)), authMethodKind.read),
+		readMethod(e, wire.MethodACLAuthMethodList, mayRead.And(call.Shows(hideMethodConfigs)), authMethodList),
 
-		setsForLogins(e, wire.MethodACLBindingRuleSet, serialized(e, e.bindingRuleSet)),
-		deletes(e, wire.MethodACLBindingRuleDelete, nil, e.bindingRuleDelete, nil),
-		reads(e, wire.MethodACLBindingRuleRead, mayRead, bindingRuleKind.read),
-		reads(e, wire.MethodACLBindingRuleList, mayRead, bindingRuleList),
+		loginConfigSetMethod(e, wire.MethodACLBindingRuleSet, serialized(e, e.bindingRuleSet)),
+		deleteMethod(e, wire.MethodACLBindingRuleDelete, nil, e.bindingRuleDelete, nil),
+		readMethod(e, wire.MethodACLBindingRuleRead, mayRead, bindingRuleKind.read),
+		readMethod(e, wire.MethodACLBindingRuleList, mayRead, bindingRuleList),
 
 		// These methods need no right: the request has a credential that identifies the caller, or changes the caller's own token.
 		call.Routed(e.calls, wire.MethodACLLogin, call.Free, checkLoginMeta, e.login),
@@ -61,7 +60,7 @@ func (e *Control) methods() []call.Method {
 		call.Routed(e.calls, wire.MethodACLOIDCAuthURL, call.Free, nil, e.beginLogin),
 		call.Routed(e.calls, wire.MethodACLOIDCCallback, call.Free, nil, e.finishLogin),
 
-		reads(e, wire.MethodACLPermitted, mayRead, e.permitted),
+		readMethod(e, wire.MethodACLPermitted, mayRead, e.permitted),
 		call.ReadOnce(e.calls, wire.MethodACLAuthorize, call.InHandler, e.calls.MayAnswer, e.authorize),
 		call.Permitted(call.Routed(e.calls, wire.MethodACLTokensUsed, call.Free, nil, e.tokensUsed), e.mayReportUses), // only for servers
 		call.Routed(e.calls, wire.MethodACLReplicationStatus, call.Free, ifEnabled[wire.DCSpecificRequest](e), e.replicationStatus),
@@ -75,38 +74,38 @@ func (e *Control) methods() []call.Method {
 // The rights for tokens, policies, roles, auth methods and binding rules.
 var mayRead, mayWrite = call.To(acl.ACL, acl.Read), call.To(acl.ACL, acl.Write)
 
-// reads returns a method that reads objects in this datacenter.
-func reads[Req, Reply any, P call.ReadRequest[Req], R call.ReadReply[Reply]](e *Control, name string, right call.Right,
+// readMethod returns a method that reads objects in this datacenter.
+func readMethod[Req, Reply any, P call.ReadRequest[Req], R call.ReadReply[Reply]](e *Control, name string, right call.Right,
 	query call.Query[Req, Reply]) call.Method {
 	return call.Read[Req, Reply, P, R](e.calls, name, right, ifEnabled[Req](e), query)
 }
 
-// listsTokens returns a method that reads several tokens. Without token replication, the primary datacenter answers.
-func listsTokens[Req any, P movableRead[Req]](e *Control, name string,
+// tokenListMethod returns a method that reads several tokens. Without token replication, the primary datacenter answers.
+func tokenListMethod[Req any, P movableRead[Req]](e *Control, name string,
 	query call.Query[Req, wire.ACLListReply[wire.ACLToken]]) call.Method {
-	m := reads[Req, wire.ACLListReply[wire.ACLToken], P](e, name, mayRead.And(call.Shows(hideTokenSecrets)), query)
+	m := readMethod[Req, wire.ACLListReply[wire.ACLToken], P](e, name, mayRead.And(call.Shows(hideTokenSecrets)), query)
 	return atHome[wire.ACLListReply[wire.ACLToken], Req, P](e, m, homeForRead(e, inPrimary[Req]))
 }
 
-// sets returns a method that creates or replaces an object, in the datacenter that homeOf names.
-func sets[T any](e *Control, name string, homeOf findHome[wire.ACLSetRequest[T]], run call.Func[wire.ACLSetRequest[T], T]) call.Method {
+// setMethod returns a method that creates or replaces an object, in the datacenter that homeOf names.
+func setMethod[T any](e *Control, name string, homeOf findHome[wire.ACLSetRequest[T]], run call.Func[wire.ACLSetRequest[T], T]) call.Method {
 	m := call.Routed(e.calls, name, mayWrite, ifEnabled[wire.ACLSetRequest[T]](e), serialized(e, run))
 	return atHome[T](e, m.WithBody(rpc.AnyBody), homeOf)
 }
 
-// setsForLogins is like sets, for auth methods and binding rules. These objects stay in their datacenter, which must be able to
-// have local tokens.
-func setsForLogins[T any](e *Control, name string, run call.Func[wire.ACLSetRequest[T], T]) call.Method {
+// loginConfigSetMethod returns a method that creates or replaces an auth method or a binding rule, always in this datacenter. The
+// datacenter must be able to have local tokens. Unlike setMethod, it does not serialize run.
+func loginConfigSetMethod[T any](e *Control, name string, run call.Func[wire.ACLSetRequest[T], T]) call.Method {
 	check := func(*wire.ACLSetRequest[T]) error { return e.checkLogins() }
 	return call.Routed(e.calls, name, mayWrite, check, run).WithBody(rpc.AnyBody)
 }
 
-// deletes returns a method that deletes an object, in the datacenter that homeOf names, or in this datacenter if homeOf is nil.
+// deleteMethod returns a method that deletes an object, in the datacenter that homeOf names, or in this datacenter if homeOf is nil.
 //
 // Agents of older Lictor releases send the request in an old form (see FromOlder), and expect another result if the object does not
 // exist. They get errForOlderAgents, or success if that is nil. The server that the agent has called must replace the error,
 // because the next server cannot tell from a forwarded request which form the agent has sent.
-func deletes[T any](e *Control, name string, homeOf findHome[wire.ACLDeleteRequest[T]],
+func deleteMethod[T any](e *Control, name string, homeOf findHome[wire.ACLDeleteRequest[T]],
 	run call.Func[wire.ACLDeleteRequest[T], wire.ACLDeleteReply], errForOlderAgents error) call.Method {
 	m := call.Routed(e.calls, name, mayWrite, ifEnabled[wire.ACLDeleteRequest[T]](e), serialized(e, run))
 	if homeOf != nil {

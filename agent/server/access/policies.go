@@ -96,7 +96,7 @@ func (e *Control) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLR
 	if err != nil {
 		return err
 	}
-	r.ACLIdentities, err = checkIdentities(r.ACLIdentities)
+	r.ACLIdentities, err = normalizeIdentities(r.ACLIdentities)
 	if err != nil {
 		return err
 	}

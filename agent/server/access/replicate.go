@@ -70,7 +70,8 @@ func identitiesVersion(ids *wire.ACLIdentities) string {
 	}
 	for _, p := range ids.TemplatedPolicies {
 		if p != nil {
-			fmt.Fprintf(&b, "template %q %q", p.TemplateName, p.Datacenters) // given these, the hash reveals a change of the variable
+			// The template's variable is left out. The field Hash, which is also part of the version, reveals its changes.
+			fmt.Fprintf(&b, "template %q %q", p.TemplateName, p.Datacenters)
 		}
 	}
 	return b.String()
@@ -180,31 +181,32 @@ func replicateOnce[T any](ctx context.Context, e *Control, c replicator[T], know
 }
 
 // diff compares the local copies with the objects that the primary has listed. It returns the listed objects that are new or
-// changed, and the copies that the primary does not have, as a map from ID to version.
-func (c replicator[T]) diff(s *state.Store, listed []*T) (changed []*T, obsolete map[string]string) {
-	obsolete = map[string]string{}
+// changed, and the IDs of the copies that the primary does not have.
+func (c replicator[T]) diff(s *state.Store, listed []*T) (changed []*T, obsoleteIDs []string) {
+	unmatched := map[string]string{} // by ID, the versions of the copies that were not found in listed yet
 	for _, o := range c.local(s) {
-		obsolete[wire.Fold(c.id(o))] = c.version(o)
+		unmatched[wire.Fold(c.id(o))] = c.version(o)
 	}
 	for _, o := range listed {
 		id := wire.Fold(c.id(o))
-		if version, known := obsolete[id]; !known || version != c.version(o) {
+		if version, known := unmatched[id]; !known || version != c.version(o) {
 			changed = append(changed, o)
 		}
-		delete(obsolete, id)
+		delete(unmatched, id)
 	}
 	// Built-in objects are never deleted. The primary may lack some, because older releases of Consul have fewer of them.
-	maps.DeleteFunc(obsolete, func(id, _ string) bool { return state.BuiltinACL(id) })
-	return changed, obsolete
+	return changed, slices.DeleteFunc(slices.Collect(maps.Keys(unmatched)), state.BuiltinACL)
 }
 
 // checkPrimary returns an error if the primary datacenter has lost its data and was set up again. The copies in this datacenter
 // may then be the only ones left, so they must not change. The primary passes the check if it still has one token of a sample of
 // the copies.
 //
-// Without token replication, there are no tokens to compare. A datacenter with an ACLBootstrapIndex skips the check, too. Either it
-// had its own tokens before it became a secondary, or the operator has made it the primary for a moment in order to get rid of the
-// copies.
+// The check is skipped in two cases:
+//
+//   - Tokens are not replicated, so there are none to compare.
+//   - This datacenter has an ACLBootstrapIndex, so it has been a primary. Either it had its own tokens before it became a secondary,
+//     or the operator has made it the primary for a moment, in order to skip this check and get rid of the old copies.
 func (e *Control) checkPrimary(ctx context.Context) error {
 	s, dc := e.cfg.State(), e.cfg.Settings.PrimaryDatacenter
 	if !e.cfg.Settings.ReplicateTokens || s.ACLBootstrapIndex() != 0 {
@@ -241,8 +243,8 @@ func (e *Control) checkPrimary(ctx context.Context) error {
 func isAnonymous(t *wire.ACLToken) bool { return t.AccessorID == wire.ACLAnonymousAccessor }
 
 // deleteCopies deletes the objects that the primary datacenter does not have.
-func deleteCopies[T any](ctx context.Context, e *Control, c replicator[T], obsolete map[string]string) error {
-	for ids := range slices.Chunk(slices.Collect(maps.Keys(obsolete)), c.batch) {
+func deleteCopies[T any](ctx context.Context, e *Control, c replicator[T], obsoleteIDs []string) error {
+	for ids := range slices.Chunk(obsoleteIDs, c.batch) {
 		if err := c.delete(ctx, ids); err != nil {
 			return fmt.Errorf("failed to delete ACL %s that the primary datacenter does not have: %w", c.kind, err)
 		}
@@ -349,9 +351,9 @@ func (e *Control) policyReplicator() replicator[wire.ACLPolicy] {
 	}
 }
 
-// nameUntilCopied returns a temporary name for an object whose name another object has taken. The object gets its real new name
-// when it is replicated itself. In this way, two objects can even swap their names. The caller also changes the hash of the renamed
-// object, so that the next comparison finds it changed.
+// nameUntilCopied returns a temporary name for the copy with this ID. Suppose that the primary renames object A, and gives A's old
+// name to object B. If B is replicated first, the copy of A has the temporary name until A is replicated too. In this way, two
+// objects can even swap their names. The caller also changes the hash of A's copy, so that the next comparison finds A changed.
 func nameUntilCopied(id string) string { return "renamed-" + id }
 
 func (e *Control) roleReplicator() replicator[wire.ACLRole] {

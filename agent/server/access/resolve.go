@@ -18,8 +18,10 @@ import (
 )
 
 // This file resolves the secret of a token to its rights. Usually the answer comes from a cache or from this server's state. For a
-// secret that this server does not know, it asks the leader or the primary datacenter. A server that is behind the leader does not
-// trust its own state: see resolve_at_leader.go.
+// secret that this server does not know, it asks the leader or the primary datacenter. A server whose log lags behind the leader's
+// does not trust its own state: see resolve_at_leader.go.
+//
+// Report.Watch has nothing to do with a WatchSet. In report mode, it returns a caller whose decisions are recorded.
 
 // Authorize returns what the holder of a token may do. It returns wire.ErrACLNotFound if there is
 // no such token. Without access control, everybody may do everything.
@@ -32,7 +34,7 @@ func (e *Control) Known(secret string) *acl.Caller {
 	if !e.Enabled() {
 		return acl.Unrestricted()
 	}
-	mustAskLeader := e.leaderFor(nil, secret) != ""
+	mustAskLeader := e.leaderToAsk(nil, secret) != ""
 	if mustAskLeader {
 		return nil
 	}
@@ -56,7 +58,7 @@ func (e *Control) Caller(ctx context.Context, ws state.WatchSet, secret string) 
 	if report := e.cfg.Settings.Report; ws != nil && report != nil {
 		ws.Add(report.Toggled())
 	}
-	if leader := e.leaderFor(ws, secret); leader != "" {
+	if leader := e.leaderToAsk(ws, secret); leader != "" {
 		if c, decided, err := e.callerAtLeader(ctx, ws, leader, secret); decided {
 			return c, err
 		}
@@ -103,7 +105,8 @@ func (e *Control) resolveCached(s *state.Store, ws state.WatchSet, secret string
 	return e.cfg.Settings.Report.Watch(entry.caller), nil
 }
 
-// resolve reads a token and everything that it refers to.
+// resolve reads a token with its roles and policies, and returns a new entry for the cache. If the token is from a login and its
+// extension is due, resolve also starts that extension in the background.
 func (e *Control) resolve(s *state.Store, secret string) (*resolvedCaller, error) {
 	defer metrics.MeasureSince([]string{"acl", "ResolveToken"}, time.Now())
 	ws := state.NewWatchSet()
@@ -182,10 +185,12 @@ func (e *Control) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLToke
 	return grant
 }
 
-// resolveElsewhere looks for a token that this server does not have. A very new token may have reached only the leader, and a
-// global token may exist only in the primary datacenter. In report mode, an unknown token gets the rights of the anonymous token.
+// resolveElsewhere looks for a token that this server does not have. It tries these steps in order:
+//
+//  1. A follower asks the leader, because a very new token may have reached only the leader.
+//  2. A server of a secondary datacenter asks the primary, because a global token may exist only there.
+//  3. In report mode, the token gets the rights of the anonymous token. That also holds if a rate limit has prevented step 2.
 func (e *Control) resolveElsewhere(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
-	notFound := error(wire.ErrACLNotFound)
 	reporting := e.inReportMode()
 	switch {
 	case e.lacksGlobalTokens():
@@ -203,28 +208,32 @@ func (e *Control) resolveElsewhere(ctx context.Context, ws state.WatchSet, secre
 			return e.resolveCached(e.cfg.State(), ws, secret)
 		}
 	}
+	notFound := error(wire.ErrACLNotFound)
 	if e.Secondary() {
 		c, err := e.resolveInPrimary(ctx, ws, secret)
 		limitedInReportMode := reporting && errors.Is(err, wire.ErrRateLimited)
 		if !errors.Is(err, wire.ErrACLNotFound) && !limitedInReportMode {
 			return c, err
 		}
-		notFound = err
+		notFound = err // it may add a reason to wire.ErrACLNotFound
 	}
 	if reporting {
-		var c *acl.Caller
-		var err error
-		if e.lacksGlobalTokens() {
-			c, err = e.resolveInPrimary(ctx, ws, "")
-		} else {
-			c, err = e.resolveCached(e.cfg.State(), ws, "")
-		}
-		if err != nil {
-			return nil, err
-		}
-		return c.AsUnknown(), nil
+		return e.resolveAsAnonymous(ctx, ws)
 	}
 	return nil, notFound
+}
+
+// resolveAsAnonymous returns a caller that has the rights of the anonymous token, and is marked as the holder of an unknown token.
+func (e *Control) resolveAsAnonymous(ctx context.Context, ws state.WatchSet) (c *acl.Caller, err error) {
+	if e.lacksGlobalTokens() {
+		c, err = e.resolveInPrimary(ctx, ws, "")
+	} else {
+		c, err = e.resolveCached(e.cfg.State(), ws, "")
+	}
+	if err != nil {
+		return nil, err
+	}
+	return c.AsUnknown(), nil
 }
 
 // resolveInPrimary looks for a token in the primary datacenter. Without token replication, the primary's answer gives the rights.

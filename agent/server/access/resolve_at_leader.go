@@ -22,9 +22,9 @@ const (
 	leaderRightsTimeout = 2 * time.Second
 )
 
-// leaderFor returns the address of the leader if the leader must decide about a token, and otherwise "". It adds a channel to ws
+// leaderToAsk returns the address of the leader if the leader must decide about a token, and otherwise "". It adds a channel to ws
 // that is closed when the address changes.
-func (e *Control) leaderFor(ws state.WatchSet, secret string) string {
+func (e *Control) leaderToAsk(ws state.WatchSet, secret string) string {
 	leader, valid := e.calls.Relay()
 	ws.Add(valid.Done())
 	if leader == "" || e.needsNoLeader(secret) {

@@ -58,8 +58,11 @@ func (e *Control) stricterDatacenters() (names []string) {
 	return slices.Compact(names)
 }
 
-// CopiesEnforcedTokens reports whether this datacenter has copies of tokens that the primary datacenter enforces. That is not known
-// while gossip has no server of the primary datacenter. It is not known without replication either, because earlier copies stay.
+// CopiesEnforcedTokens reports whether this datacenter has copies of tokens that the primary datacenter enforces. In two cases, known
+// is false, and copies has no meaning:
+//
+//   - Gossip has no server of the primary datacenter.
+//   - The primary may enforce tokens, and token replication is off. Copies may remain from a time when replication was on.
 func (e *Control) CopiesEnforcedTokens() (copies, known bool) {
 	if !e.Secondary() {
 		return false, true
@@ -69,7 +72,9 @@ func (e *Control) CopiesEnforcedTokens() (copies, known bool) {
 	})
 	mayEnforce := func(s members.Member) bool { return !s.Lacks().Includes(members.Enforcing) }
 	if slices.ContainsFunc(primaryServers, mayEnforce) {
-		return true, e.cfg.Settings.ReplicateTokens
+		known = e.cfg.Settings.ReplicateTokens
+		return true, known
 	}
-	return false, len(primaryServers) > 0
+	known = len(primaryServers) > 0
+	return false, known
 }

@@ -38,7 +38,7 @@ func (e *Control) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACL
 	if err != nil {
 		return err
 	}
-	t.ACLIdentities, err = checkIdentities(t.ACLIdentities)
+	t.ACLIdentities, err = normalizeIdentities(t.ACLIdentities)
 	if err != nil {
 		return err
 	}
@@ -155,7 +155,9 @@ func (e *Control) writeToken(ctx context.Context, t *wire.ACLToken, reply *wire.
 	// A write with CAS reports no error if the token has changed meanwhile. So compare the stored token with the one that was sent.
 	s := e.cfg.State()
 	_, stored := s.ACLToken(nil, t.AccessorID)
-	if stored == nil || stored.ModifyIndex == t.ModifyIndex || stored.SecretID != t.SecretID || string(stored.Hash) != string(t.Hash) {
+	wasWritten := stored != nil && stored.ModifyIndex != t.ModifyIndex // t has the index from before the write, or 0 if it is new
+	hasSentContent := wasWritten && stored.SecretID == t.SecretID && string(stored.Hash) == string(t.Hash)
+	if !hasSentContent {
 		return errChanged
 	}
 	*reply = *s.ACLTokenWithNames(stored)

@@ -169,7 +169,8 @@ func usesAt(now time.Time, accessors []string) *fsm.ACLTokenUsesRequest {
 	return &fsm.ACLTokenUsesRequest{Time: now.UTC().Truncate(time.Second), TokenIDs: accessors}
 }
 
-// trackingSince returns the time since which token use is tracked, or the zero time if it is not tracked.
+// trackingSince returns the time since which token use is tracked, or the zero time if it is not tracked. The state stores that time
+// under the empty accessor ID.
 func trackingSince(s *state.Store) time.Time { return s.ACLTokenLastUse("") }
 
 // startTrackingTokenUse records that token use is tracked from now on, unless it is tracked already.

@@ -3,8 +3,8 @@
 // access control (see members.Protections). There are three rules:
 //
 //   - A server does not start without a protection that it had before, unless its configuration turns it off explicitly.
-//   - A server without data needs each protection that any other server has. In a primary datacenter, it must not name
-//     another primary one.
+//   - A server without data (a "new" server) needs each protection that any other server has. If its cluster is a primary
+//     datacenter, its primary_datacenter must not name another datacenter.
 //   - A server with data needs each protection that a majority of its cluster has, unless its operator has turned it off.
 //     The cluster may have got the protection while this server was down.
 //
@@ -184,26 +184,40 @@ type answer struct {
 // errUnanswered means that a server without data has to wait. It is not refused.
 var errUnanswered = errors.New("all other servers announce more access control than this one, and none answers its calls")
 
-// compare returns an error if this server is refused, or errUnanswered. It admits a server with data as soon as enough other
-// servers have answered.
+// criteria says when this server is refused: if at least threshold other servers have the same protection out of lacking.
+type criteria struct {
+	isNew     bool                // this server has no data
+	lacking   members.Protections // the protections that this server lacks, and that count against it
+	threshold int
+}
+
+// criteriaFor applies the second and the third rule of the package comment to a server with this record.
+func (g *Gate) criteriaFor(record Record) criteria {
+	lacking := members.AllProtections &^ record.Has
+	if g.cfg.Raft.LastIndex() == 0 {
+		return criteria{isNew: true, lacking: lacking, threshold: 1}
+	}
+	majority := len(g.cfg.Raft.Servers())/2 + 1
+	return criteria{lacking: lacking &^ record.Lowered, threshold: majority}
+}
+
+// compare compares this server with the other servers. The results are:
+//
+//   - nil: this server may run. If it has data and the comparison was conclusive, it is also admitted, and is never compared again.
+//   - errUnanswered: this server must not take data yet.
+//   - any other error: this server is refused.
 func (g *Gate) compare(ctx context.Context) error {
 	if g.admitted.Load() {
 		return nil
 	}
-	record, isNew := g.Record(), g.cfg.Raft.LastIndex() == 0
-	// This server is refused if enough other servers (the threshold) have a protection that it lacks. See the rules in the
-	// package comment.
-	lacking, threshold := members.AllProtections&^record.Has, 1
-	if !isNew {
-		lacking &^= record.Lowered
-		threshold = len(g.cfg.Raft.Servers())/2 + 1
-	}
+	record := g.Record()
+	c := g.criteriaFor(record)
 	if g.isOnlyServer() {
 		g.admitted.Store(true)
 		return nil
 	}
 
-	if isNew && record.Has.Includes(members.Secondary) {
+	if c.isNew && record.Has.Includes(members.Secondary) {
 		if err := g.checkSecondary(ctx); err != nil {
 			return err
 		}
@@ -212,19 +226,18 @@ func (g *Gate) compare(ctx context.Context) error {
 	// The gossip tags often suffice to admit this server. They never suffice to refuse it, because anybody with the gossip key can
 	// forge them. The suspects are the servers that may have a protection that this server lacks.
 	otherServers := g.otherServers()
-	suspects := slices.DeleteFunc(otherServers, func(s otherServer) bool { return s.member != nil && s.member.Has()&lacking == 0 })
-	if len(suspects) < threshold {
-		g.admitUnlessNew(isNew)
+	otherCount := len(otherServers)
+	suspects := slices.DeleteFunc(otherServers, func(s otherServer) bool { return s.member != nil && s.member.Has()&c.lacking == 0 })
+	if len(suspects) < c.threshold {
+		g.admitUnlessNew(c.isNew)
 		return nil
 	}
-
-	return g.askSuspects(ctx, suspects, len(otherServers), lacking, threshold, isNew)
+	return g.askSuspects(ctx, c, suspects, otherCount)
 }
 
-// askSuspects is the second half of compare. It asks the suspects in parallel, and returns as soon as the answers decide.
-// otherCount is the number of all other servers.
-func (g *Gate) askSuspects(ctx context.Context, suspects []otherServer, otherCount int,
-	lacking members.Protections, threshold int, isNew bool) error {
+// askSuspects asks the suspects for their protections in parallel, and returns as soon as the answers decide. It has the same results
+// as compare. otherCount is the number of all other servers.
+func (g *Gate) askSuspects(ctx context.Context, c criteria, suspects []otherServer, otherCount int) error {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
@@ -233,36 +246,36 @@ func (g *Gate) askSuspects(ctx context.Context, suspects []otherServer, otherCou
 	for _, s := range suspects {
 		asking.Go(func() {
 			protections, answered := g.protectionsOf(ctx, s)
-			answers <- answer{s.name, protections & lacking, answered}
+			answers <- answer{s.name, protections & c.lacking, answered}
 		})
 	}
 	var stronger []answer
-	remaining := len(suspects) // the suspects that are stronger, or have not answered
+	stillSuspect := len(suspects) // a suspect is cleared only if it answers, and has no extra protection
 	for range suspects {
 		switch a := <-answers; {
 		case a.extra != 0:
 			stronger = append(stronger, a)
 		case a.answered:
-			remaining--
+			stillSuspect--
 		}
-		if err := refusal(stronger, threshold); err != nil {
+		if err := refusal(stronger, c.threshold); err != nil {
 			return err
 		}
-		if remaining < threshold {
-			g.admitUnlessNew(isNew)
+		if stillSuspect < c.threshold {
+			g.admitUnlessNew(c.isNew)
 			return nil
 		}
 	}
-	noServerHasAnswered := remaining == otherCount
-	if isNew && noServerHasAnswered {
+	// One stronger server suffices to refuse a new server. So if a new server gets here, its remaining suspects have not answered.
+	if c.isNew && stillSuspect == otherCount {
 		return errUnanswered
 	}
 	return nil // too few servers have answered to decide; this server runs on, and the next comparison asks again
 }
 
-// checkSecondary returns an error if all servers with data say that their datacenter is the primary one. It is for a new server
-// that names another primary datacenter. Such a server only seems stricter: it would accept the tokens of that datacenter, or apply
-// its down policy to everybody.
+// checkSecondary checks a new server whose primary_datacenter names another datacenter. It returns an error if all servers with data
+// say that this datacenter is the primary. members.Secondary counts as a protection, but here it would make the new server weaker
+// than its cluster: the server would accept the tokens of the other datacenter, or apply acl.down_policy to every caller.
 func (g *Gate) checkSecondary(ctx context.Context) error {
 	withData := slices.DeleteFunc(g.otherServers(), func(s otherServer) bool { return s.member == nil || s.member.Cluster == wire.NoCluster })
 	if slices.ContainsFunc(withData, func(s otherServer) bool { return !s.member.Has().IsPrimary() }) {
