@@ -19,8 +19,9 @@ import (
 )
 
 // This file forwards calls: to another datacenter (forward), and to the leader of this datacenter (AtLeader). While there is no
-// leader, a server holds a call: it retries with a backoff, for up to the hold timeout (rpc_hold_timeout). The states "behind"
-// and "cut off" are defined in monitor.go.
+// leader, a server holds a call: it retries with a backoff, for up to the hold timeout (rpc_hold_timeout). A server is "behind"
+// if it does not keep up with the leader's log, and "cut off" if it has had no leader for longer than an election takes (see
+// monitor.go).
 
 // ErrSecondHop means that a request came from another datacenter and is for a third one.
 // Such requests are not forwarded.
@@ -76,12 +77,16 @@ func (c LeaderCall) blocks() bool { return c.Read != nil && c.Read.MinQueryIndex
 // leader, it retries until the hold timeout. It also retries a failed call that certainly did not run, or that may run twice.
 // A write that was sent and has no answer is not retried, because it may have run.
 //
-// Forwarding cannot loop. A server forwards a call only to the leader of a later term than any in which it was the leader itself.
+// Forwarding cannot loop. If server A forwards a call to B, the leader of term n, B forwards it again only to the leader of a term
+// after n.
 func (ms *Methods) AtLeader(ctx context.Context, c LeaderCall, runLocally func(context.Context) error) (result error) {
+	// If a failed attempt may have written, attempts.Result replaces a last error that would tell the caller that nothing was done.
 	attempts := rpc.Attempts{Method: c.Method}
 	defer func() { result = attempts.Result(result) }()
 	var hold Hold
-	var leadershipLost error // the error of an attempt during which this server has lost the leadership
+	// leadershipLost is the error of an attempt during which this server has lost the leadership. If the retries time out, it is
+	// returned in place of the last error.
+	var leadershipLost error
 	arrived := time.Now()
 	for {
 		begun := time.Now()
@@ -128,9 +133,9 @@ func (ms *Methods) mustStopHolding(ctx context.Context, c LeaderCall, heldFor ti
 	if c.blocks() || ctx.Value(overNetworkKey{}) == nil {
 		return false
 	}
-	lostItsLeader := ms.cfg.Consensus.CaughtUp() && ms.isCutOff()
+	lostItsLeader := ms.cfg.Consensus.CaughtUp() && ms.isCutOff() // CaughtUp excludes a server that is still starting
 	heldLongEnough := lostItsLeader && heldFor >= cutOffHold
-	return ms.behind.Load() || heldLongEnough
+	return ms.preferOtherServer.Load() || heldLongEnough
 }
 
 // tryLeader is one attempt of AtLeader. retry means that AtLeader may retry. There are four cases: this server is the leader, there
@@ -138,28 +143,7 @@ func (ms *Methods) mustStopHolding(ctx context.Context, c LeaderCall, heldFor ti
 func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, runLocally func(context.Context) error) (retry bool, err error) {
 	leadership := ms.refreshLeadership()
 	if leadership.value.self {
-		// A new leader may not have applied all acknowledged writes yet. Writes must wait
-		// too, because they read the state first, for example for a lock-delay.
-		if !ms.cfg.Consensus.ReadyForConsistentReads() {
-			return true, wire.ErrNotReady
-		}
-		if err := ms.RefuseDuringTakeover(c.Method); err != nil {
-			return false, err
-		}
-		if c.Read != nil && !ms.mayReadUnderLease(c.Read) {
-			begun := time.Now()
-			if err := ms.cfg.Consensus.VerifyLeader(ctx); err != nil {
-				return ctx.Err() == nil, err
-			}
-			if c.Read.RequireConsistent {
-				metrics.MeasureSince([]string{"rpc", "consistentRead"}, begun)
-			}
-		}
-		err := runWriter(ctx, runLocally)
-		if errors.Is(err, raft.ErrLeadershipLost) {
-			return wire.Methods[c.Method].Repeatable, err
-		}
-		return errors.Is(err, wire.ErrNoLeader), err
+		return ms.runAsLeader(ctx, c, runLocally)
 	}
 	leader := leadership.value.other
 	if leader == (peer{}) {
@@ -173,8 +157,41 @@ func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, runLocally func(
 		if c.Read != nil {
 			return false, runLocally(ctx) // Consul cannot answer the read, so this server answers from its replica of the state
 		}
-		return false, wire.ErrMayRollBack
+		return false, wire.ErrMayRollBack // the method is not available until the takeover from Consul is finished
 	}
+	return ms.forwardToLeader(ctx, c, leadership)
+}
+
+// runAsLeader is the attempt of a server that is the leader itself. Before a read, it has a quorum confirm the leadership, unless the
+// leader's lease suffices.
+func (ms *Methods) runAsLeader(ctx context.Context, c LeaderCall, runLocally func(context.Context) error) (retry bool, err error) {
+	// A new leader may not have applied all acknowledged writes yet. Writes must wait too, because they read the state first, for
+	// example for a lock-delay.
+	if !ms.cfg.Consensus.ReadyForConsistentReads() {
+		return true, wire.ErrNotReady
+	}
+	if err := ms.RefuseDuringTakeover(c.Method); err != nil {
+		return false, err
+	}
+	if c.Read != nil && !ms.mayReadUnderLease(c.Read) {
+		begun := time.Now()
+		if err := ms.cfg.Consensus.VerifyLeader(ctx); err != nil {
+			return ctx.Err() == nil, err
+		}
+		if c.Read.RequireConsistent {
+			metrics.MeasureSince([]string{"rpc", "consistentRead"}, begun)
+		}
+	}
+	err = runWriter(ctx, runLocally)
+	if errors.Is(err, raft.ErrLeadershipLost) { // the next leader may still commit the write
+		return wire.Methods[c.Method].Repeatable, err
+	}
+	return errors.Is(err, wire.ErrNoLeader), err
+}
+
+// forwardToLeader is the attempt of a follower. leadership names the leader, and ends when the leader changes.
+func (ms *Methods) forwardToLeader(ctx context.Context, c LeaderCall, leadership *period[leadership]) (retry bool, err error) {
+	leader := leadership.value.other
 	if c.Read != nil {
 		var cancel context.CancelFunc
 		ctx, cancel = ms.withForwardTimeout(ctx, c.Read)
@@ -194,14 +211,14 @@ func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, runLocally func(
 	case err == nil:
 		return false, nil
 	case leaderChanged && c.blocks():
-		return false, errMoved
+		return false, errMoved // route, the caller of AtLeader, starts the query again
 	case leaderChanged:
 		return true, wire.ErrNoLeader
 	case ctx.Err() != nil, rpc.Unfit(err): // Unfit: the request cannot be encoded, or the reply cannot be decoded
 		retry = false
 	case isRemoteError:
 		retry = rpc.Retryable(err) && !errors.Is(err, wire.ErrBusy)
-	default:
+	default: // the connection has failed
 		retry = wire.Methods[c.Method].Repeatable || rpc.NotSent(err)
 	}
 	return retry, Hop(err)

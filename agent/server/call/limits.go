@@ -21,7 +21,7 @@ type RequestLimits struct {
 // requestLimiter applies RequestLimits.
 type requestLimiter struct {
 	limits RequestLimits
-	rates  [wire.Uncounted]*rate.Limiter // for wire.Reads and wire.Writes
+	rates  [wire.Uncounted]*rate.Limiter // indexed by wire.Reads and wire.Writes, which precede wire.Uncounted; nil means no limit
 }
 
 // burstSeconds is the size of the burst that a limiter permits, in seconds of its rate.

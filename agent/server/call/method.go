@@ -92,8 +92,8 @@ func Unary[Req, Reply any](ms *Methods, name string, right Right, run Func[Req, 
 	return unary(ms, signatureOf[Req, Reply](name), right, withRights(ms, name, right, untyped(run)))
 }
 
-// Instead returns a variant of m that is answered by the function run. The argument next of that function is the original
-// function of m. Rights and limits are applied inside m, not to run.
+// Instead wraps m in a middleware: run gets each call, and may pass it on to m by calling next. The caller's token is checked only
+// inside next, so run also gets the calls that m will refuse.
 func Instead[Req, Reply any](m Method, run func(ctx context.Context, req *Req, reply *Reply, next Func[Req, Reply]) error) Method {
 	next := func(ctx context.Context, req *Req, reply *Reply) error { return m.call(ctx, req, reply) }
 	wrapped := func(ctx context.Context, req, reply any) error { return run(ctx, req.(*Req), reply.(*Reply), next) }
@@ -111,7 +111,7 @@ func unary(ms *Methods, sig signature, right Right, run untypedFunc) Method {
 			if err := c.Decode(req); err != nil {
 				return err
 			}
-			ctx = ms.ForItself(ctx, c.Peer, req)
+			ctx = ms.ForItself(ctx, c.Peer, req) // a server that calls on its own behalf needs no token
 			isBlocking := blocks(req)
 			if isBlocking {
 				done, err := c.AdmitWait()
@@ -127,7 +127,7 @@ func unary(ms *Methods, sig signature, right Right, run untypedFunc) Method {
 			switch {
 			case err == nil:
 				if r, ok := reply.(hasMeta); ok {
-					r.Meta().ServerBehind = ms.behind.Load() // describes this server, even if another one has answered
+					r.Meta().ServerBehind = ms.preferOtherServer.Load() // describes this server, even if another one has answered
 				}
 				return c.Reply(wire.ReplyTo(req, reply))
 			case isBlocking && ctx.Err() != nil:

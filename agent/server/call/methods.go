@@ -103,7 +103,8 @@ type Methods struct {
 	relay    watched[peer] // see Relay
 	cutOff   watched[bool] // see isCutOff
 	outdated watched[bool] // see Outdated
-	behind   atomic.Bool   // callers should prefer another server
+	// preferOtherServer is true if this server is behind, or is cut off while the other servers have a leader.
+	preferOtherServer atomic.Bool
 }
 
 // New returns an empty set of methods. The caller fills it with Add.

@@ -15,7 +15,7 @@ import (
 // This file tracks the leader, and whether this server is up to date. Waiting queries and streams share the contexts that
 // announce a change, so none of them needs its own timer.
 //
-// A server can be in these states:
+// Consensus.Age is the time since this server was last up to date. A server can be in these states:
 //   - behind: it knows the leader, but does not keep up with it (see Consensus.Behind);
 //   - cut off: it has been without a leader or a quorum for longer than an election takes;
 //   - outdated: it is cut off, or its state is too old for a stream.
@@ -91,7 +91,8 @@ func (ms *Methods) Monitor(ctx context.Context) error {
 	return nil
 }
 
-// followLeader moves the waiting queries as soon as the leader changes, even while Observe waits for a server that hangs.
+// followLeader wakes the waiting queries as soon as the leader changes, so that they go to the new leader. It has its own goroutine,
+// because Observe may be waiting for a server that hangs.
 func (ms *Methods) followLeader(ctx context.Context) {
 	for {
 		changed := ms.cfg.Consensus.LeaderChanged()
@@ -110,13 +111,16 @@ func (ms *Methods) Observe(ctx context.Context) {
 	// MayAnswer and AwaitLog handle a server that is still catching up after its start.
 	isStarting := !consensus.CaughtUp() && time.Since(ms.started) < ms.cfg.Router.HoldTimeout()
 	behind := consensus.Behind() && !isStarting
-	cutOff := ms.cutOff.set(ms.isCutOff()).value
+	cutOff := ms.isCutOff()
+	ms.cutOff.set(cutOff)
 	ms.outdated.set(ms.isOutdated())
 	leader := ms.refreshLeadership().value.other
-	relay, oldRelay := peer{}, ms.relay.Load().value
-	// A server that is cut off keeps a relay only while that relay has a leader.
+	oldRelay := ms.relay.Load().value
+	// If this server is cut off and the last round has found a relay, the other servers have a leader, so callers are better off there.
 	othersHaveLeader := cutOff && oldRelay != peer{}
-	ms.behind.Store(behind || othersHaveLeader)
+	ms.preferOtherServer.Store(behind || othersHaveLeader)
+
+	var relay peer
 	switch {
 	case behind && ms.confirmsLeadership(ctx, leader):
 		relay = leader
@@ -138,7 +142,8 @@ func (ms *Methods) Observe(ctx context.Context) {
 // isCutOff reports whether this server has been without a leader, or without a majority, for longer than an election takes. It
 // cannot tell whether the other servers have a leader.
 func (ms *Methods) isCutOff() bool {
-	return ms.refreshLeadership().value.other == peer{} && ms.cfg.Consensus.Age() > cutOffAfter
+	followsNobody := ms.refreshLeadership().value.other == peer{} // also true on a leader, but a working leader has the Age 0
+	return followsNobody && ms.cfg.Consensus.Age() > cutOffAfter
 }
 
 // refreshCutOff returns the current period of ms.cutOff. If that says "cut off", refreshCutOff first updates it, so that the

@@ -117,7 +117,7 @@ func readMethod(ms *Methods, sig signature, r Right, check func(req any) error, 
 			return idx, err
 		})
 	}
-	method := read{sig.name, ms.MayAnswer, answerLocally}
+	method := read{method: sig.name, mayAnswer: ms.MayAnswer, answerLocally: answerLocally}
 	return unary(ms, sig, r, func(ctx context.Context, args, reply any) error {
 		req := args.(wire.ReadRequest)
 		if dc := req.RequestDatacenter(); !ms.Here(dc) {
@@ -207,7 +207,7 @@ func (ms *Methods) AwaitLog(ctx context.Context) error {
 	return ms.refuseIfBehind()
 }
 
-// refuseIfBehind returns errBehind while this server has a relay, which means that its own state must not be used.
+// refuseIfBehind returns errBehind while the state of this server is so old that another server, the relay, answers its stale reads.
 func (ms *Methods) refuseIfBehind() error {
 	if relayAddr, _ := ms.Relay(); relayAddr != "" {
 		return errBehind
@@ -301,9 +301,13 @@ func (ms *Methods) query(
 
 // blockingQuery runs a query again after each change of the data that it has read. The last result is the answer.
 //
-// It returns when the index is higher than o.MinQueryIndex, when the caller's rights have changed, or at the end of the wait.
-// If a restore replaces the store, the query runs once more and answers with any index. It does not wait at all if an earlier
-// restore has rolled back o.MinQueryIndex.
+// It answers as soon as one of these holds:
+//
+//   - The index is higher than o.MinQueryIndex, unless the requested object was missing and still is.
+//   - The caller's rights have changed.
+//   - The wait time is over.
+//   - A snapshot is restored during the wait. The query then runs once more, on the new store.
+//   - o.MinQueryIndex belongs to data that an earlier restore has rolled back.
 //
 // If ctx ends, blockingQuery returns the error of ctx. The channel moved is closed when another server should answer the query. A
 // waiting query then returns errMoved.
@@ -323,8 +327,10 @@ func (ms *Methods) blockingQuery(
 		return a.Caller, nil
 	}
 
-	foundNothing := false // the last run found nothing, and the caller knows that
-	// knownRights is the stamp of the rights that the caller had in an earlier answer, or else in the first run.
+	// knownMissing is true if the previous run has not found the object, and the caller cannot have seen the object either.
+	knownMissing := false
+	// knownRights is the stamp against which a change of rights is detected. The caller sends the stamp of its previous answer. If it
+	// sends none (0), the first run sets the stamp.
 	knownRights := o.KnownRights
 	for isLastRun := false; ; {
 		s := ms.cfg.State()
@@ -343,14 +349,14 @@ func (ms *Methods) blockingQuery(
 		knownRights = cmp.Or(knownRights, a.Stamp())
 		meta.RightsChanged = knownRights != a.Stamp()
 		// If the object is still missing, only other objects have raised the index: see ErrNothing.
-		stillNothing := foundNothing && err == ErrNothing
-		hasNews := idx > o.MinQueryIndex && !stillNothing
+		stillMissing := knownMissing && err == ErrNothing
+		hasNews := idx > o.MinQueryIndex && !stillMissing
 		meta.RestoredAt = s.RestoredAt
 		if isLastRun || hasNews || meta.RightsChanged || wire.RolledBack(o.MinQueryIndex, meta.Index, s.RestoredAt) {
 			return nil
 		}
-		// A caller with a higher index may have seen the object on another server.
-		foundNothing = err == ErrNothing && meta.Index >= o.MinQueryIndex
+		callerIsAhead := o.MinQueryIndex > meta.Index // it may have seen the object on a server that is more up to date
+		knownMissing = err == ErrNothing && !callerIsAhead
 		timedOut := !Watch(waitCtx, ws, a.Caller, lookup)
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -369,7 +375,7 @@ func (ms *Methods) blockingQuery(
 		case <-s.AbandonCh(): // a restore has replaced the store
 			isLastRun = true
 		default:
-			isLastRun = timedOut // after the timeout, run once more, because other changes may have raised the index
+			isLastRun = timedOut // the wait is over, but the data or the rights may have changed, so the result needs one more run
 		}
 	}
 }

@@ -108,7 +108,7 @@ func Keep[T any](a *Asker, items []T, mayRead func(*Asker, T) bool) ([]T, bool) 
 
 // OnlyIf returns the right r, restricted to callers for whom mayReadSome reports that they may read some of the requested data. Other
 // callers must not learn whether the data exists: not from the index of the reply, not from the time at which a blocking query
-// ends, and not from a note that results are hidden. They get the answer of an empty cluster. That answer is cheap, and
+// ends, and not from the flag ResultsFilteredByACLs. They get the answer of an empty cluster. That answer is cheap, and
 // changes only when their rights change.
 func OnlyIf[Req any](mayReadSome func(a *Asker, req *Req) bool, r Right) Right {
 	r.mayReadSome = func(a *Asker, req any) bool {
@@ -163,15 +163,11 @@ func ByServer(ctx context.Context) context.Context {
 	return context.WithValue(ctx, byServerKey{}, true)
 }
 
-// ForItself returns a context that needs no token if the peer is a server that sends the request on its own behalf, and not
-// for a user. If any other peer makes that claim, ForItself clears the claim in req, so that it is not forwarded either.
-//
-// In report mode, ForItself also records the peer as the sender of a request that names no sender. Such a request is either
-// the agent's own, or comes from an agent that does not name senders: a Consul agent, or an agent without access control.
+// ForItself returns the context for a request from peer. A request can claim, with its flag ByServer, that a server sends it on its own
+// behalf and not for a user. If the peer is a server, calls with the returned context then need no token. For any other peer,
+// ForItself clears the flag in req, so that the false claim is not forwarded either. It also calls fillInSender.
 func (ms *Methods) ForItself(ctx context.Context, peer rpc.Peer, req any) context.Context {
-	if r, ok := req.(wire.WithToken); ok && ms.cfg.Report.Observer() != nil && *r.Caller() == "" {
-		*r.Caller() = "agent " + peer.IP().String()
-	}
+	ms.fillInSender(peer, req)
 	r, ok := req.(interface{ ByServer() *bool })
 	if !ok {
 		return ctx
@@ -186,7 +182,15 @@ func (ms *Methods) ForItself(ctx context.Context, peer rpc.Peer, req any) contex
 	return ctx
 }
 
-// Asker returns the caller of a request that is answered only once.
+// fillInSender names the peer as the sender of a request that names no sender. Only report mode needs that. Such a request is either
+// the agent's own, or comes from an agent that does not name senders: a Consul agent, or an agent without access control.
+func (ms *Methods) fillInSender(peer rpc.Peer, req any) {
+	if r, ok := req.(wire.WithToken); ok && ms.cfg.Report.Observer() != nil && *r.Caller() == "" {
+		*r.Caller() = "agent " + peer.IP().String()
+	}
+}
+
+// Asker resolves the token of a request, which may need a call to another server. It does not watch for later changes of the rights.
 func (ms *Methods) Asker(ctx context.Context, req wire.WithToken) (*Asker, error) {
 	return ms.asker(ctx, InHandler, ms.cfg.State(), nil, req)
 }
@@ -208,21 +212,27 @@ func (ms *Methods) asker(ctx context.Context, r Right, s *state.Store, ws state.
 	}
 	if c.Observe != nil && carriesToken {
 		// Report mode records who has sent the request. c may be changed, because in this mode every request gets its own copy.
-		c.From = cmp.Or(*withToken.Caller(), "agent "+c.DecidedBy)
+		c.From = cmp.Or(*withToken.Caller(), "agent "+c.DecidedBy) // DecidedBy is the name of this agent
 	}
 	return &Asker{c, s, ms.cfg.ListKeys}, nil
+}
+
+// withTimer returns a function that calls run and measures its duration, if the method has a metric.
+func withTimer(method string, run untypedFunc) untypedFunc {
+	key := wire.Methods[method].Metric
+	if key == nil {
+		return run
+	}
+	return func(ctx context.Context, req, reply any) error {
+		defer metrics.MeasureSince(key, time.Now())
+		return run(ctx, req, reply)
+	}
 }
 
 // withRights returns a function that checks the request before run, and filters the reply after run. It also measures the
 // duration of run, if the method has a metric.
 func withRights(ms *Methods, name string, r Right, run untypedFunc) untypedFunc {
-	if key := wire.Methods[name].Metric; key != nil {
-		untimed := run
-		run = func(ctx context.Context, req, reply any) error {
-			defer metrics.MeasureSince(key, time.Now())
-			return untimed(ctx, req, reply)
-		}
-	}
+	run = withTimer(name, run)
 	if ms.cfg.Caller == nil || r.free || r.inHandler {
 		return run
 	}

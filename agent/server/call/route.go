@@ -11,8 +11,10 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file decides which server answers a read, and moves a blocking query when that changes. The terms "behind",
-// "cut off" and "relay" are defined in monitor.go.
+// This file decides which server answers a read, and moves a blocking query when that changes.
+//
+// A server is "cut off" if it has had no leader for longer than an election takes. A server that is cut off, or that lags behind the
+// leader, may have a "relay": another server that answers its stale reads (see monitor.go).
 
 // errMoved means that a waiting read must be routed again, because another server should answer it now. Callers never see this error.
 var errMoved = errors.New("the read must go to another server")
@@ -39,17 +41,17 @@ type read struct {
 // route answers a read on the right server. That is the leader, or this server if the read may be stale. A server that has a
 // relay forwards stale reads to the relay, and answers them itself only if the relay does not answer.
 func route(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, reply any) error {
-	leaveAfter := req.Options().LeaveAfter
+	leaveAfter := req.Options().LeaveAfter // withWaitEnd clears the field
 	req = withWaitEnd(ms, req)
 	for pause := firstRelayPause; ; pause = min(2*pause, maxRelayPause) {
-		attempt, stop := ms.untilCutOff(ctx, req.Options(), leaveAfter)
+		attempt, stop := ms.attemptContext(ctx, req.Options(), leaveAfter)
 		err := routeOnce(attempt, ms, r, req, reply, pause)
 		if err != nil && attempt.Err() != nil && ctx.Err() == nil {
-			err = context.Cause(attempt) // untilCutOff has ended the attempt, with errMoved or wire.ErrCutOff
+			err = context.Cause(attempt) // attemptContext has ended the attempt, with errMoved or wire.ErrCutOff
 		}
 		stop()
 		if err == wire.ErrCutOff && r.mayAnswer(req.Options()) {
-			return wire.ErrCutOffStale
+			return wire.ErrCutOffStale // also tells the caller that this server could still give a stale answer
 		}
 		if err != errMoved {
 			return err
@@ -57,8 +59,8 @@ func route(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, reply
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		// The query moves to another server. It takes along the stamp of the caller's rights, so that the next server notices if
-		// they have changed.
+		// The query moves to another server. It takes along the number that identifies the caller's rights, so that the next
+		// server notices if the rights have changed.
 		req = pointerToCopy(req).(wire.ReadRequest) // a copy, because the request belongs to the caller
 		if m, ok := reply.(hasMeta); ok {
 			o := req.Options()
@@ -81,10 +83,13 @@ func withWaitEnd(ms *Methods, req wire.ReadRequest) wire.ReadRequest {
 	return req
 }
 
-// untilCutOff returns the context for one attempt of a read. It limits how long a blocking query waits at a server that is cut
-// off from the leader, if the caller has set leaveAfter or MaxStaleDuration. The context ends with the cause wire.ErrCutOff
-// after leaveAfter. It ends with errMoved when the state becomes too stale, or when isCutOff changes.
-func (ms *Methods) untilCutOff(ctx context.Context, o *wire.QueryOptions, leaveAfter time.Duration) (context.Context, func()) {
+// attemptContext returns the context for one attempt of a read. It matters only for a blocking query whose caller has set leaveAfter or
+// MaxStaleDuration. Such a query must not wait for long at a server that is cut off, so the context ends early, with these causes:
+//
+//   - errMoved, when this server becomes cut off or finds a leader again. The next attempt then gets new limits.
+//   - errMoved, when this server is cut off and its state becomes older than MaxStaleDuration. The next attempt needs a leader.
+//   - wire.ErrCutOff, when the attempt has waited for leaveAfter while this server is cut off. The caller then tries another server.
+func (ms *Methods) attemptContext(ctx context.Context, o *wire.QueryOptions, leaveAfter time.Duration) (context.Context, func()) {
 	hasNoLimit := leaveAfter <= 0 && o.MaxStaleDuration <= 0
 	if o.MinQueryIndex == 0 || hasNoLimit {
 		return ctx, func() {}
@@ -96,12 +101,15 @@ func (ms *Methods) untilCutOff(ctx context.Context, o *wire.QueryOptions, leaveA
 	if !cutOff.value {
 		return ctx, stop
 	}
-	// This server is cut off. The attempt ends at the earlier of two times: after leaveAfter, or when the state becomes too stale.
-	limit, cause := leaveAfter, error(wire.ErrCutOff)
-	tooStaleIn := o.MaxStaleDuration - ms.cfg.Consensus.Age()
+	// This server is cut off. The attempt ends at the earlier of two times: when the state becomes too stale, or after leaveAfter.
+	tooStaleIn := o.MaxStaleDuration - ms.cfg.Consensus.Age() // negative if the state is too stale already, or without MaxStaleDuration
 	staleFirst := leaveAfter <= 0 || tooStaleIn < leaveAfter
+	var limit time.Duration
+	var cause error
 	if tooStaleIn >= 0 && staleFirst {
 		limit, cause = tooStaleIn+monitorEvery, errMoved
+	} else {
+		limit, cause = leaveAfter, wire.ErrCutOff
 	}
 	if limit <= 0 {
 		// There is no leaveAfter, and the state is too stale already. So the query waits for a leader, which the hold timeout limits.
@@ -115,7 +123,7 @@ func (ms *Methods) untilCutOff(ctx context.Context, o *wire.QueryOptions, leaveA
 // up to twice as long, and returns errMoved, so that route tries the relay again.
 func routeOnce(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, reply any, pause time.Duration) error {
 	o := req.Options()
-	c := LeaderCall{r.method, req, reply, o}
+	c := LeaderCall{Method: r.method, Args: req, Reply: reply, Read: o}
 	if !r.mayAnswer(o) {
 		if !c.blocks() && ms.mayReadUnderLease(o) {
 			return r.answerLocally(ctx, nil, req, reply)
