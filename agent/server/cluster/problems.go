@@ -41,14 +41,15 @@ func (e *admin) problems(ctx context.Context, req *wire.DCSpecificRequest, reply
 		// The context has ended. Either this server is stopping, or the caller has gone and never sees the error.
 		return wire.ErrStopping
 	}
-	if problems.StopWrites() {
+	writesFail := problems.StopWrites()
+	if writesFail {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, tokenWait)
 		defer cancel()
 	}
 	a, err := e.calls.Asker(ctx, req)
 	if err != nil {
-		if wire.RefusedByACLs(err) || !problems.StopWrites() {
+		if wire.RefusedByACLs(err) || !writesFail {
 			return err
 		}
 		seesNoNode, isOperator := func(string) bool { return false }, false

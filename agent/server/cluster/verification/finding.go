@@ -76,13 +76,13 @@ func (r round) differentTables() (names []string) {
 	return slices.Compact(names)
 }
 
-// covers reports whether this round has checked the finding f again: each server of f was compared with another server,
+// hasRechecked reports whether this round has checked the finding f again: each server of f was compared with another server,
 // or has left the cluster. A server that is only down still has its data, so the finding stays until that server is compared.
-func (r round) covers(f *finding) bool {
+func (r round) hasRechecked(f *finding) bool {
 	switch {
-	case len(r.servers) == 0:
+	case len(r.servers) == 0: // the round could not read the Raft configuration
 		return false
-	case len(r.servers) == 1:
+	case len(r.servers) == 1: // no other server is left to differ from
 		return true
 	}
 	for _, id := range f.ids {

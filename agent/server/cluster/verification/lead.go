@@ -31,7 +31,7 @@ func (v *Verifier) Lead(ctx context.Context) {
 		}
 		found := r.difference()
 		// A difference is reported only if two consecutive rounds see it. A single round can run just after the leader
-		// has restored a snapshot, before Raft's applied index shows the restore.
+		// has restored a snapshot, before Raft's applied index shows the restore. The followers then differ only for a moment.
 		unconfirmed := found != nil && !s.differed
 		if !unconfirmed {
 			v.report(r, found)
@@ -45,26 +45,39 @@ func (v *Verifier) Lead(ctx context.Context) {
 // schedule decides when the next round begins.
 type schedule struct {
 	interval     time.Duration
-	retry        time.Duration // the last pause if the last round was not complete, or 0
+	retry        time.Duration // the backoff after incomplete rounds; 0 after a complete round
 	differed     bool          // the last round has found a difference
 	awaitsRepair bool          // a round has found a difference, and no complete round has followed without one
 }
 
-// next records the result of a round, and returns the pause after it. The pause is shorter than the interval after an incomplete
-// round, after a new difference that must be confirmed, and while a difference awaits its repair. But it is always at least
-// restFactor times as long as the digests took.
+// next records the result of a round, and returns the pause after it. That is the shortest of these times:
+//
+//   - the interval;
+//   - after an incomplete round, in which a server has not answered: the backoff s.retry;
+//   - after a new difference, which the next round must confirm: firstRetry;
+//   - while a difference awaits its repair: findingInterval.
+//
+// But the pause is always at least restFactor times as long as the digests took.
 func (s *schedule) next(r round, differs bool) time.Duration {
+	isNewDifference := differs && !s.differed
+	s.differed = differs
+	switch {
+	case differs:
+		s.awaitsRepair = true
+	case r.complete:
+		s.awaitsRepair = false
+	}
+
 	pause := s.interval
 	if r.complete {
-		s.retry, s.awaitsRepair = 0, false
+		s.retry = 0
 	} else {
 		s.retry = min(max(2*s.retry, firstRetry), s.interval)
 		pause = s.retry
 	}
-	if differs && !s.differed {
+	if isNewDifference {
 		pause = min(pause, firstRetry)
 	}
-	s.differed, s.awaitsRepair = differs, s.awaitsRepair || differs
 	if s.awaitsRepair {
 		pause = min(pause, findingInterval)
 	}
@@ -83,7 +96,7 @@ func (v *Verifier) report(r round, found *finding) {
 		for _, p := range found.problems() {
 			v.cfg.Log.Error(p.Text+" "+p.Advice, "index", r.index)
 		}
-	case previous != nil && r.covers(previous):
+	case previous != nil && r.hasRechecked(previous):
 		v.finding.Store(nil)
 		v.cfg.Log.Info("the servers have the same data again")
 	case len(r.compared) > 1:

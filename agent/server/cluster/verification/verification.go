@@ -61,7 +61,10 @@ type Verifier struct {
 }
 
 // stateID identifies one state of this process.
-type stateID struct{ store, index uint64 }
+type stateID struct {
+	store uint64 // changes when a restore replaces the store
+	index uint64
+}
 
 // New returns a Verifier, and adds its methods to calls. It starts no goroutines.
 func New(cfg Config, calls *call.Methods) *Verifier {
@@ -96,16 +99,18 @@ func (v *Verifier) digests(ctx context.Context, req *wire.DigestsRequest, reply 
 	}
 	catchUpCtx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
-	// After an operator's restore, the leader's state has an index from before the restore. A server that still waits
-	// for the snapshot has different data at that index. So wait until this server has applied as much as the leader.
-	stateAtIndex, err := v.cfg.FSM.StateAt(catchUpCtx, req.Index, func(ctx context.Context) error {
+	// req.Index alone does not identify the data. After an operator has restored a snapshot, the leader's state has an index from
+	// before the restore, and a follower that still waits for the snapshot has other data at the same index. Raft's applied index
+	// does advance with the restore. So this server first waits until it has reached req.Applied, the leader's applied index.
+	awaitLeadersIndex := func(ctx context.Context) error {
 		for v.cfg.AppliedIndex() < req.Applied {
 			if !sleep.For(ctx, catchUpPoll) {
 				return ctx.Err()
 			}
 		}
 		return nil
-	})
+	}
+	stateAtIndex, err := v.cfg.FSM.StateAt(catchUpCtx, req.Index, awaitLeadersIndex)
 	if err != nil {
 		return err
 	}
@@ -117,7 +122,8 @@ func (v *Verifier) digests(ctx context.Context, req *wire.DigestsRequest, reply 
 		if err != nil {
 			return err
 		}
-		v.cachedState, v.tables, reply.Took = id, tables, time.Since(begun)
+		v.cachedState, v.tables = id, tables
+		reply.Took = time.Since(begun)
 	}
 	reply.Tables = v.tables
 	return nil
