@@ -348,6 +348,20 @@ func nodeName(a *call.Asker, s *state.Store, ws state.WatchSet, nameOrID string)
 // some of them.
 const maxBelow = 16
 
+// readableNodesBelow returns the names of nodes that are subdomains of parent, and that the caller may read. It looks only at the first
+// maxBelow such nodes.
+func readableNodesBelow(a *call.Asker, s *state.Store, parent string) []string {
+	var names []string
+	for name := range s.NodesBelow(parent) {
+		names = append(names, name)
+		if len(names) == maxBelow {
+			break
+		}
+	}
+	readable, _ := call.Keep(a, names, func(a *call.Asker, name string) bool { return a.May(acl.Node, name, acl.Read) })
+	return readable
+}
+
 // readNode returns a node with its services, or without them if nodeOnly is set. It returns nil if there is no such node.
 func readNode(s *state.Store, ws state.WatchSet, name string, nodeOnly bool) (uint64, *wire.NodeServices) {
 	if !nodeOnly {
@@ -361,25 +375,19 @@ func readNode(s *state.Store, ws state.WatchSet, name string, nodeOnly bool) (ui
 }
 
 // nodeServices replies with a node and those of its services that the caller may see. A node that the caller may not read is
-// treated as missing. For a missing node, reply.Below lists some nodes "below" the name, as in DNS: the node "a.b" is below
-// "b".
+// treated as missing. For a missing node, reply.Below lists some nodes whose names are subdomains of the name: the node "a.b" is
+// below "b". DNS needs them, because it must not answer NXDOMAIN for a name that has subdomains.
 func (e *API) nodeServices(
 	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeServices,
 ) (uint64, error) {
 	name := nodeName(a, s, ws, req.Node)
 	reply.SeesNothing = !a.May(acl.Node, name, acl.Read)
 	if reply.SeesNothing {
-		name = "" // no node has this name
+		name = "" // no node has this name, so the reply is that for a missing node
 	}
 	idx, ns := readNode(s, ws, name, req.NodeOnly)
 	if ns == nil {
-		for name := range s.NodesBelow(req.Node) {
-			reply.Below = append(reply.Below, name)
-			if len(reply.Below) == maxBelow {
-				break
-			}
-		}
-		reply.Below, _ = call.Keep(a, reply.Below, func(a *call.Asker, name string) bool { return a.May(acl.Node, name, acl.Read) })
+		reply.Below = readableNodesBelow(a, s, req.Node)
 		return idx, call.ErrNothing
 	}
 	services := ns.Services

@@ -14,7 +14,8 @@ import (
 // healthFailing replies with everything that is not healthy. The filter of the request applies to the checks. The cost
 // of a reply grows with the number of failing checks, and with the number of instances of the failing services.
 //
-// A blocking query is woken only by changes of checks and of lost servers, not by every change of the catalog.
+// A blocking query is woken only by changes of checks and of lost servers, not by every change of the catalog. A lost server is
+// one that is gone without a graceful leave.
 func (e *API) healthFailing(
 	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedFailing,
 ) (uint64, error) {
@@ -27,30 +28,62 @@ func (e *API) healthFailing(
 		lost = s.Lost()
 	}
 	visibleChecks, hidChecks := call.Keep(a, checks, seesCheck)
-	// hasFailingCheck has the node and the service ID of each failing check. The ID is "" for a check of the node itself. It is
-	// filled before the filter applies, so the numbers of instances do not depend on the filter.
-	hasFailingCheck := map[[2]string]bool{}
-	key := func(node, id string) [2]string { return [2]string{wire.Fold(node), wire.Fold(id)} }
-	for _, c := range visibleChecks {
-		hasFailingCheck[key(c.Node, c.ServiceID)] = true
-	}
-	maintenance := wire.MaintenanceOf(visibleChecks)
-	visibleChecks, err := filter.List(req.Filter, visibleChecks) // filter after the ACL check: see call.Filters
+	failing, err := summarizeChecks(a, s, visibleChecks, req.Filter)
 	if err != nil {
 		return 0, err
 	}
-	// The services on a failing node fail, too.
+	reply.Failing = *failing
+
+	// The rest of the reply is not about checks: lost servers, servers with too little protection, failing audit sinks,
+	// and backups. The caller learns only about the nodes that it may read.
+	isHidden := func(node string) bool { return !a.May(acl.Node, node, acl.Read) }
+	lostCount := len(lost.Servers)
+	lost.Servers = slices.DeleteFunc(lost.Servers, func(l wire.LostServer) bool { return isHidden(l.Node) })
+	hidLostServers := len(lost.Servers) < lostCount
+	reply.SetLost(lost.Losses) // Losses is the embedded struct that has Servers
+
+	lan := e.cfg.Members()
+	_, plan := s.SecurePlan(nil)
+	reply.Unprotected = slices.DeleteFunc(members.Unprotected(lan, plan), func(u wire.UnprotectedServer) bool { return isHidden(u.Node) })
+
+	sinks := members.FailingSinks(lan)
+	reply.AuditSinks = slices.DeleteFunc(sinks, func(f wire.FailingSink) bool { return isHidden(f.Node) })
+	hidSinks := len(reply.AuditSinks) < len(sinks)
+	reply.ResultsFilteredByACLs = hidChecks || hidLostServers || hidSinks
+
+	if e.cfg.BackupTrouble != nil && !reply.SeesNothing {
+		reply.Backup = e.cfg.BackupTrouble()
+		if reply.Backup != nil && !a.May(acl.Operator, "", acl.Read) {
+			reply.Backup.Error = "" // the error text names folders and buckets
+		}
+	}
+	return idx, nil
+}
+
+// checkOwner identifies the instance that a check belongs to. serviceID is "" for a check of the node itself.
+type checkOwner struct{ node, serviceID string }
+
+func newCheckOwner(node, serviceID string) checkOwner {
+	return checkOwner{wire.Fold(node), wire.Fold(serviceID)}
+}
+
+// summarizeChecks groups the failing checks that match filterExpr by node and by service. The numbers of instances of a service come
+// from all visibleChecks, so they do not depend on the filter.
+func summarizeChecks(a *call.Asker, s *state.Store, visibleChecks []*wire.HealthCheck, filterExpr string) (*wire.Failing, error) {
+	hasFailingCheck := map[checkOwner]bool{}
+	for _, c := range visibleChecks {
+		hasFailingCheck[newCheckOwner(c.Node, c.ServiceID)] = true
+	}
+	maintenance := wire.MaintenanceOf(visibleChecks)
+	matching, err := filter.List(filterExpr, visibleChecks) // filter after the ACL check: see call.Filters
+	if err != nil {
+		return nil, err
+	}
+
+	// wire.NewFailing knows only the checks. It calls these two functions to add data from the catalog.
 	setServicesOfNodes := func(nodes []*wire.FailingNode) {
 		for _, n := range nodes {
-			var names []string
-			if _, onNode := s.NodeServices(nil, n.Node); onNode != nil {
-				for _, svc := range onNode.Services {
-					if seesService(a, svc) {
-						names = append(names, svc.Service)
-					}
-				}
-			}
-			n.SetServices(names)
+			n.SetServices(visibleServicesOn(a, s, n.Node)) // the services on a failing node fail, too
 		}
 	}
 	countInstances := func(services []*wire.FailingService) {
@@ -61,7 +94,7 @@ func (e *API) healthFailing(
 					continue
 				}
 				svc.Instances++
-				if hasFailingCheck[key(node, "")] || hasFailingCheck[key(node, id)] {
+				if hasFailingCheck[newCheckOwner(node, "")] || hasFailingCheck[newCheckOwner(node, id)] {
 					svc.Failing++
 				}
 				if maintenance.Covers(node, id) {
@@ -70,27 +103,19 @@ func (e *API) healthFailing(
 			}
 		}
 	}
-	reply.Failing = *wire.NewFailing(visibleChecks, setServicesOfNodes, countInstances)
+	return wire.NewFailing(matching, setServicesOfNodes, countInstances), nil
+}
 
-	// The rest of the reply is not about checks: lost servers, servers with too little protection, failing audit sinks,
-	// and backups. The caller learns only about the nodes that it may read.
-	lostCount := len(lost.Servers)
-	lost.Servers = slices.DeleteFunc(lost.Servers, func(l wire.LostServer) bool { return !a.May(acl.Node, l.Node, acl.Read) })
-	reply.ResultsFilteredByACLs = hidChecks || len(lost.Servers) < lostCount
-	reply.SetLost(lost.Losses)
-	lan := e.cfg.Members()
-	_, plan := s.SecurePlan(nil)
-	reply.Unprotected = slices.DeleteFunc(members.Unprotected(lan, plan), func(s wire.UnprotectedServer) bool {
-		return !a.May(acl.Node, s.Node, acl.Read)
-	})
-	sinks := members.FailingSinks(lan)
-	reply.AuditSinks = slices.DeleteFunc(sinks, func(s wire.FailingSink) bool { return !a.May(acl.Node, s.Node, acl.Read) })
-	reply.ResultsFilteredByACLs = reply.ResultsFilteredByACLs || len(reply.AuditSinks) < len(sinks)
-	if e.cfg.BackupTrouble != nil && !reply.SeesNothing {
-		reply.Backup = e.cfg.BackupTrouble()
-		if reply.Backup != nil && !a.May(acl.Operator, "", acl.Read) {
-			reply.Backup.Error = "" // the error text names folders and buckets
+// visibleServicesOn returns the service name of each instance on a node that the caller may read.
+func visibleServicesOn(a *call.Asker, s *state.Store, node string) (names []string) {
+	_, onNode := s.NodeServices(nil, node)
+	if onNode == nil {
+		return nil
+	}
+	for _, svc := range onNode.Services {
+		if seesService(a, svc) {
+			names = append(names, svc.Service)
 		}
 	}
-	return idx, nil
+	return names
 }

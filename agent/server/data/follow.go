@@ -71,12 +71,15 @@ func (s *Subscriptions) join(service string) (t *topic, leave func()) {
 	}
 }
 
-// read returns the current instances of the service, and adds a watch for their next change to ws. previous is the result of the
-// stream's previous call, or nil.
+// read returns the revision that a stream sends next. previous is the result of the stream's previous call, or nil for a new stream.
+// If the service has not changed since t.latest, that is the result. Otherwise there are three cases:
 //
-// The exception is a change during the pause after a revision. A stream with a previous result then gets an outdated revision,
-// though never one older than previous. read adds nothing to ws in that case, and pauseLeft is the rest of the pause. A new
-// stream does not wait for the pause: it gets a revision of its own.
+//   - The pause after t.latest is over. read makes a new revision, which becomes t.latest and starts a new pause.
+//   - During the pause, a new stream gets a new revision of its own, so that it need not wait.
+//   - During the pause, any other stream gets an outdated revision: the newer of previous and t.latest. It must call read again
+//     after pauseLeft.
+//
+// Except in the last case, pauseLeft is 0, and read adds a watch for the next change of the service to ws.
 func (t *topic) read(s *state.Store, ws state.WatchSet, service string, previous *revision) (_ *revision, pauseLeft time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -107,7 +110,7 @@ type subscriber struct {
 	out        *eventWriter
 	allow      func() error // returns an error if the client may no longer follow; called before each message
 	token      string
-	rights     uint64 // the stamp (see acl.Caller.Stamp) of the rights by which the instances were filtered
+	rights     uint64 // identifies the rights by which the instances were filtered (see acl.Caller.Stamp)
 	restoredAt uint64 // RestoredAt of the store that the instances are from
 	canMove    bool   // the client runs Lictor, and tries another server if this one ends the stream
 }
@@ -149,9 +152,9 @@ func (s *Subscriptions) followHere(ctx context.Context, req *subscribe.Request, 
 	return err
 }
 
-// follow sends the instances of a service and then their changes, until ctx ends or the state is replaced. upToDate ends when
+// follow sends the instances of a service and then their changes, until ctx ends or the state is replaced. untilBehind ends when
 // this server falls behind the leader.
-func (s *Subscriptions) follow(ctx, upToDate context.Context, req *subscribe.Request, client *subscriber) error {
+func (s *Subscriptions) follow(ctx, untilBehind context.Context, req *subscribe.Request, client *subscriber) error {
 	// Until the log is applied, the state would tell clients that existing services are gone.
 	if s.e.calls.AwaitLog(ctx) != nil {
 		return subscribe.Status(subscribe.Unavailable, "this server has just started and does not know the catalog yet")
@@ -165,10 +168,10 @@ func (s *Subscriptions) follow(ctx, upToDate context.Context, req *subscribe.Req
 	for {
 		ws := state.NewWatchSet()
 		ws.Add(store.AbandonCh())
-		if err := s.checkFresh(upToDate, ws, client); err != nil {
+		if err := s.checkFresh(untilBehind, ws, client); err != nil {
 			return err
 		}
-		current, pause := t.read(store, ws, req.Key, lastRead)
+		current, pauseLeft := t.read(store, ws, req.Key, lastRead)
 		lastRead = current
 		caller, err := s.e.cfg.Access.Caller(ctx, ws, client.token)
 		if err != nil {
@@ -178,31 +181,25 @@ func (s *Subscriptions) follow(ctx, upToDate context.Context, req *subscribe.Req
 			return errNewRights
 		}
 		client.rights = caller.Stamp()
-		current = current.seenBy(&call.Asker{Caller: caller, State: store}, req.Key)
+		visible := current.seenBy(&call.Asker{Caller: caller, State: store}, req.Key)
 		if req.Topic != subscribe.ServiceHealth || req.Peer != "" {
 			// The request is for mesh proxies or for a peer cluster. There are none.
-			current = &revision{store: current.store, index: current.index}
+			visible = &revision{store: visible.store, index: visible.index}
 		}
 		switch {
 		case lastSent == nil:
-			err = client.sendAll(current, req.Index > 0) // a client that names an index has instances from an earlier stream
-		case current.index > lastSent.index && len(current.nodes)+len(lastSent.nodes) == 0 && client.canMove:
-			// An instance may have come and gone, and a program may have seen it on another server. Without instances, only a snapshot
-			// can carry the new index. A client of Consul gets no such snapshot, because it might wake all its callers.
-			err = client.sendAll(current, replaceInstances)
-		case current.index > lastSent.index:
-			if changes := current.changesSince(lastSent); changes != nil {
-				err = client.send(changes)
-			} else { // the changes are too large for one message
-				err = client.sendAll(current, replaceInstances)
-			}
+			err = client.sendAll(visible, req.Index > 0) // a client that names an index has instances from an earlier stream
+		case visible.index > lastSent.index:
+			err = client.sendUpdate(lastSent, visible)
 		}
 		if err != nil {
 			return err
 		}
-		lastSent = current
-		// Wake up at least once per UseStep to use the token again. Otherwise it would count as unused.
-		if err := client.wait(ctx, cmp.Or(pause, access.UseStep), ws, caller, lookup); err != nil {
+		lastSent = visible
+
+		// If a change awaits the end of a pause, wake up then. Otherwise wake up after UseStep at the latest, so that Access.Caller
+		// resolves the token again, and the token does not count as unused.
+		if err := client.wait(ctx, cmp.Or(pauseLeft, access.UseStep), ws, caller, lookup); err != nil {
 			return err
 		}
 		select {
@@ -213,14 +210,30 @@ func (s *Subscriptions) follow(ctx, upToDate context.Context, req *subscribe.Req
 	}
 }
 
+// sendUpdate takes the client from the revision old to the newer revision current.
+func (client *subscriber) sendUpdate(old, current *revision) error {
+	// If both revisions are empty, an instance may have come and gone between them. A program may have seen that instance on another
+	// server, and waits for a higher index. A message with changes needs an instance, so only a snapshot can carry the new index.
+	// Clients of Consul (without canMove) get no such snapshot, because they might wake all their blocking queries for it.
+	bothEmpty := len(old.nodes) == 0 && len(current.nodes) == 0
+	if bothEmpty && client.canMove {
+		return client.sendAll(current, replaceInstances)
+	}
+	changes := current.changesSince(old)
+	if changes == nil { // the changes are too large for one message
+		return client.sendAll(current, replaceInstances)
+	}
+	return client.send(changes)
+}
+
 // checkFresh returns an error if the state of this server is too old for a stream. It adds watches to ws that fire when
 // the answer may have changed.
 //
-// A server that is behind the leader ends all streams. A server that is only outdated (see call.Methods.Outdated) ends the
-// streams of the clients that can move to another server.
-func (s *Subscriptions) checkFresh(upToDate context.Context, ws state.WatchSet, client *subscriber) error {
-	ws.Add(upToDate.Done())
-	switch behind := upToDate.Err() != nil; {
+// If this server is behind the leader, and knows a better server, all streams end. If it knows none, but has lost the leader or has an
+// old state (see call.Methods.Outdated), only the streams of clients that can move to another server end.
+func (s *Subscriptions) checkFresh(untilBehind context.Context, ws state.WatchSet, client *subscriber) error {
+	ws.Add(untilBehind.Done())
+	switch behind := untilBehind.Err() != nil; {
 	case behind && client.canMove:
 		return errBehind
 	case behind:
@@ -310,7 +323,9 @@ func goneEvent(index uint64, i *wire.CheckServiceNode) subscribe.Event {
 // a message of its own: the shared message may have instances that the stream's client may not see.
 func (r *revision) changesSince(old *revision) []byte {
 	if old.partial {
-		return (&revision{index: r.index, nodes: r.nodes}).changesSince(&revision{index: old.index, nodes: old.nodes})
+		withOwnCache := &revision{index: r.index, nodes: r.nodes}
+		unmarkedOld := &revision{index: old.index, nodes: old.nodes} // without the flag partial, which ends the recursion
+		return withOwnCache.changesSince(unmarkedOld)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -103,8 +103,8 @@ func (e *API) healthServiceNodes(
 		reply.SeesNothing = true
 		return 0, nil
 	}
-	// An Epoch promises that replies with the same index are equal. That is not true for a reply that is sorted by distance,
-	// because a change of a distance does not change the index.
+	// Two replies with the same Epoch and the same index are equal. So a caller that has cached a reply can ask for only these two
+	// numbers (IndexOnly). A reply that is sorted by distance gets no Epoch, because a change of a distance does not change the index.
 	if req.Source.NearNode() == "" {
 		reply.Epoch = epoch(a, s)
 		if req.IndexOnly {

@@ -50,10 +50,13 @@ func (e *API) lockDelayed(requested *wire.DirEntry) bool {
 
 // lockTaken reports whether another session holds the lock of a key.
 //
-// If so, the request is refused without a log entry. This saves a write, and it closes a race. The holder's session
-// could be invalidated after the check of the lock-delay and before the write. That would start a lock-delay, and the
-// write would succeed in spite of it. Callers check the lock-delay after lockTaken, so they see the delay of a session
-// that was invalidated in between.
+// If so, the request is refused without a log entry. This saves a write, and it closes this race:
+//
+//  1. The leader checks the key, and finds no lock-delay.
+//  2. The holder's session is invalidated. That frees the key, and starts a lock-delay.
+//  3. The write takes the lock in spite of the delay.
+//
+// Callers must call lockTaken first and lockDelayed second. They then see either the holder or the delay that the holder has left.
 //
 // The answer is a read of the current state, so a quorum must confirm that this server is still the leader. If the
 // caller's own session does not exist, lockTaken returns false, and the state machine returns the error.

@@ -18,8 +18,9 @@ import (
 //
 // A request names services and checks by ID, but the caller's rights depend on the service name that is registered
 // under that ID. If another caller registered the ID between the check and the write, the first caller could take over
-// that service. So a caller locks the IDs in its request from the check to the end of the write. The locks are
-// exclusive, unless the caller may write all services and nodes.
+// that service. So a caller locks the IDs in its request from the check to the end of the write. The locks on IDs are
+// exclusive. Only a caller who may write all services and nodes takes shared locks, because its rights do not depend on what is
+// registered. The name of the node is locked too, so that the node is not deleted or renamed meanwhile.
 
 // nameLocks is a table of read-write locks, built from weighted semaphores. Names are hashed to groups, and each group has
 // one semaphore.

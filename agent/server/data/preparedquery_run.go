@@ -93,14 +93,16 @@ func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 		if isNamedQuery(q) && !a.May(acl.Query, q.Name, acl.Read) {
 			return wire.ErrQueryNotFound
 		}
-		toRun.Service.Service, reply.SeesNothing = "", true // no service has this name
+		toRun.Service.Service = "" // no service has this name
+		reply.SeesNothing = true
 	}
 	e.runQuery(&toRun, req.Connect, reply)
 	reply.Service, reply.Rights = q.Service.Service, a.Stamp()
 	reply.ResultsFilteredByACLs = hideQueryNodes(a, reply) && !q.HasConditions()
 	s := e.cfg.State()
 	reply.Nodes = limited(nearestFirst(s, e.cfg.Datacenter, distanceSource(s, q, req), reply.Nodes, nodeOfInstance), req.Limit)
-	if len(reply.Nodes) > 0 || q.Service.Service == "" {
+	namesNoService := q.Service.Service == "" // a template can generate such a query
+	if len(reply.Nodes) > 0 || namesNoService {
 		return nil
 	}
 	remote := *req
@@ -108,7 +110,8 @@ func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 	err = e.failover(ctx, q, &remote, reply)
 	rightsHaveChanged := wire.RightsDiffer(req.KnownRights, a.Stamp())
 	if rightsHaveChanged {
-		// Report no error, because the caller's cache would then keep the instances that only the old rights could read.
+		// The caller has cached an answer that it got with other rights (req.KnownRights). After an error, it would keep that
+		// answer, with instances that it may not read any more. So a failed failover gives an empty answer instead.
 		return nil
 	}
 	return err
@@ -263,7 +266,8 @@ func (e *API) failover(
 			Datacenter: dc, Query: *q, Limit: req.Limit, Connect: req.Connect, QueryOptions: req.QueryOptions,
 		}
 		remote.Query.Service.Connect = q.Service.Connect || req.Connect
-		remote.MinQueryIndex, remote.Query.Token, remote.Query.TokenAccessor = 0, "", "" // the request has the token
+		remote.MinQueryIndex = 0
+		remote.Query.Token, remote.Query.TokenAccessor = "", "" // QueryOptions has the token with which the query runs
 		calls.Go(func() {
 			reply := &wire.PreparedQueryExecuteResponse{}
 			err := e.cfg.Access.CallRemote(ctx, wire.MethodPreparedQueryExecuteRemote, remote, reply, rpc.CallOptions{Datacenter: dc})
@@ -279,7 +283,7 @@ func (e *API) failover(
 		case a := <-answers:
 			if a.err == nil && len(a.reply.Nodes) > 0 {
 				*reply = *a.reply
-				reply.Rights = 0 // the answer depends on the rights in two datacenters, and no stamp covers both
+				reply.Rights = 0 // this number identifies the rights in one datacenter, and the answer depends on those in two
 				reply.Datacenter, reply.Failovers = cmp.Or(a.reply.Datacenter, a.dc), askedCount
 				return nil
 			}

@@ -93,16 +93,17 @@ func hideServices(a *call.Asker, r *wire.IndexedServices) bool {
 		return false
 	}
 	visible := servicesOnVisibleNodes(a)
+	hasHiddenNodes := visible != nil
 	readable := make(map[string][]string, len(r.Services))
 	hidSome := false
 	for name, tags := range r.Services {
 		visibleTags, found := visible[name]
-		onlyOnHiddenNodes := visible != nil && !found
+		onlyOnHiddenNodes := hasHiddenNodes && !found
 		if onlyOnHiddenNodes || !a.May(acl.Service, name, acl.Read) {
 			hidSome = true
 			continue
 		}
-		if visible != nil {
+		if hasHiddenNodes {
 			var hidTags bool
 			tags, hidTags = call.Keep(a, tags, func(_ *call.Asker, tag string) bool { return slices.Contains(visibleTags, tag) })
 			hidSome = hidSome || hidTags

@@ -173,35 +173,18 @@ func querySecret(a *call.Asker, id string) string {
 }
 
 // setQueryToken decides how the token of a query is stored. Usually it sets the token's accessor ID, and the secret is left out
-// of the log entry. It sets req.KeepToken to store the secret instead in two cases. This server may not know the token, which
-// may be created later, or exist only in the primary datacenter. Or the cluster may roll back to Consul, whose servers know
-// only queries with a secret.
+// of the log entry. In two cases, it sets req.KeepToken, which stores the secret instead:
 //
-// A caller who may not see the secret reads wire.HiddenToken in its place, and sends that back in an update. The query then
-// keeps its stored token. Unless the caller has acl:write, such an update must not change what the query returns.
+//   - This server does not know the token. The token may be created later, or exist only in the primary datacenter.
+//   - The cluster may roll back to Consul, whose servers know only queries with a secret.
 func (e *API) setQueryToken(ctx context.Context, req *wire.PreparedQueryRequest) error {
 	q := &req.Query
-	q.TokenAccessor, req.KeepToken = "", false
+	q.TokenAccessor, req.KeepToken = "", false // the caller must not choose these
 	switch {
 	case q.Token == "" || !e.cfg.Access.Enabled():
 		return nil
-	case q.Token == wire.HiddenToken: // an update by a caller who could not see the secret
-		a, err := e.calls.Asker(ctx, req)
-		if err != nil {
-			return err
-		}
-		_, stored := a.State.PreparedQuery(nil, q.ID)
-		if stored == nil {
-			return nil
-		}
-		if stored.TokenAccessor == "" && stored.StoredSecret() == "" { // the stored query has no token
-			return nil
-		}
-		if !returnsTheSame(stored, q) && !hasACLWrite(a) {
-			return errQueryToken
-		}
-		q.Token, q.TokenAccessor, req.KeepToken = stored.Token, stored.TokenAccessor, stored.StoredSecret() != ""
-		return nil
+	case q.Token == wire.HiddenToken:
+		return e.reuseStoredToken(ctx, req)
 	}
 	s := e.cfg.State()
 	if _, t := s.ACLTokenBySecret(nil, q.Token); t != nil && !s.MayRollBack() {
@@ -209,6 +192,30 @@ func (e *API) setQueryToken(ctx context.Context, req *wire.PreparedQueryRequest)
 	} else {
 		req.KeepToken = true
 	}
+	return nil
+}
+
+// reuseStoredToken copies the token of the stored query into an update. It is for a caller who may not see the secret, has read
+// wire.HiddenToken in its place, and sends that back. Unless the caller has acl:write, such an update must not change what the query
+// returns.
+func (e *API) reuseStoredToken(ctx context.Context, req *wire.PreparedQueryRequest) error {
+	a, err := e.calls.Asker(ctx, req)
+	if err != nil {
+		return err
+	}
+	q := &req.Query
+	_, stored := a.State.PreparedQuery(nil, q.ID)
+	if stored == nil {
+		return nil
+	}
+	if stored.TokenAccessor == "" && stored.StoredSecret() == "" { // the stored query has no token
+		return nil
+	}
+	if !returnsTheSame(stored, q) && !hasACLWrite(a) {
+		return errQueryToken
+	}
+	q.Token, q.TokenAccessor = stored.Token, stored.TokenAccessor
+	req.KeepToken = stored.StoredSecret() != ""
 	return nil
 }
 

@@ -39,8 +39,12 @@ func (t *txnOps) mapErrorsToRequest(errs []*wire.TxnError) []*wire.TxnError {
 // permittedOps applies the caller's rights to the operations of a transaction. It returns the operations to run, and an
 // error for each operation that the caller may not perform.
 //
-// A read of a name that the caller may not read is dropped: it has no result, whether the object exists or not. A read
-// of an ID whose object the caller may not see is replaced by a read that finds nothing.
+// Most reads that lack a right are not refused. They must not reveal whether the object exists:
+//
+//   - If the request alone shows that the caller may not see the result, as with a forbidden key, the read is dropped. It has
+//     neither a result nor an error.
+//   - If only the stored object shows that, as with the ID of a forbidden service, the read is replaced by one that fails as if the
+//     object did not exist.
 //
 // permittedOps also normalizes two kinds of operations: a node that is given by both ID and name, and the letter case of a
 // session ID.
@@ -56,13 +60,15 @@ func permittedOps(a *call.Asker, requested []*wire.TxnOp) (toRun txnOps, refused
 		case findsNodeByIDAndName(op):
 			// The ID and the name may identify different nodes, so only one is kept. Consul servers read by the ID and
 			// delete by the name.
-			node, notThere := *op.Node, ""
-			if node.Verb == wire.VerbGet {
-				node.Node.Node, notThere = "", state.NotThere(op).Error()
+			nodeOp := *op.Node
+			errorText := ""
+			if nodeOp.Verb == wire.VerbGet {
+				nodeOp.Node.Node = ""
+				errorText = state.NotThere(op).Error() // the error for the original operation
 			} else {
-				node.Node.ID = ""
+				nodeOp.Node.ID = ""
 			}
-			toRun.add(&wire.TxnOp{Node: &node}, i, notThere)
+			toRun.add(&wire.TxnOp{Node: &nodeOp}, i, errorText)
 		case op != nil && op.KV != nil && op.KV.DirEnt.Session != "":
 			kv := *op.KV
 			kv.DirEnt.Session = canonicalSessionID(a.State, kv.DirEnt.Session)
@@ -147,7 +153,8 @@ func readsHidden(a *call.Asker, op *wire.TxnOp) bool {
 	return hideResults(a, &wire.TxnResponse{Results: found})
 }
 
-// readOfMissingObject returns an operation that fails as if the object of op did not exist.
+// readOfMissingObject returns an operation that fails as if the object of op did not exist. It has an empty name and ID,
+// which no object has.
 func readOfMissingObject(op *wire.TxnOp) *wire.TxnOp {
 	switch {
 	case op.Node != nil:

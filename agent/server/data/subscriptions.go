@@ -214,7 +214,8 @@ func (s *Subscriptions) serve(r *http.Request, out *eventWriter) error {
 	client := &subscriber{out: out, allow: allow, token: req.Token, canMove: r.Header.Get(subscribe.ContactHeader) != ""}
 	switch {
 	case !s.e.calls.Here(req.Datacenter):
-		// A request that a server of another datacenter has forwarded is not forwarded again.
+		// A request that a server of another datacenter has forwarded is not forwarded again. The peer has passed allow
+		// above. If it fails the same check without AllowRemoteServer, it is such a server.
 		isFromRemoteServer := conn.allow("Health.Subscribe", subscribeAccess&^wire.AllowRemoteServer) != nil
 		if isFromRemoteServer {
 			return subscribe.Status(subscribe.InvalidArgument, "%s", call.ErrSecondHop)

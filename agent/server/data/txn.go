@@ -76,29 +76,9 @@ func (e *API) txnApply(ctx context.Context, original *wire.TxnRequest, reply *wi
 		return err
 	}
 	defer release()
-	// Before anything is written, the operations are checked for rights, size limits, locks that other sessions hold, valid
-	// fields, and the number of listed keys. opErrors collects the errors, with the positions that the operations have in the
-	// request.
-	toRun, opErrors := permittedOps(a, original.Ops)
-	if opErrors == nil {
-		if err := checkTxnLimits(a.State, original.Ops); err != nil {
-			return err
-		}
-		taken, err := e.takenLocks(ctx, toRun.ops)
-		if err != nil {
-			return err
-		}
-		opErrors = toRun.mapErrorsToRequest(taken)
-	}
-	for i, op := range toRun.ops {
-		var err error
-		toRun.ops[i], err = e.checkOp(op)
-		if err != nil {
-			opErrors = append(opErrors, &wire.TxnError{OpIndex: toRun.positions[i], What: err.Error()})
-		}
-	}
-	if opErrors == nil {
-		opErrors = toRun.mapErrorsToRequest(checkListedKeys(a.State, toRun.ops))
+	toRun, opErrors, err := e.prepareTxn(ctx, a, original.Ops)
+	if err != nil {
+		return err
 	}
 	if opErrors != nil || len(toRun.ops) == 0 {
 		*reply = wire.TxnResponse{Errors: opErrors}
@@ -111,6 +91,38 @@ func (e *API) txnApply(ctx context.Context, original *wire.TxnRequest, reply *wi
 	toRun.mapErrorsToRequest(reply.Errors)
 	hideResults(a, reply)
 	return nil
+}
+
+// prepareTxn checks the requested operations before anything is written, and returns the operations to run. opErrors has the errors of
+// single operations, with their positions in the request. err is an error of the whole request. These are the checks, in order:
+//
+//  1. the caller's rights;
+//  2. if no operation was refused: the size limits, and the locks that other sessions hold;
+//  3. the fields of each permitted operation, even after errors of other operations;
+//  4. if no operation has an error: the number of listed keys.
+func (e *API) prepareTxn(ctx context.Context, a *call.Asker, requested []*wire.TxnOp) (toRun txnOps, opErrors []*wire.TxnError, err error) {
+	toRun, opErrors = permittedOps(a, requested)
+	if opErrors == nil {
+		if err := checkTxnLimits(a.State, requested); err != nil {
+			return txnOps{}, nil, err
+		}
+		taken, err := e.takenLocks(ctx, toRun.ops)
+		if err != nil {
+			return txnOps{}, nil, err
+		}
+		opErrors = toRun.mapErrorsToRequest(taken)
+	}
+	for i, op := range toRun.ops {
+		completed, err := e.checkOp(op)
+		toRun.ops[i] = completed
+		if err != nil {
+			opErrors = append(opErrors, &wire.TxnError{OpIndex: toRun.positions[i], What: err.Error()})
+		}
+	}
+	if opErrors == nil {
+		opErrors = toRun.mapErrorsToRequest(checkListedKeys(a.State, toRun.ops))
+	}
+	return toRun, opErrors, nil
 }
 
 // runTxn runs a transaction as a log entry, unless it changes nothing.

@@ -23,6 +23,7 @@ func (e *API) write(ctx context.Context, t fsm.MessageType, msg any, errorPrefix
 func (e *API) runIfNoChange(
 	ctx context.Context, ops []*wire.TxnOp,
 ) (results []*wire.TxnResult, errs []*wire.TxnError, changesNothing bool, err error) {
+	// TxnIdle never writes. It reports whether the transaction would leave the state as it is, and if so, returns its results.
 	_, _, changesNothing = e.cfg.State().TxnIdle(ops)
 	if !changesNothing {
 		return nil, nil, false, nil
