@@ -20,9 +20,10 @@ import (
 // snapshot: without it, anyone could bootstrap again.
 const ACLBootstrapScope = "acl-token-bootstrap"
 
-// findByName is like find, for the name of a policy or a role. The lookup ignores case, unless several stored names differ
-// only in case. Then the name must match exactly.
+// findByName returns the policy or role with a name, or nil, and the index for a blocking query. The lookup ignores case, unless
+// several stored names differ only in case. Then the name must match exactly.
 func (t table[T]) findByName(tx *memdb.Txn, ws WatchSet, name string) (uint64, *T) {
+	// A key of byFolded has two parts: the folded name and the exact name. The prefix lookup matches the whole first part.
 	matches := collect(t.watchList(tx, ws, byFolded+"_prefix", fold(name)))
 	if len(matches) == 1 {
 		return indexesOf(matches[0]).ModifyIndex, matches[0]

@@ -183,9 +183,12 @@ func (s *Store) ACLTokenDelete(idx uint64, req *ACLTokenDeleteRequest) error {
 
 // deleteACLToken deletes a token and the record of its last use.
 //
-// A prepared query refers to its token by the accessor ID, but by the secret on a server that has restored a snapshot (see
-// withSecret). A later token could reuse only one of the two values, and the servers would then disagree about the query's token.
-// So deleteACLToken first makes the token's queries refer to the secret on all servers.
+// It first makes the prepared queries that use the token refer to its secret. Otherwise the servers could disagree later:
+//
+//   - On a server that has applied the query from the log, the query has the token's accessor ID.
+//   - On a server that has restored the query from a snapshot, the query has the token's secret (see withSecret).
+//
+// If a new token reused only the accessor ID or only the secret, the query would find that token on only some of the servers.
 func (w *Write) deleteACLToken(idx uint64, accessor string) {
 	for _, q := range collect(tableQueries.list(w.Txn, byToken, fold(accessor))) {
 		tableQueries.insert(w, withSecret(w.Txn, q))
@@ -279,6 +282,7 @@ func (s *Store) ACLAuthMethodDelete(idx uint64, req *ACLAuthMethodDeleteRequest)
 			tableRules.delete(w, idx, r)
 		}
 		for t := range tableTokens.list(w.Txn, byMethod, name) {
+			// If this method creates local tokens, a global token with its name is taken to be a copy from the primary datacenter.
 			if t.Local || m.TokenLocality == "global" {
 				w.deleteACLToken(idx, t.AccessorID)
 			}

@@ -15,7 +15,7 @@ func (w *Write) AutopilotSetConfig(idx uint64, c wire.AutopilotConfig, cas bool)
 	if cas && cur.ModifyIndex != c.ModifyIndex {
 		return false
 	}
-	stamp(&c.RaftIndex, cur.CreateIndex, idx)
+	setRaftIndexes(&c.RaftIndex, cur.CreateIndex, idx)
 	tableAutopilot.insert(w, &c)
 	return true
 }

@@ -78,15 +78,15 @@ func (s *Store) SharedCAKey(root *wire.CARoot) string {
 // and reports whether it did. If there are no certificates yet, expectedIndex must be 0.
 func (w *Write) CARootsCAS(idx, expectedIndex uint64, roots []*wire.CARoot) bool {
 	old := collect(tableCARoots.list(w.Txn, byID))
+	current := old
+	if len(old) == 0 {
+		current = w.rules.inheritedRoots()
+	}
 	createIndexByID := map[string]uint64{} // a certificate that stays keeps its CreateIndex
 	var currentIndex uint64
-	for _, r := range old {
-		createIndexByID[r.ID], currentIndex = r.CreateIndex, max(currentIndex, r.ModifyIndex)
-	}
-	if len(old) == 0 {
-		for _, r := range w.rules.inheritedRoots() {
-			createIndexByID[r.ID], currentIndex = r.CreateIndex, max(currentIndex, r.ModifyIndex)
-		}
+	for _, r := range current {
+		createIndexByID[r.ID] = r.CreateIndex
+		currentIndex = max(currentIndex, r.ModifyIndex)
 	}
 	if currentIndex != expectedIndex {
 		return false
@@ -96,7 +96,7 @@ func (w *Write) CARootsCAS(idx, expectedIndex uint64, roots []*wire.CARoot) bool
 	}
 	for _, r := range roots {
 		n := *r
-		stamp(&n.RaftIndex, createIndexByID[n.ID], idx)
+		setRaftIndexes(&n.RaftIndex, createIndexByID[n.ID], idx)
 		tableCARoots.insert(w, &n)
 	}
 	w.touch(idx, scopeCARoots)

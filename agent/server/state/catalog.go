@@ -195,7 +195,7 @@ func (w *Write) deleteOldName(idx uint64, n *wire.Node) uint64 {
 }
 
 func (w *Write) putNode(idx, createIndex uint64, n *wire.Node) *wire.Node {
-	stamp(&n.RaftIndex, createIndex, idx)
+	setRaftIndexes(&n.RaftIndex, createIndex, idx)
 	tableNodes.insert(w, n)
 	name := fold(n.Node)
 	w.touch(idx, scopeNodes, scopeNode+name)
@@ -228,7 +228,7 @@ func (w *Write) putService(idx uint64, node *wire.Node, cur, svc *wire.NodeServi
 	if cur != nil && cur.ID != svc.ID { // the IDs differ only in case
 		tableServices.remove(w, &Instance{node.Node, cur})
 	}
-	stamp(&svc.RaftIndex, indexesOf(cur).CreateIndex, idx)
+	setRaftIndexes(&svc.RaftIndex, indexesOf(cur).CreateIndex, idx)
 	tableServices.insert(w, &Instance{node.Node, svc})
 	w.touch(idx, scopeServices, scopeNode+fold(node.Node), scopeCatalog+fold(svc.Service), scopeHealth+fold(svc.Service))
 	if cur == nil || cur.Service != svc.Service || !slices.Equal(cur.Tags, svc.Tags) {
@@ -246,17 +246,19 @@ func (w *Write) updateScopesAfterRemoval(idx uint64, service string) {
 		w.touch(idx, scopeCatalog+name, scopeHealth+name)
 		return
 	}
-	// That was the last instance, so the scopes of the service are deleted. The scope of its checks may have to stay.
+	// That was the last instance, so the scopes of the service are deleted. If the instance was renamed, its checks still have the old
+	// name, and the scope of those checks stays.
 	w.deleteScopes(scopeCatalog+name, scopeHealth+name)
 	w.touch(idx, scopeServicesGone)
-	if !w.rules.tracksOldNames() || !w.hasChecks(name) {
+	if !w.rules.keepsChecksScopeOfOldName() || !w.hasChecks(name) {
 		w.deleteScopes(scopeSvcChecks + name)
 	}
 }
 
-// tracksOldNames reports whether the scope of a service's checks is kept while checks still carry the service's name,
-// although no instance has that name.
-func (format2) tracksOldNames() bool { return true }
+// keepsChecksScopeOfOldName matters after the last instance of a service "a" is renamed to "b". The checks of the instance still have
+// the ServiceName "a", so a query for the checks of "a" still finds them. The result says whether the scope of that query is kept
+// until no check has the old name.
+func (format2) keepsChecksScopeOfOldName() bool { return true }
 
 // hasChecks reports whether any check carries this service name. After a service is renamed, its checks keep the old
 // name until they are written again.
@@ -274,7 +276,8 @@ func (w format2) ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck) *
 		c.Since = w.failingSince(cur, c)
 		return w.putCheck(idx, cur, c)
 	}
-	// The check is unchanged. Sessions can depend on it although it is critical, if it is a session check (see session.go).
+	// The check is unchanged. Usually, no session depends on a critical check. But a check of the type "session" may be critical and
+	// still have dependent sessions (see session.go). Writing the check again ends them.
 	if c.Status == wire.HealthCritical {
 		w.endSessionsOf(idx, cur)
 	}
@@ -335,7 +338,7 @@ func (w *Write) touchCheck(idx uint64, c *wire.HealthCheck) {
 	switch {
 	case tableServices.get(w.Txn, byName, name) != nil:
 		w.touch(idx, scopeSvcChecks+name, scopeHealth+name)
-	case !w.rules.tracksOldNames(): // in format 1, the scope was deleted with the last instance
+	case !w.rules.keepsChecksScopeOfOldName(): // in format 1, the scope was deleted with the last instance
 	case w.hasChecks(name):
 		w.touch(idx, scopeSvcChecks+name)
 	default:

@@ -71,28 +71,29 @@ func (w *Write) ConsulObjects(kind byte) iter.Seq[*ConsulObject] {
 func (w *Write) PutConsulObject(idx uint64, kind byte, key string, body any) {
 	n := &ConsulObject{Kind: kind, Key: key, Body: body}
 	tableConsul.put(w, idx, w.ConsulObject(kind, key), n)
-	w.touchIfLostServersNote(idx, n)
+	w.touchIfLostServers(idx, n)
 }
 
 // DeleteConsulObject deletes an object, if there is one.
 func (w *Write) DeleteConsulObject(idx uint64, kind byte, key string) {
 	if old := w.ConsulObject(kind, key); old != nil {
 		tableConsul.delete(w, idx, old)
-		w.touchIfLostServersNote(idx, old)
+		w.touchIfLostServers(idx, old)
 	}
 }
 
-// touchIfLostServersNote wakes the readers of FailingChecks if obj is the note about lost servers (see Store.Lost).
-func (w *Write) touchIfLostServersNote(idx uint64, obj *ConsulObject) {
+// touchIfLostServers wakes the readers of FailingChecks if obj is the metadata that lists the lost servers (see Store.Lost).
+// Those readers report the lost servers too, and watch the scope of the critical checks.
+func (w *Write) touchIfLostServers(idx uint64, obj *ConsulObject) {
 	if obj.MetadataKey() == LostKey {
 		w.touch(idx, scopeStatus+wire.HealthCritical)
 	}
 }
 
-// Counter returns an index that Consul keeps by name, or 0.
+// Counter returns a named number of Consul's state, or 0. Such numbers are stored like the index of a scope with that name.
 func (w *Write) Counter(name string) uint64 { return lastIndex(w.Txn, nil, name) }
 
-// SetCounter sets an index that Consul keeps by name.
+// SetCounter sets the number that Counter returns.
 func (w *Write) SetCounter(name string, index uint64) {
 	tableIndex.insert(w, &scope{Key: name, Index: index})
 }

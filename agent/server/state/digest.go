@@ -52,9 +52,9 @@ func (s *Snapshot) replicatedPart(obj any) any {
 		c.Node = fold(c.Node)
 		return &c
 	case *wire.PreparedQuery:
-		// A query holds the accessor ID of its token, but after a restore it holds the secret. In the snapshot of an
-		// older release, it can hold the accessor ID of a deleted token, which cannot be matched with the secret. So a
-		// secret is hashed only while its token exists.
+		// Snapshot.objects has replaced the accessor ID of the query's token by the secret, if the token exists. If the token was
+		// deleted, one server may have only the secret, and another only the accessor ID, from a snapshot of an older release. So
+		// the accessor ID is never hashed, and the secret only while its token exists.
 		q := *o
 		q.TokenAccessor = ""
 		if tableTokens.get(s.tx, bySecret, q.Token) == nil {
@@ -96,9 +96,11 @@ func withoutIndexes[T any](obj T) *T {
 	return &obj
 }
 
-// Consul before 1.10 gives nodes, services and checks new indexes when it restores a snapshot, and a server keeps those
-// indexes after a takeover. Old releases also drop the fields that they do not know. A new registration does not bring
-// back the fields that equal.go ignores. So the functions below leave out the indexes and those fields.
+// The functions below leave out two things in which the catalogs of correct servers can differ after a takeover:
+//
+//   - The Raft indexes. Consul before 1.10 gives nodes, services and checks new indexes when it restores a snapshot.
+//   - Fields that old releases do not know and drop, and that the comparisons in equal.go ignore. A registration that differs only in
+//     such a field counts as unchanged, so it does not bring the field back.
 
 func replicatedNode(n wire.Node) *wire.Node {
 	n.Locality = nil

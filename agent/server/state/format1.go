@@ -22,9 +22,9 @@ type rules interface {
 	ensureNode(idx uint64, n *wire.Node) *wire.Node
 	ensureService(idx uint64, node *wire.Node, svc *wire.NodeService) *wire.NodeService
 	ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck) *wire.HealthCheck
-	tracksOldNames() bool
+	keepsChecksScopeOfOldName() bool
 	isSessionCheck(c *wire.HealthCheck) bool
-	dropSession(idx uint64, sess *wire.Session)
+	deleteSessionInTxn(idx uint64, sess *wire.Session)
 	changeKey(idx uint64, op wire.KVOp, e *wire.DirEntry) (written *wire.DirEntry, succeeded bool, err error)
 	reapTombstones(idx, upTo uint64) bool
 	inheritedRoots() []*wire.CARoot
@@ -105,13 +105,13 @@ func (w format1) ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck) *
 }
 
 // The scope of a service's checks is deleted with the last instance, even if a restored check still has the service's name.
-func (format1) tracksOldNames() bool { return false }
+func (format1) keepsChecksScopeOfOldName() bool { return false }
 
 // Checks of the type "session" get no special treatment.
 func (format1) isSessionCheck(*wire.HealthCheck) bool { return false }
 
 // A transaction that deletes a session also releases its keys.
-func (w format1) dropSession(idx uint64, sess *wire.Session) { w.endSession(idx, sess) }
+func (w format1) deleteSessionInTxn(idx uint64, sess *wire.Session) { w.endSession(idx, sess) }
 
 // Only locks change the LockIndex. "cas" writes even an equal entry, "delete-cas" fails if there is no such key, and
 // "delete-tree" leaves a tombstone for each key.

@@ -18,7 +18,8 @@ const maxJoinTokens = 1000
 // then learns what is wrong with its token.
 const expiredTokenRetention = 24 * time.Hour
 
-// JoinAttempt is what a new agent presents to join the cluster.
+// JoinAttempt is what a new agent presents to join the cluster. Use.Key identifies the key pair for which the agent wants a
+// certificate. It is empty in an attempt that only tests the token.
 type JoinAttempt struct {
 	TokenID string
 	Hash    []byte // SHA-256 of the secret that the agent has sent

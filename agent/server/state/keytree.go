@@ -140,7 +140,7 @@ func (w *Write) beginKeyChange(idx uint64, e *wire.DirEntry) *keyTree {
 
 // writeEntry writes e with the log entry at idx. It replaces old, which is nil for a new key.
 func (w *Write) writeEntry(idx uint64, old, e *wire.DirEntry) {
-	stamp(&e.RaftIndex, indexesOf(old).CreateIndex, idx)
+	setRaftIndexes(&e.RaftIndex, indexesOf(old).CreateIndex, idx)
 	w.beginKeyChange(idx, e).put(e)
 }
 

@@ -29,7 +29,7 @@ func ChangesKeys(op wire.KVOp) bool {
 //   - "set" writes the value and the flags. The session that has locked the key stays. The LockIndex becomes that of e, which
 //     is 0 in most requests.
 //   - "cas" does so only if e has the key's ModifyIndex, or 0 if there is no such key. If nothing changes, the key keeps its
-//     ModifyIndex, and a second writer that knows it succeeds, too.
+//     ModifyIndex, and a second "cas" with the same index succeeds, too.
 //   - "lock" writes the key and locks it for e.Session, unless another session holds the lock. Each new lock raises the
 //     LockIndex by one. An unknown session is an error. Lock delays are not checked here: see KVSLockDelay.
 //   - "unlock" writes the key and releases its lock, if e.Session holds it.
@@ -91,15 +91,24 @@ func (w *Write) nextEntry(op wire.KVOp, cur, e *wire.DirEntry) (*wire.DirEntry, 
 			return nil, nil
 		}
 		// next has no session, so writing it releases the lock.
-	case w.session(e.Session) == nil: // from here on, op is "lock"
-		return nil, fmt.Errorf("%w %q", ErrInvalidSession, e.Session)
-	case old.Session == "":
-		next.Session, next.LockIndex = e.Session, old.LockIndex+1
-	case old.Session == e.Session:
-		next.Session = e.Session
-	default: // another session holds the lock
+	default:
+		return w.withLock(next, old.Session, e.Session)
+	}
+	return next, nil
+}
+
+// withLock is the operation "lock": it returns next, locked for session. holder is the session that has the lock now, or "". The result
+// is nil if that is another session.
+func (w *Write) withLock(next *wire.DirEntry, holder, session string) (*wire.DirEntry, error) {
+	switch {
+	case w.session(session) == nil:
+		return nil, fmt.Errorf("%w %q", ErrInvalidSession, session)
+	case holder == "":
+		next.LockIndex++
+	case holder != session:
 		return nil, nil
 	}
+	next.Session = session
 	return next, nil
 }
 

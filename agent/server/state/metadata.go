@@ -16,8 +16,11 @@ import (
 
 // The data that only Lictor has (join tokens, revocations and the like) is stored in the log and in snapshots as system
 // metadata: a string under a key. Consul servers keep such metadata without interpreting it. The key is
-// "lictor/KIND/ID", and the value is JSON. In the store, each kind has a table of its own, apart from the notes (see
-// notes.go).
+// "lictor/KIND/ID", and the value is JSON. In the store, each kind in metadataKinds has a table of its own. All other keys
+// stay plain metadata (see notes.go).
+//
+// For example, "lictor/join-token/abc" holds the one join token with the ID "abc", and "lictor/ca/roots" holds a list of all CA
+// certificates.
 
 // LictorPrefix begins the keys of Lictor's system metadata.
 const LictorPrefix = "lictor/"
@@ -25,10 +28,11 @@ const LictorPrefix = "lictor/"
 // metadataKind says how the objects of a table become system metadata.
 type metadataKind struct {
 	table string
-	// id returns the ID in an object's metadata key "lictor/KIND/ID". Unless oneID is set, the object's primary key in the table
-	// begins with that ID, so a prefix lookup finds the objects that are stored under it.
-	id     func(obj any) string
-	oneID  bool // all objects have the same id
+	// id returns the ID in an object's metadata key "lictor/KIND/ID".
+	id func(obj any) string
+	// oneID means that id returns a constant, so one key holds the whole table. Otherwise the primary key of each object begins with
+	// its id, and a prefix lookup finds the objects of a key.
+	oneID  bool
 	isList bool // the JSON value is a list of all objects with the id; otherwise it is one object
 	// decode returns the objects in a JSON value.
 	decode func(text []byte) ([]any, error)
@@ -83,7 +87,7 @@ func kindOf(key string) (kind metadataKind, id string, ok bool) {
 	return kind, id, ok && isLictorKey
 }
 
-// grouped returns the objects that a lookup finds, by their id.
+// grouped looks up args in an index of the table, and groups the objects that it finds by their id.
 func (k metadataKind) grouped(tx *memdb.Txn, index string, args ...any) map[string][]any {
 	it, out := lookUp(tx, k.table, index, args...), map[string][]any{}
 	for obj := it.Next(); obj != nil; obj = it.Next() {
@@ -98,7 +102,7 @@ func (k metadataKind) objects(tx *memdb.Txn, id string) []any {
 	if k.oneID {
 		return k.grouped(tx, byID)[id]
 	}
-	return k.grouped(tx, byPrefix, id)[id]
+	return k.grouped(tx, byPrefix, id)[id] // the prefix may also find objects with a longer id
 }
 
 // encode returns the text for the objects with one id, or nil if there are none.
@@ -189,7 +193,7 @@ func (w *Write) ChangeMetadata(idx uint64, c MetadataChange) error {
 	if c.Value == nil {
 		return nil
 	}
-	stamp(&indexes, indexes.CreateIndex, idx)
+	setRaftIndexes(&indexes, indexes.CreateIndex, idx)
 	objects, err := kind.decodeWithIndexes(c.Value, indexes)
 	if err != nil {
 		return err

@@ -8,9 +8,12 @@ import (
 	"lictor/rpc/wire"
 )
 
-// A note is Lictor's system metadata that has no table, and is stored among Consul's objects. Every release that reads
-// format 2 keeps such keys, so a new note needs no new format. Only the leader's backup duty writes BackupsKey, and
-// only a restore writes RestoredKey, so neither can overwrite the other.
+// A note is a small record that Lictor keeps about the cluster, under one of the keys below. It is an entry of the system metadata
+// (a text under a key), and has no table of its own. Every release that reads format 2 keeps unknown keys, so a new kind of note
+// needs no new format.
+//
+// Backups have two notes, so that the two writers cannot overwrite each other: the leader writes BackupsKey, and a restore writes
+// RestoredKey.
 const (
 	FinishedKey = LictorPrefix + "only"             // an operator has finished the takeover
 	LostKey     = LictorPrefix + "lost/servers"     // see Lost
@@ -35,7 +38,7 @@ func noteChange(key string, note any) MetadataChange {
 	return MetadataChange{key, value}
 }
 
-// Lost is what the leader has noted about lost servers.
+// Lost is the note about lost servers: those that are gone without a graceful leave, and have not been replaced.
 type Lost struct {
 	wire.Losses
 	// Voters has the IDs of the servers that cannot be the replacement of a lost server: they were voters at the
@@ -64,7 +67,7 @@ type LeftClient struct {
 	HasLeft bool       `json:",omitempty"` // it left gossip gracefully, as during a restart
 }
 
-// LeftBehind returns the client agents that "lictor secure" has left behind. The caller may modify the result.
+// LeftBehind returns the client agents that were down when "lictor secure" continued. The caller may modify the result.
 func (s *Store) LeftBehind(ws WatchSet) []LeftClient {
 	return readNote[[]LeftClient](metadata(s.read(ws), ws, LeftBehindKey))
 }

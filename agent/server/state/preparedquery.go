@@ -74,12 +74,14 @@ func (s *Store) CheckQueryName(q *wire.PreparedQuery) error {
 	return nil
 }
 
-// putQuery writes a query. It returns an error if the name is the ID of a query, or if another query of the same sort has the
-// name. The two sorts are templates and ordinary queries.
+// putQuery writes a query. It refuses these names:
 //
-// A clash between the two sorts is refused here only while the cluster may roll back to Consul. Otherwise CheckQueryName keeps it
-// out of new log entries, but the log of a cluster that never ran Consul may already have a template with the name of an ordinary
-// query. A lookup of that name then finds the ordinary query.
+//   - the ID of any query;
+//   - for an ordinary query, the name of another ordinary query, and for a template, the name of another template;
+//   - while the cluster may roll back to Consul, the name of any other query or template.
+//
+// So in other clusters, putQuery lets a template and an ordinary query share a name, because old log entries may have such a pair. A
+// lookup of that name finds the ordinary query. The leader keeps new pairs out of the log with CheckQueryName.
 func (w *Write) putQuery(idx uint64, old, q *wire.PreparedQuery) error {
 	n := *q
 	if n.Name != "" && w.query(n.Name) != nil {

@@ -24,7 +24,8 @@ func (w *Write) Revoke(idx uint64, r *wire.Revocation) error {
 		return errors.New("a revocation needs a node and a time")
 	}
 	stored := *r
-	// Revoke the join tokens that the node has used. The revocation must not be dated before any of these uses.
+	// Revoke the join tokens that the node has used. A revocation covers the certificates that were issued up to its Time, so it must
+	// not be dated before any of these uses.
 	for t := range tableJoinTokens.list(w.Txn, byID) {
 		usedByNode := false
 		for _, u := range t.UsedBy {
@@ -58,7 +59,7 @@ func (w *Write) Revoke(idx uint64, r *wire.Revocation) error {
 			tableRevocations.remove(w, old)
 		}
 	}
-	stamp(&stored.RaftIndex, stored.CreateIndex, idx)
+	setRaftIndexes(&stored.RaftIndex, stored.CreateIndex, idx)
 	tableRevocations.insert(w, &stored)
 	w.touch(idx, scopeRevocations)
 	return nil

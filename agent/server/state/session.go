@@ -55,7 +55,7 @@ func (w *Write) SessionCreate(idx uint64, sess *wire.Session) error {
 	}
 	tableSessions.put(w, idx, nil, &n)
 	w.touch(idx, scopeNodeSessions+fold(n.Node))
-	w.updateSessionChecks(idx, &n, wire.HealthPassing, "in force")
+	w.updateSessionChecks(idx, &n, wire.HealthPassing, fmt.Sprintf("Session '%s' in force", n.ID))
 	return nil
 }
 
@@ -86,10 +86,10 @@ func (w *Write) SessionDestroy(idx uint64, id string) {
 	}
 }
 
-// dropSession is the verb "delete" for a session in a transaction. It removes only the session itself. Unlike with SessionDestroy,
-// the keys of the session stay locked, and its prepared queries and session checks stay as they are. This belongs to Consul's
-// rules, which every server of a mixed cluster must follow to reach the same state.
-func (w format2) dropSession(idx uint64, sess *wire.Session) { w.removeSession(idx, sess) }
+// deleteSessionInTxn is the verb "delete" for a session in a transaction. It removes only the session itself. Unlike with
+// SessionDestroy, the keys of the session stay locked, and its prepared queries and session checks stay as they are. This belongs to
+// Consul's rules, which every server of a mixed cluster must follow to reach the same state.
+func (w format2) deleteSessionInTxn(idx uint64, sess *wire.Session) { w.removeSession(idx, sess) }
 
 // removeSession removes a session from its table, and changes nothing that refers to the session.
 func (w *Write) removeSession(idx uint64, sess *wire.Session) {
@@ -116,20 +116,20 @@ func (w *Write) endSession(idx uint64, sess *wire.Session) {
 	}
 	// Commit starts the lock delay. A server that replays an old log entry starts none, because that delay has ended long ago.
 	if sess.LockDelay > 0 && len(keys) > 0 && !w.store.isReplaying() {
-		w.delays = append(w.delays, heldKeys{keys, sess.LockDelay})
+		w.delays = append(w.delays, pendingLockDelay{keys, sess.LockDelay})
 	}
-	w.updateSessionChecks(idx, sess, wire.HealthCritical, "is invalid")
+	w.updateSessionChecks(idx, sess, wire.HealthCritical, fmt.Sprintf("Session '%s' is invalid", sess.ID))
 }
 
 // isSessionCheck reports whether c is a session check, which passes while a session with a certain name exists.
 func (format2) isSessionCheck(c *wire.HealthCheck) bool { return c.Type == "session" }
 
-// updateSessionChecks sets the status of the session checks on the node of sess that have its name in SessionName. outputSuffix
-// ends their output. Their ModifyIndex does not change.
+// updateSessionChecks sets the status and the output of the session checks that are on the node of sess, and whose SessionName is
+// sess.Name. The ModifyIndex of the checks does not change.
 //
 // Names of sessions are not unique, and the last event wins: if two sessions of a node have the same name, the end of either one
 // makes the check critical. The sessions that depend on the check are not ended here.
-func (w *Write) updateSessionChecks(idx uint64, sess *wire.Session, status, outputSuffix string) {
+func (w *Write) updateSessionChecks(idx uint64, sess *wire.Session, status, output string) {
 	if sess.Name == "" {
 		return
 	}
@@ -140,7 +140,7 @@ func (w *Write) updateSessionChecks(idx uint64, sess *wire.Session, status, outp
 		// The check is touched before and after the change, to wake the queries for its old status and those for its new one.
 		w.touchCheck(idx, c)
 		n := *c
-		n.Status, n.Output = status, fmt.Sprintf("Session '%s' %s", sess.ID, outputSuffix)
+		n.Status, n.Output = status, output
 		n.Since = w.failingSince(c, &n)
 		tableChecks.insert(w, &n)
 		w.touchCheck(idx, &n)

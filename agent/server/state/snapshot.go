@@ -30,9 +30,11 @@ func (s *Snapshot) LastIndex() (idx uint64) {
 	return idx
 }
 
-// ScopeIndex is the Raft index of a scope: of a table, a node or a service, for example. If Name is empty, Index is
-// that of the last change in the whole store. A restore gives this index to the scopes that have none in the snapshot.
-// It may be too high, which costs a blocking query one needless wake-up, but it is never too low.
+// ScopeIndex is the Raft index of a scope: of a table, a node or a service, for example.
+//
+// The ScopeIndex with an empty Name is special: it has the index of the last change in the whole store. A restore gives that index to
+// each scope that the snapshot lacks. For such a scope the index may be too high, which costs a blocking query one needless wake-up,
+// but it is never too low.
 type ScopeIndex struct {
 	Name  string
 	Index uint64
@@ -55,7 +57,8 @@ var (
 
 // IsMembershipScope reports whether a scope is that of the CA certificates, the join tokens, the revocations or the plan
 // for encryption. These decide which agents belong to the cluster, and how its members recognize each other.
-// The network areas are in membershipTables too, but the result is false for their scope, because a restore may add areas.
+// The result is false for the network areas, although membershipTables has them: a restore may add areas to a cluster whose
+// membership it leaves as it is.
 func IsMembershipScope(scope string) bool {
 	return scope != scopeAreas && slices.Contains(membershipTables, scope)
 }
@@ -194,7 +197,8 @@ func (r *Restore) Put(obj any) error {
 		return nil
 	case *Tombstone:
 		r.lastTombstone = max(r.lastTombstone, o.Index)
-		return tableTombstones.restoreIf(r, tombstones(r.tx).put(o.Name, o.Index), o.Name != "", "a tombstone without a key")
+		tree := tombstones(r.tx).put(o.Name, o.Index) // the table has one object, the root of the tree
+		return tableTombstones.restoreIf(r, tree, o.Name != "", "a tombstone without a key")
 	case *wire.Session:
 		return tableSessions.restoreIf(r, o, o.ID != "", "a session without an ID")
 	case *wire.PreparedQuery:

@@ -23,7 +23,7 @@ func (t table[T]) get(tx *memdb.Txn, index string, args ...any) *T {
 func (t table[T]) watch(tx *memdb.Txn, ws WatchSet, index string, args ...any) *T {
 	obj, ch := t.first(tx, index, args...)
 	if obj == nil {
-		ws.addPath(ch, string(t), index, args)
+		ws.addPath(ch, string(t), index, args) // a missing object has no channel of its own, so it is watched by its key
 		return nil
 	}
 	ws.Add(ch)
@@ -95,7 +95,7 @@ func (t table[T]) remove(w *Write, obj *T) { w.remove(string(t), obj) }
 
 // put writes obj with the log entry at idx. It replaces old, which is nil for a new object.
 func (t table[T]) put(w *Write, idx uint64, old, obj *T) {
-	stamp(indexesOf(obj), indexesOf(old).CreateIndex, idx)
+	setRaftIndexes(indexesOf(obj), indexesOf(old).CreateIndex, idx)
 	t.insert(w, obj)
 	w.touch(idx, string(t))
 }
@@ -119,9 +119,9 @@ func indexesOf[T any](obj *T) *wire.RaftIndex {
 	return any(obj).(indexed).Indexes()
 }
 
-// stamp sets the indexes of an object that is written at idx. createIndex is the CreateIndex of
+// setRaftIndexes sets the indexes of an object that is written at idx. createIndex is the CreateIndex of
 // the object that it replaces, or 0 if there is none.
-func stamp(indexes *wire.RaftIndex, createIndex, idx uint64) {
+func setRaftIndexes(indexes *wire.RaftIndex, createIndex, idx uint64) {
 	if createIndex == 0 {
 		createIndex = idx
 	}

@@ -21,18 +21,20 @@ func (s *Store) MayRollBack() bool { return mayRollBack(s.read(nil)) }
 func (s *Snapshot) MayRollBack() bool { return mayRollBack(s.tx) }
 
 func mayRollBack(tx *memdb.Txn) bool {
-	return metadata(tx, nil, FinishedKey) == nil && foundedByConsul(tx)
+	return metadata(tx, nil, FinishedKey) == nil && createdByConsul(tx)
 }
 
-// foundedByConsul reports whether the state has data that only a Consul leader writes: a federation state (from release
+// createdByConsul reports whether the state has data that only a Consul leader writes: a federation state (from release
 // 1.8 on) or a CA configuration. Consul 1.7 without a CA can be recognized only by the metadata with which it registers
 // its servers.
-func foundedByConsul(tx *memdb.Txn) bool {
+func createdByConsul(tx *memdb.Txn) bool {
 	if tableConsul.get(tx, byPrefix, string(KindFederation)) != nil || tableConsul.get(tx, byPrefix, string(KindCAConfig)) != nil {
 		return true
 	}
-	// Only Lictor writes tableCARoots, and not while the cluster may roll back to Consul.
-	return tableCARoots.get(tx, byID) == nil && RegisteredByOldConsul(consulServices(tx))
+	// Only Lictor writes tableCARoots, and not while the cluster may roll back to Consul. So a certificate there rules out a takeover,
+	// whatever the metadata of the servers says.
+	hasLictorCA := tableCARoots.get(tx, byID) != nil
+	return !hasLictorCA && RegisteredByOldConsul(consulServices(tx))
 }
 
 // Keys in the metadata of the service "consul". Lictor writes both.

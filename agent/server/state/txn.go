@@ -69,9 +69,9 @@ func (w *Write) deletesNothing(op *wire.TxnOp) bool {
 // may list as many keys as the store has, plus this number.
 const maxRelistedKeys = 1 << 16
 
-// FirstOpOverListLimit returns the position in ops of the first operation at which a transaction would have listed more keys than the store
-// has, plus maxRelistedKeys. It returns -1 if there is no such operation. The leader calls FirstOpOverListLimit before it collects
-// the results, or writes the transaction to the log, where every server would collect them.
+// FirstOpOverListLimit adds up the keys that the get-tree operations in ops would list. It returns the position of the operation with
+// which the sum exceeds the limit (see maxRelistedKeys), or -1. A transaction must pass this check before it runs or goes into the log,
+// because every server that applies it builds all its results in memory.
 func (s *Store) FirstOpOverListLimit(ops []*wire.TxnOp) int {
 	budget := maxRelistedKeys // how many keys the remaining operations may still list
 	addedStoreSize := false   // the number of keys in the store is added to the budget only if the budget proves too small
@@ -83,7 +83,7 @@ func (s *Store) FirstOpOverListLimit(ops []*wire.TxnOp) int {
 		if n > budget && !addedStoreSize {
 			budget += s.KVSCount("", math.MaxInt)
 			addedStoreSize = true
-			n = s.KVSCount(op.KV.DirEnt.Key, budget)
+			n = s.KVSCount(op.KV.DirEnt.Key, budget) // the first count may have stopped at the old budget
 		}
 		budget -= n
 		if budget < 0 {
@@ -112,11 +112,11 @@ func (w *Write) runOps(idx uint64, ops []*wire.TxnOp, readOnly bool) ([]*wire.Tx
 	results := make([]*wire.TxnResult, 0, len(ops))
 	var errs []*wire.TxnError
 	for i, op := range ops {
-		var opResults []*wire.TxnResult
-		err := errReadOnly // stays the result if the operation is not run
-		if !readOnly || OnlyReads(op) {
-			opResults, err = w.runOp(idx, op)
+		if readOnly && !OnlyReads(op) {
+			errs = append(errs, &wire.TxnError{OpIndex: i, What: errReadOnly.Error()})
+			continue
 		}
+		opResults, err := w.runOp(idx, op)
 		if err != nil {
 			errs = append(errs, &wire.TxnError{OpIndex: i, What: err.Error()})
 			continue
@@ -172,7 +172,7 @@ func (w *Write) runOp(idx uint64, op *wire.TxnOp) ([]*wire.TxnResult, error) {
 			return nil, fmt.Errorf("unknown session verb %q", op.Session.Verb)
 		}
 		if sess := w.session(op.Session.Session.ID); sess != nil {
-			w.rules.dropSession(idx, sess)
+			w.rules.deleteSessionInTxn(idx, sess)
 		}
 	default:
 		return nil, errors.New("no operation given")

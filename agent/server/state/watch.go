@@ -137,9 +137,12 @@ func (w *watchSet) WatchFor(ctx context.Context, d time.Duration) error {
 // register adds the reader to the store's waiters, and returns a set of channels. One of them is closed when the watched data
 // has changed since it was read. The caller calls unregister when it has stopped waiting.
 //
-// No change is lost, because Write.Commit closes the nearby channels before it wakes the waiters, and register adds its waiter
-// before it checks for a change. If register finds the nearby channel open, or reads the same result again, then the change is still
-// to come, and will find the waiter.
+// No change is lost, because of the order of these steps:
+//
+//   - Write.Commit first closes the nearby channels, and then wakes the waiters.
+//   - register first adds its waiter, and then checks for a change.
+//
+// So either the check sees a change, or Commit comes later and finds the waiter.
 func (w *watchSet) register() (all memdb.WatchSet, unregister func()) {
 	if len(w.byPath) == 0 {
 		return w.exact, func() {}

@@ -62,10 +62,10 @@ const SecurePlanScope = "secure-plan"
 type Write struct {
 	*memdb.Txn
 	store   *Store
-	touched map[string]uint64 // new indexes of scopes, for Commit to write; 0 deletes the scope
-	delays  []heldKeys        // the lock delays that Commit starts
-	changes []change          // the objects whose watchers Commit wakes
-	rules   rules             // format2, or format1 for a log entry of the old format
+	touched map[string]uint64  // new indexes of scopes, for Commit to write; 0 deletes the scope
+	delays  []pendingLockDelay // the lock delays that Commit starts
+	changes []change           // the objects whose watchers Commit wakes
+	rules   rules              // format2, or format1 for a log entry of the old format
 
 	changedKeys    *keyTree         // this write's copy of the key-value store, or nil until it changes a key
 	changedEntries []*wire.DirEntry // the KV entries that were written or deleted
@@ -81,8 +81,8 @@ type change struct {
 	obj   any
 }
 
-// heldKeys are the keys of a session that has ended, and its lock delay.
-type heldKeys struct {
+// pendingLockDelay has the keys that an ended session had locked, and the lock delay of that session.
+type pendingLockDelay struct {
 	keys  []string
 	delay time.Duration
 }
