@@ -20,7 +20,7 @@ type ACLTokenUsesRequest struct {
 	End      bool
 }
 
-func noteTokenUses(w *state.Write, _ uint64, m *ACLTokenUsesRequest) any {
+func recordTokenUses(w *state.Write, _ uint64, m *ACLTokenUsesRequest) any {
 	if m.End {
 		w.ACLTokenUsesEnd()
 	} else {

@@ -63,7 +63,8 @@ func (m *msgpack) encode(b []byte, v any) ([]byte, error) {
 	if err := e.enc.Encode(v); err != nil {
 		return nil, err
 	}
-	b, e.out = e.out.Bytes(), bytes.Buffer{}
+	b = e.out.Bytes()
+	e.out = bytes.Buffer{} // the pooled encoder must not keep the caller's memory
 	m.encoders.Put(e)
 	return b, nil
 }

@@ -42,37 +42,37 @@ type source uint8
 const (
 	request   source = iota // Encode writes the request as it is
 	decision                // Encode runs the request, and writes the result as system metadata
-	noRequest               // Encode refuses the type; only Consul writes these entries, except for systemMetadata
+	noRequest               // Encode refuses the type; Consul writes these entries, and Lictor only systemMetadata (see MetadataEntry)
 )
 
 // entryTypes has all types of requests and log entries. withOps, inBatch and aclType make a row, and timed adds its metric.
 var entryTypes = map[MessageType]*entryType{
-	Register:        inBatch(request, (*state.Write).EnsureRegistration).timed("", "register"),
-	Deregister:      inBatch(request, deregister).timed("", "deregister"),
-	KVS:             withOps(request, kvsCommand).timed("", "kvs"),
-	Session:         withOps(request, sessionCommand).timed("", "session"),
-	Tombstone:       inBatch(request, reapTombstones).timed("reap", "tombstone"),
-	CoordinateBatch: inBatch(request, updateCoordinates).timed("", "coordinate", "batch-update"),
-	PreparedQuery:   withOps(request, queryCommand).timed("", "prepared-query"),
-	Txn:             withOps(request, txnCommand).timed("", "txn"),
-	Autopilot:       inBatch(request, setAutopilot).timed("", "autopilot"),
+	Register:        inBatch(request, (*state.Write).EnsureRegistration).timed("register"),
+	Deregister:      inBatch(request, deregister).timed("deregister"),
+	KVS:             withOps(request, kvsCommand).timed("kvs"),
+	Session:         withOps(request, sessionCommand).timed("session"),
+	Tombstone:       inBatch(request, reapTombstones).timed("tombstone").labeled("reap"),
+	CoordinateBatch: inBatch(request, updateCoordinates).timed("coordinate", "batch-update"),
+	PreparedQuery:   withOps(request, queryCommand).timed("prepared-query"),
+	Txn:             withOps(request, txnCommand).timed("txn"),
+	Autopilot:       inBatch(request, setAutopilot).timed("autopilot"),
 
 	ACLBootstrap:         aclType((*state.Store).ACLBootstrap),
-	ACLToken:             aclType((*state.Store).ACLTokenSet).timed("upsert", "acl", "token"),
-	ACLTokenDelete:       aclType((*state.Store).ACLTokenDelete).timed("delete", "acl", "token"),
-	ACLPolicy:            aclType((*state.Store).ACLPolicySet).timed("upsert", "acl", "policy"),
-	ACLPolicyDelete:      aclType((*state.Store).ACLPolicyDelete).timed("delete", "acl", "policy"),
-	ACLRole:              aclType((*state.Store).ACLRoleSet).timed("upsert", "acl", "role"),
-	ACLRoleDelete:        aclType((*state.Store).ACLRoleDelete).timed("delete", "acl", "role"),
-	ACLBindingRule:       aclType((*state.Store).ACLBindingRuleSet).timed("upsert", "acl", "bindingrule"),
-	ACLBindingRuleDelete: aclType((*state.Store).ACLBindingRuleDelete).timed("delete", "acl", "bindingrule"),
-	ACLAuthMethod:        aclType((*state.Store).ACLAuthMethodSet).timed("upsert", "acl", "authmethod"),
-	ACLAuthMethodDelete:  aclType((*state.Store).ACLAuthMethodDelete).timed("delete", "acl", "authmethod"),
+	ACLToken:             aclType((*state.Store).ACLTokenSet).timed("acl", "token").labeled("upsert"),
+	ACLTokenDelete:       aclType((*state.Store).ACLTokenDelete).timed("acl", "token").labeled("delete"),
+	ACLPolicy:            aclType((*state.Store).ACLPolicySet).timed("acl", "policy").labeled("upsert"),
+	ACLPolicyDelete:      aclType((*state.Store).ACLPolicyDelete).timed("acl", "policy").labeled("delete"),
+	ACLRole:              aclType((*state.Store).ACLRoleSet).timed("acl", "role").labeled("upsert"),
+	ACLRoleDelete:        aclType((*state.Store).ACLRoleDelete).timed("acl", "role").labeled("delete"),
+	ACLBindingRule:       aclType((*state.Store).ACLBindingRuleSet).timed("acl", "bindingrule").labeled("upsert"),
+	ACLBindingRuleDelete: aclType((*state.Store).ACLBindingRuleDelete).timed("acl", "bindingrule").labeled("delete"),
+	ACLAuthMethod:        aclType((*state.Store).ACLAuthMethodSet).timed("acl", "authmethod").labeled("upsert"),
+	ACLAuthMethodDelete:  aclType((*state.Store).ACLAuthMethodDelete).timed("acl", "authmethod").labeled("delete"),
 
 	JoinToken:    withOps(decision, joinTokenCommand).survivingRestore(),
 	Revocation:   inBatch(decision, (*state.Write).Revoke).survivingRestore(),
 	SecurePlan:   inBatch(decision, (*state.Write).SecurePlanCAS).survivingRestore(),
-	ACLTokenUses: inBatch(decision, noteTokenUses).survivingRestore(),
+	ACLTokenUses: inBatch(decision, recordTokenUses).survivingRestore(),
 	Area:         inBatch(decision, changeArea),
 	CARoots:      inBatch(decision, replaceCARoots).survivingRestore(),
 
@@ -123,10 +123,15 @@ func (e *entryType) survivingRestore() *entryType {
 	return e
 }
 
-// timed sets the name of the row's timer to "fsm" followed by metric. op is the value of the label "op". It is "" if there is no
-// such label, or if each command sets its own.
-func (e *entryType) timed(op string, metric ...string) *entryType {
-	e.op, e.metric = op, append([]string{"fsm"}, metric...)
+// timed sets the name of the row's timer to "fsm" followed by metric.
+func (e *entryType) timed(metric ...string) *entryType {
+	e.metric = append([]string{"fsm"}, metric...)
+	return e
+}
+
+// labeled sets the label "op" of the row's timer. A row whose commands set their own op does not need it.
+func (e *entryType) labeled(op string) *entryType {
+	e.op = op
 	return e
 }
 

@@ -54,46 +54,49 @@ func recordValue(stored *state.ConsulObject) (any, error) {
 
 // consulObjectOf undoes recordValue. value is an *object or a *[]byte.
 func consulObjectOf(kind byte, value any) (*state.ConsulObject, error) {
-	stored := &state.ConsulObject{Kind: kind}
-	var o object
-	switch v := value.(type) {
-	case *object:
-		o = *v
-		stored.Key = state.Text(o, "ID")
-	case *[]byte:
-		// The other kinds with a value of bytes are peerings, their trust bundles and secrets, and resources. The name or ID of
-		// such an object is inside a protobuf message that Lictor does not decode, so the whole message serves as the key.
-		if kind != state.KindConfigEntry {
-			stored.Key, stored.Body = string(*v), *v
-			return stored, nil
-		}
-		c, err := readConfigRequest(*v)
+	encoded, isBytes := value.(*[]byte)
+	if isBytes && kind != state.KindConfigEntry {
+		// These kinds are peerings, their trust bundles and secrets, and resources. The name or ID of such an object is inside a
+		// protobuf message that Lictor does not decode, so the whole message serves as the key.
+		return &state.ConsulObject{Kind: kind, Key: string(*encoded), Body: *encoded}, nil
+	}
+	var key string
+	var fields object
+	if isBytes {
+		c, err := readConfigRequest(*encoded)
 		if err != nil {
 			return nil, err
 		}
-		o, stored.Key = c.entry, configKey(c.kind, state.Text(c.entry, "Name"))
+		key, fields = configKey(c.kind, state.Text(c.entry, "Name")), c.entry
+	} else {
+		key, fields = keyAndFields(kind, *value.(*object))
 	}
+	if fields == nil {
+		return nil, errors.New("an object without content")
+	}
+	return &state.ConsulObject{
+		Kind: kind, Key: key, Body: withoutIndexes(fields),
+		RaftIndex: wire.RaftIndex{CreateIndex: state.Number(fields, "CreateIndex"), ModifyIndex: state.Number(fields, "ModifyIndex")},
+	}, nil
+}
+
+// keyAndFields returns the key under which the object in a snapshot record is stored, and the fields of the object.
+func keyAndFields(kind byte, record object) (key string, fields object) {
 	switch kind {
 	case state.KindFederation:
-		o, _ = o["State"].(object)
-		stored.Key = state.Text(o, "Datacenter")
+		fields, _ = record["State"].(object)
+		return state.Text(fields, "Datacenter"), fields
 	case recordVirtualIP:
-		service, _ := o["Service"].(object)
-		stored.Key = virtualIPKey(service)
+		service, _ := record["Service"].(object)
+		return virtualIPKey(service), record
 	case recordFreeVirtualIP:
 		// These records have no ID. Each holds either a freed address or, if IsCounter is set, the counter from which new
 		// addresses come. Both can have the same IP, so the key needs both fields.
-		stored.Key = fmt.Sprint(o["IP"], o["IsCounter"])
+		return fmt.Sprint(record["IP"], record["IsCounter"]), record
 	case state.KindCAConfig:
-		// A cluster has only one CA configuration.
-		stored.Key = ""
+		return "", record // a cluster has only one CA configuration
 	}
-	if o == nil {
-		return nil, errors.New("an object without content")
-	}
-	stored.Body = withoutIndexes(o)
-	stored.RaftIndex = wire.RaftIndex{CreateIndex: state.Number(o, "CreateIndex"), ModifyIndex: state.Number(o, "ModifyIndex")}
-	return stored, nil
+	return state.Text(record, "ID"), record
 }
 
 // matchesCAS reports whether old has the ModifyIndex that a check-and-set expects. If expectedIndex is 0, the object must not

@@ -110,8 +110,8 @@ func CheckEntry(b []byte) error {
 	return nil
 }
 
-// typeInLog returns the row for the first byte of an entry of format 2, or nil if there is none. It returns nil for the types
-// that the leader decides, because they reach the log only as system metadata.
+// typeInLog returns the row of entryTypes for the first byte of an entry of format 2, or nil if there is none. It returns nil
+// for the types that the leader decides, because they reach the log only as system metadata.
 func typeInLog(t MessageType) *entryType {
 	if row := entryTypes[t&^mayIgnore]; row != nil && row.source != decision {
 		return row
@@ -132,18 +132,23 @@ func decodeEntry(b []byte) (command, error) {
 	if row == nil {
 		return command{}, nil
 	}
-	body := row.newBody()
-	err := decodeConsul(b[1:], body)
-	var cmd command
-	// Consul before 1.9 can put intentions into a transaction, which then has to be decoded again, into another type.
-	if m, ok := body.(*wire.TxnRequest); ok && err == nil && hasOldIntentions(m) {
-		cmd, err = oldIntentionsCommand(b[1:])
-	} else if err == nil {
-		cmd, err = row.command(body)
-	}
+	cmd, err := decodeCommand(row, b[1:])
 	if err != nil {
 		return command{}, fmt.Errorf("%w: type %d: %w", ErrCorruptEntry, t, err)
 	}
 	cmd.row = row
 	return cmd, nil
+}
+
+// decodeCommand decodes the body of an entry of format 2, and returns its command.
+func decodeCommand(row *entryType, encoded []byte) (command, error) {
+	body := row.newBody()
+	if err := decodeConsul(encoded, body); err != nil {
+		return command{}, err
+	}
+	// Consul before 1.9 can put intentions into a transaction, which then has to be decoded again, into another type.
+	if m, ok := body.(*wire.TxnRequest); ok && hasOldIntentions(m) {
+		return oldIntentionsCommand(encoded)
+	}
+	return row.command(body)
 }

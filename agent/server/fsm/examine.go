@@ -101,18 +101,12 @@ func (x *Examiner) examineValue(t MessageType, value any) {
 			}
 			return id == serviceKey(v.Node, v.ServiceID)
 		})
-	// ACLs were on if the data has the time at which the tracking of token uses began, and no later entry has deleted that time.
-	// In format 2 it is the metadata UsesSinceKey. As an object of the store, it is the ACLTokenUse without an accessor ID.
-	case *metadataRequest:
-		x.examineValue(t, &v.Entry)
-		if v.Entry.Key == state.UsesSinceKey && v.Op == "delete" {
-			x.found.ACLsWereOn = false
-		}
-	case *state.ACLTokenUse:
+	case *metadataRequest: // a log entry
+		x.examineMetadata(v.Entry.Key, v.Op)
+	case *state.Metadata: // a snapshot record
+		x.examineMetadata(v.Key, "upsert")
+	case *state.ACLTokenUse: // the one without an accessor ID is the store's form of the metadata state.UsesSinceKey
 		x.found.ACLsWereOn = x.found.ACLsWereOn || v.AccessorID == ""
-	case *state.Metadata:
-		x.found.ACLsWereOn = x.found.ACLsWereOn || v.Key == state.UsesSinceKey
-		x.ByLictor = x.ByLictor || strings.HasPrefix(v.Key, state.LictorPrefix)
 	case *caRequest:
 		if v.Config != nil {
 			x.caProvider = state.Text(v.Config, "Provider")
@@ -131,9 +125,18 @@ func (x *Examiner) examineValue(t MessageType, value any) {
 	}
 }
 
+// examineMetadata examines a change of the system metadata. op is "upsert" or "delete".
+func (x *Examiner) examineMetadata(key, op string) {
+	x.ByLictor = x.ByLictor || strings.HasPrefix(key, state.LictorPrefix)
+	// This key has the time at which the leader began to track the uses of tokens. It exists only while ACLs are on.
+	if key == state.UsesSinceKey {
+		x.found.ACLsWereOn = op != "delete"
+	}
+}
+
 func serviceKey(node, id string) string { return wire.Fold(node + "\x00" + id) }
 
-// examineRegistration notes the release of a server, and whether a service belongs to a mesh. A later registration replaces an
+// examineRegistration records the release of a server, and whether a service belongs to a mesh. A later registration replaces an
 // earlier one.
 func (x *Examiner) examineRegistration(m *wire.RegisterRequest) {
 	if m.Service == nil {

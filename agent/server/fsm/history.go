@@ -36,7 +36,8 @@ type history struct {
 	closed       bool
 }
 
-// wants reports whether the state after the entry at index must be kept. h may be nil.
+// wants reports whether the state after the entry at index must be kept. Until StateAt is called, awaitedIndex is 0, and so
+// every state is kept. After that, the states before the awaited one are skipped. h may be nil.
 func (h *history) wants(index uint64) bool {
 	if h == nil || h.closed {
 		return false
@@ -44,11 +45,11 @@ func (h *history) wants(index uint64) bool {
 	return index >= h.awaitedIndex
 }
 
-// add keeps the state after the entry at index. The history ends there if it is full, or if StateAt is waiting: then only the
-// state that StateAt waits for is added (see wants).
+// add keeps the state after the entry at index. It closes the history if that is full, or has reached the awaited index.
 func (h *history) add(store *state.Store, index uint64) {
 	h.states = append(h.states, KeptState{store.Snapshot(), store.ID(), index})
-	if h.awaitedIndex != 0 || len(h.states) == maxKeptStates {
+	reachedAwaited := h.awaitedIndex != 0 // wants has refused all earlier indexes
+	if reachedAwaited || len(h.states) == maxKeptStates {
 		h.close()
 	}
 }

@@ -18,7 +18,8 @@ func Inspect(src io.Reader, visit func(Record) error) error {
 			headerSize = r.Size
 			return nil
 		}
-		r.Size, headerSize = r.Size+headerSize, 0
+		r.Size += headerSize
+		headerSize = 0
 		return visit(r)
 	})
 	return err

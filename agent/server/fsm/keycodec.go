@@ -25,7 +25,8 @@ const (
 	array16  = 0xdc // here too, the next value is the tag for a 32-bit length
 )
 
-// The fixed parts of the encoded objects. The fields of an object are in alphabetical order.
+// The fixed parts of the encoded objects. The fields of an object are in alphabetical order. Each name has its
+// format byte in front: \xa5 begins a string of 5 bytes (fixRaw|5), and \x84 begins a map of 4 fields (fixMap|4).
 const (
 	createIndexField = "\xabCreateIndex"
 	flagsField       = "\xa5Flags"

@@ -19,14 +19,13 @@ import (
 // CA, or a revoked certificate.
 //
 // For the same reason, ACL tokens and policies come from the current state: a deleted token does not come back, and no holder
-// of a current token is locked out, including the operator. They come from the saved snapshot if withACL is true, if the
-// snapshot is from another cluster (of which this cluster is the successor or the standby), or if this cluster has no ACLs of
-// the same origin. In each case the snapshot must have a management token. A secondary datacenter has none, and replicates most
-// ACL objects from the primary datacenter. It gets only the saved local tokens, auth methods and binding rules.
+// of a current token is locked out, including the operator.
 //
-// If a lost cluster was created again with its old CA, its old certificates are valid again, so the saved revocations are
-// restored too. If such a cluster has no encryption plan, it gets the saved plan, provided that this plan had reached the last
-// step, strict: the plan holds the CAs of the other datacenters, and says whether the API uses HTTPS.
+// These rules have two exceptions:
+//   - The saved ACLs may replace the current ones if withACL is true, if the snapshot is from another cluster, or if this
+//     cluster has no ACLs of the same origin. writeAccessControl has the exact conditions.
+//   - If the snapshot has one of the current CAs, its revocations are added, and its encryption plan may be restored: see
+//     writeSavedTrust.
 //
 // Three more things keep their current values (a note is a piece of Lictor's system metadata: see state/notes.go):
 //   - Existing network areas, because an old snapshot could turn off their TLS.
@@ -43,23 +42,39 @@ func Merge(dst io.Writer, saved io.Reader, current *state.Snapshot, withACL, for
 		return nil, err
 	}
 	m.createdByConsul = m.createdByConsul || state.RegisteredByOldConsul(m.consulServices)
-	if m.mayRollBack && !m.createdByConsul { // the restored state would not show that the cluster may roll back to Consul
+	// A cluster may roll back only while its state shows that Consul has created it. A restore must not end a takeover by
+	// removing that evidence.
+	if m.mayRollBack && !m.createdByConsul {
 		return nil, fmt.Errorf("%w (restoring the snapshot of a cluster that Consul has not founded)", wire.ErrMayRollBack)
 	}
-	// The remaining decisions need facts from the whole snapshot. They follow the rules in the comment above.
+	// The remaining decisions need facts from the whole snapshot.
 	if m.sameCA {
-		m.write(m.revocations...)
-	}
-	savedPlanIsStrict := m.savedPlan != nil && m.savedPlan.Settled && m.savedPlan.Step == wire.SecureStrict
-	if m.sameCA && !m.hasPlan && savedPlanIsStrict {
-		m.savedPlan.Keys = wire.KeyChange{} // the new cluster has a gossip key of its own
-		m.write(&state.ScopeIndex{Name: state.SecurePlanScope, Index: lastIndex}, m.savedPlan)
+		m.writeSavedTrust(lastIndex)
 	}
 	report := &wire.RestoreReport{LeftOut: map[string]int{}, Kept: map[string]int{}, OtherCA: m.hasCA && !m.sameCA}
 	if m.lostJoinTokens > 0 {
 		report.LeftOut["join token"] = m.lostJoinTokens
 	}
 	m.writeAccessControl(withACL, report)
+	m.writeMetadata(format1, lastIndex)
+	return report, m.out.end()
+}
+
+// writeSavedTrust handles a snapshot that has one of the current CAs, for example because a lost cluster was created again with
+// its old CA. The old certificates are valid in such a cluster, so the saved revocations are restored. If the cluster has no
+// encryption plan, it also gets the saved plan, provided that this plan had reached its last step, strict. The plan holds the
+// CAs of the other datacenters, and says whether the API uses HTTPS.
+func (m *merging) writeSavedTrust(lastIndex uint64) {
+	m.write(m.revocations...)
+	savedPlanIsStrict := m.savedPlan != nil && m.savedPlan.Settled && m.savedPlan.Step == wire.SecureStrict
+	if !m.hasPlan && savedPlanIsStrict {
+		m.savedPlan.Keys = wire.KeyChange{} // the new cluster has a gossip key of its own
+		m.write(&state.ScopeIndex{Name: state.SecurePlanScope, Index: lastIndex}, m.savedPlan)
+	}
+}
+
+// writeMetadata writes the system metadata that the cluster keeps, and the metadata that records the restore.
+func (m *merging) writeMetadata(format1 bool, lastIndex uint64) {
 	raftIndex := wire.RaftIndex{CreateIndex: lastIndex, ModifyIndex: lastIndex}
 	if m.createdByConsul && !m.mayRollBack && !m.takeoverFinished {
 		// The snapshot is from Consul, but this cluster cannot roll back to Consul. Mark the takeover as finished, so
@@ -76,7 +91,6 @@ func Merge(dst io.Writer, saved io.Reader, current *state.Snapshot, withACL, for
 	if m.saved.backupsID != m.current.backupsID && !m.markedRestored && mayWriteNotes {
 		m.write(state.NewMetadata(state.RestoredKey, "true", raftIndex))
 	}
-	return report, m.out.end()
 }
 
 // indexSurvivesRestore reports whether the named index belongs to data that a restore does not change.
@@ -112,13 +126,18 @@ type merging struct {
 	markedRestored   bool // the cluster has state.RestoredKey
 
 	// These fields describe the saved snapshot.
-	lostJoinTokens  int // number of unexpired join tokens that the current cluster lacks
-	hasCA           bool
-	sameCA          bool  // the snapshot has one of the current CAs
-	revocations     []any // the saved revocations of nodes that the current cluster has not revoked
-	savedPlan       *wire.SecurePlan
-	consulServices  []*wire.NodeService // the instances with the name "consul"
-	createdByConsul bool                // the restored state will show that Consul created the cluster
+	lostJoinTokens int // number of unexpired join tokens that the current cluster lacks
+	hasCA          bool
+	sameCA         bool  // the snapshot has one of the current CAs
+	revocations    []any // the saved revocations of nodes that the current cluster has not revoked
+	savedPlan      *wire.SecurePlan
+	consulServices []*wire.NodeService // the instances with the name "consul"
+
+	// createdByConsul is true if the merged state will show that Consul has created the cluster. One of these signs is enough:
+	//   - Consul's CA configuration in the current state, during a takeover (see addCurrent)
+	//   - a federation state in the snapshot (see addSaved)
+	//   - servers in the snapshot that an old release of Consul has registered (see consulServices)
+	createdByConsul bool
 }
 
 // mergeSide holds the facts that Merge collects twice: for the current cluster and for the saved snapshot.
@@ -205,7 +224,7 @@ func (m *merging) addCurrent(current *state.Snapshot) {
 	}
 }
 
-// addSaved handles one object of the saved snapshot. The object is written, dropped, or held until the whole snapshot is read.
+// addSaved handles one object of the saved snapshot. The object is written, dropped, or set aside until the whole snapshot is read.
 func (m *merging) addSaved(obj any) error {
 	writeNow := false
 	switch o := obj.(type) {

@@ -9,25 +9,33 @@ import (
 
 // This file decides which access control a cluster has after an operator's restore, and counts what differs from the snapshot.
 
-// writeAccessControl writes the ACL objects that the cluster has after a restore, and records the choice in report. A
-// snapshot from before the ACL bootstrap never replaces the current objects: anyone could then bootstrap again and get
-// a management token. operatorAsked is the argument withACL of Merge, whose comment gives the reasons for the three outcomes.
+// writeAccessControl writes the ACL objects that the cluster has after a restore, and records the choice in report. The current
+// objects normally stay, so that a deleted token does not come back. The saved objects are wanted instead if the operator has
+// asked for them, or if the snapshot is from another cluster, of which this cluster is the successor or the standby.
+//
+//   - A snapshot with a management token replaces all objects if the saved ones are wanted, or if this cluster has no ACLs of
+//     the same origin.
+//   - In a secondary datacenter, a snapshot with local objects replaces only the local objects. It does so if the saved ones
+//     are wanted, or if the datacenter has no local objects.
+//   - Any other snapshot replaces nothing, even if the operator asks. After a restore of ACLs from before their bootstrap,
+//     anyone could bootstrap again and get a management token.
 func (m *merging) writeAccessControl(operatorAsked bool, report *wire.RestoreReport) {
-	mustReplace := operatorAsked || m.isOfOtherCluster()
+	wantsSaved := operatorAsked || m.isOfOtherCluster()
 	savedHasManagement := m.saved.bootstrapIndex != 0 && m.saved.anonymousToken != nil
 	// A secondary datacenter has no management token of its own, and copies all but its local objects from the primary one.
 	isSecondary := m.saved.bootstrapIndex == 0 && m.current.bootstrapIndex == 0
+	// saved and current are the objects that a restore can replace.
 	saved, current := m.saved.acl, m.current.acl
 	if isSecondary {
 		saved, current = localObjects(saved), localObjects(current)
 	}
 	savedHasLocal := isSecondary && len(saved) > 0
 	switch {
-	case savedHasManagement && mustReplace, savedHasManagement && m.haveUnrelatedACLs():
+	case savedHasManagement && wantsSaved, savedHasManagement && m.haveUnrelatedACLs():
 		// The saved objects replace all current ones.
 		m.write(saved...)
 		report.ACL = wire.ACLRestored
-	case savedHasLocal && mustReplace, savedHasLocal && len(current) == 0:
+	case savedHasLocal && wantsSaved, savedHasLocal && len(current) == 0:
 		// In a secondary datacenter, the replicated objects stay, and only the local ones are replaced.
 		m.write(slices.DeleteFunc(m.current.acl, isLocal)...)
 		m.write(saved...)
@@ -39,7 +47,7 @@ func (m *merging) writeAccessControl(operatorAsked bool, report *wire.RestoreRep
 		if !differ {
 			return
 		}
-		report.ACL = wire.ACLUnusable
+		report.ACL = wire.ACLUnusable // the saved objects could not have been restored
 		if savedHasManagement || savedHasLocal {
 			report.ACL = wire.ACLKept
 		}

@@ -53,9 +53,10 @@ func Portable(snapshot io.Reader) (_ io.Reader, ok bool, err error) {
 // portable is the reader that Portable returns.
 type portable struct {
 	records *rawRecords
-	rest    []byte // unread bytes of the current record
+	rest    []byte // unread bytes of the current record's value, or at first of the header
 }
 
+// Read copies the snapshot unchanged, except for the type byte of each record that holds Lictor's metadata.
 func (p *portable) Read(b []byte) (n int, err error) {
 	for n < len(b) {
 		if len(p.rest) == 0 {
@@ -66,11 +67,13 @@ func (p *portable) Read(b []byte) (n int, err error) {
 			if lictorKey != "" {
 				kind = recordChunks
 			}
-			b[n], p.rest = kind, p.records.raw
+			b[n] = kind
 			n++
+			p.rest = p.records.raw
 		}
 		copied := copy(b[n:], p.rest)
-		n, p.rest = n+copied, p.rest[copied:]
+		n += copied
+		p.rest = p.rest[copied:]
 	}
 	return n, nil
 }

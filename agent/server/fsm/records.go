@@ -97,7 +97,7 @@ type Record struct {
 	kind  byte
 	value any
 
-	format1  bool // value is an object of the store, and needs no conversion
+	format1  bool // the record has format 1: value is an object of the store, and needs no conversion
 	portable bool // it is Lictor's metadata in the form for archives (see Portable)
 	// undated is true if the record has a node without Raft indexes, as Consul 1.7 writes it. The node then gets the
 	// index of the snapshot, as in Consul.
@@ -137,7 +137,8 @@ type recordWriter struct {
 
 func newRecordWriter(out *bufio.Writer, lastIndex uint64) *recordWriter {
 	w := &recordWriter{out: out, nodes: map[string]*wire.RegisterRequest{}, lictorObjects: state.New()}
-	w.collector, w.pieces.ChunkMap = w.lictorObjects.Restore(), raftchunking.ChunkMap{}
+	w.collector = w.lictorObjects.Restore()
+	w.pieces.ChunkMap = raftchunking.ChunkMap{}
 	w.write(nil, header{lastIndex})
 	return w
 }
@@ -249,14 +250,13 @@ func readFormat2Snapshot(reader *bufio.Reader, visit func(Record) error) error {
 	if err := values.Decode(&head); err != nil {
 		return corrupt(0, err)
 	}
-	r, _ := consulRecords.newRecord(0, recordIndex)
-	r.value, r.Size = &namedIndex{"", head.LastIndex}, values.NumBytesRead()
-	// Each round passes on the record of the round before, which is the header at first, and then reads the next record.
-	for {
-		if err := visit(r); err != nil {
-			return err
-		}
-		n, startOffset := r.n+1, values.NumBytesRead()
+	headRecord, _ := consulRecords.newRecord(0, recordIndex)
+	headRecord.value, headRecord.Size = &namedIndex{"", head.LastIndex}, values.NumBytesRead()
+	if err := visit(headRecord); err != nil {
+		return err
+	}
+	for n := uint64(1); ; n++ {
+		startOffset := values.NumBytesRead() // counts only what values has decoded, and so not the type byte
 		kind, err := reader.ReadByte()
 		if errors.Is(err, io.EOF) {
 			return nil
@@ -264,20 +264,23 @@ func readFormat2Snapshot(reader *bufio.Reader, visit func(Record) error) error {
 		if err != nil {
 			return corrupt(n, err)
 		}
-		var known bool
-		r, known = consulRecords.newRecord(n, kind)
+		r, known := consulRecords.newRecord(n, kind)
 		if !known {
 			return corrupt(n, unknownTypeError(MessageType(kind)))
 		}
 		if e, encoded := readBufferedKVEntry(reader, kind); encoded != nil { // the fast path for KV entries
-			*r.value.(*wire.DirEntry), r.Size = e.decoded(), 1+len(encoded)
-			continue
+			*r.value.(*wire.DirEntry) = e.decoded()
+			r.Size = 1 + len(encoded)
+		} else {
+			if err := values.Decode(r.value); err != nil {
+				return corrupt(n, err)
+			}
+			r.Size = 1 + values.NumBytesRead() - startOffset
+			r.complete(head.LastIndex)
 		}
-		if err := values.Decode(r.value); err != nil {
-			return corrupt(n, err)
+		if err := visit(r); err != nil {
+			return err
 		}
-		r.Size = 1 + values.NumBytesRead() - startOffset
-		r.complete(head.LastIndex)
 	}
 }
 
@@ -299,7 +302,7 @@ func (r *Record) complete(lastIndex uint64) {
 	}
 }
 
-// putObjects calls put for each object of the record. An error means that the record is corrupt.
+// putObjects calls put for each object of the record. Any error is returned as ErrSnapshotCorrupt; corrupt leaves nil as it is.
 func (r Record) putObjects(put func(obj any) error) error {
 	if r.format1 {
 		return corrupt(r.n, put(r.value))
