@@ -166,9 +166,10 @@ func (p *pilot) isReplaced(id raft.ServerID, knownServers map[raft.ServerID]*aut
 	lost := p.l.state().Lost()
 	if !hasLost(lost.Servers, string(id)) {
 		// The server is not in the record of lost servers (see lost.go). If the catalog has no node with this ID either, then
-		// another machine has taken the server's name. This conclusion is valid only while the leader may write the record,
-		// which MayWriteNotes reports: not while the log has format 1, and not while Consul servers may come back.
-		return p.l.cfg.FSM.MayWriteNotes() && p.l.state().NodeByID(nil, string(id)) == nil
+		// another machine has taken the server's name. This conclusion is valid only while the leader keeps the record. It keeps
+		// none while older releases or Consul may have to read the log.
+		keepsRecord := p.l.cfg.FSM.MayWriteNotes()
+		return keepsRecord && p.l.state().NodeByID(nil, string(id)) == nil
 	}
 	// lost.Voters has the servers that were voters at the time of the loss, and those that have replaced a lost server since. Any
 	// other server that is alive and answers is a replacement.
@@ -201,27 +202,17 @@ const (
 )
 
 // FetchServerStats implements autopilot.ApplicationIntegration. It polls all servers at the same time, and returns the
-// answers that arrive before ctx ends. For a server that does not answer, autopilot keeps the last answer, and would
-// count the server as healthy for ever. So for a silent server, FetchServerStats returns the last answer with a
-// LastContact that grows.
+// answers that arrive before ctx ends.
 func (p *pilot) FetchServerStats(
 	ctx context.Context, servers map[raft.ServerID]*autopilot.Server,
 ) map[raft.ServerID]*autopilot.ServerStats {
 	statsByID, polls := map[raft.ServerID]*autopilot.ServerStats{}, map[raft.ServerID]pollResult{}
-	var mu sync.Mutex // guards out and polls
+	var mu sync.Mutex // guards statsByID and polls
 	var calls sync.WaitGroup
 	for id, s := range servers {
 		calls.Go(func() {
-			poll := p.lastPoll(id)
-			stats, answer, err := p.askStats(ctx, s)
-			poll.missed, poll.err = poll.missed+1, unlessTimeout(err) // an answer resets both below
-			switch {
-			case stats != nil:
-				poll = pollResult{stats: stats, answeredAt: time.Now(), problems: answer.Problems, reach: answer.Reach}
-			case poll.stats != nil && poll.silent():
-				stats = new(*poll.stats)
-				stats.LastContact = time.Since(poll.answeredAt)
-			}
+			poll := p.pollServer(ctx, s, p.lastPoll(id))
+			stats := poll.statsForAutopilot()
 			mu.Lock()
 			defer mu.Unlock()
 			polls[id] = poll
@@ -233,6 +224,33 @@ func (p *pilot) FetchServerStats(
 	calls.Wait()
 	p.polls.Store(&polls)
 	return statsByID
+}
+
+// pollServer polls a server once. previous is the result of the poll before.
+func (p *pilot) pollServer(ctx context.Context, s *autopilot.Server, previous pollResult) pollResult {
+	stats, answer, err := p.askStats(ctx, s)
+	if stats != nil {
+		return pollResult{stats: stats, answeredAt: time.Now(), problems: answer.Problems, reach: answer.Reach}
+	}
+	result := previous
+	result.missed++
+	result.err = unlessTimeout(err)
+	return result
+}
+
+// statsForAutopilot returns what autopilot is told about the server, or nil. Without a new answer, autopilot keeps the last
+// one, and would count the server as healthy for ever. So for a silent server, the result is the last answer with a LastContact
+// that grows.
+func (p pollResult) statsForAutopilot() *autopilot.ServerStats {
+	switch {
+	case p.missed == 0:
+		return p.stats
+	case p.stats != nil && p.silent():
+		aged := *p.stats
+		aged.LastContact = time.Since(p.answeredAt)
+		return &aged
+	}
+	return nil
 }
 
 // askStats asks a server for the state of its log and disk. The first result is the part that autopilot needs, or nil if the server
@@ -247,7 +265,7 @@ func (p *pilot) askStats(ctx context.Context, s *autopilot.Server) (*autopilot.S
 		}
 		return nil, wire.RaftStats{}, err
 	}
-	p.l.rooms.note(s.ID, stats.Room)
+	p.l.rooms.set(s.ID, stats.Room)
 	contact, err := time.ParseDuration(stats.LastContact)
 	if err != nil { // the text is lastContactNever; a negative duration stands for "never"
 		contact = -1

@@ -241,7 +241,7 @@ func (m *memberSync) registerAlive(ctx context.Context, member members.Member) e
 	// servers in the cluster. Those have answered over RPC, with a verified certificate
 	// if the settings require one.
 	var svc *wire.NodeService
-	if member.RPCAddr.IsValid() && m.inCluster(member) {
+	if member.RPCAddr.IsValid() && m.inClusterAtGossipAddr(member) {
 		svc = m.serviceOf(member, e)
 	}
 	if err := m.removeService(ctx, member, e); err != nil {
@@ -290,8 +290,8 @@ func (m *memberSync) markReplacedNodeFailed(ctx context.Context, member members.
 	return m.markMissing(ctx, e.health)
 }
 
-// inCluster reports whether a server is in the cluster with the address that gossip has.
-func (m *memberSync) inCluster(s members.Member) bool {
+// inClusterAtGossipAddr reports whether a server is in the cluster with the address that gossip has.
+func (m *memberSync) inClusterAtGossipAddr(s members.Member) bool {
 	peer, inRaftConfig := m.cfg.Raft.Server(s.ID)
 	return inRaftConfig && string(peer.Address) == s.RPCAddr.String()
 }
@@ -299,7 +299,7 @@ func (m *memberSync) inCluster(s members.Member) bool {
 // markFailed marks a member that cannot be reached as critical. Its node and its services stay. If the member's machine has
 // been renamed, markFailed instead removes the node with the old name.
 //
-// It writes nothing while the gossip of this server is in doubt (see reach.go), or while the failure is still being tested (see
+// It writes nothing while this server's own gossip may be broken (see reach.go), or while the failure is still being tested (see
 // failuretests.go). In both cases the member is checked again later.
 func (m *memberSync) markFailed(ctx context.Context, member members.Member) error {
 	e := m.catalogEntryOf(member.Name)
@@ -349,7 +349,7 @@ func (m *memberSync) removeLeft(ctx context.Context, member members.Member) erro
 		if e.health == nil {
 			return nil // there is no such node, or it was never a member
 		}
-		if leftLongAgo := m.noteLeft(member.Name); !leftLongAgo {
+		if leftLongAgo := m.recordLeft(member.Name); !leftLongAgo {
 			return errAmbiguousNode // perhaps a new machine with this name is about to join gossip
 		}
 	}

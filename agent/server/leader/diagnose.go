@@ -66,8 +66,11 @@ func (l *Leader) askLeader(ctx context.Context) (problems wire.Problems, reached
 	if err := l.cfg.Call(ctx, addr, wire.MethodStatusRaftStats, &wire.Empty{}, &stats); err != nil {
 		return nil, false
 	}
-	return stats.Problems, stats.LastContact == lastContactLeader
+	return stats.Problems, isFromLeader(stats)
 }
+
+// isFromLeader reports whether the server that has sent stats is the leader.
+func isFromLeader(stats wire.RaftStats) bool { return stats.LastContact == lastContactLeader }
 
 // survey has the answers that a server collects from the other voters when it has not reached a leader.
 type survey struct {
@@ -161,7 +164,7 @@ func (s survey) problems() wire.Problems {
 		if a.err != nil {
 			continue
 		}
-		if a.name == s.leader && a.stats.LastContact == lastContactLeader { // the leader has answered after all
+		if a.name == s.leader && isFromLeader(a.stats) { // the leader has answered after all
 			return a.stats.Problems
 		}
 		reported = append(reported, a.stats.Problems...)
@@ -178,10 +181,11 @@ func (s survey) reason() wire.Problem {
 	for _, a := range s.answers {
 		switch {
 		case a.refused():
-			stopped, surelyStopped = append(stopped, a.name), surelyStopped && !a.inGossip
+			stopped = append(stopped, a.name)
+			surelyStopped = surelyStopped && !a.inGossip
 		case a.err != nil:
 			silent = append(silent, a.name)
-		case a.stats.LastContact == lastContactLeader:
+		case isFromLeader(a.stats):
 			return s.noHeartbeats(a)
 		}
 	}

@@ -25,7 +25,13 @@ const (
 	pingsAtOnce = 512
 )
 
-// failureTests has the failures that are being tested. The tests run in the background, many at the same time.
+// failureTests has the failures that are being tested. The tests run in the background, many at the same time. The steps
+// for one member are:
+//
+//  1. The check of the member calls confirmOrStart, which starts a test and returns false.
+//  2. The test ends without a refutation, and signals ready.
+//  3. The next round calls collect, and checks the member again. This time, confirmOrStart returns true.
+//  4. At its end, that round calls forgetConfirmed.
 type failureTests struct {
 	contacts  Contacts      // nil if failures are not tested
 	pingSlots chan struct{} // a semaphore: it has a value for each ping that waits for its answer
@@ -50,7 +56,7 @@ func newFailureTests(contacts Contacts) *failureTests {
 }
 
 // confirmOrStart reports whether a member may be marked as failed. If it returns false, the failure is still being tested;
-// confirmOrStart starts that test if there is none. The channel ready signals the end of the test.
+// confirmOrStart starts that test if there is none.
 func (ft *failureTests) confirmOrStart(ctx context.Context, member serf.Member) bool {
 	if ft.contacts == nil {
 		return true

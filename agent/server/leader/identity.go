@@ -18,7 +18,7 @@ import (
 
 // ensureIdentity gives the cluster an identity, unless it has one or some of its servers could not read it.
 func (l *Leader) ensureIdentity(ctx context.Context) {
-	// MayWriteNotes is false while the log has format 1, or while Consul servers may come back.
+	// MayWriteNotes is false while Lictor's first release or Consul may have to read the log.
 	if l.state().Identity(nil).Named() || !l.cfg.FSM.MayWriteNotes() || members.HaveConsul(members.Live(l.cfg.LAN.ServerMembers())) {
 		return
 	}
@@ -36,9 +36,9 @@ func (l *Leader) ensureIdentity(ctx context.Context) {
 	l.writeIdentity(ctx, identity)
 }
 
-// noteUnnamed records that a server of the cluster announces no identity. Client agents that use such a server may then
+// recordUnnamed records that a server of the cluster announces no identity. Client agents that use such a server may then
 // use the servers with the identity, too.
-func (l *Leader) noteUnnamed(ctx context.Context, s members.Member) {
+func (l *Leader) recordUnnamed(ctx context.Context, s members.Member) {
 	identity := l.state().Identity(nil)
 	isOtherUnnamedServer := s.Cluster.ID == "" && s.ID != l.cfg.NodeID
 	if isOtherUnnamedServer && identity.Named() && identity.From == "" {

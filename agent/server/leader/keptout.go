@@ -15,8 +15,8 @@ import (
 // maxKeptOut limits the servers that are reported, because anybody with the gossip key can announce any number of servers.
 const maxKeptOut = 10
 
-// noteAddResult records the result of addServer. A nil error deletes the record.
-func (l *Leader) noteAddResult(name string, err error) {
+// recordAddResult records the result of addServer. A nil error deletes the record.
+func (l *Leader) recordAddResult(name string, err error) {
 	if err == nil {
 		l.addErrors.Delete(name)
 		return

@@ -140,7 +140,7 @@ type Leader struct {
 	lostMu       sync.Mutex                // held while the record of lost servers is changed, or a lost server is removed
 	leadingSince atomic.Pointer[time.Time] // when the duties began; nil while this server does not lead
 
-	behindSince atomic.Pointer[time.Time] // see staysBehind
+	behindSince atomic.Pointer[time.Time] // when this server was first seen to lag behind the leader; see staysBehind
 }
 
 // New returns a Leader. It does nothing until Run is called.
@@ -261,7 +261,10 @@ const seedRetryMax = 5 * time.Minute
 // seedCA creates the cluster's CA if there is none, as soon as the cluster cannot roll back to Consul. It returns when
 // the cluster has a CA, or when ctx ends.
 func (l *Leader) seedCA(ctx context.Context) {
-	for pause := l.cfg.Times.Retry; l.cfg.CARoot != nil && ctx.Err() == nil; pause = min(2*pause, seedRetryMax) {
+	if l.cfg.CARoot == nil {
+		return
+	}
+	for pause := l.cfg.Times.Retry; ctx.Err() == nil; pause = min(2*pause, seedRetryMax) {
 		ws := state.NewWatchSet()
 		_, roots := l.state().CARoots(ws) // if there is no CA, ws also fires at the end of a takeover
 		if len(roots) > 0 {

@@ -26,34 +26,39 @@ import (
 // written for Consul expect that. But afterwards nothing would show that the cluster has one server fewer than its
 // operator wants. So the leader first records the loss in the state (state.Lost), where "lictor health" and the metrics
 // read it. A server stays in the record until it has its vote again, a new voter replaces it, or an operator gives it
-// up.
+// up. In the record:
+//
+//   - Servers has the lost servers. One with Back set has rejoined the cluster, and waits for its vote.
+//   - Voters has the IDs of the voters that cannot replace a lost server: they had their vote before the loss, or have
+//     replaced a server already. Every other voter is a new voter.
 
 // watchLost keeps the record of lost servers up to date until ctx ends.
 func (l *Leader) watchLost(ctx context.Context) {
 	for sleep.For(ctx, l.cfg.Times.AutopilotHealth) {
-		if err := l.noteLost(ctx, nil); err != nil && ctx.Err() == nil {
+		if err := l.updateLost(ctx, nil); err != nil && ctx.Err() == nil {
 			l.log.Warn("could not note which servers are lost, will try again", "error", err)
 		}
 	}
 }
 
-// noteLost updates the record of lost servers. The caller can change the record with the function edit, which may be nil.
-func (l *Leader) noteLost(ctx context.Context, edit func(serverView, *state.Lost)) error {
+// updateLost updates the record of lost servers. The caller can change the record with the function edit, which may be nil.
+func (l *Leader) updateLost(ctx context.Context, edit func(serverView, *state.Lost)) error {
 	l.lostMu.Lock()
 	defer l.lostMu.Unlock()
-	return l.noteLostLocked(ctx, edit)
+	return l.updateLostLocked(ctx, edit)
 }
 
-// noteLostLocked is noteLost for a caller that holds lostMu. It adds the servers that are gone, removes those that are back,
+// updateLostLocked is updateLost for a caller that holds lostMu. It adds the servers that are gone, removes those that are back,
 // given up or replaced, and writes the record if that has changed it. If a server leaves the record, and neither Raft nor
 // gossip has it, its node is also removed from the catalog.
-func (l *Leader) noteLostLocked(ctx context.Context, edit func(serverView, *state.Lost)) error {
-	// The record must not be written while the log has format 1, or while Consul servers may come back.
+func (l *Leader) updateLostLocked(ctx context.Context, edit func(serverView, *state.Lost)) error {
+	// The record must not be written while Lictor's first release or Consul may have to read the log.
 	if !l.cfg.FSM.MayWriteNotes() {
 		return nil
 	}
 	lost := l.state().Lost()
-	lostBefore, stored := slices.Clone(lost.Servers), lost.Change()
+	lostBefore := slices.Clone(lost.Servers)
+	encodedBefore := lost.Change().Value // Change only encodes the record, for a log entry
 	view := serverView{Leader: l, peers: l.cfg.Raft.Servers(), members: l.gossipServers()}
 	for _, p := range view.peers {
 		if view.isGone(string(p.ID)) {
@@ -69,7 +74,7 @@ func (l *Leader) noteLostLocked(ctx context.Context, edit func(serverView, *stat
 		lost.Servers[i].Back = view.isBack(s)
 	}
 	lost.MayFail = view.failureTolerance(lost)
-	if bytes.Equal(stored.Value, lost.Change().Value) {
+	if bytes.Equal(encodedBefore, lost.Change().Value) {
 		return nil
 	}
 	_, err := l.cfg.Raft.ApplyEntry(ctx, fsm.MetadataEntry(lost.Change()))
@@ -135,7 +140,9 @@ func (view serverView) isResolved(s wire.LostServer) bool {
 	status := view.member(s.ID).Status
 	hasLeft := status == serf.StatusLeaving || status == serf.StatusLeft
 	if s.Back && hasLeft && !view.isBack(s) {
-		return true // the server came back, and then left. After a second failure, Back would be false already
+		// The server came back, and then left on purpose. The status alone would not show that, because removeFailed gives a
+		// failed server the same status. But removeFailed updates the record first, which clears Back.
+		return true
 	}
 	since, _ := time.Parse(time.RFC3339, s.Since)
 	if evicted := view.state().Revocation(s.Node); evicted != nil && evicted.Time.After(since.Add(-revocationDelay)) {
@@ -165,7 +172,8 @@ func (view serverView) dropReplaced(lost *state.Lost) {
 			i = slices.IndexFunc(lost.Servers, func(s wire.LostServer) bool { return !view.inCluster(s.ID) })
 		}
 		if i >= 0 && !view.inCluster(lost.Servers[i].ID) {
-			lost.Servers, lost.Voters = slices.Delete(lost.Servers, i, i+1), append(lost.Voters, id)
+			lost.Servers = slices.Delete(lost.Servers, i, i+1)
+			lost.Voters = append(lost.Voters, id)
 		}
 	}
 }
@@ -211,29 +219,29 @@ func (l *Leader) removeFailed(ctx context.Context, id, name string) error {
 	if m.Answers() || failedOnlyInGossip {
 		return nil // the server answered a moment ago, so it would not be recorded as lost. Autopilot tries again
 	}
-	if err := l.noteLostLocked(ctx, nil); err != nil {
+	if err := l.updateLostLocked(ctx, nil); err != nil {
 		return err
 	}
 	l.log.Info("removing a failed server", "server", name, "id", id)
 	defer l.forceLeaveRemotePools(name)
 	if !l.cfg.FSM.MayWriteNotes() && m.Status == serf.StatusFailed && m.IsLictor() {
-		// The state cannot have the record (see noteLostLocked), so a failed Lictor server stays in gossip to show the loss.
+		// The state cannot have the record (see updateLostLocked), so a failed Lictor server stays in gossip to show the loss.
 		return l.autopilot.RemoveServer(raftID(id))
 	}
 	return l.cfg.LAN.ForceLeave(name, noPrune) // gossip then reports that the server has left, and removeLeft removes it from Raft
 }
 
-// noteNewServer is called after a new server was added to the cluster. previousServers is the Raft configuration from before
+// recordNewServer is called after a new server was added to the cluster. previousServers is the Raft configuration from before
 // that change. If an old server had the same address, the new server has displaced it, perhaps before gossip has
 // noticed the failure. The old server is then recorded as lost.
-func (l *Leader) noteNewServer(ctx context.Context, s members.Member, previousServers []raft.Server) error {
+func (l *Leader) recordNewServer(ctx context.Context, s members.Member, previousServers []raft.Server) error {
 	l.addedAt.Store(s.ID, time.Now())
 	i := slices.IndexFunc(previousServers, func(p raft.Server) bool { return string(p.Address) == s.RPCAddr.String() })
 	if i < 0 {
 		l.forceOutReplacedServer(s)
 		return nil
 	}
-	return l.noteLost(ctx, func(view serverView, lost *state.Lost) { view.addLost(lost, previousServers[i]) })
+	return l.updateLost(ctx, func(view serverView, lost *state.Lost) { view.addLost(lost, previousServers[i]) })
 }
 
 // forceOutReplacedServer forces out of gossip one failed server that is not in the Raft configuration, because the newcomer
@@ -260,18 +268,18 @@ func (c *Operator) ForceLeave(ctx context.Context, req *wire.ForceLeaveRequest, 
 	l.lostMu.Lock()
 	defer l.lostMu.Unlock()
 	_, node := l.state().Node(nil, req.Node)
-	var id string
+	var id string // from the record of lost servers, or else from the catalog
 	if node != nil {
 		id = node.ID
 	}
 	lost := l.state().Lost()
 	for _, s := range lost.Servers {
 		if wire.SameName(s.Node, req.Node) {
-			id, *wasKnown = s.ID, true
+			id = s.ID
+			*wasKnown = true
 		}
 	}
 	view := serverView{Leader: l, peers: l.cfg.Raft.Servers(), members: l.gossipServers()}
-	// Once something is removed, the caller must not retry by itself: a retry would report that there is no such node.
 	removed := false
 	// First, remove the server from the Raft configuration, if gossip does not have it.
 	if view.inCluster(id) && view.member(id).Status == serf.StatusNone {
@@ -287,17 +295,21 @@ func (c *Operator) ForceLeave(ctx context.Context, req *wire.ForceLeaveRequest, 
 	switch m := members.Named(l.cfg.LAN.MembersNamed(req.Node), req.Node); {
 	case err != nil:
 	case m == nil && node != nil:
-		*wasKnown, err = true, l.deregister(ctx, node.Node, "force-leave")
+		*wasKnown = true
+		err = l.deregister(ctx, node.Node, "force-leave")
 		removed = removed || err == nil
 	case m != nil && m.Status == serf.StatusFailed: // the caller's gossip may be late, or may not have the member
-		*wasKnown, err = true, l.cfg.LAN.ForceLeave(m.Name, noPrune)
+		*wasKnown = true
+		err = l.cfg.LAN.ForceLeave(m.Name, noPrune)
 	}
 	// Last, remove the node from the record of lost servers.
 	if err == nil {
-		err = l.noteLostLocked(ctx, func(_ serverView, lost *state.Lost) {
+		err = l.updateLostLocked(ctx, func(_ serverView, lost *state.Lost) {
 			lost.Servers = slices.DeleteFunc(lost.Servers, func(s wire.LostServer) bool { return wire.SameName(s.Node, req.Node) })
 		})
 	}
+	// The caller retries automatically after ErrNoLeader. If something was removed already, that retry would report that there is
+	// no such node. So return another error.
 	if removed && errors.Is(err, wire.ErrNoLeader) {
 		return fmt.Errorf("%w: %s was removed in part: repeat the command if lictor health still shows it",
 			consensus.ErrLeadershipLost, req.Node)

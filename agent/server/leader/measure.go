@@ -43,9 +43,9 @@ func (l *Leader) Measure() {
 	}
 	setCount(servers, "members", "servers")
 	setCount(clients, "members", "clients")
-	servers, clients = l.measureLost()
-	setCount(servers, "members", "servers_lost")
-	setCount(clients, "members", "clients_lost")
+	lostServers, lostClients := l.measureLost()
+	setCount(lostServers, "members", "servers_lost")
+	setCount(lostClients, "members", "clients_lost")
 
 	l.size.update(l.state())
 	setCount(l.size.usage.Nodes, "state", "nodes")
@@ -102,24 +102,29 @@ func (l *Leader) measureLost() (servers, clients int) {
 // Measure, because Measure reads the log, and so blocks while the disk hangs.
 func (l *Leader) MeasureProblems(ctx context.Context, interval time.Duration) {
 	type series struct{ kind, server string }
-	values := map[series]float32{}
+	setGauge := func(s series, value float32) {
+		labels := []metrics.Label{{Name: "kind", Value: s.kind}, {Name: "server", Value: s.server}}
+		metrics.SetGaugeWithLabels([]string{"server", "problem"}, value, labels)
+	}
+	var previous map[series]bool // the problems of the last round
 	for sleep.For(ctx, interval) {
 		problems := l.Diagnose(ctx)
 		if ctx.Err() != nil {
 			return
 		}
+		current := map[series]bool{}
 		for _, p := range problems {
-			values[series{string(p.Kind), cmp.Or(p.Node, l.cfg.Node)}] = 1
+			current[series{string(p.Kind), cmp.Or(p.Node, l.cfg.Node)}] = true
 		}
-		for s, value := range values {
-			labels := []metrics.Label{{Name: "kind", Value: s.kind}, {Name: "server", Value: s.server}}
-			metrics.SetGaugeWithLabels([]string{"server", "problem"}, value, labels)
-			// Unless the next round finds the problem again, it reports 0 once, and then forgets the series.
-			values[s] = 0
-			if value == 0 {
-				delete(values, s)
+		for s := range current {
+			setGauge(s, 1)
+		}
+		for s := range previous {
+			if !current[s] { // a problem that has ended is reported as 0 once
+				setGauge(s, 0)
 			}
 		}
+		previous = current
 		writesFail := float32(0)
 		if problems.StopWrites() {
 			writesFail = 1

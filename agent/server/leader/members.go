@@ -41,7 +41,7 @@ type memberSync struct {
 	// refusalReasons has, by name, the reason why a server is not added to the cluster, or not removed. It keeps the same reason
 	// from being logged again and again.
 	refusalReasons map[string]string
-	// leftSince has, by name, when the leader first saw in gossip that a member has left. See noteLeft.
+	// leftSince has, by name, when the leader first saw in gossip that a member has left. See recordLeft.
 	leftSince map[string]time.Time
 }
 
@@ -65,7 +65,7 @@ func (l *Leader) reconcileMembers(ctx context.Context) {
 	}
 	var collector sync.WaitGroup
 	defer collector.Wait()
-	collector.Go(func() { m.changes.collect(ctx, events, m.notePresent) })
+	collector.Go(func() { m.changes.collect(ctx, events, m.recordPresent) })
 	fullRoundTicker := time.NewTicker(l.cfg.Times.Reconcile)
 	defer fullRoundTicker.Stop()
 	var retry <-chan time.Time
@@ -137,27 +137,36 @@ func (m *memberSync) checkChanged(ctx context.Context) bool {
 	}
 	for _, member := range withoutEvent {
 		if _, hasEvent := changed[member.Name]; !hasEvent {
-			member.Status = serf.StatusFailed // used only if gossip has removed the member, and no event says why
+			// This status matters only if gossip has removed the member. No event says why, so assume a failure, which
+			// refreshMembers treats with more caution.
+			member.Status = serf.StatusFailed
 			changed[member.Name] = member
 		}
 	}
 	ok := m.removeServersTurnedClients(ctx)
+	return m.checkEach(ctx, m.refreshMembers(changed)) && ok
+}
+
+// refreshMembers returns the changed members as the pool has them now, and updates lastSeenMembers. A member that gossip has
+// removed is returned with the status left, so that its node is deregistered. There is one exception: if the removed member had
+// failed, and this server's own gossip may be at fault, the member is left out. checkMissing handles its node later.
+func (m *memberSync) refreshMembers(changed map[string]serf.Member) []serf.Member {
 	list := make([]serf.Member, 0, len(changed))
 	for name, member := range changed {
-		named := m.cfg.LAN.MembersNamed(name)
+		named := m.cfg.LAN.MembersNamed(name) // ignores upper and lower case
 		if i := slices.IndexFunc(named, func(current serf.Member) bool { return current.Name == name }); i >= 0 {
-			list, m.lastSeenMembers[name] = append(list, named[i]), named[i]
+			m.lastSeenMembers[name] = named[i]
+			list = append(list, named[i])
 			continue
 		}
-		delete(m.lastSeenMembers, name) // gossip has removed the member
+		delete(m.lastSeenMembers, name)
 		if member.Status == serf.StatusFailed && m.checkOwnGossip() != nil {
-			continue // this server's gossip is in doubt; checkMissing handles the node later
+			continue
 		}
-		// Treat the removed member as one that has left, so that its node is deregistered.
 		member.Status = serf.StatusLeft
 		list = append(list, member)
 	}
-	return m.checkEach(ctx, list) && ok
+	return list
 }
 
 // checksAtOnce is how many clients, and how many servers, are checked at the same time. Raft stores and sends the
@@ -188,7 +197,10 @@ func (m *memberSync) checkEach(ctx context.Context, list []serf.Member) bool {
 		default:
 			clients = append(clients, member)
 		}
-		names[name], ids[id] = true, id != "" // members without an ID are no duplicates of each other
+		names[name] = true
+		if id != "" { // members without an ID are no duplicates of each other
+			ids[id] = true
+		}
 	}
 	check := func(member serf.Member) bool { return m.checkOne(ctx, members.Parse(member)) }
 	serversOK := make(chan bool)
@@ -239,9 +251,9 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 	var err error
 	switch member.Status {
 	case serf.StatusAlive:
-		m.notePresent(member.Member)
-		err = m.addServer(ctx, member)
-		m.noteAddResult(member.Name, err)
+		m.recordPresent(member.Member)
+		err = m.addServer(ctx, member) // does nothing for a client agent
+		m.recordAddResult(member.Name, err)
 		if isUnfitServer(err) {
 			err = nil // the server's settings keep it out of the cluster, so a retry would not help
 		}
@@ -260,7 +272,7 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 		}
 		if member.Role == members.RoleServer {
 			// Before markFailed, so that "lictor health" never shows a failed server without counting it as lost.
-			err = m.noteLost(ctx, nil)
+			err = m.updateLost(ctx, nil)
 		}
 		err = errors.Join(err, m.markFailed(ctx, member))
 	case serf.StatusLeaving:
@@ -283,7 +295,7 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 // stays as long as gossip would have kept it. checkMissing returns false if it must be repeated.
 func (m *memberSync) checkMissing(ctx context.Context) bool {
 	_, checks := m.state().ChecksInState(nil, wire.HealthAny, nil)
-	var due []*wire.HealthCheck // the checks of the nodes that must be deleted, or marked as failed
+	var due []*wire.HealthCheck // the health checks of the nodes that must be deleted, or marked as failed
 	missing, toDelete := map[string]bool{}, map[*wire.HealthCheck]bool{}
 	for _, c := range checks {
 		if !wire.SameName(c.CheckID, wire.SerfHealth) || wire.SameName(c.Node, m.cfg.Node) || ctx.Err() != nil {
@@ -301,9 +313,10 @@ func (m *memberSync) checkMissing(ctx context.Context) bool {
 			m.missingSince[name] = time.Now()
 		case !mustDelete && sameCheck(c, wire.HealthCritical, serfFailed): // it is marked as failed already
 		case m.checkOwnGossip() != nil:
-			m.missingSince[name] = time.Now() // the time in which this server's gossip is in doubt does not count
+			m.missingSince[name] = time.Now() // this server's own gossip may be broken, so the wait starts again
 		default:
-			due, toDelete[c] = append(due, c), mustDelete
+			due = append(due, c)
+			toDelete[c] = mustDelete
 		}
 	}
 	maps.DeleteFunc(m.missingSince, func(node string, _ time.Time) bool { return !missing[node] })
@@ -324,7 +337,7 @@ func (m *memberSync) checkMissing(ctx context.Context) bool {
 	})
 }
 
-// mayReconnect reports whether c is the check of a client that has failed, and whose reconnect timeout has not expired.
+// mayReconnect reports whether c is the health check of a client that has failed, and whose reconnect timeout has not expired.
 func (m *memberSync) mayReconnect(c *wire.HealthCheck) bool {
 	failedAt, ownTimeout := splitFailureNotes(c.Notes)
 	timeout, err := time.ParseDuration(ownTimeout)

@@ -23,8 +23,8 @@ const (
 	stallLimit    = 3 * time.Second // writes wait, and a majority stores nothing
 	silentLimit   = 3 * time.Second // a voter does not answer
 	majorityLimit = leaderWait      // too many voters do not answer
-	// behindLimit is for a voter that lacks committed entries. A voter whose writes take two seconds each can be up to
-	// four writes behind.
+	// behindLimit is for a voter that lacks committed entries. The limit tolerates a voter that lags by four writes
+	// of two seconds each.
 	behindLimit = 9 * time.Second
 	// ownLagLimit is how long a server must see itself behind before it reports that. Every server is behind for a moment
 	// after its start, or after an election.
@@ -38,12 +38,12 @@ type serverState struct {
 	isVoter bool           // this server is a voter
 	diskErr error          // see consensus.Node.DiskTrouble
 	room    consensus.Room // on this server's own disk
-	behind  bool           // see staysBehind
+	behind  bool           // this server has lagged behind the leader for a while; see staysBehind
 
 	isLeader bool
 	// The other fields are only set on the leader.
 	ready            bool          // this leader has committed and applied its log
-	stall            time.Duration // see consensus.Node.WriteStall
+	stall            time.Duration // how long writes have waited without progress; see consensus.Node.WriteStall
 	clusterLacksRoom bool          // the cluster refuses some or all writes, because a majority of the voters lacks room
 	votersLowOnRoom  []string      // the voters that have too little room
 	followers        []follower
@@ -175,7 +175,7 @@ func (c serverState) leaderProblems() (found wire.Problems) {
 
 // followerProblems returns the problems of the other servers.
 func (c serverState) followerProblems() (found wire.Problems) {
-	var unableVoters []int // indexes in found, one for each voter that could not store a write
+	var unableVoters []int // for each voter that cannot store entries: the position of that problem in found
 	for _, f := range c.followers {
 		problems := f.problems(c)
 		if i := slices.IndexFunc(problems, storesNothing); i >= 0 && f.Voter {
@@ -183,7 +183,8 @@ func (c serverState) followerProblems() (found wire.Problems) {
 		}
 		found = append(found, problems...)
 	}
-	if c.voters-len(unableVoters) < quorum(c.voters) { // writes would fail, even if an idle leader has not tried one
+	// If the remaining voters are no quorum, these problems stop all writes. An idle leader would not notice that from a stall.
+	if c.voters-len(unableVoters) < quorum(c.voters) {
 		for _, i := range unableVoters {
 			found[i].StopsWrites = true
 		}

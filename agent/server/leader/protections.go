@@ -23,6 +23,7 @@ func (m *memberSync) missingSettings(newcomer members.Member, status wire.NodeSt
 		return nil
 	}
 	_, plan := m.state().SecurePlan(nil)
+	// Both values are bit sets. The loop keeps only the settings that every server of the cluster has.
 	missingProtections, missingVerification := newcomer.Lacks(), newcomer.LacksVerification(plan)
 	isPrimaryDatacenter, allVerifyIncoming := true, true
 	for _, server := range clusterServers {

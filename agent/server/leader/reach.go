@@ -24,6 +24,10 @@ import (
 // tests its reach: it pings the other voters over gossip. If too few of them answer although Raft works, the leader
 // writes nothing, and transfers the leadership to a server with a better reach. Each transfer improves the reach, so
 // the transfers cannot go on for ever.
+//
+// The levels of reach are, from lowest to highest: ReachesNobody, ReachesSome (some member answers), and ReachesQuorum (a
+// quorum of the voters answers). The reach is "too low" if it is below ReachesQuorum while Raft works. Gossip is "blocked"
+// once the reach has been too low for blockedAfter.
 
 // Contacts pings single members over gossip, and reconnects with them. *gossip.Pool implements it.
 type Contacts interface {
@@ -62,10 +66,10 @@ type reach struct {
 	// missesLeader means that the leader has not answered, and that gossip does not have it as alive.
 	missesLeader bool
 
-	at        time.Time
+	at        time.Time // when this test ended
 	changedAt time.Time // when level last changed
-	lowSince  time.Time // since when level has been below ReachesQuorum while Raft worked; otherwise zero
-	blockedAt time.Time // the time of the last test at which the reach had been too low for blockedAfter
+	lowSince  time.Time // since when the reach has been too low; zero if it is not
+	blockedAt time.Time // when a test last found gossip blocked
 }
 
 // wasLowFor reports whether the reach had been too low for at least d, at the time of the test.
@@ -101,8 +105,8 @@ func (l *Leader) watchGossip(ctx context.Context) {
 			continue
 		}
 		lacksServers := rejoin.reconnectMissing(ctx)
-		// Read the followers' reach before testing our own. In the other order, the port could open in between, and a
-		// follower would only seem to have the better reach.
+		// Read the followers' reach before testing our own. In the other order, a blocked gossip port could open
+		// between the two steps, and a follower would only seem to have the better reach.
 		successor, successorReach := l.bestReach()
 		last := l.reach.result()
 		lastTestFailed := last.missesLeader || !last.lowSince.IsZero()
@@ -122,7 +126,7 @@ func (l *Leader) watchGossip(ctx context.Context) {
 }
 
 // bestReach returns the voter with the best reach, among the voters that report that their gossip does not reach this
-// leader.
+// leader. All other voters report the reach 0 (see reachWithoutLeader). id is "" if there is no such voter.
 func (l *Leader) bestReach() (id string, level wire.GossipReach) {
 	for _, f := range l.cfg.Raft.Followers() {
 		poll := l.pilot.lastPoll(raftID(f.ID))
@@ -160,7 +164,8 @@ func (l *Leader) testReach() reach {
 	if r.level != wire.ReachesQuorum && l.someMemberAnswers() {
 		r.level = wire.ReachesSome
 	}
-	r.at, r.changedAt, r.blockedAt = time.Now(), last.changedAt, last.blockedAt
+	r.at = time.Now()
+	r.changedAt, r.blockedAt = last.changedAt, last.blockedAt
 	if r.level != last.level {
 		r.changedAt = r.at
 	}
@@ -216,7 +221,8 @@ func (l *Leader) pingVoters() reach {
 			r.silent = append(r.silent, view.nameOf(a.voter))
 		}
 		if awaitsLeader && string(a.voter.ID) == leaderID {
-			awaitsLeader, r.missesLeader = false, !a.ok
+			awaitsLeader = false
+			r.missesLeader = !a.ok
 		}
 		if neededForQuorum <= 0 && !awaitsLeader {
 			break

@@ -21,9 +21,12 @@ import (
 // rooms records how much room (free space) the disks of the servers have. The leader refuses writes unless a majority of the voters
 // has room for them. A single full disk does not stop the cluster: that server refuses entries, and catches up when it
 // has room again.
+//
+// A higher consensus.Room means a fuller disk: RoomEnough < RoomLow < RoomNone.
 type rooms struct {
-	// cluster has the room of the whole cluster, computed in advance for each possible room of this server. So a change of
-	// this server's own room takes effect at once. The room of the other servers is as old as autopilot's last check.
+	// cluster[ownRoom] is the consensus.Room of the whole cluster, if this server has ownRoom. It is computed in advance for
+	// each possible value, so a change on this server's own disk takes effect at once. The room of the other servers is as old
+	// as autopilot's last check.
 	cluster [consensus.RoomNone + 1]atomic.Int32
 
 	mu       sync.Mutex // guards the fields below
@@ -38,9 +41,9 @@ func newRooms() *rooms {
 	return r
 }
 
-// note records the room that a server has reported. A server that does not answer keeps
+// set records the room that a server has reported. A server that does not answer keeps
 // its last value.
-func (r *rooms) note(id raft.ServerID, room int) {
+func (r *rooms) set(id raft.ServerID, room int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.byServer[id] = consensus.Room(min(max(room, 0), int(consensus.RoomNone)))
@@ -86,7 +89,7 @@ func (r *rooms) recompute(self raft.ServerID, servers map[raft.ServerID]*autopil
 func majorityRoom(rooms []consensus.Room, failedVoters int) consensus.Room {
 	rooms = append(rooms, slices.Repeat([]consensus.Room{slices.Max(rooms)}, failedVoters)...)
 	slices.Sort(rooms)
-	return rooms[len(rooms)/2]
+	return rooms[len(rooms)/2] // this element and the emptier ones before it are the smallest majority
 }
 
 // votersLowOnRoom returns the names of the servers that have too little room.

@@ -92,17 +92,17 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 		return nil
 	}
 	if reason := m.incompatibility(s); reason != "" {
-		if isNew := m.noteRefusal(s.Name, reason); isNew {
+		if isNew := m.recordRefusal(s.Name, reason); isNew {
 			m.log.Error("not adding a server to the cluster", "member", s.Name, "reason", reason)
 		}
 		return unfitServerError(reason)
 	}
-	if m.inCluster(s) {
+	if m.inClusterAtGossipAddr(s) {
 		m.clearRefusal(s.Name)
-		m.noteUnnamed(ctx, s)
+		m.recordUnnamed(ctx, s)
 		return nil
 	}
-	_, inRaftConfig := m.cfg.Raft.Server(s.ID)
+	_, inRaftConfig := m.cfg.Raft.Server(s.ID) // if true, only the address of the server has changed
 	revocationCutoff := time.Now().Add(-revocationDelay)
 	if m.revokedAfter(s, revocationCutoff) {
 		return errRevokedServer
@@ -112,18 +112,8 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 		return err
 	}
 	if !inRaftConfig {
-		if lines := strings.Join(m.missingSettings(s, status), ", "); lines != "" {
-			if isNew := m.noteRefusal(s.Name, lines); isNew {
-				m.log.Error("not adding a server to the cluster, because it has less access control than the others, or less encryption",
-					"member", s.Name, "lacks", lines)
-			}
-			return unfitServerError("its configuration lacks: " + lines)
-		}
-		switch err := m.checkNotInOtherCluster(ctx, s); {
-		case errors.Is(err, errOtherCluster):
+		if err := m.checkNewcomer(ctx, s, status); err != nil {
 			return err
-		case err != nil:
-			return fmt.Errorf("ask server %s whether it is in a cluster: %w", s.Name, err)
 		}
 	}
 	m.clearRefusal(s.Name)
@@ -135,21 +125,38 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 	if err := m.autopilot.AddServer(pilotServer(s, isLeader)); err != nil {
 		return err
 	}
-	m.noteUnnamed(ctx, s)
+	m.recordUnnamed(ctx, s)
 	if m.revokedAfter(s, revocationCutoff) {
 		// The certificate was revoked while the server was being added. The server was not in the cluster at that moment, so
 		// the revocation has not removed it.
 		return cmp.Or(m.autopilot.RemoveServer(raftID(s.ID)), errRevokedServer)
 	}
 	if !inRaftConfig {
-		return m.noteNewServer(ctx, s, previousServers)
+		return m.recordNewServer(ctx, s, previousServers)
 	}
 	return nil
 }
 
+// checkNewcomer returns an error if a server that is not in the Raft configuration protects the data less than the other
+// servers, or belongs to another cluster. status is the result of identify.
+func (m *memberSync) checkNewcomer(ctx context.Context, s members.Member, status wire.NodeStatus) error {
+	if lines := strings.Join(m.missingSettings(s, status), ", "); lines != "" {
+		if isNew := m.recordRefusal(s.Name, lines); isNew {
+			m.log.Error("not adding a server to the cluster, because it has less access control than the others, or less encryption",
+				"member", s.Name, "lacks", lines)
+		}
+		return unfitServerError("its configuration lacks: " + lines)
+	}
+	err := m.checkNotInOtherCluster(ctx, s)
+	if err != nil && !errors.Is(err, errOtherCluster) {
+		return fmt.Errorf("ask server %s whether it is in a cluster: %w", s.Name, err)
+	}
+	return err
+}
+
 // refuseForeign logs once that a server is not added because it belongs to another cluster.
 func (m *memberSync) refuseForeign(s members.Member, reason error) {
-	if isNew := m.noteRefusal(s.Name, reason.Error()); isNew {
+	if isNew := m.recordRefusal(s.Name, reason.Error()); isNew {
 		m.log.Error("not adding a server to the cluster, which would take its data from it: two clusters have joined each other's gossip. "+
 			"If it is to become part of this one, stop it and move its data directory away", "member", s.Name, "reason", reason)
 	}
@@ -167,9 +174,9 @@ func (m *memberSync) revokedAfter(s members.Member, t time.Time) bool {
 	return r != nil && r.Time.After(t)
 }
 
-// noteRefusal records why a server is not added or not removed. It reports whether the reason is new, and so should be
+// recordRefusal records why a server is not added or not removed. It reports whether the reason is new, and so should be
 // logged.
-func (m *memberSync) noteRefusal(name, reason string) (isNew bool) {
+func (m *memberSync) recordRefusal(name, reason string) (isNew bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	previous := m.refusalReasons[name]
@@ -177,7 +184,7 @@ func (m *memberSync) noteRefusal(name, reason string) (isNew bool) {
 	return previous != reason
 }
 
-// clearRefusal deletes the reason that noteRefusal has recorded.
+// clearRefusal deletes the reason that recordRefusal has recorded.
 func (m *memberSync) clearRefusal(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -253,14 +260,20 @@ func (m *memberSync) checkNotInOtherCluster(ctx context.Context, s members.Membe
 // enough: this cluster may be a second one, created at an address that the first cluster still lists.
 func couldBeFormerServer(addr string, peers, ownPeers []string) bool {
 	hasUnknownPeer := slices.ContainsFunc(peers, func(p string) bool { return p != addr && !slices.Contains(ownPeers, p) })
-	hasLeft := !slices.Contains(peers, addr)
-	hadQuorum := hasLeft || len(ownPeers) > 1 // of two servers, one alone has no quorum to remove the other
-	return !hasUnknownPeer && hadQuorum
+	if hasUnknownPeer {
+		return false
+	}
+	if knowsOfRemoval := !slices.Contains(peers, addr); knowsOfRemoval {
+		return true
+	}
+	// The server still lists itself, so this cluster must have removed it in its absence. That needs at least two other servers:
+	// in a cluster of two, one server alone has no quorum.
+	return len(ownPeers) > 1
 }
 
-// noteLeft records when gossip first said that a member has left, and reports whether that was at least Times.Retry ago. If the
+// recordLeft records when gossip first said that a member has left, and reports whether that was at least Times.Retry ago. If the
 // message was wrong, the member has then had the time to refute it.
-func (m *memberSync) noteLeft(name string) (leftLongAgo bool) {
+func (m *memberSync) recordLeft(name string) (leftLongAgo bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	since, ok := m.leftSince[name]
@@ -271,8 +284,8 @@ func (m *memberSync) noteLeft(name string) (leftLongAgo bool) {
 	return time.Since(since) >= m.cfg.Times.Retry
 }
 
-// notePresent records that members have neither left nor failed.
-func (m *memberSync) notePresent(list ...serf.Member) {
+// recordPresent records that members have neither left nor failed.
+func (m *memberSync) recordPresent(list ...serf.Member) {
 	m.failureTests.forget(list...)
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -298,11 +311,11 @@ func (m *memberSync) removeServer(ctx context.Context, s members.Member) error {
 	}
 	switch m.askIntent(ctx, s.ID) {
 	case intentUnknown:
-		if leftLongAgo := m.noteLeft(s.Name); !leftLongAgo {
+		if leftLongAgo := m.recordLeft(s.Name); !leftLongAgo {
 			return errStillAnswers
 		}
 	case intentStays:
-		if isNew := m.noteRefusal(s.Name, errStillAnswers.Error()); isNew {
+		if isNew := m.recordRefusal(s.Name, errStillAnswers.Error()); isNew {
 			m.log.Warn("a server is said to have left, and answers: it keeps its place in the cluster. "+
 				"To take it out, stop it, or run: lictor operator raft remove-peer -id="+wire.ShellWord(s.ID), "member", s.Name)
 		}

@@ -77,7 +77,8 @@ func (view serverView) nameOf(s raft.Server) string {
 func (view serverView) expectedServers() (alive, expect int) {
 	for _, s := range view.members {
 		if s.Alive() {
-			alive, expect = alive+1, max(expect, s.Expect)
+			alive++
+			expect = max(expect, s.Expect)
 		}
 	}
 	return alive, expect

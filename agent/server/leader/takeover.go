@@ -132,6 +132,6 @@ func (l *Leader) awaitEndOfTakeover(ctx context.Context) {
 		return !s.MayRollBack()
 	})
 	if ended && ctx.Err() == nil {
-		l.Restored()
+		l.Restored() // no snapshot was restored: the call only restarts the duties
 	}
 }

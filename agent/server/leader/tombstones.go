@@ -17,14 +17,14 @@ import (
 // grouped by the time at which they are due, rounded up to Times.TombstoneGrain.
 type tombstones struct {
 	l    *Leader
-	wake chan struct{}
+	wake chan struct{} // tells run that due has changed
 
 	mu  sync.Mutex           // guards due
 	due map[time.Time]uint64 // for each time, the highest index that is due then; nil while this server does not lead
 }
 
-// schedule records that the write with this index left tombstones. The state store calls it
-// during the write, so it does not block.
+// schedule records that the write with this index left tombstones. The state store calls schedule
+// in the middle of that write, so schedule must not wait for Raft or for the goroutine of run.
 func (t *tombstones) schedule(index uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -47,7 +47,7 @@ func (t *tombstones) setDue(due map[time.Time]uint64) {
 func (t *tombstones) run(ctx context.Context) {
 	t.setDue(map[time.Time]uint64{})
 	defer t.setDue(nil)
-	t.l.state().OnTombstone(t.schedule)
+	t.l.state().OnTombstone(t.schedule) // stays registered after run returns; schedule then does nothing
 	// The age of the existing tombstones is not known, so they are kept for a whole TTL.
 	t.schedule(t.l.cfg.Raft.LastIndex())
 	for {
@@ -73,7 +73,7 @@ func (t *tombstones) nextDue() <-chan time.Time {
 
 // deleteDue deletes the tombstones that are due. If the write fails, they become due again after another TTL.
 func (t *tombstones) deleteDue(ctx context.Context) {
-	var upTo uint64
+	var upTo uint64 // the highest index that is due
 	t.mu.Lock()
 	for dueAt, index := range t.due {
 		if !dueAt.After(time.Now()) {
@@ -86,8 +86,9 @@ func (t *tombstones) deleteDue(ctx context.Context) {
 		return
 	}
 	defer metrics.MeasureSince([]string{"leader", "reapTombstones"}, time.Now())
+	// One request deletes all tombstones up to an index. Older tombstones have lower indexes, so all of these are due.
 	if err := t.l.apply(ctx, fsm.Tombstone, &fsm.TombstoneRequest{ReapIndex: upTo}); err != nil && ctx.Err() == nil {
 		t.l.log.Warn("could not collect tombstones, will try with the next ones", "up_to", upTo, "error", err)
-		t.schedule(upTo)
+		t.schedule(upTo) // a request for newer tombstones may delete these earlier
 	}
 }
