@@ -23,13 +23,13 @@ func (s *Snapshots) newBackups() *backup.Backups {
 			}
 			return resp.Index, saved, nil
 		},
-		Note: func(ctx context.Context, note state.Backups) error {
+		WriteNote: func(ctx context.Context, note state.Backups) error {
 			_, err := s.cfg.Raft.ApplyEntry(ctx, fsm.MetadataEntry(note.Change()))
 			return err
 		},
-		CAKey:   s.cfg.CAKey,
-		MayNote: s.cfg.FSM.MayWriteNotes,
-		Others:  s.otherServers,
+		CAKey:        s.cfg.CAKey,
+		MayWriteNote: s.cfg.FSM.MayWriteNotes,
+		Others:       s.otherServers,
 		Ask: func(ctx context.Context, addr string, req *wire.SnapshotRequest) (io.ReadCloser, error) {
 			conn, err := s.cfg.Dial(ctx, s.cfg.Datacenter, addr)
 			if err != nil {

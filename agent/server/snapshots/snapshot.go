@@ -51,8 +51,8 @@ type Config struct {
 	// RemoteToken returns the token to send to another datacenter. withheld is true if the secret must not leave this datacenter.
 	// The default sends all tokens to other datacenters.
 	RemoteToken func(ctx context.Context, secret string) (token string, withheld bool, err error)
-	// Relay returns the address of the server that answers in place of this server while it is behind or cut off, or "". It may
-	// be nil.
+	// Relay returns the address of the server that answers in place of this server while this server lags behind the leader or
+	// is cut off. Otherwise it returns "". Relay may be nil.
 	Relay func() (addr string, valid context.Context)
 	// CAKey returns the CA for encrypted backups. The snapshot itself does not contain the CA's key.
 	CAKey func() (backup.CAKey, error)
@@ -303,12 +303,10 @@ func (s *Snapshots) Do(ctx context.Context, req *wire.SnapshotRequest, upload io
 		return s.answerAboutBackups(ctx, req)
 	case isBackupRequest(req) && req.Local: // another server asks for this server's own backups
 		return s.handleLocally(ctx, req, nil)
-	case isBackupRequest(req):
-		upload = nil
-	case req.Op != wire.SnapshotSave && req.Op != wire.SnapshotRestore:
+	case isBackupRequest(req), req.Op == wire.SnapshotSave:
+		upload = nil // from here on, a nil upload means that the request only reads
+	case req.Op != wire.SnapshotRestore:
 		return nil, nil, fmt.Errorf("unknown snapshot operation %d", req.Op)
-	case req.Op == wire.SnapshotSave:
-		upload = nil
 	case upload == nil:
 		return nil, nil, errors.New("a restore needs an archive")
 	}
@@ -320,12 +318,19 @@ func (s *Snapshots) Do(ctx context.Context, req *wire.SnapshotRequest, upload io
 	if !s.isForThisDatacenter(req) {
 		return s.forwardToDatacenter(ctx, req, upload)
 	}
-	// Retry until the deadline while there is no leader, or if the connection of a request that only reads is lost.
+	return s.handleInDatacenter(ctx, req, upload)
+}
+
+// handleInDatacenter handles a request on this server, or forwards it to the server of this datacenter that must handle it.
+// For up to Config.HoldTimeout, it retries while there is no leader, or if a request that only reads loses its connection.
+func (s *Snapshots) handleInDatacenter(
+	ctx context.Context, req *wire.SnapshotRequest, upload io.Reader,
+) (*wire.SnapshotResponse, io.ReadCloser, error) {
 	deadline := time.Now().Add(s.cfg.HoldTimeout)
 	for {
 		conn, err := s.chooseServer(ctx, req)
 		switch {
-		case err == nil && conn == nil:
+		case err == nil && conn == nil: // this server was chosen
 			return s.handleLocally(ctx, req, upload)
 		case err == nil: // conn leads to the server that must handle the request
 			resp, download, err := withForwardingPrefix(Call(ctx, conn, req, upload))
@@ -407,11 +412,11 @@ func (s *Snapshots) dialRelay(ctx context.Context) net.Conn {
 	if s.cfg.Relay == nil {
 		return nil
 	}
-	leader, _ := s.cfg.Relay()
-	if leader == "" {
+	addr, _ := s.cfg.Relay()
+	if addr == "" {
 		return nil
 	}
-	conn, err := s.cfg.Dial(ctx, s.cfg.Datacenter, leader)
+	conn, err := s.cfg.Dial(ctx, s.cfg.Datacenter, addr)
 	if err != nil {
 		return nil
 	}
@@ -457,8 +462,8 @@ func (s *Snapshots) handleLocally(ctx context.Context, req *wire.SnapshotRequest
 	if s.cfg.Authorize != nil {
 		caller, err := s.cfg.Authorize(ctx, req.Token)
 		if err == nil {
-			if caller.Observe != nil { // in report mode, each request has a Caller of its own
-				caller.From = req.From
+			if caller.Observe != nil { // ACLs are in report mode, and the report shows where a request came from
+				caller.From = req.From // in this mode, no other request shares the Caller
 			}
 			err = caller.Require(acl.ACL, "", acl.Write)
 		}

@@ -31,7 +31,7 @@ import (
 type Settings struct {
 	Interval  time.Duration
 	Keep      int
-	EncryptTo string // public keys of age, one on each line, or ""
+	EncryptTo string // public keys for the encryption tool "age", one on each line, or ""
 
 	Path string // either this is set, or Bucket
 
@@ -70,11 +70,11 @@ type Config struct {
 	Save func(ctx context.Context) (uint64, io.ReadCloser, error)
 	// CAKey returns the CA for an encrypted backup, or the zero value if the cluster needs none. It may be nil.
 	CAKey func() (CAKey, error)
-	// Note writes the leader's note to Raft. The note is the record about backups in the state: the schedule, the last good
-	// backup and the last error. MayNote returns false while some server would be unable to read the note.
-	Note    func(ctx context.Context, note state.Backups) error
-	MayNote func() bool
-	// Others returns the other servers. Ask sends a request with Local set to one of them.
+	// WriteNote writes the leader's note to Raft. The note is the record about backups in the state: the schedule, the last good
+	// backup and the last error. MayWriteNote returns false while some server would be unable to read the note.
+	WriteNote    func(ctx context.Context, note state.Backups) error
+	MayWriteNote func() bool
+	// Others returns the other servers. Ask sends one of them a request about its own backups (req.Local is true).
 	Others func() []Server
 	Ask    func(ctx context.Context, addr string, req *wire.SnapshotRequest) (io.ReadCloser, error)
 	// ServerMembers returns the gossip members of the servers in the cluster. It may be nil.
@@ -170,26 +170,18 @@ func (b *Backups) step(ctx context.Context, s Settings) time.Duration {
 		return retryPause
 	}
 	retry := min(retryPause, s.Interval)
-	if !b.cfg.MayNote() {
+	if !b.cfg.MayWriteNote() {
 		b.cfg.Log.Warn(errCannotWriteNote.Error())
 		return retry
 	}
-	// Record the schedule. The first time, this also creates the ID of the cluster for the file names.
-	err := b.updateNote(ctx, func(note *state.Backups) {
-		if note.Cluster == "" {
-			note.Cluster = newClusterID()
-		}
-		if note.Interval == 0 {
-			note.Since = time.Now().UTC()
-		}
-		note.Interval = s.Interval
-	})
+	err := b.recordSchedule(ctx, s.Interval)
 	if err == nil {
 		note := b.cfg.State().Backups()
 		ca, caErr := b.caKey(s)
 		// The age is negative if the clock of the last leader was ahead. A backup that is far in the future is not recent.
 		age := time.Since(note.LastGood)
-		isRecent := age > -retry && age < s.Interval
+		clockTolerance := retry
+		isRecent := age > -clockTolerance && age < s.Interval
 		if note.Target == s.target(ca) && note.Error == "" && isRecent {
 			// No backup is due. Look again within retryPause, so that a new CA does not wait for the end of the interval.
 			return min(s.Interval-age, retryPause)
@@ -204,14 +196,28 @@ func (b *Backups) step(ctx context.Context, s Settings) time.Duration {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		b.uploadPause = 0
-		return 0
+		return 0 // the next step computes when a backup is due
 	}
 	if s.Bucket != "" && errors.Is(err, errReadBack) {
 		retry = b.nextUploadPause(s.Interval)
 	}
 	b.cfg.Log.Error("no backup was made, will try again", "to", s.destination(), "in", retry, "error", err)
-	b.noteFailure(ctx, err)
+	b.recordFailure(ctx, err)
 	return retry
+}
+
+// recordSchedule writes the interval into the leader's note. The first time, it also creates the ID of the cluster for the file
+// names.
+func (b *Backups) recordSchedule(ctx context.Context, interval time.Duration) error {
+	return b.updateNote(ctx, func(note *state.Backups) {
+		if note.Cluster == "" {
+			note.Cluster = newClusterID()
+		}
+		if wereOff := note.Interval == 0; wereOff {
+			note.Since = time.Now().UTC()
+		}
+		note.Interval = interval
+	})
 }
 
 // nextUploadPause returns how long to wait after an upload that could not be read back. The pause doubles, because a bucket with
@@ -245,11 +251,12 @@ func (b *Backups) updateNote(ctx context.Context, edit func(*state.Backups)) err
 	if note == before {
 		return nil
 	}
-	return b.cfg.Note(ctx, note)
+	return b.cfg.WriteNote(ctx, note)
 }
 
-func (b *Backups) noteFailure(ctx context.Context, cause error) {
-	isOnPurpose := errors.Is(cause, errHeld) || errors.Is(cause, errLessEncrypted)
+// recordFailure writes into the leader's note why no backup was made, and whether backups are suspended on purpose (Held).
+func (b *Backups) recordFailure(ctx context.Context, cause error) {
+	isOnPurpose := errors.Is(cause, errForeignBackups) || errors.Is(cause, errLessEncrypted)
 	err := b.updateNote(ctx, func(note *state.Backups) { note.Error, note.Held = cause.Error(), isOnPurpose })
 	if err != nil && ctx.Err() == nil {
 		b.cfg.Log.Warn("could not note why there is no backup", "error", err)
@@ -267,7 +274,7 @@ func (b *Backups) stepWithoutSettings(ctx context.Context) {
 	case list.Place != "": // another server has a backup block
 		err := fmt.Errorf("the leader, %s, has no backup block: give all servers the same one", b.cfg.Node)
 		b.cfg.Log.Error("no backup was made", "error", err)
-		b.noteFailure(ctx, err)
+		b.recordFailure(ctx, err)
 	case len(list.Missing) == 0: // all servers have answered, and none has a backup block
 		if b.updateNote(ctx, func(note *state.Backups) { note.Interval, note.Error, note.Held = 0, "", false }) == nil {
 			b.cfg.Log.Info("backups are off")
@@ -275,8 +282,8 @@ func (b *Backups) stepWithoutSettings(ctx context.Context) {
 	}
 }
 
-// errHeld means that backups are held back on purpose, because a new cluster has found the backups of another cluster.
-var errHeld = errors.New("this cluster is new, and makes no backups beside those of another one")
+// errForeignBackups means that backups are suspended on purpose, because a new cluster has found the backups of another cluster.
+var errForeignBackups = errors.New("this cluster is new, and makes no backups beside those of another one")
 
 // attempt makes one backup, and then deletes old ones.
 func (b *Backups) attempt(ctx context.Context, s Settings, note state.Backups, ca CAKey) error {
@@ -308,7 +315,8 @@ func (b *Backups) attempt(ctx context.Context, s Settings, note state.Backups, c
 	}
 	// Writing the note also proves that this server is still the leader, before it deletes anything.
 	if err := b.updateNote(ctx, func(note *state.Backups) {
-		note.LastGood, note.Newest, note.Target, note.Error, note.Held = newBackup.Time, newBackup.Name, s.target(ca), "", false
+		note.LastGood, note.Newest, note.Target = newBackup.Time, newBackup.Name, s.target(ca)
+		note.Error, note.Held = "", false
 	}); err != nil {
 		return err
 	}
@@ -349,7 +357,7 @@ func (b *Backups) checkFirstBackup(ctx context.Context, s Settings, note state.B
 	}
 	if slices.ContainsFunc(list.Backups, func(x wire.Backup) bool { return x.Cluster != note.Cluster }) {
 		return fmt.Errorf("%w in %s. To go on with their data: lictor snapshot restore latest. Otherwise, set another backup.path or backup.s3.prefix",
-			errHeld, s.destination())
+			errForeignBackups, s.destination())
 	}
 	// Wait only for a while: an unreachable server must not prevent all backups.
 	if len(list.Missing) > 0 && time.Since(note.Since) < retryPause {

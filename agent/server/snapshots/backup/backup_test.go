@@ -56,13 +56,13 @@ func (c *cluster) elect() {
 	c.Backups = New(Config{
 		Datacenter: "dc1", Node: "s1", TempDir: c.t.TempDir(), MaxState: archive.MaxState, State: c.machine.State, Log: hclog.NewNullLogger(),
 		Save: func(context.Context) (uint64, io.ReadCloser, error) { return c.archived(c.snapshot()) },
-		Note: func(_ context.Context, n state.Backups) error {
+		WriteNote: func(_ context.Context, n state.Backups) error {
 			entry := fsm.MetadataEntry(n.Change())
 			c.machine.Apply(&raft.Log{Index: c.index.Add(1), Type: raft.LogCommand, Data: entry})
 			return nil
 		},
-		MayNote: func() bool { return true },
-		Others:  func() []Server { return nil },
+		MayWriteNote: func() bool { return true },
+		Others:       func() []Server { return nil },
 	})
 	c.Use(c.s)
 }

@@ -187,7 +187,8 @@ func (b *bucket) listDeleted(ctx context.Context, prefix string) (map[string][]s
 	if !b.hasVersions || b.hasGenerations { // with generations, remove has deleted the file permanently
 		return nil, nil
 	}
-	versions, markers, deleted := map[string][]string{}, map[string][]string{}, map[string][]string{}
+	versions, markers := map[string][]string{}, map[string][]string{} // IDs by file name
+	isDeleted := map[string]bool{}
 	query := url.Values{"versions": {""}, "prefix": {b.key(prefix)}}
 	for more := true; more; {
 		var page versionPage
@@ -204,7 +205,7 @@ func (b *bucket) listDeleted(ctx context.Context, prefix string) (map[string][]s
 		for _, m := range page.DeleteMarkers {
 			markers[b.name(m.Key)] = append(markers[b.name(m.Key)], m.ID)
 			if m.IsLatest {
-				deleted[b.name(m.Key)] = nil
+				isDeleted[b.name(m.Key)] = true
 			}
 		}
 		advances := page.NextKeyMarker != query.Get("key-marker") || page.NextVersionIDMarker != query.Get("version-id-marker")
@@ -215,7 +216,8 @@ func (b *bucket) listDeleted(ctx context.Context, prefix string) (map[string][]s
 			query.Set("version-id-marker", page.NextVersionIDMarker)
 		}
 	}
-	for name := range deleted {
+	deleted := map[string][]string{}
+	for name := range isDeleted {
 		deleted[name] = append(versions[name], markers[name]...)
 	}
 	return deleted, nil

@@ -96,11 +96,12 @@ func (b *bucket) currentCredentials(ctx context.Context) aws.Credentials {
 	if renewed, err := b.source.Retrieve(ctx); err == nil {
 		b.credentials = renewed
 	}
-	b.noteSecrets(b.credentials)
+	b.rememberSecrets(b.credentials)
 	return b.credentials
 }
 
-func (b *bucket) noteSecrets(c aws.Credentials) {
+// rememberSecrets adds credentials to those that redact removes from error messages.
+func (b *bucket) rememberSecrets(c aws.Credentials) {
 	for _, secret := range []string{c.SessionToken, c.SecretAccessKey, c.AccessKeyID} {
 		if secret != "" && !slices.Contains(b.secrets, secret) {
 			b.secrets = append(b.secrets, secret)

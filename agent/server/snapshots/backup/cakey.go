@@ -11,9 +11,10 @@ import (
 // This file puts the cluster's CA into an encrypted backup, and reads it from there. A snapshot does not contain the private key
 // of the CA, so without this, the key would be lost if all servers were lost.
 //
-// The header of an age file is a list of records, called stanzas. The backup has the CA in a stanza of its own. The body of that
-// stanza is a second age file for the same recipients. age skips unknown stanzas, so the decrypted backup is an ordinary
-// snapshot without the key, and a restore does not send the key to an agent.
+// Backups are encrypted in the format of the tool "age". The header of an age file is a list of records, called stanzas. The
+// backup has the CA in a stanza of its own. The body of that stanza is a second age file for the same recipients. age skips
+// unknown stanzas, so the decrypted backup is an ordinary snapshot without the key, and a restore does not send the key to an
+// agent.
 
 // caKeyStanza is the type of the stanza that has the CA.
 const caKeyStanza = "lictor-ca-key"

@@ -28,7 +28,7 @@ func (s Settings) Encryption() members.BackupEncryption {
 	return members.BackupsInPlaintext
 }
 
-// errLessEncrypted means that backups are held back on purpose, until the operator has corrected or confirmed the settings.
+// errLessEncrypted means that backups are suspended on purpose, until the operator has corrected or confirmed the settings.
 var errLessEncrypted = errors.New("the backup would lose its encryption")
 
 // checkOtherServers returns an error if another server would encrypt a backup better.

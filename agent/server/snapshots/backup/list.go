@@ -180,8 +180,9 @@ func (b *Backups) addFromOtherServers(ctx context.Context, list *wire.BackupList
 	}
 }
 
-// latest returns the name of the newest backup of this cluster. If this cluster has none, it chooses among the backups
-// of the cluster that made the most recent one. It returns an error if the choice is ambiguous.
+// latest returns the name of the backup that "snapshot restore latest" uses. It chooses a cluster, and returns that cluster's
+// backup with the highest Raft index. The chosen cluster is this cluster if it has a backup, and otherwise the cluster that made
+// the most recent backup. latest returns an error if the choice is ambiguous. list.Backups must be sorted, the newest first.
 func latest(list *wire.BackupList, note state.Backups) (string, error) {
 	hasBackup := func(match func(wire.Backup) bool) bool { return slices.ContainsFunc(list.Backups, match) }
 	if len(list.Missing) > 0 && !hasBackup(func(x wire.Backup) bool { return x.Name == note.Newest }) {
@@ -197,14 +198,15 @@ func latest(list *wire.BackupList, note state.Backups) (string, error) {
 	ofCluster := slices.DeleteFunc(slices.Clone(list.Backups), func(x wire.Backup) bool { return x.Cluster != cluster })
 	byIndex := func(x, y wire.Backup) int { return cmp.Compare(x.Index, y.Index) }
 	first, last := slices.MinFunc(ofCluster, byIndex), slices.MaxFunc(ofCluster, byIndex)
-	// The backups of a second cluster make the choice ambiguous if that cluster may have the data that the operator wants. The
-	// danger is a chosen cluster that was started empty after the loss of the second one, and was never restored.
+	// Example of an ambiguous choice: cluster A is lost, and cluster B is started empty and is never restored. B has the newest
+	// backups, but the operator probably wants the data of A.
 	for _, x := range list.Backups {
 		var isAmbiguous bool
 		switch {
 		case x.Cluster == cluster:
 		case cluster == note.Cluster:
-			// This cluster was chosen. x is older than its backups, and may have appeared only after checkFirstBackup had looked.
+			// This cluster was chosen. It may be B if x was made before this cluster turned backups on (note.Since).
+			// checkFirstBackup prevents that situation only if it can see x at the time.
 			isAmbiguous = !last.Restored && x.Time.Before(note.Since)
 		default:
 			// Another cluster was chosen. It must have been restored, and must not have run at the same time as the cluster of x.
@@ -223,7 +225,7 @@ func (b *Backups) fetch(ctx context.Context, s Settings, req *wire.SnapshotReque
 	if _, ok := parseName(b.cfg.Datacenter, name); !ok {
 		return nil, errNoSuchBackup
 	}
-	err := errOff
+	err := errOff // the result if there is no place to try; each failed attempt replaces it
 	if s.enabled() {
 		var source store
 		var file io.ReadCloser

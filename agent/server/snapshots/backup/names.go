@@ -13,7 +13,7 @@ import (
 //
 //	lictor-DATACENTER-TIME-CLUSTER-INDEX[-r].snap[.age]
 //
-// "-r" means that the cluster had been restored from another one.
+// "-r" means that the cluster had been restored from another one. ".age" means that the file is encrypted.
 var namePattern = regexp.MustCompile(`^lictor-([^/\\]+)-(\d{8}T\d{6}Z)-([0-9a-f]{12})-(\d+)(-r)?\.snap(\.age)?$`)
 
 const (
@@ -38,13 +38,17 @@ func (b *Backups) namePrefix() string { return "lictor-" + b.cfg.Datacenter + "-
 // parseName returns false if name is not that of a backup of this datacenter.
 func parseName(dc, name string) (wire.Backup, bool) {
 	m := namePattern.FindStringSubmatch(name)
-	if m == nil || m[1] != dc {
+	if m == nil {
 		return wire.Backup{}, false
 	}
-	createdAt, timeErr := time.Parse(timeInName, m[2])
-	index, indexErr := strconv.ParseUint(m[4], 10, 64)
+	datacenter, timeText, cluster, indexText, restoredSuffix, encryptedSuffix := m[1], m[2], m[3], m[4], m[5], m[6]
+	if datacenter != dc {
+		return wire.Backup{}, false
+	}
+	createdAt, timeErr := time.Parse(timeInName, timeText)
+	index, indexErr := strconv.ParseUint(indexText, 10, 64)
 	return wire.Backup{
-		Name: name, Time: createdAt, Cluster: m[3], Index: index, Restored: m[5] != "", Encrypted: m[6] != "",
+		Name: name, Time: createdAt, Cluster: cluster, Index: index, Restored: restoredSuffix != "", Encrypted: encryptedSuffix != "",
 	}, timeErr == nil && indexErr == nil
 }
 

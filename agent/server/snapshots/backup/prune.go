@@ -10,9 +10,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// maxRefusals is the number of consecutive failed deletions after which removeEach skips backups, in growing steps. A
-// bucket with a long retention period would refuse thousands. To stop there would be wrong: the oldest backups may have a legal
-// hold, or a longer retention than the next ones.
+// maxRefusals is the number of consecutive failed deletions after which removeEach stops trying every backup.
 const maxRefusals = 10
 
 // prune deletes the oldest backups of this cluster, so that keepCount backups are left, including newBackup.
@@ -39,6 +37,8 @@ func (b *Backups) pruneVersions(ctx context.Context, dest *bucket, listed []wire
 	if err != nil {
 		return fmt.Errorf("list the old versions: %w", err)
 	}
+	// backups gets each backup once, whether it exists or is deleted, so that both kinds count toward keepCount. listed is from
+	// before the deletions of prune, so it overlaps with deletedVersions.
 	backups := slices.DeleteFunc(slices.Clone(listed), func(x wire.Backup) bool { return deletedVersions[x.Name] != nil })
 	var unfinished []wire.Backup
 	for name := range deletedVersions {
@@ -52,6 +52,7 @@ func (b *Backups) pruneVersions(ctx context.Context, dest *bucket, listed []wire
 			backups = append(backups, x)
 		}
 	}
+	// For a backup that still exists, deletedVersions has no entry, and remove does nothing.
 	remove := func(name string) error { return dest.removeVersions(ctx, name, deletedVersions[name]) }
 	const keepOnlyNewBackup = 1
 	return cmp.Or(b.removeEach(ctx, surplus(backups, newBackup, keepCount), remove),
@@ -66,12 +67,16 @@ func surplus(backups []wire.Backup, newBackup wire.Backup, keepCount int) []wire
 	return old[:max(0, len(old)-(keepCount-1))]
 }
 
-// removeEach calls remove for each backup. It continues after an error, up to maxRefusals consecutive failures, and returns the
-// first error. It is not an error if the bucket must retain a backup: a later call deletes that backup.
+// removeEach calls remove for each backup, continues after a failure, and returns the first error. If the bucket must retain a
+// backup (Object Lock), the deletion fails, but that is not an error: a later call deletes the backup.
+//
+// After maxRefusals failures in a row, removeEach stops if it has an error to return. If all failures were retained backups, it
+// goes on in growing steps, and skips the backups in between. Trying each backup could take thousands of refused requests.
+// Stopping would be wrong too: the oldest backups may have a legal hold, or a longer retention than the newer ones.
 func (b *Backups) removeEach(ctx context.Context, old []wire.Backup, remove func(name string) error) (firstErr error) {
-	refusals := 0
+	refusals := 0 // failures in a row, of both kinds
 	for i := 0; i < len(old) && ctx.Err() == nil; i += max(1, refusals-maxRefusals) {
-		if firstErr != nil && refusals >= maxRefusals { // the caller warns
+		if firstErr != nil && refusals >= maxRefusals {
 			break
 		}
 		x := old[i]

@@ -11,38 +11,45 @@ import (
 	"lictor/rpc/wire"
 )
 
-// status returns the leader's note (the record about backups in Raft), and the time since the last good backup. If backups were
-// turned on later than that, the time counts from then. If the note has no schedule and this server's configuration has a backup
-// block, the time counts from when that block took effect.
-func (b *Backups) status() (note state.Backups, age time.Duration) {
-	note = b.cfg.State().Backups()
-	if s, since := b.current(); note.Interval == 0 && s.enabled() {
-		note.Interval, note.Since = s.Interval, since
-		// The leader must not write the note while the log has format 1, or while Consul servers may come back. Without the note
-		// it makes no backups. Held means that backups are on, but that the leader deliberately makes none.
-		if !b.cfg.MayNote() {
-			note.Error, note.Held = errCannotWriteNote.Error(), true
+// status returns the state of the backups: their schedule, the last good backup and the last error. Interval is 0 if backups are
+// off. The result is the note that the leader keeps in Raft. If the leader has not recorded a schedule there, but this server is
+// configured to make backups, status fills in the schedule from this server's settings.
+func (b *Backups) status() state.Backups {
+	status := b.cfg.State().Backups()
+	if settings, configuredAt := b.current(); status.Interval == 0 && settings.enabled() {
+		status.Interval, status.Since = settings.Interval, configuredAt
+		// While older servers could not read the note, the leader makes no backups, and cannot record that reason either.
+		if !b.cfg.MayWriteNote() {
+			status.Error, status.Held = errCannotWriteNote.Error(), true
 		}
 	}
-	if note.Interval == 0 {
-		return note, 0
-	}
-	return note, min(time.Since(note.LastGood), time.Since(note.Since))
+	return status
 }
 
-// Trouble returns nil if backups are off, or if the last good one is not older than two intervals. But if backups are held
-// (suspended on purpose), it reports that at once, whatever their age. They are held if the leader must not write its note yet
-// (errCannotWriteNote), if a new cluster has found the backups of another cluster (errHeld), or if the leader lacks their
-// encryption (errLessEncrypted).
+// timeWithoutBackup returns the time since the last good backup, or the time since backups were turned on, whichever is
+// shorter. It returns 0 if backups are off.
+func timeWithoutBackup(status state.Backups) time.Duration {
+	if status.Interval == 0 {
+		return 0
+	}
+	return min(time.Since(status.LastGood), time.Since(status.Since))
+}
+
+// Trouble describes what is wrong with the backups, or returns nil. There is trouble in two cases:
+//
+//   - Backups are on, and none has succeeded for more than two intervals.
+//   - The leader has suspended backups on purpose. The possible reasons are errCannotWriteNote, errForeignBackups and
+//     errLessEncrypted.
 func (b *Backups) Trouble() *wire.BackupTrouble {
-	note, age := b.status()
-	withinTwoIntervals := age/2 <= note.Interval
-	if !note.Held && withinTwoIntervals {
+	status := b.status()
+	isOverdue := status.Interval != 0 && timeWithoutBackup(status)/2 > status.Interval
+	isSuspended := status.Held
+	if !isOverdue && !isSuspended {
 		return nil
 	}
-	t := &wire.BackupTrouble{Interval: note.Interval.String(), Error: note.Error}
-	if !note.LastGood.IsZero() {
-		t.LastGood = note.LastGood.Format(time.RFC3339)
+	t := &wire.BackupTrouble{Interval: status.Interval.String(), Error: status.Error}
+	if !status.LastGood.IsZero() {
+		t.LastGood = status.LastGood.Format(time.RFC3339)
 	}
 	return t
 }
@@ -53,17 +60,19 @@ func (b *Backups) Inventory() *wire.BucketInventory {
 	if s.Bucket == "" {
 		return nil
 	}
-	inv := &wire.BucketInventory{Age: s.EncryptTo != ""}
+	inv := &wire.BucketInventory{Age: s.EncryptTo != ""} // encrypt_to encrypts in the format of the tool "age"
 	if u, err := url.Parse(s.Endpoint); err == nil && u.Host != "" {
-		ip, _ := netip.ParseAddr(u.Hostname())
-		inv.Endpoint, inv.PlainHTTP, inv.Local = true, u.Scheme == "http", ip.IsLoopback() || u.Hostname() == "localhost"
+		inv.Endpoint = true // the settings name an endpoint
+		inv.PlainHTTP = u.Scheme == "http"
+		ip, _ := netip.ParseAddr(u.Hostname()) // for a host name, ip is the zero value, which is not a loopback address
+		inv.Local = ip.IsLoopback() || u.Hostname() == "localhost"
 	}
 	return inv
 }
 
 // Measure sets the gauges about backups, which are 0 while backups are off. It must be called regularly.
 func (b *Backups) Measure() {
-	note, age := b.status()
-	metrics.SetGauge([]string{"backup", "age_seconds"}, float32(max(age, 0).Seconds()))
-	metrics.SetGauge([]string{"backup", "interval_seconds"}, float32(note.Interval.Seconds()))
+	status := b.status()
+	metrics.SetGauge([]string{"backup", "age_seconds"}, float32(max(timeWithoutBackup(status), 0).Seconds()))
+	metrics.SetGauge([]string{"backup", "interval_seconds"}, float32(status.Interval.Seconds()))
 }

@@ -114,12 +114,13 @@ func (c *counter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// fileKey is an age recipient that remembers the random key with which age encrypts one file. With that key, the leader
-// can read this file back, and no other. The file itself holds the key only encrypted to the operator's keys.
+// fileKey lets the leader read an encrypted backup back, although only the operator has the private keys. The library age
+// encrypts each file with a random key, and passes that key to each age.Recipient, which encrypts it for the file's header.
+// fileKey is a recipient that wraps the operator's recipients, and keeps a copy of the key. The key opens no other file.
 type fileKey struct {
 	recipients []age.Recipient
 	caKey      []byte // goes into the header, unless it is nil
-	bytes      []byte
+	bytes      []byte // the random key, which Wrap sets; nil if the file is not encrypted
 }
 
 // Wrap implements age.Recipient.
