@@ -103,6 +103,13 @@ func (e *Manager) CompareState(ctx context.Context, announce func(result string)
 		e.announceUntilFinish(ctx, announce, wire.StateNotCompared)
 		return nil
 	}
+	e.compareInRounds(ctx, announce)
+	return nil
+}
+
+// compareInRounds repeats the comparison until the states agree or a difference persists, and announces that result. It returns
+// without a result if ctx or the takeover ends first.
+func (e *Manager) compareInRounds(ctx context.Context, announce func(result string)) {
 	announce(wire.StateUnknown)
 	seen := suspects{}
 	for ctx.Err() == nil && e.takeoverInProgress() {
@@ -113,17 +120,16 @@ func (e *Manager) CompareState(ctx context.Context, announce func(result string)
 		} else if persistent, statesAgree := seen.recordRound(different); statesAgree {
 			e.log.Info("this server has the same state as the others")
 			e.announceUntilFinish(ctx, announce, wire.StateSame)
-			return nil
+			return
 		} else if len(persistent) > 0 {
 			e.log.Error("this server has another state than the others. Give it back to Consul: stop it, remove it from Raft (operator raft remove-peer), "+
 				"delete the folder raft in its data_dir, and start Consul there",
 				"objects", len(persistent), "for_example", persistent[:min(len(persistent), 20)])
 			announce(wire.StateDiffers + strconv.Itoa(len(persistent)))
-			return nil
+			return
 		}
 		sleep.For(ctx, max(compareEvery, 5*time.Since(begun)))
 	}
-	return nil
 }
 
 // maxCompared is the largest reply that is requested from another server, in bytes. The limit for a reply is 64 MiB,
@@ -139,7 +145,11 @@ func (e *Manager) oversizedPart() (description string) {
 		return "keys"
 	}
 	services := func(yield func(*wire.NodeService) bool) {
-		s.Services()(func(i *state.Instance) bool { return yield(i.Service) })
+		for i := range s.Services() {
+			if !yield(i.Service) {
+				return
+			}
+		}
 	}
 	if encodedSize(services)+encodedSize(s.Checks()) > maxCompared {
 		return "services and checks"
@@ -232,7 +242,8 @@ func ask[Reply any](c *comparison, method string, req any) *Reply {
 // run compares one kind of objects after the other.
 func (c *comparison) run() {
 	dc, options := c.cfg.Datacenter, wire.QueryOptions{AllowStale: true, Token: c.managementToken()}
-	all, summarizeCatalog := &wire.DCSpecificRequest{Datacenter: dc, QueryOptions: options}, c.catalogSummarizer()
+	all := &wire.DCSpecificRequest{Datacenter: dc, QueryOptions: options}
+	summarizeCatalog := c.catalogSummarizer()
 
 	keys := ask[wire.IndexedDirEntries](c, wire.MethodKVSList, &wire.KeyRequest{Datacenter: dc, QueryOptions: options})
 	compare(c, keys.Index, keys.Entries, (*state.Snapshot).Entries, func(k *wire.DirEntry) (string, objectSummary) {
@@ -287,19 +298,26 @@ type listedObject struct {
 	wire.RaftIndex
 }
 
-// compareACL compares the tokens or the policies. The other server may run Consul or Lictor, so the request and the reply are
-// declared here, with the fields of both programs. Tokens that expire about now are left out: see expiringTokens.
-func compareACL[T any](
-	c *comparison, method string, o wire.QueryOptions, ours func(*state.Snapshot) iter.Seq[T], listed func(T) listedObject,
-) {
-	r := ask[struct {
-		Tokens, Policies, Objects []listedObject
-		wire.QueryMeta
-	}](c, method, &struct {
+// aclListRequest and aclListReply list tokens or policies. The other server may run Consul or Lictor, so these types have the
+// fields of both programs. A reply fills only one of its three lists.
+type (
+	aclListRequest struct {
 		IncludeLocal, IncludeGlobal bool
 		Datacenter                  string
 		wire.QueryOptions
-	}{IncludeLocal: true, IncludeGlobal: true, Datacenter: c.cfg.Datacenter, QueryOptions: o})
+	}
+	aclListReply struct {
+		Tokens, Policies, Objects []listedObject
+		wire.QueryMeta
+	}
+)
+
+// compareACL compares the tokens or the policies. ours returns this server's objects, and listed converts one of them to the
+// form of the reply. Tokens that expire about now are left out: see expiringTokens.
+func compareACL[T any](
+	c *comparison, method string, o wire.QueryOptions, ours func(*state.Snapshot) iter.Seq[T], listed func(T) listedObject,
+) {
+	r := ask[aclListReply](c, method, &aclListRequest{IncludeLocal: true, IncludeGlobal: true, Datacenter: c.cfg.Datacenter, QueryOptions: o})
 	theirs := slices.Concat(r.Tokens, r.Policies, r.Objects)
 	if len(theirs) == 0 {
 		return // a cluster always has tokens and policies, so the reply has an unknown format
@@ -308,7 +326,15 @@ func compareACL[T any](
 	theirs = slices.DeleteFunc(theirs, func(o listedObject) bool { return expiring[o.AccessorID] })
 	oursWithoutExpiring := func(s *state.Snapshot) iter.Seq[listedObject] {
 		return func(yield func(listedObject) bool) {
-			ours(s)(func(o T) bool { return expiring[listed(o).AccessorID] || yield(listed(o)) })
+			for stored := range ours(s) {
+				obj := listed(stored)
+				if expiring[obj.AccessorID] {
+					continue
+				}
+				if !yield(obj) {
+					return
+				}
+			}
 		}
 	}
 	compare(c, r.Index, theirs, oursWithoutExpiring, func(o listedObject) (string, objectSummary) {
@@ -375,10 +401,10 @@ func (e *Manager) catalogSummarizer() func(wire.RaftIndex, ...any) objectSummary
 	}
 }
 
-// compare compares the objects of one kind. theirObjects and index are from the other server's reply. Objects that have
+// compare compares the objects of one kind. theirObjects and theirIndex are from the other server's reply. Objects that have
 // changed after the lower of the two servers' indexes are skipped.
 func compare[T any](
-	c *comparison, index uint64, theirObjects []T, ourObjects func(*state.Snapshot) iter.Seq[T], describe func(T) (name string, o objectSummary),
+	c *comparison, theirIndex uint64, theirObjects []T, ourObjects func(*state.Snapshot) iter.Seq[T], describe func(T) (name string, o objectSummary),
 ) {
 	if c.err != nil {
 		return
@@ -386,11 +412,12 @@ func compare[T any](
 	theirsByName := map[string]objectSummary{}
 	for _, o := range theirObjects {
 		name, obj := describe(o)
-		theirsByName[name], index = obj, max(index, obj.modified)
+		theirsByName[name] = obj
+		theirIndex = max(theirIndex, obj.modified)
 	}
 	s := c.cfg.State().Snapshot()
 	defer s.Close()
-	commonIndex := min(index, s.LastIndex())
+	commonIndex := min(theirIndex, s.LastIndex())
 	for o := range ourObjects(s) {
 		name, mine := describe(o)
 		other, found := theirsByName[name]

@@ -184,7 +184,7 @@ func mayReadMeshData(a *call.Asker, req *wire.MeshDataRequest) error {
 // there is no name.
 func meshDataAsJSON(s *state.Store, ws state.WatchSet, req *wire.MeshDataRequest, reply *wire.EncodedAnswer) (idx uint64, err error) {
 	var answer any
-	switch query := (&wire.ConfigEntryQuery{Kind: req.What, Name: req.Name}); {
+	switch {
 	case req.What == wire.MeshDataCA:
 		var c wire.CAConfiguration
 		idx, err = readCAConfiguration(s, ws, &c)
@@ -197,10 +197,10 @@ func meshDataAsJSON(s *state.Store, ws state.WatchSet, req *wire.MeshDataRequest
 	case req.Name == "":
 		var list []wire.ConfigEntry
 		idx, list = publicEntries(s, ws, req.What)
-		answer = append([]wire.ConfigEntry{}, list...)
+		answer = append([]wire.ConfigEntry{}, list...) // an empty list must be [] in JSON, and not null
 	default:
 		var entryReply wire.ConfigEntryReply
-		idx, err = getEntry(s, ws, query, &entryReply)
+		idx, err = getEntry(s, ws, &wire.ConfigEntryQuery{Kind: req.What, Name: req.Name}, &entryReply)
 		if err == nil {
 			answer = entryReply.Entries[0]
 		}
