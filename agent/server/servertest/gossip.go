@@ -40,7 +40,8 @@ func (p *GossipPool) list() []serf.Member {
 	return slices.Collect(maps.Values(p.members))
 }
 
-// MembersNamed does not raise the result of Passes, because the leader calls it for each member.
+// MembersNamed returns the members with this name, ignoring case. Passes does not count these calls, because the leader makes
+// one for each member.
 func (p *GossipPool) MembersNamed(name string) (found []serf.Member) {
 	p.Mu.Lock()
 	defer p.Mu.Unlock()

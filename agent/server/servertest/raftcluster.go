@@ -177,7 +177,7 @@ func (c *RaftCluster) Stop(n *RaftServer) {
 // FoundsAlone is an argument for Start. It makes the server create a cluster of its own.
 func FoundsAlone(cc *consensus.Config, lc *leader.Config) { cc.Bootstrap.Alone = true }
 
-// First starts a server that founds a cluster, and adds it to the pool.
+// First starts a server that creates a cluster, and adds it to the pool.
 func (c *RaftCluster) First(change func(*consensus.Config, *leader.Config)) *RaftServer {
 	c.t.Helper()
 	n := c.Start("a", func(cc *consensus.Config, lc *leader.Config) {
