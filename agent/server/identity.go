@@ -64,7 +64,8 @@ func (s *Server) followIdentity(ctx context.Context) error {
 		store, ws := s.State(), state.NewWatchSet()
 		ws.Add(store.AbandonCh())
 		// A server that has received data must stop announcing wire.NoCluster, even if its cluster has no identity. Autopilot's
-		// configuration is the sign of data: the first leader writes it after the identity, so no identity is still on its way.
+		// configuration is the sign of data: the first leader writes the identity first and that configuration afterwards. So if
+		// the cluster was created with an identity, a store that has the configuration has the identity too.
 		_, autopilot := store.AutopilotConfig()
 		announced, stored := s.log.Cluster(), store.Identity(ws)
 		gotFirstData := announced == wire.NoCluster && autopilot != nil
@@ -94,26 +95,28 @@ func (s *Server) followIdentity(ctx context.Context) error {
 // mayBeForeign reports whether the server at addr, which is not in the Raft configuration, may belong to another cluster than
 // ownCluster. leaderAddr is the address of the leader that this server follows, or "".
 //
-// A sender without an identity may have been added while this server was away. It may also be a leader of Consul, which adds all
-// servers in gossip to its own cluster. So it is refused while this server has another leader, or if it has bootstrap set: with
-// that setting, Consul creates a cluster without asking.
+// A Raft message from such a server is not always foreign: the server may have been added while this server was away.
 func mayBeForeign(addr, leaderAddr string, ownCluster wire.ClusterIdentity, servers []members.Member) bool {
 	hasOtherLeader := leaderAddr != "" && leaderAddr != addr
-	if !ownCluster.Named() {
+	if !ownCluster.Named() { // there is no identity to compare
 		return hasOtherLeader
 	}
-	mayBeOurs := func(s members.Member) bool {
-		switch {
-		case s.RPCAddr.String() != addr, ownCluster.Excludes(s.Cluster):
+	isOurSender := func(s members.Member) bool {
+		if s.RPCAddr.String() != addr || ownCluster.Excludes(s.Cluster) {
 			return false
-		case s.Cluster.ID != "":
-			return s.Answers() || !hasOtherLeader // another server may have taken the address of a server that is gone
-		case leaderAddr == addr:
+		}
+		if s.Cluster.ID != "" {
+			// s announces our cluster, or has no data yet. But if s is gone, a foreign server may have taken its address.
+			return s.Answers() || !hasOtherLeader
+		}
+		if leaderAddr == addr {
 			return true
 		}
+		// s announces no identity, so it may be a leader of Consul, which adds all servers in gossip to its own cluster. With
+		// the setting bootstrap, Consul creates such a cluster without asking the other servers.
 		return !hasOtherLeader && !s.Bootstrap
 	}
-	return !slices.ContainsFunc(servers, mayBeOurs)
+	return !slices.ContainsFunc(servers, isOurSender)
 }
 
 // serversChanged wakes watchOtherClusters.

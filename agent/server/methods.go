@@ -40,8 +40,8 @@ type RaftParts struct {
 	Duties   Duties
 	Operator cluster.Operator
 
-	// FSM and AppliedIndex are required only if Config.Verification is enabled. Without FSM, the server writes none of Lictor's
-	// notes to the log (see fsm.FSM.MayWriteNotes).
+	// FSM and AppliedIndex are required only if Config.Verification is enabled. Without FSM, the server writes no notes, which
+	// are the records about the cluster that only Lictor keeps in the log (see fsm.FSM.MayWriteNotes).
 	FSM          *fsm.FSM
 	AppliedIndex func() uint64
 }
@@ -61,7 +61,7 @@ type Methods struct {
 	Verifier *verification.Verifier
 
 	// relayedPlan is the last encryption plan that another server, usually the leader, has sent. Revocations takes its list
-	// from there while this server is behind. It is nil while this server is up to date.
+	// from there while this server lags behind the leader. It is nil while this server is up to date.
 	relayedPlan atomic.Pointer[wire.SecurePlanReply]
 }
 

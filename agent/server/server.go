@@ -176,7 +176,7 @@ type Tasks interface {
 	Every(interval time.Duration, trigger <-chan struct{}, fn func())
 }
 
-// noteDatacentersEvery is how often a server notes which other datacenters there are.
+// noteDatacentersEvery is how often a server records which other datacenters there are.
 const noteDatacentersEvery = time.Minute
 
 // Run starts all parts as tasks, and serves the RPC port on ln. It does not wait for them.

@@ -53,9 +53,10 @@ type Settings struct {
 	SessionTTLMin                            time.Duration
 	Streaming                                bool // client agents may follow services
 
-	// WrittenProtections is admission.Settings.Written, and TakeoverBlockers is LogSettings.TakeoverBlockers.
+	// WrittenProtections has the settings of access control that the configuration sets explicitly, to any value.
 	WrittenProtections members.Protections
-	TakeoverBlockers   func(release string) []string
+	// TakeoverBlockers describes each setting that a release of Consul interprets differently from Lictor (see LogSettings).
+	TakeoverBlockers func(release string) []string
 
 	Reloadable Reloadable
 }

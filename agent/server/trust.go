@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"maps"
 	"net/netip"
 	"strings"
@@ -15,8 +16,8 @@ import (
 // This file applies changes of trust to the TLS settings and the open connections of a server. Such changes come from
 // the state (revocations and CAs) and from reloads.
 
-// refuseRevoked returns a function that makes this server refuse certificates that have been revoked. The function closes open
-// connections, too.
+// refuseRevoked returns a function that makes this server refuse certificates that have been revoked. The function also closes
+// the open connections that may use such a certificate.
 func (s *Server) refuseRevoked() stateConsumer {
 	appliedID := ""
 	return func(store *state.Store, ws state.WatchSet) error {
@@ -28,53 +29,60 @@ func (s *Server) refuseRevoked() stateConsumer {
 		appliedID = listID
 		s.cfg.TLS.RefuseRevoked(authority.Revoked(list, s.cfg.Datacenter, s.cfg.Security.Domain))
 		if len(list) > 0 {
-			s.cfg.Conns.Recheck()
-			s.cfg.CloseRefused()
-			s.RenewConns()
+			s.cfg.Conns.Recheck() // outgoing RPC connections
+			s.cfg.CloseRefused()  // incoming connections
+			s.RenewConns()        // Raft's connections
 		}
 		return nil
 	}
 }
 
-// askRevocationsEvery is how often a server that is behind asks the leader for the revocations.
+// askRevocationsEvery is how often a server that lags behind the leader asks another server for the revocations.
 const askRevocationsEvery = time.Second
 
-// Revocations returns the revocations in store. While this server is behind, it returns the last list that the leader
-// has sent instead, because a stolen certificate must not keep working here. It adds watches to ws that fire when the
-// result may have changed.
+// Revocations returns the revocations that this server must enforce, and adds watches to ws that fire when the result may have
+// changed. The result is normally the list in store.
+//
+// If this server lags behind the leader or is cut off, store may lack a new revocation, and a stolen certificate would keep
+// working here. Revocations then makes an RPC to the relay, and returns the relay's list. The relay is the server that answers
+// reads in place of this server, usually the leader.
 func (m *Methods) Revocations(store *state.Store, ws state.WatchSet) []*wire.Revocation {
-	_, list := store.Revocations(ws)
-	// relay is the server that answers in place of this one while this one is behind or cut off, usually the leader. Otherwise it
-	// is "". The context relayValid ends when the relay changes.
-	relay, relayValid := m.calls.Relay()
-	ws.Add(relayValid.Done())
-	if relay != "" {
-		// The reply with the encryption plan also carries the revocations. If the call fails, the previous reply stays in use.
-		var reply wire.SecurePlanReply
-		req := &wire.SecurePlanRequest{Datacenter: m.cfg.Datacenter}
-		if m.calls.CallServer(relayValid, relay, wire.MethodSecurePlan, req, &reply) == nil {
-			m.relayedPlan.Store(&reply)
-		}
-	} else if !m.raft.Raft.Behind() {
+	_, stored := store.Revocations(ws)
+	relayAddr, relayCtx := m.calls.Relay() // relayCtx ends when relayAddr is out of date
+	ws.Add(relayCtx.Done())
+	hasRelay := relayAddr != ""
+	if hasRelay {
+		m.fetchRelayedPlan(relayCtx, relayAddr)
+	} else if !m.raft.Raft.Behind() { // a server that still lags keeps the list of its last relay
 		m.relayedPlan.Store(nil)
 	}
-	lastReply := m.relayedPlan.Load()
-	if lastReply != nil {
-		list = lastReply.Revoked
-	}
-	if lastReply != nil || relay != "" {
+	relayed := m.relayedPlan.Load()
+	if relayed != nil || hasRelay {
 		// The state of another server cannot be watched, so a timer makes the caller ask again.
 		due := make(chan struct{})
 		time.AfterFunc(askRevocationsEvery, func() { close(due) })
 		ws.Add(due)
 	}
-	return list
+	if relayed != nil {
+		return relayed.Revoked
+	}
+	return stored
+}
+
+// fetchRelayedPlan asks the server at addr for the encryption plan, because that reply also carries the revocations. It stores
+// the reply in m.relayedPlan. If the call fails, the previous reply stays there.
+func (m *Methods) fetchRelayedPlan(ctx context.Context, addr string) {
+	var reply wire.SecurePlanReply
+	req := &wire.SecurePlanRequest{Datacenter: m.cfg.Datacenter}
+	if m.calls.CallServer(ctx, addr, wire.MethodSecurePlan, req, &reply) == nil {
+		m.relayedPlan.Store(&reply)
+	}
 }
 
 // trustDatacenters returns a function that makes this server trust the servers of the other datacenters, whose CAs are in the plan
 // for the cluster's encryption.
 func (s *Server) trustDatacenters() stateConsumer {
-	appliedCAs := map[string]string{}
+	lastCAs := map[string]string{}
 	return func(store *state.Store, ws state.WatchSet) error {
 		cas := map[string]string{}
 		if _, plan := store.SecurePlan(ws); plan != nil {
@@ -82,10 +90,10 @@ func (s *Server) trustDatacenters() stateConsumer {
 				cas[dc.Name] = dc.CAs
 			}
 		}
-		if maps.Equal(cas, appliedCAs) {
+		if maps.Equal(cas, lastCAs) {
 			return nil
 		}
-		appliedCAs = cas
+		lastCAs = cas // also if the next call fails: only parsing can fail, so the same CAs would fail again
 		if err := s.cfg.TLS.TrustDatacenters(cas); err != nil {
 			s.cfg.Log.Error("could not use the CAs of the other datacenters", "error", err)
 			return nil
@@ -111,7 +119,7 @@ func (s *Server) acceptIssued() stateConsumer {
 		}
 		appliedCAs = cas.String()
 		if err := s.cfg.TLS.AcceptClients([]byte(appliedCAs)); err != nil {
-			return err
+			return err // stops the agent (see Server.follow)
 		}
 		s.Recheck()
 		return nil
@@ -121,7 +129,8 @@ func (s *Server) acceptIssued() stateConsumer {
 // Recheck closes the connections to the RPC port that the current TLS settings would refuse, after their running calls.
 func (s *Server) Recheck() { s.RPC.Recheck() }
 
-// RenewConns closes Raft's connections. Raft reconnects to the peers that are still permitted.
+// RenewConns replaces all of Raft's connections. Closing them is enough: Raft reconnects by itself, and the new handshakes use
+// the current TLS settings.
 func (s *Server) RenewConns() { s.Raft.CloseConns() }
 
 // WouldRefuse returns the callers that other TLS settings would refuse: see rpc.Server.WouldRefuse.
