@@ -372,7 +372,7 @@ func TestAllBlockingQueriesAreInWaits(t *testing.T) {
 	if err := errors.Join(err, err2); err != nil {
 		t.Fatal(err)
 	}
-	made := regexp.MustCompile(`\b(?:call\.Read|call\.ReadAs|reads|listsTokens)\([\w.]+, wire\.Method(\w+)`)
+	made := regexp.MustCompile(`\b(?:call\.Read|call\.ReadAs|readMethod|tokenListMethod)\([\w.]+, wire\.Method(\w+)`)
 	inCode := strings.NewReplacer(wire.MethodTakeoverMeshData, "TakeoverMeshData", ".", "") // that one has another name on the wire
 	found := 0
 	for _, file := range append(files, rooms...) {
