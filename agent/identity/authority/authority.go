@@ -1,9 +1,12 @@
 // Package authority is the cluster's own certificate authority. It makes the CA, keeps its
 // private key, and issues certificates to agents.
 //
-// The CA's certificate goes to all servers through Raft. Its key stays in a file on each server that only the agent's user may read.
-// Servers hand it to each other, and put it into encrypted backups. It is in no log entry, snapshot, log line, or answer to anybody
-// else. Only the CA of a cluster that was taken over from Consul is an exception: Consul keeps its key in the state (see Share).
+// The CA's certificate goes to all servers through Raft. Where the private key is depends on the origin of the CA:
+//
+//   - The key of a CA that Lictor has generated or imported is in a file on each server, which only the agent's user may read.
+//     Servers give the key to each other, and put it into encrypted backups. It is in no Raft entry, snapshot, log line, or other
+//     answer.
+//   - The key of a CA that the cluster has inherited from Consul is in the Raft state, where Consul has put it: see Share.
 //
 // A server has one current CA. A CA that will replace it is first stored beside it, as a "prepared" CA: see prepare.go.
 package authority
@@ -35,14 +38,16 @@ import (
 // validDays is how long a new CA is valid: ten years.
 const validDays = 3650
 
-// trustDomain is the suffix of the trust domain in the CA's SPIFFE ID. It does not follow the domain setting, which may change later.
-const trustDomain = "consul"
+// trustDomainSuffix ends the trust domain of every cluster. It is independent of the agent's domain setting, which may change after
+// the CA was made.
+const trustDomainSuffix = "consul"
 
-// TrustDomain returns the host of the SPIFFE IDs of a cluster.
-func TrustDomain(clusterID string) string { return clusterID + "." + trustDomain }
+// TrustDomain returns "<clusterID>.consul", which is the host in the SPIFFE IDs of that cluster.
+func TrustDomain(clusterID string) string { return clusterID + "." + trustDomainSuffix }
 
-// ClusterID returns the ID of the cluster whose CA is root. If the first CA of a cluster was imported, it has no ID. All
-// servers then derive the same ID from its certificate.
+// ClusterID returns the ID of the cluster whose CA is root. Despite its name, root.ExternalTrustDomain holds only that ID, without a
+// suffix. The field may be empty if the cluster's first CA was imported. The ID is then a hash of the CA's certificate, in the form
+// of a UUID, so that all servers get the same ID.
 func ClusterID(root *wire.CARoot) string {
 	if root.ExternalTrustDomain != "" {
 		return root.ExternalTrustDomain
@@ -85,8 +90,8 @@ func New(dataDir, clusterID string) *Authority {
 	return a
 }
 
-// Share sets a function that returns a CA whose private key all servers know: its certificate and key in PEM,
-// or "". Call it before all other methods.
+// Share sets the function that looks up a CA inherited from Consul in the Raft state. find returns the certificate and the private
+// key in PEM, or "". Call Share before all other methods.
 func (a *Authority) Share(find func(id string) string) { a.shared = find }
 
 // Root returns the certificate of this server's CA. It makes the CA if there is none.
@@ -135,17 +140,19 @@ func (a *Authority) keyPair(id string) ([]byte, error) {
 	case err == nil && a.ca.root.ID == id:
 		return a.ca.pem, nil
 	}
-	switch used, err := a.promotePreparedLocked(id); {
+	switch promoted, err := a.promotePreparedLocked(id); {
 	case err != nil:
 		return nil, fmt.Errorf("authority: %w", err)
-	case !used:
+	case !promoted:
 		return nil, ErrNoKey
 	}
 	return a.ca.pem, nil
 }
 
-// Has reports whether this server has the private key of the CA with this ID. If the ID is that of a prepared CA, that CA
-// replaces the current CA (see Prepare); Export and Issue do the same. So the ID must come from the cluster's state.
+// Has reports whether this server has the private key of the CA with this ID.
+//
+// Has can change the key file: asking for a prepared CA makes that CA the current one, and the previous key is lost. Export and Issue
+// have the same side effect (see keyPair). So pass only the ID of a CA that is in the cluster's Raft state.
 func (a *Authority) Has(id string) bool {
 	_, err := a.keyPair(id)
 	return err == nil
@@ -158,8 +165,8 @@ func (a *Authority) Export(id string) ([]byte, error) {
 	return slices.Clone(caPEM), err
 }
 
-// Adopt makes a CA from another server the current CA. caPEM has its certificate and private key. It returns an error, and changes
-// nothing, if the CA's certificate does not have this ID.
+// Adopt stores a CA that another server has sent, as the current CA. caPEM has the certificate and the private key. id is the ID of
+// the CA that the caller expects: if caPEM has another CA, Adopt returns an error and changes nothing.
 func (a *Authority) Adopt(id string, caPEM []byte) error {
 	adopted, err := parseReceived(id, caPEM)
 	if err != nil {
@@ -170,9 +177,11 @@ func (a *Authority) Adopt(id string, caPEM []byte) error {
 	return a.useLocked(adopted)
 }
 
-// SetStandby is like Adopt, but holds the CA only in memory, as the standby CA. Until UseStandby is called, this server neither issues
-// certificates with the standby CA nor exports it. This is for the eviction of a stolen server, during which the attacker can still
-// forge certificates with the old CA.
+// SetStandby keeps a CA that another server has sent in memory, as the standby CA. The arguments are those of Adopt. Until UseStandby
+// is called, this server neither issues certificates with the standby CA nor exports it.
+//
+// The delay protects the new CA while a stolen server is evicted. As long as the old CA is trusted, the attacker can forge a
+// certificate with the old key, and could use it to ask this server for the new key or for a new certificate.
 func (a *Authority) SetStandby(id string, caPEM []byte) error {
 	standby, err := parseReceived(id, caPEM)
 	if err != nil {
@@ -265,7 +274,7 @@ func (a *Authority) newCA(clusterID, nameSuffix string, key []byte) ([]byte, err
 		}
 	}
 	p, err := tlsutil.CreateCA(tlsutil.CARequest{
-		Domain: trustDomain, CommonName: namePrefix + clusterID + nameSuffix, Days: a.options.days(), ClusterID: clusterID,
+		Domain: trustDomainSuffix, CommonName: namePrefix + clusterID + nameSuffix, Days: a.options.days(), ClusterID: clusterID,
 		Key: key, KeyType: a.options.KeyType, KeyBits: a.options.KeyBits,
 	})
 	if err != nil {
@@ -317,7 +326,7 @@ func describe(ca []byte) (*wire.CARoot, error) {
 		}
 	}
 	if len(cert.URIs) == 1 {
-		root.ExternalTrustDomain = strings.TrimSuffix(cert.URIs[0].Host, "."+trustDomain)
+		root.ExternalTrustDomain = strings.TrimSuffix(cert.URIs[0].Host, "."+trustDomainSuffix)
 	}
 	return root, nil
 }

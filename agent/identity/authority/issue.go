@@ -26,10 +26,9 @@ type Member struct {
 	IPs        []net.IP  // additional SANs
 }
 
-// Issue returns a certificate in PEM for an agent with the public key pub, followed by the
-// IntermediateCerts of root. It is signed by the CA root, and expires no later than that. All
-// names in it come from m. Issue returns ErrNoKey if this server does not have the private key of
-// root.
+// Issue returns a certificate in PEM for an agent with the public key pub, followed by root.IntermediateCerts. root is the CA that
+// signs the certificate, and the certificate expires no later than that CA. All names come from m. Issue returns ErrNoKey if this
+// server does not have the private key of root.
 func (a *Authority) Issue(root *wire.CARoot, pub crypto.PublicKey, m Member, lifetime time.Duration) ([]byte, error) {
 	caPEM, err := a.keyPair(root.ID)
 	if err != nil {

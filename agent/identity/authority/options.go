@@ -67,7 +67,7 @@ func (a *Authority) StoreConfigured(activeCA *wire.CARoot, replacedCAs []*wire.C
 	defer a.mu.Unlock()
 	// If this server has imported the configured CA, it has a prepared file with it, which only needs to be renamed. The error is
 	// ignored, because it may be about other prepared files that are damaged.
-	if used, _ := a.promotePreparedLocked(activeCA.ID); used {
+	if promoted, _ := a.promotePreparedLocked(activeCA.ID); promoted {
 		return nil
 	}
 	if err := a.loadLocked(); err != nil {
