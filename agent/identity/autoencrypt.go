@@ -55,6 +55,9 @@ func (e *AutoEncrypt) Apply(tc *tlsutil.Config, cfg *Settings, verify VerifyInco
 	}
 }
 
+// hasCertificate reports whether the agent has got a certificate from auto_encrypt.
+func (e *AutoEncrypt) hasCertificate() bool { return e.issued.Load() != nil }
+
 // issued is the certificate and the CAs that the servers have sent to this client agent.
 type issued struct {
 	cert, key          []byte // PEM
@@ -65,8 +68,9 @@ type issued struct {
 	trustDomain        string
 }
 
-// apply adds the certificate to tc: for RPC unless the agent is a member, and for HTTPS if that has no certificate file of its own.
-// A member can renew its own certificate even after the servers have turned off allow_tls.
+// apply adds the certificate and the CAs to tc. HTTPS uses the certificate unless HTTPS has a certificate file of its own. RPC uses
+// it unless the agent is a member. A member keeps the certificate of its membership for RPC, because that one can be renewed even
+// after the servers have turned off auto_encrypt.allow_tls.
 func (i *issued) apply(tc *tlsutil.Config, cfg *Settings, verify VerifyIncoming) {
 	rpc, https := &tc.InternalRPC, &tc.HTTPS
 	if !cfg.isMember() {
@@ -236,9 +240,10 @@ func (k *Keeper) newAutoEncryptTask() func(context.Context) {
 		}
 		return enroll.RenewAt(i.notBefore, i.expires, time.Now(), rand.Float64())
 	}
-	due, watch := nextRenewalTime(), &trustWatch{k: k}
+	due := nextRenewalTime() // the time of the next request; without a certificate it is zero, which means at once
+	watch := &trustWatch{k: k}
 	return func(ctx context.Context) {
-		if e.issued.Load() == nil && !k.mayNeedFallback() {
+		if !e.hasCertificate() && !k.mayNeedFallback() {
 			return
 		}
 		if watch.pollChange() {
@@ -253,7 +258,7 @@ func (k *Keeper) newAutoEncryptTask() func(context.Context) {
 		}
 		cfg := k.cfg.Settings()
 		next, err := e.askForCertificate(ctx, cfg, k.renewalServers(cfg).Find)
-		if err == nil && e.issued.Load() == nil && e.certFileIsValid(next.roots) { // cert_file works, so no fallback is needed
+		if err == nil && !e.hasCertificate() && e.certFileIsValid(next.roots) { // cert_file works, so no fallback is needed
 			due = time.Now().Add(minRenewalPause)
 			return
 		}
@@ -265,7 +270,7 @@ func (k *Keeper) newAutoEncryptTask() func(context.Context) {
 		}
 		if err != nil {
 			due = time.Now().Add(minRenewalPause + rand.N(maxRenewalPause))
-			if e.issued.Load() == nil { // the servers may refuse cert_file
+			if !e.hasCertificate() { // the agent still uses cert_file and may be cut off, so it retries at the pace of retry_join
 				due = time.Now().Add(jitter(cfg.RetryInterval))
 			}
 			level := hclog.Warn

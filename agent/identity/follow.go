@@ -64,13 +64,15 @@ type secureFollower struct {
 // first answer has no earlier list to compare with, so the agent then checks whether the cluster's signing CA is the issuer
 // of its certificate.
 func (f *secureFollower) renewIfCAsChanged(r *wire.SecurePlanReply) {
-	changed := len(f.caIDs) > 0 && !slices.Equal(f.caIDs, r.Roots)
-	if len(f.caIDs) == 0 {
+	var changed bool
+	if isFirstAnswer := len(f.caIDs) == 0; isFirstAnswer {
 		issuer, err := f.k.cfg.TLS.IssuerHash()
 		changed = err == nil && issuer != r.CA
+	} else {
+		changed = !slices.Equal(f.caIDs, r.Roots)
 	}
 	if changed {
-		f.k.trust.noteLearnedByRPC()
+		f.k.trust.markLearnedByRPC()
 		f.k.scheduleSpreadRenewal(causeRPC)
 	}
 	f.caIDs = r.Roots
@@ -134,7 +136,8 @@ func (f *secureFollower) queryWait() time.Duration {
 	if k.cfg.Server != nil && k.mayMissSteps() {
 		wait = secureStale / 2
 	}
-	// Only an answer ends an outage for stepSeeker, and shows whether the servers have come back with an older state.
+	// After failed queries, the agent needs an answer soon. Until then, stepSeeker assumes that the agent is cut off. And a blocking
+	// query would not show that the servers have come back with an older state.
 	if k.unansweredSince.Load() != nil {
 		wait = secureRetry
 	}
@@ -194,12 +197,16 @@ func (f *secureFollower) followPlan(ctx context.Context, reply *wire.SecurePlanR
 	return 0
 }
 
-// awaitTurn reports whether the agent may do the work for plan now: see spread.go. It waits for maxTurnSleep at most. The agent spends a
-// longer wait in its next query for the plan. So it hears of revocations meanwhile, and does not act on a plan that has been replaced.
+// awaitTurn sleeps until the agent's turn, and reports whether the agent may now do the work for plan: see spread.go.
+//
+// If the turn is more than maxTurnSleep away, awaitTurn returns false instead. The agent then waits in its next blocking query for
+// the plan, which queryWait limits to the time of the turn. So the agent hears of revocations meanwhile, and does not act on a plan
+// that has been replaced.
 func (f *secureFollower) awaitTurn(ctx context.Context, plan *wire.SecurePlan, share time.Duration) bool {
-	// A forced change of the gossip key goes on after a few seconds, and shuts out the agents that have not followed.
+	// A forced change of the gossip key continues after a few seconds, and shuts out the agents that have not followed. So the turn must
+	// come within maxTurnSleep.
 	if isForced := plan.Keys.Force && plan.Keys.Phase != wire.KeysSettled; isForced {
-		wait := time.Until(f.turn.at) % maxTurnSleep // unlike a cap, the remainder keeps the agents spread over that time
+		wait := time.Until(f.turn.at) % maxTurnSleep // with min instead of %, all late agents would act at the same moment
 		f.turn = turn{}
 		return sleep.For(ctx, wait)
 	}
@@ -238,7 +245,8 @@ func (f *secureFollower) retry(share time.Duration) time.Duration {
 func (f *secureFollower) retryInTurn(share time.Duration) time.Duration {
 	const noSpread = 0
 	pause := f.retry(noSpread)
-	f.index, f.turn.at = 0, time.Now().Add(pause+f.k.spreadDelay(share))
+	f.index = 0 // the next query returns at once
+	f.turn.at = time.Now().Add(pause + f.k.spreadDelay(share))
 	return pause
 }
 
@@ -249,7 +257,7 @@ func (f *secureFollower) handleFailedQuery() time.Duration {
 	k.unansweredSince.CompareAndSwap(nil, &now)
 	// With auto_encrypt, the cause may be that the servers have dropped the CA of the agent's certificate. A renewal helps then,
 	// because auto_encrypt needs no valid certificate.
-	usesAutoEncrypt := k.cfg.AutoEncrypt.issued.Load() != nil
+	usesAutoEncrypt := k.cfg.AutoEncrypt.hasCertificate()
 	if usesAutoEncrypt && now.Sub(*k.unansweredSince.Load()) > secureCatchUp && f.attempts.allow(now) {
 		k.RenewSoon()
 	}
@@ -269,7 +277,7 @@ func (f *secureFollower) followStep(ctx context.Context, r *wire.SecurePlanReply
 	confirmation := &wire.SecureConfirmation{
 		Node: self.Node, Step: plan.Step, Index: plan.ModifyIndex, Outdated: cfg.Outdated, Member: hasCertificate(cfg),
 	}
-	k.noteMissedAdoption(plan, confirmation.Member)
+	k.updateMissedAdoption(plan, confirmation.Member)
 	// For a settled plan, the leader needs a confirmation only if the agent has outdated settings, has just got rid of them, or has
 	// taken a step that it has not confirmed yet.
 	hasNews := len(confirmation.Outdated) > 0 || f.reportedOutdated || k.unconfirmed.Load()
@@ -285,7 +293,8 @@ func (f *secureFollower) followStep(ctx context.Context, r *wire.SecurePlanReply
 		confirmation.Error = err.Error()
 	} else if next := plan.Step.Towards(plan.Target); next > plan.Step && next >= wire.SecureSending {
 		// The next step depends on TLS. The confirmation tells the leader which handshakes would fail, and the time on this machine.
-		confirmation.Ahead, confirmation.Clock = f.rehearse(ctx), time.Now()
+		confirmation.Ahead = f.rehearse(ctx)
+		confirmation.Clock = time.Now()
 	}
 	var reply wire.SecureConfirmReply
 	if confirmErr := k.cfg.Call(ctx, wire.MethodSecureConfirm, confirmation, &reply); confirmErr != nil {
@@ -295,7 +304,8 @@ func (f *secureFollower) followStep(ctx context.Context, r *wire.SecurePlanReply
 	if confirmation.Member == hasCertificate(k.cfg.Settings()) { // otherwise a certificate has arrived meanwhile, and needs a confirmation too
 		k.unconfirmed.Store(false)
 	}
-	return len(confirmation.Ahead) > 0 || reply.Again, err
+	rehearsalFailed := len(confirmation.Ahead) > 0
+	return rehearsalFailed || reply.Again, err
 }
 
 // takeStep brings this agent to the step of the plan, if it is not there yet.

@@ -95,7 +95,7 @@ type Keeper struct {
 	gossipRenewalDue atomic.Bool   // a renewal that only gossip has called for is due, if it is still needed
 	// unansweredSince is the time of the first in a series of failed queries for the plan. It is nil while the servers answer.
 	unansweredSince atomic.Pointer[time.Time]
-	missedAdoption  atomic.Bool // the plan has settled without a certificate for this agent: see noteMissedAdoption
+	missedAdoption  atomic.Bool // the plan has settled without a certificate for this agent: see updateMissedAdoption
 	unconfirmed     atomic.Bool // the agent has taken a step, and has not confirmed it to the leader yet
 	trust           trustChange
 	announced       atomic.Pointer[announcement] // cache of announcedTrust

@@ -15,8 +15,8 @@ import (
 	"lictor/tlsutil"
 )
 
-// introduce makes this agent a member with the token of auto_config.
-func introduce(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o EnrollOptions) error {
+// joinWithAutoConfig makes this agent a member with the token of auto_config.
+func joinWithAutoConfig(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o EnrollOptions) error {
 	token, err := o.Token()
 	if err != nil {
 		return fmt.Errorf("read the intro token (auto_config): %w", err)

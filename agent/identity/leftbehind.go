@@ -36,9 +36,9 @@ func canBeLeftBehind(cfg *Settings) bool {
 
 // AdoptionKey provides the value of members.Tags.AdoptionKey. The zero value is ready to use. It is safe for concurrent use.
 type AdoptionKey struct {
-	mu                sync.Mutex // guards the fields below
-	fingerprint       string
-	awaitsCertificate bool // the agent has got no certificate since fingerprint was read
+	mu          sync.Mutex // guards the fields below
+	fingerprint string
+	wasNeeded   bool // at the previous call of Fingerprint, the agent needed an adoption key
 }
 
 // Fingerprint returns the fingerprint that the agent announces. It generates the key if there is none. The result does not change
@@ -47,9 +47,9 @@ func (a *AdoptionKey) Fingerprint(cfg *Settings, log hclog.Logger) string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	needed := canBeLeftBehind(cfg)
-	// Read the key at the first call, and again if the agent has had a certificate and has lost it, because an adoption deletes the
-	// key's file.
-	if needed && !a.awaitsCertificate {
+	// Read the key whenever the agent begins to need one. That happens a second time if the cluster goes back to plaintext. The key is a
+	// new one then, because the adoption has deleted the old key's file.
+	if needed && !a.wasNeeded {
 		a.fingerprint = ""
 		if hash, err := cfg.Self.AdoptionKey(); err != nil {
 			log.Warn("could not keep a key for a later certificate, so lictor secure will wait for this agent if it is down",
@@ -58,13 +58,13 @@ func (a *AdoptionKey) Fingerprint(cfg *Settings, log hclog.Logger) string {
 			a.fingerprint = members.AdoptionKeyOf(hash)
 		}
 	}
-	a.awaitsCertificate = needed
+	a.wasNeeded = needed
 	return a.fingerprint
 }
 
-// noteMissedAdoption records whether the cluster has finished a change without issuing a certificate to this agent, although the
+// updateMissedAdoption records whether the cluster has finished a change without issuing a certificate to this agent, although the
 // servers still answer the agent. newLateAdoptionTask then asks for one. An agent whose own certificate has a role needs no other.
-func (k *Keeper) noteMissedAdoption(plan *wire.SecurePlan, isMember bool) {
+func (k *Keeper) updateMissedAdoption(plan *wire.SecurePlan, isMember bool) {
 	hasRole := k.cfg.TLS.RPC().CertRole != tlsutil.RoleNone
 	k.missedAdoption.Store(plan.Settled && plan.Step >= wire.SecureReady && !isMember && !hasRole)
 }
@@ -146,9 +146,12 @@ func (k *Keeper) adoptLate(ctx context.Context) error {
 	return err
 }
 
-// adoptionServers returns the servers that the agent may ask for its certificate. An agent without a CA cannot verify a server,
-// so it asks only servers that could also send it a plan. If its gossip refuses plaintext, these are the live servers in gossip,
-// and not any machine at an address of retry_join.
+// adoptionServers returns the servers that the agent may ask for its certificate. The choice must not give an attacker any new power:
+//
+//   - An agent with a CA verifies the server, and so may ask at any known address.
+//   - An agent that accepts plaintext gossip may also ask at any known address, because any machine could send it a plan anyway.
+//   - An agent that has no CA and refuses plaintext gossip relies on the gossip key alone. It asks only the live servers in gossip,
+//     and not whichever machine is at an address of retry_join.
 func (k *Keeper) adoptionServers(ctx context.Context) (list []enroll.Server, err error) {
 	refusesPlaintext, _ := k.cfg.LAN.Verifies()
 	canVerifyServers := k.cfg.TLS.RPC().HasCA

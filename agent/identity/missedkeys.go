@@ -54,8 +54,9 @@ const maxSkippedFetches = 3
 // keyQuestionTimeout limits the call of serverConfirmsKey.
 const keyQuestionTimeout = time.Second
 
-// serverConfirmsKey reports whether this is a client agent whose server confirms that both encrypt with the same gossip key. It is then the
-// peer that has the wrong key. One such peer reaches all members in time, and they must not all ask for a certificate.
+// serverConfirmsKey asks one server for the fingerprint of its gossip key, and reports whether this client agent has the same key. If
+// so, the peer with the unknown key is in the wrong, and this agent need not fetch keys. The check matters because one such peer
+// contacts all members in time, and each fetch costs the servers a certificate. On a server, the result is always false.
 func (k *Keeper) serverConfirmsKey(ctx context.Context) bool {
 	dc := k.cfg.Settings().Self.Datacenter
 	servers := k.serverAddrs(dc)

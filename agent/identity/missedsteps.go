@@ -31,12 +31,15 @@ type stepSeeker struct {
 	attempts  pacer
 	turn      turn
 	unreached []enroll.Server // servers that the last attempt could not connect to
-	delay     time.Duration   // a random wait after secureCatchUp, because the queries of all agents fail together if there is no leader
+	delay     time.Duration   // a random extra wait before the first attempt: without a leader, the queries of all agents fail together
 }
 
-// seek asks the servers for the step if the agent may be cut off. It must be called regularly. Each answer costs a server a
-// certificate, so attempts back off. Unreachable servers are retried at each call, unless they seem overloaded: that costs them
-// nothing, and the agent must not wait for minutes after a long outage.
+// seek asks the servers for the step if the agent may be cut off. It must be called regularly. Three rules limit the load:
+//
+//   - If the agent's server seems overloaded, the attempt is postponed.
+//   - Attempts back off, because each answer costs a server a certificate.
+//   - The backoff does not apply to servers that were unreachable. A failed dial costs them nothing, and the agent must not wait for
+//     minutes after a long outage.
 func (s *stepSeeker) seek(ctx context.Context) {
 	k, now := s.k, time.Now()
 	if !s.isCutOff(now) {

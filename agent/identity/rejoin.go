@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"lictor/agent/identity/authority"
@@ -51,7 +50,7 @@ func rejoin(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o Enrol
 			o.Say("Warning: the join token names another CA than that of the server that has answered. If that server was shut out " +
 				"(lictor evict), stop it or block its port 8300, and restart this agent with another new token")
 		}
-		return true, self.NoteToken(token)
+		return true, self.RememberToken(token)
 	case refused, errors.Is(err, tlsutil.ErrOtherCluster), errors.Is(err, errOtherRole):
 		if errors.Is(err, tlsutil.ErrOtherCluster) {
 			err = errors.New("the cluster has another CA now")
@@ -100,8 +99,7 @@ func renewIfStillMember(ctx context.Context, cfg *EnrollSettings, self enroll.Ag
 	if err != nil {
 		return err
 	}
-	certIsForServer := strings.HasPrefix(cert.Role, tlsutil.RoleServer.String()+" ")
-	if self.Server != certIsForServer {
+	if self.Server != isServerCertificate(cert) {
 		return errOtherRole
 	}
 	ctx, cancel := context.WithTimeout(ctx, rejoinTimeout)

@@ -82,8 +82,12 @@ func (k *Keeper) newRenewalTask() func(context.Context) {
 	}
 }
 
-// updateDue applies the pending requests for a renewal, and reports whether the agent needs a new certificate now. If gossip calls for
-// a renewal, updateDue schedules it for the agent's turn.
+// updateDue applies the pending requests for a renewal, and reports whether the agent needs a new certificate now. There are two
+// reasons:
+//
+//   - r.due has come. RenewSoon moves that time to now.
+//   - Gossip has announced other CAs or revocations. That takes two calls of updateDue. The first call sees the announcement, and
+//     starts a timer for the agent's turn. The timer sets k.gossipRenewalDue, which a later call turns into r.dueByGossip.
 func (r *renewal) updateDue(watch *trustWatch) bool {
 	k, now := r.k, time.Now()
 	if k.mustRenew.Swap(false) {
@@ -209,9 +213,12 @@ func (r *renewal) run(ctx context.Context) {
 	r.schedule()
 }
 
-// renewAtServers gets a new certificate from any server that has the CA's key. While a server is evicted, that is only the leader.
-// During an upgrade, the router may leave the leader out, because older servers do not announce their cluster: see members.Home.
-// The other servers still know its address.
+// renewAtServers gets a new certificate from any server that has the CA's key. While a server is evicted, only the leader uses that
+// key.
+//
+// If the servers that the router knows lack the key, renewAtServers asks one of them for the leader's address, and tries there. The
+// router may not know the leader during an upgrade, because servers of older releases do not announce their cluster: see
+// members.Home.
 func (k *Keeper) renewAtServers(ctx context.Context, cfg *Settings) (*wire.Membership, error) {
 	servers := k.renewalServers(cfg)
 	m, err := cfg.Self.Renew(ctx, servers, k.joinAddrs())

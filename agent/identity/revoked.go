@@ -61,17 +61,18 @@ func (r *revocations) applyList(k *Keeper, reply *wire.SecurePlanReply) {
 	if k.cfg.Server != nil || reply.SameRevoked || fingerprint == r.listFingerprint {
 		return
 	}
-	if r.listFingerprint == "" && len(list) == 0 {
+	isFirstList := r.listFingerprint == ""
+	if isFirstList && len(list) == 0 {
 		// The first list is empty, and ApplyStoredRevocations has applied the stored list at the start. Returning here saves a disk write in each
 		// start of an agent.
 		r.listFingerprint = fingerprint
 		return
 	}
-	if r.listFingerprint != "" { // the first list is not a change
-		k.trust.noteLearnedByRPC()
+	if !isFirstList { // the revocations have changed
+		k.trust.markLearnedByRPC()
 		k.revokedSinceRenewal.Store(true)
-		isNewServer := func(revoked *wire.Revocation) bool { return revoked.Server && !slices.Contains(r.nodes, revoked.Node) }
-		if slices.ContainsFunc(list, isNewServer) {
+		isNewlyRevokedServer := func(revoked *wire.Revocation) bool { return revoked.Server && !slices.Contains(r.nodes, revoked.Node) }
+		if slices.ContainsFunc(list, isNewlyRevokedServer) {
 			k.serverRevokedSinceRenewal.Store(true)
 		}
 	}

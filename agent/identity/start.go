@@ -35,10 +35,15 @@ type EnrollOptions struct {
 	Say   func(string)           // gets a line of text for each step
 }
 
-// Enroll creates or joins a cluster, if cfg asks for that and the agent is not a member yet. It also renews a member's expired
-// certificate. If Enroll returns true, the agent has new settings, and the caller must load the configuration again.
+// Enroll prepares the agent's membership before the agent starts:
 //
-// A member ignores a join token, unless the token is new and the member's certificate is of no use any more: see rejoin.
+//   - An agent that is not a member yet joins a cluster with a join token or with auto_config, or creates a cluster, if cfg asks for
+//     that.
+//   - A member renews its certificate if necessary. It uses a join token only if the token is new and the certificate is of no use
+//     any more: see rejoin.
+//
+// changed means that Enroll has written a certificate or settings to data_dir, so the caller must load the configuration again.
+// changed has no meaning if there is an error.
 func Enroll(ctx context.Context, cfg *EnrollSettings, o EnrollOptions) (changed bool, err error) {
 	wantsToEnroll := cfg.HasJoinToken || cfg.UsesAutoConfig || cfg.CreatesCluster
 	if !cfg.Enrolled && !wantsToEnroll {
@@ -57,11 +62,11 @@ func Enroll(ctx context.Context, cfg *EnrollSettings, o EnrollOptions) (changed 
 				return changed, err
 			}
 		}
-		return checkMember(ctx, cfg, self, o)
+		return ensureUsableCertificate(ctx, cfg, self, o)
 	case cfg.HasJoinToken:
 		return true, joinCluster(ctx, cfg, self, o)
 	case cfg.UsesAutoConfig:
-		return true, introduce(ctx, cfg, self, o)
+		return true, joinWithAutoConfig(ctx, cfg, self, o)
 	}
 	return true, createCluster(ctx, cfg, self, o.Say)
 }
@@ -94,7 +99,7 @@ func createCluster(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, 
 	if key == nil {
 		key = gossip.NewKey()
 	}
-	if err := self.Found(enroll.Founding{CA: cfg.CA, GossipKey: key, Lifetime: cfg.CertificateTTL}); err != nil {
+	if err := self.CreateCluster(enroll.ClusterOptions{CA: cfg.CA, GossipKey: key, Lifetime: cfg.CertificateTTL}); err != nil {
 		return fmt.Errorf("found the cluster: %w", err)
 	}
 	say(fmt.Sprintf("Founded a new cluster in datacenter %s. It has its own CA, and encrypts gossip and RPC", self.Datacenter))
@@ -163,6 +168,7 @@ func joinCluster(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o 
 	if err != nil {
 		return fmt.Errorf("join the cluster: %w", err)
 	}
+	// data_dir may still have the gossip keys and member lists of an earlier membership.
 	if err := forgetGossip(self.DataDir); err != nil {
 		return err
 	}
@@ -268,10 +274,10 @@ func renewQuickly(ctx context.Context, cfg *Settings, self enroll.Agent) (*wire.
 	return self.Renew(ctx, serversWithoutRetry(cfg, sayNothing), nil)
 }
 
-// catchUp renews the certificate to learn the cluster's step, if this agent may have missed a step of "lictor secure" while it was
-// off. Otherwise the agent would send plaintext to peers that refuse it. catchUp reports whether the agent has a new certificate.
-// If no server answers, that is no error: the agent starts at its old step.
-func catchUp(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o EnrollOptions) (renewed bool, err error) {
+// renewToLearnStep renews the certificate if this agent may have missed a step of "lictor secure" while it was off, because the
+// answer to a renewal names the cluster's step. At its old step, the agent might send plaintext to peers that refuse it. If no server
+// answers, that is no error: the agent starts at its old step.
+func renewToLearnStep(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o EnrollOptions) (renewed bool, err error) {
 	if cfg.Step == "" || cfg.Step == wire.SecureStrict.String() {
 		return false, nil
 	}
@@ -287,12 +293,14 @@ func catchUp(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o Enro
 	return true, nil
 }
 
-// checkMember makes sure that a member can start with its certificate, and reports whether it has got a new one. It returns an error
-// if the certificate is for the other role. If the certificate is still valid, it only looks for missed steps: see catchUp.
+// ensureUsableCertificate makes sure that a member can start with its certificate, and reports whether the member has got a new one.
+// It returns an error if a server has a client's certificate, or the other way round. With a valid certificate, it only looks for
+// missed steps: see renewToLearnStep. An expired certificate is replaced in the first of these ways that applies:
 //
-// An expired certificate is replaced in the first of these ways that applies: a server with the CA's key issues its own; the servers
-// renew it; or, if it has expired too long ago for that, the agent joins again with the token of auto_config.
-func checkMember(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o EnrollOptions) (renewed bool, err error) {
+//   - A server with the CA's key issues its own certificate.
+//   - The servers renew the certificate.
+//   - If the certificate has expired too long ago for a renewal, the agent joins again with the token of auto_config.
+func ensureUsableCertificate(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o EnrollOptions) (renewed bool, err error) {
 	if !cfg.usesClusterCertificate() {
 		return false, nil // the configuration names another certificate
 	}
@@ -300,7 +308,7 @@ func checkMember(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o 
 	if err != nil {
 		return false, err
 	}
-	certIsForServer := strings.HasPrefix(cert.Role, tlsutil.RoleServer.String()+" ")
+	certIsForServer := isServerCertificate(cert)
 	switch {
 	case self.Server && !certIsForServer:
 		return false, errors.New("this agent has joined its cluster as a client, and cannot run as a server with that certificate. " +
@@ -309,7 +317,7 @@ func checkMember(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o 
 		return false, errors.New("this agent has joined its cluster as a server: start it with -server. To make it a client, " +
 			"start it with a token for a client (lictor join-token create)")
 	case time.Now().Before(cert.NotAfter):
-		return catchUp(ctx, cfg, self, o)
+		return renewToLearnStep(ctx, cfg, self, o)
 	}
 	o.Say(fmt.Sprintf("The certificate of this agent expired at %s. Renewing it", cert.NotAfter.UTC().Format(time.RFC3339)))
 	if issued, err := self.IssueSelf(cfg.CertificateTTL); issued || err != nil {
@@ -318,11 +326,16 @@ func checkMember(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o 
 	m, err := self.Renew(ctx, retryJoinServers(&cfg.Settings, o.Say), nil)
 	if errors.Is(err, wire.ErrTooLate) && cfg.HasIntroToken {
 		o.Say("The certificate expired too long ago. Asking with the token of auto_config")
-		return true, introduce(ctx, cfg, self, o)
+		return true, joinWithAutoConfig(ctx, cfg, self, o)
 	}
 	if err != nil {
 		return false, fmt.Errorf("renew the certificate: %w", err)
 	}
 	tellClock(m, o.Say)
 	return true, nil
+}
+
+// isServerCertificate reports whether cert is the certificate of a server. cert.Role is a phrase such as "server of dc1".
+func isServerCertificate(cert *tlsutil.Report) bool {
+	return strings.HasPrefix(cert.Role, tlsutil.RoleServer.String()+" ")
 }

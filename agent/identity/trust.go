@@ -131,7 +131,7 @@ const (
 	causeRPC                        // a server has answered with other CAs
 )
 
-func (c *trustChange) noteLearnedByRPC() {
+func (c *trustChange) markLearnedByRPC() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.learnedByRPC = time.Now()
@@ -163,7 +163,8 @@ func (k *Keeper) scheduleSpreadRenewal(cause renewalCause) {
 	}
 }
 
-// beginTurn hands a renewal to Run.
+// beginTurn wakes Run when the time of a scheduled renewal has come. A required renewal always takes place. A renewal that only
+// gossip has caused is skipped if hasCaughtUpByRPC is true by then.
 func (k *Keeper) beginTurn(renewal *spreadRenewal) {
 	if renewal.required.Load() {
 		k.RenewSoon()

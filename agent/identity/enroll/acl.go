@@ -11,8 +11,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// accessSettings is the content of acl.json: the access control that a client agent has got from its servers. The keys are those of a
-// configuration file. They are not in member.json, because an older release does not start with keys there that it does not know.
+// accessSettings is the content of acl.json: the ACL settings that a client agent has got from its servers. The JSON names are those
+// of a configuration file. The settings have a file of their own, because an older release of Lictor refuses to start if member.json
+// has a setting that the release does not know.
 type accessSettings struct {
 	PrimaryDatacenter string      `json:"primary_datacenter,omitempty"`
 	ACL               aclSettings `json:"acl,omitzero"`
@@ -29,8 +30,11 @@ type aclSettings struct {
 	} `json:"tokens,omitzero"`
 }
 
-// copyFrom copies the ACL settings and the agent token of m into s. If m has no ACL settings, s keeps its own, and ACLs stay
-// enabled. That does no harm, because the agent permits everything if its servers have no access control.
+// copyFrom updates s with the ACL settings and the agent token in m, a server's answer. If m lacks the settings or the token, that
+// part of s stays unchanged.
+//
+// So s.ACL.Enabled stays true after the servers have turned ACLs off. That does no harm, because an agent permits everything if its
+// servers have no access control.
 func (s *accessSettings) copyFrom(m *wire.Membership) {
 	s.ACL.Tokens.Agent = cmp.Or(m.AgentToken, s.ACL.Tokens.Agent)
 	if m.ACL == nil {

@@ -35,8 +35,8 @@ func (a Agent) droppedCAs() ([]byte, error) {
 	return list, err
 }
 
-// noteDroppedCAs records the CAs that the agent has trusted so far, and that are missing from newRootsPEM.
-func (a Agent) noteDroppedCAs(newRootsPEM string) error {
+// recordDroppedCAs records the CAs that the agent has trusted so far, and that are missing from newRootsPEM.
+func (a Agent) recordDroppedCAs(newRootsPEM string) error {
 	kept, err := tlsutil.ParseCertificates([]byte(newRootsPEM))
 	if err != nil {
 		return err

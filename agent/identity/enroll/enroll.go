@@ -74,28 +74,28 @@ func (a Agent) CertFile() string { return a.path(certName) }
 // CAsFile returns the name of the file with the CAs that the agent trusts.
 func (a Agent) CAsFile() string { return a.path(rootsName) }
 
-// Founding has the settings for a new cluster.
-type Founding struct {
+// ClusterOptions has the settings for a new cluster.
+type ClusterOptions struct {
 	CA        authority.Options
 	GossipKey []byte
 	Lifetime  time.Duration // of the server's certificate
 }
 
-// Found makes the agent the first server of a new cluster. All agents of the cluster encrypt
+// CreateCluster makes the agent the first server of a new cluster. All agents of the cluster encrypt
 // gossip and RPC from the start.
-func (a Agent) Found(f Founding) error {
-	ca := authority.NewWith(a.DataDir, f.CA)
+func (a Agent) CreateCluster(o ClusterOptions) error {
+	ca := authority.NewWith(a.DataDir, o.CA)
 	root, err := ca.Root()
 	if err != nil {
 		return err
 	}
-	key, cert, err := a.issue(ca, root, time.Time{}, f.Lifetime)
+	key, cert, err := a.issue(ca, root, time.Time{}, o.Lifetime)
 	if err != nil {
 		return err
 	}
 	m := &wire.Membership{
 		Datacenter: a.Datacenter, Domain: a.Domain, Certificate: string(cert), Roots: root.RootCert,
-		GossipKeys: [][]byte{f.GossipKey}, Time: time.Now(),
+		GossipKeys: [][]byte{o.GossipKey}, Time: time.Now(),
 		Settings: wire.MemberSettings{
 			VerifyIncoming: true, VerifyOutgoing: true, VerifyServerHostname: true, GossipVerifyIncoming: true, GossipVerifyOutgoing: true,
 		},
@@ -138,7 +138,7 @@ func (a Agent) Join(ctx context.Context, servers Servers, token *authority.JoinT
 		return nil, err
 	}
 	return m, errors.Join(os.Remove(a.path(joiningName)), os.RemoveAll(a.path(adoptionName)), os.RemoveAll(a.path(droppedName)),
-		a.NoteToken(token))
+		a.RememberToken(token))
 }
 
 // newcomerSettings returns the settings of an agent that has joined through server, besides those that save takes from m.
@@ -148,12 +148,12 @@ func (a Agent) newcomerSettings(m *wire.Membership, server Server) *settings {
 	return s
 }
 
-// NoteToken remembers a join token, without its secret, for HasSeen.
-func (a Agent) NoteToken(token *authority.JoinToken) error {
+// RememberToken remembers a join token, without its secret, for HasSeen.
+func (a Agent) RememberToken(token *authority.JoinToken) error {
 	return atomicfile.Write(a.path(tokenName), []byte(token.ID+"\n"), tlsutil.KeyMode)
 }
 
-// HasSeen reports whether token was the last one given to NoteToken or Join. People leave the token
+// HasSeen reports whether token was the last one given to RememberToken or Join. People leave the token
 // in the command that starts the agent.
 func (a Agent) HasSeen(token *authority.JoinToken) bool {
 	id, err := os.ReadFile(a.path(tokenName))
@@ -168,6 +168,7 @@ func (a Agent) loadOrCreateRequest(name string) (key, request []byte, err error)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, err
 	}
+	// The file has two PEM blocks: the key, and then the request. If the request is missing or invalid, both are made again.
 	const kind = "CERTIFICATE REQUEST"
 	key, _, _ = bytes.Cut(b, []byte("-----BEGIN "+kind))
 	if block, _ := pem.Decode(b[len(key):]); block != nil {

@@ -53,7 +53,7 @@ func newFake(t *testing.T) *fake {
 	t.Helper()
 	dir := t.TempDir()
 	first := enroll.Agent{DataDir: dir, Node: "s1", Server: true, Datacenter: "dc1", Domain: "consul"}
-	must(t, first.Found(enroll.Founding{GossipKey: gossipKey, Lifetime: time.Hour}))
+	must(t, first.CreateCluster(enroll.ClusterOptions{GossipKey: gossipKey, Lifetime: time.Hour}))
 	f := &fake{ca: []byte(read(t, first, "ca-key.pem")), roots: read(t, first, "roots.pem"), member: &first}
 	in := func(name string) string { return filepath.Join(dir, "authority", name) }
 	conf, err := tlsutil.New(tlsutil.Config{
@@ -348,7 +348,7 @@ func TestRenew(t *testing.T) {
 func TestRenewHalfWritten(t *testing.T) {
 	t.Parallel()
 	a := enroll.Agent{DataDir: t.TempDir(), Node: "s1", Server: true, Datacenter: "dc1", Domain: "consul"}
-	must(t, a.Found(enroll.Founding{GossipKey: gossipKey, Lifetime: time.Hour}))
+	must(t, a.CreateCluster(enroll.ClusterOptions{GossipKey: gossipKey, Lifetime: time.Hour}))
 	before := read(t, a, "roots.pem")
 	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
 	must(t, err)

@@ -185,21 +185,27 @@ func (a Agent) renew(
 	if len(retryJoin) > 0 {
 		s.RetryJoin = retryJoin
 	}
-	// A renewal never lowers the step, because the answering server may lag. Only TakeStep lowers it. So if the answer has a lower
-	// step, the agent's own step replaces it in m. The decision about the HTTP API still comes from the answer, if the server knows
-	// it.
-	if ownStep := wire.ParseSecureStep(s.ClusterStep); ownStep > m.Step {
-		api := m.Settings.API
-		if m.Step == wire.SecureUnknown { // the server has just started, and does not know the step
-			api, _ = wire.ParseSecureAPI(s.ClusterAPI)
-		}
-		m.Step, m.Settings = ownStep, ownStep.Settings()
-		m.Settings.API = api
-	}
-	if err := a.noteDroppedCAs(m.Roots); err != nil {
+	keepHigherStep(m, s)
+	if err := a.recordDroppedCAs(m.Roots); err != nil {
 		return nil, fmt.Errorf("record the CAs that the cluster has dropped: %w", err)
 	}
 	return m, a.save(m, key, s)
+}
+
+// keepHigherStep makes sure that a renewal does not lower the agent's step of "lictor secure", because the answering server may lag.
+// Only TakeStep lowers the step. If the stored step is higher than the step in answer, keepHigherStep writes the stored step and its
+// encryption settings into answer. The decision about the HTTP API remains the server's, unless the server knows no step.
+func keepHigherStep(answer *wire.Membership, stored *settings) {
+	storedStep := wire.ParseSecureStep(stored.ClusterStep)
+	if storedStep <= answer.Step {
+		return
+	}
+	api := answer.Settings.API
+	if answer.Step == wire.SecureUnknown { // the server has just started
+		api, _ = wire.ParseSecureAPI(stored.ClusterAPI)
+	}
+	answer.Step, answer.Settings = storedStep, storedStep.Settings()
+	answer.Settings.API = api
 }
 
 // settings reads member.json.

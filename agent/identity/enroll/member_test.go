@@ -27,7 +27,7 @@ func TestIssueSelfKeepsJoinTime(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				a := enroll.Agent{DataDir: t.TempDir(), Node: "s1", Server: true, Datacenter: "dc1", Domain: "consul"}
-				must(t, a.Found(enroll.Founding{GossipKey: gossipKey, Lifetime: time.Hour}))
+				must(t, a.CreateCluster(enroll.ClusterOptions{GossipKey: gossipKey, Lifetime: time.Hour}))
 				revokedAt := time.Now().Add(time.Minute)
 				if row.joinedAfter != 0 {
 					ca := []byte(read(t, a, "ca-key.pem"))

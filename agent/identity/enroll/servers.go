@@ -123,7 +123,8 @@ func (s Servers) tryEach(ctx context.Context, fn func(addr string) (*wire.Member
 			case isPermanentRefusal(err):
 				return nil, noServer, &RefusedError{server.Addr, err}
 			case errors.Is(err, tlsutil.ErrOtherCluster):
-				numInOtherCluster, otherClusterErr = numInOtherCluster+1, err
+				numInOtherCluster++
+				otherClusterErr = err
 			}
 			lastErr = err
 			s.Say(fmt.Sprintf("Asking the server at %s failed: %s", server.Addr, err))
@@ -155,8 +156,9 @@ type answer struct {
 	err        error
 }
 
-// answers calls fn for the servers in their order, and yields the results as they arrive. With s.Stagger, calls may still run after
-// the loop has ended. The caller ends them by canceling their context.
+// answers calls fn for the servers in their order, and yields the results as they arrive. The next call starts when a result arrives
+// or, if s.Stagger is set, when that time has passed. So calls may still run after the caller has left its loop. The caller ends them
+// by canceling their context.
 func (s Servers) answers(list []Server, round int, fn func(addr string) (*wire.Membership, error)) iter.Seq[answer] {
 	return func(yield func(answer) bool) {
 		results := make(chan answer, len(list))
