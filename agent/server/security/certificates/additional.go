@@ -124,7 +124,7 @@ func (iss *Issuer) nameConflict(a applicant, name string) string {
 	}
 	name = normalizeName(name)
 	host, _, _ := strings.Cut(name, ".")
-	nodes := []string{name, host} // the members whose name it may be
+	nodes := []string{name, host} // the node names that name may stand for, such as "web1.example.com" and "web1"
 	if subdomain, ok := iss.cutDomain(name); ok {
 		labels := strings.Split(subdomain, ".")
 		if isRoleName(labels) {
@@ -174,8 +174,9 @@ func isRoleName(labels []string) bool {
 	return labels[0] == "server" || slices.Contains([]string{"server", "client", "cli"}, labels[len(labels)-2])
 }
 
-// objectOfDNSName returns the node, service or prepared query that the cluster's DNS finds under a name, and the datacenter if the name has
-// one. labels are those before the domain. resource is 0 if the name is not that of such an object.
+// objectOfDNSName returns the node, service or prepared query that the cluster's DNS finds under a name, and the datacenter if the
+// name has one. labels are those before the domain. For example, the labels of "v2.web.service.dc1" give acl.Service, "web" and
+// "dc1". resource is 0 if the name is not that of such an object.
 func objectOfDNSName(labels []string) (resource acl.Resource, object, dc string) {
 	for i := len(labels) - 1; i > 0; i-- {
 		if rest := labels[i+1:]; len(rest) > 0 {

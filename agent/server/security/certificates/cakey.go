@@ -76,9 +76,11 @@ const (
 	keyTimeout    = 10 * time.Second // for the answer of one server
 )
 
-// FetchCAKey gets the private key of the cluster's CA from another server whenever this one
-// does not have it. A key that arrives during an eviction stays on standby until this server no
-// longer trusts the older CAs. FetchCAKey returns when ctx ends, or at once if the cluster has no CA.
+// FetchCAKey gets the private key of the active CA from another server whenever this server lacks it. It returns when ctx ends, or at
+// once if the cluster has no CA.
+//
+// A key that arrives during an eviction is on standby. FetchCAKey starts using that key when this server has stopped trusting the
+// older CAs. Until then it keeps asking, and also uses the key as soon as a server sends it without demanding standby.
 func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 	pause := keyRetryFirst
 	var olderCAs []*wire.CARoot // CAs that must be gone before this server uses its standby key
@@ -114,7 +116,7 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 			}
 			if err == nil { // the key has arrived, but is on standby
 				olderCAs = iss.OlderCAs()
-				break
+				break // to the pause below
 			}
 			// No server has given the key. If this server has a file with the key that it cannot use, the warning says that, too.
 			_, localErr := iss.cfg.Authority.Export(root.ID)

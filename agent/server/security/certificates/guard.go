@@ -22,7 +22,7 @@ import (
 // certificate only from the address that it had in gossip before, and no other certificates are issued. Guard does not prevent
 // what the attacker could do before, such as writing data.
 type Guard struct {
-	evicting sync.Mutex // held while the CA is replaced
+	evicting sync.Mutex // locked by Begin, and unlocked by End
 
 	mu     sync.Mutex            // guards agents
 	agents map[string]netip.Addr // the gossip address of each agent, by guardKey; nil while Guard is not active
@@ -30,7 +30,7 @@ type Guard struct {
 
 var errCAReplaced = errors.New("a server is being shut out, and its CA is replaced: ask again")
 
-// guardKey returns the key of an agent in Guard.agents: its role, and then its node name.
+// guardKey returns the key of an agent in Guard.agents: "true <node>" for a server, and "false <node>" for a client.
 func guardKey(server bool, node string) string { return fmt.Sprint(server, " ", wire.Fold(node)) }
 
 // Begin starts the protection. It records the addresses of liveAgents, except that of evictedNode. If another eviction is running,
@@ -69,8 +69,9 @@ func (g *Guard) checkRenewal(peer *rpc.Peer, m *authority.Member) error {
 	return nil
 }
 
-// checkKeyRequest returns an error if a server at this address may not get the private key of the CA now. keepOnStandby means that the
-// server gets the key, but must not use it yet: see cakey.go.
+// checkKeyRequest decides whether the server at addr gets the private key of the CA. While Guard is not active, every server does.
+// While Guard is active, addr must be the address of a server that Begin has recorded. keepOnStandby then tells that server not to
+// use the key yet: see cakey.go.
 func (g *Guard) checkKeyRequest(addr netip.Addr) (keepOnStandby bool, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

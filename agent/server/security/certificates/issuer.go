@@ -32,7 +32,7 @@ type Config struct {
 	// RaftServers returns the servers in the Raft configuration.
 	RaftServers func(context.Context) ([]*wire.RaftServer, error)
 	Access      Access
-	// MayWriteNotes reports whether the log has format 2, and so can store entries that only Lictor knows: see fsm.FSM.MayWriteNotes.
+	// MayWriteNotes reports whether the Raft log can store entries that only Lictor knows: see fsm.FSM.MayWriteNotes.
 	MayWriteNotes func() bool
 
 	Settings

@@ -100,11 +100,13 @@ func (iss *Issuer) createToken(ctx context.Context, req *wire.CreateJoinTokenReq
 	return nil
 }
 
-// caHashForToken returns the PublicKeyHash of the CA that verifies the certificates of all servers. While the CA changes, that is the oldest
-// CA, because it has cross-signed its successor. Otherwise it is the CA that has signed this server's own certificate.
+// caHashForToken returns the PublicKeyHash of the CA by which a new agent recognizes the servers:
 //
-// If a revoked server may have the key of the oldest CA, as after an interrupted eviction, the result is also the CA of this server's
-// certificate. Once this server has renewed its certificate, a token does not lead a new agent to the thief.
+//   - Normally, that is the CA that has signed this server's certificate.
+//   - While the CA changes, the servers have certificates from different CAs. If the active CA is cross-signed, the oldest CA
+//     verifies all those certificates, so the token names the oldest CA.
+//   - If a revoked server may have the key of the oldest CA, as after an interrupted eviction, the normal rule applies again. So once
+//     this server has renewed its certificate, its tokens cannot lead a new agent to the attacker.
 func (iss *Issuer) caHashForToken() (hash [sha256.Size]byte, err error) {
 	_, roots := iss.cfg.State().CARoots(nil)
 	var oldest *wire.CARoot
@@ -121,9 +123,10 @@ func (iss *Issuer) caHashForToken() (hash [sha256.Size]byte, err error) {
 	return keyHash(oldest)
 }
 
-// mayBeStolen reports whether a revoked server may have the private key of a CA: the server was revoked after the CA became valid. CAs
-// are backdated, so that includes the CA that the eviction itself has made. The cost is small: at the next change of the CA, a token
-// may work only at servers that have renewed.
+// mayBeStolen reports whether a revoked server may have the private key of a CA: the server was revoked after the CA's NotBefore.
+//
+// NotBefore is backdated, so the result is also true for the CA that the eviction of that server has made. That mistake costs little:
+// during the next change of the CA, a token may work only at servers that have renewed their certificates.
 func (iss *Issuer) mayBeStolen(ca *wire.CARoot) bool {
 	_, revoked := iss.cfg.State().Revocations(nil)
 	return slices.ContainsFunc(revoked, func(r *wire.Revocation) bool { return r.Server && r.Time.After(ca.NotBefore) })

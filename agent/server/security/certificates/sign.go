@@ -35,6 +35,7 @@ var (
 // signMethod returns the method with which services and existing programs get certificates. A service needs
 // service:write, and an agent node:write.
 func (iss *Issuer) signMethod() call.Method {
+	// Calls from within this process go straight to signAnywhere. Calls over the network go to m.Handle, which first checks the peer.
 	m := call.Routed(iss.calls, wire.MethodConnectCASign, call.InHandler, nil, iss.signAnywhere)
 	m.Handle = iss.calls.AfterLog(call.WithPeer(func(ctx context.Context, peer rpc.Peer, req *wire.SignRequest) (*wire.IssuedCert, error) {
 		if err := iss.authorizePeer(peer, req); err != nil {
@@ -74,9 +75,11 @@ func (iss *Issuer) parseRequest(req *wire.SignRequest) (*tlsutil.NamedRequest, e
 	return r, nil
 }
 
-// authorizePeer returns an error if the peer may not have the certificate. Every agent may get certificates for services, if the
-// token permits it (see authorizeToken). A client agent may renew its own certificate. A server has checked the requests that it
-// forwards. Only a server may get a server's certificate.
+// authorizePeer returns an error if the peer may not ask for the certificate. The rule depends on whom the certificate is for:
+//
+//   - For a service, every agent may ask. The token decides: see authorizeToken.
+//   - For a server, only a server may ask.
+//   - For a client agent, that agent may ask, and so may a server, which has checked the request that it forwards.
 func (iss *Issuer) authorizePeer(peer rpc.Peer, req *wire.SignRequest) error {
 	r, err := iss.parseRequest(req)
 	if err != nil {
