@@ -41,7 +41,7 @@ func (k *Manager) awaitConfirmations(ctx context.Context, change *wire.KeyChange
 	ctx, cancel := context.WithTimeout(ctx, min(phaseWait+k.cfg.Plan.PerAgent(phaseWaitPerAgent), maxPhaseWait))
 	defer cancel()
 	for {
-		answers := k.Confirmed.Count()
+		confirmationsSoFar := k.Confirmed.Count()
 		reply := k.phaseProgress(change)
 		if len(reply.Waiting) == 0 {
 			return reply
@@ -55,7 +55,7 @@ func (k *Manager) awaitConfirmations(ctx context.Context, change *wire.KeyChange
 		}
 		select {
 		case <-ctx.Done():
-		case <-k.Confirmed.Reaches(answers + len(reply.Waiting)):
+		case <-k.Confirmed.Reaches(confirmationsSoFar + len(reply.Waiting)): // each missing agent may have confirmed
 		case <-time.After(k.cfg.Plan.PauseBetweenPasses(retryPause)):
 		}
 	}
@@ -69,7 +69,7 @@ func (k *Manager) phaseProgress(change *wire.KeyChange) *wire.KeyPhaseReply {
 		if m.Status == serf.StatusFailed {
 			takesPart = wouldBeShutOut(change, outlook, new(members.Parse(m)))
 		}
-		if !takesPart || change.Lacks(k.cfg.Datacenter, m.Name) {
+		if !takesPart || change.Lacks(k.cfg.Datacenter, m.Name) { // Lacks: the change evicts this member
 			continue
 		}
 		reply.Agents++
@@ -77,7 +77,7 @@ func (k *Manager) phaseProgress(change *wire.KeyChange) *wire.KeyPhaseReply {
 		switch c := k.Confirmed.Of(m.Name); {
 		case m.Status == serf.StatusFailed:
 			why = "it is down, and has only the old key: start it, or remove it (lictor force-leave " + wire.ShellArgument(m.Name) + ")"
-		case c == nil, c.Key != change.Key, c.Error == "" && c.Keys < change.Phase:
+		case c == nil, c.Key != change.Key, c.Error == "" && c.Keys < change.Phase: // c.Keys is the phase that the agent has confirmed
 			why = "it has not answered yet"
 		case c.Error != "":
 			why = c.Error

@@ -23,14 +23,15 @@ import (
 // datacenter and the round trip.
 const keyringTimeout = 30 * time.Second
 
-// keyringMethod returns the method that lists and changes the gossip keys.
+// keyringMethod returns the method that lists and changes the gossip keys. Every caller needs the ACL right for the keyring. Beyond
+// that, there are three kinds of callers:
 //
-// Servers of this datacenter and operators see the keys and may change them. Any other caller may be an attacker who has only
-// the certificate of a client, or of a server of another datacenter. Such a caller sees fingerprints, from which an agent
-// recognizes its own keys. It may change keys only if it proves that it has a current key. So a machine that a key rotation has
-// locked out cannot come back with its certificate alone.
-//
-// Agents of Consul send no proof and know no fingerprints: see isConsulWithKey.
+//   - Servers of this datacenter and operators are trusted. They see the keys, and may change them.
+//   - An agent of Consul sends no proofs and knows no fingerprints. If it has the current key (see isConsulWithKey), it may change
+//     keys, and sees the keys of the pool that it shares with this server.
+//   - Any other caller may be an attacker who has only the certificate of a client, or of a server of another datacenter. It sees
+//     fingerprints, from which an agent recognizes its own keys. It may change keys only if it proves that it has a current key. So a
+//     machine that a key rotation has locked out cannot come back with its certificate alone.
 func (k *Manager) keyringMethod() call.Method {
 	m := call.Unary(k.calls, wire.MethodInternalKeyringOperation, call.Needs(mayUseKeyring), k.keyring)
 	m.Handle = call.WithPeer(func(ctx context.Context, peer rpc.Peer, req *wire.KeyringRequest) (*wire.KeyringResponses, error) {
@@ -146,7 +147,8 @@ func (k *Manager) run(ctx context.Context, req *wire.KeyringRequest) []*wire.Key
 	}
 	listRequest := *req
 	listRequest.Operation = wire.KeyringList
-	responses, refused := k.runOnAllPools(ctx, &listRequest), false
+	responses := k.runOnAllPools(ctx, &listRequest)
+	refused := false
 	for _, r := range responses {
 		n := nodesEncryptingWith(r, req.Key)
 		if r.Error != "" {

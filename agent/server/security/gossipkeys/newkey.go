@@ -59,6 +59,7 @@ func (k *Manager) giveGossipKey(ctx context.Context, peer rpc.Peer, req *wire.Go
 func (k *Manager) isLeftOut(id *tlsutil.Identity, change *wire.KeyChange) bool {
 	return id.Datacenter == change.Origin && slices.ContainsFunc(change.Without, func(node string) bool {
 		return slices.ContainsFunc(id.Names, func(name string) bool {
+			// An agent's certificate has the name <node>.<role>.<datacenter>.<domain>.
 			rest, ok := strings.CutPrefix(strings.ToLower(name), strings.ToLower(node)+".")
 			hasAgentRole := strings.HasPrefix(rest, "client.") || strings.HasPrefix(rest, "server.")
 			return ok && hasAgentRole
@@ -94,7 +95,7 @@ func (k *Manager) fetchKey(ctx context.Context, plan *wire.SecurePlan, fingerpri
 	}
 	req, reply := &wire.GossipKeyRequest{Key: fingerprint}, &wire.GossipKeyReply{}
 	dc, pool := k.cfg.Datacenter, k.cfg.LAN
-	if isLeader {
+	if isLeader { // another datacenter is the origin
 		dc, pool = plan.Keys.Origin, k.cfg.WAN
 	}
 	if pool == nil {

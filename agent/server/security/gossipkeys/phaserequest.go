@@ -110,8 +110,9 @@ func (k *Manager) followOrigin(ctx context.Context, req *wire.KeyPhaseRequest, c
 		if anotherChangeRuns {
 			return nil // the request does not end that change
 		}
-		nextChange = wire.KeyChange{}
+		nextChange = wire.KeyChange{} // no change runs any more
 	case runPhase:
+		// Two datacenters may begin changes at the same time. Yields chooses the same winner in both.
 		localChangeWins := anotherChangeRuns && currentChange.Origin == k.cfg.Datacenter && !currentChange.Yields(&nextChange)
 		if localChangeWins {
 			return errChangeInProgress

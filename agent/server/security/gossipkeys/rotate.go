@@ -41,10 +41,14 @@ func (k *Manager) permitRotation(_ context.Context, peer rpc.Peer, req *wire.Rot
 	return errNoProof
 }
 
-// startRotation generates a gossip key, and starts a change that gives it to all agents except evictedNodes. If there are such nodes,
-// the change is an eviction. An eviction replaces an unfinished change of this datacenter, and also excludes the nodes which that
-// change excluded. With force, the change does not wait for agents that do not answer, and an eviction also replaces the change of
-// another datacenter. Otherwise startRotation returns errChangeInProgress while another change runs.
+// startRotation generates a gossip key, and starts a change that gives the key to all agents except evictedNodes. If there are such
+// nodes, the change is an eviction. With force, the change does not wait for agents that do not answer.
+//
+// If another change is running, the new change replaces it in these cases, and otherwise the error is errChangeInProgress:
+//
+//   - The new change is an eviction, and this datacenter leads the running change. Nodes that were excluded stay excluded.
+//   - The new change is an eviction with force.
+//   - The datacenter that led the running change has ended it, or is gone: see isOrphaned.
 func (k *Manager) startRotation(ctx context.Context, evictedNodes []string, force bool) (*wire.KeyChange, error) {
 	if !k.cfg.LAN.Encrypted() {
 		return nil, gossip.ErrNotEncrypted
@@ -249,18 +253,19 @@ func (k *Manager) TLSRotationObstacle(ctx context.Context, ignoredNode string) s
 	_, plan := k.cfg.State().SecurePlan(nil)
 	planRequiresTLS := plan.HasStep() && plan.Settled && plan.Step >= wire.SecureSending // gossip tags may not show that yet
 	poolSize := k.cfg.Plan.PoolSize()
+	// reportsTLS queries all agents at its first call, which may take seconds. So it comes last in the conditions below.
 	reportsTLS := sync.OnceValue(func() map[string]bool { return k.askAgentsAboutTLS(ctx) })
 	for _, m := range members.Live(k.cfg.Members()) {
 		t := members.ParseTags(m.Tags)
-		generatesKey := m.Name == k.cfg.LAN.LocalMember().Name
+		generatesKey := m.Name == k.cfg.LAN.LocalMember().Name // this server need not fetch the key
 		// The member can fetch the key if its certificate has a role, and its tag, the plan, or its own report says that it uses TLS.
 		switch {
 		case wire.SameName(m.Name, ignoredNode):
 		case lacksAgentRole(t.Encryption.Role, t.Encryption.Issued) && !generatesKey && !reportsTLS()[m.Name]:
 			return m.Name + " has a certificate that names neither a server nor a client"
-		case t.Encryption.RPC >= tlsutil.Sending:
-		case t.Encryption.Known() && planRequiresTLS:
-		case t.Encryption.Known() && members.TagsMayLag(t.Role, poolSize) && reportsTLS()[m.Name]:
+		case t.Encryption.RPC >= tlsutil.Sending: // the tag shows TLS
+		case t.Encryption.Known() && planRequiresTLS: // the member follows the plan
+		case t.Encryption.Known() && members.TagsMayLag(t.Role, poolSize) && reportsTLS()[m.Name]: // the tag is outdated
 		default:
 			return m.Name + " does not call the servers over TLS"
 		}
