@@ -47,7 +47,7 @@ func listOf(list []string) string {
 func (e *Enforcer) withAwayAgents(rows []wire.EncryptionRow) []wire.EncryptionRow {
 	away, hasClusterCertificate := e.Plan.Away(), map[string]bool{}
 	for _, a := range away {
-		hasClusterCertificate[a.Node] = a.CatchesUp // an agent catches up with missed changes by means of that certificate
+		hasClusterCertificate[a.Node] = a.CatchesUp // CatchesUp is set for the agents that use a certificate from the cluster
 	}
 	rows = wire.WithAway(rows, away)
 	for i := range rows {

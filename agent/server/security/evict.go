@@ -57,14 +57,14 @@ func (e *Enforcer) evictAtLeader(ctx context.Context, req *wire.EvictRequest, re
 	c := call.LeaderCall{Method: wire.MethodSecureEvict, Args: req, Reply: reply}
 	attempts := rpc.Attempts{Method: c.Method}
 	for attempt := 1; ; attempt++ {
-		answered := false // true if the result came from a leader, or says that there is none; false if the connection was lost
+		ranHere := false // this server is the leader
 		err := e.calls.AtLeader(ctx, c, func(ctx context.Context) error {
-			answered = true
+			ranHere = true
 			return e.evictHere(ctx, req, reply)
 		})
-		_, remote := errors.AsType[rpc.RemoteError](err)
-		answered = answered || remote || errors.Is(err, wire.ErrNoLeader)
-		wasInterrupted := errors.Is(err, wire.ErrOutcomeUnknown) // the leader has stepped down, and the next one can finish
+		_, isRemoteError := errors.AsType[rpc.RemoteError](err)
+		answered := ranHere || isRemoteError || errors.Is(err, wire.ErrNoLeader) // any other error counts as a lost connection
+		wasInterrupted := errors.Is(err, wire.ErrOutcomeUnknown)                 // the leader has stepped down, and the next one can finish
 		isFinal := answered && !wasInterrupted
 		if err == nil || isFinal || ctx.Err() != nil || attempt == evictAttempts {
 			return attempts.Result(err)
@@ -110,7 +110,7 @@ func (e *Enforcer) awaitRevocation(ctx context.Context, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, handOverWait)
 	defer cancel()
 	revoked := func(s *state.Store, ws state.WatchSet) bool {
-		s.Revocations(ws)
+		s.Revocations(ws) // only to watch the revocations
 		return s.Revocation(node) != nil
 	}
 	if !state.Await(ctx, e.cfg.State, revoked) {
@@ -269,10 +269,16 @@ func (e *Enforcer) evictionObstacle(ctx context.Context, req *wire.EvictRequest)
 	return ""
 }
 
-// replaceCA gives the cluster a new CA, and drops the old CA when no live agent needs it. If agents still need the old CA after
-// renewalsWait, replaceCA drops it anyway if force is set, and otherwise returns an error. In a datacenter with a plan, the same holds
-// if other datacenters do not know the new CA. At the end, it waits until the agents no longer trust the old CA, and revokes all join
-// tokens.
+// replaceCA replaces the CA whose private key the evicted server, node, has. It works in this order:
+//
+//   - It activates a new CA, and waits until the live agents have certificates from that CA, for renewalsWait at most.
+//   - It announces the new CA to the other datacenters.
+//   - It drops the old CAs, and waits until the agents have stopped trusting the stolen CA. reply.OldCAs names the agents and
+//     datacenters that have not followed.
+//   - It revokes all join tokens.
+//
+// Without force, replaceCA fails before the drop if a live agent is not ready, or if this datacenter has a plan and another
+// datacenter does not know the new CA.
 func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply *wire.EvictReply) error {
 	stolenCA, err := e.Certificates.Signer()
 	if err != nil {

@@ -55,7 +55,8 @@ func (e *Enforcer) markAdoptions(plan *wire.SecurePlan, awayAgents []wire.AwayAg
 	// nextPlan is the plan that a run of "lictor secure" would follow now.
 	nextPlan := wire.SecurePlan{Step: wire.SecurePlain, Target: wire.SecureStrict}
 	if plan.HasStep() {
-		nextPlan.Step, nextPlan.Except, nextPlan.Lowering = plan.Step, plan.Except, plan.Lowering && !plan.Settled
+		nextPlan.Step, nextPlan.Except = plan.Step, plan.Except
+		nextPlan.Lowering = plan.Lowering && !plan.Settled
 	}
 	outlook := e.Plan.Outlook()
 	room := e.roomToLeaveBehind(&nextPlan, outlook)

@@ -149,8 +149,12 @@ func (e *Enforcer) issuingCA() (*wire.CARoot, error) {
 	return root, err
 }
 
-// secureSet changes the target of this datacenter. It also sends the target to all other datacenters, unless the request is
-// from another datacenter or may lower the encryption. With req.Hold, the current step becomes the target.
+// secureSet changes the target of this datacenter, and normally sends the target to all other datacenters. Three flags of req modify
+// that:
+//
+//   - Forwarded: the request is from another datacenter, and is not sent on.
+//   - Lower: the operator permits a lower target. The request applies only to this datacenter.
+//   - Hold: the change stops where it is. The current step becomes the target.
 func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, reply *wire.SecureSetReply) error {
 	forAllDatacenters := !req.Forwarded && !req.Lower
 	if forAllDatacenters {
@@ -167,11 +171,13 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 	if err != nil {
 		return err
 	}
-	// req.Lower only permits a lower target. Such a request may raise the encryption too.
+	// If the servers have to replace their certificates, a new plan must begin before the step SecureServers, at which they do that.
+	// Beginning at plain weakens no agent, because agents keep the settings in which they are stricter than the step.
 	changesCertificates := req.Target > firstStep && e.replacesOwnCertificate()
 	if changesCertificates {
-		firstStep = wire.SecurePlain // the step SecureServers must not be skipped; agents keep the settings in which they are stricter
+		firstStep = wire.SecurePlain
 	}
+	// req.Lower is only a permission: such a request may have a higher target, and need new certificates too.
 	issuesCertificates := !req.Lower || changesCertificates
 	if issuesCertificates && !req.Hold {
 		// The agents are about to get certificates. Their CA must be one that all agents accept, and must not be a CA left by
@@ -262,9 +268,11 @@ func (e *Enforcer) setTarget(p *wire.SecurePlan, req *wire.SecureSetRequest, fir
 	return nil
 }
 
-// presentStep returns the step of the plan or, without one, the step that all agents have. Outdated gossip tags show too low a step.
-// That is safe when the encryption is raised. When it is lowered, agents would skip steps, so the client agents of a large pool must
-// report how they encrypt.
+// presentStep returns the step of the plan. Without a plan, it returns the highest step that all live agents have reached.
+//
+// Gossip tags normally show that step. But in a large pool, the tags of client agents may be outdated and show too low a step, so
+// presentStep asks the agents. If an agent does not answer, the result may still be too low. That is safe when the encryption is
+// raised. With req.Lower it is an error, because agents would skip steps on the way down.
 func (e *Enforcer) presentStep(ctx context.Context, req *wire.SecureSetRequest) (wire.SecureStep, error) {
 	if _, plan := e.cfg.State().SecurePlan(nil); plan.HasStep() {
 		return plan.Step, nil
@@ -289,9 +297,12 @@ func (e *Enforcer) presentStep(ctx context.Context, req *wire.SecureSetRequest) 
 	return step, nil
 }
 
-// checkAgentsTrust returns an error if an agent with a hand-made certificate would refuse certificates from root. If the servers are about
-// to present such certificates in place of their own, every agent that has a CA must accept them. An agent that does not report its CAs
-// causes no error.
+// checkAgentsTrust returns an error if an agent must trust the CA root, and is known not to. These agents must trust root:
+//
+//   - each agent with a hand-made certificate;
+//   - each agent that has any CA, if the servers are about to replace their certificates by certificates from root.
+//
+// An agent that does not report its CAs causes no error.
 func (e *Enforcer) checkAgentsTrust(ctx context.Context, root *wire.CARoot) error {
 	madeByHand := func(m serf.Member) bool {
 		enc := members.ParseTags(m.Tags).Encryption
@@ -331,18 +342,21 @@ func (e *Enforcer) secureConfirm(_ context.Context, req *wire.SecureConfirmation
 		problem := fmt.Sprintf("certificates would not stay valid, because its clock is %s the leader's: "+
 			"set the clock that is wrong, or leave it out (-except=%s)", clockOffset, wire.ShellWord(req.Node))
 		withProblem.Ahead = append(slices.Clone(req.Ahead), problem)
-		req, reply.Again = &withProblem, true
+		req = &withProblem
+		reply.Again = true
 	}
-	// The confirmation is either for a step or for a phase of a key change. Each kind has its own record.
-	msg, record := "an agent could not take a step of the encryption", e.term.confirmed.Note
-	if req.Keys != wire.KeysSettled {
-		msg, record = "an agent could not take part in the change of the gossip key", e.Keys.Confirmed.Note
+	// The confirmation is either for a step or for a phase of a key change. The two kinds are stored separately.
+	confirmations := &e.term.confirmed
+	warning := "an agent could not take a step of the encryption"
+	if isForKeyChange := req.Keys != wire.KeysSettled; isForKeyChange {
+		confirmations = &e.Keys.Confirmed
+		warning = "an agent could not take part in the change of the gossip key"
 	}
 	if req.Error != "" && e.logLimit.Allow("secure", req.Node) {
-		e.log.Warn(msg, "node", call.Printable(req.Node), "reason", call.Printable(req.Error))
+		e.log.Warn(warning, "node", call.Printable(req.Node), "reason", call.Printable(req.Error))
 	}
-	e.Plan.NoteCertificate(req)
-	record(req)
+	e.Plan.RecordCertificate(req)
+	confirmations.Record(req)
 	return nil
 }
 

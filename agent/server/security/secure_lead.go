@@ -61,14 +61,14 @@ func (e *Enforcer) Lead(ctx context.Context) {
 		}
 		e.probeUnmanaged(ctx, plan)
 		var progress stepProgress
-		answers := e.term.confirmed.Count()
+		confirmationsSoFar := e.term.confirmed.Count()
 		if !plan.Settled {
 			progress = e.stepProgress(plan)
 		}
 		agentsReady := len(progress.Waiting) == 0
 		if !agentsReady {
-			// Wake up as soon as enough confirmations have arrived that no agent may be missing any more.
-			ws.Add(e.term.confirmed.Reaches(answers + len(progress.Waiting)))
+			// Each missing agent has to send a confirmation, so wake up when that many more have arrived.
+			ws.Add(e.term.confirmed.Reaches(confirmationsSoFar + len(progress.Waiting)))
 		}
 		pollInterval := secureRetry
 		switch {
@@ -212,7 +212,7 @@ func (e *Enforcer) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) err
 // stepProgress is the progress of this datacenter's agents with a step.
 type stepProgress struct {
 	wire.SecureProgress
-	leftBehind []state.LeftClient // client agents that have to be noted before the next step
+	leftBehind []state.LeftClient // client agents that are down, and that takeStep must add to the list of clients left behind
 }
 
 // stepProgress counts the agents that must take the plan's step, and the agents that have taken it. It lists the agents for
@@ -241,7 +241,8 @@ func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
 		case outlook.IsCertified(&member), outlook.CanBeAdopted(&member):
 			facts.FollowsLater = true
 		case len(p.leftBehind) < room && e.canLeaveBehind(plan, outlook, &member):
-			facts.FollowsLater, p.leftBehind = true, append(p.leftBehind, leftClient(&member))
+			facts.FollowsLater = true
+			p.leftBehind = append(p.leftBehind, leftClient(&member))
 		default:
 			facts.FollowsLater = plan.Step == wire.SecureStrict && outlook.PlanImpliesCertificate(&member)
 		}

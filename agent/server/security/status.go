@@ -19,13 +19,15 @@ import (
 // This file has the RPC methods that report and verify how the agents encrypt. A statement is a client agent's report about its own
 // encryption, which it sends over RPC. Unlike an answer over gossip, a statement comes with the sender's certificate.
 
+// encryptionMethods returns the methods of this file, each with the ACL right that it requires. call.Free means that a method needs
+// no ACL token. wire.Methods admits only agents to the two methods with call.Free.
 func (e *Enforcer) encryptionMethods() []call.Method {
 	return []call.Method{
 		call.Unary(e.calls, wire.MethodOperatorEncryptionStatus, call.Needs(mayReadEncryption), e.encryptionStatus),
-		// No token is needed: the reply has only what the client agents have told their servers.
+		// An agent that verifies the cluster asks for the statements. The reply has only what the client agents have told their servers.
 		call.Unary(e.calls, wire.MethodOperatorEncryptionStatements, call.Free, e.encryptionStatements),
 		call.Routed(e.calls, wire.MethodOperatorVerifyEncryption, call.To(acl.Operator, acl.Write), nil, e.verifyEncryption),
-		// Client agents send their statements with this method.
+		// A client agent "states its encryption": it sends its statement.
 		call.Raw(wire.MethodInternalStateEncryption, call.Free, call.WithPeer(e.receiveStatement)),
 	}
 }
@@ -54,7 +56,7 @@ func (e *Enforcer) encryptionStatus(ctx context.Context, req *wire.EncryptionReq
 		options := rpc.CallOptions{Datacenter: wire.Fold(req.Datacenter), FailFast: true}
 		return call.Hop(e.cfg.Access.CallRemote(ctx, wire.MethodOperatorEncryptionStatus, &forwarded, reply, options))
 	}
-	if e.cfg.Encryption == nil {
+	if e.cfg.Encryption == nil { // only in tests
 		return nil
 	}
 	if req.Self {
@@ -95,7 +97,7 @@ func (e *Enforcer) remoteEncryption(ctx context.Context, dc, token string) []wir
 // encryptionStatements asks the client agents of this datacenter how they encrypt, and
 // returns their answers, the statements. The agents send them over RPC.
 func (e *Enforcer) encryptionStatements(ctx context.Context, _ *wire.EncryptionRequest, reply *wire.EncryptionStatements) (err error) {
-	if e.cfg.LAN == nil {
+	if e.cfg.LAN == nil { // only in tests
 		return nil
 	}
 	reply.Statements, err = e.statements.Collect(ctx)
@@ -110,10 +112,11 @@ func (e *Enforcer) verifyEncryption(ctx context.Context, _ *wire.VerifyEncryptio
 	return err
 }
 
-// receiveStatement receives the statement of a client agent, and forwards it if another
-// server has asked for it. The first server adds the certificate that the client agent
-// has shown. A client agent cannot name a certificate itself; only a server that forwards
-// a statement can.
+// receiveStatement receives the statement of a client agent, from that agent or from a server that forwards it. The agent may call
+// any server. s.Server is the ID of the server that has asked for the statement, and collects it.
+//
+// s.Certificate is the serial number of the certificate that the client agent has shown. The first server sets the field from the TLS
+// connection, so that a client agent cannot claim a certificate.
 func (e *Enforcer) receiveStatement(ctx context.Context, peer rpc.Peer, s *wire.EncryptionStatement) (*wire.Empty, error) {
 	switch peer.Identity.Role {
 	case tlsutil.RoleServer: // the forwarding server has set s.Certificate
@@ -123,11 +126,13 @@ func (e *Enforcer) receiveStatement(ctx context.Context, peer rpc.Peer, s *wire.
 		s.Certificate = ""
 	}
 	if s.Server == e.cfg.NodeID {
-		e.statements.Take(*s) // a statement that comes too late is no error of the caller
+		// Take stores the statement, or discards it, for example if the collection is over. The sender gets no error in either case.
+		e.statements.Take(*s)
 		return &wire.Empty{}, nil
 	}
 	// Another server has asked for the statement. It is forwarded only once, so that it cannot loop.
-	if !s.Passed && e.cfg.LAN != nil {
+	wasForwarded := s.Passed
+	if !wasForwarded && e.cfg.LAN != nil {
 		s.Passed = true
 		for _, server := range members.Servers(e.cfg.LAN.ServerMembers()) {
 			if server.ID == s.Server && server.Alive() {

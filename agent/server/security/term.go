@@ -73,13 +73,15 @@ func (t *term) probeOf(node string) probe {
 	return last
 }
 
-// trackMember reports whether a member must take the steps. A member that is alive or failed always must, and trackMember records its
-// status for later calls.
+// trackMember records the status of a member that is alive or failed, and reports whether the member must take the steps. Those
+// members always must.
 //
-// A member that has left during the change may just be restarting. It must take the steps if it could not come back otherwise. While
-// the encryption is lowered, that is true of every member. While the encryption is raised, that is true of a member without a
-// certificate from the cluster. The exception is a client with an adoption key (see leftbehind.go) that went from failed to left: only
-// an operator causes that change, so the client was removed on purpose.
+// A member that has left since an earlier call may just be restarting. It must take the steps if it could not come back otherwise:
+//
+//   - While the encryption is lowered, that applies to every such member.
+//   - While the encryption is raised, it applies if the member has no certificate from the cluster, and no operator has removed it.
+//
+// A client with an adoption key (see leftbehind.go) counts as removed if it went from failed to left, which only an operator causes.
 func (t *term) trackMember(m *members.Member, lowering bool) (mustTakeSteps bool) {
 	if m.Status == serf.StatusAlive || m.Status == serf.StatusFailed {
 		t.lastStatus.Store(m.Name, m.Status)

@@ -28,7 +28,7 @@ func (k *Keeper) Members() []serf.Member {
 		case m == nil:
 			list = append(list, k.placeholder(lost, list))
 		case m.Status != serf.StatusAlive:
-			m.Status = serf.StatusFailed
+			m.Status = serf.StatusFailed // m points into list
 		}
 	}
 	return list
@@ -44,8 +44,8 @@ func (k *Keeper) placeholder(lost wire.LostServer, list []serf.Member) serf.Memb
 	return serf.Member{Name: lost.Node, Status: serf.StatusFailed, Tags: tags}
 }
 
-// NoteCertificate records whether an agent's confirmation says that the agent has a certificate from the cluster.
-func (k *Keeper) NoteCertificate(c *wire.SecureConfirmation) {
+// RecordCertificate records whether an agent's confirmation says that the agent has a certificate from the cluster.
+func (k *Keeper) RecordCertificate(c *wire.SecureConfirmation) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.certified[wire.Fold(c.Node)] = c.Member
@@ -114,9 +114,11 @@ func (o *Outlook) CanFetchMissedKey(m *members.Member) bool {
 	return o.IsCertified(m) || o.PlanImpliesCertificate(m)
 }
 
-// HasNoKey reports whether a member has no gossip key that it could lose. Its tag must show no key. If the tag may be outdated, the
-// member may have got a key since. Under a plan, that key came with a certificate, with which the member can fetch the next key.
-// Without a plan, an operator may have configured the key, so the result is false.
+// HasNoKey reports whether a member can be treated as having no gossip key, so that removing the old key cannot shut it out. The
+// member's tag must show no key. If the tag may be outdated, the member may have got a key since, and the result depends on the plan:
+//
+//   - With a plan, it is true. Such a key came with a certificate, with which the member can fetch the next key.
+//   - Without a plan, it is false, because an operator may have configured the key.
 func (o *Outlook) HasNoKey(m *members.Member) bool {
 	mayHaveConfiguredKey := members.TagsMayLag(m.Role, o.poolSize) && !o.plan.HasStep()
 	return m.Encryption.Known() && m.Encryption.Key == "" && !mayHaveConfiguredKey

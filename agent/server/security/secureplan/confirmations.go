@@ -24,8 +24,8 @@ func (c *Confirmations) Reset() {
 	clear(c.byNode)
 }
 
-// Note stores an agent's answer, and replaces its previous answer.
-func (c *Confirmations) Note(answer *wire.SecureConfirmation) {
+// Record stores an agent's answer, and replaces its previous answer.
+func (c *Confirmations) Record(answer *wire.SecureConfirmation) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.byNode == nil {

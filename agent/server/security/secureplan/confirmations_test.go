@@ -26,7 +26,7 @@ func TestLeaderWakesAfterTheLastConfirmation(t *testing.T) {
 			if isClosed(wake) {
 				t.Fatalf("the leader wakes after %d of %d answers", i, missing)
 			}
-			c.Note(&wire.SecureConfirmation{Node: fmt.Sprint("client-", i)})
+			c.Record(&wire.SecureConfirmation{Node: fmt.Sprint("client-", i)})
 		}
 		if !isClosed(wake) || !isClosed(c.Reaches(before+missing)) {
 			t.Fatalf("the leader sleeps after all %d answers", missing)
