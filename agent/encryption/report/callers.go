@@ -33,6 +33,7 @@ func (a *agent) areaCallers(peerDatacenter string) Protection {
 	if !slices.ContainsFunc(a.cluster, func(o *agent) bool { return o.Server && o.Datacenter == peerDatacenter }) {
 		weakest = Unknown
 	}
+	// Each server knows the area by the name of the datacenter on the other side.
 	otherSide := map[string]string{a.Datacenter: peerDatacenter, peerDatacenter: a.Datacenter}
 	for _, caller := range a.cluster {
 		callersPeer, isInArea := otherSide[caller.Datacenter]
@@ -50,6 +51,7 @@ func (a *agent) areaCallers(peerDatacenter string) Protection {
 // acceptPlaintext lowers the protection of a channel on which a server encrypts its outgoing connections, but accepts incoming
 // plaintext. callers is the protection of the weakest caller.
 func (p *Properties) acceptPlaintext(callers Protection) {
+	// Detail continues a sentence that begins with the name of the channel, such as "RPC".
 	const answers = "is encrypted when the member calls, but it answers plaintext in plaintext, and "
 	switch callers {
 	case Plaintext:

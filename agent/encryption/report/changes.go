@@ -25,7 +25,7 @@ func Parse(b []byte) (*Report, error) {
 	switch {
 	case errors.As(err, &syntax):
 		return nil, fmt.Errorf("it is not JSON, or not complete (at byte %d)", syntax.Offset)
-	case r.Format != format && strings.HasPrefix(r.Format, strings.TrimRight(format, "0123456789")):
+	case r.Format != format && strings.HasPrefix(r.Format, formatPrefix):
 		return nil, errors.New("it is a report in the format of a newer version")
 	case r.Format != format:
 		return nil, errors.New("it is not an encryption report")
@@ -43,12 +43,12 @@ func (r *Report) Compare(older *Report) error {
 		return errors.New("it is the report of another cluster: the two have neither a cluster ID nor the ID of a member in common")
 	}
 	c := &Changes{Since: older.Time}
-	c.noteIfChanged("The result for the cluster", string(older.Result), string(r.Result), "")
-	c.members(older, r)
-	c.channels(older, r)
+	c.addIfChanged("The result for the cluster", string(older.Result), string(r.Result), "")
+	c.compareMembers(older, r)
+	c.compareChannels(older, r)
 	c.compareSets("Datacenter", older.datacenterNames(), r.datacenterNames())
-	c.keys(older, r)
-	c.certificates(older, r)
+	c.compareKeys(older, r)
+	c.compareCertificates(older, r)
 	c.List = mergeFindings(c.List)
 	r.Changes = c
 	return nil
@@ -71,13 +71,13 @@ func (r *Report) datacenterNames() (list []string) {
 	return list
 }
 
-func (c *Changes) noteIfChanged(what, oldValue, newValue, member string) {
+func (c *Changes) addIfChanged(what, oldValue, newValue, member string) {
 	if oldValue != newValue {
 		addFinding(&c.List, fmt.Sprintf("%s was “%s”, and is now “%s”", what, orUnknown(oldValue), orUnknown(newValue)), member)
 	}
 }
 
-// compareSets notes the elements that are in only one of the lists. The text says "listed", because an element that a report lacks may
+// compareSets reports the elements that are in only one of the lists. The text says "listed", because an element that a report lacks may
 // still exist on a member that did not answer.
 func (c *Changes) compareSets(what string, older, newer []string) {
 	inOlder, inNewer := setOf(older), setOf(newer)
@@ -93,7 +93,8 @@ func (c *Changes) compareSets(what string, older, newer []string) {
 	}
 }
 
-func (c *Changes) members(older, newer *Report) {
+// compareMembers reports the members that are new or gone, and the changes of the other members.
+func (c *Changes) compareMembers(older, newer *Report) {
 	before := map[string]Member{}
 	for _, m := range older.Members {
 		before[m.Name] = m
@@ -108,44 +109,48 @@ func (c *Changes) members(older, newer *Report) {
 		if previous.ID != m.ID && previous.ID != "" && m.ID != "" {
 			addFinding(&c.List, "Another agent has this name now", m.Name)
 		}
-		c.noteIfChanged("The result", string(previous.Result), string(m.Result), m.Name)
-		c.noteIfChanged("The program", previous.Program, m.Program, m.Name)
-		c.noteIfChanged("The cryptographic module", previous.Module, m.Module, m.Name)
+		c.addIfChanged("The result", string(previous.Result), string(m.Result), m.Name)
+		c.addIfChanged("The program", previous.Program, m.Program, m.Name)
+		c.addIfChanged("The cryptographic module", previous.Module, m.Module, m.Name)
 	}
-	for name := range before {
+	for name := range before { // the loop above has deleted the members that are still listed
 		addFinding(&c.List, "The member is no longer listed", name)
 	}
 }
 
-func (c *Changes) channels(older, newer *Report) {
-	before := map[[2]string]Properties{}
+// compareChannels reports how the channels of each member have changed. It skips a channel that only one report has for the member.
+func (c *Changes) compareChannels(older, newer *Report) {
+	type memberChannel struct{ channel, member string }
+	before := map[memberChannel]Properties{}
 	for _, ch := range older.Channels {
 		for _, u := range ch.Uses {
 			for _, m := range u.Members {
-				before[[2]string{ch.Name, m}] = u.Properties
+				before[memberChannel{ch.Name, m}] = u.Properties
 			}
 		}
 	}
 	for _, ch := range newer.Channels {
 		for _, u := range ch.Uses {
 			for _, m := range u.Members {
-				previous, known := before[[2]string{ch.Name, m}]
+				previous, known := before[memberChannel{ch.Name, m}]
 				if !known {
 					continue
 				}
-				c.noteIfChanged(ch.Name, string(previous.Protection), string(u.Protection), m)
+				c.addIfChanged(ch.Name, string(previous.Protection), string(u.Protection), m)
 				if previous.Protection != u.Protection {
-					continue // all else follows from that
+					continue // the other properties change with the protection, and are not listed
 				}
+				oldFacts := previous.facts() // the same names in the same order as u.facts()
 				for i, f := range u.facts() {
-					c.noteIfChanged(ch.Name+": "+strings.ToLower(f[0]), previous.facts()[i][1], f[1], m)
+					c.addIfChanged(ch.Name+": "+strings.ToLower(f.name), oldFacts[i].value, f.value, m)
 				}
 			}
 		}
 	}
 }
 
-func (c *Changes) keys(older, newer *Report) {
+// compareKeys reports the gossip keys that are new or gone, and the members that encrypt with a key that they only accepted before.
+func (c *Changes) compareKeys(older, newer *Report) {
 	names := func(r *Report) (list []string) {
 		for _, k := range r.Keys {
 			list = append(list, k.Fingerprint)
@@ -158,19 +163,22 @@ func (c *Changes) keys(older, newer *Report) {
 		before[k.Fingerprint] = k
 	}
 	for _, k := range newer.Keys {
-		accepted, primary := setOf(before[k.Fingerprint].Accepted), setOf(before[k.Fingerprint].Primary)
-		for _, m := range k.Primary {
-			if accepted[m] && !primary[m] {
+		oldEntry := before[k.Fingerprint] // empty if the key is new
+		acceptedBefore, encryptedBefore := setOf(oldEntry.Accepted), setOf(oldEntry.Primary)
+		for _, m := range k.Primary { // the members that encrypt with the key
+			if acceptedBefore[m] && !encryptedBefore[m] {
 				addFinding(&c.List, "The member now encrypts with the gossip key "+k.Fingerprint, m)
 			}
 		}
 	}
 }
 
-func (c *Changes) certificates(older, newer *Report) {
+// compareCertificates reports the CAs that are new or gone, and the changed certificates of the members that are in both reports.
+func (c *Changes) compareCertificates(older, newer *Report) {
+	type memberUse struct{ use, member string } // use is "RPC" or "HTTPS"
 	// split returns the descriptions of a report's CAs, and the certificates of its members by use and member name.
-	split := func(r *Report) (cas []string, ofMembers map[[2]string]Certificate) {
-		ofMembers = map[[2]string]Certificate{}
+	split := func(r *Report) (cas []string, ofMembers map[memberUse]Certificate) {
+		ofMembers = map[memberUse]Certificate{}
 		for _, cert := range r.Certificates {
 			if cert.Kind != kindMember {
 				cas = append(cas, fmt.Sprintf("%s (key ID %s, ends %s)", cert.Subject, cert.KeyID, date(cert.NotAfter)))
@@ -178,7 +186,7 @@ func (c *Changes) certificates(older, newer *Report) {
 			}
 			for _, use := range cert.Uses {
 				for _, m := range cert.Members {
-					ofMembers[[2]string{use, m}] = cert
+					ofMembers[memberUse{use, m}] = cert
 				}
 			}
 		}
@@ -196,15 +204,17 @@ func (c *Changes) certificates(older, newer *Report) {
 			continue
 		}
 		for _, use := range []string{"RPC", "HTTPS"} {
-			previous, current := before[[2]string{use, m.Name}], after[[2]string{use, m.Name}]
+			previous, current := before[memberUse{use, m.Name}], after[memberUse{use, m.Name}]
 			what := "The certificate for " + use
+			sameCA := previous.Issuer == current.Issuer && previous.SignerID == current.SignerID
+			sameKindOfKey := previous.Key == current.Key // Key names the algorithm and the size, and is not the key itself
 			switch {
 			case previous.Fingerprint == current.Fingerprint:
 			case previous.Fingerprint == "":
 				addFinding(&c.List, what+" is newly listed", m.Name)
 			case current.Fingerprint == "":
 				addFinding(&c.List, what+" is no longer listed", m.Name)
-			case previous.Issuer == current.Issuer && previous.SignerID == current.SignerID && previous.Key == current.Key:
+			case sameCA && sameKindOfKey:
 				addFinding(&c.List, what+" was replaced by one of the same kind, from the same CA", m.Name)
 			default:
 				addFinding(&c.List, fmt.Sprintf("%s was replaced by one with an %s key, from %s", what, current.Key, current.issuer()), m.Name)

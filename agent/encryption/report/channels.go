@@ -10,7 +10,6 @@ import (
 	"lictor/agent/encryption/proof"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
-	"lictor/version"
 )
 
 // This file describes how each member protects each kind of traffic. It combines what the member states about its settings with what
@@ -31,7 +30,7 @@ type Use struct {
 // Properties are those of a channel at one member. Texts are "" if they do not apply, or are unknown.
 type Properties struct {
 	Protection     Protection
-	Detail         string `json:",omitempty"`
+	Detail         string `json:",omitempty"` // continues a sentence that begins with the channel's name: "is sent in plaintext"
 	Protocol       string `json:",omitempty"`
 	CipherSuite    string `json:",omitempty"`
 	KeyExchange    string `json:",omitempty"`
@@ -108,7 +107,8 @@ func (r *Report) listChannels(agents []*agent) {
 			i, known := useIndex[p]
 			if !known {
 				i = len(c.Uses)
-				c.Uses, useIndex[p] = append(c.Uses, Use{Properties: p}), i
+				useIndex[p] = i
+				c.Uses = append(c.Uses, Use{Properties: p})
 			}
 			c.Uses[i].Members = append(c.Uses[i].Members, a.name)
 		}
@@ -174,8 +174,8 @@ func gossipPool(a *agent, pool, statedPosture string, refusesPlaintext bool, key
 	}
 	p.addTest(plainPing)
 	// p describes a strict member so far. The cases below weaken it, by the member's posture and by what the tests have seen.
-	statesAccepting := posture != tlsutil.Unknown && !refusesPlaintext
-	acceptsPlaintext := plainPing.SawPlaintext() || statesAccepting
+	settingsAcceptPlaintext := posture != tlsutil.Unknown && !refusesPlaintext
+	acceptsPlaintext := plainPing.SawPlaintext() || settingsAcceptPlaintext
 	switch {
 	case posture == tlsutil.Plain:
 		return Properties{Protection: Plaintext, Detail: notEncrypted, Protocol: "Serf (memberlist)", Authentication: noAuthentication, Tested: p.Tested}
@@ -362,7 +362,7 @@ func httpAPI(a *agent) Properties {
 
 // grpcPort returns Unknown for an agent of Consul, which may have a gRPC port. Agents of Lictor have none.
 func grpcPort(a *agent) Properties {
-	if isLictor := version.OfMember(":"+a.Build) != ""; !isLictor && a.Report == nil {
+	if isLictor := lictorVersion(a.Build) != ""; !isLictor && a.Report == nil {
 		return Properties{Protection: Unknown}
 	}
 	return Properties{}
@@ -397,13 +397,13 @@ func bucketTraffic(a *agent) Properties {
 		p = Properties{Protection: Encrypted, Protocol: "HTTP", Authentication: "the bucket proves nothing; " + signs}
 	}
 	switch {
-	case b.Age:
+	case b.Age: // the backups are encrypted for the tool "age"
 		p.Detail = "are encrypted with age before they are sent, and stay so in the bucket"
 	case b.PlainHTTP && b.Local:
 		p.Protection, p.Detail = PlaintextLocal, "are not encrypted, but the bucket is on the same machine"
 	case b.PlainHTTP:
 		p.Protection, p.Detail = Plaintext, "are sent over plain HTTP: whoever is on the network path can read them"
-	case b.Endpoint:
+	case b.Endpoint: // the configuration names the endpoint, and it has HTTPS
 		p.Detail = "are encrypted on their way, and Lictor does not encrypt them in the bucket"
 	default:
 		p.Protection = Unknown

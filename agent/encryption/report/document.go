@@ -147,9 +147,12 @@ func (d *document) summary() {
 	d.table(rows, "Datacenter", "Cluster ID", "Servers", "Client agents", "Tested from")
 }
 
+// fact is a property of a channel, with the name that the report shows for it.
+type fact struct{ name, value string }
+
 // facts returns the properties that describe the cryptography, with their names.
-func (p Properties) facts() [][2]string {
-	return [][2]string{
+func (p Properties) facts() []fact {
+	return []fact{
 		{"Protocol", p.Protocol}, {"Cipher suite", p.CipherSuite}, {"Key exchange", p.KeyExchange},
 		{"What the settings permit", p.Permitted}, {"Proof of identity", p.Authentication},
 	}
@@ -185,13 +188,14 @@ func (d *document) channels() {
 				continue
 			}
 			var list []line
-			rest := "All this is"
+			tested := fact{"Tested", cmp.Or(u.Tested, "no")}
+			source := fact{"All this is", u.Stated} // for example, "All this is: stated by the member itself"
 			if u.Tested != "" {
-				rest = "The rest is"
+				source.name = "The rest is"
 			}
-			for _, f := range append(u.facts(), [2]string{"Tested", cmp.Or(u.Tested, "no")}, [2]string{rest, u.Stated}) {
-				if f[1] != "" {
-					list = append(list, line{Lead: f[0] + ":", Text: f[1]})
+			for _, f := range append(u.facts(), tested, source) {
+				if f.value != "" {
+					list = append(list, line{Lead: f.name + ":", Text: f.value})
 				}
 			}
 			d.list(list...)
@@ -278,6 +282,8 @@ func (c Certificate) issuer() string {
 // memberCertificates comes last, because it is the only part that has a row for each member.
 func (d *document) memberCertificates() {
 	d.heading(2, "Certificates of members")
+	// A kind is a text that describes certificates. Certificates of the same kind share a table under that text. The kinds are kept as
+	// findings only because mergeFindings removes duplicates and keeps the order.
 	var kinds []Finding
 	rows := map[string][][]string{}
 	for _, c := range d.Certificates {
@@ -336,7 +342,8 @@ func (d *document) tests() {
 			return o.Result == m.Result && o.Server == m.Server && o.Program == m.Program && o.Module == m.Module && slices.Equal(o.Tests, m.Tests)
 		})
 		if i < 0 {
-			i, groups = len(groups), append(groups, nil)
+			i = len(groups)
+			groups = append(groups, nil)
 		}
 		groups[i] = append(groups[i], m)
 	}
@@ -363,7 +370,11 @@ func (d *document) tests() {
 			if strings.HasPrefix(tried, "gossip") {
 				tried = t.Pool + " " + tried
 			}
-			rows = append(rows, []string{tried, probes[t.Probe].expected, t.Saw, map[bool]string{true: "passed", false: notPassed}[t.Passed]})
+			outcome := notPassed
+			if t.Passed {
+				outcome = "passed"
+			}
+			rows = append(rows, []string{tried, probes[t.Probe].expected, t.Saw, outcome})
 		}
 		if len(rows) == 0 {
 			d.text("Not tested.")

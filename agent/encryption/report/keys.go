@@ -119,13 +119,13 @@ func (r *Report) listCertificates(agents []*agent) {
 		return cmp.Or(strings.Compare(a.Kind, b.Kind), a.NotAfter.Truncate(day).Compare(b.NotAfter.Truncate(day)),
 			slices.Compare(a.Members, b.Members))
 	})
-	r.noteSeveralCAs(agents)
+	r.warnOfSeveralCAs(agents)
 }
 
 const day = 24 * time.Hour
 
-// noteSeveralCAs warns about each datacenter that seems to be changing its CA.
-func (r *Report) noteSeveralCAs(agents []*agent) {
+// warnOfSeveralCAs warns about each datacenter that seems to be changing its CA.
+func (r *Report) warnOfSeveralCAs(agents []*agent) {
 	signers, hasOlderCAs := map[string][]string{}, map[string]bool{}
 	for _, a := range agents {
 		if a.CA != "" {
@@ -133,7 +133,8 @@ func (r *Report) noteSeveralCAs(agents []*agent) {
 			for _, ca := range append([]string{a.CA}, a.OlderCAs...) {
 				addToSet(&list, ca)
 			}
-			signers[a.Datacenter], hasOlderCAs[a.Datacenter] = list, hasOlderCAs[a.Datacenter] || len(a.OlderCAs) > 0
+			signers[a.Datacenter] = list
+			hasOlderCAs[a.Datacenter] = hasOlderCAs[a.Datacenter] || len(a.OlderCAs) > 0
 		}
 	}
 	for _, d := range r.Datacenters {

@@ -53,7 +53,8 @@ func collectAgents(rows []wire.EncryptionRow, proofs []*proof.Report) (list []*a
 	byName, keyBits := map[string]*agent{}, map[string]int{}
 	add := func(row wire.EncryptionRow) *agent {
 		a := &agent{EncryptionRow: row, name: row.Node + "." + row.Datacenter, tests: map[string]*proof.Member{}, keyBits: keyBits}
-		byName[a.name], list = a, append(list, a)
+		byName[a.name] = a
+		list = append(list, a)
 		return a
 	}
 	for _, row := range rows {
@@ -141,7 +142,8 @@ func (a *agent) handshakes() (rpc, https *proof.Handshake) {
 	return rpc, https
 }
 
-// confirmed reports whether the agent has stated its settings with a certificate, and those agree with its answer in gossip.
+// confirmed reports whether the agent has stated its settings twice, over TLS with a certificate and in its answer over gossip, and
+// both statements agree on whether the agent is strict.
 func (a *agent) confirmed() bool {
 	c := a.check(proof.Settings, pools...)
 	conclusive := c.OK || c.Disproves()
@@ -174,7 +176,8 @@ func (a *agent) weaknesses() []string {
 	return nil
 }
 
-// withoutAddress removes the agent's address from a text, so that the same finding about several members can be merged.
+// withoutAddress removes the agent's IP address from a text, so that the same finding about several members can be merged. For
+// example, "at 10.0.0.1:8500" becomes "at port 8500".
 func (a *agent) withoutAddress(text string) string {
 	host, _, _ := net.SplitHostPort(a.Address)
 	return strings.ReplaceAll(text, " "+net.JoinHostPort(host, ""), " port ")
@@ -193,7 +196,8 @@ func (r *Report) addMember(a *agent) {
 	} else {
 		d.Clients++
 	}
-	m.Module, d.ClusterID = a.inventoryOrEmpty().Module, cmp.Or(d.ClusterID, a.inventoryOrEmpty().ClusterID)
+	m.Module = a.inventoryOrEmpty().Module
+	d.ClusterID = cmp.Or(d.ClusterID, a.inventoryOrEmpty().ClusterID)
 	weaknesses := a.weaknesses()
 	for _, why := range weaknesses {
 		worsen(NotStrict)
@@ -206,7 +210,7 @@ func (r *Report) addMember(a *agent) {
 		for _, c := range a.tests[pool].Checks {
 			isGossip := strings.HasPrefix(c.Probe, "gossip.")
 			if pool != lan && !isGossip && c == a.check(c.Probe, lan) {
-				continue // another datacenter has seen the same
+				continue // the test in the LAN pool has probed the same port, with the same result
 			}
 			m.Tests = append(m.Tests, Test{pool, c.Probe, c.Saw, c.OK})
 			switch {
@@ -255,7 +259,7 @@ func (r *Report) addMember(a *agent) {
 
 // program names the program of a member, given EncryptionRow.Build.
 func program(build string) string {
-	if v := version.OfMember(":" + build); v != "" {
+	if v := lictorVersion(build); v != "" {
 		return "Lictor " + v
 	}
 	if build == "" {
@@ -263,3 +267,7 @@ func program(build string) string {
 	}
 	return "Consul " + build
 }
+
+// lictorVersion returns the version of Lictor in an EncryptionRow.Build, or "" for another program. version.OfMember expects a whole
+// gossip tag, in which that text follows a colon.
+func lictorVersion(build string) string { return version.OfMember(":" + build) }

@@ -22,8 +22,11 @@ import (
 	"lictor/version"
 )
 
-// format marks the JSON of a report. Fields may be added without a new number.
-const format = "lictor-encryption-report/1"
+// format marks the JSON of a report: a fixed prefix, and a version number. Fields may be added without a new number.
+const (
+	formatPrefix = "lictor-encryption-report/"
+	format       = formatPrefix + "1"
+)
 
 // Report says how a cluster encrypts at one moment. It has no secrets. Members are named NODE.DATACENTER.
 type Report struct {
@@ -194,6 +197,7 @@ func (r *Report) conclude(v *wire.EncryptionVerdict, proofs []*proof.Report) {
 		namesByResult[m.Result] = append(namesByResult[m.Result], m.Name)
 	}
 	say := func(format string, args ...any) { r.Summary = append(r.Summary, fmt.Sprintf(format, args...)) }
+	// countPhrase begins a sentence about the members with a result: "All 5 members are", or "1 of 5 members is".
 	countPhrase := func(result Result) string {
 		if n := len(r.Members); n > 1 && len(namesByResult[result]) == n {
 			return "All " + plural.Count(n, "member") + " are"
@@ -283,13 +287,14 @@ func addFinding(list *[]Finding, text, member string) {
 }
 
 // mergeFindings returns one finding for each text, with all its members in order. It is never nil.
-func mergeFindings(notes []Finding) []Finding {
+func mergeFindings(findings []Finding) []Finding {
 	list, indexByText := []Finding{}, map[string]int{}
-	for _, f := range notes {
+	for _, f := range findings {
 		i, known := indexByText[f.Text]
 		if !known {
 			i = len(list)
-			list, indexByText[f.Text] = append(list, Finding{Text: f.Text}), i
+			indexByText[f.Text] = i
+			list = append(list, Finding{Text: f.Text})
 		}
 		list[i].Members = append(list[i].Members, f.Members...)
 	}

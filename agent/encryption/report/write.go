@@ -49,8 +49,14 @@ func (r *Report) Markdown() ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// markup matches each character that Markdown might not take as text. An underscore within a word is safe, and frequent.
-var markup = regexp.MustCompile("[\\\\`*\\[\\]<>|&#~$@]|\\b_+|_+\\b|__+|^[-+=]|://|(?i:www)\\.|^[0-9]+[.)]( |$)")
+// markup matches each text that Markdown might not show as it is.
+var markup = regexp.MustCompile(strings.Join([]string{
+	"[\\\\`*\\[\\]<>|&#~$@]", // characters that are special anywhere
+	`\b_+|_+\b|__+`,          // underscores, except a single one within a word, which is safe and frequent
+	`^[-+=]`,                 // the start of a list item, or the underline of a heading
+	`://|(?i:www)\.`,         // automatic links
+	`^[0-9]+[.)]( |$)`,       // the start of a numbered item
+}, "|"))
 
 // escape returns Markdown that shows s as it is, on one line.
 func escape(s string) string {
