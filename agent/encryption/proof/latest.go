@@ -17,7 +17,7 @@ type Outcome struct {
 // concurrent use. A nil pointer keeps nothing.
 type Latest struct{ byDatacenter sync.Map }
 
-// Keep notes a verification that has just ended.
+// Keep stores the outcome of a verification that has just ended.
 func (l *Latest) Keep(datacenter string, r *Report) {
 	if l != nil {
 		l.byDatacenter.Store(datacenter, &Outcome{Node: r.Node, At: time.Now().UTC(), Strict: r.Strict, Verdict: r.Verdict})

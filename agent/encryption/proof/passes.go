@@ -76,7 +76,7 @@ func (cfg Config) probePass(ctx context.Context, jobs []*job, concurrency int) {
 	}
 }
 
-// missesRPCAnswer reports whether the RPC port of a server gave no answer.
+// missesRPCAnswer reports whether the RPC port of a server gave no answer. Behind says what the probe has found at the port.
 func (s evidence) missesRPCAnswer() bool {
 	return s.rpc != nil && slices.Contains([]rpc.Behind{rpc.BehindSilence, rpc.BehindNobody}, s.rpc.Behind)
 }

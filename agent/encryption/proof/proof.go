@@ -102,7 +102,7 @@ func (c Check) SawPlaintext() bool {
 // network or the testing agent may be the cause.
 func (c Check) Disproves() bool {
 	acceptsTooMuch := c.SawPlaintext() || c.sawOnAnyTransport(accepted)
-	hasOldTLS := c.Probe == RPCTLS && c.Why != ""
+	hasOldTLS := c.Probe == RPCTLS && c.Why != "" // only judgeTLS gives this check a reason
 	sawWeakness := acceptsTooMuch || hasOldTLS || c.Saw == notStrict
 	return !c.OK && sawWeakness
 }
@@ -395,7 +395,9 @@ func judgeAll(ports []*rpc.ProbeResult, judge func(rpc.ProbeResult) Check) Check
 	combined := judge(*ports[0])
 	for _, r := range ports[1:] {
 		switch c := judge(*r); {
-		case combined.OK && !c.OK, combined.OK && combined.Saw == closed: // a failure or an open port says more
+		case combined.OK && !c.OK: // the first failure replaces a success
+			combined = c
+		case combined.OK && combined.Saw == closed: // among successes, a port that is open says more
 			combined = c
 		case !c.OK:
 			combined.Why += "; " + c.Why

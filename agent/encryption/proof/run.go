@@ -178,6 +178,8 @@ func (cfg Config) probe(ctx context.Context, pool Pool, gm gossip.Member, m Memb
 	wg.Wait()
 	for i, r := range api {
 		found.apiHandshake = cmp.Or(found.apiHandshake, handshakeOf(r))
+		// r.Behind says which protocol the port speaks. A port with the number of this agent's HTTPS port is always judged as HTTPS. Any
+		// other port that speaks HTTPS is left out if this agent cannot judge its certificate.
 		switch {
 		case ports[i] == cfg.HTTPSPort, r.Behind == rpc.BehindHTTPS && cfg.judgesHTTPS():
 			found.https = append(found.https, r)
