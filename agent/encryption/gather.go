@@ -315,12 +315,14 @@ func applyReport(r *wire.EncryptionRow, report *wire.EncryptionReport) {
 	}
 }
 
-// mayOmitPlainAPI reports whether the agent may serve plain HTTP to other machines, although its shortened report lists no such
-// listener. In a large pool, every report is shortened, so Cut alone says little. But a report lists such listeners first: if its
-// first listener is of another kind, the agent has none. Reports of older versions, which have no PlainPorts, do not keep that order.
+// mayOmitPlainAPI reports whether a listener that serves plain HTTP to other machines may have been cut from the report.
+//
+// r.Cut alone says little, because every report of a large pool is shortened. But agents put such listeners first in r.API, so one of
+// them remains unless the whole list was cut. Agents of older versions do not sort the list. Their reports have no PlainPorts.
 func mayOmitPlainAPI(r *wire.EncryptionReport) bool {
-	hasFirstListener := len(r.API) > 0 && r.PlainPorts != nil
-	return r.Cut && !hasFirstListener && len(plainAPI(r)) == 0
+	isSorted := r.PlainPorts != nil
+	wouldListPlainAPI := len(r.API) > 0 && isSorted
+	return r.Cut && !wouldListPlainAPI && len(plainAPI(r)) == 0
 }
 
 // Unreachable returns the rows of a datacenter that could not be asked; dc is "" for all

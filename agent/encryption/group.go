@@ -61,17 +61,18 @@ func subject[A named](list []A, singular, pluralForm string) string {
 	return groupOf(list).subject(singular, pluralForm)
 }
 
-// without returns the members of list except m. list is sorted by agent.index. To avoid copying a long list, the result has only
-// enough of the first members for a group.
+// without returns the members of list except m. list is sorted by agent.index. A group needs only its first maxListed members, so a
+// long list is never copied.
 func without(list []*member, m *member) group[*member] {
 	position, found := slices.BinarySearchFunc(list, m.index, func(o *member, index int) int { return cmp.Compare(o.index, index) })
 	switch {
 	case !found:
 		return groupOf(list)
-	case position >= maxListed:
+	case position >= maxListed: // the members before m are enough
 		return group[*member]{list[:position], len(list) - 1}
 	}
-	return group[*member]{slices.Concat(list[:position], list[position+1:min(len(list), maxListed+1)]), len(list) - 1}
+	head := list[:min(len(list), maxListed+1)] // one more than the group needs, because m is among them
+	return group[*member]{slices.Concat(head[:position], head[position+1:]), len(list) - 1}
 }
 
 // firstMatches returns the first members of list that match, as many as a group needs.

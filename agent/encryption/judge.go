@@ -43,7 +43,8 @@ type agent struct {
 	*wire.EncryptionRow
 	index int // position in the result of newAgents
 	alive bool
-	// current is true if the row has the agent's current settings, and not those of an old tag.
+	// current is true if the row is from a report that the agent has just sent. ConcludeFromTags, which has no reports, sets it for a
+	// live agent with a reliable tag.
 	current bool
 	rpc     tlsutil.Posture
 	// refuses is true if the agent requires a certificate for RPC, whatever its posture.
@@ -114,7 +115,8 @@ func JudgeSecured(rows []wire.EncryptionRow, secure []wire.SecureSummary, now ti
 		}
 		v.Damage[first].Why = fmt.Sprintf("the others encrypt their traffic (lictor secure), and it cannot take part: start it with a "+
 			"join token (on a server: %s), or remove it (lictor force-leave -prune %s)", create, wire.ShellArgument(r.Node))
-		v.Damage = append(v.Damage[:first+1], slices.DeleteFunc(v.Damage[first+1:], isAboutAgent)...)
+		laterAboutOthers := slices.DeleteFunc(v.Damage[first+1:], isAboutAgent)
+		v.Damage = append(v.Damage[:first+1], laterAboutOthers...)
 	}
 	return v
 }
@@ -379,6 +381,7 @@ func troubles(agents []*agent) (partitions, otherFailures []wire.EncryptionFindi
 				when += " from " + t.Last.From
 			}
 			peer := strings.TrimSpace(t.Node + " " + t.Peer)
+			// The reporting agent sets Apart if the failure partitions it from the peer or, for RPC, from all servers.
 			if t.Apart && t.Traffic == "rpc" {
 				partitions = append(partitions, a.finding("its RPC fails with every server. With %s, it last failed %s: %s", peer, when, t.Reason))
 			} else if t.Apart && !brokenAt[t.Peer] {

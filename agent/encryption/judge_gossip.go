@@ -226,16 +226,17 @@ func (p *pool) blocks(nextPosture tlsutil.Posture, isPending bool) []wire.Encryp
 	return out
 }
 
-// tagPermits applies the rules of blocks to a member whose tag may lag. It reports whether the tag shows that the member is ready
-// for the step. The member may have changed its key since it announced the tag. So a different key blocks a step that is still to
-// be taken, but does not count against a step already taken.
+// tagPermits reports whether the tag of m, which may lag, shows that m is ready for the step to nextPosture.
+//
+// A tag with another key than the pool's proves little, because m may have changed its key since. Such a tag blocks a step that is
+// still to be taken (isPending), but does not count against a step already taken.
 func (p *pool) tagPermits(m *member, nextPosture tlsutil.Posture, isPending bool) bool {
 	otherKey, _ := p.missingKey(m)
 	mayLackKey := m.posture != tlsutil.Plain && otherKey != "" && !m.fetchesKeyLater()
 	switch {
-	case nextPosture >= tlsutil.Sending && m.posture < nextPosture-1:
+	case nextPosture >= tlsutil.Sending && m.posture < nextPosture-1: // m lacks the previous step
 		return false
-	case nextPosture == tlsutil.Sending && m.posture == tlsutil.Ready && m.refuses:
+	case nextPosture == tlsutil.Sending && m.posture == tlsutil.Ready && m.refuses: // m would become strict too early
 		return false
 	}
 	return !isPending || !mayLackKey
@@ -283,6 +284,7 @@ func (p *pool) unreadableSenders(m *member) (g group[*member]) {
 	if !m.ringIsKnown() {
 		return g
 	}
+	// Count without a pass over the members: all that encrypt, minus those whose key m has.
 	g.size = len(p.encrypters)
 	for _, key := range m.ring() {
 		g.size -= p.encryptWith[key]

@@ -103,6 +103,7 @@ func (r *rpcTraffic) blocks(nextPosture tlsutil.Posture) []wire.EncryptionFindin
 			out = append(out, a.finding("it is a server and its certificate is not for one (role %s): "+
 				"it must have the name server.%s.<domain> (lictor secure gives it one)", a.Certificate, a.Datacenter))
 		}
+		// At sending, all peers verify the certificate of a, which is a server here. At strict, the servers verify their callers.
 		willVerify := func(o *agent) bool { return nextPosture == tlsutil.Sending || o.Server }
 		if distrusting := r.distrustingPeers(a, willVerify); len(distrusting) > 0 {
 			out = append(out, a.finding("%s not trust the CA of its certificate (%s)", subject(distrusting, "does", "do"), a.CA))

@@ -166,7 +166,8 @@ func (g *Gatherer) collect(ctx context.Context, rowsByNode map[string]*wire.Encr
 	spread := spreadFor(len(rowsByNode))
 	limit := min(g.cfg.LAN.DefaultQueryParams().Timeout, answerTimeout)
 	if spread > 0 {
-		limit, spansTime = max(limit, spread+afterSpread), true
+		limit = max(limit, spread+afterSpread)
+		spansTime = true
 	}
 	unanswered, answers := maps.Clone(rowsByNode), make(chan answer)
 	// The repeats are evenly spaced over the time that remains after the spread.
@@ -178,6 +179,7 @@ func (g *Gatherer) collect(ctx context.Context, rowsByNode map[string]*wire.Encr
 		if spread > 0 {
 			params.Timeout = gatherTimeout // late answers count too
 		}
+		// The first query goes to the whole pool if at least half of the pool is wanted. Every other query names its recipients.
 		if isForAll := try == 0 && len(unanswered) >= poolSize/2; !isForAll {
 			q, params.FilterNodes = questionFor(slices.Sorted(maps.Keys(unanswered)))
 		}
@@ -205,8 +207,8 @@ func (g *Gatherer) collect(ctx context.Context, rowsByNode map[string]*wire.Encr
 	return spansTime
 }
 
-// questionFor returns the query for some of the agents. It lists their names if those fit, because older agents ignore
-// the Bloom filter.
+// questionFor returns a query that only the unanswered agents should answer. If their names fit into a query, it returns them for
+// Serf's FilterNodes, which older agents obey too. Otherwise names is nil, and q has a Bloom filter, which older agents ignore.
 func questionFor(unanswered []string) (q question, names []string) {
 	if len(strings.Join(unanswered, " ")) <= maxNameBytes {
 		return question{}, unanswered
@@ -238,7 +240,8 @@ func receive(ctx context.Context, answers <-chan answer, unanswered map[string]*
 			applyReport(row, report)
 			delete(unanswered, a.From)
 			usedRepeat = usedRepeat || a.isFromRepeat
-			timeout.Reset(max(time.Until(deadline), min(minWait, answerGap)))
+			waitForNextReport := min(minWait, answerGap)
+			timeout.Reset(max(time.Until(deadline), waitForNextReport))
 		}
 	}
 	return usedRepeat

@@ -41,7 +41,7 @@ const (
 	statementPayload = roundDigits + maxServerID
 )
 
-// statementCost is how many answers over gossip cost the servers as much as one statement.
+// statementCost is the servers' work for one statement, as a multiple of the work for one answer over gossip.
 const statementCost = 5
 
 // maxStatementSpread is below the ten seconds for which the servers of older releases collect.
@@ -141,19 +141,9 @@ func (c *Collector) Collect(ctx context.Context) ([]wire.EncryptionStatement, er
 			return nil, fmt.Errorf("could not ask the client agents: %w", err)
 		}
 		resp.Close() // the statements arrive over RPC, not as answers to the query
-		askedAt := time.Now()
-		select {
-		case <-r.done:
-			// Each name has a statement. But some may be forged, so wait until the real agents have had time to send theirs.
-			select {
-			case <-time.After(time.Until(askedAt.Add(spread + min(spread, afterSpread)))):
-			case <-ctx.Done():
-			}
-		case <-time.After(spread + params.Timeout):
-			continue // some statements are missing, so ask again
-		case <-ctx.Done():
+		if timedOut := r.awaitStatements(ctx, spread, params.Timeout); !timedOut {
+			break
 		}
-		break
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -164,6 +154,26 @@ func (c *Collector) Collect(ctx context.Context) ([]wire.EncryptionStatement, er
 		c.log.Debug("client agents have not stated their encryption", "missing", strings.Join(slices.Sorted(maps.Keys(r.missing)), " "))
 	}
 	return slices.Clone(r.statements), nil
+}
+
+// awaitStatements waits for the statements after a query has been sent, or until ctx ends. The agents send them at random times
+// within spread. timedOut means that some are still missing after spread plus timeout.
+func (r *round) awaitStatements(ctx context.Context, spread, timeout time.Duration) (timedOut bool) {
+	askedAt := time.Now()
+	select {
+	case <-time.After(spread + timeout):
+		return true
+	case <-ctx.Done():
+		return false
+	case <-r.done:
+	}
+	// Each name has a statement. But some may be forged, so wait until the real agents have had time to send theirs.
+	margin := min(spread, afterSpread)
+	select {
+	case <-time.After(time.Until(askedAt.Add(spread + margin))):
+	case <-ctx.Done():
+	}
+	return false
 }
 
 func (c *Collector) setRound(r *round) {

@@ -82,8 +82,10 @@ func (f *Survey) AddAway(away []wire.AwayAgent, exceptedNames []string, target w
 	}
 	targetIsReached := f.Lowest == target && f.Highest == target
 	for _, a := range away {
-		id, canRejoin := agentID{a.Node, a.Datacenter}, a.CatchesUp || a.Adopts
-		followsLater[id] = canRejoin && f.Highest <= target
+		id := agentID{a.Node, a.Datacenter}
+		canRejoin := a.CatchesUp || a.Adopts // it has a certificate from the cluster, or gets one when it is back
+		lowersEncryption := target < f.Highest
+		followsLater[id] = canRejoin && !lowersEncryption
 		if targetIsReached || hasRow[id] || followsLater[id] || slices.Contains(exceptedNames, a.Node) {
 			continue
 		}

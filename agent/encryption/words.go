@@ -267,7 +267,8 @@ func FindingNames(list []wire.EncryptionFinding) string {
 	for _, f := range list {
 		// The last finding may only say how many more there are.
 		if name := cmp.Or(f.Node, f.Datacenter, f.Why); !listed[name] {
-			names, listed[name] = append(names, name), true
+			listed[name] = true
+			names = append(names, name)
 		}
 	}
 	if more := len(names) - maxNames; more > 0 {
@@ -309,41 +310,51 @@ func (w *words) ladder(l *wire.EncryptionLadder, mustWaitForLAN bool) {
 	case l.Next == "":
 		w.add(0, Span{name + ": strict, except for:", Fair})
 	default:
-		how := "every known live agent is at least "
-		if l.Step == tlsutil.Plain.String() {
-			how = "some agents are still "
-			if l.AtNext == 0 && l.Unknown == 0 {
-				how = "all agents are "
-			}
-		}
-		safety := Span{"It is NOT safe yet:", Bad}
-		switch wait := secondsUntilSafe(l.Blocks); {
-		case w.isSecuring(): // lictor secure checks by itself whether the step is safe
-			safety = Span{}
-		case wait > 0:
-			safety = Span{fmt.Sprintf("It is safe in %d s, if no more plaintext comes until then:", wait), Fair}
-		case mustWaitForLAN:
-			safety = Span{"Wait for the LAN pool first: the same settings apply to it.", Fair}
-		case l.Safe && l.SafeTo != l.Next:
-			safety = Span{"It is safe, and so is going directly to " + l.SafeTo + ".", Good}
-		case l.Safe:
-			safety = Span{"It is safe.", Good}
-		}
-		state := name + ": " + how + l.Step + "."
-		if l.Unknown > 0 {
-			state += " " + plural.Count(l.Unknown, "agent") + " did not report."
-		}
-		w.say(0, state)
-		next := Span{Text: fmt.Sprintf("The next step is %q: %s. %s done that.", l.Next, w.howToTake(l), agentsHave(l.AtNext, l.Agents))}
-		if safety.Text == "" {
-			w.add(1, next)
-		} else {
-			next.Text += " "
-			w.add(1, next, safety)
-		}
+		w.say(0, name+": "+ladderState(l))
+		w.nextStep(l, mustWaitForLAN)
 	}
 	for _, f := range l.Blocks {
 		w.say(2, FindingText(f))
+	}
+}
+
+// ladderState says how far the agents have come on a ladder that has a next step.
+func ladderState(l *wire.EncryptionLadder) (state string) {
+	switch {
+	case l.Step != tlsutil.Plain.String():
+		state = "every known live agent is at least " + l.Step + "."
+	case l.AtNext == 0 && l.Unknown == 0:
+		state = "all agents are " + l.Step + "."
+	default:
+		state = "some agents are still " + l.Step + "."
+	}
+	if l.Unknown > 0 {
+		state += " " + plural.Count(l.Unknown, "agent") + " did not report."
+	}
+	return state
+}
+
+// nextStep says how to take the next step of a ladder, and whether that is safe.
+func (w *words) nextStep(l *wire.EncryptionLadder, mustWaitForLAN bool) {
+	safety := Span{"It is NOT safe yet:", Bad}
+	switch wait := secondsUntilSafe(l.Blocks); {
+	case w.isSecuring(): // lictor secure checks by itself whether the step is safe
+		safety = Span{}
+	case wait > 0:
+		safety = Span{fmt.Sprintf("It is safe in %d s, if no more plaintext comes until then:", wait), Fair}
+	case mustWaitForLAN:
+		safety = Span{"Wait for the LAN pool first: the same settings apply to it.", Fair}
+	case l.Safe && l.SafeTo != l.Next:
+		safety = Span{"It is safe, and so is going directly to " + l.SafeTo + ".", Good}
+	case l.Safe:
+		safety = Span{"It is safe.", Good}
+	}
+	next := Span{Text: fmt.Sprintf("The next step is %q: %s. %s done that.", l.Next, w.howToTake(l), agentsHave(l.AtNext, l.Agents))}
+	if safety.Text == "" {
+		w.add(1, next)
+	} else {
+		next.Text += " "
+		w.add(1, next, safety)
 	}
 }
 
