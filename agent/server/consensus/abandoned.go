@@ -27,8 +27,8 @@ import (
 //
 // If the leader loses contact with the other servers after it has deleted the log, see contradiction.go.
 
-// noteRestore creates restoringFile. It is called before a restore.
-func (st *storage) noteRestore() error {
+// markRestoring creates restoringFile. It is called before a restore.
+func (st *storage) markRestoring() error {
 	if st.dir == "" {
 		return nil
 	}
@@ -36,9 +36,9 @@ func (st *storage) noteRestore() error {
 	return atomicfile.Write(filepath.Join(st.dir, restoringFile), nil, 0o600)
 }
 
-// forgetRestore deletes the marker files of a restore, and the abandoned snapshots. It is called when a majority has
+// cleanUpRestore deletes the marker files of a restore, and the abandoned snapshots. It is called when a majority has
 // the snapshot of the restore, or when this server does not use that snapshot.
-func (st *storage) forgetRestore(log hclog.Logger) {
+func (st *storage) cleanUpRestore(log hclog.Logger) {
 	if st.dir == "" {
 		return
 	}
@@ -57,8 +57,12 @@ func (st *storage) forgetRestore(log hclog.Logger) {
 	}
 }
 
-// findAbandoned sets st.abandoned if the newest snapshot is abandoned, and st.restoring if restoringFile exists. metas
-// describes all snapshots, the newest first. findAbandoned returns the snapshots that may be used.
+// findAbandoned returns the snapshots that may be used. metas describes all snapshots, the newest first. The newest snapshot is
+// abandoned in two cases:
+//   - Its restore was interrupted: restoringFile exists, and this server still has the data from before the restore.
+//   - A leader has proved that it was never committed: contradictedFile names it.
+//
+// findAbandoned changes no file. It sets st.restoring, st.abandoned and st.discardLog, and prepareStart then changes the files.
 func (st *storage) findAbandoned(metas []*raft.SnapshotMeta, firstLogIndex, lastLogIndex uint64) ([]*raft.SnapshotMeta, error) {
 	_, err := os.Stat(filepath.Join(st.dir, restoringFile))
 	st.restoring.Store(err == nil)
@@ -86,13 +90,15 @@ func (st *storage) findAbandoned(metas []*raft.SnapshotMeta, firstLogIndex, last
 	if !wasInterrupted && !isContradicted {
 		return metas, nil
 	}
-	for _, m := range metas[:len(metas)-len(olderMetas)] {
+	copiesOfNewest := metas[:len(metas)-len(olderMetas)]
+	for _, m := range copiesOfNewest {
 		st.abandoned = append(st.abandoned, filepath.Join(st.dir, snapshotDir, m.ID))
 	}
 	// Without the old data, the log continues the abandoned snapshot. So the log is deleted too, and a leader sends this server
 	// the data again.
 	if !hasOldData {
-		st.discardLog, st.previousRun = true, progress{}
+		st.discardLog = true
+		st.previousRun = progress{}
 	}
 	return olderMetas, nil
 }

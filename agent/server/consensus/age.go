@@ -21,9 +21,9 @@ type freshness struct {
 	missingSince time.Time // when missingIndex was the commit index
 }
 
-// noteCommit records an observation of the leader's commit index. copyHas reports whether the copy has
+// recordCommit records an observation of the leader's commit index. copyHas reports whether the copy has
 // all entries up to an index.
-func (f *freshness) noteCommit(commitIndex uint64, observedAt time.Time, copyHas func(index uint64) bool) {
+func (f *freshness) recordCommit(commitIndex uint64, observedAt time.Time, copyHas func(index uint64) bool) {
 	switch {
 	case copyHas(commitIndex):
 		f.missingIndex = 0
@@ -50,8 +50,8 @@ type stateAge struct {
 	freshness
 }
 
-// noteUpToDate records that the state had all committed entries at the given moment.
-func (s *stateAge) noteUpToDate(moment time.Time) {
+// recordUpToDate records that the state had all committed entries at the given moment.
+func (s *stateAge) recordUpToDate(moment time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceTo(moment)
@@ -63,13 +63,13 @@ func (s *stateAge) get() freshness {
 	return s.freshness
 }
 
-// noteCommitted is called by receive with the commit index of the leader.
-func (n *Node) noteCommitted(index uint64) {
+// recordLeaderCommit is called by receive with the commit index of the leader.
+func (n *Node) recordLeaderCommit(index uint64) {
 	f := n.age.get()
-	f.noteCommit(index, time.Now(), n.hasApplied) // without the lock, because hasApplied may read from the disk
+	f.recordCommit(index, time.Now(), n.hasApplied) // without the lock, because hasApplied may read from the disk
 	n.age.mu.Lock()
 	defer n.age.mu.Unlock()
-	f.advanceTo(n.age.upToDateAt) // noteUpToDate may have recorded a later time meanwhile
+	f.advanceTo(n.age.upToDateAt) // recordUpToDate may have recorded a later time meanwhile
 	n.age.freshness = f
 }
 
@@ -85,6 +85,7 @@ func (n *Node) hasApplied(index uint64) bool {
 	case n.hasCommand(applied+1, index): // Raft has handed the command over, but it is not applied yet
 		return false
 	}
+	// The remaining entries are Raft's own, such as barriers. They do not change the state.
 	n.age.applied.Store(index)
 	return true
 }
@@ -110,7 +111,7 @@ func (n *Node) hasCommand(first, last uint64) bool {
 // Age is 0 on a leader that has applied the entries of earlier leaders. It is math.MaxInt64 if the state must not be
 // used, because this server has just started and does not know yet which entries of its log are committed.
 func (n *Node) Age() time.Duration {
-	previous := &n.store.previousRun
+	previous := &n.store.previousRun // saved at the last shutdown; zero after a crash
 	switch {
 	case n.CaughtUp() && n.ReadyForConsistentReads():
 		return 0

@@ -17,7 +17,8 @@ func (n *Node) skipCovered(m *raft.AppendEntriesRequest) {
 	case last >= snapshot.Index:
 		// m reaches the end of the snapshot. Raft compares the term of m's entry at that index with the snapshot's term.
 		coveredCount := snapshot.Index - m.PrevLogEntry
-		m.PrevLogEntry, m.PrevLogTerm, m.Entries = snapshot.Index, m.Entries[coveredCount-1].Term, m.Entries[coveredCount:]
+		m.PrevLogEntry, m.PrevLogTerm = snapshot.Index, m.Entries[coveredCount-1].Term
+		m.Entries = m.Entries[coveredCount:]
 	case last <= m.LeaderCommitIndex:
 		// All of m is inside the snapshot, so no term can be compared. Acknowledging m is safe only because its entries are
 		// committed already: the response cannot make the leader commit anything.
@@ -26,9 +27,11 @@ func (n *Node) skipCovered(m *raft.AppendEntriesRequest) {
 	}
 }
 
-// matchSnapshot lets Raft accept a message that directly follows the newest snapshot. Before the snapshot was
-// installed, the log may have ended at the same index with an entry of another term. Raft still compares the message
-// with the term of that old entry, so matchSnapshot puts that term into the message.
+// matchSnapshot lets Raft accept a message that directly follows the newest snapshot.
+//
+// For example, this server's log ended with entry 100 of term 3. Then the server installed a snapshot that ends with
+// entry 100 of term 4. Raft still remembers term 3 for entry 100, and would refuse the leader's next message, whose
+// PrevLogTerm is 4. So matchSnapshot changes PrevLogTerm to 3.
 func (n *Node) matchSnapshot(m *raft.AppendEntriesRequest) {
 	snapshot := n.store.newestSnapshot()
 	followsSnapshot := snapshot != nil && m.PrevLogEntry == snapshot.Index && m.PrevLogTerm == snapshot.Term

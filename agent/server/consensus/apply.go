@@ -61,9 +61,11 @@ func (n *Node) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, erro
 	return n.applyAll(ctx, prepared)
 }
 
-// decide is Apply for a command whose entries depend on the current state. Decisions are made one at a time. Even if
-// ctx ends, the next decision waits until the write of these entries has ended. A barrier could not replace that wait:
-// Raft may not have received the entries yet, and the barrier would overtake them.
+// decide is Apply for a command whose entries depend on the current state. Each decision must see the effects of all earlier
+// ones, so decisionLock is held until the write of the entries has ended.
+//
+// If ctx ends, decide returns early, but the write goes on in its own goroutine and keeps the lock. It would not be safe to
+// release the lock and rely on a barrier before the next decision: the barrier could reach Raft before these entries.
 func (n *Node) decide(ctx context.Context, t fsm.MessageType, msg any) (any, error) {
 	if err := n.decisionLock.Acquire(ctx, 1); err != nil {
 		return nil, err
@@ -81,13 +83,13 @@ func (n *Node) decide(ctx context.Context, t fsm.MessageType, msg any) (any, err
 	if err != nil {
 		return nil, err
 	}
-	writerHasLock = true
+	writerHasLock = true // n.wait always starts the goroutine, even if ctx has ended
 	var answer any
 	err = n.wait(ctx, nil, func() (err error) {
 		defer n.decisionLock.Release(1)
 		answer, err = n.applyAll(context.WithoutCancel(ctx), prepared)
 		if err != nil {
-			n.settledTerm = 0 // an entry may still be applied, so the next decision needs a barrier
+			n.barrierTerm = 0 // an entry may still be applied, so the next decision needs a barrier
 		}
 		return err
 	})
@@ -147,13 +149,13 @@ func (n *Node) applyAll(ctx context.Context, prepared *fsm.Prepared) (any, error
 // of earlier leaders. Normally that takes one barrier per term. The caller holds decisionLock.
 func (n *Node) awaitEarlierEntries(ctx context.Context) error {
 	term := n.raft.CurrentTerm()
-	if n.settledTerm == term {
+	if n.barrierTerm == term {
 		return nil
 	}
 	if err := n.Barrier(ctx); err != nil {
 		return err
 	}
-	n.settledTerm = term
+	n.barrierTerm = term
 	return nil
 }
 

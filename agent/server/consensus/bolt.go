@@ -152,17 +152,17 @@ func (b *boltLog) Close() error {
 // entryOverhead is about the size of a stored entry without data.
 const entryOverhead = 64
 
-// consecutive returns the first run of consecutive entries between the indexes first and last, and its size. It stops
+// readConsecutive returns the first run of consecutive entries between the indexes first and last, and its size. It stops
 // at a gap, or after about maxBytes bytes. Each entry is read in its own transaction, because a write that enlarges the
 // file waits for all open transactions.
-func (b *boltLog) consecutive(first, last uint64, maxBytes int) (entries []*raft.Log, size int, err error) {
+func (b *boltLog) readConsecutive(first, last uint64, maxBytes int) (entries []*raft.Log, size int, err error) {
 	for index := first; index <= last && size < maxBytes; {
 		e := new(raft.Log)
 		err := readEntry(b, index, e)
 		switch {
-		case err == raft.ErrLogNotFound && len(entries) > 0:
+		case err == raft.ErrLogNotFound && len(entries) > 0: // a gap ends the run
 			return entries, size, nil
-		case err == raft.ErrLogNotFound:
+		case err == raft.ErrLogNotFound: // a gap before the run is skipped
 			index = b.memory.nextIndex(index)
 			continue
 		case err != nil:

@@ -92,16 +92,16 @@ func (n *Node) tryBootstrap(ctx context.Context, knownClusterMembers map[string]
 	if waitReason := n.lookForCluster(ctx, candidates, knownClusterMembers); waitReason != "" {
 		return waitReason
 	}
-	founders, waitReason := n.initialServers(candidates)
+	voters, waitReason := n.initialServers(candidates)
 	if waitReason != "" {
 		return waitReason
 	}
 	servers := raft.Configuration{}
-	for _, s := range founders {
+	for _, s := range voters {
 		voter := raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(s.ID), Address: raft.ServerAddress(s.Addr)}
 		servers.Servers = append(servers.Servers, voter)
 	}
-	n.log.Info("founding the cluster", "servers", len(founders))
+	n.log.Info("founding the cluster", "servers", len(voters))
 	err := n.waitFuture(ctx, n.raft.BootstrapCluster(servers))
 	switch {
 	case errors.Is(err, raft.ErrCantBootstrap): // a leader has just reached this server
@@ -109,20 +109,20 @@ func (n *Node) tryBootstrap(ctx context.Context, knownClusterMembers map[string]
 	case err != nil:
 		return err.Error()
 	}
-	n.Stand(ctx)
+	n.Stand(ctx) // starts the first election at once
 	return ""
 }
 
 // initialServers returns the servers of the first Raft configuration, or the reason why this server must not write that
 // configuration. Only the server with the lowest id writes it, and replicates it to the other servers. If each server wrote its
 // own configuration, two servers that see different members would create two clusters with the same name.
-func (n *Node) initialServers(candidates []Candidate) (founders []Candidate, waitReason string) {
+func (n *Node) initialServers(candidates []Candidate) (voters []Candidate, waitReason string) {
 	b, ownID := n.cfg.Bootstrap, n.cfg.NodeID
 	for _, s := range candidates {
 		// A server with the setting bootstrap (Alone) takes precedence over servers with bootstrap_expect. If two servers have
 		// bootstrap, the lower id takes precedence.
-		takesPrecedence := !b.Alone || s.ID < ownID
-		if s.ID != ownID && s.Alone && takesPrecedence {
+		otherTakesPrecedence := !b.Alone || s.ID < ownID
+		if s.ID != ownID && s.Alone && otherTakesPrecedence {
 			return nil, s.Name + " has bootstrap set, and its cluster will add this server"
 		}
 	}
@@ -131,19 +131,19 @@ func (n *Node) initialServers(candidates []Candidate) (founders []Candidate, wai
 	}
 	for _, s := range candidates {
 		if s.Expect == b.Expect {
-			founders = append(founders, s)
+			voters = append(voters, s)
 		} else if s.Expect != 0 {
 			return nil, s.Name + " has another bootstrap_expect"
 		}
 	}
-	if len(founders) < b.Expect {
-		return nil, fmt.Sprintf("%d of the %d servers that bootstrap_expect waits for are there", len(founders), b.Expect)
+	if len(voters) < b.Expect {
+		return nil, fmt.Sprintf("%d of the %d servers that bootstrap_expect waits for are there", len(voters), b.Expect)
 	}
-	slices.SortFunc(founders, func(a, b Candidate) int { return strings.Compare(a.ID, b.ID) })
-	if founders[0].ID != ownID {
-		return nil, founders[0].Name + " has the lowest id, and will found the cluster"
+	slices.SortFunc(voters, func(a, b Candidate) int { return strings.Compare(a.ID, b.ID) })
+	if voters[0].ID != ownID {
+		return nil, voters[0].Name + " has the lowest id, and will found the cluster"
 	}
-	return founders, ""
+	return voters, ""
 }
 
 // lookForCluster asks all other servers, whatever their settings, whether they are in a cluster. It returns "" if no
@@ -161,8 +161,8 @@ func (n *Node) lookForCluster(ctx context.Context, candidates []Candidate, known
 		cancel()
 		// A server that does not answer can be ignored only if it announces that it has no data, and is not needed for the
 		// bootstrap.
-		isFounder := !n.cfg.Bootstrap.Alone && s.Expect != 0
-		mustAnswer := isFounder || !s.Empty
+		isInitialVoter := !n.cfg.Bootstrap.Alone && s.Expect != 0
+		mustAnswer := isInitialVoter || !s.Empty
 		if err != nil && mustAnswer {
 			return s.Name + " does not say whether it is in a cluster: " + err.Error()
 		}
@@ -172,6 +172,7 @@ func (n *Node) lookForCluster(ctx context.Context, candidates []Candidate, known
 			return fmt.Sprintf("%s is in a cluster already, whose leader will add this server: %s", s.Name, strings.Join(peers, ", "))
 		}
 	}
+	// A name that is still in the map belongs to a server that gossip has stopped listing as alive. One is enough.
 	for name := range knownClusterMembers {
 		return name + " is in a cluster, and is off now. If that cluster is gone for good, restart this server"
 	}

@@ -15,8 +15,8 @@ import (
 	"lictor/test/harness/expect"
 )
 
-// founds returns the settings of a server that asks before it founds a cluster of n. With 0, it founds none.
-func (nw *network) founds(n int) func(*consensus.Config) {
+// bootstraps returns the settings of a server that asks before it bootstraps a cluster of n. With 0, it bootstraps none.
+func (nw *network) bootstraps(n int) func(*consensus.Config) {
 	return func(c *consensus.Config) {
 		c.Bootstrap = consensus.Bootstrap{Alone: n == 1, Servers: nw.candidates, Peers: nw.peers}
 		if n > 1 {
@@ -26,21 +26,21 @@ func (nw *network) founds(n int) func(*consensus.Config) {
 }
 
 // Servers without data found no cluster beside one that exists, whatever its servers announce, and also if gossip is slow to find them.
-func TestServersWithoutDataAskBeforeTheyFound(t *testing.T) {
+func TestServersWithoutDataAskBeforeTheyBootstrap(t *testing.T) {
 	t.Parallel()
 	for _, empty := range []struct{ expect, servers int }{{1, 1}, {1, 2}, {2, 2}, {3, 1}, {3, 2}, {3, 3}} {
 		for _, announced := range []int{0, 1, 3} {
 			for _, how := range []string{"known", "found late", "silent", "off after its answer"} {
 				name := fmt.Sprintf("%d servers expect %d, the old one expects %d and is %s", empty.servers, empty.expect, announced, how)
 				t.Run(name, func(t *testing.T) {
-					synctest.Test(t, func(t *testing.T) { askBeforeFounding(t, empty.expect, empty.servers, announced, how) })
+					synctest.Test(t, func(t *testing.T) { askBeforeBootstrap(t, empty.expect, empty.servers, announced, how) })
 				})
 			}
 		}
 	}
 }
 
-func askBeforeFounding(t *testing.T, expect, servers, announced int, how string) {
+func askBeforeBootstrap(t *testing.T, expect, servers, announced int, how string) {
 	nw := newNetwork(t)
 	old := nw.start("old", "", alone)
 	leader(t, old)
@@ -64,7 +64,7 @@ func askBeforeFounding(t *testing.T, expect, servers, announced int, how string)
 	var reinstalled []*server
 	for i := range servers {
 		reinstalled = append(reinstalled, nw.start(fmt.Sprint("new-", i), "", func(c *consensus.Config) {
-			nw.founds(expect)(c)
+			nw.bootstraps(expect)(c)
 			c.Bootstrap.Servers = gossip
 			c.Bootstrap.Searching = func() string { return map[bool]string{true: "joining"}[searching.Load()] }
 		}))
@@ -80,8 +80,8 @@ func askBeforeFounding(t *testing.T, expect, servers, announced int, how string)
 	}
 }
 
-// The first server founds its cluster beside others that have no data. If several have bootstrap set, only one of them does.
-func TestOneFirstServerFounds(t *testing.T) {
+// The first server bootstraps its cluster beside others that have no data. If several have bootstrap set, only one of them does.
+func TestOneFirstServerBootstraps(t *testing.T) {
 	t.Parallel()
 	for _, others := range [][]int{nil, {0, 0}, {1, 1}, {3, 3, 3}} {
 		t.Run(fmt.Sprint(others), func(t *testing.T) {
@@ -91,7 +91,7 @@ func TestOneFirstServerFounds(t *testing.T) {
 				var all []*server
 				for i, n := range append([]int{1}, others...) {
 					all = append(all, nw.start(fmt.Sprint("server-", i), "", func(c *consensus.Config) {
-						nw.founds(n)(c)
+						nw.bootstraps(n)(c)
 						c.Bootstrap.Searching = func() string { return map[bool]string{false: "joining"}[joined.Load()] }
 					}))
 				}
@@ -108,7 +108,7 @@ func TestOneFirstServerFounds(t *testing.T) {
 	}
 }
 
-// A leader still has the address of a server that has founded another cluster since. That one keeps its own log.
+// A leader still has the address of a server that has bootstrapped another cluster since. That one keeps its own log.
 func TestMessagesOfAnotherClusterAreRefused(t *testing.T) {
 	t.Parallel()
 	for _, role := range []string{"leader", "follower"} {

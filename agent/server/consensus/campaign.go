@@ -40,13 +40,13 @@ type candidacy struct {
 	backedAt atomic.Pointer[time.Time] // when this server last backed a candidate, which may be itself
 }
 
-// noteBacking is called when this server grants a pre-vote, is asked for its vote in a new term, or becomes a
+// recordBacking is called when this server grants a pre-vote, is asked for its vote in a new term, or becomes a
 // candidate.
-func (c *candidacy) noteBacking() { c.backedAt.Store(new(time.Now())) }
+func (c *candidacy) recordBacking() { c.backedAt.Store(new(time.Now())) }
 
-// awaitsElection reports whether the candidate that this server has backed may still win. This server must not start a
+// isElectionPending reports whether the candidate that this server has backed may still win. This server must not start a
 // later term meanwhile. That would abort the running election, and with slow disks no election would ever finish.
-func (n *Node) awaitsElection(electionTimeout time.Duration) bool {
+func (n *Node) isElectionPending(electionTimeout time.Duration) bool {
 	backedAt := n.candidacy.backedAt.Load()
 	if backedAt == nil {
 		return false
@@ -62,7 +62,8 @@ func (n *Node) awaitsElection(electionTimeout time.Duration) bool {
 }
 
 // campaign tries to make this server the leader, until it leads or hears from a leader. lostContact is the last message of the
-// old leader, or nil. The campaign also ends if a voter leaves elections to Raft's timers.
+// old leader, or nil. The campaign also ends if Node.electionTimeout becomes 0, which means that some voter does not run
+// campaigns and relies on Raft's timers.
 func (n *Node) campaign(lostContact *contact, electionTimeout time.Duration) {
 	ctx, cancel := context.WithCancel(n.runCtx)
 	defer cancel()
@@ -70,18 +71,22 @@ func (n *Node) campaign(lostContact *contact, electionTimeout time.Duration) {
 		defer cancel()
 		n.awaitLeaderAfter(ctx, lostContact)
 	})
-	// The rounds get longer after each attempt. The first pause depends on this server's rank. Each later
-	// pause is a random time between half a round and a whole one.
-	roundLength, pause := electionTimeout, time.Duration(n.campaignRank(lostContact))*stagger
+	// roundLength is the timeout for the pre-votes of one round. The pause before the first round depends on this server's
+	// rank. Each later pause is a random time between half of roundLength and all of it.
+	roundLength := electionTimeout
+	pause := time.Duration(n.campaignRank(lostContact)) * stagger
 	for sleep.For(ctx, pause) && n.electionTimeout() > 0 {
 		pause = roundLength/2 + rand.N(roundLength/2)
-		term, isFirstRound := n.raft.CurrentTerm(), roundLength == electionTimeout
+		term := n.raft.CurrentTerm()
 		mayStartElection := func() bool {
-			return ctx.Err() == nil && n.raft.CurrentTerm() == term && n.canLead() && !n.awaitsElection(electionTimeout)
+			return ctx.Err() == nil && n.raft.CurrentTerm() == term && n.canLead() && !n.isElectionPending(electionTimeout)
 		}
 		if !mayStartElection() {
 			continue
 		}
+		// Refusals are retried only in the first round, when a voter may not have noticed yet that the leader is gone.
+		// The pre-vote takes time, so the conditions are checked again after it.
+		isFirstRound := roundLength == electionTimeout
 		if n.winsPreVote(ctx, term, roundLength, isFirstRound) && mayStartElection() {
 			n.startElectionAfter(ctx, term)
 		}
@@ -157,8 +162,8 @@ func (n *Node) winsPreVote(ctx context.Context, term uint64, timeout time.Durati
 
 // startElectionAfter makes Raft start an election in a later term than term.
 func (n *Node) startElectionAfter(ctx context.Context, term uint64) {
-	// If Raft is a candidate already, it would wait for the timeout of its current election. Only a message with a later
-	// term makes it a follower again.
+	// Stand starts nothing while Raft is a candidate: Raft waits for the timeout of its current election. So first make Raft a
+	// follower again, which only a message with a later term can do.
 	if n.raft.State() == raft.Candidate {
 		term++
 		if n.deliver(noLeaderHeartbeat(term)) != nil {

@@ -12,21 +12,21 @@ func TestAnElectionIsAwaitedWhileTheDiskWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const timeout = time.Second
 		var n Node
-		n.candidacy.noteBacking()
-		if !n.awaitsElection(timeout) {
+		n.candidacy.recordBacking()
+		if !n.isElectionPending(timeout) {
 			t.Error("the candidate gets no time")
 		}
 		time.Sleep(timeout) // of the fake clock
-		if n.awaitsElection(timeout) {
+		if n.isElectionPending(timeout) {
 			t.Error("the server still waits after the timeout")
 		}
 		noError(t, n.diskWatch.timed(hangsAfter, func() error {
-			if !n.awaitsElection(timeout) {
+			if !n.isElectionPending(timeout) {
 				t.Error("the server does not wait for its write")
 			}
 			return nil
 		}))
-		if n.awaitsElection(timeout) {
+		if n.isElectionPending(timeout) {
 			t.Error("the server still waits after its write")
 		}
 	})

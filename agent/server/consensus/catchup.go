@@ -33,10 +33,11 @@ func (n *Node) applied() uint64 { return max(n.machine.applied.Load(), n.restore
 // progress returns how far this server has applied its log, to be recorded for its next start.
 func (n *Node) progress() (p progress) {
 	age := n.Age()
-	if age == math.MaxInt64 {
+	if age == math.MaxInt64 { // the state is not usable, so there is nothing to record
 		return p
 	}
-	p.Applied, p.Contact = max(n.applied(), n.store.previousRun.Applied), time.Now().Add(-age)
+	p.Applied = max(n.applied(), n.store.previousRun.Applied)
+	p.Contact = time.Now().Add(-age)
 	var entry raft.Log
 	if err := n.store.logs.GetLog(p.Applied, &entry); err == nil { // Term stays 0 if a snapshot has replaced the entry
 		p.Term = entry.Term
@@ -57,7 +58,8 @@ func (n *Node) replayAppliedEntries() {
 		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax},
 		Term:      n.raft.CurrentTerm(), PrevLogEntry: previous.Applied, PrevLogTerm: previous.Term, LeaderCommitIndex: previous.Applied,
 	}
-	n.replayEndedAt.Store(math.MaxInt64) // the request must not count as contact with a leader
+	// The request must not count as contact with a leader. LastContact ignores all contact up to replayEndedAt.
+	n.replayEndedAt.Store(math.MaxInt64)
 	defer func() { n.replayEndedAt.Store(time.Now().UnixNano()) }()
 	var resp raft.AppendEntriesResponse
 	if err := n.trans.AppendEntries(self.ID, self.Address, req, &resp); err != nil {
@@ -74,9 +76,11 @@ func (n *Node) catchUp(lastAtStart uint64) {
 			return
 		}
 	}
-	reachedAt, index := time.Now(), n.raft.AppliedIndex()
+	// Raft has handed the entries to the state machine, which may still be applying them.
+	reachedAt := time.Now()
+	index := n.raft.AppliedIndex()
 	if n.pollUntil(n.runCtx, catchUpEvery, func() bool { return n.hasApplied(index) }) == nil {
-		n.age.noteUpToDate(reachedAt)
+		n.age.recordUpToDate(reachedAt)
 		n.caughtUp.Store(true)
 	}
 }
@@ -94,7 +98,7 @@ func (n *Node) awaitLeaderIndex(ctx context.Context, lastAtStart uint64) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, catchUpRetry)
 	defer cancel()
-	leaderLastIndex, err := n.leaderIndex(ctx)
+	leaderLastIndex, err := n.fetchLeaderIndex(ctx)
 	if err != nil {
 		n.log.Debug("could not ask the leader how long its log is, will ask again", "error", err)
 		return n.pollUntil(ctx, catchUpEvery, n.reachedKnownCommitIndex) == nil
@@ -113,15 +117,16 @@ func (n *Node) awaitLeaderIndex(ctx context.Context, lastAtStart uint64) bool {
 // own term.
 func (n *Node) reachedKnownCommitIndex() bool {
 	fresh := n.age.get()
-	if fresh.missingIndex != 0 || time.Since(fresh.upToDateAt) > catchUpRetry {
+	isUpToDate := fresh.missingIndex == 0 && time.Since(fresh.upToDateAt) <= catchUpRetry
+	if !isUpToDate {
 		return false
 	}
 	var committed raft.Log
 	return n.store.logs.GetLog(n.raft.CommitIndex(), &committed) == nil && committed.Term == n.raft.CurrentTerm()
 }
 
-// leaderIndex returns the last index of the leader's log, or 0 if this server is the leader.
-func (n *Node) leaderIndex(ctx context.Context) (uint64, error) {
+// fetchLeaderIndex returns the last index of the leader's log, or 0 if this server is the leader.
+func (n *Node) fetchLeaderIndex(ctx context.Context) (uint64, error) {
 	addr, id := n.Leader()
 	switch {
 	case id == n.cfg.NodeID || n.cfg.LastIndex == nil:

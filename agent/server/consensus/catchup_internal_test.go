@@ -33,13 +33,13 @@ func TestReachedKnownCommitIndex(t *testing.T) {
 				noError(t, err)
 				defer func() { noError(t, follower.Shutdown().Error()) }()
 				n := &Node{raft: follower, machine: &machine{}, store: &storage{logs: logs}}
-				n.age.noteUpToDate(time.Now())
+				n.age.recordUpToDate(time.Now())
 
 				noError(t, trans.AppendEntries(conf.LocalID, addr, &raft.AppendEntriesRequest{
 					RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax},
 					Term:      row.leaderTerm, LeaderCommitIndex: row.commitIndex, Entries: []*raft.Log{{Index: 1, Term: 1, Type: raft.LogNoop}},
 				}, &raft.AppendEntriesResponse{}))
-				n.noteCommitted(row.commitIndex)
+				n.recordLeaderCommit(row.commitIndex)
 				time.Sleep(row.silence) // of the fake clock
 				if got := n.reachedKnownCommitIndex(); got != row.want {
 					t.Errorf("got %v, want %v", got, row.want)

@@ -58,17 +58,19 @@ func (st *storage) trailingEntries(minBytes int64) (uint64, error) {
 	if err != nil || len(files) == 0 {
 		return 0, err
 	}
-	oldestKept, size := len(files)-1, files[len(files)-1].size
+	oldestKept := len(files) - 1
+	keptBytes := files[oldestKept].size
 	for oldestKept > 0 {
-		keepsEnough := oldestKept < len(files)-1 && size >= minBytes
-		if keepsEnough {
+		keptFiles := len(files) - oldestKept
+		if keptFiles >= 2 && keptBytes >= minBytes {
 			break
 		}
 		oldestKept--
-		size += files[oldestKept].size
+		keptBytes += files[oldestKept].size
 	}
 	last, err := st.logs.LastIndex()
-	return last - min(files[oldestKept].first-1, last), err // the entries from the oldest kept file on
+	lastDeleted := min(files[oldestKept].first-1, last)
+	return last - lastDeleted, err
 }
 
 // Intervals of manageDiskSpace.
@@ -85,7 +87,8 @@ func (n *Node) manageDiskSpace() {
 	j := n.store.journal
 	tick := time.NewTicker(diskCheckEvery)
 	defer tick.Stop()
-	lastRoom, earliestSnapshot := RoomEnough, time.Now()
+	room := RoomEnough
+	earliestSnapshot := time.Now()
 	for {
 		due := j.snapshotDue
 		if time.Now().Before(earliestSnapshot) {
@@ -97,6 +100,7 @@ func (n *Node) manageDiskSpace() {
 		case <-due:
 			begin := time.Now()
 			err := n.shortenLog()
+			// After a failure, or on a nearly full disk, pause for at least ten times as long as this attempt took.
 			switch took := time.Since(begin); {
 			case errors.Is(err, ErrShutdown):
 			case err != nil:
@@ -106,25 +110,31 @@ func (n *Node) manageDiskSpace() {
 			case n.Room() != RoomEnough:
 				earliestSnapshot = time.Now().Add(max(fullDiskSnapshotPause, 10*took))
 			}
-			continue
 		case <-tick.C:
+			room = n.checkDiskSpace(room)
 		}
-		j.disk.measure(0) // updates the room and the free bytes; its error matters only to a write
-		room, free := n.Room(), j.disk.free.Load()
-		metrics.SetGauge([]string{"raft", "disk_free"}, float32(free))
-		if room != RoomEnough && j.bytesSinceSnapshot.Load() > 0 {
-			j.requestSnapshot()
-		}
-		switch {
-		case room == lastRoom:
-		case room == RoomEnough:
-			n.log.Info("the disk of data_dir has room again", "free_mb", free>>20)
-		default:
-			n.log.Error("the disk of data_dir is nearly full: make room on it, or the servers must refuse writes",
-				"free_mb", free>>20, "dir", j.disk.dir)
-		}
-		lastRoom = room
 	}
+}
+
+// checkDiskSpace measures the disk and returns its Room. It logs a change from lastRoom. If the disk is nearly full and the log
+// has grown, it requests a snapshot.
+func (n *Node) checkDiskSpace(lastRoom Room) Room {
+	j := n.store.journal
+	j.disk.measure(0) // updates the room and the free bytes; its error matters only to a write
+	room, free := n.Room(), j.disk.free.Load()
+	metrics.SetGauge([]string{"raft", "disk_free"}, float32(free))
+	if room != RoomEnough && j.bytesSinceSnapshot.Load() > 0 {
+		j.requestSnapshot()
+	}
+	switch {
+	case room == lastRoom:
+	case room == RoomEnough:
+		n.log.Info("the disk of data_dir has room again", "free_mb", free>>20)
+	default:
+		n.log.Error("the disk of data_dir is nearly full: make room on it, or the servers must refuse writes",
+			"free_mb", free>>20, "dir", j.disk.dir)
+	}
+	return room
 }
 
 // shortenLog takes a snapshot and deletes the part of the log that is no longer needed. For this one snapshot, it lowers Raft's

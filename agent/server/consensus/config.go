@@ -90,13 +90,15 @@ func (s Settings) withDefaults() Settings {
 	return s
 }
 
-// ElectionTimeout returns how long a leader may be silent before its followers try to replace it. If Multiplier is not
-// set, the timeout is one second, while Raft's own timers keep Consul's longer defaults (see leaderwatch.go).
+// ElectionTimeout returns how long a leader may be silent before its followers try to replace it: Multiplier seconds, or
+// one second if Multiplier is not set. This is the timeout of this package's fast failover (see leaderwatch.go). The
+// library has its own timers, whose default is longer (see consulMultiplier).
 func (s Settings) ElectionTimeout() time.Duration {
 	return time.Duration(cmp.Or(s.Multiplier, 1)) * heartbeatTimeout
 }
 
-// ElectionTimeout returns the election timeout that this server announces. It is 0 if the server leaves elections to Raft's timers.
+// ElectionTimeout returns the election timeout that this server announces to the other servers. It is 0 if fast failover
+// is off, so that only Raft's own timers detect a lost leader.
 func (c *Config) ElectionTimeout() time.Duration {
 	if c.Dev || c.PreVoteDisabled {
 		return 0

@@ -46,7 +46,8 @@ func (n *Node) contradicts(message any) bool {
 		excluded = excludes(m.PrevLogEntry, m.PrevLogTerm) ||
 			slices.ContainsFunc(m.Entries, func(e *raft.Log) bool { return excludes(e.Index, e.Term) })
 	case *raft.InstallSnapshotRequest:
-		leaderTerm, excluded = m.Term, excludes(m.LastLogIndex, m.LastLogTerm)
+		leaderTerm = m.Term
+		excluded = excludes(m.LastLogIndex, m.LastLogTerm)
 	}
 	// The log of a former leader, whose term is lower than this server's, proves nothing.
 	return excluded && leaderTerm >= n.raft.CurrentTerm() && n.mayBeUncommitted(snapshot)
@@ -59,16 +60,17 @@ func (n *Node) mayBeUncommitted(snapshot *raft.Log) bool {
 	if n.store.restoring.Load() {
 		return true
 	}
-	// Otherwise the snapshot is in doubt only if a leader has sent it. The log tells the two cases apart: it keeps trailing entries
-	// after this server has taken a snapshot, but is cleared up to the end of a snapshot that is installed.
+	// Otherwise the snapshot can be uncommitted only if a leader has sent it. The log shows where the snapshot came from. When a
+	// server takes its own snapshot, it keeps some of the covered entries. When it installs a leader's snapshot, it keeps none.
 	first, err := n.store.logs.FirstIndex()
-	installedFromLeader := first == 0 || first > snapshot.Index
+	isLogEmpty := first == 0
+	installedFromLeader := isLogEmpty || first > snapshot.Index
 	// Only committed entries are applied. So an applied entry after the snapshot proves that the snapshot is committed too.
 	return err == nil && installedFromLeader && n.raft.AppliedIndex() <= snapshot.Index
 }
 
-// noteContradicted makes the next start throw the newest snapshot away.
-func (st *storage) noteContradicted() error {
+// markContradicted makes the next start throw the newest snapshot away.
+func (st *storage) markContradicted() error {
 	newest := st.newestSnapshot()
 	end := termAndIndex(&raft.SnapshotMeta{Index: newest.Index, Term: newest.Term})
 	return atomicfile.Write(filepath.Join(st.dir, contradictedFile), []byte(end), 0o600)

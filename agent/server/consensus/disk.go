@@ -30,7 +30,7 @@ var errNoRoom = errors.New("the disk is full: make room on it")
 type disk struct {
 	dir string // DATA/raft
 	// sizeUnit adapts two sizes to a small disk. It is the largest size of a file of the log, and the least number of bytes that
-	// the log grows between two snapshots (see journal.noteSnapshotSize). It is 1/32 of the disk, but between 64 KiB and 64 MiB.
+	// the log grows between two snapshots (see journal.recordSnapshotSize). It is 1/32 of the disk, but between 64 KiB and 64 MiB.
 	sizeUnit uint64
 	fileSize uint64 // size of a file of the log, in bytes
 	// usage returns the bytes that are free in dir, and the size of its disk.

@@ -12,8 +12,8 @@ const (
 	// hangsAfter is the time after which a write counts as hanging. It is long enough for a disk that stalls for two seconds, and short
 	// enough for another server to take writes within five.
 	hangsAfter = 3 * time.Second
-	// hangGrace is the last part of hangsAfter. It has its own timer, so that a write still gets this much time after the
-	// process was paused.
+	// hangGrace is the last part of hangsAfter, and has its own timer. If the whole process was paused, the first timer fires as
+	// soon as the process resumes. The write then still gets hangGrace before it counts as hanging.
 	hangGrace = 500 * time.Millisecond
 	// minDiskSpeed is the speed, in bytes per second, from which the extra time for a large write is computed.
 	minDiskSpeed = 4 << 20
@@ -35,7 +35,7 @@ type diskWatch struct {
 
 	mu            sync.Mutex // guards the fields below
 	failure       error      // the error of the last write, or nil
-	entriesFailed bool       // the failed write was one of log entries; see noteResult
+	entriesFailed bool       // the failed write was one of log entries; see recordResult
 }
 
 // timed calls write, and waits for it. If write takes longer than limit, the disk counts as hanging until write
@@ -78,13 +78,14 @@ const (
 	otherWrite                    // the term, the vote, a truncation of the log, or a probe
 )
 
-// noteResult records the result of a write, and returns err. After an entriesWrite has failed, only another entriesWrite clears
+// recordResult records the result of a write, and returns err. After an entriesWrite has failed, only another entriesWrite clears
 // the failure, because entries can fail while the term and the vote can still be written.
-func (d *diskWatch) noteResult(kind writeKind, err error) error {
+func (d *diskWatch) recordResult(kind writeKind, err error) error {
 	d.wroteSinceProbe.Store(err == nil)
 	d.mu.Lock()
 	if kind == entriesWrite || !d.entriesFailed {
-		d.failure, d.entriesFailed = err, kind == entriesWrite && err != nil
+		d.failure = err
+		d.entriesFailed = kind == entriesWrite && err != nil
 	}
 	d.mu.Unlock()
 	if err != nil {
@@ -117,7 +118,7 @@ var probeKey = []byte("LastProbe")
 func (n *Node) probeDisk() {
 	n.pollUntil(n.runCtx, probeEvery, func() bool {
 		if !n.diskWatch.wroteSinceProbe.Swap(false) {
-			n.diskWatch.noteResult(otherWrite, n.diskWatch.timed(n.timeLimit(hangsAfter), func() error {
+			n.diskWatch.recordResult(otherWrite, n.diskWatch.timed(n.timeLimit(hangsAfter), func() error {
 				return n.store.stable.SetUint64(probeKey, uint64(time.Now().Unix()))
 			}))
 			n.diskWatch.wroteSinceProbe.Store(false) // the probe's own write must not suppress the next probe

@@ -27,8 +27,10 @@ type progress struct {
 }
 
 // checkEnd returns an error if the log has become shorter than end.json says. Otherwise it sets st.previousRun from that file.
-// lastIndex and lastTerm describe the last entry of the log. The entries up to snapshotIndex are in a snapshot, so they are not
-// lost. If the last entry has a later term than end.json, Consul has used the log since, and may have shortened it.
+// lastIndex and lastTerm describe the last entry of the log. A shorter log is accepted in two cases:
+//   - The newest snapshot, which ends at snapshotIndex, covers the missing entries.
+//   - The last entry has a later term than end.json. Lictor deletes end.json at each start, so this is taken as a sign that
+//     Consul has run here since, and Consul may have shortened the log.
 func (st *storage) checkEnd(lastIndex, lastTerm, snapshotIndex uint64) error {
 	file := filepath.Join(st.dir, endFile)
 	b, err := os.ReadFile(file)

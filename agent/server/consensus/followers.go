@@ -37,7 +37,7 @@ type follower struct {
 	answered    sentMessage // the newest message that the follower has answered without reporting a later term
 	accepted    sentMessage // the newest entries or snapshot that the follower has accepted
 	match       uint64      // up to this index, the follower's log equals the leader's
-	advancedAt  time.Time   // when match last grew, or Raft last stepped back to search for it
+	advancedAt  time.Time   // the last progress: match grew, or Raft went back to find where the two logs agree
 	installing  bool        // a snapshot is being sent
 	unreachable bool        // the last heartbeat has failed
 	fresh       freshness   // when the follower last had all committed entries
@@ -52,21 +52,22 @@ type follower struct {
 
 var errRefused = errors.New("it refuses the entries")
 
-// noteSend numbers a message. It is called before the message is sent.
-func (fs *followers) noteSend(term uint64) sentMessage {
+// recordSend numbers a message. It is called before the message is sent.
+func (fs *followers) recordSend(term uint64) sentMessage {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	now := time.Now()
 	if term > fs.term {
-		fs.term, fs.began, fs.byID = term, now, map[raft.ServerID]*follower{}
+		fs.term, fs.began = term, now
+		fs.byID = map[raft.ServerID]*follower{}
 	}
 	fs.lastNumber++
 	return sentMessage{term, fs.lastNumber, now}
 }
 
-// noteSendSnapshot is noteSend for a snapshot.
-func (fs *followers) noteSendSnapshot(id raft.ServerID, term uint64) sentMessage {
-	sent := fs.noteSend(term)
+// recordSendSnapshot is recordSend for a snapshot.
+func (fs *followers) recordSendSnapshot(id raft.ServerID, term uint64) sentMessage {
+	sent := fs.recordSend(term)
 	fs.update(id, sent, func(f *follower) { f.installing = true })
 	return sent
 }
@@ -85,8 +86,8 @@ func (fs *followers) update(id raft.ServerID, sent sentMessage, change func(*fol
 	change(fs.byID[id])
 }
 
-// noteAppendResult records the result of an AppendEntries request, which may be a heartbeat.
-func (fs *followers) noteAppendResult(
+// recordAppendResult records the result of an AppendEntries request, which may be a heartbeat.
+func (fs *followers) recordAppendResult(
 	id raft.ServerID, sent sentMessage, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, err error,
 ) {
 	fs.update(id, sent, func(f *follower) {
@@ -100,7 +101,8 @@ func (fs *followers) noteAppendResult(
 				// The follower is back. Clear the old error now: the next result may be that of a snapshot, which takes minutes.
 				f.err = nil
 			}
-			f.unreachable, f.roundTrip = err != nil, time.Since(sent.at)
+			f.unreachable = err != nil
+			f.roundTrip = time.Since(sent.at)
 			if f.probe == req {
 				f.probe = nil
 			}
@@ -109,17 +111,19 @@ func (fs *followers) noteAppendResult(
 		case resp.Success:
 			f.accept(sent, lastIndexOf(req))
 			f.snapshotPause = 0
-			f.fresh.noteCommit(req.LeaderCommitIndex, sent.at, func(index uint64) bool { return f.match >= index })
+			f.fresh.recordCommit(req.LeaderCommitIndex, sent.at, func(index uint64) bool { return f.match >= index })
 		case resp.NoRetryBackoff: // the follower's log differs, and Raft tries earlier entries
-			f.match, f.advancedAt, f.err = min(f.match, resp.LastLog), time.Now(), nil
+			f.match = min(f.match, resp.LastLog)
+			f.advancedAt = time.Now()
+			f.err = nil
 		default:
 			f.err = errRefused
 		}
 	})
 }
 
-// noteInstallResult records the result of an InstallSnapshot request.
-func (fs *followers) noteInstallResult(
+// recordInstallResult records the result of an InstallSnapshot request.
+func (fs *followers) recordInstallResult(
 	id raft.ServerID, sent sentMessage, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, err error,
 ) {
 	fs.update(id, sent, func(f *follower) {
@@ -156,7 +160,8 @@ func (f *follower) accept(sent sentMessage, index uint64) {
 	if index > f.match {
 		f.advancedAt = time.Now()
 	}
-	f.accepted, f.match, f.err = sent, index, nil
+	f.accepted, f.match = sent, index
+	f.err = nil
 }
 
 // lastSentNumber returns the number of the last message. A message with a higher number is sent, and answered, after this
@@ -199,8 +204,11 @@ func (n *Node) otherVoters() (others []raft.Server, needed int) {
 }
 
 // quorumConfirmed returns the newest message of this term such that a quorum has answered that message or a later one.
-// When that message was sent, no other leader had been elected. If there is no such message, the result is the zero
-// value. If this server is a quorum by itself, the result stands for a message that is sent right now.
+// When that message was sent, no other leader had been elected. For example, four other voters have last answered the
+// messages 9, 7, 4 and 2. This server needs two of them for a quorum, so the result is message 7.
+//
+// If no quorum has answered, the result is the zero value. If this server is a quorum by itself, the result stands for a
+// message that is sent right now.
 func (n *Node) quorumConfirmed(term uint64) sentMessage {
 	others, needed := n.otherVoters()
 	if needed == 0 {

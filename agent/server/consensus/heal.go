@@ -54,11 +54,11 @@ func (d *damage) generationOf(p part) generation {
 	return generation{p, d.healings[p]}
 }
 
-// note records that a part is damaged, and wakes Node.heal. It logs and counts the damage only once until the part is healed.
+// report records that a part is damaged, and wakes Node.heal. It logs and counts the damage only once until the part is healed.
 //
 // It ignores a generation that is already replaced, because a read of the old data can end after the healing. If the new data is
 // damaged too, the next read finds that.
-func (d *damage) note(g generation, err error) {
+func (d *damage) report(g generation, err error) {
 	d.mu.Lock()
 	isNew := !d.isDamaged[g.part] && g.healings == d.healings[g.part]
 	if isNew {
@@ -133,8 +133,8 @@ func (r raftReads) GetLog(index uint64, entry *raft.Log) error {
 		r.n.haltAfterReadError(err)
 		runtime.Goexit() // Raft panics if it cannot read an entry that it has to apply
 	}
-	// The entry is applied, so a leader is reading it for a follower. If the entry is not found, Raft sends the newest
-	// snapshot instead. That snapshot must cover the entry, or it would roll the follower back.
+	// The entry is applied, so a leader is reading it for a follower. ErrLogNotFound makes Raft send the newest snapshot instead.
+	// That is safe only if the snapshot covers the entry: an older snapshot would roll the follower back.
 	if snapshot := r.n.store.newestSnapshot(); snapshot != nil && snapshot.Index >= index {
 		return raft.ErrLogNotFound
 	}
@@ -162,8 +162,9 @@ const (
 func (n *Node) heal() {
 	tick := time.NewTicker(verifyVoteEvery)
 	defer tick.Stop()
-	var retry <-chan time.Time
-	for pause := healRetry; ; {
+	var retry <-chan time.Time // nil unless the last attempt has failed
+	pause := healRetry
+	for {
 		select {
 		case <-n.runCtx.Done():
 			return
@@ -176,11 +177,13 @@ func (n *Node) heal() {
 		begin := time.Now()
 		err := n.replaceDamaged()
 		if err == nil || n.stopped() {
-			retry, pause = nil, healRetry
+			retry = nil
+			pause = healRetry
 			continue
 		}
 		n.log.Warn("could not replace the damaged data yet, trying again", "error", err)
-		retry, pause = time.After(max(pause, 2*time.Since(begin))), min(2*pause, healRetryMax)
+		retry = time.After(max(pause, 2*time.Since(begin)))
+		pause = min(2*pause, healRetryMax)
 	}
 }
 
@@ -190,7 +193,7 @@ func (st *storage) verifyVote() {
 	gen := st.damage.generationOf(partVote)
 	damageFound, err := st.files.verifyVote()
 	if damageFound != nil {
-		st.damage.note(gen, damageFound)
+		st.damage.report(gen, damageFound)
 	}
 	if err == nil && st.damage.has(partVote) {
 		st.damage.markHealed(partVote)
@@ -209,19 +212,20 @@ func (n *Node) replaceDamaged() error {
 		_ = n.Barrier(n.runCtx) // if the barrier fails, the snapshot may still be enough
 	}
 	err := n.waitFuture(n.runCtx, n.raft.Snapshot())
-	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
-		err = nil
+	if err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
+		return err
 	}
-	for p, drop := range map[part]func() error{partLog: n.dropDamagedLog, partSnapshot: n.store.snaps.dropDamaged} {
-		if err != nil || !damage.has(p) {
+	dropByPart := map[part]func() error{partLog: n.dropDamagedLog, partSnapshot: n.store.snaps.dropDamaged}
+	for p, drop := range dropByPart {
+		if !damage.has(p) {
 			continue
 		}
-		err = drop()
-		if err == nil {
-			damage.markHealed(p)
+		if err := drop(); err != nil {
+			return err
 		}
+		damage.markHealed(p)
 	}
-	return err
+	return nil
 }
 
 // dropDamagedLog keeps only the entries after the newest snapshot. A disk that has damaged one entry may have damaged

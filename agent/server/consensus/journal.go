@@ -30,14 +30,18 @@ type journal struct {
 	justRestored   atomic.Bool              // the state machine has been restored, and Raft is about to clear the log
 }
 
-// This log is monotonic: it allows no gaps between indexes. For such a log, Raft assumes that the log is empty after a restore,
-// or after a follower has installed a snapshot. Raft then rejects the messages that the leader repeats, gets the same snapshot
-// again and again, and deletes entries that it has acknowledged. GetLog and DeleteRange prevent that.
+// This log is monotonic: it allows no gaps between indexes. Raft clears such a log completely after a restore, or after a
+// follower has installed a snapshot. That causes two faults, which the journal prevents:
+//   - The follower cannot look up the last entry of the snapshot. So it rejects a repeated message that follows this entry, and
+//     gets the same snapshot again and again. See GetLog.
+//   - The follower deletes entries after the snapshot, although it has acknowledged them. See DeleteRange.
 
-// GetLog implements raft.LogStore. For an index before the start of the log it returns raft.ErrLogNotFound, with one
-// exception: for the last entry of the newest snapshot it returns a placeholder that has only the index and the term. A
-// follower needs that term to accept the entries after the snapshot. A leader does not send the placeholder: it cannot
-// find the entry before it, and sends the snapshot instead (but see placeholderType).
+// GetLog implements raft.LogStore. For an index before the start of the log it returns raft.ErrLogNotFound, with one exception:
+// for the last entry of the newest snapshot it returns a placeholder that has only the index and the term. A follower needs that
+// term to accept the entries after the snapshot.
+//
+// A leader must not send the placeholder. To send an entry, Raft first reads the entry before it. For the placeholder that read
+// fails, so Raft sends the snapshot instead. See placeholderType for the one case in which the read succeeds.
 func (j *journal) GetLog(index uint64, entry *raft.Log) error {
 	gen := j.damage.generationOf(partLog)
 	firstIndex, err := j.FirstIndex()
@@ -47,7 +51,7 @@ func (j *journal) GetLog(index uint64, entry *raft.Log) error {
 	if firstIndex > 0 && index >= firstIndex {
 		err := readEntry(j.LogStore, index, entry)
 		if err != nil && err != raft.ErrLogNotFound {
-			j.damage.note(gen, err)
+			j.damage.report(gen, err)
 		}
 		return err
 	}
@@ -72,27 +76,31 @@ func hasPlaceholder(entries []*raft.Log) bool {
 	return slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == placeholderType })
 }
 
-// noteDamage returns err, the result of a write, and reports damage if err says so. A write can find damage when the
+// reportDamage returns err, the result of a write, and reports damage if err says so. A write can find damage when the
 // log first repairs what an earlier, failed write has left.
-func (j *journal) noteDamage(gen generation, err error) error {
+func (j *journal) reportDamage(gen generation, err error) error {
 	if errors.Is(err, wal.ErrCorrupt) {
-		j.damage.note(gen, err)
+		j.damage.report(gen, err)
 	}
 	return err
 }
 
-// DeleteRange implements raft.LogStore. When Raft clears the log after a restore, the entries after the newest snapshot
-// stay. Raft still relies on these entries, and later removes the ones that the leader does not have.
+// DeleteRange implements raft.LogStore. Raft calls it for three purposes:
+//   - To compact the log after a snapshot. The range begins inside the snapshot.
+//   - To clear the log after a restore. justRestored is set.
+//   - To remove entries that conflict with the leader's log. The range begins after the snapshot.
+//
+// In the first two cases, DeleteRange keeps the entries after the newest snapshot. Raft still relies on these entries, and later
+// removes the ones that the leader does not have. In the third case, it deletes the whole range.
 func (j *journal) DeleteRange(first, last uint64) error {
 	if first > last {
 		return nil
 	}
-	snapshot, clearsAfterRestore := j.newestSnapshot.Load(), j.justRestored.Swap(false)
+	snapshot := j.newestSnapshot.Load()
+	clearsAfterRestore := j.justRestored.Swap(false)
 	if snapshot != nil {
-		// A compaction deletes only what the snapshot has replaced. Any other call removes entries that conflict with the leader's
-		// log, and must delete its whole range.
-		isCompaction := clearsAfterRestore || first <= snapshot.Index
-		if isCompaction {
+		isCompaction := first <= snapshot.Index
+		if isCompaction || clearsAfterRestore {
 			last = min(last, snapshot.Index)
 		}
 	}
@@ -100,7 +108,7 @@ func (j *journal) DeleteRange(first, last uint64) error {
 		return nil
 	}
 	gen := j.damage.generationOf(partLog)
-	return j.noteDamage(gen, j.LogStore.DeleteRange(first, last))
+	return j.reportDamage(gen, j.LogStore.DeleteRange(first, last))
 }
 
 // clearIfReplaced deletes the log if the log ends before the newest snapshot does, and the entry that is about to be stored
@@ -169,7 +177,7 @@ func newJournal(dir string, log raft.LogStore, d *disk, damagedParts *damage, sn
 		snapshotSize, snapshotIndex = snaps[0].Size, snaps[0].Index
 		j.setNewestSnapshot(snapshotIndex, snaps[0].Term)
 	}
-	j.noteSnapshotSize(snapshotSize, 0)
+	j.recordSnapshotSize(snapshotSize, 0)
 	// Estimate the bytes that were written since the newest snapshot, from the files that begin after it.
 	files, err := walFiles(dir)
 	for _, f := range files[:max(len(files)-1, 0)] { // the last file may still be empty
@@ -207,7 +215,7 @@ func (j *journal) StoreLogs(entries []*raft.Log) error {
 	}
 	gen := j.damage.generationOf(partLog)
 	if err := j.LogStore.StoreLogs(entries); err != nil {
-		return j.noteDamage(gen, err)
+		return j.reportDamage(gen, err)
 	}
 	if j.bytesSinceSnapshot.Add(size) >= j.snapshotAfterBytes.Load() {
 		j.requestSnapshot()
@@ -230,10 +238,10 @@ func sizeOf(entries []*raft.Log) (size int64) {
 	return size
 }
 
-// noteSnapshotSize records a new snapshot, which replaces coveredBytes of the log. The next snapshot is due
+// recordSnapshotSize records a new snapshot, which replaces coveredBytes of the log. The next snapshot is due
 // when the log has grown by snapshotSize, but at least by disk.sizeUnit. So at most half of all written bytes
 // are snapshots, and the log is never much larger than the state.
-func (j *journal) noteSnapshotSize(snapshotSize, coveredBytes int64) {
+func (j *journal) recordSnapshotSize(snapshotSize, coveredBytes int64) {
 	j.snapshotAfterBytes.Store(max(snapshotSize, int64(j.disk.sizeUnit)))
 	j.bytesSinceSnapshot.Add(-coveredBytes)
 }

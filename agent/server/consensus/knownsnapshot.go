@@ -112,19 +112,21 @@ func (s *snapshots) openVerified(id string) (*raft.SnapshotMeta, io.ReadCloser, 
 		err = fmt.Errorf("%s is %w: it has changed", file, ErrCorrupt)
 	}
 	if err != nil {
-		return nil, nil, s.noteDamage(k, err)
+		return nil, nil, s.reportDamage(k, err)
 	}
 	_, r, err := s.SnapshotStore.Open(id)
 	if err != nil {
-		return nil, nil, s.noteDamage(k, fmt.Errorf("%s: %w", k.dir, err))
+		return nil, nil, s.reportDamage(k, fmt.Errorf("%s: %w", k.dir, err))
 	}
 	meta := k.SnapshotMeta
 	return &meta, &snapshotReader{ReadCloser: r, store: s, known: k, sum: crc64.New(crc64.MakeTable(crc64.ECMA))}, nil
 }
 
-// noteDamage asks for a snapshot that replaces k, and returns err.
-func (s *snapshots) noteDamage(k *knownSnapshot, err error) error {
-	gen := s.journal.damage.generationOf(partSnapshot) // taken after the read; isNewest below detects a replacement during the read
+// reportDamage asks for a snapshot that replaces k, and returns err.
+func (s *snapshots) reportDamage(k *knownSnapshot, err error) error {
+	// A report names the generation of the data, so that damage is ignored if it has been healed meanwhile (see heal.go). This
+	// generation is taken after the failed read, and misses a healing during that read. isNewest covers that case.
+	gen := s.journal.damage.generationOf(partSnapshot)
 	s.mu.Lock()
 	// If a newer snapshot has replaced k, the library may have deleted k. The error is then no sign of damage.
 	isNewest := s.newestKnown == k
@@ -133,7 +135,7 @@ func (s *snapshots) noteDamage(k *knownSnapshot, err error) error {
 	}
 	s.mu.Unlock()
 	if isNewest {
-		s.journal.damage.note(gen, err)
+		s.journal.damage.report(gen, err)
 	}
 	return err
 }
@@ -171,9 +173,9 @@ func (r *snapshotReader) Read(b []byte) (int, error) {
 	n, err := r.ReadCloser.Read(b)
 	r.sum.Write(b[:n])
 	r.size += int64(n)
-	complete := r.size >= r.known.Size || err == io.EOF
-	if complete && !bytes.Equal(r.sum.Sum(nil), r.known.CRC) {
-		return 0, r.store.noteDamage(r.known, fmt.Errorf("%s is %w: its state has a wrong checksum", r.known.dir, ErrCorrupt))
+	isLastRead := r.size >= r.known.Size || err == io.EOF
+	if isLastRead && !bytes.Equal(r.sum.Sum(nil), r.known.CRC) {
+		return 0, r.store.reportDamage(r.known, fmt.Errorf("%s is %w: its state has a wrong checksum", r.known.dir, ErrCorrupt))
 	}
 	return n, err
 }

@@ -47,7 +47,7 @@ func LastUsedByLictor(dataDir string) (bool, error) {
 	return boltUnchanged(filepath.Join(dataDir, "raft"))
 }
 
-// MarkUsedByLictor notes that Lictor uses the data below dataDir from now on.
+// MarkUsedByLictor records in the metadata file that Lictor uses the data below dataDir from now on.
 func MarkUsedByLictor(dataDir string) error { return writeLastSeen(dataDir) }
 
 // lastSeen returns when this server last ran, or the zero time if that is not known.
@@ -61,7 +61,7 @@ func lastSeen(cfg *Config) (lastRun time.Time, err error) {
 	datedFiles := []string{filepath.Join(dir, boltFile)}
 	if m.LastSeen != 0 {
 		lastRun = time.Unix(m.LastSeen, 0)
-	} else {
+	} else { // readMetadata returns the zero value for a damaged file
 		cfg.Log.Warn("a file is damaged, so the time of the last write to the log says when this server last ran", "file", metadataFile)
 		datedFiles = append(datedFiles, filepath.Join(dir, endFile))
 		files, _ := folder.Entries(filepath.Join(dir, walDir)) // if the folder cannot be read, openStorage reports that

@@ -32,8 +32,9 @@ func (n *Node) deliverSnapshot(rpc raft.RPC, m *raft.InstallSnapshotRequest) err
 	return nil
 }
 
-// hasEntriesOf reports whether this server is sure to have all entries that the snapshot m covers. A higher index of its
-// own snapshot does not prove that: the snapshot may come from a restore that the other servers never got.
+// hasEntriesOf reports whether this server is sure to have all entries that the leader's snapshot m covers. Comparing m's
+// index with the index of this server's own snapshot is not enough: the own snapshot may come from a restore that the
+// other servers never got.
 func (n *Node) hasEntriesOf(m *raft.InstallSnapshotRequest) bool {
 	ownSnapshot, appliedIndex := n.store.newestSnapshot(), n.raft.AppliedIndex()
 	// If the last applied entry came from the log and not from a snapshot, all applied entries are committed.
@@ -45,8 +46,10 @@ func (n *Node) hasEntriesOf(m *raft.InstallSnapshotRequest) bool {
 	case ownSnapshot != nil && ownSnapshot.Index > appliedIndex: // the state machine has failed to restore this server's own snapshot
 		return false
 	case ownSnapshot != nil && ownSnapshot.Index > m.LastLogIndex:
-		return m.LastLogTerm <= ownSnapshot.Term // otherwise m contradicts this server's snapshot
+		// Terms never decrease along a log. If m ends earlier but in a later term, the two snapshots come from different logs.
+		return m.LastLogTerm <= ownSnapshot.Term
 	}
+	// A log that has the last entry of m, with the same term, also agrees with m on all earlier entries.
 	var last raft.Log
 	return n.store.logs.GetLog(m.LastLogIndex, &last) == nil && last.Term == m.LastLogTerm
 }

@@ -29,14 +29,16 @@ const retryBarrier = time.Second
 // loses the leadership. It returns when the node stops.
 func (n *Node) watchLeadership() {
 	for isLeader := false; !n.stopped(); {
-		isLeader = n.runLeadershipPeriod(isLeader)
+		isLeader = n.runUntilLeadershipChange(isLeader)
 	}
 }
 
-// runLeadershipPeriod runs the leader's goroutines if isLeader is true. It returns when Raft reports a change of the
-// leadership, or this server resigns, and reports whether this server leads from then on. Raft's channel keeps only the
-// last change, so two reports of true in a row mean that the leadership was lost in between.
-func (n *Node) runLeadershipPeriod(isLeader bool) bool {
+// runUntilLeadershipChange blocks until Raft reports a change of the leadership, or this server resigns. If isLeader is
+// true, it runs the leader's goroutines meanwhile. It returns whether this server leads after the change.
+//
+// Both isLeader and the result can be true. Raft's channel keeps only the last change, so this means that the leadership
+// was lost and won again. The next call then starts a new period.
+func (n *Node) runUntilLeadershipChange(isLeader bool) bool {
 	defer n.followers.changed.raise()
 	var leaderTasks sync.WaitGroup
 	defer leaderTasks.Wait()
@@ -53,8 +55,8 @@ func (n *Node) runLeadershipPeriod(isLeader bool) bool {
 		return n.IsLeader()
 	case <-n.runCtx.Done():
 		return false
-	case isLeader = <-n.raft.LeaderCh():
-		return isLeader
+	case isElected := <-n.raft.LeaderCh():
+		return isElected
 	}
 }
 
@@ -67,9 +69,9 @@ func (n *Node) establishLeadership(ctx context.Context) {
 		err := n.wait(ctx, nil, func() error { return n.raft.Barrier(barrierTimeout).Error() })
 		if err == nil {
 			if n.store.restoring.Load() { // the barrier is committed, so a majority has the restored snapshot
-				n.store.forgetRestore(n.log)
+				n.store.cleanUpRestore(n.log)
 			}
-			n.age.noteUpToDate(begun)
+			n.age.recordUpToDate(begun)
 			n.readyTerm.Store(term)
 			n.leaderChanges.raise()
 			break
@@ -135,12 +137,16 @@ func (n *Node) leadsIn(term uint64) bool {
 	return n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term && n.resignedTerm.Load() != term
 }
 
-// Leader returns the address and the id of the leader. Both are "" if the leader is not known. Raft's answer can be out
-// of date while its main loop waits for a disk that hangs, while it is a candidate, or after this server has resigned.
-// Leader then returns the sender of the last message from a leader.
+// Leader returns the address and the id of the leader. Both are "" if the leader is not known.
+//
+// Normally this is Raft's answer. On a server that does not lead, that answer can be out of date in three cases, and
+// Leader then returns the sender of the last message from a leader:
+//   - The disk hangs, so Raft's main loop may be blocked.
+//   - Raft names this server, which has resigned.
+//   - Raft is a candidate, and a candidate never forgets its leader (see forgetSilentLeader).
 func (n *Node) Leader() (addr, id string) {
 	raftAddr, raftID := n.raft.LeaderWithID()
-	isCandidateWithLeader := raftAddr != "" && n.raft.State() == raft.Candidate // a candidate never forgets its leader: see forgetSilentLeader
+	isCandidateWithLeader := raftAddr != "" && n.raft.State() == raft.Candidate
 	raftIsOutOfDate := n.diskWatch.hangs() || string(raftID) == n.cfg.NodeID || isCandidateWithLeader
 	if raftIsOutOfDate && !n.IsLeader() {
 		lastMessage := n.recentLeaderContact()
@@ -178,9 +184,9 @@ func (n *Node) PreviousLeader() string {
 	return ""
 }
 
-// noteLeader is registered as the filter of a Raft observer, so that Raft calls it synchronously at each change. It
+// observeLeaderChange is registered as the filter of a Raft observer, so that Raft calls it synchronously at each change. It
 // always returns false, because the observer has no channel.
-func (n *Node) noteLeader(o *raft.Observation) bool {
+func (n *Node) observeLeaderChange(o *raft.Observation) bool {
 	switch l := o.Data.(type) {
 	case raft.LeaderObservation:
 		if id := n.leaderID(l.LeaderAddr, l.LeaderID); id != "" && string(id) != n.cfg.NodeID {
@@ -231,7 +237,7 @@ func (n *Node) LastContact() time.Duration {
 		return 0
 	}
 	last := n.lastContact()
-	// Raft also notes a contact when this server sends itself a message at its start (see replayAppliedEntries).
+	// Raft also records a contact when this server sends itself a message at its start (see replayAppliedEntries).
 	if last.IsZero() || last.UnixNano() <= n.replayEndedAt.Load() {
 		return math.MaxInt64
 	}

@@ -27,8 +27,9 @@ type leaderWatch struct {
 	refusingLeader atomic.Pointer[contact] // the last message of a leader whose port has since refused a connection
 	portRefused    signal                  // raised when refusingLeader is set
 	lostLeader     atomic.Pointer[contact] // the last message of the leader that this server last gave up on
-	// forgottenLeader equals lostLeader if giveUpLeader has made Raft forget that leader, and this server has not led since.
-	// Raft wrongly notes the message of giveUpLeader as contact with a leader, and lastContact corrects that.
+	// forgottenLeader is the last real message of the leader that giveUpLeader has made Raft forget. It is cleared when this
+	// server leads. giveUpLeader uses a fake heartbeat, which Raft counts as contact with a leader. So lastContact returns the
+	// time of this message instead, until a newer one arrives.
 	forgottenLeader atomic.Pointer[contact]
 }
 
@@ -94,13 +95,17 @@ func (n *Node) awaitFollowing() bool {
 }
 
 // awaitLeaderLoss waits until the leader is suspected to be gone. It returns the leader's last message, which may be nil, and the
-// election timeout. The timeout is 0 if a leader has appeared meanwhile, if the node stops, or if a voter leaves elections to
-// Raft's timers. The caller must then start no campaign, and calls awaitLeaderLoss again.
+// election timeout for the campaign. A timeout of 0 means that the caller must not start a campaign, for one of these reasons:
+//   - A leader has appeared meanwhile, or this server leads.
+//   - A voter leaves elections to Raft's timers.
+//   - The node stops.
 func (n *Node) awaitLeaderLoss() (lastMessage *contact, timeout time.Duration) {
-	ownElectionTimeout, silentSince := n.ownElectionTimeout(), time.Now()
-	// The last part of the wait has its own timer. If this process was paused, the first timer fires at once, and the last
-	// part gives the process time to read the messages that have arrived meanwhile.
-	lastPart := ownElectionTimeout / 4
+	ownTimeout := n.ownElectionTimeout()
+	silentSince := time.Now()
+	// The wait has two parts, each with its own timer. If this process was paused, the first timer fires as soon as it resumes.
+	// The last part then gives the process time to read the messages that have arrived meanwhile.
+	lastPart := ownTimeout / 4
+	firstPart := ownTimeout - lastPart
 	for {
 		portRefused, changed := n.leaderWatch.portRefused.next(), n.leaderChanges.next()
 		lastMessage = n.leaderContact.Load()
@@ -115,7 +120,7 @@ func (n *Node) awaitLeaderLoss() (lastMessage *contact, timeout time.Duration) {
 			return lastMessage, n.electionTimeout()
 		}
 		select {
-		case <-time.After(time.Until(silentSince.Add(ownElectionTimeout - lastPart))):
+		case <-time.After(time.Until(silentSince.Add(firstPart))):
 		case <-portRefused:
 			continue
 		case <-changed:
@@ -187,7 +192,8 @@ func (n *Node) watchConnections() {
 // lastMessage arrives.
 func (n *Node) leaderPortRefuses(lastMessage *contact) bool {
 	for i := range portProbes {
-		if !sleep.For(n.runCtx, firstPortProbeAfter<<(2*i)) || n.leaderContact.Load() != lastMessage {
+		pause := firstPortProbeAfter << (2 * i) // four times as long each time
+		if !sleep.For(n.runCtx, pause) || n.leaderContact.Load() != lastMessage {
 			return false
 		}
 		ctx, cancel := context.WithTimeout(n.runCtx, n.ownElectionTimeout())

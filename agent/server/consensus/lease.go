@@ -41,10 +41,11 @@ func (n *Node) holdsLeaseIn(term uint64) bool {
 	return grantsLease(&confirmed)
 }
 
-// mayOweLease reports whether a leader may still hold a lease that this server renewed before its restart. The server has
-// forgotten that promise, so it refuses pre-votes for the length of a lease. With only two voters that is not needed: no
-// candidate can win without the vote of that leader. mayOweLease also returns false once a message from a leader has arrived
-// since the restart.
+// mayOweLease reports whether this server must refuse pre-votes because it has just started. Before the restart, it may have
+// answered a leader, whose lease relies on this server helping no other candidate. That is not stored on disk, so the server
+// waits for the length of one lease. There are two exceptions:
+//   - There are at most two voters. No candidate can then win without the vote of that leader.
+//   - A message from a leader has arrived since the start.
 func (n *Node) mayOweLease() bool {
 	if others, _ := n.otherVoters(); len(others) < 2 || n.leaderContact.Load() != nil {
 		return false
@@ -82,6 +83,7 @@ type extraHeartbeats struct {
 // sendExtraHeartbeats sends heartbeats to the followers that have not answered for a while, until ctx ends.
 func (n *Node) sendExtraHeartbeats(ctx context.Context) {
 	byFollower := map[raft.ServerID]*extraHeartbeats{}
+	// The followers are checked twice in each interval between two heartbeats.
 	for n.ownElectionTimeout() > 0 && sleep.For(ctx, n.ownElectionTimeout()/heartbeatsPerTimeout/2) {
 		term, timeout := n.raft.CurrentTerm(), n.ownElectionTimeout()
 		for _, s := range n.Servers() {
@@ -91,8 +93,10 @@ func (n *Node) sendExtraHeartbeats(ctx context.Context) {
 			if byFollower[s.ID] == nil {
 				byFollower[s.ID] = &extraHeartbeats{}
 			}
-			extra, f, gap := byFollower[s.ID], n.followers.get(s.ID, term), timeout/heartbeatsPerTimeout
-			isDue := time.Since(f.answered.at) >= gap && time.Since(extra.lastSent) >= gap
+			extra := byFollower[s.ID]
+			lastAnswered := n.followers.get(s.ID, term).answered
+			interval := timeout / heartbeatsPerTimeout
+			isDue := time.Since(lastAnswered.at) >= interval && time.Since(extra.lastSent) >= interval
 			if !isDue || extra.inFlight.Load() >= maxHeartbeatsInFlight {
 				continue
 			}

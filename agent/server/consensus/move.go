@@ -79,11 +79,11 @@ func (st *storage) moveLog(ctx context.Context) error {
 		if m.target != nil {
 			m.target.Close()
 		}
-		return errors.Join(err, dropUnfinishedMove(m.dir))
+		return errors.Join(err, cleanUpMove(m.dir))
 	}
 	m.reportStep("switched")
 	// The file system frees the space of raft.db only now, which can take seconds.
-	if err := errors.Join(m.bolt.db.Close(), dropUnfinishedMove(m.dir)); err != nil {
+	if err := errors.Join(m.bolt.db.Close(), cleanUpMove(m.dir)); err != nil {
 		m.cfg.Log.Warn("could not clean up after the move of the log", "dir", m.dir, "error", err)
 	}
 	m.cfg.Log.Info("moved the log from raft.db to the folder wal", "dir", m.dir, "took", time.Since(begun).Round(time.Millisecond))
@@ -114,7 +114,7 @@ func (m *move) run(ctx context.Context) error {
 
 // prepare creates an empty log in the folder wal.
 func (m *move) prepare() error {
-	if err := errors.Join(dropUnfinishedMove(m.dir), m.checkRoom()); err != nil {
+	if err := errors.Join(cleanUpMove(m.dir), m.checkRoom()); err != nil {
 		return err
 	}
 	if err := m.setAsideUnused(); err != nil {
@@ -163,9 +163,9 @@ func hasUnusedWAL(dir string) bool {
 	return folder.HasFiles(filepath.Join(dir, walDir)) && !hasMoveMarker
 }
 
-// dropUnfinishedMove deletes the marker file of a move, if dir has one. If raft.db still exists, the move has not taken effect,
+// cleanUpMove deletes the marker file of a move, if dir has one. If raft.db still exists, the move has not taken effect,
 // and the unfinished copy in the folder wal is deleted too. Otherwise that folder is the log, and stays.
-func dropUnfinishedMove(dir string) error {
+func cleanUpMove(dir string) error {
 	marker := filepath.Join(dir, movingFile)
 	if _, err := os.Lstat(marker); err != nil {
 		return ignoreMissing(err)
@@ -194,7 +194,8 @@ func (m *move) checkRoom() error {
 	if err != nil {
 		return nil // as in disk.measure, a disk that cannot be measured is assumed to have room
 	}
-	if free < max(m.disk.reserve(total), m.disk.fileSize+measureEveryBytes)+2*m.disk.fileSize {
+	mustStayFree := max(m.disk.reserve(total), m.disk.fileSize+measureEveryBytes) // for the writes of clients, and for those of Raft
+	if free < mustStayFree+2*m.disk.fileSize {
 		return fmt.Errorf("%w: %d MB are free, and the move needs room for a second copy of the log", errNoRoom, free>>20)
 	}
 	return nil
@@ -202,10 +203,11 @@ func (m *move) checkRoom() error {
 
 func (m *move) batchSize() int { return min(moveBatch, int(m.disk.fileSize)/2) }
 
-// takeChanges returns the lowest index that Raft has written since the last call, and the last index of raft.db. The caller holds
-// m.writing.
+// takeChanges returns the lowest index that Raft has written since the last call, or math.MaxUint64 if Raft has written nothing.
+// The very first call returns 0. takeChanges also returns the last index of raft.db. The caller holds m.writing.
 func (m *move) takeChanges() (firstChanged, lastIndex uint64, err error) {
-	firstChanged, m.lowestStored = m.lowestStored, math.MaxUint64
+	firstChanged = m.lowestStored
+	m.lowestStored = math.MaxUint64
 	lastIndex, err = m.bolt.LastIndex()
 	return firstChanged, lastIndex, err
 }
@@ -225,9 +227,9 @@ func (m *move) copyEntries(ctx context.Context, firstChanged, lastIndex uint64) 
 			return copiedBytes, err
 		}
 		gen := m.journal.damage.generationOf(partLog)
-		batch, size, err := m.bolt.consecutive(lastCopied+1, lastIndex, m.batchSize())
+		batch, size, err := m.bolt.readConsecutive(lastCopied+1, lastIndex, m.batchSize())
 		if errors.Is(err, ErrCorrupt) {
-			m.journal.damage.note(gen, err)
+			m.journal.damage.report(gen, err)
 		}
 		if err != nil || len(batch) == 0 {
 			return copiedBytes, err

@@ -407,7 +407,7 @@ func TestRaftDBGrowsWhileTheMoveMeetsADamagedEntry(t *testing.T) {
 	bolt.memory.sums[1]++
 	read, written := make(chan error, 1), make(chan error, 1)
 	go func() {
-		_, _, err := bolt.consecutive(1, 3, moveBatch)
+		_, _, err := bolt.readConsecutive(1, 3, moveBatch)
 		read <- err
 	}()
 	expect.Eventually(t, "the move to read", func() bool { return waitsIn("(*boltLog).consecutive") })

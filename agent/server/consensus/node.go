@@ -40,9 +40,9 @@ type Node struct {
 	// decisionLock is held while this server decides about a request and writes the result to the log
 	// (see fsm.MessageType.LeaderDecides).
 	decisionLock *semaphore.Weighted
-	// settledTerm is the term in which all earlier decisions are known to be applied, so that the next decision needs no
-	// barrier (see awaitEarlierEntries). decisionLock guards it.
-	settledTerm uint64
+	// barrierTerm is the term of the last barrier of awaitEarlierEntries, or 0 after the write of a decision has failed. In that
+	// term, all earlier decisions are applied, so the next decision needs no barrier. decisionLock guards it.
+	barrierTerm uint64
 
 	runCtx       context.Context // ends at Shutdown
 	cancel       context.CancelFunc
@@ -77,8 +77,8 @@ type Node struct {
 	startedRaft   atomic.Pointer[raft.Raft] // nil until Raft has started, then equal to raft; for code that Raft calls while it starts
 	caughtUp      atomic.Bool
 	restoredIndex uint64 // index of the snapshot that was restored at the start, or 0; set by start, never changed
-	// replayEndedAt is when replayAppliedEntries ended, in Unix nanoseconds. A contact that Raft has noted up to then
-	// is the message of that function, and does not count as contact with a leader.
+	// replayEndedAt is when replayAppliedEntries ended, in Unix nanoseconds. That function sends a message to this server's own
+	// Raft, which takes it for contact with a leader. So LastContact ignores any contact up to this time.
 	replayEndedAt atomic.Int64
 
 	mu                sync.Mutex    // guards the fields below
@@ -106,7 +106,8 @@ func New(cfg Config) (*Node, error) {
 		cfg: cfg, log: cfg.Log, store: store, created: time.Now(),
 		leadershipChanged: make(chan struct{}), decisionLock: semaphore.NewWeighted(1),
 	}
-	n.writeGate, n.diskWatch.onTrouble = semaphore.NewWeighted(writeGateSize), n.resign
+	n.writeGate = semaphore.NewWeighted(writeGateSize)
+	n.diskWatch.onTrouble = n.resign
 	n.leaderWatch.timeout.Store(int64(cfg.ElectionTimeout()))
 	n.heartbeats, n.received = make(chan raft.RPC, 1), make(chan raft.RPC)
 	n.runCtx, n.cancel = context.WithCancel(context.Background())
@@ -140,7 +141,7 @@ func (n *Node) Start() (err error) {
 	n.tasks.Go(n.receive)
 	n.tasks.Go(n.watchLeadership)
 	n.tasks.Go(func() { n.catchUp(lastAtStart) })
-	if n.ownElectionTimeout() > 0 {
+	if usesFastFailover := n.ownElectionTimeout() > 0; usesFastFailover {
 		n.tasks.Go(n.watchLeader)
 		n.tasks.Go(n.watchConnections)
 	}
@@ -153,7 +154,7 @@ func (n *Node) Start() (err error) {
 		n.tasks.Go(n.reportDisk)
 	}
 	if n.isOnlyVoter() {
-		n.tasks.Go(func() { n.Stand(n.runCtx) })
+		n.tasks.Go(func() { n.Stand(n.runCtx) }) // starts an election at once
 	} else if cfg.Bootstrap.asksPeersFirst() && !n.hasEntries() {
 		n.tasks.Go(n.bootstrap)
 	} else if !n.hasEntries() {
@@ -174,23 +175,13 @@ func (n *Node) start(rc *raft.Config) (err error) {
 		if p := recover(); p != nil { // Raft panics if it cannot read its log, or write its term
 			err = corrupt(n.store.dir, filepath.Join(n.store.dir, walDir), "%v", p)
 		}
-		// Raft's own error does not say why the start has failed. Replace it by the cause, if one of the wrappers has recorded it.
-		switch {
-		case err == nil:
-		case n.DiskTrouble() != nil:
-			err = fmt.Errorf("consensus: this server does not start, because %w; repair the disk that has %s", n.DiskTrouble(), n.store.dir)
-		case n.store.snaps.openErr != nil:
-			err = n.store.snaps.openErr
-		case n.machine.restoreErr != nil:
-			err = fmt.Errorf("consensus: the newest snapshot in %s cannot be restored: %w; nothing was changed",
-				filepath.Join(n.store.dir, snapshotDir), n.machine.restoreErr)
-		}
 		if err != nil {
+			err = n.explainStartError(err)
 			undo()
 			return
 		}
 		if len(n.store.abandoned) > 0 {
-			n.store.forgetRestore(n.log)
+			n.store.cleanUpRestore(n.log)
 		}
 	}()
 	if err := n.store.recoverPeers(rc, n.machine, n.trans); err != nil {
@@ -209,12 +200,27 @@ func (n *Node) start(rc *raft.Config) (err error) {
 		return fmt.Errorf("consensus: %w", err)
 	}
 	const blocking = false
-	n.raft.RegisterObserver(raft.NewObserver(nil, blocking, n.noteLeader))
+	n.raft.RegisterObserver(raft.NewObserver(nil, blocking, n.observeLeaderChange))
 	n.restoredIndex = n.raft.AppliedIndex()
 	n.startedRaft.Store(n.raft)
 	n.store.snaps.started.Store(true)
 	n.machine.started.Store(true)
 	return nil
+}
+
+// explainStartError returns the cause of a failed start, if one of the wrappers around Raft has recorded it. Raft's own error does
+// not name the cause. If no cause is recorded, it returns err.
+func (n *Node) explainStartError(err error) error {
+	switch {
+	case n.DiskTrouble() != nil:
+		return fmt.Errorf("consensus: this server does not start, because %w; repair the disk that has %s", n.DiskTrouble(), n.store.dir)
+	case n.store.snaps.openErr != nil:
+		return n.store.snaps.openErr
+	case n.machine.restoreErr != nil:
+		return fmt.Errorf("consensus: the newest snapshot in %s cannot be restored: %w; nothing was changed",
+			filepath.Join(n.store.dir, snapshotDir), n.machine.restoreErr)
+	}
+	return err
 }
 
 func (n *Node) self() raft.Server {

@@ -122,7 +122,7 @@ func TestACommandThatTheLogCouldNotHoldIsRefused(t *testing.T) {
 	})
 }
 
-func TestThreeServersFoundAClusterTogether(t *testing.T) {
+func TestThreeServersBootstrapAClusterTogether(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		nw := newNetwork(t)
@@ -165,7 +165,7 @@ func TestThreeServersFoundAClusterTogether(t *testing.T) {
 }
 
 // A fourth server that expects three and finds a cluster does not found another.
-func TestNobodyFoundsASecondCluster(t *testing.T) {
+func TestNobodyBootstrapsASecondCluster(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		nw := newNetwork(t)
@@ -183,7 +183,7 @@ func TestNobodyFoundsASecondCluster(t *testing.T) {
 	})
 }
 
-func TestServersThatDisagreeFoundNothing(t *testing.T) {
+func TestServersThatDisagreeBootstrapNothing(t *testing.T) {
 	t.Parallel()
 	for name, other := range map[string]consensus.Candidate{
 		"another number":         {ID: "z", Name: "z", Addr: "127.0.0.1:1", Expect: 3},
@@ -218,7 +218,7 @@ func TestServersThatDisagreeFoundNothing(t *testing.T) {
 }
 
 // One of the servers has the data of another cluster. The others found theirs when an operator has emptied that.
-func TestFoundingWaitsForAServerWithOldData(t *testing.T) {
+func TestBootstrapWaitsForAServerWithOldData(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		nw := newNetwork(t)

@@ -27,15 +27,16 @@ func restrictModes(dir string) (err error) {
 	for _, path := range foldersOf(dir) {
 		if folder.IsLink(path) {
 			err = errors.Join(err, restrictLinked(path))
-		} else if path == dir {
+		} else if path == dir { // this walk includes the subfolders that are not symlinks
 			err = errors.Join(err, restrictToOwner(path, os.Chmod))
 		}
 	}
 	return err
 }
 
-// restrictLinked is restrictToOwner for the folder to which a symlink leads. Other programs may keep files there. Then these
-// files and the folder keep their modes, and restrictLinked returns an error if other users can enter the folder.
+// restrictLinked restricts the modes in the folder to which a symlink leads. It always restricts the files of this package, and
+// never changes other files. It restricts the folder itself only if no other program seems to keep files there. If the folder has
+// to stay open to other users for that reason, it returns an error.
 func restrictLinked(link string) error {
 	target, err := os.Stat(link)
 	if err != nil {
@@ -51,7 +52,7 @@ func restrictLinked(link string) error {
 		}
 	}
 	switch {
-	case target.Mode().Perm()&0o077 == 0:
+	case target.Mode().Perm()&0o077 == 0: // the folder is private already
 		return err
 	case foreignFile != "":
 		return errors.Join(err, fmt.Errorf("%s leads to a folder that also has %q, and stays open: link a folder of its own", link, foreignFile))

@@ -57,7 +57,7 @@ func (w *raftWrites) StoreLog(entry *raft.Log) error { return w.StoreLogs([]*raf
 func (w *raftWrites) StoreLogs(entries []*raft.Log) error {
 	disk := &w.n.diskWatch
 	limit := hangsAfter + time.Duration(sizeOf(entries))*time.Second/minDiskSpeed
-	store := func() error { return disk.noteResult(entriesWrite, w.LogStore.StoreLogs(entries)) }
+	store := func() error { return disk.recordResult(entriesWrite, w.LogStore.StoreLogs(entries)) }
 	changesServers := slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == raft.LogConfiguration })
 	if w.truncated.Swap(false) || changesServers {
 		return disk.timed(limit, func() error { return w.retryUntilStored(store) })
@@ -76,7 +76,7 @@ func (w *raftWrites) DeleteRange(first, last uint64) error {
 	w.truncated.Store(true)
 	disk := &w.n.diskWatch
 	return disk.timed(w.n.timeLimit(hangsAfter), func() error {
-		return w.retryUntilStored(func() error { return disk.noteResult(otherWrite, remove()) })
+		return w.retryUntilStored(func() error { return disk.recordResult(otherWrite, remove()) })
 	})
 }
 
@@ -95,25 +95,26 @@ func (w *raftWrites) SetUint64(key []byte, value uint64) error {
 	}
 	startedRaft := w.n.startedRaft.Load()
 	startsElection := startedRaft != nil && startedRaft.State() == raft.Candidate
-	// A candidate that stores a new term is starting its own election, and gives that election time to end (see awaitsElection).
+	// A candidate that stores a new term is starting its own election, and gives that election time to end (see isElectionPending).
 	if startsElection {
-		w.n.candidacy.noteBacking()
+		w.n.candidacy.recordBacking()
 	}
 	disk := &w.n.diskWatch
 	return disk.timed(hangsAfter, func() error {
-		return w.retryUntilStored(func() error { return disk.noteResult(otherWrite, w.StableStore.SetUint64(key, value)) })
+		return w.retryUntilStored(func() error { return disk.recordResult(otherWrite, w.StableStore.SetUint64(key, value)) })
 	})
 }
 
-// Set implements raft.StableStore. Raft stores a vote in two writes: first its term, then its candidate. After a crash
-// between the two, the vote of the new term would belong to the candidate of an earlier term, however short that
-// candidate's log is. So SetUint64 holds the term back, and Set stores it after the candidate.
+// Set implements raft.StableStore. Raft stores a vote in two writes: first the term, then the candidate. A crash between
+// the two would leave the new term together with the candidate of an earlier vote. Raft would then grant its vote in the
+// new term to that old candidate, without checking the candidate's log. So the order is reversed: SetUint64 keeps the
+// term in memory, and Set stores it after the candidate.
 func (w *raftWrites) Set(key, value []byte) error {
 	disk := &w.n.diskWatch
-	err := disk.noteResult(otherWrite, disk.timed(hangsAfter, func() error { return w.StableStore.Set(key, value) }))
+	err := disk.recordResult(otherWrite, disk.timed(hangsAfter, func() error { return w.StableStore.Set(key, value) }))
 	if err != nil || string(key) != voteCandidateKey {
 		return err
 	}
 	storeTerm := func() error { return w.StableStore.SetUint64([]byte(voteTermKey), w.voteTerm) }
-	return disk.noteResult(otherWrite, disk.timed(hangsAfter, storeTerm))
+	return disk.recordResult(otherWrite, disk.timed(hangsAfter, storeTerm))
 }

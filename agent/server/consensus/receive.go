@@ -19,7 +19,8 @@ import (
 // follower whose main loop waits for a slow disk still counts toward its leader's quorum. The response says only which
 // term this server has. The main loop must answer if the term has to change, or if Raft may be storing a vote.
 func (n *Node) answerHeartbeat(rpc raft.RPC) {
-	m, startedRaft := rpc.Command.(*raft.AppendEntriesRequest), n.startedRaft.Load()
+	m := rpc.Command.(*raft.AppendEntriesRequest)
+	startedRaft := n.startedRaft.Load() // nil while Raft starts
 	if n.isForeign(m) {
 		rpc.Respond(nil, errForeign)
 		return
@@ -37,7 +38,7 @@ func (n *Node) answerHeartbeat(rpc raft.RPC) {
 	if m.Term < term {
 		return
 	}
-	n.noteLeaderContact(m)
+	n.recordLeaderContact(m)
 	select { // Raft needs the heartbeat too, or it would start an election
 	case n.heartbeats <- oneWayRPC(m):
 	default: // another heartbeat is queued already
@@ -71,7 +72,7 @@ func (n *Node) receive() {
 		case rpc = <-n.heartbeats:
 		}
 		if _, ok := rpc.Command.(*raft.RequestPreVoteRequest); ok {
-			rpc.RespChan = n.notePreVote(rpc.RespChan)
+			rpc.RespChan = n.interceptPreVoteResponse(rpc.RespChan)
 		}
 		if err := n.dispatch(rpc); err != nil {
 			rpc.Respond(nil, err)
@@ -102,19 +103,19 @@ func (n *Node) dispatch(rpc raft.RPC) error {
 	return n.deliver(rpc)
 }
 
-// notePreVote returns a channel that receives Raft's response to a pre-vote request, and forwards it to respChan. On the way,
-// it measures the duration: Raft 1.7.3 reports pre-votes only under the metric for votes.
+// interceptPreVoteResponse returns a channel that receives Raft's response to a pre-vote request, and forwards the response to
+// respChan. It also measures the duration, because Raft 1.7.3 reports pre-votes only under the metric for votes.
 //
-// If Raft has granted the pre-vote, notePreVote records that this server "backs" a candidate: the server gives that candidate
-// time to win, and starts no election of its own meanwhile (see awaitsElection).
-func (n *Node) notePreVote(respChan chan<- raft.RPCResponse) chan<- raft.RPCResponse {
+// A granted pre-vote is recorded, so that this server gives the candidate time to win, and starts no election of its own
+// meanwhile (see isElectionPending).
+func (n *Node) interceptPreVoteResponse(respChan chan<- raft.RPCResponse) chan<- raft.RPCResponse {
 	answer, begun := make(chan raft.RPCResponse, 1), time.Now()
 	n.tasks.Go(func() {
 		select {
 		case response := <-answer:
 			metrics.MeasureSince([]string{"raft", "rpc", "requestPreVote"}, begun)
 			if preVote, ok := response.Response.(*raft.RequestPreVoteResponse); ok && preVote.Granted {
-				n.candidacy.noteBacking()
+				n.candidacy.recordBacking()
 			}
 			respChan <- response // does not block: the channel has a buffer of one
 		case <-n.runCtx.Done():
@@ -165,8 +166,8 @@ func (n *Node) inspect(message any) error {
 	if n.isForeign(message) {
 		return errForeign
 	}
-	if n.contradicts(message) {
-		n.machine.haltWith(errors.Join(errContradicted, n.store.noteContradicted()))
+	if n.contradicts(message) { // the message proves that this server's newest snapshot was never committed
+		n.machine.haltWith(errors.Join(errContradicted, n.store.markContradicted()))
 		return errContradicted
 	}
 	switch m := message.(type) {
@@ -175,9 +176,9 @@ func (n *Node) inspect(message any) error {
 	case *raft.RequestPreVoteRequest:
 		n.admitCandidate(&m.RPCHeader, m.LastLogTerm, m.LastLogIndex)
 	case *raft.RequestVoteRequest:
-		// A new election has begun. Give the candidate time to win, whether or not Raft grants the vote (see awaitsElection).
+		// A new election has begun. Give the candidate time to win, whether or not Raft grants the vote (see isElectionPending).
 		if m.Term > n.raft.CurrentTerm() {
-			n.candidacy.noteBacking()
+			n.candidacy.recordBacking()
 		}
 		n.admitCandidate(&m.RPCHeader, m.LastLogTerm, m.LastLogIndex)
 	case *raft.TimeoutNowRequest:
@@ -200,11 +201,11 @@ func (n *Node) inspectEntries(m *raft.AppendEntriesRequest) {
 	_, senderAddr := sender(m)
 	fromLeader := senderAddr != "" && m.Term >= n.raft.CurrentTerm() // the message of replayAppliedEntries has no sender
 	if fromLeader {
-		n.noteLeaderContact(m)
+		n.recordLeaderContact(m)
 	}
 	// A heartbeat carries no commit index. While the disk hangs, deliver refuses the message, so Raft does not get its entries.
 	if fromLeader && !isHeartbeat(m) && !n.diskWatch.hangs() {
-		n.noteCommitted(m.LeaderCommitIndex)
+		n.recordLeaderCommit(m.LeaderCommitIndex)
 	}
 	// Raft would apply its own log up to LeaderCommitIndex. But its log is known to match the leader's only up to the last
 	// entry of this message.
@@ -222,8 +223,8 @@ type contact struct {
 	at   time.Time
 }
 
-// noteLeaderContact records that a message from a leader has arrived.
-func (n *Node) noteLeaderContact(m *raft.AppendEntriesRequest) {
+// recordLeaderContact records that a message from a leader has arrived.
+func (n *Node) recordLeaderContact(m *raft.AppendEntriesRequest) {
 	last := n.leaderContact.Load()
 	if last != nil && m.Term < last.term {
 		return

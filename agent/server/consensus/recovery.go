@@ -61,22 +61,29 @@ func (st *storage) recoverPeers(rc *raft.Config, fsm raft.FSM, trans raft.Transp
 	return nil
 }
 
-// preferRecovered makes sure that every later start uses the snapshot that the recovery has written. Of two snapshots
-// with the same term and index, Raft takes the one with the later timestamp. If the clock was set back, that is the old
-// snapshot, which still lists the lost servers. It has the same state as the new one, so preferRecovered deletes it.
+// preferRecovered makes sure that every later start uses the snapshot that the recovery has written.
+//
+// An old snapshot can have the same term and index as the recovered snapshot. Raft then uses the one with the later
+// timestamp. If the clock was set back, Raft would choose the old snapshot, which still lists the lost servers. So
+// preferRecovered deletes such old snapshots. No data is lost, because snapshots with the same term and index have the
+// same state.
 func (st *storage) preferRecovered() error {
-	list, err := st.snaps.SnapshotStore.List() // in the order of the next start; snapshots.List puts the last written one first
+	// Ask the library's store directly: the first snapshot in its list is the one that the next start would use. The wrapper
+	// st.snaps would hide the problem, because it lists the recovered snapshot first.
+	list, err := st.snaps.SnapshotStore.List()
 	if err != nil {
 		return err
 	}
 	for i, snapshot := range list {
-		if slices.Equal(snapshot.Configuration.Servers, st.peers.Servers) {
+		isRecovered := slices.Equal(snapshot.Configuration.Servers, st.peers.Servers)
+		if isRecovered {
 			return nil
 		}
 		nextHasSameState := i+1 < len(list) && termAndIndex(list[i+1]) == termAndIndex(snapshot)
 		if !nextHasSameState {
 			break
 		}
+		// The rename hides the snapshot from Raft in one atomic step.
 		folder := filepath.Join(st.dir, snapshotDir, snapshot.ID)
 		if err := errors.Join(os.Rename(folder, folder+unfinishedSuffix), atomicfile.SyncDir(filepath.Dir(folder))); err != nil {
 			return err

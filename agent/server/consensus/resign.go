@@ -91,15 +91,20 @@ func (n *Node) nominateSuccessor(term uint64) raft.ServerAddress {
 // random between advancing that index and storing new entries, so under load the index can lag by any number of disk writes.
 func (n *Node) resignOnStall(ctx context.Context) {
 	defer n.stalledSince.Store(nil)
-	storedIndex := n.raft.CommitIndex()
+	storedIndex := n.raft.CommitIndex() // the highest index that a quorum is known to have stored
 	n.pollUntil(ctx, stallCheckEvery, func() bool {
-		term, now, previousIndex := n.raft.CurrentTerm(), time.Now(), storedIndex
+		term := n.raft.CurrentTerm()
+		now := time.Now()
 		if n.ReadyForConsistentReads() {
-			n.age.noteUpToDate(n.quorumConfirmed(term).at) // Age needs this once this server is a follower again
+			// A second job of this loop: record when a quorum last confirmed this leader. If this server loses the
+			// leadership, Age measures the staleness of its state from that moment.
+			n.age.recordUpToDate(n.quorumConfirmed(term).at)
 		}
 		commitIndex := n.raft.CommitIndex()
+		previousIndex := storedIndex
 		storedIndex = max(previousIndex, commitIndex, n.quorumStored(term))
-		if storedIndex > previousIndex || commitIndex >= n.raft.LastIndex() {
+		isStalled := storedIndex == previousIndex && commitIndex < n.raft.LastIndex()
+		if !isStalled {
 			n.stalledSince.Store(nil)
 			return false
 		}

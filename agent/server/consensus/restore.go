@@ -13,17 +13,18 @@ import (
 // majority has the snapshot. The restore may go on after ctx has ended. When it has succeeded, onRestored is
 // called, even if Restore has already returned.
 //
-// The function merge returns the snapshot and its size. It may read from the current state
-// who belongs to the cluster (see fsm.Merge): until the restore has ended, no entry can
-// change that. The state machine must accept the snapshot, because Raft cannot undo a restore
-// that fails.
+// The function merge returns the snapshot and its size. It may copy into the snapshot the parts of the current state that
+// survive a restore, such as who belongs to the cluster (see fsm.Merge). Writes to these parts are refused until the
+// restore has ended. The state machine must accept the snapshot, because Raft cannot undo a restore that fails.
 func (n *Node) Restore(ctx context.Context, meta *raft.SnapshotMeta, merge func() (io.Reader, int64, error), onRestored func()) error {
 	n.restoreLock.Lock()
-	term, resigned := n.raft.CurrentTerm(), n.resignation.next()
+	term := n.raft.CurrentTerm()
+	resigned := n.resignation.next()
 	// merge needs all committed entries in the state. Also, Raft refuses a restore while a configuration change is not
 	// committed.
 	err := n.Barrier(ctx)
-	mergedMeta, snapshot := *meta, io.Reader(nil)
+	mergedMeta := *meta
+	var snapshot io.Reader
 	if err == nil {
 		snapshot, mergedMeta.Size, err = merge()
 	}
@@ -55,16 +56,17 @@ func (n *Node) Restore(ctx context.Context, meta *raft.SnapshotMeta, merge func(
 // restore returns when a majority has the snapshot, or when this server no longer leads.
 func (n *Node) restore(meta *raft.SnapshotMeta, r io.Reader) error {
 	earlierRestores := n.machine.restores.Load()
-	err := n.store.noteRestore()
+	err := n.store.markRestoring()
 	if err == nil {
 		err = n.raft.Restore(meta, r, 0)
 	}
 	n.replacedLastIndex.Store(0)
-	// The restore is over if a majority has the snapshot, or if it has failed before the state was replaced. A new snapshot on the
-	// disk does not tell that: it may be one that this server has taken meanwhile.
+	// The marker file of markRestoring lets the next start undo an unfinished restore. It is not needed if a majority has the
+	// snapshot, or if the restore has failed before the state was replaced. The state machine's counter shows whether the state
+	// was replaced. A new snapshot on the disk would not show that, because this server may have taken an ordinary one meanwhile.
 	stateIsReplaced := n.machine.restores.Load() != earlierRestores
 	if err == nil || !stateIsReplaced {
-		n.store.forgetRestore(n.log)
+		n.store.cleanUpRestore(n.log)
 		return err
 	}
 	// This server has the snapshot, and the other servers may or may not get it. ErrNotLeader would tell the caller that
@@ -85,7 +87,8 @@ type termReader struct {
 }
 
 func (r *termReader) Read(p []byte) (int, error) {
-	r.n.replacedLastIndex.Store(r.n.raft.LastIndex()) // for awaitRestoredState
+	// A read shows that Raft has begun the restore. From here on, Shutdown has to wait (see awaitRestoredState).
+	r.n.replacedLastIndex.Store(r.n.raft.LastIndex())
 	switch {
 	case r.n.stopped():
 		return 0, ErrShutdown
@@ -98,7 +101,11 @@ func (r *termReader) Read(p []byte) (int, error) {
 // awaitRestoredState waits while Raft passes the snapshot of a restore to the state machine. Raft panics if it is shut
 // down during that step. The step is over when Raft's applied index is higher than the last index of the replaced log.
 func (n *Node) awaitRestoredState() {
-	for n.replacedLastIndex.Load() >= max(n.raft.AppliedIndex(), 1) { // replacedLastIndex is 0 outside a restore
+	for {
+		replacedLastIndex := n.replacedLastIndex.Load() // 0 outside a restore
+		if n.raft.AppliedIndex() > replacedLastIndex || replacedLastIndex == 0 {
+			return
+		}
 		time.Sleep(catchUpEvery)
 	}
 }

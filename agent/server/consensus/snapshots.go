@@ -117,7 +117,7 @@ func (s *snapshotSink) Close() error {
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(s.dir))
 	}
-	s.journal.noteSnapshotSize(s.size, s.coveredBytes)
+	s.journal.recordSnapshotSize(s.size, s.coveredBytes)
 	s.journal.setNewestSnapshot(s.index, s.term)
 	return nil
 }

@@ -20,9 +20,11 @@ type startCheck struct {
 	postponedChecked func() error
 }
 
-// newStartCheck is called before the log is opened. If the server was off for too long, it postpones cfg.Checked until
-// decide has allowed the start. cfg.Checked may update the last-seen time, and a second attempt to start would then
-// pass the check.
+// newStartCheck is called before the log is opened. If the server was off for too long, it modifies cfg: it replaces the
+// hook cfg.Checked by a function that does nothing. decide calls the real hook once it has allowed the start.
+//
+// The reason is that opening the log calls cfg.Checked, which may update the last-seen time. A server whose start was
+// refused would then look recent, and its second attempt would succeed.
 func newStartCheck(cfg *Config) (*startCheck, error) {
 	c := &startCheck{cfg: cfg}
 	if cfg.RejoinAgeMax <= 0 {
@@ -45,7 +47,8 @@ func newStartCheck(cfg *Config) (*startCheck, error) {
 // postponed call of Config.Checked.
 func (c *startCheck) decide(dir string, log Store) (*raft.Configuration, error) {
 	_, err := os.Lstat(filepath.Join(dir, peersFile))
-	hasPeersFile, tooOld := err == nil, !c.staleSince.IsZero()
+	hasPeersFile := err == nil
+	tooOld := !c.staleSince.IsZero()
 	if !hasPeersFile && !tooOld {
 		return nil, nil
 	}

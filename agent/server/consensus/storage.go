@@ -90,7 +90,8 @@ func openStorage(cfg *Config) (_ *storage, err error) {
 		return nil, err
 	}
 	st.movable, _ = diskLog.(*movableLog)
-	st.files, st.close, st.damage = diskLog, diskLog.Close, newDamage(cfg.Log)
+	st.files, st.close = diskLog, diskLog.Close
+	st.damage = newDamage(cfg.Log)
 	defer func() {
 		if err != nil {
 			diskLog.Close()
@@ -244,25 +245,13 @@ func (st *storage) prepareStart() (undo func(), err error) {
 	if st.movable != nil {
 		st.movable.bolt.started = true
 	}
-	halfWritten, err := pathsWithSuffix(filepath.Join(st.dir, snapshotDir), unfinishedSuffix)
-	err = errors.Join(err, dropUnfinishedMove(st.dir))
-	for _, dir := range halfWritten {
-		if isSnapshot(filepath.Base(dir)) {
-			err = errors.Join(err, os.RemoveAll(dir))
-		}
-	}
-	if err != nil {
+	if err := st.removeLeftovers(); err != nil {
 		return nil, fmt.Errorf("consensus: %w", err)
 	}
-	file := filepath.Join(st.dir, endFile)
-	endJSON, err := os.ReadFile(file)
-	if err == nil {
-		err = errors.Join(os.Remove(file), atomicfile.SyncDir(st.dir))
-	} else if errors.Is(err, os.ErrNotExist) {
-		err = nil
-	}
+	endJSON, err := st.removeEndFile()
 	if err == nil && st.discardLog {
-		endJSON, err = nil, st.journal.clear() // end.json describes the deleted log, so undo must not write it back
+		endJSON = nil // it describes the deleted log, so undo must not write it back
+		err = st.journal.clear()
 	}
 	if err == nil {
 		err = st.journal.dropConflicting()
@@ -274,7 +263,7 @@ func (st *storage) prepareStart() (undo func(), err error) {
 	undo = func() {
 		unhide()
 		if len(endJSON) > 0 {
-			atomicfile.Write(file, endJSON, 0o600)
+			atomicfile.Write(filepath.Join(st.dir, endFile), endJSON, 0o600)
 		}
 	}
 	if err != nil {
@@ -282,6 +271,28 @@ func (st *storage) prepareStart() (undo func(), err error) {
 		return nil, fmt.Errorf("consensus: %w", err)
 	}
 	return undo, nil
+}
+
+// removeLeftovers deletes half-written snapshots, and the remains of an unfinished move of the log.
+func (st *storage) removeLeftovers() error {
+	halfWritten, err := pathsWithSuffix(filepath.Join(st.dir, snapshotDir), unfinishedSuffix)
+	err = errors.Join(err, cleanUpMove(st.dir))
+	for _, dir := range halfWritten {
+		if isSnapshot(filepath.Base(dir)) {
+			err = errors.Join(err, os.RemoveAll(dir))
+		}
+	}
+	return err
+}
+
+// removeEndFile durably deletes end.json, if it exists. It returns the content of the file, even if the deletion fails.
+func (st *storage) removeEndFile() ([]byte, error) {
+	file := filepath.Join(st.dir, endFile)
+	content, err := os.ReadFile(file)
+	if err != nil {
+		return content, ignoreMissing(err)
+	}
+	return content, errors.Join(os.Remove(file), atomicfile.SyncDir(st.dir))
 }
 
 // newestSnapshot returns the index and the term of the last entry of the newest snapshot. It returns nil if there is no

@@ -32,9 +32,9 @@ func (t *transport) AppendEntries(
 	if hasPlaceholder(req.Entries) {
 		return errPlaceholder
 	}
-	sent := t.n.followers.noteSend(req.Term)
+	sent := t.n.followers.recordSend(req.Term)
 	err := t.NetworkTransport.AppendEntries(id, addr, req, resp)
-	t.n.followers.noteAppendResult(id, sent, req, resp, err)
+	t.n.followers.recordAppendResult(id, sent, req, resp, err)
 	if err != nil && !isHeartbeat(req) {
 		t.n.awaitReachable(id, req.Term)
 	}
@@ -49,9 +49,9 @@ func (t *transport) InstallSnapshot(
 	if req.Term == t.n.resignedTerm.Load() {
 		return errResigned
 	}
-	sent := t.n.followers.noteSendSnapshot(id, req.Term)
+	sent := t.n.followers.recordSendSnapshot(id, req.Term)
 	err := t.NetworkTransport.InstallSnapshot(id, addr, req, resp, data)
-	t.n.followers.noteInstallResult(id, sent, req, resp, err)
+	t.n.followers.recordInstallResult(id, sent, req, resp, err)
 	if err != nil {
 		t.n.awaitReachable(id, req.Term)
 	}
@@ -61,8 +61,9 @@ func (t *transport) InstallSnapshot(
 // followerCheckEvery is how often a leader that waits for a follower checks whether the wait is over.
 const followerCheckEvery = 100 * time.Millisecond
 
-// awaitReachable blocks while the heartbeats to a follower fail. That keeps Raft's backoff short: Raft doubles its
-// pause after each failed attempt to replicate, and would send nothing for up to 10 s after the follower is back.
+// awaitReachable blocks while the heartbeats to a follower fail. Its callers delay their error in this way, so that Raft
+// sees only one failed attempt to replicate. Raft doubles its pause after each failure, and would otherwise send nothing
+// for up to 10 s after the follower is back.
 func (n *Node) awaitReachable(id raft.ServerID, term uint64) {
 	if n.startedRaft.Load() == nil {
 		return
@@ -113,8 +114,9 @@ func (t *transport) RequestVote(
 	id raft.ServerID, addr raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
 ) error {
 	if req.Term == t.n.candidacy.term.Load() {
-		// This server has started the election early, with Stand (see campaign.go), so Raft marks it as a leadership transfer.
-		// With that mark, even a server that still has a leader would vote.
+		// This election comes from a campaign after a lost leader (see campaign.go). A campaign starts it with a TimeoutNow
+		// message, so Raft marks the request as a leadership transfer. Remove that mark, or even a server that still has a leader
+		// would vote.
 		ordinary := *req
 		ordinary.LeadershipTransfer = false
 		req = &ordinary

@@ -16,7 +16,7 @@ func TestNoWaitForAFollowerBeforeRaftHasStarted(t *testing.T) {
 		n.awaitReachable("b", term)
 
 		req := &raft.InstallSnapshotRequest{Term: term, LastLogIndex: 10}
-		n.followers.noteInstallResult("b", n.followers.noteSendSnapshot("b", term), req, &raft.InstallSnapshotResponse{Term: term, Success: true}, nil)
+		n.followers.recordInstallResult("b", n.followers.recordSendSnapshot("b", term), req, &raft.InstallSnapshotResponse{Term: term, Success: true}, nil)
 		if f := n.followers.get("b", term); f.pauseBeforeSnapshot(req.LastLogIndex) == 0 {
 			t.Fatal("the snapshot does not count as repeated")
 		}

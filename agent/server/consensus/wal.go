@@ -84,7 +84,9 @@ func (l *walLog) openLibrary() (*wal.WAL, error) {
 
 // repair finishes or undoes what a crash has left. It also syncs all entries, because Raft assumes that the entries it
 // finds at the start are durable.
-func (l *walLog) repair() error { return l.write(func(*wal.WAL) error { return nil }) }
+func (l *walLog) repair() error {
+	return l.write(func(*wal.WAL) error { return nil }) // even an empty write runs the pending repair
+}
 
 // write changes the entries. After an error the log is as it was before.
 func (l *walLog) write(change func(*wal.WAL) error) error {
@@ -119,7 +121,9 @@ func (l *walLog) repairLocked() error {
 	if !l.needsRepair {
 		return nil
 	}
-	if err := l.files.trim(l.goodSegments[len(l.goodSegments)-1]); err != nil {
+	// Erase the remains of a failed write from the tail, store the good list of files, and let the library read both again.
+	tail := l.goodSegments[len(l.goodSegments)-1]
+	if err := l.files.trim(tail); err != nil {
 		return err
 	}
 	l.goodSegments = l.withUnsealedTail(l.goodSegments)
@@ -139,7 +143,8 @@ func (l *walLog) repairLocked() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.wal.Close()
-	l.wal, l.needsRepair = reopened, false
+	l.wal = reopened
+	l.needsRepair = false
 	return nil
 }
 
@@ -151,14 +156,17 @@ func (l *walLog) withUnsealedTail(list []types.SegmentInfo) []types.SegmentInfo 
 	return l.withNewFile(list)
 }
 
-// withNewFile returns the list with a new last file, unless the current last file is empty.
+// withNewFile marks the last file of list as sealed, in place, and appends a new last file. If the last file is empty, it returns
+// list unchanged. It changes nothing on the disk.
 func (l *walLog) withNewFile(list []types.SegmentInfo) []types.SegmentInfo {
 	tail := &list[len(list)-1]
 	file := l.files.file(*tail)
 	if file.lastIndex() == 0 {
 		return list
 	}
-	tail.SealTime, tail.MaxIndex, tail.IndexStart = time.Now(), file.lastIndex(), uint64(file.indexAt)
+	tail.SealTime = time.Now()
+	tail.MaxIndex = file.lastIndex()
+	tail.IndexStart = uint64(file.indexAt)
 	return append(list, l.newSegment(tail.MaxIndex+1))
 }
 
@@ -186,7 +194,9 @@ func (l *walLog) keepFrom(firstKept uint64) error {
 		return err
 	}
 	// A repair switches the library to the new files.
-	l.goodSegments, l.needsRepair, l.triedWrite = list, true, true
+	l.goodSegments = list
+	l.needsRepair = true
+	l.triedWrite = true
 	return l.repairLocked()
 }
 
@@ -199,7 +209,8 @@ func (l *walLog) copyEntries(nextIndex, lastIndex uint64) ([]types.SegmentInfo, 
 		if err := l.fillFile(info, lastIndex); err != nil {
 			return list, err
 		}
-		nextIndex, list = l.files.file(info).lastIndex()+1, l.withUnsealedTail(list)
+		nextIndex = l.files.file(info).lastIndex() + 1
+		list = l.withUnsealedTail(list)
 	}
 	return list, nil
 }
@@ -225,7 +236,8 @@ func (l *walLog) fillFile(info types.SegmentInfo, lastIndex uint64) error {
 		if err := new(wal.BinaryCodec).Encode(&entry, &encoded); err != nil {
 			return err
 		}
-		batch, size = append(batch, types.LogEntry{Index: index, Data: encoded.Bytes()}), size+encoded.Len()
+		batch = append(batch, types.LogEntry{Index: index, Data: encoded.Bytes()})
+		size += encoded.Len()
 		if index < lastIndex && size < min(copyBatch, int(info.SizeLimit)) {
 			continue
 		}

@@ -79,8 +79,9 @@ func (s *segmentFiles) scan(info types.SegmentInfo) error {
 		return err
 	}
 	file := s.file(info)
+	file.layout = found.layout
 	// The process may have died before it synced its last batch, so that batch counts as not synced until trim has run.
-	file.layout, file.unsyncedFrom = found.layout, found.lastBatch
+	file.unsyncedFrom = found.lastBatch
 	if file.lastIndex() < info.MaxIndex {
 		return fmt.Errorf("%w: %s lacks entries", types.ErrCorrupt, file.path)
 	}
@@ -106,6 +107,11 @@ func (s *segmentFiles) trim(info types.SegmentInfo) error {
 	}
 	// After a failed sync, Linux keeps the data in the page cache and never writes it. So all bytes that may not be on the
 	// disk are written again: the good batches that are not synced, and then the zeros.
+	//
+	//	rewriteFrom to file.end        good batches, which are read and written back
+	//	file.end to file.remainsEnd    remains of a failed write, which become zeros
+	//
+	// remainsEnd never shrinks before a successful sync: the zeros of an earlier, failed trim may be in the page cache only.
 	file.remainsEnd = max(file.remainsEnd, dataEnd)
 	rewriteFrom := file.end
 	if file.unsyncedFrom != allSynced {
@@ -125,7 +131,8 @@ func (s *segmentFiles) trim(info types.SegmentInfo) error {
 	if err := f.Sync(); err != nil {
 		return err
 	}
-	file.unsyncedFrom, file.remainsEnd = allSynced, 0
+	file.unsyncedFrom = allSynced
+	file.remainsEnd = 0
 	return nil
 }
 
@@ -210,7 +217,8 @@ func (f *segmentFile) addBatch(entries []types.LogEntry, indexAt uint64) {
 	frameOffset := max(f.end, fileHeader)
 	for _, e := range entries {
 		size := uint32(len(e.Data))
-		crc := crc32.Update(crc32.Checksum(e.Data, castagnoli), castagnoli, zeros[:padded(size)-int64(size)])
+		padding := zeros[:padded(size)-int64(size)]
+		crc := crc32.Update(crc32.Checksum(e.Data, castagnoli), castagnoli, padding)
 		f.entries = append(f.entries, entryFrame{offset: uint32(frameOffset), size: size, crc: crc})
 		frameOffset += frameHeader + padded(size)
 	}
@@ -219,7 +227,8 @@ func (f *segmentFile) addBatch(entries []types.LogEntry, indexAt uint64) {
 		frameOffset = f.indexAt + padded(4*uint32(len(f.entries))) // the index block has 4 bytes for each entry
 		f.entries = slices.Clone(f.entries)                        // a sealed file gets no more entries, so release the spare capacity
 	}
-	f.lastBatch, f.end = f.end, frameOffset+frameHeader // the batch ends with a commit frame, which is only a header
+	f.lastBatch = f.end
+	f.end = frameOffset + frameHeader // the batch ends with a commit frame, which is only a header
 }
 
 // frameOf returns where an entry is.

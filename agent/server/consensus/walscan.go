@@ -59,7 +59,7 @@ func checkSegment(file string, si types.SegmentInfo, check entryCheck) (problem 
 func checkOpenSegment(f io.ReaderAt, size int64, si types.SegmentInfo, check entryCheck) (problem string, err error) {
 	s, err := scanSegment(f, si, size, check)
 	if err == nil {
-		if si.SealTime.IsZero() {
+		if isTail := si.SealTime.IsZero(); isTail {
 			problem, err = s.tailDamage(f)
 		} else {
 			problem, err = s.sealedDamage(f, si)
@@ -146,7 +146,7 @@ func (s *scan) readBatch(position int64, crc uint32) (good bool, err error) {
 		case kind != segment.FrameCommit && position+padded(n) > s.size: // the payload would end after the file
 			return false, nil
 		case kind == segment.FrameCommit:
-			if n != crc {
+			if storedCRC := n; storedCRC != crc {
 				return false, nil
 			}
 			s.lastBatch, s.end = s.end, position
@@ -157,27 +157,38 @@ func (s *scan) readBatch(position int64, crc uint32) (good bool, err error) {
 			s.indexAt = position
 		}
 		crc = crc32.Update(crc, castagnoli, h)
-		// Read the payload in pieces. Each piece goes into the checksum of the batch, and into that of its entry. The first piece
-		// of an entry is enough for s.check.
-		for remaining := padded(n); remaining > 0; {
-			p := s.buf[:min(remaining, int64(len(s.buf)))]
-			if _, err := io.ReadFull(s.r, p); err != nil {
-				return false, ignoreEOF(err)
-			}
-			crc = crc32.Update(crc, castagnoli, p)
-			if kind == segment.FrameEntry {
-				entry := &s.entries[len(s.entries)-1]
-				entry.crc = crc32.Update(entry.crc, castagnoli, p)
-			}
-			if kind == segment.FrameEntry && remaining == padded(n) && s.checkErr == nil {
-				if index, logType, data, isWholeCommand := parseEntryStart(p, n); isWholeCommand {
-					s.checkErr = s.check(index, logType, data)
-				}
-			}
-			remaining -= int64(len(p))
+		crc, err = s.readPayload(kind, n, crc)
+		if err != nil {
+			return false, ignoreEOF(err)
 		}
 		position += padded(n)
 	}
+}
+
+// readPayload reads the payload and the padding of a frame in pieces, and returns batchCRC updated with these bytes. If the frame
+// is an entry, it must be the last of s.entries. readPayload then also computes the entry's own checksum, and calls s.check, for
+// which the first piece is enough.
+func (s *scan) readPayload(kind byte, size, batchCRC uint32) (uint32, error) {
+	for remaining := padded(size); remaining > 0; {
+		isFirstPiece := remaining == padded(size)
+		piece := s.buf[:min(remaining, int64(len(s.buf)))]
+		if _, err := io.ReadFull(s.r, piece); err != nil {
+			return 0, err
+		}
+		remaining -= int64(len(piece))
+		batchCRC = crc32.Update(batchCRC, castagnoli, piece)
+		if kind != segment.FrameEntry {
+			continue
+		}
+		entry := &s.entries[len(s.entries)-1]
+		entry.crc = crc32.Update(entry.crc, castagnoli, piece)
+		if isFirstPiece && s.checkErr == nil {
+			if index, logType, data, isWholeCommand := parseEntryStart(piece, size); isWholeCommand {
+				s.checkErr = s.check(index, logType, data)
+			}
+		}
+	}
+	return batchCRC, nil
 }
 
 // maxEntryTrailer is the largest number of bytes that follow the data of an entry without extensions: the length of the
@@ -185,7 +196,8 @@ func (s *scan) readBatch(position int64, crc uint32) (good bool, err error) {
 const maxEntryTrailer = 1 + 16
 
 // parseEntryStart decodes the beginning of an entry of size bytes, in the format of codec.go in raft-wal. isWholeCommand is false
-// if the entry has extensions: its data may then be a piece of a command, which begins with any byte.
+// if the entry has extensions. Its data may then be one chunk of a large command, which cannot be checked on its own. An entry
+// that cannot be decoded is returned with index 0 and no data.
 func parseEntryStart(b []byte, size uint32) (index uint64, kind raft.LogType, data []byte, isWholeCommand bool) {
 	remaining := uint64(size)
 	var fields [4]uint64 // index, term, type, length of the data
@@ -194,10 +206,13 @@ func parseEntryStart(b []byte, size uint32) (index uint64, kind raft.LogType, da
 		if n <= 0 {
 			return 0, 0, nil, true
 		}
-		fields[i], b, remaining = v, b[n:], remaining-uint64(n)
+		fields[i] = v
+		b = b[n:]
+		remaining -= uint64(n)
 	}
-	dataSize := fields[3]
-	return fields[0], raft.LogType(fields[2]), b[:min(dataSize, uint64(len(b)))], remaining <= dataSize+maxEntryTrailer
+	index, kind, dataSize := fields[0], raft.LogType(fields[2]), fields[3]
+	hasExtensions := remaining > dataSize+maxEntryTrailer
+	return index, kind, b[:min(dataSize, uint64(len(b)))], !hasExtensions
 }
 
 func ignoreEOF(err error) error {
@@ -247,7 +262,8 @@ func (s *scan) tailDamage(f io.ReaderAt) (string, error) {
 		kind, _, ok := parseFrameHeader(rest[offset-frameHeader:])
 		// A batch begins after a commit frame. The first frame may be a commit frame that is too damaged to parse.
 		followsCommit := ok && kind == segment.FrameCommit
-		if offset > frameHeader && !followsCommit {
+		followsFirstFrame := offset == frameHeader
+		if !followsFirstFrame && !followsCommit {
 			continue
 		}
 		restScan.r, restScan.size = bytes.NewReader(rest[offset:]), int64(len(rest)-offset)
