@@ -40,6 +40,7 @@ func (g *Group[K, V]) Do(ctx context.Context, key K, fresh bool, fn func() (V, e
 		previous := g.newest[key]
 		isTooOld := fresh && previous != nil && previous.begun
 		if previous == nil || isTooOld {
+			// This caller runs fn itself. If a call is running, the new call waits for it, and later callers can join meanwhile.
 			c := &call[V]{begun: previous == nil, done: make(chan struct{})}
 			if g.newest == nil {
 				g.newest = map[K]*call[V]{}
@@ -50,6 +51,7 @@ func (g *Group[K, V]) Do(ctx context.Context, key K, fresh bool, fn func() (V, e
 			return c.value, c.err
 		}
 		g.mu.Unlock()
+		// Share the result of the other caller. If its call is abandoned, try again.
 		select {
 		case <-previous.done:
 			if !previous.abandoned {
