@@ -81,16 +81,17 @@ func limit(root fs.FS, machine Size) Size {
 		if len(fields) != 3 {
 			continue
 		}
+		controllers, ownGroup := fields[1], fields[2]
 		mountPoint, limitFile, usedLine := "sys/fs/cgroup", "memory.max", "anon" // the names in cgroup v2
-		if isCgroupV1 := fields[1] != ""; isCgroupV1 {
+		if isCgroupV1 := controllers != ""; isCgroupV1 {
 			mountPoint, limitFile, usedLine = "sys/fs/cgroup/memory", "memory.limit_in_bytes", "total_rss"
-			if !slices.Contains(strings.Split(fields[1], ","), "memory") {
+			if !slices.Contains(strings.Split(controllers, ","), "memory") {
 				continue
 			}
 		}
 		// Walk up to the root, because the limits of the parent groups apply too. Some folders may be missing: a container may get
 		// the path that its group has on the host, but see that group as the root.
-		for group := path.Join("/", fields[2]); ; group = path.Dir(group) {
+		for group := path.Join("/", ownGroup); ; group = path.Dir(group) {
 			folder := path.Join(mountPoint, group)
 			if groupLimit, ok := readNumber(root, path.Join(folder, limitFile), ""); ok {
 				used, _ := readNumber(root, path.Join(folder, "memory.stat"), usedLine)
@@ -105,7 +106,8 @@ func limit(root fs.FS, machine Size) Size {
 	return size
 }
 
-// readNumber reads a number from the line of a file that begins with name.
+// readNumber reads a number from the line of a file that begins with name. For a file that has only a number, name is "". ok is
+// false if there is no number, as for the limit "max".
 func readNumber(root fs.FS, file, name string) (n uint64, ok bool) {
 	b, _ := fs.ReadFile(root, file)
 	for line := range strings.Lines(string(b)) {
