@@ -171,7 +171,7 @@ func (f *fields) duration(n protowire.Number, v *time.Duration) {
 		integer(f, 1, &p.seconds)
 		integer(f, 2, &p.nanos)
 	})
-	if f.number == n {
+	if wasDecoded := f.number == n; wasDecoded {
 		*v = time.Duration(p.seconds)*time.Second + time.Duration(p.nanos)
 	}
 }
@@ -183,6 +183,7 @@ func message[T any](f *fields, n protowire.Number, v *T, visit func(*fields, *T)
 		f.out = protowire.AppendTag(f.out, n, protowire.BytesType)
 		start := len(f.out)
 		visit(f, v)
+		// The length comes before the message, but is known only after the message is encoded.
 		var length [10]byte
 		f.out = slices.Insert(f.out, start, protowire.AppendVarint(length[:0], uint64(len(f.out)-start))...)
 	case f.arrived(n, protowire.BytesType):
