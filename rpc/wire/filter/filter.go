@@ -91,7 +91,7 @@ func ParseTree(expr string) (*bexpr.Evaluator, grammar.Expression, error) {
 		return nil, nil, err
 	}
 	text := quotePaths(expr)
-	tree, release, err := parseInTurn(text)
+	tree, release, err := parseThrottled(text)
 	defer release()
 	if err != nil {
 		return nil, nil, err
@@ -103,31 +103,32 @@ func ParseTree(expr string) (*bexpr.Evaluator, grammar.Expression, error) {
 	return eval, tree, err
 }
 
-// parsers is a semaphore, with a slot for each costly expression that is being parsed. Parsing such an expression takes megabytes and
+// costlySlots is a semaphore, with a slot for each costly expression that is being parsed. Parsing such an expression takes megabytes and
 // up to a second, and a caller may send hundreds at once. Half of the processors stay free for other work.
-var parsers = make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))
+var costlySlots = make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))
 
-// cheapSteps is how many steps the parser may take without a slot in parsers. It is enough for three levels of parentheses.
+// cheapSteps is how many steps the parser may take without a slot in costlySlots. It is enough for three levels of parentheses.
 const cheapSteps = 100_000
 
-// firstAttempts is like parsers, for the attempt with cheapSteps. That takes only milliseconds, but with hundreds at once, the
-// goroutines of Raft would wait for a processor until the leader is lost.
-var firstAttempts = make(chan struct{}, cap(parsers))
+// cheapSlots is the semaphore for the first attempt, which is limited to cheapSteps. An attempt takes only milliseconds. But with
+// hundreds at once, the goroutines of Raft would wait for a processor until the leader is lost.
+var cheapSlots = make(chan struct{}, cap(costlySlots))
 
-// parseInTurn returns the syntax tree of an expression. Unless the expression is cheap, it first waits for a slot in parsers. With or
-// without an error, the caller must call release, after it has built the evaluator.
-func parseInTurn(text string) (tree grammar.Expression, release func(), err error) {
-	if len(text) <= maxRecentLength {
-		firstAttempts <- struct{}{}
+// parseThrottled returns the syntax tree of an expression. Unless the expression is cheap, it takes a slot in costlySlots, and returns
+// with the slot still taken: the caller builds an evaluator next, for which the library parses the expression again. After that the
+// caller must call release. It must also do so after an error.
+func parseThrottled(text string) (tree grammar.Expression, release func(), err error) {
+	if isShort := len(text) <= maxRecentLength; isShort {
+		cheapSlots <- struct{}{}
 		tree, err := parseWithin(text, cheapSteps)
-		<-firstAttempts
+		<-cheapSlots
 		if err == nil && !slices.ContainsFunc(appendRegexps(nil, tree), parselimit.SlowRegexp) {
 			return tree, func() {}, nil
 		}
 	}
-	parsers <- struct{}{}
+	costlySlots <- struct{}{}
 	tree, err = parseWithin(text, maxSteps(text))
-	return tree, func() { <-parsers }, err
+	return tree, func() { <-costlySlots }, err
 }
 
 // parseWithin returns the syntax tree of an expression, or an error if the parser needs more than the given number of steps.
@@ -244,11 +245,13 @@ func parse(u typedText) (*expression, error) {
 	if err := checkFilter(tree, filterScope{element: u.element}); err != nil {
 		return nil, err
 	}
-	return &expression{eval, sync.OnceValues(func() (*bexpr.Evaluator, error) {
-		_, release, _ := parseInTurn(eval.Expression()) // only for the slot: the expression is valid
+	// The second evaluator is built only when an element lacks a map entry (see evaluator.matches).
+	withMissingAsEmpty := sync.OnceValues(func() (*bexpr.Evaluator, error) {
+		_, release, _ := parseThrottled(eval.Expression()) // only for the slot: the expression is valid
 		defer release()
 		return bexpr.CreateEvaluator(eval.Expression(), bexpr.WithMaxExpressions(maxSteps(u.text)), bexpr.WithUnknownValue(""))
-	})}, nil
+	})
+	return &expression{eval, withMissingAsEmpty}, nil
 }
 
 // matches reports whether the element v matches the expression. A missing map entry counts as an empty value.

@@ -39,9 +39,9 @@ func TestCostlyExpressionsTakeTurns(t *testing.T) {
 		strings.Repeat("(", 30) + "a":                                      1,
 		"A matches `(?i)[B-\\x{1e942}]`":                                   1,
 	} {
-		_, done, _ := parseInTurn(text)
-		if len(parsers) != slots {
-			t.Errorf("%.70s takes %d slots, want %d", text, len(parsers), slots)
+		_, done, _ := parseThrottled(text)
+		if len(costlySlots) != slots {
+			t.Errorf("%.70s takes %d slots, want %d", text, len(costlySlots), slots)
 		}
 		done()
 	}
