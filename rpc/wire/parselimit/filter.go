@@ -26,7 +26,7 @@ func Filter(text string) error {
 		case ")", "}":
 			brackets.close()
 		}
-		negations = 0
+		negations = 0 // any other token ends a row of "not"
 	}
 	return nil
 }
@@ -41,6 +41,6 @@ func nextToken(text string) (token, rest string) {
 	if end < 0 {
 		return text, ""
 	}
-	end = max(end, 1)
+	end = max(end, 1) // a space or a bracket at the beginning is a token of one byte
 	return text[:end], text[end:]
 }

@@ -47,7 +47,7 @@ func Regexps(exprs ...string) error {
 		if err != nil {
 			continue // regexp.Compile stops at the same error
 		}
-		stepsLeft -= steps(tree, stepsLeft+1)
+		stepsLeft -= steps(tree, stepsLeft+1) // counting can stop at one step over the budget
 		if stepsLeft < 0 {
 			return errSteps
 		}
@@ -107,7 +107,8 @@ func steps(re *syntax.Regexp, limit int) int {
 	case syntax.OpLiteral:
 		n = len(re.Rune)
 	case syntax.OpCharClass:
-		n = 1 + len(re.Rune)/2/rangesPerStep
+		ranges := len(re.Rune) / 2 // Rune has the first and the last character of each range
+		n = 1 + ranges/rangesPerStep
 	case syntax.OpRepeat:
 		n = (n + 1) * max(re.Min, re.Max, 1)
 	default:
