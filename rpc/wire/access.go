@@ -18,9 +18,10 @@ const (
 	// AllowJoining means every caller that connects with the first byte for joining agents. Such a connection belongs to no
 	// other class, whatever certificate the caller has.
 	AllowJoining
-	// AllowUnasked means callers that the current settings do not ask to prove their role: see rpc.Peer.Unasked. If gossip knows the
-	// address of such a caller, it also belongs to one of the classes above. The class is needed because gossip does not know the
-	// address of an agent that calls through NAT or from a second address.
+	// AllowUnasked means callers that need not prove their role under the current settings. For example, verify_incoming is off
+	// and gossip accepts plaintext, so any host could become a member (see rpc.Peer.Unasked). Such a caller normally gets the
+	// role of the gossip member at its address. This class also admits an agent whose address gossip does not know, because the
+	// agent calls through NAT or from a second address.
 	AllowUnasked
 )
 

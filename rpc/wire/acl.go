@@ -96,9 +96,9 @@ func (t *ACLToken) Expired(now time.Time) bool {
 // Lictor store the same fields of a token.
 type ACLTokenUse struct {
 	LastUsed time.Time `json:",omitzero"` // accurate to about an hour; zero if no use is known
-	// UsesKnownSince is the time from which uses are recorded. LastUsed does not reflect earlier uses. It is zero if the token may
-	// have been used after LastUsed. That is so if uses are not recorded, or if the token is a copy from the primary datacenter,
-	// which alone knows the uses in all datacenters.
+	// UsesKnownSince is the time since which all uses of the token have been recorded. It is zero if the record is incomplete, so
+	// that the token may have been used after LastUsed. That happens if uses are not recorded, or if the token is a copy from the
+	// primary datacenter: only the primary datacenter knows the uses in all datacenters.
 	UsesKnownSince time.Time `json:",omitzero"`
 }
 

@@ -68,9 +68,11 @@ type setForm[T any] struct {
 
 func (r *ACLSetRequest[T]) CodecEncodeSelf(e *codec.Encoder) {
 	f := setForm[T]{Create: r.Create, Datacenter: r.Datacenter, WriteRequest: r.WriteRequest}
-	*f.field(), f.Object = &r.Object, &r.Object
+	*f.field() = &r.Object // Consul's form
+	f.Object = &r.Object   // old form
 	if p, ok := any(f.Object).(*ACLPolicy); ok && len(p.Rules) > maxOldFormBody {
-		f.Object = nil // with two copies of the rules, the request might be too large for any server
+		// Old servers refuse this policy anyway. With two copies of the rules, newer servers might refuse it too.
+		f.Object = nil
 	}
 	e.MustEncode(&f)
 }
@@ -152,7 +154,8 @@ type idForm[T any] struct {
 	ID, Name                                                                       *string `codec:",omitempty"` // old form
 }
 
-// fields returns the fields for objects of type T. An auth method has only a name, and a token or a binding rule only an ID.
+// fields returns the fields for objects of type T. Only policies and roles have two fields. For the other kinds, id and name
+// point to the same field: an auth method has only a name, and a token or a binding rule only an ID.
 func (f *idForm[T]) fields() (id, name *string) {
 	id = ofKind[T](&f.TokenID, &f.PolicyID, &f.RoleID, &f.AuthMethodName, &f.BindingRuleID)
 	return id, ofKind[T](id, &f.PolicyName, &f.RoleName, id, id)
@@ -262,7 +265,8 @@ func (r *ACLBatchReadRequest[T]) CodecDecodeSelf(d *codec.Decoder) {
 	d.MustDecode(&f)
 	*r = ACLBatchReadRequest[T]{IDs: *batchField[T](&f), Datacenter: f.Datacenter, QueryOptions: f.QueryOptions}
 	if len(r.IDs) == 0 {
-		r.IDs, r.older = f.IDs, len(f.IDs) > 0
+		r.IDs = f.IDs
+		r.older = len(f.IDs) > 0
 	}
 }
 
@@ -294,7 +298,8 @@ func (r *ACLListRequest) CodecDecodeSelf(d *codec.Decoder) {
 		local, global := *cmp.Or(f.IncludeLocal, new(false)), *cmp.Or(f.IncludeGlobal, new(false))
 		r.GlobalOnly, r.LocalOnly = global && !local, local && !global
 	case f.GlobalOnly != nil: // the request has only the old form
-		r.GlobalOnly, r.older = *f.GlobalOnly, true
+		r.GlobalOnly = *f.GlobalOnly
+		r.older = true
 	}
 }
 

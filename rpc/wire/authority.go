@@ -183,9 +183,9 @@ type MemberSettings struct {
 // and only over verified TLS.
 type AuthorityKeyReply struct {
 	CA []byte // certificate and key, PEM
-	// Keep tells the receiver to store the key without using it yet. It is true while this CA is replacing an older CA because a
-	// server is being evicted. The receiver must neither use the key nor pass it on, as long as it accepts certificates from an older
-	// CA.
+	// Keep tells the receiver to only store the key for the time being. It is true while this CA is replacing an older CA, whose
+	// key an evicted server knows. The receiver may use the new key, or pass it on, only after it has stopped accepting
+	// certificates from older CAs.
 	Keep bool
 }
 

@@ -20,22 +20,24 @@ const (
 	ErrNoSuchBackup Error = NoSuchBackup
 )
 
-// Backup is a snapshot that a leader has saved by itself, and has read back.
+// Backup describes a snapshot that a leader has saved automatically, on a schedule. The leader has verified the stored copy by
+// reading it again.
 type Backup struct {
 	Name      string
 	Time      time.Time
-	Cluster   string // the ID that the cluster has given to its backups
+	Cluster   string // identifies the cluster that made the backup
 	Index     uint64
 	Size      int64
 	Encrypted bool
-	Restored  bool     // the cluster's data was restored from another cluster
-	Servers   []string `json:",omitempty"` // the servers that have the backup in their folder; none if it is in a bucket
+	// Restored describes the cluster that made this backup: it had earlier been restored from a snapshot of another cluster.
+	Restored bool
+	Servers  []string `json:",omitempty"` // the servers that have the backup in their folder; none if it is in a bucket
 }
 
 // BackupList has the backups of a datacenter. It is the answer of /v1/snapshot/backups.
 type BackupList struct {
 	Place   string   // the folder or the bucket; "" if no server has a backup block
-	Cluster string   // the ID in this cluster's own backups
+	Cluster string   // the value of Backup.Cluster in the backups that this cluster makes
 	Backups []Backup // the newest first
 	// Latest names the backup to restore if the operator names none. If it is "", NoLatest says why.
 	Latest   string
@@ -43,9 +45,12 @@ type BackupList struct {
 	Missing  []string `json:",omitempty"` // for each server whose folder could not be read, its name and the reason
 }
 
-// BackupTrouble says that the last good backup is older than two intervals, or that the cluster may not make any.
+// BackupTrouble reports that backups are configured, but are not being made. There are two cases:
+//   - No backup has succeeded for more than twice the Interval.
+//   - The leader has suspended backups on purpose, for example during a takeover, or because a backup would lose its encryption.
+//     Error has the reason.
 type BackupTrouble struct {
 	LastGood string `json:",omitempty"` // RFC 3339; "" if there is none
-	Interval string
+	Interval string // the configured time between two backups, such as "1h0m0s"
 	Error    string `json:",omitempty"` // the error of the last attempt; only callers with operator:read get it
 }

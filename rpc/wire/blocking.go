@@ -28,8 +28,9 @@ func CopyRead(req ReadRequest) ReadRequest {
 	return c.Interface().(ReadRequest)
 }
 
-// RolledBack reports whether a restore has undone the change that a caller has seen at seenIndex. currentIndex is the index of
-// the current answer, and restoredAt is QueryMeta.RestoredAt. Such a caller must not wait, because its data is already outdated.
+// RolledBack reports whether a restore has undone the change that a caller has seen at seenIndex. Such a caller must not wait,
+// because its data is already outdated. currentIndex is the index of the current answer. restoredAt is the highest index that the
+// state had before the last restore (QueryMeta.RestoredAt).
 func RolledBack(seenIndex, currentIndex, restoredAt uint64) bool {
 	return currentIndex < seenIndex && seenIndex <= restoredAt
 }

@@ -117,7 +117,8 @@ type EncryptionRow struct {
 
 // TrustsCA returns whether the agent trusts the CA with a fingerprint, or nil if that is unknown.
 func (r *EncryptionRow) TrustsCA(ca string) *bool {
-	// An empty list means "no CA" only in the complete report of an agent without a certificate.
+	// An empty Trusts can mean "trusts no CA" or "unknown". It means "trusts no CA" only if the agent has sent a report, the
+	// report was not shortened, and the agent has no certificate.
 	listMayBeMissing := r.Report == nil || r.Report.Cut || r.Certificate != ""
 	if len(r.Trusts) == 0 && listMayBeMissing {
 		return nil
@@ -129,9 +130,10 @@ func (r *EncryptionRow) TrustsCA(ca string) *bool {
 // signedByOtherCA is one of the reasons that NeedsOtherCA and NeedsOldCA return.
 const signedByOtherCA = "its certificate is from another CA"
 
-// NeedsOtherCA is used before the cluster drops all CAs but the one with the fingerprint ca. It returns the reason why this agent
-// still needs another CA, or "" if it does not. Without that CA, the agent would be shut out. There is also a reason for a server
-// that lacks the private key of ca, because that key could be lost with another server.
+// NeedsOtherCA is used before the cluster drops all CAs but the one with the fingerprint ca. It returns why this agent is not
+// ready for that, or "" if it is ready. There are two kinds of reasons:
+//   - The agent would be shut out, or might be, because it depends on another CA.
+//   - The agent is a server without the private key of ca. The key could be lost if only other servers have it.
 func (r *EncryptionRow) NeedsOtherCA(ca string) string {
 	trusts := r.TrustsCA(ca)
 	switch {
@@ -147,8 +149,9 @@ func (r *EncryptionRow) NeedsOtherCA(ca string) string {
 	return r.LacksCAKey(ca)
 }
 
-// NeedsOldCA is like NeedsOtherCA, for the case that only the CAs with the fingerprints in oldCAs are about to be dropped. An
-// agent with a certificate that was made by hand may need none of them.
+// NeedsOldCA is used before the cluster drops only the CAs with the fingerprints in oldCAs, in favour of ca. It returns why this
+// agent is not ready for that, or "" if it is ready. Unlike NeedsOtherCA, it accepts a certificate from an unrelated CA, such as
+// one that the operator runs, provided that the agent trusts none of oldCAs.
 func (r *EncryptionRow) NeedsOldCA(ca string, oldCAs []string) string {
 	signer := r.CA
 	if signer == "" && r.Report != nil {
@@ -313,11 +316,10 @@ type EncryptionTrouble struct {
 	Reason  string          `codec:"r"`           // ends with the setting to change
 	Last    *EncryptionSeen `codec:"l"`
 	Count   uint64          `codec:"n"`
-	// Apart is true if the trouble separates the agent from a member that it should see
-	// as alive. The agent then does not know the whole cluster. For rpc, it is true if all calls
-	// to servers fail.
+	// Apart is true if the trouble partitions the agent from its cluster. For gossip, the agent is cut off from a member that it
+	// should see as alive, so its member list is incomplete. For rpc, all its calls to servers fail.
 	Apart bool `codec:"b,omitempty"`
-	// Accepted is true if the peer has called this server. It is only set for rpc.
+	// Accepted is true for an incoming connection: the peer has called this server. It is only set for rpc.
 	Accepted bool `codec:"a,omitempty"`
 }
 

@@ -27,8 +27,8 @@ type Failing struct {
 	Problems Problems `json:",omitempty"`
 	// CatalogNotRead means that no server could read the catalog, because of the Problems. All data from the catalog is missing.
 	CatalogNotRead bool `json:",omitempty"`
-	// Unanswered means that the catalog was not read, or was not read by the leader although the request asks for the leader.
-	// Only a request with ?explain gets such an answer. Other requests get an error.
+	// Unanswered means that this answer is incomplete or may be stale: the catalog was not read at all, or the request needs the
+	// leader and no leader has answered. Only a request with ?explain gets such an answer. Other requests get an error.
 	Unanswered bool `json:",omitempty"`
 }
 
@@ -140,7 +140,7 @@ func (t *Trouble) Note(status, since string) {
 	switch {
 	case t.Status == status:
 		t.Since = min(t.Since, since) // "" means an unknown time, and counts as the earliest
-	case t.Status != HealthCritical:
+	case t.Status != HealthCritical: // this is the first check, or a critical check after warnings
 		t.Status, t.Since = status, since
 	}
 }
@@ -156,7 +156,8 @@ func (t Trouble) Outage() Trouble {
 	if len(outage.Checks) == len(t.Checks) {
 		return t
 	}
-	// MoreChecks is dropped. t has kept a check in maintenance mode, so all the checks that it has left out are in that mode too.
+	// The result needs no MoreChecks. Add leaves out the checks in maintenance mode first, because they have the lowest weight.
+	// t.Checks still has such a check, so all the checks that t.MoreChecks counts are in maintenance mode too.
 	return outage
 }
 

@@ -56,9 +56,11 @@ func (c ClusterIdentity) String() string { return strings.TrimSuffix(c.ID+","+c.
 // Named reports whether c identifies a cluster.
 func (c ClusterIdentity) Named() bool { return c.ID != "" && c != NoCluster }
 
-// Excludes reports whether a member with the announced identity is certainly not of the cluster c. Only a member with another ID
-// can be excluded. If c has no identity, a member with FromUnnamed is not excluded: it may belong to this cluster, and have got
-// the identity first.
+// Excludes reports whether a member with the announced identity certainly belongs to another cluster than c. That requires that
+// the member announces an ID, and that the ID differs from c.ID. There are two exceptions:
+//   - c is NoCluster: a server without data excludes nobody.
+//   - c has no identity, and the member announces FromUnnamed. Both may be in one cluster that has just got its first identity,
+//     which the member has learned sooner.
 func (c ClusterIdentity) Excludes(announced ClusterIdentity) bool {
 	if c == NoCluster || !announced.Named() || announced.ID == c.ID {
 		return false
@@ -67,8 +69,11 @@ func (c ClusterIdentity) Excludes(announced ClusterIdentity) bool {
 }
 
 // AfterRestore returns the new identity of the cluster c after it has restored a snapshot. inSnapshot is the identity in the
-// snapshot. The ID stays, and From records where the data comes from. FromUnnamed stays after a snapshot without an identity,
-// which may be an old snapshot of this same cluster.
+// snapshot. The ID stays, and From depends on the snapshot:
+//   - A snapshot of this cluster leaves From unchanged.
+//   - A snapshot of another cluster sets From to the ID of that cluster.
+//   - A snapshot without an identity sets From to FromUnknown, unless From is FromUnnamed. In that case this cluster once had no
+//     identity, so the snapshot may be its own.
 func (c ClusterIdentity) AfterRestore(inSnapshot ClusterIdentity) ClusterIdentity {
 	switch {
 	case inSnapshot.Named() && inSnapshot.ID != c.ID:

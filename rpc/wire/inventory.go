@@ -20,9 +20,10 @@ type EncryptionInventory struct {
 
 // BucketInventory says how a server sends its backups to a bucket.
 type BucketInventory struct {
-	Endpoint         bool // the settings name an endpoint; otherwise Amazon's is used, or one from the environment
-	PlainHTTP, Local bool // that endpoint uses HTTP without TLS; it is on this machine
-	Age              bool // backups are encrypted with age before they are sent
+	Endpoint  bool // the settings name an endpoint; otherwise Amazon's is used, or one from the environment
+	PlainHTTP bool // that endpoint uses HTTP without TLS
+	Local     bool // that endpoint is on this machine
+	Age       bool // backups are encrypted in the format of the tool "age" before they are sent
 }
 
 // TLSInventory is a tlsutil.Inventory on the wire.

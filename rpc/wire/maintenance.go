@@ -13,8 +13,11 @@ func IsMaintenance(checkID string) bool {
 
 // Maintenance is a set of nodes and instances that are in maintenance mode. The zero value is empty.
 type Maintenance struct {
-	covered map[[2]string]bool // the key is the node name and the service ID; the ID is "" for a whole node
+	covered map[maintenanceKey]bool
 }
+
+// maintenanceKey names an instance, or a whole node if serviceID is "". Both fields are in lower case (see Fold).
+type maintenanceKey struct{ node, serviceID string }
 
 // Note adds the node or instance that c puts into maintenance mode, if there is one.
 func (m *Maintenance) Note(c *HealthCheck) {
@@ -22,9 +25,9 @@ func (m *Maintenance) Note(c *HealthCheck) {
 		return
 	}
 	if m.covered == nil {
-		m.covered = map[[2]string]bool{}
+		m.covered = map[maintenanceKey]bool{}
 	}
-	m.covered[[2]string{Fold(c.Node), Fold(c.ServiceID)}] = true
+	m.covered[maintenanceKey{Fold(c.Node), Fold(c.ServiceID)}] = true
 }
 
 // Covers reports whether a node, or an instance on it, is in maintenance mode. For the node itself, serviceID is "".
@@ -32,7 +35,7 @@ func (m *Maintenance) Covers(node, serviceID string) bool {
 	if m.covered == nil {
 		return false
 	}
-	return m.covered[[2]string{Fold(node), ""}] || m.covered[[2]string{Fold(node), Fold(serviceID)}]
+	return m.covered[maintenanceKey{Fold(node), ""}] || m.covered[maintenanceKey{Fold(node), Fold(serviceID)}]
 }
 
 // MaintenanceOf returns the nodes and instances that these checks put into maintenance mode.

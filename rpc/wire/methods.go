@@ -8,8 +8,9 @@ type Facts struct {
 	// Repeatable means that a call may run twice without harm. It can therefore be sent
 	// again if its answer was lost.
 	Repeatable bool
-	// IdempotentWrite means that the method is repeatable, and writes to the log for a user, who must learn if an attempt may have
-	// run (see rpc.Attempts). It is false for the calls that agents repeat on their own, such as Authority.Join.
+	// IdempotentWrite marks a repeatable method that writes to the log on behalf of a user. If such a call fails, the user must
+	// be told whether one of its attempts may have run (see rpc.Attempts). It is false for the calls that agents repeat on their
+	// own, such as Authority.Join.
 	IdempotentWrite bool
 	// Counted says which rate of limits.request_limits the method counts for.
 	Counted Counted
@@ -27,7 +28,10 @@ var Methods = map[string]Facts{}
 
 // row adds a method to Methods, and returns its name.
 func row(name string, leader bool, repeat repetition, counted Counted, access Access, program Program, metric ...string) string {
-	Methods[name] = Facts{leader, repeat != once, repeat == idempotent, counted, access, program, metric}
+	Methods[name] = Facts{
+		Leader: leader, Repeatable: repeat != once, IdempotentWrite: repeat == idempotent,
+		Counted: counted, Access: access, Program: program, Metric: metric,
+	}
 	return name
 }
 

@@ -61,8 +61,12 @@ func HideSecrets(object map[string]any) map[string]any {
 	return hideFields(object, insideSecret)
 }
 
-// hideFields implements HideSecrets. insideSecret means that the object is the value of a secret field. Each of its fields is then a
-// secret, unless its name has one of publicSuffixes or is in publicMaps.
+// hideFields implements HideSecrets. insideSecret means that the object is the value of a secret field. For each field, the first
+// of these rules that applies decides:
+//   - A field in publicMaps is copied unchanged.
+//   - A field whose name has one of publicSuffixes is not secret.
+//   - A field is secret if insideSecret is true, if its name marks it as secret, or if it has the value that a secret header or
+//     parameter must match.
 func hideFields(object map[string]any, insideSecret bool) map[string]any {
 	if object == nil {
 		return nil

@@ -49,7 +49,7 @@ func (s SecureStep) Settings() MemberSettings {
 	}
 }
 
-// AtLeast returns s, in which each verification is also turned on if it is on in the other settings.
+// AtLeast returns a copy of s in which each Verify setting is on if it is on in s or in other.
 func (s MemberSettings) AtLeast(other MemberSettings) MemberSettings {
 	s.VerifyIncoming = s.VerifyIncoming || other.VerifyIncoming
 	s.VerifyOutgoing = s.VerifyOutgoing || other.VerifyOutgoing
@@ -159,7 +159,7 @@ func (p *SecurePlan) Has(r *SecureSetRequest) bool {
 	}
 	hasAPI := r.API == nil || p.API == *r.API
 	hasTargetAndAPI := p.Target == r.Target && hasAPI
-	return r.Hold || hasTargetAndAPI
+	return r.Hold || hasTargetAndAPI // Hold asks only to stay at the present step, which a settled plan does
 }
 
 // HasStep reports whether the datacenter has a plan with a step, which is so once "lictor secure" has run there. p may be nil.
@@ -189,7 +189,7 @@ type KeyChange struct {
 	Force bool
 }
 
-// Lacks reports whether the change leaves out a node of the datacenter dc.
+// Lacks reports whether the change withholds the new key from a node of the datacenter dc.
 func (k *KeyChange) Lacks(dc, node string) bool {
 	return dc == k.Origin && slices.ContainsFunc(k.Without, func(name string) bool { return SameName(name, node) })
 }
@@ -250,7 +250,7 @@ func (r *KeyPhaseRequest) Claim() string {
 type KeyPhaseReply struct {
 	Agents, Done int
 	Waiting      []SecureWaiting
-	Left         []SecureWaiting // the change goes on without them, because of KeyChange.Force
+	Left         []SecureWaiting // agents that the change leaves behind, because of KeyChange.Force
 	Away         []AwayAgent
 }
 
@@ -341,8 +341,8 @@ type SecureConfirmation struct {
 	Clock time.Time
 	// Outdated has the lines in the agent's own configuration that ask for less encryption than the cluster has decided on.
 	Outdated []string
-	// Keys is set if this is about a change of the gossip key, and not about a step. It is the phase
-	// that the agent has done, or could not do.
+	// Keys is the phase of a change of the gossip key that the agent has done, or could not do. It is KeysSettled (zero) if the
+	// confirmation is about a step.
 	Keys KeyPhase
 	Key  string // fingerprint of the new key
 	// Member means that the agent has a certificate from the cluster. Its gossip tags may not say that yet.
@@ -444,9 +444,9 @@ func (p *SecureProgress) Range() (lowest, highest SecureStep) {
 	lowest, highest = p.Plan.Step, p.Plan.Step
 	switch {
 	case p.Taken >= p.Agents || p.Plan.Settled: // all agents are at Step
-	case p.Plan.Lowering:
+	case p.Plan.Lowering: // some agents are still at the step above
 		highest = min(highest+1, SecureStrict)
-	default:
+	default: // some agents are still at the step below
 		lowest = max(lowest-1, SecurePlain)
 	}
 	return lowest, highest
@@ -473,7 +473,8 @@ const (
 func FewWaiting(list []SecureWaiting) []SecureWaiting {
 	kept, keptByKind, omitted := list[:0], map[string]int{}, 0
 	for _, w := range list {
-		omitted, w.Others = omitted+w.Others, 0
+		omitted += w.Others // the list, or a part of it, may have been shortened before
+		w.Others = 0
 		kind := w.Why[:min(len(w.Why), reasonKindLength)]
 		if len(kept) == maxWaiting || keptByKind[kind] == maxWaitingAlike {
 			omitted++

@@ -14,7 +14,8 @@ type VerificationStart struct {
 // DigestsRequest is the request of Verification.Digests.
 type DigestsRequest struct {
 	Index uint64 // of the log entry after which the state is wanted
-	// Applied is how far Raft had applied the log on the leader. A server that is behind it may lack a restored snapshot.
+	// Applied is Raft's applied index on the leader. The called server first waits until it has applied that index too. Until
+	// then, it may lack a snapshot that the leader has restored, and so have other data at Index.
 	Applied uint64
 }
 

@@ -30,9 +30,9 @@ type QueryOptions struct {
 	AllowNotModifiedResponse bool
 	// From is the address of the program that sent the request to an agent (see WriteRequest.From).
 	From string `json:"-" codec:"From,omitempty"`
-	// KnownRights is QueryMeta.Rights of the answer that has MinQueryIndex, or 0. A blocking query does not wait if the caller
-	// has other rights by now. For a prepared query, it belongs to the answer in the caller's cache. Only agents of Lictor know this
-	// field.
+	// KnownRights is the hash of ACL rights (QueryMeta.Rights) from the answer that the caller already has, or 0. For a blocking
+	// query, that is the answer with MinQueryIndex, and the query returns at once if the caller's rights have changed since. For
+	// a prepared query, it is the answer in the caller's cache. Only agents of Lictor know this field.
 	KnownRights uint64 `json:"-" codec:",omitempty"`
 	// HeadStart is how long one server may take to answer before other servers are asked
 	// too. If it is 0, only one is asked. It is not sent.
@@ -65,8 +65,8 @@ type QueryMeta struct {
 	// ServerBehind is true if the server that was called is behind the leader, so that the next call should go to another one.
 	// Only agents of Lictor know this field.
 	ServerBehind bool `json:"-" codec:",omitempty"`
-	// RestoredAt is the highest index from before the last time that a snapshot replaced the state of the running server, or 0.
-	// Only agents of Lictor know this field.
+	// RestoredAt is the highest index that the server's state had just before a snapshot last replaced it (see RolledBack). It is
+	// 0 if that has not happened since the server started. Only agents of Lictor know this field.
 	RestoredAt uint64 `json:"-" codec:",omitempty"`
 }
 
