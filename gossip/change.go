@@ -12,7 +12,8 @@ import (
 )
 
 // This file changes the key and the verify settings of a running pool. Prepare checks the change, Apply makes it, and Undo
-// reverts it. Keys are "untried" until another member has used one of them: see keyringfile.go.
+// reverts it. The "configured key" is the setting encrypt. Keys are "untried" until another member has used one of them. No
+// member relies on untried keys, so a new configured key may replace them: see keyringfile.go.
 
 // ErrLowered means that a change would turn off encryption without AllowPlaintext.
 var ErrLowered = errors.New("refusing to stop encrypting")
@@ -29,22 +30,25 @@ type Change struct {
 	before  *encryption // the pool's encryption before Apply; nil if Apply has changed nothing
 	applied *keys       // the keys after Apply
 	files   []savedFile // the keyring file and the marker file before Apply, if Apply has written them
-	// The values of these fields of the pool before Apply, for Undo.
-	configuredKey          []byte
-	untried, markedUntried bool
+	// The values of Pool.configuredKey, link.untried and Pool.markedUntried before Apply, for Undo.
+	oldConfiguredKey             []byte
+	wasUntried, wasMarkedUntried bool
 }
 
 // Prepare checks a change of the pool's key and verify settings. It changes nothing. The path of the keyring file stays
 // the same.
 //
-// If the configured key is unchanged, the keyring stays as it is, because the keyring command may have changed it. If
-// the key was removed from the configuration, the keyring also stays, provided that the agent would find it on disk at
-// its next start. Otherwise removing the key needs AllowPlaintext.
+// The effect on the keyring depends on the configured key, k.Key:
+//   - Unchanged: the keyring stays as it is, because the keyring command may have changed the keyring.
+//   - Not set, with AllowPlaintext: the pool stops using its keys.
+//   - Not set, without AllowPlaintext: the keyring stays. Prepare returns ErrLowered if the agent would not find the
+//     primary key on disk at its next start.
+//   - New, while the current keys are untried: the new key replaces them.
+//   - New, otherwise: the key is added to the keyring.
 //
-// A new key is added to the keyring. It becomes the primary key at once if the pool still sends plaintext, or if no
-// other member is alive. Otherwise some members might not have the new key yet. It then becomes the primary key when
-// all other members encrypt with it, or when the keyring command says so. If no other member has ever used the current
-// keys, the new key replaces them.
+// An added key becomes the primary key at once if the pool still sends plaintext, or if no other member is alive. Otherwise
+// some members might not have the key yet. So it becomes the primary key only when all other members encrypt with it, or
+// when the keyring command says so.
 func (p *Pool) Prepare(k KeyringConfig) (*Change, error) {
 	k.Path = p.cfg.Keyring.Path
 	if state := p.serf().State(); state != serf.SerfAlive {
@@ -145,7 +149,7 @@ func (c *Change) apply() error {
 			return err
 		}
 	}
-	c.untried, c.markedUntried = p.link.untried.Load(), p.markedUntried
+	c.wasUntried, c.wasMarkedUntried = p.link.untried.Load(), p.markedUntried
 	if next.keys != before.keys {
 		files, err := saveFiles(p.cfg.Keyring.Path, p.cfg.markerPath())
 		if err != nil {
@@ -156,7 +160,7 @@ func (c *Change) apply() error {
 		}
 		c.files = files
 	}
-	c.before, c.applied, c.configuredKey = before, next.keys, p.configuredKey
+	c.before, c.applied, c.oldConfiguredKey = before, next.keys, p.configuredKey
 	p.link.encryption.Store(next)
 	p.link.untried.Store(untried)
 	// If encrypt was removed and the keyring stays, the pool remembers the old configured key. That key then does not count as
@@ -185,20 +189,21 @@ func (c *Change) Undo() error {
 	p := c.pool
 	p.keyMu.Lock()
 	defer p.keyMu.Unlock()
-	p.configuredKey = c.configuredKey
-	current, before := p.link.encryption.Load(), *c.before
+	p.configuredKey = c.oldConfiguredKey
+	current := p.link.encryption.Load()
+	restored := *c.before
 	keysUnchangedSinceApply := current.keys == c.applied
-	if before.keys == nil || keysUnchangedSinceApply {
-		p.link.encryption.Store(&before)
-		if before.keys != current.keys {
-			p.link.untried.Store(c.untried)
-			p.markedUntried = c.markedUntried
+	if restored.keys == nil || keysUnchangedSinceApply {
+		p.link.encryption.Store(&restored)
+		if restored.keys != current.keys {
+			p.link.untried.Store(c.wasUntried)
+			p.markedUntried = c.wasMarkedUntried
 		}
 		return restoreFiles(c.files)
 	}
 	// The keys have changed since Apply. Keep them, and restore only the verify settings.
-	before.keys, before.follower = current.keys, current.follower
-	p.link.encryption.Store(&before)
+	restored.keys, restored.follower = current.keys, current.follower
+	p.link.encryption.Store(&restored)
 	applyChangedKeys := c.applied != c.before.keys
 	if applyChangedKeys {
 		return fmt.Errorf("gossip %s: the keyring was changed meanwhile, so it keeps the key of encrypt", p.cfg.Kind)
@@ -213,7 +218,8 @@ func (c *Change) addConfiguredKey(next *encryption, wasEncrypting bool) (untried
 	key, p := c.conf.Key, c.pool
 	untried = p.link.untried.Load()
 	if next.keys == nil {
-		// The pool runs without keys, but may have a keyring file from an earlier time.
+		// The pool runs without keys, but may have a keyring file from an earlier time. Without a file, next.keys stays
+		// nil, and untried is true.
 		conf := p.cfg
 		conf.Keyring = c.conf
 		next.keys, untried, err = conf.storedKeys()

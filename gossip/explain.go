@@ -111,7 +111,7 @@ func (p *Pool) explainJoin(err error) error {
 	peer := addrInJoinError(err.Error()).Addr()
 	if peer.IsValid() {
 		m, _ := p.link.index.memberAt(peer)
-		p.link.troubles.note(Trouble{Peer: peer, Name: m.Name, Reason: text, Began: true})
+		p.link.troubles.record(Trouble{Peer: peer, Name: m.Name, Reason: text, Began: true})
 	}
 	return &joinRefused{fmt.Errorf("%s (%w)", text, oneLineError{err}), peer, reason}
 }

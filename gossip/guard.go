@@ -21,15 +21,16 @@ import (
 //     same time, members that get the leave first would list the node as leaving for ever. The guard adds one to the
 //     time of such a leave.
 //   - In a push/pull, Serf creates a leave intent for each member that the peer lists as left. If the peer's list is
-//     outdated, a member that has rejoined would be listed as leaving for ever. The guard of that member sees the time
-//     of the leave in a later push/pull, and makes the member join again.
-//   - In a push/pull, Serf treats the time of a leave as the time of a join, and then ignores the leave itself. The
-//     member would be listed as failed. So a node that is leaving omits its own time.
+//     outdated, a member that has rejoined would be listed as leaving for ever. So each guard compares the peer's time for
+//     the local node with the node's own time. If the peer's is later, the node joins again: see checkOwnStatusTime.
+//   - A push/pull has one Lamport time for each member: that of its last join or leave. While the member is still leaving,
+//     the receiver takes that time for a join, and then ignores the leave intent, which is not later. The member would end
+//     as failed instead of left. So a node that is leaving omits its own time: see LocalState.
 //   - A member that is listed as left gets no more messages, so it cannot refute a false leave. A few other members
 //     contact it: see verifyLeave.
 //   - If another machine claims a client's name, the client asks all members for the right address, and stops if most
 //     answers name the other machine. One peer can answer under many names. So only an agent that has just joined gives
-//     up its name: see conflicts.
+//     up its name: see conflicts.go.
 
 // guard is memberlist's delegate. It wraps Serf's delegate.
 type guard struct {
@@ -41,7 +42,7 @@ type guard struct {
 // interpose wraps Serf's delegates and its event channel with those of this pool. It must be called after Serf has set
 // them, and before memberlist starts any goroutine.
 func (p *Pool) interpose(conf *serf.Config) {
-	// Serf's messages pass the guard, and name conflicts pass conflicts.
+	// Serf's messages pass the guard. Name conflicts pass the delegate of conflicts.go.
 	p.memberlistConfig.Delegate = &guard{Delegate: p.memberlistConfig.Delegate, pool: p}
 	p.memberlistConfig.Conflict = &conflicts{p.memberlistConfig.Conflict, p}
 	// memberlist's events pass localAddress, and then indexingDelegate.

@@ -132,8 +132,9 @@ func (x *memberIndex) find(name string) *entry {
 	return nil
 }
 
-// markStaleAfterIntents marks the named members as stale after Serf has handled an intent about them. The intent can have changed only a
-// member whose status in Serf was oldStatus. An entry that is already stale may have that status, so it is marked again.
+// markStaleAfterIntents must be called after Serf has handled intents about the named members. oldStatus is the only status
+// that these intents can change: alive for leave intents, leaving for join intents. So the entries with that status are marked
+// as stale. An entry that is already stale gets a new mark too, because its real status is unknown and may be oldStatus.
 func (x *memberIndex) markStaleAfterIntents(oldStatus serf.MemberStatus, names ...string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()

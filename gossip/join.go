@@ -122,7 +122,8 @@ const maxFound = 16
 // because agents that start together often miss each other by a second. If Max limits the
 // rounds, or Find asks a cloud for addresses, every pause is the whole interval.
 func (o RetryOptions) pause(round int) time.Duration {
-	if o.Max > 0 || o.Find != nil || round > 6 {
+	const shortPauses = 6 // 1 s, 2 s, 4 s, and so on
+	if o.Max > 0 || o.Find != nil || round > shortPauses {
 		return o.Interval
 	}
 	return min(o.Interval, time.Second<<max(0, round-1))
@@ -136,7 +137,8 @@ func (o RetryOptions) pause(round int) time.Duration {
 // form one pool.
 func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 	p.log.Info("joining", "pool", p.cfg.Kind.String(), "addrs", o.Addrs)
-	failures, alone := 0, false
+	failures := 0
+	alone := false                    // the latest round has reached only this agent, or had no address to try
 	var failureStreak loglimit.Streak // lowers the log level of the first failures, because the other agents may still be starting
 	for round := 1; ; round++ {
 		if alone && p.NumAlive() > 1 {
@@ -157,7 +159,7 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 			p.log.Info("joined", "pool", p.cfg.Kind.String(), "contacted", n)
 			return nil
 		}
-		// alone means that this round has reached only this agent, or had no address to try. That is normal for the first agent
+		// If n > 0 here, the pool has no other member: this agent has answered itself. Being alone is normal for the first agent
 		// of a cluster. It does not count as a failure, because the next agent will join this one.
 		wasAlone := alone
 		nothingToJoin := len(addrs) == 0 && err == nil

@@ -38,8 +38,11 @@ func changesNoKeys(kind byte, body []byte) bool {
 	if kind != msgUser || len(body) == 0 {
 		return true
 	}
+	if body[0] == serfRelay {
+		return false
+	}
 	if body[0] != serfQuery {
-		return body[0] != serfRelay
+		return true
 	}
 	var q queryMsg
 	if decode(body[1:], &q) != nil {
@@ -52,9 +55,11 @@ func changesNoKeys(kind byte, body []byte) bool {
 // hasNoKeys reports whether a message of memberlist contains no gossip keys. Keys are in the requests that change a keyring,
 // and in the answers to queries about keys.
 func hasNoKeys(kind byte, body []byte) bool {
-	if kind != msgUser || len(body) == 0 || body[0] != serfAnswer {
+	isAnswer := kind == msgUser && len(body) > 0 && body[0] == serfAnswer
+	if !isAnswer {
 		return changesNoKeys(kind, body)
 	}
 	var a answerMsg
-	return decode(body[1:], &a) != nil || len(a.Payload) == 0 || a.Payload[0] != msgKeyResponse
+	answersKeyQuery := decode(body[1:], &a) == nil && len(a.Payload) > 0 && a.Payload[0] == msgKeyResponse
+	return !answersKeyQuery
 }

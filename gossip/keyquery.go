@@ -84,12 +84,10 @@ func (p *Pool) checkKeyUnused(key []byte, relay uint8) error {
 	return nil
 }
 
-// retryTimeout limits the second query. By then few members are missing, and the caller has
-// a deadline of its own. maxFiltered keeps the list of their names within the size of a
-// query.
+// Limits of the second query, which goes to the members that have not answered the first.
 const (
-	retryTimeout = 5 * time.Second
-	maxFiltered  = 400 // bytes of names
+	retryTimeout = 5 * time.Second // few members are missing by then, and the caller has a deadline of its own
+	maxFiltered  = 400             // bytes of member names in the query's filter, so that the query does not get too large
 )
 
 // askKeyrings sends an operation to all live members, and a second time to the members that did not answer. If their

@@ -20,7 +20,11 @@ import (
 )
 
 // This file has the methods that read and change the keyring of this agent alone. keyquery.go changes the keyrings of all
-// members. Keys are "untried" until another member has used one of them. A marker file records that: see keyringfile.go.
+// members.
+//
+// A pool's keys are "untried" until another member has used one of them, or until changeKeys has changed them. Untried keys may
+// be wrong, for example mistyped, and no member relies on them. So a new configured key, or the keyring of another agent, may
+// replace them. A marker file records across restarts whether the keys are untried: see keyringfile.go.
 
 // KeyringConfig configures a pool's encryption. keyringfile.go explains how the keys at the start are chosen.
 type KeyringConfig struct {
@@ -44,7 +48,7 @@ func NewKey() []byte {
 	return key
 }
 
-// EncodedFingerprint returns the Fingerprint of a key in base64, or "" if the text is not base64.
+// EncodedFingerprint decodes key from base64, and returns its Fingerprint. It returns "" if key is not valid base64.
 func EncodedFingerprint(key string) string {
 	raw, err := base64.StdEncoding.DecodeString(key)
 	if err != nil {
@@ -108,13 +112,15 @@ func (p *Pool) keyringChangedAt() time.Time {
 	return info.ModTime()
 }
 
-// ReplaceKeys replaces this agent's keyring with the given one, which has the primary key first. Both arguments are the
-// results of Keys on another agent. This is for an agent that was down while the cluster changed its keys: it must also
-// forget the keys that the cluster has removed.
+// ReplaceKeys replaces this agent's keyring with the keyring of another agent. Both arguments are the results of Keys on the
+// other agent. An agent needs this if it was down while the cluster changed its keys. Adding the new keys would not be enough,
+// because the agent must also forget the keys that the cluster has removed.
 //
-// ReplaceKeys changes nothing, and returns false, if this agent has the same keys already. It does the same if this agent's
-// keyring has changed later than changedAt, unless its keys are untried. It returns an error if the pool is not encrypted or if
-// a key is invalid.
+// ReplaceKeys keeps the local keyring, and returns false, in two cases:
+//   - The local keyring has the same keys, in the same order.
+//   - The local keyring is the newer one: its file was changed after changedAt. Untried keys never count as newer.
+//
+// It returns an error if the pool is not encrypted or if a key is invalid.
 func (p *Pool) ReplaceKeys(keyring [][]byte, changedAt time.Time) (changed bool, err error) {
 	if len(keyring) == 0 || len(keyring) > maxKeys {
 		return false, fmt.Errorf("gossip: a keyring has 1 to %d keys, not %d", maxKeys, len(keyring))
@@ -142,7 +148,7 @@ func (p *Pool) ReplaceKeys(keyring [][]byte, changedAt time.Time) (changed bool,
 	return true, err
 }
 
-// MetOtherKey reports whether a peer has used a key that this pool does not have, later than the cutoff. The peer is not
+// MetOtherKey reports whether, after cutoff, a peer has used a key that this pool does not have. The peer is not
 // authenticated, and may not belong to the cluster.
 func (p *Pool) MetOtherKey(cutoff time.Time) bool {
 	return p.link.lastUnknownKey.Load() > cutoff.UnixNano()
@@ -206,7 +212,9 @@ func KeyFinder(extraKey string, pools ...*Pool) func(string) string {
 	return func(name string) string { return cmp.Or(keysByFingerprint[name], name) }
 }
 
-// persist is Config.persist for a running pool. The caller holds keyMu.
+// persist writes keys to the keyring file, and records in the marker file whether they are untried. keys is nil for a pool
+// without encryption. allowPlaintext matters only then: it lets persist change the marker file, which would otherwise still say
+// that the pool has a key. The caller holds keyMu.
 func (p *Pool) persist(keys *keys, untried, allowPlaintext bool) error {
 	if err := p.cfg.persist(keys, untried, allowPlaintext); err != nil {
 		return err

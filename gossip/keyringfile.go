@@ -228,9 +228,10 @@ func (k KeyringConfig) stored() (*keys, error) {
 	return newKeys(raw...), nil
 }
 
-// persist writes the keyring file, unless it has the same keys already, and then the marker. Without keys it leaves the
-// keyring file alone. If plaintext is allowed, it then marks an existing keyring file as not in use, or removes the
-// marker if there is no such file.
+// persist writes the keyring file, unless the file has the same keys already, and then the marker file.
+//
+// If keys is nil, the keyring file is never changed. The marker file is then changed only with allowPlaintext: it gets
+// markPlaintext if a keyring file exists, and is removed if none exists.
 func (c Config) persist(keys *keys, untried, allowPlaintext bool) error {
 	if keys == nil && !allowPlaintext {
 		return nil

@@ -24,9 +24,12 @@ type tagUpdate struct {
 	updated chan bool // receives the result of write
 }
 
-// write locks mu and calls updateNode, which updates this node in memberlist. It returns true as soon as new tags are in
-// effect, even if updateNode still waits for their broadcast. It returns false if updateNode has returned without new tags. In
-// both cases mu is unlocked again.
+// write calls updateNode, which updates this node in memberlist, and reports whether new tags are in effect.
+//
+// write locks mu, but another goroutine unlocks it before write returns. There are two cases:
+//   - memberlist applies new tags, and calls NotifyUpdate, which unlocks mu. write returns true without waiting for
+//     updateNode, which may still wait for the broadcast of the tags.
+//   - updateNode returns without such a call. Its goroutine unlocks mu, and write returns false.
 func (a *localAddress) write(updateNode func()) (updated bool) {
 	a.mu.Lock()
 	update := &tagUpdate{updated: make(chan bool, 1)}

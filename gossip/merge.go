@@ -36,7 +36,7 @@ func (r *mergeRules) NotifyMerge(members []*serf.Member) error {
 			continue
 		}
 		if err := r.check(m, checkedByID); err != nil {
-			r.troubles.note(Trouble{Peer: addrPort(m).Addr(), Name: m.Name, Reason: oneLine(err.Error()), Unfit: true})
+			r.troubles.record(Trouble{Peer: addrPort(m).Addr(), Name: m.Name, Reason: oneLine(err.Error()), Unfit: true})
 			if !r.joining() && r.limit.Allow("member", m.Addr.String()) {
 				r.log.Warn("member refused", "member", m.Name, "addr", m.Addr.String(), "reason", err)
 			}

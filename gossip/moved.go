@@ -11,11 +11,13 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-// This file lets a member return quickly after it restarts with another address. memberlist refuses the new address
-// until the member has failed at the old one. By itself, it would then reserve the name for a fixed time against every
-// machine, and learn the new address only in a regular push/pull. Here the name is reserved only against machines with
-// another node ID. A server that has moved also declares its old address failed, and repeats its new address until the
-// other members have it.
+// This file lets a member return quickly after it restarts with another address.
+//
+// memberlist refuses the new address until the member has failed at the old one. Two more delays would follow:
+//   - memberlist would reserve the member's name for a fixed time, even against the member itself. moveTracker does the
+//     reserving instead, and refuses only machines with another node ID.
+//   - The other members would learn the new address only in a regular push/pull. So a server that has moved declares its
+//     old address failed, and repeats its new address until the other members have it: see announceMove.
 
 // reclaimTime is how long the name of a failed member is reserved for its node ID.
 const reclaimTime = 30 * time.Second
@@ -147,10 +149,13 @@ type deadMsg struct {
 }
 
 // declareFailed tells members that this server has failed at its old address. Each member could need half a minute to
-// detect that itself. This node gets the message first, and refutes it with a higher incarnation, so that the message
-// does not apply to its new entry.
+// detect that itself.
+//
+// The message has only a name and an incarnation, so it could also mark the server's new entry as failed. To prevent that,
+// declareFailed first hands the message to the local memberlist, which refutes it by raising this node's incarnation.
 func (p *Pool) declareFailed(old pushState) {
-	msg, others := message(msgDead, deadMsg{old.Incarnation, old.Name}), p.otherLiveMembers()
+	msg := message(msgDead, deadMsg{old.Incarnation, old.Name})
+	others := p.otherLiveMembers()
 	sendUnlessClosed(p.link, p.link.packets, &memberlist.Packet{Buf: msg, From: net.UDPAddrFromAddrPort(p.advertised), Timestamp: time.Now()})
 	for _, m := range others[:min(len(others), maxDirectRecipients)] {
 		if _, err := p.link.WriteTo(msg, addrPort(&m).String()); err != nil {

@@ -53,9 +53,12 @@ func parseReply(b []byte) (r probeReply) {
 	return r
 }
 
-// neverMsgpack is the only byte that msgpack does not use. The nonce of a Probe's encrypted ping begins with this byte. A
-// member that accepts plaintext and lacks the key may parse the packet as an indirect ping with the nonce as its body. The
-// byte makes decoding fail, so the member does nothing. 88 random bits remain in the nonce.
+// neverMsgpack is the only byte that msgpack does not use. The nonce of a Probe's encrypted ping begins with this byte, which
+// leaves 88 random bits.
+//
+// The reason is that an encrypted packet begins with the version 1, and 1 is also the message type of an indirect ping. A member
+// that accepts plaintext and lacks the key may therefore parse the nonce as the body of such a ping. neverMsgpack makes that
+// fail, so the member does nothing.
 const neverMsgpack = 0xc1
 
 // sealProbe is like seal, with a nonce that begins with neverMsgpack. The cipher chooses the nonce, so this takes 256 tries

@@ -30,10 +30,12 @@ const (
 	maxBurstPushPulls = 10
 )
 
-// announceJoinWindow is how long after the start a push/pull also broadcasts a join intent. Serf sends no join intent
-// when it reconnects to the members of its snapshot. Members that have received a forced leave for this node, and have
-// since forgotten the node, would list it as leaving for ever. The intent is sent only once, because gossip carries it
-// to all members.
+// announceJoinWindow is the time after the start in which the first successful push/pull also broadcasts a join intent,
+// unless a join has already sent one. One intent is enough, because gossip carries it to all members.
+//
+// A restarted node needs this, because Serf sends no join intent when it reconnects to the members of its snapshot. Some
+// members may still hold a forced leave for the node, although they have removed the node from their lists. Without a later
+// join intent, they would list the returning node as leaving for ever.
 const announceJoinWindow = time.Minute
 
 // pushPullAfterJoins does a push/pull each time one is due. It returns when the pool stops.
@@ -115,13 +117,15 @@ func (p *Pool) pushPull(announceJoin bool) bool {
 	}
 	m := others[0]
 	// memberlist has no method for a single push/pull. Its Join does exactly that, if the other member is already known.
-	exchange := p.serf().Memberlist().Join
+	addrs := []string{memberAddr(m)}
+	var err error
 	if announceJoin {
 		// Serf's Join calls memberlist's Join, and then broadcasts the intent. This node is already a member, so it must
 		// still accept the user events that were sent before this call.
-		exchange = func(addrs []string) (int, error) { return p.joinSerf(addrs, keepOldEvents) }
+		_, err = p.joinSerf(addrs, keepOldEvents)
+	} else {
+		_, err = p.serf().Memberlist().Join(addrs)
 	}
-	_, err := exchange([]string{memberAddr(m)})
 	if err != nil {
 		p.log.Debug("could not exchange member lists", "member", m.Name, "error", err)
 	}

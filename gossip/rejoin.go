@@ -18,16 +18,19 @@ func (p *Pool) rejoinSoon() {
 	}
 }
 
-// maxRejoin is how many failed members are tried in one round.
+// maxRejoin is how many failed members this node tries in one round.
 const maxRejoin = 8
 
+// rejoiners is how many members try to reach the same failed member, on average, if all members call rejoin.
+const rejoiners = 8
+
 // rejoin tries to reach failed members at once. It runs after this node has changed its key or its posture, because the old key
-// or posture may have caused the failures. All members may change their key at the same time, so only about maxRejoin members
-// try each failed member.
+// or posture may have caused the failures. All members may change their key at the same time, so only a random sample of them
+// tries each failed member.
 func (p *Pool) rejoin() {
 	tried := 0
 	for _, m := range p.Members() {
-		if m.Status != serf.StatusFailed || tried == maxRejoin || !p.inRandomSample(maxRejoin) {
+		if m.Status != serf.StatusFailed || tried == maxRejoin || !p.inRandomSample(rejoiners) {
 			continue
 		}
 		tried++

@@ -54,39 +54,45 @@ type troubles struct {
 
 func newTroubles() *troubles { return &troubles{byPeer: map[netip.Addr]*Trouble{}} }
 
-// note remembers a trouble that occurs now. It sets Time and Count.
-func (t *troubles) note(trouble Trouble) {
-	now, peer := time.Now(), trouble.Peer
+// record remembers a trouble that occurs now. It sets Time and Count.
+func (t *troubles) record(trouble Trouble) {
+	now := time.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if last := t.byPeer[peer]; trouble.Name == "" && last != nil {
+	if last := t.byPeer[trouble.Peer]; trouble.Name == "" && last != nil {
 		trouble.Name = last.Name // the peer is not a member any more, so keep the name that it had
 	}
+	key := trouble.Peer
 	if trouble.Name == "" {
-		peer = connlimit.Network(peer)
+		key = connlimit.Network(trouble.Peer)
 	}
-	last := t.byPeer[peer]
+	last := t.byPeer[key]
 	switch {
 	case last != nil && last.Reason == trouble.Reason:
 		last.Time, last.Peer, last.Over = now, trouble.Peer, false
 		last.Count++
 		return
 	case last == nil && len(t.byPeer) >= maxTroubles:
-		// The map is full. Remove the oldest trouble of a random sample. oldest equals peer until the first one has been seen.
-		oldest, examined := peer, 0
-		for addr, o := range t.byPeer { // the order is random
-			if oldest == peer || o.Time.Before(t.byPeer[oldest].Time) {
-				oldest = addr
-			}
-			examined++
-			if examined == troubleSample {
-				break
-			}
-		}
-		delete(t.byPeer, oldest)
+		t.evictLocked()
 	}
 	trouble.Time, trouble.Count = now, 1
-	t.byPeer[peer] = &trouble
+	t.byPeer[key] = &trouble
+}
+
+// evictLocked removes the oldest trouble of a random sample.
+func (t *troubles) evictLocked() {
+	var oldest netip.Addr
+	examined := 0
+	for addr, trouble := range t.byPeer { // the order is random
+		if examined == 0 || trouble.Time.Before(t.byPeer[oldest].Time) {
+			oldest = addr
+		}
+		examined++
+		if examined == troubleSample {
+			break
+		}
+	}
+	delete(t.byPeer, oldest)
 }
 
 // resolve marks the trouble with a peer as over: the peer has answered this node, has joined, or cannot be reached.
@@ -166,11 +172,9 @@ const (
 // reportTrouble records why gossip with a peer failed, and logs it, with a rate limit for each reason and peer.
 // outgoing says whether this node has opened the exchange. addr is the peer's address for the log line.
 func (l *link) reportTrouble(outgoing bool, peer netip.Addr, addr, reason string, peerValues ...any) {
-	text, originalReason := l.formatReason(reason, peerValues...), reason
-	if reason == reasonPeerKey {
-		reason = reasonKey // the same problem, seen from the other end
-	}
-	if reason == reasonKey {
+	text := l.formatReason(reason, peerValues...)
+	keysDiffer := reason == reasonKey || reason == reasonPeerKey // the same problem, seen from either end
+	if keysDiffer {
 		l.lastUnknownKey.Store(time.Now().UnixNano())
 	}
 	m, _ := l.index.memberAt(peer)
@@ -178,8 +182,8 @@ func (l *link) reportTrouble(outgoing bool, peer netip.Addr, addr, reason string
 	if name != "" && l.keyOf != nil {
 		announcedKey = l.keyOf(m)
 	}
-	// The keys differ. Add which key the member at this address has announced in its tags.
-	if reason == reasonKey && announcedKey != "" {
+	// Add which key the member at this address has announced in its tags.
+	if keysDiffer && announcedKey != "" {
 		if announcedKey == l.encryption.Load().fingerprint() {
 			text += fmt.Sprintf(" (the member %s at this address announced our key before: "+
 				"it has changed its key, or another agent uses the address)", name)
@@ -187,16 +191,20 @@ func (l *link) reportTrouble(outgoing bool, peer netip.Addr, addr, reason string
 			text += fmt.Sprintf(" (the member %s at this address announced the key %s)", name, announcedKey)
 		}
 	}
-	l.troubles.note(Trouble{Peer: peer, Name: name, Reason: text, Began: outgoing})
+	l.troubles.record(Trouble{Peer: peer, Name: name, Reason: text, Began: outgoing})
 	// The rest of the function logs the trouble, if the rate limits allow it.
+	limitKind := reason
+	if keysDiffer {
+		limitKind = reasonKey // both reasons share one limit
+	}
 	limitKey := addr
 	if name != "" {
 		limitKey = peer.String() // without the port, because the limiter groups addresses with a port by network
 	}
-	if !l.limit.Allow(reason, limitKey) {
+	if !l.limit.Allow(limitKind, limitKey) {
 		return
 	}
-	if outgoing && !l.allowOutgoingLog(originalReason, peer) {
+	if outgoing && !l.allowOutgoingLog(reason, peer) {
 		return
 	}
 	line := []any{"peer", addr}

@@ -13,8 +13,8 @@ import (
 // A member was shut out, and the pool has forgotten it. Its troubles still have its name.
 func TestTroubleKeepsItsName(t *testing.T) {
 	list, peer := newTroubles(), netip.MustParseAddr("10.0.0.5")
-	list.note(Trouble{Peer: peer, Name: "web", Reason: "it has another key"})
-	list.note(Trouble{Peer: peer, Reason: "it sends plaintext"})
+	list.record(Trouble{Peer: peer, Name: "web", Reason: "it has another key"})
+	list.record(Trouble{Peer: peer, Reason: "it sends plaintext"})
 	if got := list.list(time.Now()); len(got) != 1 || got[0].Name != "web" || got[0].Reason != "it sends plaintext" {
 		t.Errorf("%+v", got)
 	}
@@ -63,12 +63,12 @@ func TestWhatAnAcceptedMessageEnds(t *testing.T) {
 		{Trouble{Peer: peer, Unfit: true}, peer, false},
 	} {
 		list := newTroubles()
-		list.note(row.trouble)
+		list.record(row.trouble)
 		list.accepted(row.from)
 		if got := list.list(time.Now())[0]; got.Over != row.over {
 			t.Errorf("%+v after a message from %s", got, row.from)
 		}
-		list.note(row.trouble)
+		list.record(row.trouble)
 		if got := list.list(time.Now())[0]; got.Over {
 			t.Errorf("%+v after it has occurred again", got)
 		}
