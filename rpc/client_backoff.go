@@ -41,17 +41,18 @@ func (b *dialBackoff) reset() {
 	b.stalled, b.retries = nil, 0
 }
 
-// noteFailure records why a new connection to t has failed.
+// noteFailure records why a new connection to t has failed. nodes is the size of the cluster.
 func (b *dialBackoff) noteFailure(t Target, err error, nodes int64) {
 	hasStalled := errors.Is(err, tlsutil.ErrStalled) || errors.Is(err, errLateRequest)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
 	case !hasStalled && isTimeout(err): // a full listen queue looks like a partition, so it neither begins nor ends a backoff
-	case !hasStalled:
+	case !hasStalled: // the connection has failed for another reason than overload
 		delete(b.stalled, t.Addr)
-	case b.stalled == nil:
-		b.stalled, b.nextDialAt = map[string]error{t.Addr: err}, nextDial(nodes, 0)
+	case b.stalled == nil: // the first stall since the last reset
+		b.stalled = map[string]error{t.Addr: err}
+		b.nextDialAt = nextDial(nodes, 0)
 	default:
 		b.stalled[t.Addr] = err
 	}

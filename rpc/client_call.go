@@ -131,7 +131,8 @@ func (p *Pool) attempt(ctx context.Context, t Target, method string, args, reply
 	cs.seq++
 	body := withDatacenter(method, withRemainingWait(args), t.Datacenter)
 	err = cs.w.exchange(cs, requestHeader{method, cs.seq}, body, p.cfg.ReplyBytes, reply)
-	// If ctx ended just as the answer arrived, the AfterFunc may still set the deadline later, and so break the next call.
+	// If ctx ended just as the answer arrived, stop returns false. The AfterFunc may then still set its deadline, which would
+	// break the next call on this stream. A server closes the stream after a call of an unknown method.
 	deadlineIsSafe := stop()
 	serverClosesStream := errors.Is(err, wire.ErrNoMethod) || errors.Is(err, wire.ErrNoService)
 	reusable := deadlineIsSafe && !serverClosesStream

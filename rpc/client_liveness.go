@@ -106,7 +106,7 @@ type pendingCall struct {
 // newLivenessMonitor returns the monitor of a connection whose dial begins now. The dial is its first check.
 func newLivenessMonitor(pool *Pool, t Target) *livenessMonitor {
 	m := &livenessMonitor{pool: pool, target: t, created: time.Now(), calls: map[*pendingCall]struct{}{}}
-	m.lastReceived.Store(-int64(time.Hour))
+	m.lastReceived.Store(-int64(time.Hour)) // until the first bytes arrive, the connection counts as quiet for a long time
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.startCheckLocked()

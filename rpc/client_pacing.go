@@ -75,7 +75,7 @@ func (p *pacing) silentAfter() time.Duration {
 	return silentAfter
 }
 
-// patientSilentAfter is like silentAfter, for a dial with its handshake, and for a ping while only blocking queries wait.
+// patientSilentAfter returns how long a server may take for a dial with its handshake, or for a ping while only blocking queries wait.
 func (p *pacing) patientSilentAfter() time.Duration { return max(p.silentAfter(), p.dialWait()) }
 
 // dialWait returns how long a dial may take even if the servers do not seem busy.
@@ -83,8 +83,8 @@ func (p *pacing) dialWait() time.Duration {
 	return min(max(dialWaitPerNode*time.Duration(p.nodes.Load()), silentAfter), maxDialWait)
 }
 
-// reconnectPause returns how long a blocking query waits before it replaces a connection that a server has closed. Up to 1,000 nodes, that
-// is 0.
+// reconnectPause returns how long a blocking query waits before it replaces a connection that a server has closed. The pause is
+// random. Up to 1,000 nodes it is 0, because dialWait then equals silentAfter.
 func (p *pacing) reconnectPause() time.Duration { return rand.N(p.dialWait() - silentAfter + 1) }
 
 // searchStagger returns how long the search for a working server waits before it also asks the next server. It keeps the clients of a

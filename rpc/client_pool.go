@@ -144,7 +144,10 @@ func (p *Pool) SetCallTimeout(d time.Duration) {
 const slowDialWait = 250 * time.Millisecond
 
 // entryFor returns the entry for t, and starts a dial if there is no usable session. A silent session is replaced, but its
-// calls in progress go on. lastDialErr is the server's value in Pool.slowDialErrors, if the entry is still dialling.
+// calls in progress go on.
+//
+// lastDialErr is no failure of entryFor. It is set if e is still dialling, and the previous dial to t was slow and failed. The
+// caller passes it to e.session, which then waits only briefly.
 func (p *Pool) entryFor(t Target) (e *poolEntry, lastDialErr, err error) {
 	key := t.key()
 	p.mu.Lock()
@@ -237,9 +240,11 @@ func (p *Pool) open(e *poolEntry, key string, t Target) {
 	isUnwanted := p.closed || p.sessions[key] != e || p.isForbiddenPlaintext(e.s) // Close, Recheck or SetTLSOnly ran during the dial
 	if isUnwanted {
 		e.s.retire(p.cfg.DrainGrace)
-		e.s, e.err = nil, ErrClosed
-		if !p.closed {
-			e.err = errRetired
+		e.s = nil
+		if p.closed {
+			e.err = ErrClosed
+		} else {
+			e.err = errRetired // makes the waiting calls dial again
 		}
 	}
 }
@@ -378,14 +383,16 @@ func parseIP(addr string) netip.Addr {
 // RevokedGrace is how long calls may still take to a server whose certificate was revoked.
 const RevokedGrace = time.Second
 
-// Recheck applies changed TLS settings to the open sessions. A session that was opened under the same settings stays, unless
-// the certificate of its server was revoked. A session in plaintext stays if a new one would be in plaintext too. All other sessions
-// take no new calls, so later calls use the new settings. Calls in progress have this long to finish:
-//   - RevokedGrace, if the certificate of the server was revoked;
-//   - as long as they need, if the new settings permit the connection;
-//   - DrainGrace otherwise.
+// Recheck applies changed TLS settings to the open sessions. It either keeps a session, or drains it. A draining session takes
+// no new calls, and its calls in progress get a grace period. The first case that applies decides:
+//   - The certificate of the server was revoked: drain within RevokedGrace.
+//   - The session was opened under the current settings: keep.
+//   - The new settings do not permit the connection: drain within DrainGrace.
+//   - The session uses TLS, or its server must be called over TLS (see SetTLSOnly): drain without a time limit, so that
+//     later calls use the new settings.
+//   - The session is in plaintext, which is still permitted: keep.
 //
-// If the pool has a Router, blocking queries are interrupted at once and sent again.
+// If the pool has a Router, the blocking queries of a draining session are interrupted at once and sent again.
 func (p *Pool) Recheck() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -167,16 +167,7 @@ func (p *prober) recordIfUnreachable(o outcome) bool {
 
 // probeRPC probes an address that should be an RPC port.
 func (p *prober) probeRPC(ctx context.Context) {
-	var o outcome
-	tryPlaintext := true
-	if p.cfg.TLS.RPC().HasCert {
-		// A ping with our certificate announces the probe, so that the server expects the refusals that follow.
-		o, _, _ = p.overTLS(ctx, tlsutil.ProbeOptions{OurVersions: true, PresentCert: true}, []byte{ByteTLS}, askPing)
-		tryPlaintext = p.r.Reachable && !o.silent()
-	}
-	if tryPlaintext {
-		o = p.overTCP(ctx, askPing)
-	}
+	o := p.pingInPlaintext(ctx)
 	if p.recordIfUnreachable(o) {
 		return
 	}
@@ -202,7 +193,7 @@ func (p *prober) probeRPC(ctx context.Context) {
 		p.judge()
 	default:
 		// This is no RPC port. Try TLS without the first byte, as for an HTTPS API.
-		if _, sentCert, _ := p.overTLS(ctx, tlsutil.ProbeOptions{}, nil, askHead); sentCert {
+		if _, serverSentCert, _ := p.overTLS(ctx, tlsutil.ProbeOptions{}, nil, askHead); serverSentCert {
 			p.recordOtherPort(BehindTLS, httpsText)
 			return
 		}
@@ -213,6 +204,20 @@ func (p *prober) probeRPC(ctx context.Context) {
 		p.recordOtherPort(BehindOther,
 			"it closes every connection: it may be the port of another protocol, or a server that refuses this address")
 	}
+}
+
+// pingInPlaintext begins the probe of an RPC port, and returns the outcome of a plaintext ping.
+//
+// If we have a certificate, it first announces the probe with a ping over TLS, so that the server expects the refusals that
+// follow. If that announcement finds the port unreachable or silent, its outcome is returned, and no plaintext ping is sent.
+func (p *prober) pingInPlaintext(ctx context.Context) outcome {
+	if p.cfg.TLS.RPC().HasCert {
+		announcement, _, _ := p.overTLS(ctx, tlsutil.ProbeOptions{OurVersions: true, PresentCert: true}, []byte{ByteTLS}, askPing)
+		if !p.r.Reachable || announcement.silent() {
+			return announcement
+		}
+	}
+	return p.overTCP(ctx, askPing)
 }
 
 // probeHTTPS probes an address that should be an HTTPS API.
@@ -255,9 +260,9 @@ func (p *prober) probeHTTPS(ctx context.Context) {
 // The second has our settings, and is left out if the server has sent no certificate on the first connection. probeTLS returns the
 // outcome of the first connection.
 func (p *prober) probeTLS(ctx context.Context, prefix []byte, ask func(net.Conn) outcome) outcome {
-	o, sentCert, asksCert := p.overTLS(ctx, tlsutil.ProbeOptions{}, prefix, ask)
-	p.r.AcceptsTLS, p.r.AsksCert, p.r.AcceptsNoCert = sentCert, asksCert, o.answered
-	if !sentCert {
+	o, serverSentCert, asksCert := p.overTLS(ctx, tlsutil.ProbeOptions{}, prefix, ask)
+	p.r.AcceptsTLS, p.r.AsksCert, p.r.AcceptsNoCert = serverSentCert, asksCert, o.answered
+	if !serverSentCert {
 		p.r.TLSWhy = p.cfg.TLS.Diagnose(o.err, outgoingConn).String()
 		return o
 	}
@@ -268,9 +273,9 @@ func (p *prober) probeTLS(ctx context.Context, prefix []byte, ask func(net.Conn)
 		settings = p.cfg.TLS.HTTPS()
 	}
 	p.r.HaveCert = settings.HasCert
-	withOurSettings, sentCert, _ := p.overTLS(ctx, tlsutil.ProbeOptions{OurVersions: true, PresentCert: true}, prefix, ask)
+	withOurSettings, serverSentCert, _ := p.overTLS(ctx, tlsutil.ProbeOptions{OurVersions: true, PresentCert: true}, prefix, ask)
 	switch {
-	case !sentCert:
+	case !serverSentCert:
 		p.r.TLSWhy = p.cfg.TLS.Diagnose(withOurSettings.err, outgoingConn).String()
 	case withOurSettings.answered:
 		p.r.CertAccepted = p.r.HaveCert

@@ -77,8 +77,9 @@ func (p *prober) overTCP(ctx context.Context, ask func(net.Conn) outcome) outcom
 	defer context.AfterFunc(ctx, func() { c.SetDeadline(pastDeadline) })()
 	o := ask(c)
 	if isAlert(o.err) {
-		// The server has refused the connection. Wait until it closes its end, because it has then counted the refusal. Only after
-		// that can the probe's last connection make the server count the refusal as a probe.
+		// The server has refused the connection. The probe's last connection will make the server move this refusal from
+		// Counts.Refused to Counts.Probes. That works only if the refusal is already counted. The server counts it before it
+		// closes its end, so wait for that.
 		linger(c)
 	}
 	return o

@@ -289,45 +289,47 @@ const (
 // Run changes the server in use from time to time, so that clients also spread over servers that joined later. With
 // FollowLeader it also keeps track of the leader. It returns when ctx ends.
 func (r *Router) Run(ctx context.Context) error {
-	var rebalance, askAgain <-chan time.Time
-	backoff, lastRebalance := findLeaderPause, time.Now()
-	ask := func() {
-		if r.askLeader(ctx) {
+	var askAgain <-chan time.Time // nil unless the query for the leader must be repeated
+	backoff := findLeaderPause
+	refreshLeader := func() {
+		if done := r.askLeader(ctx); done {
 			askAgain, backoff = nil, findLeaderPause
 			return
 		}
 		askAgain = time.After(backoff + rand.N(backoff))
 		backoff = min(2*backoff, maxFindLeaderPause)
 	}
+	var rebalanceDue <-chan time.Time // nil if the next change of server is not scheduled yet
+	lastRebalance := time.Now()
 	for {
-		if rebalance == nil {
+		if rebalanceDue == nil {
 			interval := r.rebalanceInterval()
-			rebalance = time.After(time.Until(lastRebalance.Add(interval + rand.N(interval/2+1))))
+			rebalanceDue = time.After(time.Until(lastRebalance.Add(interval + rand.N(interval/2+1))))
 		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-rebalance:
-			rebalance = nil
+		case <-rebalanceDue:
+			rebalanceDue = nil
 			if time.Since(lastRebalance) < r.rebalanceInterval() {
 				continue // the interval has grown with the number of known members, as it does after every start
 			}
 			r.rebalance(ctx)
 			lastRebalance = time.Now()
-			ask()
+			refreshLeader()
 		case <-askAgain:
-			ask()
+			refreshLeader()
 		case <-r.leaderQueryWanted:
 			if len(r.Servers(r.local)) < 2 {
-				// There is no server to choose. Skip the pause too, which would delay the query when the next server appears.
+				// There is no server to choose. Skip the pauses below too, which would delay the query when the next server appears.
 				continue
 			}
-			// In a large cluster, calls do not prefer the leader. A starting agent waits until it knows all servers, so that the query and its
-			// first calls use the same connection.
+			// In a large cluster, calls do not prefer the leader, so the query can wait. While an agent starts, each new server may
+			// become the server in use. After the pause the agent knows all servers, so the query and the first calls share a connection.
 			if r.opts.Nodes() > maxNodesToPreferLeader && !sleep.For(ctx, findLeaderPause) {
 				return nil
 			}
-			ask()
+			refreshLeader()
 			select {
 			case <-ctx.Done():
 			case <-time.After(findLeaderPause):
@@ -350,7 +352,7 @@ func (r *Router) rebalanceInterval() time.Duration {
 // servers, it asks nothing and returns true.
 //
 // If the leader is marked as silent, askLeader also calls the leader, and makes Run repeat that until the leader answers.
-func (r *Router) askLeader(ctx context.Context) bool {
+func (r *Router) askLeader(ctx context.Context) (done bool) {
 	list := r.Servers(r.local)
 	if !r.opts.FollowLeader || len(list) < 2 {
 		return true

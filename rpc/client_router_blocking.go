@@ -38,6 +38,9 @@ type interruption struct {
 
 // Interrupted reports whether an attempt of a blocking query had waited for changes before it failed with err. Such a query
 // is sent again with a new hold timeout.
+//
+// wire.ErrCutOff, with which a server ends a query because it has lost its leader, always counts as an interruption. After
+// other errors, the attempt must have begun within the query's wait time, and must have waited for at least minWaited.
 func (r *Router) Interrupted(o *wire.QueryOptions, err error, attemptStart time.Time) bool {
 	waited := time.Since(attemptStart)
 	switch {
@@ -81,8 +84,8 @@ func (r *Router) callBlocking(ctx context.Context, dc, method string, req wire.R
 		failure, interrupted := errors.AsType[interruption](err)
 		switch {
 		case interrupted && errors.Is(failure.error, wire.ErrCutOff):
-			// An attempt that lasted this long began while the server still had a leader. So this is a new outage, with a new hold
-			// timeout.
+			// A server that is cut off from the leader ends a query after o.LeaveAfter. A clearly longer attempt therefore began while
+			// the server still had a leader. So this is a new outage, with a new hold timeout.
 			hadLeader := time.Since(begun) > o.LeaveAfter+searchTimeout
 			if hadLeader || holdEnd.IsZero() {
 				holdEnd, o.LeaveAfter = time.Now().Add(r.opts.HoldTimeout), minLeaveAfter

@@ -168,7 +168,7 @@ func (r *Router) tryServers(ctx context.Context, dc, method string, args, reply 
 			err = r.pool.call(ctx, t, method, args, reply, &pendingCall{canFailOver: true})
 			hedge.release()
 			if err == nil {
-				if isFromServerBehind(reply) {
+				if isFromLaggingServer(reply) {
 					r.demote(dc, t)
 				}
 				return nil
@@ -193,7 +193,8 @@ func (r *Router) tryServers(ctx context.Context, dc, method string, args, reply 
 				// failOver has moved a working server to the front. The time on the silent server does not count against the
 				// hold timeout.
 				moves++
-				holdEnd, leaderFirst = time.Now().Add(holdTimeout), wantsLeader(dc, method, args)
+				holdEnd = time.Now().Add(holdTimeout)
+				leaderFirst = wantsLeader(dc, method, args)
 				continue
 			case isBlocking(args) && r.Interrupted(args.(wire.ReadRequest).Options(), err, begun):
 				return interruption{err, t}
@@ -201,6 +202,7 @@ func (r *Router) tryServers(ctx context.Context, dc, method string, args, reply 
 			// The call may be sent again, to another server if there is one.
 			r.demote(dc, t)
 			metrics.IncrCounter([]string{"client", "rpc", "failed"}, 1)
+			// A call that does not wait for restarting servers fails as soon as all servers have been found unreachable.
 			isNewlyDown := errors.As(err, &unreached{}) && !slices.Contains(unreachableServers, t)
 			if isNewlyDown && !r.waitsForServers(dc, method, args) {
 				unreachableServers = append(unreachableServers, t)
@@ -213,12 +215,13 @@ func (r *Router) tryServers(ctx context.Context, dc, method string, args, reply 
 				continue // ask the next server without a pause
 			}
 		}
+		// No server could be picked, or the call has failed and may be repeated. Pause before the next attempt.
 		timeLeft := time.Until(holdEnd)
 		if timeLeft <= 0 {
 			return r.unansweredError(dc, err)
 		}
 		// The pause is random and doubles each time, so that clients that have lost the same server do not all come back at
-		// the same moment. The time for which a server has held the call is subtracted from the pause.
+		// the same moment. The duration of the failed attempt is subtracted from the pause.
 		jittered := min(pause/2+rand.N(pause/2+1)-time.Since(begun), timeLeft)
 		pause *= 2
 		if !sleep.For(ctx, jittered) {
@@ -227,8 +230,8 @@ func (r *Router) tryServers(ctx context.Context, dc, method string, args, reply 
 	}
 }
 
-// isFromServerBehind reports whether a reply says that the server is behind the leader.
-func isFromServerBehind(reply any) bool {
+// isFromLaggingServer reports whether a reply says that the called server lags behind the leader.
+func isFromLaggingServer(reply any) bool {
 	r, ok := reply.(interface{ Meta() *wire.QueryMeta })
 	return ok && r.Meta().ServerBehind
 }

@@ -265,21 +265,23 @@ func (s *session) close() {
 // abort is like close, but also discards unsent data. Otherwise the kernel would keep retransmitting, and an abandoned write
 // could reach the server minutes later.
 func (s *session) abort() {
-	// Find the TCP connection under its wrappers. With a linger time of 0, closing it discards the unsent data.
-	for conn := s.conn.Conn; conn != nil; {
-		switch c := conn.(type) {
-		case *prefixConn:
-			conn = c.Conn
-		case *tls.Conn:
-			conn = c.NetConn()
-		case *net.TCPConn:
-			c.SetLinger(0)
-			conn = nil
-		default:
-			conn = nil
-		}
+	if tcp := underlyingTCP(s.conn.Conn); tcp != nil {
+		tcp.SetLinger(0) // makes Close discard the unsent data
 	}
 	s.close()
+}
+
+// underlyingTCP returns the TCP connection under the wrappers that Pool.dial adds, or nil if conn is not TCP.
+func underlyingTCP(conn net.Conn) *net.TCPConn {
+	switch c := conn.(type) {
+	case *prefixConn:
+		return underlyingTCP(c.Conn)
+	case *tls.Conn:
+		return underlyingTCP(c.NetConn())
+	case *net.TCPConn:
+		return c
+	}
+	return nil
 }
 
 // establishedAfter is the age at which a session is considered established, even if no call has been answered. Its calls
@@ -298,9 +300,11 @@ func (s *session) hasStalled() bool {
 	return s.wasClosedByServer() && !s.conn.answered.Load() && age >= stalledAfter && age < establishedAfter
 }
 
-// endReason returns the reason why the session's connection ended, as far as it is known.
-// refused is true if the server refused the connection, so that no call over it can have
-// run.
+// endReason explains why the session's connection ended, from the first failed read on the connection. If it finds no
+// explanation, it returns err, the error that the caller has seen.
+//
+// refused is true only if the server has sent a TLS alert before any answer. That proves that no call has run. A connection
+// that was merely closed may also be a refusal, but a crash of the server during a call looks the same.
 func (s *session) endReason(err error) (reason error, refused bool) {
 	answered, cause := s.conn.answered.Load(), s.conn.readErr.Load()
 	hasAlert := cause != nil && s.tls != nil && isAlert(*cause)

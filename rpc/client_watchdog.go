@@ -20,11 +20,13 @@ import (
 
 // watchdogPause returns the pause between two pings of a watchdog.
 //
-// A session that is silent for silentAfter is replaced. A watchdog with a longer pause can miss that, because its next ping may
-// succeed on the new session. Snapshots and single calls therefore have a short pause.
+// The pool replaces a session that is silent for silentAfter. If the pause is longer than that, the watchdog may never ping on
+// the silent session: its next ping succeeds on the new session, and the dedicated connection stays open although it may be dead.
+// Snapshots and single calls therefore have a short pause.
 //
-// gRPC streams stay open for hours, so their pause grows with the size of the cluster, to spare the servers. It is below silentAfter
-// only in a small cluster. In a large cluster, the pings of HTTP/2 find the dead connections that the watchdog misses.
+// gRPC streams stay open for hours, so their pause grows with the size of the cluster, to spare the servers. The factor 9/10 keeps
+// it just below silentAfter in a small cluster. In a large cluster, the pings of HTTP/2 find the dead connections that the watchdog
+// misses.
 func (p *Pool) watchdogPause(isStream bool) time.Duration {
 	if isStream {
 		return p.pacing.blockingPingInterval() * 9 / 10

@@ -144,7 +144,7 @@ func withRoom(b []byte, n int) []byte {
 		return append(sharedBuffers.Get().(*[sharedBufferSize]byte)[:0], b...)
 	}
 	larger := slices.Grow(b, n)
-	shrinkBuffer(b)
+	shrinkBuffer(b) // only to give the old buffer back, if it is from sharedBuffers
 	return larger
 }
 

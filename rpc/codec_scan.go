@@ -253,15 +253,12 @@ func readObject(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func(), s
 		}
 		b, _ := br.Peek(br.Buffered())
 		n, done, err := sc.feed(b)
-		wanted := keeping
-		if keeping && shouldKeep != nil {
-			wanted = shouldKeep()
+		if keeping && shouldKeep != nil && !shouldKeep() {
+			keeping = false
+			dst = shrinkBuffer(dst) // drops the part that was kept so far
 		}
-		switch {
-		case wanted:
+		if keeping {
 			dst = append(withRoom(dst, n), b[:n]...)
-		case keeping: // shouldKeep has just returned false for the first time
-			dst, keeping = shrinkBuffer(dst), false
 		}
 		br.Discard(n) // the bytes are buffered
 		if done || err != nil {

@@ -61,9 +61,10 @@ type Peer struct {
 	Addr     net.Addr         // remote address of the TCP connection
 	TLS      bool             // the connection is TLS
 	Identity tlsutil.Identity // from the verified certificate; RoleNone if there is none
-	// AddrRole is the role of the gossip member at the peer's address. It is set only if the address may grant a role: either
-	// verify_incoming is off and the certificate gives the peer no role, or the certificate lets the address decide (see
-	// tlsutil.Identity.At).
+	// AddrRole is the role of the gossip member at the peer's address. If it is set, it takes precedence over Identity.Role. It is
+	// set only in two cases:
+	//   - verify_incoming is off, and the peer has no certificate that names a role.
+	//   - The peer's certificate lets the address decide, and permits this role (see tlsutil.Identity.At).
 	AddrRole tlsutil.Role
 	// Unasked is true if the settings do not ask the peer to prove its role. There are two cases:
 	//   - verify_incoming is off and gossip accepts plaintext, so any host can become a member.

@@ -173,7 +173,7 @@ func (s *Server) assignSlotLocked(sc *serverConn, g peerGroup) (victim *serverCo
 	switch {
 	case l.MaxConnsPerClient > 0 && peers.all.Count(sc.from) >= l.MaxConnsPerClient:
 		// A local user on an agent's machine may hold connections open without sending anything. The agent must still be able
-		// to connect.
+		// to connect, so a pending connection of the same address is evicted. If there is none, victim stays nil.
 		victim, _ = peers.pending.Oldest(sc.from)
 		reason = overPerClient
 	case g == groupCandidates:

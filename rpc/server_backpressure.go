@@ -125,7 +125,8 @@ func (s *countedStream) Read(p []byte) (int, error) {
 func (s *countedStream) end() {
 	s.SetReadDeadline(pastDeadline)
 	rest := sharedBuffers.Get().(*[sharedBufferSize]byte)
-	for range 2 * unreservedUnread / sharedBufferSize {
+	const maxReads = 2 * unreservedUnread / sharedBufferSize // for 512 KiB, twice what yamux buffers for a stream
+	for range maxReads {
 		if n, err := s.Read(rest[:]); n == 0 || err != nil {
 			break
 		}

@@ -61,11 +61,12 @@ func (c *Call) Reply(v any) error {
 	return c.conv.flush()
 }
 
-// AdmitWait returns an error if the request must not wait for a change, because waiting requests hold half of the memory for
-// requests. The other half stays free for calls that end soon. Without an error, the handler must call done after its wait.
+// AdmitWait must be called before a blocking query waits for a change. Waiting requests may use only half of the memory for
+// requests, so that the other half stays free for calls that end soon. AdmitWait counts this request against that half, and
+// returns an error if there is no room. Without an error, the handler must call done after its wait.
 func (c *Call) AdmitWait() (done func(), err error) {
-	held := &Reservation{Budget: c.conv.s.waiting, Peer: c.conv.request.Peer}
-	return held.Release, held.Cover(c.conv.w.scan.memory())
+	reservation := &Reservation{Budget: c.conv.s.waiting, Peer: c.conv.request.Peer}
+	return reservation.Release, reservation.Cover(c.conv.w.scan.memory())
 }
 
 // UntilGone returns a context for a handler that may wait for a long time. The context

@@ -162,7 +162,7 @@ func (sc *serverConn) noteMethod(method string) {
 	}
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	sc.onlyPinged = sc.counted == kindNone
+	sc.onlyPinged = sc.counted == kindNone // any other method would have got the connection counted
 	if sc.onlyPinged {
 		sc.s.counters.notePing(sc.ip, kindOf(sc.identified.Load()))
 	}
@@ -185,6 +185,8 @@ func (sc *serverConn) peer() Peer {
 		return p
 	}
 	addrRole := sc.s.cfg.AddrRole(sc.ip)
+	// At grants addrRole only as far as the certificate permits. With verify_incoming off, a peer without a role from a
+	// certificate gets addrRole in any case.
 	p.Identity, p.AddrRole = p.Identity.At(addrRole)
 	addrAloneDecides := p.Identity.Role == tlsutil.RoleNone && sc.trustsAddr.Load()
 	if addrAloneDecides {

@@ -72,7 +72,8 @@ func (c *conversation) encode(head *responseHeader, body any) error {
 	if err := c.answer.Wait(ctx, int64(size)); err != nil {
 		return err
 	}
-	// The answer may be larger than the limit for one peer. It is still sent: Wait has reserved that whole limit for it.
+	// With a buffer of the full size, compose asks the budget for no more memory. So even an answer that exceeds the limit for
+	// one peer is sent. Wait has reserved that whole limit for it.
 	c.w.out.b = make([]byte, 0, size)
 	return c.w.compose(head, body)
 }
@@ -144,6 +145,7 @@ func (c *conversation) read() (r request, err error) {
 			return r, err
 		}
 	}
+	// The readers below call startRequestTimeout only before a read that may block. A buffered request needs no deadline.
 	hasRequestTimeout := false
 	startRequestTimeout := func() {
 		if !hasRequestTimeout && !c.sc.pending() {
@@ -158,12 +160,14 @@ func (c *conversation) read() (r request, err error) {
 	c.sc.markRequested() // a complete header ends the handshake phase
 	r = c.authorize(head)
 	c.w.scan.reset(l.BodyBytes, maxElements)
-	c.w.body, err = readObject(c.w.br, c.w.body[:0], &c.w.scan, startRequestTimeout, func() bool {
+	// readObject calls keepBody after each part of the body. Once the request is refused, the rest is read but not stored.
+	keepBody := func() bool {
 		if r.refusal == nil {
 			r.refusal = c.admitBody(&r)
 		}
 		return r.refusal == nil
-	})
+	}
+	c.w.body, err = readObject(c.w.br, c.w.body[:0], &c.w.scan, startRequestTimeout, keepBody)
 	if overLimit(err) {
 		err = c.refuseBody(&r, err, startRequestTimeout)
 	}

@@ -15,8 +15,11 @@ const http2Preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 var errNoPreface = errors.New("no HTTP/2 preface after first byte 8 (gRPC)")
 
-// serveGRPC passes a connection to ServerConfig.GRPC, and returns when the gRPC server has closed it. The connection is
-// pending until the HTTP/2 preface has arrived. Recheck applies to the connection, and it is closed when the server stops.
+// serveGRPC passes a connection to ServerConfig.GRPC, and returns when the gRPC server has closed it.
+//
+// serveGRPC reads the HTTP/2 preface itself, because the preface counts as the first request: until then, the handshake deadline
+// and the limit of pending connections apply. Server keeps control of the connection afterwards. It closes the connection when
+// it stops, and when new TLS settings refuse the peer (see Server.Recheck).
 func (s *Server) serveGRPC(sc *serverConn, conn net.Conn) error {
 	if s.cfg.GRPC == nil {
 		s.logRefusal("protocol", sc.raw.RemoteAddr(), "connection refused", "reason", "gRPC is not served on this port")
@@ -30,13 +33,19 @@ func (s *Server) serveGRPC(sc *serverConn, conn net.Conn) error {
 		return errNoPreface
 	}
 	sc.markRequested()
-	sc.countAccepted(allTroubles)
+	sc.countAccepted(allTroubles) // also marks the peer's last recorded failure (Trouble) as over, whatever its kind
+
 	closed := make(chan struct{})
-	s.cfg.GRPC(&prefacedConn{
+	grpcConn := &prefacedConn{
 		handedConn: handedConn{Conn: conn, done: sync.OnceFunc(func() { close(closed) })},
 		reader:     io.MultiReader(bytes.NewReader(preface), conn),
 		sc:         sc,
-	}, func(method string, classes wire.Access) error { return s.allow(sc.peer(), method, classes) })
+	}
+	// The gRPC server calls checkAccess for each call. The peer is looked up each time, because its role can change.
+	checkAccess := func(method string, allowedCallers wire.Access) error {
+		return s.allow(sc.peer(), method, allowedCallers)
+	}
+	s.cfg.GRPC(grpcConn, checkAccess)
 	<-closed
 	return nil
 }

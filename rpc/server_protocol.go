@@ -36,13 +36,11 @@ var (
 func (s *Server) negotiate(ctx context.Context, sc *serverConn, deadline time.Time) (net.Conn, byte, error) {
 	protocol, err := firstByte(sc.raw)
 	if err != nil {
-		// A peer that closes the connection may only have checked that the port is open, so errNoFirstByte is logged only at the
-		// level Trace. A timeout keeps its own error and causes a warning, unless the peer is a member.
-		isHarmless := !errors.Is(err, os.ErrDeadlineExceeded) || s.isUnusedByMember(sc, err)
-		if isHarmless {
-			err = errNoFirstByte
+		if errors.Is(err, os.ErrDeadlineExceeded) && !s.isUnusedByMember(sc, err) {
+			return nil, 0, err // a peer that is no member has held the connection open, which causes a warning
 		}
-		return nil, 0, err
+		// This is harmless, and logged only at the level Trace. The peer may only have checked that the port is open.
+		return nil, 0, errNoFirstByte
 	}
 	plaintext := protocol != ByteTLS && protocol != ByteJoining
 	switch {

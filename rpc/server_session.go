@@ -89,8 +89,9 @@ func (s *Server) admitStream(sc *serverConn, session *mux, l *Limits) (bool, err
 	numOpen := session.NumStreams()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// The session ends only if the peer keeps many refused streams open. The number of open streams alone does not prove that:
-	// a server that gossip has dropped for a moment still has the streams that it opened under the higher limits.
+	// numOpen includes refused streams that the peer has not closed, and streamsFrom counts only admitted streams. The session
+	// ends only if the peer keeps many refused streams open. A high numOpen alone does not prove that: if gossip drops a server for
+	// a moment, that peer gets the lower limits, but still has the streams that it has opened as a server.
 	refusedButOpen := numOpen - s.streamsFrom[sc.from]
 	hoardsRefusedStreams := numOpen > 2*sessionLimit && refusedButOpen > sessionLimit
 	if hoardsRefusedStreams {

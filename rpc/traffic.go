@@ -27,7 +27,9 @@ type Traffic struct {
 	Since time.Time // when counting began
 	Total Counts
 	// Peers has the counts by address. The number of peers is limited; Total also counts the peers that are missing here.
-	// Non-members in one IPv6 /64 network count as one peer, under the address that was seen last.
+	//
+	// One host may own a whole IPv6 /64 network. So the addresses of such a network share one entry, except the addresses of
+	// gossip members. The shared entry is listed under the address that has connected last.
 	Peers map[netip.Addr]Counts
 }
 
@@ -39,9 +41,12 @@ type Trouble struct {
 	Reason string
 	Fix    string // what to change, or "" if it is unknown
 	Time   time.Time
-	Count  int // number of failures of this kind in a row
-	// Over means that the trouble has ended: a connection of the kind that failed has worked since, or the server accepts no TCP
-	// connection any more.
+	Count  int // number of failures in a row that had the same tlsutil.Kind
+	// Over means that Reason is outdated, for one of these causes:
+	//   - A later connection with the peer has worked. If the failure was about a role, a connection for ordinary calls is not
+	//     enough, because other roles may make such calls too (see troubleScope).
+	//   - For a Pool: the peer accepts no TCP connection any more, so encryption is not why it cannot be reached.
+	//   - For a Server: the failure was only a test by Probe.
 	Over bool
 }
 

@@ -71,16 +71,16 @@ type trafficCounters struct {
 	knownPeers int
 }
 
-// entryAge has the fields that decide which entry of a full table is replaced.
-type entryAge struct {
+// evictionRank has the fields that decide which entry of a full table is replaced.
+type evictionRank struct {
 	weight int
 	seen   time.Time
 }
 
-func (a *entryAge) age() *entryAge { return a }
+func (a *evictionRank) rank() *evictionRank { return a }
 
 // lessValuable reports whether a should be replaced before b.
-func (a *entryAge) lessValuable(b *entryAge) bool {
+func (a *evictionRank) lessValuable(b *evictionRank) bool {
 	if a.weight != b.weight {
 		return a.weight < b.weight
 	}
@@ -88,7 +88,7 @@ func (a *entryAge) lessValuable(b *entryAge) bool {
 }
 
 // yieldsTo reports whether a new peer of the given weight may replace a.
-func (a *entryAge) yieldsTo(weight int, now time.Time) bool {
+func (a *evictionRank) yieldsTo(weight int, now time.Time) bool {
 	if a.weight != weight {
 		return a.weight < weight
 	}
@@ -96,7 +96,7 @@ func (a *entryAge) yieldsTo(weight int, now time.Time) bool {
 }
 
 type peerCounts struct {
-	entryAge
+	evictionRank
 	Counts
 	lastAddr netip.Addr // the peer's latest address
 	// refusedAt says when the peer was last refused for plaintext, and for a missing certificate. These refusals may turn out
@@ -114,7 +114,7 @@ type peerCounts struct {
 const probeSpan = 10 * time.Second
 
 type peerTrouble struct {
-	entryAge
+	evictionRank
 	Trouble
 	kind tlsutil.Kind
 }
@@ -146,33 +146,33 @@ func (tc *trafficCounters) key(ip netip.Addr) netip.Addr {
 }
 
 // makeRoom reports whether m has room for one more peer of the given weight. If m is full, makeRoom tries to remove an entry.
-func makeRoom[E interface{ age() *entryAge }](m map[netip.Addr]E, limit, weight int, now time.Time) bool {
+func makeRoom[E interface{ rank() *evictionRank }](m map[netip.Addr]E, limit, weight int, now time.Time) bool {
 	if len(m) < limit {
 		return true
 	}
 	var (
-		victim    netip.Addr
-		victimAge *entryAge
-		examined  int
+		victim     netip.Addr
+		victimRank *evictionRank
+		examined   int
 	)
 	for ip, e := range m { // the order is random
-		if a := e.age(); victimAge == nil || a.lessValuable(victimAge) {
-			victim, victimAge = ip, a
+		if a := e.rank(); victimRank == nil || a.lessValuable(victimRank) {
+			victim, victimRank = ip, a
 		}
 		examined++
 		if examined == evictionSample {
 			break
 		}
 	}
-	if victimAge == nil || !victimAge.yieldsTo(weight, now) {
+	if victimRank == nil || !victimRank.yieldsTo(weight, now) {
 		return false
 	}
 	delete(m, victim)
 	return true
 }
 
-// peerLocked returns the counts of one peer, and adds the peer if necessary. If the table has no room, the result is a
-// temporary value.
+// peerLocked returns the counts of one peer, and adds the peer if necessary. It raises the peer's weight to at least the given
+// one, so weightRefused leaves the weight as it is. If the table has no room, the result is a temporary value.
 func (tc *trafficCounters) peerLocked(ip netip.Addr, weight int, now time.Time) *peerCounts {
 	if !ip.IsValid() {
 		return &peerCounts{}
@@ -186,7 +186,8 @@ func (tc *trafficCounters) peerLocked(ip netip.Addr, weight int, now time.Time) 
 			weight = weightKnown
 		}
 	}
-	if weight == weightKnown && e.weight < weightKnown {
+	becomesKnown := weight == weightKnown && e.weight < weightKnown
+	if becomesKnown { // each known peer raises the limit of the table by one
 		tc.knownPeers = min(tc.knownPeers+1, maxKnownPeers)
 	}
 	if isNew && makeRoom(tc.peers, maxPeers+tc.knownPeers, weight, now) {
@@ -340,7 +341,7 @@ func (tc *trafficCounters) recordTrouble(ip netip.Addr, name string, d tlsutil.D
 		if !makeRoom(tc.troubles, maxTroubles, weight, now) {
 			return
 		}
-		e = &peerTrouble{entryAge: entryAge{weight: weight}}
+		e = &peerTrouble{evictionRank: evictionRank{weight: weight}}
 		tc.troubles[key] = e
 	}
 	count := 1
