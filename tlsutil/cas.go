@@ -42,7 +42,7 @@ func ReadCAs(file, dir string) (cas []*x509.Certificate, skipReasons []error, er
 		}
 	}
 	if len(cas) == 0 {
-		return nil, nil, skipReasons[0]
+		return nil, nil, skipReasons[0] // there is at least one file, and each file has given a CA or a reason
 	}
 	return cas, skipReasons, nil
 }
@@ -60,7 +60,7 @@ func parseCAs(b []byte) (cas []*x509.Certificate, skipReasons []error, err error
 func usableCAs(b []byte) (cas []*x509.Certificate, skipped []error, err error) {
 	certs, skipped, err := parseBundle(b)
 	for _, ca := range certs {
-		if rsaBits(ca.PublicKey) < minRSABits {
+		if rsaBits(ca.PublicKey) < minRSABits { // false for keys of other types than RSA
 			weak := fmt.Errorf("CA %.64q has a key that is too weak for TLS (%s)", ca.Subject.CommonName, keyType(ca.PublicKey))
 			skipped = append(skipped, weak)
 			continue

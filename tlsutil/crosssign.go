@@ -58,12 +58,13 @@ func (c *Configurator) Trusts(ca []byte) bool {
 		return false
 	}
 	m := c.state.Load().rpc
-	if slices.ContainsFunc(m.cas, certs[0].Equal) {
+	caCert, crossCerts := certs[0], certs[1:]
+	if slices.ContainsFunc(m.cas, caCert.Equal) {
 		return true
 	}
-	return m.pool != nil && slices.ContainsFunc(certs[1:], func(cross *x509.Certificate) bool {
-		return bytes.Equal(cross.RawSubjectPublicKeyInfo, certs[0].RawSubjectPublicKeyInfo) &&
-			verifyCerts(cross, certs[1:], m.pool, m.now(), x509.ExtKeyUsageAny) == nil
+	return m.pool != nil && slices.ContainsFunc(crossCerts, func(cross *x509.Certificate) bool {
+		hasKeyOfCA := bytes.Equal(cross.RawSubjectPublicKeyInfo, caCert.RawSubjectPublicKeyInfo)
+		return hasKeyOfCA && verifyCerts(cross, crossCerts, m.pool, m.now(), x509.ExtKeyUsageAny) == nil
 	})
 }
 

@@ -87,9 +87,12 @@ func (c *Configurator) IsServerOf(chain []*x509.Certificate, dc string, cas []by
 		verifyCerts(chain[0], chain[1:], roots, st.rpc.now(), x509.ExtKeyUsageClientAuth) == nil
 }
 
-// issuerMayGrant reports whether the CA that verifies the peer's certificate is trusted for the identity id. Our own
-// CAs are trusted for every identity. See AcceptClients and TrustDatacenters for the other CAs. The caller must have
-// verified the certificate with st.callers.
+// issuerMayGrant reports whether the CA that verifies the peer's certificate is trusted for the identity id:
+//   - Our own CAs (st.rpc) are trusted for every identity.
+//   - The CAs of AcceptClients (in st.clients) are trusted only for client agents.
+//   - The CAs of TrustDatacenters (in st.datacenters) are trusted only for the servers of their own datacenter.
+//
+// The caller must have verified the certificate with st.callers, which has the CAs of all three kinds.
 func (st *state) issuerMayGrant(id Identity, cs *tls.ConnectionState) bool {
 	verifies := func(m *material) bool {
 		return m.pool != nil && m.verifyPeer(cs, x509.ExtKeyUsageClientAuth, "") == nil

@@ -54,7 +54,8 @@ func (c Config) rpcDefects(m *material, now time.Time) defects {
 	}
 	// If peers have our verify settings, they verify our certificate when they call this server (verify_outgoing), and when this
 	// agent calls them over TLS (verify_incoming).
-	verifiedAsServer, verifiedAsClient := c.Server && verifyOutgoing, verifyIncoming && verifyOutgoing
+	verifiedAsServer := c.Server && verifyOutgoing
+	verifiedAsClient := verifyIncoming && verifyOutgoing
 	d.addValidity(s, m, now, verifyIncoming || verifyOutgoing)
 	d.add("cert_file", m.checkSigner(s, now), verifiedAsServer)
 	d.add("cert_file", c.checkServerName(s, m), s.VerifyServerHostname)
@@ -116,10 +117,14 @@ func (m *material) checkCAs(now time.Time) error {
 	return fmt.Errorf("CA %.64q: %w: this agent refuses every peer", m.cas[0].Subject.CommonName, validAt(m.cas[0], now))
 }
 
-// buildChain returns our certificate and the intermediates between it and one of our CAs, each followed by its issuer.
-// If the chain leads to none of our CAs, it is cut after the first issuer: a peer may trust that issuer directly, and
-// then ignores the rest. Among several issuers buildChain takes the one that expires last, because a file may still
-// contain the old issuer after a renewal.
+// buildChain returns our certificate and the intermediates above it, each followed by its issuer. Other functions check the
+// dates and usages of this chain.
+//   - If the chain leads to one of our CAs, the result has all certificates below that CA.
+//   - Otherwise the result has at most our certificate and its direct issuer. A peer may trust that issuer directly, and
+//     then ignores the certificates above it.
+//
+// Among several issuers buildChain takes the one that expires last, because a file may still contain the old issuer after a
+// renewal.
 func (m *material) buildChain() []*x509.Certificate {
 	path := []*x509.Certificate{m.cert.Leaf}
 	if len(m.intermediates) == 0 {
@@ -192,15 +197,16 @@ func (m *material) explainNotYetValid(s Stanza, now time.Time) error {
 // verifiedBy returns the chains from our certificate to one of the roots. If our own chain is not valid at the time
 // now, verifiedBy uses the nearest time at which it is, so that wrong dates do not hide other defects.
 func (m *material) verifiedBy(roots *x509.CertPool, now time.Time, usage x509.ExtKeyUsage) ([][]*x509.Certificate, error) {
+	verifyAt := now
 	for _, cert := range m.chain {
-		if now.After(cert.NotAfter) {
-			now = cert.NotAfter
+		if verifyAt.After(cert.NotAfter) {
+			verifyAt = cert.NotAfter
 		}
 	}
-	if validityStart := m.validFrom(); now.Before(validityStart) {
-		now = validityStart
+	if validityStart := m.validFrom(); verifyAt.Before(validityStart) {
+		verifyAt = validityStart
 	}
-	return verifyChains(m.cert.Leaf, m.intermediates, roots, now, usage)
+	return verifyChains(m.cert.Leaf, m.intermediates, roots, verifyAt, usage)
 }
 
 // checkSigner returns an error if our own CAs do not verify our certificate. That is a mistake if all agents have the

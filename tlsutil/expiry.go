@@ -45,7 +45,8 @@ const justExpired = -time.Second
 // stages returns the remaining times at which WatchExpiry logs a line, the shortest first. Besides the thresholds, these are the
 // expiry itself and, unless warnings are off, the start of the last day. A threshold of 0 is off, and is left out.
 func (t Thresholds) stages() []time.Duration {
-	stages := []time.Duration{justExpired, min(day, t.Soon())}
+	lastDay := min(day, t.Soon()) // 0 if WarningDays and CriticalDays are both off, and then removed below
+	stages := []time.Duration{justExpired, lastDay}
 	for _, days := range []int{t.CriticalDays, t.WarningDays, t.InfoDays} {
 		stages = append(stages, time.Duration(days)*day)
 	}
@@ -53,7 +54,8 @@ func (t Thresholds) stages() []time.Duration {
 	return slices.DeleteFunc(stages, func(timeLeft time.Duration) bool { return timeLeft == 0 })
 }
 
-// stage returns the last stage that a certificate with this remaining time has reached, if there is one.
+// stage returns the last stage that a certificate with this remaining time has reached, if there is one. With the
+// default thresholds, a certificate with 20 days left is at the stage of 30 days.
 func (t Thresholds) stage(timeLeft time.Duration) (time.Duration, bool) {
 	for _, stage := range t.stages() {
 		if timeLeft <= stage {

@@ -40,10 +40,11 @@ func (i Identity) NeedsAddr() bool {
 }
 
 // At returns the identity of the holder if it connects from the address of a gossip member whose role is memberRole.
-//
-// If the certificate is valid for the DNS name of memberRole (Fits), the returned identity has that role. If only AddrRoles
-// permits memberRole, the identity is unchanged, and memberRole is returned as addrRole: the caller can thus tell a role that
-// rests on the address alone from one that the certificate proves. In all other cases addrRole is RoleNone.
+//   - If Fits has memberRole, the certificate proves that role. The returned identity has the role, and addrRole is RoleNone.
+//     An example is the name *.dc1.consul at the address of a server of dc1.
+//   - If only AddrRoles has memberRole, the role rests on the address alone. The identity is unchanged, and addrRole is
+//     memberRole. An example is a plain host name at the address of a client agent.
+//   - Otherwise the identity is unchanged, and addrRole is RoleNone.
 func (i Identity) At(memberRole Role) (identity Identity, addrRole Role) {
 	switch {
 	case memberRole == RoleNone || memberRole == i.Role: // the address adds nothing
@@ -96,9 +97,11 @@ func (i Identity) withoutExtraRoles() Identity {
 	return i
 }
 
-// remoteDatacenters returns the datacenters, other than dc, whose server name is matched by one of the names. Wildcards
-// match too. So *.service.consul yields "service", which is no datacenter. That is harmless, because the holder gets the
-// role only at the address of a server.
+// remoteDatacenters returns the datacenters, other than dc, whose server name is matched by one of the names. For example,
+// both server.dc2.consul and *.dc2.consul yield "dc2".
+//
+// A wildcard such as *.service.consul yields "service", which is no datacenter. That is harmless, because a wildcard gives
+// RoleRemoteServer only to a holder that connects from the address of such a server.
 func remoteDatacenters(names []string, dc, domain string) (list []string) {
 	for _, name := range names {
 		if parent, isWildcard := strings.CutPrefix(name, "*."); isWildcard {
@@ -126,11 +129,15 @@ func matchingRoles(leaf *x509.Certificate, role Role, dc, domain string) Roles {
 // addrRoles returns Identity.AddrRoles for a certificate from our own CAs: the roles that its holder gets by connecting from the
 // address of a member with that role. ourMaterial is this agent's material for RPC.
 //
-// Any certificate without the name of an agent may be used by a client agent.
+// The address can give RoleClient to a certificate that names no role, or that names an operator.
 //
-// With verify_server_hostname, a server needs the server name. Without that setting, a server may use other certificates, as in
-// Consul, but not the certificate of an operator or of a client agent (CVE-2021-37219). There is one exception: if this agent's
-// own certificate is a client certificate, other servers may use such a certificate too.
+// The address can give a server role only if verify_server_hostname is off, as in Consul. It then depends on the certificate:
+//   - That of a server of this datacenter needs no further role.
+//   - That of an operator gets no server role.
+//   - That of a server of another datacenter can get RoleServer.
+//   - That of a client agent gets no server role (CVE-2021-37219), unless this agent itself runs with a client certificate.
+//     In that case it can get RoleServer and RoleRemoteServer.
+//   - Any other certificate can get RoleServer and RoleRemoteServer.
 func (i Identity) addrRoles(domain string, ourMaterial *material) (roles Roles) {
 	if i.Role == RoleNone || i.Role == RoleCLI {
 		roles = RolesOf(RoleClient)

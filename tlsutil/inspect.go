@@ -92,7 +92,8 @@ func describeRole(leaf *x509.Certificate, domain string) string {
 		if len(parts) < 3 {
 			continue
 		}
-		if role, dc := roleOf(leaf.DNSNames, parts[1], domain); role != RoleNone && role != RoleRemoteServer {
+		dcInName := parts[1] // of <role>.<dc>.<domain>
+		if role, dc := roleOf(leaf.DNSNames, dcInName, domain); role != RoleNone && role != RoleRemoteServer {
 			return role.String() + " of " + dc
 		}
 	}

@@ -151,8 +151,10 @@ func (t JoinTarget) Config(certAndKey []byte) (*tls.Config, error) {
 var ErrOtherCluster = errors.New("this server belongs to another cluster: " +
 	"its certificate is not from the CA that the join token names. If the CA has changed since, make a new token")
 
-// verify verifies the server's certificate with each trusted CA in turn, until it finds the CA that has signed the certificate. With
-// AnyCA, it trusts the CAs that the server has sent after its own certificate.
+// verify verifies the server's certificate with each trusted CA in turn. ErrOtherCluster means that this CA has not signed the
+// certificate, so the next CA is tried. Any other result, success or failure, is final.
+//
+// The trusted CAs are CAHash and OtherCAs. With AnyCA, they are instead the CAs that the server has sent after its own certificate.
 func (t JoinTarget) verify(cs tls.ConnectionState) error {
 	caHashes := append([][sha256.Size]byte{t.CAHash}, t.OtherCAs...)
 	if t.AnyCA {
@@ -242,9 +244,9 @@ func (c *Configurator) IncomingJoining() (*tls.Config, error) {
 	}
 	withCertRequest := withoutCertRequest.Clone()
 	withCertRequest.ClientAuth = tls.RequestClientCert
-	// A client agent of Consul 1.7 that has no certificate yet crashes if the server asks for one. Only Lictor's agents present a
-	// certificate here, and all of them send the extension extendedMasterSecret. The TLS library of old releases of Consul does
-	// not have that extension, so a peer that does not send it is not asked.
+	// A client agent of Consul 1.7 that has no certificate yet crashes if the server asks for one. Such an old release can be
+	// recognized, because its ClientHello lacks the extension extendedMasterSecret. So a peer without that extension is not asked.
+	// No certificate is missed that way: only Lictor's agents present one here, and they always send the extension.
 	withCertRequest.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if !slices.Contains(hello.Extensions, extendedMasterSecret) {
 			return withoutCertRequest, nil
@@ -288,7 +290,7 @@ func (c *Configurator) IdentifyMember(chain []*x509.Certificate, gracePeriod tim
 	}
 	id := identityOf(leaf, st.cfg.Datacenter, st.cfg.Domain)
 	// The CAs of AcceptClients may give only RoleClient. Any other role needs a certificate from one of our own CAs.
-	hasExtraClientCAs := st.clients != st.rpc
+	hasExtraClientCAs := st.clients != st.rpc // without such CAs, both are the same pointer
 	if id.Role != RoleClient && hasExtraClientCAs {
 		fromOurCA := st.rpc.pool != nil && verifyCerts(leaf, chain[1:], st.rpc.pool, verifyAt, x509.ExtKeyUsageClientAuth) == nil
 		if !fromOurCA {

@@ -11,11 +11,12 @@ import (
 
 // This file records the certificates that peers present, so that the agent can warn before they expire.
 
-// Limits on the recorded certificates of peers. At maxPeerCerts, a new certificate must evict another certificate, which is
-// chosen from a random sample. The first choice is the least recently seen certificate, if it was not seen for
-// minPeerCertAge. The second choice is a certificate that is at an earlier warning stage (see Thresholds.stages) than the
-// new certificate. If there is neither, the new certificate is not recorded. So a server with more peers still warns of the
-// certificates that expire first.
+// Limits on the recorded certificates of peers. At maxPeerCerts, a new certificate must evict one from a random sample:
+//  1. the least recently seen certificate, if it was not seen for minPeerCertAge;
+//  2. otherwise a certificate whose expiry is less urgent than that of the new one.
+//
+// If there is neither, the new certificate is not recorded. So a server with more peers still warns of the certificates that
+// expire first.
 const (
 	maxPeerCerts   = 4096
 	minPeerCertAge = day
@@ -53,6 +54,7 @@ func (c *Configurator) RecordPeer(addr netip.Addr, cs *tls.ConnectionState) {
 	leaf := cs.PeerCertificates[0]
 	role, _ := roleOf(leaf.DNSNames, cfg.Datacenter, cfg.Domain)
 	k := peerKey{addr, role}
+	// A stage is the last warning threshold that a certificate has reached, such as 7 days. A longer stage is less urgent.
 	stageOf := func(cert *x509.Certificate) time.Duration { return cfg.thresholds().stageOfPeer(cert, now) }
 	stage := stageOf(leaf)
 	isLessUrgent := func(other *x509.Certificate) bool { return stage != noStage && stageOf(other) > stage }
@@ -81,8 +83,8 @@ func (c *Configurator) RecordPeer(addr netip.Addr, cs *tls.ConnectionState) {
 // noStage stands for a certificate that needs no warning. It is longer than the remaining time of every stage.
 const noStage = time.Duration(math.MaxInt64)
 
-// stageOfPeer is like stage, but returns noStage for a certificate that has reached no stage, or that its agent renews by
-// itself.
+// stageOfPeer returns the last warning threshold that a certificate has reached. It returns noStage if the certificate has
+// reached none, or if its agent renews it by itself.
 func (t Thresholds) stageOfPeer(cert *x509.Certificate, now time.Time) time.Duration {
 	if stage, reached := t.stage(cert.NotAfter.Sub(now)); reached && !isClusterIssued(cert) {
 		return stage

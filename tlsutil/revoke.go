@@ -29,9 +29,10 @@ func MemberSince(cert *x509.Certificate) time.Time {
 	return cert.NotBefore.Add(Backdate)
 }
 
-// IssuedOnJoining reports whether a certificate is the first one that a cluster issued to its owner, when the owner joined. In
-// such a certificate, the "member since" time is within seconds of the time of issue. The text alone proves nothing, because
-// another CA may have copied it from a certificate request.
+// IssuedOnJoining reports whether a certificate is the first one that a cluster issued to its owner, when the owner joined.
+//
+// It is not enough that the certificate has a "member since" time: a renewal keeps that time, and another CA may have copied it
+// from a certificate request. So the time must also be within seconds of the time of issue.
 func IssuedOnJoining(cert *x509.Certificate) bool {
 	since, ok := parseMemberSince(cert)
 	issuedAt := cert.NotBefore.Add(Backdate)

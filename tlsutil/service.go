@@ -77,17 +77,18 @@ func parseSubject(u *url.URL) (s Subject, err error) {
 		return s, errUnknownForm()
 	}
 	form := strings.Join([]string{parts[1], parts[2], parts[3], parts[5]}, "/")
-	s.Datacenter = parts[4]
+	datacenter, name := parts[4], parts[6]
+	s.Datacenter = datacenter
 	switch form {
 	case "agent/client/dc/id":
-		s.Node = parts[6]
+		s.Node = name
 	case "ns/default/dc/svc":
-		s.Service = parts[6]
+		s.Service = name
 	default:
 		return s, errUnknownForm()
 	}
 	isUnusualNode := len(s.Node) <= maxURIName && unusualNodeName.MatchString(s.Node)
-	nameFits := FitsInURI(parts[6]) || isUnusualNode
+	nameFits := FitsInURI(name) || isUnusualNode
 	if !FitsInURI(s.Datacenter) || !nameFits {
 		return s, fmt.Errorf("the URI %.200q in the certificate request has a name that is empty, too long, "+
 			"or has other characters than letters, digits, dots, - and _", u)
@@ -205,10 +206,12 @@ var errConsulServer = Diagnosis{KindRole,
 	"the peer presented a certificate that Consul's servers get from the cluster's CA, which is not valid between agents",
 	"set cert_file and key_file on the peer"}.Err()
 
-// checkAgentCert returns an error if leaf is not acceptable between agents, because it is the certificate of a service or of a
-// server of Consul. The cluster's CA signs both kinds, but neither proves that the peer is an agent. Any user of a machine with
-// an agent can get the certificate of a service. And Consul's servers forward certificate requests, so another caller may get the
-// certificate of a server. Between themselves, Consul's servers use only the certificates that their operator has made.
+// checkAgentCert returns an error for two kinds of certificates that the cluster's CA signs, but that do not prove that the
+// peer is an agent:
+//   - The certificate of a service. Any user of a machine with an agent can get one.
+//   - A certificate with the SPIFFE ID of Consul's servers. These servers forward certificate requests, so a caller that is
+//     no server may get one. Refusing it does not lock Consul's servers out: between themselves, they use only the
+//     certificates that their operator has made.
 func checkAgentCert(leaf *x509.Certificate) error {
 	for _, u := range leaf.URIs {
 		s, err := parseSubject(u)

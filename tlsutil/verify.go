@@ -19,9 +19,11 @@ func (m *material) verifyPeer(cs *tls.ConnectionState, usage x509.ExtKeyUsage, n
 	if len(cs.PeerCertificates) == 0 {
 		return Diagnosis{KindNoCert, "the peer presented no certificate", "set cert_file and key_file on the peer"}.Err()
 	}
-	// The cluster's CA also signs certificates that must not be accepted here. checkAgentCert refuses the certificates of
-	// services, and those that the CA has issued to servers of Consul. checkMemberCert refuses these too, and also certificates
-	// from auto_encrypt and those that Consul has issued to client agents.
+	// The cluster's CA also signs certificates that must not be accepted here:
+	//   - No peer may present the certificate of a service, or one that the CA has issued to a server of Consul. Both
+	//     checkAgentCert and checkMemberCert refuse these.
+	//   - A server that we dial may not present a certificate from auto_encrypt, or one that Consul has issued to a client agent. Only
+	//     checkMemberCert refuses these.
 	checkKind := checkAgentCert
 	if usage == x509.ExtKeyUsageServerAuth { // the peer must be a server
 		checkKind = checkMemberCert
@@ -173,15 +175,16 @@ func (c *Configurator) RecheckHTTPS(cs *tls.ConnectionState) error {
 	return m.recheck(cs, incoming, "")
 }
 
-// recheck checks an open connection against m. name is the server name that an outgoing connection must have if
+// recheck checks an open connection against m. serverName is the name that the peer of an outgoing connection must have if
 // verify_server_hostname is on.
-func (m *material) recheck(cs *tls.ConnectionState, incoming bool, name string) error {
-	mustVerify, key, usage := m.settings.VerifyOutgoing, "verify_outgoing", x509.ExtKeyUsageServerAuth
+func (m *material) recheck(cs *tls.ConnectionState, incoming bool, serverName string) error {
+	mustVerify, setting, usage := m.settings.VerifyOutgoing, "verify_outgoing", x509.ExtKeyUsageServerAuth
 	if incoming {
-		mustVerify, key, usage = m.settings.VerifyIncoming, "verify_incoming", x509.ExtKeyUsageClientAuth
-		name = ""
-	} else if !m.settings.VerifyServerHostname {
-		name = ""
+		mustVerify, setting, usage = m.settings.VerifyIncoming, "verify_incoming", x509.ExtKeyUsageClientAuth
+	}
+	requiredName := "" // any name
+	if !incoming && m.settings.VerifyServerHostname {
+		requiredName = serverName
 	}
 	switch {
 	// The limits on the key exchange and on the version apply to every TLS connection, even if no certificate is required.
@@ -194,7 +197,7 @@ func (m *material) recheck(cs *tls.ConnectionState, incoming bool, name string) 
 	case !mustVerify:
 		return nil
 	case cs == nil:
-		return Diagnosis{KindPlaintext, fmt.Sprintf("the connection is plaintext, but %s is now on", key), ""}.Err()
+		return Diagnosis{KindPlaintext, fmt.Sprintf("the connection is plaintext, but %s is now on", setting), ""}.Err()
 	}
-	return m.verifyPeer(cs, usage, name)
+	return m.verifyPeer(cs, usage, requiredName)
 }
