@@ -406,6 +406,26 @@ func TestOpenLeavesNoFiles(t *testing.T) {
 	}
 }
 
+// A pool that had a key still refuses plaintext after a start with AllowPlaintext has failed.
+func TestFailedOpenKeepsTheMarker(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	c, _ := onMachine("a", nil)
+	c.Bind = netip.MustParseAddrPort("0.0.0.0:0") // there is no address to advertise
+	c.SnapshotPath, c.Keyring.Path = filepath.Join(dir, "local.snapshot"), filepath.Join(dir, "local.keyring")
+	c.Keyring.AllowPlaintext = true
+	if err := c.writeMarker(Fingerprint(keyA)); err != nil {
+		t.Fatal(err)
+	}
+	if p, err := Open(t.Context(), c); err == nil {
+		p.Shutdown()
+		t.Fatal("it started")
+	}
+	if marker, err := os.ReadFile(c.markerPath()); string(marker) != Fingerprint(keyA)+"\n" {
+		t.Errorf("the marker is %q: %v", marker, err)
+	}
+}
+
 // A stream that was opened while the pool accepted plaintext does not bring plaintext into
 // the strict pool.
 func TestStreamFromBeforeStrict(t *testing.T) {

@@ -116,12 +116,15 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	if err != nil {
 		return nil, err
 	}
-	var files []savedFile // restored after an error; without keys, no file is written
-	if keys != nil {
+	var files []savedFile // the files that persist may write; they are restored after an error
+	switch {
+	case keys != nil:
 		files, err = saveFiles(cfg.Keyring.Path, cfg.markerPath())
-		if err != nil {
-			return nil, err
-		}
+	case cfg.Keyring.AllowPlaintext:
+		files, err = saveFiles(cfg.markerPath())
+	}
+	if err != nil {
+		return nil, err
 	}
 	p.link, err = listen(ctx, cfg, keys)
 	if err != nil {
