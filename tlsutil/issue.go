@@ -325,7 +325,7 @@ func createCertificate(
 }
 
 // Renew issues a new certificate with the same key, subject, names and restrictions as oldCert, but with a new serial
-// number and new dates. If ca is an intermediate CA, the result includes the chain.
+// number and new dates. If ca.Cert is a chain of several certificates, the result includes that chain without its root.
 func Renew(ca *Pair, oldCert []byte, days int) ([]byte, error) {
 	certs, err := ParseCertificates(oldCert)
 	if err != nil {
@@ -345,7 +345,7 @@ func Renew(ca *Pair, oldCert []byte, days int) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(caCerts) > 1 { // the CA is an intermediate
+	if len(caCerts) > 1 {
 		for _, c := range caCerts {
 			if !isSelfSigned(c) {
 				renewed = append(renewed, encode("CERTIFICATE", c.Raw)...)
