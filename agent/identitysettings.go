@@ -42,8 +42,8 @@ func enrollSettings(cfg *config.Config) *identity.EnrollSettings {
 	return &identity.EnrollSettings{
 		Settings:          *identitySettings(cfg),
 		HasJoinToken:      member.HasToken(),
-		UsesAutoConfig:    member.Introduce,
-		CreatesCluster:    member.Found,
+		UsesAutoConfig:    member.UsesAutoConfig,
+		CreatesCluster:    member.CreatesCluster,
 		GossipKey:         cfg.Gossip.Encrypt.Bytes(),
 		JoinTokenOnStdin:  member.TokenFile == "-",
 		ChosenDatacenter:  member.Datacenter,

@@ -54,7 +54,7 @@ func (b localBackend) permits(ctx context.Context, token string, right acl.Permi
 	if right.Resource == acl.Agent {
 		right.Name = b.cfg.Load().Node.Name
 	}
-	return c.RequireOwn(right)
+	return c.RequireWithKnownToken(right)
 }
 
 // VerifyDatacenter implements localrpc.Backend.

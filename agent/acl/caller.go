@@ -144,10 +144,10 @@ func (c *Caller) Require(res Resource, name string, level Level) error {
 	return c.Deny(res, name, level)
 }
 
-// RequireOwn returns an error unless the caller has a token of its own with the permission p. The servers must know the token,
-// and it must not be the anonymous token. Report mode makes no exception. Use RequireOwn for a caller that is admitted only
+// RequireWithKnownToken returns an error unless the caller has a token of its own with the permission p. The servers must know the token,
+// and it must not be the anonymous token. Report mode makes no exception. Use RequireWithKnownToken for a caller that is admitted only
 // because of its token.
-func (c *Caller) RequireOwn(p Permission) error {
+func (c *Caller) RequireWithKnownToken(p Permission) error {
 	hasToken := c != nil && c.Accessor != "" && !c.Anonymous && !c.Unknown
 	if !hasToken {
 		return fmt.Errorf("%w: this needs a token that the servers know, with %s", wire.ErrPermissionDenied, p)

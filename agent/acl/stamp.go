@@ -29,7 +29,7 @@ func (c *Caller) Stamp() uint64 {
 	if c.Observe != nil {
 		stamp |= reportMode
 		// In report mode, a deleted token gets the rules of the anonymous token, which may equal its old rules. The stamp must
-		// change all the same, because RequireOwn refuses an unknown token.
+		// change all the same, because RequireWithKnownToken refuses an unknown token.
 		if c.Unknown {
 			stamp ^= unknownToken
 		}

@@ -23,14 +23,14 @@ func (b *builder) authority(a *Authority) {
 	b.caConfig(a)
 }
 
-// member reads how this agent becomes a member of a cluster that issues certificates. Member.Found means that this server
+// member reads how this agent becomes a member of a cluster that issues certificates. Member.CreatesCluster means that this server
 // founds (creates) the cluster.
 func (b *builder) member(c *Config) Member {
 	const enabled = "authority.enabled"
 	m := b.joining // has the join token from a flag or the environment, and the path of the membership file if there is one
-	m.Found = b.boolean(enabled, false)
+	m.CreatesCluster = b.boolean(enabled, false)
 	m.TokenFile = b.str("join_token_file")
-	m.Introduce = b.boolean("auto_config.enabled", false)
+	m.UsesAutoConfig = b.boolean("auto_config.enabled", false)
 	if b.configured("node_name") {
 		m.Node = c.Node.Name
 	}
@@ -40,10 +40,10 @@ func (b *builder) member(c *Config) Member {
 	if b.configured("domain") {
 		m.Domain = c.Node.Domain
 	}
-	if m.Found && !c.Node.Server {
+	if m.CreatesCluster && !c.Node.Server {
 		b.errorf("%s needs \"server\" (flag -server), because a server founds the cluster", b.keyAt(enabled))
 	}
-	if m.Found && c.Server.Authority.Off {
+	if m.CreatesCluster && c.Server.Authority.Off {
 		b.errorf("%s is true, but \"connect.enabled\" is false, which leaves the cluster without a CA; remove one of them",
 			b.keyAt(enabled))
 	}
@@ -56,9 +56,9 @@ func (b *builder) member(c *Config) Member {
 		b.errorf("%s cannot be used with -dev and a join token, which make a client agent; "+
 			"for another server, use -data-dir in place of -dev",
 			b.keyAt("server"))
-	case b.dev && m.Found:
+	case b.dev && m.CreatesCluster:
 		b.warnf("%s has no effect with -dev, which encrypts without it", b.keyAt(enabled))
-		m.Found = false
+		m.CreatesCluster = false
 	case !isMember && m.HasToken() && len(c.Join.RetryLAN)+len(c.Join.CloudLAN) == 0:
 		b.machineErrorf(
 			"there is a join token, but \"retry_join\" is not set; set it, or the flag -retry-join, " +

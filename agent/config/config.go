@@ -172,13 +172,13 @@ type Join struct {
 // Member says how this agent becomes a member of a cluster that issues the certificates of
 // its agents. An agent that is a member already needs none of it.
 type Member struct {
-	File      string // the file with the settings from the cluster; "" if the agent is not a member
-	Step      string // the encryption step that the cluster decided with lictor secure; "" for none
-	API       string // the cluster's decision for the HTTP API: https, only-https, or "" for none
-	Found     bool   // authority.enabled: create a new cluster
-	Introduce bool   // auto_config.enabled: join with the token in Config.AutoConfig
-	Token     Secret // the join token, if it was given as a flag or in the environment
-	TokenFile string // has the join token; "-" means standard input
+	File           string // the file with the settings from the cluster; "" if the agent is not a member
+	Step           string // the encryption step that the cluster decided with lictor secure; "" for none
+	API            string // the cluster's decision for the HTTP API: https, only-https, or "" for none
+	CreatesCluster bool   // authority.enabled: create a new cluster
+	UsesAutoConfig bool   // auto_config.enabled: join with the token in Config.AutoConfig
+	Token          Secret // the join token, if it was given as a flag or in the environment
+	TokenFile      string // has the join token; "-" means standard input
 	// Node, Datacenter and Domain are "" unless a file or a flag sets them.
 	Node, Datacenter, Domain string
 }
@@ -188,7 +188,7 @@ func (m Member) Wanted() bool {
 	if m.File != "" {
 		return false
 	}
-	return m.Found || m.HasToken() || m.Introduce
+	return m.CreatesCluster || m.HasToken() || m.UsesAutoConfig
 }
 
 // HasToken reports whether a join token was given.

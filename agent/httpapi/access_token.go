@@ -65,5 +65,5 @@ func (a *API) acceptToken(r *http.Request, row *compiledRoute, sent credential, 
 		// The servers require more rights for these routes, but would not enforce them in report mode. So require acl:write here.
 		right = acl.Permission{Resource: acl.ACL, Level: acl.Write}
 	}
-	return a.explainRefusal(&request{credential: sent}, rpcError(c.RequireOwn(right)))
+	return a.explainRefusal(&request{credential: sent}, rpcError(c.RequireWithKnownToken(right)))
 }

@@ -113,7 +113,7 @@ func (s *Server) startRaft(cfg *Config) error {
 	s.createGate(cfg)
 	// In a cluster that Consul has created, the private key of the CA is in the state. Let the authority find it there.
 	if ca := cfg.Security.Authority; ca != nil {
-		ca.Share(func(id string) string { return certificates.ConsulCAKeyPair(machine.State(), id) })
+		ca.SetConsulCALookup(func(id string) string { return certificates.ConsulCAKeyPair(machine.State(), id) })
 	}
 
 	// The leader, the snapshots and the methods call each other. The closures below refer to parts that are built further down,
@@ -209,7 +209,7 @@ func (s *Server) Run(tasks Tasks, ln net.Listener) {
 			}
 		})
 	})
-	tasks.Every(noteDatacentersEvery, s.serverJoins, s.Security.Plan.NoteDatacenters)
+	tasks.Every(noteDatacentersEvery, s.serverJoins, s.Security.Plan.SaveDatacenters)
 	tasks.Go("old CAs", s.Security.ExpireCAs)
 	tasks.Go("state machine", func(ctx context.Context) error {
 		select {

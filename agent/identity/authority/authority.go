@@ -6,7 +6,7 @@
 //   - The key of a CA that Lictor has generated or imported is in a file on each server, which only the agent's user may read.
 //     Servers give the key to each other, and put it into encrypted backups. It is in no Raft entry, snapshot, log line, or other
 //     answer.
-//   - The key of a CA that the cluster has inherited from Consul is in the Raft state, where Consul has put it: see Share.
+//   - The key of a CA that the cluster has inherited from Consul is in the Raft state, where Consul has put it: see SetConsulCALookup.
 //
 // A server has one current CA. A CA that will replace it is first stored beside it, as a "prepared" CA: see prepare.go.
 package authority
@@ -90,9 +90,9 @@ func New(dataDir, clusterID string) *Authority {
 	return a
 }
 
-// Share sets the function that looks up a CA inherited from Consul in the Raft state. find returns the certificate and the private
-// key in PEM, or "". Call Share before all other methods.
-func (a *Authority) Share(find func(id string) string) { a.shared = find }
+// SetConsulCALookup sets the function that looks up a CA inherited from Consul in the Raft state. find returns the certificate and the private
+// key in PEM, or "". Call SetConsulCALookup before all other methods.
+func (a *Authority) SetConsulCALookup(find func(id string) string) { a.shared = find }
 
 // Root returns the certificate of this server's CA. It makes the CA if there is none.
 func (a *Authority) Root() (*wire.CARoot, error) {

@@ -102,7 +102,7 @@ func TestDamagedFile(t *testing.T) {
 func TestSharedCA(t *testing.T) {
 	t.Parallel()
 	a := authority.New("", clusterID)
-	a.Share(func(id string) string { return map[string]string{"shared": "certificate and key"}[id] })
+	a.SetConsulCALookup(func(id string) string { return map[string]string{"shared": "certificate and key"}[id] })
 	if got, err := a.Export("shared"); err != nil || string(got) != "certificate and key" {
 		t.Errorf("the shared CA: %q, %v", got, err)
 	}

@@ -80,7 +80,7 @@ func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, homeOf fi
 	if !e.Secondary() {
 		return m
 	}
-	return call.Instead(m, func(ctx context.Context, req *Req, reply *Reply, next call.Func[Req, Reply]) error {
+	return call.Wrap(m, func(ctx context.Context, req *Req, reply *Reply, next call.Func[Req, Reply]) error {
 		if !e.calls.Here(P(req).RequestDatacenter()) {
 			return next(ctx, req, reply)
 		}
@@ -136,7 +136,7 @@ func isUnknownToken(err error) bool {
 // request. Agents set AllowStale when they resolve a token, and the method recognizes them by that.
 func (e *Control) tokenReadMethod() call.Method {
 	m := call.ReadAs(e.calls, wire.MethodACLTokenRead, call.InHandler, ifEnabled[wire.ACLTokenReadRequest](e), e.tokenRead)
-	m = call.Instead(m, func(ctx context.Context, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply,
+	m = call.Wrap(m, func(ctx context.Context, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply,
 		next call.Func[wire.ACLTokenReadRequest, wire.ACLTokenReadReply]) error {
 		e.awaitInitialManagement(ctx, req.TokenID) // so that the read does not miss the first token of a new cluster
 		if !e.Enabled() && !e.cfg.Consensus.CaughtUp() && e.calls.Here(req.Datacenter) {
@@ -154,7 +154,7 @@ func (e *Control) tokenReadMethod() call.Method {
 		_, t := requestedToken(s, nil, req)
 		return e.tokenHome(t)
 	}))
-	return call.Instead(m, e.withOwnDefaultPolicy)
+	return call.Wrap(m, e.withOwnDefaultPolicy)
 }
 
 // withOwnDefaultPolicy puts the default policy of this server into a reply that came from another datacenter. Client agents

@@ -111,7 +111,7 @@ func deleteMethod[T any](e *Control, name string, homeOf findHome[wire.ACLDelete
 	if homeOf != nil {
 		m = atHome[wire.ACLDeleteReply](e, m, homeOf)
 	}
-	return call.Instead(m, func(ctx context.Context, req *wire.ACLDeleteRequest[T], reply *wire.ACLDeleteReply,
+	return call.Wrap(m, func(ctx context.Context, req *wire.ACLDeleteRequest[T], reply *wire.ACLDeleteReply,
 		next call.Func[wire.ACLDeleteRequest[T], wire.ACLDeleteReply]) error {
 		err := next(ctx, req, reply)
 		if req.FromOlder() && errors.Is(err, wire.ErrNoACLObject) {

@@ -194,7 +194,7 @@ func resolveMethod[Req, Reply any, P movableRead[Req], R call.ReadReply[Reply]](
 	if !e.lacksGlobalTokens() || e.cfg.Settings.PrimaryKnown == nil {
 		return m
 	}
-	return call.Instead(m, func(ctx context.Context, req *Req, reply *Reply, next call.Func[Req, Reply]) error {
+	return call.Wrap(m, func(ctx context.Context, req *Req, reply *Reply, next call.Func[Req, Reply]) error {
 		err := next(ctx, req, reply)
 		if wire.RefusedByACLs(err) || !e.calls.Here(P(req).RequestDatacenter()) {
 			return err

@@ -12,7 +12,7 @@ import (
 
 // This file has the constructors of methods. They differ in which server runs the method's function: the called server (Raw,
 // Unary), or a server of the datacenter that the request names (Routed, InDatacenter). read.go has the constructors for reads.
-// Instead, Permitted and WithCertificate wrap an existing method.
+// Wrap, Permitted and WithCertificate wrap an existing method.
 
 // Method is an RPC method. wire.Methods says who may call it, and whether the leader must
 // answer it. The same typed function answers calls over the network and calls from within
@@ -92,9 +92,9 @@ func Unary[Req, Reply any](ms *Methods, name string, right Right, run Func[Req, 
 	return unary(ms, signatureOf[Req, Reply](name), right, withRights(ms, name, right, untyped(run)))
 }
 
-// Instead wraps m in a middleware: run gets each call, and may pass it on to m by calling next. The caller's token is checked only
+// Wrap wraps m in a middleware: run gets each call, and may pass it on to m by calling next. The caller's token is checked only
 // inside next, so run also gets the calls that m will refuse.
-func Instead[Req, Reply any](m Method, run func(ctx context.Context, req *Req, reply *Reply, next Func[Req, Reply]) error) Method {
+func Wrap[Req, Reply any](m Method, run func(ctx context.Context, req *Req, reply *Reply, next Func[Req, Reply]) error) Method {
 	next := func(ctx context.Context, req *Req, reply *Reply) error { return m.call(ctx, req, reply) }
 	wrapped := func(ctx context.Context, req, reply any) error { return run(ctx, req.(*Req), reply.(*Reply), next) }
 	return unary(m.ms, signatureOf[Req, Reply](m.Name), m.right, wrapped).WithBody(m.Body)

@@ -137,7 +137,7 @@ func readMethod(ms *Methods, sig signature, r Right, check func(req any) error, 
 // OrError returns a variant of the read method m that returns errNotFound if the function found reports that the reply is empty. For
 // some methods, Consul's client agents expect that. A blocking query still waits for the object.
 func OrError[Req, Reply any](m Method, found func(*Reply) bool, errNotFound error) Method {
-	return Instead(m, func(ctx context.Context, req *Req, reply *Reply, read Func[Req, Reply]) error {
+	return Wrap(m, func(ctx context.Context, req *Req, reply *Reply, read Func[Req, Reply]) error {
 		if err := read(ctx, req, reply); err != nil || found(reply) {
 			return err
 		}

@@ -117,7 +117,7 @@ func (e *admin) mayRemovePeer(ctx context.Context, peer rpc.Peer, req *wire.Raft
 		return nil
 	}
 	operatorWrite := acl.Permission{Resource: acl.Operator, Level: acl.Write}
-	if a, err := e.calls.Asker(ctx, req); err == nil && a.RequireOwn(operatorWrite) == nil {
+	if a, err := e.calls.Asker(ctx, req); err == nil && a.RequireWithKnownToken(operatorWrite) == nil {
 		return nil
 	}
 	var conf wire.RaftConfiguration
@@ -152,7 +152,7 @@ func (e *admin) usageMethod() call.Method {
 			reply.Usage = map[string]wire.ServiceUsage{e.cfg.Datacenter: usage}
 			return idx, nil
 		})
-	return call.Instead(singleDatacenter, func(
+	return call.Wrap(singleDatacenter, func(
 		ctx context.Context, original *wire.UsageRequest, reply *wire.UsageResponse, next call.Func[wire.UsageRequest, wire.UsageResponse],
 	) error {
 		if err := next(ctx, original, reply); err != nil {

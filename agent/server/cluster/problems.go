@@ -20,7 +20,7 @@ const (
 func (e *admin) problemsMethod() call.Method {
 	type answerFunc = call.Func[wire.DCSpecificRequest, wire.ServerProblems]
 	m := call.InDatacenter(e.calls, wire.MethodHealthServers, call.InHandler, e.problems)
-	return call.Instead(m, func(ctx context.Context, original *wire.DCSpecificRequest, reply *wire.ServerProblems, answer answerFunc) error {
+	return call.Wrap(m, func(ctx context.Context, original *wire.DCSpecificRequest, reply *wire.ServerProblems, answer answerFunc) error {
 		req := *original
 		req.HeadStart = remoteHeadStart
 		return answer(ctx, &req, reply)

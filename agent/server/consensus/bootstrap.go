@@ -109,7 +109,7 @@ func (n *Node) tryBootstrap(ctx context.Context, knownClusterMembers map[string]
 	case err != nil:
 		return err.Error()
 	}
-	n.Stand(ctx) // starts the first election at once
+	n.StartElection(ctx) // starts the first election at once
 	return ""
 }
 

@@ -162,7 +162,7 @@ func (n *Node) winsPreVote(ctx context.Context, term uint64, timeout time.Durati
 
 // startElectionAfter makes Raft start an election in a later term than term.
 func (n *Node) startElectionAfter(ctx context.Context, term uint64) {
-	// Stand starts nothing while Raft is a candidate: Raft waits for the timeout of its current election. So first make Raft a
+	// StartElection starts nothing while Raft is a candidate: Raft waits for the timeout of its current election. So first make Raft a
 	// follower again, which only a message with a later term can do.
 	if n.raft.State() == raft.Candidate {
 		term++
@@ -173,5 +173,5 @@ func (n *Node) startElectionAfter(ctx context.Context, term uint64) {
 	n.candidacy.term.Store(term + 1) // transport.RequestVote recognizes the election by this term
 	// Raft increments this metric when its own timer starts an election, so a campaign does too.
 	metrics.IncrCounter([]string{"raft", "transition", "heartbeat_timeout"}, 1)
-	n.Stand(ctx)
+	n.StartElection(ctx)
 }

@@ -236,7 +236,7 @@ func TestACampaignGoesOnAfterALostElection(t *testing.T) {
 		lead.vanish()
 		for _, s := range followers {
 			s.sends.shut()
-			s.Stand(t.Context())
+			s.StartElection(t.Context())
 		}
 		synctest.Wait()
 		for _, s := range followers {

@@ -91,7 +91,7 @@ func TestStandAndLastTerm(t *testing.T) {
 		}
 		expect.Eventually(t, "the follower to have all entries", func() bool { return next.LastIndex() == old.LastIndex() })
 		term := old.Raft().CurrentTerm()
-		next.Stand(t.Context())
+		next.StartElection(t.Context())
 		if got := leader(t, next).LastTerm(); got != term+1 {
 			t.Errorf("the log ends in term %d, want %d", got, term+1)
 		}

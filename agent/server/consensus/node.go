@@ -154,7 +154,7 @@ func (n *Node) Start() (err error) {
 		n.tasks.Go(n.reportDisk)
 	}
 	if n.isOnlyVoter() {
-		n.tasks.Go(func() { n.Stand(n.runCtx) }) // starts an election at once
+		n.tasks.Go(func() { n.StartElection(n.runCtx) })
 	} else if cfg.Bootstrap.asksPeersFirst() && !n.hasEntries() {
 		n.tasks.Go(n.bootstrap)
 	} else if !n.hasEntries() {

@@ -313,7 +313,7 @@ func TestANewLeaderIsAsOldAsItsState(t *testing.T) {
 		defer next.fsm.valve.open()
 		lead.put(t, "not applied")
 		time.Sleep(10 * time.Second)
-		next.Stand(t.Context())
+		next.StartElection(t.Context())
 		expect.Eventually(t, "it leads", next.IsLeader)
 		if age := next.Age(); age < 10*time.Second {
 			t.Errorf("it lacks a write of 10 s ago, and has the age %s", age)

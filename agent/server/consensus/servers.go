@@ -86,11 +86,11 @@ func (n *Node) RemoveServer(ctx context.Context, id string) error {
 	return ErrUnknownServer
 }
 
-// Stand makes this server stand for election at once, as if the leader had transferred the leadership to it. The voters
+// StartElection makes this server stand for election at once, as if the leader had transferred the leadership to it. The voters
 // vote although their heartbeat timeout has not passed. An election is safe at any time, but it disturbs a working
-// leader. Call Stand only if no other server can be the leader. If this server is a candidate already, its election goes on, and
+// leader. Call StartElection only if no other server can be the leader. If this server is a candidate already, its election goes on, and
 // no new one begins (see startElectionAfter).
-func (n *Node) Stand(ctx context.Context) {
+func (n *Node) StartElection(ctx context.Context) {
 	select {
 	case n.received <- oneWayRPC(&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}):
 	case <-ctx.Done():

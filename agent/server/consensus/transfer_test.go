@@ -86,7 +86,7 @@ func TestNothingWasDoneIsTrue(t *testing.T) {
 			lead, others := frailCluster(t, 3, 0, 1)
 			depose := func() {
 				time.Sleep(time.Second) // both followers get all entries
-				others[0].Stand(t.Context())
+				others[0].StartElection(t.Context())
 				time.Sleep(time.Second)
 			}
 			lead.encode = func() *fsm.Prepared {
@@ -237,7 +237,7 @@ func TestADeposedLeaderDoesNotDenyItsRestore(t *testing.T) {
 			lead, _ := frailCluster(t, 3, 0, 1)
 			lead.fsm.restoring = func() {
 				lead.nw.isolate(lead.server, true)
-				go lead.Stand(t.Context())
+				go lead.StartElection(t.Context())
 				time.Sleep(time.Millisecond)
 			}
 			if err := lead.restore(t, `["restored"]`); !errors.Is(err, consensus.ErrLeadershipLost) {

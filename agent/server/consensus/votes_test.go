@@ -57,7 +57,7 @@ func TestDeadConnectionsDoNotDelayAnElection(t *testing.T) {
 				leader(t, slices.DeleteFunc(slices.Clone(servers), func(s *server) bool { return s == first })...)
 				time.Sleep(time.Second)
 				resets[first].Add(1)
-				first.Stand(t.Context())
+				first.StartElection(t.Context())
 				time.Sleep(time.Second) // of the fake clock: half an election timeout
 				if !first.ReadyForConsistentReads() {
 					t.Errorf("the candidate has not committed an entry; it has won: %t", first.IsLeader())
@@ -74,7 +74,7 @@ func TestACandidateForgetsALeaderThatIsGone(t *testing.T) {
 		l := scriptedLeader(t, newNetwork(t), t.TempDir())
 		l.restores(10)
 		l.adds("c", 10)
-		l.s.Stand(t.Context())
+		l.s.StartElection(t.Context())
 		synctest.Wait()
 		l.term++
 		l.sends(11, 5, 0)
@@ -105,7 +105,7 @@ func TestACandidateFollowsALeaderThatWasAddedMeanwhile(t *testing.T) {
 		node.Store(l.s.Node)
 		l.restores(10)
 		l.adds("c", 10)
-		l.s.Stand(t.Context())
+		l.s.StartElection(t.Context())
 		synctest.Wait()
 		l.term++
 		l.sends(11, 5, 0)

@@ -23,7 +23,7 @@ func (e *API) txnMethods() []call.Method {
 	return []call.Method{
 		// The handler checks the rights, because the reply must say which operation is refused.
 		call.Routed(e.calls, wire.MethodTxnApply, call.InHandler, checkTxn, e.txnApply).WithBody(rpc.AnyBody),
-		call.Instead(reads, func(
+		call.Wrap(reads, func(
 			ctx context.Context, original *wire.TxnReadRequest, reply *wire.TxnReadResponse,
 			next call.Func[wire.TxnReadRequest, wire.TxnReadResponse],
 		) error {

@@ -23,15 +23,15 @@ func (e *API) write(ctx context.Context, t fsm.MessageType, msg any, errorPrefix
 func (e *API) runIfNoChange(
 	ctx context.Context, ops []*wire.TxnOp,
 ) (results []*wire.TxnResult, errs []*wire.TxnError, changesNothing bool, err error) {
-	// TxnIdle never writes. It reports whether the transaction would leave the state as it is, and if so, returns its results.
-	_, _, changesNothing = e.cfg.State().TxnIdle(ops)
+	// TxnIfNoChange never writes. It reports whether the transaction would leave the state as it is, and if so, returns its results.
+	_, _, changesNothing = e.cfg.State().TxnIfNoChange(ops)
 	if !changesNothing {
 		return nil, nil, false, nil
 	}
 	if err := e.cfg.Consensus.VerifyLeader(ctx); err != nil {
 		return nil, nil, false, err
 	}
-	results, errs, changesNothing = e.cfg.State().TxnIdle(ops) // again, because the state may have changed during VerifyLeader
+	results, errs, changesNothing = e.cfg.State().TxnIfNoChange(ops) // again, because the state may have changed during VerifyLeader
 	return results, errs, changesNothing, nil
 }
 

@@ -90,7 +90,7 @@ func (l *Leader) watchConsulLeader(ctx context.Context) {
 		hasNewLeader := current != "" && current != id
 		if !hasNewLeader && l.cfg.Raft.LastContact() >= leaderSilence {
 			l.log.Info("the leader, a server of Consul, has stopped: standing for election", "leader", addr)
-			l.cfg.Raft.Stand(ctx)
+			l.cfg.Raft.StartElection(ctx)
 		}
 	}
 }

@@ -420,7 +420,7 @@ func TestOldCAGoesByItself(t *testing.T) {
 func takeCAOver(t *testing.T, n *servertest.Node, own *authority.Authority) *wire.CARoot {
 	t.Helper()
 	store := n.Raft.FSM.State
-	own.Share(func(id string) string { return certificates.ConsulCAKeyPair(store(), id) })
+	own.SetConsulCALookup(func(id string) string { return certificates.ConsulCAKeyPair(store(), id) })
 	consuls := authority.New("", "")
 	root, err := consuls.Root()
 	if err != nil {
@@ -515,7 +515,7 @@ func TestEndOfATakeoverKeepsTheConfiguredCA(t *testing.T) {
 	own, c := authority.NewWith("", authority.Options{Cert: ca.Cert, Key: ca.Key}), &servertest.Cluster{}
 	n := servertest.StartNode(t, c, "a", servertest.Options{Authority: own, AutoEncrypt: true})
 	store := n.Raft.FSM.State
-	own.Share(func(id string) string { return certificates.ConsulCAKeyPair(store(), id) })
+	own.SetConsulCALookup(func(id string) string { return certificates.ConsulCAKeyPair(store(), id) })
 	w := store().Begin()
 	w.PutConsulObject(1, state.KindCARoot, "sha1", map[string]any{"RootCert": string(ca.Cert), "Active": true, "ExternalTrustDomain": "id"})
 	w.PutConsulObject(1, state.KindCAKey, "1", map[string]any{"ID": "1", "RootCert": string(ca.Cert), "PrivateKey": string(ca.Key)})

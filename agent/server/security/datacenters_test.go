@@ -31,7 +31,7 @@ func TestKeyChangeWaitsForDatacenterThatWasOffAtTheStart(t *testing.T) {
 	t.Parallel()
 	memory := secureplan.Memory{File: filepath.Join(t.TempDir(), "datacenters.json"), ForgetAfter: 72 * time.Hour}
 	_, before, _ := twins(t, servertest.Options{LAN: openPool(t, gossip.LAN), WAN: joinedWAN(t), Datacenters: memory})
-	before.Security.Plan.NoteDatacenters()
+	before.Security.Plan.SaveDatacenters()
 
 	c := &servertest.Cluster{}
 	n := servertest.StartNode(t, c, "a", servertest.Options{LAN: openPool(t, gossip.LAN), WAN: openPool(t, gossip.WAN), Datacenters: memory})

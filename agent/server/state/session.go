@@ -55,7 +55,7 @@ func (w *Write) SessionCreate(idx uint64, sess *wire.Session) error {
 	}
 	tableSessions.put(w, idx, nil, &n)
 	w.touch(idx, scopeNodeSessions+fold(n.Node))
-	w.updateSessionChecks(idx, &n, wire.HealthPassing, fmt.Sprintf("Session '%s' in force", n.ID))
+	w.updateSessionChecks(idx, &n, wire.HealthPassing, "in force")
 	return nil
 }
 
@@ -118,7 +118,7 @@ func (w *Write) endSession(idx uint64, sess *wire.Session) {
 	if sess.LockDelay > 0 && len(keys) > 0 && !w.store.isReplaying() {
 		w.delays = append(w.delays, pendingLockDelay{keys, sess.LockDelay})
 	}
-	w.updateSessionChecks(idx, sess, wire.HealthCritical, fmt.Sprintf("Session '%s' is invalid", sess.ID))
+	w.updateSessionChecks(idx, sess, wire.HealthCritical, "is invalid")
 }
 
 // isSessionCheck reports whether c is a session check, which passes while a session with a certain name exists.
@@ -129,7 +129,7 @@ func (format2) isSessionCheck(c *wire.HealthCheck) bool { return c.Type == "sess
 //
 // Names of sessions are not unique, and the last event wins: if two sessions of a node have the same name, the end of either one
 // makes the check critical. The sessions that depend on the check are not ended here.
-func (w *Write) updateSessionChecks(idx uint64, sess *wire.Session, status, output string) {
+func (w *Write) updateSessionChecks(idx uint64, sess *wire.Session, status, sessionState string) {
 	if sess.Name == "" {
 		return
 	}
@@ -140,7 +140,8 @@ func (w *Write) updateSessionChecks(idx uint64, sess *wire.Session, status, outp
 		// The check is touched before and after the change, to wake the queries for its old status and those for its new one.
 		w.touchCheck(idx, c)
 		n := *c
-		n.Status, n.Output = status, output
+		n.Status = status
+		n.Output = fmt.Sprintf("Session '%s' %s", sess.ID, sessionState)
 		n.Since = w.failingSince(c, &n)
 		tableChecks.insert(w, &n)
 		w.touchCheck(idx, &n)

@@ -33,9 +33,9 @@ func (s *Store) TxnRO(ops []*wire.TxnOp) (uint64, []*wire.TxnResult, []*wire.Txn
 	return idx, results, errs
 }
 
-// TxnIdle runs a transaction that changes nothing: each operation only reads, or deletes an object that does not exist.
+// TxnIfNoChange runs a transaction that changes nothing: each operation only reads, or deletes an object that does not exist.
 // idle is false if an operation would change something.
-func (s *Store) TxnIdle(ops []*wire.TxnOp) (results []*wire.TxnResult, errs []*wire.TxnError, idle bool) {
+func (s *Store) TxnIfNoChange(ops []*wire.TxnOp) (results []*wire.TxnResult, errs []*wire.TxnError, idle bool) {
 	w := s.beginWith(s.read(nil))
 	for _, op := range ops {
 		if !OnlyReads(op) && !w.deletesNothing(op) {

@@ -47,8 +47,8 @@ func (k *Keeper) refreshDatacenters() (inWAN, all []string) {
 	return k.seen.refresh(poolMembers, excepted, time.Now())
 }
 
-// NoteDatacenters saves the names of the other datacenters to disk. Every server calls it regularly.
-func (k *Keeper) NoteDatacenters() {
+// SaveDatacenters saves the names of the other datacenters to disk. Every server calls it regularly.
+func (k *Keeper) SaveDatacenters() {
 	k.refreshDatacenters()
 	err := k.seen.save()
 	if err != nil && !k.saveFailed {

@@ -46,7 +46,7 @@ type Keeper struct {
 	writing sync.Mutex // held while the plan or the list of clients left behind is changed
 
 	seen       knownDatacenters
-	saveFailed bool // the last NoteDatacenters has failed; only NoteDatacenters uses the field
+	saveFailed bool // the last SaveDatacenters has failed; only SaveDatacenters uses the field
 
 	mu      sync.Mutex                      // guards the fields below
 	answers map[string]*wire.SecureProgress // the latest answer of each other datacenter
