@@ -14,7 +14,14 @@ import (
 )
 
 // This file logs and counts the connections and calls that the server refuses. Any host can cause such log lines, so they are limited
-// for each reason and peer.
+// for each reason and peer. The parameter reason is a short label for that limit and for the metric rpc.refused.
+//
+// Refusals that concern encryption or identity are also remembered for each peer. Server.Troubles lists them for "lictor encryption
+// status".
+//
+// Some refusals are provoked on purpose. A Probe (client_probe.go) tests that this port refuses plaintext, and TLS without a
+// certificate. The server recognizes a Probe by a connection from the same address that only calls Status.Ping, shortly before or after
+// the refusals.
 
 // logRefusal counts a refusal and logs it. It limits the log lines for each reason and peer.
 func (s *Server) logRefusal(reason string, peer net.Addr, msg string, args ...any) {
@@ -39,15 +46,8 @@ func countRefusal(reason string) {
 func (s *Server) logTLSRefusal(reason string, peer net.Addr, msg string, d tlsutil.Diagnosis, args ...any) {
 	ip := addrIP(peer)
 	name := s.counters.name(ip)
-	expected := s.counters.countRefused(ip, name, d)
-	if !expected {
-		// While a cluster gets certificates, a member may try TLS before this server has a certificate. The first refusal is no
-		// cause for a warning. If the condition lasts, the member's next attempt causes a warning. The rate limit of mayLog
-		// tells the first refusal from those that follow.
-		memberTriesTLSEarly := d.Kind == tlsutil.KindNoTLS && name != ""
-		expected = memberTriesTLSEarly && s.mayLog("first with TLS", ip)
-	}
-	if expected {
+	isPartOfProbe := s.counters.countRefused(ip, name, d)
+	if isPartOfProbe || s.excuseEarlyTLS(ip, name, d) {
 		countRefusal(reason)
 		if s.mayLog("expected "+string(d.Kind), ip) {
 			s.log.Info("refused a connection that tests this port", "from", peer, "reason", d.Reason, "node", name)
@@ -55,6 +55,14 @@ func (s *Server) logTLSRefusal(reason string, peer net.Addr, msg string, d tlsut
 		return
 	}
 	s.logDiagnosis(reason, peer, name, msg, d, args...)
+}
+
+// excuseEarlyTLS reports whether a refusal needs no warning, because a member has tried TLS before this server has a certificate. That
+// is normal for a moment while a cluster gets certificates. Each member is excused only once in an interval of the log limit, so a
+// lasting condition causes warnings. nodeName is "" if the peer is no member.
+func (s *Server) excuseEarlyTLS(ip netip.Addr, nodeName string, d tlsutil.Diagnosis) bool {
+	isMember := nodeName != ""
+	return d.Kind == tlsutil.KindNoTLS && isMember && s.mayLog("first with TLS", ip)
 }
 
 // logDiagnosis counts and logs a refusal with a diagnosis. name is the peer's node name, or "".
@@ -78,7 +86,7 @@ func (s *Server) logDiagnosis(reason string, peer net.Addr, name, msg string, d 
 }
 
 // countProbe counts a connection that only called Status.Ping. verified says whether the peer has presented a valid
-// certificate. If earlier refusals turn out to be part of a Probe, it logs that they were expected.
+// certificate. Such a ping shows that recent refusals of the same address were part of a Probe, and countProbe then logs that.
 func (s *Server) countProbe(peer net.Addr, verified bool) {
 	ip := addrIP(peer)
 	if n := s.counters.countProbe(ip, verified); n > 0 && s.mayLog("probe", ip) {

@@ -1,5 +1,5 @@
 // Package httpapi serves the HTTP and HTTPS API. Each group of endpoints has a file of its own. routes.go has the table of all
-// routes, and serve.go takes a request through the checks to its handler. If a type of Consul's client module gives the JSON of an
+// routes, and serve.go takes a request through the checks to its handler. If a type of Consul's client module encodes to the JSON of an
 // answer, the package uses that type. Package listener has the connections and their limits, and package reads has the ways to
 // answer a read.
 //
@@ -8,7 +8,7 @@
 //   - A parked request is a blocking query that waits outside net/http, to save memory. When the wait ends, the request passes through
 //     this package a second time (listener/parked.go).
 //   - A token slot is one of the agent's own tokens, such as acl.tokens.default. A request without a token uses the default token.
-//   - In report mode (acl.mode), ACLs only record most of the requests that they would refuse.
+//   - In report mode (acl.mode), most requests that ACLs would refuse are permitted, and recorded for a report.
 //   - A stamp is a hash of the rights of a token (acl.Caller.Stamp). Two stamps differ if the rights have changed in between.
 //   - An operator on this machine is a caller that runs as root or as the agent's own user.
 //
@@ -16,7 +16,7 @@
 // bodies. It refuses a browser that asks for the agent by an unknown name, because a foreign web page may be behind the request.
 //
 // Without ACLs, anybody who can reach a listener may read and write data, subject to allow_write_http_from. Routes that operate the
-// agent or handle keys also check the caller's user, machine or certificate. The comment on API.table in routes.go has these rules, and
+// agent or handle secrets also check the caller's user, machine or certificate. The comment on API.table in routes.go has these rules, and
 // says when an ACL token overrides them.
 package httpapi
 
@@ -69,7 +69,8 @@ type Backend interface {
 	RotateKeys(ctx context.Context, token string) (*wire.RotateKeysReply, error)
 	// Encryption returns how the agents that req selects encrypt their traffic. If thisAgentOnly is set, it describes only this agent.
 	Encryption(ctx context.Context, req wire.EncryptionRequest, thisAgentOnly bool) (*wire.EncryptionStatus, error)
-	// FireEvent sends a user event to a datacenter. The token is checked only if dc is another datacenter.
+	// FireEvent sends a user event to a datacenter. Another datacenter checks the token. For this agent's datacenter, the
+	// caller must have checked it.
 	FireEvent(ctx context.Context, dc, token string, ev *wire.UserEvent) error
 	Events() []wire.UserEvent
 	EventsChanged() <-chan struct{}
@@ -80,14 +81,14 @@ type Backend interface {
 	VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Report, error)
 
 	// RPC calls a method of a server of this agent's datacenter. The server forwards
-	// requests for other datacenters. reply is a pointer. The caller must not change what
-	// it points to, because it may be shared.
+	// requests for other datacenters. reply is a pointer. The caller must not change the slices, maps and
+	// objects that it gets in reply: on a server, they may belong to the state store.
 	RPC(ctx context.Context, method string, args, reply any) error
 	// Snapshot saves or restores the state of a datacenter, as req says. For a restore,
 	// it reads the archive from upload. For a save, it returns the archive, which the caller
 	// must close.
 	Snapshot(ctx context.Context, req *wire.SnapshotRequest, upload io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error)
-	// ImportCA makes a CA of the operator the one that signs new certificates: its
+	// ImportCA lets the servers sign new certificates with the given CA. ca has its
 	// certificate and private key in PEM. It returns an error on a client agent.
 	ImportCA(ctx context.Context, ca []byte, caller wire.WriteRequest) error
 	// Registry returns the services and checks that were registered with this agent.
@@ -129,7 +130,7 @@ type Config struct {
 	HeaderTimeout      time.Duration // for the header of a request to arrive; 0: 10s
 	IdleTimeout        time.Duration // for the next request of a connection to begin; 0: 2m
 	StallTimeout       time.Duration // for a body to arrive, and for a client to accept what is written; 0: 30s
-	DrainTimeout       time.Duration // for running answers when Recheck refuses a connection or a listener is retired; 0: 5s
+	DrainTimeout       time.Duration // for requests to finish when new settings close their connection or listener; 0: 5s
 	MaxHeaderBytes     int           // 0: 1 MiB
 	MaxBodyBytes       int64         // limits.http_max_request_body_size; 0: 512 KiB. For keys and transactions, see the field Data
 	MaxMemory          int64         // bytes for each of two budgets, arriving bodies and running requests (memory.go); 0: 512 MiB
@@ -141,7 +142,7 @@ type Config struct {
 	EnableDebug        bool           // /debug/pprof; see SetEnableDebug
 	Pretty             bool           // indent every JSON answer
 
-	// SocketOwners get rights on a unix socket: the user is an operator, and the group may do all that does not concern keys or tokens.
+	// SocketOwners get rights on a unix socket: the user is an operator, and the group may do all that does not concern gossip keys or tokens.
 	SocketOwners peercred.SocketOwners
 
 	Metrics    *metrics.InmemSink
@@ -178,7 +179,7 @@ type Data struct {
 	CheckKeys         bool          // disable_kv_key_validation is false: see checkKey
 	CacheRate         float64       // cache.entry_fetch_rate; 0: no limit. See SetCacheRate
 	CacheBurst        int           // cache.entry_fetch_max_burst
-	ConfirmAfter      time.Duration // how long the cache uses the result of a prepared query without a check of its rights; 0: no limit
+	ConfirmAfter      time.Duration // how long the cache uses the result of a prepared query before it checks the token's rights again; 0: no limit
 	NoCache           bool          // http_config.use_cache is false: ignore ?cached
 	NoCoordinates     bool          // disable_coordinates
 	TranslateWAN      bool          // translate_wan_addrs

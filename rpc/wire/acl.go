@@ -386,7 +386,7 @@ type ACLPermit struct {
 // ACLPermittedReply is the reply of ACL.Permitted.
 type ACLPermittedReply struct {
 	ACLPermitted
-	TokensIn string // the primary datacenter, if no other datacenter has the tokens
+	TokensIn string // the primary datacenter, if the datacenter that answers does not replicate the global tokens
 	QueryMeta
 }
 

@@ -115,8 +115,8 @@ type SecurePlan struct {
 	// Issuer is the ID of the server that gives certificates and the gossip key to the other servers,
 	// while Step is SecureServers.
 	Issuer string
-	// Servers are the names of the servers that may get the certificate of a server. They are
-	// those that the operator has seen before the change began.
+	// Servers are the names of the servers that may get the certificate of a server. The list is
+	// fixed when the change begins, so that a machine cannot get such a certificate by joining as a server later.
 	Servers []string
 	Except  []string // the names of the agents that a step does not wait for
 	// Origin is the datacenter where the change began. The other datacenters get the gossip key from there.
@@ -231,8 +231,8 @@ type GossipKeyReply struct{ Key []byte }
 type KeyPhaseRequest struct {
 	Datacenter string
 	Change     KeyChange
-	// CAs are the CAs of the datacenter that leads the change, in PEM. They are sent because an evicted server knows the key of an
-	// older CA.
+	// CAs are the CAs of the datacenter that leads the change, in PEM. The receiver trusts these CAs for that datacenter, in place of
+	// the previous list. So it stops trusting a CA that was dropped because a stolen server has its private key.
 	CAs string
 	// OnlyCA is set if that datacenter is about to drop all its CAs but one. It is the CA that stays.
 	OnlyCA string
@@ -246,7 +246,8 @@ func (r *KeyPhaseRequest) Claim() string {
 		c.Phase, c.Key, c.Origin, r.Datacenter, c.Without, c.Force)
 }
 
-// KeyPhaseReply says who has done the phase.
+// KeyPhaseReply says which agents have done the phase. Waiting has the live agents that have not done it yet. Away has the agents that
+// are down, for which the change does not wait.
 type KeyPhaseReply struct {
 	Agents, Done int
 	Waiting      []SecureWaiting
@@ -284,13 +285,13 @@ type EvictRequest struct {
 
 // EvictReply says what was done.
 type EvictReply struct {
-	Known  bool // the cluster has a member or a node with this name, or had one when it revoked its certificates
-	Server bool // it was a server, so the cluster has a new CA, too
+	Known  bool // a member or a node has this name, or had it when the certificates with this name were revoked
+	Server bool // the machine was a server, so the cluster has a new CA, too
 	// ByHand means that the cluster accepts certificates that were made by hand. If the machine has such a certificate without a node
 	// name, that certificate is still valid.
 	ByHand  bool
 	OldCAs  []string // live agents that still accept the old CA, each with the reason
-	Rejoin  []string // agents that were away while the CA changed, and need a join token
+	Rejoin  []string // agents that were down while the CA changed, and need a join token
 	Keys    *RotateKeysReply
 	Removed bool // the node was removed from the member list and the catalog
 	// Tokens is the number of access control tokens that were for this node, and are deleted. TokensLeft
@@ -422,7 +423,7 @@ type SecureSummary struct {
 	Error        string // why the datacenter could not be asked
 }
 
-// Summary returns p without the parts that only servers need. Its lists are never nil, because JSON
+// Summary returns p without the parts that only servers need. Its lists, except Away, are never nil, because JSON
 // would show nil as null.
 func (p *SecureProgress) Summary() SecureSummary {
 	s := SecureSummary{
@@ -502,7 +503,8 @@ type AdoptRequest struct {
 	Node    string
 	Server  bool
 	Request []byte // certificate request in DER; only its public key is used
-	// AutoEncryptCert is the certificate that the agent has from auto_encrypt, in PEM. The new one gets its additional names.
+	// AutoEncryptCert is the certificate that the agent has from auto_encrypt, in PEM. Its additional names are copied into the new
+	// certificate.
 	AutoEncryptCert []byte `codec:",omitempty"`
 }
 
@@ -515,5 +517,5 @@ type AdoptReply struct {
 // WANKeysReply has the gossip keys for the servers of another datacenter. The first key is the one that encrypts.
 type WANKeysReply struct {
 	Keys  [][]byte
-	Since time.Time
+	Since time.Time // when the keyring last changed
 }

@@ -87,8 +87,9 @@ func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 		return err
 	}
 	toRun := *q
-	// If the token may not read the service, the query runs without a service name, and finds nothing. If the token may not
-	// read the query either, it does not even learn that the query exists.
+	// If the token may not read the service here, the query runs without a service name, and finds no local instance. The failover
+	// below still sends the original query, because each datacenter checks the token itself. If the query has a name that the token
+	// may not read either, the caller does not even learn that the query exists.
 	if !seesInstancesOf(a, &wire.ServiceSpecificRequest{ServiceName: q.Service.Service}) {
 		if isNamedQuery(q) && !a.May(acl.Query, q.Name, acl.Read) {
 			return wire.ErrQueryNotFound
@@ -97,10 +98,12 @@ func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 		reply.SeesNothing = true
 	}
 	e.runQuery(&toRun, req.Connect, reply)
-	reply.Service, reply.Rights = q.Service.Service, a.Stamp()
-	reply.ResultsFilteredByACLs = hideQueryNodes(a, reply) && !q.HasConditions()
+	reply.Service = q.Service.Service
+	reply.Rights = a.Stamp() // a hash of the token's rights, by which a cache notices that they have changed
+	filterQueryResult(a, q, reply)
 	s := e.cfg.State()
-	reply.Nodes = limited(nearestFirst(s, e.cfg.Datacenter, distanceSource(s, q, req), reply.Nodes, nodeOfInstance), req.Limit)
+	sorted := nearestFirst(s, e.cfg.Datacenter, distanceSource(s, q, req), reply.Nodes, nodeOfInstance)
+	reply.Nodes = limited(sorted, req.Limit)
 	namesNoService := q.Service.Service == "" // a template can generate such a query
 	if len(reply.Nodes) > 0 || namesNoService {
 		return nil
@@ -117,6 +120,13 @@ func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 	return err
 }
 
+// filterQueryResult removes the instances that the caller may not read. The reply says that some were removed, unless the query selects
+// by tags or metadata: the flag would then reveal that a hidden instance has these tags or this metadata.
+func filterQueryResult(a *call.Asker, q *wire.PreparedQuery, reply *wire.PreparedQueryExecuteResponse) {
+	hidSome := hideQueryNodes(a, reply)
+	reply.ResultsFilteredByACLs = hidSome && !q.HasConditions()
+}
+
 // executeRemoteQuery runs a query for a server of another datacenter. It looks for instances only in this datacenter.
 // If there are none, the calling server asks the next datacenter.
 func (e *API) executeRemoteQuery(
@@ -130,7 +140,7 @@ func (e *API) executeRemoteQuery(
 		return err
 	}
 	e.runQuery(&req.Query, req.Connect, reply)
-	reply.ResultsFilteredByACLs = hideQueryNodes(a, reply) && !req.HasConditions()
+	filterQueryResult(a, &req.Query, reply)
 	reply.Nodes = limited(reply.Nodes, req.Limit)
 	return nil
 }
