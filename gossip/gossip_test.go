@@ -20,6 +20,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"lictor/internal/loglimit"
 	"lictor/test/harness/expect"
 
 	"github.com/hashicorp/go-hclog"
@@ -591,6 +592,41 @@ func TestFlood(t *testing.T) {
 		if status(wans[0], "s2.dc1") != serf.StatusAlive {
 			t.Errorf("members: %v", wans[0].Members())
 		}
+	})
+}
+
+// Each join exchanges the whole member list, so flood joins only the live servers that the WAN pool lacks.
+func TestFloodJoinsOnlyMissingServers(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		network := newSimulated()
+		server := func(name string) (lan, wan *Pool) {
+			cl, _ := config(name, keyA)
+			cl.Server, cl.Network = true, network
+			cl.Tags = map[string]string{"role": "consul", "dc": "dc1", "port": "8300", "id": name, "wan_join_port": "8302"}
+			cw := cl
+			cw.Kind, cw.Bind = WAN, netip.AddrPortFrom(cl.Bind.Addr(), 8302)
+			return open(t, cl), open(t, cw)
+		}
+		lan, wan := server("a")
+		wantJoins := func(when string, want int64) {
+			t.Helper()
+			synctest.Wait()
+			before := network.streams.Load()
+			complete := flood(t.Context(), lan, wan, &loglimit.Streak{})
+			if got := network.streams.Load() - before; got != want || !complete {
+				t.Errorf("%s: %d joins, want %d; complete: %t", when, got, want, complete)
+			}
+		}
+		wantJoins("the server is alone", 0)
+		missing, _ := server("b")
+		join(t, missing, lan)
+		wantJoins("a server is missing", 1)
+		wantJoins("no server is missing", 0)
+		failed, _ := server("c")
+		join(t, failed, lan)
+		failed.Shutdown()
+		expect.Eventually(t, "c to fail", func() bool { return status(lan, "c") == serf.StatusFailed })
+		wantJoins("the missing server has failed", 0)
 	})
 }
 

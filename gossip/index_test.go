@@ -180,3 +180,66 @@ func TestIndexIsCurrentWithoutCopies(t *testing.T) {
 		}
 	})
 }
+
+// Members come and go for months. The index must not grow with their names, IDs and addresses.
+func TestIndexForgetsReapedMembers(t *testing.T) {
+	x := newMemberIndex(nil, callsFromTag)
+	tags := map[string]string{"id": "id-a", "role": "consul", "from": "192.0.2.1"}
+	members := []Member{{Name: "A", Addr: simulatedAddr(0).Addr().AsSlice(), Tags: tags, Status: serf.StatusAlive}}
+	x.apply(serf.MemberEvent{Type: serf.EventMemberJoin, Members: members})
+	done := x.expectLeave("A")
+	done()
+	x.apply(serf.MemberEvent{Type: serf.EventMemberReap, Members: members})
+	for field, size := range map[string]int{
+		"byName": len(x.byName), "byID": len(x.byID), "byAddr": len(x.byAddr), "byCaller": len(x.byCaller),
+		"servers": len(x.servers), "stale": len(x.stale), "expectedLeaves": len(x.expectedLeaves),
+	} {
+		if size != 0 {
+			t.Errorf("%s still has %d keys", field, size)
+		}
+	}
+}
+
+// If two calls make the same member leave, the index expects the leave until both have returned.
+func TestIndexCountsExpectedLeaves(t *testing.T) {
+	x, member := newMemberIndex(nil, nil), &entry{Member: Member{Name: "a", Status: serf.StatusAlive}}
+	firstDone, secondDone := x.expectLeave("a"), x.expectLeave("a")
+	firstDone()
+	if !x.isAboutToLeave(member) {
+		t.Error("the leave is not expected while the second call runs")
+	}
+	secondDone()
+	if x.isAboutToLeave(member) {
+		t.Error("the leave is still expected after both calls")
+	}
+}
+
+// Events can arrive after Serf's list was copied. The older copy must not undo them.
+func TestIndexRefreshKeepsNewerEvents(t *testing.T) {
+	copied := []Member{{Name: "leaves", Status: serf.StatusLeaving}, {Name: "fails", Status: serf.StatusAlive},
+		{Name: "returns", Status: serf.StatusFailed}, {Name: "reaped", Status: serf.StatusLeaving}}
+	x := newMemberIndex(nil, nil)
+	apply := func(event serf.EventType, name string, status serf.MemberStatus) {
+		x.apply(serf.MemberEvent{Type: event, Members: []Member{{Name: name, Status: status}}})
+	}
+	for _, m := range copied {
+		apply(serf.EventMemberJoin, m.Name, serf.StatusAlive)
+		x.markStaleAfterIntents(serf.StatusAlive, m.Name)
+	}
+	x.list = func() []Member {
+		apply(serf.EventMemberFailed, "fails", serf.StatusFailed)
+		apply(serf.EventMemberReap, "reaped", serf.StatusLeft)
+		apply(serf.EventMemberJoin, "returns", serf.StatusAlive)
+		x.markStaleAfterIntents(serf.StatusAlive, "returns")
+		return copied
+	}
+	x.refresh()
+	for name, want := range map[string]serf.MemberStatus{"leaves": serf.StatusLeaving, "fails": serf.StatusFailed, "returns": serf.StatusAlive} {
+		if got := x.find(name).Status; got != want {
+			t.Errorf("the member that %s is %s, want %s", name, got, want)
+		}
+	}
+	if x.find("reaped") != nil {
+		t.Error("the reaped member is back")
+	}
+}

@@ -30,6 +30,25 @@ func TestListenAnyPort(t *testing.T) {
 	}
 }
 
+// If the configured port is taken for packets only, Listen fails, and releases the port for streams.
+func TestListenOnAPortTakenForPackets(t *testing.T) {
+	streams, packets, err := hostNetwork{}.Listen(netip.AddrPortFrom(newIP(), 0))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer packets.Close()
+	addr := streams.Addr().(*net.TCPAddr).AddrPort()
+	streams.Close()
+	if _, _, err := (hostNetwork{}).Listen(addr); err == nil {
+		t.Fatal("Listen has opened a port that is taken")
+	}
+	streams, err = net.Listen("tcp", addr.String())
+	if err != nil {
+		t.Fatalf("the port for streams was not released: %v", err)
+	}
+	streams.Close()
+}
+
 // A stream on which the peer says nothing ends after a time, in every pool.
 func TestSilentStreamsHaveADeadline(t *testing.T) {
 	for _, kind := range []Kind{LAN, WAN, Area} {
