@@ -389,3 +389,43 @@ func TestRenewedCertificateCausesNoEarlyWarning(t *testing.T) {
 		}
 	})
 }
+
+// The gauge shows the peer certificate that expires first. An expired certificate counts for one more day.
+func TestGaugeOfPeerCertificates(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		sink := metrics.NewInmemSink(time.Hour, time.Hour)
+		if _, err := metrics.NewGlobal(&metrics.Config{FilterDefault: true}, sink); err != nil {
+			t.Fatal(err)
+		}
+		defer metrics.NewGlobal(&metrics.Config{}, &metrics.BlackholeSink{})
+		c := mustNew(t, rpcConfig(nil, nil, false, false, false))
+		for addr, timeLeft := range map[string]time.Duration{"192.0.2.1": day / 2, "192.0.2.2": 10 * day} {
+			cert := &x509.Certificate{NotAfter: time.Now().Add(timeLeft)}
+			c.RecordPeer(netip.MustParseAddr(addr), &tls.ConnectionState{PeerCertificates: []*x509.Certificate{cert}})
+		}
+		for days, want := range []float32{0.5, -0.5, 8} {
+			c.MeasureExpiry()
+			data := sink.Data()
+			if got := data[len(data)-1].Gauges["tls.certificate_days_left;kind=peer"].Value; got != want {
+				t.Errorf("after %d days, the gauge is %v, want %v", days, got, want)
+			}
+			time.Sleep(day)
+		}
+	})
+}
+
+// Handshakes wait for the search for a certificate to evict. So it looks at a sample only, and ends at the first match.
+func TestEvictionLooksAtASample(t *testing.T) {
+	const recorded = 4 * peerCertSample
+	for matches, want := range map[bool]struct{ examined, kept int }{false: {peerCertSample, recorded}, true: {1, recorded - 1}} {
+		p := peerCerts{certs: map[peerKey]peerCert{}}
+		for i := range byte(recorded) {
+			p.certs[peerKey{addr: netip.AddrFrom4([4]byte{192, 0, 2, i})}] = peerCert{}
+		}
+		examined := 0
+		dropped := p.dropOneLocked(func(*x509.Certificate) bool { examined++; return matches })
+		if dropped != matches || examined != want.examined || len(p.certs) != want.kept {
+			t.Errorf("matches %t: dropped %t, examined %d, kept %d, want %+v", matches, dropped, examined, len(p.certs), want)
+		}
+	}
+}

@@ -177,6 +177,31 @@ func TestIdentifyMember(t *testing.T) {
 	}
 }
 
+// A CA of AcceptClients gives the role of a client, and no other. Our own CA still gives every role.
+func TestIdentifyMemberWithAClientCA(t *testing.T) {
+	t.Parallel()
+	ourCA, clientCA := mustCA(t), mustCA(t)
+	c := mustNew(t, rpcConfig(ourCA.Cert, nil, false, false, false))
+	if err := c.AcceptClients(clientCA.Cert); err != nil {
+		t.Fatal(err)
+	}
+	for name, row := range map[string]struct {
+		ca           *Pair
+		issued, want Role
+	}{
+		"client from our CA":          {ourCA, RoleClient, RoleClient},
+		"server from our CA":          {ourCA, RoleServer, RoleServer},
+		"client from the client CA":   {clientCA, RoleClient, RoleClient},
+		"server from the client CA":   {clientCA, RoleServer, RoleNone},
+		"operator from the client CA": {clientCA, RoleCLI, RoleNone},
+	} {
+		chain := []*x509.Certificate{leafOf(t, mustIssue(t, row.ca, row.issued, "dc1"))}
+		if id, err := c.IdentifyMember(chain, 0); err != nil || id.Role != row.want {
+			t.Errorf("%s: role %s, want %s; error: %v", name, id.Role, row.want, err)
+		}
+	}
+}
+
 // A stranger must not make a server check the signatures of a hundred certificates that may
 // each be the issuer of the first. Certificates of other names cost no signature check, and do not count.
 func TestLongChainsAreCutOff(t *testing.T) {
