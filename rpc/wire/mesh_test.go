@@ -31,3 +31,26 @@ func TestMeshSettingsThatCannotBeGivenBack(t *testing.T) {
 		}
 	}
 }
+
+func TestMeshSettingsEqual(t *testing.T) {
+	withPort := func(port int) wire.MeshSettings {
+		return wire.MeshSettings{Ports: []wire.ServicePort{{Name: "http", Port: port}}}
+	}
+	var none wire.MeshSettings
+	for name, row := range map[string]struct {
+		a, b wire.MeshSettings
+		want bool
+	}{
+		"none and an empty list": {none, wire.MeshSettings{Ports: []wire.ServicePort{}}, true},
+		"none and Ports":         {none, withPort(80), false},
+		"none and Proxy":         {none, wire.MeshSettings{Proxy: &wire.ProxySettings{}}, false},
+		"none and Connect":       {none, wire.MeshSettings{Connect: &wire.ConnectSettings{}}, false},
+		"none and AI":            {none, wire.MeshSettings{AI: &wire.AISettings{}}, false},
+		"the same port":          {withPort(80), withPort(80), true},
+		"different ports":        {withPort(80), withPort(81), false},
+	} {
+		if got, reversed := row.a.Equal(row.b), row.b.Equal(row.a); got != row.want || reversed != row.want {
+			t.Errorf("%s: %t, reversed %t, want %t", name, got, reversed, row.want)
+		}
+	}
+}
