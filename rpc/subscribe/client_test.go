@@ -6,9 +6,11 @@ import (
 	"runtime"
 	"testing"
 	"time"
+	"weak"
 
 	"lictor/rpc"
 	"lictor/rpc/subscribe"
+	"lictor/test/harness/expect"
 )
 
 // A client agent connects anew for months: what has ended must not stay in memory until
@@ -38,4 +40,19 @@ func TestClosedConnectionsAreForgotten(t *testing.T) {
 			t.Fatal("the client still holds a connection that has ended")
 		}
 	}
+}
+
+// The context of a subscription that has ended must not stay in memory until the next reload.
+func TestEndedSubscriptionsAreForgotten(t *testing.T) {
+	client := subscribe.NewClient(func(context.Context, rpc.Target, byte) (net.Conn, error) { return nil, net.ErrClosed })
+	defer client.Reset()
+	ctx := &struct{ context.Context }{t.Context()}
+	held := weak.Make(ctx)
+	if _, err := client.Subscribe(ctx, rpc.Target{Name: "s", Addr: "127.0.0.1:8300"}, &subscribe.Request{Key: "web"}); err == nil {
+		t.Fatal("subscribed without a connection")
+	}
+	expect.Eventually(t, "the client to release the context", func() bool {
+		runtime.GC()
+		return held.Value() == nil
+	})
 }
