@@ -1,6 +1,7 @@
 package rpc_test
 
 import (
+	"net"
 	"testing"
 
 	"lictor/rpc"
@@ -22,6 +23,21 @@ func TestClassesOfUnaskedPeers(t *testing.T) {
 	} {
 		if got := row.peer.Classes(); got != row.want {
 			t.Errorf("a peer that %s: %v, want %v", name, got, row.want)
+		}
+	}
+}
+
+func TestPeerString(t *testing.T) {
+	t.Parallel()
+	addr := &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 4000}
+	for want, peer := range map[string]rpc.Peer{
+		"this agent": {Local: true},
+		"unknown address (plaintext; class nobody)":          {},
+		"192.0.2.1:4000 (plaintext; class nobody)":           {Addr: addr},
+		"192.0.2.1:4000 (TLS, no certificate; class nobody)": {Addr: addr, TLS: true},
+	} {
+		if got := peer.String(); got != want {
+			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 }

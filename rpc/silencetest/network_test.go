@@ -82,6 +82,8 @@ type cluster struct {
 	packets atomic.Int64
 	changed chan struct{} // answers all blocking queries and streams
 	running sync.WaitGroup
+
+	readsToLose atomic.Int64 // this many calls of KVS.Get make the connections of their server go silent
 }
 
 // setup says how a cluster is made.
@@ -183,6 +185,9 @@ func (s *server) handle(ctx context.Context, call *rpc.Call) error {
 	}
 	if call.Method == wire.MethodKVSGet {
 		s.reads.Add(1)
+		if s.cluster.readsToLose.Add(-1) >= 0 {
+			s.forget()
+		}
 		select {
 		case <-time.After(time.Duration(s.readTime.Load())):
 		case <-ctx.Done():

@@ -474,3 +474,32 @@ func TestTheQuestionForTheLeaderIsRepeated(t *testing.T) {
 		})
 	}
 }
+
+// The time on silent connections does not count against the hold timeout. But a call gives up if it silences every new connection, as
+// on a path that drops large packets.
+func TestACallLeavesSeveralSilentConnections(t *testing.T) {
+	for lost, succeeds := range map[int64]bool{8: true, 30: false} {
+		simulate(t, setup{}, func(t *testing.T, c *cluster) {
+			c.readsToLose.Store(lost)
+			if err := c.read(); (err == nil) != succeeds {
+				t.Errorf("%d answers are lost: got the error %v, want success: %t", lost, err, succeeds)
+			}
+		})
+	}
+}
+
+// A dial for a stream, a snapshot or a single call notices that the server is frozen. Raft relies on its own timeouts.
+func TestWhichDialsNoticeAFrozenServer(t *testing.T) {
+	for protocol, fails := range map[byte]bool{rpc.ByteGRPC: true, rpc.ByteSnapshot: true, rpc.ByteRPC: true, rpc.ByteRaft: false} {
+		simulate(t, setup{}, func(t *testing.T, c *cluster) {
+			c.servers[0].freeze()
+			conn, err := c.pool.Dial(c.ctx, c.servers[0].Target, protocol)
+			if err == nil {
+				conn.Close()
+			}
+			if (err != nil) != fails {
+				t.Errorf("protocol %d: got the error %v, want a failure: %t", protocol, err, fails)
+			}
+		})
+	}
+}
