@@ -121,7 +121,7 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	case keys != nil:
 		files, err = saveFiles(cfg.Keyring.Path, cfg.markerPath())
 	case cfg.Keyring.AllowPlaintext:
-		files, err = saveFiles(cfg.markerPath())
+		files, _ = saveFiles(cfg.markerPath()) // AllowPlaintext also overrides a marker that cannot be read
 	}
 	if err != nil {
 		return nil, err
