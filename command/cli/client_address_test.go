@@ -24,3 +24,19 @@ func TestOnlyPrivateAddressesGetTheKeyOfTheCA(t *testing.T) {
 		t.Errorf("an HTTPS address whose certificate is not verified is private, %v", err)
 	}
 }
+
+func TestHostOfRPC(t *testing.T) {
+	for addr, want := range map[string]string{
+		"unix:///run/rpc.sock": "127.0.0.1",
+		"unix://rpc.sock":      "127.0.0.1",
+		"unix:///run/a:b":      "127.0.0.1",
+		"127.0.0.2:8400":       "127.0.0.2",
+		"tcp://node:8400":      "node",
+		"[::1]:8400":           "::1",
+		"unix:8400":            "unix",
+	} {
+		if got := hostOfRPC(addr); got != want {
+			t.Errorf("%s: got %q, want %q", addr, got, want)
+		}
+	}
+}

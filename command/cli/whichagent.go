@@ -104,14 +104,19 @@ func findAPI(ctx context.Context, h *HTTPTarget) (*HTTPTarget, error) {
 	}
 	// If the API listens on all addresses, use the host at which the local RPC was reached.
 	if listenAddr, err := netip.ParseAddrPort(found.Addr); err == nil && listenAddr.Addr().IsUnspecified() {
-		host, _, err := net.SplitHostPort(strings.TrimPrefix(h.Agent.RPCAddr, "tcp://"))
-		if err != nil { // a unix socket
-			host = "127.0.0.1"
-		}
-		found.Addr = net.JoinHostPort(host, fmt.Sprint(listenAddr.Port()))
+		found.Addr = net.JoinHostPort(hostOfRPC(h.Agent.RPCAddr), fmt.Sprint(listenAddr.Port()))
 	}
 	found.Addr = scheme + found.Addr
 	return &found, nil
+}
+
+// hostOfRPC returns the host in the address of a local RPC. For a unix socket, it returns the loopback address.
+func hostOfRPC(addr string) string {
+	host, _, err := net.SplitHostPort(strings.TrimPrefix(addr, "tcp://"))
+	if err != nil || strings.HasPrefix(addr, "unix://") {
+		return "127.0.0.1"
+	}
+	return host
 }
 
 // servesAPI reports whether the agent a serves its HTTP or HTTPS API at addr, which is a loopback address or a unix socket.
