@@ -332,6 +332,10 @@ func (w *Write) touchCheck(idx uint64, c *wire.HealthCheck) {
 		w.touchServicesOf(idx, node, scopeHealth)
 		return
 	}
+	// c counts for the health of its instance under the current name. In format 1, a rename updates the checks at once.
+	if svc := w.service(node, c.ServiceID); svc != nil && svc.Service != c.ServiceName && w.rules.keepsChecksScopeOfOldName() {
+		w.touch(idx, scopeHealth+fold(svc.Service))
+	}
 	// If the service was renamed, c may carry the old name, which may have no instance left. The scope for the checks of that name
 	// then exists as long as any check carries the name.
 	name := fold(c.ServiceName)

@@ -317,3 +317,34 @@ func TestTextsThatClientsMatch(t *testing.T) {
 }
 
 func errOf(_ bool, err error) error { return err }
+
+// A check that still has the old name of its instance counts for the health of the new name.
+func TestHealthOfARenamedServiceFollowsItsChecks(t *testing.T) {
+	t.Parallel()
+	const first, second = "11111111-1111-1111-1111-111111111111", "22222222-2222-2222-2222-222222222222"
+	session := func(id string) *wire.Session { return &wire.Session{ID: id, Node: "a", Name: "lock"} }
+	for name, change := range map[string]func(*state.Write) error{
+		"deleted": func(w *state.Write) error {
+			w.Deregister(9, &wire.DeregisterRequest{Node: "a", CheckID: "c"})
+			return nil
+		},
+		"written":        func(w *state.Write) error { return w.EnsureRegistration(9, check("a", "c", "i1", "warning")) },
+		"moved":          func(w *state.Write) error { return w.EnsureRegistration(9, check("a", "c", "i2", "passing")) },
+		"session begins": func(w *state.Write) error { return w.SessionCreate(9, session(second)) },
+		"session ends":   func(w *state.Write) error { w.SessionDestroy(9, first); return nil },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newStore(t)
+			r := reg("a")
+			r.Check = &wire.HealthCheck{CheckID: "c", ServiceID: "i1", Type: "session"}
+			r.Check.Definition.SessionName = "lock"
+			with(t, s, 1, svc("a", "i1", "web"), svc("a", "i2", "db"), r, svc("a", "i1", "api"))
+			must(t, s.Write(func(w *state.Write) error { return w.SessionCreate(5, session(first)) }))
+			_, before := s.CheckServiceNodes(nil, "api", nil, nil)
+			must(t, s.Write(change))
+			if idx, after := s.CheckServiceNodes(nil, "api", nil, nil); idx != 9 || slices.Equal(before[0].Checks, after[0].Checks) {
+				t.Errorf("the answer is out of date: index %d, %d checks", idx, len(after[0].Checks))
+			}
+		})
+	}
+}
