@@ -58,10 +58,17 @@ func (a *API) writeEncoded(w http.ResponseWriter, r *request, code int, b []byte
 		if err != nil {
 			return err
 		}
-		if err := r.reserveForAnswer(len(b) + out.Len()); err != nil {
-			return err
+		switch size := len(b) + out.Len(); {
+		case r.isRead():
+			if err := r.reserveForAnswer(size); err != nil {
+				return err
+			}
+			b = append(out.Bytes(), '\n')
+		case !r.needsReservation(size) || r.reserve(size) == nil:
+			b = append(out.Bytes(), '\n')
+		default: // a write has already happened, and the client needs its result: send it without indentation
+			_ = r.reserve(len(b)) // the failed attempt may have released the earlier reservation
 		}
-		b = append(out.Bytes(), '\n')
 	}
 	switch h := w.Header(); {
 	case !r.takesGzip(b):

@@ -4,7 +4,11 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strconv"
+	"strings"
 	"testing"
+
+	"lictor/agent/httpapi/reads"
+	"lictor/rpc"
 )
 
 // This test fails if net/http buffers fewer than bufferedBody bytes.
@@ -25,6 +29,27 @@ func TestWholeAnswersHaveALength(t *testing.T) {
 				if got := resp.Header.Get("Content-Length"); got != strconv.Itoa(size) {
 					t.Errorf("%s over %s: Content-Length is %q, want %d", resp.Request.Method, resp.Proto, got, size)
 				}
+			}
+		}
+	}
+}
+
+// A write has already happened when its answer is indented, so a lack of memory must not turn it into an error.
+func TestPrettyAnswersWithoutMemory(t *testing.T) {
+	a := &API{encode: reads.NewEncoders()}
+	text := strconv.Quote(strings.Repeat("x", reads.LargeAnswer))
+	compact, indented := "["+text+"]", "[\n    "+text+"\n]\n"
+	for _, method := range []string{http.MethodGet, http.MethodPut, http.MethodPost, http.MethodDelete} {
+		for room, want := range map[int64]string{1: compact, 1 << 20: indented} {
+			w, r := httptest.NewRecorder(), &request{Request: httptest.NewRequest(method, "/", nil), q: params{{name: "pretty"}}}
+			r.memory.work.Budget = rpc.NewBudget(room, room)
+			err := a.writeEncoded(w, r, http.StatusOK, []byte(compact))
+			mustWait := method == http.MethodGet && room == 1
+			if mustWait {
+				want = ""
+			}
+			if (err != nil) != mustWait || (r.memory.noRoomForAnswer != nil) != mustWait || w.Body.String() != want {
+				t.Errorf("%s with room for %d bytes: got %d bytes, want %d: %v", method, room, w.Body.Len(), len(want), err)
 			}
 		}
 	}
