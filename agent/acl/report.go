@@ -43,9 +43,10 @@ type tally struct {
 
 // Limits of a report.
 const (
-	maxUseGroups = 4096
-	maxUseNames  = 64 // in a group; more are counted by prefix
-	usePrefixes  = 16 // the most prefixes that replace these names
+	maxUseGroups   = 4096
+	maxUseNames    = 64  // in a group; more are counted by prefix
+	usePrefixes    = 16  // the most prefixes that replace these names
+	maxUsePrefixes = 256 // in a group; more are merged into shorter prefixes
 )
 
 // Start begins report mode with an empty report. It does nothing if report mode is on.
@@ -143,11 +144,12 @@ func (r *Report) Add(uses ...wire.ACLUse) {
 // add counts a use under its name, or under a known prefix if the name is new. When the group has more than maxUseNames names,
 // add replaces them all with a few prefixes.
 func (g *useCounts) add(u wire.ACLUse) {
+	defer g.limitPrefixes()
+	tallies := g.exact
 	if u.Prefix {
-		count(g.prefix, u.Name, u.Count, u.Last)
-		return
+		tallies = g.prefix
 	}
-	if _, known := g.exact[u.Name]; !known {
+	if _, known := tallies[u.Name]; !known {
 		for p := range g.prefix {
 			if strings.HasPrefix(u.Name, p) {
 				count(g.prefix, p, u.Count, u.Last)
@@ -155,7 +157,7 @@ func (g *useCounts) add(u wire.ACLUse) {
 			}
 		}
 	}
-	count(g.exact, u.Name, u.Count, u.Last)
+	count(tallies, u.Name, u.Count, u.Last)
 	if len(g.exact) <= maxUseNames {
 		return
 	}
@@ -163,6 +165,25 @@ func (g *useCounts) add(u wire.ACLUse) {
 		for _, name := range names {
 			count(g.prefix, p, g.exact[name].count, g.exact[name].last)
 			delete(g.exact, name)
+		}
+	}
+}
+
+// limitPrefixes merges prefixes into their parents until at most maxUsePrefixes are left. It begins with the longest parent, so
+// that suggested rules stay narrow.
+func (g *useCounts) limitPrefixes() {
+	for len(g.prefix) > maxUsePrefixes {
+		longest := ""
+		for p := range g.prefix {
+			if parent := parentPrefix(p); len(parent) > len(longest) {
+				longest = parent
+			}
+		}
+		for p, t := range g.prefix {
+			if p != longest && strings.HasPrefix(p, longest) {
+				count(g.prefix, longest, t.count, t.last)
+				delete(g.prefix, p)
+			}
 		}
 	}
 }
@@ -179,11 +200,14 @@ func count(tallies map[string]tally, name string, n int, last time.Time) {
 // separators are the characters after which the prefix of a name may end.
 const separators = "/-.:_ "
 
+// parentPrefix cuts the last part off a name: "app/db/host" and "app/db/host/" both become "app/db/".
+func parentPrefix(p string) string {
+	return p[:strings.LastIndexAny(strings.TrimRight(p, separators), separators)+1]
+}
+
 // groupByPrefix groups names under at most limit prefixes, and returns the names by prefix. The prefixes end after a separator, and are as
 // long as possible.
 func groupByPrefix(names []string, limit int) map[string][]string {
-	// parentPrefix cuts the last part off a name: "app/db/host" and "app/db/host/" both become "app/db/".
-	parentPrefix := func(p string) string { return p[:strings.LastIndexAny(strings.TrimRight(p, separators), separators)+1] }
 	found := map[string][]string{}
 	for _, name := range names {
 		p := parentPrefix(name)

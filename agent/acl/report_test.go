@@ -121,3 +121,20 @@ func TestSuggestionsPermitWhatWasDone(t *testing.T) {
 		}
 	}
 }
+
+func TestReportLimitsPrefixes(t *testing.T) {
+	const total = 3 * maxUsePrefixes * maxUseNames / 8
+	for name, use := range map[string]func(int) wire.ACLUse{
+		"names":    func(i int) wire.ACLUse { return wire.ACLUse{Name: fmt.Sprintf("app/%d/%d", i/8, i), Count: 1} },
+		"prefixes": func(i int) wire.ACLUse { return wire.ACLUse{Name: fmt.Sprintf("app/%d/", i), Prefix: true, Count: 1} },
+	} {
+		var r Report
+		for i := range total {
+			r.Add(use(i))
+		}
+		uses, _ := r.Uses()
+		if len(uses) != 1 || uses[0].Name != "app/" || !uses[0].Prefix || uses[0].Count != total {
+			t.Errorf("%s: %d uses, the first is %+v", name, len(uses), uses[0])
+		}
+	}
+}
