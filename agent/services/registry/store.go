@@ -36,6 +36,10 @@ type store struct {
 	services, checks, reports string // directories
 	md5                       bool   // the directory has MD5 file names from an old release of Consul
 	log                       hclog.Logger
+
+	// savedIDs maps the substitute ID of a restored check (see checks.UsableID) to the ID that names its file. The file is kept for a
+	// rollback to Consul, until the check is removed or replaced. Only restoreCheck writes the map.
+	savedIDs map[string]string
 }
 
 // storedService, storedCheck and storedReport are the contents of the files.
@@ -94,6 +98,7 @@ func openStore(dataDir string, log hclog.Logger) (*store, error) {
 		checks:   filepath.Join(dataDir, "checks"),
 		reports:  filepath.Join(dataDir, "checks", "state"),
 		log:      log,
+		savedIDs: map[string]string{},
 	}
 	for _, dir := range []string{f.services, f.reports} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -210,13 +215,16 @@ func (f *store) register(svc *Service, defs []*checks.Definition, oldService str
 		if err := put(f.path(f.checks, d.ID), v); err != nil {
 			return fail(err)
 		}
+		if savedID, ok := f.savedIDs[d.ID]; ok {
+			droppedChecks = append(slices.Clip(droppedChecks), savedID)
+		}
 	}
 	if oldService != "" {
 		if err := put(f.path(f.services, oldService), nil); err != nil {
 			return fail(err)
 		}
 	}
-	for _, id := range droppedChecks {
+	for _, id := range f.withSavedIDs(droppedChecks) {
 		if err := errors.Join(put(f.path(f.checks, id), nil), put(f.path(f.reports, id), nil)); err != nil {
 			return fail(err)
 		}
@@ -300,10 +308,21 @@ func (f *store) removeService(id string, checkIDs []string) error {
 
 func (f *store) removeChecks(ids []string) error {
 	var errs []error
-	for _, id := range ids {
+	for _, id := range f.withSavedIDs(ids) {
 		errs = append(errs, remove(f.path(f.checks, id)), remove(f.path(f.reports, id)))
 	}
 	return errors.Join(errs...)
+}
+
+// withSavedIDs returns the IDs of checks, and the other IDs under which these checks were saved.
+func (f *store) withSavedIDs(ids []string) []string {
+	all := slices.Clip(ids)
+	for _, id := range ids {
+		if savedID, ok := f.savedIDs[id]; ok {
+			all = append(all, savedID)
+		}
+	}
+	return all
 }
 
 func remove(path string) error {
@@ -466,6 +485,9 @@ func (reg *Registry) restoreCheck(path string, stored *storedCheck) error {
 	}
 	d := stored.definition()
 	d.ID = checks.UsableID(d.ID)
+	if d.ID != stored.Check.CheckID {
+		reg.files.savedIDs[d.ID] = stored.Check.CheckID
+	}
 	if _, ok := reg.serviceEntry(d.ServiceID); d.ServiceID != "" && !ok {
 		return errors.New("its service is not registered")
 	}

@@ -7,6 +7,8 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -339,5 +341,36 @@ func TestRegistrationsOfAnOldConsul(t *testing.T) {
 	}
 	if left, _ := filepath.Glob(filepath.Join(dir, "*", "[0-9a-f]*")); len(left) != 1 || left[0] != old("services", "new") {
 		t.Errorf("these files are left: %q", left)
+	}
+}
+
+// Consul saves checks under IDs for which this agent uses a substitute.
+func TestRemovedCheckWithASubstituteIDStaysRemoved(t *testing.T) {
+	for _, savedID := range []string{"serfHealth", "a\tb"} {
+		id := checks.UsableID(savedID)
+		for name, remove := range map[string]func(*registry.Registry) error{
+			"alone": func(s *registry.Registry) error { return s.DeregisterCheck(id) },
+			"with its service": func(s *registry.Registry) error {
+				return errors.Join(s.DeregisterService("w1"), s.RegisterService(service("w1"), false))
+			},
+			"by replacing the checks": func(s *registry.Registry) error { return s.RegisterService(service("w1"), true) },
+			"after a new registration": func(s *registry.Registry) error {
+				return errors.Join(s.RegisterCheck(&checks.Definition{ID: id, Name: "n", TTL: time.Hour}), s.DeregisterCheck(id))
+			},
+		} {
+			cfg := registry.Config{DataDir: t.TempDir()}
+			must(t, newRegistry(t, cfg).RegisterService(service("w1"), false))
+			saved := fmt.Appendf(nil, `{"Check":{"CheckID":%q,"Name":"n","ServiceID":"w1"},"ChkType":{"TTL":3600000000000}}`, savedID)
+			path := hashed(cfg.DataDir, "checks", savedID)
+			must(t, os.WriteFile(path, saved, 0o600))
+			s := newRegistry(t, cfg)
+			if kept, _ := os.ReadFile(path); s.Checks()[id] == nil || !bytes.Equal(kept, saved) {
+				t.Fatalf("%s was not restored, or its file has changed: %s", id, kept)
+			}
+			must(t, remove(s))
+			if len(newRegistry(t, cfg).Checks()) != 0 {
+				t.Errorf("%s, removed %s, is back", id, name)
+			}
+		}
 	}
 }
