@@ -53,7 +53,7 @@ func (c *periodic) failure(ctx context.Context, probeName string, err error) (st
 	if connTimedOut || errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return wire.HealthCritical, probeName + ": " + c.timedOut()
 	}
-	return wire.HealthCritical, fmt.Sprintf("%s: %.256s", probeName, err)
+	return wire.HealthCritical, probeName + ": " + c.filter.shorten(err.Error())
 }
 
 // probeTCP passes if it can connect, with a TLS handshake if the

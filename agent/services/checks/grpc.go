@@ -52,7 +52,7 @@ func (c *periodic) probeGRPC(ctx context.Context) (status, output string) {
 	return wire.HealthPassing, probeName + ": success"
 }
 
-// grpcHealth makes the call and returns the serving status in the answer.
+// grpcHealth makes the call and returns the serving status in the answer. An error can be long: the caller shortens it.
 func grpcHealth(ctx context.Context, tr http.RoundTripper, target, service string) (uint64, error) {
 	var msg []byte
 	if service != "" {
@@ -73,7 +73,7 @@ func grpcHealth(ctx context.Context, tr http.RoundTripper, target, service strin
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return 0, fmt.Errorf("the target answered %.256s", resp.Status)
+		return 0, fmt.Errorf("the target answered %s", resp.Status)
 	}
 	body, err := io.ReadAll(io.LimitReader(resp.Body, grpcHeader+grpcMaxAnswer+1))
 	if err != nil {
@@ -93,7 +93,7 @@ func grpcHealth(ctx context.Context, tr http.RoundTripper, target, service strin
 		if plain, err := url.PathUnescape(text); err == nil {
 			text = plain
 		}
-		return 0, fmt.Errorf("gRPC status %.256s: %.256s", code, text)
+		return 0, fmt.Errorf("gRPC status %s: %s", code, text)
 	}
 	return grpcState(body)
 }

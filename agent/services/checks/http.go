@@ -72,18 +72,19 @@ func (c *periodic) probeHTTP(ctx context.Context) (status, output string) {
 		return c.failure(ctx, probeName, err)
 	}
 	defer resp.Body.Close()
-	text := fmt.Sprintf("%s: %.256s Output: ", probeName, resp.Status)
+	statusLine := c.filter.shorten(resp.Status)
+	text := fmt.Sprintf("%s: %s Output: ", probeName, statusLine)
 	out := script.NewOutput(c.opts.MaxOutput)
 	size, err := io.Copy(out, io.LimitReader(resp.Body, maxBody))
 	// A timeout while the body is read makes the check critical, unless the page is large. After any other error in the body,
 	// the status code decides.
 	hangs := err != nil && ctx.Err() != nil && size < largePage
 	if hangs {
-		return wire.HealthCritical, fmt.Sprintf("%s: %s: the status was %.256s, but the page did not end", probeName, c.timedOut(), resp.Status)
+		return wire.HealthCritical, fmt.Sprintf("%s: %s: the status was %s, but the page did not end", probeName, c.timedOut(), statusLine)
 	}
 	// Do not show the body after such a redirect: the target has chosen the address, and perhaps only the agent can reach it.
 	if redirectedTo != "" {
-		text += fmt.Sprintf("(not shown after a redirect to another host or port; the answer is from %.256s)", redirectedTo)
+		text += fmt.Sprintf("(not shown after a redirect to another host or port; the answer is from %s)", c.filter.shorten(redirectedTo))
 	} else {
 		text += out.String()
 	}

@@ -3,6 +3,7 @@ package checks
 import (
 	"cmp"
 	"encoding/base64"
+	"fmt"
 	"net/url"
 	"slices"
 	"strings"
@@ -72,6 +73,18 @@ func (p *secretFilter) Replace(output string) string {
 		}
 	}
 	return p.replacer.Replace(output)
+}
+
+// maxQuoted is how many characters of an error, a status line or an address appear in an output.
+const maxQuoted = 256
+
+// shorten cuts a long text to maxQuoted characters. It hides the secrets first, because Replace does not find a secret that has
+// lost its end.
+func (p *secretFilter) shorten(text string) string {
+	if len(text) <= maxQuoted {
+		return text
+	}
+	return fmt.Sprintf("%.*s", maxQuoted, p.replacer.Replace(text))
 }
 
 type secrets []replacement

@@ -76,3 +76,44 @@ func TestTruncatedOutputsHaveNoPartOfASecret(t *testing.T) {
 type lastOutput struct{ text string }
 
 func (o *lastOutput) UpdateCheck(_, _, output string) { o.text = output }
+
+// Errors and status lines lose their end, and that cut can be inside a secret too.
+func TestShortenedTextsHaveNoPartOfASecret(t *testing.T) {
+	secret := "CANARY" + strings.Repeat("0", 300)
+	echo := secret + strings.Repeat("x", 1000)
+	raw := func(answer string) http.HandlerFunc {
+		return func(w http.ResponseWriter, _ *http.Request) {
+			if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
+				fmt.Fprint(conn, answer)
+				conn.Close()
+			}
+		}
+	}
+	grpc := func(code, message string) http.HandlerFunc {
+		return func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Grpc-Status", code)
+			w.Header().Set("Grpc-Message", message)
+		}
+	}
+	const httpCheck, grpcCheck = `{"http":"http://%s/?token=%s"}`, `{"grpc":"%s/web?token=%s"}`
+	for name, row := range map[string]struct {
+		definition string
+		serve      http.HandlerFunc
+	}{
+		"status line":  {httpCheck, raw("HTTP/1.1 500 " + echo + "\r\n\r\n")},
+		"error":        {httpCheck, raw(echo + "\r\n\r\n")},
+		"gRPC status":  {grpcCheck, grpc(echo, "")},
+		"gRPC message": {grpcCheck, grpc("5", echo)},
+	} {
+		target := httptest.NewUnstartedServer(row.serve)
+		target.Config.Protocols = new(http.Protocols)
+		target.Config.Protocols.SetHTTP1(true)
+		target.Config.Protocols.SetUnencryptedHTTP2(true)
+		target.Start()
+		got := ask(t, fmt.Sprintf(row.definition, target.Listener.Addr(), secret), checks.Options{}).output
+		target.Close()
+		if strings.Contains(got, "CANARY") || !strings.Contains(got, "hiddenx") || len(got) > 400 {
+			t.Errorf("%s: %d bytes: %.160q", name, len(got), got)
+		}
+	}
+}
