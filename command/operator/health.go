@@ -82,7 +82,8 @@ func (o *healthOptions) run(in *cli.Invocation) int {
 		var exitStatus int
 		if err != nil {
 			exitStatus = in.Fail("Error asking for the health: %s", err)
-			q.WaitIndex = 0 // the next request does not block
+			q.WaitIndex = 0   // the next request does not block
+			lastPrinted = nil // the next answer shows that the error is over
 		} else {
 			exitStatus = report.exitStatus()
 			if exitStatus == 0 && c.Filtered.Load() { // ACLs have hidden some checks, and those could be failing

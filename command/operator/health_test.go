@@ -191,3 +191,21 @@ func TestHealthWatch(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 }
+
+// After an error, -watch shows the answer even if it is the same as before.
+func TestHealthWatchShowsRecovery(t *testing.T) {
+	t.Parallel()
+	// The blocking query has no answer here, so every second request fails.
+	api := clitest.ServeAPI(t, map[string]string{"GET /v1/health/failing?explain": `{}`, "GET /v1/health/failing?wait=10000ms&explain": `{}`})
+	ctx, stop := context.WithCancel(t.Context())
+	go func() {
+		for len(api.Requests()) < 4 && ctx.Err() == nil {
+			time.Sleep(10 * time.Millisecond)
+		}
+		stop()
+	}()
+	got := clitest.RunWithInput(ctx, nil, "", map[string]string{"LICTOR_HTTP_ADDR": api.Addr}, "health", "-watch")
+	if strings.Count(got.Out, "Everything is healthy.\n") < 2 || got.ErrOut == "" {
+		t.Errorf("%+v", got)
+	}
+}
