@@ -117,7 +117,7 @@ type Agent struct {
 func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	a := &Agent{load: o.Load, onWait: o.Waits, adjustLAN: o.AdjustLAN, events: userevents.NewRing()}
 	a.announcer = newAnnouncer(a)
-	// These are first values. build replaces a.cluster, and on a server also the other three.
+	// The agent begins as a client of an unknown cluster. build replaces a.cluster, and on a server also the other three fields.
 	a.cluster = func() wire.ClusterIdentity { return wire.ClusterIdentity{} }
 	a.servers, a.reports, a.role = remoteServers{a}, clientReports{a}, clientRole{a}
 	a.lifecycle.stopRequested, a.lifecycle.requestStop = context.WithCancelCause(context.Background())

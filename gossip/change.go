@@ -29,7 +29,7 @@ type Change struct {
 
 	before  *encryption // the pool's encryption before Apply; nil if Apply has changed nothing
 	applied *keys       // the keys after Apply
-	files   []savedFile // the keyring file and the marker file before Apply, if Apply has written them
+	files   []savedFile // the keyring file and the file at markerPath before Apply, if Apply has written them
 	// The values of Pool.configuredKey, link.untried and Pool.markedUntried before Apply, for Undo.
 	oldConfiguredKey             []byte
 	wasUntried, wasMarkedUntried bool
@@ -244,7 +244,7 @@ func (c *Change) addConfiguredKey(next *encryption, wasEncrypting bool) (untried
 	if err != nil {
 		return false, err
 	}
-	next.follower = new(keyFollower)
+	next.follower = new(keyFollower) // detects when all other members encrypt with a key that is not our primary key
 	membersMayLackKey := wasEncrypting && len(p.otherLiveMembers()) > 0
 	if membersMayLackKey {
 		c.note("key %s is in the keyring, but this node still encrypts with %s. "+

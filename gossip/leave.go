@@ -71,7 +71,7 @@ func (p *Pool) ForceLeave(node string, prune bool) error {
 	done := p.index.expectLeave(node)
 	defer done()
 	defer p.awaitIndex()
-	if prune && !p.isAlive(node) {
+	if prune && !p.isAlive(node) { // Serf would prune even a live member
 		return s.RemoveFailedNodePrune(node)
 	}
 	return s.RemoveFailedNode(node)

@@ -14,7 +14,7 @@ import (
 
 // This file keeps a blocking query going while servers stop, close their connections, or lose their leader. The router sends
 // the query again with the rest of its original wait time. Time spent waiting for changes does not count against the hold
-// timeout.
+// timeout (performance.rpc_hold_timeout), which limits how long a call is retried.
 
 const (
 	// minWaited is how long an attempt must last to count as having waited for changes. An attempt that fails sooner gets no

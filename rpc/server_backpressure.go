@@ -11,7 +11,7 @@ import (
 // This file applies backpressure to a session. yamux buffers up to 256 KiB for each stream until the stream is read, and a
 // peer may have thousands of streams. If the peer sends requests without waiting for answers, these buffers could fill the
 // memory. So the server counts the bytes that have arrived and are unread. If there are too many, it stops reading from the
-// connection until the conversations have caught up.
+// connection until the readers of the streams (see conversation) have caught up.
 
 // A session may have unreservedUnread unread bytes without reserving memory, and never more than
 // maxUnread.
@@ -71,9 +71,8 @@ func (c *backpressureConn) Close() error {
 	return c.frameConn.Close()
 }
 
-// catchUp waits until the unread bytes are few enough, or the budget covers them. That takes milliseconds if the callers wait
-// for each answer before they send the next request.
-// It returns errUnread after Limits.RequestTimeout.
+// catchUp waits until the unread bytes are few enough, or it has reserved memory for them. That takes milliseconds if the
+// callers wait for each answer before they send the next request. It returns errUnread after Limits.RequestTimeout.
 func (c *backpressureConn) catchUp() error {
 	var timeout <-chan time.Time
 	c.catchingUp.Store(true)
@@ -83,7 +82,8 @@ func (c *backpressureConn) catchUp() error {
 		if unread <= unreservedUnread {
 			return nil
 		}
-		if unread <= maxUnread && c.memory.Cover(unread+unreservedUnread) == nil {
+		reserved := unread <= maxUnread && c.memory.Cover(unread+unreservedUnread) == nil
+		if reserved {
 			return nil
 		}
 		if timeout == nil {

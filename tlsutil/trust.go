@@ -45,9 +45,9 @@ type cachedTrust struct {
 	clockInputs []bool // see clockInputs
 }
 
-// clockInputs returns the inputs of material.trust that depend on the clock. The first element says whether m.cert is presented,
-// and not the previous certificate. The remaining elements say whether each certificate and CA is valid. The result is part of
-// the cache key.
+// clockInputs returns the inputs of material.trust that depend on the clock. The first element says whether m.cert is presented:
+// until a new certificate becomes valid, the agent presents the previous one. The remaining elements say whether each certificate
+// and CA is valid. The result is part of the cache key.
 func (m *material) clockInputs() []bool {
 	if m.cert == nil {
 		return nil

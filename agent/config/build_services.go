@@ -26,12 +26,12 @@ func inDefinition(kind, name string, err error) error {
 // A definition that Consul accepts causes at most a warning, so that validate and a reload accept it. A definition that
 // Consul refuses is a fault. In both cases a service stays registered if only one of its checks is invalid.
 
-// services returns the services. If f is their schema, keys that have no effect in this agent (such as proxy) are left out. If
-// f is nil, these keys are kept, for a command that sends the services to the API.
-func (b *builder) services(h Health, f *field) []*registry.Service {
+// services returns the services. If serviceSchema is given, keys that have no effect in this agent (such as proxy) are left out.
+// If it is nil, these keys are kept, for a command that sends the services to the API.
+func (b *builder) services(h Health, serviceSchema *field) []*registry.Service {
 	var out []*registry.Service
 	b.filterItems("services", func(n *treeNode) error {
-		raw := n.raw(f).(map[string]any)
+		raw := n.raw(serviceSchema).(map[string]any)
 		// The checks are parsed one by one below, so that an invalid check does not remove its service.
 		delete(raw, "checks")
 		delete(raw, "check")

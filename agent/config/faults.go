@@ -52,7 +52,7 @@ type problems struct {
 	forRegistration  bool // a command reads definitions to register them: unknown keys are errors
 	warnings         []string
 	unprotected      []string         // see Config.Unprotected
-	reported         map[string]bool  // keys for warnOnce and errorOnce
+	reported         map[string]bool  // the topics that warnOnce and errorOnce have reported
 	sourceUnreadable bool             // a source could not be read, so other keys may seem to be missing
 	outdated         []string         // see Config.Outdated
 	emptySources     []string         // the sources that contain nothing
@@ -83,27 +83,27 @@ func (p *problems) unprotectedf(format string, args ...any) {
 	p.unprotected = append(p.unprotected, fmt.Sprintf(format, args...))
 }
 
-// warnOnce adds a warning, but only one for each key.
-func (p *problems) warnOnce(key, format string, args ...any) {
-	if p.markReported("warning " + key) {
+// warnOnce adds a warning, but only one for each topic.
+func (p *problems) warnOnce(topic, format string, args ...any) {
+	if p.markReported("warning " + topic) {
 		p.warnf(format, args...)
 	}
 }
 
-// errorOnce adds an error, but only one for each key.
-func (p *problems) errorOnce(key, format string, args ...any) {
-	if p.markReported("error " + key) {
+// errorOnce adds an error, but only one for each topic.
+func (p *problems) errorOnce(topic, format string, args ...any) {
+	if p.markReported("error " + topic) {
 		p.errorf(format, args...)
 	}
 }
 
-// markReported records key, and reports whether this is the first call with that key.
-func (p *problems) markReported(key string) bool {
+// markReported records topic, and reports whether this is the first call with that topic.
+func (p *problems) markReported(topic string) bool {
 	if p.reported == nil {
 		p.reported = map[string]bool{}
 	}
-	seen := p.reported[key]
-	p.reported[key] = true
+	seen := p.reported[topic]
+	p.reported[topic] = true
 	return !seen
 }
 

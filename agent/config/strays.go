@@ -19,7 +19,7 @@ import (
 // accept any key, and the agent drops some blocks. So this file searches each source for moved security settings, before
 // anything is dropped.
 
-// stray is a protecting key that is nested too deeply.
+// stray is a protecting key (a security setting) that is nested too deeply.
 type stray struct {
 	intended *field // the key that the user probably wanted to set
 	path     string // as it is written
@@ -92,7 +92,7 @@ func (f *field) mayHaveData(intended *field, value *treeNode, depth int) bool {
 func (p *problems) recordIfStray(s stray) {
 	f := s.intended
 	switch {
-	case f == nil, f.quiet, f.later, s.value.isEmpty(): // the key would have no effect in its right place either
+	case f == nil, f.quiet, f.later, s.value.isEmpty(): // unknown, ignored, not implemented, or empty: no effect in its right place either
 	case f.isBlock():
 		for _, object := range s.value.items() {
 			for _, key := range object.keys {

@@ -132,7 +132,8 @@ func rfc2782(pair, suffix []string) name {
 }
 
 // withSuffix adds the labels between the keyword and the domain to n: a datacenter, or
-// pairs of a value and its kind, such as dc2.dc, http.port or default.ns.
+// pairs of a value and its kind, such as dc2.dc, http.port or default.ns. It returns a
+// name of formNone if the suffix is invalid or not supported.
 func withSuffix(n name, suffix []string) name {
 	switch {
 	case len(suffix) == 0:

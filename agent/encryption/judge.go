@@ -320,7 +320,7 @@ func (a *agent) finding(format string, args ...any) wire.EncryptionFinding {
 	return wire.EncryptionFinding{Node: a.Node, Datacenter: a.Datacenter, Why: fmt.Sprintf(format, args...)}
 }
 
-// silentReason explains why nothing is known about an agent.
+// silentReason explains why there is no report from an agent.
 func (a *agent) silentReason() string { return cmp.Or(a.Note, "it does not report its encryption") }
 
 // IsRecent reports whether s happened within the last minute. s may be nil.

@@ -33,8 +33,8 @@ func (a *API) healthState(w http.ResponseWriter, r *request) error {
 }
 
 // healthService answers with the instances of a service. If possible, a blocking query or a cached read is answered from this agent's
-// view of the service (read_view.go). Such a request may be parked, and then comes here a second time. All other requests go to the
-// servers, or to the cache.
+// view, a local copy of the service's instances (read_view.go). Such a request may be parked: the handler returns, the listener keeps
+// the connection, and the request comes here a second time when its wait ends. All other requests go to the servers, or to the cache.
 func (a *API) healthService(w http.ResponseWriter, r *request) error {
 	req := a.serviceRequest(r)
 	onlyPassing, err := r.q.boolean("passing")

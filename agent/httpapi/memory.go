@@ -39,7 +39,7 @@ type memory struct {
 	// bodies counts the parts of bodies that have arrived. It is separate from work, and counts no byte before it arrives. So a
 	// client that announces a body and does not send it delays nobody.
 	bodies *rpc.Budget
-	// headers counts large headers, and large forms of the pages. Usual requests do not use this budget, so they work even if it is full.
+	// headers counts large headers, and large forms of the web UI. Usual requests do not use this budget, so they work even if it is full.
 	headers *rpc.Budget
 }
 
@@ -66,7 +66,7 @@ type requestMemory struct {
 
 	answerSize      int   // the bytes that the handler last tried to reserve for its answer
 	noRoomForAnswer error // why that reservation failed; nil if it succeeded, or if none was needed
-	waited          bool  // the request has waited for memory, so its second answer needs no further reservation
+	waited          bool  // serveWhenMemoryIsFree has reserved memory for the answer, and runs the handler again
 }
 
 func (a *API) newRequestMemory(r *http.Request) requestMemory {

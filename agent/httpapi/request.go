@@ -25,13 +25,14 @@ type request struct {
 	head   bool              // the client has sent HEAD, and Method was changed to GET
 	waits  bool              // serveWaiting runs the handler, and watches the rights of the request
 	memory requestMemory     // the memory that the request has reserved
-	pacing *reads.PacingSlot // nil unless the request is in a group of blocking queries
+	pacing *reads.PacingSlot // its place among the blocking queries for the same path, which are paced together; may be nil
 	audit  *audit.Entry      // nil without an audit log
 
 	// rightsStamp identifies the rights with which this agent first authorized the request: see acl.Caller.Stamp. It is 0 if this
 	// agent has not looked at the token.
 	rightsStamp uint64
-	// resumed is the state from the first pass of a request that the listener has parked. It is zero for other requests.
+	// resumed is set if the request is handled for the second time, after it was parked: it has waited for a change in the listener,
+	// without a running handler. It is zero for other requests.
 	resumed listener.Resumed
 }
 

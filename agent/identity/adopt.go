@@ -14,7 +14,8 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file gets the first certificate and the gossip key of an agent whose running cluster begins to encrypt.
+// This file gets the first certificate and the gossip key of an agent whose running cluster begins to encrypt. That is called
+// adoption. The cluster follows a plan (wire.SecurePlan): the servers are adopted in its step "servers", and the clients after that.
 
 // adoptee returns the enroll.Agent that asks for a first certificate. It records the agent's own settings, which the adoption must
 // not weaken.

@@ -64,15 +64,15 @@ func (a *AdoptionKey) Fingerprint(cfg *Settings, log hclog.Logger) string {
 
 // updateMissedAdoption records whether the cluster has finished a change without issuing a certificate to this agent, although the
 // servers still answer the agent. newLateAdoptionTask then asks for one. An agent whose own certificate has a role needs no other.
-func (k *Keeper) updateMissedAdoption(plan *wire.SecurePlan, isMember bool) {
+func (k *Keeper) updateMissedAdoption(plan *wire.SecurePlan, hasClusterCert bool) {
 	hasRole := k.cfg.TLS.RPC().CertRole != tlsutil.RoleNone
-	k.missedAdoption.Store(plan.Settled && plan.Step >= wire.SecureReady && !isMember && !hasRole)
+	k.missedAdoption.Store(plan.Settled && plan.Step >= wire.SecureReady && !hasClusterCert && !hasRole)
 }
 
-// mayBeLeftBehind reports whether the cluster may have begun to encrypt without this agent. Failed queries alone are not enough,
-// because the agents of a plaintext cluster must not ask for certificates in every outage. There must also be a sign of encryption:
-// a server that announces that it refuses plaintext RPC, or gossip of this agent that a peer has refused. Incoming packets that
-// this agent has refused do not count, because anybody can send them.
+// mayBeLeftBehind reports whether the cluster may have begun to encrypt without this agent. It is not enough that the queries for
+// the plan fail, because the agents of a plaintext cluster must not ask for certificates in every outage. There must also be a sign of
+// encryption: a server that announces that it refuses plaintext RPC, or gossip of this agent that a peer has refused. Incoming packets
+// that this agent has refused do not count, because anybody can send them.
 func (k *Keeper) mayBeLeftBehind() bool {
 	if !canBeLeftBehind(k.cfg.Settings()) || k.cfg.LAN.Leaving() {
 		return false
@@ -80,7 +80,7 @@ func (k *Keeper) mayBeLeftBehind() bool {
 	if k.missedAdoption.Load() {
 		return true
 	}
-	if k.unansweredSince.Load() == nil {
+	if serversAnswer := k.unansweredSince.Load() == nil; serversAnswer {
 		return false
 	}
 	refusesRPC := func(s members.Member) bool { return s.Alive() && s.Encryption.RefusesRPC }
@@ -127,8 +127,8 @@ func (k *Keeper) adoptLate(ctx context.Context) error {
 		if err == nil {
 			k.log.Info("the cluster has begun to encrypt while this agent was away, and has given it its certificate now")
 			k.missedAdoption.Store(false)
-			const mayLower = false
-			if err := k.useMembership(mayLower); err != nil {
+			const mayLowerEncryption = false
+			if err := k.useMembership(mayLowerEncryption); err != nil {
 				return err
 			}
 			k.cfg.LAN.Join(ctx, retryJoin) // retry_join and Serf try again if this fails

@@ -78,7 +78,7 @@ func (c check) Note() string {
 func (c check) Why() string       { return firstLine(c.Text()) }
 func (c check) ShortNote() string { return firstLine(c.Note()) }
 
-// firstLine returns the first line of a text that is not blank, cut to maxLine.
+// firstLine returns the first non-blank line of a text, cut to maxLine.
 func firstLine(text string) string {
 	for line := range strings.Lines(text) {
 		line = strings.TrimSpace(line)

@@ -75,7 +75,7 @@ func apiIsOfOtherAgent(ctx context.Context, t Target, h *HTTPTarget) bool {
 // If the agent gives no address, findAPI returns h, which has the default address. But another agent may listen there, so
 // findAPI fails instead in these cases:
 //   - The agent does not answer in time.
-//   - The agent is down, and h.OnlyAgent is set.
+//   - The agent is down, and the command would change it (h.OnlyAgent).
 //   - The agent says that it serves no API.
 func findAPI(ctx context.Context, h *HTTPTarget) (*HTTPTarget, error) {
 	a, err := queryIdentity(ctx, *h.Agent)

@@ -81,8 +81,8 @@ type PreparedQueryRequest struct {
 	Datacenter string
 	Op         string
 	Query      PreparedQuery
-	// KeepToken stores the secret in Query.Token. Only the leader sets it: for a token that it does not know, or while the
-	// cluster may roll back to Consul.
+	// KeepToken makes the servers store the secret that Query.Token has. Only the leader sets it: for a token that it does not
+	// know, or while the cluster may roll back to Consul.
 	KeepToken bool `json:"-" codec:"-"`
 	WriteRequest
 }

@@ -63,7 +63,9 @@ func (a attributes) matches(selector string, id *Identity) (bool, error) {
 		return false, fmt.Errorf("it is never true: %w", a.unknownAttributeError(c.unmapped))
 	}
 	if slices.ContainsFunc(c.matchIfAbsent, id.mayHaveUnreported) {
-		return false, nil // otherwise an outage of the provider would give rights: "contractors" not in list.groups
+		// The identity provider has not reported an attribute whose absence can make the selector true, as in
+		// "contractors" not in list.groups. If that counted as a match, an outage of the provider would give rights.
+		return false, nil
 	}
 	ok, err := eval.Evaluate(id.groups)
 	return ok && err == nil, nil

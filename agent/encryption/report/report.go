@@ -259,7 +259,8 @@ func (r *Report) conclude(v *wire.EncryptionVerdict, proofs []*proof.Report) {
 	}
 }
 
-// nameSuffix returns the names of members for the end of a sentence. It returns "" if they are all of several members.
+// nameSuffix returns the names of members for the end of a sentence. It returns "" if the report has several members, and
+// all of them are in the list: the sentence then begins with "All".
 func (r *Report) nameSuffix(members []string) string {
 	if len(members) == len(r.Members) && len(members) > 1 {
 		return ""

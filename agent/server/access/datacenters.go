@@ -75,7 +75,7 @@ type movableRead[Req any] interface {
 
 // atHome wraps the method m. In a secondary datacenter, the wrapper forwards a request to the primary datacenter if the object
 // belongs to the primary. If the home is unknown, this datacenter tries first, and forwards the request only if it does not have
-// the token.
+// the requested token or the caller's token.
 func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, homeOf findHome[Req]) call.Method {
 	if !e.Secondary() {
 		return m
@@ -284,8 +284,8 @@ func ErrOnlyHere(err error, ownDC, remoteDC string) error {
 		err, ownDC, remoteDC)
 }
 
-// shallowCopy returns a copy of the request that r points to. The caller of a method may use the
-// request again.
+// shallowCopy returns a copy of the request that r points to. The original must stay unchanged, because the caller of a
+// method may use it again.
 func shallowCopy(r wire.WithToken) wire.WithToken {
 	c := reflect.New(reflect.TypeOf(r).Elem())
 	c.Elem().Set(reflect.ValueOf(r).Elem())

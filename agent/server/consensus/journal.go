@@ -24,7 +24,7 @@ type journal struct {
 
 	bytesSinceSnapshot atomic.Int64
 	snapshotAfterBytes atomic.Int64 // value of bytesSinceSnapshot from which a snapshot is due
-	unmeasured         atomic.Int64 // bytes written since the disk was measured
+	unmeasured         atomic.Int64 // bytes written since the free space of the disk was measured
 
 	newestSnapshot atomic.Pointer[raft.Log] // last entry of the newest snapshot, with its index and term only
 	justRestored   atomic.Bool              // the state machine has been restored, and Raft is about to clear the log
@@ -77,7 +77,8 @@ func hasPlaceholder(entries []*raft.Log) bool {
 }
 
 // reportDamage returns err, the result of a write, and reports damage if err says so. A write can find damage when the
-// log first repairs what an earlier, failed write has left.
+// log first repairs what an earlier, failed write has left. gen must be from before the write, so that the report is about
+// the data that the write has seen, even if that data was healed since (see heal.go).
 func (j *journal) reportDamage(gen generation, err error) error {
 	if errors.Is(err, wal.ErrCorrupt) {
 		j.damage.report(gen, err)

@@ -54,7 +54,7 @@ func newSegmentFiles(dir string, vfs types.VFS) *segmentFiles {
 	return &segmentFiles{Filer: segment.NewFiler(dir, vfs), dir: dir, vfs: vfs, files: map[uint64]*segmentFile{}}
 }
 
-// file returns what is known about a file. An unknown file is empty.
+// file returns what is known about a file. For an unknown file, it adds a record without entries.
 func (s *segmentFiles) file(info types.SegmentInfo) *segmentFile {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -129,7 +129,8 @@ func (e *API) sessionRenew(_ context.Context, req *wire.SessionSpecificRequest, 
 	if err != nil {
 		return fmt.Errorf("session TTL: %w", err)
 	}
-	if ttl <= 0 || e.cfg.Duties.RenewSession(s.ID, ttl) {
+	staysValid := ttl <= 0 || e.cfg.Duties.RenewSession(s.ID, ttl) // false if it is too late to renew the session
+	if staysValid {
 		reply.Sessions = append(reply.Sessions, s)
 	}
 	return nil

@@ -71,7 +71,7 @@ func (l *Leader) RenewSession(id string, ttl time.Duration) bool {
 	if _, sess := l.state().SessionGet(nil, id); sess == nil || s.ending[id] {
 		return false
 	}
-	s.resetLocked(id, ttl) // does nothing between two leaderships; the next run restarts all timers
+	s.resetLocked(id, ttl) // does nothing while this server does not lead; the next leader restarts all timers
 	return true
 }
 

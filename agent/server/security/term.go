@@ -23,7 +23,7 @@ type term struct {
 	leaderCtx     atomic.Pointer[context.Context] // the context of Lead; nil if this server has never led
 	confirmed     secureplan.Confirmations        // the agents' confirmations of steps
 	certifiedKeys sync.Map                        // hash of the public key that adopt has certified, by node name in lower case
-	probes        sync.Map                        // the last probe of each unmanaged agent, by node name in lower case
+	probes        sync.Map                        // the last probe of each agent that does not follow the plan, by node name in lower case
 	lastStatus    sync.Map                        // the last status of each member that was alive or failed during a change, by name
 }
 
@@ -59,11 +59,11 @@ func (t *term) whileLeading(ctx context.Context) (_ context.Context, cancel func
 	return ctx, func() { stop(); cancelWork() }, nil
 }
 
-// bindKey ties a node name to the first key that asks for it, and reports whether key is that key. A request with a second key
-// comes from another user at the same address.
-func (t *term) bindKey(node string, key [sha256.Size]byte) (isFirstKey bool) {
-	bound, _ := t.certifiedKeys.LoadOrStore(wire.Fold(node), key)
-	return bound == key
+// bindKey ties a node name to the first public key for which a certificate is requested, and reports whether keyHash is the hash of
+// that key. A request with a second key comes from another user at the same address.
+func (t *term) bindKey(node string, keyHash [sha256.Size]byte) (isFirstKey bool) {
+	bound, _ := t.certifiedKeys.LoadOrStore(wire.Fold(node), keyHash)
+	return bound == keyHash
 }
 
 // probeOf returns the last probe of a node, or the zero value.
@@ -73,8 +73,8 @@ func (t *term) probeOf(node string) probe {
 	return last
 }
 
-// trackMember records the status of a member that is alive or failed, and reports whether the member must take the steps. Those
-// members always must.
+// trackMember records the status of a member that is alive or failed, and reports whether the member must take the steps of the
+// plan. A member that is alive or failed always must.
 //
 // A member that has left since an earlier call may just be restarting. It must take the steps if it could not come back otherwise:
 //

@@ -11,7 +11,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file reads the catalog. Each read watches the scopes that cover its answer, and returns their index. A node or a service
+// This file reads the catalog. A scope is a part of the store with its own index for blocking queries, such as one service.
+// A read that can block watches the scopes that cover its answer, and returns their highest index. A node or a service
 // that does not exist has no scope, so the read returns the index of the last deletion instead (scopeNodesGone or
 // scopeServicesGone). Answers that are expensive to compute are cached in their scope: see cachedView.
 
@@ -245,7 +246,7 @@ func nodeInfo(tx *memdb.Txn, n *wire.Node) *wire.NodeInfo {
 // instances.
 var meshKinds = []string{"api-gateway", "connect-native", "connect-proxy", "ingress-gateway", "mesh-gateway", "terminating-gateway"}
 
-// LastChanges returns the indexes of the last changes of the nodes and services, and of the keys.
+// LastChanges returns the indexes of the last changes of the nodes and services, and of the KV store.
 func (s *Store) LastChanges() (catalog, keys uint64) {
 	tx := s.read(nil)
 	return lastIndex(tx, nil, scopeNodes, scopeServices), lastIndex(tx, nil, scopeKVS, scopeTombstones)

@@ -100,7 +100,7 @@ func (s *Store) FromBefore(release string) bool {
 // sorts first.
 func releaseOf(server *wire.NodeService) string { return "v" + server.Meta["version"] }
 
-// ManagementToken is the key of the metadata with the secret that Consul's servers use among themselves.
+// ManagementToken is the key of the system metadata that has the secret that Consul's servers use among themselves.
 const ManagementToken = "server-management-token"
 
 // ServersToken returns the secret under ManagementToken, or "" if there is none. The secret is valid only while the

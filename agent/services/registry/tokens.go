@@ -43,24 +43,26 @@ func (reg *Registry) tokenOf(ownToken, source string) string {
 type blockedError struct {
 	error
 	text     string // "Service registration blocked by ACLs"
-	key, id  string // what was refused
+	key, id  string // what was refused: key is "node", "service" or "check"
 	accessor string
 }
 
 func (e *blockedError) Unwrap() error { return e.error }
 
 // wrapACLRefusal wraps an ACL refusal in a blockedError and counts it. It returns other errors unchanged.
-func (reg *Registry) wrapACLRefusal(ctx context.Context, err error, text, key, id, token string) error {
+func (reg *Registry) wrapACLRefusal(ctx context.Context, err error, text, kind, id, token string) error {
 	if !wire.RefusedByACLs(err) {
 		return err
 	}
-	metrics.IncrCounter([]string{"acl", "blocked", key, "registration"}, 1)
-	return &blockedError{err, text, key, id, reg.cfg.Tokens.Accessor(ctx, token)}
+	metrics.IncrCounter([]string{"acl", "blocked", kind, "registration"}, 1)
+	return &blockedError{err, text, kind, id, reg.cfg.Tokens.Accessor(ctx, token)}
 }
 
 // withToken calls send with the token of a service or a check. If the servers no longer know that token, it retries
 // with the agent's own token. Otherwise a deleted token would leave a catalog entry that is never updated. The retry is
 // safe because the agent authorized the token when the service was registered.
+//
+// withToken also keeps the list of DeadTokens up to date. item is the name for that list, such as "service web".
 func (reg *Registry) withToken(item, token string, send func(token string) error) error {
 	err := send(token)
 	tokenIsUnknown := token != "" && errors.Is(err, wire.ErrACLNotFound)

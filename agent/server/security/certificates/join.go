@@ -74,12 +74,12 @@ func (iss *Issuer) Enroll(ctx context.Context, req *wire.JoinRequest) (*wire.Mem
 		return nil, err
 	}
 	attempt.Use.Key = keyHash[:]
-	// With the key, the second check also tells whether this agent repeats a join that is recorded already.
+	// With the agent's public key, the second check also tells whether this agent repeats a join that is recorded already.
 	isRepeat, err := s.CheckJoin(attempt)
 	switch {
 	case err != nil:
 		return nil, err
-	case !isRepeat && iss.liveMember(req.Node) != nil: // gossip decides, because every agent can write to the catalog
+	case !isRepeat && iss.liveMember(req.Node) != nil: // ask gossip, and not the catalog, to which every agent can write
 		return nil, wire.ErrNodeTaken
 	case !iss.cfg.Authority.Has(root.ID):
 		return nil, wire.ErrNoCAKey

@@ -56,7 +56,7 @@ func (k *Manager) authorizeKeyPhase(peer rpc.Peer, req *wire.KeyPhaseRequest) er
 		return nil // a server of this datacenter has checked the request that it forwards
 	}
 	if onlyAnnouncesCAs && !plan.HasStep() {
-		return nil // without a plan, this datacenter does not store the CAs
+		return nil // "lictor secure" has not run here, so this datacenter does not store the CAs
 	}
 	isServerOfOrigin := peer.Identity.Role == tlsutil.RoleRemoteServer && peer.Identity.IsServerOf(origin)
 	if !isServerOfOrigin {
@@ -89,8 +89,8 @@ func (k *Manager) keyPhase(ctx context.Context, req *wire.KeyPhaseRequest, reply
 	return k.followOrigin(ctx, req, current, reply)
 }
 
-// reportDistrust adds the servers that do not trust ca to the reply. It is for a datacenter without a plan, where only the
-// operator can change the trusted CAs.
+// reportDistrust adds the servers that do not trust ca to the reply. It is for a datacenter in which "lictor secure" has not
+// run. There, only the operator can change the trusted CAs.
 func (k *Manager) reportDistrust(ctx context.Context, ca string, reply *wire.KeyPhaseReply) error {
 	const why = "its ca_file does not have the new CA"
 	refusing, err := k.cfg.ServersRefusingCA(ctx, []byte(ca))

@@ -40,7 +40,7 @@ const (
 type request struct {
 	permission string // the S3 permission that the call needs, for error messages
 	method     string
-	key        string // "" for a call about the bucket
+	key        string // the name of the object; "" for a call about the bucket
 	query      url.Values
 	header     http.Header
 	upload     *upload // nil if there is no body
