@@ -120,7 +120,7 @@ func (a *Agent) isWeakerThanServers(protections members.Protections) bool {
 //   - The agent has ACLs enabled, but is weaker than a server that announces Enforcing.
 func (a *Agent) firesThroughServer() bool {
 	if !a.cfg.Load().ACL.Enabled {
-		return a.isWeakerThanServers(members.AccessControl) // Consul servers announce only this protection
+		return a.isWeakerThanServers(members.AccessControl) // "ACLs are enabled": the only protection that Consul servers announce
 	}
 	return a.isWeakerThanServers(members.Enforcing)
 }
@@ -201,7 +201,8 @@ func (p *accessPart) useReportMode(c config.ACL) {
 	}
 }
 
-// TokenFor returns the token that this agent uses for a purpose, and the slot that has it.
+// TokenFor returns the token that this agent uses for a purpose, and the slot that it comes from: most empty slots fall back to
+// the default token.
 func (a *Agent) TokenFor(slot tokens.Slot) (secret string, source tokens.Slot) {
 	return a.access.slots.For(slot)
 }
@@ -229,7 +230,7 @@ func (a *Agent) tokensChanged() {
 	signal(a.access.changed)
 }
 
-// aclChange is the change of tokens and of the mode by a reload.
+// aclChange is the part of a reload that changes this agent's tokens and acl.mode.
 type aclChange struct {
 	*tokens.Change
 	a         *Agent
@@ -260,5 +261,5 @@ func (c *aclChange) Weakens() []string {
 	return nil
 }
 
-// Describe implements change. It adds nothing, because the report already lists the keys of the changed settings.
+// Describe implements change. It adds nothing, because the reload report already lists the keys of the changed settings.
 func (c *aclChange) Describe(*wire.ReloadReport) {}

@@ -26,10 +26,11 @@ type announcer struct {
 	callsFrom      *callerAddrs  // the source addresses of this agent's calls; see calleraddr.go
 	warnedNoRoom   atomic.Bool   // the warning that the posture does not fit into the tags was logged
 	lanSize        atomic.Int64  // size of the LAN pool at the last update
-	adoptionKey    identity.AdoptionKey
+	// adoptionKey identifies the private key for which a client agent will request its first certificate.
+	adoptionKey identity.AdoptionKey
 
-	mu       sync.Mutex // held while the tags change; guards schedule
-	schedule members.TagSchedule
+	mu       sync.Mutex          // held while the tags change; guards schedule
+	schedule members.TagSchedule // decides when a change of the LAN tags is announced
 }
 
 func newAnnouncer(a *Agent) *announcer {
@@ -68,7 +69,7 @@ func (n *announcer) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
 	t.SetCallerAddrs(n.callsFrom.announced(hasOtherDatacenters))
 	if kind == gossip.LAN {
 		if name, fails := n.a.audit.FailingSink(); fails {
-			t.FailingSink = cmp.Or(name, "-") // "" would mean that no sink fails
+			t.FailingSink = cmp.Or(name, "-") // "" would mean that no sink of the audit log fails
 		}
 	}
 	if !cfg.Node.Server {
@@ -111,7 +112,7 @@ func (n *announcer) retag(cfg *config.Config) error {
 	var errs []error
 	announce := func(pool *gossip.Pool, tags members.Tags) {
 		if pool.Leaving() {
-			return // memberlist ignores the tags, and SetTags would wait for it in vain
+			return // memberlist ignores new tags then, and Serf's SetTags would wait in vain for their broadcast
 		}
 		errs = append(errs, pool.UpdateTags(func(current map[string]string) map[string]string {
 			next := n.replaceTags(current, tags)
@@ -150,7 +151,8 @@ func (n *announcer) replaceTags(current map[string]string, tags members.Tags) ma
 	return next
 }
 
-// keyOf returns the fingerprint of the gossip key that a member announces, or "" if it announces none, or if its tags may lag.
+// keyOf returns the fingerprint of the gossip key that a member announces. It returns "" if the member announces none, or is a
+// client agent in a large pool, whose tag may be out of date.
 func (n *announcer) keyOf(m gossip.Member) string {
 	tags := members.ParseTags(m.Tags)
 	if members.TagsMayLag(tags.Role, int(n.lanSize.Load())) {

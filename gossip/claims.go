@@ -62,7 +62,7 @@ type claim struct {
 // grows faster than the incarnations of real members, so a member can refute a forged incarnation just below the limit
 // one second later.
 func (c claim) possible() bool {
-	if int64(c.Incarnation) > max(time.Now().Unix(), minClockMillis/1000) {
+	if int64(c.Incarnation) > max(time.Now().Unix(), minClockMillis/1000) { // the minimum is for a machine whose clock is not set yet
 		return false
 	}
 	if len(c.Vsn) < 6 {

@@ -36,9 +36,9 @@ type link struct {
 	allowed       []netip.Prefix
 	limit         *loglimit.Limiter
 	counts        *trafficCounters
-	troubles      *troubles
+	troubles      *troubles           // for each peer, the last time that it refused this node or was refused
 	index         *memberIndex        // empty until a pool sets it
-	keyOf         func(Member) string // see Config.KeyOf; may be nil
+	keyOf         func(Member) string // returns the fingerprint of the gossip key that a member announces; may be nil
 	joins         atomic.Int32        // running calls of Join; the link does not log their failures, because Join returns them
 	onStart       func()              // called when memberlist starts, before it uses its configuration
 	onMemberEntry func(pushState)     // called for each entry of an incoming member list
@@ -48,7 +48,7 @@ type link struct {
 	udp            PacketSocket
 	encryption     atomic.Pointer[encryption]
 	lastUnknownKey atomic.Int64   // when a peer last used a key that this node does not have; Unix time in ns
-	untried        atomic.Bool    // no other member has used one of the keys yet; see keyringfile.go
+	untried        atomic.Bool    // no other member has used any of this node's keys yet; see keyringfile.go
 	self           netip.AddrPort // this node's address, as it sees itself in packets
 	// buffered counts the bytes of stream messages that are not complete yet.
 	buffered bufferQuota
@@ -76,7 +76,7 @@ func listen(ctx context.Context, cfg Config, keys *keys) (*link, error) {
 	l.allowed = cfg.Allowed
 	e := &encryption{keys: keys, verifyIncoming: cfg.Keyring.VerifyIncoming, verifyOutgoing: cfg.Keyring.VerifyOutgoing}
 	if keys != nil && len(keys.raw) > 1 {
-		// The other members may have switched to another of these keys while this node was down.
+		// The other members may have switched to another of these keys while this node was down. A keyFollower detects that.
 		e.follower = new(keyFollower)
 	}
 	l.encryption.Store(e)
@@ -254,7 +254,7 @@ func (l *link) receive(b []byte, from netip.AddrPort) []byte {
 	return nil
 }
 
-// noteKeyUse records that a message was encrypted with one of the keys, so that the keys are not untried any more. It
+// noteKeyUse records that a message was encrypted with one of the keys, by clearing l.untried. It
 // ignores messages that are not gossip of another member: this node's answers to its own queries, and the pings of
 // Pool.Probe.
 func (l *link) noteKeyUse(fromSelf bool, plain []byte) {

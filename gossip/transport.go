@@ -89,14 +89,14 @@ func (l *link) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (
 	}
 	c, err := l.network.Dial(l.outgoing, from, a.Addr, timeout)
 	if err != nil {
-		// The peer is unreachable, so an earlier refusal does not explain its absence any more: see Trouble.Over.
+		// Mark any earlier refusal between this node and the peer as over: the peer is now absent because it is unreachable.
 		if peer, parseErr := netip.ParseAddrPort(a.Addr); parseErr == nil {
 			l.troubles.resolve(peer.Addr().Unmap().WithZone(""))
 		}
 		return nil, err
 	}
 	stopClosing := context.AfterFunc(l.outgoing, func() { c.Close() })
-	// This node has chosen the peer, so the peer gets the quota of a member.
+	// This node has chosen the peer, so the peer gets the buffer quota of a member.
 	peer := quotaKey{from: connlimit.AddrPort(c.RemoteAddr()).Addr(), member: true}
 	return newStream(l, &countedConn{Conn: c, done: func() { stopClosing() }}, peer, outgoingStream), nil
 }

@@ -46,7 +46,7 @@ var manFrame string
 // are printed, because they are made for 80 columns.
 func manPage(program, version string, date time.Time) ([]byte, error) {
 	var page strings.Builder
-	firstCommandWith := map[string]string{} // by the text of the section "Reaching the agent", which is printed only once
+	firstCommandWith := map[string]string{} // maps each text of the section "Reaching the agent" to the only command that prints it
 
 	var add func(command ...string) error
 	add = func(command ...string) error {

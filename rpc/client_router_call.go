@@ -18,7 +18,8 @@ import (
 )
 
 // This file chooses the servers for a Router's call. It decides which errors are worth a retry, and which servers are treated
-// as hanging.
+// as hanging. To demote a server is to move it to the end of the list, so that calls try it last. The hold timeout is
+// performance.rpc_hold_timeout. A hedged read also goes to other servers if the first server has not answered within its head start.
 
 // retryable has the kinds of errors that Retryable looks for.
 var retryable = []wire.Error{
@@ -126,7 +127,7 @@ func (r *Router) checkRateLimit() error {
 	return wire.ErrRateLimited
 }
 
-// maxMoves is how often a call may leave a silent connection without a pause and with a new hold timeout. A limit is needed
+// maxMoves is how often a call whose connection has gone silent may start again at once, with a new hold timeout. A limit is needed
 // because on a network path that drops only large packets, every new connection works at first.
 const maxMoves = 8
 
@@ -139,8 +140,8 @@ func (r *Router) callAny(ctx context.Context, dc, method string, args, reply any
 }
 
 // tryServers calls method on one server after another, without the rate limit. It returns when a server answers, when the call must
-// not be repeated, or when the hold timeout has passed. If a blocking query fails after it has waited at a server, the error is an
-// interruption.
+// not be repeated, or when the hold timeout has passed. If a blocking query fails after it has waited at a server, the error has the
+// type interruption, and callBlocking decides about a retry.
 func (r *Router) tryServers(ctx context.Context, dc, method string, args, reply any, hedge hedgedCall) (result error) {
 	attempts := Attempts{Method: method}
 	defer func() { result = attempts.Result(result) }()
@@ -166,7 +167,7 @@ func (r *Router) tryServers(ctx context.Context, dc, method string, args, reply 
 				r.learnRemoteLeader(t)
 			}
 			err = r.pool.call(ctx, t, method, args, reply, &pendingCall{canFailOver: true})
-			hedge.release()
+			hedge.release() // pick has reserved t; now the other calls of a hedged read may ask it
 			if err == nil {
 				if isFromLaggingServer(reply) {
 					r.demote(dc, t)

@@ -16,7 +16,7 @@ type Call struct {
 
 	conv    *conversation
 	seq     uint64
-	stream  bool // the row of the method has Stream set
+	stream  bool // the method's row in the table of methods has Stream set: frames follow the reply
 	replied bool
 }
 

@@ -39,7 +39,7 @@ func (s Stanza) checkFIPSSettings(fail func(key string, err error)) {
 
 // checkFIPSKey returns an error if FIPS 140-3 mode is on, and excludes the key of a certificate.
 func checkFIPSKey(c *x509.Certificate) error {
-	isWeak := rsaBits(c.PublicKey) < fipsRSABits || isP224(c.PublicKey)
+	isWeak := rsaBits(c.PublicKey) < fipsRSABits || isP224(c.PublicKey) // rsaBits is math.MaxInt for a key that is not RSA
 	if fips140.Enabled() && isWeak {
 		key := fmt.Sprintf("the key of %.64q (%s)", c.Subject.CommonName, keyType(c.PublicKey))
 		return notApproved(key, "use ECDSA on P-256, or RSA with 2048 bits")

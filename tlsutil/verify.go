@@ -64,8 +64,8 @@ func (m *material) stillVerified(chains [][]*x509.Certificate, now time.Time) bo
 // their signatures takes a third of a second.
 const maxIntermediates = 8
 
-// possibleIssuers returns at most maxIntermediates of the candidates: those whose names lead upward from leaf. Other certificates
-// do not count toward the limit, because a cert_file may end in the whole CA bundle of a company.
+// possibleIssuers returns at most maxIntermediates of the candidates: by name, the issuers of leaf, their issuers, and so on. Other
+// certificates do not count toward the limit, because a cert_file may include the whole CA bundle of a company.
 func possibleIssuers(leaf *x509.Certificate, candidates []*x509.Certificate) []*x509.Certificate {
 	found := []*x509.Certificate{leaf}
 	for i := 0; i < len(found); i++ {

@@ -63,7 +63,7 @@ func parse(text string, read func(string) ([]entry, error), p policyParser) ([]R
 	return p.rules, nil
 }
 
-// syntaxError returns an error with the beginning that existing clients know.
+// syntaxError shortens the text of err, and gives it the prefix that existing clients expect.
 func syntaxError(err error) error {
 	const maxLength = 300 // the library quotes the text, which may be long
 	message := err.Error()
@@ -123,8 +123,8 @@ func (p *policyParser) resource(e entry) error {
 	return nil
 }
 
-// block reads the block of a rule for a name. resource is written as in the policy. A rule for a service also adds a rule for
-// the intentions of that service.
+// block reads the level of r from b, a block such as { policy = "read" }, and adds r to p.rules. For a service, it also adds a rule
+// for the intentions of that service. resource is the word that errors use, such as "key_prefix".
 func (p *policyParser) block(r Rule, resource string, b entry) error {
 	var policy, intentions setting
 	for _, e := range b.block {

@@ -35,7 +35,7 @@ func (b *builder) thresholds() tlsutil.Thresholds {
 	}
 }
 
-// stanza returns the TLS settings of one protocol. Unset keys are read from tls.defaults.
+// stanza returns the TLS settings of one protocol, whose keys begin with prefix, such as "tls.https.". Unset keys are read from tls.defaults.
 func (b *builder) stanza(prefix string) tlsutil.Stanza {
 	sourceKey := func(key string) string { // the full key that the value comes from
 		if b.isSet(prefix + key) {
@@ -111,7 +111,7 @@ func (b *builder) suites(key, text string) []string {
 			continue
 		}
 		if _, err := tlsutil.ParseCipherSuites([]string{name}); err != nil {
-			if b.markReported(key + name) {
+			if isFirstReport := b.markReported(key + name); isFirstReport {
 				b.faultf(runsWithout, "%s: %.64q is not a supported cipher suite", b.keyAt(key), name)
 			}
 			continue
@@ -163,8 +163,8 @@ func (b *builder) checkTLS(c *Config) {
 	}
 }
 
-// checkTLSForChecks warns if enable_agent_tls_for_checks is on, but the RPC settings that checks use have no files, or
-// lack a CA or certificate that HTTPS has.
+// checkTLSForChecks warns if enable_agent_tls_for_checks is on, but the RPC settings that health checks use have no
+// files, or lack a CA or certificate that HTTPS has.
 func (b *builder) checkTLSForChecks(c *Config) {
 	const key = "enable_agent_tls_for_checks"
 	if !c.Health.AgentTLS {

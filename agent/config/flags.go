@@ -29,7 +29,7 @@ type Flags struct {
 	// environment.
 	IntroToken Secret
 
-	set []setting // flags that set a key
+	set []setting // the given flags that set a key of the configuration, in the order given
 }
 
 // setting is the value of a flag that sets a key.
@@ -182,7 +182,7 @@ func parseFlag(k valueKind, text string, at place) (*treeNode, error) {
 		}
 		return newInt(i, at), nil
 	case kindDuration:
-		if d, err := ParseFlagDuration(text); err == nil { // Load reports a wrong one, as it does for a file
+		if d, err := ParseFlagDuration(text); err == nil { // Load reports an invalid duration, as it does for a file
 			text = d.String()
 		}
 	case kindList:

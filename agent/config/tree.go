@@ -36,16 +36,16 @@ type treeNode struct {
 	integer int64
 	number  float64 // of a floatNode and of an intNode
 	list    []*treeNode
-	index   int // of an item, in the list of its source
+	index   int // for messages: the position of a list item in its source, before lists were merged
 
 	keys []string // the keys of an object, in the order of the source
 	obj  map[string]*treeNode
 	// written has all keys of an object as the parser read them, including repeated keys. See resolveRepeated.
 	written []writtenKey
 
-	fault          string // of a health check: why it cannot be used
-	oldKey         string // the key in the source, if it was moved to a newer key
-	fromJSON       bool   // a floatNode in a JSON document
+	fault          string // if the node defines a health check that cannot be used: the reason
+	oldKey         string // the key that the user wrote, if the value was moved to a newer key
+	fromJSON       bool   // this floatNode is from JSON, so it may be truncated where a whole number is needed
 	repeatedBlocks bool   // a list of HCL blocks with the same name
 	hasLabel       bool   // an HCL block with a label, which is its only key
 }
@@ -68,7 +68,7 @@ func (p place) String() string {
 	return fmt.Sprintf("%s:%d", p.file, p.line)
 }
 
-// text returns the value for a message. It must not be a secret.
+// text returns the value for a message. It must not be called for a secret.
 func (n *treeNode) text() string {
 	switch n.kind {
 	case stringNode:
@@ -180,8 +180,8 @@ func clone(n *treeNode) *treeNode {
 }
 
 // raw converts n to maps, lists and scalars, for the parsers of services, checks and
-// watches. It leaves out keys that have no effect. f is the schema of n, or nil if n may
-// have any keys.
+// watches. It leaves out keys that are not implemented (field.later). f is the schema of n,
+// or nil if n may have any keys.
 func (n *treeNode) raw(f *field) any {
 	switch n.kind {
 	case stringNode:
@@ -215,7 +215,7 @@ func (n *treeNode) raw(f *field) any {
 }
 
 // merge adds src to dst. Scalars in src replace those in dst, and lists are appended. Maps and
-// objects are merged key by key.
+// objects are merged key by key. f is the schema of both.
 func merge(f *field, dst, src *treeNode) {
 	for _, key := range src.keys {
 		value := src.obj[key]
@@ -226,7 +226,7 @@ func merge(f *field, dst, src *treeNode) {
 			continue
 		}
 		kind := child.kind
-		if child.isCAConfig() && old.kind == objectNode { // the private key is often in a file of its own
+		if child.isCAConfig() && old.kind == objectNode { // merge, because the CA's private key is often set in a separate file
 			kind = kindMap
 		}
 		switch kind {

@@ -44,7 +44,7 @@ func (s *Server) runQuery(ctx context.Context, q *query, z zone, n name, qtype u
 	return s.queryInstances(ctx, q, n, secondLimit)
 }
 
-// queryInstances is like runQuery, for at most limit instances.
+// queryInstances is like runQuery, but asks with one fixed limit on the number of instances.
 func (s *Server) queryInstances(ctx context.Context, q *query, n name, limit int) (*data, name, uint32, error) {
 	reply, err := s.execute(ctx, q, n, limit)
 	if err != nil {

@@ -7,8 +7,9 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file judges the ladder of each gossip pool: which members make the next step unsafe (blocks), and which members cannot
-// exchange gossip now (damage).
+// A gossip pool becomes encrypted in steps, along a "ladder" of postures: plain, ready, sending, strict. This file judges which members
+// make the next step unsafe (blocks), and which members cannot exchange gossip now (damage). A "key" here is always the fingerprint of a
+// gossip key. What is known about an agent (its row) comes from its report or, without a report, from its gossip tag.
 
 // pool is a gossip pool and its members.
 type pool struct {
@@ -16,7 +17,7 @@ type pool struct {
 	members  []*member
 	hosts    hosts
 
-	// The fields below index the live members for the rules. Lists are in the order of members.
+	// The fields below index only the members that are alive and whose rows are up to date. Lists keep the order of the field members.
 
 	plainSenders []*member // members that send plaintext
 	refusers     []*member // members that refuse plaintext
@@ -80,7 +81,7 @@ type member struct {
 	posture tlsutil.Posture
 	// refuses is true if the agent accepts only encrypted gossip, whatever its posture.
 	refuses       bool
-	key           string
+	key           string // the primary key
 	otherKeys     []string
 	lastPlaintext *wire.EncryptionSeen // when the agent last accepted plaintext
 }
@@ -105,7 +106,7 @@ func poolsOf(agents []*agent) []*pool {
 			out = append(out, newPool("LAN", a.Datacenter))
 		}
 		out[len(out)-1].add(newMember(a, a.Gossip, a.RefusesGossip, a.Key, a.OtherKeys, a.PlaintextGossip))
-		if a.Node == "" || a.Server {
+		if a.Node == "" || a.Server { // a row without a node stands for a whole datacenter whose agents are unknown
 			m := newMember(a, a.GossipWAN, a.RefusesGossipWAN, a.KeyWAN, a.OtherWAN, nil)
 			if a.Report != nil && a.Report.WAN != nil {
 				m.lastPlaintext = a.Report.WAN.LastPlaintext
@@ -159,8 +160,8 @@ func (m *member) ring() []string {
 // fetchesKeyLater reports whether the member is down, and will get the current gossip key from the servers when it comes back.
 func (m *member) fetchesKeyLater() bool { return !m.alive && m.CertIssued }
 
-// judge applies the rules of blocks to the pool's next step. Gossip can never skip a step, because each step needs all members at
-// the previous one.
+// judge returns the step that the pool has reached, and whether the next one is safe. Gossip can never skip a step, because each step
+// needs all members at the previous one.
 func (p *pool) judge() wire.EncryptionLadder {
 	l := judgeLadder(p.members, gossipSettings, p.blocks)
 	l.Traffic, l.Pool, l.Datacenter = "gossip", p.kind, p.dc
@@ -226,7 +227,7 @@ func (p *pool) blocks(nextPosture tlsutil.Posture, isPending bool) []wire.Encryp
 	return out
 }
 
-// tagPermits reports whether the tag of m, which may lag, shows that m is ready for the step to nextPosture.
+// tagPermits reports whether the tag of m, which may be out of date, shows that m does not block the step to nextPosture.
 //
 // A tag with another key than the pool's proves little, because m may have changed its key since. Such a tag blocks a step that is
 // still to be taken (isPending), but does not count against a step already taken.

@@ -51,7 +51,7 @@ func (a *API) beginAudit(w *timedWriter, r *http.Request) (err error) {
 	if r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
 		line.Certificate = r.TLS.VerifiedChains[0][0].Subject.CommonName
 	}
-	// Only a write names the user of this machine who has opened the connection.
+	// The operating system user who has opened the connection is logged only for writes.
 	if isPlainHTTP && r.Method != http.MethodGet {
 		line.User = conn.User()
 	}

@@ -134,8 +134,8 @@ func (a *API) caConfiguration(w http.ResponseWriter, r *request) error {
 	return a.writeJSON(w, r, c)
 }
 
-// askOlderServer repeats a read with wire.MeshDataRequest if err comes from a server that lacks Consul's mesh methods. It returns any
-// other error unchanged. dataKind is a kind of config entry or one of the wire.MeshData constants, and name selects one config entry.
+// askOlderServer repeats a read with wire.MeshDataRequest if err comes from an old Lictor server that lacks Consul's mesh methods. It
+// returns any other error unchanged. dataKind is a kind of config entry or a wire.MeshData constant, and name selects one config entry.
 func (a *API) askOlderServer(w http.ResponseWriter, r *request, err error, dataKind, name string) error {
 	if !errors.Is(err, wire.ErrMeshDataUnused) && !errors.Is(err, wire.ErrNoMethod) {
 		return err

@@ -30,7 +30,7 @@ type Tokens interface {
 	// returns acl.Unrestricted(). The error may be wire.ErrACLNotFound.
 	Authorize(ctx context.Context, secret string) (*acl.Caller, error)
 	// TokenFor returns the token that this agent uses for a purpose, and the slot that has
-	// it. See tokens.Slots.For.
+	// it. A slot holds the token for one purpose, such as DNS: see tokens.Slots.For.
 	TokenFor(slot tokens.Slot) (secret string, from tokens.Slot)
 	// SetToken changes the token in a slot. An empty secret clears the slot.
 	SetToken(slot tokens.Slot, secret string) error
@@ -89,7 +89,8 @@ func (a *API) authorize(r *request) error {
 	return statusError{http.StatusForbidden, string(wire.ErrPermissionDenied)}
 }
 
-// caller returns what the token of a request permits now. The first call also sets r.rightsStamp.
+// caller returns what the token of a request permits now. The first successful call also saves a digest of these rights in r.rightsStamp,
+// so that checkRightsUnchanged can detect a change while the request waits.
 func (a *API) caller(r *request) (*acl.Caller, error) {
 	c, err := a.cfg.Backend.Authorize(r.Context(), r.token())
 	if err != nil {

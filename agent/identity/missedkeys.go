@@ -15,7 +15,8 @@ import (
 // This file handles an agent that was down while the cluster changed its gossip keys. The agent cannot gossip any more, but its
 // certificate is still valid, so it can fetch the keys over TLS.
 
-// catchUpCheck is how often the agent checks whether it has missed a gossip key, a step or its adoption.
+// catchUpCheck is how often the agent checks whether it has missed a new gossip key, a step of "lictor secure", or its adoption
+// (the first certificate, which "lictor secure" gives to running agents).
 const catchUpCheck = 5 * time.Second
 
 // newMissedKeysTask returns a function that fetches the current gossip keys from the servers if a peer has used an unknown key. The
@@ -30,7 +31,8 @@ func (k *Keeper) newMissedKeysTask() func(context.Context) {
 			lastCheck = now
 			return
 		}
-		if !k.cfg.LAN.MetOtherKey(lastCheck) || k.cfg.LAN.Leaving() || !attempts.allow(now) {
+		mayHaveMissedKey := k.cfg.LAN.MetOtherKey(lastCheck) && !k.cfg.LAN.Leaving()
+		if !mayHaveMissedKey || !attempts.allow(now) { // allow also records the attempt
 			return
 		}
 		lastCheck = now
@@ -55,8 +57,9 @@ const maxSkippedFetches = 3
 const keyQuestionTimeout = time.Second
 
 // serverConfirmsKey asks one server for the fingerprint of its gossip key, and reports whether this client agent has the same key. If
-// so, the peer with the unknown key is in the wrong, and this agent need not fetch keys. The check matters because one such peer
-// contacts all members in time, and each fetch costs the servers a certificate. On a server, the result is always false.
+// so, the peer with the unknown key has the wrong one, and this agent need not fetch keys. The check matters because one such peer
+// sooner or later contacts all members, and each fetch makes a server issue a certificate (see getGossipKeys). On a server, the result is
+// always false.
 func (k *Keeper) serverConfirmsKey(ctx context.Context) bool {
 	dc := k.cfg.Settings().Self.Datacenter
 	servers := k.serverAddrs(dc)
@@ -72,7 +75,7 @@ func (k *Keeper) serverConfirmsKey(ctx context.Context) bool {
 	return err == nil && ownKey != "" && reply.GossipKey == ownKey
 }
 
-// getGossipKeys asks one server after the other for a renewal, because the answer to a renewal has the gossip keys. It stops at the
+// getGossipKeys asks one server after the other to renew this agent's certificate, because the answer has the gossip keys. It stops at the
 // first answer with newer keys than this agent's, and returns an error if no server answers.
 //
 // The agent starts using the new certificate only if the keys were newer. Using it replaces the agent's connections, and an

@@ -124,7 +124,7 @@ func stats(_ context.Context, c *session, _ *requestHeader, _ *noRequestBody) (a
 	return c.s.backend.Stats(), nil
 }
 
-// describeAgent says which agent this is. Only trusted callers and the group of the socket get its node name and ID.
+// describeAgent says which agent this is. Only trusted callers and users in the unix socket's group get its node name and ID.
 func describeAgent(_ context.Context, c *session, _ *requestHeader, _ *noRequestBody) (any, error) {
 	a := c.s.backend.Describe()
 	if !c.trusted && !c.caller.InSocketGroup {

@@ -75,7 +75,7 @@ func HasAddr(m *serf.Member, ip netip.Addr) bool {
 	return ok && addr.Unmap() == ip.Unmap()
 }
 
-// CallsFrom reports whether ip is the member's advertised address, or one of its CallerAddrs.
+// CallsFrom reports whether ip is the member's advertised address, or another address that it announces as a source of its RPC calls.
 func CallsFrom(m *serf.Member, ip netip.Addr) bool {
 	return HasAddr(m, ip) || slices.Contains(CallerAddrs(m.Tags), ip.Unmap())
 }
@@ -86,8 +86,8 @@ func (m Member) IsLictor() bool { return version.OfMember(m.Build) != "" }
 // PreVote reports whether the server supports Raft's pre-vote. Consul's servers do from release 1.20 on.
 func (m Member) PreVote() bool { return m.IsLictor() || m.hasReleaseAtLeast("1.20") }
 
-// StreamsAll reports whether Lictor can decode everything that this server sends in a stream. Consul has services with several
-// ports from release 1.22 on, and their encoding in a stream is not documented.
+// StreamsAll reports whether Lictor can decode everything that this server sends in a gRPC stream of service health. Consul has
+// services with several ports from release 1.22 on, and their encoding in a stream is not documented.
 func (m Member) StreamsAll() bool { return m.IsLictor() || !m.hasReleaseAtLeast("1.22") }
 
 // hasReleaseAtLeast reports whether the member announces this release or a later one. An announced release that cannot be parsed

@@ -71,13 +71,13 @@ type Server struct {
 	RPC    *rpc.Server
 
 	log       *RaftLog
-	gate      *admission.Gate
+	gate      *admission.Gate // compares this server's access control with that of the other servers
 	snapshots *snapshots.Snapshots
 	streams   *data.Subscriptions
 
 	serverJoins       chan struct{}    // signals that a server has joined a pool
 	serverChanges     chan struct{}    // signals that a server's gossip member has changed
-	yieldsCluster     atomic.Bool      // this server gives up its empty cluster: see ErrStartAgain
+	yieldsCluster     atomic.Bool      // this server gives up its empty cluster to join another one: see ErrStartAgain
 	stateComparison   atomic.Value     // the last result of takeover.Manager.CompareState, a string
 	warnings          loglimit.Limiter // limits the log lines of warnOfUnprotected
 	warnedOfConnLimit atomic.Bool      // warnOfFewConns has warned, and the limit is still too low
@@ -151,8 +151,8 @@ func (s *Server) startRaft(cfg *Config) error {
 }
 
 // caKeyForBackup returns the CA that signs the cluster's certificates, with its key, or the zero value if the cluster has no CA.
-// If this server lacks the key, that is an error only if its TLS settings trust the CA. Otherwise the servers do not use the CA's
-// certificates yet, and without certificates they cannot pass the key to each other.
+// If this server lacks the key, that is an error only if its TLS settings trust the CA. Otherwise the result is the zero value: the
+// servers do not use the CA's certificates yet, and without certificates they cannot pass the key to each other.
 func (s *Server) caKeyForBackup() (backup.CAKey, error) {
 	ca, root := s.cfg.Security.Authority, certificates.ActiveRoot(s.log.FSM.State(), nil)
 	if ca == nil || root == nil {
@@ -317,8 +317,8 @@ const (
 	removalWait     = 5 * time.Second
 )
 
-// HandOver transfers the leadership to another server, if this server is the leader. Before that, it reports its
-// pending token uses to the leader.
+// HandOver transfers the leadership to another server, if this server is the leader. Before that, it tells the leader
+// which ACL tokens were used here since the last such report.
 func (s *Server) HandOver(ctx context.Context) {
 	s.Access.FlushTokenUses(ctx)
 	ctx, cancel := context.WithTimeout(ctx, handOverTimeout)

@@ -28,7 +28,7 @@ type keysPage struct {
 	Value    *keyValue           // nil if the page shows a folder
 	Other    *keyValue           // the value that another writer has saved since the form was rendered; nil if there is no conflict
 	Delete   *deleteConfirmation // nil unless the visitor has asked to delete the folder
-	Typed    *keyValue           // a new key with a name that cannot be used; nil if there is none
+	Typed    *keyValue           // what the visitor has typed for a new key, if its name was refused; otherwise nil
 	MayWrite bool
 }
 
@@ -50,7 +50,7 @@ type keyLink struct {
 type deleteConfirmation struct {
 	Keys  []string
 	Count int
-	More  int    // keys that are not named
+	More  int    // the number of further keys, which Keys omits (see maxNamed)
 	Index string // the Raft index of the list, so that only the confirmed keys are deleted
 }
 
@@ -280,7 +280,7 @@ func (u *UI) changeKey(v *visit, key string) (string, error) {
 	}
 	if errDenied != nil {
 		p := keyPage(v, value)
-		p.MayWrite = true // the visitor can get the right meanwhile, and save again
+		p.MayWrite = true // keep the form usable: the visitor may log in from another tab, and save again
 		advice := "Your text is below: log in from another tab, and then save it again."
 		if u.cfg.NoACLs {
 			advice = "Your text is below."

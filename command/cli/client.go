@@ -82,7 +82,7 @@ type HTTPTarget struct {
 	OnlyAgent  bool     // if Agent does not answer, fail, and do not fall back to the default address
 	TokenFrom  string   // the flag or the variable that Token comes from
 	Datacenter string   // for every request; "" is the agent's own
-	Omit       []string // query parameters to remove: the API module sets them from variables, but a flag overrides them
+	Omit       []string // query parameters to remove: Consul's api module sets them from the environment, but a flag overrides them
 	SSL        bool
 	TLS        api.TLSConfig
 	pipes      *pipeCache // has the content of TLS files that are pipes, and so can be read only once; may be nil

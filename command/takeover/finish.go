@@ -17,7 +17,8 @@ import (
 )
 
 // When all servers run Lictor, a rollback to Consul is still possible until the operator ends the takeover. This file ends the
-// takeover, and finds out whether it has ended already.
+// takeover, and finds out whether it has ended already. The "cleanup" is Autopilot's removal of dead servers, which the command
+// turns off while it replaces servers.
 
 // finish ends the takeover or the rollback. It returns the exit status.
 func (t *takeover) finish(servers []takeoverServer) int {

@@ -114,12 +114,12 @@ func (ps Problems) For(mayReadNode func(node string) bool, isOperator bool) (vis
 	return visible, hidSome
 }
 
-// ProblemHealth is the check for a problem in Failing.Services. The catalog does not have it.
+// ProblemHealth is the ID of the checks that SetProblems adds to Failing.Services. The catalog has no such check.
 const ProblemHealth = "_problem"
 
-// SetProblems sets the problems. Call it after SetLost, because it omits ProblemSilent for lost servers. If there are problems, and
-// Services has no entry for ConsulService, it adds one. So a program that reads only Nodes and Services does not consider the cluster
-// healthy.
+// SetProblems sets f.Problems. It omits ProblemSilent for the servers in f.Lost (gone without a graceful leave), so call SetLost first.
+// If there are problems, and Services has no entry for ConsulService, it adds one. So a program that reads only Nodes and Services does
+// not consider the cluster healthy.
 func (f *Failing) SetProblems(ps Problems) {
 	f.Problems = slices.DeleteFunc(ps.Sorted(), func(p Problem) bool { return p.Kind == ProblemSilent && f.Lost.includes(p.Node) })
 	listed := slices.ContainsFunc(f.Services, func(s *FailingService) bool { return s.Service == ConsulService })
@@ -136,7 +136,7 @@ func (f *Failing) SetProblems(ps Problems) {
 	f.Services = append([]*FailingService{servers}, f.Services...)
 }
 
-// OnlyProblems reports whether SetProblems has added this entry. Such an entry only repeats Failing.Problems.
+// OnlyProblems reports whether t belongs to the entry that SetProblems has added to Failing.Services. Such an entry only repeats Failing.Problems.
 func (t Trouble) OnlyProblems() bool {
 	return len(t.Checks) > 0 && t.Checks[0].CheckID == ProblemHealth
 }

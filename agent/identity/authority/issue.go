@@ -69,7 +69,7 @@ func (a *Authority) IssueForSubject(
 }
 
 // Describe returns an issued certificate in the format of the RPC methods that sign. s is
-// its owner.
+// the service or the agent that it was issued to.
 func Describe(cert []byte, s tlsutil.Subject) (*wire.IssuedCert, error) {
 	certs, err := tlsutil.ParseCertificates(cert)
 	if err != nil {
@@ -97,7 +97,7 @@ func withChain(cert []byte, root *wire.CARoot) []byte {
 	return append(cert, strings.Join(root.IntermediateCerts, "")...)
 }
 
-// uri returns the SPIFFE ID of the agent. Any node name can be in it.
+// uri returns the SPIFFE ID of the agent. Unlike a DNS name, the ID can hold any node name.
 func (m Member) uri(clusterID string) *url.URL {
 	prefix := "/agent/" + m.Role.String() + "/dc/" + m.Datacenter + "/id/"
 	return &url.URL{Scheme: "spiffe", Host: TrustDomain(clusterID), Path: prefix + m.Node, RawPath: prefix + url.PathEscape(m.Node)}

@@ -8,8 +8,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// normalizeIdentities completes the identities of a token or a role, and returns an error if one is invalid. It changes only copies,
-// because the request belongs to the caller.
+// normalizeIdentities validates the identities of a token or a role, merges duplicates, and gives each templated policy both its
+// template's ID and name. It changes only copies, because the request belongs to the caller.
 func normalizeIdentities(identities wire.ACLIdentities) (result wire.ACLIdentities, err error) {
 	for _, s := range identities.ServiceIdentities {
 		if s == nil {

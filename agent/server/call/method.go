@@ -100,7 +100,8 @@ func Wrap[Req, Reply any](m Method, run func(ctx context.Context, req *Req, repl
 	return unary(m.ms, signatureOf[Req, Reply](m.Name), m.right, wrapped).WithBody(m.Body)
 }
 
-// unary returns a method that calls run, both for calls over the network and for calls from within this process. It applies no rights.
+// unary returns a method that calls run, both for calls over the network and for calls from within this process. It only records right:
+// run must check the caller's token.
 func unary(ms *Methods, sig signature, right Right, run untypedFunc) Method {
 	return Method{
 		Name:  sig.name,
@@ -182,7 +183,7 @@ func routed(ms *Methods, sig signature, right Right, check func(req any) error, 
 	needsLeader := wire.Methods[name].Leader
 	return inDatacenter(ms, sig, right, func(ctx context.Context, req, reply any) error {
 		if err := check(req); err != nil {
-			// If the method is not available during a takeover, that reason comes before the error of the check.
+			// If the method is not available during a takeover from Consul, return that refusal in place of err.
 			return cmp.Or(ms.RefuseDuringTakeover(name), err)
 		}
 		if !needsLeader {

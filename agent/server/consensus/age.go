@@ -113,9 +113,9 @@ func (n *Node) hasCommand(first, last uint64) bool {
 func (n *Node) Age() time.Duration {
 	previous := &n.store.previousRun // saved at the last shutdown; zero after a crash
 	switch {
-	case n.CaughtUp() && n.ReadyForConsistentReads():
+	case n.CaughtUp() && n.ReadyForConsistentReads(): // this server leads
 		return 0
-	case n.CaughtUp():
+	case n.CaughtUp(): // the state has been up to date at least once since this server started
 		return time.Since(n.age.get().upToDateAt)
 	case previous.Applied == 0 || n.applied() < previous.Applied: // the last run has crashed, or its entries are not applied again yet
 		return math.MaxInt64

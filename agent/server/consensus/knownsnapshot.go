@@ -70,7 +70,7 @@ func (s *snapshots) remember(id string) (err error) {
 	return nil
 }
 
-// forgetDeleted drops the copies of the snapshots that are gone. The library deletes old snapshots without notice.
+// forgetDeleted drops the copies of the snapshots that are gone. hashicorp/raft deletes old snapshots without notice.
 func (s *snapshots) forgetDeleted() {
 	for id, k := range s.byID.Range {
 		if _, err := os.Lstat(k.(*knownSnapshot).dir); errors.Is(err, os.ErrNotExist) {
@@ -124,8 +124,8 @@ func (s *snapshots) openVerified(id string) (*raft.SnapshotMeta, io.ReadCloser, 
 
 // reportDamage asks for a snapshot that replaces k, and returns err.
 func (s *snapshots) reportDamage(k *knownSnapshot, err error) error {
-	// A report names the generation of the data, so that damage is ignored if it has been healed meanwhile (see heal.go). This
-	// generation is taken after the failed read, and misses a healing during that read. isNewest covers that case.
+	// gen counts how often a damaged snapshot has been replaced. A report with an outdated count is ignored (see heal.go). The count is
+	// taken only after the failed read, so it cannot reveal a replacement during that read. isNewest covers that case.
 	gen := s.journal.damage.generationOf(partSnapshot)
 	s.mu.Lock()
 	// If a newer snapshot has replaced k, the library may have deleted k. The error is then no sign of damage.

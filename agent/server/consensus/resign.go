@@ -20,7 +20,8 @@ import (
 // steps down when its main loop runs again.
 
 const (
-	// stallLimit is how long entries may wait for a commit. Raft pauses for up to 10 s after a server has refused entries.
+	// stallLimit is how long entries may wait for a commit. It is longer than the pause of up to 10 s that Raft makes after a
+	// server has refused entries.
 	stallLimit = 15 * time.Second
 	// restoreLimit replaces shorter limits during a restore, in which the disks write the whole state.
 	restoreLimit = 10 * time.Minute

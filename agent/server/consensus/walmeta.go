@@ -19,7 +19,7 @@ import (
 
 // walMeta is wal-meta.db, which has the list of the log's files, the term and the vote. The file has no checksums, so
 // walMeta serves reads from a copy in memory, and rebuilds the file if it differs from that copy. The file stays open
-// when a repair replaces the instance of the library (see walLog).
+// when a repair replaces the instance of the library raft-wal (see walLog).
 type walMeta struct {
 	dir  string // DATA/raft/wal
 	file types.MetaStore
@@ -29,9 +29,9 @@ type walMeta struct {
 	damaged   error           // if not nil, the file must be rebuilt before the next write
 
 	mu     sync.Mutex            // guards the fields below; only nextID may change while writing is not held
-	state  types.PersistentState // the list of files that was last committed
+	state  types.PersistentState // the list of files that was last stored, with CommitState
 	values map[string][]byte     // the term and the vote, by key
-	nextID uint64                // no file has had this ID or a higher one
+	nextID uint64                // no file of the log has had this ID or a higher one
 }
 
 // listKey stands for the list of files in walMeta.uncertain.
@@ -79,7 +79,7 @@ func guardBolt(path string, use func() error) (err error) {
 // Load implements types.MetaStore.
 func (m *walMeta) Load(string) (types.PersistentState, error) { return m.stateWith(m.segments()), nil }
 
-// segments returns the files of the last commit.
+// segments returns the list of the log's files that was last stored.
 func (m *walMeta) segments() []types.SegmentInfo {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -210,7 +210,7 @@ func (m *walMeta) writeCopy(folder string) error {
 	if _, err := db.Load(folder); err != nil {
 		return errors.Join(err, db.Close())
 	}
-	_ = restrictToOwner(folder, os.Chmod) // as in privateFS.Create, openStorage has warned if modes cannot be set
+	_ = restrictToOwner(folder, os.Chmod) // if file modes cannot be set, openStorage has warned of that already
 	err := db.CommitState(m.state)
 	for key, value := range m.values {
 		err = errors.Join(err, db.SetStable([]byte(key), value))

@@ -68,7 +68,7 @@ type Subscriptions struct {
 }
 
 // NewSubscriptions returns a server for streams that follow the state of e. The caller
-// closes it.
+// must call Close.
 func NewSubscriptions(e *API) *Subscriptions {
 	s := &Subscriptions{
 		e: e, log: e.log.Named("subscribe"), accepted: make(chan net.Conn), closed: make(chan struct{}),
@@ -268,8 +268,8 @@ func (s *Subscriptions) forwardToDatacenter(ctx context.Context, req *subscribe.
 	return s.forward(ctx, req, client)
 }
 
-// forward passes a request to another server, and its events to the client. If that server is behind, the
-// next stream goes to another one.
+// forward passes a request to another server, and its events to the client. If that server ends the stream with
+// Unavailable, for example because it lags behind its leader, the next stream goes to another server.
 func (s *Subscriptions) forward(ctx context.Context, req *subscribe.Request, client *subscriber) error {
 	const firstAttempt = 0
 	stream, err := s.e.cfg.Subscribe(ctx, firstAttempt, req)

@@ -56,9 +56,9 @@ func (x *Examiner) Snapshot(src io.Reader) error {
 func (x *Examiner) examineRecord(r Record) error {
 	x.found.Records++
 	x.found.UndatedNodes = x.found.UndatedNodes || r.undated
-	if r.format1 {
+	if r.format1 { // the format of Lictor's first release
 		x.ByLictor = true
-	} else if !r.portable { // a server that starts from this snapshot ignores the records of an archive (see Portable)
+	} else if !r.portable { // skip Lictor's metadata in its form for archives (see Portable), as a server that starts from it would
 		x.examineValue(MessageType(r.kind), r.value)
 	}
 	return nil
@@ -105,7 +105,7 @@ func (x *Examiner) examineValue(t MessageType, value any) {
 		x.examineMetadata(v.Entry.Key, v.Op)
 	case *state.Metadata: // a snapshot record
 		x.examineMetadata(v.Key, "upsert")
-	case *state.ACLTokenUse: // the one without an accessor ID is the store's form of the metadata state.UsesSinceKey
+	case *state.ACLTokenUse: // a value without an accessor ID stands for the metadata state.UsesSinceKey: see examineMetadata
 		x.found.ACLsWereOn = x.found.ACLsWereOn || v.AccessorID == ""
 	case *caRequest:
 		if v.Config != nil {
@@ -114,7 +114,7 @@ func (x *Examiner) examineValue(t MessageType, value any) {
 	case *wire.ACLToken:
 		x.found.ACLs = true
 	}
-	// Consul's objects have no Go types of their own, so the number of the record tells them apart.
+	// Consul's objects have no Go types of their own, so the record type tells them apart.
 	switch byte(t) {
 	case state.KindCAConfig:
 		x.caProvider = state.Text(*value.(*object), "Provider")

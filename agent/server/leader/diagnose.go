@@ -54,7 +54,7 @@ func (l *Leader) awaitLeader(ctx context.Context) (problems wire.Problems, reach
 // askLeader is one attempt of awaitLeader.
 func (l *Leader) askLeader(ctx context.Context) (problems wire.Problems, reached bool) {
 	if l.cfg.Raft.IsLeader() {
-		// The result does not matter. Afterwards, a leader without a majority has stepped down, or its followers count as silent.
+		// Called only to contact the followers. Afterwards, a leader without a majority has stepped down, or Problems finds them silent.
 		_ = l.cfg.Raft.VerifyLeader(ctx)
 		return l.Problems(), l.cfg.Raft.IsLeader()
 	}
@@ -76,7 +76,7 @@ func isFromLeader(stats wire.RaftStats) bool { return stats.LastContact == lastC
 type survey struct {
 	name, addr string // of this server; addr is "" if it is not in the Raft configuration
 	isVoter    bool
-	diskErr    error    // see consensus.Node.DiskTrouble
+	diskErr    error    // why this server cannot write to its disk, or nil
 	leader     string   // the name of the leader that this server hears from, or ""
 	answers    []answer // of the other voters, sorted by name
 	// hasNoConfig means that this server has no Raft configuration. The answers are then those of the live servers in gossip.
@@ -110,7 +110,7 @@ func unlessTimeout(err error) error {
 	return err
 }
 
-// cause returns the first error that says more than that a server is silent or stopped, such as a failed TLS handshake.
+// cause returns the first error that is neither a timeout nor a refused connection, such as a failed TLS handshake, or "".
 func (s survey) cause() string {
 	for _, a := range s.answers {
 		if unlessTimeout(a.err) != nil && !a.refused() {

@@ -21,7 +21,7 @@ import (
 
 const (
 	yieldWindow = time.Minute
-	maxYields   = 3 // within yieldWindow; after that, this server keeps the leadership
+	maxYields   = 3 // attempts of yieldToConsul within yieldWindow; after that, this server keeps the leadership
 )
 
 // yieldToConsul transfers the leadership to a server of Consul, if one can lead, and reports whether it did. The
@@ -66,8 +66,8 @@ const (
 func (l *Leader) watchConsulLeader(ctx context.Context) {
 	goneLeader := "" // the id of the leader that was found gone, until a leader is heard from again
 	for sleep.For(ctx, leaderSilence/2) {
-		if !l.state().MayRollBack() {
-			sleep.For(ctx, l.cfg.Times.Retry) // a server that has just started may not have the state yet
+		if inTakeover := l.state().MayRollBack(); !inTakeover {
+			sleep.For(ctx, l.cfg.Times.Retry) // check again later: a server that has just started may not have the state yet
 			continue
 		}
 		if l.cfg.Raft.LastContact() < leaderSilence {

@@ -82,15 +82,16 @@ func (w *Write) DeleteConsulObject(idx uint64, kind byte, key string) {
 	}
 }
 
-// touchIfLostServers wakes the readers of FailingChecks if obj is the metadata that lists the lost servers (see Store.Lost).
-// Those readers report the lost servers too, and watch the scope of the critical checks.
+// touchIfLostServers wakes the readers of FailingChecks if obj is the metadata that lists the lost servers: those that are
+// gone without a graceful leave. The readers report these servers too, and wait for the index of the critical checks to rise.
 func (w *Write) touchIfLostServers(idx uint64, obj *ConsulObject) {
 	if obj.MetadataKey() == LostKey {
 		w.touch(idx, scopeStatus+wire.HealthCritical)
 	}
 }
 
-// Counter returns a named number of Consul's state, or 0. Such numbers are stored like the index of a scope with that name.
+// Counter returns a named number of Consul's state, such as the last serial number of its CA, or 0. Such numbers share a table
+// with the Raft indexes for blocking queries (see scope).
 func (w *Write) Counter(name string) uint64 { return lastIndex(w.Txn, nil, name) }
 
 // SetCounter sets the number that Counter returns.

@@ -14,7 +14,7 @@ func (s *Store) TxnRW(idx uint64, ops []*wire.TxnOp) ([]*wire.TxnResult, []*wire
 	return s.Begin().commitOps(idx, ops)
 }
 
-// commitOps runs the operations of a transaction, and ends w.
+// commitOps runs the operations of a transaction, and commits w. If an operation fails, it aborts w.
 func (w *Write) commitOps(idx uint64, ops []*wire.TxnOp) ([]*wire.TxnResult, []*wire.TxnError) {
 	defer w.Abort()
 	results, errs := w.runOps(idx, ops, permitWrites)
@@ -34,8 +34,8 @@ func (s *Store) TxnRO(ops []*wire.TxnOp) (uint64, []*wire.TxnResult, []*wire.Txn
 }
 
 // TxnIfNoChange runs a transaction that changes nothing: each operation only reads, or deletes an object that does not exist.
-// idle is false if an operation would change something.
-func (s *Store) TxnIfNoChange(ops []*wire.TxnOp) (results []*wire.TxnResult, errs []*wire.TxnError, idle bool) {
+// If any other operation is among them, nothing runs, and ran is false.
+func (s *Store) TxnIfNoChange(ops []*wire.TxnOp) (results []*wire.TxnResult, errs []*wire.TxnError, ran bool) {
 	w := s.beginWith(s.read(nil))
 	for _, op := range ops {
 		if !OnlyReads(op) && !w.deletesNothing(op) {

@@ -98,7 +98,7 @@ func grpcHealth(ctx context.Context, tr http.RoundTripper, target, service strin
 	return grpcState(body)
 }
 
-// grpcState returns field 1 of the message in the answer, or 0 if it is missing.
+// grpcState returns the serving status, which is protobuf field 1 of the answer, or 0 (UNKNOWN) if it is missing.
 func grpcState(body []byte) (uint64, error) {
 	errMalformed := errors.New("the answer is not a valid gRPC health message")
 	// The body must be exactly one message that is not compressed.

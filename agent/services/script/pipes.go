@@ -65,7 +65,7 @@ func (p *outputPipe) read() {
 		switch {
 		case err != nil:
 			return
-		case p.keep(buf[:n]):
+		case p.keep(buf[:n]): // keep has stored the data; the cases below discard it
 		case discards < fastDiscards:
 			discards++
 		default:

@@ -41,12 +41,12 @@ type Queue struct {
 	lines    []line       // drain runs while there are lines, unless paused is set; it removes each line after writing it
 	size     int          // total bytes in lines
 	dropped  int          // lines dropped since the queue became full; 0 while it accepts lines
-	written  uint64       // bytes since the beginning
-	failure  error        // of the last write
+	written  uint64       // total bytes that the output has accepted
+	failure  error        // the error of the last write, or nil
 	givenUp  bool         // Flush timed out, and nothing has been written since
 	paused   bool         // lines are queued but not written: see Hold
 	closed   bool
-	progress chan struct{} // nil, or closed after the next write
+	progress chan struct{} // created by a caller that waits for the next write, and closed after that write
 }
 
 // line is one write to the output: a single line, or a batch of lines if the queue joins them.

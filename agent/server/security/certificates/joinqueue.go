@@ -19,7 +19,7 @@ import (
 // There is no goroutine: a waiting caller takes writeLock, and writes the batch for all callers.
 
 const (
-	// pausePerUse is the pause after a write, per recorded use of the most used token in the batch.
+	// pausePerUse sets the pause after a write: it is multiplied by the highest number of uses that a token in the batch has.
 	pausePerUse = 500 * time.Microsecond
 	// useTimeout limits a write. The write continues if its caller disconnects, because other callers wait for the result.
 	useTimeout = 30 * time.Second

@@ -23,7 +23,7 @@ import (
 const retryPause = time.Second
 
 // Lead runs the current phase of a key change in all datacenters. If all agents have confirmed the phase, Lead writes the next
-// phase into the plan.
+// phase into the plan, the datacenter's stored decisions about its encryption.
 func (k *Manager) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 	change := plan.Keys
 	const forServer = true // do not ask another server of this datacenter
@@ -53,7 +53,7 @@ func (k *Manager) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 	}
 	if err == nil && change.Phase == wire.KeysRemove {
 		change.Phase = wire.KeysSettled
-		k.phaseEverywhere(ctx, &change) // sends endChange to the other datacenters
+		k.phaseEverywhere(ctx, &change) // tells the other datacenters that the change is over
 		k.log.Info("all agents use the new gossip key", "key", change.Key, "agents", result.Agents)
 	}
 	return err
@@ -65,7 +65,9 @@ func (k *Manager) phaseEverywhere(ctx context.Context, change *wire.KeyChange) *
 }
 
 // askEverywhere waits for the agents of this datacenter, and meanwhile sends a request to the other datacenters. It adds the
-// CAs of this datacenter and a proof of the WAN key to the request, and returns the sum of all replies.
+// CAs of this datacenter and a proof that this server has the WAN gossip key to the request, and returns the sum of all replies.
+// In a reply, Waiting lists who still blocks the phase, Left whom a forced change leaves behind, and Away the agents that are down
+// and are not waited for.
 func (k *Manager) askEverywhere(ctx context.Context, template *wire.KeyPhaseRequest, otherDatacenters []string) *wire.KeyPhaseReply {
 	replies := make([]wire.KeyPhaseReply, 1+len(otherDatacenters))
 	var asked sync.WaitGroup
@@ -106,10 +108,11 @@ func (k *Manager) askEverywhere(ctx context.Context, template *wire.KeyPhaseRequ
 // servers of this datacenter, and so could never learn the CA. In a datacenter without a plan, the operator configures the
 // trusted CAs, and AnnounceCAs only checks them.
 func (k *Manager) AnnounceCAs(ctx context.Context, remainingCA string) []wire.SecureWaiting {
-	// A request without a phase and a key has the purpose announceCAs.
+	// A request without a phase and a key only delivers the CAs.
 	req := &wire.KeyPhaseRequest{Change: wire.KeyChange{Origin: k.cfg.Datacenter}, OnlyCA: remainingCA}
 	refusing := k.askEverywhere(ctx, req, k.cfg.Plan.Datacenters()).Waiting
 	_, plan := k.cfg.State().SecurePlan(nil)
+	// Leave out the datacenters that the operator has chosen not to wait for (lictor secure -except).
 	return slices.DeleteFunc(refusing, func(w wire.SecureWaiting) bool { return plan != nil && plan.Excepts(w.Datacenter) })
 }
 
