@@ -91,7 +91,7 @@ func (a *Agent) newAPIs(cfg *config.Config) (err error) {
 	ac.PagesPath = cfg.HTTP.UIPath
 	if ac.PagesPath != "" {
 		pages := ui.New(ui.Config{
-			// The pages are a part of the API, and call it.
+			// The API serves the pages, and the pages call the API. a.api is not set yet, so each request looks it up.
 			API:  http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { a.api.Handler().ServeHTTP(w, r) }),
 			Path: cfg.HTTP.UIPath, Log: a.log.Named("ui"),
 			Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Domain: cfg.Node.Domain, DNSPort: cfg.Ports.DNS,

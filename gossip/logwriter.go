@@ -58,8 +58,8 @@ const (
 	linePing     = "memberlist: Failed fallback TCP ping: "
 )
 
-// linePublic is memberlist's warning about a public address. memberlist has no key, because
-// the link encrypts, so it also gives the warning for encrypted pools.
+// linePublic is memberlist's warning about a public address. The pool's transport (link) does the
+// encryption, so memberlist has no key, and gives the warning for encrypted pools too.
 const linePublic = "memberlist: Binding to public address without encryption!"
 
 // routineLine matches the warnings and errors that are normal when this node or a peer stops or restarts. Serf logs a
@@ -148,8 +148,8 @@ func (w *logWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// logPeerClosed logs that a peer closed a stream without an answer. The peer may just have stopped. So no Trouble is
-// recorded, and an unanswered ping is not logged.
+// logPeerClosed logs that a peer closed a stream without an answer. The peer may just have stopped. So the failure is
+// not listed in Pool.Troubles, and an unanswered ping is not logged.
 func (w *logWriter) logPeerClosed(line string) {
 	reportedByJoin := strings.HasPrefix(line, lineJoin) && w.link.joining()
 	if strings.HasPrefix(line, linePing) || reportedByJoin {

@@ -49,7 +49,7 @@ const (
 // troubles remembers the last trouble with each peer. It is safe for concurrent use.
 type troubles struct {
 	mu     sync.Mutex              // guards byPeer
-	byPeer map[netip.Addr]*Trouble // peers that are not members are keyed by connlimit.Network
+	byPeer map[netip.Addr]*Trouble // IPv6 peers that are not members share one entry for each /64 (connlimit.Network)
 }
 
 func newTroubles() *troubles { return &troubles{byPeer: map[netip.Addr]*Trouble{}} }
@@ -158,7 +158,8 @@ func (l *link) noteRefusedProbe(peer netip.Addr, addr string) {
 	}
 }
 
-// formatReason returns the text of a reason. peerValues has the values from the peer that the reason quotes.
+// formatReason returns the text of a reason, which is a format string. Its arguments are the fingerprint of this node's
+// primary key, and then peerValues: the values from the peer that the reason quotes.
 func (l *link) formatReason(reason string, peerValues ...any) string {
 	return fmt.Sprintf(reason, append([]any{l.encryption.Load().fingerprint()}, peerValues...)...)
 }
@@ -182,7 +183,7 @@ func (l *link) reportTrouble(outgoing bool, peer netip.Addr, addr, reason string
 	if name != "" && l.keyOf != nil {
 		announcedKey = l.keyOf(m)
 	}
-	// Add which key the member at this address has announced in its tags.
+	// Add which gossip key the member at this address has announced in its tags.
 	if keysDiffer && announcedKey != "" {
 		if announcedKey == l.encryption.Load().fingerprint() {
 			text += fmt.Sprintf(" (the member %s at this address announced our key before: "+
@@ -199,7 +200,8 @@ func (l *link) reportTrouble(outgoing bool, peer netip.Addr, addr, reason string
 	}
 	limitKey := addr
 	if name != "" {
-		limitKey = peer.String() // without the port, because the limiter groups addresses with a port by network
+		// A member gets a limit of its own. If the address had a port, the limiter would use one limit for the whole IPv6 network.
+		limitKey = peer.String()
 	}
 	if !l.limit.Allow(limitKind, limitKey) {
 		return

@@ -10,10 +10,10 @@ import (
 )
 
 // This file makes the client agents of a large cluster dial less often while the servers cannot finish their handshakes in time. A handshake
-// that times out has cost both ends most of its work. If thousands of agents repeated it at once, with all servers, none would succeed.
+// that times out has cost both ends almost as much as a complete one. If thousands of agents repeated it at once, with all servers, none would succeed.
 //
 // A handshake has stalled if it has failed after seconds without an answer. The first request is treated as a part of the handshake, as it
-// does for limits.rpc_handshake_timeout. So a connection in plaintext can stall too. Neither a successful dial nor an early ping proves
+// is for limits.rpc_handshake_timeout. So a connection in plaintext can stall too. Neither a successful dial nor an early ping proves
 // that the server keeps a connection.
 
 const (
@@ -34,7 +34,7 @@ type dialBackoff struct {
 	retries    int              // how many dials have followed a pause since the last reset
 }
 
-// reset records that a server has answered a call, or a ping on an established session.
+// reset ends the backoff. It is called when a server has answered a call, or a ping on an established session.
 func (b *dialBackoff) reset() {
 	b.mu.Lock()
 	defer b.mu.Unlock()

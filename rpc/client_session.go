@@ -188,8 +188,8 @@ const discardTime = 10 * time.Second
 
 // close closes the stream in the background, because yamux writes a frame to the server, which can block.
 //
-// An answer in flight is read and discarded. yamux cannot tell the server to stop sending. The server would hold the answer
-// until its write timeout, and charge it to the memory budget that all calls of this agent share.
+// An answer in flight is read and discarded. yamux cannot tell the server to stop sending. If nobody read the answer, the server would
+// hold it until its write timeout, and charge it to the memory budget that all calls of this agent share.
 func (cs *callStream) close() {
 	go func() {
 		cs.w.release()

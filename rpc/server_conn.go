@@ -23,9 +23,10 @@ type serverConn struct {
 	raw    net.Conn
 	ip     netip.Addr
 	from   netip.Addr // the address under which the connection is counted; see countingAddr
-	member bool       // the address belonged to a member when the connection was accepted
-	group  peerGroup  // guarded by Server.mu
-	// joining means that the first byte was ByteJoining. The handshake sets it.
+	member bool       // the address belonged to a gossip member when the connection was accepted
+	group  peerGroup  // its priority at the connection limit; guarded by Server.mu
+	// joining means that the first byte was ByteJoining, so the peer's certificate is not verified (see Peer.Joining). The
+	// handshake sets it.
 	joining bool
 
 	gone       chan struct{}        // closed when the connection has ended
@@ -150,8 +151,8 @@ func (sc *serverConn) countClosed() {
 	}
 }
 
-// noteMethod counts a dedicated connection by the method that it calls. A connection that calls only Status.Ping may belong to
-// a Probe, and does not count as accepted.
+// noteMethod counts a dedicated connection (one without a yamux session) by the method that it calls. A connection that calls only
+// Status.Ping may belong to a Probe, and does not count as accepted.
 func (sc *serverConn) noteMethod(method string) {
 	if sc.joining { // a joining agent says nothing about the encryption between members
 		return
@@ -185,7 +186,7 @@ func (sc *serverConn) peer() Peer {
 		return p
 	}
 	addrRole := sc.s.cfg.AddrRole(sc.ip)
-	// At grants addrRole only as far as the certificate permits. With verify_incoming off, a peer without a role from a
+	// Identity.At grants addrRole only as far as the certificate permits. With verify_incoming off, a peer without a role from a
 	// certificate gets addrRole in any case.
 	p.Identity, p.AddrRole = p.Identity.At(addrRole)
 	addrAloneDecides := p.Identity.Role == tlsutil.RoleNone && sc.trustsAddr.Load()

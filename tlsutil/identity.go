@@ -13,7 +13,7 @@ import (
 
 // Identity describes the holder of a verified certificate.
 type Identity struct {
-	Role Role // from the exact DNS names; if they name several roles, the lowest Role
+	Role Role // from the exact DNS names; if they name several roles, the one with the lowest value
 	// Fits has every role for whose DNS name the certificate is valid, by an exact name or by a wildcard. AddrRoles has
 	// the roles that the holder can get from its source address alone, without a matching name. See At.
 	Fits, AddrRoles Roles
@@ -127,7 +127,7 @@ func matchingRoles(leaf *x509.Certificate, role Role, dc, domain string) Roles {
 }
 
 // addrRoles returns Identity.AddrRoles for a certificate from our own CAs: the roles that its holder gets by connecting from the
-// address of a member with that role. ourMaterial is this agent's material for RPC.
+// address of a member with that role. ourMaterial has this agent's own certificate and TLS settings for RPC.
 //
 // The address can give RoleClient to a certificate that names no role, or that names an operator.
 //

@@ -35,7 +35,8 @@ type warnings struct {
 // withoutExpiry returns all warnings except those about expiry, which WatchExpiry logs.
 func (w warnings) withoutExpiry() []string { return slices.Concat(w.settings, errorTexts(w.broken)) }
 
-// warnings returns the warnings about one stanza. m is nil if the stanza could not be loaded.
+// warnings returns the warnings about one stanza, such as tls.https. m has the loaded certificates and settings of the
+// stanza, and is nil if loading has failed.
 func (c Config) warnings(name string, s Stanza, m *material, now time.Time) (settings, expiry stanzaErrors) {
 	if m == nil {
 		return nil, nil

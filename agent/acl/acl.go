@@ -15,8 +15,8 @@ import (
 // Resource is a kind of object that rules protect.
 type Resource uint8
 
-// The resources. Rules for a named resource have the name of an object, or a prefix of
-// names. For a session, this is the name of its node.
+// The resources. A rule for a named resource (see Named) has the name of an object, or a prefix of
+// names. A rule for sessions has the name of their node.
 const (
 	_ Resource = iota
 	ACL

@@ -23,7 +23,7 @@ type Report struct {
 
 	mu      sync.Mutex // guards the fields below
 	groups  map[useGroup]*useCounts
-	dropped int
+	dropped int           // how many uses were not recorded because of maxUseGroups
 	toggled chan struct{} // see Toggled; nil if nobody has asked for it
 }
 
@@ -119,7 +119,7 @@ func (r *Report) observe(c *Caller, p Permission, allowed bool) {
 	r.Add(u)
 }
 
-// Add adds uses that another agent has seen.
+// Add records uses, which this agent or another agent has seen.
 func (r *Report) Add(uses ...wire.ACLUse) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -10,7 +10,8 @@ import (
 )
 
 // This file checks the keys and value types of one source against the schema, before the sources are merged. The
-// builder checks ranges and combinations of settings later.
+// builder checks ranges and combinations of settings later. A mistake is either an error, which prevents the start,
+// or a fault, with which the agent still starts.
 
 // The values of the parameter silent.
 const (
@@ -55,7 +56,8 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 		p.errorf("%s: key %q must be permissions in quotes, such as \"0600\"", n.place, path)
 		return false
 	}
-	if writtenKind := n.kind; n.convert(f.kind) {
+	writtenKind := n.kind
+	if converted := n.convert(f.kind); converted {
 		p.faultf("reads it as one", "%s: key %q wants %s, not %s", n.place, path, kinds[f.kind].wants, writtenKind)
 	}
 	switch {
@@ -129,7 +131,7 @@ func (p *problems) checkDuration(f *field, n *treeNode, path string) bool {
 }
 
 // checkItems checks a list of objects. Errors in a service, a check or a watch become faults: an invalid check is kept as
-// critical, and other invalid definitions are removed. path returns the name of an item for messages.
+// critical, and an invalid service or watch is removed. path returns the name of an item for messages.
 func (p *problems) checkItems(f *field, n *treeNode, path func(int) string, silent bool) {
 	var valid []*treeNode
 	for i, item := range n.list {
@@ -222,7 +224,7 @@ func (n *treeNode) convert(k valueKind) bool {
 func (p *problems) checkStrings(f *field, n *treeNode, path string) {
 	for i, item := range n.list {
 		item.index = i
-		skipped := item.kind == nullNode && !f.protects // in a protecting list, a skipped item could lift a restriction
+		skipped := item.kind == nullNode && !f.protects // in a security setting, a skipped item could lift a restriction
 		if item.kind != stringNode && !skipped {
 			p.invalidItemf(f, "%s: key \"%s[%d]\" wants a string, not %s", item.place, path, i, item.kind)
 		}
@@ -230,7 +232,8 @@ func (p *problems) checkStrings(f *field, n *treeNode, path string) {
 	n.list = slices.DeleteFunc(n.list, func(item *treeNode) bool { return item.kind != stringNode })
 }
 
-// checkMap checks an object with any keys whose values are strings.
+// checkMap checks an object whose keys the user chooses. It converts integers and booleans to strings, and removes all other values
+// that are not strings.
 func (p *problems) checkMap(f *field, n *treeNode, path string) {
 	for _, key := range n.keys {
 		item := n.obj[key]
@@ -245,7 +248,7 @@ func (p *problems) checkMap(f *field, n *treeNode, path string) {
 }
 
 // checkObject checks an object with known keys. It rebuilds n with only the keys that the schema has and whose values are
-// valid, in lower case. It returns false if n is not an object.
+// valid, and puts these keys in lower case. It returns false if n is not an object.
 func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) bool {
 	if n.kind == listNode && n.repeatedBlocks {
 		p.errorf("%s: key %q is written more than once in one file", n.place, path)

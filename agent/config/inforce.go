@@ -120,7 +120,7 @@ func parseConsulSettings(table string) (settings []consulSetting) {
 	return settings
 }
 
-// ConsulFields returns the key of each field of Consul's DebugConfig that ReadDebugConfig reads.
+// ConsulFields maps each field of Consul's DebugConfig that ReadDebugConfig reads to its key in InForce.
 func ConsulFields() map[string]string {
 	keys := map[string]string{}
 	for _, s := range consulSettings {

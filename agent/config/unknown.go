@@ -66,8 +66,8 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 		p.errorf("%s%s", u, u.hint)
 		return ""
 	}
-	// The key is no typo, or is a typo in a definition. It may be a misplaced security setting, which judgeUnknown decides when
-	// all sources are read.
+	// The key is no typo, or is a typo in a service, a check or a watch. It may be a misplaced security setting, which
+	// judgeUnknown decides when all sources are read.
 	p.unknown = append(p.unknown, u)
 	return ""
 }
@@ -140,7 +140,7 @@ func (p *problems) judgeUnknown(user *treeNode) {
 			p.errorf("%s (did you mean %q?): it may protect something, but not in this place; %s", u, intended.path, remove)
 		case intended != nil:
 			p.errorf("%s%s: it may protect something, because it contains %q; %s", u, u.hint, intended.name(), remove)
-		case u.parent.hasNoEffect(), u.meant.mistyped: // check or unknownKey has reported it
+		case u.parent.hasNoEffect(), u.meant.mistyped: // problems.check or unknownKey has reported it
 		case inLimits && user.stringAt(requestLimitsMode) == RequestsEnforcing:
 			p.errorf("%s%s: it may be a limit, which this version would not enforce; %s, or set %q to %q",
 				u, u.hint, remove, requestLimitsMode, RequestsPermissive)
@@ -198,8 +198,8 @@ var knownWords = sync.OnceValue(func() map[string]bool {
 // guess is the known key that the user may have meant by an unknown key.
 type guess struct {
 	path     string // relative to the object if sibling is true, and otherwise the full path; "" if no key is similar
-	sibling  bool   // the key belongs to the same object
-	namesake bool   // the key has the same name in an unrelated object, which may be by chance
+	sibling  bool   // the known key belongs to the same object as the unknown key
+	namesake bool   // the known key has the same name in an unrelated object, which may be by chance
 	mistyped bool   // certainly a typo; otherwise the unknown key may belong to a later release
 }
 
@@ -213,8 +213,8 @@ func nearest(parent *field, key string) guess {
 	if name := spelling.Mistyped(key, siblings, isWord); name != "" {
 		return guess{path: name, sibling: true, mistyped: true}
 	}
-	// A name that lacks one word of an essential key counts as a typo. For example, an agent whose file says bind in place
-	// of bind_addr would listen on all addresses.
+	// A name that lacks one word of a key counts as a typo, if the agent must not start with a wrong value for that key. For
+	// example, an agent whose file says bind in place of bind_addr would listen on all addresses.
 	for _, name := range slices.Sorted(slices.Values(siblings)) {
 		if f := parent.children[name]; spelling.LacksWord(key, name) && f.isEssential() && !f.inDefinition() {
 			return guess{path: name, sibling: true, mistyped: true}

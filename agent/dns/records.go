@@ -37,7 +37,7 @@ type recordSet struct {
 	extraCount int      // number of different groups of additional records: see extra
 	zone       []byte   // for SRV only: the suffix of the .node and .addr names in the set, such as dc1.consul, in wire format
 	hasHosts   bool     // some targets are host names whose addresses have to be looked up
-	sorted     bool     // the first candidates are the best ones
+	sorted     bool     // answers keep the order of the candidates, and do not shuffle them
 }
 
 // pick returns the indexes of count records out of n: the first ones if the set is sorted,
@@ -151,8 +151,8 @@ func metaTXT(owner string, meta map[string]string, ttl uint32) []dns.RR {
 	return out
 }
 
-// rawMeta is the prefix of keys that do not appear in the TXT record: it contains only
-// their value.
+// rawMeta is a prefix for keys of node metadata. The TXT record for such a key contains
+// only the value, without the key.
 const rawMeta = "rfc1035-"
 
 // rfc1464 returns an attribute in the format of RFC 1464, section 2.

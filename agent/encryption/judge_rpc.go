@@ -66,14 +66,15 @@ func (r *rpcTraffic) judge() wire.EncryptionLadder {
 //     peer asks for it.
 //   - The step to sending is safe once every server has a valid certificate for
 //     server.<datacenter>.<domain>, by a CA that every agent trusts. An agent that dials
-//     only TLS cannot call other servers, and this step also turns on
-//     verify_server_hostname. Clients are not checked, because no agent dials them.
+//     only TLS cannot call a server without a certificate. The name matters because this
+//     step also turns on verify_server_hostname. Clients are not checked, because no
+//     agent dials them.
 //   - The step to strict is safe once every agent, client or server, has a valid
 //     certificate by a CA that every server trusts. A strict server accepts no other
 //     callers. The agents need not dial TLS already: a Lictor agent with a certificate
 //     uses it when a server refuses plaintext. So a cluster may go from ready to strict
-//     at once. An agent with an unknown posture may be of another kind that does not do
-//     this, so it blocks the step.
+//     at once. An agent with an unknown posture may run another program that does not
+//     switch to TLS, so it blocks the step.
 func (r *rpcTraffic) blocks(nextPosture tlsutil.Posture) []wire.EncryptionFinding {
 	var out []wire.EncryptionFinding
 	for _, a := range r.agents {
@@ -112,10 +113,10 @@ func (r *rpcTraffic) blocks(nextPosture tlsutil.Posture) []wire.EncryptionFindin
 			out = append(out, a.finding("its own ca_file does not verify its certificate, so it is not known who accepts it: "+
 				"if another CA has signed it, append that CA's certificate to its cert_file"))
 		}
-		s := a.PlaintextRPC
-		hasCallerWithoutCertificate := IsRecent(s) && s.From != "" && !r.certified[s.From]
+		plaintext := a.PlaintextRPC
+		hasCallerWithoutCertificate := IsRecent(plaintext) && plaintext.From != "" && !r.certified[plaintext.From]
 		if nextPosture == tlsutil.Strict && !a.refuses && hasCallerWithoutCertificate {
-			f := a.plaintextFinding(s, "RPC", r.hosts)
+			f := a.plaintextFinding(plaintext, "RPC", r.hosts)
 			f.Why += ", and no agent at that address has a certificate"
 			out = append(out, f)
 		}
@@ -123,8 +124,8 @@ func (r *rpcTraffic) blocks(nextPosture tlsutil.Posture) []wire.EncryptionFindin
 	return out
 }
 
-// Refuses says why a server would refuse an agent if it required certificates. It returns "" if it would not. The rules are those of
-// rpcTraffic.blocks.
+// Refuses says why a server would refuse caller if the server required certificates. It returns "" if caller would be accepted. The rules
+// are those of rpcTraffic.blocks.
 func Refuses(server, caller wire.EncryptionRow, now time.Time) string {
 	r := newRPCTraffic(newAgents([]wire.EncryptionRow{server, caller}), now)
 	for _, f := range r.blocks(tlsutil.Strict) {

@@ -36,7 +36,7 @@ const roundDigits = 32
 // Limits on a round.
 const (
 	statementTries   = 2 // gossip may miss a member
-	maxStatements    = 4 // statements accepted for one name, besides the first one that is not strict
+	maxStatements    = 4 // statements accepted for one node name, besides the first one that is not strict
 	maxServerID      = 64
 	statementPayload = roundDigits + maxServerID
 )
@@ -47,7 +47,7 @@ const statementCost = 5
 // maxStatementSpread is below the ten seconds for which the servers of older releases collect.
 const maxStatementSpread = 8 * time.Second
 
-// statementSpread returns the time over which so many agents spread their statements.
+// statementSpread returns the time over which this number of agents spread their statements.
 func statementSpread(agents int) time.Duration {
 	return min(statementCost*spreadFor(agents), maxStatementSpread)
 }
@@ -94,7 +94,7 @@ type Collector struct {
 
 type round struct {
 	name       string
-	counts     map[string]int  // statements by client agent
+	counts     map[string]int  // number of statements by node name; only the agents listed here may send one
 	missing    map[string]bool // client agents without a statement
 	weak       map[string]bool // client agents with a statement that is not strict
 	statements []wire.EncryptionStatement
@@ -107,7 +107,7 @@ func NewCollector(lan Pool, server string, log hclog.Logger) *Collector {
 }
 
 // Collect returns the statements of the live client agents. It blocks until each has sent one, for half a minute at most. There
-// may be several statements for one name, because a certificate proves only the sender's role, and not its name.
+// may be several statements for one node name, because a certificate proves only the sender's role, and not its name.
 func (c *Collector) Collect(ctx context.Context) ([]wire.EncryptionStatement, error) {
 	select {
 	case c.roundLock <- struct{}{}:
@@ -117,7 +117,7 @@ func (c *Collector) Collect(ctx context.Context) ([]wire.EncryptionStatement, er
 	}
 	r := &round{counts: map[string]int{}, missing: map[string]bool{}, weak: map[string]bool{}, done: make(chan struct{})}
 	for _, m := range c.lan.Members() {
-		// An agent without the tag does not know the query.
+		// An agent without the encryption tag does not know the query.
 		if t := members.ParseTags(m.Tags); t.Encryption.Known() && t.Role == members.RoleClient && m.Status == serf.StatusAlive {
 			r.counts[m.Name], r.missing[m.Name] = 0, true
 		}
@@ -167,7 +167,7 @@ func (r *round) awaitStatements(ctx context.Context, spread, timeout time.Durati
 		return false
 	case <-r.done:
 	}
-	// Each name has a statement. But some may be forged, so wait until the real agents have had time to send theirs.
+	// Each node name has a statement. But some may be forged, so wait until the real agents have had time to send theirs.
 	margin := min(spread, afterSpread)
 	select {
 	case <-time.After(time.Until(askedAt.Add(spread + margin))):
@@ -183,7 +183,7 @@ func (c *Collector) setRound(r *round) {
 }
 
 // Take adds a statement to the current round. It returns false if the round does not
-// expect it, or has enough statements for that name.
+// expect it, or has enough statements for that node name.
 func (c *Collector) Take(s wire.EncryptionStatement) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

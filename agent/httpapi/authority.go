@@ -242,7 +242,7 @@ const (
 )
 
 // onlyOnServers returns a handler that calls h if this agent is a server. A client agent refuses the request without asking the servers,
-// because they would log the refusal, and warn about the agent. The error says that only servers may perform the action. A refusal by
+// because the servers would refuse it too, log that, and warn about the agent. The error says that only servers may perform the action. A refusal by
 // the servers of another datacenter gets the same text.
 func (a *API) onlyOnServers(action string, h handler) handler {
 	refusal := failure(http.StatusForbidden, "%s: only the servers of a datacenter %s. "+

@@ -83,7 +83,7 @@ func (a *API) operatorKeyring(w http.ResponseWriter, r *request) error {
 // keyringPool has the keys of one pool.
 type keyringPool struct {
 	api.KeyringResponse
-	Away []wire.AwayAgent `json:",omitempty"` // agents that were not asked
+	Away []wire.AwayAgent `json:",omitempty"` // agents that are down, and so were not asked
 }
 
 // KeyringErrors combines the errors of pools and nodes into one, in the format that
@@ -121,7 +121,7 @@ type KeyRotation struct {
 	Waiting []wire.SecureWaiting
 	// Left are the agents that were left behind: they did not answer, and have only the old key.
 	Left []wire.SecureWaiting `json:",omitempty"`
-	Away []wire.AwayAgent     `json:",omitempty"`
+	Away []wire.AwayAgent     `json:",omitempty"` // agents that belong to the cluster, but are down
 }
 
 func newKeyRotation(r *wire.RotateKeysReply) *KeyRotation {

@@ -76,8 +76,8 @@ func (a *API) credentialContext(r *request) context.Context {
 }
 
 // serveWaiting serves a blocking query or a stream. If the rights of the request change, a blocking query is answered at once with
-// the new rights, and a stream ends unless the token still permits it. A blocking query is also answered at once if its listener
-// is retired.
+// the new rights, and a stream ends unless the token still permits it. A blocking query is also answered at once if a reload
+// closes its listener.
 func (a *API) serveWaiting(w *timedWriter, r *request) error {
 	original := r.Request
 	ctx, cancel := context.WithCancelCause(original.Context())
@@ -146,8 +146,8 @@ func (a *API) agentAuthorizes(r *request) bool {
 	return a.cfg.Backend.AccessControl().Enabled && byAgent
 }
 
-// awaitNewRights returns true when the rights of the request's token differ from stamp. For a stream, it returns true only if the
-// new rights do not permit the stream. It returns false when the context of the request ends.
+// awaitNewRights returns true when the rights of the request's token have changed. stamp identifies the old rights. For a stream, it
+// returns true only if the new rights do not permit the stream. It returns false when the context of the request ends.
 func (a *API) awaitNewRights(r *request, stamp uint64) bool {
 	lookup := func(context.Context) (*acl.Caller, error) { return a.caller(r) }
 	for acl.AwaitChange(r.Context(), stamp, lookup) {

@@ -12,8 +12,8 @@ import (
 )
 
 // This file handles an agent that was partitioned while the cluster took steps of "lictor secure". The other agents then refuse its
-// gossip and its RPCs, so it cannot query the plan. But the servers let every member renew its certificate, and the answer to a
-// renewal names the cluster's step.
+// gossip and its RPCs, so it cannot query the plan (wire.SecurePlan), which has the cluster's current step. But the servers let every member
+// renew its certificate, and the answer to a renewal names that step too.
 
 // mayMissSteps reports whether the cluster can take steps without this agent, after which it would refuse the agent.
 func (k *Keeper) mayMissSteps() bool {
@@ -28,8 +28,9 @@ const seekShare = 3 * renewalShare
 type stepSeeker struct {
 	k         *Keeper
 	renewFrom func(context.Context, enroll.Server, func(string)) (*wire.Membership, error) // Keeper.renewFrom; tests replace it
-	attempts  pacer
-	turn      turn
+
+	attempts  pacer           // the backoff between attempts
+	turn      turn            // when a postponed attempt is due
 	unreached []enroll.Server // servers that the last attempt could not connect to
 	delay     time.Duration   // a random extra wait before the first attempt: without a leader, the queries of all agents fail together
 }

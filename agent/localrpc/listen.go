@@ -92,7 +92,7 @@ func listenUnix(ctx context.Context, path string, opts SocketOptions) (_ net.Lis
 			err = rmErr
 		}
 	}()
-	tmp := filepath.Join(dir, "s") // short, because the path of a socket has a low limit
+	tmp := filepath.Join(dir, "s") // short, because the length of a socket's path has a low limit
 	inner, err := new(net.ListenConfig).Listen(ctx, "unix", tmp)
 	if err != nil {
 		return nil, err

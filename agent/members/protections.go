@@ -9,9 +9,9 @@ type Protections uint8
 // The protections. Each of them requires AccessControl.
 const (
 	AccessControl   Protections = 1 << iota
-	Enforcing                   // the server is not in report mode
+	Enforcing                   // the server refuses what the rules deny, and does not just report it (acl.mode)
 	DenyByDefault               // what no rule permits is denied
-	KeyListPolicy               // listing keys needs a right of its own
+	KeyListPolicy               // listing KV keys needs a right of its own
 	NoBootstrap                 // the API makes no first management token
 	Secondary                   // tokens come from another datacenter, so nobody can make a first one here
 	ClosedWhileDown             // a secondary server does not permit everything while the primary datacenter is down

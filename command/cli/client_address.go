@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// cleanHTTPAddr returns the address of an HTTP API in the form that the API module understands. It removes the trailing slash or line
-// break that an address copied from a browser or a file often has. It keeps a path, because a proxy may need the path.
+// cleanHTTPAddr returns the address of an HTTP API in the form that Consul's Go client, the API module, understands. It removes the trailing
+// slash or line break that an address copied from a browser or a file often has. It keeps a path, because a proxy may need the path.
 func cleanHTTPAddr(c settingValue) (string, error) {
 	addr := socketURL(strings.TrimSpace(c.value))
 	scheme, rest, hasScheme := strings.Cut(addr, "://")

@@ -13,7 +13,7 @@ import (
 )
 
 // FakeAPI is an HTTP API. answers maps "METHOD path?query" to the body of the answer. Before the
-// body, there can be a status, as in "404 no such key". Other requests get the status 500. It
+// body, there can be a status, as in "404 no such key". Other requests get the status 500. FakeAPI
 // records all requests with their bodies.
 type FakeAPI struct {
 	Addr    string

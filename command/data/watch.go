@@ -87,8 +87,8 @@ func (o *watchOptions) check(in *cli.Invocation) error {
 	return nil
 }
 
-// run prints the data once, or runs the child after each change. If ctx ends, it stops the child. If killCtx ends, it
-// kills the child.
+// run prints the data once, or runs the child after each change. If ctx ends, the child gets SIGTERM and time to exit. If
+// killCtx ends, the child is killed at once.
 func (o *watchOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int {
 	if err := o.check(in); err != nil {
 		return in.Misuse("%s", err)

@@ -27,7 +27,7 @@ func findPrefixedToken(text string) (start, end int) {
 	return 0, 0
 }
 
-// findUUID also finds a UUID whose last group is cut.
+// findUUID also finds a UUID whose last group is cut short, down to one digit.
 func findUUID(text string) (start, end int) {
 	const shape, shortest = "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx", 25
 	matches := func(c, wanted byte) bool {
@@ -130,7 +130,7 @@ func isRandomBase64(text string) bool {
 	return min(upper, lower) >= 6 && hasDigit(text)
 }
 
-// SecretFingerprint names a secret without giving it away: it is the first 12 digits of its SHA-256.
+// SecretFingerprint names a secret without giving it away: it is the first 12 hex digits of its SHA-256.
 func SecretFingerprint(secret string) string {
 	sum := sha256.Sum256([]byte(secret))
 	return hex.EncodeToString(sum[:6])

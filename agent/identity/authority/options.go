@@ -65,8 +65,8 @@ func (a *Authority) StoreConfigured(activeCA *wire.CARoot, replacedCAs []*wire.C
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	// If this server has imported the configured CA, it has a prepared file with it, which only needs to be renamed. The error is
-	// ignored, because it may be about other prepared files that are damaged.
+	// If this server has imported the configured CA, Prepare has written that CA to a file of its own, which only needs to be renamed.
+	// The error is ignored, because it may be about other prepared files that are damaged.
 	if promoted, _ := a.promotePreparedLocked(activeCA.ID); promoted {
 		return nil
 	}

@@ -15,8 +15,8 @@ import (
 type kind[T any] struct {
 	name         string // for errors
 	byID, byName func(*state.Store, state.WatchSet, string) (uint64, *T)
-	withNames    func(*state.Store, *T) *T // nil if the objects have no links
-	link         func(*T) wire.ACLLink     // nil if nothing links to the objects
+	withNames    func(*state.Store, *T) *T // fills in the names of an object's links; nil if the objects have no links
+	link         func(*T) wire.ACLLink     // returns a link to an object; nil if nothing links to the objects
 }
 
 var (

@@ -100,9 +100,9 @@ type Methods struct {
 
 	// Monitor keeps these up to date. monitor.go explains the states.
 	leader   watched[leadership]
-	relay    watched[peer] // see Relay
-	cutOff   watched[bool] // see isCutOff
-	outdated watched[bool] // see Outdated
+	relay    watched[peer] // the server that answers stale reads in place of this one: see Relay
+	cutOff   watched[bool] // without a leader or a majority for longer than an election takes: see isCutOff
+	outdated watched[bool] // cut off, or the state is too old: see Outdated
 	// preferOtherServer is true if this server is behind, or is cut off while the other servers have a leader.
 	preferOtherServer atomic.Bool
 }

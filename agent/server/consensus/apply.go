@@ -15,8 +15,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file is the path of a write on the leader. A write first waits for the lease (see lease.go). It then holds the write
-// gate, a semaphore with which a leadership transfer stops all writes (see transfer.go).
+// This file is the path of a write on the leader. A write first waits until the leader holds its lease, the time in which no other
+// leader can be elected (see lease.go). The write then holds the write gate, a semaphore with which a leadership transfer stops all
+// writes (see transfer.go).
 //
 // Most commands go into the log as they are. A "decision" is a command about data that only Lictor has. The leader evaluates it
 // against its own state, and logs only the resulting changes (see fsm.MessageType.LeaderDecides).

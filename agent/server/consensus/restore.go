@@ -15,7 +15,8 @@ import (
 //
 // The function merge returns the snapshot and its size. It may copy into the snapshot the parts of the current state that
 // survive a restore, such as who belongs to the cluster (see fsm.Merge). Writes to these parts are refused until the
-// restore has ended. The state machine must accept the snapshot, because Raft cannot undo a restore that fails.
+// restore has ended. merge must return only a snapshot that the state machine accepts, because Raft cannot undo a
+// restore that fails.
 func (n *Node) Restore(ctx context.Context, meta *raft.SnapshotMeta, merge func() (io.Reader, int64, error), onRestored func()) error {
 	n.restoreLock.Lock()
 	term := n.raft.CurrentTerm()
@@ -78,8 +79,8 @@ func (n *Node) restore(meta *raft.SnapshotMeta, r io.Reader) error {
 }
 
 // termReader reads the snapshot of a restore, and fails if the term has changed since the snapshot was merged: another
-// leader may have changed who belongs to the cluster meanwhile. Raft then changes nothing. The check cannot race with
-// an election, because Raft reads the snapshot in its main loop.
+// leader may have changed who belongs to the cluster meanwhile. After a failed read, Raft changes nothing. The check
+// cannot race with an election, because Raft reads the snapshot in its main loop.
 type termReader struct {
 	io.Reader
 	n    *Node

@@ -13,9 +13,9 @@ import (
 // This file tests a reported failure before the leader writes it to the catalog.
 //
 // Gossip also reports failures of healthy members: an agent that was cut off has declared them failed, and spreads that
-// when it is back. A healthy member refutes the report in a moment, but a critical check would end its sessions at
-// once. So the leader pings a member before it marks the member as failed. If the member answers, it gets time to
-// refute the report. Pings and their answers carry gossip, which can speed that up.
+// when it is back. A healthy member refutes the report in a moment, but marking it as failed makes its serfHealth
+// check critical, which ends its sessions at once. So the leader pings the member first. If the member answers, it gets
+// time to refute the report. Pings and their answers carry gossip, which can speed that up.
 
 const (
 	failureTestPings = 3 // how many pings a member gets in all, if it answers the first one
@@ -28,10 +28,10 @@ const (
 // failureTests has the failures that are being tested. The tests run in the background, many at the same time. The steps
 // for one member are:
 //
-//  1. The check of the member calls confirmOrStart, which starts a test and returns false.
+//  1. memberSync finds the member failed in gossip. It calls confirmOrStart, which starts a test and returns false.
 //  2. The test ends without a refutation, and signals ready.
-//  3. The next round calls collect, and checks the member again. This time, confirmOrStart returns true.
-//  4. At its end, that round calls forgetConfirmed.
+//  3. memberSync.checkChanged calls collect, and looks at the member again. This time, confirmOrStart returns true.
+//  4. At its end, checkChanged calls forgetConfirmed.
 type failureTests struct {
 	contacts  Contacts      // nil if failures are not tested
 	pingSlots chan struct{} // a semaphore: it has a value for each ping that waits for its answer

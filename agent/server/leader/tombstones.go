@@ -14,7 +14,7 @@ import (
 
 // tombstones deletes old tombstones. A deleted key leaves a tombstone with the index of the deletion, so that blocking queries
 // notice the change. A tombstone is due after Times.TombstoneTTL, by which time every blocking query has ended. Tombstones are
-// grouped by the time at which they are due, rounded up to Times.TombstoneGrain.
+// grouped by the time at which they are due, rounded up to a multiple of Times.TombstoneGrain.
 type tombstones struct {
 	l    *Leader
 	wake chan struct{} // tells run that due has changed

@@ -24,7 +24,7 @@ func AnswerTo[Reply any](t testing.TB, e *server.Methods, method string, args an
 
 // Context returns a context that ends with the test.
 func Context(t testing.TB) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Hour) // some tests have fake time
+	ctx, cancel := context.WithTimeout(context.Background(), time.Hour) // so long because some tests have fake time
 	t.Cleanup(cancel)
 	return ctx
 }

@@ -90,7 +90,7 @@ func (w *watchSet) addKeyPath(path string, anyChange <-chan struct{}, sameResult
 	w.byPath = append(w.byPath, pathWatch{registry: w.registry, path: path, nearby: anyChange, sameResult: sameResult})
 }
 
-// Channels returns channels of which one is closed when something may have changed since it was read.
+// Channels returns the channels of all watches. At least one is closed when the watched data may have changed since it was read.
 func (w *watchSet) Channels() []<-chan struct{} {
 	all := make([]<-chan struct{}, 0, len(w.exact)+len(w.byPath))
 	for ch := range w.exact {
@@ -227,7 +227,7 @@ func (w *waiters) unregister(path string, shared *waiter) {
 	}
 }
 
-// wake wakes the readers that wait for obj, or for a prefix of one of its keys.
+// wake wakes the readers that wait for obj, or for a prefix of its key in one of the indexes of the table.
 func (w *waiters) wake(table string, obj any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

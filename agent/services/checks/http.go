@@ -82,7 +82,8 @@ func (c *periodic) probeHTTP(ctx context.Context) (status, output string) {
 	if hangs {
 		return wire.HealthCritical, fmt.Sprintf("%s: %s: the status was %s, but the page did not end", probeName, c.timedOut(), statusLine)
 	}
-	// Do not show the body after such a redirect: the target has chosen the address, and perhaps only the agent can reach it.
+	// Do not show the body after a redirect away from the target: the target has chosen the new address, and perhaps only the
+	// agent can reach that address.
 	if redirectedTo != "" {
 		text += fmt.Sprintf("(not shown after a redirect to another host or port; the answer is from %s)", c.filter.shorten(redirectedTo))
 	} else {

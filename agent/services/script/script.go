@@ -30,7 +30,7 @@ type Command struct {
 	Env       []string  // added to the environment of the agent
 	MaxOutput int       // how many bytes of output to keep; the last ones are kept
 
-	lateOutputWait time.Duration // for tests; 0 means the constant
+	lateOutputWait time.Duration // for tests; 0 means the constant lateOutputWait
 }
 
 // Result has the output and the exit status of a program.
@@ -41,7 +41,7 @@ type Result struct {
 
 // Run runs the program and waits until it ends. If ctx ends first, it kills the program
 // and the processes that it started, and returns the error of ctx with the output so far.
-// An exit status other than 0 is not an error. If a job keeps the output open, Run returns lateOutputWait after the program has ended.
+// An exit status other than 0 is not an error. If a job keeps the output open, Run waits for lateOutputWait after the program's end.
 func (c Command) Run(ctx context.Context) (Result, error) {
 	code, output, err := c.RunUntilExit(ctx)
 	return Result{Output: <-output, Code: code}, err

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// recordBytes is the size of the records that may wait for one file.
+	// recordBytes limits the total size of the lines (records) that wait in the queue of one file.
 	recordBytes = 32 << 20
 	// recordLinger is how long a batch waits for more records before it is written.
 	recordLinger = 25 * time.Millisecond
@@ -127,8 +127,8 @@ func endsInMidLine(path string, info fs.FileInfo) bool {
 	return err == nil && last[0] != '\n'
 }
 
-// wholeLines truncates the partial line that a write to a full disk leaves. Otherwise the rest of the line could end up
-// at the start of a new file, because operators remove files to free space.
+// wholeLines truncates the partial line that a write to a full disk leaves. Otherwise the next attempt would write only
+// the rest of the line, perhaps at the start of a new file, because operators remove files to free space.
 type wholeLines struct{ *file }
 
 func (w wholeLines) Write(p []byte) (int, error) {

@@ -39,7 +39,8 @@ type selfAnswer struct {
 
 const (
 	parallelAgents = 128
-	// agentsTimeout is one timeout for all other agents together. A firewall may silently drop the packets to thousands of agents.
+	// agentsTimeout is one timeout for all calls of askOther together, because a firewall may silently drop the packets to
+	// thousands of agents.
 	agentsTimeout = 10 * time.Second
 	maxSelfBytes  = 16 << 20
 )

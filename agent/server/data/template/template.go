@@ -33,7 +33,7 @@ import (
 const (
 	MaxName      = 255       // length of a requested name, in bytes, as in DNS
 	maxRegexp    = 1 << 10   // length of a regular expression, in bytes
-	maxSteps     = 500       // instructions of the compiled expression, beyond one for each of its bytes
+	maxSteps     = 500       // how many more instructions the compiled expression may have than its text has bytes
 	maxGenerated = 128 << 10 // length of all texts in a generated query, in bytes
 )
 

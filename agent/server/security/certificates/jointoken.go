@@ -35,7 +35,7 @@ func mayCreateJoinToken(a *call.Asker, req *wire.CreateJoinTokenRequest) error {
 	return a.Require(acl.ACL, "", acl.Write)
 }
 
-// RevokeTokens revokes all join tokens, because a stolen server may have made tokens for later use.
+// RevokeTokens revokes all join tokens. An eviction calls it, because an attacker on the evicted server may have made tokens for later use.
 func (iss *Issuer) RevokeTokens(ctx context.Context) (err error) {
 	_, tokens := iss.cfg.State().JoinTokens(nil)
 	for _, t := range tokens {
@@ -69,7 +69,8 @@ func (iss *Issuer) checkCreateToken(req *wire.CreateJoinTokenRequest) error {
 
 func (iss *Issuer) createToken(ctx context.Context, req *wire.CreateJoinTokenRequest, reply *wire.CreateJoinTokenReply) error {
 	iss.AwaitCA(ctx)
-	if iss.Guard.active() { // also for a local caller: the eviction would revoke the token in a moment
+	// Guard is active while an eviction replaces a stolen CA. Even a local caller is refused then: the eviction would revoke the token in a moment.
+	if iss.Guard.active() {
 		return errCAReplaced
 	}
 	if _, err := iss.MemberSigner(); err != nil {

@@ -25,6 +25,9 @@ import (
 // This file starts a rotation of the gossip key, for an operator or for an eviction, and waits for the result. The leader then
 // runs the phases (see phases.go). If some agents cannot fetch a key over TLS, rotateOverGossip uses the keyring operations
 // instead.
+//
+// A running rotation is a "change" (wire.KeyChange). It is stored in the "plan" (wire.SecurePlan), the Raft state about the encryption of a
+// datacenter. The origin of a change is the datacenter that has made the key, and that leads the change in all datacenters.
 
 var errChangeInProgress = errors.New("the gossip key is being changed already: wait until that is done (lictor encryption status)")
 
@@ -135,7 +138,7 @@ func (k *Manager) rotationTimeout() time.Duration {
 
 // rotateKeys rotates the gossip key, and waits until the change is done. If some agents do not confirm, it replies after
 // rotationTimeout, and the change continues. If an agent cannot fetch the key over TLS, rotateKeys sends the key by gossip instead,
-// unless the cluster is strict.
+// unless the cluster is strict (refuses plaintext).
 func (k *Manager) rotateKeys(ctx context.Context, req *wire.RotateKeysRequest, reply *wire.RotateKeysReply) error {
 	if err := k.requireEverywhere(ctx, req.Token, acl.Write); err != nil {
 		return err
@@ -337,7 +340,7 @@ func (k *Manager) rotateOverGossip(ctx context.Context, reply *wire.RotateKeysRe
 	return nil
 }
 
-// refuseToShutOut returns an error if a server is away that could not get a new gossip key when it is back. An entry without a node
+// refuseToShutOut returns an error if a server is down, and could not get a new gossip key when it is back. An entry without a node
 // name stands for a whole datacenter.
 func refuseToShutOut(away []wire.AwayAgent) error {
 	const byHand = "To go on without it: lictor keyring -install, -use and -remove"

@@ -37,15 +37,16 @@ func (b *Backups) checkOtherServers(s Settings) error {
 		return nil
 	}
 	best, server := members.BestBackupEncryption(b.cfg.ServerMembers(), b.cfg.Node)
-	if missingKey := s.Encryption().Lacks(best); missingKey != "" {
+	if missingSetting := s.Encryption().Lacks(best); missingSetting != "" {
 		return fmt.Errorf("%w: the leader, %s, lacks %s, which %s has. Give all servers the same backup block, "+
-			"or force-leave that server if it is gone for good", errLessEncrypted, b.cfg.Node, missingKey, server)
+			"or force-leave that server if it is gone for good", errLessEncrypted, b.cfg.Node, missingSetting, server)
 	}
 	return nil
 }
 
 // checkLastBackup returns an error if the last backup is encrypted, and encrypt_to was removed without the operator's
-// confirmation. If this cluster has made no backup yet, checkLastBackup looks at the newest backup of any cluster in the store.
+// confirmation. If this cluster has made no backup yet, checkLastBackup looks at the newest backup of any cluster in dest.
+// note is what the leaders have recorded in the Raft state about earlier backups.
 func (b *Backups) checkLastBackup(ctx context.Context, dest store, s Settings, note state.Backups) error {
 	b.mu.Lock()
 	isConfirmed := b.plaintextAllowedAfter != nil && *b.plaintextAllowedAfter == note.Target
@@ -69,7 +70,8 @@ func (b *Backups) checkLastBackup(ctx context.Context, dest store, s Settings, n
 }
 
 // AllowLowerSecurity records that the operator accepts backups without encrypt_to. The permission ends when this server gets
-// encrypt_to, or when the cluster makes a backup with another Settings.target, for example on a leader that has encrypt_to.
+// encrypt_to, or when the cluster makes a backup with another destination, other recipients or another CA (see Settings.target),
+// for example on a leader that has encrypt_to.
 func (b *Backups) AllowLowerSecurity() {
 	note := b.cfg.State().Backups()
 	b.mu.Lock()
