@@ -17,12 +17,12 @@ import (
 type mergeRules struct {
 	kind     Kind
 	dc       string
-	peer     string         // see Config.Peer
+	peer     string         // the other datacenter, if the pool is a network area
 	id, name string         // the node ID and the member name of this node
 	addr     netip.AddrPort // the address that this node announces
 	log      hclog.Logger
 	limit    *loglimit.Limiter
-	troubles *troubles
+	troubles *troubles   // records the last failure with each peer
 	joining  func() bool // reports whether Join is running; its caller then reports the failures
 	// membersWithID returns the members of the pool that have the given node ID.
 	membersWithID func(id string) []serf.Member

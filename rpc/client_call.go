@@ -17,7 +17,8 @@ import (
 // This file makes calls over the sessions of a Pool.
 
 // maxSessions is how many sessions one call tries. One is not enough, because a reload may retire a session while the call
-// waits for it. There is a limit, because a server that closes every connection must not be dialled forever.
+// waits for it, and a retired session takes no new calls. There is a limit, because a server that closes every connection
+// must not be dialled forever.
 const maxSessions = 4
 
 // errClosesAtOnce means that no session lasted long enough to open a stream.
@@ -26,8 +27,8 @@ var errClosesAtOnce = errors.New("the server closes connections as soon as they 
 // acquire returns a stream to t for one call, and the pool entry of its session. If the session takes no new calls, acquire tries a
 // new one, up to maxSessions.
 //
-// It registers the waiter with the liveness monitor of the entry. After a success, the caller must remove the waiter from the
-// monitor.
+// waiter stands for the call. acquire registers it with the liveness monitor of the entry, so that the call can be interrupted if
+// the connection is silent. After a success, the caller must remove the waiter from the monitor.
 func (p *Pool) acquire(ctx context.Context, t Target, waiter *pendingCall) (*poolEntry, *callStream, error) {
 	lastEndReason := errClosesAtOnce
 	for tried := 1; ; tried++ {
@@ -238,7 +239,7 @@ func (p *Pool) failCall(ctx context.Context, s *session, cs *callStream, method 
 	switch {
 	case NotSent(err):
 		return err
-	case Unfit(err):
+	case Unfit(err): // the answer is too large or cannot be decoded; the session is not at fault
 		return wrapErr(err)
 	case wasAbandoned(ctx):
 		return lost{wrapErr(errSilentServer)}
@@ -260,7 +261,7 @@ func (p *Pool) failCall(ctx context.Context, s *session, cs *callStream, method 
 	if s.mux.IsClosed() {
 		p.logLost(t, reason)
 	}
-	if refused {
+	if refused { // the server has sent a TLS alert before any answer, so the call has not run
 		return notSent{wrapErr(reason)}
 	}
 	return lost{wrapErr(reason)}

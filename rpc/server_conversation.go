@@ -25,7 +25,7 @@ type conversation struct {
 	w    *wireState
 	// dedicated is true if the conversation has a connection to itself. Limits.IdleTimeout then applies.
 	dedicated bool
-	// request and answer are the memory for the current request and its answer.
+	// request and answer are the memory that the current request and its answer have reserved in the server's Budget.
 	request, answer Reservation
 }
 
@@ -99,7 +99,7 @@ func (c *conversation) serve(ctx context.Context) error {
 		if err := c.serveRequest(ctx); err != nil {
 			return err
 		}
-		// If Recheck has refused the connection, each stream answers only the request
+		// If changed TLS settings refuse the connection (see Server.Recheck), each stream answers only the request
 		// that had already arrived.
 		if c.sc.draining.Load() {
 			return errConversationEnded
@@ -239,7 +239,8 @@ func (c *conversation) admitBody(r *request) error {
 		return c.tooLarge(r)
 	}
 	need, limit := c.w.scan.memory(), c.request.limit()
-	// Small token lookups bypass the budget. Otherwise any caller could fill the budget to make agents apply acl.down_policy.
+	// Small token lookups bypass the budget. Otherwise any caller could fill the budget, so that the lookups fail and agents
+	// apply acl.down_policy.
 	isSmallTokenLookup := need <= unreservedLookupBytes && slices.Contains(tokenLookups, r.name)
 	if isSmallTokenLookup {
 		return nil
@@ -289,7 +290,7 @@ func (c *conversation) answerTo(ctx context.Context, r *request) error {
 	case !call.replied:
 		return call.Reply(nil)
 	case r.row.Stream:
-		return errConversationEnded // a stream ends with its conversation
+		return errConversationEnded // no request may follow a method that streams its answer
 	}
 	return nil
 }

@@ -25,7 +25,7 @@ type Report struct {
 	// FirstToExpire is the subject of that certificate.
 	FirstExpiry   time.Time
 	FirstToExpire string
-	// Chain is "yes" if the given CA signed the certificate, "no: <why>" if it did not, and ""
+	// Chain is "yes" if the certificate verifies against the given CA, "no: <why>" if it does not, and ""
 	// if no CA was given.
 	Chain string
 	// Verdicts says, for each verify setting, whether another agent with that setting would accept the certificate.

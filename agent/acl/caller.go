@@ -26,7 +26,7 @@ type Caller struct {
 	// Until is when the rights must be looked up again. It is set if the rights can change without a notification: if the
 	// token expires, or if the rights are a cached answer of other servers. Otherwise it is zero.
 	Until time.Time
-	// Policies and Roles are the links of the token. They are set only if another agent has resolved the token.
+	// Policies and Roles name the policies and roles of the token. They are set only if another agent has resolved the token.
 	Policies, Roles []wire.ACLLink
 	// Observe is set in report mode (acl.mode = "report"), and is called for each decision. Report mode records what the rules
 	// would refuse, and permits it all the same. The exception is access to the resource ACL: otherwise anybody could create a

@@ -49,7 +49,7 @@ type Rules struct {
 	byResource [endOfResources]*ruleSet // nil for a resource without rules
 	// fallback applies if no rule matches: Write if the default policy is "allow", else Deny.
 	fallback Level
-	digest   uint64 // see Caller.Stamp
+	digest   uint64 // a hash of the rules that can be compared between agents: see Caller.Stamp
 }
 
 // ruleSet has the rules for one resource. Their names are case-folded (see Resource.fold), and each list is sorted by name. A
@@ -177,7 +177,7 @@ func mergeSets(parts []*ruleSet) *ruleSet {
 	return s
 }
 
-// mergeLists merges sorted lists. It changes none of them.
+// mergeLists merges sorted lists. It changes none of them, but overwrites the outer slice.
 func mergeLists(lists [][]*Rule) []*Rule {
 	n := 0
 	for _, l := range lists {
@@ -330,7 +330,7 @@ func (m *Rules) find(res Resource, name string) *Rule {
 		return nil
 	}
 	r := m.byResource[res].find(res.fold(name))
-	if r == nil && resources[res].parent != 0 {
+	if r == nil && resources[res].parent != 0 { // a resource without a rule inherits the rule of its parent resource
 		r = m.byResource[resources[res].parent].find("")
 	}
 	return r

@@ -68,7 +68,7 @@ type Config struct {
 	// Warnings are other problems that did not make Load fail. Each names the file and the key.
 	// None contains the value of a secret.
 	Warnings []string
-	// Missing lists what an agent would also need to start on this machine. Only LoadPaths sets it; Load returns these
+	// Missing lists what else an agent would need to start on this machine. Only LoadPaths sets it; Load returns these
 	// problems as errors.
 	Missing []string
 	// Unprotected has those of the Warnings that are about a protection that has no effect until another key is set.
@@ -271,7 +271,7 @@ type ServerOptions struct {
 	Authority       Authority
 	Backup          Backup
 	SessionTTLMin   time.Duration
-	Streaming       bool // rpc.enable_streaming: client agents may follow services
+	Streaming       bool // rpc.enable_streaming: client agents may get changes of services as a stream
 }
 
 // Authority has the settings of the cluster's CA, which are in the stanzas "authority"
@@ -281,7 +281,7 @@ type Authority struct {
 	CertificateTTL  time.Duration `key:"authority.certificate_ttl"`   // lifetime of a new certificate
 	RenewExpiredFor time.Duration `key:"authority.renew_expired_for"` // how long after its expiry a certificate can be renewed
 
-	// The other fields are from connect.ca_config, for a new CA: see authority.Options.
+	// The fields below are from connect.ca_config, for a new CA: see authority.Options.
 	ClusterID  string
 	Own        *OwnCA // nil without root_cert and private_key
 	KeyType    string
@@ -304,7 +304,7 @@ type Raft struct {
 	DisableLogCache   bool `key:"raft_logstore.disable_log_cache"`
 	SegmentSizeMB     int  `key:"raft_logstore.wal.segment_size_mb"` // size of one file of the log
 	NoFreelistSync    bool `key:"raft_logstore.boltdb.no_freelist_sync"`
-	KeepBoltDB        bool // raft_logstore.backend is "boltdb": a raft.db stays after the takeover
+	KeepBoltDB        bool // raft_logstore.backend is "boltdb": a raft.db stays in use after the takeover from Consul
 
 	Verify         bool          `key:"raft_logstore.verification.enabled"` // servers compare their data
 	VerifyInterval time.Duration `key:"raft_logstore.verification.interval"`

@@ -50,7 +50,7 @@ func interfaceAddrs() ([]netip.Addr, error) {
 func Load(f Flags) (*Config, error) { return load(f, realEnv()) }
 
 // LoadPaths is like Load, for files and folders without flags. The files may be for another machine, so addresses that
-// this machine does not have cause only warnings. Faults, which an agent could run without, are errors. format is
+// this machine does not have cause only warnings. Faults, which do not stop an agent, are errors here. format is
 // "json", "hcl", or "" to infer it from the file names.
 func LoadPaths(paths []string, format string) (*Config, error) {
 	e := realEnv()
@@ -59,7 +59,8 @@ func LoadPaths(paths []string, format string) (*Config, error) {
 }
 
 // load merges the user's settings in this order: flags that set lists, files, the other flags, and -hcl. It then does what
-// needs all sources: it judges unknown keys, and moves old keys to their new names.
+// needs all sources: it reports unknown keys, mistakes in the audit sinks, and security settings that are nested too deeply
+// ("strays"), and it moves old keys to their new names.
 func load(f Flags, e env) (*Config, error) {
 	format := strings.ToLower(f.Format)
 	if format != "" && format != "json" && format != "hcl" {
@@ -115,8 +116,8 @@ type sources struct {
 	user                  *treeNode // the files and the flags; finish does not change it
 	files, dirs           []string
 	dev                   bool
-	devMember             bool // with dev: joins another agent
-	devPortOffset         int  // with dev: see Config.UseFreePorts
+	devMember             bool // this is a -dev agent that joins another agent
+	devPortOffset         int  // how far a -dev agent moves its default ports: see Config.UseFreePorts
 	env                   env
 	joinToken, introToken Secret
 	faults                []fault // faults found while reading the sources

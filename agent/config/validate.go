@@ -148,7 +148,8 @@ func (b *builder) checkCombinations(c *Config) {
 	}
 }
 
-// oneOf adds a fault if key is set to a text that is not one of choices, or an error if the key is essential.
+// oneOf adds a fault if key is set to a text that is not one of choices. It adds an error instead if the agent must not
+// start with a wrong value for that key.
 func (b *builder) oneOf(key string, choices ...string) {
 	switch text := b.str(key); {
 	case text == "" || slices.Contains(choices, text):

@@ -23,7 +23,8 @@ const (
 // chainStart is the depth of a CNAME chain that has gone through no name yet: see chase.
 const chainStart = 0
 
-// forward sends the question to the recursors and relays the answer.
+// forward sends the question to the recursors and relays the answer. If q must not wait, forward returns errWouldBlock, and the
+// listener tries again in a goroutine that may wait.
 func (s *Server) forward(ctx context.Context, q *query) (*dns.Msg, error) {
 	if !q.mayWait {
 		return nil, errWouldBlock

@@ -26,13 +26,14 @@ type Parts struct {
 	API      []wire.EncryptionListener
 	Ports    wire.EncryptionPlainPorts
 	Areas    []wire.EncryptionArea
-	CAKey    string // see wire.EncryptionReport
+	CAKey    string // fingerprint of the cluster's CA, if this server has its private key
 	// IsEvicted reports whether an operator has evicted the member with this name. Reports leave out failures with such a member.
 	// IsEvicted may be nil.
 	IsEvicted func(name string) bool
 }
 
-// Brief describes how this agent encrypts now, without the gossip of each peer. It is enough for gossip tags and metrics.
+// Brief describes how this agent encrypts now, without its troubles and without the gossip counters of each peer.
+// It is enough for gossip tags and metrics.
 func (p *Parts) Brief() *wire.EncryptionReport {
 	return p.describe((*gossip.Pool).TotalTraffic, time.Now())
 }
@@ -142,8 +143,8 @@ func (p *Parts) gossipTroubles(pool *gossip.Pool, kind gossip.Kind, now time.Tim
 	var out []wire.EncryptionTrouble
 	self := pool.LocalMember().Name
 	for _, t := range list {
-		shutOut := p.IsEvicted != nil && p.IsEvicted(t.Name)
-		if shutOut || isOutdated(t, pool.MembersAt(t.Peer), now) {
+		isEvicted := p.IsEvicted != nil && p.IsEvicted(t.Name)
+		if isEvicted || isOutdated(t, pool.MembersAt(t.Peer), now) {
 			continue
 		}
 		out = append(out, wire.EncryptionTrouble{
@@ -155,8 +156,8 @@ func (p *Parts) gossipTroubles(pool *gossip.Pool, kind gossip.Kind, now time.Tim
 	return out
 }
 
-// isOutdated reports whether the report leaves out a trouble because it is resolved. A resolved trouble stays for a minute if a live
-// member has the peer's address, because it may affect only some messages, or another agent at that address.
+// isOutdated reports whether the report leaves out a trouble because it is resolved (t.Over). A resolved trouble stays for a minute if
+// a live member has the peer's address, because its cause may affect only some messages, or another agent at that address.
 func isOutdated(t gossip.Trouble, membersAtAddr []serf.Member, now time.Time) bool {
 	stays := slices.ContainsFunc(membersAtAddr, isAlive) && now.Sub(t.Time) <= recentPeriod
 	return t.Over && !stays
@@ -234,7 +235,7 @@ func reportGossip(posture tlsutil.Posture, key string, otherKeys []string, t gos
 // if the peer does not belong in the pool. Otherwise it returns true in three cases:
 //
 //   - The pool lists the peer as failed.
-//   - This agent started the exchange. If the peer started it, the peer may be any
+//   - This agent started the exchange (t.Began). If the peer started it, the peer may be any
 //     unauthenticated machine.
 //   - This agent sees no other live member of the LAN pool. In the WAN pool, a server
 //     may well be the only member.
@@ -277,7 +278,7 @@ func rpcCount(c rpc.Counts) wire.EncryptionRPCCount {
 }
 
 // addPeer inserts the peer at addr into a sorted list, in which peers with plaintext or refused traffic come first. The list keeps one
-// entry more than a report has room for, so that shortenReport marks the report as cut.
+// entry more than a report has room for, so that shortenReport finds the list too long, and marks the report as cut.
 func addPeer(list []wire.EncryptionPeer, addr netip.Addr, p wire.EncryptionPeer) []wire.EncryptionPeer {
 	byCounts := func(a, b wire.EncryptionPeer) int {
 		return cmp.Or(cmp.Compare(b.Plaintext+b.Refused, a.Plaintext+a.Refused), cmp.Compare(b.Encrypted, a.Encrypted))

@@ -14,14 +14,15 @@ import (
 )
 
 // This file decides when a cluster may take the next step of lictor secure. The leader collects the facts, and calls these
-// functions.
+// functions. The steps are plain, servers (only the servers are ready), ready, sending and strict. The plan (wire.SecurePlan) has the
+// datacenter's current step and its target. Lowering means that the operator has chosen a lower target than before.
 
 // StepFacts is what the leader knows of a member of its datacenter.
 type StepFacts struct {
 	Member members.Member
 	// Confirmed is the member's last confirmation of a step, or nil.
 	Confirmed *wire.SecureConfirmation
-	// Gossip is the ProbedPosture of an agent that does not follow the plan.
+	// Gossip is the ProbedPosture of an agent that does not follow the plan, such as an agent of Consul.
 	Gossip tlsutil.Posture
 	// FollowsLater is true if a member that is down has a certificate from the cluster or will get one, whatever its tag says.
 	FollowsLater bool
@@ -39,7 +40,7 @@ func JudgeStep(plan *wire.SecurePlan, f StepFacts) (took bool, why string) {
 	followsLater := f.FollowsLater || m.Encryption.Issued
 	switch c := f.Confirmed; {
 	case m.Status != serf.StatusAlive && followsLater && !plan.Lowering:
-		return true, "" // it asks for the step with its certificate when it comes back
+		return true, "" // when the member is back, it uses its certificate to ask for the steps that it has missed
 	case m.Status == serf.StatusFailed:
 		return false, "it is down: start it, remove it (lictor force-leave -prune " + name + "), " + leaveOut
 	case m.Status == serf.StatusLeft:
@@ -114,7 +115,7 @@ var postureRanks = map[wire.SecureStep]int{
 
 // JudgeDatacenter says why the local datacenter has to wait for the datacenter dc before its next step: the step would cut dc off,
 // or dc has to provide its CA or the gossip key first. It returns "" if there is no reason to wait. sharesGossip means that both
-// datacenters use the same gossip keys.
+// datacenters use the same gossip keys. dc.Lowest and dc.Highest are the range of steps among the agents of dc.
 func JudgeDatacenter(plan *wire.SecurePlan, dc *wire.SecureDatacenter, sharesGossip bool) string {
 	nextStep := plan.Step.Towards(plan.Target)
 	switch {

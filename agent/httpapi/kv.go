@@ -111,9 +111,9 @@ func (p params) number(name string) (n uint64, given bool, err error) {
 	return n, true, err
 }
 
-// checkKey returns an error for a key that this agent refuses to write, whether with a path or in a transaction:
+// checkKey returns an error for a key that this agent refuses to write, whether the key is in the URL path or in a transaction:
 //
-//   - a key with control characters, because no path can name it (see admit), unless the path filter is disabled;
+//   - a key with control characters, because admit refuses a URL path with them, unless the path filter is disabled;
 //   - if key validation is on, a key with a ".." segment, which is dangerous for programs that use keys as file paths
 //     or URLs, and a key with spaces at its ends.
 //
@@ -129,7 +129,7 @@ func (a *API) checkKey(key string) error {
 		return nil
 	}
 	path, err := url.PathUnescape(key)
-	if err != nil { // the key has a percent sign of its own
+	if err != nil { // the key has a percent sign that begins no escape sequence
 		path = key
 	}
 	hasDotDot := func(path string) bool { return slices.Contains(strings.Split(path, "/"), "..") }

@@ -34,7 +34,7 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	// The largest form has the value of a key. So the body of a page is limited, and its memory is counted, as for a write to a key.
+	// The largest form has the value of a KV entry. So the request body is limited, and its memory is counted, as for a KV write.
 	row := &compiledRoute{route: route{path: kvPath}, limit: largestForm(a.cfg.Data.KVMaxValueSize), setting: "limits.kv_max_value_size"}
 	req := &request{Request: r, credential: a.pageCredential(r), row: row, memory: a.newRequestMemory(r)}
 	defer req.memory.release()
@@ -79,7 +79,7 @@ func (a *API) pageCredential(r *http.Request) credential {
 	return a.agentCredential()
 }
 
-// formGrowth is how much longer a value can get when a browser sends it in a form.
+// formGrowth is the factor by which a value can grow when a browser sends it in a form.
 const formGrowth = 3
 
 // largestForm returns how many bytes a form with a value of the given size can have.

@@ -183,7 +183,7 @@ type compiledRoute struct {
 	route
 	allow   []string // value of the Allow header
 	limit   int64    // maximum size of a body in bytes; negative for no limit
-	setting string   // setting that changes the limit
+	setting string   // configuration key that changes limit
 	stream  bool     // the answer is an endless stream
 
 	// limitAfterCut is set for routes whose body may have the outputs of checks, and is 0 for all others. Such a body may be as

@@ -85,8 +85,9 @@ func unseenJoinToken(cfg *EnrollSettings, self enroll.Agent, o EnrollOptions) *a
 // errOtherRole means that the agent was a client before and is a server now, or the other way round.
 var errOtherRole = errors.New("its certificate is for another role")
 
-// rejoinTimeout limits the one round of calls that decides whether a new token is needed. A running agent never uses its token, so the
-// round must outlast slow servers, and the dials to machines that are off. systemd waits 90 seconds for a start.
+// rejoinTimeout limits the one round of calls that decides whether a new token is needed. A running agent never uses its token, so there
+// is no second try before the next start. The round must therefore outlast slow servers, and the dials to machines that are off. But it
+// must end within the 90 seconds that systemd waits for a start.
 const rejoinTimeout = 45 * time.Second
 
 // rejoinStagger is how long a server that is off or frozen delays the call to the next server.

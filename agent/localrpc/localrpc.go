@@ -18,9 +18,9 @@
 // for some commands, a body. The same port also serves the commands of Consul before
 // version 0.8. These two variants of the protocol are called dialects.
 //
-// Some key commands have the same name in the dialects of Serf and of
+// Some keyring commands have the same name in the dialects of Serf and of
 // Consul, but different answers. Consul's clients always send a Token in the header, and
-// Serf's never do. So list-keys has a body only if the header has a Token. A key command
+// Serf's never do. So list-keys has a body only if the header has a Token. A keyring command
 // with a Token, or with a RelayFactor in its body, works on all pools and answers with lists.
 //
 // The package does not protect against other programs of the same user or of root. Over
@@ -88,7 +88,7 @@ type Backend interface {
 type Config struct {
 	Backend Backend
 	// AuthKey is a secret. If it is set, callers must present it before anything else,
-	// and may then do everything. New does not keep it.
+	// and may then do everything. New keeps only its hash.
 	AuthKey []byte
 	Log     hclog.Logger // nil: no log
 	Limits  Limits
@@ -98,7 +98,7 @@ type Config struct {
 	// Permits returns an error unless the token has the permission. For acl.Agent, it fills in this agent's name. It is
 	// nil if access control is off.
 	Permits func(ctx context.Context, token string, right acl.Permission) error
-	// SocketOwners get rights on a unix socket: the user is an operator, and the group may do all that does not concern gossip keys.
+	// SocketOwners get rights on a unix socket: the user is a trusted caller, and the group may do all that does not concern gossip keys.
 	SocketOwners peercred.SocketOwners
 }
 

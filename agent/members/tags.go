@@ -42,7 +42,7 @@ type Tags struct {
 	ID         string // node ID
 	Build      string // see version.Tag
 	Protocol   string // version of the gossip protocol
-	Segment    string // Consul Enterprise; "" in Lictor, as is Partition
+	Segment    string // Segment and Partition are features of Consul Enterprise; both are "" in Lictor
 	Partition  string
 	Encryption Encryption // zero if the agent announces none that can be read
 	// CallsFrom is the address from which the agent calls the servers, if that is not the one
@@ -58,7 +58,7 @@ type Tags struct {
 	Cluster wire.ClusterIdentity
 	// FailingSink is the name of an enforced audit sink that fails, so that the agent refuses all requests. A long name is cut.
 	FailingSink string
-	// AdoptionKey is the fingerprint of the key for which a client agent will request its first certificate: see AdoptionKeyOf.
+	// AdoptionKey is the fingerprint of the public key for which a client agent will request its first certificate: see AdoptionKeyOf.
 	// Only a client agent that started without a certificate from the cluster announces it.
 	AdoptionKey string
 
@@ -69,7 +69,7 @@ type Tags struct {
 	RaftProtocol string
 	Bootstrap    bool // bootstrap is set
 	ACLs         bool // access control is on
-	// Protections is 0 if the server does not announce them: see Has and Lacks.
+	// Protections are the access control settings that guard the server's data, or 0 if it does not announce them: see Has and Lacks.
 	Protections Protections
 	Backups     BackupEncryption
 	Expect      int  // bootstrap_expect
@@ -252,7 +252,7 @@ func (t Tags) Replace(currentTags map[string]string) (m map[string]string, excee
 const (
 	maxTagsBytes = 512 // memberlist.MetaMaxSize
 	tagsMagic    = 1
-	mapHeader    = 3  // 1 for a map with fewer than 16 entries
+	mapHeader    = 3  // an upper bound: a map with fewer than 16 entries needs only 1
 	shortString  = 32 // a string below this length has a header of one byte
 	stringHeader = 3  // the header of a longer string
 )

@@ -65,7 +65,8 @@ type Methods struct {
 	relayedPlan atomic.Pointer[wire.SecurePlanReply]
 }
 
-// newMethods builds the RPC methods of a server. It starts no goroutines. backupTrouble becomes data.Config.BackupTrouble.
+// newMethods builds the RPC methods of a server. It starts no goroutines. backupTrouble reports when backups are configured,
+// but are not being made.
 func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTrouble) *Methods {
 	m, log := &Methods{cfg: cfg, raft: raft}, cfg.Log.Named("server")
 	server := call.Server{

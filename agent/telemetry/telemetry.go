@@ -92,7 +92,7 @@ func Open(cfg config.Telemetry, agent Agent, log hclog.Logger) (*Sinks, error) {
 	if t.global, err = metrics.NewGlobal(mc, out); err != nil {
 		return nil, fmt.Errorf("telemetry: %w", err)
 	}
-	if err := forwardArmon(); err != nil {
+	if err := forwardArmon(); err != nil { // for libraries that use the old import path of go-metrics
 		return nil, fmt.Errorf("telemetry: %w", err)
 	}
 	if agent.Server {

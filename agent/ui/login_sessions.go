@@ -27,8 +27,8 @@ type sessions struct {
 	byID map[string]*session
 }
 
-// session is the login of a visitor. It is bound to its source (see source.binding), because a browser also sends the cookie to
-// other programs on the agent's machine.
+// session is the login of a visitor. It is bound to the address of the login (see acceptsSource), because a browser also sends the
+// cookie to other programs on the agent's machine.
 type session struct {
 	token    string
 	from     source

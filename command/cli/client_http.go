@@ -23,8 +23,8 @@ import (
 	"lictor/tlsutil"
 )
 
-// HTTPClient implements AgentClient over the HTTP API. Many calls of the API module take no
-// context, so every request also ends with the context that was given to DialHTTP.
+// HTTPClient implements AgentClient over the HTTP API. Many calls of the API module (Consul's client library)
+// take no context, so every request also ends with the context that was given to DialHTTP.
 type HTTPClient struct {
 	*api.Client
 	Config      *api.Config // the configuration of Client
@@ -34,7 +34,7 @@ type HTTPClient struct {
 	rpcTried    string   // the address of the local RPC that was tried before, or ""
 	Token       string   // a secret
 	TokenFrom   string   // the flag or the variable that Token comes from, or ""
-	omit        []string // see HTTPTarget
+	omit        []string // query parameters that overrideEnvSettings removes from each request
 	transport   *http.Transport
 	Filtered    atomic.Bool // a response has omitted results that the token may not read
 

@@ -46,8 +46,8 @@ func (*snapshotSink) ID() string    { return "x" }
 func (*snapshotSink) Cancel() error { return nil }
 func (*snapshotSink) Close() error  { return nil }
 
-// MakeSnapshot returns a snapshot of one node and four keys: the archive, and the two files
-// in it.
+// MakeSnapshot returns a snapshot of one node and four KV keys, one of which was deleted. The results
+// are the archive, and the metadata and the state in it.
 func MakeSnapshot(t testing.TB) (packed, meta, state []byte) {
 	t.Helper()
 	m := fsm.New(hclog.NewNullLogger())

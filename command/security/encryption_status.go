@@ -97,8 +97,8 @@ func (o *encryptionStatusOptions) run(in *cli.Invocation) int {
 	}
 }
 
-// ask connects, asks once and closes the connection. With -watch the agent may restart between
-// two requests.
+// ask connects, asks once and closes the connection. It keeps no connection, because with -watch
+// the agent may restart between two requests.
 func (o *encryptionStatusOptions) ask(ctx context.Context, in *cli.Invocation) (*wire.EncryptionStatus, error) {
 	c, _, err := in.DialAgent(ctx)
 	if err != nil {

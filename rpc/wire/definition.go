@@ -37,7 +37,8 @@ type HealthCheckDefinition struct {
 	TTL                            time.Duration
 }
 
-// Kind returns the type of the check, or "" if the definition is empty.
+// Kind returns the type of the check, or "" if the definition is empty or is that of a script, Docker, alias or
+// OS service check.
 func (d *HealthCheckDefinition) Kind() string {
 	switch {
 	case d.HTTP != "":

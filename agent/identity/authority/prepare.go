@@ -15,8 +15,8 @@ import (
 )
 
 // This file replaces the CA in two stages, because the private key in a file and the certificate in Raft cannot change atomically. A
-// new CA is first "prepared": stored beside the current CA. It becomes the current CA when a caller asks for it by the ID in the
-// cluster's state.
+// new CA is first "prepared": stored beside the current CA. It becomes the current CA after Raft has committed its ID: as a side
+// effect of the first lookup of that ID (see keyPair).
 
 // PrepareSuccessor makes a new CA for the cluster whose current CA is signer, and prepares it with a cross-signature from signer: see
 // Prepare.
@@ -70,7 +70,7 @@ func (a *Authority) Prepare(caPEM []byte, signer *wire.CARoot) (*wire.CARoot, er
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	rootCopy := *root
-	if a.file == "" {
+	if a.file == "" { // the CAs are kept only in memory
 		a.prepared = append(a.prepared, &ca{slices.Clone(caPEM), root})
 		return &rootCopy, nil
 	}

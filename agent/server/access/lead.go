@@ -73,7 +73,7 @@ func (e *Control) Lead(ctx context.Context) {
 			e.deleteConsulServersToken(ctx)
 			continue
 		}
-		e.deleteExpiredTokens(ctx, s, ws) // also returns when the takeover ends, because ServersToken has added that to ws
+		e.deleteExpiredTokens(ctx, s, ws) // also returns when the takeover ends, because ServersToken has added a watch for that to ws
 	}
 }
 

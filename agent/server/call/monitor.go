@@ -105,7 +105,8 @@ func (ms *Methods) followLeader(ctx context.Context) {
 	}
 }
 
-// Observe is one round of Monitor. It updates the states of this server, chooses the relay, and logs a change of the relay.
+// Observe is one round of Monitor. It records whether this server is behind, cut off or outdated, chooses the relay, and logs a
+// change of the relay.
 func (ms *Methods) Observe(ctx context.Context) {
 	consensus := ms.cfg.Consensus
 	// MayAnswer and AwaitLog handle a server that is still catching up after its start.
@@ -140,7 +141,7 @@ func (ms *Methods) Observe(ctx context.Context) {
 }
 
 // isCutOff reports whether this server has been without a leader, or without a majority, for longer than an election takes. It
-// cannot tell whether the other servers have a leader.
+// cannot tell whether the other servers have a leader. As a side effect, it updates ms.leader.
 func (ms *Methods) isCutOff() bool {
 	followsNobody := ms.refreshLeadership().value.other == peer{} // also true on a leader, but a working leader has the Age 0
 	return followsNobody && ms.cfg.Consensus.Age() > cutOffAfter

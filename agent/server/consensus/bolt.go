@@ -109,7 +109,7 @@ func openBolt(dir string, snapshotIndex uint64, checkEntry func(entry []byte) er
 
 // boltUnchanged reports whether raft.db in dir still ends at the index that Lictor wrote to end.json when it stopped. If not,
 // an old release of Consul has run here since. LastUsedByLictor needs this test, because old releases do not update
-// server_metadata.json. All of them use raft.db.
+// server_metadata.json. All those releases use raft.db.
 //
 // boltUnchanged also returns true if there is nothing to compare: raft.db is missing, or end.json is missing or damaged.
 func boltUnchanged(dir string) (bool, error) {

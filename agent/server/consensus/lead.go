@@ -16,6 +16,9 @@ import (
 // This file tracks who leads. When Raft elects this server, watchLeadership starts establishLeadership, which waits
 // until the state is up to date and then sets Node.leadership. Lead waits for that field, and calls the leader's
 // duties.
+//
+// A leader that cannot commit writes resigns (see resign.go). From then on IsLeader is false, although Raft may still
+// be in the leader state.
 
 // leadership is a period in which this server leads and has applied everything that was
 // committed before. Its ctx ends with the period. Each period has its own pointer, so that
@@ -159,7 +162,7 @@ func (n *Node) Leader() (addr, id string) {
 }
 
 // leaderID returns the id of the leader at addr. A leader with an old Raft library, such as that of Consul 1.10, sends only its
-// address, and so Raft's own id is "".
+// address, and Raft then reports the id "".
 func (n *Node) leaderID(addr raft.ServerAddress, id raft.ServerID) raft.ServerID {
 	if id != "" || addr == "" {
 		return id

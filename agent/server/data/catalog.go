@@ -36,7 +36,7 @@ func (e *API) catalogMethods() []call.Method {
 		call.Read(e.calls, wire.MethodCatalogServiceNodes,
 			call.OnlyIf(seesInstancesOf, readableServiceNodes), requireServiceNameOrAddress, e.serviceNodes),
 		call.Read(e.calls, wire.MethodCatalogAddressOwners, call.Shows(hideOwners), nil, e.addressOwners),
-		// The handler checks the rights, because a caller who may not see the node may still see the nodes below its name in DNS.
+		// The handler checks the rights, because a caller who may not see the node may still see the nodes that are its subdomains.
 		call.ReadAs(e.calls, wire.MethodCatalogNodeServices, call.InHandler, requireNodeName, e.nodeServices),
 		call.ReadAs(e.calls, wire.MethodCatalogNodeServiceList, call.InHandler, requireNodeName, e.nodeServiceList),
 	}
@@ -71,8 +71,8 @@ func requireServiceNameOrAddress(req *wire.ServiceSpecificRequest) error {
 	return cmp.Or(required(cmp.Or(req.ServiceName, req.ServiceAddress), errNoService), refusePeering(req.SamenessGroup))
 }
 
-// refusePeering returns an error if a request names a peer or a sameness group. The catalog cannot store the objects of a
-// peer, so such a write would change the local object with the same name.
+// refusePeering returns an error if a request names a peer (of cluster peering) or a sameness group. The catalog cannot store the
+// objects of a peer, so such a write would change the local object with the same name.
 func refusePeering(name string) error {
 	if name != "" {
 		return wire.ErrNoPeering
@@ -233,7 +233,7 @@ func (e *API) listServices(
 		services = map[string][]string{}
 	}
 	reply.Services = services
-	// With conditions in the request, the flag would let the caller guess the metadata of hidden nodes.
+	// If the request selects nodes by their metadata (HasConditions), this flag would let the caller guess the metadata of hidden nodes.
 	reply.ResultsFilteredByACLs = hideServices(a, reply) && !req.HasConditions()
 	return idx, nil
 }

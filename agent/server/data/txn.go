@@ -99,7 +99,7 @@ func (e *API) txnApply(ctx context.Context, original *wire.TxnRequest, reply *wi
 //  1. the caller's rights;
 //  2. if no operation was refused: the size limits, and the locks that other sessions hold;
 //  3. the fields of each permitted operation, even after errors of other operations;
-//  4. if no operation has an error: the number of listed keys.
+//  4. if no operation has an error: the number of keys that the get-tree operations would list.
 func (e *API) prepareTxn(ctx context.Context, a *call.Asker, requested []*wire.TxnOp) (toRun txnOps, opErrors []*wire.TxnError, err error) {
 	toRun, opErrors = permittedOps(a, requested)
 	if opErrors == nil {
@@ -249,6 +249,7 @@ func (e *API) txnRead(
 	idx, results, errs := s.TxnRO(toRun.ops)
 	reply.Results, reply.Errors = results, toRun.mapErrorsToRequest(errs)
 	hidSome := hideResults(a, &reply.TxnResponse)
+	// toRun.dropped means that permittedOps has left out reads whose results the caller may not see.
 	reply.SeesNothing = len(toRun.ops) == 0 && toRun.dropped
 	if !reply.SeesNothing {
 		reply.ResultsFilteredByACLs = hidSome || toRun.dropped
@@ -271,7 +272,7 @@ func whyNotARead(op *wire.TxnOp) string {
 		strings.ToValidUTF8(fmt.Sprintf("%.32s", verbOf(op)), "?"))
 }
 
-// peerOf returns the name of the peer whose object an operation means, or "".
+// peerOf returns the name of the peer (of cluster peering) to which the object of an operation belongs, or "".
 func peerOf(op *wire.TxnOp) string {
 	switch {
 	case op.Node != nil:

@@ -38,8 +38,8 @@ type FSM struct {
 	format atomic.Int32 // the format of the log that led to the state: 1 or 2, or 0 if there is no log yet
 
 	mu          sync.Mutex // held while the state changes; guards the fields below
-	pieces      pieces
-	lastApplied uint64 // the index of the last entry that was applied; a restore does not change it
+	pieces      pieces     // the parts of large commands that are not complete yet (see chunks.go)
+	lastApplied uint64     // the index of the last entry that was applied; a restore does not change it
 	// stateIndex is the index that the state reflects: that of the last entry, or of a snapshot that was restored since.
 	stateIndex uint64
 	history    *history // nil unless servers are comparing their states
@@ -66,8 +66,8 @@ func (f *FSM) State() *state.Store { return f.state.Load() }
 func (f *FSM) Apply(entry *raft.Log) any { return f.ApplyBatch([]*raft.Log{entry})[0] }
 
 // ApplyBatch applies entries in order and returns their results, as Apply does. Each
-// transaction is a write of its own. The entries between two transactions become visible
-// to readers at once.
+// entry of the type Txn is a write of its own. The entries between two of those normally
+// share one write, and so become visible to readers together.
 func (f *FSM) ApplyBatch(entries []*raft.Log) []any {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -16,14 +16,14 @@ import (
 // This file maintains the identity of the cluster, which agents announce in gossip, so that two clusters that share a
 // gossip pool by mistake do not mix. A cluster without an identity is called unnamed.
 
-// ensureIdentity gives the cluster an identity, unless it has one or some of its servers could not read it.
+// ensureIdentity gives the cluster an identity, unless it has one or some of its servers would be unable to read it.
 func (l *Leader) ensureIdentity(ctx context.Context) {
 	// MayWriteNotes is false while Lictor's first release or Consul may have to read the log.
 	if l.state().Identity(nil).Named() || !l.cfg.FSM.MayWriteNotes() || members.HaveConsul(members.Live(l.cfg.LAN.ServerMembers())) {
 		return
 	}
-	// Keep the announced identity, if there is one. A leader of an older release drops the identity from the state when it
-	// restores a snapshot.
+	// Keep the identity that this server announces, if there is one. The state may have lost it, because a leader of an older
+	// release drops the identity when it restores a snapshot.
 	identity := l.cfg.Announced()
 	if !identity.Named() {
 		identity = wire.ClusterIdentity{ID: wire.NewClusterID()}
@@ -36,8 +36,8 @@ func (l *Leader) ensureIdentity(ctx context.Context) {
 	l.writeIdentity(ctx, identity)
 }
 
-// recordUnnamed records that a server of the cluster announces no identity. Client agents that use such a server may then
-// use the servers with the identity, too.
+// recordUnnamed sets From in the cluster's identity to wire.FromUnnamed, if From is empty and s is another server that announces
+// no identity. Client agents that use such a server may then use the servers with the identity, too.
 func (l *Leader) recordUnnamed(ctx context.Context, s members.Member) {
 	identity := l.state().Identity(nil)
 	isOtherUnnamedServer := s.Cluster.ID == "" && s.ID != l.cfg.NodeID
@@ -72,7 +72,8 @@ func (l *Leader) otherClusterProblems() wire.Problems {
 		return nil
 	}
 	foreignServers := members.OtherServers(l.cfg.LAN.ServerMembers(), l.state().Identity(nil))
-	for name, err := range l.keptOut() { // servers that announce no identity
+	// Foreign servers that announce no identity are among the live servers that this leader has kept out of Raft.
+	for name, err := range l.keptOut() {
 		if errors.Is(err, errOtherCluster) {
 			foreignServers = append(foreignServers, name)
 		}

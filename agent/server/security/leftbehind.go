@@ -22,9 +22,9 @@ import (
 // and the fingerprint into a list in Raft. The client is then "left behind": the holder of the key can get the certificate later.
 // docs/reference/security.md explains why that is safe.
 
-// roomToLeaveBehind returns how many more client agents the leader may leave behind now. The leader does so only while a live client
-// could get a certificate by its address alone, which ends when the cluster is strict. From then on, an attacker with a stolen gossip
-// key must not be able to get a certificate by announcing an adoption key.
+// roomToLeaveBehind returns how many more client agents the leader may leave behind now. That is 0 unless a live client could get a
+// certificate by its address alone, which ends when the cluster is strict. From then on, an attacker with a stolen gossip key
+// must not be able to get a certificate by announcing an adoption key.
 func (e *Enforcer) roomToLeaveBehind(plan *wire.SecurePlan, outlook *secureplan.Outlook) int {
 	acceptsUnauthenticated := plan.Step < wire.SecureStrict && !e.refusesPlaintext()
 	if plan.Lowering || !acceptsUnauthenticated || !e.Plan.CanStoreLeftBehind() {
@@ -50,7 +50,8 @@ func leftClient(m *members.Member) state.LeftClient {
 }
 
 // markAdoptions sets Adopts ("gets its first certificate when it is back") for those of awayAgents that the next step would leave
-// behind. plan may be nil or settled, because the operator also asks before a change begins.
+// behind. awayAgents belong to the cluster, but are down. plan may be nil, or may have reached its target (Settled), because the
+// operator also asks before a change begins.
 func (e *Enforcer) markAdoptions(plan *wire.SecurePlan, awayAgents []wire.AwayAgent) {
 	// nextPlan is the plan that a run of "lictor secure" would follow now.
 	nextPlan := wire.SecurePlan{Step: wire.SecurePlain, Target: wire.SecureStrict}
@@ -104,7 +105,8 @@ func (e *Enforcer) adoptLate(plan *wire.SecurePlan, peer rpc.Peer, req *wire.Ado
 	if err != nil {
 		return nil, err
 	}
-	if !e.term.bindKey(entry.Node, keyHash) { // a live member with this name has got a certificate for another key
+	isFirstKeyForName := e.term.bindKey(entry.Node, keyHash)
+	if !isFirstKeyForName { // a live member with this name has got a certificate for another key
 		return nil, errOtherKey
 	}
 	const isServer = false
@@ -138,7 +140,7 @@ func (e *Enforcer) forgetLeftBehind(ctx context.Context) {
 			continue
 		}
 		isObsolete := func(c state.LeftClient) bool {
-			if !e.Plan.MayAdopt(c) {
+			if !e.Plan.MayAdopt(c) { // the client can no longer get a certificate, for example after a revocation
 				return true
 			}
 			m := members.Named(e.cfg.MembersNamed(c.Node), c.Node)
@@ -146,7 +148,7 @@ func (e *Enforcer) forgetLeftBehind(ctx context.Context) {
 				return seenInGossip[c.Node]
 			}
 			seenInGossip[c.Node] = true
-			removed := m.Status == serf.StatusLeft && !c.HasLeft // its status has changed to left since it was listed
+			removed := m.Status == serf.StatusLeft && !c.HasLeft // its status has changed to "left" in gossip since it was listed
 			return removed || e.Plan.HasConfirmedCertificate(c.Node) || members.ParseTags(m.Tags).Encryption.Issued
 		}
 		e.logFailure(ctx, e.Plan.DropLeftBehind(ctx, isObsolete))

@@ -40,7 +40,7 @@ func (c *Cluster) Lead(n *FakeRaft) {
 	}
 }
 
-// SkipTo makes later entries follow an index. It is for stores that a test has filled without the log.
+// SkipTo gives the next entry the Raft index after index. It is for stores that a test has filled without the log.
 func (c *Cluster) SkipTo(index uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -145,7 +145,7 @@ func (n *FakeRaft) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, 
 			return nil, err
 		}
 	}
-	if prepared.Decided {
+	if prepared.Decided { // the leader has evaluated the request before writing it
 		return prepared.Answer, nil
 	}
 	return result, nil

@@ -57,7 +57,7 @@ func (s *Store) FailingChecks(ws WatchSet) (uint64, []*wire.HealthCheck) {
 		append(checksOf(tx, nil, byStatus, wire.HealthCritical), checksOf(tx, nil, byStatus, wire.HealthWarning)...)
 }
 
-// checksOf returns the checks that a lookup in an index finds, on nodes that have all pairs of nodeMeta. It never returns nil.
+// checksOf returns the checks that a lookup in a go-memdb index finds, on nodes that have all pairs of nodeMeta. It never returns nil.
 func checksOf(tx *memdb.Txn, nodeMeta map[string]string, index string, args ...any) []*wire.HealthCheck {
 	out := []*wire.HealthCheck{}
 	for c := range tableChecks.list(tx, index, args...) {

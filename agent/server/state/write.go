@@ -22,8 +22,8 @@ var (
 	ErrMissingSession = errors.New("missing session")
 )
 
-// Keys of scopes. A key that ends in "/" is a prefix; the name of a node or service in lower
-// case follows it. When the node or service is deleted, so are its scopes. The scope
+// Keys of scopes. A key that ends in "/" is a prefix; a status, or the name of a node or service in
+// lower case, follows it. When the node or service is deleted, so are its scopes. The scope
 // nodes.gone or services.gone then has the index of the last such deletion.
 const (
 	scopeNodes        = "nodes"
@@ -116,7 +116,7 @@ func (w *Write) Commit() {
 	}
 	w.store.waiters.wakeKeys(w.changedEntries)
 	if w.lastTombstone > 0 {
-		w.store.hook.call(w.lastTombstone)
+		w.store.hook.call(w.lastTombstone) // the function that was given to OnTombstone
 	}
 }
 

@@ -101,9 +101,9 @@ func ValidStatus(s string) bool {
 	return s == wire.HealthPassing || s == wire.HealthWarning || s == wire.HealthCritical
 }
 
-// Validate returns an error if d cannot be registered. It refuses only definitions that Consul also refuses, and
-// accepts a definition whose Fault is set. It does not check the name, the ID and the initial status, because their
-// rules depend on the caller.
+// Validate returns an error if d cannot be registered. It refuses only definitions that Consul also refuses. It
+// accepts a broken definition from a file (Fault is set), because that check never runs and is always critical. It does
+// not check the name, the ID and the initial status, because their rules depend on the caller.
 func (d *Definition) Validate() error {
 	kinds := d.Kinds()
 	switch kind := d.Kind(); {
@@ -121,7 +121,7 @@ func (d *Definition) Validate() error {
 		return fmt.Errorf("a check can have only one kind, and this one has several: %s", strings.Join(kinds, " and "))
 	case kind == KindTTL && d.Interval > 0:
 		return errors.New("interval and ttl cannot be used together")
-	case kind != KindTTL && kind != KindAlias && d.Interval <= 0: // an alias follows every change at once
+	case kind != KindTTL && kind != KindAlias && d.Interval <= 0: // an alias check gets each change of its target at once
 		return fmt.Errorf("interval must be more than zero for %s checks", kind)
 	case d.OutputMaxSize < 0:
 		return errors.New("output_max_size must not be negative")
@@ -132,7 +132,7 @@ func (d *Definition) Validate() error {
 }
 
 // ValidateAlone is like Validate, but for a check that is registered by itself and not
-// with its service. It also checks name, ID and first status. Its errors have the texts
+// with its service. It also checks name, ID and initial status. Its errors have the texts
 // of Consul's API. In a file, an ID is enough, and the name may be missing.
 func (d *Definition) ValidateAlone() error {
 	idSuffices := d.ID != "" && d.Source == SourceLocal

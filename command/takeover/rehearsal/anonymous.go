@@ -31,10 +31,10 @@ func (a API) withToken(secret string) API {
 	return a
 }
 
-// view is the set of objects that a caller may read. Each key has the kind and the name of an object.
+// view is the set of objects that a caller may read. Each element is a text for the report, such as: the node "web-1".
 type view map[string]bool
 
-// unusedKey stands for all keys without an ACL rule of their own. The HTTP status of a request for it shows whether the
+// unusedKey stands for all KV keys without an ACL rule of their own. The HTTP status of a request for it shows whether the
 // caller may read such keys. Listing keys would not show that, because a list may need another permission than a read.
 const unusedKey = "lictor-rehearsal"
 
@@ -70,7 +70,8 @@ const rounds = 3
 
 // compareWithoutToken records the objects that only the cluster, or only Lictor, shows to a caller without a token. Lictor
 // runs with the default policy that matches the cluster's answers best, and permitsByDefault reports whether that policy is
-// "allow". getStandby returns the server with the snapshot. If the comparison is not possible, the report says why in NotAsked.
+// "allow". getStandby returns the in-process Lictor server that has the state of the snapshot. If the comparison is not
+// possible, the report says why in NotAsked.
 func (r *run) compareWithoutToken(ctx context.Context, getStandby func() (*standby, error)) (permitsByDefault bool, err error) {
 	const skipped = "what a caller without a token may read: %s"
 	s, err := getStandby()

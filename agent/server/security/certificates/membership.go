@@ -47,8 +47,8 @@ func (iss *Issuer) Membership(root *wire.CARoot, pub crypto.PublicKey, m authori
 	if _, plan := iss.cfg.State().SecurePlan(nil); plan.HasStep() && iss.cfg.Consensus.CaughtUp() {
 		serverSettings := out.Settings
 		out.Step, out.Settings = plan.Step, plan.Settings()
-		// A plan may begin below the settings of the servers. An agent with auto_config has no stricter settings in its own files,
-		// so the servers would refuse it.
+		// A plan may begin with weaker settings than the servers have. An agent with auto_config has no stricter settings in its own
+		// files, so with the plan's settings alone, the servers would refuse it. All such agents have the same fixed join time.
 		joinedWithAutoConfig := m.Since.Equal(autoConfigJoinTime)
 		if joinedWithAutoConfig && !plan.Lowering {
 			out.Settings = out.Settings.AtLeast(serverSettings)

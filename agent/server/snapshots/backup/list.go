@@ -46,7 +46,7 @@ func (b *Backups) Answer(ctx context.Context, req *wire.SnapshotRequest) (io.Rea
 		return nil, err
 	}
 	if !req.Local {
-		if list.Place == "" && len(list.Missing) == 0 { // all servers have answered, and none has a backup block
+		if list.Place == "" && len(list.Missing) == 0 { // all servers have answered, and none is configured to make backups
 			return nil, errOff
 		}
 		note := b.cfg.State().Backups()
@@ -117,7 +117,8 @@ func (b *Backups) list(ctx context.Context, s Settings, req *wire.SnapshotReques
 	return list, nil
 }
 
-// leaderListRequest takes the place of a user's request when the leader needs a list for its own duty.
+// leaderListRequest takes the place of a user's request when the leader needs a list for its own duty. It asks only for
+// a summary, because that needs no token.
 var leaderListRequest = &wire.SnapshotRequest{Summary: true}
 
 // summary returns what a caller without a token may learn of a list: whether the server makes backups, and one entry for each
@@ -183,6 +184,7 @@ func (b *Backups) addFromOtherServers(ctx context.Context, list *wire.BackupList
 // latest returns the name of the backup that "snapshot restore latest" uses. It chooses a cluster, and returns that cluster's
 // backup with the highest Raft index. The chosen cluster is this cluster if it has a backup, and otherwise the cluster that made
 // the most recent backup. latest returns an error if the choice is ambiguous. list.Backups must be sorted, the newest first.
+// note is what the leader has recorded in Raft about this cluster's backups.
 func latest(list *wire.BackupList, note state.Backups) (string, error) {
 	hasBackup := func(match func(wire.Backup) bool) bool { return slices.ContainsFunc(list.Backups, match) }
 	if len(list.Missing) > 0 && !hasBackup(func(x wire.Backup) bool { return x.Name == note.Newest }) {
@@ -199,7 +201,8 @@ func latest(list *wire.BackupList, note state.Backups) (string, error) {
 	byIndex := func(x, y wire.Backup) int { return cmp.Compare(x.Index, y.Index) }
 	first, last := slices.MinFunc(ofCluster, byIndex), slices.MaxFunc(ofCluster, byIndex)
 	// Example of an ambiguous choice: cluster A is lost, and cluster B is started empty and is never restored. B has the newest
-	// backups, but the operator probably wants the data of A.
+	// backups, but the operator probably wants the data of A. last.Restored rules this out: it means that the chosen cluster was
+	// restored from a snapshot of another cluster.
 	for _, x := range list.Backups {
 		var isAmbiguous bool
 		switch {
