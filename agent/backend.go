@@ -211,8 +211,8 @@ func (a *Agent) ImportCA(ctx context.Context, ca []byte, caller wire.WriteReques
 	return a.servers.ImportCA(ctx, ca, caller)
 }
 
-// FireEvent sends a user event to a datacenter and sets its ID. An empty dc means this agent's own datacenter, for
-// which the caller must have authorized the token. Another datacenter authorizes the token itself.
+// FireEvent sends a user event to a datacenter and sets its ID. An empty dc means this agent's own datacenter. For
+// that datacenter, the caller must already have checked the token's rights. For any other, a server there checks them.
 func (a *Agent) FireEvent(ctx context.Context, dc, token string, ev *wire.UserEvent) error {
 	payload, err := userevents.Encode(ev)
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"lictor/tlsutil"
 )
 
-// tlsChange is the change of the certificates and the TLS settings.
+// tlsChange is the part of a reload that replaces the certificates and the TLS settings.
 type tlsChange struct {
 	*tlsutil.Replacement
 	protocols []protocolChange // RPC, and HTTPS if it is served before and after

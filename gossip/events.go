@@ -95,8 +95,9 @@ func (l *subscribers) send(ev serf.Event) {
 	}
 }
 
-// observe lets the pool itself react to member events. It tracks members that change their address (moved.go), and notes when
-// another member joins. It also checks that a member that is reported as left or reaped is really gone (leave.go).
+// observe lets the pool itself react to member events. It tracks members that change their address (moved.go). It records
+// when the first other member joined, and marks earlier failures of traffic with a joining member as over (trouble.go). It also checks
+// that a member that is reported as left or reaped is really gone (leave.go).
 //
 // observe must not call memberlist, which may hold its lock until this event has been read. So the checks run in their own
 // goroutines.

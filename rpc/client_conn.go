@@ -121,7 +121,7 @@ var serverStopped = tlsutil.Diagnosis{
 // explainDialError returns the error for the caller of a failed dial. It logs the failure, unless no TCP connection could be opened.
 func (p *Pool) explainDialError(t Target, err error) error {
 	if isDialError(err) {
-		// The server accepts no TCP connection. An earlier TLS refusal must not be shown as the reason for that.
+		// The server accepts no TCP connection. Mark its earlier TLS refusals as over, so that they are not shown as the reason.
 		p.counters.resolveTrouble(parseIP(t.Addr), allTroubles)
 		return unreached{fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, err)}
 	}
@@ -146,8 +146,9 @@ func (p *Pool) warn(msg string, t Target, d tlsutil.Diagnosis) {
 	p.log.Warn(msg, line...)
 }
 
-// noteSessionEnd is called for a session on which a call has failed. It returns the results of session.endReason. If the server
-// has closed or refused the session, it also reports that to the dial backoff.
+// noteSessionEnd is called for a session on which a call has failed. It returns why the session has ended, and whether the
+// server is known to have refused it before any call ran (see session.endReason). If the server has closed or refused the session,
+// noteSessionEnd also reports that to the dial backoff.
 func (p *Pool) noteSessionEnd(s *session, err error) (reason error, refused bool) {
 	reason, refused = s.endReason(err)
 	if s.wasClosedByServer() || refused {

@@ -98,8 +98,8 @@ func (p *Pool) runWatchdog(ctx context.Context, t Target, protocol byte, openedC
 // example, refuses calls while it finishes its snapshots.
 //
 // canUseOtherServer says whether the user of the dedicated connection could go on with another server. If so, the ping of a silent
-// server fails as soon as the router has found a connection that works. Otherwise the ping waits as long as a write that was sent
-// (see client_failover.go).
+// server fails as soon as the router has found a connection that works. Otherwise the ping waits as long as a write request
+// would that has already been sent (see client_failover.go).
 func (p *Pool) watchdogPing(ctx context.Context, t Target, canUseOtherServer bool) error {
 	begun := time.Now()
 	err := p.call(ctx, t, wire.MethodStatusPing, struct{}{}, nil, &pendingCall{canFailOver: canUseOtherServer})

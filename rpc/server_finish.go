@@ -12,8 +12,8 @@ import (
 
 // Finish closes the listeners and refuses new calls. Calls that wait for a change end at
 // once. Finish returns when all other calls are answered and their connections closed, or
-// when ctx ends. Connections of other protocols stay open. Serve returns when its own ctx
-// ends.
+// when ctx ends. Connections that were handed over to another protocol, such as Raft, stay
+// open. Finish does not make Serve return: Serve runs until its own ctx ends.
 func (s *Server) Finish(ctx context.Context) {
 	s.endAccept()
 	var conns sync.WaitGroup

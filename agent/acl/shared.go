@@ -54,7 +54,7 @@ func (s *Shared) legacy(t *wire.ACLToken) (*compiled, error) {
 	})
 }
 
-// template returns the rules of a template for a name.
+// template returns the rules of a templated policy, with u.name as the value of its variable.
 func (s *Shared) template(u templateUse) *compiled {
 	c, _ := s.policies.get(policyKey{name: u.name, template: u.template.ID}, func() (*compiled, error) {
 		return compileAs(u.String(), u.template.Rules(u.name)), nil
@@ -70,7 +70,7 @@ func compileAs(policy string, rules []Rule) *compiled {
 	return compile(rules)
 }
 
-// merge merges the rules of several policies. See Merge for fallback.
+// merge merges the rules of several policies. fallback is the default policy, as in Merge.
 func (s *Shared) merge(fallback Level, policies []*compiled) *Rules {
 	merged := merge(fallback, policies, func(parts []*ruleSet) *ruleSet {
 		slices.SortFunc(parts, func(a, b *ruleSet) int { return cmp.Compare(a.id, b.id) })
@@ -130,7 +130,7 @@ func (m *interned[K, V]) forget(key K) {
 // Footprint measures the memory that the rules of several tokens take. Shared rules count once.
 type Footprint struct {
 	Bytes int
-	users map[*ruleSet]int
+	users map[*ruleSet]int // the reference count of each set
 }
 
 // Add adds the rules of a token. rules may be nil.

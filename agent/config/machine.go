@@ -49,7 +49,8 @@ func checkMachine(c *Config, e env, now time.Time) (warnings []string, err error
 	return warnings, errors.Join(errs...)
 }
 
-// ForAnotherMachine reports whether c names addresses that this machine does not have.
+// ForAnotherMachine reports whether c listens on an address that this machine does not have, or has an address template that does
+// not find exactly one address here.
 func ForAnotherMachine(c *Config) bool {
 	missing, _ := missingAddrs(c, realEnv())
 	return len(missing) > 0 || c.builder.templateFailed

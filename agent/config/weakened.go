@@ -10,7 +10,7 @@ import (
 
 // Weakened returns a line for each protection that a reload would lose because its key was removed from the files. It
 // checks the keys with the flag "keep" in schemaTable. A changed value is not reported, because the operator wrote it on
-// purpose. next and changed are results of Reloaded.
+// purpose. next is the new configuration and changed lists the changed keys, both as Reloaded returns them.
 func Weakened(old, next *Config, changed []string) (lines []string) {
 	oldSettings, nextSettings := old.builder.sources.user, next.builder.sources.user
 	schema().walk(func(f *field) {
@@ -63,7 +63,8 @@ func (f *field) defaultIsWeaker(old, next *Config) bool {
 }
 
 // inheritsCA reports whether the protocol of a tls stanza has no CA of its own, and so verifies its peers with the CA
-// in tls.defaults. It returns false for the internal RPC of a member, for which the cluster's CA is the right one.
+// in tls.defaults. It returns false for the internal RPC of an agent that has its certificate from the cluster (see Member):
+// there, the cluster's CA is the right one.
 func inheritsCA(stanza string, c *Config) bool {
 	settings := c.builder.sources.user
 	usesOwnPath := settings.has(stanza+".ca_path") && !settings.inheritsCAFile(stanza+".")

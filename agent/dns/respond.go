@@ -12,8 +12,8 @@ import (
 )
 
 // This file decides what the answer to a question says. name.go parses the name, lookup.go reads the catalog, and fit.go limits the
-// size. A lookup may return errWouldBlock. Every function must pass that error on, so that the query is answered again by a goroutine
-// that may wait.
+// size. A lookup returns errWouldBlock if it would have to wait and its goroutine must not. Every function must pass that error on, so
+// that the query starts over in a goroutine that may wait.
 //
 // There are two negative answers. NODATA (RcodeSuccess without answer records) says that the name has no record of the type. NXDOMAIN
 // (RcodeNameError) says that neither the name nor any name below it exists (RFC 8020). So service.consul must get NODATA, because
@@ -92,8 +92,8 @@ func (s *Server) respondInZone(ctx context.Context, q *query, z zone, n name) (*
 			n = name{} // the name of an unknown datacenter does not exist
 		}
 	}
-	// Empty non-terminals, which exist only because of the names below them, have no records. All other names have the
-	// zone's SOA and NS records, as in Consul, unless they are aliases.
+	// Empty non-terminals, which exist only because of the names below them, have no records. As in Consul, all other
+	// names answer with the zone's SOA and NS records, unless they are aliases.
 	emptyNonTerminal := n.form == formSuffix || n.mayHaveNamesBelow
 	hasZoneRecords := q.lower == z.name || !emptyNonTerminal
 	asksForZoneRecords := q.Qtype == dns.TypeSOA || q.Qtype == dns.TypeNS

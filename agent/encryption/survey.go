@@ -16,7 +16,7 @@ import (
 // Survey describes a cluster before lictor secure changes its encryption: the steps that its agents have reached, and the obstacles
 // that would stop the change.
 type Survey struct {
-	All             []wire.EncryptionRow // all rows
+	All             []wire.EncryptionRow // one row for each agent, and for each datacenter that could not be asked
 	Agents          []wire.EncryptionRow // the rows of agents, without those named in -except
 	Lowest, Highest wire.SecureStep      // the range of steps that Agents have reached
 	Obstacles       []Obstacle           // never nil
@@ -72,8 +72,9 @@ func NewSurvey(rows []wire.EncryptionRow, exceptedNames []string, now time.Time)
 	return f
 }
 
-// AddAway corrects the obstacles for agents that are down or have left. It adds an obstacle for each lost server that has no row,
-// if the change to target would wait for it. It removes the obstacles of agents that will catch up when they are back.
+// AddAway corrects the obstacles for agents that are away: they are down, but still belong to the cluster. If such an agent has no
+// row (a server that gossip no longer lists), and the change to target would wait for it, AddAway adds an obstacle. It removes the
+// obstacles of agents that will take the missed steps when they are back.
 func (f *Survey) AddAway(away []wire.AwayAgent, exceptedNames []string, target wire.SecureStep) {
 	type agentID struct{ node, datacenter string }
 	hasRow, followsLater := map[agentID]bool{}, map[agentID]bool{}
@@ -109,14 +110,14 @@ func isLeftOut(r *wire.EncryptionRow, exceptedNames []string) bool {
 	return r.Node != "" && slices.Contains(exceptedNames, r.Node)
 }
 
-// NotKnownAt returns the names of the agents that have not just reported this step, including those named in -except. It returns ""
-// if there are none.
+// NotKnownAt returns the names of the agents that have sent no fresh report, or whose completed step differs from step. Agents
+// named in -except count too. It returns "" if there are none.
 func (f *Survey) NotKnownAt(step wire.SecureStep) string {
 	others := filter(newAgents(f.All), func(a *agent) bool { return !a.current || completedStep(a.EncryptionRow) != step })
 	return agentNames(others)
 }
 
-// stepOf returns the step that an agent has taken, by its postures.
+// stepOf returns the step that an agent has taken: the lowest of its postures (levels of encryption) for gossip and RPC.
 func stepOf(r *wire.EncryptionRow) wire.SecureStep {
 	return cmp.Or(wire.ParseSecureStep(newAgent(r).lowest().String()), wire.SecurePlain)
 }
@@ -192,7 +193,7 @@ func findObstacle(r *wire.EncryptionRow, facts clusterFacts) (why, fix string) {
 	case r.Source == wire.EncryptionUnreachable && r.Node == "":
 		return r.Note, "Connect it again, or the others wait before the first step that would cut it off"
 	case r.Source == wire.EncryptionUnreachable:
-		return "", "" // the row of the datacenter says it
+		return "", "" // the row of the agent's datacenter gives the obstacle, in the case above
 	case r.Status == "failed":
 		return downObstacle(r.Node)
 	case r.Source == wire.EncryptionFromNothing:
@@ -209,8 +210,9 @@ func findObstacle(r *wire.EncryptionRow, facts clusterFacts) (why, fix string) {
 			"Let the servers use the same CA: lictor authority import CA.pem CA-key.pem. " +
 				"If you do not have its key, let the agents also trust the cluster's CA: lictor authority create"
 	}
-	for _, t := range r.Report.Troubles {
-		isCallToServer := t.Traffic == "rpc" && !t.Accepted && facts.servers[t.Peer]
+	for _, t := range r.Report.Troubles { // traffic with a peer that has failed because of encryption or identity
+		isOutgoingRPC := t.Traffic == "rpc" && !t.Accepted
+		isCallToServer := isOutgoingRPC && facts.servers[t.Peer]
 		if isCallToServer && t.Last != nil && t.Last.AgoSeconds < 60 {
 			return fmt.Sprintf("it cannot call the server at %s: %s", t.Peer, t.Reason), "Let it reach port 8300 of all servers"
 		}

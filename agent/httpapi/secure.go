@@ -63,11 +63,11 @@ func (a *API) verifyByServer(w http.ResponseWriter, r *request, dc string) error
 	return a.writeJSON(w, r, report)
 }
 
-// encryptionVerify makes this agent probe what the ports of every member accept. It is a
-// PUT request because it causes traffic, so callers that may not write may not use it.
+// encryptionVerify makes this agent probe what the ports of every member accept. The probes
+// cause traffic, so the method is PUT, which keeps out callers that may only read.
 // The status is 200 even if the cluster is not strict: the answer has the result.
 //
-// With ?dc, a server of that datacenter probes, which may be this agent.
+// With ?dc, a server of that datacenter runs the probes: this agent itself, if it is such a server.
 func (a *API) encryptionVerify(w http.ResponseWriter, r *request) error {
 	body := struct{ LANOnly bool }{r.q.flag("lan")}
 	if err := decodeOptional(w, r, &body); err != nil {

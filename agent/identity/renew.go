@@ -15,7 +15,8 @@ import (
 )
 
 // This file renews the certificate that a member has from its cluster. A renewal is due after about half of the certificate's
-// lifetime, and also when the cluster's CAs or revocations change (see trust.go).
+// lifetime, and also when the cluster's CAs or revocations change (see trust.go). The agent hears of such a change in two ways:
+// from gossip, and from its blocking query for the plan, whose answers also carry the revocations (see revoked.go).
 
 const (
 	// renewalCheck is how often the agent checks whether its certificate is due. It reads the clock each time, because a timer
@@ -24,10 +25,11 @@ const (
 	// maxRenewalPause limits a member's backoff after failed renewals. An agent with auto_encrypt has no backoff: it waits for
 	// minRenewalPause plus a random part of maxRenewalPause.
 	minRenewalPause, maxRenewalPause = time.Minute, 10 * time.Minute
-	// firstRenewalPause is the backoff after a member's first failed renewal. It is short, because an eviction may wait for this
-	// agent.
+	// firstRenewalPause is the backoff after a member's first failed renewal. It is short, because the eviction of a stolen
+	// machine (lictor evict) may be waiting for this agent to renew.
 	firstRenewalPause = 4 * time.Second
-	// urgentFor is how long the backoff does not grow after RenewSoon. An eviction waits only 90 seconds, and more in a large cluster.
+	// urgentFor is how long the backoff does not grow after RenewSoon. It covers the 90 seconds for which an eviction waits
+	// (longer in a large cluster).
 	urgentFor = 2 * time.Minute
 )
 
@@ -48,7 +50,7 @@ type renewal struct {
 	// dueByGossip means that gossip has called for a renewal. That renewal is canceled if the query for the plan brings the same change
 	// first.
 	dueByGossip bool
-	turn        turn
+	turn        turn // when a renewal that takeTurn has postponed may run
 }
 
 // newRenewalTask returns a function that renews the certificate if it is due. The function must be called regularly.
@@ -63,7 +65,8 @@ func (k *Keeper) newRenewalTask() func(context.Context) {
 			r = &renewal{k: k}
 			r.schedule()
 		}
-		if !r.updateDue(watch) || !r.takeTurn(ctx) {
+		isDue := r.updateDue(watch)
+		if !isDue || !r.takeTurn(ctx) {
 			return
 		}
 		r.run(ctx)
@@ -110,7 +113,8 @@ func (r *renewal) updateDue(watch *trustWatch) bool {
 	return false
 }
 
-// takeTurn reports whether the agent may renew now: see spread.go. It does not wait for the next turn, because Run has other tasks.
+// takeTurn reports whether the agent may renew now. If the agent's server answers slowly, takeTurn postpones the renewal to a later
+// turn (see spread.go). It then sets a timer and does not wait, because Keeper.Run has other tasks.
 func (r *renewal) takeTurn(ctx context.Context) bool {
 	now := time.Now()
 	if now.Before(r.turn.at) {
@@ -128,10 +132,11 @@ func (r *renewal) takeTurn(ctx context.Context) bool {
 	return false
 }
 
-// gossipCallsForRenewal reports whether the trust fingerprints that the servers announce in gossip call for a renewal.
+// gossipCallsForRenewal reports whether the trust fingerprints that the servers announce in gossip call for a renewal. It
+// records them in watch and uses up a rate-limited attempt, so a second call may not report the same change again.
 func (r *renewal) gossipCallsForRenewal(watch *trustWatch, now time.Time) bool {
 	k := r.k
-	if !hasClusterCAs(k.cfg.Settings()) { // an operator's CAs never match the fingerprint, so the agent renews only when that changes
+	if !hasClusterCAs(k.cfg.Settings()) { // an operator's CAs never match the fingerprint, so the agent renews only when the fingerprint changes
 		return watch.pollChange()
 	}
 	// The agent has just learned of the change by RPC, so a different fingerprint in gossip may simply be old.

@@ -11,7 +11,8 @@ import (
 )
 
 // This file has the names of the commands, and the headers and bodies of their messages. The names of the struct fields are
-// the keys of msgpack maps, so they are part of the protocol.
+// the keys of msgpack maps, so they are part of the protocol. The protocol has two dialects: that of Serf, and that of Consul
+// before 0.8.
 
 const protocolVersion = 1
 
@@ -271,8 +272,8 @@ type Agent struct {
 
 type encryptionRequest struct {
 	Datacenter string
-	LocalOnly  bool
-	Self       bool
+	LocalOnly  bool // only the LAN pool of one datacenter
+	Self       bool // only this agent
 }
 
 type verifyRequest struct {

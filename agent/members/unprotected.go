@@ -14,7 +14,7 @@ import (
 // Unprotected returns the live servers of a datacenter that protect its data less than another server does: by access control, by
 // the verification of TLS peers, or by the encryption of backups. plan is the datacenter's plan for "lictor secure", and may be nil.
 //
-// While no server enforces, access control is only being tried out, and the servers may have different ACL settings.
+// While no server enforces its ACLs, access control is only being tried out, and the servers may have different ACL settings.
 func Unprotected(lan []serf.Member, plan *wire.SecurePlan) (list []wire.UnprotectedServer) {
 	servers := slices.DeleteFunc(Servers(lan), func(s Member) bool { return !s.Alive() })
 	// Each server should have every protection of an enforcing server, and every verification of any server.

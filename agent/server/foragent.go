@@ -70,7 +70,7 @@ func (s *Server) AddTags(t *members.Tags) {
 	}
 }
 
-// AddEncryption fills in the fields of p that only a server has: its RPC port, and the CA whose key it holds.
+// AddEncryption fills in the fields of p that only a server has: its RPC server, and the CA whose private key it holds.
 func (s *Server) AddEncryption(p *encryption.Parts) {
 	p.Accepted, p.CAKey = s.RPC, s.Security.Certificates.HeldCA()
 }
@@ -88,7 +88,7 @@ func (s *Server) AddInventory(inv *wire.EncryptionInventory) {
 	}
 }
 
-// The methods below implement membership.Server, which describes them.
+// The methods below implement identity.Server, which describes them.
 
 func (s *Server) Peers() []string { return s.Raft.Peers() }
 

@@ -106,6 +106,7 @@ func (n *node) row() nodeRow {
 
 func (r nodeRow) Class() string { return stateClasses[r.Status] }
 
+// texts returns what a search in the list matches against.
 func (r nodeRow) texts() []string {
 	texts := []string{r.Node, r.Address, r.Role, r.Version}
 	for _, s := range r.Services {
@@ -144,13 +145,13 @@ func (u *UI) nodes(v *visit, name string) (any, error) {
 
 // nodePage is a node with everything that runs on it.
 type nodePage struct {
-	Lost                   *losses // set only if this node is a lost server
+	Lost                   *losses // set only if this node is a lost server: one that is gone without having left
 	Name, Address, Version string  // "" for a lost server that the catalog no longer has
 	Status                 string  // the worst of all checks; "" if there are none
 	Role                   string
 	RoundTrip              string              // round-trip time from this agent; "" if it is unknown
-	Agent                  *wire.EncryptionRow // what the agent announces; nil if this agent does not know it
-	ReportAge              string              // set only if Agent comes from the agent's own report
+	Agent                  *wire.EncryptionRow // what the node announces in gossip; nil if it is not in the member list, or has left
+	ReportAge              string              // set only if the node's own encryption report has replaced the gossip tags in Agent
 	Failed                 []check             // the failing checks of the node and its services
 	Checks                 []check             // all checks of the node itself
 	Services               []nodeInstance
@@ -179,6 +180,7 @@ func (s nodeInstance) Class() string { return stateClasses[s.Status] }
 
 const nodePath = "/v1/internal/ui/node/"
 
+// watchNodes returns the API request whose index tells live updates that the page may have changed.
 func watchNodes(_ *visit, name string) (string, url.Values) {
 	if name != "" {
 		return nodePath + name, noEntries("Node")

@@ -122,7 +122,7 @@ func proofText(r *proof.Report) string {
 	return text
 }
 
-// probeResult returns the result of a probe of m, or "-" if m was not probed.
+// probeResult returns the result of a probe of m, or "-" if that probe has no result.
 func probeResult(m proof.Member, probe string) string {
 	for _, c := range m.Checks {
 		if c.Probe == probe {

@@ -24,8 +24,8 @@ const (
 	diagMsgSock = 4  // offset of inet_diag_sockid in inet_diag_msg
 )
 
-// diagOwner returns the owner of one socket. It asks the kernel over netlink; see
-// sock_diag(7).
+// diagOwner returns the ID of the user who owns the caller's end of a TCP connection to the agent. It asks the kernel over
+// netlink; see sock_diag(7).
 func diagOwner(callerAddr, agentAddr netip.AddrPort) (uint32, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, unix.NETLINK_SOCK_DIAG)
 	if err != nil {

@@ -85,7 +85,7 @@ type EncryptionRow struct {
 	TagMayLag bool `codec:",omitempty" json:",omitempty"`
 
 	Gossip    string   // posture in the LAN pool: plain, ready, sending, strict; "" if unknown
-	Key       string   // fingerprint of the key that it encrypts with
+	Key       string   // fingerprint of the gossip key that it encrypts with
 	OtherKeys []string // fingerprints of its other keys
 	GossipWAN string   // posture in the WAN pool; "" if unknown, or if it is not a member
 	KeyWAN    string   // like Key, for the WAN pool
@@ -97,7 +97,7 @@ type EncryptionRow struct {
 	CertNotAfter         time.Time // zero if it has no certificate
 	CertIssued           bool      // the servers of the cluster issued it, and the agent renews it
 	CA                   string    // fingerprint of the CA that signed its certificate
-	OlderCAs             []string  // the CAs that have signed the CA above; agents that trust one of them accept the certificate, too
+	OlderCAs             []string  // the CAs that have cross-signed CA; agents that trust one of them accept the certificate, too
 	Trusts               []string  // fingerprints of the CAs that it trusts; empty if unknown
 
 	PlaintextGossip *EncryptionSeen // the last time it accepted plaintext
@@ -198,7 +198,7 @@ type EncryptionReport struct {
 	OlderCAs []string            `codec:"s,omitempty"`
 	Trusts   []string            `codec:"o,omitempty"`
 	CAKey    string              `codec:"k,omitempty"` // fingerprint of the cluster's CA if this server has its private key
-	Troubles []EncryptionTrouble `codec:"x,omitempty"`
+	Troubles []EncryptionTrouble `codec:"x,omitempty"` // traffic with peers that has failed because of encryption or identity
 	// PlainPorts is nil in the report of an older version.
 	PlainPorts *EncryptionPlainPorts `codec:"p,omitempty" json:",omitempty"`
 	// Thresholds is nil if the agent has the default ones.
@@ -217,7 +217,7 @@ type EncryptionPlainPorts struct {
 	Local bool `codec:"l,omitempty"` // the local RPC, for the command line
 }
 
-// EncryptionThresholds say from how many days before their expiry an agent warns about its certificates.
+// EncryptionThresholds say how many days before the expiry of a certificate an agent begins to warn.
 type EncryptionThresholds struct {
 	WarningDays  int `codec:"w"`
 	CriticalDays int `codec:"c"`
@@ -243,8 +243,8 @@ type EncryptionGossip struct {
 	EncryptedPackets uint64 `codec:"c,omitempty"`
 	EncryptedStreams uint64 `codec:"d,omitempty"`
 	RefusedPlaintext uint64 `codec:"e,omitempty"`
-	RefusedKey       uint64 `codec:"f,omitempty"`
-	RefusedLabel     uint64 `codec:"g,omitempty"`
+	RefusedKey       uint64 `codec:"f,omitempty"` // encrypted with a key that the agent does not have
+	RefusedLabel     uint64 `codec:"g,omitempty"` // from a cluster with another gossip label
 	Probes           uint64 `codec:"h,omitempty"` // connections that only tested what is accepted; not counted above
 
 	LastPlaintext *EncryptionSeen  `codec:"l,omitempty"`
@@ -282,7 +282,7 @@ type EncryptionRPC struct {
 // EncryptionRPCCount counts connections by kind.
 type EncryptionRPCCount struct {
 	Plaintext  uint64 `codec:"p,omitempty"`
-	Unverified uint64 `codec:"u,omitempty"`
+	Unverified uint64 `codec:"u,omitempty"` // TLS without a verified certificate of the peer
 	Verified   uint64 `codec:"v,omitempty"`
 	Refused    uint64 `codec:"r,omitempty"`
 	Probes     uint64 `codec:"b,omitempty"` // connections that only tested what is accepted; not counted above
@@ -347,14 +347,14 @@ type EncryptionLadder struct {
 	Pool       string // LAN, WAN; "" for RPC
 	Datacenter string // set for a LAN pool
 	Agents     int
-	Unknown    int    // number of Agents that have not reported: they are down, silent, or of another program
-	Step       string // the step that every known and alive agent has reached; "" if unknown
-	Next       string // the step to take now; "" at the top
-	AtNext     int    // number of agents that have taken Next already
-	Settings   string // the settings that Next changes
-	Safe       bool   // every agent can take Next now
-	SafeTo     string // the highest step that is safe to take at once; "" if there is none
-	Blocks     []EncryptionFinding
+	Unknown    int                 // number of Agents that have not reported: they are down, silent, or of another program
+	Step       string              // the step that every known and alive agent has reached; "" if unknown
+	Next       string              // the step to take now; "" at the top
+	AtNext     int                 // number of agents that have taken Next already
+	Settings   string              // the settings that Next changes
+	Safe       bool                // every agent can take Next now
+	SafeTo     string              // the highest step that is safe to take at once; "" if there is none
+	Blocks     []EncryptionFinding // why Next is not safe yet; without a Next, the agents that have not reached Step
 }
 
 // EncryptionFinding is a fact about one agent, or about a datacenter (Node is "").

@@ -18,8 +18,8 @@ type TxnOp struct {
 	Session *TxnSessionOp `json:",omitempty"`
 }
 
-// TxnKVOp is an operation on the key-value store. The verbs cas and check compare
-// DirEnt.ModifyIndex and DirEnt.Session.
+// TxnKVOp is an operation on the key-value store. The verbs cas, delete-cas and check-index compare
+// DirEnt.ModifyIndex with that of the stored entry. check-session compares DirEnt.Session.
 type TxnKVOp struct {
 	Verb   KVOp
 	DirEnt DirEntry

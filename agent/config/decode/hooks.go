@@ -95,8 +95,8 @@ func (d *decoder) decode(in *input, target any) error {
 	return d.decoder.Decode(in)
 }
 
-// hook returns the value that mapstructure stores in target, in place of source. It passes on a source that is not an input. It
-// also passes on the input for a pointer: mapstructure allocates the element, and calls hook again for that.
+// hook returns the value that mapstructure stores in target, in place of source. It returns source unchanged if that is not an
+// input, or if target is a pointer. For a pointer, mapstructure allocates the element, and calls hook again with the element as target.
 func (d *decoder) hook(source, target reflect.Value) (any, error) {
 	in, ok := source.Interface().(*input)
 	if !ok || target.Kind() == reflect.Pointer {
@@ -147,7 +147,7 @@ func (in *input) valueFor(target reflect.Value) (any, error) {
 			return nil, in.errorf("wants base64")
 		}
 		target.SetBytes(b)
-		return []byte(nil), nil // mapstructure would copy byte by byte; it leaves the target as it is for nil
+		return []byte(nil), nil // nil makes mapstructure leave the target alone; given b, it would copy byte by byte
 	}
 	switch target.Kind() {
 	case reflect.String:

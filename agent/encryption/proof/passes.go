@@ -14,7 +14,7 @@ import (
 // This file decides how many members are probed at the same time, and which members are probed again.
 
 // The probes of one member mostly wait, for about a second, and need up to six sockets. So a large cluster is probed in a fixed number
-// of batches, until maxParallel limits the sockets.
+// of batches, which grow with the cluster. maxParallel limits their size, and with it the number of open sockets.
 const (
 	minParallel = 16
 	maxParallel = 512
@@ -29,7 +29,7 @@ type job struct {
 	pool   Pool // nil for a member of a network area, whose gossip has no port
 	member gossip.Member
 	m      Member // the result
-	// inconclusive means that the member has not answered a ping with our key, or on its RPC port, and that no probe has shown a weakness.
+	// inconclusive means that the member has shown no weakness, but an answer is missing: to a ping with our gossip key, or on its RPC port.
 	inconclusive bool
 }
 

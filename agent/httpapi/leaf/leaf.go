@@ -16,7 +16,7 @@ import (
 	"lictor/tlsutil"
 )
 
-// maxCerts is how many certificates are kept. Every new name creates one. Beyond the limit, the least recently used certificate is
+// maxCerts is how many certificates are kept. Each requested service name gets one. Beyond the limit, the least recently used certificate is
 // evicted.
 const maxCerts = 1024
 

@@ -72,7 +72,7 @@ func (e *Control) checkAuthMethod(ctx context.Context, m *wire.ACLAuthMethod) er
 	}
 	err = method.Ask(ctx)
 	if err != nil && m.Type == "kubernetes" {
-		// The account that reviews tokens often gets its rights later.
+		// The service account that calls the TokenReview API of Kubernetes often gets its rights only after the method is saved.
 		e.log.Warn("saved an auth method that does not work yet", "method", m.Name, "error", err)
 		return nil
 	}
@@ -278,7 +278,7 @@ func (e *Control) renewLogin(ctx context.Context, req *wire.ACLRenewLoginRequest
 
 // readBackLogin sets reply to the token as it is stored.
 func (e *Control) readBackLogin(accessor string, reply *wire.ACLToken) error {
-	if tokenKind.readBack(e.cfg.State(), accessor, reply) != nil {
+	if err := tokenKind.readBack(e.cfg.State(), accessor, reply); err != nil {
 		return fmt.Errorf("%w: somebody has deleted the token at the same time", wire.ErrACLNotFound)
 	}
 	return nil
@@ -291,8 +291,8 @@ const extendLoginInterval = time.Hour
 // It does not wait for the leader. It returns the time at which it must be called again if the token is still in use; zero means
 // never.
 //
-// The auth method of a global token is in the primary datacenter, which calls extendLogin when the use is reported (see
-// tokensUsed).
+// The auth method of a global token is in the primary datacenter, so a secondary does not extend such a token. It reports
+// the use to the primary, which then calls extendLogin (see tokensUsed).
 func (e *Control) extendLogin(t *wire.ACLToken) time.Time {
 	belongsToPrimary := !t.Local && e.Secondary()
 	if t.AuthMethod == "" || t.ExpirationTime == nil || belongsToPrimary {

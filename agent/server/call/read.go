@@ -56,12 +56,12 @@ func Read[Req, Reply any, P ReadRequest[Req], R ReadReply[Reply]](
 	return readMethod(ms, signatureOf[Req, Reply](name), right, untypedCheck(check), queryWithRights(ms, right, run))
 }
 
-// untypedQuery is the query of ReadAs for the types of a signature.
+// untypedQuery is the query of ReadAs, with interfaces in place of the type parameters for the request and the reply.
 type untypedQuery = func(a *Asker, s *state.Store, ws state.WatchSet, req wire.ReadRequest, reply hasMeta) (uint64, error)
 
 // queryWithRights returns a query that applies r to the request and to the result of query.
 func queryWithRights(ms *Methods, r Right, query untypedQuery) untypedQuery {
-	if ms.cfg.Caller == nil { // without access control, only the filter applies
+	if ms.cfg.Caller == nil { // without access control, only the request's filter expression applies
 		r = Right{filter: r.filter}
 	}
 	return func(a *Asker, s *state.Store, ws state.WatchSet, req wire.ReadRequest, reply hasMeta) (uint64, error) {
@@ -145,7 +145,7 @@ func OrError[Req, Reply any](m Method, found func(*Reply) bool, errNotFound erro
 	})
 }
 
-// ReadOnce returns a method that reads but never blocks, even if its options have an index. The function run may call other
+// ReadOnce returns a method that reads but never blocks, even if the request has a MinQueryIndex. The function run may call other
 // servers. mayAnswer reports whether this server may answer a stale read itself. Pass Methods.MayAnswer if the answer depends
 // on the state store.
 func ReadOnce[Req, Reply any, P ReadRequest[Req]](
@@ -171,8 +171,8 @@ func blocks(req any) bool {
 }
 
 // MayAnswer reports whether this server may answer a stale read itself, even if it is not the leader. A server that has not
-// caught up since its start answers only if there is no leader, and only if it has its state from before the start. Otherwise
-// it would report keys and services as missing that it just has not received yet.
+// caught up since its start answers only if there is no leader, and only if it has its state from before the start. Without
+// these conditions, it would report keys and services as missing that it just has not received yet.
 func (ms *Methods) MayAnswer(o *wire.QueryOptions) bool {
 	if !o.AllowStale || o.RequireConsistent {
 		return false
@@ -319,7 +319,7 @@ func (ms *Methods) blockingQuery(
 	wait := ms.waitTime(o)
 	waitCtx, cancel := context.WithTimeout(ctx, wait+rand.N(wait/waitJitter+1))
 	defer cancel()
-	lookup := func(ctx context.Context) (*acl.Caller, error) {
+	recheckRights := func(ctx context.Context) (*acl.Caller, error) {
 		a, err := resolveCaller(ctx, ms.cfg.State(), nil)
 		if err != nil {
 			return nil, err
@@ -357,7 +357,7 @@ func (ms *Methods) blockingQuery(
 		}
 		callerIsAhead := o.MinQueryIndex > meta.Index // it may have seen the object on a server that is more up to date
 		knownMissing = err == ErrNothing && !callerIsAhead
-		timedOut := !Watch(waitCtx, ws, a.Caller, lookup)
+		timedOut := !Watch(waitCtx, ws, a.Caller, recheckRights)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}

@@ -95,7 +95,7 @@ func (b *boltLog) GetLog(index uint64, e *raft.Log) error {
 	return b.view(func(tx *bbolt.Tx) error {
 		v := tx.Bucket(boltEntries).Get(boltKey(index))
 		if crc32.Checksum(v, castagnoli) != sum {
-			// The entry may also have just been deleted. The second try of readEntry then returns raft.ErrLogNotFound.
+			// The entry may also have just been deleted. readEntry calls GetLog a second time, and then gets raft.ErrLogNotFound.
 			return fmt.Errorf("%s is %w: entry %d has a wrong checksum", b.db.Path(), ErrCorrupt, index)
 		}
 		// The checksums were computed at the start, so they do not show damage that is older.
@@ -133,7 +133,8 @@ func (b *boltLog) Get(key []byte) ([]byte, error) {
 	return bytes.Clone(value), nil
 }
 
-// verifyVote implements logFiles. If the term or the vote in the file differs from the copy in memory, it rewrites both.
+// verifyVote implements logFiles. If the term or the vote in the file differs from the copy in memory, it writes both back
+// from memory. damage says what was wrong with the file, and err why that repair has failed.
 func (b *boltLog) verifyVote() (damage, err error) {
 	m := &b.memory
 	m.voteMu.Lock()

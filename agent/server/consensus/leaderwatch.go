@@ -20,8 +20,8 @@ import (
 // leader's port refuses connections. Both are only hints: the leader is replaced only if a majority suspects it (see
 // campaign.go).
 
-// leaderWatch is the state of the failure detector. A leader is identified by its last message, so any newer message
-// ends the suspicion.
+// leaderWatch is the state of the failure detector. It records a suspected leader as the pointer to that leader's last
+// message. Any newer message replaces Node.leaderContact, so the pointers differ, and the suspicion ends.
 type leaderWatch struct {
 	timeout        atomic.Int64            // this server's election timeout; 0 if it leaves elections to Raft's timers
 	refusingLeader atomic.Pointer[contact] // the last message of a leader whose port has since refused a connection

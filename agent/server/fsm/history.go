@@ -75,8 +75,8 @@ func (f *FSM) KeepStates() uint64 {
 }
 
 // StateAt returns the state after the entry at index, and drops the other kept states. It waits until that entry is applied,
-// and then calls awaitReady, which may block too. It returns ErrStateNotKept if a snapshot was restored before awaitReady
-// returned.
+// and then calls awaitReady, in which the caller can wait for a restore that this server has yet to receive. StateAt returns
+// ErrStateNotKept if a snapshot was restored before awaitReady returned.
 func (f *FSM) StateAt(ctx context.Context, index uint64, awaitReady func(context.Context) error) (KeptState, error) {
 	h := f.endHistoryAt(index)
 	if h == nil {

@@ -75,8 +75,8 @@ type Config struct {
 	Times Times
 }
 
-// Times has the times of the leader's duties. Each field names its default, which
-// replaces 0. Tests use shorter times.
+// Times has the times of the leader's duties. A field that is 0 gets the default at
+// the end of its comment. Tests use shorter times.
 type Times struct {
 	Reconcile       time.Duration // between two checks of all members; 60s
 	Retry           time.Duration // before the next check if one has failed; 3s
@@ -124,16 +124,16 @@ type Leader struct {
 	sessions      *sessionTimers
 	tombstones    *tombstones
 	coords        *coordinates
-	rooms         *rooms
-	pilot         *pilot
+	rooms         *rooms // the free disk space of the servers
+	pilot         *pilot // connects autopilot with this server
 	pilotRaft     pilotRaft
 	autopilot     *autopilot.Autopilot
 	size          stateSize         // used only by Measure
-	lostGauges    map[string]string // the result of the last measureLost: the time of the loss, by server name
+	lostGauges    map[string]string // when each server that is gone without a leave was lost, by name; set by measureLost
 	restart       chan struct{}     // has a value after the state was replaced; see Restored
 	healthChecked chan struct{}     // has a value after autopilot has checked the health of the servers
-	reach         reachTests
-	yieldTimes    []time.Time // when this server has given the leadership to Consul; used only by yieldToConsul
+	reach         reachTests        // whether this server reaches the voters over gossip; see reach.go
+	yieldTimes    []time.Time       // when this server has given the leadership to Consul; used only by yieldToConsul
 
 	addedAt      sync.Map                  // time.Time by server ID: when this leader added the server to the cluster
 	addErrors    sync.Map                  // error by server name: why this leader has not added the server; see keptout.go

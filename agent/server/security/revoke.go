@@ -90,12 +90,12 @@ func (e *Enforcer) wasServer(ctx context.Context, node string) bool {
 	}
 	// The member claims to be a client. It is a server nevertheless if it is in the Raft configuration.
 	servers, err := e.raftServers(ctx)
-	isMember := func(s *wire.RaftServer) bool { return s.ID == m.Tags["id"] || isDisguisedServer(m, s) }
-	return err == nil && slices.ContainsFunc(servers, isMember)
+	isSameNode := func(s *wire.RaftServer) bool { return s.ID == m.Tags["id"] || isDisguisedServer(m, s) }
+	return err == nil && slices.ContainsFunc(servers, isSameNode)
 }
 
-// isDisguisedServer reports whether the member m, which may be nil, is the Raft server s, although gossip has no server for s.
-// The member then claims to be a client, or announces another ID.
+// isDisguisedServer reports whether the member m, which may be nil, is the Raft server s, although no member announces itself as
+// that server. This happens if m claims to be a client, or announces another ID.
 func isDisguisedServer(m *serf.Member, s *wire.RaftServer) bool {
 	if m == nil || s.Node != wire.UnknownServer {
 		return false

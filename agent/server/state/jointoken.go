@@ -28,7 +28,7 @@ type JoinAttempt struct {
 }
 
 // check returns one of the errors wire.ErrToken... if the agent may not join with the token t. t is nil if no token has
-// the ID. isRetry is true if the agent has used the token before, with the same name and key. Such a retry does not count
+// the ID. isRetry is true if the agent has used the token before, with the same name and key pair. Such a retry does not count
 // against the limit of uses, because the first answer may have been lost. If the attempt has no key yet, check ignores the
 // earlier uses.
 func (attempt *JoinAttempt) check(t *wire.JoinToken) (isRetry bool, err error) {

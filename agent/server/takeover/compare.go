@@ -73,8 +73,8 @@ func (s suspects) recordRound(seen []difference) (persistent []string, statesAgr
 // persists. It passes the result to announce. It does nothing unless a takeover is in progress.
 //
 // It announces wire.StateNotCompared if there is no token to read the other servers' state, or if the state is too large for
-// one reply. After any result but a difference, it waits for the end of the takeover, and then withdraws the result. Its only
-// error is errNoACLs.
+// one reply. After announcing a difference, it returns at once. After any other result, it waits for the end of the takeover,
+// and then announces "" to withdraw the result. Its only error is errNoACLs.
 func (e *Manager) CompareState(ctx context.Context, announce func(result string)) error {
 	for !e.cfg.Consensus.CaughtUp() {
 		if !sleep.For(ctx, compareSoon) {
@@ -111,13 +111,13 @@ func (e *Manager) CompareState(ctx context.Context, announce func(result string)
 // without a result if ctx or the takeover ends first.
 func (e *Manager) compareInRounds(ctx context.Context, announce func(result string)) {
 	announce(wire.StateUnknown)
-	seen := suspects{}
+	suspected := suspects{}
 	for ctx.Err() == nil && e.takeoverInProgress() {
 		begun := time.Now()
 		different, err := e.compareOnce(ctx)
 		if err != nil {
 			e.log.Debug("could not compare the state with that of the other servers, will try again", "error", err)
-		} else if persistent, statesAgree := seen.recordRound(different); statesAgree {
+		} else if persistent, statesAgree := suspected.recordRound(different); statesAgree {
 			e.log.Info("this server has the same state as the others")
 			e.announceUntilFinish(ctx, announce, wire.StateSame)
 			return
@@ -167,7 +167,7 @@ func encodedSize[T any](objects iter.Seq[T]) (bytes int) {
 	return bytes
 }
 
-// notServed describes the services that only Consul serves.
+// notServed describes the services that only Consul serves: those of its service mesh.
 func (e *Manager) notServed() (list []string) {
 	s := e.cfg.State().Snapshot()
 	defer s.Close()
@@ -390,8 +390,8 @@ type objectSummary struct {
 }
 
 // catalogSummarizer returns the function that summarizes nodes, services and checks. A Consul server before 1.10 gives them
-// new indexes when it starts from a snapshot. So the indexes differ even among those servers, and are left out of the
-// hash.
+// new indexes when it starts from a snapshot. So the indexes differ even among those servers. For data from such a
+// release, they are left out of the hash.
 func (e *Manager) catalogSummarizer() func(wire.RaftIndex, ...any) objectSummary {
 	if !e.cfg.State().FromBefore("1.10") {
 		return summarize

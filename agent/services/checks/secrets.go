@@ -63,8 +63,8 @@ const minRest = 3
 
 // Replace returns an output without the secrets.
 //
-// A long output has lost its beginning, and the cut may be in the middle of a secret. Of "password", the kept part may have only
-// "word". Replace hides such a rest too.
+// If an output was too long, a notice has replaced its beginning, and the cut may be in the middle of a secret. Of "password", the
+// kept part may have only "word". Replace hides such a rest too.
 func (p *secretFilter) Replace(output string) string {
 	if cut := script.FindCut(output); cut > 0 {
 		notice, kept := output[:cut], output[cut:]

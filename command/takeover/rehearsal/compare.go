@@ -23,7 +23,7 @@ type mismatch struct {
 // never a difference between releases.
 var userMaps = []string{"Meta", "NodeMeta", "ServiceMeta", "TaggedAddresses", "ServiceTaggedAddresses", "Header", "Config"}
 
-// unsaved lists, by the name of a kind, the fields that a snapshot does not preserve. They are not compared.
+// unsaved lists, for each kind of object, the fields that a snapshot does not preserve. They are not compared.
 type unsaved map[string][]string
 
 // newUnsaved returns the fields to leave out. nodesLackIndexes says that the snapshot lacks the Raft indexes of nodes, so that a
@@ -36,7 +36,7 @@ func newUnsaved(nodesLackIndexes bool) unsaved {
 	return u
 }
 
-// mismatches compares what the cluster and Lictor say about an object. nil means that it does not exist.
+// mismatches compares what the cluster and Lictor say about an object. An argument is nil if that side lacks the object.
 func (u unsaved) mismatches(k *kind, cluster, lictor object) (found []mismatch) {
 	if (cluster == nil) != (lictor == nil) {
 		exists := map[bool]string{true: "exists", false: "missing"}
@@ -217,7 +217,7 @@ func (u unsaved) judge(k *kind, s suspect, inSecond object, firstIndex uint64) (
 func (s suspect) mayBeBetweenSnapshots(k *kind, inSecond object, firstIndex uint64) bool {
 	switch {
 	case k.hasUnindexedParts && s.answerIndex > firstIndex:
-		// Something in the answer has changed since the first snapshot, and it may be a part of this object without an index.
+		// Something in the answer has changed since the first snapshot, perhaps a part of this object that has no index of its own.
 		return true
 	case s.cluster == nil:
 		// The cluster lacked the object. It may have been deleted, and created again before the second snapshot.

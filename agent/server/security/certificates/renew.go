@@ -121,7 +121,8 @@ func (iss *Issuer) reissue(peer rpc.Peer, req *wire.RenewRequest) (*wire.Members
 	if identity.Node == "" {
 		return nil, errHandMade
 	}
-	// While a stolen server is evicted, the old certificate may be forged. Guard then also checks the address of the caller.
+	// The thief of a server may have the CA's key, and so can forge the old certificate. While such a server is being evicted, Guard
+	// therefore also checks the address of the caller.
 	if err := iss.Guard.checkRenewal(&peer, &identity); err != nil {
 		return nil, err
 	}

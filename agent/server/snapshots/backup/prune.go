@@ -42,8 +42,8 @@ func (b *Backups) pruneVersions(ctx context.Context, dest *bucket, listed []wire
 	backups := slices.DeleteFunc(slices.Clone(listed), func(x wire.Backup) bool { return deletedVersions[x.Name] != nil })
 	var unfinished []wire.Backup
 	for name := range deletedVersions {
-		final, isPartial := strings.CutSuffix(name, partial)
-		x, ok := parseName(b.cfg.Datacenter, final)
+		finalName, isPartial := strings.CutSuffix(name, partial)
+		x, ok := parseName(b.cfg.Datacenter, finalName)
 		x.Name = name
 		switch {
 		case ok && isPartial:
@@ -74,7 +74,7 @@ func surplus(backups []wire.Backup, newBackup wire.Backup, keepCount int) []wire
 // goes on in growing steps, and skips the backups in between. Trying each backup could take thousands of refused requests.
 // Stopping would be wrong too: the oldest backups may have a legal hold, or a longer retention than the newer ones.
 func (b *Backups) removeEach(ctx context.Context, old []wire.Backup, remove func(name string) error) (firstErr error) {
-	refusals := 0 // failures in a row, of both kinds
+	refusals := 0 // failures in a row, whether from retention or from real errors
 	for i := 0; i < len(old) && ctx.Err() == nil; i += max(1, refusals-maxRefusals) {
 		if firstErr != nil && refusals >= maxRefusals {
 			break
