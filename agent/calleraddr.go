@@ -109,7 +109,7 @@ func (c *callerAddrs) follow(ctx context.Context) error {
 }
 
 // confirm checks that the addresses from Introduce are still right, by asking the same servers again. If a server does not
-// answer, confirm forgets the address that this server reported. Another server may see the same address. That server then
+// answer, confirm forgets the address that it has reported. If a second server still sees that address, the second server
 // refuses a call, and Introduce announces the address again.
 func (c *callerAddrs) confirm(ctx context.Context) {
 	c.mu.Lock()

@@ -9,9 +9,10 @@ import (
 	"unicode"
 )
 
-// This file turns memberlist's errors about encryption into messages that an operator can act on. The link knows
-// exactly why this node refuses a message. Why a peer refuses one is known only from the texts of memberlist's errors,
-// because memberlist has no error values for these cases. Tests compare each text with the source of memberlist.
+// This file turns memberlist's errors about encryption into messages that an operator can act on. The link, which is
+// memberlist's transport, knows exactly why this node refuses a message. Why a peer refuses one is known only from the texts
+// of memberlist's errors, because memberlist has no error values for these cases. Tests compare each text with the source
+// of memberlist.
 
 // Reasons for which this node refuses a message. Every reason is a format string. Its first argument is the fingerprint
 // of this node's primary key.
@@ -88,7 +89,8 @@ func reasonFor(text string) string {
 }
 
 // explainJoin explains why a join failed. If one end has refused the other, the error has the explanation followed by
-// memberlist's own text, which may be only "EOF". explainJoin also records such a refusal as a Trouble.
+// memberlist's own text, which may be only "EOF". explainJoin also records such a refusal as the latest failure with that peer
+// (see Trouble).
 func (p *Pool) explainJoin(err error) error {
 	reason := reasonFor(err.Error())
 	if reason == "" {

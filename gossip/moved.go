@@ -65,8 +65,9 @@ func (p *Pool) observeMove(event serf.EventType, m Member) {
 	case serf.EventMemberUpdate: // new tags say nothing about a move
 	case serf.EventMemberFailed:
 		p.moves.failed.Store(m.Name, failure{m.Tags["id"], addrPort(&m), time.Now()})
-		if addr, moved := p.moves.refused.LoadAndDelete(m.Name); moved && p.cfg.Server {
-			p.loops.Go(func() { p.followMove(m.Name, addr.(netip.AddrPort)) })
+		newAddr, moved := p.moves.refused.LoadAndDelete(m.Name)
+		if moved && p.cfg.Server {
+			p.loops.Go(func() { p.followMove(m.Name, newAddr.(netip.AddrPort)) })
 		}
 	default: // the member has joined, has left or was reaped
 		p.moves.failed.Delete(m.Name)
@@ -85,8 +86,8 @@ func (p *Pool) followMove(name string, newAddr netip.AddrPort) {
 	}
 }
 
-// noteOwnEntry is called for each entry of another member's list. If the entry has this server at another address, it
-// wakes announceMove.
+// noteOwnEntry is called for each entry of a member list that a peer has sent. If the entry has this server at another
+// address, noteOwnEntry wakes announceMove.
 func (p *Pool) noteOwnEntry(s pushState) {
 	if !p.cfg.Server || s.Name != p.cfg.name() {
 		return
@@ -101,8 +102,8 @@ func (p *Pool) noteOwnEntry(s pushState) {
 
 // Limits of announceMove, in probe intervals.
 const (
-	settledRounds = 5  // it stops after so many rounds in a row in which no member had the old address
-	moveRounds    = 60 // it gives up after so many rounds in total: a clone of this machine runs at the other address
+	settledRounds = 5  // it pauses after so many rounds in a row in which no member had the old address
+	moveRounds    = 60 // it gives up after so many rounds in total: a clone of this machine may run at the other address
 )
 
 // announceMove repeats the address of this server while other members have an old one. Each round takes one probe interval. It

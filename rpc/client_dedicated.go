@@ -18,7 +18,8 @@ import (
 // ByteSnapshot. It uses TLS if the settings ask for it, or if the pool's session to t
 // uses TLS because the server refuses plaintext. The caller closes the connection.
 //
-// If the pool has a Router, a connection for snapshots or gRPC is closed when its server goes silent.
+// If the pool has a Router, a connection for snapshots, gRPC or ByteRPC gets a watchdog, which pings the server, and closes the
+// connection when the server goes silent.
 func (p *Pool) Dial(ctx context.Context, t Target, protocol byte) (net.Conn, error) {
 	conf, err := p.outgoingTLS(t)
 	mayFallBack := err == nil && conf == nil && p.cfg.TLS != nil && p.cfg.TLS.FallbackRPC() != nil
@@ -38,8 +39,8 @@ func (p *Pool) fallbackFor(ctx context.Context, t Target, protocol byte) (*tls.C
 	if err != nil {
 		return nil, err
 	}
-	isInUse := e.dialEnded() && e.err == nil && e.s.conn.answered.Load()
-	if !isInUse {
+	sessionHasAnswered := e.dialEnded() && e.err == nil && e.s.conn.answered.Load()
+	if !sessionHasAnswered {
 		// Open the session with a ping, because the server would log a session without any request as suspicious.
 		if err := p.call(ctx, t, wire.MethodStatusPing, struct{}{}, nil, &pendingCall{canFailOver: needsWatchdog(protocol)}); err != nil {
 			return nil, err

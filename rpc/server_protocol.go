@@ -77,7 +77,7 @@ func (s *Server) negotiate(ctx context.Context, sc *serverConn, deadline time.Ti
 // verifiesIncoming reports whether verify_incoming is on for the RPC port.
 func (s *Server) verifiesIncoming() bool { return s.cfg.TLS != nil && s.cfg.TLS.RPC().VerifyIncoming }
 
-// isUnusedByMember reports whether err is the timeout of a connection that a member has opened but not used. That is normal:
+// isUnusedByMember reports whether err is the timeout of a connection that a gossip member has opened but not used. That is normal:
 // a member opens a session and a stream for a call, and the caller may give up before the request is sent.
 func (s *Server) isUnusedByMember(sc *serverConn, err error) bool {
 	return errors.Is(err, os.ErrDeadlineExceeded) && s.cfg.NameOf(sc.ip) != ""

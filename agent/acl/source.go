@@ -25,14 +25,14 @@ import (
 const maxSize = 1 << 20
 
 // entry is a key with its value in the text of a policy. HCL and JSON give the same entries:
-// key "a" {} is the same as key { a {} }, and a list of blocks is the same as one block.
+// node "a" {} is the same as node { a {} }, and a list of blocks is the same as one block.
 type entry struct {
 	key string
 	pos token.Pos // of the key
 	value
 }
 
-// value is a block, a string, or something else, which rules never have.
+// value is a block, a string, or something else, such as a number. Valid rules have only blocks and strings.
 type value struct {
 	kind  kind
 	text  string  // of a string
@@ -125,7 +125,7 @@ func convertList(list *ast.ObjectList) ([]entry, error) {
 		if err != nil {
 			return nil, err
 		}
-		// An item with labels, such as key "a" {}, becomes nested blocks. Wrap the value from the last label outwards.
+		// An item with labels, such as node "a" {}, becomes nested blocks. Wrap the value from the last label outwards.
 		for i := len(item.Keys) - 1; i >= 0; i-- {
 			tok := item.Keys[i].Token
 			key, err := tokenText(tok)

@@ -23,7 +23,7 @@ import (
 // the file has cluster_certificate. The certificate from the cluster then replaces the user's certificate for internal RPC.
 
 // MembershipFile returns the file in dataDir with the settings that an agent got from its
-// cluster. If it exists, the agent is a member.
+// cluster. If it exists, the agent is a member, unless the cluster has gone back to plaintext.
 func MembershipFile(dataDir string) string { return filepath.Join(dataDir, "authority", "member.json") }
 
 // membershipKeys are the only keys that a membership file may have. Otherwise, a user who can write to data_dir could
@@ -40,13 +40,13 @@ const accessFile = "acl.json"
 
 var accessKeys = []string{"acl", "primary_datacenter"}
 
-// stepKey is the key of the step that the cluster has decided. Only a membership file may have it.
+// stepKey names the setting with the encryption step that the cluster has decided. Only a membership file may have it.
 const stepKey = "cluster_step"
 
 // apiKey is like stepKey, for what the cluster has decided about the HTTP API.
 const apiKey = "cluster_api"
 
-// certificateKey is true if the cluster's certificate takes precedence for internal RPC. Only a membership
+// certificateKey names the setting that is true if the cluster's certificate takes precedence for internal RPC. Only a membership
 // file may have it.
 const certificateKey = "cluster_certificate"
 
@@ -60,7 +60,7 @@ type membership struct {
 }
 
 // readOwnFile reads a file that the agent writes itself, and that may have only allowedKeys. It returns nil if
-// the file is missing or cannot be read.
+// the file is missing or cannot be read. An unreadable file, or a key that is not allowed, adds an error to p.
 func (p *problems) readOwnFile(path string, allowedKeys []string) *treeNode {
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {

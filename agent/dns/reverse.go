@@ -142,8 +142,8 @@ type catalogScans struct {
 // know it.
 const retryMethodAfter = time.Minute
 
-// askOwners asks the servers for the owners of addr. If they lack the method for that, it scans the catalog. The limit on scans
-// needs clientAddr.
+// askOwners asks the servers for the owners of addr. If they lack the method for that, it scans the catalog. clientAddr is the
+// address of the DNS client, by which the waiting scans are counted.
 func (s *Server) askOwners(ctx context.Context, clientAddr, addr netip.Addr, o wire.QueryOptions) (*wire.AddressOwners, error) {
 	if s.now().UnixNano() >= s.catalogScans.methodMissingUntil.Load() {
 		found := &wire.AddressOwners{}

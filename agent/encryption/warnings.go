@@ -11,14 +11,15 @@ import (
 	"lictor/tlsutil"
 )
 
-// maxClockOffset is how far an agent's clock may differ before a warning. The query itself
-// takes a few seconds.
+// maxClockOffset is how far an agent's clock may differ before a warning. Collecting the
+// agents' reports alone takes a few seconds.
 const maxClockOffset = 2 * time.Minute
 
-// warnings returns problems that are not damage. The agents' clocks are compared with referenceTime.
+// warnings returns the problems other than damage, which is traffic that fails now. Certificates are compared with now, and the
+// agents' clocks with referenceTime (see majorityTime).
 func warnings(agents []*agent, now, referenceTime time.Time) (out []wire.EncryptionFinding) {
 	for _, a := range agents {
-		if !a.TagMayLag {
+		if !a.TagMayLag { // an outdated gossip tag may have the date of an earlier certificate
 			out = append(out, a.expiry("its certificate", a.CertNotAfter, a.CertIssued, now)...)
 		}
 		if a.skipsHostname() {
@@ -79,8 +80,8 @@ func (a *agent) expiry(description string, notAfter time.Time, renewsItself bool
 	return nil
 }
 
-// majorityTime returns the time according to most agents. That is the local time, given as now, unless a majority of at least three
-// reporting agents agrees on another time: then the clock of this machine is wrong.
+// majorityTime returns the time according to most agents. That is the local time, given as now, unless at least three agents
+// report their clocks, and most of them agree on another time: then the clock of this machine is wrong.
 func majorityTime(rows []wire.EncryptionRow, now time.Time) time.Time {
 	var offsets []time.Duration
 	for i := range rows {
@@ -102,7 +103,7 @@ func majorityTime(rows []wire.EncryptionRow, now time.Time) time.Time {
 
 func day(t time.Time) string { return t.UTC().Format(time.DateOnly) }
 
-// Thresholds returns when the certificates of an agent are worth a warning. Each agent has its own.
+// Thresholds returns how long before their expiry an agent's certificates cause a warning: as that agent reports, or else the default.
 func Thresholds(r *wire.EncryptionRow) tlsutil.Thresholds {
 	t := tlsutil.DefaultThresholds()
 	if r.Report != nil && r.Report.Thresholds != nil {

@@ -66,7 +66,7 @@ func (a *API) limitBody(w http.ResponseWriter, r *request) error {
 
 // closeGently closes the connection a moment after the answer. Otherwise a client that is still sending its body would get a TCP
 // reset, and never read the refusal. net/http delays the close only if a MaxBytesReader has reached its limit, so closeGently
-// makes one do that.
+// reads a dummy byte through a MaxBytesReader with the limit 0.
 func closeGently(w http.ResponseWriter) {
 	w.Header().Set("Connection", "close")
 	if t, ok := w.(*timedWriter); ok {

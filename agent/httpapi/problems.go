@@ -98,7 +98,7 @@ func (a *API) noAnswerProblem(ctx context.Context, r *request, err error) *wire.
 // whyNoAnswer describes why a call to the servers of the datacenter dc has failed with err, and gives advice. For its own datacenter,
 // this agent adds what gossip knows about the servers.
 func (a *API) whyNoAnswer(dc string, err error) wire.Problem {
-	if errors.Is(err, wire.ErrNoLeader) || errors.Is(err, wire.ErrNotReady) { // from a server that cannot say more
+	if errors.Is(err, wire.ErrNoLeader) || errors.Is(err, wire.ErrNotReady) { // a server has answered, but has not described the problem
 		return wire.Problem{
 			Kind: wire.ProblemNoLeader, Text: string(wire.ErrNoLeader) + " answers.",
 			Advice: "More than half of the servers must run and reach each other. To see which do: lictor members",

@@ -76,8 +76,8 @@ func (a *API) dispatch(w *timedWriter, r *http.Request) error {
 	if err := a.admit(r, path); err != nil {
 		return err
 	}
-	if target := a.meantPath(r.URL); target != nil {
-		return a.redirect(w, r, target)
+	if cleanedURL := a.meantPath(r.URL); cleanedURL != nil {
+		return a.redirect(w, r, cleanedURL)
 	}
 	switch row := a.router.find(path); {
 	case row != nil:
@@ -181,7 +181,7 @@ func (a *API) refuseBlocked(path string) error {
 	return nil
 }
 
-// serve checks the method and the caller of a request for a route, and measures the answer.
+// serve checks the method and the caller of a request for a route, then calls run and records its duration in the metrics.
 func (a *API) serve(w *timedWriter, r *http.Request, row *compiledRoute) error {
 	h := w.Header()
 	h["X-Consul-Default-Acl-Policy"] = a.defaultPolicy()

@@ -21,7 +21,7 @@ import (
 )
 
 // This file implements Consul's auto_encrypt: a client agent asks the servers for a certificate at each start, and keeps it only in
-// memory. That certificate does not make the agent a member.
+// memory. That certificate does not make the agent a member: a member has enrolled, and keeps its certificate in its data directory.
 //
 // An agent may also have a cert_file. With Settings.AutoEncryptFallback, it uses that file for RPC, and falls back to auto_encrypt only
 // if the servers would refuse the file.
@@ -113,8 +113,8 @@ const (
 // mayFallBack reports whether auto_encrypt may replace cert_file. A member renews its cert_file instead.
 func (s *Settings) mayFallBack() bool { return s.AutoEncryptFallback && !s.isMember() }
 
-// certFileIsValid reports whether servers with these CAs accept cert_file for RPC. They do not if it expires within fallbackLead, is valid
-// only for HTTPS, or is from another CA. serverCAs is nil if no server has sent them.
+// certFileIsValid reports whether servers that trust serverCAs will accept cert_file for RPC. It is false if the file expires within
+// fallbackLead, is valid only for HTTPS, or is from another CA. serverCAs is nil if no server has sent them.
 func (e *AutoEncrypt) certFileIsValid(serverCAs []byte) bool {
 	return e.tls.ValidAsClient(serverCAs, time.Now().Add(fallbackLead))
 }
@@ -246,7 +246,7 @@ func (k *Keeper) newAutoEncryptTask() func(context.Context) {
 		if !e.hasCertificate() && !k.mayNeedFallback() {
 			return
 		}
-		if watch.pollChange() {
+		if trustChanged := watch.pollChange(); trustChanged {
 			due = k.spreadRenewalTime()
 		}
 		// On a member, mustRenew is meant for the member's certificate, so it is left for newRenewalTask.

@@ -99,7 +99,7 @@ const (
 
 // CheckEviction handles the gossip event that announces the eviction of node. An evicted server would not report its own revocation.
 // So a client agent prefers the other servers from now on, and asks one of them for the revocations. Servers ignore the event, and so
-// does a client agent within evictionPause after the last event.
+// does a client agent within evictionPause after the last event that it has accepted.
 func (k *Keeper) CheckEviction(ctx context.Context, node string) {
 	r := &k.revoked
 	r.mu.Lock()

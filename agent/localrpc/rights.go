@@ -40,7 +40,8 @@ func (c *session) mayRun(ctx context.Context, head *requestHeader, need access, 
 
 // checkCaller permits the requests for which a caller need not send a token, and returns the refusal for all others:
 //   - Every caller may use the commands with accessBeforeAuth and accessAnyone.
-//   - A trusted caller may use every command.
+//   - A trusted caller may use every command. That is a caller with rpc_auth_key or, if none is set, root, the agent's own user, or
+//     the user in unix_sockets.
 //   - An untrusted caller over TCP may stop its own streams, and may read if Backend.MayRead agrees. MayRead checks the caller's
 //     token, or else the agent's default token.
 func (c *session) checkCaller(ctx context.Context, head *requestHeader, need access) error {

@@ -21,7 +21,7 @@ import (
 const (
 	joinWait    = 12 * time.Second // for the first attempt at all addresses of retry_join
 	rejoinWait  = 2 * time.Second  // for the members that gossip knew before the start
-	serversWait = 10 * time.Second // for the servers of a cluster that client agents announce
+	serversWait = 10 * time.Second // for the servers, if client agents announce that they belong to a cluster
 )
 
 // bootstrap returns the settings with which this server bootstraps a cluster. It must be called before the LAN pool is opened,
@@ -67,8 +67,8 @@ func (a AgentParts) peersOf(ctx context.Context, dc, addr string) (peers []strin
 }
 
 // candidates returns the live servers in gossip. If a server lacks a protection (a setting of access control) that another server
-// has, package admission is about to stop it. Such a server is listed without Expect and Alone, so it is still asked whether it is
-// in a cluster, but takes no part in a bootstrap.
+// has, package admission is about to stop the less protected server. That server is listed without Expect and Alone, so it is still
+// asked whether it is in a cluster, but takes no part in a bootstrap.
 func (a AgentParts) candidates() (list []consensus.Candidate) {
 	liveServers := members.Servers(members.Live(a.ServerMembers()))
 	var requiredProtections members.Protections

@@ -38,8 +38,8 @@ type addrCheckResult struct {
 	ok      bool
 }
 
-// Raft's heartbeats wait for the answer. So the timeout is short, and a failed attempt is
-// not repeated at once.
+// Raft's heartbeats wait while an address is checked. So the timeout is short, and a failed
+// attempt is not repeated at once.
 const (
 	addrCheckTimeout = time.Second
 	addrCheckRetry   = 5 * time.Second
@@ -59,13 +59,13 @@ func (r *raftAddrs) find(id, configuredAddr string) (string, bool) {
 	case r.confirm(addrCheck{id: id}, gossipAddr):
 		return gossipAddr, true
 	case claimedByOther(servers, id, configuredAddr) && !r.confirm(addrCheck{id: id, atConfigured: true}, configuredAddr):
-		return gossipAddr, true // the other server must not get this server's Raft messages
+		return gossipAddr, true // the other server must not get the Raft messages for the server id
 	}
 	return configuredAddr, true
 }
 
-// gossipedAddr returns the address that the server id has in gossip, or "". It runs for each Raft message, so it does not parse
-// the tags of other servers.
+// gossipedAddr returns the address that the server id has in gossip, or "" unless it is alive or leaving. It runs for each Raft
+// message, so it does not parse the tags of other servers.
 func gossipedAddr(servers []gossip.Member, id string) (addr string) {
 	for _, m := range servers {
 		if m.Tags["id"] != id {

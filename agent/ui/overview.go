@@ -25,10 +25,10 @@ type overview struct {
 	ServersError string // why the servers did not answer; "" if they did
 
 	Encryption *encryption.Conclusion // nil unless the visitor may see all members of the datacenter
-	ReportsAge string                 // the age of the reports that Encryption sums up; "" if it is based on gossip tags
+	ReportsAge string                 // the age of the agents' encryption reports that Encryption sums up; "" if it is based on gossip tags
 
 	Problems                wire.Problems
-	CatalogNotRead          bool
+	CatalogNotRead          bool                // the Problems have kept all servers from reading the catalog
 	Lost                    *losses             // servers that are gone without having left; nil if there are none
 	Backup                  *wire.BackupTrouble // nil unless a backup is overdue
 	Unprotected             []wire.UnprotectedServer
@@ -49,7 +49,7 @@ func (p *overview) Count() (n struct{ Services, Nodes int }) {
 	return n
 }
 
-// Worst returns the class of the worst state.
+// Worst returns the CSS class for the worst status in Services and Nodes.
 func (p *overview) Worst() string {
 	for _, t := range slices.Concat(p.Services, p.Nodes) {
 		if t.Status == wire.HealthCritical {
@@ -123,6 +123,7 @@ const maxTroubles = 50
 
 const failingPath = "/v1/health/failing"
 
+// watchFailing returns the blocking query that triggers live updates of the front page. Only its index matters.
 func watchFailing(*visit, string) (string, url.Values) {
 	return failingPath, withExplain(noEntries("CheckID"))
 }

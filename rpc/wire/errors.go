@@ -57,7 +57,7 @@ const (
 	// ErrNoMethod means that the server does not have the method. It may be older than
 	// the caller.
 	ErrNoMethod Error = "rpc: can't find method"
-	// ErrNoService means that the server has no method with this part before the dot.
+	// ErrNoService means that the server does not know the first part of the method's name, such as "KVS" in "KVS.Get".
 	ErrNoService Error = "rpc: can't find service"
 	// ErrPermissionDenied means that the caller may not call the method.
 	ErrPermissionDenied Error = "Permission denied"
@@ -78,7 +78,7 @@ const (
 // ErrOutcomeUnknown is a part of the error of a write that was interrupted, and may or may not have been done.
 const ErrOutcomeUnknown Error = "the outcome is unknown: look at the state before you repeat the request"
 
-// Errors of single methods.
+// Errors that only certain methods return.
 const (
 	// ErrMissingService means that a check names an unknown service.
 	ErrMissingService Error = "Missing service registration"
@@ -86,7 +86,7 @@ const (
 	ErrUnknownService Error = "Unknown service ID"
 	// ErrBadArea means that a request describes an invalid network area.
 	ErrBadArea Error = "Invalid network area"
-	// ErrNoArea means that there is no network area with an ID.
+	// ErrNoArea means that there is no network area with the requested ID.
 	ErrNoArea Error = "no such network area"
 	// ErrTooLarge means that the servers do not store something because of its size.
 	ErrTooLarge Error = "too large for the servers"
@@ -106,7 +106,7 @@ const (
 	// ErrMeshDataUnused comes from old servers of Lictor, up to commit 83c8b90. It is part of the error with which they refuse
 	// Consul's methods for config entries and intentions. The caller then uses MeshDataRequest instead.
 	ErrMeshDataUnused Error = "which keeps this data and does not use it"
-	// ErrNoSuchToken means that there is no token with an accessor ID. ErrNoTokenToDelete is such an
+	// ErrNoSuchToken means that there is no token with the requested accessor ID. ErrNoTokenToDelete is such an
 	// error, too.
 	ErrNoSuchToken Error = "Cannot find token"
 	// ErrNoTokenToDelete and ErrNoAuthMethodToDelete replace ErrNoACLObject if one of the two agents uses the old form of

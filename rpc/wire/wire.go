@@ -60,7 +60,7 @@ type QueryMeta struct {
 	// Rights is a hash of the caller's rights with which the answer was made (see acl.Caller.Stamp). An answer with another hash may
 	// differ, even if it has the same index. It is 0 if it is not known: only agents of Lictor know this field.
 	Rights uint64 `json:"-" codec:",omitempty"`
-	// RightsChanged is true if a blocking query has ended because the caller has other rights. Only agents of Lictor know this field.
+	// RightsChanged is true if a blocking query has ended because the caller's rights have changed. Only agents of Lictor know this field.
 	RightsChanged bool `json:"-" codec:",omitempty"`
 	// ServerBehind is true if the server that was called is behind the leader, so that the next call should go to another one.
 	// Only agents of Lictor know this field.
@@ -160,7 +160,7 @@ type KeyringResponse struct {
 	PrimaryKeys map[string]int
 	NumNodes    int
 	Error       string
-	// Away has the agents that the operation has not reached. Only Lictor sends it.
+	// Away has the agents that the operation has not reached, because they are down. Only Lictor sends it.
 	Away []AwayAgent `codec:",omitempty" json:",omitempty"`
 }
 
@@ -171,7 +171,7 @@ type KeyringResponses struct {
 	QueryMeta
 }
 
-// RenameKeys replaces the name of each key.
+// RenameKeys applies newName to each gossip key in Keys and PrimaryKeys, to turn keys into fingerprints or fingerprints into keys.
 func (r *KeyringResponses) RenameKeys(newName func(string) string) {
 	rename := func(counts map[string]int) map[string]int {
 		if counts == nil {
@@ -250,9 +250,9 @@ type NodeStatus struct {
 	Build        string
 	Server       bool
 	Place        string // PlaceStays or PlaceLeaves; "" if it is unknown
-	GossipLAN    string // posture: plain, ready, sending, strict
-	GossipWAN    string
-	RPC          string // posture
+	GossipLAN    string // the step of encryption that LAN gossip has reached: plain, ready, sending or strict
+	GossipWAN    string // the same for WAN gossip
+	RPC          string // the same for RPC
 	Certificate  string // role in the agent's own certificate, or ""
 	CertNotAfter time.Time
 	// Access is nil if the agent is not a server, or does not send this field.

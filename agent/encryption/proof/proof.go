@@ -397,7 +397,7 @@ func judgeAll(ports []*rpc.ProbeResult, judge func(rpc.ProbeResult) Check) Check
 		switch c := judge(*r); {
 		case combined.OK && !c.OK: // the first failure replaces a success
 			combined = c
-		case combined.OK && combined.Saw == closed: // among successes, a port that is open says more
+		case combined.OK && combined.Saw == closed: // among successes, an open port is more informative than a closed one
 			combined = c
 		case !c.OK:
 			combined.Why += "; " + c.Why

@@ -65,7 +65,7 @@ func (e *Control) methods() []call.Method {
 		call.Permitted(call.Routed(e.calls, wire.MethodACLTokensUsed, call.Free, nil, e.tokensUsed), e.mayReportUses), // only for servers
 		call.Routed(e.calls, wire.MethodACLReplicationStatus, call.Free, ifEnabled[wire.DCSpecificRequest](e), e.replicationStatus),
 		call.Routed(e.calls, wire.MethodACLReport, mayRead, nil, e.accessReport),
-		call.Raw(wire.MethodACLObserved, call.Free, e.observed), // client agents report their own decisions
+		call.Raw(wire.MethodACLObserved, call.Free, e.observed), // client agents report their own ACL decisions
 
 		e.legacy(wire.MethodACLApply), e.legacy(wire.MethodACLGet), e.legacy(wire.MethodACLList), e.legacy(wire.MethodACLGetPolicy),
 	}
@@ -94,7 +94,7 @@ func setMethod[T any](e *Control, name string, homeOf findHome[wire.ACLSetReques
 }
 
 // loginConfigSetMethod returns a method that creates or replaces an auth method or a binding rule, always in this datacenter. The
-// datacenter must be able to have local tokens. Unlike setMethod, it does not serialize run.
+// datacenter must be able to have local tokens. Unlike setMethod, it does not take the write lock for run (see serialized).
 func loginConfigSetMethod[T any](e *Control, name string, run call.Func[wire.ACLSetRequest[T], T]) call.Method {
 	check := func(*wire.ACLSetRequest[T]) error { return e.checkLogins() }
 	return call.Routed(e.calls, name, mayWrite, check, run).WithBody(rpc.AnyBody)

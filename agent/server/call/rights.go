@@ -24,7 +24,7 @@ import (
 type Asker struct {
 	*acl.Caller
 	State *state.Store
-	// ListKeys is acl.enable_key_list_policy: lists of keys need a right of their own.
+	// ListKeys is acl.enable_key_list_policy: lists of KV keys need a right of their own.
 	ListKeys bool
 }
 
@@ -134,7 +134,7 @@ func (r Right) And(other Right) Right {
 }
 
 // hideUnreadable removes from a reply the objects that the caller may not read, and sets ResultsFilteredByACLs. The flag is
-// not set if the request has conditions, because the caller could use it to guess the tags and the metadata of hidden objects.
+// not set if the request selects by tags or metadata, because the flag would tell the caller that a hidden object has them.
 func (r Right) hideUnreadable(a *Asker, req, reply any) {
 	if r.hide == nil || !r.hide(a, reply) {
 		return
@@ -198,7 +198,8 @@ func (ms *Methods) Asker(ctx context.Context, req wire.WithToken) (*Asker, error
 // asker resolves the caller of a method with the right r. It adds channels to ws that are closed when the caller's rights may
 // have changed.
 func (ms *Methods) asker(ctx context.Context, r Right, s *state.Store, ws state.WatchSet, req any) (*Asker, error) {
-	needsNoToken := ms.cfg.Caller == nil || r.free || ctx.Value(byServerKey{}) != nil
+	aclsAreOff := ms.cfg.Caller == nil
+	needsNoToken := aclsAreOff || r.free || ctx.Value(byServerKey{}) != nil
 	if needsNoToken {
 		return &Asker{Caller: acl.Unrestricted(), State: s}, nil
 	}
@@ -233,7 +234,8 @@ func withTimer(method string, run untypedFunc) untypedFunc {
 // duration of run, if the method has a metric.
 func withRights(ms *Methods, name string, r Right, run untypedFunc) untypedFunc {
 	run = withTimer(name, run)
-	if ms.cfg.Caller == nil || r.free || r.inHandler {
+	aclsAreOff := ms.cfg.Caller == nil
+	if aclsAreOff || r.free || r.inHandler {
 		return run
 	}
 	return func(ctx context.Context, req, reply any) error {

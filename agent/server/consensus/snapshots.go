@@ -25,13 +25,13 @@ type snapshots struct {
 	dir     string      // DATA/raft
 	journal *journal    // nil if the snapshots are in memory
 	started atomic.Bool // Raft has started
-	openErr error       // why the first snapshot could not be opened; not used after started is set
+	openErr error       // why the newest snapshot could not be opened; not used after started is set
 
-	byID sync.Map // the *knownSnapshot of each snapshot that was remembered and is still on the disk
+	byID sync.Map // snapshot ID -> *knownSnapshot, the copy of its meta.json; kept while the snapshot is on the disk
 
 	mu          sync.Mutex     // guards the fields below
 	newestKnown *knownSnapshot // the newest snapshot; nil if the snapshots are in memory, or if there is none
-	damagedDirs []string       // folders of snapshots that wait to be replaced
+	damagedDirs []string       // folders of damaged snapshots that wait to be replaced
 }
 
 // Create implements raft.SnapshotStore.
@@ -86,7 +86,7 @@ type snapshotSink struct {
 	coveredBytes int64  // the bytes of the log that this snapshot covers, and no earlier one did
 
 	index, term      uint64 // the last entry of the snapshot
-	size, unmeasured int64  // bytes written in all, and since the disk was measured
+	size, unmeasured int64  // bytes written in all, and since the free disk space was last checked
 	closed           bool
 }
 

@@ -50,12 +50,12 @@ type Config struct {
 	SessionTTLMin time.Duration // session_ttl_min; the default is 10s
 	// NoStreaming turns off the streams over which client agents follow services.
 	NoStreaming bool
-	// Subscribe opens a stream to a server of the datacenter that the request names.
+	// Subscribe opens a stream to a server of the datacenter that the request names. attempt selects the server that is tried first.
 	Subscribe func(ctx context.Context, attempt int, r *subscribe.Request) (*subscribe.Stream, error)
 	// FailoverNext is how long a prepared query waits for one datacenter before it also asks the next. The default is
 	// 1s. FailoverTotal is the timeout for all datacenters together; the default is 7s.
 	FailoverNext, FailoverTotal time.Duration
-	// BackupTrouble returns what Health.Failing says about backups. It may be nil.
+	// BackupTrouble tells Health.Failing whether configured backups are not being made. The function may be nil.
 	BackupTrouble func() *wire.BackupTrouble
 }
 

@@ -48,9 +48,9 @@ func (l *Leader) updateLost(ctx context.Context, edit func(serverView, *state.Lo
 	return l.updateLostLocked(ctx, edit)
 }
 
-// updateLostLocked is updateLost for a caller that holds lostMu. It adds the servers that are gone, removes those that are back,
-// given up or replaced, and writes the record if that has changed it. If a server leaves the record, and neither Raft nor
-// gossip has it, its node is also removed from the catalog.
+// updateLostLocked is updateLost for a caller that holds lostMu. It adds the servers that are gone, removes those that vote
+// again, were given up or were replaced, and writes the record if it has changed. If a server is removed from the record, and
+// neither Raft nor gossip has it, its node is also removed from the catalog.
 func (l *Leader) updateLostLocked(ctx context.Context, edit func(serverView, *state.Lost)) error {
 	// The record must not be written while Lictor's first release or Consul may have to read the log.
 	if !l.cfg.FSM.MayWriteNotes() {
@@ -144,6 +144,7 @@ func (view serverView) isResolved(s wire.LostServer) bool {
 		// failed server the same status. But removeFailed updates the record first, which clears Back.
 		return true
 	}
+	// An evicted server may still answer for revocationDelay, so its revocation can be older than its last answer (Since).
 	since, _ := time.Parse(time.RFC3339, s.Since)
 	if evicted := view.state().Revocation(s.Node); evicted != nil && evicted.Time.After(since.Add(-revocationDelay)) {
 		return true
@@ -178,8 +179,8 @@ func (view serverView) dropReplaced(lost *state.Lost) {
 	}
 }
 
-// isBack reports whether a lost server, or a new server with its name, is in the cluster and alive. To count as back for the
-// first time, the server must also have answered autopilot's last poll.
+// isBack reports whether a lost server, or a new server with its name, is in the Raft configuration and alive in gossip. To
+// count as back for the first time, the server must also have answered autopilot's last poll.
 func (view serverView) isBack(s wire.LostServer) bool {
 	return slices.ContainsFunc(view.members, func(m members.Member) bool {
 		isSame := m.ID == s.ID || wire.SameName(m.Name, s.Node)
@@ -216,7 +217,8 @@ func (l *Leader) removeFailed(ctx context.Context, id, name string) error {
 	view := serverView{Leader: l, members: l.gossipServers()}
 	m := view.member(id)
 	failedOnlyInGossip := m.Status == serf.StatusFailed && view.responds(id)
-	if m.Answers() || failedOnlyInGossip {
+	aliveOrLeaving := m.Answers()
+	if aliveOrLeaving || failedOnlyInGossip {
 		return nil // the server answered a moment ago, so it would not be recorded as lost. Autopilot tries again
 	}
 	if err := l.updateLostLocked(ctx, nil); err != nil {
@@ -290,7 +292,7 @@ func (c *Operator) ForceLeave(ctx context.Context, req *wire.ForceLeaveRequest, 
 		err = l.autopilot.RemoveServer(raftID(id))
 		removed = err == nil
 	}
-	// Second, remove the node from the catalog: directly if gossip does not have it, and otherwise by marking the member as
+	// Second, remove the node from the catalog: directly if gossip does not have it, and otherwise by marking a failed member as
 	// left.
 	switch m := members.Named(l.cfg.LAN.MembersNamed(req.Node), req.Node); {
 	case err != nil:

@@ -49,7 +49,7 @@ func (e *Enforcer) secureSetFromPeer(ctx context.Context, peer rpc.Peer, req *wi
 	// A stolen client, or another datacenter, must not make this datacenter send plaintext.
 	case req.Lower && !isServerOrOperator:
 		return nil, errLowering
-	// A stolen client must not make the cluster give out certificates again.
+	// A stolen client must not begin a new change: during a change, agents get certificates without a join token (see adopt).
 	case peer.Classes() == wire.AllowClient && e.cfg.TLS.RPC().VerifyIncoming && !plan.Changes():
 		return nil, errNotFromClient
 	// Another datacenter must not restart a finished change, because no machine can be evicted during a change.
@@ -193,8 +193,8 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 	if err != nil {
 		return err
 	}
-	// A key change and a change of the encryption exclude each other: no step is taken during a key change, and no machine can
-	// be evicted during the steps.
+	// A change of the gossip key and a change of the encryption exclude each other: no step is taken during a key change, and no
+	// machine can be evicted during the steps.
 	if !req.Hold {
 		if err := e.Keys.AwaitEnd(ctx); err != nil {
 			return err
@@ -272,7 +272,7 @@ func (e *Enforcer) setTarget(p *wire.SecurePlan, req *wire.SecureSetRequest, fir
 //
 // Gossip tags normally show that step. But in a large pool, the tags of client agents may be outdated and show too low a step, so
 // presentStep asks the agents. If an agent does not answer, the result may still be too low. That is safe when the encryption is
-// raised. With req.Lower it is an error, because agents would skip steps on the way down.
+// raised. With req.Lower, a missing answer is an error, because agents would skip steps on the way down.
 func (e *Enforcer) presentStep(ctx context.Context, req *wire.SecureSetRequest) (wire.SecureStep, error) {
 	if _, plan := e.cfg.State().SecurePlan(nil); plan.HasStep() {
 		return plan.Step, nil
@@ -333,8 +333,9 @@ func (e *Enforcer) checkAgentsTrust(ctx context.Context, root *wire.CARoot) erro
 	return nil
 }
 
-// secureConfirm records an agent's confirmation of a step or a key phase on the leader. It also compares the clocks. With a
-// wrong clock, the next step can succeed, but the agent is cut off hours later, when certificates are renewed.
+// secureConfirm records on the leader that an agent has confirmed a step, or a phase of a gossip key change. It also compares the
+// agent's clock with the leader's. With a wrong clock, the next step can succeed, but the agent is cut off hours later, when
+// certificates are renewed.
 func (e *Enforcer) secureConfirm(_ context.Context, req *wire.SecureConfirmation, reply *wire.SecureConfirmReply) error {
 	if clockOffset := tlsutil.DescribeClock(req.Clock, time.Now()); clockOffset != "" && !req.Clock.IsZero() {
 		// Record the wrong clock as a problem of the next step (Ahead), and ask the agent to confirm again later.

@@ -60,7 +60,7 @@ type Options struct {
 	Members   []serf.Member
 	Agents    func() []wire.EncryptionRow // how the agents encrypt; may be nil
 	ACL       access.Settings
-	TTL       time.Duration // the lifetime of certificates, and the time for renewing expired ones; 0 means the default
+	TTL       time.Duration // the lifetime of certificates, and how long an expired one can still be renewed; 0 means the default
 	Hold      time.Duration // how long calls wait for a leader; 0 means two seconds
 	Reads     *atomic.Int64 // counts how often the state is read; may be nil
 	// Failover is how long a prepared query waits for a datacenter before it asks the next one, too. 0 means one hour, so that
@@ -69,8 +69,8 @@ type Options struct {
 	// AutoEncrypt lets the server issue certificates to client agents with auto_encrypt.
 	AutoEncrypt bool
 	Datacenters secureplan.Memory
-	VerifyEvery time.Duration // raft_logstore.verification.interval; 0 turns the comparison off
-	// NoMonitor is for tests that call Observe themselves.
+	VerifyEvery time.Duration // raft_logstore.verification.interval; 0 turns the verification off
+	// NoMonitor keeps Methods.Monitor from running, for tests that run its rounds themselves with Methods.Observe.
 	NoMonitor bool
 	Subscribe func(ctx context.Context, attempt int, req *subscribe.Request) (*subscribe.Stream, error) // may be nil
 }

@@ -74,7 +74,8 @@ func sourcesOf(e wire.ConfigEntry) (all []wire.Fields) {
 	return all
 }
 
-// seesIntention reports whether the caller may read the intentions between two services.
+// seesIntention reports whether the caller may read the intentions between two services. The right for either service is enough.
+// Report mode records only the check of the destination, because Rules().Allow, unlike May, records nothing.
 func seesIntention(a *call.Asker, source, destination string) bool {
 	return seesMesh(a) || a.Rules().Allow(acl.Intention, source, acl.Read) || a.May(acl.Intention, destination, acl.Read)
 }
@@ -122,7 +123,7 @@ func getIntention(
 	return idx, nil
 }
 
-// fromSameCluster reports whether an intention and a request name the same peer and sameness group as the source.
+// fromSameCluster reports whether an intention and a request agree on the peer and the sameness group of the source.
 func fromSameCluster(i *wire.Intention, servicePair *wire.IntentionEnds) bool {
 	return i.SourcePeer == servicePair.SourcePeer && i.SourceSamenessGroup == servicePair.SourceSamenessGroup
 }
@@ -182,8 +183,8 @@ func mayCheck(a *call.Asker, req *wire.IntentionQuery) error {
 	return requireEntry(a, "service-defaults", req.Check.DestinationName)
 }
 
-// checkIntention says whether Consul would let one service call another one. An intention with rules for single requests
-// has no action, and so does not allow a connection.
+// checkIntention says whether Consul would let one service call another one. An intention with rules for HTTP requests
+// (Permissions) has no action, and so does not allow a connection.
 func (e *Manager) checkIntention(_ context.Context, req *wire.IntentionQuery, reply *wire.IntentionVerdict) error {
 	if req.Check == nil {
 		return errNoCheck

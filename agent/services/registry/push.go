@@ -17,12 +17,12 @@ import (
 
 // This file is the sending half of anti-entropy: it sends the local changes to the catalog. sync.go finds the
 // differences. A check is "undecided" while it has no reliable status after a restart of the agent. Such a check is not sent, and
-// may withhold its service too: see restart.go.
+// its service may be held back too: see restart.go.
 
 // refusal records that the servers refused to register or to remove an item: a service, a check or the node. The item
 // is retried with its own backoff, so that it does not delay other items.
 type refusal struct {
-	version any           // what was sent; a newer version is sent at once
+	version any           // the refused version of the item (see sendEach); a newer version is sent at once
 	reason  string        // error of the servers, as it was logged
 	pause   time.Duration // pause before the next attempt; grows with each refusal
 	retryAt time.Time     // time of the next attempt
@@ -116,7 +116,7 @@ func (r *round) recordRefusal(item string, version any, err error) {
 	}
 }
 
-// nextRetry returns the time of the next attempt for any refused item.
+// nextRetry returns the earliest time at which a refused item is tried again. refused must not be empty.
 func nextRetry(refused map[string]refusal) time.Time {
 	first := slices.MinFunc(slices.Collect(maps.Values(refused)), func(a, b refusal) int { return a.retryAt.Compare(b.retryAt) })
 	return first.retryAt

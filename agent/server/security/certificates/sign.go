@@ -43,7 +43,7 @@ func (iss *Issuer) signMethod() call.Method {
 		}
 		reply := &wire.IssuedCert{}
 		if peer.Classes()&wire.AllowServer != 0 {
-			// A server forwards a request because it lacks the CA's key. It tries the other servers itself (see signAnywhere).
+			// A server forwards a request because it lacks the CA's key. That server tries the remaining servers itself (see signAnywhere).
 			return reply, iss.signHere(ctx, req, reply)
 		}
 		return reply, iss.signAnywhere(withApplicantAddr(ctx, peer.IP()), req, reply)
@@ -128,7 +128,7 @@ func (iss *Issuer) authorizeToken(ctx context.Context, req *wire.SignRequest) (*
 	return a.Caller, a.Require(acl.Node, r.Node, acl.Write)
 }
 
-// signHere issues a certificate with the key of this server, if the token of the request permits it.
+// signHere issues a certificate with this server's copy of the CA's private key, if the token of the request permits it.
 func (iss *Issuer) signHere(ctx context.Context, req *wire.SignRequest, reply *wire.IssuedCert) error {
 	rights, err := iss.authorizeToken(ctx, req)
 	if err != nil {
@@ -155,7 +155,7 @@ func (iss *Issuer) signAnywhere(ctx context.Context, req *wire.SignRequest, repl
 	return err
 }
 
-// sign issues a certificate with the key of this server.
+// sign issues a certificate with this server's copy of the CA's private key. Without that key, it returns wire.ErrNoCAKey.
 func (iss *Issuer) sign(ctx context.Context, rights *acl.Caller, req *wire.SignRequest, reply *wire.IssuedCert) error {
 	root, err := iss.Signer()
 	if err != nil {
