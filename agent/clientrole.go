@@ -76,7 +76,7 @@ func (r clientRole) Notice(ev serf.Event) {
 // MayRemoveFromWAN has nothing to refuse, because a client agent is not in the WAN pool.
 func (clientRole) MayRemoveFromWAN(context.Context, string, string) error { return nil }
 
-// A client agent has no RPC port and no Raft, so the other methods have nothing to do.
+// A client agent has no RPC port and no Raft, so the methods below have nothing to do.
 
 func (clientRole) Reload(server.Reloadable) error                        { return nil }
 func (clientRole) WouldRefuse(*tlsutil.Configurator) (_, _ []netip.Addr) { return nil, nil }

@@ -58,21 +58,21 @@ type Pool struct {
 	subscribers subscribers
 
 	index      *memberIndex
-	feed       indexFeed
-	accepted   acceptedCache
+	feed       indexFeed                // carries Serf's events to index
+	accepted   acceptedCache            // what each live member has announced
 	serfEvents memberlist.EventDelegate // Serf's own delegate
 
 	started          atomic.Pointer[serf.Serf] // nil until Serf has started
 	memberlistConfig *memberlist.Config        // includes the delegates that Serf has set
 	serfSettings     *serf.Config              // Serf reads this node's tags from it
-	local            localAddress
+	local            localAddress              // guards this node's address in memberlist, which each change of tags writes
 
-	joined           joinTime
-	hadLeft          bool          // see Config.hadLeft
+	joined           joinTime      // when the pool first had other members
+	hadLeft          bool          // at the start, Serf's snapshot said that this node had left; see Config.hadLeft
 	mustAnnounceJoin atomic.Bool   // some member may list this node as leaving, so it must broadcast a new join intent
 	announcedJoin    atomic.Bool   // this node has broadcast a join intent to other members
 	joinLock         chan struct{} // a semaphore, held during each Serf join, and never released once this node leaves
-	rejoinNow        chan struct{} // makes maintain start rejoin
+	rejoinNow        chan struct{} // a value makes the loop Pool.maintain start Pool.rejoin
 
 	leave        func() error  // calls leaveOnce, at most once
 	leaveStarted chan struct{} // closed when this node begins to leave
@@ -87,7 +87,7 @@ type Pool struct {
 	keyringOpMu sync.Mutex // held during an operation on the keyrings of all members
 	tagsMu      sync.Mutex // held during UpdateTags
 
-	moves           moveTracker
+	moves           moveTracker    // refuses a machine that takes over the name of a recently failed member
 	advertised      netip.AddrPort // where other members reach this node
 	outdatedEntries chan pushState // entries of other members' lists that have this server at another address
 
@@ -98,7 +98,7 @@ type Pool struct {
 
 // Open binds the pool's port, starts Serf, and rejoins the members of Serf's snapshot in the background. To join new
 // members, use Join or RetryJoin. After an error no socket stays open, and the keyring file and its marker file are
-// unchanged.
+// unchanged. The marker file records how the pool was encrypted: see Config.markerPath.
 func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()

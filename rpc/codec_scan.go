@@ -54,7 +54,7 @@ type scanner struct {
 	skip    uint64 // payload bytes of the current object that have not arrived
 	depth   int
 	left    [maxDepth + 1]uint64 // objects missing in each open container
-	head    [9]byte              // an incomplete format byte with its length
+	head    [9]byte              // a format byte and its length bytes, while only headLen of them have arrived
 	headLen int
 }
 
@@ -281,7 +281,7 @@ func skipRest(br *bufio.Reader, sc *scanner, beforeBlock func()) error {
 	return err
 }
 
-// clip cuts s to at most n bytes.
+// clip cuts a string that is longer than n bytes to that length, and appends "...".
 func clip(s string, n int) string {
 	if len(s) > n {
 		return s[:n] + "..."

@@ -10,8 +10,8 @@ import (
 
 // This file limits how many TLS handshakes compute at the same time. When a server fails, thousands of agents connect to the
 // other servers at the same moment. If all those handshakes were runnable, each Raft message would wait behind seconds of
-// cryptography, just when the servers must elect a leader. All handshakes would also finish late, instead of most of them
-// early.
+// cryptography, just when the servers must elect a leader. And handshakes that share the processors all finish late, while
+// in a queue most of them finish earlier.
 //
 // A handshake holds a permit from the arrival of its complete ClientHello until it sends its answer. It never waits for the
 // peer in that time, so a silent peer delays no other handshake. Each peerGroup has its own permits: servers do not wait for

@@ -289,7 +289,8 @@ func (c *Configurator) IdentifyMember(chain []*x509.Certificate, gracePeriod tim
 		return Identity{}, err
 	}
 	id := identityOf(leaf, st.cfg.Datacenter, st.cfg.Domain)
-	// The CAs of AcceptClients may give only RoleClient. Any other role needs a certificate from one of our own CAs.
+	// The CAs that AcceptClients has added for auto_encrypt and auto_config may give only RoleClient. Any other role needs a
+	// certificate from one of our own CAs.
 	hasExtraClientCAs := st.clients != st.rpc // without such CAs, both are the same pointer
 	if id.Role != RoleClient && hasExtraClientCAs {
 		fromOurCA := st.rpc.pool != nil && verifyCerts(leaf, chain[1:], st.rpc.pool, verifyAt, x509.ExtKeyUsageClientAuth) == nil

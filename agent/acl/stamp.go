@@ -13,8 +13,8 @@ import (
 // All code that caches an answer, or waits for the next one, compares that stamp with the current stamp. The stamp travels between
 // agents in wire.QueryMeta.Rights, because only the answering server knows which rights it has applied.
 
-// Stamp identifies the caller's rights: the rules, the default policy and the mode. It is the same on all agents that
-// decide alike, and is never 0. It takes the same time for any number of rules.
+// Stamp identifies the caller's rights: the rules, the default policy and acl.mode. It is the same on all agents that
+// agree on these three, and is never 0. It takes the same time for any number of rules.
 func (c *Caller) Stamp() uint64 {
 	// The two lowest bits are flags, and the other bits are from the digest of the rules.
 	const (
@@ -80,7 +80,7 @@ func digestOfRules(rules []Rule) uint64 {
 	return digest(b)
 }
 
-// digestOfSets returns a hash of the sets and of the default policy.
+// digestOfSets returns a hash of the default policy and of the rule set of each resource.
 func (m *Rules) digestOfSets() uint64 {
 	b := []byte{byte(m.fallback)}
 	for _, s := range m.byResource {

@@ -45,7 +45,7 @@ func (b *builder) flatten() map[string]value {
 		}
 	}
 	walk(schema(), b.tree)
-	for key, text := range b.resolved {
+	for key, text := range b.resolved { // addresses, with their templates and defaults applied
 		out[key] = value{display: text}
 	}
 	return out

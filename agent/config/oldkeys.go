@@ -9,7 +9,7 @@ import (
 // keys. The tables of the old keys are in schema_table.go.
 
 // fillOldKeys moves the values of old keys to the new ones, unless these are set too.
-// acl_datacenter also turns access control on, and acl_replication_token the replication of tokens.
+// acl_datacenter also turns access control on, and acl_replication_token also turns the replication of tokens on.
 func (p *problems) fillOldKeys(n *treeNode) {
 	for _, key := range oldKeys {
 		v := n.get(key.old)

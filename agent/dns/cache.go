@@ -42,7 +42,7 @@ type key struct {
 // data is the result of a lookup, with the records made from it. It is immutable, except for
 // its atomic and lazy fields.
 type data struct {
-	settings      *generation
+	settings      *generation             // the version of the DNS settings at the lookup; only queries with the same version use the data
 	node          *wire.Node              // nil if there is none
 	hasNodesBelow bool                    // set if node is nil, but another node's name ends in a dot and this name
 	instances     []wire.CheckServiceNode // only healthy ones
@@ -57,8 +57,8 @@ type data struct {
 	confirmedAt      atomic.Int64                   // when servers last confirmed the data, in Unix nanoseconds
 	unreachableSince atomic.Int64                   // when servers stopped answering, in Unix nanoseconds; 0 while they answer
 	sets             [2][kindCount]lazy[*recordSet] // by zone.index and recordKind
-	tagSuffixes      lazy[map[string]bool]          // see hasTagBelow
-	ports            lazy[map[string]*data]         // see withPort
+	tagSuffixes      lazy[map[string]bool]          // every part of an instance's tag that follows a dot; see hasTagBelow
+	ports            lazy[map[string]*data]         // by port name, the instances that have that port; see withPort
 }
 
 func (d *data) empty() bool { return d.node == nil && len(d.instances) == 0 }
@@ -80,7 +80,7 @@ func (l *lazy[T]) get(compute func() T) T {
 	return l.value
 }
 
-// changed reports whether the source has announced a change.
+// changed reports whether this server's state store has signaled a change since d was read. It is always false without d.watch.
 func (d *data) changed() bool {
 	for _, ch := range d.watch {
 		select {
@@ -265,7 +265,7 @@ func (s *Server) keepFresh(ctx context.Context, entry *cacheEntry) {
 		oldData := entry.data.Load()
 		query := readOptions{minIndex: oldData.index, rights: oldData.rights, wait: refreshWait}
 		if oldData.unreachableSince.Load() != 0 {
-			query = readOptions{} // the servers may come back with an older state
+			query = readOptions{} // do not wait for the old index: the servers may come back with an older state
 		}
 		callCtx, cancel := context.WithTimeout(ctx, refreshWait+refreshWait/16+refreshSlack) // servers add up to 1/16 as jitter
 		d, err := s.fetch(callCtx, oldData.settings, entry.key, query)

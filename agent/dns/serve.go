@@ -46,7 +46,7 @@ func (s *Server) Serve(ctx context.Context, l *Listener) error {
 	defer l.Close()
 
 	fail := func(err error) {
-		if !l.isFinishing() { // during Finish the error is expected, and answers may still be sent
+		if !l.isFinishing() { // Listener.Finish ends the loops on purpose, and the sockets must stay open for the last answers
 			cancel(err)
 		}
 	}

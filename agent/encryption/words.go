@@ -14,6 +14,8 @@ import (
 )
 
 // This file says in words how the agents encrypt, for the command line and for the web page.
+//
+// A "ladder" is the way of one gossip pool, or of RPC, to full encryption. Its steps are the postures plain, ready, sending and strict.
 
 // Mood says whether a text has good or bad news.
 type Mood string
@@ -401,8 +403,8 @@ func FindingText(f wire.EncryptionFinding) string {
 // Lowest returns the lowest step that an agent has reported or last announced, for RPC and the gossip of each pool.
 func Lowest(r *wire.EncryptionRow) tlsutil.Posture { return newAgent(r).lowest() }
 
-// WithoutStaleFields returns the row without the fields that may be wrong because its tag lags. A strict posture stays, because an agent
-// encrypts at least as well as its tag says.
+// WithoutStaleFields returns the row without the fields that may be wrong because they come from an outdated gossip tag. A strict
+// posture stays, because an agent encrypts at least as well as its tag says.
 func WithoutStaleFields(r wire.EncryptionRow) wire.EncryptionRow {
 	if !r.TagMayLag {
 		return r

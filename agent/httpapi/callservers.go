@@ -16,8 +16,8 @@ import (
 // This file calls the servers. For reads, it turns the parameters of a request into
 // the options of an RPC call, and the metadata of the reply into headers.
 //
-// A handler reads with readFromServers, and then writes the body of the answer itself. It writes with callServers, or with relay or
-// callAndConfirm, which also answer the request. read.go has the reads that can be cached or shared.
+// A handler reads with readFromServers, and then writes the body of the answer itself. It changes data with callServers, or with
+// relay or callAndConfirm, which also answer the request. read.go has the reads that can be cached or shared.
 
 // readKind says which parameters and headers a read has. Each kind includes the features of the kinds before it.
 type readKind uint8
@@ -132,7 +132,7 @@ func sendRead[R any, P withMeta[R]](ctx context.Context, a *API, method string, 
 		tooStale := o.AllowStale && o.MaxStaleDuration > 0 && reply.Meta().LastContact > o.MaxStaleDuration
 		if tooStale {
 			o.AllowStale, o.MaxStaleDuration = false, 0
-			reads.WaitUntil(o, deadline)
+			reads.WaitUntil(o, deadline) // does not wait: it sets the wait time of the next call to what remains
 			continue
 		}
 		reply.Meta().ConsistencyLevel = consistency(o)

@@ -18,7 +18,8 @@ import (
 //   - For a large answer or many callers, identical requests at the same time share one call (reads.Sharer).
 //   - Otherwise each request makes a call.
 //
-// Callers who wait for the instances of a service get their answer from a view instead, if there is one (read_view.go).
+// Callers who wait for the instances of a service get their answer from a view instead, if there is one. A view is this agent's
+// copy of the instances, which a stream from a server keeps up to date (read_view.go).
 
 // fetcher returns a reads.FetchFunc that calls a method. encode appends the JSON for the reply, or returns nil if the requested object
 // does not exist.
@@ -153,6 +154,6 @@ func (a *API) pace(r *request, o *wire.QueryOptions) {
 	if r.pacing.IsPaced() && o.MinQueryIndex > 0 {
 		deadline := time.Now().Add(o.MaxQueryTime)
 		r.pacing.AwaitTurn(r.Context())
-		reads.WaitUntil(o, deadline)
+		reads.WaitUntil(o, deadline) // does not wait: it only shortens o.MaxQueryTime
 	}
 }

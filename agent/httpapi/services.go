@@ -45,7 +45,7 @@ func (a *API) apiService(s *wire.NodeService) *api.AgentService {
 
 // setContentHash sets ContentHash to the same value as a Consul agent would. So a client that waits
 // for a change can move between the two kinds of agents and does not see a change that
-// never happened. Tags in the client module define which fields are part of the hash.
+// never happened. The struct tags of api.AgentService define which fields are part of the hash.
 func setContentHash(s *api.AgentService) error {
 	hashed := *s
 	hashed.CreateIndex, hashed.ModifyIndex, hashed.ContentHash = 0, 0, ""

@@ -42,7 +42,7 @@ func (f *secureFollower) followKeys(ctx context.Context, change *wire.KeyChange)
 }
 
 // changeKeys applies the phase of the change to each encrypted gossip pool.
-// In the last phase, a member also writes the new key into member.json, so that it can start even without its keyring file.
+// In the last phase, an enrolled agent also writes the new key into member.json, so that it can start even without its keyring file.
 func (k *Keeper) changeKeys(ctx context.Context, change *wire.KeyChange) error {
 	key, err := k.newGossipKey(ctx, change.Key)
 	if err != nil {

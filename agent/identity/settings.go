@@ -39,6 +39,7 @@ type Settings struct {
 	AutoEncryptFallback bool
 }
 
+// isMember reports whether the agent has enrolled, and uses the certificate from the cluster. It says nothing about gossip.
 func (s *Settings) isMember() bool { return s.Enrolled && s.usesClusterCertificate() }
 
 // stateDir returns data_dir, or "" if the agent keeps nothing on disk.

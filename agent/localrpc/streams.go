@@ -35,7 +35,7 @@ type streams struct {
 
 	mu      sync.Mutex              // guards the fields below
 	open    map[uint64]*openStream  // by the sequence number of the request
-	nextID  uint64                  // the next key of queries
+	nextID  uint64                  // the ID that the next entry of queries gets
 	queries map[uint64]pendingQuery // the Serf queries that were sent to the client as events
 }
 

@@ -37,8 +37,8 @@ type Home struct {
 type HomeMemory struct {
 	Cluster string       `json:",omitempty"` // ID of the home cluster; "" if it announces none
 	Servers []HomeServer `json:",omitempty"` // its servers, as of the last time one was alive; empty before a choice
-	// Before is the ID of the previous home cluster, if the agent has left it without proof that it is gone. The agent returns to
-	// that cluster if it comes back.
+	// Before is the ID of the previous home cluster, if the agent has switched away without proof that it is gone. The agent
+	// returns to that cluster if it comes back.
 	Before string `json:",omitempty"`
 }
 
@@ -60,7 +60,7 @@ func (h *Home) Memory() HomeMemory {
 	return h.memory
 }
 
-// settleTime is how long the first choice may still change, because gossip reports the members of a join one by one.
+// settleTime is how long a choice from scratch may still change, because gossip reports the members of a join one by one.
 const settleTime = time.Second
 
 // Choose takes all servers of the datacenter in gossip, updates the choice of the home cluster, and returns the servers of that
@@ -89,7 +89,7 @@ func (h *Home) Choose(servers []Member) []Member {
 	return m.remember(servers)
 }
 
-// largestCluster returns the ID of the cluster with the most servers. In a tie, it returns the oldest.
+// largestCluster returns the ID of the cluster with the most servers. In a tie, it returns the oldest cluster, whose ID sorts first.
 func largestCluster(servers []Member) string {
 	size := map[string]int{}
 	for _, s := range servers {

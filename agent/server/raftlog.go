@@ -89,8 +89,8 @@ func (l *RaftLog) Close() { l.node.Shutdown() }
 // checkData checks that this server may run on its data. It first compares the configured protections with the record of the last
 // run. That is usually enough. Two further checks need the content of the data:
 //
-//   - The takeover check, if Consul was the last program to use the data. It is not repeated until Consul has used the data
-//     again: a service mesh proxy prevents a takeover, but one that is registered later must not keep a server from starting.
+//   - The takeover check, if Consul was the last program to use the data. Once passed, it is skipped until Consul has used the
+//     data again: a service mesh proxy prevents a takeover, but one that is registered later must not keep a server from starting.
 //   - The check for lost ACLs, if access control is off, and no record says whether it was on in the last run.
 //
 // For these two, checkData scans the newest snapshot itself, and sets hooks in rc. consensus.New passes the log entries to

@@ -11,10 +11,10 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file has the login, the lists of tokens, policies and roles, and the list of tokens that may use a key. These pages have no
-// live updates: lists of tokens are long, and an update must not replace a form or a secret.
+// This file has the login, the lists of tokens, policies and roles, and the list of tokens that may use a KV key. These pages have
+// no live updates: lists of tokens are long, and an update must not replace a form or a secret.
 
-// accessPage is any page of Access. The fields that are set select the page.
+// accessPage is any page of the menu item "Access". The fields that are set select the page.
 type accessPage struct {
 	Off                 bool       // access control is off
 	Self                *aclObject // the token with which the visitor asks; nil if it is unknown
@@ -35,7 +35,7 @@ type accessPage struct {
 
 	// Permitted says which tokens may use Key. For a list, it has only the ACL settings. It is nil if the servers cannot tell.
 	Permitted *wire.ACLPermitted
-	Key       string // the key that the visitor has asked about
+	Key       string // the KV key that the visitor has asked about
 	Writers   int    // the number of tokens that may write Key
 	Readers   int    // the number of tokens that may only read Key
 
@@ -116,7 +116,8 @@ func (u *UI) access(v *visit, subpath string) (any, error) {
 }
 
 // newAccessPage returns what all pages of Access need: the visitor's token, the primary datacenter, and whether the visitor may change
-// anything. It ignores errors of the API, because the request for the content of the page reports them.
+// anything. It ignores errors of the API, because the request for the content of the page reports them. It logs the visitor out
+// if the token is no longer valid.
 func newAccessPage(v *visit, kind aclKind) *accessPage {
 	p := &accessPage{Kind: kind}
 	var err error

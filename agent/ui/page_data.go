@@ -54,7 +54,7 @@ func (s pageData) Link(page, name string, params ...string) string {
 // ToKey returns the URL of a key or a folder, with more parameters.
 func (s pageData) ToKey(key string, params ...string) string { return s.Link("keys", key, params...) }
 
-// ToState returns the URL of a list with only the rows of one class.
+// ToState returns the URL of a list with only the rows in one state. class is a Value of States, such as "bad".
 func (s pageData) ToState(page, class string) string {
 	link, query, _ := strings.Cut(s.To(page), "?")
 	return link + "?" + strings.TrimSuffix("status="+class+"&"+query, "&")

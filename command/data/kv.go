@@ -81,7 +81,8 @@ func readKeys(h *cli.HTTPClient, key string, recurse bool, q *api.QueryOptions) 
 	return api.KVPairs{p}, err
 }
 
-// writeKey writes a key with the verb set, cas, lock or unlock. It returns false if the condition does not hold.
+// writeKey writes a key with the verb set, cas, lock or unlock. It returns false if the verb's condition does not hold. For a key
+// that must be sent in a transaction, such a failed condition is also an error.
 func writeKey(h *cli.HTTPClient, verb api.KVOp, p *api.KVPair) (written bool, err error) {
 	switch kv := h.KV(); {
 	case !survivesInPath(p.Key):

@@ -61,9 +61,9 @@ func evict(in *cli.Invocation, node string, confirmed, dryRun, force bool) int {
 		in.UI.Warn(cli.EscapeText("No member has the name " + node +
 			". Unless you have shut it out before, check the spelling: " + cli.Program + " members"))
 	}
-	self, _ := c.Identity()
-	asksClient := slices.ContainsFunc(members, func(m *api.AgentMember) bool { return m.Name == self && !cli.IsServer(m) })
-	if asksClient {
+	agentName, _ := c.Identity()
+	talksToClientAgent := slices.ContainsFunc(members, func(m *api.AgentMember) bool { return m.Name == agentName && !cli.IsServer(m) })
+	if talksToClientAgent {
 		return in.Fail("Only a server can shut out a machine. Run the same command on one.")
 	}
 	in.UI.Output(cli.EscapeText(evictionPlan(node, isServer)))

@@ -2,8 +2,8 @@
 // The agent uses it to allow some requests only to its operators: root, and the user that
 // the agent runs as.
 //
-// The kernel gives the answer, which costs a few system calls. In a container that
-// shares the machine's network, its root cannot be told apart from the machine's root.
+// The kernel gives the answer, which costs a few system calls. The root user of a container that
+// shares the machine's network cannot be told apart from the machine's root.
 package peercred
 
 import (
@@ -60,8 +60,8 @@ func tcpPeer(conn net.Conn) (uint32, error) {
 	return socketOwner(remote.AddrPort(), local.AddrPort())
 }
 
-// onThisMachine reports whether addr is an address of this machine. It also returns true if that cannot be determined, so
-// that the caller's user is still looked up.
+// onThisMachine reports whether addr is an address of this machine. It also returns true if the interfaces cannot be listed,
+// so that the caller's user is still looked up.
 func onThisMachine(addr netip.Addr) bool {
 	if addr.IsLoopback() {
 		return true

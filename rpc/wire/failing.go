@@ -46,7 +46,7 @@ func (s UnprotectedServer) Complaint() string {
 	return "permits what the other servers refuse"
 }
 
-// FailingSink is an enforced sink of an agent's audit log that cannot be written.
+// FailingSink is a destination of an agent's audit log that cannot be written. Delivery to it is enforced, so the agent refuses requests.
 type FailingSink struct{ Node, Sink string }
 
 // IndexedFailing is the reply of Health.Failing.

@@ -56,7 +56,7 @@ type Config struct {
 	Apart []string
 	// Says returns a member's own report of its encryption. The member must have presented its certificate to the agent that
 	// received the report. There are several reports if it is not clear which one is the member's. Reports that come with an error
-	// are only used for their inventory. If Says is nil, no member is strict.
+	// are only used for their inventory (the list of keys, certificates and listeners). If Says is nil, no member is strict.
 	Says func(context.Context, gossip.Member) ([]wire.EncryptionReport, error)
 	// Probe probes a TCP port. Nil means rpc.Probe.
 	Probe func(context.Context, rpc.ProbeConfig) rpc.ProbeResult
@@ -130,7 +130,7 @@ func memberOf(gm gossip.Member, kind gossip.Kind) Member {
 	}
 }
 
-// probe probes all ports of one member at the same time. pool is nil if its gossip has no port.
+// probe probes all ports of one member at the same time. pool is nil for a member of a network area, which has no gossip port.
 func (cfg Config) probe(ctx context.Context, pool Pool, gm gossip.Member, m Member) evidence {
 	var found evidence
 	var wg sync.WaitGroup
@@ -324,7 +324,7 @@ func (m *Member) openListeners() (kinds []string) {
 	return kinds
 }
 
-// Node returns a name that is the same for a member in both pools.
+// Node returns a name that is the same for a member in all pools: "<node>.<datacenter>".
 func (m Member) Node() string {
 	if m.Pool == gossip.LAN.String() {
 		return m.Name + "." + m.Datacenter

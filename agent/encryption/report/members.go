@@ -48,7 +48,8 @@ var (
 	pools    = []string{lan, wan, gossip.Area.String()}
 )
 
-// collectAgents returns the agents that the status or a proof knows, sorted by name. Each has its row, its tests and its inventory.
+// collectAgents returns the agents that appear in the rows of "lictor encryption status" or in proofs, the results of "lictor encryption
+// verify", sorted by name. Each has its row, its tests and its inventory (its list of keys, certificates and listeners).
 func collectAgents(rows []wire.EncryptionRow, proofs []*proof.Report) (list []*agent) {
 	byName, keyBits := map[string]*agent{}, map[string]int{}
 	add := func(row wire.EncryptionRow) *agent {
@@ -188,7 +189,7 @@ func (a *agent) withoutAddress(text string) string {
 func (r *Report) addMember(a *agent) {
 	m := Member{Name: a.name, ID: a.ID, Address: a.Address, Server: a.Server, Program: program(a.Build), Result: Strict, Tests: []Test{}}
 	worsen := func(result Result) {
-		m.Result = results[min(slices.Index(results, m.Result), slices.Index(results, result))]
+		m.Result = results[min(slices.Index(results, m.Result), slices.Index(results, result))] // results has the worst first
 	}
 	d := r.datacenter(a.Datacenter)
 	if a.Server {

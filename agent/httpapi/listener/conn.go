@@ -21,7 +21,8 @@ type Conn struct {
 	done    func() // removes the connection from the counts of connLimit
 	headers *headerMeter
 
-	// The following fields are for a request that is parked, and that the HTTP server later reads again: see parked.go.
+	// The following fields are for a "parked" request: a blocking query that waits outside the HTTP server, to save memory. After the
+	// wait, the server gets the connection back, and reads the same request again: see parked.go.
 	listener   *limitListener // the listener that can park this connection; nil if it cannot be parked
 	replay     []byte         // the text of the parked request, which Read returns before new bytes
 	onReplayed func()         // called when the server has read all of replay, or closes the connection; may be nil

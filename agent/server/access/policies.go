@@ -199,7 +199,8 @@ func resolveMethod[Req, Reply any, P movableRead[Req], R call.ReadReply[Reply]](
 		if wire.RefusedByACLs(err) || !e.calls.Here(P(req).RequestDatacenter()) {
 			return err
 		}
-		// PrimaryKnown is also called after a success, so that the token is in the cache when the primary fails later.
+		// PrimaryKnown reads the cache of answers from the primary, and fills it in the background. So it is called even after a success:
+		// the token is then in the cache when the primary fails later.
 		cached := e.cfg.Settings.PrimaryKnown(P(req).RequestToken())
 		if err == nil || cached == nil || len(cached.Policies)+len(cached.Roles) == 0 {
 			return err

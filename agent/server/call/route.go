@@ -95,7 +95,7 @@ func (ms *Methods) attemptContext(ctx context.Context, o *wire.QueryOptions, lea
 		return ctx, func() {}
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	cutOff := ms.refreshCutOff()
+	cutOff := ms.refreshCutOff() // cutOff.ctx ends when cutOff.value is out of date
 	unregister := context.AfterFunc(cutOff.ctx, func() { cancel(errMoved) })
 	stop := func() { unregister(); cancel(nil) }
 	if !cutOff.value {
@@ -131,7 +131,7 @@ func routeOnce(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, r
 		leadership := ms.refreshLeadership()
 		return ms.AtLeader(ctx, c, func(ctx context.Context) error { return r.answerLocally(ctx, leadership.ctx.Done(), req, reply) })
 	}
-	relay := ms.relay.Load()
+	relay := ms.relay.Load() // relay.value is zero if there is no relay, and relay.ctx ends when the relay changes
 	if relay.value == (peer{}) || ms.lacksMethod(relay.value, r.method) || ms.cfg.Consensus.IsLeader() {
 		return r.answerLocally(ctx, relay.ctx.Done(), req, reply)
 	}

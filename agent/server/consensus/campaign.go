@@ -54,7 +54,7 @@ func (n *Node) isElectionPending(electionTimeout time.Duration) bool {
 	if last := n.leaderContact.Load(); last != nil && !last.at.Before(*backedAt) { // a leader has sent a message since, so that election is over
 		return false
 	}
-	if n.diskWatch.inFlight.Load() > 0 { // the write may be that of the term or the vote
+	if n.diskWatch.inFlight.Load() > 0 { // a disk write is in progress, which may be storing that election's term or vote
 		return true
 	}
 	timeForWrites := electionWrites * time.Duration(n.diskWatch.lastDuration.Load())

@@ -20,7 +20,7 @@ type machine struct {
 	raft.BatchingFSM
 	journal    *journal    // nil if the log is in memory
 	started    atomic.Bool // Raft has started
-	restoreErr error       // why the first snapshot could not be restored; not used after started is set
+	restoreErr error       // why the newest snapshot could not be restored; not used after started is set
 
 	applied  atomic.Uint64 // index of the last entry that was applied since the start
 	restores atomic.Uint64 // number of calls of Restore since the start
@@ -28,7 +28,8 @@ type machine struct {
 }
 
 // haltOnUnreadableEntry is deferred by ApplyBatch. If the state machine has panicked because it cannot read an entry, it sends
-// the error to Node.Halted and ends the goroutine that applies entries. Any other panic is raised again.
+// the error to Node.Halted and ends the goroutine that applies entries. Any other panic is raised again, and so is every panic
+// before Raft has started.
 func (m *machine) haltOnUnreadableEntry() {
 	p := recover()
 	if p == nil {

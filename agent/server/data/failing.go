@@ -106,7 +106,7 @@ func summarizeChecks(a *call.Asker, s *state.Store, visibleChecks []*wire.Health
 	return wire.NewFailing(matching, setServicesOfNodes, countInstances), nil
 }
 
-// visibleServicesOn returns the service name of each instance on a node that the caller may read.
+// visibleServicesOn returns the service name of each instance on a node, except for services that the caller may not read.
 func visibleServicesOn(a *call.Asker, s *state.Store, node string) (names []string) {
 	_, onNode := s.NodeServices(nil, node)
 	if onNode == nil {

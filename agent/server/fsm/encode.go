@@ -9,12 +9,12 @@ import (
 
 // Prepared is a request that is ready for the log.
 type Prepared struct {
-	// Entries must be written in order. There are several only if a request that the leader decides (see decide.go) changes several
-	// objects. If the leader stops between two entries, the request can be repeated.
+	// Entries must be written in order. There are several only if the request is Decided, and changes several objects. If the leader
+	// stops between two entries, the request can be repeated.
 	Entries [][]byte
 	// Answer is the result of the request if Entries is empty, or if Decided is true.
 	Answer any
-	// Decided is true if the leader has already evaluated the request (see MessageType.LeaderDecides).
+	// Decided is true if the leader has already evaluated the request, and Entries has only the result (see MessageType.LeaderDecides).
 	Decided bool
 }
 

@@ -12,7 +12,8 @@ import (
 )
 
 // Merge writes the snapshot that an operator's restore installs. It combines two sources: the snapshot that the operator has
-// saved, and the current state. format1 says whether the cluster has format 1, and lastIndex is the index of its last log entry.
+// saved, and the current state. format1 says whether the cluster still writes the format of Lictor's first release, and lastIndex
+// is the index of its last log entry.
 //
 // The data comes from the saved snapshot. The join tokens, CA certificates, revocations and the encryption plan come from the
 // current state. An old snapshot must not decide who belongs to the cluster: it could bring back a used join token, a replaced
@@ -120,10 +121,10 @@ type merging struct {
 	revokedNodes     map[string]bool // nodes with a revocation, in lower case
 	joinTokens       map[string]bool // IDs of the join tokens
 	metadata         []any           // metadata to keep; written late, because it follows the nodes in a snapshot
-	hasPlan          bool
-	mayRollBack      bool // the cluster may roll back to Consul, so it gets no data that only Lictor has
-	takeoverFinished bool // the cluster has finished a takeover
-	markedRestored   bool // the cluster has state.RestoredKey
+	hasPlan          bool            // the cluster has an encryption plan
+	mayRollBack      bool            // the cluster may roll back to Consul, so it gets no data that only Lictor has
+	takeoverFinished bool            // the cluster has finished a takeover
+	markedRestored   bool            // the cluster has state.RestoredKey
 
 	// These fields describe the saved snapshot.
 	lostJoinTokens int // number of unexpired join tokens that the current cluster lacks
@@ -170,7 +171,7 @@ func (s *mergeSide) readNote(stored *state.ConsulObject) {
 	}
 }
 
-// write writes objects. After an error, out.end returns it.
+// write writes objects to the new snapshot. m.out remembers an error, and Merge gets it from m.out.end.
 func (m *merging) write(objects ...any) {
 	for _, obj := range objects {
 		m.out.put(obj)

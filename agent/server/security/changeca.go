@@ -138,7 +138,7 @@ func (e *Enforcer) rotateCAEverywhere(ctx context.Context, _ *wire.RotateCAReque
 	if err := e.rotateCA(ctx); err != nil {
 		return err
 	}
-	reply.Away = e.Plan.Away()
+	reply.Away = e.Plan.Away() // the agents that cannot take part in the change now, such as failed ones
 	return e.awaitKeyCopies(ctx)
 }
 

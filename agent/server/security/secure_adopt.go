@@ -19,7 +19,7 @@ import (
 )
 
 // This file gives the agents of a plaintext cluster their first certificates and gossip keys, while
-// "lictor secure" runs.
+// "lictor secure" runs. This is called adopting an agent.
 
 var (
 	errNotAdopting = errors.New("the cluster gives certificates without a join token only while lictor secure runs: " +
@@ -39,9 +39,9 @@ var (
 // only its address in gossip identifies it, as in all its earlier calls. Adoption is therefore possible only while the cluster
 // changes its encryption. For an agent that was down, see adoptLate.
 //
-// Such an agent uses a connection for joining agents (peer.Joining). There is a second kind of caller: an agent whose hand-made
-// certificate names no role calls adopt over ordinary TLS. Its certificate proves that it belongs to the cluster, and its address says
-// which agent it is.
+// An agent without a certificate uses a connection for joining agents (peer.Joining). There is a second kind of caller: an agent whose
+// hand-made certificate names no role calls adopt over ordinary TLS. Its certificate proves that it belongs to the cluster, and its
+// address says which agent it is.
 func (e *Enforcer) adopt(_ context.Context, peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
 	reply, err := e.issueFirstCertificate(peer, req)
 	if err != nil {
@@ -100,7 +100,7 @@ func (e *Enforcer) issueFirstCertificate(peer rpc.Peer, req *wire.AdoptRequest) 
 	if err != nil {
 		return nil, err
 	}
-	if lateReply != nil { // the caller is a client that was left behind
+	if lateReply != nil { // the caller is a client that was down when the others were adopted
 		return lateReply, nil
 	}
 	m := members.Named(members.Live(e.cfg.MembersNamed(req.Node)), req.Node)
@@ -123,12 +123,12 @@ func (e *Enforcer) issueFirstCertificate(peer rpc.Peer, req *wire.AdoptRequest) 
 	case !e.cfg.Authority.Has(root.ID):
 		return nil, wire.ErrNoCAKey
 	case req.Server && members.ParseTags(m.Tags).Encryption.Issued:
-		// The server has its certificate already. The next check may not notice that, because a new leader does not know which keys
+		// The server has its certificate already. bindKey below may not notice that, because a new leader does not know which keys
 		// were certified before.
 		return nil, errAlreadyIssued
 	}
-	// A name gets a certificate only for the first key that asks for it.
-	if !e.term.bindKey(m.Name, keyHash) {
+	// A name gets a certificate only for the public key of its first request, which bindKey records.
+	if isFirstKey := e.term.bindKey(m.Name, keyHash); !isFirstKey {
 		return nil, errOtherKey
 	}
 	reply := &wire.AdoptReply{}

@@ -14,7 +14,7 @@ type Operators struct {
 	last     string
 	Servers  []*wire.RaftServer // the Raft configuration
 	Removed  []string           // the IDs that RaftRemovePeerByID has removed
-	KeepLead error              // result of TransferLeader
+	KeepLead error              // the error that TransferLeader returns; nil lets it succeed
 	HandOver func(id string)    // runs during TransferLeader; may be nil
 	Problems wire.Problems      // result of Diagnose
 	// Diagnosing, if it is not nil, runs during Diagnose.

@@ -24,7 +24,7 @@ func ChangesKeys(op wire.KVOp) bool {
 	return false
 }
 
-// KVS changes the key of e, and reports whether the condition of the operation held.
+// KVS applies op to the key e.Key, and reports whether the condition of the operation held.
 //
 //   - "set" writes the value and the flags. The session that has locked the key stays. The LockIndex becomes that of e, which
 //     is 0 in most requests.
@@ -40,7 +40,8 @@ func (w *Write) KVS(idx uint64, op wire.KVOp, e *wire.DirEntry) (bool, error) {
 	return succeeded, err
 }
 
-// changeKey is KVS. It also returns the entry that is in the store after an operation that writes one.
+// changeKey implements KVS by Consul's rules (format1.go has those of Lictor's first release). It also returns the entry that is in the
+// store after an operation that writes one.
 func (w format2) changeKey(idx uint64, op wire.KVOp, e *wire.DirEntry) (written *wire.DirEntry, succeeded bool, err error) {
 	cur := w.entry(e.Key)
 	switch op {
@@ -156,7 +157,8 @@ func (s *Store) KVSGet(ws WatchSet, key string) (uint64, *wire.DirEntry) {
 	keys, anyChange := watchKeysIn(tx)
 	e := keys.get(key)
 	if ws != nil {
-		ws.addKeyPath(keyPath(key), anyChange, func() bool { return keysIn(s.read(nil)).get(key) == e })
+		sameResult := func() bool { return keysIn(s.read(nil)).get(key) == e }
+		ws.addKeyPath(keyPath(key), anyChange, sameResult)
 	}
 	if e == nil {
 		return lastIndex(tx, nil, scopeKVS, scopeTombstones), nil
@@ -246,7 +248,7 @@ func treeIndex(tx *memdb.Txn, prefix string, newestIndex uint64) uint64 {
 // ReapTombstones removes the tombstones with an index up to and including upTo.
 func (w *Write) ReapTombstones(idx, upTo uint64) { w.rules.reapTombstones(idx, upTo) }
 
-// reapTombstones is ReapTombstones. It reports whether it has removed a tombstone.
+// reapTombstones implements ReapTombstones by Consul's rules. It reports whether it has removed a tombstone.
 func (w format2) reapTombstones(_, upTo uint64) bool {
 	old := w.allTombstones()
 	remaining := old.newerThan(upTo)

@@ -10,8 +10,10 @@ import (
 	"lictor/rpc/wire"
 )
 
-// table is the name of a table whose objects are of the type *T. If the table as a whole has a Raft index, that index
-// is in the scope with the same name. The methods panic if the schema is wrong; nothing else can fail.
+// table is the name of a table whose objects are of the type *T. The methods panic if the schema is wrong; nothing else can fail.
+//
+// A parameter index names a lookup index of go-memdb, while idx is a Raft index. A "scope" is a part of the state for which the Raft
+// index of the last change is recorded. If the table as a whole is a scope, that scope has the table's name.
 type table[T any] string
 
 // get returns the first object in the index with these arguments, or nil.
@@ -40,7 +42,7 @@ func (t table[T]) first(tx *memdb.Txn, index string, args ...any) (*T, <-chan st
 	return obj, ch
 }
 
-// find is like watch, and also returns the index of a blocking query: that of the object or, if there is none, of the table.
+// find is like watch, and also returns the Raft index for a blocking query: that of the object or, if there is none, of the table.
 func (t table[T]) find(tx *memdb.Txn, ws WatchSet, index, arg string) (uint64, *T) {
 	obj := t.watch(tx, ws, index, arg)
 	if obj == nil {
@@ -89,7 +91,7 @@ func (t table[T]) all(s *Store, ws WatchSet, index string, args ...any) (uint64,
 // collect is like slices.Collect, but never returns nil.
 func collect[T any](seq iter.Seq[*T]) []*T { return slices.AppendSeq([]*T{}, seq) }
 
-// insert and remove are the plain forms of put and delete: they neither set the Raft indexes of the object, nor touch a scope.
+// insert and remove are the plain forms of put and delete: they set neither the object's Raft indexes nor the table's.
 func (t table[T]) insert(w *Write, obj *T) { w.insert(string(t), obj) }
 func (t table[T]) remove(w *Write, obj *T) { w.remove(string(t), obj) }
 
@@ -111,7 +113,7 @@ func (t table[T]) delete(w *Write, idx uint64, obj *T) {
 // indexed is an object that embeds wire.RaftIndex.
 type indexed interface{ Indexes() *wire.RaftIndex }
 
-// indexesOf returns the indexes of an indexed object. They are 0 if obj is nil.
+// indexesOf returns the Raft indexes of an indexed object. They are 0 if obj is nil.
 func indexesOf[T any](obj *T) *wire.RaftIndex {
 	if obj == nil {
 		return &wire.RaftIndex{}

@@ -60,7 +60,7 @@ func (e *Manager) methods(calls *call.Methods) []call.Method {
 		call.Read(calls, wire.MethodConfigEntryListAll, call.OnlyIf(seesEntries, call.Shows(hideAll)), nil, listAllEntries),
 		call.Read(calls, wire.MethodIntentionList, call.OnlyIf(seesIntentions, intentionList), nil, listIntentions),
 		call.OrError[wire.IntentionQuery](
-			// The handler checks the right, because it depends on the services of the intention that is found.
+			// The handler checks the ACL permission, because that depends on the services of the intention that is found.
 			call.ReadAs(calls, wire.MethodIntentionGet, call.InHandler, nil, getIntention),
 			func(r *wire.IndexedIntentions) bool { return len(r.Intentions) > 0 }, wire.ErrNoIntention),
 		call.Read(calls, wire.MethodIntentionMatch, call.Needs(mayMatch), checkMatch, matchIntentions),
@@ -69,6 +69,7 @@ func (e *Manager) methods(calls *call.Methods) []call.Method {
 		call.ReadOnce(calls, wire.MethodConnectCAConfigurationGet, call.To(acl.Operator, acl.Write), calls.MayAnswer, e.caConfiguration),
 		call.Read(calls, wire.MethodTakeoverMeshData, call.Needs(mayReadMeshData), nil, meshDataAsJSON),
 
+		// These are forwarded if both the caller and the leader run Consul, and are otherwise refused.
 		calls.ForConsul(wire.MethodConfigEntryApply, wire.ErrNoMesh),
 		calls.ForConsul(wire.MethodConfigEntryDelete, wire.ErrNoMesh),
 		calls.ForConsul(wire.MethodConfigEntryResolveServiceConfig, wire.ErrNoMesh),

@@ -102,7 +102,7 @@ func (reg *Registry) RegisterCheck(def *checks.Definition) error {
 	if d.Status != "" && d.Kind() != checks.KindAlias {
 		reg.mu.Lock()
 		e := reg.checks[keyOf(d.ID)]
-		e.decideLocked() // after a restart, the status in the catalog must not replace the given one
+		e.decideLocked() // marks the status as valid, or a check that was loaded at startup could still take its status from the catalog
 		output := e.hc.Output
 		reg.mu.Unlock()
 		if !e.unusable {
@@ -162,8 +162,8 @@ func (reg *Registry) register(svc *Service, defs []*checks.Definition, replaceCh
 	}
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
-	// Make reads of the catalog wait until this registration is sent: see Settle. This must come before applyLocked requests a push,
-	// or the push could begin too early to wake these reads.
+	// Make reads of the catalog wait until this registration is pushed to the servers: see Settle. This must come before applyLocked
+	// requests the push, or the push could begin too early to wake these reads.
 	reg.settling.add()
 	reg.applyLocked(svc, entries, droppedChecks)
 	return nil

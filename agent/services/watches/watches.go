@@ -1,7 +1,8 @@
 // Package watches runs a handler when something in the cluster changes. The handler is a
 // program that gets the new data as JSON on its standard input, or an HTTP request with
 // that JSON as its body. A watch reads the data from the HTTP API of this agent, with
-// blocking queries. The handler runs once at the start, and then only if the data has changed, also after a query has failed.
+// blocking queries. The handler runs once at the start, and then only if the data has changed. The recovery from a failed
+// query is not a change.
 //
 // Set runs the watches of an agent. The command "watch" uses the same types of watches (Kinds, Query) and the same Loop.
 //
@@ -167,7 +168,7 @@ func (s *Set) handle(ctx context.Context, d *Definition, index string, data []by
 	if err != nil {
 		return err
 	}
-	// A job in the background delays the output. The next change does not wait for it.
+	// The output comes late if the program has left a background process that keeps the pipe open. The next change does not wait for it.
 	s.tasks.Go(func() { log.Debug("the handler of a watch ended", "status", code, "output", <-output) })
 	if code != 0 {
 		return fmt.Errorf("exit status %d", code)

@@ -11,7 +11,8 @@ import (
 	"unicode/utf8"
 )
 
-// This file defines the requests ("questions") that a rehearsal sends to both sides, and the kinds of objects in the answers.
+// This file defines the requests ("questions") that a rehearsal sends to both sides, the cluster and Lictor, and the kinds of objects in
+// the answers.
 
 // object is a decoded JSON object.
 type object = map[string]any
@@ -32,7 +33,7 @@ func (q question) findsNothing(err error) bool {
 // kind describes one kind of object, such as nodes, and how to find such objects in an answer.
 type kind struct {
 	name string // in the plural. Kinds with the same name have the same objects, which are counted once
-	// id returns a key that is unique among the objects of one answer. The report names an object by its label or, if label
+	// id returns a text that is unique among the objects of one answer. The report names an object by its label or, if label
 	// is nil, by its id.
 	id, label func(object) string
 	// objects extracts the objects from an answer. If objects is nil, the answer is a list of objects, or a single object.
@@ -40,7 +41,7 @@ type kind struct {
 	// hasUnindexedParts means that an object has parts without a Raft index. Only the index of the whole answer then shows
 	// whether the object may have changed.
 	hasUnindexedParts bool
-	// errorIfMissing means that the answer is an error, and not an empty list, if nothing matches. That holds for keys, and for
+	// errorIfMissing means that the answer is an error, and not an empty list, if nothing matches. That holds for KV keys, and for
 	// all requests for one object.
 	errorIfMissing bool
 	// detail is the path at which one object is read in full, because lists omit fields. The object's id is appended to the path.
@@ -161,7 +162,7 @@ func survivesInPath(name string) bool {
 	return isCleanPath && !hasUnprintable && name != "/" && name == strings.TrimSpace(name)
 }
 
-// sizedKey is a key with its approximate size in an answer, in bytes.
+// sizedKey is a KV key with its approximate size in an answer, in bytes.
 type sizedKey struct {
 	name string
 	size int

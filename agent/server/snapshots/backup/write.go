@@ -17,7 +17,7 @@ import (
 var errReadBack = errors.New("read the backup back")
 
 // write saves a snapshot and reads it back. Only a good archive gets its final name. write sets the Index, Name and Size of
-// newBackup.
+// newBackup. encryptTo has the operator's public keys, or is "" for no encryption. For caKey, see fileKey.
 //
 // A folder gets the file under a temporary name, and the file is renamed after it was read back. A bucket cannot rename, so the
 // archive is checked before the upload, which uses the final name. After an error, write removes the file.
@@ -82,7 +82,7 @@ func (b *Backups) copyChecked(w io.Writer, saved io.Reader) (int64, error) {
 	return int64(size), err
 }
 
-// readBack checks that a file has the snapshot with this index, and returns its size. key is nil if it is not encrypted.
+// readBack checks that a file has the snapshot with this index, and returns its size. key is nil for an unencrypted file.
 func (b *Backups) readBack(ctx context.Context, source store, name string, key []byte, index uint64) (int64, error) {
 	file, err := source.get(ctx, name)
 	if err != nil {
@@ -119,7 +119,7 @@ func (c *counter) Write(p []byte) (int, error) {
 // fileKey is a recipient that wraps the operator's recipients, and keeps a copy of the key. The key opens no other file.
 type fileKey struct {
 	recipients []age.Recipient
-	caKey      []byte // goes into the header, unless it is nil
+	caKey      []byte // the cluster's CA with its private key, in PEM; Wrap encrypts it into the file's header, unless it is nil
 	bytes      []byte // the random key, which Wrap sets; nil if the file is not encrypted
 }
 
