@@ -78,7 +78,7 @@ func (d dnsPart) serve(tasks *lifecycle) {
 type dnsSource struct{ a *Agent }
 
 // joinWait is how long a DNS query waits while no server is known, which is about as long
-// as joining takes. The resolver that sent the query has other agents to ask.
+// as joining takes. It does not wait longer, because the resolver that sent it has other agents to ask.
 const joinWait = 500 * time.Millisecond
 
 // headStart is how long a DNS query waits for one server before it is also sent to other servers. A server that hangs

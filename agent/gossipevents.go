@@ -12,7 +12,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// watchBuffer is how many gossip events may be queued. Dropping a member event does not make the directory stale,
+// watchBuffer is how many gossip events may be queued. Dropping a member event does not make the directory of servers stale,
 // because the directory is refreshed whenever the pool's counter of server changes has moved.
 const watchBuffer = 2048
 
@@ -57,10 +57,10 @@ func (a *Agent) handleEvent(ev serf.Event) {
 	case serf.MemberEvent:
 		a.role.Notice(e)
 		if e.Type == serf.EventMemberJoin && len(members.Servers(e.Members)) > 0 {
-			a.registry.SyncSoon() // the catalog may be from a backup, or have lost this node while it was cut off
+			a.registry.SyncSoon() // the catalog may be from a backup, or have lost this node while the node was cut off
 		}
 	case *serf.Query:
-		if !a.gatherer.Answer(e.Name, e.Payload, e.Respond) { // the gatherer answers only its own query
+		if isEncryptionQuery := a.gatherer.Answer(e.Name, e.Payload, e.Respond); !isEncryptionQuery {
 			a.role.Notice(e)
 		}
 	case serf.UserEvent:

@@ -133,7 +133,7 @@ func undo(r replacement, err error) error {
 type reloading struct {
 	a         *Agent
 	old, next *config.Config
-	keys      []string // settings that change
+	keys      []string // the configuration keys whose values change
 	changes   []change // in the order in which they are applied
 	listen    *listenChange
 	tls       *tlsChange
@@ -178,7 +178,7 @@ func prepareReload(a *Agent, load func() (*config.Config, error), req wire.Reloa
 const securityLowered = "SECURITY WAS LOWERED: "
 
 // refuseIfRestartNeeded returns an error if settings with this prefix have changed, but need a
-// restart. consequence says what the reload may not do before that.
+// restart. consequence says what the reload may not do before the restart.
 func (r *reloading) refuseIfRestartNeeded(prefix, consequence string) error {
 	keys := slices.DeleteFunc(slices.Clone(r.report.RestartNeeded), func(key string) bool { return !strings.HasPrefix(key, prefix) })
 	if len(keys) == 0 {
@@ -209,7 +209,7 @@ func (r *reloading) finish(announce func(*config.Config) error) {
 	r.listen.closeOld() // last, because the response to this reload may use an old listener
 }
 
-// addPosture adds the posture of gossip or RPC to the report, before and after the reload.
+// addPosture adds the posture (the level of encryption) of gossip or RPC to the report, before and after the reload.
 func addPosture(rep *wire.ReloadReport, name string, before, after tlsutil.Posture) {
 	if before == after {
 		rep.Unchanged = append(rep.Unchanged, fmt.Sprintf("%s: %s", name, after))

@@ -100,7 +100,8 @@ func (g *guard) NotifyMsg(b []byte) {
 	g.noteIntent(b)
 }
 
-// noteIntent tells the member index that Serf has handled the message b, if b is a join intent or a leave intent.
+// noteIntent is called after Serf has handled the message b. If b is a join or leave intent that may have changed a member's status,
+// noteIntent makes the pool's copy of the member list (index.go) read that status from Serf again.
 func (g *guard) noteIntent(b []byte) {
 	var intent struct { // a leave has a third field
 		LTime uint64

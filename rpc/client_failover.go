@@ -12,14 +12,16 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file decides what happens to the calls on a silent connection (see client_liveness.go). The router searches for a
-// server that answers. To move a call means to interrupt it, so that the router sends it again over another connection.
+// This file decides what happens to the calls on a silent connection: one that is still open, but on which nothing arrives
+// after a ping (see client_liveness.go). The router searches for a server that answers. To move a call means to interrupt it,
+// so that the router sends it again over another connection.
 //
 //   - New calls go to other servers at once.
 //   - Repeatable and unsent calls move as soon as another connection works. If no connection works, they lose nothing by
 //     waiting.
-//   - A write that was sent cannot move, so abandoning it fails the call. The router does that at once if the server has
-//     been replaced as the leader, or if gossip has dropped the server. Otherwise it waits for the adaptiveTimeout.
+//   - A write that was sent cannot move, because it may have run. The router can only abandon it, which fails the call. It does
+//     that at once if the server has been replaced as the leader, or if gossip has dropped the server. Otherwise it waits for
+//     the adaptiveTimeout.
 
 const (
 	// searchPause is the time between two searches while calls wait on a silent connection.
@@ -112,7 +114,7 @@ func (r *Router) firstToNameLeader(ctx context.Context, servers []Target) (from 
 			if a.err == nil {
 				return a.from, a.leader, nil
 			}
-			if ctx.Err() != nil { // a call to the next server would still open a connection
+			if ctx.Err() != nil { // stop here: although ctx has ended, a call to the next server would open a connection
 				return Target{}, "", a.err
 			}
 			err = a.err

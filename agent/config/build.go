@@ -35,11 +35,11 @@ type builder struct {
 	dev      bool // a -dev agent that runs alone; false for one that joins another agent (sources.devMember)
 
 	running  bool              // the Config is for an agent that is already running
-	joining  Member            // the fields that are known before the build: File, Step, API and Token
-	sources  sources           // for Config.Follow
+	joining  Member            // the fields of Config.Member that are known before the build: File, Step, API and Token
+	sources  sources           // kept so that Config.Follow can build again without reading the user's files
 	resolved map[string]string // addresses after templates and defaults, by key
 
-	missing        []string // for Config.Missing
+	missing        []string // what else an agent would need to start on this machine; becomes Config.Missing
 	templateFailed bool     // an address template did not find exactly one address on this machine
 }
 
@@ -69,7 +69,7 @@ func (b *builder) read(key string, target any) {
 	if n == nil {
 		return
 	}
-	if err := decode.KnownInto(n.raw(nil), target); err != nil { // problems.check has found all wrong types
+	if err := decode.KnownInto(n.raw(nil), target); err != nil { // problems.check has reported values of a wrong type before the build
 		b.errorf("%s: %w", b.keyAt(key), err)
 	}
 }

@@ -228,7 +228,7 @@ func (c *Config) DifferencesFrom(release string) (found []Difference) {
 	return found
 }
 
-// asConsulReads returns the written settings, with the release of Consul that reads them.
+// asConsulReads returns the settings in the files and flags of c. It adds the release of Consul that reads them, under ReleaseKey.
 func (c *Config) asConsulReads(release string) InForce {
 	written := c.written()
 	written[ReleaseKey] = []string{release}

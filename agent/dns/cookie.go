@@ -19,8 +19,8 @@ import (
 const (
 	clientCookieSize = 8                // size of the client's part, in bytes
 	serverCookieSize = 16               // size of this server's part, in bytes
-	maxCookieAge     = time.Hour        // maximum age
-	cookieRenew      = 30 * time.Minute // age from which the client gets a new one
+	maxCookieAge     = time.Hour        // an older cookie is not valid
+	cookieRenew      = 30 * time.Minute // age from which the client gets a new cookie
 	cookieAhead      = 5 * time.Minute  // how far the time in a cookie may be in the future
 )
 

@@ -9,8 +9,8 @@ import (
 // This file turns the instances of a service into a recordSet. The set has one candidate for each record that an answer could have. It
 // is built once for each result of a lookup, and every answer picks some of its candidates (fit.go).
 
-// recordSet returns the records for one kind of question about d. The first such question
-// creates them.
+// recordSet returns the records for one kind of question about the name n, whose lookup has the result d. The first such question
+// creates the records, and d keeps them for later questions.
 func (s *Server) recordSet(d *data, z zone, n name, kind recordKind, ttl uint32) *recordSet {
 	return d.sets[z.index][kind].get(func() (set *recordSet) {
 		wan := s.translatesWAN(n.dc)

@@ -20,7 +20,7 @@ func (a *API) catalogRegister(w http.ResponseWriter, r *request) error {
 	body := struct {
 		Datacenter, ID, Node, Address string
 		TaggedAddresses               map[string]string
-		NodeMeta                      map[string]string `also:"Meta"` // a node that the client has read calls this field Meta
+		NodeMeta                      map[string]string `also:"Meta"` // answers call this field Meta, and a client may send back a node that it has read
 		Locality                      *wire.Locality
 		Service                       *serviceBody
 		Check                         *wire.HealthCheck

@@ -17,7 +17,10 @@ import (
 
 // This file answers requests for the instances of a service from a view. A view is this agent's copy of the instances, which a stream
 // from a server keeps up to date (package views). A request that waits for a change of the view is parked if possible, which frees most
-// of its memory (listener/parked.go).
+// of its memory (listener/parked.go). The handler then runs twice: the first pass parks the request, and the second pass answers it.
+//
+// A request may also wait for its pacing group: the blocking queries for one path, which are paused now and then if they are many, so
+// that they cannot take all processors (reads/pacing.go).
 
 // Views keeps the instances of services up to date. *views.Set implements it.
 type Views interface {
@@ -36,7 +39,7 @@ func (a *API) viewMayAnswer(r *request, req *wire.ServiceSpecificRequest) bool {
 }
 
 // mayReadAllInstances reports whether the caller may read a service and all nodes. Only such a caller is answered from a view, because a
-// view does not know whether the servers have filtered its instances.
+// view does not know whether the servers have left out instances because of ACLs.
 func (a *API) mayReadAllInstances(r *request, req *wire.ServiceSpecificRequest) bool {
 	if !a.cfg.Backend.AccessControl().Enabled {
 		return true
@@ -132,7 +135,7 @@ func (a *API) encodeRevision(revision *views.Revision, req *wire.ServiceSpecific
 
 // park parks a request that waits for a service until deadline. It returns false if that is not possible. The handler must then wait itself.
 func (a *API) park(w http.ResponseWriter, r *request, service views.Service, minIndex uint64, deadline time.Time) bool {
-	if r.head { // r.Method is GET, so the second pass would answer with a body
+	if r.head { // a HEAD request has GET in r.Method, so the second pass would answer with a body
 		return false
 	}
 	parked, ok := listener.CanPark(r.Request)

@@ -12,8 +12,8 @@ import (
 
 const (
 	defaultLockDelay = 15 * time.Second
-	// lockDelaySeconds separates the units of a lock delay without a unit: smaller
-	// numbers are seconds, others are nanoseconds.
+	// lockDelaySeconds decides the unit of a lock delay that is a plain number: a number
+	// below it means seconds, and any other number means nanoseconds.
 	lockDelaySeconds = 1000
 )
 

@@ -99,7 +99,7 @@ func shareOf(plan *wire.SecurePlan, ownStep wire.SecureStep, hasOutdatedSettings
 	switch {
 	case takesSteps && !plan.Lowering && lacksCertificate:
 		return adoptionShare
-	case takesSteps && !plan.Lowering && plan.Step == wire.SecureReady: // it rehearses the next step
+	case takesSteps && !plan.Lowering && plan.Step == wire.SecureReady: // the agent rehearses the next step
 		return adoptionShare
 	case takesSteps && ownStep != plan.Step:
 		return reconnectShare

@@ -6,7 +6,8 @@ import (
 )
 
 // access says who may use a command. Two kinds of callers pass every level: trusted callers (see the package comment) and, except for
-// gossip keys, the group of the unix socket. The levels say who else is permitted. mayRun applies them.
+// the commands about gossip keys, users in the unix socket's group. The levels say who else is permitted.
+// mayRun applies them.
 type access uint8
 
 const (
@@ -69,7 +70,7 @@ func (r row) withAnswerBody() row {
 func (r row) withRequestBodyOnlyForConsul() row {
 	body := r.body
 	r.body = func(h *requestHeader) any {
-		if h.Token == nil {
+		if isSerfDialect := h.Token == nil; isSerfDialect {
 			return nil
 		}
 		return body(h)

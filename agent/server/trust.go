@@ -93,7 +93,7 @@ func (s *Server) trustDatacenters() stateConsumer {
 		if maps.Equal(cas, lastCAs) {
 			return nil
 		}
-		lastCAs = cas // also if the next call fails: only parsing can fail, so the same CAs would fail again
+		lastCAs = cas // even if TrustDatacenters fails: only parsing can fail, so the same CAs would fail again
 		if err := s.cfg.TLS.TrustDatacenters(cas); err != nil {
 			s.cfg.Log.Error("could not use the CAs of the other datacenters", "error", err)
 			return nil

@@ -26,7 +26,7 @@ import (
 type aclField struct {
 	Name        string // in the form and in the API
 	Label, Hint string
-	Rows        int                       // the height of a multi-line text
+	Rows        int                       // the height of a multi-line text, in lines
 	kinds       []aclKind                 // the kinds of objects that have this field
 	valuesIn    func(*aclObject) []string // returns the values that an object has in this field; one value for a text
 	parseItem   func(text string) any     // converts one value of a list field to the item that the API takes

@@ -47,6 +47,8 @@ func (s serviceRow) Class() string { return stateClasses[s.Status()] }
 // IsList tells the template that it shows one service, and not the list.
 func (*servicePage) IsList() bool { return false }
 
+// watchServices returns the blocking query that tells live updates when the page may have changed. They need only its index, so
+// the query has a filter that matches nothing.
 func watchServices(_ *visit, name string) (string, url.Values) {
 	if name != "" {
 		return servicePath + name, noEntries("Node.Node")
@@ -102,7 +104,7 @@ type servicePage struct {
 	Name        string
 	Class       string // the CSS class of the worst instance
 	Count       int
-	Failing     int // instances, without those in maintenance mode
+	Failing     int // the number of failing instances, not counting those in maintenance mode
 	Maintenance int
 	Instances   []instance
 	pagination

@@ -94,7 +94,7 @@ func overallRights(h *cli.HTTPClient) (map[acl.Level][]string, error) {
 // question asks whether the token may do something. See wire.ACLAuthorization for the answer.
 type question struct {
 	Resource string
-	Segment  string `json:",omitempty"`
+	Segment  string `json:",omitempty"` // the name of the object, such as a KV key or a service
 	Access   string
 }
 

@@ -62,7 +62,8 @@ func (o *kvDeleteOptions) run(in *cli.Invocation) int {
 	return in.Print("Success! Deleted key: " + key)
 }
 
-// remove deletes the key, or all keys that begin with it. It returns false if the key has changed.
+// remove deletes the key, or all keys that begin with it. deleted is false after an error, and with -cas if the key has changed
+// since -modify-index.
 func (o *kvDeleteOptions) remove(c *cli.HTTPClient, key string) (deleted bool, err error) {
 	kv := c.KV()
 	verb := api.KVDelete
@@ -73,7 +74,7 @@ func (o *kvDeleteOptions) remove(c *cli.HTTPClient, key string) (deleted bool, e
 		verb = api.KVDeleteCAS
 	}
 	switch {
-	case !survivesInPath(key):
+	case !survivesInPath(key): // a URL cannot carry this key unchanged, but the body of a transaction can
 		_, err = inTransaction(c, &api.KVTxnOp{Verb: verb, Key: key, Index: o.modifyIndex}, nil)
 	case o.recurse:
 		_, err = kv.DeleteTree(key, nil)

@@ -83,7 +83,7 @@ func (o *healthOptions) run(in *cli.Invocation) int {
 		if err != nil {
 			exitStatus = in.Fail("Error asking for the health: %s", err)
 			q.WaitIndex = 0   // the next request does not block
-			lastPrinted = nil // the next answer shows that the error is over
+			lastPrinted = nil // print the next answer even if it is unchanged, to show that the error is over
 		} else {
 			exitStatus = report.exitStatus()
 			if exitStatus == 0 && c.Filtered.Load() { // ACLs have hidden some checks, and those could be failing

@@ -63,7 +63,7 @@ type JoinToken struct {
 }
 
 // JoinTokenUse says which agent has used a join token. The token works again for the same
-// key, because the answer may have been lost.
+// public key, because the answer may have been lost.
 type JoinTokenUse struct {
 	Key  []byte // SHA-256 of the agent's public key
 	Node string
@@ -183,7 +183,7 @@ type MemberSettings struct {
 // and only over verified TLS.
 type AuthorityKeyReply struct {
 	CA []byte // certificate and key, PEM
-	// Keep tells the receiver to only store the key for the time being. It is true while this CA is replacing an older CA, whose
+	// Keep tells the receiver to store the key, but not to use it yet. It is true while this CA is replacing an older CA, whose
 	// key an evicted server knows. The receiver may use the new key, or pass it on, only after it has stopped accepting
 	// certificates from older CAs.
 	Keep bool

@@ -59,7 +59,7 @@ func Transport(urlName, address, caName, ca string) (http.RoundTripper, error) {
 	return restricted{transport, u.Scheme == "https"}, nil
 }
 
-// clientContext returns a context with the HTTP client that the library uses for keys.
+// clientContext returns a context with the HTTP client with which the JWT library fetches the issuer's public keys.
 func clientContext(urlName, address, caName, ca string) (context.Context, error) {
 	transport, err := Transport(urlName, address, caName, ca)
 	if err != nil {

@@ -27,7 +27,8 @@ import (
 // authenticates, and Finish receives the authorization code from the provider.
 //
 // Begin stores nothing, so unauthenticated callers cannot fill the memory or evict the attempts of other people. The state of an
-// attempt travels through the browser, signed with key. The nonce and the PKCE verifier are derived from the state and key.
+// attempt travels through the browser, as OAuth's parameter "state", signed with the field key. The nonce and the PKCE verifier are
+// derived from the state and that key.
 type browserLogin struct {
 	cfg  *tokenConfig
 	oidc *oidc.Config
@@ -305,6 +306,7 @@ func (p *browserLogin) identity(ctx context.Context, provider *oidc.Provider, to
 	if err != nil {
 		return nil, err
 	}
+	// id.groups are not the person's groups. They are the attributes, grouped by the prefix of their names: value.NAME and list.NAME.
 	hasAllValues := len(id.groups["value"].(map[string]string)) == len(p.cfg.ClaimMappings)
 	hasAllLists := len(id.groups["list"].(map[string][]string)) == len(p.cfg.ListClaimMappings)
 	if hasAllValues && hasAllLists {

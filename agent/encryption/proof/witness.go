@@ -32,7 +32,7 @@ type Witness struct {
 	byNode  map[string][]*wire.EncryptionStatement
 }
 
-// statementsOf returns the statements that have the name of a client agent.
+// statementsOf returns the statements that were sent under this node name, whether authenticated or not.
 func (w *Witness) statementsOf(node string) []*wire.EncryptionStatement {
 	w.indexed.Do(func() {
 		w.byNode = map[string][]*wire.EncryptionStatement{}
@@ -49,7 +49,7 @@ const reportTimeout = 5 * time.Second
 
 // Says implements Config.Says. It returns a member's own report of its encryption, received over a connection on which the member
 // has presented its certificate. This agent calls a server directly. For a client agent, it uses Statements. If Says returns
-// reports together with an error, those are not authenticated and prove nothing.
+// reports together with an error, the reports are not authenticated and prove nothing.
 func (w *Witness) Says(ctx context.Context, m gossip.Member) (reports []wire.EncryptionReport, err error) {
 	switch s := members.Parse(m); {
 	case m.Name == w.Node:
@@ -117,7 +117,7 @@ func APIPorts(rows []wire.EncryptionRow) map[string][]int {
 		if r.Report == nil {
 			continue
 		}
-		if r.Report.Cut && len(r.Report.API) == 0 { // the listeners may have been cut off
+		if r.Report.Cut && len(r.Report.API) == 0 { // the report was shortened to fit, so the agent may have ports that it does not list
 			continue
 		}
 		ports[r.Node] = nil // it answered, even if it has no ports

@@ -34,6 +34,7 @@ const OperatorConns = 16
 // admitConn is like admit, for an accepted connection. An operator on this machine may exceed the limits by OperatorConns.
 func (l *connLimit) admitConn(c net.Conn) (done func(), ok bool) {
 	addr := connlimit.AddrPort(c.RemoteAddr()).Addr()
+	// The peer of a unix socket has no valid address.
 	onThisMachine := !addr.IsValid() || addr.IsLoopback() || addr == connlimit.AddrPort(c.LocalAddr()).Addr()
 	done, ok = l.admit(addr, onThisMachine, 0)
 	if !ok && onThisMachine && peercred.Identify(c).Operator {
@@ -43,7 +44,7 @@ func (l *connLimit) admitConn(c net.Conn) (done func(), ok bool) {
 }
 
 // StreamsPerConn is how many HTTP/2 requests a client may run at once for each connection
-// that it may have. A connection could carry 250, and each needs about as much memory as
+// that it may have. A connection could carry 250 requests, and each needs about as much memory as
 // a connection.
 const StreamsPerConn = 10
 

@@ -105,8 +105,8 @@ func (e *Control) adoptReplicatedTokens(ctx context.Context) error {
 	if t == nil || s.MayRollBack() { // while a rollback to Consul is possible, its servers may not accept the entries below
 		return nil
 	}
-	// Stop the tracking of token use, so that Seed starts it anew. The uses that were recorded so far are incomplete, because other
-	// datacenters have reported their uses of global tokens only to the former primary.
+	// Stop the tracking of token use, so that the caller, Seed, starts it anew. The uses that were recorded so far are incomplete, because
+	// other datacenters have reported their uses of global tokens only to the former primary.
 	if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLTokenUses, &fsm.ACLTokenUsesRequest{End: true}); err != nil {
 		return err
 	}

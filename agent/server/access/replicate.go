@@ -303,7 +303,7 @@ func (e *Control) applyReplicated(ctx context.Context, t fsm.MessageType, msg an
 }
 
 // awaitLinked waits until the linked policies and roles are replicated. Otherwise a new token would lack rights for a moment.
-// After a timeout, the caller writes the token without them.
+// After a timeout it returns anyway, and the caller writes its tokens or roles with links to objects that are still missing.
 func (e *Control) awaitLinked(ctx context.Context, policies, roles []wire.ACLLink) {
 	ctx, cancel := context.WithTimeout(ctx, newTokenTimeout)
 	defer cancel()
@@ -321,7 +321,7 @@ func (e *Control) policyReplicator() replicator[wire.ACLPolicy] {
 			if slices.ContainsFunc(list, func(p *wire.ACLPolicy) bool { return p.ID == wire.ACLManagementPolicy }) {
 				return nil
 			}
-			// Nothing is deleted because of an answer that this version does not understand.
+			// This version may have misunderstood the answer. Using the list would delete every copy that it lacks.
 			return errors.New("failed to retrieve remote ACL policies: " +
 				"the answer does not have the policy global-management, which always exists")
 		},
@@ -339,7 +339,7 @@ func (e *Control) policyReplicator() replicator[wire.ACLPolicy] {
 			for _, p := range objects {
 				copied := *p
 				if _, old := s.ACLPolicy(nil, p.ID); old != nil && state.BuiltinACL(p.ID) {
-					copied.Rules = old.Rules // releases have different texts, and servers of Consul refuse a change
+					copied.Rules = old.Rules // built-in rules differ between releases, and servers of Consul refuse to change them
 				}
 				toWrite = append(toWrite, &copied)
 			}

@@ -14,7 +14,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Write commits a log entry, if there is room for it on disk. Errors of the state machine stay as they are.
+// Write commits a log entry, if there is room for it on disk. It returns errors of the state machine unchanged.
 func (ms *Methods) Write(ctx context.Context, t fsm.MessageType, msg any) (any, error) {
 	if err := ms.cfg.Refuse(msg); err != nil {
 		return nil, err
@@ -23,7 +23,7 @@ func (ms *Methods) Write(ctx context.Context, t fsm.MessageType, msg any) (any, 
 }
 
 // WriteAs is like Write, but adds a prefix to errors, as clients expect. It adds none to wire.ErrNoLeader, which AtLeader must
-// recognize.
+// recognize in order to retry the call.
 func (ms *Methods) WriteAs(ctx context.Context, t fsm.MessageType, msg any, prefix string) (any, error) {
 	if err := ms.cfg.Refuse(msg); err != nil {
 		return nil, err

@@ -19,7 +19,7 @@ import (
 
 const (
 	catchUpEvery = 5 * time.Millisecond // the interval at which Raft is polled
-	catchUpRetry = time.Second          // before the leader is asked again, because the leader's log may have become shorter
+	catchUpRetry = time.Second          // how long to wait for the leader's last index before asking again; its log may have become shorter
 )
 
 // CaughtUp reports whether this server has applied what was committed when it heard from the

@@ -47,7 +47,7 @@ type follower struct {
 	probe     *raft.AppendEntriesRequest // the heartbeat for a consistent read that is in flight, or nil (see verifyleader.go)
 
 	snapshotIndex uint64        // the last index of the last snapshot that the follower has accepted
-	snapshotPause time.Duration // before that snapshot is sent again; 0 if the follower has accepted entries since
+	snapshotPause time.Duration // the wait before that snapshot is sent again; 0 if the follower has accepted entries since
 }
 
 var errRefused = errors.New("it refuses the entries")

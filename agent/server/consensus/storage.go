@@ -19,13 +19,13 @@ import (
 type storage struct {
 	dir         string              // DATA/raft, or "" if everything is in memory
 	logs        raft.LogStore       // the journal, usually with a cache in front of it
-	journal     *journal            // nil if dir is ""
+	journal     *journal            // the layer between Raft and the files of the log; nil if dir is ""
 	movable     *movableLog         // nil unless this server has started with raft.db
 	peers       *raft.Configuration // the servers in peers.json; nil without that file
 	stable      raft.StableStore
 	snaps       *snapshots
 	files       logFiles // nil if dir is ""
-	damage      *damage  // nil if dir is ""
+	damage      *damage  // the damaged parts that wait to be healed (see heal.go); nil if dir is ""
 	previousRun progress // how far this server had applied its log when it stopped; zero after a crash
 	abandoned   []string // folders of the snapshots whose restore is undone (see abandoned.go)
 	discardLog  bool     // the log continues an abandoned snapshot, so prepareStart deletes it
@@ -236,14 +236,14 @@ func unreadable(what string, err error) error {
 // abandoned snapshots. If the start fails, undo reverses both.
 //
 // prepareStart also cleans up, which undo does not reverse. It removes half-written snapshots, because the library does not, and
-// the remains of an unfinished move. And it deletes log entries that continue an abandoned snapshot, or that conflict with the
-// newest one.
+// the remains of an unfinished move of the log out of raft.db. And it deletes log entries that continue an abandoned snapshot, or
+// that conflict with the newest snapshot.
 func (st *storage) prepareStart() (undo func(), err error) {
 	if st.dir == "" {
 		return func() {}, nil
 	}
 	if st.movable != nil {
-		st.movable.bolt.started = true
+		st.movable.bolt.started = true // from now on, Close may change raft.db
 	}
 	if err := st.removeLeftovers(); err != nil {
 		return nil, fmt.Errorf("consensus: %w", err)

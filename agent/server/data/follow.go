@@ -40,7 +40,7 @@ const (
 
 // revision has the instances of a service as they are between two changes.
 type revision struct {
-	store <-chan struct{} // AbandonCh of the store that the instances are from, as its identity
+	store <-chan struct{} // identifies the store that the instances are from: each store has its own AbandonCh
 	index uint64
 	nodes []wire.CheckServiceNode // in the order of subscribe.Compare
 	// partial means that some instances were removed because the client may not see them.
@@ -132,7 +132,8 @@ func (client *subscriber) send(b []byte) error {
 }
 
 // followHere serves a stream for a service of this datacenter. If this server is behind the leader, it sends the client
-// to another server. If the client cannot move, this server subscribes to another server, and relays the events.
+// to another server. A client of Consul would not go there (see canMove), so for that client this server subscribes to another
+// server, and relays the events.
 func (s *Subscriptions) followHere(ctx context.Context, req *subscribe.Request, client *subscriber) error {
 	relay, untilRelayChanges := s.e.calls.Relay()
 	if relay == "" { // this server's own state is recent enough
@@ -324,7 +325,7 @@ func goneEvent(index uint64, i *wire.CheckServiceNode) subscribe.Event {
 func (r *revision) changesSince(old *revision) []byte {
 	if old.partial {
 		withOwnCache := &revision{index: r.index, nodes: r.nodes}
-		unmarkedOld := &revision{index: old.index, nodes: old.nodes} // without the flag partial, which ends the recursion
+		unmarkedOld := &revision{index: old.index, nodes: old.nodes} // partial is false here, so the recursion ends
 		return withOwnCache.changesSince(unmarkedOld)
 	}
 	r.mu.Lock()

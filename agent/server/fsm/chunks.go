@@ -92,7 +92,8 @@ func isCheckpoint(extensions []byte) bool {
 	return len(extensions) == 24 && binary.LittleEndian.Uint64(extensions) == checkpointMagic
 }
 
-// InPieces reports whether an entry must be split into pieces. Only large KV writes are split, as in Consul.
+// InPieces reports whether an entry must be split into pieces. Only large KV writes are split, as in Consul, and not
+// those in the format of Lictor's first release (see format1.go).
 func InPieces(entry []byte) bool {
 	return len(entry) > raftchunking.ChunkSize && MessageType(entry[0]) == KVS && !isFormat1(entry)
 }

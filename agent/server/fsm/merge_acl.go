@@ -8,6 +8,7 @@ import (
 )
 
 // This file decides which access control a cluster has after an operator's restore, and counts what differs from the snapshot.
+// The "saved" objects are those in the snapshot, and the "current" objects are those that the cluster has before the restore.
 
 // writeAccessControl writes the ACL objects that the cluster has after a restore, and records the choice in report. The current
 // objects normally stay, so that a deleted token does not come back. The saved objects are wanted instead if the operator has

@@ -75,7 +75,7 @@ func (m *memberSync) catalogEntryOf(name string) (e catalogEntry) {
 // belongsTo reports whether the catalog's node, which has the member's name, is the same machine as the member. If not,
 // another machine has taken over the name, or somebody has registered the node by hand.
 func (e catalogEntry) belongsTo(member members.Member) bool {
-	isMemberWithoutID := e.node.ID == "" && e.health != nil // only a member has the check serfHealth
+	isMemberWithoutID := e.node.ID == "" && e.health != nil // only the node of a gossip member has the check serfHealth
 	return wire.SameName(e.node.ID, member.ID) || isMemberWithoutID
 }
 
@@ -141,7 +141,7 @@ func (m *memberSync) registration(member members.Member, e catalogEntry, status,
 }
 
 // isNodeUpToDate reports whether the catalog's node is up to date with the member. It compares the version only if the node
-// has one. Some of Consul's agents register their node without a version, and would remove it again each time.
+// has one. Some of Consul's agents register their node without a version, and would remove it each time that the leader adds it.
 func (m *memberSync) isNodeUpToDate(member members.Member, n *wire.Node) bool {
 	version, hasVersion := n.Meta[versionMeta]
 	if !wire.SameName(n.ID, member.ID) || n.Address != memberAddr(member.Member) {
@@ -238,7 +238,7 @@ func (m *memberSync) serviceOf(server members.Member, e catalogEntry) *wire.Node
 func (m *memberSync) registerAlive(ctx context.Context, member members.Member) error {
 	e := m.catalogEntryOf(member.Name)
 	// Any member can claim in gossip that it is a server. Register the service only for
-	// servers in the cluster. Those have answered over RPC, with a verified certificate
+	// servers in the Raft configuration. Those have answered over RPC, with a verified certificate
 	// if the settings require one.
 	var svc *wire.NodeService
 	if member.RPCAddr.IsValid() && m.inClusterAtGossipAddr(member) {
@@ -290,7 +290,7 @@ func (m *memberSync) markReplacedNodeFailed(ctx context.Context, member members.
 	return m.markMissing(ctx, e.health)
 }
 
-// inClusterAtGossipAddr reports whether a server is in the cluster with the address that gossip has.
+// inClusterAtGossipAddr reports whether a server is in the Raft configuration with the address that gossip has.
 func (m *memberSync) inClusterAtGossipAddr(s members.Member) bool {
 	peer, inRaftConfig := m.cfg.Raft.Server(s.ID)
 	return inRaftConfig && string(peer.Address) == s.RPCAddr.String()
@@ -333,8 +333,8 @@ func (m *memberSync) markFailed(ctx context.Context, member members.Member) erro
 	return m.apply(ctx, fsm.Register, req)
 }
 
-// removeLeft removes a member that has left from the cluster and from the catalog, with its
-// services and checks.
+// removeLeft removes a member with the status left from the Raft configuration and from the
+// catalog, with its services and checks.
 func (m *memberSync) removeLeft(ctx context.Context, member members.Member) error {
 	if member.Name == m.cfg.Node {
 		m.log.Warn("this server is said to have left; the leader does not deregister itself", "member", member.Name)
@@ -344,8 +344,8 @@ func (m *memberSync) removeLeft(ctx context.Context, member members.Member) erro
 		return err
 	}
 	e := m.catalogEntryOf(member.Name)
-	isOwnNode := e.node != nil && e.belongsTo(member)
-	if !isOwnNode {
+	nodeBelongsToMember := e.node != nil && e.belongsTo(member)
+	if !nodeBelongsToMember {
 		if e.health == nil {
 			return nil // there is no such node, or it was never a member
 		}

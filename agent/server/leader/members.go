@@ -119,9 +119,9 @@ func (m *memberSync) checkAll(ctx context.Context) bool {
 	return m.checkMissing(ctx) && ok
 }
 
-// checkChanged checks the members that events have named, and the members whose failure test has ended. It uses their
-// current status in the pool, because events can arrive late and in the wrong order. It returns false if a check must
-// be repeated.
+// checkChanged checks the members that events have named, and the failed members that the leader has pinged and that have not
+// refuted their failure (see failuretests.go). It uses their current status in the pool, because events can arrive late and in
+// the wrong order. It returns false if a check must be repeated.
 func (m *memberSync) checkChanged(ctx context.Context) bool {
 	failed := m.failureTests.collect()
 	defer m.failureTests.forgetConfirmed(failed)
@@ -129,7 +129,7 @@ func (m *memberSync) checkChanged(ctx context.Context) bool {
 	if len(changed)+len(failed) == 0 && !eventsLost {
 		return true
 	}
-	// Some members must be checked although no event names them: those whose test has ended and, if events were lost, all
+	// Some members must be checked although no event names them: those whose failure is confirmed and, if events were lost, all
 	// members.
 	withoutEvent := failed
 	if eventsLost {
@@ -149,7 +149,7 @@ func (m *memberSync) checkChanged(ctx context.Context) bool {
 
 // refreshMembers returns the changed members as the pool has them now, and updates lastSeenMembers. A member that gossip has
 // removed is returned with the status left, so that its node is deregistered. There is one exception: if the removed member had
-// failed, and this server's own gossip may be at fault, the member is left out. checkMissing handles its node later.
+// failed, and this server's own gossip may be at fault, the result omits the member. checkMissing handles its node later.
 func (m *memberSync) refreshMembers(changed map[string]serf.Member) []serf.Member {
 	list := make([]serf.Member, 0, len(changed))
 	for name, member := range changed {
@@ -338,6 +338,7 @@ func (m *memberSync) checkMissing(ctx context.Context) bool {
 }
 
 // mayReconnect reports whether c is the health check of a client that has failed, and whose reconnect timeout has not expired.
+// It is false for a server, which it recognizes by the service "consul".
 func (m *memberSync) mayReconnect(c *wire.HealthCheck) bool {
 	failedAt, ownTimeout := splitFailureNotes(c.Notes)
 	timeout, err := time.ParseDuration(ownTimeout)

@@ -42,8 +42,9 @@ func listOf(list []string) string {
 	return strings.Join(list, ", ")
 }
 
-// withAwayAgents adds a row for each agent that is away and has no row yet. It also corrects CertIssued ("the cluster has issued this
-// agent's certificate") for the agents that are away, because their last gossip tag may be older than their certificate.
+// withAwayAgents adds a row for each agent that is away (down, but expected back) and has no row yet. It also corrects CertIssued ("the
+// cluster has issued this agent's certificate") for the agents that are away, because their last gossip tag may be older than their
+// certificate.
 func (e *Enforcer) withAwayAgents(rows []wire.EncryptionRow) []wire.EncryptionRow {
 	away, hasClusterCertificate := e.Plan.Away(), map[string]bool{}
 	for _, a := range away {

@@ -100,8 +100,8 @@ func (e *Enforcer) Lead(ctx context.Context) {
 	}
 }
 
-// requestConfirmations makes the agents confirm an unfinished step or key phase again, because they have confirmed it to an
-// earlier leader. It writes the plan unchanged: agents confirm each new index.
+// requestConfirmations makes the agents confirm an unfinished step, or phase of a gossip key change, again, because they have
+// confirmed it to an earlier leader. It writes the plan unchanged: agents confirm each new Raft index of the plan.
 func (e *Enforcer) requestConfirmations(ctx context.Context) {
 	_, plan := e.cfg.State().SecurePlan(nil)
 	keyChanges := plan != nil && plan.Keys.Phase != wire.KeysSettled
@@ -127,9 +127,9 @@ func (e *Enforcer) logFailure(ctx context.Context, err error) (shouldRetry bool)
 	return true
 }
 
-// takeStep writes the next step into the plan, or marks the plan as settled. First it records the client agents that are left behind
-// (see leftbehind.go). At the step SecureServers, this server becomes the issuer of the servers' certificates, so it first needs the
-// private key of the CA.
+// takeStep writes the next step into the plan, or marks the plan as settled. First it records the client agents that are left behind:
+// they are down, and may get their certificate later (see leftbehind.go). At the step SecureServers, this server becomes the issuer of
+// the servers' certificates, so it first needs the private key of the CA.
 func (e *Enforcer) takeStep(ctx context.Context, plan *wire.SecurePlan, leftBehind []state.LeftClient) error {
 	if err := e.Plan.LeaveBehind(ctx, leftBehind); err != nil {
 		return err
@@ -147,7 +147,7 @@ func (e *Enforcer) takeStep(ctx context.Context, plan *wire.SecurePlan, leftBehi
 		if err := e.ensureLeaderHasCAKey(ctx); err != nil {
 			return err
 		}
-		e.term.certifiedKeys.Clear() // the agents have lost their keys if the cluster went back to plaintext
+		e.term.certifiedKeys.Clear() // the agents have lost the private keys of their certificates if the cluster went back to plaintext
 	}
 	err := e.Plan.Change(ctx, func(p *wire.SecurePlan) error {
 		if p.ModifyIndex != plan.ModifyIndex {

@@ -19,7 +19,7 @@ import (
 const restoreFolder = "restore"
 
 // memoryPerStateByte is how much free memory a restore needs, as a multiple of the snapshot's
-// size. The old state stays in memory until the new one is complete. The values of keys
+// size. The old state stays in memory until the new one is complete. The values in the KV store
 // take little more memory than their size in the snapshot.
 const memoryPerStateByte = 2
 

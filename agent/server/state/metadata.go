@@ -187,7 +187,7 @@ func (w *Write) ChangeMetadata(idx uint64, c MetadataChange) error {
 			indexes = *old.(indexed).Indexes()
 		}
 	}
-	if kind.table != string(tableUses) { // tableUses has no scope
+	if kind.table != string(tableUses) { // the store keeps no index of the last change for the uses of tokens
 		w.touch(idx, kind.table)
 	}
 	if c.Value == nil {
@@ -201,7 +201,7 @@ func (w *Write) ChangeMetadata(idx uint64, c MetadataChange) error {
 	for _, obj := range objects {
 		w.insert(kind.table, obj)
 	}
-	if kind.table == scopeCARoots { // the new certificates may have replaced the CA that Consul has left
+	if kind.table == scopeCARoots { // the new certificates may have replaced the CA that the cluster has inherited from Consul
 		w.dropConsulCAIfUntrusted(idx)
 	}
 	return nil
@@ -224,7 +224,8 @@ func (s *Snapshot) Metadata() ([]*Metadata, error) {
 			if err != nil {
 				return nil, err
 			}
-			// A group gets the indexes of its first object. They are at least 1, because format 1 has stored some objects without any.
+			// A group gets the indexes of its first object. They are at least 1, because the format of Lictor's first release
+			// has stored some objects without any.
 			indexes := groups[id][0].(indexed).Indexes()
 			out = append(out, &Metadata{max(indexes.CreateIndex, 1), max(indexes.ModifyIndex, 1), LictorPrefix + name + "/" + id, string(text)})
 		}

@@ -2,9 +2,9 @@ package checks
 
 import "time"
 
-// Definition describes one check, from a configuration file or from the API. Its keys
-// decide its kind; see Kind. Numbers that are 0 get their defaults. A Definition must not be
-// changed after it was registered. The tags are for package decode.
+// Definition describes one check, from a configuration file or from the API. The fields that
+// are set decide its kind; see Kind. Numbers that are 0 get their defaults. A Definition must not
+// be changed after it was registered. The tags are for package decode.
 type Definition struct {
 	ID        string // ID of the check; if empty, it is Name, or derived from the ID of the service
 	Name      string
@@ -14,7 +14,7 @@ type Definition struct {
 	Token     string // a secret
 	Source    string `json:"-"` // SourceLocal or SourceRemote
 	// Fault says why the definition in a file cannot be used. Such a check never runs and is always critical,
-	// because its service would count as healthy without it.
+	// because its service would count as healthy if the check were dropped.
 	Fault string `json:"-"`
 
 	Args             []string `also:"ScriptArgs"`
@@ -69,7 +69,7 @@ const (
 	KindAlias     = "alias"
 )
 
-// Kinds returns the kinds whose keys are set. Only the first one runs: Consul chooses in the same order.
+// Kinds returns the kinds whose fields are set. Only the first one runs: Consul chooses in the same order.
 func (d *Definition) Kinds() []string {
 	var out []string
 	add := func(kind string, set bool) {

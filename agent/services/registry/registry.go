@@ -105,10 +105,10 @@ type Registry struct {
 	left                    atomic.Bool   // the agent leaves the cluster, and sync sends nothing more
 	tasks                   sync.WaitGroup
 
-	settling settling // has its own mutex
+	settling settling // lets a read wait until earlier registrations are in the catalog; has its own mutex
 
 	registering sync.Mutex  // held during a registration and while files are written; locked before reporting and mu
-	fromFiles   definitions // guarded by registering
+	fromFiles   definitions // the services and checks of the configuration files; guarded by registering
 
 	// reporting is locked for reading while a report to a TTL check is saved, and for writing while
 	// checks are removed. It is locked before mu.
@@ -132,8 +132,8 @@ type Registry struct {
 	unsentChecks      set[*check]
 	removedServices   map[key]removal
 	removedChecks     map[key]removal
-	deadTokens        map[key]string        // services and checks whose token the servers do not know, such as "service web"
-	waiting           map[key]chan struct{} // by service; see Changed
+	deadTokens        map[key]string        // names such as "service web", of the services and checks whose token the servers do not know
+	waiting           map[key]chan struct{} // the channels that Changed has returned, by service
 }
 
 // set is a set that is briefly large, and small most of the time.

@@ -1,6 +1,6 @@
 // Package rehearsal shows whether Lictor would give the same answers as a running cluster. It saves a snapshot of the cluster, restores
-// the snapshot into a server in this process, and sends the same requests ("questions") to both. It also compares the settings of
-// Consul's agents with what Lictor would do with those settings. It changes nothing in the cluster.
+// the snapshot into a server in this process (the "standby"), and sends the same requests ("questions") to both. It also compares the
+// settings of Consul's agents with what Lictor would do with those settings. It changes nothing in the cluster.
 //
 // The cluster keeps changing during a rehearsal, so an object whose two answers differ is at first only a "suspect". If
 // there are suspects, a second snapshot is saved, so that all answers of the cluster lie between the two snapshots. A
@@ -78,8 +78,8 @@ type Difference struct {
 const Parallel = 4
 
 const (
-	maxKeyAnswerBytes = 4 << 20 // the target for the largest answer with keys, in bytes
-	keyOverheadBytes  = 120     // the size of a key in an answer without its name and value, in bytes
+	maxKeyAnswerBytes = 4 << 20 // the target for the largest answer with KV entries, in bytes
+	keyOverheadBytes  = 120     // the size of a KV entry in an answer without its key and value, in bytes
 )
 
 // Run rehearses a takeover of the cluster of an agent. It calls progress with a sentence before each step. If the cluster
@@ -271,7 +271,7 @@ func (r *run) aclQuestions(ctx context.Context, s *standby) ([]question, error) 
 	return aclLists, nil
 }
 
-// keyQuestions returns questions for all keys that the cluster or the server has.
+// keyQuestions returns questions for all KV keys that the cluster or the standby has.
 func (r *run) keyQuestions(ctx context.Context, s *standby) ([]question, error) {
 	answer, _, err := r.get(ctx, "/v1/kv/", "keys")
 	if err != nil && status(err) != http.StatusNotFound {

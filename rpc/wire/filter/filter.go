@@ -32,7 +32,7 @@ import (
 const (
 	MaxLength      = 32 << 10 // bytes; enough to name some 700 nodes by their IDs
 	maxFilterSteps = 500_000  // steps of the parser; enough for six levels of parentheses in any arrangement
-	stepsPerByte   = 32       // more steps, so that a long list of comparisons can be read
+	stepsPerByte   = 32       // further steps for each byte of the expression, so that a long list of comparisons can be read
 	filterDepth    = 1        // maximum nesting of collection expressions (any, all)
 )
 
@@ -209,8 +209,8 @@ func Map[T any](expr string, m map[string]T) (map[string]T, error) {
 	return out, nil
 }
 
-// Matcher returns a function that reports whether an element matches the expression. It is for one answer,
-// and its errors are those of List.
+// Matcher returns a function that reports whether an element matches the expression. Use the function for one answer only,
+// because it fails once maxFilterTime has passed. The errors are those of List.
 func Matcher[T any](expr string) (func(T) (bool, error), error) {
 	if expr == "" {
 		return func(T) (bool, error) { return true, nil }, nil
@@ -247,7 +247,7 @@ func parse(u typedText) (*expression, error) {
 	}
 	// The second evaluator is built only when an element lacks a map entry (see evaluator.matches).
 	withMissingAsEmpty := sync.OnceValues(func() (*bexpr.Evaluator, error) {
-		_, release, _ := parseThrottled(eval.Expression()) // only for the slot: the expression is valid
+		_, release, _ := parseThrottled(eval.Expression()) // called only to take a slot in costlySlots, if needed; the expression is valid
 		defer release()
 		return bexpr.CreateEvaluator(eval.Expression(), bexpr.WithMaxExpressions(maxSteps(u.text)), bexpr.WithUnknownValue(""))
 	})
