@@ -23,7 +23,7 @@ import (
 type remoteServers struct{ a *Agent }
 
 // Call calls a method of a server. Just after the start of this agent, the servers may not know it from gossip yet, and refuse
-// the call. Call retries for that time.
+// the call. Call then pauses and retries, for as long as the news of this agent may still be spreading.
 func (r remoteServers) Call(ctx context.Context, method string, args, reply any) error {
 	err := r.a.router.Call(ctx, method, args, reply, rpc.CallOptions{})
 	for errors.Is(err, wire.ErrUnknownCaller) && r.a.announcer.callsFrom.pauseIfJustStarted(ctx) {
@@ -89,7 +89,8 @@ func (r remoteServers) resolveFingerprints(reply *wire.KeyringResponses, request
 	reply.RenameKeys(gossip.KeyFinder(requestedKey, r.a.lan))
 }
 
-// askCallerAddr asks the server in use. All agents do that regularly, so it must not use FailFast, which connects to every server.
+// askCallerAddr asks the server in use for the source address of this agent's calls. All agents do that regularly, so the call must not
+// use FailFast, which connects to every server.
 func (r remoteServers) askCallerAddr(ctx context.Context, addr *string) error {
 	if r.noneKnown() {
 		return wire.ErrNoServers
@@ -100,7 +101,8 @@ func (r remoteServers) askCallerAddr(ctx context.Context, addr *string) error {
 // serversTimeout limits the wait for the servers' answer about encryption.
 const serversTimeout = 15 * time.Second
 
-// askEncryption asks the servers. If that call fails, it queries the agents of this datacenter directly.
+// askEncryption asks the servers for the encryption status of the agents. If that call fails, it queries the agents of this datacenter
+// through gossip, unless the request is for another datacenter.
 func (r remoteServers) askEncryption(ctx context.Context, req *wire.EncryptionRequest, reply *wire.EncryptionStatus) error {
 	callCtx, cancel := context.WithTimeout(ctx, serversTimeout)
 	serversErr := r.a.router.Call(callCtx, wire.MethodOperatorEncryptionStatus, req, reply, rpc.CallOptions{FailFast: true})

@@ -12,8 +12,8 @@ import (
 	"lictor/version"
 )
 
-// Stats returns the values that "lictor info" shows, by group and key. They include
-// fingerprints of keys but no keys.
+// Stats returns the values that "lictor info" shows, by group and name. They include
+// fingerprints of gossip keys, but never the keys themselves.
 func (a *Agent) Stats() map[string]map[string]string {
 	stats := map[string]map[string]string{
 		"agent": a.registry.Stats(),
@@ -47,8 +47,8 @@ func (a *Agent) Stats() map[string]map[string]string {
 	return stats
 }
 
-// encryptionStats returns the postures, the fingerprints of keys, how much traffic was
-// accepted and refused, and the last failures with peers.
+// encryptionStats returns the postures (levels of encryption, from plain to strict), the fingerprints of gossip keys, how much
+// traffic was accepted and refused, and the Troubles: traffic with peers that has failed because of encryption or identity.
 func encryptionStats(settings tlsutil.Settings, r *wire.EncryptionReport) map[string]string {
 	s := map[string]string{
 		"gossip_key":             r.LAN.Key,

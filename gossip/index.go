@@ -279,7 +279,7 @@ func (p *Pool) MembersAt(addr netip.Addr) []Member {
 	return p.index.lookUp(func() []*entry { return p.index.byAddr[addr.Unmap()] })
 }
 
-// MembersCallingFrom returns the members for which Config.CallsFrom returns an address.
+// MembersCallingFrom returns the members that announce addr as a source address of their connections (see Config.CallsFrom).
 func (p *Pool) MembersCallingFrom(addr netip.Addr) []Member {
 	return p.index.lookUp(func() []*entry { return p.index.byCaller[addr.Unmap()] })
 }

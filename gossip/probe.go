@@ -62,8 +62,8 @@ type ProbeResult struct {
 
 // Limits of a Probe. Over TCP it sends each ping once.
 const (
-	probeTries = 3        // of each ping over UDP
-	probeBytes = 64 << 10 // size of an answer
+	probeTries = 3        // how often each ping is sent over UDP, at most
+	probeBytes = 64 << 10 // largest size of an answer
 )
 
 // How long a Probe waits.
@@ -230,7 +230,7 @@ func (l *answerReader) readUntil(ctx context.Context, deadline time.Time) {
 			}
 			return
 		}
-		if l.handleDatagram(l.buf[:n], from) && l.firstAnswerAt.IsZero() {
+		if isAnswer := l.handleDatagram(l.buf[:n], from); isAnswer && l.firstAnswerAt.IsZero() {
 			l.firstAnswerAt = time.Now()
 		}
 	}

@@ -59,7 +59,7 @@ type livenessMonitor struct {
 	target       Target
 	created      time.Time
 	lastReceived atomic.Int64 // when the last bytes arrived, as the time since created; negative before the first bytes
-	checking     atomic.Bool  // check is not nil; lets a read avoid the lock
+	checking     atomic.Bool  // true while the field check is not nil; can be tested without mu
 
 	mu      sync.Mutex // guards the fields below
 	session *session   // nil during the dial
@@ -83,7 +83,7 @@ type livenessCheck struct {
 	timer *time.Timer // calls markSilent
 
 	// livenessMonitor.mu guards these fields.
-	silent    bool // silentAfter has passed
+	silent    bool // the timer has fired before any answer
 	suspected bool // gossip or Raft says that the server has failed, or that it has been replaced as the leader
 }
 
@@ -301,7 +301,7 @@ func (m *livenessMonitor) confirmAlive(alwaysPing bool) <-chan struct{} {
 	return nil
 }
 
-// markSilent runs when a check has had no answer for silentAfter. It abandons the connection if the server is suspected. It then lets
+// markSilent runs when a check has had no answer in time. It abandons the connection if the server is suspected. It then lets
 // the router handle the calls, and returns only when the check has ended.
 func (m *livenessMonitor) markSilent(check *livenessCheck) {
 	m.mu.Lock()

@@ -21,7 +21,7 @@ type material struct {
 	cert          *tls.Certificate    // nil without a certificate
 	intermediates []*x509.Certificate // the certificates that follow the leaf in cert
 	chain         []*x509.Certificate // see buildChain
-	previous      *tls.Certificate    // presented until cert is valid; see keepPreviousUntilValid
+	previous      *tls.Certificate    // the certificate that cert replaces, presented until cert is valid; see keepPreviousUntilValid
 	suites        []uint16
 	keyExchanges  []tls.CurveID // see Stanza.KeyExchanges
 	settings      Settings
@@ -29,8 +29,8 @@ type material struct {
 	issuers       []*x509.Certificate // see Stanza.Issuers
 }
 
-// load reads and checks one stanza. name is the stanza's key, such as "tls.internal_rpc"; errors contain it. If there is any
-// error, the material is nil.
+// load reads and checks one stanza. name is its name in the configuration, such as "tls.internal_rpc"; errors contain it. If
+// there is any error, the material is nil.
 func (c Config) load(name string, s Stanza) (*material, stanzaErrors) {
 	// verify_server_hostname implies verify_outgoing. Otherwise the agent would connect in plaintext (CVE-2018-19653).
 	verifyOutgoing := s.VerifyOutgoing || s.VerifyServerHostname
@@ -227,7 +227,7 @@ func (c Config) loadAll(current *state, now time.Time) (*state, error) {
 	return &state{cfg: c, warnings: w, rpc: rpc, https: https}, errors.Join(rpcErrs.merge(httpsErrs)...)
 }
 
-// stanzaError is an error or a warning about one key of a stanza.
+// stanzaError is an error or a warning about one configuration key of a stanza.
 type stanzaError struct {
 	name, key string // name is "" if both stanzas inherit the value
 	err       error
@@ -272,7 +272,7 @@ func errorTexts(errs []error) (list []string) {
 	return list
 }
 
-// The keys of the stanzas.
+// The names of the stanzas in the configuration.
 const (
 	rpcName   = "tls.internal_rpc"
 	httpsName = "tls.https"

@@ -12,8 +12,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Template is a built-in policy with a variable, the name of a service or a node. A token can
-// refer to it, as to a policy.
+// Template is a built-in policy that may have one variable: the name of a service or a node. A token or a role
+// can refer to a template, as to a policy.
 type Template struct {
 	ID          string
 	Name        string
@@ -111,7 +111,7 @@ func (t *Template) Schema() string {
 // Text returns the rules as they are written in a policy, with {{.Name}} for the variable.
 func (t *Template) Text() string { return policyText(t.rules) }
 
-// Rules returns the rules for a name.
+// Rules returns the rules with name in place of the variable. It adds the rule for intentions that each rule for services implies.
 func (t *Template) Rules(name string) []Rule {
 	var all []Rule
 	for _, r := range t.withName(name) {

@@ -29,7 +29,7 @@ type jsonParser struct {
 	file   string
 	data   []byte
 	dec    *json.Decoder
-	offset int64
+	offset int64 // where in data the last token ends
 	line   int
 }
 

@@ -30,7 +30,8 @@ func newConn(c net.Conn) *conn {
 	return &conn{Conn: c, from: connlimit.AddrPort(c.RemoteAddr()), waiting: semaphore.NewWeighted(maxWaitingPerConn)}
 }
 
-// readFull fills b. After Listener.Finish has canceled finishCtx, it only reads what has arrived.
+// readFull fills b. Once Listener.Finish has canceled finishCtx, a failed read is repeated, because the short deadline
+// may have passed although bytes are queued (see lastRead).
 func (c *conn) readFull(b []byte, finishCtx context.Context) error {
 	read := func() error {
 		n, err := io.ReadFull(c, b)

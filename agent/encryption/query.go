@@ -110,7 +110,7 @@ func (f nameFilter) matches(name string) bool {
 	return !slices.ContainsFunc(bits[:], func(bit uint32) bool { return f[bit/8]&(1<<(bit%8)) == 0 })
 }
 
-// Answer handles a gossip query. It returns false if the query is not for a Gatherer. It calls respond with this agent's report,
+// Answer handles a gossip query. It returns false if name is not QueryName. It calls respond with this agent's report,
 // unless the query is for other agents, or queries come more often than answerRate. It does not block: if the query asks for a
 // later answer, respond is called from another goroutine, within maxSpread.
 func (g *Gatherer) Answer(name string, payload []byte, respond func([]byte) error) bool {
@@ -156,7 +156,7 @@ type answer struct {
 }
 
 // collect asks the agents, and fills their rows with their reports. It returns when all have answered, after some seconds, or when ctx
-// ends. spansTime is true if the reports may be from different moments.
+// ends. spansTime is true if the reports may be from different moments, because the answers were spread or one came from a repeat.
 func (g *Gatherer) collect(ctx context.Context, rowsByNode map[string]*wire.EncryptionRow, poolSize int) (spansTime bool) {
 	var forwarders sync.WaitGroup
 	defer forwarders.Wait()

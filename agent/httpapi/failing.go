@@ -72,8 +72,9 @@ func (a *API) failingWithProblems(r *request, req wire.DCSpecificRequest) (*wire
 }
 
 // readUntilProblems reads the failing checks from the catalog. The read can take long, because it is a blocking query or because
-// the leader hangs. Meanwhile readUntilProblems polls for problems. Usually it returns the reply and knownProblems. If a new problem
-// appears, it abandons the read, and returns a nil reply, the latest problems and no error.
+// the leader hangs. Meanwhile readUntilProblems polls for problems. Usually it returns the reply and knownProblems. If there are then
+// more problems, or writes fail, or the servers stop answering, it gives up the read. It returns a nil reply, the latest problems and
+// no error.
 func (a *API) readUntilProblems(r *request, req wire.DCSpecificRequest, knownProblems *wire.ServerProblems) (
 	*wire.IndexedFailing, *wire.ServerProblems, error) {
 	ctx, cancel := context.WithCancel(r.Context())

@@ -111,8 +111,8 @@ func refuseUpload(w http.ResponseWriter, r *request, cause error) {
 	io.Copy(io.Discard, r.Body)
 }
 
-// timedBody is a body without a size limit. The timeout applies to each part of it and
-// not to the whole.
+// timedBody is a body without a size limit. The timeout applies to each Read, and
+// not to the whole body.
 type timedBody struct {
 	body    io.Reader
 	rc      *http.ResponseController

@@ -228,7 +228,8 @@ func tellClock(m *wire.Membership, say func(string)) {
 func describeEncryption(m *wire.Membership) string {
 	s := m.Settings
 	rpc := tlsutil.Settings{HasCert: true, VerifyIncoming: s.VerifyIncoming, VerifyOutgoing: s.VerifyOutgoing}.Posture()
-	// Gossip uses no TLS, but its postures have the same names. The gossip key takes the place of the certificate here.
+	// Gossip uses no TLS, but has the same postures (levels of encryption, from plain to strict). The gossip key takes the place of the
+	// certificate here.
 	lan := tlsutil.Settings{
 		HasCert: len(m.GossipKeys) > 0, VerifyIncoming: s.GossipVerifyIncoming, VerifyOutgoing: s.GossipVerifyOutgoing,
 	}.Posture()
@@ -295,7 +296,7 @@ func renewToLearnStep(ctx context.Context, cfg *EnrollSettings, self enroll.Agen
 
 // ensureUsableCertificate makes sure that a member can start with its certificate, and reports whether the member has got a new one.
 // It returns an error if a server has a client's certificate, or the other way round. With a valid certificate, it only looks for
-// missed steps: see renewToLearnStep. An expired certificate is replaced in the first of these ways that applies:
+// missed steps of "lictor secure": see renewToLearnStep. An expired certificate is replaced in the first of these ways that applies:
 //
 //   - A server with the CA's key issues its own certificate.
 //   - The servers renew the certificate.

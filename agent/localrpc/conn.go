@@ -18,6 +18,8 @@ import (
 
 // This file serves one connection. It reads one request after the other, checks that the caller may run the command, runs it,
 // and sends the answer. It also sets the deadlines that close slow and idle connections.
+//
+// An operator is a caller that runs as root, as the agent's own user, or as peercred.SocketOwners.User.
 
 // maxAuthFailures is how many wrong auth keys end a connection.
 const maxAuthFailures = 3
@@ -45,7 +47,7 @@ type session struct {
 
 	mu      sync.Mutex // guards the fields below
 	ended   bool       // no more requests are read
-	waiting bool       // waits for the first byte of a request
+	waiting bool       // serve is waiting for the first byte of a request
 }
 
 // handle serves one connection until it ends. When ctx ends, the running request is still

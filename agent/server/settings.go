@@ -17,7 +17,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// The agent imports no package below this one. It fills in the settings of the parts under these names.
+// These aliases let package agent fill in the settings of the server's parts, although it imports no package below this one.
 type (
 	RaftConfig           = consensus.Config
 	RaftSettings         = consensus.Settings
@@ -51,7 +51,7 @@ type Settings struct {
 	RPCHoldTimeout, LeaveDrainTime           time.Duration
 	DefaultQueryTime, MaxQueryTime           time.Duration
 	SessionTTLMin                            time.Duration
-	Streaming                                bool // client agents may follow services
+	Streaming                                bool // rpc.enable_streaming: client agents may get changes of services as a stream
 
 	// WrittenProtections has the settings of access control that the configuration sets explicitly, to any value.
 	WrittenProtections members.Protections

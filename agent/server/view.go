@@ -14,11 +14,11 @@ import (
 // View gives the DNS server direct access to the state, as far as a token permits it. It implements dns.State.
 type View struct {
 	s      *Server
-	caller *acl.Caller // nil, which means no rights, if this server is behind or only other servers can resolve the token
+	caller *acl.Caller // nil if this server's state must not be used, or if only other servers can resolve the token
 }
 
-// ViewFor returns the view for the holder of a token. While this server is behind the leader, the view has no rights,
-// so that the DNS server asks the leader instead.
+// ViewFor returns the view for the holder of a token. While another server (the relay) answers stale reads, because this one lags
+// behind the leader or is cut off from it, the view's Rights are 0.
 func (s *Server) ViewFor(secret string) View {
 	if relayAddr, _ := s.calls.Relay(); relayAddr != "" {
 		return View{s: s}
@@ -26,7 +26,8 @@ func (s *Server) ViewFor(secret string) View {
 	return View{s, s.Known(secret)}
 }
 
-// Rights implements dns.State. The result identifies the rights of the token (see acl.Caller.Stamp).
+// Rights implements dns.State. It returns a number that changes when the rights of the token do (acl.Caller.Stamp). 0 tells the DNS
+// server to ask the servers instead of reading this view.
 func (v View) Rights() uint64 {
 	if v.caller == nil {
 		return 0

@@ -132,7 +132,7 @@ func (p *accessPage) writeTarget(v *visit, isLocalToken bool) *visit {
 }
 
 // show loads an object with the roles and tokens that use it. It adds the confirmation of a deletion if confirmDelete is set, the form
-// if edit is set, and otherwise the object's rules. A visitor who may not make the change gets the rules too.
+// if edit is set, and otherwise the object's rules. A visitor who may not make the change gets the rules instead.
 func (p *accessPage) show(v *visit, id string, edit, confirmDelete bool) (err error) {
 	p.Object, err = p.read(v, p.Kind, id, fallBackToReplica)
 	if err != nil {
@@ -189,7 +189,7 @@ func (p *accessPage) readRules(v *visit) error {
 	return nil
 }
 
-// readUsers finds the roles and tokens that link to the object.
+// readUsers finds the roles and tokens that link to the object. It sets p.Own if the visitor's token is one of them, or is the object.
 func (p *accessPage) readUsers(v *visit, allRoles []*aclObject) error {
 	id := p.Object.Key()
 	ids := map[string]bool{id: true} // the object, and the roles that link to it

@@ -42,7 +42,7 @@ func (s source) binding() string {
 	return s.addr.String()
 }
 
-// checkMayWrite returns an error if the pages are read-only for the visitor. Otherwise they pass the visitor's changes on to the API,
+// checkMayWrite returns an error if the pages are read-only for the visitor. Without an error, the visitor's changes go to the API,
 // which may still refuse them.
 func (v *visit) checkMayWrite() error {
 	switch {

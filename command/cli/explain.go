@@ -136,7 +136,7 @@ func (h *HTTPClient) Explain(err error) error {
 	switch {
 	case err == nil, h == nil:
 		return err
-	// The client has never had a connection. Return the reason itself, because the API module does not always wrap it.
+	// The client has never had a connection. h.Err says why, and Consul's package api does not always wrap it in err.
 	case h.Err != nil:
 		return h.Err
 	case errors.As(err, new(*advice)), errors.As(err, new(explained)):

@@ -76,8 +76,8 @@ func readKVEntry(item json.RawMessage) (kvEntry, error) {
 	return entry, checkValueField(slices.Sorted(maps.Keys(fields)))
 }
 
-// checkValueField returns an error if an entry has an unknown field and no "value". Importing such an entry would erase the
-// key's current value.
+// checkValueField returns an error if an entry has an unknown field and no "value". The unknown field may be a misspelled "value",
+// and the import would then replace the key's current value with an empty one.
 func checkValueField(fields []string) error {
 	hasValue := slices.ContainsFunc(fields, func(field string) bool { return strings.EqualFold(field, "value") })
 	unknown := slices.IndexFunc(fields, func(field string) bool { return !slices.Contains(kvFields, strings.ToLower(field)) })

@@ -136,7 +136,8 @@ var reasonShortcuts = []struct {
 	{regexp.MustCompile(`\b\w+://([^/\s"]+)/[^\s"]*[^\s":]`), "$1/…"},
 }
 
-// shortReason returns the first line of reason. It applies reasonShortcuts until the line fits into room characters, or none is left.
+// shortReason returns the first line of reason. It applies reasonShortcuts until the line fits into room characters. The result
+// may still be longer than that.
 func shortReason(reason string, room int) string {
 	short, _, hasMoreLines := strings.Cut(reason, "\n")
 	short = cli.Escape(strings.TrimSpace(short))
@@ -270,7 +271,8 @@ func outageOrMaintenance(t wire.Trouble, preferMaintenance bool) wire.Trouble {
 	return t
 }
 
-// readLostServer reads the answer of cli.FailingPath for a node that the catalog does not have.
+// readLostServer reads the answer of cli.FailingPath for a node that the catalog does not have. If the node is a lost
+// server, the report has the alerts about lost servers. For any other node, it returns an error.
 func (o *healthOptions) readLostServer(body []byte, now time.Time) (*healthReport, error) {
 	var f wire.Failing
 	if err := json.Unmarshal(body, &f); err != nil {

@@ -23,8 +23,8 @@ type call[V any] struct {
 
 	value V
 	err   error
-	// abandoned means that the context of the caller that runs fn has ended, or that fn has panicked. The callers that wait for the
-	// result then need another call.
+	// abandoned means that the call has failed and the context of the caller that runs fn has ended, or that fn has panicked. The
+	// callers that wait for the result then need another call.
 	abandoned bool
 }
 
@@ -33,7 +33,7 @@ type call[V any] struct {
 // shared, so nobody may change it. A panic of fn reaches only the caller whose fn it is.
 //
 // If fresh is true, Do returns only the result of a call that began after Do did. All
-// callers that come during one call share the next one.
+// such callers that come during one call share the next one.
 func (g *Group[K, V]) Do(ctx context.Context, key K, fresh bool, fn func() (V, error)) (V, error) {
 	for {
 		g.mu.Lock()

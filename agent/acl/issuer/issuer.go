@@ -29,8 +29,8 @@ import (
 
 // Config says which tokens are valid.
 type Config struct {
-	// Exactly one of these fields says where the signing keys are. The CA certificates are for the servers at the two URLs, in
-	// PEM; "" means the CAs of the system.
+	// Exactly one of PublicKeys, JWKSURL and DiscoveryURL says where the signing keys are. The CA certificates are for the servers at
+	// the two URLs, in PEM; "" means the CAs of the system.
 	PublicKeys                    []string // PEM
 	JWKSURL, JWKSCACert           string
 	DiscoveryURL, DiscoveryCACert string // of OpenID Connect
@@ -47,7 +47,7 @@ type Config struct {
 	Names Names
 }
 
-// Names are the names that the settings have for the operator. Errors mention them.
+// Names has, for the fields of Config, the name under which the operator knows each setting. Errors use these names.
 type Names struct {
 	PublicKeys, JWKSURL, JWKSCACert, DiscoveryURL, DiscoveryCACert string
 	Issuer, Audiences, Algorithms                                  string

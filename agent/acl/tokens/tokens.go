@@ -35,7 +35,7 @@ const (
 	DNS Slot = "dns"
 )
 
-// All has the slots in the order of the file.
+// All has the slots in the order of acl-tokens.json.
 var All = []Slot{Replication, Recovery, Default, Agent, Registration, DNS}
 
 // ParseSlot returns the slot for a name in the API, which may be an old one. It returns "" if
@@ -60,7 +60,7 @@ func ParseSlot(name string) Slot {
 // Options are the options of Open.
 type Options struct {
 	Dir     string // for acl-tokens.json; "" means that nothing is kept on disk
-	Persist bool   // keep tokens that are set with Set
+	Persist bool   // save the tokens from Set in Dir, so that they outlast a restart
 	Log     hclog.Logger
 }
 

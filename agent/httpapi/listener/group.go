@@ -61,10 +61,10 @@ type Group struct {
 	cfg      Config
 	logLimit loglimit.Limiter // limits log lines that clients can cause
 	conns    *connLimit
-	streams  *connLimit // requests over HTTP/2
+	streams  *connLimit // limits the running requests over HTTP/2: see AdmitStream
 
-	mu     sync.Mutex // guards secure
-	secure map[*tls.Conn]*secureConn
+	mu     sync.Mutex                // guards secure
+	secure map[*tls.Conn]*secureConn // the open HTTPS connections
 }
 
 // NewGroup returns a Group without listeners.

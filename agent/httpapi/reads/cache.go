@@ -17,8 +17,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file has the cache for requests with ?cached. Each entry has a goroutine that keeps its answer fresh with blocking queries (for
-// the exception, see cache_volatile.go). If the servers are unreachable, the entry keeps its last answer.
+// This file has the cache for requests with ?cached. Each entry has a goroutine that keeps its answer fresh with blocking queries. The
+// exception is a Volatile read, whose answer has no index to wait on (see cache_volatile.go). If the servers are unreachable, an entry
+// keeps its last answer.
 //
 // An answer must not outlive the rights with which it was read. So the token is part of the key, and an entry is dropped when the
 // token's rights change on this agent, or when the servers refuse the token. A value named rights is a stamp: a number that changes
@@ -115,7 +116,7 @@ type cacheEntry struct {
 	restoredAt uint64
 	changed    chan struct{} // closed and replaced when one of the fields above changes
 
-	// The following fields are for entries that are not refreshed in the background: see confirm.
+	// The following fields are for the entries of Volatile reads, which are not refreshed in the background: see confirm.
 	confirmAskedAt time.Time     // when the servers were last asked whether the rights behind answer still hold
 	confirmDone    chan struct{} // closed when the servers have answered; nil if no such request is running
 }
@@ -396,7 +397,7 @@ func AgeSince(lostAt time.Time) time.Duration {
 	return time.Since(lostAt)
 }
 
-// fetchCounted asks the servers for the cache, and counts the result.
+// fetchCounted sends the read to the servers, and counts its success or failure in the cache's metrics.
 func (rd Read) fetchCounted(ctx context.Context) (*Answer, error) {
 	seen := rd.Req.Options().MinQueryIndex
 	got, err := rd.Fetch(ctx, rd.Req)
@@ -454,7 +455,7 @@ func (c *Cache) Get(ctx context.Context, rights uint64, read Read) (got *Answer,
 	return got, 0, false, err
 }
 
-// lastAnswer returns the answer of an entry, which may be nil, and its age.
+// lastAnswer returns the answer of an entry, which may be nil, and the time since that answer was fetched.
 func (c *Cache) lastAnswer(e *cacheEntry) (*Answer, time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

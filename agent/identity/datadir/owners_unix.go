@@ -116,7 +116,7 @@ func otherWriters(dir string) string {
 }
 
 // describeWriters says who can write to a folder besides root and the user uid, or returns "". In a sticky folder, other users can add
-// files but cannot replace any. They are left out if stickyIsEnough is set.
+// files but cannot replace any. If stickyIsEnough is set, such users do not count as writers.
 func describeWriters(dir fs.FileInfo, uid int, stickyIsEnough bool) string {
 	switch {
 	case isOfAnotherUser(dir, uid):

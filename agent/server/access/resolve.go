@@ -21,7 +21,8 @@ import (
 // secret that this server does not know, it asks the leader or the primary datacenter. A server whose log lags behind the leader's
 // does not trust its own state: see resolve_at_leader.go.
 //
-// Report.Watch has nothing to do with a WatchSet. In report mode, it returns a caller whose decisions are recorded.
+// In report mode (acl.mode = "report"), requests are evaluated but not refused. Report.Watch then returns a caller whose decisions are
+// recorded. It has nothing to do with a WatchSet.
 
 // Authorize returns what the holder of a token may do. It returns wire.ErrACLNotFound if there is
 // no such token. Without access control, everybody may do everything.
@@ -106,7 +107,7 @@ func (e *Control) resolveCached(s *state.Store, ws state.WatchSet, secret string
 }
 
 // resolve reads a token with its roles and policies, and returns a new entry for the cache. If the token is from a login and its
-// extension is due, resolve also starts that extension in the background.
+// lifetime is due to be extended, resolve also starts that extension in the background.
 func (e *Control) resolve(s *state.Store, secret string) (*resolvedCaller, error) {
 	defer metrics.MeasureSince([]string{"acl", "ResolveToken"}, time.Now())
 	ws := state.NewWatchSet()
@@ -120,7 +121,7 @@ func (e *Control) resolve(s *state.Store, secret string) (*resolvedCaller, error
 	anonymous := secret == wire.ACLAnonymousSecret
 	isLocal := token != nil && token.Local
 	if e.lacksGlobalTokens() && !isLocal {
-		// The caller must ask the primary datacenter. The state may still have the global token from a time when tokens were
+		// Only the primary datacenter can tell. The state may still have the global token from a time when tokens were
 		// replicated, but that copy may have rights that the token has lost.
 		return nil, wire.ErrACLNotFound
 	}

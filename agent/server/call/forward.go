@@ -128,7 +128,7 @@ type overNetworkKey struct{}
 const cutOffHold = 500 * time.Millisecond
 
 // mustStopHolding reports whether a call that has found no leader must fail now, because its caller may find the leader through
-// another server. For blocking queries, route makes that decision.
+// another server. That applies only to calls from other agents. For blocking queries, the function route makes that decision.
 func (ms *Methods) mustStopHolding(ctx context.Context, c LeaderCall, heldFor time.Duration) bool {
 	if c.blocks() || ctx.Value(overNetworkKey{}) == nil {
 		return false
@@ -147,7 +147,7 @@ func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, runLocally func(
 	}
 	leader := leadership.value.other
 	if leader == (peer{}) {
-		// After a restart, MayAnswer becomes true once this server has waited long enough for a leader.
+		// A stale read can get here after a restart. This server may answer it once it has waited long enough for a leader.
 		if c.Read != nil && ms.MayAnswer(c.Read) {
 			return false, runLocally(ctx)
 		}

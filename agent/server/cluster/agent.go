@@ -17,7 +17,7 @@ import (
 // internalMethods returns methods that agents need for their own work.
 func (e *admin) internalMethods() []call.Method {
 	return []call.Method{
-		// This needs no right, because gossip tells every member the same.
+		// agentInfo needs no right, because every member gets the same information from gossip.
 		call.Routed(e.calls, wire.MethodInternalAgentInfo, call.Free, nil, e.agentInfo),
 		call.Routed(e.calls, wire.MethodInternalEventFire, call.Needs(mayFireEvent), nil, e.eventFire),
 		call.Raw(wire.MethodAgentMonitor, call.InHandler, e.monitor).Streaming(),

@@ -80,7 +80,7 @@ const (
 	fullDiskSnapshotPause = 30 * time.Second // the least time between two snapshots while the disk is full
 )
 
-// manageDiskSpace measures the disk, and takes a snapshot when the log has grown by enough bytes (see journal). While the disk is
+// manageDiskSpace measures the disk, and takes a snapshot when the log has grown by journal.snapshotAfterBytes. While the disk is
 // nearly full, it also takes a snapshot from time to time if anything was written: after clients have deleted data, the
 // new snapshot is smaller, and the log gets shorter.
 func (n *Node) manageDiskSpace() {

@@ -33,7 +33,8 @@ const (
 	moveRetryMax = 10 * time.Minute
 )
 
-// moveLog moves the log to the folder wal as soon as the cluster cannot roll back to Consul.
+// moveLog moves the log to the folder wal as soon as the cluster cannot roll back to Consul, which needs raft.db. The log
+// stays where it is if this server has started without raft.db, or if the operator has chosen raft.db.
 func (n *Node) moveLog() {
 	bolt := n.cfg.Bolt
 	// Until this server has caught up, its state may lack the entries that show that the cluster was taken over from
@@ -156,7 +157,7 @@ func (m *move) setAsideUnused() error {
 	return atomicfile.SyncDir(m.dir)
 }
 
-// hasUnusedWAL reports whether the folder wal has files that are not from an unfinished move. dir has a raft.db.
+// hasUnusedWAL reports whether the folder wal has files that are not from an unfinished move. Call it only if dir has a raft.db.
 func hasUnusedWAL(dir string) bool {
 	_, markerErr := os.Lstat(filepath.Join(dir, movingFile))
 	hasMoveMarker := markerErr == nil
@@ -226,10 +227,10 @@ func (m *move) copyEntries(ctx context.Context, firstChanged, lastIndex uint64) 
 		if err := errors.Join(ctx.Err(), m.checkRoom()); err != nil {
 			return copiedBytes, err
 		}
-		gen := m.journal.damage.generationOf(partLog)
+		generationBeforeRead := m.journal.damage.generationOf(partLog)
 		batch, size, err := m.bolt.readConsecutive(lastCopied+1, lastIndex, m.batchSize())
 		if errors.Is(err, ErrCorrupt) {
-			m.journal.damage.report(gen, err)
+			m.journal.damage.report(generationBeforeRead, err) // wakes Node.heal, unless the log was healed during the read
 		}
 		if err != nil || len(batch) == 0 {
 			return copiedBytes, err

@@ -85,7 +85,7 @@ func (s *streams) handOver(conn net.Conn) {
 // closeAll closes all open connections. Raft then opens new ones.
 func (s *streams) closeAll() { s.closeIf(func(*stream) bool { return true }) }
 
-// closeDialedBefore closes the connections of the pool that are older than t.
+// closeDialedBefore closes the outgoing connections that Raft may keep for reuse, and that were opened before t.
 func (s *streams) closeDialedBefore(t time.Time) {
 	s.closeIf(func(c *stream) bool { return !c.dialedAt.IsZero() && c.dialedAt.Before(t) })
 }

@@ -117,6 +117,7 @@ func (e *API) healthServiceNodes(
 	}
 	if !seesAllInstances(a, req.ServiceName) {
 		visible, hidSome := call.Keep(a, reply.Nodes, seesInstance)
+		// If the request selects by tags or metadata, the flag stays false: it would reveal that a hidden instance matches.
 		reply.Nodes, reply.ResultsFilteredByACLs = visible, hidSome && !req.HasConditions()
 	}
 	// Filter by health after the ACL check. Otherwise ResultsFilteredByACLs would reveal the health of hidden instances.
@@ -160,7 +161,7 @@ func (e *API) healthServiceNodesJSON(
 	}
 	var unencoded wire.IndexedCheckServiceNodes
 	fullReq := req.ServiceSpecificRequest
-	fullReq.IndexOnly = false // other callers get this answer, too
+	fullReq.IndexOnly = false // the cache gives this answer to other callers too, so it must be complete
 	idx, err := e.healthServiceNodes(a, s, ws, &fullReq, &unencoded)
 	if err != nil {
 		return idx, err

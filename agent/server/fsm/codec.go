@@ -92,7 +92,7 @@ func encodeConsul(b []byte, v any) ([]byte, error) {
 
 // decodeConsul decodes the value at the beginning of b into v. Like Consul, it ignores what follows.
 func decodeConsul(b []byte, v any) error {
-	if readKeys(b, v) {
+	if decodedByFastPath := readKeys(b, v); decodedByFastPath {
 		return nil
 	}
 	_, err := consulMsgpack.decode(b, v)

@@ -19,7 +19,7 @@ import (
 // is wrong for a snapshot that an operator restores into Consul:
 //
 //   - Releases before 1.9 do not know the record type. Their leader crashes during the restore.
-//   - Later releases would keep a CA without its key, an encryption plan, and the mark that a takeover has finished. If
+//   - Later releases would keep a CA without its private key, an encryption plan, and the mark that a takeover has finished. If
 //     the cluster is taken over again, this stale data would take effect.
 //
 // So in an archive, these records are disguised with the type recordChunks, which normally holds the pieces of incomplete commands
@@ -27,10 +27,10 @@ import (
 // record of that type comes last, and replaces the earlier ones.
 //
 // A Consul server that has restored an archive uses the same bytes as its Raft snapshot. It sends them to followers,
-// and Lictor inherits them in a takeover. So only Merge reads Lictor's metadata from such records. In a Raft snapshot,
-// Lictor ignores them, as Consul does.
+// and Lictor inherits them in a takeover. So Lictor ignores the disguised records in a Raft snapshot, as Consul does, or the stale
+// data would take effect after all. Only Merge, which prepares the restore of an archive, reads Lictor's metadata from them.
 
-// chunksOrMetadata is a record of the type recordChunks. If it has a key, it is Lictor's metadata.
+// chunksOrMetadata is a record of the type recordChunks. If Metadata.Key is set, it is Lictor's metadata.
 type chunksOrMetadata struct {
 	ChunkMap raftchunking.ChunkMap
 	state.Metadata

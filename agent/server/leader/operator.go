@@ -48,7 +48,8 @@ func (c *Operator) Peers(_ context.Context, _ *wire.DCSpecificRequest, reply *[]
 	return nil
 }
 
-// RaftStats returns the state of this server's log and disk, and the problems that it knows.
+// RaftStats returns the state of this server's log and disk, and the problems that it knows. If this server's gossip does not
+// reach the leader, Reach says which members it does reach. The leader uses that to choose a successor.
 func (c *Operator) RaftStats(_ context.Context, _ *wire.Empty, reply *wire.RaftStats) error {
 	*reply = raftStats(c.raft)
 	reply.Problems = c.l.Problems()

@@ -41,7 +41,8 @@ func (view serverView) responds(id string) bool {
 	return id == view.cfg.NodeID || answeredLastPoll
 }
 
-// isGone reports whether gossip and autopilot's polls agree that a server of the cluster is gone.
+// isGone reports whether gossip and autopilot's polls agree that a server of the cluster is gone. If gossip shows the
+// server as failed, one missed poll is enough. If gossip does not know the server, it must have missed several in a row.
 func (view serverView) isGone(id string) bool {
 	switch view.member(id).Status {
 	case serf.StatusFailed:

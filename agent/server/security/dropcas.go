@@ -57,7 +57,7 @@ func (e *Enforcer) dropOldCAs(ctx context.Context, options dropOptions) error {
 	return e.keepOnlyCA(ctx, activeCA)
 }
 
-// makeRoomForCA drops the second oldest CA if the cluster has maxCAs. Each attempt to evict a server adds a CA, and the next attempt
+// makeRoomForCA drops the second oldest CA if the cluster has maxCAs CAs. Each attempt to evict a server adds a CA, and the next attempt
 // must not fail at the limit. The oldest CA stays. If it has cross-signed the dropped CA, as it does in a rotation, certificates from
 // the dropped CA are still accepted. makeRoomForCA does not check that.
 func (e *Enforcer) makeRoomForCA(ctx context.Context) error {
@@ -95,8 +95,8 @@ func (e *Enforcer) keepOnlyCA(ctx context.Context, activeCA *wire.CARoot) error 
 // dropEvery is how often the leader checks whether old CAs can be dropped.
 const dropEvery = 10 * time.Minute
 
-// clientCARetention gives the live clients with auto_encrypt or auto_config time to renew their certificates. A client with
-// auto_encrypt that is away needs no certificate to come back.
+// clientCARetention gives the live clients with auto_encrypt or auto_config time to renew their certificates. The time can be
+// short, because a client with auto_encrypt that is away needs no certificate to come back.
 const clientCARetention = dropEvery
 
 // ExpireCAs drops old CAs when their retention is over (see oldCARetentionIsOver), and no agent needs them. It acts only while this

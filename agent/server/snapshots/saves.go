@@ -83,7 +83,7 @@ func (s *saves) send(ctx context.Context, write func(io.Writer) error, done func
 type saveReader struct {
 	*io.PipeReader
 	w         *io.PipeWriter
-	stop      func() bool
+	stop      func() bool // stops watching the context that was passed to send
 	startedAt time.Time
 	bytesRead atomic.Int64
 }

@@ -9,8 +9,8 @@ import (
 )
 
 // A note is a small record that Lictor keeps about the cluster, under one of the keys below. It is an entry of the system metadata
-// (a text under a key), and has no table of its own. Every release that reads format 2 keeps unknown keys, so a new kind of note
-// needs no new format.
+// (a text under a key), and has no table of its own. Every release that reads format 2 (Consul's format of the log and the snapshots)
+// keeps unknown keys, so a new kind of note needs no new format.
 //
 // Backups have two notes, so that the two writers cannot overwrite each other: the leader writes BackupsKey, and a restore writes
 // RestoredKey.
@@ -58,10 +58,10 @@ func (l Lost) Change() MetadataChange {
 	return noteChange(LostKey, l)
 }
 
-// LeftClient is a client agent that was down when "lictor secure" continued without it. It may have no certificate.
+// LeftClient is a client agent that was left behind: it was down when "lictor secure" continued without it. It may have no certificate.
 type LeftClient struct {
 	Node    string
-	Key     string     // fingerprint of the only key for which it gets a certificate: see members.AdoptionKeyOf
+	Key     string     // fingerprint of the only public key for which it gets a certificate: see members.AdoptionKeyOf
 	Addr    netip.Addr // its last address in gossip
 	Until   time.Time  // after this time, the agent needs a join token
 	HasLeft bool       `json:",omitempty"` // it left gossip gracefully, as during a restart

@@ -7,7 +7,7 @@ import (
 	"github.com/hashicorp/go-memdb"
 )
 
-// tombstone records the index at which a key was deleted. Tombstones form a binary search tree, ordered by key. Each
+// tombstone records the index at which a KV key was deleted. Tombstones form a binary search tree, ordered by key. Each
 // node also holds the lowest and the highest index in its subtree, so the last deletion below a prefix can be found
 // without a full scan.
 //
@@ -21,8 +21,8 @@ type tombstone struct {
 	rank uint32
 }
 
-// put returns the tree with a tombstone for k. It replaces an older one. If the changed child gets a higher rank than its parent,
-// put rotates the child to the top.
+// put returns the tree with a tombstone for k. It replaces an older tombstone for k. If the changed child gets a higher rank than
+// its parent, put rotates the child to the top.
 func (t *tombstone) put(k string, idx uint64) *tombstone {
 	if t == nil {
 		return (&tombstone{Key: k, Index: idx, rank: rand.Uint32()}).updateIndexRange()

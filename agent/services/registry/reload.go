@@ -16,7 +16,7 @@ type definitions struct {
 	checks   map[key]*checks.Definition // includes the checks of services
 }
 
-// Replacement has services and checks from configuration files that have been checked, but
+// Replacement has services and checks from configuration files that have been validated, but
 // are not registered yet.
 type Replacement struct {
 	reg       *Registry

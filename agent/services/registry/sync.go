@@ -226,7 +226,8 @@ func (reg *Registry) compareServicesLocked(catalogServices []*wire.NodeService, 
 			ns.Tags = normalized(r).Tags
 			reg.setServiceLocked(e, &ns)
 		}
-		reg.unsentServices.put(e, !sameService(e.ns, r))
+		mustSend := !sameService(e.ns, r)
+		reg.unsentServices.put(e, mustSend)
 	}
 	for k, e := range reg.services {
 		e.inCatalog = inCatalog[k]
@@ -242,6 +243,7 @@ func (reg *Registry) compareServicesLocked(catalogServices []*wire.NodeService, 
 }
 
 // compareChecksLocked is like compareServicesLocked, for checks. It leaves the checks alone that the servers maintain.
+// In the first comparison, local checks may also take their results from the catalog: see resumeFromCatalogLocked.
 func (reg *Registry) compareChecksLocked(catalogChecks []*wire.HealthCheck, maybeFiltered bool) {
 	reg.resumeFromCatalogLocked(catalogChecks, maybeFiltered)
 	inCatalog := map[key]bool{}
@@ -258,7 +260,8 @@ func (reg *Registry) compareChecksLocked(catalogChecks []*wire.HealthCheck, mayb
 		}
 		// A different output is ignored if outputTimer will send it later.
 		outputDue := e.hc.Output != r.Output && e.outputTimer == nil
-		reg.unsentChecks.put(e, !sameCheck(e.hc, r) || outputDue)
+		mustSend := !sameCheck(e.hc, r) || outputDue
+		reg.unsentChecks.put(e, mustSend)
 	}
 	for k, e := range reg.checks {
 		if !inCatalog[k] {

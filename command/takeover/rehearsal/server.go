@@ -109,7 +109,7 @@ func (s *standby) withDefaultPolicy(defaultPolicy acl.Level) (API, error) {
 	return API{Client: &http.Client{Transport: inprocess.RoundTripper(handler)}, URL: url.URL{Scheme: "http", Host: "localhost"}}, err
 }
 
-// serve returns the HTTP API of a server with a state. Requests without a token get a random default token, which may read
+// serve returns the HTTP API of a server whose state is current(). Requests without a token get a random default token, which may read
 // everything. Requests with a token are checked against the tokens in the state, with defaultPolicy as the default ACL policy.
 func serve(current func() *state.Store, defaultPolicy acl.Level) (http.Handler, error) {
 	secret, dc := rand.Text(), datacenterOf(current())
@@ -179,7 +179,7 @@ func (readOnly) CaughtUp() bool                                           { retu
 
 // backend stands in for the agent, as far as the HTTP API needs one to read the servers' data. Its default token may read everything.
 type backend struct {
-	httpapi.Backend // nil: no question is about the agent itself
+	httpapi.Backend // nil, because a rehearsal sends no request about the agent itself
 	methods         *server.Methods
 	secret          string
 	services        *registry.Registry // empty

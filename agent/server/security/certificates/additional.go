@@ -56,13 +56,14 @@ func applicantAddr(ctx context.Context) netip.Addr {
 	return addr
 }
 
-// sharesMachineWith reports whether the applicant is the member m, or runs on the same machine.
+// sharesMachineWith reports whether the applicant is the gossip member m, or runs on the same machine.
 func (a applicant) sharesMachineWith(m *serf.Member) bool {
 	sameMachine := a.addr.IsValid() && members.CallsFrom(m, a.addr)
 	return sameMachine || wire.SameName(m.Name, a.node)
 }
 
-// addNames adds to m the names and addresses that the applicant may have. It logs the refused ones.
+// addNames adds the names and addresses that the applicant may have to m, which describes the certificate to issue. It logs the
+// refused ones.
 func (iss *Issuer) addNames(m *authority.Member, a applicant, names []string, ips []net.IP) {
 	leaveOut := func(name, reason string) {
 		if iss.logLimit.Allow("additional name", a.node) {
@@ -97,9 +98,10 @@ func (iss *Issuer) addNames(m *authority.Member, a applicant, names []string, ip
 	}
 }
 
-// KeepNames gives a client agent that becomes a member the additional names of its certificate from auto_encrypt, because programs
-// may verify its HTTPS API by them. The caller has identified peer as m.Node. KeepNames ignores a certificate that the servers would
-// not accept from that node. As in a renewal, the rights for the names were checked when they were first issued.
+// KeepNames copies the additional names of certPEM, a client agent's certificate from auto_encrypt, to m, which describes the agent's
+// new certificate. Programs may verify the agent's HTTPS API by these names. The caller has identified peer as m.Node. KeepNames ignores
+// a certificate that the servers would not accept from that node. As in a renewal, it checks no ACL rights for the names, because that
+// was done when they were first issued.
 func (iss *Issuer) KeepNames(m *authority.Member, peer rpc.Peer, certPEM []byte) {
 	chain, err := tlsutil.ParseCertificates(certPEM)
 	if err != nil || m.Role != tlsutil.RoleClient {

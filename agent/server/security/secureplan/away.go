@@ -13,9 +13,12 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file tells which agents are away (down, but expected back), and whether they can catch up with the steps and keys that they
-// miss. Every cluster-wide change must use these functions instead of the member list of gossip. That list is not enough: seconds
-// after a server has failed, autopilot marks it as left, and later gossip forgets it, although the server may still come back.
+// This file tells which agents are away (down, but expected back), and whether they can catch up with the steps of "lictor secure"
+// and the gossip keys that they miss. Every cluster-wide change must use these functions instead of the member list of gossip. That list
+// is not enough: seconds after a server has failed, autopilot marks it as left, and later gossip forgets it, although the server may
+// still come back.
+//
+// A client agent is "left behind" if it was down when "lictor secure" continued without it. That is not gossip's status "left".
 
 // Members returns the members of this datacenter. The list includes each lost server as a failed member. A lost server is one that is
 // gone without having left: see state.Lost.
@@ -44,7 +47,7 @@ func (k *Keeper) placeholder(lost wire.LostServer, list []serf.Member) serf.Memb
 	return serf.Member{Name: lost.Node, Status: serf.StatusFailed, Tags: tags}
 }
 
-// RecordCertificate records whether an agent's confirmation says that the agent has a certificate from the cluster.
+// RecordCertificate remembers c.Member: whether the agent says that it has a certificate from the cluster.
 func (k *Keeper) RecordCertificate(c *wire.SecureConfirmation) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -85,7 +88,8 @@ func (o *Outlook) IsLeftBehind(node string) bool {
 	return found
 }
 
-// CanBeAdopted reports whether a member was left behind, and can get its certificate with the key that it announces.
+// CanBeAdopted reports whether a member can get its first certificate without a join token: it is a client agent that was left behind,
+// and still announces the fingerprint of the public key that was recorded then.
 func (o *Outlook) CanBeAdopted(m *members.Member) bool {
 	entry, found := o.leftBehind[wire.Fold(m.Name)]
 	return found && entry.Key == m.AdoptionKey && m.Role == members.RoleClient
