@@ -32,15 +32,15 @@ type servers interface {
 
 	// noneKnown reports whether no server of this datacenter is known.
 	noneKnown() bool
-	// proveGossipKey returns the proof that this agent has the gossip key, for a keyring request.
+	// proveGossipKey returns the proof that this agent has the gossip key. It is valid only for claim, which describes a keyring request.
 	proveGossipKey(claim string) []byte
-	// resolveFingerprints replaces the fingerprints in a reply from a remote server with the keys that this agent has.
+	// resolveFingerprints replaces the key fingerprints in a reply from a remote server with the gossip keys that this agent has.
 	resolveFingerprints(reply *wire.KeyringResponses, requestedKey string)
 	// askCallerAddr asks another server for the source address of this agent's calls.
 	askCallerAddr(ctx context.Context, addr *string) error
 	// askEncryption asks for the encryption status of the agents.
 	askEncryption(ctx context.Context, req *wire.EncryptionRequest, reply *wire.EncryptionStatus) error
-	// stateFor returns the state as the holder of a token may see it, or nil if this agent has none.
+	// stateFor returns the state as the holder of a token may see it, or nil on a client agent, which has no state.
 	stateFor(secret string) dns.State
 }
 
@@ -97,8 +97,8 @@ func (a *Agent) partsForServer() server.AgentParts {
 	return parts
 }
 
-// lanLookup implements members.Lookup. It reads Agent.lan on each call, so that parts can be built before the pool is opened, such
-// as the Raft log.
+// lanLookup implements members.Lookup. It reads Agent.lan on each call, so that parts such as the Raft log can be built before
+// the pool is opened.
 type lanLookup struct{ a *Agent }
 
 func (l lanLookup) Members() []serf.Member                  { return l.a.lan.Members() }

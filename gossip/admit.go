@@ -9,8 +9,8 @@ import (
 	"lictor/internal/connlimit"
 )
 
-// This file decides which incoming TCP streams the link accepts. Any host can connect to the gossip port, so the link checks
-// the address and limits the open streams before it reads from them.
+// This file decides which incoming TCP streams the link, memberlist's transport, accepts. Any host can connect to the gossip port,
+// so the link checks the address and limits the open streams before it reads from them.
 
 // maxStreams limits the open incoming streams of members, and separately those of all other addresses. A stream lasts
 // for one exchange, for which memberlist allows 10 s. Pools of thousands of members need far fewer streams. At the

@@ -32,9 +32,9 @@ type barrier struct{}
 func (barrier) EventType() serf.EventType { return -1 }
 func (barrier) String() string            { return "barrier" }
 
-// interceptEvents reads Serf's events until the link is closed. It applies member events to the index, and forwards the
-// events to the channel downstream. A query about gossip keys is not forwarded, because the pool answers it in place of
-// Serf: see keyanswer.go.
+// interceptEvents reads Serf's events until the link, which owns the pool's sockets, is closed. It applies member events to
+// the index, and forwards the events to the channel downstream. A query about gossip keys is replaced with a ping query,
+// because the pool answers it in place of Serf: see keyanswer.go.
 func (p *Pool) interceptEvents(downstream chan<- serf.Event) {
 	keyQueryQueue := make(chan *serf.Query, maxKeyQueries)
 	p.loops.Go(func() { p.answerKeyQueries(keyQueryQueue) })

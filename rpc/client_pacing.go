@@ -32,7 +32,7 @@ const (
 	maxDialWait     = 8 * time.Second
 )
 
-// pacing has the times of a pool that depend on the size of the cluster. The zero value is ready to use, and is for a small cluster.
+// pacing has the times of a connection pool that depend on the size of the cluster. The zero value is ready to use, and is for a small cluster.
 // Its methods may be called from any goroutine.
 type pacing struct {
 	nodes           atomic.Int64              // the size of the cluster; a client agent's router sets it for each call

@@ -49,7 +49,7 @@ func (b *Budget) share(heldByOthers int64) int64 {
 	return int64(float64(b.totalLimit-heldByOthers) / float64(b.totalLimit) * float64(b.peerLimit))
 }
 
-// free returns n bytes that the peer has reserved.
+// free releases n bytes that the peer has reserved, and wakes the callers of Reservation.Wait.
 func (b *Budget) free(peer netip.Addr, n int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -94,7 +94,7 @@ type Reservation struct {
 }
 
 // Cover makes the reservation large enough for n bytes, or returns an error that names
-// the limit.
+// the limit. It reserves nothing if n is at most unreservedBytes.
 func (r *Reservation) Cover(n int64) error {
 	if n <= unreservedBytes || n <= r.taken {
 		return nil

@@ -30,7 +30,8 @@ type Configurator struct {
 // state is a complete and valid set of settings. It is immutable.
 //
 // A server trusts more CAs for some kinds of peers than its configuration names: see extraCAs. So state has several copies of the
-// material for RPC, which differ only in their CAs. If there are no such CAs, clients and callers are the same pointer as rpc.
+// material (the parsed certificates, keys and settings) for RPC, which differ only in their CAs. If there are no extra CAs, the
+// fields clients and callers are the same pointer as rpc.
 type state struct {
 	cfg         Config
 	warnings    warnings

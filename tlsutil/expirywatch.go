@@ -48,8 +48,8 @@ func (c *Configurator) wakeWatcher() {
 	}
 }
 
-// minCheckPause is the shortest time between two checks of WatchExpiry. Without it, peers
-// could cause a check with every connection.
+// minCheckPause is the shortest time after a check before wakeWatcher can cause the next one. Without it,
+// peers could cause a check with every connection.
 const minCheckPause = 5 * time.Second
 
 // loggedStages has the last stage that was logged for each certificate, by fingerprint. An

@@ -108,8 +108,8 @@ func (p *peerCerts) dropOneLocked(matches func(*x509.Certificate) bool) bool {
 	return false
 }
 
-// dropOldestLocked removes the oldest of a sample of certificates. It returns false if none
-// is old enough to remove.
+// dropOldestLocked removes the least recently seen of a sample of certificates. It returns false if
+// all of them were seen within minPeerCertAge.
 func (p *peerCerts) dropOldestLocked(now time.Time) bool {
 	var oldest peerKey
 	lastSeen, sampled := now, 0

@@ -15,7 +15,7 @@ import (
 	"lictor/agent/telemetry/logs"
 )
 
-// audit returns the sinks of the audit log, by name, or nil if it is off.
+// audit returns the sinks of the audit log, sorted by name, or nil if that log is off.
 func (b *builder) audit() []audit.Sink {
 	if b.isSet("audit.sink") && !b.isSet("audit.enabled") {
 		b.unprotectedf(`%s has no effect, because "audit.enabled" is not set`, b.keyAt("audit.sink"))

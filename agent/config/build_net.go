@@ -232,7 +232,7 @@ func (b *builder) tagAddrs(n *Network, name, key string, addr netip.Addr) {
 }
 
 // advertisedForVersion returns the address at a key for one IP version, such as advertise_addr_ipv6. It returns the zero Addr
-// if the key is not set or is wrong. A wrong value is only a fault, because the agent can run without this address.
+// if the key is not set or is wrong. A wrong value is not an error but a fault (see Config.Faults): the agent runs without this address.
 func (b *builder) advertisedForVersion(key, version string, hasVersion func(netip.Addr) bool) netip.Addr {
 	errsBefore := len(b.errs)
 	a := b.advertised(key, func() netip.Addr { return netip.Addr{} })
@@ -272,7 +272,7 @@ func (b *builder) detectAdvertiseAddr(bind netip.Addr) netip.Addr {
 		isCandidate = func(a netip.Addr) bool { return a.Is6() && a.IsGlobalUnicast() && !a.IsPrivate() }
 	}
 	var found []netip.Addr
-	noNetwork := true // all addresses are loopback or link-local
+	noNetwork := true // all addresses of bind's IP version are loopback or link-local
 	for _, a := range addrs {
 		if isCandidate(a) && !slices.Contains(found, a) {
 			found = append(found, a)
@@ -306,8 +306,8 @@ func addrListText(list []netip.Addr) string {
 	return strings.Join(words, ", ")
 }
 
-// addrs parses the words of key as IP addresses. An invalid word is a fault and is skipped. If no word is valid, each
-// is an error.
+// addrs parses the words of key as IP addresses. An invalid word is skipped, and listed in Config.Faults. If no word is
+// valid, each is an error.
 func (b *builder) addrs(key string, words []string) []netip.Addr {
 	var out []netip.Addr
 	var parseErrs []error
@@ -391,8 +391,8 @@ func (b *builder) localHTTPAddrs(addrs []string, port int) []string {
 	return local
 }
 
-// listenAddrs returns the addresses of one interface: those in addresses.<name>, or the addresses in defaultAddrs if that key
-// is not set. If the port is turned off, it returns nil, even if there are unix sockets.
+// listenAddrs returns the addresses of one of the agent's interfaces, such as "http" or "dns": those in addresses.<name>, or
+// defaultAddrs if that key is not set. If the port is turned off, it returns nil, even if there are unix sockets.
 func (b *builder) listenAddrs(name string, port int, defaultAddrs []netip.Addr) (out []string) {
 	key, addrs := "addresses."+name, defaultAddrs
 	if strings.TrimSpace(b.str(key)) != "" {
@@ -462,7 +462,7 @@ func (c *Config) sockets() (all []socket) {
 	return all
 }
 
-// clashes reports whether s and o belong to different interfaces, and cannot both be opened.
+// clashes reports whether s and o belong to different interfaces, such as HTTP and DNS, and cannot both be opened.
 func (s socket) clashes(o socket) bool {
 	return s.key != o.key && s.unix == o.unix && s.addr.Port() == o.addr.Port() && overlap(s.addr.Addr(), o.addr.Addr())
 }

@@ -126,7 +126,7 @@ func findKey(block, key string, value *treeNode, match func(f *field, block stri
 // lastName returns a key in lower case. If it is written as a path, lastName returns the last part.
 func lastName(key string) string { return strings.ToLower(key[strings.LastIndexByte(key, '.')+1:]) }
 
-// mayProtect reports whether u is in a protected block, or has a name that resembles a protecting key. It returns false for
+// mayProtect reports whether u is nested in a protecting key, or has a name that resembles such a key. It returns false for
 // the keys of services, checks and watches.
 func (u unknown) mayProtect() bool {
 	if u.parent.inDefinition() {

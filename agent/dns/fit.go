@@ -105,8 +105,8 @@ func (s *Server) chooseHosts(ctx context.Context, q *query, p *packedAnswer, ttl
 }
 
 // chaseAll returns the records that host names lead to. It gives up after
-// chaseTimeout, because clients can ask for missing addresses themselves. The error is errWouldBlock or
-// nil.
+// chaseTimeout, because clients can ask for missing addresses themselves. A failed lookup is only logged.
+// The only error is errWouldBlock: a lookup would have to wait, and q.mayWait forbids that.
 func (s *Server) chaseAll(ctx context.Context, q *query, hosts []string, ttl uint32) ([]dns.RR, error) {
 	ctx, cancel := context.WithTimeout(ctx, chaseTimeout)
 	defer cancel()
@@ -132,9 +132,9 @@ func (s *Server) chaseAll(ctx context.Context, q *query, hosts []string, ttl uin
 
 // withOwners returns the records of the candidates at the given indexes, with owner as their
 // owner name.
-func withOwners(candidates []candidate, order []int, owner string) []dns.RR {
-	out := make([]dns.RR, len(order))
-	for i, index := range order {
+func withOwners(candidates []candidate, indexes []int, owner string) []dns.RR {
+	out := make([]dns.RR, len(indexes))
+	for i, index := range indexes {
 		out[i] = withOwner(candidates[index].rr, owner)
 	}
 	return out

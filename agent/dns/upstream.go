@@ -78,7 +78,7 @@ func (g *generation) orderedRecursors() []*resolver {
 		if until == 0 {
 			return false
 		}
-		// After the demotion has expired, only one question tries the resolver again.
+		// After the demotion has expired, the first question renews it for all others, and alone tries the recursor in its usual position.
 		if now.UnixNano() >= until && r.demotedUntil.CompareAndSwap(until, now.Add(demoteFor).UnixNano()) {
 			return false
 		}

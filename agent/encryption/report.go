@@ -24,13 +24,13 @@ const (
 	MaxAnswer = 820
 
 	maxPeers        = 16
-	maxTroubles     = 16
+	maxTroubles     = 16 // failed exchanges with peers
 	maxCertificates = 8
 	maxListeners    = 8
 	maxKeys         = 8
 	maxRoots        = 8
 	maxText         = 200     // bytes of a name or an address
-	maxReason       = 280     // bytes of a reason, which ends with the setting to change
+	maxReason       = 280     // bytes of the reason for a trouble, which ends with the setting to change
 	maxLocalText    = 1 << 11 // bytes of any text in a report that is shown on the agent that has made it
 )
 
@@ -149,7 +149,8 @@ func Encode(r *wire.EncryptionReport) ([]byte, error) {
 		}
 		short.Cut = true
 		// ContainsFunc runs the functions in order, and stops at the first one that has removed something.
-		if !slices.ContainsFunc(shorten, func(f func() bool) bool { return f() }) {
+		shortened := slices.ContainsFunc(shorten, func(f func() bool) bool { return f() })
+		if !shortened {
 			return nil, fmt.Errorf("encryption: a report of %d bytes cannot be shortened to %d", len(b), MaxAnswer)
 		}
 	}

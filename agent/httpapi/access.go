@@ -17,8 +17,8 @@ import (
 // the route: see acceptToken. API.table shows the same rules as a table.
 type access uint8
 
-// Over HTTPS, only authority restricts the callers. On a unix socket, the user in unix_sockets counts as root. So does the group there,
-// except on the routes of concernsSecrets.
+// Over HTTPS, all these values but authority permit every caller. On a unix socket, the user in the setting unix_sockets counts as
+// root. So do the members of the group in that setting, except on the routes for which concernsSecrets is true.
 const (
 	_ access = iota // a route with this zero value is a bug, and nobody may use that route
 	// anyone permits every caller that the listener's address and allow_write_http_from let in.

@@ -14,7 +14,7 @@ import (
 // current CAs and revocations, which together are the agent's "trust". Each server announces a fingerprint of the current trust in
 // gossip. An agent whose own fingerprint differs renews its certificate.
 
-// announcement is a result of announcedTrust. It is valid until a server changes.
+// announcement is a result of announcedTrust. It is valid while the LAN pool's counter ServerChanges equals serverChanges.
 type announcement struct {
 	serverChanges uint64
 	fingerprints  []string
@@ -83,7 +83,8 @@ func (k *Keeper) FollowCAs(onChange func()) func() {
 	watch := &trustWatch{k: k}
 	var due time.Time // zero unless the agent waits for its turn: see spread.go
 	return func() {
-		if watch.pollChange() && due.IsZero() {
+		changed := watch.pollChange()
+		if changed && due.IsZero() {
 			due = time.Now().Add(k.spreadDelay(renewalShare))
 		}
 		if !due.IsZero() && !time.Now().Before(due) {
@@ -109,8 +110,8 @@ func (k *Keeper) spreadRenewalTime() time.Time {
 // tagLag is how long gossip may take to deliver the servers' new fingerprint.
 const tagLag = 10 * time.Second
 
-// trustChange makes an agent renew only once for a change, although both the query for the plan and gossip report it. The zero
-// value is ready to use, and safe for concurrent use.
+// trustChange makes an agent renew only once for a change, although it learns of the change twice: by RPC and from gossip. The
+// zero value is ready to use, and safe for concurrent use.
 type trustChange struct {
 	mu           sync.Mutex     // guards the fields below
 	learnedByRPC time.Time      // when an answer of a server last brought changed CAs or revocations
@@ -127,7 +128,7 @@ type spreadRenewal struct {
 type renewalCause int
 
 const (
-	causeGossip renewalCause = iota // the servers announce another fingerprint, which may only stand for a revocation
+	causeGossip renewalCause = iota // the servers announce another fingerprint, perhaps only because of a revocation
 	causeRPC                        // a server has answered with other CAs
 )
 

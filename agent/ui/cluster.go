@@ -32,7 +32,7 @@ type clusterPage struct {
 	MoreFailing int             // failing nodes that are not shown
 	Maintenance int             // the number of nodes in maintenance mode
 	Left        []departedAgent // agents that have left the cluster on purpose
-	Map         *distances
+	Map         *distances      // the map of round-trip times between the nodes
 }
 
 type departedAgent struct {
@@ -42,7 +42,7 @@ type departedAgent struct {
 
 const healthPath = "/v1/operator/autopilot/health"
 
-// Count returns how many nodes are not healthy, and Class the class of the worst state.
+// Count returns how many nodes are not healthy, and Class the CSS class of the worst state.
 func (p *clusterPage) Count() int    { return len(p.Failing) + p.MoreFailing }
 func (p *clusterPage) Class() string { return stateClasses[p.Failing[0].Status] }
 

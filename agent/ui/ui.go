@@ -54,7 +54,7 @@ type Config struct {
 	// LeftAt returns when this agent learned that a node of its datacenter has left, or the zero time if it never did.
 	LeftAt func(node string) time.Time
 	// Reports returns the last encryption reports of this datacenter's agents, without blocking. It returns nil if the
-	// agents' gossip tags have that information.
+	// pool is so small that the agents' gossip tags are up to date, and can be used instead.
 	Reports func() *encryption.Gathered
 }
 
@@ -63,9 +63,9 @@ type UI struct {
 	cfg      Config
 	pages    []*page // in the order of the menu
 	sessions sessions
-	formKey  [32]byte // signs the tokens of forms
+	formKey  [32]byte // signs the CSRF tokens of forms
 
-	datacenters atomic.Value // []string: the last answer of the servers
+	datacenters atomic.Value // []string: the names of the datacenters, as the servers last listed them
 }
 
 // page is one kind of page. Its name is the first part of the path.
@@ -178,7 +178,7 @@ func (u *UI) serveUnknown(w http.ResponseWriter, v *visit) {
 		u.fail(w, v, u.pages[0], errNoPage)
 		return
 	}
-	w.Header().Set("Location", location) // http.Redirect would change keys with two slashes
+	w.Header().Set("Location", location) // http.Redirect would clean the path, and so change a KV key that has "//"
 	w.WriteHeader(http.StatusFound)
 }
 
@@ -321,6 +321,6 @@ func (u *UI) serveForm(w http.ResponseWriter, v *visit, p *page, subpath string)
 		u.write(w, s, http.StatusOK)
 		return
 	}
-	w.Header().Set("Location", location) // http.Redirect would change keys with two slashes
+	w.Header().Set("Location", location) // http.Redirect would clean the path, and so change a KV key that has "//"
 	w.WriteHeader(http.StatusSeeOther)
 }

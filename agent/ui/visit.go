@@ -25,7 +25,8 @@ type visit struct {
 	loginToken string // "" if the visitor has not logged in
 	sessionID  string // the ID of the login session; "" if there is none
 	browserID  string // the value of browserCookie; "" if there is none
-	// LostLogin says why the visitor's login is not valid for this request. It is "" if there is no such login.
+	// LostLogin says why the visitor's login is not valid for this request: it was made from another address, or at another agent.
+	// Otherwise it is "".
 	LostLogin string
 
 	// showOnce is the content that the response to a form shows in place of a redirect. It is for content that no URL may show
@@ -53,7 +54,7 @@ const tokenHeader = "X-Consul-Token"
 // Token returns the token with which the sender of a request has logged in, or "" if there is no login.
 func (u *UI) Token(r *http.Request) string { return u.visit(r).loginToken }
 
-// token returns the visitor's token, or "" if there is none. A login comes before the token of a proxy, because the visitor has chosen it.
+// token returns the visitor's token, or "" if there is none. A login overrides the token of a proxy, because the visitor has chosen it.
 func (v *visit) token() string { return cmp.Or(v.loginToken, v.r.Header.Get(tokenHeader)) }
 
 // HasToken reports whether the API identifies the visitor by a token.

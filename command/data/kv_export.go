@@ -155,7 +155,8 @@ const (
 func importPairs(in *cli.Invocation, pairs []*api.KVPair) int {
 	for imported := 0; imported < len(pairs); {
 		n := transactionSize(pairs[imported:])
-		if n > 1 && writeInTransaction(in.API(), pairs[imported:imported+n]) {
+		written := n > 1 && writeInTransaction(in.API(), pairs[imported:imported+n])
+		if written {
 			for _, p := range pairs[imported : imported+n] {
 				in.UI.Output("Imported: " + cli.Escape(p.Key))
 			}
@@ -191,7 +192,7 @@ func transactionSize(pairs []*api.KVPair) int {
 }
 
 // writeInTransaction writes pairs in one transaction, and reports success. If it returns false, the pairs may have
-// been written anyway, because only the answer may be lost.
+// been written anyway, because the transaction may have succeeded and its answer got lost.
 func writeInTransaction(c *cli.HTTPClient, pairs []*api.KVPair) bool {
 	ops := make(api.TxnOps, len(pairs))
 	for i, p := range pairs {

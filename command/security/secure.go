@@ -120,9 +120,9 @@ type secureResult struct {
 	Reached     bool
 	Problems    []encryption.Obstacle // what was in the way before the first change
 	Forecast    *encryption.Forecast  // the expected result of the final test; nil unless the target is strict
-	Away        []wire.AwayAgent      // agents that are away at the end or, with -plan, now
+	Away        []wire.AwayAgent      // failed agents and lost servers, at the end or, with -plan, now
 	Datacenters []wire.SecureSummary  // nil with -plan
-	Proof       []*proof.Report       // for each datacenter; nil unless the target is strict
+	Proof       []*proof.Report       // the result of the final test in each datacenter; nil unless the target is strict
 }
 
 // run examines the cluster and prints the plan. Unless there is nothing to do or -plan is given, it then asks the operator,
@@ -194,7 +194,7 @@ func (s *secureRun) apply(ctx context.Context, cluster *clusterState, result *se
 	return s.finish(ctx, result, cluster.datacenters())
 }
 
-// sayAway names the agents that are away, if there are any.
+// sayAway names the agents that cannot take part in the change because they have failed or are lost, if there are any.
 func (s *secureRun) sayAway(cluster *clusterState, away []wire.AwayAgent) {
 	advice := missesSteps
 	if cluster.lowers(s.target) {
@@ -303,7 +303,7 @@ func (s *secureRun) status() (*httpapi.SecureStatus, error) {
 	return &status, err
 }
 
-// finish proves that the cluster is strict, if that was the target, and prints the result.
+// finish tests the ports of all agents in dcs if the target is strict, and prints the result. It returns the exit status.
 func (s *secureRun) finish(ctx context.Context, result *secureResult, dcs []string) int {
 	code := 0
 	if s.target == wire.SecureStrict {

@@ -9,9 +9,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// The functions in this file give each field its number on the wire. Some fields that
-// only the service mesh uses are left out. They are not sent, and are skipped if they
-// arrive.
+// The functions in this file give each field its number on the wire. Each function both encodes and decodes: see the type fields.
+// Some of Consul's fields that only the service mesh uses are left out. They are not sent, and are skipped if they arrive.
 
 func requestFields(f *fields, r *Request) {
 	integer(f, 1, &r.Topic)

@@ -92,7 +92,7 @@ func (m *Method) variables() string {
 // Rights are what a login gives to its token.
 type Rights struct {
 	wire.ACLIdentities
-	Roles, Policies []string // names; the objects may not exist
+	Roles, Policies []string // by name; a role or policy of that name need not exist
 }
 
 // Rights returns the rights that the binding rules of the method give to an identity, in datacenter dc. The error is a
@@ -196,13 +196,13 @@ func (id *Identity) TokenName(m *wire.ACLAuthMethod) string {
 	return fmt.Sprintf("%s-%d", name, rand.Uint64())
 }
 
-// maxInserted limits the bytes that variables add to a name. No valid name is that long, and a text with many variables
-// could otherwise multiply a long claim.
+// maxInserted limits the bytes that variables add to a name. No valid name is that long. Without the limit, a name
+// with many variables could insert a long claim many times.
 const maxInserted = 16 << 10
 
 var errLongName = fmt.Errorf("its variables make a name of more than %d bytes", maxInserted)
 
-// expand replaces the variables in a text.
+// expand replaces the variables in a text with the identity's values. It returns errNoValue if a value is missing or empty.
 func (id *Identity) expand(text string) (string, error) {
 	var err error
 	inserted := 0

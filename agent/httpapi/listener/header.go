@@ -14,7 +14,7 @@ import (
 // This file limits the memory of request headers that are still arriving. net/http reads a whole header before any handler runs, so the
 // connection itself counts the bytes. If the memory budget has no room for them, the read fails and the connection ends.
 
-// maxHeaderBytes is the largest header of a request, as in Consul.
+// maxHeaderBytes is the default limit on the size of a request header, as in Consul.
 const maxHeaderBytes = 1 << 20
 
 // freeHeader is how many bytes of a header are not counted. Nearly all headers are smaller.

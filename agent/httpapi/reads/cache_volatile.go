@@ -14,7 +14,7 @@ import (
 const confirmTimeout = 2 * time.Second
 
 // getVolatile answers a read whose entry is not refreshed in the background. Its results are those of Get. The request says how old the
-// answer may be, and confirmAfter says how old the check of its rights may be.
+// answer may be, and confirmAfter says how often the servers must confirm that the caller may still see it. 0 means never.
 //
 // If the stored answer is too old, getVolatile asks the servers. If that fails, stale-if-error may still permit the old answer.
 func (c *Cache) getVolatile(ctx context.Context, e *cacheEntry, read Read,
@@ -55,7 +55,7 @@ func youngEnough(o *wire.QueryOptions, age time.Duration) bool {
 	return !o.MustRevalidate && age <= CacheTTL
 }
 
-// confirm asks the servers whether the rights behind the entry's answer still hold, unless they were asked less than interval ago. This
+// confirm asks the servers whether the caller may still see the entry's answer, unless they were asked less than interval ago. This
 // agent cannot check that itself: a prepared query may have a token of its own, and may run in another datacenter. confirm waits for at
 // most confirmTimeout, and returns an error if the servers refuse the request.
 func (c *Cache) confirm(ctx context.Context, e *cacheEntry, read Read, interval time.Duration) error {

@@ -18,7 +18,8 @@ import (
 )
 
 // This file implements adoption: when a running cluster begins to encrypt (lictor secure), its agents get their certificates
-// without a token. From then on, they follow the cluster's steps.
+// without a join token. From then on, they follow the cluster's steps towards strict encryption (wire.SecureStep). "Member" here does
+// not mean a gossip member, but an agent that has stored its certificate and the cluster's settings.
 
 // Trusts reports whether the agent is a member of a cluster whose CA has this PublicKeyHash.
 func (a Agent) Trusts(ca [sha256.Size]byte) bool {
@@ -95,8 +96,8 @@ func (a Agent) adoptAt(ctx context.Context, sourceAddr netip.Addr, server string
 	return a.adopt(key, request, ask, retryJoin, storeCA)
 }
 
-// AdoptVerified is like Adopt, for an agent whose certificate names no role. It calls the server over TLS, and
-// both ends verify each other with the CA that they have. ask sends the request.
+// AdoptVerified is like Adopt, for an agent that already has a certificate, but one that names no role such as server or client.
+// ask must send the request over the agent's usual TLS connection, which uses that certificate and the CA that the agent has.
 func (a Agent) AdoptVerified(ask func(*wire.AdoptRequest, *wire.AdoptReply) error, retryJoin []string, storeCA func([]byte) error) error {
 	key, request, err := a.loadOrCreateRequest(adoptionName)
 	if err != nil {
@@ -121,7 +122,7 @@ func (a Agent) adopt(
 
 // AdoptSelf is like Adopt, for the issuing server, which issues its own certificate. issue gets a certificate request in DER. If the
 // result has no gossip keys, AdoptSelf calls getGossipKeys with the new certificate and its private key, in PEM, to get the cluster's
-// keys.
+// gossip keys.
 func (a Agent) AdoptSelf(
 	issue func(request []byte) (*wire.Membership, error), getGossipKeys func(certAndKey []byte) ([][]byte, error), retryJoin []string,
 ) error {

@@ -43,8 +43,8 @@ func (e *admin) areaMethods() []call.Method {
 	}
 }
 
-// mayChangeArea returns an error if the peer may not delete an area, or turn off its TLS. Without access control, the
-// certificate of one client agent would otherwise be enough to cut off other datacenters.
+// mayChangeArea returns an error if the peer wants to delete an area or turn off its TLS, and may not. Without access control,
+// the certificate of one client agent would otherwise be enough to cut off other datacenters.
 func (e *admin) mayChangeArea(_ context.Context, peer rpc.Peer, req *wire.AreaRequest) error {
 	old := e.areaByID(req.Area.ID)
 	usesTLS := old != nil && old.UseTLS

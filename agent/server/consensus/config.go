@@ -67,7 +67,7 @@ type Config struct {
 	DiskUsage func(dir string) (free, total uint64, err error)
 	// Wrap is for tests that simulate the disk.
 	Wrap Wrappers
-	// RejoinAgeMax is server_rejoin_age_max. A server that was away for longer does not
+	// RejoinAgeMax is server_rejoin_age_max. A server that was down for longer does not
 	// start, unless it is the only voter or has a peers.json. 0 means no limit.
 	RejoinAgeMax time.Duration
 	Log          hclog.Logger // may be nil
@@ -139,7 +139,7 @@ var (
 	ErrCorrupt = errors.New("damaged")
 	// ErrInUse means that another process uses the data directory.
 	ErrInUse = errors.New("in use by another agent")
-	// ErrTooOld means that this server was away for longer than server_rejoin_age_max.
+	// ErrTooOld means that this server was down for longer than server_rejoin_age_max.
 	ErrTooOld = errors.New("this server was away for too long")
 	// ErrLeadershipLost means that this server lost the leadership during a write.
 	ErrLeadershipLost = raft.ErrLeadershipLost

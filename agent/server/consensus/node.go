@@ -58,14 +58,14 @@ type Node struct {
 	leaderChanges signal                        // see LeaderChanged
 	leaderWatch   leaderWatch
 	candidacy     candidacy
-	leaseMessage  atomic.Pointer[sentMessage] // caches the result of quorumConfirmed, with which the lease begins
+	leaseMessage  atomic.Pointer[sentMessage] // the last result of quorumConfirmed; the leader's lease begins when that message was sent
 
 	followers    followers
 	writeGate    *semaphore.Weighted // lets a leadership transfer stop all writes; see writeGateSize
 	transferring atomic.Bool         // a leadership transfer is running
 	diskWatch    diskWatch
 	stalledSince atomic.Pointer[time.Time] // since when this leader has made no progress; see WriteStall
-	resignedTerm atomic.Uint64             // the last term in which this server has resigned
+	resignedTerm atomic.Uint64             // the last term in which this server gave up leading because it could not commit; see resign.go
 	resignation  signal                    // raised when this server resigns
 
 	heartbeats    chan raft.RPC           // from answerHeartbeat to receive
@@ -93,7 +93,7 @@ const (
 )
 
 // New opens the log and the snapshots. It does not contact other servers. If New or Start
-// returns an error, the log and the snapshots on disk are unchanged.
+// returns an error, the log and the snapshots on disk are unchanged, except for what storage.prepareStart has cleaned up.
 func New(cfg Config) (*Node, error) {
 	if err := cfg.check(); err != nil {
 		return nil, err
@@ -164,7 +164,7 @@ func (n *Node) Start() (err error) {
 }
 
 // start creates the Raft instance from the files on disk. Before that, it applies peers.json, and bootstraps a cluster if there
-// are no other servers to ask. After an error, it undoes the changes of prepareStart.
+// are no other servers to ask. After an error, it calls the undo function of prepareStart.
 func (n *Node) start(rc *raft.Config) (err error) {
 	n.machine = &machine{BatchingFSM: n.cfg.FSM, journal: n.store.journal, halted: make(chan error, 1)}
 	undo, err := n.store.prepareStart()

@@ -56,9 +56,9 @@ func (e *API) lockDelayed(requested *wire.DirEntry) bool {
 //  2. The holder's session is invalidated. That frees the key, and starts a lock-delay.
 //  3. The write takes the lock in spite of the delay.
 //
-// Callers must call lockTaken first and lockDelayed second. They then see either the holder or the delay that the holder has left.
+// Callers must call lockTaken first and lockDelayed second. They then see either the holder or the delay that began when its session ended.
 //
-// The answer is a read of the current state, so a quorum must confirm that this server is still the leader. If the
+// A result of true is a read of the current state, so a quorum must confirm that this server is still the leader. If the
 // caller's own session does not exist, lockTaken returns false, and the state machine returns the error.
 func (e *API) lockTaken(ctx context.Context, requested *wire.DirEntry) (bool, error) {
 	s := e.cfg.State()

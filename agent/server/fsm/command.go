@@ -42,7 +42,7 @@ type source uint8
 const (
 	request   source = iota // Encode writes the request as it is
 	decision                // Encode runs the request, and writes the result as system metadata
-	noRequest               // Encode refuses the type; Consul writes these entries, and Lictor only systemMetadata (see MetadataEntry)
+	noRequest               // Encode refuses the type; only Consul writes these entries, except for systemMetadata (see MetadataEntry)
 )
 
 // entryTypes has all types of requests and log entries. withOps, inBatch and aclType make a row, and timed adds its metric.

@@ -16,6 +16,7 @@ import (
 
 // A snapshot has Consul's format: a header, followed by records. A record is a type byte and a msgpack value. There are
 // no length prefixes and no end mark. The checksum is kept outside: in the archive, or in Raft's snapshot directory.
+// This is called format 2. Format 1 is that of Lictor's first release (see format1.go).
 
 // magic is the beginning of every snapshot: a msgpack map with the key LastIndex.
 const magic = "\x81\xa9LastIndex"
@@ -92,7 +93,7 @@ func (types recordTypes) newRecord(n uint64, kind byte) (Record, bool) {
 // Record is one record of a snapshot.
 type Record struct {
 	Type  string // "Register", "KVS", ...
-	Size  int    // bytes in the snapshot, with its type
+	Size  int    // bytes in the snapshot, including the type byte
 	n     uint64 // position in the snapshot
 	kind  byte
 	value any
@@ -155,8 +156,8 @@ func (w *recordWriter) write(prefix []byte, v any) {
 
 func (w *recordWriter) record(t MessageType, v any) { w.write([]byte{byte(t)}, v) }
 
-// put implements writer. Most objects become a record at once, in the form that Consul expects. Indexes, pieces of commands, and
-// the objects that only Lictor has are collected for end.
+// put implements writer. Most objects become a record at once, in the form that Consul expects. Indexes, the chunks of large
+// commands, and the objects that only Lictor has are collected for end.
 func (w *recordWriter) put(obj any) error {
 	if w.err != nil {
 		return w.err

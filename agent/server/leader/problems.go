@@ -37,15 +37,15 @@ type serverState struct {
 	voters  int
 	isVoter bool           // this server is a voter
 	diskErr error          // see consensus.Node.DiskTrouble
-	room    consensus.Room // on this server's own disk
+	room    consensus.Room // which writes the free space on this server's own disk allows
 	behind  bool           // this server has lagged behind the leader for a while; see staysBehind
 
 	isLeader bool
 	// The other fields are only set on the leader.
 	ready            bool          // this leader has committed and applied its log
 	stall            time.Duration // how long writes have waited without progress; see consensus.Node.WriteStall
-	clusterLacksRoom bool          // the cluster refuses some or all writes, because a majority of the voters lacks room
-	votersLowOnRoom  []string      // the voters that have too little room
+	clusterLacksRoom bool          // the cluster refuses some or all writes, because a majority of the voters lacks disk space
+	votersLowOnRoom  []string      // the voters that have too little disk space
 	followers        []follower
 }
 

@@ -169,8 +169,8 @@ func isLeaderRefusal(err error) bool {
 	return remote && !errors.Is(err, wire.ErrNoLeader) && !errors.Is(err, wire.ErrNotReady)
 }
 
-// mayBeLeader reports whether a node may be the leader. A stolen node can lie in gossip about its RPC port and its ID. So a
-// matching IP address is enough, unless gossip shows that another server is the leader.
+// mayBeLeader reports whether a node may be the leader. A stolen node can lie in gossip about its RPC port and its ID. So it is
+// enough that the node has the leader's IP address, unless gossip shows that another server is the leader.
 func (e *Enforcer) mayBeLeader(node string) bool {
 	leaderAddr, leaderID := e.cfg.Consensus.Leader()
 	m := members.Named(e.cfg.MembersNamed(node), node)
@@ -208,11 +208,11 @@ func (e *Enforcer) evict(ctx context.Context, req *wire.EvictRequest) (*wire.Evi
 	reply := &wire.EvictReply{Keys: &wire.RotateKeysReply{}}
 	reply.Server = e.wasServer(ctx, req.Node)
 	const coalesce = false
-	// Without the event, the other agents learn of the eviction later.
+	// The event makes client agents avoid the node, and ask another server for the revocations. Without it, they learn of the eviction later.
 	if err := e.cfg.LAN.UserEvent(wire.EvictedEvent, []byte(req.Node), coalesce); err != nil {
 		e.log.Warn("could not tell the members who is shut out", "error", err)
 	}
-	if reply.Server { // let the calls finish that the server is forwarding
+	if reply.Server { // let the calls finish that the evicted server is forwarding
 		if !sleep.For(ctx, drainWait) {
 			return nil, ctx.Err()
 		}
@@ -274,11 +274,11 @@ func (e *Enforcer) evictionObstacle(ctx context.Context, req *wire.EvictRequest)
 //   - It activates a new CA, and waits until the live agents have certificates from that CA, for renewalsWait at most.
 //   - It announces the new CA to the other datacenters.
 //   - It drops the old CAs, and waits until the agents have stopped trusting the stolen CA. reply.OldCAs names the agents and
-//     datacenters that have not followed.
+//     datacenters that may still trust it, or that do not know the new CA.
 //   - It revokes all join tokens.
 //
-// Without force, replaceCA fails before the drop if a live agent is not ready, or if this datacenter has a plan and another
-// datacenter does not know the new CA.
+// Without force, replaceCA fails before the drop if a live agent is not ready, or if this datacenter follows an encryption plan
+// (lictor secure) and another datacenter does not know the new CA.
 func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply *wire.EvictReply) error {
 	stolenCA, err := e.Certificates.Signer()
 	if err != nil {
@@ -305,18 +305,18 @@ func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply
 		return err
 	}
 	isNotEvicted := func(r *wire.EncryptionRow) bool { return !wire.SameName(r.Node, node) }
-	liveAgents, awayAgents, err := e.awaitAgents(renewalsCtx, isNotEvicted, func(r *wire.EncryptionRow) string { return r.NeedsOtherCA(newFingerprint) })
+	liveNotReady, downNotReady, err := e.awaitAgents(renewalsCtx, isNotEvicted, func(r *wire.EncryptionRow) string { return r.NeedsOtherCA(newFingerprint) })
 	switch {
 	case err != nil:
 		return err
-	case len(liveAgents) > 0 && !force:
+	case len(liveNotReady) > 0 && !force:
 		// The old CA must stay for these agents. So the eviction has failed: the attacker can still forge a certificate with the old
 		// CA, and exchange it for a new one.
 		return fmt.Errorf("these agents are not ready for the new CA after %s: %s. "+
 			"If a certificate was made by hand, let that agent join with a join token, and run this command again. "+
-			"If you can do without these agents, run it with -force", timeout.Round(time.Second), listOf(liveAgents))
+			"If you can do without these agents, run it with -force", timeout.Round(time.Second), listOf(liveNotReady))
 	}
-	reply.Rejoin = append(liveAgents, awayAgents...) // these agents need a join token once the old CA is dropped
+	reply.Rejoin = append(liveNotReady, downNotReady...) // these agents need a join token once the old CA is dropped
 	refusers, err := e.announceCAs(ctx, newCA)
 	switch {
 	case force: // the announcement was attempted, but its result does not stop the eviction
@@ -329,7 +329,7 @@ func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply
 			"If you can do without them, run the command with -force", strings.Join(refusers, ", "))
 	}
 	// The stolen server may have added the attacker's key to the list of clients that may get a certificate later (see leftbehind.go).
-	// The other servers would adopt that client as soon as they use the new CA.
+	// The other servers would give that client a certificate as soon as they use the new CA.
 	allClients := func(state.LeftClient) bool { return true }
 	if err := e.Plan.DropLeftBehind(ctx, allClients); err != nil {
 		return err

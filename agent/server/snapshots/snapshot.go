@@ -381,8 +381,9 @@ func withForwardingPrefix(resp *wire.SnapshotResponse, download io.ReadCloser, e
 	return resp, download, err
 }
 
-// chooseServer decides where a request is handled. It returns a connection to the leader or the relay, or nil if this server can
-// handle the request. A server that has just started may lack writes, so it is not chosen until it has caught up.
+// chooseServer decides where a request is handled. It returns a connection to the leader or to the server that Config.Relay names,
+// or nil if this server can handle the request. A server that has just started may lack writes, so it is not chosen until it has
+// caught up.
 func (s *Snapshots) chooseServer(ctx context.Context, req *wire.SnapshotRequest) (net.Conn, error) {
 	if s.cfg.Raft.IsLeader() {
 		if !s.cfg.Raft.ReadyForConsistentReads() {

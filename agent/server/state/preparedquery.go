@@ -80,7 +80,7 @@ func (s *Store) CheckQueryName(q *wire.PreparedQuery) error {
 //   - for an ordinary query, the name of another ordinary query, and for a template, the name of another template;
 //   - while the cluster may roll back to Consul, the name of any other query or template.
 //
-// So in other clusters, putQuery lets a template and an ordinary query share a name, because old log entries may have such a pair. A
+// If the cluster cannot roll back, a template and an ordinary query may share a name, because old log entries may have such a pair. A
 // lookup of that name finds the ordinary query. The leader keeps new pairs out of the log with CheckQueryName.
 func (w *Write) putQuery(idx uint64, old, q *wire.PreparedQuery) error {
 	n := *q

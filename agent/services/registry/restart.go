@@ -30,7 +30,7 @@ const (
 	shortRestart = 10 * time.Second
 	// reportGrace is the minimum time that a TTL check waits for a report after a start, unless its TTL is shorter.
 	reportGrace = 5 * time.Second
-	// maxWithheld is the longest time that a check without a result is not sent. It is the default timeout of a script check.
+	// maxWithheld is the longest time that a withheld check is kept from the servers. It is the default timeout of a script check.
 	maxWithheld = 30 * time.Second
 	// maxStatusesSize is the maximum size in bytes of the file with storedStatuses.
 	maxStatusesSize = 256 << 20
@@ -122,7 +122,7 @@ func (reg *Registry) resumeFromDisk() {
 }
 
 // resumeFromCatalogLocked gives the undecided checks their results from the catalog, if the node's serfHealth check is
-// passing. Only the first comparison has an effect, because a later comparison would read back what this agent has
+// passing. Only the first call has an effect, because a later call would read back what this agent has
 // sent. maybeFiltered means that ACLs may have removed entries from catalogChecks.
 func (reg *Registry) resumeFromCatalogLocked(catalogChecks []*wire.HealthCheck, maybeFiltered bool) {
 	if reg.catalogWasRead {
@@ -167,7 +167,8 @@ func (reg *Registry) resumeFromEntryLocked(e *check, entry, serfHealth *wire.Hea
 }
 
 // withholdUndecidedLocked is for checks whose status in the catalog the agent may not read. They probe at once, and stay
-// undecided until they have a result. push skips them and their services meanwhile, so the catalog keeps the status that it has.
+// undecided until they have a result. Meanwhile, push sends neither them nor their services to the servers, so the catalog keeps the
+// status that it has.
 func (reg *Registry) withholdUndecidedLocked() {
 	for _, e := range maps.Clone(reg.checks) {
 		if e.undecidedResults > 0 {

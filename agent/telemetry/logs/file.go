@@ -23,14 +23,14 @@ type FileOptions struct {
 
 // file is a log file that rotates itself: it renames the old file to <base>-<unix nanoseconds><ext> and opens a new
 // file. It also opens a new file if another program, such as logrotate, has renamed or removed the old one. Only the
-// goroutine of its queue uses it.
+// goroutine that writes the queued log lines uses it.
 type file struct {
 	opts  FileOptions
 	log   hclog.Logger
 	name  string      // the name of its setting, for log messages
 	flags int         // for os.OpenFile, besides the usual ones
 	mode  os.FileMode // of new files
-	chmod bool        // every file gets mode, whatever the umask is
+	chmod bool        // set the permissions of every opened file to mode, whatever the umask is
 
 	f           *os.File    // nil while no file is open
 	info        os.FileInfo // of f

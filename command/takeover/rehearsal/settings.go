@@ -18,11 +18,11 @@ import (
 type Options struct {
 	// Servers is the configuration that the servers will have with Lictor, or nil.
 	Servers *config.Config
-	// Accept lists the keys whose differences the operator accepts, so that they do not stop a takeover.
+	// Accept names, by Setting.Key, the differences that the operator accepts, so that they do not stop a takeover.
 	Accept []string
 }
 
-// Keys for differences that do not belong to a configuration key.
+// Values of Setting.Key for differences that do not belong to a configuration key.
 const (
 	keyAnonymous   = "anonymous"
 	keyAuthMethods = "auth-methods"
@@ -35,7 +35,7 @@ type Setting struct {
 	Agents []string // empty if it concerns the whole cluster
 	// Effect says what programs would notice, and Advice what to do. Both are "" if programs go on working.
 	Effect, Advice string
-	Stops          bool // programs would notice the difference, and the operator has not accepted it
+	Stops          bool // the difference stops a takeover: programs would notice it, and the operator has not accepted it
 	FilesUnread    bool // an agent's files could not be read, so they may already follow Advice
 }
 

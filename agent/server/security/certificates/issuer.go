@@ -55,10 +55,10 @@ type Settings struct {
 	// (connect.enabled = false).
 	Authority *authority.Authority
 	// ManualCAs returns the CAs in this server's own configuration, in PEM. It returns nil if
-	// they come from the cluster. The default is TLS.Roots.
+	// the server has its CAs from the cluster. The default is TLS.Roots.
 	ManualCAs func() []byte
 	// CertificateTTL is how long an issued certificate is valid; the default is 72h. An agent
-	// can renew it for RenewExpiredFor after that; the default is 720h.
+	// can still renew an expired certificate for RenewExpiredFor; the default is 720h.
 	CertificateTTL, RenewExpiredFor time.Duration
 	// AutoEncrypt is auto_encrypt.allow_tls: client agents get certificates without a join token.
 	AutoEncrypt bool

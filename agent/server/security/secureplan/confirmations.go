@@ -8,16 +8,16 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Confirmations holds the latest answer of each agent about a step or a key phase. The zero value is empty, and is safe for
-// concurrent use.
+// Confirmations holds the latest answer of each agent about a step of the plan, or about a phase in a change of the gossip key. The
+// zero value is empty, and is safe for concurrent use.
 type Confirmations struct {
 	mu      sync.Mutex                          // guards the fields below
 	byNode  map[string]*wire.SecureConfirmation // by node name in lower case
 	count   int                                 // number of all answers so far
-	awaited map[int]chan struct{}               // each is closed when count reaches its key
+	awaited map[int]chan struct{}               // awaited[n] is closed when count reaches n
 }
 
-// Reset forgets all answers.
+// Reset forgets all answers. It does not change Count.
 func (c *Confirmations) Reset() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
