@@ -88,7 +88,8 @@ func raftSettings(c config.Raft) server.RaftSettings {
 	}
 }
 
-// electionTimeout returns the election timeout that a server with this configuration announces, or 0.
+// electionTimeout returns the election timeout that a server with this configuration announces to the other servers. It is 0 if the
+// server leaves it to Raft's own timers to detect a lost leader.
 func electionTimeout(cfg *config.Config) time.Duration {
 	raft := raftConfig(cfg)
 	raft.Settings = raftSettings(cfg.Server.Raft)

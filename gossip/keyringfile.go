@@ -33,7 +33,7 @@ var ErrKeyMissing = errors.New("gossip: refusing to start without encryption")
 // maxKeyringBytes bounds a keyring file: some hundreds of keys.
 const maxKeyringBytes = 64 << 10
 
-// markerPath returns the path of the marker file, which records how this pool was encrypted. The marker is beside the
+// markerPath returns the path of the marker file, which records how this pool was encrypted. The marker is beside Serf's
 // snapshot. If the keyring file is lost, the marker still keeps the pool from starting in plaintext. It has one line,
 // in one of three forms:
 //   - the fingerprint of the primary key;
@@ -286,6 +286,7 @@ type savedFile struct {
 	content []byte
 }
 
+// saveFiles reads the files into memory, so that restoreFiles can undo a change. It writes nothing.
 func saveFiles(paths ...string) ([]savedFile, error) {
 	var files []savedFile
 	for _, path := range paths {

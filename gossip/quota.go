@@ -11,7 +11,7 @@ import (
 )
 
 // This file limits the memory that streams use. A message can be decrypted only when it is complete, so until then the
-// pool buffers the bytes of a peer that may not have the key.
+// pool buffers the bytes of a peer that may not have the gossip key.
 
 // Limits on the bytes of incomplete messages, in total and for each peer. The limits are many times what all members of
 // a large pool send at once. connlimit.Share keeps a few peers from using up the total.
@@ -24,8 +24,8 @@ var errBufferQuota = errors.New("too much is being received on gossip streams")
 
 // quotaKey identifies the peer to which the bytes of a stream are charged. See link.quotaAddr.
 type quotaKey struct {
-	from   netip.Addr
-	member bool
+	from   netip.Addr // a member's address, or the network of any other peer
+	member bool       // the peer is a member of the pool, and may also use the part of maxBuffered that is reserved for members
 }
 
 // bufferQuota counts the buffered bytes of each peer. It is safe for concurrent use.
@@ -69,8 +69,9 @@ func (l *link) readWithinQuota(r io.Reader, key quotaKey, n int64) ([]byte, erro
 	for int64(received.Len()) < n {
 		got, err := r.Read(part[:min(n-int64(received.Len()), int64(len(part)))])
 		received.Write(part[:got])
+		withinQuota := l.buffered.reserve(key, int64(got))
 		switch {
-		case !l.buffered.reserve(key, int64(got)):
+		case !withinQuota:
 			return nil, errBufferQuota
 		case err == io.EOF && int64(received.Len()) < n:
 			return nil, io.ErrUnexpectedEOF

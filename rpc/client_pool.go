@@ -62,8 +62,11 @@ func (d tcpDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return dialTCP(ctx, addr, d.source)
 }
 
-// Pool keeps one session for each server address and sends calls over it. A retired session takes no new calls, and closes
-// when its calls have ended. Its methods may be called from any goroutine.
+// Pool keeps one session for each server address and sends calls over it. Its methods may be called from any goroutine.
+//
+// A retired session takes no new calls, and closes when its calls have ended. To drain a session is to retire it, and also to move its
+// blocking queries to another connection. A connection is silent if the server has not answered a ping or a handshake in time (see
+// silentAfter).
 type Pool struct {
 	cfg         PoolConfig
 	log         hclog.Logger
@@ -73,10 +76,10 @@ type Pool struct {
 	base        context.Context // ends when the pool is closed, which cancels all dials
 	cancel      context.CancelFunc
 	reaper      sync.WaitGroup
-	tlsOnly     atomic.Pointer[map[string]bool] // addresses of servers; see SetTLSOnly
+	tlsOnly     atomic.Pointer[map[string]bool] // addresses of the servers that refuse plaintext; see SetTLSOnly
 	router      atomic.Pointer[Router]          // handles the calls on silent connections; nil if there is no router
 	monitors    sync.Map                        // a set of *livenessMonitor: of all dials and open sessions, including retired ones
-	// abandonAfter says how long writes may wait on a silent connection.
+	// abandonAfter says how long calls that change data may wait on a silent connection while another server answers.
 	abandonAfter adaptiveTimeout
 	pacing       pacing
 	backoff      dialBackoff

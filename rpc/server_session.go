@@ -35,7 +35,8 @@ func (s *Server) serveSession(ctx context.Context, sc *serverConn, conn net.Conn
 	for {
 		stream, err := session.AcceptStream()
 		if err != nil {
-			if sc.pending() && err == io.EOF {
+			closedBeforeFirstRequest := sc.pending() && err == io.EOF
+			if closedBeforeFirstRequest {
 				return errNoRequest
 			}
 			return err
@@ -59,7 +60,7 @@ func (s *Server) serveSession(ctx context.Context, sc *serverConn, conn net.Conn
 			switch {
 			case malformed(err) && sc.pending():
 				s.logConnEnd(sc, err)
-				session.Close() // the peer has not shown that it speaks this protocol
+				session.Close() // the peer has sent no request yet, so it has not shown that it speaks this protocol
 			case malformed(err): // a malformed message does not affect the other streams
 				s.logRefusal("malformed", sc.raw.RemoteAddr(), "stream closed", "reason", err)
 			case errors.Is(err, yamux.ErrConnectionWriteTimeout):
@@ -71,7 +72,7 @@ func (s *Server) serveSession(ctx context.Context, sc *serverConn, conn net.Conn
 
 // streamLimits returns the limits that apply to a new stream of the peer: for the streams of its session, of all its sessions,
 // and of all peers. Servers get higher limits, because they forward the calls of all their agents and must always reach each
-// other. The last quarter of the total is reserved for members.
+// other. The last quarter of the total is reserved for gossip members.
 func (s *Server) streamLimits(sc *serverConn, l *Limits) (sessionLimit, peerLimit, totalLimit int) {
 	if sc.peer().isServer() {
 		return max(l.MaxStreams, l.MaxTotalStreams), max(l.MaxStreamsPerClient, l.MaxTotalStreams), math.MaxInt

@@ -23,8 +23,8 @@ import (
 // spiffeName matches the names of nodes and services in a SPIFFE ID.
 var spiffeName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9._-]*$`)
 
-// maxURIName limits the length of such a name. A repetition count in the regular expressions would be costly to compile at
-// each start.
+// maxURIName limits the length of such a name. The limit is not part of the regular expressions, because a repetition count
+// would make them costly to compile at each start.
 const maxURIName = 128
 
 // FitsInURI reports whether the name of a node or a service is valid in a SPIFFE ID.

@@ -14,7 +14,8 @@ import (
 )
 
 // AutoConfig has the settings of auto_config: a client agent sends a token to the servers, and
-// gets its first configuration. Then it is a member, and needs none of these settings.
+// gets its first configuration. Then it is a member (see Member): it has a certificate from the
+// cluster's CA, and no longer needs the token or the addresses of the servers.
 type AutoConfig struct {
 	Enabled      bool     `key:"auto_config.enabled"`
 	Token        Secret   `key:"auto_config.intro_token"` // empty if it is in TokenFile
@@ -61,7 +62,7 @@ func (b *builder) autoConfig(c *Config) {
 		b.errorf("%s needs \"ca_file\", the CA of the servers: without it, this agent would send its token to everybody who answers",
 			b.keyAt(enabled))
 	case isMember:
-		// This case is no mistake. A member needs neither the token nor the addresses that the next two cases ask for.
+		// This case is valid. A member needs neither the token nor the addresses that the next two cases ask for.
 		// The configured CA is only for the first contact: a member uses the CA in its membership directory, which
 		// follows the cluster's CA rotations.
 		rpc.CAFile, rpc.CAPath = filepath.Join(filepath.Dir(c.Member.File), "roots.pem"), ""

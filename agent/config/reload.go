@@ -10,8 +10,8 @@ import (
 
 // Reloaded returns the configuration for a running agent that reloads. It has the values of next, except for keys that
 // need a restart, which keep the values of old. changed are the keys that the reload applies, and restart are the keys
-// whose new values need a restart. It returns an error if this combination is not valid, or if next has new faults. It
-// does not modify old or next.
+// whose new values need a restart. It returns an error if this combination is not valid, or if next has new faults (invalid
+// settings that a starting agent would run without). It does not modify old or next.
 func Reloaded(old, next *Config) (c *Config, changed, restart []string, err error) {
 	if err := next.newFaults(old); err != nil {
 		return nil, nil, nil, err

@@ -17,7 +17,7 @@ import (
 const (
 	maxQuery = 4096 // size of a question in bytes
 
-	// Queries that wait at the same time.
+	// How many queries may wait at the same time: in total, and by what they wait for.
 	maxWaiting      = maxLookups + maxForwards
 	maxLookups      = 1024           // for servers
 	maxRemote       = maxLookups / 4 // for servers of another datacenter, which may hang
@@ -28,7 +28,7 @@ const (
 	maxScans      = 8    // searches of the whole catalog that run at the same time
 	maxRecursions = 1024 // different questions to recursors at the same time
 
-	lookupTimeout = 4 * time.Second // for servers
+	lookupTimeout = 4 * time.Second // for the answer of the servers
 	chaseTimeout  = time.Second     // for the addresses of SRV targets; an answer without them is still valid
 
 	maxConns          = 1024            // TCP connections from other machines; the same number from this machine
@@ -97,7 +97,7 @@ func (b *buckets) takeTokens(addr netip.Addr, n float64) bool {
 // limits enforces the limits on query rates, answer bytes and TCP connections.
 type limits struct {
 	queries   *buckets      // queries of senders whose address may be forged
-	verified  *buckets      // queries of senders whose address is verified
+	verified  *buckets      // queries of senders whose address is verified, by TCP or by a DNS cookie
 	excess    *buckets      // excess bytes of answers, by network: see freeFactor
 	allExcess *rate.Limiter // excess bytes of all networks together
 

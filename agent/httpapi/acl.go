@@ -113,7 +113,8 @@ func (o *objects[T]) create(w http.ResponseWriter, r *request) error {
 	return o.set(w, r, object, mustBeNew)
 }
 
-// set sends an object to the servers, and answers with the stored object.
+// set sends an object to the servers, and answers with the stored object. If the servers have dropped fields of the object, set
+// returns an error, and checkStored deletes the object again if it is new.
 func (o *objects[T]) set(w http.ResponseWriter, r *request, object *T, mustBeNew bool) error {
 	req := &wire.ACLSetRequest[T]{Object: *object, Create: mustBeNew, Datacenter: r.dc(), WriteRequest: r.withToken()}
 	stored := new(T)

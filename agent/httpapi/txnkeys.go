@@ -43,7 +43,7 @@ func (s *opScanner) op() (kv *wire.TxnKVOp) {
 		switch string(s.name()) {
 		case "KV":
 			kv = s.keyOp()
-		case "Node", "Service", "Check", "Session": // the client module sends them all
+		case "Node", "Service", "Check", "Session": // Consul's Go client sends the unused fields too, as null
 			s.expect("null")
 		default:
 			s.fail()

@@ -80,7 +80,7 @@ func consulKey(parts []string) string {
 	if last == "edit" && len(before) > 0 {
 		return strings.Join(before, "/")
 	}
-	if last == "create" { // the page of the folder has the form
+	if last == "create" { // in Lictor, the form for a new key is on the page of its folder
 		parts = before
 	}
 	folder := strings.Join(parts, "/")

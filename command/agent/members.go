@@ -157,7 +157,7 @@ func (o *membersOptions) troubledPeerName(t wire.EncryptionTrouble, age time.Dur
 		}
 		return name
 	}
-	// A peer that is not a member is reported only below the complete list.
+	// A peer that is not a member is reported only if the table shows the whole LAN pool.
 	if !o.showsAll() || age >= maxNonMemberTroubleAge {
 		return ""
 	}

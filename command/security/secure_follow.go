@@ -142,7 +142,8 @@ func (p *progress) text() string {
 	if !p.hasMoved {
 		return fmt.Sprintf("  %-62s", "All agents have the new settings")
 	}
-	// A step has another text if the encryption is being lowered. At the target itself, only allowLower shows the direction.
+	// A step has another text if the encryption is being lowered. Above the target, the direction is down. At the target itself,
+	// the only sign of that is that the operator has allowed a lower step.
 	endsLowering := p.currentStep == p.s.target && p.s.allowLower
 	goesDown := p.currentStep > p.s.target || endsLowering
 	return fmt.Sprintf("  %-62s", stepText(p.currentStep, goesDown))

@@ -59,7 +59,7 @@ func (pending pendingClients) update(liveClients []takeoverClient, rollback bool
 	return timedOut
 }
 
-// text returns how many clients are left, and some of their names.
+// text returns how many clients are not replaced yet, and some of their names.
 func (pending pendingClients) text(term cli.Terminal) string {
 	return fmt.Sprintf("%d to go: %s", len(pending), term.SomeOf(slices.Sorted(maps.Keys(pending))))
 }

@@ -55,7 +55,7 @@ func (t *takeover) rehearse(ctx context.Context) int {
 	return 0
 }
 
-// maxDifferences is how many differences of one kind of objects are printed. -json has all.
+// maxDifferences is how many differences of one kind of objects are printed on a terminal. Pipes, files and -json get all.
 const maxDifferences = 20
 
 func (t *takeover) tellRehearsal(r *rehearsal.Report) {
@@ -113,9 +113,10 @@ func countsText(counts []rehearsal.Count) string {
 
 func differencesText(all []rehearsal.Difference, term cli.Terminal) string {
 	rows, seen := [][]string{{"Kind", "Object", "Field", "Cluster", "Lictor"}}, map[string]int{}
+	notOnTerminal := term.Width == 0
 	for _, d := range all {
 		seen[d.Kind]++
-		if seen[d.Kind] <= maxDifferences || term.Width == 0 {
+		if seen[d.Kind] <= maxDifferences || notOnTerminal {
 			rows = append(rows, []string{d.Kind, d.Object, d.Field, d.Cluster, d.Lictor})
 		}
 	}

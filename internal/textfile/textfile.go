@@ -136,9 +136,9 @@ func wrongCharacter(name string, text []byte, parseFailed bool) error {
 		for offset := range spans(readable) {
 			r, _ := utf8.DecodeRune(readable[offset:])
 			if fix := plainFor(r); fix != "" {
-				line := readable[1+bytes.LastIndexByte(readable[:offset], '\n') : offset]
+				lineBeforeChar := readable[1+bytes.LastIndexByte(readable[:offset], '\n') : offset]
 				return fmt.Errorf("%s:%d: column %d has the character %q (%U): %s",
-					name, lineAt(readable, offset), 1+utf8.RuneCount(line), r, r, fix)
+					name, lineAt(readable, offset), 1+utf8.RuneCount(lineBeforeChar), r, r, fix)
 			}
 		}
 	}

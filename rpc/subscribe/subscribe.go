@@ -70,7 +70,8 @@ type Event struct {
 	NewSnapshotToFollow bool
 	Batch               []Event // one change of several instances
 	Health              *InstanceChange
-	// Rights and RestoredAt come with EndOfSnapshot: see wire.QueryMeta. Only servers of Lictor send them.
+	// Rights and RestoredAt come with EndOfSnapshot, and only from servers of Lictor. Rights is a hash of the caller's rights.
+	// RestoredAt is the server's highest index just before a Raft snapshot last replaced its state. See wire.QueryMeta.
 	Rights, RestoredAt uint64
 }
 

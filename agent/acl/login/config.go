@@ -63,7 +63,8 @@ func (c *tokenConfig) requireUnset(keys []string, methodType string) error {
 	return nil
 }
 
-// addClaims adds an attribute for each claim in mappings. key is the name of the setting, for errors.
+// addClaims adds the names under which selectors can use claims, such as value.team. group is the part before the dot, and mappings
+// maps each claim to the part after it. key is the name of the setting, for errors.
 func (a attributes) addClaims(key, group string, k kind, mappings map[string]string) error {
 	for _, name := range mappings {
 		if a[group+"."+name] != noAttribute {

@@ -54,6 +54,7 @@ func (r *Report) Compare(older *Report) error {
 	return nil
 }
 
+// ids returns the cluster IDs and the member IDs in the report. Some may be "".
 func (r *Report) ids() (list []string) {
 	for _, d := range r.Datacenters {
 		list = append(list, d.ClusterID)

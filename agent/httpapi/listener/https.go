@@ -24,8 +24,8 @@ type secureConn struct {
 const plainAnswer = "HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nX-Content-Type-Options: nosniff\r\n\r\n" +
 	"Client sent an HTTP request to an HTTPS server.\n"
 
-// startTLS does the TLS handshake within its deadline. Recheck watches the connection
-// until it closes.
+// startTLS does the TLS handshake within its deadline. It adds the connection to g.secure,
+// where Recheck finds it until it closes.
 func (g *Group) startTLS(c net.Conn) (net.Conn, error) {
 	conf, err := g.cfg.TLS.IncomingHTTPS()
 	if err != nil {

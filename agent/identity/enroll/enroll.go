@@ -43,7 +43,7 @@ type Agent struct {
 	ReplacesCert bool
 	// AutoEncryptCert is the agent's certificate from auto_encrypt in PEM, if it has one. An adoption keeps its additional names.
 	AutoEncryptCert []byte
-	// AutoConfig means that the agent follows the access control of its servers whenever it renews its certificate.
+	// AutoConfig means that the agent uses auto_config. It then copies the servers' ACL settings whenever it renews its certificate.
 	AutoConfig bool
 }
 
@@ -55,7 +55,7 @@ const (
 	settingsName = "member.json"
 	accessName   = "acl.json"
 	keySinceName = "gossip-key-since"
-	droppedName  = "dropped-cas" // one PublicKeyHash in each line
+	droppedName  = "dropped-cas" // the CAs that the cluster no longer trusts, one PublicKeyHash in each line
 	// joiningName holds the key and the certificate request while the agent joins. After a crash the agent reuses them, because a
 	// used token is valid only for the same key.
 	joiningName = "joining.pem"
@@ -153,8 +153,8 @@ func (a Agent) RememberToken(token *authority.JoinToken) error {
 	return atomicfile.Write(a.path(tokenName), []byte(token.ID+"\n"), tlsutil.KeyMode)
 }
 
-// HasSeen reports whether token was the last one given to RememberToken or Join. People leave the token
-// in the command that starts the agent.
+// HasSeen reports whether token was the last one given to RememberToken or Join. People leave a used token
+// in the command that starts the agent, so a token alone does not mean that the agent should join again.
 func (a Agent) HasSeen(token *authority.JoinToken) bool {
 	id, err := os.ReadFile(a.path(tokenName))
 	return err == nil && string(bytes.TrimSpace(id)) == token.ID
@@ -220,8 +220,8 @@ type settings struct {
 	} `json:"tls"`
 	RetryJoin       []string `json:"retry_join,omitempty"`
 	BootstrapExpect int      `json:"bootstrap_expect,omitempty"`
-	// ClusterStep is the step that the cluster has decided with lictor secure. Without it, the settings in this file are only
-	// defaults. With it, they override weaker settings in the operator's files: see package config.
+	// ClusterStep is the encryption step that the cluster has decided with lictor secure. Without it, the settings in member.json are
+	// only defaults. With it, they override weaker settings in the operator's files: see package config.
 	ClusterStep    string `json:"cluster_step,omitempty"`
 	ClusterAPI     string `json:"cluster_api,omitempty"` // the cluster's decision about the HTTP API
 	AllowPlaintext bool   `json:"encrypt_allow_plaintext,omitempty"`

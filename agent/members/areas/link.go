@@ -102,7 +102,7 @@ func (l *Link) inLAN(m members.Member) bool {
 	})
 }
 
-// resolve looks up the addresses in RetryJoin.
+// resolve looks up the hosts in RetryJoin, and stores their IP addresses for knowsAddr.
 func (l *Link) resolve(ctx context.Context) {
 	resolved := map[netip.Addr]bool{}
 	for _, addr := range l.Area().RetryJoin {

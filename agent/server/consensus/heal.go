@@ -187,15 +187,15 @@ func (n *Node) heal() {
 	}
 }
 
-// verifyVote rewrites the term and the vote if the values on the disk have changed. The next start would trust the
-// wrong values.
+// verifyVote rewrites the term and the vote if the values on the disk differ from those in memory. Otherwise the next start
+// would trust the wrong values.
 func (st *storage) verifyVote() {
 	gen := st.damage.generationOf(partVote)
-	damageFound, err := st.files.verifyVote()
+	damageFound, repairErr := st.files.verifyVote()
 	if damageFound != nil {
 		st.damage.report(gen, damageFound)
 	}
-	if err == nil && st.damage.has(partVote) {
+	if repairErr == nil && st.damage.has(partVote) {
 		st.damage.markHealed(partVote)
 	}
 }

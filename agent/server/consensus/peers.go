@@ -184,8 +184,8 @@ func checkUnique(s raft.Server, earlier []raft.Server) error {
 	return nil
 }
 
-// checkSelf returns an error unless the list has this server. A server that is left out would commit its last entries, which the
-// recovered cluster may not have.
+// checkSelf returns an error unless the list has this server. A recovery commits all entries in the server's log. So a server that is
+// not listed would commit entries that the recovered cluster may not have.
 func checkSelf(file string, cfg *Config, servers []raft.Server) error {
 	listed := false
 	for _, s := range servers {

@@ -19,10 +19,11 @@ type transport struct {
 // Consumer implements raft.Transport.
 func (t *transport) Consumer() <-chan raft.RPC { return t.n.received }
 
-// SetHeartbeatHandler implements raft.Transport. It drops the handler: see Node.answerHeartbeat.
+// SetHeartbeatHandler implements raft.Transport. It drops Raft's handler, because Node.answerHeartbeat answers the heartbeats.
 func (t *transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
-// AppendEntries implements raft.Transport. Raft sends its heartbeats through this method too.
+// AppendEntries implements raft.Transport. Raft sends its heartbeats through this method too. It sends nothing in a term in which this
+// server has given up the leadership, and no placeholders for entries that a snapshot has replaced (see placeholderType).
 func (t *transport) AppendEntries(
 	id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {

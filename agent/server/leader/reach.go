@@ -47,8 +47,8 @@ const (
 	// partialAfter is the time after which a leader that reaches only some members trusts gossip again, if no better
 	// server has taken over.
 	partialAfter = 10 * time.Second
-	// recoveryTime is how long failures are not trusted after gossip was blocked, so that the members can find each other
-	// again.
+	// recoveryTime is how long a leader that reaches a quorum again, after its gossip was blocked, still marks no member as
+	// failed. The members need that time to find each other again.
 	recoveryTime  = 30 * time.Second
 	handOverRetry = 10 * time.Second // between two attempts to transfer the leadership
 )
@@ -130,7 +130,8 @@ func (l *Leader) watchGossip(ctx context.Context) {
 func (l *Leader) bestReach() (id string, level wire.GossipReach) {
 	for _, f := range l.cfg.Raft.Followers() {
 		poll := l.pilot.lastPoll(raftID(f.ID))
-		if f.Voter && poll.missed == 0 && poll.reach > level {
+		answeredLastPoll := poll.missed == 0
+		if f.Voter && answeredLastPoll && poll.reach > level {
 			id, level = f.ID, poll.reach
 		}
 	}

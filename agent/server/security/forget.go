@@ -43,8 +43,8 @@ func (e *Enforcer) awaitForgotten(ctx context.Context, node string) bool {
 	}
 }
 
-// announceLeave tells the servers of all datacenters that a server has left. WAN gossip is slow, and would show the server as
-// alive for half a minute. The evicted machine cannot refute the message without the new gossip key.
+// announceLeave tells the servers of all datacenters that an evicted server has left. WAN gossip is slow, and would show the server
+// as alive for half a minute. The evicted machine cannot refute the message without the new gossip key.
 func (e *Enforcer) announceLeave(node string) {
 	for _, p := range e.cfg.Remote() {
 		m := members.Named(p.Members(), node+"."+e.cfg.Datacenter)

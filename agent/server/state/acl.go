@@ -16,8 +16,8 @@ import (
 //
 // Readers do not see an expired token, although it stays in the store until the leader deletes it.
 
-// ACLBootstrapScope holds the index of the ACL bootstrap, which creates the first management token. It must be in every
-// snapshot: without it, anyone could bootstrap again.
+// ACLBootstrapScope is the name under which the store keeps the Raft index of the ACL bootstrap, which creates the first management
+// token. That index must be in every snapshot: without it, anyone could bootstrap again.
 const ACLBootstrapScope = "acl-token-bootstrap"
 
 // findByName returns the policy or role with a name, or nil, and the index for a blocking query. The lookup ignores case, unless

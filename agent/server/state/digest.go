@@ -63,7 +63,7 @@ func (s *Snapshot) replicatedPart(obj any) any {
 		return &q
 	case *wire.ACLToken:
 		t := *o
-		t.Policies, t.Roles = storedLinks(t.Policies), storedLinks(t.Roles) // Consul's snapshots have the names, too
+		t.Policies, t.Roles = storedLinks(t.Policies), storedLinks(t.Roles) // Consul's snapshots also have the names in the links
 		return &t
 	case *wire.ACLRole:
 		r := *o
@@ -118,7 +118,7 @@ func replicatedService(svc wire.NodeService) *wire.NodeService {
 
 func replicatedCheck(c wire.HealthCheck) *wire.HealthCheck {
 	c.Type, c.Interval, c.Timeout, c.ExposedPort, c.Since = "", "", "", 0, ""
-	c.Node, c.ServiceName, c.ServiceTags = fold(c.Node), "", nil // copies from the node and the service
+	c.Node, c.ServiceName, c.ServiceTags = fold(c.Node), "", nil // these fields are only copies from the node and the service
 	return withoutIndexes(c)
 }
 

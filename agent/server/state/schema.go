@@ -40,8 +40,8 @@ const (
 )
 
 // Names of go-memdb's indexes, which have nothing to do with Raft indexes. The suffix "_prefix" makes a lookup match by prefix.
-// The primary keys of services and checks contain the ID twice: in lower case, and unchanged. Clusters of format 1 may have two
-// IDs that differ only in case.
+// The primary keys of services and checks contain the ID twice: in lower case, and unchanged. A cluster whose log has format 1
+// (see format1.go) may have two IDs that differ only in case.
 const (
 	byID           = "id"
 	byPrefix       = "id_prefix"
@@ -54,7 +54,7 @@ const (
 	byNode         = "node"
 	byCheck        = "check"
 	byAddress      = "address" // only addresses that are IP addresses, not host names
-	byPattern      = "pattern" // templates, by the prefix of the names that they match
+	byPattern      = "pattern" // templates of prepared queries, by the prefix of the names that they match
 	byReversedName = "end"     // nodes with a dot in their names, by the reversed name
 	bySecret       = "secret"  // SHA-256 of the secret
 	byExpiry       = "expiry"

@@ -277,8 +277,8 @@ func (reg *Registry) reap(ctx context.Context) {
 	}
 }
 
-// overdue returns the services to remove, each with one of its checks that was critical
-// for too long.
+// overdue maps the ID of each service to remove to the ID of one of its checks that was
+// critical for too long.
 func (reg *Registry) overdue() map[string]string {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()

@@ -122,7 +122,7 @@ type Request struct {
 	Name        string // the part of the path after Endpoint, which the caller has chosen, such as a key or an ID
 	NamesObject bool   // if the request succeeds, Name is the name of an object and not a secret
 
-	Secret      string // of the token; never written
+	Secret      string // the secret of the request's token; never written
 	AgentToken  string // which of the agent's own tokens is used, such as "default", if the caller sent none
 	User        string // who the caller is on this machine
 	Certificate string // the subject of the caller's verified certificate
@@ -143,11 +143,11 @@ type Entry struct {
 	requestOnSuccess []byte         // replaces request if the request succeeds; nil if it is the same
 	objects          []object
 	isWrite          bool   // the operation is not GET
-	notApplied       bool   // see Reject
+	notApplied       bool   // the request has changed nothing, whatever its status; set by Reject
 	admitted         bool   // Begin has returned no error
 	line             []byte // the buffer for the first line, and then for the last one
 
-	// The fields below stay valid in the pool, so the next request with the same token can reuse them.
+	// The fields below stay valid while the Entry waits in the pool (entries), so the next request with the same token can reuse them.
 	log          *Log
 	secret       string
 	auth         []byte // the JSON fields about the token, for the object "auth"
@@ -280,7 +280,8 @@ func (e *Entry) End(status int) {
 	// If the request was accepted, an unknown token means that Begin could not identify it in time. Try again. Only a write
 	// waits for the servers, because the log must name the author of a change.
 	if !e.tokenKnown && status < 400 {
-		e.identify(context.Background(), e.isWrite)
+		mayBlock := e.isWrite
+		e.identify(context.Background(), mayBlock)
 	}
 	succeeded := status == http.StatusOK && !e.notApplied
 	if succeeded && e.requestOnSuccess != nil {

@@ -49,7 +49,7 @@ type Config struct {
 	ServerMembers func() []serf.Member // returns the servers of the LAN pool
 	// Ask asks the server at addr for its status.
 	Ask func(ctx context.Context, addr string) (wire.NodeStatus, error)
-	// CopiesEnforcedTokens returns the present value for that field of the Record, if it is known.
+	// CopiesEnforcedTokens reports whether this server has copies of tokens that the primary datacenter enforces, if that is known.
 	CopiesEnforcedTokens func() (copies, known bool)
 	Log                  hclog.Logger
 }
@@ -184,7 +184,7 @@ type answer struct {
 // errUnanswered means that a server without data has to wait. It is not refused.
 var errUnanswered = errors.New("all other servers announce more access control than this one, and none answers its calls")
 
-// criteria says when this server is refused: if at least threshold other servers have the same protection out of lacking.
+// criteria says when this server is refused: if lacking includes a protection that at least threshold other servers have.
 type criteria struct {
 	isNew     bool                // this server has no data
 	lacking   members.Protections // the protections that this server lacks, and that count against it
@@ -351,8 +351,8 @@ func refusal(stronger []answer, threshold int) error {
 		strings.Join(names, ", "), strings.Join(missing.Lines(), ", "))
 }
 
-// pruneLowered removes from r.Lowered the protections that no other server has any more. If the cluster turns one of them on
-// again while this server is down, the operator's earlier decision to turn it off must not exempt this server.
+// pruneLowered removes from r.Lowered, the protections that the operator has turned off here, those that no other server has any
+// more. If the cluster turns one of them on again while this server is down, the operator's earlier decision must not exempt this server.
 func (g *Gate) pruneLowered(r Record) Record {
 	if r.Lowered == 0 {
 		return r

@@ -37,7 +37,7 @@ func (f *finding) problems() (list wire.Problems) {
 }
 
 // difference returns the difference between the compared servers, or nil. A majority must be a majority of all servers in the
-// cluster, not only of the compared ones, because the operator is told to delete the data of the other servers.
+// cluster, not only of the compared ones, because the operator is told to delete the data of the servers outside the majority.
 func (r round) difference() *finding {
 	f := &finding{tables: r.differentTables()}
 	if len(f.tables) == 0 {

@@ -16,8 +16,8 @@ import (
 
 // This file answers client agents with auto_encrypt.
 //
-// With access control, the agent's token needs node:write for its node. Without it, everybody who reaches a server with
-// auto_encrypt.allow_tls gets the certificate of a client agent. Join tokens do not have this weakness.
+// With access control, the agent's token needs node:write for its node. Without access control, everybody who reaches a server
+// with auto_encrypt.allow_tls gets the certificate of a client agent. Join tokens do not have this weakness.
 
 // errNoAutoEncrypt has a fixed text, which client agents match.
 var errNoAutoEncrypt = errors.New("AutoEncrypt.AllowTLS must be enabled in order to use this endpoint")
@@ -35,6 +35,7 @@ func (iss *Issuer) autoEncrypt(ctx context.Context, peer rpc.Peer, req *wire.Sig
 		return nil, iss.refuseCertificate(peer, err)
 	}
 	reply := wire.AutoEncryptReply{VerifyServerHostname: iss.cfg.TLS.RPC().VerifyServerHostname}
+	// A request can claim to be a server's own, which needs no token. ForItself removes that claim from req unless peer is a server.
 	signCtx := iss.calls.ForItself(withApplicantAddr(ctx, peer.IP()), peer, req)
 	err = iss.calls.Call(signCtx, wire.MethodConnectCASign, req, &reply.IssuedCert)
 	if wire.RefusedByACLs(err) {

@@ -26,7 +26,8 @@ var errNoNewKey = errors.New("this server does not have the new gossip key: ask 
 // errShutOut means that an operator has evicted the caller's machine.
 var errShutOut = errors.New("this machine was shut out (lictor evict): if it is yours, let its agent join again with a new join token")
 
-// giveGossipKey gives the new gossip key to an agent that has an agent's certificate and proves that it has a current key.
+// giveGossipKey gives the new gossip key to an agent that has an agent's certificate and proves that it has a current gossip key.
+// req.Key and plan.Keys.Key are fingerprints: only the reply has the key itself.
 func (k *Manager) giveGossipKey(ctx context.Context, peer rpc.Peer, req *wire.GossipKeyRequest) (*wire.GossipKeyReply, error) {
 	pool, id := k.cfg.LAN, &peer.Identity
 	if id.Role == tlsutil.RoleRemoteServer {
@@ -49,7 +50,8 @@ func (k *Manager) giveGossipKey(ctx context.Context, peer rpc.Peer, req *wire.Go
 	if plan == nil || plan.Keys.Key != req.Key {
 		return nil, errNoNewKey
 	}
-	key, err := k.fetchKey(ctx, plan, req.Key, id.Role == tlsutil.RoleServer)
+	forServer := id.Role == tlsutil.RoleServer
+	key, err := k.fetchKey(ctx, plan, req.Key, forServer)
 	return &wire.GossipKeyReply{Key: key}, err
 }
 

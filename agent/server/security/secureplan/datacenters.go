@@ -74,7 +74,7 @@ func (k *Keeper) ExplainNoAnswer(dc string, err error) string {
 // RemoteTimeout limits the time for the answer of another datacenter.
 const RemoteTimeout = 5 * time.Second
 
-// SetTarget sends the target in req to another datacenter.
+// SetTarget tells another datacenter the target in req: the encryption step that it should reach.
 func (k *Keeper) SetTarget(ctx context.Context, dc string, req *wire.SecureSetRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, RemoteTimeout)
 	defer cancel()
@@ -104,8 +104,8 @@ func (k *Keeper) UpdateDatacenters(ctx context.Context) error {
 }
 
 // DatacentersForPlan returns the new value for plan.Datacenters: the result of DatacenterStates, plus the datacenters in the plan that have left
-// or have been away for too long. These stay because their servers could not come back without their CAs in the plan. To remove such a
-// datacenter and its CAs, an operator excepts it.
+// or have not been seen for ForgetAfter. These stay because their servers could not come back without their CAs in the plan. To remove such a
+// datacenter and its CAs, an operator names it in lictor secure -except.
 func (k *Keeper) DatacentersForPlan(plan *wire.SecurePlan) []wire.SecureDatacenter {
 	list := k.DatacenterStates(plan)
 	for _, dc := range plan.Datacenters {
@@ -150,7 +150,7 @@ func (k *Keeper) DatacenterStates(plan *wire.SecurePlan) []wire.SecureDatacenter
 
 // PollDatacenters polls the other datacenters for their progress, and caches the answers. It sends the target again to a datacenter that
 // lacks it, because that datacenter may have been unreachable before. Only the datacenter in which the change began does that, and
-// only while the encryption is raised.
+// only while the encryption is being raised, not lowered.
 func (k *Keeper) PollDatacenters(ctx context.Context, plan *wire.SecurePlan) {
 	var asked sync.WaitGroup
 	for _, dc := range k.Datacenters() {
