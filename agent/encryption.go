@@ -44,7 +44,7 @@ func (a *Agent) apiListeners() (list []wire.EncryptionListener) {
 	return list
 }
 
-// plainPorts says whether other machines can reach DNS and the local RPC, which have no TLS.
+// plainPorts says whether other machines can reach DNS and the local RPC (the port for the command line). Neither has TLS.
 func (a *Agent) plainPorts() (open wire.EncryptionPlainPorts) {
 	for _, l := range a.dns.listeners {
 		open.DNS = open.DNS || !isLocal(l.Addr().String())
@@ -55,7 +55,7 @@ func (a *Agent) plainPorts() (open wire.EncryptionPlainPorts) {
 	return open
 }
 
-// isLocal returns whether an address of the API can be reached only from this machine.
+// isLocal returns whether the address of a listener can be reached only from this machine.
 func isLocal(addr string) bool {
 	addrPort, err := netip.ParseAddrPort(addr)
 	return err != nil || addrPort.Addr().Unmap().IsLoopback() // an address that does not parse is a unix socket

@@ -52,7 +52,7 @@ func (a *Agent) newRegistry(cfg *config.Config) (*registry.Registry, error) {
 // nodeMeta returns the metadata of this agent's node in the catalog: the configured
 // metadata, and two keys that Consul agents also set.
 func nodeMeta(cfg *config.Config) map[string]string {
-	build, _, _ := strings.Cut(version.Tag(), ":") // the part that the leader takes from the tags
+	build, _, _ := strings.Cut(version.Tag(), ":") // the Consul version in the gossip tag "build", where the leader reads it too
 	meta := map[string]string{"consul-network-segment": "", "consul-version": build}
 	maps.Copy(meta, cfg.Node.Meta)
 	return meta
@@ -96,7 +96,7 @@ func (t registryTokens) ForService(fromFile bool) string {
 	return t.a.access.token(tokens.Default)
 }
 
-// Accessor implements registry.Tokens. Existing alerts match the text "anonymous token".
+// Accessor implements registry.Tokens. The text "anonymous token" must stay, because operators have alerts that match it.
 func (t registryTokens) Accessor(ctx context.Context, secret string) string {
 	if secret == "" {
 		return "anonymous token"

@@ -45,8 +45,8 @@ func (p *Pool) divertKeyQuery(q *serf.Query, queue chan<- *serf.Query) *serf.Que
 	return &serf.Query{LTime: q.LTime, Name: serf.InternalQueryPrefix + "ping"}
 }
 
-// answerKeyQueries answers the queued queries until the link is closed. It needs its own goroutine, because Serf may wait
-// for interceptEvents while it holds the lock that an answer needs.
+// answerKeyQueries answers the queued queries until the pool's transport (p.link) is closed. It cannot run on the goroutine of
+// interceptEvents: Serf may hold the lock that an answer needs while it waits for interceptEvents to take the next event.
 func (p *Pool) answerKeyQueries(queue <-chan *serf.Query) {
 	for {
 		select {

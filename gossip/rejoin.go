@@ -24,9 +24,9 @@ const maxRejoin = 8
 // rejoiners is how many members try to reach the same failed member, on average, if all members call rejoin.
 const rejoiners = 8
 
-// rejoin tries to reach failed members at once. It runs after this node has changed its key or its posture, because the old key
-// or posture may have caused the failures. All members may change their key at the same time, so only a random sample of them
-// tries each failed member.
+// rejoin tries to reach failed members at once. It runs after this node has changed its key or its posture (whether it sends
+// and accepts plaintext), because the old settings may have caused the failures. All members may change their key at the same time,
+// so only a random sample of them tries each failed member.
 func (p *Pool) rejoin() {
 	tried := 0
 	for _, m := range p.Members() {
@@ -69,7 +69,7 @@ func (p *Pool) seekServers() {
 	}
 }
 
-// lostServers returns some of the failed servers in random order, or none if a server is alive.
+// lostServers returns some of the failed servers in random order, or none if a server is alive or this node is leaving.
 func (p *Pool) lostServers() []Member {
 	servers := p.ServerMembers()
 	if p.Leaving() || slices.ContainsFunc(servers, func(m Member) bool { return m.Status == serf.StatusAlive }) {

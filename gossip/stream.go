@@ -16,7 +16,7 @@ import (
 )
 
 // stream is one TCP exchange. memberlist reads and writes plaintext messages, and the stream encrypts and decrypts them
-// according to the current posture, even if the posture has changed since the stream was opened. An exchange has one
+// with the pool's current encryption settings, even if they have changed since the stream was opened. An exchange has one
 // message in each direction, and memberlist writes a message with a single Write. A stream has one reader and one
 // writer.
 type stream struct {
@@ -62,7 +62,7 @@ func (s *stream) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// Read reads the message, decrypted.
+// Read reads the message, decrypted. The first call also updates link.troubles, the record of why gossip with a peer fails.
 func (s *stream) Read(b []byte) (int, error) {
 	if s.body == nil && s.receiveErr == nil {
 		s.body, s.receiveErr = s.receive()
@@ -105,7 +105,7 @@ func (s *stream) receive() (io.Reader, error) {
 	return filterStream(io.MultiReader(bytes.NewReader(head[:1]), plaintextReader{s}), s.link.onMemberEntry, s.link.logImpossibleClaim)
 }
 
-// readLabel reads the rest of a label and returns it for reasonLabel.
+// readLabel reads the rest of a label, the prefix with which memberlist can tell clusters apart. The text reasonLabel quotes the result.
 func (s *stream) readLabel() string {
 	head := [2 + math.MaxUint8]byte{msgLabel}
 	if _, err := io.ReadFull(s.Conn, head[1:2]); err != nil {

@@ -26,9 +26,9 @@ type ProbeConfig struct {
 	// ServerName is the name that the certificate should have instead. For an HTTPS API,
 	// the default is the host in Addr.
 	ServerName string
-	LocalAddr  netip.Addr    // source address; any
+	LocalAddr  netip.Addr    // source address; default: any
 	HTTPS      bool          // the port is an HTTPS API and not an RPC port
-	Timeout    time.Duration // for each of the at most five connections; 5s
+	Timeout    time.Duration // for each of the at most five connections; default: 5s
 }
 
 // Behind says what listens at an address.
@@ -42,7 +42,7 @@ const (
 	BehindSilence Behind = "silence" // a port that accepts connections but does not answer
 	BehindHTTP    Behind = "http"    // a web server without TLS
 	BehindSSH     Behind = "ssh"     // an SSH server
-	BehindTLS     Behind = "tls"     // TLS without the first byte that an RPC port expects
+	BehindTLS     Behind = "tls"     // TLS that begins at once; an RPC port expects ByteTLS before the handshake
 	BehindOther   Behind = "other"   // something else, or a port that closes every connection
 )
 
@@ -187,12 +187,12 @@ func (p *prober) probeRPC(ctx context.Context) {
 	p.r.AcceptsPlaintext = o.answered
 	withoutCert := p.probeTLS(ctx, []byte{ByteTLS}, askPing)
 	switch {
-	// An alert means that the port speaks TLS after the first byte, but refuses our versions or ciphers.
+	// An alert means that the port speaks TLS after ByteTLS, but refuses our versions or ciphers.
 	case p.r.AcceptsTLS, p.r.AcceptsPlaintext, isAlert(withoutCert.err):
 		p.r.Behind = BehindRPC
 		p.judge()
 	default:
-		// This is no RPC port. Try TLS without the first byte, as for an HTTPS API.
+		// This is no RPC port. Try TLS without ByteTLS before it, as for an HTTPS API.
 		if _, serverSentCert, _ := p.overTLS(ctx, tlsutil.ProbeOptions{}, nil, askHead); serverSentCert {
 			p.recordOtherPort(BehindTLS, httpsText)
 			return
@@ -258,7 +258,7 @@ func (p *prober) probeHTTPS(ctx context.Context) {
 
 // probeTLS makes two connections over TLS, and records what the server accepts. The first offers all TLS versions and no certificate.
 // The second has our settings, and is left out if the server has sent no certificate on the first connection. probeTLS returns the
-// outcome of the first connection.
+// outcome of the first connection. On each connection, prefix is sent before the handshake, and ask makes the request after it.
 func (p *prober) probeTLS(ctx context.Context, prefix []byte, ask func(net.Conn) outcome) outcome {
 	o, serverSentCert, asksCert := p.overTLS(ctx, tlsutil.ProbeOptions{}, prefix, ask)
 	p.r.AcceptsTLS, p.r.AsksCert, p.r.AcceptsNoCert = serverSentCert, asksCert, o.answered

@@ -59,7 +59,7 @@ const (
 // each connection, not for each call.
 type trafficCounters struct {
 	direction string                  // "in" or "out", a label of the metrics
-	nameOf    func(netip.Addr) string // nil: every peer counts as known
+	nameOf    func(netip.Addr) string // returns the name of the member at an address, or ""; if nil, every peer counts as a member
 	since     time.Time
 
 	mu       sync.Mutex // guards the fields below
@@ -172,7 +172,7 @@ func makeRoom[E interface{ rank() *evictionRank }](m map[netip.Addr]E, limit, we
 }
 
 // peerLocked returns the counts of one peer, and adds the peer if necessary. It raises the peer's weight to at least the given
-// one, so weightRefused leaves the weight as it is. If the table has no room, the result is a temporary value.
+// one, so weightRefused leaves the weight as it is. If the table has no room, the returned counts are not stored.
 func (tc *trafficCounters) peerLocked(ip netip.Addr, weight int, now time.Time) *peerCounts {
 	if !ip.IsValid() {
 		return &peerCounts{}
@@ -359,8 +359,8 @@ const maxTroubleText = 1 << 10
 type troubleScope bool
 
 const (
-	// allButRoleTroubles is for a connection that carries ordinary calls. A peer whose role does not permit Raft can still make
-	// such calls, so they do not prove that a trouble with its role is over.
+	// allButRoleTroubles is for a connection that carries ordinary calls. A peer whose certificate has a role that does not permit
+	// Raft can still make such calls, so they do not prove that a trouble with its role is over.
 	allButRoleTroubles troubleScope = false
 	// allTroubles is for a connection of another protocol, such as Raft, and for a server that accepts no TCP connection any more.
 	allTroubles troubleScope = true

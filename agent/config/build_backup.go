@@ -104,7 +104,8 @@ func isLoopbackHost(host string) bool {
 	return ip.IsLoopback() || host == "localhost"
 }
 
-// recipients returns the public keys in backup.encrypt_to, one on each line. It quotes no value, which may be a private key.
+// recipients returns the public keys in backup.encrypt_to, one on each line. Its errors quote no value, because the
+// operator may have written a private key there.
 func (b *builder) recipients() string {
 	const key = "backup.encrypt_to"
 	n := b.tree.get(key)

@@ -59,7 +59,7 @@ func (f *field) child(key string) *field {
 // isListOrObject reports whether n is a list or an object.
 func (n *treeNode) isListOrObject() bool { return n.kind == listNode || n.kind == objectNode }
 
-// items returns the items of a list. An object is a list with one item.
+// items returns the items of a list. Any other value counts as a list with one item.
 func (n *treeNode) items() []*treeNode {
 	if n.kind == listNode {
 		return n.list
@@ -68,7 +68,8 @@ func (n *treeNode) items() []*treeNode {
 }
 
 // reportReplaced adds a message that oldValue is lost, because its key appears again with newValue. Losing a single value is
-// a warning. Losing a list or an object is a fault, or an error if it has a security setting. f is nil for a key of a map.
+// a warning. Losing a list or an object is a fault: a mistake that does not prevent the start. But if the lost list or object has
+// a security setting, it is an error. f is the schema of the key, or nil for a free-form key.
 func (p *problems) reportReplaced(f *field, oldValue, newValue *treeNode, path string) {
 	const twice = "%s: key %.128q is written twice"
 	wantsList := f != nil && f.kind == kindList
@@ -85,14 +86,14 @@ func (p *problems) reportReplaced(f *field, oldValue, newValue *treeNode, path s
 	}
 }
 
-// protects reports whether n, the value at path, is or contains a setting that protects something.
+// protects reports whether n, the value at path, is or contains a security setting (flag P in schemaTable).
 func (n *treeNode) protects(path string) bool {
 	inKey := func(key string) bool { return n.obj[key].protects(path + "." + key) }
 	inItem := func(item *treeNode) bool { return item.protects(path) }
 	return schema().hasProtectedPath(path) || slices.ContainsFunc(n.keys, inKey) || slices.ContainsFunc(n.list, inItem)
 }
 
-// warnOfEmptied warns about each protecting value in merged that nextSource removes. An empty string replaces a value, as
+// warnOfEmptied warns about each security setting in merged that nextSource removes. An empty string replaces a value, as
 // in Consul, but it often comes from a template with an unset variable. f is the schema of both objects.
 func (p *problems) warnOfEmptied(f *field, merged, nextSource *treeNode) {
 	for _, key := range merged.keys {
@@ -103,7 +104,7 @@ func (p *problems) warnOfEmptied(f *field, merged, nextSource *treeNode) {
 			newValue = newString("", nextSource.place)
 		}
 		switch {
-		case child == nil, newValue == nil, child.later:
+		case child == nil, newValue == nil, child.later: // later: Lictor does not implement the key yet
 		case child.isBlock():
 			p.warnOfEmptied(child, oldValue, newValue)
 		case child.protects && newValue.kind == stringNode && newValue.isEmpty() && !oldValue.isEmpty():

@@ -12,8 +12,8 @@ import (
 )
 
 // ServiceFiles reads the services in files and folders as an agent does, for a command that registers them. It ignores
-// the other settings in the files. Faults and unknown keys are errors, and so is a file without a service. Errors and
-// warnings do not contain values that may be secret.
+// the other settings in the files. Faults (the mistakes with which an agent would still start) and unknown keys are errors
+// here, and so is a file without a service. Errors and warnings do not contain values that may be secret.
 func ServiceFiles(paths []string) (services []*registry.Service, warnings []string, err error) {
 	b := readServices(paths, func(*treeNode) {})
 	services = b.services(Health{EnableLocalScripts: true}, nil) // the agent decides whether script checks are allowed

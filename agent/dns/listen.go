@@ -131,7 +131,8 @@ func listensOn(listening []netip.AddrPort, addr netip.AddrPort) bool {
 
 // isLocal reports whether addr is an address of this machine.
 func isLocal(addr netip.Addr) bool {
-	ownAddrs, _ := net.InterfaceAddrs() // on an error a forwarding loop may be missed, but upstreamQuestions ends it
+	// After an error, this server may not notice that a recursor is the server itself. upstreamQuestions ends such a forwarding loop.
+	ownAddrs, _ := net.InterfaceAddrs()
 	return addr.IsLoopback() || slices.ContainsFunc(ownAddrs, func(a net.Addr) bool {
 		n, ok := a.(*net.IPNet)
 		return ok && n.IP.Equal(addr.AsSlice())

@@ -40,7 +40,7 @@ func (a *API) aclAuthorize(w http.ResponseWriter, r *request) error {
 	return a.writeJSON(w, r, orEmpty(answers))
 }
 
-// aclPermitted answers which tokens may use an object, and by which rule.
+// aclPermitted answers which tokens may use an object, such as a key or a service, and by which rule. ?segment names the object.
 func (a *API) aclPermitted(w http.ResponseWriter, r *request) error {
 	req := wire.ACLPermittedRequest{
 		Resource: r.q.get("resource"), Segment: r.q.get("segment"), Without: r.q.get("without"), Datacenter: r.dc(),

@@ -158,8 +158,8 @@ type Config struct {
 	PageToken func(r *http.Request) string
 
 	Data Data
-	// Views answers requests that wait for a service to change. If it is nil, the servers
-	// answer them.
+	// Views answers requests that wait for a service to change, from local copies of the service's
+	// instances. If it is nil, the servers answer these requests.
 	Views Views
 }
 
@@ -218,7 +218,7 @@ type API struct {
 	members        memberCache
 	cache          *reads.Cache
 	defaultToken   defaultToken
-	leaves         *leaf.Certs // certificates of services
+	leaves         *leaf.Certs // leaf certificates of services
 	debug          atomic.Bool // enable_debug
 	missingMethods sync.Map    // by methodInDC: the time.Time at which a server lacked that method
 	// stopping is a context that ends when the agent begins to stop. Requests then no longer wait for changes.

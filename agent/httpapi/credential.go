@@ -114,7 +114,7 @@ func bearers(headers []string) []string {
 // token returns the token with which the request is authorized, or "" for the anonymous token.
 func (r *request) token() string { return r.credential.secret }
 
-// withToken returns the part of a request for the servers that has the token.
+// withToken returns the token in a wire.WriteRequest, which requests to the servers embed.
 func (r *request) withToken() wire.WriteRequest {
 	return wire.WriteRequest{Token: r.token(), From: r.from}
 }
@@ -125,8 +125,8 @@ func (r *request) putToken(req wire.WithToken) {
 	*req.Caller() = r.from
 }
 
-// sentToken returns the token that the client has sent, or "" if there is none. Registrations store this token, and never the
-// agent's default token, which may change.
+// sentToken returns the token that the client has sent, or "" if there is none. A registered service or check stores this
+// token, and never the agent's default token, which may change.
 func (r *request) sentToken() string {
 	if r.isAgentToken() {
 		return ""

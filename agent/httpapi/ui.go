@@ -47,7 +47,7 @@ type serviceSummary struct {
 	InstancesWarning     int
 	InstancesCritical    int
 	InstancesMaintenance int    `json:",omitempty"` // InstancesCritical includes these
-	Since                string `json:",omitempty"` // see wire.HealthCheck
+	Since                string `json:",omitempty"` // since when a check has had the status in worst (RFC 3339)
 
 	worst wire.Trouble // the worst state of the instances that are not in maintenance mode
 }

@@ -58,6 +58,7 @@ func (a *API) writeEncoded(w http.ResponseWriter, r *request, code int, b []byte
 		if err != nil {
 			return err
 		}
+		// Both forms of the answer are in memory now. If they are large, the request must reserve that memory (see memory.go).
 		switch size := len(b) + out.Len(); {
 		case r.isRead():
 			if err := r.reserveForAnswer(size); err != nil {
@@ -76,7 +77,7 @@ func (a *API) writeEncoded(w http.ResponseWriter, r *request, code int, b []byte
 	case len(b) <= compressedBytes:
 		h["Content-Encoding"] = encodingGzip
 		writeWhole(w, code, a.compress(r, b))
-	default: // too large for the compressor to keep, so compress it while it is sent
+	default: // too large for the compressor's cache of answers, so compress it while it is sent
 		h["Content-Encoding"], h["Content-Type"] = encodingGzip, typeJSON
 		w.WriteHeader(code)
 		compressTo(w, b)
@@ -101,7 +102,7 @@ func (a *API) writeStatus(w http.ResponseWriter, r *request, code int, v any) er
 // writeBool answers a write request with true or false.
 func (a *API) writeBool(w http.ResponseWriter, r *request, applied bool) error {
 	if !applied {
-		r.audit.Reject()
+		r.audit.Reject() // tells the audit log that nothing has changed, despite the status 200
 	}
 	return a.writeEncoded(w, r, http.StatusOK, strconv.AppendBool(nil, applied))
 }

@@ -75,7 +75,7 @@ func (v *visit) checkForm(isLogin bool) error {
 		return errForeignForm
 	case v.browserID != "" && v.hasFormToken(v.browserFormToken()):
 		return nil
-	case v.certainlyOwnOrigin(): // the origin keeps a form valid when a restart changes formKey
+	case v.certainlyOwnOrigin(): // this proof still works after a restart, which changes formKey and so all form tokens
 		return nil
 	}
 	return errForeignForm

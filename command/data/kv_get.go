@@ -81,8 +81,8 @@ func (o *kvGetOptions) run(in *cli.Invocation) int {
 	return 0
 }
 
-// listKeys returns the keys that begin with prefix, each cut after the next separator. If prefix does not survive in a URL
-// path, the agent cannot list the keys, so listKeys reads them with their values and cuts them itself.
+// listKeys returns the keys that begin with prefix, each cut after the next separator. A prefix such as "a//b" does not reach
+// the agent unchanged in a URL path. In that case, listKeys reads them with their values and cuts them itself.
 func listKeys(c *cli.HTTPClient, prefix, separator string, q *api.QueryOptions) (keys []string, err error) {
 	if survivesInPath(prefix) {
 		keys, _, err = c.KV().Keys(prefix, separator, q)
@@ -91,7 +91,7 @@ func listKeys(c *cli.HTTPClient, prefix, separator string, q *api.QueryOptions) 
 	pairs, err := readKeys(c, prefix, recursive, q)
 	for _, p := range pairs {
 		rest, exact := strings.CutPrefix(p.Key, prefix)
-		if !exact { // the agent has redirected to a cleaned prefix
+		if !exact { // no key has exactly this prefix, so readKeys has followed the agent's redirect, as from "a//b" to "a/b"
 			keys, _, err = c.KV().Keys(prefix, separator, q)
 			return keys, err
 		}

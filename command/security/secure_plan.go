@@ -23,9 +23,9 @@ type clusterState struct {
 	*encryption.Survey
 	refusal     string               // why the servers would refuse to begin; "" if they would not
 	nothingToDo bool                 // the cluster is at the target, and the flags ask for no other change
-	forecast    *encryption.Forecast // nil unless the target is strict, which the command tests at the end
-	away        []wire.AwayAgent
-	unfinished  bool // a change to the target is under way; its last step may wait for an agent that is away
+	forecast    *encryption.Forecast // what the test at the end will find; nil unless the target is strict
+	away        []wire.AwayAgent     // agents that belong to the cluster but cannot take part now, such as failed members
+	unfinished  bool                 // a change to the target is under way; its last step may wait for an agent that is away
 }
 
 // survey asks all agents how they encrypt now, and the servers whether they would begin the change. It collects the obstacles.
@@ -196,7 +196,7 @@ func (cluster *clusterState) testMayFail() bool {
 	return cluster.forecast != nil && len(cluster.forecast.WillFail)+len(cluster.forecast.MayFail) > 0
 }
 
-// forecastText says what will still be open when the cluster has reached the target.
+// forecastText says what will still be unprotected when the cluster has reached the target.
 func (cluster *clusterState) forecastText() string {
 	if cluster.forecast == nil {
 		return ""

@@ -173,7 +173,7 @@ func (t *takeover) awaitReplacement(ctx context.Context, id string) ([]takeoverS
 // absence tracks how long a server has been down.
 type absence struct {
 	since time.Time // zero while the server is up
-	told  bool
+	told  bool      // observe has returned true for this absence
 }
 
 // observe records whether the server is up. It returns true once for each absence: when the server has been down for

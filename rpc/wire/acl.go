@@ -43,7 +43,7 @@ func (p *ACLTemplatedPolicy) MarshalJSON() ([]byte, error) {
 	return json.Marshal(copied)
 }
 
-// ACLTemplateVariables are the variables of a template. The key is in lower case in JSON only.
+// ACLTemplateVariables are the variables of a template. The field Name is called "name" in JSON, and "Name" in msgpack.
 type ACLTemplateVariables struct {
 	Name string `json:"name,omitempty" codec:"Name,omitempty"`
 }
@@ -92,8 +92,8 @@ func (t *ACLToken) Expired(now time.Time) bool {
 	return t.ExpirationTime != nil && !t.ExpirationTime.IsZero() && !now.Before(*t.ExpirationTime)
 }
 
-// ACLTokenUse says when a token was last used. It is not a part of ACLToken, because Consul and
-// Lictor store the same fields of a token.
+// ACLTokenUse says when a token was last used. It is not a part of ACLToken, so that Lictor
+// stores the same fields of a token as Consul does.
 type ACLTokenUse struct {
 	LastUsed time.Time `json:",omitzero"` // accurate to about an hour; zero if no use is known
 	// UsesKnownSince is the time since which all uses of the token have been recorded. It is zero if the record is incomplete, so
@@ -140,7 +140,7 @@ type ACLAuthMethod struct {
 	Description   string `json:",omitempty"`
 	MaxTokenTTL   time.Duration
 	TokenLocality string `json:",omitempty"` // "" and "local", or "global"
-	// TokenNameFormat is like a BindName. It gives the beginning of the names of the method's tokens.
+	// TokenNameFormat is a template like ACLBindingRule.BindName. It gives the beginning of the names of the method's tokens.
 	TokenNameFormat string `json:",omitempty" codec:",omitempty"`
 	Config          map[string]any
 	RaftIndex
@@ -245,7 +245,7 @@ type ACLRoleResolveReply struct {
 type ACLBootstrapRequest struct {
 	Secret     string
 	Datacenter string
-	// ByOperator means that root or the agent's own user on this machine has sent the request. It
+	// ByOperator means that root or the agent's own user on this machine has sent the request. The field
 	// is never sent to another agent, so only the leader's own API can set it.
 	ByOperator bool `json:"-" codec:"-"`
 	// Reset asks for another management token, because all are lost. It needs ByOperator.
@@ -369,7 +369,7 @@ type ACLPermittedRequest struct {
 // ACLPermitted is the answer of /v1/acl/permitted.
 type ACLPermitted struct {
 	DefaultPolicy string
-	ReportMode    bool // only requests that need a right for the resource acl are refused
+	ReportMode    bool // requests that lack a right are recorded and not refused, unless the right is for the resource acl
 	Tokens        []ACLPermit
 }
 

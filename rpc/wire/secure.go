@@ -118,7 +118,7 @@ type SecurePlan struct {
 	// Servers are the names of the servers that may get the certificate of a server. The list is
 	// fixed when the change begins, so that a machine cannot get such a certificate by joining as a server later.
 	Servers []string
-	Except  []string // the names of the agents that a step does not wait for
+	Except  []string // the names of the agents and datacenters that a step does not wait for
 	// Origin is the datacenter where the change began. The other datacenters get the gossip key from there.
 	Origin      string
 	Datacenters []SecureDatacenter // the other datacenters
@@ -202,7 +202,7 @@ func (k *KeyChange) Covers(other *KeyChange) bool {
 // Yields reports whether k gives way to the other change, which another datacenter has begun at the same time. All datacenters
 // must come to the same result. The first of these rules that applies chooses the winner:
 //   - The change with Force wins. It has replaced a change that was stuck, and the stuck change must not come back.
-//   - The change that evicts agents wins.
+//   - The change that evicts agents (it names them in Without) wins.
 //   - The change whose Origin sorts first wins.
 func (k *KeyChange) Yields(other *KeyChange) bool {
 	if k.Force != other.Force {
@@ -246,8 +246,8 @@ func (r *KeyPhaseRequest) Claim() string {
 		c.Phase, c.Key, c.Origin, r.Datacenter, c.Without, c.Force)
 }
 
-// KeyPhaseReply says which agents have done the phase. Waiting has the live agents that have not done it yet. Away has the agents that
-// are down, for which the change does not wait.
+// KeyPhaseReply says which agents have done the phase. Waiting has the agents that the phase still waits for. Away has the agents that
+// are down. Such an agent is in Waiting too only if the phase would remove its only key, and it could not fetch the new one later.
 type KeyPhaseReply struct {
 	Agents, Done int
 	Waiting      []SecureWaiting
@@ -402,7 +402,7 @@ type SecureProgress struct {
 	Waiting    []SecureWaiting
 	Away       []AwayAgent // all agents that are away, whether or not the step waits for them
 	Outdated   []SecureOutdated
-	Refused    string // why nobody can change its encryption now; "" if that is possible
+	Refused    string // why the datacenter refuses to change its encryption now; "" if it does not refuse
 	Error      string // why it could not be asked
 }
 
@@ -498,7 +498,7 @@ type SecureOutdated struct {
 }
 
 // AdoptRequest asks for everything that an agent of a plaintext cluster needs to encrypt. The
-// agent has no token: it must be a member of the cluster already.
+// agent has no join token: it must be a member of the cluster already.
 type AdoptRequest struct {
 	Node    string
 	Server  bool

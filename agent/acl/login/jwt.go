@@ -8,7 +8,7 @@ import (
 	"lictor/agent/acl/issuer"
 )
 
-// names are the keys in the Config of an auth method.
+// names tells package issuer what its settings are called in the Config of an auth method.
 var names = issuer.Names{
 	PublicKeys: "JWTValidationPubKeys", JWKSURL: "JWKSURL", JWKSCACert: "JWKSCACert",
 	DiscoveryURL: "OIDCDiscoveryURL", DiscoveryCACert: "OIDCDiscoveryCACert",

@@ -53,12 +53,12 @@ func (t *stored) slots() map[Slot]*string {
 // source is what sourcesFile has for a slot.
 type source struct {
 	Token      string    // fingerprint of the token from the API, to detect that Consul has since written another token
-	Configured string    // fingerprint of the configured token that it has replaced
+	Configured string    // fingerprint of the configured token that the token from the API overrides
 	Since      time.Time // when the token was set
 }
 
-// fingerprint returns an HMAC of a configured token. The key is the token that was set with the API, so the result cannot be
-// compared with other hashes of the configured token.
+// fingerprint returns an HMAC of a configured token. The key of the HMAC is the token that was set with the API, so the result
+// cannot be compared with other hashes of the configured token.
 func fingerprint(apiSecret, configured string) string {
 	// A token may be shorter than FIPS 140-3 permits for a key. The hash only shows that a token has changed.
 	var h hash.Hash

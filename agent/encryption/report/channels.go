@@ -14,6 +14,9 @@ import (
 
 // This file describes how each member protects each kind of traffic. It combines what the member states about its settings with what
 // the tests have seen. A test that has seen plaintext overrides what the member states.
+//
+// A posture (tlsutil.Posture) sums up the settings for gossip or for RPC. Plain has no encryption, Ready accepts encrypted traffic but
+// sends plaintext, Sending encrypts but still accepts plaintext, and Strict refuses plaintext.
 
 // Channel is one kind of traffic.
 type Channel struct {
@@ -292,7 +295,8 @@ func rpcPort(a *agent) Properties {
 	return p
 }
 
-// overTLS returns the properties of an encrypted channel. h is nil if it was not tested.
+// overTLS returns the properties of an encrypted channel. h is the handshake of a test connection, or nil if there was none.
+// t has what the member's settings permit.
 func overTLS(h *proof.Handshake, t wire.TLSInventory) Properties {
 	const notSeen = "not observed"
 	p := Properties{Protection: Encrypted, Protocol: "TLS, version " + notSeen, CipherSuite: notSeen, KeyExchange: notSeen}
@@ -324,7 +328,7 @@ func (a *agent) listeners(kind string) (list []wire.EncryptionListener, known bo
 	case a.inventory != nil:
 		list, known = a.inventory.Listeners, true
 	case a.Report != nil && kind == "http", a.Report != nil && kind == "https":
-		list, known = a.Report.API, !a.Report.Cut
+		list, known = a.Report.API, !a.Report.Cut // Cut: the agent has shortened the lists in its report
 	}
 	return slices.DeleteFunc(slices.Clone(list), func(l wire.EncryptionListener) bool { return l.Kind != kind }), known
 }

@@ -53,8 +53,8 @@ func UntilRetired(r *http.Request) context.Context {
 
 // Retire closes the listener while the API continues. When Retire returns, the address is
 // free. Each open connection gets one more answer, which tells the client to close it.
-// After DrainTimeout, the rest is closed, and Serve returns nil. Retire may be called
-// more than once.
+// After DrainTimeout, the remaining connections are closed, and Serve returns nil. Retire
+// may be called more than once.
 func (l *Listener) Retire() {
 	l.retire()
 	l.ln.Close()
@@ -72,7 +72,8 @@ func (l *Listener) Finish(ctx context.Context) {
 	}
 }
 
-// Running returns how many requests are in the handler. Parked requests are not.
+// Running returns how many requests are in the handler. It does not count the blocking queries that wait outside the handler
+// (see parked.go).
 func (l *Listener) Running() int64 { return l.running.Load() }
 
 // idlePause is how long a connection may be idle before Finish closes it. A client that sends one request after the other needs
@@ -147,7 +148,7 @@ func (l *Listener) Serve(ctx context.Context) error {
 		err = nil
 	default:
 	}
-	if cancelShutdown() {
+	if shutdownPrevented := cancelShutdown(); shutdownPrevented {
 		closeWithinGrace(func() { srv.Close() }) // ctx has not ended, so the listener was retired or has failed
 	} else {
 		<-stopped // ctx has ended, and the shutdown is running

@@ -50,11 +50,12 @@ func (rd Read) key(clearIgnored func(*wire.QueryOptions)) (string, error) {
 	defer func() { *o = saved }()
 	clearIgnored(o)
 	b, err := json.Marshal(rd.Req)
-	// JSON writes the same escape for every byte that is not UTF-8, so two different requests could get the same key.
+	// JSON writes the same escape for every byte that is not UTF-8, so two different requests could get the same key. Such a
+	// request is encoded with exactForm instead.
 	if bytes.Contains(b, []byte(`\ufffd`)) {
 		err = codec.NewEncoderBytes(&b, exactForm).Encode(rd.Req)
 	}
-	return rd.Name + " " + o.From + " " + string(b), err
+	return rd.Name + " " + o.From + " " + string(b), err // JSON omits From, the client's address
 }
 
 // clone returns the read with a copy of its request, whose options may be changed.

@@ -65,8 +65,8 @@ func (a Agent) Revoked() (list []*wire.Revocation, err error) {
 	return list, err
 }
 
-// revokedCheck returns a function that reports whether a stored revocation applies to a certificate. An evicted server that still runs
-// would otherwise give the agent the old CA back, and an old list of revocations.
+// revokedCheck returns a function that reports whether a stored revocation applies to a certificate. Renew checks the server's
+// certificate with it. A server that the operator has evicted may still run, and would give the agent the old CA and old revocations back.
 func (a Agent) revokedCheck() func(*x509.Certificate) bool {
 	list, err := a.Revoked()
 	if err != nil { // a damaged file must not stop the renewal that replaces it
@@ -113,7 +113,8 @@ func (a Agent) IssueSelf(lifetime time.Duration) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	// The join time stays, as in every renewal. With a later time, a revocation of this server would no longer apply.
+	// As in every renewal, the new certificate keeps the time at which the server has joined. With a later time, a revocation of this
+	// server would no longer apply.
 	key, cert, err := a.issue(ca, root, tlsutil.MemberSince(oldCerts[0]), lifetime)
 	if err != nil {
 		return false, err

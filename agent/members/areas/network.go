@@ -18,7 +18,7 @@ import (
 // Limits of the connections for packets.
 const (
 	maxQueued           = 256 // packets queued for one server; further packets are dropped
-	maxNonMemberSenders = 64  // connections to non-members; limited, as a peer can request a reply to any address
+	maxNonMemberSenders = 64  // connections to non-members; a peer could cause many, by asking for replies to any address
 	maxSenders          = 1024
 	idleOutgoing        = 2 * time.Minute
 	idleIncoming        = 5 * time.Minute
@@ -124,7 +124,7 @@ func (s *stream) Close() error {
 	return s.Conn.Close()
 }
 
-// readPacket reads a packet into buf, which has room for every packet.
+// readPacket reads a packet into buf, which must have room for math.MaxUint16 bytes.
 func readPacket(c net.Conn, buf []byte) ([]byte, error) {
 	c.SetReadDeadline(time.Now().Add(idleIncoming))
 	var size [2]byte

@@ -241,8 +241,8 @@ func defaultPolicy(l acl.Level) string {
 	return acl.Deny.String()
 }
 
-// expand returns all policies and roles from which a token has its rights. Identities are shown as
-// policies.
+// expand returns all policies and roles from which a token has its rights. Service identities, node
+// identities and templated policies are shown as policies.
 func expand(s *state.Store, ws state.WatchSet, t *wire.ACLToken) (policies []*wire.ACLPolicy, roles []*wire.ACLRole) {
 	seen := map[string]bool{}
 	add := func(links []wire.ACLLink, identities *wire.ACLIdentities) {

@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// hangsAfter is the time after which a write counts as hanging. It is long enough for a disk that stalls for two seconds, and short
-	// enough for another server to take writes within five.
+	// hangsAfter is the time after which a write counts as hanging. It is long enough to tolerate a disk that stalls for two seconds,
+	// and short enough that another server can lead and accept writes within five seconds.
 	hangsAfter = 3 * time.Second
 	// hangGrace is the last part of hangsAfter, and has its own timer. If the whole process was paused, the first timer fires as
 	// soon as the process resumes. The write then still gets hangGrace before it counts as hanging.
@@ -114,7 +114,8 @@ func (n *Node) DiskTrouble() error {
 // probeKey is the key in the stable store that probeDisk writes. It is never read.
 var probeKey = []byte("LastProbe")
 
-// probeDisk writes to the disk while Raft does not, so that a fault is known before a client's write meets it.
+// probeDisk writes to the disk while Raft does not, so that a fault is known before a client's write meets it. It runs until
+// this server stops.
 func (n *Node) probeDisk() {
 	n.pollUntil(n.runCtx, probeEvery, func() bool {
 		if !n.diskWatch.wroteSinceProbe.Swap(false) {

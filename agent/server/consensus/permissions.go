@@ -83,7 +83,7 @@ func restrictToOwner(path string, chmod func(string, fs.FileMode) error) error {
 	return errors.Join(allErrs, err)
 }
 
-// privateFS creates the files of the log.
+// privateFS is the file system of the Raft log. It restricts each new file to the agent's user.
 type privateFS struct{ *walfs.FS }
 
 // Create implements types.VFS.
@@ -94,7 +94,7 @@ func (p privateFS) Create(dir, name string, size uint64) (types.WritableFile, er
 }
 
 // OpenWriter implements types.VFS. It syncs the folder, or the file could vanish in a power failure. The library does
-// that only with the first batch of a file that it has just created, and not for a file that it opens again.
+// that only with the first batch of entries in a file that it has just created, and not for a file that it opens again.
 func (p privateFS) OpenWriter(dir, name string) (types.WritableFile, error) {
 	if err := atomicfile.SyncDir(dir); err != nil {
 		return nil, err

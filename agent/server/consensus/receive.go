@@ -21,7 +21,7 @@ import (
 func (n *Node) answerHeartbeat(rpc raft.RPC) {
 	m := rpc.Command.(*raft.AppendEntriesRequest)
 	startedRaft := n.startedRaft.Load() // nil while Raft starts
-	if n.isForeign(m) {
+	if n.isForeign(m) {                 // the sender belongs to another cluster
 		rpc.Respond(nil, errForeign)
 		return
 	}
@@ -231,7 +231,7 @@ func (n *Node) recordLeaderContact(m *raft.AppendEntriesRequest) {
 	}
 	id, addr := sender(m)
 	n.leaderContact.Store(&contact{raft.ServerAddress(addr), raft.ServerID(id), m.Term, time.Now()})
-	// The result of Leader may change with the first message, with a new term, or when a leader that was given up is back.
+	// The result of Leader may change with the first message, with a new term, or when a leader that this server had given up on is back.
 	if last == nil || m.Term > last.term || last == n.leaderWatch.lostLeader.Load() {
 		n.leaderChanges.raise()
 	}

@@ -41,7 +41,7 @@ func (n *Node) verifyLeader(ctx context.Context) error {
 	if !n.store.restoring.Load() {
 		return nil
 	}
-	// A restore is not committed yet. The state may come from a snapshot that the other servers do not have, and may never
+	// The restore of a snapshot is not committed yet. The state may come from that snapshot, which the other servers may never
 	// get. Wait for the end of the restore, and then check that this server still leads.
 	restoreOrTermEnded := func() bool { return !n.store.restoring.Load() || !n.leadsIn(term) }
 	if err := n.pollUntil(ctx, catchUpEvery, restoreOrTermEnded); err != nil {

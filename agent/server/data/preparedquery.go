@@ -29,7 +29,7 @@ func (e *API) preparedQueryMethods() []call.Method {
 		call.ReadOnce(e.calls, wire.MethodPreparedQueryExplain, call.InHandler, e.calls.MayAnswer, e.explainQuery),
 		// The handler checks the rights, because a query may have a token of its own.
 		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecute, call.InHandler, e.calls.MayAnswer, e.executeQuery),
-		// The handler checks the rights, because the limit counts only the instances that the token may read.
+		// The handler checks the rights, because the request's limit on results counts only the instances that the token may read.
 		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecuteRemote, call.InHandler, e.calls.MayAnswer, e.executeRemoteQuery).
 			WithBody(rpc.AnyBody), // the request has the whole query
 	}
@@ -130,8 +130,8 @@ func (e *API) preparedQueryApply(ctx context.Context, original *wire.PreparedQue
 	if req.Op == wire.QueryCreate {
 		req.Query.ID = call.NewID()
 	} else if _, stored := e.cfg.State().PreparedQuery(nil, req.Query.ID); stored == nil {
-		// The request fails without a log entry. As in runIfNoChange, a quorum must first confirm that this server has the newest
-		// state.
+		// The request fails without a log entry. So a quorum must first confirm that this server still leads: a newer leader
+		// might have the query.
 		return cmp.Or(e.cfg.Consensus.VerifyLeader(ctx), state.NoQuery(req.Query.ID))
 	}
 	if err := e.cfg.State().CheckQueryName(&req.Query); err != nil && req.Op != wire.QueryDelete {

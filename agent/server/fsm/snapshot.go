@@ -16,8 +16,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// A snapshot is a stream of objects: those of state.Snapshot.All, and a *raftchunking.State with the pieces of commands that
-// are not complete. In the file, they are records.
+// A snapshot is a stream of objects: those of state.Snapshot.All, and a *raftchunking.State with the pieces of large commands
+// whose last log entry has not arrived yet. The file stores the objects as records, in one of two formats: format 1 of Lictor's first
+// release (see format1.go), or the current format 2.
 
 var (
 	// ErrSnapshotVersion means that this server cannot read the version of a snapshot.
@@ -132,7 +133,7 @@ func fillStore(s *state.Store, src io.Reader, keepValues bool) (extras outsideSt
 			extras.pieces = *o
 			return nil
 		case *state.ScopeIndex:
-			if o.Name == "" { // the header
+			if o.Name == "" { // a ScopeIndex without a name stands for the snapshot's header
 				extras.index = o.Index
 			}
 		case *wire.DirEntry:

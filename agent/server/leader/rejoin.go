@@ -17,7 +17,7 @@ import (
 //
 // Serf retries only one failed member every 30 s, and never a member that has left or that it has forgotten in a
 // restart. A server knows better which members it needs: the servers of its Raft configuration. Even a server that
-// autopilot has removed while it was away still has them all in its own configuration.
+// autopilot has removed while it was down still has them all in its own configuration.
 
 // maxReconnectPause limits the pause between two exchanges of member lists with a server that answers pings, but is
 // still missing from gossip.
@@ -69,7 +69,7 @@ func (r *reconnector) reconnectMissing(ctx context.Context) bool {
 }
 
 // attempt pings a server, and exchanges member lists with it if it answers. The size of an exchange grows with the
-// cluster, so attempt backs off while the server answers and is still missing.
+// cluster, so attempt backs off while the server answers and is still missing. m has StatusNone if gossip does not know the server.
 func (r *reconnector) attempt(ctx context.Context, s *reconnectState, peer raft.Server, m serf.Member) {
 	found := m.Status != serf.StatusNone
 	if !found {
@@ -118,5 +118,6 @@ func (r *reconnector) locate(ctx context.Context, peer raft.Server) (serf.Member
 	if !ownCluster.Named() {
 		ownCluster = r.cfg.Announced() // after a crash, the state may be empty until there is a leader
 	}
-	return m, !reported.Withdrawn && !ownCluster.Excludes(wire.ParseClusterIdentity(reported.Cluster))
+	hasLeftGossip := reported.Withdrawn
+	return m, !hasLeftGossip && !ownCluster.Excludes(wire.ParseClusterIdentity(reported.Cluster))
 }

@@ -20,7 +20,7 @@ import (
 // encryption, which it sends over RPC. Unlike an answer over gossip, a statement comes with the sender's certificate.
 
 // encryptionMethods returns the methods of this file, each with the ACL right that it requires. call.Free means that a method needs
-// no ACL token. wire.Methods admits only agents to the two methods with call.Free.
+// no ACL token. Only agents may call the two methods with call.Free: the table wire.Methods says so.
 func (e *Enforcer) encryptionMethods() []call.Method {
 	return []call.Method{
 		call.Unary(e.calls, wire.MethodOperatorEncryptionStatus, call.Needs(mayReadEncryption), e.encryptionStatus),

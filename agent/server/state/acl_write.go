@@ -97,7 +97,7 @@ func (w *Write) putACLToken(idx uint64, t *wire.ACLToken, opts ACLTokenOptions) 
 	}
 	old := tableTokens.get(w.Txn, byID, fold(t.AccessorID))
 	if old == nil {
-		// The entry may give a legacy token of Consul its real accessor ID (see acl_legacy.go).
+		// A legacy token of Consul may be stored under a provisional accessor ID, and get its real one with this write (see acl_legacy.go).
 		old = w.provisionalToken(t.SecretID)
 	}
 	switch {
@@ -282,7 +282,7 @@ func (s *Store) ACLAuthMethodDelete(idx uint64, req *ACLAuthMethodDeleteRequest)
 			tableRules.delete(w, idx, r)
 		}
 		for t := range tableTokens.list(w.Txn, byMethod, name) {
-			// If this method creates local tokens, a global token with its name is taken to be a copy from the primary datacenter.
+			// If this method creates local tokens, a global token that names the method counts as a copy from the primary datacenter.
 			if t.Local || m.TokenLocality == "global" {
 				w.deleteACLToken(idx, t.AccessorID)
 			}

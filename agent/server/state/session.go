@@ -59,7 +59,7 @@ func (w *Write) SessionCreate(idx uint64, sess *wire.Session) error {
 	return nil
 }
 
-// session returns the session with an ID, or nil. The index ignores the case of the ID, but the rules of format 1 do not.
+// session returns the session with an ID, or nil. The table's index ignores the case of the ID, but the rules of format 1 do not.
 func (w *Write) session(id string) *wire.Session {
 	sess := tableSessions.get(w.Txn, byID, fold(id))
 	if sess != nil && !w.rules.sameID(sess.ID, id) {
@@ -151,7 +151,7 @@ func (w *Write) updateSessionChecks(idx uint64, sess *wire.Session, status, sess
 // endSessionsOf ends the sessions that depend on c.
 func (w *Write) endSessionsOf(idx uint64, c *wire.HealthCheck) {
 	for sess := range tableSessions.list(w.Txn, byCheck, fold(c.Node), fold(c.CheckID)) {
-		// The index ignores the case of check IDs, so compare them again under the rules of this log entry.
+		// The table's index ignores the case of check IDs, so compare them again under the rules of this log entry.
 		if slices.ContainsFunc(requiredCheckIDs(sess), func(id string) bool { return w.rules.sameID(id, c.CheckID) }) {
 			w.endSession(idx, sess)
 		}

@@ -17,8 +17,8 @@ const (
 	syncFirst     = time.Second // pause before the first retry; doubles up to syncRetry
 	syncRetry     = 15 * time.Second
 	syncSoon      = 3 * time.Second // maximum delay of a comparison that was requested, in a small cluster
-	// syncShare is the time per node over which the agents spread a cluster-wide comparison. The servers then get about
-	// 100 comparisons a second.
+	// syncShare, multiplied by the number of nodes, is the time over which the agents spread a cluster-wide comparison. The
+	// servers then get about 100 comparisons a second.
 	syncShare = 10 * time.Millisecond
 )
 

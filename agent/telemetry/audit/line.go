@@ -17,8 +17,9 @@ import (
 //
 //	{"created_at":..., "payload":{"id":..., "auth":{...}, "request":{...}, "response":{...}, "stage":...}}
 //
-// Only the last line of a request has "response". The functions append fragments of a line, so one function may close an
-// object that another has opened. An argument named prefix is the literal JSON before a value, such as `,"user":`.
+// A request has one line for its start and one for its end. Only the last line has "response". The functions append fragments of a
+// line, so one function may close an object that another has opened.
+// An argument named prefix is the literal JSON before a value, such as `,"user":`.
 
 // Longer texts are cut, so that one request cannot fill a queue.
 const (
@@ -29,7 +30,7 @@ const (
 // clip cuts a text to one byte more than the limit, so that appendText marks it as cut.
 func clip(text string, limit int) string { return text[:min(len(text), limit+1)] }
 
-// redact clips a text that the caller chose, and redacts anything in it that looks like a secret.
+// redact clips a text that the sender of the request chose, and redacts anything in it that looks like a secret.
 func redact(text string) string { return wire.Redact(clip(text, maxText)) }
 
 // appendText appends prefix, and value as a string of JSON.
@@ -74,7 +75,7 @@ const timeLayout = "2006-01-02T15:04:05.000000000Z"
 // clock writes times as in RFC 3339, in UTC. All have nine decimals, so they can be sorted as text.
 type clock struct {
 	second int64
-	text   [len(timeLayout)]byte // of a time in that second
+	text   [len(timeLayout)]byte // the last time that was written; it is reused while the second stays the same
 }
 
 func (c *clock) append(b []byte, t time.Time) []byte {
@@ -160,7 +161,8 @@ func (e *Entry) appendHeaders(b []byte, h http.Header) []byte {
 	return b
 }
 
-// appendObjects appends the list "objects", unless it is empty.
+// appendObjects appends the list "objects", unless it is empty. If the request has failed, everything in the names that looks like
+// a secret is redacted. If it has succeeded, only token secrets and join tokens are.
 func (e *Entry) appendObjects(b []byte, succeeded bool) []byte {
 	if len(e.objects) == 0 {
 		return b

@@ -12,7 +12,8 @@ import (
 )
 
 // This file stores which protections a server had in its last run. With that record, a server notices at its next start that a
-// setting has disappeared from its configuration.
+// setting has disappeared from its configuration. A protection is an ACL setting that restricts access, such as a default policy of
+// deny (see members.Protections).
 
 // Settings is what a server's configuration says about its protections.
 type Settings struct {
@@ -94,7 +95,7 @@ func (r Record) Permits(s Settings) error {
 	case missing.Includes(members.AccessControl):
 		howToTurnOff = "set acl.enabled = false"
 	case missing.Includes(members.Secondary):
-		missing &^= members.ClosedWhileDown // this protection depends on primary_datacenter
+		missing &^= members.ClosedWhileDown // only a secondary datacenter has it, so the error need not name it too
 		howToTurnOff = "set primary_datacenter to the name of this server's own datacenter"
 	}
 	return fmt.Errorf("this server has protected its data with settings that its configuration lacks now: %s. Nothing was changed. "+

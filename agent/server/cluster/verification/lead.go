@@ -10,14 +10,14 @@ import (
 )
 
 const (
-	firstRetry = time.Second // after an incomplete round or a new difference; it doubles up to the interval
+	firstRetry = time.Second // the first pause after an incomplete round or a new difference: see schedule.next
 	// findingInterval is the interval while servers differ, so that the operator soon sees whether the remedy has worked.
 	findingInterval = 10 * time.Second
 	// restFactor limits the work for a large state: after computing digests, the servers rest this many times as long.
 	restFactor = 50
 )
 
-// Lead compares the servers until ctx ends. It is a duty of the leader.
+// Lead compares the servers' data, round after round, until ctx ends. Only the leader runs it.
 func (v *Verifier) Lead(ctx context.Context) {
 	if !v.cfg.Enabled {
 		return

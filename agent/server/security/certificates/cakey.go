@@ -23,9 +23,10 @@ import (
 // This file copies the private key of the cluster's CA to all servers, so that every server can issue certificates. A change of
 // the CA is complete when all live servers have the new key.
 //
-// While a server is evicted, the other servers get the new key before the old CA is dropped. Until then, the attacker can forge any
-// server's certificate with the old CA. So the followers keep the new key on standby: in memory, without signing with it or passing it
-// on. Only the leader uses the key.
+// When the operator evicts a server that was stolen or broken into, the cluster gets a new CA, because the attacker has the old CA's
+// key. The other servers get the new key before the old CA is dropped. Until then, the attacker can forge any server's certificate, and
+// ask for the new key with it. So the followers keep the new key on standby: in memory, without signing with it or passing it on. Only
+// the leader uses the key.
 
 // giveCAKey returns the private key of the cluster's CA. The caller must prove with a certificate that it is a server of this datacenter.
 func (iss *Issuer) giveCAKey(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*wire.AuthorityKeyReply, error) {
@@ -124,7 +125,8 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 			if damaged {
 				err = fmt.Errorf("%w; %w", localErr, err)
 			}
-			deservesWarning := failures.Failed() == hclog.Warn || damaged
+			level := failures.Failed() // records this failure
+			deservesWarning := level == hclog.Warn || damaged
 			if deservesWarning && !warned && ctx.Err() == nil {
 				warned = true
 				iss.log.Warn("no other server gives this one the private key of the cluster's CA; "+
@@ -139,7 +141,8 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 }
 
 // storeConfiguredCA updates the CA's file on a server that has the key in its configuration, and so never fetches it. previousCA is the
-// CA that was active before, which the state drops at once if no agent needs it. Both arguments may be nil.
+// CA that was active before. OlderCAs may lack it, because the state drops a replaced CA at once if no agent needs it.
+// Both arguments may be nil.
 func (iss *Issuer) storeConfiguredCA(activeCA, previousCA *wire.CARoot) {
 	if activeCA == nil {
 		return

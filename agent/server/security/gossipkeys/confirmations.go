@@ -19,12 +19,12 @@ const (
 	phaseWait = 5 * time.Second
 	// phaseWaitPerAgent is added to phaseWait for each agent.
 	phaseWaitPerAgent = 2 * time.Millisecond
-	// maxPhaseWait limits the sum. It is one second below the timeout of the origin's call.
+	// maxPhaseWait limits the sum. It is one second below the time for which the datacenter that leads the change waits for the reply.
 	maxPhaseWait = phaseWait + secureplan.RemoteTimeout - time.Second
 )
 
 // awaitPhase waits until the agents of this datacenter have confirmed the phase in the plan, or until a timeout. The reply also
-// lists the agents that are away.
+// lists the agents that are away: they belong to the cluster, but cannot take part now (see wire.AwayAgent).
 func (k *Manager) awaitPhase(ctx context.Context, change *wire.KeyChange) *wire.KeyPhaseReply {
 	reply := k.awaitConfirmations(ctx, change)
 	isEvicted := func(a wire.AwayAgent) bool { return change.Lacks(a.Datacenter, a.Node) }
@@ -92,7 +92,7 @@ func (k *Manager) phaseProgress(change *wire.KeyChange) *wire.KeyPhaseReply {
 }
 
 // wouldBeShutOut reports whether a phase would remove the only key that a failed member can have. The phase must then wait for
-// the member. An eviction never waits, because the attacker has that key, too.
+// the member. A change that evicts a stolen machine does not wait for failed members, because the attacker has the old key, too.
 func wouldBeShutOut(change *wire.KeyChange, outlook *secureplan.Outlook, m *members.Member) bool {
 	isEviction := len(change.Without) > 0
 	if change.Phase != wire.KeysRemove || isEviction {

@@ -1,5 +1,6 @@
 // Package secureplan keeps a datacenter's encryption plan (wire.SecurePlan). It writes changes of the plan to Raft, and tracks the
-// progress of the other datacenters and the agents that are away. Packages security and gossipkeys carry out the plan.
+// progress of the other datacenters and the agents that are away: those that belong to the cluster, but cannot take part in a change now.
+// Packages security and gossipkeys carry out the plan.
 //
 // The plan records the current step and the target of "lictor secure", and any change of the gossip key that is in progress. It excepts
 // the agents and datacenters that the operator has named in -except: the steps do not wait for those.
@@ -43,14 +44,14 @@ type Keeper struct {
 	cfg     Config
 	log     hclog.Logger
 	calls   *call.Methods
-	writing sync.Mutex // held while the plan or the list of clients left behind is changed
+	writing sync.Mutex // held while the plan or the list of clients that get their first certificate later (leftbehind.go) is changed
 
 	seen       knownDatacenters
 	saveFailed bool // the last SaveDatacenters has failed; only SaveDatacenters uses the field
 
 	mu      sync.Mutex                      // guards the fields below
 	answers map[string]*wire.SecureProgress // the latest answer of each other datacenter
-	// certified has the agents that have confirmed a certificate from the cluster to this leader, by name in lower case.
+	// certified has the agents that have told this leader that they have a certificate from the cluster, by name in lower case.
 	certified map[string]bool
 }
 

@@ -51,8 +51,8 @@ func (s Settings) destination() string {
 	return s.Path
 }
 
-// target identifies the destination, the recipients and the CA of a backup. If it differs from that of the last backup,
-// a new backup is due at once.
+// target identifies where a backup goes, the keys to which it is encrypted, and the CA that it contains. If the target differs from
+// that of the last backup, a new backup is due at once.
 func (s Settings) target(ca CAKey) string {
 	return s.Endpoint + " " + s.destination() + " " + s.EncryptTo + ca.ID
 }
@@ -68,7 +68,7 @@ type Config struct {
 	State            func() *state.Store
 	// Save takes a snapshot on the leader, and returns its index and its archive.
 	Save func(ctx context.Context) (uint64, io.ReadCloser, error)
-	// CAKey returns the CA for an encrypted backup, or the zero value if the cluster needs none. It may be nil.
+	// CAKey returns the cluster's CA, whose private key goes into an encrypted backup, or the zero value if the cluster needs none. It may be nil.
 	CAKey func() (CAKey, error)
 	// WriteNote writes the leader's note to Raft. The note is the record about backups in the state: the schedule, the last good
 	// backup and the last error. MayWriteNote returns false while some server would be unable to read the note.
@@ -82,7 +82,7 @@ type Config struct {
 	Log           hclog.Logger
 }
 
-// Times of the leader's duty.
+// Pauses and timeouts.
 const (
 	retryPause     = time.Minute      // after a failure, unless the interval is shorter
 	maxUploadPause = time.Hour        // see nextUploadPause
