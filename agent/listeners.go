@@ -190,7 +190,7 @@ func (l *listeners) port(kind listenKind) int {
 	return 0
 }
 
-// close closes every listener. A server may have closed some of them already.
+// close closes every listener. The parts of the agent that serve them may have closed some of them already.
 func (l *listeners) close() {
 	if l == nil {
 		return

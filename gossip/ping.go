@@ -24,7 +24,7 @@ func encodePing(seq uint32, targetName, sourceName string) []byte {
 
 // isProbe reports whether a decrypted or plaintext message is the ping of a Probe, and contains nothing else. Such
 // pings must not be counted as plaintext gossip or as gossip under a wrong key. Any peer can set the Probe field, but
-// can hide only a ping from the counters that way.
+// that keeps only this ping out of the counters, and no other message.
 func isProbe(msg []byte) bool {
 	if len(msg) < 2 || msg[0] != msgPing || !bytes.Contains(msg, []byte("Probe")) {
 		return false

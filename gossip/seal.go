@@ -25,8 +25,8 @@ import (
 // bytes (PKCS #7). The pool reads that version, and never writes it.
 //
 // memberlist could encrypt by itself, but it reads its settings only when it starts. With
-// this file, the keys and the posture can change while the pool runs, and the link can
-// count encrypted and plaintext packets.
+// this file, the keys and the posture (whether plaintext is sent or accepted) can change while
+// the pool runs, and the pool's transport (link) can count encrypted and plaintext packets.
 const (
 	sealVersion     = 1
 	nonceBytes      = 12

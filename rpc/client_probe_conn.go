@@ -15,7 +15,7 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file makes the single connections of a Probe, and recognizes the protocol that answers.
+// This file makes the individual connections of a Probe, and recognizes the protocol that answers.
 
 // outcome is the result of one connection.
 type outcome struct {
@@ -86,7 +86,8 @@ func (p *prober) overTCP(ctx context.Context, ask func(net.Conn) outcome) outcom
 }
 
 // overTLS opens a connection, sends prefix, does a TLS handshake, and calls ask with the TLS connection. hasCert says whether
-// the server has sent a certificate, and asksCert whether it has asked for ours.
+// the server has sent a certificate, and asksCert whether it has asked for ours. overTLS records the negotiated TLS parameters in
+// p.r, and the server's certificates in p.chain.
 func (p *prober) overTLS(
 	ctx context.Context, opts tlsutil.ProbeOptions, prefix []byte, ask func(net.Conn) outcome,
 ) (o outcome, hasCert, asksCert bool) {
@@ -113,7 +114,7 @@ func (p *prober) overTLS(
 	return o, hasCert, asksCert
 }
 
-// firstBytes keeps the first 32 bytes that were read.
+// firstBytes is a connection that keeps a copy of the first 32 bytes that were read.
 type firstBytes struct {
 	net.Conn
 	first []byte

@@ -19,8 +19,8 @@ type defects struct {
 	breaking stanzaErrors
 	// unusual defects break no connection with these settings.
 	unusual stanzaErrors
-	// asClient defects break outgoing connections to servers that require a certificate. Prepare does not refuse them,
-	// because a reload tests those connections.
+	// asClient defects break outgoing connections to servers that require a certificate. Configurator.Prepare does not refuse
+	// new settings for these defects, because a reload tests those connections.
 	asClient stanzaErrors
 }
 
@@ -106,7 +106,8 @@ func (d *defects) addValidity(s Stanza, m *material, now time.Time, verifiedByPe
 	}
 }
 
-// checkCAs returns an error if no CA is valid now or within Backdate. This agent would then refuse every peer.
+// checkCAs returns an error if no CA is valid now or within Backdate (the tolerated clock skew). This agent would then
+// refuse every peer.
 func (m *material) checkCAs(now time.Time) error {
 	usable := func(ca *x509.Certificate) bool {
 		return validAt(ca, now) == nil || validAt(ca, now.Add(Backdate)) == nil

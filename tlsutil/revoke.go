@@ -10,8 +10,8 @@ import (
 
 // This file refuses revoked certificates. The servers read the revocations from Raft. A revocation applies to all
 // certificates of an agent that became a member before the revocation. The time of joining is in the certificate, and a
-// renewal keeps it. Otherwise a thief could escape a revocation by renewing the certificate at a server that does not
-// know the revocation yet, or whose clock is ahead.
+// renewal keeps it. If the time of issue counted instead, a thief could escape a revocation by renewing the certificate
+// at a server that does not know the revocation yet, or whose clock is ahead.
 
 // memberSincePrefix begins the organizational unit (OU) that records when an agent became a member.
 const memberSincePrefix = "member since "

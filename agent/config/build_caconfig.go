@@ -75,7 +75,7 @@ func (b *builder) caConfig(a *Authority) {
 			b.errorf("%s must be a UUID, or another name that can be part of a DNS name", b.keyAt(key))
 		}
 	}
-	// Lictor's own key takes precedence over Consul's leaf_cert_ttl.
+	// Lictor's own setting, authority.certificate_ttl, takes precedence over Consul's leaf_cert_ttl.
 	if ttl := b.caLifetime(userKeys["leaf_cert_ttl"]); !b.configured("authority.certificate_ttl") {
 		a.CertificateTTL = cmp.Or(ttl, a.CertificateTTL)
 	}
@@ -86,7 +86,7 @@ func (b *builder) caConfig(a *Authority) {
 	}
 }
 
-// caLifetime returns the lifetime of a certificate at key, or 0 if key is "" or the value is wrong.
+// caLifetime reads a certificate lifetime from a configuration key. It returns 0 if key is "" or the value is wrong.
 func (b *builder) caLifetime(key string) time.Duration {
 	if key == "" {
 		return 0
@@ -117,8 +117,8 @@ func (b *builder) caKeyType(a *Authority, typeKey, bitsKey string) {
 }
 
 // ownCA reads the CA that the operator provides. certKey and privateKeyKey are the configuration keys of root_cert and
-// private_key, and one of them may be "". An unusable CA is only a fault, because the cluster may already have a CA. ownCA
-// returns the unusable CA too: with nil, the servers would generate a CA that the operator does not want.
+// private_key, and one of them may be "". An unusable CA does not prevent the start (see fault), because the cluster may already
+// have a CA. ownCA returns the unusable CA too: with nil, the servers would generate a CA that the operator does not want.
 func (b *builder) ownCA(certKey, privateKeyKey string) *OwnCA {
 	const effect = "if the cluster has no CA yet, it gets none"
 	cert, key := []byte(b.str(certKey)), []byte(b.str(privateKeyKey))

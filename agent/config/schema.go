@@ -19,7 +19,7 @@ const (
 	kindFloat     valueKind = "f"
 	kindDuration  valueKind = "d"
 	kindList      valueKind = "l"
-	kindOneOrList valueKind = "sl" // a later source replaces the list, as it replaces a string
+	kindOneOrList valueKind = "sl" // a later file or flag replaces the list, as it replaces a string
 	kindMap       valueKind = "m"
 	kindObject    valueKind = "o"
 	kindObjects   valueKind = "os"
@@ -27,7 +27,7 @@ const (
 	kindAny       valueKind = "any"
 )
 
-// kinds says for each kind what it is called in a message ("wants a string"), and which node has such a value.
+// kinds says for each kind what it is called in a message ("wants a string"), and which kind of treeNode holds such a value.
 var kinds = map[valueKind]struct {
 	wants string
 	node  nodeKind
@@ -53,7 +53,7 @@ type field struct {
 	defaultValue *treeNode // the default; nil if there is none
 	limits       string    // the range of the value; "" if there is none
 	reload       bool      // a reload applies a change
-	later        bool      // not implemented yet; setting it gives a warning. test/upgrade/promise needs this name
+	later        bool      // not implemented yet; setting it gives a warning. Do not rename: test/upgrade/promise uses the field
 	quiet        bool      // has no effect, and gives no warning from problems.check
 	vital        bool      // a wrong value prevents the start: the key has the flag V, or an object around it has V or P
 	protects     bool      // the key is a security setting (flag P)

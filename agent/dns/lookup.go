@@ -40,7 +40,7 @@ func (s *Server) find(ctx context.Context, q *query, k key) (*data, error) {
 	}
 	g := q.settings
 	cached := s.cache.get(k, q.start)
-	if cached != nil && cached.settings != g {
+	if cached != nil && cached.settings != g { // the entry was cached under other settings than those of this query
 		cached = nil
 	}
 	// First try the ways that need no wait.
@@ -87,8 +87,8 @@ func (s *Server) fetchAndKeepFresh(ctx context.Context, g *generation, k key, no
 	return found, err
 }
 
-// updateAndCache calls update, and caches new data without a background task. Such an entry is useful only if a server can confirm
-// it for the next query. Data that cannot be confirmed is stored only to replace an outdated entry.
+// updateAndCache calls update, and caches new data without a background task. Such an entry is useful only if the next query can
+// ask a server to confirm that it is still current. Data that cannot be confirmed is stored only to replace an outdated entry.
 func (s *Server) updateAndCache(ctx context.Context, g *generation, k key, cached *data, now time.Time) (result, error) {
 	found, err := s.update(ctx, g, k, cached)
 	if err != nil || found.data == cached {
@@ -123,7 +123,7 @@ func (s *Server) beginLookup(ctx context.Context, q *query, extraLimit *sharedLi
 	}, nil
 }
 
-// tooStale reports whether the leader has to be asked, because a server's state is older than max_stale.
+// tooStale reports whether the leader has to be asked, because a server's state is older than max_stale. If so, it logs a warning.
 func (s *Server) tooStale(g *generation, lastContact time.Duration) bool {
 	if !g.AllowStale || lastContact <= g.MaxStale {
 		return false
@@ -335,7 +335,7 @@ func (d *data) byPort() map[string]*data {
 			}
 			s := *instance.Service
 			s.Port = port.Port
-			// Copy the tagged addresses without their ports. Those are alternatives to the main port, and not to a named one.
+			// Copy the tagged addresses without their ports. Those ports are alternatives to the main port, not to a named port.
 			s.TaggedAddresses = make(map[string]wire.ServiceAddress, len(s.TaggedAddresses))
 			for tag, a := range instance.Service.TaggedAddresses {
 				s.TaggedAddresses[tag] = wire.ServiceAddress{Address: a.Address}

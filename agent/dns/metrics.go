@@ -8,7 +8,7 @@ import (
 	"github.com/miekg/dns"
 )
 
-// Queries are counted here and reported once in flushEvery, because reporting each query
+// Queries are counted here and reported at intervals of flushEvery, because reporting each query
 // to the metrics library would be too slow.
 const (
 	flushEvery = time.Second

@@ -21,18 +21,18 @@ const CloseHTTP = "-api=only-https"
 // Conclusion sums up how a cluster encrypts. It never calls traffic encrypted, nor plaintext, unless that is known.
 type Conclusion struct {
 	Headline string   // about the traffic between agents: gossip and RPC
-	Mood     Mood     // Good only if the cluster is strict
+	Mood     Mood     // Good only if all agents refuse plaintext, verify server names, and offer no plain HTTP to other machines
 	Limits   []string // sentences about what the headline does not cover: open ports, and agents that are unknown or down
 	Next     string   // the arguments of the command that makes the cluster stricter; "" if there is none
 }
 
-// Conclude sums up a status. The encryption of an agent that has not answered is unknown, whatever its tag says.
+// Conclude sums up a status. The encryption of a live agent that has not answered is unknown, whatever its gossip tag says.
 func Conclude(s *wire.EncryptionStatus) Conclusion {
 	return conclude(newAgents(s.Rows), s.Verdict.Damage)
 }
 
 // ConcludeFromTags sums up what the members of a LAN pool announce. It sends no query, so it relies on the tags of live members,
-// unless those may lag.
+// unless those tags may be out of date (see mayBeAheadOfTag).
 func ConcludeFromTags(pool []serf.Member, now time.Time) Conclusion {
 	rows := Announced(pool)
 	agents := newAgents(rows)
@@ -90,7 +90,8 @@ func (a *agent) downWithKnownSettings() bool {
 // unknown reports whether nothing reliable is known about the settings of the agent, or of the datacenter that the row stands for.
 func (a *agent) unknown() bool { return !a.current && !a.downWithKnownSettings() }
 
-// knownBelow returns whether the agent has reported or announced a lower posture than step for any traffic.
+// knownBelow returns whether the agent has reported or announced a level of encryption below step, for gossip or for RPC. It is
+// false if the only source is a gossip tag that may be out of date.
 func (a *agent) knownBelow(step tlsutil.Posture) bool {
 	postures := []tlsutil.Posture{tlsutil.ParsePosture(a.Gossip), tlsutil.ParsePosture(a.GossipWAN), a.rpc}
 	return !a.TagMayLag && slices.ContainsFunc(postures, func(p tlsutil.Posture) bool { return p != tlsutil.Unknown && p < step })
@@ -106,7 +107,7 @@ func (a *agent) knownNotStrict() bool {
 	return a.knownBelow(tlsutil.Strict) || a.skipsHostname() || a.PlainAPI
 }
 
-// datacenterNames returns the datacenters of the agents, which are sorted by datacenter, as a phrase.
+// datacenterNames returns the datacenters of the agents as a phrase. agents must be sorted by datacenter.
 func datacenterNames(agents []*agent) string {
 	var names []label
 	for _, a := range agents {

@@ -37,7 +37,7 @@ type timedWriter struct {
 	stopping context.Context // ends when the agent begins to stop
 
 	status int          // the HTTP status of the answer; 0 until the answer begins
-	audit  *audit.Entry // nil without an audit log, and after the request was parked
+	audit  *audit.Entry // nil without an audit log, and after the request was parked (see listener.Parkable)
 	sent   parsed       // the request's parameters and token, once API.parse has read them
 }
 
@@ -70,8 +70,8 @@ func (w *timedWriter) timed(write func()) {
 	}
 }
 
-// timedPart is how many bytes a client must accept within the deadline of a write. A client that
-// reads slowly has not stalled.
+// timedPart is how many bytes a client must accept within the deadline of a write. Each part gets a
+// new deadline, so that a client that reads a large answer slowly does not count as stalled.
 const timedPart = 64 << 10
 
 func (w *timedWriter) Write(b []byte) (n int, err error) {

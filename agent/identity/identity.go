@@ -72,13 +72,14 @@ type Server interface {
 	MemberTrust() string
 	// GossipKey returns the new gossip key with this fingerprint.
 	GossipKey(ctx context.Context, fingerprint string) ([]byte, error)
-	// GivesCertificates reports whether this server issues the first certificates of the other agents.
+	// GivesCertificates reports whether this is an issuing server: it gives the other agents their first certificates now.
 	GivesCertificates(*wire.SecurePlan) bool
 	// AdoptSelf issues the first certificate of the issuing server itself.
 	AdoptSelf(node string, request []byte) (*wire.Membership, error)
 	// AdoptCA stores the CA, with its private key, that this server has received from the issuing server.
 	AdoptCA(ca []byte) error
-	// RenewSelf replaces the server's certificate. It returns wire.ErrNoCAKey if another server has to do that.
+	// RenewSelf issues a replacement for the server's current certificate, present[0]. request is a certificate request in DER.
+	// RenewSelf returns wire.ErrNoCAKey if another server has to issue the certificate.
 	RenewSelf(present []*x509.Certificate, request []byte) (*wire.Membership, error)
 }
 
@@ -92,13 +93,13 @@ type Keeper struct {
 	revoked          revocations
 	renewNow         chan struct{} // wakes Run to check whether the certificate is due
 	mustRenew        atomic.Bool   // the certificate has to be renewed now
-	gossipRenewalDue atomic.Bool   // a renewal that only gossip has called for is due, if it is still needed
+	gossipRenewalDue atomic.Bool   // gossip has announced other CAs or revocations, and the agent's turn to renew has come
 	// unansweredSince is the time of the first in a series of failed queries for the plan. It is nil while the servers answer.
 	unansweredSince atomic.Pointer[time.Time]
 	missedAdoption  atomic.Bool // the plan has settled without a certificate for this agent: see updateMissedAdoption
 	unconfirmed     atomic.Bool // the agent has taken a step, and has not confirmed it to the leader yet
 	trust           trustChange
-	announced       atomic.Pointer[announcement] // cache of announcedTrust
+	announced       atomic.Pointer[announcement] // the servers' fingerprints of CAs and revocations, cached by announcedTrust
 	// revokedSinceRenewal means that this client agent has learned of a revocation since it got its certificate.
 	// serverRevokedSinceRenewal means that one of these revocations is of a server.
 	revokedSinceRenewal, serverRevokedSinceRenewal atomic.Bool

@@ -59,7 +59,7 @@ type serverAddrs struct {
 // entry is the member at an address.
 type entry struct {
 	name string
-	role tlsutil.Role // RoleNone if the member cannot be called
+	role tlsutil.Role // the role of a caller at this address; RoleNone if the member has failed, for example
 	// roleExpiry is when the role of a client agent that has left expires. It is zero for other members.
 	roleExpiry time.Time
 }
@@ -112,7 +112,8 @@ func (d *Directory) entryAt(addr netip.Addr) entry {
 	}
 	// First, the servers of other datacenters.
 	found := d.servers.Load().remote[addr.Unmap()]
-	// Second, the members of this datacenter that have addr among their CallerAddrs. Among those, a server takes precedence.
+	// Second, the members of this datacenter that say they call from addr, besides the address that they advertise (see
+	// CallerAddrs). Among those, a server takes precedence.
 	for _, m := range d.cfg.LAN.MembersCallingFrom(addr) {
 		if answers(m.Status) && found.role != tlsutil.RoleServer {
 			found = entry{name: m.Name, role: roleOf(m.Tags["role"])}
@@ -157,7 +158,8 @@ func addrsOf(local, remote []Member) *serverAddrs {
 	return addrs
 }
 
-// StreamsReadable reports whether Lictor can decode the streams of all live servers of this datacenter: see Member.StreamsAll.
+// StreamsReadable reports whether Lictor can decode the gRPC streams of service health from all live servers of this datacenter:
+// see Member.StreamsAll.
 func (d *Directory) StreamsReadable() bool { return !d.streamsUnreadable.Load() }
 
 // ServersHaveACLs reports whether a server of this datacenter announces access control. It includes failed servers.

@@ -95,7 +95,7 @@ func (s *Server) followIdentity(ctx context.Context) error {
 // mayBeForeign reports whether the server at addr, which is not in the Raft configuration, may belong to another cluster than
 // ownCluster. leaderAddr is the address of the leader that this server follows, or "".
 //
-// A Raft message from such a server is not always foreign: the server may have been added while this server was away.
+// A Raft message from such a server is not always foreign: its sender may have been added while this server was down or cut off.
 func mayBeForeign(addr, leaderAddr string, ownCluster wire.ClusterIdentity, servers []members.Member) bool {
 	hasOtherLeader := leaderAddr != "" && leaderAddr != addr
 	if !ownCluster.Named() { // there is no identity to compare
@@ -176,7 +176,7 @@ func (s *Server) foreignServers() []members.Member {
 // isLoneFounder reports whether this server has bootstrapped a cluster that began empty, and is its only server.
 func (s *Server) isLoneFounder() bool {
 	ownCluster := s.log.Cluster()
-	beganEmpty := ownCluster.Named() && ownCluster.From == ""
+	beganEmpty := ownCluster.Named() && ownCluster.From == "" // From would name the earlier cluster that the data came from
 	return beganEmpty && s.cfg.Leader.Bootstrap && s.log.dataDir != "" && len(s.Raft.Servers()) == 1
 }
 
@@ -215,7 +215,7 @@ func (s *Server) findServerToJoin(ctx context.Context, foreignServers []members.
 		askCtx, cancel := context.WithTimeout(ctx, askPeersTimeout)
 		peers, err := s.cfg.peersOf(askCtx, s.cfg.Datacenter, m.RPCAddr.String())
 		cancel()
-		// The other cluster may still list this server, which does not count toward its size.
+		// The other cluster may still list this server as a peer. That entry does not count toward the other cluster's size.
 		peers = slices.DeleteFunc(peers, func(p string) bool { return slices.Contains(ownAddrs, p) })
 		isLarger := len(peers) > 1
 		isOlder := len(peers) == 1 && m.Cluster.ID < ownCluster.ID // an ID begins with the time of its creation

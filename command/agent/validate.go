@@ -66,7 +66,7 @@ var validateCommand = &cli.Command{
 			verdict := "Configuration is valid!"
 			forAnotherMachine := config.ForAnotherMachine(cfg)
 			switch {
-			case cli.AsConsul && *partial: // keep Consul's verdict, because scripts search for its text
+			case cli.AsConsul && *partial: // the program was called as "consul": keep Consul's verdict, because scripts search for its text
 			case forAnotherMachine:
 				verdict = "Configuration is valid for another machine, but not for this one."
 			case len(cfg.Missing) > 0 && *partial:
@@ -111,7 +111,8 @@ func loadAndCheck(paths []string, format string) (cfg *config.Config, warnings [
 	return cfg, append(warnings, linkWarnings(cfg.Node.DataDir)...), nil
 }
 
-// linkWarnings names a symlink in data_dir that the agent would refuse. That is no error, because the command can only guess the agent's user.
+// linkWarnings names a symlink in data_dir that the agent would refuse. That is only a warning: whether the agent accepts a symlink
+// depends on the user that it runs as, and this command can only guess that user.
 func linkWarnings(dataDir string) []string {
 	if dataDir == "" {
 		return nil

@@ -116,8 +116,8 @@ func statsText(title string, stats []archive.Stat, total int) string {
 	return cli.WideTable(append(rows, rule, []string{" Total", "", cli.ByteText(total)}))
 }
 
-// openSnapshot opens an archive, or the state in a server's data directory. The caller must
-// call closeSnapshot.
+// openSnapshot opens an archive, or the state in a server's data directory. identity is the file with
+// the age private key for an encrypted archive, or "". The caller must call closeSnapshot.
 func openSnapshot(in *cli.Invocation, path, identity string) (meta *raft.SnapshotMeta, state io.Reader, closeSnapshot func(), err error) {
 	file, err := in.OpenInput(path)
 	if err != nil {

@@ -39,7 +39,7 @@ func (t *takeover) checkFile(snapshot io.Reader) int {
 		return status
 	}
 	report := &rehearsal.Report{}
-	if t.options.Servers != nil {
+	if t.options.Servers != nil { // the configuration that the servers will have with Lictor is known
 		for _, d := range t.options.Servers.DifferencesFrom(found.Release) {
 			// Report only the differences that programs would notice. The others depend on the defaults of the Consul release.
 			if d.Stops() {

@@ -108,7 +108,7 @@ func (r *ACLReadReply[T]) olderForm() any {
 }
 
 // listReplyForm has the objects in the field for their kind. The fields are pointers, so that an empty list is sent: client
-// agents of Consul show null without it.
+// agents of Consul show null if the field is missing.
 type listReplyForm[T any] struct {
 	Tokens, Policies, Roles, AuthMethods, BindingRules *[]*T                  `codec:",omitempty"`
 	Objects                                            *[]*T                  `codec:",omitempty"` // old form

@@ -54,9 +54,9 @@ type Counted uint8
 const (
 	Reads  Counted = iota // read_rate
 	Writes                // write_rate
-	// Uncounted methods must work on a server that is over its limits: agents join, leave, renew their certificates and keys,
-	// and resolve tokens. If an agent could not resolve a token, acl.down_policy would decide, and an attacker could force
-	// that with a flood of requests.
+	// Uncounted methods must work on a server that is over its limits. Agents use them to join, leave, renew their certificates
+	// and keys, and resolve tokens. If an agent could not resolve a token, acl.down_policy would decide, and an attacker could
+	// force that with a flood of requests.
 	Uncounted
 )
 
@@ -241,9 +241,9 @@ var (
 	MethodAuthorityRotateCA    = row("Authority.RotateCA", leader, once, Uncounted, AllowServer|AllowCLI, LictorChange)
 	MethodAuthorityDropOldCAs  = row("Authority.DropOldCAs", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
 
-	// Every agent follows the plan of its datacenter (see SecurePlan). While the plan changes, an agent uses Secure.Adopt to get a
-	// certificate, if it has none or one that names no role. A server of another datacenter gets the gossip key with Secure.WANKeys.
-	// Secure.Set checks who may lower the encryption.
+	// Every agent follows its datacenter's plan for encryption (see SecurePlan). While the plan changes, an agent uses Secure.Adopt to
+	// get a certificate, if it has none or one that names no role. A server of another datacenter gets the gossip key with
+	// Secure.WANKeys. Secure.Set checks who may lower the encryption.
 	MethodSecurePlan    = row("Secure.Plan", leader, repeatable, Uncounted, AllowAgents|AllowUnasked, LictorFeature)
 	MethodSecureConfirm = row("Secure.Confirm", leader, repeatable, Uncounted, AllowAgents, LictorFeature)
 	MethodSecureAdopt   = row("Secure.Adopt", anyServer, repeatable, Uncounted, AllowJoining|AllowAgents, LictorFeature)

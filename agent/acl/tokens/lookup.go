@@ -24,12 +24,12 @@ const (
 	// retryInterval is the pause within a lookup after an attempt that failed at once. An agent that has just started may not know
 	// the servers yet.
 	retryInterval = 500 * time.Millisecond
-	// outagePause is how long no lookup starts after a lookup without an answer.
+	// outagePause is the pause after an unanswered lookup, during which no new lookup starts.
 	outagePause = 5 * time.Second
-	// otherDatacenterTimeout is how long the next datacenter may take if the first does not know a token.
+	// otherDatacenterTimeout is how long the remaining datacenters may take after one has answered that it does not know a token.
 	otherDatacenterTimeout = 1500 * time.Millisecond
 	// minWaitDivisor sets how long a caller waits for a new lookup while the servers seem to be down: its usual wait, divided by
-	// this number. The servers may be back, and the token may have changed.
+	// this number. The wait is not zero, because the servers may be back and have newer rights for the token than the cache.
 	minWaitDivisor = 6
 )
 
@@ -115,7 +115,7 @@ func (r *Resolver) startLookup(secret string, oldEntry *cacheEntry) (*lookup, er
 func (r *Resolver) finishLookup(l *lookup, secret string, isGuess bool) {
 	foundOrUnanswered := l.err == nil || !l.answered
 	if isGuess && foundOrUnanswered {
-		r.guesses.TakeBack(secret)
+		r.guesses.TakeBack(secret) // this lookup does not count toward the limit on guesses
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -24,7 +24,7 @@ type block struct {
 	Rows    [][]string
 }
 
-// line is a paragraph or an item of a list. Lead stands out before Text.
+// line is a paragraph or an item of a list. Lead stands out before Text. Mood is its CSS class, if any: see moods.
 type line struct{ Lead, Text, Mood string }
 
 // moods has the CSS class of results and protections.

@@ -87,7 +87,7 @@ func (p *parking) leave(c *Conn) {
 	delete(p.conns, c)
 }
 
-// close ends all waits. It returns when the server has got back all connections.
+// close ends all waits. It returns when each parked connection is back at the HTTP server, or is closed.
 func (p *parking) close() {
 	p.mu.Lock()
 	p.closed = true
@@ -105,7 +105,7 @@ type Resumed struct {
 	DoNotPark bool      // the client has already sent its next request, so this one must wait in the handler
 }
 
-// WasParked reports whether the request is in its second pass. It is false for the zero value.
+// WasParked reports whether the request was parked, and is now handled for the second time. It is false for the zero value.
 func (r Resumed) WasParked() bool { return !r.Deadline.IsZero() }
 
 // TakeResumed returns the state of a request that was parked, and clears that state in the connection. It returns the zero value if the
@@ -168,7 +168,7 @@ type Change interface {
 	Leave() (answerNow bool)
 }
 
-// Pause delays a parked request before the request waits for its Change. See reads.Pacer.
+// Pause delays a parked request: it begins to wait for its Change only when AwaitTurn has returned. See reads.Pacer.
 type Pause interface {
 	AwaitTurn(ctx context.Context)
 	Leave()

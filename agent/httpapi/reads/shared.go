@@ -31,8 +31,8 @@ func (s *Sharer) RecordSize(path string, size int) { s.large.record(path, size) 
 
 var hashSeed = maphash.MakeSeed()
 
-// largePaths remembers for which paths the last answer was large. It may forget a path, which costs an
-// encoding. It is safe for concurrent use.
+// largePaths remembers for which paths the last answer was large. If two paths have the same slot, it forgets one,
+// whose next request then does not share its answer. It is safe for concurrent use.
 type largePaths [256]atomic.Uint64 // hashes of paths
 
 func (p *largePaths) slot(path string) (*atomic.Uint64, uint64) {
@@ -73,7 +73,7 @@ func (s *Sharer) Fetch(ctx context.Context, read Read) (*Answer, error) {
 	madeOwnCall := false
 	fetch := func() (*Answer, error) {
 		madeOwnCall = true
-		WaitUntil(o, deadline)
+		WaitUntil(o, deadline) // does not wait: it shortens o.MaxQueryTime to the remaining time
 		return read.Fetch(ctx, read.Req)
 	}
 	for {

@@ -20,7 +20,7 @@ import (
 
 // view has the instances of one service as this agent knows them.
 type view struct {
-	lostAfter time.Duration // Config.LostAfter
+	lostAfter time.Duration // how long the view stays available without a server; from Config.LostAfter
 
 	mu          sync.Mutex    // guards the fields below
 	changed     chan struct{} // closed and replaced when a field below changes
@@ -30,8 +30,9 @@ type view struct {
 	awaited     uint64        // highest minIndex that a caller has asked for since the last wakeLocked
 	lostSince   time.Time     // when the view lost its server; zero while it has one
 	unavailable bool          // the view cannot answer, so callers have to ask the servers
-	timer       *time.Timer   // sets unavailable
-	queue       map[*Ticket]struct{}
+	timer       *time.Timer   // sets unavailable when the view has had no server for lostAfter
+
+	queue map[*Ticket]struct{} // the callers that wait with a callback, and not on changed
 }
 
 func newView(lostAfter time.Duration) *view {
@@ -92,7 +93,7 @@ func (v *view) setUnavailable() {
 }
 
 // publish replaces the instances, and makes the view available. It wakes the waiting callers if the instances have changed, if reset
-// is true, or if a caller was ahead of the view.
+// is true, or if a caller waits with a higher index than the view had.
 //
 // reset means that the state of the servers was replaced, or that the token has other rights, so the index may be lower than before.
 // Without a reset, the view keeps its index if that is higher.
@@ -269,10 +270,12 @@ type subscription struct {
 
 	hasSnapshot  bool // the stream has sent all instances, and now sends changes
 	hasPublished bool // the view has instances from this stream
-	index        uint64
-	rights       uint64
-	restoredAt   uint64
-	nodes        []wire.CheckServiceNode // sorted if hasSnapshot is true; shared with the view
+
+	// What the stream has sent so far.
+	index      uint64
+	rights     uint64                  // hash of the token's ACL rights: see wire.QueryMeta.Rights
+	restoredAt uint64                  // see view.restoredAt
+	nodes      []wire.CheckServiceNode // sorted if hasSnapshot is true; shared with the view
 }
 
 // follow opens a stream and applies its events until it ends.
@@ -377,7 +380,7 @@ func (f *subscription) publish() error {
 		reset = true
 	case f.index >= previous.Index: // the usual case; in all following cases the index has gone down
 	case sameInstances(previous.Nodes, f.nodes):
-		// A server that has restarted gives each service the index of its last snapshot. So
+		// A server that has restarted gives each service the index of its last Raft snapshot. So
 		// servers have different indexes for a service that has not changed since.
 	case wire.RolledBack(previous.Index, f.index, f.restoredAt): // the servers were restored between two streams
 		reset = true

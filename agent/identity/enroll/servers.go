@@ -40,11 +40,11 @@ func ServerAt(joinAddr string, rpcPort int) Server {
 	return Server{Addr: net.JoinHostPort(strings.Trim(host, "[]"), strconv.Itoa(rpcPort)), Join: joinAddr}
 }
 
-// Servers says how to reach the servers of the cluster.
+// Servers says how to reach the servers of the cluster. The agent asks them in rounds: in a round, it tries each server once.
 type Servers struct {
 	Find     func(context.Context) ([]Server, error) // called before each round
 	From     netip.Addr                              // source address; the zero address means any
-	Interval time.Duration                           // between rounds; the first ones are shorter
+	Interval time.Duration                           // the pause between rounds; if Max is 0, the first pauses are shorter
 	Max      int                                     // rounds that may fail; 0 means no limit
 	Say      func(string)                            // gets a line of text for each step
 	// Stagger makes the calls of a round overlap: the next server is asked after this time at the latest. With 0, the agent waits for
@@ -92,8 +92,8 @@ func isPermanentRefusal(err error) bool {
 }
 
 // ask calls a method on one server after the other until one answers, and returns the answer and that server. A server's certificate
-// must match target. credential is what the agent presents in the handshake, in PEM: its certificate with its key, the proof from
-// provenRequest, or nil.
+// must match target. credential is what the agent presents in the handshake, in PEM: its certificate with its key, the proof that it has
+// the private key of its certificate request (see provenRequest), or nil.
 func (s Servers) ask(
 	ctx context.Context, target tlsutil.JoinTarget, credential []byte, method string, args any,
 ) (*wire.Membership, Server, error) {

@@ -15,8 +15,8 @@ import (
 // This file provides the settings and the token that a client agent gets when it joins with a join token or with auto_config.
 
 // ForClients returns the settings for a new client agent, or nil if this server does not enforce access control. That includes
-// report mode: a client that got the settings would either refuse requests too early, or stay in report mode when the servers
-// begin to enforce.
+// report mode (acl.mode = "report"): a client that got the settings would either refuse requests too early, or stay in report mode
+// when the servers begin to enforce.
 func (e *Control) ForClients() *wire.MemberACL {
 	s := e.cfg.Settings
 	if !s.Enabled || e.inReportMode() {
@@ -28,8 +28,8 @@ func (e *Control) ForClients() *wire.MemberACL {
 }
 
 // AgentToken returns the secret of a token with the identity of a node, for an agent that has proved to be that node. It returns
-// "" if this datacenter cannot have such a token: without access control, without local tokens, or while the leader runs Consul
-// or an older release.
+// "" if this datacenter cannot have such a token: without access control, in a secondary datacenter without token replication (which
+// cannot create local tokens), or while the leader runs Consul or an older release.
 func (e *Control) AgentToken(ctx context.Context, node string) (string, error) {
 	if !e.Enabled() || e.lacksGlobalTokens() {
 		return "", nil

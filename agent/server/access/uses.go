@@ -111,7 +111,7 @@ func (e *Control) tokensUsed(ctx context.Context, req *wire.ACLTokensUsedRequest
 			local = append(local, id)
 		default:
 			global = append(global, id)
-			e.extendLogin(t) // the servers of other datacenters cannot extend a global token
+			e.extendLogin(t) // may postpone the expiry of a login token; for a global token, only the primary datacenter can do that
 		}
 	}
 	if !e.Secondary() {

@@ -13,7 +13,7 @@ import (
 
 // raftLogger is the logger that Raft uses. Raft warns about normal steps of its protocol, and logs an error for each
 // call to a server that is restarting. raftLogger lowers the level of these lines. Package leader warns if a server
-// stays away.
+// stays down.
 type raftLogger struct {
 	hclog.Logger
 	started time.Time

@@ -96,6 +96,7 @@ func askForVote[Response any](n *Node, resp *Response, ask func(*raft.NetworkTra
 // forgetSilentLeader is called before Raft gets a pre-vote request. It handles a server that became a candidate through
 // TimeoutNow, and lost that term to another server. Raft notes the winner as its leader, but remains a candidate. Only
 // a follower ever forgets its leader, so this candidate would refuse all pre-votes long after the leader has gone.
+// If that leader has not been heard recently, forgetSilentLeader makes Raft a follower that knows no leader.
 func (n *Node) forgetSilentLeader() error {
 	term := n.raft.CurrentTerm()
 	leader, _ := n.raft.LeaderWithID()

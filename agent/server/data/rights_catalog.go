@@ -64,7 +64,7 @@ func seesInstancesOf(a *call.Asker, req *wire.ServiceSpecificRequest) bool {
 	if req.ServiceName == "" { // a list by address
 		return a.SeesSome(acl.Service, acl.Node)
 	}
-	if a.Observe != nil { // report mode hides nothing
+	if a.Observe != nil { // report mode (acl.mode = "report") hides nothing
 		return true
 	}
 	return a.May(acl.Service, req.ServiceName, acl.Read) && a.SeesSome(acl.Node)
@@ -124,8 +124,8 @@ func hideServiceList(a *call.Asker, r *wire.IndexedServiceList) (hidSome bool) {
 	return hidSome
 }
 
-// hideOwners removes the owners that the caller may not see. It always returns false, so that the reply does not reveal
-// that the address has a hidden owner.
+// hideOwners removes the owners of an address (the node or the services that have it) that the caller may not read. It always
+// returns false, so that the reply does not reveal that the address has a hidden owner.
 func hideOwners(a *call.Asker, r *wire.AddressOwners) bool {
 	if r.Node != "" && !a.May(acl.Node, r.Node, acl.Read) {
 		r.Node = ""

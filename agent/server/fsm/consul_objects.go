@@ -15,11 +15,11 @@ import (
 // Lictor stores as plain maps (see state.ConsulObject). All servers of a mixed cluster must reach the same state, so these
 // functions follow Consul's rules.
 
-// Names of the counters that belong to the CA.
+// Names of the counters that belong to Consul's CA: see state.Write.Counter.
 const (
-	counterRoots    = "connect-ca-roots"
-	counterProvider = "connect-ca-builtin"
-	counterSerial   = "connect-ca-builtin-serial"
+	counterRoots    = "connect-ca-roots"          // Raft index of the last change of the root certificates
+	counterProvider = "connect-ca-builtin"        // Raft index of the last change of the CA provider's state
+	counterSerial   = "connect-ca-builtin-serial" // the last serial number for a certificate
 )
 
 // object is a decoded map.

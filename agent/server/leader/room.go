@@ -84,7 +84,7 @@ func (r *rooms) recompute(self raft.ServerID, servers map[raft.ServerID]*autopil
 	}
 }
 
-// majorityRoom returns the room that a majority of the servers has. rooms has the room of each server that answers. A
+// majorityRoom returns the room that a majority of the servers has. rooms has the room of each voter that is alive. A
 // failed server counts like the fullest of those servers, so failed servers alone are no reason to refuse writes.
 func majorityRoom(rooms []consensus.Room, failedVoters int) consensus.Room {
 	rooms = append(rooms, slices.Repeat([]consensus.Room{slices.Max(rooms)}, failedVoters)...)

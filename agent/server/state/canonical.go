@@ -53,7 +53,7 @@ func (c *canonical) value(v reflect.Value) {
 	}
 }
 
-// number writes nothing if n is 0.
+// number writes kind and then n. If n is 0, it writes neither.
 func (c *canonical) number(kind byte, n uint64) {
 	if n != 0 {
 		c.buf = binary.AppendUvarint(append(c.buf, kind), n)
@@ -106,7 +106,7 @@ func (c *canonical) entries(v reflect.Value) {
 	}
 }
 
-// fields writes each field that is not zero, followed by its number.
+// fields writes each field that is not zero, followed by its position in the struct.
 func (c *canonical) fields(v reflect.Value) {
 	start := len(c.buf)
 	c.buf = append(c.buf, '{')

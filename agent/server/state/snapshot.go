@@ -30,7 +30,8 @@ func (s *Snapshot) LastIndex() (idx uint64) {
 	return idx
 }
 
-// ScopeIndex is the Raft index of a scope: of a table, a node or a service, for example.
+// ScopeIndex is the Raft index of the last change in a scope. A scope is a part of the state that has an index of its own for
+// blocking queries: a table, a node or a service, for example.
 //
 // The ScopeIndex with an empty Name is special: it has the index of the last change in the whole store. A restore gives that index to
 // each scope that the snapshot lacks. For such a scope the index may be too high, which costs a blocking query one needless wake-up,
@@ -299,7 +300,7 @@ func (r *Restore) fillScopes() (err error) {
 			seen[name] = true
 		}
 	}
-	// The scopes of keys, sessions, queries and ACLs are not filled: a snapshot has them if they ever changed.
+	// The scopes of KV entries, sessions, prepared queries and ACLs are not filled: a snapshot has them if they ever changed.
 	fill(scopeNodes, scopeServices, scopeChecks, scopeNames, scopeNodesGone, scopeServicesGone, scopeConsul)
 	fill(membershipTables...)
 	for n := range tableNodes.list(r.tx, byID) {

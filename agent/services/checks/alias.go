@@ -26,7 +26,7 @@ const (
 // alias copies the worst status among the checks of a service or a node. It reads the
 // checks of its own agent directly and those of other nodes from the servers.
 type alias struct {
-	id, node, service string
+	id, node, service string // id is that of the alias check itself; node and service name what it follows
 	token             string
 	opts              Options
 }

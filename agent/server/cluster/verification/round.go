@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	beginTimeout   = 2 * time.Second // short, because the servers that have answered keep their states meanwhile
+	beginTimeout   = 2 * time.Second // short, because the servers that have answered keep a state for each log entry meanwhile
 	digestsTimeout = 5 * time.Minute
 )
 
@@ -35,7 +35,8 @@ type round struct {
 	complete bool // every server that can be compared was compared
 }
 
-// compare gets the digests that the servers have at one index.
+// compare gets the digests that the servers have at one index. That takes two calls. With the first, each server begins to keep its
+// state after each log entry, and replies from which index on. The second asks for the digests at the highest of these indexes.
 func (v *Verifier) compare(ctx context.Context) round {
 	var raft wire.RaftConfiguration
 	if err := v.cfg.Raft.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &raft); err != nil {

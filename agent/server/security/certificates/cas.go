@@ -82,8 +82,8 @@ func (iss *Issuer) MemberSigner() (*wire.CARoot, error) {
 	return root, nil
 }
 
-// memberCAs returns the CAs that members must trust, in PEM. signer is the CA that signs the member's certificate, and is
-// always included. It may be nil.
+// memberCAs returns the CAs that members must trust, in PEM. These are the CAs from this server's configuration, the cluster's CAs
+// that this server trusts, and signer. signer is the CA that signs the member's certificate, or nil.
 func (iss *Issuer) memberCAs(signer *wire.CARoot) ([]byte, error) {
 	_, roots := iss.cfg.State().CARoots(nil)
 	bundles := [][]byte{iss.cfg.ManualCAs()}
@@ -184,7 +184,7 @@ func (iss *Issuer) LastUsableTime() (expiry time.Time, err error) {
 	return expiry.Add(iss.cfg.RenewExpiredFor).UTC(), nil
 }
 
-// RenewableFor returns how long an agent can come back with a certificate after it was issued.
+// RenewableFor returns for how long after its issue a certificate can be renewed, even if it has expired meanwhile.
 func (iss *Issuer) RenewableFor() time.Duration {
 	return iss.cfg.CertificateTTL + iss.cfg.RenewExpiredFor
 }
@@ -201,7 +201,7 @@ type hashedCA struct {
 func (iss *Issuer) SignerHash(s *state.Store) (hash [sha256.Size]byte, err error) {
 	root := ActiveRoot(s, nil)
 	if root == nil {
-		return hash, nil // the leader is about to make it
+		return hash, nil // the leader is about to create the CA
 	}
 	if cached := iss.lastSigner.Load(); cached != nil && cached.cert == root.RootCert {
 		return cached.hash, nil

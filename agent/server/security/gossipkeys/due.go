@@ -11,20 +11,21 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file has the leader's periodic work: it rotates the gossip key every encrypt_rotate_interval, and ends a change whose
-// end this datacenter has missed.
+// This file has the leader's periodic work: it rotates the gossip key every encrypt_rotate_interval, and ends a key change whose
+// end this datacenter has missed. A running key change is recorded in the plan (wire.SecurePlan), which is stored in Raft. The
+// datacenter that leads the change is its origin.
 
 const (
 	// rotationCheck is how often the leader checks whether the gossip key is due for rotation.
 	rotationCheck = time.Minute
-	// rotationStagger delays the rotation for each datacenter whose name sorts before this one. The datacenters share the key,
-	// so only the first should rotate it.
+	// rotationStagger delays the rotation in this datacenter, once for each datacenter whose name sorts earlier. The datacenters
+	// share the key, so only the first should rotate it.
 	rotationStagger = 10 * time.Minute
 	// maxStaggers limits how many times rotationStagger is added.
 	maxStaggers = 6
 )
 
-// WatchAndRotate waits for a change in ws or the end of ctx. Meanwhile it starts a change of the gossip key when that is due, and then
+// WatchAndRotate waits until ws fires or ctx ends. Meanwhile it starts a change of the gossip key when that is due, and then
 // returns. It also ends a change whose end this datacenter has missed: see endOrphanedChange.
 func (k *Manager) WatchAndRotate(ctx context.Context, ws state.WatchSet) {
 	for {

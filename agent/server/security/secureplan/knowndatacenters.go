@@ -76,7 +76,8 @@ func (s *knownDatacenters) open(hasWAN bool) error {
 }
 
 // refresh updates the known datacenters from gossip, and returns their names, sorted. pools returns the members of the WAN pool and of
-// the network areas. An operator excepts a datacenter that is gone for good: it is then listed only while gossip knows it.
+// the network areas. excepted reports whether the operator has named a datacenter in -except, because it is gone for good. Such a
+// datacenter is listed only while gossip knows it.
 func (s *knownDatacenters) refresh(
 	pools func() (wan, areas []serf.Member), excepted func(dc string) bool, now time.Time,
 ) (inWAN, all []string) {

@@ -11,8 +11,8 @@ import (
 )
 
 // This file keeps the list of clients left behind: client agents that were down when "lictor secure" continued without them.
-// Each can get its first certificate later, for the key that it announced. The list is in Raft, but not in the plan, because
-// all agents fetch the plan.
+// Each can get its first certificate later, but only for the TLS key whose fingerprint it announced in gossip. The list is in
+// Raft, but not in the plan (wire.SecurePlan), because all agents fetch the plan.
 
 // MaxLeftBehind limits the length of the list. If the list is full, the steps wait for any further client agent that is down.
 const MaxLeftBehind = 2000
@@ -35,8 +35,8 @@ func (k *Keeper) MayAdopt(c state.LeftClient) bool {
 	return time.Now().Before(c.Until) && MayLeaveBehind(s, plan, c.Node)
 }
 
-// MayLeaveBehind reports whether a node may be in the list. It may not if the cluster needs no certificates, if the plan
-// excepts the node, or if the node's certificates were ever revoked.
+// MayLeaveBehind reports whether a node may be in the list. It may not if the cluster needs no certificates, if the operator
+// has named the node in -except, or if the node's certificates were ever revoked.
 func MayLeaveBehind(s *state.Store, plan *wire.SecurePlan, node string) bool {
 	encrypts := plan.HasStep() && max(plan.Step, plan.Target) > wire.SecurePlain
 	return encrypts && !plan.Excepts(node) && s.Revocation(node) == nil

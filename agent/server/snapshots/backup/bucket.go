@@ -34,7 +34,7 @@ type bucket struct {
 
 	// The fields below are learned from the store's responses.
 	pathStyle      bool          // the name of the bucket is in the path of a request, and not in its host name
-	hasVersions    bool          // a deletion only hides an object
+	hasVersions    bool          // the bucket has versioning, so a deletion only hides an object
 	hasGenerations bool          // the store is Google's, which names versions in its own way
 	skew           time.Duration // how far the store's clock is ahead; set when it refuses a request for clock skew
 }
@@ -99,7 +99,7 @@ func (b *bucket) put(ctx context.Context, name string, write func(io.Writer) err
 	if fips140.Enforced() {
 		checksum, checksumHeader = sha256.New(), "X-Amz-Checksum-Sha256"
 	}
-	signedHash := sha256.New()
+	signedHash := sha256.New() // for the signature of the request
 	var size counter
 	if err := write(io.MultiWriter(file, checksum, signedHash, &size)); err != nil {
 		return err

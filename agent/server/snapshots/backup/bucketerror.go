@@ -22,7 +22,7 @@ type bucketError struct {
 	locked        bool // Object Lock protects the object, although code and message do not say so
 }
 
-// Each store has its own error codes, so these regular expressions match both the code and the message. They are
+// Each store has its own error codes, so these regular expressions search the message as well as the code. They are
 // compiled only when a request is refused.
 const (
 	wrongStyle = `(?i)virtual.?host|path.?style|SecondLevelDomain|InvalidPathAccess`
@@ -31,7 +31,7 @@ const (
 
 // advice says what to do about a refusal. The first row that matches applies.
 var advice = []struct {
-	refusal string
+	refusal string // a regular expression for bucketError.matches
 	text    string
 }{
 	{wrongStyle, "check backup.s3.endpoint and backup.s3.addressing_style"},
