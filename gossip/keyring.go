@@ -167,7 +167,7 @@ func (p *Pool) Fingerprints() (primary string, others []string) {
 	return primary, others
 }
 
-// AddKeyBits adds the length of each key to bits, by fingerprint.
+// AddKeyBits stores the length of each key in the map bits, under the key's fingerprint.
 func (p *Pool) AddKeyBits(bits map[string]int) {
 	for _, key := range p.rawKeys() {
 		bits[Fingerprint(key)] = 8 * len(key)

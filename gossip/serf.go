@@ -12,9 +12,10 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-// This file configures Serf and memberlist. Neither of them has a key: the link encrypts
-// and decrypts, and the pool answers Serf's queries about keys (keyanswer.go). That is why
-// the encryption of a pool can change while it runs.
+// This file configures Serf and memberlist. Neither of them has a gossip key. The link,
+// which owns the pool's sockets and is memberlist's transport, encrypts and decrypts. The
+// pool answers Serf's queries about keys (keyanswer.go). That is why the encryption of a
+// pool can change while it runs.
 
 // startSerf starts Serf on the link.
 func (p *Pool) startSerf() (*serf.Serf, error) {
@@ -22,9 +23,9 @@ func (p *Pool) startSerf() (*serf.Serf, error) {
 	conf := p.serfConfig(events)
 	p.memberlistConfig = conf.MemberlistConfig
 	p.serfSettings = conf
-	// Serf sets memberlist's delegates inside Create, so they can be wrapped only during that call. The link calls onStart
-	// when memberlist asks it for the address to advertise. memberlist asks twice, and the delegates must be wrapped only
-	// once.
+	// Serf sets memberlist's delegates inside Create, and starts memberlist there too. interpose must wrap the delegates
+	// between these two moments. So the link calls onStart when memberlist asks it for the address to advertise. memberlist asks
+	// twice, and the delegates must be wrapped only once.
 	p.link.onStart = sync.OnceFunc(func() { p.interpose(conf) })
 	s, err := serf.Create(conf)
 	if err != nil {

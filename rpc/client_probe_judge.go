@@ -9,7 +9,7 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file compares the findings of a Probe with our TLS settings.
+// This file compares the findings of a Probe, which makes test connections to the port of another agent, with our TLS settings.
 
 // judge completes the result. It describes the server's certificates, says whether their chain and name pass our verification, and
 // concludes whether an agent with our settings can connect.
@@ -65,7 +65,7 @@ var errNoServerCert = tlsutil.Diagnosis{
 	Fix:    "set cert_file, key_file and ca_file there",
 }.Err()
 
-// errOtherCA is the presumed verdict of the server on our certificate, if our CA has not signed the server's certificate.
+// errOtherCA is the presumed verdict of the server on our certificate, if the server's certificate fails our verification.
 var errOtherCA = tlsutil.Diagnosis{
 	Kind:   tlsutil.KindCA,
 	Reason: "its certificate is not accepted here, so it may not know the CA of ours",

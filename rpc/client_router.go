@@ -53,11 +53,11 @@ type Router struct {
 	lastLeaders map[string]string
 	// remoteLeaderAskedAt has the time at which another datacenter was last asked for its leader.
 	remoteLeaderAskedAt map[string]time.Time
-	turnToDial          time.Time // see awaitTurnToDial
+	turnToDial          time.Time // the random time at which this agent may dial after it has lost a server: see awaitTurnToDial
 }
 
-// NewRouter returns a router for an agent of localDC. The caller calls Run. The router also handles the calls on the pool's
-// silent connections, so a pool should have only one router.
+// NewRouter returns a router for an agent of localDC. The caller calls Run. The router registers itself with the pool, which
+// tells it when a server stops answering. So a pool should have only one router.
 func NewRouter(localDC string, pool *Pool, o RouterOptions) *Router {
 	setDefault(&o.HoldTimeout, 7*time.Second)
 	setDefault(&o.Burst, 1000)
@@ -221,8 +221,9 @@ func (r *Router) knowsLeaderOf(dc string) bool {
 }
 
 // pick returns the server of dc to call next, and how many servers dc has. Normally it picks the first server of the list. With
-// leaderFirst it picks the leader, if the leader is known and not silent, and the cluster is not too large. pick skips servers
-// that other calls of the same hedged request are asking (see client_router_hedge.go).
+// leaderFirst it picks the leader, if the leader is known and not silent, and the cluster is not too large. A hedged request
+// asks several servers at once (see client_router_hedge.go). So pick reserves the server in hedge, and skips those that other calls of
+// the same request have reserved.
 func (r *Router) pick(dc string, leaderFirst bool, hedge hedgedCall) (Target, int, error) {
 	// The order of these conditions matters: opts.Nodes must not be called before the first server is known, nor with the lock held.
 	leaderFirst = leaderFirst && r.knowsLeaderOf(dc) && r.opts.Nodes() <= maxNodesToPreferLeader

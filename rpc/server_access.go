@@ -18,8 +18,8 @@ import (
 // This file says who may call what. A Table gives each method the classes of callers that it permits (see wire.Access). A Peer has
 // the certificate and the address of a caller, from which its classes follow.
 
-// Handler serves one call. It runs on the goroutine of the conversation. ctx ends when the
-// server stops, or when the connection is lost or is no longer permitted. The text of a
+// Handler serves one call. It runs on the goroutine that has read the request. ctx ends when
+// the server stops, or when the connection is lost or is no longer permitted. The text of a
 // returned error is sent to the caller, so it must not contain secrets.
 type Handler func(ctx context.Context, call *Call) error
 

@@ -58,8 +58,8 @@ func (s *Server) logTLSRefusal(reason string, peer net.Addr, msg string, d tlsut
 }
 
 // excuseEarlyTLS reports whether a refusal needs no warning, because a member has tried TLS before this server has a certificate. That
-// is normal for a moment while a cluster gets certificates. Each member is excused only once in an interval of the log limit, so a
-// lasting condition causes warnings. nodeName is "" if the peer is no member.
+// is normal for a moment while a cluster gets certificates. A result of true uses up the member's only excuse for one interval of the
+// log limit, so a lasting condition causes warnings. nodeName is "" if the peer is no member.
 func (s *Server) excuseEarlyTLS(ip netip.Addr, nodeName string, d tlsutil.Diagnosis) bool {
 	isMember := nodeName != ""
 	return d.Kind == tlsutil.KindNoTLS && isMember && s.mayLog("first with TLS", ip)

@@ -109,7 +109,7 @@ func (c *Configurator) pruneAndListExpiries() []expiring {
 	list, now := slices.Clone(st.ownExpiries), st.rpc.now()
 	c.peers.mu.Lock()
 	maps.DeleteFunc(c.peers.certs, func(_ peerKey, p peerCert) bool { return now.Sub(p.cert.NotAfter) > keepExpired })
-	peers := maps.Clone(c.peers.certs) // every handshake needs the lock
+	peers := maps.Clone(c.peers.certs) // a copy, to release the lock soon: every handshake needs it
 	c.peers.mu.Unlock()
 	for k, p := range peers {
 		list = append(list, st.expiryOf("peer", k.addr.String(), p.cert))

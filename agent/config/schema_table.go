@@ -10,7 +10,7 @@ package config
 // strings, o object, os list of objects, mo map of objects, any free form.
 //
 // Ranges: >0, or from one whole number to another (2..3), or from one upwards (1..). A value outside
-// of its range is a fault, and the agent uses the default.
+// of its range is a fault. Unlike an error, a fault does not keep the agent from starting: it uses the default.
 //
 // Flags:
 //   - R: a reload applies a change.
@@ -566,7 +566,8 @@ var removedKeys = map[string]string{
 	"telemetry.enable_deprecated_names": "",
 }
 
-// renamedKey is an old key. It has the kind and the flags V and P of the key that replaces it, unless it is in schemaTable.
+// renamedKey is an old key. Unless the old key has its own line in schemaTable, it has the kind and the flags V and P of its
+// replacement.
 type renamedKey struct{ old, replacement string }
 
 // oldKeys maps old keys to the keys that replace them, or to "" if the key has no effect.

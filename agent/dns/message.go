@@ -32,10 +32,10 @@ type query struct {
 	// mayWait means that the answer may wait for servers or recursors. Otherwise, a step that would have to wait
 	// returns errWouldBlock.
 	mayWait bool
-	// perClient means that clients in other networks may get another answer.
+	// perClient means that the answer depends on the client's network. answerOPT tells that to caches, as the scope of the client subnet.
 	perClient bool
 	timer     *timer        // measures this query
-	packed    *packedAnswer // the answer, if it is assembled from packed records
+	packed    *packedAnswer // the answer, if respond returns no message because the records are already packed
 	// relayed is the OPT record of the recursor's answer that is relayed; nil if there is
 	// none.
 	relayed *dns.OPT

@@ -38,7 +38,7 @@ type Config struct {
 }
 
 const (
-	querySpacing  = 250 * time.Millisecond // between the start of two queries, because agents limit their answers
+	querySpacing  = 250 * time.Millisecond // between the start of two queries, because agents limit how often they answer
 	gatherTimeout = 9 * time.Second        // for all queries of one call; a server of another datacenter waits 10 s
 )
 
@@ -47,8 +47,8 @@ const (
 type Gatherer struct {
 	cfg            Config
 	send           sendQuery
-	limit          *rate.Limiter // limits the answers
-	deliveredRound atomic.Value  // string: the last round for which a server has accepted this agent's statement (see statement.go)
+	limit          *rate.Limiter // limits how often this agent answers the queries of others
+	deliveredRound atomic.Value  // string: the last round in which a server has accepted this agent's report over RPC (see statement.go)
 
 	// lock is held while a query runs. It is a channel and not a mutex, so that a caller can stop waiting when its context ends.
 	lock      chan struct{}
@@ -220,7 +220,7 @@ func (g *Gatherer) wanTags(rows []wire.EncryptionRow) {
 }
 
 // Announced returns what the gossip tags of a pool's members say, sorted by name,
-// without the members that have left. It asks nobody. The length of pool decides whose tags may lag.
+// without the members that have left. It asks nobody. If pool is large, the rows of client agents get TagMayLag.
 func Announced(pool []serf.Member) []wire.EncryptionRow {
 	rows := make([]wire.EncryptionRow, 0, len(pool))
 	for _, m := range pool {
@@ -325,9 +325,9 @@ func mayOmitPlainAPI(r *wire.EncryptionReport) bool {
 	return r.Cut && !wouldListPlainAPI && len(plainAPI(r)) == 0
 }
 
-// Unreachable returns the rows of a datacenter that could not be asked; dc is "" for all
-// other datacenters. The first row has the reason. The others are the datacenter's
-// servers, with what they announce in the WAN pool.
+// Unreachable returns the rows of a datacenter that could not be asked. The first row has
+// the reason. The others are the datacenter's servers, with what they announce in the WAN
+// pool. If dc is "", the first row stands for all other datacenters.
 func Unreachable(dc string, wan []serf.Member, cause error) []wire.EncryptionRow {
 	note := "it could not be asked: " + clip(cause.Error(), maxText)
 	rows := []wire.EncryptionRow{{Datacenter: dc, Source: wire.EncryptionUnreachable, Note: note}}

@@ -10,7 +10,7 @@ import (
 )
 
 // A finding about one agent often names other agents, such as all that refuse its gossip. Building that list for each agent would
-// take quadratic time. So the rules build each list once, and a finding uses only its length and its first names.
+// take quadratic time. So each list is built once, and a finding uses only its length and its first names.
 
 // named is an agent, a member or a label.
 type named interface{ name() string }

@@ -194,8 +194,9 @@ func (a *API) agentToken(w http.ResponseWriter, r *request) error {
 	if slot == "" {
 		return failure(http.StatusNotFound, "Token %.100q is unknown", name)
 	}
-	// The table of routes already requires agent:write, but report mode does not enforce that. c.Rules ignores report mode. Without this
-	// check, anybody could put a secret into the slot agent_recovery, and keep the rights of that slot after report mode has ended.
+	// The table of routes already requires agent:write, but in report mode (acl.mode) a missing right is only recorded. Anybody could
+	// then set the token agent_recovery, and keep its rights after report mode has ended. So the right is checked again with c.Rules,
+	// which ignores report mode.
 	c, err := a.caller(r)
 	if err != nil {
 		return err

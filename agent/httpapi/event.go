@@ -55,7 +55,7 @@ func (a *API) eventList(w http.ResponseWriter, r *request) error {
 			case <-r.Context().Done(): // the agent stops, or the client has disconnected
 			}
 		}
-		// With ?name, the header would tell the caller that an event of that name exists.
+		// With ?name, the header about filtered results would tell the caller that a hidden event of that name exists.
 		markFiltered(w, someHidden && !r.q.has("name"), c, acl.Event)
 		w.Header().Set("X-Consul-Index", strconv.FormatUint(current, 10))
 		return a.writeJSON(w, r, list)

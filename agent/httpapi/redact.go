@@ -21,7 +21,7 @@ import (
 type paramKind uint8
 
 const (
-	unknownParam paramKind = iota // neither the name nor the value, because somebody may have left out "token="
+	unknownParam paramKind = iota // neither the name nor the value, because somebody may have left out "token=", which makes the secret the name
 	textParam                     // only the name, because the value is free text
 	plainParam                    // the value if it is a number, a duration or a boolean
 	nameParam                     // the value, which is a name, without the parts that have the form of a secret
@@ -150,7 +150,7 @@ func publicName(route, name string) string {
 		}
 	case joinTokenPath:
 		return wire.HiddenToken
-	case queryPath: // whoever knows the ID of a query without a name may use it
+	case queryPath: // whoever knows the ID of a prepared query without a name may run that query
 		id, action, _ := strings.Cut(strings.TrimLeft(name, "./"), "/")
 		if mayBeID(id) {
 			return wire.HiddenToken + strings.TrimSuffix("/"+action, "/")
@@ -162,7 +162,7 @@ func publicName(route, name string) string {
 // idParams are the parameters whose values are the IDs of sessions and servers.
 var idParams = []string{"acquire", "release", "id"}
 
-// maxSearchedError is the length of the longest error that publicError searches.
+// maxSearchedError is the length of the longest error that publicError searches. It returns a longer one unchanged.
 const maxSearchedError = 8 << 10
 
 // publicError returns the text of an error without the secrets of its request, because programs log the errors that they get.

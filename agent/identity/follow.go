@@ -12,9 +12,12 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file makes the agent follow the steps of "lictor secure". The agent watches the plan with a blocking query, applies each new
-// step like a reload, and confirms the step to the leader. The same query brings changes of the gossip key, of the CAs and of the
-// revocations.
+// This file makes the agent follow the steps of "lictor secure". The plan is the servers' record of the current step and of the target.
+// The agent watches the plan with a blocking query, applies each new step like a reload, and confirms the step to the leader. The same
+// query brings changes of the gossip key, of the CAs and of the revocations.
+//
+// A plan is settled when all agents have taken its target step. An agent's turn is the random moment at which it acts on a new plan, so
+// that the agents do not all call the servers at once.
 //
 // A setting is outdated if the agent's own configuration asks for less encryption than the plan. The plan overrides such settings, and
 // the agent lists them in its confirmations.
@@ -55,7 +58,8 @@ type secureFollower struct {
 	reportedOutdated bool      // the last confirmation listed local settings that are weaker than the plan
 	caIDs            []string  // IDs of the CAs that the cluster had when the agent last asked
 	turn             turn      // when the agent may act on the plan; zero unless the agent is waiting for that moment
-	// rehearsed identifies the certificates and servers of the last successful rehearsal. rehearsedAt is its time.
+	// rehearsed identifies the certificates and servers of the last successful rehearsal, which is a trial of the TLS handshakes that
+	// the next step needs. rehearsedAt is its time.
 	rehearsed   string
 	rehearsedAt time.Time
 }
@@ -129,7 +133,7 @@ func (f *secureFollower) queryWait() time.Duration {
 	if f.reportedOutdated {
 		wait = secureReconfirm
 	}
-	if k.missedAdoption.Load() { // once the agent has its certificate, it must confirm that to the leader soon
+	if k.missedAdoption.Load() { // the agent still waits for a certificate from the cluster, and must confirm its arrival soon
 		wait = secureStale
 	}
 	// A server queries its own state. During a partition that state does not change, so a long query would hide the partition.
@@ -166,8 +170,8 @@ func (f *secureFollower) followPlan(ctx context.Context, reply *wire.SecurePlanR
 		return f.retry(reconnectShare)
 	}
 	cfg := k.cfg.Settings()
-	// All agents get a new plan at the same moment. So each first waits for a random time, which grows with its share of the servers'
-	// work: see spread.go.
+	// All agents get a new plan at the same moment. So each first waits for a random time, which grows with share: the time that the
+	// servers need for one agent's work (see spread.go).
 	share := shareOf(reply.Plan, wire.ParseSecureStep(cfg.Step), len(cfg.Outdated) > 0)
 	planChanged := reply.Plan.ModifyIndex != f.newestPlanIndex
 	f.newestPlanIndex, f.olderPlansSince = reply.Plan.ModifyIndex, time.Time{}
@@ -197,7 +201,8 @@ func (f *secureFollower) followPlan(ctx context.Context, reply *wire.SecurePlanR
 	return 0
 }
 
-// awaitTurn sleeps until the agent's turn, and reports whether the agent may now do the work for plan: see spread.go.
+// awaitTurn sleeps until the agent's turn, and reports whether the agent may now do the work for plan. Before work that needs a
+// handshake, the agent pings its server, and a late answer postpones the turn: see spread.go.
 //
 // If the turn is more than maxTurnSleep away, awaitTurn returns false instead. The agent then waits in its next blocking query for
 // the plan, which queryWait limits to the time of the turn. So the agent hears of revocations meanwhile, and does not act on a plan
@@ -309,8 +314,8 @@ func (f *secureFollower) followStep(ctx context.Context, r *wire.SecurePlanReply
 }
 
 // takeStep brings this agent to the step of the plan, if it is not there yet.
-// An agent without a certificate from this cluster is adopted instead, unless the plan is settled or lowers the encryption. takeStep
-// returns an error if the step would reduce the agent's encryption and the operator has not asked for that.
+// An agent without a certificate from this cluster gets its first one instead (see adopt), unless the plan is settled or lowers the
+// encryption. takeStep returns an error if the step would reduce the agent's encryption and the operator has not asked for that.
 func (k *Keeper) takeStep(ctx context.Context, r *wire.SecurePlanReply) error {
 	k.changing.Lock()
 	defer k.changing.Unlock()

@@ -36,9 +36,9 @@ type Encryption struct {
 	RefusesGossip, RefusesRPC bool
 	PlainAPI                  bool // plain HTTP is open to other machines
 	Issued                    bool // the servers issued its certificate, and the agent renews it
-	// MemberTrust is the fingerprint of the CAs and the revocations that members get from this
-	// server. Members renew their certificate when it changes. It is "" if the agent is no
-	// server, or has no CA.
+	// MemberTrust is the fingerprint of the CAs and the revocations that this server hands out
+	// with certificates. When it changes, the agents that have such a certificate renew it. MemberTrust
+	// is "" if this agent is no server, or has no CA.
 	MemberTrust string
 	// Whether other machines can reach DNS and the local RPC, which never encrypt. Older builds do not announce that:
 	// PortsKnown is false for them.
@@ -51,7 +51,7 @@ func (e Encryption) Known() bool { return e.Gossip != tlsutil.Unknown }
 // encryptionVersion is the first field of the tag. A tag of another version cannot be read.
 const encryptionVersion = "1"
 
-// postureLetters has the letter for each posture in a tag.
+// postureLetters has the letter for each posture in a tag, indexed by tlsutil.Posture: unknown, plain, ready, sending (e), strict.
 const postureLetters = "?pres"
 
 // roles has the role for each letter in a tag.

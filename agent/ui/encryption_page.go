@@ -23,7 +23,7 @@ import (
 type stepGroup struct {
 	Step, Meaning string
 	Agents        []stepAgent
-	More          int // agents that are not shown
+	More          int // the number of agents that are not shown
 }
 
 // stepAgent is an agent in the list of its encryption step.
@@ -61,7 +61,7 @@ type encryptionPage struct {
 	Words        []encryption.Line // the state of the encryption, in sentences
 	StepGroups   []stepGroup
 	Certificates []certificate // the next ones to expire
-	Issued       int           // certificates that agents renew by themselves
+	Issued       int           // the number of certificates that agents renew by themselves
 	Refusals     []*refusal
 	Proof        *proof.Outcome // the result of the last test of the ports; nil if there is none
 	MayProve     bool           // the visitor may start such a test
@@ -196,8 +196,8 @@ func certificateClass(agent *wire.EncryptionRow, remaining time.Duration) string
 // maxRefusals is how many reasons the page shows.
 const maxRefusals = 20
 
-// refusals groups the failures in the reports of the agents by their reason, the most frequent reason first. Each reason names at most
-// ten pairs of agents.
+// refusals groups the Troubles in the agents' reports, which are failed exchanges with peers, by their reason, the most frequent reason
+// first. Each reason names at most ten pairs of agents.
 func refusals(rows []wire.EncryptionRow) []*refusal {
 	byReason := map[string]*refusal{}
 	var list []*refusal

@@ -76,7 +76,7 @@ type lockOptions struct {
 	releaseTimeout             time.Duration // how long the agent may take to release the lock
 }
 
-// locker is a lock or a semaphore of the API module.
+// locker is a lock or a semaphore of the API module, which is Consul's client library.
 type locker struct {
 	acquire          func(stop <-chan struct{}) (lost <-chan struct{}, err error)
 	release, destroy func() error
@@ -169,7 +169,8 @@ func (o *lockOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int 
 	transport.deadline.Store(nil)
 	// From here on, a signal must not cancel the requests for the lock. ctx is checked too, because it ends a moment before
 	// lockCtx is cancelled.
-	interrupted := !requests.ignoreSignals() || ctx.Err() != nil
+	ignoredInTime := requests.ignoreSignals()
+	interrupted := !ignoredInTime || ctx.Err() != nil
 	switch {
 	case interrupted:
 		return reportInterruptedWait(ctx, in)

@@ -76,8 +76,8 @@ func (m *Method) Verify(ctx context.Context, bearer string) (*Identity, error) {
 // Identity is what a third party says about somebody. Its attributes have names such as
 // value.team, list.groups and serviceaccount.name.
 type Identity struct {
-	// groups has the attributes as selectors need them: first by the part of the name before the
-	// dot, and then by the rest.
+	// groups has the attributes as the selectors of binding rules need them. A group is the part of
+	// a name before the dot: value.team is groups["value"]["team"].
 	groups map[string]any
 	// incomplete means that the third party has not reported all attributes. An absent attribute may then exist, with any value.
 	incomplete bool

@@ -89,11 +89,11 @@ type ResolverConfig struct {
 type Resolver struct {
 	cfg     ResolverConfig
 	guesses acl.Guesses
-	shared  acl.Shared // rules of tokens
+	shared  acl.Shared // lets the cached tokens share their rules
 
 	mu            sync.Mutex             // guards the fields below
 	cache         map[string]*cacheEntry // by secret
-	memory        acl.Footprint          // of cache
+	memory        acl.Footprint          // the memory that cache takes
 	serversPolicy string                 // default policy of the servers; "" until they have sent it
 	lookups       lookups
 }
@@ -209,7 +209,7 @@ func (r *Resolver) Known(secret string) *acl.Caller {
 	return nil
 }
 
-// Last returns the cached holder of a token, however old the entry is, or nil. Use it to name the holder, never to decide.
+// Last returns the cached holder of a token, even after the TTL, or nil. Use it to name the holder, never to decide about access.
 func (r *Resolver) Last(secret string) *acl.Caller {
 	if oldEntry, _ := r.cached(cmp.Or(secret, wire.ACLAnonymousSecret)); oldEntry != nil {
 		return oldEntry.caller
@@ -404,7 +404,7 @@ func (r *Resolver) recoveryCaller() *acl.Caller {
 }
 
 // RecoveryCaller returns the holder of the recovery token of a node's agent. It may operate this
-// agent, and see all nodes. See acl.Merge for fallback.
+// agent, and see all nodes. fallback is the level of the default policy: see acl.Merge.
 func RecoveryCaller(node string, fallback acl.Level) *acl.Caller {
 	c := acl.NewCaller("agent-recovery:"+node, acl.Merge(fallback, recoveryRules(node)))
 	c.DecidedBy, c.Until = node, time.Now() // the agent may get another recovery token at any time

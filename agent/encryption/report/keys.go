@@ -67,7 +67,7 @@ func (r *Report) listKeys(agents []*agent) {
 	r.Keys = sortedValues(keys, func(a, b Key) int { return len(b.Primary) - len(a.Primary) })
 }
 
-// keyOf returns the entry of a key that is used in a pool, which it adds if there is none.
+// keyOf returns the entry of a gossip key in keys, and creates the entry if there is none. It also adds pool to the Pools of the entry.
 func keyOf(keys map[string]*Key, fingerprint, pool string) *Key {
 	if keys[fingerprint] == nil {
 		keys[fingerprint] = &Key{Fingerprint: fingerprint}

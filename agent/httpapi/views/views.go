@@ -179,8 +179,8 @@ func (s *Set) leave(e *entry) {
 	}
 }
 
-// makeRoomLocked reports whether there is room for one more view. If there are too many, it
-// removes the view that has been without callers for the longest time.
+// makeRoomLocked makes room for one more view: at maxViews, it removes the view that has been
+// without callers for the longest time. It returns false if it cannot, because all have callers.
 func (s *Set) makeRoomLocked() bool {
 	if len(s.views) < maxViews {
 		return true

@@ -52,7 +52,8 @@ func (e *Control) authMethodDelete(ctx context.Context, req *wire.ACLDeleteReque
 		return authMethodKind.errNotFound()
 	}
 	// If the method's locality is local, the state machine deletes only local tokens. The method may have issued global tokens
-	// under an earlier locality. Those are deleted first, so that the command can be repeated if that fails.
+	// under an earlier locality. Those are deleted first, because after a failure the command can be repeated only while the method
+	// exists.
 	var globalTokens state.ACLTokenDeleteRequest
 	if !e.Secondary() && m.TokenLocality != "global" {
 		_, tokens := e.cfg.State().ACLTokens(nil, &wire.ACLListRequest{AuthMethod: req.ID})

@@ -52,9 +52,9 @@ func (ms *Methods) fromConsul(peer rpc.Peer) bool {
 	})
 }
 
-// AskAgain returns a variant of m that reports temporary failures to Consul's agents as "permission denied". Such an agent
-// then resolves the token again. After any other error it would never ask for the token's policies again, and the token would
-// have no rights on that agent until the agent restarts.
+// AskAgain returns a variant of m that reports temporary failures to Consul's agents as "permission denied". It is for the
+// methods that such an agent calls while it resolves a token. After that error, the agent resolves the token again. After any other
+// error it would never ask for the token's policies again, and the token would have no rights on that agent until the agent restarts.
 func (m Method) AskAgain() Method {
 	handle := m.Handle
 	m.Handle = func(ctx context.Context, c *rpc.Call) error {

@@ -59,7 +59,8 @@ func (w *raftWrites) StoreLogs(entries []*raft.Log) error {
 	limit := hangsAfter + time.Duration(sizeOf(entries))*time.Second/minDiskSpeed
 	store := func() error { return disk.recordResult(entriesWrite, w.LogStore.StoreLogs(entries)) }
 	changesServers := slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == raft.LogConfiguration })
-	if w.truncated.Swap(false) || changesServers {
+	followsTruncation := w.truncated.Swap(false)
+	if followsTruncation || changesServers {
 		return disk.timed(limit, func() error { return w.retryUntilStored(store) })
 	}
 	return disk.timed(limit, store)
@@ -95,7 +96,8 @@ func (w *raftWrites) SetUint64(key []byte, value uint64) error {
 	}
 	startedRaft := w.n.startedRaft.Load()
 	startsElection := startedRaft != nil && startedRaft.State() == raft.Candidate
-	// A candidate that stores a new term is starting its own election, and gives that election time to end (see isElectionPending).
+	// A candidate that stores a new term is starting its own election. Record that it backs itself, so that it starts no later term
+	// before this election has had time to end (see isElectionPending).
 	if startsElection {
 		w.n.candidacy.recordBacking()
 	}

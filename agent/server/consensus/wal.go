@@ -170,8 +170,8 @@ func (l *walLog) withNewFile(list []types.SegmentInfo) []types.SegmentInfo {
 	return append(list, l.newSegment(tail.MaxIndex+1))
 }
 
-// keepFrom implements logFiles. DeleteRange would keep a file that has entries on both sides of firstKept, so the entries that
-// stay are copied to new files.
+// keepFrom implements logFiles: it deletes the entries before firstKept, so that no file keeps their bytes. DeleteRange would keep a
+// file that has entries on both sides of firstKept, so the entries that stay are copied to new files.
 func (l *walLog) keepFrom(firstKept uint64) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()

@@ -293,7 +293,7 @@ func (e *API) failover(
 		case a := <-answers:
 			if a.err == nil && len(a.reply.Nodes) > 0 {
 				*reply = *a.reply
-				reply.Rights = 0 // this number identifies the rights in one datacenter, and the answer depends on those in two
+				reply.Rights = 0 // unknown: the hash covers the token's rights in one datacenter, and the answer depends on those in two
 				reply.Datacenter, reply.Failovers = cmp.Or(a.reply.Datacenter, a.dc), askedCount
 				return nil
 			}

@@ -124,7 +124,7 @@ func mayReadQuery(a *call.Asker, req *wire.PreparedQuerySpecificRequest) error {
 }
 
 // hasACLWrite reports whether the caller's rules permit acl:write. Such a caller could give itself any right, so no query and no
-// secret is hidden from it. Unlike a.May, hasACLWrite is not recorded in report mode.
+// secret is hidden from it. In report mode (acl.mode), a.May records each decision; hasACLWrite records nothing.
 func hasACLWrite(a *call.Asker) bool { return a.Rules().Allow(acl.ACL, "", acl.Write) }
 
 // maySeeQuery requires query:read for the name of a query, or acl:write. A missing or unnamed query needs no right. askedAs is

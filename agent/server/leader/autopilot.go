@@ -39,8 +39,8 @@ type pollResult struct {
 	err        error                  // why the last poll has failed; nil after an answer or a timeout
 
 	// These fields are from the last answer.
-	problems wire.Problems
-	reach    wire.GossipReach
+	problems wire.Problems    // those that the server has detected on itself
+	reach    wire.GossipReach // which members answer its gossip pings; 0 if the leader does
 }
 
 // silent reports whether the server has missed three polls in a row. A single answer can be late. Polls are counted
@@ -78,7 +78,8 @@ func (p *pilot) AutopilotConfig() *autopilot.Config {
 	}
 }
 
-// NotifyState implements autopilot.ApplicationIntegration.
+// NotifyState implements autopilot.ApplicationIntegration. After each health check, it also judges anew whether the voters have enough
+// free disk space (rooms).
 func (p *pilot) NotifyState(s *autopilot.State) {
 	healthy := float32(0)
 	if s.Healthy {
@@ -254,7 +255,7 @@ func (p pollResult) statsForAutopilot() *autopilot.ServerStats {
 }
 
 // askStats asks a server for the state of its log and disk. The first result is the part that autopilot needs, or nil if the server
-// does not answer. The second result is the whole answer.
+// does not answer. The second result is the whole answer. askStats also records in p.l.rooms whether the server's disk has free space.
 func (p *pilot) askStats(ctx context.Context, s *autopilot.Server) (*autopilot.ServerStats, wire.RaftStats, error) {
 	var stats wire.RaftStats
 	if string(s.ID) == p.l.cfg.NodeID {

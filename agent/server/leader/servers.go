@@ -233,8 +233,8 @@ func (m *memberSync) checkNotInOtherCluster(ctx context.Context, s members.Membe
 	if err := m.cfg.Call(ctx, s.RPCAddr.String(), wire.MethodStatusPeers, req, &peers); err != nil {
 		return err
 	}
-	// The server's own address proves nothing: it may have taken over the address of a server that this cluster still
-	// lists.
+	// ownPeers are the servers of this cluster, without the address of s. That address proves nothing: s may have taken it over
+	// from a server that this cluster still lists.
 	ownPeers := slices.DeleteFunc(m.cfg.Raft.Peers(), func(p string) bool { return p == s.RPCAddr.String() })
 	if len(peers) == 0 {
 		return nil // the server is new
@@ -301,9 +301,9 @@ func (m *memberSync) removeServer(ctx context.Context, s members.Member) error {
 	if !s.RPCAddr.IsValid() || s.ID == "" || s.ID == m.cfg.NodeID {
 		return nil
 	}
-	name, renamed := m.renamed(s)
+	catalogName, renamed := m.renamed(s)
 	for _, other := range m.gossipServers() {
-		hasCatalogName := renamed && other.Status != serf.StatusLeft && wire.SameName(other.Name, name)
+		hasCatalogName := renamed && other.Status != serf.StatusLeft && wire.SameName(other.Name, catalogName)
 		isCurrent := other.Alive() || hasCatalogName
 		if other.ID == s.ID && other.Name != s.Name && isCurrent {
 			return nil // the server was renamed, and only its old name has left

@@ -60,7 +60,7 @@ type Config struct {
 // Settings are this server's security settings. Encryption is required on servers of a cluster; tests may leave it out.
 type Settings struct {
 	certificates.Settings
-	Datacenters secureplan.Memory
+	Datacenters secureplan.Memory // how this server remembers other datacenters across a restart
 
 	// RotateKeysEvery returns encrypt_rotate_interval; 0 means never. It may be nil.
 	RotateKeysEvery func() time.Duration
@@ -97,7 +97,7 @@ type Enforcer struct {
 	replacingCA sync.Mutex // held while Consul's CA is replaced
 	// evictions has the running evictions, by node name in lower case.
 	evictions flight.Group[string, *wire.EvictReply]
-	term      term
+	term      term // what this server has learned since it became the leader
 
 	lastRevoked atomic.Pointer[revokedList] // cache of revokedFingerprint
 }

@@ -106,7 +106,7 @@ func (w *Write) CARootsCAS(idx, expectedIndex uint64, roots []*wire.CARoot) bool
 // inheritedRoots returns Consul's CA certificates. CARootsCAS compares with these until Lictor has written its own.
 func (w format2) inheritedRoots() []*wire.CARoot { return consulRoots(w.ConsulObjects(KindCARoot)) }
 
-// dropConsulCAIfUntrusted removes the CA that Consul has left, with its private key, once the cluster has stopped trusting that CA.
+// dropConsulCAIfUntrusted removes the CA that was taken over from Consul, with its private key, once the cluster has stopped trusting that CA.
 func (w *Write) dropConsulCAIfUntrusted(idx uint64) {
 	roots := collect(tableCARoots.list(w.Txn, byID))
 	for _, old := range consulRoots(w.ConsulObjects(KindCARoot)) {

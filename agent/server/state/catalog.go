@@ -70,7 +70,7 @@ func (w *Write) EnsureRegistration(idx uint64, r *wire.RegisterRequest) error {
 	return nil
 }
 
-// completeServiceID gives a service without an ID its name as the ID.
+// completeServiceID gives a service without an ID its name as the ID. It refuses a service without a name.
 func completeServiceID(svc *wire.NodeService) error {
 	if svc.Service == "" {
 		return errors.New("Must provide service name (Service.Service) when service ID is provided")

@@ -9,7 +9,7 @@
 // query compares. This index grows whenever the answer changes. While the requested object exists, other changes do not
 // raise the index. If the object does not exist, the index is at least that of its deletion. If nothing was ever
 // written, the index is 0. A read that gets a WatchSet adds watches for the data that it has read. A goroutine that
-// waits on the set is woken when that data changes, or when the store is abandoned, and by no other write.
+// waits on the set is woken when that data changes, or when a restore replaces the store, and by no other write.
 //
 // Objects are shared, not copied. Callers must not change an object that a read returned. The maps and slices inside an
 // object that a write received belong to the store. The outermost slice or map that a read returns belongs to the
@@ -92,8 +92,9 @@ func (s *Store) AbandonCh() <-chan struct{} { return s.abandoned }
 // Abandon wakes everyone who watches the store. The caller has replaced it by another one.
 func (s *Store) Abandon() { s.abandon.Do(func() { close(s.abandoned) }) }
 
-// OnTombstone sets the function that is called after each write that left tombstones, with
-// the index of the write. It runs on the writing goroutine and must not block.
+// OnTombstone sets the function that is called after each write that has created tombstones,
+// the records of deleted KV keys. fn gets the index of the write. It runs on the writing
+// goroutine and must not block.
 func (s *Store) OnTombstone(fn func(idx uint64)) { s.hook.fn.Store(&fn) }
 
 type tombstoneHook struct {

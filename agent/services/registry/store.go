@@ -37,8 +37,9 @@ type store struct {
 	md5                       bool   // the directory has MD5 file names from an old release of Consul
 	log                       hclog.Logger
 
-	// savedIDs maps the substitute ID of a restored check (see checks.UsableID) to the ID that names its file. The file is kept for a
-	// rollback to Consul, until the check is removed or replaced. Only restoreCheck writes the map.
+	// savedIDs has the restored checks whose saved ID is reserved or has a control character. It maps the substitute ID (see
+	// checks.UsableID) to the saved ID, which names the file. The file is kept for a rollback to Consul, until the check is removed or
+	// replaced. Only restoreCheck writes the map.
 	savedIDs map[string]string
 }
 
@@ -61,7 +62,8 @@ func storedFrom(d *checks.Definition) storedCheck {
 	return storedCheck{&storedNames{d.ID, d.Name, d.Notes, d.ServiceID, d.Status}, d.Stored(), d.Token, d.Source}
 }
 
-// definition returns the check that was stored, with a Fault if it is not valid. stored.Check must be set.
+// definition returns the check that was stored, with the reason in Fault if it is not valid. Such a check never runs, and is always
+// critical. stored.Check must be set.
 func (stored *storedCheck) definition() *checks.Definition {
 	d, err := checks.ParseStored(stored.ChkType)
 	if err != nil {
@@ -377,7 +379,7 @@ func readEachFile[T any](f *store, dir string, fn func(path string, v *T) error)
 	slices.SortStableFunc(entries, func(a, b fs.DirEntry) int { return written[a.Name()].Compare(written[b.Name()]) })
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
-		isFolder := e.IsDir() || path == f.reports        // which may be a symlink
+		isFolder := e.IsDir() || path == f.reports        // f.reports may be a symlink, for which IsDir is false
 		if isFolder || strings.HasPrefix(e.Name(), ".") { // a file with a leading dot is left by an interrupted write
 			continue
 		}

@@ -30,11 +30,11 @@ type Guard struct {
 
 var errCAReplaced = errors.New("a server is being shut out, and its CA is replaced: ask again")
 
-// guardKey returns the key of an agent in Guard.agents: "true <node>" for a server, and "false <node>" for a client.
+// guardKey returns the map key of an agent in Guard.agents: "true <node>" for a server, and "false <node>" for a client.
 func guardKey(server bool, node string) string { return fmt.Sprint(server, " ", wire.Fold(node)) }
 
-// Begin starts the protection. It records the addresses of liveAgents, except that of evictedNode. If another eviction is running,
-// Begin waits for its End.
+// Begin starts the protection. It records the addresses of liveAgents, except that of evictedNode, the stolen machine that is being
+// shut out. If another eviction is running, Begin waits for its End.
 func (g *Guard) Begin(liveAgents []serf.Member, evictedNode string) {
 	g.evicting.Lock()
 	g.mu.Lock()

@@ -27,8 +27,8 @@ const keyringTimeout = 30 * time.Second
 // that, there are three kinds of callers:
 //
 //   - Servers of this datacenter and operators are trusted. They see the keys, and may change them.
-//   - An agent of Consul sends no proofs and knows no fingerprints. If it has the current key (see isConsulWithKey), it may change
-//     keys, and sees the keys of the pool that it shares with this server.
+//   - An agent of Consul cannot prove in its request that it has a key, and cannot read fingerprints of keys. If it has the current key
+//     (see isConsulWithKey), it may change keys, and sees the keys of the pool that it shares with this server.
 //   - Any other caller may be an attacker who has only the certificate of a client, or of a server of another datacenter. It sees
 //     fingerprints, from which an agent recognizes its own keys. It may change keys only if it proves that it has a current key. So a
 //     machine that a key rotation has locked out cannot come back with its certificate alone.
@@ -125,7 +125,7 @@ func (k *Manager) keyring(ctx context.Context, req *wire.KeyringRequest, reply *
 	case req.Operation != wire.KeyringList && req.LocalOnly:
 		return errors.New("argument 'local-only' can only be used for list requests")
 	}
-	if !req.Forwarded { // also with LocalOnly, because the keys of this datacenter are those of the other datacenters
+	if !req.Forwarded { // also with LocalOnly, because the other datacenters use the same keys as this one
 		if err := k.requireEverywhere(ctx, req.Token, neededLevel(req)); err != nil {
 			return err
 		}
@@ -221,7 +221,8 @@ func (k *Manager) otherDatacenters(req *wire.KeyringRequest) []string {
 	return slices.Compact(dcs)
 }
 
-// awayDatacenters returns the datacenters that share the gossip keys, but are not among askedDatacenters.
+// awayDatacenters returns the datacenters that share the gossip keys, but miss the operation: they have no live server in the WAN
+// pool, and so are not among askedDatacenters.
 func (k *Manager) awayDatacenters(askedDatacenters []string) (away []wire.AwayAgent) {
 	for _, dc := range k.cfg.Plan.GossipDatacenters() {
 		if !slices.Contains(askedDatacenters, dc) {
@@ -231,7 +232,8 @@ func (k *Manager) awayDatacenters(askedDatacenters []string) (away []wire.AwayAg
 	return away
 }
 
-// poolKeyring runs an operation on one pool of this server. isWAN and awayAgents are only copied into the response.
+// poolKeyring runs an operation on one pool of this server. isWAN and awayAgents are only copied into the response. awayAgents
+// are the agents or datacenters that are down, but expected back.
 func (k *Manager) poolKeyring(pool *gossip.Pool, isWAN bool, req *wire.KeyringRequest, awayAgents []wire.AwayAgent) *wire.KeyringResponse {
 	r, err := pool.Keyring(req.Operation, req.Key, req.RelayFactor)
 	resp := &wire.KeyringResponse{WAN: isWAN, Datacenter: k.cfg.Datacenter, Away: awayAgents}

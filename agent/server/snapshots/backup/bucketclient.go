@@ -51,7 +51,7 @@ func openBucket(ctx context.Context, s Settings, tempDir string, transport ...fu
 	if err != nil {
 		return nil, fmt.Errorf("find the region and the credentials for S3: %w", err)
 	}
-	// The cause is left out: it can quote the output of a credential_process.
+	// The error of Retrieve is not passed on: it can quote the output of a credential_process.
 	credentials, err := cfg.Credentials.Retrieve(ctx)
 	if err != nil {
 		return nil, errors.New("found no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, " +
@@ -90,8 +90,8 @@ func openBucket(ctx context.Context, s Settings, tempDir string, transport ...fu
 	return b, nil
 }
 
-// currentCredentials renews the credentials and returns them. If that fails, it returns the previous credentials: the
-// store reports if they have expired.
+// currentCredentials renews the credentials and returns them. If that fails, it returns the previous credentials. If
+// those have expired, the S3 service says so in its answer.
 func (b *bucket) currentCredentials(ctx context.Context) aws.Credentials {
 	if renewed, err := b.source.Retrieve(ctx); err == nil {
 		b.credentials = renewed

@@ -12,13 +12,13 @@ import (
 )
 
 // status returns the state of the backups: their schedule, the last good backup and the last error. Interval is 0 if backups are
-// off. The result is the note that the leader keeps in Raft. If the leader has not recorded a schedule there, but this server is
+// off. The leader keeps these facts in Raft, in a record called the note. If the note has no schedule, but this server is
 // configured to make backups, status fills in the schedule from this server's settings.
 func (b *Backups) status() state.Backups {
 	status := b.cfg.State().Backups()
 	if settings, configuredAt := b.current(); status.Interval == 0 && settings.enabled() {
 		status.Interval, status.Since = settings.Interval, configuredAt
-		// While older servers could not read the note, the leader makes no backups, and cannot record that reason either.
+		// While some server would be unable to read the note, the leader makes no backups, and cannot record that reason in the note.
 		if !b.cfg.MayWriteNote() {
 			status.Error, status.Held = errCannotWriteNote.Error(), true
 		}
