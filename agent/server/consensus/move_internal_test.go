@@ -410,7 +410,7 @@ func TestRaftDBGrowsWhileTheMoveMeetsADamagedEntry(t *testing.T) {
 		_, _, err := bolt.readConsecutive(1, 3, moveBatch)
 		read <- err
 	}()
-	expect.Eventually(t, "the move to read", func() bool { return waitsIn("(*boltLog).consecutive") })
+	expect.Eventually(t, "the move to read", func() bool { return waitsIn("(*boltLog).readConsecutive") })
 	go func() { written <- bolt.StoreLog(&raft.Log{Index: 4, Data: make([]byte, 1<<20)}) }()
 	expect.Eventually(t, "Raft to write", func() bool { return waitsIn("(*boltLog).StoreLogs") })
 	bolt.memory.mu.Unlock()

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"lictor/agent/acl"
+	"lictor/agent/server/call"
 	"lictor/agent/server/data/template"
 	"lictor/agent/server/state"
 	"lictor/rpc"
