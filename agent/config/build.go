@@ -34,10 +34,11 @@ type builder struct {
 	env      env
 	dev      bool // a -dev agent that runs alone; false for one that joins another agent (sources.devMember)
 
-	running  bool              // the Config is for an agent that is already running
-	joining  Member            // the fields of Config.Member that are known before the build: File, Step, API and Token
-	sources  sources           // kept so that Config.Follow can build again without reading the user's files
-	resolved map[string]string // addresses after templates and defaults, by key
+	running bool    // the Config is for an agent that is already running
+	joining Member  // the fields of Config.Member that are known before the build: File, Step, API and Token
+	sources sources // kept so that Config.Follow can build again without reading the user's files
+	// resolved has the addresses and the node name after templates and defaults, by key. Only client_addr can have several values.
+	resolved map[string][]string
 
 	missing        []string // what else an agent would need to start on this machine; becomes Config.Missing
 	templateFailed bool     // an address template did not find exactly one address on this machine
@@ -180,7 +181,7 @@ func (b *builder) prefixes(key string) []netip.Prefix {
 // The methods after it check these fields and compute the others. Their order matters: later ones read the results of earlier
 // ones.
 func (b *builder) build() *Config {
-	b.resolved = map[string]string{}
+	b.resolved = map[string][]string{}
 	c := &Config{ACL: ACL{TokenPersistence: true}}
 	schema().walk(b.checkRange)
 	b.fill(reflect.ValueOf(c).Elem())
@@ -238,7 +239,7 @@ func (b *builder) node(n *Node) {
 			n.Name = fmt.Sprintf("%s-%d", n.Name, earlierAgents+1)
 		}
 	}
-	b.resolved["node_name"] = n.Name
+	b.resolved["node_name"] = []string{n.Name}
 	b.checkNode(n)
 }
 

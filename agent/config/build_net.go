@@ -88,7 +88,7 @@ func (b *builder) ipAddr(key string) netip.Addr {
 	case err != nil:
 		b.errorf("%s: %w", b.keyAt(key), err)
 	case len(words) == 1:
-		b.resolved[key] = addr.String()
+		b.resolved[key] = []string{addr.String()}
 	case b.isTemplate(key):
 		b.templateFailed = true
 		b.machineErrorf("%s must be exactly one IP address, but the template finds %d", b.keyAt(key), len(words))
@@ -293,17 +293,17 @@ func (b *builder) detectAdvertiseAddr(bind netip.Addr) netip.Addr {
 	default:
 		b.machineErrorf("%s is %s, and this machine has several %s addresses (%s); "+
 			"set \"advertise_addr\" or \"bind_addr\" to the one that other agents connect to",
-			b.keyAt("bind_addr"), bind, kind, addrListText(found))
+			b.keyAt("bind_addr"), bind, kind, strings.Join(addrStrings(found), ", "))
 	}
 	return netip.Addr{}
 }
 
-func addrListText(list []netip.Addr) string {
+func addrStrings(list []netip.Addr) []string {
 	words := make([]string, len(list))
 	for i, a := range list {
 		words[i] = a.String()
 	}
-	return strings.Join(words, ", ")
+	return words
 }
 
 // addrs parses the words of key as IP addresses. An invalid word is skipped, and listed in Config.Faults. If no word is
@@ -334,7 +334,7 @@ func (b *builder) clientAddrs() []netip.Addr {
 	if len(out) == 0 {
 		b.warnf("%s has no address: the API, DNS and the local RPC are off, except where \"addresses\" sets one", b.keyAt("client_addr"))
 	}
-	b.resolved["client_addr"] = addrListText(out)
+	b.resolved["client_addr"] = addrStrings(out)
 	return out
 }
 

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 
 	"lictor/agent/config/discover"
 )
@@ -45,8 +46,8 @@ func (b *builder) flatten() map[string]value {
 		}
 	}
 	walk(schema(), b.tree)
-	for key, text := range b.resolved { // addresses, with their templates and defaults applied
-		out[key] = value{display: text}
+	for key, words := range b.resolved { // addresses, with their templates and defaults applied
+		out[key] = value{display: strings.Join(words, ", ")}
 	}
 	return out
 }

@@ -71,7 +71,7 @@ func (c *Config) sameAs(o *Config) bool {
 func (b *builder) withValuesFrom(c *Config, keys ...string) *builder {
 	tree := clone(b.tree)
 	for _, key := range keys {
-		switch n, text := c.builder.tree.get(key), c.builder.resolved[key]; {
+		switch n, text := c.builder.tree.get(key), strings.Join(c.builder.resolved[key], " "); {
 		case text != "": // keep the address that a template returned
 			tree.put(key, newString(text, place{file: "the running agent"}))
 		case n != nil:

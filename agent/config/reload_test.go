@@ -1,6 +1,7 @@
 package config
 
 import (
+	"fmt"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -116,4 +117,55 @@ func TestReloaded(t *testing.T) {
 			t.Error(err)
 		}
 	})
+}
+
+// A reload reports each key that takes a list of addresses if, and only if, the addresses have changed.
+func TestReloadedAddressLists(t *testing.T) {
+	const a, b, c = "127.0.0.2", "127.0.0.3", "::1"
+	dir := t.TempDir()
+	for _, k := range []struct {
+		key, format  string
+		needsRestart bool
+	}{
+		{"client_addr", `"client_addr":%q`, false},
+		{"addresses.http", `"addresses":{"http":%q}`, false},
+		{"addresses.https", `"addresses":{"https":%q}`, false},
+		{"addresses.dns", `"addresses":{"dns":%q}`, true},
+		{"addresses.rpc", `"addresses":{"rpc":%q}`, true},
+	} {
+		for _, tc := range []struct {
+			name      string
+			old, next []string
+			differs   bool
+		}{
+			{"first removed", []string{a, b}, []string{b}, true},
+			{"last removed", []string{a, b}, []string{a}, true},
+			{"only the last of three kept", []string{a, b, c}, []string{c}, true},
+			{"first added", []string{b}, []string{a, b}, true},
+			{"first replaced", []string{a, b}, []string{c, b}, true},
+			{"one repeated", []string{a, b}, []string{a, b, a}, false},
+		} {
+			t.Run(k.key+"/"+tc.name, func(t *testing.T) {
+				load := func(addrs []string) *Config {
+					text := `{"ports":{"https":8501},"cert_file":"c","key_file":"k",` + fmt.Sprintf(k.format, strings.Join(addrs, " ")) + "}"
+					cfg, err := loadArgs(t, testEnv(), "-data-dir", dir, "-config-file", write(t, "a.json", text))
+					if err != nil {
+						t.Fatal(err)
+					}
+					return cfg
+				}
+				_, changed, restart, err := Reloaded(load(tc.old), load(tc.next))
+				if err != nil {
+					t.Fatal(err)
+				}
+				reported := changed
+				if k.needsRestart {
+					reported = restart
+				}
+				if slices.Contains(reported, k.key) != tc.differs {
+					t.Errorf("from %q to %q: changed %q, needs a restart %q", tc.old, tc.next, changed, restart)
+				}
+			})
+		}
+	}
 }
