@@ -8,45 +8,64 @@ import (
 	"strings"
 )
 
-// Reloaded returns the configuration for a running agent that reloads. It has the values of next, except for keys that
-// need a restart, which keep the values of old. changed are the keys that the reload applies, and restart are the keys
-// whose new values need a restart. It returns an error if this combination is not valid, or if next has new faults (invalid
-// settings that a starting agent would run without). It does not modify old or next.
-func Reloaded(old, next *Config) (c *Config, changed, restart []string, err error) {
+// Reloaded returns the configuration that a running agent uses after a reload. old is the configuration in use, and next is the one
+// that was just loaded. Reloaded modifies neither. It sorts the keys whose values differ into two lists:
+//
+//   - changed: the reload applies these keys, so merged has their values from next.
+//   - restart: these keys need a restart, so merged keeps their values from old.
+//
+// It returns an error if this combination is not valid, or if next has new faults (invalid settings that a starting agent would run
+// without).
+func Reloaded(old, next *Config) (merged *Config, changed, restart []string, err error) {
 	if err := next.newFaults(old); err != nil {
 		return nil, nil, nil, err
 	}
 	changed, restart = Diff(old, next)
-	// A retry_join that the agent wrote into its membership file needs no restart. The old configuration may have no
-	// retry_join at all, if lictor secure made the agent a member.
-	hadNoOwnRetryJoin := old.retryJoinIsFromCluster() || old.builder.tree.get("retry_join") == nil
-	if hadNoOwnRetryJoin && next.retryJoinIsFromCluster() {
+	if onlyAgentSetsRetryJoin(old, next) {
+		// The agent has only recorded the current servers for its next start. That is no reason to ask the operator for a restart.
 		restart = slices.DeleteFunc(restart, func(key string) bool { return key == "retry_join" })
 	}
-	b := next.builder.withValuesFrom(old, restart...)
-	c = b.build()
-	if len(b.errs) > 0 {
+	mergedBuilder := next.builder.withValuesFrom(old, restart...)
+	merged = mergedBuilder.build()
+	if len(mergedBuilder.errs) > 0 {
 		return nil, nil, nil, fmt.Errorf(
 			"the new settings cannot be combined with the current values of those that need a restart (%s); restart the agent: %w",
-			strings.Join(restart, ", "), errors.Join(b.errs...))
+			strings.Join(restart, ", "), errors.Join(mergedBuilder.errs...))
 	}
-	// Do not report a key whose old and new values have the same effect, such as a domain with and without the final dot. To
-	// find such a key, build the configuration with the value that c does not have, and compare the result with c.
-	sameEffect := func(key string, source *Config) bool {
-		other := b.withValuesFrom(source, key)
-		return other.build().sameAs(c) && len(other.errs) == 0
-	}
-	changed = slices.DeleteFunc(changed, func(key string) bool { return sameEffect(key, old) })  // c has the values of next
-	restart = slices.DeleteFunc(restart, func(key string) bool { return sameEffect(key, next) }) // c has the values of old
-	c.settings, c.builder = b.flatten(), b
-	c.RunTime.Files, c.RunTime.Dirs = next.RunTime.Files, next.RunTime.Dirs
-	c.faults, c.Faults, c.Warnings, c.Outdated = next.faults, next.Faults, next.Warnings, next.Outdated
 
-	// Keep the addresses from startup, because other agents know this agent by them. Only client_addr may change.
-	client := c.Network.Client
+	// Do not report a key whose old and new values have the same effect, such as a domain with and without the final dot.
+	changed = slices.DeleteFunc(changed, func(key string) bool {
+		withOldValue := mergedBuilder.withValuesFrom(old, key)
+		return withOldValue.buildsSameAs(merged)
+	})
+	restart = slices.DeleteFunc(restart, func(key string) bool {
+		withNewValue := mergedBuilder.withValuesFrom(next, key)
+		return withNewValue.buildsSameAs(merged)
+	})
+
+	merged.settings, merged.builder = mergedBuilder.flatten(), mergedBuilder
+	merged.RunTime.Files, merged.RunTime.Dirs = next.RunTime.Files, next.RunTime.Dirs
+	merged.faults, merged.Faults, merged.Warnings, merged.Outdated = next.faults, next.Faults, next.Warnings, next.Outdated
+	restart = append(restart, merged.keepStartupAddrs(old)...)
+	return merged, changed, restart, nil
+}
+
+// onlyAgentSetsRetryJoin reports whether next has the retry_join that the agent wrote into its membership file, and the operator
+// had set none in old. old may have no retry_join at all, if lictor secure made the agent a member while it was running.
+func onlyAgentSetsRetryJoin(old, next *Config) bool {
+	operatorHadSetNone := old.retryJoinIsFromCluster() || old.builder.tree.get("retry_join") == nil
+	return operatorHadSetNone && next.retryJoinIsFromCluster()
+}
+
+// keepStartupAddrs copies the addresses that a reload cannot change from old to c. It returns an entry for Reloaded's restart list
+// for each listener that would move at a restart.
+func (c *Config) keepStartupAddrs(old *Config) (restart []string) {
+	// Even with the same settings, a build may detect another address of the machine. But other agents know this agent by the old one.
+	newClientAddrs := c.Network.Client
 	c.Network = old.Network
-	c.Network.Client = client
-	// A reload cannot move DNS and the local RPC to another client_addr.
+	c.Network.Client = newClientAddrs
+
+	// A new client_addr applies only in part: the HTTP and HTTPS API move at once, but DNS and the local RPC stay.
 	if !slices.Equal(c.Listeners.DNS, old.Listeners.DNS) {
 		restart = append(restart, "client_addr, for DNS")
 	}
@@ -54,14 +73,20 @@ func Reloaded(old, next *Config) (c *Config, changed, restart []string, err erro
 		restart = append(restart, "client_addr, for the local RPC")
 	}
 	c.Listeners.DNS, c.Listeners.RPC = old.Listeners.DNS, old.Listeners.RPC
-	return c, changed, restart, nil
+	return restart
+}
+
+// buildsSameAs builds a configuration, and reports whether it is valid and has the same effect as c.
+func (b *builder) buildsSameAs(c *Config) bool {
+	return b.build().sameAs(c) && len(b.errs) == 0
 }
 
 // sameAs reports whether a running agent behaves the same with c as with o.
 func (c *Config) sameAs(o *Config) bool {
 	x, y := *c, *o
-	// The other fields of Member say how to join, so they do not matter once the agent is a member.
-	if x.Member.File != "" && x.Member.File == y.Member.File {
+	// An agent with a membership file has joined its cluster. So ignore Member, which says how to join, for example with which token.
+	haveSameMembershipFile := x.Member.File != "" && x.Member.File == y.Member.File
+	if haveSameMembershipFile {
 		x.Member, y.Member = Member{}, Member{}
 	}
 	return reflect.DeepEqual(&x, &y)
@@ -71,11 +96,13 @@ func (c *Config) sameAs(o *Config) bool {
 func (b *builder) withValuesFrom(c *Config, keys ...string) *builder {
 	tree := clone(b.tree)
 	for _, key := range keys {
-		switch n, text := c.builder.tree.get(key), strings.Join(c.builder.resolved[key], " "); {
-		case text != "": // keep the address that a template returned
-			tree.put(key, newString(text, place{file: "the running agent"}))
-		case n != nil:
-			tree.put(key, clone(n))
+		configured := c.builder.tree.get(key)
+		resolved := strings.Join(c.builder.resolved[key], " ")
+		switch {
+		case resolved != "": // keep the addresses that a template returned
+			tree.put(key, newString(resolved, place{file: "the running agent"}))
+		case configured != nil:
+			tree.put(key, clone(configured))
 		default:
 			tree.drop(key)
 		}
