@@ -153,7 +153,7 @@ func readBody(w http.ResponseWriter, r *request) ([]byte, error) {
 			if err != nil {
 				return nil, err
 			}
-			return b, r.reserveForBody(b)
+			return b, r.awaitWorkMemoryForBody(b)
 		case errors.As(err, &status):
 			return nil, status
 		case err != nil:

@@ -14,18 +14,25 @@ import (
 	"lictor/rpc"
 )
 
-// This file keeps clients from exhausting the memory of the agent. A request reserves memory in a budget for its body, for its header
-// if that is large or the request waits, and for a large answer. If the budget has no room, the request waits or is refused.
+// This file keeps clients from exhausting the memory of the agent. A request reserves memory in up to three budgets (see the type
+// memory). If a budget has no room, the request waits or is refused.
+//
+//   - headers: to parse a large header, or a large form of the web UI.
+//   - bodies: to receive the body.
+//   - work: to decode the body, to wait for a change, and to send a large answer.
 
 // maxMemory is the default of Config.MaxMemory. One client address may use half of it. All programs on this machine share one
 // address.
 const maxMemory = 512 << 20
 
 // These factors say how much memory the body of a request needs, in multiples of its size.
+//
+// jsonMemory is a rule of thumb, and only converts a limit on the size of bodies into a limit on memory. An actual JSON body
+// reserves the sum of two estimates from its text: decodedSize and longListsSize.
 const (
 	arrivingMemory = 2  // an arriving body is copied whenever its buffer grows
 	valueMemory    = 3  // a KV value is copied into the message for a server
-	jsonMemory     = 16 // usual JSON, decoded into maps and lists; it sets limits, while decodedSize estimates an actual body
+	jsonMemory     = 16 // usual JSON, decoded into maps and lists
 )
 
 // headerMemory is how much memory the header of a waiting request needs, in multiples of
@@ -51,11 +58,13 @@ func newMemory(cfg *Config) memory {
 		return rpc.NewBudget(total/2, total)
 	}
 	maxValue, maxJSON := cfg.Data.KVMaxValueSize, max(cfg.Data.TxnMaxReqLen, cfg.MaxBodyBytes, maxBodyBytes)
+	// The largest body is a form of the web UI with a KV value, a JSON request, or check results whose output is not shortened yet.
+	largestBody := max(largestForm(maxValue), maxJSON, maxReportBytes)
 	headers := max(cmp.Or(cfg.MaxMemory, maxMemory)/4, 4*listener.MaxHeaderCost)
 	return memory{
 		headers: rpc.NewBudget(headers/2, headers),
 		work:    budget(max(valueMemory*maxValue, jsonMemory*maxJSON)),
-		bodies:  budget(arrivingMemory * max(largestForm(maxValue), maxJSON, maxReportBytes)),
+		bodies:  budget(arrivingMemory * largestBody),
 	}
 }
 
@@ -82,8 +91,9 @@ func (m *requestMemory) release() {
 	m.body.Release()
 }
 
-// reserve reserves n bytes for the request. It returns an error that names the limit if there is no room.
-func (r *request) reserve(n int) error { return r.growReservation(&r.memory.work, n) }
+// reserveWorkMemory grows the request's reservation in the work budget to a total of n bytes: calls do not add up. It returns an error
+// that names the limit if there is no room.
+func (r *request) reserveWorkMemory(n int) error { return r.growReservation(&r.memory.work, n) }
 
 // growReservation grows a reservation to n bytes. It returns an error if there is no room.
 func (r *request) growReservation(reservation *rpc.Reservation, n int) error {
@@ -98,14 +108,14 @@ func (r *request) growReservation(reservation *rpc.Reservation, n int) error {
 	return rpcError(err)
 }
 
-// reserveForAnswer reserves memory for an answer of n bytes. If it returns an error, the handler must return that error without writing
-// anything. API.run then lets a read wait for memory, and refuses any other request.
+// reserveForAnswer reserves work memory for an answer of n bytes. If it returns an error, the handler must return that error without
+// writing anything. API.run then lets a read wait for memory, and refuses any other request.
 func (r *request) reserveForAnswer(n int) error {
 	if !r.needsReservation(n) {
 		return nil
 	}
 	r.memory.answerSize = n
-	r.memory.noRoomForAnswer = r.reserve(n)
+	r.memory.noRoomForAnswer = r.reserveWorkMemory(n)
 	return r.memory.noRoomForAnswer
 }
 
@@ -117,7 +127,7 @@ func (r *request) needsReservation(n int) bool { return n >= reads.LargeAnswer &
 // wait.
 func (a *API) serveWhenMemoryIsFree(w http.ResponseWriter, r *request) error {
 	r.memory.work.Release()
-	if err := r.awaitMemory(r.memory.answerSize); err != nil {
+	if err := r.awaitWorkMemory(r.memory.answerSize); err != nil {
 		return err
 	}
 	r.memory.waited = true
@@ -132,8 +142,10 @@ func (r *request) fromOperator() bool {
 	return c != nil && peercred.Identify(c.Conn).Operator
 }
 
-// reserveForHeader reserves memory for the header of a request that waits for a change.
-func (r *request) reserveForHeader() error { return r.reserve(headerMemory * headerSize(r.Request)) }
+// reserveWorkMemoryForWait reserves the memory that a request occupies while it waits for a change: the copies of its header.
+func (r *request) reserveWorkMemoryForWait() error {
+	return r.reserveWorkMemory(headerMemory * headerSize(r.Request))
+}
 
 // headerSize returns the size of a request's header with its URL, in bytes.
 func headerSize(r *http.Request) int {
@@ -146,9 +158,10 @@ func headerSize(r *http.Request) int {
 	return n
 }
 
-// reserveForText reserves the memory to parse a header or a form of n bytes, and to repeat it in the answer. It does not wait, because
-// the text takes memory already. Without an error, the caller must release the reservation.
-func (a *API) reserveForText(r *http.Request, n int) (reservation rpc.Reservation, err error) {
+// reserveInHeadersBudget reserves memory for a header or a form of n bytes: enough to parse the text, and for an answer that quotes it.
+// A text of usual size needs no reservation. If the budget is full, the request fails at once, because the text has been read already
+// and would occupy memory during a wait. Without an error, the caller must release the reservation.
+func (a *API) reserveInHeadersBudget(r *http.Request, n int) (reservation rpc.Reservation, err error) {
 	if cost := listener.HeaderCost(n); cost > 0 {
 		reservation = rpc.Reservation{Budget: a.memory.headers, Peer: listener.BudgetAddr(remoteAddr(r))}
 		err = rpcError(reservation.Cover(cost))
@@ -156,21 +169,22 @@ func (a *API) reserveForText(r *http.Request, n int) (reservation rpc.Reservatio
 	return reservation, err
 }
 
-// reserveForBody waits until there is memory to process a body that has arrived.
-func (r *request) reserveForBody(b []byte) error {
+// awaitWorkMemoryForBody waits until there is memory to process a body that has arrived.
+func (r *request) awaitWorkMemoryForBody(b []byte) error {
 	if r.row.path == kvPath {
-		return r.awaitMemory(valueMemory * len(b))
+		return r.awaitWorkMemory(valueMemory * len(b))
 	}
 	listMemory := longListsSize(b)
 	// A body beyond unprivilegedBodyBytes needs some write permission. A smaller body with very long lists can take as much memory, so
 	// it needs that permission too.
 	needsWritePermission := listMemory > jsonMemory*unprivilegedBodyBytes
-	if body, ok := r.Body.(*limitedBody); ok && needsWritePermission {
+	body, hasSizeLimit := r.Body.(*limitedBody) // limitBody wraps every body except a snapshot, which is not kept in memory
+	if hasSizeLimit && needsWritePermission {
 		if err := body.api.requireSomeWrite(r); err != nil {
 			return err
 		}
 	}
-	return r.awaitMemory(decodedSize(b) + listMemory)
+	return r.awaitWorkMemory(decodedSize(b) + listMemory)
 }
 
 // longListsSize estimates the memory that long lists in a JSON text need in addition to decodedSize. The two bytes "{}" can become a
@@ -203,9 +217,10 @@ func decodedSize(b []byte) int {
 	return perByte*len(b) + perObject*bytes.Count(b, []byte("{")) + perList*bytes.Count(b, []byte("[")) + perElement*bytes.Count(b, []byte(","))
 }
 
-// awaitMemory is like reserve. If there is no room, it waits until other requests release memory, for at most waitTimeout.
-func (r *request) awaitMemory(n int) error {
-	if r.reserve(n) == nil {
+// awaitWorkMemory is like reserveWorkMemory. If there is no room, it waits until other requests release memory, for at most
+// waitTimeout.
+func (r *request) awaitWorkMemory(n int) error {
+	if r.reserveWorkMemory(n) == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), r.memory.waitTimeout)

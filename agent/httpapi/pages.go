@@ -45,7 +45,7 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return a.explainRefusal(req, err)
 	}
-	formMemory, err := a.reserveForText(r, len(body))
+	formMemory, err := a.reserveInHeadersBudget(r, len(body))
 	if err != nil {
 		return err
 	}

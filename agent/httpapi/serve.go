@@ -59,7 +59,7 @@ func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
 		}
 		defer done()
 	}
-	headerReservation, err := a.reserveForText(r, headerSize(r))
+	headerReservation, err := a.reserveInHeadersBudget(r, headerSize(r))
 	if err != nil {
 		writeError(w, err)
 		return
@@ -239,7 +239,7 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 		// The listener can park a waiting request, and hands it to this API again when the wait ends (listener/parked.go). Such a
 		// request brings the state of its first pass.
 		req.resumed = listener.TakeResumed(r)
-		if err := req.reserveForHeader(); err != nil {
+		if err := req.reserveWorkMemoryForWait(); err != nil {
 			return err
 		}
 		// The handler may add the request to a group of blocking queries, and sets req.pacing then (see joinPacing).

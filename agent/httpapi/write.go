@@ -65,10 +65,10 @@ func (a *API) writeEncoded(w http.ResponseWriter, r *request, code int, b []byte
 				return err
 			}
 			b = append(out.Bytes(), '\n')
-		case !r.needsReservation(size) || r.reserve(size) == nil:
+		case !r.needsReservation(size) || r.reserveWorkMemory(size) == nil:
 			b = append(out.Bytes(), '\n')
 		default: // a write has already happened, and the client needs its result: send it without indentation
-			_ = r.reserve(len(b)) // the failed attempt may have released the earlier reservation
+			_ = r.reserveWorkMemory(len(b)) // the failed attempt may have released the earlier reservation
 		}
 	}
 	switch h := w.Header(); {
