@@ -77,16 +77,25 @@ func (c LeaderCall) blocks() bool { return c.Read != nil && c.Read.MinQueryIndex
 // leader, it retries until the hold timeout. It also retries a failed call that certainly did not run, or that may run twice.
 // A write that was sent and has no answer is not retried, because it may have run.
 //
+// The caller gets the error of the last attempt, with these exceptions:
+//
+//   - If the retries end, and an attempt has failed with raft.ErrLeadershipLost, the caller gets the error of that attempt.
+//   - Otherwise, if the retries end early so that the caller can try another server, the caller gets wire.ErrNoLeader.
+//   - If the error says that nothing was done, but an earlier attempt may have written, the caller gets wire.ErrOutcomeUnknown instead.
+//   - If raft.ErrLeadershipLost ends a call that may not be retried, wire.ErrOutcomeUnknown is added to that error.
+//
 // Forwarding cannot loop. If server A forwards a call to B, the leader of term n, B forwards it again only to the leader of a term
 // after n.
-func (ms *Methods) AtLeader(ctx context.Context, c LeaderCall, runLocally func(context.Context) error) (result error) {
-	// If a failed attempt may have written, attempts.Result replaces a last error that would tell the caller that nothing was done.
+func (ms *Methods) AtLeader(ctx context.Context, c LeaderCall, runLocally func(context.Context) error) error {
 	attempts := rpc.Attempts{Method: c.Method}
-	defer func() { result = attempts.Result(result) }()
+	err := ms.retryAtLeader(ctx, c, runLocally, &attempts)
+	return attempts.Result(err) // replaces "nothing was done" if an attempt may have written
+}
+
+// retryAtLeader is the retry loop of AtLeader. It records in attempts each failure that permits a retry.
+func (ms *Methods) retryAtLeader(ctx context.Context, c LeaderCall, runLocally func(context.Context) error, attempts *rpc.Attempts) error {
 	var hold Hold
-	// leadershipLost is the error of an attempt during which this server has lost the leadership. If the retries time out, it is
-	// returned in place of the last error.
-	var leadershipLost error
+	var leadershipLost error // the latest error that was a raft.ErrLeadershipLost
 	arrived := time.Now()
 	for {
 		begun := time.Now()
@@ -96,8 +105,10 @@ func (ms *Methods) AtLeader(ctx context.Context, c LeaderCall, runLocally func(c
 			return markOutcomeUnknown(err)
 		}
 		attempts.Failed(err)
-		if c.blocks() && ms.cfg.Router.Interrupted(c.Read, err, begun) {
-			hold = Hold{} // the query has waited at a leader, so the search for the next leader gets the whole hold timeout
+		// A blocking query may wait at the leader for minutes before it fails. The search for the next leader then gets a new hold timeout.
+		failedWhileBlocking := c.blocks() && ms.cfg.Router.Interrupted(c.Read, err, begun)
+		if failedWhileBlocking {
+			hold = Hold{}
 		}
 		if errors.Is(err, raft.ErrLeadershipLost) {
 			leadershipLost = err
@@ -135,6 +146,8 @@ func (ms *Methods) mustStopHolding(ctx context.Context, c LeaderCall, heldFor ti
 	}
 	lostItsLeader := ms.cfg.Consensus.CaughtUp() && ms.isCutOff() // CaughtUp excludes a server that is still starting
 	heldLongEnough := lostItsLeader && heldFor >= cutOffHold
+	// The monitor sets preferOtherServer if this server is behind, or is cut off and knows that the other servers have a leader. Then
+	// the call is not held at all.
 	return ms.preferOtherServer.Load() || heldLongEnough
 }
 
@@ -182,6 +195,8 @@ func (ms *Methods) runAsLeader(ctx context.Context, c LeaderCall, runLocally fun
 			metrics.MeasureSince([]string{"rpc", "consistentRead"}, begun)
 		}
 	}
+	// Once runLocally has committed a write, runWriter turns errors such as wire.ErrNoLeader into raft.ErrLeadershipLost. So below,
+	// wire.ErrNoLeader means that nothing was written, and any method may be retried.
 	err = runWriter(ctx, runLocally)
 	if errors.Is(err, raft.ErrLeadershipLost) { // the next leader may still commit the write
 		return wire.Methods[c.Method].Repeatable, err
@@ -189,9 +204,10 @@ func (ms *Methods) runAsLeader(ctx context.Context, c LeaderCall, runLocally fun
 	return errors.Is(err, wire.ErrNoLeader), err
 }
 
-// forwardToLeader is the attempt of a follower. leadership names the leader, and ends when the leader changes.
-func (ms *Methods) forwardToLeader(ctx context.Context, c LeaderCall, leadership *period[leadership]) (retry bool, err error) {
-	leader := leadership.value.other
+// forwardToLeader is the attempt of a follower. leaderPeriod is the time for which the current leader leads: its value
+// identifies that leader.
+func (ms *Methods) forwardToLeader(ctx context.Context, c LeaderCall, leaderPeriod *period[leadership]) (retry bool, err error) {
+	leader := leaderPeriod.value.other
 	if c.Read != nil {
 		var cancel context.CancelFunc
 		ctx, cancel = ms.withForwardTimeout(ctx, c.Read)
@@ -201,7 +217,7 @@ func (ms *Methods) forwardToLeader(ctx context.Context, c LeaderCall, leadership
 	if c.onlyReads() {
 		// Abandon a read when the leader changes. A former leader that hangs does not answer, and does not close its connections.
 		var cancel context.CancelFunc
-		callCtx, cancel = leadership.during(ctx)
+		callCtx, cancel = leaderPeriod.during(ctx)
 		defer cancel()
 	}
 	err = ms.CallServer(callCtx, leader.addr, c.Method, c.Args, c.Reply)
@@ -217,6 +233,7 @@ func (ms *Methods) forwardToLeader(ctx context.Context, c LeaderCall, leadership
 	case ctx.Err() != nil, rpc.Unfit(err): // Unfit: the request cannot be encoded, or the reply cannot be decoded
 		retry = false
 	case isRemoteError:
+		// Retryable means that the leader did not run the call. That includes ErrBusy, but a retry would reach the same overloaded leader.
 		retry = rpc.Retryable(err) && !errors.Is(err, wire.ErrBusy)
 	default: // the connection has failed
 		retry = wire.Methods[c.Method].Repeatable || rpc.NotSent(err)
