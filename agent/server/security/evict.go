@@ -48,8 +48,11 @@ func (e *Enforcer) evictMethod() call.Method {
 // evictAttempts is how often an eviction is sent to the leader if connections end without an answer, or leaders step down.
 const evictAttempts = 3
 
-// evictAtLeader sends an eviction to the leader. Dropping the old CA may close the connection to the leader, long after the
-// hold timeout within which AtLeader retries. evictAtLeader then calls again, and the new call waits for the same eviction.
+// evictAtLeader sends an eviction to the leader. There are two levels of retries:
+//
+//   - AtLeader looks for a leader, and follows a change of the leader. It retries only within the hold timeout, a few seconds.
+//   - An eviction can take minutes, so it may be interrupted after that timeout. For example, dropping the old CA may close the
+//     connection to the leader. evictAtLeader then calls AtLeader again. If the eviction is still running, the new call waits for it.
 func (e *Enforcer) evictAtLeader(ctx context.Context, req *wire.EvictRequest, reply *wire.EvictReply) error {
 	// Without a deadline, the call would end after rpc_client_timeout. replaceCA waits for the agents twice.
 	ctx, cancel := context.WithTimeout(ctx, 2*e.renewalsWait()+otherStepsWait)
@@ -62,14 +65,25 @@ func (e *Enforcer) evictAtLeader(ctx context.Context, req *wire.EvictRequest, re
 			ranHere = true
 			return e.evictHere(ctx, req, reply)
 		})
-		_, isRemoteError := errors.AsType[rpc.RemoteError](err)
-		answered := ranHere || isRemoteError || errors.Is(err, wire.ErrNoLeader) // any other error counts as a lost connection
-		wasInterrupted := errors.Is(err, wire.ErrOutcomeUnknown)                 // the leader has stepped down, and the next one can finish
-		isFinal := answered && !wasInterrupted
-		if err == nil || isFinal || ctx.Err() != nil || attempt == evictAttempts {
+		if err == nil || !evictionWasInterrupted(err, ranHere) || ctx.Err() != nil || attempt == evictAttempts {
 			return attempts.Result(err)
 		}
 		attempts.Failed(err)
+	}
+}
+
+// evictionWasInterrupted reports whether an error from AtLeader means that another call can finish the eviction.
+func evictionWasInterrupted(err error, ranHere bool) bool {
+	_, isRemoteError := errors.AsType[rpc.RemoteError](err)
+	switch {
+	case errors.Is(err, wire.ErrOutcomeUnknown): // the leader has stepped down during the eviction
+		return true
+	case errors.Is(err, wire.ErrNoLeader): // AtLeader has already looked for a leader, and has given up
+		return false
+	case ranHere, isRemoteError: // the leader has answered that the eviction has failed
+		return false
+	default: // any other error counts as a lost connection
+		return true
 	}
 }
 
@@ -86,7 +100,8 @@ func (e *Enforcer) evictHere(ctx context.Context, req *wire.EvictRequest, reply 
 		unfinished := err != nil || result.Keys.Phase != wire.KeysSettled
 		lostLeadership := leaderCtx.Err() != nil || !e.cfg.Consensus.IsLeader()
 		if unfinished && lostLeadership && ctx.Err() == nil {
-			return nil, wire.ErrNoLeader // AtLeader begins again at the next leader
+			// This error goes to AtLeader, not straight to evictAtLeader. It makes AtLeader send the eviction to the next leader.
+			return nil, wire.ErrNoLeader
 		}
 		return result, err
 	})
@@ -107,7 +122,7 @@ func mayEvict(a *call.Asker, _ *wire.EvictRequest) error {
 // awaitRevocation waits until the revocation of a node is in this server's state. If the stolen machine is still the leader,
 // its reply to the eviction may be a lie.
 func (e *Enforcer) awaitRevocation(ctx context.Context, node string) error {
-	ctx, cancel := context.WithTimeout(ctx, handOverWait)
+	ctx, cancel := context.WithTimeout(ctx, revocationWait)
 	defer cancel()
 	revoked := func(s *state.Store, ws state.WatchSet) bool {
 		s.Revocations(ws) // only to watch the revocations
@@ -188,6 +203,7 @@ func (e *Enforcer) mayBeLeader(node string) bool {
 // Times of evict.
 const (
 	handOverWait      = 30 * time.Second       // for another leader; if the old one is dead, an election takes up to 15 s
+	revocationWait    = 30 * time.Second       // for Raft to replicate the revocation to this server
 	leaderCheck       = 20 * time.Millisecond  // between two checks of which server leads
 	drainWait         = 500 * time.Millisecond // for clients to choose another server, and for their last calls
 	oldCAWait         = 90 * time.Second       // for all agents to get a certificate from the new CA
@@ -242,6 +258,7 @@ func (e *Enforcer) evict(ctx context.Context, req *wire.EvictRequest) (*wire.Evi
 	if err := e.Keys.Replace(ctx, []string{req.Node}, req.Force, reply.Keys); err != nil {
 		return nil, fmt.Errorf("the certificates of %s are revoked, but the gossip key was not changed: %w", req.Node, err)
 	}
+	// Tell the other datacenters that the machine has left. Meanwhile, wait until forget.go has removed it from this datacenter.
 	var announcing sync.WaitGroup
 	defer announcing.Wait()
 	announcing.Go(func() { e.announceLeave(req.Node) })
@@ -284,9 +301,11 @@ func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply
 	if err != nil {
 		return err
 	}
-	// Until the old CA is dropped, the attacker can forge certificates. Guard keeps those from being exchanged for new ones.
+	// Until the old CA is dropped, the attacker can forge the certificate of any agent, and could renew it to get a certificate from
+	// the new CA. So between Begin and End, only the agents that are alive now can renew, each from its current address.
 	e.Certificates.Guard.Begin(members.Live(e.cfg.Members()), node)
 	defer e.Certificates.Guard.End()
+	// The number of CAs is limited, and each failed eviction may have added one. At the limit, drop an old CA first.
 	if err := e.makeRoomForCA(ctx); err != nil {
 		return err
 	}
@@ -328,8 +347,9 @@ func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply
 		return fmt.Errorf("other datacenters do not know the new CA, and would refuse the servers of this one: %s. "+
 			"If you can do without them, run the command with -force", strings.Join(refusers, ", "))
 	}
-	// The stolen server may have added the attacker's key to the list of clients that may get a certificate later (see leftbehind.go).
-	// The other servers would give that client a certificate as soon as they use the new CA.
+	// Empty the list of clients "left behind": client agents that were down during lictor secure. When such a client is back, it gets
+	// a certificate by proving that it has the key in the list (see leftbehind.go). The stolen server may have listed a key of the
+	// attacker, who would then get a certificate from the new CA.
 	allClients := func(state.LeftClient) bool { return true }
 	if err := e.Plan.DropLeftBehind(ctx, allClients); err != nil {
 		return err
@@ -350,5 +370,7 @@ func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply
 		return ""
 	})
 	reply.OldCAs = append(reply.OldCAs, refusers...)
+	// The attacker could pose as a server for as long as the stolen CA was trusted, so also after the list was emptied above. Remove
+	// what could still give the attacker a certificate: all join tokens, and any new entry in the list of clients left behind.
 	return errors.Join(err, e.Certificates.RevokeTokens(ctx), e.Plan.DropLeftBehind(ctx, allClients))
 }
