@@ -20,11 +20,15 @@ import (
 // disproves, that the peer is a server.
 //
 // A connection is pending until it has sent a request. Limits.MaxPending limits the pending connections of each group, and
-// Limits.MaxConns the connections of all groups together. At a limit, the server accepts the new connection and evicts the
-// oldest connection of the address that has the most connections. An address with few connections keeps them, so any number
-// of honest agents can connect at the same moment.
+// Limits.MaxConns the connections of all groups together, except groupCandidates. At either limit, the server tries to make room
+// for the new connection: it chooses a group, and evicts the oldest connection of the address that has the most connections there.
+// An address with few connections may be protected (see protectedPending and protectedConns). If no connection may be evicted:
+//
+//   - At MaxPending, the new connection is admitted anyway, so that many honest agents can connect at the same moment.
+//   - At MaxConns, the new connection is refused, unless it qualifies for groupCandidates.
 
-// peerGroup is the priority of a connection. At Limits.MaxConns, it decides which connections a new connection may evict.
+// peerGroup classifies a connection by its peer. At Limits.MaxConns, it decides which connections a new connection may evict (see
+// chooseVictimLocked). The first three groups are in the order of rising priority. groupCandidates is outside that order.
 type peerGroup int
 
 const (

@@ -97,7 +97,8 @@ type UsageError string
 func (e UsageError) Error() string { return string(e) }
 
 // misplacedFlag returns the first flag that follows an argument, or "". Package flag stops at the
-// first argument, so such a flag would have no effect. After "--" any argument is allowed.
+// first argument, so such a flag would have no effect. If the first argument itself begins with "-"
+// (it follows "--", or is just "-"), no argument is checked. Otherwise "--" makes no difference.
 func (in *Invocation) misplacedFlag() string {
 	if len(in.Args) == 0 || strings.HasPrefix(in.Args[0], "-") {
 		return ""

@@ -13,8 +13,9 @@ import (
 
 // This file decides how many members are probed at the same time, and which members are probed again.
 
-// The probes of one member mostly wait, for about a second, and need up to six sockets. So a large cluster is probed in a fixed number
-// of batches, which grow with the cluster. maxParallel limits their size, and with it the number of open sockets.
+// The probes of one member mostly wait, for about a second, and need up to six sockets. So a fixed share of the members, 1/batches, is
+// probed at the same time, and a larger cluster takes no longer. That holds up to maxParallel members at a time, which limits the
+// number of open sockets.
 const (
 	minParallel = 16
 	maxParallel = 512

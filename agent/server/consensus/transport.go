@@ -22,8 +22,9 @@ func (t *transport) Consumer() <-chan raft.RPC { return t.n.received }
 // SetHeartbeatHandler implements raft.Transport. It drops Raft's handler, because Node.answerHeartbeat answers the heartbeats.
 func (t *transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
-// AppendEntries implements raft.Transport. Raft sends its heartbeats through this method too. It sends nothing in a term in which this
-// server has given up the leadership, and no placeholders for entries that a snapshot has replaced (see placeholderType).
+// AppendEntries implements raft.Transport. Raft sends its heartbeats through this method too. AppendEntries returns an error, and
+// sends nothing, if this server has given up the leadership in the request's term, or if the request contains a placeholder for an
+// entry that a snapshot has replaced (see placeholderType).
 func (t *transport) AppendEntries(
 	id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {

@@ -156,8 +156,8 @@ func (w *Write) touch(idx uint64, scopes ...string) {
 // deleteScopes marks the scopes for deletion by Commit.
 func (w *Write) deleteScopes(scopes ...string) {
 	for _, k := range scopes {
-		// If this write both creates and deletes a scope, Commit sees no change. The readers of the scope must be woken anyway,
-		// because they may have seen the scope on another server.
+		// If this write has also created the scope, Commit finds nothing to delete, and would wake nobody. But a reader may have seen the
+		// scope on another server, which applied the creation and the deletion separately. So record a change for every touched scope.
 		if w.touched[k] > 0 {
 			w.changes = append(w.changes, change{string(tableIndex), &scope{Key: k}})
 		}
@@ -165,7 +165,8 @@ func (w *Write) deleteScopes(scopes ...string) {
 	}
 }
 
-// read starts a read-only transaction, and adds AbandonCh to ws.
+// read starts a read-only transaction. If ws is not nil, read ties it to this store: ws fires when the store is abandoned, and
+// registers its watches of paths with the store's waiters.
 func (s *Store) read(ws WatchSet) *memdb.Txn {
 	if ws != nil {
 		ws.Add(s.abandoned)
