@@ -40,7 +40,7 @@ func serversOf(c *cli.HTTPClient) ([]takeoverServer, error) {
 		return nil, err
 	}
 	health, err := c.Operator().AutopilotServerHealth(nil)
-	if err != nil { // an unhealthy cluster also answers with an error
+	if err != nil { // without autopilot's view, gossip alone decides which servers are healthy
 		health = &api.OperatorHealthReply{}
 	}
 	var out []takeoverServer

@@ -8,13 +8,17 @@ import (
 )
 
 // This file has the cache entries that are not refreshed in the background, because their answers have no index.
+//
+// Such an answer must not outlive the caller's permission to see it. Each answer carries a hash of the ACL rights with which the server
+// has made it (Meta.Rights). To confirm an answer, the cache repeats the read, and compares the two hashes.
 
 // confirmTimeout is how long requests wait for the servers to confirm an answer. After that, they get the unconfirmed answer,
 // because the cache must also work while the servers are down.
 const confirmTimeout = 2 * time.Second
 
 // getVolatile answers a read whose entry is not refreshed in the background. Its results are those of Get. The request says how old the
-// answer may be, and confirmAfter says how often the servers must confirm that the caller may still see it. 0 means never.
+// answer may be, and confirmAfter says how often the servers must confirm that the caller may still see it.
+// With confirmAfter 0, no confirmation is needed.
 //
 // If the stored answer is too old, getVolatile asks the servers. If that fails, stale-if-error may still permit the old answer.
 func (c *Cache) getVolatile(ctx context.Context, e *cacheEntry, read Read,
@@ -22,7 +26,7 @@ func (c *Cache) getVolatile(ctx context.Context, e *cacheEntry, read Read,
 	o := read.Req.Options()
 	old, age := c.lastAnswer(e)
 	if old != nil {
-		o.KnownRights = old.Meta.Rights
+		o.KnownRights = old.Meta.Rights // lets the server notice that the cached answer was made with other rights
 	}
 	if old != nil && youngEnough(o, age) {
 		if read.SameForAll || confirmAfter == 0 {
@@ -83,8 +87,8 @@ func (c *Cache) confirm(ctx context.Context, e *cacheEntry, read Read, interval 
 	return nil
 }
 
-// askAgain repeats the read of an entry. The entry keeps its answer if the new one was made with the same rights, or if
-// no server answers.
+// askAgain repeats the read of an entry, only to check the rights. Any server may answer, so the new data may be stale. It replaces
+// the cached answer only if the rights have changed or are unknown. If no server answers, the cached answer stays.
 func (c *Cache) askAgain(ctx context.Context, e *cacheEntry, read Read) {
 	o := read.Req.Options()
 	o.AllowStale, o.MaxStaleDuration = true, 0

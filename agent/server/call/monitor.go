@@ -109,7 +109,8 @@ func (ms *Methods) followLeader(ctx context.Context) {
 // change of the relay.
 func (ms *Methods) Observe(ctx context.Context) {
 	consensus := ms.cfg.Consensus
-	// MayAnswer and AwaitLog handle a server that is still catching up after its start.
+	// CaughtUp becomes true once after the start, when this server has applied the committed entries, and then stays true. Until then,
+	// the server needs no relay: it forwards stale reads to the leader (MayAnswer), or lets callers wait for the hold timeout (AwaitLog).
 	isStarting := !consensus.CaughtUp() && time.Since(ms.started) < ms.cfg.Router.HoldTimeout()
 	behind := consensus.Behind() && !isStarting
 	cutOff := ms.isCutOff()
@@ -125,7 +126,7 @@ func (ms *Methods) Observe(ctx context.Context) {
 	switch {
 	case behind && ms.confirmsLeadership(ctx, leader):
 		relay = leader
-	case cutOff && consensus.CaughtUp():
+	case cutOff && consensus.CaughtUp(): // it has lost its leader, and is not just waiting for the first one
 		relay = ms.serverWithLeader(ctx, oldRelay)
 	}
 	ms.relay.set(relay)

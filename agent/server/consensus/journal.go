@@ -30,8 +30,10 @@ type journal struct {
 	justRestored   atomic.Bool              // the state machine has been restored, and Raft is about to clear the log
 }
 
-// This log is monotonic: it allows no gaps between indexes. Raft clears such a log completely after a restore, or after a
-// follower has installed a snapshot. That causes two faults, which the journal prevents:
+// This log is monotonic: it allows no gaps between indexes. Raft clears such a log completely after a restore. In this file, a
+// restore is any snapshot that replaces the state of a running server: an operator's, or one that the leader has sent.
+//
+// Clearing the log causes two faults, which the journal prevents:
 //   - The follower cannot look up the last entry of the snapshot. So it rejects a repeated message that follows this entry, and
 //     gets the same snapshot again and again. See GetLog.
 //   - The follower deletes entries after the snapshot, although it has acknowledged them. See DeleteRange.
@@ -91,8 +93,9 @@ func (j *journal) reportDamage(gen generation, err error) error {
 //   - To clear the log after a restore. justRestored is set.
 //   - To remove entries that conflict with the leader's log. The range begins after the snapshot.
 //
-// In the first two cases, DeleteRange keeps the entries after the newest snapshot. Raft still relies on these entries, and later
-// removes the ones that the leader does not have. In the third case, it deletes the whole range.
+// In the first two cases, DeleteRange keeps the entries after the newest snapshot. This follower may have acknowledged them, so
+// the leader may have counted them for a commit. If the leader does not have them, Raft removes them later as conflicts. In the third
+// case, DeleteRange deletes the whole range.
 func (j *journal) DeleteRange(first, last uint64) error {
 	if first > last {
 		return nil

@@ -122,10 +122,10 @@ func (s *snapshots) openVerified(id string) (*raft.SnapshotMeta, io.ReadCloser, 
 	return &meta, &snapshotReader{ReadCloser: r, store: s, known: k, sum: crc64.New(crc64.MakeTable(crc64.ECMA))}, nil
 }
 
-// reportDamage asks for a snapshot that replaces k, and returns err.
+// reportDamage handles a failed read of k, and returns err. If k is still the newest snapshot, reportDamage marks it as damaged, and
+// asks for a snapshot that replaces it (see heal.go).
 func (s *snapshots) reportDamage(k *knownSnapshot, err error) error {
-	// gen counts how often a damaged snapshot has been replaced. A report with an outdated count is ignored (see heal.go). The count is
-	// taken only after the failed read, so it cannot reveal a replacement during that read. isNewest covers that case.
+	// With gen, the report below is ignored if the damaged snapshot is replaced between this line and the report.
 	gen := s.journal.damage.generationOf(partSnapshot)
 	s.mu.Lock()
 	// If a newer snapshot has replaced k, the library may have deleted k. The error is then no sign of damage.

@@ -43,8 +43,8 @@ func checkKind(req *wire.ConfigEntryQuery) error {
 	return nil
 }
 
-// seesMesh reports whether the caller may read all data of the service mesh.
-func seesMesh(a *call.Asker) bool { return a.Rules().Allow(acl.Operator, "", acl.Read) }
+// hasOperatorRead reports whether the caller has operator:read, which permits reading all config entries and intentions.
+func hasOperatorRead(a *call.Asker) bool { return a.Rules().Allow(acl.Operator, "", acl.Read) }
 
 // requireEntry returns an error if the caller may not read a config entry. An entry that is named after a service needs the
 // right for that name, and any other entry needs mesh:read. There are two exceptions: operator:read permits all entries, and
@@ -52,7 +52,7 @@ func seesMesh(a *call.Asker) bool { return a.Rules().Allow(acl.Operator, "", acl
 func requireEntry(a *call.Asker, kind, name string) error {
 	appliesToAllServices := kind == wire.ProxyDefaults || kind == "mesh"
 	switch res := resourceOfKind[kind]; {
-	case seesMesh(a), appliesToAllServices && a.SeesSome(acl.Service):
+	case hasOperatorRead(a), appliesToAllServices && a.SeesSome(acl.Service):
 		return nil
 	case res.Named():
 		return a.Require(res, name, acl.Read)
@@ -66,7 +66,7 @@ func mayReadEntry(a *call.Asker, req *wire.ConfigEntryQuery) error {
 
 // seesEntries reports whether the caller has a right with which it could read some config entry.
 func seesEntries(a *call.Asker, _ *wire.ConfigEntryQuery) bool {
-	return seesMesh(a) || a.Rules().Allow(acl.Mesh, "", acl.Read) || a.SeesSome(acl.Service) || a.SeesSome(acl.Intention)
+	return hasOperatorRead(a) || a.Rules().Allow(acl.Mesh, "", acl.Read) || a.SeesSome(acl.Service) || a.SeesSome(acl.Intention)
 }
 
 // hideEntries removes the entries that the caller may not read, and reports whether it has removed any.
@@ -173,13 +173,16 @@ func readCAConfiguration(s *state.Store, ws state.WatchSet, config *wire.CAConfi
 }
 
 func mayReadMeshData(a *call.Asker, req *wire.MeshDataRequest) error {
-	if req.What == wire.MeshDataCA {
+	if req.What == wire.MeshDataCA { // the CA configuration may contain credentials
 		return a.Require(acl.Operator, "", acl.Write)
 	}
 	return a.Require(acl.Operator, "", acl.Read)
 }
 
-// meshDataAsJSON answers agents that do not know Consul's calls: see wire.MeshDataRequest. req.What selects the CA
+// meshDataAsJSON is the handler of Takeover.Kept. Older Lictor agents read all data of the service mesh with this one method, and not
+// with Consul's methods, such as ConfigEntry.Get.
+//
+// req.What selects the CA
 // configuration, the intentions, or a kind of config entry. For a kind, the reply has the entry req.Name, or all entries if
 // there is no name.
 func meshDataAsJSON(s *state.Store, ws state.WatchSet, req *wire.MeshDataRequest, reply *wire.EncodedAnswer) (idx uint64, err error) {

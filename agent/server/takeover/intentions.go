@@ -77,11 +77,11 @@ func sourcesOf(e wire.ConfigEntry) (all []wire.Fields) {
 // seesIntention reports whether the caller may read the intentions between two services. The right for either service is enough.
 // Report mode records only the check of the destination, because Rules().Allow, unlike May, records nothing.
 func seesIntention(a *call.Asker, source, destination string) bool {
-	return seesMesh(a) || a.Rules().Allow(acl.Intention, source, acl.Read) || a.May(acl.Intention, destination, acl.Read)
+	return hasOperatorRead(a) || a.Rules().Allow(acl.Intention, source, acl.Read) || a.May(acl.Intention, destination, acl.Read)
 }
 
 func seesIntentions(a *call.Asker, _ *wire.IntentionQuery) bool {
-	return seesMesh(a) || a.SeesSome(acl.Intention)
+	return hasOperatorRead(a) || a.SeesSome(acl.Intention)
 }
 
 var intentionList = call.Lists(
