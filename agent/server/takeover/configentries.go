@@ -173,7 +173,7 @@ func readCAConfiguration(s *state.Store, ws state.WatchSet, config *wire.CAConfi
 }
 
 func mayReadMeshData(a *call.Asker, req *wire.MeshDataRequest) error {
-	if req.What == wire.MeshDataCA { // the CA configuration may contain credentials
+	if req.What == wire.MeshDataCA { // Consul's API, too, requires operator:write to read the CA configuration
 		return a.Require(acl.Operator, "", acl.Write)
 	}
 	return a.Require(acl.Operator, "", acl.Read)
@@ -182,9 +182,8 @@ func mayReadMeshData(a *call.Asker, req *wire.MeshDataRequest) error {
 // meshDataAsJSON is the handler of Takeover.Kept. Older Lictor agents read all data of the service mesh with this one method, and not
 // with Consul's methods, such as ConfigEntry.Get.
 //
-// req.What selects the CA
-// configuration, the intentions, or a kind of config entry. For a kind, the reply has the entry req.Name, or all entries if
-// there is no name.
+// req.What selects the CA configuration, the intentions, or a kind of config entry. For a kind, the reply has the entry req.Name, or
+// all entries if there is no name.
 func meshDataAsJSON(s *state.Store, ws state.WatchSet, req *wire.MeshDataRequest, reply *wire.EncodedAnswer) (idx uint64, err error) {
 	var answer any
 	switch {
