@@ -29,8 +29,8 @@ type Change struct {
 
 	before  *encryption // the pool's encryption before Apply; nil if Apply has changed nothing
 	applied *keys       // the keys after Apply
-	files   []savedFile // the keyring file and the file at markerPath before Apply, if Apply has written them
-	// The values of Pool.configuredKey, link.untried and Pool.markedUntried before Apply, for Undo.
+	files   []savedFile // the keyring file and the marker file (see markerPath) before Apply, if Apply has written them
+	// For Undo: the configured key before Apply, and whether the keys were untried, in memory and according to the marker file.
 	oldConfiguredKey             []byte
 	wasUntried, wasMarkedUntried bool
 }

@@ -3,13 +3,15 @@ package rpc
 import (
 	"errors"
 	"net"
-	"strings"
 	"time"
 
 	"lictor/tlsutil"
 )
 
 // This file compares the findings of a Probe, which makes test connections to the port of another agent, with our TLS settings.
+//
+// Two certificates take part. In ProbeResult, CertificateOK, CertificateWhy and NameOK are about the probed agent's certificate ("theirs").
+// HaveCert, CertAccepted and CertWhy are about the certificate that the probe has presented ("ours").
 
 // judge completes the result. It describes the server's certificates, says whether their chain and name pass our verification, and
 // concludes whether an agent with our settings can connect.
@@ -35,23 +37,23 @@ func (p *prober) judge() {
 		r.NameWanted = conf.ServerName(p.cfg.Datacenter)
 	}
 	var chainDiag, nameDiag tlsutil.Diagnosis
-	serverJudgement := tlsutil.Judgement{Incoming: errNoServerCert, Outgoing: errNoServerCert, Hostname: errNoServerCert}
+	theirCert := tlsutil.Judgement{Incoming: errNoServerCert, Outgoing: errNoServerCert, Hostname: errNoServerCert}
 	if r.AcceptsTLS {
-		serverJudgement = conf.Judge(p.chain, p.cfg.HTTPS, r.NameWanted)
+		theirCert = conf.Judge(p.chain, p.cfg.HTTPS, r.NameWanted)
 	}
-	r.CertificateOK = serverJudgement.Outgoing == nil
+	r.CertificateOK = theirCert.Outgoing == nil
 	if !r.CertificateOK {
-		chainDiag = conf.Diagnose(serverJudgement.Outgoing, outgoingConn)
+		chainDiag = conf.Diagnose(theirCert.Outgoing, outgoingConn)
 		r.CertificateWhy = chainDiag.Reason
 	}
-	r.NameOK = serverJudgement.Hostname == nil
+	r.NameOK = theirCert.Hostname == nil
 	if !r.NameOK {
-		nameDiag = conf.Diagnose(serverJudgement.Hostname, outgoingConn)
+		nameDiag = conf.Diagnose(theirCert.Hostname, outgoingConn)
 		r.NameWhy = nameDiag.Reason
 	}
 	p.judgeUse(chainDiag, nameDiag)
 	if !p.cfg.HTTPS {
-		p.judgeSettings(serverJudgement)
+		p.judgeSettings(theirCert)
 	}
 }
 
@@ -101,15 +103,17 @@ func (p *prober) judgeUse(chainDiag, nameDiag tlsutil.Diagnosis) {
 			"set ca_file, cert_file, key_file and verify_outgoing = true here")
 		return
 	}
+	answeredWithOurCert := r.CertAccepted
 	answeredWithoutCert := !r.HaveCert && r.AcceptsNoCert && r.TLSWhy == ""
-	answered := r.CertAccepted || answeredWithoutCert
+	answered := answeredWithOurCert || answeredWithoutCert
+	theirCertOK, whyOurCertFails := r.CertificateOK, r.CertWhy
 	switch {
 	case !r.AcceptsTLS && r.AcceptsPlaintext:
 		refuse("it does not support TLS, which these settings require (verify_outgoing)",
 			"set cert_file, key_file and ca_file there, or verify_outgoing = false here until they are")
 	case r.TLSWhy != "":
 		refuse(r.TLSWhy, "")
-	case !r.CertificateOK:
+	case !theirCertOK:
 		refuse(chainDiag.Reason, chainDiag.Fix)
 	case verifiesName && !r.NameOK:
 		if p.cfg.HTTPS {
@@ -117,8 +121,8 @@ func (p *prober) judgeUse(chainDiag, nameDiag tlsutil.Diagnosis) {
 				"(tls cert create -additional-dnsname, -additional-ipaddress)"
 		}
 		refuse(nameDiag.Reason, nameDiag.Fix)
-	case !answered && r.CertWhy != "":
-		refuse(r.CertWhy, "")
+	case !answered && whyOurCertFails != "":
+		refuse(whyOurCertFails, "")
 	case !answered:
 		refuse("it does not answer over TLS", "read its log")
 	default:
@@ -127,8 +131,10 @@ func (p *prober) judgeUse(chainDiag, nameDiag tlsutil.Diagnosis) {
 }
 
 // judgeSettings sets Verdicts: one for each verify setting on this agent ("here") and on the probed agent ("there").
-// serverJudgement says which verify settings the certificate of the probed agent passes.
-func (p *prober) judgeSettings(serverJudgement tlsutil.Judgement) {
+//
+// theirCert and ourCert say which verify settings each certificate passes. Both are verified with our CAs, because the probed agent does
+// not tell which CAs it trusts. A verdict is "observed" if a connection of the probe has shown it, and "inferred" otherwise.
+func (p *prober) judgeSettings(theirCert tlsutil.Judgement) {
 	r, conf := &p.r, p.cfg.TLS
 	const observed, inferred = true, false // the values of Verdict.Seen
 	add := func(setting, end string, seen bool, err error) {
@@ -138,31 +144,36 @@ func (p *prober) judgeSettings(serverJudgement tlsutil.Judgement) {
 		}
 		r.Verdicts = append(r.Verdicts, v)
 	}
-	ownJudgement := conf.JudgeOurs()
+	ourCert := conf.JudgeOurs()
 	// Give the error for a missing certificate a text that suits a verdict.
-	for _, j := range []*tlsutil.Judgement{&ownJudgement, &serverJudgement} {
+	for _, j := range []*tlsutil.Judgement{&ourCert, &theirCert} {
 		for _, e := range []*error{&j.Incoming, &j.Outgoing, &j.Hostname} {
 			if errors.Is(*e, tlsutil.ErrNoCertificate) {
 				*e = tlsutil.Diagnosis{Kind: tlsutil.KindNoCert, Reason: "these settings have no certificate"}.Err()
 			}
 		}
 	}
-	add("verify_outgoing", "here", r.AcceptsTLS, serverJudgement.Outgoing)
-	add("verify_server_hostname", "here", r.AcceptsTLS, serverJudgement.Hostname)
-	add("verify_incoming", "here", inferred, serverJudgement.Incoming)
+
+	// Would our settings accept their certificate? The last verdict is for the opposite direction, in which the probed agent calls us.
+	add("verify_outgoing", "here", r.AcceptsTLS, theirCert.Outgoing)
+	add("verify_server_hostname", "here", r.AcceptsTLS, theirCert.Hostname)
+	add("verify_incoming", "here", inferred, theirCert.Incoming)
+
+	// Would their settings accept our certificate? If our CAs verify our certificate but not theirs, they probably trust another CA.
+	seemsToHaveOtherCA := ourCert.Incoming == nil && r.AcceptsTLS && theirCert.Outgoing != nil
 	switch {
 	case r.RequiresCert && r.CertAccepted:
 		add("verify_incoming", "there", observed, nil)
 	case r.RequiresCert && r.HaveCert && r.CertWhy != "":
-		refusal := tlsutil.Diagnosis{Kind: tlsutil.KindRefused, Reason: strings.TrimSuffix(r.CertWhy, ";")}
+		refusal := tlsutil.Diagnosis{Kind: tlsutil.KindRefused, Reason: r.CertWhy}
 		add("verify_incoming", "there", observed, refusal.Err())
-	case ownJudgement.Incoming == nil && r.AcceptsTLS && serverJudgement.Outgoing != nil:
-		add("verify_incoming", "there", inferred, errOtherCA) // the server does not tell which CA it trusts
+	case seemsToHaveOtherCA:
+		add("verify_incoming", "there", inferred, errOtherCA)
 	default:
-		add("verify_incoming", "there", inferred, ownJudgement.Incoming)
+		add("verify_incoming", "there", inferred, ourCert.Incoming)
 	}
 	if conf.RPC().CertRole == tlsutil.RoleServer { // agents connect only to servers
-		add("verify_outgoing", "there", inferred, ownJudgement.Outgoing)
-		add("verify_server_hostname", "there", inferred, ownJudgement.Hostname)
+		add("verify_outgoing", "there", inferred, ourCert.Outgoing)
+		add("verify_server_hostname", "there", inferred, ourCert.Hostname)
 	}
 }

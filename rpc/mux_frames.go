@@ -48,7 +48,7 @@ type frameWatch struct {
 	head    [frameHeader]byte
 	headLen int    // bytes of head that have arrived
 	body    uint32 // bytes of the current frame that have not arrived
-	data    int64  // bytes of stream data that have arrived
+	data    int64  // bytes of stream data that have arrived; server_backpressure.go limits how many stay unread
 }
 
 // feed parses the next received bytes. It returns true if they contain a GoAway frame, which says that the other end accepts

@@ -15,7 +15,8 @@ import (
 // defects are the problems of the certificate and the CAs of one stanza.
 type defects struct {
 	stanza string
-	// breaking defects make connections fail, assuming that peers have the same verify settings as this agent.
+	// breaking defects make connections fail, assuming that peers have the same verify settings as this agent. A reload
+	// that would bring the first of them is refused.
 	breaking stanzaErrors
 	// unusual defects break no connection with these settings.
 	unusual stanzaErrors

@@ -86,8 +86,8 @@ func (c *Configurator) warnExpiry(logged loggedStages) (wait time.Duration) {
 			}
 		}
 		stage, reached := thresholds.stage(timeLeft)
-		renewsItself := e.Issued && stage != justExpired
-		if !reached || renewsItself {
+		awaitsRenewal := e.Issued && stage != justExpired // the agent renews it by itself, so only its expiry is worth a line
+		if !reached || awaitsRenewal {
 			continue
 		}
 		fingerprint := sha256.Sum256(e.cert.Raw)

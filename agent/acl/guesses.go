@@ -53,7 +53,7 @@ func (g *Guesses) Begin(secret string, now time.Time) error {
 	return nil
 }
 
-// TakeBack undoes Begin, for a token that exists or about which no server has answered.
+// TakeBack undoes Begin, for a lookup that should not count as a guess, such as that of a token which exists.
 func (g *Guesses) TakeBack(secret string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

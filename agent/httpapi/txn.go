@@ -46,7 +46,7 @@ type txnBody struct {
 	}
 	Session *struct {
 		Verb    string
-		Session struct{ ID string } `keys:"any"`
+		Session struct{ ID string } `keys:"any"` // the tag lets the decoder ignore the other fields of a session
 	}
 }
 

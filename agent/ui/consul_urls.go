@@ -34,7 +34,8 @@ func (u *UI) fromConsul(v *visit) string {
 	}
 	switch section {
 	case "": // the URL has only one part, which is a datacenter or "settings"
-		isDatacenter := len(parts) <= 2 && slices.Contains(u.newPageData(v, u.pages[0]).Datacenters(), dc)
+		hasOnePart := len(parts) <= 2 // a trailing slash adds an empty part
+		isDatacenter := hasOnePart && slices.Contains(u.newPageData(v, u.pages[0]).Datacenters(), dc)
 		if isDatacenter {
 			return u.pageURL("", "", dc)
 		}

@@ -93,7 +93,7 @@ func defineAuthMethod(fs *flag.FlagSet, update bool) aclChange[api.ACLAuthMethod
 func hideAuthMethod(m *api.ACLAuthMethod) { m.Config = wire.HideSecrets(m.Config) }
 
 func describeAuthMethod(d *description, m *api.ACLAuthMethod) {
-	d.width = 15
+	d.width = 15 // the column of the labels is as wide as in Consul's output
 	inList := d.heading != ""
 	if inList {
 		d.width = 14

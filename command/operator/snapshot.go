@@ -26,9 +26,9 @@ var snapshotSaveCommand = &cli.Command{
 	Name:    "snapshot save",
 	Args:    "FILE",
 	Summary: "Save the servers' state to a file",
-	About: "Saves the servers' state (nodes, services, checks, keys and sessions) to a file, and verifies the file. " +
+	About: "Saves the servers' state (nodes, services, checks, keys, sessions and ACLs) to a file, and verifies the file. " +
 		"It replaces an existing FILE, but only after the new snapshot is verified. " +
-		"The snapshot contains every value of the KV store, so only the file's owner may read it. " +
+		"The snapshot contains every value of the KV store and the secret of every ACL token, so only the file's owner may read it. " +
 		"FILE may be a named pipe, or - for the standard output. Consul can restore the snapshot, too: " +
 		"the command names the data that only Lictor uses.",
 	Example:    "snapshot save backup.snap\nsnapshot save -stale -append-filename=version,dc backup.snap",
@@ -68,15 +68,15 @@ var snapshotSaveCommand = &cli.Command{
 	},
 }
 
-// snapshotOutput returns where snapshot save writes. facts is the value of -append-filename.
-func snapshotOutput(in *cli.Invocation, facts string) (cli.OutputFile, error) {
+// snapshotOutput returns where snapshot save writes. nameParts is the value of -append-filename.
+func snapshotOutput(in *cli.Invocation, nameParts string) (cli.OutputFile, error) {
 	name := in.Args[0]
-	if facts != "" {
+	if nameParts != "" {
 		if output, _ := in.FindOutput(name); output.IsStream {
 			return output, fmt.Errorf("-append-filename needs the name of a file, and %s is none", name)
 		}
 		var err error
-		if name, err = appendFacts(in.API(), name, strings.Split(facts, ",")); err != nil {
+		if name, err = appendNameParts(in.API(), name, strings.Split(nameParts, ",")); err != nil {
 			return cli.OutputFile{}, err
 		}
 	}
@@ -100,17 +100,17 @@ func snapshotAge(m *api.QueryMeta) string {
 		m.LastContact)
 }
 
-// appendFacts adds facts about the agent to a file's name, before its extension.
-func appendFacts(c *cli.HTTPClient, path string, facts []string) (string, error) {
+// appendNameParts adds parts such as the agent's version to a file's name, before its extension.
+func appendNameParts(c *cli.HTTPClient, path string, parts []string) (string, error) {
 	self, err := c.Agent().Self()
 	if err != nil {
 		return "", err
 	}
 	ext := filepath.Ext(path)
 	name := strings.TrimSuffix(path, ext)
-	for _, fact := range facts {
+	for _, part := range parts {
 		var value string
-		switch fact {
+		switch part {
 		case "version":
 			value, _ = self["Config"]["Version"].(string)
 		case "dc":
@@ -123,10 +123,10 @@ func appendFacts(c *cli.HTTPClient, path string, facts []string) (string, error)
 				value = "leader"
 			}
 		default:
-			return "", fmt.Errorf("unknown part %q: give version, dc, node or status", fact)
+			return "", fmt.Errorf("unknown part %q: give version, dc, node or status", part)
 		}
 		if value == "" || strings.ContainsAny(value, `/\`) {
-			return "", fmt.Errorf("the agent's %s %q cannot be part of a file's name", fact, value)
+			return "", fmt.Errorf("the agent's %s %q cannot be part of a file's name", part, value)
 		}
 		name += "-" + value
 	}

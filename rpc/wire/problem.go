@@ -72,8 +72,8 @@ func (ps Problems) LackLeader() bool {
 	return slices.ContainsFunc(ps, func(p Problem) bool { return p.StopsWrites && slices.Contains(kinds, p.Kind) })
 }
 
-// Sorted returns the problems in a new order: those that stop writes come first. Of several problems with the same kind and
-// server, only the first is kept.
+// Sorted returns the problems in a new order: those that stop writes come first, and the others follow by node name. Of several
+// problems with the same kind and server, only the first is kept.
 func (ps Problems) Sorted() Problems {
 	var stopping, others Problems
 	for i, p := range ps {

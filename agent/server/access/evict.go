@@ -9,7 +9,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// DeleteNodeTokens deletes the tokens that have the identity of a node, as the agent token of an evicted machine does. It returns the
+// DeleteNodeTokens deletes the tokens that have the identity of a node, such as the agent token of an evicted machine. It returns the
 // number of deleted tokens. A secondary datacenter can delete only its local tokens; remaining is the number of global tokens
 // that it could not delete.
 func (e *Control) DeleteNodeTokens(ctx context.Context, node string) (deleted, remaining int, err error) {

@@ -31,6 +31,7 @@ func (e *Control) permitted(s *state.Store, ws state.WatchSet, req *wire.ACLPerm
 	}
 	idx, tokens := s.ACLTokens(ws, &wire.ACLListRequest{GlobalOnly: req.For != ""})
 	for _, t := range tokens {
+		// grantOf needs no watch set, because ACLTokens watches the policies and the roles, too.
 		rules, err := e.grantOf(s, nil, t, req.Without).Merge(dc, defaultLevel)
 		if err != nil || !rules.Allow(res, req.Segment, acl.Read) { // rules that cannot be read permit nothing
 			continue

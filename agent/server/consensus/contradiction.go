@@ -61,7 +61,8 @@ func (n *Node) mayBeUncommitted(snapshot *raft.Log) bool {
 		return true
 	}
 	// Otherwise the snapshot can be uncommitted only if a leader has sent it. The log shows where the snapshot came from. When a
-	// server takes its own snapshot, it keeps some of the covered entries. When it installs a leader's snapshot, it keeps none.
+	// server takes its own snapshot, it keeps some of the covered entries, because raft_trailing_logs is at least 1. When it
+	// installs a leader's snapshot, it keeps none.
 	first, err := n.store.logs.FirstIndex()
 	isLogEmpty := first == 0
 	installedFromLeader := isLogEmpty || first > snapshot.Index

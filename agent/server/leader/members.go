@@ -129,6 +129,10 @@ func (m *memberSync) checkChanged(ctx context.Context) bool {
 	if len(changed)+len(failed) == 0 && !eventsLost {
 		return true
 	}
+	due := make(map[string]dueMember, len(changed))
+	for name, member := range changed {
+		due[name] = dueMember{lastSeen: member, mayHaveFailed: member.Status == serf.StatusFailed}
+	}
 	// Some members must be checked although no event names them: those whose failure is confirmed and, if events were lost, all
 	// members.
 	withoutEvent := failed
@@ -136,23 +140,25 @@ func (m *memberSync) checkChanged(ctx context.Context) bool {
 		withoutEvent = slices.Concat(failed, slices.Collect(maps.Values(m.lastSeenMembers)), m.cfg.LAN.Members())
 	}
 	for _, member := range withoutEvent {
-		if _, hasEvent := changed[member.Name]; !hasEvent {
-			// This status matters only if gossip has removed the member. No event says why, so assume a failure, which
-			// refreshMembers treats with more caution.
-			member.Status = serf.StatusFailed
-			changed[member.Name] = member
+		if _, isDue := due[member.Name]; !isDue {
+			due[member.Name] = dueMember{lastSeen: member, mayHaveFailed: true}
 		}
 	}
 	ok := m.removeServersTurnedClients(ctx)
-	return m.checkEach(ctx, m.refreshMembers(changed)) && ok
+	return m.checkEach(ctx, m.refreshMembers(due)) && ok
 }
 
-// refreshMembers returns the changed members as the pool has them now, and updates lastSeenMembers. A member that gossip has
-// removed is returned with the status left, so that its node is deregistered. There is one exception: if the removed member had
-// failed, and this server's own gossip may be at fault, the result omits the member. checkMissing handles its node later.
-func (m *memberSync) refreshMembers(changed map[string]serf.Member) []serf.Member {
-	list := make([]serf.Member, 0, len(changed))
-	for name, member := range changed {
+// dueMember is a member that an event round must check. Its fields are used only if gossip has removed the member since.
+type dueMember struct {
+	lastSeen      serf.Member
+	mayHaveFailed bool // the last event reported a failure, or there is no event
+}
+
+// refreshMembers returns the due members as the pool has them now, and updates lastSeenMembers. A member that gossip has
+// removed is returned with the status left, so that its node is deregistered.
+func (m *memberSync) refreshMembers(due map[string]dueMember) []serf.Member {
+	list := make([]serf.Member, 0, len(due))
+	for name, member := range due {
 		named := m.cfg.LAN.MembersNamed(name) // ignores upper and lower case
 		if i := slices.IndexFunc(named, func(current serf.Member) bool { return current.Name == name }); i >= 0 {
 			m.lastSeenMembers[name] = named[i]
@@ -160,11 +166,11 @@ func (m *memberSync) refreshMembers(changed map[string]serf.Member) []serf.Membe
 			continue
 		}
 		delete(m.lastSeenMembers, name)
-		if member.Status == serf.StatusFailed && m.checkOwnGossip() != nil {
-			continue
+		if member.mayHaveFailed && m.checkOwnGossip() != nil {
+			continue // the member may be healthy, and this server cut off. checkMissing handles the node later
 		}
-		member.Status = serf.StatusLeft
-		list = append(list, member)
+		member.lastSeen.Status = serf.StatusLeft
+		list = append(list, member.lastSeen)
 	}
 	return list
 }
@@ -261,8 +267,8 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 			m.refuseForeign(member, err)
 			return true
 		}
-		// If addServer fails for a server that is in the catalog, the catalog entry stays as it is. Gossip alone must not
-		// change it, because gossip can be forged.
+		// Every live member gets a node, even a server that could not be added. That is harmless, because only servers in the Raft
+		// configuration get the service "consul". But after an error, an existing node stays as it is: the gossip may be forged.
 		if err == nil || m.catalogEntryOf(member.Name).node == nil {
 			err = errors.Join(err, m.registerAlive(ctx, member))
 		}

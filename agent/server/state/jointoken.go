@@ -88,7 +88,12 @@ func (w *Write) JoinTokenCreate(idx uint64, t *wire.JoinToken) error {
 	if len(tokens) >= maxJoinTokens {
 		retention = 0
 	}
-	removable := slices.DeleteFunc(slices.Clone(tokens), func(old *wire.JoinToken) bool { return !old.Expires.Add(retention).Before(t.Created) })
+	var removable []*wire.JoinToken
+	for _, old := range tokens {
+		if old.Expires.Add(retention).Before(t.Created) {
+			removable = append(removable, old)
+		}
+	}
 	if len(tokens)-len(removable) >= maxJoinTokens {
 		return fmt.Errorf("there are already %d join tokens: revoke those that nobody needs (see lictor join-token list)", len(tokens))
 	}
