@@ -20,7 +20,6 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -28,9 +27,6 @@ import (
 	"testing"
 	"time"
 
-	// Binary builds the program from it. Without this import go test would not know that
-	// an old result is void once the program has changed.
-	_ "lictor/command"
 	"lictor/test/harness/expect"
 	"lictor/test/harness/logreader"
 )
@@ -72,42 +68,12 @@ func Poll(what string, ok func() error) error {
 // stop is an error that makes waiting on pointless.
 type stop struct{ error }
 
-var (
-	buildOnce sync.Once
-	buildDir  string
-	buildErr  error
-)
-
-// Binary builds the program, once in a test run and under the race detector
-// if the test is, and returns the folder that holds it. Main removes it. Where
-// LICTOR_TEST_BIN names a folder, the program in it is tested instead: one that
-// is going to be shipped, say.
-func Binary() (string, error) {
-	if dir := os.Getenv("LICTOR_TEST_BIN"); dir != "" {
-		return dir, nil
-	}
-	buildOnce.Do(func() {
-		if buildDir, buildErr = os.MkdirTemp("", "lictor-bin-"); buildErr != nil {
-			return
-		}
-		args := []string{"build", "-o", filepath.Join(buildDir, "lictor")}
-		if Race {
-			args = append(args, "-race")
-		}
-		out, err := exec.Command("go", append(args, "lictor")...).CombinedOutput()
-		if err != nil {
-			buildErr = fmt.Errorf("build lictor: %w\n%s", err, out)
-		}
-	})
-	return buildDir, buildErr
-}
-
 // Main is for TestMain: it runs the tests and removes the program.
 func Main(m *testing.M) int {
 	go heart.beat()
 	defer func() {
-		if buildDir != "" {
-			os.RemoveAll(buildDir)
+		if built.dir != "" {
+			os.RemoveAll(built.dir)
 		}
 	}()
 	return m.Run()
