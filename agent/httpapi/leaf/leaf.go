@@ -113,7 +113,7 @@ func (c *Certs) Get(ctx context.Context, r Request) (*Cert, error) {
 }
 
 // getOrRenew returns the certificate of a service, and renews it first if it is due. If the renewal fails while the old certificate is
-// still valid, getOrRenew returns the old certificate, and tries again after retryPause.
+// still valid, getOrRenew returns the old certificate, and tries again after retryPause, or when that certificate expires.
 func (c *Certs) getOrRenew(ctx context.Context, service, token string) (*entry, error) {
 	now := time.Now()
 	c.mu.Lock()
@@ -135,7 +135,7 @@ func (c *Certs) getOrRenew(ctx context.Context, service, token string) (*entry, 
 			jitter := rand.N(half/4 + 1)
 			next.cert, next.renewAt = cert, now.Add(half+jitter)
 		case old != nil && now.Before(old.cert.ValidBefore):
-			next.cert, next.renewAt = old.cert, now.Add(retryPause)
+			next.cert, next.renewAt = old.cert, now.Add(min(retryPause, old.cert.ValidBefore.Sub(now)))
 		default:
 			return nil, err
 		}

@@ -114,6 +114,29 @@ func TestCertificateOutlivesTheServers(t *testing.T) {
 	})
 }
 
+// A renewal that fails shortly before the expiry does not keep the certificate in use after it.
+func TestExpiredCertificateIsNeverReturned(t *testing.T) {
+	for _, left := range []time.Duration{time.Second, 30 * time.Second, time.Minute, time.Hour} {
+		for _, serversReturn := range []bool{false, true} {
+			synctest.Test(t, func(t *testing.T) {
+				s := &servers{}
+				c := leaf.New(leaf.Config{Datacenter: "dc1", RPC: s.rpc})
+				first := get(t, c, "web", 0, 0)
+				s.down.Store(true)
+				time.Sleep(life - left)
+				get(t, c, "web", 0, 0)
+				s.down.Store(!serversReturn)
+				time.Sleep(left)
+				cert, err := c.Get(t.Context(), leaf.Request{Service: "web"})
+				if cert == first || serversReturn != (err == nil) {
+					t.Errorf("renewal failed %s before the expiry, servers return: %v: expired certificate: %v, error: %v",
+						left, serversReturn, cert == first, err)
+				}
+			})
+		}
+	}
+}
+
 // Every user of the machine can ask for any name. That must not fill the memory.
 func TestManyNamesNeedLittleMemory(t *testing.T) {
 	t.Parallel()
