@@ -40,9 +40,9 @@ const (
 )
 
 // Keyring runs an operation on all members of the pool: list, install, use or remove. key is in base64, and not needed for
-// list. relay is Serf's relay factor: how many other members pass on each answer. Keyring waits at most for the time of two
-// queries. Before it removes a key, it also lists the keys, and refuses if a member still encrypts with that key. It always
-// returns a result, even with an error; the result then names the members that failed.
+// list. relay is Serf's relay factor: how many other members pass on each answer. An operation waits at most for the time of
+// two queries. To remove a key takes two operations: Keyring first lists the keys, and refuses if a member still encrypts with that
+// key. Keyring always returns a result, even with an error; the result then names the members that failed.
 func (p *Pool) Keyring(op, key string, relay uint8) (*KeyResult, error) {
 	if keyQueries[op] == "" {
 		return &KeyResult{}, fmt.Errorf("gossip: no keyring operation %.32q", op)

@@ -64,7 +64,8 @@ type Peer struct {
 	// AddrRole is the role of the gossip member at the peer's address. If it is set, it takes precedence over Identity.Role. It is
 	// set only in two cases:
 	//   - verify_incoming is off, and the peer has no certificate that names a role.
-	//   - The peer's certificate lets the address decide, and permits this role (see tlsutil.Identity.At).
+	//   - The peer's certificate lets the address decide, and permits this role (see tlsutil.Identity.At). An example is a
+	//     certificate with only a host name, at the address of a client agent.
 	AddrRole tlsutil.Role
 	// Unasked is true if the settings do not ask the peer to prove its role. There are two cases:
 	//   - verify_incoming is off and gossip accepts plaintext, so any host can become a member.
@@ -101,8 +102,8 @@ type remoteKey struct{}
 // this datacenter. Forwarding it again could cause a loop when servers disagree about where a datacenter is.
 func FromRemote(ctx context.Context) bool { return ctx.Value(remoteKey{}) != nil }
 
-// Classes returns the access classes that the peer belongs to. If the peer's certificate names a role, the address adds only
-// the roles that tlsutil.Identity.At permits.
+// Classes returns the access classes that the peer belongs to. They follow from one role: AddrRole if it is set, and otherwise the
+// role in the certificate. Classes need not compare the two, because AddrRole is set only to a role that the certificate permits.
 func (p Peer) Classes() wire.Access {
 	if p.Local {
 		return wire.AllowServer
@@ -112,7 +113,7 @@ func (p Peer) Classes() wire.Access {
 	}
 	class := classOf[p.role()]
 	if p.Identity.Role == tlsutil.RoleCLI {
-		// A client agent that runs with an operator's certificate belongs to both classes.
+		// An operator's certificate keeps its class even if AddrRole has replaced its role, as for a client agent that runs with it.
 		return class | wire.AllowCLI
 	}
 	if p.Identity.Role != tlsutil.RoleNone {
