@@ -39,12 +39,14 @@ func (b *builder) autoEncrypt(c *Config) {
 	if clientWantsCert {
 		rpc.VerifyOutgoing = true // as in Consul, auto_encrypt.tls implies verify_outgoing
 	}
+	// The agent starts in spite of this fault, so it must not take the place of one of the checks below.
+	if a.AllowTLS && !c.Node.Server {
+		b.faultAndReset(allowKey, "is for servers only")
+		a.AllowTLS = false
+	}
 	switch {
 	case a.TLS && c.Node.Server:
 		b.errorf("%s is for client agents only", b.keyAt(tlsKey))
-	case a.AllowTLS && !c.Node.Server:
-		b.faultAndReset(allowKey, "is for servers only")
-		a.AllowTLS = false
 	case a.TLS && b.boolean("auto_config.enabled", false):
 		b.errorf("%s and \"auto_config.enabled\" cannot be used together", b.keyAt(tlsKey))
 	case a.TLS && !hasCA:
