@@ -31,6 +31,22 @@ func (n *Node) IsEmpty() bool {
 // hasEntries reports whether Raft has any entry, in the log or in a snapshot. If so, this server belongs to a cluster.
 func (n *Node) hasEntries() bool { return n.raft.LastIndex() > 0 }
 
+// bootstrapTerm is the term of the entry that a bootstrap writes. The first election has the next term.
+const bootstrapTerm = 1
+
+// undoPartialBootstrap resets the stored term if a bootstrap has stored its term, but has failed or crashed before it could store its
+// entry. Raft refuses to bootstrap a server that has a term, so that server would never create its cluster.
+//
+// It is safe to lower this term, because no election takes place in it: the server has neither voted nor followed a leader.
+func (n *Node) undoPartialBootstrap() error {
+	// A store without a term may return an error. If the term cannot be read for another reason, the start of Raft reports that.
+	term, _ := n.store.stable.GetUint64([]byte(currentTermKey))
+	if term != bootstrapTerm || !n.IsEmpty() {
+		return nil
+	}
+	return n.store.stable.SetUint64([]byte(currentTermKey), 0)
+}
+
 // isImmediate reports whether the server bootstraps its cluster during Start, because it has no other servers to ask.
 func (b Bootstrap) isImmediate() bool { return b.Alone && b.Servers == nil }
 

@@ -156,3 +156,47 @@ func TestAFailedBootstrapStopsTheStart(t *testing.T) {
 		}
 	})
 }
+
+// A bootstrap has two writes: the term, and the entry with the first configuration. If either fails, the next start repeats the bootstrap.
+func TestBootstrapIsRepeatedAfterAFailedWrite(t *testing.T) {
+	t.Parallel()
+	for _, failing := range []string{"CurrentTerm", "entries"} {
+		for _, mode := range []string{"during the start", "alone, after asking", "with bootstrap_expect"} {
+			t.Run(failing+", "+mode, func(t *testing.T) {
+				t.Parallel()
+				synctest.Test(t, func(t *testing.T) {
+					nw, dir := newNetwork(t), t.TempDir()
+					bootstraps, others := alone, []*server(nil)
+					switch mode {
+					case "alone, after asking":
+						bootstraps = nw.bootstraps(1)
+					case "with bootstrap_expect":
+						bootstraps = nw.bootstraps(2)
+						others = append(others, nw.start("b", t.TempDir(), bootstraps))
+					}
+					var disk badDisk
+					var hasFailed atomic.Bool
+					disk.failIf(func(write string) bool {
+						fails := write == failing
+						hasFailed.CompareAndSwap(false, fails)
+						return fails
+					})
+					first, err := nw.open("a", dir, func(c *consensus.Config) {
+						bootstraps(c)
+						disk.use(c)
+					})
+					if err == nil {
+						// The server runs, and retries the write. The copy is what a crash at this moment leaves behind.
+						expect.Eventually(t, "the failed write", hasFailed.Load)
+						dir = copyTree(t, dir)
+						nw.isolate(first, true)
+						disk.heal()
+						expect.Eventually(t, "the end of the bootstrap", func() bool { return !first.IsEmpty() })
+						nw.stop(first)
+					}
+					leader(t, append(others, nw.start("a", dir, bootstraps))...).put(t, "x")
+				})
+			})
+		}
+	}
+}

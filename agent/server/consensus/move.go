@@ -319,7 +319,7 @@ func (m *move) matchBounds() error {
 // copyTermAndVote copies the values that Raft keeps beside the log. The two stores encode numbers differently.
 func (m *move) copyTermAndVote() error {
 	return errors.Join(
-		copyValue("CurrentTerm", m.bolt.GetUint64, m.target.SetUint64),
+		copyValue(currentTermKey, m.bolt.GetUint64, m.target.SetUint64),
 		copyValue(voteTermKey, m.bolt.GetUint64, m.target.SetUint64),
 		copyValue(voteCandidateKey, m.bolt.Get, m.target.Set),
 	)

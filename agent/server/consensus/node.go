@@ -187,6 +187,9 @@ func (n *Node) start(rc *raft.Config) (err error) {
 	if err := n.store.recoverPeers(rc, n.machine, n.trans); err != nil {
 		return err
 	}
+	if err := n.undoPartialBootstrap(); err != nil {
+		return fmt.Errorf("consensus: undo a bootstrap that did not finish: %w", err)
+	}
 	if n.cfg.Bootstrap.isImmediate() {
 		servers := raft.Configuration{Servers: []raft.Server{n.self()}}
 		err := raft.BootstrapCluster(rc, n.store.logs, n.store.stable, n.store.snaps, n.trans, servers)

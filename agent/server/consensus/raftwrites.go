@@ -81,8 +81,9 @@ func (w *raftWrites) DeleteRange(first, last uint64) error {
 	})
 }
 
-// The keys under which Raft stores a vote.
+// The keys under which Raft stores its current term and its vote.
 const (
+	currentTermKey   = "CurrentTerm"
 	voteTermKey      = "LastVoteTerm"
 	voteCandidateKey = "LastVoteCand"
 )

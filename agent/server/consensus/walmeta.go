@@ -41,7 +41,7 @@ const listKey = ""
 const rebuildDir = "rebuild"
 
 // stableKeys are the keys under which Raft stores the term and the vote.
-var stableKeys = []string{"CurrentTerm", voteTermKey, voteCandidateKey}
+var stableKeys = []string{currentTermKey, voteTermKey, voteCandidateKey}
 
 // open reads the file.
 func (m *walMeta) open() error {
