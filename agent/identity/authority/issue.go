@@ -124,6 +124,16 @@ func NodeName(cert *x509.Certificate, role tlsutil.Role, dc, domain string) stri
 	return cmp.Or(IssuedName(cert, role, dc, domain), nameInDNS(cert, role, dc, domain))
 }
 
+// NameToKeep returns the node name for the certificate that a server issues to itself in place of old. That is the name by which a
+// revocation knows old, even if the server has been renamed to currentName since. A certificate of an earlier release may have no
+// node name, or have it only in lower case. Then the result is currentName.
+func NameToKeep(old *x509.Certificate, currentName, dc, domain string) string {
+	if name := NodeName(old, tlsutil.RoleServer, dc, domain); name != "" && !wire.SameName(name, currentName) {
+		return name
+	}
+	return currentName
+}
+
 // nameInDNS returns the node name that is a part of a DNS name, or "".
 func nameInDNS(cert *x509.Certificate, role tlsutil.Role, dc, domain string) string {
 	suffix := "." + role.String() + "." + dc + "." + domain

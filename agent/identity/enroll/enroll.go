@@ -89,7 +89,7 @@ func (a Agent) CreateCluster(o ClusterOptions) error {
 	if err != nil {
 		return err
 	}
-	key, cert, err := a.issue(ca, root, time.Time{}, o.Lifetime)
+	key, cert, err := a.issue(ca, root, a.Node, time.Time{}, o.Lifetime)
 	if err != nil {
 		return err
 	}
@@ -103,8 +103,11 @@ func (a Agent) CreateCluster(o ClusterOptions) error {
 	return a.save(m, key, &settings{NodeName: a.ChosenNode, BootstrapExpect: 1})
 }
 
-// issue returns a new key, and a certificate that this server issues to itself. since is the join time; the zero time means now.
-func (a Agent) issue(ca *authority.Authority, root *wire.CARoot, since time.Time, lifetime time.Duration) (key, cert []byte, err error) {
+// issue returns a new key, and a certificate that this server issues to itself under the name node. since is the join time; the zero
+// time means now.
+func (a Agent) issue(
+	ca *authority.Authority, root *wire.CARoot, node string, since time.Time, lifetime time.Duration,
+) (key, cert []byte, err error) {
 	key, request, err := tlsutil.NewRequest()
 	if err != nil {
 		return nil, nil, err
@@ -113,7 +116,7 @@ func (a Agent) issue(ca *authority.Authority, root *wire.CARoot, since time.Time
 	if err != nil {
 		return nil, nil, err
 	}
-	server := authority.Member{Role: tlsutil.RoleServer, Datacenter: a.Datacenter, Domain: a.Domain, Node: a.Node, Since: since}
+	server := authority.Member{Role: tlsutil.RoleServer, Datacenter: a.Datacenter, Domain: a.Domain, Node: node, Since: since}
 	cert, err = ca.Issue(root, pub, server, lifetime)
 	return key, cert, err
 }

@@ -113,9 +113,11 @@ func (a Agent) IssueSelf(lifetime time.Duration) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	// As in every renewal, the new certificate keeps the time at which the server has joined. With a later time, a revocation of this
-	// server would no longer apply.
-	key, cert, err := a.issue(ca, root, tlsutil.MemberSince(oldCerts[0]), lifetime)
+	// As in every renewal, the new certificate keeps the node name and the time at which the server has joined. With another name or
+	// a later time, a revocation of this server would no longer apply.
+	old := oldCerts[0]
+	node := authority.NameToKeep(old, a.Node, a.Datacenter, a.Domain)
+	key, cert, err := a.issue(ca, root, node, tlsutil.MemberSince(old), lifetime)
 	if err != nil {
 		return false, err
 	}

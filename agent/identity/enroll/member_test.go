@@ -14,15 +14,18 @@ import (
 )
 
 // A revocation applies to the certificate that a server issues to itself if, and only if, it applied to the expired certificate.
-func TestIssueSelfKeepsJoinTime(t *testing.T) {
+func TestIssueSelfKeepsRevocations(t *testing.T) {
 	t.Parallel()
 	for name, row := range map[string]struct {
 		joinedAfter time.Duration // relative to the revocation; 0 means that the server has created the cluster
+		nodeName    string        // the name in the server's configuration when its certificate has expired
 		wantRevoked bool
 	}{
-		"the first server":                  {0, true},
-		"joined before the revocation":      {-time.Second, true},
-		"joined again after the revocation": {time.Nanosecond, false},
+		"the first server":                  {0, "s1", true},
+		"the first server, renamed":         {0, "renamed", true},
+		"joined before the revocation":      {-time.Second, "s1", true},
+		"joined before it, renamed":         {-time.Second, "renamed", true},
+		"joined again after the revocation": {time.Nanosecond, "s1", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -38,6 +41,7 @@ func TestIssueSelfKeepsJoinTime(t *testing.T) {
 					must(t, os.WriteFile(a.CertFile(), slices.Concat(pair.Cert, pair.Key), tlsutil.KeyMode))
 				}
 				time.Sleep(48 * time.Hour)
+				a.Node = row.nodeName
 				if issued, err := a.IssueSelf(time.Hour); !issued || err != nil {
 					t.Fatalf("%t, %v", issued, err)
 				}

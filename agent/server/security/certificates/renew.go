@@ -115,8 +115,8 @@ func (iss *Issuer) reissue(peer rpc.Peer, req *wire.RenewRequest) (*wire.Members
 	}
 	identity.Node = authority.IssuedName(peer.Presented[0], identity.Role, identity.Datacenter, identity.Domain)
 	if identity.Node == "" && peer.Local {
-		// This server renews its own certificate (RenewSelf). An earlier release may have issued it without the node name.
-		identity.Node = iss.cfg.LAN.LocalMember().Name
+		// This server renews its own certificate (RenewSelf). An earlier release may have issued it without a SPIFFE ID.
+		identity.Node = authority.NameToKeep(peer.Presented[0], iss.cfg.LAN.LocalMember().Name, identity.Datacenter, identity.Domain)
 	}
 	if identity.Node == "" {
 		return nil, errHandMade
