@@ -325,7 +325,8 @@ func createCertificate(
 }
 
 // Renew issues a new certificate with the same key, subject, names and restrictions as oldCert, but with a new serial
-// number and new dates. If ca.Cert is a chain of several certificates, the result includes that chain without its root.
+// number and new dates. The result includes the intermediate CAs between the new certificate and its root, as far as
+// ca.Cert and oldCert have them.
 func Renew(ca *Pair, oldCert []byte, days int) ([]byte, error) {
 	certs, err := ParseCertificates(oldCert)
 	if err != nil {
@@ -345,14 +346,23 @@ func Renew(ca *Pair, oldCert []byte, days int) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(caCerts) > 1 {
-		for _, c := range caCerts {
-			if !isSelfSigned(c) {
-				renewed = append(renewed, encode("CERTIFICATE", c.Raw)...)
-			}
+	for _, c := range extendChain(caCerts, certs[1:]) {
+		if !isSelfSigned(c) {
+			renewed = append(renewed, encode("CERTIFICATE", c.Raw)...)
 		}
 	}
 	return renewed, nil
+}
+
+// extendChain appends the candidates that continue a chain of CAs towards its root. In both lists, a CA stands before its issuer.
+func extendChain(chain, candidates []*x509.Certificate) []*x509.Certificate {
+	for _, candidate := range candidates {
+		last := chain[len(chain)-1]
+		if !isSelfSigned(last) && last.CheckSignatureFrom(candidate) == nil {
+			chain = append(chain, candidate)
+		}
+	}
+	return chain
 }
 
 // MakeDev creates a CA and a server certificate for an agent with -dev. It discards the

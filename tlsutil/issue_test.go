@@ -1,6 +1,9 @@
 package tlsutil
 
 import (
+	"bytes"
+	"encoding/pem"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -40,4 +43,48 @@ func TestRenewRefusesCAs(t *testing.T) {
 	if _, err := Renew(root, chain, 1); err != nil {
 		t.Errorf("a server's certificate, followed by its CA: %v", err)
 	}
+}
+
+// A renewed certificate has the intermediate CAs that lead to the root, whether they were in the CA's file or in the old certificate's.
+func TestRenewKeepsTheChain(t *testing.T) {
+	t.Parallel()
+	root := mustCA(t)
+	upper := caFor(t, root, "upper", always)
+	lower := caFor(t, upper, "lower", always)
+	unrelated := caFor(t, mustCA(t), "unrelated", always)
+	for name, row := range map[string]struct {
+		caFile   []*Pair // the first one signs
+		oldChain []*Pair // what follows the old certificate
+		want     []*Pair // what follows the new one
+	}{
+		"a root":                            {[]*Pair{root}, nil, nil},
+		"a root in both files":              {[]*Pair{root}, []*Pair{root}, nil},
+		"an intermediate with its root":     {[]*Pair{upper, root}, nil, []*Pair{upper}},
+		"an intermediate in both files":     {[]*Pair{upper}, []*Pair{upper}, []*Pair{upper}},
+		"an intermediate that peers trust":  {[]*Pair{upper}, nil, []*Pair{upper}},
+		"two intermediates in the CA file":  {[]*Pair{lower, upper, root}, []*Pair{lower, upper}, []*Pair{lower, upper}},
+		"the upper one only in the old one": {[]*Pair{lower}, []*Pair{lower, upper, root}, []*Pair{lower, upper}},
+		"the chain of another CA":           {[]*Pair{lower}, []*Pair{unrelated}, []*Pair{lower}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			signer := &Pair{Cert: certsOf(row.caFile), Key: row.caFile[0].Key}
+			old := slices.Concat(mustIssue(t, row.caFile[0], RoleServer, "dc1").Cert, certsOf(row.oldChain))
+			renewed, err := Renew(signer, old, 1)
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, chain := pem.Decode(renewed)
+			if !bytes.Equal(chain, certsOf(row.want)) {
+				t.Errorf("the chain is\n%s\nwant\n%s", chain, certsOf(row.want))
+			}
+		})
+	}
+}
+
+// certsOf returns the certificates of pairs as the text of one file.
+func certsOf(pairs []*Pair) (file []byte) {
+	for _, p := range pairs {
+		file = append(file, p.Cert...)
+	}
+	return file
 }
