@@ -96,6 +96,11 @@ func TestFullDisk(t *testing.T) {
 		}
 		return nil
 	})
+	// The guides wait for "Healthy: true" before they stop the next server.
+	b, err := a.Get("/v1/operator/autopilot/state")
+	if state := string(b); err != nil || strings.Count(state, `"Healthy":false`) != 2 {
+		t.Errorf("the state of autopilot should call the cluster and its server unhealthy: %s, %v", state, err)
+	}
 	harness.WantLog(t, a, 0, `disk of data_dir is nearly full`)
 
 	harness.Must(t, os.Remove(full))

@@ -168,14 +168,14 @@ func (c *Operator) ServerHealth(ctx context.Context, _ *wire.DCSpecificRequest, 
 	}
 	*reply = wire.AutopilotHealth{Healthy: state.Healthy, FailureTolerance: state.FailureTolerance, Servers: []wire.AutopilotServerHealth{}}
 	for _, s := range state.Servers {
-		room := c.l.rooms.get(s.Server.ID)
-		reply.Healthy = reply.Healthy && room == consensus.RoomEnough
+		diskFull := c.l.rooms.isFull(s.Server.ID)
+		reply.Healthy = reply.Healthy && !diskFull
 		reply.Servers = append(reply.Servers, wire.AutopilotServerHealth{
 			ID: string(s.Server.ID), Name: s.Server.Name, Address: string(s.Server.Address),
 			SerfStatus: serfStatus[s.Server.NodeStatus], Version: s.Server.Version, Leader: s.State == autopilot.RaftLeader,
 			LastContact: max(s.Stats.LastContact, 0), LastTerm: s.Stats.LastTerm, LastIndex: s.Stats.LastIndex,
-			Healthy: s.Health.Healthy && room == consensus.RoomEnough, Voter: s.HasVotingRights(),
-			StableSince: s.Health.StableSince.UTC().Truncate(time.Second), DiskFull: room != consensus.RoomEnough,
+			Healthy: s.Health.Healthy && !diskFull, Voter: s.HasVotingRights(),
+			StableSince: s.Health.StableSince.UTC().Truncate(time.Second), DiskFull: diskFull,
 		})
 	}
 	slices.SortFunc(reply.Servers, func(a, b wire.AutopilotServerHealth) int { return strings.Compare(a.ID, b.ID) })
@@ -200,10 +200,12 @@ func (c *Operator) AutopilotState(ctx context.Context, _ *wire.DCSpecificRequest
 		if _, node := c.l.state().Node(nil, s.Server.Name); node != nil {
 			maps.Copy(meta, node.Meta)
 		}
+		diskFull := c.l.rooms.isFull(id)
+		reply.Healthy = reply.Healthy && !diskFull
 		reply.Servers[string(id)] = &wire.AutopilotServerState{
 			ID: string(id), Name: s.Server.Name, Address: string(s.Server.Address), NodeStatus: string(s.Server.NodeStatus),
 			Version: s.Server.Version, LastContact: max(s.Stats.LastContact, 0), LastTerm: s.Stats.LastTerm, LastIndex: s.Stats.LastIndex,
-			Healthy: s.Health.Healthy, StableSince: s.Health.StableSince.UTC().Truncate(time.Second),
+			Healthy: s.Health.Healthy && !diskFull, StableSince: s.Health.StableSince.UTC().Truncate(time.Second),
 			Status: string(s.State), Meta: meta, NodeType: string(s.Server.NodeType),
 		}
 	}

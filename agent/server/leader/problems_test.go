@@ -21,11 +21,11 @@ func wantProblems(t *testing.T, problems wire.Problems, want, says string) {
 	var got []string
 	var texts string
 	for _, p := range problems.Sorted() {
-		votersLowOnRoom, text := strings.TrimSpace(string(p.Kind)+" "+p.Node), p.Text+" "+p.Advice+" "+p.Detail+"\n"
+		label, text := strings.TrimSpace(string(p.Kind)+" "+p.Node), p.Text+" "+p.Advice+" "+p.Detail+"\n"
 		if p.StopsWrites {
-			votersLowOnRoom += "!"
+			label += "!"
 		}
-		got, texts = append(got, votersLowOnRoom), texts+text
+		got, texts = append(got, label), texts+text
 		for _, name := range []string{"s1", "s2", "s3"} {
 			listed := p.Node == name || slices.Contains(p.Others, name)
 			if strings.Contains(text, name) && !listed {

@@ -56,6 +56,9 @@ func (r *rooms) get(id raft.ServerID) consensus.Room {
 	return r.byServer[id]
 }
 
+// isFull reports whether a server has reported too little room. Such a server does not count as healthy.
+func (r *rooms) isFull(id raft.ServerID) bool { return r.get(id) != consensus.RoomEnough }
+
 // recompute computes the room of the cluster from the room of the voters. self is the id of this server.
 func (r *rooms) recompute(self raft.ServerID, servers map[raft.ServerID]*autopilot.ServerState) {
 	r.mu.Lock()
