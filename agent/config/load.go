@@ -25,6 +25,8 @@ type env struct {
 	// mayBeOtherMachine is set if the configuration may be for another machine, with other
 	// addresses. Addresses that do not fit this machine are then warnings, not errors.
 	mayBeOtherMachine bool
+	// skipsMembership is set if the membership file in data_dir is not read.
+	skipsMembership bool
 }
 
 func realEnv() env {
@@ -54,7 +56,15 @@ func Load(f Flags) (*Config, error) { return load(f, realEnv()) }
 // "json", "hcl", or "" to infer it from the file names.
 func LoadPaths(paths []string, format string) (*Config, error) {
 	e := realEnv()
-	e.mayBeOtherMachine = true
+	e.mayBeOtherMachine, e.skipsMembership = true, true // the membership file of another machine is not here
+	return load(Flags{Paths: paths, Format: format}, e)
+}
+
+// LoadPathsAsMember is like LoadPaths, but adds the settings that the agent got from its cluster. They are in the membership file in
+// data_dir, which only the agent's user may read.
+func LoadPathsAsMember(paths []string, format string) (*Config, error) {
+	e := realEnv()
+	e.mayBeOtherMachine = true // the agent may get its addresses from flags
 	return load(Flags{Paths: paths, Format: format}, e)
 }
 
@@ -66,7 +76,7 @@ func load(f Flags, e env) (*Config, error) {
 	if format != "" && format != "json" && format != "hcl" {
 		return nil, fmt.Errorf("flag -config-format must be \"hcl\" or \"json\", not %.64q", f.Format)
 	}
-	p := &problems{faultsAreErrors: e.mayBeOtherMachine} // true only for LoadPaths
+	p := &problems{faultsAreErrors: e.mayBeOtherMachine} // true only for LoadPaths and LoadPathsAsMember
 	user := newObject(place{file: "flags"})              // what the files and the flags say
 	const listFlags, otherFlags = true, false
 	p.mergeSource(user, f.tree(listFlags))
@@ -138,10 +148,10 @@ func (p *problems) finish(src sources) (*Config, error) {
 	if src.devMember {
 		p.mergeSource(root, builtIn(devMemberHCL))
 	}
-	// A -dev agent that joins no other agent has no data directory, and the membership file of another machine is not here.
+	// A -dev agent that joins no other agent has no data directory.
 	standaloneDev := src.dev && !src.devMember
 	var m membership
-	if !standaloneDev && !src.env.mayBeOtherMachine {
+	if !standaloneDev && !src.env.skipsMembership {
 		m = p.mergeMembership(root, user)
 	}
 	if src.devMember && root.get("retry_join") == nil && user.get("retry_join") == nil {

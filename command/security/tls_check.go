@@ -84,7 +84,7 @@ func (c *tlsCheck) run(in *cli.Invocation) int {
 	case c.format != "" && c.format != "hcl" && c.format != "json":
 		return in.Misuse("-config-format must be either 'hcl' or 'json'")
 	}
-	probe, err := c.loadConfig(in.Args[0])
+	probe, err := c.loadConfig(in, in.Args[0])
 	if err != nil {
 		return in.Fail("Error: %s", err)
 	}
@@ -139,7 +139,7 @@ func stricterSettings(r rpc.ProbeResult) string {
 }
 
 // loadConfig returns the settings for the test: those of the configuration, changed by the flags. It also sets c.autoEncrypt.
-func (c *tlsCheck) loadConfig(addr string) (rpc.ProbeConfig, error) {
+func (c *tlsCheck) loadConfig(in *cli.Invocation, addr string) (rpc.ProbeConfig, error) {
 	tc := tlsutil.Config{Datacenter: "dc1", Domain: "consul"}
 	probe := rpc.ProbeConfig{ServerName: c.serverName, Datacenter: strings.ToLower(c.dc), HTTPS: c.https, Timeout: c.timeout}
 	port := serverPort
@@ -147,7 +147,7 @@ func (c *tlsCheck) loadConfig(addr string) (rpc.ProbeConfig, error) {
 		port = httpsPort
 	}
 	if len(c.paths) > 0 {
-		cfg, err := config.LoadPaths(c.paths, c.format)
+		cfg, err := c.loadAgentConfig(in)
 		if err != nil {
 			return probe, err
 		}
@@ -183,6 +183,22 @@ func (c *tlsCheck) loadConfig(addr string) (rpc.ProbeConfig, error) {
 	}
 	probe.Addr, err = withPort(addr, port)
 	return probe, err
+}
+
+// loadAgentConfig returns the configuration that the agent runs with: its files, and what its cluster gave it when it joined or
+// during "lictor secure". If the second part cannot be read, loadAgentConfig warns, and returns the settings of the files.
+func (c *tlsCheck) loadAgentConfig(in *cli.Invocation) (*config.Config, error) {
+	cfg, memberErr := config.LoadPathsAsMember(c.paths, c.format)
+	if memberErr == nil {
+		return cfg, nil
+	}
+	cfg, err := config.LoadPaths(c.paths, c.format)
+	if err != nil {
+		return nil, err
+	}
+	in.UI.Warn(cli.EscapeText(fmt.Sprintf("The test leaves out the certificate and the settings that the agent may have from its "+
+		"cluster: %s\nTo include them, run this command as the agent's user.", memberErr)))
+	return cfg, nil
 }
 
 // applyFileFlags replaces the CA, the certificate and the key in tc with the files that the flags name, for both RPC and HTTPS.

@@ -3,13 +3,18 @@ package security
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
+	"lictor/agent/config"
+	"lictor/agent/identity/enroll"
 	"lictor/command/clitest"
+	"lictor/gossip"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -175,5 +180,43 @@ func TestInspectSkipsKeys(t *testing.T) {
 	got := clitest.Run(t, nil, nil, append([]string{"tls", "cert", "inspect", "-days", "30"}, all...)...)
 	if got.Status != 0 || got.ErrOut != "" || strings.Count(got.Out, "a private key: skipped") != 2 || strings.Count(got.Out, "Serial:") != 2 {
 		t.Errorf("%+v", got)
+	}
+}
+
+// An agent has the certificate and the settings that its cluster gave it in data_dir, and not in its configuration files.
+func TestTLSCheckAsAMember(t *testing.T) {
+	t.Chdir(t.TempDir())
+	self := enroll.Agent{DataDir: "data", Node: "s1", Server: true, Datacenter: "dc1", Domain: "consul"}
+	if err := self.CreateCluster(enroll.ClusterOptions{GossipKey: gossip.NewKey(), Lifetime: time.Hour}); err != nil {
+		t.Fatal(err)
+	}
+	strict := rpcPort(t, tlsutil.Stanza{
+		CAFile: filepath.Join("data", "authority", "roots.pem"), CertFile: self.CertFile(), KeyFile: self.CertFile(),
+		VerifyIncoming: true, VerifyOutgoing: true, VerifyServerHostname: true,
+	})
+	plain := rpcPort(t, tlsutil.Stanza{})
+	// A folder in the place of the membership file stands for a file that the user may not read. Root may read every file.
+	if err := os.MkdirAll(config.MembershipFile("unreadable"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for _, row := range []struct {
+		name, dataDir, addr string
+		status              int
+		errOut              string
+	}{
+		{"a member with a strict server", "data", strict, 0, ""},
+		{"a member with a plaintext server", "data", plain, 2, "it does not support TLS"},
+		{"no member", "empty", strict, 2, "it refuses plaintext"},
+		{"a data_dir that cannot be read", "unreadable", plain, 0, "as the agent's user"},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			if err := os.WriteFile("agent.hcl", fmt.Appendf(nil, "server = true\ndata_dir = %q\n", row.dataDir), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			got := clitest.Run(t, nil, nil, "tls", "check", "-config-file=agent.hcl", row.addr)
+			if got.Status != row.status || !strings.Contains(got.ErrOut, row.errOut) {
+				t.Errorf("status %d, want %d and %q\n%s\n%s", got.Status, row.status, row.errOut, got.Out, got.ErrOut)
+			}
+		})
 	}
 }
