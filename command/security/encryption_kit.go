@@ -96,6 +96,11 @@ func (k *kit) run(in *cli.Invocation) int {
 	if err := k.write(dir, agents); err != nil {
 		return in.Fail("%s", errors.Join(err, os.RemoveAll(dir)))
 	}
+	if refusing := k.agentsWithAnotherCA(agents); len(refusing) > 0 {
+		in.UI.Warn(fmt.Sprintf("==> WARNING: the certificates of this kit would be refused by %s with another CA, such as %s. "+
+			"Step 1 would split the cluster. Make the kit with the CA that the cluster uses (-ca and -key).",
+			plural.Count(len(refusing), "agent"), refusing[0]))
+	}
 	return in.Printf("==> Saved the files of %s in %s. Read %s next.",
 		plural.Count(len(agents), "agent"), dir, filepath.Join(dir, "README"))
 }
@@ -114,6 +119,22 @@ func checkKitAgents(rows []wire.EncryptionRow) error {
 		}
 	}
 	return nil
+}
+
+// agentsWithAnotherCA returns the names of the agents that verify their peers already, and are known not to trust the kit's CA.
+func (k *kit) agentsWithAnotherCA(agents []wire.EncryptionRow) (names []string) {
+	kitCA, err := tlsutil.CAFingerprint(k.ca.Cert)
+	if err != nil { // cannot happen after this CA has signed the certificates
+		return nil
+	}
+	for _, a := range agents {
+		verifiesPeers := a.RefusesRPC || tlsutil.ParsePosture(a.RPC) >= tlsutil.Sending
+		trusts := a.TrustsCA(kitCA) // nil if unknown
+		if verifiesPeers && trusts != nil && !*trusts {
+			names = append(names, a.Node)
+		}
+	}
+	return names
 }
 
 // keyInUse returns the gossip key that the agents encrypt with, or a new one if no agent has

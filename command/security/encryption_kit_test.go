@@ -91,3 +91,41 @@ func TestEncryptionKit(t *testing.T) {
 		}
 	}
 }
+
+// Step 1 replaces the certificate of an agent. Agents that verify their peers, and do not trust the kit's CA, would then refuse it.
+func TestEncryptionKitWarnsOfAnotherCA(t *testing.T) {
+	t.Chdir(t.TempDir())
+	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 10})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := tlsutil.SavePair("consul-agent-ca.pem", "consul-agent-ca-key.pem", ca); err != nil {
+		t.Fatal(err)
+	}
+	ours, err := tlsutil.CAFingerprint(ca.Cert)
+	if err != nil {
+		t.Fatal(err)
+	}
+	const other = "0011223344556677"
+	for name, test := range map[string]struct {
+		agent       wire.EncryptionRow
+		wantWarning bool
+	}{
+		"plain":                           {wire.EncryptionRow{RPC: "plain"}, false},
+		"ready, with another CA":          {wire.EncryptionRow{RPC: "ready", Trusts: []string{other}}, false},
+		"verify_incoming with another CA": {wire.EncryptionRow{RPC: "ready", RefusesRPC: true, Trusts: []string{other}}, true},
+		"sending, with another CA":        {wire.EncryptionRow{RPC: "sending", Trusts: []string{other}}, true},
+		"strict, with another CA":         {wire.EncryptionRow{RPC: "strict", Trusts: []string{other}}, true},
+		"strict, with both CAs":           {wire.EncryptionRow{RPC: "strict", Trusts: []string{other, ours}}, false},
+		"strict, with unknown CAs":        {wire.EncryptionRow{RPC: "strict"}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			test.agent.Node, test.agent.Datacenter = "s1", "dc1"
+			f := &clitest.FakeAgent{Status: &wire.EncryptionStatus{Rows: []wire.EncryptionRow{test.agent}}}
+			got := clitest.Run(t, f, nil, "encryption", "kit", filepath.Join(t.TempDir(), "kit"))
+			if warns := strings.Contains(got.ErrOut, "another CA"); got.Status != 0 || warns != test.wantWarning {
+				t.Errorf("status %d, %q; want a warning: %t", got.Status, got.ErrOut, test.wantWarning)
+			}
+		})
+	}
+}
