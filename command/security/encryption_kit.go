@@ -12,6 +12,7 @@ import (
 	"path"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
 	"lictor/command/cli"
@@ -96,10 +97,9 @@ func (k *kit) run(in *cli.Invocation) int {
 	if err := k.write(dir, agents); err != nil {
 		return in.Fail("%s", errors.Join(err, os.RemoveAll(dir)))
 	}
-	if refusing := k.agentsWithAnotherCA(agents); len(refusing) > 0 {
-		in.UI.Warn(fmt.Sprintf("==> WARNING: the certificates of this kit would be refused by %s with another CA, such as %s. "+
-			"Step 1 would split the cluster. Make the kit with the CA that the cluster uses (-ca and -key).",
-			plural.Count(len(refusing), "agent"), refusing[0]))
+	if conflict := k.conflictWithCAInUse(agents); conflict != "" {
+		in.UI.Warn("==> WARNING: step 1 would split the cluster, because agents verify certificates already, and " + conflict +
+			". Make the kit with the CA that the cluster uses (-ca and -key).")
 	}
 	return in.Printf("==> Saved the files of %s in %s. Read %s next.",
 		plural.Count(len(agents), "agent"), dir, filepath.Join(dir, "README"))
@@ -121,20 +121,29 @@ func checkKitAgents(rows []wire.EncryptionRow) error {
 	return nil
 }
 
-// agentsWithAnotherCA returns the names of the agents that verify their peers already, and are known not to trust the kit's CA.
-func (k *kit) agentsWithAnotherCA(agents []wire.EncryptionRow) (names []string) {
-	kitCA, err := tlsutil.CAFingerprint(k.ca.Cert)
+// conflictWithCAInUse returns why agents with and without the files of the kit would refuse each other, or "" if no reason is known.
+// Step 1 replaces both the certificate of an agent and the CAs that it trusts.
+func (k *kit) conflictWithCAInUse(agents []wire.EncryptionRow) string {
+	kitTrust, err := tlsutil.TrustIn(k.ca.Cert, k.ca.Cert)
 	if err != nil { // cannot happen after this CA has signed the certificates
-		return nil
+		return ""
 	}
+	verifiesPeers := func(a wire.EncryptionRow) bool { return a.RefusesRPC || tlsutil.ParsePosture(a.RPC) >= tlsutil.Sending }
+	if !slices.ContainsFunc(agents, verifiesPeers) {
+		return ""
+	}
+	isInKit := func(ca string) bool { return slices.Contains(kitTrust.CAs, ca) }
 	for _, a := range agents {
-		verifiesPeers := a.RefusesRPC || tlsutil.ParsePosture(a.RPC) >= tlsutil.Sending
-		trusts := a.TrustsCA(kitCA) // nil if unknown
-		if verifiesPeers && trusts != nil && !*trusts {
-			names = append(names, a.Node)
+		trustsKit := a.TrustsCA(kitTrust.Signer) // nil if unknown
+		if verifiesPeers(a) && trustsKit != nil && !*trustsKit {
+			return "the agent " + a.Node + " trusts only another CA"
+		}
+		kitTrustsAgent := isInKit(a.CA) || slices.ContainsFunc(a.OlderCAs, isInKit)
+		if a.CA != "" && !kitTrustsAgent {
+			return "the agent " + a.Node + " has a certificate from another CA"
 		}
 	}
-	return names
+	return ""
 }
 
 // keyInUse returns the gossip key that the agents encrypt with, or a new one if no agent has

@@ -92,7 +92,7 @@ func TestEncryptionKit(t *testing.T) {
 	}
 }
 
-// Step 1 replaces the certificate of an agent. Agents that verify their peers, and do not trust the kit's CA, would then refuse it.
+// Step 1 replaces the certificate and the CAs of an agent. In a cluster that verifies certificates, another CA would cut that agent off.
 func TestEncryptionKitWarnsOfAnotherCA(t *testing.T) {
 	t.Chdir(t.TempDir())
 	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 10})
@@ -112,11 +112,13 @@ func TestEncryptionKitWarnsOfAnotherCA(t *testing.T) {
 		wantWarning bool
 	}{
 		"plain":                           {wire.EncryptionRow{RPC: "plain"}, false},
-		"ready, with another CA":          {wire.EncryptionRow{RPC: "ready", Trusts: []string{other}}, false},
+		"ready, with another CA":          {wire.EncryptionRow{RPC: "ready", CA: other, Trusts: []string{other}}, false},
 		"verify_incoming with another CA": {wire.EncryptionRow{RPC: "ready", RefusesRPC: true, Trusts: []string{other}}, true},
 		"sending, with another CA":        {wire.EncryptionRow{RPC: "sending", Trusts: []string{other}}, true},
 		"strict, with another CA":         {wire.EncryptionRow{RPC: "strict", Trusts: []string{other}}, true},
-		"strict, with both CAs":           {wire.EncryptionRow{RPC: "strict", Trusts: []string{other, ours}}, false},
+		"strict, with both CAs":           {wire.EncryptionRow{RPC: "strict", CA: ours, Trusts: []string{other, ours}}, false},
+		"both CAs, signed by the other":   {wire.EncryptionRow{RPC: "strict", CA: other, Trusts: []string{other, ours}}, true},
+		"cross-signed by the kit's CA":    {wire.EncryptionRow{RPC: "strict", CA: other, OlderCAs: []string{ours}}, false},
 		"strict, with unknown CAs":        {wire.EncryptionRow{RPC: "strict"}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
