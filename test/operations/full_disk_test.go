@@ -161,6 +161,12 @@ func TestOneFullDisk(t *testing.T) {
 		}
 		return nil
 	})
+	// Without one of the other two servers, the cluster could not write.
+	for _, path := range []string{"/v1/operator/autopilot/health", "/v1/operator/autopilot/state"} {
+		if answer, err := b.Do(http.MethodGet, path, nil); !strings.Contains(string(answer), `"Healthy":false,"FailureTolerance":0`) {
+			t.Errorf("GET %s: %s, %v", path, answer, err)
+		}
+	}
 
 	harness.Must(t, os.Remove(full))
 	_, err := b.Do(http.MethodPut, "/v1/kv/last", []byte("x"))

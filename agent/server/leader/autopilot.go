@@ -81,11 +81,12 @@ func (p *pilot) AutopilotConfig() *autopilot.Config {
 // NotifyState implements autopilot.ApplicationIntegration. After each health check, it also judges anew whether the voters have enough
 // free disk space (rooms).
 func (p *pilot) NotifyState(s *autopilot.State) {
+	isHealthy, tolerance := p.l.rooms.clusterHealth(s)
 	healthy := float32(0)
-	if s.Healthy {
+	if isHealthy {
 		healthy = 1
 	}
-	metrics.SetGauge([]string{"autopilot", "failure_tolerance"}, float32(s.FailureTolerance))
+	metrics.SetGauge([]string{"autopilot", "failure_tolerance"}, float32(tolerance))
 	metrics.SetGauge([]string{"autopilot", "healthy"}, healthy)
 	p.l.rooms.recompute(raftID(p.l.cfg.NodeID), s.Servers)
 	signal(p.l.healthChecked)

@@ -166,10 +166,10 @@ func (c *Operator) ServerHealth(ctx context.Context, _ *wire.DCSpecificRequest, 
 	if err != nil {
 		return err
 	}
-	*reply = wire.AutopilotHealth{Healthy: state.Healthy, FailureTolerance: state.FailureTolerance, Servers: []wire.AutopilotServerHealth{}}
+	healthy, tolerance := c.l.rooms.clusterHealth(state)
+	*reply = wire.AutopilotHealth{Healthy: healthy, FailureTolerance: tolerance, Servers: []wire.AutopilotServerHealth{}}
 	for _, s := range state.Servers {
 		diskFull := c.l.rooms.isFull(s.Server.ID)
-		reply.Healthy = reply.Healthy && !diskFull
 		reply.Servers = append(reply.Servers, wire.AutopilotServerHealth{
 			ID: string(s.Server.ID), Name: s.Server.Name, Address: string(s.Server.Address),
 			SerfStatus: serfStatus[s.Server.NodeStatus], Version: s.Server.Version, Leader: s.State == autopilot.RaftLeader,
@@ -188,8 +188,9 @@ func (c *Operator) AutopilotState(ctx context.Context, _ *wire.DCSpecificRequest
 	if err != nil {
 		return err
 	}
+	healthy, tolerance := c.l.rooms.clusterHealth(state)
 	*reply = wire.AutopilotState{
-		Healthy: state.Healthy, FailureTolerance: state.FailureTolerance, OptimisticFailureTolerance: state.FailureTolerance,
+		Healthy: healthy, FailureTolerance: tolerance, OptimisticFailureTolerance: tolerance,
 		Servers: map[string]*wire.AutopilotServerState{}, Leader: string(state.Leader), Voters: []string{},
 	}
 	for _, id := range state.Voters {
@@ -200,12 +201,10 @@ func (c *Operator) AutopilotState(ctx context.Context, _ *wire.DCSpecificRequest
 		if _, node := c.l.state().Node(nil, s.Server.Name); node != nil {
 			maps.Copy(meta, node.Meta)
 		}
-		diskFull := c.l.rooms.isFull(id)
-		reply.Healthy = reply.Healthy && !diskFull
 		reply.Servers[string(id)] = &wire.AutopilotServerState{
 			ID: string(id), Name: s.Server.Name, Address: string(s.Server.Address), NodeStatus: string(s.Server.NodeStatus),
 			Version: s.Server.Version, LastContact: max(s.Stats.LastContact, 0), LastTerm: s.Stats.LastTerm, LastIndex: s.Stats.LastIndex,
-			Healthy: s.Health.Healthy && !diskFull, StableSince: s.Health.StableSince.UTC().Truncate(time.Second),
+			Healthy: s.Health.Healthy && !c.l.rooms.isFull(id), StableSince: s.Health.StableSince.UTC().Truncate(time.Second),
 			Status: string(s.State), Meta: meta, NodeType: string(s.Server.NodeType),
 		}
 	}

@@ -59,6 +59,23 @@ func (r *rooms) get(id raft.ServerID) consensus.Room {
 // isFull reports whether a server has reported too little room. Such a server does not count as healthy.
 func (r *rooms) isFull(id raft.ServerID) bool { return r.get(id) != consensus.RoomEnough }
 
+// clusterHealth returns whether the cluster is healthy, and how many voters may fail. It corrects autopilot's own verdict, which
+// knows nothing of disks: a voter with a full disk refuses entries, so it cannot stand in for a voter that fails.
+func (r *rooms) clusterHealth(state *autopilot.State) (healthy bool, failureTolerance int) {
+	healthy, failureTolerance = state.Healthy, state.FailureTolerance
+	for id, s := range state.Servers {
+		if !r.isFull(id) {
+			continue
+		}
+		healthy = false
+		countsForTolerance := s.Health.Healthy && s.HasVotingRights()
+		if countsForTolerance {
+			failureTolerance--
+		}
+	}
+	return healthy, max(failureTolerance, 0)
+}
+
 // recompute computes the room of the cluster from the room of the voters. self is the id of this server.
 func (r *rooms) recompute(self raft.ServerID, servers map[raft.ServerID]*autopilot.ServerState) {
 	r.mu.Lock()
