@@ -39,7 +39,7 @@ func (b *builder) autoEncrypt(c *Config) {
 	if clientWantsCert {
 		rpc.VerifyOutgoing = true // as in Consul, auto_encrypt.tls implies verify_outgoing
 	}
-	// The agent starts in spite of this fault, so it must not take the place of one of the checks below.
+	// This fault does not stop the agent, so the checks of the switch below must still run.
 	if a.AllowTLS && !c.Node.Server {
 		b.faultAndReset(allowKey, "is for servers only")
 		a.AllowTLS = false

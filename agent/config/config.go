@@ -181,6 +181,8 @@ type Member struct {
 	TokenFile      string // has the join token; "-" means standard input
 	// Node, Datacenter and Domain are "" unless a file or a flag sets them.
 	Node, Datacenter, Domain string
+	// Unreadable is why LoadPathsAsMember could not read the membership file, or nil. For an agent, that is an error of Load.
+	Unreadable error
 }
 
 // Wanted reports whether the agent has to become a member before it starts.

@@ -25,9 +25,17 @@ type env struct {
 	// mayBeOtherMachine is set if the configuration may be for another machine, with other
 	// addresses. Addresses that do not fit this machine are then warnings, not errors.
 	mayBeOtherMachine bool
-	// skipsMembership is set if the membership file in data_dir is not read.
-	skipsMembership bool
+	membership        membershipUse
 }
+
+// membershipUse says how the membership file in data_dir is used.
+type membershipUse int
+
+const (
+	membershipRequired   membershipUse = iota // a file that cannot be read is an error
+	membershipIfReadable                      // such a file is left out
+	membershipIgnored
+)
 
 func realEnv() env {
 	return env{hostname: os.Hostname, addrs: interfaceAddrs, maxFiles: maxOpenFiles, inUse: inUse}
@@ -56,15 +64,16 @@ func Load(f Flags) (*Config, error) { return load(f, realEnv()) }
 // "json", "hcl", or "" to infer it from the file names.
 func LoadPaths(paths []string, format string) (*Config, error) {
 	e := realEnv()
-	e.mayBeOtherMachine, e.skipsMembership = true, true // the membership file of another machine is not here
+	e.mayBeOtherMachine, e.membership = true, membershipIgnored // the membership file of another machine is not here
 	return load(Flags{Paths: paths, Format: format}, e)
 }
 
 // LoadPathsAsMember is like LoadPaths, but adds the settings that the agent got from its cluster. They are in the membership file in
-// data_dir, which only the agent's user may read.
+// data_dir, which only the agent's user may read. For another user, the result lacks them, and Member.Unreadable says why.
 func LoadPathsAsMember(paths []string, format string) (*Config, error) {
 	e := realEnv()
 	e.mayBeOtherMachine = true // the agent may get its addresses from flags
+	e.membership = membershipIfReadable
 	return load(Flags{Paths: paths, Format: format}, e)
 }
 
@@ -151,7 +160,12 @@ func (p *problems) finish(src sources) (*Config, error) {
 	// A -dev agent that joins no other agent has no data directory.
 	standaloneDev := src.dev && !src.devMember
 	var m membership
-	if !standaloneDev && !src.env.skipsMembership {
+	var unreadable error
+	if src.env.membership == membershipIfReadable {
+		unreadable = checkMembershipReadable(user.stringAt("data_dir"))
+	}
+	usesMembership := !standaloneDev && src.env.membership != membershipIgnored && unreadable == nil
+	if usesMembership {
 		m = p.mergeMembership(root, user)
 	}
 	if src.devMember && root.get("retry_join") == nil && user.get("retry_join") == nil {
@@ -164,7 +178,7 @@ func (p *problems) finish(src sources) (*Config, error) {
 	merge(schema(), root, user)
 	p.enforce(root, user, m)
 
-	joining := Member{Token: src.joinToken, File: m.file, Step: m.step, API: m.api}
+	joining := Member{Token: src.joinToken, File: m.file, Step: m.step, API: m.api, Unreadable: unreadable}
 	b := &builder{problems: p, tree: root, defaults: withoutUser, env: src.env, dev: standaloneDev, joining: joining, sources: src}
 	// build ranges over maps, so sort the messages that it adds. The earlier messages keep the order of the files.
 	errsBefore, faultsBefore, warningsBefore := len(p.errs), len(p.faults), len(p.warnings)

@@ -83,6 +83,17 @@ func (p *problems) readOwnFile(path string, allowedKeys []string) *treeNode {
 	return src
 }
 
+// checkMembershipReadable returns an error if dataDir may have a membership file, but the user cannot read it.
+func checkMembershipReadable(dataDir string) error {
+	if dataDir == "" {
+		return nil
+	}
+	if _, err := os.ReadFile(MembershipFile(dataDir)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
 // mergeMembership merges the settings that this agent got from its cluster into root. It skips the settings that the user
 // overrides, and adds an error if the user has set another datacenter or domain than the cluster has. It returns the cluster's
 // decisions, for enforce. Without a membership file, it returns the zero value.

@@ -151,7 +151,7 @@ func TestMembershipOfAnotherCluster(t *testing.T) {
 func TestMembershipFileIsReadWithCare(t *testing.T) {
 	dir := memberDir(t, memberJSON)
 	e := testEnv()
-	e.mayBeOtherMachine, e.skipsMembership = true, true
+	e.mayBeOtherMachine, e.membership = true, membershipIgnored
 	c, err := loadArgs(t, e, "-data-dir", dir)
 	if err != nil || c.Member.File != "" || c.Node.Datacenter != "dc1" {
 		t.Errorf("for another machine: %+v, %v", c, err)

@@ -147,9 +147,13 @@ func (c *tlsCheck) loadConfig(in *cli.Invocation, addr string) (rpc.ProbeConfig,
 		port = httpsPort
 	}
 	if len(c.paths) > 0 {
-		cfg, err := c.loadAgentConfig(in)
+		cfg, err := config.LoadPathsAsMember(c.paths, c.format)
 		if err != nil {
 			return probe, err
+		}
+		if cfg.Member.Unreadable != nil {
+			in.UI.Warn(fmt.Sprintf("The test leaves out the certificate and the settings that the agent may have from its cluster: %s\n"+
+				"To include them, run this command as the agent's user.", cfg.Member.Unreadable))
 		}
 		tc = cfg.TLSUtil()
 		c.autoEncrypt = cfg.AutoEncrypt.TLS
@@ -183,22 +187,6 @@ func (c *tlsCheck) loadConfig(in *cli.Invocation, addr string) (rpc.ProbeConfig,
 	}
 	probe.Addr, err = withPort(addr, port)
 	return probe, err
-}
-
-// loadAgentConfig returns the configuration that the agent runs with: its files, and what its cluster gave it when it joined or
-// during "lictor secure". If the second part cannot be read, loadAgentConfig warns, and returns the settings of the files.
-func (c *tlsCheck) loadAgentConfig(in *cli.Invocation) (*config.Config, error) {
-	cfg, memberErr := config.LoadPathsAsMember(c.paths, c.format)
-	if memberErr == nil {
-		return cfg, nil
-	}
-	cfg, err := config.LoadPaths(c.paths, c.format)
-	if err != nil {
-		return nil, err
-	}
-	in.UI.Warn(cli.EscapeText(fmt.Sprintf("The test leaves out the certificate and the settings that the agent may have from its "+
-		"cluster: %s\nTo include them, run this command as the agent's user.", memberErr)))
-	return cfg, nil
 }
 
 // applyFileFlags replaces the CA, the certificate and the key in tc with the files that the flags name, for both RPC and HTTPS.

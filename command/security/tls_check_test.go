@@ -199,6 +199,12 @@ func TestTLSCheckAsAMember(t *testing.T) {
 	if err := os.MkdirAll(config.MembershipFile("unreadable"), 0o700); err != nil {
 		t.Fatal(err)
 	}
+	if err := os.MkdirAll(filepath.Dir(config.MembershipFile("damaged")), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(config.MembershipFile("damaged"), []byte("{"), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	for _, row := range []struct {
 		name, dataDir, addr string
 		status              int
@@ -208,6 +214,7 @@ func TestTLSCheckAsAMember(t *testing.T) {
 		{"a member with a plaintext server", "data", plain, 2, "it does not support TLS"},
 		{"no member", "empty", strict, 2, "it refuses plaintext"},
 		{"a data_dir that cannot be read", "unreadable", plain, 0, "as the agent's user"},
+		{"a damaged membership file", "damaged", plain, 1, "member.json"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			if err := os.WriteFile("agent.hcl", fmt.Appendf(nil, "server = true\ndata_dir = %q\n", row.dataDir), 0o600); err != nil {
