@@ -309,6 +309,9 @@ func ensureUsableCertificate(ctx context.Context, cfg *EnrollSettings, self enro
 	if err != nil {
 		return false, err
 	}
+	if err := warnIfRenamed(self, o.Say); err != nil {
+		return false, err
+	}
 	certIsForServer := isServerCertificate(cert)
 	switch {
 	case self.Server && !certIsForServer:
@@ -334,6 +337,18 @@ func ensureUsableCertificate(ctx context.Context, cfg *EnrollSettings, self enro
 	}
 	tellClock(m, o.Say)
 	return true, nil
+}
+
+// warnIfRenamed tells the operator that a revocation of the agent's new name would not apply to its certificate.
+func warnIfRenamed(self enroll.Agent, say func(string)) error {
+	formerName, err := self.FormerName()
+	if formerName != "" {
+		say(fmt.Sprintf("Warning: this agent is called %q, but its certificate has the name %q, with which it has joined. "+
+			"Evicting the new name would not revoke that certificate. Revoke the old name (lictor authority revoke), "+
+			"and restart this agent with a new join token",
+			self.Node, formerName))
+	}
+	return err
 }
 
 // isServerCertificate reports whether cert is the certificate of a server. cert.Role is a phrase such as "server of dc1".

@@ -125,8 +125,8 @@ func NodeName(cert *x509.Certificate, role tlsutil.Role, dc, domain string) stri
 }
 
 // NameToKeep returns the node name for the certificate that a server issues to itself in place of old. That is the name by which a
-// revocation knows old, even if the server has been renamed to currentName since. A certificate of an earlier release may have no
-// node name, or have it only in lower case. Then the result is currentName.
+// revocation knows old, even if the server has been renamed to currentName since. The result is currentName if the two names differ
+// only in case, or if old has no node name. Both happen with certificates of an earlier release.
 func NameToKeep(old *x509.Certificate, currentName, dc, domain string) string {
 	if name := NodeName(old, tlsutil.RoleServer, dc, domain); name != "" && !wire.SameName(name, currentName) {
 		return name

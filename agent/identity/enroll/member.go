@@ -34,6 +34,22 @@ func (a Agent) Certificate() (*tlsutil.Report, error) {
 	return r, nil
 }
 
+// FormerName returns the node name in the agent's certificate if the agent has been renamed since it joined, and otherwise "".
+func (a Agent) FormerName() (string, error) {
+	certs, err := a.readCertificates(certName)
+	if err != nil {
+		return "", err
+	}
+	role := tlsutil.RoleClient
+	if a.Server {
+		role = tlsutil.RoleServer
+	}
+	if name := authority.NodeName(certs[0], role, a.Datacenter, a.Domain); !wire.SameName(name, a.Node) {
+		return name, nil
+	}
+	return "", nil
+}
+
 // KeySince returns when the cluster began to use the gossip key that the agent got with its membership, or the zero time.
 func (a Agent) KeySince() time.Time {
 	b, _ := os.ReadFile(a.path(keySinceName))

@@ -55,3 +55,15 @@ func TestIssueSelfKeepsRevocations(t *testing.T) {
 		})
 	}
 }
+
+func TestFormerName(t *testing.T) {
+	t.Parallel()
+	a := enroll.Agent{DataDir: t.TempDir(), Node: "S1", Server: true, Datacenter: "dc1", Domain: "consul"}
+	must(t, a.CreateCluster(enroll.ClusterOptions{GossipKey: gossipKey, Lifetime: time.Hour}))
+	for nodeName, want := range map[string]string{"S1": "", "s1": "", "renamed": "S1"} {
+		a.Node = nodeName
+		if got, err := a.FormerName(); got != want || err != nil {
+			t.Errorf("as %s: %q, %v; want %q", nodeName, got, err, want)
+		}
+	}
+}
