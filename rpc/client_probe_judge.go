@@ -28,9 +28,9 @@ func (p *prober) judge() {
 	if len(p.chain) > 0 {
 		r.Leaf = tlsutil.Describe(p.chain[0])
 	}
-	r.NameWanted = p.cfg.ServerName
 	switch {
-	case r.NameWanted != "":
+	case p.cfg.ServerName != "":
+		r.NameWanted = p.cfg.ServerName
 	case p.cfg.HTTPS:
 		r.NameWanted, _, _ = net.SplitHostPort(p.cfg.Addr)
 	default:

@@ -42,7 +42,9 @@ func (t Table) check() error {
 		row := t[name]
 		service, method, ok := strings.Cut(name, ".")
 		isValidName := ok && service != "" && method != "" && len(name) <= maxMethodName
-		hasUnknownClass := row.Access&^(wire.AllowAll|wire.AllowJoining|wire.AllowUnasked) != 0
+		// AllowAll does not include the other two classes: a row has to name them.
+		const knownClasses = wire.AllowAll | wire.AllowJoining | wire.AllowUnasked
+		hasUnknownClass := row.Access&^knownClasses != 0
 		switch {
 		case !isValidName:
 			return fmt.Errorf("rpc: method %q: want Service.Method", name)
@@ -64,8 +66,8 @@ type Peer struct {
 	// AddrRole is the role of the gossip member at the peer's address. If it is set, it takes precedence over Identity.Role. It is
 	// set only in two cases:
 	//   - verify_incoming is off, and the peer has no certificate that names a role.
-	//   - The peer's certificate lets the address decide, and permits this role (see tlsutil.Identity.At). An example is a
-	//     certificate with only a host name, at the address of a client agent.
+	//   - The peer's certificate does not settle its role alone, and tlsutil.Identity.At finds that the certificate may be used in the
+	//     role of that member. An example is a certificate with only a host name, at the address of a client agent.
 	AddrRole tlsutil.Role
 	// Unasked is true if the settings do not ask the peer to prove its role. There are two cases:
 	//   - verify_incoming is off and gossip accepts plaintext, so any host can become a member.
@@ -119,7 +121,7 @@ func (p Peer) Classes() wire.Access {
 	if p.Identity.Role != tlsutil.RoleNone {
 		return class
 	}
-	// The peer has no certificate that names a role. wire.AllowNobody is the class of such unidentified peers.
+	// The peer has no certificate that names a role. wire.AllowNobody is the class of such unidentified peers: it does not mean "deny all".
 	if p.Unasked {
 		class |= wire.AllowUnasked
 	}
