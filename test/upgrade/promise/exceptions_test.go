@@ -16,7 +16,15 @@ var exceptions = []exception{
 		"they never had an effect in a new session, and the agent still accepts them"},
 	{"8190aae", `(label \w+ of the )?metric raft_net_\w+`,
 		"a server has them after the first call from another server, and the tour has only one"},
+	{"8190aae", secondRefusal, whyNoSecondRefusal},
+	{"7cecea04", secondRefusal, whyNoSecondRefusal},
 }
+
+// The agent lists one refusal for each address. The tour compares the first one.
+const (
+	secondRefusal      = `GET /v1/agent/self -> \.Stats\.encryption\.trouble_02( \(string\))?`
+	whyNoSecondRefusal = "tls check with the configuration of a member presents that member's certificate, and is not refused"
+)
 
 // notInTour has the routes and commands that the tour leaves out, with the reason.
 var notInTour = map[string]string{
