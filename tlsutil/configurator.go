@@ -105,6 +105,8 @@ func (m *material) incoming() *tls.Config {
 		Time:                   m.now,
 	}
 	if m.settings.VerifyIncoming {
+		// crypto/tls builds the chains, because only then does its alert tell the peer about an unknown CA or an expired certificate. The
+		// verifier judges these chains: see Configurator.incoming.
 		tc.ClientAuth = tls.RequireAndVerifyClientCert
 		tc.ClientCAs = m.pool
 	}
@@ -134,13 +136,13 @@ func (c *Configurator) HTTPS() Settings { return c.state.Load().https.settings }
 // IncomingRPC returns the tls.Config for incoming connections to the RPC port. It returns
 // ErrNoCertificate if no certificate is configured.
 func (c *Configurator) IncomingRPC() (*tls.Config, error) {
-	return c.incoming(func(st *state, _ *tls.ClientHelloInfo) *tls.Config { return st.incomingRPC })
+	return c.incoming((*state).incomingRPCGate, func(st *state, _ *tls.ClientHelloInfo) *tls.Config { return st.incomingRPC })
 }
 
 // IncomingHTTPS returns the tls.Config for incoming connections to the HTTPS API. It returns
 // ErrNoCertificate if no certificate is configured.
 func (c *Configurator) IncomingHTTPS() (*tls.Config, error) {
-	return c.incoming(func(st *state, client *tls.ClientHelloInfo) *tls.Config {
+	return c.incoming((*state).incomingHTTPSGate, func(st *state, client *tls.ClientHelloInfo) *tls.Config {
 		if st.incomingHTTPS != nil && !st.https.permitsHTTP2(client) {
 			return st.incomingHTTP1
 		}
@@ -148,19 +150,25 @@ func (c *Configurator) IncomingHTTPS() (*tls.Config, error) {
 	})
 }
 
-// incoming returns a tls.Config that calls selectConfig with the current state at each handshake.
-func (c *Configurator) incoming(selectConfig func(*state, *tls.ClientHelloInfo) *tls.Config) (*tls.Config, error) {
-	current := selectConfig(c.state.Load(), &tls.ClientHelloInfo{})
-	if current == nil {
-		return nil, ErrNoCertificate
-	}
-	outer := current.Clone()
-	outer.GetConfigForClient = func(client *tls.ClientHelloInfo) (*tls.Config, error) {
-		if tc := selectConfig(c.state.Load(), client); tc != nil {
-			return c.withRevocations(tc), nil
+// incoming returns a tls.Config that calls selectConfig with the current state at each handshake, and admits the peers that pass the
+// gate of that state.
+func (c *Configurator) incoming(
+	gateOf func(*state) gate, selectConfig func(*state, *tls.ClientHelloInfo) *tls.Config,
+) (*tls.Config, error) {
+	current := func(client *tls.ClientHelloInfo) (*tls.Config, error) {
+		st := c.state.Load()
+		tc := selectConfig(st, client).Clone()
+		if tc == nil {
+			return nil, ErrNoCertificate
 		}
-		return nil, ErrNoCertificate
+		tc.VerifyConnection = func(cs tls.ConnectionState) error { return c.verifier(st).admit(gateOf(st), &cs) }
+		return tc, nil
 	}
+	outer, err := current(&tls.ClientHelloInfo{})
+	if err != nil {
+		return nil, err
+	}
+	outer.GetConfigForClient = current
 	return outer, nil
 }
 
@@ -173,58 +181,50 @@ func (c *Configurator) incoming(selectConfig func(*state, *tls.ClientHelloInfo) 
 // server does not list our CA, so that the server can log why it refuses us.
 func (c *Configurator) OutgoingRPC(dc string) (*tls.Config, error) {
 	st := c.state.Load()
-	m := st.forServersOf(dc)
-	if !m.settings.VerifyOutgoing {
+	g := st.outgoingRPCGate(dc)
+	if !g.verifies {
 		return nil, nil
 	}
-	if m.settings.VerifyServerHostname {
-		return c.VerifyingRPC(dc)
-	}
-	return c.withRevocations(m.chainOnly(m.outgoing())), nil
+	return c.outgoing(st, g.claim), nil
 }
 
 // VerifyingRPC returns the tls.Config for a connection to a server in datacenter dc that verifies the
 // server's chain and its name, whatever the verify settings are.
 func (c *Configurator) VerifyingRPC(dc string) (*tls.Config, error) {
 	st := c.state.Load()
-	m := st.forServersOf(dc)
-	if m.pool == nil {
+	if st.forServersOf(dc).pool == nil {
 		return nil, errors.New("tlsutil: no CA is configured (ca_file, ca_path)")
 	}
-	tc := m.outgoing()
-	tc.ServerName = ServerName(dc, st.cfg.Domain)
-	return c.withRevocations(tc), nil
+	const verifyName = true
+	return c.outgoing(st, st.serverClaim(dc, verifyName)), nil
 }
 
 // FallbackRPC returns the tls.Config for a server that refuses plaintext although
 // OutgoingRPC returned nil. The connection verifies the server's chain, as with
 // verify_outgoing. FallbackRPC returns nil if no certificate or no CA is configured.
 func (c *Configurator) FallbackRPC() *tls.Config {
-	m := c.state.Load().rpc
-	if m.cert == nil || m.pool == nil {
+	st := c.state.Load()
+	if st.rpc.cert == nil || st.rpc.pool == nil {
 		return nil
 	}
-	return c.withRevocations(m.chainOnly(m.outgoing()))
+	return c.outgoing(st, claim{as: asServer, datacenter: st.cfg.Datacenter})
 }
 
-// outgoing returns the settings that all outgoing connections share.
-func (m *material) outgoing() *tls.Config {
+// outgoing returns the tls.Config for a connection to a server whose chain must support the claim.
+func (c *Configurator) outgoing(st *state, server claim) *tls.Config {
+	m := st.rpc
 	return &tls.Config{
-		RootCAs:              m.pool,
+		ServerName:           server.host,
 		MinVersion:           m.settings.MinVersion,
 		CipherSuites:         m.suites,
 		CurvePreferences:     m.keyExchanges,
 		Time:                 m.now,
 		GetClientCertificate: m.clientCertificate,
+		InsecureSkipVerify:   true, // the verifier judges the server instead
+		VerifyConnection: func(cs tls.ConnectionState) error {
+			presented := server // a copy, because several handshakes may share this tls.Config
+			presented.chain = cs.PeerCertificates
+			return c.verifier(st).check(presented)
+		},
 	}
-}
-
-// chainOnly makes tc verify the peer's chain, but not its name. crypto/tls cannot do that, so
-// chainOnly turns its verification off and verifies the chain in VerifyConnection.
-func (m *material) chainOnly(tc *tls.Config) *tls.Config {
-	tc.InsecureSkipVerify = true
-	tc.VerifyConnection = func(cs tls.ConnectionState) error {
-		return m.verifyPeer(&cs, x509.ExtKeyUsageServerAuth, "")
-	}
-	return tc
 }

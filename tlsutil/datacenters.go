@@ -1,7 +1,6 @@
 package tlsutil
 
 import (
-	"crypto/tls"
 	"crypto/x509"
 	"slices"
 	"strings"
@@ -54,8 +53,7 @@ func (c *Configurator) DatacenterCAs() (list []string) {
 	return slices.Compact(list)
 }
 
-// withCAs returns a copy of m that also trusts cas. If cas is empty, it returns m itself, so callers can compare the pointers to
-// find out whether there are extra CAs.
+// withCAs returns a copy of m that also trusts cas. If cas is empty, it returns m itself.
 func (m *material) withCAs(cas []*x509.Certificate) *material {
 	if len(cas) == 0 {
 		return m
@@ -75,37 +73,13 @@ func (st *state) forServersOf(dc string) *material {
 	return st.rpc
 }
 
-// IsServerOf reports whether chain belongs to a server of the datacenter dc, and is signed by one of cas, in PEM. A
+// IsServerOf reports whether chain belongs to a server of dc, which is another datacenter, and is signed by one of cas, in PEM. A
 // wildcard name is not enough, because client agents may have the same wildcard.
 func (c *Configurator) IsServerOf(chain []*x509.Certificate, dc string, cas []byte) bool {
 	st := c.state.Load()
-	roots := x509.NewCertPool()
-	if len(chain) == 0 || !roots.AppendCertsFromPEM(cas) || c.CheckRevoked(chain) != nil {
+	roots, _, err := parseCAs(cas)
+	if err != nil || strings.EqualFold(dc, st.cfg.Datacenter) {
 		return false
 	}
-	return identityOf(chain[0], st.cfg.Datacenter, st.cfg.Domain).withoutExtraRoles().IsServerOf(dc) &&
-		verifyCerts(chain[0], chain[1:], roots, st.rpc.now(), x509.ExtKeyUsageClientAuth) == nil
-}
-
-// issuerMayGrant reports whether the CA that verifies the peer's certificate is trusted for the identity id:
-//   - Our own CAs (st.rpc) are trusted for every identity.
-//   - The CAs of AcceptClients (in st.clients) are trusted only for client agents.
-//   - The CAs of TrustDatacenters (in st.datacenters) are trusted only for the servers of their own datacenter.
-//
-// The caller must have verified the certificate with st.callers, which has the CAs of all three kinds.
-func (st *state) issuerMayGrant(id Identity, cs *tls.ConnectionState) bool {
-	verifies := func(m *material) bool {
-		return m.pool != nil && m.verifyPeer(cs, x509.ExtKeyUsageClientAuth, "") == nil
-	}
-	onlyOurCAs := st.callers == st.rpc
-	switch {
-	case onlyOurCAs || verifies(st.rpc):
-		return true
-	case id.Role == RoleClient:
-		return verifies(st.clients)
-	case id.Role == RoleRemoteServer:
-		m := st.datacenters[id.Datacenter]
-		return m != nil && verifies(m)
-	}
-	return false
+	return c.verifier(st).check(claim{as: asRemoteServer, chain: chain, cas: roots, datacenter: dc}) == nil
 }

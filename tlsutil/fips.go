@@ -47,16 +47,18 @@ func checkFIPSKey(c *x509.Certificate) error {
 	return nil
 }
 
-// checkFIPSChains returns an error unless at least one chain has only approved keys. crypto/tls makes this check
-// only for the chains that it verifies itself.
-func checkFIPSChains(chains [][]*x509.Certificate) (err error) {
+// fipsApprovedChains returns the chains that have only approved keys, or an error if there is none. crypto/tls makes this check only for
+// the chains that it builds itself.
+func fipsApprovedChains(chains [][]*x509.Certificate) (approved [][]*x509.Certificate, err error) {
 	for _, chain := range chains {
-		err = checkFIPSChain(chain)
-		if err == nil {
-			return nil
+		if err = checkFIPSChain(chain); err == nil {
+			approved = append(approved, chain)
 		}
 	}
-	return err
+	if len(approved) == 0 {
+		return nil, err
+	}
+	return approved, nil
 }
 
 // checkFIPSChain returns the error of checkFIPSKey for the first key in chain that is not approved.

@@ -1,6 +1,7 @@
 package tlsutil
 
 import (
+	"crypto/tls"
 	"crypto/x509"
 	"fmt"
 	"slices"
@@ -79,7 +80,67 @@ func quoteNames(names []string) string {
 	return fmt.Sprintf("%s and %d more]", strings.TrimSuffix(quoteNames(names[:maxNames]), "]"), len(names)-maxNames)
 }
 
-// identityOf returns the identity in a verified certificate.
+// Identify returns the identity in the peer's certificate, if the current CAs verify it. If the certificate is missing, invalid
+// or revoked, or if cs is nil (plaintext), Identify returns the zero Identity, which has no role. If the certificate's CA is not
+// trusted for the role that the certificate names, the identity has the names but no role.
+func (c *Configurator) Identify(cs *tls.ConnectionState) Identity {
+	if cs == nil {
+		return Identity{}
+	}
+	v, caller := c.verifier(c.state.Load()), claim{as: asCaller, chain: cs.PeerCertificates}
+	// The role depends on the CA, and our CAs give the most. A reload may have brought one that the handshake did not know. The chains of
+	// the handshake would not show that CA, so they are not used then.
+	ours := v.st.rpc
+	mayLackOurCA := len(ours.stillValid(cs.VerifiedChains, v.now)) == 0 && ours.isNamedAsIssuer(cs.PeerCertificates)
+	if !mayLackOurCA {
+		caller.verified = cs.VerifiedChains
+	}
+	return v.identifyCaller(caller)
+}
+
+// IdentifyCaller is like Identify, for a chain without its connection. The result says who owns the certificate. It does not prove that
+// the sender of the chain has the private key.
+func (c *Configurator) IdentifyCaller(chain []*x509.Certificate) Identity {
+	return c.verifier(c.state.Load()).identifyCaller(claim{as: asCaller, chain: chain})
+}
+
+// identifyCaller returns the identity of a caller of the RPC port, or the zero Identity if the verifier refuses the claim.
+func (v verifier) identifyCaller(caller claim) Identity {
+	chains, err := v.verify(caller)
+	if err != nil {
+		return Identity{}
+	}
+	id, fromOurCA := v.st.identify(chains)
+	if fromOurCA {
+		id.AddrRoles = id.addrRoles(v.st.cfg.Domain, v.st.rpc)
+	}
+	return id
+}
+
+// identify returns the identity of a peer whose chains the verifier has returned. The CA limits the role:
+//   - Our own CAs give every role. Only they give further roles by wildcards.
+//   - The CAs of AcceptClients give only RoleClient.
+//   - The CAs of TrustDatacenters give only RoleRemoteServer, and only for their own datacenter.
+func (st *state) identify(chains [][]*x509.Certificate) (id Identity, fromOurCA bool) {
+	leaf, dc := chains[0][0], st.cfg.Datacenter
+	id = identityOf(leaf, dc, st.cfg.Domain)
+	// A client certificate from Consul's CA has its role in the SPIFFE ID, not in a DNS name.
+	if subject, fromConsul := ClientOfConsul(leaf); fromConsul && id.Role == RoleNone && strings.EqualFold(subject.Datacenter, dc) {
+		id.Role, id.Datacenter = RoleClient, strings.ToLower(dc)
+	}
+	signedBy := func(m *material) bool { return slices.ContainsFunc(chains, m.isRootOf) }
+	switch {
+	case signedBy(st.rpc):
+		return id, true
+	case id.Role == RoleClient && signedBy(st.clients):
+	case id.Role == RoleRemoteServer && signedBy(st.forServersOf(id.Datacenter)):
+	default:
+		id.Role, id.Datacenter = RoleNone, ""
+	}
+	return id.withoutExtraRoles(), false
+}
+
+// identityOf returns the identity that the names in a certificate give, whichever CA has signed it.
 func identityOf(leaf *x509.Certificate, dc, domain string) Identity {
 	id := Identity{Names: leaf.DNSNames, Serial: leaf.SerialNumber.Text(16), Issuer: leaf.Issuer.CommonName, NotAfter: leaf.NotAfter}
 	id.Role, id.Datacenter = roleOf(leaf.DNSNames, dc, domain)

@@ -142,7 +142,7 @@ func (t JoinTarget) Config(certAndKey []byte) (*tls.Config, error) {
 		MinVersion:           tls.VersionTLS12,
 		CurvePreferences:     t.KeyExchanges,
 		InsecureSkipVerify:   true, // t.verify verifies the server instead
-		VerifyConnection:     t.verify,
+		VerifyConnection:     func(cs tls.ConnectionState) error { return t.verify(cs.PeerCertificates) },
 		GetClientCertificate: clientCertGetter(cert),
 	}, nil
 }
@@ -151,71 +151,47 @@ func (t JoinTarget) Config(certAndKey []byte) (*tls.Config, error) {
 var ErrOtherCluster = errors.New("this server belongs to another cluster: " +
 	"its certificate is not from the CA that the join token names. If the CA has changed since, make a new token")
 
-// verify verifies the server's certificate with each trusted CA in turn. ErrOtherCluster means that this CA has not signed the
-// certificate, so the next CA is tried. Any other result, success or failure, is final.
-//
-// The trusted CAs are CAHash and OtherCAs. With AnyCA, they are instead the CAs that the server has sent after its own certificate.
-func (t JoinTarget) verify(cs tls.ConnectionState) error {
-	caHashes := append([][sha256.Size]byte{t.CAHash}, t.OtherCAs...)
-	if t.AnyCA {
-		caHashes = nil
-		for _, ca := range cs.PeerCertificates[1:] {
-			hash, err := PublicKeyHash(ca.PublicKey)
-			if err != nil {
-				return err
-			}
-			caHashes = append(caHashes, hash)
+// verify judges the chain of a server, which must include the CA: the agent knows only its hash. The errors are for an operator who
+// lets an agent join.
+func (t JoinTarget) verify(chain []*x509.Certificate) error {
+	server := claim{as: asJoinTarget, chain: chain[:1:1], datacenter: t.Datacenter}
+	for _, cert := range chain[1:] {
+		if t.trusts(cert) {
+			server.cas = append(server.cas, cert)
+		} else { // as an intermediate, a trusted CA would only add chains to verify
+			server.chain = append(server.chain, cert)
 		}
 	}
-	err := ErrOtherCluster
-	for _, ca := range caHashes {
-		err = t.verifyPinned(cs, ca)
-		if !errors.Is(err, ErrOtherCluster) {
-			break
+	v := verifier{&state{cfg: Config{Datacenter: t.Datacenter, Domain: t.Domain}}, time.Now(), t.IsRevoked}
+	err := v.check(server)
+	if errors.Is(err, errNoCA) {
+		return ErrOtherCluster
+	}
+	if unverified, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
+		if invalid := validAt(chain[0], v.now); invalid != nil {
+			return fmt.Errorf("the server's certificate is not valid: %w: compare the clocks of the two machines", invalid)
 		}
+		return fmt.Errorf("%w (%w)", ErrOtherCluster, unverified.Err)
 	}
 	return err
 }
 
-// verifyPinned finds the CA with the given hash among the certificates that the server has sent. It then verifies that this CA
-// has signed the server's certificate, and that the certificate belongs to a server of t.Datacenter and is not revoked.
-func (t JoinTarget) verifyPinned(cs tls.ConnectionState, caHash [sha256.Size]byte) error {
-	leaf, chain := cs.PeerCertificates[0], cs.PeerCertificates[1:]
-	i := slices.IndexFunc(chain, func(c *x509.Certificate) bool {
-		hash, err := PublicKeyHash(c.PublicKey)
-		return err == nil && hash == caHash && c.IsCA
-	})
-	if i < 0 {
-		return ErrOtherCluster
-	}
-	now := time.Now()
-	if err := validAt(leaf, now); err != nil {
-		return fmt.Errorf("the server's certificate is not valid: %w: compare the clocks of the two machines", err)
-	}
-	intermediates := slices.Concat(chain[:i], chain[i+1:]) // as an intermediate, the CA would only add chains to verify
-	if err := verifyCerts(leaf, intermediates, Pool(chain[i]), now, x509.ExtKeyUsageServerAuth); err != nil {
-		return fmt.Errorf("%w (%w)", ErrOtherCluster, err)
-	}
-	if role, _ := roleOf(leaf.DNSNames, t.Datacenter, t.Domain); role != RoleServer {
-		return fmt.Errorf("the other end is not a server of datacenter %s: its certificate has the names %s",
-			t.Datacenter, quoteNames(leaf.DNSNames))
-	}
-	if t.IsRevoked != nil && t.IsRevoked(leaf) {
-		return errRevoked
-	}
-	return nil
+// trusts reports whether a certificate that the server has sent is one of the CAs of t.
+func (t JoinTarget) trusts(cert *x509.Certificate) bool {
+	hash, err := PublicKeyHash(cert.PublicKey)
+	return err == nil && cert.IsCA && (t.AnyCA || hash == t.CAHash || slices.Contains(t.OtherCAs, hash))
 }
 
 // IsJoinTarget reports whether an agent that knows only the CA with this PublicKeyHash would accept our certificate as a server
-// certificate. That agent would not accept a wildcard, nor a certificate from another CA.
+// certificate. That agent would not accept a wildcard, a certificate from another CA, or a revoked one.
 func (c *Configurator) IsJoinTarget(ca [sha256.Size]byte) bool {
 	st := c.state.Load()
 	if st.rpc.cert == nil {
 		return false
 	}
 	presented := slices.Concat([]*x509.Certificate{st.rpc.cert.Leaf}, st.rpc.intermediates, st.rpc.cas)
-	target := JoinTarget{CAHash: ca, Datacenter: st.cfg.Datacenter, Domain: st.cfg.Domain}
-	return target.verify(tls.ConnectionState{PeerCertificates: presented}) == nil
+	target := JoinTarget{CAHash: ca, Datacenter: st.cfg.Datacenter, Domain: st.cfg.Domain, IsRevoked: c.isRevokedCert}
+	return target.verify(presented) == nil
 }
 
 // IncomingJoining returns the settings for connections of agents that join or renew their
@@ -267,38 +243,19 @@ var ErrTooLate = errors.New("the certificate expired too long ago")
 // and gives an error.
 func (c *Configurator) IdentifyMember(chain []*x509.Certificate, gracePeriod time.Duration) (Identity, error) {
 	st := c.state.Load()
-	if len(chain) == 0 {
+	chains, err := c.verifier(st).verify(claim{as: asRenewingMember, chain: chain, grace: gracePeriod})
+	unverified, isUnverified := errors.AsType[*tls.CertificateVerificationError](err)
+	switch {
+	case errors.Is(err, errNoPeerCert):
 		return Identity{}, errors.New("the agent presented no certificate")
-	}
-	if st.clients.pool == nil {
+	case errors.Is(err, errNoCA):
 		return Identity{}, errors.New("this server has no CA to verify the certificate against")
-	}
-	// An expired certificate is verified for the last moment at which it was valid. The grace period is checked afterwards.
-	leaf, verifyAt := chain[0], st.rpc.now()
-	expiresAt := leaf.NotAfter
-	if verifyAt.After(expiresAt) {
-		verifyAt = expiresAt
-	}
-	if err := verifyCerts(leaf, chain[1:], st.clients.pool, verifyAt, x509.ExtKeyUsageClientAuth); err != nil {
-		return Identity{}, fmt.Errorf("the certificate is not from this cluster: %w", err)
-	}
-	if st.rpc.now().After(expiresAt.Add(gracePeriod)) {
-		return Identity{}, fmt.Errorf("%w, at %s: join again with a new token", ErrTooLate, expiresAt.UTC().Format(time.RFC3339))
-	}
-	if err := cmp.Or(checkMemberCert(leaf), c.CheckRevoked(chain)); err != nil {
+	case isUnverified:
+		return Identity{}, fmt.Errorf("the certificate is not from this cluster: %w", unverified.Err)
+	case err != nil:
 		return Identity{}, err
 	}
-	id := identityOf(leaf, st.cfg.Datacenter, st.cfg.Domain)
-	// The CAs that AcceptClients has added for auto_encrypt and auto_config may give only RoleClient. Any other role needs a
-	// certificate from one of our own CAs.
-	hasExtraClientCAs := st.clients != st.rpc // without such CAs, both are the same pointer
-	if id.Role != RoleClient && hasExtraClientCAs {
-		fromOurCA := st.rpc.pool != nil && verifyCerts(leaf, chain[1:], st.rpc.pool, verifyAt, x509.ExtKeyUsageClientAuth) == nil
-		if !fromOurCA {
-			id.Role, id.Datacenter = RoleNone, ""
-			return id.withoutExtraRoles(), nil
-		}
-	}
+	id, _ := st.identify(chains)
 	return id, nil
 }
 

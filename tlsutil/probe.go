@@ -71,18 +71,22 @@ type Judgement struct{ Incoming, Outgoing, Hostname error }
 // settings are off. The leaf is the first certificate. If https is true, Judge uses our CAs for HTTPS, and otherwise our
 // CAs for internal RPC. serverName is the name that verify_server_hostname requires.
 func (c *Configurator) Judge(certs []*x509.Certificate, https bool, serverName string) Judgement {
-	m, cs := c.currentMaterial(https), &tls.ConnectionState{PeerCertificates: certs}
+	st := c.state.Load()
+	v := c.verifier(st)
 	// If serverName belongs to another datacenter, the CAs of that datacenter are trusted too.
-	if st := c.state.Load(); !https {
-		if _, dc := roleOf([]string{serverName}, st.cfg.Datacenter, st.cfg.Domain); dc != "" {
-			m = st.forServersOf(dc)
-		}
+	_, dc := roleOf([]string{serverName}, st.cfg.Datacenter, st.cfg.Domain)
+	judge := func(as purpose) error { return v.check(claim{as: as, chain: certs, datacenter: dc, host: serverName}) }
+
+	client, server, namedServer := asCaller, asServer, asNamedServer
+	if https {
+		client, server, namedServer = asHTTPSClient, asHTTPSServer, asNamedHTTPSServer
 	}
-	return Judgement{
-		Incoming: m.verifyPeer(cs, x509.ExtKeyUsageClientAuth, ""),
-		Outgoing: m.verifyPeer(cs, x509.ExtKeyUsageServerAuth, ""),
-		Hostname: m.verifyPeer(cs, x509.ExtKeyUsageServerAuth, serverName),
+	j := Judgement{Incoming: judge(client), Outgoing: judge(server)}
+	j.Hostname = j.Outgoing // verify_server_hostname implies verify_outgoing
+	if j.Outgoing == nil {
+		j.Hostname = judge(namedServer)
 	}
+	return j
 }
 
 // JudgeOurs calls Judge for this agent's own certificate for internal RPC. The result shows which verify settings would

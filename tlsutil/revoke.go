@@ -57,42 +57,24 @@ var errRevoked = Diagnosis{KindRole, "the peer's certificate has been revoked (l
 	"if the machine is yours, let its agent join again with a new join token"}.Err()
 
 // RefuseRevoked sets the function that reports whether a certificate has been revoked. From
-// then on, such a certificate is refused for new connections in both directions, and by
-// Recheck, RecheckHTTPS, Identify and IdentifyMember.
+// then on, such a certificate is refused for every purpose, on new connections and on open ones.
 func (c *Configurator) RefuseRevoked(isRevoked func(*x509.Certificate) bool) {
 	c.isRevoked.Store(&isRevoked)
 }
 
-// CheckRevoked returns an error if the first certificate of a chain has been revoked.
-func (c *Configurator) CheckRevoked(chain []*x509.Certificate) error {
-	if isRevoked := c.isRevoked.Load(); isRevoked != nil && len(chain) > 0 && (*isRevoked)(chain[0]) {
-		return errRevoked
-	}
-	return nil
+// isRevokedCert asks the function of RefuseRevoked, if there is one.
+func (c *Configurator) isRevokedCert(cert *x509.Certificate) bool {
+	isRevoked := c.isRevoked.Load()
+	return isRevoked != nil && (*isRevoked)(cert)
 }
 
-// withRevocations returns a copy of tc that also refuses revoked certificates.
-func (c *Configurator) withRevocations(tc *tls.Config) *tls.Config {
-	tc = tc.Clone()
-	verify := tc.VerifyConnection
-	tc.VerifyConnection = func(cs tls.ConnectionState) error {
-		if verify != nil {
-			if err := verify(cs); err != nil {
-				return err
-			}
-		}
-		return c.CheckRevoked(cs.PeerCertificates)
-	}
-	return tc
+// CheckRevoked returns an error if the first certificate of a chain has been revoked.
+func (c *Configurator) CheckRevoked(chain []*x509.Certificate) error {
+	return c.verifier(c.state.Load()).checkRevoked(chain)
 }
 
 // IsRevoked reports whether the peer of a connection has a revoked certificate. cs is nil for a plaintext
 // connection.
-func (c *Configurator) IsRevoked(cs *tls.ConnectionState) bool { return c.recheckRevoked(cs) != nil }
-
-func (c *Configurator) recheckRevoked(cs *tls.ConnectionState) error {
-	if cs == nil {
-		return nil
-	}
-	return c.CheckRevoked(cs.PeerCertificates)
+func (c *Configurator) IsRevoked(cs *tls.ConnectionState) bool {
+	return cs != nil && c.CheckRevoked(cs.PeerCertificates) != nil
 }

@@ -6,6 +6,8 @@
 // settings ask for verification and a necessary file is missing, the package returns an error; it never falls back to
 // less security.
 //
+// One function judges the certificates of all peers, and one table says what each purpose requires: see verify.go.
+//
 // A company's CA may sign host names, which say nothing about roles. The role of such a peer depends on the peer's
 // source address: see Identity.At.
 //

@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Trust lists the CAs for internal RPC, and says which of them signed the agent's own
@@ -162,6 +163,17 @@ func (m *material) signersIn(roots *x509.CertPool) (cas []*x509.Certificate) {
 		cas = append(cas, chain[len(chain)-1])
 	}
 	return cas
+}
+
+// ValidAsClient reports whether a server that has these CAs in PEM would accept our certificate for RPC at a given time. If
+// cas has no usable CA, it assumes that the server has our CAs.
+func (c *Configurator) ValidAsClient(cas []byte, verifyAt time.Time) bool {
+	m := c.state.Load().rpc
+	roots := m.pool
+	if certs, _, err := parseCAs(cas); err == nil {
+		roots = Pool(certs...)
+	}
+	return m.cert != nil && roots != nil && verifyCerts(m.cert.Leaf, m.intermediates, roots, verifyAt, clientAuth) == nil
 }
 
 // HasName reports whether the agent's certificate for internal RPC or its certificate for HTTPS is valid for a DNS name.

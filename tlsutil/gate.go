@@ -1,0 +1,84 @@
+package tlsutil
+
+import (
+	"crypto/tls"
+	"fmt"
+)
+
+// This file says what the settings require of a connection. An incoming handshake and the later checks of an open connection ask the
+// same question, so they cannot disagree.
+
+// gate is what the settings require of one kind of connection.
+type gate struct {
+	m        *material
+	setting  string // the verify setting for this direction
+	verifies bool   // the setting is on
+	claim    claim  // without the peer's chain
+}
+
+func (st *state) incomingRPCGate() gate {
+	return gate{st.rpc, "verify_incoming", st.rpc.settings.VerifyIncoming, claim{as: asCaller}}
+}
+
+func (st *state) incomingHTTPSGate() gate {
+	return gate{st.https, "verify_incoming", st.https.settings.VerifyIncoming, claim{as: asHTTPSClient}}
+}
+
+func (st *state) outgoingRPCGate(dc string) gate {
+	s := st.rpc.settings
+	return gate{st.rpc, "verify_outgoing", s.VerifyOutgoing, st.serverClaim(dc, s.VerifyServerHostname)}
+}
+
+// serverClaim returns the claim of a server of the datacenter dc that we have dialed, without its chain.
+func (st *state) serverClaim(dc string, verifyName bool) claim {
+	if verifyName {
+		return claim{as: asNamedServer, datacenter: dc, host: ServerName(dc, st.cfg.Domain)}
+	}
+	return claim{as: asServer, datacenter: dc}
+}
+
+// admit judges the peer of a TLS connection. If the settings require no certificate, it still refuses a revoked one.
+func (v verifier) admit(g gate, cs *tls.ConnectionState) error {
+	if !g.verifies {
+		return v.checkRevoked(cs.PeerCertificates)
+	}
+	g.claim.chain, g.claim.verified = cs.PeerCertificates, cs.VerifiedChains
+	return v.check(g.claim)
+}
+
+// Recheck returns an error if the current settings would refuse a connection that is
+// already open. dc is the datacenter of the server, for an outgoing connection. cs is nil
+// for a plaintext connection.
+func (c *Configurator) Recheck(cs *tls.ConnectionState, incoming bool, dc string) error {
+	st := c.state.Load()
+	if incoming {
+		return c.verifier(st).recheck(st.incomingRPCGate(), cs)
+	}
+	return c.verifier(st).recheck(st.outgoingRPCGate(dc), cs)
+}
+
+// RecheckHTTPS is like Recheck, for a connection to the HTTPS API.
+func (c *Configurator) RecheckHTTPS(cs *tls.ConnectionState) error {
+	st := c.state.Load()
+	return c.verifier(st).recheck(st.incomingHTTPSGate(), cs)
+}
+
+// recheck is like admit, and also checks what crypto/tls enforces in a handshake. cs is nil for a plaintext connection.
+func (v verifier) recheck(g gate, cs *tls.ConnectionState) error {
+	switch {
+	case cs == nil && g.verifies:
+		return Diagnosis{KindPlaintext, fmt.Sprintf("the connection is plaintext, but %s is now on", g.setting), ""}.Err()
+	case cs == nil:
+		return nil
+	}
+	// The limits on the key exchange and on the version apply to every TLS connection, even if no certificate is required.
+	if err := g.m.checkKeyExchange(cs); err != nil {
+		return err
+	}
+	if minVersion := g.m.settings.MinVersion; cs.Version < minVersion {
+		reason := fmt.Sprintf("the connection uses %s, but tls_min_version is now %s",
+			tls.VersionName(cs.Version), tls.VersionName(minVersion))
+		return Diagnosis{KindVersion, reason, ""}.Err()
+	}
+	return v.admit(g, cs)
+}
