@@ -1,9 +1,12 @@
 package tlsutil
 
 import (
+	"cmp"
 	"crypto/sha256"
+	"crypto/tls"
 	"crypto/x509"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"net"
 	"strings"
@@ -65,17 +68,16 @@ func Inspect(b, ca []byte, dc, domain string, now time.Time) (*Report, error) {
 	}
 	r.Role = describeRole(leaf, domain)
 
-	var roots *x509.CertPool
+	var cas []*x509.Certificate
 	if ca != nil {
-		cas, _, err := parseCAs(ca)
+		cas, _, err = parseCAs(ca)
 		if err != nil {
 			return nil, fmt.Errorf("CA: %w", err)
 		}
-		roots = Pool(cas...)
-		r.Chain = verdict(verifyCerts(leaf, certs[1:], roots, now, x509.ExtKeyUsageAny))
+		r.Chain = verdict(verifyCerts(leaf, certs[1:], Pool(cas...), now, x509.ExtKeyUsageAny))
 	}
 	if !leaf.IsCA {
-		r.Verdicts = verdicts(leaf, certs[1:], roots, dc, domain, now)
+		r.Verdicts = verdicts(certs, cas, dc, domain, now)
 	}
 	return r, nil
 }
@@ -107,29 +109,32 @@ func verdict(err error) string {
 	return "yes"
 }
 
-// verdicts returns Report.Verdicts. If roots is nil, it checks only the dates and the name of leaf.
-func verdicts(leaf *x509.Certificate, chain []*x509.Certificate, roots *x509.CertPool, dc, domain string, now time.Time) [][2]string {
-	check := func(usage x509.ExtKeyUsage, name string) string {
-		if roots == nil {
-			if err := validAt(leaf, now); err != nil {
-				return "refused: " + err.Error()
-			}
-		} else if err := verifyCerts(leaf, chain, roots, now, usage); err != nil {
+// verdicts returns Report.Verdicts for an agent that trusts cas. Without CAs, it checks only the dates and the name of the certificate.
+func verdicts(chain, cas []*x509.Certificate, dc, domain string, now time.Time) [][2]string {
+	var j Judgement
+	serverName, accepted := ServerName(dc, domain), "accepted"
+	if len(cas) == 0 {
+		invalid := validAt(chain[0], now)
+		j = Judgement{invalid, invalid, cmp.Or(invalid, chain[0].VerifyHostname(serverName))}
+		accepted = "accepted, if the CA signed it"
+	} else {
+		agent := &state{cfg: Config{Datacenter: dc, Domain: domain}, rpc: new(material).withCAs(cas)}
+		agent.addExtraCAs(nil, nil)
+		const https = false
+		j = verifier{agent, now, nil}.judge(chain, https, serverName) // only a running agent knows revocations
+	}
+	text := func(err error) string {
+		if unverified, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
+			err = unverified.Err
+		}
+		if err != nil {
 			return "refused: " + err.Error()
 		}
-		if name != "" {
-			if err := leaf.VerifyHostname(name); err != nil {
-				return "refused: " + err.Error()
-			}
-		}
-		if roots == nil {
-			return "accepted, if the CA signed it"
-		}
-		return "accepted"
+		return accepted
 	}
 	return [][2]string{
-		{"verify_incoming", check(x509.ExtKeyUsageClientAuth, "")},
-		{"verify_outgoing", check(x509.ExtKeyUsageServerAuth, "")},
-		{"verify_server_hostname", check(x509.ExtKeyUsageServerAuth, ServerName(dc, domain))},
+		{"verify_incoming", text(j.Incoming)},
+		{"verify_outgoing", text(j.Outgoing)},
+		{"verify_server_hostname", text(j.Hostname)},
 	}
 }

@@ -71,20 +71,22 @@ type Judgement struct{ Incoming, Outgoing, Hostname error }
 // settings are off. The leaf is the first certificate. If https is true, Judge uses our CAs for HTTPS, and otherwise our
 // CAs for internal RPC. serverName is the name that verify_server_hostname requires.
 func (c *Configurator) Judge(certs []*x509.Certificate, https bool, serverName string) Judgement {
-	st := c.state.Load()
-	v := c.verifier(st)
+	return c.verifier(c.state.Load()).judge(certs, https, serverName)
+}
+
+func (v verifier) judge(certs []*x509.Certificate, https bool, serverName string) Judgement {
 	// If serverName belongs to another datacenter, the CAs of that datacenter are trusted too.
-	_, dc := roleOf([]string{serverName}, st.cfg.Datacenter, st.cfg.Domain)
-	judge := func(as purpose) error { return v.check(claim{as: as, chain: certs, datacenter: dc, host: serverName}) }
+	_, dc := roleOf([]string{serverName}, v.st.cfg.Datacenter, v.st.cfg.Domain)
+	check := func(as purpose) error { return v.check(claim{as: as, chain: certs, datacenter: dc, host: serverName}) }
 
 	client, server, namedServer := asCaller, asServer, asNamedServer
 	if https {
 		client, server, namedServer = asHTTPSClient, asHTTPSServer, asNamedHTTPSServer
 	}
-	j := Judgement{Incoming: judge(client), Outgoing: judge(server)}
+	j := Judgement{Incoming: check(client), Outgoing: check(server)}
 	j.Hostname = j.Outgoing // verify_server_hostname implies verify_outgoing
 	if j.Outgoing == nil {
-		j.Hostname = judge(namedServer)
+		j.Hostname = check(namedServer)
 	}
 	return j
 }

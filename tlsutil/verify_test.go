@@ -141,6 +141,31 @@ func TestSignaturesAreCheckedOnce(t *testing.T) {
 	}
 }
 
+// Inspect predicts what an agent with the CA would do, also for certificates that the CA has signed for other uses.
+func TestInspectAgreesWithTheVerifier(t *testing.T) {
+	t.Parallel()
+	pki := newTestPKI(t)
+	holders := pki.holders(t)
+	for name, want := range map[string]string{
+		"server":                    "accepted accepted accepted",
+		"client":                    "accepted accepted refused",
+		"auto_encrypt named server": "accepted refused refused",
+		"service named server":      "refused refused refused",
+		"server of another CA":      "refused refused refused",
+	} {
+		r, err := Inspect(holders[name].Cert, pki.ours.Cert, "dc1", "consul", time.Now())
+		must(t, err)
+		var got []string
+		for _, v := range r.Verdicts {
+			word, _, _ := strings.Cut(v[1], ":")
+			got = append(got, word)
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("%s: %q, want %s", name, r.Verdicts, want)
+		}
+	}
+}
+
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
