@@ -2,7 +2,6 @@ package certificates
 
 import (
 	"context"
-	"crypto/tls"
 	"fmt"
 	"net"
 	"net/netip"
@@ -108,7 +107,7 @@ func (iss *Issuer) KeepNames(m *authority.Member, peer rpc.Peer, certPEM []byte)
 		return
 	}
 	oldCert := chain[0]
-	isValid := iss.cfg.TLS.Identify(&tls.ConnectionState{PeerCertificates: chain}).Role == tlsutil.RoleClient
+	isValid := iss.cfg.TLS.IdentifyCaller(chain).Role == tlsutil.RoleClient
 	if isValid && wire.SameName(authority.IssuedName(oldCert, m.Role, m.Datacenter, m.Domain), m.Node) {
 		iss.addNames(m, applicant{m.Node, peer.IP(), acl.Unrestricted()}, oldCert.DNSNames, oldCert.IPAddresses)
 	}

@@ -2,7 +2,6 @@ package certificates
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 
@@ -96,6 +95,6 @@ func (iss *Issuer) checkNewcomer(peer rpc.Peer, req *wire.SignRequest) (*tlsutil
 // presentsName reports whether a joining peer has shown a valid certificate of the client agent named node. Such an agent is
 // renewing its certificate. Behind NAT, the call may come from another address than its earlier calls.
 func (iss *Issuer) presentsName(peer rpc.Peer, node string) bool {
-	id := iss.cfg.TLS.Identify(&tls.ConnectionState{PeerCertificates: peer.Presented})
+	id := iss.cfg.TLS.IdentifyCaller(peer.Presented)
 	return id.Role == tlsutil.RoleClient && iss.HasName(rpc.Peer{Identity: id}, node)
 }
