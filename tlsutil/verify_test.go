@@ -126,7 +126,8 @@ func TestSignaturesAreCheckedOnce(t *testing.T) {
 	pki := newTestPKI(t)
 	c, holders := pki.agent(t, true, true, true), pki.holders(t)
 	for name, want := range map[string]Role{
-		"server": RoleServer, "server, cross-signed": RoleServer, "client of the client CA": RoleClient, "remote of dc2's CA": RoleRemoteServer,
+		"server": RoleServer, "server, cross-signed": RoleServer,
+		"client of the client CA": RoleClient, "remote of dc2's CA": RoleRemoteServer,
 	} {
 		cs, err := holders[name].call(t, c.IncomingRPC)
 		must(t, err)
