@@ -43,20 +43,36 @@ func (g *Grant) Merge(dc string, fallback Level) (*Rules, error) {
 		}
 		policies = append(policies, c)
 	}
-	addIdentities := func(ids *wire.ACLIdentities) {
-		for _, u := range templateUses(ids) {
-			if validIn(u.datacenters, dc) {
-				policies = append(policies, shared.template(u))
-			}
+	for _, u := range g.templateUses() {
+		if validIn(u.datacenters, dc) {
+			policies = append(policies, shared.template(u))
 		}
 	}
+	return shared.merge(fallback, policies), nil
+}
+
+// Datacenters returns the sorted names of the datacenters to which a policy or an identity of the grant is limited.
+func (g *Grant) Datacenters() []string {
+	var names []string
+	for _, p := range g.Policies {
+		names = append(names, p.Datacenters...)
+	}
+	for _, u := range g.templateUses() {
+		names = append(names, u.datacenters...)
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// templateUses returns the templates that the identities of the token and of its roles stand for.
+func (g *Grant) templateUses() (uses []templateUse) {
 	if g.Token != nil {
-		addIdentities(&g.Token.ACLIdentities)
+		uses = templateUses(&g.Token.ACLIdentities)
 	}
 	for _, r := range g.Roles {
-		addIdentities(&r.ACLIdentities)
+		uses = append(uses, templateUses(&r.ACLIdentities)...)
 	}
-	return shared.merge(fallback, policies), nil
+	return uses
 }
 
 // validIn reports whether a policy or identity with this list of datacenters applies in dc. An empty list means all.

@@ -371,6 +371,17 @@ func (m *Rules) AllowSome(res Resource, prefix string, level Level) bool {
 	return m.someNameGets(res, prefix, level, allowed)
 }
 
+// AllowOther reports whether the rules permit a level of access for at least one name other than name.
+func (m *Rules) AllowOther(res Resource, name string, level Level) bool {
+	if m == nil || !res.Named() || m.byResource[res] == nil {
+		return m.Allow(res, "", level) // all names are alike
+	}
+	set, name := m.byResource[res], res.fold(name)
+	permitsOther := func(r *Rule) bool { return r.Level.includes(level) && (r.Prefix || r.Name != name) }
+	return m.permits(set.findPrefix(""), res, level) ||
+		slices.ContainsFunc(set.prefix, permitsOther) || slices.ContainsFunc(set.exact, permitsOther)
+}
+
 // someNameGets reports whether Allow returns the given decision for at least one name that begins with prefix.
 func (m *Rules) someNameGets(res Resource, prefix string, level Level, decision bool) bool {
 	if m == nil || !res.Named() || m.byResource[res] == nil {

@@ -3,27 +3,22 @@ package access
 import (
 	"context"
 	"slices"
+	"time"
 
+	"lictor/agent/acl"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
 
-// DeleteNodeTokens deletes the tokens that have the identity of a node, such as the agent token of an evicted machine. It returns the
-// number of deleted tokens. A secondary datacenter can delete only its local tokens; remaining is the number of global tokens
-// that it could not delete.
+// DeleteNodeTokens deletes the tokens that only this node can use as its agent token. It returns the number of deleted tokens. A
+// secondary datacenter can delete only its local tokens; remaining is the number of global tokens that it could not delete.
 func (e *Control) DeleteNodeTokens(ctx context.Context, node string) (deleted, remaining int, err error) {
-	if !e.Enabled() {
-		return 0, 0, nil
-	}
 	var req state.ACLTokenDeleteRequest
-	_, tokens := e.cfg.State().ACLTokens(nil, &wire.ACLListRequest{})
-	for _, t := range tokens {
-		switch {
-		case !isForNode(t, node, e.cfg.Datacenter):
-		case t.Local || !e.Secondary():
+	for _, t := range e.nodeTokens(node, exclusiveToken) {
+		if t.Local || !e.Secondary() {
 			req.TokenIDs = append(req.TokenIDs, t.AccessorID)
-		default:
+		} else {
 			remaining++
 		}
 	}
@@ -32,6 +27,89 @@ func (e *Control) DeleteNodeTokens(ctx context.Context, node string) (deleted, r
 	}
 	return len(req.TokenIDs), remaining, e.apply(ctx, fsm.ACLTokenDelete, &req)
 }
+
+// SharedNodeTokens returns the sorted accessor IDs of the unexpired tokens that may write a node, and that DeleteNodeTokens
+// keeps because other nodes can use them too. It leaves out the anonymous token, and management tokens that do not name the node.
+func (e *Control) SharedNodeTokens(node string) (accessors []string) {
+	now := time.Now()
+	for _, t := range e.nodeTokens(node, sharedToken) {
+		if !t.Expired(now) {
+			accessors = append(accessors, t.AccessorID)
+		}
+	}
+	slices.Sort(accessors)
+	return accessors
+}
+
+// tokenRelation says whether a token can be the agent token of a node.
+type tokenRelation int
+
+const (
+	unrelatedToken tokenRelation = iota
+	exclusiveToken               // no node with another name can use the token
+	sharedToken                  // other nodes, or operators, may depend on the token
+)
+
+// nodeTokens returns the tokens that have a relation to a node. It never returns the anonymous token.
+func (e *Control) nodeTokens(node string, relation tokenRelation) (found []*wire.ACLToken) {
+	if !e.Enabled() {
+		return nil
+	}
+	s := e.cfg.State()
+	search := tokenSearch{node: node, datacenter: e.cfg.Datacenter, retained: map[*acl.Rules]bool{}}
+	_, tokens := s.ACLTokens(nil, &wire.ACLListRequest{})
+	for _, t := range tokens {
+		if t.AccessorID != wire.ACLAnonymousAccessor && search.relationOf(e.grantOf(s, nil, t, "")) == relation {
+			found = append(found, t)
+		}
+	}
+	return found
+}
+
+// tokenSearch is one pass over all tokens, for one node.
+type tokenSearch struct {
+	node, datacenter string
+	// retained keeps rules in memory. The cache in acl.Shared is weak, and would otherwise parse a policy again for a later token.
+	retained map[*acl.Rules]bool
+}
+
+func (s *tokenSearch) relationOf(g *acl.Grant) tokenRelation {
+	rules := s.rulesIn(g, s.datacenter)
+	rule := rules.Find(acl.Node, s.node)
+	mayWrite := rule.Level == acl.Write
+	namesNode := mayWrite && !rule.Prefix || isForNode(g.Token, s.node, s.datacenter)
+	switch {
+	case namesNode && !s.servesOthers(g):
+		return exclusiveToken
+	case namesNode, mayWrite && !managesACLs(rules):
+		return sharedToken
+	}
+	return unrelatedToken
+}
+
+// servesOthers reports whether a token may write ACLs, or a node with another name, in a datacenter in which the token is valid.
+func (s *tokenSearch) servesOthers(g *acl.Grant) bool {
+	datacenters := []string{s.datacenter}
+	if !g.Token.Local {
+		datacenters = append(datacenters, g.Datacenters()...)
+	}
+	return slices.ContainsFunc(datacenters, func(dc string) bool {
+		rules := s.rulesIn(g, dc)
+		return managesACLs(rules) || rules.AllowOther(acl.Node, s.node, acl.Write)
+	})
+}
+
+// rulesIn returns the rules of a token in a datacenter. The default policy does not count, because it needs no token.
+func (s *tokenSearch) rulesIn(g *acl.Grant, dc string) *acl.Rules {
+	rules, err := g.Merge(dc, acl.Deny)
+	if err != nil {
+		return acl.Merge(acl.Deny) // a token with an unreadable policy permits nothing
+	}
+	s.retained[rules] = true
+	return rules
+}
+
+func managesACLs(rules *acl.Rules) bool { return rules.Allow(acl.ACL, "", acl.Write) }
 
 // isForNode reports whether a token has the node identity of a node in the datacenter dc, or the templated policy builtin/node
 // with the name of that node. The policy counts only if it applies in dc.
