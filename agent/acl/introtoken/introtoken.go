@@ -52,6 +52,9 @@ func New(cfg Config) (*Verifier, error) {
 	return &Verifier{cfg, v}, nil
 }
 
+// BindsNode reports whether the assertions tie a token to the name of a node, which they do with ${node}.
+func (v *Verifier) BindsNode() bool { return v.cfg.BindsNode() }
+
 // Verify returns nil if the token is valid for a node with this name. Otherwise the error says
 // what is wrong with it. An *issuer.KeysError means that trying again may help.
 func (v *Verifier) Verify(ctx context.Context, token, node string) error {

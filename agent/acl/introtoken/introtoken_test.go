@@ -251,3 +251,22 @@ func BenchmarkBadToken(b *testing.B) {
 		}
 	}
 }
+
+func TestVerifierBindsNode(t *testing.T) {
+	t.Parallel()
+	cfg := settings(publicPEM(t, newKey(t)))
+	for _, row := range []struct {
+		assertions []string
+		want       bool
+	}{
+		{nil, false},
+		{[]string{`value.node_name == "node"`}, false},
+		{[]string{`value.node_name == "${node}"`}, true},
+		{[]string{`value.node_name != "db"`, `value.node_name == "${ node }"`}, true},
+	} {
+		cfg.Assertions = row.assertions
+		if got := newVerifier(t, cfg).BindsNode(); got != row.want {
+			t.Errorf("%q: %v, want %v", row.assertions, got, row.want)
+		}
+	}
+}
