@@ -3,6 +3,7 @@ package security
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 	"unicode"
@@ -103,7 +104,7 @@ func (p *progress) show(dcs []wire.SecureSummary) (reached bool) {
 	if count := fmt.Sprint(step, confirmed, agents); count != p.lastCounts {
 		p.lastCounts, p.lastProgress = count, time.Now()
 	}
-	if step != wire.SecureUnknown {
+	if step != wire.SecureUnknown && !slices.ContainsFunc(dcs, p.mayLagBehind) {
 		p.goTo(step)
 	}
 	if reached {
@@ -122,9 +123,21 @@ func (p *progress) show(dcs []wire.SecureSummary) (reached bool) {
 	return false
 }
 
+// mayLagBehind reports whether a datacenter has to take the steps, but names none: it does not answer, or has not begun.
+func (p *progress) mayLagBehind(dc wire.SecureSummary) bool {
+	excepted := slices.ContainsFunc(p.s.except, func(name string) bool { return wire.SameName(name, dc.Datacenter) })
+	return !excepted && wire.ParseSecureStep(dc.Step) == wire.SecureUnknown
+}
+
 // goTo completes the lines of all steps before step. The cluster may have taken several steps since the last request.
 func (p *progress) goTo(step wire.SecureStep) {
 	for p.currentStep != step {
+		// A datacenter that answers for the first time can be behind the others. Going back to its step completes nothing.
+		if goesBack := p.currentStep.Towards(step) != p.currentStep.Towards(p.s.target); goesBack {
+			p.closeBar()
+			p.currentStep, p.hasMoved = step, false
+			return
+		}
 		if p.hasMoved {
 			p.finishStep()
 		}

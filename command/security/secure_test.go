@@ -42,6 +42,7 @@ type secureAgent struct {
 	away    []wire.AwayAgent
 	waits   bool // at the last step, until the cluster gets a target again
 	changes []string
+	others  []wire.SecureSummary // the other datacenters, which take no steps
 }
 
 func (a *secureAgent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -84,13 +85,15 @@ func (a *secureAgent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		dc := wire.SecureSummary{Datacenter: "dc1", Target: a.target.String(), Agents: 1, Taken: 1, Refused: a.refused, API: a.api, Away: a.away}
 		if a.step == a.target {
 			dc.Done = !a.waits
+		} else if a.others != nil {
+			a.step = a.target // this datacenter runs ahead
 		} else if a.stuck {
 			dc.Taken, dc.Waiting = 0, []wire.SecureWaiting{{Node: "web-1", Why: "it is down"}}
 		} else {
 			a.step = a.step.Towards(a.target)
 		}
 		dc.Step = a.step.String()
-		answer = httpapi.SecureStatus{Datacenters: []wire.SecureSummary{dc}}
+		answer = httpapi.SecureStatus{Datacenters: append([]wire.SecureSummary{dc}, a.others...)}
 	}
 	json.NewEncoder(w).Encode(answer)
 }
@@ -127,6 +130,34 @@ func TestSecure(t *testing.T) {
 			o := clitest.RunWithInput(t.Context(), nil, c.stdin, nil, args...)
 			if o.Status != c.code || strings.Join(agent.changes, " ") != c.changes || !strings.Contains(o.Out+o.ErrOut, c.output) {
 				t.Errorf("exit %d, changes %q\n%s\n%s", o.Status, agent.changes, o.Out, o.ErrOut)
+			}
+		})
+	}
+}
+
+func TestSecureStepIsDoneOnlyInAllDatacenters(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name, args string
+		begin      wire.SecureStep
+		dc2        wire.SecureSummary
+		doneSteps  int
+	}{
+		{"off", "", wire.SecurePlain, wire.SecureSummary{Error: "no path"}, 0},
+		{"not begun", "", wire.SecurePlain, wire.SecureSummary{}, 0},
+		{"slower", "", wire.SecurePlain, wire.SecureSummary{Step: "ready"}, 1},
+		{"behind the start", "", wire.SecureSending, wire.SecureSummary{Step: "plain"}, 0},
+		{"excepted", "-except=DC2", wire.SecurePlain, wire.SecureSummary{Error: "no path"}, 3},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			c.dc2.Datacenter = "dc2"
+			server := httptest.NewServer(&secureAgent{step: c.begin, target: c.begin, others: []wire.SecureSummary{c.dc2}})
+			defer server.Close()
+			args := append([]string{"secure", "-yes", "-wait=1ms", "-http-addr=" + server.URL}, strings.Fields(c.args)...)
+			o := clitest.RunWithInput(t.Context(), nil, "", nil, args...)
+			if got := strings.Count(o.Out, " done\n"); got != c.doneSteps || o.Status != 2 {
+				t.Errorf("exit %d, and %d steps are done, want %d:\n%s\n%s", o.Status, got, c.doneSteps, o.Out, o.ErrOut)
 			}
 		})
 	}
