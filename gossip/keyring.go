@@ -122,6 +122,16 @@ func (p *Pool) keyringChangedAt() time.Time {
 //
 // It returns an error if the pool is not encrypted or if a key is invalid.
 func (p *Pool) ReplaceKeys(keyring [][]byte, changedAt time.Time) (changed bool, err error) {
+	oursIsNewer := func() bool { return p.keyringChangedAt().After(changedAt) && !p.link.untried.Load() }
+	return p.replaceKeysUnless(oursIsNewer, keyring, changedAt)
+}
+
+// TakeKeys is like ReplaceKeys, for a caller who knows that keyring is the newer one. It compares no dates.
+func (p *Pool) TakeKeys(keyring [][]byte, changedAt time.Time) (changed bool, err error) {
+	return p.replaceKeysUnless(func() bool { return false }, keyring, changedAt)
+}
+
+func (p *Pool) replaceKeysUnless(oursIsNewer func() bool, keyring [][]byte, changedAt time.Time) (changed bool, err error) {
 	if len(keyring) == 0 || len(keyring) > maxKeys {
 		return false, fmt.Errorf("gossip: a keyring has 1 to %d keys, not %d", maxKeys, len(keyring))
 	}
@@ -131,8 +141,7 @@ func (p *Pool) ReplaceKeys(keyring [][]byte, changedAt time.Time) (changed bool,
 		}
 	}
 	err = p.changeKeys(func(current *keys) (*keys, error) {
-		oursIsNewer := p.keyringChangedAt().After(changedAt) && !p.link.untried.Load()
-		if oursIsNewer || slices.EqualFunc(current.raw, keyring, bytes.Equal) {
+		if oursIsNewer() || slices.EqualFunc(current.raw, keyring, bytes.Equal) {
 			return current, nil
 		}
 		changed = true

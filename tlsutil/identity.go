@@ -21,6 +21,7 @@ type Identity struct {
 	Datacenter      string   // from the same name as Role
 	Names           []string // DNS SANs
 	Serial          string   // hexadecimal
+	KeyID           string   // of its public key
 	Issuer          string
 	NotAfter        time.Time
 
@@ -143,6 +144,7 @@ func (st *state) identify(chains [][]*x509.Certificate) (id Identity, fromOurCA 
 // identityOf returns the identity that the names in a certificate give, whichever CA has signed it.
 func identityOf(leaf *x509.Certificate, dc, domain string) Identity {
 	id := Identity{Names: leaf.DNSNames, Serial: leaf.SerialNumber.Text(16), Issuer: leaf.Issuer.CommonName, NotAfter: leaf.NotAfter}
+	id.KeyID = KeyIDOf(leaf)
 	id.Role, id.Datacenter = roleOf(leaf.DNSNames, dc, domain)
 	id.localDatacenter, id.remoteDCs = strings.ToLower(dc), remoteDatacenters(leaf.DNSNames, dc, domain)
 	id.Fits = matchingRoles(leaf, id.Role, dc, domain)

@@ -122,6 +122,8 @@ type JoinTarget struct {
 	IsRevoked func(*x509.Certificate) bool
 	// OtherCAs are the hashes of further CAs that are trusted like CAHash. A cluster has several CAs during a CA rotation.
 	OtherCAs [][sha256.Size]byte
+	// Key is the KeyID that the certificate of the server must have. With "", it may have any.
+	Key string
 }
 
 // Config returns the settings for a connection to a server of the cluster. The connection verifies that one of the CAs has
@@ -138,13 +140,18 @@ func (t JoinTarget) Config(certAndKey []byte) (*tls.Config, error) {
 			return nil, err
 		}
 	}
+	return t.config(cert, t.verify), nil
+}
+
+// config returns settings that present cert, which may be nil, and let verify judge the chain of the server.
+func (t JoinTarget) config(cert *tls.Certificate, verify func([]*x509.Certificate) error) *tls.Config {
 	return &tls.Config{
 		MinVersion:           tls.VersionTLS12,
 		CurvePreferences:     t.KeyExchanges,
-		InsecureSkipVerify:   true, // t.verify verifies the server instead
-		VerifyConnection:     func(cs tls.ConnectionState) error { return t.verify(cs.PeerCertificates) },
+		InsecureSkipVerify:   true, // VerifyConnection verifies the server instead
+		VerifyConnection:     func(cs tls.ConnectionState) error { return verify(cs.PeerCertificates) },
 		GetClientCertificate: clientCertGetter(cert),
-	}, nil
+	}
 }
 
 // ErrOtherCluster means that a server belongs to another cluster than the one to join.
@@ -154,6 +161,9 @@ var ErrOtherCluster = errors.New("this server belongs to another cluster: " +
 // verify judges the chain of a server, which must include the CA: the agent knows only its hash. The errors are for an operator who
 // lets an agent join.
 func (t JoinTarget) verify(chain []*x509.Certificate) error {
+	if t.Key != "" && t.Key != KeyIDOf(chain[0]) {
+		return errors.New("another server answers at this address than a moment ago")
+	}
 	server := claim{as: asJoinTarget, chain: chain[:1:1], datacenter: t.Datacenter}
 	for _, cert := range chain[1:] {
 		if t.trusts(cert) {

@@ -1,6 +1,8 @@
 package tlsutil
 
 import (
+	"bytes"
+	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
 	"slices"
@@ -22,6 +24,10 @@ const memberSincePrefix = "member since "
 func MemberSince(cert *x509.Certificate) time.Time {
 	if slices.Contains(cert.Subject.OrganizationalUnit, autoEncryptUnit) {
 		return time.Time{}
+	}
+	// Another CA may have copied the unit from a request, and need not backdate. Such a CA also derives the subject key ID in another way.
+	if keyHash := sha256.Sum256(cert.RawSubjectPublicKeyInfo); !bytes.Equal(cert.SubjectKeyId, keyHash[:]) {
+		return cert.NotBefore
 	}
 	if since, ok := parseMemberSince(cert); ok {
 		return since

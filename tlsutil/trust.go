@@ -189,8 +189,7 @@ func (c *Configurator) HasName(name string) bool {
 
 // publicKeyID returns a short hash of the public key of a certificate. Trust identifies CAs by this hash.
 func publicKeyID(cert *x509.Certificate) string {
-	sum := sha256.Sum256(cert.RawSubjectPublicKeyInfo)
-	return hex.EncodeToString(sum[:8])
+	return FingerprintOfHash(sha256.Sum256(cert.RawSubjectPublicKeyInfo))
 }
 
 // CAFingerprint returns the identifier that Trust has for a CA. ca is its certificate in PEM.

@@ -106,6 +106,9 @@ type Revocation struct {
 	// Known is true if the cluster had a node with this name. The cluster forgets the node after the revocation. Without this
 	// field, a repeated eviction would look like a mistyped name.
 	Known bool `codec:",omitempty" json:",omitempty"`
+	// Keys are the IDs of the identity keys that the node had in the roster. Their certificates are revoked, whatever names and
+	// dates they have.
+	Keys []string `codec:",omitempty" json:",omitempty"`
 	RaftIndex
 }
 
@@ -119,6 +122,9 @@ type RevokeRequest struct {
 // RevokeReply is the reply of Authority.Revoke.
 type RevokeReply struct {
 	Known bool // the cluster has a node with this name, or had one at an earlier revocation
+	// ByHand means that the cluster accepts certificates that it has not issued. The revocation applies to such a certificate only if it
+	// has the node's name, and is not dated after the revocation.
+	ByHand bool `codec:",omitempty" json:",omitempty"`
 }
 
 // IndexedJoinTokens is the reply of Authority.ListTokens. The tokens have no hash.
@@ -136,13 +142,16 @@ type JoinRequest struct {
 	Request []byte // certificate request in DER; only its public key is used
 	// From is the address that the agent called from. A server sets it when it forwards the request. A value from the agent is
 	// ignored.
-	From string
+	From     string
+	KeepsKey bool `codec:",omitempty"` // the agent keeps this key across renewals, and so gets a RosterRow; false in older releases
 }
 
 // RenewRequest asks for a new certificate in place of the one that the caller presents in
 // the TLS handshake. That certificate may have expired.
 type RenewRequest struct {
 	Request []byte // certificate request in DER; only its public key is used
+	// Node is the agent's present name. Agents of older releases send none.
+	Node string `codec:",omitempty"`
 	// WantsToken asks for Membership.AgentToken. Only an agent that has joined with auto_config gets one.
 	WantsToken bool `codec:",omitempty"`
 }
@@ -163,6 +172,8 @@ type Membership struct {
 	ACL *MemberACL `codec:",omitempty"`
 	// AgentToken is the secret of a token for the node of an agent with auto_config, or "".
 	AgentToken string `codec:",omitempty"`
+	// Statement is the server's newest trust statement, or nil. A new member begins with it.
+	Statement *SignedStatement `codec:",omitempty"`
 }
 
 // MemberACL has the settings of access control that a client agent takes from its servers. It learns their default policy
@@ -183,9 +194,8 @@ type MemberSettings struct {
 // and only over verified TLS.
 type AuthorityKeyReply struct {
 	CA []byte // certificate and key, PEM
-	// Keep tells the receiver to store the key, but not to use it yet. It is true while this CA is replacing an older CA, whose
-	// key an evicted server knows. The receiver may use the new key, or pass it on, only after it has stopped accepting
-	// certificates from older CAs.
+	// Keep is set only by a leader of an older release, while it replaces a CA whose key an evicted server knows. The receiver
+	// must not use the key yet.
 	Keep bool
 }
 

@@ -72,6 +72,7 @@ func (r *VerifyEncryptionRequest) RequestDatacenter() string           { return 
 
 func (r *DatacentersRequest) RequestDatacenter() string { return "" }
 func (*RotateKeysRequest) RequestDatacenter() string    { return "" }
+func (*WriteRowRequest) RequestDatacenter() string      { return "" }
 func (*SecureConfirmation) RequestDatacenter() string   { return "" }
 
 // SetDatacenter is for requests that a secondary datacenter sends on to the primary one.

@@ -147,6 +147,10 @@ const (
 	ErrTooLate Error = "the certificate expired too long ago"
 	// ErrRevoked is part of the error that servers return to an agent whose certificate was revoked.
 	ErrRevoked Error = "certificate has been revoked"
+	// ErrClone means that two machines use one identity key.
+	ErrClone Error = "a running agent with another name has the same identity, so this data_dir is a copy"
+	// ErrUnknownMember means that a key has no row in the roster, and that no trusted CA has signed its certificate.
+	ErrUnknownMember Error = "the certificate is not from this cluster"
 	// ErrIntroToken means that a server does not accept the token of an agent with auto_config.
 	// The text after it says why.
 	ErrIntroToken Error = "the intro token (auto_config) is not accepted"
@@ -159,6 +163,9 @@ const (
 func WithoutACLs(err error) bool {
 	return errors.Is(err, ErrACLDisabled) || errors.Is(err, ErrNoMethod)
 }
+
+// LacksMethod reports whether err means that the server does not know a method, because it runs an older release or Consul.
+func LacksMethod(err error) bool { return errors.Is(err, ErrNoMethod) || errors.Is(err, ErrNoService) }
 
 // RefusedByACLs reports whether err means that a token does not permit a request, or that the
 // servers do not know the token.

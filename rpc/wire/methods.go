@@ -241,6 +241,12 @@ var (
 	MethodAuthorityRotateCA    = row("Authority.RotateCA", leader, once, Uncounted, AllowServer|AllowCLI, LictorChange)
 	MethodAuthorityDropOldCAs  = row("Authority.DropOldCAs", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
 
+	// The roster of the members, and the trust statements: see RosterRow and Statement. A statement has no secret, and proves itself.
+	MethodRosterEnlist     = row("Roster.Enlist", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
+	MethodRosterWrite      = row("Roster.Write", leader, repeatable, Uncounted, AllowServer, LictorFeature)
+	MethodRosterStatements = row("Roster.Statements", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
+	MethodRosterSign       = row("Roster.Sign", anyServer, repeatable, Uncounted, AllowServer, LictorFeature)
+
 	// Every agent follows its datacenter's plan for encryption (see SecurePlan). While the plan changes, an agent uses Secure.Adopt to
 	// get a certificate, if it has none or one that names no role. A server of another datacenter gets the gossip key with
 	// Secure.WANKeys. Secure.Set checks who may lower the encryption.

@@ -187,6 +187,8 @@ type KeyChange struct {
 	Without []string
 	// Force means that the change does not wait for agents that do not answer.
 	Force bool
+	// Local means that the other datacenters have the key already: Origin was off when they changed to it.
+	Local bool `codec:",omitempty" json:",omitempty"`
 }
 
 // Lacks reports whether the change withholds the new key from a node of the datacenter dc.
@@ -201,10 +203,14 @@ func (k *KeyChange) Covers(other *KeyChange) bool {
 
 // Yields reports whether k gives way to the other change, which another datacenter has begun at the same time. All datacenters
 // must come to the same result. The first of these rules that applies chooses the winner:
+//   - A Local change wins. The datacenter needs its key to take part in any other change.
 //   - The change with Force wins. It has replaced a change that was stuck, and the stuck change must not come back.
 //   - The change that evicts agents (it names them in Without) wins.
 //   - The change whose Origin sorts first wins.
 func (k *KeyChange) Yields(other *KeyChange) bool {
+	if k.Local {
+		return false
+	}
 	if k.Force != other.Force {
 		return other.Force
 	}
@@ -299,6 +305,15 @@ type EvictReply struct {
 	// knows the secrets of all other tokens, too, because it was a server.
 	Tokens, TokensLeft int
 	KnowsAll           bool
+
+	OtherNames []string `codec:",omitempty"` // further names of the machine, which are revoked too
+	// ComeBack are the members that were away while the CA changed, and get a certificate by themselves. Admitted are those that the
+	// cluster has admitted during the eviction. The thief of a server could be among both.
+	ComeBack, Admitted []string `codec:",omitempty"`
+	// JoinTokens are the IDs of the join tokens that the eviction has revoked, although they could admit further machines.
+	JoinTokens []string `codec:",omitempty"`
+	// WaysIn describes the credentials that the machine may have, and that only an operator can make useless.
+	WaysIn []string `codec:",omitempty"`
 }
 
 // SecureDatacenter is what a datacenter knows about another one.
@@ -314,6 +329,8 @@ type SecurePlanRequest struct {
 	Datacenter string
 	// KnownRevoked is the fingerprint of the revocations that the caller has. The answer does not repeat them.
 	KnownRevoked string `codec:",omitempty"`
+	// Member is nil if the caller has no certificate from the cluster, or runs an older release.
+	Member *MemberState `codec:",omitempty"`
 	QueryOptions
 }
 
@@ -327,6 +344,9 @@ type SecurePlanReply struct {
 	SameRevoked bool `codec:",omitempty"`
 	// GossipKey is the fingerprint of the key with which the server encrypts its gossip. A change of it does not end a blocking query.
 	GossipKey string `codec:",omitempty"`
+	// Statements are the trust statements that the member lacks. MustEnlist means that its row is missing or out of date.
+	Statements []SignedStatement `codec:",omitempty"`
+	MustEnlist bool              `codec:",omitempty"`
 	QueryMeta
 }
 
@@ -506,6 +526,7 @@ type AdoptRequest struct {
 	// AutoEncryptCert is the certificate that the agent has from auto_encrypt, in PEM. Its additional names are copied into the new
 	// certificate.
 	AutoEncryptCert []byte `codec:",omitempty"`
+	KeepsKey        bool   `codec:",omitempty"` // as in JoinRequest
 }
 
 // AdoptReply is the reply of Secure.Adopt.

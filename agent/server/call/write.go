@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"lictor/agent/server/fsm"
+	"lictor/agent/server/state"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -77,4 +78,15 @@ func NewID() string {
 	var b [16]byte
 	rand.Read(b[:]) // never fails
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
+}
+
+// WriteNotes commits changes of notes (see state/notes.go), each in an entry of its own. It stops at the first error.
+func (ms *Methods) WriteNotes(ctx context.Context, changes ...state.MetadataChange) error {
+	for _, c := range changes {
+		if _, err := ms.cfg.Consensus.ApplyEntry(ctx, fsm.MetadataEntry(c)); err != nil {
+			return err
+		}
+		NoteWrite(ctx)
+	}
+	return nil
 }

@@ -15,8 +15,8 @@ import (
 // saved, and the current state. format1 says whether the cluster still writes the format of Lictor's first release, and lastIndex
 // is the index of its last log entry.
 //
-// The data comes from the saved snapshot. The join tokens, CA certificates, revocations and the encryption plan come from the
-// current state. An old snapshot must not decide who belongs to the cluster: it could bring back a used join token, a replaced
+// The data comes from the saved snapshot. The join tokens, CA certificates, revocations, the roster and the encryption plan
+// come from the current state. An old snapshot must not decide who belongs to the cluster: it could bring back a used join token, a replaced
 // CA, or a revoked certificate.
 //
 // For the same reason, ACL tokens and policies come from the current state: a deleted token does not come back, and no holder
@@ -62,11 +62,15 @@ func Merge(dst io.Writer, saved io.Reader, current *state.Snapshot, withACL, for
 }
 
 // writeSavedTrust handles a snapshot that has one of the current CAs, for example because a lost cluster was created again with
-// its old CA. The old certificates are valid in such a cluster, so the saved revocations are restored. If the cluster has no
+// its old CA. The old certificates are valid in such a cluster, so the saved revocations are restored. A new cluster also gets
+// the saved roster, but not the trust statements, which its own servers write. If the cluster has no
 // encryption plan, it also gets the saved plan, provided that this plan had reached its last step, strict. The plan holds the
 // CAs of the other datacenters, and says whether the API uses HTTPS.
 func (m *merging) writeSavedTrust(lastIndex uint64) {
 	m.write(m.revocations...)
+	if isNewCluster := m.saved.identity.ID != m.current.identity.ID; isNewCluster {
+		m.metadata = append(m.metadata, m.savedRoster...)
+	}
 	savedPlanIsStrict := m.savedPlan != nil && m.savedPlan.Settled && m.savedPlan.Step == wire.SecureStrict
 	if !m.hasPlan && savedPlanIsStrict {
 		m.savedPlan.Keys = wire.KeyChange{} // the new cluster has a gossip key of its own
@@ -107,6 +111,9 @@ func objectSurvivesRestore(stored *state.ConsulObject) bool {
 		state.RestoredKey, state.IdentityKey, state.LeftBehindKey:
 		return true
 	}
+	if strings.HasPrefix(stored.MetadataKey(), state.RosterPrefix) {
+		return true
+	}
 	return stored.Kind == state.KindCARoot || stored.Kind == state.KindCAKey || stored.Kind == state.KindCAConfig
 }
 
@@ -120,6 +127,7 @@ type merging struct {
 	caIDs            map[string]bool // IDs of the CAs
 	revokedNodes     map[string]bool // nodes with a revocation, in lower case
 	joinTokens       map[string]bool // IDs of the join tokens
+	metadataKeys     map[string]bool // keys of the system metadata
 	metadata         []any           // metadata to keep; written late, because it follows the nodes in a snapshot
 	hasPlan          bool            // the cluster has an encryption plan
 	mayRollBack      bool            // the cluster may roll back to Consul, so it gets no data that only Lictor has
@@ -131,6 +139,7 @@ type merging struct {
 	hasCA          bool
 	sameCA         bool  // the snapshot has one of the current CAs
 	revocations    []any // the saved revocations of nodes that the current cluster has not revoked
+	savedRoster    []any // the saved notes of the roster that a new cluster inherits, and that the current cluster lacks
 	savedPlan      *wire.SecurePlan
 	consulServices []*wire.NodeService // the instances with the name "consul"
 
@@ -181,7 +190,7 @@ func (m *merging) write(objects ...any) {
 // addCurrent writes the parts of the current state that a restore keeps, and collects the facts that later decisions need.
 func (m *merging) addCurrent(current *state.Snapshot) {
 	m.areaPeers, m.caIDs, m.revokedNodes = map[string]bool{}, map[string]bool{}, map[string]bool{}
-	m.joinTokens = map[string]bool{}
+	m.joinTokens, m.metadataKeys = map[string]bool{}, map[string]bool{}
 	for name, idx := range current.Indexes() {
 		if indexSurvivesRestore(name) {
 			m.write(&state.ScopeIndex{Name: name, Index: idx})
@@ -209,6 +218,7 @@ func (m *merging) addCurrent(current *state.Snapshot) {
 	}
 	for stored := range current.ConsulObjects() {
 		m.current.readNote(stored)
+		m.metadataKeys[stored.MetadataKey()] = true
 		m.markedRestored = m.markedRestored || stored.MetadataKey() == state.RestoredKey
 		m.takeoverFinished = m.takeoverFinished || stored.MetadataKey() == state.FinishedKey
 		// Consul's CA configuration survives the restore, and shows that Consul has created the cluster.
@@ -258,6 +268,9 @@ func (m *merging) addSaved(obj any) error {
 		writeNow = !m.areaPeers[o.PeerDatacenter] && !m.mayRollBack
 	case *state.ConsulObject:
 		m.saved.readNote(o)
+		if state.IsInheritedRosterKey(o.MetadataKey()) && !m.metadataKeys[o.MetadataKey()] {
+			m.savedRoster = append(m.savedRoster, o)
+		}
 		m.createdByConsul = m.createdByConsul || o.Kind == state.KindFederation
 		preventsRollback := m.mayRollBack && strings.HasPrefix(o.MetadataKey(), state.LictorPrefix)
 		writeNow = !objectSurvivesRestore(o) && !preventsRollback

@@ -79,10 +79,12 @@ func (s *Snapshot) replicatedPart(obj any) any {
 		return withoutIndexes(*o)
 	case *wire.Revocation:
 		r := withoutIndexes(*o)
-		r.Known = false // servers of older releases do not keep this field
+		r.Known, r.Keys = false, nil // servers of older releases do not keep these fields
 		return r
 	case *wire.SecurePlan:
-		return withoutIndexes(*o)
+		p := withoutIndexes(*o)
+		p.Keys.Local = false // servers of older releases do not keep this field
+		return p
 	case *wire.Area:
 		return withoutIndexes(*o)
 	case *ACLTokenUse:

@@ -2,6 +2,8 @@ package state
 
 import (
 	"errors"
+	"slices"
+	"time"
 
 	"lictor/rpc/wire"
 )
@@ -51,9 +53,13 @@ func (w *Write) Revoke(idx uint64, r *wire.Revocation) error {
 			if old.Time.After(stored.Time) {
 				stored.Time = old.Time
 			}
+			if hasNewKeys := len(r.Keys) > 0; hasNewKeys && stored.Time.Equal(old.Time) {
+				stored.Time = old.Time.Add(time.Nanosecond) // agents notice a change of a revocation by its time
+			}
 			if old.Until.After(stored.Until) {
 				stored.Until = old.Until
 			}
+			stored.Keys = slices.Compact(slices.Sorted(slices.Values(slices.Concat(old.Keys, stored.Keys))))
 			stored.CreateIndex = old.CreateIndex
 		case old.Until.Before(r.Time):
 			tableRevocations.remove(w, old)

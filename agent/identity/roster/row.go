@@ -1,0 +1,157 @@
+// Package roster has the rules by which a cluster knows its members. All of them are pure functions, without clock, network or
+// disk, so that a test can go through all orders of events.
+//
+//   - row.go: who is a member. A member is its identity key, and has a row in Raft.
+//   - statement.go: what the servers publish about their CAs, their keys and the gossip key.
+//   - trust.go: which statements a member believes.
+//   - eviction.go: the leader's next step after a machine was stolen.
+//
+// The rules do not help a member that reaches only the thief, or whose last known servers were stolen in their majority. They cannot
+// tell a perfect copy of a machine from the machine.
+package roster
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+
+	"lictor/rpc/wire"
+)
+
+// HasName reports whether names has name, in any case.
+func HasName(names []string, name string) bool {
+	return slices.ContainsFunc(names, func(n string) bool { return wire.SameName(n, name) })
+}
+
+// IsMember reports whether the holder of the key of row may renew its certificate. row may be nil.
+func IsMember(row *wire.RosterRow, revocations []*wire.Revocation) bool {
+	return row != nil && !row.Ended && !IsRevoked(row, revocations)
+}
+
+// IsRevoked reports whether a revocation applies to a row. A leader of an older release revokes by name and join time alone.
+func IsRevoked(row *wire.RosterRow, revocations []*wire.Revocation) bool {
+	return slices.ContainsFunc(revocations, func(r *wire.Revocation) bool {
+		byName := wire.SameName(r.Node, row.CertName) && !row.Since.After(r.Time)
+		return byName || slices.Contains(r.Keys, row.Key)
+	})
+}
+
+// Claim is what the holder of an identity key says about itself, with what the leader has found out about that.
+type Claim struct {
+	Node   string   // its present name
+	HadCAs []string // the CAs whose private keys a client agent may have had
+	// OldNameAnswers means that an agent answers under the name that the row has.
+	OldNameAnswers bool
+}
+
+// maxOtherNames limits the names in a row. No name is ever forgotten, because the machine may be evicted by any of them.
+const maxOtherNames = 64
+
+// ErrManyNames refuses a further name.
+var ErrManyNames = errors.New("this agent has had too many names: revoke it (lictor authority revoke), and start it with a new join token")
+
+// Update returns the row after a claim, which the caller must store even if the claim is refused. One key has one name at a time: if an
+// agent still answers under the old name, the claim comes from a copy of its files. The refusal is then wire.ErrClone, and the row gets
+// the name of the clone among its other names, because that machine has the key too.
+func Update(row wire.RosterRow, c Claim) (_ wire.RosterRow, refusal error) {
+	row.FormerCAs = union(row.FormerCAs, c.HadCAs)
+	if wire.SameName(c.Node, row.Node) {
+		return row, nil
+	}
+	if c.OldNameAnswers {
+		refusal = wire.ErrClone
+	}
+	if !HasName(row.OtherNames, c.Node) {
+		if len(row.OtherNames) == maxOtherNames {
+			return row, cmp.Or(refusal, ErrManyNames)
+		}
+		row.OtherNames = append(slices.Clip(row.OtherNames), c.Node)
+	}
+	if refusal == nil {
+		row.Node = c.Node
+	}
+	return row, refusal
+}
+
+// Machine is what the roster knows about the machine that an operator names.
+type Machine struct {
+	// Names has the operator's name first. The machine's present name and the one in its certificates follow, unless another member
+	// has them too.
+	Names     []string
+	Keys      []string  // the IDs of its identity keys; empty if the roster does not know the name
+	Since     time.Time // the latest join time of its rows
+	Server    bool      // it may have the private key of each CA of the cluster
+	FormerCAs []string  // the CAs whose private keys it may have had before it became a client
+}
+
+// Find returns the machine that has a name, in gossip or in its certificates, or else the one that once had the name. It returns several
+// such rows as one machine: each time that a machine has joined, it has made a key.
+func Find(rows []*wire.RosterRow, name string) Machine {
+	isMeant := func(row *wire.RosterRow) bool { return HasName([]string{row.Node, row.CertName}, name) }
+	if !slices.ContainsFunc(rows, isMeant) {
+		isMeant = func(row *wire.RosterRow) bool { return HasName(row.OtherNames, name) }
+	}
+	m := Machine{Names: []string{name}}
+	var names, namesOfOthers []string
+	for _, row := range rows {
+		if !isMeant(row) {
+			namesOfOthers = append(namesOfOthers, row.Node, row.CertName)
+			continue
+		}
+		names = append(names, row.Node, row.CertName)
+		m.Keys = append(m.Keys, row.Key)
+		m.Server = m.Server || row.Server
+		m.FormerCAs = append(m.FormerCAs, row.FormerCAs...)
+		if row.Since.After(m.Since) {
+			m.Since = row.Since
+		}
+	}
+	for _, other := range names {
+		if !HasName(m.Names, other) && !HasName(namesOfOthers, other) {
+			m.Names = append(m.Names, other)
+		}
+	}
+	return m
+}
+
+// HadKeyOf reports whether the machine may have had the private key of one of cas, which are the CAs of the cluster.
+func (m Machine) HadKeyOf(cas []string) bool { return m.Server || Overlap(m.FormerCAs, cas) }
+
+// Overlap reports whether two lists have an entry in common.
+func Overlap(a, b []string) bool {
+	return slices.ContainsFunc(a, func(entry string) bool { return slices.Contains(b, entry) })
+}
+
+// union returns the entries of all lists, sorted and without duplicates.
+func union(lists ...[]string) []string {
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(lists...))))
+}
+
+// Away returns the keys of the rows whose members are not alive. Of several rows with one name, only the newest can be alive.
+func Away(rows []*wire.RosterRow, isAlive func(name string) bool) map[string]bool {
+	newest, away := map[string]uint64{}, map[string]bool{}
+	for _, row := range rows {
+		newest[wire.Fold(row.Node)] = max(newest[wire.Fold(row.Node)], row.CreateIndex)
+	}
+	for _, row := range rows {
+		if row.CreateIndex < newest[wire.Fold(row.Node)] || !isAlive(row.Node) {
+			away[row.Key] = true
+		}
+	}
+	return away
+}
+
+// Age returns a row at an age of the roster. The row ends when its member has been away for longer than limit. It is then deleted, which
+// keep reports, unless an eviction must still learn from it that the machine has had the key of a CA.
+func Age(row wire.RosterRow, isAway bool, age, limit time.Duration) (_ wire.RosterRow, keep bool) {
+	switch {
+	case !isAway:
+		row.AwaySince = 0
+	case row.AwaySince == 0:
+		row.AwaySince = age
+	case age-row.AwaySince > limit:
+		row.Ended = true
+	}
+	return row, !row.Ended || row.Server || len(row.FormerCAs) > 0
+}

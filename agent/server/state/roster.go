@@ -1,0 +1,155 @@
+package state
+
+import (
+	"fmt"
+	"iter"
+	"strconv"
+	"strings"
+	"time"
+
+	"lictor/rpc/wire"
+)
+
+// This file stores the roster, the trust statements and the evictions. All of them are notes (see notes.go), so servers of older
+// releases keep them, and have the same state.
+
+// RosterPrefix begins the keys of all notes in this file.
+const RosterPrefix = LictorPrefix + "roster/"
+
+const (
+	rowPrefix        = RosterPrefix + "member/"     // followed by the key ID
+	rosterAgeKey     = RosterPrefix + "age"         // see RosterAge
+	statementPrefix  = RosterPrefix + "statement/"  // followed by the number
+	newestKey        = RosterPrefix + "newest"      // see NewestStatement
+	evictionsKey     = RosterPrefix + "evictions"   // the evictions that are not finished
+	evictedPrefix    = RosterPrefix + "evicted/"    // followed by the node name in lower case
+	datacenterPrefix = RosterPrefix + "datacenter/" // followed by the name of another datacenter
+)
+
+// IsInheritedRosterKey reports whether a new cluster takes the note with this key from the snapshot that it restores.
+func IsInheritedRosterKey(key string) bool {
+	isStatement := key == newestKey || strings.HasPrefix(key, statementPrefix)
+	return strings.HasPrefix(key, RosterPrefix) && !isStatement
+}
+
+// RosterRow returns the row with a key ID, or nil. The caller may modify the result.
+func (s *Store) RosterRow(key string) *wire.RosterRow {
+	return rowIn(metadata(s.read(nil), nil, rowPrefix+key))
+}
+
+func rowIn(note *ConsulObject) *wire.RosterRow {
+	row := readNote[*wire.RosterRow](note)
+	if row != nil {
+		row.CreateIndex = note.CreateIndex
+	}
+	return row
+}
+
+// RosterRows returns all rows, ordered by key ID. It decodes each row that the caller asks for.
+func (s *Store) RosterRows() iter.Seq[*wire.RosterRow] {
+	return func(yield func(*wire.RosterRow) bool) {
+		it, err := s.read(nil).LowerBound(string(tableConsul), byID, string(KindMetadata), rowPrefix)
+		if err != nil {
+			panic(fmt.Sprintf("state: read the roster: %v", err))
+		}
+		for raw := it.Next(); raw != nil; raw = it.Next() {
+			note := raw.(*ConsulObject)
+			if !strings.HasPrefix(note.MetadataKey(), rowPrefix) {
+				return
+			}
+			if row := rowIn(note); row != nil && !yield(row) {
+				return
+			}
+		}
+	}
+}
+
+// HasRoster reports whether the roster has a row.
+func (s *Store) HasRoster() bool {
+	for range s.RosterRows() {
+		return true
+	}
+	return false
+}
+
+// RowChange returns the change that stores a row.
+func RowChange(row *wire.RosterRow) MetadataChange { return noteChange(rowPrefix+row.Key, row) }
+
+// RowDeletion returns the change that deletes the row with a key ID.
+func RowDeletion(key string) MetadataChange { return MetadataChange{Key: rowPrefix + key} }
+
+// RosterAge returns for how long the cluster has had a leader and a roster. Leaders add the time of their monotonic
+// clocks, so neither a jump of the clock nor a time in which the cluster was off counts.
+func (s *Store) RosterAge() time.Duration {
+	return readNote[time.Duration](metadata(s.read(nil), nil, rosterAgeKey))
+}
+
+// RosterAgeChange returns the change that stores the result of RosterAge.
+func RosterAgeChange(age time.Duration) MetadataChange { return noteChange(rosterAgeKey, age) }
+
+// NewestStatement returns the number of the newest published statement, or 0, and the Raft index at which it was published. The
+// statement with the next number, if there is one, waits for its signatures.
+func (s *Store) NewestStatement(ws WatchSet) (index, number uint64) {
+	note := metadata(s.read(ws), ws, newestKey)
+	if note == nil {
+		return 0, 0
+	}
+	return note.ModifyIndex, readNote[uint64](note)
+}
+
+// NewestStatementChange returns the change that publishes the statement with a number.
+func NewestStatementChange(number uint64) MetadataChange { return noteChange(newestKey, number) }
+
+// Statement returns the statement with a number, or nil.
+func (s *Store) Statement(ws WatchSet, number uint64) *wire.SignedStatement {
+	return readNote[*wire.SignedStatement](metadata(s.read(ws), ws, statementKey(number)))
+}
+
+// StatementChange returns the change that stores the statement with a number, or deletes it if statement is nil.
+func StatementChange(number uint64, statement *wire.SignedStatement) MetadataChange {
+	if statement == nil {
+		return MetadataChange{Key: statementKey(number)}
+	}
+	return noteChange(statementKey(number), statement)
+}
+
+func statementKey(number uint64) string { return statementPrefix + strconv.FormatUint(number, 10) }
+
+// Evictions returns the evictions that are not finished. The caller may modify the result.
+func (s *Store) Evictions(ws WatchSet) []wire.Eviction {
+	return readNote[[]wire.Eviction](metadata(s.read(ws), ws, evictionsKey))
+}
+
+// EvictionsChange returns the change that stores the result of Evictions.
+func EvictionsChange(list []wire.Eviction) MetadataChange {
+	if len(list) == 0 {
+		return MetadataChange{Key: evictionsKey}
+	}
+	return noteChange(evictionsKey, list)
+}
+
+// FinishedEviction returns the last finished eviction of a node, or nil.
+func (s *Store) FinishedEviction(node string) *wire.Eviction {
+	return readNote[*wire.Eviction](metadata(s.read(nil), nil, evictedPrefix+fold(node)))
+}
+
+// FinishedEvictionChange returns the change that stores the result of FinishedEviction.
+func FinishedEvictionChange(node string, e *wire.Eviction) MetadataChange {
+	return noteChange(evictedPrefix+fold(node), e)
+}
+
+// RemoteTrust is what this datacenter has learned from the statements of another one.
+type RemoteTrust struct {
+	Trust string   // an encoded roster.Trust
+	Addrs []string // the RPC addresses that its servers have had in gossip, the latest last
+}
+
+// RemoteTrust returns the note about another datacenter, which is empty if there is none.
+func (s *Store) RemoteTrust(dc string) RemoteTrust {
+	return readNote[RemoteTrust](metadata(s.read(nil), nil, datacenterPrefix+dc))
+}
+
+// RemoteTrustChange returns the change that stores the note about another datacenter.
+func RemoteTrustChange(dc string, t RemoteTrust) MetadataChange {
+	return noteChange(datacenterPrefix+dc, t)
+}

@@ -1,0 +1,146 @@
+package wire
+
+import (
+	"net"
+	"time"
+)
+
+// The types in this file are the cluster's record of its members: the roster, the trust statements and the evictions. They have no
+// secrets. Package roster has the rules, and docs/reference/security.md describes them.
+//
+// A member is identified by its identity key: the key of its certificate, which it keeps across renewals. A key ID is the SHA-256
+// hash of such a public key, in hexadecimal.
+
+// RosterRow is the record of one identity key.
+type RosterRow struct {
+	Key string // the key ID
+	// Node is the member's present name. CertName is the name with which it was admitted, and which its certificates have. OtherNames
+	// are all further names under which the key was used.
+	Node, CertName string
+	OtherNames     []string `json:",omitempty"`
+	Server         bool     `json:",omitempty"` // the member gets the private key of each CA
+	Token          string   `json:",omitempty"` // the ID of the join token that has admitted it, if any
+	// FormerCAs are the fingerprints of the CAs whose private keys a client agent may have had as a server.
+	FormerCAs []string `json:",omitempty"`
+	// DNSNames and IPs are the names in its first certificate. A renewal takes the additional ones from here.
+	DNSNames []string `json:",omitempty"`
+	IPs      []net.IP `json:",omitempty"`
+	// Since is the join time in the member's certificates. Agents of older releases apply revocations by that time.
+	Since time.Time
+
+	// AwaySince is the age of the roster (see state.Store.RosterAge) at which the leader first missed the member, or 0.
+	AwaySince time.Duration `json:",omitempty"`
+	// Ended means that the member has stayed away for too long. The row only records that the machine has had the key of a CA.
+	Ended bool `json:",omitempty"`
+
+	CreateIndex uint64 `json:"-"`
+}
+
+// EnlistRequest asks for a row for the key that the caller presents in the TLS handshake, or brings that row up to date.
+type EnlistRequest struct {
+	Node     string // the member's present name
+	HasCAKey bool   // the agent is a client, and has the private key of a CA in its data directory
+}
+
+// WriteRowRequest takes an EnlistRequest from the server that has identified the member to the leader.
+type WriteRowRequest struct {
+	Row RosterRow // the leader uses it if it has no row for this key
+	EnlistRequest
+}
+
+// Statement is a trust statement: it says what a member must trust. Each change of the cluster's trust gets a new one.
+type Statement struct {
+	Chain    string // a random ID, which all statements of a cluster share
+	Number   uint64 // 1 for the first statement
+	Previous string // the hash of the statement before
+
+	CAs    string // the cluster's CAs in PEM
+	Signer string // the fingerprint of the one that signs new certificates
+	// RetiredCAs are the fingerprints of the CAs whose certificates do not prove that a peer is a server: the cluster has dropped them, or
+	// is replacing them because their keys were stolen.
+	RetiredCAs []string `json:",omitempty"`
+	// Servers are the voters that have a row. A majority of them signs the next statement.
+	Servers []StatementServer `json:",omitempty"`
+	// GossipKey is the fingerprint of the primary gossip key. OldGossipKeys has those of the latest keys before it.
+	GossipKey     string   `json:",omitempty"`
+	OldGossipKeys []string `json:",omitempty"`
+}
+
+// StatementServer is a server in a Statement.
+type StatementServer struct {
+	ID   string // the node ID
+	Addr string // for RPC
+	Key  []byte // the public identity key in DER
+}
+
+// SignedStatement is a Statement as it is stored and sent.
+type SignedStatement struct {
+	Text       string            // the Statement in JSON; hashes and signatures are made of this text
+	Signatures map[string][]byte // by the key ID of the server
+}
+
+// StatementRef names a statement. The zero value names none.
+type StatementRef struct {
+	Number uint64
+	Hash   string
+}
+
+// KnownStatements says which statements a caller has: see roster.Trust. It is the request of Roster.Statements.
+type KnownStatements struct {
+	Forks   []StatementRef
+	Current StatementRef
+}
+
+// StatementsReply is the reply of Roster.Statements.
+type StatementsReply struct {
+	Statements []SignedStatement // those that the caller lacks, the oldest first
+	Newest     StatementRef      // the server's newest statement
+
+	// The fields below are not signed. They only tell a member whether a renewal at this server is of use.
+
+	Step SecureStep
+	// Outdated means that the server has other CAs or another gossip key than its newest statement names. It may have missed the key,
+	// or the leader runs an older release, and publishes no statements.
+	Outdated bool
+	// JoinLAN and JoinWAN are the server's gossip addresses.
+	JoinLAN, JoinWAN string
+}
+
+// SignStatementRequest asks a server for its identity key, and for its signature of a statement that is in the log. With the zero
+// value, the server signs nothing.
+type SignStatementRequest struct{ Statement StatementRef }
+
+// SignStatementReply is the reply of Roster.Sign.
+type SignStatementReply struct {
+	Key       []byte // the public key of the server's certificate in DER; nil if it has none
+	Signature []byte
+}
+
+// MemberState is what a member says about itself when it asks for the plan.
+type MemberState struct {
+	Key, Node  string // its key ID, and its present name
+	Statements KnownStatements
+}
+
+// Eviction is the goal that lictor evict writes, and the leader's progress towards it.
+type Eviction struct {
+	Node string // as the operator has named the machine
+	// Names are all names by which the machine is revoked, and Keys the IDs of its identity keys.
+	Names, Keys []string
+	Since       time.Time // the latest join time of its rows
+	Force       bool      // do not wait for agents that do not answer
+	// HadCAKey means that the machine may have the private key of a CA in use. StolenCAs are then the fingerprints of the CAs that the
+	// leader replaces.
+	HadCAKey  bool
+	StolenCAs []string
+
+	Revoked    bool   // the machine is out of Raft, and its certificates and tokens are revoked
+	NewCA      string // the fingerprint of the CA that the leader has made in place of StolenCAs
+	CAReplaced bool   // no server accepts a certificate from StolenCAs
+	NewKey     string // the fingerprint of the gossip key that the leader has made
+	KeyChanged bool   // the agents use only NewKey
+
+	// RosterIndex and TokensIndex are the Raft indexes up to which rows and join tokens existed when the eviction began.
+	RosterIndex, TokensIndex uint64
+	Result                   EvictReply
+}
