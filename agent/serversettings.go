@@ -19,6 +19,7 @@ func serverSettings(cfg *config.Config) server.Settings {
 		Node:            cfg.Node.Name,
 		Datacenter:      cfg.Node.Datacenter,
 		DataDir:         cfg.Node.StateDir(),
+		Source:          cfg.Network.Source(),
 		Bootstrap:       cfg.Server.Bootstrap,
 		BootstrapExpect: cfg.Server.BootstrapExpect,
 		HasRetryJoin:    len(cfg.Join.RetryLAN)+len(cfg.Join.CloudLAN) > 0,

@@ -19,6 +19,12 @@ type Eviction struct {
 	TokensLeft int  // the number of its tokens that only the primary datacenter can delete
 	KnowsAll   bool // the machine was a server, so it also knows the secrets of all other tokens
 	Datacenter string
+
+	OtherNames []string // further names of the machine, which are revoked too
+	JoinTokens []string // the IDs of revoked join tokens that could have admitted further agents
+	ComeBack   []string // members that were down while the CA changed, and get a certificate by themselves
+	Admitted   []string // members that were admitted during the eviction
+	WaysIn     []string // credentials that the machine may have, and that only an operator can make useless
 }
 
 // evict shuts the machine in the path out of the cluster. With "Force" in the body, it does not wait for agents that do not answer.
@@ -36,5 +42,7 @@ func (a *API) evict(w http.ResponseWriter, r *request) error {
 		Known: reply.Known, Server: reply.Server, ByHand: reply.ByHand, NeedOldCA: orEmpty(reply.OldCAs), Rejoin: orEmpty(reply.Rejoin),
 		GossipKey: newKeyRotation(reply.Keys), Removed: reply.Removed, Tokens: reply.Tokens, TokensLeft: reply.TokensLeft,
 		KnowsAll: reply.KnowsAll, Datacenter: a.cfg.Data.Datacenter,
+		OtherNames: orEmpty(reply.OtherNames), JoinTokens: orEmpty(reply.JoinTokens), ComeBack: orEmpty(reply.ComeBack),
+		Admitted: orEmpty(reply.Admitted), WaysIn: orEmpty(reply.WaysIn),
 	})
 }

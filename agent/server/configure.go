@@ -206,6 +206,7 @@ func (a AgentParts) securitySettings(s Settings) (settings security.Settings, er
 	settings = security.Settings{
 		Settings:        s.Certificates,
 		Datacenters:     secureplan.Memory{ForgetAfter: s.ReconnectTimeoutWAN},
+		Source:          s.Source,
 		RotateKeysEvery: a.RotateKeysEvery,
 		Encryption:      a.Encryption, EncryptionOf: a.EncryptionOf, LocalEncryption: a.LocalEncryption, VerifyEncryption: a.VerifyEncryption,
 	}

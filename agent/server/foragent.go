@@ -118,3 +118,7 @@ func (s *Server) AdoptCA(ca []byte) error { return s.Security.Certificates.Adopt
 func (s *Server) RenewSelf(currentChain []*x509.Certificate, request []byte) (*wire.Membership, error) {
 	return s.Security.Certificates.RenewSelf(currentChain, request)
 }
+
+func (s *Server) EnlistSelf(ctx context.Context, req *wire.EnlistRequest) error {
+	return s.Security.Certificates.EnlistSelf(ctx, req)
+}

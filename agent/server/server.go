@@ -128,7 +128,7 @@ func (s *Server) startRaft(cfg *Config) error {
 	if cfg.LAN != nil { // it is nil in tests with simulated gossip, which has no keys to manage
 		lc.Duties = append(lc.Duties, func(ctx context.Context) { s.Security.Lead(ctx) })
 	}
-	lc.Problems = func() wire.Problems { return s.Verifier.Problems() }
+	lc.Problems = func() wire.Problems { return append(s.Verifier.Problems(), s.Security.Problems()...) }
 	s.Leader = leader.New(lc)
 
 	raft := RaftParts{Raft: s.Raft, State: machine.State, Duties: s.Leader, Operator: leader.NewOperator(s.Leader)}

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"net/netip"
 	"time"
 
 	"lictor/agent/acl/introtoken"
@@ -33,7 +34,8 @@ type (
 // OpenLog and Configure add the functions, and the references to other parts.
 type Settings struct {
 	Node, Datacenter string
-	DataDir          string // "" if the server keeps nothing on disk
+	DataDir          string     // "" if the server keeps nothing on disk
+	Source           netip.Addr // the source address of outgoing connections; the zero address means any
 
 	Bootstrap       bool // this server may create a cluster alone
 	BootstrapExpect int

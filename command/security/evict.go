@@ -26,7 +26,7 @@ var evictCommand = &cli.Command{
 		"closed. " +
 		"All other agents get a new gossip key over TLS, which the machine cannot read. " +
 		"If it was a server, the cluster gets a new CA, too, because every server has the key of the CA. " +
-		"Then the machine is removed from the member list and from the catalog. If the command is interrupted, run it again.\n" +
+		"Then the machine is removed from the member list and from the catalog. The leader finishes that even if the command is interrupted.\n" +
 		"If the machine is yours again, start its agent with a new join token. It keeps its data directory.\n" +
 		"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
 	Reaches: cli.TheAPI,
@@ -81,9 +81,9 @@ func evict(in *cli.Invocation, node string, confirmed, dryRun, force bool) int {
 	text, complete := evictionText(node, eviction)
 	in.UI.Output(cli.EscapeText(text))
 	// Warn of the agents that have missed the new gossip key. If the machine was a server, leave out those of its datacenter:
-	// they have missed the new CA too, and evictionText has already said that they need a join token.
-	needsToken := func(a wire.AwayAgent) bool { return eviction.Server && a.Datacenter == eviction.Datacenter }
-	missesKey.warn(in, slices.DeleteFunc(eviction.GossipKey.Away, needsToken))
+	// they have missed the new CA too, and evictionText has named them already.
+	isNamed := func(a wire.AwayAgent) bool { return eviction.Server && a.Datacenter == eviction.Datacenter }
+	missesKey.warn(in, slices.DeleteFunc(eviction.GossipKey.Away, isNamed))
 	if !complete {
 		return 2
 	}
@@ -107,7 +107,7 @@ func awaitEviction(in *cli.Invocation, c *cli.HTTPClient, node string, force boo
 			return &eviction, err
 		case <-time.After(evictionNoticeInterval):
 			in.UI.Warn("Still waiting for the leader, or for agents that do not answer. " +
-				"If you interrupt this, run the same command again to finish.")
+				"If you interrupt this, the leader goes on.")
 		}
 	}
 }
@@ -115,7 +115,7 @@ func awaitEviction(in *cli.Invocation, c *cli.HTTPClient, node string, force boo
 // evictionPlan says what the command evict does.
 func evictionPlan(node string, server bool) string {
 	lines := []string{"To shut out " + node + ":",
-		"  revoke its certificates and the join tokens that it has used, and close its connections"}
+		"  revoke its certificates and the join tokens that it has used or that are for many agents, and close its connections"}
 	if server {
 		lines = append(lines, "  make a new CA, because this server has the key of the present one, and give every agent a new certificate")
 	}
@@ -128,6 +128,13 @@ func evictionPlan(node string, server bool) string {
 func evictionText(node string, e *httpapi.Eviction) (text string, complete bool) {
 	complete = true
 	lines := []string{"", "The certificates and join tokens of " + node + " are worth nothing now."}
+	addList := func(heading string, list []string) {
+		if len(list) > 0 {
+			lines = append(lines, heading, agentLines(list))
+		}
+	}
+	addList("The machine has these names too, which are revoked as well:", e.OtherNames)
+	addList("These join tokens are revoked, because the machine may have them. Make new ones for your other machines:", e.JoinTokens)
 	switch {
 	case len(e.NeedOldCA) > 0:
 		complete = false
@@ -147,7 +154,7 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 	if e.ByHand {
 		complete = false
 		lines = append(lines, "The cluster accepts certificates that were made by hand. If "+node+
-			" has one without its name in it, that one still works. Then change the CA: "+cli.Program+" authority rotate")
+			" has one without its name in it, or one that is dated in the future, that one still works. Then change the CA: "+cli.Program+" authority rotate")
 	}
 	if e.Tokens > 0 {
 		lines = append(lines, fmt.Sprintf("%s for this node %s deleted.",
@@ -166,9 +173,11 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 			node+" was a server, and knows the secrets of all tokens. Replace them, the management tokens "+
 				"first: "+cli.Program+" acl token list")
 	}
-	if len(e.Rejoin) > 0 {
-		lines = append(lines, "These agents have no certificate from the new CA. Give each of them a join token:", agentLines(e.Rejoin))
-	}
+	complete = complete && len(e.WaysIn) == 0
+	addList(node+" can still get in if it has one of these:", e.WaysIn)
+	addList("These agents have no certificate from the new CA. Give each of them a join token:", e.Rejoin)
+	addList("These members are away, and get a new certificate by themselves. If you do not expect one of them back, evict it too:", e.ComeBack)
+	addList("These members have joined during the eviction. If you do not know one of them, evict it too:", e.Admitted)
 	if e.GossipKey.Done {
 		others := plural.Pick(e.GossipKey.Agents, "The other agent uses", "All "+plural.Count(e.GossipKey.Agents, "other agent")+" use")
 		lines = append(lines, fmt.Sprintf("%s only the new gossip key %s.", others, e.GossipKey.Key))

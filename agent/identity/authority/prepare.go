@@ -137,3 +137,12 @@ func store(file string, b []byte) error {
 	}
 	return atomicfile.Write(file, b, tlsutil.KeyMode)
 }
+
+// KeyFiles returns the files below dataDir that have the private key of a CA.
+func KeyFiles(dataDir string) []string {
+	a := New(dataDir, "")
+	if _, err := os.Lstat(a.file); err != nil {
+		return a.preparedFiles()
+	}
+	return append(a.preparedFiles(), a.file)
+}

@@ -40,18 +40,24 @@ func RevocationsFingerprint(revoked []*wire.Revocation) string {
 }
 
 // Revoked returns a function that reports whether the certificate of an agent has been revoked.
-// It knows an agent by the node name in its certificate. dc and domain are those of the cluster.
+// dc and domain are those of the cluster.
 //
-// A revocation applies to a certificate if its owner became a member at or before the time of the revocation. So a node that has
-// joined again since then is accepted.
+// A revocation applies to every certificate with one of its keys. For certificates whose keys have no row in the roster, it also applies by
+// the node name, if the owner became a member at or before the time of the revocation. So a node that has joined again is accepted.
 func Revoked(list []*wire.Revocation, dc, domain string) func(*x509.Certificate) bool {
-	times := make(map[string]time.Time, len(list))
+	times, keys := make(map[string]time.Time, len(list)), map[string]bool{}
 	for _, r := range list {
 		times[wire.Fold(r.Node)] = r.Time
+		for _, key := range r.Keys {
+			keys[key] = true
+		}
 	}
 	return func(cert *x509.Certificate) bool {
 		if len(times) == 0 {
 			return false
+		}
+		if keys[tlsutil.KeyIDOf(cert)] {
+			return true
 		}
 		if s, fromConsul := tlsutil.ClientOfConsul(cert); fromConsul && !times[wire.Fold(s.Node)].IsZero() {
 			// A server of Consul has issued this certificate. It has no join time, so every revocation of its node applies.

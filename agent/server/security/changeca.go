@@ -148,10 +148,7 @@ func (e *Enforcer) rotateCA(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	root, err := e.cfg.Authority.PrepareSuccessor(activeCA)
-	if errors.Is(err, authority.ErrNoKey) {
-		root, err = e.prepareFromOlderCA()
-	}
+	root, err := e.prepareSuccessor(activeCA)
 	if err != nil {
 		return err
 	}
@@ -168,9 +165,12 @@ func (e *Enforcer) mayBeInUse(root *wire.CARoot) bool {
 	return e.cfg.AutoEncrypt || e.cfg.AutoConfig != nil || e.cfg.TLS.Trusts(root.Bundle())
 }
 
-// prepareFromOlderCA prepares a new CA that an old CA cross-signs, because this server lacks the key of the active CA. That happens if
+// prepareSuccessor prepares a new CA that activeCA cross-signs. If this server lacks that key, an old CA cross-signs instead. That happens if
 // a server is lost just after it has changed the CA.
-func (e *Enforcer) prepareFromOlderCA() (*wire.CARoot, error) {
+func (e *Enforcer) prepareSuccessor(activeCA *wire.CARoot) (*wire.CARoot, error) {
+	if root, err := e.cfg.Authority.PrepareSuccessor(activeCA); !errors.Is(err, authority.ErrNoKey) {
+		return root, err
+	}
 	_, roots := e.cfg.State().CARoots(nil)
 	for _, r := range roots {
 		if !r.Active && e.cfg.TLS.Trusts(r.Bundle()) && e.cfg.Authority.Has(r.ID) {
@@ -204,7 +204,7 @@ func (e *Enforcer) activateCA(ctx context.Context, root *wire.CARoot) error {
 			}
 			list = append(list, &oldCA)
 		}
-		if len(list) > maxCAs {
+		if len(list) > maxCAs && !e.Certificates.ReplacesStolenCA() { // an eviction drops all of them in a moment
 			return nil, errManyCAs
 		}
 		newCA.ExternalTrustDomain = clusterIDFor(&newCA, roots)

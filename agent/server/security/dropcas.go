@@ -3,7 +3,6 @@ package security
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -55,23 +54,6 @@ func (e *Enforcer) dropOldCAs(ctx context.Context, options dropOptions) error {
 			wire.ErrOldCANeeded, strings.Join(refusers, ", "))
 	}
 	return e.keepOnlyCA(ctx, activeCA)
-}
-
-// makeRoomForCA drops the second oldest CA if the cluster has maxCAs CAs. Each attempt to evict a server adds a CA, and the next attempt
-// must not fail at the limit. The oldest CA stays. If it has cross-signed the dropped CA, as it does in a rotation, certificates from
-// the dropped CA are still accepted. makeRoomForCA does not check that.
-func (e *Enforcer) makeRoomForCA(ctx context.Context) error {
-	if _, roots := e.cfg.State().CARoots(nil); len(roots) < maxCAs {
-		return nil
-	}
-	return e.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
-		older := slices.DeleteFunc(slices.Clone(roots), func(r *wire.CARoot) bool { return r.Active })
-		if len(older) < 2 {
-			return nil, errOtherChange
-		}
-		slices.SortFunc(older, func(a, b *wire.CARoot) int { return a.Replaced.Compare(b.Replaced) })
-		return slices.DeleteFunc(slices.Clone(roots), func(r *wire.CARoot) bool { return r == older[1] }), nil
-	})
 }
 
 // keepOnlyCA removes all CAs except activeCA. It fails if another CA has become active meanwhile.

@@ -1,29 +1,28 @@
 package security
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"strings"
-	"sync"
+	"slices"
 	"time"
 
 	"lictor/agent/acl"
+	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/state"
-	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// This file evicts a stolen machine (lictor evict): it revokes the machine's certificates, replaces the CA if the machine was a server,
-// and changes the gossip key. forget.go then removes the machine from the member list and the catalog.
+// This file answers lictor evict. The command only writes a goal into Raft, and then watches: the leader does the work (see evict_lead.go).
 //
-// The stolen machine may be the leader. So the server that gets the operator's request first makes sure that another server leads, then
-// lets that leader run evict, and finally checks the revocation in its own state.
+// The stolen machine may be the leader. So the server that gets the operator's request first makes sure that another server leads, and
+// finally checks the revocation in its own state.
 
 // evictMethod returns the method that evicts a machine. If the machine is the leader, another server becomes the leader first.
 func (e *Enforcer) evictMethod() call.Method {
@@ -52,9 +51,9 @@ const evictAttempts = 3
 //
 //   - AtLeader looks for a leader, and follows a change of the leader. It retries only within the hold timeout, a few seconds.
 //   - An eviction can take minutes, so it may be interrupted after that timeout. For example, dropping the old CA may close the
-//     connection to the leader. evictAtLeader then calls AtLeader again. If the eviction is still running, the new call waits for it.
+//     connection to the leader. evictAtLeader then calls AtLeader again. The new call finds the same goal.
 func (e *Enforcer) evictAtLeader(ctx context.Context, req *wire.EvictRequest, reply *wire.EvictReply) error {
-	// Without a deadline, the call would end after rpc_client_timeout. replaceCA waits for the agents twice.
+	// Without a deadline, the call would end after rpc_client_timeout. The leader waits for the agents twice.
 	ctx, cancel := context.WithTimeout(ctx, 2*e.renewalsWait()+otherStepsWait)
 	defer cancel()
 	c := call.LeaderCall{Method: wire.MethodSecureEvict, Args: req, Reply: reply}
@@ -87,28 +86,122 @@ func evictionWasInterrupted(err error, ranHere bool) bool {
 	}
 }
 
-// evictHere runs an eviction on the leader. The eviction continues if the caller disconnects.
+// evictHere writes the goal on the leader, and waits until the eviction is finished or stuck.
 func (e *Enforcer) evictHere(ctx context.Context, req *wire.EvictRequest, reply *wire.EvictReply) error {
-	const needsFreshRun = false // if this node is being evicted already, wait for that result
-	result, err := e.evictions.Do(ctx, wire.Fold(req.Node), needsFreshRun, func() (*wire.EvictReply, error) {
-		leaderCtx, cancel, err := e.term.whileLeading(ctx)
+	if err := e.addEviction(ctx, req); err != nil {
+		return err
+	}
+	request := e.evictions.restart()
+	for {
+		ws, s := state.NewWatchSet(), e.cfg.State()
+		trouble, open := e.evictions.troubleSince(request), s.Evictions(ws)
+		i := slices.IndexFunc(open, func(goal wire.Eviction) bool { return roster.HasName(goal.Names, req.Node) })
+		pendingKey, waitsForKey := errors.AsType[*pendingKeyError](trouble)
+		switch finished := s.FinishedEviction(req.Node); {
+		case i < 0 && finished != nil:
+			*reply = e.resultOf(finished)
+			reply.Removed = e.awaitForgotten(ctx, finished.Names)
+			return nil
+		case i < 0, !e.cfg.Consensus.IsLeader():
+			return wire.ErrNoLeader // makes AtLeader send the request to the next leader
+		case waitsForKey:
+			*reply = e.resultOf(&open[i])
+			reply.Keys = pendingKey.progress
+			return nil
+		case trouble != nil:
+			// The cause is not wrapped: its kind could make callers retry, or believe that nothing was done.
+			return fmt.Errorf("%s: %v. The leader goes on by itself when it can: see lictor health", whatRemains(&open[i]), trouble)
+		case ctx.Err() != nil:
+			return ctx.Err()
+		}
+		ws.WatchFor(ctx, troubleCheck)
+	}
+}
+
+// addEviction writes the goal for a request, unless the cluster has reached it already.
+func (e *Enforcer) addEviction(ctx context.Context, req *wire.EvictRequest) error {
+	if _, err := e.Certificates.LastUsableTime(); err != nil { // there are no certificates
+		return err
+	}
+	if !e.cfg.MayWriteNotes() {
+		return certificates.ErrNoRoster
+	}
+	return e.changeEvictions(ctx, func(open []wire.Eviction) ([]wire.Eviction, error) {
+		goal, err := e.describeMachine(ctx, req.Node)
 		if err != nil {
 			return nil, err
 		}
-		defer cancel()
-		result, err := e.evict(leaderCtx, req)
-		unfinished := err != nil || result.Keys.Phase != wire.KeysSettled
-		lostLeadership := leaderCtx.Err() != nil || !e.cfg.Consensus.IsLeader()
-		if unfinished && lostLeadership && ctx.Err() == nil {
-			// This error goes to AtLeader, not straight to evictAtLeader. It makes AtLeader send the eviction to the next leader.
-			return nil, wire.ErrNoLeader
+		isOpen := roster.HasName(roster.EvictedNames(open), req.Node)
+		if !isOpen && e.isStillEvicted(&goal) {
+			return open, nil
 		}
-		return result, err
+		if e.isOnlyServer(ctx, &goal) {
+			return nil, errEvictSelf
+		}
+		goal.Force = req.Force
+		goal.HadCAKey = goal.HadCAKey && e.cfg.Authority != nil // otherwise the cluster has no CA to replace
+		// If one of two servers is evicted and does not answer, nothing can be committed before it is out of Raft. The leader's loop tries
+		// again after an error, and reports it.
+		if !isOpen {
+			_ = e.removeServer(ctx, &goal)
+		}
+		return roster.Add(open, goal), nil
 	})
-	if err == nil {
-		*reply = *result
+}
+
+// isOnlyServer reports whether a machine is this server, by a former name, and no other server could take its place.
+func (e *Enforcer) isOnlyServer(ctx context.Context, machine *wire.Eviction) bool {
+	servers, _ := e.raftServers(ctx)
+	chain := e.cfg.TLS.Chain()
+	return len(servers) == 1 && chain != nil && slices.Contains(machine.Keys, tlsutil.KeyIDOf(chain[0]))
+}
+
+// isStillEvicted reports whether an eviction of a machine has finished, and the machine has got nothing new since.
+func (e *Enforcer) isStillEvicted(machine *wire.Eviction) bool {
+	s := e.cfg.State()
+	revocation := s.Revocation(machine.Node)
+	if s.FinishedEviction(machine.Node) == nil || revocation == nil || len(machine.Keys) > 0 || machine.HadCAKey {
+		return false
 	}
-	return err
+	mayBeBackWithoutRow := e.hasRejoined(revocation) || e.Certificates.AcceptsHandMade() || len(members.Live(e.cfg.MembersNamed(machine.Node))) > 0
+	return !mayBeBackWithoutRow
+}
+
+// resultOf returns what an eviction has done, and which ways into the cluster are open for the machine now.
+func (e *Enforcer) resultOf(goal *wire.Eviction) wire.EvictReply {
+	r := goal.Result
+	r.Keys = cmp.Or(r.Keys, &wire.RotateKeysReply{})
+	r.KnowsAll = r.Server && e.cfg.Access.Enabled() // a server has the secrets of all ACL tokens
+	r.ByHand = e.Certificates.AcceptsHandMade()
+	wayIn := func(format string, args ...any) { r.WaysIn = append(r.WaysIn, fmt.Sprintf(format, args...)) }
+	if r.Known && !r.Server && !r.ByHand && len(goal.Keys) == 0 && len(e.tokensUsedBy(goal.Node)) == 0 {
+		wayIn("A certificate with another name, if its agent was renamed or copied. The cluster has no record of its key, as for agents of " +
+			"older releases. Evict the name with which it has joined, too")
+	}
+	for _, t := range e.Certificates.OpenTokens() {
+		if len(t.UsedBy) < t.Uses && t.CreateIndex <= goal.TokensIndex {
+			wayIn("The unused join token %s: lictor join-token revoke %[1]s", t.ID)
+		}
+	}
+	if e.cfg.AutoConfig != nil && !e.cfg.AutoConfig.BindsNode() {
+		wayIn("An intro token of auto_config, which works for any name: add a rule with ${node} to claim_assertions on all servers")
+	}
+	var shared []string
+	for _, name := range goal.Names {
+		shared = append(shared, e.cfg.Access.SharedNodeTokens(name)...)
+	}
+	if len(shared) > 0 && !r.KnowsAll {
+		wayIn("An agent token that other nodes can use too: %s. Give those a new one, then run lictor acl token delete",
+			listOf(slices.Compact(slices.Sorted(slices.Values(shared)))))
+	}
+	if _, plan := e.cfg.State().SecurePlan(nil); plan != nil {
+		for _, dc := range plan.Datacenters {
+			if roster.Overlap(roster.Fingerprints(dc.CAs), goal.StolenCAs) {
+				wayIn("The key of a CA that datacenter %s still uses: run lictor authority rotate there, and then with -finish", dc.Name)
+			}
+		}
+	}
+	return r
 }
 
 // mayEvict requires operator:write. It also requires keyring:write, because the cluster gets a new gossip key.
@@ -205,6 +298,7 @@ const (
 	handOverWait      = 30 * time.Second       // for another leader; if the old one is dead, an election takes up to 15 s
 	revocationWait    = 30 * time.Second       // for Raft to replicate the revocation to this server
 	leaderCheck       = 20 * time.Millisecond  // between two checks of which server leads
+	troubleCheck      = 100 * time.Millisecond // between two checks of whether an eviction is stuck
 	drainWait         = 500 * time.Millisecond // for clients to choose another server, and for their last calls
 	oldCAWait         = 90 * time.Second       // for all agents to get a certificate from the new CA
 	oldCAWaitPerAgent = 60 * time.Millisecond  // added for each agent, because agents postpone their renewals while the servers are busy
@@ -214,163 +308,4 @@ const (
 // renewalsWait returns how long an eviction waits until all agents have renewed their certificates.
 func (e *Enforcer) renewalsWait() time.Duration {
 	return oldCAWait + e.Plan.PerAgent(oldCAWaitPerAgent)
-}
-
-// evict shuts out a machine that was stolen or broken into. It assumes that an attacker has all files of the machine, and runs
-// the machine on the network. The order of the steps matters: the attacker must not be able to exchange an old secret for a new
-// secret. So evict first revokes the machine's certificates and deletes its tokens. If the machine was a server, it then replaces the
-// CA. It changes the gossip key last, because the agents fetch the new key with their certificates.
-func (e *Enforcer) evict(ctx context.Context, req *wire.EvictRequest) (*wire.EvictReply, error) {
-	reply := &wire.EvictReply{Keys: &wire.RotateKeysReply{}}
-	reply.Server = e.wasServer(ctx, req.Node)
-	const coalesce = false
-	// The event makes client agents avoid the node, and ask another server for the revocations. Without it, they learn of the eviction later.
-	if err := e.cfg.LAN.UserEvent(wire.EvictedEvent, []byte(req.Node), coalesce); err != nil {
-		e.log.Warn("could not tell the members who is shut out", "error", err)
-	}
-	if reply.Server { // let the calls finish that the evicted server is forwarding
-		if !sleep.For(ctx, drainWait) {
-			return nil, ctx.Err()
-		}
-	}
-	var revoked wire.RevokeReply
-	if err := e.revoke(ctx, &wire.RevokeRequest{Node: req.Node}, &revoked); err != nil {
-		return nil, err
-	}
-	reply.Known = revoked.Known
-	var err error
-	reply.Tokens, reply.TokensLeft, err = e.cfg.Access.DeleteNodeTokens(ctx, req.Node)
-	if err != nil {
-		return nil, fmt.Errorf("the certificates of %s are revoked, but its tokens were not deleted: %w", req.Node, err)
-	}
-	reply.KnowsAll = reply.Server && e.cfg.Access.Enabled() // a server has the secrets of all ACL tokens
-	if why := e.evictionObstacle(ctx, req); why != "" {
-		return nil, fmt.Errorf("the certificates of %s are revoked, but the machine is not shut out: %s", req.Node, why)
-	}
-	if reply.Server { // it has the private key of the CA
-		if err := e.replaceCA(ctx, req.Node, req.Force, reply); err != nil {
-			return nil, fmt.Errorf("the certificates of %s are revoked, "+
-				"but the cluster still has the CA whose key the machine knows: %w", req.Node, err)
-		}
-	}
-	// ByHand warns the operator that the machine may also have a hand-made certificate.
-	reply.ByHand = !reply.Server && e.Certificates.AcceptsHandMade()
-	if err := e.Keys.Replace(ctx, []string{req.Node}, req.Force, reply.Keys); err != nil {
-		return nil, fmt.Errorf("the certificates of %s are revoked, but the gossip key was not changed: %w", req.Node, err)
-	}
-	// Tell the other datacenters that the machine has left. Meanwhile, wait until forget.go has removed it from this datacenter.
-	var announcing sync.WaitGroup
-	defer announcing.Wait()
-	announcing.Go(func() { e.announceLeave(req.Node) })
-	reply.Removed = e.awaitForgotten(ctx, req.Node)
-	e.log.Info("shut out a machine", "node", req.Node, "server", reply.Server)
-	return reply, nil
-}
-
-// evictionObstacle says why a machine could still use the cluster after its certificates are revoked, or why other agents could not
-// get the new gossip key. It returns "" if the eviction can continue.
-func (e *Enforcer) evictionObstacle(ctx context.Context, req *wire.EvictRequest) string {
-	switch {
-	case !e.refusesPlaintext():
-		return "the servers accept callers without a certificate, or gossip without a key. Run lictor secure first"
-	case e.cfg.AutoEncrypt:
-		return "everybody who reaches a server gets the certificate of a client. " +
-			"Set auto_encrypt.allow_tls = false on all servers, restart one after the other, and run the command again"
-	case req.Force:
-		return ""
-	}
-	if why := e.Keys.TLSRotationObstacle(ctx, req.Node); why != "" {
-		return why + ", so it would not get the new gossip key. Run lictor secure first. " +
-			"If you do not know that agent, or can do without it, run this command with -force"
-	}
-	return ""
-}
-
-// replaceCA replaces the CA whose private key the evicted server, node, has. It works in this order:
-//
-//   - It activates a new CA, and waits until the live agents have certificates from that CA, for renewalsWait at most.
-//   - It announces the new CA to the other datacenters.
-//   - It drops the old CAs, and waits until the agents have stopped trusting the stolen CA. reply.OldCAs names the agents and
-//     datacenters that may still trust it, or that do not know the new CA.
-//   - It revokes all join tokens.
-//
-// Without force, replaceCA fails before the drop if a live agent is not ready, or if this datacenter follows an encryption plan
-// (lictor secure) and another datacenter does not know the new CA.
-func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply *wire.EvictReply) error {
-	stolenCA, err := e.Certificates.Signer()
-	if err != nil {
-		return err
-	}
-	// Until the old CA is dropped, the attacker can forge the certificate of any agent, and could renew it to get a certificate from
-	// the new CA. So between Begin and End, only the agents that are alive now can renew, each from its current address.
-	e.Certificates.Guard.Begin(members.Live(e.cfg.Members()), node)
-	defer e.Certificates.Guard.End()
-	// The number of CAs is limited, and each failed eviction may have added one. At the limit, drop an old CA first.
-	if err := e.makeRoomForCA(ctx); err != nil {
-		return err
-	}
-	if err := e.rotateCA(ctx); err != nil {
-		return err
-	}
-	newCA, err := e.Certificates.Signer()
-	if err != nil {
-		return err
-	}
-	timeout := e.renewalsWait()
-	renewalsCtx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	newFingerprint, err := tlsutil.CAFingerprint([]byte(newCA.RootCert))
-	if err != nil {
-		return err
-	}
-	isNotEvicted := func(r *wire.EncryptionRow) bool { return !wire.SameName(r.Node, node) }
-	liveNotReady, downNotReady, err := e.awaitAgents(renewalsCtx, isNotEvicted, func(r *wire.EncryptionRow) string { return r.NeedsOtherCA(newFingerprint) })
-	switch {
-	case err != nil:
-		return err
-	case len(liveNotReady) > 0 && !force:
-		// The old CA must stay for these agents. So the eviction has failed: the attacker can still forge a certificate with the old
-		// CA, and exchange it for a new one.
-		return fmt.Errorf("these agents are not ready for the new CA after %s: %s. "+
-			"If a certificate was made by hand, let that agent join with a join token, and run this command again. "+
-			"If you can do without these agents, run it with -force", timeout.Round(time.Second), listOf(liveNotReady))
-	}
-	reply.Rejoin = append(liveNotReady, downNotReady...) // these agents need a join token once the old CA is dropped
-	refusers, err := e.announceCAs(ctx, newCA)
-	switch {
-	case force: // the announcement was attempted, but its result does not stop the eviction
-	case err != nil:
-		return err
-	case len(refusers) > 0 && e.hasPlan():
-		// With a plan, the other datacenters learn the new CA by themselves, so the operator can try again. Without a plan, only their
-		// operators can add the CA. The eviction does not wait for that, and lists those datacenters in the reply.
-		return fmt.Errorf("other datacenters do not know the new CA, and would refuse the servers of this one: %s. "+
-			"If you can do without them, run the command with -force", strings.Join(refusers, ", "))
-	}
-	// Empty the list of clients "left behind": client agents that were down during lictor secure. When such a client is back, it gets
-	// a certificate by proving that it has the key in the list (see leftbehind.go). The stolen server may have listed a key of the
-	// attacker, who would then get a certificate from the new CA.
-	allClients := func(state.LeftClient) bool { return true }
-	if err := e.Plan.DropLeftBehind(ctx, allClients); err != nil {
-		return err
-	}
-	if err := e.keepOnlyCA(ctx, newCA); err != nil {
-		return err
-	}
-	stolenFingerprint, err := tlsutil.CAFingerprint([]byte(stolenCA.RootCert))
-	if err != nil {
-		return err
-	}
-	distrustCtx, cancel := context.WithTimeout(ctx, timeout) // with force, the first wait may have taken all its time
-	defer cancel()
-	reply.OldCAs, _, err = e.awaitAgents(distrustCtx, isNotEvicted, func(r *wire.EncryptionRow) string {
-		if !isKnownToDistrust(r, stolenFingerprint) {
-			return "it still accepts the old CA"
-		}
-		return ""
-	})
-	reply.OldCAs = append(reply.OldCAs, refusers...)
-	// The attacker could pose as a server for as long as the stolen CA was trusted, so also after the list was emptied above. Remove
-	// what could still give the attacker a certificate: all join tokens, and any new entry in the list of clients left behind.
-	return errors.Join(err, e.Certificates.RevokeTokens(ctx), e.Plan.DropLeftBehind(ctx, allClients))
 }

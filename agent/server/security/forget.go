@@ -27,20 +27,23 @@ const (
 // forgetWaitPerAgent is added to forgetWait for each agent, because gossip suspects a member for longer in a larger pool.
 const forgetWaitPerAgent = 4 * time.Millisecond
 
-// awaitForgotten waits until the leader has removed a node from the member list and from the catalog. It reports
-// whether the node is gone.
-func (e *Enforcer) awaitForgotten(ctx context.Context, node string) bool {
+// awaitForgotten waits until the leader has removed the names of a machine from the member list and from the catalog. It reports
+// whether they are gone.
+func (e *Enforcer) awaitForgotten(ctx context.Context, names []string) bool {
 	ctx, cancel := context.WithTimeout(ctx, forgetWait+e.Plan.PerAgent(forgetWaitPerAgent))
 	defer cancel()
-	for {
-		_, catalogNode := e.cfg.State().Node(nil, node)
-		if catalogNode == nil && len(e.cfg.MembersNamed(node)) == 0 {
-			return true
-		}
+	for slices.ContainsFunc(names, e.listsNode) {
 		if !sleep.For(ctx, forgetEvery/4) {
 			return false
 		}
 	}
+	return true
+}
+
+// listsNode reports whether the member list or the catalog has a node.
+func (e *Enforcer) listsNode(node string) bool {
+	_, catalogNode := e.cfg.State().Node(nil, node)
+	return catalogNode != nil || len(e.cfg.MembersNamed(node)) > 0
 }
 
 // announceLeave tells the servers of all datacenters that an evicted server has left. WAN gossip is slow, and would show the server

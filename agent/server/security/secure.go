@@ -17,6 +17,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/certificates"
+	"lictor/agent/server/security/statements"
 	"lictor/agent/server/state"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -68,7 +69,7 @@ func (e *Enforcer) permitConfirmation(_ context.Context, peer rpc.Peer, req *wir
 }
 
 // speaksFor reports whether a peer is the agent named node, or a server that forwards the agent's call. The agent is recognized by the
-// name in its certificate, or by its address in gossip.
+// name in its certificate or in its row, or by its address in gossip.
 func (e *Enforcer) speaksFor(peer rpc.Peer, node string) bool {
 	if peer.Classes()&wire.AllowServer != 0 {
 		return true
@@ -76,11 +77,14 @@ func (e *Enforcer) speaksFor(peer rpc.Peer, node string) bool {
 	if e.Certificates.HasName(peer, node) {
 		return true
 	}
+	if row := e.cfg.State().RosterRow(peer.Identity.KeyID); row != nil && wire.SameName(row.Node, node) {
+		return true
+	}
 	m := members.Named(members.Live(e.cfg.MembersNamed(node)), node)
 	return m != nil && members.CallsFrom(m, peer.IP())
 }
 
-// securePlan returns what agents watch with a blocking query: the plan, the CAs and the revocations.
+// securePlan returns what agents watch with a blocking query: the plan, the CAs, the revocations and the trust statements.
 func (e *Enforcer) securePlan(
 	s *state.Store, ws state.WatchSet, req *wire.SecurePlanRequest, reply *wire.SecurePlanReply,
 ) (idx uint64, err error) {
@@ -98,6 +102,11 @@ func (e *Enforcer) securePlan(
 	reply.Revoked, reply.SameRevoked = revocations, req.KnownRevoked == e.revokedFingerprint(revocations)
 	if reply.SameRevoked {
 		reply.Revoked = nil
+	}
+	if req.Member != nil {
+		var statementsIndex uint64
+		statementsIndex, reply.Statements = statements.Missing(s, ws, req.Member.Statements)
+		idx, reply.MustEnlist = max(idx, statementsIndex), certificates.MustEnlist(s, req.Member)
 	}
 	return max(idx, revocationsIndex, rootsIndex), err
 }

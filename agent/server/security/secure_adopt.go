@@ -10,9 +10,11 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/certificates"
+	"lictor/agent/server/security/statements"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -30,6 +32,7 @@ var (
 		"run lictor secure again, and check the list of servers")
 	errAlreadyIssued = errors.New("gossip still says that this server has a certificate: ask again")
 	errNotVerified   = errors.New("only an agent whose certificate the servers verify can ask for one with a role in this way")
+	errBeingEvicted  = errors.New("this machine is being shut out (lictor evict)")
 	errHasRole       = errors.New("the agent has a certificate with a role already")
 	errOtherKey      = errors.New("somebody at the same address has got the certificate for this name already. " +
 		"If that was not this agent, the machine has another user who must not have it: run lictor evict with the name")
@@ -42,8 +45,8 @@ var (
 // An agent without a certificate uses a connection for joining agents (peer.Joining). There is a second kind of caller: an agent whose
 // hand-made certificate names no role calls adopt over ordinary TLS. Its certificate proves that it belongs to the cluster, and its
 // address says which agent it is.
-func (e *Enforcer) adopt(_ context.Context, peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
-	reply, err := e.issueFirstCertificate(peer, req)
+func (e *Enforcer) adopt(ctx context.Context, peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
+	reply, err := e.issueFirstCertificate(ctx, peer, req)
 	if err != nil {
 		e.refusals.Log("get its first certificate", peer.IP().String(), err, "node", call.Printable(req.Node))
 		return nil, err
@@ -79,6 +82,8 @@ func (e *Enforcer) checkAdoption(plan *wire.SecurePlan, peer rpc.Peer, req *wire
 		return errNotAdopting
 	case !adoptionIsOpen:
 		return errNotAdopting
+	case roster.HasName(e.evictedNames(), req.Node):
+		return errBeingEvicted
 	case !e.GivesCertificates(plan):
 		return errNotIssuer
 	case m == nil || !mayAdoptFrom(m, peer.IP()):
@@ -94,7 +99,7 @@ func (e *Enforcer) checkAdoption(plan *wire.SecurePlan, peer rpc.Peer, req *wire
 }
 
 // issueFirstCertificate is adopt without the logging.
-func (e *Enforcer) issueFirstCertificate(peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
+func (e *Enforcer) issueFirstCertificate(ctx context.Context, peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
 	_, plan := e.cfg.State().SecurePlan(nil)
 	lateReply, err := e.adoptLate(plan, peer, req)
 	if err != nil {
@@ -137,6 +142,11 @@ func (e *Enforcer) issueFirstCertificate(peer rpc.Peer, req *wire.AdoptRequest) 
 		identity.IPs = []net.IP{m.Addr}
 	}
 	e.Certificates.KeepNames(&identity, peer, req.AutoEncryptCert)
+	if req.KeepsKey {
+		if err := e.Certificates.Admit(ctx, keyHash, identity, ""); err != nil {
+			return nil, err
+		}
+	}
 	membership, err := e.Certificates.Membership(root, pub, identity)
 	if err != nil {
 		return nil, err
@@ -158,20 +168,27 @@ func mayAdoptFrom(m *serf.Member, ip netip.Addr) bool {
 	return m.Tags["role"] == members.RoleClient && members.CallsFrom(m, ip)
 }
 
-// giveWANKeys gives the gossip keys to a server of another datacenter. All datacenters in the WAN pool need the same keys. It answers
-// only while "lictor secure" runs, and verifies the caller with the CAs that the plan has for the caller's datacenter.
+// giveWANKeys gives the gossip keys to a server of another datacenter. All datacenters in the WAN pool need the same keys. It verifies the
+// caller with the CAs that the plan has for the caller's datacenter. That is enough while "lictor secure" runs. Later, the caller has missed
+// a change of the key, and must be a server in the trust statement of its datacenter. It then gets only a key whose change is over.
 func (e *Enforcer) giveWANKeys(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*wire.WANKeysReply, error) {
 	_, plan := e.cfg.State().SecurePlan(nil)
-	if !plan.Changes() {
+	if !plan.HasStep() {
 		return nil, errNotAdopting
 	}
 	for _, dc := range plan.Datacenters {
 		sharesGossipKeys := slices.Contains(e.Plan.GossipDatacenters(), dc.Name)
 		if sharesGossipKeys && e.cfg.TLS.IsServerOf(peer.Presented, dc.Name, []byte(dc.CAs)) {
+			if !plan.Changes() && !statements.IsRemoteServer(e.cfg.State(), dc.Name, tlsutil.KeyIDOf(peer.Presented[0])) {
+				break
+			}
 			reply := &wire.WANKeysReply{}
 			reply.Keys, reply.Since = e.cfg.LAN.Keys()
-			if len(reply.Keys) == 0 {
-				return nil, errNotIssuer // this server has no key yet, and this error tells the caller to ask again
+			if len(reply.Keys) == 0 || plan.Keys.Phase > wire.KeysInstall {
+				return nil, errNotIssuer // this error tells the caller to ask again
+			}
+			if !plan.Changes() {
+				reply.Keys = reply.Keys[:1]
 			}
 			e.log.Info("gave the gossip keys to another datacenter", "datacenter", dc.Name, "from", peer.IP())
 			return reply, nil

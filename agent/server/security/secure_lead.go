@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"lictor/agent/encryption"
+	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
@@ -37,9 +38,13 @@ const (
 func (e *Enforcer) Lead(ctx context.Context) {
 	e.Keys.Reset()
 	e.Plan.Reset()
-	e.term.begin(ctx)
+	e.term.begin()
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
+	tasks.Go(func() { e.leadEvictions(ctx) })
+	tasks.Go(func() { e.Statements.Lead(ctx) })
+	tasks.Go(func() { e.Statements.FollowDatacenters(ctx) })
+	tasks.Go(func() { e.Certificates.AgeRows(ctx) })
 	tasks.Go(func() { e.forgetRevoked(ctx) })
 	tasks.Go(func() { e.replaceCAAfterTakeover(ctx) })
 	tasks.Go(func() { e.forgetLeftBehind(ctx) })
@@ -220,9 +225,10 @@ type stepProgress struct {
 func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
 	outlook := e.Plan.Outlook()
 	room := e.roomToLeaveBehind(plan, outlook)
+	evicted := e.evictedNames()
 	for _, m := range e.Plan.Members() {
 		member := members.Parse(m)
-		if plan.Excepts(m.Name) {
+		if plan.Excepts(m.Name) || roster.HasName(evicted, m.Name) {
 			continue
 		}
 		if mustTakeSteps := e.term.trackMember(&member, plan.Lowering); !mustTakeSteps {

@@ -1,9 +1,10 @@
 // Package security has the RPC methods and the leader's duties that keep a cluster private: the steps from plaintext to strict
-// ("lictor secure"), changes of the CA, revocations, and evictions of stolen machines. It has three subpackages:
+// ("lictor secure"), changes of the CA, revocations, and evictions of stolen machines. It has four subpackages:
 //
 //   - certificates decides who gets a certificate. Agents join and renew through its methods (Authority.Join, ConnectCA.Sign).
 //   - gossipkeys lists and changes the gossip keys (Internal.KeyringOperation, Secure.RotateKeys).
 //   - secureplan keeps the plan that the steps follow, and tracks the progress of the other datacenters.
+//   - statements publishes whom the members must trust, for those that were off.
 //
 // Package identity/authority has the private key of the CA, and makes the certificates.
 //
@@ -18,6 +19,7 @@ package security
 
 import (
 	"context"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -30,9 +32,9 @@ import (
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/security/gossipkeys"
 	"lictor/agent/server/security/secureplan"
+	"lictor/agent/server/security/statements"
 	"lictor/gossip"
 	"lictor/internal/loglimit"
-	"lictor/rpc/flight"
 	"lictor/rpc/wire"
 )
 
@@ -62,6 +64,7 @@ type Settings struct {
 	certificates.Settings
 	Datacenters secureplan.Memory // how this server remembers other datacenters across a restart
 
+	Source netip.Addr // the source address of outgoing connections; the zero address means any
 	// RotateKeysEvery returns encrypt_rotate_interval; 0 means never. It may be nil.
 	RotateKeysEvery func() time.Duration
 
@@ -89,15 +92,15 @@ type Enforcer struct {
 	Certificates *certificates.Issuer
 	Keys         *gossipkeys.Manager
 	Plan         *secureplan.Keeper
+	Statements   *statements.Keeper
 
-	// statements collects the answers of client agents that this server has asked how they
+	// reports collects the answers of client agents that this server has asked how they
 	// encrypt.
-	statements *encryption.Collector
+	reports *encryption.Collector
 
 	replacingCA sync.Mutex // held while Consul's CA is replaced
-	// evictions has the running evictions, by node name in lower case.
-	evictions flight.Group[string, *wire.EvictReply]
-	term      term // what this server has learned since it became the leader
+	evictions   evictionLoop
+	term        term // what this server has learned since it became the leader
 
 	lastRevoked atomic.Pointer[revokedList] // cache of revokedFingerprint
 }
@@ -116,7 +119,11 @@ func New(cfg Config, calls *call.Methods) *Enforcer {
 		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, Access: cfg.Access, Plan: e.Plan,
 		RefusesPlaintext: e.refusesPlaintext, ServersRefusingCA: e.serversRefusingCA, RotateEvery: cfg.RotateKeysEvery, Encryption: cfg.Encryption,
 	}, calls)
-	e.statements = encryption.NewCollector(cfg.LAN, cfg.NodeID, e.log)
+	e.Statements = statements.New(statements.Config{
+		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, TLS: cfg.TLS, Source: cfg.Source, Certificates: e.Certificates, Plan: e.Plan, Keys: e.Keys,
+		RaftServers: e.raftServers, MayWriteNotes: cfg.MayWriteNotes,
+	}, calls)
+	e.reports = encryption.NewCollector(cfg.LAN, cfg.NodeID, e.log)
 	for _, methods := range [][]call.Method{e.caMethods(), e.secureMethods(), e.encryptionMethods(), {e.revokeMethod(), e.evictMethod()}} {
 		calls.Add(methods...)
 	}

@@ -100,7 +100,7 @@ func (e *Enforcer) encryptionStatements(ctx context.Context, _ *wire.EncryptionR
 	if e.cfg.LAN == nil { // only in tests
 		return nil
 	}
-	reply.Statements, err = e.statements.Collect(ctx)
+	reply.Statements, err = e.reports.Collect(ctx)
 	return err
 }
 
@@ -127,7 +127,7 @@ func (e *Enforcer) receiveStatement(ctx context.Context, peer rpc.Peer, s *wire.
 	}
 	if s.Server == e.cfg.NodeID {
 		// Take stores the statement, or discards it, for example if the collection is over. The sender gets no error in either case.
-		e.statements.Take(*s)
+		e.reports.Take(*s)
 		return &wire.Empty{}, nil
 	}
 	// Another server has asked for the statement. It is forwarded only once, so that it cannot loop.

@@ -1,12 +1,10 @@
 package security
 
 import (
-	"context"
 	"crypto/sha256"
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/serf/serf"
@@ -20,11 +18,11 @@ import (
 // term holds what a server has learned since it became the leader. After each election, the agents report to the new leader
 // again. The zero value is ready, and safe for concurrent use.
 type term struct {
-	leaderCtx     atomic.Pointer[context.Context] // the context of Lead; nil if this server has never led
-	confirmed     secureplan.Confirmations        // the agents' confirmations of steps
-	certifiedKeys sync.Map                        // hash of the public key that adopt has certified, by node name in lower case
-	probes        sync.Map                        // the last probe of each agent that does not follow the plan, by node name in lower case
-	lastStatus    sync.Map                        // the last status of each member that was alive or failed during a change, by name
+	confirmed     secureplan.Confirmations // the agents' confirmations of steps
+	certifiedKeys sync.Map                 // hash of the public key that adopt has certified, by node name in lower case
+	probes        sync.Map                 // the last probe of each agent that does not follow the plan, by node name in lower case
+	announced     sync.Map                 // the nodes whose eviction was announced in gossip, and that are not revoked yet
+	lastStatus    sync.Map                 // the last status of each member that was alive or failed during a change, by name
 }
 
 // probe is the gossip posture that a probe of an agent has found.
@@ -33,30 +31,13 @@ type probe struct {
 	at     time.Time
 }
 
-// begin clears the state of the previous term. ctx ends when this server no longer leads.
-func (t *term) begin(ctx context.Context) {
+// begin clears the state of the previous term.
+func (t *term) begin() {
 	t.confirmed.Reset()
 	t.certifiedKeys.Clear()
 	t.probes.Clear()
+	t.announced.Clear()
 	t.lastStatus.Clear()
-	t.leaderCtx.Store(&ctx)
-}
-
-// whileLeading returns a context for work that continues after the caller has disconnected. The context ends when this server
-// no longer leads, and cancel releases it. The error is wire.ErrNoLeader if Lead has ended, and has not begun again. If Lead has
-// never run on this server, the context ends with ctx.
-func (t *term) whileLeading(ctx context.Context) (_ context.Context, cancel func(), err error) {
-	leaderCtx := t.leaderCtx.Load()
-	if leaderCtx == nil {
-		ctx, cancel := context.WithCancel(ctx)
-		return ctx, cancel, nil
-	}
-	if (*leaderCtx).Err() != nil {
-		return nil, nil, wire.ErrNoLeader
-	}
-	ctx, cancelWork := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(*leaderCtx, cancelWork)
-	return ctx, func() { stop(); cancelWork() }, nil
 }
 
 // bindKey ties a node name to the first public key for which a certificate is requested, and reports whether keyHash is the hash of

@@ -23,10 +23,8 @@ import (
 // This file copies the private key of the cluster's CA to all servers, so that every server can issue certificates. A change of
 // the CA is complete when all live servers have the new key.
 //
-// When the operator evicts a server that was stolen or broken into, the cluster gets a new CA, because the attacker has the old CA's
-// key. The other servers get the new key before the old CA is dropped. Until then, the attacker can forge any server's certificate, and
-// ask for the new key with it. So the followers keep the new key on standby: in memory, without signing with it or passing it on. Only
-// the leader uses the key.
+// A leader of an older release has no roster. While it evicts a server, it tells the others to keep the new key on standby: in memory,
+// without signing with it or passing it on.
 
 // giveCAKey returns the private key of the cluster's CA. The caller must prove with a certificate that it is a server of this datacenter.
 func (iss *Issuer) giveCAKey(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*wire.AuthorityKeyReply, error) {
@@ -36,12 +34,11 @@ func (iss *Issuer) giveCAKey(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*
 		}
 		return nil, call.ErrOnlyAddress
 	}
-	keepOnStandby, err := iss.Guard.checkKeyRequest(peer.IP())
+	root, err := iss.Signer()
 	if err != nil {
 		return nil, err
 	}
-	root, err := iss.Signer()
-	if err != nil {
+	if err := iss.checkServerKey(peer); err != nil { // the CA may have changed while the call waited for the log
 		return nil, err
 	}
 	ca, err := iss.cfg.Authority.Export(root.ID)
@@ -49,7 +46,7 @@ func (iss *Issuer) giveCAKey(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*
 		return nil, err
 	}
 	iss.log.Info("gave the private key of the CA to another server", "to", peer.String())
-	return &wire.AuthorityKeyReply{CA: ca, Keep: keepOnStandby}, nil
+	return &wire.AuthorityKeyReply{CA: ca}, nil
 }
 
 // HeldCA returns the fingerprint of the CA that signs new certificates, if this server has its private key. The key may be on standby.
@@ -63,11 +60,7 @@ func (iss *Issuer) HeldCA() string {
 	if !holdsKey {
 		return ""
 	}
-	fingerprint, err := tlsutil.CAFingerprint([]byte(root.RootCert))
-	if err != nil {
-		return ""
-	}
-	return fingerprint
+	return Fingerprint(root)
 }
 
 // Times of FetchCAKey.
@@ -80,7 +73,7 @@ const (
 // FetchCAKey gets the private key of the active CA from another server whenever this server lacks it. It returns when ctx ends, or at
 // once if the cluster has no CA.
 //
-// A key that arrives during an eviction is on standby. FetchCAKey starts using that key when this server has stopped trusting the
+// A key from an older release may be on standby. FetchCAKey starts using that key when this server has stopped trusting the
 // older CAs. Until then it keeps asking, and also uses the key as soon as a server sends it without demanding standby.
 func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 	pause := keyRetryFirst

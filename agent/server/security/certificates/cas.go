@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"lictor/agent/identity/authority"
+	"lictor/agent/identity/roster"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -55,6 +56,27 @@ func ActiveRoot(s *state.Store, ws state.WatchSet) *wire.CARoot {
 		}
 	}
 	return nil
+}
+
+// CAs returns the fingerprints of the cluster's CAs.
+func (iss *Issuer) CAs() (fingerprints []string) {
+	_, roots := iss.cfg.State().CARoots(nil)
+	for _, r := range roots {
+		fingerprints = append(fingerprints, Fingerprint(r))
+	}
+	return fingerprints
+}
+
+// ConfiguredCAs returns the fingerprints of the CAs in this server's own configuration.
+func (iss *Issuer) ConfiguredCAs() []string { return roster.Fingerprints(string(iss.cfg.ManualCAs())) }
+
+// Fingerprint returns the fingerprint of a CA, or "" if root is nil or has no certificate.
+func Fingerprint(root *wire.CARoot) string {
+	if root == nil {
+		return ""
+	}
+	fingerprint, _ := tlsutil.CAFingerprint([]byte(root.RootCert))
+	return fingerprint
 }
 
 // Signer returns the CA that signs new certificates.

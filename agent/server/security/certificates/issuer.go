@@ -2,14 +2,14 @@
 // with auto_config, agents that renew theirs, services, and servers of Consul. It also gives the private key of the CA to the other
 // servers. Package authority makes the certificates.
 //
-// The certificate of an agent carries its join time: when the agent became a member of the cluster. Renewals keep that time. The
-// revocation of a node applies to each of its certificates whose join time is not after the revocation. To evict a stolen server is to
-// revoke its certificates and to replace the CA, whose private key it has.
+// A member is its identity key, which has a row in the roster: see rows.go. Agents with hand-made certificates, and those of older
+// releases, have no row. For them, a revocation goes by the node name and the join time in the certificate, which renewals keep.
 package certificates
 
 import (
 	"cmp"
 	"context"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -57,8 +57,8 @@ type Settings struct {
 	// ManualCAs returns the CAs in this server's own configuration, in PEM. It returns nil if
 	// the server has its CAs from the cluster. The default is TLS.Roots.
 	ManualCAs func() []byte
-	// CertificateTTL is how long an issued certificate is valid; the default is 72h. An agent
-	// can still renew an expired certificate for RenewExpiredFor; the default is 720h.
+	// CertificateTTL is how long an issued certificate is valid; the default is 72h. A member may stay away for RenewExpiredFor, and an
+	// agent without a row can renew an expired certificate for that long; the default is 720h.
 	CertificateTTL, RenewExpiredFor time.Duration
 	// AutoEncrypt is auto_encrypt.allow_tls: client agents get certificates without a join token.
 	AutoEncrypt bool
@@ -75,15 +75,15 @@ const (
 
 // Issuer gives out certificates. It is safe for concurrent use.
 type Issuer struct {
-	cfg        Config
-	log        hclog.Logger
-	logLimit   loglimit.Limiter // limits log lines that callers can cause
-	refusals   *call.Refusals
-	calls      *call.Methods
-	lastSigner atomic.Pointer[hashedCA] // cache of SignerHash
-	joins      joinQueue
-	// Guard restricts who gets a certificate while a server is evicted.
-	Guard Guard
+	cfg         Config
+	log         hclog.Logger
+	logLimit    loglimit.Limiter // limits log lines that callers can cause
+	refusals    *call.Refusals
+	calls       *call.Methods
+	lastSigner  atomic.Pointer[hashedCA] // cache of SignerHash
+	joins       joinQueue
+	changingRow sync.Mutex                    // held while a row is read, changed and written
+	serverAdded atomic.Pointer[chan struct{}] // see ServerAdded
 }
 
 // New returns an Issuer, and adds its methods to calls. It starts no goroutines.
@@ -94,6 +94,7 @@ func New(cfg Config, calls *call.Methods) *Issuer {
 		cfg.ManualCAs = cfg.TLS.Roots
 	}
 	iss := &Issuer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
+	iss.serverAdded.Store(new(make(chan struct{})))
 	iss.joins.writeLock = make(chan struct{}, 1)
 	createToken := call.Routed(calls, wire.MethodAuthorityCreateToken,
 		call.Needs(mayCreateJoinToken), iss.checkCreateToken, iss.createToken)
@@ -107,6 +108,8 @@ func New(cfg Config, calls *call.Methods) *Issuer {
 		call.Raw(wire.MethodAuthorityJoin, call.Free, call.WithPeer(iss.join)),
 		call.Raw(wire.MethodAuthorityRenew, call.Free, call.WithPeer(iss.renew)),
 		call.Raw(wire.MethodAuthorityKey, call.Free, calls.AfterLog(call.WithPeer(iss.giveCAKey))), // only for servers
+		call.Raw(wire.MethodRosterEnlist, call.Free, calls.AfterLog(call.WithPeer(iss.enlist))),
+		call.WithCertificate(call.Routed(calls, wire.MethodRosterWrite, call.Free, checkWriteRow, iss.writeRow)), // only for servers
 		call.WithCertificate(createToken),
 		call.WithCertificate(revokeToken),
 		call.Read(calls, wire.MethodAuthorityListTokens, call.To(acl.Operator, acl.Read), nil, listTokens),

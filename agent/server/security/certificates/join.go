@@ -87,6 +87,11 @@ func (iss *Issuer) Enroll(ctx context.Context, req *wire.JoinRequest) (*wire.Mem
 	if err := iss.recordUse(ctx, attempt); err != nil {
 		return nil, err
 	}
+	if req.KeepsKey {
+		if err := iss.Admit(ctx, keyHash, identity, req.TokenID); err != nil {
+			return nil, err
+		}
+	}
 	membership, err := iss.Membership(root, pub, identity)
 	if err == nil {
 		level := hclog.Info

@@ -35,15 +35,26 @@ func mayCreateJoinToken(a *call.Asker, req *wire.CreateJoinTokenRequest) error {
 	return a.Require(acl.ACL, "", acl.Write)
 }
 
-// RevokeTokens revokes all join tokens. An eviction calls it, because an attacker on the evicted server may have made tokens for later use.
-func (iss *Issuer) RevokeTokens(ctx context.Context) (err error) {
+// OpenTokens returns the join tokens that are neither revoked nor expired.
+func (iss *Issuer) OpenTokens() []*wire.JoinToken {
 	_, tokens := iss.cfg.State().JoinTokens(nil)
-	for _, t := range tokens {
-		if !t.Revoked && time.Now().Before(t.Expires) {
-			err = errors.Join(err, iss.revokeToken(ctx, &wire.RevokeJoinTokenRequest{ID: t.ID}, &wire.Empty{}))
+	return slices.DeleteFunc(tokens, func(t *wire.JoinToken) bool { return t.Revoked || !time.Now().Before(t.Expires) })
+}
+
+// RevokeTokens revokes the open join tokens that isMeant selects. It returns the IDs of those that could have admitted another agent.
+func (iss *Issuer) RevokeTokens(ctx context.Context, isMeant func(*wire.JoinToken) bool) (unspent []string, _ error) {
+	for _, t := range iss.OpenTokens() {
+		if !isMeant(t) {
+			continue
+		}
+		if err := iss.revokeToken(ctx, &wire.RevokeJoinTokenRequest{ID: t.ID}, &wire.Empty{}); err != nil {
+			return nil, err
+		}
+		if len(t.UsedBy) < t.Uses {
+			unspent = append(unspent, t.ID)
 		}
 	}
-	return err
+	return unspent, nil
 }
 
 // Limits and defaults for join tokens.
@@ -69,9 +80,8 @@ func (iss *Issuer) checkCreateToken(req *wire.CreateJoinTokenRequest) error {
 
 func (iss *Issuer) createToken(ctx context.Context, req *wire.CreateJoinTokenRequest, reply *wire.CreateJoinTokenReply) error {
 	iss.AwaitCA(ctx)
-	// Guard is active while an eviction replaces a stolen CA. Even a local caller is refused then: the eviction would revoke the token in a moment.
-	if iss.Guard.active() {
-		return errCAReplaced
+	if iss.ReplacesStolenCA() { // even a local caller is refused: the eviction would revoke the token in a moment
+		return errRosterClosed
 	}
 	if _, err := iss.MemberSigner(); err != nil {
 		return err

@@ -34,6 +34,8 @@ func (iss *Issuer) Membership(root *wire.CARoot, pub crypto.PublicKey, m authori
 			VerifyServerHostname: rpcSettings.VerifyServerHostname,
 		},
 	}
+	_, newest := iss.cfg.State().NewestStatement(nil)
+	out.Statement = iss.cfg.State().Statement(nil, newest)
 	if m.Role == tlsutil.RoleClient {
 		out.ACL = iss.cfg.Access.ForClients()
 	}

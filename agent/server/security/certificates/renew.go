@@ -12,53 +12,68 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/identity/authority"
+	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// This file renews the certificates of agents. The old certificate is the agent's only credential. So the role, the node name and the
-// join time are copied from that certificate, and only the new public key comes from the request.
+// This file renews the certificates of agents. A member proves its identity key in the TLS handshake, and gets a certificate with the role
+// and the names in its row. The dates and the issuer of its old certificate do not matter. An agent without a row is known by its old
+// certificate alone.
 
 // renew replaces the certificate that an agent presents, which may have expired. The reply also has the gossip key, for an
 // agent that was down while the key changed.
 //
-// Normally renew waits until this server has caught up with the log, so that it knows all revocations. Servers in the Raft
-// configuration are an exception, and get a new certificate even if that wait fails. Without the exception, servers whose
-// certificates have all expired could never elect the leader that they need to catch up.
-//
-// The exception is safe for two reasons. A revocation first removes the server from the Raft configuration. And if this server is
-// cut off and has missed that removal, the new certificate keeps the node name and the join time of the old one, so every server
-// that knows the revocation refuses the new certificate, too.
+// Normally renew waits until this server has caught up with the log, so that it knows all revocations. Other servers are an exception, and
+// get a new certificate even if that wait fails. Otherwise servers whose certificates have all expired could never elect the leader that
+// they need to catch up. If this server has missed a revocation, the new certificate is revoked too, because it keeps the node name and the
+// join time.
 func (iss *Issuer) renew(ctx context.Context, peer rpc.Peer, req *wire.RenewRequest) (*wire.Membership, error) {
-	if err := iss.calls.AwaitLog(ctx); err != nil && !iss.isInRaft(ctx, peer) {
+	if err := iss.calls.AwaitLog(ctx); err != nil && !iss.isServer(ctx, peer) {
 		return nil, err
 	}
-	reply, err := iss.reissue(peer, req)
+	reply, row, err := iss.reissue(peer, req)
+	if err == nil {
+		err = iss.refuseClone(ctx, row, req.Node)
+	}
 	if err != nil {
 		iss.refusals.Log("renew its certificate", peer.IP().String(), err)
 		return nil, err
 	}
 	if req.WantsToken {
-		reply.AgentToken = iss.lateAgentToken(ctx, peer.Presented[0])
+		reply.AgentToken = iss.lateAgentToken(ctx, row)
 	}
 	return reply, nil
 }
 
-// lateTokenTimeout limits how long a renewal waits for the leader to make a token.
-const lateTokenTimeout = 2 * time.Second
+// leaderTimeout limits how long a renewal waits for the leader.
+const leaderTimeout = 2 * time.Second
 
-// lateAgentToken returns an ACL token for an agent that joined with auto_config and got no token then, or "". cert is the
-// agent's verified certificate. A renewal does not fail for lack of a token: the agent asks again at its next renewal.
-func (iss *Issuer) lateAgentToken(ctx context.Context, cert *x509.Certificate) string {
-	node := authority.IssuedName(cert, tlsutil.RoleClient, iss.cfg.Datacenter, iss.cfg.Domain)
-	// All agents with auto_config have the same fixed join time in their certificates, so that time shows how an agent has joined.
-	joinedWithAutoConfig := tlsutil.MemberSince(cert).Equal(autoConfigJoinTime)
-	if node == "" || !joinedWithAutoConfig {
+// refuseClone records node as the name of a member if its row has another one, and returns wire.ErrClone if the leader refuses that. A
+// renewal does not fail for lack of a leader. node is "" for an agent of an older release.
+func (iss *Issuer) refuseClone(ctx context.Context, row *wire.RosterRow, node string) error {
+	if node == "" || wire.SameName(node, row.Node) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
+	defer cancel()
+	if err := iss.sendRow(ctx, row, &wire.EnlistRequest{Node: node}); errors.Is(err, wire.ErrClone) {
+		return wire.ErrClone
+	}
+	return nil
+}
+
+// lateAgentToken returns an ACL token for an agent that joined with auto_config and got no token then, or "". A renewal does not fail for
+// lack of a token: the agent asks again at its next renewal.
+func (iss *Issuer) lateAgentToken(ctx context.Context, row *wire.RosterRow) string {
+	// All agents with auto_config have the same fixed join time, so that time shows how an agent has joined.
+	node, joinedWithAutoConfig := row.CertName, row.Since.Equal(autoConfigJoinTime)
+	if row.Server || !joinedWithAutoConfig {
 		return ""
 	}
-	ctx, cancel := context.WithTimeout(ctx, lateTokenTimeout)
+	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
 	secret, err := iss.cfg.Access.AgentToken(ctx, node)
 	if err != nil && iss.logLimit.Allow("agent token", "") {
@@ -67,12 +82,15 @@ func (iss *Issuer) lateAgentToken(ctx context.Context, cert *x509.Certificate) s
 	return secret
 }
 
-// isInRaft reports whether an agent that connects to renew its certificate is a server in the Raft configuration. Raft
-// knows a server by its address. Gossip may not know the agent yet.
-func (iss *Issuer) isInRaft(ctx context.Context, peer rpc.Peer) bool {
-	id, err := iss.cfg.TLS.IdentifyMember(peer.Presented, iss.cfg.RenewExpiredFor)
-	if err != nil || id.Role != tlsutil.RoleServer {
+// isServer reports whether an agent that connects to renew its certificate is a server of the cluster. One without a row must call from an
+// address in the Raft configuration.
+func (iss *Issuer) isServer(ctx context.Context, peer rpc.Peer) bool {
+	row, err := iss.identify(peer)
+	if err != nil || !row.Server {
 		return false
+	}
+	if iss.IsServerKey(row.Key) {
+		return true
 	}
 	servers, err := iss.cfg.RaftServers(ctx)
 	return err == nil && slices.ContainsFunc(servers, func(s *wire.RaftServer) bool {
@@ -84,7 +102,8 @@ func (iss *Issuer) isInRaft(ctx context.Context, peer rpc.Peer) bool {
 // RenewSelf gives this server a new certificate in place of its own, which is certs[0]. request
 // is a certificate request in DER. RenewSelf returns wire.ErrNoCAKey if another server must do it.
 func (iss *Issuer) RenewSelf(certs []*x509.Certificate, request []byte) (*wire.Membership, error) {
-	return iss.reissue(rpc.Peer{Local: true, Presented: certs}, &wire.RenewRequest{Request: request})
+	m, _, err := iss.reissue(rpc.Peer{Local: true, Presented: certs}, &wire.RenewRequest{Request: request})
+	return m, err
 }
 
 // errHandMade refuses to renew a certificate that an operator has made by hand. A renewal also hands out the gossip key, and the
@@ -92,54 +111,94 @@ func (iss *Issuer) RenewSelf(certs []*x509.Certificate, request []byte) (*wire.M
 var errHandMade = errors.New("the servers have not issued this certificate, and do not renew it: " +
 	"make a new one in the same way, or join with a join token")
 
-// reissue verifies the certificate that a peer presents, and issues a new certificate with the same identity.
-func (iss *Issuer) reissue(peer rpc.Peer, req *wire.RenewRequest) (*wire.Membership, error) {
+// identify returns the row of the agent that presents its certificate. For an agent without a row, it makes one from that certificate, but
+// does not write it.
+func (iss *Issuer) identify(peer rpc.Peer) (*wire.RosterRow, error) {
+	if len(peer.Presented) == 0 {
+		return nil, errors.New("the agent presented no certificate")
+	}
+	cert := peer.Presented[0]
+	if err := iss.cfg.TLS.CheckRevoked(peer.Presented); err != nil {
+		return nil, err
+	}
+	if row := iss.memberRow(tlsutil.KeyIDOf(cert)); row != nil {
+		return row, nil
+	}
+	role, node, err := iss.identifyByCertificate(peer)
+	if err != nil {
+		return nil, err
+	}
+	row := &wire.RosterRow{
+		Key: tlsutil.KeyIDOf(cert), Node: node, CertName: node, Server: role == tlsutil.RoleServer, Since: tlsutil.MemberSince(cert),
+		DNSNames: cert.DNSNames, IPs: cert.IPAddresses,
+	}
+	// The TLS settings learn of a revocation a moment later than the state.
+	if _, revocations := iss.cfg.State().Revocations(nil); roster.IsRevoked(row, revocations) {
+		return nil, errKeyRevoked
+	}
+	return row, nil
+}
+
+// identifyByCertificate verifies the certificate that a peer presents, and returns its role and its node name. This server's own
+// certificate needs no proof.
+func (iss *Issuer) identifyByCertificate(peer rpc.Peer) (_ tlsutil.Role, node string, _ error) {
+	cert, dc, domain := peer.Presented[0], iss.cfg.Datacenter, iss.cfg.Domain
+	if peer.Local {
+		node = authority.IssuedName(cert, tlsutil.RoleServer, dc, domain)
+		if node == "" { // an older release may have issued it without a SPIFFE ID
+			node = authority.NameToKeep(cert, iss.cfg.LAN.LocalMember().Name, dc, domain)
+		}
+		return tlsutil.RoleServer, node, nil
+	}
+	if err := iss.checkRosterOpen(); err != nil {
+		return tlsutil.RoleNone, "", err
+	}
 	id, err := iss.cfg.TLS.IdentifyMember(peer.Presented, iss.cfg.RenewExpiredFor)
 	if err != nil {
-		return nil, err
-	}
-	root, err := iss.signerFor(id.Role)
-	if err != nil {
-		return nil, err
+		return tlsutil.RoleNone, "", err
 	}
 	if id.Role != tlsutil.RoleServer && id.Role != tlsutil.RoleClient {
-		return nil, fmt.Errorf("only the certificate of an agent of datacenter %s can be renewed, and this one has %s",
-			iss.cfg.Datacenter, id)
+		return tlsutil.RoleNone, "", fmt.Errorf("only the certificate of an agent of datacenter %s can be renewed, and this one has %s", dc, id)
+	}
+	if node = authority.IssuedName(cert, id.Role, dc, domain); node == "" {
+		return tlsutil.RoleNone, "", errHandMade
+	}
+	return id.Role, node, nil
+}
+
+// reissue identifies a peer, and issues a new certificate with the same identity.
+func (iss *Issuer) reissue(peer rpc.Peer, req *wire.RenewRequest) (*wire.Membership, *wire.RosterRow, error) {
+	activeBefore := ActiveRoot(iss.cfg.State(), nil)
+	row, err := iss.identify(peer)
+	if err != nil {
+		return nil, nil, err
+	}
+	identity := iss.NewMember(row.CertName, row.Server)
+	identity.Since = row.Since
+	root, err := iss.signerFor(identity.Role)
+	if err != nil {
+		return nil, nil, err
+	}
+	if activeBefore == nil || root.ID != activeBefore.ID { // the roster may have closed since identify has looked
+		return iss.reissue(peer, req)
 	}
 	pub, err := tlsutil.RequestedKey(req.Request)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	identity := authority.Member{
-		Role: id.Role, Datacenter: iss.cfg.Datacenter, Domain: iss.cfg.Domain, Since: tlsutil.MemberSince(peer.Presented[0]),
-	}
-	identity.Node = authority.IssuedName(peer.Presented[0], identity.Role, identity.Datacenter, identity.Domain)
-	if identity.Node == "" && peer.Local {
-		// This server renews its own certificate (RenewSelf). An earlier release may have issued it without a SPIFFE ID.
-		identity.Node = authority.NameToKeep(peer.Presented[0], iss.cfg.LAN.LocalMember().Name, identity.Datacenter, identity.Domain)
-	}
-	if identity.Node == "" {
-		return nil, errHandMade
-	}
-	// The thief of a server may have the CA's key, and so can forge the old certificate. While such a server is being evicted, Guard
-	// therefore also checks the address of the caller.
-	if err := iss.Guard.checkRenewal(&peer, &identity); err != nil {
-		return nil, err
-	}
-	if identity.Role == tlsutil.RoleClient {
+	if !row.Server {
 		// The agent keeps its additional names, except those that belong to other members by now. A renewal has no ACL token, and
-		// the names come from the verified old certificate, not from the request. So the check of the token's rights is skipped.
-		oldCert := peer.Presented[0]
-		iss.addNames(&identity, applicant{identity.Node, peer.IP(), acl.Unrestricted()}, oldCert.DNSNames, oldCert.IPAddresses)
+		// the names do not come from the request. So the check of the token's rights is skipped.
+		iss.addNames(&identity, applicant{identity.Node, peer.IP(), acl.Unrestricted()}, row.DNSNames, row.IPs)
 	}
-	if ip := iss.addressForCertificate(peer, identity.Node); ip != nil && !slices.ContainsFunc(identity.IPs, ip.Equal) {
+	if ip := iss.addressForCertificate(peer, row.Node); ip != nil && !slices.ContainsFunc(identity.IPs, ip.Equal) {
 		identity.IPs = append(identity.IPs, ip)
 	}
 	membership, err := iss.Membership(root, pub, identity)
 	if err == nil {
 		iss.log.Debug("renewed a certificate", "node", identity.Node, "role", identity.Role, "from", peer.String())
 	}
-	return membership, err
+	return membership, row, err
 }
 
 // addressForCertificate returns the IP address to add to a node's certificate, so that programs can verify the agent's HTTPS API by

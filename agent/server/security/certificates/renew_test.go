@@ -12,6 +12,8 @@ import (
 
 	"lictor/agent/identity/authority"
 	"lictor/agent/server/call"
+	"lictor/agent/server/state"
+	"lictor/rpc"
 	"lictor/tlsutil"
 )
 
@@ -33,8 +35,12 @@ func TestWhoGetsALateAgentToken(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	conf, err := tlsutil.New(tlsutil.Config{Datacenter: "dc1", Domain: "consul", InternalRPC: tlsutil.Stanza{CAPEM: []byte(root.RootCert)}}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
 	iss := &Issuer{log: hclog.NewNullLogger(), cfg: Config{
-		Server: call.Server{Datacenter: "dc1"}, Access: tokenMaker{}, Settings: Settings{Domain: "consul"},
+		Server: call.Server{Datacenter: "dc1", State: state.New}, Access: tokenMaker{}, Settings: Settings{Domain: "consul", TLS: conf},
 	}}
 	for name, row := range map[string]struct {
 		member authority.Member
@@ -55,7 +61,11 @@ func TestWhoGetsALateAgentToken(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := iss.lateAgentToken(t.Context(), certs[0]); got != row.want {
+		got := ""
+		if member, err := iss.identify(rpc.Peer{Presented: certs}); err == nil {
+			got = iss.lateAgentToken(t.Context(), member)
+		}
+		if got != row.want {
 			t.Errorf("%s: got %q, want %q", name, got, row.want)
 		}
 	}

@@ -106,11 +106,11 @@ func (k *Manager) endOrphanedChange(ctx context.Context) (askAgain bool) {
 // startScheduledRotation starts a scheduled rotation, and reports whether that succeeded.
 func (k *Manager) startScheduledRotation(ctx context.Context) bool {
 	var err error
-	if why := k.TLSRotationObstacle(ctx, ""); why != "" {
+	if why := k.TLSRotationObstacle(ctx, nil); why != "" {
 		err = fmt.Errorf("not all agents can get a new key over TLS: %s. Run lictor secure", why)
 	} else {
 		const force = false
-		_, err = k.startRotation(ctx, nil, force)
+		_, err = k.StartRotation(ctx, nil, force)
 	}
 	if err != nil && ctx.Err() == nil {
 		k.log.Warn("the gossip key is due to be changed, but could not be; will try again", "error", err)

@@ -39,7 +39,7 @@ func (k *Manager) giveGossipKey(ctx context.Context, peer rpc.Peer, req *wire.Go
 	switch {
 	case !hasAgentCertificate || pool == nil || !pool.Proves(req.Claim(), req.Proof):
 		err = errNoKeyProof
-	case plan != nil && k.isLeftOut(id, &plan.Keys):
+	case plan != nil && k.isLeftOut(id, &plan.Keys), k.isEvictedKey(id.KeyID):
 		err = errShutOut
 	}
 	if err != nil {
@@ -67,6 +67,11 @@ func (k *Manager) isLeftOut(id *tlsutil.Identity, change *wire.KeyChange) bool {
 			return ok && hasAgentRole
 		})
 	})
+}
+
+// isEvictedKey is like isLeftOut, for a machine whose certificate has a name that another member has too.
+func (k *Manager) isEvictedKey(key string) bool {
+	return slices.ContainsFunc(k.cfg.State().Evictions(nil), func(e wire.Eviction) bool { return slices.Contains(e.Keys, key) })
 }
 
 // FetchKey returns the new gossip key with this fingerprint. If this server does not have the key, it asks another server.

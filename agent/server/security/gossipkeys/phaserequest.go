@@ -74,7 +74,7 @@ func (k *Manager) authorizeKeyPhase(peer rpc.Peer, req *wire.KeyPhaseRequest) er
 
 // keyPhase is the handler of Secure.KeyPhase. It runs on the leader.
 func (k *Manager) keyPhase(ctx context.Context, req *wire.KeyPhaseRequest, reply *wire.KeyPhaseReply) error {
-	if err := k.storeRemoteCAs(ctx, req.Change.Origin, req.CAs); err != nil {
+	if err := k.StoreRemoteCAs(ctx, req.Change.Origin, req.CAs); err != nil {
 		return err
 	}
 	_, plan := k.cfg.State().SecurePlan(nil)
@@ -138,9 +138,9 @@ func (k *Manager) followOrigin(ctx context.Context, req *wire.KeyPhaseRequest, c
 	return nil
 }
 
-// storeRemoteCAs writes the CAs of another datacenter into the plan. If that datacenter has evicted a server, it has replaced
+// StoreRemoteCAs writes the CAs of another datacenter into the plan. If that datacenter has evicted a server, it has replaced
 // its CA, and this datacenter must not give the new gossip key to a caller with a certificate from the old CA.
-func (k *Manager) storeRemoteCAs(ctx context.Context, dc, cas string) error {
+func (k *Manager) StoreRemoteCAs(ctx context.Context, dc, cas string) error {
 	isSender := func(d wire.SecureDatacenter) bool { return d.Name == dc }
 	isUpToDate := func(d wire.SecureDatacenter) bool { return isSender(d) && d.CAs == cas }
 	_, plan := k.cfg.State().SecurePlan(nil)

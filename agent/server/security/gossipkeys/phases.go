@@ -28,6 +28,10 @@ func (k *Manager) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 	change := plan.Keys
 	const forServer = true // do not ask another server of this datacenter
 	if _, err := k.fetchKey(ctx, plan, change.Key, forServer); err != nil && change.Phase == wire.KeysInstall {
+		if change.Local { // the next call of CatchUp brings the key again
+			sleep.For(ctx, retryPause)
+			return nil
+		}
 		// The server that made the key is gone. No agent encrypts with the key yet, so start again with a new key.
 		_, err := k.beginChange(ctx, plan, change.Without, change.Force)
 		return err
@@ -61,6 +65,9 @@ func (k *Manager) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 
 // phaseEverywhere starts a phase at the same time in all datacenters that share the gossip key.
 func (k *Manager) phaseEverywhere(ctx context.Context, change *wire.KeyChange) *wire.KeyPhaseReply {
+	if change.Local {
+		return k.awaitPhase(ctx, change)
+	}
 	return k.askEverywhere(ctx, &wire.KeyPhaseRequest{Change: *change}, k.cfg.Plan.GossipDatacenters())
 }
 

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"lictor/agent/acl"
+	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
@@ -44,7 +45,7 @@ func (k *Manager) permitRotation(_ context.Context, peer rpc.Peer, req *wire.Rot
 	return errNoProof
 }
 
-// startRotation generates a gossip key, and starts a change that gives the key to all agents except evictedNodes. If there are such
+// StartRotation generates a gossip key, and starts a change that gives the key to all agents except evictedNodes. If there are such
 // nodes, the change is an eviction. With force, the change does not wait for agents that do not answer.
 //
 // If another change is running, the new change replaces it in these cases, and otherwise the error is errChangeInProgress:
@@ -52,7 +53,7 @@ func (k *Manager) permitRotation(_ context.Context, peer rpc.Peer, req *wire.Rot
 //   - The new change is an eviction, and this datacenter leads the running change. Nodes that were excluded stay excluded.
 //   - The new change is an eviction with force.
 //   - The datacenter that led the running change has ended it, or is gone: see isOrphaned.
-func (k *Manager) startRotation(ctx context.Context, evictedNodes []string, force bool) (*wire.KeyChange, error) {
+func (k *Manager) StartRotation(ctx context.Context, evictedNodes []string, force bool) (*wire.KeyChange, error) {
 	if !k.cfg.LAN.Encrypted() {
 		return nil, gossip.ErrNotEncrypted
 	}
@@ -62,7 +63,7 @@ func (k *Manager) startRotation(ctx context.Context, evictedNodes []string, forc
 	}
 	running := plan != nil && plan.Keys.Phase != wire.KeysSettled
 	evicts := len(evictedNodes) > 0
-	replacesLocalChange := running && evicts && plan.Keys.Origin == k.cfg.Datacenter
+	replacesLocalChange := running && evicts && plan.Keys.Origin == k.cfg.Datacenter && !plan.Keys.Local
 	replacesAnyChange := evicts && force // a datacenter that an attacker controls may never end its change
 	if running && !replacesLocalChange && !replacesAnyChange && !k.isOrphaned(ctx, &plan.Keys) {
 		return nil, errChangeInProgress
@@ -133,7 +134,7 @@ const (
 
 // rotationTimeout returns how long a call waits for a key change to finish.
 func (k *Manager) rotationTimeout() time.Duration {
-	return min(rotationWait+k.cfg.Plan.PerAgent(rotationWaitPerAgent), maxRotationWait)
+	return min(k.EvictionTimeout(), maxRotationWait)
 }
 
 // rotateKeys rotates the gossip key, and waits until the change is done. If some agents do not confirm, it replies after
@@ -143,10 +144,9 @@ func (k *Manager) rotateKeys(ctx context.Context, req *wire.RotateKeysRequest, r
 	if err := k.requireEverywhere(ctx, req.Token, acl.Write); err != nil {
 		return err
 	}
-	why := k.TLSRotationObstacle(ctx, "")
+	why := k.TLSRotationObstacle(ctx, nil)
 	if allUseTLS := why == ""; allUseTLS {
-		const force = false
-		err := k.Replace(ctx, nil, force, reply)
+		err := k.rotateOverTLS(ctx, reply)
 		switch {
 		case errors.Is(err, errChangeInProgress):
 			return k.busyError()
@@ -191,68 +191,80 @@ func (k *Manager) busyError() error {
 	return fmt.Errorf("%w. It waits for %s: %s", errChangeInProgress, cmp.Or(waiting[0].Node, waiting[0].Datacenter), waiting[0].Why)
 }
 
-// Replace rotates the gossip key over TLS, and waits until the change is done or a timeout has passed. See startRotation for
-// evictedNodes and force.
-func (k *Manager) Replace(ctx context.Context, evictedNodes []string, force bool, reply *wire.RotateKeysReply) error {
-	timeout := k.rotationTimeout()
-	if evicts := len(evictedNodes) > 0; evicts { // maxRotationWait does not apply: an eviction has its own, longer deadline
-		timeout = rotationWait + k.cfg.Plan.PerAgent(rotationWaitPerAgent)
+// rotateOverTLS starts a rotation, and waits until it is done or a timeout has passed.
+func (k *Manager) rotateOverTLS(ctx context.Context, reply *wire.RotateKeysReply) error {
+	const force = false
+	if _, err := k.StartRotation(ctx, nil, force); err != nil {
+		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, k.rotationTimeout())
 	defer cancel()
-	change, err := k.startWhenPossible(ctx, evictedNodes, force)
+	*reply = *k.AwaitChange(ctx) // a change that replaces ours brings a new key too
+	return nil
+}
+
+// AwaitChange waits until no change of the key is running, or ctx ends. It returns the progress of the last change.
+func (k *Manager) AwaitChange(ctx context.Context) *wire.RotateKeysReply {
+	var change wire.KeyChange
+	state.Await(ctx, k.cfg.State, func(s *state.Store, ws state.WatchSet) bool {
+		change = runningChange(s, ws)
+		return change.Phase == wire.KeysSettled
+	})
+	primary, _ := k.cfg.LAN.Fingerprints()
+	result := k.lastPhaseResult()
+	reply := &wire.RotateKeysReply{Key: cmp.Or(change.Key, primary), Agents: result.Agents, Left: result.Left, Away: result.Away}
+	if change.Phase != wire.KeysSettled {
+		reply.Phase, reply.Waiting = change.Phase, result.Waiting
+	}
+	return reply
+}
+
+// EvictionTimeout returns how long an eviction waits for a change of the key before it names the missing agents.
+func (k *Manager) EvictionTimeout() time.Duration {
+	return rotationWait + k.cfg.Plan.PerAgent(rotationWaitPerAgent)
+}
+
+// TargetKey returns the fingerprint of the key to which the cluster is changing, or else that of this server's primary key.
+func (k *Manager) TargetKey() string {
+	change := runningChange(k.cfg.State(), nil)
+	primary, _ := k.cfg.LAN.Fingerprints()
+	return cmp.Or(change.Key, primary)
+}
+
+func runningChange(s *state.Store, ws state.WatchSet) wire.KeyChange {
+	if _, plan := s.SecurePlan(ws); plan != nil {
+		return plan.Keys
+	}
+	return wire.KeyChange{}
+}
+
+// CatchUp changes this datacenter alone to a key that the others have taken while it was off, and waits for that. The change replaces any
+// other, which could not reach those datacenters. oldKey is the fingerprint of the key that this server was found to use.
+func (k *Manager) CatchUp(ctx context.Context, oldKey string, key []byte) error {
+	err := k.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
+		if primary, _ := k.cfg.LAN.Fingerprints(); primary != oldKey {
+			return errChangeInProgress
+		}
+		k.generatedKey.Store(&key)
+		if p.Keys.Local && p.Keys.Key == gossip.Fingerprint(key) {
+			return errChangeInProgress
+		}
+		p.Keys = wire.KeyChange{
+			Phase: wire.KeysInstall, Key: gossip.Fingerprint(key), Origin: k.cfg.Datacenter, Local: true,
+			Without: roster.EvictedNames(k.cfg.State().Evictions(nil)),
+		}
+		return nil
+	})
 	if err != nil {
 		return err
 	}
-	for {
-		ws := state.NewWatchSet()
-		_, plan := k.cfg.State().SecurePlan(ws)
-		current, result := plan.Keys, k.lastPhaseResult()
-		primary, _ := k.cfg.LAN.Fingerprints()
-		switch {
-		case current.Phase == wire.KeysSettled && primary == change.Key: // the change is done
-			*reply = wire.RotateKeysReply{Key: change.Key, Agents: result.Agents, Left: result.Left, Away: result.Away}
-			return nil
-		case current.Phase != wire.KeysSettled && current.Key != change.Key && current.Covers(change):
-			change = &current // another change has replaced ours, and excludes the same nodes: wait for that change
-			continue
-		case current.Key != change.Key: // ours was replaced by a change that may give the key to an excluded node: start again
-			change, err = k.startWhenPossible(ctx, evictedNodes, force)
-			if err != nil {
-				return err
-			}
-			continue
-		}
-		if ws.WatchCtx(ctx) != nil {
-			// The time is over, and the change continues. Read the result again, because a new result does not wake ws.
-			result = k.lastPhaseResult()
-			*reply = wire.RotateKeysReply{
-				Key: change.Key, Agents: result.Agents, Phase: current.Phase, Waiting: result.Waiting, Left: result.Left, Away: result.Away,
-			}
-			return nil
-		}
-	}
-}
-
-// startWhenPossible calls startRotation. For an eviction, it retries until the change that another datacenter leads is over.
-func (k *Manager) startWhenPossible(ctx context.Context, evictedNodes []string, force bool) (*wire.KeyChange, error) {
-	for {
-		ws := state.NewWatchSet()
-		k.cfg.State().SecurePlan(ws) // only to watch the plan
-		change, err := k.startRotation(ctx, evictedNodes, force)
-		evicts := len(evictedNodes) > 0
-		if !errors.Is(err, errChangeInProgress) || !evicts {
-			return change, err
-		}
-		if ws.WatchCtx(ctx) != nil { // ctx has ended before the plan changed
-			return change, err
-		}
-	}
+	k.log.Info("this datacenter has missed a change of the gossip key, and follows the others", "key", gossip.Fingerprint(key))
+	return k.AwaitEnd(ctx)
 }
 
 // TLSRotationObstacle names an agent that cannot fetch a new key over TLS, with the reason, or returns "" if all agents can. It does not check
-// ignoredNode, which may be "".
-func (k *Manager) TLSRotationObstacle(ctx context.Context, ignoredNode string) string {
+// ignoredNodes.
+func (k *Manager) TLSRotationObstacle(ctx context.Context, ignoredNodes []string) string {
 	_, plan := k.cfg.State().SecurePlan(nil)
 	planRequiresTLS := plan.HasStep() && plan.Settled && plan.Step >= wire.SecureSending // gossip tags may not show that yet
 	poolSize := k.cfg.Plan.PoolSize()
@@ -263,7 +275,7 @@ func (k *Manager) TLSRotationObstacle(ctx context.Context, ignoredNode string) s
 		generatesKey := m.Name == k.cfg.LAN.LocalMember().Name // this server need not fetch the key
 		// The member can fetch the key if its certificate has a role, and its tag, the plan, or its own report says that it uses TLS.
 		switch {
-		case wire.SameName(m.Name, ignoredNode):
+		case roster.HasName(ignoredNodes, m.Name):
 		case lacksAgentRole(t.Encryption.Role, t.Encryption.Issued) && !generatesKey && !reportsTLS()[m.Name]:
 			return m.Name + " has a certificate that names neither a server nor a client"
 		case t.Encryption.RPC >= tlsutil.Sending: // the tag shows TLS

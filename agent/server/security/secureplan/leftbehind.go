@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
@@ -76,6 +75,5 @@ func (k *Keeper) DropLeftBehind(ctx context.Context, drop func(state.LeftClient)
 }
 
 func (k *Keeper) writeLeftBehind(ctx context.Context, list []state.LeftClient) error {
-	_, err := k.cfg.Consensus.ApplyEntry(ctx, fsm.MetadataEntry(state.LeftBehindChange(list)))
-	return err
+	return k.calls.WriteNotes(ctx, state.LeftBehindChange(list))
 }

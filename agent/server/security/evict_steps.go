@@ -1,0 +1,367 @@
+package security
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+
+	"lictor/agent/identity/roster"
+	"lictor/agent/server/security/certificates"
+	"lictor/agent/server/state"
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+)
+
+// evictionStep is one attempt at a step of the open evictions. Package roster explains their order.
+type evictionStep struct {
+	*Enforcer
+	kind roster.Step
+	// open and inUse are the evictions and the secrets when the attempt began.
+	open  []wire.Eviction
+	inUse roster.Secrets
+}
+
+func (s *evictionStep) run(ctx context.Context) error {
+	return map[roster.Step]func(context.Context) error{
+		roster.Revoke:         s.revokeAll,
+		roster.MakeCA:         s.makeCA,
+		roster.DropOldCAs:     s.dropStolenCAs,
+		roster.CloseOldCAs:    s.closeStolenCAs,
+		roster.MakeGossipKey:  s.makeGossipKey,
+		roster.AwaitGossipKey: s.awaitGossipKey,
+		roster.Finish:         s.finish,
+	}[s.kind](ctx)
+}
+
+// isForced reports whether the operator can do without agents that do not answer.
+func (s *evictionStep) isForced() bool {
+	return slices.ContainsFunc(s.open, func(goal wire.Eviction) bool { return goal.Force })
+}
+
+// record writes that the step is done for goals. made is the argument of roster.Record, and report adds to the result of each goal.
+func (s *evictionStep) record(ctx context.Context, goals []wire.Eviction, made string, report func(*wire.Eviction)) error {
+	return s.changeEvictions(ctx, func(open []wire.Eviction) ([]wire.Eviction, error) {
+		for i := range open {
+			if isAmong(open[i], goals) {
+				report(&open[i])
+				roster.Record(&open[i], s.kind, s.inUse, made)
+			}
+		}
+		return open, nil
+	})
+}
+
+func reportNothing(*wire.Eviction) {}
+
+// isAmong reports whether goals has an eviction, and no command has changed it since.
+func isAmong(goal wire.Eviction, goals []wire.Eviction) bool {
+	return slices.ContainsFunc(goals, func(other wire.Eviction) bool { return reflect.DeepEqual(goal, other) })
+}
+
+// revokeAll revokes each machine, even if another one has to wait.
+func (s *evictionStep) revokeAll(ctx context.Context) (firstErr error) {
+	for _, goal := range s.open {
+		if !goal.Revoked {
+			firstErr = cmp.Or(firstErr, s.revokeOne(ctx, goal))
+		}
+	}
+	if errors.Is(firstErr, errRevokesLeader) { // the machine has won an election since the command
+		return cmp.Or(s.cfg.Raft.TransferLeader(ctx, &wire.TransferLeaderRequest{}, &wire.TransferLeaderResponse{}), error(wire.ErrNoLeader))
+	}
+	return firstErr
+}
+
+func (s *evictionStep) revokeOne(ctx context.Context, goal wire.Eviction) error {
+	// The event makes client agents avoid the node, and ask another server for the revocations. Without it, they learn of the eviction later.
+	// A step that is stuck does not repeat it, because it keeps all agents busy.
+	if _, isAnnounced := s.term.announced.LoadOrStore(goal.Node, true); !isAnnounced {
+		const coalesce = false
+		if err := s.cfg.LAN.UserEvent(wire.EvictedEvent, []byte(goal.Node), coalesce); err != nil {
+			s.log.Warn("could not tell the members who is shut out", "error", err)
+		}
+	}
+	if goal.HadCAKey && !sleep.For(ctx, drainWait) { // let the calls finish that the evicted server is forwarding
+		return ctx.Err()
+	}
+	// A token for many agents is often kept on all machines.
+	mayBeOnMachine := func(t *wire.JoinToken) bool {
+		isForMany := t.Uses > 1 && t.Node == ""
+		return t.CreateIndex <= goal.TokensIndex && (isForMany || roster.HasName(goal.Names, t.Node))
+	}
+	result := goal.Result
+	var err error
+	if result.JoinTokens, err = s.Certificates.RevokeTokens(ctx, mayBeOnMachine); err != nil {
+		return err
+	}
+	if err := s.revokeMachine(ctx, &goal); err != nil {
+		return err
+	}
+	s.term.announced.Delete(goal.Node)
+	for _, name := range goal.Names {
+		deleted, left, err := s.cfg.Access.DeleteNodeTokens(ctx, name)
+		if err != nil {
+			return fmt.Errorf("delete its tokens: %w", err)
+		}
+		result.Tokens, result.TokensLeft = result.Tokens+deleted, result.TokensLeft+left
+	}
+	return s.record(ctx, []wire.Eviction{goal}, "", func(stored *wire.Eviction) { stored.Result = result })
+}
+
+// checkObstacles returns an error if the machines could get new secrets too, or if other agents could not.
+func (s *evictionStep) checkObstacles(ctx context.Context) error {
+	_, plan := s.cfg.State().SecurePlan(nil)
+	switch {
+	case !s.refusesPlaintext():
+		return errors.New("the servers accept callers without a certificate, or gossip without a key. Run lictor secure first")
+	case plan.Changes():
+		return errors.New("the cluster changes its encryption now: finish that first (lictor secure)")
+	case s.cfg.AutoEncrypt:
+		return errors.New("everybody who reaches a server gets the certificate of a client. " +
+			"Set auto_encrypt.allow_tls = false on all servers, and restart one after the other")
+	case s.isForced():
+		return nil
+	}
+	if why := s.Keys.TLSRotationObstacle(ctx, roster.EvictedNames(s.open)); why != "" {
+		return errors.New(why + ", so it would not get the new gossip key. Run lictor secure first. " +
+			"If you do not know that agent, or can do without it, run this command with -force")
+	}
+	return nil
+}
+
+// makeCA activates a new CA. That closes the roster, so it first checks everything that could keep the next steps waiting for long.
+func (s *evictionStep) makeCA(ctx context.Context) error {
+	stolenCA, err := s.Certificates.Signer()
+	if err != nil {
+		return err
+	}
+	if err := s.checkObstacles(ctx); err != nil {
+		return err
+	}
+	if isOpen := !s.Certificates.ReplacesStolenCA(); isOpen {
+		if err := s.awaitRows(ctx, s.isForced()); err != nil {
+			return err
+		}
+		if _, err := s.announceCA(ctx, stolenCA); err != nil {
+			return err
+		}
+	}
+	prepare := s.cfg.Authority.PrepareUnsigned
+	if s.mayBeInUse(stolenCA) {
+		prepare = s.prepareSuccessor
+	}
+	root, err := prepare(stolenCA)
+	if err != nil {
+		return err
+	}
+	if err := s.record(ctx, s.open, certificates.Fingerprint(root), reportNothing); err != nil {
+		return err
+	}
+	s.log.Info("made a new CA in place of one whose key was stolen", "name", root.Name, "id", root.ID)
+	return s.activateCA(ctx, root)
+}
+
+// announceCA calls announceCAs. With a plan, the other datacenters learn a CA by themselves, so it is an error if one has not. Without a plan,
+// only their operators can add the CA, and the eviction does not wait for that.
+func (s *evictionStep) announceCA(ctx context.Context, ca *wire.CARoot) (refusers []string, err error) {
+	refusers, err = s.announceCAs(ctx, ca)
+	switch {
+	case s.isForced():
+		return refusers, nil
+	case len(refusers) > 0 && s.hasPlan():
+		return nil, fmt.Errorf("other datacenters do not know the new CA, and would refuse the servers of this one: %s. "+
+			"If you can do without them, run the command with -force", strings.Join(refusers, ", "))
+	}
+	return refusers, err
+}
+
+// awaitMembers waits for renewalsWait at most, until the live members that isRelevant selects are ready. It returns those that are not.
+func (s *evictionStep) awaitMembers(ctx context.Context, isRelevant func(*wire.EncryptionRow) bool, whyNotReady func(*wire.EncryptionRow) string) ([]string, error) {
+	waitCtx, cancel := context.WithTimeout(ctx, s.renewalsWait())
+	defer cancel()
+	hasRow := s.namesWithRows()
+	late, _, err := s.awaitAgents(waitCtx, func(r *wire.EncryptionRow) bool { return hasRow[wire.Fold(r.Node)] && isRelevant(r) }, whyNotReady)
+	return late, cmp.Or(ctx.Err(), err)
+}
+
+func isAnyAgent(*wire.EncryptionRow) bool { return true }
+
+// dropStolenCAs drops the old CAs when the live members have certificates from the new one, so that no call fails. It does not wait for ever:
+// a member that is late gets its certificate afterwards, like one that is off.
+func (s *evictionStep) dropStolenCAs(ctx context.Context) error {
+	newCA, err := s.Certificates.Signer()
+	if err != nil {
+		return err
+	}
+	if certificates.Fingerprint(newCA) != s.inUse.Signer {
+		return errOtherChange
+	}
+	stolen := roster.ReplacedCAs(s.open)
+	usesClusterCertificate := func(r *wire.EncryptionRow) bool { return r.CertIssued || r.TagMayLag }
+	if _, err := s.awaitMembers(ctx, usesClusterCertificate, func(r *wire.EncryptionRow) string { return r.NeedsOldCA(s.inUse.Signer, stolen) }); err != nil {
+		return err
+	}
+	refusers, err := s.announceCA(ctx, newCA)
+	if err != nil {
+		return err
+	}
+	if err := s.record(ctx, s.open, "", func(goal *wire.Eviction) { goal.Result.OldCAs = refusers }); err != nil {
+		return err
+	}
+	return s.keepOnlyCA(ctx, newCA)
+}
+
+// acceptsOneOf returns a function that says why an agent may accept one of these CAs, or returns "".
+func acceptsOneOf(cas []string) func(*wire.EncryptionRow) string {
+	return func(r *wire.EncryptionRow) string {
+		if slices.ContainsFunc(cas, func(ca string) bool { return !isKnownToDistrust(r, ca) }) {
+			return "it still accepts the old CA"
+		}
+		return ""
+	}
+}
+
+// closeStolenCAs waits until the servers refuse the stolen CAs. The thief could pose as a server until then, so it also removes what could
+// still give him a certificate: all join tokens, and the list of clients left behind (see leftbehind.go).
+func (s *evictionStep) closeStolenCAs(ctx context.Context) error {
+	stolen := roster.ReplacedCAs(s.open)
+	// Only the operator can remove a CA from ca_file. Until then, the thief can fetch the key of the new CA too.
+	staysTrusted := roster.Overlap(s.Certificates.ConfiguredCAs(), stolen)
+	if !staysTrusted {
+		if _, err := s.awaitMembers(ctx, func(r *wire.EncryptionRow) bool { return r.Server }, acceptsOneOf(stolen)); err != nil {
+			return err
+		}
+	}
+	tokens, err := s.Certificates.RevokeTokens(ctx, func(*wire.JoinToken) bool { return true })
+	if err != nil {
+		return err
+	}
+	if err := s.Plan.DropLeftBehind(ctx, func(state.LeftClient) bool { return true }); err != nil {
+		return err
+	}
+	return s.record(ctx, s.open, "", func(goal *wire.Eviction) { goal.Result.JoinTokens = append(goal.Result.JoinTokens, tokens...) })
+}
+
+func (s *evictionStep) makeGossipKey(ctx context.Context) error {
+	if err := s.checkObstacles(ctx); err != nil {
+		return err
+	}
+	if _, plan := s.cfg.State().SecurePlan(nil); !s.Keys.LeadsChange(plan) && !s.isForced() {
+		s.awaitKeyChange(ctx) // another datacenter may be leading one
+	}
+	change, err := s.Keys.StartRotation(ctx, roster.EvictedNames(s.open), s.isForced())
+	if err != nil {
+		return err
+	}
+	return s.record(ctx, s.open, change.Key, reportNothing)
+}
+
+func (s *evictionStep) awaitKeyChange(ctx context.Context) *wire.RotateKeysReply {
+	ctx, cancel := context.WithTimeout(ctx, s.Keys.EvictionTimeout())
+	defer cancel()
+	return s.Keys.AwaitChange(ctx)
+}
+
+// pendingKeyError means that the change of the gossip key waits for agents.
+type pendingKeyError struct{ progress *wire.RotateKeysReply }
+
+func (e *pendingKeyError) Error() string {
+	var waiting []string
+	for _, w := range e.progress.Waiting {
+		waiting = append(waiting, fmt.Sprintf("%s (%s)", cmp.Or(w.Node, "datacenter "+w.Datacenter), w.Why))
+	}
+	return "the change of the gossip key waits for " + cmp.Or(listOf(waiting), "the agents")
+}
+
+func (s *evictionStep) awaitGossipKey(ctx context.Context) error {
+	switch progress := s.awaitKeyChange(ctx); {
+	case progress.Key != s.inUse.GossipKey: // another change has replaced ours, so the next step makes a new key
+		return nil
+	case progress.Phase != wire.KeysSettled:
+		return &pendingKeyError{progress}
+	default:
+		return s.record(ctx, s.open, "", func(goal *wire.Eviction) { goal.Result.Keys = progress })
+	}
+}
+
+// finish publishes the statement with which members that were off come back, completes the results, and closes the evictions.
+func (s *evictionStep) finish(ctx context.Context) error {
+	if err := s.Statements.Publish(ctx); err != nil && !s.isForced() {
+		return err
+	}
+	var announcing sync.WaitGroup
+	defer announcing.Wait()
+	for _, goal := range s.open {
+		if err := s.completeResult(ctx, &goal); err != nil {
+			return err
+		}
+		for _, name := range goal.Names {
+			announcing.Go(func() { s.announceLeave(name) })
+			if err := s.calls.WriteNotes(ctx, state.FinishedEvictionChange(name, &goal)); err != nil {
+				return err
+			}
+		}
+		for _, key := range goal.Keys {
+			if err := s.Certificates.DeleteRow(ctx, key); err != nil {
+				return err
+			}
+		}
+		s.log.Info("shut out a machine", "node", goal.Node, "server", goal.Result.Server)
+	}
+	return s.changeEvictions(ctx, func(open []wire.Eviction) ([]wire.Eviction, error) {
+		return slices.DeleteFunc(open, func(goal wire.Eviction) bool { return isAmong(goal, s.open) }), nil
+	})
+}
+
+// completeResult adds the agents that the operator must know about to the result of an eviction.
+func (s *evictionStep) completeResult(ctx context.Context, goal *wire.Eviction) error {
+	r, rows := &goal.Result, s.Certificates.MemberRows()
+	away := s.Certificates.AwayKeys(rows)
+	for _, row := range rows {
+		if row.CreateIndex > goal.RosterIndex {
+			r.Admitted = append(r.Admitted, row.Node)
+		} else if goal.HadCAKey && away[row.Key] {
+			r.ComeBack = append(r.ComeBack, row.Node)
+		}
+	}
+	slices.Sort(r.Admitted)
+	slices.Sort(r.ComeBack)
+	if !goal.HadCAKey {
+		r.OldCAs = nil // they are about another eviction
+		return nil
+	}
+
+	accepts := acceptsOneOf(goal.StolenCAs)
+	if staysTrusted := roster.Overlap(s.Certificates.ConfiguredCAs(), goal.StolenCAs); staysTrusted {
+		rows = nil // the servers give that CA to all members, so waiting is of no use
+		goal.StolenCAs = append(slices.Clip(goal.StolenCAs), goal.NewCA)
+	} else {
+		late, err := s.awaitMembers(ctx, isAnyAgent, accepts)
+		if err != nil {
+			return err
+		}
+		r.OldCAs = slices.Concat(r.OldCAs, late)
+	}
+	wasAwaited := map[string]bool{}
+	for _, row := range rows {
+		wasAwaited[wire.Fold(row.Node)] = true
+	}
+	isOther := func(a *wire.EncryptionRow) bool {
+		return !wasAwaited[wire.Fold(a.Node)] && !roster.HasName(roster.EvictedNames(s.open), a.Node)
+	}
+	agents, err := s.cfg.EncryptionOf(ctx, isOther)
+	for _, a := range s.withAwayAgents(agents) {
+		switch {
+		case !isOther(&a), a.IsAway() && roster.HasName(r.ComeBack, a.Node):
+		case a.IsAway():
+			r.Rejoin = append(r.Rejoin, a.Node+" (it is away, and the cluster has no record of its key)")
+		case accepts(&a) != "":
+			r.OldCAs = append(slices.Clip(r.OldCAs), a.Node+" ("+accepts(&a)+")")
+		}
+	}
+	return err
+}

@@ -1,0 +1,109 @@
+package security
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/identity/roster"
+	"lictor/agent/members"
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+)
+
+// This file is only for machines without a row in the roster: those with hand-made certificates, and those that have last run an older
+// release. The cluster knows them by their names alone.
+
+// showsTracesOfServer reports whether a node without a row is or was a server, as far as this datacenter can tell.
+func (e *Enforcer) showsTracesOfServer(node string) bool {
+	s := e.cfg.State()
+	if r := s.Revocation(node); r != nil && r.Server {
+		return true
+	}
+	if _, plan := s.SecurePlan(nil); plan != nil && roster.HasName(plan.Servers, node) {
+		return true
+	}
+	if m := members.Named(e.cfg.MembersNamed(node), node); m != nil && m.Tags["role"] == members.RoleServer {
+		return true
+	}
+	isLost := slices.ContainsFunc(s.Lost().Servers, func(l wire.LostServer) bool { return wire.SameName(l.Node, node) })
+	return isLost || slices.ContainsFunc(e.tokensUsedBy(node), func(t *wire.JoinToken) bool { return t.Server })
+}
+
+// tokensUsedBy returns the join tokens with which an agent has got a certificate for this name.
+func (e *Enforcer) tokensUsedBy(node string) []*wire.JoinToken {
+	_, tokens := e.cfg.State().JoinTokens(nil)
+	return slices.DeleteFunc(tokens, func(t *wire.JoinToken) bool {
+		return !slices.ContainsFunc(t.UsedBy, func(u wire.JoinTokenUse) bool { return wire.SameName(u.Node, node) })
+	})
+}
+
+// isDisguisedServer reports whether the member m, which may be nil, is the Raft server s, although no member announces itself as
+// that server. This happens if m claims to be a client, or announces another ID.
+func isDisguisedServer(m *serf.Member, s *wire.RaftServer) bool {
+	if m == nil || s.Node != wire.UnknownServer {
+		return false
+	}
+	return s.ID == m.Tags["id"] || hasHost(m, s.Address)
+}
+
+// enlistWait is how long an eviction waits for agents that have just started to get their rows.
+const enlistWait = 10 * time.Second
+
+// awaitRows waits until all live agents that depend on the cluster's CAs have rows. An agent without a row gets no certificate from a CA that
+// replaces a stolen one. With force, it waits only for servers of older releases: they would give the new CA to the thief.
+func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
+	ctx, cancel := context.WithTimeout(ctx, enlistWait)
+	defer cancel()
+	cas, evicted := e.Certificates.CAs(), e.evictedNames()
+	servers, err := e.raftServers(ctx)
+	if err != nil {
+		return err
+	}
+	for {
+		hasRow := e.namesWithRows()
+		lacksRow := func(r *wire.EncryptionRow) bool {
+			usesRow := hasRow[wire.Fold(r.Node)] && (r.CertIssued || r.TagMayLag) // an adopted agent may keep a hand-made certificate
+			return !usesRow && !r.IsAway() && !roster.HasName(evicted, r.Node)
+		}
+		agents, err := e.cfg.EncryptionOf(context.WithoutCancel(ctx), lacksRow)
+		if err != nil {
+			return err
+		}
+		var missing []string
+		for i := range agents {
+			a := &agents[i]
+			isInRaft := slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == a.ID })
+			switch {
+			case !lacksRow(a):
+			case a.CertIssued && isInRaft:
+				missing = append(missing, a.Node+" (this server must be upgraded first, even with -force)")
+			case force:
+			case a.CertIssued:
+				missing = append(missing, a.Node+" (it must be upgraded first)")
+			case a.CA == "":
+				missing = append(missing, a.Node+" (it does not say which CA it needs)")
+			case slices.Contains(cas, a.CA):
+				missing = append(missing, a.Node+" (its certificate was made by hand: let it join with a join token)")
+			}
+		}
+		if len(missing) == 0 {
+			return nil
+		}
+		if !sleep.For(ctx, e.Plan.PauseBetweenPasses(time.Second)) {
+			return fmt.Errorf("these agents would get no certificate from a new CA: %s. If you can do without them, run it with -force", listOf(missing))
+		}
+	}
+}
+
+// namesWithRows returns the present names of the members, in lower case.
+func (e *Enforcer) namesWithRows() map[string]bool {
+	names := map[string]bool{}
+	for _, row := range e.Certificates.MemberRows() {
+		names[wire.Fold(row.Node)] = true
+	}
+	return names
+}

@@ -1,0 +1,216 @@
+package statements
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"lictor/agent/identity/roster"
+	"lictor/agent/server/security/certificates"
+	"lictor/agent/server/state"
+	"lictor/internal/loglimit"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+const (
+	// checkEvery is how often the leader looks at the facts that it cannot watch: the voters, and its gossip key.
+	checkEvery = time.Second
+	// maxPause is the longest time between two attempts to publish. A server gets its row before it has its certificate, so an attempt is
+	// repeated, less and less often, even if nothing seems to have changed.
+	maxPause = time.Minute
+	// keptStatements is how many statements the cluster keeps. With a new gossip key in each hour, they cover 85 days.
+	keptStatements = 2048
+)
+
+// Lead publishes a statement whenever its facts change. It returns when ctx ends.
+func (k *Keeper) Lead(ctx context.Context) {
+	var failures loglimit.Streak
+	lastInputs, pause, due := inputs{}, checkEvery, time.Now()
+	for ctx.Err() == nil {
+		ws := state.NewWatchSet()
+		if in := k.inputs(ctx, ws); in != lastInputs {
+			lastInputs, pause, due = in, checkEvery, time.Now()
+		}
+		if !time.Now().Before(due) {
+			if err := k.Publish(ctx); err == nil {
+				failures.End()
+			} else if ctx.Err() == nil {
+				k.cfg.Log.Log(failures.Failed(), "could not publish a trust statement; will try again", "error", err)
+			}
+			due, pause = time.Now().Add(pause), min(2*pause, maxPause)
+		}
+		ws.WatchFor(ctx, checkEvery)
+	}
+}
+
+// inputs changes when a statement may be due. It is much cheaper to get than the facts themselves.
+type inputs struct {
+	serverAdded         <-chan struct{}
+	casIndex, planIndex uint64
+	gossipKey, servers  string
+}
+
+func (k *Keeper) inputs(ctx context.Context, ws state.WatchSet) inputs {
+	s, in := k.cfg.State(), inputs{serverAdded: k.cfg.Certificates.ServerAdded()}
+	ws.Add(in.serverAdded)
+	if !s.HasRoster() {
+		return in
+	}
+	in.casIndex, _ = s.CARoots(ws)
+	in.planIndex, _ = s.SecurePlan(ws)
+	in.gossipKey, _ = k.cfg.LAN.Fingerprints()
+	servers, _ := k.cfg.RaftServers(ctx) // Publish reports the error
+	for _, server := range servers {
+		in.servers += fmt.Sprint(server.ID, server.Address, server.Voter)
+	}
+	return in
+}
+
+// Publish publishes statements until the newest one has the present facts. It does nothing in a cluster without a roster. Only the leader
+// may call it.
+func (k *Keeper) Publish(ctx context.Context) error {
+	k.publishing.Lock()
+	defer k.publishing.Unlock()
+	for k.cfg.MayWriteNotes() && k.cfg.State().HasRoster() {
+		last := Newest(k.cfg.State())
+		facts, err := k.facts(ctx, last)
+		if err != nil {
+			return err
+		}
+		next, err := k.draft(ctx, last, facts)
+		if err != nil || next == nil {
+			return err
+		}
+		signed, err := k.collectSignatures(ctx, last, next, facts.Servers)
+		if err != nil {
+			return err
+		}
+		changes := []state.MetadataChange{state.StatementChange(next.Number, signed), state.NewestStatementChange(next.Number)}
+		if next.Number > keptStatements {
+			changes = append(changes, state.StatementChange(next.Number-keptStatements, nil))
+		}
+		if err := k.write(ctx, changes...); err != nil {
+			return err
+		}
+		k.cfg.Log.Debug("published a trust statement", "number", next.Number, "signatures", len(signed.Signatures))
+	}
+	return nil
+}
+
+// write waits for the outcome of its writes even if ctx ends. Otherwise the next call of Publish could miss a draft that is about to be
+// committed, and write another one with the same number.
+func (k *Keeper) write(ctx context.Context, changes ...state.MetadataChange) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	return k.calls.WriteNotes(context.WithoutCancel(ctx), changes...)
+}
+
+// draft returns the statement after last, which is in Raft but not published yet, or nil if none is needed. A draft from an earlier attempt
+// comes first, whatever the facts are by now, because servers may have signed it.
+func (k *Keeper) draft(ctx context.Context, last *roster.Statement, facts roster.Facts) (*roster.Statement, error) {
+	if pending := parse(k.cfg.State().Statement(nil, last.Ref().Number+1)); pending != nil {
+		return pending, nil
+	}
+	next, err := roster.Next(last, facts, rand.Text())
+	if err != nil || next == nil {
+		return nil, err
+	}
+	return next, k.write(ctx, state.StatementChange(next.Number, &wire.SignedStatement{Text: next.Text}))
+}
+
+// facts returns what the statement after last must say.
+func (k *Keeper) facts(ctx context.Context, last *roster.Statement) (facts roster.Facts, err error) {
+	if facts.Servers, err = k.voters(ctx, last); err != nil {
+		return facts, err
+	}
+	s := k.cfg.State()
+	facts.Signer = certificates.Fingerprint(certificates.ActiveRoot(s, nil))
+	facts.CAs, facts.ConfiguredCAs = k.cfg.Plan.LocalCAs(), k.cfg.Certificates.ConfiguredCAs()
+	if stolen := roster.ReplacedCAs(s.Evictions(nil)); !slices.Contains(stolen, facts.Signer) {
+		facts.StolenCAs = stolen
+	}
+	facts.GossipKey, _ = k.cfg.LAN.Fingerprints()
+	if last != nil && last.GossipKey == facts.GossipKey {
+		k.usedKey = last.GossipKey
+	}
+	facts.HadLastKey = last != nil && last.GossipKey == k.usedKey
+	return facts, nil
+}
+
+// voters returns the voters that have a row, each with the key that it names. A voter that does not answer keeps its key in last.
+func (k *Keeper) voters(ctx context.Context, last *roster.Statement) (voters []wire.StatementServer, _ error) {
+	inRaft, err := k.cfg.RaftServers(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var candidates []wire.StatementServer
+	for _, s := range inRaft {
+		if s.Voter {
+			candidates = append(candidates, wire.StatementServer{ID: s.ID, Addr: s.Address, Key: last.KeyOf(s.ID)})
+		}
+	}
+	slices.SortFunc(candidates, func(a, b wire.StatementServer) int { return strings.Compare(a.ID, b.ID) })
+	isListed := map[string]bool{} // a key counts once, even if another server claims it too
+	for i, a := range k.askAll(ctx, candidates, wire.StatementRef{}) {
+		voter := candidates[i]
+		if a.err == nil || wire.LacksMethod(a.err) {
+			voter.Key = a.Key
+		}
+		if id := tlsutil.KeyID(voter.Key); !isListed[id] && k.cfg.Certificates.IsServerKey(id) {
+			voters, isListed[id] = append(voters, voter), true
+		}
+	}
+	return voters, ctx.Err()
+}
+
+// collectSignatures asks the voters to sign next. It returns an error if too few have done so.
+func (k *Keeper) collectSignatures(ctx context.Context, last, next *roster.Statement, voters []wire.StatementServer) (*wire.SignedStatement, error) {
+	signed := &wire.SignedStatement{Text: next.Text, Signatures: map[string][]byte{}}
+	if last == nil {
+		return signed, nil
+	}
+	signers := slices.DeleteFunc(slices.Clone(voters), func(s wire.StatementServer) bool { return !last.HasServer(tlsutil.KeyID(s.Key)) })
+	var silent []string
+	for i, a := range k.askAll(ctx, signers, next.Ref()) {
+		if a.err == nil && tlsutil.IsStatementSignature(signers[i].Key, next.Text, a.Signature) {
+			signed.Signatures[tlsutil.KeyID(signers[i].Key)] = a.Signature
+		} else {
+			silent = append(silent, signers[i].Addr)
+		}
+	}
+	if !last.MayPublish(len(signed.Signatures), voters) {
+		return nil, fmt.Errorf("the trust statement %d lacks the signatures of the servers at %s: start them, or remove them (lictor force-leave)",
+			next.Number, strings.Join(silent, ", "))
+	}
+	return signed, nil
+}
+
+type signAnswer struct {
+	wire.SignStatementReply
+	err error
+}
+
+// askAll calls Roster.Sign on all servers at the same time.
+func (k *Keeper) askAll(ctx context.Context, servers []wire.StatementServer, statement wire.StatementRef) []signAnswer {
+	ctx, cancel := context.WithTimeout(ctx, signTimeout)
+	defer cancel()
+	req, answers := &wire.SignStatementRequest{Statement: statement}, make([]signAnswer, len(servers))
+	var asked sync.WaitGroup
+	for i, server := range servers {
+		asked.Go(func() {
+			if a := &answers[i]; server.ID == k.cfg.NodeID {
+				a.err = k.sign(ctx, req, &a.SignStatementReply)
+			} else {
+				a.err = k.cfg.Router.CallServer(ctx, k.cfg.Datacenter, server.Addr, wire.MethodRosterSign, req, &a.SignStatementReply)
+			}
+		})
+	}
+	asked.Wait()
+	return answers
+}

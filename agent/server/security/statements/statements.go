@@ -1,0 +1,133 @@
+// Package statements publishes the trust statements of this datacenter, and follows those of the others. Package roster has the rules.
+//
+// The leader writes a statement to Raft, collects the signatures of the servers, and then publishes it. A server signs only what it finds
+// in its own state, and a number is written only once. So two different statements with one number cannot both get a majority.
+package statements
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"strconv"
+	"sync"
+	"time"
+
+	"lictor/agent/identity/roster"
+	"lictor/agent/server/call"
+	"lictor/agent/server/security/certificates"
+	"lictor/agent/server/security/gossipkeys"
+	"lictor/agent/server/security/secureplan"
+	"lictor/agent/server/state"
+	"lictor/gossip"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// Config configures a Keeper. All fields are required, except WAN, which is nil if federation is off.
+type Config struct {
+	call.Server
+	LAN, WAN     *gossip.Pool
+	TLS          *tlsutil.Configurator
+	Source       netip.Addr // the source address of outgoing connections; the zero address means any
+	Certificates *certificates.Issuer
+	Plan         *secureplan.Keeper
+	Keys         *gossipkeys.Manager
+	// RaftServers returns the servers in the Raft configuration.
+	RaftServers func(context.Context) ([]*wire.RaftServer, error)
+	// MayWriteNotes reports whether the Raft log can store entries that only Lictor knows: see fsm.FSM.MayWriteNotes.
+	MayWriteNotes func() bool
+}
+
+// Keeper keeps the statements. It is safe for concurrent use.
+type Keeper struct {
+	cfg   Config
+	calls *call.Methods
+
+	publishing sync.Mutex // held by Publish, and guards the field below
+	usedKey    string     // the gossip key of a statement, if this server has used it as its primary key
+}
+
+// New returns a Keeper, and adds its methods to calls. It starts no goroutines.
+func New(cfg Config, calls *call.Methods) *Keeper {
+	k := &Keeper{cfg: cfg, calls: calls}
+	calls.Add(
+		call.Raw(wire.MethodRosterStatements, call.Free, call.WithPeer(k.offer)),
+		call.Unary(calls, wire.MethodRosterSign, call.Free, k.sign), // only for servers
+	)
+	return k
+}
+
+// Missing returns the published statements that a caller lacks, and the Raft index of the last publication.
+func Missing(s *state.Store, ws state.WatchSet, known wire.KnownStatements) (index uint64, _ []wire.SignedStatement) {
+	index, newest := s.NewestStatement(ws)
+	return index, roster.Missing(known, newest, func(number uint64) *wire.SignedStatement { return s.Statement(nil, number) })
+}
+
+// Newest returns the newest published statement, or nil.
+func Newest(s *state.Store) *roster.Statement {
+	_, number := s.NewestStatement(nil)
+	return parse(s.Statement(nil, number))
+}
+
+// parse returns nil if signed is nil or malformed.
+func parse(signed *wire.SignedStatement) *roster.Statement {
+	if signed == nil {
+		return nil
+	}
+	statement, _ := roster.Parse(signed.Text)
+	return statement
+}
+
+// offer is the handler of Roster.Statements. It answers everybody, and needs no leader.
+func (k *Keeper) offer(_ context.Context, _ rpc.Peer, known *wire.KnownStatements) (*wire.StatementsReply, error) {
+	s := k.cfg.State()
+	newest := Newest(s)
+	reply := &wire.StatementsReply{
+		Newest: newest.Ref(), JoinLAN: gossipAddr(k.cfg.LAN), JoinWAN: gossipAddr(k.cfg.WAN),
+	}
+	if newest != nil {
+		gossipKey, _ := k.cfg.LAN.Fingerprints()
+		reply.Outdated = newest.CAs != k.cfg.Plan.LocalCAs() || newest.GossipKey != gossipKey
+	}
+	_, reply.Statements = Missing(s, nil, *known)
+	if _, plan := s.SecurePlan(nil); plan.HasStep() {
+		reply.Step = plan.Step
+	}
+	return reply, nil
+}
+
+// gossipAddr returns this server's address in a pool, which may be nil.
+func gossipAddr(pool *gossip.Pool) string {
+	if pool == nil {
+		return ""
+	}
+	self := pool.LocalMember()
+	return net.JoinHostPort(self.Addr.String(), strconv.Itoa(int(self.Port)))
+}
+
+// signTimeout limits the wait for a signature.
+const signTimeout = 3 * time.Second
+
+// sign is the handler of Roster.Sign.
+func (k *Keeper) sign(ctx context.Context, req *wire.SignStatementRequest, reply *wire.SignStatementReply) (err error) {
+	if chain := k.cfg.TLS.Chain(); chain != nil {
+		reply.Key = chain[0].RawSubjectPublicKeyInfo
+	}
+	if req.Statement.Number == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, signTimeout)
+	defer cancel()
+	var statement *roster.Statement
+	state.Await(ctx, k.cfg.State, func(s *state.Store, ws state.WatchSet) bool {
+		statement = parse(s.Statement(ws, req.Statement.Number))
+		return statement != nil
+	})
+	if statement.Ref() != req.Statement {
+		return errors.New("this server does not have that trust statement")
+	}
+	reply.Signature, err = k.cfg.TLS.SignStatement(statement.Text)
+	return err
+}
