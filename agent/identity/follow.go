@@ -2,7 +2,6 @@ package identity
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -91,7 +90,7 @@ func (f *secureFollower) round(ctx context.Context) time.Duration {
 	req := &wire.SecurePlanRequest{QueryOptions: wire.QueryOptions{
 		MinQueryIndex: f.index, MaxQueryTime: f.queryWait(), AllowStale: true, MaxStaleDuration: secureStale,
 	}}
-	req.KnownRevoked = k.revoked.fingerprint()
+	req.KnownRevoked, req.Member = k.revoked.fingerprint(), k.memberState()
 	var reply wire.SecurePlanReply
 	// A server may add up to a sixteenth to the wait of a blocking query, as jitter.
 	callCtx, cancel := context.WithTimeout(ctx, secureWait+secureWait/16+k.cfg.Router.HoldTimeout())
@@ -100,7 +99,7 @@ func (f *secureFollower) round(ctx context.Context) time.Duration {
 	switch {
 	case ctx.Err() != nil:
 		return 0
-	case errors.Is(err, wire.ErrNoMethod), errors.Is(err, wire.ErrNoService):
+	case wire.LacksMethod(err):
 		if k.hasConsulServer() { // an agent that has just started did not know the servers before the call
 			return jitter(secureRetryMax)
 		}
@@ -117,9 +116,17 @@ func (f *secureFollower) round(ctx context.Context) time.Duration {
 	if allAgentsWillReact := f.index != 0 && reply.Index != f.index; allAgentsWillReact {
 		k.cfg.Router.ExpectBusyServers()
 	}
+	k.keyChanges.Store(reply.Plan != nil && reply.Plan.Keys.Phase != wire.KeysSettled)
+	k.serverGossipKey.Store(reply.GossipKey)
+	if askAgain := k.followRoster(&reply); askAgain {
+		f.index = 0
+		return 0
+	}
 	k.revoked.applyList(k, &reply)
 	f.renewIfCAsChanged(&reply)
-	nothingNew := reply.Index == f.index && !f.reportedOutdated && !k.unconfirmed.Load() && f.turn.at.IsZero()
+	bringsOnlyStatements := len(reply.Statements) > 0 && f.index != 0 && reply.Plan != nil && reply.Plan.ModifyIndex == f.newestPlanIndex
+	isKnownPlan := reply.Index == f.index || bringsOnlyStatements
+	nothingNew := isKnownPlan && !f.reportedOutdated && !k.unconfirmed.Load() && f.turn.at.IsZero()
 	if nothingNew || reply.Plan == nil {
 		f.index, f.turn = reply.Index, turn{}
 		return 0
@@ -137,10 +144,10 @@ func (f *secureFollower) queryWait() time.Duration {
 		wait = secureStale
 	}
 	// A server queries its own state. During a partition that state does not change, so a long query would hide the partition.
-	if k.cfg.Server != nil && k.mayMissSteps() {
+	if k.cfg.Server != nil && k.cfg.Settings().mayMissSteps() {
 		wait = secureStale / 2
 	}
-	// After failed queries, the agent needs an answer soon. Until then, stepSeeker assumes that the agent is cut off. And a blocking
+	// After failed queries, the agent needs an answer soon. Until then, catchUpTask assumes that the agent is cut off. And a blocking
 	// query would not show that the servers have come back with an older state.
 	if k.unansweredSince.Load() != nil {
 		wait = secureRetry
@@ -256,7 +263,7 @@ func (f *secureFollower) retryInTurn(share time.Duration) time.Duration {
 }
 
 // handleFailedQuery records a failed query for the plan, and returns how long to wait. The servers may refuse the agent because the
-// cluster took steps without it: stepSeeker handles that case.
+// cluster has changed without it: catchUpTask handles that case.
 func (f *secureFollower) handleFailedQuery() time.Duration {
 	k, now := f.k, time.Now()
 	k.unansweredSince.CompareAndSwap(nil, &now)
@@ -353,6 +360,7 @@ func (k *Keeper) takeStep(ctx context.Context, r *wire.SecurePlanReply) error {
 
 // useMembership applies the settings that the cluster has decided, as a reload does. If mayLower is true, it may reduce the encryption.
 func (k *Keeper) useMembership(mayLower bool) error {
+	k.statements.reread()
 	if err := k.cfg.FollowCluster(mayLower); err != nil {
 		return err
 	}

@@ -2,7 +2,7 @@
 // member is an agent that has a certificate from the cluster's CA.
 //
 // Before the agent starts, Enroll gets its first certificate and the gossip key. While the agent runs, a Keeper renews the
-// certificate, fetches gossip keys that the agent has missed, follows the steps of "lictor secure", and refuses revoked
+// certificate, catches up with changes that the agent has missed, follows the steps of "lictor secure", and refuses revoked
 // certificates.
 //
 // Three terms recur. The plan (wire.SecurePlan) is the record in Raft that names the current and the target step of "lictor
@@ -81,6 +81,8 @@ type Server interface {
 	// RenewSelf issues a replacement for the server's current certificate, present[0]. request is a certificate request in DER.
 	// RenewSelf returns wire.ErrNoCAKey if another server has to issue the certificate.
 	RenewSelf(present []*x509.Certificate, request []byte) (*wire.Membership, error)
+	// EnlistSelf gets this server its row in the roster.
+	EnlistSelf(context.Context, *wire.EnlistRequest) error
 }
 
 // Keeper keeps the credentials of a running agent valid. Its methods may be called from any goroutine.
@@ -101,8 +103,13 @@ type Keeper struct {
 	trust           trustChange
 	announced       atomic.Pointer[announcement] // the servers' fingerprints of CAs and revocations, cached by announcedTrust
 	// revokedSinceRenewal means that this client agent has learned of a revocation since it got its certificate.
-	// serverRevokedSinceRenewal means that one of these revocations is of a server.
-	revokedSinceRenewal, serverRevokedSinceRenewal atomic.Bool
+	revokedSinceRenewal atomic.Bool
+
+	statements statements
+	// The fields below are from the last answer to a query for the plan.
+	mustEnlist      atomic.Bool  // see wire.SecurePlanReply; newEnlistTask resets it
+	keyChanges      atomic.Bool  // the cluster is changing its gossip key
+	serverGossipKey atomic.Value // the fingerprint of the server's gossip key, as a string
 }
 
 // New returns a Keeper. It does nothing until Run is called.
@@ -110,33 +117,37 @@ func New(cfg Config) *Keeper {
 	return &Keeper{cfg: cfg, log: cfg.Log, serverLags: cfg.Router.ServerLags, renewNow: make(chan struct{}, 1)}
 }
 
+// checkEvery is how often the agent checks whether its certificate is due, or whether it has missed something. It reads the clock each time,
+// because a timer stops while the machine is suspended.
+const checkEvery = 5 * time.Second
+
 // Run keeps the agent's credentials valid until ctx ends. If the cluster does not encrypt yet, Run makes the agent a member when
-// the cluster begins to encrypt.
+// the cluster begins to encrypt. It returns an error if the cluster refuses the agent as a copy of another one.
 func (k *Keeper) Run(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
 	var steps sync.WaitGroup
 	defer steps.Wait()
+	defer cancel()
 	if !k.cfg.Settings().Dev {
 		steps.Go(func() { k.followSecure(ctx) })
 	}
-	// Each periodic task keeps its own state between two ticks.
-	renewMember, renewAutoEncrypt, getMissedKeys := k.newRenewalTask(), k.newAutoEncryptTask(), k.newMissedKeysTask()
-	missedSteps, adoptIfLeftBehind := &stepSeeker{k: k, renewFrom: k.renewFrom}, k.newLateAdoptionTask()
-	renewalTicker, catchUpTicker := time.NewTicker(renewalCheck), time.NewTicker(catchUpCheck)
-	defer renewalTicker.Stop()
-	defer catchUpTicker.Stop()
-	renew := func() { renewMember(ctx); renewAutoEncrypt(ctx) }
-	renew()
+	// Each task keeps its own state between two rounds.
+	renewMember, renewAutoEncrypt, enlist := k.newRenewalTask(), k.newAutoEncryptTask(), k.newEnlistTask()
+	catchUp, adoptIfLeftBehind := &catchUpTask{k: k, attempt: k.catchUp}, k.newLateAdoptionTask()
+	ticker := time.NewTicker(checkEvery)
+	defer ticker.Stop()
 	for ctx.Err() == nil {
+		renewMember(ctx)
+		renewAutoEncrypt(ctx)
+		adoptIfLeftBehind(ctx)
+		catchUp.run(ctx)
+		if err := enlist(ctx); err != nil {
+			return err
+		}
 		select {
 		case <-ctx.Done():
-		case <-renewalTicker.C:
-			renew()
+		case <-ticker.C:
 		case <-k.renewNow:
-			renew()
-		case <-catchUpTicker.C:
-			adoptIfLeftBehind(ctx)
-			missedSteps.seek(ctx)
-			getMissedKeys(ctx)
 		}
 	}
 	return nil

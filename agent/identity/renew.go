@@ -19,9 +19,6 @@ import (
 // from gossip, and from its blocking query for the plan, whose answers also carry the revocations (see revoked.go).
 
 const (
-	// renewalCheck is how often the agent checks whether its certificate is due. It reads the clock each time, because a timer
-	// stops while the machine is suspended.
-	renewalCheck = 10 * time.Second
 	// maxRenewalPause limits a member's backoff after failed renewals. An agent with auto_encrypt has no backoff: it waits for
 	// minRenewalPause plus a random part of maxRenewalPause.
 	minRenewalPause, maxRenewalPause = time.Minute, 10 * time.Minute
@@ -35,9 +32,11 @@ const (
 
 // renewal renews the certificate that the cluster has issued to this agent.
 type renewal struct {
-	k      *Keeper
-	due    time.Time
-	failed int // consecutive failures
+	k   *Keeper
+	due time.Time
+	// validFrom is the start of the certificate. It is zero once the agent has noticed that the clock was set back to before that time.
+	validFrom time.Time
+	failed    int // consecutive failures
 	// doublings is how often the backoff has doubled. Before urgentUntil, each failure resets it.
 	doublings   int
 	urgentUntil time.Time
@@ -88,13 +87,13 @@ func (k *Keeper) newRenewalTask() func(context.Context) {
 // updateDue applies the pending requests for a renewal, and reports whether the agent needs a new certificate now. There are two
 // reasons:
 //
-//   - r.due has come. RenewSoon moves that time to now.
+//   - r.due has come. RenewSoon moves that time to now, and so does a certificate that is not valid yet.
 //   - Gossip has announced other CAs or revocations. That takes two calls of updateDue. The first call sees the announcement, and
 //     starts a timer for the agent's turn. The timer sets k.gossipRenewalDue, which a later call turns into r.dueByGossip.
 func (r *renewal) updateDue(watch *trustWatch) bool {
 	k, now := r.k, time.Now()
-	if k.mustRenew.Swap(false) {
-		r.due, r.urgentUntil = now, now.Add(urgentFor)
+	if clockWasSetBack := now.Before(r.validFrom); k.mustRenew.Swap(false) || clockWasSetBack {
+		r.due, r.urgentUntil, r.validFrom = now, now.Add(urgentFor), time.Time{}
 	}
 	if k.gossipRenewalDue.Swap(false) {
 		r.dueByGossip, r.urgentUntil = true, now.Add(urgentFor)
@@ -107,7 +106,7 @@ func (r *renewal) updateDue(watch *trustWatch) bool {
 	}
 	r.turn = turn{}
 	if gossipCalls {
-		// A timer starts this renewal on time. If r.due were changed instead, Run would notice that up to renewalCheck late.
+		// A timer starts this renewal on time. If r.due were changed instead, Run would notice that up to checkEvery late.
 		k.scheduleSpreadRenewal(causeGossip)
 	}
 	return false
@@ -162,7 +161,7 @@ func (r *renewal) schedule() {
 		r.retry()
 		return
 	}
-	r.failed, r.doublings = 0, 0
+	r.failed, r.doublings, r.validFrom = 0, 0, cert.NotBefore
 	r.due = enroll.RenewAt(cert.NotBefore, cert.NotAfter, time.Now(), rand.Float64())
 	r.k.log.Info("this agent renews its certificate by itself",
 		"expires", cert.NotAfter.UTC().Format(time.RFC3339), "renewal", r.due.UTC().Format(time.RFC3339))
@@ -214,12 +213,11 @@ func (r *renewal) run(ctx context.Context) {
 		return
 	}
 	k.revokedSinceRenewal.Store(false)
-	k.serverRevokedSinceRenewal.Store(false)
 	r.schedule()
 }
 
-// renewAtServers gets a new certificate from any server that has the CA's key. While a server is evicted, only the leader uses that
-// key.
+// renewAtServers gets a new certificate from any server that has the CA's key. While a leader of an older release evicts a server,
+// only that leader uses the key.
 //
 // If the servers that the router knows lack the key, renewAtServers asks one of them for the leader's address, and tries there. The
 // router may not know the leader during an upgrade, because servers of older releases do not announce their cluster: see
@@ -274,7 +272,7 @@ func (k *Keeper) renewalServers(cfg *Settings) enroll.Servers {
 	s := serversWithoutRetry(cfg, func(line string) { k.log.Debug("renewal of the certificate: " + line) })
 	findInRetryJoin := s.Find
 	s.Find = func(ctx context.Context) (list []enroll.Server, err error) {
-		for _, addr := range k.issuerAddrs(cfg.Self.Datacenter) {
+		for _, addr := range k.serverAddrs(cfg.Self.Datacenter) {
 			list = append(list, enroll.Server{Addr: addr})
 		}
 		if len(list) == 0 {
@@ -283,17 +281,6 @@ func (k *Keeper) renewalServers(cfg *Settings) enroll.Servers {
 		return list, nil
 	}
 	return s
-}
-
-// issuerAddrs returns the RPC addresses of the servers in the order in which to ask them for a certificate. While a server is evicted, only
-// the leader uses the key of the new CA, so a call to a follower would waste a handshake.
-func (k *Keeper) issuerAddrs(dc string) []string {
-	addrs := k.serverAddrs(dc)
-	leader, _ := k.cfg.Router.Leader()
-	if i := slices.Index(addrs, leader.Addr); i > 0 && k.serverRevokedSinceRenewal.Load() {
-		addrs[0], addrs[i] = addrs[i], addrs[0]
-	}
-	return addrs
 }
 
 // useRenewed starts using the new certificate, which is on disk already. m is the server's answer. Usually only the TLS

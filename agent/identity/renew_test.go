@@ -130,26 +130,3 @@ func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (
 	})
 	return renewals
 }
-
-// Renewals spread over the servers, except after the eviction of a server, when only the leader may be able to issue certificates.
-func TestLeaderIsAskedFirstAfterARevocation(t *testing.T) {
-	t.Parallel()
-	simulateClient(t, 3, func(t *testing.T, c *simulatedClient) {
-		servers := c.cfg.Router.Servers("dc1")
-		inUse, leader := servers[0], servers[2]
-		c.cfg.Router.SetLeader(leader.Name)
-		reply := &wire.SecurePlanReply{Revoked: []*wire.Revocation{{Node: "long-ago", Server: true}}}
-		c.revoked.applyList(c.Keeper, reply)
-		for _, next := range []struct {
-			node     string
-			isServer bool
-			first    rpc.Target
-		}{{"c2", false, inUse}, {"s4", true, leader}, {leader.Name, true, inUse}} {
-			reply.Revoked = append(reply.Revoked, &wire.Revocation{Node: next.node, Server: next.isServer})
-			c.revoked.applyList(c.Keeper, reply)
-			if got := c.issuerAddrs("dc1"); got[0] != next.first.Addr {
-				t.Errorf("%s revoked: %v, want %s first", next.node, got, next.first.Addr)
-			}
-		}
-	})
-}

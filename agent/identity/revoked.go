@@ -71,10 +71,6 @@ func (r *revocations) applyList(k *Keeper, reply *wire.SecurePlanReply) {
 	if !isFirstList { // the revocations have changed
 		k.trust.markLearnedByRPC()
 		k.revokedSinceRenewal.Store(true)
-		isNewlyRevokedServer := func(revoked *wire.Revocation) bool { return revoked.Server && !slices.Contains(r.nodes, revoked.Node) }
-		if slices.ContainsFunc(list, isNewlyRevokedServer) {
-			k.serverRevokedSinceRenewal.Store(true)
-		}
 	}
 	r.listFingerprint, r.nodes = fingerprint, nil
 	for _, revoked := range list {

@@ -8,6 +8,7 @@ import (
 	"lictor/agent/config/discover"
 	"lictor/agent/identity/authority"
 	"lictor/agent/identity/enroll"
+	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
@@ -96,4 +97,9 @@ type EnrollSettings struct {
 	BootstrapExpect int
 	CA              authority.Options
 	CertificateTTL  time.Duration
+}
+
+// mayMissSteps reports whether the cluster can take steps of "lictor secure" without this agent, after which it would refuse the agent.
+func (s *Settings) mayMissSteps() bool {
+	return s.Enrolled && s.Step != "" && s.Step != wire.SecureStrict.String()
 }

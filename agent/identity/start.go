@@ -6,7 +6,9 @@ import (
 	"crypto/subtle"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -26,8 +28,7 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file has what happens before the agent starts. A new agent creates a cluster or joins one. An agent that is a member already
-// checks whether it can start with its certificate.
+// This file has what happens before the agent starts. A new agent creates a cluster or joins one. For a member, see resume.go.
 
 // EnrollOptions are the options of Enroll that are not in the configuration.
 type EnrollOptions struct {
@@ -40,7 +41,7 @@ type EnrollOptions struct {
 //   - An agent that is not a member yet joins a cluster with a join token or with auto_config, or creates a cluster, if cfg asks for
 //     that.
 //   - A member renews its certificate if necessary. It uses a join token only if the token is new and the certificate is of no use
-//     any more: see rejoin.
+//     any more: see resume.go.
 //
 // changed means that Enroll has written a certificate or settings to data_dir, so the caller must load the configuration again.
 // changed has no meaning if there is an error.
@@ -57,12 +58,7 @@ func Enroll(ctx context.Context, cfg *EnrollSettings, o EnrollOptions) (changed 
 	self := cfg.Self
 	switch {
 	case cfg.Enrolled:
-		if cfg.HasJoinToken {
-			if changed, err := rejoin(ctx, cfg, self, o); changed || err != nil {
-				return changed, err
-			}
-		}
-		return ensureUsableCertificate(ctx, cfg, self, o)
+		return resume(ctx, cfg, o)
 	case cfg.HasJoinToken:
 		return true, joinCluster(ctx, cfg, self, o)
 	case cfg.UsesAutoConfig:
@@ -264,94 +260,31 @@ func serversWithoutRetry(cfg *Settings, say func(string)) enroll.Servers {
 
 func sayNothing(string) {}
 
-// quickTimeout limits how long a call to the servers delays the start of the agent.
-const quickTimeout = 3 * time.Second
-
-// renewQuickly renews the certificate of a starting agent, if a server answers at once. It does not wait, because all servers may
-// be starting too.
-func renewQuickly(ctx context.Context, cfg *Settings, self enroll.Agent) (*wire.Membership, error) {
-	ctx, cancel := context.WithTimeout(ctx, quickTimeout)
-	defer cancel()
-	return self.Renew(ctx, serversWithoutRetry(cfg, sayNothing), nil)
-}
-
-// renewToLearnStep renews the certificate if this agent may have missed a step of "lictor secure" while it was off, because the
-// answer to a renewal names the cluster's step. At its old step, the agent might send plaintext to peers that refuse it. If no server
-// answers, that is no error: the agent starts at its old step.
-func renewToLearnStep(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o EnrollOptions) (renewed bool, err error) {
-	if cfg.Step == "" || cfg.Step == wire.SecureStrict.String() {
-		return false, nil
-	}
-	m, err := renewQuickly(ctx, &cfg.Settings, self)
-	if err != nil {
-		o.Say(fmt.Sprintf("The cluster has taken the step %q of its encryption. Whether it is further by now is not known yet: %s",
-			cfg.Step, err))
-		return false, nil
-	}
-	if m.Step.String() != cfg.Step {
-		o.Say(fmt.Sprintf("The cluster has taken the step %q of its encryption while this agent was off. The agent follows", m.Step))
-	}
-	return true, nil
-}
-
-// ensureUsableCertificate makes sure that a member can start with its certificate, and reports whether the member has got a new one.
-// It returns an error if a server has a client's certificate, or the other way round. With a valid certificate, it only looks for
-// missed steps of "lictor secure": see renewToLearnStep. An expired certificate is replaced in the first of these ways that applies:
-//
-//   - A server with the CA's key issues its own certificate.
-//   - The servers renew the certificate.
-//   - If the certificate has expired too long ago for a renewal, the agent joins again with the token of auto_config.
-func ensureUsableCertificate(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o EnrollOptions) (renewed bool, err error) {
-	if !cfg.usesClusterCertificate() {
-		return false, nil // the configuration names another certificate
-	}
-	cert, err := self.Certificate()
-	if err != nil {
-		return false, err
-	}
-	if err := warnIfRenamed(self, o.Say); err != nil {
-		return false, err
-	}
-	certIsForServer := isServerCertificate(cert)
-	switch {
-	case self.Server && !certIsForServer:
-		return false, errors.New("this agent has joined its cluster as a client, and cannot run as a server with that certificate. " +
-			"Make a token for a server (lictor join-token create -server), and start the agent with it")
-	case !self.Server && certIsForServer:
-		return false, errors.New("this agent has joined its cluster as a server: start it with -server. To make it a client, " +
-			"start it with a token for a client (lictor join-token create)")
-	case time.Now().Before(cert.NotAfter):
-		return renewToLearnStep(ctx, cfg, self, o)
-	}
-	o.Say(fmt.Sprintf("The certificate of this agent expired at %s. Renewing it", cert.NotAfter.UTC().Format(time.RFC3339)))
-	if issued, err := self.IssueSelf(cfg.CertificateTTL); issued || err != nil {
-		return issued, err
-	}
-	m, err := self.Renew(ctx, retryJoinServers(&cfg.Settings, o.Say), nil)
-	if errors.Is(err, wire.ErrTooLate) && cfg.HasIntroToken {
-		o.Say("The certificate expired too long ago. Asking with the token of auto_config")
-		return true, joinWithAutoConfig(ctx, cfg, self, o)
-	}
-	if err != nil {
-		return false, fmt.Errorf("renew the certificate: %w", err)
-	}
-	tellClock(m, o.Say)
-	return true, nil
-}
-
-// warnIfRenamed tells the operator that a revocation of the agent's new name would not apply to its certificate.
-func warnIfRenamed(self enroll.Agent, say func(string)) error {
-	formerName, err := self.FormerName()
-	if formerName != "" {
-		say(fmt.Sprintf("Warning: this agent is called %q, but its certificate has the name %q, with which it has joined. "+
-			"Evicting the new name would not revoke that certificate. Revoke the old name (lictor authority revoke), "+
-			"and restart this agent with a new join token",
-			self.Node, formerName))
-	}
-	return err
-}
-
 // isServerCertificate reports whether cert is the certificate of a server. cert.Role is a phrase such as "server of dc1".
 func isServerCertificate(cert *tlsutil.Report) bool {
 	return strings.HasPrefix(cert.Role, tlsutil.RoleServer.String()+" ")
+}
+
+// HomeFile is the file in data_dir/serf in which a client agent records which cluster it belongs to.
+const HomeFile = "cluster.json"
+
+// forgetGossip deletes the gossip keys and member lists in data_dir. They may be from before an eviction, or from another cluster.
+// The gossip key of the new membership replaces them.
+func forgetGossip(dataDir string) error {
+	dir := filepath.Join(dataDir, "serf")
+	remove := func(name string) error {
+		err := os.Remove(filepath.Join(dir, name))
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		return err
+	}
+	err := errors.Join(remove("datacenters.json"), remove(HomeFile))
+	for _, pool := range []string{"local", "remote"} {
+		err = errors.Join(err, gossip.ForgetKeys(filepath.Join(dir, pool+".keyring")), remove(pool+".snapshot"))
+	}
+	if err != nil {
+		return fmt.Errorf("forget the gossip of an earlier membership: %w", err)
+	}
+	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -27,11 +28,7 @@ func (a Agent) Trusts(ca [sha256.Size]byte) bool {
 		return false
 	}
 	trusted, err := a.roots()
-	if err != nil {
-		return false
-	}
-	hashes, err := keyHashes(trusted)
-	return err == nil && slices.Contains(hashes, ca)
+	return err == nil && slices.ContainsFunc(trusted, func(c *x509.Certificate) bool { return sha256.Sum256(c.RawSubjectPublicKeyInfo) == ca })
 }
 
 // Adopt makes the agent a member of the cluster in which it already runs.
@@ -70,9 +67,8 @@ func (a Agent) AdoptLate(ctx context.Context, sourceAddr netip.Addr, server stri
 		if err != nil {
 			return err
 		}
-		if target, err = a.targetOf(certs); err != nil {
-			return err
-		}
+		target.AnyCA = false
+		target = target.WithCAs(certs)
 	}
 	ignoreCA := func([]byte) error { return nil }
 	return a.adoptAt(ctx, sourceAddr, server, target, retryJoin, ignoreCA)
@@ -111,7 +107,8 @@ func (a Agent) adopt(
 	key, request []byte, ask func(*wire.AdoptRequest, *wire.AdoptReply) error, retryJoin []string, storeCA func([]byte) error,
 ) error {
 	reply := &wire.AdoptReply{}
-	if err := ask(&wire.AdoptRequest{Node: a.Node, Server: a.Server, Request: request, AutoEncryptCert: a.AutoEncryptCert}, reply); err != nil {
+	req := &wire.AdoptRequest{Node: a.Node, Server: a.Server, Request: request, AutoEncryptCert: a.AutoEncryptCert, KeepsKey: true}
+	if err := ask(req, reply); err != nil {
 		return err
 	}
 	if err := storeCA(reply.CA); err != nil {
@@ -153,7 +150,7 @@ func (a Agent) saveAdoption(m *wire.Membership, key []byte, retryJoin []string) 
 	if err := a.save(m, key, &settings{NodeName: a.ChosenNode, RetryJoin: retryJoin, ReplacesCert: a.ReplacesCert, Access: access}); err != nil {
 		return err
 	}
-	return os.Remove(a.path(adoptionName))
+	return errors.Join(os.Remove(a.path(adoptionName)), a.startTrustAt(m))
 }
 
 // TakeStep writes the settings of the plan's step into member.json. At SecurePlain, the agent stops being a member: the settings

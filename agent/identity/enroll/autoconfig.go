@@ -48,7 +48,10 @@ func (a Agent) Introduce(ctx context.Context, servers Servers, intro Introductio
 	if err != nil {
 		return nil, err
 	}
-	return m, a.save(m, key, a.newcomerSettings(m, server))
+	if err := a.save(m, key, a.newcomerSettings(m, server)); err != nil {
+		return nil, err
+	}
+	return m, a.startTrustAt(m)
 }
 
 // NamedRequest returns a new key, and a certificate request as auto_config and auto_encrypt send it. The request has

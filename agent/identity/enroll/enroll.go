@@ -49,13 +49,14 @@ type Agent struct {
 
 // The files in the folder authority of the data directory.
 const (
-	certName     = "member.pem" // the agent's certificate and its key
+	certName     = "member.pem" // the agent's certificate and its identity key
 	rootsName    = "roots.pem"
 	revokedName  = "revoked.json"
 	settingsName = "member.json"
 	accessName   = "acl.json"
 	keySinceName = "gossip-key-since"
-	droppedName  = "dropped-cas" // the CAs that the cluster no longer trusts, one PublicKeyHash in each line
+	droppedName  = "dropped-cas" // only older releases write it: the CAs that the cluster has dropped, one PublicKeyHash in each line
+	trustName    = "statements.json"
 	// joiningName holds the key and the certificate request while the agent joins. After a crash the agent reuses them, because a
 	// used token is valid only for the same key.
 	joiningName = "joining.pem"
@@ -89,7 +90,11 @@ func (a Agent) CreateCluster(o ClusterOptions) error {
 	if err != nil {
 		return err
 	}
-	key, cert, err := a.issue(ca, root, a.Node, time.Time{}, o.Lifetime)
+	key, request, err := tlsutil.NewRequest()
+	if err != nil {
+		return err
+	}
+	cert, err := a.issue(ca, root, request, authority.Member{Node: a.Node}, o.Lifetime)
 	if err != nil {
 		return err
 	}
@@ -103,22 +108,14 @@ func (a Agent) CreateCluster(o ClusterOptions) error {
 	return a.save(m, key, &settings{NodeName: a.ChosenNode, BootstrapExpect: 1})
 }
 
-// issue returns a new key, and a certificate that this server issues to itself under the name node. since is the join time; the zero
-// time means now.
-func (a Agent) issue(
-	ca *authority.Authority, root *wire.CARoot, node string, since time.Time, lifetime time.Duration,
-) (key, cert []byte, err error) {
-	key, request, err := tlsutil.NewRequest()
-	if err != nil {
-		return nil, nil, err
-	}
+// issue returns a certificate that this server issues to itself for a request. server has its name and its join time.
+func (a Agent) issue(ca *authority.Authority, root *wire.CARoot, request []byte, server authority.Member, lifetime time.Duration) ([]byte, error) {
 	pub, err := tlsutil.RequestedKey(request)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
-	server := authority.Member{Role: tlsutil.RoleServer, Datacenter: a.Datacenter, Domain: a.Domain, Node: node, Since: since}
-	cert, err = ca.Issue(root, pub, server, lifetime)
-	return key, cert, err
+	server.Role, server.Datacenter, server.Domain = tlsutil.RoleServer, a.Datacenter, a.Domain
+	return ca.Issue(root, pub, server, lifetime)
 }
 
 // Join makes the agent a member of the cluster that the token names. It returns the answer of
@@ -128,20 +125,18 @@ func (a Agent) Join(ctx context.Context, servers Servers, token *authority.JoinT
 	if err != nil {
 		return nil, err
 	}
-	target := tlsutil.JoinTarget{CAHash: token.CAHash, Datacenter: token.Datacenter, Domain: token.Domain, KeyExchanges: a.KeyExchanges}
-	if a.Trusts(token.CAHash) { // the revocations say nothing about the servers of another cluster
-		target.IsRevoked = a.revokedCheck()
+	m, server, err := servers.ask(ctx, a.targetOfToken(token), proof, wire.MethodAuthorityJoin,
+		&wire.JoinRequest{TokenID: token.ID, Secret: token.Secret(), Node: a.Node, Server: a.Server, Request: request, KeepsKey: true})
+	if errors.Is(err, wire.ErrRevoked) { // an earlier attempt has got a row for this key, and the next one needs another
+		err = errors.Join(err, os.Remove(a.path(joiningName)))
 	}
-	m, server, err := servers.ask(ctx, target, proof, wire.MethodAuthorityJoin,
-		&wire.JoinRequest{TokenID: token.ID, Secret: token.Secret(), Node: a.Node, Server: a.Server, Request: request})
 	if err != nil {
 		return nil, err
 	}
 	if err := a.save(m, key, a.newcomerSettings(m, server)); err != nil {
 		return nil, err
 	}
-	return m, errors.Join(os.Remove(a.path(joiningName)), os.RemoveAll(a.path(adoptionName)), os.RemoveAll(a.path(droppedName)),
-		a.RememberToken(token))
+	return m, errors.Join(os.Remove(a.path(joiningName)), os.RemoveAll(a.path(adoptionName)), a.startTrustAt(m), a.RememberToken(token))
 }
 
 // newcomerSettings returns the settings of an agent that has joined through server, besides those that save takes from m.

@@ -2,7 +2,6 @@ package enroll
 
 import (
 	"context"
-	"crypto/sha256"
 	"crypto/x509"
 	"encoding/json"
 	"errors"
@@ -129,11 +128,18 @@ func (a Agent) IssueSelf(lifetime time.Duration) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	// As in every renewal, the new certificate keeps the node name and the time at which the server has joined. With another name or
-	// a later time, a revocation of this server would no longer apply.
+	certAndKey, err := os.ReadFile(a.CertFile())
+	if err != nil {
+		return false, err
+	}
+	key, request, err := tlsutil.RequestFor(certAndKey)
+	if err != nil {
+		return false, fmt.Errorf("%s: %w", a.CertFile(), err)
+	}
+	// As in every renewal, the new certificate keeps the key, the node name and the join time, so that a revocation still applies.
 	old := oldCerts[0]
-	node := authority.NameToKeep(old, a.Node, a.Datacenter, a.Domain)
-	key, cert, err := a.issue(ca, root, node, tlsutil.MemberSince(old), lifetime)
+	server := authority.Member{Node: authority.NameToKeep(old, a.Node, a.Datacenter, a.Domain), Since: tlsutil.MemberSince(old)}
+	cert, err := a.issue(ca, root, request, server, lifetime)
 	if err != nil {
 		return false, err
 	}
@@ -144,18 +150,21 @@ func (a Agent) IssueSelf(lifetime time.Duration) (bool, error) {
 // The old certificate may have expired. At its next start, the agent joins through the addresses in retryJoin. If retryJoin is
 // empty, the stored addresses stay.
 func (a Agent) Renew(ctx context.Context, servers Servers, retryJoin []string) (*wire.Membership, error) {
-	trusted, err := a.roots()
-	if err != nil {
-		return nil, err
-	}
-	target, err := a.targetOf(trusted)
-	if err != nil {
-		return nil, err
-	}
-	target.IsRevoked = a.revokedCheck()
+	return a.renewFrom(ctx, servers, a.storedTarget, retryJoin) // servers.Find may store newer statements
+}
+
+// storedTarget returns the JoinTarget for the servers that the stored CAs, statements and revocations accept.
+func (a Agent) storedTarget() tlsutil.JoinTarget { return a.Survey().TargetFor(a.Trust().Current) }
+
+// RenewFrom is like Renew, at a server whose certificate matches target.
+func (a Agent) RenewFrom(ctx context.Context, servers Servers, target tlsutil.JoinTarget, retryJoin []string) (*wire.Membership, error) {
+	return a.renewFrom(ctx, servers, func() tlsutil.JoinTarget { return target }, retryJoin)
+}
+
+func (a Agent) renewFrom(ctx context.Context, servers Servers, target func() tlsutil.JoinTarget, retryJoin []string) (*wire.Membership, error) {
 	return a.renew(retryJoin, func(certAndKey []byte, req *wire.RenewRequest) (*wire.Membership, error) {
 		m, _, err := servers.tryEach(ctx, func(addr string) (*wire.Membership, error) {
-			m, err := servers.call(ctx, addr, target, certAndKey, wire.MethodAuthorityRenew, req)
+			m, err := servers.call(ctx, addr, target(), certAndKey, wire.MethodAuthorityRenew, req)
 			return m, rewordWithoutToken(err)
 		})
 		return m, err
@@ -174,7 +183,7 @@ func (a Agent) RenewWith(issue func(own []*x509.Certificate, request []byte) (*w
 	})
 }
 
-// renew generates a key, gets its certificate from issue, and stores both. certAndKey is the old certificate with its key, in PEM.
+// renew gets a new certificate for the agent's key from issue, and stores it. certAndKey is the old certificate with its key, in PEM.
 func (a Agent) renew(
 	retryJoin []string, issue func(certAndKey []byte, req *wire.RenewRequest) (*wire.Membership, error),
 ) (*wire.Membership, error) {
@@ -189,11 +198,11 @@ func (a Agent) renew(
 	if s.Access, err = a.readAccess(); err != nil {
 		return nil, err
 	}
-	key, request, err := tlsutil.NewRequest()
+	key, request, err := tlsutil.RequestFor(certAndKey)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("%s: %w", a.CertFile(), err)
 	}
-	m, err := issue(certAndKey, &wire.RenewRequest{Request: request, WantsToken: a.AutoConfig && s.Access.ACL.Tokens.Agent == ""})
+	m, err := issue(certAndKey, &wire.RenewRequest{Request: request, Node: a.Node, WantsToken: a.AutoConfig && s.Access.ACL.Tokens.Agent == ""})
 	if err != nil {
 		return nil, err
 	}
@@ -205,9 +214,6 @@ func (a Agent) renew(
 		s.RetryJoin = retryJoin
 	}
 	keepHigherStep(m, s)
-	if err := a.recordDroppedCAs(m.Roots); err != nil {
-		return nil, fmt.Errorf("record the CAs that the cluster has dropped: %w", err)
-	}
 	return m, a.save(m, key, s)
 }
 
@@ -254,27 +260,4 @@ func (a Agent) readCertificates(name string) ([]*x509.Certificate, error) {
 		return nil, fmt.Errorf("%s: %w", a.path(name), err)
 	}
 	return certs, nil
-}
-
-// targetOf returns the JoinTarget for the servers that have a certificate from one of cas, which must not be empty.
-func (a Agent) targetOf(cas []*x509.Certificate) (tlsutil.JoinTarget, error) {
-	hashes, err := keyHashes(cas)
-	if err != nil {
-		return tlsutil.JoinTarget{}, err
-	}
-	return tlsutil.JoinTarget{
-		CAHash: hashes[0], OtherCAs: hashes[1:], Datacenter: a.Datacenter, Domain: a.Domain, KeyExchanges: a.KeyExchanges,
-	}, nil
-}
-
-// keyHashes returns the PublicKeyHash of each CA.
-func keyHashes(cas []*x509.Certificate) (list [][sha256.Size]byte, err error) {
-	for _, ca := range cas {
-		hash, err := tlsutil.PublicKeyHash(ca.PublicKey)
-		if err != nil {
-			return nil, err
-		}
-		list = append(list, hash)
-	}
-	return list, nil
 }

@@ -84,7 +84,7 @@ func rewordWithoutToken(err error) error {
 // refusals are the permanent errors: a retry would get the same answer.
 var refusals = []error{
 	wire.ErrTokenUnknown, wire.ErrTokenExpired, wire.ErrTokenRevoked, wire.ErrTokenUsed, wire.ErrTokenRole, wire.ErrTokenNode,
-	wire.ErrIntroToken, wire.ErrTooLate, wire.ErrRevoked,
+	wire.ErrIntroToken, wire.ErrTooLate, wire.ErrRevoked, wire.ErrClone, wire.ErrUnknownMember,
 }
 
 func isPermanentRefusal(err error) bool {

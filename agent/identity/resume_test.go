@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 
 	"lictor/agent/identity/authority"
 	"lictor/agent/identity/enroll"
+	"lictor/agent/identity/roster"
 	"lictor/gossip"
 	"lictor/internal/sleep"
 	"lictor/rpc"
@@ -136,39 +138,56 @@ func TestRejoinWithoutAnswer(t *testing.T) {
 	}
 }
 
+// replaceCA moves a member from the CA of old to that of next. It records that in the file with this name, and returns its path.
+func replaceCA(t *testing.T, cfg *Settings, old, next *issuer, name string) (path string) {
+	t.Helper()
+	_, err := cfg.Self.RenewWith(next.issue)
+	must(t, err)
+	statement := statementAfter(t, statementAfter(t, nil, roster.Facts{CAs: string(old.ca.Cert)}), roster.Facts{CAs: string(next.ca.Cert)})
+	content := map[string][]byte{"statements.json": roster.Trust{Current: statement}.Encode(), "dropped-cas": fmt.Appendf(nil, "%x\n", old.token.CAHash)}
+	path = filepath.Join(cfg.Self.DataDir, "authority", name)
+	must(t, os.WriteFile(path, content[name], 0o600))
+	return path
+}
+
+// recordsOfDroppedCAs are the files of this release and of older ones.
+var recordsOfDroppedCAs = []string{"statements.json", "dropped-cas"}
+
 // An agent has an unused token from before an eviction, and reaches only the evicted server. It keeps the new CA.
 func TestRejoinWithTokenOfDroppedCA(t *testing.T) {
 	t.Parallel()
-	evicted, cluster := startIssuer(t, nil), startIssuer(t, nil)
-	cfg := evicted.newMember(t)
-	_, err := cfg.Self.RenewWith(cluster.issue)
-	must(t, err)
-	said := startWith(t, cfg, evicted.token)
-	if cfg.Self.Trusts(evicted.token.CAHash) {
-		t.Fatalf("the agent trusts the old CA again:\n%s", said)
-	}
-	// The operator can go back to that CA on purpose.
-	file := filepath.Join(cfg.Self.DataDir, "authority", "dropped-cas")
-	if !strings.Contains(said, file) {
-		t.Error(said)
-	}
-	must(t, os.Remove(file))
-	if said := startWith(t, cfg, evicted.token); !cfg.Self.Trusts(evicted.token.CAHash) {
-		t.Error(said)
+	for _, name := range recordsOfDroppedCAs {
+		evicted := startIssuer(t, nil)
+		cfg := evicted.newMember(t)
+		file := replaceCA(t, cfg, evicted, startIssuer(t, nil), name)
+		said := startWith(t, cfg, evicted.token)
+		if cfg.Self.Trusts(evicted.token.CAHash) {
+			t.Fatalf("the agent trusts the old CA again:\n%s", said)
+		}
+
+		// The operator can go back to that CA on purpose.
+		if !strings.Contains(said, file) {
+			t.Error(said)
+		}
+		must(t, os.Remove(file))
+		if said := startWith(t, cfg, evicted.token); !cfg.Self.Trusts(evicted.token.CAHash) {
+			t.Error(said)
+		}
 	}
 }
 
 // A new membership does not inherit the dropped CAs of the last one.
 func TestJoinForgetsDroppedCAs(t *testing.T) {
 	t.Parallel()
-	first, other := startIssuer(t, nil), startIssuer(t, nil)
-	cfg := first.newMember(t)
-	_, err := cfg.Self.RenewWith(startIssuer(t, nil).issue)
-	must(t, err)
-	cfg.RPCPort = other.port
-	said := startWith(t, cfg, other.token)
-	if dropped, err := cfg.Self.HasDropped(first.token.CAHash); dropped || err != nil {
-		t.Errorf("dropped: %t, %v\n%s", dropped, err, said)
+	for _, name := range recordsOfDroppedCAs {
+		first, other := startIssuer(t, nil), startIssuer(t, func(context.Context) error { return wire.ErrUnknownMember })
+		cfg := first.newMember(t)
+		replaceCA(t, cfg, first, startIssuer(t, nil), name)
+		cfg.RPCPort = other.port
+		said := startWith(t, cfg, other.token)
+		if file := cfg.Self.FileThatRulesOut(first.token.CAHash); file != "" || !strings.Contains(said, "Joined datacenter") {
+			t.Errorf("%s\n%s", file, said)
+		}
 	}
 }
 

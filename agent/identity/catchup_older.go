@@ -1,0 +1,27 @@
+package identity
+
+import (
+	"slices"
+	"time"
+
+	"lictor/agent/identity/enroll"
+	"lictor/gossip"
+	"lictor/rpc/wire"
+)
+
+// This file is for a member whose servers confirm no trust statement, because the leader runs an older release.
+
+// sourcesWithoutStatement is like sources. The member knows the servers only by their certificates, and needs a renewal to learn their
+// gossip key, or the step of an older release.
+func (c *catchUp) sourcesWithoutStatement(answers []enroll.Answer, isBehind bool) []enroll.Answer {
+	return slices.DeleteFunc(slices.Clone(answers), func(a enroll.Answer) bool {
+		hidesStep := wire.LacksMethod(a.Err) && c.cfg.mayMissSteps()
+		mayHaveNews := isBehind || c.metOtherKey || hidesStep || c.isLaterStep(a.Step)
+		return !a.IsTarget || !mayHaveNews
+	})
+}
+
+// replaceKeysByDate is for a gossip key that no statement names. Only the dates of the two keyring files say which one is newer.
+func replaceKeysByDate(pool *gossip.Pool, keys [][]byte, changedAt time.Time) (changed bool, err error) {
+	return pool.ReplaceKeys(keys, changedAt)
+}

@@ -1,0 +1,213 @@
+package identity
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"maps"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"lictor/agent/identity/enroll"
+	"lictor/agent/identity/roster"
+	"lictor/gossip"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+)
+
+// raftPeers is a Server that knows only its peers.
+type raftPeers struct{ Server }
+
+func (raftPeers) Peers() []string { return []string{"192.0.2.1:8300", "192.0.2.2:8300"} }
+
+// serverAtStep returns the Keeper of a server that has taken a step.
+func serverAtStep(t *testing.T, step wire.SecureStep) *Keeper {
+	t.Helper()
+	log := hclog.NewNullLogger()
+	lan, err := gossip.Open(t.Context(), gossip.Config{
+		Node: "s1", Datacenter: "dc1", Tags: map[string]string{"role": "node", "dc": "dc1"}, Bind: netip.MustParseAddrPort("127.0.0.1:0"), Log: log,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { lan.Shutdown() })
+	cfg := &Settings{Enrolled: true, Step: step.String()}
+	return New(Config{
+		Settings: func() *Settings { return cfg }, LAN: lan, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{}),
+		Server: raftPeers{}, AutoEncrypt: &AutoEncrypt{}, Log: log,
+	})
+}
+
+// An agent that is cut off keeps asking, however long that lasts. It spares the servers that it reaches, which may be cut off too.
+func TestCatchUpBacksOff(t *testing.T) {
+	t.Parallel()
+	const rounds = 3
+	for name, row := range map[string]struct {
+		unanswered time.Duration // 0 if the query for the plan gets answers
+		unreached  []string
+		asked      string // [] stands for all servers
+	}{
+		"cut off":             {time.Hour, []string{"a", "b"}, "[][a b][a b]"},
+		"in a minority":       {time.Hour, []string{"b"}, "[][b][b]"},
+		"refused":             {time.Hour, nil, "[]"},
+		"it follows the plan": {0, []string{"a"}, ""},
+	} {
+		k, asked := serverAtStep(t, wire.SecureStrict), ""
+		if row.unanswered > 0 {
+			k.unansweredSince.Store(new(time.Now().Add(-row.unanswered)))
+		}
+		task := &catchUpTask{k: k, attempts: pacer{next: time.Now(), pause: maxPause}}
+		task.attempt = func(_ context.Context, addrs []string, _ bool) ([]string, error) {
+			asked += fmt.Sprint(addrs)
+			return row.unreached, nil
+		}
+		for range rounds {
+			task.run(t.Context())
+		}
+		if asked != row.asked {
+			t.Errorf("%s: asked %q, want %q", name, asked, row.asked)
+		}
+	}
+}
+
+// statementAfter returns the statement that follows last, which may be nil.
+func statementAfter(t *testing.T, last *roster.Statement, facts roster.Facts) *roster.Statement {
+	t.Helper()
+	next, err := roster.Next(last, facts, "chain")
+	must(t, err)
+	return next
+}
+
+// A statement that is not proven costs the servers a few questions, and counts after a day.
+func TestForkIsDoubtedAndSettles(t *testing.T) {
+	t.Parallel()
+	simulateClient(t, 3, func(t *testing.T, c *simulatedClient) {
+		cfg := c.cfg.Settings()
+		cfg.Enrolled, cfg.Self.DataDir = true, t.TempDir()
+		must(t, os.Mkdir(filepath.Dir(cfg.Self.CertFile()), 0o700))
+		first := statementAfter(t, nil, roster.Facts{})
+		second := statementAfter(t, first, roster.Facts{Signer: "new"})
+		must(t, cfg.Self.SaveTrust(roster.Trust{Forks: []roster.Fork{{At: first, Took: second.Hash}}, Current: second}, false))
+		attempts := 0
+		task := &catchUpTask{k: c.Keeper, attempt: func(context.Context, []string, bool) ([]string, error) { attempts++; return nil, nil }}
+		for begun := time.Now(); time.Since(begun) < 2*settleAfter; time.Sleep(checkEvery) {
+			task.run(t.Context())
+		}
+		if trust := cfg.Self.Trust(); attempts < 8 || attempts > 16 || !trust.Equal(roster.Trust{Current: second}) {
+			t.Errorf("%d attempts, and then %+v", attempts, trust.Known())
+		}
+	})
+}
+
+// The statement says which gossip key is newer. Dates count only for a key that no statement names.
+func TestWhichGossipKeyIsTaken(t *testing.T) {
+	t.Parallel()
+	old, present, unnamed := gossip.NewKey(), gossip.NewKey(), gossip.NewKey()
+	statement := statementAfter(t, nil, roster.Facts{GossipKey: gossip.Fingerprint(old)})
+	statement = statementAfter(t, statement, roster.Facts{GossipKey: gossip.Fingerprint(present)})
+	for name, row := range map[string]struct {
+		own, offered []byte
+		offeredAge   time.Duration
+		takes        bool
+	}{
+		"the agent's folder was copied":  {old, present, time.Hour, true},
+		"the server's folder was copied": {present, old, -time.Hour, false},
+		"a key of a thief":               {unnamed, present, time.Hour, true},
+		"an older release, newer file":   {present, unnamed, -time.Hour, true},
+		"an older release, older file":   {present, unnamed, time.Hour, false},
+	} {
+		log := hclog.NewNullLogger()
+		lan, err := gossip.Open(t.Context(), gossip.Config{
+			Node: "c1", Datacenter: "dc1", Tags: map[string]string{"role": "node", "dc": "dc1"}, Bind: netip.MustParseAddrPort("127.0.0.1:0"),
+			Log: log, Keyring: gossip.KeyringConfig{Key: gossip.NewKey(), Path: filepath.Join(t.TempDir(), "local.keyring")},
+		})
+		must(t, err)
+		t.Cleanup(func() { lan.Shutdown() })
+		must(t, lan.OnlyKey(row.own))
+		cfg := &Settings{Enrolled: true, CertFile: enroll.Agent{}.CertFile()}
+		pools := func() iter.Seq2[gossip.Kind, *gossip.Pool] {
+			return maps.All(map[gossip.Kind]*gossip.Pool{gossip.LAN: lan})
+		}
+		k := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, Pools: pools, Log: log})
+		m := &wire.Membership{GossipKeys: [][]byte{row.offered}, GossipKeysSince: time.Now().Add(-row.offeredAge)}
+		if took, err := k.takeGossipKeys(m, statement); took != row.takes || err != nil {
+			t.Errorf("%s: took the key: %t, %v", name, took, err)
+		}
+	}
+}
+
+// Among thousands of agents, each leaves overloaded servers alone. It asks once they refuse it promptly, and at last in any case.
+func TestCatchUpWaitsForOverloadedServers(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		agents                    int
+		lagsFor, earliest, latest time.Duration
+	}{
+		{10, time.Hour, 0, 0},
+		{5000, 0, 0, 0},
+		{5000, time.Minute, time.Minute, 2 * time.Minute},
+		{5000, time.Hour, 2 * time.Minute, 21 * time.Minute},
+	} {
+		simulateClient(t, row.agents, func(t *testing.T, c *simulatedClient) {
+			cfg := c.cfg.Settings()
+			cfg.Enrolled, cfg.Step = true, wire.SecureReady.String()
+			c.unansweredSince.Store(new(time.Now().Add(-time.Hour)))
+			begun, asked := time.Now(), false
+			s := &catchUpTask{k: c.Keeper, attempts: pacer{next: begun.Add(time.Hour)}, unreached: make([]string, 1)}
+			s.attempt = func(context.Context, []string, bool) ([]string, error) {
+				asked = true
+				return nil, nil
+			}
+			for ; time.Since(begun) <= row.latest; time.Sleep(checkEvery) {
+				c.lags.Store(time.Since(begun) < row.lagsFor)
+				if s.run(t.Context()); asked {
+					break
+				}
+			}
+			if !asked || time.Since(begun) < row.earliest {
+				t.Errorf("%+v: has asked after %s: %t", row, time.Since(begun), asked)
+			}
+		})
+	}
+}
+
+// A server waits for the plan on its own state. While it can miss steps, it must notice soon that this state is old.
+func TestServerDoesNotSleepOnAnOldPlan(t *testing.T) {
+	t.Parallel()
+	for step := wire.SecureServers; step <= wire.SecureStrict; step++ {
+		k, soon := serverAtStep(t, step), step != wire.SecureStrict
+		k.cfg.Call = func(_ context.Context, _ string, args, _ any) error {
+			if wait := args.(*wire.SecurePlanRequest).MaxQueryTime; (wait <= secureStale) != soon {
+				t.Errorf("at the step %s, it waits for %s", step, wait)
+			}
+			return wire.ErrNoLeader
+		}
+		(&secureFollower{k: k}).round(t.Context())
+		if k.unansweredSince.Load() == nil {
+			t.Errorf("at the step %s, the failure is not noted", step)
+		}
+	}
+}
+
+// The first query after an outage does not sleep. Until it is answered, the agent takes itself for cut off. And the servers may be
+// new ones with the state of a backup, whose plans have lower indexes.
+func TestPlanQueryAfterAnOutage(t *testing.T) {
+	t.Parallel()
+	k := serverAtStep(t, wire.SecureStrict)
+	var wait time.Duration
+	k.cfg.Call = func(_ context.Context, _ string, args, _ any) error {
+		wait = args.(*wire.SecurePlanRequest).MaxQueryTime
+		return wire.ErrNoServers
+	}
+	f := &secureFollower{k: k, index: 9}
+	f.round(t.Context())
+	f.round(t.Context())
+	if wait >= secureCatchUp {
+		t.Errorf("the query waits for %s", wait)
+	}
+}

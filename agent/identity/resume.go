@@ -1,0 +1,244 @@
+package identity
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"lictor/agent/identity/authority"
+	"lictor/agent/identity/enroll"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file has what a member does before it starts. It catches up with its cluster (see catchup.go), and makes sure that it can start with
+// its certificate. If the cluster does not accept its key any more, a token makes it a new member on the same data directory, and its
+// services and checks stay.
+
+// quickTimeout limits how long a call to the servers delays the start of the agent. It does not wait, because all servers may be starting
+// too. quickStragglers limits the wait after the first answer.
+const quickTimeout, quickStragglers = 3 * time.Second, time.Second
+
+// resumption is the start of a member.
+type resumption struct {
+	catchUp
+	settings *EnrollSettings
+	EnrollOptions
+}
+
+// resume is Enroll for a member.
+func resume(ctx context.Context, cfg *EnrollSettings, o EnrollOptions) (changed bool, err error) {
+	r := &resumption{catchUp{cfg: &cfg.Settings, statements: &statements{}, stragglers: quickStragglers}, cfg, o}
+	if !cfg.usesClusterCertificate() { // the configuration names another certificate
+		if cfg.HasJoinToken {
+			o.Say(ignoresToken)
+		}
+		return false, nil
+	}
+	cert, err := cfg.Self.Certificate()
+	if err != nil {
+		return false, err
+	}
+	found := r.quickSurvey(ctx)
+	if token := r.newJoinToken(); token != nil {
+		if changed, err := r.followToken(ctx, token, cert); changed || err != nil {
+			return changed, err
+		}
+	}
+	if err := checkRole(cfg.Self, cert); err != nil {
+		return false, err
+	}
+	changed, err = r.renewIfNeeded(ctx, found, cert)
+	isClone := errors.Is(err, wire.ErrClone)
+	switch {
+	case isClone && cfg.HasJoinToken: // the token is not new, but it may be for many agents
+		o.Say("This agent joins as a new member: " + wire.ErrClone.Error())
+		return true, joinCluster(ctx, cfg, cfg.Self, o)
+	case needsNewKey(err) && cfg.HasIntroToken:
+		o.Say(fmt.Sprintf("Asking with the token of auto_config, because %s", err))
+		return true, joinWithAutoConfig(ctx, cfg, cfg.Self, o)
+	case isClone:
+		return false, errClone
+	case err != nil && time.Now().Before(cert.NotAfter): // the running agent tries again
+		o.Say(fmt.Sprintf("This agent could not catch up with its cluster yet: %s", err))
+		return false, nil
+	case err != nil:
+		return false, fmt.Errorf("renew the certificate: %w", err)
+	}
+	return changed, nil
+}
+
+// needsNewKey reports whether the cluster has refused an agent that it would admit as a new member.
+func needsNewKey(err error) bool {
+	return errors.Is(err, wire.ErrTooLate) || errors.Is(err, wire.ErrUnknownMember) || errors.Is(err, wire.ErrClone)
+}
+
+// checkRole returns an error if a server has a client's certificate, or the other way round.
+func checkRole(self enroll.Agent, cert *tlsutil.Report) error {
+	switch certIsForServer := isServerCertificate(cert); {
+	case self.Server && !certIsForServer:
+		return errors.New("this agent has joined its cluster as a client, and cannot run as a server with that certificate. " +
+			"Make a token for a server (lictor join-token create -server), and start the agent with it")
+	case !self.Server && certIsForServer:
+		return errors.New("this agent has joined its cluster as a server: start it with -server. To make it a client, " +
+			"start it with a token for a client (lictor join-token create)")
+	}
+	return nil
+}
+
+// quickSurvey asks the servers for their statements.
+func (r *resumption) quickSurvey(ctx context.Context) enroll.Findings {
+	ctx, cancel := context.WithTimeout(ctx, quickTimeout)
+	defer cancel()
+	servers, _ := retryJoinServers(r.cfg, sayNothing).Find(ctx) // even after an error, there are the fixed addresses
+	found, err := r.survey(ctx, r.addrsWith(servers))
+	if err != nil {
+		r.Say("Warning: could not " + err.Error())
+	}
+	return found
+}
+
+// withStatedServers returns s, extended by the servers in the stored statements.
+func (r *resumption) withStatedServers(s enroll.Servers) enroll.Servers {
+	find := s.Find
+	s.Find = func(ctx context.Context) ([]enroll.Server, error) {
+		list, err := find(ctx)
+		for _, addr := range r.addrsWith(nil) {
+			if !slices.ContainsFunc(list, func(s enroll.Server) bool { return s.Addr == addr }) {
+				list = append(list, enroll.Server{Addr: addr})
+			}
+		}
+		return list, err
+	}
+	return s
+}
+
+// renewIfNeeded renews the certificate if the agent is behind its cluster, or the certificate is not valid now. It waits for a server only if
+// the certificate has expired. For a renamed agent, it finds out whether the agent is a clone.
+func (r *resumption) renewIfNeeded(ctx context.Context, found enroll.Findings, cert *tlsutil.Report) (renewed bool, err error) {
+	quickCtx, cancel := context.WithTimeout(ctx, quickTimeout)
+	defer cancel()
+	self, quickServers := r.cfg.Self, r.withStatedServers(serversWithoutRetry(r.cfg, sayNothing))
+	quickServers.Stagger = rejoinStagger
+	leaveKeysToKeeper := func(*wire.Membership) (bool, error) { return false, nil }
+	m, err := r.renew(quickCtx, found, leaveKeysToKeeper)
+	switch now := time.Now(); {
+	case m != nil && r.isLaterStep(m.Step):
+		r.Say(fmt.Sprintf("The cluster has taken the step %q of its encryption while this agent was off. The agent follows", m.Step))
+		return true, nil
+	case m != nil:
+		r.Say("The cluster has changed its CA while this agent was off. The agent has a new certificate")
+		return true, nil
+	case now.After(cert.NotAfter):
+		r.Say(fmt.Sprintf("The certificate of this agent expired at %s. Renewing it", cert.NotAfter.UTC().Format(time.RFC3339)))
+		servers := r.withStatedServers(retryJoinServers(r.cfg, r.Say))
+		find := servers.Find
+		servers.Find = func(ctx context.Context) ([]enroll.Server, error) {
+			r.quickSurvey(ctx) // the servers may come back with another CA
+			return find(ctx)
+		}
+		return true, r.replaceCertificate(ctx, servers)
+	case now.Before(cert.NotBefore):
+		r.Say(fmt.Sprintf("The certificate of this agent is not valid before %s. Renewing it", cert.NotBefore.UTC().Format(time.RFC3339)))
+		return true, r.replaceCertificate(quickCtx, quickServers)
+	}
+	if formerName, _ := self.FormerName(); formerName != "" && errors.Is(self.Enlist(quickCtx, quickServers), wire.ErrClone) {
+		return false, wire.ErrClone
+	}
+	return false, err
+}
+
+// replaceCertificate gets a certificate in place of one that is not valid now. A server with the key of the CA issues its own.
+func (r *resumption) replaceCertificate(ctx context.Context, servers enroll.Servers) error {
+	if issued, err := r.cfg.Self.IssueSelf(r.settings.CertificateTTL); issued || err != nil {
+		return err
+	}
+	m, err := r.cfg.Self.Renew(ctx, servers, nil)
+	if err == nil {
+		tellClock(m, r.Say)
+	}
+	return err
+}
+
+const ignoresToken = "This agent has joined its cluster already, and ignores the join token. To join another cluster, give it another data_dir"
+
+// newJoinToken returns the join token if the agent should look at it. Otherwise it says why not, and returns nil.
+func (r *resumption) newJoinToken() *authority.JoinToken {
+	if !r.settings.HasJoinToken {
+		return nil
+	}
+	token := unseenJoinToken(r.settings, r.cfg.Self, r.EnrollOptions)
+	if token == nil {
+		r.Say(ignoresToken)
+		return nil
+	}
+	if file := r.cfg.Self.FileThatRulesOut(token.CAHash); file != "" {
+		r.Say(fmt.Sprintf("This agent ignores the join token, because the token names a CA that the cluster has dropped. "+
+			"If the cluster has that CA again, from a backup, delete %s and restart the agent", file))
+		return nil
+	}
+	return token
+}
+
+// followToken takes a member to the servers that a new join token describes. It uses up the token only if they refuse the member's key, or
+// the member changes its role. If none of them answers, the agent starts as it is. changed reports whether it has a new certificate.
+func (r *resumption) followToken(ctx context.Context, token *authority.JoinToken, cert *tlsutil.Report) (changed bool, err error) {
+	self := r.cfg.Self
+	join := func(reason any) (bool, error) {
+		r.Say(fmt.Sprintf("This agent joins again with the new join token: %s", reason))
+		return true, joinCluster(ctx, r.settings, self, r.EnrollOptions)
+	}
+	if checkRole(self, cert) != nil {
+		return join("its certificate is for another role")
+	}
+	r.Say("Checking whether this agent needs the new join token")
+	askCtx, cancel := context.WithTimeout(ctx, rejoinTimeout)
+	defer cancel()
+	servers := r.withStatedServers(serversWithoutRetry(r.cfg, sayNothing))
+	servers.Stagger = rejoinStagger
+	err = self.RenewInClusterOf(askCtx, servers, token)
+	switch _, refused := errors.AsType[*enroll.RefusedError](err); {
+	case err == nil:
+		r.Say(ignoresToken)
+		return true, self.RememberToken(token)
+	case refused:
+		return join(err)
+	case errors.Is(err, tlsutil.ErrOtherCluster):
+		r.Say(ignoresToken)
+		r.Say("Warning: the join token names another CA than that of the server that has answered. If that server was shut out " +
+			"(lictor evict), name another server in retry_join, and restart this agent")
+	default:
+		r.Say(fmt.Sprintf("This agent has joined its cluster already, and does not use the new join token, "+
+			"because no server says whether that is necessary: %s. If the agent stays out of the cluster, restart it", err))
+	}
+	return false, nil
+}
+
+// unseenJoinToken returns the join token if the agent has not seen it before, and otherwise nil. People often leave a used token in
+// the command that starts the agent, or delete its file, so a token that cannot be read is no error.
+//
+// It does not read a token from standard input, which may never end.
+func unseenJoinToken(cfg *EnrollSettings, self enroll.Agent, o EnrollOptions) *authority.JoinToken {
+	if cfg.JoinTokenOnStdin {
+		return nil
+	}
+	text, err := o.Token()
+	if err != nil {
+		return nil
+	}
+	token, err := authority.ParseJoinToken(text)
+	if err != nil || self.HasSeen(token) {
+		return nil
+	}
+	return token
+}
+
+// rejoinTimeout limits the one round of calls that decides whether a new token is needed. A running agent never uses its token, so there
+// is no second try before the next start. The round must therefore outlast slow servers, and the dials to machines that are off. But it
+// must end within the 90 seconds that systemd waits for a start.
+const rejoinTimeout = 45 * time.Second
+
+// rejoinStagger is how long a server that is off or frozen delays the call to the next server.
+const rejoinStagger = 500 * time.Millisecond

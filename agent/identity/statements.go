@@ -1,0 +1,137 @@
+package identity
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"lictor/agent/identity/enroll"
+	"lictor/agent/identity/roster"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file keeps the trust statements that a member follows, and its row in the roster. While the servers answer, both come with the query
+// for the plan. Otherwise the member asks for the statements: see catchup.go.
+
+// statements holds the content of the agent's file of statements. The zero value is ready, and safe for concurrent use.
+type statements struct {
+	mu    sync.Mutex    // guards the fields below, and the file
+	trust *roster.Trust // nil if the file must be read
+
+	wasMisled atomic.Bool // the agent's other files may be from a thief: see roster.Trust.Follow
+}
+
+func (s *statements) get(self enroll.Agent) roster.Trust {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.trust == nil {
+		s.trust = new(self.Trust())
+	}
+	return *s.trust
+}
+
+// reread must be called after an adoption, which writes the file.
+func (s *statements) reread() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.trust = nil
+}
+
+// advance replaces from, which is a result of get, by next. It does nothing if another caller was faster, unless that one was misled too.
+func (s *statements) advance(self enroll.Agent, from, next roster.Trust, wasMisled bool) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	isOvertaken := s.trust == nil || !s.trust.Equal(from)
+	if !wasMisled && (isOvertaken || next.Equal(from)) {
+		return nil
+	}
+	if err := self.SaveTrust(next, wasMisled); err != nil {
+		return fmt.Errorf("store the cluster's trust statement: %w", err)
+	}
+	s.trust = &next
+	if wasMisled {
+		s.wasMisled.Store(true)
+	}
+	return nil
+}
+
+// memberState returns what this agent says about itself in a query for the plan, or nil if it is not a member.
+func (k *Keeper) memberState() *wire.MemberState {
+	cfg := k.cfg.Settings()
+	if !cfg.isMember() {
+		return nil
+	}
+	chain := k.cfg.TLS.Chain()
+	if chain == nil { // the cluster is going back to plaintext
+		return nil
+	}
+	return &wire.MemberState{Key: tlsutil.KeyIDOf(chain[0]), Node: cfg.Self.Node, Statements: k.statements.get(cfg.Self).Known()}
+}
+
+// followRoster takes the statements in the answer to a query for the plan, and makes Run enlist the agent if the server asks for that. It
+// reports whether the server may have further statements.
+func (k *Keeper) followRoster(reply *wire.SecurePlanReply) (askAgain bool) {
+	if reply.MustEnlist {
+		k.mustEnlist.Store(true)
+		k.CheckRenewal()
+	}
+	if len(reply.Statements) == 0 {
+		return false
+	}
+	self := k.cfg.Settings().Self
+	trust := k.statements.get(self)
+	next, wasMisled := trust.Follow(roster.Offer{Statements: reply.Statements, FromServer: true})
+	if err := k.statements.advance(self, trust, next, wasMisled); err != nil {
+		k.log.Warn("this agent may need a join token if it is off while a server is evicted", "error", err)
+		return false
+	}
+	wasCutShort := len(reply.Statements) >= roster.MaxOffered && !next.Equal(trust)
+	return wasMisled || wasCutShort
+}
+
+// enlistTimeout limits one attempt to enlist.
+const enlistTimeout = 10 * time.Second
+
+// newEnlistTask returns a function that gets this agent a row in the roster if it needs one. The function must be called regularly. It
+// returns an error only if the agent is a clone, and must stop.
+func (k *Keeper) newEnlistTask() func(context.Context) error {
+	cfg := k.cfg.Settings()
+	isNeeded := !cfg.Dev && len(cfg.Self.LeftoverCAKeys()) > 0
+	var attempts pacer
+	return func(ctx context.Context) error {
+		if k.mustEnlist.Swap(false) {
+			isNeeded, attempts = true, pacer{next: time.Now().Add(k.spreadDelay(renewalShare))}
+		}
+		if !isNeeded || !k.isMember() {
+			return nil
+		}
+		// Servers are few, and do not back off. The statement that follows a server's row makes the client agents try again.
+		if k.cfg.Server == nil && !attempts.allow(time.Now()) {
+			return nil
+		}
+		err := k.enlist(ctx)
+		if errors.Is(err, wire.ErrClone) {
+			return errClone
+		}
+		if isNeeded = err != nil; isNeeded && ctx.Err() == nil {
+			k.log.Debug("could not get a row in the cluster's roster; will try again", "error", err)
+		}
+		return nil
+	}
+}
+
+var errClone = fmt.Errorf("the cluster refuses this agent: %w. Start it with a join token of its own (lictor join-token create)", wire.ErrClone)
+
+func (k *Keeper) enlist(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, enlistTimeout)
+	defer cancel()
+	cfg := k.cfg.Settings()
+	if k.cfg.Server != nil {
+		return k.cfg.Server.EnlistSelf(ctx, &wire.EnlistRequest{Node: cfg.Self.Node})
+	}
+	return cfg.Self.Enlist(ctx, k.renewalServers(cfg))
+}
