@@ -83,6 +83,7 @@ func (clientRole) WouldRefuse(*tlsutil.Configurator) (_, _ []netip.Addr) { retur
 func (clientRole) AllowLowerSecurity()                                   {}
 func (clientRole) Recheck()                                              {}
 func (clientRole) RenewConns()                                           {}
+func (clientRole) MayLeave(context.Context) error                        { return nil }
 func (clientRole) HandOver(context.Context)                              {}
 func (clientRole) Leave(context.Context)                                 {}
 func (clientRole) Drain(context.Context) error                           { return nil }

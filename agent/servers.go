@@ -71,10 +71,11 @@ type role interface {
 	RenewConns() // makes Raft reconnect
 
 	// These methods are for leaving and stopping: see stop.go.
-	HandOver(context.Context)    // transfers the leadership
-	Leave(context.Context)       // gives up the leadership, before the agent leaves gossip
-	Drain(context.Context) error // waits for the last calls, after the agent has left gossip
-	Finish(context.Context)      // stops accepting calls, and answers those that have arrived
+	MayLeave(context.Context) error // fails if the quorum needs this agent
+	HandOver(context.Context)       // transfers the leadership
+	Leave(context.Context)          // gives up the leadership, before the agent leaves gossip
+	Drain(context.Context) error    // waits for the last calls, after the agent has left gossip
+	Finish(context.Context)         // stops accepting calls, and answers those that have arrived
 	Stop()
 }
 

@@ -28,7 +28,16 @@ func (a *Agent) ExitError() error {
 // Leave leaves the cluster gracefully, so that other members see this node as left and not as failed. It blocks until
 // they have had time to notice, or until ctx ends. The leave continues even if ctx ends, and Done is closed afterwards.
 // A second call waits for the first.
-func (a *Agent) Leave(ctx context.Context) error { return a.lifecycle.leave(ctx) }
+//
+// If the cluster needs this server for its quorum, Leave returns an error, and the agent keeps running.
+func (a *Agent) Leave(ctx context.Context) error {
+	if !a.lan.Leaving() {
+		if err := a.role.MayLeave(context.WithoutCancel(ctx)); err != nil {
+			return err
+		}
+	}
+	return a.lifecycle.leave(ctx)
+}
 
 // leave leaves Raft, the WAN pool, the network areas and finally the LAN pool. It goes on after an error, and then closes Done.
 func (a *Agent) leave(ctx context.Context) error {

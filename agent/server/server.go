@@ -328,6 +328,9 @@ func (s *Server) HandOver(ctx context.Context) {
 	}
 }
 
+// MayLeave returns an error if the cluster would lose its quorum without this server. Leave must not be called then.
+func (s *Server) MayLeave(ctx context.Context) error { return s.Leader.MayLeave(ctx) }
+
 // Leave must be called before the agent leaves gossip. A leader that cannot transfer the leadership removes itself from
 // the Raft configuration. If that fails too, the other servers elect a new leader.
 func (s *Server) Leave(ctx context.Context) {

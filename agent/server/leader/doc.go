@@ -29,6 +29,7 @@
 // The servers of the cluster:
 //
 //	servers.go       adds servers to the Raft configuration, and removes them
+//	removal.go       refuses to remove a voter that the quorum needs
 //	protections.go   the security settings that a new server must have
 //	autopilot.go     connects the library raft-autopilot, and polls the servers
 //	pilotraft.go     keeps autopilot from bringing back a removed server

@@ -167,7 +167,7 @@ func New(cfg Config) *Leader {
 	l.tombstones = &tombstones{l: l, wake: make(chan struct{}, 1)}
 	l.coords = &coordinates{l: l}
 	l.pilot = &pilot{l: l}
-	l.pilotRaft = pilotRaft{cfg.Raft.Raft(), semaphore.NewWeighted(1)}
+	l.pilotRaft = pilotRaft{cfg.Raft.Raft(), semaphore.NewWeighted(1), l.checkRemoval}
 	l.autopilot = autopilot.New(l.pilotRaft, l.pilot,
 		autopilot.WithLogger(pilotLog{cfg.Log}),
 		autopilot.WithReconcileInterval(cfg.Times.AutopilotLoop),

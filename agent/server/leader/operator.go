@@ -102,13 +102,14 @@ func (c *Operator) RaftRemovePeerByAddress(ctx context.Context, req *wire.RaftRe
 	return fmt.Errorf("address %q was not found in the Raft configuration", req.Address)
 }
 
-// RaftRemovePeerByID removes the server with this id from the cluster.
+// RaftRemovePeerByID removes the server with this id from the cluster. It changes nothing, and returns an error, if the remaining
+// voters could not commit.
 func (c *Operator) RaftRemovePeerByID(ctx context.Context, req *wire.RaftRemovePeerRequest, _ *wire.Empty) error {
 	return c.remove(ctx, req.ID)
 }
 
 func (c *Operator) remove(ctx context.Context, id string) error {
-	err := c.l.pilotRaft.exclusively(ctx, func() error { return c.raft.RemoveServer(ctx, id) })
+	err := c.l.pilotRaft.removeIfSafe(ctx, raftID(id), func() error { return c.raft.RemoveServer(ctx, id) })
 	if errors.Is(err, consensus.ErrUnknownServer) {
 		return fmt.Errorf("id %q was not found in the Raft configuration", id)
 	}
