@@ -12,7 +12,6 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/httpapi"
-	"lictor/agent/members"
 	"lictor/agent/members/userevents"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
@@ -283,8 +282,7 @@ func (a *Agent) info() wire.NodeStatus {
 		s.Place = wire.PlaceLeaves
 	}
 	if cfg.Node.Server {
-		self := members.Parse(a.lan.LocalMember())
-		s.Gossip = &wire.ServerGossip{Port: self.Port, Cluster: self.Cluster.String(), Withdrawn: a.lan.Withdrawn()}
+		s.Gossip = &wire.ServerGossip{Port: a.lan.LocalMember().Port, Cluster: a.cluster().String(), Withdrawn: a.lan.Withdrawn()}
 	}
 	if a.wan != nil {
 		s.GossipWAN = a.wan.Posture().String()

@@ -78,8 +78,8 @@ func (l *Leader) checkCanCommit(ctx context.Context, voter raft.Server, name str
 	if string(voter.ID) == l.cfg.NodeID {
 		return nil // this server is the leader, which sends no entry that it has not stored
 	}
-	var stats wire.RaftStats
-	if err := l.cfg.Call(ctx, string(voter.Address), wire.MethodStatusRaftStats, &wire.Empty{}, &stats); err != nil {
+	stats, err := l.askRaftStats(ctx, string(voter.Address))
+	if err != nil {
 		return fmt.Errorf("%s does not answer", name)
 	}
 	isOwnBadDisk := func(p wire.Problem) bool { return p.Kind == wire.ProblemDisk && p.Node == name }

@@ -31,6 +31,12 @@ func (l *Leader) askStatus(ctx context.Context, addr string) (s wire.NodeStatus,
 	return s, err
 }
 
+// askRaftStats asks the server at addr for the state of its log.
+func (l *Leader) askRaftStats(ctx context.Context, addr string) (stats wire.RaftStats, err error) {
+	err = l.cfg.Call(ctx, addr, wire.MethodStatusRaftStats, &wire.Empty{}, &stats)
+	return stats, err
+}
+
 // lacksStatusMethod reports whether an error of askStatus comes from the server itself. The callers then assume that the
 // server is running but does not know the method, as with Consul.
 func lacksStatusMethod(err error) bool {
@@ -84,9 +90,9 @@ func isUnfitServer(err error) bool {
 // Autopilot gives it a vote when it is stable. addServer does nothing for members that
 // are not servers.
 //
-// It refuses a server that is incompatible, whose certificate was just revoked, or that does not confirm its ID over RPC. A
-// server that is new to the cluster is also refused if it protects the data less than the others, or belongs to another
-// cluster. For an incompatible server and for a missing setting, addServer logs the reason once and returns an unfitServerError.
+// It refuses a server that is incompatible, whose certificate was just revoked, that does not confirm its ID over RPC, or that
+// belongs to another cluster. A server that is new to the cluster is also refused if it protects the data less than the
+// others. For an incompatible server and for a missing setting, addServer logs the reason once and returns an unfitServerError.
 func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 	if !s.RPCAddr.IsValid() {
 		return nil
@@ -110,6 +116,12 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 	status, err := m.identify(ctx, s)
 	if err != nil {
 		return err
+	}
+	if status.Gossip != nil { // the tag in gossip may be out of date
+		s.Cluster = wire.ParseClusterIdentity(status.Gossip.Cluster)
+	}
+	if m.isForeign(s) {
+		return errOtherCluster
 	}
 	if !inRaftConfig {
 		if err := m.checkNewcomer(ctx, s, status); err != nil {
@@ -223,8 +235,8 @@ func (m *memberSync) incompatibility(s members.Member) string {
 	return ""
 }
 
-// checkNotInOtherCluster returns errOtherCluster if a server is in another cluster, judging by its Raft peers. Such a server must
-// not be added, because it would lose its data.
+// checkNotInOtherCluster returns errOtherCluster if a server is in another cluster, although its identity does not show that.
+// Such a server must not be added, because it would lose its data.
 func (m *memberSync) checkNotInOtherCluster(ctx context.Context, s members.Member) error {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
@@ -239,12 +251,20 @@ func (m *memberSync) checkNotInOtherCluster(ctx context.Context, s members.Membe
 	if len(peers) == 0 {
 		return nil // the server is new
 	}
-	wasInThisCluster := slices.ContainsFunc(peers, func(p string) bool { return slices.Contains(ownPeers, p) })
-	// A common peer suggests that this cluster has removed the server earlier. If the server does not announce this cluster's
-	// identity, more evidence is needed: its log must not be ahead of ours, and its peers must fit a removal.
-	if wasInThisCluster && m.mayBeForeign(s) {
-		var stats wire.RaftStats
-		if err := m.cfg.Call(ctx, s.RPCAddr.String(), wire.MethodStatusRaftStats, &wire.Empty{}, &stats); err != nil {
+	hasCommonPeer := slices.ContainsFunc(peers, func(p string) bool { return slices.Contains(ownPeers, p) })
+	hasOurIdentity := s.Cluster.Named() && s.Cluster.ID == m.state().Identity(nil).ID
+	lacksIdentity := s.Cluster == wire.NoCluster || m.mayBeForeign(s)
+	wasInThisCluster := hasCommonPeer
+	switch {
+	case hasOurIdentity && !hasCommonPeer: // the other servers have new addresses, or were replaced
+		stats, err := m.askRaftStats(ctx, s.RPCAddr.String())
+		if err != nil {
+			return err
+		}
+		wasInThisCluster = !m.isInCopyOfCluster(s.RPCAddr.String(), peers, stats)
+	case lacksIdentity && hasCommonPeer: // its log must not be ahead of ours, and its peers must fit a removal
+		stats, err := m.askRaftStats(ctx, s.RPCAddr.String())
+		if err != nil {
 			return err
 		}
 		wasInThisCluster = stats.LastIndex <= m.cfg.Raft.LastIndex() && couldBeFormerServer(s.RPCAddr.String(), peers, ownPeers)
@@ -253,6 +273,14 @@ func (m *memberSync) checkNotInOtherCluster(ctx context.Context, s members.Membe
 		return nil
 	}
 	return fmt.Errorf("%w: %s", errOtherCluster, strings.Join(peers, ", "))
+}
+
+// isInCopyOfCluster reports whether the server at addr, which has this cluster's identity, has continued without this cluster.
+// That happens if peers.json starts a cluster from copied data directories. peers and stats are the answers of that server.
+func (m *memberSync) isInCopyOfCluster(addr string, peers []string, stats wire.RaftStats) bool {
+	isAlone := slices.Equal(peers, []string{addr})
+	hasNewerLog := cmp.Or(cmp.Compare(stats.LastTerm, m.cfg.Raft.LastTerm()), cmp.Compare(stats.LastIndex, m.cfg.Raft.LastIndex())) > 0
+	return isAlone || hasNewerLog || hasLeader(stats)
 }
 
 // couldBeFormerServer reports whether the server at addr could be a former server of this cluster. peers are the addresses in its
