@@ -356,6 +356,26 @@ func (m *memberSync) removeLeft(ctx context.Context, member members.Member) erro
 	return m.deregister(ctx, member.Name, "member left")
 }
 
+// deregisterForeign undoes registerAlive for a member that announces another cluster. The leader cannot ask a client agent, which
+// has no RPC port, so it may have registered the member before gossip brought that tag. A node with services, sessions or checks
+// of its own stays, because the member may return to this cluster.
+func (m *memberSync) deregisterForeign(ctx context.Context, member members.Member) error {
+	s, e := m.state(), m.catalogEntryOf(member.Name)
+	if e.health == nil || !e.belongsTo(member) {
+		return nil
+	}
+	if from := s.Identity(nil).From; from == member.Cluster.ID || from == wire.FromUnknown {
+		return nil // this cluster has restored a snapshot, and the member may be about to follow
+	}
+	_, services := s.NodeServices(nil, member.Name)
+	_, checks := s.NodeChecks(nil, member.Name)
+	_, sessions := s.NodeSessions(nil, member.Name)
+	if services == nil || len(services.Services) > 0 || len(checks) > 1 || len(sessions) > 0 {
+		return nil
+	}
+	return m.deregister(ctx, member.Name, "it belongs to another cluster")
+}
+
 func (l *Leader) deregister(ctx context.Context, node, reason string) error {
 	if _, n := l.state().Node(nil, node); n == nil {
 		return nil

@@ -249,7 +249,7 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 		if member.Role == members.RoleServer {
 			m.refuseForeign(member, errOtherCluster)
 		}
-		return true
+		return m.deregisterForeign(ctx, member) == nil
 	}
 	if !member.Alive() {
 		m.addErrors.Delete(member.Name)

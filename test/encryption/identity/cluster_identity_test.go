@@ -120,9 +120,13 @@ func TestReinstalledServer(t *testing.T) {
 		harness.AwaitOutput(t, client, 2, "There are two clusters: s1 is not", "health")
 		harness.AwaitOutput(t, second, 2, "There are two clusters: s2 and s3 are not", "health")
 		// The client may register its node there before gossip tells it of the change. Only a leader adds the check serfHealth.
-		if checks, err := second.Get("/v1/health/state/any"); err != nil || strings.Count(string(checks), `"serfHealth"`) != 1 {
-			t.Errorf("the members in the catalog of the second cluster: %s, %v", checks, err)
-		}
+		harness.Await(t, "the second cluster to have only its own member", func() error {
+			checks, err := second.Get("/v1/health/state/any")
+			if err == nil && strings.Count(string(checks), `"serfHealth"`) != 1 {
+				err = fmt.Errorf("its checks are %s", checks)
+			}
+			return err
+		})
 		hasKeyA(t, second, "second")
 
 		client.Kill()
