@@ -20,13 +20,25 @@ type conflicts struct {
 // NotifyConflict implements memberlist.ConflictDelegate. memberlist holds its lock during
 // the call, so it must neither wait nor call memberlist.
 func (c *conflicts) NotifyConflict(known, other *memberlist.Node) {
-	if known.Name == c.pool.cfg.name() && c.pool.joined.longAgo() {
+	switch {
+	case known.Name != c.pool.cfg.name():
+		c.pool.moves.noteConflict(known, other)
+		c.ConflictDelegate.NotifyConflict(known, other)
+	case hasID(other.Meta, c.pool.cfg.NodeID) && !c.pool.joined.longAgo():
+		// The other node may be this agent before its restart. announceMove finds out whether it still runs.
+	default:
+		c.contestName(other)
+	}
+}
+
+// contestName handles another machine that has the name of this node.
+func (c *conflicts) contestName(other *memberlist.Node) {
+	if c.pool.joined.longAgo() {
 		c.pool.warn("name", "another machine uses the name of this agent: if it is yours, give it another node_name",
-			"name", known.Name, "addr", other.Address())
+			"name", other.Name, "addr", other.Address())
 		return
 	}
-	c.pool.moves.noteConflict(known, other)
-	c.ConflictDelegate.NotifyConflict(known, other)
+	c.ConflictDelegate.NotifyConflict(&memberlist.Node{Name: other.Name}, other) // Serf reads only the name of the local node
 }
 
 // joinTime records when a pool first had other members. If two machines have the same name, the machine that joins

@@ -96,7 +96,7 @@ func TestWithdrawn(t *testing.T) {
 // defaultTimers returns config with the timers of a real pool.
 func defaultTimers(name string, server bool) Config {
 	c, _ := config(name, keyA)
-	c.Timers = Timers{}
+	c.Timers, c.queryTimeoutMult = Timers{}, 0
 	if server {
 		c.Server, c.Tags["role"], c.Tags["port"] = true, "consul", "8300"
 	}
@@ -109,60 +109,120 @@ func isAliveAt(p *Pool, name string, addr netip.AddrPort) bool {
 	})
 }
 
-// A server restarts with another address, while the others have it as alive, as suspect, as failed or as left.
-func TestAServerMoves(t *testing.T) {
+func hasStopped(p *Pool) bool { return p.serf().State() == serf.SerfShutdown }
+
+// A member restarts with another address, while the others have it as alive, as suspect, as failed or as left.
+func TestAMemberMoves(t *testing.T) {
 	t.Parallel()
-	for _, tc := range []struct {
-		off     time.Duration
-		removed bool
-	}{{0, false}, {3 * time.Second, false}, {15 * time.Second, false}, {15 * time.Second, true}} {
-		t.Run(fmt.Sprintf("%+v", tc), func(t *testing.T) {
+	for _, role := range []string{"server", "WAN server", "client", "plaintext client"} {
+		for state, probesOff := range map[string]time.Duration{"alive": 0, "suspect": 3, "failed": 15, "removed": 15, "left": 0} {
+			t.Run(role+"/"+state, func(t *testing.T) {
+				simulate(t, func(t *testing.T) { testMove(t, role, state, probesOff) })
+			})
+		}
+	}
+}
+
+func testMove(t *testing.T, role, state string, probesOff time.Duration) {
+	configOf := func(name string, server bool) Config {
+		c := defaultTimers(name, server || role == "WAN server")
+		switch role {
+		case "WAN server":
+			c.Kind = WAN
+		case "plaintext client":
+			c.Keyring.Key = nil
+		}
+		return c
+	}
+	var others []*Pool
+	c := configOf("mover", role == "server")
+	mover := open(t, c)
+	probe := mover.memberlistConfig.ProbeInterval
+	for i := range 4 {
+		others = append(others, open(t, configOf(fmt.Sprint("member-", i), i < 2)))
+		join(t, others[i], mover)
+	}
+	time.Sleep(5 * probe)
+	if state == "left" {
+		if err := mover.Leave(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	mover.Shutdown()
+	time.Sleep(probesOff * probe)
+	if state == "removed" {
+		if err := others[0].ForceLeave(c.name(), false); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.Bind = netip.AddrPortFrom(newIP(), 8301)
+	mover = open(t, c)
+	if n, failed := mover.Join(t.Context(), []string{others[0].cfg.Bind.String()}); n != 1 {
+		t.Fatal(failed)
+	}
+	time.Sleep(4 * probe) // less than it takes to notice a failure
+	for _, p := range others {
+		if !isAliveAt(p, c.name(), c.Bind) {
+			t.Errorf("%s has %v", p.cfg.Node, p.MembersNamed(c.name()))
+		}
+	}
+	time.Sleep(mover.serf().DefaultQueryTimeout()) // a vote about the name would be over
+	if hasStopped(mover) {
+		t.Error("the member has given up its name")
+	}
+}
+
+// A member advertises another address of its machine, so it still answers at the old one.
+func TestAMemberAdvertisesAnotherAddress(t *testing.T) {
+	t.Parallel()
+	for _, server := range []bool{false, true} {
+		t.Run(fmt.Sprint("server ", server), func(t *testing.T) {
 			simulate(t, func(t *testing.T) {
-				var others []*Pool
-				c := defaultTimers("mover", true)
-				mover := open(t, c)
-				for i := range 4 {
-					others = append(others, open(t, defaultTimers(fmt.Sprint("member-", i), i < 2)))
-					join(t, others[i], mover)
-				}
-				time.Sleep(5 * time.Second)
+				network := newSimulated()
+				ca, c := defaultTimers("a", true), defaultTimers("mover", server)
+				ca.Network, c.Network = network, network
+				p, mover := open(t, ca), open(t, c)
+				join(t, mover, p)
 				mover.Shutdown()
-				time.Sleep(tc.off)
-				if tc.removed {
-					if err := others[0].ForceLeave("mover", false); err != nil {
-						t.Fatal(err)
-					}
-				}
-				c.Bind = netip.AddrPortFrom(newIP(), 8301)
-				if n, failed := open(t, c).Join(t.Context(), []string{others[0].cfg.Bind.String()}); n != 1 {
-					t.Fatal(failed)
-				}
-				time.Sleep(4 * time.Second) // less than it takes to notice a failure
-				for _, p := range others {
-					if !isAliveAt(p, "mover", c.Bind) {
-						t.Errorf("%s has %v", p.cfg.Node, p.Members())
-					}
+				c.Advertise = netip.AddrPortFrom(newIP(), 8301)
+				mover = open(t, c)
+				network.mu.Lock()
+				network.hosts[c.Advertise] = network.hosts[c.Bind]
+				network.mu.Unlock()
+				join(t, mover, p)
+				time.Sleep(2 * mover.serf().DefaultQueryTimeout())
+				if hasStopped(mover) || !isAliveAt(p, "mover", c.Advertise) {
+					t.Errorf("it has stopped: %t; the members are %v", hasStopped(mover), p.Members())
 				}
 			})
 		})
 	}
 }
 
-// A copy of a server's machine has its name and its node ID.
-func TestACopyDoesNotDisplaceAServer(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		c := defaultTimers("b", true)
-		p, original := open(t, defaultTimers("a", true)), open(t, c)
-		join(t, original, p)
-		c.Bind = netip.AddrPortFrom(newIP(), 8301)
-		open(t, c).Join(t.Context(), []string{p.cfg.Bind.String()})
-		for range 10 {
-			time.Sleep(time.Second)
-			if !isAliveAt(p, "b", original.cfg.Bind) {
-				t.Fatalf("the members are %v", p.Members())
-			}
-		}
-	})
+// A copy of a machine has its name and its node ID. The copy of a client stops.
+func TestACopyDoesNotDisplaceAMember(t *testing.T) {
+	t.Parallel()
+	for _, server := range []bool{false, true} {
+		t.Run(fmt.Sprint("server ", server), func(t *testing.T) {
+			simulate(t, func(t *testing.T) {
+				c := defaultTimers("b", server)
+				p, original := open(t, defaultTimers("a", true)), open(t, c)
+				join(t, original, p)
+				c.Bind = netip.AddrPortFrom(newIP(), 8301)
+				clone := open(t, c)
+				clone.Join(t.Context(), []string{p.cfg.Bind.String()})
+				for range 10 {
+					time.Sleep(time.Second)
+					if !isAliveAt(p, "b", original.cfg.Bind) {
+						t.Fatalf("the members are %v", p.Members())
+					}
+				}
+				if hasStopped(original) || hasStopped(clone) == server {
+					t.Errorf("the original has stopped: %t, the copy: %t", hasStopped(original), hasStopped(clone))
+				}
+			})
+		})
+	}
 }
 
 func TestAnotherMachineWaitsForTheName(t *testing.T) {

@@ -44,7 +44,8 @@ type guard struct {
 func (p *Pool) interpose(conf *serf.Config) {
 	// Serf's messages pass the guard. Name conflicts pass the delegate of conflicts.go.
 	p.memberlistConfig.Delegate = &guard{Delegate: p.memberlistConfig.Delegate, pool: p}
-	p.memberlistConfig.Conflict = &conflicts{p.memberlistConfig.Conflict, p}
+	p.conflicts = conflicts{p.memberlistConfig.Conflict, p}
+	p.memberlistConfig.Conflict = &p.conflicts
 	// memberlist's events pass localAddress, and then indexingDelegate.
 	p.serfEvents = p.memberlistConfig.Events
 	p.local.EventDelegate, p.local.name = indexingDelegate{p}, p.cfg.name()

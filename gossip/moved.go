@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -16,7 +17,7 @@ import (
 // memberlist refuses the new address until the member has failed at the old one. Two more delays would follow:
 //   - memberlist would reserve the member's name for a fixed time, even against the member itself. moveTracker does the
 //     reserving instead, and refuses only machines with another node ID.
-//   - The other members would learn the new address only in a regular push/pull. So a server that has moved declares its
+//   - The other members would learn the new address only in a regular push/pull. So a member that has moved declares its
 //     old address failed, and repeats its new address until the other members have it: see announceMove.
 
 // reclaimTime is how long the name of a failed member is reserved for its node ID.
@@ -86,11 +87,14 @@ func (p *Pool) followMove(name string, newAddr netip.AddrPort) {
 	}
 }
 
-// noteOwnEntry is called for each entry of a member list that a peer has sent. If the entry has this server at another
+// noteOwnEntry is called for each entry of a member list that a peer has sent. If the entry has this node at another
 // address, noteOwnEntry wakes announceMove.
 func (p *Pool) noteOwnEntry(s pushState) {
-	if !p.cfg.Server || s.Name != p.cfg.name() {
+	if s.Name != p.cfg.name() {
 		return
+	}
+	if !p.cfg.Server && s.State == int(memberlist.StateLeft) {
+		return // the usual restart of a client: memberlist accepts any address after a leave
 	}
 	if nodeAddr(s.Addr, s.Port) != p.advertised && hasID(s.Meta, p.cfg.NodeID) {
 		select {
@@ -100,16 +104,21 @@ func (p *Pool) noteOwnEntry(s pushState) {
 	}
 }
 
-// Limits of announceMove, in probe intervals.
+// Limits of announceMove.
 const (
 	settledRounds = 5  // it pauses after so many rounds in a row in which no member had the old address
 	moveRounds    = 60 // it gives up after so many rounds in total: a clone of this machine may run at the other address
+	// entriesPerProbe is how many entries of its member list a client sends per probe interval, on average. Many clients may move
+	// at once, so they wait between their rounds in a large pool.
+	entriesPerProbe = 200
 )
 
-// announceMove repeats the address of this server while other members have an old one. Each round takes one probe interval. It
-// declares the old address failed if no agent answers there, does a push/pull, and broadcasts this node's entry again.
-// announceMove returns when the pool stops, when this node leaves, or after moveRounds rounds.
+// announceMove repeats the address of this node while other members have an old one. Each round takes one probe interval. It
+// declares the old address failed, does a push/pull, and broadcasts this node's entry again. If a clone answers at the old address,
+// the round reports a name conflict instead of a failure. announceMove returns when the pool stops, when this node leaves, or after
+// moveRounds rounds.
 func (p *Pool) announceMove() {
+	interval := p.memberlistConfig.ProbeInterval
 	for rounds := 0; rounds < moveRounds; {
 		var oldEntry pushState
 		select {
@@ -118,21 +127,22 @@ func (p *Pool) announceMove() {
 		case oldEntry = <-p.outdatedEntries:
 		}
 		for settled := 0; settled < settledRounds && rounds < moveRounds; rounds++ {
-			roundOver := time.After(p.memberlistConfig.ProbeInterval)
-			isVacant := !p.Answers(Member{Name: oldEntry.Name, Addr: oldEntry.Addr, Port: oldEntry.Port})
-			select {
-			case <-p.stop:
-				return
-			case <-roundOver:
-			}
-			if p.Leaving() {
+			roundOver := time.Now().Add(interval)
+			old := Member{Name: oldEntry.Name, Addr: oldEntry.Addr, Port: oldEntry.Port}
+			cloneAnswers := !p.listensAt(addrPort(&old)) && p.Answers(old)
+			if !p.staysFor(time.Until(roundOver)) {
 				return
 			}
-			if isVacant {
+			if cloneAnswers {
+				p.conflicts.contestName(&memberlist.Node{Name: old.Name, Addr: old.Addr, Port: old.Port})
+			} else {
 				p.declareFailed(oldEntry)
 			}
 			p.pushPull(withoutJoinIntent)
 			p.local.write(p.updateNode)
+			if !p.cfg.Server && !p.staysFor(interval*time.Duration(p.NumAlive()/entriesPerProbe)) {
+				return
+			}
 			select {
 			case oldEntry = <-p.outdatedEntries:
 				settled = 0
@@ -143,24 +153,50 @@ func (p *Pool) announceMove() {
 	}
 }
 
+// staysFor waits for d, and reports whether this node is still in the pool. It returns at once when the pool stops.
+func (p *Pool) staysFor(d time.Duration) bool {
+	select {
+	case <-p.Done():
+	case <-time.After(d):
+	}
+	return p.serf().State() == serf.SerfAlive
+}
+
+// listensAt reports whether this pool's own sockets receive what is sent to addr.
+func (p *Pool) listensAt(addr netip.AddrPort) bool {
+	if addr.Port() != p.link.self.Port() {
+		return false
+	}
+	if bound := p.cfg.Bind.Addr().Unmap(); !bound.IsUnspecified() {
+		return addr.Addr() == bound
+	}
+	own, _ := net.InterfaceAddrs() // after an error, only loopback counts
+	return addr.Addr().IsLoopback() || slices.ContainsFunc(own, func(a net.Addr) bool {
+		network, ok := a.(*net.IPNet)
+		return ok && network.IP.Equal(addr.Addr().AsSlice())
+	})
+}
+
 // deadMsg is memberlist's message that a member has failed.
 type deadMsg struct {
 	Incarnation uint32
 	Node        string
 }
 
-// declareFailed tells members that this server has failed at its old address. Each member could need half a minute to
+// declareFailed tells members that this node has failed at its old address. Each member could need half a minute to
 // detect that itself.
 //
-// The message has only a name and an incarnation, so it could also mark the server's new entry as failed. To prevent that,
+// The message has only a name and an incarnation, so it could also mark the node's new entry as failed. To prevent that,
 // declareFailed first hands the message to the local memberlist, which refutes it by raising this node's incarnation.
 func (p *Pool) declareFailed(old pushState) {
 	msg := message(msgDead, deadMsg{old.Incarnation, old.Name})
 	others := p.otherLiveMembers()
+	servers := slices.DeleteFunc(slices.Clone(others), func(m Member) bool { return !isServer(m) })
+	others = append(servers, slices.DeleteFunc(others, isServer)...) // the servers come first, because they keep the catalog
 	sendUnlessClosed(p.link, p.link.packets, &memberlist.Packet{Buf: msg, From: net.UDPAddrFromAddrPort(p.advertised), Timestamp: time.Now()})
 	for _, m := range others[:min(len(others), maxDirectRecipients)] {
 		if _, err := p.link.WriteTo(msg, addrPort(&m).String()); err != nil {
-			p.log.Debug("could not tell a member that this server has moved", "member", m.Name, "error", err)
+			p.log.Debug("could not tell a member that this agent has moved", "member", m.Name, "error", err)
 		}
 	}
 }

@@ -61,6 +61,7 @@ type Pool struct {
 	feed       indexFeed                // carries Serf's events to index
 	accepted   acceptedCache            // what each live member has announced
 	serfEvents memberlist.EventDelegate // Serf's own delegate
+	conflicts  conflicts                // wraps Serf's delegate for name conflicts
 
 	started          atomic.Pointer[serf.Serf] // nil until Serf has started
 	memberlistConfig *memberlist.Config        // includes the delegates that Serf has set
@@ -89,7 +90,7 @@ type Pool struct {
 
 	moves           moveTracker    // refuses a machine that takes over the name of a recently failed member
 	advertised      netip.AddrPort // where other members reach this node
-	outdatedEntries chan pushState // entries of other members' lists that have this server at another address
+	outdatedEntries chan pushState // entries of other members' lists that have this node at another address
 
 	loops    sync.WaitGroup // the pool's goroutines; after Open, only they may start more, because Shutdown waits for them
 	stop     chan struct{}  // closed by Shutdown
@@ -154,9 +155,8 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	if cfg.Simulation == nil { // a simulation loses no announcements of members, so it needs no extra push/pulls
 		p.loops.Go(p.pushPullAfterJoins)
 	}
-	if cfg.Server {
-		p.loops.Go(p.announceMove)
-	} else {
+	p.loops.Go(p.announceMove)
+	if !cfg.Server {
 		p.loops.Go(p.seekServers)
 	}
 	primary, _ := p.Fingerprints()
