@@ -12,6 +12,7 @@ import (
 	"lictor/agent/identity"
 	"lictor/agent/members"
 	"lictor/internal/atomicfile"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -49,6 +50,9 @@ func (a *Agent) followHomeCluster() {
 	announcedCluster := stored.Cluster
 	warnOfForeignServers := a.foreignServersWarner()
 	a.lifecycle.Every(time.Minute, a.directory.Changed(), func() {
+		if a.knowsOnlyForeignServers() && sleep.For(a.lifecycle.ctx, members.SettleTime) {
+			a.directory.Refresh() // the agent may have been moved to their cluster
+		}
 		current := a.home.Memory()
 		if current.Cluster != announcedCluster {
 			if announcedCluster != "" {

@@ -2,6 +2,7 @@ package members
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -13,8 +14,8 @@ import (
 
 // Home chooses the cluster whose servers an agent calls, if the gossip of a datacenter has servers of several clusters. That
 // happens when a reinstalled server bootstraps a new cluster during a partition. The agent stays with its home cluster, even while
-// all servers of that cluster are down. It switches only to a cluster that has the home cluster's data, or if the home cluster's
-// servers are permanently gone.
+// all servers of that cluster are down. It switches only to a cluster that has the home cluster's data, if the home cluster's
+// servers are permanently gone, or if gossip has no trace of them.
 //
 // In this file, a server "answers" if gossip has it as alive or leaving. Choosing "from scratch" means taking the largest
 // cluster, regardless of earlier choices.
@@ -28,9 +29,10 @@ type Home struct {
 	// remote is set if the Home is for another datacenter. A remote cluster also counts as gone once gossip has reaped its servers.
 	remote bool
 
-	mu       sync.Mutex // guards the fields below
-	memory   HomeMemory
-	chosenAt time.Time // when a cluster was last chosen from scratch; see settleTime
+	mu             sync.Mutex // guards the fields below
+	memory         HomeMemory
+	chosenAt       time.Time // when a cluster was last chosen from scratch; see SettleTime
+	elsewhereSince time.Time // since when HomeMemory.isElsewhere has been true; zero while it is false
 }
 
 // HomeMemory is the state of a Home that has to survive a restart.
@@ -40,6 +42,8 @@ type HomeMemory struct {
 	// Before is the ID of the previous home cluster, if the agent has switched away without proof that it is gone. The agent
 	// returns to that cluster if it comes back.
 	Before string `json:",omitempty"`
+	// Neighbors are the sorted IDs of the other clusters that were in gossip when Servers was recorded.
+	Neighbors []string `json:",omitempty"`
 }
 
 // HomeServer is a server of the cluster that an agent uses.
@@ -47,7 +51,7 @@ type HomeServer struct{ Name, ID, Addr string }
 
 // Equal reports whether two memories are the same.
 func (m HomeMemory) Equal(o HomeMemory) bool {
-	return m.Cluster == o.Cluster && m.Before == o.Before && slices.Equal(m.Servers, o.Servers)
+	return m.Cluster == o.Cluster && m.Before == o.Before && slices.Equal(m.Servers, o.Servers) && slices.Equal(m.Neighbors, o.Neighbors)
 }
 
 // NewHome returns a Home that continues from a stored state.
@@ -60,8 +64,10 @@ func (h *Home) Memory() HomeMemory {
 	return h.memory
 }
 
-// settleTime is how long a choice from scratch may still change, because gossip reports the members of a join one by one.
-const settleTime = time.Second
+// SettleTime is how long the list of servers may be incomplete, because gossip reports the members of a join one by one. A choice
+// from scratch may change for so long, and an agent waits so long for a trace of its home cluster. So if Choose refuses all live
+// servers, it has to be called again after SettleTime.
+const SettleTime = time.Second
 
 // Choose takes all servers of the datacenter in gossip, updates the choice of the home cluster, and returns the servers of that
 // cluster that answer. If there is no home cluster and no server has data yet, it returns all servers that answer.
@@ -71,9 +77,15 @@ func (h *Home) Choose(servers []Member) []Member {
 	live := filterMembers(servers, Member.Answers)
 	withData := filterMembers(live, func(s Member) bool { return s.Cluster != wire.NoCluster })
 	m := &h.memory
+	if len(withData) == 0 || !m.isElsewhere(servers) {
+		h.elsewhereSince = time.Time{}
+	} else if h.elsewhereSince.IsZero() {
+		h.elsewhereSince = time.Now()
+	}
+	hasMoved := !h.elsewhereSince.IsZero() && time.Since(h.elsewhereSince) >= SettleTime
 	fromScratch := true
 	if hasChosenBefore := len(m.Servers) > 0; hasChosenBefore {
-		fromScratch = m.updateCluster(servers, withData, h.remote)
+		fromScratch = m.updateCluster(servers, withData, h.remote || hasMoved)
 	}
 	if fromScratch && len(withData) == 0 {
 		*m = HomeMemory{}
@@ -82,8 +94,8 @@ func (h *Home) Choose(servers []Member) []Member {
 	if fromScratch {
 		h.chosenAt = time.Now()
 	}
-	// A choice from scratch takes the largest cluster, and is repeated at each call within settleTime.
-	if time.Since(h.chosenAt) < settleTime && len(withData) > 0 {
+	// A choice from scratch takes the largest cluster, and is repeated at each call within SettleTime.
+	if time.Since(h.chosenAt) < SettleTime && len(withData) > 0 {
 		*m = HomeMemory{Cluster: largestCluster(withData)}
 	}
 	return m.remember(servers)
@@ -101,12 +113,12 @@ func largestCluster(servers []Member) string {
 }
 
 // updateCluster changes m.Cluster if the agent has to move to another cluster. The list servers has all servers in gossip, and
-// liveServers has those that answer and have data. isRemote says that the servers are in another datacenter. updateCluster
-// returns true if the caller has to choose a cluster from scratch, because all servers of the home cluster were replaced or, in
-// another datacenter, reaped.
+// liveServers has those that answer and have data. With absentIsGone, a server that gossip does not know counts as gone.
+// updateCluster returns true if the caller has to choose a cluster from scratch, because all servers of the home cluster were
+// replaced or are absent.
 //
 // The cluster ID "" stands for servers that announce no ID: those of Consul, and those of an older release.
-func (m *HomeMemory) updateCluster(servers, liveServers []Member, isRemote bool) (fromScratch bool) {
+func (m *HomeMemory) updateCluster(servers, liveServers []Member, absentIsGone bool) (fromScratch bool) {
 	isUp := func(id string) bool {
 		return slices.ContainsFunc(liveServers, func(s Member) bool { return s.Cluster.ID == id })
 	}
@@ -131,8 +143,8 @@ func (m *HomeMemory) updateCluster(servers, liveServers []Member, isRemote bool)
 		return false
 	}
 	homeHasID := m.Cluster != ""
-	remoteLeftOrReaped := isRemote && len(m.homeServers(servers)) == 0
-	seemsGone := remoteLeftOrReaped || m.allServersMatch(servers, m.showsGone)
+	leftOrAbsent := absentIsGone && len(m.homeServers(servers)) == 0
+	seemsGone := leftOrAbsent || m.allServersMatch(servers, m.showsGone)
 	switch {
 	case homeHasID && isUp(""):
 		// The servers without an ID may be those of the home cluster.
@@ -142,11 +154,22 @@ func (m *HomeMemory) updateCluster(servers, liveServers []Member, isRemote bool)
 		return true
 	case homeHasID && len(liveServers) > 0 && seemsGone:
 		m.switchUntilHomeReturns(largestCluster(liveServers))
-	case isRemote && !slices.ContainsFunc(servers, m.isHomeServer):
-		// Gossip has reaped all servers of a remote home cluster.
+	case absentIsGone && !slices.ContainsFunc(servers, m.isHomeServer):
+		// Gossip knows no server of the home cluster.
 		return true
 	}
 	return false
+}
+
+// isElsewhere reports whether the agent has a home cluster of which the servers in gossip have no trace. A server with the name or
+// the address of a home server is a trace: it may have been reinstalled while the other home servers are down. So is a server
+// of a cluster that has shared its gossip with the home cluster.
+func (m *HomeMemory) isElsewhere(servers []Member) bool {
+	isTrace := func(s Member) bool {
+		return m.isHomeServer(s) || slices.Contains(m.Neighbors, s.Cluster.ID) ||
+			slices.ContainsFunc(m.Servers, func(remembered HomeServer) bool { return m.replaces(remembered, s) })
+	}
+	return len(m.Servers) > 0 && !slices.ContainsFunc(servers, isTrace)
 }
 
 // switchPermanently makes the cluster with this ID the home cluster, and forgets the previous one.
@@ -203,14 +226,20 @@ func (m *HomeMemory) homeServers(servers []Member) []Member {
 	return filterMembers(servers, func(s Member) bool { return m.isHomeServer(s) && s.Status != serf.StatusLeft })
 }
 
-// remember stores the servers of the home cluster, unless all are down. It returns those that answer.
+// remember stores the servers and the neighbors of the home cluster, unless all its servers are down. It returns those that answer.
 func (m *HomeMemory) remember(servers []Member) []Member {
 	own := m.homeServers(servers)
 	live := filterMembers(own, Member.Answers)
 	if len(live) == 0 {
 		return nil
 	}
-	m.Servers = nil
+	neighbors := map[string]bool{}
+	for _, s := range servers {
+		if !m.isHomeServer(s) && s.Cluster != wire.NoCluster {
+			neighbors[s.Cluster.ID] = true
+		}
+	}
+	m.Servers, m.Neighbors = nil, slices.Sorted(maps.Keys(neighbors))
 	for _, s := range own {
 		m.Servers = append(m.Servers, HomeServer{s.Name, s.ID, s.RPCAddr.String()})
 	}

@@ -40,7 +40,7 @@ var homeCases = map[string][]string{
 	"a server without data":          {"s1=A s2=A > s1 s2", "s1'=new s2=A > s2", "s1'=new s2=A:failed >", "s1'=A s2=A > s1 s2"},
 	"a second cluster":               {"s1=A s2=A > s1 s2", "s1'=B s2=A > s2", "s1'=B s2=A:failed >", "s1'=B > | s1", "s1'=B s2=A > s2"},
 	"one with the old node ID":       {"s1=A s2=A > s1 s2", "s1=B s2=A > s2", "s1=B s2=A:failed >"},
-	"a larger and older one":         {"s1=B > s1", "s1=B s2=A s3=A > s1", "s1=B:failed s2=A s3=A >"},
+	"a larger and older one":         {"s1=B > s1", "s1=B s2=A s3=A > s1", "s1=B:failed s2=A s3=A >", "s2=A s3=A > | s2 s3"},
 	"one that was upgraded":          {"s1=A > s1", "s1=A s2=B,- > s1", "s1=A:failed s2=B,- >"},
 	"one beside Consul":              {"s1= s2= > s1 s2", "s1=B s2= > s2", "s1=B s2=:failed >", "s1=B s2=:left >", "s1=B s2= > s2"},
 	"one of an older release":        {"s1=A s2=A > s1 s2", "s1'= s2=A > s2"},
@@ -53,6 +53,10 @@ var homeCases = map[string][]string{
 	"all servers set up again":       {"s1=A s2=A > s1 s2", "s1'=B s2=A:failed >", "s1'=B s2'=B > s1 s2"},
 	"new names at the old addresses": {"s1=A > s1", "s1=A:failed t1=B > t1"},
 	"all servers have left":          {"s1=A > s1", "s1=A:left s2=B > s2", "s1=A s2=B > s1"},
+	"moved to another cluster":       {"s1=A s2=A > s1 s2", "s3=B > s3", "s1=A s3=B > s1"},
+	"moved away from Consul":         {"s1= s2= > s1 s2", "s3=B > s3"},
+	"moved twice":                    {"s1=A > s1", "s2=B > s2", "s3=C s4=D s5=D > s4 s5"},
+	"a second one at an old address": {"s1=A s2=A > s1 s2", "t1=B > | t1"},
 	"peers.json":                     {"s1=A s2=A s3=A > s1 s2 s3", ">", "s3=A > s3"},
 	"an upgrade or a takeover":       {"s1= s2= s3= > s1 s2 s3", "s1=A,- s2= s3=:failed > s1 s2", "s1=A,- s2=A,- s3= > s1 s2 s3"},
 	"an upgrade by new machines":     {"s1= > s1", "s1= s2=A,- > s1", "s1=:failed s2=A,- > s2"},
@@ -97,6 +101,8 @@ func followSteps(t *testing.T, steps []string, agent string) {
 		}
 		gossip = gossipOf(says, "dc1")
 		d.Refresh()
+		time.Sleep(members.SettleTime)
+		d.Refresh()
 		var got []string
 		for _, s := range cfg.Router.Servers("dc1") {
 			got = append(got, s.Name)
@@ -129,4 +135,24 @@ func TestFirstChoiceWaitsForTheWholeJoin(t *testing.T) {
 			t.Errorf("the cluster is %q", got)
 		}
 	})
+}
+
+// A restarted client may hear of another cluster's server a moment before it hears of its own.
+func TestMoveWaitsForTheWholeJoin(t *testing.T) {
+	for _, own := range []string{"s1=A", "s1="} {
+		synctest.Test(t, func(t *testing.T) {
+			h := &members.Home{}
+			h.Choose(members.Servers(gossipOf(own, "dc1")))
+			h = members.NewHome(h.Memory())
+			h.Choose(nil)
+			time.Sleep(time.Minute)
+			for _, says := range []string{"s2=B", "s2=B s3=B", "s2=B s3=B " + own} {
+				for _, s := range h.Choose(members.Servers(gossipOf(says, "dc1"))) {
+					if s.Name != "s1" {
+						t.Errorf("at %q it calls %s", says, s.Name)
+					}
+				}
+			}
+		})
+	}
 }
