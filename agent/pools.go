@@ -110,6 +110,8 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 		}
 		if kind == gossip.WAN { // a client that becomes a server has only the keys of the LAN pool
 			pc.Keyring.Others = append(pc.Keyring.Others, filepath.Join(dir, "serf", "local.keyring"))
+		} else { // one file is enough, because an agent does not start without its LAN pool
+			pc.HadKeyPath = filepath.Join(dir, "gossip-encrypted")
 		}
 	}
 	return pc

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"errors"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -73,5 +74,56 @@ func TestOtherDatacenterIsKnownAfterARestart(t *testing.T) {
 	n.restart()
 	if known := n.server().Security.Plan.GossipDatacenters(); !slices.Equal(known, []string{"dc2"}) {
 		t.Errorf("after the restart it knows %q", known)
+	}
+}
+
+// The folder serf is in memory, and a reboot empties it. An agent that had a gossip key does not start in plaintext by itself.
+func TestGossipKeyIsRememberedWithoutTheSerfFolder(t *testing.T) {
+	t.Parallel()
+	withKey := keys{"encrypt": testKey}
+	for name, tc := range map[string]struct {
+		server bool
+		first  keys
+		then   func(*node)
+	}{
+		"server":            {server: true, first: withKey},
+		"client":            {first: withKey},
+		"no keyring file":   {first: keys{"encrypt": testKey, "disable_keyring_file": true}},
+		"key from a reload": {then: func(n *node) { n.reloads(withKey) }},
+		"data of an older release": {first: withKey, then: func(n *node) {
+			os.Remove(n.path("data/gossip-encrypted"))
+			n.restart()
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := newNode(t, tc.server, tc.first)
+			if err := n.Start(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			if tc.then != nil {
+				tc.then(n)
+			}
+			n.Shutdown()
+			reboot := func(settings keys, want error) {
+				t.Helper()
+				if err := os.RemoveAll(n.path("data/serf")); err != nil {
+					t.Fatal(err)
+				}
+				n.put(settings)
+				n.build(n.load)
+				err := n.Start(t.Context())
+				if err == nil {
+					n.Shutdown()
+				}
+				if !errors.Is(err, want) {
+					t.Fatalf("the start with %v: %v, want %v", settings, err, want)
+				}
+			}
+			reboot(nil, gossip.ErrKeyMissing)
+			reboot(withKey, nil)
+			reboot(keys{"encrypt_allow_plaintext": true}, nil)
+			reboot(nil, nil)
+		})
 	}
 }

@@ -29,7 +29,7 @@ type Change struct {
 
 	before  *encryption // the pool's encryption before Apply; nil if Apply has changed nothing
 	applied *keys       // the keys after Apply
-	files   []savedFile // the keyring file and the marker file (see markerPath) before Apply, if Apply has written them
+	files   []savedFile // the files of Config.persist before Apply, if Apply has written them
 	// For Undo: the configured key before Apply, and whether the keys were untried, in memory and according to the marker file.
 	oldConfiguredKey             []byte
 	wasUntried, wasMarkedUntried bool
@@ -151,7 +151,7 @@ func (c *Change) apply() error {
 	}
 	c.wasUntried, c.wasMarkedUntried = p.link.untried.Load(), p.markedUntried
 	if next.keys != before.keys {
-		files, err := saveFiles(p.cfg.Keyring.Path, p.cfg.markerPath())
+		files, err := saveFiles(p.cfg.Keyring.Path, p.cfg.markerPath(), p.cfg.HadKeyPath)
 		if err != nil {
 			return err
 		}

@@ -51,6 +51,9 @@ type Config struct {
 	// LeavePropagateDelay is how long Leave waits for the message to reach the other members; 0: 3 s.
 	LeavePropagateDelay time.Duration
 	Keyring             KeyringConfig
+	// HadKeyPath is a file that exists while the pool has a key, and keeps the pool from starting without one. It belongs outside
+	// the folder of the keyring, which may be in memory. "": no such file.
+	HadKeyPath string
 	// KeyOf returns the fingerprint of the gossip key that a member announces in its tags, or "" if it announces none.
 	// The value is not verified. KeyOf may be nil.
 	KeyOf func(Member) string

@@ -71,6 +71,26 @@ func (c Config) readMarker() (string, error) {
 	return strings.TrimSpace(string(b)), nil
 }
 
+// hadKey reports whether the file at HadKeyPath exists, or may exist.
+func (c Config) hadKey() bool {
+	_, err := os.Lstat(c.HadKeyPath)
+	return c.HadKeyPath != "" && !errors.Is(err, fs.ErrNotExist)
+}
+
+// setHadKey creates or removes the file at HadKeyPath.
+func (c Config) setHadKey(hasKey bool) error {
+	if c.HadKeyPath == "" || c.hadKey() == hasKey {
+		return nil
+	}
+	if !hasKey {
+		return removeFile(c.HadKeyPath)
+	}
+	if err := atomicfile.Write(c.HadKeyPath, []byte("This agent does not start without a gossip key.\n"), 0o600); err != nil {
+		return fmt.Errorf("write %s: %w", c.HadKeyPath, err)
+	}
+	return nil
+}
+
 // loadKeys returns the keys that the pool starts with, nil for none, and whether they are untried. It writes nothing.
 func (c Config) loadKeys(log hclog.Logger) (_ *keys, untried bool, err error) {
 	k := c.Keyring
@@ -139,6 +159,8 @@ func (c Config) loadKeysFromDisk(log hclog.Logger) (_ *keys, untried bool, err e
 		keyEvidence = markErr.Error()
 	case mark != "" && mark != markPlaintext:
 		keyEvidence = fmt.Sprintf("%s says that this node had one (fingerprint %.16q)", c.markerPath(), mark)
+	case c.hadKey():
+		keyEvidence = c.HadKeyPath + " says that this node had one"
 	}
 	hadKey := keyEvidence != ""
 	switch {
@@ -228,13 +250,16 @@ func (k KeyringConfig) stored() (*keys, error) {
 	return newKeys(raw...), nil
 }
 
-// persist writes the keyring file, unless the file has the same keys already, and then the marker file.
+// persist updates the file at HadKeyPath, the keyring file unless it has the same keys already, and then the marker file.
 //
-// If keys is nil, the keyring file is never changed. The marker file is then changed only with allowPlaintext: it gets
+// If keys is nil, the keyring file is never changed. The other two are then changed only with allowPlaintext. The marker gets
 // markPlaintext if a keyring file exists, and is removed if none exists.
 func (c Config) persist(keys *keys, untried, allowPlaintext bool) error {
 	if keys == nil && !allowPlaintext {
 		return nil
+	}
+	if err := c.setHadKey(keys != nil); err != nil {
+		return err
 	}
 	stored, err := c.Keyring.stored()
 	switch {

@@ -120,9 +120,9 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	var files []savedFile // the files that persist may write; they are restored after an error
 	switch {
 	case keys != nil:
-		files, err = saveFiles(cfg.Keyring.Path, cfg.markerPath())
+		files, err = saveFiles(cfg.Keyring.Path, cfg.markerPath(), cfg.HadKeyPath)
 	case cfg.Keyring.AllowPlaintext:
-		files, _ = saveFiles(cfg.markerPath()) // AllowPlaintext also overrides a marker that cannot be read
+		files, _ = saveFiles(cfg.markerPath(), cfg.HadKeyPath) // AllowPlaintext also overrides a marker that cannot be read
 	}
 	if err != nil {
 		return nil, err
