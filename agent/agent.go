@@ -17,7 +17,6 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/config"
-	"lictor/agent/config/discover"
 	"lictor/agent/config/discover/clouds"
 	"lictor/agent/encryption"
 	"lictor/agent/encryption/proof"
@@ -361,26 +360,5 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.lifecycle.Go("router", a.router.Run)
 	if cfg.RunTime.AutoReload && a.load != nil {
 		a.lifecycle.Every(autoReloadEvery, nil, a.autoReload(time.Now))
-	}
-}
-
-// startJoining starts retry_join for both pools, and the flooding of this datacenter's servers into the WAN pool.
-func (a *Agent) startJoining(cfg *config.Config) {
-	j := cfg.Join
-	retry := func(name string, pool *gossip.Pool, queries []*discover.Query, o gossip.RetryOptions) {
-		if len(queries) > 0 {
-			o.Find = clouds.Find(queries, a.log.Named("discover"))
-		}
-		hasTargets := len(o.Addrs) > 0 || o.Find != nil
-		if pool != nil && hasTargets {
-			a.lifecycle.Go(name, func(ctx context.Context) error { return pool.RetryJoin(ctx, o) })
-		}
-	}
-	retry("retry_join", a.lan, j.CloudLAN, gossip.RetryOptions{
-		Addrs: j.RetryLAN, Interval: j.RetryIntervalLAN, Max: j.RetryMaxLAN, Tried: func() { a.triedJoin.Store(true) },
-	})
-	retry("retry_join_wan", a.wan, j.CloudWAN, gossip.RetryOptions{Addrs: j.RetryWAN, Interval: j.RetryIntervalWAN, Max: j.RetryMaxWAN})
-	if a.wan != nil {
-		a.lifecycle.Go("WAN flood", func(ctx context.Context) error { return gossip.Flood(ctx, a.lan, a.wan) })
 	}
 }

@@ -97,13 +97,16 @@ type RetryOptions struct {
 }
 
 // candidates returns the addresses for one round: those of o.Addrs, and up to maxFound random ones from o.Find. It removes this
-// agent from the found addresses, because joining itself would look like a success. If Find fails, candidates returns the error
-// together with the addresses that it has.
+// agent from the found addresses, because joining itself would look like a success. If Find fails, candidates logs the error,
+// and returns it together with the addresses that it has.
 func (p *Pool) candidates(ctx context.Context, o RetryOptions) ([]string, error) {
 	if o.Find == nil {
 		return o.Addrs, nil
 	}
 	found, err := o.Find(ctx)
+	if err != nil && ctx.Err() == nil {
+		p.log.Warn("could not look for addresses to join", "pool", p.cfg.Kind.String(), "error", err)
+	}
 	self := p.LocalMember()
 	port := strconv.Itoa(int(self.Port))
 	others := slices.DeleteFunc(slices.Clone(found), func(addr string) bool {
@@ -145,9 +148,6 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 			return nil // other members have found this agent
 		}
 		addrs, err := p.candidates(ctx, o)
-		if err != nil && ctx.Err() == nil {
-			p.log.Warn("could not look for addresses to join", "pool", p.cfg.Kind.String(), "error", err)
-		}
 		n, failed := p.Join(ctx, addrs)
 		if ctx.Err() != nil {
 			return nil
@@ -168,11 +168,7 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 			failures++
 		}
 		level := failureStreak.Failed()
-		for _, f := range failed {
-			if p.allowJoinFailureLog(f) {
-				p.log.Log(joinLevel(f.Err, level), "join failed", "pool", p.cfg.Kind.String(), "addr", f.Addr, "error", f.Err)
-			}
-		}
+		p.logJoinFailures(failed, level)
 		if o.Max > 0 && failures >= o.Max {
 			return fmt.Errorf("no address could be joined in %s", plural.Count(failures, "round"))
 		}
@@ -185,6 +181,34 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 		}
 		if !sleep.For(ctx, pause) {
 			return nil
+		}
+	}
+}
+
+// StayJoined calls RetryJoin, and then tries the addresses again at each interval in which lacksServers returns true, until ctx is
+// done. A name or a cloud may lead to new servers by then. Only a few members of the pool try in each interval, because one
+// success is enough for all. o.Max limits only the first join.
+func (p *Pool) StayJoined(ctx context.Context, o RetryOptions, lacksServers func() bool) error {
+	if err := p.RetryJoin(ctx, o); err != nil {
+		return err
+	}
+	for sleep.For(ctx, o.Interval) {
+		if p.Leaving() || !p.inRandomSample(seekers) || !lacksServers() {
+			continue
+		}
+		addrs, _ := p.candidates(ctx, o) // it has logged the error
+		if _, failed := p.Join(ctx, addrs); ctx.Err() == nil && !p.Leaving() {
+			p.logJoinFailures(failed, hclog.Debug)
+		}
+	}
+	return nil
+}
+
+// logJoinFailures logs the failed joins of one round.
+func (p *Pool) logJoinFailures(failed []AddrError, noAnswerLevel hclog.Level) {
+	for _, f := range failed {
+		if p.allowJoinFailureLog(f) {
+			p.log.Log(joinLevel(f.Err, noAnswerLevel), "join failed", "pool", p.cfg.Kind.String(), "addr", f.Addr, "error", f.Err)
 		}
 	}
 }

@@ -1,7 +1,9 @@
 package gossip
 
 import (
+	"context"
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -33,6 +35,38 @@ func TestClientFindsAServerThatKnowsNobody(t *testing.T) {
 			if got := status(client, c.Node); got != serf.StatusAlive {
 				t.Fatalf("the client sees %s as %v", c.Node, got)
 			}
+		}
+	})
+}
+
+// After the first join, members ask for addresses only while they lack servers. Only a few do so, and none gives up.
+func TestFewMembersLookForServersAgain(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		const clients, rounds, interval = 12, 40, 100 * time.Millisecond
+		server := open(t, defaultTimers("server", true))
+		var lookups atomic.Int32
+		var lacksServers atomic.Bool
+		o := RetryOptions{Interval: interval, Max: 1, Find: func(context.Context) ([]string, error) {
+			lookups.Add(1)
+			return []string{server.cfg.Bind.String()}, nil
+		}}
+		for i := range clients {
+			p := open(t, defaultTimers(fmt.Sprint("client-", i), false))
+			go func() {
+				if err := p.StayJoined(t.Context(), o, lacksServers.Load); err != nil {
+					t.Error(err)
+				}
+			}()
+		}
+		time.Sleep(rounds * interval)
+		if n := lookups.Swap(0); n != clients {
+			t.Errorf("%d lookups while the server runs", n)
+		}
+		server.Shutdown()
+		lacksServers.Store(true)
+		time.Sleep(rounds * interval)
+		if n := lookups.Load(); n < rounds || n > 2*seekers*rounds {
+			t.Errorf("%d lookups in %d rounds", n, rounds)
 		}
 	})
 }

@@ -1,0 +1,60 @@
+package agent
+
+import (
+	"context"
+
+	"lictor/agent/config"
+	"lictor/agent/config/discover"
+	"lictor/agent/config/discover/clouds"
+	"lictor/agent/members"
+	"lictor/gossip"
+	"lictor/rpc/wire"
+)
+
+// startJoining starts retry_join for both pools, and the flooding of this datacenter's servers into the WAN pool.
+func (a *Agent) startJoining(cfg *config.Config) {
+	j := cfg.Join
+	retry := func(name string, pool *gossip.Pool, lacksServers func() bool, queries []*discover.Query, o gossip.RetryOptions) {
+		if len(queries) > 0 {
+			o.Find = clouds.Find(queries, a.log.Named("discover"))
+		}
+		hasTargets := len(o.Addrs) > 0 || o.Find != nil
+		if pool != nil && hasTargets {
+			a.lifecycle.Go(name, func(ctx context.Context) error { return pool.StayJoined(ctx, o, lacksServers) })
+		}
+	}
+	retry("retry_join", a.lan, a.lacksLocalServers, j.CloudLAN, gossip.RetryOptions{
+		Addrs: j.RetryLAN, Interval: j.RetryIntervalLAN, Max: j.RetryMaxLAN, Tried: func() { a.triedJoin.Store(true) },
+	})
+	retry("retry_join_wan", a.wan, a.lacksRemoteServers, j.CloudWAN, gossip.RetryOptions{
+		Addrs: j.RetryWAN, Interval: j.RetryIntervalWAN, Max: j.RetryMaxWAN,
+	})
+	if a.wan != nil {
+		a.lifecycle.Go("WAN flood", func(ctx context.Context) error { return gossip.Flood(ctx, a.lan, a.wan) })
+	}
+}
+
+// lacksLocalServers reports whether a client agent has no server to call, or a server has no leader.
+func (a *Agent) lacksLocalServers() bool {
+	if !a.cfg.Load().Node.Server {
+		return a.servers.noneKnown()
+	}
+	var leader string
+	err := a.servers.Call(a.lifecycle.ctx, wire.MethodStatusLeader, &wire.DCSpecificRequest{}, &leader)
+	return err == nil && leader == ""
+}
+
+// lacksRemoteServers reports whether the WAN pool has no other datacenter, or one without a live server.
+func (a *Agent) lacksRemoteServers() bool {
+	isUp := map[string]bool{} // by datacenter
+	for _, s := range members.Servers(a.wan.ServerMembers()) {
+		isUp[s.Datacenter] = isUp[s.Datacenter] || s.Alive()
+	}
+	delete(isUp, a.cfg.Load().Node.Datacenter)
+	for _, up := range isUp {
+		if !up {
+			return true
+		}
+	}
+	return len(isUp) == 0
+}
