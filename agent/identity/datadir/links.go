@@ -16,7 +16,7 @@ import (
 
 // agentFiles are the files and directories that servers and clients keep in data_dir. An
 // agent ignores all others.
-var agentFiles = []string{"authority", "checks", lockName, "node-id", "raft", "serf", "server_metadata.json", "services"}
+var agentFiles = []string{"authority", "checks", "gossip-encrypted", lockName, "node-id", "raft", "serf", "server_metadata.json", "services"}
 
 // linkableFolders are the folders that an operator may put on another disk.
 var linkableFolders = []string{"authority", "checks", "checks/state", "raft", "raft/snapshots", "raft/wal", "serf", "services"}
