@@ -87,9 +87,10 @@ func (a *Agent) partsForServer() server.AgentParts {
 		TriedJoin: a.triedJoin.Load,
 		LAN:       a.lan, WAN: a.wan, Areas: a.areas, Directory: a.directory,
 		Tokens: a.access.slots, Resolver: a.access.resolver, Report: &a.access.report,
-		ManualCAs:       func() []byte { return identity.ManualCAs(a.identitySettings(), a.tls) },
-		RotateKeysEvery: func() time.Duration { return a.cfg.Load().Gossip.RotateInterval },
-		Encryption:      a.encryptionRows, EncryptionOf: a.encryptionRowsOf, LocalEncryption: a.localRow, VerifyEncryption: a.verifyEncryptionAsJSON,
+		StoredRevocations: func() []*wire.Revocation { return identity.StoredRevocations(a.identitySettings()) },
+		ManualCAs:         func() []byte { return identity.ManualCAs(a.identitySettings(), a.tls) },
+		RotateKeysEvery:   func() time.Duration { return a.cfg.Load().Gossip.RotateInterval },
+		Encryption:        a.encryptionRows, EncryptionOf: a.encryptionRowsOf, LocalEncryption: a.localRow, VerifyEncryption: a.verifyEncryptionAsJSON,
 		Subscribe: a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announcer.retagSoon, CloseRefused: a.closeRefused,
 	}
 	if a.dev != nil {

@@ -52,12 +52,23 @@ func (c *catchUp) addrsWith(servers []enroll.Server) []string {
 // sources returns the servers at which a renewal may bring something new.
 func (c *catchUp) sources(found enroll.Findings) []enroll.Answer {
 	statement := found.Trust.Current
-	isBehind := c.cfg.isMember() && (c.statements.wasMisled.Load() || c.cfg.Self.HasOldCAs(statement) || c.missesGossipKey(statement))
 	witnesses := found.Witnesses()
+	isBehind := c.cfg.isMember() && (c.cfg.Self.HasOldCAs(statement) || c.differsFromAll(witnesses) || c.missesGossipKey(statement))
 	if len(witnesses) == 0 {
 		return c.sourcesWithoutStatement(found.Answers, isBehind)
 	}
 	return slices.DeleteFunc(witnesses, func(a enroll.Answer) bool { return !isBehind && !c.isLaterStep(a.Step) })
+}
+
+// differsFromAll reports whether the witnesses hand out other CAs or revocations than the agent has. It may have its files from a thief.
+func (c *catchUp) differsFromAll(witnesses []enroll.Answer) bool {
+	var theirs []string
+	for _, a := range witnesses {
+		if a.MemberTrust != "" {
+			theirs = append(theirs, a.MemberTrust)
+		}
+	}
+	return len(theirs) > 0 && !slices.Contains(theirs, c.cfg.Self.StoredTrust())
 }
 
 func (c *catchUp) missesGossipKey(statement *roster.Statement) bool {
@@ -72,7 +83,7 @@ func (c *catchUp) isLaterStep(step wire.SecureStep) bool {
 // stored, or nil. takeKeys gets each answer, and reports whether its gossip keys were new.
 func (c *catchUp) renew(ctx context.Context, found enroll.Findings, takeKeys func(*wire.Membership) (bool, error)) (_ *wire.Membership, err error) {
 	self, statement := c.cfg.Self, found.Trust.Current
-	hadOldCAs := self.HasOldCAs(statement)
+	before := self.StoredTrust()
 	for _, source := range c.sources(found) {
 		servers := serversWithoutRetry(c.cfg, sayNothing)
 		servers.Find = func(context.Context) ([]enroll.Server, error) { return []enroll.Server{{Addr: source.Addr}}, nil }
@@ -81,7 +92,7 @@ func (c *catchUp) renew(ctx context.Context, found enroll.Findings, takeKeys fun
 			continue
 		}
 		hasNewKeys, err := takeKeys(m)
-		if c.statements.wasMisled.Swap(false) || hadOldCAs || hasNewKeys || c.isLaterStep(m.Step) || err != nil {
+		if self.StoredTrust() != before || hasNewKeys || c.isLaterStep(m.Step) || err != nil {
 			return m, err
 		}
 	}

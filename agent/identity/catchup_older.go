@@ -17,7 +17,8 @@ func (c *catchUp) sourcesWithoutStatement(answers []enroll.Answer, isBehind bool
 	return slices.DeleteFunc(slices.Clone(answers), func(a enroll.Answer) bool {
 		hidesStep := wire.LacksMethod(a.Err) && c.cfg.mayMissSteps()
 		mayHaveNews := isBehind || c.metOtherKey || hidesStep || c.isLaterStep(a.Step)
-		return !a.IsTarget || !mayHaveNews
+		hasAnswered := a.Err == nil || wire.LacksMethod(a.Err)
+		return !hasAnswered || !mayHaveNews
 	})
 }
 

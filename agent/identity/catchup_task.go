@@ -62,7 +62,7 @@ func (t *catchUpTask) run(ctx context.Context) {
 	metOtherKey := cfg.isMember() && k.cfg.LAN.MetOtherKey(t.keysSince)
 	// While the key changes, the statement may come before the agent's turn.
 	missesKey := cfg.isMember() && trust.Current.MissesGossipKey(k.cfg.LAN.Fingerprints()) && (metOtherKey || !k.keyChanges.Load())
-	mustAsk := t.isCutOff(now) || missesKey || k.statements.wasMisled.Load() || t.doubtsFork(trust, now)
+	mustAsk := t.isCutOff(now) || missesKey || k.statements.inDoubt.Load() || t.doubtsFork(trust, now)
 	if !mustAsk && !metOtherKey {
 		t.unreached, t.turn = nil, turn{}
 		return
@@ -140,6 +140,9 @@ func (k *Keeper) catchUp(ctx context.Context, addrs []string, metOtherKey bool) 
 	found, err := c.survey(surveyCtx, addrs)
 	if err == nil {
 		err = k.renewIfBehind(ctx, c, found)
+	}
+	if err == nil && len(found.Witnesses()) > 0 {
+		k.statements.inDoubt.Store(false)
 	}
 	return found.Unreached(), err
 }

@@ -97,7 +97,9 @@ func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (
 	fingerprints := strings.NewReplacer(
 		"old", authority.Trust(conf.Trust(), nil), "revoked", authority.Trust(conf.Trust(), revoked), "+", " ",
 	)
+	issuedAt := time.Now()
 	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(time.Until(issuedAt)) // the simulated clock starts before the certificate
 		var log strings.Builder
 		conns := rpc.NewPool(rpc.PoolConfig{})
 		defer conns.Close()
@@ -129,4 +131,22 @@ func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (
 		renewals = strings.Count(log.String(), "could not renew")
 	})
 	return renewals
+}
+
+// A certificate from a time when the clock was ahead is replaced at once.
+func TestRenewalAfterTheClockWasSetBack(t *testing.T) {
+	t.Parallel()
+	cfg, lan, issuedAt := startIssuer(t, nil).newMember(t), lonePool(t), time.Now()
+	for setBack, want := range map[time.Duration]int32{0: 0, tlsutil.Backdate / 2: 0, 96 * time.Hour: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			time.Sleep(time.Until(issuedAt) - setBack)
+			server := &failingServer{err: wire.ErrNoLeader}
+			renew := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, Server: server, Log: hclog.NewNullLogger()}).newRenewalTask()
+			renew(t.Context())
+			renew(t.Context())
+			if got := server.renewals.Load(); got != want {
+				t.Errorf("set back by %s: %d renewals, want %d", setBack, got, want)
+			}
+		})
+	}
 }

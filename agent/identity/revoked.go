@@ -149,3 +149,12 @@ func ApplyStoredRevocations(cfg *Settings, conf *tlsutil.Configurator, log hclog
 	}
 	conf.RefuseRevoked(authority.Revoked(list, cfg.Self.Datacenter, cfg.Self.Domain))
 }
+
+// StoredRevocations returns the revocations in the data directory of a member, or nil.
+func StoredRevocations(cfg *Settings) []*wire.Revocation {
+	if !cfg.isMember() {
+		return nil
+	}
+	list, _ := cfg.Self.Revoked() // the next renewal replaces a damaged file
+	return list
+}

@@ -22,7 +22,8 @@ type statements struct {
 	mu    sync.Mutex    // guards the fields below, and the file
 	trust *roster.Trust // nil if the file must be read
 
-	wasMisled atomic.Bool // the agent's other files may be from a thief: see roster.Trust.Follow
+	// inDoubt means that the agent must catch up: its files may be from a thief, or its server has a statement that nobody has signed.
+	inDoubt atomic.Bool
 }
 
 func (s *statements) get(self enroll.Agent) roster.Trust {
@@ -54,7 +55,7 @@ func (s *statements) advance(self enroll.Agent, from, next roster.Trust, wasMisl
 	}
 	s.trust = &next
 	if wasMisled {
-		s.wasMisled.Store(true)
+		s.inDoubt.Store(true)
 	}
 	return nil
 }
@@ -84,7 +85,12 @@ func (k *Keeper) followRoster(reply *wire.SecurePlanReply) (askAgain bool) {
 	}
 	self := k.cfg.Settings().Self
 	trust := k.statements.get(self)
-	next, wasMisled := trust.Follow(roster.Offer{Statements: reply.Statements, FromServer: true})
+	// An ordinary connection may still accept a stolen CA, so its peer vouches only where nobody can sign. A server reads its own state.
+	isVouched := k.cfg.Server != nil || trust.Current == nil || len(trust.Current.Servers) == 0
+	next, wasMisled := trust.Follow(roster.Offer{Statements: reply.Statements, FromServer: isVouched})
+	if ifVouched, _ := next.Follow(roster.Offer{Statements: reply.Statements, FromServer: true}); !ifVouched.Equal(next) {
+		k.statements.inDoubt.Store(true)
+	}
 	if err := k.statements.advance(self, trust, next, wasMisled); err != nil {
 		k.log.Warn("this agent may need a join token if it is off while a server is evicted", "error", err)
 		return false

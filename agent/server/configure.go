@@ -58,6 +58,8 @@ type AgentParts struct {
 
 	// DevCA is the CA of an agent with -dev, and nil otherwise.
 	DevCA *authority.Authority
+	// StoredRevocations returns the revocations that came with the last certificate of the agent. It may be nil.
+	StoredRevocations func() []*wire.Revocation
 	// The next six functions are described in security.Settings.
 	ManualCAs        func() []byte
 	RotateKeysEvery  func() time.Duration

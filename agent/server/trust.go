@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -22,6 +23,11 @@ func (s *Server) refuseRevoked() stateConsumer {
 	appliedID := ""
 	return func(store *state.Store, ws state.WatchSet) error {
 		list := s.Revocations(store, ws)
+		if s.cfg.StoredRevocations != nil && !s.Raft.CaughtUp() {
+			// A server that was off gets the revocations before its start, but the log only some time after it can forward calls.
+			list = slices.Concat(s.cfg.StoredRevocations(), list)
+			addTimer(ws)
+		}
 		listID := authority.RevocationsID(list)
 		if listID == appliedID { // a watch can fire although the list is unchanged, as after a restore
 			return nil
@@ -39,6 +45,13 @@ func (s *Server) refuseRevoked() stateConsumer {
 
 // askRevocationsEvery is how often a server that lags behind the leader asks another server for the revocations.
 const askRevocationsEvery = time.Second
+
+// addTimer makes ws fire after askRevocationsEvery.
+func addTimer(ws state.WatchSet) {
+	due := make(chan struct{})
+	time.AfterFunc(askRevocationsEvery, func() { close(due) })
+	ws.Add(due)
+}
 
 // Revocations returns the revocations that this server must enforce, and adds watches to ws that fire when the result may have
 // changed. The result is normally the list in store.
@@ -58,10 +71,7 @@ func (m *Methods) Revocations(store *state.Store, ws state.WatchSet) []*wire.Rev
 	}
 	relayed := m.relayedPlan.Load()
 	if relayed != nil || hasRelay {
-		// The state of another server cannot be watched, so a timer makes the caller ask again.
-		due := make(chan struct{})
-		time.AfterFunc(askRevocationsEvery, func() { close(due) })
-		ws.Add(due)
+		addTimer(ws) // the state of another server cannot be watched
 	}
 	if relayed != nil {
 		return relayed.Revoked
@@ -98,6 +108,7 @@ func (s *Server) trustDatacenters() stateConsumer {
 			s.cfg.Log.Error("could not use the CAs of the other datacenters", "error", err)
 			return nil
 		}
+		s.cfg.Conns.Recheck() // outgoing connections: an evicted server of another datacenter must get no further calls
 		s.Recheck()
 		return nil
 	}

@@ -27,6 +27,9 @@ type RosterRow struct {
 	IPs      []net.IP `json:",omitempty"`
 	// Since is the join time in the member's certificates. Agents of older releases apply revocations by that time.
 	Since time.Time
+	// HasOtherKeys means that the member has got a certificate for another key, as after a rollback to an older release. Only CertName links
+	// such keys to the member.
+	HasOtherKeys bool `json:",omitempty"`
 
 	// AwaySince is the age of the roster (see state.Store.RosterAge) at which the leader first missed the member, or 0.
 	AwaySince time.Duration `json:",omitempty"`
@@ -99,6 +102,8 @@ type StatementsReply struct {
 	// The fields below are not signed. They only tell a member whether a renewal at this server is of use.
 
 	Step SecureStep
+	// MemberTrust is the fingerprint of the CAs and revocations that a renewal brings. It is "" until the server has applied its log.
+	MemberTrust string
 	// Outdated means that the server has other CAs or another gossip key than its newest statement names. It may have missed the key,
 	// or the leader runs an older release, and publishes no statements.
 	Outdated bool

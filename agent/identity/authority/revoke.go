@@ -30,7 +30,7 @@ func RevocationsID(revoked []*wire.Revocation) string {
 		lines = append(lines, fmt.Sprintf("%q %d", wire.Fold(r.Node), r.Time.UnixNano()))
 	}
 	slices.Sort(lines)
-	return strings.Join(lines, "\n")
+	return strings.Join(slices.Compact(lines), "\n")
 }
 
 // RevocationsFingerprint is a short form of RevocationsID. It is never "".
@@ -47,7 +47,9 @@ func RevocationsFingerprint(revoked []*wire.Revocation) string {
 func Revoked(list []*wire.Revocation, dc, domain string) func(*x509.Certificate) bool {
 	times, keys := make(map[string]time.Time, len(list)), map[string]bool{}
 	for _, r := range list {
-		times[wire.Fold(r.Node)] = r.Time
+		if name := wire.Fold(r.Node); r.Time.After(times[name]) {
+			times[name] = r.Time
+		}
 		for _, key := range r.Keys {
 			keys[key] = true
 		}

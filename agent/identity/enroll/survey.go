@@ -106,6 +106,9 @@ func (s Survey) Run(ctx context.Context, trust roster.Trust) Findings {
 			}
 		}
 		next, wasMisled := before.Follow(offers...)
+		if found.isConclusive() && len(next.Forks) > 0 && next.Forks[0].At == before.Current { // one server against a majority
+			return found
+		}
 		found.Trust, found.WasMisled = next, found.WasMisled || wasMisled
 		if next.Equal(before) || found.isConclusive() || ctx.Err() != nil {
 			return found
@@ -118,6 +121,9 @@ func (s Survey) Run(ctx context.Context, trust roster.Trust) Findings {
 func (s Survey) askAll(ctx context.Context, trust roster.Trust) (answers []Answer) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	if trust.Current != nil && len(trust.Current.Servers) > 0 {
+		s.CAs = nil // they may be from a thief, and the statement has the CAs of these servers
+	}
 	addrs := slices.Compact(slices.Sorted(slices.Values(s.Addrs)))
 	target, known, arrivals := s.TargetFor(trust.Current), trust.Known(), make(chan Answer, len(addrs))
 	for _, addr := range addrs {

@@ -72,6 +72,22 @@ func (a Agent) HasOldCAs(statement *roster.Statement) bool {
 	return statement.Outdates(roster.Fingerprints(string(text)))
 }
 
+// StoredTrust returns the fingerprint of the stored certificate's issuer, CAs and revocations: see authority.Trust. Damaged files give a
+// fingerprint that no server has.
+func (a Agent) StoredTrust() string {
+	own, _ := a.readCertificates(certName)
+	cas, _ := a.roots()
+	revoked, _ := a.Revoked()
+	var t tlsutil.Trust
+	for _, ca := range cas {
+		t.CAs = append(t.CAs, tlsutil.FingerprintOf(ca))
+		if len(own) > 0 && own[0].CheckSignatureFrom(ca) == nil {
+			t.Signer = tlsutil.FingerprintOf(ca)
+		}
+	}
+	return authority.Trust(t, revoked)
+}
+
 // Enlist asks for a row in the roster, or brings the row up to date. A client that was a server then deletes the private keys of the CAs.
 // It must not do that earlier, because the row has to record that the machine has had them.
 func (a Agent) Enlist(ctx context.Context, servers Servers) error {

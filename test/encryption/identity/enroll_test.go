@@ -83,8 +83,8 @@ func TestJoinWithToken(t *testing.T) {
 		if text := a.Log().Since(mark); strings.Contains(text, "Joined datacenter") {
 			t.Errorf("%s joined again:\n%s", a.Name, text)
 		}
+		harness.Must(t, c.WaitMembers()) // otherwise Serf can tell the next agent of the leave after the return
 	}
-	harness.Must(t, c.WaitMembers())
 
 	// A token for a client is refused to a server, which says why and what to do.
 	s3 := c.AddServer("s3")

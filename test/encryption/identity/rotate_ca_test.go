@@ -141,8 +141,7 @@ func TestRotateCACompletely(t *testing.T) {
 	harness.Must(t, client.Start("-join-token="+harness.JoinToken(t, c, s)))
 	harness.Must(t, c.WaitMembers())
 	harness.AwaitVoters(t, s, 3)
-	stolen, err := os.ReadFile(filepath.Join(client.DataDir(), "authority", "member.pem"))
-	harness.Must(t, err)
+	old := steal(t, c, client, "")
 
 	programs := load.Start(t, c.Agents()...)
 	if r := rotate(t, c, s); r.Code != 0 {
@@ -154,12 +153,13 @@ func TestRotateCACompletely(t *testing.T) {
 		t.Errorf("finish: %+v", r)
 	}
 	harness.Await(t, "the old certificate to be refused", func() error {
-		if renewStolen(t, s, stolen) == nil {
-			return errors.New("it was renewed")
+		if old.callWith(old.member, s) == nil {
+			return errors.New("it is accepted")
 		}
 		return nil
 	})
 	programs.Stop()
+	harness.Must(t, renewStolen(t, s, old.member)) // the member's key counts until the member is evicted
 
 	for _, a := range c.Agents() {
 		_, err := a.Stop(syscall.SIGTERM)

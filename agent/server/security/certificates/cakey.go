@@ -96,6 +96,8 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 			previousCA = root
 			ws.WatchCtx(ctx)
 			continue
+		case !iss.cfg.Consensus.CaughtUp(): // the state may have an old CA, whose key would overwrite that of the new one
+			pause = keyRetryFirst / 4
 		case !iss.calls.HasCertificate(): // the other servers would refuse; a reload may bring a certificate
 			pause = keyRetryMax
 		case iss.cfg.Authority.HasStandby(root.ID) && !iss.trustsAny(olderCAs):

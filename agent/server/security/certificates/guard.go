@@ -54,21 +54,49 @@ func (iss *Issuer) checkServerKey(peer rpc.Peer) error {
 	return iss.checkRosterOpen()
 }
 
-// guardedMethods lists the methods that hand out a certificate, or something that leads to one. They refuse all remote callers while the
-// roster is closed, because an honest server may be forwarding the thief's call.
-var guardedMethods = []string{
-	wire.MethodAuthorityJoin, wire.MethodAuthorityCreateToken, wire.MethodRosterWrite,
-	wire.MethodAuthorityUseCA, wire.MethodAuthorityRotateCA, wire.MethodAuthorityDropOldCAs,
-	wire.MethodAutoEncryptSign, wire.MethodAutoConfigInitialConfiguration, wire.MethodConnectCASign,
-	wire.MethodSecureAdopt, wire.MethodSecureSet,
+// checkMemberKey returns an error if the roster is closed, and peer has no row.
+func (iss *Issuer) checkMemberKey(peer rpc.Peer) error {
+	if iss.memberRow(peer.Identity.KeyID) != nil {
+		return nil
+	}
+	return iss.checkRosterOpen()
 }
+
+// checkLateRow returns an error if a row from a certificate may be the thief's. The roster stays open while the eviction of a server waits for
+// agents to be upgraded. Such an agent is alive, has no row yet, and is in Raft if it is a server.
+func (iss *Issuer) checkLateRow(ctx context.Context, row wire.RosterRow) error {
+	if !slices.ContainsFunc(iss.cfg.State().Evictions(nil), func(e wire.Eviction) bool { return e.HadCAKey && !e.CAReplaced }) {
+		return nil
+	}
+	hasRow := slices.ContainsFunc(iss.MemberRows(), func(other *wire.RosterRow) bool { return wire.SameName(other.Node, row.Node) })
+	if hasRow || iss.liveMember(row.Node) == nil || row.Server != iss.isInRaft(ctx, row.Node) {
+		return errRosterClosed
+	}
+	return nil
+}
+
+// guardedMethods lists the methods that hand out a certificate, or something that leads to one. They refuse all remote callers while the
+// roster is closed, because an honest server may be forwarding the thief's call. Any server answers those in guardedAfterLog.
+var (
+	guardedMethods = []string{
+		wire.MethodAuthorityJoin, wire.MethodAuthorityCreateToken, wire.MethodRosterWrite, wire.MethodSecureSet,
+		wire.MethodAuthorityUseCA, wire.MethodAuthorityRotateCA, wire.MethodAuthorityDropOldCAs,
+	}
+	guardedAfterLog = []string{
+		wire.MethodAutoEncryptSign, wire.MethodAutoConfigInitialConfiguration, wire.MethodConnectCASign, wire.MethodSecureAdopt,
+	}
+)
 
 // GuardMethods adds the checks of this file to the methods, which must have been added before. These methods also refuse a connection that
 // was opened with a certificate from a CA that this server no longer trusts.
 func (iss *Issuer) GuardMethods() {
-	for _, name := range guardedMethods {
+	for _, name := range slices.Concat(guardedMethods, guardedAfterLog) {
 		iss.guard(name, func(rpc.Peer) error { return iss.checkRosterOpen() })
 	}
+	for _, name := range guardedAfterLog {
+		iss.calls.Change(name, iss.calls.AfterLog) // the log may close the roster
+	}
+	iss.guard(wire.MethodSecureGossipKey, iss.checkMemberKey)
 	iss.guard(wire.MethodAuthorityKey, iss.checkServerKey)
 	iss.guard(wire.MethodSecureEvict, iss.checkServerKey)
 }

@@ -1,6 +1,7 @@
 package certificates
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
@@ -36,7 +37,7 @@ func (iss *Issuer) renew(ctx context.Context, peer rpc.Peer, req *wire.RenewRequ
 	}
 	reply, row, err := iss.reissue(peer, req)
 	if err == nil {
-		err = iss.refuseClone(ctx, row, req.Node)
+		err = iss.updateRow(ctx, row, peer, req)
 	}
 	if err != nil {
 		iss.refusals.Log("renew its certificate", peer.IP().String(), err)
@@ -51,12 +52,15 @@ func (iss *Issuer) renew(ctx context.Context, peer rpc.Peer, req *wire.RenewRequ
 // leaderTimeout limits how long a renewal waits for the leader.
 const leaderTimeout = 2 * time.Second
 
-// refuseClone records node as the name of a member if its row has another one, and returns wire.ErrClone if the leader refuses that. A
-// renewal does not fail for lack of a leader. node is "" for an agent of an older release.
-func (iss *Issuer) refuseClone(ctx context.Context, row *wire.RosterRow, node string) error {
-	if node == "" || wire.SameName(node, row.Node) {
+// updateRow records what a renewal shows about a member: another name, or another key. It returns wire.ErrClone if the leader refuses the
+// name. A renewal does not fail for lack of a leader.
+func (iss *Issuer) updateRow(ctx context.Context, row *wire.RosterRow, peer rpc.Peer, req *wire.RenewRequest) error {
+	node, hasRow := cmp.Or(req.Node, row.Node), row.CreateIndex != 0
+	changesKey := hasRow && tlsutil.CheckKeyProof(peer.Presented, req.Request) != nil
+	if wire.SameName(node, row.Node) && !changesKey {
 		return nil
 	}
+	row.HasOtherKeys = changesKey
 	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
 	if err := iss.sendRow(ctx, row, &wire.EnlistRequest{Node: node}); errors.Is(err, wire.ErrClone) {
@@ -143,7 +147,7 @@ func (iss *Issuer) identify(peer rpc.Peer) (*wire.RosterRow, error) {
 // certificate needs no proof.
 func (iss *Issuer) identifyByCertificate(peer rpc.Peer) (_ tlsutil.Role, node string, _ error) {
 	cert, dc, domain := peer.Presented[0], iss.cfg.Datacenter, iss.cfg.Domain
-	if peer.Local {
+	if peer.Local && slices.Contains(cert.DNSNames, tlsutil.ServerName(dc, domain)) {
 		node = authority.IssuedName(cert, tlsutil.RoleServer, dc, domain)
 		if node == "" { // an older release may have issued it without a SPIFFE ID
 			node = authority.NameToKeep(cert, iss.cfg.LAN.LocalMember().Name, dc, domain)

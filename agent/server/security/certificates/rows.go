@@ -38,6 +38,12 @@ func (iss *Issuer) memberRow(key string) *wire.RosterRow {
 	return nil
 }
 
+// IsKeyOf reports whether the key with this ID is that of the member with a name.
+func (iss *Issuer) IsKeyOf(node, key string) bool {
+	row := iss.memberRow(key)
+	return row != nil && wire.SameName(row.Node, node)
+}
+
 // IsServerKey reports whether the key with this ID is that of a member that is a server.
 func (iss *Issuer) IsServerKey(key string) bool {
 	row := iss.memberRow(key)
@@ -70,13 +76,16 @@ func (iss *Issuer) Admit(ctx context.Context, keyHash [sha256.Size]byte, m autho
 		Key: hex.EncodeToString(keyHash[:]), Node: m.Node, CertName: m.Node, Server: m.Role == tlsutil.RoleServer, Token: token,
 		DNSNames: m.DNSNames, IPs: m.IPs, Since: m.Since,
 	}
-	if iss.memberRow(row.Key) != nil { // the agent has lost the first answer
-		return nil
+	if old := iss.memberRow(row.Key); old != nil {
+		if hasLostAnswer := old.Server == row.Server && old.CertName == row.CertName; hasLostAnswer {
+			return nil
+		}
+		row.Server, row.FormerCAs, row.OtherNames = row.Server || old.Server, old.FormerCAs, append(old.OtherNames, old.CertName)
 	}
 	return iss.addRow(ctx, row)
 }
 
-// addRow writes the row of a key that is not a member's.
+// addRow writes the row of a new member.
 func (iss *Issuer) addRow(ctx context.Context, row wire.RosterRow) error {
 	if _, revocations := iss.cfg.State().Revocations(nil); roster.IsRevoked(&row, revocations) {
 		return errKeyRevoked
@@ -125,6 +134,9 @@ func (iss *Issuer) writeRow(ctx context.Context, req *wire.WriteRowRequest, _ *w
 	if !iss.cfg.MayWriteNotes() {
 		return ErrNoRoster
 	}
+	if !req.Row.Server && !wire.SameName(req.Node, req.Row.CertName) && iss.isInRaft(ctx, req.Node) {
+		return wire.ErrNodeTaken // the eviction of this client would revoke that server
+	}
 	claim := roster.Claim{Node: req.Node}
 	if req.HasCAKey {
 		claim.HadCAs = iss.CAs()
@@ -135,8 +147,8 @@ func (iss *Issuer) writeRow(ctx context.Context, req *wire.WriteRowRequest, _ *w
 			req.Row.OtherNames, req.Row.FormerCAs = ended.OtherNames, ended.FormerCAs
 		}
 		row, refusal := roster.Update(req.Row, claim)
-		if refusal != nil {
-			return refusal
+		if err := cmp.Or(refusal, iss.checkLateRow(ctx, row)); err != nil {
+			return err
 		}
 		return iss.addRow(ctx, row)
 	}
@@ -144,12 +156,19 @@ func (iss *Issuer) writeRow(ctx context.Context, req *wire.WriteRowRequest, _ *w
 	var refusal error
 	err := iss.changeRow(ctx, known.Key, func(row wire.RosterRow) (_ wire.RosterRow, keep bool) {
 		row, refusal = roster.Update(row, claim)
+		row.HasOtherKeys = row.HasOtherKeys || req.Row.HasOtherKeys
 		return row, true
 	})
 	if refusal != nil && iss.logLimit.Allow("name", known.Key) {
 		iss.log.Warn("refused another name for a member", "member", known.Node, "name", call.Printable(req.Node), "reason", refusal)
 	}
 	return cmp.Or(refusal, err)
+}
+
+// isInRaft reports whether the Raft configuration has a server with this name.
+func (iss *Issuer) isInRaft(ctx context.Context, node string) bool {
+	servers, err := iss.cfg.RaftServers(ctx)
+	return err == nil && slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return wire.SameName(s.Node, node) })
 }
 
 // answers reports whether an agent with this name answers a ping. Gossip alone would list an agent that was killed a moment ago.

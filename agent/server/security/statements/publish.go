@@ -143,14 +143,17 @@ func (k *Keeper) facts(ctx context.Context, last *roster.Statement) (facts roste
 	return facts, nil
 }
 
-// voters returns the voters that have a row, each with the key that it names. A voter that does not answer keeps its key in last.
+// voters returns the voters that have a row, each with the key that it names. A voter keeps its key in last if it does not answer, or names
+// the key of another member.
 func (k *Keeper) voters(ctx context.Context, last *roster.Statement) (voters []wire.StatementServer, _ error) {
 	inRaft, err := k.cfg.RaftServers(ctx)
 	if err != nil {
 		return nil, err
 	}
 	var candidates []wire.StatementServer
+	names := map[string]string{}
 	for _, s := range inRaft {
+		names[s.ID] = s.Node
 		if s.Voter {
 			candidates = append(candidates, wire.StatementServer{ID: s.ID, Addr: s.Address, Key: last.KeyOf(s.ID)})
 		}
@@ -159,7 +162,10 @@ func (k *Keeper) voters(ctx context.Context, last *roster.Statement) (voters []w
 	isListed := map[string]bool{} // a key counts once, even if another server claims it too
 	for i, a := range k.askAll(ctx, candidates, wire.StatementRef{}) {
 		voter := candidates[i]
-		if a.err == nil || wire.LacksMethod(a.err) {
+		if wire.LacksMethod(a.err) { // it runs an older release again
+			continue
+		}
+		if a.err == nil && k.cfg.Certificates.IsKeyOf(names[voter.ID], tlsutil.KeyID(a.Key)) {
 			voter.Key = a.Key
 		}
 		if id := tlsutil.KeyID(voter.Key); !isListed[id] && k.cfg.Certificates.IsServerKey(id) {

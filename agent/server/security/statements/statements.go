@@ -91,6 +91,9 @@ func (k *Keeper) offer(_ context.Context, _ rpc.Peer, known *wire.KnownStatement
 		gossipKey, _ := k.cfg.LAN.Fingerprints()
 		reply.Outdated = newest.CAs != k.cfg.Plan.LocalCAs() || newest.GossipKey != gossipKey
 	}
+	if k.cfg.Consensus.CaughtUp() {
+		reply.MemberTrust = k.cfg.Certificates.MemberTrust()
+	}
 	_, reply.Statements = Missing(s, nil, *known)
 	if _, plan := s.SecurePlan(nil); plan.HasStep() {
 		reply.Step = plan.Step
