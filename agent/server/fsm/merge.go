@@ -269,7 +269,7 @@ func (m *merging) addSaved(obj any) error {
 	case *state.ConsulObject:
 		m.saved.readNote(o)
 		if state.IsInheritedRosterKey(o.MetadataKey()) && !m.metadataKeys[o.MetadataKey()] {
-			m.savedRoster = append(m.savedRoster, o)
+			m.savedRoster = append(m.savedRoster, o.AsOldest())
 		}
 		m.createdByConsul = m.createdByConsul || o.Kind == state.KindFederation
 		preventsRollback := m.mayRollBack && strings.HasPrefix(o.MetadataKey(), state.LictorPrefix)

@@ -96,7 +96,7 @@ func (e *Enforcer) evictHere(ctx context.Context, req *wire.EvictRequest, reply 
 		ws, s := state.NewWatchSet(), e.cfg.State()
 		trouble, open := e.evictions.troubleSince(request), s.Evictions(ws)
 		i := slices.IndexFunc(open, func(goal wire.Eviction) bool { return roster.HasName(goal.Names, req.Node) })
-		pendingKey, waitsForKey := errors.AsType[*pendingKeyError](trouble)
+		pending, waitsForAgents := errors.AsType[*pendingError](trouble)
 		switch finished := s.FinishedEviction(req.Node); {
 		case i < 0 && finished != nil:
 			*reply = e.resultOf(finished)
@@ -104,9 +104,9 @@ func (e *Enforcer) evictHere(ctx context.Context, req *wire.EvictRequest, reply 
 			return nil
 		case i < 0, !e.cfg.Consensus.IsLeader():
 			return wire.ErrNoLeader // makes AtLeader send the request to the next leader
-		case waitsForKey:
+		case waitsForAgents:
 			*reply = e.resultOf(&open[i])
-			reply.Keys = pendingKey.progress
+			reply.Keys, reply.OldCAs = cmp.Or(pending.keys, reply.Keys), pending.oldCAs
 			return nil
 		case trouble != nil:
 			// The cause is not wrapped: its kind could make callers retry, or believe that nothing was done.
@@ -132,14 +132,15 @@ func (e *Enforcer) addEviction(ctx context.Context, req *wire.EvictRequest) erro
 			return nil, err
 		}
 		isOpen := roster.HasName(roster.EvictedNames(open), req.Node)
-		if !isOpen && e.isStillEvicted(&goal) {
-			return open, nil
+		if isRepeated := !isOpen && len(goal.Keys) == 0 && !goal.HadCAKey && e.wasEvictedSinceJoin(req.Node); isRepeated {
+			return append(open, e.whatToRepeat(req)...), nil
 		}
 		if e.isOnlyServer(ctx, &goal) {
 			return nil, errEvictSelf
 		}
 		goal.Force = req.Force
 		goal.HadCAKey = goal.HadCAKey && e.cfg.Authority != nil // otherwise the cluster has no CA to replace
+		goal.Result.JoinTokens = e.tokensOn(&goal)
 		// If one of two servers is evicted and does not answer, nothing can be committed before it is out of Raft. The leader's loop tries
 		// again after an error, and reports it.
 		if !isOpen {
@@ -156,52 +157,31 @@ func (e *Enforcer) isOnlyServer(ctx context.Context, machine *wire.Eviction) boo
 	return len(servers) == 1 && chain != nil && slices.Contains(machine.Keys, tlsutil.KeyIDOf(chain[0]))
 }
 
-// isStillEvicted reports whether an eviction of a machine has finished, and the machine has got nothing new since.
-func (e *Enforcer) isStillEvicted(machine *wire.Eviction) bool {
-	s := e.cfg.State()
-	revocation := s.Revocation(machine.Node)
-	if s.FinishedEviction(machine.Node) == nil || revocation == nil || len(machine.Keys) > 0 || machine.HadCAKey {
-		return false
+// whatToRepeat returns the finished eviction of a machine that has got no key since, if a part of it must be done again.
+func (e *Enforcer) whatToRepeat(req *wire.EvictRequest) []wire.Eviction {
+	goal := e.cfg.State().FinishedEviction(req.Node)
+	goal.Node, goal.Names, goal.Force = req.Node, []string{req.Node}, req.Force // other machines may have its other names by now
+	isAliveWithoutRow := len(goal.Keys) == 0 && len(members.Live(e.cfg.MembersNamed(req.Node))) > 0
+	switch {
+	case e.Certificates.AcceptsHandMade(), isAliveWithoutRow: // it may have another certificate, and the gossip key
+		goal.Revoked, goal.NewKey, goal.KeyChanged = false, "", false
+	case len(goal.Result.OldCAs) == 0:
+		return nil
 	}
-	mayBeBackWithoutRow := e.hasRejoined(revocation) || e.Certificates.AcceptsHandMade() || len(members.Live(e.cfg.MembersNamed(machine.Node))) > 0
-	return !mayBeBackWithoutRow
+	return []wire.Eviction{*goal} // the last step looks again who accepts the stolen CA
 }
 
-// resultOf returns what an eviction has done, and which ways into the cluster are open for the machine now.
-func (e *Enforcer) resultOf(goal *wire.Eviction) wire.EvictReply {
-	r := goal.Result
-	r.Keys = cmp.Or(r.Keys, &wire.RotateKeysReply{})
-	r.KnowsAll = r.Server && e.cfg.Access.Enabled() // a server has the secrets of all ACL tokens
-	r.ByHand = e.Certificates.AcceptsHandMade()
-	wayIn := func(format string, args ...any) { r.WaysIn = append(r.WaysIn, fmt.Sprintf(format, args...)) }
-	if r.Known && !r.Server && !r.ByHand && len(goal.Keys) == 0 && len(e.tokensUsedBy(goal.Node)) == 0 {
-		wayIn("A certificate with another name, if its agent was renamed or copied. The cluster has no record of its key, as for agents of " +
-			"older releases. Evict the name with which it has joined, too")
-	}
+// tokensOn returns the IDs of the join tokens that a machine is likely to have, and that could admit it again. A token for many agents is
+// often kept on all machines, and a server can make any token.
+func (e *Enforcer) tokensOn(machine *wire.Eviction) (ids []string) {
 	for _, t := range e.Certificates.OpenTokens() {
-		if len(t.UsedBy) < t.Uses && t.CreateIndex <= goal.TokensIndex {
-			wayIn("The unused join token %s: lictor join-token revoke %[1]s", t.ID)
+		isForMany := t.Uses > 1 && t.Node == ""
+		isLikely := machine.HadCAKey || isForMany || roster.HasName(machine.Names, t.Node)
+		if isLikely && len(t.UsedBy) < t.Uses {
+			ids = append(ids, t.ID)
 		}
 	}
-	if e.cfg.AutoConfig != nil && !e.cfg.AutoConfig.BindsNode() {
-		wayIn("An intro token of auto_config, which works for any name: add a rule with ${node} to claim_assertions on all servers")
-	}
-	var shared []string
-	for _, name := range goal.Names {
-		shared = append(shared, e.cfg.Access.SharedNodeTokens(name)...)
-	}
-	if len(shared) > 0 && !r.KnowsAll {
-		wayIn("An agent token that other nodes can use too: %s. Give those a new one, then run lictor acl token delete",
-			listOf(slices.Compact(slices.Sorted(slices.Values(shared)))))
-	}
-	if _, plan := e.cfg.State().SecurePlan(nil); plan != nil {
-		for _, dc := range plan.Datacenters {
-			if roster.Overlap(roster.Fingerprints(dc.CAs), goal.StolenCAs) {
-				wayIn("The key of a CA that datacenter %s still uses: run lictor authority rotate there, and then with -finish", dc.Name)
-			}
-		}
-	}
-	return r
+	return ids
 }
 
 // mayEvict requires operator:write. It also requires keyring:write, because the cluster gets a new gossip key.

@@ -84,6 +84,7 @@ func (e *Enforcer) attemptEvictionStep(leaderCtx context.Context) {
 	open := e.cfg.State().Evictions(ws)
 	if len(open) == 0 {
 		ws.WatchCtx(ctx)
+		sleep.For(ctx, time.Second) // a command that has written a goal is about to end ctx, and must not interrupt the first step
 		return
 	}
 	inUse := e.secretsInUse(ctx, open)
@@ -141,7 +142,7 @@ func whatRemains(goal *wire.Eviction) string {
 	case !goal.KeyChanged:
 		return revoked + "the gossip key was not changed"
 	}
-	return revoked + "not all agents know that yet"
+	return revoked + "not all agents have followed yet"
 }
 
 // Problems returns a problem for each open eviction, if this server is the leader.

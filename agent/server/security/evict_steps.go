@@ -88,20 +88,15 @@ func (s *evictionStep) revokeOne(ctx context.Context, goal wire.Eviction) error 
 	if goal.HadCAKey && !sleep.For(ctx, drainWait) { // let the calls finish that the evicted server is forwarding
 		return ctx.Err()
 	}
-	// A token for many agents is often kept on all machines.
-	mayBeOnMachine := func(t *wire.JoinToken) bool {
-		isForMany := t.Uses > 1 && t.Node == ""
-		return t.CreateIndex <= goal.TokensIndex && (isForMany || roster.HasName(goal.Names, t.Node))
-	}
 	result := goal.Result
-	var err error
-	if result.JoinTokens, err = s.Certificates.RevokeTokens(ctx, mayBeOnMachine); err != nil {
+	if _, err := s.Certificates.RevokeTokens(ctx, func(t *wire.JoinToken) bool { return slices.Contains(result.JoinTokens, t.ID) }); err != nil {
 		return err
 	}
 	if err := s.revokeMachine(ctx, &goal); err != nil {
 		return err
 	}
 	s.term.announced.Delete(goal.Node)
+	result.TokensLeft = 0
 	for _, name := range goal.Names {
 		deleted, left, err := s.cfg.Access.DeleteNodeTokens(ctx, name)
 		if err != nil {
@@ -146,7 +141,7 @@ func (s *evictionStep) makeCA(ctx context.Context) error {
 		if err := s.awaitRows(ctx, s.isForced()); err != nil {
 			return err
 		}
-		if _, err := s.announceCA(ctx, stolenCA); err != nil {
+		if err := s.announceCA(ctx, stolenCA); err != nil {
 			return err
 		}
 	}
@@ -167,16 +162,16 @@ func (s *evictionStep) makeCA(ctx context.Context) error {
 
 // announceCA calls announceCAs. With a plan, the other datacenters learn a CA by themselves, so it is an error if one has not. Without a plan,
 // only their operators can add the CA, and the eviction does not wait for that.
-func (s *evictionStep) announceCA(ctx context.Context, ca *wire.CARoot) (refusers []string, err error) {
-	refusers, err = s.announceCAs(ctx, ca)
+func (s *evictionStep) announceCA(ctx context.Context, ca *wire.CARoot) error {
+	refusers, err := s.announceCAs(ctx, ca)
 	switch {
 	case s.isForced():
-		return refusers, nil
+		return nil
 	case len(refusers) > 0 && s.hasPlan():
-		return nil, fmt.Errorf("other datacenters do not know the new CA, and would refuse the servers of this one: %s. "+
+		return fmt.Errorf("other datacenters do not know the new CA, and would refuse the servers of this one: %s. "+
 			"If you can do without them, run the command with -force", strings.Join(refusers, ", "))
 	}
-	return refusers, err
+	return err
 }
 
 // awaitMembers waits for renewalsWait at most, until the live members that isRelevant selects are ready. It returns those that are not.
@@ -205,11 +200,10 @@ func (s *evictionStep) dropStolenCAs(ctx context.Context) error {
 	if _, err := s.awaitMembers(ctx, usesClusterCertificate, func(r *wire.EncryptionRow) string { return r.NeedsOldCA(s.inUse.Signer, stolen) }); err != nil {
 		return err
 	}
-	refusers, err := s.announceCA(ctx, newCA)
-	if err != nil {
+	if err := s.awaitKeyCopies(ctx); err != nil && !s.isForced() {
 		return err
 	}
-	if err := s.record(ctx, s.open, "", func(goal *wire.Eviction) { goal.Result.OldCAs = refusers }); err != nil {
+	if err := s.announceCA(ctx, newCA); err != nil {
 		return err
 	}
 	return s.keepOnlyCA(ctx, newCA)
@@ -243,7 +237,12 @@ func (s *evictionStep) closeStolenCAs(ctx context.Context) error {
 	if err := s.Plan.DropLeftBehind(ctx, func(state.LeftClient) bool { return true }); err != nil {
 		return err
 	}
-	return s.record(ctx, s.open, "", func(goal *wire.Eviction) { goal.Result.JoinTokens = append(goal.Result.JoinTokens, tokens...) })
+	return s.record(ctx, s.open, "", func(goal *wire.Eviction) {
+		goal.Result.JoinTokens = append(goal.Result.JoinTokens, tokens...)
+		if staysTrusted && goal.HadCAKey {
+			goal.StolenCAs = append(goal.StolenCAs, goal.NewCA)
+		}
+	})
 }
 
 func (s *evictionStep) makeGossipKey(ctx context.Context) error {
@@ -266,12 +265,18 @@ func (s *evictionStep) awaitKeyChange(ctx context.Context) *wire.RotateKeysReply
 	return s.Keys.AwaitChange(ctx)
 }
 
-// pendingKeyError means that the change of the gossip key waits for agents.
-type pendingKeyError struct{ progress *wire.RotateKeysReply }
+// pendingError means that the evictions wait only for agents. One of its fields is set.
+type pendingError struct {
+	keys   *wire.RotateKeysReply // the progress of the change of the gossip key
+	oldCAs []string              // see wire.EvictReply
+}
 
-func (e *pendingKeyError) Error() string {
+func (e *pendingError) Error() string {
+	if e.keys == nil {
+		return "the stolen CA still counts at " + listOf(e.oldCAs)
+	}
 	var waiting []string
-	for _, w := range e.progress.Waiting {
+	for _, w := range e.keys.Waiting {
 		waiting = append(waiting, fmt.Sprintf("%s (%s)", cmp.Or(w.Node, "datacenter "+w.Datacenter), w.Why))
 	}
 	return "the change of the gossip key waits for " + cmp.Or(listOf(waiting), "the agents")
@@ -282,86 +287,50 @@ func (s *evictionStep) awaitGossipKey(ctx context.Context) error {
 	case progress.Key != s.inUse.GossipKey: // another change has replaced ours, so the next step makes a new key
 		return nil
 	case progress.Phase != wire.KeysSettled:
-		return &pendingKeyError{progress}
+		return &pendingError{keys: progress}
 	default:
 		return s.record(ctx, s.open, "", func(goal *wire.Eviction) { goal.Result.Keys = progress })
 	}
 }
 
-// finish publishes the statement with which members that were off come back, completes the results, and closes the evictions.
-func (s *evictionStep) finish(ctx context.Context) error {
+// finish publishes the statement with which members that were off come back, and closes the evictions. One that is not forced stays open
+// while agents accept the stolen CA.
+func (s *evictionStep) finish(ctx context.Context) (pending error) {
 	if err := s.Statements.Publish(ctx); err != nil && !s.isForced() {
 		return err
 	}
-	var announcing sync.WaitGroup
-	defer announcing.Wait()
-	for _, goal := range s.open {
-		if err := s.completeResult(ctx, &goal); err != nil {
+	for _, goal := range slices.Backward(s.open) { // the older ones are more likely to be stuck
+		done := goal
+		s.nameMembers(&done)
+		if err := s.nameDependents(ctx, &done); err != nil {
 			return err
 		}
-		for _, name := range goal.Names {
-			announcing.Go(func() { s.announceLeave(name) })
-			if err := s.calls.WriteNotes(ctx, state.FinishedEvictionChange(name, &goal)); err != nil {
-				return err
-			}
+		if len(done.Result.OldCAs) > 0 && !done.Force {
+			pending = &pendingError{oldCAs: done.Result.OldCAs}
+		} else if err := s.close(ctx, goal, &done); err != nil {
+			return err
 		}
-		for _, key := range goal.Keys {
-			if err := s.Certificates.DeleteRow(ctx, key); err != nil {
-				return err
-			}
-		}
-		s.log.Info("shut out a machine", "node", goal.Node, "server", goal.Result.Server)
 	}
-	return s.changeEvictions(ctx, func(open []wire.Eviction) ([]wire.Eviction, error) {
-		return slices.DeleteFunc(open, func(goal wire.Eviction) bool { return isAmong(goal, s.open) }), nil
-	})
+	return pending
 }
 
-// completeResult adds the agents that the operator must know about to the result of an eviction.
-func (s *evictionStep) completeResult(ctx context.Context, goal *wire.Eviction) error {
-	r, rows := &goal.Result, s.Certificates.MemberRows()
-	away := s.Certificates.AwayKeys(rows)
-	for _, row := range rows {
-		if row.CreateIndex > goal.RosterIndex {
-			r.Admitted = append(r.Admitted, row.Node)
-		} else if goal.HadCAKey && away[row.Key] {
-			r.ComeBack = append(r.ComeBack, row.Node)
-		}
-	}
-	slices.Sort(r.Admitted)
-	slices.Sort(r.ComeBack)
-	if !goal.HadCAKey {
-		r.OldCAs = nil // they are about another eviction
-		return nil
-	}
-
-	accepts := acceptsOneOf(goal.StolenCAs)
-	if staysTrusted := roster.Overlap(s.Certificates.ConfiguredCAs(), goal.StolenCAs); staysTrusted {
-		rows = nil // the servers give that CA to all members, so waiting is of no use
-		goal.StolenCAs = append(slices.Clip(goal.StolenCAs), goal.NewCA)
-	} else {
-		late, err := s.awaitMembers(ctx, isAnyAgent, accepts)
-		if err != nil {
+// close replaces an open eviction by its finished form, and deletes the rows of the machine.
+func (s *evictionStep) close(ctx context.Context, goal wire.Eviction, done *wire.Eviction) error {
+	var announcing sync.WaitGroup
+	defer announcing.Wait()
+	for _, name := range goal.Names {
+		announcing.Go(func() { s.announceLeave(name) })
+		if err := s.calls.WriteNotes(ctx, state.FinishedEvictionChange(name, done)); err != nil {
 			return err
 		}
-		r.OldCAs = slices.Concat(r.OldCAs, late)
 	}
-	wasAwaited := map[string]bool{}
-	for _, row := range rows {
-		wasAwaited[wire.Fold(row.Node)] = true
-	}
-	isOther := func(a *wire.EncryptionRow) bool {
-		return !wasAwaited[wire.Fold(a.Node)] && !roster.HasName(roster.EvictedNames(s.open), a.Node)
-	}
-	agents, err := s.cfg.EncryptionOf(ctx, isOther)
-	for _, a := range s.withAwayAgents(agents) {
-		switch {
-		case !isOther(&a), a.IsAway() && roster.HasName(r.ComeBack, a.Node):
-		case a.IsAway():
-			r.Rejoin = append(r.Rejoin, a.Node+" (it is away, and the cluster has no record of its key)")
-		case accepts(&a) != "":
-			r.OldCAs = append(slices.Clip(r.OldCAs), a.Node+" ("+accepts(&a)+")")
+	for _, key := range goal.Keys {
+		if err := s.Certificates.DeleteRow(ctx, key); err != nil {
+			return err
 		}
 	}
-	return err
+	s.log.Info("shut out a machine", "node", goal.Node, "server", goal.Result.Server)
+	return s.changeEvictions(ctx, func(open []wire.Eviction) ([]wire.Eviction, error) {
+		return slices.DeleteFunc(open, func(other wire.Eviction) bool { return reflect.DeepEqual(other, goal) }), nil
+	})
 }

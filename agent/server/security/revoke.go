@@ -52,7 +52,8 @@ func (e *Enforcer) describeMachine(ctx context.Context, node string) (wire.Evict
 	goal.HadCAKey = m.HadKeyOf(cas) || len(inRaft) > 0
 	if earlier := s.FinishedEviction(node); earlier != nil {
 		goal.HadCAKey = goal.HadCAKey || roster.Overlap(earlier.StolenCAs, cas)
-	} else if len(m.Keys) == 0 {
+	}
+	if len(m.Keys) == 0 && !e.wasEvictedSinceJoin(node) {
 		goal.HadCAKey = goal.HadCAKey || e.showsTracesOfServer(node)
 	}
 	for _, row := range rows {
@@ -61,6 +62,13 @@ func (e *Enforcer) describeMachine(ctx context.Context, node string) (wire.Evict
 	goal.TokensIndex, _ = s.JoinTokens(nil)
 	goal.Result = wire.EvictReply{Known: goal.HadCAKey || len(m.Keys) > 0 || e.knowsNode(node), Server: goal.HadCAKey, OtherNames: m.Names[1:]}
 	return goal, nil
+}
+
+// wasEvictedSinceJoin reports whether an eviction of a node has finished, and no agent with its name has used a join token since.
+func (e *Enforcer) wasEvictedSinceJoin(node string) bool {
+	s := e.cfg.State()
+	revocation := s.Revocation(node)
+	return s.FinishedEviction(node) != nil && revocation != nil && !e.hasRejoined(revocation)
 }
 
 // revokeMachine revokes the certificates of a machine. A server leaves the Raft configuration first, because it could not vote afterwards.

@@ -77,7 +77,7 @@ func (e *Enforcer) speaksFor(peer rpc.Peer, node string) bool {
 	if e.Certificates.HasName(peer, node) {
 		return true
 	}
-	if row := e.cfg.State().RosterRow(peer.Identity.KeyID); row != nil && wire.SameName(row.Node, node) {
+	if e.Certificates.IsKeyOf(node, peer.Identity.KeyID) {
 		return true
 	}
 	m := members.Named(members.Live(e.cfg.MembersNamed(node)), node)

@@ -60,6 +60,7 @@ func (w *Write) Revoke(idx uint64, r *wire.Revocation) error {
 				stored.Until = old.Until
 			}
 			stored.Keys = slices.Compact(slices.Sorted(slices.Values(slices.Concat(old.Keys, stored.Keys))))
+			stored.Server = stored.Server || old.Server
 			stored.CreateIndex = old.CreateIndex
 		case old.Until.Before(r.Time):
 			tableRevocations.remove(w, old)

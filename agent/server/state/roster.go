@@ -32,6 +32,11 @@ func IsInheritedRosterKey(key string) bool {
 	return strings.HasPrefix(key, RosterPrefix) && !isStatement
 }
 
+// AsOldest returns a copy of a note with the lowest index. The rows that a new cluster inherits are older than its own.
+func (obj *ConsulObject) AsOldest() *ConsulObject {
+	return NewMetadata(obj.MetadataKey(), obj.metadataValue(), wire.RaftIndex{CreateIndex: 1, ModifyIndex: 1})
+}
+
 // RosterRow returns the row with a key ID, or nil. The caller may modify the result.
 func (s *Store) RosterRow(key string) *wire.RosterRow {
 	return rowIn(metadata(s.read(nil), nil, rowPrefix+key))

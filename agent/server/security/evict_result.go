@@ -1,0 +1,113 @@
+package security
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"lictor/agent/identity/roster"
+	"lictor/agent/server/security/certificates"
+	"lictor/rpc/wire"
+)
+
+// This file finds what an operator must know after an eviction: who has missed it, and which ways into the cluster remain.
+
+// nameMembers adds the members that have joined during an eviction to its result, and those that have missed the new CA.
+func (e *Enforcer) nameMembers(goal *wire.Eviction) {
+	r, rows := &goal.Result, e.Certificates.MemberRows()
+	r.Admitted, r.ComeBack = nil, nil
+	away := e.Certificates.AwayKeys(rows)
+	for _, row := range rows {
+		if row.CreateIndex > goal.RosterIndex {
+			r.Admitted = append(r.Admitted, row.Node)
+		} else if goal.HadCAKey && away[row.Key] {
+			r.ComeBack = append(r.ComeBack, row.Node)
+		}
+	}
+	slices.Sort(r.Admitted)
+	slices.Sort(r.ComeBack)
+}
+
+// nameDependents adds the agents and datacenters that still depend on a stolen CA to the result of an eviction. It gives the live members
+// time to renew first.
+func (s *evictionStep) nameDependents(ctx context.Context, goal *wire.Eviction) error {
+	if !goal.HadCAKey {
+		return nil
+	}
+	newCA, err := s.Certificates.Signer()
+	if err != nil {
+		return err
+	}
+	r, hasRow := &goal.Result, s.namesWithRows()
+	r.OldCAs, r.Rejoin = nil, nil
+	dropped := slices.DeleteFunc(slices.Clone(goal.StolenCAs), func(ca string) bool { return ca == certificates.Fingerprint(newCA) })
+	accepts := acceptsOneOf(dropped)
+	renewalHelps := !roster.Overlap(s.Certificates.ConfiguredCAs(), dropped) // the servers hand out the CAs in their ca_file
+	if renewalHelps {
+		if r.OldCAs, err = s.awaitMembers(ctx, isAnyAgent, accepts); err != nil {
+			return err
+		}
+	}
+	evicted := roster.EvictedNames(s.open)
+	mustAsk := func(a *wire.EncryptionRow) bool {
+		wasAwaited := renewalHelps && hasRow[wire.Fold(a.Node)]
+		return !wasAwaited && !roster.HasName(evicted, a.Node)
+	}
+	agents, err := s.cfg.EncryptionOf(ctx, mustAsk)
+	if err != nil {
+		return err
+	}
+	for _, a := range s.withAwayAgents(agents) {
+		switch {
+		case !mustAsk(&a), a.IsAway() && hasRow[wire.Fold(a.Node)]:
+		case a.IsAway():
+			r.Rejoin = append(r.Rejoin, a.Node+" (it is away, and the cluster has no record of its key)")
+		case accepts(&a) != "":
+			r.OldCAs = append(r.OldCAs, a.Node+" ("+accepts(&a)+")")
+		}
+	}
+	refusers, err := s.announceCAs(ctx, newCA)
+	r.OldCAs = append(r.OldCAs, refusers...)
+	return err
+}
+
+// resultOf returns what an eviction has done, and which ways into the cluster are open for the machine now.
+func (e *Enforcer) resultOf(goal *wire.Eviction) wire.EvictReply {
+	r := goal.Result
+	r.Keys = cmp.Or(r.Keys, &wire.RotateKeysReply{})
+	r.KnowsAll = r.Server && e.cfg.Access.Enabled() // a server has the secrets of all ACL tokens
+	r.ByHand = e.Certificates.AcceptsHandMade()
+	wayIn := func(format string, args ...any) { r.WaysIn = append(r.WaysIn, fmt.Sprintf(format, args...)) }
+	if r.Known && !r.Server && !r.ByHand && len(goal.Keys) == 0 && len(e.tokensUsedBy(goal.Node)) == 0 {
+		wayIn("A certificate with another name, if its agent was renamed or copied. The cluster has no record of its key, as for agents of " +
+			"older releases. Evict the name with which it has joined, too")
+	}
+	if roster.Overlap(e.Certificates.CAs(), goal.StolenCAs) {
+		wayIn("The key of the new CA, which the servers have handed out while their ca_file had the old one. Remove that, and evict it again")
+	}
+	for _, t := range e.Certificates.OpenTokens() {
+		if len(t.UsedBy) < t.Uses && t.CreateIndex <= goal.TokensIndex {
+			wayIn("The unused join token %s: lictor join-token revoke %[1]s", t.ID)
+		}
+	}
+	if e.cfg.AutoConfig != nil && !e.cfg.AutoConfig.BindsNode() {
+		wayIn("An intro token of auto_config, which works for any name: add a rule with ${node} to claim_assertions on all servers")
+	}
+	var shared []string
+	for _, name := range goal.Names {
+		shared = append(shared, e.cfg.Access.SharedNodeTokens(name)...)
+	}
+	if len(shared) > 0 && !r.KnowsAll {
+		wayIn("An agent token that other nodes can use too: %s. Give those a new one, then run lictor acl token delete",
+			listOf(slices.Compact(slices.Sorted(slices.Values(shared)))))
+	}
+	if _, plan := e.cfg.State().SecurePlan(nil); plan != nil {
+		for _, dc := range plan.Datacenters {
+			if roster.Overlap(roster.Fingerprints(dc.CAs), goal.StolenCAs) {
+				wayIn("The key of a CA that datacenter %s still uses: run lictor authority rotate there, and then with -finish", dc.Name)
+			}
+		}
+	}
+	return r
+}
