@@ -194,16 +194,12 @@ func Missing(known wire.KnownStatements, newest uint64, read func(number uint64)
 			}
 		}
 	}
-	hasCurrent := has(known.Current)
-	if hasCurrent && known.Current.Number == newest {
-		return nil
-	}
 	for _, fork := range known.Forks[:min(len(known.Forks), maxForks)] {
 		if has(fork) {
 			offer(fork.Number+1, fork.Number+1)
 		}
 	}
-	if hasCurrent {
+	if has(known.Current) {
 		offer(known.Current.Number+1, known.Current.Number+MaxOffered)
 	} else {
 		offer(newest, newest)
