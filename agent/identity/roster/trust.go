@@ -22,7 +22,7 @@ type Trust struct {
 // Fork is a place at which a member has followed a statement that is not proven.
 type Fork struct {
 	At   *Statement // the statement before
-	Took string     // the hash of the statement that the member has followed
+	Took string     // the hash of the statement that the member has followed, or "" if later forks were not recorded
 }
 
 // maxForks limits Trust.Forks. The oldest ones stay, so that a thief cannot push out the place at which he began to lie.
@@ -151,8 +151,13 @@ func (t Trust) jumpTo(s *Statement) Trust {
 // fork returns t with s as its current statement, although s is not proven.
 func (t Trust) fork(s *Statement) Trust {
 	nobodyCanSign := t.Current == nil || len(t.Current.Servers) == 0 // servers with hand-made certificates sign nothing
-	if nobodyCanSign || len(t.Forks) == maxForks {
+	if nobodyCanSign {
 		return Trust{t.Forks, s}
+	}
+	if len(t.Forks) >= maxForks { // the last fork stands for this one too, so any proof for it must take the member back
+		forks := slices.Clone(t.Forks)
+		forks[len(forks)-1].Took = ""
+		return Trust{forks, s}
 	}
 	return Trust{append(slices.Clip(t.Forks), Fork{t.Current, s.Hash}), s}
 }
