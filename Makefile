@@ -222,7 +222,7 @@ test-fips: build
 # The part of make test-fips for make test-all: the packages that encrypt, and make keys and certificates. It needs neither the program nor
 # gotestsum, which Go would compile again for the frozen module.
 test-fips-short:
-	$(GO) test -vet=off -short -exec 'env GODEBUG=fips140=only' ./tlsutil ./gossip ./agent/identity/authority
+	$(GO) test -vet=off -short -exec 'env GODEBUG=fips140=only' ./tlsutil ./gossip ./agent/identity/authority ./agent/identity/roster
 
 # The same tests with the race detector, in them and in all agents that they start. It tests one package at a time: with the detector, the
 # agents of several packages overload the machine, and their handshakes time out.
