@@ -92,10 +92,17 @@ func Find(rows []*wire.RosterRow, name string) Machine {
 	if !slices.ContainsFunc(rows, isMeant) {
 		isMeant = func(row *wire.RosterRow) bool { return HasName(row.OtherNames, name) }
 	}
+	var linked []string // the names in its certificates that further keys of the machine may have
+	for _, row := range rows {
+		sharesName := func(other *wire.RosterRow) bool { return isMeant(other) && wire.SameName(other.CertName, row.CertName) }
+		if row.HasOtherKeys && slices.ContainsFunc(rows, sharesName) {
+			linked = append(linked, row.CertName)
+		}
+	}
 	m := Machine{Names: []string{name}}
 	var names, namesOfOthers []string
 	for _, row := range rows {
-		if !isMeant(row) {
+		if !isMeant(row) && !HasName(linked, row.CertName) {
 			namesOfOthers = append(namesOfOthers, row.Node, row.CertName)
 			continue
 		}
