@@ -389,8 +389,8 @@ const RevokedGrace = time.Second
 // Recheck applies changed TLS settings to the open sessions. It either keeps a session, or drains it. A draining session takes
 // no new calls, and its calls in progress get a grace period. The first case that applies decides:
 //   - The certificate of the server was revoked: drain within RevokedGrace.
+//   - The new settings, or the new CAs of the server's datacenter, do not permit the connection: drain within DrainGrace.
 //   - The session was opened under the current settings: keep.
-//   - The new settings do not permit the connection: drain within DrainGrace.
 //   - The session uses TLS, or its server must be called over TLS (see SetTLSOnly): drain without a time limit, so that
 //     later calls use the new settings.
 //   - The session is in plaintext, which is still permitted: keep.
@@ -410,9 +410,9 @@ func (p *Pool) Recheck() {
 		switch {
 		case p.cfg.TLS.IsRevoked(s.tlsState()):
 			s.drain(RevokedGrace)
-		case s.settings == p.cfg.TLS.RPC(): // the settings are unchanged
 		case !isPermitted():
 			s.drain(p.cfg.DrainGrace)
+		case s.settings == p.cfg.TLS.RPC(): // the settings are unchanged
 		case s.tls != nil, p.isForbiddenPlaintext(s):
 			s.drain(unlimitedGrace)
 		}

@@ -23,7 +23,7 @@ var copiesMembers = map[string][]string{
 	},
 	"an operator asks about all members": {
 		"encryption.ask", "encryption.Collect", "proof.Run", "httpapi.agentMembers",
-		"localrpc.membersFiltered", "localrpc.listMembers", "data.healthFailing", "security.replaceCA", "security.presentStep",
+		"localrpc.membersFiltered", "localrpc.listMembers", "data.healthFailing", "security.presentStep",
 		"security.checkAgentsTrust", "gossipkeys.TLSRotationObstacle", "secureplan.Away", "gossip.missingMembers", "gossip.sendBroadcastsNow",
 	},
 	"a server makes a pass at an interval, or for a batch of events": {

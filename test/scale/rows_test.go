@@ -172,19 +172,17 @@ func (c *cluster) testEvictClient(t *testing.T) {
 	})
 }
 
-// testEvictServer shuts out the server that was killed. The clients that are down would need a join token, so they stay off.
+// testEvictServer shuts out the server that was killed.
 func (c *cluster) testEvictServer(t *testing.T) {
 	i := slices.IndexFunc(c.servers.Agents(), func(s *harness.Agent) bool { return !s.Up() })
 	if i < 0 {
 		t.Skip("it follows leader-killed")
 	}
-	stolen, leader, off := c.servers.Agents()[i], c.leader(t), c.switchOffOnePercent(t)
+	stolen, leader := c.servers.Agents()[i], c.leader(t)
 	c.sim.declareFailed(stolen.Name)
 	old := encryptionOf(t, leader).CA
-	c.measure(t, "evict a server", time.Minute, func(ctx context.Context) {
-		r := c.changeKey(ctx, t, leader, success, "evict", "-yes", stolen.Name)
-		awaitEncryption(ctx, t, c.running(), leader)
-		wantNamed(t, r, off)
+	c.withSomeOff(t, "evict a server", func(ctx context.Context, leader *harness.Agent, _ []*light) harness.Result {
+		return c.changeKey(ctx, t, leader, success, "evict", "-yes", stolen.Name)
 	})
 	if encryptionOf(t, leader).CA == old {
 		t.Error("the cluster has the CA whose key the server knows")

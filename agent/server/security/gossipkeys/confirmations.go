@@ -41,6 +41,9 @@ func (k *Manager) awaitConfirmations(ctx context.Context, change *wire.KeyChange
 	ctx, cancel := context.WithTimeout(ctx, min(phaseWait+k.cfg.Plan.PerAgent(phaseWaitPerAgent), maxPhaseWait))
 	defer cancel()
 	for {
+		if runningChange(k.cfg.State(), nil).Key != change.Key {
+			cancel() // another change has replaced this one, so no further agent confirms it
+		}
 		confirmationsSoFar := k.Confirmed.Count()
 		reply := k.phaseProgress(change)
 		if len(reply.Waiting) == 0 {
