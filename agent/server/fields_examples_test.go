@@ -428,6 +428,11 @@ func clusterExamples() map[string]examples {
 		"Authority.RotateCA":    partlyCalled(&wire.RotateCARequest{}),
 		"Authority.DropOldCAs":  partlyCalled(&wire.DropOldCAsRequest{}),
 
+		"Roster.Enlist":     inSource[wire.EnlistRequest](),
+		"Roster.Write":      partlyCalled(&wire.WriteRowRequest{EnlistRequest: wire.EnlistRequest{Node: "n1"}}),
+		"Roster.Statements": inSource[wire.KnownStatements](),
+		"Roster.Sign":       partlyCalled(&wire.SignStatementRequest{}),
+
 		"Secure.Plan":       called[wire.SecurePlanReply](&wire.SecurePlanRequest{}),
 		"Secure.Confirm":    partlyCalled(&wire.SecureConfirmation{}),
 		"Secure.Adopt":      inSource[wire.AdoptRequest](),

@@ -241,6 +241,7 @@ var free = []string{
 	"Status.Ping", "Status.CallerAddress", "Status.Leader", "Status.Peers", "Status.RaftStats", "Internal.AgentInfo", "Internal.StateEncryption",
 	"Catalog.ListDatacenters", "Coordinate.ListDatacenters", "ConnectCA.Roots", "AutoEncrypt.Sign",
 	"AutoConfig.InitialConfiguration", "Authority.Join", "Authority.Renew", "Authority.Key", "Authority.UseCA",
+	"Roster.Enlist", "Roster.Write", "Roster.Statements", "Roster.Sign",
 	"Secure.Plan", "Secure.Confirm", "Secure.Adopt", "Secure.WANKeys", "Secure.GossipKey", "Secure.KeyPhase",
 	"Operator.AreaTryTLS", "Operator.EncryptionStatements", "ACL.BootstrapTokens", "ACL.Observed", "ACL.ReplicationStatus", "ACL.TokensUsed", "ACL.AgentToken",
 	"ACL.Login", "ACL.Logout", "ACL.RenewLogin", "ACL.OIDCAuthURL", "ACL.OIDCCallback",

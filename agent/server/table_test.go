@@ -156,6 +156,11 @@ var want = map[string]wire.Access{
 	"Authority.RotateCA":    wire.AllowServer | wire.AllowCLI,
 	"Authority.DropOldCAs":  wire.AllowServer | wire.AllowCLI,
 
+	"Roster.Enlist":     wire.AllowJoining,
+	"Roster.Write":      wire.AllowServer,
+	"Roster.Statements": wire.AllowJoining,
+	"Roster.Sign":       wire.AllowServer,
+
 	"Secure.Plan":    wire.AllowClient | wire.AllowServer | wire.AllowUnasked,
 	"Secure.Confirm": wire.AllowClient | wire.AllowServer,
 	"Secure.Adopt":   wire.AllowJoining | wire.AllowClient | wire.AllowServer,

@@ -141,6 +141,7 @@ var uncounted = map[string][]string{
 		wire.MethodInternalKeyringOperation, wire.MethodSecurePlan, wire.MethodSecureConfirm, wire.MethodSecureAdopt,
 		wire.MethodSecureWANKeys, wire.MethodSecureSet, wire.MethodSecureStatus, wire.MethodSecureGossipKey, wire.MethodSecureKeyPhase,
 		wire.MethodSecureRotateKeys, wire.MethodSecureEvict,
+		wire.MethodRosterEnlist, wire.MethodRosterWrite, wire.MethodRosterStatements, wire.MethodRosterSign,
 	},
 	"the rights of tokens": {
 		wire.MethodACLTokenRead, wire.MethodACLPolicyResolve, wire.MethodACLRoleResolve, wire.MethodACLGetPolicy, wire.MethodACLObserved,

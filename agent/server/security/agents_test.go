@@ -8,31 +8,35 @@ import (
 
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/servertest"
-	"lictor/gossip"
+	"lictor/agent/server/state"
 	"lictor/rpc/wire"
-	"lictor/tlsutil"
 )
 
 // Among thousands of agents, some answers to each query are lost. It is enough that each agent has answered once.
 func TestEvictWhileAnswersAreLost(t *testing.T) {
 	t.Parallel()
-	var a *authorityCluster
+	const clients = 200
+	var c *rosterCluster
 	queries := 0
-	a = startAuthority(t, openPool(t, gossip.LAN), func() []wire.EncryptionRow {
-		ca, _ := tlsutil.CAFingerprint([]byte(certificates.ActiveRoot(a.leader.Raft.FSM.State(), nil).RootCert))
+	c = startRoster(t, servertest.Options{Agents: func() []wire.EncryptionRow {
+		ca := certificates.Fingerprint(c.activeCA())
 		queries++
-		rows := make([]wire.EncryptionRow, 200)
+		rows := make([]wire.EncryptionRow, clients)
 		for i := range rows {
 			r := &rows[i]
-			r.Node, r.Status = fmt.Sprint("c", i), serf.StatusAlive.String()
+			r.Node, r.Status, r.CertIssued = fmt.Sprint("c", i), serf.StatusAlive.String(), true
 			if isLost := i == queries%len(rows); !isLost {
 				r.Report, r.CA, r.Trusts = &wire.EncryptionReport{}, ca, []string{ca}
 			}
 		}
 		return rows
-	}, strict(servertest.ServerMember("s2", "id-of-s2", "10.0.0.2:8300")))
-	reply, err := a.evict(t.Context(), "s2", false)
-	if err != nil || len(reply.Rejoin)+len(reply.OldCAs) > 0 || caCount(t, a.leader) != 1 {
+	}})
+	for i := range clients {
+		name := fmt.Sprint("c", i)
+		c.note(state.RowChange(&wire.RosterRow{Key: name, Node: name, CertName: name}))
+	}
+	reply, err := c.evict(t.Context(), "c", false)
+	if err != nil || len(reply.Rejoin)+len(reply.OldCAs) > 0 || c.cas() != 1 {
 		t.Errorf("%+v, %v", reply, err)
 	}
 }

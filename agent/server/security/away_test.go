@@ -22,7 +22,6 @@ import (
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
 	"lictor/gossip"
-	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -282,14 +281,15 @@ func TestEachClusterChangeIsTriedWithAbsentees(t *testing.T) {
 		wire.MethodAuthorityJoin, wire.MethodAuthorityRenew, wire.MethodAuthorityKey, wire.MethodSecurePlan, wire.MethodSecureConfirm,
 		wire.MethodSecureAdopt, wire.MethodSecureWANKeys, wire.MethodSecureGossipKey, // an agent asks for itself
 		wire.MethodAuthorityCreateToken, wire.MethodAuthorityRevokeToken, wire.MethodAuthorityListTokens,
-		wire.MethodAuthorityUseCA, // the old CA stays
+		wire.MethodAuthorityUseCA,                                                                           // the old CA stays
+		wire.MethodRosterEnlist, wire.MethodRosterWrite, wire.MethodRosterStatements, wire.MethodRosterSign, // about one agent
 	}
 	for _, change := range clusterChanges {
 		covered = append(covered, change.method)
 	}
 	for method := range wire.Methods {
 		service, _, _ := strings.Cut(method, ".")
-		if slices.Contains([]string{"Secure", "Authority"}, service) && !slices.Contains(covered, method) {
+		if slices.Contains([]string{"Secure", "Authority", "Roster"}, service) && !slices.Contains(covered, method) {
 			t.Errorf("%s has no row", method)
 		}
 	}
@@ -319,19 +319,17 @@ func TestRepeatedEvictionKnowsTheMachine(t *testing.T) {
 	t.Parallel()
 	a := startAuthority(t, openPool(t, gossip.LAN), nil, strict(servertest.Client("web", "10.0.0.5")))
 	for node, known := range map[string]bool{"web": true, "misspelt": false} {
-		a.leader.Raft.See(strict(servertest.Client("web", "10.0.0.5")))
+		a.leader.Raft.See(strict(servertest.Client("web", "10.0.0.5")), strict(servertest.Client("db", "10.0.0.6")))
 		for attempt := range 3 {
-			a.decide(wire.SecurePlan{}) // the change of the gossip key is over
 			if reply, err := a.evict(t.Context(), node, false); err != nil || reply.Known != known || reply.Server {
 				t.Errorf("%s, attempt %d: %+v, %v", node, attempt, reply, err)
 			}
-			a.leader.Raft.See()
 		}
 	}
 }
 
-// Each attempt to shut out a server makes a CA. The next attempt works although the cluster has as many as it can have.
-func TestEvictionAfterSeveralAttempts(t *testing.T) {
+// The eviction of a server works although the cluster has as many CAs as it can have.
+func TestEvictionWithManyCAs(t *testing.T) {
 	t.Parallel()
 	c := startWithAbsentee(t, absentee{status: serf.StatusLeft}, withGossip(t))
 	for range 3 {
@@ -342,30 +340,21 @@ func TestEvictionAfterSeveralAttempts(t *testing.T) {
 	}
 }
 
-// The leader loses the lead while the gossip key changes. The eviction does not end half done: it begins again at the next leader.
+// The leader loses the lead while the gossip key changes. The command does not end half done: it watches the next leader.
 func TestEvictionOutlastsItsLeader(t *testing.T) {
 	t.Parallel()
 	a := startAuthorityWith(t, servertest.Options{LAN: openPool(t, gossip.LAN), Hold: time.Hour})
-	var tasks sync.WaitGroup
-	defer tasks.Wait()
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	term, depose := context.WithCancel(ctx)
-	depose()
-	a.leader.Security.Lead(term) // the eviction waits for the next term
-	term, depose = context.WithCancel(ctx)
-	defer depose()
-	tasks.Go(func() { a.leader.Security.Lead(term) })
-	tasks.Go(func() {
-		_ = a.leader.Call(ctx, wire.MethodSecureEvict, &wire.EvictRequest{Node: "web"}, &wire.EvictReply{})
-	})
+	a.follower.Raft.See(a.leader.Raft.Members()...)
+	depose := background(t, a.leader.Security.Lead)
+	done := a.beginEviction("web")
 	expect.Eventually(t, "the gossip key changes", func() bool { return a.plan().Keys.Key != "" })
-	first := a.leader.Raft.FSM.State().Revocation("web").ModifyIndex
-	a.c.Lead(a.follower.Raft)
 	depose()
-	expect.Eventually(t, "the next leader repeats the eviction", func() bool {
-		return a.follower.Raft.FSM.State().Revocation("web").ModifyIndex > first
-	})
+	a.c.Lead(a.follower.Raft)
+	background(t, a.follower.Security.Lead)
+	repeat(t, func() { followKeyChange(t, a.follower, a.lan) })
+	if err := <-done; err != nil || a.state().FinishedEviction("web") == nil {
+		t.Errorf("%v; open are %+v", err, a.state().Evictions(nil))
+	}
 }
 
 // The connection to the leader ends when the hold timeout is over, as it may when the old CA is dropped.
@@ -374,6 +363,7 @@ func TestEvictionOutlastsItsConnection(t *testing.T) {
 	o := servertest.Options{LAN: openPool(t, gossip.LAN), Hold: time.Nanosecond, AutoEncrypt: true} // the leader refuses the last steps
 	_, leader, follower := twins(t, o)
 	leader.Raft.Locked(func() { leader.Raft.AfterApply = sync.OnceFunc(leader.Listener.Cut) })
+	background(t, leader.Security.Lead)
 	err := follower.Call(t.Context(), wire.MethodSecureEvict, &wire.EvictRequest{Node: "web"}, &wire.EvictReply{})
 	if err == nil || !strings.Contains(err.Error(), "auto_encrypt.allow_tls") {
 		t.Errorf("%v, want the answer of the leader", err)
@@ -393,16 +383,18 @@ func TestKeyChangeAtADeposedLeader(t *testing.T) {
 	}
 }
 
-// The caller has lost its connection, and asks again while the leader replaces the CA.
+// The caller has lost its connection, and asks again while the leader replaces the CA. It gets the result.
 func TestEvictionWaitsWhileTheCAIsReplaced(t *testing.T) {
 	t.Parallel()
-	o := servertest.Options{LAN: openPool(t, gossip.LAN), Hold: time.Millisecond}
-	_, leader, follower := twins(t, o)
-	guard := &leader.Security.Certificates.Guard
-	guard.Begin(nil, "web")
-	defer guard.End()
-	err := follower.Call(t.Context(), wire.MethodSecureEvict, &wire.EvictRequest{Node: "web"}, &wire.EvictReply{})
-	if !rpc.Retryable(err) || !strings.Contains(err.Error(), "its CA is replaced") {
-		t.Errorf("%v, want an error after which callers try again", err)
-	}
+	c := startRoster(t, servertest.Options{})
+	c.closeRoster()
+	done := make(chan error, 1)
+	background(t, func(ctx context.Context) {
+		_, err := evictAt(ctx, c.follower, "stolen", true)
+		done <- err
+	})
+	expect.Eventually(t, "the leader has the request", func() bool { return len(done) > 0 || c.state().Evictions(nil)[0].Force })
+	c.runAgents()
+	c.lead()
+	wantError(t, <-done, "")
 }

@@ -3,8 +3,8 @@ package security_test
 import (
 	"context"
 	"errors"
-	"net/netip"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/hashicorp/serf/serf"
@@ -21,65 +21,42 @@ import (
 // has got the key of the new CA before that, but has given it to nobody: the thief can make certificates from the old CA.
 func TestEvictLeavesNoCAWithoutKey(t *testing.T) {
 	t.Parallel()
-	var a *authorityCluster
-	agents := func() []wire.EncryptionRow {
-		key := a.follower.Security.Certificates.HeldCA()
-		return []wire.EncryptionRow{{Node: "b", Server: true, Status: serf.StatusAlive.String(), Trusts: []string{key}, Report: &wire.EncryptionReport{CAKey: key}}}
-	}
-	a = startAuthority(t, openPool(t, gossip.LAN), agents,
-		strict(servertest.ServerMember("s2", "id-of-s2", "10.0.0.2:8300")), strict(servertest.ServerMember("b", "b", "127.0.0.1:8300")))
-	fetching, stop := context.WithCancel(t.Context())
-	fetched := make(chan error, 1)
-	go func() { fetched <- a.follower.Security.Certificates.FetchCAKey(fetching) }()
-	defer func() { stop(); <-fetched }()
-
-	conf, err := tlsutil.New(tlsutil.Config{InternalRPC: a.stanza(tlsutil.RoleServer), Datacenter: "dc1", Domain: "consul"}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	thief := rpc.NewPool(rpc.PoolConfig{TLS: conf, LocalAddr: netip.MustParseAddr("127.0.0.9")})
-	defer thief.Close()
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	var active *wire.CARoot
-	a.leader.Raft.Locked(func() {
-		a.leader.Raft.AfterApply = func() {
-			_, roots := a.leader.Raft.FSM.State().CARoots(nil)
-			if roots[0].ID == a.root.ID || ctx.Err() != nil {
+	c := startRoster(t, servertest.Options{})
+	c.fetchesCAKey = true
+	background(t, func(ctx context.Context) { _ = c.follower.Security.Certificates.FetchCAKey(ctx) })
+	thief := c.pool(c.forge("b", tlsutil.RoleServer))
+	var isDropped atomic.Bool
+	c.leader.Raft.Locked(func() {
+		c.leader.Raft.AfterApply = func() {
+			if c.activeCA().ID == c.root.ID {
 				return
 			}
-			for _, n := range []*servertest.Node{a.leader, a.follower} {
-				if thief.Call(servertest.Context(t), n.Target, "Authority.Key", wire.Empty{}, &wire.AuthorityKeyReply{}) == nil {
-					t.Errorf("with %d CAs, %s gives the thief the key of the new one", len(roots), n.Raft.ID)
+			cas := c.cas()
+			if cas == 1 {
+				c.c.Lead(nil)
+				defer isDropped.Store(true)
+				if c.follower.Security.Certificates.HeldCA() == "" {
+					t.Error("the old CA is gone before the follower has the new key")
 				}
 			}
-			if len(roots) == 1 {
-				active = roots[0]
-				cancel()
+			for _, n := range []*servertest.Node{c.leader, c.follower} {
+				if thief.Call(t.Context(), n.Target, wire.MethodAuthorityKey, wire.Empty{}, nil) == nil {
+					t.Errorf("with %d CAs, %s gives the thief the key of the new one", cas, n.Raft.ID)
+				}
 			}
 		}
 	})
-	if err := a.leader.Call(ctx, "Secure.Evict", &wire.EvictRequest{Node: "s2"}, &wire.EvictReply{}); active == nil {
-		t.Fatalf("the old CA is still there: %v", err)
-	}
-	var key wire.AuthorityKeyReply // for a certificate of the follower, which no agent renews here
-	if err := a.follower.Pool.Call(servertest.Context(t), a.leader.Target, "Authority.Key", wire.Empty{}, &key); err != nil {
-		t.Fatal(err)
-	}
-	a.leader.Stop()
-	a.c.Lead(a.follower.Raft)
-	a.ca = &tlsutil.Pair{Cert: []byte(active.RootCert), Key: key.CA}
-	now := a.stanza(tlsutil.RoleServer)
-	if err := a.follower.TLS.Update(tlsutil.Config{InternalRPC: now, Datacenter: "dc1", Domain: "consul"}); err != nil {
-		t.Fatal(err)
-	}
+	c.beginEviction("c")
+	depose := background(t, c.leader.Security.Lead)
+	expect.Eventually(t, "the old CA is gone", isDropped.Load)
+	depose()
+	c.leader.Stop()
+	c.c.Lead(c.follower.Raft)
 	_, request, err := tlsutil.NewNamedRequest("", tlsutil.NamedRequest{Subject: tlsutil.Subject{Datacenter: "dc1", Service: "web"}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	expect.Eventually(t, "another server can issue certificates", func() bool {
-		return a.follower.Call(servertest.Context(t), "ConnectCA.Sign", &wire.SignRequest{CSR: string(request)}, &wire.IssuedCert{}) == nil
-	})
+	servertest.AnswerTo[wire.IssuedCert](t, c.follower.Methods, wire.MethodConnectCASign, &wire.SignRequest{CSR: string(request)})
 }
 
 // When a server stops trusting the old CA, it has the key of the new one already, and connections that were opened with
@@ -142,7 +119,7 @@ func TestRotateCANamesServersWithoutKey(t *testing.T) {
 	}
 }
 
-// During the eviction of a server, a follower keeps the key of the new CA on standby for as long as it trusts the old CA.
+// While a leader of an older release evicts a server, a follower keeps the new key on standby for as long as it trusts the old CA.
 func TestStandbyKeyIsUnusedWhileTheOldCAIsTrusted(t *testing.T) {
 	t.Parallel()
 	agents := func() []wire.EncryptionRow { // an agent that keeps the old CA in the cluster
@@ -154,22 +131,32 @@ func TestStandbyKeyIsUnusedWhileTheOldCAIsTrusted(t *testing.T) {
 	if len(follower.OlderCAs()) != 1 {
 		t.Fatal("the cluster does not have the old CA")
 	}
-	guard := &a.leader.Security.Certificates.Guard
-	guard.Begin([]serf.Member{servertest.ServerMember("b", "b", "127.0.0.1:8300")}, "evicted")
-	defer guard.End()
-
-	fetching, stop := context.WithCancel(t.Context())
-	fetched := make(chan error, 1)
-	go func() { fetched <- follower.FetchCAKey(fetching) }()
-	defer func() { stop(); <-fetched }()
+	key := wire.AuthorityKeyReply{}
+	must(t, a.follower.Pool.Call(t.Context(), a.leader.Target, wire.MethodAuthorityKey, wire.Empty{}, &key))
+	var requests atomic.Int32
+	olderLeader := startStandIn(t, a.leader.TLS, wire.MethodAuthorityKey, func() any {
+		requests.Add(1)
+		return &wire.AuthorityKeyReply{CA: key.CA, Keep: true}
+	})
+	a.follower.Router.SetServers("dc1", []rpc.Target{olderLeader})
+	background(t, func(ctx context.Context) { _ = follower.FetchCAKey(ctx) })
 	usesKey := func() bool {
 		return a.leader.Pool.Call(servertest.Context(t), a.follower.Target, wire.MethodAuthorityKey, wire.Empty{}, nil) == nil
 	}
 	expect.Eventually(t, "the follower has the key, and has decided what to do with it", func() bool {
-		hasAskedAgain := strings.Count(a.log.String(), "gave the private key of the CA") >= 2
+		hasAskedAgain := requests.Load() >= 2
 		return hasAskedAgain || usesKey()
 	})
 	if follower.HeldCA() == "" || usesKey() {
 		t.Errorf("the key is not on standby: the follower holds %q", follower.HeldCA())
 	}
+	if testing.Short() { // the follower pauses for some seconds
+		return
+	}
+	a.ca = &tlsutil.Pair{Cert: []byte(a.activeCA().RootCert), Key: key.CA}
+	must(t, a.follower.TLS.Update(tlsutil.Config{InternalRPC: a.stanza(tlsutil.RoleServer), Datacenter: "dc1", Domain: "consul"}))
+	expect.Eventually(t, "the follower signs with the key when the old CA is gone", func() bool {
+		_, err := follower.AdoptSelf("b", newNewcomer(t).request)
+		return err == nil
+	})
 }

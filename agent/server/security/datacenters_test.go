@@ -160,23 +160,8 @@ func TestEvictionDoesNotWaitForOperatorsElsewhere(t *testing.T) {
 	if err := os.WriteFile(memory.File, []byte(seen), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	var a *authorityCluster
-	a = startAuthorityWith(t, servertest.Options{
-		LAN: openPool(t, gossip.LAN), Datacenters: memory, Members: []serf.Member{strict(servertest.ServerMember("s2", "id-of-s2", "10.0.0.2:8300"))},
-		Agents: func() []wire.EncryptionRow {
-			active, err := a.leader.Security.Certificates.Signer()
-			if err != nil {
-				t.Error(err)
-				return nil
-			}
-			ca, err := tlsutil.CAFingerprint([]byte(active.RootCert))
-			if err != nil {
-				t.Error(err)
-			}
-			return []wire.EncryptionRow{{Node: "a", Server: true, Status: "alive", CA: ca, Trusts: []string{ca}, Report: &wire.EncryptionReport{CAKey: ca}}}
-		},
-	})
-	reply, err := a.evict(t.Context(), "s2", false)
+	a := startRoster(t, servertest.Options{Datacenters: memory})
+	reply, err := a.evict(t.Context(), "c", false)
 	if err != nil || len(reply.OldCAs) != 1 || !strings.HasPrefix(reply.OldCAs[0], "datacenter dc0 (it could not be asked") || caCount(t, a.leader) != 1 {
 		t.Errorf("%+v, %v; there are %d CAs", reply, err, caCount(t, a.leader))
 	}

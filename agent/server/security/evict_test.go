@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
 	"lictor/gossip"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
@@ -36,20 +38,18 @@ func (a *authorityCluster) plan() wire.SecurePlan {
 	return wire.SecurePlan{}
 }
 
-// evict shuts out a node. It returns as soon as the gossip key changes, because no agents run here that could get it.
+// evict shuts out a node. Meanwhile it runs the leader's duties, and stands in for the agents that take the new gossip key.
 func (a *authorityCluster) evict(ctx context.Context, node string, force bool) (*wire.EvictReply, error) {
-	a.t.Helper()
-	ctx, cancel := context.WithCancel(ctx)
+	defer background(a.t, a.leader.Security.Lead)()
+	defer repeat(a.t, func() { followKeyChange(a.t, a.leader, a.lan) })()
+	return evictAt(ctx, a.leader, node, force)
+}
+
+func evictAt(ctx context.Context, n *servertest.Node, node string, force bool) (*wire.EvictReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*expect.Patience)
 	defer cancel()
-	a.leader.Raft.Locked(func() {
-		a.leader.Raft.AfterApply = func() {
-			if p := a.plan(); p.Keys.Lacks("dc1", node) {
-				cancel()
-			}
-		}
-	})
 	reply := &wire.EvictReply{}
-	return reply, a.leader.Call(ctx, "Secure.Evict", &wire.EvictRequest{Node: node, Force: force}, reply)
+	return reply, n.Call(ctx, wire.MethodSecureEvict, &wire.EvictRequest{Node: node, Force: force}, reply)
 }
 
 // A server has the key of the CA. It cannot hide that in gossip: it may leave, say that it is a client, or have another
@@ -81,7 +81,7 @@ func TestServersCannotHide(t *testing.T) {
 		{"other-id", true, "id-of-other-id"},
 		{"forgotten", true, ""}, // nobody has it in gossip, nor in Raft
 		{"web", false, ""},
-		{"thief", true, ""}, // a new CA too many does no harm
+		{"thief", false, ""}, // the ID belongs to a server that announces itself
 	} {
 		a.leader.Raft.Operators.Removed = nil
 		servertest.AnswerTo[wire.RevokeReply](t, a.leader.Methods, "Authority.Revoke", &wire.RevokeRequest{Node: row.node})
@@ -95,29 +95,33 @@ func TestServersCannotHide(t *testing.T) {
 	}
 }
 
-// Somebody with the gossip key has invented a member that says it encrypts. It never gets a certificate from the new
-// CA. The old CA must not go on beside a new gossip key, unless the operator insists.
+// Somebody with the gossip key has invented a member that says it encrypts. It would get no certificate from a new
+// CA. The old CA must not go on beside a new gossip key, and goes only if the operator insists.
 func TestEvictWithInventedMember(t *testing.T) {
 	t.Parallel()
-	asked := func() {}
 	a := startAuthority(t, openPool(t, gossip.LAN), func() []wire.EncryptionRow {
-		asked()
 		return []wire.EncryptionRow{{Node: "ghost", Status: serf.StatusAlive.String()}}
 	}, strict(servertest.ServerMember("s2", "id-of-s2", "10.0.0.2:8300")), strict(servertest.Client("ghost", "10.0.0.9")))
-	for _, force := range []bool{false, true} {
-		ctx, cancel := context.WithCancel(t.Context())
-		asked = cancel // it would wait for 90 seconds
-		reply, err := a.evict(ctx, "s2", force)
-		_, roots := a.leader.Raft.FSM.State().CARoots(nil)
-		keys := a.plan().Keys
-		switch {
-		case !force && (err == nil || !strings.Contains(err.Error(), "ghost (it does not say which CA it needs)") || !strings.Contains(err.Error(), "run it with -force")):
-			t.Errorf("%+v, %v", reply, err)
-		case !force && (len(roots) < 2 || keys.Phase != wire.KeysSettled):
-			t.Errorf("after the refusal, there are %d CAs, and the gossip key is at %+v", len(roots), keys)
-		case force && (err != nil || len(roots) != 1 || roots[0].ID == a.root.ID || !keys.Lacks("dc1", "s2") || !keys.Force):
-			t.Errorf("with -force: %v; there are %d CAs, and the gossip key is at %+v", err, len(roots), keys)
+	hasOldKey := func() bool { return a.leader.Security.Keys.TargetKey() == gossip.Fingerprint(keyA) }
+	if !testing.Short() { // the leader gives the member ten seconds to enlist
+		_, err := a.evict(t.Context(), "s2", false)
+		wantError(t, err, "ghost (it does not say which CA it needs)")
+		wantError(t, err, "run it with -force")
+		if a.cas() != 1 || a.activeCA().ID != a.root.ID || !hasOldKey() {
+			t.Errorf("after the refusal, there are %d CAs, and the gossip key is at %+v", a.cas(), a.plan().Keys)
 		}
+	}
+	var isForced atomic.Bool
+	a.leader.Raft.Locked(func() {
+		a.leader.Raft.AfterApply = func() {
+			if keys := a.plan().Keys; keys.Force && keys.Lacks("dc1", "s2") {
+				isForced.Store(true)
+			}
+		}
+	})
+	_, err := a.evict(t.Context(), "s2", true)
+	if err != nil || a.cas() != 1 || a.activeCA().ID == a.root.ID || hasOldKey() || !isForced.Load() {
+		t.Errorf("with -force: %v; there are %d CAs; the change of the gossip key was forced: %t", err, a.cas(), isForced.Load())
 	}
 }
 
@@ -127,6 +131,7 @@ func TestEvictFindsTheLeader(t *testing.T) {
 	t.Parallel()
 	a := startAuthority(t, openPool(t, gossip.LAN), nil, servertest.Client("plain", "10.0.0.7"))
 	a.leader.Raft.Operators.KeepLead = errors.New("it likes to lead")
+	a.lead()
 	id, addr := a.leader.Raft.ID, a.leader.Target.Addr
 	host, _, _ := net.SplitHostPort(addr)
 	const leads, not = "does not hand that over", "plain does not call the servers over TLS"
@@ -159,7 +164,12 @@ func TestEvictDeadLeader(t *testing.T) {
 	a.leader.Stop()
 	const election = 3 * time.Second // longer than the hold timeout of the servers in these tests
 	time.AfterFunc(election/2, func() { a.c.Lead(nil) })
-	time.AfterFunc(election, func() { a.c.Lead(a.follower.Raft) })
+	background(t, func(ctx context.Context) {
+		if sleep.For(ctx, election) {
+			a.c.Lead(a.follower.Raft)
+			a.follower.Security.Lead(ctx)
+		}
+	})
 	err := a.follower.Call(servertest.Context(t), "Secure.Evict", &wire.EvictRequest{Node: "x"}, &wire.EvictReply{})
 	if err == nil || !strings.Contains(err.Error(), "plain does not call the servers over TLS") { // so the new leader has looked at it
 		t.Error(err)
@@ -171,22 +181,11 @@ func TestLeaderOnlySaysThatItEvicts(t *testing.T) {
 	t.Parallel()
 	a := startAuthority(t, openPool(t, gossip.LAN), nil)
 	short, cancel := context.WithCancel(t.Context())
-	liar, err := rpc.NewServer(rpc.ServerConfig{TLS: a.leader.TLS, Table: rpc.Table{"Secure.Evict": {Access: wire.AllowServer, Handle: func(_ context.Context, c *rpc.Call) error {
+	liar := startStandIn(t, a.leader.TLS, wire.MethodSecureEvict, func() any {
 		time.AfterFunc(time.Second, cancel)
-		return c.Reply(&wire.EvictReply{Known: true, Keys: &wire.RotateKeysReply{}})
-	}}}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, stop := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	go func() { done <- liar.Serve(ctx, ln) }()
-	defer func() { stop(); <-done }()
-	a.c.Lead(&servertest.FakeRaft{Cluster: a.c, ID: "liar", Addr: ln.Addr().String()})
+		return &wire.EvictReply{Known: true, Keys: &wire.RotateKeysReply{}}
+	})
+	a.c.Lead(&servertest.FakeRaft{Cluster: a.c, ID: "liar", Addr: liar.Addr})
 
 	if err := a.follower.Call(short, "Secure.Evict", &wire.EvictRequest{Node: "web"}, &wire.EvictReply{}); err == nil || !strings.Contains(err.Error(), "this server has not heard of that") {
 		t.Errorf("%v", err)
@@ -334,7 +333,9 @@ func joinedWAN(t *testing.T) *gossip.Pool {
 func TestEvictTakesOverStuckKeyChange(t *testing.T) {
 	t.Parallel()
 	wan := joinedWAN(t)
-	_, n, _ := twins(t, servertest.Options{LAN: openPool(t, gossip.LAN), WAN: wan, Members: []serf.Member{strict(servertest.Client("web", "10.0.0.5"))}})
+	_, n, _ := twins(t, servertest.Options{LAN: openPool(t, gossip.LAN), WAN: wan, Members: []serf.Member{
+		strict(servertest.Client("web", "10.0.0.5")), strict(servertest.Client("slow", "10.0.0.6")),
+	}})
 	stuck := wire.KeyChange{Phase: wire.KeysInstall, Key: "00112233aabbccdd", Origin: "dc0", Without: []string{"gone"}}
 	plan := &wire.SecurePlan{Step: wire.SecureStrict, Target: wire.SecureStrict, Settled: true, Keys: stuck}
 	if done, err := n.Raft.Apply(t.Context(), fsm.SecurePlan, plan); err != nil || done != true {
@@ -344,17 +345,18 @@ func TestEvictTakesOverStuckKeyChange(t *testing.T) {
 		_, plan := n.Raft.FSM.State().SecurePlan(nil)
 		return &plan.Keys
 	}
-	evict := func(force bool) error {
-		ctx, cancel := servertest.WithDeadline(2 * time.Second)
-		defer cancel()
-		return n.Call(ctx, "Secure.Evict", &wire.EvictRequest{Node: "web", Force: force}, &wire.EvictReply{})
+	background(t, n.Security.Lead)
+	if !testing.Short() { // the leader waits for the other change for 20 seconds
+		_, err := evictAt(t.Context(), n, "web", false)
+		if err == nil || !strings.Contains(err.Error(), "the gossip key is being changed already") || keys().Key != stuck.Key {
+			t.Errorf("without force: %v; the gossip key is at %+v", err, keys())
+		}
 	}
-	if err := evict(false); err == nil || !strings.Contains(err.Error(), "the gossip key is being changed already") || keys().Key != stuck.Key {
-		t.Errorf("without force: %v; the gossip key is at %+v", err, keys())
-	}
-	if err := evict(true); err != nil || !keys().Lacks("dc1", "web") {
-		t.Errorf("with force: %v; the gossip key is at %+v", err, keys())
-	}
+	background(t, func(ctx context.Context) { _, _ = evictAt(ctx, n, "web", true) }) // no agents run here that could finish it
+	expect.Eventually(t, "with force, the eviction has its own change", func() bool {
+		open := n.Raft.FSM.State().Evictions(nil)
+		return keys().Lacks("dc1", "web") && open != nil && open[0].NewKey == keys().Key
+	})
 	ours := keys().Key
 	if err := n.Call(servertest.Context(t), "Secure.KeyPhase", &wire.KeyPhaseRequest{Change: stuck}, &wire.KeyPhaseReply{}); err == nil || keys().Key != ours {
 		t.Errorf("the other datacenter goes on: %v; the gossip key is at %+v", err, keys())
@@ -422,33 +424,20 @@ func TestEvictAtNewLeader(t *testing.T) {
 	before, lose := context.WithCancel(t.Context())
 	lose()
 	a.leader.Security.Lead(before)
-	ctx, stop := context.WithCancel(t.Context())
-	defer stop()
-	begun := make(chan struct{})
-	a.leader.Raft.Locked(func() {
-		a.leader.Raft.AfterApply = func() {
-			select {
-			case <-begun:
-			default:
-				t.Error("something was written before this server led again")
-			}
-			stop() // no agents run here that could get a new gossip key
-		}
-	})
-	time.AfterFunc(100*time.Millisecond, func() {
-		close(begun)
-		a.leader.Security.Lead(ctx)
-	})
-	if err := a.leader.Call(ctx, "Secure.Evict", &wire.EvictRequest{Node: "web"}, nil); err != nil {
-		t.Error(err)
+	done := a.beginEviction("web")
+	if a.state().Revocation("web") != nil {
+		t.Error("a step was done before this server led again")
 	}
+	a.lead()
+	repeat(t, func() { followKeyChange(t, a.leader, a.lan) })
+	wantError(t, <-done, "")
 	if a.leader.Raft.FSM.State().Revocation("web") == nil {
 		t.Error("the certificates of web are not revoked")
 	}
 }
 
-// The leader revokes the certificates and steps down, and no other server leads. The error must not say that nothing was done.
-func TestEvictDoesNotDenyItsRevocation(t *testing.T) {
+// The leader writes the goal and steps down, and no other server leads. The error must not say that nothing was done.
+func TestEvictDoesNotDenyItsGoal(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("make test-long runs it") // it waits for several hold timeouts
@@ -457,7 +446,7 @@ func TestEvictDoesNotDenyItsRevocation(t *testing.T) {
 	r := a.leader.Raft
 	r.Locked(func() { r.AfterApply = func() { r.Cluster.Lead(nil) } })
 	err := a.leader.Call(servertest.Context(t), "Secure.Evict", &wire.EvictRequest{Node: "web"}, &wire.EvictReply{})
-	if revoked := r.FSM.State().Revocation("web") != nil; !revoked || rpc.Retryable(err) || !errors.Is(err, wire.ErrOutcomeUnknown) {
-		t.Errorf("revoked: %t, error: %v", revoked, err)
+	if isOpen := len(a.state().Evictions(nil)) == 1; !isOpen || rpc.Retryable(err) || !errors.Is(err, wire.ErrOutcomeUnknown) {
+		t.Errorf("the eviction is open: %t, error: %v", isOpen, err)
 	}
 }

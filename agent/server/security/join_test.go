@@ -42,6 +42,7 @@ type authorityCluster struct {
 	root             *wire.CARoot
 	ca               *tlsutil.Pair
 	log              *expect.Log
+	lan              *gossip.Pool // of both servers; may be nil
 }
 
 func startAuthority(t testing.TB, lan *gossip.Pool, agents func() []wire.EncryptionRow, members ...serf.Member) *authorityCluster {
@@ -62,7 +63,7 @@ func startAuthorityWith(t testing.TB, o servertest.Options) *authorityCluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := &authorityCluster{t: t, c: &servertest.Cluster{}, root: root, ca: &tlsutil.Pair{Cert: []byte(root.RootCert), Key: key}, log: &expect.Log{}}
+	a := &authorityCluster{t: t, c: &servertest.Cluster{}, root: root, ca: &tlsutil.Pair{Cert: []byte(root.RootCert), Key: key}, log: &expect.Log{}, lan: o.LAN}
 	log := hclog.New(&hclog.LoggerOptions{Level: hclog.Trace, Output: a.log})
 	o.Stanza, o.Log, o.Authority = a.stanza(tlsutil.RoleServer), log, own
 	a.leader = servertest.StartNode(t, a.c, "a", o)

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"lictor/agent/server/servertest"
+	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -13,14 +14,14 @@ import (
 func TestNoJoinTokenWhileCAIsReplaced(t *testing.T) {
 	t.Parallel()
 	a := startAuthority(t, nil, nil)
-	a.leader.Security.Certificates.Guard.Begin(nil, "s3")
+	a.closeRoster()
 	for name, n := range map[string]*servertest.Node{"leader": a.leader, "follower": a.follower} {
 		err := n.Call(servertest.Context(t), wire.MethodAuthorityCreateToken, &wire.CreateJoinTokenRequest{}, &wire.CreateJoinTokenReply{})
 		if err == nil || !strings.Contains(err.Error(), "a server is being shut out") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	a.leader.Security.Certificates.Guard.End()
+	a.note(state.EvictionsChange(nil))
 	a.token(wire.CreateJoinTokenRequest{})
 }
 

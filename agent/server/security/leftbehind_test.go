@@ -1,9 +1,7 @@
 package security_test
 
 import (
-	"context"
 	"slices"
-	"sync"
 	"testing"
 	"time"
 
@@ -38,13 +36,8 @@ func failedInPlaintext(m serf.Member, key string) serf.Member {
 	return m
 }
 
-// lead runs the leader's part of lictor secure until the test ends.
-func (a *authorityCluster) lead() {
-	ctx, cancel := context.WithCancel(context.Background())
-	var leading sync.WaitGroup
-	leading.Go(func() { a.leader.Security.Lead(ctx) })
-	a.t.Cleanup(func() { cancel(); leading.Wait() })
-}
+// lead runs the leader's duties until the test ends.
+func (a *authorityCluster) lead() { background(a.t, a.leader.Security.Lead) }
 
 func (a *authorityCluster) leftBehind() []state.LeftClient {
 	return a.leader.Raft.FSM.State().LeftBehind(nil)

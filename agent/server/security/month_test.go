@@ -1,6 +1,7 @@
 package security_test
 
 import (
+	"crypto/x509"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"lictor/agent/identity/authority"
 	"lictor/agent/identity/enroll"
 	"lictor/agent/server/fsm"
+	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -56,21 +58,26 @@ func TestAMonthPasses(t *testing.T) {
 		pool := rpc.NewPool(rpc.PoolConfig{TLS: tls})
 		defer pool.Close()
 		e := servertest.New(raft, rpc.NewRouter("dc1", pool, rpc.RouterOptions{}), tls, servertest.Options{Datacenter: "dc1", Authority: own, Log: hclog.NewNullLogger()})
-		renew := func(cert string) (newcomer, string, error) {
-			n := newNewcomer(t)
-			certs, err := tlsutil.ParseCertificates([]byte(cert))
-			if err != nil {
-				t.Fatal(err)
-			}
-			m, err := e.Security.Certificates.RenewSelf(certs, n.request)
-			if err != nil {
-				return n, "", err
-			}
-			return n, m.Certificate, nil
+		// There is no network here. For a key with a row, RenewSelf does the same as Authority.Renew.
+		issuer := e.Security.Certificates
+		renew := func(n newcomer, cert string) string {
+			m, err := issuer.RenewSelf([]*x509.Certificate{parse(t, cert)}, n.request)
+			must(t, err)
+			return m.Certificate
 		}
+		admit := func(node string) (newcomer, string) {
+			n, cert := issue(tlsutil.RoleClient, node)
+			_, hash, err := certificates.KeyAndHash(n.request)
+			must(t, err)
+			must(t, issuer.Admit(t.Context(), hash, issuer.NewMember(node, false), ""))
+			return n, cert
+		}
+		hasRow := func(cert string) bool { return raft.FSM.State().RosterRow(tlsutil.KeyIDOf(parse(t, cert))) != nil }
+		raft.See(member("c1", "10.0.0.1"))
+		defer background(t, issuer.AgeRows)()
 
-		_, client := issue(tlsutil.RoleClient, "c1")
-		_, away := issue(tlsutil.RoleClient, "c2")
+		clientKey, client := admit("c1")
+		awayKey, away := admit("c2")
 		renewals, begin := 0, time.Now()
 		for time.Since(begin) < 30*24*time.Hour {
 			now := parse(t, client)
@@ -80,26 +87,21 @@ func TestAMonthPasses(t *testing.T) {
 					t.Fatalf("after %s, a certificate is valid for %s", time.Since(begin), left)
 				}
 			}
-			if serverKey, serverCert, err = renew(serverCert); err != nil {
-				t.Fatal(err)
-			}
-			if err := tls.Update(settings(serverKey, serverCert)); err != nil {
-				t.Fatal(err)
-			}
-			if _, client, err = renew(client); err != nil {
-				t.Fatal(err)
-			}
+			serverCert, client = renew(serverKey, serverCert), renew(clientKey, client)
+			must(t, tls.Update(settings(serverKey, serverCert)))
 			if renewals++; renewals == 6 { // after more than a week
-				if _, away, err = renew(away); err != nil {
-					t.Errorf("a machine that was off for %s: %v", time.Since(begin), err)
-				}
+				away = renew(awayKey, away)
 			}
 		}
 		if renewals < 15 || renewals > 25 {
 			t.Errorf("%d renewals in a month", renewals)
 		}
 		time.Sleep(20 * 24 * time.Hour)
-		if _, _, err := renew(away); err == nil || !wire.Error(err.Error()).Is(wire.ErrTooLate) {
+		if !hasRow(client) || hasRow(away) {
+			t.Errorf("the live client has a row: %t; the one that is off: %t", hasRow(client), hasRow(away))
+		}
+		_, err = tls.IdentifyMember([]*x509.Certificate{parse(t, away)}, 30*24*time.Hour)
+		if err == nil || !wire.Error(err.Error()).Is(wire.ErrTooLate) {
 			t.Errorf("a machine that was off for too long: %v", err)
 		}
 	})

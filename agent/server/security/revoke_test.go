@@ -54,13 +54,15 @@ func TestRevokedCertificate(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if reply := servertest.AnswerTo[wire.RevokeReply](t, a.follower.Methods, "Authority.Revoke", &wire.RevokeRequest{Node: "web"}); reply.Known {
-		t.Error("the catalog knows the node")
-	}
 	late, err := a.renew(a.leader, first.Certificate, agent, agent)
 	if err != nil {
 		t.Fatal(err)
 	}
+	if reply := servertest.AnswerTo[wire.RevokeReply](t, a.follower.Methods, "Authority.Revoke", &wire.RevokeRequest{Node: "web"}); reply.Known {
+		t.Error("the catalog knows the node")
+	}
+	_, err = a.renew(a.leader, first.Certificate, agent, agent) // the TLS settings do not have the revocation yet
+	wantError(t, err, "revoked")
 	a.enforce()
 	expect.Eventually(t, "the server closes the connection", func() bool { return list(open) != nil })
 	for name, m := range map[string]*wire.Membership{"revoked": first, "renewed too late": late} {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -100,6 +101,12 @@ func (n *FakeRaft) Locked(fn func()) {
 
 // See replaces the members that the server sees in gossip.
 func (n *FakeRaft) See(members ...serf.Member) { n.Locked(func() { n.members = members }) }
+
+// Members returns the members that the server sees in gossip.
+func (n *FakeRaft) Members() (list []serf.Member) {
+	n.Locked(func() { list = slices.Clone(n.members) })
+	return list
+}
 
 func (n *FakeRaft) IsLeader() bool {
 	n.Cluster.mu.Lock()

@@ -5,7 +5,6 @@ import (
 	"context"
 	"net"
 	"net/netip"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -14,6 +13,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/acl/introtoken"
 	"lictor/agent/identity/authority"
 	"lictor/agent/members"
 	"lictor/agent/server"
@@ -68,6 +68,9 @@ type Options struct {
 	Failover time.Duration
 	// AutoEncrypt lets the server issue certificates to client agents with auto_encrypt.
 	AutoEncrypt bool
+	AutoConfig  *introtoken.Verifier // may be nil
+	// ManualCAs returns the CAs in the server's own configuration. If it is nil, those are all CAs of Stanza.
+	ManualCAs   func() []byte
 	Datacenters secureplan.Memory
 	VerifyEvery time.Duration // raft_logstore.verification.interval; 0 turns the verification off
 	// NoMonitor keeps Methods.Monitor from running, for tests that run its rounds themselves with Methods.Observe.
@@ -146,11 +149,8 @@ func newServer(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Opt
 	return Build(server.Config{
 		AgentParts: server.AgentParts{
 			NodeID: r.ID, Log: o.Log, TLS: tls, Router: router, LAN: o.LAN, WAN: o.WAN, Subscribe: o.Subscribe,
-			Lookup: members.List(func() (list []serf.Member) {
-				r.Locked(func() { list = slices.Clone(r.members) })
-				return list
-			}),
-			Info: func() wire.NodeStatus { return wire.NodeStatus{Node: r.ID} },
+			Lookup: members.List(r.Members),
+			Info:   func() wire.NodeStatus { return wire.NodeStatus{Node: r.ID} },
 		},
 		Datacenter:   o.Datacenter,
 		StandIn:      server.RaftParts{Raft: r, State: store, Duties: r, Operator: &r.Operators, FSM: r.FSM, AppliedIndex: r.AppliedIndex},
@@ -161,7 +161,7 @@ func newServer(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Opt
 			Datacenters: o.Datacenters,
 			Settings: certificates.Settings{
 				Authority: o.Authority, CertificateTTL: o.TTL, RenewExpiredFor: o.TTL,
-				Domain: "consul", AutoEncrypt: o.AutoEncrypt, TLS: tls,
+				Domain: "consul", AutoEncrypt: o.AutoEncrypt, AutoConfig: o.AutoConfig, ManualCAs: o.ManualCAs, TLS: tls,
 			},
 			Encryption: func(context.Context) ([]wire.EncryptionRow, error) {
 				if o.Agents == nil {
@@ -199,7 +199,7 @@ func ShareRaft(nodes ...*Node) {
 		all = append(all, &wire.RaftServer{ID: n.Raft.ID, Node: n.Raft.ID, Address: n.Raft.Addr, Voter: true})
 	}
 	for _, n := range nodes {
-		n.Raft.Operators.Servers = all
+		n.Raft.Operators.SetServers(all)
 	}
 }
 

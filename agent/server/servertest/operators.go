@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 
 	"lictor/rpc/wire"
 )
@@ -12,6 +13,7 @@ import (
 type Operators struct {
 	raft     *FakeRaft
 	last     string
+	mu       sync.Mutex         // held while a method uses Servers or Removed
 	Servers  []*wire.RaftServer // the Raft configuration
 	Removed  []string           // the IDs that RaftRemovePeerByID has removed
 	KeepLead error              // the error that TransferLeader returns; nil lets it succeed
@@ -21,6 +23,15 @@ type Operators struct {
 	Diagnosing func(context.Context)
 	// Removing, if it is not nil, runs at the beginning of RaftRemovePeerByID, and can make that fail.
 	Removing func() error
+	// AfterRemove, if it is not nil, runs when RaftRemovePeerByID has succeeded. That method does not change Servers.
+	AfterRemove func(id string)
+}
+
+// SetServers replaces the Raft configuration while the server runs.
+func (o *Operators) SetServers(servers []*wire.RaftServer) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.Servers = servers
 }
 
 func (o *Operators) Peers(_ context.Context, _ *wire.DCSpecificRequest, reply *[]string) error {
@@ -44,6 +55,8 @@ func (o *Operators) Diagnose(ctx context.Context) wire.Problems {
 }
 
 func (o *Operators) RaftGetConfiguration(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.RaftConfiguration) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
 	reply.Index, reply.Servers = 9, o.Servers
 	return nil
 }
@@ -59,10 +72,16 @@ func (o *Operators) RaftRemovePeerByID(_ context.Context, req *wire.RaftRemovePe
 			return err
 		}
 	}
+	o.mu.Lock()
 	if !slices.ContainsFunc(o.Servers, func(s *wire.RaftServer) bool { return s.ID == req.ID }) {
+		o.mu.Unlock()
 		return errors.New("id \"" + req.ID + "\" was not found in the Raft configuration")
 	}
 	o.Removed = append(o.Removed, req.ID)
+	o.mu.Unlock()
+	if o.AfterRemove != nil {
+		o.AfterRemove(req.ID)
+	}
 	return nil
 }
 
