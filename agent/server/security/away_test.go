@@ -347,8 +347,9 @@ func TestEvictionOutlastsItsLeader(t *testing.T) {
 	a.follower.Raft.See(a.leader.Raft.Members()...)
 	depose := background(t, a.leader.Security.Lead)
 	done := a.beginEviction("web")
-	expect.Eventually(t, "the gossip key changes", func() bool { return a.plan().Keys.Key != "" })
+	expect.Eventually(t, "the gossip key changes", func() bool { return a.state().Evictions(nil)[0].NewKey != "" })
 	depose()
+	followKeyChange(t, a.leader, a.lan) // the next leader has the key
 	a.c.Lead(a.follower.Raft)
 	background(t, a.follower.Security.Lead)
 	repeat(t, func() { followKeyChange(t, a.follower, a.lan) })

@@ -1,0 +1,73 @@
+package fsm_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"lictor/agent/server/fsm"
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// clusterWithNotes returns the state of a cluster with one CA. Its log begins at index.
+func clusterWithNotes(t *testing.T, id, ca string, index uint64, notes ...state.MetadataChange) *fsm.FSM {
+	t.Helper()
+	f := newFSM(t)
+	if result := f.Apply(entry(t, index, fsm.CARoots, &wire.CARootsRequest{Roots: []*wire.CARoot{{ID: ca, Active: true}}})); result != true {
+		t.Fatal(result)
+	}
+	for _, note := range append(notes, state.IdentityChange(wire.ClusterIdentity{ID: id})) {
+		index++
+		f.Apply(&raft.Log{Index: index, Type: raft.LogCommand, Data: fsm.MetadataEntry(note)})
+	}
+	return f
+}
+
+// A cluster keeps its roster. A new cluster with the same CA adds that of the snapshot, but keeps its own statements.
+func TestRestoreAndTheRoster(t *testing.T) {
+	t.Parallel()
+	row := func(key, node string) state.MetadataChange {
+		return state.RowChange(&wire.RosterRow{Key: key, Node: node})
+	}
+	saved := clusterWithNotes(t, "a", "ca", 100,
+		row("1", "old name"), row("2", "saved"), state.RosterAgeChange(time.Hour),
+		state.StatementChange(1, &wire.SignedStatement{Text: "saved"}), state.StatementChange(2, &wire.SignedStatement{Text: "saved"}),
+		state.NewestStatementChange(2), state.RemoteTrustChange("dc2", state.RemoteTrust{Trust: "saved"}),
+		state.EvictionsChange([]wire.Eviction{{Node: "open"}}), state.FinishedEvictionChange("gone", &wire.Eviction{Node: "gone"}),
+	)
+	for name, test := range map[string]struct {
+		id, ca   string
+		inherits bool
+	}{
+		"the same cluster":               {"a", "ca", false},
+		"the same cluster with a new CA": {"a", "new", false},
+		"a new cluster":                  {"b", "ca", true},
+		"a new cluster with another CA":  {"b", "new", false},
+	} {
+		const withACL, format1 = false, false
+		s := restoreInto(t, clusterWithNotes(t, test.id, test.ca, 200,
+			row("1", "new name"), row("3", "current"), state.StatementChange(1, &wire.SignedStatement{Text: "current"}), state.NewestStatementChange(1),
+		), snapshotOf(t, saved), withACL, format1, 9000).State()
+		var names []string
+		for row := range s.RosterRows() {
+			names = append(names, row.Node)
+		}
+		if !slices.Contains(names, "new name") || !slices.Contains(names, "current") {
+			t.Errorf("%s: the members are %q", name, names)
+		}
+		if _, newest := s.NewestStatement(nil); newest != 1 || s.Statement(nil, 1).Text != "current" || s.Statement(nil, 2) != nil {
+			t.Errorf("%s: it has a saved statement", name)
+		}
+		for what, has := range map[string]bool{
+			"row": slices.Contains(names, "saved"), "age": s.RosterAge() == time.Hour, "trust in dc2": s.RemoteTrust("dc2").Trust != "",
+			"open eviction": len(s.Evictions(nil)) > 0, "finished eviction": s.FinishedEviction("gone") != nil,
+		} {
+			if has != test.inherits {
+				t.Errorf("%s: it has the saved %s: %t", name, what, has)
+			}
+		}
+	}
+}
