@@ -7,6 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"lictor/agent/identity/roster"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
@@ -69,5 +70,19 @@ func TestRestoreAndTheRoster(t *testing.T) {
 				t.Errorf("%s: it has the saved %s: %t", name, what, has)
 			}
 		}
+	}
+}
+
+// A new server has the name of a lost one. The log of the lost cluster was longer, but the row of its server is the older one.
+func TestRestoredRowsAreOlder(t *testing.T) {
+	t.Parallel()
+	row := func(key string, since int64) state.MetadataChange {
+		return state.RowChange(&wire.RosterRow{Key: key, Node: "s1", CertName: "s1", Server: true, Since: time.Unix(since, 0)})
+	}
+	saved, current := clusterWithNotes(t, "a", "ca", 5000, row("lost", 1)), clusterWithNotes(t, "b", "ca", 10, row("new", 2))
+	const withACL, format1 = false, false
+	s := restoreInto(t, current, snapshotOf(t, saved), withACL, format1, 9000).State()
+	if away := roster.Away(slices.Collect(s.RosterRows()), func(string) bool { return true }); away["new"] || !away["lost"] {
+		t.Errorf("away are %v", away)
 	}
 }
