@@ -3,6 +3,7 @@ package security_test
 import (
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 
 	"lictor/agent/server/servertest"
@@ -32,21 +33,27 @@ func TestLateServerGivesNoGossipKeyToTheThief(t *testing.T) {
 	}
 }
 
-// A renamed client renews its certificate for a second key, and enlists that key under its first name.
+// A renamed client renews its certificate for a second key, and enlists that key under its first name. In the renewal, it may claim a
+// name for which the leader writes nothing.
 func TestSecondKeyOfAMachineIsRevokedToo(t *testing.T) {
 	t.Parallel()
-	c := startRoster(t, servertest.Options{})
-	first, second := c.admit("old"), newNewcomer(t)
-	must(t, c.enlist(first, wire.EnlistRequest{Node: "new"}))
-	renewed, err := c.renew(c.leader, first.cert, first.newcomer, second)
-	if err != nil {
-		return // the second key has no certificate
+	for name, claimed := range map[string]string{"no name": "", "a server's name": "b", "a name that is too long": strings.Repeat("x", 200)} {
+		t.Run(name, func(t *testing.T) {
+			c := startRoster(t, servertest.Options{})
+			first, second := c.admit("old"), newNewcomer(t)
+			must(t, c.enlist(first, wire.EnlistRequest{Node: "new"}))
+			first.request = second.request
+			renewed, err := c.renewAs(first, claimed)
+			if err != nil {
+				return // the second key has no certificate
+			}
+			m := machine{second, renewed.cert}
+			_ = c.enlist(m, wire.EnlistRequest{Node: "old"}) // a refusal is right too
+			c.revoke("new")
+			_, err = c.renewAs(m, "old")
+			wantError(t, err, "revoked")
+		})
 	}
-	m := machine{second, renewed.Certificate}
-	_ = c.enlist(m, wire.EnlistRequest{Node: "old"}) // a refusal is right too
-	c.revoke("new")
-	_, err = c.renewAs(m, "old")
-	wantError(t, err, "revoked")
 }
 
 // The server b answers the leader with the identity key of c.
