@@ -52,19 +52,24 @@ func (iss *Issuer) renew(ctx context.Context, peer rpc.Peer, req *wire.RenewRequ
 // leaderTimeout limits how long a renewal waits for the leader.
 const leaderTimeout = 2 * time.Second
 
-// updateRow records what a renewal shows about a member: another name, or another key. It returns wire.ErrClone if the leader refuses the
-// name. A renewal does not fail for lack of a leader.
+// updateRow records what a renewal shows about a member: another name, or another key. The renewal fails for a clone, and if the leader
+// refuses to record the key. It does not fail for lack of a leader.
 func (iss *Issuer) updateRow(ctx context.Context, row *wire.RosterRow, peer rpc.Peer, req *wire.RenewRequest) error {
 	node, hasRow := cmp.Or(req.Node, row.Node), row.CreateIndex != 0
-	changesKey := hasRow && tlsutil.CheckKeyProof(peer.Presented, req.Request) != nil
+	changesKey := hasRow && !row.HasOtherKeys && tlsutil.CheckKeyProof(peer.Presented, req.Request) != nil
 	if wire.SameName(node, row.Node) && !changesKey {
 		return nil
 	}
 	row.HasOtherKeys = changesKey
 	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
-	if err := iss.sendRow(ctx, row, &wire.EnlistRequest{Node: node}); errors.Is(err, wire.ErrClone) {
+	err := iss.sendRow(ctx, row, &wire.EnlistRequest{Node: node})
+	lacksLeader := ctx.Err() != nil || errors.Is(err, wire.ErrNoLeader) || wire.LacksMethod(err)
+	switch {
+	case errors.Is(err, wire.ErrClone):
 		return wire.ErrClone
+	case changesKey && !lacksLeader:
+		return err
 	}
 	return nil
 }
