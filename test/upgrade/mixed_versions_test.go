@@ -76,7 +76,20 @@ func changeEncryptionOfMixedCluster(t *testing.T, old string, oldServers []strin
 	// An old client may confirm the new gossip key after the command has stopped waiting. The exit status is 2 then, and the change goes on.
 	r, err := leader.CLI(c.Dir, "evict", "-yes", stolen.Name)
 	harness.Must(t, err)
-	if r.Code != 0 && r.Code != 2 {
+	if !slices.Contains(oldServers, leader.Name) { // old agents have no rows, so the eviction waits for their upgrade, and then goes on by itself
+		oldAgents := slices.Clone(oldServers)
+		for n := 0; n < *mixedClients; n += 2 {
+			oldAgents = append(oldAgents, fmt.Sprint("client-", n))
+		}
+		harness.WantMatch(t, "the error", r.Stderr, oldAgents[0]+` \([a-z ]+ must be upgraded first`)
+		for _, a := range c.Agents() {
+			if slices.Contains(oldAgents, a.Name) {
+				a.Kill()
+				a.Wrap()
+				harness.Must(t, a.Start())
+			}
+		}
+	} else if r.Code != 0 && r.Code != 2 {
 		t.Fatalf("evict: exit status %d\n%s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	stolen.Kill()

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"lictor/agent/identity/roster"
+	"lictor/agent/members"
 	"lictor/agent/server/security/certificates"
 	"lictor/rpc/wire"
 )
@@ -22,7 +23,11 @@ func (e *Enforcer) nameMembers(goal *wire.Eviction) {
 		if row.CreateIndex > goal.RosterIndex {
 			r.Admitted = append(r.Admitted, row.Node)
 		} else if goal.HadCAKey && away[row.Key] {
-			r.ComeBack = append(r.ComeBack, row.Node)
+			name := row.Node
+			if len(members.Live(e.cfg.MembersNamed(name))) > 0 {
+				name += " (only an earlier key with this name: the member that runs has a newer one)"
+			}
+			r.ComeBack = append(r.ComeBack, name)
 		}
 	}
 	slices.Sort(r.Admitted)
