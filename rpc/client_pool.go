@@ -390,7 +390,7 @@ const RevokedGrace = time.Second
 // no new calls, and its calls in progress get a grace period. The first case that applies decides:
 //   - The certificate of the server was revoked: drain within RevokedGrace.
 //   - The new settings, or the new CAs of the server's datacenter, do not permit the connection: drain within DrainGrace.
-//   - The session was opened under the current settings: keep.
+//   - A new handshake would be the same as that of the session: keep.
 //   - The session uses TLS, or its server must be called over TLS (see SetTLSOnly): drain without a time limit, so that
 //     later calls use the new settings.
 //   - The session is in plaintext, which is still permitted: keep.
@@ -412,7 +412,7 @@ func (p *Pool) Recheck() {
 			s.drain(RevokedGrace)
 		case !isPermitted():
 			s.drain(p.cfg.DrainGrace)
-		case s.settings == p.cfg.TLS.RPC(): // the settings are unchanged
+		case s.settings.DialsLike(p.cfg.TLS.RPC()):
 		case s.tls != nil, p.isForbiddenPlaintext(s):
 			s.drain(unlimitedGrace)
 		}

@@ -55,6 +55,15 @@ type Settings struct {
 	CertNotAfter, CANotAfter                             time.Time // zero without a certificate or CA; of several CAs, the earliest
 	// Material is a hash of the certificate and the CAs. It changes whenever the certificate or a CA changes.
 	Material [sha256.Size]byte
+
+	certificate [sha256.Size]byte // a hash of the certificate with its intermediates
+}
+
+// DialsLike reports whether an outgoing handshake presents and offers the same with both settings. The CAs may differ: Configurator.Recheck
+// tells whether they accept the peer of a connection.
+func (s Settings) DialsLike(other Settings) bool {
+	s.VerifyIncoming, s.Material, s.CANotAfter = other.VerifyIncoming, other.Material, other.CANotAfter
+	return s == other
 }
 
 // tlsVersions are the values of tls_min_version.

@@ -101,6 +101,7 @@ func (c Config) summarize(m *material) {
 	m.settings.Material = m.digest()
 	if m.cert != nil {
 		m.chain = m.buildChain()
+		m.settings.certificate = sha256.Sum256(slices.Concat(m.cert.Certificate...))
 		m.settings.CertNotAfter = m.cert.Leaf.NotAfter
 		m.settings.CertRole = c.ourRole(m.cert.Leaf)
 	}

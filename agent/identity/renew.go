@@ -188,6 +188,10 @@ func (r *renewal) run(ctx context.Context) {
 	defer k.changing.Unlock()
 	cfg := k.cfg.Settings()
 	self := cfg.Self
+	if k.followsWithoutRenewal(cfg) {
+		r.schedule()
+		return
+	}
 	var m *wire.Membership
 	// A client agent has no key of the CA, so it asks the servers, as a server without that key does.
 	err := error(wire.ErrNoCAKey)
@@ -214,6 +218,16 @@ func (r *renewal) run(ctx context.Context) {
 	}
 	k.revokedSinceRenewal.Store(false)
 	r.schedule()
+}
+
+// followsWithoutRenewal lets a client agent drop the CAs that its statement has retired, and reports whether the agent then has what all
+// servers announce. That saves each agent two handshakes at the end of a change of the CA.
+func (k *Keeper) followsWithoutRenewal(cfg *Settings) bool {
+	announced, statement := k.announcedTrust(), k.statements.get(cfg.Self).Current
+	if k.cfg.Server != nil || len(announced) != 1 || !cfg.Self.HasOldCAs(statement) || k.cfg.TLS.Trust().Signer != statement.Signer {
+		return false
+	}
+	return cfg.Self.DropRetiredCAs(statement, announced[0]) && k.cfg.ReplaceTLS(k.cfg.UpdateTLS) == nil
 }
 
 // renewAtServers gets a new certificate from any server that has the CA's key. While a leader of an older release evicts a server,

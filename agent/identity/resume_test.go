@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -232,5 +233,26 @@ func TestRejoinWithFrozenServers(t *testing.T) {
 	cfg.RetryJoin.Fixed = []string{"127.0.0.1", "127.0.0.1", "127.0.0.1"}
 	if said := startWith(t, cfg, s.token); !cfg.Self.HasSeen(s.token) || strings.Contains(said, "Joined datacenter") {
 		t.Error(said)
+	}
+}
+
+// A member drops a retired CA without a renewal only if it then has what the servers announce.
+func TestDroppingARetiredCA(t *testing.T) {
+	t.Parallel()
+	old, present := startIssuer(t, nil), startIssuer(t, nil)
+	self := present.newMember(t).Self
+	announced := self.StoredTrust()
+	both := slices.Concat(old.ca.Cert, present.ca.Cert)
+	must(t, os.WriteFile(self.CAsFile(), both, 0o600))
+	during := statementAfter(t, nil, roster.Facts{CAs: string(both)})
+	after := statementAfter(t, during, roster.Facts{CAs: string(present.ca.Cert)})
+	for _, row := range []struct {
+		statement *roster.Statement
+		announced string
+		drops     bool
+	}{{nil, announced, false}, {during, announced, false}, {after, "with a further revocation", false}, {after, announced, true}} {
+		if got := self.DropRetiredCAs(row.statement, row.announced); got != row.drops || self.Trusts(old.token.CAHash) == row.drops {
+			t.Errorf("statement %d, %q: dropped: %t", row.statement.Ref().Number, row.announced, got)
+		}
 	}
 }

@@ -83,7 +83,7 @@ func (s Survey) TargetFor(statement *roster.Statement) tlsutil.JoinTarget {
 		stated, _ := tlsutil.ParseCertificates([]byte(statement.CAs)) // a statement without CAs adds none
 		cas = append(cas, stated...)
 	}
-	return s.Target.WithCAs(slices.DeleteFunc(cas, func(ca *x509.Certificate) bool { return statement.Retires(tlsutil.FingerprintOf(ca)) }))
+	return s.Target.WithCAs(withoutRetired(cas, statement))
 }
 
 // TargetAt is like TargetFor, and accepts only the server that has given an answer.

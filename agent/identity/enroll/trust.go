@@ -4,9 +4,12 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 
 	"lictor/agent/identity/authority"
 	"lictor/agent/identity/roster"
@@ -75,8 +78,32 @@ func (a Agent) HasOldCAs(statement *roster.Statement) bool {
 // StoredTrust returns the fingerprint of the stored certificate's issuer, CAs and revocations: see authority.Trust. Damaged files give a
 // fingerprint that no server has.
 func (a Agent) StoredTrust() string {
-	own, _ := a.readCertificates(certName)
 	cas, _ := a.roots()
+	return a.trustWith(cas)
+}
+
+// DropRetiredCAs removes the CAs that a statement has retired, if StoredTrust is want afterwards. It reports whether it has done so.
+func (a Agent) DropRetiredCAs(statement *roster.Statement, want string) bool {
+	cas, _ := a.roots()
+	kept := withoutRetired(cas, statement)
+	if len(kept) == len(cas) || a.trustWith(kept) != want {
+		return false
+	}
+	var text []byte
+	for _, ca := range kept {
+		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ca.Raw})...)
+	}
+	return len(kept) > 0 && a.writeIfChanged(rootsName, text) == nil
+}
+
+// withoutRetired returns those of cas that a statement, which may be nil, has not retired.
+func withoutRetired(cas []*x509.Certificate, statement *roster.Statement) []*x509.Certificate {
+	return slices.DeleteFunc(slices.Clone(cas), func(ca *x509.Certificate) bool { return statement.Retires(tlsutil.FingerprintOf(ca)) })
+}
+
+// trustWith is StoredTrust with other CAs.
+func (a Agent) trustWith(cas []*x509.Certificate) string {
+	own, _ := a.readCertificates(certName)
 	revoked, _ := a.Revoked()
 	var t tlsutil.Trust
 	for _, ca := range cas {
