@@ -43,7 +43,10 @@ var (
 		lateClient:  lateClientAdvice + " Until then, -finish keeps the old CA.",
 	}
 	// lostItsCA is for the end of a change of the CA, when the old CA is dropped.
-	lostItsCA = sameAdviceForAll("An agent without a certificate from the new CA is shut out. Start it with a join token.")
+	lostItsCA = awayAdvice{
+		withCert:    "An agent with a certificate from the cluster gets a new one by itself. If it has last run an older release, start it with a join token.",
+		withoutCert: "An agent without a certificate from the new CA is shut out. Start it with a join token.",
+	}
 )
 
 // sameAdviceForAll returns an advice that is the same for all agents.
