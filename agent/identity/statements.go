@@ -123,7 +123,9 @@ func (k *Keeper) newEnlistTask() func(context.Context) error {
 		if errors.Is(err, wire.ErrClone) {
 			return errClone
 		}
-		if isNeeded = err != nil; isNeeded && ctx.Err() == nil {
+		if isNeeded = err != nil; !isNeeded {
+			k.log.Info("the cluster has recorded the key of this agent")
+		} else if ctx.Err() == nil {
 			k.log.Debug("could not get a row in the cluster's roster; will try again", "error", err)
 		}
 		return nil
