@@ -220,14 +220,14 @@ func (r *renewal) run(ctx context.Context) {
 	r.schedule()
 }
 
-// followsWithoutRenewal lets a client agent drop the CAs that its statement has retired, and reports whether the agent then has what all
-// servers announce. That saves each agent two handshakes at the end of a change of the CA.
+// followsWithoutRenewal lets a client agent drop the CAs that its statement has dropped, if its certificate is from the CA that remains. It
+// reports whether the agent has done so. That saves each agent two handshakes at the end of a change of the CA.
 func (k *Keeper) followsWithoutRenewal(cfg *Settings) bool {
-	announced, statement := k.announcedTrust(), k.statements.get(cfg.Self).Current
-	if k.cfg.Server != nil || len(announced) != 1 || !cfg.Self.HasOldCAs(statement) || k.cfg.TLS.Trust().Signer != statement.Signer {
+	statement := k.statements.get(cfg.Self).Current
+	if k.cfg.Server != nil || !cfg.Self.HasOldCAs(statement) || k.cfg.TLS.Trust().Signer != statement.Signer {
 		return false
 	}
-	return cfg.Self.DropRetiredCAs(statement, announced[0]) && k.cfg.ReplaceTLS(k.cfg.UpdateTLS) == nil
+	return cfg.Self.DropRetiredCAs(statement) && k.cfg.ReplaceTLS(k.cfg.UpdateTLS) == nil
 }
 
 // renewAtServers gets a new certificate from any server that has the CA's key. While a leader of an older release evicts a server,

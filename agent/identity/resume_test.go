@@ -236,7 +236,7 @@ func TestRejoinWithFrozenServers(t *testing.T) {
 	}
 }
 
-// A member drops a retired CA without a renewal only if it then has what the servers announce.
+// A member that drops a retired CA without a renewal has what the servers announce.
 func TestDroppingARetiredCA(t *testing.T) {
 	t.Parallel()
 	old, present := startIssuer(t, nil), startIssuer(t, nil)
@@ -248,11 +248,10 @@ func TestDroppingARetiredCA(t *testing.T) {
 	after := statementAfter(t, during, roster.Facts{CAs: string(present.ca.Cert)})
 	for _, row := range []struct {
 		statement *roster.Statement
-		announced string
 		drops     bool
-	}{{nil, announced, false}, {during, announced, false}, {after, "with a further revocation", false}, {after, announced, true}} {
-		if got := self.DropRetiredCAs(row.statement, row.announced); got != row.drops || self.Trusts(old.token.CAHash) == row.drops {
-			t.Errorf("statement %d, %q: dropped: %t", row.statement.Ref().Number, row.announced, got)
+	}{{nil, false}, {during, false}, {after, true}} {
+		if got := self.DropRetiredCAs(row.statement); got != row.drops || (self.StoredTrust() == announced) != row.drops {
+			t.Errorf("statement %d: dropped: %t", row.statement.Ref().Number, got)
 		}
 	}
 }

@@ -79,30 +79,6 @@ func (a Agent) HasOldCAs(statement *roster.Statement) bool {
 // fingerprint that no server has.
 func (a Agent) StoredTrust() string {
 	cas, _ := a.roots()
-	return a.trustWith(cas)
-}
-
-// DropRetiredCAs removes the CAs that a statement has retired, if StoredTrust is want afterwards. It reports whether it has done so.
-func (a Agent) DropRetiredCAs(statement *roster.Statement, want string) bool {
-	cas, _ := a.roots()
-	kept := withoutRetired(cas, statement)
-	if len(kept) == len(cas) || a.trustWith(kept) != want {
-		return false
-	}
-	var text []byte
-	for _, ca := range kept {
-		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ca.Raw})...)
-	}
-	return len(kept) > 0 && a.writeIfChanged(rootsName, text) == nil
-}
-
-// withoutRetired returns those of cas that a statement, which may be nil, has not retired.
-func withoutRetired(cas []*x509.Certificate, statement *roster.Statement) []*x509.Certificate {
-	return slices.DeleteFunc(slices.Clone(cas), func(ca *x509.Certificate) bool { return statement.Retires(tlsutil.FingerprintOf(ca)) })
-}
-
-// trustWith is StoredTrust with other CAs.
-func (a Agent) trustWith(cas []*x509.Certificate) string {
 	own, _ := a.readCertificates(certName)
 	revoked, _ := a.Revoked()
 	var t tlsutil.Trust
@@ -113,6 +89,25 @@ func (a Agent) trustWith(cas []*x509.Certificate) string {
 		}
 	}
 	return authority.Trust(t, revoked)
+}
+
+// DropRetiredCAs removes the CAs that a statement has retired. It reports whether it has done so.
+func (a Agent) DropRetiredCAs(statement *roster.Statement) bool {
+	cas, _ := a.roots()
+	kept := withoutRetired(cas, statement)
+	if len(kept) == len(cas) || len(kept) == 0 {
+		return false
+	}
+	var text []byte
+	for _, ca := range kept {
+		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ca.Raw})...)
+	}
+	return a.writeIfChanged(rootsName, text) == nil
+}
+
+// withoutRetired returns those of cas that a statement, which may be nil, has not retired.
+func withoutRetired(cas []*x509.Certificate, statement *roster.Statement) []*x509.Certificate {
+	return slices.DeleteFunc(slices.Clone(cas), func(ca *x509.Certificate) bool { return statement.Retires(tlsutil.FingerprintOf(ca)) })
 }
 
 // Enlist asks for a row in the roster, or brings the row up to date. A client that was a server then deletes the private keys of the CAs.
