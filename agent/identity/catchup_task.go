@@ -45,6 +45,10 @@ type catchUpTask struct {
 	nextDoubt time.Time         // when the agent asks about it again
 }
 
+func (k *Keeper) newCatchUpTask() *catchUpTask {
+	return &catchUpTask{k: k, attempt: k.catchUp, keysSince: time.Unix(0, 0)} // the pool may have met a key before this call
+}
+
 // run makes an attempt if there is a reason. It must be called regularly. Three rules limit the load:
 //
 //   - If the agent's server seems overloaded, the attempt is postponed.

@@ -61,7 +61,9 @@ func TestCatchUpBacksOff(t *testing.T) {
 		if row.unanswered > 0 {
 			k.unansweredSince.Store(new(time.Now().Add(-row.unanswered)))
 		}
-		task := &catchUpTask{k: k, attempts: pacer{next: time.Now(), pause: maxPause}}
+		k.cfg.Settings().CertFile = enroll.Agent{}.CertFile()
+		task := k.newCatchUpTask()
+		task.attempts = pacer{next: time.Now(), pause: maxPause}
 		task.attempt = func(_ context.Context, addrs []string, _ bool) ([]string, error) {
 			asked += fmt.Sprint(addrs)
 			return row.unreached, nil

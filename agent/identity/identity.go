@@ -133,7 +133,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 	}
 	// Each task keeps its own state between two rounds.
 	renewMember, renewAutoEncrypt, enlist := k.newRenewalTask(), k.newAutoEncryptTask(), k.newEnlistTask()
-	catchUp, adoptIfLeftBehind := &catchUpTask{k: k, attempt: k.catchUp}, k.newLateAdoptionTask()
+	catchUp, adoptIfLeftBehind := k.newCatchUpTask(), k.newLateAdoptionTask()
 	ticker := time.NewTicker(checkEvery)
 	defer ticker.Stop()
 	for ctx.Err() == nil {
