@@ -218,6 +218,9 @@ func (r *renewal) run(ctx context.Context) {
 	}
 	k.revokedSinceRenewal.Store(false)
 	r.schedule()
+	if ownClockIsBehind := time.Now().Before(r.validFrom); ownClockIsBehind { // the servers accept the certificate, and another would be no better
+		r.validFrom = time.Time{}
+	}
 }
 
 // followsWithoutRenewal lets a client agent drop the CAs that its statement has dropped, if its certificate is from the CA that remains. It

@@ -118,6 +118,8 @@ func evictionPlan(node string, server bool) string {
 		"  revoke its certificates and the join tokens that it has used or that are for many agents, and close its connections"}
 	if server {
 		lines = append(lines, "  make a new CA, because this server has the key of the present one, and give every agent a new certificate")
+	} else {
+		lines = append(lines, "  if it was a server once, and has had the key of the CA, replace that too")
 	}
 	return strings.Join(append(lines,
 		"  give all other agents a new gossip key, over TLS",
@@ -143,6 +145,8 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 		lines = append(lines,
 			"An agent gives it up by itself when it renews its certificate. "+
 				"If it has a ca_file of its own, remove the old CA there, and reload it.")
+	case e.Server && e.ByHand:
+		lines = append(lines, "The cluster has replaced its own CA, but not the one in the ca_file of the servers.")
 	case e.Server:
 		lines = append(lines, "The cluster has a new CA. Nobody accepts the old one.")
 	}
@@ -154,7 +158,8 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 	if e.ByHand {
 		complete = false
 		lines = append(lines, "The cluster accepts certificates that were made by hand. If "+node+
-			" has one without its name in it, or one that is dated in the future, that one still works. Then change the CA: "+cli.Program+" authority rotate")
+			" has one without its name in it, or one that is dated in the future, that one still works. Then change the CA: "+cli.Program+
+			" authority rotate, after "+cli.Program+" authority import if the CA is your own")
 	}
 	if e.Tokens > 0 {
 		lines = append(lines, fmt.Sprintf("%s for this node %s deleted.",

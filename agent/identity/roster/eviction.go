@@ -57,6 +57,19 @@ func NextStep(open []wire.Eviction, inUse Secrets) Step {
 	return Finish
 }
 
+// Stages splits the open evictions into those that need a revocation or a CA, and those that are past that. The first come first, so that all
+// share one gossip key. But if they are stuck, the others go on.
+func Stages(open []wire.Eviction) (early, late []wire.Eviction) {
+	for _, e := range open {
+		if !e.Revoked || needsCA(e) {
+			early = append(early, e)
+		} else {
+			late = append(late, e)
+		}
+	}
+	return early, late
+}
+
 func isInUse(made, inUse string) bool { return made != "" && made == inUse }
 
 // Record changes e for a step of the leader. inUse are the secrets before the step, and made is the fingerprint of the CA or the gossip key

@@ -94,9 +94,8 @@ func (e *Enforcer) evictHere(ctx context.Context, req *wire.EvictRequest, reply 
 	request := e.evictions.restart()
 	for {
 		ws, s := state.NewWatchSet(), e.cfg.State()
-		trouble, open := e.evictions.troubleSince(request), s.Evictions(ws)
+		open := s.Evictions(ws)
 		i := slices.IndexFunc(open, func(goal wire.Eviction) bool { return roster.HasName(goal.Names, req.Node) })
-		pending, waitsForAgents := errors.AsType[*pendingError](trouble)
 		switch finished := s.FinishedEviction(req.Node); {
 		case i < 0 && finished != nil:
 			*reply = e.resultOf(finished)
@@ -104,23 +103,43 @@ func (e *Enforcer) evictHere(ctx context.Context, req *wire.EvictRequest, reply 
 			return nil
 		case i < 0, !e.cfg.Consensus.IsLeader():
 			return wire.ErrNoLeader // makes AtLeader send the request to the next leader
-		case waitsForAgents:
-			*reply = e.resultOf(&open[i])
-			reply.Keys, reply.OldCAs = cmp.Or(pending.keys, reply.Keys), pending.oldCAs
-			return nil
-		case trouble != nil:
-			// The cause is not wrapped: its kind could make callers retry, or believe that nothing was done.
-			return fmt.Errorf("%s: %v. The leader goes on by itself when it can: see lictor health", whatRemains(&open[i]), trouble)
 		case ctx.Err() != nil:
 			return ctx.Err()
+		}
+		for _, goal := range open[i:] {
+			if trouble := e.evictions.troubleSince(request, goal); trouble != nil && roster.HasName(goal.Names, req.Node) {
+				return e.reportStuck(ctx, goal, trouble, reply)
+			}
 		}
 		ws.WatchFor(ctx, troubleCheck)
 	}
 }
 
+// reportStuck answers for an eviction that cannot go on now. If the cluster's settings let anybody in, it gives up an eviction that is forced,
+// or whose name is probably mistyped. The errors do not wrap trouble: its kind could make callers retry, or believe that nothing was done.
+func (e *Enforcer) reportStuck(ctx context.Context, goal wire.Eviction, trouble error, reply *wire.EvictReply) error {
+	if pending, waitsForAgents := errors.AsType[*pendingError](trouble); waitsForAgents {
+		*reply = e.resultOf(&goal)
+		reply.Keys, reply.OldCAs = cmp.Or(pending.keys, reply.Keys), pending.oldCAs
+		return nil
+	}
+	next := "The leader goes on by itself when it can: see lictor health"
+	switch letsAnybodyIn := errors.Is(trouble, errAcceptsAnybody) || errors.Is(trouble, errCertifiesAnybody); {
+	case !letsAnybodyIn:
+	case goal.Result.Known && !goal.Force:
+		next += ". To give the eviction up instead, run this command with -force"
+	default:
+		if err := e.dropEvictions(ctx, func(other wire.Eviction) bool { return other.Node == goal.Node }); err != nil {
+			return err
+		}
+		next = "Then run this command again"
+	}
+	return fmt.Errorf("%s: %v. %s", whatRemains(&goal), trouble, next)
+}
+
 // addEviction writes the goal for a request, unless the cluster has reached it already.
 func (e *Enforcer) addEviction(ctx context.Context, req *wire.EvictRequest) error {
-	if _, err := e.Certificates.LastUsableTime(); err != nil { // there are no certificates
+	if _, err := e.Certificates.LastUsableTime(); err != nil && !roster.HasName(e.evictedNames(), req.Node) { // there are no certificates
 		return err
 	}
 	if !e.cfg.MayWriteNotes() {
@@ -138,6 +157,10 @@ func (e *Enforcer) addEviction(ctx context.Context, req *wire.EvictRequest) erro
 		if e.isOnlyServer(ctx, &goal) {
 			return nil, errEvictSelf
 		}
+		if running := e.runningMembers(goal.Keys); len(running) > 1 && !req.Force && !isOpen {
+			return nil, fmt.Errorf("the certificates of several running members have this name, and all would be shut out: %s. "+
+				"Run this command with -force, and give the others join tokens", listOf(running))
+		}
 		goal.Force = req.Force
 		goal.HadCAKey = goal.HadCAKey && e.cfg.Authority != nil // otherwise the cluster has no CA to replace
 		goal.Result.JoinTokens = e.tokensOn(&goal)
@@ -148,6 +171,17 @@ func (e *Enforcer) addEviction(ctx context.Context, req *wire.EvictRequest) erro
 		}
 		return roster.Add(open, goal), nil
 	})
+}
+
+// runningMembers returns the names of the live members that have one of these keys.
+func (e *Enforcer) runningMembers(keys []string) (names []string) {
+	for _, key := range keys {
+		row := e.cfg.State().RosterRow(key)
+		if row != nil && !roster.HasName(names, row.Node) && len(members.Live(e.cfg.MembersNamed(row.Node))) > 0 {
+			names = append(names, row.Node)
+		}
+	}
+	return names
 }
 
 // isOnlyServer reports whether a machine is this server, by a former name, and no other server could take its place.
@@ -175,7 +209,7 @@ func (e *Enforcer) whatToRepeat(req *wire.EvictRequest) []wire.Eviction {
 // often kept on all machines, and a server can make any token.
 func (e *Enforcer) tokensOn(machine *wire.Eviction) (ids []string) {
 	for _, t := range e.Certificates.OpenTokens() {
-		isForMany := t.Uses > 1 && t.Node == ""
+		isForMany := t.Uses > 1 && t.Node == "" && machine.Result.Known // a mistyped name must not cost that token
 		isLikely := machine.HadCAKey || isForMany || roster.HasName(machine.Names, t.Node)
 		if isLikely && len(t.UsedBy) < t.Uses {
 			ids = append(ids, t.ID)

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -21,11 +23,17 @@ import (
 type evictionLoop struct {
 	writing sync.Mutex // held while the open evictions are read, changed and written
 
-	mu        sync.Mutex // guards the fields below
-	requests  int        // how many commands have come
-	interrupt func()     // ends the running attempt; nil before the first
-	trouble   error      // why the last attempt has failed, or nil
-	troubleAt int        // the value of requests when that attempt began
+	mu        sync.Mutex         // guards the fields below
+	requests  int                // how many commands have come
+	interrupt func()             // ends the running attempt; nil before the first
+	failures  map[string]failure // the last failed attempt for each open eviction, by its Node
+}
+
+// failure is why an eviction is stuck.
+type failure struct {
+	goal    wire.Eviction // as the attempt has found it
+	request int           // the value of evictionLoop.requests when the attempt began
+	err     error
 }
 
 // restart makes the loop read the goals again, so that a revocation does not wait for a slow step. It returns the argument for troubleSince.
@@ -47,23 +55,32 @@ func (l *evictionLoop) begin(interrupt func()) (request int) {
 	return l.requests
 }
 
-// end records the result of an attempt, and reports whether it differs from the last one.
-func (l *evictionLoop) end(request int, trouble error) (isNew bool) {
+// end records the result of an attempt for goals, and reports whether it has failed in a new way.
+func (l *evictionLoop) end(request int, goals []wire.Eviction, err error) (isNew bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	isNew = fmt.Sprint(trouble) != fmt.Sprint(l.trouble)
-	l.trouble, l.troubleAt = trouble, request
+	if l.failures == nil {
+		l.failures = map[string]failure{}
+	}
+	for _, goal := range goals {
+		if err == nil {
+			delete(l.failures, goal.Node)
+			continue
+		}
+		isNew = isNew || err.Error() != fmt.Sprint(l.failures[goal.Node].err)
+		l.failures[goal.Node] = failure{goal, request, err}
+	}
 	return isNew
 }
 
-// troubleSince returns why the last attempt has failed, if that attempt began after a request. With 0, any attempt counts.
-func (l *evictionLoop) troubleSince(request int) error {
+// troubleSince returns why an eviction is stuck, if an attempt that began after a request has found that. With 0, any attempt counts.
+func (l *evictionLoop) troubleSince(request int, goal wire.Eviction) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.troubleAt < request {
-		return nil
+	if f := l.failures[goal.Node]; f.request >= request && reflect.DeepEqual(f.goal, goal) {
+		return f.err
 	}
-	return l.trouble
+	return nil
 }
 
 // evictionRetry is the pause after a step that has failed.
@@ -72,36 +89,43 @@ const evictionRetry = 2 * time.Second
 // leadEvictions works on the open evictions until ctx ends.
 func (e *Enforcer) leadEvictions(ctx context.Context) {
 	for ctx.Err() == nil {
-		e.attemptEvictionStep(ctx)
+		e.attemptEvictions(ctx)
 	}
 }
 
-// attemptEvictionStep does the next step, or waits for an eviction. It returns early when a command comes.
-func (e *Enforcer) attemptEvictionStep(leaderCtx context.Context) {
+// attemptEvictions does all steps that are possible now, or waits for an eviction. It returns early when a command comes.
+func (e *Enforcer) attemptEvictions(leaderCtx context.Context) {
 	ctx, cancel := context.WithCancel(leaderCtx)
 	defer cancel()
 	request, ws := e.evictions.begin(cancel), state.NewWatchSet()
-	open := e.cfg.State().Evictions(ws)
-	if len(open) == 0 {
+	if len(e.cfg.State().Evictions(ws)) == 0 {
 		ws.WatchCtx(ctx)
 		sleep.For(ctx, time.Second) // a command that has written a goal is about to end ctx, and must not interrupt the first step
 		return
 	}
-	inUse := e.secretsInUse(ctx, open)
-	err := (&evictionStep{Enforcer: e, kind: roster.NextStep(open, inUse), open: open, inUse: inUse}).run(ctx)
-	if ctx.Err() != nil {
-		return
+	for earlyIsStuck := false; ctx.Err() == nil; {
+		early, late := roster.Stages(e.cfg.State().Evictions(nil))
+		if len(early) > 0 && !earlyIsStuck {
+			earlyIsStuck = !e.takeEvictionStep(ctx, request, early)
+		} else if len(late) == 0 || !e.takeEvictionStep(ctx, request, late) {
+			break
+		}
 	}
-	if leaderIsChanging := errors.Is(err, wire.ErrNoLeader) || errors.Is(err, wire.ErrOutcomeUnknown); leaderIsChanging {
-		sleep.For(ctx, troubleCheck)
-		return
+	sleep.For(ctx, e.Plan.PauseBetweenPasses(evictionRetry))
+}
+
+// takeEvictionStep does the next step for goals, and reports whether that has succeeded.
+func (e *Enforcer) takeEvictionStep(ctx context.Context, request int, goals []wire.Eviction) bool {
+	inUse := e.secretsInUse(ctx, goals)
+	err := (&evictionStep{Enforcer: e, kind: roster.NextStep(goals, inUse), open: goals, inUse: inUse}).run(ctx)
+	wasInterrupted := ctx.Err() != nil || errors.Is(err, wire.ErrNoLeader) || errors.Is(err, wire.ErrOutcomeUnknown)
+	if wasInterrupted {
+		return false
 	}
-	if isNew := e.evictions.end(request, err); isNew && err != nil {
-		e.log.Warn("an eviction cannot go on yet; will try again", "nodes", listOf(roster.EvictedNames(open)), "reason", err)
+	if isNew := e.evictions.end(request, goals, err); isNew {
+		e.log.Warn("an eviction cannot go on yet; will try again", "nodes", listOf(roster.EvictedNames(goals)), "reason", err)
 	}
-	if err != nil {
-		sleep.For(ctx, e.Plan.PauseBetweenPasses(evictionRetry))
-	}
+	return err == nil
 }
 
 // secretsInUse returns the cluster's secrets. If an earlier leader has made a CA for the open evictions, it waits a while for the private key.
@@ -128,8 +152,20 @@ func (e *Enforcer) changeEvictions(ctx context.Context, change func([]wire.Evict
 	return e.calls.WriteNotes(context.WithoutCancel(ctx), state.EvictionsChange(next))
 }
 
-// evictedNames returns the names of the machines whose evictions are open.
-func (e *Enforcer) evictedNames() []string { return roster.EvictedNames(e.cfg.State().Evictions(nil)) }
+// evictedNames returns the names that open evictions have revoked, unless an agent has joined with such a name since.
+func (e *Enforcer) evictedNames() []string {
+	s := e.cfg.State()
+	revoked := slices.DeleteFunc(s.Evictions(nil), func(goal wire.Eviction) bool { return !goal.Revoked })
+	return slices.DeleteFunc(roster.EvictedNames(revoked), func(name string) bool {
+		r := s.Revocation(name)
+		return r != nil && e.hasRejoined(r)
+	})
+}
+
+// dropEvictions removes those open evictions that isMeant selects.
+func (e *Enforcer) dropEvictions(ctx context.Context, isMeant func(wire.Eviction) bool) error {
+	return e.changeEvictions(ctx, func(open []wire.Eviction) ([]wire.Eviction, error) { return slices.DeleteFunc(open, isMeant), nil })
+}
 
 // whatRemains says how far an open eviction is.
 func whatRemains(goal *wire.Eviction) string {
@@ -145,20 +181,23 @@ func whatRemains(goal *wire.Eviction) string {
 	return revoked + "not all agents have followed yet"
 }
 
-// Problems returns a problem for each open eviction, if this server is the leader.
-func (e *Enforcer) Problems() (found wire.Problems) {
-	if !e.cfg.Consensus.IsLeader() {
+// Problems returns the open evictions as one problem, if this server is the leader.
+func (e *Enforcer) Problems() wire.Problems {
+	open := e.cfg.State().Evictions(nil)
+	if len(open) == 0 || !e.cfg.Consensus.IsLeader() {
 		return nil
 	}
-	for _, goal := range e.cfg.State().Evictions(nil) {
-		p := wire.Problem{
-			Kind: wire.ProblemEviction, Others: []string{goal.Node}, Text: "An eviction is not finished: " + whatRemains(&goal) + ".",
-			Advice: "The leader goes on by itself. To see what it waits for: lictor evict " + wire.ShellArgument(goal.Node),
-		}
-		if trouble := e.evictions.troubleSince(0); trouble != nil {
-			p.Detail = trouble.Error()
-		}
-		found = append(found, p)
+	p := wire.Problem{
+		Kind:   wire.ProblemEviction,
+		Advice: "The leader goes on by itself. To see what it waits for: lictor evict " + wire.ShellArgument(open[0].Node),
 	}
-	return found
+	var remains []string
+	for _, goal := range open {
+		p.Others, remains = append(p.Others, goal.Node), append(remains, whatRemains(&goal))
+	}
+	p.Text = "An eviction is not finished: " + strings.Join(remains, "; ") + "."
+	if trouble := e.evictions.troubleSince(0, open[0]); trouble != nil {
+		p.Detail = trouble.Error()
+	}
+	return wire.Problems{p}
 }

@@ -54,7 +54,7 @@ func (s *evictionStep) nameDependents(ctx context.Context, goal *wire.Eviction) 
 			return err
 		}
 	}
-	evicted := roster.EvictedNames(s.open)
+	evicted := s.evictedNames()
 	mustAsk := func(a *wire.EncryptionRow) bool {
 		wasAwaited := renewalHelps && hasRow[wire.Fold(a.Node)]
 		return !wasAwaited && !roster.HasName(evicted, a.Node)
@@ -90,6 +90,9 @@ func (e *Enforcer) resultOf(goal *wire.Eviction) wire.EvictReply {
 	}
 	if roster.Overlap(e.Certificates.CAs(), goal.StolenCAs) {
 		wayIn("The key of the new CA, which the servers have handed out while their ca_file had the old one. Remove that, and evict it again")
+	}
+	if roster.HasName(r.Admitted, goal.Node) {
+		wayIn("The certificate of an agent that has joined with its name during the eviction. If you have not let it in, evict it again")
 	}
 	for _, t := range e.Certificates.OpenTokens() {
 		if len(t.UsedBy) < t.Uses && t.CreateIndex <= goal.TokensIndex {

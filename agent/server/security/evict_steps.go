@@ -107,21 +107,27 @@ func (s *evictionStep) revokeOne(ctx context.Context, goal wire.Eviction) error 
 	return s.record(ctx, []wire.Eviction{goal}, "", func(stored *wire.Eviction) { stored.Result = result })
 }
 
+// With these settings, no machine can be shut out.
+var (
+	errAcceptsAnybody   = errors.New("the servers accept callers without a certificate, or gossip without a key. Run lictor secure first")
+	errCertifiesAnybody = errors.New("everybody who reaches a server gets the certificate of a client. " +
+		"Set auto_encrypt.allow_tls = false on all servers, and restart one after the other")
+)
+
 // checkObstacles returns an error if the machines could get new secrets too, or if other agents could not.
 func (s *evictionStep) checkObstacles(ctx context.Context) error {
 	_, plan := s.cfg.State().SecurePlan(nil)
 	switch {
 	case !s.refusesPlaintext():
-		return errors.New("the servers accept callers without a certificate, or gossip without a key. Run lictor secure first")
+		return errAcceptsAnybody
 	case plan.Changes():
 		return errors.New("the cluster changes its encryption now: finish that first (lictor secure)")
 	case s.cfg.AutoEncrypt:
-		return errors.New("everybody who reaches a server gets the certificate of a client. " +
-			"Set auto_encrypt.allow_tls = false on all servers, and restart one after the other")
+		return errCertifiesAnybody
 	case s.isForced():
 		return nil
 	}
-	if why := s.Keys.TLSRotationObstacle(ctx, roster.EvictedNames(s.open)); why != "" {
+	if why := s.Keys.TLSRotationObstacle(ctx, s.evictedNames()); why != "" {
 		return errors.New(why + ", so it would not get the new gossip key. Run lictor secure first. " +
 			"If you do not know that agent, or can do without it, run this command with -force")
 	}
@@ -252,7 +258,7 @@ func (s *evictionStep) makeGossipKey(ctx context.Context) error {
 	if _, plan := s.cfg.State().SecurePlan(nil); !s.Keys.LeadsChange(plan) && !s.isForced() {
 		s.awaitKeyChange(ctx) // another datacenter may be leading one
 	}
-	change, err := s.Keys.StartRotation(ctx, roster.EvictedNames(s.open), s.isForced())
+	change, err := s.Keys.StartRotation(ctx, s.evictedNames(), s.isForced())
 	if err != nil {
 		return err
 	}
@@ -330,7 +336,5 @@ func (s *evictionStep) close(ctx context.Context, goal wire.Eviction, done *wire
 		}
 	}
 	s.log.Info("shut out a machine", "node", goal.Node, "server", goal.Result.Server)
-	return s.changeEvictions(ctx, func(open []wire.Eviction) ([]wire.Eviction, error) {
-		return slices.DeleteFunc(open, func(other wire.Eviction) bool { return reflect.DeepEqual(other, goal) }), nil
-	})
+	return s.dropEvictions(ctx, func(other wire.Eviction) bool { return reflect.DeepEqual(other, goal) })
 }

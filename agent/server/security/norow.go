@@ -65,6 +65,9 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 	}
 	for {
 		hasRow := e.namesWithRows()
+		for _, s := range e.Statements.OlderServers(context.WithoutCancel(ctx), servers) {
+			delete(hasRow, wire.Fold(s))
+		}
 		lacksRow := func(r *wire.EncryptionRow) bool {
 			usesRow := hasRow[wire.Fold(r.Node)] && (r.CertIssued || r.TagMayLag) // an adopted agent may keep a hand-made certificate
 			return !usesRow && !r.IsAway() && !roster.HasName(evicted, r.Node)
@@ -99,11 +102,13 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 	}
 }
 
-// namesWithRows returns the present names of the members, in lower case.
+// namesWithRows returns the present names of the members, in lower case. It leaves out those that have gone back to an older release.
 func (e *Enforcer) namesWithRows() map[string]bool {
 	names := map[string]bool{}
 	for _, row := range e.Certificates.MemberRows() {
-		names[wire.Fold(row.Node)] = true
+		if !row.HasOtherKeys {
+			names[wire.Fold(row.Node)] = true
+		}
 	}
 	return names
 }

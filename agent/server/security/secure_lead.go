@@ -151,6 +151,11 @@ func (e *Enforcer) takeStep(ctx context.Context, plan *wire.SecurePlan, leftBehi
 			"nodes", listOf(names), "until", leftBehind[0].Until.Format(time.RFC3339))
 	}
 	nextStep := plan.Step.Towards(plan.Target)
+	if nextStep == wire.SecurePlain && plan.Lowering { // the gossip key goes away. The CA stays, so the eviction of a server stays too
+		if err := e.dropEvictions(ctx, func(goal wire.Eviction) bool { return !goal.HadCAKey }); err != nil {
+			return err
+		}
+	}
 	if nextStep == wire.SecureServers {
 		if err := e.ensureLeaderHasCAKey(ctx); err != nil {
 			return err

@@ -10,6 +10,7 @@ import (
 	"lictor/agent/identity/roster"
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
 // This file protects a new CA while it replaces one whose key was stolen. With the old key, the thief can forge the certificate of any
@@ -68,11 +69,31 @@ func (iss *Issuer) checkLateRow(ctx context.Context, row wire.RosterRow) error {
 	if !slices.ContainsFunc(iss.cfg.State().Evictions(nil), func(e wire.Eviction) bool { return e.HadCAKey && !e.CAReplaced }) {
 		return nil
 	}
-	hasRow := slices.ContainsFunc(iss.MemberRows(), func(other *wire.RosterRow) bool { return wire.SameName(other.Node, row.Node) })
+	if row.Server && iss.isKeyInRaft(ctx, row) {
+		return nil
+	}
+	hasRow := slices.ContainsFunc(iss.MemberRows(), func(other *wire.RosterRow) bool {
+		return wire.SameName(other.Node, row.Node) && !other.HasOtherKeys
+	})
 	if hasRow || iss.liveMember(row.Node) == nil || row.Server != iss.isInRaft(ctx, row.Node) {
 		return errRosterClosed
 	}
 	return nil
+}
+
+// isKeyInRaft reports whether the server in Raft with the name in row says that it has the key of row. A server that has gone back to an older
+// release has made that key unnoticed, so its name has a row already.
+func (iss *Issuer) isKeyInRaft(ctx context.Context, row wire.RosterRow) bool {
+	servers, _ := iss.cfg.RaftServers(ctx)
+	i := slices.IndexFunc(servers, func(s *wire.RaftServer) bool { return wire.SameName(s.Node, row.Node) })
+	if i < 0 {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
+	defer cancel()
+	var reply wire.SignStatementReply
+	err := iss.cfg.Router.CallServer(ctx, iss.cfg.Datacenter, servers[i].Address, wire.MethodRosterSign, &wire.SignStatementRequest{}, &reply)
+	return err == nil && tlsutil.KeyID(reply.Key) == row.Key
 }
 
 // guardedMethods lists the methods that hand out a certificate, or something that leads to one. They refuse all remote callers while the

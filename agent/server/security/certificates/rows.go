@@ -152,7 +152,7 @@ func (iss *Issuer) writeRow(ctx context.Context, req *wire.WriteRowRequest, _ *w
 		}
 		return iss.addRow(ctx, row)
 	}
-	claim.OldNameAnswers = !wire.SameName(known.Node, req.Node) && iss.answers(ctx, known.Node)
+	claim.OldNameAnswers = !wire.SameName(known.Node, req.Node) && iss.answers(ctx, known.Node) && !iss.hasSuccessor(known)
 	var refusal error
 	err := iss.changeRow(ctx, known.Key, func(row wire.RosterRow) (_ wire.RosterRow, keep bool) {
 		row, refusal = roster.Update(row, claim)
@@ -169,6 +169,13 @@ func (iss *Issuer) writeRow(ctx context.Context, req *wire.WriteRowRequest, _ *w
 func (iss *Issuer) isInRaft(ctx context.Context, node string) bool {
 	servers, err := iss.cfg.RaftServers(ctx)
 	return err == nil && slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return wire.SameName(s.Node, node) })
+}
+
+// hasSuccessor reports whether a later member has the name in row.
+func (iss *Issuer) hasSuccessor(row *wire.RosterRow) bool {
+	return slices.ContainsFunc(iss.MemberRows(), func(other *wire.RosterRow) bool {
+		return other.CreateIndex > row.CreateIndex && wire.SameName(other.Node, row.Node)
+	})
 }
 
 // answers reports whether an agent with this name answers a ping. Gossip alone would list an agent that was killed a moment ago.

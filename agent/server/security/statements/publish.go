@@ -191,10 +191,24 @@ func (k *Keeper) collectSignatures(ctx context.Context, last, next *roster.State
 		}
 	}
 	if !last.MayPublish(len(signed.Signatures), voters) {
-		return nil, fmt.Errorf("the trust statement %d lacks the signatures of the servers at %s: start them, or remove them (lictor force-leave)",
-			next.Number, strings.Join(silent, ", "))
+		return nil, fmt.Errorf("the next trust statement lacks the signatures of the servers at %s: start them, or remove them (lictor force-leave)",
+			strings.Join(silent, ", "))
 	}
 	return signed, nil
+}
+
+// OlderServers returns the names of those servers that answer, and run a release without a roster.
+func (k *Keeper) OlderServers(ctx context.Context, servers []*wire.RaftServer) (names []string) {
+	var asked []wire.StatementServer
+	for _, s := range servers {
+		asked = append(asked, wire.StatementServer{ID: s.ID, Addr: s.Address})
+	}
+	for i, a := range k.askAll(ctx, asked, wire.StatementRef{}) {
+		if wire.LacksMethod(a.err) {
+			names = append(names, servers[i].Node)
+		}
+	}
+	return names
 }
 
 type signAnswer struct {
