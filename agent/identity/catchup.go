@@ -2,6 +2,7 @@ package identity
 
 import (
 	"context"
+	"crypto/x509"
 	"slices"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"lictor/agent/identity/roster"
 	"lictor/gossip"
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
 // This file brings back a member that has missed changes of its cluster, because it was off or cut off. There is one way for new CAs, new
@@ -57,7 +59,12 @@ func (c *catchUp) sources(found enroll.Findings) []enroll.Answer {
 	if len(witnesses) == 0 {
 		return c.sourcesWithoutStatement(found.Answers, isBehind)
 	}
-	return slices.DeleteFunc(witnesses, func(a enroll.Answer) bool { return !isBehind && !c.isLaterStep(a.Step) })
+	return slices.DeleteFunc(witnesses, func(a enroll.Answer) bool {
+		// An agent that merely differs from its statement may be ahead of it, and must not go back to a server that has been off.
+		hasLog := a.MemberTrust != ""
+		mayBeNewer := hasLog || c.hasRetiredSecret(statement)
+		return !(isBehind && mayBeNewer) && !c.isLaterStep(a.Step)
+	})
 }
 
 // differsFromAll reports whether the witnesses hand out other CAs or revocations than the agent has. It may have its files from a thief.
@@ -69,6 +76,16 @@ func (c *catchUp) differsFromAll(witnesses []enroll.Answer) bool {
 		}
 	}
 	return len(theirs) > 0 && !slices.Contains(theirs, c.cfg.Self.StoredTrust())
+}
+
+// hasRetiredSecret reports whether the agent uses a CA or a gossip key that the statement names as an old one.
+func (c *catchUp) hasRetiredSecret(statement *roster.Statement) bool {
+	if c.lan != nil {
+		if key, _ := c.lan.Fingerprints(); slices.Contains(statement.OldGossipKeys, key) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(c.cfg.Self.Survey().CAs, func(ca *x509.Certificate) bool { return statement.Retires(tlsutil.FingerprintOf(ca)) })
 }
 
 func (c *catchUp) missesGossipKey(statement *roster.Statement) bool {

@@ -90,6 +90,7 @@ func (k *Keeper) followRoster(reply *wire.SecurePlanReply) (askAgain bool) {
 	next, wasMisled := trust.Follow(roster.Offer{Statements: reply.Statements, FromServer: isVouched})
 	if ifVouched, _ := next.Follow(roster.Offer{Statements: reply.Statements, FromServer: true}); !ifVouched.Equal(next) {
 		k.statements.inDoubt.Store(true)
+		k.CheckRenewal()
 	}
 	if err := k.statements.advance(self, trust, next, wasMisled); err != nil {
 		k.log.Warn("this agent may need a join token if it is off while a server is evicted", "error", err)

@@ -98,7 +98,7 @@ func (s Survey) Run(ctx context.Context, trust roster.Trust) Findings {
 	found := Findings{Trust: trust}
 	for {
 		before := found.Trust
-		found.Answers = s.askAll(ctx, before)
+		found.Answers = s.askServers(ctx, before)
 		var offers []roster.Offer
 		for _, a := range found.Answers {
 			if a.Err == nil {
@@ -117,13 +117,30 @@ func (s Survey) Run(ctx context.Context, trust roster.Trust) Findings {
 	}
 }
 
+// askServers is askAll with the right CAs. The caller's own ones may be from a thief. So they count only if the statement names no servers,
+// or if none of those answers, and another server offers statements.
+func (s Survey) askServers(ctx context.Context, trust roster.Trust) []Answer {
+	if trust.Current == nil || len(trust.Current.Servers) == 0 {
+		return s.askAll(ctx, trust)
+	}
+	byStatement := s
+	byStatement.CAs = nil
+	answers := byStatement.askAll(ctx, trust)
+	isStated := func(a Answer) bool {
+		isNewOrValid := a.IsTarget || len(a.Statements) > 0 // an evicted server has neither a valid certificate nor news
+		return a.Err == nil && trust.Current.HasServer(a.KeyID) && isNewOrValid
+	}
+	offersInVain := func(a Answer) bool { return a.Err == nil && !a.IsTarget && len(a.Statements) > 0 }
+	if slices.ContainsFunc(answers, isStated) || !slices.ContainsFunc(answers, offersInVain) || ctx.Err() != nil {
+		return answers
+	}
+	return s.askAll(ctx, trust)
+}
+
 // askAll asks all servers at the same time.
 func (s Survey) askAll(ctx context.Context, trust roster.Trust) (answers []Answer) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if trust.Current != nil && len(trust.Current.Servers) > 0 {
-		s.CAs = nil // they may be from a thief, and the statement has the CAs of these servers
-	}
 	addrs := slices.Compact(slices.Sorted(slices.Values(s.Addrs)))
 	target, known, arrivals := s.TargetFor(trust.Current), trust.Known(), make(chan Answer, len(addrs))
 	for _, addr := range addrs {

@@ -389,8 +389,9 @@ func publishDraft(p publication) *chain {
 	return appendDraft(p)
 }
 
+// In the model, members get a statement when it has its signatures. The leader also hands it out before that, as one that is not proven.
 var mayPublish = memoize(func(p publication) bool {
-	return p.chain.newest.MayPublish(len(serversOf(p.signers)), serversOf(p.voters))
+	return p.chain.newest.HasEnough(len(serversOf(p.signers)), serversOf(p.voters))
 })
 
 var appendDraft = memoize(func(p publication) *chain {

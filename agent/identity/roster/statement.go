@@ -81,9 +81,9 @@ func (s *Statement) Signers(next wire.SignedStatement) (count int) {
 	return count
 }
 
-// MayPublish reports whether the leader may publish the statement after s, which has this many signatures. It waits for a majority
-// of the servers in s, unless too few of them are left among voters. s is nil before the first statement.
-func (s *Statement) MayPublish(signatures int, voters []wire.StatementServer) bool {
+// HasEnough reports whether the statement after s, which has this many signatures, needs no further ones. It needs a majority of the servers in
+// s, unless too few of them are left among voters. s is nil before the first statement.
+func (s *Statement) HasEnough(signatures int, voters []wire.StatementServer) bool {
 	if s == nil {
 		return true
 	}

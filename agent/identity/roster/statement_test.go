@@ -55,7 +55,7 @@ func TestNextForgetsTheOldestGossipKeys(t *testing.T) {
 	}
 }
 
-func TestMayPublish(t *testing.T) {
+func TestHasEnough(t *testing.T) {
 	s, _ := history(1)
 	for _, tc := range []struct {
 		name   string
@@ -70,7 +70,7 @@ func TestMayPublish(t *testing.T) {
 		{"no server is left", s[0], setOf(c1), 0},
 	} {
 		for signatures := range 4 {
-			expect(t, tc.name, tc.last.MayPublish(signatures, serversOf(tc.voters)), signatures >= tc.needed)
+			expect(t, tc.name, tc.last.HasEnough(signatures, serversOf(tc.voters)), signatures >= tc.needed)
 		}
 	}
 }

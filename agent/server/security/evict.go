@@ -101,10 +101,12 @@ func (e *Enforcer) evictHere(ctx context.Context, req *wire.EvictRequest, reply 
 			*reply = e.resultOf(finished)
 			reply.Removed = e.awaitForgotten(ctx, finished.Names)
 			return nil
-		case i < 0, !e.cfg.Consensus.IsLeader():
+		case !e.cfg.Consensus.IsLeader():
 			return wire.ErrNoLeader // makes AtLeader send the request to the next leader
 		case ctx.Err() != nil:
 			return ctx.Err()
+		case i < 0: // another command has given it up
+			return e.evictHere(ctx, req, reply)
 		}
 		for _, goal := range open[i:] {
 			if trouble := e.evictions.troubleSince(request, goal); trouble != nil && roster.HasName(goal.Names, req.Node) {
@@ -129,7 +131,7 @@ func (e *Enforcer) reportStuck(ctx context.Context, goal wire.Eviction, trouble 
 	case goal.Result.Known && !goal.Force:
 		next += ". To give the eviction up instead, run this command with -force"
 	default:
-		if err := e.dropEvictions(ctx, func(other wire.Eviction) bool { return other.Node == goal.Node }); err != nil {
+		if err := e.giveUpEvictions(ctx, func(other wire.Eviction) bool { return other.Node == goal.Node }); err != nil {
 			return err
 		}
 		next = "Then run this command again"

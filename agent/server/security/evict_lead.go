@@ -162,9 +162,22 @@ func (e *Enforcer) evictedNames() []string {
 	})
 }
 
-// dropEvictions removes those open evictions that isMeant selects.
-func (e *Enforcer) dropEvictions(ctx context.Context, isMeant func(wire.Eviction) bool) error {
-	return e.changeEvictions(ctx, func(open []wire.Eviction) ([]wire.Eviction, error) { return slices.DeleteFunc(open, isMeant), nil })
+// giveUpEvictions removes those open evictions that isMeant selects. It also removes the results of earlier evictions of these names, which
+// a waiting command would take for its own.
+func (e *Enforcer) giveUpEvictions(ctx context.Context, isMeant func(wire.Eviction) bool) error {
+	return e.changeEvictions(ctx, func(open []wire.Eviction) (kept []wire.Eviction, _ error) {
+		var deletions []state.MetadataChange
+		for _, goal := range open {
+			if !isMeant(goal) {
+				kept = append(kept, goal)
+				continue
+			}
+			for _, name := range goal.Names {
+				deletions = append(deletions, state.FinishedEvictionChange(name, nil))
+			}
+		}
+		return kept, e.calls.WriteNotes(ctx, deletions...)
+	})
 }
 
 // whatRemains says how far an open eviction is.

@@ -287,3 +287,38 @@ func TestStolenCAOfAnotherDatacenterIsAWayIn(t *testing.T) {
 		t.Errorf("%+v, %v", reply, err)
 	}
 }
+
+// A stuck eviction holds up no other one, and does not get its force.
+func TestEvictionPassesAStuckOne(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	c.admit("x")
+	c.leader.Raft.Operators.Removing = func() error { return errors.New("no quorum") }
+	_, err := c.evict(t.Context(), "c", false)
+	wantError(t, err, "no quorum")
+	before, _ := c.lan.Fingerprints()
+	if reply, err := c.evict(t.Context(), "x", true); err != nil || reply.Keys.Key == before {
+		t.Errorf("%+v, %v", reply, err)
+	}
+	if open := c.state().Evictions(nil); len(open) != 1 || open[0].Node != "c" || open[0].Force {
+		t.Errorf("the open evictions are %+v", open)
+	}
+}
+
+// If the settings let anybody in, an eviction stays open, unless it is forced or its name is unknown.
+func TestEvictionThatCannotEnd(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{AutoEncrypt: true})
+	c.admit("x")
+	for _, row := range []struct {
+		node     string
+		force    bool
+		problems int
+	}{{"mistyped", false, 0}, {"x", false, 1}, {"x", true, 0}} {
+		_, err := c.evict(t.Context(), row.node, row.force)
+		wantError(t, err, "auto_encrypt.allow_tls")
+		if problems := c.leader.Security.Problems(); len(problems) != row.problems {
+			t.Errorf("%+v: the problems are %+v", row, problems)
+		}
+	}
+}

@@ -12,6 +12,7 @@ import (
 
 	"lictor/agent/identity/roster"
 	"lictor/agent/server/security/certificates"
+	"lictor/agent/server/security/statements"
 	"lictor/agent/server/state"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
@@ -302,10 +303,16 @@ func (s *evictionStep) awaitGossipKey(ctx context.Context) error {
 // finish publishes the statement with which members that were off come back, and closes the evictions. One that is not forced stays open
 // while agents accept the stolen CA.
 func (s *evictionStep) finish(ctx context.Context) (pending error) {
-	if err := s.Statements.Publish(ctx); err != nil && !s.isForced() {
-		return err
+	publishErr := s.Statements.Publish(ctx)
+	if publishErr != nil && !errors.Is(publishErr, statements.ErrNotProven) {
+		return publishErr
 	}
 	for _, goal := range slices.Backward(s.open) { // the older ones are more likely to be stuck
+		// Only the thief of a server can sign a statement of his own, which a proven one must overrule.
+		if publishErr != nil && goal.HadCAKey && !goal.Force {
+			pending = publishErr
+			continue
+		}
 		done := goal
 		s.nameMembers(&done)
 		if err := s.nameDependents(ctx, &done); err != nil {
@@ -336,5 +343,7 @@ func (s *evictionStep) close(ctx context.Context, goal wire.Eviction, done *wire
 		}
 	}
 	s.log.Info("shut out a machine", "node", goal.Node, "server", goal.Result.Server)
-	return s.dropEvictions(ctx, func(other wire.Eviction) bool { return reflect.DeepEqual(other, goal) })
+	return s.changeEvictions(ctx, func(open []wire.Eviction) ([]wire.Eviction, error) {
+		return slices.DeleteFunc(open, func(other wire.Eviction) bool { return reflect.DeepEqual(other, goal) }), nil
+	})
 }

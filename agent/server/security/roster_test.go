@@ -327,3 +327,13 @@ func TestRowsAge(t *testing.T) {
 		}
 	})
 }
+
+// A member may take another name after a new machine has got its old one.
+func TestRenameAfterAReplacement(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	first := c.admit("s1")
+	c.admit("s1")
+	c.leader.Raft.See(append(c.leader.Raft.Members(), c.lan.LocalMember())...) // the pool of the servers answers under the name s1
+	must(t, c.enlist(first, wire.EnlistRequest{Node: "retired"}))
+}

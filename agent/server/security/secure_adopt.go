@@ -177,7 +177,7 @@ func (e *Enforcer) giveWANKeys(_ context.Context, peer rpc.Peer, _ *wire.Empty) 
 		return nil, errNotAdopting
 	}
 	for _, dc := range plan.Datacenters {
-		sharesGossipKeys := slices.Contains(e.Plan.GossipDatacenters(), dc.Name)
+		sharesGossipKeys := slices.Contains(e.Plan.GossipDatacenters(), dc.Name) || e.cfg.State().RemoteTrust(dc.Name).SharesGossip
 		if sharesGossipKeys && e.cfg.TLS.IsServerOf(peer.Presented, dc.Name, []byte(dc.CAs)) {
 			if !plan.Changes() && !statements.IsRemoteServer(e.cfg.State(), dc.Name, tlsutil.KeyIDOf(peer.Presented[0])) {
 				break

@@ -55,7 +55,7 @@ func (e *Enforcer) Lead(ctx context.Context) {
 		_, plan := e.cfg.State().SecurePlan(ws)
 		if e.Keys.LeadsChange(plan) {
 			if plan.Keys.Phase == wire.KeysRemove { // a leader that has missed the change must be able to learn that from a statement
-				e.logFailure(ctx, e.Statements.Publish(ctx))
+				_ = e.Statements.Publish(ctx) // Statements.Lead reports errors
 			}
 			err := e.Keys.Lead(ctx, plan)
 			if shouldRetry := e.logFailure(ctx, err); shouldRetry {
@@ -152,7 +152,7 @@ func (e *Enforcer) takeStep(ctx context.Context, plan *wire.SecurePlan, leftBehi
 	}
 	nextStep := plan.Step.Towards(plan.Target)
 	if nextStep == wire.SecurePlain && plan.Lowering { // the gossip key goes away. The CA stays, so the eviction of a server stays too
-		if err := e.dropEvictions(ctx, func(goal wire.Eviction) bool { return !goal.HadCAKey }); err != nil {
+		if err := e.giveUpEvictions(ctx, func(goal wire.Eviction) bool { return !goal.HadCAKey }); err != nil {
 			return err
 		}
 	}

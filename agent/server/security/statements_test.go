@@ -43,7 +43,7 @@ func TestStatementNeedsAMajority(t *testing.T) {
 	}{
 		"all servers":               {running: 3},
 		"two of three":              {running: 2},
-		"one of three":              {running: 1, refusal: "lacks the signatures"},
+		"one of three":              {running: 1, refusal: "lacks signatures", forks: 1},
 		"the only one that is left": {running: 1, onlyVoter: true, forks: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -58,10 +58,7 @@ func TestStatementNeedsAMajority(t *testing.T) {
 				servertest.ShareRaft(c.leader)
 			}
 			must(t, c.lan.OnlyKey(keyB))
-			want := first.Number
-			if test.refusal == "" {
-				want++
-			}
+			want := first.Number + 1
 			for range 2 { // the second call adds nothing
 				wantError(t, c.leader.Security.Statements.Publish(t.Context()), test.refusal)
 				if trust := c.follow(first); trust.Current.Number != want || len(trust.Forks) != test.forks {
@@ -210,5 +207,23 @@ func TestWANKeys(t *testing.T) {
 				t.Errorf("the keys are %x, want %x", reply.Keys, test.want)
 			}
 		})
+	}
+}
+
+// A statement does not wait for servers that are off. It becomes proven when they are back.
+func TestLateSignatures(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	c.publish(c.leader)
+	first := statements.Newest(c.state())
+	for _, s := range c.leader.Raft.Operators.Servers[1:] {
+		s.Address = "127.0.0.1:1"
+	}
+	must(t, c.lan.OnlyKey(keyB))
+	wantError(t, c.leader.Security.Statements.Publish(t.Context()), statements.ErrNotProven.Error())
+	servertest.ShareRaft(c.servers...)
+	c.publish(c.leader)
+	if trust := c.follow(first); trust.Current.GossipKey != gossip.Fingerprint(keyB) || len(trust.Forks) > 0 {
+		t.Errorf("a member comes to statement %d, with %d forks", trust.Current.Number, len(trust.Forks))
 	}
 }

@@ -140,13 +140,17 @@ func (s *Store) FinishedEviction(node string) *wire.Eviction {
 
 // FinishedEvictionChange returns the change that stores the result of FinishedEviction.
 func FinishedEvictionChange(node string, e *wire.Eviction) MetadataChange {
+	if e == nil {
+		return MetadataChange{Key: evictedPrefix + fold(node)}
+	}
 	return noteChange(evictedPrefix+fold(node), e)
 }
 
 // RemoteTrust is what this datacenter has learned from the statements of another one.
 type RemoteTrust struct {
-	Trust string   // an encoded roster.Trust
-	Addrs []string // the RPC addresses that its servers have had in gossip, the latest last
+	Trust        string   // an encoded roster.Trust
+	Addrs        []string // the RPC addresses that its servers have had in gossip, the latest last
+	SharesGossip bool     // it has been in the WAN pool. Gossip forgets a datacenter that is off for days
 }
 
 // RemoteTrust returns the note about another datacenter, which is empty if there is none.

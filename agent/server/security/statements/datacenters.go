@@ -3,6 +3,7 @@ package statements
 import (
 	"context"
 	"errors"
+	"reflect"
 	"slices"
 	"time"
 
@@ -94,7 +95,12 @@ func (k *Keeper) followDatacenter(ctx context.Context, dc wire.SecureDatacenter,
 		}
 	}
 	next := state.RemoteTrust{Trust: string(settleOldForks(found.Trust, forkedAt).Encode()), Addrs: withLatest(stored.Addrs, routed)}
-	if next.Trust != stored.Trust || !slices.Equal(next.Addrs, stored.Addrs) {
+	isForgotten := !slices.Contains(k.cfg.Plan.Datacenters(), dc.Name)
+	next.SharesGossip = slices.Contains(k.cfg.Plan.GossipDatacenters(), dc.Name)
+	if isForgotten {
+		next.SharesGossip = stored.SharesGossip
+	}
+	if !reflect.DeepEqual(next, stored) {
 		if err := k.calls.WriteNotes(ctx, state.RemoteTrustChange(dc.Name, next)); err != nil {
 			return err
 		}

@@ -3,6 +3,7 @@ package statements
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -40,7 +41,7 @@ func (k *Keeper) Lead(ctx context.Context) {
 			if err := k.Publish(ctx); err == nil {
 				failures.End()
 			} else if ctx.Err() == nil {
-				k.cfg.Log.Log(failures.Failed(), "could not publish a trust statement; will try again", "error", err)
+				k.cfg.Log.Log(failures.Failed(), "could not complete a trust statement; will try again", "error", err)
 			}
 			due, pause = time.Now().Add(pause), min(2*pause, maxPause)
 		}
@@ -73,6 +74,9 @@ func (k *Keeper) inputs(ctx context.Context, ws state.WatchSet) inputs {
 
 // Publish publishes statements until the newest one has the present facts. It does nothing in a cluster without a roster. Only the leader
 // may call it.
+//
+// A statement does not wait for servers that are off: members would be ahead of their statement, and those servers could not come back to
+// sign. Their signatures are added later, and until then the error is ErrNotProven.
 func (k *Keeper) Publish(ctx context.Context) error {
 	k.publishing.Lock()
 	defer k.publishing.Unlock()
@@ -83,13 +87,14 @@ func (k *Keeper) Publish(ctx context.Context) error {
 			return err
 		}
 		next, err := k.draft(ctx, last, facts)
-		if err != nil || next == nil {
-			return err
-		}
-		signed, err := k.collectSignatures(ctx, last, next, facts.Servers)
 		if err != nil {
 			return err
 		}
+		if next == nil {
+			return k.completeProofs(ctx, last.Number, facts.Servers)
+		}
+		signed := &wire.SignedStatement{Text: next.Text}
+		k.addSignatures(ctx, signed, last, facts.Servers)
 		changes := []state.MetadataChange{state.StatementChange(next.Number, signed), state.NewestStatementChange(next.Number)}
 		if next.Number > keptStatements {
 			changes = append(changes, state.StatementChange(next.Number-keptStatements, nil))
@@ -175,26 +180,45 @@ func (k *Keeper) voters(ctx context.Context, last *roster.Statement) (voters []w
 	return voters, ctx.Err()
 }
 
-// collectSignatures asks the voters to sign next. It returns an error if too few have done so.
-func (k *Keeper) collectSignatures(ctx context.Context, last, next *roster.Statement, voters []wire.StatementServer) (*wire.SignedStatement, error) {
-	signed := &wire.SignedStatement{Text: next.Text, Signatures: map[string][]byte{}}
-	if last == nil {
-		return signed, nil
+// ErrNotProven means that a published statement lacks signatures which it can still get.
+var ErrNotProven = errors.New("a trust statement lacks signatures")
+
+// completeProofs adds the missing signatures to the latest statements.
+func (k *Keeper) completeProofs(ctx context.Context, newest uint64, voters []wire.StatementServer) error {
+	s := k.cfg.State()
+	for number := max(k.completeUpTo, newest-min(newest, roster.MaxOffered)) + 1; number <= newest; number++ {
+		last, signed := parse(s.Statement(nil, number-1)), s.Statement(nil, number)
+		if signed != nil && !last.HasEnough(len(signed.Signatures), voters) {
+			silent := k.addSignatures(ctx, signed, last, voters)
+			if !last.HasEnough(len(signed.Signatures), voters) {
+				return fmt.Errorf("%w: start the servers at %s, or remove them (lictor force-leave)", ErrNotProven, strings.Join(silent, ", "))
+			}
+			if err := k.write(ctx, state.StatementChange(number, signed)); err != nil {
+				return err
+			}
+		}
+		k.completeUpTo = number
 	}
-	signers := slices.DeleteFunc(slices.Clone(voters), func(s wire.StatementServer) bool { return !last.HasServer(tlsutil.KeyID(s.Key)) })
-	var silent []string
-	for i, a := range k.askAll(ctx, signers, next.Ref()) {
-		if a.err == nil && tlsutil.IsStatementSignature(signers[i].Key, next.Text, a.Signature) {
+	return nil
+}
+
+// addSignatures asks the voters that are in last to sign the statement after it. It returns the addresses of those that have not done so.
+func (k *Keeper) addSignatures(ctx context.Context, signed *wire.SignedStatement, last *roster.Statement, voters []wire.StatementServer) (silent []string) {
+	if signed.Signatures == nil {
+		signed.Signatures = map[string][]byte{}
+	}
+	signers := slices.DeleteFunc(slices.Clone(voters), func(s wire.StatementServer) bool {
+		id := tlsutil.KeyID(s.Key)
+		return !last.HasServer(id) || signed.Signatures[id] != nil
+	})
+	for i, a := range k.askAll(ctx, signers, parse(signed).Ref()) {
+		if a.err == nil && tlsutil.IsStatementSignature(signers[i].Key, signed.Text, a.Signature) {
 			signed.Signatures[tlsutil.KeyID(signers[i].Key)] = a.Signature
 		} else {
 			silent = append(silent, signers[i].Addr)
 		}
 	}
-	if !last.MayPublish(len(signed.Signatures), voters) {
-		return nil, fmt.Errorf("the next trust statement lacks the signatures of the servers at %s: start them, or remove them (lictor force-leave)",
-			strings.Join(silent, ", "))
-	}
-	return signed, nil
+	return silent
 }
 
 // OlderServers returns the names of those servers that answer, and run a release without a roster.

@@ -45,8 +45,9 @@ type Keeper struct {
 	cfg   Config
 	calls *call.Methods
 
-	publishing sync.Mutex // held by Publish, and guards the field below
-	usedKey    string     // the gossip key of a statement, if this server has used it as its primary key
+	publishing   sync.Mutex // held by Publish, and guards the fields below
+	completeUpTo uint64     // the statements up to this number need no further signatures
+	usedKey      string     // the gossip key of a statement, if this server has used it as its primary key
 }
 
 // New returns a Keeper, and adds its methods to calls. It starts no goroutines.
