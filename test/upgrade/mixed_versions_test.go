@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"os"
 	"slices"
+	"syscall"
 	"testing"
 
 	"lictor/rpc/wire"
@@ -84,7 +85,8 @@ func changeEncryptionOfMixedCluster(t *testing.T, old string, oldServers []strin
 		harness.WantMatch(t, "the error", r.Stderr, oldAgents[0]+` \([a-z ]+ must be upgraded first`)
 		for _, a := range c.Agents() {
 			if slices.Contains(oldAgents, a.Name) {
-				a.Kill()
+				_, err := a.Stop(syscall.SIGTERM) // a client leaves, and the eviction must wait for it all the same
+				harness.Must(t, err)
 				a.Wrap()
 				harness.Must(t, a.Start())
 			}

@@ -80,6 +80,9 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 		for i := range agents {
 			a := &agents[i]
 			isInRaft := slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == a.ID })
+			if lacksRow(a) && a.CertIssued {
+				e.term.upgrading.Store(a.Node, true)
+			}
 			switch {
 			case !lacksRow(a):
 			case a.CertIssued && isInRaft:
@@ -93,13 +96,31 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 				missing = append(missing, a.Node+" (its certificate was made by hand: let it join with a join token)")
 			}
 		}
+		if len(missing) == 0 && !force {
+			for _, node := range e.notBackFromUpgrade(hasRow) {
+				missing = append(missing, node+" (it must be upgraded first, and is off now)")
+			}
+		}
 		if len(missing) == 0 {
+			e.term.upgrading.Clear()
 			return nil
 		}
 		if !sleep.For(ctx, e.Plan.PauseBetweenPasses(time.Second)) {
 			return fmt.Errorf("these agents would get no certificate from a new CA: %s. If you can do without them, run it with -force", listOf(missing))
 		}
 	}
+}
+
+// notBackFromUpgrade returns the agents for whose upgrade this leader has waited, and that have no row yet. An upgrade stops an agent, and the
+// eviction must not go on in just that moment.
+func (e *Enforcer) notBackFromUpgrade(hasRow map[string]bool) (nodes []string) {
+	for key := range e.term.upgrading.Range {
+		if node := key.(string); !hasRow[wire.Fold(node)] && !e.wasEvictedSinceJoin(node) {
+			nodes = append(nodes, node)
+		}
+	}
+	slices.Sort(nodes)
+	return nodes
 }
 
 // namesWithRows returns the present names of the members, in lower case. It leaves out those that have gone back to an older release.

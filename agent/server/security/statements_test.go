@@ -221,7 +221,9 @@ func TestLateSignatures(t *testing.T) {
 	}
 	must(t, c.lan.OnlyKey(keyB))
 	wantError(t, c.leader.Security.Statements.Publish(t.Context()), statements.ErrNotProven.Error())
-	servertest.ShareRaft(c.servers...)
+	for i, s := range c.leader.Raft.Operators.Servers {
+		s.Address = c.servers[i].Raft.Addr
+	}
 	c.publish(c.leader)
 	if trust := c.follow(first); trust.Current.GossipKey != gossip.Fingerprint(keyB) || len(trust.Forks) > 0 {
 		t.Errorf("a member comes to statement %d, with %d forks", trust.Current.Number, len(trust.Forks))
