@@ -93,13 +93,14 @@ func IsStatementSignature(publicKey []byte, text string, signature []byte) bool 
 type Answerer struct {
 	KeyID    string // the peer has proved that it has this key, if the handshake has succeeded
 	IsTarget bool   // the settings of Config would have accepted the peer
+	Revoked  bool
 }
 
 // ConfigForAnyServer is like Config, but the connection succeeds with every server, and presents no certificate. The handshake fills in
 // peer. Use the result for one connection, and only to fetch data that proves itself.
 func (t JoinTarget) ConfigForAnyServer(peer *Answerer) *tls.Config {
 	return t.config(nil, func(chain []*x509.Certificate) error {
-		*peer = Answerer{KeyID: KeyIDOf(chain[0]), IsTarget: t.verify(chain) == nil}
+		*peer = Answerer{KeyID: KeyIDOf(chain[0]), IsTarget: t.verify(chain) == nil, Revoked: t.IsRevoked != nil && t.IsRevoked(chain[0])}
 		return nil
 	})
 }

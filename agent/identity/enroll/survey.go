@@ -57,7 +57,7 @@ func (f Findings) Unreached() (addrs []string) {
 func (f Findings) Witnesses() []Answer {
 	current := f.Trust.Current
 	return slices.DeleteFunc(slices.Clone(f.Answers), func(a Answer) bool {
-		if a.Err != nil || a.Outdated || current == nil || a.Newest != current.Ref() {
+		if a.Err != nil || a.Revoked || a.Outdated || current == nil || a.Newest != current.Ref() {
 			return true
 		}
 		if len(current.Servers) == 0 {
@@ -126,10 +126,7 @@ func (s Survey) askServers(ctx context.Context, trust roster.Trust) []Answer {
 	byStatement := s
 	byStatement.CAs = nil
 	answers := byStatement.askAll(ctx, trust)
-	isStated := func(a Answer) bool {
-		isNewOrValid := a.IsTarget || len(a.Statements) > 0 // an evicted server has neither a valid certificate nor news
-		return a.Err == nil && trust.Current.HasServer(a.KeyID) && isNewOrValid
-	}
+	isStated := func(a Answer) bool { return a.Err == nil && !a.Revoked && trust.Current.HasServer(a.KeyID) }
 	offersInVain := func(a Answer) bool { return a.Err == nil && !a.IsTarget && len(a.Statements) > 0 }
 	if slices.ContainsFunc(answers, isStated) || !slices.ContainsFunc(answers, offersInVain) || ctx.Err() != nil {
 		return answers

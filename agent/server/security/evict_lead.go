@@ -122,6 +122,9 @@ func (e *Enforcer) takeEvictionStep(ctx context.Context, request int, goals []wi
 	if wasInterrupted {
 		return false
 	}
+	if open := e.cfg.State().Evictions(nil); err != nil { // the step may have succeeded for some
+		goals = slices.DeleteFunc(goals, func(goal wire.Eviction) bool { return !isAmong(goal, open) })
+	}
 	if isNew := e.evictions.end(request, goals, err); isNew {
 		e.log.Warn("an eviction cannot go on yet; will try again", "nodes", listOf(roster.EvictedNames(goals)), "reason", err)
 	}
