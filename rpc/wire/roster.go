@@ -62,7 +62,7 @@ type Statement struct {
 	// RetiredCAs are the fingerprints of the CAs whose certificates do not prove that a peer is a server: the cluster has dropped them, or
 	// is replacing them because their keys were stolen.
 	RetiredCAs []string `json:",omitempty"`
-	// Servers are the voters that have a row. A majority of them signs the next statement.
+	// Servers are the servers in Raft that have a row. A majority of them signs the next statement.
 	Servers []StatementServer `json:",omitempty"`
 	// GossipKey is the fingerprint of the primary gossip key. OldGossipKeys has those of the latest keys before it.
 	GossipKey     string   `json:",omitempty"`

@@ -82,14 +82,14 @@ func (s *Statement) Signers(next wire.SignedStatement) (count int) {
 }
 
 // HasEnough reports whether the statement after s, which has this many signatures, needs no further ones. It needs a majority of the servers in
-// s, unless too few of them are left among voters. s is nil before the first statement.
-func (s *Statement) HasEnough(signatures int, voters []wire.StatementServer) bool {
+// s, unless too few of them are left among present. s is nil before the first statement.
+func (s *Statement) HasEnough(signatures int, present []wire.StatementServer) bool {
 	if s == nil {
 		return true
 	}
 	remaining := 0
-	for _, voter := range voters {
-		if s.HasServer(tlsutil.KeyID(voter.Key)) {
+	for _, server := range present {
+		if s.HasServer(tlsutil.KeyID(server.Key)) {
 			remaining++
 		}
 	}

@@ -80,7 +80,7 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 		for i := range agents {
 			a := &agents[i]
 			isInRaft := slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == a.ID })
-			if lacksRow(a) && a.CertIssued {
+			if lacksRow(a) && a.CertIssued && a.Report != nil { // without a report, it may be the former name of a member
 				e.term.upgrading.Store(a.Node, true)
 			}
 			switch {

@@ -19,8 +19,10 @@ import (
 )
 
 const (
-	// checkEvery is how often the leader looks at the facts that it cannot watch: the voters, and its gossip key.
+	// checkEvery is how often the leader looks at the facts that it cannot watch: the servers, and its gossip key.
 	checkEvery = time.Second
+	// quickChecks is how often it looks within one of the first pauses after a change. A new server is soon in Raft.
+	quickChecks = 20
 	// maxPause is the longest time between two attempts to publish. A server gets its row before it has its certificate, so an attempt is
 	// repeated, less and less often, even if nothing seems to have changed.
 	maxPause = time.Minute
@@ -45,7 +47,7 @@ func (k *Keeper) Lead(ctx context.Context) {
 			}
 			due, pause = time.Now().Add(pause), min(2*pause, maxPause)
 		}
-		ws.WatchFor(ctx, checkEvery)
+		ws.WatchFor(ctx, min(pause/quickChecks, checkEvery))
 	}
 }
 
@@ -67,7 +69,7 @@ func (k *Keeper) inputs(ctx context.Context, ws state.WatchSet) inputs {
 	in.gossipKey, _ = k.cfg.LAN.Fingerprints()
 	servers, _ := k.cfg.RaftServers(ctx) // Publish reports the error
 	for _, server := range servers {
-		in.servers += fmt.Sprint(server.ID, server.Address, server.Voter)
+		in.servers += fmt.Sprint(server.ID, server.Address)
 	}
 	return in
 }
@@ -131,7 +133,7 @@ func (k *Keeper) draft(ctx context.Context, last *roster.Statement, facts roster
 
 // facts returns what the statement after last must say.
 func (k *Keeper) facts(ctx context.Context, last *roster.Statement) (facts roster.Facts, err error) {
-	if facts.Servers, err = k.voters(ctx, last); err != nil {
+	if facts.Servers, err = k.signers(ctx, last); err != nil {
 		return facts, err
 	}
 	s := k.cfg.State()
@@ -148,9 +150,9 @@ func (k *Keeper) facts(ctx context.Context, last *roster.Statement) (facts roste
 	return facts, nil
 }
 
-// voters returns the voters that have a row, each with the key that it names. A voter keeps its key in last if it does not answer, or names
-// the key of another member.
-func (k *Keeper) voters(ctx context.Context, last *roster.Statement) (voters []wire.StatementServer, _ error) {
+// signers returns the servers in Raft that have a row, each with the key that it names. A server keeps its key in last if it does not answer, or names
+// the key of another member. A server counts before it has its vote, so that members know it when the others can be lost.
+func (k *Keeper) signers(ctx context.Context, last *roster.Statement) (servers []wire.StatementServer, _ error) {
 	inRaft, err := k.cfg.RaftServers(ctx)
 	if err != nil {
 		return nil, err
@@ -159,38 +161,36 @@ func (k *Keeper) voters(ctx context.Context, last *roster.Statement) (voters []w
 	names := map[string]string{}
 	for _, s := range inRaft {
 		names[s.ID] = s.Node
-		if s.Voter {
-			candidates = append(candidates, wire.StatementServer{ID: s.ID, Addr: s.Address, Key: last.KeyOf(s.ID)})
-		}
+		candidates = append(candidates, wire.StatementServer{ID: s.ID, Addr: s.Address, Key: last.KeyOf(s.ID)})
 	}
 	slices.SortFunc(candidates, func(a, b wire.StatementServer) int { return strings.Compare(a.ID, b.ID) })
 	isListed := map[string]bool{} // a key counts once, even if another server claims it too
 	for i, a := range k.askAll(ctx, candidates, wire.StatementRef{}) {
-		voter := candidates[i]
+		server := candidates[i]
 		if wire.LacksMethod(a.err) { // it runs an older release again
 			continue
 		}
-		if a.err == nil && k.cfg.Certificates.IsKeyOf(names[voter.ID], tlsutil.KeyID(a.Key)) {
-			voter.Key = a.Key
+		if a.err == nil && k.cfg.Certificates.IsKeyOf(names[server.ID], tlsutil.KeyID(a.Key)) {
+			server.Key = a.Key
 		}
-		if id := tlsutil.KeyID(voter.Key); !isListed[id] && k.cfg.Certificates.IsServerKey(id) {
-			voters, isListed[id] = append(voters, voter), true
+		if id := tlsutil.KeyID(server.Key); !isListed[id] && k.cfg.Certificates.IsServerKey(id) {
+			servers, isListed[id] = append(servers, server), true
 		}
 	}
-	return voters, ctx.Err()
+	return servers, ctx.Err()
 }
 
 // ErrNotProven means that a published statement lacks signatures which it can still get.
 var ErrNotProven = errors.New("a trust statement lacks signatures")
 
 // completeProofs adds the missing signatures to the latest statements.
-func (k *Keeper) completeProofs(ctx context.Context, newest uint64, voters []wire.StatementServer) error {
+func (k *Keeper) completeProofs(ctx context.Context, newest uint64, servers []wire.StatementServer) error {
 	s := k.cfg.State()
 	for number := max(k.completeUpTo, newest-min(newest, roster.MaxOffered)) + 1; number <= newest; number++ {
 		last, signed := parse(s.Statement(nil, number-1)), s.Statement(nil, number)
-		if signed != nil && !last.HasEnough(len(signed.Signatures), voters) {
-			silent := k.addSignatures(ctx, signed, last, voters)
-			if !last.HasEnough(len(signed.Signatures), voters) {
+		if signed != nil && !last.HasEnough(len(signed.Signatures), servers) {
+			silent := k.addSignatures(ctx, signed, last, servers)
+			if !last.HasEnough(len(signed.Signatures), servers) {
 				return fmt.Errorf("%w: start the servers at %s, or remove them (lictor force-leave)", ErrNotProven, strings.Join(silent, ", "))
 			}
 			if err := k.write(ctx, state.StatementChange(number, signed)); err != nil {
@@ -202,20 +202,20 @@ func (k *Keeper) completeProofs(ctx context.Context, newest uint64, voters []wir
 	return nil
 }
 
-// addSignatures asks the voters that are in last to sign the statement after it. It returns the addresses of those that have not done so.
-func (k *Keeper) addSignatures(ctx context.Context, signed *wire.SignedStatement, last *roster.Statement, voters []wire.StatementServer) (silent []string) {
+// addSignatures asks the servers that are in last to sign the statement after it. It returns the addresses of those that have not done so.
+func (k *Keeper) addSignatures(ctx context.Context, signed *wire.SignedStatement, last *roster.Statement, servers []wire.StatementServer) (silent []string) {
 	if signed.Signatures == nil {
 		signed.Signatures = map[string][]byte{}
 	}
-	signers := slices.DeleteFunc(slices.Clone(voters), func(s wire.StatementServer) bool {
+	due := slices.DeleteFunc(slices.Clone(servers), func(s wire.StatementServer) bool {
 		id := tlsutil.KeyID(s.Key)
 		return !last.HasServer(id) || signed.Signatures[id] != nil
 	})
-	for i, a := range k.askAll(ctx, signers, parse(signed).Ref()) {
-		if a.err == nil && tlsutil.IsStatementSignature(signers[i].Key, signed.Text, a.Signature) {
-			signed.Signatures[tlsutil.KeyID(signers[i].Key)] = a.Signature
+	for i, a := range k.askAll(ctx, due, parse(signed).Ref()) {
+		if a.err == nil && tlsutil.IsStatementSignature(due[i].Key, signed.Text, a.Signature) {
+			signed.Signatures[tlsutil.KeyID(due[i].Key)] = a.Signature
 		} else {
-			silent = append(silent, signers[i].Addr)
+			silent = append(silent, due[i].Addr)
 		}
 	}
 	return silent
