@@ -26,7 +26,7 @@ export CGO_ENABLED GOFLAGS
 
 .PHONY: all run build release dist lint test test-all test-programs test-bare test-long test-consul test-nomad test-patroni test-backup \
         test-upgrade test-guides test-network test-network-short test-scale test-scale-short test-waves test-fips test-fips-short test-dist \
-        good-day race flaky screenshots short bench chaos simulate simulate-short soak fuzz fuzz-short cross clean
+        test-histories good-day race flaky screenshots short bench chaos simulate simulate-short soak fuzz fuzz-short cross clean
 
 all: build
 
@@ -105,7 +105,7 @@ endif
 
 # Everything that is checked before a release, and not for each change. STAGES chooses some: make test-all STAGES="race cross"
 STAGES ?= test-programs test-bare test-long simulate-short test-consul test-nomad test-upgrade test-backup test-guides test-network-short \
-          test-scale-short cross test-dist race test-fips-short fuzz-short
+          test-scale-short test-histories cross test-dist race test-fips-short fuzz-short
 
 test-all: export MAKE := $(MAKE)
 test-all:
@@ -177,6 +177,14 @@ test-patroni: build bin/old/$(lastword $(OLD))/lictor
 # The commands of the guides for operators, as they stand there. Most of the time goes to waiting.
 test-guides: build
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test/operations -run '^TestOperatorGuides$$' -guides
+
+# Random histories of whole agents, with evictions, rotations and restarts. Each has a seed of its own, from SEED upwards.
+HISTORIES ?= 300
+EVENTS ?= 12
+
+test-histories: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALONE) -timeout 0 ./test/encryption/histories -run '^TestHistories$$' \
+	  -histories $(HISTORIES) -events $(EVENTS) -seed $(SEED)
 
 # Clusters with default timers on a virtual network, while servers die and packets are lost. It needs Linux with user namespaces,
 # iproute2 and nftables. The tag keeps these tests out of make test and make race. RUN selects some: RUN=Faults/leader-killed

@@ -1,0 +1,268 @@
+package histories
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"lictor/test/harness"
+)
+
+// history is a cluster, and what the test has done to it. Only the goroutine of the test uses it.
+type history struct {
+	t       *testing.T
+	cluster *harness.Cluster
+	random  *rand.Rand
+	clocks  *harness.Clocks // nil if the clocks cannot be changed
+	began   time.Time
+
+	members []*machine // the honest machines of both datacenters
+	remote  *machine   // the only server of dc2, or nil
+	evicted []*machine
+	thieves []*machine // the evicted machines, and their copies
+
+	serial   int           // the last number in a name, an address or a file name
+	fresh    int           // the value of the key "fresh"
+	snapshot string        // the file of the last snapshot
+	ahead    time.Duration // how far all clocks have jumped for good
+}
+
+// machine is an agent, and what the test knows about it.
+type machine struct {
+	*harness.Agent
+	running     bool
+	formerNames []string
+	clockError  time.Duration // the difference from the other clocks
+	// The servers of dc1 and their addresses, when the machine was stopped.
+	knownServers   []*machine
+	knownAddresses []string
+}
+
+const asServer, asClient = true, false
+
+func newHistory(t *testing.T, seed uint64, clocks *harness.Clocks) *history {
+	return &history{t: t, cluster: harness.NewChecked(t), random: rand.New(rand.NewPCG(seed, 0)), clocks: clocks, began: time.Now()}
+}
+
+// record adds an event to the log of the test.
+func (h *history) record(format string, args ...any) {
+	h.t.Helper()
+	h.t.Logf("%s (%3.0fs) %s", time.Now().Format("15:04:05.000"), time.Since(h.began).Seconds(), fmt.Sprintf(format, args...))
+}
+
+func (h *history) nextSerial() int {
+	h.serial++
+	return h.serial
+}
+
+func (h *history) oneIn(n int) bool { return h.random.IntN(n) == 0 }
+
+func pick[T any](h *history, list []T) T { return list[h.random.IntN(len(list))] }
+
+func filter(list []*machine, keep func(*machine) bool) []*machine {
+	return slices.DeleteFunc(slices.Clone(list), func(m *machine) bool { return !keep(m) })
+}
+
+func without(list []*machine, m *machine) []*machine {
+	return filter(list, func(other *machine) bool { return other != m })
+}
+
+func isRunning(m *machine) bool { return m.running }
+func isOff(m *machine) bool     { return !m.running }
+func isServer(m *machine) bool  { return m.Server }
+
+func addresses(list []*machine) (ips []string) {
+	for _, m := range list {
+		ips = append(ips, m.IP)
+	}
+	return ips
+}
+
+// servers returns the honest servers of dc1.
+func (h *history) servers() []*machine { return filter(without(h.members, h.remote), isServer) }
+
+func (h *history) runningServers() []*machine { return filter(h.servers(), isRunning) }
+
+func (h *history) remoteIsOff() bool { return h.remote != nil && !h.remote.running }
+
+// await waits for a condition. It ends the test at once if an honest agent has exited by itself.
+func (h *history) await(what string, ok func() error) {
+	h.t.Helper()
+	began := time.Now()
+	harness.Await(h.t, what, func() error {
+		for _, m := range filter(h.members, isRunning) {
+			if m.Exited() {
+				h.t.Fatalf("%s has exited:\n%s", m.Name, m.Log().Tail(5))
+			}
+		}
+		err := ok()
+		if err != nil && time.Since(began) > *within {
+			h.t.Fatalf("waited %s for %s: %v", *within, what, err)
+		}
+		return err
+	})
+}
+
+// command runs a command on a server once. words are the name of the command, and its flags. Any goroutine may call it.
+func (h *history) command(server *machine, words string, args ...string) (harness.Result, error) {
+	return h.cluster.OK(h.cluster.Dir, slices.Concat(strings.Fields(words), []string{"-http-addr=" + server.Addr(harness.HTTPPort)}, args)...)
+}
+
+// operate repeats a command until it exits with 0: on a busy machine, the leader can change at any time.
+func (h *history) operate(server *machine, words string, args ...string) {
+	h.t.Helper()
+	lastError := ""
+	h.await(words+" to succeed", func() error {
+		_, err := h.command(server, words, args...)
+		if err != nil && err.Error() != lastError {
+			lastError = err.Error()
+			h.record("  must be repeated: %s", lastError)
+		}
+		return err
+	})
+}
+
+// newMachine configures an agent, and does not start it.
+func (h *history) newMachine(name string, server bool) *machine {
+	add := h.cluster.AddClient
+	if server {
+		add = h.cluster.AddServer
+	}
+	a := add(name)
+	a.Alone = true
+	a.Set(harness.SteadyLeader)
+	a.Set(harness.QuickProbes)
+	a.Set(harness.Keys{"leave_on_terminate": !server})
+	if server {
+		a.Set(harness.Keys{"autopilot": harness.Keys{"server_stabilization_time": "100ms"}, "retry_interval_wan": "500ms"})
+		a.Set(harness.Keys{"server_rejoin_age_max": "87600h"}) // by default, a server refuses to start after a jump of a week
+	}
+	harness.Must(h.t, os.MkdirAll(a.Dir, 0o700))
+	return &machine{Agent: a}
+}
+
+func (h *history) newName(server bool) string {
+	if server {
+		return fmt.Sprint("s", h.nextSerial())
+	}
+	return fmt.Sprint("c", h.nextSerial())
+}
+
+func (h *history) newMember(server bool) *machine {
+	m := h.newMachine(h.newName(server), server)
+	h.members = append(h.members, m)
+	return m
+}
+
+// createCluster makes an encrypted cluster with up to three servers and two clients, and sometimes a second datacenter.
+func (h *history) createCluster() {
+	servers := pick(h, []int{1, 2, 3, 3, 3})
+	if h.oneIn(4) {
+		h.createWithSecure(servers)
+	} else {
+		h.createWithAuthority(servers)
+	}
+	h.admit(asClient)
+	if h.remote == nil { // the other kind of cluster has a client from its plaintext days
+		h.admit(asClient)
+	}
+	h.awaitHonestMembers()
+}
+
+func (h *history) createWithAuthority(servers int) {
+	first := h.newMember(asServer)
+	h.record("create a cluster on %s", first.Name)
+	h.launch(first, nil, "-authority")
+	h.awaitHonestMembers()
+	for range servers - 1 {
+		h.admit(asServer)
+	}
+}
+
+func (h *history) createWithSecure(servers int) {
+	for range servers {
+		h.newMember(asServer).Set(harness.Keys{"bootstrap_expect": servers})
+	}
+	client := h.newMember(asClient)
+	h.remote = h.newMachine("remote", asServer)
+	h.remote.Set(harness.Keys{"datacenter": "dc2", "bootstrap_expect": 1})
+	h.members = append(h.members, h.remote)
+	h.record("create a plaintext cluster with %d servers, %s and a second datacenter, and secure it", servers, client.Name)
+	for _, m := range h.members {
+		h.launch(m, addresses(h.servers()))
+	}
+	h.awaitHonestMembers()
+	h.operate(h.servers()[0], "secure -yes")
+	for _, s := range h.servers() {
+		s.Set(harness.Keys{"bootstrap_expect": 0}) // the number of servers is going to change
+	}
+}
+
+// admit starts a new machine with a join token. Its later starts have none.
+func (h *history) admit(server bool) *machine {
+	token := harness.JoinToken(h.t, h.cluster, h.runningServers()[0].Agent, fmt.Sprint("-server=", server))
+	m := h.newMember(server)
+	h.record("admit %s", m.Name)
+	harness.Must(h.t, m.Put(map[string][]byte{"token": []byte(token)}))
+	h.launch(m, addresses(h.runningServers()), "-join-token-file=token")
+	return m
+}
+
+// launch starts the process of a machine, with addresses of dc1 to join.
+func (h *history) launch(m *machine, join []string, flags ...string) {
+	joinFlag := "-retry-join="
+	if m == h.remote {
+		joinFlag = "-retry-join-wan="
+	}
+	for _, ip := range join {
+		if ip != m.IP {
+			flags = append(flags, joinFlag+ip)
+		}
+	}
+	m.Wrap()
+	if off := h.ahead + m.clockError; off != 0 && h.clocks != nil {
+		h.clocks.Set(m.Agent, off)
+	}
+	harness.Must(h.t, m.Launch(flags...))
+	m.running = true
+}
+
+// start starts an honest member again. Its retry_join has the evicted servers first, and then the addresses that it knew. It gets
+// the present addresses only if no honest server runs at one of those.
+func (h *history) start(m *machine) {
+	join := m.knownAddresses
+	if !slices.ContainsFunc(h.runningServers(), func(s *machine) bool { return slices.Contains(join, s.IP) }) {
+		join = addresses(h.servers())
+	}
+	join = append(addresses(filter(filter(h.thieves, isServer), isRunning)), join...)
+	h.record("start %s at %s, joining %v", m.Name, m.IP, join)
+	h.launch(m, join)
+}
+
+// stop ends an honest member, if it runs. With SIGTERM, a client leaves the cluster. A server always keeps its vote.
+func (h *history) stop(m *machine, signal syscall.Signal) {
+	if !m.running {
+		return
+	}
+	h.record("stop %s (%s)", m.Name, signal)
+	_, err := m.Stop(signal)
+	harness.Must(h.t, err)
+	m.running, m.knownServers, m.knownAddresses = false, h.servers(), addresses(h.servers())
+}
+
+// copyFolder copies a folder, and gives the files new dates. It tries again if a running agent renames a file meanwhile.
+func (h *history) copyFolder(from, to string) {
+	h.await("a copy of "+from, func() error {
+		harness.Must(h.t, os.RemoveAll(to))
+		if out, err := exec.Command("cp", "-R", from, to).CombinedOutput(); err != nil {
+			return fmt.Errorf("%w: %s", err, out)
+		}
+		return nil
+	})
+}

@@ -1,0 +1,81 @@
+// Package histories takes clusters of whole agents through random events, and checks two promises after each event:
+//
+//  1. When evict has exited with 0, no file of the evicted machine gives access.
+//  2. An honest member that is started is back without an operator, whatever it has missed.
+//
+// A thief is an unmodified agent that runs on the files of an evicted machine. The seed alone decides the events of a history.
+// Timing, and which server leads, can differ between two runs.
+package histories
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"runtime"
+	"syscall"
+	"testing"
+
+	"lictor/test/harness"
+)
+
+var (
+	firstSeed    = flag.Uint64("seed", 1, "the seed of the first history")
+	historyCount = flag.Uint64("histories", 4, "the number of histories")
+	eventCount   = flag.Int("events", 12, "the number of random events in each history")
+	within       = flag.Duration("within", harness.Patience, "a shorter limit for each wait, for an idle machine")
+)
+
+// With -short, the test runs the first shortEvents events of shortSeeds.
+var shortSeeds = []uint64{1, 2}
+
+const shortEvents = 3
+
+func TestMain(m *testing.M) {
+	harness.ShareMachine()
+	os.Exit(harness.Main(m))
+}
+
+func TestHistories(t *testing.T) {
+	seeds, length := shortSeeds, shortEvents
+	var clocks *harness.Clocks
+	if !testing.Short() {
+		seeds, length = nil, *eventCount
+		for n := range *historyCount {
+			seeds = append(seeds, *firstSeed+n)
+		}
+		if runtime.GOOS == "linux" && runtime.GOARCH == "amd64" {
+			clocks = harness.WrongClocks(t)
+		}
+	}
+	for _, seed := range seeds {
+		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) {
+			t.Parallel()
+			t.Logf("to repeat: make test-histories SEED=%d HISTORIES=1 EVENTS=%d", seed, length)
+			h := newHistory(t, seed, clocks)
+			h.createCluster()
+			for range length {
+				h.randomEvent()
+				h.checkPromises()
+			}
+			h.finish()
+		})
+	}
+}
+
+// The checks of the first promise must notice a thief who has access.
+func TestThiefHasAccessWithoutEviction(t *testing.T) {
+	h := newHistory(t, 1, nil)
+	h.createWithAuthority(1)
+	victim := h.admit(asClient)
+	h.awaitHonestMembers()
+	h.stop(victim, syscall.SIGTERM)
+	thief := h.steal(victim)
+	h.launch(thief, addresses(h.servers()))
+	h.await("the thief to have access", func() error {
+		reads, file := h.thiefReads(thief), h.fileWithGossipKey(thief)
+		if !reads || file == "" {
+			return fmt.Errorf("reads: %v, file with the gossip key: %q", reads, file)
+		}
+		return nil
+	})
+}
