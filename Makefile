@@ -149,7 +149,7 @@ test-backup: build $(if $(LICTOR_TEST_SEAWEEDFS),,$(SEAWEEDFS))
 
 # For each of the older commits: an upgrade from it, agent by agent, and a check that nothing is gone which programs may use.
 # It builds these commits, so it needs the history.
-OLD ?= 8190aae 7cecea04
+OLD ?= 8190aae 7cecea04 74cbb9f8
 
 # Without the build tag hashicorpmetrics, the metrics of Raft 1.7.3 would not reach these releases.
 bin/old/%/lictor: test/upgrade/source.sh
