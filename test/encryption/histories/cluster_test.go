@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -47,7 +48,15 @@ type machine struct {
 const asServer, asClient = true, false
 
 func newHistory(t *testing.T, seed uint64, clocks *harness.Clocks) *history {
-	return &history{t: t, cluster: harness.NewChecked(t), random: rand.New(rand.NewPCG(seed, 0)), clocks: clocks, began: time.Now()}
+	h := &history{t: t, cluster: harness.NewChecked(t), random: rand.New(rand.NewPCG(seed, 0)), clocks: clocks, began: time.Now()}
+	t.Cleanup(func() {
+		if t.Failed() && *logFolder != "" {
+			for _, a := range h.cluster.Agents() {
+				harness.Must(t, os.WriteFile(filepath.Join(*logFolder, fmt.Sprintf("%d-%s.log", seed, a.Name)), []byte(a.Log().String()), 0o600))
+			}
+		}
+	})
+	return h
 }
 
 // record adds an event to the log of the test.
@@ -110,8 +119,12 @@ func (h *history) await(what string, ok func() error) {
 }
 
 // command runs a command on a server once. words are the name of the command, and its flags. Any goroutine may call it.
-func (h *history) command(server *machine, words string, args ...string) (harness.Result, error) {
-	return h.cluster.OK(h.cluster.Dir, slices.Concat(strings.Fields(words), []string{"-http-addr=" + server.Addr(harness.HTTPPort)}, args)...)
+func (h *history) command(server *machine, words string, args ...string) error {
+	r, err := h.cluster.OK(h.cluster.Dir, slices.Concat(strings.Fields(words), []string{"-http-addr=" + server.Addr(harness.HTTPPort)}, args)...)
+	if err != nil {
+		return fmt.Errorf("%w%s", err, r.Stdout)
+	}
+	return nil
 }
 
 // operate repeats a command until it exits with 0: on a busy machine, the leader can change at any time.
@@ -119,7 +132,7 @@ func (h *history) operate(server *machine, words string, args ...string) {
 	h.t.Helper()
 	lastError := ""
 	h.await(words+" to succeed", func() error {
-		_, err := h.command(server, words, args...)
+		err := h.command(server, words, args...)
 		if err != nil && err.Error() != lastError {
 			lastError = err.Error()
 			h.record("  must be repeated: %s", lastError)

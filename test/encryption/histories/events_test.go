@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -149,8 +150,16 @@ func (h *history) jumpClock(m *machine) {
 	if h.oneIn(3) {
 		h.record("set the clock of %s %d days ahead", m.Name, jump/day)
 		m.clockError = jump
-		h.restart(m)
-		harness.Must(h.t, m.Ready())
+		h.stop(m, syscall.SIGKILL)
+		mark := m.Log().Mark()
+		h.start(m)
+		h.await(m.Name+" to run, or to wait for the right time", func() error {
+			if strings.Contains(m.Log().Since(mark), "compare the clocks") {
+				return nil
+			}
+			_, err := m.Get("/v1/agent/self")
+			return err
+		})
 		h.record("correct the clock of %s", m.Name)
 		m.clockError = 0
 		h.restart(m)
@@ -207,7 +216,7 @@ func (h *history) evict(victim *machine) {
 // back. In both cases dc2 is off afterwards, so that later events do not depend on the result.
 func (h *history) evictWithoutRemote(server *machine, name string) {
 	h.record("  with -force, because dc2 is off")
-	if _, err := h.command(server, "evict -yes -force", name); err != nil {
+	if err := h.command(server, "evict -yes -force", name); err != nil {
 		h.record("  is not complete: %v", err)
 		h.start(h.remote)
 		h.operate(server, "evict -yes", name)
@@ -222,10 +231,7 @@ func (h *history) interruptEviction(leader *machine, name string) {
 	h.makeLeader(leader)
 	before, stolenKeys := h.secretsOf(leader), h.gossipKeys(leader)
 	result := make(chan error, 1)
-	run := func() {
-		_, err := h.command(leader, "evict -yes", name)
-		result <- err
-	}
+	run := func() { result <- h.command(leader, "evict -yes", name) }
 	go run()
 	var lastError error
 	h.await("the eviction to begin", func() error {

@@ -22,6 +22,7 @@ var (
 	firstSeed    = flag.Uint64("seed", 1, "the seed of the first history")
 	historyCount = flag.Uint64("histories", 4, "the number of histories")
 	eventCount   = flag.Int("events", 12, "the number of random events in each history")
+	logFolder    = flag.String("logs", "", "a folder for the complete logs of the histories that fail")
 	within       = flag.Duration("within", harness.Patience, "a shorter limit for each wait, for an idle machine")
 )
 
