@@ -26,10 +26,11 @@ var (
 	within       = flag.Duration("within", harness.Patience, "a shorter limit for each wait, for an idle machine")
 )
 
-// With -short, the test runs the first shortEvents events of shortSeeds.
-var shortSeeds = []uint64{1, 2}
+// With -short, the test runs the first shortEvents events of shortSeeds. In one history, a client misses the eviction of a server.
+// In the other, the leader restarts while it evicts a client. Choose the seeds again if the kinds or weights of events change.
+var shortSeeds = []uint64{9, 20}
 
-const shortEvents = 3
+const shortEvents = 2
 
 func TestMain(m *testing.M) {
 	harness.ShareMachine()
@@ -69,7 +70,7 @@ func TestThiefHasAccessWithoutEviction(t *testing.T) {
 	h.createWithAuthority(1)
 	victim := h.admit(asClient)
 	h.awaitHonestMembers()
-	h.stop(victim, syscall.SIGTERM)
+	h.stop(victim, syscall.SIGKILL)
 	thief := h.steal(victim)
 	h.launch(thief, addresses(h.servers()))
 	h.await("the thief to have access", func() error {
