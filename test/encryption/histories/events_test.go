@@ -194,14 +194,14 @@ func (h *history) evict(victim *machine) {
 		h.stopOrKill(h.remote)
 	}
 	h.stopThieves(victim.Server)
-	thief := h.steal(victim)
+	thief, awaited := h.steal(victim), h.awaitedBy(victim)
 	h.members = without(h.members, victim)
 	server, name := pick(h, h.runningServers()), pick(h, append([]string{victim.Name}, victim.formerNames...))
 	h.record("evict %s by the name %s on %s (running: %v)", victim.Name, name, server.Name, victim.running)
 	h.evicted, h.thieves = append(h.evicted, victim), append(h.thieves, victim, thief)
 	switch {
-	case h.remoteIsOff():
-		h.evictWithoutRemote(server, name)
+	case len(awaited) > 0:
+		h.evictWithout(awaited, server, name)
 	case h.oneIn(3):
 		h.interruptEviction(server, name)
 		fallthrough
@@ -212,17 +212,40 @@ func (h *history) evict(victim *machine) {
 	h.startThief(thief)
 }
 
-// evictWithoutRemote evicts a member while dc2 is off. If the command says that something remains, it must succeed once dc2 is
-// back. In both cases dc2 is off afterwards, so that later events do not depend on the result.
-func (h *history) evictWithoutRemote(server *machine, name string) {
-	h.record("  with -force, because dc2 is off")
-	if err := h.command(server, "evict -yes -force", name); err != nil {
-		h.record("  is not complete: %v", err)
-		h.start(h.remote)
-		h.operate(server, "evict -yes", name)
-		h.checkPromises()
-		h.remote.Kill()
-		h.remote.running = false
+// awaitedBy returns the stopped members without which the eviction of a victim may remain incomplete. dc2 trusts a stolen CA while
+// it is off. The statement that removes a server needs the signatures of a majority of all servers, and the victim signs nothing.
+func (h *history) awaitedBy(victim *machine) (awaited []*machine) {
+	if !h.mayBeOff(victim) {
+		awaited = filter(h.servers(), isOff)
+	}
+	if h.remoteIsOff() {
+		awaited = append(awaited, h.remote)
+	}
+	return awaited
+}
+
+// evictWithout evicts a member while the awaited members are off. If the command says that something remains, it must succeed once
+// they are back. In both cases they are off afterwards, so that later events do not depend on the result.
+func (h *history) evictWithout(awaited []*machine, server *machine, name string) {
+	words := "evict -yes"
+	if h.remoteIsOff() {
+		h.record("  with -force, because dc2 is off")
+		words += " -force"
+	}
+	err := h.command(server, words, name)
+	if err == nil {
+		return
+	}
+	h.record("  is not complete: %v", err)
+	for _, m := range awaited {
+		h.start(m)
+	}
+	h.operate(server, "evict -yes", name)
+	h.checkPromises()
+	for _, m := range awaited {
+		known := m.knownServers
+		h.stop(m, syscall.SIGKILL)
+		m.knownServers = known
 	}
 }
 
