@@ -31,6 +31,7 @@ type history struct {
 	serial   int           // the last number in a name, an address or a file name
 	fresh    int           // the value of the key "fresh"
 	snapshot string        // the file of the last snapshot
+	oldCAs   int           // the rotations of the CA since the last -finish
 	ahead    time.Duration // how far all clocks have jumped for good
 }
 

@@ -15,6 +15,7 @@ import (
 const (
 	maxServers = 4
 	maxClients = 3
+	maxOldCAs  = 3 // with so many, the cluster refuses a further rotation
 	day        = 24 * time.Hour
 )
 
@@ -98,7 +99,9 @@ func (h *history) rotateGossipKey(server *machine) {
 func (h *history) rotateCA(server *machine) {
 	h.record("authority rotate on %s", server.Name)
 	h.operate(server, "authority rotate")
-	if !h.oneIn(3) {
+	h.oldCAs++
+	if !h.oneIn(3) || h.oldCAs == maxOldCAs {
+		h.oldCAs = 0
 		h.record("authority rotate -finish -force on %s", server.Name)
 		h.operate(server, "authority rotate -finish -force")
 	}
