@@ -55,7 +55,8 @@ func (c *catchUp) addrsWith(servers []enroll.Server) []string {
 func (c *catchUp) sources(found enroll.Findings) []enroll.Answer {
 	statement := found.Trust.Current
 	witnesses := found.Witnesses()
-	isBehind := c.cfg.isMember() && (c.cfg.Self.HasOldCAs(statement) || c.differsFromAll(witnesses) || c.missesGossipKey(statement))
+	differs := c.cfg.Self.HasOldCAs(statement) || c.differsFromAll(witnesses) || c.missesGossipKey(statement)
+	isBehind := differs && c.cfg.isMember()
 	if len(witnesses) == 0 {
 		return c.sourcesWithoutStatement(found.Answers, isBehind)
 	}
@@ -63,7 +64,8 @@ func (c *catchUp) sources(found enroll.Findings) []enroll.Answer {
 		// An agent that merely differs from its statement may be ahead of it, and must not go back to a server that has been off.
 		hasLog := a.MemberTrust != ""
 		mayBeNewer := hasLog || c.hasRetiredSecret(statement)
-		return !(isBehind && mayBeNewer) && !c.isLaterStep(a.Step)
+		hasNewSecrets := isBehind && mayBeNewer
+		return !hasNewSecrets && !c.isLaterStep(a.Step)
 	})
 }
 

@@ -65,7 +65,8 @@ func (t *catchUpTask) run(ctx context.Context) {
 	trust := k.statements.get(cfg.Self)
 	metOtherKey := cfg.isMember() && k.cfg.LAN.MetOtherKey(t.keysSince)
 	// While the key changes, the statement may come before the agent's turn.
-	missesKey := cfg.isMember() && trust.Current.MissesGossipKey(k.cfg.LAN.Fingerprints()) && (metOtherKey || !k.keyChanges.Load())
+	mayAwaitTurn := k.keyChanges.Load() && !metOtherKey
+	missesKey := cfg.isMember() && trust.Current.MissesGossipKey(k.cfg.LAN.Fingerprints()) && !mayAwaitTurn
 	mustAsk := t.isCutOff(now) || missesKey || k.statements.inDoubt.Load() || t.doubtsFork(trust, now)
 	if !mustAsk && !metOtherKey {
 		t.unreached, t.turn = nil, turn{}
@@ -160,7 +161,9 @@ func (k *Keeper) renewIfBehind(ctx context.Context, c *catchUp, found enroll.Fin
 		err = errors.Join(err, k.useRenewed(m))
 	}
 	k.changing.Unlock()
-	if addrs := joinAddrsOf(found, nil); err == nil && len(addrs) > 0 && (m != nil || !roster.Overlap(addrs, k.joinAddrs())) {
+	addrs := joinAddrsOf(found, nil)
+	mayBeOutOfGossip := m != nil || !roster.Overlap(addrs, k.joinAddrs())
+	if err == nil && len(addrs) > 0 && mayBeOutOfGossip {
 		k.cfg.LAN.Join(ctx, addrs[:1]) // retry_join and Serf try again if this fails
 	}
 	return err

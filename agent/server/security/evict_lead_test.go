@@ -275,7 +275,7 @@ func TestWaysIn(t *testing.T) {
 	}
 }
 
-// Another datacenter uses the CA whose key the evicted server has.
+// Another datacenter uses the CA whose key the evicted server has. Gossip has forgotten both datacenters, so they still trust that CA too.
 func TestStolenCAOfAnotherDatacenterIsAWayIn(t *testing.T) {
 	t.Parallel()
 	c := startRoster(t, servertest.Options{})
@@ -283,7 +283,8 @@ func TestStolenCAOfAnotherDatacenterIsAWayIn(t *testing.T) {
 	must(t, err)
 	c.decide(wire.SecurePlan{Datacenters: []wire.SecureDatacenter{{Name: "dc2", CAs: c.root.RootCert}, {Name: "dc3", CAs: c.activeCA().RootCert}}})
 	reply, err := evictAt(t.Context(), c.leader, "c", false)
-	if err != nil || len(reply.WaysIn) != 1 || !strings.Contains(reply.WaysIn[0], "datacenter dc2 still uses") {
+	want := []string{"datacenter dc2 trusts", "datacenter dc2 still uses", "datacenter dc3 trusts"}
+	if err != nil || !slices.EqualFunc(reply.WaysIn, want, strings.Contains) {
 		t.Errorf("%+v, %v", reply, err)
 	}
 }

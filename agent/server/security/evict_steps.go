@@ -182,7 +182,9 @@ func (s *evictionStep) announceCA(ctx context.Context, ca *wire.CARoot) error {
 }
 
 // awaitMembers waits for renewalsWait at most, until the live members that isRelevant selects are ready. It returns those that are not.
-func (s *evictionStep) awaitMembers(ctx context.Context, isRelevant func(*wire.EncryptionRow) bool, whyNotReady func(*wire.EncryptionRow) string) ([]string, error) {
+func (s *evictionStep) awaitMembers(
+	ctx context.Context, isRelevant func(*wire.EncryptionRow) bool, whyNotReady func(*wire.EncryptionRow) string,
+) ([]string, error) {
 	waitCtx, cancel := context.WithTimeout(ctx, s.renewalsWait())
 	defer cancel()
 	hasRow := s.namesWithRows()
