@@ -38,13 +38,14 @@ func TestUpgradeToRoster(t *testing.T) {
 	off.Kill()
 	revoked.Kill()
 
+	mark := revoked.Log().Mark()
 	for _, a := range []*harness.Agent{s2, s1, off, revoked} {
 		a.Kill()
 		a.Wrap()
 		harness.Must(t, a.Start())
 		harness.AwaitLeader(t, s1)
 	}
-	harness.WantLog(t, revoked, 0, "could not catch up with its cluster yet: .*certificate has been revoked")
+	harness.WantLog(t, revoked, mark, "the peer refused our certificate")
 	revoked.Kill()
 	harness.WantLog(t, off, 0, "the cluster has recorded the key of this agent")
 	harness.Await(t, "the member to know both servers", func() error {
