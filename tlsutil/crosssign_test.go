@@ -142,3 +142,41 @@ func TestMergeCAs(t *testing.T) {
 		t.Error("no error for a result without a CA")
 	}
 }
+
+// A new CA may have the name of the old one. Its cross-certificate is no root, although its subject is its issuer.
+func TestRenewKeepsCrossCertificateBetweenNamesakes(t *testing.T) {
+	parse := func(pem []byte, err error) []*x509.Certificate {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		certs, err := ParseCertificates(pem)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return certs
+	}
+	old, now := mustCA(t), time.Now()
+	oldCert := parse(old.Cert, nil)[0]
+	key, keyPEM, err := newKey()
+	if err != nil {
+		t.Fatal(err)
+	}
+	tpl := &x509.Certificate{
+		SerialNumber: big.NewInt(1), RawSubject: oldCert.RawSubject, NotBefore: oldCert.NotBefore, NotAfter: oldCert.NotAfter,
+		BasicConstraintsValid: true, IsCA: true, KeyUsage: x509.KeyUsageCertSign,
+	}
+	der, err := x509.CreateCertificate(rand.Reader, tpl, tpl, key.Public(), key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	next := &Pair{Cert: encode("CERTIFICATE", der), Key: keyPEM}
+	cross := parse(CrossSign(old, next.Cert))[0]
+	leaf := issueRaw(t, next, &x509.Certificate{DNSNames: []string{"localhost"}, NotBefore: now, NotAfter: now.Add(time.Hour)})
+	next.Cert = append(next.Cert, encode("CERTIFICATE", cross.Raw)...)
+
+	renewed := parse(Renew(next, leaf.Cert, 1))
+	if err := verifyCerts(renewed[0], renewed[1:], Pool(oldCert), time.Now(), x509.ExtKeyUsageAny); err != nil {
+		t.Errorf("an agent that knows only the old CA refuses the certificate: %v", err)
+	}
+}

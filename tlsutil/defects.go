@@ -137,7 +137,7 @@ func (m *material) buildChain() []*x509.Certificate {
 		if issuer != nil && slices.ContainsFunc(m.cas, issuer.Equal) {
 			return path
 		}
-		if issuer == nil || isSelfSigned(issuer) {
+		if issuer == nil || IsSelfSigned(issuer) {
 			break
 		}
 		path = append(path, issuer)
@@ -156,7 +156,12 @@ func latestIssuer(cert *x509.Certificate, candidates []*x509.Certificate) (lates
 	return latest
 }
 
-func isSelfSigned(cert *x509.Certificate) bool { return bytes.Equal(cert.RawIssuer, cert.RawSubject) }
+// IsSelfSigned reports whether a certificate names itself as its issuer. It does not check the signature. The key IDs tell a root from the
+// cross-certificate between two CAs with the same name.
+func IsSelfSigned(cert *x509.Certificate) bool {
+	namesOtherKey := len(cert.AuthorityKeyId) > 0 && len(cert.SubjectKeyId) > 0 && !bytes.Equal(cert.AuthorityKeyId, cert.SubjectKeyId)
+	return bytes.Equal(cert.RawIssuer, cert.RawSubject) && !namesOtherKey
+}
 
 // checkTimes returns an error about the first certificate of our chain that is not valid at the time now.
 func (m *material) checkTimes(s Stanza, now time.Time) error {
@@ -284,7 +289,7 @@ func (m *material) checkAlgorithms(s Stanza) error {
 	leaf := m.cert.Leaf
 	weak := []x509.SignatureAlgorithm{x509.MD5WithRSA, x509.SHA1WithRSA, x509.ECDSAWithSHA1}
 	switch {
-	case slices.Contains(weak, leaf.SignatureAlgorithm) && !isSelfSigned(leaf):
+	case slices.Contains(weak, leaf.SignatureAlgorithm) && !IsSelfSigned(leaf):
 		return peersRefuse(s, fmt.Errorf("it is signed with %s", leaf.SignatureAlgorithm))
 	case leaf.PublicKeyAlgorithm == x509.RSA && rsaBits(leaf.PublicKey) > maxRSABits:
 		return peersRefuse(s, fmt.Errorf("its key has more than %d bits", maxRSABits))

@@ -347,7 +347,7 @@ func Renew(ca *Pair, oldCert []byte, days int) ([]byte, error) {
 		return nil, err
 	}
 	for _, c := range extendChain(caCerts, certs[1:]) {
-		if !isSelfSigned(c) {
+		if !IsSelfSigned(c) {
 			renewed = append(renewed, encode("CERTIFICATE", c.Raw)...)
 		}
 	}
@@ -358,7 +358,7 @@ func Renew(ca *Pair, oldCert []byte, days int) ([]byte, error) {
 func extendChain(chain, candidates []*x509.Certificate) []*x509.Certificate {
 	for _, candidate := range candidates {
 		last := chain[len(chain)-1]
-		if !isSelfSigned(last) && last.CheckSignatureFrom(candidate) == nil {
+		if !IsSelfSigned(last) && last.CheckSignatureFrom(candidate) == nil {
 			chain = append(chain, candidate)
 		}
 	}

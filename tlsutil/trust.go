@@ -70,7 +70,7 @@ func (m *material) trust() Trust {
 	signers := m.signers()
 	if signers == nil && m.hasForeignCert() {
 		// None of our CAs has signed the certificate. cert_file may contain the root CA that has signed it.
-		roots := slices.DeleteFunc(slices.Clone(m.intermediates), func(c *x509.Certificate) bool { return !isSelfSigned(c) })
+		roots := slices.DeleteFunc(slices.Clone(m.intermediates), func(c *x509.Certificate) bool { return !IsSelfSigned(c) })
 		signers = m.signersIn(Pool(roots...))
 	}
 	for i, ca := range signers {

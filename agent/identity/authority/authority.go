@@ -12,7 +12,6 @@
 package authority
 
 import (
-	"bytes"
 	"cmp"
 	"crypto/ecdsa"
 	"crypto/rsa"
@@ -288,7 +287,7 @@ func describe(ca []byte) (*wire.CARoot, error) {
 	// The chain has every certificate that is not self-signed, the CA's own first. So an intermediate CA is a part of its own chain,
 	// because peers may trust only the root above it.
 	for _, c := range slices.Concat([]*x509.Certificate{cert}, slices.DeleteFunc(certs, cert.Equal)) {
-		if !bytes.Equal(c.RawIssuer, c.RawSubject) {
+		if !tlsutil.IsSelfSigned(c) {
 			root.IntermediateCerts = append(root.IntermediateCerts, certPEM(c))
 		}
 	}
