@@ -2,10 +2,12 @@ package security
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
 
+	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
@@ -35,7 +37,9 @@ func (e *Enforcer) dropOldCAs(ctx context.Context, options dropOptions) error {
 	if err != nil {
 		return err
 	}
-	if !options.force {
+	if options.force {
+		e.letServersFollow(ctx, activeCA)
+	} else {
 		dependentAgents, err := e.agentsNeedingOldCAs(ctx, activeCA, options.retentionIsOver)
 		if err != nil {
 			return err
@@ -54,6 +58,27 @@ func (e *Enforcer) dropOldCAs(ctx context.Context, options dropOptions) error {
 			wire.ErrOldCANeeded, strings.Join(refusers, ", "))
 	}
 	return e.keepOnlyCA(ctx, activeCA)
+}
+
+// serverRenewalsWait limits how long a forced drop waits for the servers.
+const serverRenewalsWait = 5 * time.Second
+
+// letServersFollow keeps a forced drop from costing the quorum. It gives the live servers a moment to renew their certificates, and publishes the
+// statement with which a late one recognizes activeCA: without a quorum, nobody could publish it. Nothing stops a forced drop, so failures are
+// only logged.
+func (e *Enforcer) letServersFollow(ctx context.Context, activeCA *wire.CARoot) {
+	var oldCAs []string
+	for _, r := range e.Certificates.OlderCAs() {
+		oldCAs = append(oldCAs, certificates.Fingerprint(r))
+	}
+	newCA := certificates.Fingerprint(activeCA)
+	waitCtx, cancel := context.WithTimeout(ctx, serverRenewalsWait)
+	defer cancel()
+	renewsByItself := func(r *wire.EncryptionRow) bool { return r.Server && (r.CertIssued || r.TagMayLag) }
+	late, _, err := e.awaitAgents(waitCtx, renewsByItself, func(r *wire.EncryptionRow) string { return r.NeedsOldCA(newCA, oldCAs) })
+	if err = errors.Join(err, e.Statements.Publish(ctx)); err != nil || len(late) > 0 {
+		e.log.Warn("dropping the old CAs by force, although servers may not be ready", "servers", listOf(late), "error", err)
+	}
 }
 
 // keepOnlyCA removes all CAs except activeCA. It fails if another CA has become active meanwhile.
