@@ -88,9 +88,10 @@ func (e *Enforcer) speaksFor(peer rpc.Peer, node string) bool {
 func (e *Enforcer) securePlan(
 	s *state.Store, ws state.WatchSet, req *wire.SecurePlanRequest, reply *wire.SecurePlanReply,
 ) (idx uint64, err error) {
-	revocationsIndex, revocations := s.Revocations(ws)
-	rootsIndex, roots := s.CARoots(ws)
-	idx, reply.Plan = s.SecurePlan(ws)
+	idx = watchSecurePlan(s, ws, req)
+	_, revocations := s.Revocations(nil)
+	_, roots := s.CARoots(nil)
+	_, reply.Plan = s.SecurePlan(nil)
 	reply.CA, err = e.Certificates.SignerHash(s)
 	for _, root := range roots {
 		reply.Roots = append(reply.Roots, root.ID)
@@ -104,11 +105,23 @@ func (e *Enforcer) securePlan(
 		reply.Revoked = nil
 	}
 	if req.Member != nil {
-		var statementsIndex uint64
-		statementsIndex, reply.Statements = statements.Missing(s, ws, req.Member.Statements)
-		idx, reply.MustEnlist = max(idx, statementsIndex), certificates.MustEnlist(s, req.Member)
+		reply.Statements = statements.Missing(s, req.Member.Statements)
+		reply.MustEnlist = certificates.MustEnlist(s, req.Member)
 	}
-	return max(idx, revocationsIndex, rootsIndex), err
+	return idx, err
+}
+
+// watchSecurePlan watches the parts of the answer to req, and returns their highest index. Each part is read in a transaction of its own, so
+// the index must be taken before all of them. An index that is newer than one part would hide that part's change from the next query.
+func watchSecurePlan(s *state.Store, ws state.WatchSet, req *wire.SecurePlanRequest) uint64 {
+	revocationsIndex, _ := s.Revocations(ws)
+	rootsIndex, _ := s.CARoots(ws)
+	planIndex, _ := s.SecurePlan(ws)
+	var statementsIndex uint64
+	if req.Member != nil {
+		statementsIndex, _ = s.NewestStatement(ws)
+	}
+	return max(revocationsIndex, rootsIndex, planIndex, statementsIndex)
 }
 
 // revokedList is a list of revocations with its fingerprint.

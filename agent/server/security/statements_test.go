@@ -79,7 +79,7 @@ func TestDraftOutlastsItsLeader(t *testing.T) {
 	c.leader.Raft.Locked(func() { c.leader.Raft.AfterApply = func() { c.c.Lead(c.follower.Raft) } })
 	wantError(t, c.leader.Security.Statements.Publish(t.Context()), wire.ErrNoLeader.Error())
 	draft := c.state().Statement(nil, first.Number+1)
-	if _, offered := statements.Missing(c.state(), nil, wire.KnownStatements{Current: first.Ref()}); draft == nil || len(offered) > 0 {
+	if offered := statements.Missing(c.state(), wire.KnownStatements{Current: first.Ref()}); draft == nil || len(offered) > 0 {
 		t.Fatalf("the draft is %v, and members get %v", draft, offered)
 	}
 

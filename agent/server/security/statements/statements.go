@@ -60,10 +60,10 @@ func New(cfg Config, calls *call.Methods) *Keeper {
 	return k
 }
 
-// Missing returns the published statements that a caller lacks, and the Raft index of the last publication.
-func Missing(s *state.Store, ws state.WatchSet, known wire.KnownStatements) (index uint64, _ []wire.SignedStatement) {
-	index, newest := s.NewestStatement(ws)
-	return index, roster.Missing(known, newest, func(number uint64) *wire.SignedStatement { return s.Statement(nil, number) })
+// Missing returns the published statements that a caller lacks.
+func Missing(s *state.Store, known wire.KnownStatements) []wire.SignedStatement {
+	_, newest := s.NewestStatement(nil)
+	return roster.Missing(known, newest, func(number uint64) *wire.SignedStatement { return s.Statement(nil, number) })
 }
 
 // Newest returns the newest published statement, or nil.
@@ -95,7 +95,7 @@ func (k *Keeper) offer(_ context.Context, _ rpc.Peer, known *wire.KnownStatement
 	if k.cfg.Consensus.CaughtUp() {
 		reply.MemberTrust = k.cfg.Certificates.MemberTrust()
 	}
-	_, reply.Statements = Missing(s, nil, *known)
+	reply.Statements = Missing(s, *known)
 	if _, plan := s.SecurePlan(nil); plan.HasStep() {
 		reply.Step = plan.Step
 	}
