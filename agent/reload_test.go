@@ -95,7 +95,12 @@ func someAddress() string {
 // newFiles returns a node that has its configuration file, but no agent yet.
 func newFiles(t testing.TB, server bool, parts ...keys) *node {
 	t.Helper()
-	n := &node{t: t, dir: t.TempDir(), log: &expect.Log{}}
+	dir, err := os.MkdirTemp("", "agent") // t.TempDir has the name of the test, which can make the path of a socket too long
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	n := &node{t: t, dir: dir, log: &expect.Log{}}
 	n.ip = someAddress()
 	ln, err := net.Listen("tcp", n.ip+":0")
 	expect.Supported(t, err)
