@@ -139,7 +139,9 @@ func (p *Pool) announceMove() {
 				p.declareFailed(oldEntry)
 			}
 			p.pushPull(withoutJoinIntent)
-			p.local.write(p.updateNode)
+			if !cloneAnswers { // Serf's vote on the name reads this node's entry without a lock
+				p.local.write(p.updateNode)
+			}
 			if !p.cfg.Server && !p.staysFor(interval*time.Duration(p.NumAlive()/entriesPerProbe)) {
 				return
 			}
