@@ -344,7 +344,6 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.lifecycle.Every(recheckEvery, nil, a.closeRefused)
 	a.lifecycle.Go("expiry warnings", a.tls.WatchExpiry)
 	a.lifecycle.Go("identity", a.identity.Run)
-	a.lifecycle.Every(checkServiceCertsEvery, nil, a.identity.FollowCAs(a.api.MarkLeavesForRenewal))
 	a.lifecycle.Go("address of calls", a.announcer.callsFrom.follow)
 	a.lifecycle.Every(retagEvery, a.announcer.retagRequested, a.announcer.updater())
 	a.lifecycle.Go("encryption for the web pages", a.gatherer.Run)

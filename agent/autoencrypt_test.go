@@ -103,7 +103,7 @@ func TestAutoEncryptReplacesAnExpiringFile(t *testing.T) {
 		t.Error("the client does not use a valid file")
 	}
 	c.reloads(name, on, join, issue(tlsutil.RoleClient, 4*time.Minute))
-	c.identity.CheckRenewal()
+	c.identity.CheckNow()
 	expect.Eventually(t, "a running client replaces the file", func() bool { return !usesFile(c) && reachesServer(c) })
 
 	expiring := issue(tlsutil.RoleClient, 4*time.Minute)
@@ -120,7 +120,7 @@ func TestAutoEncryptReplacesAnExpiringFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	expect.Eventually(t, "a client replaces the file when it has found a server", func() bool {
-		late.identity.CheckRenewal()
+		late.identity.CheckNow()
 		return !usesFile(late)
 	})
 }

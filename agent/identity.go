@@ -2,15 +2,11 @@ package agent
 
 import (
 	"context"
-	"time"
 
 	"lictor/agent/config"
 	"lictor/agent/identity"
 	"lictor/rpc/wire"
 )
-
-// checkServiceCertsEvery is how often the agent checks whether service certificates were issued by a previous CA.
-const checkServiceCertsEvery = 10 * time.Second
 
 // Enroll creates or joins a cluster, if cfg asks for that: see identity.Enroll. It must be called before New. If it returns true,
 // the caller must load the configuration again.
@@ -27,7 +23,7 @@ func (a *Agent) newKeeper(ownServer identity.Server) *identity.Keeper {
 		Settings: a.identitySettings, TLS: a.tls, LAN: a.lan, WAN: a.wan, Pools: a.pools, Router: a.router, Conns: a.conns,
 		Server: ownServer, AutoEncrypt: a.autoEncrypt,
 		Call: a.RPC, FollowCluster: a.followCluster, ReplaceTLS: a.replaceTLS, UpdateTLS: a.updateTLS,
-		CloseRefused: a.closeRefused, Log: a.log,
+		CloseRefused: a.closeRefused, RenewServiceCertificates: func() { a.api.MarkLeavesForRenewal() }, Log: a.log,
 	})
 }
 

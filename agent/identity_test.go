@@ -352,7 +352,7 @@ func testOldCAsAnnounced(t *testing.T, before bool) {
 	if before {
 		n.start()
 		expect.Eventually(t, "the client hears which CAs members trust", func() bool { return announcesTrust(s, n) })
-		n.identity.CheckRenewal()
+		n.identity.CheckNow()
 	}
 	if err := s.RPC(t.Context(), "Authority.RotateCA", &wire.RotateCARequest{}, &wire.CAChangeReply{}); err != nil {
 		t.Fatal(err)
@@ -365,7 +365,7 @@ func testOldCAsAnnounced(t *testing.T, before bool) {
 	}
 	for _, member := range []*node{s, n} {
 		expect.Eventually(t, member.cfg.Load().Node.Name+" has the new CAs", func() bool {
-			member.identity.CheckRenewal()
+			member.identity.CheckNow()
 			return member.tls.Trust().Fingerprint() == s.server().Security.Certificates.MemberTrust()
 		})
 	}

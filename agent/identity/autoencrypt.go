@@ -1,10 +1,10 @@
 package identity
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"slices"
 	"strings"
@@ -136,14 +136,6 @@ func (e *AutoEncrypt) TryFallback(ctx context.Context, cfg *Settings) {
 	}
 }
 
-// mayNeedFallback reports whether the agent should ask for a certificate in place of cert_file: the file is not valid, or calls fail.
-func (k *Keeper) mayNeedFallback() bool {
-	if !k.cfg.Settings().mayFallBack() {
-		return false
-	}
-	return k.unansweredSince.Load() != nil || !k.cfg.AutoEncrypt.certFileIsValid(nil)
-}
-
 // use activates a certificate. If that fails, the previous certificate stays active.
 func (e *AutoEncrypt) use(cfg *Settings, next *issued) error {
 	previous := e.issued.Swap(next)
@@ -229,58 +221,56 @@ func (e *AutoEncrypt) certificateFrom(ctx context.Context, cfg *Settings, s enro
 	}, nil
 }
 
-// newAutoEncryptTask returns a function that renews the certificate of auto_encrypt if it is due, or if the cluster's CAs have changed.
-// The function must be called regularly. On an agent without such a certificate, it asks for one only if mayNeedFallback says so.
-func (k *Keeper) newAutoEncryptTask() func(context.Context) {
+func (k *Keeper) autoEncryptDuties() []*duty {
 	e := k.cfg.AutoEncrypt
-	nextRenewalTime := func() time.Time {
-		i := e.issued.Load()
-		if i == nil {
-			return time.Time{}
+	validity := func() (notBefore, notAfter time.Time) { return e.issued.Load().notBefore, e.issued.Load().expires }
+	r := &renewal{k: k, inUse: e.hasCertificate, validity: validity, renew: k.renewAutoEncrypt, trust: trustWatch{k: k}}
+	check := func() *need {
+		n := cmp.Or(r.check(), k.checkAutoEncryptRescue())
+		if n != nil && k.isMember() {
+			n.backoff = patient
 		}
-		return enroll.RenewAt(i.notBefore, i.expires, time.Now(), rand.Float64())
+		return n
 	}
-	due := nextRenewalTime() // the time of the next request; without a certificate it is zero, which means at once
-	watch := &trustWatch{k: k}
-	return func(ctx context.Context) {
-		if !e.hasCertificate() && !k.mayNeedFallback() {
-			return
+	attempt := func(ctx context.Context) error {
+		if !e.hasCertificate() {
+			return k.renewAutoEncrypt(ctx)
 		}
-		if trustChanged := watch.pollChange(); trustChanged {
-			due = k.spreadRenewalTime()
-		}
-		// On a member, mustRenew is meant for the member's certificate, so it is left for newRenewalTask.
-		if !k.isMember() && k.mustRenew.Swap(false) {
-			due = time.Now()
-		}
-		if time.Now().Before(due) {
-			return
-		}
-		cfg := k.cfg.Settings()
-		next, err := e.askForCertificate(ctx, cfg, k.renewalServers(cfg).Find)
-		if err == nil && !e.hasCertificate() && e.certFileIsValid(next.roots) { // cert_file works, so no fallback is needed
-			due = time.Now().Add(minRenewalPause)
-			return
-		}
-		if err == nil {
-			err = k.cfg.ReplaceTLS(func() error { return e.use(k.cfg.Settings(), next) })
-		}
-		if ctx.Err() != nil {
-			return
-		}
-		if err != nil {
-			due = time.Now().Add(minRenewalPause + rand.N(maxRenewalPause))
-			if !e.hasCertificate() { // the agent still uses cert_file and may be cut off, so it retries at the pace of retry_join
-				due = time.Now().Add(jitter(cfg.RetryInterval))
-			}
-			level := hclog.Warn
-			if cfg.isMember() { // a member asks only to learn the CAs of the servers
-				level = hclog.Debug
-			}
-			k.log.Log(level, "could not renew the certificate of this agent, will try again",
-				"at", due.UTC().Format(time.RFC3339), "error", err)
-			return
-		}
-		due = nextRenewalTime()
+		return r.attempt(ctx)
 	}
+	logFailure := func(args ...any) {
+		level := hclog.Warn
+		if k.isMember() { // a member asks only to learn the CAs of the servers
+			level = hclog.Debug
+		}
+		k.log.Log(level, renewalFailed, args...)
+	}
+	return []*duty{{check: check, attempt: attempt, logFailure: logFailure}}
+}
+
+// checkAutoEncryptRescue returns a need if the servers may be refusing the agent's certificate: they have dropped its CA, or it is from a
+// cert_file that is not valid. auto_encrypt helps then, because it needs no valid certificate.
+func (k *Keeper) checkAutoEncryptRescue() *need {
+	cfg, e := k.cfg.Settings(), k.cfg.AutoEncrypt
+	usesFile, usesIssued := cfg.mayFallBack() && !e.hasCertificate(), e.hasCertificate() && !cfg.isMember()
+	switch {
+	case usesFile && !e.certFileIsValid(nil):
+		return &need{cause: "cert_file", backoff: every(cfg.RetryInterval), share: renewalShare}
+	case (usesFile || usesIssued) && k.answers.missingFor() > cutOffAfter:
+		return &need{backoff: patient, share: renewalShare, isCommon: true}
+	}
+	return nil
+}
+
+// renewAutoEncrypt gets a certificate, and uses it unless the servers accept cert_file.
+func (k *Keeper) renewAutoEncrypt(ctx context.Context) error {
+	cfg, e := k.cfg.Settings(), k.cfg.AutoEncrypt
+	next, err := e.askForCertificate(ctx, cfg, k.renewalServers(cfg).Find)
+	if err != nil {
+		return err
+	}
+	if needsNoFallback := !e.hasCertificate() && e.certFileIsValid(next.roots); needsNoFallback {
+		return nil
+	}
+	return k.cfg.ReplaceTLS(func() error { return e.use(k.cfg.Settings(), next) })
 }

@@ -17,7 +17,7 @@ import (
 // gossip keys, evictions and steps of "lictor secure". The member asks all servers that it knows for their trust statements, which show who
 // the real servers are. If it is behind, it proves its identity key to one of them. That renewal brings everything else.
 //
-// A member does that at each start, and later when catchup_task.go finds a reason.
+// A member does that at each start, and later when catchup_duty.go finds a reason.
 
 // catchUp is one attempt.
 type catchUp struct {

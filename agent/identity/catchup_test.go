@@ -2,12 +2,12 @@ package identity
 
 import (
 	"context"
-	"fmt"
 	"iter"
 	"maps"
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -46,34 +46,33 @@ func serverAtStep(t *testing.T, step wire.SecureStep) *Keeper {
 // An agent that is cut off keeps asking, however long that lasts. It spares the servers that it reaches, which may be cut off too.
 func TestCatchUpBacksOff(t *testing.T) {
 	t.Parallel()
-	const rounds = 3
 	for name, row := range map[string]struct {
-		unanswered time.Duration // 0 if the query for the plan gets answers
-		unreached  []string
-		asked      string // [] stands for all servers
+		isCutOff  bool
+		unreached []string
 	}{
-		"cut off":             {time.Hour, []string{"a", "b"}, "[][a b][a b]"},
-		"in a minority":       {time.Hour, []string{"b"}, "[][b][b]"},
-		"refused":             {time.Hour, nil, "[]"},
-		"it follows the plan": {0, []string{"a"}, ""},
+		"cut off":             {true, []string{"a", "b"}},
+		"in a minority":       {true, []string{"b"}},
+		"refused":             {true, nil},
+		"it follows the plan": {false, nil},
 	} {
-		k, asked := serverAtStep(t, wire.SecureStrict), ""
-		if row.unanswered > 0 {
-			k.unansweredSince.Store(new(time.Now().Add(-row.unanswered)))
-		}
-		k.cfg.Settings().CertFile = enroll.Agent{}.CertFile()
-		task := k.newCatchUpTask()
-		task.attempts = pacer{next: time.Now(), pause: maxPause}
-		task.attempt = func(_ context.Context, addrs []string, _ bool) ([]string, error) {
-			asked += fmt.Sprint(addrs)
-			return row.unreached, nil
-		}
-		for range rounds {
-			task.run(t.Context())
-		}
-		if asked != row.asked {
-			t.Errorf("%s: asked %q, want %q", name, asked, row.asked)
-		}
+		simulateClient(t, 3, func(t *testing.T, c *simulatedClient) {
+			c.cfg.Settings().Enrolled = true
+			if row.isCutOff {
+				c.answers.missingSince.Store(new(time.Now()))
+			}
+			all, unreached := 0, 0
+			attendFor(t, c.Keeper, time.Hour, c.catchUpDuties(func(_ context.Context, addrs []string, _ bool) ([]string, error) {
+				if addrs == nil {
+					all++
+				} else if unreached++; !slices.Equal(addrs, row.unreached) {
+					t.Errorf("%s: asked %q", name, addrs)
+				}
+				return row.unreached, nil
+			})...)
+			if (all > 0) != row.isCutOff || all > 30 || (unreached > 400) != (row.unreached != nil) {
+				t.Errorf("%s: asked all servers %d times, and the unreached ones %d times", name, all, unreached)
+			}
+		})
 	}
 }
 
@@ -96,10 +95,8 @@ func TestForkIsDoubtedAndSettles(t *testing.T) {
 		second := statementAfter(t, first, roster.Facts{Signer: "new"})
 		must(t, cfg.Self.SaveTrust(roster.Trust{Forks: []roster.Fork{{At: first, Took: second.Hash}}, Current: second}, false))
 		attempts := 0
-		task := &catchUpTask{k: c.Keeper, attempt: func(context.Context, []string, bool) ([]string, error) { attempts++; return nil, nil }}
-		for begun := time.Now(); time.Since(begun) < 2*settleAfter; time.Sleep(checkEvery) {
-			task.run(t.Context())
-		}
+		ask := func(context.Context, []string, bool) ([]string, error) { attempts++; return nil, nil }
+		attendFor(t, c.Keeper, 2*settleAfter, c.catchUpDuties(ask)...)
 		if trust := cfg.Self.Trust(); attempts < 8 || attempts > 16 || !trust.Equal(roster.Trust{Current: second}) {
 			t.Errorf("%d attempts, and then %+v", attempts, trust.Known())
 		}
@@ -151,25 +148,22 @@ func TestCatchUpWaitsForOverloadedServers(t *testing.T) {
 		lagsFor, earliest, latest time.Duration
 	}{
 		{10, time.Hour, 0, 0},
-		{5000, 0, 0, 0},
+		{5000, 0, 0, 45 * time.Second},
 		{5000, time.Minute, time.Minute, 2 * time.Minute},
-		{5000, time.Hour, 2 * time.Minute, 21 * time.Minute},
+		{5000, time.Hour, 2 * time.Minute, 28 * time.Minute},
 	} {
 		simulateClient(t, row.agents, func(t *testing.T, c *simulatedClient) {
 			cfg := c.cfg.Settings()
 			cfg.Enrolled, cfg.Step = true, wire.SecureReady.String()
-			c.unansweredSince.Store(new(time.Now().Add(-time.Hour)))
+			c.answers.missingSince.Store(new(time.Now().Add(-time.Hour)))
 			begun, asked := time.Now(), false
-			s := &catchUpTask{k: c.Keeper, attempts: pacer{next: begun.Add(time.Hour)}, unreached: make([]string, 1)}
-			s.attempt = func(context.Context, []string, bool) ([]string, error) {
+			duties := c.catchUpDuties(func(context.Context, []string, bool) ([]string, error) {
 				asked = true
 				return nil, nil
-			}
-			for ; time.Since(begun) <= row.latest; time.Sleep(checkEvery) {
+			})
+			for !asked && time.Since(begun) <= row.latest {
 				c.lags.Store(time.Since(begun) < row.lagsFor)
-				if s.run(t.Context()); asked {
-					break
-				}
+				attendFor(t, c.Keeper, time.Second, duties...)
 			}
 			if !asked || time.Since(begun) < row.earliest {
 				t.Errorf("%+v: has asked after %s: %t", row, time.Since(begun), asked)
@@ -184,13 +178,13 @@ func TestServerDoesNotSleepOnAnOldPlan(t *testing.T) {
 	for step := wire.SecureServers; step <= wire.SecureStrict; step++ {
 		k, soon := serverAtStep(t, step), step != wire.SecureStrict
 		k.cfg.Call = func(_ context.Context, _ string, args, _ any) error {
-			if wait := args.(*wire.SecurePlanRequest).MaxQueryTime; (wait <= secureStale) != soon {
+			if wait := args.(*wire.SecurePlanRequest).MaxQueryTime; (wait <= planStale) != soon {
 				t.Errorf("at the step %s, it waits for %s", step, wait)
 			}
 			return wire.ErrNoLeader
 		}
-		(&secureFollower{k: k}).round(t.Context())
-		if k.unansweredSince.Load() == nil {
+		(&planWatch{k: k}).round(t.Context())
+		if k.answers.missingSince.Load() == nil {
 			t.Errorf("at the step %s, the failure is not noted", step)
 		}
 	}
@@ -206,10 +200,10 @@ func TestPlanQueryAfterAnOutage(t *testing.T) {
 		wait = args.(*wire.SecurePlanRequest).MaxQueryTime
 		return wire.ErrNoServers
 	}
-	f := &secureFollower{k: k, index: 9}
+	f := &planWatch{k: k, index: 9}
 	f.round(t.Context())
 	f.round(t.Context())
-	if wait >= secureCatchUp {
+	if wait >= cutOffAfter {
 		t.Errorf("the query waits for %s", wait)
 	}
 }

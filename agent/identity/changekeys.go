@@ -17,7 +17,7 @@ import (
 // followKeys performs the current phase of a change of the gossip key, and confirms it to the leader. It reports whether the caller
 // has to retry.
 // It does nothing if no change is in progress, if the change withholds the new key from this node, or if gossip is not encrypted.
-func (f *secureFollower) followKeys(ctx context.Context, change *wire.KeyChange) (mustRetry bool) {
+func (f *follower) followKeys(ctx context.Context, change *wire.KeyChange) (mustRetry bool) {
 	k := f.k
 	self := k.cfg.Settings().Self
 	if change.Phase == wire.KeysSettled || change.Lacks(self.Datacenter, self.Node) || !k.cfg.LAN.Encrypted() {
@@ -67,8 +67,6 @@ func (k *Keeper) changeKeys(ctx context.Context, change *wire.KeyChange) error {
 	if change.Phase != wire.KeysRemove || !k.cfg.Settings().Enrolled {
 		return nil
 	}
-	k.changing.Lock()
-	defer k.changing.Unlock()
 	return k.cfg.Settings().Self.SaveGossipKey(key)
 }
 

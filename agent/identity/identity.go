@@ -3,7 +3,7 @@
 //
 // Before the agent starts, Enroll gets its first certificate and the gossip key. While the agent runs, a Keeper renews the
 // certificate, catches up with changes that the agent has missed, follows the steps of "lictor secure", and refuses revoked
-// certificates.
+// certificates. It has two goroutines: one learns what the cluster has (watch.go), and one makes the agent agree with that (loop.go).
 //
 // Three terms recur. The plan (wire.SecurePlan) is the record in Raft that names the current and the target step of "lictor
 // secure". Adoption is how an agent of a running cluster gets its first certificate without a join token. A rehearsal is a trial
@@ -20,9 +20,7 @@ import (
 	"context"
 	"crypto/x509"
 	"iter"
-	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -57,7 +55,9 @@ type Config struct {
 	UpdateTLS func() error
 	// CloseRefused closes the open connections that the current TLS settings would refuse.
 	CloseRefused func()
-	Log          hclog.Logger
+	// RenewServiceCertificates gives the services on this machine certificates from the current CA.
+	RenewServiceCertificates func()
+	Log                      hclog.Logger
 }
 
 // Server is what a Keeper needs from the local server. A server agent reads from its own state what a client agent asks for by RPC.
@@ -91,81 +91,24 @@ type Keeper struct {
 	log        hclog.Logger
 	serverLags func(context.Context) bool // reports whether the agent's server answers a ping late
 
-	changing         sync.Mutex // held while the agent changes its certificate or the settings from the cluster
-	revoked          revocations
-	renewNow         chan struct{} // wakes Run to check whether the certificate is due
-	mustRenew        atomic.Bool   // the certificate has to be renewed now
-	gossipRenewalDue atomic.Bool   // gossip has announced other CAs or revocations, and the agent's turn to renew has come
-	// unansweredSince is the time of the first in a series of failed queries for the plan. It is nil while the servers answer.
-	unansweredSince atomic.Pointer[time.Time]
-	missedAdoption  atomic.Bool // the plan has settled without a certificate for this agent: see updateMissedAdoption
-	unconfirmed     atomic.Bool // the agent has taken a step, and has not confirmed it to the leader yet
-	trust           trustChange
-	announced       atomic.Pointer[announcement] // the servers' fingerprints of CAs and revocations, cached by announcedTrust
-	// revokedSinceRenewal means that this client agent has learned of a revocation since it got its certificate.
-	revokedSinceRenewal atomic.Bool
+	wake chan struct{} // see CheckNow
 
+	// The fields below say what the cluster has: see watch.go.
+	answers    answers
+	revoked    revocations
 	statements statements
-	// The fields below are from the last answer to a query for the plan.
-	mustEnlist      atomic.Bool  // see wire.SecurePlanReply; newEnlistTask resets it
-	keyChanges      atomic.Bool  // the cluster is changing its gossip key
-	serverGossipKey atomic.Value // the fingerprint of the server's gossip key, as a string
+
+	requestedRenewals atomic.Int64 // counts the calls of RenewSoon
+
+	// Only the goroutine of Run uses the fields below.
+	unconfirmed bool          // the agent has taken a step, and has not confirmed it to the leader yet
+	announced   *announcement // cache of announcedTrust
 }
 
 // New returns a Keeper. It does nothing until Run is called.
 func New(cfg Config) *Keeper {
-	return &Keeper{cfg: cfg, log: cfg.Log, serverLags: cfg.Router.ServerLags, renewNow: make(chan struct{}, 1)}
-}
-
-// checkEvery is how often the agent checks whether its certificate is due, or whether it has missed something. It reads the clock each time,
-// because a timer stops while the machine is suspended.
-const checkEvery = 5 * time.Second
-
-// Run keeps the agent's credentials valid until ctx ends. If the cluster does not encrypt yet, Run makes the agent a member when
-// the cluster begins to encrypt. It returns an error if the cluster refuses the agent as a copy of another one.
-func (k *Keeper) Run(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
-	var steps sync.WaitGroup
-	defer steps.Wait()
-	defer cancel()
-	if !k.cfg.Settings().Dev {
-		steps.Go(func() { k.followSecure(ctx) })
-	}
-	// Each task keeps its own state between two rounds.
-	renewMember, renewAutoEncrypt, enlist := k.newRenewalTask(), k.newAutoEncryptTask(), k.newEnlistTask()
-	catchUp, adoptIfLeftBehind := k.newCatchUpTask(), k.newLateAdoptionTask()
-	ticker := time.NewTicker(checkEvery)
-	defer ticker.Stop()
-	for ctx.Err() == nil {
-		renewMember(ctx)
-		renewAutoEncrypt(ctx)
-		adoptIfLeftBehind(ctx)
-		catchUp.run(ctx)
-		if err := enlist(ctx); err != nil {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-		case <-ticker.C:
-		case <-k.renewNow:
-		}
-	}
-	return nil
+	return &Keeper{cfg: cfg, log: cfg.Log, serverLags: cfg.Router.ServerLags, wake: make(chan struct{}, 1)}
 }
 
 // servers returns the servers that gossip knows in this datacenter, in any status.
 func (k *Keeper) servers() []members.Member { return members.Servers(k.cfg.LAN.ServerMembers()) }
-
-// RenewSoon makes Run renew the certificate now. It does not block.
-func (k *Keeper) RenewSoon() {
-	k.mustRenew.Store(true)
-	k.CheckRenewal()
-}
-
-// CheckRenewal makes Run check now whether the certificate is due. It does not block.
-func (k *Keeper) CheckRenewal() {
-	select {
-	case k.renewNow <- struct{}{}:
-	default:
-	}
-}

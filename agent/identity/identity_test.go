@@ -55,14 +55,12 @@ func TestCertificateThatAllServersRefuse(t *testing.T) {
 		Settings: func() *Settings { return &Settings{} }, AutoEncrypt: &AutoEncrypt{}, LAN: lonePool(t), Log: hclog.NewNullLogger(),
 	})
 	k.cfg.AutoEncrypt.issued.Store(&issued{})
-	f := &secureFollower{k: k}
-	f.handleFailedQuery()
-	if k.mustRenew.Load() {
+	k.answers.missingSince.Store(new(time.Now()))
+	if k.checkAutoEncryptRescue() != nil {
 		t.Error("it does not wait for the servers")
 	}
-	k.unansweredSince.Store(new(time.Now().Add(-2 * secureCatchUp)))
-	f.handleFailedQuery()
-	if !k.mustRenew.Load() {
+	k.answers.missingSince.Store(new(time.Now().Add(-2 * cutOffAfter)))
+	if k.checkAutoEncryptRescue() == nil {
 		t.Error("it keeps the certificate")
 	}
 }
@@ -71,7 +69,7 @@ func TestCertificateThatAllServersRefuse(t *testing.T) {
 // replaced in a minute, and "lictor secure" then waits for this agent.
 func TestPlanIsAskedForSoonAfterATakeover(t *testing.T) {
 	t.Parallel()
-	for build, want := range map[string]time.Duration{"1.8.7:": secureRetryMax, "1.21.4:lictor-0.1.0": secureNoMethod} {
+	for build, want := range map[string]time.Duration{"1.8.7:": checkEvery, "1.21.4:lictor-0.1.0": noMethodWait} {
 		log := hclog.NewNullLogger()
 		lan := lonePool(t)
 		call := func(context.Context, string, any, any) error { // the server appears while the call waits
@@ -80,7 +78,7 @@ func TestPlanIsAskedForSoonAfterATakeover(t *testing.T) {
 			}
 			return wire.ErrNoService
 		}
-		f := &secureFollower{k: New(Config{Settings: func() *Settings { return &Settings{} }, LAN: lan, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{}), Call: call, Log: log})}
+		f := &planWatch{k: New(Config{Settings: func() *Settings { return &Settings{} }, LAN: lan, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{}), Call: call, Log: log})}
 		if got := f.round(t.Context()); got < want/2 || got > want*3/2 { // see jitter
 			t.Errorf("with a server of the build %s, the agent asks again after %s, want about %s", build, got, want)
 		}
@@ -97,13 +95,5 @@ func TestRenewalTellsClocksApart(t *testing.T) {
 	})
 	if err := k.useRenewed(&wire.Membership{Time: time.Now().Add(-time.Hour)}); err != nil || !strings.Contains(log.String(), "the clocks differ") {
 		t.Errorf("%v, %s", err, &log)
-	}
-}
-
-// Until a server renews its certificate, it accepts certificates from a CA that has been dropped.
-func TestServersRenewFirst(t *testing.T) {
-	t.Parallel()
-	if wait := time.Until(New(Config{Server: struct{ Server }{}, Log: hclog.NewNullLogger()}).spreadRenewalTime()); wait > 0 {
-		t.Errorf("a server waits for %s", wait)
 	}
 }

@@ -5,14 +5,12 @@ import (
 	"errors"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/identity/enroll"
 	"lictor/agent/members"
 	"lictor/gossip"
-	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -62,11 +60,12 @@ func (a *AdoptionKey) Fingerprint(cfg *Settings, log hclog.Logger) string {
 	return a.fingerprint
 }
 
-// updateMissedAdoption records whether the cluster has finished a change without issuing a certificate to this agent, although the
-// servers still answer the agent. newLateAdoptionTask then asks for one. An agent whose own certificate has a role needs no other.
-func (k *Keeper) updateMissedAdoption(plan *wire.SecurePlan, hasClusterCert bool) {
-	hasRole := k.cfg.TLS.RPC().CertRole != tlsutil.RoleNone
-	k.missedAdoption.Store(plan.Settled && plan.Step >= wire.SecureReady && !hasClusterCert && !hasRole)
+// missedAdoption reports whether the cluster has finished a change without issuing a certificate to this agent. An agent whose own
+// certificate has a role needs no other.
+func (k *Keeper) missedAdoption() bool {
+	cfg, plan := k.cfg.Settings(), k.answers.plan()
+	othersHaveCertificates := plan != nil && plan.Settled && plan.Step >= wire.SecureReady && !plan.Excepts(cfg.Self.Node)
+	return othersHaveCertificates && canBeLeftBehind(cfg) && k.cfg.TLS.RPC().CertRole == tlsutil.RoleNone
 }
 
 // mayBeLeftBehind reports whether the cluster may have begun to encrypt without this agent. It is not enough that the queries for
@@ -77,10 +76,10 @@ func (k *Keeper) mayBeLeftBehind() bool {
 	if !canBeLeftBehind(k.cfg.Settings()) || k.cfg.LAN.Leaving() {
 		return false
 	}
-	if k.missedAdoption.Load() {
+	if k.missedAdoption() {
 		return true
 	}
-	if serversAnswer := k.unansweredSince.Load() == nil; serversAnswer {
+	if serversAnswer := k.answers.missingFor() == 0; serversAnswer {
 		return false
 	}
 	refusesRPC := func(s members.Member) bool { return s.Alive() && s.Encryption.RefusesRPC }
@@ -89,35 +88,25 @@ func (k *Keeper) mayBeLeftBehind() bool {
 	return slices.ContainsFunc(k.servers(), refusesRPC) || slices.ContainsFunc(k.cfg.LAN.Troubles(), refusesGossip)
 }
 
-// newLateAdoptionTask returns a function that asks for the first certificate if the agent may have been left behind. The function must be
-// called regularly.
-func (k *Keeper) newLateAdoptionTask() func(context.Context) {
-	var attempts pacer
-	return func(ctx context.Context) {
-		if !k.mayBeLeftBehind() || !attempts.allow(time.Now()) {
-			return
+// lateAdoptionDuty asks for the first certificate if the agent may have been left behind.
+func (k *Keeper) lateAdoptionDuty() *duty {
+	check := func() *need {
+		if !k.mayBeLeftBehind() {
+			return nil
 		}
-		if err := k.adoptLate(ctx); err != nil && ctx.Err() == nil {
-			k.log.Info("the cluster may have begun to encrypt while this agent was away, but no server has given it a certificate",
-				"error", err)
-		}
+		return &need{backoff: patient}
 	}
+	const failed = "the cluster may have begun to encrypt while this agent was away, but no server has given it a certificate"
+	return &duty{check: check, attempt: k.adoptLate, logFailure: k.logAt(hclog.Info, failed)}
 }
 
 // adoptLate asks one server after the other for the agent's first certificate, and then joins the gossip of the cluster.
-// If all servers refuse for good, it clears missedAdoption, so that this flag causes no more attempts.
 func (k *Keeper) adoptLate(ctx context.Context) error {
-	k.changing.Lock()
-	defer k.changing.Unlock()
 	cfg := k.cfg.Settings()
-	if hasCertificate(cfg) { // takeStep has got the certificate meanwhile
-		return nil
-	}
 	servers, err := k.adoptionServers(ctx)
 	if len(servers) == 0 {
 		return errors.Join(err, errors.New("it knows no server: name one in retry_join, or start the agent with a join token"))
 	}
-	refusals := 0
 	for _, server := range servers {
 		retryJoin := k.joinAddrs()
 		if len(retryJoin) == 0 && server.Join != "" {
@@ -126,7 +115,6 @@ func (k *Keeper) adoptLate(ctx context.Context) error {
 		err = k.adoptee(cfg).AdoptLate(ctx, cfg.Source, server.Addr, k.cfg.TLS.Roots(), retryJoin)
 		if err == nil {
 			k.log.Info("the cluster has begun to encrypt while this agent was away, and has given it its certificate now")
-			k.missedAdoption.Store(false)
 			const mayLowerEncryption = false
 			if err := k.useMembership(mayLowerEncryption); err != nil {
 				return err
@@ -134,14 +122,6 @@ func (k *Keeper) adoptLate(ctx context.Context) error {
 			k.cfg.LAN.Join(ctx, retryJoin) // retry_join and Serf try again if this fails
 			return nil
 		}
-		_, answered := errors.AsType[rpc.RemoteError](err)
-		temporary := rpc.Retryable(err) || errors.Is(err, wire.ErrNoCAKey)
-		if answered && !temporary {
-			refusals++
-		}
-	}
-	if refusals == len(servers) {
-		k.missedAdoption.Store(false)
 	}
 	return err
 }

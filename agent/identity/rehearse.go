@@ -19,7 +19,7 @@ const (
 
 // rehearse calls Keeper.rehearse, unless this is a client agent whose recent rehearsal succeeded with the same certificates and
 // servers. The steps sending and strict need the same handshakes, and repeating them would be a third of the servers' load.
-func (f *secureFollower) rehearse(ctx context.Context) []string {
+func (f *follower) rehearse(ctx context.Context) []string {
 	k := f.k
 	servers := k.serverAddrs(k.cfg.Settings().Self.Datacenter)
 	slices.Sort(servers)

@@ -3,234 +3,87 @@ package identity
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"net"
 	"slices"
 	"strconv"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	"lictor/agent/identity/enroll"
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
-// This file renews the certificate that a member has from its cluster. A renewal is due after about half of the certificate's
-// lifetime, and also when the cluster's CAs or revocations change (see trust.go). The agent hears of such a change in two ways:
-// from gossip, and from its blocking query for the plan, whose answers also carry the revocations (see revoked.go).
+// This file renews the certificate that a member has from its cluster. due.go decides when.
 
-const (
-	// maxRenewalPause limits a member's backoff after failed renewals. An agent with auto_encrypt has no backoff: it waits for
-	// minRenewalPause plus a random part of maxRenewalPause.
-	minRenewalPause, maxRenewalPause = time.Minute, 10 * time.Minute
-	// firstRenewalPause is the backoff after a member's first failed renewal. It is short, because the eviction of a stolen
-	// machine (lictor evict) may be waiting for this agent to renew.
-	firstRenewalPause = 4 * time.Second
-	// urgentFor is how long the backoff does not grow after RenewSoon. It covers the 90 seconds for which an eviction waits
-	// (longer in a large cluster).
-	urgentFor = 2 * time.Minute
-)
-
-// renewal renews the certificate that the cluster has issued to this agent.
-type renewal struct {
-	k   *Keeper
-	due time.Time
-	// validFrom is the start of the certificate. It is zero once the agent has noticed that the clock was set back to before that time.
-	validFrom time.Time
-	failed    int // consecutive failures
-	// doublings is how often the backoff has doubled. Before urgentUntil, each failure resets it.
-	doublings   int
-	urgentUntil time.Time
-	// staleRenewals counts the consecutive renewals after which this server still had old CAs or revocations, because the issuing
-	// server lagged.
-	staleRenewals int
-	staleRetry    *time.Timer // starts the next renewal after a stale one; nil before the first stale renewal
-	// gossipRenewals limits the renewals that gossip causes, because any holder of the gossip key can announce other CAs.
-	gossipRenewals pacer
-	// dueByGossip means that gossip has called for a renewal. That renewal is canceled if the query for the plan brings the same change
-	// first.
-	dueByGossip bool
-	turn        turn // when a renewal that takeTurn has postponed may run
-}
-
-// newRenewalTask returns a function that renews the certificate if it is due. The function must be called regularly.
-func (k *Keeper) newRenewalTask() func(context.Context) {
-	var r *renewal
-	watch := &trustWatch{k: k}
-	return func(ctx context.Context) {
-		if !k.isMember() {
-			return
+func (k *Keeper) memberDuties() []*duty {
+	r := &renewal{k: k, inUse: k.isMember, validity: k.memberValidity, renew: k.renewMember, trust: trustWatch{k: k, isMember: true}}
+	dropCAs := func(context.Context) error {
+		err := k.dropRetiredCAs()
+		if answer := k.answers.latest(); err == nil && answer != nil && k.isFromOnlyCA(answer) {
+			r.cas = answer.Roots
 		}
-		if r == nil {
-			r = &renewal{k: k}
-			r.schedule()
-		}
-		isDue := r.updateDue(watch)
-		if !isDue || !r.takeTurn(ctx) {
-			return
-		}
-		r.run(ctx)
-		// A server can compare the CAs and revocations that it has just received with its own Raft state. If they differ, the issuing
-		// server has lagged, and this server renews again, with exponential backoff.
-		issuerLagged := k.cfg.Server != nil && hasClusterCAs(k.cfg.Settings()) && r.failed == 0 && !k.hasCurrentTrust()
-		if !issuerLagged {
-			r.staleRenewals = 0
-			return
-		}
-		if r.staleRetry != nil {
-			r.staleRetry.Stop() // keep only one timer, even if this renewal had another cause
-		}
-		r.staleRetry = time.AfterFunc(serverLag<<min(r.staleRenewals, 8), k.RenewSoon)
-		r.staleRenewals++
+		return err
+	}
+	return []*duty{
+		{check: k.checkRetiredCAs, attempt: dropCAs},
+		{check: r.check, attempt: r.attempt, logFailure: k.logAt(hclog.Warn, renewalFailed)},
 	}
 }
 
-// updateDue applies the pending requests for a renewal, and reports whether the agent needs a new certificate now. There are two
-// reasons:
-//
-//   - r.due has come. RenewSoon moves that time to now, and so does a certificate that is not valid yet.
-//   - Gossip has announced other CAs or revocations. That takes two calls of updateDue. The first call sees the announcement, and
-//     starts a timer for the agent's turn. The timer sets k.gossipRenewalDue, which a later call turns into r.dueByGossip.
-func (r *renewal) updateDue(watch *trustWatch) bool {
-	k, now := r.k, time.Now()
-	if clockWasSetBack := now.Before(r.validFrom); k.mustRenew.Swap(false) || clockWasSetBack {
-		r.due, r.urgentUntil, r.validFrom = now, now.Add(urgentFor), time.Time{}
-	}
-	if k.gossipRenewalDue.Swap(false) {
-		r.dueByGossip, r.urgentUntil = true, now.Add(urgentFor)
-	}
-	// Gossip is often faster than the query for the plan. If that query has brought the change meanwhile, no renewal is needed.
-	r.dueByGossip = r.dueByGossip && !k.hasCaughtUpByRPC()
-	gossipCalls := r.gossipCallsForRenewal(watch, now)
-	if r.dueByGossip || !now.Before(r.due) {
-		return true
-	}
-	r.turn = turn{}
-	if gossipCalls {
-		// A timer starts this renewal on time. If r.due were changed instead, Run would notice that up to checkEvery late.
-		k.scheduleSpreadRenewal(causeGossip)
-	}
-	return false
-}
-
-// takeTurn reports whether the agent may renew now. If the agent's server answers slowly, takeTurn postpones the renewal to a later
-// turn (see spread.go). It then sets a timer and does not wait, because Keeper.Run has other tasks.
-func (r *renewal) takeTurn(ctx context.Context) bool {
-	now := time.Now()
-	if now.Before(r.turn.at) {
-		return false
-	}
-	wait := r.k.spreadDelay(renewalShare)
-	if postponed := r.turn.postponeIfLagging(ctx, r.k.serverLags, wait); !postponed {
-		r.dueByGossip = false
-		return true
-	}
-	if now.Before(r.urgentUntil) { // a postponement must not use up the time of quick retries
-		r.urgentUntil = r.urgentUntil.Add(wait)
-	}
-	time.AfterFunc(wait, r.k.CheckRenewal)
-	return false
-}
-
-// gossipCallsForRenewal reports whether the trust fingerprints that the servers announce in gossip call for a renewal. It
-// records them in watch and uses up a rate-limited attempt, so a second call may not report the same change again.
-func (r *renewal) gossipCallsForRenewal(watch *trustWatch, now time.Time) bool {
-	k := r.k
-	if !hasClusterCAs(k.cfg.Settings()) { // an operator's CAs never match the fingerprint, so the agent renews only when the fingerprint changes
-		return watch.pollChange()
-	}
-	// The agent has just learned of the change by RPC, so a different fingerprint in gossip may simply be old.
-	if k.cfg.Server == nil && k.trust.isAheadOfGossip() {
-		return false
-	}
-	// A holder of the gossip key could keep announcing the old fingerprint. So the agent also renews when a second fingerprint
-	// appears, even if one of them matches its own.
-	firstLook := watch.known == nil
-	changed := watch.pollChange() || firstLook
-	serversDisagree := len(watch.known) > 1
-	if changed && serversDisagree {
-		return true
-	}
-	return !k.hasCurrentTrust() && r.gossipRenewals.allow(now)
-}
-
-// schedule sets the time of the next renewal.
-func (r *renewal) schedule() {
-	cert, err := r.k.cfg.Settings().Self.Certificate()
+func (k *Keeper) memberValidity() (notBefore, notAfter time.Time) {
+	cert, err := k.cfg.Settings().Self.Certificate()
 	if err != nil {
-		r.k.log.Error("could not read the certificate of this agent", "error", err)
-		r.retry()
-		return
+		k.log.Error("could not read the certificate of this agent", "error", err)
+		return time.Now(), time.Now()
 	}
-	r.failed, r.doublings, r.validFrom = 0, 0, cert.NotBefore
-	r.due = enroll.RenewAt(cert.NotBefore, cert.NotAfter, time.Now(), rand.Float64())
-	r.k.log.Info("this agent renews its certificate by itself",
-		"expires", cert.NotAfter.UTC().Format(time.RFC3339), "renewal", r.due.UTC().Format(time.RFC3339))
+	return cert.NotBefore, cert.NotAfter
 }
 
-// retry schedules the next attempt, with exponential backoff. The jitter spreads the agents after an outage of the servers.
-func (r *renewal) retry() {
-	if time.Now().Before(r.urgentUntil) {
-		r.doublings = 0
-	}
-	pause := jitter(min(firstRenewalPause<<min(r.doublings, 8), maxRenewalPause))
-	r.doublings++
-	r.failed++
-	pause += r.k.spreadDelay(shareAfterFailures(renewalShare, r.failed))
-	r.due = time.Now().Add(pause)
-	time.AfterFunc(pause, r.k.CheckRenewal)
-}
-
-// run makes one attempt to renew the certificate, and schedules the next. A server that has the CA's key issues its own
-// certificate.
-func (r *renewal) run(ctx context.Context) {
-	k := r.k
-	k.changing.Lock()
-	defer k.changing.Unlock()
+// renewMember gets a new certificate, and uses it. A server that has the CA's key issues its own.
+func (k *Keeper) renewMember(ctx context.Context) error {
 	cfg := k.cfg.Settings()
-	self := cfg.Self
-	if k.followsWithoutRenewal(cfg) {
-		r.schedule()
-		return
-	}
 	var m *wire.Membership
-	// A client agent has no key of the CA, so it asks the servers, as a server without that key does.
 	err := error(wire.ErrNoCAKey)
 	if k.cfg.Server != nil {
-		m, err = self.RenewWith(k.cfg.Server.RenewSelf)
+		m, err = cfg.Self.RenewWith(k.cfg.Server.RenewSelf)
 	}
 	if errors.Is(err, wire.ErrNoCAKey) {
 		m, err = k.renewAtServers(ctx, cfg)
 	}
-	if err == nil {
-		err = k.useRenewed(m)
-	}
-	if ctx.Err() != nil {
-		return
-	}
-	if _, refused := errors.AsType[*enroll.RefusedError](err); refused {
-		r.urgentUntil = time.Time{}
-	}
 	if err != nil {
-		r.retry()
-		k.log.Warn("could not renew the certificate of this agent, will try again",
-			"at", r.due.UTC().Format(time.RFC3339), "error", err)
-		return
+		return err
 	}
-	k.revokedSinceRenewal.Store(false)
-	r.schedule()
-	if ownClockIsBehind := time.Now().Before(r.validFrom); ownClockIsBehind { // the servers accept the certificate, and another would be no better
-		r.validFrom = time.Time{}
-	}
+	return k.useRenewed(m)
 }
 
-// followsWithoutRenewal lets a client agent drop the CAs that its statement has dropped, if its certificate is from the CA that remains. It
-// reports whether the agent has done so. That saves each agent two handshakes at the end of a change of the CA.
-func (k *Keeper) followsWithoutRenewal(cfg *Settings) bool {
-	statement := k.statements.get(cfg.Self).Current
-	if k.cfg.Server != nil || !cfg.Self.HasOldCAs(statement) || k.cfg.TLS.Trust().Signer != statement.Signer {
-		return false
+// checkRetiredCAs lets a client agent drop the CAs that its statement has dropped, if its certificate is from the CA that remains. That saves
+// each agent a renewal at the end of a change of the CA.
+func (k *Keeper) checkRetiredCAs() *need {
+	cfg := k.cfg.Settings()
+	if k.cfg.Server != nil || !cfg.isMember() || !hasClusterCAs(cfg) {
+		return nil
 	}
-	return cfg.Self.DropRetiredCAs(statement) && k.cfg.ReplaceTLS(k.cfg.UpdateTLS) == nil
+	statement, own := k.statements.get(cfg.Self).Current, k.cfg.TLS.Trust()
+	if !statement.Outdates(own.CAs) || own.Signer != statement.Signer {
+		return nil
+	}
+	return &need{cause: statement.Signer, backoff: patient}
+}
+
+func (k *Keeper) dropRetiredCAs() error {
+	self := k.cfg.Settings().Self
+	if !self.DropRetiredCAs(k.statements.get(self).Current) {
+		return errors.New("the CAs are left to the next renewal")
+	}
+	return k.cfg.ReplaceTLS(k.cfg.UpdateTLS)
+}
+
+// isFromOnlyCA reports whether the cluster has one CA in an answer, and the agent's certificate is from it.
+func (k *Keeper) isFromOnlyCA(answer *wire.SecurePlanReply) bool {
+	return len(answer.Roots) == 1 && k.cfg.TLS.Trust().Signer == tlsutil.FingerprintOfHash(answer.CA)
 }
 
 // renewAtServers gets a new certificate from any server that has the CA's key. While a leader of an older release evicts a server,

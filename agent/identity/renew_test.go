@@ -14,7 +14,6 @@ import (
 	"lictor/agent/identity/authority"
 	"lictor/agent/identity/enroll"
 	"lictor/gossip"
-	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -32,29 +31,43 @@ func (s *failingServer) RenewSelf([]*x509.Certificate, []byte) (*wire.Membership
 	return nil, s.err
 }
 
-// An eviction waits 90 seconds for the agents. During that time, an agent does not back off, unless the cluster refuses it.
+// attendFor runs the agent's loop for a time, without the query for the plan.
+func attendFor(t *testing.T, k *Keeper, length time.Duration, duties ...*duty) {
+	for end := time.Now().Add(length); time.Now().Before(end); {
+		pause := min(checkEvery, time.Until(end))
+		for _, d := range duties {
+			wait, _ := k.attend(t.Context(), d)
+			pause = min(pause, wait)
+		}
+		time.Sleep(pause)
+	}
+}
+
+// An eviction waits 90 seconds for the agents. A server begins at once, and hardly backs off in that time, unless the cluster refuses it.
 func TestRenewalWhileEvictionWaits(t *testing.T) {
 	t.Parallel()
-	cfg, lan := startIssuer(t, nil).newMember(t), lonePool(t)
+	cfg, lan, issuedAt := startIssuer(t, nil).newMember(t), lonePool(t), time.Now()
 	for failure, insists := range map[error]bool{wire.ErrNoLeader: true, &enroll.RefusedError{Err: wire.ErrRevoked}: false} {
 		synctest.Test(t, func(t *testing.T) {
+			time.Sleep(time.Until(issuedAt))
 			server := &failingServer{err: failure}
-			k := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, Server: server, Log: hclog.NewNullLogger()})
-			renew := k.newRenewalTask()
+			k := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, TLS: clientTLS(t), Server: server, Log: hclog.NewNullLogger()})
+			duties := k.memberDuties()
 			renewalsIn := func(d time.Duration) int32 {
-				ctx, cancel := context.WithTimeout(t.Context(), d)
-				defer cancel()
-				for sleep.For(ctx, time.Second) {
-					renew(t.Context())
-				}
+				attendFor(t, k, d, duties...)
 				return server.renewals.Swap(0)
 			}
-			k.RenewSoon()
+			for want, cas := range [][]string{{"old"}, {"new", "old"}} {
+				k.answers.newest.Store(&wire.SecurePlanReply{Roots: cas})
+				if n := renewalsIn(time.Millisecond); int(n) != want {
+					t.Errorf("%v: %d attempts at once with the CAs %v", failure, n, cas)
+				}
+			}
 			if n := renewalsIn(90 * time.Second); (n >= 15) != insists {
 				t.Errorf("%v: %d attempts while the eviction waits", failure, n)
 			}
 			renewalsIn(time.Minute)
-			if n := renewalsIn(20 * time.Minute); n == 0 || n > 10 {
+			if n := renewalsIn(20 * time.Minute); n == 0 || n > 15 {
 				t.Errorf("%v: %d attempts afterwards", failure, n)
 			}
 		})
@@ -71,6 +84,7 @@ func TestRenewalsAfterAChangeOfTrust(t *testing.T) {
 		"tags:revoked rpc:revoked":                    0,
 		"tags:old+revoked rpc:revoked tags:revoked":   0,
 		"rpc:revoked later tags:old tags:revoked":     0,
+		"rpc:revoked later later later":               1, // no server announces what the agent has
 		"tags:revoked":                                1, // the agent's server holds back the revocation
 		"tags:old+revoked":                            1,
 		"tags:old+revoked tags:old":                   1, // and an attacker forges the tags
@@ -90,7 +104,7 @@ func TestRenewalsAfterAChangeOfTrust(t *testing.T) {
 
 // renewalsAfter tells a client agent the news, all before its turn, and counts its renewals.
 func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (renewals int) {
-	cfg.CAFile, cfg.RetryJoin = cfg.Self.CAsFile(), Addresses{} // without a server, each renewal logs its failure
+	cfg.CAFile = cfg.Self.CAsFile()
 	conf, err := tlsutil.New(tlsutil.Config{Datacenter: "dc1", Domain: "consul"}, hclog.NewNullLogger())
 	must(t, err)
 	revoked := []*wire.Revocation{{Node: "c2", Time: time.Now()}}
@@ -100,35 +114,31 @@ func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (
 	issuedAt := time.Now()
 	synctest.Test(t, func(t *testing.T) {
 		time.Sleep(time.Until(issuedAt)) // the simulated clock starts before the certificate
-		var log strings.Builder
 		conns := rpc.NewPool(rpc.PoolConfig{})
 		defer conns.Close()
 		k := New(Config{
 			Settings: func() *Settings { return cfg }, LAN: lan, TLS: conf, Conns: conns, CloseRefused: func() {},
-			Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Log: hclog.New(&hclog.LoggerOptions{Output: &log}),
+			Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Log: hclog.NewNullLogger(),
 		})
 		k.revoked.applyList(k, &wire.SecurePlanReply{})
-		renew, follower := k.newRenewalTask(), &secureFollower{k: k, caIDs: []string{"old"}}
+		r := &renewal{k: k, inUse: k.isMember, validity: k.memberValidity, trust: trustWatch{k: k, isMember: true}, cas: []string{"old"}}
+		r.renew = func(context.Context) error { renewals++; return nil }
+		renew := &duty{check: r.check, attempt: r.attempt}
 		for item := range strings.FieldsSeq("tags:old " + news) {
 			switch item {
 			case "rpc:revoked":
 				k.revoked.applyList(k, &wire.SecurePlanReply{Revoked: revoked})
 			case "rpc:newCA":
-				follower.renewIfCAsChanged(&wire.SecurePlanReply{CA: [32]byte{1}, Roots: []string{"new", "old"}})
+				k.answers.newest.Store(&wire.SecurePlanReply{CA: [32]byte{1}, Roots: []string{"new", "old"}})
 			case "later":
-				time.Sleep(tagLag)
+				attendFor(t, k, tagLag/2, renew)
 			default:
 				tags := fingerprints.Replace(strings.TrimPrefix(item, "tags:"))
-				k.announced.Store(&announcement{lan.ServerChanges(), strings.Fields(tags)})
-				renew(t.Context())
+				k.announced = &announcement{lan.ServerChanges(), strings.Fields(tags)}
 			}
+			attendFor(t, k, time.Millisecond, renew)
 		}
-		for range 4 { // less than the pause after a failed renewal
-			time.Sleep(serverLag)
-			synctest.Wait()
-			renew(t.Context())
-		}
-		renewals = strings.Count(log.String(), "could not renew")
+		attendFor(t, k, tagLag/2, renew)
 	})
 	return renewals
 }
@@ -141,9 +151,8 @@ func TestRenewalAfterTheClockWasSetBack(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			time.Sleep(time.Until(issuedAt) - setBack)
 			server := &failingServer{err: wire.ErrNoLeader}
-			renew := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, Server: server, Log: hclog.NewNullLogger()}).newRenewalTask()
-			renew(t.Context())
-			renew(t.Context())
+			k := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, Server: server, Log: hclog.NewNullLogger()})
+			attendFor(t, k, time.Millisecond, k.memberDuties()...)
 			if got := server.renewals.Load(); got != want {
 				t.Errorf("set back by %s: %d renewals, want %d", setBack, got, want)
 			}

@@ -68,10 +68,6 @@ func (r *revocations) applyList(k *Keeper, reply *wire.SecurePlanReply) {
 		r.listFingerprint = fingerprint
 		return
 	}
-	if !isFirstList { // the revocations have changed
-		k.trust.markLearnedByRPC()
-		k.revokedSinceRenewal.Store(true)
-	}
 	r.listFingerprint, r.nodes = fingerprint, nil
 	for _, revoked := range list {
 		r.nodes = append(r.nodes, revoked.Node)
@@ -122,7 +118,7 @@ func (k *Keeper) CheckEviction(ctx context.Context, node string) {
 // awaitRevocation asks the server at addr for revocations until node is among them, or evictionWait has passed. It returns false if a call
 // fails.
 func (k *Keeper) awaitRevocation(ctx context.Context, dc, addr, node string) bool {
-	req := &wire.SecurePlanRequest{QueryOptions: wire.QueryOptions{AllowStale: true, MaxStaleDuration: secureStale}}
+	req := &wire.SecurePlanRequest{QueryOptions: wire.QueryOptions{AllowStale: true, MaxStaleDuration: planStale}}
 	for deadline := time.Now().Add(evictionWait); time.Now().Before(deadline) && !k.revoked.has(node); {
 		var reply wire.SecurePlanReply
 		req.KnownRevoked = k.revoked.fingerprint()

@@ -13,7 +13,8 @@ import (
 // timeouts grow accordingly: see package security.
 //
 // That rate can be too high for small or busy servers. Their handshakes would time out and be repeated, and they would never catch up.
-// So when its turn for a handshake has come, an agent pings its server. If the answer is late, the agent waits for another turn.
+// So when its turn for a handshake has come, an agent pings its server. If the answer is late, the agent asks for another turn. Those
+// turns follow each other without a gap, so the last agents do not wait as if thousands were left.
 
 // A share is the part of the window for one agent: the time that the servers get for its work.
 const (
@@ -35,40 +36,58 @@ func spreadWindow(agents int, share time.Duration) time.Duration {
 	return min(share*time.Duration(max(agents-spreadThreshold, 0)), maxSpread)
 }
 
-// spreadOver returns a random wait within the window for the given number of agents.
-func spreadOver(agents int, share time.Duration) time.Duration {
-	window := spreadWindow(agents, share)
-	if window <= 0 {
-		return 0
-	}
-	return rand.N(window)
-}
-
-// spreadDelay returns how long this agent waits before work that all agents do at the same event. Servers are few, and do not wait.
-func (k *Keeper) spreadDelay(share time.Duration) time.Duration {
+// window returns the time over which this agent and the others spread their work. Servers are few, and do not wait.
+func (k *Keeper) window(share time.Duration) time.Duration {
 	if k.cfg.Server != nil {
 		return 0
 	}
-	return spreadOver(k.cfg.LAN.NumAlive(), share)
+	return spreadWindow(k.cfg.LAN.NumAlive(), share)
+}
+
+// spreadDelay returns how long this agent waits before work that all agents do at the same event.
+func (k *Keeper) spreadDelay(share time.Duration) time.Duration {
+	if window := k.window(share); window > 0 {
+		return rand.N(window)
+	}
+	return 0
+}
+
+// turnTimeout limits how long an agent waits until its server names a turn.
+const turnTimeout = 3 * time.Second
+
+// nextTurn returns how long this agent waits before it comes back to work that was postponed or has failed. Only the servers know how many
+// others still have that work, so the agent's server names the turn. Without an answer, the agent assumes that all have.
+func (k *Keeper) nextTurn(ctx context.Context, share time.Duration) time.Duration {
+	window := k.window(share)
+	if isWorthACall := window > time.Second && k.answers.missingFor() == 0; isWorthACall {
+		ctx, cancel := context.WithTimeout(ctx, turnTimeout)
+		defer cancel()
+		servers := max(len(k.cfg.Router.Servers(k.cfg.Settings().Self.Datacenter)), 1) // each has a queue of its own
+		req, wait := &wire.TurnRequest{Length: share * time.Duration(servers), MaxWait: window}, time.Duration(0)
+		if err := k.cfg.Call(ctx, wire.MethodSecureTurn, req, &wait); err == nil && wait <= window {
+			return wait
+		}
+	}
+	return k.spreadDelay(share)
 }
 
 // maxPostponements is how often an agent postpones its turn. Without a limit, a server could keep its agents from following the cluster.
-const maxPostponements = 24
+const maxPostponements = 36
 
-// turn is the moment at which an agent may do work that all agents do. The zero value means now.
+// turn is the moment at which an agent may make an attempt. The zero value means that it has none.
 type turn struct {
 	at            time.Time
 	postponements int // how often the agent has postponed this work
 }
 
-// postponeIfLagging is called when the turn has come. If the server lags, it postpones the turn by delay, and returns true. Otherwise
-// it resets t, and the caller does its work. If delay is 0, as for servers and in a small cluster, the turn is never postponed.
-func (t *turn) postponeIfLagging(ctx context.Context, serverLags func(context.Context) bool, delay time.Duration) bool {
-	if delay == 0 || t.postponements == maxPostponements || !serverLags(ctx) {
-		*t = turn{}
+// postpone is called when a turn has come. If the work needs a handshake and the server lags, it moves the turn, and returns true. For less
+// work, a ping for each turn would cost a lagging server more than the work itself.
+func (k *Keeper) postpone(ctx context.Context, t *turn, share time.Duration) bool {
+	if share <= callShare || k.window(share) == 0 || t.postponements == maxPostponements || !k.serverLags(ctx) {
 		return false
 	}
-	*t = turn{time.Now().Add(delay), t.postponements + 1}
+	wait := k.nextTurn(ctx, share)
+	*t = turn{time.Now().Add(wait), t.postponements + 1}
 	return true
 }
 

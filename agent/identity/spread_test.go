@@ -2,11 +2,18 @@ package identity
 
 import (
 	"context"
+	"math/rand/v2"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"lictor/agent/server/security/secureplan"
+	"lictor/rpc/wire"
 )
+
+func spreadOver(agents int, share time.Duration) time.Duration {
+	return rand.N(spreadWindow(agents, share) + 1)
+}
 
 // Whatever the size of the cluster, the servers get about the same number of agents in a second. Small clusters do not wait.
 func TestSpreadKeepsTheRate(t *testing.T) {
@@ -31,41 +38,79 @@ func TestSpreadKeepsTheRate(t *testing.T) {
 	}
 }
 
-// The servers in this model need several times the share for each agent, in the order of arrival. With the window alone, most agents
-// would wait for longer than their timeouts.
+// slowServers is a model of servers that do the agents' work in the order of arrival.
+type slowServers struct {
+	turns [3]secureplan.Turns
+
+	mu        sync.Mutex // guards the fields below
+	busyUntil time.Time
+	longest   time.Duration // the longest wait for an answer
+}
+
+func (s *slowServers) enqueue(work time.Duration) (wait time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	wait = max(time.Until(s.busyUntil), 0) + work
+	s.busyUntil, s.longest = time.Now().Add(wait), max(s.longest, wait)
+	return wait
+}
+
+// serve makes so many copies of c do work that costs the servers cost, and that fails so many times. It returns when all are done.
+func (s *slowServers) serve(t *testing.T, c *simulatedClient, agents int, n need, cost time.Duration, failures int) {
+	const lag = 100 * time.Millisecond
+	c.serverLags = func(context.Context) bool {
+		wait := s.enqueue(0)
+		time.Sleep(min(wait, lag))
+		return wait >= lag
+	}
+	c.cfg.Call = func(_ context.Context, _ string, args, reply any) error {
+		*reply.(*time.Duration) = s.turns[rand.N(len(s.turns))].Take(args.(*wire.TurnRequest))
+		return nil
+	}
+	var running sync.WaitGroup
+	for range agents {
+		running.Go(func() {
+			pending, attempts := &n, 0
+			d := &duty{check: func() *need { return pending }, attempt: func(context.Context) error {
+				time.Sleep(s.enqueue(cost))
+				if attempts++; attempts > failures {
+					pending = nil
+				}
+				return nil
+			}}
+			for pending != nil {
+				wait, _ := c.attend(t.Context(), d)
+				time.Sleep(wait)
+			}
+		})
+	}
+	running.Wait()
+}
+
+// These servers need several times the share for each agent. With the window alone, most agents would wait for longer than their timeouts.
 func TestSlowServersCatchUp(t *testing.T) {
-	const agents, timeout, lag = 5000, 5 * time.Second, 100 * time.Millisecond
+	const agents, timeout = 5000, 5 * time.Second
 	for _, share := range []time.Duration{adoptionShare, renewalShare, reconnectShare} {
-		synctest.Test(t, func(t *testing.T) {
-			var mu sync.Mutex // guards busyUntil and longest
-			var longest time.Duration
-			begin, busyUntil, cost := time.Now(), time.Now(), 8*share
-			enqueue := func(work time.Duration) (wait time.Duration) {
-				mu.Lock()
-				defer mu.Unlock()
-				wait = max(time.Until(busyUntil), 0) + work
-				busyUntil, longest = time.Now().Add(wait), max(longest, wait)
-				return wait
+		simulateClient(t, agents, func(t *testing.T, c *simulatedClient) {
+			servers, begin, cost := &slowServers{}, time.Now(), 8*share
+			servers.serve(t, c, agents, need{backoff: eager, share: share, isCommon: true}, cost, 0)
+			if took := time.Since(begin); servers.longest > timeout || took > agents*cost*11/10 {
+				t.Errorf("with a share of %s, all are done after %s, and one has waited %s for its answer", share, took, servers.longest)
 			}
-			lags := func(context.Context) bool {
-				wait := enqueue(0)
-				time.Sleep(min(wait, lag))
-				return wait >= lag
-			}
-			nextTurn := func() time.Duration { return spreadOver(agents, share) }
-			var running sync.WaitGroup
-			for range agents {
-				running.Go(func() {
-					time.Sleep(nextTurn())
-					for own := new(turn); own.postponeIfLagging(t.Context(), lags, nextTurn()); {
-						time.Sleep(time.Until(own.at))
-					}
-					enqueue(cost)
-				})
-			}
-			running.Wait()
-			if took := busyUntil.Sub(begin); longest > timeout || took > agents*cost*3/2 {
-				t.Errorf("with a share of %s, all are done after %s, and one has waited %s for its answer", share, took, longest)
+		})
+	}
+}
+
+// The time for repeated work depends on how many agents have it, and not on the size of the cluster.
+func TestLastAgentsFinishQuickly(t *testing.T) {
+	const failures = 3
+	for _, late := range []int{1, 50, 500} {
+		simulateClient(t, 5000, func(t *testing.T, c *simulatedClient) {
+			begin := time.Now()
+			new(slowServers).serve(t, c, late, need{backoff: eager, share: adoptionShare}, 0, failures)
+			ownWork := time.Duration(late*failures) * shareAfterFailures(adoptionShare, failures)
+			if took := time.Since(begin); took > 2*ownWork+3*time.Second {
+				t.Errorf("%d agents are done after %s", late, took)
 			}
 		})
 	}

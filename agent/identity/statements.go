@@ -4,9 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/identity/enroll"
 	"lictor/agent/identity/roster"
@@ -73,13 +76,8 @@ func (k *Keeper) memberState() *wire.MemberState {
 	return &wire.MemberState{Key: tlsutil.KeyIDOf(chain[0]), Node: cfg.Self.Node, Statements: k.statements.get(cfg.Self).Known()}
 }
 
-// followRoster takes the statements in the answer to a query for the plan, and makes Run enlist the agent if the server asks for that. It
-// reports whether the server may have further statements.
+// followRoster takes the statements in the answer to a query for the plan. It reports whether the server may have further statements.
 func (k *Keeper) followRoster(reply *wire.SecurePlanReply) (askAgain bool) {
-	if reply.MustEnlist {
-		k.mustEnlist.Store(true)
-		k.CheckRenewal()
-	}
 	if len(reply.Statements) == 0 {
 		return false
 	}
@@ -90,7 +88,6 @@ func (k *Keeper) followRoster(reply *wire.SecurePlanReply) (askAgain bool) {
 	next, wasMisled := trust.Follow(roster.Offer{Statements: reply.Statements, FromServer: isVouched})
 	if ifVouched, _ := next.Follow(roster.Offer{Statements: reply.Statements, FromServer: true}); !ifVouched.Equal(next) {
 		k.statements.inDoubt.Store(true)
-		k.CheckRenewal()
 	}
 	if err := k.statements.advance(self, trust, next, wasMisled); err != nil {
 		k.log.Warn("this agent may need a join token if it is off while a server is evicted", "error", err)
@@ -103,34 +100,38 @@ func (k *Keeper) followRoster(reply *wire.SecurePlanReply) (askAgain bool) {
 // enlistTimeout limits one attempt to enlist.
 const enlistTimeout = 10 * time.Second
 
-// newEnlistTask returns a function that gets this agent a row in the roster if it needs one. The function must be called regularly. It
-// returns an error only if the agent is a clone, and must stop.
-func (k *Keeper) newEnlistTask() func(context.Context) error {
+// enlistDuty gets this agent a row in the roster if it needs one. An attempt returns errClone if the agent must stop.
+func (k *Keeper) enlistDuty() *duty {
 	cfg := k.cfg.Settings()
-	isNeeded := !cfg.Dev && len(cfg.Self.LeftoverCAKeys()) > 0
-	var attempts pacer
-	return func(ctx context.Context) error {
-		if k.mustEnlist.Swap(false) {
-			isNeeded, attempts = true, pacer{next: time.Now().Add(k.spreadDelay(renewalShare))}
-		}
-		if !isNeeded || !k.isMember() {
+	hasCAKeys := !cfg.Dev && len(cfg.Self.LeftoverCAKeys()) > 0
+	var settled *wire.SecurePlanReply // the latest answer when the agent last enlisted
+	check := func() *need {
+		answer := k.answers.latest()
+		isAsked := answer != nil && answer.MustEnlist && answer != settled
+		if !k.isMember() || (!isAsked && !hasCAKeys) {
 			return nil
 		}
-		// Servers are few, and do not back off. The statement that follows a server's row makes the client agents try again.
-		if k.cfg.Server == nil && !attempts.allow(time.Now()) {
-			return nil
+		n := need{backoff: patient, share: renewalShare, isCommon: isAsked}
+		if isAsked { // the statement that follows a server's row makes the client agents try again
+			n.cause = strconv.FormatUint(answer.Index, 10)
 		}
+		if k.cfg.Server != nil {
+			n.backoff = every(checkEvery)
+		}
+		return &n
+	}
+	attempt := func(ctx context.Context) error {
 		err := k.enlist(ctx)
 		if errors.Is(err, wire.ErrClone) {
 			return errClone
 		}
-		if isNeeded = err != nil; !isNeeded {
+		if err == nil {
+			hasCAKeys, settled = false, k.answers.latest()
 			k.log.Info("the cluster has recorded the key of this agent")
-		} else if ctx.Err() == nil {
-			k.log.Debug("could not get a row in the cluster's roster; will try again", "error", err)
 		}
-		return nil
+		return err
 	}
+	return &duty{check: check, attempt: attempt, logFailure: k.logAt(hclog.Debug, "could not get a row in the cluster's roster; will try again")}
 }
 
 var errClone = fmt.Errorf("the cluster refuses this agent: %w. Start it with a join token of its own (lictor join-token create)", wire.ErrClone)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"lictor/rpc/wire"
@@ -31,7 +32,7 @@ func followKeyChange(t *testing.T, c *simulatedClient, plan wire.SecurePlan, ref
 	plan.Keys.Key, _ = c.cfg.LAN.Fingerprints()
 	s.publish(plan)
 	c.cfg.Call = s.call
-	go c.followSecure(t.Context())
+	go c.run(t.Context(), c.planDuty())
 	return s
 }
 
@@ -51,6 +52,9 @@ func (s *planSource) call(ctx context.Context, method string, args, reply any) e
 	if method == wire.MethodSecureConfirm {
 		s.confirmed++
 		return s.refusal
+	}
+	if method == wire.MethodSecureTurn {
+		return wire.ErrNoService
 	}
 	s.queries++
 	if req, changed := args.(*wire.SecurePlanRequest), s.changed; req.MinQueryIndex == s.reply.Index {
@@ -120,7 +124,7 @@ func TestWaitingAgentWatchesThePlan(t *testing.T) {
 			source := followKeyChange(t, c, stepPlan, refusal)
 			time.Sleep(4 * time.Second)
 			source.publish(wire.SecurePlan{}, &wire.Revocation{Node: "c2"})
-			time.Sleep(maxTurnSleep + 2*time.Second)
+			synctest.Wait()
 			if !c.WasRevoked("c2") {
 				t.Error("the agent does not know of the revocation")
 			}
@@ -133,7 +137,7 @@ func TestWaitingAgentWatchesThePlan(t *testing.T) {
 	}
 }
 
-// A server that always lags delays its agents, but does not stop them. A turn costs it one query at most.
+// A server that always lags delays its agents, but does not stop them. A turn costs it no query for the plan.
 func TestTurnsEnd(t *testing.T) {
 	t.Parallel()
 	forEachWait(t, func(t *testing.T, c *simulatedClient) {
@@ -145,29 +149,51 @@ func TestTurnsEnd(t *testing.T) {
 		}
 		rest := maxPostponements * (window + time.Second)
 		time.Sleep(rest)
-		ofAnIdleAgent := 2 + int((window+rest)/secureWait)
-		if queries, n := source.counts(); n != 1 || queries > 1+maxPostponements+ofAnIdleAgent {
+		ofAnIdleAgent := 2 + int((window+rest)/planWait)
+		if queries, n := source.counts(); n != 1 || queries > ofAnIdleAgent {
 			t.Errorf("%d confirmations after %d queries", n, queries)
 		}
 	})
 }
 
-// A renewal that lets turns pass does not hold up the other tasks of Run, and wakes Run for each turn.
-func TestRenewalPassesTurns(t *testing.T) {
+// A duty that lets turns pass, or that fails, does not hold up the others.
+func TestDutiesDoNotWaitForEachOther(t *testing.T) {
 	t.Parallel()
-	simulateClient(t, 1000, func(t *testing.T, c *simulatedClient) {
+	simulateClient(t, 5000, func(t *testing.T, c *simulatedClient) {
 		c.lags.Store(true)
-		r, passed := &renewal{k: c.Keeper}, 0
-		for ; !r.takeTurn(t.Context()); passed++ {
-			if r.takeTurn(t.Context()) {
-				t.Fatal("the agent renews before its turn")
+		attempts := map[time.Duration]int{}
+		failing := func(share time.Duration) *duty {
+			return &duty{
+				check:   func() *need { return &need{backoff: every(time.Second), share: share} },
+				attempt: func(context.Context) error { attempts[share]++; return wire.ErrNoLeader },
 			}
-			<-c.renewNow
 		}
-		if passed != maxPostponements {
-			t.Errorf("%d turns have passed", passed)
+		attendFor(t, c.Keeper, time.Minute, failing(adoptionShare), failing(0))
+		if attempts[adoptionShare] != 0 || attempts[0] < 35 {
+			t.Errorf("attempts by share: %v", attempts)
 		}
 	})
+}
+
+// Gossip can be forged, so a need without a cause backs off even if each attempt ends it. News from the servers are followed at once.
+func TestOnlyNewsResetTheBackoff(t *testing.T) {
+	t.Parallel()
+	const events = 600
+	for _, hasCause := range []bool{false, true} {
+		simulateClient(t, 3, func(t *testing.T, c *simulatedClient) {
+			attempts, pending := 0, (*need)(nil)
+			d := &duty{check: func() *need { return pending }, attempt: func(context.Context) error { attempts, pending = attempts+1, nil; return nil }}
+			for i := range events {
+				if pending = (&need{backoff: patient}); hasCause {
+					pending.cause = fmt.Sprint(i)
+				}
+				attendFor(t, c.Keeper, time.Second, d)
+			}
+			if backsOff := attempts >= 5 && attempts <= 10; hasCause && attempts != events || !hasCause && !backsOff {
+				t.Errorf("with a cause: %t: %d attempts", hasCause, attempts)
+			}
+		})
+	}
 }
 
 // Every handshake with these servers fails. A client of a large cluster tries one of them, and never passes without a handshake.

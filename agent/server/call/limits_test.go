@@ -138,7 +138,7 @@ var uncounted = map[string][]string{
 		wire.MethodConnectCARoots, wire.MethodConnectCASign, wire.MethodAutoEncryptSign, wire.MethodAuthorityRenew,
 		wire.MethodAuthorityCreateToken, wire.MethodAuthorityRevokeToken, wire.MethodAuthorityRevoke, wire.MethodAuthorityListTokens,
 		wire.MethodAuthorityKey, wire.MethodAuthorityUseCA, wire.MethodAuthorityRotateCA, wire.MethodAuthorityDropOldCAs,
-		wire.MethodInternalKeyringOperation, wire.MethodSecurePlan, wire.MethodSecureConfirm, wire.MethodSecureAdopt,
+		wire.MethodInternalKeyringOperation, wire.MethodSecurePlan, wire.MethodSecureConfirm, wire.MethodSecureTurn, wire.MethodSecureAdopt,
 		wire.MethodSecureWANKeys, wire.MethodSecureSet, wire.MethodSecureStatus, wire.MethodSecureGossipKey, wire.MethodSecureKeyPhase,
 		wire.MethodSecureRotateKeys, wire.MethodSecureEvict,
 		wire.MethodRosterEnlist, wire.MethodRosterWrite, wire.MethodRosterStatements, wire.MethodRosterSign,

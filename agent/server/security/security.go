@@ -100,6 +100,7 @@ type Enforcer struct {
 
 	replacingCA sync.Mutex // held while Consul's CA is replaced
 	evictions   evictionLoop
+	turns       secureplan.Turns
 	term        term // what this server has learned since it became the leader
 
 	lastRevoked atomic.Pointer[revokedList] // cache of revokedFingerprint

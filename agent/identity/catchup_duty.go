@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	"lictor/agent/identity/enroll"
 	"lictor/agent/identity/roster"
 	"lictor/rpc/wire"
@@ -26,91 +28,90 @@ const (
 	settleAfter = 24 * time.Hour
 )
 
-// catchUpTask is the state of the task. Only Keeper.Run uses it.
-type catchUpTask struct {
-	k *Keeper
-	// attempt asks at addrs, or at all known addresses if addrs is nil. It returns those that it could not connect to. Tests replace it.
-	attempt func(ctx context.Context, addrs []string, metOtherKey bool) (unreached []string, err error)
+// askServers asks at addrs, or at all known addresses if addrs is nil. It returns those that it could not connect to.
+type askServers func(ctx context.Context, addrs []string, metOtherKey bool) (unreached []string, err error)
 
-	attempts  pacer
-	turn      turn          // when a postponed attempt is due
-	unreached []string      // the result of the last attempt
-	delay     time.Duration // a random extra wait before the first attempt: without a leader, the queries of all agents fail together
+// doubts is the state of the duties to catch up.
+type doubts struct {
+	k         *Keeper
+	ask       askServers
+	unreached []string // the result of the last attempt
+
+	// mustAsk and metOtherKey are what the last check has found: a sure reason to ask, and a peer with an unknown gossip key.
+	mustAsk, metOtherKey bool
 
 	keysSince   time.Time // unknown gossip keys count from this time
 	ignoredKeys int       // see maxIgnoredKeys
 
 	fork      wire.StatementRef // the agent's last fork, or the zero value
-	forkedAt  time.Time         // when the task first saw it
+	forkedAt  time.Time         // when a check first saw it
 	nextDoubt time.Time         // when the agent asks about it again
 }
 
-func (k *Keeper) newCatchUpTask() *catchUpTask {
-	return &catchUpTask{k: k, attempt: k.catchUp, keysSince: time.Unix(0, 0)} // the pool may have met a key before this call
+// catchUpDuties returns two duties. The first asks all servers, and backs off, because each attempt costs every server a handshake. The second
+// keeps asking those that were unreachable. A failed dial costs them nothing, and the agent must not wait for minutes after a long outage.
+func (k *Keeper) catchUpDuties(ask askServers) []*duty {
+	t := &doubts{k: k, ask: ask, keysSince: time.Unix(0, 0)} // the pool may have met a key before this call
+	const failed = "this agent may have missed a change of the cluster's encryption, and could not catch up; will try again"
+	return []*duty{
+		{check: t.check, attempt: t.askAll, logFailure: k.logAt(hclog.Warn, failed)},
+		{check: t.checkUnreached, attempt: t.askUnreached},
+	}
 }
 
-// run makes an attempt if there is a reason. It must be called regularly. Three rules limit the load:
-//
-//   - If the agent's server seems overloaded, the attempt is postponed.
-//   - Attempts back off, because each costs every server a handshake.
-//   - The backoff does not apply to servers that were unreachable. A failed dial costs them nothing, and the agent must not wait for
-//     minutes after a long outage.
-func (t *catchUpTask) run(ctx context.Context) {
-	k, now := t.k, time.Now()
-	cfg := k.cfg.Settings()
+func (t *doubts) check() *need {
+	k, cfg, now := t.k, t.k.cfg.Settings(), time.Now()
 	if !cfg.Enrolled || k.cfg.LAN.Leaving() {
-		t.keysSince = now
-		return
+		t.keysSince, t.mustAsk = now, false
+		return nil
 	}
-	trust := k.statements.get(cfg.Self)
-	metOtherKey := cfg.isMember() && k.cfg.LAN.MetOtherKey(t.keysSince)
+	trust, plan := k.statements.get(cfg.Self), k.answers.plan()
+	t.metOtherKey = cfg.isMember() && k.cfg.LAN.MetOtherKey(t.keysSince)
 	// While the key changes, the statement may come before the agent's turn.
-	mayAwaitTurn := k.keyChanges.Load() && !metOtherKey
+	mayAwaitTurn := plan != nil && plan.Keys.Phase != wire.KeysSettled && !t.metOtherKey
 	missesKey := cfg.isMember() && trust.Current.MissesGossipKey(k.cfg.LAN.Fingerprints()) && !mayAwaitTurn
-	mustAsk := t.isCutOff(now) || missesKey || k.statements.inDoubt.Load() || t.doubtsFork(trust, now)
-	if !mustAsk && !metOtherKey {
-		t.unreached, t.turn = nil, turn{}
-		return
+	hasOwnReason := missesKey || k.statements.inDoubt.Load() || t.doubtsFork(trust, now)
+	isCutOff := k.answers.missingFor() > cutOffAfter // without a leader, all agents are
+	t.mustAsk = hasOwnReason || isCutOff
+	if !t.mustAsk && !t.metOtherKey {
+		t.unreached = nil
+		return nil
 	}
-	if now.Before(t.turn.at) || t.turn.postponeIfLagging(ctx, k.serverLags, k.spreadDelay(surveyShare)) {
-		return
-	}
-	if !t.attempts.allow(now) {
-		if mustAsk && len(t.unreached) > 0 {
-			t.unreached, _ = t.attempt(ctx, t.unreached, metOtherKey) // the next full attempt reports an error
-		}
-		return
-	}
-	t.keysSince, t.nextDoubt = now, now.Add(now.Sub(t.forkedAt)+k.spreadDelay(surveyShare))
-	if !mustAsk && k.serverHasOwnKey() && t.ignoredKeys < maxIgnoredKeys {
+	return &need{backoff: patient, share: surveyShare, isCommon: !hasOwnReason && !t.metOtherKey}
+}
+
+func (t *doubts) askAll(ctx context.Context) (err error) {
+	now := time.Now()
+	t.keysSince, t.nextDoubt = now, now.Add(now.Sub(t.forkedAt)+t.k.spreadDelay(surveyShare))
+	if !t.mustAsk && t.k.serverHasOwnKey() && t.ignoredKeys < maxIgnoredKeys {
 		t.ignoredKeys++
-		return
+		return nil
 	}
 	t.ignoredKeys = 0
-	var err error
-	if t.unreached, err = t.attempt(ctx, nil, metOtherKey); err != nil && ctx.Err() == nil {
-		k.log.Warn("this agent may have missed a change of the cluster's encryption, and could not catch up; will try again", "error", err)
-	}
+	t.unreached, err = t.ask(ctx, nil, t.metOtherKey)
+	return err
 }
 
-// isCutOff reports whether the queries for the plan have failed for so long that the servers may be refusing this agent.
-func (t *catchUpTask) isCutOff(now time.Time) bool {
-	since := t.k.unansweredSince.Load()
-	if since == nil { // choose the delay for the next outage
-		t.delay = t.k.spreadDelay(surveyShare)
-		return false
+func (t *doubts) checkUnreached() *need {
+	if !t.mustAsk || len(t.unreached) == 0 {
+		return nil
 	}
-	return now.Sub(*since) > secureCatchUp+t.delay
+	return &need{backoff: every(checkEvery), share: reconnectShare, delay: checkEvery}
+}
+
+func (t *doubts) askUnreached(ctx context.Context) (err error) {
+	t.unreached, err = t.ask(ctx, t.unreached, t.metOtherKey)
+	return err
 }
 
 // doubtsFork reports whether it is time to ask about a statement that is not proven. The pauses double, and after settleAfter the agent
 // accepts the statement for good.
-func (t *catchUpTask) doubtsFork(trust roster.Trust, now time.Time) bool {
+func (t *doubts) doubtsFork(trust roster.Trust, now time.Time) bool {
 	if len(trust.Forks) == 0 {
 		return false
 	}
 	if last := trust.Forks[len(trust.Forks)-1].At.Ref(); last != t.fork {
-		t.fork, t.forkedAt, t.nextDoubt = last, now, now.Add(minPause+t.k.spreadDelay(surveyShare))
+		t.fork, t.forkedAt, t.nextDoubt = last, now, now.Add(patient.first+t.k.spreadDelay(surveyShare))
 	}
 	if now.Sub(t.forkedAt) > settleAfter {
 		const wasMisled = false
@@ -123,10 +124,11 @@ func (t *catchUpTask) doubtsFork(trust roster.Trust, now time.Time) bool {
 // serverHasOwnKey reports whether this is a client agent whose server answers, and has named the agent's gossip key in its last answer.
 func (k *Keeper) serverHasOwnKey() bool {
 	ownKey, _ := k.cfg.LAN.Fingerprints()
-	return k.cfg.Server == nil && k.unansweredSince.Load() == nil && k.serverGossipKey.Load() == ownKey
+	answer := k.answers.latest()
+	return k.cfg.Server == nil && k.answers.missingFor() == 0 && answer != nil && answer.GossipKey == ownKey
 }
 
-// catchUp is catchUpTask.attempt. The agent starts using a new certificate only if the renewal has brought something new. Using it replaces
+// catchUp is an askServers. The agent starts using a new certificate only if the renewal has brought something new. Using it replaces
 // the agent's connections, and an unauthenticated peer, which can cause an attempt, must not be able to cause that.
 func (k *Keeper) catchUp(ctx context.Context, addrs []string, metOtherKey bool) (unreached []string, _ error) {
 	c := &catchUp{
@@ -154,13 +156,10 @@ func (k *Keeper) catchUp(ctx context.Context, addrs []string, metOtherKey bool) 
 
 // renewIfBehind renews the certificate if a survey calls for that, and then joins the gossip of a real server if the agent is not in it.
 func (k *Keeper) renewIfBehind(ctx context.Context, c *catchUp, found enroll.Findings) error {
-	k.changing.Lock()
-	c.cfg = k.cfg.Settings()
 	m, err := c.renew(ctx, found, func(m *wire.Membership) (bool, error) { return k.takeGossipKeys(m, found.Trust.Current) })
 	if m != nil {
 		err = errors.Join(err, k.useRenewed(m))
 	}
-	k.changing.Unlock()
 	addrs := joinAddrsOf(found, nil)
 	mayBeOutOfGossip := m != nil || !roster.Overlap(addrs, k.joinAddrs())
 	if err == nil && len(addrs) > 0 && mayBeOutOfGossip {

@@ -1,0 +1,119 @@
+package identity
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"lictor/agent/identity/enroll"
+)
+
+// This file decides when a certificate is due, both for members and for auto_encrypt: after about half of its lifetime, when the servers
+// name other CAs, and when gossip announces CAs or revocations that the agent has not got in another way (see trust.go).
+
+const renewalFailed = "could not renew the certificate of this agent, will try again"
+
+// serverLag is how much later than the other servers a server may apply a change. Until then, it issues certificates from the previous CA.
+const serverLag = 300 * time.Millisecond
+
+// renewal is the state of the duty to renew one certificate.
+type renewal struct {
+	k        *Keeper
+	inUse    func() bool // reports whether the agent has the certificate
+	validity func() (notBefore, notAfter time.Time)
+	renew    func(context.Context) error
+	trust    trustWatch
+
+	// The certificate needs no renewal between these two times. due is zero while the agent has none.
+	validFrom, due time.Time
+	cas            []string // the IDs of the cluster's CAs at the last renewal; nil if the agent has seen none that fit its certificate
+	requests       int64    // the value of Keeper.requestedRenewals at the last renewal
+	wasRefused     bool     // the servers have refused the last attempt for good
+}
+
+// RenewSoon makes Run renew the certificate now. It does not block.
+func (k *Keeper) RenewSoon() {
+	k.requestedRenewals.Add(1)
+	k.CheckNow()
+}
+
+func (r *renewal) check() *need {
+	k, now := r.k, time.Now()
+	if !r.inUse() {
+		r.due, r.cas = time.Time{}, nil
+		return nil
+	}
+	if r.due.IsZero() {
+		r.readValidity()
+	}
+	n := need{backoff: insistent, share: renewalShare}
+	newCAs, requests := r.newCAs(), k.requestedRenewals.Load()
+	newTrust, hasOldTrust := r.trust.check()
+	switch clockWasSetBack := now.Before(r.validFrom); {
+	case requests != r.requests || clockWasSetBack:
+		n.cause = fmt.Sprint("request ", requests, newCAs)
+	case newCAs != nil:
+		n.cause, n.isCommon = fmt.Sprint(newCAs), true
+	case hasOldTrust && newTrust != "":
+		n.cause = newTrust
+	case !now.Before(r.due):
+		n.cause, n.backoff = "age", patient
+	case hasOldTrust:
+		n.backoff, n.isCommon = patient, true
+	default:
+		return nil
+	}
+	if n.isCommon && k.cfg.Server == nil { // a server does not wait: it accepts certificates from a dropped CA until it has renewed
+		n.delay = serverLag
+	}
+	if r.wasRefused {
+		n.backoff = patient
+	}
+	return &n
+}
+
+// newCAs returns the IDs of the cluster's CAs if they have changed since the last renewal, and otherwise nil.
+func (r *renewal) newCAs() []string {
+	answer := r.k.answers.latest()
+	if answer == nil || len(answer.Roots) == 0 {
+		return nil
+	}
+	if r.cas == nil { // a member has compared its CAs at its start, but the CA of auto_encrypt may have changed since
+		if issuer, err := r.k.cfg.TLS.IssuerHash(); err != nil || issuer == answer.CA {
+			r.cas = answer.Roots
+		}
+	}
+	if slices.Equal(r.cas, answer.Roots) {
+		return nil
+	}
+	return answer.Roots
+}
+
+func (r *renewal) attempt(ctx context.Context) error {
+	newCAs, requests := r.newCAs(), r.k.requestedRenewals.Load()
+	err := r.renew(ctx)
+	_, r.wasRefused = errors.AsType[*enroll.RefusedError](err)
+	if err != nil {
+		return err
+	}
+	r.requests = requests
+	if newCAs != nil {
+		r.cas = newCAs
+	}
+	r.trust.renewed()
+	r.readValidity()
+	if ownClockIsBehind := time.Now().Before(r.validFrom); ownClockIsBehind { // the servers accept the certificate, and another would be no better
+		r.validFrom = time.Time{}
+	}
+	return nil
+}
+
+func (r *renewal) readValidity() {
+	notBefore, notAfter := r.validity()
+	r.validFrom, r.due = notBefore, enroll.RenewAt(notBefore, notAfter, time.Now(), rand.Float64())
+	r.k.log.Info("this agent renews its certificate by itself",
+		"expires", notAfter.UTC().Format(time.RFC3339), "renewal", r.due.UTC().Format(time.RFC3339))
+}
