@@ -118,14 +118,15 @@ func diskUsage(dir string) (size int64) {
 
 var notInFileNames = regexp.MustCompile(`\W+`)
 
-// profile writes CPU profiles until its result is called. The leader's comes in pieces, because the API wants the duration in advance:
-// give all of them to go tool pprof.
+// profile writes CPU profiles and the leader's log until its result is called. The leader's profile comes in pieces, because the API
+// wants the duration in advance: give all of them to go tool pprof.
 func (c *cluster) profile(t *testing.T, name string) (stop func()) {
 	harness.Must(t, os.MkdirAll(*profiles, 0o755))
 	base := filepath.Join(*profiles, fmt.Sprintf("%d-%s", len(c.lights), notInFileNames.ReplaceAllString(name, "-")))
 	own, err := os.Create(base + ".agents.pprof")
 	harness.Must(t, err)
 	leader := c.leader(t)
+	logMark := leader.Log().Mark()
 	profiling, cancel := context.WithCancel(context.Background())
 	var pieces sync.WaitGroup
 	pieces.Go(func() {
@@ -146,6 +147,7 @@ func (c *cluster) profile(t *testing.T, name string) (stop func()) {
 		var heap bytes.Buffer
 		harness.Must(t, pprof.WriteHeapProfile(&heap))
 		harness.Must(t, os.WriteFile(base+".heap.pprof", heap.Bytes(), 0o644))
+		harness.Must(t, os.WriteFile(base+".leader.log", []byte(leader.Log().Since(logMark)), 0o644))
 		cancel()
 		pieces.Wait()
 	}

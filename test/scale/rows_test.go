@@ -8,8 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -47,6 +49,32 @@ func testClusterInPlaintext(t *testing.T, results *table) {
 	c.awaitMembers(t, c.lights, "alive")
 	t.Run("secure", c.testSecure)
 	t.Run("servers-frozen", c.testServersFrozen) // last, because clients stay patient for minutes after it
+}
+
+// testOverloadedCluster runs lictor secure while three busy loops compete for the processors. While the clients get their certificates, all of
+// them are frozen for 40 s.
+func testOverloadedCluster(t *testing.T, results *table) {
+	t.Run("stalled", func(t *testing.T) {
+		c := newCluster(t, results, false)
+		c.startAll(patiently(t), t, c.lights, "")
+		c.awaitMembers(t, c.lights, "alive")
+		c.withSomeOff(t, "lictor secure, overloaded", func(ctx context.Context, leader *harness.Agent, _ []*light) harness.Result {
+			var faults sync.WaitGroup
+			defer faults.Wait()
+			ctx, cancel := context.WithCancel(ctx)
+			defer cancel()
+			for range 3 {
+				faults.Go(func() { exec.CommandContext(ctx, "sh", "-c", "while kill -0 $PPID; do :; done").Run() })
+			}
+			faults.Go(func() {
+				hasCertificate := func(l *light) error { return unless(l.encryption().CertIssued, "it has none") }
+				if await(ctx, "a certificate", c.running()[:1], hasCertificate) == nil {
+					exec.Command("sh", "-c", "kill -STOP $PPID; sleep 40; kill -CONT $PPID").Run()
+				}
+			})
+			return c.mustRun(ctx, t, leader, successOrWarning, "secure", "-yes")
+		})
+	})
 }
 
 func (c *cluster) testIdle(t *testing.T) {
@@ -126,8 +154,23 @@ func wantNamed(t *testing.T, r harness.Result, lights []*light) {
 
 func (c *cluster) testSecure(t *testing.T) {
 	c.withSomeOff(t, "lictor secure", func(ctx context.Context, leader *harness.Agent, _ []*light) harness.Result {
+		var counting sync.WaitGroup
+		defer counting.Wait()
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		counting.Go(func() { c.noteSteps(ctx) })
 		return c.mustRun(ctx, t, leader, successOrWarning, "secure", "-yes")
 	})
+}
+
+// noteSteps notes what lictor secure costs before its final verification, whose probes are connections too.
+func (c *cluster) noteSteps(ctx context.Context) {
+	begin, dials := time.Now(), tcpDials()
+	isStrict := func(l *light) error { return unless(l.encryption().RPC == "strict", "%s is not", l.name) }
+	if await(ctx, "strict agents", c.running(), isStrict) == nil {
+		c.results.note("In lictor secure, all agents were strict after %.0f s and %d connections. The rest is the verification.",
+			time.Since(begin).Seconds(), tcpDials()-dials)
+	}
 }
 
 func (c *cluster) testGossipKey(t *testing.T) {
