@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"sync/atomic"
 
 	"lictor/agent/config"
 	"lictor/agent/identity"
@@ -14,13 +15,27 @@ func Enroll(ctx context.Context, cfg *config.Config, o identity.EnrollOptions) (
 	return identity.Enroll(ctx, enrollSettings(cfg), o)
 }
 
-// identitySettings returns the settings of package identity that are in force.
-func (a *Agent) identitySettings() *identity.Settings { return identitySettings(a.cfg.Load()) }
+// followIdentitySettings returns a function for the settings of package identity that are in force. It builds them once for each configuration.
+func (a *Agent) followIdentitySettings() func() *identity.Settings {
+	type built struct {
+		from     *config.Config
+		settings *identity.Settings
+	}
+	var last atomic.Pointer[built]
+	return func() *identity.Settings {
+		b := last.Load()
+		if cfg := a.cfg.Load(); b == nil || b.from != cfg {
+			b = &built{cfg, identitySettings(cfg)}
+			last.Store(b)
+		}
+		return b.settings
+	}
+}
 
 // newKeeper returns the Keeper of this agent's membership. ownServer is nil on clients.
 func (a *Agent) newKeeper(ownServer identity.Server) *identity.Keeper {
 	return identity.New(identity.Config{
-		Settings: a.identitySettings, TLS: a.tls, LAN: a.lan, WAN: a.wan, Pools: a.pools, Router: a.router, Conns: a.conns,
+		Settings: a.followIdentitySettings(), TLS: a.tls, LAN: a.lan, WAN: a.wan, Pools: a.pools, Router: a.router, Conns: a.conns,
 		Server: ownServer, AutoEncrypt: a.autoEncrypt,
 		Call: a.RPC, FollowCluster: a.followCluster, ReplaceTLS: a.replaceTLS, UpdateTLS: a.updateTLS,
 		CloseRefused: a.closeRefused, RenewServiceCertificates: func() { a.api.MarkLeavesForRenewal() }, Log: a.log,
@@ -33,7 +48,7 @@ func (a *Agent) followCluster(allowLowerSecurity bool) error {
 	load := func() (*config.Config, error) { return a.cfg.Load().Follow() }
 	// The cluster is waiting for this agent, so update the gossip tags in the background.
 	announceSoon := func(*config.Config) error { a.announcer.retagSoon(); return nil }
-	_, err := a.reload(load, wire.ReloadRequest{AllowLowerSecurity: allowLowerSecurity}, announceSoon)
+	_, err := a.reload(reloadSource{load, config.Followed, announceSoon}, wire.ReloadRequest{AllowLowerSecurity: allowLowerSecurity})
 	return err
 }
 

@@ -34,7 +34,7 @@ func (a *Agent) Reload(_ context.Context, req wire.ReloadRequest) (*wire.ReloadR
 	if a.load == nil {
 		return nil, errors.New("this agent has no configuration to read again")
 	}
-	r, err := a.reload(a.load, req, a.announcer.retag)
+	r, err := a.reload(reloadSource{a.load, config.Reloaded, a.announcer.retag}, req)
 	if err != nil {
 		a.log.Error("reload refused", "error", err)
 		return nil, err
@@ -53,15 +53,21 @@ func (a *Agent) Reload(_ context.Context, req wire.ReloadRequest) (*wire.ReloadR
 	return r.report, nil
 }
 
-// reload applies the configuration that load returns. It calls announce to tell the other agents.
-func (a *Agent) reload(load func() (*config.Config, error), req wire.ReloadRequest,
-	announce func(*config.Config) error) (*reloading, error) {
+// reloadSource has the steps in which an operator's reload differs from a step of the cluster.
+type reloadSource struct {
+	load     func() (*config.Config, error)
+	combine  func(old, loaded *config.Config) (next *config.Config, changed, restart []string, err error)
+	announce func(*config.Config) error // tells the other agents
+}
+
+// reload applies the configuration from a source.
+func (a *Agent) reload(source reloadSource, req wire.ReloadRequest) (*reloading, error) {
 	a.lifecycle.reloadMu.Lock()
 	defer a.lifecycle.reloadMu.Unlock()
 	if a.lifecycle.halted {
 		return nil, errors.New("this agent is stopping")
 	}
-	r, err := prepareReload(a, load, req)
+	r, err := prepareReload(a, source, req)
 	// Remember which agents are cut off from this agent already, so that warnOfEarlyStep names only the agents that the reload
 	// cuts off.
 	before := a.encryptionSummary(inLANPool)
@@ -78,7 +84,7 @@ func (a *Agent) reload(load func() (*config.Config, error), req wire.ReloadReque
 		}
 		return nil, err
 	}
-	r.finish(announce)
+	r.finish(source.announce)
 	if after := a.encryptionSummary(inLANPool); after != before {
 		r.warnOfEarlyStep(brokenBefore, a.gatherer.Broken(after))
 	}
@@ -141,14 +147,14 @@ type reloading struct {
 	report    *wire.ReloadReport
 }
 
-// prepareReload reads the new configuration with load, and prepares the change of every part.
-func prepareReload(a *Agent, load func() (*config.Config, error), req wire.ReloadRequest) (*reloading, error) {
-	loaded, err := load()
+// prepareReload reads the new configuration, and prepares the change of every part.
+func prepareReload(a *Agent, source reloadSource, req wire.ReloadRequest) (*reloading, error) {
+	loaded, err := source.load()
 	if err != nil {
 		return nil, err
 	}
 	r := &reloading{a: a, old: a.cfg.Load(), rpcBefore: a.tls.RPC(), report: &wire.ReloadReport{}}
-	if r.next, r.keys, r.report.RestartNeeded, err = config.Reloaded(r.old, loaded); err != nil {
+	if r.next, r.keys, r.report.RestartNeeded, err = source.combine(r.old, loaded); err != nil {
 		return nil, err
 	}
 	// The changes that are easiest to undo come first.

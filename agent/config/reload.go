@@ -17,6 +17,18 @@ import (
 // It returns an error if this combination is not valid, or if next has new faults (invalid settings that a starting agent would run
 // without).
 func Reloaded(old, next *Config) (merged *Config, changed, restart []string, err error) {
+	const dropsEquivalents = true
+	return combine(old, next, dropsEquivalents)
+}
+
+// Followed is like Reloaded, for a result of old.Follow. Nobody reads a report of such a change, so changed may have keys whose new value has
+// the same effect. Finding those takes a build for each key.
+func Followed(old, next *Config) (merged *Config, changed, restart []string, err error) {
+	const dropsEquivalents = false
+	return combine(old, next, dropsEquivalents)
+}
+
+func combine(old, next *Config, dropsEquivalents bool) (merged *Config, changed, restart []string, err error) {
 	if err := next.newFaults(old); err != nil {
 		return nil, nil, nil, err
 	}
@@ -35,8 +47,7 @@ func Reloaded(old, next *Config) (merged *Config, changed, restart []string, err
 
 	// Do not report a key whose old and new values have the same effect, such as a domain with and without the final dot.
 	changed = slices.DeleteFunc(changed, func(key string) bool {
-		withOldValue := mergedBuilder.withValuesFrom(old, key)
-		return withOldValue.buildsSameAs(merged)
+		return dropsEquivalents && mergedBuilder.withValuesFrom(old, key).buildsSameAs(merged)
 	})
 	restart = slices.DeleteFunc(restart, func(key string) bool {
 		withNewValue := mergedBuilder.withValuesFrom(next, key)

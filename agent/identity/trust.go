@@ -52,6 +52,15 @@ type trustWatch struct {
 	pending []string
 	// differsSince is when the agent found that no server announces its fingerprint, or zero. It may have renewed at a server that lagged.
 	differsSince time.Time
+
+	ownInputs trustInputs
+	ownTrust  string // the result of own for ownInputs
+}
+
+// trustInputs changes when the agent has got other CAs or revocations.
+type trustInputs struct {
+	tls     tlsutil.Settings
+	revoked string
 }
 
 // own returns the agent's fingerprint. It is "" if the agent has other CAs than a renewal brings, so that only changes count.
@@ -60,8 +69,11 @@ func (w *trustWatch) own() string {
 	if !w.isMember || !hasClusterCAs(cfg) {
 		return ""
 	}
-	revoked, _ := cfg.Self.Revoked() // a renewal replaces a damaged file
-	return authority.Trust(w.k.cfg.TLS.Trust(), revoked)
+	if inputs := (trustInputs{w.k.cfg.TLS.RPC(), w.k.revoked.fingerprint()}); inputs != w.ownInputs {
+		revoked, _ := cfg.Self.Revoked() // a renewal replaces a damaged file
+		w.ownInputs, w.ownTrust = inputs, authority.Trust(w.k.cfg.TLS.Trust(), revoked)
+	}
+	return w.ownTrust
 }
 
 // check reports whether a renewal would bring another trust. A server compares with its own state, whose fingerprint it returns as the cause.

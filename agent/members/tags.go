@@ -111,6 +111,14 @@ func AdoptionKeyOf(hash [sha256.Size]byte) string {
 // compared their versions.
 var aclsOn = []string{"1", "2", "3"}
 
+// parseOptional parses a tag that most members lack. An error for each of those would be most of the work of ParseTags.
+func parseOptional[T any](text string, parse func(string) (T, error)) (value T) {
+	if text != "" {
+		value, _ = parse(text)
+	}
+	return value
+}
+
 // ParseTags reads the tags of a member. A missing or malformed tag leaves its field zero.
 func ParseTags(m map[string]string) Tags {
 	t := Tags{
@@ -122,16 +130,13 @@ func ParseTags(m map[string]string) Tags {
 		Backups: parseBackupEncryption(m[backupsTag]),
 	}
 	t.Encryption, _ = ParseEncryption(m[EncryptionTag])
-	t.CallsFrom, _ = netip.ParseAddr(m[callsFromTag])
-	t.AlsoFrom = m[alsoFromTag]
-	t.ReconnectTimeout, _ = time.ParseDuration(m["rc_tm"])
-	if timeout, err := time.ParseDuration(m[electionTag]); err == nil {
-		t.ElectionTimeout = max(timeout, 0)
-	}
-	t.Expect, _ = strconv.Atoi(m["expect"])
+	t.CallsFrom, t.AlsoFrom = parseOptional(m[callsFromTag], netip.ParseAddr), m[alsoFromTag]
+	t.ReconnectTimeout = parseOptional(m["rc_tm"], time.ParseDuration)
+	t.ElectionTimeout = max(parseOptional(m[electionTag], time.ParseDuration), 0)
+	t.Expect = parseOptional(m["expect"], strconv.Atoi)
 	t.Cluster = wire.ParseClusterIdentity(m[clusterTag])
 	t.Compared, t.FailingSink = m[comparedTag], m[failingSinkTag]
-	t.LogFormat, _ = strconv.Atoi(m[logFormatTag])
+	t.LogFormat = parseOptional(m[logFormatTag], strconv.Atoi)
 	if key := m[adoptionKeyTag]; len(key) == base64.RawURLEncoding.EncodedLen(adoptionKeyBytes) {
 		t.AdoptionKey = key
 	}
@@ -139,6 +144,9 @@ func ParseTags(m map[string]string) Tags {
 }
 
 func parsePort(s string) uint16 {
+	if s == "" { // see parseOptional
+		return 0
+	}
 	port, err := strconv.ParseUint(s, 10, 16)
 	if err != nil {
 		return 0

@@ -311,8 +311,8 @@ func (e *Enforcer) probeUnmanaged(ctx context.Context, plan *wire.SecurePlan) {
 	var probes errgroup.Group
 	probes.SetLimit(maxProbes)
 	for _, m := range members.Live(e.cfg.Members()) {
-		managed := members.ParseTags(m.Tags).Encryption.Known()
-		if managed || plan.Excepts(m.Name) || time.Since(e.term.probeOf(m.Name).at) < probeEvery {
+		announced, _ := members.ParseEncryption(m.Tags[members.EncryptionTag])
+		if isManaged := announced.Known(); isManaged || plan.Excepts(m.Name) || time.Since(e.term.probeOf(m.Name).at) < probeEvery {
 			continue
 		}
 		probes.Go(func() error {
