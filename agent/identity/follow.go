@@ -137,7 +137,7 @@ func (k *Keeper) takeStep(ctx context.Context, r *wire.SecurePlanReply) error {
 	case plan.Step != wire.SecurePlain && !self.Trusts(r.CA): // the agent has no certificate from this cluster
 		if plan.Lowering || plan.Settled {
 			// If the plan lowers the encryption, this agent has nothing from the cluster to undo. If the plan is settled, the agent
-			// needs a join token or a late adoption (see leftbehind.go).
+			// needs a join token or a late adoption (see adopt_late.go).
 			return nil
 		}
 		if err := k.adopt(ctx, r); err != nil {

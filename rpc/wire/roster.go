@@ -31,6 +31,12 @@ type RosterRow struct {
 	// such keys to the member.
 	HasOtherKeys bool `json:",omitempty"`
 
+	// InvitedKey is set only in an invitation: the row of a client agent that was down when "lictor secure" gave the others their certificates.
+	// It is the short fingerprint of the key that the agent has announced in gossip, and Key is InvitationKey(Node). HasLeft means that the agent
+	// had left gossip by itself, as for a restart.
+	InvitedKey string `json:",omitempty"`
+	HasLeft    bool   `json:",omitempty"`
+
 	// AwaySince is the age of the roster (see state.Store.RosterAge) at which the leader first missed the member, or 0.
 	AwaySince time.Duration `json:",omitempty"`
 	// Ended means that the member has stayed away for too long. The row only records that the machine has had the key of a CA.
@@ -120,6 +126,9 @@ type SignStatementReply struct {
 	Key       []byte // the public key of the server's certificate in DER; nil if it has none
 	Signature []byte
 }
+
+// InvitationKey returns the Key of the invitation for a node. No key has such an ID.
+func InvitationKey(node string) string { return "invited/" + Fold(node) }
 
 // MemberState is what a member says about itself when it asks for the plan.
 type MemberState struct {

@@ -13,6 +13,7 @@ package roster
 import (
 	"cmp"
 	"errors"
+	"net"
 	"slices"
 	"time"
 
@@ -26,7 +27,23 @@ func HasName(names []string, name string) bool {
 
 // IsMember reports whether the holder of the key of row may renew its certificate. row may be nil.
 func IsMember(row *wire.RosterRow, revocations []*wire.Revocation) bool {
-	return row != nil && !row.Ended && !IsRevoked(row, revocations)
+	return row != nil && !row.Ended && row.InvitedKey == "" && !IsRevoked(row, revocations)
+}
+
+// Invitation returns the row that lets a client agent get its first certificate for an announced key. Its join time is so early that every
+// revocation of the name applies to that certificate, even one that the issuing server has not applied yet.
+func Invitation(node, announcedKey string, addr net.IP, hasLeft bool) *wire.RosterRow {
+	return &wire.RosterRow{
+		Key: wire.InvitationKey(node), Node: node, CertName: node, IPs: []net.IP{addr}, Since: time.Unix(1, 0).UTC(),
+		InvitedKey: announcedKey, HasLeft: hasLeft,
+	}
+}
+
+// IsInvited reports whether row is an invitation that counts. None does if the cluster needs no certificates, or if the operator has named the
+// node in -except. row and plan may be nil.
+func IsInvited(row *wire.RosterRow, plan *wire.SecurePlan, revocations []*wire.Revocation) bool {
+	encrypts := plan.HasStep() && max(plan.Step, plan.Target) > wire.SecurePlain
+	return row != nil && row.InvitedKey != "" && encrypts && !plan.Excepts(row.Node) && !IsRevoked(row, revocations)
 }
 
 // IsRevoked reports whether a revocation applies to a row. A leader of an older release revokes by name and join time alone.
@@ -152,6 +169,9 @@ func Away(rows []*wire.RosterRow, isAlive func(name string) bool) map[string]boo
 // Age returns a row at an age of the roster. The row ends when its member has been away for longer than limit. It is then deleted, which
 // keep reports, unless an eviction must still learn from it that the machine has had the key of a CA.
 func Age(row wire.RosterRow, isAway bool, age, limit time.Duration) (_ wire.RosterRow, keep bool) {
+	if row.InvitedKey != "" { // anybody can be alive under its name
+		isAway, limit = true, wire.AdoptionPeriod
+	}
 	switch {
 	case !isAway:
 		row.AwaySince = 0

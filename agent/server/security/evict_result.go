@@ -17,6 +17,7 @@ import (
 // nameMembers adds the members that have joined during an eviction to its result, and those that have missed the new CA.
 func (e *Enforcer) nameMembers(goal *wire.Eviction) {
 	r, rows := &goal.Result, e.Certificates.MemberRows()
+	_, plan := e.cfg.State().SecurePlan(nil)
 	r.Admitted, r.ComeBack = nil, nil
 	away := e.Certificates.AwayKeys(rows)
 	for _, row := range rows {
@@ -28,6 +29,11 @@ func (e *Enforcer) nameMembers(goal *wire.Eviction) {
 				name += " (only an earlier key with this name: the member that runs has a newer one)"
 			}
 			r.ComeBack = append(r.ComeBack, name)
+		}
+	}
+	for row := range e.cfg.State().Invitations() {
+		if goal.HadCAKey && e.isInvited(row, plan) {
+			r.ComeBack = append(r.ComeBack, row.Node+" (it has had no certificate yet)")
 		}
 	}
 	slices.Sort(r.Admitted)
@@ -63,9 +69,11 @@ func (s *evictionStep) nameDependents(ctx context.Context, goal *wire.Eviction) 
 	if err != nil {
 		return err
 	}
+	outlook := s.Plan.Outlook()
 	for _, a := range s.withAwayAgents(agents) {
+		comesBack := hasRow[wire.Fold(a.Node)] || outlook.IsInvited(a.Node)
 		switch {
-		case !mustAsk(&a), a.IsAway() && hasRow[wire.Fold(a.Node)]:
+		case !mustAsk(&a), a.IsAway() && comesBack:
 		case a.IsAway():
 			r.Rejoin = append(r.Rejoin, a.Node+" (it is away, and the cluster has no record of its key)")
 		case accepts(&a) != "":

@@ -229,7 +229,7 @@ func acceptsOneOf(cas []string) func(*wire.EncryptionRow) string {
 }
 
 // closeStolenCAs waits until the servers refuse the stolen CAs. The thief could pose as a server until then, so it also removes what could
-// still give him a certificate: all join tokens, and the list of clients left behind (see leftbehind.go).
+// still give him a certificate: all join tokens.
 func (s *evictionStep) closeStolenCAs(ctx context.Context) error {
 	stolen := roster.ReplacedCAs(s.open)
 	// Only the operator can remove a CA from ca_file. Until then, the thief can fetch the key of the new CA too.
@@ -241,9 +241,6 @@ func (s *evictionStep) closeStolenCAs(ctx context.Context) error {
 	}
 	tokens, err := s.Certificates.RevokeTokens(ctx, func(*wire.JoinToken) bool { return true })
 	if err != nil {
-		return err
-	}
-	if err := s.Plan.DropLeftBehind(ctx, func(state.LeftClient) bool { return true }); err != nil {
 		return err
 	}
 	return s.record(ctx, s.open, "", func(goal *wire.Eviction) {

@@ -14,7 +14,6 @@ import (
 	"lictor/agent/encryption"
 	"lictor/agent/identity/roster"
 	"lictor/agent/members"
-	"lictor/agent/server/call"
 	"lictor/agent/server/state"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
@@ -39,6 +38,9 @@ func (e *Enforcer) Lead(ctx context.Context) {
 	e.Keys.Reset()
 	e.Plan.Reset()
 	e.term.begin()
+	for e.logFailure(ctx, e.inviteLeftBehind(ctx)) {
+		sleep.For(ctx, secureRetry)
+	}
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	tasks.Go(func() { e.leadEvictions(ctx) })
@@ -47,7 +49,7 @@ func (e *Enforcer) Lead(ctx context.Context) {
 	tasks.Go(func() { e.Certificates.AgeRows(ctx) })
 	tasks.Go(func() { e.forgetRevoked(ctx) })
 	tasks.Go(func() { e.replaceCAAfterTakeover(ctx) })
-	tasks.Go(func() { e.forgetLeftBehind(ctx) })
+	tasks.Go(func() { e.withdrawInvitations(ctx) })
 	e.requestConfirmations(ctx)
 	var lastPoll time.Time // when the other datacenters were last polled
 	for ctx.Err() == nil {
@@ -98,7 +100,7 @@ func (e *Enforcer) Lead(ctx context.Context) {
 		case agentsReady && len(e.blockingDatacenters(plan)) > 0:
 			wait = e.Plan.PauseBetweenPasses(remotePoll)
 		case agentsReady:
-			e.logFailure(ctx, e.takeStep(ctx, plan, progress.leftBehind))
+			e.logFailure(ctx, e.takeStep(ctx, plan, progress.invitations))
 		case plan.Step == wire.SecureServers: // the servers may be waiting for an issuer that is gone
 			e.logFailure(ctx, e.replaceIssuer(ctx, plan))
 		}
@@ -135,20 +137,11 @@ func (e *Enforcer) logFailure(ctx context.Context, err error) (shouldRetry bool)
 	return true
 }
 
-// takeStep writes the next step into the plan, or marks the plan as settled. First it records the client agents that are left behind:
-// they are down, and may get their certificate later (see leftbehind.go). At the step SecureServers, this server becomes the issuer of
-// the servers' certificates, so it first needs the private key of the CA.
-func (e *Enforcer) takeStep(ctx context.Context, plan *wire.SecurePlan, leftBehind []state.LeftClient) error {
-	if err := e.Plan.LeaveBehind(ctx, leftBehind); err != nil {
+// takeStep writes the invitations, and then the next step, or marks the plan as settled. At the step SecureServers, this server becomes the
+// issuer of the servers' certificates, so it first needs the private key of the CA.
+func (e *Enforcer) takeStep(ctx context.Context, plan *wire.SecurePlan, invitations []*wire.RosterRow) error {
+	if err := e.invite(ctx, invitations); err != nil {
 		return err
-	}
-	if len(leftBehind) > 0 {
-		var names []string
-		for _, c := range leftBehind {
-			names = append(names, call.Printable(c.Node))
-		}
-		e.log.Info("the cluster goes on without client agents that are down; each gets its certificate when it is back",
-			"nodes", listOf(names), "until", leftBehind[0].Until.Format(time.RFC3339))
 	}
 	nextStep := plan.Step.Towards(plan.Target)
 	if nextStep == wire.SecurePlain && plan.Lowering { // the gossip key goes away. The CA stays, so the eviction of a server stays too
@@ -225,14 +218,13 @@ func (e *Enforcer) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) err
 // stepProgress is the progress of this datacenter's agents with a step.
 type stepProgress struct {
 	wire.SecureProgress
-	leftBehind []state.LeftClient // client agents that are down, and that takeStep must add to the list of clients left behind
+	invitations []*wire.RosterRow // for client agents that are down: see invite.go
 }
 
 // stepProgress counts the agents that must take the plan's step, and the agents that have taken it. It lists the agents for
 // which the cluster waits, because they have not taken the step or are not ready for the next step.
 func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
 	outlook := e.Plan.Outlook()
-	room := e.roomToLeaveBehind(plan, outlook)
 	evicted := e.evictedNames()
 	for _, m := range e.Plan.Members() {
 		member := members.Parse(m)
@@ -249,16 +241,17 @@ func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
 		p.Agents++
 		facts := encryption.StepFacts{Member: member, Confirmed: e.term.confirmed.Of(m.Name), Gossip: e.term.probeOf(m.Name).gossip}
 		// The cluster need not wait for a member that is down if the member can follow later: it has a certificate from the cluster,
-		// or it is left behind and can still get one.
+		// or it is invited and can still get one.
 		switch {
 		case member.Alive():
 		case outlook.IsCertified(&member), outlook.CanBeAdopted(&member):
 			facts.FollowsLater = true
-		case len(p.leftBehind) < room && e.canLeaveBehind(plan, outlook, &member):
-			facts.FollowsLater = true
-			p.leftBehind = append(p.leftBehind, leftClient(&member))
+		case plan.Step == wire.SecureStrict:
+			facts.FollowsLater = outlook.PlanImpliesCertificate(&member)
 		default:
-			facts.FollowsLater = plan.Step == wire.SecureStrict && outlook.PlanImpliesCertificate(&member)
+			if row := e.invitationFor(plan, outlook, &member); row != nil {
+				facts.FollowsLater, p.invitations = true, append(p.invitations, row)
+			}
 		}
 		tookStep, why := encryption.JudgeStep(plan, facts)
 		if tookStep {

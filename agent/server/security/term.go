@@ -63,7 +63,7 @@ func (t *term) probeOf(node string) probe {
 //   - While the encryption is lowered, that applies to every such member.
 //   - While the encryption is raised, it applies if the member has no certificate from the cluster, and no operator has removed it.
 //
-// A client with an adoption key (see leftbehind.go) counts as removed if it went from failed to left, which only an operator causes.
+// A client with an adoption key (see invite.go) counts as removed if it went from failed to left, which only an operator causes.
 func (t *term) trackMember(m *members.Member, lowering bool) (mustTakeSteps bool) {
 	if m.Status == serf.StatusAlive || m.Status == serf.StatusFailed {
 		t.lastStatus.Store(m.Name, m.Status)

@@ -2,7 +2,6 @@ package state
 
 import (
 	"encoding/json"
-	"net/netip"
 	"time"
 
 	"lictor/rpc/wire"
@@ -21,7 +20,6 @@ const (
 	IdentityKey = LictorPrefix + "cluster/identity" // see Store.Identity
 	RestoredKey = LictorPrefix + "backups/restored" // see WasRestored
 
-	LeftBehindKey = LictorPrefix + "left-behind/clients" // see LeftClient
 )
 
 // readNote decodes the note in k. The result is empty if k is nil or cannot be read: the next note then replaces it.
@@ -56,28 +54,6 @@ func (l Lost) Change() MetadataChange {
 		return MetadataChange{Key: LostKey}
 	}
 	return noteChange(LostKey, l)
-}
-
-// LeftClient is a client agent that was left behind: it was down when "lictor secure" continued without it. It may have no certificate.
-type LeftClient struct {
-	Node    string
-	Key     string     // fingerprint of the only public key for which it gets a certificate: see members.AdoptionKeyOf
-	Addr    netip.Addr // its last address in gossip
-	Until   time.Time  // after this time, the agent needs a join token
-	HasLeft bool       `json:",omitempty"` // it left gossip gracefully, as during a restart
-}
-
-// LeftBehind returns the client agents that were down when "lictor secure" continued. The caller may modify the result.
-func (s *Store) LeftBehind(ws WatchSet) []LeftClient {
-	return readNote[[]LeftClient](metadata(s.read(ws), ws, LeftBehindKey))
-}
-
-// LeftBehindChange returns the change that stores a list of client agents.
-func LeftBehindChange(list []LeftClient) MetadataChange {
-	if len(list) == 0 {
-		return MetadataChange{Key: LeftBehindKey}
-	}
-	return noteChange(LeftBehindKey, list)
 }
 
 // Backups is the leader's note about backups, from which the next leader continues.

@@ -51,15 +51,22 @@ func rowIn(note *ConsulObject) *wire.RosterRow {
 }
 
 // RosterRows returns all rows, ordered by key ID. It decodes each row that the caller asks for.
-func (s *Store) RosterRows() iter.Seq[*wire.RosterRow] {
+func (s *Store) RosterRows() iter.Seq[*wire.RosterRow] { return s.rowsBelow(rowPrefix) }
+
+// Invitations returns those rows that are invitations.
+func (s *Store) Invitations() iter.Seq[*wire.RosterRow] {
+	return s.rowsBelow(rowPrefix + wire.InvitationKey(""))
+}
+
+func (s *Store) rowsBelow(prefix string) iter.Seq[*wire.RosterRow] {
 	return func(yield func(*wire.RosterRow) bool) {
-		it, err := s.read(nil).LowerBound(string(tableConsul), byID, string(KindMetadata), rowPrefix)
+		it, err := s.read(nil).LowerBound(string(tableConsul), byID, string(KindMetadata), prefix)
 		if err != nil {
 			panic(fmt.Sprintf("state: read the roster: %v", err))
 		}
 		for raw := it.Next(); raw != nil; raw = it.Next() {
 			note := raw.(*ConsulObject)
-			if !strings.HasPrefix(note.MetadataKey(), rowPrefix) {
+			if !strings.HasPrefix(note.MetadataKey(), prefix) {
 				return
 			}
 			if row := rowIn(note); row != nil && !yield(row) {

@@ -7,8 +7,8 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/identity/roster"
 	"lictor/agent/members"
-	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -17,8 +17,6 @@ import (
 // and the gossip keys that they miss. Every cluster-wide change must use these functions instead of the member list of gossip. That list
 // is not enough: seconds after a server has failed, autopilot marks it as left, and later gossip forgets it, although the server may
 // still come back.
-//
-// A client agent is "left behind" if it was down when "lictor secure" continued without it. That is not gossip's status "left".
 
 // Members returns the members of this datacenter. The list includes each lost server as a failed member. A lost server is one that is
 // gone without having left: see state.Lost.
@@ -64,35 +62,36 @@ func (k *Keeper) HasConfirmedCertificate(node string) bool {
 // Outlook predicts how agents that are down can get back into the cluster. Gossip tags alone cannot tell: in a large pool, a
 // client agent announces its certificate only hours after it got it. Use an Outlook for one pass over the members.
 type Outlook struct {
-	k          *Keeper
-	plan       *wire.SecurePlan            // may be nil
-	leftBehind map[string]state.LeftClient // clients that may get their first certificate later (see leftbehind.go), by name in lower case
-	poolSize   int
+	k        *Keeper
+	plan     *wire.SecurePlan           // may be nil
+	invited  map[string]*wire.RosterRow // the invitations that count, by name in lower case
+	poolSize int
 }
 
 // Outlook returns an Outlook for the current state.
 func (k *Keeper) Outlook() *Outlook {
 	_, plan := k.cfg.State().SecurePlan(nil)
-	return &Outlook{k: k, plan: plan, leftBehind: k.LeftBehind(), poolSize: k.PoolSize()}
+	_, revocations := k.cfg.State().Revocations(nil)
+	o := &Outlook{k: k, plan: plan, invited: map[string]*wire.RosterRow{}, poolSize: k.PoolSize()}
+	for row := range k.cfg.State().Invitations() {
+		if roster.IsInvited(row, plan, revocations) {
+			o.invited[wire.Fold(row.Node)] = row
+		}
+	}
+	return o
 }
 
 // PoolSize returns the number of members in any status, as members.TagsMayLag needs it.
 func (k *Keeper) PoolSize() int { return members.PoolSize(k.cfg.Lookup) }
 
-// NumLeftBehind returns how many client agents are in the list of clients left behind.
-func (o *Outlook) NumLeftBehind() int { return len(o.leftBehind) }
+// IsInvited reports whether a client agent with this name has an invitation: see wire.RosterRow.
+func (o *Outlook) IsInvited(node string) bool { return o.invited[wire.Fold(node)] != nil }
 
-// IsLeftBehind reports whether the list of clients left behind has a client agent with this name.
-func (o *Outlook) IsLeftBehind(node string) bool {
-	_, found := o.leftBehind[wire.Fold(node)]
-	return found
-}
-
-// CanBeAdopted reports whether a member can get its first certificate without a join token: it is a client agent that was left behind,
+// CanBeAdopted reports whether a member can get its first certificate without a join token: it is a client agent that was invited,
 // and still announces the fingerprint of the public key that was recorded then.
 func (o *Outlook) CanBeAdopted(m *members.Member) bool {
-	entry, found := o.leftBehind[wire.Fold(m.Name)]
-	return found && entry.Key == m.AdoptionKey && m.Role == members.RoleClient
+	row := o.invited[wire.Fold(m.Name)]
+	return row != nil && row.InvitedKey == m.AdoptionKey && m.Role == members.RoleClient
 }
 
 // IsCertified reports whether a member has said that it has a certificate from the cluster. With that certificate, the member
@@ -103,11 +102,11 @@ func (o *Outlook) IsCertified(m *members.Member) bool {
 
 // PlanImpliesCertificate reports whether the plan implies that a member has a certificate from the cluster, although the member's
 // outdated tag shows no certificate. That is so if the cluster has passed the step at which clients get certificates, and the
-// member is neither excepted nor left behind.
+// member is neither excepted nor invited.
 func (o *Outlook) PlanImpliesCertificate(m *members.Member) bool {
 	tagIsOld := members.TagsMayLag(m.Role, o.poolSize) && m.AdoptionKey != "" && m.Encryption.Role == ""
 	allHaveCertificates := o.plan.HasStep() && o.plan.Step >= wire.SecureSending
-	return tagIsOld && allHaveCertificates && !o.plan.Excepts(m.Name) && !o.IsLeftBehind(m.Name)
+	return tagIsOld && allHaveCertificates && !o.plan.Excepts(m.Name) && !o.IsInvited(m.Name)
 }
 
 // CanFetchMissedKey reports whether a member uses a certificate from the cluster, and so can fetch a gossip key that it has missed.
@@ -135,11 +134,11 @@ func keepsOwnCertificate(m *members.Member) bool {
 	return hasRole && !m.Encryption.Issued
 }
 
-// Away returns the agents of this datacenter that are away, sorted by name. The list includes a client agent that was left
-// behind even if the client has left gossip, or if this server does not know the client after a restart.
+// Away returns the agents of this datacenter that are away, sorted by name. The list includes a client agent that was
+// invited even if the client has left gossip, or if this server does not know the client after a restart.
 func (k *Keeper) Away() (away []wire.AwayAgent) {
 	outlook := k.Outlook()
-	unlisted := maps.Clone(outlook.leftBehind) // after the loop: the clients left behind that gossip does not know, or shows as left
+	unlisted := maps.Clone(outlook.invited) // after the loop: the invited clients that gossip does not know, or shows as left
 	for _, m := range k.Members() {
 		if len(unlisted) > 0 && m.Status != serf.StatusLeft {
 			delete(unlisted, wire.Fold(m.Name))

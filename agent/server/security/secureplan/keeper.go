@@ -28,8 +28,6 @@ type Config struct {
 	// Remote returns the pools that have servers of other datacenters.
 	Remote func() []*gossip.Pool
 	Access *access.Control
-	// MayWriteNotes reports whether the Raft log can store entries that only Lictor knows: see fsm.FSM.MayWriteNotes.
-	MayWriteNotes func() bool
 	Memory
 }
 
@@ -44,7 +42,7 @@ type Keeper struct {
 	cfg     Config
 	log     hclog.Logger
 	calls   *call.Methods
-	writing sync.Mutex // held while the plan or the list of clients that get their first certificate later (leftbehind.go) is changed
+	writing sync.Mutex // held while the plan is changed
 
 	seen       knownDatacenters
 	saveFailed bool // the last SaveDatacenters has failed; only SaveDatacenters uses the field

@@ -1,12 +1,14 @@
 package security_test
 
 import (
+	"fmt"
+	"net"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/security/certificates"
@@ -39,15 +41,19 @@ func failedInPlaintext(m serf.Member, key string) serf.Member {
 // lead runs the leader's duties until the test ends.
 func (a *authorityCluster) lead() { background(a.t, a.leader.Security.Lead) }
 
-func (a *authorityCluster) leftBehind() []state.LeftClient {
-	return a.leader.Raft.FSM.State().LeftBehind(nil)
+func (a *authorityCluster) invitations() []*wire.RosterRow {
+	return slices.Collect(a.leader.Raft.FSM.State().Invitations())
 }
 
-func (a *authorityCluster) noteLeftBehind(clients ...state.LeftClient) {
+func (a *authorityCluster) writeNote(change state.MetadataChange) {
 	a.t.Helper()
-	if _, err := a.leader.Raft.ApplyEntry(a.t.Context(), fsm.MetadataEntry(state.LeftBehindChange(clients))); err != nil {
+	if _, err := a.leader.Raft.ApplyEntry(a.t.Context(), fsm.MetadataEntry(change)); err != nil {
 		a.t.Fatal(err)
 	}
+}
+
+func invitation(node, key string) *wire.RosterRow {
+	return roster.Invitation(node, key, net.IPv4(10, 0, 0, 3), false)
 }
 
 func (a *authorityCluster) revoke(node string) {
@@ -56,7 +62,7 @@ func (a *authorityCluster) revoke(node string) {
 }
 
 // The steps go on without a client that is down only if a live one could get a certificate, too.
-func TestWhoIsLeftBehind(t *testing.T) {
+func TestWhoIsInvited(t *testing.T) {
 	t.Parallel()
 	key := newNewcomer(t).adoptionKey(t)
 	client := failedInPlaintext(servertest.Client("absentee", "10.0.0.3"), key)
@@ -100,7 +106,7 @@ func TestWhoIsLeftBehind(t *testing.T) {
 			}
 			a.lead()
 			expect.Eventually(t, "the step is done", func() bool { return a.plan().Settled })
-			if list := a.leftBehind(); len(list) != 1 || list[0].Node != "absentee" || list[0].Key != key {
+			if list := a.invitations(); len(list) != 1 || list[0].Node != "absentee" || list[0].InvitedKey != key {
 				t.Errorf("the leader has noted %+v", list)
 			}
 		})
@@ -115,7 +121,6 @@ func TestWhoIsAdoptedLate(t *testing.T) {
 		name        string
 		server      bool
 		key, prover newcomer
-		note        state.LeftClient
 		plan        wire.SecurePlan
 		revoked     bool
 	}
@@ -125,7 +130,6 @@ func TestWhoIsAdoptedLate(t *testing.T) {
 		"a copy of the request":     func(r *request) { r.prover = thief },
 		"another name":              func(r *request) { r.name = "alive" },
 		"as a server":               func(r *request) { r.server = true },
-		"too late":                  func(r *request) { r.note.Until = time.Now().Add(-time.Second) },
 		"revoked":                   func(r *request) { r.revoked = true },
 		"left out by an operator":   func(r *request) { r.plan.Except = []string{"web"} },
 		"the cluster has gone back": func(r *request) { r.plan.Step, r.plan.Target = wire.SecurePlain, wire.SecurePlain },
@@ -134,7 +138,6 @@ func TestWhoIsAdoptedLate(t *testing.T) {
 			t.Parallel()
 			r := request{
 				name: "WEB", key: agent, prover: agent,
-				note: state.LeftClient{Node: "web", Key: agent.adoptionKey(t), Until: time.Now().Add(time.Hour)},
 				plan: wire.SecurePlan{Step: wire.SecureStrict, Target: wire.SecureStrict, Settled: true},
 			}
 			if change != nil {
@@ -142,7 +145,7 @@ func TestWhoIsAdoptedLate(t *testing.T) {
 			}
 			a := startAuthority(t, openPool(t, gossip.LAN), nil)
 			a.decide(r.plan)
-			a.noteLeftBehind(r.note)
+			a.writeNote(state.RowChange(invitation("web", agent.adoptionKey(t))))
 			if r.revoked {
 				a.revoke("web")
 			}
@@ -170,38 +173,39 @@ func TestWhoIsAdoptedLate(t *testing.T) {
 	}
 }
 
-// The leader drops each note that is of no use any more, and keeps the others.
-func TestNotesAboutClientsEnd(t *testing.T) {
+// The leader drops each invitation that is of no use any more, and keeps the others.
+func TestInvitationsEnd(t *testing.T) {
 	t.Parallel()
 	key := newNewcomer(t).adoptionKey(t)
 	var pool []serf.Member
-	var notes []state.LeftClient
-	for name, change := range map[string]func(*serf.Member, *state.LeftClient){
-		"kept":          func(*serf.Member, *state.LeftClient) {},
-		"kept-restarts": func(m *serf.Member, c *state.LeftClient) { m.Status, c.HasLeft = serf.StatusLeft, true },
-		"kept-unknown":  func(m *serf.Member, _ *state.LeftClient) { m.Name = "another" }, // the leader has restarted
-		"expired":       func(_ *serf.Member, c *state.LeftClient) { c.Until = time.Now().Add(-time.Second) },
-		"forced-out":    func(m *serf.Member, _ *state.LeftClient) { m.Status = serf.StatusLeft },
-		"revoked":       func(*serf.Member, *state.LeftClient) {},
-		"back": func(m *serf.Member, _ *state.LeftClient) {
+	var notes []*wire.RosterRow
+	for name, change := range map[string]func(*serf.Member, *wire.RosterRow){
+		"kept":          func(*serf.Member, *wire.RosterRow) {},
+		"kept-restarts": func(m *serf.Member, c *wire.RosterRow) { m.Status, c.HasLeft = serf.StatusLeft, true },
+		"kept-unknown":  func(m *serf.Member, _ *wire.RosterRow) { m.Name = "another" }, // the leader has restarted
+		"forced-out":    func(m *serf.Member, _ *wire.RosterRow) { m.Status = serf.StatusLeft },
+		"revoked":       func(*serf.Member, *wire.RosterRow) {},
+		"back": func(m *serf.Member, _ *wire.RosterRow) {
 			m.Tags[members.EncryptionTag] = members.Encryption{
 				Gossip: tlsutil.Strict, Key: gossip.Fingerprint(keyA), RPC: tlsutil.Strict, Role: "client", NotAfter: 30000, Issued: true,
 			}.String()
 		},
 	} {
 		m := failedInPlaintext(servertest.Client(name, "10.0.0.3"), key)
-		note := state.LeftClient{Node: name, Key: key, Until: time.Now().Add(time.Hour)}
-		change(&m, &note)
+		note := invitation(name, key)
+		change(&m, note)
 		pool, notes = append(pool, m), append(notes, note)
 	}
 	a := startAuthority(t, openPool(t, gossip.LAN), nil, pool...)
 	a.decide(wire.SecurePlan{Step: wire.SecureStrict, Target: wire.SecureStrict, Settled: true})
-	a.noteLeftBehind(notes...)
+	for _, note := range notes {
+		a.writeNote(state.RowChange(note))
+	}
 	a.revoke("revoked")
 	a.lead()
-	expect.Eventually(t, "the leader drops notes", func() bool { return len(a.leftBehind()) < len(notes) })
+	expect.Eventually(t, "the leader drops notes", func() bool { return len(a.invitations()) <= 3 })
 	var kept []string
-	for _, c := range a.leftBehind() {
+	for _, c := range a.invitations() {
 		kept = append(kept, c.Node)
 	}
 	slices.Sort(kept)
@@ -210,15 +214,34 @@ func TestNotesAboutClientsEnd(t *testing.T) {
 	}
 }
 
-// The thief of a server could have noted a key of his own.
-func TestEvictionOfAServerEndsAllNotes(t *testing.T) {
+// An invited client outlasts the eviction of a server, like each member that is off. The thief could have written its row, so it is named.
+func TestEvictionOfAServerNamesInvitedClients(t *testing.T) {
 	t.Parallel()
-	c := startWithAbsentee(t, absentee{}, withGossip(t))
-	c.noteLeftBehind(state.LeftClient{Node: "invented", Key: newNewcomer(t).adoptionKey(t), Until: time.Now().Add(time.Hour)})
-	if _, err := c.evict(t.Context(), "s2", false); err != nil {
+	c, agent := startWithAbsentee(t, absentee{}, withGossip(t)), newNewcomer(t)
+	c.decide(wire.SecurePlan{Step: wire.SecureStrict, Target: wire.SecureStrict, Settled: true})
+	c.writeNote(state.RowChange(invitation("web", agent.adoptionKey(t))))
+	reply, err := c.evict(t.Context(), "s2", false)
+	if err != nil {
 		t.Fatal(err)
 	}
-	if list := c.leftBehind(); len(list) > 0 {
-		t.Errorf("the leader keeps %+v", list)
+	if len(c.invitations()) != 1 || !slices.Contains(reply.ComeBack, "web (it has had no certificate yet)") || len(reply.Rejoin) > 0 {
+		t.Errorf("the leader keeps %+v, and says %+v", c.invitations(), reply)
+	}
+}
+
+// The note is as commit 74cbb9f8 writes it.
+func TestClientsThatAnOlderLeaderHasLeftBehind(t *testing.T) {
+	t.Parallel()
+	a, agent := startAuthority(t, openPool(t, gossip.LAN), nil), newNewcomer(t)
+	a.decide(wire.SecurePlan{Step: wire.SecureStrict, Target: wire.SecureStrict, Settled: true})
+	a.writeNote(state.MetadataChange{Key: "lictor/left-behind/clients", Value: fmt.Appendf(nil,
+		`[{"Node":"web","Key":%[1]q,"Addr":"10.0.0.3","Until":"2999-01-01T00:00:00Z","HasLeft":true},`+
+			`{"Node":"expired","Key":%[1]q,"Addr":"","Until":"2020-01-01T00:00:00Z"}]`, agent.adoptionKey(t))})
+	a.lead()
+	expect.Eventually(t, "the list is gone", func() bool { return len(a.leader.Raft.FSM.State().LeftBehind()) == 0 })
+	for node, isAdopted := range map[string]bool{"web": true, "expired": false} {
+		if _, err := a.adopt(a.leader, "127.0.0.2", node, false, agent, agent); (err == nil) != isAdopted {
+			t.Errorf("%s: %v", node, err)
+		}
 	}
 }

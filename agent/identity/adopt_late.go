@@ -17,7 +17,7 @@ import (
 
 // This file handles a client agent that is "left behind": it was down while its cluster began to encrypt, so it has no certificate.
 // Every client agent without a certificate keeps a private key, the adoption key, and announces its fingerprint in gossip. The
-// leader records the fingerprints of agents that are down. When such an agent is back, it proves that it has the key, and gets its
+// leader invites the keys of agents that are down into the roster. When such an agent is back, it proves that it has the key, and gets its
 // certificate.
 
 // hasCertificate reports whether the cluster has issued a certificate to the agent. The agent may still use a certificate from its
