@@ -290,7 +290,7 @@ func TestMemberPrefersItsCertificateToAutoEncrypt(t *testing.T) {
 	t.Parallel()
 	c := startWithAutoEncrypt(t, nil)
 	member := *c.cfg.Load()
-	member.Member.File, member.TLS.InternalRPC.CertFile = "member.json", c.identitySettings().Self.CertFile()
+	member.Member.File, member.TLS.InternalRPC.CertFile = "member.json", identitySettings(c.cfg.Load()).Self.CertFile()
 	if rpc := c.tlsConfig(&member).InternalRPC; rpc.CertPEM != nil || len(rpc.MoreCAs) == 0 {
 		t.Error("a member must present its own certificate, and keep the CAs that the servers have sent")
 	}

@@ -50,7 +50,7 @@ var (
 	ProblemKeptOut     = problemKind("kept-out", "The leader has not added a server to the cluster.")
 	ProblemBehind      = problemKind("behind", "A server does not keep up with the leader.")
 	ProblemDataDiffers = problemKind("data-differs", "Servers have different data.")
-	ProblemEviction    = problemKind("eviction", "The eviction of a machine is not finished.")
+	ProblemEviction    = problemKind("eviction", "An eviction is not finished, or has left a way in.")
 )
 
 // Problems is a list of problems.

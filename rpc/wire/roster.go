@@ -154,6 +154,11 @@ type Eviction struct {
 	NewKey     string // the fingerprint of the gossip key that the leader has made
 	KeyChanged bool   // the agents use only NewKey
 
+	// LeftOpen means that the eviction has finished with a way in that only an operator can close. SharedTokens are the accessor IDs of the
+	// agent tokens among those.
+	LeftOpen     bool     `json:",omitempty"`
+	SharedTokens []string `json:",omitempty"`
+
 	// RosterIndex and TokensIndex are the Raft indexes up to which rows and join tokens existed when the eviction began.
 	RosterIndex, TokensIndex uint64
 	Result                   EvictReply

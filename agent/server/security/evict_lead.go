@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -181,39 +180,4 @@ func (e *Enforcer) giveUpEvictions(ctx context.Context, isMeant func(wire.Evicti
 		}
 		return kept, e.calls.WriteNotes(ctx, deletions...)
 	})
-}
-
-// whatRemains says how far an open eviction is.
-func whatRemains(goal *wire.Eviction) string {
-	revoked := "the certificates of " + goal.Node + " are revoked, but "
-	switch {
-	case !goal.Revoked:
-		return goal.Node + " is not shut out yet"
-	case goal.HadCAKey && !goal.CAReplaced:
-		return revoked + "the cluster still has the CA whose key the machine knows"
-	case !goal.KeyChanged:
-		return revoked + "the gossip key was not changed"
-	}
-	return revoked + "not all agents have followed yet"
-}
-
-// Problems returns the open evictions as one problem, if this server is the leader.
-func (e *Enforcer) Problems() wire.Problems {
-	open := e.cfg.State().Evictions(nil)
-	if len(open) == 0 || !e.cfg.Consensus.IsLeader() {
-		return nil
-	}
-	p := wire.Problem{
-		Kind:   wire.ProblemEviction,
-		Advice: "The leader goes on by itself. To see what it waits for: lictor evict " + wire.ShellArgument(open[0].Node),
-	}
-	var remains []string
-	for _, goal := range open {
-		p.Others, remains = append(p.Others, goal.Node), append(remains, whatRemains(&goal))
-	}
-	p.Text = "An eviction is not finished: " + strings.Join(remains, "; ") + "."
-	if trouble := e.evictions.troubleSince(0, open[0]); trouble != nil {
-		p.Detail = trouble.Error()
-	}
-	return wire.Problems{p}
 }

@@ -323,3 +323,23 @@ func TestEvictionThatCannotEnd(t *testing.T) {
 		}
 	}
 }
+
+// lictor health shows a way in that an eviction has left, until it is closed. A later token is none of the machine's.
+func TestHealthShowsWhatAnEvictionLeaves(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	c.admit("web")
+	unused := c.token(wire.CreateJoinTokenRequest{Uses: 1})
+	c.runAgents()
+	_, err := c.evict(t.Context(), "web", false)
+	must(t, err)
+	if problems := c.leader.Security.Problems(); len(problems) != 1 || !strings.Contains(problems[0].Detail, unused.ID) {
+		t.Errorf("with an unused token, the problems are %+v", problems)
+	}
+	_, err = c.leader.Security.Certificates.RevokeTokens(t.Context(), func(token *wire.JoinToken) bool { return token.ID == unused.ID })
+	must(t, err)
+	c.token(wire.CreateJoinTokenRequest{Uses: 1})
+	if problems := c.leader.Security.Problems(); len(problems) > 0 {
+		t.Errorf("in the end: %+v", problems)
+	}
+}

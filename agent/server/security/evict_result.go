@@ -96,11 +96,50 @@ func (e *Enforcer) resultOf(goal *wire.Eviction) wire.EvictReply {
 		wayIn("A certificate with another name, if its agent was renamed or copied. The cluster has no record of its key, as for agents of " +
 			"older releases. Evict the name with which it has joined, too")
 	}
-	if roster.Overlap(e.Certificates.CAs(), goal.StolenCAs) {
-		wayIn("The key of the new CA, which the servers have handed out while their ca_file had the old one. Remove that, and evict it again")
-	}
 	if roster.HasName(r.Admitted, goal.Node) {
 		wayIn("The certificate of an agent that has joined with its name during the eviction. If you have not let it in, evict it again")
+	}
+	r.WaysIn = append(r.WaysIn, e.openWaysIn(goal, e.sharedTokens(goal))...)
+	return r
+}
+
+// sharedTokens returns the accessor IDs of the agent tokens that a client may have had, and that other nodes can use too.
+func (e *Enforcer) sharedTokens(goal *wire.Eviction) (accessors []string) {
+	if goal.Result.Server { // it knows all tokens
+		return nil
+	}
+	for _, name := range goal.Names {
+		accessors = append(accessors, e.cfg.Access.SharedNodeTokens(name)...)
+	}
+	return slices.Compact(slices.Sorted(slices.Values(accessors)))
+}
+
+// noteWhatIsOpen records in an eviction that is about to finish what lictor health must watch.
+func (e *Enforcer) noteWhatIsOpen(goal *wire.Eviction) {
+	goal.SharedTokens = e.sharedTokens(goal)
+	goal.LeftOpen = goal.Result.Known && len(e.stillOpen(goal)) > 0
+}
+
+// stillOpen returns those ways in of a finished eviction that are not closed yet. Later agent tokens do not count.
+func (e *Enforcer) stillOpen(goal *wire.Eviction) []string {
+	var shared []string
+	if len(goal.SharedTokens) > 0 { // saves a pass over all tokens
+		shared = slices.DeleteFunc(e.sharedTokens(goal), func(accessor string) bool { return !slices.Contains(goal.SharedTokens, accessor) })
+	}
+	ways := e.openWaysIn(goal, shared)
+	// Only a repeated eviction asks the agents again, and that would shut out a new member with this name.
+	if len(goal.Result.OldCAs) > 0 && e.wasEvictedSinceJoin(goal.Node) {
+		ways = append(ways, fmt.Sprintf("The old CA, which still counted at %s. To look again: lictor evict %s",
+			listOf(goal.Result.OldCAs), wire.ShellArgument(goal.Node)))
+	}
+	return ways
+}
+
+// openWaysIn returns the ways into the cluster whose end the leader can see.
+func (e *Enforcer) openWaysIn(goal *wire.Eviction, sharedTokens []string) (ways []string) {
+	wayIn := func(format string, args ...any) { ways = append(ways, fmt.Sprintf(format, args...)) }
+	if roster.Overlap(e.Certificates.CAs(), goal.StolenCAs) {
+		wayIn("The key of the new CA, which the servers have handed out while their ca_file had the old one. Remove that, and evict it again")
 	}
 	for _, t := range e.Certificates.OpenTokens() {
 		if len(t.UsedBy) < t.Uses && t.CreateIndex <= goal.TokensIndex {
@@ -110,17 +149,12 @@ func (e *Enforcer) resultOf(goal *wire.Eviction) wire.EvictReply {
 	if e.cfg.AutoConfig != nil && !e.cfg.AutoConfig.BindsNode() {
 		wayIn("An intro token of auto_config, which works for any name: add a rule with ${node} to claim_assertions on all servers")
 	}
-	var shared []string
-	for _, name := range goal.Names {
-		shared = append(shared, e.cfg.Access.SharedNodeTokens(name)...)
-	}
-	if len(shared) > 0 && !r.KnowsAll {
-		wayIn("An agent token that other nodes can use too: %s. Give those a new one, then run lictor acl token delete",
-			listOf(slices.Compact(slices.Sorted(slices.Values(shared)))))
+	if len(sharedTokens) > 0 {
+		wayIn("An agent token that other nodes can use too: %s. Give those a new one, then run lictor acl token delete", listOf(sharedTokens))
 	}
 	if _, plan := e.cfg.State().SecurePlan(nil); plan != nil {
 		for _, dc := range plan.Datacenters {
-			if isForgotten := !slices.Contains(e.Plan.Datacenters(), dc.Name); isForgotten && r.Server {
+			if isForgotten := !slices.Contains(e.Plan.Datacenters(), dc.Name); isForgotten && goal.Result.Server {
 				wayIn("The old CA, which datacenter %s trusts until it is back. If it is gone for good: lictor secure -except=%[1]s", dc.Name)
 			}
 			if roster.Overlap(roster.Fingerprints(dc.CAs), goal.StolenCAs) {
@@ -128,5 +162,5 @@ func (e *Enforcer) resultOf(goal *wire.Eviction) wire.EvictReply {
 			}
 		}
 	}
-	return r
+	return ways
 }

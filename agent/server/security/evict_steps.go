@@ -328,6 +328,7 @@ func (s *evictionStep) finish(ctx context.Context) (pending error) {
 
 // close replaces an open eviction by its finished form, and deletes the rows of the machine.
 func (s *evictionStep) close(ctx context.Context, goal wire.Eviction, done *wire.Eviction) error {
+	s.noteWhatIsOpen(done)
 	var announcing sync.WaitGroup
 	defer announcing.Wait()
 	for _, name := range goal.Names {

@@ -219,12 +219,12 @@ func TestEvictionOfAServerNamesInvitedClients(t *testing.T) {
 	t.Parallel()
 	c, agent := startWithAbsentee(t, absentee{}, withGossip(t)), newNewcomer(t)
 	c.decide(wire.SecurePlan{Step: wire.SecureStrict, Target: wire.SecureStrict, Settled: true})
-	c.writeNote(state.RowChange(invitation("web", agent.adoptionKey(t))))
+	c.writeNote(state.RowChange(invitation("late", agent.adoptionKey(t))))
 	reply, err := c.evict(t.Context(), "s2", false)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(c.invitations()) != 1 || !slices.Contains(reply.ComeBack, "web (it has had no certificate yet)") || len(reply.Rejoin) > 0 {
+	if len(c.invitations()) != 1 || !slices.Contains(reply.ComeBack, "late (it has had no certificate yet)") || len(reply.Rejoin) > 0 {
 		t.Errorf("the leader keeps %+v, and says %+v", c.invitations(), reply)
 	}
 }

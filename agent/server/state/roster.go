@@ -59,7 +59,12 @@ func (s *Store) Invitations() iter.Seq[*wire.RosterRow] {
 }
 
 func (s *Store) rowsBelow(prefix string) iter.Seq[*wire.RosterRow] {
-	return func(yield func(*wire.RosterRow) bool) {
+	return notesBelow(s, prefix, rowIn)
+}
+
+// notesBelow returns the notes whose keys begin with prefix. It leaves out those for which decode returns nil.
+func notesBelow[T any](s *Store, prefix string, decode func(*ConsulObject) *T) iter.Seq[*T] {
+	return func(yield func(*T) bool) {
 		it, err := s.read(nil).LowerBound(string(tableConsul), byID, string(KindMetadata), prefix)
 		if err != nil {
 			panic(fmt.Sprintf("state: read the roster: %v", err))
@@ -69,7 +74,7 @@ func (s *Store) rowsBelow(prefix string) iter.Seq[*wire.RosterRow] {
 			if !strings.HasPrefix(note.MetadataKey(), prefix) {
 				return
 			}
-			if row := rowIn(note); row != nil && !yield(row) {
+			if decoded := decode(note); decoded != nil && !yield(decoded) {
 				return
 			}
 		}
@@ -143,6 +148,16 @@ func EvictionsChange(list []wire.Eviction) MetadataChange {
 // FinishedEviction returns the last finished eviction of a node, or nil.
 func (s *Store) FinishedEviction(node string) *wire.Eviction {
 	return readNote[*wire.Eviction](metadata(s.read(nil), nil, evictedPrefix+fold(node)))
+}
+
+// FinishedEvictions returns each finished eviction once.
+func (s *Store) FinishedEvictions() iter.Seq[*wire.Eviction] {
+	return notesBelow(s, evictedPrefix, func(note *ConsulObject) *wire.Eviction {
+		if e := readNote[*wire.Eviction](note); e != nil && note.MetadataKey() == evictedPrefix+fold(e.Node) {
+			return e
+		}
+		return nil // it is stored under each further name of its machine too
+	})
 }
 
 // FinishedEvictionChange returns the change that stores the result of FinishedEviction.
