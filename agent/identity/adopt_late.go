@@ -11,6 +11,7 @@ import (
 	"lictor/agent/identity/enroll"
 	"lictor/agent/members"
 	"lictor/gossip"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -65,7 +66,7 @@ func (a *AdoptionKey) Fingerprint(cfg *Settings, log hclog.Logger) string {
 func (k *Keeper) missedAdoption() bool {
 	cfg, plan := k.cfg.Settings(), k.answers.plan()
 	othersHaveCertificates := plan != nil && plan.Settled && plan.Step >= wire.SecureReady && !plan.Excepts(cfg.Self.Node)
-	return othersHaveCertificates && canBeLeftBehind(cfg) && k.cfg.TLS.RPC().CertRole == tlsutil.RoleNone
+	return othersHaveCertificates && plan.ModifyIndex != k.refusedAtPlan.Load() && canBeLeftBehind(cfg) && k.cfg.TLS.RPC().CertRole == tlsutil.RoleNone
 }
 
 // mayBeLeftBehind reports whether the cluster may have begun to encrypt without this agent. It is not enough that the queries for
@@ -107,6 +108,7 @@ func (k *Keeper) adoptLate(ctx context.Context) error {
 	if len(servers) == 0 {
 		return errors.Join(err, errors.New("it knows no server: name one in retry_join, or start the agent with a join token"))
 	}
+	plan, refusals := k.answers.plan(), 0
 	for _, server := range servers {
 		retryJoin := k.joinAddrs()
 		if len(retryJoin) == 0 && server.Join != "" {
@@ -122,6 +124,13 @@ func (k *Keeper) adoptLate(ctx context.Context) error {
 			k.cfg.LAN.Join(ctx, retryJoin) // retry_join and Serf try again if this fails
 			return nil
 		}
+		_, answered := errors.AsType[rpc.RemoteError](err)
+		if isTemporary := rpc.Retryable(err) || errors.Is(err, wire.ErrNoCAKey); answered && !isTemporary {
+			refusals++
+		}
+	}
+	if refusals == len(servers) && plan != nil {
+		k.refusedAtPlan.Store(plan.ModifyIndex)
 	}
 	return err
 }

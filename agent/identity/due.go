@@ -34,7 +34,7 @@ type renewal struct {
 	wasRefused     bool     // the servers have refused the last attempt for good
 }
 
-// RenewSoon makes Run renew the certificate now. It does not block.
+// RenewSoon makes Run renew the certificate now, for tests of whole agents. It does not block.
 func (k *Keeper) RenewSoon() {
 	k.requestedRenewals.Add(1)
 	k.CheckNow()

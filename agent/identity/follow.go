@@ -55,16 +55,25 @@ func (f *follower) check() *need {
 	if f.failures > 0 {
 		share = max(share, callShare)
 	}
-	if isForced := plan.Keys.Force && plan.Keys.Phase != wire.KeysSettled; isForced {
+	if forcesKeyChange(plan) {
 		share = min(callShare, forcedWindow/time.Duration(max(k.cfg.LAN.NumAlive(), 1)))
 	}
-	return &need{cause: strconv.FormatUint(plan.ModifyIndex, 10), backoff: eager, share: share, isCommon: !isKnown}
+	return &need{
+		cause: strconv.FormatUint(plan.ModifyIndex, 10), backoff: eager, share: share, isCommon: !isKnown,
+		hasDeadline: forcesKeyChange(plan),
+	}
+}
+
+// forcesKeyChange reports whether a plan, which may be nil, has a change of the gossip key that waits for nobody.
+func forcesKeyChange(plan *wire.SecurePlan) bool {
+	return plan != nil && plan.Keys.Force && plan.Keys.Phase != wire.KeysSettled
 }
 
 // attempt logs its failures itself, and tells the leader.
 func (f *follower) attempt(ctx context.Context) error {
 	k := f.k
-	if mayBeCutOff := f.failures > 0 || k.answers.missingFor() > 0; mayBeCutOff { // an old plan must not undo what catchup.go brings
+	// An old plan must not undo a step or a key that a renewal has brought.
+	if mayBeOld := f.failures > 0 || k.unconfirmed || k.answers.missingFor() > 0; mayBeOld {
 		if err := k.refreshPlan(ctx); err != nil {
 			f.failures++
 			return err

@@ -91,14 +91,16 @@ type Keeper struct {
 	log        hclog.Logger
 	serverLags func(context.Context) bool // reports whether the agent's server answers a ping late
 
-	wake chan struct{} // see CheckNow
+	wake    chan struct{}                      // see CheckNow
+	endPass atomic.Pointer[context.CancelFunc] // see interrupt
 
 	// The fields below say what the cluster has: see watch.go.
 	answers    answers
 	revoked    revocations
 	statements statements
 
-	requestedRenewals atomic.Int64 // counts the calls of RenewSoon
+	requestedRenewals atomic.Int64  // counts the calls of RenewSoon
+	refusedAtPlan     atomic.Uint64 // the ModifyIndex of the plan at which all servers have refused a late adoption for good
 
 	// Only the goroutine of Run uses the fields below.
 	unconfirmed bool          // the agent has taken a step, and has not confirmed it to the leader yet

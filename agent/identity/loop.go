@@ -39,7 +39,9 @@ type need struct {
 	share   time.Duration // what an attempt costs the servers: see spread.go
 	// isCommon means that all agents get this need at the same moment, so that the first attempt waits for a turn too.
 	isCommon bool
-	delay    time.Duration // a fixed wait before the first attempt
+	// hasDeadline means that the cluster does not wait for longer than the window of share, so that no retry may either.
+	hasDeadline bool
+	delay       time.Duration // a fixed wait before the first attempt
 }
 
 // backoff describes the pauses between attempts. They begin anew when no attempt was needed for the longest pause.
@@ -73,12 +75,12 @@ const checkEvery = 5 * time.Second
 // the cluster begins to encrypt. It returns an error if the cluster refuses the agent as a copy of another one.
 func (k *Keeper) Run(ctx context.Context) error {
 	return k.run(ctx, slices.Concat(
-		k.memberDuties(), k.autoEncryptDuties(), k.catchUpDuties(k.catchUp),
-		[]*duty{k.lateAdoptionDuty(), k.planDuty(), k.enlistDuty(), k.serviceCertificatesDuty()},
+		k.memberDuties(), []*duty{k.planDuty()}, // these come first: see interrupt
+		k.autoEncryptDuties(), k.catchUpDuties(k.catchUp), []*duty{k.lateAdoptionDuty(), k.enlistDuty(), k.serviceCertificatesDuty()},
 	)...)
 }
 
-// run does the duties one at a time, so that only one of them changes the agent's files.
+// run does the duties one at a time, so that only one of them changes the agent's certificate and settings.
 func (k *Keeper) run(ctx context.Context, duties ...*duty) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
@@ -88,13 +90,9 @@ func (k *Keeper) run(ctx context.Context, duties ...*duty) error {
 		watching.Go(func() { k.watchPlan(ctx) })
 	}
 	for ctx.Err() == nil {
-		pause := checkEvery
-		for _, d := range duties {
-			wait, err := k.attend(ctx, d)
-			if errors.Is(err, errClone) {
-				return err
-			}
-			pause = min(pause, wait)
+		pause, err := k.pass(ctx, duties)
+		if err != nil {
+			return err
 		}
 		select {
 		case <-ctx.Done():
@@ -103,6 +101,33 @@ func (k *Keeper) run(ctx context.Context, duties ...*duty) error {
 		}
 	}
 	return nil
+}
+
+// pass attends to each duty, and returns the time until the next one is due. Its only error is errClone.
+func (k *Keeper) pass(ctx context.Context, duties []*duty) (pause time.Duration, _ error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	k.endPass.Store(&cancel)
+	pause = checkEvery
+	for _, d := range duties {
+		if ctx.Err() != nil {
+			return 0, nil
+		}
+		wait, err := k.attend(ctx, d)
+		if errors.Is(err, errClone) {
+			return 0, err
+		}
+		pause = min(pause, wait)
+	}
+	return pause, nil
+}
+
+// interrupt ends the running attempt, which may be waiting for a server that is gone, and makes Run begin with its first duty. It is for news
+// after which the cluster goes on within seconds, with or without this agent.
+func (k *Keeper) interrupt() {
+	if cancel := k.endPass.Load(); cancel != nil {
+		(*cancel)()
+	}
 }
 
 // CheckNow makes Run check its duties. It does not block.
@@ -116,7 +141,7 @@ func (k *Keeper) CheckNow() {
 // attend makes an attempt at a duty if one is due, and returns its error. wait is the time after which the duty needs another call.
 func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err error) {
 	n := d.check()
-	if n == nil || ctx.Err() != nil {
+	if n == nil {
 		d.turn, d.attempts = turn{}, 0
 		return checkEvery, nil
 	}
@@ -137,7 +162,7 @@ func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err e
 	d.pausedUntil, d.turn = time.Now().Add(jitter(d.pause)), turn{}
 	retryAt := d.pausedUntil
 	if again := d.check(); again != nil && again.cause == n.cause {
-		retryAt = retryAt.Add(k.nextTurn(ctx, shareAfterFailures(again.share, d.attempts)))
+		retryAt = retryAt.Add(k.retryTurn(ctx, again, d.attempts))
 		d.turn.at, d.need = retryAt, *again
 	} else {
 		d.attempts = 0
@@ -146,6 +171,14 @@ func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err e
 		d.logFailure("at", retryAt.UTC().Format(time.RFC3339), "error", err)
 	}
 	return 0, err
+}
+
+// retryTurn returns the wait for a turn after so many attempts.
+func (k *Keeper) retryTurn(ctx context.Context, n *need, attempts int) time.Duration {
+	if n.hasDeadline {
+		return k.spreadDelay(n.share)
+	}
+	return k.nextTurn(ctx, shareAfterFailures(n.share, attempts))
 }
 
 // schedule records the present need of a duty, and gives the duty a turn. News keep a first turn that has not come yet, unless they are more

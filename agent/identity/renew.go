@@ -20,17 +20,20 @@ import (
 
 func (k *Keeper) memberDuties() []*duty {
 	r := &renewal{k: k, inUse: k.isMember, validity: k.memberValidity, renew: k.renewMember, trust: trustWatch{k: k, isMember: true}}
-	dropCAs := func(context.Context) error {
+	dropCAs := &duty{check: k.checkRetiredCAs, attempt: func(context.Context) error {
 		err := k.dropRetiredCAs()
 		if answer := k.answers.latest(); err == nil && answer != nil && k.isFromOnlyCA(answer) {
 			r.cas = answer.Roots
 		}
 		return err
+	}}
+	checkRenewal := func() *need {
+		if dropComesFirst := !dropCAs.turn.at.IsZero() && dropCAs.attempts == 0; dropComesFirst {
+			return nil
+		}
+		return r.check()
 	}
-	return []*duty{
-		{check: k.checkRetiredCAs, attempt: dropCAs},
-		{check: r.check, attempt: r.attempt, logFailure: k.logAt(hclog.Warn, renewalFailed)},
-	}
+	return []*duty{dropCAs, {check: checkRenewal, attempt: r.attempt, logFailure: k.logAt(hclog.Warn, renewalFailed)}}
 }
 
 func (k *Keeper) memberValidity() (notBefore, notAfter time.Time) {
@@ -70,7 +73,7 @@ func (k *Keeper) checkRetiredCAs() *need {
 	if !statement.Outdates(own.CAs) || own.Signer != statement.Signer {
 		return nil
 	}
-	return &need{cause: statement.Signer, backoff: patient}
+	return &need{cause: statement.Signer, backoff: patient, delay: k.spreadDelay(reconnectShare)} // the agent opens its streams again
 }
 
 func (k *Keeper) dropRetiredCAs() error {

@@ -34,12 +34,9 @@ func (s *failingServer) RenewSelf([]*x509.Certificate, []byte) (*wire.Membership
 // attendFor runs the agent's loop for a time, without the query for the plan.
 func attendFor(t *testing.T, k *Keeper, length time.Duration, duties ...*duty) {
 	for end := time.Now().Add(length); time.Now().Before(end); {
-		pause := min(checkEvery, time.Until(end))
-		for _, d := range duties {
-			wait, _ := k.attend(t.Context(), d)
-			pause = min(pause, wait)
-		}
-		time.Sleep(pause)
+		pause, err := k.pass(t.Context(), duties)
+		must(t, err)
+		time.Sleep(min(pause, time.Until(end)))
 	}
 }
 
@@ -84,6 +81,7 @@ func TestRenewalsAfterAChangeOfTrust(t *testing.T) {
 		"tags:revoked rpc:revoked":                    0,
 		"tags:old+revoked rpc:revoked tags:revoked":   0,
 		"rpc:revoked later tags:old tags:revoked":     0,
+		"rpc:revoked rpc:two tags:revoked tags:two":   0,
 		"rpc:revoked later later later":               1, // no server announces what the agent has
 		"tags:revoked":                                1, // the agent's server holds back the revocation
 		"tags:old+revoked":                            1,
@@ -108,7 +106,9 @@ func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (
 	conf, err := tlsutil.New(tlsutil.Config{Datacenter: "dc1", Domain: "consul"}, hclog.NewNullLogger())
 	must(t, err)
 	revoked := []*wire.Revocation{{Node: "c2", Time: time.Now()}}
+	two := append(revoked, &wire.Revocation{Node: "c3", Time: time.Now()})
 	fingerprints := strings.NewReplacer(
+		"two", authority.Trust(conf.Trust(), two),
 		"old", authority.Trust(conf.Trust(), nil), "revoked", authority.Trust(conf.Trust(), revoked), "+", " ",
 	)
 	issuedAt := time.Now()
@@ -128,6 +128,8 @@ func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (
 			switch item {
 			case "rpc:revoked":
 				k.revoked.applyList(k, &wire.SecurePlanReply{Revoked: revoked})
+			case "rpc:two":
+				k.revoked.applyList(k, &wire.SecurePlanReply{Revoked: two})
 			case "rpc:newCA":
 				k.answers.newest.Store(&wire.SecurePlanReply{CA: [32]byte{1}, Roots: []string{"new", "old"}})
 			case "later":

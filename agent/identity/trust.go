@@ -47,14 +47,14 @@ type trustWatch struct {
 	isMember bool // the certificate is that of a member
 
 	seen []string // the fingerprints at the last look that found any
-	// pending are those that have appeared since the last renewal, and that the agent has not had since. They stay if the announcement ends,
+	// pending are those that have appeared since the last renewal, and that the agent has not had. They stay if the announcement ends,
 	// and count even if another server announces the agent's own fingerprint, because an attacker could keep announcing the old one.
 	pending []string
 	// differsSince is when the agent found that no server announces its fingerprint, or zero. It may have renewed at a server that lagged.
 	differsSince time.Time
 
 	ownInputs trustInputs
-	ownTrust  string // the result of own for ownInputs
+	had       []string // the latest results of own; the last one is for ownInputs
 }
 
 // trustInputs changes when the agent has got other CAs or revocations.
@@ -69,11 +69,11 @@ func (w *trustWatch) own() string {
 	if !w.isMember || !hasClusterCAs(cfg) {
 		return ""
 	}
-	if inputs := (trustInputs{w.k.cfg.TLS.RPC(), w.k.revoked.fingerprint()}); inputs != w.ownInputs {
+	if inputs := (trustInputs{w.k.cfg.TLS.RPC(), w.k.revoked.fingerprint()}); w.had == nil || inputs != w.ownInputs {
 		revoked, _ := cfg.Self.Revoked() // a renewal replaces a damaged file
-		w.ownInputs, w.ownTrust = inputs, authority.Trust(w.k.cfg.TLS.Trust(), revoked)
+		w.ownInputs, w.had = inputs, append(w.had[max(len(w.had)-maxPending, 0):], authority.Trust(w.k.cfg.TLS.Trust(), revoked))
 	}
-	return w.ownTrust
+	return w.had[len(w.had)-1]
 }
 
 // check reports whether a renewal would bring another trust. A server compares with its own state, whose fingerprint it returns as the cause.
@@ -96,7 +96,7 @@ func (w *trustWatch) check() (cause string, isBehind bool) {
 	if len(announced) > 0 {
 		w.seen = announced
 	}
-	w.pending = slices.DeleteFunc(w.pending, func(fingerprint string) bool { return fingerprint == own })
+	w.pending = slices.DeleteFunc(w.pending, func(fingerprint string) bool { return slices.Contains(w.had, fingerprint) })
 
 	differs := own != "" && len(announced) > 0 && !slices.Contains(announced, own)
 	if !differs {

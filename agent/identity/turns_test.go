@@ -212,3 +212,52 @@ func TestRehearsalWhileServersAreDown(t *testing.T) {
 		})
 	}
 }
+
+// Another duty may be waiting for a server that is gone, such as the evicted one.
+func TestForcedKeyChangeInterruptsOtherDuties(t *testing.T) {
+	t.Parallel()
+	simulateClient(t, 3, func(t *testing.T, c *simulatedClient) {
+		source := &planSource{changed: make(chan struct{})}
+		source.publish(wire.SecurePlan{})
+		c.cfg.Call = source.call
+		hangs := &duty{
+			check:   func() *need { return &need{backoff: insistent} },
+			attempt: func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
+		}
+		go c.run(t.Context(), hangs, c.planDuty())
+		key, _ := c.cfg.LAN.Fingerprints()
+		for i, phase := range []wire.KeyPhase{wire.KeysInstall, wire.KeysUse, wire.KeysRemove} {
+			time.Sleep(forcedWindow)
+			source.publish(wire.SecurePlan{Keys: wire.KeyChange{Phase: phase, Key: key, Force: true}})
+			synctest.Wait()
+			if _, n := source.counts(); n != i+1 {
+				t.Errorf("%d confirmations in phase %d", n, phase)
+			}
+		}
+	})
+}
+
+func TestForcedKeyChangeIsRetriedInTime(t *testing.T) {
+	t.Parallel()
+	forEachWait(t, func(t *testing.T, c *simulatedClient) {
+		source := followKeyChange(t, c, wire.SecurePlan{Keys: wire.KeyChange{Force: true}}, wire.ErrNoLeader)
+		time.Sleep(4*forcedWindow + 2*time.Second)
+		if _, n := source.counts(); n < 4 {
+			t.Errorf("%d attempts", n)
+		}
+	})
+}
+
+// A renewal can bring a step while the blocking query hangs. The plan from before must not be followed again.
+func TestOldPlanDoesNotUndoARenewal(t *testing.T) {
+	t.Parallel()
+	simulateClient(t, 3, func(t *testing.T, c *simulatedClient) {
+		cfg := c.cfg.Settings()
+		cfg.Self.DataDir, cfg.Step, c.unconfirmed = t.TempDir(), wire.SecureStrict.String(), true
+		c.cfg.Call = func(context.Context, string, any, any) error { return wire.ErrNoServers }
+		c.cfg.FollowCluster = func(bool) error { t.Error("the agent lowers its encryption"); return nil }
+		lowered := &wire.SecurePlan{Step: wire.SecurePlain, Target: wire.SecurePlain, Lowering: true, Settled: true}
+		c.answers.newest.Store(&wire.SecurePlanReply{Plan: lowered})
+		attendFor(t, c.Keeper, time.Minute, c.planDuty())
+	})
+}

@@ -123,12 +123,21 @@ func (w *planWatch) round(ctx context.Context) time.Duration {
 		k.answers.newest.Store(reply)
 		return w.retry()
 	}
-	k.answers.newest.Store(reply)
+	if last := k.answers.newest.Swap(reply); last != nil && k.isUrgent(last, reply) {
+		k.interrupt()
+	}
 	w.pause = 0
 	if becameMember := member == nil && k.memberState() != nil; !becameMember { // members get more in their answers
 		w.index = reply.Index
 	}
 	return 0
+}
+
+// isUrgent reports whether next has news for which the cluster may not wait: a phase of a forced change of the gossip key, or other CAs. An operator
+// can drop the old ones by force, and servers that have not renewed by then could cost the quorum.
+func (k *Keeper) isUrgent(last, next *wire.SecurePlanReply) bool {
+	hasNewPhase := forcesKeyChange(next.Plan) && (last.Plan == nil || last.Plan.ModifyIndex != next.Plan.ModifyIndex)
+	return hasNewPhase || (k.cfg.Server != nil && !slices.Equal(last.Roots, next.Roots))
 }
 
 func (w *planWatch) retry() time.Duration {

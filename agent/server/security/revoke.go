@@ -42,7 +42,8 @@ func (e *Enforcer) revoke(ctx context.Context, req *wire.RevokeRequest, reply *w
 // describeMachine returns what the cluster knows about the machine with a name, as an eviction that has not begun.
 func (e *Enforcer) describeMachine(ctx context.Context, node string) (wire.Eviction, error) {
 	s, cas := e.cfg.State(), e.Certificates.CAs()
-	rows := slices.Collect(s.RosterRows())
+	isInvitation := func(row *wire.RosterRow) bool { return row.InvitedKey != "" } // it says nothing about the keys that a machine has had
+	rows := slices.DeleteFunc(slices.Collect(s.RosterRows()), isInvitation)
 	m := roster.Find(rows, node)
 	inRaft, err := e.raftServersOf(ctx, node, m.Keys)
 	if err != nil {
@@ -105,7 +106,7 @@ func (e *Enforcer) knowsNode(node string) bool {
 	if r := e.cfg.State().Revocation(node); r != nil && r.Known {
 		return true
 	}
-	return e.listsNode(node)
+	return e.listsNode(node) || e.cfg.State().RosterRow(wire.InvitationKey(node)) != nil
 }
 
 // hasHost reports whether a member's IP address is the host in addr, which has the form host:port.

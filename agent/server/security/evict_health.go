@@ -1,0 +1,74 @@
+package security
+
+import (
+	"slices"
+	"strings"
+
+	"lictor/rpc/wire"
+)
+
+// This file tells lictor health what remains of evictions.
+
+// whatRemains says how far an open eviction is.
+func whatRemains(goal *wire.Eviction) string {
+	revoked := "the certificates of " + goal.Node + " are revoked, but "
+	switch {
+	case !goal.Revoked:
+		return goal.Node + " is not shut out yet"
+	case goal.HadCAKey && !goal.CAReplaced:
+		return revoked + "the cluster still has the CA whose key the machine knows"
+	case !goal.KeyChanged:
+		return revoked + "the gossip key was not changed"
+	}
+	return revoked + "not all agents have followed yet"
+}
+
+// Problems returns what remains of evictions, if this server is the leader.
+func (e *Enforcer) Problems() wire.Problems {
+	if !e.cfg.Consensus.IsLeader() {
+		return nil
+	}
+	return append(e.unfinishedEvictions(), e.waysLeftOpen()...)
+}
+
+// waysLeftOpen returns a problem if evicted machines can get in until an operator acts.
+func (e *Enforcer) waysLeftOpen() wire.Problems {
+	var nodes, ways []string
+	for goal := range e.cfg.State().FinishedEvictions() {
+		if !goal.LeftOpen {
+			continue
+		}
+		if open := e.stillOpen(goal); len(open) > 0 {
+			nodes, ways = append(nodes, goal.Node), append(ways, open...)
+		}
+	}
+	if len(nodes) == 0 {
+		return nil
+	}
+	return wire.Problems{{
+		Kind: wire.ProblemEviction, Others: nodes, Text: "An evicted machine may still have a way in: " + listOf(nodes) + ".",
+		Advice: "Close each way that lictor evict has named.",
+		Detail: strings.Join(slices.Compact(slices.Sorted(slices.Values(ways))), "; "),
+	}}
+}
+
+// unfinishedEvictions returns the open evictions as one problem.
+func (e *Enforcer) unfinishedEvictions() wire.Problems {
+	open := e.cfg.State().Evictions(nil)
+	if len(open) == 0 {
+		return nil
+	}
+	p := wire.Problem{
+		Kind:   wire.ProblemEviction,
+		Advice: "The leader goes on by itself. To see what it waits for: lictor evict " + wire.ShellArgument(open[0].Node),
+	}
+	var remains []string
+	for _, goal := range open {
+		p.Others, remains = append(p.Others, goal.Node), append(remains, whatRemains(&goal))
+	}
+	p.Text = "An eviction is not finished: " + strings.Join(remains, "; ") + "."
+	if trouble := e.evictions.troubleSince(0, open[0]); trouble != nil {
+		p.Detail = trouble.Error()
+	}
+	return wire.Problems{p}
+}
