@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -87,9 +88,15 @@ func (n *node) build(load func() (*config.Config, error)) {
 	}
 }
 
-// someAddress returns an address of this machine that probably nobody else uses.
+var (
+	firstAddress  = rand.Int64N(250 * 250 * 250) // other packages are tested at the same time
+	usedAddresses atomic.Int64
+)
+
+// someAddress returns an address of this machine that no other test of this package uses, and probably nobody else.
 func someAddress() string {
-	return fmt.Sprintf("127.%d.%d.%d", 1+rand.IntN(250), rand.IntN(250), 1+rand.IntN(250))
+	n := firstAddress + usedAddresses.Add(1)
+	return fmt.Sprintf("127.%d.%d.%d", 1+n%250, n/250%250, 1+n/(250*250)%250)
 }
 
 // newFiles returns a node that has its configuration file, but no agent yet.

@@ -32,6 +32,10 @@ const (
 // Lead runs the leader's security duties: it advances the plan, changes the gossip key, and removes evicted machines. It
 // returns when ctx ends.
 //
+// Each goal is in Raft, so the next leader goes on with it. Evictions have a loop of their own, and write into the plan what they need from
+// this one. In a single loop, a step that waits for one agent would hold up a revocation, and a stolen CA that one agent still accepts would hold
+// up each new gossip key.
+//
 // Each pass of the loop reads the plan. A change of the gossip key comes first. Otherwise the pass checks which agents have taken the
 // current step, polls the other datacenters, does at most one thing to the plan, and then waits.
 func (e *Enforcer) Lead(ctx context.Context) {

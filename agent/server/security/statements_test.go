@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"lictor/agent/identity/roster"
+	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/security/statements"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
@@ -227,5 +228,21 @@ func TestLateSignatures(t *testing.T) {
 	c.publish(c.leader)
 	if trust := c.follow(first); trust.Current.GossipKey != gossip.Fingerprint(keyB) || len(trust.Forks) > 0 {
 		t.Errorf("a member comes to statement %d, with %d forks", trust.Current.Number, len(trust.Forks))
+	}
+}
+
+// A server that has not renewed when the old CA is dropped by force needs a statement with the new CA. If it is needed for the quorum, nobody
+// can publish that afterwards.
+func TestForcedDropPublishesTheNewCAFirst(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	c.publish(c.leader)
+	c.runAgents()
+	servertest.AnswerTo[wire.CAChangeReply](t, c.leader.Methods, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{})
+	servertest.AnswerTo[wire.CAChangeReply](t, c.leader.Methods, wire.MethodAuthorityDropOldCAs, &wire.DropOldCAsRequest{Force: true})
+	publishedAt, _ := c.state().NewestStatement(nil)
+	droppedAt, roots := c.state().CARoots(nil)
+	if s := statements.Newest(c.state()); len(roots) != 1 || s.Signer != certificates.Fingerprint(roots[0]) || publishedAt > droppedAt {
+		t.Errorf("%d CAs since index %d; statement %d of index %d has the CA %s", len(roots), droppedAt, s.Number, publishedAt, s.Signer)
 	}
 }
