@@ -149,7 +149,7 @@ func TestCatchUpWaitsForOverloadedServers(t *testing.T) {
 	}{
 		{10, time.Hour, 0, 0},
 		{5000, 0, 0, 45 * time.Second},
-		{5000, time.Minute, time.Minute, 2 * time.Minute},
+		{5000, time.Minute, time.Minute, time.Minute + maxSpread},
 		{5000, time.Hour, 2 * time.Minute, 28 * time.Minute},
 	} {
 		simulateClient(t, row.agents, func(t *testing.T, c *simulatedClient) {

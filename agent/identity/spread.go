@@ -64,15 +64,23 @@ func (k *Keeper) nextTurn(ctx context.Context, share time.Duration) time.Duratio
 		defer cancel()
 		servers := max(len(k.cfg.Router.Servers(k.cfg.Settings().Self.Datacenter)), 1) // each has a queue of its own
 		req, wait := &wire.TurnRequest{Length: share * time.Duration(servers), MaxWait: window}, time.Duration(0)
-		if err := k.cfg.Call(ctx, wire.MethodSecureTurn, req, &wait); err == nil && wait <= window {
+		switch err := k.cfg.Call(ctx, wire.MethodSecureTurn, req, &wait); {
+		case err == nil && wait <= window:
 			return wait
+		case err == nil, wire.LacksMethod(err): // the queue is full, or the server has none
+			return k.spreadDelay(share)
 		}
 	}
-	return k.spreadDelay(share)
+	// The connection pool backs off from servers that do not answer. A long wait on top of that would outlast their recovery.
+	return k.spreadDelay(min(share, surveyShare))
 }
 
 // maxPostponements is how often an agent postpones its turn. Without a limit, a server could keep its agents from following the cluster.
-const maxPostponements = 36
+const maxPostponements = 16
+
+// postponedShare is the least share of a postponed turn, for each postponement so far. A turn costs a ping and a call even if the agent lets it pass.
+// At a steady rate, those alone could keep very busy servers lagging.
+const postponedShare = 2 * time.Millisecond
 
 // turn is the moment at which an agent may make an attempt. The zero value means that it has none.
 type turn struct {
@@ -86,8 +94,9 @@ func (k *Keeper) postpone(ctx context.Context, t *turn, share time.Duration) boo
 	if share <= callShare || k.window(share) == 0 || t.postponements == maxPostponements || !k.serverLags(ctx) {
 		return false
 	}
-	wait := k.nextTurn(ctx, share)
-	*t = turn{time.Now().Add(wait), t.postponements + 1}
+	t.postponements++
+	wait := k.nextTurn(ctx, max(share, postponedShare*time.Duration(t.postponements)))
+	t.at = time.Now().Add(wait)
 	return true
 }
 

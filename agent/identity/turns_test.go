@@ -147,7 +147,7 @@ func TestTurnsEnd(t *testing.T) {
 		if _, n := source.counts(); (n == 0) != yields {
 			t.Errorf("%d confirmations after the first turn", n)
 		}
-		rest := maxPostponements * (window + time.Second)
+		rest := maxPostponements * (maxSpread + time.Second)
 		time.Sleep(rest)
 		ofAnIdleAgent := 2 + int((window+rest)/planWait)
 		if queries, n := source.counts(); n != 1 || queries > ofAnIdleAgent {

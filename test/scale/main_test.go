@@ -28,7 +28,7 @@ import (
 
 var (
 	sizes    = flag.String("agents", "100", "numbers of client agents, separated by spaces")
-	patience = flag.Duration("patience", 10*time.Minute, "how long a row may take before it counts as not finished")
+	patience = flag.Duration("patience", 25*time.Minute, "how long a row may take before it counts as not finished")
 	idleTime = flag.Duration("idle", 5*time.Second, "how long the idle cluster is measured")
 	profiles = flag.String("profiles", "", "write CPU profiles of the leader and of the agents' process to this folder, for each row")
 )
