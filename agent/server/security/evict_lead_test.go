@@ -6,9 +6,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
+
+	"golang.org/x/sync/errgroup"
 
 	"lictor/agent/acl/introtoken"
 	"lictor/agent/acl/introtoken/tokentest"
@@ -27,7 +28,8 @@ import (
 // The leader is deposed after each write of an eviction in turn, and the command ends. The next leader finishes the eviction by itself.
 func TestInterruptedEviction(t *testing.T) {
 	t.Parallel()
-	var cases sync.WaitGroup // the cases mostly wait, so all run at once
+	var cases errgroup.Group
+	cases.SetLimit(8) // the cases mostly wait, but the agents of each poll. All at once would starve the calls between the servers
 	defer cases.Wait()
 	for _, node := range []string{"web", "c"} {
 		writes := interruptEviction(t, node, 0)
@@ -35,8 +37,9 @@ func TestInterruptedEviction(t *testing.T) {
 			writes /= 3
 		}
 		for write := range writes {
-			cases.Go(func() {
+			cases.Go(func() error {
 				t.Run(fmt.Sprint(node, " after write ", write+1), func(t *testing.T) { interruptEviction(t, node, write+1) })
+				return nil
 			})
 		}
 	}

@@ -10,7 +10,6 @@ import (
 
 	"lictor/agent/identity/roster"
 	"lictor/agent/members"
-	"lictor/agent/server/fsm"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
@@ -43,13 +42,6 @@ func (a *authorityCluster) lead() { background(a.t, a.leader.Security.Lead) }
 
 func (a *authorityCluster) invitations() []*wire.RosterRow {
 	return slices.Collect(a.leader.Raft.FSM.State().Invitations())
-}
-
-func (a *authorityCluster) writeNote(change state.MetadataChange) {
-	a.t.Helper()
-	if _, err := a.leader.Raft.ApplyEntry(a.t.Context(), fsm.MetadataEntry(change)); err != nil {
-		a.t.Fatal(err)
-	}
 }
 
 func invitation(node, key string) *wire.RosterRow {
@@ -145,7 +137,7 @@ func TestWhoIsAdoptedLate(t *testing.T) {
 			}
 			a := startAuthority(t, openPool(t, gossip.LAN), nil)
 			a.decide(r.plan)
-			a.writeNote(state.RowChange(invitation("web", agent.adoptionKey(t))))
+			a.note(state.RowChange(invitation("web", agent.adoptionKey(t))))
 			if r.revoked {
 				a.revoke("web")
 			}
@@ -199,7 +191,7 @@ func TestInvitationsEnd(t *testing.T) {
 	a := startAuthority(t, openPool(t, gossip.LAN), nil, pool...)
 	a.decide(wire.SecurePlan{Step: wire.SecureStrict, Target: wire.SecureStrict, Settled: true})
 	for _, note := range notes {
-		a.writeNote(state.RowChange(note))
+		a.note(state.RowChange(note))
 	}
 	a.revoke("revoked")
 	a.lead()
@@ -219,7 +211,7 @@ func TestEvictionOfAServerNamesInvitedClients(t *testing.T) {
 	t.Parallel()
 	c, agent := startWithAbsentee(t, absentee{}, withGossip(t)), newNewcomer(t)
 	c.decide(wire.SecurePlan{Step: wire.SecureStrict, Target: wire.SecureStrict, Settled: true})
-	c.writeNote(state.RowChange(invitation("late", agent.adoptionKey(t))))
+	c.note(state.RowChange(invitation("late", agent.adoptionKey(t))))
 	reply, err := c.evict(t.Context(), "s2", false)
 	if err != nil {
 		t.Fatal(err)
@@ -234,7 +226,7 @@ func TestClientsThatAnOlderLeaderHasLeftBehind(t *testing.T) {
 	t.Parallel()
 	a, agent := startAuthority(t, openPool(t, gossip.LAN), nil), newNewcomer(t)
 	a.decide(wire.SecurePlan{Step: wire.SecureStrict, Target: wire.SecureStrict, Settled: true})
-	a.writeNote(state.MetadataChange{Key: "lictor/left-behind/clients", Value: fmt.Appendf(nil,
+	a.note(state.MetadataChange{Key: "lictor/left-behind/clients", Value: fmt.Appendf(nil,
 		`[{"Node":"web","Key":%[1]q,"Addr":"10.0.0.3","Until":"2999-01-01T00:00:00Z","HasLeft":true},`+
 			`{"Node":"expired","Key":%[1]q,"Addr":"","Until":"2020-01-01T00:00:00Z"}]`, agent.adoptionKey(t))})
 	a.lead()
