@@ -114,7 +114,7 @@ func New(cfg Config, calls *call.Methods) *Enforcer {
 		Settings: cfg.Settings.Settings,
 	}, calls)
 	e.Plan = secureplan.New(secureplan.Config{
-		Server: cfg.Server, WAN: cfg.WAN, Remote: cfg.Remote, Access: cfg.Access, Memory: cfg.Datacenters,
+		Server: cfg.Server, WAN: cfg.WAN, Remote: cfg.Remote, Access: cfg.Access, IsInvited: e.isInvited, Memory: cfg.Datacenters,
 	}, calls)
 	e.Keys = gossipkeys.New(gossipkeys.Config{
 		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, Access: cfg.Access, Plan: e.Plan,

@@ -7,7 +7,6 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
-	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -71,10 +70,9 @@ type Outlook struct {
 // Outlook returns an Outlook for the current state.
 func (k *Keeper) Outlook() *Outlook {
 	_, plan := k.cfg.State().SecurePlan(nil)
-	_, revocations := k.cfg.State().Revocations(nil)
 	o := &Outlook{k: k, plan: plan, invited: map[string]*wire.RosterRow{}, poolSize: k.PoolSize()}
 	for row := range k.cfg.State().Invitations() {
-		if roster.IsInvited(row, plan, revocations) {
+		if k.cfg.IsInvited(row, plan) {
 			o.invited[wire.Fold(row.Node)] = row
 		}
 	}

@@ -28,6 +28,8 @@ type Config struct {
 	// Remote returns the pools that have servers of other datacenters.
 	Remote func() []*gossip.Pool
 	Access *access.Control
+	// IsInvited reports whether an invitation counts under a plan, which may be nil.
+	IsInvited func(*wire.RosterRow, *wire.SecurePlan) bool
 	Memory
 }
 
