@@ -96,7 +96,7 @@ func TestWithdrawn(t *testing.T) {
 // defaultTimers returns config with the timers of a real pool.
 func defaultTimers(name string, server bool) Config {
 	c, _ := config(name, keyA)
-	c.Timers, c.queryTimeoutMult = Timers{}, 0
+	c.Timers, c.queryTimeoutMult, c.LeavePropagateDelay = Timers{}, 0, 0
 	if server {
 		c.Server, c.Tags["role"], c.Tags["port"] = true, "consul", "8300"
 	}
@@ -104,9 +104,25 @@ func defaultTimers(name string, server bool) Config {
 }
 
 func isAliveAt(p *Pool, name string, addr netip.AddrPort) bool {
+	return hasMemberAt(p, name, addr, serf.StatusAlive)
+}
+
+// hasMemberAt reports whether p lists the member at addr with one of the statuses.
+func hasMemberAt(p *Pool, name string, addr netip.AddrPort, statuses ...serf.MemberStatus) bool {
 	return slices.ContainsFunc(p.Members(), func(m Member) bool {
-		return m.Name == name && m.Status == serf.StatusAlive && addrPort(&m) == addr
+		return m.Name == name && slices.Contains(statuses, m.Status) && addrPort(&m) == addr
 	})
+}
+
+// awaitPushPulls waits until all pools know something that is broadcast only once. A broadcast goes to random members, and can miss
+// one, which then has to wait for a regular push/pull with the right peer. It needs simulated time. The caller checks the result.
+func awaitPushPulls(pools []*Pool, knows func(*Pool) bool) {
+	const rounds = 30
+	deadline := time.Now().Add(rounds * pools[0].memberlistConfig.PushPullInterval)
+	isBehind := func(p *Pool) bool { return !knows(p) }
+	for slices.ContainsFunc(pools, isBehind) && time.Now().Before(deadline) {
+		time.Sleep(time.Second)
+	}
 }
 
 func hasStopped(p *Pool) bool { return p.serf().State() == serf.SerfShutdown }
@@ -161,6 +177,17 @@ func testMove(t *testing.T, role, state string, probesOff time.Duration) {
 		t.Fatal(failed)
 	}
 	time.Sleep(4 * probe) // less than it takes to notice a failure
+	if hasLeft := state == "left" || state == "removed"; hasLeft {
+		// announceMove repeats only the address, and not for a client that has left by itself. A member that misses the join intent
+		// lists the mover as leaving.
+		repeatsAddress := c.Server || state == "removed"
+		for _, p := range others {
+			if repeatsAddress && !hasMemberAt(p, c.name(), c.Bind, serf.StatusAlive, serf.StatusLeaving) {
+				t.Errorf("after four probes, %s has %v", p.cfg.Node, p.MembersNamed(c.name()))
+			}
+		}
+		awaitPushPulls(others, func(p *Pool) bool { return isAliveAt(p, c.name(), c.Bind) })
+	}
 	for _, p := range others {
 		if !isAliveAt(p, c.name(), c.Bind) {
 			t.Errorf("%s has %v", p.cfg.Node, p.MembersNamed(c.name()))
