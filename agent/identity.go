@@ -48,7 +48,8 @@ func (a *Agent) followCluster(allowLowerSecurity bool) error {
 	load := func() (*config.Config, error) { return a.cfg.Load().Follow() }
 	// The cluster is waiting for this agent, so update the gossip tags in the background.
 	announceSoon := func(*config.Config) error { a.announcer.retagSoon(); return nil }
-	_, err := a.reload(reloadSource{load, config.Followed, announceSoon}, wire.ReloadRequest{AllowLowerSecurity: allowLowerSecurity})
+	source := reloadSource{load: load, combine: config.Followed, announce: announceSoon}
+	_, err := a.reload(source, wire.ReloadRequest{AllowLowerSecurity: allowLowerSecurity})
 	return err
 }
 

@@ -34,7 +34,7 @@ func (a *Agent) Reload(_ context.Context, req wire.ReloadRequest) (*wire.ReloadR
 	if a.load == nil {
 		return nil, errors.New("this agent has no configuration to read again")
 	}
-	r, err := a.reload(reloadSource{a.load, config.Reloaded, a.announcer.retag}, req)
+	r, err := a.reload(reloadSource{load: a.load, combine: config.Reloaded, announce: a.announcer.retag, readsFiles: true}, req)
 	if err != nil {
 		a.log.Error("reload refused", "error", err)
 		return nil, err
@@ -58,6 +58,8 @@ type reloadSource struct {
 	load     func() (*config.Config, error)
 	combine  func(old, loaded *config.Config) (next *config.Config, changed, restart []string, err error)
 	announce func(*config.Config) error // tells the other agents
+	// readsFiles means that load reads the user's files. Only then do their services, checks and tokens come back if the API has removed them.
+	readsFiles bool
 }
 
 // reload applies the configuration from a source.
@@ -158,7 +160,15 @@ func prepareReload(a *Agent, source reloadSource, req wire.ReloadRequest) (*relo
 		return nil, err
 	}
 	// The changes that are easiest to undo come first.
-	for _, prepare := range []func() error{r.prepareListeners, r.preparePools, r.prepareTLS, r.prepareSettings} {
+	parts := []func() error{r.prepareListeners, r.preparePools, r.prepareTLS, r.prepareSettings}
+	isAboutACLs := func(key string) bool { return strings.HasPrefix(key, "acl.") }
+	if source.readsFiles || slices.ContainsFunc(r.keys, isAboutACLs) { // the cluster can supply tokens too
+		parts = append(parts, r.prepareTokens)
+	}
+	if source.readsFiles {
+		parts = append(parts, r.prepareServices)
+	}
+	for _, prepare := range parts {
 		if err := prepare(); err != nil {
 			return nil, err
 		}
@@ -234,11 +244,18 @@ func (plainChange) Weakens() []string { return nil }
 // Describe implements change. It adds nothing, because the report already lists the keys of the changed settings.
 func (plainChange) Describe(*wire.ReloadReport) {}
 
-// prepareSettings prepares the change of the simple settings (see Agent.useSettings), of the tokens, and of the services and
-// checks.
+// prepareSettings prepares the change of the simple settings: see Agent.useSettings.
 func (r *reloading) prepareSettings() error {
-	r.changes = append(r.changes, plainChange{settingsChange{r.a, r.old, r.next}},
-		&aclChange{r.a.access.slots.Prepare(configuredTokens(r.next.ACL)), r.a, r.old.ACL, r.next.ACL})
+	r.changes = append(r.changes, plainChange{settingsChange{r.a, r.old, r.next}})
+	return nil
+}
+
+func (r *reloading) prepareTokens() error {
+	r.changes = append(r.changes, &aclChange{r.a.access.slots.Prepare(configuredTokens(r.next.ACL)), r.a, r.old.ACL, r.next.ACL})
+	return nil
+}
+
+func (r *reloading) prepareServices() error {
 	services, err := r.a.registry.Prepare(r.next.Services, r.next.Checks)
 	if err != nil {
 		return err

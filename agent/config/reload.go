@@ -21,8 +21,8 @@ func Reloaded(old, next *Config) (merged *Config, changed, restart []string, err
 	return combine(old, next, dropsEquivalents)
 }
 
-// Followed is like Reloaded, for a result of old.Follow. Nobody reads a report of such a change, so changed may have keys whose new value has
-// the same effect. Finding those takes a build for each key.
+// Followed is like Reloaded, for a result of old.Follow. Nobody reads a report of such a change, so both lists may have keys of the
+// membership file whose new value has the same effect. Finding those takes a build for each key.
 func Followed(old, next *Config) (merged *Config, changed, restart []string, err error) {
 	const dropsEquivalents = false
 	return combine(old, next, dropsEquivalents)
@@ -50,8 +50,8 @@ func combine(old, next *Config, dropsEquivalents bool) (merged *Config, changed,
 		return dropsEquivalents && mergedBuilder.withValuesFrom(old, key).buildsSameAs(merged)
 	})
 	restart = slices.DeleteFunc(restart, func(key string) bool {
-		withNewValue := mergedBuilder.withValuesFrom(next, key)
-		return withNewValue.buildsSameAs(merged)
+		isWorthABuild := dropsEquivalents || !slices.Contains(membershipKeys, key)
+		return isWorthABuild && mergedBuilder.withValuesFrom(next, key).buildsSameAs(merged)
 	})
 
 	merged.settings, merged.builder = mergedBuilder.flatten(), mergedBuilder
