@@ -46,7 +46,7 @@ func (p *Pool) acquire(ctx context.Context, t Target, waiter *pendingCall) (*poo
 			}
 			if errors.Is(err, errRetired) {
 				s.retire(p.cfg.DrainGrace) // the next iteration dials a new session
-				lastEndReason, _ = p.noteSessionEnd(s, errClosesAtOnce)
+				lastEndReason, _ = s.endReason(errClosesAtOnce)
 			}
 		}
 		e.monitor.remove(waiter)
@@ -257,7 +257,7 @@ func (p *Pool) failCall(ctx context.Context, s *session, cs *callStream, method 
 	case errors.Is(err, io.EOF): // the server has closed this stream, but may still answer calls on other streams
 		s.retire(unlimitedGrace)
 	}
-	reason, refused := p.noteSessionEnd(s, err)
+	reason, refused := s.endReason(err)
 	if s.mux.IsClosed() {
 		p.logLost(t, reason)
 	}

@@ -126,6 +126,9 @@ func (p *Pool) explainDialError(t Target, err error) error {
 		return unreached{fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, err)}
 	}
 	d := p.cfg.TLS.Diagnose(err, outgoingConn)
+	if errors.Is(err, errLateRequest) {
+		d = errLateRequest.Diagnosis
+	}
 	p.counters.countRefused(parseIP(t.Addr), t.Name, d)
 	if p.logLimit.Allow("dial "+string(d.Kind), parseIP(t.Addr).String()) {
 		p.warn("could not open an RPC connection", t, d)
@@ -146,15 +149,15 @@ func (p *Pool) warn(msg string, t Target, d tlsutil.Diagnosis) {
 	p.log.Warn(msg, line...)
 }
 
-// noteSessionEnd is called for a session on which a call has failed. It returns why the session has ended, and whether the
-// server is known to have refused it before any call ran (see session.endReason). If the server has closed or refused the session,
-// noteSessionEnd also reports that to the dial backoff.
-func (p *Pool) noteSessionEnd(s *session, err error) (reason error, refused bool) {
-	reason, refused = s.endReason(err)
-	if s.wasClosedByServer() || refused {
+// noteSessionEnd tells the dial backoff if the server has closed or refused a session before its first answer. It is called once for each
+// session, also if all its calls have given up or moved.
+func (p *Pool) noteSessionEnd(s *session) {
+	if s.conn.answered.Load() {
+		return
+	}
+	if reason, refused := s.endReason(io.EOF); s.wasClosedByServer() || refused {
 		p.backoff.noteFailure(s.target, reason, p.pacing.nodes.Load())
 	}
-	return reason, refused
 }
 
 // logLost logs why a connection ended. If the reason has to do with encryption or identity, it also counts a refusal.

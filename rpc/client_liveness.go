@@ -155,6 +155,9 @@ func (m *livenessMonitor) quietFor() time.Duration {
 func (m *livenessMonitor) close() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if m.session != nil && !m.closed {
+		m.pool.noteSessionEnd(m.session)
+	}
 	m.closed = true
 	m.endCheckLocked()
 	if m.timer != nil {

@@ -283,15 +283,15 @@ func (p *Pool) connect(t Target) (*session, error) {
 	if err == nil {
 		return s, nil
 	}
-	refusal, _ := p.noteSessionEnd(s, err)
+	refusal, _ := s.endReason(err)
 	s.close()
+	if errors.Is(refusal, errLateRequest) { // the session has timed out, and a handshake would only add to the overload
+		return nil, refusal
+	}
 	if ended, ok := errors.AsType[*endError](refusal); ok {
 		p.counters.countRefused(parseIP(t.Addr), t.Name, ended.Diagnosis)
 	}
 	s, err = p.start(t, fallback)
-	if errors.Is(refusal, errLateRequest) { // the plaintext session has probably timed out, so no refusal is reported
-		return s, err
-	}
 	if err != nil {
 		return nil, fmt.Errorf("%w; and with TLS: %w", refusal, err)
 	}
