@@ -25,7 +25,7 @@ const (
 	// callerAddrEvery is how often the agent asks for its source address. A NAT address can change, and the old address
 	// may then belong to another machine.
 	callerAddrEvery = 5 * time.Minute
-	// callerAddrRetry is the delay before a retry if no server answered.
+	// callerAddrRetry is the delay before a retry if no server answered. It doubles with each call that fails.
 	callerAddrRetry = time.Second
 	// maxCallerAddrs is how many addresses the agent announces in a pool. A new one replaces the oldest.
 	maxCallerAddrs = 6
@@ -89,12 +89,16 @@ func pauseIfSpreading(ctx context.Context, announcedAt time.Time) bool {
 
 // follow keeps the addresses up to date. It returns when ctx ends.
 func (c *callerAddrs) follow(ctx context.Context) error {
-	lastConfirmed := time.Now()
+	lastConfirmed, backoff := time.Now(), callerAddrRetry
 	for ctx.Err() == nil {
 		pause := callerAddrEvery
-		// Servers of Consul and of older releases lack the method, so a quick retry would not help.
-		if _, err := c.ask(ctx, rpc.Target{}); err != nil && !errors.Is(err, wire.ErrNoMethod) {
+		switch _, err := c.ask(ctx, rpc.Target{}); {
+		case err == nil, errors.Is(err, wire.ErrNoMethod): // servers of Consul and of older releases lack the method
+			backoff = callerAddrRetry
+		case errors.Is(err, wire.ErrNoServers): // no server was called
 			pause = callerAddrRetry
+		default:
+			pause, backoff = backoff, min(2*backoff, callerAddrEvery)
 		}
 		if time.Since(lastConfirmed) >= callerAddrEvery {
 			c.confirm(ctx)

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net"
@@ -8,6 +9,8 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"lictor/agent/telemetry/logs"
 	"lictor/rpc"
@@ -119,4 +122,32 @@ func TestCallerAddrs(t *testing.T) {
 	}
 	want(true, ip(16), ip(15), ip(14), ip(13), ip(12), ip(11))
 	want(false, ip(1))
+}
+
+// failingServers counts the questions for the caller's address, and fails each.
+type failingServers struct {
+	servers
+	err       error
+	questions int
+}
+
+func (s *failingServers) askCallerAddr(context.Context, *string) error {
+	s.questions++
+	return s.err
+}
+
+// All agents ask for their address, so their retries must not keep overloaded servers busy.
+func TestCallerAddrRetries(t *testing.T) {
+	t.Parallel()
+	for err, want := range map[error]int{wire.ErrNoServers: 120, wire.ErrNoMethod: 1, io.EOF: 7} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute-time.Millisecond)
+			defer cancel()
+			s := &failingServers{err: err}
+			(&callerAddrs{a: &Agent{servers: s}}).follow(ctx)
+			if s.questions != want {
+				t.Errorf("%v: %d questions in two minutes, want %d", err, s.questions, want)
+			}
+		})
+	}
 }
