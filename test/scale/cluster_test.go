@@ -173,10 +173,16 @@ func (c *cluster) startAll(ctx context.Context, t *testing.T, lights []*light, t
 // awaitProcessor returns when few goroutines wait for a processor. Real agents have their own: none of them runs into a timeout
 // because the others make their keys. It also returns when ctx ends.
 func awaitProcessor(ctx context.Context) {
-	waiting := []metrics.Sample{{Name: "/sched/goroutines/runnable:goroutines"}}
-	for metrics.Read(waiting); waiting[0].Value.Uint64() > 16 && ctx.Err() == nil; metrics.Read(waiting) {
+	for runnableGoroutines() > 16 && ctx.Err() == nil {
 		time.Sleep(time.Millisecond)
 	}
+}
+
+// runnableGoroutines returns how many goroutines wait for a processor.
+func runnableGoroutines() uint64 {
+	waiting := []metrics.Sample{{Name: "/sched/goroutines/runnable:goroutines"}}
+	metrics.Read(waiting)
+	return waiting[0].Value.Uint64()
 }
 
 func stopAll(lights []*light) {

@@ -19,6 +19,9 @@ const (
 	firstCourierSeq = 1 << 31
 	// probeEvery is how often a member of a real pool gets a ping, whatever the size of the pool is.
 	probeEvery = time.Second
+	// maxBacklog is how many goroutines may wait for a processor while a missing answer counts against a server. With more, the answer
+	// may be waiting in this process. In a real pool, the server would refute the suspicion.
+	maxBacklog = 500
 	// compareAfter is how long after news a courier looks whether the server has lost some of it.
 	compareAfter = 10 * time.Second
 )
@@ -32,7 +35,7 @@ type courier struct {
 	acks         chan answer
 	hurry        atomic.Bool // ping without a pause until the answers carry no news
 	seq          uint32
-	lastAck      time.Time
+	unanswered   time.Duration // how long pings have waited in vain since the last answer, while this process kept up
 
 	mu    sync.Mutex // guards queue
 	queue []letter
@@ -53,7 +56,7 @@ type answer struct {
 func startCourier(sim *simulation, server entry) *courier {
 	c := &courier{
 		sim: sim, server: server.Name, addr: server.address(), wake: make(chan struct{}, 1), acks: make(chan answer, 64),
-		seq: firstCourierSeq, lastAck: time.Now(),
+		seq: firstCourierSeq,
 	}
 	go c.run()
 	return c
@@ -90,7 +93,7 @@ func (c *courier) run() {
 		}
 		ack, answered := c.ping()
 		if !answered {
-			if time.Since(c.lastAck) > c.suspicionTime() {
+			if c.unanswered > c.suspicionTime() {
 				c.sim.declareFailed(c.server)
 			}
 			continue
@@ -129,11 +132,14 @@ func (c *courier) ping() (answer, bool) {
 	for timeout := time.After(probeEvery); ; {
 		select {
 		case ack := <-c.acks:
-			c.lastAck = time.Now()
+			c.unanswered = 0
 			if ack.seq == c.seq {
 				return ack, true
 			}
 		case <-timeout:
+			if runnableGoroutines() <= maxBacklog {
+				c.unanswered += probeEvery
+			}
 			return answer{}, false
 		}
 	}
