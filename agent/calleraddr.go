@@ -25,7 +25,7 @@ const (
 	// callerAddrEvery is how often the agent asks for its source address. A NAT address can change, and the old address
 	// may then belong to another machine.
 	callerAddrEvery = 5 * time.Minute
-	// callerAddrRetry is the delay before a retry if no server answered. It doubles with each call that fails.
+	// callerAddrRetry is the delay before a retry if no server answered. On a client agent, it doubles with each call that fails.
 	callerAddrRetry = time.Second
 	// maxCallerAddrs is how many addresses the agent announces in a pool. A new one replaces the oldest.
 	maxCallerAddrs = 6
@@ -96,6 +96,8 @@ func (c *callerAddrs) follow(ctx context.Context) error {
 		case err == nil, errors.Is(err, wire.ErrNoMethod): // servers of Consul and of older releases lack the method
 			backoff = callerAddrRetry
 		case errors.Is(err, wire.ErrNoServers): // no server was called
+			pause = callerAddrRetry
+		case c.a.cfg.Load().Node.Server: // Raft cannot use Introduce, and waits for this answer
 			pause = callerAddrRetry
 		default:
 			pause, backoff = backoff, min(2*backoff, callerAddrEvery)

@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"lictor/agent/config"
 	"lictor/agent/telemetry/logs"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -139,14 +140,20 @@ func (s *failingServers) askCallerAddr(context.Context, *string) error {
 // All agents ask for their address, so their retries must not keep overloaded servers busy.
 func TestCallerAddrRetries(t *testing.T) {
 	t.Parallel()
-	for err, want := range map[error]int{wire.ErrNoServers: 120, wire.ErrNoMethod: 1, io.EOF: 7} {
+	for _, row := range []struct {
+		err       error
+		server    bool
+		questions int
+	}{{wire.ErrNoServers, false, 120}, {wire.ErrNoMethod, false, 1}, {io.EOF, false, 7}, {io.EOF, true, 120}} {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute-time.Millisecond)
 			defer cancel()
-			s := &failingServers{err: err}
-			(&callerAddrs{a: &Agent{servers: s}}).follow(ctx)
-			if s.questions != want {
-				t.Errorf("%v: %d questions in two minutes, want %d", err, s.questions, want)
+			s := &failingServers{err: row.err}
+			a := &Agent{servers: s}
+			a.cfg.Store(&config.Config{Node: config.Node{Server: row.server}})
+			(&callerAddrs{a: a}).follow(ctx)
+			if s.questions != row.questions {
+				t.Errorf("%+v: %d questions in two minutes", row, s.questions)
 			}
 		})
 	}

@@ -58,7 +58,7 @@ type reloadSource struct {
 	load     func() (*config.Config, error)
 	combine  func(old, loaded *config.Config) (next *config.Config, changed, restart []string, err error)
 	announce func(*config.Config) error // tells the other agents
-	// readsFiles means that load reads the user's files. Only then do their services, checks and tokens come back if the API has removed them.
+	// readsFiles means that load reads the user's files. Their services, checks and tokens then come back if the API has removed them.
 	readsFiles bool
 }
 

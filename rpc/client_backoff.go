@@ -32,13 +32,21 @@ type dialBackoff struct {
 	stalled    map[string]error // the handshakes that have stalled since the last reset, by the address of the server
 	nextDialAt time.Time        // when one of these servers may be dialled again
 	retries    int              // how many dials have followed a pause since the last reset
+	resetAt    time.Time
 }
 
 // reset ends the backoff. It is called when a server has answered a call, or a ping on an established session.
 func (b *dialBackoff) reset() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.stalled, b.retries = nil, 0
+	b.stalled, b.retries, b.resetAt = nil, 0, time.Now()
+}
+
+// hadAnswerSince reports whether any server has answered since t.
+func (b *dialBackoff) hadAnswerSince(t time.Time) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.resetAt.After(t)
 }
 
 // noteFailure records why a new connection to t has failed. nodes is the size of the cluster.

@@ -149,10 +149,10 @@ func (p *Pool) warn(msg string, t Target, d tlsutil.Diagnosis) {
 	p.log.Warn(msg, line...)
 }
 
-// noteSessionEnd tells the dial backoff if the server has closed or refused a session before its first answer. It is called once for each
-// session, also if all its calls have given up or moved.
+// noteSessionEnd tells the dial backoff if the server has closed or refused a new session. It is called once for each session, also if all its
+// calls have given up or moved. If another server has answered meanwhile, the session may only have been left unused.
 func (p *Pool) noteSessionEnd(s *session) {
-	if s.conn.answered.Load() {
+	if p.backoff.hadAnswerSince(s.dialled) {
 		return
 	}
 	if reason, refused := s.endReason(io.EOF); s.wasClosedByServer() || refused {

@@ -285,13 +285,17 @@ func (p *Pool) connect(t Target) (*session, error) {
 	}
 	refusal, _ := s.endReason(err)
 	s.close()
-	if errors.Is(refusal, errLateRequest) { // the session has timed out, and a handshake would only add to the overload
-		return nil, refusal
+	mayHaveTimedOut := errors.Is(refusal, errLateRequest)
+	if isLargeCluster := p.pacing.nodes.Load() > backoffMinNodes; mayHaveTimedOut && isLargeCluster {
+		return nil, refusal // a handshake of each agent would add to the overload
 	}
 	if ended, ok := errors.AsType[*endError](refusal); ok {
 		p.counters.countRefused(parseIP(t.Addr), t.Name, ended.Diagnosis)
 	}
 	s, err = p.start(t, fallback)
+	if mayHaveTimedOut { // so no refusal is reported
+		return s, err
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%w; and with TLS: %w", refusal, err)
 	}

@@ -21,8 +21,8 @@ func Reloaded(old, next *Config) (merged *Config, changed, restart []string, err
 	return combine(old, next, dropsEquivalents)
 }
 
-// Followed is like Reloaded, for a result of old.Follow. Nobody reads a report of such a change, so both lists may have keys of the
-// membership file whose new value has the same effect. Finding those takes a build for each key.
+// Followed is like Reloaded, for a result of old.Follow. Nobody reads a report of such a change, so changed may have keys whose new value has
+// the same effect, and so may restart for those in membershipKeys. Finding those takes a build for each key.
 func Followed(old, next *Config) (merged *Config, changed, restart []string, err error) {
 	const dropsEquivalents = false
 	return combine(old, next, dropsEquivalents)

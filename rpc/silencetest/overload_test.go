@@ -3,7 +3,6 @@ package silencetest
 import (
 	"context"
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
@@ -36,15 +35,35 @@ func TestEachStalledConnectionCounts(t *testing.T) {
 	}
 }
 
-// A server that is too busy for a connection in plaintext does not get a TLS handshake on top.
-func TestTimeoutIsNoRefusalOfPlaintext(t *testing.T) {
-	simulate(t, setup{ready: true}, func(t *testing.T, c *cluster) {
-		c.servers[0].deaf.Store(true)
-		pool := rpc.NewPool(rpc.PoolConfig{TLS: c.tls, Dialer: c}) // without a router, which would dial the other servers
-		defer pool.Close()
-		err := pool.Call(c.ctx, c.servers[0].Target, wire.MethodStatusPing, &wire.Empty{}, nil)
-		if err == nil || !strings.Contains(err.Error(), "the first request has come too late") || c.dials() != 1 {
-			t.Errorf("after %d dials: %v", c.dials(), err)
+// A server closes a connection in plaintext after seconds. That may be a slow refusal, so an agent tries TLS. In a large cluster it is more
+// likely overload, and the agent does not.
+func TestFallbackAfterALateClose(t *testing.T) {
+	for nodes, want := range map[int]int64{500: 2, 20_000: 1} {
+		simulate(t, setup{ready: true, nodes: nodes}, func(t *testing.T, c *cluster) {
+			c.read() // the pool learns the size of the cluster
+			server := c.servers[1]
+			server.deaf.Store(true)
+			c.pool.Call(c.ctx, server.Target, wire.MethodStatusPing, &wire.Empty{}, nil)
+			time.Sleep(time.Minute)
+			if got := server.dials.Load(); got != want {
+				t.Errorf("one of %d agents has dialled %d times, want %d", nodes, got, want)
+			}
+		})
+	}
+}
+
+// Healthy servers close connections that have never got a request, because another server has answered first.
+func TestUnusedConnectionsAreNoOverload(t *testing.T) {
+	simulate(t, setup{tls: true, nodes: 20_000}, func(t *testing.T, c *cluster) {
+		for _, server := range c.servers[1:] {
+			ctx, cancel := context.WithTimeout(c.ctx, time.Microsecond)
+			c.pool.Call(ctx, server.Target, wire.MethodStatusPing, &wire.Empty{}, nil)
+			cancel()
+		}
+		c.read()
+		time.Sleep(6 * time.Second)
+		if err := c.pool.Call(c.ctx, c.servers[1].Target, wire.MethodStatusPing, &wire.Empty{}, nil); err != nil {
+			t.Error(err)
 		}
 	})
 }
