@@ -241,6 +241,8 @@ func (p *Pool) failCall(ctx context.Context, s *session, cs *callStream, method 
 		return err
 	case Unfit(err): // the answer is too large or cannot be decoded; the session is not at fault
 		return wrapErr(err)
+	case cs.wasRefused(err):
+		return notSent{wrapErr(err)}
 	case wasAbandoned(ctx):
 		return lost{wrapErr(errSilentServer)}
 	case ctx.Err() != nil:

@@ -12,6 +12,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hashicorp/yamux"
+
 	"lictor/tlsutil"
 )
 
@@ -145,6 +147,13 @@ func (cs *callStream) usable() bool {
 	cs.SetReadDeadline(pastDeadline)
 	n, err := cs.Read(b[:])
 	return n == 0 && isTimeout(err)
+}
+
+// wasRefused reports whether err means that the server has never accepted the stream, so that its call has not run. yamux resets a new
+// stream if it has sent GoAway, or its backlog is full. It resets an accepted stream only minutes after closing it, which ends the call first.
+func (cs *callStream) wasRefused(err error) bool {
+	isFirstCall := cs.seq <= 1
+	return isFirstCall && errors.Is(err, yamux.ErrConnectionReset)
 }
 
 // put returns a stream after a complete call, so that it can be used again.

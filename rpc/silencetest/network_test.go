@@ -33,6 +33,7 @@ type server struct {
 	close    func()
 	alive    context.Context // its connections close when this ends
 	kill     func()
+	finish   func(context.Context) // see rpc.Server.Finish
 
 	noDials     atomic.Bool  // dials hang
 	deaf, mute  atomic.Bool  // bytes to it, or from it, are dropped
@@ -167,6 +168,7 @@ func (c *cluster) startServer(t *testing.T, i int) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	s.finish = rs.Finish
 	c.running.Go(func() { rs.Serve(c.ctx, s) })
 }
 
