@@ -63,11 +63,12 @@ func (r *renewal) check() *need {
 		n.cause, n.backoff = "age", patient
 	case hasOldTrust:
 		n.backoff, n.isCommon = patient, true
+		n.delay = k.window(k.newsShare()) // gossip can be faster than the answer that makes a renewal needless
 	default:
 		return nil
 	}
 	if n.isCommon && k.cfg.Server == nil { // a server does not wait: it accepts certificates from a dropped CA until it has renewed
-		n.delay = serverLag
+		n.delay += serverLag
 	}
 	if r.wasRefused {
 		n.backoff = patient

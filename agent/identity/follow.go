@@ -14,12 +14,8 @@ import (
 // A setting is outdated if the agent's own configuration asks for less encryption than the plan. The plan overrides such settings, and
 // the agent lists them in its confirmations.
 
-const (
-	// reconfirmEvery is how often an agent repeats its outdated settings, which a new leader must learn.
-	reconfirmEvery = time.Minute
-	// forcedWindow limits the turns in a forced change of the gossip key, which goes on without the agents that are later.
-	forcedWindow = 5 * time.Second
-)
+// reconfirmEvery is how often an agent repeats its outdated settings, which a new leader must learn.
+const reconfirmEvery = time.Minute
 
 // follower is the state of the duty to follow the plan.
 type follower struct {
@@ -56,10 +52,11 @@ func (f *follower) check() *need {
 		share = max(share, callShare)
 	}
 	if forcesKeyChange(plan) {
-		share = min(callShare, forcedWindow/time.Duration(max(k.cfg.LAN.NumAlive(), 1)))
+		share = k.newsShare()
 	}
+	isSpreadByTheNews := share <= k.newsShare()
 	return &need{
-		cause: strconv.FormatUint(plan.ModifyIndex, 10), backoff: eager, share: share, isCommon: !isKnown,
+		cause: strconv.FormatUint(plan.ModifyIndex, 10), backoff: eager, share: share, isCommon: !isKnown && !isSpreadByTheNews,
 		hasDeadline: forcesKeyChange(plan),
 	}
 }

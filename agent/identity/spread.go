@@ -12,7 +12,10 @@ import (
 // window that grows with the number of agents. So the servers see the same rate of calls in a cluster of any size. The leader's
 // timeouts grow accordingly: see package security.
 //
-// That rate can be too high for small or busy servers. Their handshakes would time out and be repeated, and they would never catch up.
+// The news itself is spread too. Each agent asks its server to hold the answer back for a random time, so that a server does not wake
+// thousands of queries at once, and changes that follow each other cost one answer. Work as cheap as that answer needs no further wait.
+//
+// The rate can be too high for small or busy servers. Their handshakes would time out and be repeated, and they would never catch up.
 // So when its turn for a handshake has come, an agent pings its server. If the answer is late, the agent asks for another turn. Those
 // turns follow each other without a gap, so the last agents do not wait as if thousands were left.
 
@@ -29,6 +32,8 @@ const (
 	spreadThreshold = 50
 	// maxSpread limits the window, because any holder of the gossip key can announce members that do not exist.
 	maxSpread = 2 * time.Minute
+	// maxNewsDelay limits how late an agent learns of a change. A forced change of the gossip key goes on without the agents that are later.
+	maxNewsDelay = 5 * time.Second
 )
 
 // spreadWindow returns the window for the given number of agents. It is 0 if they need not wait.
@@ -50,6 +55,11 @@ func (k *Keeper) spreadDelay(share time.Duration) time.Duration {
 		return rand.N(window)
 	}
 	return 0
+}
+
+// newsShare returns the share by which the answers to the query for the plan are spread.
+func (k *Keeper) newsShare() time.Duration {
+	return min(callShare, maxNewsDelay/time.Duration(max(k.cfg.LAN.NumAlive()-spreadThreshold, 1)))
 }
 
 // turnTimeout limits how long an agent waits until its server names a turn.

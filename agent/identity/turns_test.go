@@ -3,11 +3,13 @@ package identity
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -30,9 +32,11 @@ func followKeyChange(t *testing.T, c *simulatedClient, plan wire.SecurePlan, ref
 	s := &planSource{refusal: refusal, changed: make(chan struct{})}
 	plan.Keys.Phase = wire.KeysInstall
 	plan.Keys.Key, _ = c.cfg.LAN.Fingerprints()
-	s.publish(plan)
+	s.publish(wire.SecurePlan{})
 	c.cfg.Call = s.call
 	go c.run(t.Context(), c.planDuty())
+	synctest.Wait()
+	s.publish(plan)
 	return s
 }
 
@@ -61,6 +65,7 @@ func (s *planSource) call(ctx context.Context, method string, args, reply any) e
 		s.mu.Unlock()
 		select {
 		case <-changed:
+			sleep.For(ctx, req.Linger)
 		case <-ctx.Done():
 		case <-time.After(req.MaxQueryTime):
 		}
@@ -109,11 +114,36 @@ func TestKeyChangeTakesOneTurn(t *testing.T) {
 	t.Parallel()
 	forEachWait(t, func(t *testing.T, c *simulatedClient) {
 		source := followKeyChange(t, c, wire.SecurePlan{}, nil)
-		time.Sleep(spreadWindow(c.cfg.LAN.NumAlive(), callShare) + time.Second)
+		time.Sleep(maxNewsDelay + c.window(callShare))
 		if _, n := source.counts(); n != 1 {
 			t.Errorf("%d confirmations", n)
 		}
 	})
+}
+
+// Thousands of answers at the same moment can keep a server from Raft's heartbeats.
+func TestNewsIsSpread(t *testing.T) {
+	t.Parallel()
+	for agents, seconds := range map[int]int{spreadThreshold: 1, 2000: 2, 5000: 5, 50_000: 5} {
+		simulateClient(t, agents, func(t *testing.T, c *simulatedClient) {
+			const changes = 500
+			source, perSecond := followKeyChange(t, c, wire.SecurePlan{}, nil), make([]int, seconds)
+			time.Sleep(time.Minute)
+			for range changes {
+				known, second := c.answers.latest(), 0
+				source.publish(wire.SecurePlan{})
+				for time.Sleep(time.Second); c.answers.latest() == known; time.Sleep(time.Second) {
+					if second++; second == seconds {
+						t.Fatalf("one of %d agents has no answer after %d s", agents, seconds)
+					}
+				}
+				perSecond[second]++
+			}
+			if slices.Min(perSecond) < changes/seconds/3 {
+				t.Errorf("with %d agents, the answers in each second after a change: %v", agents, perSecond)
+			}
+		})
+	}
 }
 
 // While an agent waits for its first turn, another one, or a retry, it learns of revocations, and drops a plan that has been replaced.
@@ -124,6 +154,7 @@ func TestWaitingAgentWatchesThePlan(t *testing.T) {
 			source := followKeyChange(t, c, stepPlan, refusal)
 			time.Sleep(4 * time.Second)
 			source.publish(wire.SecurePlan{}, &wire.Revocation{Node: "c2"})
+			time.Sleep(c.window(c.newsShare()))
 			synctest.Wait()
 			if !c.WasRevoked("c2") {
 				t.Error("the agent does not know of the revocation")
@@ -142,14 +173,14 @@ func TestTurnsEnd(t *testing.T) {
 	t.Parallel()
 	forEachWait(t, func(t *testing.T, c *simulatedClient) {
 		source, window := followKeyChange(t, c, stepPlan, nil), spreadWindow(c.cfg.LAN.NumAlive(), adoptionShare)
-		time.Sleep(window + time.Second)
+		time.Sleep(maxNewsDelay + window + time.Second)
 		yields := c.lags.Load() && window > 0
 		if _, n := source.counts(); (n == 0) != yields {
 			t.Errorf("%d confirmations after the first turn", n)
 		}
 		rest := maxPostponements * (maxSpread + time.Second)
 		time.Sleep(rest)
-		ofAnIdleAgent := 2 + int((window+rest)/planWait)
+		ofAnIdleAgent := 3 + int((window+rest)/planWait) // at the start, for the change, and after it
 		if queries, n := source.counts(); n != 1 || queries > ofAnIdleAgent {
 			t.Errorf("%d confirmations after %d queries", n, queries)
 		}
@@ -227,7 +258,7 @@ func TestForcedKeyChangeInterruptsOtherDuties(t *testing.T) {
 		go c.run(t.Context(), hangs, c.planDuty())
 		key, _ := c.cfg.LAN.Fingerprints()
 		for i, phase := range []wire.KeyPhase{wire.KeysInstall, wire.KeysUse, wire.KeysRemove} {
-			time.Sleep(forcedWindow)
+			time.Sleep(maxNewsDelay)
 			source.publish(wire.SecurePlan{Keys: wire.KeyChange{Phase: phase, Key: key, Force: true}})
 			synctest.Wait()
 			if _, n := source.counts(); n != i+1 {
@@ -241,7 +272,7 @@ func TestForcedKeyChangeIsRetriedInTime(t *testing.T) {
 	t.Parallel()
 	forEachWait(t, func(t *testing.T, c *simulatedClient) {
 		source := followKeyChange(t, c, wire.SecurePlan{Keys: wire.KeyChange{Force: true}}, wire.ErrNoLeader)
-		time.Sleep(4*forcedWindow + 2*time.Second)
+		time.Sleep(4*maxNewsDelay + 2*time.Second)
 		if _, n := source.counts(); n < 4 {
 			t.Errorf("%d attempts", n)
 		}

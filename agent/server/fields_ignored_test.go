@@ -112,6 +112,7 @@ const keptOptions = "-Token -MinQueryIndex -MaxQueryTime -KnownRights -AllowStal
 var shownElsewhere = []*fieldList{
 	{"*", "From", "report mode records it as the sender"},
 	{"*", "LeaveAfter", "it counts only while a server is cut off from the leader: see TestWaitingQueriesMove"},
+	{"*", "Linger", "it counts only after a change during the wait: see TestBlockingQueryLingers"},
 	{"Authority.CreateToken ConnectCA.Sign", "Token", "a server without a CA refuses the request before it looks at the token"},
 	{"Operator.RaftGetConfiguration", "MaxStaleDuration", "it counts only while there is a leader"},
 	{"Operator.EncryptionStatus", "Datacenter", "the handler forwards the request, after the check of the token"},

@@ -43,6 +43,9 @@ type QueryOptions struct {
 	// LeaveAfter is how long a blocking query stays at a server that is cut off from the leader. The server then returns ErrCutOff.
 	// With 0 the query stays. Only agents of Lictor know this field.
 	LeaveAfter time.Duration `json:"-" codec:",omitempty"`
+	// Linger is how long a blocking query goes on waiting after a change, within its wait time. The answer then has all changes up to that
+	// moment. Only agents of Lictor know this field.
+	Linger time.Duration `json:"-" codec:",omitempty"`
 }
 
 // QueryMeta is embedded by every read response.

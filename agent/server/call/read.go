@@ -299,7 +299,7 @@ func (ms *Methods) query(
 	return nil
 }
 
-// blockingQuery runs a query again after each change of the data that it has read. The last result is the answer.
+// blockingQuery runs a query again after each change of the data that it has read, delayed by o.Linger. The last result is the answer.
 //
 // It answers as soon as one of these holds:
 //
@@ -358,6 +358,9 @@ func (ms *Methods) blockingQuery(
 		callerIsAhead := o.MinQueryIndex > meta.Index // it may have seen the object on a server that is more up to date
 		knownMissing = err == ErrNothing && !callerIsAhead
 		timedOut := !Watch(waitCtx, ws, a.Caller, recheckRights)
+		if o.Linger > 0 {
+			linger(waitCtx, moved, o.Linger)
+		}
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -377,6 +380,15 @@ func (ms *Methods) blockingQuery(
 		default:
 			isLastRun = timedOut // the wait is over, but the data or the rights may have changed, so the result needs one more run
 		}
+	}
+}
+
+// linger waits for d, unless ctx ends or the query must move.
+func linger(ctx context.Context, moved <-chan struct{}, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	case <-moved:
 	}
 }
 

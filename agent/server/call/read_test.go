@@ -42,6 +42,35 @@ func TestBlockingQueryWakesForWhatItWatches(t *testing.T) {
 	})
 }
 
+func TestBlockingQueryLingers(t *testing.T) {
+	const s = time.Second
+	for name, c := range map[string]struct {
+		linger, wait, wantAfter time.Duration
+		want                    string
+	}{
+		"not at all":           {0, time.Minute, 10 * s, "2"},
+		"between two changes":  {s, time.Minute, 11 * s, "2"},
+		"over two changes":     {5 * s, time.Minute, 15 * s, "3"},
+		"beyond the wait time": {time.Hour, 14 * s, 14 * s, "3"},
+		"without a change":     {time.Hour, 5 * s, 5 * s, "1"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			e, _ := servertest.Alone(t)
+			servertest.Set(t, e, "a", "1")
+			req := wire.KeyRequest{Key: "a"}
+			req.QueryOptions = wire.QueryOptions{MinQueryIndex: servertest.Get(t, e, req).Index, MaxQueryTime: c.wait, Linger: c.linger}
+			ch := servertest.Ask[wire.IndexedDirEntries](t.Context(), e, "KVS.Get", &req)
+			time.Sleep(10 * s)
+			servertest.Set(t, e, "a", "2")
+			time.Sleep(2 * s)
+			servertest.Set(t, e, "a", "3")
+			if a := <-ch; a.Err != nil || string(a.Reply.Entries[0].Value) != c.want || a.After.Truncate(s) != c.wantAfter {
+				t.Errorf("%s: got %+v, want %s after %s", name, a, c.want, c.wantAfter)
+			}
+		})
+	}
+}
+
 func TestBlockingQueryReturnsAtOnceBehindTheIndex(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, _ := servertest.Alone(t)
