@@ -54,11 +54,11 @@ func (f *follower) check() *need {
 	if forcesKeyChange(plan) {
 		share = k.newsShare()
 	}
-	isSpreadByTheNews := share <= k.newsShare()
-	return &need{
-		cause: strconv.FormatUint(plan.ModifyIndex, 10), backoff: eager, share: share, isCommon: !isKnown && !isSpreadByTheNews,
-		hasDeadline: forcesKeyChange(plan),
+	n := need{cause: strconv.FormatUint(plan.ModifyIndex, 10), backoff: eager, share: share, hasDeadline: forcesKeyChange(plan)}
+	if !isKnown {
+		n.delay = max(k.ownDelay(share)-answer.Lingered, 0)
 	}
+	return &n
 }
 
 // forcesKeyChange reports whether a plan, which may be nil, has a change of the gossip key that waits for nobody.

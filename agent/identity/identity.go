@@ -20,6 +20,7 @@ import (
 	"context"
 	"crypto/x509"
 	"iter"
+	"math/rand/v2"
 	"sync/atomic"
 
 	"github.com/hashicorp/go-hclog"
@@ -90,6 +91,7 @@ type Keeper struct {
 	cfg        Config
 	log        hclog.Logger
 	serverLags func(context.Context) bool // reports whether the agent's server answers a ping late
+	position   float64                    // random, between 0 and 1: see ownDelay
 
 	wake    chan struct{}                      // see CheckNow
 	endPass atomic.Pointer[context.CancelFunc] // see interrupt
@@ -109,7 +111,7 @@ type Keeper struct {
 
 // New returns a Keeper. It does nothing until Run is called.
 func New(cfg Config) *Keeper {
-	return &Keeper{cfg: cfg, log: cfg.Log, serverLags: cfg.Router.ServerLags, wake: make(chan struct{}, 1)}
+	return &Keeper{cfg: cfg, log: cfg.Log, serverLags: cfg.Router.ServerLags, position: rand.Float64(), wake: make(chan struct{}, 1)}
 }
 
 // servers returns the servers that gossip knows in this datacenter, in any status.

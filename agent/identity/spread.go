@@ -13,7 +13,7 @@ import (
 // timeouts grow accordingly: see package security.
 //
 // The news itself is spread too. Each agent asks its server to hold the answer back for a random time, so that a server does not wake
-// thousands of queries at once, and changes that follow each other cost one answer. Work as cheap as that answer needs no further wait.
+// thousands of queries at once, and changes that follow each other cost one answer. That time counts towards the wait for a step of the plan.
 //
 // The rate can be too high for small or busy servers. Their handshakes would time out and be repeated, and they would never catch up.
 // So when its turn for a handshake has come, an agent pings its server. If the answer is late, the agent asks for another turn. Those
@@ -55,6 +55,11 @@ func (k *Keeper) spreadDelay(share time.Duration) time.Duration {
 		return rand.N(window)
 	}
 	return 0
+}
+
+// ownDelay is like spreadDelay, but always returns the same part of the window. So a wait for one share is the beginning of that for a larger one.
+func (k *Keeper) ownDelay(share time.Duration) time.Duration {
+	return time.Duration(k.position * float64(k.window(share)))
 }
 
 // newsShare returns the share by which the answers to the query for the plan are spread.

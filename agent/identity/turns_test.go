@@ -3,7 +3,6 @@ package identity
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -16,6 +15,7 @@ import (
 // planSource answers an agent's queries for the plan, and notes its confirmations.
 type planSource struct {
 	refusal error // the answer to confirmations
+	isOlder bool  // the server does not know wire.QueryOptions.Linger
 
 	mu        sync.Mutex // guards the fields below
 	reply     wire.SecurePlanReply
@@ -30,6 +30,12 @@ var stepPlan = wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecureStrict
 // followKeyChange adds a change of the gossip key to plan, and makes c follow it.
 func followKeyChange(t *testing.T, c *simulatedClient, plan wire.SecurePlan, refusal error) *planSource {
 	s := &planSource{refusal: refusal, changed: make(chan struct{})}
+	s.changeKey(t, c, plan)
+	return s
+}
+
+// changeKey starts c, and publishes the change while its query waits.
+func (s *planSource) changeKey(t *testing.T, c *simulatedClient, plan wire.SecurePlan) {
 	plan.Keys.Phase = wire.KeysInstall
 	plan.Keys.Key, _ = c.cfg.LAN.Fingerprints()
 	s.publish(wire.SecurePlan{})
@@ -37,7 +43,6 @@ func followKeyChange(t *testing.T, c *simulatedClient, plan wire.SecurePlan, ref
 	go c.run(t.Context(), c.planDuty())
 	synctest.Wait()
 	s.publish(plan)
-	return s
 }
 
 func (s *planSource) publish(plan wire.SecurePlan, revoked ...*wire.Revocation) {
@@ -61,17 +66,21 @@ func (s *planSource) call(ctx context.Context, method string, args, reply any) e
 		return wire.ErrNoService
 	}
 	s.queries++
+	var lingered time.Duration
 	if req, changed := args.(*wire.SecurePlanRequest), s.changed; req.MinQueryIndex == s.reply.Index {
 		s.mu.Unlock()
 		select {
 		case <-changed:
-			sleep.For(ctx, req.Linger)
+			if !s.isOlder && sleep.For(ctx, req.Linger) {
+				lingered = req.Linger
+			}
 		case <-ctx.Done():
 		case <-time.After(req.MaxQueryTime):
 		}
 		s.mu.Lock()
 	}
 	*reply.(*wire.SecurePlanReply) = s.reply
+	reply.(*wire.SecurePlanReply).Lingered = lingered
 	return nil
 }
 
@@ -114,33 +123,44 @@ func TestKeyChangeTakesOneTurn(t *testing.T) {
 	t.Parallel()
 	forEachWait(t, func(t *testing.T, c *simulatedClient) {
 		source := followKeyChange(t, c, wire.SecurePlan{}, nil)
-		time.Sleep(maxNewsDelay + c.window(callShare))
+		time.Sleep(c.window(callShare) + time.Second)
 		if _, n := source.counts(); n != 1 {
 			t.Errorf("%d confirmations", n)
 		}
 	})
 }
 
-// Thousands of answers at the same moment can keep a server from Raft's heartbeats.
+// Thousands of answers at the same moment can keep a server from Raft's heartbeats. Their delay must not add to that of the work, nor may the
+// work depend on it.
 func TestNewsIsSpread(t *testing.T) {
 	t.Parallel()
-	for agents, seconds := range map[int]int{spreadThreshold: 1, 2000: 2, 5000: 5, 50_000: 5} {
-		simulateClient(t, agents, func(t *testing.T, c *simulatedClient) {
-			const changes = 500
-			source, perSecond := followKeyChange(t, c, wire.SecurePlan{}, nil), make([]int, seconds)
-			time.Sleep(time.Minute)
-			for range changes {
-				known, second := c.answers.latest(), 0
-				source.publish(wire.SecurePlan{})
-				for time.Sleep(time.Second); c.answers.latest() == known; time.Sleep(time.Second) {
-					if second++; second == seconds {
-						t.Fatalf("one of %d agents has no answer after %d s", agents, seconds)
-					}
+	const s = time.Second
+	for _, row := range []struct {
+		waitingAgents    int
+		isOlder, isForce bool
+		news, work       time.Duration // for an agent in the middle of the window
+	}{
+		{},
+		{waitingAgents: 2000, news: s, work: s},
+		{waitingAgents: 2000, isOlder: true, work: s},
+		{waitingAgents: 20_000, news: maxNewsDelay / 2, work: 10 * s},
+		{waitingAgents: 20_000, isForce: true, news: maxNewsDelay / 2, work: maxNewsDelay / 2},
+		{waitingAgents: 20_000, isForce: true, isOlder: true, work: maxNewsDelay / 2},
+	} {
+		simulateClient(t, spreadThreshold+row.waitingAgents, func(t *testing.T, c *simulatedClient) {
+			source, begin := &planSource{isOlder: row.isOlder, changed: make(chan struct{})}, time.Now()
+			c.position = 0.5
+			source.changeKey(t, c, wire.SecurePlan{Keys: wire.KeyChange{Force: row.isForce}})
+			timeUntil := func(isDone func() bool) time.Duration {
+				for synctest.Wait(); !isDone() && time.Since(begin) < maxSpread; synctest.Wait() {
+					time.Sleep(s / 10)
 				}
-				perSecond[second]++
+				return time.Since(begin)
 			}
-			if slices.Min(perSecond) < changes/seconds/3 {
-				t.Errorf("with %d agents, the answers in each second after a change: %v", agents, perSecond)
+			news := timeUntil(func() bool { return c.answers.plan().Keys.Phase == wire.KeysInstall })
+			work := timeUntil(func() bool { _, n := source.counts(); return n > 0 })
+			if news != row.news || work != row.work {
+				t.Errorf("%+v: the agent has the news after %s, and confirms after %s", row, news, work)
 			}
 		})
 	}
@@ -152,7 +172,7 @@ func TestWaitingAgentWatchesThePlan(t *testing.T) {
 	for _, refusal := range []error{nil, wire.ErrNoLeader} {
 		forEachWait(t, func(t *testing.T, c *simulatedClient) {
 			source := followKeyChange(t, c, stepPlan, refusal)
-			time.Sleep(4 * time.Second)
+			time.Sleep(maxNewsDelay)
 			source.publish(wire.SecurePlan{}, &wire.Revocation{Node: "c2"})
 			time.Sleep(c.window(c.newsShare()))
 			synctest.Wait()
@@ -173,7 +193,7 @@ func TestTurnsEnd(t *testing.T) {
 	t.Parallel()
 	forEachWait(t, func(t *testing.T, c *simulatedClient) {
 		source, window := followKeyChange(t, c, stepPlan, nil), spreadWindow(c.cfg.LAN.NumAlive(), adoptionShare)
-		time.Sleep(maxNewsDelay + window + time.Second)
+		time.Sleep(window + time.Second)
 		yields := c.lags.Load() && window > 0
 		if _, n := source.counts(); (n == 0) != yields {
 			t.Errorf("%d confirmations after the first turn", n)

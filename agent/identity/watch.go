@@ -49,7 +49,7 @@ func (a *answers) missingFor() time.Duration {
 // queryPlan asks for the plan, and records whether the servers answer. With an index other than 0, it waits for a change.
 func (k *Keeper) queryPlan(ctx context.Context, member *wire.MemberState, index uint64, wait time.Duration) (*wire.SecurePlanReply, error) {
 	req := &wire.SecurePlanRequest{KnownRevoked: k.revoked.fingerprint(), Member: member, QueryOptions: wire.QueryOptions{
-		MinQueryIndex: index, MaxQueryTime: wait, AllowStale: true, MaxStaleDuration: planStale, Linger: k.spreadDelay(k.newsShare()),
+		MinQueryIndex: index, MaxQueryTime: wait, AllowStale: true, MaxStaleDuration: planStale, Linger: k.ownDelay(k.newsShare()),
 	}}
 	reply := &wire.SecurePlanReply{}
 	err := k.cfg.Call(ctx, wire.MethodSecurePlan, req, reply)

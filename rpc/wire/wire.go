@@ -71,6 +71,8 @@ type QueryMeta struct {
 	// RestoredAt is the highest index that the server's state had just before a snapshot last replaced it (see RolledBack). It is
 	// 0 if that has not happened since the server started. Only agents of Lictor know this field.
 	RestoredAt uint64 `json:"-" codec:",omitempty"`
+	// Lingered is how long the server has held this answer back: see QueryOptions.Linger.
+	Lingered time.Duration `json:"-" codec:",omitempty"`
 }
 
 // RightsDiffer reports whether two values of QueryMeta.Rights are both known, and differ.

@@ -332,6 +332,7 @@ func (ms *Methods) blockingQuery(
 	// knownRights is the stamp against which a change of rights is detected. The caller sends the stamp of its previous answer. If it
 	// sends none (0), the first run sets the stamp.
 	knownRights := o.KnownRights
+	var lingered time.Duration
 	for isLastRun := false; ; {
 		s := ms.cfg.State()
 		ws := state.NewWatchSet()
@@ -351,7 +352,7 @@ func (ms *Methods) blockingQuery(
 		// If the object is still missing, only other objects have raised the index: see ErrNothing.
 		stillMissing := knownMissing && err == ErrNothing
 		hasNews := idx > o.MinQueryIndex && !stillMissing
-		meta.RestoredAt = s.RestoredAt
+		meta.RestoredAt, meta.Lingered = s.RestoredAt, lingered
 		if isLastRun || hasNews || meta.RightsChanged || wire.RolledBack(o.MinQueryIndex, meta.Index, s.RestoredAt) {
 			return nil
 		}
@@ -359,7 +360,7 @@ func (ms *Methods) blockingQuery(
 		knownMissing = err == ErrNothing && !callerIsAhead
 		timedOut := !Watch(waitCtx, ws, a.Caller, recheckRights)
 		if o.Linger > 0 {
-			linger(waitCtx, moved, o.Linger)
+			lingered = linger(waitCtx, moved, o.Linger)
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -383,13 +384,15 @@ func (ms *Methods) blockingQuery(
 	}
 }
 
-// linger waits for d, unless ctx ends or the query must move.
-func linger(ctx context.Context, moved <-chan struct{}, d time.Duration) {
+// linger waits for d, unless ctx ends or the query must move. It returns how long it has waited.
+func linger(ctx context.Context, moved <-chan struct{}, d time.Duration) time.Duration {
+	begun := time.Now()
 	select {
 	case <-time.After(d):
 	case <-ctx.Done():
 	case <-moved:
 	}
+	return time.Since(begun)
 }
 
 // countBlocking adds n to the number of waiting queries, and updates its gauge.

@@ -64,7 +64,11 @@ func TestBlockingQueryLingers(t *testing.T) {
 			servertest.Set(t, e, "a", "2")
 			time.Sleep(2 * s)
 			servertest.Set(t, e, "a", "3")
-			if a := <-ch; a.Err != nil || string(a.Reply.Entries[0].Value) != c.want || a.After.Truncate(s) != c.wantAfter {
+			a := <-ch
+			if want := max(a.After-10*s, 0); a.Reply.Lingered != want {
+				t.Errorf("%s: the server says that it has lingered for %s, want %s", name, a.Reply.Lingered, want)
+			}
+			if a.Err != nil || string(a.Reply.Entries[0].Value) != c.want || a.After.Truncate(s) != c.wantAfter {
 				t.Errorf("%s: got %+v, want %s after %s", name, a, c.want, c.wantAfter)
 			}
 		})
