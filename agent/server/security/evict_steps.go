@@ -256,19 +256,13 @@ func (s *evictionStep) makeGossipKey(ctx context.Context) error {
 		return err
 	}
 	if _, plan := s.cfg.State().SecurePlan(nil); !s.Keys.LeadsChange(plan) && !s.isForced() {
-		s.awaitKeyChange(ctx) // another datacenter may be leading one
+		s.Keys.AwaitStandstill(ctx) // another datacenter may be leading one
 	}
 	change, err := s.Keys.StartRotation(ctx, s.evictedNames(), s.isForced())
 	if err != nil {
 		return err
 	}
 	return s.record(ctx, s.open, change.Key, reportNothing)
-}
-
-func (s *evictionStep) awaitKeyChange(ctx context.Context) *wire.RotateKeysReply {
-	ctx, cancel := context.WithTimeout(ctx, s.Keys.EvictionTimeout())
-	defer cancel()
-	return s.Keys.AwaitChange(ctx)
 }
 
 // pendingError means that the evictions wait only for agents. One of its fields is set.
@@ -289,7 +283,7 @@ func (e *pendingError) Error() string {
 }
 
 func (s *evictionStep) awaitGossipKey(ctx context.Context) error {
-	switch progress := s.awaitKeyChange(ctx); {
+	switch progress := s.Keys.AwaitStandstill(ctx); {
 	case progress.Key != s.inUse.GossipKey: // another change has replaced ours, so the next step makes a new key
 		return nil
 	case progress.Phase != wire.KeysSettled:

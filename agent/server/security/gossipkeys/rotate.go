@@ -134,7 +134,7 @@ const (
 
 // rotationTimeout returns how long a call waits for a key change to finish.
 func (k *Manager) rotationTimeout() time.Duration {
-	return min(k.EvictionTimeout(), maxRotationWait)
+	return min(k.stallTimeout(), maxRotationWait)
 }
 
 // rotateKeys rotates the gossip key, and waits until the change is done. If some agents do not confirm, it replies after
@@ -199,12 +199,12 @@ func (k *Manager) rotateOverTLS(ctx context.Context, reply *wire.RotateKeysReply
 	}
 	ctx, cancel := context.WithTimeout(ctx, k.rotationTimeout())
 	defer cancel()
-	*reply = *k.AwaitChange(ctx) // a change that replaces ours brings a new key too
+	*reply = *k.awaitChange(ctx) // a change that replaces ours brings a new key too
 	return nil
 }
 
-// AwaitChange waits until no change of the key is running, or ctx ends. It returns the progress of the last change.
-func (k *Manager) AwaitChange(ctx context.Context) *wire.RotateKeysReply {
+// awaitChange waits until no change of the key is running, or ctx ends. It returns the progress of the last change.
+func (k *Manager) awaitChange(ctx context.Context) *wire.RotateKeysReply {
 	var change wire.KeyChange
 	state.Await(ctx, k.cfg.State, func(s *state.Store, ws state.WatchSet) bool {
 		change = runningChange(s, ws)
@@ -219,8 +219,31 @@ func (k *Manager) AwaitChange(ctx context.Context) *wire.RotateKeysReply {
 	return reply
 }
 
-// EvictionTimeout returns how long an eviction waits for a change of the key before it names the missing agents.
-func (k *Manager) EvictionTimeout() time.Duration {
+// AwaitStandstill is like awaitChange, but also returns when the change has made no progress for stallTimeout. A slow change needs no operator.
+// Progress is a later phase, or fewer missing agents than ever before in the phase. So agents that come and go cannot prolong the wait.
+func (k *Manager) AwaitStandstill(ctx context.Context) *wire.RotateKeysReply {
+	phase, fewestMissing, progressAt := runningChange(k.cfg.State(), nil).Phase, 0, time.Now()
+	for {
+		lookCtx, cancel := context.WithTimeout(ctx, retryPause)
+		reply := k.awaitChange(lookCtx)
+		cancel()
+		result := k.lastPhaseResult()
+		switch missing := result.Agents - result.Done; {
+		case reply.Phase > phase:
+			phase, fewestMissing, progressAt = reply.Phase, 0, time.Now()
+		case fewestMissing == 0: // the leader may not have counted in this phase yet
+			fewestMissing = missing
+		case missing > 0 && missing < fewestMissing:
+			fewestMissing, progressAt = missing, time.Now()
+		}
+		if reply.Phase == wire.KeysSettled || ctx.Err() != nil || time.Since(progressAt) >= k.stallTimeout() {
+			return reply
+		}
+	}
+}
+
+// stallTimeout returns the time in which a healthy agent follows a change of the key.
+func (k *Manager) stallTimeout() time.Duration {
 	return rotationWait + k.cfg.Plan.PerAgent(rotationWaitPerAgent)
 }
 

@@ -2,13 +2,17 @@ package gossipkeys
 
 import (
 	"errors"
+	"net/netip"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/secureplan"
 	"lictor/agent/server/state"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 )
 
@@ -47,5 +51,55 @@ func TestConcurrentKeyChange(t *testing.T) {
 		if !errors.Is(row.got, row.want) {
 			t.Errorf("%s: %v, want %v", name, row.got, row.want)
 		}
+	}
+}
+
+// An eviction waits for as long as its change of the key makes progress, and no longer.
+func TestAwaitStandstill(t *testing.T) {
+	t.Parallel()
+	log := hclog.NewNullLogger()
+	lan, err := gossip.Open(t.Context(), gossip.Config{Node: "s1", Datacenter: "dc1", Bind: netip.MustParseAddrPort("127.0.0.1:0"), Log: log})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lan.Shutdown()
+	const install, use, remove, settled = wire.KeysInstall, wire.KeysUse, wire.KeysRemove, wire.KeysSettled
+	const pause = rotationWait * 3 / 4 // between two counts
+	type count struct {
+		phase   wire.KeyPhase
+		missing int
+	}
+	for name, row := range map[string]struct {
+		counts []count
+		want   time.Duration
+	}{
+		"stuck":                {[]count{{install, 0}, {install, 1}}, rotationWait},
+		"slow agents":          {[]count{{install, 3}, {install, 2}, {install, 1}, {settled, 0}}, 3 * pause},
+		"slow phases":          {[]count{{install, 1}, {use, 1}, {remove, 1}, {settled, 0}}, 3 * pause},
+		"slow, then stuck":     {[]count{{install, 1}, {use, 9}, {use, 5}}, 2*pause + rotationWait},
+		"an agent flaps":       {[]count{{install, 2}, {install, 1}, {install, 2}, {install, 1}}, pause + rotationWait},
+		"a datacenter flaps":   {[]count{{install, 1}, {install, 0}, {install, 1}}, rotationWait},
+		"the phases come back": {[]count{{use, 1}, {install, 1}, {use, 1}}, rotationWait},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			store := state.New()
+			server := call.Server{Datacenter: "dc1", Log: log, Lookup: lan, State: func() *state.Store { return store }}
+			calls := call.New(call.Config{Server: server})
+			plan := secureplan.New(secureplan.Config{Server: server}, calls)
+			k, took := New(Config{Server: server, LAN: lan, Plan: plan}, calls), make(chan time.Duration, 1)
+			for i, c := range row.counts {
+				w := store.Begin()
+				w.SecurePlanCAS(uint64(i+1), &wire.SecurePlan{Keys: wire.KeyChange{Phase: c.phase}, RaftIndex: wire.RaftIndex{ModifyIndex: uint64(i)}})
+				w.Commit()
+				k.lastPhase.Store(&wire.KeyPhaseReply{Agents: 10, Done: 10 - c.missing})
+				if begin := time.Now(); i == 0 {
+					go func() { k.AwaitStandstill(t.Context()); took <- time.Since(begin) }()
+				}
+				time.Sleep(pause)
+			}
+			if got := <-took; got < row.want || got > row.want+retryPause {
+				t.Errorf("%s: it has waited for %s, want %s", name, got, row.want)
+			}
+		})
 	}
 }
