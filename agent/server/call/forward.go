@@ -175,8 +175,9 @@ func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, runLocally func(
 	return ms.forwardToLeader(ctx, c, leadership)
 }
 
-// runAsLeader is the attempt of a server that is the leader itself. Before a read, it has a quorum confirm the leadership, unless the
-// leader's lease suffices.
+// runAsLeader is the attempt of a server that is the leader itself. Every call needs the leader's lease, or else a quorum that confirms
+// the leadership. That includes writes, because a handler may answer from the state, without a log entry: it renews a session, or
+// refuses a request. Neither proof needs a disk.
 func (ms *Methods) runAsLeader(ctx context.Context, c LeaderCall, runLocally func(context.Context) error) (retry bool, err error) {
 	// A new leader may not have applied all acknowledged writes yet. Writes must wait too, because they read the state first, for
 	// example for a lock-delay.
@@ -186,12 +187,13 @@ func (ms *Methods) runAsLeader(ctx context.Context, c LeaderCall, runLocally fun
 	if err := ms.RefuseDuringTakeover(c.Method); err != nil {
 		return false, err
 	}
-	if c.Read != nil && !ms.mayReadUnderLease(c.Read) {
+	consistent := c.Read != nil && c.Read.RequireConsistent
+	if !ms.mayReadUnderLease(&wire.QueryOptions{RequireConsistent: consistent}) {
 		begun := time.Now()
 		if err := ms.cfg.Consensus.VerifyLeader(ctx); err != nil {
 			return ctx.Err() == nil, err
 		}
-		if c.Read.RequireConsistent {
+		if consistent {
 			metrics.MeasureSince([]string{"rpc", "consistentRead"}, begun)
 		}
 	}

@@ -130,9 +130,7 @@ func (e *API) preparedQueryApply(ctx context.Context, original *wire.PreparedQue
 	if req.Op == wire.QueryCreate {
 		req.Query.ID = call.NewID()
 	} else if _, stored := e.cfg.State().PreparedQuery(nil, req.Query.ID); stored == nil {
-		// The request fails without a log entry. So a quorum must first confirm that this server still leads: a newer leader
-		// might have the query.
-		return cmp.Or(e.cfg.Consensus.VerifyLeader(ctx), state.NoQuery(req.Query.ID))
+		return state.NoQuery(req.Query.ID)
 	}
 	if err := e.cfg.State().CheckQueryName(&req.Query); err != nil && req.Op != wire.QueryDelete {
 		return fmt.Errorf("raft apply failed: %w", err)

@@ -1,0 +1,55 @@
+package server_test
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"testing"
+	"testing/synctest"
+
+	"lictor/rpc/wire"
+)
+
+// A leader without its lease may have been replaced. Its state then justifies no answer: no renewal, no skipped write, and no refusal.
+func TestAReplacedLeaderAnswersNothing(t *testing.T) {
+	t.Parallel()
+	all := requestExamples()
+	delete(all, wire.MethodHealthServers) // any server answers it, to say why there is no leader
+	synctest.Test(t, func(t *testing.T) {
+		e, r := fillForFields(t)
+		r.Locked(func() { r.NoLease, r.Refuse = true, wire.ErrNoLeader })
+		var asked []string
+		for _, method := range slices.Sorted(maps.Keys(all)) {
+			m := all[method]
+			if !wire.Methods[method].Leader || m.reply == nil || m.ownFieldsInSource { // those need gossip, a CA or a third party
+				continue
+			}
+			asked = append(asked, method)
+			if err := e.Call(t.Context(), method, asManager(m.requests[0]), m.reply()); !errors.Is(err, wire.ErrNoLeader) {
+				t.Errorf("%s: got %v, want %v", method, err, wire.ErrNoLeader)
+			}
+		}
+		if !slices.Contains(asked, wire.MethodSessionRenew) {
+			t.Errorf("the examples have no renewal: %v", asked)
+		}
+	})
+}
+
+// A renewal needs no disk. While the leader has its lease, it needs no other server either.
+func TestARenewalNeedsOnlyTheLease(t *testing.T) {
+	t.Parallel()
+	renewal := requestExamples()[wire.MethodSessionRenew].requests[0]
+	synctest.Test(t, func(t *testing.T) {
+		e, r := fillForFields(t)
+		for noLease, wantVerified := range map[bool]int{false: 0, true: 1} {
+			r.Locked(func() { r.NoLease, r.Applies, r.Verified = noLease, 0, 0 })
+			var reply wire.IndexedSessions
+			if err := e.Call(t.Context(), wire.MethodSessionRenew, asManager(renewal), &reply); err != nil || len(reply.Sessions) != 1 {
+				t.Fatalf("got %v, %v, want the session", reply.Sessions, err)
+			}
+			if r.Applies != 0 || r.Verified != wantVerified {
+				t.Errorf("%d entries, leadership verified %d times; want 0 and %d", r.Applies, r.Verified, wantVerified)
+			}
+		}
+	})
+}
