@@ -69,13 +69,11 @@ func (c *callerAddrs) announced(remote bool) (addrs []netip.Addr) {
 // source address that this server sees, and reports whether the call should be retried.
 func (c *callerAddrs) Introduce(ctx context.Context, server rpc.Target) bool {
 	announcedAt, err := c.ask(ctx, server)
-	return err == nil && pauseIfSpreading(ctx, announcedAt)
-}
-
-// pauseIfJustStarted reports whether to retry a refused call because the agent has just started and the servers may not know it
-// yet. It pauses before it returns true.
-func (c *callerAddrs) pauseIfJustStarted(ctx context.Context) bool {
-	return pauseIfSpreading(ctx, c.started)
+	if err == nil && pauseIfSpreading(ctx, announcedAt) {
+		return true
+	}
+	// Just after the start of a client agent, the servers may not know even its advertised address from gossip.
+	return !c.a.cfg.Load().Node.Server && pauseIfSpreading(ctx, c.started)
 }
 
 // pauseIfSpreading reports whether an announcement made at announcedAt may still be spreading through gossip. If

@@ -22,13 +22,9 @@ import (
 // remoteServers are the servers of a client agent's datacenter. They forward requests for other datacenters.
 type remoteServers struct{ a *Agent }
 
-// Call calls a method of a server. Just after the start of this agent, the servers may not know it from gossip yet, and refuse
-// the call. Call then pauses and retries, for as long as the news of this agent may still be spreading.
+// Call calls a method of a server.
 func (r remoteServers) Call(ctx context.Context, method string, args, reply any) error {
 	err := r.a.router.Call(ctx, method, args, reply, rpc.CallOptions{})
-	for errors.Is(err, wire.ErrUnknownCaller) && r.a.announcer.callsFrom.pauseIfJustStarted(ctx) {
-		err = r.a.router.Call(ctx, method, args, reply, rpc.CallOptions{})
-	}
 	return members.ExplainUnknown(method, r.a.explainNoServers(err), r.a.lan.ServerMembers)
 }
 

@@ -3,7 +3,7 @@ package rpc
 import "lictor/rpc/wire"
 
 // errMayBeWritten says that the outcome of a write is unknown. It begins with the text of a Raft error, because routers
-// send a repeatable call again if they see that text (see mayRepeat).
+// send a repeatable call again if they see that text (see leaderLosses).
 const errMayBeWritten = "leadership lost while committing log: " + wire.ErrOutcomeUnknown
 
 // Attempts remembers whether a failed attempt of a call may have written something. A later attempt may fail with an error such

@@ -78,37 +78,41 @@ const maxResponseHeader = 64 << 10
 // A RemoteError comes from the handler. After any other error the call may have run, unless NotSent reports that it has not.
 // If the pool has a Router, a silent connection that the router abandons is also treated as lost.
 func (p *Pool) Call(ctx context.Context, t Target, method string, args, reply any) error {
-	return p.call(ctx, t, method, args, reply, &pendingCall{})
+	return p.call(ctx, t, newRequest(method, args, reply))
 }
 
 // maxIntroduction limits how long a call is retried with the Introducer, even if the server keeps reporting new addresses.
 const maxIntroduction = 10 * time.Second
 
-// call implements Call. The caller sets the fields canFailOver and probe of the waiter.
-//
-// If the server refuses the call because it knows no member at this agent's address, call lets the Introducer announce that address,
-// and sends the call again.
-func (p *Pool) call(ctx context.Context, t Target, method string, args, reply any, waiter *pendingCall) error {
-	for begun := time.Now(); ; {
-		err := p.attempt(ctx, t, method, args, reply, waiter)
-		// A server that does not know the caller has not run the call. Status.CallerAddress is exempt, because Introduce calls it.
-		needsIntroduction := errors.Is(err, wire.ErrUnknownCaller) && method != wire.MethodStatusCallerAddress
-		mayIntroduce := needsIntroduction && p.cfg.Introducer != nil && time.Since(begun) <= maxIntroduction
-		if !mayIntroduce {
+// call implements Call. It sends the request again only after an introduction.
+func (p *Pool) call(ctx context.Context, t Target, req clientRequest) error {
+	var unknownSince time.Time
+	for {
+		err := p.send(ctx, t, req)
+		if !errors.Is(err, wire.ErrUnknownCaller) || !p.introduce(ctx, t, req.method, &unknownSince) {
 			return err
 		}
-		if shouldRetry := p.cfg.Introducer.Introduce(ctx, t); !shouldRetry {
-			return err
-		}
-		waiter = &pendingCall{canFailOver: waiter.canFailOver, probe: waiter.probe}
 	}
 }
 
-// attempt sends a call once.
-func (p *Pool) attempt(ctx context.Context, t Target, method string, args, reply any, waiter *pendingCall) error {
+// introduce lets the Introducer announce this agent's address, after t has refused a call because it knows no member there. It reports
+// whether to send the call again. It sets unknownSince at the first refusal of a call.
+func (p *Pool) introduce(ctx context.Context, t Target, method string, unknownSince *time.Time) bool {
+	if p.cfg.Introducer == nil || method == wire.MethodStatusCallerAddress { // Introduce calls that method
+		return false
+	}
+	if unknownSince.IsZero() {
+		*unknownSince = time.Now()
+	}
+	return time.Since(*unknownSince) <= maxIntroduction && p.cfg.Introducer.Introduce(ctx, t)
+}
+
+// send sends a request once, and waits for the answer.
+func (p *Pool) send(ctx context.Context, t Target, req clientRequest) error {
+	method := req.method
+	waiter := &pendingCall{urgency: urgencyOf(method, req.args), callTraits: req.callTraits}
 	ctx, waiter.interrupt = context.WithCancelCause(ctx)
 	defer waiter.interrupt(nil)
-	waiter.urgency, waiter.repeatable = urgencyOf(method, args), wire.Methods[method].Repeatable
 	e, cs, err := p.acquire(ctx, t, waiter)
 	if err != nil {
 		return notSent{err}
@@ -117,7 +121,7 @@ func (p *Pool) attempt(ctx context.Context, t Target, method string, args, reply
 	s := e.s
 	deadline, ok := ctx.Deadline()
 	if !ok {
-		deadline = time.Now().Add(time.Duration(p.callTimeout.Load()) + longestWait(args))
+		deadline = time.Now().Add(time.Duration(p.callTimeout.Load()) + longestWait(req.args))
 	}
 	// A write that is lost in a dead connection cannot be repeated, so the server must first prove that it is alive. A call
 	// that only tests the connection (probe) always pings, to measure the round trip time.
@@ -130,8 +134,7 @@ func (p *Pool) attempt(ctx context.Context, t Target, method string, args, reply
 	cs.SetDeadline(deadline)
 	stop := context.AfterFunc(ctx, func() { cs.SetDeadline(pastDeadline) })
 	cs.seq++
-	body := withDatacenter(method, withRemainingWait(args), t.Datacenter)
-	err = cs.w.exchange(cs, requestHeader{method, cs.seq}, body, p.cfg.ReplyBytes, reply)
+	err = cs.w.exchange(cs, requestHeader{method, cs.seq}, req.argsFor(t), p.cfg.ReplyBytes, req.reply)
 	// If ctx ended just as the answer arrived, stop returns false. The AfterFunc may then still set its deadline, which would
 	// break the next call on this stream. A server closes the stream after a call of an unknown method.
 	deadlineIsSafe := stop()

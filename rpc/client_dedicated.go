@@ -8,7 +8,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
@@ -42,7 +41,7 @@ func (p *Pool) fallbackFor(ctx context.Context, t Target, protocol byte) (*tls.C
 	sessionHasAnswered := e.dialEnded() && e.err == nil && e.s.conn.answered.Load()
 	if !sessionHasAnswered {
 		// Open the session with a ping, because the server would log a session without any request as suspicious.
-		if err := p.call(ctx, t, wire.MethodStatusPing, struct{}{}, nil, &pendingCall{canFailOver: needsWatchdog(protocol)}); err != nil {
+		if err := p.call(ctx, t, newPing(needsWatchdog(protocol))); err != nil {
 			return nil, err
 		}
 		e, lastDialErr, err = p.entryFor(t)

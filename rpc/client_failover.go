@@ -5,7 +5,6 @@ import (
 	"errors"
 	"math/rand/v2"
 	"slices"
-	"sync"
 	"time"
 
 	"lictor/internal/sleep"
@@ -69,12 +68,11 @@ func pauseAfterFailedSearch(nodes int) time.Duration {
 // last, over a new connection, because a firewall may have dropped only the old connection.
 func (r *Router) switchToWorkingServer(ctx context.Context, silentServer Target) bool {
 	dc := silentServer.Datacenter
-	servers := slices.DeleteFunc(r.Servers(dc), func(t Target) bool { return t.Addr == silentServer.Addr })
-	servers = append(servers, silentServer)
+	servers := append(r.serversExcept(dc, silentServer), silentServer)
 	// By the end of this time, each connection that was tried has answered, or is silent and will be replaced in the next search.
 	ctx, cancel := context.WithTimeout(ctx, r.pool.pacing.patientSilentAfter()+time.Duration(len(servers))*r.pool.pacing.searchStagger())
 	defer cancel()
-	t, leader, err := r.firstToNameLeader(ctx, servers)
+	t, leader, err := race(ctx, servers, r.pool.pacing.searchStagger(), r.queryLeader)
 	if err != nil {
 		return false
 	}
@@ -84,49 +82,11 @@ func (r *Router) switchToWorkingServer(ctx context.Context, silentServer Target)
 	return true
 }
 
-// firstToNameLeader asks servers for the leader, and returns the first answer. It asks the next server after searchStagger, or
-// when a call fails.
-func (r *Router) firstToNameLeader(ctx context.Context, servers []Target) (from Target, leader string, err error) {
-	type answer struct {
-		from   Target
-		leader string
-		err    error
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	var calls sync.WaitGroup
-	defer calls.Wait()
-	defer cancel() // before the wait
-	answers := make(chan answer, len(servers))
-	for asked, failed := 0, 0; failed < len(servers); {
-		var askNext <-chan time.Time
-		if asked < len(servers) {
-			t := servers[asked]
-			calls.Go(func() {
-				leader, err := r.queryLeader(ctx, t)
-				answers <- answer{t, leader, err}
-			})
-			asked++
-			askNext = time.After(r.pool.pacing.searchStagger())
-		}
-		select {
-		case <-askNext:
-		case a := <-answers:
-			if a.err == nil {
-				return a.from, a.leader, nil
-			}
-			if ctx.Err() != nil { // stop here: although ctx has ended, a call to the next server would open a connection
-				return Target{}, "", a.err
-			}
-			err = a.err
-			failed++
-		}
-	}
-	return Target{}, "", err
-}
-
 // queryLeader returns the address of the leader as t knows it, or "". It returns an error if t does not answer, or is stopping.
 func (r *Router) queryLeader(ctx context.Context, t Target) (addr string, err error) {
-	err = r.pool.call(ctx, t, wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: t.Datacenter}, &addr, &pendingCall{probe: true})
+	req := newRequest(wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: t.Datacenter}, &addr)
+	req.probe = true
+	err = r.pool.call(ctx, t, req)
 	if isRemote(err) && !errors.Is(err, wire.ErrStopping) {
 		return "", nil
 	}

@@ -44,13 +44,22 @@ func TestIntroducer(t *testing.T) {
 		{"Status.Ping", true, 0, nil},
 		{"Bad.Error", true, 0, wire.Error("no such luck")},
 	} {
-		i := &introducer{willing: row.willing}
-		_, target := serve(t, rpc.ServerConfig{AddrRole: i.role})
-		p := rpc.NewPool(rpc.PoolConfig{Introducer: i})
-		err := p.Call(withTimeout(t), target, row.method, &echo{}, &echo{})
-		if !errors.Is(err, row.want) || i.calls.Load() != row.calls {
-			t.Errorf("%+v: %v after %d introductions", row, err, i.calls.Load())
+		for _, routed := range []bool{false, true} {
+			i := &introducer{willing: row.willing}
+			_, target := serve(t, rpc.ServerConfig{AddrRole: i.role})
+			p := rpc.NewPool(rpc.PoolConfig{Introducer: i})
+			var err error
+			if routed {
+				r := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
+				r.SetServers("dc1", []rpc.Target{target})
+				err = r.Call(withTimeout(t), row.method, &echo{}, &echo{}, rpc.CallOptions{})
+			} else {
+				err = p.Call(withTimeout(t), target, row.method, &echo{}, &echo{})
+			}
+			if !errors.Is(err, row.want) || i.calls.Load() != row.calls {
+				t.Errorf("%+v, routed %t: %v after %d introductions", row, routed, err, i.calls.Load())
+			}
+			p.Close()
 		}
-		p.Close()
 	}
 }

@@ -90,13 +90,7 @@ type livenessCheck struct {
 // pendingCall is a call that waits for a connection, or for its answer.
 type pendingCall struct {
 	urgency urgency
-	// canFailOver means that the caller can go on with another server. If the connection is silent and another one works, such a call
-	// is interrupted with errSilentServer, provided that it is unsent or repeatable.
-	canFailOver bool
-	// repeatable means that the call may run twice without harm (see wire.Facts).
-	repeatable bool
-	// probe means that the call only tests the connection. The router does not search another server for it.
-	probe bool
+	callTraits
 
 	sent atomic.Bool // the request may have been sent
 	// interrupt cancels the context of the call.

@@ -163,6 +163,11 @@ func (r *Router) Servers(dc string) []Target {
 	return slices.Clone(r.servers[dc])
 }
 
+// serversExcept returns the other servers of dc than the one at the address of t.
+func (r *Router) serversExcept(dc string, t Target) []Target {
+	return slices.DeleteFunc(r.Servers(dc), func(other Target) bool { return other.Addr == t.Addr })
+}
+
 // Datacenters returns the names of all datacenters that have servers, sorted.
 func (r *Router) Datacenters() []string {
 	r.mu.Lock()
@@ -221,10 +226,8 @@ func (r *Router) knowsLeaderOf(dc string) bool {
 }
 
 // pick returns the server of dc to call next, and how many servers dc has. Normally it picks the first server of the list. With
-// leaderFirst it picks the leader, if the leader is known and not silent, and the cluster is not too large. A hedged request
-// asks several servers at once (see client_router_hedge.go). So pick reserves the server in hedge, and skips those that other calls of
-// the same request have reserved.
-func (r *Router) pick(dc string, leaderFirst bool, hedge hedgedCall) (Target, int, error) {
+// leaderFirst it picks the leader, if the leader is known and not silent, and the cluster is not too large.
+func (r *Router) pick(dc string, leaderFirst bool) (Target, int, error) {
 	// The order of these conditions matters: opts.Nodes must not be called before the first server is known, nor with the lock held.
 	leaderFirst = leaderFirst && r.knowsLeaderOf(dc) && r.opts.Nodes() <= maxNodesToPreferLeader
 	r.mu.Lock()
@@ -232,18 +235,15 @@ func (r *Router) pick(dc string, leaderFirst bool, hedge hedgedCall) (Target, in
 	list := r.servers[dc]
 	if leaderFirst && r.leader != "" {
 		for _, t := range list {
-			if t.Name == r.leader && !r.silent[t] && hedge.reserve(t) {
+			if t.Name == r.leader && !r.silent[t] {
 				return t, len(list), nil
 			}
 		}
 	}
-	for _, t := range list {
-		if hedge.reserve(t) {
-			return t, len(list), nil
-		}
-	}
 	switch {
-	case dc == r.local || len(list) > 0:
+	case len(list) > 0:
+		return list[0], len(list), nil
+	case dc == r.local:
 		return Target{}, 0, wire.ErrNoServers
 	case r.unreachable[dc]:
 		return Target{}, 0, wire.ErrRemoteDCUnreachable
@@ -257,6 +257,16 @@ func (r *Router) Avoid(dc, name string) {
 		if wire.SameName(t.Name, name) {
 			r.demote(dc, t)
 		}
+	}
+}
+
+// prefer moves t to the front of the list of dc, so that calls go to t. It does nothing if t is not in the list.
+func (r *Router) prefer(dc string, t Target) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	list := r.servers[dc]
+	if i := slices.Index(list, t); i > 0 {
+		r.servers[dc] = slices.Insert(slices.Delete(slices.Clone(list), i, i+1), 0, t)
 	}
 }
 

@@ -3,9 +3,6 @@ package rpc
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
-	"slices"
-	"sync"
 	"time"
 
 	"lictor/internal/sleep"
@@ -30,10 +27,24 @@ const (
 	turnCheckInterval = 500 * time.Millisecond
 )
 
-// interruption is the error of a blocking query that failed after it had waited for changes at a server.
-type interruption struct {
-	error
-	server Target
+// blockingQuery is the state of a blocking query across its rounds.
+type blockingQuery struct {
+	options   *wire.QueryOptions // those of the request that is sent
+	outageEnd time.Time          // when the query stops waiting for a leader; zero before the first interruption
+}
+
+// newBlockingQuery starts the wait of a query. It returns a copy of req, whose options change between attempts.
+func newBlockingQuery(req wire.ReadRequest) (wire.ReadRequest, blockingQuery) {
+	req = wire.CopyRead(req)
+	o := req.Options()
+	o.StartWait(o.MaxQueryTime)
+	o.LeaveAfter = minLeaveAfter
+	return req, blockingQuery{options: o}
+}
+
+// beginOutage gives the query a new hold timeout to find a leader.
+func (q *blockingQuery) beginOutage(holdTimeout time.Duration) {
+	q.outageEnd, q.options.LeaveAfter = time.Now().Add(holdTimeout), minLeaveAfter
 }
 
 // Interrupted reports whether an attempt of a blocking query had waited for changes before it failed with err. Such a query
@@ -57,65 +68,10 @@ func (r *Router) Interrupted(o *wire.QueryOptions, err error, attemptStart time.
 	return waited >= minWaited && beganInTime
 }
 
-// withRemainingWait returns args, or a copy whose MaxQueryTime is the remaining wait time if args is a blocking query in progress.
-func withRemainingWait(args any) any {
-	req, ok := args.(wire.ReadRequest)
-	if !ok || req.Options().WaitEnd.IsZero() {
-		return args
-	}
-	req = wire.CopyRead(req)
-	req.Options().MaxQueryTime = req.Options().RemainingWait()
-	return req
-}
-
-// callBlocking calls the servers of dc with a blocking query, and sends it again after each interruption.
-func (r *Router) callBlocking(ctx context.Context, dc, method string, req wire.ReadRequest, reply any) error {
-	if err := r.checkRateLimit(); err != nil {
-		return err
-	}
-	req = wire.CopyRead(req)
-	o := req.Options()
-	o.StartWait(o.MaxQueryTime)
-	o.LeaveAfter = minLeaveAfter
-	var holdEnd time.Time // the end of the hold timeout; zero until the first interruption
-	for {
-		begun := time.Now()
-		err := r.tryServers(ctx, dc, method, req, reply, hedgedCall{})
-		failure, interrupted := errors.AsType[interruption](err)
-		switch {
-		case interrupted && errors.Is(failure.error, wire.ErrCutOff):
-			// A server that is cut off from the leader ends a query after o.LeaveAfter. A clearly longer attempt therefore began while
-			// the server still had a leader. So this is a new outage, with a new hold timeout.
-			hadLeader := time.Since(begun) > o.LeaveAfter+searchTimeout
-			if hadLeader || holdEnd.IsZero() {
-				holdEnd, o.LeaveAfter = time.Now().Add(r.opts.HoldTimeout), minLeaveAfter
-			}
-			mayRetry := r.leaveCutOffServer(ctx, dc, failure, o, holdEnd)
-			if !mayRetry {
-				return RemoteError(wire.ErrNoLeader)
-			}
-		case interrupted:
-			r.demote(dc, failure.server)
-			if !r.awaitTurnToDial(ctx, dc, o.WaitEnd) {
-				return ctx.Err()
-			}
-			holdEnd, o.LeaveAfter = time.Now().Add(r.opts.HoldTimeout), minLeaveAfter
-		case errors.Is(err, wire.ErrRemoteDCUnreachable) && !isRemote(err) && time.Now().Before(holdEnd):
-			// Other calls fail at once if a remote datacenter is unreachable. This query retries, because it had a server there
-			// a moment ago, which may be restarting.
-			if !sleep.For(ctx, rand.N(2*minLeaveAfter)) {
-				return err
-			}
-		default:
-			return err
-		}
-	}
-}
-
 // awaitTurnToDial keeps the thousands of agents that have lost a server from all dialling the other servers at the same moment. It waits
 // until a random time, the agent's turn, which all queries of the agent share. The wait also ends at waitEnd, which may be zero, and when
-// another call has connected. awaitTurnToDial returns false if ctx ends first.
-func (r *Router) awaitTurnToDial(ctx context.Context, dc string, waitEnd time.Time) bool {
+// another call has connected or ctx ends.
+func (r *Router) awaitTurnToDial(ctx context.Context, dc string, waitEnd time.Time) {
 	r.mu.Lock()
 	if now := time.Now(); now.After(r.turnToDial) {
 		r.turnToDial = now.Add(r.pool.pacing.reconnectPause())
@@ -131,29 +87,33 @@ func (r *Router) awaitTurnToDial(ctx context.Context, dc string, waitEnd time.Ti
 	}
 	for time.Now().Before(turn) && needsDial() {
 		if !sleep.For(ctx, min(time.Until(turn), turnCheckInterval)) {
-			return false
+			return
 		}
 	}
-	return true
 }
 
 // leaveCutOffServer prepares the next attempt of a query whose server is cut off from the leader. It prefers a server that has
 // a leader. If there is none, it doubles the time that the query stays at a server. It returns false if the query needs a
-// leader and holdEnd has passed.
-func (r *Router) leaveCutOffServer(ctx context.Context, dc string, failure interruption, o *wire.QueryOptions, holdEnd time.Time) bool {
+// leader and q.outageEnd has passed.
+func (r *Router) leaveCutOffServer(ctx context.Context, dc string, q *blockingQuery, a attempt) bool {
+	o := q.options
+	// A server that is cut off ends a query after o.LeaveAfter. So a clearly longer attempt began while the server had a leader.
+	if hadLeader := time.Since(a.begun) > o.LeaveAfter+searchTimeout; hadLeader || q.outageEnd.IsZero() {
+		q.beginOutage(r.opts.HoldTimeout)
+	}
 	const needsFreshResult = false // the result of a search that another query has begun is good enough
-	search := func() (Target, error) { return r.serverWithLeader(ctx, dc, failure.server), nil }
-	otherServer, _ := r.searches.Do(ctx, failure.server, needsFreshResult, search)
+	search := func() (Target, error) { return r.serverWithLeader(ctx, dc, a.server), nil }
+	otherServer, _ := r.searches.Do(ctx, a.server, needsFreshResult, search)
 	if otherServer != (Target{}) {
-		r.demote(dc, failure.server)
+		r.demote(dc, a.server)
 		r.prefer(dc, otherServer)
 		return true
 	}
 	o.LeaveAfter = min(2*o.LeaveAfter, maxLeaveAfter)
-	if errors.Is(failure.error, wire.ErrCutOffStale) { // the query permits stale data, so it needs no leader
+	if errors.Is(a.err, wire.ErrCutOffStale) { // the query permits stale data, so it needs no leader
 		return true
 	}
-	timeLeft := time.Until(holdEnd)
+	timeLeft := time.Until(q.outageEnd)
 	o.LeaveAfter = min(o.LeaveAfter, max(timeLeft, minLeaveAfter))
 	return timeLeft > 0
 }
@@ -163,31 +123,12 @@ func (r *Router) leaveCutOffServer(ctx context.Context, dc string, failure inter
 func (r *Router) serverWithLeader(ctx context.Context, dc string, cutOffServer Target) Target {
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
-	var found Target
-	var first sync.Once
-	var calls sync.WaitGroup
-	for _, t := range r.Servers(dc) {
-		if t.Addr == cutOffServer.Addr {
-			continue
+	found, _, _ := race(ctx, r.serversExcept(dc, cutOffServer), 0, func(ctx context.Context, t Target) (leader string, err error) {
+		err = r.pool.Call(ctx, t, wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: dc}, &leader)
+		if leader == "" || leader == cutOffServer.Addr {
+			return "", wire.ErrNoLeader
 		}
-		calls.Go(func() {
-			var leader string
-			err := r.pool.Call(ctx, t, wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: dc}, &leader)
-			if err == nil && leader != "" && leader != cutOffServer.Addr {
-				first.Do(func() { found = t; cancel() })
-			}
-		})
-	}
-	calls.Wait()
+		return leader, err
+	})
 	return found
-}
-
-// prefer moves t to the front of the list of dc, so that calls go to t. It does nothing if t is not in the list.
-func (r *Router) prefer(dc string, t Target) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	list := r.servers[dc]
-	if i := slices.Index(list, t); i > 0 {
-		r.servers[dc] = slices.Insert(slices.Delete(slices.Clone(list), i, i+1), 0, t)
-	}
 }

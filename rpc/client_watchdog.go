@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"net"
 	"time"
-
-	"lictor/rpc/wire"
 )
 
 // This file detects a silent server (see client_liveness.go) on a dedicated connection, which carries gRPC streams, a snapshot, or
@@ -102,7 +100,7 @@ func (p *Pool) runWatchdog(ctx context.Context, t Target, protocol byte, openedC
 // would that has already been sent (see client_failover.go).
 func (p *Pool) watchdogPing(ctx context.Context, t Target, canUseOtherServer bool) error {
 	begun := time.Now()
-	err := p.call(ctx, t, wire.MethodStatusPing, struct{}{}, nil, &pendingCall{canFailOver: canUseOtherServer})
+	err := p.call(ctx, t, newPing(canUseOtherServer))
 	timedOut := err != nil && !isRemote(err) && time.Since(begun) >= silentAfter
 	if timedOut || errors.Is(err, errSilentServer) {
 		return err

@@ -1,0 +1,189 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/go-metrics"
+
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+)
+
+// This file has the retry loop of Router.Call. client_retry_policy.go decides what follows a failed attempt.
+
+// routedCall is a call for which the router chooses the servers. One goroutine owns it.
+type routedCall struct {
+	clientRequest
+	router *Router
+	dc     string
+	// waitsForServers means that the call is retried although no server accepts a connection.
+	waitsForServers bool
+	query           blockingQuery // zero for other calls
+	round
+}
+
+// round is the state of the retries. A blocking query begins a new round each time that it has waited at a server.
+type round struct {
+	holdEnd      time.Time     // the end of the hold timeout
+	pause        time.Duration // the longest time for the next pause
+	demotions    int
+	moves        int
+	skipsLeader  bool      // after a failure, the leader is not preferred
+	down         []Target  // the servers that have accepted no connection
+	unknownSince time.Time // when a server first did not know this agent
+}
+
+// attempt is one turn of the retry loop.
+type attempt struct {
+	begun      time.Time
+	server     Target // zero if there is none
+	numServers int
+	err        error
+}
+
+// callWithRetries calls one server of dc after another, until one answers or the policy ends the call.
+func (r *Router) callWithRetries(ctx context.Context, dc string, req clientRequest) error {
+	req.canFailOver = true
+	c := routedCall{clientRequest: req, router: r, dc: dc, waitsForServers: r.waitsForServers(dc, req), round: r.newRound()}
+	if isBlocking(req.args) {
+		c.args, c.query = newBlockingQuery(req.args.(wire.ReadRequest))
+	}
+	attempts := Attempts{Method: req.method}
+	for {
+		a := c.try(ctx)
+		if a.err == nil {
+			return nil
+		}
+		next, demote := c.describe(ctx, a).nextStep()
+		if a.server != (Target{}) && next != introduce {
+			attempts.Failed(a.err)
+		}
+		if a.server != (Target{}) && demote {
+			r.demote(dc, a.server)
+			c.demotions++
+			c.skipsLeader = true
+			if next != resume { // a server that restarts interrupts all its queries, which is routine
+				metrics.IncrCounter([]string{"client", "rpc", "failed"}, 1)
+			}
+		}
+		if err := c.takeStep(ctx, next, a); err != nil {
+			return attempts.Result(err)
+		}
+	}
+}
+
+func (r *Router) newRound() round {
+	return round{holdEnd: time.Now().Add(r.opts.HoldTimeout), pause: r.opts.HoldTimeout / 16}
+}
+
+// try picks a server and sends the call.
+func (c *routedCall) try(ctx context.Context) attempt {
+	r, a := c.router, attempt{begun: time.Now()}
+	a.server, a.numServers, a.err = r.pick(c.dc, !c.skipsLeader && wantsLeader(c.dc, c.method, c.args))
+	if a.err != nil {
+		return a
+	}
+	// Only client agents slow their pings in a large cluster (see client_pacing.go). Servers are too few to need that.
+	if isClientAgent := r.opts.FollowLeader; isClientAgent {
+		r.pool.pacing.nodes.Store(int64(r.opts.Nodes()))
+	}
+	if c.dc != r.local && !c.repeatable {
+		r.learnRemoteLeader(a.server)
+	}
+	if d := headStart(c.dc, c.args); d > 0 {
+		a.server, a.err = r.sendHedged(ctx, c.dc, a.server, c.clientRequest, d)
+	} else {
+		a.err = r.pool.send(ctx, a.server, c.clientRequest)
+	}
+	if a.err == nil && isFromLaggingServer(c.reply) {
+		r.demote(c.dc, a.server)
+	}
+	return a
+}
+
+// describe gathers the facts about a failed attempt for the policy, and adds an unreachable server to c.down.
+func (c *routedCall) describe(ctx context.Context, a attempt) failedAttempt {
+	isDown := errors.As(a.err, &unreached{})
+	if isDown && !slices.Contains(c.down, a.server) {
+		c.down = append(c.down, a.server)
+	}
+	noneIsLeft := isDown && len(c.down) >= a.numServers || a.err == wire.ErrRemoteDCUnreachable
+	return failedAttempt{
+		err:        a.err,
+		repeatable: c.repeatable,
+		waited:     isBlocking(c.args) && c.router.Interrupted(c.query.options, a.err, a.begun),
+		cancelled:  ctx.Err() != nil,
+		timedOut:   deadlinePassed(ctx),
+		overdue:    overdue(c.dc, c.args, time.Since(a.begun)),
+		allDown:    noneIsLeft && !c.waitsForServers,
+		moves:      c.moves,
+	}
+}
+
+// takeStep returns nil when the next attempt is due, or else the error of the call.
+func (c *routedCall) takeStep(ctx context.Context, next step, a attempt) error {
+	r := c.router
+	switch next {
+	case giveUp:
+		return r.unansweredError(c.dc, a.err)
+	case introduce:
+		if r.pool.introduce(ctx, a.server, c.method, &c.unknownSince) {
+			return nil
+		}
+	case tryNext, backOff:
+		skipsPause := next == tryNext && c.demotions < a.numServers
+		if skipsPause || c.backOff(ctx, time.Since(a.begun)) {
+			return nil
+		}
+		return r.unansweredError(c.dc, a.err)
+	case move:
+		c.moves++
+		c.holdEnd, c.skipsLeader = time.Now().Add(r.opts.HoldTimeout), false
+		return nil
+	case resume:
+		r.awaitTurnToDial(ctx, c.dc, c.query.options.WaitEnd)
+		c.query.beginOutage(r.opts.HoldTimeout)
+		return c.startAfresh(ctx)
+	case findLeader:
+		if !r.leaveCutOffServer(ctx, c.dc, &c.query, a) {
+			return RemoteError(wire.ErrNoLeader)
+		}
+		return c.startAfresh(ctx)
+	}
+	return a.err
+}
+
+// backOff pauses, and returns false if the hold timeout has passed or ctx ends. The pause is random and doubles each time, so that
+// agents that have lost the same server do not all come back at the same moment. The failed attempt counts as a part of the pause.
+func (c *routedCall) backOff(ctx context.Context, attemptTook time.Duration) bool {
+	pause, timeLeft := c.pause/2+rand.N(c.pause/2+1)-attemptTook, time.Until(c.holdEnd)
+	c.pause *= 2
+	return timeLeft > 0 && sleep.For(ctx, min(pause, timeLeft))
+}
+
+// startAfresh begins the next round of a blocking query. The query then also waits for the servers of another datacenter: it had a
+// server there a moment ago, which may be restarting.
+func (c *routedCall) startAfresh(ctx context.Context) error {
+	c.round, c.waitsForServers = c.router.newRound(), true
+	return ctx.Err()
+}
+
+// isFromLaggingServer reports whether a reply says that the called server lags behind the leader.
+func isFromLaggingServer(reply any) bool {
+	r, ok := reply.(interface{ Meta() *wire.QueryMeta })
+	return ok && r.Meta().ServerBehind
+}
+
+// waitsForServers reports whether a call is retried although no server of dc accepts a connection. The servers of the local
+// datacenter may be restarting, so calls wait for them, except reads that any server can answer at once. No call waits for
+// another datacenter: a prepared query, for example, can fail over to the next datacenter.
+func (r *Router) waitsForServers(dc string, req clientRequest) bool {
+	if dc != r.local {
+		return false
+	}
+	return wantsLeader(dc, req.method, req.args) || isBlocking(req.args) || !wire.Methods[req.method].Repeatable
+}
