@@ -81,6 +81,7 @@ type Agent struct {
 	wan       *gossip.Pool // nil on clients and if federation is off
 	areas     *areas.Set   // nil on clients
 	router    *rpc.Router
+	writer    *rpc.Writer // a client agent calls the router through it
 	conns     *rpc.Pool
 	streams   *subscribe.Client // streams of service changes from servers
 	views     *views.Set        // nil on servers, and without use_streaming_backend
@@ -328,6 +329,7 @@ func (a *Agent) openRouter(cfg *config.Config) {
 		// A server learns from Raft who leads, and forwards requests itself.
 		FollowLeader: !cfg.Node.Server,
 	})
+	a.writer = a.router.Writer(func() bool { return members.TakeWriteIDs(a.lan.ServerMembers(), cfg.Node.Datacenter) })
 }
 
 // runParts runs all parts until the agent stops. It cannot fail, because build has checked

@@ -78,7 +78,7 @@ func (n *announcer) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
 		return t
 	}
 	t.Role, t.RPCPort, t.RaftProtocol = members.RoleServer, uint16(cfg.Ports.Server), members.RaftProtocol
-	t.LogFormat = members.LogFormat
+	t.LogFormat, t.WriteIDs = members.LogFormat, true
 	t.ACLs, t.Protections = cfg.ACL.Enabled, protections(cfg)
 	t.Bootstrap, t.Expect = cfg.Server.Bootstrap, cfg.Server.BootstrapExpect
 	s := n.a.tls.RPC()

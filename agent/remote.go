@@ -24,7 +24,7 @@ type remoteServers struct{ a *Agent }
 
 // Call calls a method of a server.
 func (r remoteServers) Call(ctx context.Context, method string, args, reply any) error {
-	err := r.a.router.Call(ctx, method, args, reply, rpc.CallOptions{})
+	err := r.a.writer.Call(ctx, method, args, reply)
 	return members.ExplainUnknown(method, r.a.explainNoServers(err), r.a.lan.ServerMembers)
 }
 

@@ -78,7 +78,7 @@ const maxResponseHeader = 64 << 10
 // A RemoteError comes from the handler. After any other error the call may have run, unless NotSent reports that it has not.
 // If the pool has a Router, a silent connection that the router abandons is also treated as lost.
 func (p *Pool) Call(ctx context.Context, t Target, method string, args, reply any) error {
-	return p.call(ctx, t, newRequest(method, args, reply))
+	return p.call(ctx, t, newRequest(method, args, reply).withWriteID(ctx))
 }
 
 // maxIntroduction limits how long a call is retried with the Introducer, even if the server keeps reporting new addresses.
@@ -108,7 +108,8 @@ func (p *Pool) introduce(ctx context.Context, t Target, method string, unknownSi
 }
 
 // send sends a request once, and waits for the answer.
-func (p *Pool) send(ctx context.Context, t Target, req clientRequest) error {
+func (p *Pool) send(ctx context.Context, t Target, req clientRequest) (err error) {
+	defer func() { req.id.noteAttempt(err) }()
 	method := req.method
 	waiter := &pendingCall{urgency: urgencyOf(method, req.args), callTraits: req.callTraits}
 	ctx, waiter.interrupt = context.WithCancelCause(ctx)
@@ -123,9 +124,9 @@ func (p *Pool) send(ctx context.Context, t Target, req clientRequest) error {
 	if !ok {
 		deadline = time.Now().Add(time.Duration(p.callTimeout.Load()) + longestWait(req.args))
 	}
-	// A write that is lost in a dead connection cannot be repeated, so the server must first prove that it is alive. A call
+	// A write that is lost in a dead connection is in doubt, so the server must first prove that it is alive. A call
 	// that only tests the connection (probe) always pings, to measure the round trip time.
-	if !waiter.repeatable || waiter.probe {
+	if !waiter.repeatable || req.id != nil || waiter.probe {
 		if err := e.confirmAlive(ctx, deadline, waiter.probe); err != nil {
 			return notSent{p.failCall(ctx, s, cs, method, err)}
 		}
@@ -134,7 +135,7 @@ func (p *Pool) send(ctx context.Context, t Target, req clientRequest) error {
 	cs.SetDeadline(deadline)
 	stop := context.AfterFunc(ctx, func() { cs.SetDeadline(pastDeadline) })
 	cs.seq++
-	err = cs.w.exchange(cs, requestHeader{method, cs.seq}, req.argsFor(t), p.cfg.ReplyBytes, req.reply)
+	err = cs.w.exchange(cs, newRequestHeader(method, cs.seq, req.id), req.argsFor(t), p.cfg.ReplyBytes, req.reply)
 	// If ctx ended just as the answer arrived, stop returns false. The AfterFunc may then still set its deadline, which would
 	// break the next call on this stream. A server closes the stream after a call of an unknown method.
 	deadlineIsSafe := stop()
@@ -219,7 +220,10 @@ func callOnce(ctx context.Context, conn net.Conn, method string, args, reply any
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	w := getWire(conn)
 	defer w.release()
-	return w.exchange(conn, requestHeader{method, 1}, args, ShortBody, reply)
+	id := WriteIDOf(ctx, method)
+	err := w.exchange(conn, newRequestHeader(method, 1, id), args, ShortBody, reply)
+	id.noteAttempt(err)
+	return err
 }
 
 // markOutcomeUnknown adds wire.ErrOutcomeUnknown to the error of a write that has lost its answer.

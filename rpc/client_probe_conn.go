@@ -133,7 +133,7 @@ func askPing(c net.Conn) outcome {
 	recorder := &firstBytes{Conn: c}
 	w := getWire(recorder)
 	defer w.release()
-	err := w.compose(&requestHeader{wire.MethodStatusPing, 1}, nil)
+	err := w.compose(&requestHeader{ServiceMethod: wire.MethodStatusPing, Seq: 1}, nil)
 	if err == nil {
 		err = sendRequest(c, append([]byte{ByteRPC}, w.out.b...))
 	}

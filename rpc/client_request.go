@@ -13,6 +13,7 @@ import (
 type clientRequest struct {
 	method      string
 	args, reply any
+	id          *WriteID // nil unless the call is a write with an ID
 	callTraits
 }
 
@@ -27,7 +28,8 @@ type callTraits struct {
 	probe bool
 }
 
-// newRequest begins a call. It alone decides whether the call is repeatable: the retry policy, the pool and the failover read the result.
+// newRequest begins a call. Only it and withWriteID decide whether the call is repeatable. The retry policy, the pool and the failover
+// read the result.
 func newRequest(method string, args, reply any) clientRequest {
 	req := clientRequest{method: method, args: args, reply: reply}
 	req.repeatable = wire.Methods[method].Repeatable

@@ -185,5 +185,6 @@ func (r *Router) waitsForServers(dc string, req clientRequest) bool {
 	if dc != r.local {
 		return false
 	}
-	return wantsLeader(dc, req.method, req.args) || isBlocking(req.args) || !wire.Methods[req.method].Repeatable
+	isForWrite := !wire.Methods[req.method].Repeatable || req.method == wire.MethodStatusWriteMark
+	return wantsLeader(dc, req.method, req.args) || isBlocking(req.args) || isForWrite
 }

@@ -42,6 +42,7 @@ var handle = newHandle()
 type requestHeader struct {
 	ServiceMethod string
 	Seq           uint64
+	WriteID       []byte `codec:",omitempty"` // see writeid.go
 }
 
 type responseHeader struct {

@@ -46,7 +46,7 @@ const maxErrorText = 8 << 10
 
 // serverStateErrors lists the errors that describe the server rather than one request. An agent that receives one of them
 // changes how it sends the calls of all its users.
-var serverStateErrors = append([]wire.Error{wire.ErrNoMethod, wire.ErrNoService}, retryable...)
+var serverStateErrors = append([]wire.Error{wire.ErrNoMethod, wire.ErrNoService, wire.ErrWriteIDRefused}, retryable...)
 
 // errorText returns the text that a peer receives for the error of a call.
 //

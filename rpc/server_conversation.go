@@ -122,6 +122,7 @@ func (c *conversation) serveRequest(ctx context.Context) error {
 type request struct {
 	name string
 	seq  uint64
+	id   *WriteID // nil for most requests
 	row  Row
 	peer Peer
 	// If refusal is set, it is sent as the answer, and the handler does not run. endsConversation means that no further request is
@@ -218,7 +219,8 @@ func (c *conversation) tooLarge(r *request) error {
 // authorize looks up the method of a request and checks that the peer may call it. If the method is unknown or not
 // permitted, the result has a refusal.
 func (c *conversation) authorize(head requestHeader) request {
-	r := request{name: head.ServiceMethod, seq: head.Seq}
+	r := request{seq: head.Seq}
+	r.name, r.id = head.parse()
 	row, ok := c.s.cfg.Table[r.name]
 	r.row = row
 	if !ok {
@@ -280,7 +282,7 @@ func (c *conversation) answerTo(ctx context.Context, r *request) error {
 	}
 	metrics.IncrCounter([]string{"rpc", "request"}, 1)
 	call := &Call{Peer: r.peer, Method: r.name, conv: c, seq: r.seq, stream: r.row.Stream}
-	err := c.run(ctx, r.row, call)
+	err := c.run(ctx, r.row, r.id, call)
 	switch {
 	case err != nil && call.replied:
 		return errConversationEnded // the answer has been sent, so the error can only end the conversation
@@ -296,13 +298,16 @@ func (c *conversation) answerTo(ctx context.Context, r *request) error {
 }
 
 // run calls the handler. It turns a panic into an error.
-func (c *conversation) run(ctx context.Context, row Row, call *Call) (err error) {
+func (c *conversation) run(ctx context.Context, row Row, id *WriteID, call *Call) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			c.s.log.Error("panic in a method", "method", call.Method, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
 			err = errors.New("internal error")
 		}
 	}()
+	if id != nil {
+		return id.serve(ctx, row.Handle, call)
+	}
 	return row.Handle(ctx, call)
 }
 

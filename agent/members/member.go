@@ -69,6 +69,11 @@ func HaveConsul(members []serf.Member) bool {
 	return slices.ContainsFunc(Servers(members), func(m Member) bool { return !m.IsLictor() })
 }
 
+// TakeWriteIDs reports whether all running servers of dc among the members know write IDs.
+func TakeWriteIDs(members []serf.Member, dc string) bool {
+	return !slices.ContainsFunc(Servers(members), func(m Member) bool { return wire.SameName(m.Datacenter, dc) && m.Answers() && !m.WriteIDs })
+}
+
 // HasAddr returns whether the member advertises ip.
 func HasAddr(m *serf.Member, ip netip.Addr) bool {
 	addr, ok := netip.AddrFromSlice(m.Addr)

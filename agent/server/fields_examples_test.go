@@ -40,7 +40,7 @@ const (
 // filledAt is the index of all these objects.
 const filledAt = 100
 
-var jwtSettings = func() map[string]any {
+var jwtKey, jwtSettings = func() (*ecdsa.PrivateKey, map[string]any) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		panic(err)
@@ -50,7 +50,7 @@ var jwtSettings = func() map[string]any {
 		panic(err)
 	}
 	public := string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der}))
-	return map[string]any{"JWTValidationPubKeys": []any{public}, "BoundAudiences": []any{"lictor"}}
+	return key, map[string]any{"JWTSupportedAlgs": []any{"ES256"}, "JWTValidationPubKeys": []any{public}, "BoundAudiences": []any{"lictor"}}
 }()
 
 func coordinateAt(seconds float64) *coordinate.Coordinate {
@@ -383,6 +383,8 @@ func accessExamples() map[string]examples {
 func clusterExamples() map[string]examples {
 	nothing := inSource[wire.Empty]()
 	return map[string]examples{
+		"Status.WriteMark": called[wire.WriteMark](&wire.WriteMarkRequest{}),
+
 		"Status.Ping": nothing, "Status.CallerAddress": nothing, "Status.RaftStats": nothing, "Authority.Key": nothing, "Secure.WANKeys": nothing,
 		"Verification.Begin": nothing, "Verification.Digests": inSource[wire.DigestsRequest](),
 

@@ -77,6 +77,7 @@ func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTro
 	common := call.Config{
 		Server: server, AllServers: m.allServers, HasCertificate: m.hasServerCertificate,
 		ListKeys: cfg.ACL.ListKeys, Report: cfg.ACL.Report, CallRemote: m.Access.CallRemote, Refuse: m.checkDiskRoom,
+		FSM: raft.FSM, ReplayTxn: data.ReplayTxn,
 		DefaultQueryTime: cfg.DefaultQueryTime, MaxQueryTime: cfg.MaxQueryTime,
 	}
 	if cfg.ACL.Enabled {
@@ -84,6 +85,7 @@ func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTro
 	}
 	m.calls = call.New(common)
 	m.calls.SetLimits(cfg.RequestLimits)
+	m.calls.Add(m.calls.WriteMarkMethod())
 	m.Access.AddTo(m.calls)
 	m.Verifier = verification.New(verification.Config{
 		Server: server, Settings: cfg.Verification, Raft: raft.Operator, FSM: raft.FSM, AppliedIndex: raft.AppliedIndex,

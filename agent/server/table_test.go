@@ -40,6 +40,7 @@ var want = map[string]wire.Access{
 	"Status.CallerAddress": everybody,
 	"Status.Leader":        everybody,
 	"Status.Peers":         everybody,
+	"Status.WriteMark":     data,
 	"Status.RaftStats":     wire.AllowServer,
 	"Verification.Begin":   wire.AllowServer,
 	"Verification.Digests": wire.AllowServer,

@@ -12,6 +12,9 @@ type Facts struct {
 	// be told whether one of its attempts may have run (see rpc.Attempts). It is false for the calls that agents repeat on their
 	// own, such as Authority.Join.
 	IdempotentWrite bool
+	// TakesWriteID means that a call may have an ID, and may then be sent again (see rpc.WriteID). The handler must commit at most
+	// one log entry.
+	TakesWriteID bool
 	// Counted says which rate of limits.request_limits the method counts for.
 	Counted Counted
 	// Access says who may call the method.
@@ -29,7 +32,7 @@ var Methods = map[string]Facts{}
 // row adds a method to Methods, and returns its name.
 func row(name string, leader bool, repeat repetition, counted Counted, access Access, program Program, metric ...string) string {
 	Methods[name] = Facts{
-		Leader: leader, Repeatable: repeat != once, IdempotentWrite: repeat == idempotent,
+		Leader: leader, Repeatable: repeat >= repeatable, IdempotentWrite: repeat == idempotent, TakesWriteID: repeat == withID,
 		Counted: counted, Access: access, Program: program, Metric: metric,
 	}
 	return name
@@ -38,11 +41,12 @@ func row(name string, leader bool, repeat repetition, counted Counted, access Ac
 // Names for the column Leader.
 const leader, anyServer = true, false
 
-// repetition is the column for Repeatable and IdempotentWrite.
+// repetition is the column for Repeatable, IdempotentWrite and TakesWriteID.
 type repetition uint8
 
 const (
 	once       repetition = iota // a call must not run twice
+	withID                       // the same, and sets Facts.TakesWriteID
 	repeatable                   // sets Facts.Repeatable
 	idempotent                   // sets Facts.Repeatable and Facts.IdempotentWrite
 )
@@ -85,6 +89,8 @@ var (
 	MethodStatusLeader        = row("Status.Leader", anyServer, repeatable, Uncounted, AllowAll, AnyProgram)
 	MethodStatusPeers         = row("Status.Peers", anyServer, repeatable, Uncounted, AllowAll, AnyProgram)
 	MethodStatusRaftStats     = row("Status.RaftStats", anyServer, repeatable, Uncounted, AllowServer, AnyProgram)
+	// Status.WriteMark is marked "leader" only so that it takes the same way as the write that follows. Any server answers it.
+	MethodStatusWriteMark = row("Status.WriteMark", leader, repeatable, Uncounted, dataAccess, LictorMethod)
 
 	MethodVerificationBegin   = row("Verification.Begin", anyServer, repeatable, Uncounted, AllowServer, LictorMethod)
 	MethodVerificationDigests = row("Verification.Digests", anyServer, repeatable, Uncounted, AllowServer, LictorMethod)
@@ -102,8 +108,8 @@ var (
 	MethodACLReport   = row("ACL.Report", anyServer, repeatable, Reads, operatorAccess, LictorMethod)
 	MethodACLObserved = row("ACL.Observed", anyServer, once, Uncounted, AllowAgents, LictorMethod)
 
-	MethodCatalogRegister        = row("Catalog.Register", leader, once, Writes, dataAccess, AnyProgram, "catalog", "register")
-	MethodCatalogDeregister      = row("Catalog.Deregister", leader, once, Writes, dataAccess, AnyProgram, "catalog", "deregister")
+	MethodCatalogRegister        = row("Catalog.Register", leader, withID, Writes, dataAccess, AnyProgram, "catalog", "register")
+	MethodCatalogDeregister      = row("Catalog.Deregister", leader, withID, Writes, dataAccess, AnyProgram, "catalog", "deregister")
 	MethodCatalogListDatacenters = row("Catalog.ListDatacenters", anyServer, repeatable, Reads, dataAccess, AnyProgram)
 	MethodCatalogListNodes       = row("Catalog.ListNodes", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodCatalogListServices    = row("Catalog.ListServices", leader, repeatable, Reads, dataAccess, AnyProgram)
@@ -123,20 +129,20 @@ var (
 	// leader.
 	MethodHealthServers = row("Health.Servers", leader, repeatable, Reads, dataAccess, LictorMethod)
 
-	MethodKVSApply    = row("KVS.Apply", leader, once, Writes, dataAccess, AnyProgram, "kvs", "apply")
+	MethodKVSApply    = row("KVS.Apply", leader, withID, Writes, dataAccess, AnyProgram, "kvs", "apply")
 	MethodKVSGet      = row("KVS.Get", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodKVSList     = row("KVS.List", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodKVSListKeys = row("KVS.ListKeys", leader, repeatable, Reads, dataAccess, AnyProgram)
-	MethodTxnApply    = row("Txn.Apply", leader, once, Writes, dataAccess, AnyProgram, "txn", "apply")
+	MethodTxnApply    = row("Txn.Apply", leader, withID, Writes, dataAccess, AnyProgram, "txn", "apply")
 	MethodTxnRead     = row("Txn.Read", leader, repeatable, Reads, dataAccess, AnyProgram)
 
-	MethodSessionApply        = row("Session.Apply", leader, once, Writes, dataAccess, AnyProgram, "session", "apply")
+	MethodSessionApply        = row("Session.Apply", leader, withID, Writes, dataAccess, AnyProgram, "session", "apply")
 	MethodSessionRenew        = row("Session.Renew", leader, repeatable, Writes, dataAccess, AnyProgram, "session", "renew")
 	MethodSessionGet          = row("Session.Get", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodSessionList         = row("Session.List", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodSessionNodeSessions = row("Session.NodeSessions", leader, repeatable, Reads, dataAccess, AnyProgram)
 
-	MethodPreparedQueryApply   = row("PreparedQuery.Apply", leader, once, Writes, dataAccess, AnyProgram, "prepared-query", "apply")
+	MethodPreparedQueryApply   = row("PreparedQuery.Apply", leader, withID, Writes, dataAccess, AnyProgram, "prepared-query", "apply")
 	MethodPreparedQueryGet     = row("PreparedQuery.Get", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodPreparedQueryList    = row("PreparedQuery.List", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodPreparedQueryExplain = row("PreparedQuery.Explain", leader, repeatable, Reads, dataAccess, AnyProgram,
@@ -157,20 +163,20 @@ var (
 	MethodACLBootstrapTokens   = row("ACL.BootstrapTokens", leader, idempotent, Writes, dataAccess, AnyProgram)
 	MethodACLTokensUsed        = row("ACL.TokensUsed", leader, repeatable, Uncounted, AllowServers, LictorMethod)
 	MethodACLAgentToken        = row("ACL.AgentToken", leader, repeatable, Uncounted, AllowServer, LictorMethod)
-	MethodACLTokenSet          = row("ACL.TokenSet", leader, once, Writes, dataAccess, AnyProgram, "acl", "token", "upsert")
-	MethodACLTokenClone        = row("ACL.TokenClone", leader, once, Writes, dataAccess, AnyProgram, "acl", "token", "clone")
-	MethodACLTokenDelete       = row("ACL.TokenDelete", leader, once, Writes, dataAccess, AnyProgram, "acl", "token", "delete")
+	MethodACLTokenSet          = row("ACL.TokenSet", leader, withID, Writes, dataAccess, AnyProgram, "acl", "token", "upsert")
+	MethodACLTokenClone        = row("ACL.TokenClone", leader, withID, Writes, dataAccess, AnyProgram, "acl", "token", "clone")
+	MethodACLTokenDelete       = row("ACL.TokenDelete", leader, withID, Writes, dataAccess, AnyProgram, "acl", "token", "delete")
 	MethodACLTokenRead         = row("ACL.TokenRead", leader, repeatable, Uncounted, dataAccess, AnyProgram)
 	MethodACLTokenList         = row("ACL.TokenList", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodACLTokenBatchRead    = row("ACL.TokenBatchRead", leader, repeatable, Reads, dataAccess, AnyProgram)
-	MethodACLPolicySet         = row("ACL.PolicySet", leader, once, Writes, dataAccess, AnyProgram, "acl", "policy", "upsert")
-	MethodACLPolicyDelete      = row("ACL.PolicyDelete", leader, once, Writes, dataAccess, AnyProgram, "acl", "policy", "delete")
+	MethodACLPolicySet         = row("ACL.PolicySet", leader, withID, Writes, dataAccess, AnyProgram, "acl", "policy", "upsert")
+	MethodACLPolicyDelete      = row("ACL.PolicyDelete", leader, withID, Writes, dataAccess, AnyProgram, "acl", "policy", "delete")
 	MethodACLPolicyRead        = row("ACL.PolicyRead", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodACLPolicyList        = row("ACL.PolicyList", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodACLPolicyBatchRead   = row("ACL.PolicyBatchRead", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodACLPolicyResolve     = row("ACL.PolicyResolve", leader, repeatable, Uncounted, dataAccess, AnyProgram)
-	MethodACLRoleSet           = row("ACL.RoleSet", leader, once, Writes, dataAccess, AnyProgram, "acl", "role", "upsert")
-	MethodACLRoleDelete        = row("ACL.RoleDelete", leader, once, Writes, dataAccess, AnyProgram, "acl", "role", "delete")
+	MethodACLRoleSet           = row("ACL.RoleSet", leader, withID, Writes, dataAccess, AnyProgram, "acl", "role", "upsert")
+	MethodACLRoleDelete        = row("ACL.RoleDelete", leader, withID, Writes, dataAccess, AnyProgram, "acl", "role", "delete")
 	MethodACLRoleRead          = row("ACL.RoleRead", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodACLRoleList          = row("ACL.RoleList", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodACLRoleBatchRead     = row("ACL.RoleBatchRead", leader, repeatable, Reads, dataAccess, AnyProgram)
@@ -179,8 +185,8 @@ var (
 	MethodACLAuthMethodDelete  = row("ACL.AuthMethodDelete", leader, once, Writes, dataAccess, AnyProgram, "acl", "authmethod", "delete")
 	MethodACLAuthMethodRead    = row("ACL.AuthMethodRead", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodACLAuthMethodList    = row("ACL.AuthMethodList", leader, repeatable, Reads, dataAccess, AnyProgram)
-	MethodACLBindingRuleSet    = row("ACL.BindingRuleSet", leader, once, Writes, dataAccess, AnyProgram, "acl", "bindingrule", "upsert")
-	MethodACLBindingRuleDelete = row("ACL.BindingRuleDelete", leader, once, Writes, dataAccess, AnyProgram, "acl", "bindingrule", "delete")
+	MethodACLBindingRuleSet    = row("ACL.BindingRuleSet", leader, withID, Writes, dataAccess, AnyProgram, "acl", "bindingrule", "upsert")
+	MethodACLBindingRuleDelete = row("ACL.BindingRuleDelete", leader, withID, Writes, dataAccess, AnyProgram, "acl", "bindingrule", "delete")
 	MethodACLBindingRuleRead   = row("ACL.BindingRuleRead", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodACLBindingRuleList   = row("ACL.BindingRuleList", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodACLPermitted         = row("ACL.Permitted", leader, repeatable, Reads, dataAccess, LictorMethod)
@@ -193,8 +199,8 @@ var (
 	MethodACLGetPolicy = row("ACL.GetPolicy", anyServer, repeatable, Uncounted, dataAccess, AnyProgram)
 
 	// A login needs no token. The credential in the request says who the caller is.
-	MethodACLLogin        = row("ACL.Login", leader, once, Writes, dataAccess, AnyProgram, "acl", "login")
-	MethodACLLogout       = row("ACL.Logout", leader, once, Writes, dataAccess, AnyProgram, "acl", "logout")
+	MethodACLLogin        = row("ACL.Login", leader, withID, Writes, dataAccess, AnyProgram, "acl", "login")
+	MethodACLLogout       = row("ACL.Logout", leader, withID, Writes, dataAccess, AnyProgram, "acl", "logout")
 	MethodACLRenewLogin   = row("ACL.RenewLogin", leader, idempotent, Writes, dataAccess, LictorMethod)
 	MethodACLOIDCAuthURL  = row("ACL.OIDCAuthURL", leader, repeatable, Reads, dataAccess, LictorMethod)
 	MethodACLOIDCCallback = row("ACL.OIDCCallback", leader, once, Writes, dataAccess, LictorMethod, "acl", "login")

@@ -21,16 +21,21 @@ import (
 // setting rpc_hold_timeout.
 func startCluster(t *testing.T, c *harness.Cluster, hold string) []*harness.Agent {
 	t.Helper()
+	return startClusterWith(t, c, hold, map[string]any{})
+}
+
+// startClusterWith is startCluster with more settings for all agents.
+func startClusterWith(t *testing.T, c *harness.Cluster, hold string, settings map[string]any) []*harness.Agent {
+	t.Helper()
 	ca, err := harness.NewCA("CA")
 	harness.Must(t, err)
 	for i := range 3 {
 		a := c.AddServer(fmt.Sprintf("s%d", i+1))
 		a.Set(map[string]any{"performance": map[string]any{"raft_multiplier": 2, "leave_drain_time": "100ms", "rpc_hold_timeout": hold}})
 	}
-	harness.Must(t, c.Strict(ca, map[string]any{
-		"bootstrap_expect": 3,
-		"gossip_lan":       map[string]any{"probe_interval": "500ms", "probe_timeout": "300ms"},
-	}))
+	settings["bootstrap_expect"] = 3
+	settings["gossip_lan"] = map[string]any{"probe_interval": "500ms", "probe_timeout": "300ms"}
+	harness.Must(t, c.Strict(ca, settings))
 	for _, a := range c.Agents() {
 		harness.Must(t, a.Launch())
 	}

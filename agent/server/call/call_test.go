@@ -165,7 +165,7 @@ func TestBlockingQueryOutlivesItsServer(t *testing.T) {
 	}
 }
 
-// If the connection breaks after a write was sent, the write is not sent again. It may have
+// If the connection breaks after a write without an ID was sent, the write is not sent again. It may have
 // been applied, and in this test it was. A read is sent again.
 func TestWriteIsNotSentTwice(t *testing.T) {
 	_, nodes := servertest.StartCluster(t, "a", "b")
@@ -173,7 +173,8 @@ func TestWriteIsNotSentTwice(t *testing.T) {
 	servertest.Set(t, follower.Methods, "a", "1")
 	leader.Raft.Locked(func() { leader.Raft.Applies = 0; leader.Raft.AfterApply = leader.Listener.Cut })
 
-	err := follower.Call(servertest.Context(t), "KVS.Apply", &wire.KVSRequest{Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "a", Value: []byte("2")}}, nil)
+	req := &wire.KVSRequest{Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "a", Value: []byte("2")}}
+	err := clientOf(t, follower.Target).Send(servertest.Context(t), "KVS.Apply", req, nil)
 	if err == nil || !strings.HasPrefix(err.Error(), "rpc error making call: ") || errors.Is(err, wire.ErrNoLeader) {
 		t.Errorf("got %v, want an error that says that the answer is not known", err)
 	}

@@ -33,6 +33,9 @@ func (ms *Methods) forward(ctx context.Context, method, dc string, args, reply a
 		return ErrSecondHop
 	}
 	dc = wire.Fold(dc)
+	if id := rpc.WriteIDOf(ctx, method); id != nil && id.Datacenter != dc {
+		return wire.ErrWriteIDRefused // this server has redirected the write, and the ID says nothing about the log there
+	}
 	err := ms.cfg.CallRemote(ctx, method, args, reply, rpc.CallOptions{Datacenter: dc})
 	if !errors.Is(err, wire.ErrNoPath) { // callers may name any datacenter, so unknown names must not become labels
 		metrics.IncrCounterWithLabels([]string{"rpc", "cross-dc"}, 1, []metrics.Label{{Name: "datacenter", Value: dc}})
@@ -70,12 +73,20 @@ func (c LeaderCall) onlyReads() bool {
 	return c.Read != nil || countsAsRead
 }
 
+// hasID reports whether the call is a write with an ID, which is abandoned and sent again like a read.
+func (c LeaderCall) hasID(ctx context.Context) bool { return rpc.WriteIDOf(ctx, c.Method) != nil }
+
+// repeatable reports whether the call may be sent again although it may have run.
+func (c LeaderCall) repeatable(ctx context.Context) bool {
+	return wire.Methods[c.Method].Repeatable || c.hasID(ctx)
+}
+
 // blocks reports whether the call is a blocking query.
 func (c LeaderCall) blocks() bool { return c.Read != nil && c.Read.MinQueryIndex > 0 }
 
 // AtLeader calls runLocally if this server is the leader. Otherwise it forwards the call to the leader. If there is no
 // leader, it retries until the hold timeout. It also retries a failed call that certainly did not run, or that may run twice.
-// A write that was sent and has no answer is not retried, because it may have run.
+// A write that was sent and has no answer is retried only if it has an ID (see once.go).
 //
 // The caller gets the error of the last attempt, with these exceptions:
 //
@@ -201,7 +212,7 @@ func (ms *Methods) runAsLeader(ctx context.Context, c LeaderCall, runLocally fun
 	// wire.ErrNoLeader means that nothing was written, and any method may be retried.
 	err = runWriter(ctx, runLocally)
 	if errors.Is(err, raft.ErrLeadershipLost) { // the next leader may still commit the write
-		return wire.Methods[c.Method].Repeatable, err
+		return c.repeatable(ctx), err
 	}
 	return errors.Is(err, wire.ErrNoLeader), err
 }
@@ -216,8 +227,8 @@ func (ms *Methods) forwardToLeader(ctx context.Context, c LeaderCall, leaderPeri
 		defer cancel()
 	}
 	callCtx := ctx
-	if c.onlyReads() {
-		// Abandon a read when the leader changes. A former leader that hangs does not answer, and does not close its connections.
+	if c.onlyReads() || c.hasID(ctx) {
+		// Abandon the call when the leader changes. A former leader that hangs does not answer, and does not close its connections.
 		var cancel context.CancelFunc
 		callCtx, cancel = leaderPeriod.during(ctx)
 		defer cancel()
@@ -236,9 +247,9 @@ func (ms *Methods) forwardToLeader(ctx context.Context, c LeaderCall, leaderPeri
 		retry = false
 	case isRemoteError:
 		// Retryable means that the leader did not run the call. That includes ErrBusy, but a retry would reach the same overloaded leader.
-		retry = rpc.Retryable(err) && !errors.Is(err, wire.ErrBusy)
+		retry = rpc.Retryable(err) && !errors.Is(err, wire.ErrBusy) || c.hasID(ctx) && rpc.LeaderLost(err)
 	default: // the connection has failed
-		retry = wire.Methods[c.Method].Repeatable || rpc.NotSent(err)
+		retry = c.repeatable(ctx) || rpc.NotSent(err)
 	}
 	return retry, Hop(err)
 }

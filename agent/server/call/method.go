@@ -179,7 +179,7 @@ func Routed[Req, Reply any, P datacenter[Req]](
 
 func routed(ms *Methods, sig signature, right Right, check func(req any) error, run untypedFunc) Method {
 	name := sig.name
-	run = withRights(ms, name, right, run)
+	run = ms.once(name, right, withRights(ms, name, right, run))
 	needsLeader := wire.Methods[name].Leader
 	return inDatacenter(ms, sig, right, func(ctx context.Context, req, reply any) error {
 		if err := check(req); err != nil {

@@ -3,7 +3,7 @@
 // Packages such as data describe each of their methods in one row: its name, what the caller's token must permit, how a
 // request is validated, and the typed function that answers. This package does the work that all methods have in common. It
 // applies rights and limits, forwards a call to the leader or to another datacenter, reads with the consistency that the
-// caller wants, waits for changes, and writes through Raft. It defines no method itself.
+// caller wants, waits for changes, and writes through Raft. Its only own method is Status.WriteMark.
 package call
 
 import (
@@ -42,6 +42,8 @@ type Consensus interface {
 	// VerifyLeader returns nil if a majority has confirmed that this server is the leader.
 	VerifyLeader(ctx context.Context) error
 	ReadyForConsistentReads() bool
+	// ReadyTerm returns the current term if ReadyForConsistentReads is true, or else 0, and the last index of the log.
+	ReadyTerm() (term, lastIndex uint64)
 	// HoldsLease reports whether this server is the leader, and no other server can have been elected.
 	HoldsLease() bool
 	// Age returns the time since this server was last up to date, or math.MaxInt64 if its state must not be used.
@@ -83,6 +85,10 @@ type Config struct {
 	CallRemote func(ctx context.Context, method string, args, reply any, o rpc.CallOptions) error
 	// Refuse returns an error if there is no room on disk for a write.
 	Refuse func(msg any) error
+	// FSM remembers the writes with an ID. If it is nil, the server takes no IDs.
+	FSM *fsm.FSM
+	// ReplayTxn makes the reply to a transaction from the remembered result of its entry.
+	ReplayTxn func(a *Asker, req *wire.TxnRequest, result, reply *wire.TxnResponse) error
 
 	DefaultQueryTime time.Duration // default_query_time; the default is 300s
 	MaxQueryTime     time.Duration // max_query_time; the default is 600s
@@ -97,6 +103,8 @@ type Methods struct {
 	limiter  atomic.Pointer[requestLimiter] // nil if there is no limit for requests
 	logLimit loglimit.Limiter               // limits log lines that callers can cause
 	started  time.Time
+	pending  pendingWrites
+	forUsers rpc.Writer // gives IDs to the writes of this agent's users
 
 	// Monitor keeps these up to date. monitor.go explains the states.
 	leader   watched[leadership]
@@ -112,6 +120,8 @@ func New(cfg Config) *Methods {
 	cfg.DefaultQueryTime = cmp.Or(cfg.DefaultQueryTime, defaultQueryTime)
 	cfg.MaxQueryTime = cmp.Or(cfg.MaxQueryTime, maxQueryTime)
 	ms := &Methods{cfg: cfg, rows: map[string]Method{}, started: time.Now()}
+	ms.pending.left = map[[16]byte]chan struct{}{}
+	ms.forUsers = rpc.Writer{Datacenter: cfg.Datacenter, Send: ms.Call, ServersTakeIDs: ms.storesIDs}
 	ms.leader.set(leadership{})
 	ms.relay.set(peer{})
 	ms.cutOff.set(false)
@@ -167,12 +177,12 @@ func (ms *Methods) Call(ctx context.Context, method string, args, reply any) err
 	return m.call(ctx, args, reply)
 }
 
-// CallForUser is like Call, for a user of this agent. The limits for requests apply.
+// CallForUser is like Call, for a user of this agent. The limits for requests apply, and a write gets an ID.
 func (ms *Methods) CallForUser(ctx context.Context, method string, args, reply any) error {
 	if err := ms.Admit(method, netip.Addr{}); err != nil {
 		return err
 	}
-	return ms.Call(ctx, method, args, reply)
+	return ms.forUsers.Call(ctx, method, args, reply)
 }
 
 // Here reports whether dc names this server's datacenter. An empty name does. The comparison ignores case, because a request may

@@ -36,21 +36,36 @@ func (ms *Methods) WriteAs(ctx context.Context, t fsm.MessageType, msg any, pref
 	return nil, fmt.Errorf("%s: %w", prefix, err)
 }
 
-func (ms *Methods) apply(ctx context.Context, t fsm.MessageType, msg any) (any, error) {
-	result, err := ms.cfg.Consensus.Apply(ctx, t, msg)
+func (ms *Methods) apply(ctx context.Context, t fsm.MessageType, msg any) (result any, err error) {
+	if w := writerOf(ctx); w != nil && w.copy != nil {
+		result, err = ms.propose(ctx, w.copy, t, msg)
+	} else {
+		result, err = ms.cfg.Consensus.Apply(ctx, t, msg)
+	}
 	if err == nil {
 		NoteWrite(ctx)
 	}
 	return result, err
 }
 
-// wroteKey is the key of an *atomic.Bool in the context of a handler. It is true once the handler has committed something.
-type wroteKey struct{}
+// writer describes one run of a handler on the leader. A method that the handler calls has its own.
+type writer struct {
+	wrote atomic.Bool // the handler has committed something
+	copy  *writeCopy  // nil if the call has no ID
+}
+
+type writerKey struct{}
+
+// writerOf returns the writer in the context of a handler, or nil.
+func writerOf(ctx context.Context) *writer {
+	w, _ := ctx.Value(writerKey{}).(*writer)
+	return w
+}
 
 // NoteWrite records that the handler of a call has committed something. Write and WriteAs call it.
 func NoteWrite(ctx context.Context) {
-	if wrote, ok := ctx.Value(wroteKey{}).(*atomic.Bool); ok {
-		wrote.Store(true)
+	if w := writerOf(ctx); w != nil {
+		w.wrote.Store(true)
 	}
 }
 
@@ -61,9 +76,9 @@ var errPartlyDone = fmt.Errorf("%w: a part of this request was done, and %w", ra
 // runWriter runs a handler that may write several times. After the handler's first write, runWriter replaces a retryable error
 // with errPartlyDone.
 func runWriter(ctx context.Context, run func(context.Context) error) error {
-	var wrote atomic.Bool
-	err := run(context.WithValue(ctx, wroteKey{}, &wrote))
-	if !wrote.Load() {
+	var w writer
+	err := run(context.WithValue(ctx, writerKey{}, &w))
+	if !w.wrote.Load() {
 		return err
 	}
 	NoteWrite(ctx) // for an outer handler that has called this one

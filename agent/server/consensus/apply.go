@@ -131,7 +131,7 @@ func (n *Node) applyAll(ctx context.Context, prepared *fsm.Prepared) (any, error
 	defer n.writeGate.Release(1)
 	answer := prepared.Answer
 	for appliedEntries, entry := range prepared.Entries {
-		result, err := n.applyEntry(ctx, entry)
+		result, err := n.applyEntry(ctx, entry, prepared.Term)
 		// wire.ErrNoLeader promises that nothing was done, which holds only for the first entry.
 		if appliedEntries > 0 && errors.Is(err, wire.ErrNoLeader) {
 			return nil, fmt.Errorf("%w: a part of this write was done", ErrLeadershipLost)
@@ -166,13 +166,25 @@ func (n *Node) ApplyEntry(ctx context.Context, entry []byte) (answer any, err er
 		return nil, err
 	}
 	err = n.withWriteGate(func() (err error) {
-		answer, err = n.applyEntry(ctx, entry)
+		answer, err = n.applyEntry(ctx, entry, anyTerm)
 		return err
 	})
 	return answer, err
 }
 
-func (n *Node) applyEntry(ctx context.Context, entry []byte) (any, error) {
+// ReadyTerm returns the term in which this server leads and has applied the entries of all earlier terms, or 0. It also returns the
+// last index of the log.
+func (n *Node) ReadyTerm() (term, lastIndex uint64) {
+	if term = n.readyTerm.Load(); !n.leadsIn(term) {
+		return 0, 0
+	}
+	return term, n.raft.LastIndex()
+}
+
+const anyTerm = 0
+
+// applyEntry commits an entry. If term is not anyTerm and has ended, it returns wire.ErrNoLeader.
+func (n *Node) applyEntry(ctx context.Context, entry []byte, term uint64) (any, error) {
 	if len(entry) > maxEntrySize {
 		return nil, fmt.Errorf("%w: %d bytes, at most %d are allowed", ErrEntryTooLarge, len(entry), maxEntrySize)
 	}
@@ -187,6 +199,10 @@ func (n *Node) applyEntry(ctx context.Context, entry []byte) (any, error) {
 	}
 	var future raft.ApplyFuture
 	err := n.asLeader(ctx, func() error {
+		// Nothing may wait between this check and the proposal. Raft refuses the waiting proposals as soon as it has stepped down.
+		if term != anyTerm && !n.leadsIn(term) {
+			return raft.ErrNotLeader
+		}
 		if fsm.InPieces(entry) {
 			future = raftchunking.ChunkingApply(entry, nil, timeout, n.raft.ApplyLog)
 		} else {

@@ -92,9 +92,15 @@ func encodeConsul(b []byte, v any) ([]byte, error) {
 
 // decodeConsul decodes the value at the beginning of b into v. Like Consul, it ignores what follows.
 func decodeConsul(b []byte, v any) error {
-	if decodedByFastPath := readKeys(b, v); decodedByFastPath {
-		return nil
-	}
-	_, err := consulMsgpack.decode(b, v)
+	_, err := cutConsul(b, v)
 	return err
+}
+
+// cutConsul is like decodeConsul, and returns what follows the value.
+func cutConsul(b []byte, v any) (rest []byte, err error) {
+	if rest, decodedByFastPath := readKeys(b, v); decodedByFastPath {
+		return rest, nil
+	}
+	n, err := consulMsgpack.decode(b, v)
+	return b[n:], err
 }

@@ -20,6 +20,10 @@ type command struct {
 	apply func(w *state.Write, idx uint64) any // runs in a write that it may share with other entries
 	txn   func(s *state.Store, idx uint64) any // runs as a write of its own
 	op    string                               // what the entry does, for the types that do several things
+
+	body  any
+	id    WriteID
+	hasID bool
 }
 
 // entryType describes one message type. It is a row of the table entryTypes.

@@ -16,11 +16,16 @@ type Prepared struct {
 	Answer any
 	// Decided is true if the leader has already evaluated the request, and Entries has only the result (see MessageType.LeaderDecides).
 	Decided bool
+	// Term, if not 0, is the only term in which the entries may be proposed: see Identified.
+	Term uint64
 }
 
 // Encode returns the log entries for a request. The request may be a value or a pointer. The entries do not
 // contain the request's token.
 func (f *FSM) Encode(t MessageType, msg any) (*Prepared, error) {
+	if identified, ok := msg.(*Identified); ok {
+		return f.encodeIdentified(t, identified)
+	}
 	body, err := bodyOf(t, msg)
 	switch {
 	case err != nil:

@@ -9,7 +9,7 @@ import (
 )
 
 // A log entry is a type byte, followed by a msgpack body with named fields. A Consul server that cannot decode an entry
-// stops permanently, but it ignores unknown fields.
+// stops permanently, but it ignores unknown fields, and what follows the body (see writeid.go).
 
 // MessageType is the first byte of a log entry, or the type of a request that the leader decides: the leader evaluates such a
 // request, and logs only the result (see decide.go).
@@ -143,12 +143,16 @@ func decodeEntry(b []byte) (command, error) {
 // decodeCommand decodes the body of an entry of format 2, and returns its command.
 func decodeCommand(row *entryType, encoded []byte) (command, error) {
 	body := row.newBody()
-	if err := decodeConsul(encoded, body); err != nil {
+	rest, err := cutConsul(encoded, body)
+	if err != nil {
 		return command{}, err
 	}
 	// Consul before 1.9 can put intentions into a transaction, which then has to be decoded again, into another type.
 	if m, ok := body.(*wire.TxnRequest); ok && hasOldIntentions(m) {
 		return oldIntentionsCommand(encoded)
 	}
-	return row.command(body)
+	cmd, err := row.command(body)
+	cmd.body = body
+	cmd.id, cmd.hasID = parseWriteID(rest)
+	return cmd, err
 }

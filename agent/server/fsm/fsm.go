@@ -32,8 +32,9 @@ import (
 // FSM is the state machine. Raft calls Apply, ApplyBatch, Snapshot and Restore
 // from one goroutine; State may be called from any.
 type FSM struct {
-	log   hclog.Logger
-	state atomic.Pointer[state.Store]
+	log    hclog.Logger
+	state  atomic.Pointer[state.Store]
+	recent RecentWrites
 
 	format atomic.Int32 // the format of the log that led to the state: 1 or 2, or 0 if there is no log yet
 
@@ -85,6 +86,7 @@ func (f *FSM) ApplyBatch(entries []*raft.Log) []any {
 		}
 	}
 	results := make([]any, len(entries))
+	identified := make([]appliedWrite, 0, 16)
 	for i, entry := range entries {
 		f.lastApplied, f.stateIndex = entry.Index, entry.Index
 		cmd, format1, result := f.beginEntry(entry)
@@ -104,6 +106,9 @@ func (f *FSM) ApplyBatch(entries []*raft.Log) []any {
 			results[i] = cmd.apply(w, entry.Index)
 			cmd.measure(begun)
 		}
+		if cmd.hasID {
+			identified = append(identified, appliedWrite{cmd.id, entry.Index, replyOf(store, entry.Index, cmd.body, results[i])})
+		}
 		// While servers compare their states, the state after each single entry is kept (see history.go).
 		if f.history.wants(entry.Index) {
 			commit()
@@ -111,6 +116,9 @@ func (f *FSM) ApplyBatch(entries []*raft.Log) []any {
 		}
 	}
 	commit()
+	if len(entries) > 0 {
+		f.recent.addBatch(entries[0].Index, f.lastApplied, identified)
+	}
 	return results
 }
 

@@ -82,7 +82,7 @@ func appendKeys(b []byte, v any) []byte {
 func sizeOfOp(e *wire.DirEntry) int { return opSize + len(e.Key) + len(e.Value) + len(e.Session) }
 
 func appendKVS(b []byte, m *wire.KVSRequest) []byte {
-	b = slices.Grow(b, opSize+sizeOfOp(&m.DirEnt))
+	b = slices.Grow(b, opSize+sizeOfOp(&m.DirEnt)+writeIDSize)
 	b = appendRaw(append(b, kvsStart...), m.Datacenter)
 	b = appendEntry(append(b, dirEntField...), &m.DirEnt)
 	b = appendRaw(append(b, opField...), string(m.Op))
@@ -90,7 +90,7 @@ func appendKVS(b []byte, m *wire.KVSRequest) []byte {
 }
 
 func appendTxn(b []byte, m *wire.TxnRequest) []byte {
-	size := opSize
+	size := opSize + writeIDSize
 	for _, op := range m.Ops {
 		size += sizeOfOp(&op.KV.DirEnt)
 	}
@@ -155,8 +155,8 @@ func appendLength(b []byte, n int, fixTag, fixLimit, tag16 byte) []byte {
 }
 
 // readKeys decodes what appendKeys has written into v, which points to an empty value. v does not refer to the memory of b. If
-// b has another form, readKeys returns false and leaves v as it is.
-func readKeys(b []byte, v any) bool {
+// b has another form, readKeys returns false and leaves v as it is. rest is what follows the value.
+func readKeys(b []byte, v any) (rest []byte, ok bool) {
 	r := keyReader{rest: b}
 	switch target := v.(type) {
 	case *wire.KVSRequest:
@@ -170,9 +170,9 @@ func readKeys(b []byte, v any) bool {
 			*target = m
 		}
 	default:
-		return false
+		return nil, false
 	}
-	return !r.failed
+	return r.rest, !r.failed
 }
 
 // readBufferedKVEntry reads the value of a snapshot record, if the value is a KV entry that lies completely in the buffer of reader.

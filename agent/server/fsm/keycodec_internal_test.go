@@ -59,7 +59,7 @@ func readsAsTheLibrary(t *testing.T, b []byte) (read int) {
 		return length
 	}
 	for _, pair := range [][2]any{{new(wire.KVSRequest), new(wire.KVSRequest)}, {new(wire.TxnRequest), new(wire.TxnRequest)}} {
-		if readKeys(b, pair[0]) {
+		if _, ok := readKeys(b, pair[0]); ok {
 			same(pair[0], pair[1])
 		} else if !reflect.DeepEqual(pair[0], pair[1]) {
 			t.Fatalf("%q is not read, and leaves %+v", b, pair[0])

@@ -103,6 +103,7 @@ func (f *FSM) Restore(src io.ReadCloser) error {
 	}
 	f.stateIndex = extras.index
 	f.dropHistoryLocked(f.history)
+	f.recent.forgetAll()
 	f.state.Store(next)
 	old.Abandon()
 	return nil

@@ -22,10 +22,11 @@ import (
 // Cluster simulates the consensus of some servers. Each entry is applied at once to all
 // servers that do not have FakeRaft.Deaf set.
 type Cluster struct {
-	mu     sync.Mutex // guards the fields below, and the fields of each FakeRaft
-	index  uint64
-	Leader *FakeRaft // nil if there is none
-	nodes  []*FakeRaft
+	mu        sync.Mutex // guards the fields below, and the fields of each FakeRaft
+	index     uint64
+	elections uint64    // number of calls of Lead
+	Leader    *FakeRaft // nil if there is none
+	nodes     []*FakeRaft
 	// leaderChanged is closed by Lead. It is nil if nobody has asked for it.
 	leaderChanged chan struct{}
 }
@@ -35,6 +36,7 @@ func (c *Cluster) Lead(n *FakeRaft) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.Leader = n
+	c.elections++
 	if c.leaderChanged != nil {
 		close(c.leaderChanged)
 		c.leaderChanged = nil
@@ -134,7 +136,7 @@ func (n *FakeRaft) LeaderChanged() <-chan struct{} {
 
 // Apply encodes a request into log entries, and applies them. A request may need no entry, or several. If the leadership ends
 // after the first entry, the request may have taken effect in part, and the error is consensus.ErrLeadershipLost.
-func (n *FakeRaft) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, error) {
+func (n *FakeRaft) Apply(_ context.Context, t fsm.MessageType, msg any) (any, error) {
 	prepared, err := n.FSM.Encode(t, msg)
 	if err != nil {
 		return nil, err
@@ -144,7 +146,7 @@ func (n *FakeRaft) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, 
 	}
 	var result any
 	for appliedEntries, data := range prepared.Entries {
-		result, err = n.ApplyEntry(ctx, data)
+		result, err = n.applyIn(prepared.Term, data)
 		if appliedEntries > 0 && errors.Is(err, wire.ErrNoLeader) {
 			return nil, consensus.ErrLeadershipLost
 		}
@@ -158,14 +160,17 @@ func (n *FakeRaft) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, 
 	return result, nil
 }
 
-func (n *FakeRaft) ApplyEntry(_ context.Context, data []byte) (any, error) {
+func (n *FakeRaft) ApplyEntry(_ context.Context, data []byte) (any, error) { return n.applyIn(0, data) }
+
+// applyIn applies an entry. If term is not 0, it must be the current one.
+func (n *FakeRaft) applyIn(term uint64, data []byte) (any, error) {
 	n.Cluster.mu.Lock()
 	if before := n.BeforeApply; before != nil {
 		n.Cluster.mu.Unlock()
 		before()
 		n.Cluster.mu.Lock()
 	}
-	if n.Cluster.Leader != n {
+	if n.Cluster.Leader != n || term != 0 && term != n.Cluster.term() {
 		n.Cluster.mu.Unlock()
 		return nil, wire.ErrNoLeader
 	}
@@ -209,6 +214,17 @@ func (n *FakeRaft) ReadyForConsistentReads() bool {
 	defer n.Cluster.mu.Unlock()
 	return !n.NotReady
 }
+
+func (n *FakeRaft) ReadyTerm() (term, lastIndex uint64) {
+	n.Cluster.mu.Lock()
+	defer n.Cluster.mu.Unlock()
+	if n.NotReady || n.Cluster.Leader != n {
+		return 0, 0
+	}
+	return n.Cluster.term(), n.Cluster.index
+}
+
+func (c *Cluster) term() uint64 { return c.elections + 1 }
 
 func (n *FakeRaft) HoldsLease() bool {
 	n.Cluster.mu.Lock()

@@ -1,0 +1,159 @@
+package rpc
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"lictor/rpc/wire"
+)
+
+// A mark of any age is safe, but servers refuse one that is older than their memory. So it is renewed after a time or a number of writes.
+const (
+	markLifetime  = 10 * time.Second
+	writesPerMark = 256
+	// maxMarks limits the datacenters for which a mark is kept, because callers may name any.
+	maxMarks = 256
+)
+
+// Writer gives IDs to the writes that begin at this agent: see WriteID. It is safe for concurrent use.
+type Writer struct {
+	// Datacenter is that of this agent.
+	Datacenter string
+	// Send makes a call, with all its retries.
+	Send func(ctx context.Context, method string, args, reply any) error
+	// ServersTakeIDs returns false if a server of this agent is known to refuse IDs. That only saves calls: safety does not depend on it.
+	ServersTakeIDs func() bool
+
+	mu    sync.Mutex
+	marks map[string]*cachedMark // by datacenter
+}
+
+// Writer returns a Writer that calls the servers of the local datacenter.
+func (r *Router) Writer(serversTakeIDs func() bool) *Writer {
+	send := func(ctx context.Context, method string, args, reply any) error {
+		return r.Call(ctx, method, args, reply, CallOptions{})
+	}
+	return &Writer{Datacenter: r.local, Send: send, ServersTakeIDs: serversTakeIDs}
+}
+
+type cachedMark struct {
+	wire.WriteMark
+	askedAt time.Time
+	writes  int // since askedAt
+}
+
+// Call calls Send, with an ID if the method takes one and ctx has none. A write whose ID is refused is sent without it, unless a
+// copy may have run.
+func (w *Writer) Call(ctx context.Context, method string, args, reply any) error {
+	req, namesDatacenter := args.(interface{ RequestDatacenter() string })
+	if !namesDatacenter || !wire.Methods[method].TakesWriteID || WriteIDOf(ctx, method) != nil {
+		return w.Send(ctx, method, args, reply)
+	}
+	dc := wire.Fold(cmp.Or(req.RequestDatacenter(), w.Datacenter))
+	mark, err := w.markOf(ctx, dc)
+	if err != nil {
+		return err
+	}
+	if !mark.TakesIDs {
+		return w.Send(ctx, method, args, reply)
+	}
+	var random [32]byte
+	rand.Read(random[:]) // never fails
+	id := &WriteID{Key: [16]byte(random[:16]), Secret: [16]byte(random[16:]), After: mark.Index, Datacenter: dc}
+	switch err := w.Send(WithWriteID(ctx, method, id), method, args, reply); {
+	case err == nil:
+		return nil
+	case id.InDoubt:
+		return inDoubtError(err)
+	case errors.Is(err, wire.ErrWriteIDRefused), wire.LacksMethod(err):
+		w.forgetMark(dc)
+		return w.Send(ctx, method, args, reply)
+	default:
+		return err
+	}
+}
+
+// markOf returns the mark for the next write to dc. It fails only if the write would not reach a server either.
+func (w *Writer) markOf(ctx context.Context, dc string) (wire.WriteMark, error) {
+	mark, found := w.useCachedMark(dc)
+	if found {
+		return mark, nil
+	}
+	if w.ServersTakeIDs() {
+		err := w.Send(ctx, wire.MethodStatusWriteMark, &wire.WriteMarkRequest{Datacenter: dc}, &mark)
+		if err != nil && !wire.LacksMethod(err) {
+			w.forgetMark(dc)
+			return mark, err
+		}
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.marks == nil || len(w.marks) >= maxMarks {
+		w.marks = map[string]*cachedMark{}
+	}
+	w.marks[dc] = &cachedMark{WriteMark: mark, askedAt: time.Now()}
+	return mark, nil
+}
+
+// useCachedMark returns false if the caller must ask for a new mark. Other writes go on with the old one meanwhile.
+func (w *Writer) useCachedMark(dc string) (_ wire.WriteMark, found bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	cached := w.marks[dc]
+	if cached == nil {
+		return wire.WriteMark{}, false
+	}
+	cached.writes++
+	if cached.writes >= writesPerMark || time.Since(cached.askedAt) >= markLifetime {
+		cached.writes, cached.askedAt = 0, time.Now()
+		return wire.WriteMark{}, false
+	}
+	return cached.WriteMark, true
+}
+
+func (w *Writer) forgetMark(dc string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	delete(w.marks, dc)
+}
+
+// callForMark calls Status.WriteMark. For the rate limit, that call and the write that follows are one.
+func (r *Router) callForMark(ctx context.Context, dc string, req clientRequest) error {
+	if isAtLimit := r.limit.Limit() != rate.Inf && r.limit.Tokens() < 1; isAtLimit {
+		if err := r.checkRateLimit(); err != nil {
+			return err
+		}
+	}
+	err := r.callWithRetries(ctx, dc, req)
+	if err != nil {
+		_ = r.checkRateLimit() // in place of the write, which is not sent
+	}
+	return err
+}
+
+// withWriteID makes a call repeatable if ctx has an ID for it.
+func (req clientRequest) withWriteID(ctx context.Context) clientRequest {
+	if req.id = WriteIDOf(ctx, req.method); req.id != nil {
+		req.repeatable = true
+	}
+	return req
+}
+
+// LeaderLost reports whether err is the answer that the leader has stopped or stepped down during a call, which may have run.
+func LeaderLost(err error) bool { return isAnyOf(err, leaderLosses) }
+
+// noteAttempt records how the sending of a copy has ended. id may be nil.
+func (id *WriteID) noteAttempt(err error) {
+	if id == nil || err == nil || NotSent(err) {
+		return
+	}
+	if !isRemote(err) || errors.Is(err, wire.ErrOutcomeUnknown) || LeaderLost(err) {
+		id.InDoubt = true
+	}
+}

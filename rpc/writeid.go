@@ -1,0 +1,117 @@
+package rpc
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"strings"
+
+	"lictor/rpc/wire"
+)
+
+// A write with an ID may be sent any number of times, and happens once. Each sending makes a "copy" of the write. The ID travels in the
+// context within a process, and in the request header between processes. client_writeid.go makes IDs.
+
+// withIDSuffix follows the name of the method in a request with an ID. A server that does not know IDs therefore refuses the request.
+// With the plain name, it would drop the ID and run the write, and no other server could recognize that copy.
+const withIDSuffix = "+ID"
+
+// WriteID identifies a write. It belongs to the goroutine that makes or answers the call.
+type WriteID struct {
+	// Key finds the write in the log and in the memory of the servers.
+	Key [16]byte
+	// Secret is never stored. Only a caller that knows it gets the result of the write.
+	Secret [16]byte
+	// After is an index that the log of Datacenter had reached before the first copy was sent. A server that remembers all writes after
+	// this index knows whether this one has happened, however long a copy has been under way. That needs no clock.
+	After      uint64
+	Datacenter string
+	// InDoubt means that an earlier copy has had no answer. That copy may have run, or may still arrive.
+	InDoubt bool
+}
+
+// writeIDKey has the name of the method, so that other calls with the same context, such as the lookup of a token, have no ID.
+type writeIDKey struct{ method string }
+
+// WithWriteID returns a context in which calls of method are copies of one write.
+func WithWriteID(ctx context.Context, method string, id *WriteID) context.Context {
+	return context.WithValue(ctx, writeIDKey{method}, id)
+}
+
+// WriteIDOf returns the ID of a call of method, or nil.
+func WriteIDOf(ctx context.Context, method string) *WriteID {
+	if !wire.Methods[method].TakesWriteID {
+		return nil
+	}
+	id, _ := ctx.Value(writeIDKey{method}).(*WriteID)
+	return id
+}
+
+// The offsets in an encoded WriteID, which begins with Key.
+const (
+	secretAt     = 16
+	afterAt      = 32
+	inDoubtAt    = 40
+	datacenterAt = 41
+)
+
+// newRequestHeader returns the header of a request. id may be nil.
+func newRequestHeader(method string, seq uint64, id *WriteID) requestHeader {
+	if id == nil {
+		return requestHeader{ServiceMethod: method, Seq: seq}
+	}
+	b := make([]byte, datacenterAt, datacenterAt+len(id.Datacenter))
+	copy(b, id.Key[:])
+	copy(b[secretAt:], id.Secret[:])
+	binary.BigEndian.PutUint64(b[afterAt:], id.After)
+	if id.InDoubt {
+		b[inDoubtAt] = 1
+	}
+	return requestHeader{ServiceMethod: method + withIDSuffix, Seq: seq, WriteID: append(b, id.Datacenter...)}
+}
+
+// parse is the inverse of newRequestHeader. If the ID cannot be used, the method keeps its suffix, and is therefore unknown.
+func (h requestHeader) parse() (method string, id *WriteID) {
+	method, hasID := strings.CutSuffix(h.ServiceMethod, withIDSuffix)
+	b := h.WriteID
+	if !hasID || !wire.Methods[method].TakesWriteID || len(b) < datacenterAt {
+		return h.ServiceMethod, nil
+	}
+	return method, &WriteID{
+		Key: [16]byte(b), Secret: [16]byte(b[secretAt:]), After: binary.BigEndian.Uint64(b[afterAt:]),
+		InDoubt: b[inDoubtAt] != 0, Datacenter: string(b[datacenterAt:]),
+	}
+}
+
+// serve runs a handler for a copy that has arrived. If the write gets into doubt on this server, the error tells the caller so.
+func (id *WriteID) serve(ctx context.Context, handle Handler, call *Call) error {
+	callerIsInDoubt := id.InDoubt
+	err := handle(WithWriteID(ctx, call.Method, id), call)
+	switch {
+	case err == nil, !id.InDoubt:
+		return err
+	case Lost(err), ctx.Err() != nil:
+		return errMayBeWritten // the caller may find the result through another server
+	case callerIsInDoubt && !NotSent(err):
+		return err
+	}
+	return inDoubtError(err)
+}
+
+// notRun has the errors, besides the retryable ones, from which callers conclude that a write has not run.
+var notRun = []wire.Error{
+	wire.ErrWriteIDRefused, wire.ErrNoMethod, wire.ErrNoService, wire.ErrUnknownCaller, wire.ErrLeaderBusy, wire.ErrRateLimited,
+	wire.ErrNoServers, wire.ErrNoPath, wire.ErrRemoteDCUnreachable,
+}
+
+// inDoubtError returns the error of a write that is in doubt, given the error of its last copy, which says nothing about the others.
+func inDoubtError(err error) error {
+	switch {
+	case NotSent(err), Retryable(err), isAnyOf(err, notRun):
+		return errMayBeWritten
+	case errors.Is(err, wire.ErrOutcomeUnknown):
+		return err
+	}
+	return fmt.Errorf("%w: %w", err, wire.ErrOutcomeUnknown)
+}
