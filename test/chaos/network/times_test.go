@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -35,10 +36,11 @@ const (
 
 // outage is what one trial has measured.
 type outage struct {
-	nextWrite time.Duration // until a write was acknowledged that began after the fault
-	requests  time.Duration // longest gap of a caller that waits for each answer, without a timeout
-	waiting   time.Duration // longest gap of a blocking query or a stream
-	assembly  time.Duration // from the healing until the cluster is assembled
+	nextWrite    time.Duration // until a write was acknowledged that began after the fault
+	requests     time.Duration // longest gap of a caller that waits for each answer, without a timeout
+	waiting      time.Duration // longest gap of a blocking query or a stream
+	assembly     time.Duration // from the healing until the cluster is assembled
+	failedWrites int64         // of the callers without a timeout
 }
 
 // figure is a row of docs/benchmarks.md.
@@ -128,6 +130,12 @@ func TestTimes(t *testing.T) {
 				what := fmt.Sprintf("%s (median of %d, from %.2f to %.2f)", f.what, m.trials, seconds[0], seconds[m.trials-1])
 				printFigure(what, seconds[m.trials/2], "s", f.aim)
 			}
+			var failedWrites int64
+			for _, o := range outages {
+				failedWrites += o.failedWrites
+			}
+			situation, _, _ := strings.Cut(m.figures[0].what, ":")
+			printFigure(fmt.Sprintf("%s: failed writes (sum of %d)", situation, m.trials), float64(failedWrites), "writes", 0)
 		})
 	}
 	all.Wait()
@@ -137,7 +145,13 @@ func TestTimes(t *testing.T) {
 
 func (f fault) measure(c *cluster) (o outage) {
 	c.start()
-	l := c.startLoad(func(string, time.Time, error) bool { return true })
+	var failedWrites atomic.Int64
+	l := c.startLoad(func(method string, _ time.Time, _ error) bool {
+		if method != http.MethodGet {
+			failedWrites.Add(1)
+		}
+		return true
+	})
 	c.t.Cleanup(c.Close) // before the load ends, which would wait for writes that hang
 	f.begin(c)
 	begun := time.Now()
@@ -156,6 +170,7 @@ func (f fault) measure(c *cluster) (o outage) {
 	if err := l.recovery(begun.Add(giveUp)); err != nil {
 		c.t.Log(err)
 	}
+	o.failedWrites = failedWrites.Load()
 	o.requests = l.local.Gap(begun, load.Write, load.Read)
 	o.waiting = l.local.Gap(begun, load.Query, load.StaleQuery, load.Stream)
 	if f.lasting != nil {
