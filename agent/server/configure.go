@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"path/filepath"
@@ -149,6 +150,13 @@ func (a AgentParts) raftConfig(s Settings) consensus.Config {
 		var stats wire.RaftStats
 		err := a.Router.CallServer(ctx, dc, addr, wire.MethodStatusRaftStats, &wire.Empty{}, &stats)
 		return stats.LastIndex, err
+	}
+	rc.ProbeDisk = func(ctx context.Context, addr string) error {
+		runsLictor := func(m members.Member) bool { return m.RPCAddr.String() == addr && m.IsLictor() }
+		if !slices.ContainsFunc(members.Servers(a.ServerMembers()), runsLictor) {
+			return errors.ErrUnsupported
+		}
+		return a.Router.CallServer(ctx, dc, addr, wire.MethodStatusProbeDisk, &wire.Empty{}, &wire.Empty{})
 	}
 	return rc
 }

@@ -239,6 +239,7 @@ func needs() map[string]need {
 var free = []string{
 	"Verification.Begin", "Verification.Digests",
 	"Status.WriteMark",
+	"Status.ProbeDisk",
 	"Status.Ping", "Status.CallerAddress", "Status.Leader", "Status.Peers", "Status.RaftStats", "Internal.AgentInfo", "Internal.StateEncryption",
 	"Catalog.ListDatacenters", "Coordinate.ListDatacenters", "ConnectCA.Roots", "AutoEncrypt.Sign",
 	"AutoConfig.InitialConfiguration", "Authority.Join", "Authority.Renew", "Authority.Key", "Authority.UseCA",

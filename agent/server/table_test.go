@@ -41,6 +41,7 @@ var want = map[string]wire.Access{
 	"Status.Leader":        everybody,
 	"Status.Peers":         everybody,
 	"Status.WriteMark":     data,
+	"Status.ProbeDisk":     wire.AllowServer,
 	"Status.RaftStats":     wire.AllowServer,
 	"Verification.Begin":   wire.AllowServer,
 	"Verification.Digests": wire.AllowServer,

@@ -101,6 +101,7 @@ type frail struct {
 	nw                       *network
 	disk                     badDisk
 	requests, answers, sends valve
+	sendsLarge               valve        // holds up only the requests above largeMessage
 	delay                    atomic.Int64 // of each request to it and each answer, in nanoseconds
 	received                 atomic.Int64 // bytes of the requests to it
 	timeouts                 sync.Map     // the election timeouts that it knows of other servers, if they are not its own; by id
@@ -111,7 +112,10 @@ func (s *frail) heal() {
 	s.requests.open()
 	s.answers.open()
 	s.sends.open()
+	s.sendsLarge.open()
 }
+
+const largeMessage = 1400 // bytes
 
 // linkTo is a connection to a frail server.
 type linkTo struct {
@@ -121,6 +125,9 @@ type linkTo struct {
 
 func (c linkTo) Write(b []byte) (int, error) {
 	c.from.sends.pass()
+	if len(b) > largeMessage {
+		c.from.sendsLarge.pass()
+	}
 	c.to.requests.pass()
 	time.Sleep(time.Duration(c.to.delay.Load()))
 	c.to.received.Add(int64(len(b)))
@@ -155,6 +162,10 @@ func frailCluster(t *testing.T, voters, nonVoters, multiplier int) (lead *frail,
 			}
 			s.disk.use(c)
 			byAddr.Store(c.Address, s)
+			c.ProbeDisk = func(ctx context.Context, addr string) error {
+				to, _ := byAddr.Load(addr)
+				return to.(*frail).ProbeDisk(ctx)
+			}
 			dial := c.Dial
 			c.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 				conn, err := dial(ctx, addr)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"math/rand/v2"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"lictor/internal/sleep"
@@ -27,39 +26,7 @@ const (
 	firstPreVoteRetry = 20 * time.Millisecond
 	// longestRound limits the time between two rounds of a campaign, in election timeouts.
 	longestRound = 4
-	// electionWrites is the number of disk writes that an election is given time for: three on the candidate, then three
-	// on a voter, and two to spare.
-	electionWrites = 8
 )
-
-// candidacy is what a server remembers of its own campaigns, and of the candidates that it has backed. To "back" a candidate is
-// to give it time to win: the server starts no later election meanwhile. It does not mean that the server has voted for the
-// candidate.
-type candidacy struct {
-	term     atomic.Uint64             // the last term in which a campaign has made Raft start an election
-	backedAt atomic.Pointer[time.Time] // when this server last backed a candidate, which may be itself
-}
-
-// recordBacking is called when this server grants a pre-vote, is asked for its vote in a new term, or becomes a
-// candidate.
-func (c *candidacy) recordBacking() { c.backedAt.Store(new(time.Now())) }
-
-// isElectionPending reports whether the candidate that this server has backed may still win. This server must not start a
-// later term meanwhile. That would abort the running election, and with slow disks no election would ever finish.
-func (n *Node) isElectionPending(electionTimeout time.Duration) bool {
-	backedAt := n.candidacy.backedAt.Load()
-	if backedAt == nil {
-		return false
-	}
-	if last := n.leaderContact.Load(); last != nil && !last.at.Before(*backedAt) { // a leader has sent a message since, so that election is over
-		return false
-	}
-	if n.diskWatch.inFlight.Load() > 0 { // a disk write is in progress, which may be storing that election's term or vote
-		return true
-	}
-	timeForWrites := electionWrites * time.Duration(n.diskWatch.lastDuration.Load())
-	return time.Since(*backedAt) < electionTimeout/2+timeForWrites
-}
 
 // campaign tries to make this server the leader, until it leads or hears from a leader. lostContact is the last message of the
 // old leader, or nil. The campaign also ends if Node.electionTimeout becomes 0, which means that some voter does not run
@@ -79,7 +46,7 @@ func (n *Node) campaign(lostContact *contact, electionTimeout time.Duration) {
 		pause = roundLength/2 + rand.N(roundLength/2)
 		term := n.raft.CurrentTerm()
 		mayStartElection := func() bool {
-			return ctx.Err() == nil && n.raft.CurrentTerm() == term && n.canLead() && !n.isElectionPending(electionTimeout)
+			return ctx.Err() == nil && n.raft.CurrentTerm() == term && n.canLead() && !n.prefersToWait(n.self().Address)
 		}
 		if !mayStartElection() {
 			continue
@@ -88,7 +55,7 @@ func (n *Node) campaign(lostContact *contact, electionTimeout time.Duration) {
 		// The pre-vote takes time, so the conditions are checked again after it.
 		isFirstRound := roundLength == electionTimeout
 		if n.winsPreVote(ctx, term, roundLength, isFirstRound) && mayStartElection() {
-			n.startElectionAfter(ctx, term)
+			n.startElectionAfter(term)
 		}
 		roundLength = min(2*roundLength, longestRound*electionTimeout) // slow disks and networks need longer for an election
 	}
@@ -134,44 +101,67 @@ func (n *Node) winsPreVote(ctx context.Context, term uint64, timeout time.Durati
 	req.LastLogIndex, req.LastLogTerm = n.lastEntry()
 	askForPreVote := func(s raft.Server) bool {
 		var resp raft.RequestPreVoteResponse
-		return n.outgoing.RequestPreVote(s.ID, s.Address, req, &resp) == nil && resp.Granted
+		err := n.outgoing.RequestPreVote(s.ID, s.Address, req, &resp)
+		return err == nil && resp.Granted
 	}
 	voters, votesNeeded := n.otherVoters()
-	answers := make(chan bool, len(voters))
-	for _, s := range voters {
-		n.tasks.Go(func() {
-			granted := askForPreVote(s)
-			for pause := firstPreVoteRetry; retryRefusals && !granted && sleep.For(ctx, pause); pause *= 2 {
-				granted = askForPreVote(s)
-			}
-			answers <- granted
-		})
+	return n.enoughAgree(ctx, voters, votesNeeded, func(s raft.Server) bool {
+		granted := askForPreVote(s)
+		for pause := firstPreVoteRetry; retryRefusals && !granted && sleep.For(ctx, pause); pause *= 2 {
+			granted = askForPreVote(s)
+		}
+		return granted
+	})
+}
+
+// enoughAgree calls ask for all servers at once, and reports whether needed calls return true before ctx ends.
+func (n *Node) enoughAgree(ctx context.Context, servers []raft.Server, needed int, ask func(raft.Server) bool) bool {
+	answers := make(chan bool, len(servers))
+	for _, s := range servers {
+		n.tasks.Go(func() { answers <- ask(s) })
 	}
-	for pending := len(voters); votesNeeded > 0 && pending >= votesNeeded; pending-- {
+	for pending := len(servers); needed > 0 && pending >= needed; pending-- {
 		select {
-		case granted := <-answers:
-			if granted {
-				votesNeeded--
+		case agrees := <-answers:
+			if agrees {
+				needed--
 			}
 		case <-ctx.Done():
 			return false
 		}
 	}
-	return votesNeeded <= 0
+	return needed <= 0
 }
 
 // startElectionAfter makes Raft start an election in a later term than term.
-func (n *Node) startElectionAfter(ctx context.Context, term uint64) {
-	// StartElection starts nothing while Raft is a candidate: Raft waits for the timeout of its current election. So first make Raft a
+func (n *Node) startElectionAfter(term uint64) {
+	// Raft starts nothing while it is a candidate: it waits for the timeout of its current election. So first make Raft a
 	// follower again, which only a message with a later term can do.
-	if n.raft.State() == raft.Candidate {
+	isCandidate := n.raft.State() == raft.Candidate
+	if isCandidate {
 		term++
-		if n.deliver(noLeaderHeartbeat(term)) != nil {
-			return
-		}
 	}
-	n.candidacy.term.Store(term + 1) // transport.RequestVote recognizes the election by this term
+	n.announceElection(term + 1)
+	if isCandidate && n.deliver(noLeaderHeartbeat(term)) != nil {
+		return
+	}
 	// Raft increments this metric when its own timer starts an election, so a campaign does too.
 	metrics.IncrCounter([]string{"raft", "transition", "heartbeat_timeout"}, 1)
-	n.StartElection(ctx)
+	n.standsByCampaign.Store(true)
+	_ = n.deliver(timeoutNow()) // it fails only if the disk hangs
+}
+
+// announceElection makes the voters store the new term while this server stores its own term and vote. Raft would ask them only
+// afterwards, which takes seconds on a slow disk. Until then, they could return to a leader that has woken up, or start an election of
+// their own.
+//
+// The announcement is a vote request for an empty log. A voter without a leader takes the term of such a request, and keeps its vote.
+func (n *Node) announceElection(term uint64) {
+	n.election.begin(term)
+	//lint:ignore SA1019 old releases of Consul read the sender from the field Candidate
+	req := &raft.RequestVoteRequest{RPCHeader: n.header(), Term: term, Candidate: []byte(n.cfg.Address)}
+	voters, _ := n.otherVoters()
+	for _, s := range voters {
+		n.tasks.Go(func() { _ = n.outgoing.RequestVote(s.ID, s.Address, req, &raft.RequestVoteResponse{}) })
+	}
 }

@@ -53,6 +53,7 @@ func TestHowSoonALeaderIsReplaced(t *testing.T) {
 		{"vanished", (*frail).vanish, 1, 0, 900 * ms, 1200 * ms},
 		{"vanished", (*frail).vanish, 5, 0, 4900 * ms, 5200 * ms},
 		{"vanished", (*frail).vanish, 0, 3 * time.Second, 2900 * ms, 3200 * ms},
+		{"vanished", (*frail).vanish, 2, -1, 1900 * ms, 2200 * ms},
 		{"vanished", (*frail).vanish, 0, -1, 4900 * ms, 30000 * ms},
 	} {
 		for _, voters := range []int{3, 5} {
@@ -246,29 +247,6 @@ func TestACampaignGoesOnAfterALostElection(t *testing.T) {
 			t.Errorf("another server leads after %s", took)
 		}
 	})
-}
-
-// A server that stands again while the votes are still being stored would end each election.
-func TestSlowDisksElectInOneTerm(t *testing.T) {
-	t.Parallel()
-	for _, write := range []time.Duration{200 * time.Millisecond, 500 * time.Millisecond} {
-		t.Run(write.String(), func(t *testing.T) {
-			t.Parallel()
-			synctest.Test(t, func(t *testing.T) {
-				lead, followers := frailCluster(t, 3, 0, 0) // more followers could split the vote
-				for _, s := range followers {
-					s.disk.failIf(func(string) bool { time.Sleep(write); return false })
-				}
-				lead.put(t, "slow")
-				allHave(t, "slow", followers...)
-				term := lead.Raft().CurrentTerm()
-				lead.kill()
-				if terms := frailLeader(t, followers...).Raft().CurrentTerm() - term; terms != 1 {
-					t.Errorf("the election took %d terms", terms)
-				}
-			})
-		})
-	}
 }
 
 func TestAFollowerThatReturnsGetsTheLogAtOnce(t *testing.T) {

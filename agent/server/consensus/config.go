@@ -49,12 +49,16 @@ type Config struct {
 	// LastIndex asks the leader at addr for the last index of its log (Status.RaftStats), to
 	// find out when this server has caught up. If LastIndex is nil, the server only has to apply its own log.
 	LastIndex func(ctx context.Context, addr string) (uint64, error)
+	// ProbeDisk calls Node.ProbeDisk on the server at addr. If it is nil, a leader whose disk hangs knows of no better server, and stays.
+	ProbeDisk func(ctx context.Context, addr string) error
 
 	Bootstrap Bootstrap
 	Settings  Settings
 	// Dev shortens the timers of elections. It is for a single server that runs with -dev.
 	Dev             bool
 	PreVoteDisabled bool
+	// Passive turns off fast failover and all reactions to a bad disk, so that the node waits as Consul does. Tests compare against it.
+	Passive bool
 	// SegmentSize is the size of one file of the log in bytes; the default is 64 MiB. On a
 	// small disk the files are smaller.
 	SegmentSize int
@@ -92,15 +96,24 @@ func (s Settings) withDefaults() Settings {
 
 // ElectionTimeout returns how long a leader may be silent before its followers try to replace it: Multiplier seconds, or
 // one second if Multiplier is not set. This is the timeout of this package's fast failover (see leaderwatch.go). The
-// library has its own timers, whose default is longer (see consulMultiplier).
+// library has its own timers, which are at least as long (see Config.raft).
 func (s Settings) ElectionTimeout() time.Duration {
 	return time.Duration(cmp.Or(s.Multiplier, 1)) * heartbeatTimeout
+}
+
+// assumedTimeout returns the election timeout of a voter that announces none, or 0 to leave elections among such voters to Raft's timers.
+// An operator who has made Consul's timers shorter than their default has done that on all servers.
+func (s Settings) assumedTimeout() time.Duration {
+	if s.Multiplier == 0 || s.Multiplier >= consulMultiplier {
+		return 0
+	}
+	return s.ElectionTimeout()
 }
 
 // ElectionTimeout returns the election timeout that this server announces to the other servers. It is 0 if fast failover
 // is off, so that only Raft's own timers detect a lost leader.
 func (c *Config) ElectionTimeout() time.Duration {
-	if c.Dev || c.PreVoteDisabled {
+	if c.Dev || c.PreVoteDisabled || c.Passive {
 		return 0
 	}
 	return c.Settings.ElectionTimeout()
@@ -217,6 +230,12 @@ func (c *Config) raft(log hclog.Logger) *raft.Config {
 	multiplier := time.Duration(cmp.Or(c.Settings.Multiplier, consulMultiplier))
 	rc.HeartbeatTimeout, rc.ElectionTimeout = heartbeatTimeout*multiplier, heartbeatTimeout*multiplier
 	rc.LeaderLeaseTimeout, rc.CommitTimeout = leaseTimeout*multiplier, commitTimeout
+	if usesFastFailover := c.ElectionTimeout() > 0; usesFastFailover {
+		// This package decides how long to wait (see patience.go). Raft's timers are only the last resort, so raft_multiplier does not
+		// shorten them, and the lease is as long as Raft permits.
+		lastResort := heartbeatTimeout * max(multiplier, consulMultiplier)
+		rc.HeartbeatTimeout, rc.ElectionTimeout, rc.LeaderLeaseTimeout = lastResort, lastResort, lastResort
+	}
 	if c.Dev {
 		rc.HeartbeatTimeout, rc.ElectionTimeout = devHeartbeat, devHeartbeat
 		rc.LeaderLeaseTimeout, rc.CommitTimeout = devLease, devCommit

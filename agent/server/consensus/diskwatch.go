@@ -1,20 +1,21 @@
 package consensus
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 )
 
 const (
-	// hangsAfter is the time after which a write counts as hanging. It is long enough to tolerate a disk that stalls for two seconds,
+	// hangsAfter is the time after which a sync counts as hanging. It is long enough to tolerate a disk that stalls for two seconds,
 	// and short enough that another server can lead and accept writes within five seconds.
-	hangsAfter = 3 * time.Second
-	// hangGrace is the last part of hangsAfter, and has its own timer. If the whole process was paused, the first timer fires as
-	// soon as the process resumes. The write then still gets hangGrace before it counts as hanging.
-	hangGrace = 500 * time.Millisecond
+	hangsAfter = 2500 * time.Millisecond
+	// syncsPerValue is how often bbolt syncs to store the term, a part of the vote, or a probe. A write of entries has one sync.
+	syncsPerValue = 2
 	// minDiskSpeed is the speed, in bytes per second, from which the extra time for a large write is computed.
 	minDiskSpeed = 4 << 20
 	// probeEvery is how often a server writes to its disk if Raft does not.
@@ -23,51 +24,54 @@ const (
 
 var errDiskHangs = errors.New("a write to its disk hangs")
 
-// diskWatch detects a disk that hangs or fails. It watches the writes to the log, the term and the vote.
+// diskWatch measures the disk, and detects that it hangs or fails. It watches the writes to the log, the term and the vote.
 type diskWatch struct {
-	onTrouble    func(error) // is called when a write hangs or fails, and must not block
-	beginsToHang signal      // raised when a write has taken longer than its limit
+	hangChanged signal       // raised when a write begins to hang, and when it ends
+	hanging     atomic.Int32 // number of writes that hang
 
-	inFlight        atomic.Int32 // number of writes that have not ended
-	hanging         atomic.Int32 // number of writes that hang
-	lastDuration    atomic.Int64 // the duration of the last write
-	wroteSinceProbe atomic.Bool  // a write has succeeded since the last probe
+	probeRequests   chan chan<- struct{} // from ProbeDisk to probeDisk, which closes the request after the probe
+	wroteSinceProbe atomic.Bool          // a write has succeeded since the last probe
 
-	mu            sync.Mutex // guards the fields below
-	failure       error      // the error of the last write, or nil
-	entriesFailed bool       // the failed write was one of log entries; see recordResult
+	mu            sync.Mutex       // guards the fields below
+	lastSyncs     [3]time.Duration // the newest comes first
+	failure       error            // the error of the last write, or nil
+	entriesFailed bool             // the failed write was one of log entries; see recordResult
 }
 
-// timed calls write, and waits for it. If write takes longer than limit, the disk counts as hanging until write
-// returns.
-func (d *diskWatch) timed(limit time.Duration, write func() error) error {
-	// The timer's goroutine counts the write as hanging until writeDone is closed. It closes watcherDone when it has ended, so that
-	// timed returns only after the count is correct again.
-	writeDone, watcherDone := make(chan struct{}), make(chan struct{})
-	timer := time.AfterFunc(limit-hangGrace, func() {
-		defer close(watcherDone)
-		select {
-		case <-writeDone:
-			return
-		case <-time.After(hangGrace):
-		}
+// timed calls write, which syncs this many times. If write takes longer than limitPerSync allows, the disk counts as hanging until
+// write returns.
+func (d *diskWatch) timed(syncs int, limitPerSync time.Duration, write func() error) error {
+	begun, counted := time.Now(), make(chan struct{})
+	timer := time.AfterFunc(time.Duration(syncs)*limitPerSync, func() {
+		defer close(counted)
 		d.hanging.Add(1)
-		defer d.hanging.Add(-1)
-		d.beginsToHang.raise()
-		d.onTrouble(errDiskHangs)
-		<-writeDone
+		d.hangChanged.raise()
 	})
-	begun := time.Now()
-	d.inFlight.Add(1)
 	defer func() {
-		d.lastDuration.Store(int64(time.Since(begun)))
-		d.inFlight.Add(-1)
-		close(writeDone)
+		d.recordSync(time.Since(begun) / time.Duration(syncs))
 		if !timer.Stop() {
-			<-watcherDone
+			<-counted
+			d.hanging.Add(-1)
+			d.hangChanged.raise()
 		}
 	}()
 	return write()
+}
+
+func (d *diskWatch) recordSync(took time.Duration) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	copy(d.lastSyncs[1:], d.lastSyncs[:])
+	d.lastSyncs[0] = took
+}
+
+// syncTime returns how long a sync takes at present. It is a median, so that a single stall does not count.
+func (d *diskWatch) syncTime() time.Duration {
+	d.mu.Lock()
+	syncs := d.lastSyncs
+	d.mu.Unlock()
+	slices.Sort(syncs[:])
+	return syncs[len(syncs)/2]
 }
 
 // writeKind says what a write to the disk has changed.
@@ -88,9 +92,6 @@ func (d *diskWatch) recordResult(kind writeKind, err error) error {
 		d.entriesFailed = kind == entriesWrite && err != nil
 	}
 	d.mu.Unlock()
-	if err != nil {
-		d.onTrouble(cannotWrite(err))
-	}
 	return err
 }
 
@@ -114,18 +115,55 @@ func (n *Node) DiskTrouble() error {
 // probeKey is the key in the stable store that probeDisk writes. It is never read.
 var probeKey = []byte("LastProbe")
 
-// probeDisk writes to the disk while Raft does not, so that a fault is known before a client's write meets it. It runs until
-// this server stops.
+// probeDisk writes to the disk while Raft does not, so that a fault is known before a client's write meets it. It also serves ProbeDisk.
+// It runs until this server stops.
 func (n *Node) probeDisk() {
-	n.pollUntil(n.runCtx, probeEvery, func() bool {
-		if !n.diskWatch.wroteSinceProbe.Swap(false) {
-			n.diskWatch.recordResult(otherWrite, n.diskWatch.timed(n.timeLimit(hangsAfter), func() error {
-				return n.store.stable.SetUint64(probeKey, uint64(time.Now().Unix()))
-			}))
-			n.diskWatch.wroteSinceProbe.Store(false) // the probe's own write must not suppress the next probe
+	disk := &n.diskWatch
+	probe := func() {
+		disk.recordResult(otherWrite, disk.timed(syncsPerValue, n.timeLimit(hangsAfter), func() error {
+			return n.store.stable.SetUint64(probeKey, uint64(time.Now().Unix()))
+		}))
+		disk.wroteSinceProbe.Store(false) // the probe's own write must not suppress the next probe
+	}
+	for {
+		select {
+		case done := <-disk.probeRequests:
+			probe()
+			close(done)
+		case <-time.After(probeEvery):
+			if !disk.wroteSinceProbe.Swap(false) {
+				probe()
+			}
+		case <-n.runCtx.Done():
+			return
 		}
-		return false
-	})
+	}
+}
+
+// ProbeDisk writes to the disk, and then returns DiskTrouble. It does not wait for a disk that hangs. A leader that cannot commit asks
+// for this, because a follower that gets no entries does not know whether its disk works.
+func (n *Node) ProbeDisk(ctx context.Context) error {
+	if n.cfg.DataDir == "" {
+		return nil
+	}
+	requests, done := n.diskWatch.probeRequests, make(chan struct{})
+	for {
+		hangChanged := n.diskWatch.hangChanged.next()
+		if n.diskWatch.hangs() {
+			return errDiskHangs
+		}
+		select {
+		case requests <- done:
+			requests = nil
+		case <-done:
+			return n.DiskTrouble()
+		case <-hangChanged:
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-n.runCtx.Done():
+			return ErrShutdown
+		}
+	}
 }
 
 // reportDisk logs when trouble with the disk begins and ends. It has its own goroutine, because the agent's log file

@@ -13,7 +13,8 @@
 //
 //   - Fast failover. Followers detect a lost leader sooner than Raft's timers do, and start an election. The leader
 //     holds a lease that is short enough for that.
-//   - Handling of bad disks. A leader whose disk hangs or fails resigns. Writes are refused before the disk is full.
+//   - Handling of bad disks. A leader whose disk hangs or fails resigns if the other servers can do better. Writes are refused before
+//     the disk is full.
 //   - Verified storage. A node does not start with damaged files, and replaces data that is damaged while it runs.
 //   - A known age of the state, also after a restart without a leader.
 //   - Workarounds for faults of the libraries. docs/development.md lists each behaviour of a library that this
@@ -63,6 +64,7 @@
 //
 // Elections and leadership:
 //
+//	patience.go       when an election is better than waiting
 //	leaderwatch.go    a follower detects that its leader is gone
 //	campaign.go       the follower collects pre-votes, and starts an election
 //	votes.go          retries of vote requests, and other fixes for stalled elections
@@ -119,7 +121,7 @@
 // The disk:
 //
 //	disk.go           free space
-//	diskwatch.go      detects writes that hang or fail
+//	diskwatch.go      measures the syncs, and detects writes that hang or fail
 //	heal.go           replaces data that is damaged while the node runs
 //	folders.go        recognizes the files of this package in linked folders; Discard
 //	permissions.go    makes the files readable only by their owner

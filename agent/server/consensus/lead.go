@@ -50,8 +50,9 @@ func (n *Node) runUntilLeadershipChange(isLeader bool) bool {
 	resigned := n.resignation.next()
 	if isLeader && n.IsLeader() {
 		leaderTasks.Go(func() { n.establishLeadership(ctx) })
-		leaderTasks.Go(func() { n.resignOnStall(ctx) })
-		leaderTasks.Go(func() { n.sendExtraHeartbeats(ctx) })
+		leaderTasks.Go(func() { n.watchProgress(ctx) })
+		leaderTasks.Go(func() { n.resignForBetterServer(ctx) })
+		leaderTasks.Go(func() { n.keepLease(ctx) })
 	}
 	select {
 	case <-resigned:

@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync/atomic"
@@ -16,7 +17,7 @@ import (
 //
 // Raft checks for contact with the leader only once in one or two heartbeat timeouts. Its timers cannot be shorter than
 // Consul's, or leaders would step down on a lossy network. So Raft keeps Consul's timers, and this file has its own
-// failure detector. It suspects the leader when the leader has been silent for the election timeout, or when the
+// failure detector. It suspects the leader when the leader has been silent for too long (see patience), or when the
 // leader's port refuses connections. Both are only hints: the leader is replaced only if a majority suspects it (see
 // campaign.go).
 
@@ -24,6 +25,7 @@ import (
 // message. Any newer message replaces Node.leaderContact, so the pointers differ, and the suspicion ends.
 type leaderWatch struct {
 	timeout        atomic.Int64            // this server's election timeout; 0 if it leaves elections to Raft's timers
+	assumedTimeout atomic.Int64            // see Settings.assumedTimeout
 	refusingLeader atomic.Pointer[contact] // the last message of a leader whose port has since refused a connection
 	portRefused    signal                  // raised when refusingLeader is set
 	lostLeader     atomic.Pointer[contact] // the last message of the leader that this server last gave up on
@@ -31,6 +33,11 @@ type leaderWatch struct {
 	// server leads. giveUpLeader uses a fake heartbeat, which Raft counts as contact with a leader. So lastContact returns the
 	// time of this message instead, until a newer one arrives.
 	forgottenLeader atomic.Pointer[contact]
+}
+
+func (w *leaderWatch) configure(cfg *Config) {
+	w.timeout.Store(int64(cfg.ElectionTimeout()))
+	w.assumedTimeout.Store(int64(cfg.Settings.assumedTimeout()))
 }
 
 // lastContact returns when this server last heard from a leader, granted a vote, or led.
@@ -53,7 +60,7 @@ func (n *Node) electionTimeout() time.Duration {
 	}
 	voters, _ := n.otherVoters()
 	for _, s := range voters {
-		voterTimeout := n.cfg.ElectionTimeoutOf(string(s.ID))
+		voterTimeout := cmp.Or(n.cfg.ElectionTimeoutOf(string(s.ID)), time.Duration(n.leaderWatch.assumedTimeout.Load()))
 		if voterTimeout == 0 {
 			return 0
 		}
@@ -105,7 +112,6 @@ func (n *Node) awaitLeaderLoss() (lastMessage *contact, timeout time.Duration) {
 	// The wait has two parts, each with its own timer. If this process was paused, the first timer fires as soon as it resumes.
 	// The last part then gives the process time to read the messages that have arrived meanwhile.
 	lastPart := ownTimeout / 4
-	firstPart := ownTimeout - lastPart
 	for {
 		portRefused, changed := n.leaderWatch.portRefused.next(), n.leaderChanges.next()
 		lastMessage = n.leaderContact.Load()
@@ -115,33 +121,27 @@ func (n *Node) awaitLeaderLoss() (lastMessage *contact, timeout time.Duration) {
 		if n.raft.State() == raft.Leader {
 			return nil, 0
 		}
-		// If the leader's port has refused a connection since its last message, there is no need to wait for the timeout.
+		// If the leader's port has refused a connection since its last message, waiting cannot help.
 		if lastMessage != nil && n.leaderWatch.refusingLeader.CompareAndSwap(lastMessage, nil) {
 			return lastMessage, n.electionTimeout()
 		}
+		timeout = n.electionTimeout()
+		firstPartLeft := n.patience(max(timeout, ownTimeout)) - lastPart - time.Since(silentSince)
+		if firstPartLeft <= 0 {
+			break
+		}
 		select {
-		case <-time.After(time.Until(silentSince.Add(firstPart))):
+		case <-time.After(firstPartLeft):
 		case <-portRefused:
-			continue
 		case <-changed:
-			continue
 		case <-n.runCtx.Done():
 			return nil, 0
 		}
-		if n.leaderContact.Load() != lastMessage {
-			continue
-		}
-		// The leader is still silent. Wait for the last part, or longer if another voter has a longer election timeout.
-		timeout = n.electionTimeout()
-		if !sleep.For(n.runCtx, max(lastPart, time.Until(silentSince.Add(timeout)))) {
-			return nil, 0
-		}
-		hasLeader := n.leaderContact.Load() != lastMessage || n.raft.State() == raft.Leader
-		if hasLeader {
-			return nil, 0
-		}
-		return lastMessage, timeout
 	}
+	if !sleep.For(n.runCtx, lastPart) || n.leaderContact.Load() != lastMessage || n.raft.State() == raft.Leader {
+		return nil, 0
+	}
+	return lastMessage, timeout
 }
 
 // giveUpLeader makes Raft forget the leader that has sent lastMessage. As long as Raft knows a leader, it refuses all

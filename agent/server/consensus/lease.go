@@ -7,6 +7,7 @@ import (
 
 	"lictor/internal/sleep"
 
+	"github.com/hashicorp/go-metrics"
 	"github.com/hashicorp/raft"
 )
 
@@ -15,7 +16,7 @@ import (
 // After a message from its leader, a follower helps no other candidate to win for one election timeout. So once a majority has
 // answered a message, no other leader can be elected for a known time, counted from when the message was sent. That time is the
 // lease. Without its lease, a leader accepts no writes and answers no reads on its own. It does not step down yet, because the
-// responses may only be late. It steps down when Raft's own, longer lease expires too.
+// responses may only be late. It steps down when its patience ends (see keepLease).
 
 // leaseOf returns the length of the lease. The rest of the election timeout is a margin for clock drift.
 func leaseOf(electionTimeout time.Duration) time.Duration { return electionTimeout * 4 / 5 }
@@ -80,34 +81,56 @@ type extraHeartbeats struct {
 	inFlight atomic.Int32
 }
 
-// sendExtraHeartbeats sends heartbeats to the followers that have not answered for a while, until ctx ends.
-func (n *Node) sendExtraHeartbeats(ctx context.Context) {
+// keepLease sends the extra heartbeats, and steps down if no quorum answers for too long. It returns when ctx ends.
+//
+// It counts the silence in its own rounds, and not by the clock. So a leader that was paused hears its followers before it judges them.
+func (n *Node) keepLease(ctx context.Context) {
 	byFollower := map[raft.ServerID]*extraHeartbeats{}
-	// The followers are checked twice in each interval between two heartbeats.
-	for n.ownElectionTimeout() > 0 && sleep.For(ctx, n.ownElectionTimeout()/heartbeatsPerTimeout/2) {
-		term, timeout := n.raft.CurrentTerm(), n.ownElectionTimeout()
-		for _, s := range n.Servers() {
-			if string(s.ID) == n.cfg.NodeID || !n.leadsIn(term) {
-				continue
-			}
-			if byFollower[s.ID] == nil {
-				byFollower[s.ID] = &extraHeartbeats{}
-			}
-			extra := byFollower[s.ID]
-			lastAnswered := n.followers.get(s.ID, term).answered
-			interval := timeout / heartbeatsPerTimeout
-			isDue := time.Since(lastAnswered.at) >= interval && time.Since(extra.lastSent) >= interval
-			if !isDue || extra.inFlight.Load() >= maxHeartbeatsInFlight {
-				continue
-			}
-			extra.lastSent = time.Now()
-			extra.inFlight.Add(1)
-			n.tasks.Go(func() {
-				defer extra.inFlight.Add(-1)
-				// The result can be dropped: Raft learns of a later term, and logs failures, through its own messages.
-				_ = n.outgoing.AppendEntries(s.ID, s.Address, n.heartbeat(term), &raft.AppendEntriesResponse{})
-			})
+	var lastConfirmed sentMessage
+	var silence time.Duration
+	for n.ownElectionTimeout() > 0 {
+		interval := n.ownElectionTimeout() / heartbeatsPerTimeout
+		round := interval / 2
+		if !sleep.For(ctx, round) {
+			return
 		}
+		term := n.raft.CurrentTerm()
+		n.sendExtraHeartbeats(term, interval, byFollower)
+		if confirmed := n.quorumConfirmed(term); confirmed != lastConfirmed {
+			lastConfirmed, silence = confirmed, 0
+			continue
+		}
+		silence += round
+		leaseOfConsul := n.raft.ReloadableConfig().HeartbeatTimeout / 2
+		if silence >= n.patience(leaseOfConsul) && n.stepDown(term) {
+			metrics.IncrCounter([]string{"raft", "transition", "leader_lease_timeout"}, 1) // as Raft does, and with Raft's words
+			n.log.Warn("failed to contact quorum of nodes, stepping down")
+		}
+	}
+}
+
+// sendExtraHeartbeats sends a heartbeat to each follower that has not answered for interval.
+func (n *Node) sendExtraHeartbeats(term uint64, interval time.Duration, byFollower map[raft.ServerID]*extraHeartbeats) {
+	for _, s := range n.Servers() {
+		if string(s.ID) == n.cfg.NodeID || !n.leadsIn(term) {
+			continue
+		}
+		if byFollower[s.ID] == nil {
+			byFollower[s.ID] = &extraHeartbeats{}
+		}
+		extra := byFollower[s.ID]
+		lastAnswered := n.followers.get(s.ID, term).answered
+		isDue := time.Since(lastAnswered.at) >= interval && time.Since(extra.lastSent) >= interval
+		if !isDue || extra.inFlight.Load() >= maxHeartbeatsInFlight {
+			continue
+		}
+		extra.lastSent = time.Now()
+		extra.inFlight.Add(1)
+		n.tasks.Go(func() {
+			defer extra.inFlight.Add(-1)
+			// The result can be dropped: Raft learns of a later term, and logs failures, through its own messages.
+			_ = n.outgoing.AppendEntries(s.ID, s.Address, n.heartbeat(term), &raft.AppendEntriesResponse{})
+		})
 	}
 }
 

@@ -57,15 +57,17 @@ type Node struct {
 	otherLeader   atomic.Pointer[raft.ServerID] // the last leader that was not this server
 	leaderChanges signal                        // see LeaderChanged
 	leaderWatch   leaderWatch
-	candidacy     candidacy
+	election      election
 	leaseMessage  atomic.Pointer[sentMessage] // the last result of quorumConfirmed; the leader's lease begins when that message was sent
+	// standsByCampaign says that a campaign has started this server's last election, and not a leadership transfer.
+	standsByCampaign atomic.Bool
 
 	followers    followers
 	writeGate    *semaphore.Weighted // lets a leadership transfer stop all writes; see writeGateSize
 	transferring atomic.Bool         // a leadership transfer is running
 	diskWatch    diskWatch
 	stalledSince atomic.Pointer[time.Time] // since when this leader has made no progress; see WriteStall
-	resignedTerm atomic.Uint64             // the last term in which this server gave up leading because it could not commit; see resign.go
+	resignedTerm atomic.Uint64             // the last term in which this server gave up leading; see stepDown
 	resignation  signal                    // raised when this server resigns
 
 	heartbeats    chan raft.RPC           // from answerHeartbeat to receive
@@ -107,8 +109,8 @@ func New(cfg Config) (*Node, error) {
 		leadershipChanged: make(chan struct{}), decisionLock: semaphore.NewWeighted(1),
 	}
 	n.writeGate = semaphore.NewWeighted(writeGateSize)
-	n.diskWatch.onTrouble = n.resign
-	n.leaderWatch.timeout.Store(int64(cfg.ElectionTimeout()))
+	n.diskWatch.probeRequests = make(chan chan<- struct{})
+	n.leaderWatch.configure(&cfg)
 	n.heartbeats, n.received = make(chan raft.RPC, 1), make(chan raft.RPC)
 	n.runCtx, n.cancel = context.WithCancel(context.Background())
 	return n, nil
@@ -136,7 +138,6 @@ func (n *Node) Start() (err error) {
 		n.Shutdown()
 		return err
 	}
-	n.tuning.configured = n.raft.ReloadableConfig()
 	lastAtStart := n.raft.LastIndex()
 	n.tasks.Go(n.receive)
 	n.tasks.Go(n.watchLeadership)
@@ -204,6 +205,7 @@ func (n *Node) start(rc *raft.Config) (err error) {
 	}
 	const blocking = false
 	n.raft.RegisterObserver(raft.NewObserver(nil, blocking, n.observeLeaderChange))
+	n.tuning.configured = n.raft.ReloadableConfig()
 	n.restoredIndex = n.raft.AppliedIndex()
 	n.startedRaft.Store(n.raft)
 	n.store.snaps.started.Store(true)
@@ -252,6 +254,16 @@ func (r resolver) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	return "", ErrUnknownServer
 }
 
+// currentAddress returns the address at which Raft reaches s.
+func (n *Node) currentAddress(s raft.Server) string {
+	if n.cfg.Resolve != nil {
+		if addr, ok := n.cfg.Resolve(string(s.ID), string(s.Address)); ok {
+			return addr
+		}
+	}
+	return string(s.Address)
+}
+
 // Accept gives an incoming connection to Raft, which closes it in the end. The caller has
 // read the protocol byte, and has checked that the peer may speak Raft. Accept blocks until
 // Raft takes the connection or the node stops.
@@ -273,7 +285,7 @@ func (n *Node) Reload(s Settings) error {
 	if err := next.check(); err != nil {
 		return err
 	}
-	n.leaderWatch.timeout.Store(int64(next.ElectionTimeout()))
+	n.leaderWatch.configure(&next)
 	rc := next.raft(n.log)
 	lease := n.cfg.raft(n.log).LeaderLeaseTimeout
 	if n.store.journal != nil {

@@ -39,7 +39,7 @@ var routineLines = []string{
 	"rejecting vote request since we have a leader", "rejecting pre-vote request since we have a leader",
 	"rejecting vote request since our last index is greater", "rejecting pre-vote request since our last index is greater",
 	"rejecting vote request since our last term is greater", "rejecting pre-vote request since our last term is greater",
-	"new leader elected, stepping down", "previous log term mis-match", "clearing log suffix",
+	"new leader elected, stepping down", "previous log term mis-match", "clearing log suffix", "duplicate requestVote from",
 }
 
 // electionLines are routine during startupPeriod, right after the start. Later they mean that a leader was lost.

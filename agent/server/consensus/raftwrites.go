@@ -57,13 +57,20 @@ func (w *raftWrites) StoreLog(entry *raft.Log) error { return w.StoreLogs([]*raf
 func (w *raftWrites) StoreLogs(entries []*raft.Log) error {
 	disk := &w.n.diskWatch
 	limit := hangsAfter + time.Duration(sizeOf(entries))*time.Second/minDiskSpeed
-	store := func() error { return disk.recordResult(entriesWrite, w.LogStore.StoreLogs(entries)) }
+	store := func() error {
+		err := disk.recordResult(entriesWrite, w.LogStore.StoreLogs(entries))
+		if startedRaft := w.n.startedRaft.Load(); err != nil && startedRaft != nil {
+			// Raft steps down after this error, so waiting is no choice. A resignation spares the others their election timeout.
+			w.n.resign(startedRaft.CurrentTerm(), cannotWrite(err))
+		}
+		return err
+	}
 	changesServers := slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == raft.LogConfiguration })
 	followsTruncation := w.truncated.Swap(false)
 	if followsTruncation || changesServers {
-		return disk.timed(limit, func() error { return w.retryUntilStored(store) })
+		return disk.timed(1, limit, func() error { return w.retryUntilStored(store) })
 	}
-	return disk.timed(limit, store)
+	return disk.timed(1, limit, store)
 }
 
 // DeleteRange implements raft.LogStore.
@@ -76,7 +83,7 @@ func (w *raftWrites) DeleteRange(first, last uint64) error {
 	// The end of the log is deleted. This truncation and the next write of entries must both succeed.
 	w.truncated.Store(true)
 	disk := &w.n.diskWatch
-	return disk.timed(w.n.timeLimit(hangsAfter), func() error {
+	return disk.timed(syncsPerValue, w.n.timeLimit(hangsAfter), func() error {
 		return w.retryUntilStored(func() error { return disk.recordResult(otherWrite, remove()) })
 	})
 }
@@ -95,16 +102,14 @@ func (w *raftWrites) SetUint64(key []byte, value uint64) error {
 		w.voteTerm = value
 		return nil
 	}
-	startedRaft := w.n.startedRaft.Load()
-	startsElection := startedRaft != nil && startedRaft.State() == raft.Candidate
-	// A candidate that stores a new term is starting its own election. Record that it backs itself, so that it starts no later term
-	// before this election has had time to end (see isElectionPending).
-	if startsElection {
-		w.n.candidacy.recordBacking()
+	if startedRaft := w.n.startedRaft.Load(); startedRaft != nil {
+		if value == startedRaft.CurrentTerm() { // Raft stores its term again when a message makes it a follower
+			return nil
+		}
+		w.n.election.begin(value)
 	}
-	disk := &w.n.diskWatch
-	return disk.timed(hangsAfter, func() error {
-		return w.retryUntilStored(func() error { return disk.recordResult(otherWrite, w.StableStore.SetUint64(key, value)) })
+	return w.n.storeForElection(func() error {
+		return w.retryUntilStored(func() error { return w.n.diskWatch.recordResult(otherWrite, w.StableStore.SetUint64(key, value)) })
 	})
 }
 
@@ -114,10 +119,10 @@ func (w *raftWrites) SetUint64(key []byte, value uint64) error {
 // term in memory, and Set stores it after the candidate.
 func (w *raftWrites) Set(key, value []byte) error {
 	disk := &w.n.diskWatch
-	err := disk.recordResult(otherWrite, disk.timed(hangsAfter, func() error { return w.StableStore.Set(key, value) }))
+	err := disk.recordResult(otherWrite, w.n.storeForElection(func() error { return w.StableStore.Set(key, value) }))
 	if err != nil || string(key) != voteCandidateKey {
 		return err
 	}
 	storeTerm := func() error { return w.StableStore.SetUint64([]byte(voteTermKey), w.voteTerm) }
-	return disk.recordResult(otherWrite, disk.timed(hangsAfter, storeTerm))
+	return disk.recordResult(otherWrite, w.n.storeForElection(storeTerm))
 }

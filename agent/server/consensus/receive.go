@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"context"
 	"errors"
 	"time"
 
@@ -71,13 +72,31 @@ func (n *Node) receive() {
 		case rpc = <-n.trans.Consumer():
 		case rpc = <-n.heartbeats:
 		}
-		if _, ok := rpc.Command.(*raft.RequestPreVoteRequest); ok {
-			rpc.RespChan = n.interceptPreVoteResponse(rpc.RespChan)
+		if m, ok := rpc.Command.(*raft.RequestPreVoteRequest); ok {
+			rpc.RespChan = n.interceptPreVoteResponse(raft.ServerAddress(m.Addr), rpc.RespChan)
 		}
 		if err := n.dispatch(rpc); err != nil {
-			rpc.Respond(nil, err)
+			n.refuse(rpc, err)
 		}
 	}
+}
+
+// refusalDelay is a little less than the time for which a leader waits for a response.
+const refusalDelay = transportTimeout - time.Second
+
+// refuse responds with an error. It holds back the refusal of entries while the disk hangs: the leader doubles its pause after each
+// refusal, and would send nothing for up to 10 s after the disk is back.
+func (n *Node) refuse(rpc raft.RPC, err error) {
+	if m, ok := rpc.Command.(*raft.AppendEntriesRequest); !ok || isHeartbeat(m) || !errors.Is(err, errDiskHangs) {
+		rpc.Respond(nil, err)
+		return
+	}
+	n.tasks.Go(func() {
+		ctx, cancel := context.WithTimeout(n.runCtx, refusalDelay)
+		defer cancel()
+		_ = n.pollUntil(ctx, followerCheckEvery, func() bool { return !n.diskWatch.hangs() })
+		rpc.Respond(nil, err)
+	})
 }
 
 // dispatch inspects one message, and passes it to Raft or answers it. If dispatch returns an error, the caller must
@@ -90,12 +109,6 @@ func (n *Node) dispatch(rpc raft.RPC) error {
 	case *raft.InstallSnapshotRequest:
 		return n.deliverSnapshot(rpc, m)
 	case *raft.RequestPreVoteRequest:
-		// Before its restart, this server may have promised a leader to help no other candidate while that leader's lease lasts.
-		// Until such a lease has expired, refuse the pre-vote: the response leaves Granted false.
-		if n.mayOweLease() {
-			rpc.Respond(&raft.RequestPreVoteResponse{RPCHeader: n.header(), Term: n.raft.CurrentTerm()}, nil)
-			return nil
-		}
 		if err := n.forgetSilentLeader(); err != nil {
 			return err
 		}
@@ -106,16 +119,16 @@ func (n *Node) dispatch(rpc raft.RPC) error {
 // interceptPreVoteResponse returns a channel that receives Raft's response to a pre-vote request, and forwards the response to
 // respChan. It also measures the duration, because Raft 1.7.3 reports pre-votes only under the metric for votes.
 //
-// A granted pre-vote is recorded, so that this server gives the candidate time to win, and starts no election of its own
-// meanwhile (see isElectionPending).
-func (n *Node) interceptPreVoteResponse(respChan chan<- raft.RPCResponse) chan<- raft.RPCResponse {
+// Raft stores nothing about a pre-vote, so its grant can be turned into a refusal here. This is decided last, because the request may
+// have waited for the main loop.
+func (n *Node) interceptPreVoteResponse(candidate raft.ServerAddress, respChan chan<- raft.RPCResponse) chan<- raft.RPCResponse {
 	answer, begun := make(chan raft.RPCResponse, 1), time.Now()
 	n.tasks.Go(func() {
 		select {
 		case response := <-answer:
 			metrics.MeasureSince([]string{"raft", "rpc", "requestPreVote"}, begun)
 			if preVote, ok := response.Response.(*raft.RequestPreVoteResponse); ok && preVote.Granted {
-				n.candidacy.recordBacking()
+				preVote.Granted = !n.mayOweLease() && !n.prefersToWait(candidate)
 			}
 			respChan <- response // does not block: the channel has a buffer of one
 		case <-n.runCtx.Done():
@@ -128,17 +141,18 @@ func (n *Node) interceptPreVoteResponse(respChan chan<- raft.RPCResponse) chan<-
 // Otherwise the sender would time out and retry on one new connection after another, and each waiting request would
 // keep its entries in memory.
 func (n *Node) deliver(rpc raft.RPC) error {
-	beginsToHang := n.diskWatch.beginsToHang.next()
-	if n.diskWatch.hangs() {
-		return n.deliverDespiteDisk(rpc)
-	}
-	select {
-	case n.received <- rpc:
-		return nil
-	case <-beginsToHang:
-		return errDiskHangs
-	case <-n.runCtx.Done():
-		return ErrShutdown
+	for {
+		hangChanged := n.diskWatch.hangChanged.next()
+		if n.diskWatch.hangs() && !n.cfg.Passive {
+			return n.deliverDespiteDisk(rpc)
+		}
+		select {
+		case n.received <- rpc:
+			return nil
+		case <-hangChanged:
+		case <-n.runCtx.Done():
+			return ErrShutdown
+		}
 	}
 }
 
@@ -176,10 +190,6 @@ func (n *Node) inspect(message any) error {
 	case *raft.RequestPreVoteRequest:
 		n.admitCandidate(&m.RPCHeader, m.LastLogTerm, m.LastLogIndex)
 	case *raft.RequestVoteRequest:
-		// A new election has begun. Give the candidate time to win, whether or not Raft grants the vote (see isElectionPending).
-		if m.Term > n.raft.CurrentTerm() {
-			n.candidacy.recordBacking()
-		}
 		n.admitCandidate(&m.RPCHeader, m.LastLogTerm, m.LastLogIndex)
 	case *raft.TimeoutNowRequest:
 		// This message has no term. If it was delayed, it would depose the next leader, so only the current leader may send
@@ -189,6 +199,7 @@ func (n *Node) inspect(message any) error {
 		if fromFormerLeader {
 			return errLateTransfer
 		}
+		n.standsByCampaign.Store(false)
 		// With a bad disk, this server could not store the new term. The leader can then ask another server.
 		return n.DiskTrouble()
 	}

@@ -8,11 +8,14 @@ import (
 	"slices"
 	"time"
 
+	"lictor/internal/sleep"
+
 	"github.com/hashicorp/go-metrics"
 	"github.com/hashicorp/raft"
 )
 
-// This file makes a leader resign if it cannot commit writes.
+// This file makes a leader resign if it cannot commit writes, and the other servers could. Otherwise it stays, because reads and the
+// renewals of sessions need a leader, but no disk.
 //
 // Raft keeps a leader as long as its heartbeats are answered, and heartbeats need no disk:
 // github.com/hashicorp/raft/issues/503. Resigning does not involve Raft's main loop, which may be blocked on the disk.
@@ -26,7 +29,13 @@ const (
 	// restoreLimit replaces shorter limits during a restore, in which the disks write the whole state.
 	restoreLimit = 10 * time.Minute
 	// stallCheckEvery is how often a leader checks that it makes progress.
-	stallCheckEvery = 500 * time.Millisecond
+	stallCheckEvery = 250 * time.Millisecond
+	// resignGrace is how long a leader waits after the other servers have proved that their disks work. A stall of all disks may have
+	// ended just then, or this process may have been paused.
+	resignGrace = 2 * stallCheckEvery
+	// slowestSuccession is the longest election that a leader resigns for. A longer one would fail the reads of programs that hold
+	// locks, and they would give the locks up.
+	slowestSuccession = 10 * time.Second
 )
 
 // errResigned is the error that the transport gives Raft for the messages of a term in which this server has resigned.
@@ -40,22 +49,74 @@ func (n *Node) timeLimit(limit time.Duration) time.Duration {
 	return limit
 }
 
-// resign gives up the leadership, if this server leads and is not the only voter. It does not block.
-func (n *Node) resign(reason error) {
-	if n.startedRaft.Load() == nil {
-		return
+// resignForBetterServer resigns when this server cannot commit, and the other servers could have elected a leader in half of the
+// time that writes have waited. The election counts twice, because it stops the reads too. It returns when ctx ends.
+func (n *Node) resignForBetterServer(ctx context.Context) {
+	unhinderedAt := time.Now()
+	for ctx.Err() == nil {
+		term, hangChanged := n.raft.CurrentTerm(), n.diskWatch.hangChanged.next()
+		waited := max(n.WriteStall(), hangsAfter+time.Since(unhinderedAt))
+		if n.commitObstacle(term) == nil {
+			unhinderedAt = time.Now()
+		} else if n.othersCanElectWithin(ctx, min(waited/2, slowestSuccession)) && sleep.For(ctx, resignGrace) {
+			if reason := n.commitObstacle(term); reason != nil {
+				n.resign(term, reason)
+			}
+		}
+		select {
+		case <-hangChanged:
+		case <-time.After(resignGrace):
+		case <-ctx.Done():
+		}
 	}
-	term := n.raft.CurrentTerm()
-	if !n.leadsIn(term) || n.isOnlyVoter() {
-		return
+}
+
+// commitObstacle returns why this leader cannot commit, or nil.
+func (n *Node) commitObstacle(term uint64) error {
+	if err := n.DiskTrouble(); err != nil {
+		return err
 	}
-	alreadyResigned := n.resignedTerm.Swap(term) == term
-	if alreadyResigned {
-		return
+	if stall := n.WriteStall(); stall > n.timeLimit(stallLimit) && !n.isVoterCatchingUp(term, n.raft.CommitIndex()) {
+		return fmt.Errorf("a majority of the servers has not stored its entries for %s", stall.Round(time.Second))
+	}
+	return nil
+}
+
+// othersCanElectWithin reports whether the other voters are a quorum whose disks are fast enough for an election in this time. Servers of
+// Consul cannot be asked, and do not count.
+func (n *Node) othersCanElectWithin(ctx context.Context, limit time.Duration) bool {
+	voters, neededBesideSelf := n.otherVoters()
+	quorum := neededBesideSelf + 1
+	if n.cfg.ProbeDisk == nil || n.cfg.Passive || len(voters) < quorum {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit*syncsPerValue/electionSyncs)
+	defer cancel()
+	return n.enoughAgree(ctx, voters, quorum, func(s raft.Server) bool { return n.cfg.ProbeDisk(ctx, n.currentAddress(s)) == nil })
+}
+
+// stepDown ends this server's leadership of term. It returns false if this server did not lead. It does not block.
+func (n *Node) stepDown(term uint64) bool {
+	if !n.leadsIn(term) || n.resignedTerm.Swap(term) == term {
+		return false
 	}
 	n.resignation.raise()
 	n.leaderChanges.raise()
 	n.followers.changed.raise()
+	go func() { // as long as Raft leads, it refuses all candidates
+		select {
+		case n.received <- noLeaderHeartbeat(term):
+		case <-n.runCtx.Done():
+		}
+	}()
+	return true
+}
+
+// resign steps down and nominates a successor, if this server leads in term and is not the only voter. It does not block.
+func (n *Node) resign(term uint64, reason error) {
+	if n.cfg.Passive || n.isOnlyVoter() || !n.stepDown(term) {
+		return
+	}
 	go func() {
 		successor := n.nominateSuccessor(term)
 		metrics.IncrCounter([]string{"raft", "leader", "resigned"}, 1)
@@ -86,11 +147,11 @@ func (n *Node) nominateSuccessor(term uint64) raft.ServerAddress {
 	return "none"
 }
 
-// resignOnStall resigns if entries wait too long for a commit, whatever the reason is. It returns when ctx ends.
+// watchProgress measures how long entries wait for a commit (see WriteStall). It returns when ctx ends.
 //
 // Entries that a quorum has stored count as progress, even if Raft's commit index stands still. Raft's main loop chooses at
 // random between advancing that index and storing new entries, so under load the index can lag by any number of disk writes.
-func (n *Node) resignOnStall(ctx context.Context) {
+func (n *Node) watchProgress(ctx context.Context) {
 	defer n.stalledSince.Store(nil)
 	storedIndex := n.raft.CommitIndex() // the highest index that a quorum is known to have stored
 	n.pollUntil(ctx, stallCheckEvery, func() bool {
@@ -110,9 +171,6 @@ func (n *Node) resignOnStall(ctx context.Context) {
 			return false
 		}
 		n.stalledSince.CompareAndSwap(nil, &now)
-		if stall := n.WriteStall(); stall > n.timeLimit(stallLimit) && !n.isVoterCatchingUp(term, commitIndex) {
-			n.resign(fmt.Errorf("a majority of the servers has not stored its entries for %s", stall.Round(time.Second)))
-		}
 		return false
 	})
 }

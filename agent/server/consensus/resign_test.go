@@ -101,14 +101,12 @@ func TestTheOnlyServerWithABadDisk(t *testing.T) {
 }
 
 // Its followers answer heartbeats, which is all that Raft asks for.
-func TestALeaderWhoseEntriesNobodyStoresResigns(t *testing.T) {
+func TestALeaderWhoseEntriesDoNotArriveResigns(t *testing.T) {
 	t.Parallel()
-	eachDiskFault(t, "", func(t *testing.T, fault func(*badDisk)) {
-		lead, others := frailCluster(t, 3, 0, 5)
-		for _, s := range others {
-			fault(&s.disk)
-		}
-		write := lead.beginWrite(t, "unsure")
+	synctest.Test(t, func(t *testing.T) {
+		lead, _ := frailCluster(t, 3, 0, 5)
+		lead.sendsLarge.shut()
+		write := lead.beginWrite(t, strings.Repeat("x", largeMessage))
 		time.Sleep(10 * time.Second)
 		if !lead.IsLeader() || lead.WriteStall() < 9*time.Second {
 			t.Errorf("after 10 s: leads %v, stalled for %s", lead.IsLeader(), lead.WriteStall())
@@ -117,11 +115,63 @@ func TestALeaderWhoseEntriesNobodyStoresResigns(t *testing.T) {
 		if err := <-write; !errors.Is(err, consensus.ErrLeadershipLost) {
 			t.Errorf("the write that waited: %v", err)
 		}
-		for _, s := range others {
-			s.heal()
-		}
-		frailLeader(t, append(others, lead)...).put(t, "second")
 	})
+}
+
+// Reads need a leader, and no disk.
+func TestALeaderStaysIfNobodyCanDoBetter(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		voters                 int
+		hanging, failing, slow []int // 0 is the leader
+	}{
+		"all hang":                {voters: 3, hanging: []int{0, 1, 2}},
+		"the followers hang":      {voters: 3, hanging: []int{1, 2}},
+		"the followers fail":      {voters: 3, failing: []int{1, 2}},
+		"one follower works":      {voters: 3, hanging: []int{0, 1}},
+		"the only follower works": {voters: 2, hanging: []int{0}},
+		"two of five work":        {voters: 5, hanging: []int{0, 1}, failing: []int{2}},
+		"the followers are slow":  {voters: 3, hanging: []int{0}, slow: []int{1, 2}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				lead, others := frailCluster(t, c.voters, 0, 0)
+				all, term := append([]*frail{lead}, others...), lead.Raft().CurrentTerm()
+				for i, s := range all {
+					switch {
+					case slices.Contains(c.hanging, i):
+						s.disk.shut()
+					case slices.Contains(c.failing, i):
+						s.disk.fail()
+					case slices.Contains(c.slow, i):
+						s.disk.delay.Store(int64(2 * time.Second))
+					}
+				}
+				write := lead.beginWrite(t, "waits")
+				for second := range 25 {
+					time.Sleep(time.Second)
+					if err := lead.VerifyLeader(t.Context()); err != nil {
+						t.Fatalf("a read after %d s: %v", second+1, err)
+					}
+				}
+				for _, s := range all {
+					s.heal()
+				}
+				healed := time.Now()
+				if err := <-write; err != nil {
+					t.Errorf("the write: %v", err)
+				}
+				if onlyHung := c.failing == nil && c.slow == nil; onlyHung && time.Since(healed) > time.Second {
+					t.Errorf("the write has waited for %s after the stall", time.Since(healed))
+				}
+				time.Sleep(time.Second)
+				if lead.Raft().CurrentTerm() != term {
+					t.Error("there was an election")
+				}
+			})
+		})
+	}
 }
 
 // Writes arrive faster than the disks store them, so that Raft always has new entries to choose over a commit.

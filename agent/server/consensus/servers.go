@@ -91,11 +91,17 @@ func (n *Node) RemoveServer(ctx context.Context, id string) error {
 // leader. Call StartElection only if no other server can be the leader. If this server is a candidate already, its election goes on, and
 // no new one begins (see startElectionAfter).
 func (n *Node) StartElection(ctx context.Context) {
+	n.standsByCampaign.Store(false)
 	select {
-	case n.received <- oneWayRPC(&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}):
+	case n.received <- timeoutNow():
 	case <-ctx.Done():
 	case <-n.runCtx.Done():
 	}
+}
+
+// timeoutNow returns a message that makes this server's Raft a candidate.
+func timeoutNow() raft.RPC {
+	return oneWayRPC(&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}})
 }
 
 // Leave prepares this server to leave the cluster. Call it before the server leaves gossip:

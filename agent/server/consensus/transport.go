@@ -2,7 +2,6 @@ package consensus
 
 import (
 	"context"
-	"errors"
 	"io"
 	"time"
 
@@ -97,25 +96,29 @@ func (n *Node) replicatesTo(id raft.ServerID, term uint64) bool {
 	return isMember && n.leadsIn(term)
 }
 
-// RequestPreVote implements raft.WithPreVote. Consul's servers before release 1.20 close the connection when they get a
-// pre-vote request, so no candidate could win an election among them. Such a server is not asked. Raft gets
-// errUnexpectedCommand instead, which it counts as a granted pre-vote.
+// RequestPreVote implements raft.WithPreVote. No pre-vote counts while this server prefers to wait.
 func (t *transport) RequestPreVote(
 	id raft.ServerID, addr raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
-) error {
+) (err error) {
 	if noPreVote := t.n.cfg.NoPreVote; noPreVote != nil && noPreVote(string(id)) {
-		return errUnexpectedCommand
+		// Consul's servers before release 1.20 close the connection when they get a pre-vote request, so no candidate could win among them.
+		resp.Term, resp.Granted = req.Term, true
+	} else {
+		err = askForVote(t.n, resp, func(trans *raft.NetworkTransport, resp *raft.RequestPreVoteResponse) error {
+			return trans.RequestPreVote(id, addr, req, resp)
+		})
 	}
-	return askForVote(t.n, resp, func(trans *raft.NetworkTransport, resp *raft.RequestPreVoteResponse) error {
-		return trans.RequestPreVote(id, addr, req, resp)
-	})
+	if t.n.startedRaft.Load() != nil && t.n.prefersToWait(t.n.self().Address) {
+		resp.Granted = false
+	}
+	return err
 }
 
 // RequestVote implements raft.Transport.
 func (t *transport) RequestVote(
 	id raft.ServerID, addr raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
 ) error {
-	if req.Term == t.n.candidacy.term.Load() {
+	if t.n.standsByCampaign.Load() {
 		// This election comes from a campaign after a lost leader (see campaign.go). A campaign starts it with a TimeoutNow
 		// message, so Raft marks the request as a leadership transfer. Remove that mark, or even a server that still has a leader
 		// would vote.
@@ -127,9 +130,6 @@ func (t *transport) RequestVote(
 		return trans.RequestVote(id, addr, req, resp)
 	})
 }
-
-// errUnexpectedCommand has the text by which Raft recognizes a server that does not support pre-votes.
-var errUnexpectedCommand = errors.New("unexpected command")
 
 // isHeartbeat reports whether a request only says who leads. Every other AppendEntries request says something about the
 // leader's log.

@@ -57,6 +57,11 @@ func (c *Operator) RaftStats(_ context.Context, _ *wire.Empty, reply *wire.RaftS
 	return nil
 }
 
+// ProbeDisk returns when this server has written to its disk, or an error if it cannot.
+func (c *Operator) ProbeDisk(ctx context.Context, _, _ *wire.Empty) error {
+	return c.raft.ProbeDisk(ctx)
+}
+
 // Diagnose returns the problems of the cluster, as this server sees them.
 func (c *Operator) Diagnose(ctx context.Context) wire.Problems { return c.l.Diagnose(ctx) }
 

@@ -1,0 +1,84 @@
+package consensus
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// This file has the rule behind all decisions to replace a leader: wait for as long as the election would take. A fault that has lasted
+// for less time may well end before the election would. An election consists of disk syncs, so its cost is measured on the disks.
+//
+//   - A follower bears a silent leader for that much longer (see awaitLeaderLoss).
+//   - A leader bears silent followers for that much longer (see keepLease).
+//   - A leader that cannot commit resigns only if the others could elect a successor in less time than it has waited (see resign.go).
+//   - An election that has begun gets the time that it needs (see election).
+
+// electionSyncs is how many syncs follow each other from the start of an election to the first acknowledged write: three writes of a term
+// or a vote on the candidate and two on a voter, then three entries on both.
+const electionSyncs = 5*syncsPerValue + 3*2
+
+// patience returns timeout plus the cost of an election. The cost does not raise it above Raft's heartbeat timeout, after which Raft acts
+// by itself.
+func (n *Node) patience(timeout time.Duration) time.Duration {
+	cost := electionSyncs * n.diskWatch.syncTime()
+	return max(timeout, min(timeout+cost, n.raft.ReloadableConfig().HeartbeatTimeout))
+}
+
+// election is the latest election that this server takes part in, as a candidate or as a voter. It begins when the server stores a new
+// term. It ends when a leader of that term sends a message, or when it has made no progress for too long.
+type election struct {
+	term    atomic.Uint64
+	storing atomic.Bool               // the term or the vote is being written
+	dueAt   atomic.Pointer[time.Time] // by then, the other servers should have stored their terms and votes
+}
+
+// writesOfOthers is how many writes of other servers an election may need after a write of this server: three, on a disk that takes twice
+// as long.
+const writesOfOthers = 3 * 2
+
+// begin records that an election for term has begun.
+func (e *election) begin(term uint64) {
+	e.dueAt.Store(new(time.Now()))
+	e.term.Store(term)
+}
+
+// storeForElection calls write, which stores the term or a part of the vote. The duration of this very write sets the time for the next
+// step, because the disks may have turned slow just now. No candidate waits longer than transportTimeout for a vote.
+func (n *Node) storeForElection(write func() error) error {
+	n.election.storing.Store(true)
+	defer n.election.storing.Store(false)
+	begun := time.Now()
+	err := n.diskWatch.timed(syncsPerValue, hangsAfter, write)
+	nextStep := min(writesOfOthers*time.Since(begun), transportTimeout)
+	n.election.dueAt.Store(new(time.Now().Add(nextStep)))
+	if n.startedRaft.Load() != nil && n.ownElectionTimeout() > 0 {
+		_ = n.tune(func(t *tuning) { t.minElectionTimeout = nextStep }) // Raft refuses only a timeout that is too short
+	}
+	return err
+}
+
+// isElectionPending reports whether the latest election may still produce a leader. A later term would abort it, and with slow disks no
+// election would ever finish.
+func (n *Node) isElectionPending() bool {
+	term, timeout := n.election.term.Load(), n.electionTimeout()
+	if term == 0 || timeout == 0 {
+		return false
+	}
+	if last := n.leaderContact.Load(); last != nil && last.term >= term {
+		return false
+	}
+	timeForMessages := timeout / 2
+	return n.election.storing.Load() || time.Since(*n.election.dueAt.Load()) < timeForMessages
+}
+
+// prefersToWait reports whether this server is against a new election with this candidate, which may be this server itself. It decides
+// about all pre-votes, those of a campaign and those that Raft's own timers cause.
+//
+// Raft refuses pre-votes while it has a leader. But it forgets a working leader if the disk has kept its main loop from the heartbeats.
+func (n *Node) prefersToWait(candidate raft.ServerAddress) bool {
+	leader := n.recentLeaderContact()
+	hearsOtherLeader := leader != nil && leader.addr != candidate
+	return hearsOtherLeader || n.isElectionPending()
+}
