@@ -274,11 +274,14 @@ chaos:
 	$(RACE) $(GO) test -race -timeout 1h -v ./test/encryption/upshift -run '^TestSecureRandomKills$$' -turns $(TURNS)
 
 # Servers on a simulated clock, network and disk, on all processors. Each run has a hundred faults and a seed of its own,
-# from SEED upwards. make test has two runs.
+# from SEED upwards. make test has two runs. Then SEEDS runs of each kind of pause and stall are compared with a cluster that only waits.
 simulate: FAULTS = 100000
+simulate: SEEDS = 20
 simulate-short: FAULTS = 1000
+simulate-short: SEEDS = 5
 simulate simulate-short:
-	$(GO) test -count 1 -timeout 0 -v ./test/chaos/simulation -run '^TestSimulation$$' -faults $(FAULTS) -seed $(SEED)
+	$(GO) test -count 1 -timeout 0 -v ./test/chaos/simulation -run '^(TestSimulation|TestNoWorseThanWaiting)$$' \
+	  -faults $(FAULTS) -seeds $(SEEDS) -seed $(SEED)
 
 # Many reloads of everything that can be reloaded, 50 changes of the gossip key while servers die, the guide's upshifts with a wait at
 # each step until it is called safe, the memory of agents after very many different DNS

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -70,7 +71,8 @@ var (
 // trouble is a fault of the disk that lasts for a time.
 type trouble struct {
 	end   time.Time
-	stall time.Duration // each write takes up to this long; forever means until the end
+	stall time.Duration // each sync takes up to this long; forever means until the end
+	least time.Duration // and at least this long; 0 means a tenth of stall
 
 	err    syscall.Errno // the result of the steps that fail
 	steps  []step
@@ -117,14 +119,14 @@ func (d *disk) suffer(length time.Duration, t trouble) {
 	d.mu.Unlock()
 }
 
-// latency returns how long a write takes that begins now. Even a healthy disk takes some time, in which other goroutines run.
+// latency returns how long a sync takes that begins now. Even a healthy disk takes some time, in which other goroutines run.
 func (d *disk) latency() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	latency := d.dice.between(20*time.Microsecond, 10*time.Millisecond)
 	for _, t := range d.troubles {
 		if t.stall > 0 {
-			latency = max(latency, min(d.dice.between(t.stall/10, t.stall), time.Until(t.end)))
+			latency = max(latency, min(d.dice.between(cmp.Or(t.least, t.stall/10), t.stall), time.Until(t.end)))
 		}
 	}
 	return latency

@@ -24,9 +24,14 @@ var kinds = []kind{
 	{"partial-partition", (*fault).partitionPartly},
 	{"flapping", (*fault).flap},
 	{"large-messages-lost", (*fault).loseLargeMessages},
+	{"servers-apart", (*fault).separateAll},
+	{"pause", func(f *fault) { f.pause(f.victims()) }},
+	{"pause-of-all", func(f *fault) { f.pause(f.allServers()) }},
 
 	{"disk-hangs", (*fault).hangDisk},
 	{"disk-slow", (*fault).slowDisk},
+	{"all-disks-stall", (*fault).stallAllDisks},
+	{"all-disks-slow", (*fault).slowAllDisks},
 	{"write-errors", (*fault).failWrites},
 	{"read-errors", (*fault).failReads},
 	{"disk-full", (*fault).fillDisk},
@@ -184,6 +189,52 @@ func (f *fault) loseLargeMessages() {
 	g, limit := f.victims(), pick(f.dice, 300, 1400)
 	f.announce("over %d bytes at %s for %s", limit, g, 4*f.length)
 	f.block(4*f.length, func(from, to *server, size int) bool { return size > limit && g.separates(from, to) })
+}
+
+// holdMessages lets the messages from and to each server of g arrive when the fault ends.
+func (f *fault) holdMessages(g group) {
+	end := time.Now().Add(f.length)
+	f.network.impose(f.length, func(from, to *server, _ int) time.Duration {
+		if g.has(from) || g.has(to) {
+			return time.Until(end) + f.dice.between(100*time.Microsecond, 10*time.Millisecond)
+		}
+		return 0
+	})
+}
+
+func (f *fault) separateAll() {
+	f.announce("for %s", f.length)
+	f.holdMessages(f.allServers())
+}
+
+// pause is what the other servers see of processes that stand still. A goroutine cannot be stopped, so their timers go on.
+func (f *fault) pause(g group) {
+	f.announce("%s for %s", g, f.length)
+	for _, s := range g {
+		s.unfit.Store(true)
+		defer s.unfit.Store(false)
+	}
+	together(func() { f.holdMessages(g) }, func() { g.suffer(f.length, trouble{stall: forever}) })
+}
+
+// suffer gives the disks of g the same trouble, and returns when that is over.
+func (g group) suffer(length time.Duration, t trouble) {
+	var disks sync.WaitGroup
+	for _, s := range g {
+		disks.Go(func() { s.disk.suffer(length, t) })
+	}
+	disks.Wait()
+}
+
+func (f *fault) stallAllDisks() {
+	f.announce("for %s", f.length)
+	group(f.allServers()).suffer(f.length, trouble{stall: forever})
+}
+
+func (f *fault) slowAllDisks() {
+	speed := pick(f.dice, diskSpeeds[1:]...)
+	f.announce("%s for %s", speed.name, 4*f.length)
+	group(f.allServers()).suffer(4*f.length, trouble{least: speed.least, stall: speed.most})
 }
 
 func (f *fault) hangDisk() {

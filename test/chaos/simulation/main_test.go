@@ -9,7 +9,8 @@
 // so a failure may need several runs of its seed to come back.
 //
 // Start with run_test.go. The table of faults is in faults_test.go, and the checks are in checks_test.go, appliedlog_test.go,
-// history_test.go, linearize_test.go and invariants_test.go. Gossip, RPC, TLS and autopilot are not simulated: test/chaos has whole agents.
+// history_test.go, linearize_test.go and invariants_test.go. waiting_test.go compares with a cluster that only waits.
+// Gossip, RPC, TLS and autopilot are not simulated: test/chaos has whole agents.
 package simulation
 
 import (
@@ -117,7 +118,7 @@ func (c *campaign) finish(seed uint64, result *tally, err error) {
 }
 
 // runInChild does a run in a process of its own. If the run fails, the error has its story, and its folder stays.
-func runInChild(seed uint64) (*tally, error) {
+func runInChild(seed uint64, flags ...string) (*tally, error) {
 	result := newTally()
 	folder, err := os.MkdirTemp(fastFolder(), fmt.Sprintf("lictor-simulation-%d-", seed))
 	if err != nil {
@@ -125,6 +126,7 @@ func runInChild(seed uint64) (*tally, error) {
 	}
 	child := exec.Command(os.Args[0], "-test.run=^TestSimulation$", "-test.timeout="+runTimeout.String(),
 		fmt.Sprint("-seed=", seed), "-without="+*without, "-folder="+folder)
+	child.Args = append(child.Args, flags...)
 	// On one processor the goroutines take turns without waking threads, which is several times faster.
 	child.Env = append(os.Environ(), "GOMAXPROCS=1", "GOGC=400")
 	output, failure := child.CombinedOutput()

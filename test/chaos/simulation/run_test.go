@@ -69,6 +69,9 @@ type settings struct {
 
 // chooseSettings makes files and logs small, so that rotations, snapshots and truncations are frequent.
 func chooseSettings(d dice) settings {
+	if *badDayName != "" { // the comparison is about the defaults
+		return settings{voters: pick(d, 3, 3, 5)}
+	}
 	return settings{
 		voters: pick(d, 3, 3, 5),
 		raft: consensus.Settings{
@@ -115,6 +118,10 @@ func (c *cluster) run(plan dice) {
 		c.addServer()
 	}
 	c.createSessions()
+	if *badDayName != "" {
+		c.runBadDay(plan, *badDayName)
+		return
+	}
 	for range rounds {
 		c.storm(plan)
 		c.checkRecovery()

@@ -23,6 +23,7 @@ type server struct {
 	current  atomic.Pointer[process] // the last one that was started
 	retired  atomic.Bool             // it is gone for good
 	refuses  atomic.Bool             // it does not start, because it has found its flipped bit
+	unfit    atomic.Bool             // it pauses, or only its disk stalls, so it does not count as a leader
 }
 
 // process is the time from one start of a server to its end. A goroutine cannot be killed, so after a crash the node runs on until
@@ -157,7 +158,7 @@ func (c *cluster) config(p *process) consensus.Config {
 		NodeID: p.server.id, Address: p.server.addr, DataDir: p.mount.folder, Log: c.log.Named(p.server.id).With("start", p.mount.number),
 		FSM: p.machine, Encode: p.machine.encode, CheckEntry: fsm.CheckEntry, CheckSnapshot: fsm.CheckSnapshot,
 		Settings: c.raft, SegmentSize: c.segmentSize, NoLogCache: c.noLogCache, PreVoteDisabled: c.noPreVote,
-		Wrap: c.wrappers(p), DiskUsage: p.server.disk.usage,
+		Wrap: c.wrappers(p), DiskUsage: p.server.disk.usage, Passive: *passive,
 		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 			peer, err := c.reach(ctx, p, addr)
 			if err != nil {
@@ -173,6 +174,13 @@ func (c *cluster) config(p *process) consensus.Config {
 				return 0, err
 			}
 			return peer.LastIndex(), nil
+		},
+		ProbeDisk: func(ctx context.Context, addr string) error {
+			peer, err := c.reach(ctx, p, addr)
+			if err != nil {
+				return err
+			}
+			return peer.ProbeDisk(ctx)
 		},
 		Bootstrap: consensus.Bootstrap{
 			Expect: c.voters, Servers: c.candidates,

@@ -33,6 +33,12 @@ func (m *mount) slowly(write func() error) error {
 	return write()
 }
 
+// transaction is slowly for bbolt, which syncs twice.
+func (m *mount) transaction(write func() error) error {
+	sleep.For(m.life, m.latency())
+	return m.slowly(write)
+}
+
 type slowStore struct {
 	consensus.Store
 	mount *mount
@@ -49,11 +55,11 @@ func (s slowStore) DeleteRange(first, last uint64) error {
 }
 
 func (s slowStore) Set(key, value []byte) error {
-	return s.mount.slowly(func() error { return s.Store.Set(key, value) })
+	return s.mount.transaction(func() error { return s.Store.Set(key, value) })
 }
 
 func (s slowStore) SetUint64(key []byte, value uint64) error {
-	return s.mount.slowly(func() error { return s.Store.SetUint64(key, value) })
+	return s.mount.transaction(func() error { return s.Store.SetUint64(key, value) })
 }
 
 type metaStore struct {
