@@ -116,6 +116,7 @@ func TestDiagnose(t *testing.T) {
 		{"the disk of a follower hangs", 3, hangs, []int{1}, wire.ProblemDisk, false},
 		{"the disk of a follower fails", 3, fails, []int{1}, wire.ProblemDisk, false},
 		{"the disks of both followers hang", 3, hangs, []int{1, 2}, wire.ProblemDisk, true},
+		{"all disks hang", 3, hangs, []int{0, 1, 2}, wire.ProblemDisk, true},
 		{"a follower cannot call the leader", 3, mute, []int{1}, wire.ProblemCutOff, true},
 		{"the disk of the leader stalls", 3, stalls, []int{0}, "", false},
 		{"the disk of a follower stalls", 3, stalls, []int{1}, "", false},

@@ -64,7 +64,7 @@ func NewRaftCluster(t *testing.T) *RaftCluster {
 var errGone = errors.New("nobody there")
 
 // Call answers the calls of one server to another.
-func (c *RaftCluster) Call(_ context.Context, addr, method string, _, reply any) error {
+func (c *RaftCluster) Call(ctx context.Context, addr, method string, _, reply any) error {
 	c.Mu.Lock()
 	n := c.Nodes[addr]
 	c.Mu.Unlock()
@@ -84,6 +84,8 @@ func (c *RaftCluster) Call(_ context.Context, addr, method string, _, reply any)
 		}
 		*reply.(*wire.NodeStatus) = wire.NodeStatus{ID: n.ID, Place: place}
 		return nil
+	case "Status.ProbeDisk":
+		return leader.NewOperator(n.Duties).ProbeDisk(ctx, nil, nil)
 	case "Status.RaftStats":
 		return leader.NewOperator(n.Duties).RaftStats(context.Background(), nil, reply.(*wire.RaftStats))
 	}
@@ -98,6 +100,7 @@ func (c *RaftCluster) Start(id string, change func(*consensus.Config, *leader.Co
 	log := hclog.New(&hclog.LoggerOptions{Level: hclog.Debug, Output: n.Log})
 	cc := consensus.Config{
 		NodeID: id, Address: n.Addr,
+		ProbeDisk: func(ctx context.Context, addr string) error { return c.Call(ctx, addr, "Status.ProbeDisk", nil, nil) },
 		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 			c.Mu.Lock()
 			n := c.Nodes[addr]
