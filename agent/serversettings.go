@@ -82,10 +82,14 @@ func raftConfig(cfg *config.Config) server.RaftConfig {
 }
 
 func raftSettings(c config.Raft) server.RaftSettings {
+	minFree := int64(c.MinFreeDiskMB) << 20
+	if minFree < 0 {
+		minFree = server.DiskAsNeeded
+	}
 	return server.RaftSettings{
 		Multiplier: c.Multiplier, SnapshotThreshold: uint64(c.SnapshotThreshold),
 		SnapshotInterval: c.SnapshotInterval, TrailingLogs: uint64(c.TrailingLogs),
-		MinFreeDisk: uint64(c.MinFreeDiskMB) << 20,
+		MinFreeDisk: minFree,
 	}
 }
 

@@ -20,7 +20,10 @@ func (b *builder) server(s *ServerOptions, n Node) {
 func (b *builder) raft(r *Raft, n Node) {
 	r.SnapshotThreshold = b.positiveNum("raft_snapshot_threshold")
 	r.TrailingLogs = b.positiveNum("raft_trailing_logs")
-	r.MinFreeDiskMB = max(b.num("raft_min_free_disk_mb"), 0)
+	r.MinFreeDiskMB = -1
+	if b.isSet("raft_min_free_disk_mb") {
+		r.MinFreeDiskMB = max(b.num("raft_min_free_disk_mb"), 0)
+	}
 	r.Multiplier = b.num("performance.raft_multiplier")
 	if n.Server {
 		b.oneOf("raft_logstore.backend", "default", "boltdb", "wal")

@@ -301,7 +301,7 @@ type Raft struct {
 	SnapshotThreshold int           // log entries
 	SnapshotInterval  time.Duration `key:"raft_snapshot_interval"`
 	TrailingLogs      int
-	MinFreeDiskMB     int  // servers refuse writes if less than this and less than a tenth of the disk is free; 0 = never
+	MinFreeDiskMB     int  // servers refuse writes if less is free; 0 = never, -1 = not set
 	PrevoteDisabled   bool `key:"raft_prevote_disabled"`
 	DisableLogCache   bool `key:"raft_logstore.disable_log_cache"`
 	SegmentSizeMB     int  `key:"raft_logstore.wal.segment_size_mb"` // size of one file of the log

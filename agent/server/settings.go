@@ -107,3 +107,6 @@ func rpcLimits(l PortLimits) rpc.Limits {
 		BodyBytes: bodyBytes, PeerMemory: perPeer, TotalMemory: max(totalMemory, 2*perPeer),
 	}
 }
+
+// DiskAsNeeded is the default of RaftSettings.MinFreeDisk.
+const DiskAsNeeded = consensus.AsMuchAsNeeded

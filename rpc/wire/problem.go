@@ -44,6 +44,7 @@ var (
 	ProblemStalled     = problemKind("stalled", "The leader commits nothing, although writes wait.")
 	ProblemDisk        = problemKind("disk", "A server cannot write its log.")
 	ProblemDiskFull    = problemKind("disk-full", "The disks of servers are full.")
+	ProblemDiskLow     = problemKind("disk-low", "The disk of a server is nearly full.")
 	ProblemSilent      = problemKind("silent", "A server does not answer the leader.")
 	ProblemGossip      = problemKind("gossip", "The gossip of a server does not reach the other servers.")
 	ProblemTwoClusters = problemKind("two-clusters", "The datacenter has servers of another cluster.")

@@ -49,7 +49,7 @@ func TestFullDisk(t *testing.T) {
 	a := c.AddServer("s1")
 	dir := onSmallDisk(t, a, "24m")
 	harness.Configure(t, a, harness.Keys{"bootstrap": true, "raft_logstore": harness.Keys{"wal": harness.Keys{"segment_size_mb": 4}}})
-	a.Set(harness.Keys{"raft_min_free_disk_mb": 1024})
+	a.Set(harness.Keys{"raft_min_free_disk_mb": nil}) // the default
 	harness.Must(t, a.Start())
 	pid := a.Pid()
 	write := func(key string, value []byte) error {
@@ -121,7 +121,7 @@ func TestOneFullDisk(t *testing.T) {
 	c.AddServer("s3")
 	for _, each := range c.Agents() {
 		harness.Configure(t, each, harness.Keys{"bootstrap_expect": 3, "performance": harness.Keys{"raft_multiplier": 2}})
-		each.Set(harness.Keys{"raft_min_free_disk_mb": 1024})
+		each.Set(harness.Keys{"raft_min_free_disk_mb": nil}) // the default
 	}
 	harness.Must(t, c.StartAll())
 	write := func(i int) error {

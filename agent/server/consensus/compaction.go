@@ -141,7 +141,7 @@ func (n *Node) checkDiskSpace(lastRoom Room) Room {
 // TrailingLogs so that the log keeps about as many bytes as are written between two snapshots. That may be fewer entries than
 // raft_trailing_logs.
 func (n *Node) shortenLog() error {
-	maxTrailing, err := n.store.trailingEntries(n.store.journal.snapshotAfterBytes.Load())
+	maxTrailing, err := n.store.trailingEntries(n.store.journal.snapshotAfterBytes())
 	if err != nil {
 		return err
 	}
@@ -187,4 +187,9 @@ func (n *Node) Room() Room {
 		return RoomEnough
 	}
 	return Room(n.store.journal.disk.room.Load())
+}
+
+// DiskRunsLow reports whether the free space on this server's disk is near its reserve, or below it.
+func (n *Node) DiskRunsLow() bool {
+	return n.store.journal != nil && n.store.journal.disk.nearReserve.Load()
 }

@@ -30,15 +30,19 @@ var errNoRoom = errors.New("the disk is full: make room on it")
 type disk struct {
 	dir string // DATA/raft
 	// sizeUnit adapts two sizes to a small disk. It is the largest size of a file of the log, and the least number of bytes that
-	// the log grows between two snapshots (see journal.recordSnapshotSize). It is 1/32 of the disk, but between 64 KiB and 64 MiB.
+	// the log grows between two snapshots (see journal.snapshotAfterBytes). It is 1/32 of the disk, but between 64 KiB and 64 MiB.
 	sizeUnit uint64
 	fileSize uint64 // size of a file of the log, in bytes
 	// usage returns the bytes that are free in dir, and the size of its disk.
 	usage func(dir string) (free, total uint64, err error)
 
-	minFree atomic.Uint64 // Settings.MinFreeDisk
-	room    atomic.Int32  // the Room at the last measurement
-	free    atomic.Uint64 // free bytes at the last measurement
+	// nextSnapshot estimates the bytes that the next snapshot has yet to write. The journal sets it before the first measurement.
+	nextSnapshot func() uint64
+
+	minFree     atomic.Int64  // Settings.MinFreeDisk
+	room        atomic.Int32  // the Room at the last measurement
+	free        atomic.Uint64 // free bytes at the last measurement
+	nearReserve atomic.Bool   // see Node.DiskRunsLow
 }
 
 // diskUsage measures the disk of dir, which is DATA/raft. If the log or the snapshots are on other disks, it returns the
@@ -76,40 +80,58 @@ func newDisk(dir string, wantedFileSize int, usage func(string) (uint64, uint64,
 	return d
 }
 
-// reserve returns how many bytes must stay free on a disk of total bytes. That is MinFreeDisk, with two corrections. On a small
-// disk the reserve is only a tenth of the disk, so that most of the disk can be used. And it is never less than three files of the
-// log. If MinFreeDisk is 0, there is no reserve, and the room is always RoomEnough.
-func (d *disk) reserve(total uint64) uint64 {
-	minFree := d.minFree.Load()
-	if minFree == 0 {
-		return 0
-	}
-	return max(min(total/10, minFree), 3*d.fileSize)
+// AsMuchAsNeeded is the value of Settings.MinFreeDisk that reserves what the server needs for its next snapshot and files of the log.
+const AsMuchAsNeeded = -1
+
+// diskLimits has numbers of free bytes. Each limit applies if fewer bytes are free.
+type diskLimits struct {
+	warning uint64 // operators are warned
+	reserve uint64 // RoomLow
+	floor   uint64 // RoomNone
 }
 
-// roomFor returns the room on a disk of this size with this many free bytes.
-func (d *disk) roomFor(free, total uint64) Room {
-	switch reserve := d.reserve(total); {
-	case free < reserve/2:
+// limits returns the current limits. A number in Settings.MinFreeDisk is the reserve on a disk of any size, and 0 means no limits.
+func (d *disk) limits() diskLimits {
+	forLog := 3 * d.sizeUnit
+	needed := forLog + d.nextSnapshot()
+	switch minFree := d.minFree.Load(); minFree {
+	case 0:
+		return diskLimits{}
+	case AsMuchAsNeeded:
+		// The floor leaves out the snapshot, because deletes are the way to make a snapshot fit.
+		return diskLimits{warning: 2 * needed, reserve: needed, floor: forLog / 2}
+	default:
+		reserve := uint64(minFree)
+		return diskLimits{warning: reserve + needed, reserve: reserve, floor: reserve / 2}
+	}
+}
+
+// roomFor returns the room on a disk with this many free bytes.
+func (l diskLimits) roomFor(free uint64) Room {
+	switch {
+	case free < l.floor:
 		return RoomNone
-	case free < reserve:
+	case free < l.reserve:
 		return RoomLow
 	}
 	return RoomEnough
 }
 
-// measure updates d.room and d.free. It returns errNoRoom unless there is room for a write of writeSize bytes, for another file
+// measure records the free space. It returns errNoRoom unless there is room for a write of writeSize bytes, for another file
 // of the log, and for the bytes that may be written until the next measurement. That limit does not depend on the reserve, and
 // applies to Raft's own writes too.
 //
 // A disk that cannot be measured is assumed to have room: if something is wrong with it, writing to it will fail.
 func (d *disk) measure(writeSize int64) error {
-	free, total, err := d.usage(d.dir)
+	free, _, err := d.usage(d.dir)
 	if err != nil {
 		d.room.Store(int32(RoomEnough))
+		d.nearReserve.Store(false)
 		return nil
 	}
-	d.room.Store(int32(d.roomFor(free, total)))
+	limits := d.limits()
+	d.room.Store(int32(limits.roomFor(free)))
+	d.nearReserve.Store(free < limits.warning)
 	d.free.Store(free)
 	if free < d.fileSize+uint64(writeSize)+measureEveryBytes {
 		return fmt.Errorf("%w: %d MB are free in %s", errNoRoom, free>>20, d.dir)

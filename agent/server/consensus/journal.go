@@ -23,7 +23,8 @@ type journal struct {
 	snapshotDue chan struct{} // has one value while a snapshot is due
 
 	bytesSinceSnapshot atomic.Int64
-	snapshotAfterBytes atomic.Int64 // value of bytesSinceSnapshot from which a snapshot is due
+	snapshotSize       atomic.Int64 // bytes of the newest snapshot
+	partialSnapshot    atomic.Int64 // bytes of the snapshot that is being written
 	unmeasured         atomic.Int64 // bytes written since the free space of the disk was measured
 
 	newestSnapshot atomic.Pointer[raft.Log] // last entry of the newest snapshot, with its index and term only
@@ -189,6 +190,7 @@ func newJournal(dir string, log raft.LogStore, d *disk, damagedParts *damage, sn
 			j.bytesSinceSnapshot.Add(f.size)
 		}
 	}
+	d.nextSnapshot = j.nextSnapshotBytes
 	d.measure(0)
 	return j, err
 }
@@ -221,7 +223,7 @@ func (j *journal) StoreLogs(entries []*raft.Log) error {
 	if err := j.LogStore.StoreLogs(entries); err != nil {
 		return j.reportDamage(gen, err)
 	}
-	if j.bytesSinceSnapshot.Add(size) >= j.snapshotAfterBytes.Load() {
+	if j.bytesSinceSnapshot.Add(size) >= j.snapshotAfterBytes() {
 		j.requestSnapshot()
 	}
 	return nil
@@ -242,10 +244,19 @@ func sizeOf(entries []*raft.Log) (size int64) {
 	return size
 }
 
-// recordSnapshotSize records a new snapshot, which replaces coveredBytes of the log. The next snapshot is due
-// when the log has grown by snapshotSize, but at least by disk.sizeUnit. So at most half of all written bytes
-// are snapshots, and the log is never much larger than the state.
+// recordSnapshotSize records a new snapshot, which replaces coveredBytes of the log.
 func (j *journal) recordSnapshotSize(snapshotSize, coveredBytes int64) {
-	j.snapshotAfterBytes.Store(max(snapshotSize, int64(j.disk.sizeUnit)))
+	j.snapshotSize.Store(snapshotSize)
 	j.bytesSinceSnapshot.Add(-coveredBytes)
+}
+
+// snapshotAfterBytes returns by how much the log grows until a snapshot is due: the size of the newest snapshot, but at least
+// disk.sizeUnit. So at most half of all written bytes are snapshots, and the log is never much larger than the state.
+func (j *journal) snapshotAfterBytes() int64 {
+	return max(j.snapshotSize.Load(), int64(j.disk.sizeUnit))
+}
+
+// nextSnapshotBytes estimates the bytes that the next snapshot has yet to write. It assumes that each entry has made the state larger.
+func (j *journal) nextSnapshotBytes() uint64 {
+	return uint64(max(j.snapshotSize.Load()+j.bytesSinceSnapshot.Load()-j.partialSnapshot.Load(), 0))
 }

@@ -115,23 +115,22 @@ func TestHalfWrittenSnapshotsAreRemoved(t *testing.T) {
 	})
 }
 
-func TestRoom(t *testing.T) {
-	for _, row := range []struct {
-		free, total, least uint64
-		want               consensus.Room
-	}{
-		{2 << 30, 100 << 30, 1 << 30, consensus.RoomEnough}, // a small part of a large disk
-		{1000 << 20, 100 << 30, 1 << 30, consensus.RoomLow},
-		{500 << 20, 100 << 30, 1 << 30, consensus.RoomNone},
-		{500 << 20, 4 << 30, 1 << 30, consensus.RoomEnough}, // a large part of a small disk
-		{400 << 20, 4 << 30, 1 << 30, consensus.RoomLow},
-		{1 << 20, 4 << 30, 1 << 30, consensus.RoomNone},
-		{1 << 20, 4 << 30, 0, consensus.RoomEnough}, // no limit
-	} {
-		if got := consensus.RoomWith(row.free, row.total, row.least); got != row.want {
-			t.Errorf("%d MB free of %d MB, limit %d MB: room %d, want %d", row.free>>20, row.total>>20, row.least>>20, got, row.want)
+func TestAReloadChangesTheReserve(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newNetwork(t).start("a", t.TempDir(), func(c *consensus.Config) {
+			alone(c)
+			c.DiskUsage = newDisk(150<<20, 8<<30).usage
+		})
+		for minFree, want := range map[int64]consensus.Room{
+			0: consensus.RoomEnough, consensus.AsMuchAsNeeded: consensus.RoomLow, 1 << 30: consensus.RoomNone,
+		} {
+			if err := s.Reload(consensus.Settings{MinFreeDisk: minFree}); err != nil {
+				t.Fatal(err)
+			}
+			expect.Eventually(t, "the new reserve to apply", func() bool { return s.Room() == want && s.DiskRunsLow() == (minFree != 0) })
 		}
-	}
+	})
 }
 
 // A server whose disk is full refuses entries. It accepts them again when there is room.

@@ -191,11 +191,11 @@ func ignoreMissing(err error) error {
 // checkRoom returns an error if the next write to the copy could leave so little disk space that this server refuses
 // writes. That write may need two new files.
 func (m *move) checkRoom() error {
-	free, total, err := m.disk.usage(m.dir)
+	free, _, err := m.disk.usage(m.dir)
 	if err != nil {
 		return nil // as in disk.measure, a disk that cannot be measured is assumed to have room
 	}
-	mustStayFree := max(m.disk.reserve(total), m.disk.fileSize+measureEveryBytes) // for the writes of clients, and for those of Raft
+	mustStayFree := max(m.disk.limits().reserve, m.disk.fileSize+measureEveryBytes) // for the writes of clients, and for those of Raft
 	if free < mustStayFree+2*m.disk.fileSize {
 		return fmt.Errorf("%w: %d MB are free, and the move needs room for a second copy of the log", errNoRoom, free>>20)
 	}

@@ -96,11 +96,18 @@ func (s *snapshotSink) Write(b []byte) (int, error) {
 	s.unmeasured += int64(len(b))
 	if s.unmeasured >= measureEveryBytes {
 		s.unmeasured = 0
+		s.journal.partialSnapshot.Store(s.size)
 		if err := s.journal.disk.measure(0); err != nil {
 			return 0, err
 		}
 	}
 	return s.SnapshotSink.Write(b)
+}
+
+// Cancel implements raft.SnapshotSink.
+func (s *snapshotSink) Cancel() error {
+	defer s.journal.partialSnapshot.Store(0)
+	return s.SnapshotSink.Cancel()
 }
 
 // Close implements io.Closer. It may be called more than once. After an error, Raft goes on as if the snapshot did not
@@ -110,6 +117,7 @@ func (s *snapshotSink) Close() error {
 		return nil
 	}
 	s.closed = true
+	defer s.journal.partialSnapshot.Store(0)
 	err := s.SnapshotSink.Close()
 	if err == nil {
 		err = s.store.remember(s.ID())

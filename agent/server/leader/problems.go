@@ -38,6 +38,7 @@ type serverState struct {
 	isVoter bool           // this server is a voter
 	diskErr error          // see consensus.Node.DiskTrouble
 	room    consensus.Room // which writes the free space on this server's own disk allows
+	diskLow bool           // see consensus.Node.DiskRunsLow
 	behind  bool           // this server has lagged behind the leader for a while; see staysBehind
 
 	isLeader bool
@@ -66,7 +67,10 @@ func (l *Leader) Problems() wire.Problems {
 
 func (l *Leader) currentState() serverState {
 	n := l.cfg.Raft
-	c := serverState{name: l.cfg.Node, diskErr: n.DiskTrouble(), room: n.Room(), behind: l.staysBehind(), isLeader: n.IsLeader()}
+	c := serverState{
+		name: l.cfg.Node, diskErr: n.DiskTrouble(), room: n.Room(), diskLow: n.DiskRunsLow(),
+		behind: l.staysBehind(), isLeader: n.IsLeader(),
+	}
 	for _, s := range n.Servers() {
 		if s.Suffrage == raft.Voter {
 			c.voters++
@@ -118,7 +122,7 @@ func (c serverState) problems() wire.Problems {
 	return slices.Concat(own, c.leaderProblems(), c.followerProblems())
 }
 
-// ownProblems returns the problem that keeps this server from storing entries.
+// ownProblems returns the problem that keeps this server from storing entries, or soon will.
 func (c serverState) ownProblems() wire.Problems {
 	onlyVoter := c.isVoter && c.voters == 1
 	switch {
@@ -132,6 +136,8 @@ func (c serverState) ownProblems() wire.Problems {
 		return wire.Problems{fullDiskProblem(c.name)}
 	case c.behind && c.isVoter:
 		return wire.Problems{behindProblem(c.name, nil)}
+	case c.diskLow && !c.clusterLacksRoom:
+		return wire.Problems{lowDiskProblem(c.name)}
 	}
 	return nil
 }
@@ -235,6 +241,13 @@ func fullDiskProblem(name string) wire.Problem {
 	return wire.Problem{
 		Kind: wire.ProblemDiskFull, Node: name,
 		Text: "The disk of " + name + " is full.", Advice: "Make room on the disk that has the data_dir of " + name + ".",
+	}
+}
+
+func lowDiskProblem(name string) wire.Problem {
+	return wire.Problem{
+		Kind: wire.ProblemDiskLow, Node: name,
+		Text: "The disk of " + name + " is nearly full.", Advice: "Make room on the disk that has the data_dir of " + name + ".",
 	}
 }
 

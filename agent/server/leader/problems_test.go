@@ -60,6 +60,7 @@ func TestProblemsOfEachCondition(t *testing.T) {
 		"own disk":             {func(c *serverState, _, _ *follower) { follows(c); c.diskErr, c.behind = broken, true }, "disk s1", ""},
 		"own disk, only voter": {func(c *serverState, _, _ *follower) { follows(c); c.diskErr, c.voters = broken, 1 }, "disk s1!", ""},
 		"own disk is full":     {func(c *serverState, _, _ *follower) { follows(c); c.room = consensus.RoomNone }, "disk-full s1", ""},
+		"own disk runs low":    {func(c *serverState, _, _ *follower) { c.diskLow = true }, "disk-low s1", "nearly full"},
 		"own lag":              {func(c *serverState, _, _ *follower) { follows(c); c.behind = true }, "behind s1", ""},
 		"own lag, no vote":     {func(c *serverState, _, _ *follower) { follows(c); c.behind, c.isVoter = true, false }, "", ""},
 		"a follower's disk": {func(_ *serverState, s2, _ *follower) {

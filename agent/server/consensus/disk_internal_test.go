@@ -1,0 +1,46 @@
+package consensus
+
+import (
+	"testing"
+
+	"github.com/hashicorp/raft"
+)
+
+func TestRoom(t *testing.T) {
+	const unset = AsMuchAsNeeded
+	for name, row := range map[string]struct {
+		free, total                     uint64 // all sizes are in MiB
+		minFree, snapshot, log, partial int64
+		want                            Room
+		warns                           bool
+	}{
+		"a small state":               {free: 700, total: 8000, minFree: unset},
+		"a large disk":                {free: 700, total: 800_000, minFree: unset},
+		"a small disk":                {free: 20, total: 64, minFree: unset},
+		"near the reserve":            {free: 300, total: 8000, minFree: unset, warns: true},
+		"no room for the log":         {free: 150, total: 8000, minFree: unset, want: RoomLow, warns: true},
+		"full":                        {free: 90, total: 8000, minFree: unset, want: RoomNone, warns: true},
+		"no room for a snapshot":      {free: 700, total: 8000, minFree: unset, snapshot: 2000, want: RoomLow, warns: true},
+		"the state may have grown":    {free: 700, total: 8000, minFree: unset, snapshot: 400, log: 300, want: RoomLow, warns: true},
+		"a snapshot uses the reserve": {free: 700, total: 8000, minFree: unset, snapshot: 2000, partial: 1900},
+		"far above the setting":       {free: 2500, total: 4000, minFree: 2000},
+		"near the setting":            {free: 2100, total: 4000, minFree: 2000, warns: true},
+		"below the setting":           {free: 1900, total: 4000, minFree: 2000, want: RoomLow, warns: true},
+		"below half of the setting":   {free: 900, total: 4000, minFree: 2000, want: RoomNone, warns: true},
+		"a low setting":               {free: 150, total: 8000, minFree: 100, snapshot: 2000, warns: true},
+		"turned off":                  {free: 1, total: 8000, snapshot: 2000},
+	} {
+		d := newDisk(t.TempDir(), 0, func(string) (uint64, uint64, error) { return row.free << 20, row.total << 20, nil })
+		d.minFree.Store(max(row.minFree<<20, unset))
+		j, err := newJournal(d.dir, raft.NewInmemStore(), d, nil, []*raft.SnapshotMeta{{Size: row.snapshot << 20}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		j.bytesSinceSnapshot.Store(row.log << 20)
+		j.partialSnapshot.Store(row.partial << 20)
+		d.measure(0)
+		if room, warns := Room(d.room.Load()), d.nearReserve.Load(); room != row.want || warns != row.warns {
+			t.Errorf("%s: room %d, warning %t; want %d, %t", name, room, warns, row.want, row.warns)
+		}
+	}
+}
