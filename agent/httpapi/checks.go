@@ -89,5 +89,5 @@ func (a *API) updateTTL(w http.ResponseWriter, r *request, status, output string
 	if err := c.requireCheckWrite(r.name()); err != nil {
 		return err
 	}
-	return writeEmpty(w, registryError(a.cfg.Backend.Registry().UpdateTTL(r.name(), status, output)))
+	return writeRegistryResult(w, a.cfg.Backend.Registry().UpdateTTL(r.name(), status, output))
 }

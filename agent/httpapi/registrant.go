@@ -39,7 +39,7 @@ func (a *API) register(w http.ResponseWriter, r *request, permit func(registrant
 	if err := permit(c); err != nil {
 		return err
 	}
-	return writeEmpty(w, registryError(change(c.reg)))
+	return writeRegistryResult(w, change(c.reg))
 }
 
 // service returns the service with an ID, or nil if there is none. It returns an error if the caller lacks this access level for the

@@ -122,15 +122,19 @@ func (a *API) agentService(w http.ResponseWriter, r *request) error {
 	}
 }
 
-// registryError adds an HTTP status to an error of the registry.
-func registryError(err error) error {
+// writeRegistryResult answers a request that has changed the registry, or returns err with its HTTP status.
+func writeRegistryResult(w http.ResponseWriter, err error) error {
 	switch {
+	case errors.Is(err, registry.ErrNotSaved):
+		w.Header().Set(wire.NotSavedHeader, "true")
+		writeText(w, http.StatusOK, err.Error())
+		return nil
 	case errors.Is(err, registry.ErrInvalid):
 		return statusError{http.StatusBadRequest, err.Error()}
 	case errors.Is(err, registry.ErrUnknownService), errors.Is(err, registry.ErrUnknownCheck):
 		return statusError{http.StatusNotFound, err.Error()}
 	}
-	return err
+	return writeEmpty(w, err)
 }
 
 func (a *API) serviceRegister(w http.ResponseWriter, r *request) error {
@@ -191,5 +195,5 @@ func (a *API) agentMaintenance(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	return writeEmpty(w, registryError(a.cfg.Backend.Registry().NodeMaintenance(on, r.q.get("reason"), r.sentToken())))
+	return writeRegistryResult(w, a.cfg.Backend.Registry().NodeMaintenance(on, r.q.get("reason"), r.sentToken()))
 }

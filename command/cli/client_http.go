@@ -37,6 +37,7 @@ type HTTPClient struct {
 	omit        []string // query parameters that overrideEnvSettings removes from each request
 	transport   *http.Transport
 	Filtered    atomic.Bool // a response has omitted results that the token may not read
+	notSaved    atomic.Bool // the agent could not save a change
 
 	beforeChange func() // called before each request that may change something
 }
@@ -94,6 +95,9 @@ func (h *HTTPClient) send(clientCtx context.Context, r *http.Request) (*http.Res
 	}
 	if resp.Header.Get("X-Consul-Results-Filtered-By-Acls") == "true" || resp.Header.Get("X-Lictor-Sees-Nothing") == "true" {
 		h.Filtered.Store(true)
+	}
+	if resp.Header.Get(wire.NotSavedHeader) == "true" {
+		h.notSaved.Store(true)
 	}
 	if header, ok := ctx.Value(answerHeaderKey{}).(*http.Header); ok {
 		*header = resp.Header

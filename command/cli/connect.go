@@ -92,8 +92,8 @@ func (in *Invocation) useFailingClient(err error) *HTTPClient {
 	return in.http
 }
 
-// close closes the clients, and warns if ACLs have filtered a result. It does not warn if the program was called as consul:
-// Consul prints no such warning, and scripts for Consul may read standard error together with the output.
+// close closes the clients. It warns if a change was not saved, or if ACLs have filtered a result. It omits the second warning if the
+// program was called as consul: Consul prints none, and scripts for Consul may read standard error together with the output.
 func (in *Invocation) close() {
 	if in.client != nil {
 		in.client.Close()
@@ -102,6 +102,9 @@ func (in *Invocation) close() {
 		return
 	}
 	in.http.Close()
+	if in.http.notSaved.Load() {
+		in.UI.Warn("The change is in effect, but was not saved: the agent cannot write to its data_dir. Until it can, a restart undoes the change.")
+	}
 	if in.http.Filtered.Load() && !AsConsul {
 		in.UI.Warn("The token may not read everything, so some results are missing. To see what it may do: " + Program + " acl whoami")
 	}

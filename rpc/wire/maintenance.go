@@ -45,3 +45,6 @@ func MaintenanceOf(checks []*HealthCheck) (m Maintenance) {
 	}
 	return m
 }
+
+// NotSavedHeader is "true" in the HTTP response to a change that is in effect, but that the agent could not save in its data directory.
+const NotSavedHeader = "X-Lictor-Not-Saved"

@@ -173,3 +173,20 @@ func TestOneFullDisk(t *testing.T) {
 	harness.Must(t, err)
 	harness.Await(t, "s1 to have what it has missed", func() error { _, err := a.Get("/v1/kv/last?stale"); return err })
 }
+
+func TestMaintenanceOnAFullDisk(t *testing.T) {
+	t.Parallel()
+	c := harness.NewChecked(t)
+	a := c.AddClient("c1")
+	dir := onSmallDisk(t, a, "1m")
+	harness.Must(t, a.Start())
+	fill(t, dir())
+	r, err := c.CLI(c.Dir, "maint", "-http-addr="+a.Addr(harness.HTTPPort), "-enable")
+	harness.Must(t, err)
+	if r.Code != 0 || !strings.Contains(r.Stderr, "not saved") {
+		t.Errorf("lictor maint: exit %d, %q", r.Code, r.Stderr)
+	}
+	if checks, err := a.Get("/v1/agent/checks"); !strings.Contains(string(checks), "_node_maintenance") {
+		t.Errorf("the checks are %s, %v", checks, err)
+	}
+}

@@ -155,8 +155,10 @@ func (reg *Registry) register(svc *Service, defs []*checks.Definition, replaceCh
 		reg.reporting.Lock()
 		defer reg.reporting.Unlock()
 	}
+	var saveErr error
 	if reg.files != nil {
-		if err := reg.files.register(svc, defs, oldService, append(oldChecks, droppedChecks...)); err != nil {
+		saveErr = reg.saveRegistration(svc, defs, oldService, append(oldChecks, droppedChecks...))
+		if err := ignoreNotSaved(saveErr); err != nil {
 			return err
 		}
 	}
@@ -166,7 +168,7 @@ func (reg *Registry) register(svc *Service, defs []*checks.Definition, replaceCh
 	// requests the push, or the push could begin too early to wake these reads.
 	reg.settling.add()
 	reg.applyLocked(svc, entries, droppedChecks)
-	return nil
+	return saveErr
 }
 
 // replacedIDsInOtherCase returns the IDs of the existing service and checks that a registration replaces, if these IDs differ
@@ -342,7 +344,7 @@ func (reg *Registry) copyServiceFieldsLocked(e *check) {
 }
 
 // DeregisterService removes a service with its checks. If there is none with this ID, the
-// error is ErrUnknownService.
+// error is ErrUnknownService. After ErrNotSaved, the service is removed.
 func (reg *Registry) DeregisterService(id string) error {
 	reg.registering.Lock()
 	defer reg.registering.Unlock()
@@ -360,10 +362,9 @@ func (reg *Registry) deregister(id string) error {
 	droppedChecks := reg.checkIDsOf(k)
 	reg.reporting.Lock()
 	defer reg.reporting.Unlock()
+	var saveErr error
 	if reg.files != nil {
-		if err := reg.files.removeService(id, droppedChecks); err != nil {
-			return err
-		}
+		saveErr = reg.saveLater(reg.files.removeService(id, droppedChecks), []string{id}, droppedChecks)
 	}
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
@@ -377,11 +378,11 @@ func (reg *Registry) deregister(id string) error {
 	reg.notifyChangedLocked(k)
 	reg.settling.add()
 	reg.requestPush()
-	return nil
+	return saveErr
 }
 
 // DeregisterCheck removes a check. If there is none with this ID, the error is
-// ErrUnknownCheck.
+// ErrUnknownCheck. After ErrNotSaved, the check is removed.
 func (reg *Registry) DeregisterCheck(id string) error {
 	reg.registering.Lock()
 	defer reg.registering.Unlock()
@@ -396,17 +397,16 @@ func (reg *Registry) deregisterCheck(id string) error {
 	}
 	reg.reporting.Lock()
 	defer reg.reporting.Unlock()
+	var saveErr error
 	if reg.files != nil {
-		if err := reg.files.removeChecks([]string{e.id}); err != nil {
-			return err
-		}
+		saveErr = reg.saveLater(reg.files.removeChecks([]string{e.id}), nil, []string{e.id})
 	}
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
 	reg.dropCheckLocked(id)
 	reg.settling.add()
 	reg.requestPush()
-	return nil
+	return saveErr
 }
 
 func (reg *Registry) checkEntry(id string) (*check, error) {

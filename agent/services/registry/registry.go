@@ -107,8 +107,9 @@ type Registry struct {
 
 	settling settling // lets a read wait until earlier registrations are in the catalog; has its own mutex
 
-	registering sync.Mutex  // held during a registration and while files are written; locked before reporting and mu
-	fromFiles   definitions // the services and checks of the configuration files; guarded by registering
+	registering sync.Mutex    // held during a registration and while files are written; locked before reporting and mu
+	fromFiles   definitions   // the services and checks of the configuration files; guarded by registering
+	outdated    outdatedFiles // guarded by registering
 
 	// reporting is locked for reading while a report to a TTL check is saved, and for writing while
 	// checks are removed. It is locked before mu.

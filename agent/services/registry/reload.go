@@ -77,11 +77,11 @@ func (reg *Registry) replace(next definitions) error {
 	var errs []error
 	for k, svc := range reg.fromFiles.services {
 		if e, ok := reg.serviceEntry(svc.ID); ok && e.svc.Source == checks.SourceLocal && next.services[k] == nil {
-			errs = append(errs, reg.deregister(svc.ID))
+			errs = append(errs, ignoreNotSaved(reg.deregister(svc.ID)))
 		}
 	}
 	for _, id := range reg.checkIDs(func(e *check) bool { return e.def.Source == checks.SourceLocal && next.checks[e.key] == nil }) {
-		errs = append(errs, reg.deregisterCheck(id))
+		errs = append(errs, ignoreNotSaved(reg.deregisterCheck(id)))
 	}
 	reg.logLeftOut(errors.Join(append(errs, reg.registerConfigured(next))...))
 	return nil
@@ -144,14 +144,14 @@ func (reg *Registry) registerConfigured(f definitions) error {
 	}
 	// Register each service together with its checks, so that it never looks healthy without them.
 	for _, k := range slices.Sorted(maps.Keys(f.services)) {
-		errs = append(errs, reg.register(f.services[k], checksOf[k], keepOtherChecks))
+		errs = append(errs, ignoreNotSaved(reg.register(f.services[k], checksOf[k], keepOtherChecks)))
 	}
 	for _, d := range standaloneChecks {
 		if _, ok := reg.serviceEntry(d.ServiceID); d.ServiceID != "" && !ok {
 			errs = append(errs, noService(d))
 			continue
 		}
-		errs = append(errs, reg.register(nil, []*checks.Definition{d}, keepOtherChecks))
+		errs = append(errs, ignoreNotSaved(reg.register(nil, []*checks.Definition{d}, keepOtherChecks)))
 	}
 	return errors.Join(errs...)
 }

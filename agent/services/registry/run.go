@@ -8,11 +8,15 @@ import (
 	"time"
 
 	"lictor/agent/services/checks"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
 // reapInterval is how often the agent looks for services that were critical for too long.
 const reapInterval = 30 * time.Second
+
+// saveAgainEvery is how often the agent tries to save the changes that it could not save.
+const saveAgainEvery = 30 * time.Second
 
 const kindMaintenance = "maintenance"
 
@@ -26,10 +30,16 @@ func (reg *Registry) Run(ctx context.Context) error {
 	}
 	reg.mu.Unlock()
 	reg.tasks.Go(func() { reg.reap(ctx) })
+	reg.tasks.Go(func() {
+		for sleep.For(ctx, saveAgainEvery) {
+			reg.saveOutdated()
+		}
+	})
 	reg.sync(ctx)
 
 	reg.StopChecks()
 	reg.tasks.Wait()
+	reg.saveOutdated()
 	if reg.files != nil && !reg.left.Load() { // after a leave, the next start begins without saved statuses
 		reg.saveStatuses()
 	}
@@ -267,7 +277,7 @@ func (reg *Registry) reap(ctx context.Context) {
 		case <-tick.C:
 		}
 		for id, check := range reg.overdue() {
-			if err := reg.DeregisterService(id); err != nil {
+			if err := ignoreNotSaved(reg.DeregisterService(id)); err != nil {
 				reg.log.Error("cannot remove a service that was critical for too long", "service", id, "error", err)
 				continue
 			}
@@ -322,10 +332,13 @@ func (reg *Registry) NodeMaintenance(enable bool, reason, token string) error {
 		&checks.Definition{ID: wire.NodeMaint, Name: "Node Maintenance Mode", Notes: reason, Token: token}, enable, "node")
 }
 
-// maintenance registers or removes the check d. The caller holds reg.registering.
+// maintenance registers or removes the check d, also if it returns ErrNotSaved. The caller holds reg.registering.
 func (reg *Registry) maintenance(d *checks.Definition, enable bool, kind string) error {
 	if !enable {
 		if _, err := reg.checkEntry(d.ID); err != nil {
+			if reg.outdated.checks[d.ID] {
+				return reg.saveLater(reg.saveCheck(d.ID), nil, []string{d.ID})
+			}
 			return nil // not in maintenance mode
 		}
 		reg.log.Info("left maintenance mode", "what", kind, "service", d.ServiceID)

@@ -296,16 +296,12 @@ func fieldsOf(b json.RawMessage) (fields map[string]json.RawMessage) {
 	return fields
 }
 
-// removeService removes the files of a service and its checks. After an error the file of
-// the service still exists.
+// removeService removes the files of a service and its checks. The checks go last, or the service could look healthy after a restart.
 func (f *store) removeService(id string, checkIDs []string) error {
 	if err := remove(f.path(f.services, id)); err != nil {
 		return err
 	}
-	if err := f.removeChecks(checkIDs); err != nil {
-		f.log.Warn("cannot remove the check of a removed service from the data directory", "error", err)
-	}
-	return nil
+	return f.removeChecks(checkIDs)
 }
 
 func (f *store) removeChecks(ids []string) error {
@@ -328,6 +324,9 @@ func (f *store) withSavedIDs(ids []string) []string {
 }
 
 func remove(path string) error {
+	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
+		return nil // on a read-only disk, Remove fails even for a missing file
+	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -498,7 +497,7 @@ func (reg *Registry) restoreCheck(path string, stored *storedCheck) error {
 			reg.logReplaced("check", d.ID, old.id)
 			return reg.files.removeChecks([]string{d.ID})
 		}
-		return reg.register(nil, []*checks.Definition{d}, keepOtherChecks)
+		return ignoreNotSaved(reg.register(nil, []*checks.Definition{d}, keepOtherChecks))
 	}
 	e := reg.newCheck(d, nil)
 	reg.mu.Lock()
