@@ -65,7 +65,7 @@ type API struct {
 	log       hclog.Logger
 	calls     *call.Methods
 	encoded   encodedAnswers
-	nameLocks *nameLocks
+	nameLocks lockTable
 }
 
 // New returns the API, and adds its methods to calls. It starts no goroutines.
@@ -73,7 +73,7 @@ func New(cfg Config, calls *call.Methods) *API {
 	cfg.SessionTTLMin = cmp.Or(cfg.SessionTTLMin, sessionTTLMin)
 	cfg.FailoverNext = cmp.Or(cfg.FailoverNext, time.Second)
 	cfg.FailoverTotal = cmp.Or(cfg.FailoverTotal, 7*time.Second)
-	e := &API{cfg: cfg, log: cfg.Log, calls: calls, nameLocks: newNameLocks()}
+	e := &API{cfg: cfg, log: cfg.Log, calls: calls}
 	for _, methods := range [][]call.Method{
 		e.catalogMethods(), e.dumpMethods(), e.healthMethods(), e.kvsMethods(), e.sessionMethods(),
 		e.preparedQueryMethods(), e.txnMethods(), e.coordinateMethods(),

@@ -2,15 +2,10 @@ package data
 
 import (
 	"context"
-	"hash/maphash"
-	"maps"
-	"slices"
-
-	"golang.org/x/sync/semaphore"
+	"fmt"
 
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
-	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
 
@@ -18,69 +13,21 @@ import (
 //
 // A request names services and checks by ID, but the caller's rights depend on the service name that is registered
 // under that ID. If another caller registered the ID between the check and the write, the first caller could take over
-// that service. So a caller locks the IDs in its request from the check to the end of the write. The locks on IDs are
-// exclusive. Only a caller who may write all services and nodes takes shared locks, because its rights do not depend on what is
-// registered. The name of the node is locked too, so that the node is not deleted or renamed meanwhile.
-
-// nameLocks is a table of read-write locks, built from weighted semaphores. Names are hashed to groups, and each group has
-// one semaphore.
-type nameLocks struct {
-	seed   maphash.Seed
-	groups [1024]*semaphore.Weighted
-}
-
-// lockMode is the weight with which a semaphore is acquired.
-type lockMode int64
+// that service. So a caller locks the IDs in its request from the check to the end of the write. The name of the node is
+// locked too, so that the node is not deleted or renamed meanwhile.
+//
+// Writes that wait for each other cannot share an fsync. So callers share the lock of an ID if none of them can register
+// anything under it that another may not overwrite. They then make the same claim:
+//
+//   - For a service: its name after the write. Each of the callers may write that name.
+//   - For a check: its service after the write. Each of the callers needs the right for that service, and locks it.
+//   - For the ID of a node: all data of the node, because a caller without node:write may send only unchanged data.
+//   - For any ID: that the caller may write all services and nodes.
 
 const (
-	sharedLock    lockMode = 1
-	exclusiveLock lockMode = 1 << 30
+	keepsNode    claim = "keeps the node"
+	wholeCatalog claim = "may write the whole catalog"
 )
-
-// lockRequest asks for the lock of one name.
-type lockRequest struct {
-	mode lockMode
-	kind string // "node", "node ID", "service" or "check"
-	node string // the name or the ID of the node
-	id   string // the ID of the service or the check
-}
-
-func newNameLocks() *nameLocks {
-	l := &nameLocks{seed: maphash.MakeSeed()}
-	for i := range l.groups {
-		l.groups[i] = semaphore.NewWeighted(int64(exclusiveLock))
-	}
-	return l
-}
-
-// groupOf returns the index of the semaphore for the name in r.
-func (l *nameLocks) groupOf(r lockRequest) int {
-	hash := maphash.Comparable(l.seed, [...]string{r.kind, wire.Fold(r.node), wire.Fold(r.id)})
-	return int(hash % uint64(len(l.groups)))
-}
-
-// acquire waits for all requested locks. After an error, it holds none.
-func (l *nameLocks) acquire(ctx context.Context, requests []lockRequest) (release func(), err error) {
-	modes := map[int]lockMode{} // by group
-	for _, r := range requests {
-		group := l.groupOf(r)
-		modes[group] = max(modes[group], r.mode)
-	}
-	var held []int
-	release = func() {
-		for _, group := range held {
-			l.groups[group].Release(int64(modes[group]))
-		}
-	}
-	for _, group := range slices.Sorted(maps.Keys(modes)) { // a fixed order prevents deadlocks
-		if err := l.groups[group].Acquire(ctx, int64(modes[group])); err != nil {
-			release()
-			return nil, err
-		}
-		held = append(held, group)
-	}
-	return release, nil
-}
 
 // beginCatalogWrite resolves the token of a request that may change the catalog, and locks the names in the request. The
 // calling function then checks the rights, writes, and calls release.
@@ -91,15 +38,7 @@ func (e *API) beginCatalogWrite(ctx context.Context, req wire.WithToken) (a *cal
 	if err != nil || !e.cfg.Access.Enabled() {
 		return a, func() {}, err
 	}
-	idMode := exclusiveLock
-	if mayWriteWholeCatalog(a) {
-		idMode = sharedLock
-	}
-	var requests []lockRequest
-	for _, op := range operations(req) {
-		requests = append(requests, locksFor(a.State, op, idMode)...)
-	}
-	release, err = e.nameLocks.acquire(ctx, requests)
+	release, err = e.nameLocks.acquire(ctx, claimsFor(a, operations(req)))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -115,44 +54,110 @@ func mayWriteWholeCatalog(a *call.Asker) bool {
 	return rules.AllowTree(acl.Service, "", acl.Write) && rules.AllowTree(acl.Node, "", acl.Write)
 }
 
-// locksFor returns the locks that an operation needs. idMode is the mode for the IDs of nodes, services and checks.
-func locksFor(s *state.Store, op *wire.TxnOp, idMode lockMode) []lockRequest {
-	switch {
-	case op == nil:
-	case op.Node != nil:
-		return locksForNode(s, op.Node, idMode)
-	case op.Service != nil:
-		return []lockRequest{
-			{mode: sharedLock, kind: "node", node: op.Service.Node},
-			{mode: idMode, kind: "service", node: op.Service.Node, id: op.Service.Service.IDOrName()},
-		}
-	case op.Check != nil:
-		c := &op.Check.Check
-		return []lockRequest{
-			{mode: sharedLock, kind: "node", node: c.Node},
-			{mode: idMode, kind: "check", node: c.Node, id: c.IDOrName()},
-			{mode: idMode, kind: "service", node: c.Node, id: c.ServiceID},
-		}
-	}
-	return nil
+// claimSet collects the locks that one request needs.
+type claimSet struct {
+	asker       *call.Asker
+	mayWriteAll bool
+	claims      map[lockName]claim
 }
 
-// locksForNode is locksFor for an operation on a node. The lock on the name is shared, unless the operation deletes or renames
-// the node.
-func locksForNode(s *state.Store, op *wire.TxnNodeOp, idMode lockMode) (locks []lockRequest) {
-	nameMode := sharedLock
-	if op.Verb == wire.VerbDelete || op.Verb == wire.VerbDeleteCAS {
-		nameMode = exclusiveLock
-	}
-	if op.Node.ID != "" {
-		locks = append(locks, lockRequest{mode: idMode, kind: "node ID", node: op.Node.ID})
-		stored := s.NodeByID(nil, op.Node.ID)
-		if stored != nil && !wire.SameName(stored.Node, op.Node.Node) {
-			nameMode = exclusiveLock
-			locks = append(locks, lockRequest{mode: exclusiveLock, kind: "node", node: stored.Node})
+// claimsFor returns the locks that the operations need. The state may change until the caller has the locks. A claim
+// for an ID stays safe then, because it depends only on what the caller may write and will write.
+func claimsFor(a *call.Asker, ops []*wire.TxnOp) map[lockName]claim {
+	s := claimSet{a, mayWriteWholeCatalog(a), map[lockName]claim{}}
+	for _, op := range ops {
+		switch {
+		case op == nil:
+		case op.Node != nil:
+			s.addNode(op.Node)
+		case op.Service != nil:
+			s.addService(op.Service)
+		case op.Check != nil:
+			s.addCheck(op.Check)
 		}
 	}
-	return append(locks, lockRequest{mode: nameMode, kind: "node", node: op.Node.Node})
+	return s.claims
+}
+
+func lockOf(kind, node, id string) lockName { return lockName{kind, wire.Fold(node), wire.Fold(id)} }
+
+// add adds a lock. A request with two different claims for one lock does not share it.
+func (s claimSet) add(name lockName, c claim) {
+	if earlier, ok := s.claims[name]; ok && earlier != c {
+		c = exclusive
+	}
+	s.claims[name] = c
+}
+
+// addID is like add, for the lock of an ID.
+func (s claimSet) addID(name lockName, c claim) {
+	if s.mayWriteAll {
+		c = wholeCatalog
+	}
+	s.add(name, c)
+}
+
+// addNode shares the lock of the node's name, unless op deletes or renames the node.
+func (s claimSet) addNode(op *wire.TxnNodeOp) {
+	n := &op.Node
+	nameClaim := keepsNode
+	if op.Verb == wire.VerbDelete || op.Verb == wire.VerbDeleteCAS {
+		nameClaim = exclusive
+	}
+	if n.ID != "" {
+		idClaim := exclusive
+		if isSetVerb(op.Verb) {
+			idClaim = claim(fmt.Sprintf("%q %q %q %q %#v", n.Node, n.Address, n.TaggedAddresses, n.Meta, n.Locality))
+		}
+		s.addID(lockOf("node ID", n.ID, ""), idClaim)
+		if stored := s.asker.State.NodeByID(nil, n.ID); stored != nil && !wire.SameName(stored.Node, n.Node) {
+			nameClaim = exclusive
+			s.add(lockOf("node", stored.Node, ""), exclusive)
+		}
+	}
+	s.add(lockOf("node", n.Node, ""), nameClaim)
+}
+
+func (s claimSet) addService(op *wire.TxnServiceOp) {
+	s.add(lockOf("node", op.Node, ""), keepsNode)
+	if id := op.Service.IDOrName(); isSetVerb(op.Verb) {
+		s.addID(lockOf("service", op.Node, id), s.serviceClaim(op.Service.Service))
+	} else {
+		s.addStoredService(op.Node, id)
+	}
+}
+
+func (s claimSet) addCheck(op *wire.TxnCheckOp) {
+	check := &op.Check
+	s.add(lockOf("node", check.Node, ""), keepsNode)
+	c := exclusive
+	if isSetVerb(op.Verb) {
+		c = claim("check of " + check.ServiceID)
+	}
+	s.addID(lockOf("check", check.Node, check.IDOrName()), c)
+	if check.ServiceID != "" {
+		s.addStoredService(check.Node, check.ServiceID)
+	}
+}
+
+// addStoredService locks the ID of a service for an operation that gives the service no name.
+func (s claimSet) addStoredService(node, id string) {
+	name := lockOf("service", node, id)
+	if _, isLocked := s.claims[name]; isLocked {
+		return
+	}
+	c := exclusive
+	if stored := s.asker.State.ServicesWithID(node, id); len(stored) == 1 {
+		c = s.serviceClaim(stored[0].Service)
+	}
+	s.addID(name, c)
+}
+
+func (s claimSet) serviceClaim(serviceName string) claim {
+	if s.mayWriteAll || s.asker.Rules().Allow(acl.Service, serviceName, acl.Write) {
+		return claim("service " + serviceName)
+	}
+	return exclusive
 }
 
 // operations returns the operations of a transaction that are equivalent to req.
@@ -168,7 +173,10 @@ func operations(req any) []*wire.TxnOp {
 
 // registrationOps returns the operations of a transaction that are equivalent to a registration.
 func registrationOps(req *wire.RegisterRequest) []*wire.TxnOp {
-	ops := []*wire.TxnOp{{Node: &wire.TxnNodeOp{Verb: wire.VerbSet, Node: wire.Node{ID: req.ID, Node: req.Node}}}}
+	node := wire.Node{
+		ID: req.ID, Node: req.Node, Address: req.Address, TaggedAddresses: req.TaggedAddresses, Meta: req.NodeMeta, Locality: req.Locality,
+	}
+	ops := []*wire.TxnOp{{Node: &wire.TxnNodeOp{Verb: wire.VerbSet, Node: node}}}
 	if req.Service != nil {
 		ops = append(ops, &wire.TxnOp{Service: &wire.TxnServiceOp{Verb: wire.VerbSet, Node: req.Node, Service: *req.Service}})
 	}
