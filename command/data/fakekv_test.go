@@ -29,9 +29,13 @@ type fakeKV struct {
 	made     []string      // names of the sessions made
 }
 
+func newFakeKV() *fakeKV {
+	return &fakeKV{index: 1, keys: map[string]*api.KVPair{}, sessions: map[string]*api.SessionEntry{}, changed: make(chan struct{})}
+}
+
 func serveKV(t testing.TB) *fakeKV {
 	t.Helper()
-	f := &fakeKV{index: 1, keys: map[string]*api.KVPair{}, sessions: map[string]*api.SessionEntry{}, changed: make(chan struct{})}
+	f := newFakeKV()
 	srv := httptest.NewServer(f)
 	t.Cleanup(srv.Close)
 	f.addr = srv.URL
@@ -114,7 +118,7 @@ func (f *fakeKV) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		_ = json.NewDecoder(r.Body).Decode(&body)
 		s.Name, s.TTL, s.Behavior = body.Name, body.TTL, body.Behavior
 		f.change(func() bool {
-			s.ID = fmt.Sprintf("session-%d", f.index)
+			s.ID = fmt.Sprintf("00000000-0000-0000-0000-%012d", f.index)
 			f.sessions[s.ID] = s
 			f.made = append(f.made, s.Name+" "+s.TTL+" "+s.Behavior)
 			return true

@@ -76,7 +76,7 @@ type lockOptions struct {
 	releaseTimeout             time.Duration // how long the agent may take to release the lock
 }
 
-// locker is a lock or a semaphore of the API module, which is Consul's client library.
+// locker is a semaphore, or a lock of the API module, which is Consul's client library.
 type locker struct {
 	acquire          func(stop <-chan struct{}) (lost <-chan struct{}, err error)
 	release, destroy func() error
@@ -176,7 +176,7 @@ func (o *lockOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int 
 		return reportInterruptedWait(ctx, in)
 	case err != nil:
 		return in.Fail("Lock acquisition failed: %s", lockClient.Explain(err))
-	case lost == nil: // this is how the API module reports the end of -timeout
+	case lost == nil: // -timeout is over
 		return in.Fail("Lock acquisition failed: it was not free within %s", o.timeout)
 	}
 	say("Starting handler")
@@ -275,14 +275,11 @@ func renewSession(ctx context.Context, c *api.Client, id string) {
 // newLocker returns a lock or, with -n above 1, a semaphore. It does not acquire it yet.
 func (o *lockOptions) newLocker(c *api.Client, prefix, session string) (*locker, error) {
 	if o.limit > 1 {
-		s, err := c.SemaphoreOpts(&api.SemaphoreOptions{
-			Prefix: prefix, Limit: o.limit, Session: session, MonitorRetries: o.retries, MonitorRetryTime: time.Second,
-			SemaphoreTryOnce: o.timeout > 0, SemaphoreWaitTime: o.timeout,
-		})
-		if err != nil {
-			return nil, err
+		if prefix == "" {
+			return nil, errors.New("missing prefix")
 		}
-		return &locker{s.Acquire, s.Release, s.Destroy}, nil
+		s := &semaphore{kv: c.KV(), prefix: prefix, session: session, limit: o.limit, retries: o.retries, timeout: o.timeout}
+		return &locker{s.acquire, s.release, s.destroy}, nil
 	}
 	l, err := c.LockOpts(&api.LockOptions{
 		Key: path.Join(prefix, api.DefaultSemaphoreKey), Session: session, MonitorRetries: o.retries, MonitorRetryTime: time.Second,
