@@ -37,7 +37,7 @@ type Router struct {
 	limit             *rate.Limiter
 	leaderQueryWanted chan struct{} // tells Run to ask a server for the leader
 	// searches lets all blocking queries that leave one server share one search for another server.
-	searches flight.Group[Target, Target]
+	searches flight.Group[Target, string]
 
 	mu sync.Mutex // guards the fields below
 	// servers has the servers by datacenter. Calls go to the first server of each list: the "server in use".
@@ -53,7 +53,9 @@ type Router struct {
 	lastLeaders map[string]string
 	// remoteLeaderAskedAt has the time at which another datacenter was last asked for its leader.
 	remoteLeaderAskedAt map[string]time.Time
-	turnToDial          time.Time // the random time at which this agent may dial after it has lost a server: see awaitTurnToDial
+	// leaderlessAt has the time at which a majority of the voters last had no leader, by datacenter.
+	leaderlessAt map[string]time.Time
+	turnToDial   time.Time // the random time at which this agent may dial after it has lost a server: see awaitTurnToDial
 }
 
 // NewRouter returns a router for an agent of localDC. The caller calls Run. The router registers itself with the pool, which
@@ -69,6 +71,7 @@ func NewRouter(localDC string, pool *Pool, o RouterOptions) *Router {
 		local: localDC, pool: pool, opts: o, limit: rate.NewLimiter(rateLimit(o.Rate), o.Burst),
 		leaderQueryWanted: make(chan struct{}, 1), servers: map[string][]Target{}, unreachable: map[string]bool{},
 		silent: map[Target]bool{}, lastLeaders: map[string]string{}, remoteLeaderAskedAt: map[string]time.Time{},
+		leaderlessAt: map[string]time.Time{},
 	}
 	if pool != nil {
 		pool.router.Store(r)
@@ -149,6 +152,7 @@ func (r *Router) Forget(dc string) {
 	defer r.mu.Unlock()
 	delete(r.unreachable, dc)
 	delete(r.lastLeaders, dc)
+	delete(r.leaderlessAt, dc)
 	delete(r.remoteLeaderAskedAt, dc)
 }
 

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -21,8 +22,6 @@ const (
 	// leader. That time doubles while no server has a leader.
 	minLeaveAfter = 250 * time.Millisecond
 	maxLeaveAfter = 16 * time.Second
-	// searchTimeout is how long the other servers may take to say whether they have a leader.
-	searchTimeout = time.Second
 	// turnCheckInterval is how often a query that waits for its turn to dial looks whether another call has connected.
 	turnCheckInterval = 500 * time.Millisecond
 )
@@ -30,7 +29,8 @@ const (
 // blockingQuery is the state of a blocking query across its rounds.
 type blockingQuery struct {
 	options   *wire.QueryOptions // those of the request that is sent
-	outageEnd time.Time          // when the query stops waiting for a leader; zero before the first interruption
+	waitEnd   time.Time          // like options.WaitEnd, but also set if the server chooses the wait time
+	outageEnd time.Time          // the end of the hold timeout for finding a leader; zero before the first interruption
 }
 
 // newBlockingQuery starts the wait of a query. It returns a copy of req, whose options change between attempts.
@@ -39,7 +39,7 @@ func newBlockingQuery(req wire.ReadRequest) (wire.ReadRequest, blockingQuery) {
 	o := req.Options()
 	o.StartWait(o.MaxQueryTime)
 	o.LeaveAfter = minLeaveAfter
-	return req, blockingQuery{options: o}
+	return req, blockingQuery{options: o, waitEnd: cmp.Or(o.WaitEnd, time.Now().Add(longestQuery))}
 }
 
 // beginOutage gives the query a new hold timeout to find a leader.
@@ -94,7 +94,7 @@ func (r *Router) awaitTurnToDial(ctx context.Context, dc string, waitEnd time.Ti
 
 // leaveCutOffServer prepares the next attempt of a query whose server is cut off from the leader. It prefers a server that has
 // a leader. If there is none, it doubles the time that the query stays at a server. It returns false if the query needs a
-// leader and q.outageEnd has passed.
+// leader and may not wait any longer.
 func (r *Router) leaveCutOffServer(ctx context.Context, dc string, q *blockingQuery, a attempt) bool {
 	o := q.options
 	// A server that is cut off ends a query after o.LeaveAfter. So a clearly longer attempt began while the server had a leader.
@@ -102,33 +102,24 @@ func (r *Router) leaveCutOffServer(ctx context.Context, dc string, q *blockingQu
 		q.beginOutage(r.opts.HoldTimeout)
 	}
 	const needsFreshResult = false // the result of a search that another query has begun is good enough
-	search := func() (Target, error) { return r.serverWithLeader(ctx, dc, a.server), nil }
-	otherServer, _ := r.searches.Do(ctx, a.server, needsFreshResult, search)
-	if otherServer != (Target{}) {
+	found, _ := r.searches.Do(ctx, a.server, needsFreshResult, func() (string, error) {
+		search := LeaderSearch{Datacenter: dc, CutOff: a.server.Addr, Voters: votersIn(a.err)}
+		for _, t := range r.Servers(dc) {
+			search.Ask = append(search.Ask, t.Addr)
+		}
+		return r.FindLeader(ctx, search), ctx.Err() // if this query is cancelled, the others search again
+	})
+	if found != "" {
 		r.demote(dc, a.server)
-		r.prefer(dc, otherServer)
+		r.prefer(dc, r.target(dc, found))
 		return true
 	}
 	o.LeaveAfter = min(2*o.LeaveAfter, maxLeaveAfter)
 	if errors.Is(a.err, wire.ErrCutOffStale) { // the query permits stale data, so it needs no leader
 		return true
 	}
-	timeLeft := time.Until(q.outageEnd)
-	o.LeaveAfter = min(o.LeaveAfter, max(timeLeft, minLeaveAfter))
+	timeLeft := max(time.Until(q.outageEnd), time.Until(r.ElectionDeadline(dc, q.waitEnd)))
+	// The query must come back before the server's own hold timeout fails it, and early enough for one search to go wrong.
+	o.LeaveAfter = max(min(o.LeaveAfter, timeLeft, r.opts.HoldTimeout/2), minLeaveAfter)
 	return timeLeft > 0
-}
-
-// serverWithLeader asks the other servers of dc for their leader. It returns the first server that names a leader other than
-// cutOffServer, or the zero Target.
-func (r *Router) serverWithLeader(ctx context.Context, dc string, cutOffServer Target) Target {
-	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
-	defer cancel()
-	found, _, _ := race(ctx, r.serversExcept(dc, cutOffServer), 0, func(ctx context.Context, t Target) (leader string, err error) {
-		err = r.pool.Call(ctx, t, wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: dc}, &leader)
-		if leader == "" || leader == cutOffServer.Addr {
-			return "", wire.ErrNoLeader
-		}
-		return leader, err
-	})
-	return found
 }

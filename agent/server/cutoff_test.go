@@ -3,6 +3,7 @@ package server_test
 import (
 	"errors"
 	"io"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -27,7 +28,7 @@ func (s *trio) clientOf(first, second *servertest.Node, hold time.Duration) *rpc
 	return router
 }
 
-// If no server has a leader, a stale query waits to its end, and any other one fails after the hold timeout of the client.
+// On the minority side, a stale query waits to its end, and any other one fails after the hold timeout of the client.
 func TestQueriesWhenAllServersAreCutOff(t *testing.T) {
 	t.Parallel()
 	s := startTrio(t)
@@ -47,6 +48,41 @@ func TestQueriesWhenAllServersAreCutOff(t *testing.T) {
 	}
 	if _, err := get(wire.QueryOptions{MaxQueryTime: time.Hour}); !errors.Is(err, wire.ErrNoLeader) {
 		t.Errorf("a query for the leader: %v", err)
+	}
+}
+
+// A query of a server's own users outlasts the hold timeout only while that server finds a majority of the voters without a leader.
+func TestOwnQueriesWaitForAnElection(t *testing.T) {
+	for name, row := range map[string]struct {
+		otherVotes bool // a server that this one does not reach
+		wait       time.Duration
+		want       error
+	}{
+		"a majority":    {false, 2 * time.Minute, nil},
+		"no majority":   {true, 2 * time.Minute, wire.ErrNoLeader},
+		"the wait ends": {false, 20 * time.Second, wire.ErrNoLeader},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			e, r := servertest.Alone(t)
+			r.See(servertest.ServerMember(r.ID, r.ID, r.Addr))
+			r.Operators.SetServers([]*wire.RaftServer{{ID: r.ID, Address: r.Addr, Voter: true}, {Address: "10.0.0.2:8300", Voter: row.otherVotes}})
+			go e.Monitor(t.Context())
+			o := wire.QueryOptions{RequireConsistent: true, MinQueryIndex: 1 << 40, MaxQueryTime: row.wait}
+			query := servertest.Ask[wire.IndexedDirEntries](t.Context(), e, wire.MethodKVSGet, &wire.KeyRequest{Key: "a", QueryOptions: o})
+			r.Cluster.Lead(nil)
+			r.Locked(func() { r.Contact = lagAge })
+			time.Sleep(time.Minute)
+
+			o.LeaveAfter = time.Second // as a client agent sends it
+			err := e.Call(t.Context(), wire.MethodKVSGet, &wire.KeyRequest{Key: "a", QueryOptions: o}, nil)
+			if !errors.Is(err, wire.ErrCutOff) || !strings.Contains(err.Error(), r.Addr) {
+				t.Errorf("%s: a client does not learn the voters from %v", name, err)
+			}
+			r.Cluster.Lead(r)
+			if a := <-query; !errors.Is(a.Err, row.want) {
+				t.Errorf("%s: %v after %s", name, a.Err, a.After)
+			}
+		})
 	}
 }
 

@@ -80,6 +80,7 @@ type cluster struct {
 	nodes   atomic.Int64
 	leader  atomic.Pointer[server]
 	delay   atomic.Pointer[func() time.Duration] // of each packet
+	cutOff  atomic.Pointer[error]                // ends the blocking queries: see loseLeader
 	packets atomic.Int64
 	changed chan struct{} // answers all blocking queries and streams
 	running sync.WaitGroup
@@ -154,9 +155,11 @@ func (c *cluster) dials() (n int64) {
 	return n
 }
 
+func serverAddr(i int) string { return fmt.Sprintf("10.0.0.%d:8300", i+1) }
+
 func (c *cluster) startServer(t *testing.T, i int) {
 	s := &server{cluster: c, accepted: make(chan net.Conn), closed: make(chan struct{})}
-	s.Target = rpc.Target{Addr: fmt.Sprintf("10.0.0.%d:8300", i+1), Datacenter: c.dc, Name: fmt.Sprint("s", i)}
+	s.Target = rpc.Target{Addr: serverAddr(i), Datacenter: c.dc, Name: fmt.Sprint("s", i)}
 	s.close = sync.OnceFunc(func() { close(s.closed) })
 	s.alive, s.kill = context.WithCancel(c.ctx)
 	c.servers = append(c.servers, s)
@@ -196,6 +199,9 @@ func (s *server) handle(ctx context.Context, call *rpc.Call) error {
 		}
 	}
 	if req.MinQueryIndex > 0 {
+		if err := s.cluster.answerCutOff(ctx, req.Options()); err != nil {
+			return err
+		}
 		select {
 		case <-s.cluster.changed:
 		case <-ctx.Done():

@@ -2,13 +2,17 @@ package call
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"lictor/agent/members"
 	"lictor/internal/sleep"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -160,40 +164,40 @@ func (ms *Methods) refreshCutOff() *period[bool] {
 func (ms *Methods) isOutdated() bool { return ms.isCutOff() || ms.cfg.Consensus.Age() > OutdatedAfter }
 
 // serverWithLeader returns another server that has a leader, or the zero peer. It asks preferred first, so that relayed
-// queries stay at that server.
+// queries stay at that server. The search also extends the router's ElectionDeadline: see awaitElection.
 func (ms *Methods) serverWithLeader(ctx context.Context, preferred peer) peer {
-	var ownAddr string
-	var candidates []peer
+	search := rpc.LeaderSearch{Datacenter: ms.cfg.Datacenter, Voters: ms.voters()}
+	others := map[string]peer{} // by address
 	for _, m := range members.Servers(ms.cfg.ServerMembers()) {
-		s := peer{m.RPCAddr.String(), m.ID}
-		switch {
+		switch s := (peer{m.RPCAddr.String(), m.ID}); {
 		case m.ID == ms.cfg.NodeID:
-			ownAddr = s.addr
+			search.CutOff = s.addr
 		case s == preferred:
-			candidates = slices.Insert(candidates, 0, s)
+			search.Ask = []string{s.addr}
+			others[s.addr] = s
 		case m.Answers():
-			candidates = append(candidates, s)
+			others[s.addr] = s
 		}
 	}
-	for _, s := range candidates {
-		if leader := ms.leaderOf(ctx, s); leader != "" && leader != ownAddr {
-			return s
-		}
-		if !ms.isCutOff() {
-			break
-		}
+	if len(search.Ask) > 0 && ms.cfg.Router.FindLeader(ctx, search) != "" {
+		return preferred
 	}
-	return peer{}
+	search.Ask = slices.Collect(maps.Keys(others))
+	return others[ms.cfg.Router.FindLeader(ctx, search)]
 }
 
-// leaderOf returns the address of the leader that another server knows, or "".
-func (ms *Methods) leaderOf(ctx context.Context, s peer) (leader string) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout/2)
-	defer cancel()
-	if ms.cfg.Router.CallServer(ctx, ms.cfg.Datacenter, s.addr, wire.MethodStatusLeader, &wire.DCSpecificRequest{}, &leader) != nil {
-		return ""
+// voters returns the addresses of the voters in this server's Raft configuration.
+func (ms *Methods) voters() (addrs []string) {
+	configuration, ok := ms.cfg.Consensus.(interface{ Servers() []raft.Server })
+	if !ok {
+		return nil
 	}
-	return leader
+	for _, s := range configuration.Servers() {
+		if s.Suffrage == raft.Voter {
+			addrs = append(addrs, string(s.Address))
+		}
+	}
+	return addrs
 }
 
 // refreshLeadership updates ms.leader from Raft, and returns the period of the current leader.

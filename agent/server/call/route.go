@@ -7,6 +7,8 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -50,13 +52,14 @@ func route(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, reply
 			err = context.Cause(attempt) // attemptContext has ended the attempt, with errMoved or wire.ErrCutOff
 		}
 		stop()
-		if err == wire.ErrCutOff && r.mayAnswer(req.Options()) {
-			return wire.ErrCutOffStale // also tells the caller that this server could still give a stale answer
-		}
-		if err != errMoved {
+		switch {
+		case err == wire.ErrCutOff && r.mayAnswer(req.Options()):
+			return rpc.CutOffError(wire.ErrCutOffStale, ms.voters()) // this server could still give a stale answer
+		case err == wire.ErrCutOff:
+			return rpc.CutOffError(wire.ErrCutOff, ms.voters())
+		case err != errMoved:
 			return err
-		}
-		if ctx.Err() != nil {
+		case ctx.Err() != nil:
 			return ctx.Err()
 		}
 		// The query moves to another server. It takes along the number that identifies the caller's rights, so that the next
@@ -129,7 +132,11 @@ func routeOnce(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, r
 			return r.answerLocally(ctx, nil, req, reply)
 		}
 		leadership := ms.refreshLeadership()
-		return ms.AtLeader(ctx, c, func(ctx context.Context) error { return r.answerLocally(ctx, leadership.ctx.Done(), req, reply) })
+		err := ms.AtLeader(ctx, c, func(ctx context.Context) error { return r.answerLocally(ctx, leadership.ctx.Done(), req, reply) })
+		if c.blocks() && foundNoLeader(err) && ms.awaitElection(ctx, o.WaitEnd) {
+			return errMoved
+		}
+		return err
 	}
 	relay := ms.relay.Load() // relay.value is zero if there is no relay, and relay.ctx ends when the relay changes
 	if relay.value == (peer{}) || ms.lacksMethod(relay.value, r.method) || ms.cfg.Consensus.IsLeader() {
@@ -146,6 +153,31 @@ func routeOnce(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, r
 	untilNextRelayAttempt, cancel := context.WithTimeout(relay.ctx, pause+rand.N(pause))
 	defer cancel()
 	return r.answerLocally(ctx, untilNextRelayAttempt.Done(), req, reply)
+}
+
+// foundNoLeader reports whether AtLeader has held a call in vain.
+func foundNoLeader(err error) bool {
+	return errors.Is(err, wire.ErrNoLeader) || errors.Is(err, wire.ErrNotReady) || errors.Is(err, raft.ErrLeadershipLost)
+}
+
+// awaitElection keeps a blocking query beyond its hold timeout, while Monitor finds that a majority of the voters has no leader. It
+// reports whether a leader was elected in that time.
+func (ms *Methods) awaitElection(ctx context.Context, waitEnd time.Time) bool {
+	for {
+		timeLeft := time.Until(ms.cfg.Router.ElectionDeadline(ms.cfg.Datacenter, waitEnd))
+		if timeLeft <= 0 || ctx.Err() != nil {
+			return false
+		}
+		leader := ms.refreshLeadership()
+		if leader.value != (leadership{}) {
+			return true
+		}
+		select {
+		case <-leader.ctx.Done():
+		case <-time.After(timeLeft):
+		case <-ctx.Done():
+		}
+	}
 }
 
 // relayRead sends a stale read to the relay, and gives up when the relay changes. A final refusal of the request also counts

@@ -110,6 +110,20 @@ func (n *FakeRaft) Members() (list []serf.Member) {
 	return list
 }
 
+// Servers returns the Raft configuration: see Operators.SetServers.
+func (n *FakeRaft) Servers() (list []raft.Server) {
+	n.Operators.mu.Lock()
+	defer n.Operators.mu.Unlock()
+	for _, s := range n.Operators.Servers {
+		suffrage := raft.Nonvoter
+		if s.Voter {
+			suffrage = raft.Voter
+		}
+		list = append(list, raft.Server{ID: raft.ServerID(s.ID), Address: raft.ServerAddress(s.Address), Suffrage: suffrage})
+	}
+	return list
+}
+
 func (n *FakeRaft) IsLeader() bool {
 	n.Cluster.mu.Lock()
 	defer n.Cluster.mu.Unlock()
