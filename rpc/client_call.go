@@ -145,7 +145,7 @@ func (p *Pool) send(ctx context.Context, t Target, req clientRequest) (err error
 		return markOutcomeUnknown(method, p.failCall(ctx, s, cs, method, err))
 	}
 	s.conn.noteAnswer()
-	p.backoff.reset()
+	p.health.noteAnswer(t)
 	if reusable {
 		s.put(cs)
 	} else {

@@ -152,11 +152,11 @@ func (p *Pool) warn(msg string, t Target, d tlsutil.Diagnosis) {
 // noteSessionEnd tells the dial backoff if the server has closed or refused a new session. It is called once for each session, also if all its
 // calls have given up or moved. If another server has answered meanwhile, the session may only have been left unused.
 func (p *Pool) noteSessionEnd(s *session) {
-	if p.backoff.hadAnswerSince(s.dialled) {
+	if p.health.hadAnswerSince(s.dialled) {
 		return
 	}
 	if reason, refused := s.endReason(io.EOF); s.wasClosedByServer() || refused {
-		p.backoff.noteFailure(s.target, reason, p.pacing.nodes.Load())
+		p.health.noteFailure(s.target, reason, p.pacing.nodes.Load())
 	}
 }
 

@@ -35,7 +35,6 @@ const (
 // failOver moves or abandons the calls of a silent connection. check is the ping or dial that has no answer.
 // failOver returns when check is answered, or the connection ends.
 func (r *Router) failOver(monitor *livenessMonitor, check *livenessCheck) {
-	r.setSilent(monitor.target, true)
 	for {
 		pause := searchPause
 		switch {
@@ -76,7 +75,6 @@ func (r *Router) switchToWorkingServer(ctx context.Context, silentServer Target)
 	if err != nil {
 		return false
 	}
-	r.setSilent(t, false)
 	r.prefer(dc, t)
 	r.SetLeaderAddr(dc, leader)
 	return true
@@ -93,31 +91,18 @@ func (r *Router) queryLeader(ctx context.Context, t Target) (addr string, err er
 	return addr, err
 }
 
-// setSilent records whether a server is silent. A silent server moves to the end of its list, and is not preferred as the leader.
-func (r *Router) setSilent(t Target, silent bool) {
-	r.mu.Lock()
-	changed := r.silent[t] != silent && slices.Contains(r.servers[t.Datacenter], t)
-	switch {
-	case !changed:
-	case silent:
-		r.silent[t] = true
-	default:
-		delete(r.silent, t)
+// avoidSilent marks a server as silent and demotes it.
+func (r *Router) avoidSilent(t Target) {
+	if isNews := slices.Contains(r.Servers(t.Datacenter), t) && !r.isSilent(t); isNews {
+		r.pool.health.setSilent(t, true)
+		if r.pool.logLimit.Allow("silent", t.Addr) {
+			r.pool.log.Info("a server has not answered for a second, so calls prefer the others", "server", t.Name, "addr", t.Addr)
+		}
 	}
-	r.mu.Unlock()
-	if silent {
-		r.demote(t.Datacenter, t)
-	}
-	if changed && silent && r.pool.logLimit.Allow("silent", t.Addr) {
-		r.pool.log.Info("a server has not answered for a second, so calls prefer the others", "server", t.Name, "addr", t.Addr)
-	}
+	r.demote(t.Datacenter, t)
 }
 
-func (r *Router) isSilent(t Target) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.silent[t]
-}
+func (r *Router) isSilent(t Target) bool { return r.pool.health.lookup(t).silent }
 
 // SetLeaderAddr is like SetLeader, for any datacenter and with the RPC address of the leader. It ignores "".
 func (r *Router) SetLeaderAddr(dc, addr string) {

@@ -135,8 +135,8 @@ func (m *livenessMonitor) noteReceived() {
 	m.endCheckLocked()
 	m.scheduleLocked(urgentPingInterval)
 	m.mu.Unlock()
-	if r := m.pool.router.Load(); wasSilent && r != nil {
-		r.setSilent(m.target, false)
+	if wasSilent {
+		m.pool.health.setSilent(m.target, false)
 	}
 }
 
@@ -272,14 +272,14 @@ func (m *livenessMonitor) ping(s *session) {
 	// Only a ping on an established session ends the dial backoff. An overloaded server may answer a ping on a new session,
 	// and still close that session at its handshake timeout.
 	if begun.Sub(s.dialled) >= establishedAfter {
-		m.pool.backoff.reset()
+		m.pool.health.noteAnswer(m.target)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.hasRTT || rtt < m.minRTT {
 		m.minRTT, m.hasRTT = rtt, true
 	}
-	m.pool.pacing.notePing(m.target, rtt)
+	m.pool.health.notePing(m.target, rtt)
 	m.pool.abandonAfter.notePing(rtt, m.minRTT)
 }
 
@@ -308,11 +308,16 @@ func (m *livenessMonitor) markSilent(check *livenessCheck) {
 	}
 	check.silent = true
 	m.pool.pacing.noteWait(time.Since(check.asked))
-	if check.suspected {
-		m.abandonLocked()
-	}
+	suspected := check.suspected
 	m.mu.Unlock()
-	if r := m.pool.router.Load(); r != nil {
+	r := m.pool.router.Load()
+	if r != nil {
+		r.avoidSilent(m.target) // before a call is interrupted, and picks its next server
+	}
+	if suspected {
+		m.abandon(check)
+	}
+	if r != nil {
 		r.failOver(m, check)
 	}
 }

@@ -3,7 +3,6 @@ package rpc
 import (
 	"context"
 	"math/rand/v2"
-	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -38,9 +37,6 @@ type pacing struct {
 	nodes           atomic.Int64              // the size of the cluster; a client agent's router sets it for each call
 	busyUntil       atomic.Pointer[time.Time] // nil before the first slow answer
 	expectBusyUntil atomic.Pointer[time.Time] // nil before the first call of Router.ExpectBusyServers
-
-	mu            sync.Mutex               // guards shortestPings
-	shortestPings map[string]time.Duration // by the address of the server
 }
 
 // blockingPingInterval returns how long a connection may be quiet while only blocking queries and streams wait.
@@ -91,32 +87,6 @@ func (p *pacing) reconnectPause() time.Duration { return rand.N(p.dialWait() - s
 // failed server from all connecting to all other servers.
 func (p *pacing) searchStagger() time.Duration { return p.dialWait() / 5 }
 
-// notePing records the round trip of a ping to t.
-func (p *pacing) notePing(t Target, rtt time.Duration) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.shortestPings == nil {
-		p.shortestPings = map[string]time.Duration{}
-	}
-	if shortest, known := p.shortestPings[t.Addr]; !known || rtt < shortest {
-		p.shortestPings[t.Addr] = rtt
-	}
-}
-
-// shortestPing returns the shortest round trip to t, or 0 before the first ping.
-func (p *pacing) shortestPing(t Target) time.Duration {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.shortestPings[t.Addr]
-}
-
-// forgetPings forgets a server that is gone.
-func (p *pacing) forgetPings(t Target) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	delete(p.shortestPings, t.Addr)
-}
-
 // A server lags if a ping takes maxLag longer than the shortest ping to that server. The limit is relative, so that a distant
 // server does not seem to lag.
 const maxLag = 100 * time.Millisecond
@@ -127,14 +97,14 @@ const maxLag = 100 * time.Millisecond
 func (r *Router) ServerLags(ctx context.Context) bool {
 	s := r.pool.firstOpenSession(r.Servers(r.local))
 	if s == nil {
-		return r.pool.backoff.seemsOverloaded()
+		return r.pool.health.seemsOverloaded()
 	}
-	begun, limit := time.Now(), r.pool.pacing.shortestPing(s.target)+maxLag
+	begun, limit := time.Now(), r.pool.health.lookup(s.target).shortestPing+maxLag
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
 		if _, err := s.mux.Ping(); err == nil {
-			r.pool.pacing.notePing(s.target, time.Since(begun))
+			r.pool.health.notePing(s.target, time.Since(begun))
 		}
 	}()
 	select {

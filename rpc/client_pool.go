@@ -26,8 +26,10 @@ type Target struct {
 	Name       string // node name, for log lines and errors
 }
 
-// key identifies the server's entry in a Pool.
-func (t Target) key() string { return t.Datacenter + "/" + t.Addr }
+// serverKey identifies a server in a Pool, whatever its name is.
+type serverKey struct{ datacenter, addr string }
+
+func (t Target) key() serverKey { return serverKey{t.Datacenter, t.Addr} }
 
 // PoolConfig configures a Pool. A zero duration or size means its default, which stands at the end of the field's comment.
 type PoolConfig struct {
@@ -82,13 +84,11 @@ type Pool struct {
 	// abandonAfter says how long calls that change data may wait on a silent connection while another server answers.
 	abandonAfter adaptiveTimeout
 	pacing       pacing
-	backoff      dialBackoff
+	health       healthTable
 
-	mu       sync.Mutex            // guards the fields below
-	sessions map[string]*poolEntry // by "datacenter/address"
-	// slowDialErrors has the error of each server whose last dial failed after more than slowDialWait. The keys are as in sessions.
-	slowDialErrors map[string]error
-	closed         bool
+	mu       sync.Mutex // guards the fields below
+	sessions map[serverKey]*poolEntry
+	closed   bool
 }
 
 // poolEntry is a session, or the dial that opens it. All calls to the server share one entry.
@@ -127,7 +127,7 @@ func NewPool(cfg PoolConfig) *Pool {
 	}
 	p := &Pool{
 		cfg: cfg, log: cfg.Log, counters: newTrafficCounters("out", nil),
-		sessions: map[string]*poolEntry{}, slowDialErrors: map[string]error{},
+		sessions: map[serverKey]*poolEntry{},
 	}
 	p.base, p.cancel = context.WithCancel(context.Background())
 	p.tlsOnly.Store(&map[string]bool{})
@@ -160,12 +160,12 @@ func (p *Pool) entryFor(t Target) (e *poolEntry, lastDialErr, err error) {
 	}
 	e = p.sessions[key]
 	if e != nil && !e.dialEnded() {
-		return e, p.slowDialErrors[key], nil
+		return e, p.health.lookup(t).slowDial, nil
 	}
 	if e.isOpen() && !e.monitor.isSilent() {
 		return e, nil, nil
 	}
-	backoffErr := p.backoff.permit(t, p.pacing.nodes.Load())
+	backoffErr := p.health.permitDial(t, p.pacing.nodes.Load())
 	switch {
 	case backoffErr != nil && e.isOpen(): // a silent session is better than none
 		return e, nil, nil
@@ -177,8 +177,9 @@ func (p *Pool) entryFor(t Target) (e *poolEntry, lastDialErr, err error) {
 	e = &poolEntry{ready: make(chan struct{}), monitor: newLivenessMonitor(p, t)}
 	p.sessions[key] = e
 	p.monitors.Store(e.monitor, nil)
+	lastDialErr = p.health.lookup(t).slowDial
 	go p.open(e, key, t)
-	return e, p.slowDialErrors[key], nil
+	return e, lastDialErr, nil
 }
 
 // firstOpenSession returns the session to the first of the servers that has one, or nil.
@@ -215,7 +216,7 @@ func (e *poolEntry) session(ctx context.Context, lastDialErr error) (*session, e
 
 // open dials the session for all calls that wait for e. It does not use a caller's context, because the end of one call must
 // not fail the other calls.
-func (p *Pool) open(e *poolEntry, key string, t Target) {
+func (p *Pool) open(e *poolEntry, key serverKey, t Target) {
 	defer close(e.ready)
 	begun := time.Now()
 	var err error
@@ -224,17 +225,14 @@ func (p *Pool) open(e *poolEntry, key string, t Target) {
 		p.count(e.s.conn, t, e.s.tls != nil, allButRoleTroubles)
 		e.monitor.connected(e.s)
 	} else {
-		p.backoff.noteFailure(t, err, p.pacing.nodes.Load())
+		p.health.noteFailure(t, err, p.pacing.nodes.Load())
 		e.monitor.close()
+		e.err = p.explainDialError(t, err)
 	}
+	p.health.noteDial(t, time.Since(begun), e.err)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	delete(p.slowDialErrors, key)
 	if err != nil {
-		e.err = p.explainDialError(t, err)
-		if time.Since(begun) > slowDialWait {
-			p.slowDialErrors[key] = e.err
-		}
 		if p.sessions[key] == e {
 			delete(p.sessions, key)
 		}
@@ -405,7 +403,7 @@ func (p *Pool) Recheck() {
 	defer p.mu.Unlock()
 	// Dials in progress may use the old settings. Remove their entries, so that Pool.open retires each session when its
 	// dial ends.
-	maps.DeleteFunc(p.sessions, func(_ string, e *poolEntry) bool { return !e.dialEnded() })
+	maps.DeleteFunc(p.sessions, func(_ serverKey, e *poolEntry) bool { return !e.dialEnded() })
 	if p.cfg.TLS == nil {
 		return
 	}
@@ -455,7 +453,7 @@ func (p *Pool) reap() {
 // also forgets the dial errors of servers that have no entry in the pool.
 func (p *Pool) closeUnused(d time.Duration) {
 	p.mu.Lock()
-	maps.DeleteFunc(p.slowDialErrors, func(key string, _ error) bool { return p.sessions[key] == nil })
+	p.health.forgetSlowDials(p.sessions)
 	p.mu.Unlock()
 	p.retireIf(func(s *session) bool {
 		s.closeIdleStreams(d / 4)
@@ -472,7 +470,7 @@ func (p *Pool) Close() error {
 	}
 	p.closed = true
 	old := p.sessions
-	p.sessions = map[string]*poolEntry{}
+	p.sessions = map[serverKey]*poolEntry{}
 	p.mu.Unlock()
 	p.cancel() // closes the sessions, also those that are retired
 	p.reaper.Wait()

@@ -47,8 +47,6 @@ type Router struct {
 	// unreachable has the datacenters that had servers before and have none now. Calls to them fail with
 	// wire.ErrRemoteDCUnreachable instead of wire.ErrNoPath.
 	unreachable map[string]bool
-	// silent has the servers in the lists whose last ping or dial has had no answer.
-	silent map[Target]bool
 	// lastLeaders has the address of the last known leader, by datacenter. It stays when the leader fails.
 	lastLeaders map[string]string
 	// remoteLeaderAskedAt has the time at which another datacenter was last asked for its leader.
@@ -70,8 +68,7 @@ func NewRouter(localDC string, pool *Pool, o RouterOptions) *Router {
 	r := &Router{
 		local: localDC, pool: pool, opts: o, limit: rate.NewLimiter(rateLimit(o.Rate), o.Burst),
 		leaderQueryWanted: make(chan struct{}, 1), servers: map[string][]Target{}, unreachable: map[string]bool{},
-		silent: map[Target]bool{}, lastLeaders: map[string]string{}, remoteLeaderAskedAt: map[string]time.Time{},
-		leaderlessAt: map[string]time.Time{},
+		lastLeaders: map[string]string{}, remoteLeaderAskedAt: map[string]time.Time{}, leaderlessAt: map[string]time.Time{},
 	}
 	if pool != nil {
 		pool.router.Store(r)
@@ -102,11 +99,11 @@ func (r *Router) SetServers(dc string, servers []Target) {
 	}
 	for _, t := range dropped {
 		r.pool.suspect(dc, t.Addr)
-		r.pool.pacing.forgetPings(t)
+		r.pool.health.noteDropped(t)
 	}
 	// The dial backoff is for overloaded servers. A server that comes back was frozen or cut off instead, so it is dialled soon.
 	if hasNew {
-		r.pool.backoff.shorten(r.pool.pacing.reconnectPause())
+		r.pool.health.shortenBackoff(r.pool.pacing.reconnectPause())
 	}
 }
 
@@ -121,7 +118,6 @@ func (r *Router) replaceServers(dc string, servers []Target) (dropped []Target, 
 			continue
 		}
 		dropped = append(dropped, old)
-		delete(r.silent, old)
 	}
 	for _, t := range servers {
 		if !slices.Contains(list, t) {
@@ -239,7 +235,7 @@ func (r *Router) pick(dc string, leaderFirst bool) (Target, int, error) {
 	list := r.servers[dc]
 	if leaderFirst && r.leader != "" {
 		for _, t := range list {
-			if t.Name == r.leader && !r.silent[t] {
+			if t.Name == r.leader && !r.isSilent(t) {
 				return t, len(list), nil
 			}
 		}
@@ -391,9 +387,7 @@ func (r *Router) askLeader(ctx context.Context) (done bool) {
 	}
 	if _, err := r.queryLeader(ctx, leader); err != nil {
 		r.requestLeaderQuery()
-		return true
 	}
-	r.setSilent(leader, false)
 	return true
 }
 
@@ -404,14 +398,9 @@ func (r *Router) rebalance(ctx context.Context) {
 		return
 	}
 	rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
-	for _, t := range list {
-		ping, cancel := context.WithTimeout(ctx, pingTimeout)
-		err := r.pool.Call(ping, t, wire.MethodStatusPing, struct{}{}, nil)
-		cancel()
-		if err != nil {
-			continue
-		}
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(len(list))*pingTimeout)
+	defer cancel()
+	if t, _, err := race(ctx, list, pingTimeout, r.ping); err == nil {
 		r.prefer(r.local, t)
-		return
 	}
 }

@@ -33,7 +33,10 @@
 // server is gone (see client_failover.go).
 //
 // A call is repeatable if it may run twice without harm. The hold timeout (performance.rpc_hold_timeout) is how long the
-// router retries a call while there is no server or no leader.
+// router retries a call while there is no server or no leader. To demote a server is to make calls try it last.
+//
+// The router retries in one loop (client_retry.go), whose policy is a table (client_retry_policy.go). Whatever needs the first answer of
+// several servers uses one race (client_race.go). What is known about each server is in one record (client_health.go).
 //
 // The package limits the connections, streams and memory of a permitted caller, but not the rate of its calls.
 package rpc

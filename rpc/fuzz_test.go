@@ -211,7 +211,7 @@ func over(t testing.TB, p *Pool, conn net.Conn) (*session, Target) {
 	monitor := newLivenessMonitor(p, target)
 	monitor.connected(s)
 	p.mu.Lock()
-	p.sessions[target.Datacenter+"/"+target.Addr] = &poolEntry{ready: ready, s: s, monitor: monitor}
+	p.sessions[target.key()] = &poolEntry{ready: ready, s: s, monitor: monitor}
 	p.mu.Unlock()
 	return s, target
 }
