@@ -16,7 +16,7 @@ func race[T any](ctx context.Context, servers []Target, stagger time.Duration, a
 		answer T
 		err    error
 	}
-	ctx, cancel := context.WithCancel(ctx)
+	callCtx, cancel := context.WithCancel(ctx)
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	defer cancel() // before the wait
@@ -27,7 +27,7 @@ func race[T any](ctx context.Context, servers []Target, stagger time.Duration, a
 		if asked < len(servers) {
 			t := servers[asked]
 			calls.Go(func() {
-				answer, err := ask(ctx, t)
+				answer, err := ask(callCtx, t)
 				results <- result{t, answer, err}
 			})
 			asked++

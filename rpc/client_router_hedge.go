@@ -33,25 +33,28 @@ func headStart(dc string, args any) time.Duration {
 func (r *Router) sendHedged(ctx context.Context, dc string, first Target, req clientRequest, headStart time.Duration) (Target, error) {
 	servers := slices.Insert(r.serversExcept(dc, first), 0, first)
 	servers = servers[:min(len(servers), maxHedgedCalls)]
-	var firstErr error
-	winner, reply, _ := race(ctx, servers, headStart, func(ctx context.Context, t Target) (any, error) {
+	type outcome struct {
+		reply any
+		err   error
+	}
+	winner, result, _ := race(ctx, servers, headStart, func(ctx context.Context, t Target) (outcome, error) {
 		own := req
 		own.reply = reflect.New(reflect.TypeOf(req.reply).Elem()).Interface()
 		if t == first {
-			firstErr = r.pool.send(ctx, t, own)
-			return own.reply, nil // a failure ends the race too, so that the retry policy decides what follows
+			// A failure ends the race too, so that the retry policy decides what follows.
+			return outcome{own.reply, r.pool.send(ctx, t, own)}, nil
 		}
 		if err := r.checkRateLimit(); err != nil {
-			return nil, err
+			return outcome{}, err
 		}
-		return own.reply, r.pool.send(ctx, t, own)
+		return outcome{reply: own.reply}, r.pool.send(ctx, t, own)
 	})
-	if winner == first && firstErr != nil {
-		return first, firstErr
+	if result.err != nil {
+		return first, result.err
 	}
 	for _, t := range servers[:slices.Index(servers, winner)] {
 		r.demote(dc, t)
 	}
-	reflect.ValueOf(req.reply).Elem().Set(reflect.ValueOf(reply).Elem())
+	reflect.ValueOf(req.reply).Elem().Set(reflect.ValueOf(result.reply).Elem())
 	return winner, nil
 }
