@@ -46,7 +46,7 @@ func (n *Node) campaign(lostContact *contact, electionTimeout time.Duration) {
 		pause = roundLength/2 + rand.N(roundLength/2)
 		term := n.raft.CurrentTerm()
 		mayStartElection := func() bool {
-			return ctx.Err() == nil && n.raft.CurrentTerm() == term && n.canLead() && !n.prefersToWait(n.self().Address)
+			return ctx.Err() == nil && n.raft.CurrentTerm() == term && n.canLead() && !n.isElectionPending()
 		}
 		if !mayStartElection() {
 			continue
@@ -54,7 +54,7 @@ func (n *Node) campaign(lostContact *contact, electionTimeout time.Duration) {
 		// Refusals are retried only in the first round, when a voter may not have noticed yet that the leader is gone.
 		// The pre-vote takes time, so the conditions are checked again after it.
 		isFirstRound := roundLength == electionTimeout
-		if n.winsPreVote(ctx, term, roundLength, isFirstRound) && mayStartElection() {
+		if n.winsPreVote(ctx, term, roundLength, isFirstRound) && mayStartElection() && n.supports(n.self().Address) {
 			n.startElectionAfter(term)
 		}
 		roundLength = min(2*roundLength, longestRound*electionTimeout) // slow disks and networks need longer for an election

@@ -70,9 +70,10 @@ type Node struct {
 	resignedTerm atomic.Uint64             // the last term in which this server gave up leading; see stepDown
 	resignation  signal                    // raised when this server resigns
 
-	heartbeats    chan raft.RPC           // from answerHeartbeat to receive
-	received      chan raft.RPC           // from receive to Raft
-	leaderContact atomic.Pointer[contact] // the last message from a leader; see recentLeaderContact
+	heartbeats    chan raft.RPC                   // from answerHeartbeat to receive, for Raft to answer
+	answered      chan *raft.AppendEntriesRequest // from answerHeartbeat to receive, answered already
+	received      chan raft.RPC                   // from receive to Raft
+	leaderContact atomic.Pointer[contact]         // the last message from a leader; see recentLeaderContact
 	age           stateAge
 
 	machine       *machine                  // set by start, never changed
@@ -111,7 +112,7 @@ func New(cfg Config) (*Node, error) {
 	n.writeGate = semaphore.NewWeighted(writeGateSize)
 	n.diskWatch.probeRequests = make(chan chan<- struct{})
 	n.leaderWatch.configure(&cfg)
-	n.heartbeats, n.received = make(chan raft.RPC, 1), make(chan raft.RPC)
+	n.heartbeats, n.answered, n.received = make(chan raft.RPC, 1), make(chan *raft.AppendEntriesRequest, 1), make(chan raft.RPC)
 	n.runCtx, n.cancel = context.WithCancel(context.Background())
 	return n, nil
 }

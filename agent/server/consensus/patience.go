@@ -32,7 +32,18 @@ type election struct {
 	term    atomic.Uint64
 	storing atomic.Bool               // the term or the vote is being written
 	dueAt   atomic.Pointer[time.Time] // by then, the other servers should have stored their terms and votes
+
+	supported atomic.Pointer[support] // see Node.supports
 }
+
+// support is a pre-vote that this server has given, perhaps to itself.
+type support struct {
+	candidate raft.ServerAddress
+	at        time.Time
+}
+
+// supportLasts is the time in which a candidate that has got its last pre-vote announces the election.
+const supportLasts = stagger / 3
 
 // writesOfOthers is how many writes of other servers an election may need after a write of this server: three, on a disk that takes twice
 // as long.
@@ -73,12 +84,17 @@ func (n *Node) isElectionPending() bool {
 	return n.election.storing.Load() || time.Since(*n.election.dueAt.Load()) < timeForMessages
 }
 
-// prefersToWait reports whether this server is against a new election with this candidate, which may be this server itself. It decides
-// about all pre-votes, those of a campaign and those that Raft's own timers cause.
-//
-// Raft refuses pre-votes while it has a leader. But it forgets a working leader if the disk has kept its main loop from the heartbeats.
-func (n *Node) prefersToWait(candidate raft.ServerAddress) bool {
-	leader := n.recentLeaderContact()
-	hearsOtherLeader := leader != nil && leader.addr != candidate
-	return hearsOtherLeader || n.isElectionPending()
+// supports decides about this server's pre-vote for a candidate, which may be this server. For supportLasts, only one candidate gets it.
+// Otherwise, all candidates that have waited for this server's disk would start at the same moment, and split the vote.
+func (n *Node) supports(candidate raft.ServerAddress) bool {
+	for !n.isElectionPending() {
+		last := n.election.supported.Load()
+		if last != nil && last.candidate != candidate && time.Since(last.at) < supportLasts && n.electionTimeout() > 0 {
+			return false
+		}
+		if n.election.supported.CompareAndSwap(last, &support{candidate, time.Now()}) {
+			return true
+		}
+	}
+	return false
 }

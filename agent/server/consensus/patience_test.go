@@ -39,6 +39,30 @@ func TestSlowDisksElectInOneTerm(t *testing.T) {
 	}
 }
 
+// The followers lose the leader while they write, with its heartbeats still queued, and go on at the same moment.
+func TestBusyFollowersElectInOneTerm(t *testing.T) {
+	t.Parallel()
+	for _, voters := range []int{3, 5} {
+		synctest.Test(t, func(t *testing.T) {
+			lead, followers := frailCluster(t, voters, 0, 0)
+			for _, s := range followers {
+				s.delay.Store(int64(time.Millisecond))
+			}
+			slowDown(2*time.Second, followers[:voters/2]...)
+			lead.put(t, "slow")
+			time.Sleep(time.Second)
+			slowDown(0, followers...)
+			term := lead.Raft().CurrentTerm()
+			lead.kill()
+			next, took := awaitSuccessor(t, lead, followers)
+			if terms := next.Raft().CurrentTerm() - term; terms != 1 || took > 4*time.Second {
+				t.Errorf("%d voters: the election took %d terms and %s", voters, terms, took)
+			}
+			next.put(t, "next")
+		})
+	}
+}
+
 func TestALeaderThatWakesUpDoesNotSpoilTheElection(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -87,7 +111,7 @@ func TestPausesThatCauseNoElection(t *testing.T) {
 					}
 				}
 				pause(min(c.leader, c.followers), &lead.sends) // the timers of this leader go on, so it must not miss its followers either
-				followers[0].sends.shut() // paused followers do not campaign
+				followers[0].sends.shut()                      // paused followers do not campaign
 				followers[1].sends.shut()
 				pause(c.followers, &followers[0].answers, &followers[1].answers)
 			})
@@ -100,11 +124,18 @@ func TestALeaderWithoutFollowersStepsDown(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		lead, _ := frailCluster(t, 3, 0, 0)
+		lead.disk.failIf(func(write string) bool {
+			if write == "CurrentTerm" {
+				t.Error("it needs its disk to step down")
+			}
+			return false
+		})
 		lead.vanish()
 		time.Sleep(2700 * time.Millisecond)
 		if state := lead.Raft().State().String(); lead.IsLeader() || state != "Follower" {
 			t.Errorf("it leads: %t, and Raft is a %s", lead.IsLeader(), state)
 		}
+		lead.disk.heal()
 	})
 }
 

@@ -41,7 +41,7 @@ func (n *Node) answerHeartbeat(rpc raft.RPC) {
 	}
 	n.recordLeaderContact(m)
 	select { // Raft needs the heartbeat too, or it would start an election
-	case n.heartbeats <- oneWayRPC(m):
+	case n.answered <- m:
 	default: // another heartbeat is queued already
 	}
 }
@@ -71,6 +71,12 @@ func (n *Node) receive() {
 			return
 		case rpc = <-n.trans.Consumer():
 		case rpc = <-n.heartbeats:
+		case m := <-n.answered:
+			// The heartbeat may have waited for a slow disk. It is no news, and must not bring back a leader that has died meanwhile.
+			if n.recentLeaderContact() != nil {
+				_ = n.deliver(oneWayRPC(m))
+			}
+			continue
 		}
 		if m, ok := rpc.Command.(*raft.RequestPreVoteRequest); ok {
 			rpc.RespChan = n.interceptPreVoteResponse(raft.ServerAddress(m.Addr), rpc.RespChan)
@@ -128,7 +134,7 @@ func (n *Node) interceptPreVoteResponse(candidate raft.ServerAddress, respChan c
 		case response := <-answer:
 			metrics.MeasureSince([]string{"raft", "rpc", "requestPreVote"}, begun)
 			if preVote, ok := response.Response.(*raft.RequestPreVoteResponse); ok && preVote.Granted {
-				preVote.Granted = !n.mayOweLease() && !n.prefersToWait(candidate)
+				preVote.Granted = !n.mayOweLease() && n.supports(candidate)
 			}
 			respChan <- response // does not block: the channel has a buffer of one
 		case <-n.runCtx.Done():

@@ -328,14 +328,16 @@ func TestAnIdleFollowerWhoseDiskHangsKeepsItsLeader(t *testing.T) {
 	})
 }
 
-// The leader needs the follower for its majority. That the follower could not be reached before says nothing about the snapshot.
+// The leader needs a follower for its majority. That the follower could not be reached before says nothing about the snapshot.
 func TestALeaderWaitsForTheSnapshotOfAReturningFollower(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		lead, others := frailCluster(t, 3, 0, 5)
-		returning, term := others[0], lead.Raft().CurrentTerm()
-		returning.fsm.restoring = func() { time.Sleep(25 * time.Second) }
-		returning.requests.shut()
+		lead, others := frailCluster(t, 5, 0, 5)
+		returning, term := others[:2], lead.Raft().CurrentTerm()
+		for _, s := range returning {
+			s.fsm.restoring = func() { time.Sleep(25 * time.Second) }
+			s.requests.shut()
+		}
 		lead.put(t, strings.Repeat("x", 1<<20)) // Raft gives a snapshot 10 s for each 256 KiB
 		lead.put(t, "missed")
 		lead.put(t, "missed too")
@@ -346,8 +348,9 @@ func TestALeaderWaitsForTheSnapshotOfAReturningFollower(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(11 * time.Second) // the messages on their way fail
-		returning.heal()
-		others[1].disk.fail()
+		returning[0].heal()
+		returning[1].heal()
+		others[2].disk.fail()
 		if err := <-lead.beginWrite(t, "waits"); err != nil || lead.Raft().CurrentTerm() != term {
 			t.Errorf("the write: %v; the term was %d, and is %d", err, term, lead.Raft().CurrentTerm())
 		}

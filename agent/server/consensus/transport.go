@@ -96,7 +96,8 @@ func (n *Node) replicatesTo(id raft.ServerID, term uint64) bool {
 	return isMember && n.leadsIn(term)
 }
 
-// RequestPreVote implements raft.WithPreVote. No pre-vote counts while this server prefers to wait.
+// RequestPreVote implements raft.WithPreVote. No pre-vote counts while an election is pending, so that Raft's own timer
+// cannot abort that election with the help of a server that has just started.
 func (t *transport) RequestPreVote(
 	id raft.ServerID, addr raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
 ) (err error) {
@@ -108,7 +109,7 @@ func (t *transport) RequestPreVote(
 			return trans.RequestPreVote(id, addr, req, resp)
 		})
 	}
-	if t.n.startedRaft.Load() != nil && t.n.prefersToWait(t.n.self().Address) {
+	if t.n.startedRaft.Load() != nil && t.n.isElectionPending() {
 		resp.Granted = false
 	}
 	return err

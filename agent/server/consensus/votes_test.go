@@ -26,6 +26,7 @@ func (c forgotten) Write(b []byte) (int, error) {
 	if c.dead() {
 		return len(b), c.err
 	}
+	time.Sleep(5 * time.Millisecond) // messages overlap, so the pool gets several connections
 	return c.Conn.Write(b)
 }
 
@@ -51,6 +52,10 @@ func TestDeadConnectionsDoNotDelayAnElection(t *testing.T) {
 					servers, resets[s] = append(servers, s), count
 				}
 				first := leader(t, servers...)
+				for range 3 {
+					first.Raft().VerifyLeader() // sends heartbeats beside the entries
+					first.put(t, "x")
+				}
 				if err := first.TransferLeadership(t.Context(), ""); err != nil {
 					t.Fatal(err)
 				}
