@@ -127,7 +127,7 @@ func TestWhatCountsAsRead(t *testing.T) {
 // uncounted has the methods that count for no rate, by their row in the manual.
 var uncounted = map[string][]string{
 	"Raft, and joining and leaving": {
-		wire.MethodVerificationBegin, wire.MethodVerificationDigests,
+		wire.MethodVerificationBegin, wire.MethodVerificationDigests, wire.MethodStatusProbeDisk,
 		wire.MethodStatusRaftStats, wire.MethodAuthorityJoin, wire.MethodAutoConfigInitialConfiguration, wire.MethodACLAgentToken,
 	},
 	"removing a server or a member, and handing over the leadership": {
