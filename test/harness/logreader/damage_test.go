@@ -25,7 +25,8 @@ const (
 )
 
 func TestDamagedEntries(t *testing.T) {
-	for _, whole := range []string{deregister, set, reap, own, federation, mesh, method} {
+	id := "\xc1W" + strings.Repeat("i", 32)
+	for _, whole := range []string{deregister, set, set + id, strings.Replace(reap, "\x07", "\x00", 1) + id, reap, own, federation, mesh, method} {
 		if err := (logreader.Reader{}).Entry([]byte(whole)); err != nil {
 			t.Errorf("%q: %v", whole, err)
 		}
@@ -44,6 +45,8 @@ func TestDamagedEntries(t *testing.T) {
 		{deregister, "\xa8PeerName", "\xa9Namespace", "Deregister: PeerName: is missing"},
 		{deregister, "\x86\xa7CheckID\xa1c", "\x85", "Deregister: CheckID: is missing"},
 		{deregister, "\xa7CheckID\xa1c\xaaDatacenter\xa3dc1", "\xaaDatacenter\xa3dc1\xa7CheckID\xa1c", "Deregister: CheckID: comes after Datacenter"},
+		{set + id, "Wi", "W", "KVS: 33 bytes after the end"},
+		{set + id, "Wi", "Xi", "KVS: 34 bytes after the end"},
 		{set, "Op\xa3set", "Op\xa3put", `KVS: Op: "put" is none of`},
 		{set, "Flags\x00", "Flags\xa10", "KVS: DirEnt.Flags: a string, where an unsigned integer is expected"},
 		{set, "Flags\x00", "Flags\xff", "KVS: DirEnt.Flags: a negative integer, where an unsigned integer is expected"},

@@ -3,7 +3,7 @@
 // the program's own reader, which has the same mistakes as its writer, does not.
 //
 // A server of Consul forgives much: it skips an unknown field, and takes a missing one as zero. What it does not
-// forgive ends its process, again at each start. This package forgives nothing of both kinds.
+// forgive ends its process, again at each start. This package forgives nothing of both kinds, except the ID of a write.
 package logreader
 
 import (
@@ -56,18 +56,25 @@ func (r Reader) entry(data []byte) (any, error) {
 	}
 	d := r.decoder(data[1:])
 	v, err := f.read(d)
+	hasID := isWriteID(d.b)
+	if hasID {
+		d.b = nil
+	}
 	if err = d.end(err); err == nil {
-		err = checkEntry(v)
+		err = checkEntry(v, hasID)
 	}
 	return v, each(f.name, err)
 }
 
-func checkEntry(v any) error {
+// isWriteID reports whether the bytes after a body are the ID of a write (see docs/reference/data.md). Consul ignores them.
+func isWriteID(rest []byte) bool { return len(rest) == 34 && bytes.HasPrefix(rest, []byte{0xc1, 0x57}) }
+
+func checkEntry(v any, hasID bool) error {
 	switch v := v.(type) {
 	case *metadataRequest:
 		return checkMetadata(v.Entry)
 	case *tombstoneRequest:
-		if v.ReapIndex == 0 {
+		if v.ReapIndex == 0 && !hasID { // with an ID, such an entry only records that ID
 			return errors.New("ReapIndex: is empty")
 		}
 	case *txnRequest:
