@@ -18,20 +18,22 @@ type fault struct {
 	// lasting waits for what must happen while the fault lasts, beside the success of all callers. It may be nil.
 	lasting func(*cluster)
 	heal    func(*cluster)
-	// leaderStays says that all client agents keep their connection to the leader, so no write may fail.
-	leaderStays bool
+	// noWriteFails says that all client agents reach a leader well within rpc_hold_timeout.
+	noWriteFails bool
 }
 
 var (
 	leaderKilled = fault{
-		name:  "leader-killed",
-		begin: func(c *cluster) { c.leader.Kill() },
-		heal:  func(c *cluster) { c.launch(c.leader) },
+		name:         "leader-killed",
+		begin:        func(c *cluster) { c.leader.Kill() },
+		heal:         func(c *cluster) { c.launch(c.leader) },
+		noWriteFails: true,
 	}
 	leaderFrozen = fault{
-		name:  "leader-frozen",
-		begin: func(c *cluster) { harness.Must(c.t, c.leader.Signal(syscall.SIGSTOP)) },
-		heal:  func(c *cluster) { harness.Must(c.t, c.leader.Signal(syscall.SIGCONT)) },
+		name:         "leader-frozen",
+		begin:        func(c *cluster) { harness.Must(c.t, c.leader.Signal(syscall.SIGSTOP)) },
+		heal:         func(c *cluster) { harness.Must(c.t, c.leader.Signal(syscall.SIGCONT)) },
+		noWriteFails: true,
 	}
 	leaderVanishes = fault{
 		name:  "leader-vanishes",
@@ -65,11 +67,11 @@ var (
 		heal: func(*cluster) {}, // the old connections never work again
 	}
 	serverReturns = fault{
-		name:        "server-returns",
-		begin:       func(c *cluster) { c.isolate(c.followers[1]) },
-		lasting:     func(c *cluster) { c.awaitRemoval(c.followers[1]) },
-		heal:        (*cluster).reconnect,
-		leaderStays: true,
+		name:         "server-returns",
+		begin:        func(c *cluster) { c.isolate(c.followers[1]) },
+		lasting:      func(c *cluster) { c.awaitRemoval(c.followers[1]) },
+		heal:         (*cluster).reconnect,
+		noWriteFails: true,
 	}
 )
 
@@ -105,7 +107,7 @@ func TestFaults(t *testing.T) {
 func (f fault) test(c *cluster) {
 	c.start()
 	excused := load.WritesMayFail
-	if f.leaderStays {
+	if f.noWriteFails {
 		excused = nil
 	}
 	l := c.startLoad(excused)
