@@ -34,7 +34,7 @@ type round struct {
 	moves        int
 	skipsLeader  bool      // after a failure, the leader is not preferred
 	down         []Target  // the servers that have accepted no connection
-	unknownSince time.Time // when a server first did not know this agent
+	unknownSince time.Time // since when all attempts were refused as those of an unknown caller
 }
 
 // attempt is one turn of the retry loop.
@@ -61,6 +61,7 @@ func (r *Router) callWithRetries(ctx context.Context, dc string, req clientReque
 		next, demote := c.describe(ctx, a).nextStep()
 		if a.server != (Target{}) && next != introduce {
 			attempts.Failed(a.err)
+			c.unknownSince = time.Time{} // the next connection may need an introduction of its own
 		}
 		if a.server != (Target{}) && demote {
 			r.demote(dc, a.server)

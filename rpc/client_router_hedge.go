@@ -47,7 +47,7 @@ func (r *Router) sendHedged(ctx context.Context, dc string, first Target, req cl
 		if err := r.checkRateLimit(); err != nil {
 			return outcome{}, err
 		}
-		return outcome{reply: own.reply}, r.pool.send(ctx, t, own)
+		return outcome{reply: own.reply}, r.pool.call(ctx, t, own)
 	})
 	if result.err != nil {
 		return first, result.err

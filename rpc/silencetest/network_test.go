@@ -42,6 +42,7 @@ type server struct {
 	writes      atomic.Int64 // calls of KVS.Apply that have arrived
 	reads       atomic.Int64 // the same for KVS.Get
 	readTime    atomic.Int64 // how long KVS.Get takes, as a time.Duration; pings are answered meanwhile
+	unaware     atomic.Bool  // it refuses calls of KVS.Get until the client is introduced
 }
 
 func (s *server) freeze() { s.deaf.Store(true); s.mute.Store(true) }
@@ -111,7 +112,7 @@ func simulate(t *testing.T, s setup, test func(*testing.T, *cluster)) {
 		for i := range 3 {
 			c.startServer(t, i)
 		}
-		c.pool = rpc.NewPool(rpc.PoolConfig{TLS: c.tls, Dialer: c})
+		c.pool = rpc.NewPool(rpc.PoolConfig{TLS: c.tls, Dialer: c, Introducer: c})
 		local := c.dc
 		if s.remote {
 			local = "dc2"
@@ -190,6 +191,9 @@ func (s *server) handle(ctx context.Context, call *rpc.Call) error {
 	}
 	if call.Method == wire.MethodKVSGet {
 		s.reads.Add(1)
+		if s.unaware.Load() {
+			return wire.ErrUnknownCaller
+		}
 		if s.cluster.readsToLose.Add(-1) >= 0 {
 			s.forget()
 		}
