@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"sync"
@@ -68,20 +69,20 @@ func catalogWrites() map[string]catalogWrite {
 }
 
 // hostWithWeb returns a server that has the service web, and a function that sends one of catalogWrites with a new token.
-func hostWithWeb(t *testing.T) (r *servertest.FakeRaft, send func(name string) (succeeded bool)) {
+func hostWithWeb(t *testing.T) (r *servertest.FakeRaft, send func(ctx context.Context, name string) (succeeded bool)) {
 	e, r := guarded(t, access.Settings{})
 	var tokens atomic.Int32
-	send = func(name string) bool {
+	send = func(ctx context.Context, name string) bool {
 		w := catalogWrites()[name]
 		req := w.request()
 		req.SetToken(servertest.GiveToken(t, r, fmt.Sprint("t", tokens.Add(1)), w.rules))
 		if w.method != wire.MethodTxnApply {
-			return e.Call(t.Context(), w.method, req, nil) == nil
+			return e.Call(ctx, w.method, req, nil) == nil
 		}
 		var reply wire.TxnResponse
-		return e.Call(t.Context(), w.method, req, &reply) == nil && len(reply.Errors) == 0
+		return e.Call(ctx, w.method, req, &reply) == nil && len(reply.Errors) == 0
 	}
-	if !send("node") || !send("web") {
+	if !send(t.Context(), "node") || !send(t.Context(), "web") {
 		t.Fatal("cannot register the service")
 	}
 	return r, send
@@ -100,7 +101,7 @@ func TestCatalogWritesShareAnFsync(t *testing.T) {
 			synced := make(chan struct{})
 			r.Locked(func() { r.BeforeApply = func() { inRaft.Add(1); <-synced } })
 			for name := range strings.SplitSeq(names, ",") {
-				callers.Go(func() { send(name) })
+				callers.Go(func() { send(t.Context(), name) })
 				synctest.Wait()
 				if inRaft.Swap(0) != 1 {
 					t.Errorf("%s: %q waits for an earlier write", names, name)
@@ -121,13 +122,13 @@ func TestConcurrentCatalogWritesKeepToTheirRights(t *testing.T) {
 			secondSucceeded := make(chan bool, 1)
 			sendSecond := func() {
 				r.Locked(func() { r.BeforeApply = nil })
-				go func() { secondSucceeded <- send(second) }()
+				go func() { secondSucceeded <- send(t.Context(), second) }()
 				synctest.Wait()
 			}
 			if overtake {
 				r.Locked(func() { r.BeforeApply = sendSecond })
 			}
-			firstSucceeded := send(first)
+			firstSucceeded := send(t.Context(), first)
 			if !overtake {
 				sendSecond()
 			}
@@ -156,5 +157,30 @@ func TestConcurrentCatalogWritesKeepToTheirRights(t *testing.T) {
 				t.Errorf("%q overtakes %q: %s", b, a, got)
 			}
 		}
+	}
+}
+
+// Raft applies an entry even if its caller has hung up. Until then, a conflicting write must not be checked against the state.
+func TestAPendingCatalogWriteKeepsItsLocks(t *testing.T) {
+	t.Parallel()
+	for first, second := range map[string]string{"new db": "new web", "rename": "remove web", "remove node": "web"} {
+		synctest.Test(t, func(t *testing.T) {
+			r, send := hostWithWeb(t)
+			synced := make(chan struct{})
+			r.Locked(func() { r.Cancelable, r.BeforeApply = true, func() { <-synced } })
+			ctx, hangUp := context.WithCancel(t.Context())
+			var callers sync.WaitGroup
+			callers.Go(func() { send(ctx, first) })
+			synctest.Wait()
+			hangUp()
+			callers.Go(func() {
+				if send(t.Context(), second) {
+					t.Errorf("%q is permitted after %q", second, first)
+				}
+			})
+			synctest.Wait()
+			close(synced)
+			callers.Wait()
+		})
 	}
 }

@@ -171,7 +171,7 @@ func completedCheck(c *wire.HealthCheck, node string) *wire.HealthCheck {
 }
 
 func (e *API) register(ctx context.Context, original *wire.RegisterRequest, _ *wire.Empty) error {
-	a, release, err := e.beginCatalogWrite(ctx, original)
+	ctx, a, release, err := e.beginCatalogWrite(ctx, original)
 	if err != nil {
 		return err
 	}
@@ -200,7 +200,7 @@ func checkDeregister(req *wire.DeregisterRequest) error {
 }
 
 func (e *API) deregister(ctx context.Context, req *wire.DeregisterRequest, _ *wire.Empty) error {
-	a, release, err := e.beginCatalogWrite(ctx, req)
+	ctx, a, release, err := e.beginCatalogWrite(ctx, req)
 	if err != nil {
 		return err
 	}

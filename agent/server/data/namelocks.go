@@ -30,19 +30,25 @@ const (
 )
 
 // beginCatalogWrite resolves the token of a request that may change the catalog, and locks the names in the request. The
-// calling function then checks the rights, writes, and calls release.
+// calling function then checks the rights, writes with writeCtx, and calls release.
+//
+// Raft applies an entry even if its caller hangs up, and the locks must last until then. So writeCtx does not end with ctx if
+// anything is locked. The write still ends when this server stops, or loses the leadership.
 //
 // Without access control there is no race, so nothing is locked.
-func (e *API) beginCatalogWrite(ctx context.Context, req wire.WithToken) (a *call.Asker, release func(), err error) {
+func (e *API) beginCatalogWrite(
+	ctx context.Context, req wire.WithToken,
+) (writeCtx context.Context, a *call.Asker, release func(), err error) {
 	a, err = e.calls.Asker(ctx, req)
 	if err != nil || !e.cfg.Access.Enabled() {
-		return a, func() {}, err
+		return ctx, a, func() {}, err
 	}
-	release, err = e.nameLocks.acquire(ctx, claimsFor(a, operations(req)))
-	if err != nil {
-		return nil, nil, err
+	claims := claimsFor(a, operations(req))
+	if len(claims) == 0 {
+		return ctx, a, func() {}, nil
 	}
-	return a, release, nil
+	release, err = e.nameLocks.acquire(ctx, claims)
+	return context.WithoutCancel(ctx), a, release, err
 }
 
 // mayWriteWholeCatalog reports whether the caller's rights do not depend on what is registered.

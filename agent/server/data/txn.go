@@ -71,7 +71,7 @@ func hasSeveralObjects(op *wire.TxnOp) bool {
 // txnApply runs a transaction. If the transaction fails, the errors are in the reply.
 // Registrations in a transaction are validated like those of Catalog.Register.
 func (e *API) txnApply(ctx context.Context, original *wire.TxnRequest, reply *wire.TxnResponse) error {
-	a, release, err := e.beginCatalogWrite(ctx, original)
+	ctx, a, release, err := e.beginCatalogWrite(ctx, original)
 	if err != nil {
 		return err
 	}

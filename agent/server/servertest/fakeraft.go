@@ -71,6 +71,7 @@ type FakeRaft struct {
 	Lags        bool                     // this server is behind, if another one leads
 	Refuse      error                    // result of VerifyLeader
 	Hangs       bool                     // VerifyLeader does not return
+	Cancelable  bool                     // Apply returns when its context ends, and the write goes on
 	Verified    int                      // number of calls of VerifyLeader
 	Applies     int                      // number of entries that were committed through this server
 	Applied     uint64                   // index of the last entry that this server has applied
@@ -150,7 +151,28 @@ func (n *FakeRaft) LeaderChanged() <-chan struct{} {
 
 // Apply encodes a request into log entries, and applies them. A request may need no entry, or several. If the leadership ends
 // after the first entry, the request may have taken effect in part, and the error is consensus.ErrLeadershipLost.
-func (n *FakeRaft) Apply(_ context.Context, t fsm.MessageType, msg any) (any, error) {
+func (n *FakeRaft) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, error) {
+	var cancelable bool
+	n.Locked(func() { cancelable = n.Cancelable })
+	if !cancelable {
+		return n.applyRequest(t, msg)
+	}
+	var result any
+	applied := make(chan error, 1)
+	go func() {
+		var err error
+		result, err = n.applyRequest(t, msg)
+		applied <- err
+	}()
+	select {
+	case err := <-applied:
+		return result, err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+func (n *FakeRaft) applyRequest(t fsm.MessageType, msg any) (any, error) {
 	prepared, err := n.FSM.Encode(t, msg)
 	if err != nil {
 		return nil, err
