@@ -1,12 +1,15 @@
 package server_test
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"maps"
 	"slices"
 	"testing"
 	"testing/synctest"
 
+	"lictor/agent/server/access"
 	"lictor/rpc/wire"
 )
 
@@ -50,6 +53,33 @@ func TestARenewalNeedsOnlyTheLease(t *testing.T) {
 			}
 			if r.Applies != 0 || r.Verified != wantVerified {
 				t.Errorf("%d entries, leadership verified %d times; want 0 and %d", r.Applies, r.Verified, wantVerified)
+			}
+		}
+	})
+}
+
+// The successor of a leader may have created a token. To call it unknown would refuse its holder, or send a local secret to
+// another datacenter.
+func TestAReplacedLeaderCallsNoTokenUnknown(t *testing.T) {
+	t.Parallel()
+	const secret = "11111111-2222-3333-4444-555555555555"
+	synctest.Test(t, func(t *testing.T) {
+		e, r := guarded(t, access.Settings{})
+		for _, row := range []struct {
+			noLease, hangs bool
+			quorum, want   error
+		}{
+			{quorum: wire.ErrNoLeader},
+			{noLease: true},
+			{noLease: true, quorum: wire.ErrNoLeader, want: wire.ErrNoLeader},
+			{noLease: true, hangs: true, quorum: context.DeadlineExceeded, want: wire.ErrNoLeader},
+		} {
+			r.Locked(func() { r.NoLease, r.Hangs, r.Refuse = row.noLease, row.hangs, row.quorum })
+			if _, err := e.Access.Caller(t.Context(), nil, secret); !errors.Is(err, cmp.Or[error](row.want, wire.ErrACLNotFound)) {
+				t.Errorf("%+v: the token is resolved with %v", row, err)
+			}
+			if _, _, err := e.Access.RemoteToken(t.Context(), secret); !errors.Is(err, row.want) {
+				t.Errorf("%+v: the token is forwarded with %v", row, err)
 			}
 		}
 	})

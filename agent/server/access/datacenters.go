@@ -302,10 +302,9 @@ func (e *Control) RemoteToken(ctx context.Context, secret string) (token string,
 		return "", true, nil
 	}
 	_, t := e.cfg.State().ACLTokenBySecret(nil, secret)
-	if t == nil && !e.lacksGlobalTokens() && !e.cfg.Consensus.IsLeader() {
-		// The secret may belong to a new local token that this follower does not have yet.
-		fromLeader := func() (bool, error) { return e.awaitTokenFromLeader(secret) }
-		if _, err := e.tokenLookups.Do(ctx, secret, joinRunning, fromLeader); err != nil {
+	if t == nil && !e.lacksGlobalTokens() {
+		// The secret may belong to a new local token that this server does not have yet.
+		if _, err := e.leaderHasToken(ctx, secret); err != nil {
 			return "", false, err
 		}
 		_, t = e.cfg.State().ACLTokenBySecret(nil, secret)

@@ -193,15 +193,8 @@ func (e *Control) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLToke
 //  3. In report mode, the token gets the rights of the anonymous token. That also holds if a rate limit has prevented step 2.
 func (e *Control) resolveElsewhere(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
 	reporting := e.inReportMode()
-	switch {
-	case e.lacksGlobalTokens():
-		// The leader has no global tokens either, so only the primary datacenter is asked.
-	case e.cfg.Consensus.IsLeader():
-		if !e.cfg.Consensus.ReadyForConsistentReads() {
-			return nil, wire.ErrNotReady // a new leader may not have applied the entry with the token yet
-		}
-	default:
-		exists, err := e.tokenLookups.Do(ctx, secret, joinRunning, func() (bool, error) { return e.awaitTokenFromLeader(secret) })
+	if !e.lacksGlobalTokens() { // otherwise the leader has no global tokens either, so only the primary datacenter is asked
+		exists, err := e.leaderHasToken(ctx, secret)
 		if err != nil {
 			return nil, err
 		}
@@ -266,6 +259,25 @@ const joinRunning = false
 
 // newTokenTimeout is how long a follower waits for a new token.
 const newTokenTimeout = 5 * time.Second
+
+// leaderHasToken reports whether the leader has a token that this server lacks. A server that leads must prove that no other leader
+// can have created the token.
+func (e *Control) leaderHasToken(ctx context.Context, secret string) (bool, error) {
+	switch {
+	case !e.cfg.Consensus.IsLeader():
+		return e.tokenLookups.Do(ctx, secret, joinRunning, func() (bool, error) { return e.awaitTokenFromLeader(secret) })
+	case !e.cfg.Consensus.ReadyForConsistentReads():
+		return false, wire.ErrNotReady // a new leader may not have applied the entry with the token yet
+	case e.cfg.Consensus.HoldsLease():
+		return false, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, newTokenTimeout)
+	defer cancel()
+	if e.cfg.Consensus.VerifyLeader(ctx) != nil {
+		return false, wire.ErrNoLeader
+	}
+	return false, nil
+}
 
 // awaitTokenFromLeader reports whether the leader has a token with the secret. If so, it first waits until this server has the
 // token too.
