@@ -61,6 +61,9 @@ func (reg *Registry) saveOutdated() {
 		reg.outdated.services.put(id, reg.saveService(id) != nil)
 	}
 	for id := range reg.outdated.checks {
+		if _, err := reg.checkEntry(id); err != nil && len(reg.outdated.services) > 0 {
+			continue // a restart could bring back the service of this removed check, and it would look healthy
+		}
 		reg.outdated.checks.put(id, reg.saveCheck(id) != nil)
 	}
 }

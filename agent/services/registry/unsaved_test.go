@@ -85,3 +85,21 @@ func TestReloadAndReportsNeedNoDisk(t *testing.T) {
 		t.Errorf("got %v, %+v", r.Services(), c)
 	}
 }
+
+func TestAnUnsavedRemovalLeavesNoServiceWithoutItsChecks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := registry.Config{DataDir: t.TempDir()}
+		r := newRegistry(t, cfg)
+		stop := start(t, r)
+		must(t, r.RegisterService(service("w1", &checks.Definition{ID: "c", TTL: time.Hour}), false))
+		repair := breakDisk(t, filepath.Join(cfg.DataDir, "services"))
+		if err := r.DeregisterService("w1"); !errors.Is(err, registry.ErrNotSaved) {
+			t.Errorf("got %v, want %v", err, registry.ErrNotSaved)
+		}
+		stop()
+		repair()
+		if r = newRegistry(t, cfg); !r.HasService("w1") || len(r.Checks()) != 1 {
+			t.Errorf("after a restart: got %v with the checks %v", r.Services(), r.Checks())
+		}
+	})
+}
