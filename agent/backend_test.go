@@ -41,6 +41,7 @@ func TestFieldsOfSelf(t *testing.T) {
 		`"ConnectEnabled":false`, `"GRPCPort":-1`, `"ACLsEnabled":false`, `"EnableDebug":false`, `"DNSDomain":"consul."`,
 		`"ClientAddrs":["` + n.ip + `"]`, `"lan":"` + n.ip + `"`, `"NodeID":"` + n.nodeID + `"`,
 		`"PrometheusOpts":{"Expiration":"0s","Name":"consul"}`, `"MetricsPrefix":"consul"`, `"DisableHostname":false`,
+		`"raft_min_free_disk_mb":`,
 	} {
 		if !strings.Contains(string(text), want) {
 			t.Errorf("%s is not in %s", want, text)

@@ -21,7 +21,7 @@ func (b *builder) raft(r *Raft, n Node) {
 	r.SnapshotThreshold = b.positiveNum("raft_snapshot_threshold")
 	r.TrailingLogs = b.positiveNum("raft_trailing_logs")
 	r.MinFreeDiskMB = -1
-	if b.isSet("raft_min_free_disk_mb") {
+	if b.configured("raft_min_free_disk_mb") {
 		r.MinFreeDiskMB = max(b.num("raft_min_free_disk_mb"), 0)
 	}
 	r.Multiplier = b.num("performance.raft_multiplier")

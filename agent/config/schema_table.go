@@ -168,7 +168,7 @@ limits.txn_max_req_len i =524288 P
 raft_snapshot_threshold i =16384 R
 raft_snapshot_interval d =30s >0 R
 raft_trailing_logs i =10240 R
-raft_min_free_disk_mb i R
+raft_min_free_disk_mb i =-1 R
 raft_prevote_disabled b
 raft_boltdb o
 raft_boltdb.nofreelistsync b

@@ -14,14 +14,16 @@ func TestRoom(t *testing.T) {
 		want                            Room
 		warns                           bool
 	}{
-		"a small state":               {free: 700, total: 8000, minFree: unset},
-		"a large disk":                {free: 700, total: 800_000, minFree: unset},
-		"a small disk":                {free: 20, total: 64, minFree: unset},
-		"near the reserve":            {free: 300, total: 8000, minFree: unset, warns: true},
-		"no room for the log":         {free: 150, total: 8000, minFree: unset, want: RoomLow, warns: true},
-		"full":                        {free: 90, total: 8000, minFree: unset, want: RoomNone, warns: true},
-		"no room for a snapshot":      {free: 700, total: 8000, minFree: unset, snapshot: 2000, want: RoomLow, warns: true},
-		"the state may have grown":    {free: 700, total: 8000, minFree: unset, snapshot: 400, log: 300, want: RoomLow, warns: true},
+		"a small state":            {free: 700, total: 8000, minFree: unset},
+		"a large disk":             {free: 700, total: 800_000, minFree: unset},
+		"a small disk":             {free: 20, total: 64, minFree: unset},
+		"near the reserve":         {free: 300, total: 8000, minFree: unset, warns: true},
+		"no room for the log":      {free: 150, total: 8000, minFree: unset, want: RoomLow, warns: true},
+		"full":                     {free: 90, total: 8000, minFree: unset, want: RoomNone, warns: true},
+		"no room for a snapshot":   {free: 700, total: 8000, minFree: unset, snapshot: 2000, want: RoomLow, warns: true},
+		"the state may have grown": {free: 700, total: 8000, minFree: unset, snapshot: 400, log: 300, warns: true},
+		// Two snapshots and the longest log, on a disk of five times the state plus 400 MB.
+		"the size in the manual":      {free: 1272, total: 5400, minFree: unset, snapshot: 1000, log: 1000, warns: true},
 		"a snapshot uses the reserve": {free: 700, total: 8000, minFree: unset, snapshot: 2000, partial: 1900},
 		"far above the setting":       {free: 2500, total: 4000, minFree: 2000},
 		"near the setting":            {free: 2100, total: 4000, minFree: 2000, warns: true},

@@ -256,7 +256,8 @@ func (j *journal) snapshotAfterBytes() int64 {
 	return max(j.snapshotSize.Load(), int64(j.disk.sizeUnit))
 }
 
-// nextSnapshotBytes estimates the bytes that the next snapshot has yet to write. It assumes that each entry has made the state larger.
+// nextSnapshotBytes estimates the bytes that the next snapshot has yet to write. It assumes that the state has kept its size: the
+// length of the log says nothing about that, because entries may overwrite each other. The warning leaves room for twice the size.
 func (j *journal) nextSnapshotBytes() uint64 {
-	return uint64(max(j.snapshotSize.Load()+j.bytesSinceSnapshot.Load()-j.partialSnapshot.Load(), 0))
+	return uint64(max(j.snapshotSize.Load()-j.partialSnapshot.Load(), 0))
 }
