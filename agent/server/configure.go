@@ -156,7 +156,11 @@ func (a AgentParts) raftConfig(s Settings) consensus.Config {
 		if !slices.ContainsFunc(members.Servers(a.ServerMembers()), runsLictor) {
 			return errors.ErrUnsupported
 		}
-		return a.Router.CallServer(ctx, dc, addr, wire.MethodStatusProbeDisk, &wire.Empty{}, &wire.Empty{})
+		err := a.Router.CallServer(ctx, dc, addr, wire.MethodStatusProbeDisk, &wire.Empty{}, &wire.Empty{})
+		if wire.LacksMethod(err) {
+			return errors.ErrUnsupported
+		}
+		return err
 	}
 	return rc
 }

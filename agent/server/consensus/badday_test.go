@@ -104,6 +104,7 @@ type frail struct {
 	sendsLarge               valve        // holds up only the requests above largeMessage
 	delay                    atomic.Int64 // of each request to it and each answer, in nanoseconds
 	received                 atomic.Int64 // bytes of the requests to it
+	lacksProbe               atomic.Bool  // it does not know ProbeDisk
 	timeouts                 sync.Map     // the election timeouts that it knows of other servers, if they are not its own; by id
 }
 
@@ -164,6 +165,9 @@ func frailCluster(t *testing.T, voters, nonVoters, multiplier int) (lead *frail,
 			byAddr.Store(c.Address, s)
 			c.ProbeDisk = func(ctx context.Context, addr string) error {
 				to, _ := byAddr.Load(addr)
+				if to.(*frail).lacksProbe.Load() {
+					return errors.ErrUnsupported
+				}
 				return to.(*frail).ProbeDisk(ctx)
 			}
 			dial := c.Dial

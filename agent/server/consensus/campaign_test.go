@@ -197,7 +197,12 @@ func TestAServerThatStoresAVoteRenewsNoLease(t *testing.T) {
 		candidate, voter := followers[0], followers[1]
 		lead.sends.shut()
 		candidate.requests.shut()
-		voter.disk.shut()
+		voter.disk.failIf(func(write string) bool {
+			if write == "CurrentTerm" {
+				time.Sleep(2 * time.Second)
+			}
+			return false
+		})
 		time.Sleep(1300 * time.Millisecond)
 		if candidate.Raft().CurrentTerm() == lead.Raft().CurrentTerm() {
 			t.Fatal("there is no election")

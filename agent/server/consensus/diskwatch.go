@@ -65,7 +65,7 @@ func (d *diskWatch) recordSync(took time.Duration) {
 	d.lastSyncs[0] = took
 }
 
-// syncTime returns how long a sync takes at present. It is a median, so that a single stall does not count.
+// syncTime returns how long a sync takes at present. It is a median, so that a single slow write does not count.
 func (d *diskWatch) syncTime() time.Duration {
 	d.mu.Lock()
 	syncs := d.lastSyncs

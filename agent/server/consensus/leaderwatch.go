@@ -112,6 +112,7 @@ func (n *Node) awaitLeaderLoss() (lastMessage *contact, timeout time.Duration) {
 	// The wait has two parts, each with its own timer. If this process was paused, the first timer fires as soon as it resumes.
 	// The last part then gives the process time to read the messages that have arrived meanwhile.
 	lastPart := ownTimeout / 4
+	var probedFor time.Time // the value of silentSince at the last probe
 	for {
 		portRefused, changed := n.leaderWatch.portRefused.next(), n.leaderChanges.next()
 		lastMessage = n.leaderContact.Load()
@@ -126,7 +127,18 @@ func (n *Node) awaitLeaderLoss() (lastMessage *contact, timeout time.Duration) {
 			return lastMessage, n.electionTimeout()
 		}
 		timeout = n.electionTimeout()
-		firstPartLeft := n.patience(max(timeout, ownTimeout)) - lastPart - time.Since(silentSince)
+		silenceLimit := max(timeout, ownTimeout)
+		needsProbe := timeout > 0 && probedFor != silentSince && n.canLead()
+		if !needsProbe {
+			silenceLimit = n.patience(silenceLimit)
+		}
+		firstPartLeft := silenceLimit - lastPart - time.Since(silentSince)
+		if firstPartLeft <= 0 && needsProbe {
+			// Whatever has silenced the leader may have hit all disks, and a follower that gets no entries would not know.
+			_ = n.ProbeDisk(n.runCtx) // the result reaches patience and canLead
+			probedFor = silentSince
+			continue
+		}
 		if firstPartLeft <= 0 {
 			break
 		}

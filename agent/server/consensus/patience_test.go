@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/raft"
 )
 
 // All times in this file are simulated.
@@ -70,7 +72,10 @@ func TestALeaderThatWakesUpDoesNotSpoilTheElection(t *testing.T) {
 		slowDown(time.Second, followers...)
 		term := lead.Raft().CurrentTerm()
 		lead.vanish()
-		time.Sleep(1500 * time.Millisecond) // the candidate is storing its term
+		for followers[0].Raft().State() != raft.Candidate && followers[1].Raft().State() != raft.Candidate {
+			time.Sleep(100 * time.Millisecond)
+		}
+		time.Sleep(100 * time.Millisecond) // the candidate is storing its term
 		lead.heal()
 		if next, _ := awaitSuccessor(t, lead, followers); next.Raft().CurrentTerm() != term+1 {
 			t.Errorf("the election took %d terms", next.Raft().CurrentTerm()-term)
@@ -117,6 +122,24 @@ func TestPausesThatCauseNoElection(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The followers get no entries, so nothing has told them of the stall.
+func TestAPauseWhileAllDisksStallCausesNoElection(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		lead, followers := frailCluster(t, 3, 0, 0)
+		for _, s := range append(followers, lead) {
+			s.disk.shut()
+		}
+		lead.sends.shut()
+		time.Sleep(2 * time.Second)
+		lead.sends.open()
+		time.Sleep(15 * time.Second)
+		if !lead.HoldsLease() {
+			t.Error("the leader is lost")
+		}
+	})
 }
 
 // Callers wait at a leader without a lease, so it must not stay longer than a leader of Consul.

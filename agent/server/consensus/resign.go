@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"lictor/internal/sleep"
@@ -83,7 +84,7 @@ func (n *Node) commitObstacle(term uint64) error {
 }
 
 // othersCanElectWithin reports whether the other voters are a quorum whose disks are fast enough for an election in this time. Servers of
-// Consul cannot be asked, and do not count.
+// Consul and of older releases cannot be asked. They count if they answer heartbeats, and another server shows that not all disks stall.
 func (n *Node) othersCanElectWithin(ctx context.Context, limit time.Duration) bool {
 	voters, neededBesideSelf := n.otherVoters()
 	quorum := neededBesideSelf + 1
@@ -92,7 +93,29 @@ func (n *Node) othersCanElectWithin(ctx context.Context, limit time.Duration) bo
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit*syncsPerValue/electionSyncs)
 	defer cancel()
-	return n.enoughAgree(ctx, voters, quorum, func(s raft.Server) bool { return n.cfg.ProbeDisk(ctx, n.currentAddress(s)) == nil })
+	oneDiskWorks := make(chan struct{})
+	reportWorkingDisk := sync.OnceFunc(func() { close(oneDiskWorks) })
+	return n.enoughAgree(ctx, voters, quorum, func(s raft.Server) bool {
+		err := n.cfg.ProbeDisk(ctx, n.currentAddress(s))
+		if err == nil {
+			reportWorkingDisk()
+		}
+		if !errors.Is(err, errors.ErrUnsupported) {
+			return err == nil
+		}
+		select {
+		case <-oneDiskWorks:
+			return n.isResponsive(s, n.raft.CurrentTerm())
+		case <-ctx.Done():
+			return false
+		}
+	})
+}
+
+// isResponsive reports whether a follower has answered recently, and has accepted the last entries.
+func (n *Node) isResponsive(s raft.Server, term uint64) bool {
+	f := n.followers.get(s.ID, term)
+	return f.err == nil && time.Since(f.answered.at) <= n.raft.ReloadableConfig().HeartbeatTimeout/2
 }
 
 // stepDown ends this server's leadership of term. It returns false if this server did not lead. It does not block.
@@ -130,11 +153,7 @@ func (n *Node) resign(term uint64, reason error) {
 // start an election after their timeout.
 func (n *Node) nominateSuccessor(term uint64) raft.ServerAddress {
 	voters, _ := n.otherVoters()
-	maxSilence := n.raft.ReloadableConfig().HeartbeatTimeout / 2
-	voters = slices.DeleteFunc(voters, func(s raft.Server) bool {
-		f := n.followers.get(s.ID, term)
-		return f.err != nil || time.Since(f.answered.at) > maxSilence
-	})
+	voters = slices.DeleteFunc(voters, func(s raft.Server) bool { return !n.isResponsive(s, term) })
 	slices.SortFunc(voters, func(a, b raft.Server) int {
 		fa, fb := n.followers.get(a.ID, term), n.followers.get(b.ID, term)
 		return cmp.Or(cmp.Compare(fb.match, fa.match), cmp.Compare(fb.accepted.number, fa.accepted.number))

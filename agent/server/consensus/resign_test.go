@@ -80,6 +80,16 @@ func TestAnIdleLeaderWithABadDiskIsReplaced(t *testing.T) {
 	}
 }
 
+func TestALeaderWithABadDiskIsReplacedDuringAnUpgrade(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		old, others := frailCluster(t, 3, 0, 0)
+		others[0].lacksProbe.Store(true)
+		old.disk.shut()
+		frailLeader(t, others...).put(t, "second")
+	})
+}
+
 // The only server has nobody to give the leadership to. It says what is wrong, and goes on when the disk does.
 func TestTheOnlyServerWithABadDisk(t *testing.T) {
 	t.Parallel()
@@ -122,10 +132,12 @@ func TestALeaderWhoseEntriesDoNotArriveResigns(t *testing.T) {
 func TestALeaderStaysIfNobodyCanDoBetter(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		voters                 int
-		hanging, failing, slow []int // 0 is the leader
+		voters                        int
+		hanging, failing, slow, older []int // 0 is the leader
 	}{
 		"all hang":                {voters: 3, hanging: []int{0, 1, 2}},
+		"all hang, one is older":  {voters: 3, hanging: []int{0, 1, 2}, older: []int{1}},
+		"all hang, two are older": {voters: 3, hanging: []int{0, 1, 2}, older: []int{1, 2}},
 		"the followers hang":      {voters: 3, hanging: []int{1, 2}},
 		"the followers fail":      {voters: 3, failing: []int{1, 2}},
 		"one follower works":      {voters: 3, hanging: []int{0, 1}},
@@ -139,6 +151,7 @@ func TestALeaderStaysIfNobodyCanDoBetter(t *testing.T) {
 				lead, others := frailCluster(t, c.voters, 0, 0)
 				all, term := append([]*frail{lead}, others...), lead.Raft().CurrentTerm()
 				for i, s := range all {
+					s.lacksProbe.Store(slices.Contains(c.older, i))
 					switch {
 					case slices.Contains(c.hanging, i):
 						s.disk.shut()

@@ -110,6 +110,11 @@ var upsets = []upset{
 	{"servers-apart", time.Second / 2, 15 * time.Second, func(f *fault, _ *server, _ group) { f.separateAll() }},
 	{"leader-killed", time.Second, time.Second, func(_ *fault, l *server, _ group) { l.current.Load().mount.crash(kill) }},
 	{"all-disks-stall", 2 * time.Second, 40 * time.Second, func(f *fault, _ *server, _ group) { f.stallAllDisks() }},
+	{"pause-in-a-stall", 5 * time.Second, 40 * time.Second, func(f *fault, l *server, _ group) {
+		short := *f
+		short.length = f.dice.between(time.Second, 2*time.Second)
+		together(f.stallAllDisks, func() { short.pause(group{l}) })
+	}},
 	{"followers-disks-stall", 2 * time.Second, 40 * time.Second, func(f *fault, _ *server, g group) {
 		g.suffer(f.length, trouble{stall: forever})
 	}},
