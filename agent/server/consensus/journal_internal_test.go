@@ -9,7 +9,7 @@ import (
 
 // A new server gets a snapshot while its log is empty, so Raft has nothing to clear. The first deletion comes much later.
 func TestConflictingEntriesAreDeletedAfterASnapshotOnAnEmptyLog(t *testing.T) {
-	j := &journal{LogStore: raft.NewInmemStore(), damage: newDamage(hclog.NewNullLogger())}
+	j := &journal{LogStore: raft.NewInmemStore(), disk: &disk{}, damage: newDamage(hclog.NewNullLogger())}
 	j.setNewestSnapshot(10, 1)
 	j.justRestored.Store(true)
 	if err := j.StoreLogs([]*raft.Log{{Index: 11, Term: 1}, {Index: 12, Term: 1}}); err != nil {
