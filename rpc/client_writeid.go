@@ -19,7 +19,11 @@ const (
 	writesPerMark = 256
 	// maxMarks limits the datacenters for which a mark is kept, because callers may name any.
 	maxMarks = 256
+	// maxIDsPerWrite permits one ID with the cached mark, and one with a new mark.
+	maxIDsPerWrite = 2
 )
+
+type sendFunc = func(ctx context.Context, method string, args, reply any) error
 
 // Writer gives IDs to the writes that begin at this agent: see WriteID. It is safe for concurrent use.
 type Writer struct {
@@ -30,6 +34,9 @@ type Writer struct {
 	// ServersTakeIDs returns false if a server of this agent is known to refuse IDs. That only saves calls: safety does not depend on it.
 	ServersTakeIDs func() bool
 
+	// sendUncounted is Send without the rate limit, for a write that has passed it. If it is nil, Send is used.
+	sendUncounted sendFunc
+
 	mu    sync.Mutex
 	marks map[string]*cachedMark // by datacenter
 }
@@ -39,7 +46,10 @@ func (r *Router) Writer(serversTakeIDs func() bool) *Writer {
 	send := func(ctx context.Context, method string, args, reply any) error {
 		return r.Call(ctx, method, args, reply, CallOptions{})
 	}
-	return &Writer{Datacenter: r.local, Send: send, ServersTakeIDs: serversTakeIDs}
+	sendUncounted := func(ctx context.Context, method string, args, reply any) error {
+		return r.callWithRetries(ctx, r.local, newRequest(method, args, reply).withWriteID(ctx))
+	}
+	return &Writer{Datacenter: r.local, Send: send, ServersTakeIDs: serversTakeIDs, sendUncounted: sendUncounted}
 }
 
 type cachedMark struct {
@@ -48,45 +58,56 @@ type cachedMark struct {
 	writes  int // since askedAt
 }
 
-// Call calls Send, with an ID if the method takes one and ctx has none. A write whose ID is refused is sent without it, unless a
-// copy may have run.
+// Call calls Send, with an ID if the method takes one and ctx has none. A write whose ID is refused is sent again, unless a copy may have
+// run: with a new ID if its mark was too old, and otherwise without one.
 func (w *Writer) Call(ctx context.Context, method string, args, reply any) error {
 	req, namesDatacenter := args.(interface{ RequestDatacenter() string })
 	if !namesDatacenter || !wire.Methods[method].TakesWriteID || WriteIDOf(ctx, method) != nil {
 		return w.Send(ctx, method, args, reply)
 	}
 	dc := wire.Fold(cmp.Or(req.RequestDatacenter(), w.Datacenter))
-	mark, err := w.markOf(ctx, dc)
-	if err != nil {
-		return err
+	send := w.Send
+	for range maxIDsPerWrite {
+		mark, err := w.markOf(ctx, dc, send)
+		if err != nil {
+			return err
+		}
+		if !mark.TakesIDs {
+			break
+		}
+		id := newWriteID(dc, mark.Index)
+		err = send(WithWriteID(ctx, method, id), method, args, reply)
+		if err != nil && id.InDoubt {
+			return inDoubtError(err)
+		}
+		if idIsRefused := errors.Is(err, wire.ErrWriteIDRefused) || wire.LacksMethod(err); !idIsRefused {
+			return err
+		}
+		w.forgetMark(dc)
+		if w.sendUncounted != nil {
+			send = w.sendUncounted
+		}
+		if !errors.Is(err, wire.ErrWriteMarkTooOld) {
+			break
+		}
 	}
-	if !mark.TakesIDs {
-		return w.Send(ctx, method, args, reply)
-	}
+	return send(ctx, method, args, reply)
+}
+
+func newWriteID(dc string, after uint64) *WriteID {
 	var random [32]byte
 	rand.Read(random[:]) // never fails
-	id := &WriteID{Key: [16]byte(random[:16]), Secret: [16]byte(random[16:]), After: mark.Index, Datacenter: dc}
-	switch err := w.Send(WithWriteID(ctx, method, id), method, args, reply); {
-	case err == nil:
-		return nil
-	case id.InDoubt:
-		return inDoubtError(err)
-	case errors.Is(err, wire.ErrWriteIDRefused), wire.LacksMethod(err):
-		w.forgetMark(dc)
-		return w.Send(ctx, method, args, reply)
-	default:
-		return err
-	}
+	return &WriteID{Key: [16]byte(random[:16]), Secret: [16]byte(random[16:]), After: after, Datacenter: dc}
 }
 
 // markOf returns the mark for the next write to dc. It fails only if the write would not reach a server either.
-func (w *Writer) markOf(ctx context.Context, dc string) (wire.WriteMark, error) {
+func (w *Writer) markOf(ctx context.Context, dc string, send sendFunc) (wire.WriteMark, error) {
 	mark, found := w.useCachedMark(dc)
 	if found {
 		return mark, nil
 	}
 	if w.ServersTakeIDs() {
-		err := w.Send(ctx, wire.MethodStatusWriteMark, &wire.WriteMarkRequest{Datacenter: dc}, &mark)
+		err := send(ctx, wire.MethodStatusWriteMark, &wire.WriteMarkRequest{Datacenter: dc}, &mark)
 		if err != nil && !wire.LacksMethod(err) {
 			w.forgetMark(dc)
 			return mark, err

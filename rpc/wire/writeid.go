@@ -16,3 +16,6 @@ type WriteMark struct {
 
 // ErrWriteIDRefused means that a server has not run this copy of a write, because it cannot know whether another copy has run.
 const ErrWriteIDRefused Error = "this server cannot know whether it has seen the ID of this write"
+
+// ErrWriteMarkTooOld is the ErrWriteIDRefused of a server that would take an ID with a newer mark.
+const ErrWriteMarkTooOld = ErrWriteIDRefused + ": its memory does not reach back far enough"

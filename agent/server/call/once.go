@@ -107,7 +107,9 @@ func (ms *Methods) lookUp(c *writeCopy) (reply any, applied bool, err error) {
 	case found && earlier.ProposedIn == term:
 		c.id.InDoubt = true
 		return nil, false, errStillProposed
-	case !complete, isForAnotherLog:
+	case !complete:
+		return nil, false, wire.ErrWriteMarkTooOld
+	case isForAnotherLog:
 		return nil, false, wire.ErrWriteIDRefused
 	}
 	return nil, false, nil

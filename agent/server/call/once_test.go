@@ -38,10 +38,14 @@ func onlyFirst(fn func()) func() {
 
 // clientOf returns the calls of a client agent.
 func clientOf(t testing.TB, servers ...rpc.Target) *rpc.Writer {
+	return clientWith(t, rpc.RouterOptions{}, servers...)
+}
+
+func clientWith(t testing.TB, o rpc.RouterOptions, servers ...rpc.Target) *rpc.Writer {
 	pool := rpc.NewPool(rpc.PoolConfig{})
 	t.Cleanup(func() { pool.Close() })
 	dc := servers[0].Datacenter
-	router := rpc.NewRouter(dc, pool, rpc.RouterOptions{})
+	router := rpc.NewRouter(dc, pool, o)
 	router.SetServers(dc, servers)
 	return router.Writer(func() bool { return true })
 }
@@ -111,6 +115,37 @@ func TestALeaderThatCannotKnowSaysSo(t *testing.T) {
 	}
 	if err := client.Call(t.Context(), wire.MethodKVSApply, createKey, nil); err != nil {
 		t.Errorf("a new write: %v", err)
+	}
+}
+
+// In a busy cluster, the leader's memory is shorter than the lifetime of a mark.
+func TestAWriteWithAnOldMarkSurvivesALostAnswer(t *testing.T) {
+	t.Parallel()
+	_, nodes := servertest.StartCluster(t, "a", "b")
+	leader := nodes[0]
+	client := clientWith(t, rpc.RouterOptions{Rate: 1e-6, Burst: 2}, nodes[1].Target)
+	setOther := &wire.KVSRequest{Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "other"}}
+	if err := client.Call(t.Context(), wire.MethodKVSApply, setOther, nil); err != nil {
+		t.Fatal(err)
+	}
+	restoreItself(t, leader.Raft.FSM)
+	servertest.Set(t, leader.Methods, "other", "new")
+	leader.Raft.Locked(func() { leader.Raft.AfterApply = onlyFirst(leader.Listener.Cut) })
+	var created bool
+	if err := client.Call(t.Context(), wire.MethodKVSApply, createKey, &created); err != nil || !created {
+		t.Errorf("got %t, %v", created, err)
+	}
+}
+
+func TestAWriteWhoseIDIsRefusedCountsOnceForTheRateLimit(t *testing.T) {
+	t.Parallel()
+	_, nodes := servertest.StartCluster(t, "a")
+	restoreItself(t, nodes[0].Raft.FSM) // it refuses all IDs until the next entry
+	client := clientWith(t, rpc.RouterOptions{Rate: 1e-6, Burst: 1}, nodes[0].Target)
+	for _, want := range []error{nil, wire.ErrRateLimited} {
+		if err := client.Call(t.Context(), wire.MethodKVSApply, createKey, nil); !errors.Is(err, want) {
+			t.Errorf("got %v, want %v", err, want)
+		}
 	}
 }
 
