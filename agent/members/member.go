@@ -71,7 +71,10 @@ func HaveConsul(members []serf.Member) bool {
 
 // TakeWriteIDs reports whether all running servers of dc among the members know write IDs.
 func TakeWriteIDs(members []serf.Member, dc string) bool {
-	return !slices.ContainsFunc(Servers(members), func(m Member) bool { return wire.SameName(m.Datacenter, dc) && m.Answers() && !m.WriteIDs })
+	return !slices.ContainsFunc(members, func(m serf.Member) bool {
+		lacksIDs := m.Tags[writeIDsTag] != "1" && answers(m.Status) && wire.SameName(m.Tags["dc"], dc)
+		return lacksIDs && Parse(m).RPCAddr.IsValid() // Parse comes last, because it is slow
+	})
 }
 
 // HasAddr returns whether the member advertises ip.

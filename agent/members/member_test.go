@@ -83,3 +83,19 @@ func TestWhatAReleaseCan(t *testing.T) {
 		}
 	}
 }
+
+// A server is asked before most writes of a quiet agent, so it must not parse the tags of the whole federation.
+func TestTakeWriteIDs(t *testing.T) {
+	server := func(dc string, writeIDs bool) serf.Member {
+		tags := members.Tags{Role: members.RoleServer, Datacenter: dc, Build: "1.2.3:abcd", RPCPort: 8300, WriteIDs: writeIDs}.Map()
+		tags["vsn"] = "2"
+		return serf.Member{Addr: net.IPv4(10, 0, 0, 1), Status: serf.StatusAlive, Tags: tags}
+	}
+	all := []serf.Member{server("dc1", true), server("dc2", true), server("dc2", false)}
+	if !members.TakeWriteIDs(all, "dc1") || members.TakeWriteIDs(all, "DC2") {
+		t.Error("only dc1 takes IDs")
+	}
+	if n := testing.AllocsPerRun(100, func() { members.TakeWriteIDs(all, "dc1") }); n > 0 {
+		t.Errorf("%v allocations", n)
+	}
+}
