@@ -159,7 +159,7 @@ func (m *Methods) checkDiskRoom(msg any) error {
 	case consensus.RoomEnough:
 		return nil
 	case consensus.RoomLow:
-		if !data.Grows(m.State(), msg) {
+		if _, isSeal := msg.(*fsm.TombstoneRequest); isSeal || !data.Grows(m.State(), msg) {
 			return nil
 		}
 	}

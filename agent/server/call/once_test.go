@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"lictor/agent/server"
+	"lictor/agent/server/consensus"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
@@ -181,6 +182,31 @@ func TestALateCopyChangesNothing(t *testing.T) {
 		if _, entry := e.State().KVSGet(nil, "k"); entry == nil {
 			t.Errorf("%s: the late copy has deleted the key", name)
 		}
+	}
+}
+
+func TestASecondCopyMayDeleteAMissingKeyWithLittleRoom(t *testing.T) {
+	t.Parallel()
+	e, r := servertest.Alone(t)
+	r.Locked(func() { r.Space = consensus.RoomLow })
+	deleteKey := &wire.KVSRequest{Op: wire.KVDelete, DirEnt: wire.DirEntry{Key: "k"}}
+	if _, err := sendCopy(t.Context(), e, rpc.WriteID{InDoubt: true}, deleteKey); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestTheTTLOfASessionCountsFromTheAnswerToEachCopy(t *testing.T) {
+	t.Parallel()
+	e, r := servertest.Alone(t)
+	servertest.Register(t, e, "n1", "web")
+	create := &wire.SessionRequest{Op: wire.SessionCreate, Session: wire.Session{Node: "n1", TTL: "10s"}}
+	for i := range 2 {
+		var id string
+		ctx := rpc.WithWriteID(t.Context(), wire.MethodSessionApply, &rpc.WriteID{})
+		if err := e.Call(ctx, wire.MethodSessionApply, create, &id); err != nil || r.Sessions[id] != 10*time.Second {
+			t.Errorf("copy %d: %v, with %s left", i, err, r.Sessions[id])
+		}
+		r.ResetSession(id, time.Second)
 	}
 }
 
