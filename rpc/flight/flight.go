@@ -8,6 +8,7 @@ package flight
 import (
 	"context"
 	"sync"
+	"time"
 )
 
 // Group shares calls with the same key. The zero Group is ready to use. It is safe for
@@ -88,5 +89,11 @@ func (g *Group[K, V]) run(ctx context.Context, key K, c, previous *call[V], fn f
 	if c.err == nil {
 		c.value, c.err = fn()
 	}
-	c.abandoned = c.err != nil && ctx.Err() != nil
+	c.abandoned = c.err != nil && hasEnded(ctx)
+}
+
+// hasEnded also looks at the deadline, because a connection with the same deadline may fail a moment before ctx ends.
+func hasEnded(ctx context.Context) bool {
+	deadline, ok := ctx.Deadline()
+	return ctx.Err() != nil || ok && !time.Now().Before(deadline)
 }
