@@ -150,12 +150,6 @@ func (ms *Methods) replay(ctx context.Context, right Right, req, reply, firstRep
 	default:
 		reflect.ValueOf(reply).Elem().Set(reflect.Indirect(reflect.ValueOf(first)))
 	}
-	if r, ok := req.(*wire.SessionRequest); ok && r.Op == wire.SessionCreate && r.Session.TTL != "" {
-		// The TTL counts from the answer. If the first caller has hung up, the timer has run since before the commit, and may be gone.
-		renewal := &wire.SessionSpecificRequest{Datacenter: ms.cfg.Datacenter, SessionID: *reply.(*string)}
-		renewal.Token = r.Token
-		return ms.Call(ctx, wire.MethodSessionRenew, renewal, new(wire.IndexedSessions))
-	}
 	return nil
 }
 

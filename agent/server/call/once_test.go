@@ -195,21 +195,6 @@ func TestASecondCopyMayDeleteAMissingKeyWithLittleRoom(t *testing.T) {
 	}
 }
 
-func TestTheTTLOfASessionCountsFromTheAnswerToEachCopy(t *testing.T) {
-	t.Parallel()
-	e, r := servertest.Alone(t)
-	servertest.Register(t, e, "n1", "web")
-	create := &wire.SessionRequest{Op: wire.SessionCreate, Session: wire.Session{Node: "n1", TTL: "10s"}}
-	for i := range 2 {
-		var id string
-		ctx := rpc.WithWriteID(t.Context(), wire.MethodSessionApply, &rpc.WriteID{})
-		if err := e.Call(ctx, wire.MethodSessionApply, create, &id); err != nil || r.Sessions[id] != 10*time.Second {
-			t.Errorf("copy %d: %v, with %s left", i, err, r.Sessions[id])
-		}
-		r.ResetSession(id, time.Second)
-	}
-}
-
 func TestAnIDForAnotherLogIsRefused(t *testing.T) {
 	t.Parallel()
 	e, _ := servertest.Alone(t)

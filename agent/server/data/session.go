@@ -101,16 +101,11 @@ func (e *API) sessionApply(ctx context.Context, original *wire.SessionRequest, i
 		return err
 	}
 	s.ID, s.Behavior = call.NewID(), cmp.Or(s.Behavior, wire.SessionRelease)
-	if ttl > 0 { // start the timer first: the write may succeed although the caller has hung up
-		e.cfg.Duties.ResetSession(s.ID, ttl)
-	}
-	if _, err := e.calls.WriteAs(ctx, fsm.Session, &req, "apply failed"); err != nil {
-		if ctx.Err() == nil { // if the caller has hung up, the session may exist, and needs its timer
-			e.cfg.Duties.ClearSession(s.ID)
-		}
+	// The session needs its timer even if the caller hangs up during the write. If the leadership ends, the next leader starts the timer.
+	if _, err := e.calls.WriteAs(context.WithoutCancel(ctx), fsm.Session, &req, "apply failed"); err != nil {
 		return err
 	}
-	if ttl > 0 { // restart the timer: the TTL counts from now, and this server may have become the leader meanwhile
+	if ttl > 0 {
 		e.cfg.Duties.ResetSession(s.ID, ttl)
 	}
 	*id = s.ID

@@ -1,6 +1,7 @@
 package data_test
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -17,14 +18,11 @@ func TestTTLOfASessionWhoseCreatorHungUp(t *testing.T) {
 		return n
 	}
 	create := &wire.SessionRequest{Op: wire.SessionCreate, Session: wire.Session{Node: "n1", TTL: "10s"}}
-	r.Locked(func() {
-		r.BeforeApply = func() {
-			if timers() != 1 {
-				t.Error("nothing would end the session if its creator hung up now")
-			}
-		}
-	})
-	servertest.AnswerTo[string](t, e, "Session.Apply", create)
+	ctx, hangUp := context.WithCancel(t.Context())
+	r.Locked(func() { r.Cancelable, r.BeforeApply = true, hangUp })
+	if err := e.Call(ctx, "Session.Apply", create, new(string)); timers() != 1 {
+		t.Errorf("nothing ends the session; the call has returned %v", err)
+	}
 	r.Locked(func() { r.BeforeApply = nil })
 	create.Session.Node = "unknown"
 	if err := e.Call(t.Context(), "Session.Apply", create, new(string)); err == nil || timers() != 1 {
