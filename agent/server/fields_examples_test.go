@@ -385,9 +385,8 @@ func clusterExamples() map[string]examples {
 	return map[string]examples{
 		"Status.WriteMark": called[wire.WriteMark](&wire.WriteMarkRequest{}),
 
-		"Status.ProbeDisk": nothing,
-		"Status.Ping":      nothing, "Status.CallerAddress": nothing, "Status.RaftStats": nothing, "Authority.Key": nothing, "Secure.WANKeys": nothing,
-		"Verification.Begin": nothing, "Verification.Digests": inSource[wire.DigestsRequest](),
+		"Status.Ping": nothing, "Status.CallerAddress": nothing, "Status.RaftStats": nothing, "Authority.Key": nothing, "Secure.WANKeys": nothing,
+		"Status.ProbeDisk": nothing, "Verification.Begin": nothing, "Verification.Digests": inSource[wire.DigestsRequest](),
 
 		"Status.Leader":             called[string](ofDatacenter),
 		"Status.Peers":              called[[]string](ofDatacenter),

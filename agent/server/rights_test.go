@@ -238,8 +238,7 @@ func needs() map[string]need {
 // free has the methods for which no token is needed.
 var free = []string{
 	"Verification.Begin", "Verification.Digests",
-	"Status.WriteMark",
-	"Status.ProbeDisk",
+	"Status.WriteMark", "Status.ProbeDisk",
 	"Status.Ping", "Status.CallerAddress", "Status.Leader", "Status.Peers", "Status.RaftStats", "Internal.AgentInfo", "Internal.StateEncryption",
 	"Catalog.ListDatacenters", "Coordinate.ListDatacenters", "ConnectCA.Roots", "AutoEncrypt.Sign",
 	"AutoConfig.InitialConfiguration", "Authority.Join", "Authority.Renew", "Authority.Key", "Authority.UseCA",

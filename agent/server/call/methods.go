@@ -16,6 +16,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/go-metrics"
+	"github.com/hashicorp/raft"
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
@@ -29,6 +30,8 @@ import (
 
 // Consensus is the part of Raft that methods need. *consensus.Node implements it.
 type Consensus interface {
+	// Servers returns the Raft configuration.
+	Servers() []raft.Server
 	IsLeader() bool
 	// Leader returns the RPC address and the id of the leader. Both are "" if there is none.
 	Leader() (addr, id string)

@@ -188,11 +188,7 @@ func (ms *Methods) serverWithLeader(ctx context.Context, preferred peer) peer {
 
 // voters returns the addresses of the voters in this server's Raft configuration.
 func (ms *Methods) voters() (addrs []string) {
-	configuration, ok := ms.cfg.Consensus.(interface{ Servers() []raft.Server })
-	if !ok {
-		return nil
-	}
-	for _, s := range configuration.Servers() {
+	for _, s := range ms.cfg.Consensus.Servers() {
 		if s.Suffrage == raft.Voter {
 			addrs = append(addrs, string(s.Address))
 		}

@@ -2,8 +2,10 @@ package consensus_test
 
 import (
 	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"lictor/agent/server/fsm"
 	"lictor/rpc/wire"
@@ -22,6 +24,30 @@ func TestAnEntryForOneTermIsProposedInNoOther(t *testing.T) {
 		}
 		if applied := s.fsm.all(); len(applied) != 1 {
 			t.Errorf("applied: %q", applied)
+		}
+	})
+}
+
+// The proposals wait for Raft's main loop, which waits for the disk, while another server leads.
+func TestAWaitingProposalEndsWithItsTerm(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		old, others := frailCluster(t, 3, 0, 0)
+		old.disk.shut()
+		for range 200 {
+			old.beginWrite(t, "waits")
+		}
+		next := frailLeader(t, others...)
+		next.put(t, "second")
+		old.heal()
+		allHave(t, "second", old)
+		time.Sleep(time.Second)
+		if err := next.TransferLeadership(t.Context(), old.cfg.NodeID); err != nil {
+			t.Fatal(err)
+		}
+		frailLeader(t, old).put(t, "third")
+		if slices.Contains(old.fsm.all(), "waits") {
+			t.Error("a proposal of the first term was applied")
 		}
 	})
 }

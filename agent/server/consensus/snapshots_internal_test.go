@@ -13,6 +13,7 @@ func TestASnapshotStopsBeforeTheDiskIsFull(t *testing.T) {
 	const total = 1 << 30
 	free := uint64(total)
 	d := newDisk(t.TempDir(), 0, func(string) (uint64, uint64, error) { return free, total, nil })
+	d.nextSnapshot = func() uint64 { return 0 }
 	sink := &snapshotSink{SnapshotSink: &raft.DiscardSnapshotSink{}, journal: &journal{disk: d}}
 	if _, err := sink.Write(make([]byte, measureEveryBytes)); err != nil {
 		t.Fatalf("on an empty disk: %v", err)

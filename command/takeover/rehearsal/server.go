@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
@@ -165,6 +166,7 @@ type readOnly struct{}
 
 var errReadOnly = errors.New("the server of a rehearsal does not write")
 
+func (readOnly) Servers() []raft.Server                                   { return nil }
 func (readOnly) IsLeader() bool                                           { return true }
 func (readOnly) Leader() (addr, id string)                                { return "", "" }
 func (readOnly) Apply(context.Context, fsm.MessageType, any) (any, error) { return nil, errReadOnly }
