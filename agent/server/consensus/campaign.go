@@ -151,17 +151,29 @@ func (n *Node) startElectionAfter(term uint64) {
 	_ = n.deliver(timeoutNow()) // it fails only if the disk hangs
 }
 
-// announceElection makes the voters store the new term while this server stores its own term and vote. Raft would ask them only
-// afterwards, which takes seconds on a slow disk. Until then, they could return to a leader that has woken up, or start an election of
-// their own.
+// announceElection makes the voters store the term and their votes while this server stores its own. Raft may ask them only afterwards,
+// which takes seconds on a slow disk. Until then, they could return to a leader that has woken up, or start an election of their own.
 //
-// The announcement is a vote request for an empty log. A voter without a leader takes the term of such a request, and keeps its vote.
+// The first request names an empty log, so a voter without a leader takes its term, and keeps the vote. The second one is the request that
+// Raft will repeat. It waits until this server has stored the term, because only then no earlier leader can change its log.
 func (n *Node) announceElection(term uint64) {
 	n.election.begin(term)
-	//lint:ignore SA1019 old releases of Consul read the sender from the field Candidate
-	req := &raft.RequestVoteRequest{RPCHeader: n.header(), Term: term, Candidate: []byte(n.cfg.Address)}
-	voters, _ := n.otherVoters()
-	for _, s := range voters {
-		n.tasks.Go(func() { _ = n.outgoing.RequestVote(s.ID, s.Address, req, &raft.RequestVoteResponse{}) })
+	askVoters := func(lastIndex, lastTerm uint64) {
+		req := &raft.RequestVoteRequest{RPCHeader: n.header(), Term: term, LastLogIndex: lastIndex, LastLogTerm: lastTerm}
+		//lint:ignore SA1019 old releases of Consul read the sender from this field
+		req.Candidate = req.Addr
+		voters, _ := n.otherVoters()
+		for _, s := range voters {
+			n.tasks.Go(func() { _ = n.outgoing.RequestVote(s.ID, s.Address, req, &raft.RequestVoteResponse{}) })
+		}
 	}
+	askVoters(0, 0)
+	ctx, cancel := context.WithTimeout(n.runCtx, transportTimeout)
+	n.tasks.Go(func() {
+		defer cancel()
+		_ = n.pollUntil(ctx, followerCheckEvery, func() bool { return n.raft.CurrentTerm() >= term })
+		if n.raft.CurrentTerm() == term && n.raft.State() == raft.Candidate {
+			askVoters(n.lastEntry())
+		}
+	})
 }

@@ -162,8 +162,6 @@ type tuning struct {
 	mu          sync.Mutex            // guards the fields below
 	configured  raft.ReloadableConfig // what the agent's configuration asks for
 	maxTrailing uint64                // the limit that shortenLog sets for configured.TrailingLogs; 0 means no limit
-	// minElectionTimeout keeps Raft from giving up an election while slow disks store the votes.
-	minElectionTimeout time.Duration
 }
 
 // tune changes the settings, and gives them to Raft.
@@ -176,7 +174,6 @@ func (n *Node) tune(change func(*tuning)) error {
 	if t.maxTrailing > 0 {
 		effective.TrailingLogs = min(effective.TrailingLogs, t.maxTrailing)
 	}
-	effective.ElectionTimeout = max(effective.ElectionTimeout, t.minElectionTimeout)
 	return n.raft.ReloadConfig(effective)
 }
 

@@ -15,9 +15,10 @@ import (
 //   - A leader that cannot commit resigns only if the others could elect a successor in less time than it has waited (see resign.go).
 //   - An election that has begun gets the time that it needs (see election).
 
-// electionSyncs is how many syncs follow each other from the start of an election to the first acknowledged write: three writes of a term
-// or a vote on the candidate and two on a voter, then three entries on both.
-const electionSyncs = 5*syncsPerValue + 3*2
+// electionSyncs is how many syncs follow each other from the loss of a leader to the first acknowledged write. There are four values: a
+// probe, the term, and the two parts of the vote. Then the new leader and a follower store four entries each: what the old leader has
+// left, Raft's no-op, the barrier, and the write.
+const electionSyncs = 4*syncsPerValue + 4*2
 
 // patience returns timeout plus the cost of an election. The cost does not raise it above Raft's heartbeat timeout, after which Raft acts
 // by itself.
@@ -64,9 +65,6 @@ func (n *Node) storeForElection(write func() error) error {
 	err := n.diskWatch.timed(syncsPerValue, hangsAfter, write)
 	nextStep := min(writesOfOthers*time.Since(begun), transportTimeout)
 	n.election.dueAt.Store(new(time.Now().Add(nextStep)))
-	if n.startedRaft.Load() != nil && n.ownElectionTimeout() > 0 {
-		_ = n.tune(func(t *tuning) { t.minElectionTimeout = nextStep }) // Raft refuses only a timeout that is too short
-	}
 	return err
 }
 
