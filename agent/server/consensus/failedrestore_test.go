@@ -120,3 +120,24 @@ func checkFailedRestore(t *testing.T, cause string, meetsOwnSnapshot bool) {
 		t.Errorf("has %q", got)
 	}
 }
+
+// Raft stops waiting for the pending writes when a restore begins. If the restore fails, they are committed all the same.
+func TestALeaderAppliesTheWritesThatAFailedRestoreHasAborted(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		lead, followers := frailCluster(t, 3, 0, 0)
+		err := lead.Restore(t.Context(), &raft.SnapshotMeta{Version: raft.SnapshotVersionMax}, func() (io.Reader, int64, error) {
+			slowDown(100*time.Millisecond, followers...)
+			lead.beginWrite(t, "pending")
+			synctest.Wait()
+			return iotest.ErrReader(errDisk), 1, nil
+		}, func() {})
+		if err == nil {
+			t.Fatal("the restore has succeeded")
+		}
+		allHave(t, "pending", followers...)
+		if err := lead.VerifyLeader(t.Context()); err != nil || !slices.Contains(lead.fsm.all(), "pending") {
+			t.Errorf("a consistent read gets %q, %v", lead.fsm.all(), err)
+		}
+	})
+}

@@ -66,6 +66,11 @@ func (n *Node) restore(meta *raft.SnapshotMeta, r io.Reader) error {
 	// snapshot, or if the restore has failed before the state was replaced. The state machine's counter shows whether the state
 	// was replaced. A new snapshot on the disk would not show that, because this server may have taken an ordinary one meanwhile.
 	stateIsReplaced := n.machine.restores.Load() != earlierRestores
+	if err != nil && !stateIsReplaced {
+		// Raft has aborted the pending writes, but their entries stay. The followers apply them, and this server would do so only with
+		// the next entry. Consistent reads wait until cleanUpRestore.
+		_ = n.asLeader(n.runCtx, func() error { return n.raft.Barrier(barrierTimeout).Error() }) // or the next leader writes one
+	}
 	if err == nil || !stateIsReplaced {
 		n.store.cleanUpRestore(n.log)
 		return err
