@@ -18,9 +18,9 @@ import (
 //   - New calls go to other servers at once.
 //   - Repeatable and unsent calls move as soon as another connection works. If no connection works, they lose nothing by
 //     waiting.
-//   - A write that was sent cannot move, because it may have run. The router can only abandon it, which fails the call. It does
-//     that at once if the server has been replaced as the leader, or if gossip has dropped the server. Otherwise it waits for
-//     the adaptiveTimeout.
+//   - A write without an ID cannot move once it is sent, because it may have run. The router can only abandon it, which fails the
+//     call. It does that at once if the server has been replaced as the leader, or if gossip has dropped the server. Otherwise it
+//     waits for the adaptiveTimeout.
 
 const (
 	// searchPause is the time between two searches while calls wait on a silent connection.

@@ -39,11 +39,12 @@ func (n *Node) campaign(lostContact *contact, electionTimeout time.Duration) {
 		n.awaitLeaderAfter(ctx, lostContact)
 	})
 	// roundLength is the timeout for the pre-votes of one round. The pause before the first round depends on this server's
-	// rank. Each later pause is a random time between half of roundLength and all of it.
-	roundLength := electionTimeout
+	// rank. Later pauses are random, and grow slowly, so that a server that cannot win does not fill the logs of the others.
+	roundLength, begun := electionTimeout, time.Now()
 	pause := time.Duration(n.campaignRank(lostContact)) * stagger
 	for sleep.For(ctx, pause) && n.electionTimeout() > 0 {
-		pause = roundLength/2 + rand.N(roundLength/2)
+		longestPause := min(max(electionTimeout, time.Since(begun)/10), longestRound*electionTimeout)
+		pause = longestPause/2 + rand.N(longestPause/2)
 		term := n.raft.CurrentTerm()
 		mayStartElection := func() bool {
 			return ctx.Err() == nil && n.raft.CurrentTerm() == term && n.canLead() && !n.isElectionPending()
@@ -57,7 +58,7 @@ func (n *Node) campaign(lostContact *contact, electionTimeout time.Duration) {
 		if n.winsPreVote(ctx, term, roundLength, isFirstRound) && mayStartElection() && n.supports(n.self().Address) {
 			n.startElectionAfter(term)
 		}
-		roundLength = min(2*roundLength, longestRound*electionTimeout) // slow disks and networks need longer for an election
+		roundLength = min(2*roundLength, longestRound*electionTimeout) // slow disks and networks need longer for a pre-vote
 	}
 }
 
