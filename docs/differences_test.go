@@ -68,7 +68,6 @@ var rowOfReason = map[string]string{
 	"the name ends with a random number":               unnoticed,
 
 	// Access control.
-	"a caller without a token may ask who":         "`GET /v1/acl/token/self` without a token",
 	"a login that is refused":                      "a login with a bad credential",
 	"a bad credential is the caller's fault":       "a login with a bad credential",
 	"a token from a login ends":                    "tokens from a login without `MaxTokenTTL`",

@@ -43,7 +43,7 @@ func aclServers(method string, args, reply any) error {
 	case *wire.ACLSetRequest[wire.ACLBindingRule]:
 		*reply.(*wire.ACLBindingRule) = req.Object
 	case *wire.ACLTokenReadRequest:
-		if req.TokenID == accessor || req.TokenIDType == "secret" {
+		if req.TokenID == accessor || req.TokenIDType == "secret" && req.TokenID != "" {
 			r := reply.(*wire.ACLTokenReadReply)
 			r.Token, r.Use = token, use
 			if req.Expanded {
@@ -285,6 +285,21 @@ func TestAgentKeepsItsToken(t *testing.T) {
 			text, _ := io.ReadAll(resp.Body)
 			if resp.StatusCode != http.StatusOK || strings.Contains(string(text), `"SecretID":"s3cret"`) != told || !strings.Contains(string(text), accessor) {
 				t.Errorf("%s with the token %q: %d %s", path, token, resp.StatusCode, text)
+			}
+		}
+	}
+}
+
+// Proxies admit a visitor if this route answers 200. For the agent's default token, see TestAgentKeepsItsToken.
+func TestSelfNeedsAToken(t *testing.T) {
+	t.Parallel()
+	f := controlled(t, 1)
+	f.servers.acl = aclServers
+	_, addr := serve(t, Config{Backend: f}, false)
+	for query, want := range map[string]int{"": 403, "?token=": 403, "?stale": 403, "?expanded": 403, "?token=anonymous": 200} {
+		for header, empty := range map[string]string{"X-Consul-Token": "", "Authorization": "Bearer "} {
+			if resp := do(t, http.MethodGet, "http://"+addr+"/v1/acl/token/self"+query, "", header, empty); resp.StatusCode != want {
+				t.Errorf("%q with an empty %s: status %d, want %d", query, header, resp.StatusCode, want)
 			}
 		}
 	}

@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"cmp"
 	"errors"
 	"net/http"
 	"slices"
@@ -124,8 +123,9 @@ type expandedToken struct {
 func (a *API) aclTokenRead(w http.ResponseWriter, r *request, id string) error {
 	req := &wire.ACLTokenReadRequest{TokenID: id, TokenIDType: "accessor", Expanded: r.q.flag("expanded"), Datacenter: r.dc()}
 	if id == tokenSelf {
-		// The caller knows the secret, so this needs no right.
-		req.TokenID, req.TokenIDType, req.Expanded = cmp.Or(r.token(), wire.ACLAnonymousSecret), "secret", false
+		// The caller knows the secret, so this needs no right. A request without a token asks for the empty secret, which no token has.
+		// It must not get the anonymous token: proxies use this route to admit only visitors who have a token.
+		req.TokenID, req.TokenIDType, req.Expanded = r.token(), "secret", false
 	}
 	reply, err := readFromServers[wire.ACLTokenReadReply](a, w, r, plainRead, wire.MethodACLTokenRead, req)
 	switch {

@@ -152,6 +152,11 @@ func (v *visit) self() (token *aclObject, err error) {
 	if err != nil && !v.inOwnDatacenter() {
 		err = v.inDatacenter(v.u.cfg.Datacenter).get("/v1/acl/token/self", nil, &token)
 	}
+	if denied(err) && v.token() == "" { // the API shows the anonymous token only to a caller who names it
+		anonymous := *v
+		anonymous.loginToken = wire.ACLAnonymousSecret
+		return anonymous.self()
+	}
 	return token, err
 }
 

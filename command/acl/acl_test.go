@@ -353,6 +353,8 @@ func TestWhoami(t *testing.T) {
 		{Name: "the agent's", Args: clitest.Words("acl whoami"), Answers: answers, Out: text("the agent: it is its default token, because you gave none")},
 		{Name: "nobody", Args: clitest.Words("acl whoami"), Answers: map[string]string{"GET /v1/acl/token/self": `{"AccessorID":"00000000-0000-0000-0000-000000000002"}`},
 			Out: "AccessorID:       00000000-0000-0000-0000-000000000002\nDescription:      \nComes from:       nowhere: you gave no token, and the agent has no default token\n"},
+		{Name: "unknown default token", Args: clitest.Words("acl whoami"), Answers: map[string]string{"GET /v1/acl/token/self": "403 ACL not found", ask: "403 ACL not found"},
+			Status: 1, ErrOut: "~ACL not found"},
 		{Name: "no rights", Args: clitest.Words("acl whoami -token=x"), Answers: map[string]string{"GET /v1/acl/token/self": `{"AccessorID":"i"}`, ask: strings.ReplaceAll(answers[ask], "true", "false")},
 			Out: "AccessorID:       i\nDescription:      \nComes from:       -token\nMay use:          only the objects that its rules name\n"},
 		{Name: "unknown token", Args: clitest.Words("acl whoami -token=x"), Status: 1, ErrOut: "Error reading the token from -token: Unexpected response code: 500 (boom)\n"},

@@ -23,12 +23,29 @@ var aclWhoamiCommand = &cli.Command{
 	Example: "acl whoami\nacl whoami -token-file=token",
 	Reaches: cli.TheServers,
 	Action: func(in *cli.Invocation) int {
-		t, _, err := in.API().ACL().TokenReadSelf(in.QueryOptions())
+		t, err := tokenInUse(in)
 		if err != nil {
 			return in.Fail("Error reading the token%s: %s", tokenOrigin(in.API()), err)
 		}
 		return in.Print(strings.TrimSuffix(whoamiText(in.API(), t), "\n"))
 	},
+}
+
+// tokenInUse returns the token whose rights the command has. If neither the command nor the agent has a token, that is the anonymous
+// token, which the API shows only to a caller who names it.
+func tokenInUse(in *cli.Invocation) (*api.ACLToken, error) {
+	c, options := in.API(), in.QueryOptions()
+	t, _, err := c.ACL().TokenReadSelf(options)
+	if c.TokenFrom != "" || cli.StatusCode(err) != http.StatusForbidden {
+		return t, err
+	}
+	// An unknown default token of the agent gets the same refusal. Unlike the anonymous token, it cannot ask for its rights.
+	if _, refusal := overallRights(c); cli.StatusCode(refusal) == http.StatusForbidden {
+		return nil, err
+	}
+	options.Token = wire.ACLAnonymousSecret
+	t, _, err = c.ACL().TokenReadSelf(options)
+	return t, err
 }
 
 // tokenOrigin returns where the client's token comes from, for the end of a phrase.

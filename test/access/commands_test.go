@@ -25,7 +25,7 @@ func TestAccessControlCommands(t *testing.T) {
 		a.Set(map[string]any{"acl": map[string]any{"enabled": true, "default_policy": "deny"}})
 		harness.Must(t, a.Launch()) // Start would wait for something that needs a token
 		harness.Await(t, a.Name+" knows the anonymous token", func() error {
-			resp, err := http.Get("http://" + a.Addr(harness.HTTPPort) + "/v1/acl/token/self")
+			resp, err := http.Get("http://" + a.Addr(harness.HTTPPort) + "/v1/acl/token/self?token=anonymous")
 			if err != nil {
 				return err
 			}
@@ -56,6 +56,10 @@ func TestAccessControlCommands(t *testing.T) {
 			}
 		}
 		return r.Stdout
+	}
+	for _, a := range []*harness.Agent{s, client} {
+		run(a, "", 1, "acl token read", "-self", "403", "ACL not found")
+		run(a, "", 0, "acl whoami", "", "Anonymous Token", "you gave no token")
 	}
 	var secrets []string
 	// keep writes the secret of a token to a file.

@@ -65,7 +65,6 @@ var reasons = []consul.Reason{
 	{Request: lictorClient + `GET /v1/agent/health/.*`, Where: `.*\.(Type|Interval|Timeout|Since)`, Consul: `""|absent`, Why: "the health of a local service has all that /v1/agent/checks says of its checks"},
 	{Where: `header.X-Lictor-(Sees-Nothing|Restore)|.*\.(Since|UsesKnownSince|LastUsed|Tags.(enc|lictor_\w+))`, Consul: absent, Why: "only Lictor has this, and clients ignore it"},
 	{Request: lictorClient + `PUT /v1/agent/reload`, Where: `body`, Consul: `""`, Why: "a reload says what it has changed"},
-	{Request: lictorClient + `GET /v1/acl/token/self`, Where: `status`, Consul: `"403 .*`, Lictor: `"200 .*Anonymous Token.*`, Why: "a caller without a token may ask who he is"},
 	{Request: anyPair + `GET /v1/agent/metrics`, Where: `body\.\w+\[\](\.Labels\..*)?`, Why: "what an agent has measured depends on the moment"},
 	{Where: `.*\.(version|Version|build|consul-version)`, Why: "each program has its version"},
 
