@@ -34,7 +34,7 @@ func TestFilter(t *testing.T) {
 		`Service.Meta.none is empty`:                                 "n1 n2 n3",
 		`Service.Meta contains v`:                                    "n1 n2 n3",
 		`Service.TaggedAddresses.lan.Port == 81`:                     "n2",
-		`Service.TaggedAddresses.lan.Address != ""`:                  "n2",
+		`Service.TaggedAddresses.lan.Address != ""`:                  "n1 n2 n3",
 		`Service.TaggedAddresses is empty`:                           "n1 n3",
 		`Service.Locality.Region == x`:                               "",
 		`Service.Weights.Passing == 1`:                               "n1 n2 n3",

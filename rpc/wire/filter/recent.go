@@ -4,8 +4,6 @@ import (
 	"reflect"
 	"strings"
 	"sync"
-
-	"github.com/hashicorp/go-bexpr"
 )
 
 // Limits of parsedCache. An expression that is longer than maxRecentLength is parsed for each answer.
@@ -18,7 +16,7 @@ const (
 // query applies its filter again after each change.
 var parsedCache struct {
 	mu    sync.Mutex // guards known
-	known map[typedText]*expression
+	known map[typedText]predicate
 }
 
 // typedText is the text of an expression, with the type of the elements that it filters.
@@ -27,20 +25,11 @@ type typedText struct {
 	element reflect.Type
 }
 
-// expression is a valid expression. It is safe for concurrent use, unless it has a regular expression:
-// go-bexpr compiles that when it is first used.
-type expression struct {
-	eval *bexpr.Evaluator
-	// withMissingAsEmpty is for elements that lack a map entry in the middle of a path, such as "wan" in
-	// TaggedAddresses.wan.Port. It treats the missing value as empty.
-	withMissingAsEmpty func() (*bexpr.Evaluator, error)
-}
-
-// parseCached is like parse, but uses and fills parsedCache. It does not cache an expression that is long, or that may have a
-// regular expression and so cannot be shared. When the cache is full, it is emptied.
-func parseCached(u typedText) (*expression, error) {
+// compileCached is like compile, but uses and fills parsedCache. It does not cache an expression that is long, or that may have a
+// regular expression, which can take much memory. When the cache is full, it is emptied.
+func compileCached(u typedText) (predicate, error) {
 	if len(u.text) > maxRecentLength || strings.Contains(u.text, "matches") { // "matches" is the operator for regular expressions
-		return parse(u)
+		return compile(u)
 	}
 	parsedCache.mu.Lock()
 	e := parsedCache.known[u]
@@ -48,7 +37,7 @@ func parseCached(u typedText) (*expression, error) {
 	if e != nil {
 		return e, nil
 	}
-	e, err := parse(u)
+	e, err := compile(u)
 	if err != nil {
 		return nil, err
 	}
@@ -58,7 +47,7 @@ func parseCached(u typedText) (*expression, error) {
 		clear(parsedCache.known)
 	}
 	if parsedCache.known == nil {
-		parsedCache.known = map[typedText]*expression{}
+		parsedCache.known = map[typedText]predicate{}
 	}
 	parsedCache.known[u] = e
 	return e, nil

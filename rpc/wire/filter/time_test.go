@@ -46,3 +46,22 @@ func TestCostlyExpressionsTakeTurns(t *testing.T) {
 		done()
 	}
 }
+
+// The deadline also holds inside one element, whose lists can be long.
+func TestListsEndAtTheDeadline(t *testing.T) {
+	type instance struct{ Checks []struct{ Name string } }
+	for _, expr := range []string{`Checks.Name == a`, `all Checks as c { c.Name != a }`} {
+		f, err := newEvaluator(expr, reflect.TypeFor[instance]())
+		if err != nil {
+			t.Fatal(err)
+		}
+		test := f.test
+		f.test = func(f *evaluator) bool {
+			f.deadline = time.Time{}
+			return test(f)
+		}
+		if _, err := f.matches(instance{make([]struct{ Name string }, 2)}); !errors.Is(err, errFilterTime) {
+			t.Errorf("%s: got %v", expr, err)
+		}
+	}
+}
