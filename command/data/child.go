@@ -2,16 +2,17 @@ package data
 
 import (
 	"context"
+	"errors"
 	"io"
 	"os"
 	"os/exec"
 	"strings"
+	"syscall"
 	"time"
-
-	"golang.org/x/term"
 
 	"lictor/agent/services/script"
 	"lictor/command/cli"
+	"lictor/internal/sleep"
 )
 
 const (
@@ -19,9 +20,14 @@ const (
 	childGrace = 5 * time.Second
 	// childOutputWait is how long to wait for remaining output after the child has ended.
 	childOutputWait = time.Second
+	// childPoll is how often a command looks whether the processes that it has asked to stop still run.
+	childPoll = 50 * time.Millisecond
+	// ownSignalWait is how long a command waits for a stop signal of its own, after such a signal has ended its child.
+	ownSignalWait = time.Second
 )
 
-// child is a program that a command runs for its user.
+// child is a program that a command runs for its user. It stays in the process group of the command, so that it can use the
+// terminal, and gets the signals for that group.
 type child struct {
 	args    []string // the program and its arguments, or the words of a shell command
 	shell   bool     // run args with the system's shell
@@ -31,7 +37,7 @@ type child struct {
 }
 
 // run runs the program and waits until it exits. The program writes to env's output. If ctx ends first, the program's
-// process group gets SIGTERM. Processes that still run get SIGKILL after childGrace, or as soon as c.killCtx ends. If the
+// family gets SIGTERM. Processes that still run get SIGKILL after childGrace, or as soon as c.killCtx ends. If the
 // program starts and then fails, the error is an *exec.ExitError.
 func (c child) run(ctx context.Context, env *cli.Environment) error {
 	args := c.args
@@ -42,13 +48,11 @@ func (c child) run(ctx context.Context, env *cli.Environment) error {
 	cmd.Stdout, cmd.Stderr = cli.Unchecked(env.Stdout), env.Stderr
 	cmd.Env = append(os.Environ(), c.env...)
 	cmd.WaitDelay = childOutputWait
-	useOwnProcessGroup(cmd)
-	if file, ok := c.stdin.(*os.File); ok && !term.IsTerminal(int(file.Fd())) {
+	family := newFamily(cmd)
+	if file, ok := c.stdin.(*os.File); ok {
 		// Pass the file itself, so that a background process of the child can go on reading after this command has ended.
 		cmd.Stdin = file
 	} else if c.stdin != nil {
-		// Copy any other input through a pipe. That includes a terminal: the child's process group is in the background, and so
-		// is not allowed to read from the terminal itself.
 		in, err := script.InputPipe(c.stdin)
 		if err != nil {
 			return err
@@ -59,27 +63,47 @@ func (c child) run(ctx context.Context, env *cli.Environment) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	ended := make(chan error, 1)
-	go func() { ended <- cmd.Wait() }()
-	select {
-	case err := <-ended:
-		return err
-	case <-ctx.Done():
+	stopped := make(chan struct{})
+	cancelStop := context.AfterFunc(ctx, func() {
+		defer close(stopped)
+		c.stop(family)
+	})
+	err := cmd.Wait()
+	if endedByStopSignal(err) { // a signal for the whole group, such as Ctrl-C, may end the child before it ends ctx
+		sleep.For(ctx, ownSignalWait)
 	}
-	// ctx has ended. Ask the process group to stop, and kill what still runs when the grace period ends.
+	if ctx.Err() != nil || !cancelStop() {
+		<-stopped
+	}
+	return err
+}
+
+// stop asks the processes of f to exit, and kills those that still run when the grace period ends.
+func (c child) stop(f *family) {
 	grace, cancel := context.WithTimeout(context.Background(), childGrace)
 	defer cancel()
 	if c.killCtx != nil {
 		defer context.AfterFunc(c.killCtx, cancel)()
 	}
-	terminateGroup(cmd)
-	select {
-	case err := <-ended:
-		waitForGroup(cmd, grace.Done())
-		killGroup(cmd) // processes that ignored SIGTERM
-		return err
-	case <-grace.Done():
-		killGroup(cmd)
-		return <-ended
+	f.signal(syscall.SIGTERM)
+	for grace.Err() == nil && f.isRunning() {
+		sleep.For(grace, childPoll)
 	}
+	f.signal(syscall.SIGKILL)
+}
+
+// killedBy returns the signal that has ended a program, or 0 if none has. err is the result of run.
+func killedBy(err error) syscall.Signal {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+		if status, ok := exit.Sys().(syscall.WaitStatus); ok && status.Signaled() {
+			return status.Signal()
+		}
+	}
+	return 0
+}
+
+// endedByStopSignal reports whether a program has ended by one of the signals of stopSignals.
+func endedByStopSignal(err error) bool {
+	s := killedBy(err)
+	return s == syscall.SIGINT || s == syscall.SIGTERM || s == syscall.SIGQUIT || s == syscall.SIGHUP
 }

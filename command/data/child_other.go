@@ -7,14 +7,10 @@ import (
 	"syscall"
 )
 
-// This system has no process groups. Only the program itself is killed, and without a grace
-// period.
+// family is only the program itself. This system has no signals, so the program is killed without a grace period.
+type family struct{ cmd *exec.Cmd }
 
-func useOwnProcessGroup(*exec.Cmd)            {}
-func terminateGroup(cmd *exec.Cmd)            { _ = cmd.Process.Kill() }
-func killGroup(cmd *exec.Cmd)                 { _ = cmd.Process.Kill() }
-func waitForGroup(*exec.Cmd, <-chan struct{}) {}
+func newFamily(cmd *exec.Cmd) *family { return &family{cmd} }
 
-// On this system, signals do not end processes.
-
-func killedBy(*exec.ExitError) syscall.Signal { return 0 }
+func (f *family) signal(syscall.Signal) { _ = f.cmd.Process.Kill() }
+func (f *family) isRunning() bool       { return false }

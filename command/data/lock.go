@@ -332,13 +332,9 @@ func (o *lockOptions) runChild(ctx, killCtx context.Context, in *cli.Invocation,
 
 // reportStop prints how a child has ended after SIGTERM, unless that was as expected.
 func reportStop(in *cli.Invocation, killCtx context.Context, err error) {
-	var exit *exec.ExitError
-	var fatalSignal syscall.Signal
-	if errors.As(err, &exit) {
-		fatalSignal = killedBy(exit)
-	}
+	fatalSignal := killedBy(err)
 	switch {
-	case err == nil, fatalSignal == syscall.SIGTERM, errors.Is(err, exec.ErrWaitDelay): // ErrWaitDelay: the child has left its output open
+	case err == nil, endedByStopSignal(err), errors.Is(err, exec.ErrWaitDelay): // ErrWaitDelay: the child has left its output open
 	case fatalSignal == syscall.SIGKILL && killCtx.Err() != nil:
 		in.UI.Error("The child was killed, because of the second signal")
 	case fatalSignal == syscall.SIGKILL:

@@ -263,7 +263,7 @@ func TestLockUnderASupervisor(t *testing.T) {
 			_ = cmd.Wait() // ProcessState says how it has ended
 			if syscall.Kill(pid, 0) == nil {
 				t.Error("the child lives")
-				_ = syscall.Kill(-pid, syscall.SIGKILL)
+				_ = syscall.Kill(pid, syscall.SIGKILL)
 			}
 			text := strings.ReplaceAll(errOut.String(), "Terminated\n", "") // from the shell, about its sleep
 			text = strings.ReplaceAll(text, " (core dumped)", "")           // if the system wants that
