@@ -28,7 +28,7 @@ type Definition struct {
 	TCP              string
 	TCPUseTLS        bool
 	UDP              string
-	GRPC             string // host:port, or host:port/service
+	GRPC             string // host:port or unix:name, which /service may follow
 	GRPCUseTLS       bool
 	H2Ping           string
 	H2PingUseTLS     bool

@@ -1,6 +1,7 @@
 package checks
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -20,10 +21,10 @@ func (c *periodic) tlsConfig() *tls.Config {
 	return c.opts.TLS(c.def.TLSServerName, c.def.TLSSkipVerify)
 }
 
-// dial connects to a target over TCP. The deadline of ctx also applies to the connection. With TLS, it offers protocols
+// dial connects to a target. The deadline of ctx also applies to the connection. With TLS, it offers protocols
 // in ALPN.
-func (c *periodic) dial(ctx context.Context, addr string, useTLS bool, protocols ...string) (net.Conn, error) {
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+func (c *periodic) dial(ctx context.Context, network, addr string, useTLS bool, protocols ...string) (net.Conn, error) {
+	conn, err := (&net.Dialer{}).DialContext(ctx, network, addr)
 	if err != nil {
 		return nil, err
 	}
@@ -35,9 +36,8 @@ func (c *periodic) dial(ctx context.Context, addr string, useTLS bool, protocols
 	}
 	tc := c.tlsConfig()
 	tc.NextProtos = protocols
-	if tc.ServerName == "" {
-		tc.ServerName, _, _ = net.SplitHostPort(addr)
-	}
+	host, _, _ := net.SplitHostPort(addr)
+	tc.ServerName = cmp.Or(tc.ServerName, host, "localhost")
 	secure := tls.Client(conn, tc)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		conn.Close()
@@ -60,7 +60,7 @@ func (c *periodic) failure(ctx context.Context, probeName string, err error) (st
 // definition asks for it.
 func (c *periodic) probeTCP(ctx context.Context) (status, output string) {
 	probeName := "TCP connect " + c.def.TCP
-	conn, err := c.dial(ctx, c.def.TCP, c.def.TCPUseTLS)
+	conn, err := c.dial(ctx, "tcp", c.def.TCP, c.def.TCPUseTLS)
 	if err != nil {
 		return c.failure(ctx, probeName, err)
 	}

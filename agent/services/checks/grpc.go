@@ -8,8 +8,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/url"
+	"strconv"
+	"strings"
 
 	"google.golang.org/protobuf/encoding/protowire"
 
@@ -30,19 +33,22 @@ var grpcStates = map[uint64]string{0: "UNKNOWN", 1: "SERVING", 2: "NOT_SERVING",
 
 // probeGRPC passes if the target answers SERVING.
 func (c *periodic) probeGRPC(ctx context.Context) (status, output string) {
+	probeName := "gRPC check " + c.def.GRPC
 	addr, service := splitGRPC(c.def.GRPC)
-	target := url.URL{Scheme: "http", Host: addr, Path: grpcMethod}
-	protocols := new(http.Protocols)
+	network := "tcp"
+	if name, ok := strings.CutPrefix(addr, "unix:"); ok {
+		network, addr = "unix", name
+	}
+	conn, err := c.dial(ctx, network, addr, c.def.GRPCUseTLS, "h2")
+	if err != nil {
+		return c.failure(ctx, probeName, err)
+	}
+	defer conn.Close()
+	target := url.URL{Scheme: "http", Host: grpcAuthority(addr, conn.RemoteAddr()), Path: grpcMethod}
 	if c.def.GRPCUseTLS {
 		target.Scheme = "https"
-		protocols.SetHTTP2(true)
-	} else {
-		protocols.SetUnencryptedHTTP2(true)
 	}
-	probeName := "gRPC check " + c.def.GRPC
-	tr := &http.Transport{Protocols: protocols, TLSClientConfig: c.tlsConfig(), MaxResponseHeaderBytes: maxHeader}
-	defer tr.CloseIdleConnections()
-	state, err := grpcHealth(ctx, tr, target.String(), service)
+	state, err := grpcHealth(ctx, http2Over(conn), target.String(), service)
 	switch {
 	case err != nil:
 		return c.failure(ctx, probeName, unwrapURL(err))
@@ -50,6 +56,25 @@ func (c *periodic) probeGRPC(ctx context.Context) (status, output string) {
 		return wire.HealthCritical, probeName + ": the service is " + cmp.Or(grpcStates[state], fmt.Sprint(state))
 	}
 	return wire.HealthPassing, probeName + ": success"
+}
+
+// grpcAuthority returns the host and port for the URL of a call. The port comes from peer, because addr may have the name of a port.
+func grpcAuthority(addr string, peer net.Addr) string {
+	tcp, ok := peer.(*net.TCPAddr)
+	if !ok {
+		return "localhost"
+	}
+	host, _, _ := net.SplitHostPort(addr)
+	return net.JoinHostPort(cmp.Or(host, "localhost"), strconv.Itoa(tcp.Port))
+}
+
+// http2Over returns a transport that speaks HTTP/2 on conn. It hides from net/http whether conn has TLS. Otherwise net/http would
+// speak HTTP/1 to a target without ALPN, such as a gRPC server behind a TLS tunnel.
+func http2Over(conn net.Conn) http.RoundTripper {
+	dial := func(context.Context, string, string) (net.Conn, error) { return struct{ net.Conn }{conn}, nil }
+	protocols := new(http.Protocols)
+	protocols.SetUnencryptedHTTP2(true)
+	return &http.Transport{Protocols: protocols, DialContext: dial, DialTLSContext: dial, MaxResponseHeaderBytes: maxHeader}
 }
 
 // grpcHealth makes the call and returns the serving status in the answer. An error can be long: the caller shortens it.

@@ -19,7 +19,7 @@ const h2MaxFrame = 16 << 10
 // probeH2Ping passes if the target answers an HTTP/2 ping.
 func (c *periodic) probeH2Ping(ctx context.Context) (status, output string) {
 	probeName := "HTTP2 ping " + c.def.H2Ping
-	conn, err := c.dial(ctx, c.def.H2Ping, c.def.H2PingUseTLS, "h2")
+	conn, err := c.dial(ctx, "tcp", c.def.H2Ping, c.def.H2PingUseTLS, "h2")
 	if err != nil {
 		return c.failure(ctx, probeName, err)
 	}

@@ -40,10 +40,15 @@ const Mark = "X-Lictor-Health-Check"
 func (c *periodic) probeHTTP(ctx context.Context) (status, output string) {
 	method := cmp.Or(strings.ToUpper(c.def.Method), http.MethodGet)
 	probeName := "HTTP " + method + " " + c.def.HTTP
+	req, err := c.def.request(ctx, method)
+	if err != nil {
+		return wire.HealthCritical, probeName + ": cannot create the request"
+	}
 	tr := &http.Transport{
 		Proxy:                  http.ProxyFromEnvironment,
 		DisableKeepAlives:      true, // the check includes opening a connection
 		TLSClientConfig:        c.tlsConfig(),
+		ForceAttemptHTTP2:      fitsHTTP2(req.Header),
 		MaxResponseHeaderBytes: maxHeader,
 	}
 	defer tr.CloseIdleConnections()
@@ -59,10 +64,6 @@ func (c *periodic) probeHTTP(ctx context.Context) (status, output string) {
 		}
 		return nil
 	}}
-	req, err := c.def.request(ctx, method)
-	if err != nil {
-		return wire.HealthCritical, probeName + ": cannot create the request"
-	}
 	resp, err := client.Do(req)
 	if err != nil {
 		err = unwrapURL(err)
@@ -124,6 +125,12 @@ func (d *Definition) request(ctx context.Context, method string) (*http.Request,
 	}
 	req.Header.Set(Mark, "1")
 	return req, nil
+}
+
+// fitsHTTP2 reports whether a request with these headers can be sent over HTTP/2, which has no upgrades and no connection options.
+func fitsHTTP2(h http.Header) bool {
+	connection := strings.ToLower(strings.Join(h["Connection"], ","))
+	return h.Get("Upgrade") == "" && slices.Contains([]string{"", "close", "keep-alive"}, connection)
 }
 
 // publicHeaders are the only headers that a check sends after a redirect has led away from its target.

@@ -195,7 +195,7 @@ func (h *HTTPHandler) send(ctx context.Context, index string, data []byte, log h
 	}
 	req.Header.Set("Content-Type", "application/json")
 	req.Header.Set("X-Consul-Index", index)
-	tr := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true,
+	tr := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, ForceAttemptHTTP2: true,
 		TLSClientConfig: tlsutil.CheckConfig(nil, "", h.TLSSkipVerify)}
 	client := &http.Client{Transport: tr, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	resp, err := client.Do(req)
