@@ -134,16 +134,16 @@ const policy = "default-src 'none'; style-src 'self'; script-src 'self'; img-src
 
 // ServeHTTP serves a page, or a file that pages need. If the request has a token in any header, the caller must put it into X-Consul-Token.
 func (u *UI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	h := w.Header()
-	h.Set("Content-Security-Policy", policy)
-	h.Set("Referrer-Policy", "same-origin") // with no-referrer, browsers would hide the Origin of a form from the agent
-	h.Set("Cross-Origin-Opener-Policy", "same-origin")
+	h := w.Header()                          // it has the headers of http_config.response_headers
+	h.Add("Content-Security-Policy", policy) // a browser enforces each policy that it gets
+	setDefault(h, "Referrer-Policy", "same-origin")
+	setDefault(h, "Cross-Origin-Opener-Policy", "same-origin")
 	relativePath := strings.TrimPrefix(r.URL.Path, u.cfg.Path)
 	if file, ok := strings.CutPrefix(relativePath, "static/"); ok {
 		u.serveStatic(w, r, file)
 		return
 	}
-	h.Set("Cache-Control", "no-store")
+	h.Add("Cache-Control", "no-store") // this wins over all other directives
 	name, subpath, _ := strings.Cut(relativePath, "/")
 	query := r.URL.Query()
 	subpath = cmp.Or(query.Get("key"), query.Get("name"), subpath) // a name that cannot be part of a path is a parameter: see pageURL
@@ -167,6 +167,9 @@ func (u *UI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		u.fail(w, v, p, failure{http.StatusMethodNotAllowed, "This page has no form."})
 	}
 }
+
+// setDefault sets a header, unless the operator has configured it.
+func setDefault(h http.Header, name, value string) { h.Set(name, cmp.Or(h.Get(name), value)) }
 
 // serveUnknown answers a request for a URL that no page has.
 func (u *UI) serveUnknown(w http.ResponseWriter, v *visit) {
@@ -193,7 +196,7 @@ func (u *UI) serveStatic(w http.ResponseWriter, r *http.Request, name string) {
 		return
 	}
 	w.Header().Set("Content-Type", contentTypes[path.Ext(name)])
-	w.Header().Set("Cache-Control", "max-age=31536000, immutable") // see pageData.File
+	setDefault(w.Header(), "Cache-Control", "max-age=31536000, immutable") // see pageData.File
 	w.Write(b)
 }
 

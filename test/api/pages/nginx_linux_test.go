@@ -1,9 +1,11 @@
 package pages
 
 import (
+	"crypto/tls"
 	"encoding/base64"
 	"fmt"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,6 +16,7 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"lictor/test/harness"
+	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
 
@@ -127,5 +130,36 @@ func TestBehindNginx(t *testing.T) {
 				b.reads(news)
 			}
 		})
+	}
+}
+
+// nginx chooses a location by the cleaned path, and the agent chooses a route by the path as it was sent.
+func TestNginxForwardsNoAPI(t *testing.T) {
+	t.Parallel()
+	harness.Long(t)
+	program, c := findNginx(t), cluster(t)
+	a := c.AddServer("server")
+	must(t, a.Config(map[string][]byte{"agent.hcl": []byte(fromGuide(t, "hcl") + "bootstrap_expect = 1\n")}))
+	must(t, c.StartAll())
+	host := strings.Replace(startNginx(t, program, a, ""), proxyName, proxyAddress, 1)
+	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
+	status := func(method, path string) int {
+		req, err := http.NewRequestWithContext(t.Context(), method, "https://"+host+path, nil)
+		must(t, err)
+		req.SetBasicAuth("visitor", "password")
+		resp, err := transport.RoundTrip(req)
+		if err != nil {
+			return 0
+		}
+		resp.Body.Close()
+		return resp.StatusCode
+	}
+	expect.Eventually(t, "nginx serves the pages", func() bool { return status("GET", "/cluster/") == http.StatusOK })
+	for _, path := range []string{
+		"/v1/kv/../../cluster/", "/v1/kv/%2e%2e/%2e%2e/cluster/", "/v1/kv/..%2f..%2fcluster/", "/cluster/../v1/kv/../../cluster/",
+	} {
+		if got := status("PUT", path); got != http.StatusNotFound {
+			t.Errorf("%s: status %d", path, got)
+		}
 	}
 }
