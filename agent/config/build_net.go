@@ -249,55 +249,6 @@ func (b *builder) advertisedForVersion(key, version string, hasVersion func(neti
 
 var localhost = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 
-// sharedRange is the address range of carrier-grade NAT (RFC 6598). Some clouds use it
-// internally.
-var sharedRange = netip.MustParsePrefix("100.64.0.0/10")
-
-// detectAdvertiseAddr chooses the address to advertise if the agent listens on all addresses: the only
-// private IPv4 address of this machine, or the only public IPv6 address if bind is IPv6. On
-// a machine without a network it is the loopback address.
-func (b *builder) detectAdvertiseAddr(bind netip.Addr) netip.Addr {
-	addrs, err := b.env.addrs()
-	if err != nil {
-		b.errorf("key \"advertise_addr\" is not set: %w", err)
-		return netip.Addr{}
-	}
-	kind, loopback := "private IPv4", localhost
-	isCandidate := func(a netip.Addr) bool {
-		private := a.IsPrivate() || sharedRange.Contains(a)
-		return a.Is4() && private
-	}
-	if bind.Is6() {
-		kind, loopback = "public IPv6", netip.IPv6Loopback()
-		isCandidate = func(a netip.Addr) bool { return a.Is6() && a.IsGlobalUnicast() && !a.IsPrivate() }
-	}
-	var found []netip.Addr
-	noNetwork := true // all addresses of bind's IP version are loopback or link-local
-	for _, a := range addrs {
-		if isCandidate(a) && !slices.Contains(found, a) {
-			found = append(found, a)
-		}
-		if a.Is4() == bind.Is4() && !a.IsLoopback() && !a.IsLinkLocalUnicast() {
-			noNetwork = false
-		}
-	}
-	switch {
-	case len(found) == 1:
-		return found[0]
-	case noNetwork:
-		return loopback
-	case len(found) == 0:
-		b.machineErrorf("%s is %s, and this machine has no %s address to advertise; "+
-			"set \"advertise_addr\" or \"bind_addr\" to the address that other agents connect to",
-			b.keyAt("bind_addr"), bind, kind)
-	default:
-		b.machineErrorf("%s is %s, and this machine has several %s addresses (%s); "+
-			"set \"advertise_addr\" or \"bind_addr\" to the one that other agents connect to",
-			b.keyAt("bind_addr"), bind, kind, strings.Join(addrStrings(found), ", "))
-	}
-	return netip.Addr{}
-}
-
 func addrStrings(list []netip.Addr) []string {
 	words := make([]string, len(list))
 	for i, a := range list {
@@ -368,7 +319,20 @@ func (b *builder) listeners(c *Config) Listeners {
 			}
 		}
 	}
+	l.HTTP, l.HTTPS, l.DNS, l.RPC = withoutCovered(l.HTTP), withoutCovered(l.HTTPS), withoutCovered(l.DNS), withoutCovered(l.RPC)
 	return l
+}
+
+// withoutCovered removes the addresses that a wildcard among addrs covers, and that cannot be bound beside it. Of the two wildcards
+// it keeps 0.0.0.0, which also works on a machine without IPv6.
+func withoutCovered(addrs []string) []string {
+	for _, wildcard := range []string{"0.0.0.0:", "[::]:"} {
+		isWildcard := func(addr string) bool { return strings.HasPrefix(addr, wildcard) }
+		if slices.ContainsFunc(addrs, isWildcard) {
+			return slices.DeleteFunc(addrs, func(addr string) bool { return !isWildcard(addr) && !strings.HasPrefix(addr, "unix://") })
+		}
+	}
+	return addrs
 }
 
 // hasHTTPSCertificate reports whether the agent has a certificate for HTTPS by the time that it opens the port.
@@ -491,11 +455,7 @@ func (b *builder) checkListeners(c *Config) {
 }
 
 // overlap reports whether two sockets cannot use the same port on the addresses a and b.
-// The IPv6 address :: covers IPv4 too.
+// In Go, each of the wildcards 0.0.0.0 and :: covers both IP versions.
 func overlap(a, b netip.Addr) bool {
-	any6 := func(x netip.Addr) bool { return x.Is6() && x.IsUnspecified() }
-	if a.Is4() != b.Is4() {
-		return any6(a) || any6(b)
-	}
 	return a == b || a.IsUnspecified() || b.IsUnspecified()
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -27,9 +26,9 @@ func testEnv(addrs ...string) env {
 	}
 	return env{
 		hostname: func() (string, error) { return "bulldog", nil },
-		addrs: func() (out []netip.Addr, err error) {
+		addrs: func() (out []interfaceAddr, err error) {
 			for _, a := range addrs {
-				out = append(out, netip.MustParseAddr(a))
+				out = append(out, parseInterfaceAddr(a))
 			}
 			return out, nil
 		},
@@ -429,7 +428,7 @@ func TestDetectAdvertise(t *testing.T) {
 		"127.0.0.1 8.8.8.8":           "no private IPv4",
 		"10.0.0.1 192.168.0.1":        "several private IPv4",
 		"127.0.0.1 100.64.0.1 fe80::": "announces 100.64.0.1",
-		"127.0.0.1 169.254.0.1 ::1":   "announces 127.0.0.1",
+		"127.0.0.1 169.254.0.1 ::1":   "announces 169.254.0.1",
 	} {
 		e := testEnv(strings.Fields(addrs)...)
 		c, err := loadArgs(t, e, "-data-dir", t.TempDir())

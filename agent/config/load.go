@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -19,8 +17,8 @@ const maxFileBytes = 8 << 20
 // env describes the machine that Load runs on. Tests replace it.
 type env struct {
 	hostname func() (string, error)
-	addrs    func() ([]netip.Addr, error) // of this machine's network interfaces
-	maxFiles func() (uint64, bool)        // the limit on open files, and whether there is one
+	addrs    func() ([]interfaceAddr, error)
+	maxFiles func() (uint64, bool) // the limit on open files, and whether there is one
 	inUse    func(network, addr string) bool
 	// mayBeOtherMachine is set if the configuration may be for another machine, with other
 	// addresses. Addresses that do not fit this machine are then warnings, not errors.
@@ -39,20 +37,6 @@ const (
 
 func realEnv() env {
 	return env{hostname: os.Hostname, addrs: interfaceAddrs, maxFiles: maxOpenFiles, inUse: inUse}
-}
-
-func interfaceAddrs() ([]netip.Addr, error) {
-	list, err := net.InterfaceAddrs()
-	if err != nil {
-		return nil, fmt.Errorf("list the addresses of this machine: %w", err)
-	}
-	var out []netip.Addr
-	for _, a := range list {
-		if p, err := netip.ParsePrefix(a.String()); err == nil {
-			out = append(out, p.Addr().Unmap())
-		}
-	}
-	return out, nil
 }
 
 // Load reads the files that the flags name, and returns one validated Config. If there are

@@ -70,7 +70,8 @@ func missingAddrs(c *Config, e env) (warnings []string, err error) {
 		return nil, err
 	}
 	check := func(key string, a netip.Addr) {
-		if !a.IsValid() || a.IsUnspecified() || a.IsLoopback() || slices.Contains(localAddrs, a.WithZone("")) {
+		isLocal := slices.ContainsFunc(localAddrs, func(local interfaceAddr) bool { return local.Addr == a.WithZone("") })
+		if !a.IsValid() || a.IsUnspecified() || a.IsLoopback() || isLocal {
 			return
 		}
 		warnings = append(warnings, fmt.Sprintf("key %q: %s is not an address of this machine, so an agent would not start here", key, a))

@@ -96,8 +96,7 @@ func TestReloaded(t *testing.T) {
 	})
 	t.Run("another address of the machine is not announced", func(t *testing.T) {
 		load := func(addr string) *Config {
-			e := testEnv()
-			e.addrs = func() ([]netip.Addr, error) { return []netip.Addr{netip.MustParseAddr(addr)}, nil }
+			e := testEnv(addr)
 			c, err := loadArgs(t, e, "-data-dir", dir)
 			if err != nil {
 				t.Fatal(err)
