@@ -12,8 +12,7 @@ import (
 	"lictor/internal/atomicfile"
 )
 
-// writePidFile writes the PID of this process to path, unless path is "". It replaces a file, and writes into a pipe or a
-// device.
+// writePidFile writes the PID of this process to path, unless path is "". path may be a file, a pipe or a device.
 func writePidFile(path string) error {
 	if path == "" {
 		return nil
@@ -25,8 +24,8 @@ func writePidFile(path string) error {
 	if isPipeOrDevice(path) {
 		err = writePidInto(path)
 	} else {
-		// Other users may read the file. If path is a symlink, Write replaces the link and does not follow it.
-		err = atomicfile.Write(path, []byte(pidLine()), 0o644)
+		// Other users may read the file. If path is a symlink, the link is replaced and not followed.
+		err = atomicfile.WritePrepared(path, []byte(pidLine()), 0o644)
 	}
 	if err != nil {
 		return fmt.Errorf("pid_file: %w", err)
@@ -58,13 +57,16 @@ func writePidInto(path string) error {
 	return errors.Join(err, f.Close())
 }
 
-// removePidFile removes the file if it still has the PID of this process.
+// removePidFile removes the file if it still has the PID of this process. It empties a file that cannot be removed, so that no
+// script signals the next process with this PID.
 func removePidFile(path string) {
 	if isPipeOrDevice(path) {
 		return
 	}
 	if b, err := os.ReadFile(path); err == nil && string(b) == pidLine() {
-		os.Remove(path)
+		if os.Remove(path) != nil {
+			_ = atomicfile.WritePrepared(path, nil, 0o644)
+		}
 	}
 }
 

@@ -1,7 +1,6 @@
 package gossip
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -41,7 +40,8 @@ func (c Config) secureDir(log hclog.Logger) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(f.Close(), restrictToOwner(c.SnapshotPath))
+	_ = restrictToOwner(c.SnapshotPath) // a share may refuse that, and the snapshot has no secrets
+	return f.Close()
 }
 
 // restrictToOwner lets only the owner of a file read it. path is "" if the pool keeps no such file.

@@ -152,9 +152,9 @@ func (p *Pool) replaceKeysUnless(oursIsNewer func() bool, keyring [][]byte, chan
 	}
 	p.rejoinSoon()
 	if path := p.cfg.Keyring.Path; path != "" {
-		err = os.Chtimes(path, changedAt, changedAt) // the keys are no newer than the other agent's
+		backdate(path, changedAt) // the keys are no newer than the other agent's
 	}
-	return true, err
+	return true, nil
 }
 
 // MetOtherKey reports whether, after cutoff, a peer has used a key that this pool does not have. The peer is not
@@ -265,7 +265,7 @@ func (p *Pool) changeKeys(change func(*keys) (*keys, error)) error {
 	}
 	p.link.untried.Store(false)
 	if path := p.cfg.Keyring.Path; path != "" {
-		if err := atomicfile.Write(path, encodeKeyring(next.keys), 0o600); err != nil {
+		if err := atomicfile.WritePrepared(path, encodeKeyring(next.keys), 0o600); err != nil {
 			return fmt.Errorf("write keyring: %w", err)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/memberlist"
@@ -272,15 +273,13 @@ func (c Config) persist(keys *keys, untried, allowPlaintext bool) error {
 	}
 	isUpToDate := stored != nil && slices.EqualFunc(stored.raw, keys.raw, bytes.Equal)
 	if c.Keyring.Path != "" && !isUpToDate {
-		if err := atomicfile.Write(c.Keyring.Path, encodeKeyring(keys), 0o600); err != nil {
+		if err := atomicfile.WritePrepared(c.Keyring.Path, encodeKeyring(keys), 0o600); err != nil {
 			return fmt.Errorf("write keyring: %w", err)
 		}
 		// Pool.Keys reports the file's modification time as the time of the last key change, and ReplaceKeys uses that time to
 		// decide which of two keyrings is newer. So a new file gets the time at which the cluster began to use the key.
 		if since := c.Keyring.Since; stored == nil && !since.IsZero() {
-			if err := os.Chtimes(c.Keyring.Path, since, since); err != nil {
-				return fmt.Errorf("write keyring: %w", err)
-			}
+			backdate(c.Keyring.Path, since)
 		}
 	}
 	mark := Fingerprint(keys.primary())
@@ -331,7 +330,7 @@ func restoreFiles(files []savedFile) error {
 	var errs []error
 	for _, f := range files {
 		if f.content != nil {
-			errs = append(errs, atomicfile.Write(f.path, f.content, 0o600))
+			errs = append(errs, atomicfile.WritePrepared(f.path, f.content, 0o600))
 		} else {
 			errs = append(errs, removeFile(f.path))
 		}
@@ -353,3 +352,7 @@ func encodeKeyring(keys *keys) []byte {
 	b, _ := json.Marshal(keys.raw) // a list of byte strings can always be encoded
 	return b
 }
+
+// backdate sets the modification time of a keyring file. A share may refuse that, and the keys then count as changed when they were
+// written.
+func backdate(path string, changedAt time.Time) { _ = os.Chtimes(path, changedAt, changedAt) }

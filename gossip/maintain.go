@@ -20,9 +20,7 @@ func (p *Pool) maintain() {
 			continue
 		case <-tick.C:
 		}
-		if err := restrictToOwner(p.cfg.SnapshotPath); err != nil && p.link.limit.Allow("snapshot", "") {
-			p.log.Error("others may read the snapshot", "file", p.cfg.SnapshotPath, "error", err)
-		}
+		_ = restrictToOwner(p.cfg.SnapshotPath) // as in secureDir
 		p.followKeyOfOtherMembers()
 		p.persistKeyUse()
 	}

@@ -3,6 +3,7 @@ package localrpc
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -49,8 +50,8 @@ var ErrNotLocal = errors.New("not a loopback address, and no auth key is set: " 
 // or a unix socket is allowed.
 //
 // A unix socket has its owner and mode before it appears at its path. Listen replaces a stale socket, on which no
-// process listens. It returns an error for anything else at the path, including a symbolic link. Closing the listener
-// removes the socket.
+// process listens, and an empty file. It returns an error for anything else at the path, including a symbolic link.
+// Closing the listener removes the socket.
 func Listen(ctx context.Context, addr string, hasAuthKey bool, opts SocketOptions) (net.Listener, error) {
 	network, address := splitAddr(addr)
 	if network == "unix" {
@@ -83,7 +84,7 @@ func listenUnix(ctx context.Context, path string, opts SocketOptions) (_ net.Lis
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil { // the socket's own mode says who may connect
 		return nil, err
 	}
-	dir, err := os.MkdirTemp(filepath.Dir(path), ".l") // 0700
+	dir, err := makeShortTempDir(filepath.Dir(path))
 	if err != nil {
 		return nil, err
 	}
@@ -92,7 +93,7 @@ func listenUnix(ctx context.Context, path string, opts SocketOptions) (_ net.Lis
 			err = rmErr
 		}
 	}()
-	tmp := filepath.Join(dir, "s") // short, because the length of a socket's path has a low limit
+	tmp := filepath.Join(dir, "s")
 	inner, err := new(net.ListenConfig).Listen(ctx, "unix", tmp)
 	if err != nil {
 		return nil, err
@@ -107,6 +108,31 @@ func listenUnix(ctx context.Context, path string, opts SocketOptions) (_ net.Lis
 	return &unixListener{UnixListener: ln, path: path, file: st}, nil
 }
 
+// makeShortTempDir is like os.MkdirTemp, with a shorter name: the path of a socket may have only about 100 bytes.
+func makeShortTempDir(parent string) (dir string, err error) {
+	for range 100 {
+		dir = filepath.Join(parent, "."+rand.Text()[:3])
+		if err = os.Mkdir(dir, 0o700); !errors.Is(err, fs.ErrExist) {
+			break
+		}
+	}
+	return dir, err
+}
+
+// setSocketMode sets the mode of a socket. A share may refuse that, which is an error only if more users could connect than mode permits.
+func setSocketMode(path string, mode fs.FileMode) error {
+	const mayConnect = 0o222
+	chmodErr := os.Chmod(path, mode)
+	if chmodErr == nil {
+		return nil
+	}
+	info, err := os.Lstat(path)
+	if err == nil && info.Mode()&mayConnect&^mode != 0 {
+		return fmt.Errorf("%w: use another folder, or accept its mode with unix_sockets.mode = \"%04o\"", chmodErr, info.Mode().Perm())
+	}
+	return err
+}
+
 // installSocket sets the owner and the mode of the socket at tmp, and moves it to path.
 func installSocket(tmp, path string, mode fs.FileMode, uid, gid int) (fs.FileInfo, error) {
 	if uid >= 0 || gid >= 0 {
@@ -114,7 +140,7 @@ func installSocket(tmp, path string, mode fs.FileMode, uid, gid int) (fs.FileInf
 			return nil, err
 		}
 	}
-	if err := os.Chmod(tmp, mode); err != nil {
+	if err := setSocketMode(tmp, mode); err != nil {
 		return nil, err
 	}
 	if err := os.Rename(tmp, path); err != nil {
@@ -162,8 +188,8 @@ func lookupID(kind, name string) (int, error) {
 	return n, nil
 }
 
-// removeStaleSocket removes a stale socket at path, on which no process listens. It returns an error if anything else is
-// there.
+// removeStaleSocket removes a stale socket at path, on which no process listens, or an empty file. It returns an error if
+// anything else is there.
 func removeStaleSocket(ctx context.Context, path string) error {
 	st, err := os.Lstat(path)
 	switch {
@@ -173,6 +199,8 @@ func removeStaleSocket(ctx context.Context, path string) error {
 		return err
 	case st.Mode()&fs.ModeSymlink != 0:
 		return errors.New("there is a symbolic link, which is not followed")
+	case st.Mode().IsRegular() && st.Size() == 0: // an init script has prepared it
+		return os.Remove(path)
 	case st.Mode()&fs.ModeSocket == 0:
 		return fmt.Errorf("there is something that is not a socket (%s)", st.Mode().Type())
 	}
@@ -184,6 +212,8 @@ func removeStaleSocket(ctx context.Context, path string) error {
 		c.Close()
 		return errors.New("another process listens there")
 	case errors.Is(err, syscall.ECONNREFUSED):
+		return os.Remove(path)
+	case errors.Is(err, fs.ErrPermission): // an agent that ran as root has left it. The folder decides who may replace it
 		return os.Remove(path)
 	}
 	return fmt.Errorf("cannot tell whether another process listens there: %w", err)

@@ -98,3 +98,17 @@ func TestListenUnix(t *testing.T) {
 		}
 	}
 }
+
+func TestListenUnixOnAPreparedFileWithALongPath(t *testing.T) {
+	t.Chdir(t.TempDir())
+	dir := strings.Repeat("d", 96)
+	path := filepath.Join(dir, "a.sock")
+	if err := errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(path, nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	ln, err := Listen(t.Context(), "unix://"+path, false, SocketOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	ln.Close()
+}

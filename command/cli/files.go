@@ -174,7 +174,18 @@ func (in *Invocation) WriteToken(name, secret string) error {
 	case output.IsStream:
 		return in.streamBytes(output, []byte(secret))
 	}
-	return atomicfile.Write(output.Path, []byte(secret), 0o600)
+	if err := atomicfile.WritePrepared(output.Path, []byte(secret), 0o600); err != nil {
+		return err
+	}
+	in.WarnIfExposed(output.Path)
+	return nil
+}
+
+// WarnIfExposed warns if other users can read a file with secrets that the command has written.
+func (in *Invocation) WarnIfExposed(path string) {
+	if atomicfile.IsExposed(path) {
+		in.UI.Warn("Other users may be able to read the secrets in " + path + ", because its mode cannot be set to 0600")
+	}
 }
 
 // SaveNew writes to a stream, or to a file that does not exist yet.

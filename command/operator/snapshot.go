@@ -46,8 +46,8 @@ var snapshotSaveCommand = &cli.Command{
 			saved := savedSnapshot{client: in.API(), query: in.QueryOptions()}
 			if output.IsStream {
 				err = in.Stream(output, saved.sendTo)
-			} else {
-				err = saved.replace(output.Path)
+			} else if err = saved.replace(output.Path); err == nil {
+				in.WarnIfExposed(output.Path)
 			}
 			if err != nil {
 				return in.Fail("Error saving snapshot: %s", err)

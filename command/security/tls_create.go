@@ -49,6 +49,7 @@ func savePair(in *cli.Invocation, cert, key string, p *tlsutil.Pair) int {
 	if err := tlsutil.SavePair(cert, key, p); err != nil {
 		return in.Fail("%s", err)
 	}
+	in.WarnIfExposed(key)
 	in.UI.Output("==> Saved " + cert)
 	return in.Print("==> Saved " + key)
 }

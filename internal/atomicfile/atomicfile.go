@@ -1,5 +1,7 @@
 // Package atomicfile replaces files such that a crash leaves either the old or the new
 // content.
+//
+// Some file systems, such as SMB shares and FAT, refuse to set modes. That is no error here: IsExposed tells callers when to warn.
 package atomicfile
 
 import (
@@ -27,7 +29,8 @@ func WriteLike(path string, b []byte, model fs.FileInfo) error {
 		if err := chownLike(f, model); err != nil {
 			return err
 		}
-		return errors.Join(f.Chmod(model.Mode().Perm()), f.Sync())
+		_ = f.Chmod(model.Mode().Perm())
+		return f.Sync()
 	}
 	if err := write(path, b, 0o600, finish); err != nil {
 		return err
@@ -49,7 +52,8 @@ func write(path string, b []byte, mode fs.FileMode, finish func(*os.File) error)
 	}
 	defer os.Remove(f.Name())
 	_, err = f.Write(b)
-	if err := errors.Join(err, f.Chmod(mode), finish(f), f.Close()); err != nil {
+	_ = f.Chmod(mode) // if this fails, the file is as private as its file system permits
+	if err := errors.Join(err, finish(f), f.Close()); err != nil {
 		return err
 	}
 	return os.Rename(f.Name(), path)
@@ -61,12 +65,25 @@ func SyncDir(dir string) error {
 		return nil
 	}
 	d, err := os.Open(dir)
+	if errors.Is(err, fs.ErrPermission) { // a drop folder takes files, but cannot be opened
+		return nil
+	}
 	if err != nil {
 		return err
 	}
 	err = d.Sync()
-	if errors.Is(err, syscall.EINVAL) { // some network file systems cannot sync a directory
+	if errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) { // some network file systems cannot sync a directory
 		err = nil
 	}
 	return errors.Join(err, d.Close())
+}
+
+// IsExposed reports whether the modes of a file and of its folder let other users than the owner read the file.
+func IsExposed(path string) bool {
+	file, fileErr := os.Stat(path)
+	dir, dirErr := os.Stat(filepath.Dir(path))
+	if fileErr != nil || dirErr != nil || runtime.GOOS == "windows" {
+		return false
+	}
+	return file.Mode()&0o044 != 0 && dir.Mode()&0o011 != 0
 }

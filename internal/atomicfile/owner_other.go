@@ -9,3 +9,6 @@ import (
 
 // chownLike does nothing on Windows, where a new file inherits the permissions of its folder.
 func chownLike(*os.File, fs.FileInfo) error { return nil }
+
+// isOursOrRoots returns false on Windows, where this package does not read owners.
+func isOursOrRoots(fs.FileInfo) bool { return false }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"lictor/internal/atomicfile"
 )
 
 // lockName is the file in data_dir that a running agent locks. The lock ends with the
@@ -48,7 +50,7 @@ func Open(dir string) (*Dir, error) {
 // Close releases the lock.
 func (d *Dir) Close() { d.lock.Close() }
 
-// WarnOfRisks logs a warning if the directory is not locked, or if other users can write to it.
+// WarnOfRisks logs a warning if the directory is not locked, or if other users can write to it or read its files.
 func (d *Dir) WarnOfRisks(log hclog.Logger) {
 	if d.lockErr != nil {
 		log.Warn("data_dir is not locked: make sure that no second agent uses it", "error", d.lockErr)
@@ -56,6 +58,10 @@ func (d *Dir) WarnOfRisks(log hclog.Logger) {
 	if writers := otherWriters(d.path); d.lock != nil && writers != "" {
 		log.Warn("other users can write to data_dir, and could make the agent change other files: give the folder to the agent's user, "+
 			"with mode 0700", "dir", d.path, "who", writers)
+	}
+	if d.lock != nil && atomicfile.IsExposed(d.lock.Name()) { // the lock file is created like the files with secrets
+		log.Warn("other users may be able to read the keys and tokens in data_dir: give the folder the mode 0700, "+
+			"on a share with the options of its mount", "dir", d.path)
 	}
 }
 

@@ -139,7 +139,7 @@ func checkOwner(dir string, euid int) error {
 		return nil
 	}
 	info, err := os.Lstat(filepath.Join(dir, serfSnapshot))
-	if err != nil || ownerOf(info) == 0 {
+	if err != nil || ownerOf(info) == 0 || givesFilesTo(dir, ownerOf(info)) {
 		return nil
 	}
 	id := strconv.Itoa(ownerOf(info))
@@ -152,4 +152,17 @@ func checkOwner(dir string, euid int) error {
 		"Start it with: sudo -u %s lictor agent, and the same arguments (systemd: User=%s; in a container: --user %s). "+
 		"If root is to keep the data, run first: chown -R root %s",
 		dir, name, name, wire.ShellWord(sudo), name, id, wire.ShellWord(dir))
+}
+
+// givesFilesTo reports whether a file that this process creates in dir goes to another user, uid. Some shares have one owner for all
+// files.
+func givesFilesTo(dir string, uid int) bool {
+	f, err := os.CreateTemp(dir, ".check-*")
+	if err != nil {
+		return false
+	}
+	defer os.Remove(f.Name())
+	defer f.Close()
+	info, err := f.Stat()
+	return err == nil && ownerOf(info) == uid && uid != os.Geteuid()
 }

@@ -109,12 +109,15 @@ func (l *file) ensureOpen() error {
 		return err
 	}
 	info, err = f.Stat()
-	if err == nil && l.chmod && info.Mode().IsRegular() && info.Mode().Perm() != l.mode {
-		err = f.Chmod(l.mode)
-	}
 	if err != nil {
 		f.Close()
 		return err
+	}
+	if l.chmod && info.Mode().IsRegular() && info.Mode().Perm() != l.mode {
+		isFirstFile := l.info == nil
+		if err := f.Chmod(l.mode); err != nil && isFirstFile { // the file belongs to root, or is on a share
+			l.log.Warn("cannot set the mode of "+l.name, "mode", info.Mode(), "error", err)
+		}
 	}
 	// The age starts again only for a new or empty file. If a rotation has failed, the same file is opened again, and keeps
 	// its age.
