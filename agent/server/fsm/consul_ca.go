@@ -63,8 +63,11 @@ func checkCAConfig(w *state.Write, config object) error {
 	if config == nil {
 		return errors.New("a CA configuration without content")
 	}
-	expectedIndex := state.Number(config, "ModifyIndex")
-	if expectedIndex != 0 && !matchesCAS(w.ConsulObject(state.KindCAConfig, ""), expectedIndex) {
+	// Consul 1.7 gives the configuration in set-roots-config the index after that of the entry, and 1.21 that of the entry. An entry does not
+	// say which release has written it. Both indexes are safe to accept: a writer that has missed a change expects a lower one.
+	stored, expectedIndex := w.ConsulObject(state.KindCAConfig, ""), state.Number(config, "ModifyIndex")
+	isCurrent := stored != nil && (expectedIndex == stored.ModifyIndex || expectedIndex == stored.ModifyIndex+1)
+	if expectedIndex != 0 && !isCurrent {
 		return errors.New("ModifyIndex did not match existing")
 	}
 	return nil
