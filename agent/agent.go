@@ -346,6 +346,7 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.lifecycle.Every(recheckEvery, nil, a.closeRefused)
 	a.lifecycle.Go("expiry warnings", a.tls.WatchExpiry)
 	a.lifecycle.Go("identity", a.identity.Run)
+	a.lifecycle.tasks.Go(func() { a.api.FollowCA(a.lifecycle.ctx, a.identity.RenewalDelay) })
 	a.lifecycle.Go("address of calls", a.announcer.callsFrom.follow)
 	a.lifecycle.Every(retagEvery, a.announcer.retagRequested, a.announcer.updater())
 	a.lifecycle.Go("encryption for the web pages", a.gatherer.Run)

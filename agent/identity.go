@@ -38,7 +38,7 @@ func (a *Agent) newKeeper(ownServer identity.Server) *identity.Keeper {
 		Settings: a.followIdentitySettings(), TLS: a.tls, LAN: a.lan, WAN: a.wan, Pools: a.pools, Router: a.router, Conns: a.conns,
 		Server: ownServer, AutoEncrypt: a.autoEncrypt,
 		Call: a.RPC, FollowCluster: a.followCluster, ReplaceTLS: a.replaceTLS, UpdateTLS: a.updateTLS,
-		CloseRefused: a.closeRefused, RenewServiceCertificates: func() { a.api.MarkLeavesForRenewal() }, Log: a.log,
+		CloseRefused: a.closeRefused, Log: a.log,
 	})
 }
 

@@ -1,8 +1,10 @@
 package httpapi
 
 import (
+	"context"
 	"net/http"
 	"strconv"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 
@@ -37,5 +39,5 @@ func (a *API) caLeaf(w http.ResponseWriter, r *request) error {
 	})
 }
 
-// MarkLeavesForRenewal marks the leaf certificates of services for renewal, because the CA has changed.
-func (a *API) MarkLeavesForRenewal() { a.leaves.Outdate() }
+// FollowCA renews the certificates of services when the CA changes, after the time that delay returns. It returns when ctx ends.
+func (a *API) FollowCA(ctx context.Context, delay func() time.Duration) { a.leaves.Follow(ctx, delay) }

@@ -56,9 +56,7 @@ type Config struct {
 	UpdateTLS func() error
 	// CloseRefused closes the open connections that the current TLS settings would refuse.
 	CloseRefused func()
-	// RenewServiceCertificates gives the services on this machine certificates from the current CA.
-	RenewServiceCertificates func()
-	Log                      hclog.Logger
+	Log          hclog.Logger
 }
 
 // Server is what a Keeper needs from the local server. A server agent reads from its own state what a client agent asks for by RPC.

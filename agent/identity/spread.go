@@ -57,6 +57,9 @@ func (k *Keeper) spreadDelay(share time.Duration) time.Duration {
 	return 0
 }
 
+// RenewalDelay returns how long this agent waits after a change of the CA, before it renews the certificates of its services.
+func (k *Keeper) RenewalDelay() time.Duration { return serverLag + k.spreadDelay(renewalShare) }
+
 // ownDelay is like spreadDelay, but always returns the same part of the window. So a wait for one share is the beginning of that for a larger one.
 func (k *Keeper) ownDelay(share time.Duration) time.Duration {
 	return time.Duration(k.position * float64(k.window(share)))

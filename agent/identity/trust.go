@@ -1,7 +1,6 @@
 package identity
 
 import (
-	"context"
 	"slices"
 	"time"
 
@@ -109,24 +108,6 @@ func (w *trustWatch) check() (cause string, isBehind bool) {
 
 // renewed records a renewal.
 func (w *trustWatch) renewed() { w.pending, w.differsSince = nil, time.Time{} }
-
-// serviceCertificatesDuty renews the certificates of the services on this machine when the CA may have changed.
-func (k *Keeper) serviceCertificatesDuty() *duty {
-	watch := &trustWatch{k: k}
-	return &duty{
-		check: func() *need {
-			if _, isBehind := watch.check(); !isBehind {
-				return nil
-			}
-			return &need{backoff: patient, delay: serverLag + k.spreadDelay(renewalShare)} // most agents have none, so they ping nobody
-		},
-		attempt: func(context.Context) error {
-			watch.renewed()
-			k.cfg.RenewServiceCertificates()
-			return nil
-		},
-	}
-}
 
 // hasClusterCAs returns whether the agent's CAs are from the cluster, and not from an operator.
 func hasClusterCAs(cfg *Settings) bool {

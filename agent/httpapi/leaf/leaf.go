@@ -46,9 +46,12 @@ type Certs struct {
 	cfg     Config
 	renewal flight.Group[string, *entry]
 
+	firstIssue sync.Once
+	firstCAs   chan *wire.IndexedCARoots // gives Follow the CAs from before the first certificate
+
 	mu        sync.Mutex // guards certs, entry.lastUsed, and caChanged
 	certs     map[string]*entry
-	caChanged chan struct{} // Outdate closes and replaces it
+	caChanged chan struct{} // outdate closes and replaces it
 }
 
 type entry struct {
@@ -59,12 +62,12 @@ type entry struct {
 
 // New returns an empty set of certificates.
 func New(cfg Config) *Certs {
-	return &Certs{cfg: cfg, certs: map[string]*entry{}, caChanged: make(chan struct{})}
+	return &Certs{cfg: cfg, certs: map[string]*entry{}, caChanged: make(chan struct{}), firstCAs: make(chan *wire.IndexedCARoots, 1)}
 }
 
-// Outdate marks all certificates for renewal, because the CA has changed. The next request for a certificate gets a new one, and
+// outdate marks all certificates for renewal, because the CA has changed. The next request for a certificate gets a new one, and
 // so do running blocking queries.
-func (c *Certs) Outdate() {
+func (c *Certs) outdate() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for name, e := range c.certs {
@@ -131,6 +134,9 @@ func (c *Certs) getOrRenew(ctx context.Context, service, token string) (*entry, 
 		cert, err := c.issue(ctx, service, token)
 		switch {
 		case err == nil:
+			if old != nil { // programs wait for a higher index, and servers of different releases count in different ways
+				cert.ModifyIndex = max(cert.ModifyIndex, old.cert.ModifyIndex+1)
+			}
 			half := max(cert.ValidBefore.Sub(now)/2, 0) // never negative, even if the clock of this machine is ahead
 			jitter := rand.N(half/4 + 1)
 			next.cert, next.renewAt = cert, now.Add(half+jitter)
@@ -146,12 +152,11 @@ func (c *Certs) getOrRenew(ctx context.Context, service, token string) (*entry, 
 
 // issue makes a private key, and lets a server sign a certificate for it.
 func (c *Certs) issue(ctx context.Context, service, token string) (*Cert, error) {
-	roots := wire.DCSpecificRequest{Datacenter: c.cfg.Datacenter}
-	roots.AllowStale = true
-	var trusted wire.IndexedCARoots
-	if err := c.cfg.RPC(ctx, wire.MethodConnectCARoots, &roots, &trusted); err != nil {
+	trusted, err := c.fetchCAs(ctx, 0)
+	if err != nil {
 		return nil, err
 	}
+	c.firstIssue.Do(func() { c.firstCAs <- trusted })
 	owner := tlsutil.Subject{Datacenter: c.cfg.Datacenter, Service: service}
 	key, request, err := tlsutil.NewNamedRequest(trusted.TrustDomain, tlsutil.NamedRequest{Subject: owner})
 	if err != nil {

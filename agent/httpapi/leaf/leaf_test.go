@@ -21,6 +21,9 @@ const life = 72 * time.Hour
 type servers struct {
 	signed atomic.Int64
 	down   atomic.Bool
+	ca     atomic.Int64              // counts the changes of the CA
+	asked  atomic.Int64              // counts the queries for the CAs
+	index  func(signed int64) uint64 // of a certificate; nil means its number
 }
 
 func (s *servers) rpc(_ context.Context, method string, args, reply any) error {
@@ -28,7 +31,8 @@ func (s *servers) rpc(_ context.Context, method string, args, reply any) error {
 	case s.down.Load():
 		return wire.ErrNoServers
 	case method == "ConnectCA.Roots":
-		reply.(*wire.IndexedCARoots).TrustDomain = "id.consul"
+		s.asked.Add(1)
+		*reply.(*wire.IndexedCARoots) = wire.IndexedCARoots{TrustDomain: "id.consul", ActiveRootID: fmt.Sprint(s.ca.Load())}
 		return nil
 	case method != "ConnectCA.Sign":
 		return errors.New("unexpected method")
@@ -41,6 +45,9 @@ func (s *servers) rpc(_ context.Context, method string, args, reply any) error {
 	out.Service, out.ServiceURI = r.Service, r.URI("id.consul").String()
 	out.ValidAfter, out.ValidBefore = time.Now(), time.Now().Add(life)
 	out.ModifyIndex = uint64(s.signed.Add(1))
+	if s.index != nil {
+		out.ModifyIndex = s.index(s.signed.Load())
+	}
 	return nil
 }
 
@@ -76,22 +83,34 @@ func TestCertificateIsRenewedInTime(t *testing.T) {
 	})
 }
 
-// After a change of the CA, programs get a new certificate at once, also those that wait for one.
+func noDelay() time.Duration { return 0 }
+
+// After a change of the CA, programs get a new certificate with a higher index, also those that wait for one.
 func TestCertificateFollowsTheCA(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := leaf.New(leaf.Config{Datacenter: "dc1", RPC: (&servers{}).rpc})
-		web, db := get(t, c, "web", 0, 0), get(t, c, "db", 0, 0)
-		waiting := make(chan *leaf.Cert)
-		go func() { waiting <- get(t, c, "web", web.ModifyIndex, life/4) }()
-		synctest.Wait()
-		c.Outdate()
-		if next := <-waiting; next == web || time.Since(web.ValidAfter) > 0 {
-			t.Errorf("a program that waits has the old certificate, after %s", time.Since(web.ValidAfter))
-		}
-		if get(t, c, "db", 0, 0) == db {
-			t.Error("a program that asks gets the old certificate")
-		}
-	})
+	for name, index := range map[string]func(int64) uint64{
+		"rises": nil, "stays": func(int64) uint64 { return 7 }, "falls": func(signed int64) uint64 { return uint64(100 - signed) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := &servers{index: index}
+			c := leaf.New(leaf.Config{Datacenter: "dc1", RPC: s.rpc})
+			go c.Follow(t.Context(), noDelay)
+			if time.Sleep(time.Minute); s.asked.Load() > 0 {
+				t.Error("an agent without certificates asks the servers")
+			}
+			web, db := get(t, c, "web", 0, 0), get(t, c, "db", 0, 0)
+			if get(t, c, "web", web.ModifyIndex, time.Minute) != web {
+				t.Error("a new certificate from the same CA")
+			}
+			s.down.Store(true)
+			time.AfterFunc(time.Minute, func() { s.ca.Add(1); s.down.Store(false) })
+			if next := get(t, c, "web", web.ModifyIndex, 75*time.Second); next.ModifyIndex <= web.ModifyIndex {
+				t.Errorf("the index of the servers %s: a program that waits after %d gets %d", name, web.ModifyIndex, next.ModifyIndex)
+			}
+			if get(t, c, "db", 0, 0) == db {
+				t.Error("a program that asks gets the old certificate")
+			}
+		})
+	}
 }
 
 // A certificate stays in use while no server answers, until it ends.
@@ -166,13 +185,14 @@ func TestPrivateKeyIsNotPrinted(t *testing.T) {
 func TestRenewalDoesNotHideANewCA(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &servers{}
-		var c *leaf.Certs
-		c = leaf.New(leaf.Config{Datacenter: "dc1", RPC: func(ctx context.Context, method string, args, reply any) error {
+		c := leaf.New(leaf.Config{Datacenter: "dc1", RPC: func(ctx context.Context, method string, args, reply any) error {
 			if method == wire.MethodConnectCASign && s.signed.Load() == 0 {
-				defer c.Outdate()
+				s.ca.Add(1)
+				defer time.Sleep(time.Second)
 			}
 			return s.rpc(ctx, method, args, reply)
 		}})
+		go c.Follow(t.Context(), noDelay)
 		first := get(t, c, "web", 0, 0)
 		if get(t, c, "web", first.ModifyIndex, time.Second) == first {
 			t.Error("the program keeps the certificate of the old CA")
