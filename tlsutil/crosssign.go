@@ -2,6 +2,7 @@ package tlsutil
 
 import (
 	"bytes"
+	"crypto"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -15,39 +16,44 @@ import (
 // CrossSign returns a certificate for newCA that is signed by oldCA, in PEM. An agent that presents a certificate from
 // newCA must also present this cross-signed certificate.
 func CrossSign(oldCA *Pair, newCA []byte) ([]byte, error) {
-	oldCert, oldKey, err := parseSigner(oldCA)
-	if err != nil {
-		return nil, err
-	}
 	certs, err := ParseCertificates(newCA)
 	if err != nil {
 		return nil, err
 	}
-	ca, now := certs[0], time.Now()
-	switch {
-	case !ca.IsCA:
+	ca := certs[0]
+	if !ca.IsCA {
 		return nil, fmt.Errorf("%.64q is not a CA certificate", ca.Subject.CommonName)
-	case validAt(oldCert, now) != nil:
-		return nil, fmt.Errorf("CA %.64q: %w", oldCert.Subject.CommonName, validAt(oldCert, now))
-	case oldCert.MaxPathLenZero:
-		return nil, fmt.Errorf("the CA %.64q is not allowed to sign another CA (the path length in its certificate is 0)",
-			oldCert.Subject.CommonName)
 	}
-	t := &x509.Certificate{
-		RawSubject: ca.RawSubject, ExtraExtensions: subjectExtensions(ca),
-		NotBefore: ca.NotBefore, NotAfter: ca.NotAfter, BasicConstraintsValid: true, IsCA: true,
-	}
-	if t.NotBefore.Before(oldCert.NotBefore) {
-		t.NotBefore = oldCert.NotBefore
-	}
-	cross, err := createCertificate(t, ca.PublicKey, oldCert, oldKey)
+	return signCA(oldCA, ca.PublicKey, &x509.Certificate{
+		RawSubject: ca.RawSubject, ExtraExtensions: subjectExtensions(ca), NotBefore: ca.NotBefore, NotAfter: ca.NotAfter,
+	})
+}
+
+// signCA returns the certificate of a CA below parent, in PEM, for the key pub and the template t. It is valid only while parent is.
+func signCA(parent *Pair, pub crypto.PublicKey, t *x509.Certificate) ([]byte, error) {
+	parentCert, parentKey, err := parseSigner(parent)
 	if err != nil {
 		return nil, err
 	}
-	if err := verifyCerts(cross, nil, Pool(oldCert), now, x509.ExtKeyUsageAny); err != nil {
-		return nil, fmt.Errorf("the CA %.64q cannot sign the new one: %w", oldCert.Subject.CommonName, err)
+	name, now := parentCert.Subject.CommonName, time.Now()
+	if err := validAt(parentCert, now); err != nil {
+		return nil, fmt.Errorf("CA %.64q: %w", name, err)
 	}
-	return encode("CERTIFICATE", cross.Raw), nil
+	if parentCert.MaxPathLenZero {
+		return nil, fmt.Errorf("the CA %.64q is not allowed to sign another CA (the path length in its certificate is 0)", name)
+	}
+	t.BasicConstraintsValid, t.IsCA = true, true
+	if t.NotBefore.Before(parentCert.NotBefore) {
+		t.NotBefore = parentCert.NotBefore
+	}
+	cert, err := createCertificate(t, pub, parentCert, parentKey)
+	if err != nil {
+		return nil, err
+	}
+	if err := verifyCerts(cert, nil, Pool(parentCert), now, x509.ExtKeyUsageAny); err != nil {
+		return nil, fmt.Errorf("the CA %.64q cannot sign the new one: %w", name, err)
+	}
+	return encode("CERTIFICATE", cert.Raw), nil
 }
 
 // Trusts reports whether this agent accepts certificates from a CA for internal RPC: the CA is one of our CAs, or one of our

@@ -116,17 +116,9 @@ const maxRequested = 100
 // URI. It returns an error if the request is not signed with its own key, or asks for
 // something that no agent or service needs, such as a CA.
 func ParseNamedRequest(text string) (*NamedRequest, error) {
-	block, _ := pem.Decode([]byte(text))
-	if block == nil || block.Type != "CERTIFICATE REQUEST" {
-		return nil, errMalformedRequest
-	}
-	key, err := RequestedKey(block.Bytes)
+	r, err := parseRequest(text)
 	if err != nil {
 		return nil, err
-	}
-	r, err := x509.ParseCertificateRequest(block.Bytes)
-	if err != nil {
-		return nil, errMalformedRequest
 	}
 	if len(r.URIs) != 1 {
 		return nil, fmt.Errorf("the certificate request must have exactly one URI, not %d", len(r.URIs))
@@ -154,7 +146,19 @@ func ParseNamedRequest(text string) (*NamedRequest, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &NamedRequest{Subject: subject, Key: key, DNSNames: r.DNSNames, IPs: r.IPAddresses}, nil
+	return &NamedRequest{Subject: subject, Key: r.PublicKey, DNSNames: r.DNSNames, IPs: r.IPAddresses}, nil
+}
+
+// parseRequest reads a certificate request in PEM, and checks its key and its signature.
+func parseRequest(text string) (*x509.CertificateRequest, error) {
+	block, _ := pem.Decode([]byte(text))
+	if block == nil || block.Type != "CERTIFICATE REQUEST" {
+		return nil, errMalformedRequest
+	}
+	if _, err := RequestedKey(block.Bytes); err != nil {
+		return nil, err
+	}
+	return x509.ParseCertificateRequest(block.Bytes)
 }
 
 // basicConstraints identifies the extension that marks a certificate as a CA (RFC 5280).

@@ -416,6 +416,7 @@ func clusterExamples() map[string]examples {
 		"Operator.VerifyEncryption":          partlyCalled(&wire.VerifyEncryptionRequest{}),
 
 		"ConnectCA.Roots":                 called[wire.IndexedCARoots](ofDatacenter),
+		"ConnectCA.SignIntermediate":      partlyCalled(&wire.SignRequest{}),
 		"ConnectCA.Sign":                  partlyCalled(&wire.SignRequest{}),
 		"AutoEncrypt.Sign":                inSource[wire.SignRequest](),
 		"AutoConfig.InitialConfiguration": inSource[wire.AutoConfigRequest](),

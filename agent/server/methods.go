@@ -39,11 +39,12 @@ type RaftParts struct {
 	State    func() *state.Store // returns the current store; a restore replaces it
 	Duties   Duties
 	Operator cluster.Operator
-
-	// FSM and AppliedIndex are required only if Config.Verification is enabled. Without FSM, the server writes no notes, which
-	// are the records about the cluster that only Lictor keeps in the log (see fsm.FSM.MayWriteNotes).
-	FSM          *fsm.FSM
+	// AppliedIndex returns the index of the last log entry that this server has applied.
 	AppliedIndex func() uint64
+
+	// FSM is required only if Config.Verification is enabled. Without FSM, the server writes no notes, which
+	// are the records about the cluster that only Lictor keeps in the log (see fsm.FSM.MayWriteNotes).
+	FSM *fsm.FSM
 }
 
 // Methods combines the RPC methods of one server. Each subject has a subpackage, which gets only the few functions that it
@@ -103,10 +104,10 @@ func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTro
 	}, m.calls)
 	m.Security = security.New(security.Config{
 		Server: server, LAN: cfg.LAN, WAN: cfg.WAN, Remote: m.remoteGossip, Raft: raft.Operator, Access: m.Access, Settings: cfg.Security,
-		MayWriteNotes: func() bool { return raft.FSM != nil && raft.FSM.MayWriteNotes() },
+		MayWriteNotes: func() bool { return raft.FSM != nil && raft.FSM.MayWriteNotes() }, AppliedIndex: raft.AppliedIndex,
 	}, m.calls)
 	m.Takeover = takeover.New(takeover.Config{
-		Server: server, Raft: raft.Operator,
+		Server: server, Raft: raft.Operator, TrySigning: m.Security.Certificates.TrySigning,
 		Access: cfg.ACL.Enabled, AllowsByDefault: !cfg.ACL.Enabled || cfg.ACL.Default == acl.Write,
 	}, m.calls)
 	return m

@@ -230,8 +230,9 @@ func needs() map[string]need {
 		"Intention.Check":            {&wire.IntentionQuery{Check: &wire.IntentionEnds{SourceName: "old", DestinationName: "web"}}, serviceRead, nil, operatorRead},
 		"ConnectCA.ConfigurationGet": {&wire.DCSpecificRequest{}, operatorWrite, nil, ""},
 
-		"Takeover.Kept":   {&wire.MeshDataRequest{What: wire.MeshDataIntentions}, operatorRead, nil, ""},
-		"Takeover.Finish": {&wire.FinishTakeoverRequest{}, operatorWrite, nil, ""},
+		"Takeover.Kept":              {&wire.MeshDataRequest{What: wire.MeshDataIntentions}, operatorRead, nil, ""},
+		"ConnectCA.SignIntermediate": {&wire.SignRequest{}, operatorWrite, nil, ""},
+		"Takeover.Finish":            {&wire.FinishTakeoverRequest{}, operatorWrite, nil, ""},
 	}
 }
 

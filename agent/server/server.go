@@ -111,10 +111,6 @@ func (s *Server) startRaft(cfg *Config) error {
 		return err
 	}
 	s.createGate(cfg)
-	// In a cluster that Consul has created, the private key of the CA is in the state. Let the authority find it there.
-	if ca := cfg.Security.Authority; ca != nil {
-		ca.SetConsulCALookup(func(id string) string { return certificates.ConsulCAKeyPair(machine.State(), id) })
-	}
 
 	// The leader, the snapshots and the methods call each other. The closures below refer to parts that are built further down,
 	// which is safe because nothing calls the closures before Run.

@@ -142,8 +142,9 @@ var want = map[string]wire.Access{
 	"ConfigEntry.ResolveServiceConfig": data, "ConnectCA.ConfigurationGet": data,
 	"Intention.Apply": data, "Intention.Get": data, "Intention.List": data, "Intention.Match": data, "Intention.Check": data,
 	"ACL.Apply": data, "ACL.Get": data, "ACL.List": data, "ACL.GetPolicy": data,
-	"ConnectCA.Sign":   wire.AllowClient | wire.AllowServer,
-	"AutoEncrypt.Sign": wire.AllowJoining,
+	"ConnectCA.SignIntermediate": wire.AllowServer | wire.AllowRemoteServer,
+	"ConnectCA.Sign":             wire.AllowClient | wire.AllowServer,
+	"AutoEncrypt.Sign":           wire.AllowJoining,
 
 	"AutoConfig.InitialConfiguration": wire.AllowJoining,
 

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/httpapi"
+	"lictor/agent/identity/authority"
 	"lictor/command/cli"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
@@ -40,6 +41,7 @@ func (t *takeover) finish(servers []takeoverServer) int {
 		}
 		return 0
 	}
+	t.tellOwnCA()
 	if !t.yes {
 		t.remindOfCleanup() // before the question, at which the operator may kill the command
 		confirmed := t.in.Confirm("End the takeover, and stay with Lictor? Then you can use secure, evict, join tokens and areas, and only a " +
@@ -57,6 +59,16 @@ func (t *takeover) finish(servers []takeoverServer) int {
 	}
 	t.say("The takeover has ended. If the traffic between agents is not encrypted yet, run: %s secure", cli.Program)
 	return 0
+}
+
+// tellOwnCA says what the end of the takeover means for the certificates of a secondary datacenter.
+func (t *takeover) tellOwnCA() {
+	var cas wire.IndexedCARoots
+	_, _ = t.c.Raw().Query("/v1/connect/ca/roots", &cas, nil) // fails in a cluster without a CA
+	if slices.ContainsFunc(cas.Roots, func(r *wire.CARoot) bool { return r.Active && authority.IsSecondary(r) }) {
+		t.say("At the end, this datacenter gets a CA of its own, unless its servers have the root of the primary one in connect.ca_config. " +
+			"Programs that verify its services, or the HTTPS of its clients with auto_encrypt, then need its /v1/connect/ca/roots.")
+	}
 }
 
 // agentRunsConsul reports whether the agent that answers runs Consul. It asks for a route that only Lictor has.

@@ -2,7 +2,7 @@ package wire
 
 import "time"
 
-// SignRequest asks for a certificate: ConnectCA.Sign and AutoEncrypt.Sign.
+// SignRequest asks for a certificate: ConnectCA.Sign, ConnectCA.SignIntermediate and AutoEncrypt.Sign.
 type SignRequest struct {
 	Datacenter string
 	CSR        string // certificate request in PEM, with one SPIFFE ID

@@ -24,12 +24,13 @@ var meshTypes = map[string]func() (req, reply any){
 	"ConnectCA.ConfigurationGet": types[wire.DCSpecificRequest, wire.CAConfiguration],
 	"ConnectCA.Roots":            types[wire.DCSpecificRequest, wire.IndexedCARoots],
 	"ConnectCA.Sign":             types[wire.SignRequest, wire.IssuedCert],
+	"ConnectCA.SignIntermediate": types[wire.SignRequest, string],
 	"Operator.Usage":             types[wire.UsageRequest, wire.UsageResponse],
 
 	"ConfigEntry.Apply": types[any, any], "ConfigEntry.Delete": types[any, any], "ConfigEntry.ResolveServiceConfig": types[any, any],
 	"Intention.Apply": types[any, any],
 
-	"ConnectCA.SignIntermediate": nil, "DiscoveryChain.Get": nil, "FederationState.Apply": nil, "FederationState.List": nil,
+	"DiscoveryChain.Get": nil, "FederationState.Apply": nil, "FederationState.List": nil,
 }
 
 // Each recorded call about the service mesh is read and written again. Clients understand the config entries in it.

@@ -230,6 +230,8 @@ var (
 	// client agent comes from AutoEncrypt.Sign.
 	MethodConnectCASign   = row("ConnectCA.Sign", anyServer, repeatable, Uncounted, AllowAgents, AnyProgram)
 	MethodAutoEncryptSign = row("AutoEncrypt.Sign", anyServer, repeatable, Uncounted, AllowJoining, AnyProgram)
+	// A secondary datacenter that runs Consul asks the primary one for its intermediate CA. The reply is the certificate in PEM, as a string.
+	MethodConnectCASignIntermediate = row("ConnectCA.SignIntermediate", leader, repeatable, Uncounted, AllowServers, AnyProgram)
 	// A new client agent authenticates with a token.
 	MethodAutoConfigInitialConfiguration = row("AutoConfig.InitialConfiguration",
 		anyServer, repeatable, Uncounted, AllowJoining, AnyProgram)

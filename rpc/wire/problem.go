@@ -52,6 +52,7 @@ var (
 	ProblemBehind      = problemKind("behind", "A server does not keep up with the leader.")
 	ProblemDataDiffers = problemKind("data-differs", "Servers have different data.")
 	ProblemEviction    = problemKind("eviction", "An eviction is not finished, or has left a way in.")
+	ProblemConsulCA    = problemKind("consul-ca", "The CA that Consul has left expires.")
 )
 
 // Problems is a list of problems.

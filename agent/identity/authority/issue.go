@@ -45,7 +45,10 @@ func (a *Authority) Issue(root *wire.CARoot, pub crypto.PublicKey, m Member, lif
 		r.URI = m.uri(ClusterID(root))
 	}
 	cert, err := tlsutil.IssueForKey(&tlsutil.Pair{Cert: caPEM, Key: caPEM}, pub, r)
-	return withChain(cert, root), err
+	if err != nil {
+		return nil, err
+	}
+	return withChain(cert, caPEM, root)
 }
 
 // IsPrivilegedName reports whether a DNS name is that of the servers or the operators of a datacenter, or is below one of them.
@@ -65,7 +68,10 @@ func (a *Authority) IssueForSubject(
 		return nil, err
 	}
 	cert, err := tlsutil.IssueForSubject(&tlsutil.Pair{Cert: caPEM, Key: caPEM}, pub, s, TrustDomain(ClusterID(root)), domain, lifetime)
-	return withChain(cert, root), err
+	if err != nil {
+		return nil, err
+	}
+	return withChain(cert, caPEM, root)
 }
 
 // Describe returns an issued certificate in the format of the RPC methods that sign. s is
@@ -90,11 +96,6 @@ func Describe(cert []byte, s tlsutil.Subject) (*wire.IssuedCert, error) {
 		out.Agent, out.AgentURI = s.Node, uri
 	}
 	return out, nil
-}
-
-// withChain appends the intermediate certificates of root to cert. Agents that trust only an older CA need them to verify cert.
-func withChain(cert []byte, root *wire.CARoot) []byte {
-	return append(cert, strings.Join(root.IntermediateCerts, "")...)
 }
 
 // uri returns the SPIFFE ID of the agent. Unlike a DNS name, the ID can hold any node name.

@@ -117,3 +117,9 @@ func setCARoots(w *state.Write, idx uint64, m *caRequest) any {
 	w.SetCounter(counterRoots, idx)
 	return true
 }
+
+// AdvanceIndex returns an entry that changes nothing but the index of the log. Consul writes it for each certificate that it signs.
+func AdvanceIndex() []byte {
+	entry, _ := encodeEntry(connectLeaf|mayIgnore, &struct{ Op string }{"increment-index"}) // a string always encodes
+	return entry
+}

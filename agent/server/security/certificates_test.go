@@ -354,7 +354,7 @@ func TestCertificateForConsulsServers(t *testing.T) {
 				t.Fatal(err)
 			}
 			if !row.ownCA {
-				root = takeCAOver(t, n, own)
+				root = takeCAOver(t, n)
 			} else if _, err := n.Raft.Apply(t.Context(), fsm.CARoots, &wire.CARootsRequest{Roots: []*wire.CARoot{root}}); err != nil {
 				t.Fatal(err)
 			}

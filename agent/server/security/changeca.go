@@ -50,6 +50,9 @@ func (e *Enforcer) ImportCA(ctx context.Context, ca []byte, caller wire.WriteReq
 		return certificates.ErrNoAuthority
 	}
 	e.Certificates.AwaitCA(ctx) // the imported CA inherits the cluster ID of the first CA
+	if err := e.checkNoSecondaries(ctx); err != nil {
+		return err
+	}
 	root, err := e.prepareImport(ctx, ca)
 	if err != nil {
 		return err
@@ -135,6 +138,9 @@ func (e *Enforcer) prepareImport(ctx context.Context, ca []byte) (*wire.CARoot, 
 // rotateCAEverywhere calls rotateCA for an operator, and then waits until all live servers have the new private key.
 func (e *Enforcer) rotateCAEverywhere(ctx context.Context, _ *wire.RotateCARequest, reply *wire.CAChangeReply) error {
 	e.Certificates.AwaitCA(ctx)
+	if err := e.checkNoSecondaries(ctx); err != nil {
+		return err
+	}
 	if err := e.rotateCA(ctx); err != nil {
 		return err
 	}

@@ -415,12 +415,10 @@ func TestOldCAGoesByItself(t *testing.T) {
 	}
 }
 
-// takeCAOver puts a CA into the state of a server as Consul leaves it there, with the private key. own is the
-// authority of the server.
-func takeCAOver(t *testing.T, n *servertest.Node, own *authority.Authority) *wire.CARoot {
+// takeCAOver puts a CA into the state of a server as Consul leaves it there, with the private key.
+func takeCAOver(t *testing.T, n *servertest.Node) *wire.CARoot {
 	t.Helper()
 	store := n.Raft.FSM.State
-	own.SetConsulCALookup(func(id string) string { return certificates.ConsulCAKeyPair(store(), id) })
 	consuls := authority.New("", "")
 	root, err := consuls.Root()
 	if err != nil {
@@ -464,7 +462,7 @@ func TestEndOfATakeoverReplacesTheCA(t *testing.T) {
 		CAPEM: byHand.Cert, CertPEM: cert.Cert, KeyPEM: cert.Key, VerifyIncoming: true, VerifyOutgoing: true, VerifyServerHostname: true,
 	}})
 	store := n.Raft.FSM.State
-	old := takeCAOver(t, n, own)
+	old := takeCAOver(t, n)
 	c.Lead(n.Raft)
 	ctx, cancel := context.WithCancel(t.Context())
 	var leading sync.WaitGroup
@@ -515,7 +513,6 @@ func TestEndOfATakeoverKeepsTheConfiguredCA(t *testing.T) {
 	own, c := authority.NewWith("", authority.Options{Cert: ca.Cert, Key: ca.Key}), &servertest.Cluster{}
 	n := servertest.StartNode(t, c, "a", servertest.Options{Authority: own, AutoEncrypt: true})
 	store := n.Raft.FSM.State
-	own.SetConsulCALookup(func(id string) string { return certificates.ConsulCAKeyPair(store(), id) })
 	w := store().Begin()
 	w.PutConsulObject(1, state.KindCARoot, "sha1", map[string]any{"RootCert": string(ca.Cert), "Active": true, "ExternalTrustDomain": "id"})
 	w.PutConsulObject(1, state.KindCAKey, "1", map[string]any{"ID": "1", "RootCert": string(ca.Cert), "PrivateKey": string(ca.Key)})

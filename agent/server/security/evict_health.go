@@ -23,12 +23,12 @@ func whatRemains(goal *wire.Eviction) string {
 	return revoked + "not all agents have followed yet"
 }
 
-// Problems returns what remains of evictions, if this server is the leader.
+// Problems returns what remains of evictions and of a takeover, if this server is the leader.
 func (e *Enforcer) Problems() wire.Problems {
 	if !e.cfg.Consensus.IsLeader() {
 		return nil
 	}
-	return append(e.unfinishedEvictions(), e.waysLeftOpen()...)
+	return slices.Concat(e.unfinishedEvictions(), e.waysLeftOpen(), e.expiringConsulCA())
 }
 
 // waysLeftOpen returns a problem if evicted machines can get in until an operator acts.

@@ -51,6 +51,7 @@ func (e *Enforcer) Lead(ctx context.Context) {
 	tasks.Go(func() { e.Statements.Lead(ctx) })
 	tasks.Go(func() { e.Statements.FollowDatacenters(ctx) })
 	tasks.Go(func() { e.Certificates.AgeRows(ctx) })
+	tasks.Go(func() { e.Certificates.AdvanceIndex(ctx) })
 	tasks.Go(func() { e.forgetRevoked(ctx) })
 	tasks.Go(func() { e.replaceCAAfterTakeover(ctx) })
 	tasks.Go(func() { e.withdrawInvitations(ctx) })

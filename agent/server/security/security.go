@@ -55,6 +55,8 @@ type Config struct {
 	Access *access.Control
 	// MayWriteNotes reports whether the Raft log can store entries that only Lictor knows: see fsm.FSM.MayWriteNotes.
 	MayWriteNotes func() bool
+	// AppliedIndex returns the index of the last log entry that this server has applied.
+	AppliedIndex func() uint64
 
 	Settings
 }
@@ -111,7 +113,7 @@ func New(cfg Config, calls *call.Methods) *Enforcer {
 	e := &Enforcer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
 	e.Certificates = certificates.New(certificates.Config{
 		Server: cfg.Server, LAN: cfg.LAN, RaftServers: e.raftServers, Access: cfg.Access, MayWriteNotes: cfg.MayWriteNotes,
-		Settings: cfg.Settings.Settings,
+		AppliedIndex: cfg.AppliedIndex, Settings: cfg.Settings.Settings,
 	}, calls)
 	e.Plan = secureplan.New(secureplan.Config{
 		Server: cfg.Server, WAN: cfg.WAN, Remote: cfg.Remote, Access: cfg.Access, IsInvited: e.isInvited, Memory: cfg.Datacenters,

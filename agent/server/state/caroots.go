@@ -43,7 +43,7 @@ func consulRoots(objects iter.Seq[*ConsulObject]) []*wire.CARoot {
 		root := &wire.CARoot{
 			ID: obj.Key, Name: textField("Name"), SerialNumber: Number(body, "SerialNumber"), SigningKeyID: textField("SigningKeyID"),
 			ExternalTrustDomain: textField("ExternalTrustDomain"), NotBefore: timeField("NotBefore"),
-			NotAfter: timeField("NotAfter"), RootCert: textField("RootCert"),
+			NotAfter: timeField("NotAfter"), RootCert: wholeLines(textField("RootCert")),
 			Active: active, PrivateKeyType: textField("PrivateKeyType"), PrivateKeyBits: int(Number(body, "PrivateKeyBits")),
 			RaftIndex: obj.RaftIndex,
 		}
@@ -53,7 +53,7 @@ func consulRoots(objects iter.Seq[*ConsulObject]) []*wire.CARoot {
 		if certs, ok := body["IntermediateCerts"].([]any); ok {
 			for _, c := range certs {
 				if pem, ok := c.(string); ok {
-					root.IntermediateCerts = append(root.IntermediateCerts, pem)
+					root.IntermediateCerts = append(root.IntermediateCerts, wholeLines(pem))
 				}
 			}
 		}
@@ -62,16 +62,28 @@ func consulRoots(objects iter.Seq[*ConsulObject]) []*wire.CARoot {
 	return out
 }
 
-// SharedCAKey returns the private key of a CA certificate in PEM, or "" if the state does not have it. Only the key of a CA that
-// was taken over from Consul is in the state, where all servers share it.
-func (s *Store) SharedCAKey(root *wire.CARoot) string {
+// SharedCAKey returns the private key with which this datacenter signs for a CA, or "" if the state does not have it. Only the key of a CA
+// that was taken over from Consul is in the state, where all servers share it. The result is in PEM, and begins with the certificates to
+// which the key may belong: the intermediate CA of a secondary datacenter, and then the root.
+func (s *Store) SharedCAKey(root *wire.CARoot) (pair string) {
+	var newest uint64 // earlier configurations of the CA may have left records for the same root
 	for k := range tableConsul.list(s.read(nil), byPrefix, string(KindCAKey)) {
 		o, _ := k.Body.(map[string]any)
-		if key := Text(o, "PrivateKey"); key != "" && strings.TrimSpace(Text(o, "RootCert")) == strings.TrimSpace(root.RootCert) {
-			return key
+		key := Text(o, "PrivateKey")
+		isForRoot := strings.TrimSpace(Text(o, "RootCert")) == strings.TrimSpace(root.RootCert)
+		if key != "" && isForRoot && k.ModifyIndex >= newest {
+			pair, newest = wholeLines(Text(o, "IntermediateCert"))+wholeLines(root.RootCert)+key, k.ModifyIndex
 		}
 	}
-	return ""
+	return pair
+}
+
+// wholeLines ends a text in PEM with a newline, so that another one can follow. Consul stores certificates as operators have given them.
+func wholeLines(text string) string {
+	if text == "" || strings.HasSuffix(text, "\n") {
+		return text
+	}
+	return text + "\n"
 }
 
 // CARootsCAS replaces all CA certificates if expectedIndex is the highest ModifyIndex among them,

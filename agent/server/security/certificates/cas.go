@@ -20,7 +20,7 @@ import (
 // Errors of the methods that need the cluster's CA.
 var (
 	// ErrNoAuthority has a fixed text, which clients match.
-	ErrNoAuthority = errors.New("Connect must be enabled in order to use this endpoint")
+	ErrNoAuthority = wire.Error("Connect must be enabled in order to use this endpoint")
 	ErrNoCA        = errors.New("the cluster has no CA yet: try again in a few seconds")
 	errNotTrusted  = errors.New("the servers do not trust the cluster's own CA. " +
 		"Give the cluster the CA of your certificates: lictor authority import CA.pem CA-key.pem. " +
@@ -143,9 +143,7 @@ func ConsulCAKeyPair(s *state.Store, id string) string {
 	_, roots := s.CARoots(nil)
 	for _, r := range roots {
 		if r.ID == id {
-			if key := s.SharedCAKey(r); key != "" {
-				return r.RootCert + key
-			}
+			return s.SharedCAKey(r)
 		}
 	}
 	return ""

@@ -101,7 +101,7 @@ func (iss *Issuer) isKeyInRaft(ctx context.Context, row wire.RosterRow) bool {
 var (
 	guardedMethods = []string{
 		wire.MethodAuthorityJoin, wire.MethodAuthorityCreateToken, wire.MethodRosterWrite, wire.MethodSecureSet,
-		wire.MethodAuthorityUseCA, wire.MethodAuthorityRotateCA, wire.MethodAuthorityDropOldCAs,
+		wire.MethodAuthorityUseCA, wire.MethodAuthorityRotateCA, wire.MethodAuthorityDropOldCAs, wire.MethodConnectCASignIntermediate,
 	}
 	guardedAfterLog = []string{
 		wire.MethodAutoEncryptSign, wire.MethodAutoConfigInitialConfiguration, wire.MethodConnectCASign, wire.MethodSecureAdopt,

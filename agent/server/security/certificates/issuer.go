@@ -34,6 +34,8 @@ type Config struct {
 	Access      Access
 	// MayWriteNotes reports whether the Raft log can store entries that only Lictor knows: see fsm.FSM.MayWriteNotes.
 	MayWriteNotes func() bool
+	// AppliedIndex returns the index of the last log entry that this server has applied.
+	AppliedIndex func() uint64
 
 	Settings
 }
@@ -93,6 +95,9 @@ func New(cfg Config, calls *call.Methods) *Issuer {
 	if cfg.ManualCAs == nil && cfg.TLS != nil {
 		cfg.ManualCAs = cfg.TLS.Roots
 	}
+	if cfg.Authority != nil {
+		cfg.Authority.SetConsulCALookup(func(id string) string { return ConsulCAKeyPair(cfg.State(), id) })
+	}
 	iss := &Issuer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
 	iss.serverAdded.Store(new(make(chan struct{})))
 	iss.joins.writeLock = make(chan struct{}, 1)
@@ -102,6 +107,7 @@ func New(cfg Config, calls *call.Methods) *Issuer {
 	calls.Add(
 		call.Read(calls, wire.MethodConnectCARoots, call.Free, iss.checkAuthority, caRoots),
 		iss.signMethod(),
+		call.Routed(calls, wire.MethodConnectCASignIntermediate, call.To(acl.Operator, acl.Write), nil, iss.signIntermediate),
 		// The callers of the next methods have no ACL token yet. The request or the connection proves their identity.
 		call.Raw(wire.MethodAutoEncryptSign, call.Free, calls.AfterLog(call.WithPeer(iss.autoEncrypt))),
 		call.Raw(wire.MethodAutoConfigInitialConfiguration, call.Free, calls.AfterLog(call.WithPeer(iss.initialConfiguration))),

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"lictor/agent/acl"
 	"lictor/agent/identity/authority"
@@ -157,10 +156,12 @@ func (iss *Issuer) signAnywhere(ctx context.Context, req *wire.SignRequest, repl
 
 // sign issues a certificate with this server's copy of the CA's private key. Without that key, it returns wire.ErrNoCAKey.
 func (iss *Issuer) sign(ctx context.Context, rights *acl.Caller, req *wire.SignRequest, reply *wire.IssuedCert) error {
+	index := iss.certificateIndex()
 	root, err := iss.Signer()
 	if err != nil {
 		return err
 	}
+	index = max(index, root.ModifyIndex) // above the index of each certificate from an earlier CA
 	r, err := iss.parseRequest(req)
 	if err != nil {
 		return err
@@ -188,9 +189,6 @@ func (iss *Issuer) sign(ctx context.Context, rights *acl.Caller, req *wire.SignR
 		return err
 	}
 	*reply = *issued
-	// Agents that wait for a new certificate compare this index. It grows with the time, so
-	// that no write to Raft is needed.
-	reply.ModifyIndex = uint64(time.Now().UnixMilli())
-	reply.CreateIndex = reply.ModifyIndex
+	reply.CreateIndex, reply.ModifyIndex = index, index
 	return nil
 }

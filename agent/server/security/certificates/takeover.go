@@ -1,0 +1,99 @@
+package certificates
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"lictor/agent/identity/authority"
+	"lictor/agent/server/fsm"
+	"lictor/agent/server/state"
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file has what a cluster needs from its CA while that CA is Consul's.
+
+var errOwnCA = errors.New("this datacenter has a CA of Lictor, which signs no intermediate CA, because its holder could impersonate the servers: " +
+	"run Lictor on the servers of the secondary datacenter, and finish its takeover")
+
+// signIntermediate answers the leader of a secondary datacenter that runs Consul. That leader asks when its datacenter is new, when the root
+// has changed, and when its intermediate is half expired.
+func (iss *Issuer) signIntermediate(_ context.Context, req *wire.SignRequest, reply *string) error {
+	root, err := iss.Signer()
+	if err != nil {
+		return err
+	}
+	s := iss.cfg.State()
+	if !KeyIsInState(s, root.ID) {
+		return errOwnCA
+	}
+	cert, err := iss.cfg.Authority.IssueIntermediate(root, req.CSR, intermediateTTL(s))
+	if err != nil {
+		return err
+	}
+	iss.log.Info("issued an intermediate CA to a secondary datacenter that runs Consul")
+	*reply = string(cert)
+	return nil
+}
+
+const defaultIntermediateTTL = 365 * 24 * time.Hour
+
+// intermediateTTL returns the lifetime of intermediate CAs in Consul's configuration of the CA.
+func intermediateTTL(s *state.Store) time.Duration {
+	const key = "IntermediateCertTTL"
+	_, stored := s.ConsulObjects(nil, state.KindCAConfig)
+	for _, obj := range stored {
+		body, _ := obj.Body.(map[string]any)
+		settings, _ := body["Config"].(map[string]any)
+		ttl, err := time.ParseDuration(state.Text(settings, key))
+		if err != nil {
+			ttl = time.Duration(state.Number(settings, key))
+		}
+		if ttl > 0 {
+			return ttl
+		}
+	}
+	return defaultIntermediateTTL
+}
+
+// TrySigning signs the certificate of a service with the CA that Consul has left, verifies it as a program would, and discards it. tried is
+// false if the datacenter has no such CA.
+func (iss *Issuer) TrySigning(ctx context.Context) (tried bool, err error) {
+	root, err := iss.Signer()
+	if err != nil || !iss.cfg.State().MayRollBack() {
+		return false, nil
+	}
+	if !iss.cfg.Authority.Has(root.ID) {
+		return true, errors.New("the data of Consul has no private key for its active root")
+	}
+	service := tlsutil.NamedRequest{Subject: tlsutil.Subject{Datacenter: iss.cfg.Datacenter, Service: "takeover"}}
+	_, request, err := tlsutil.NewNamedRequest(authority.TrustDomain(authority.ClusterID(root)), service)
+	if err != nil {
+		return true, err
+	}
+	var issued wire.IssuedCert
+	if err := iss.sign(ctx, nil, &wire.SignRequest{CSR: string(request)}, &issued); err != nil {
+		return true, err
+	}
+	return true, tlsutil.VerifyIssued([]byte(issued.CertPEM), []byte(root.RootCert))
+}
+
+// certificateIndex returns the index for a new certificate. A client of Consul wakes the programs that wait for a certificate when that
+// index rises. The time rises without a write, but Consul's servers use the index of the Raft log, and would never overtake it. So the
+// log counts while they may come back.
+func (iss *Issuer) certificateIndex() uint64 {
+	if iss.cfg.State().MayRollBack() {
+		return iss.cfg.AppliedIndex()
+	}
+	return uint64(time.Now().UnixMilli())
+}
+
+// AdvanceIndex makes certificateIndex rise between two renewals of a certificate, even if nobody writes. The leader runs it. It returns when
+// ctx ends, or the takeover is finished.
+func (iss *Issuer) AdvanceIndex(ctx context.Context) {
+	for sleep.For(ctx, iss.cfg.CertificateTTL/8) && iss.cfg.State().MayRollBack() {
+		_, _ = iss.cfg.Consensus.ApplyEntry(ctx, fsm.AdvanceIndex()) // further attempts come before a certificate is due
+	}
+}

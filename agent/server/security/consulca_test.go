@@ -1,0 +1,258 @@
+package security_test
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/json"
+	"encoding/pem"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"lictor/agent/identity/authority"
+	"lictor/agent/server/fsm"
+	"lictor/agent/server/security/certificates"
+	"lictor/agent/server/security/secureplan"
+	"lictor/agent/server/servertest"
+	"lictor/agent/server/state"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
+	"lictor/tlsutil"
+)
+
+const (
+	consulCluster = "ba0ffd31-f01d-7c70-c817-5a3fbec70da8"
+	consulDomain  = consulCluster + ".consul"
+	year          = 365 * 24 * time.Hour
+)
+
+// consulCA is the CA of one datacenter, as Consul stores it.
+type consulCA struct {
+	root, intermediate, key []byte
+	chain                   [][]byte
+	settings                map[string]any
+}
+
+func newConsulRoot(t *testing.T) *tlsutil.Pair {
+	t.Helper()
+	root, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 3650, ClusterID: consulCluster})
+	must(t, err)
+	return root
+}
+
+func primaryOf(root *tlsutil.Pair, chain ...[]byte) consulCA {
+	return consulCA{root: root.Cert, key: root.Key, chain: chain}
+}
+
+func secondaryOf(t *testing.T, root *tlsutil.Pair, lifetime time.Duration, chain ...[]byte) consulCA {
+	t.Helper()
+	key, request := intermediateRequest(t, consulDomain)
+	cert, err := tlsutil.SignIntermediate(root, request, consulDomain, lifetime)
+	must(t, err)
+	return consulCA{root: root.Cert, intermediate: cert, key: key, chain: append(chain, cert)}
+}
+
+func intermediateRequest(t *testing.T, trustDomain string, names ...string) (key []byte, request string) {
+	t.Helper()
+	key = newNewcomer(t).key
+	signer, err := tlsutil.ParseKey(key)
+	must(t, err)
+	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{
+		Subject: pkix.Name{CommonName: "sec-" + rand.Text()}, URIs: []*url.URL{{Scheme: "spiffe", Host: trustDomain}}, DNSNames: names,
+	}, signer)
+	must(t, err)
+	return key, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der}))
+}
+
+// start runs a leader with the CA in its state. The certificates there lack their last newline, as those from an operator may.
+func (ca consulCA) start(t *testing.T, o servertest.Options) *servertest.Node {
+	t.Helper()
+	c := &servertest.Cluster{}
+	o.AutoEncrypt = true
+	n := servertest.StartNode(t, c, "a", o)
+	text := func(b []byte) string { return strings.TrimSpace(string(b)) }
+	var chain []any
+	for _, cert := range ca.chain {
+		chain = append(chain, text(cert))
+	}
+	w := n.State().Begin()
+	w.PutConsulObject(1, state.KindCARoot, "sha1", map[string]any{"RootCert": text(ca.root), "IntermediateCerts": chain, "Active": true, "ExternalTrustDomain": consulCluster})
+	w.PutConsulObject(1, state.KindCAKey, "earlier", map[string]any{"RootCert": text(ca.root), "PrivateKey": text(newNewcomer(t).key)})
+	w.PutConsulObject(2, state.KindCAKey, "later", map[string]any{"RootCert": text(ca.root), "IntermediateCert": text(ca.intermediate), "PrivateKey": text(ca.key)})
+	w.PutConsulObject(1, state.KindCAConfig, "", map[string]any{"Provider": "consul", "Config": ca.settings})
+	w.Commit()
+	c.Lead(n.Raft)
+	return n
+}
+
+func finishTakeover(t *testing.T, n *servertest.Node) error {
+	return n.Call(t.Context(), wire.MethodTakeoverFinish, &wire.FinishTakeoverRequest{}, &wire.Empty{})
+}
+
+// awaitOwnCA runs the leader's duties until they have replaced Consul's CA.
+func awaitOwnCA(t *testing.T, n *servertest.Node) *wire.CARoot {
+	t.Helper()
+	defer background(t, n.Security.Lead)()
+	expect.Eventually(t, "there is another CA", func() bool { return certificates.ActiveRoot(n.State(), nil).ID != "sha1" })
+	return certificates.ActiveRoot(n.State(), nil)
+}
+
+func signFor(t *testing.T, n *servertest.Node, owner tlsutil.Subject) wire.IssuedCert {
+	t.Helper()
+	owner.Datacenter = "dc1"
+	_, request, err := tlsutil.NewNamedRequest(consulDomain, tlsutil.NamedRequest{Subject: owner})
+	must(t, err)
+	return servertest.AnswerTo[wire.IssuedCert](t, n.Methods, wire.MethodConnectCASign, &wire.SignRequest{CSR: string(request)})
+}
+
+// Each form of Consul's CA signs each kind of certificate, and is replaced at the end. One that cannot sign keeps the way back open.
+func TestEachCAOfConsul(t *testing.T) {
+	t.Parallel()
+	oldRoot, root := newConsulRoot(t), newConsulRoot(t)
+	cross, err := tlsutil.CrossSign(oldRoot, root.Cert)
+	must(t, err)
+	secondary, expired := secondaryOf(t, root, year), consulCA{}
+	synctest.Test(t, func(t *testing.T) { expired = secondaryOf(t, newConsulRoot(t), year) }) // in the year 2000
+	renewing, orphan := secondary, secondaryOf(t, oldRoot, year)
+	renewing.key, orphan.root = expired.key, root.Cert
+	for name, test := range map[string]struct {
+		ca            consulCA
+		configured    authority.Options
+		trusted       []byte // what a program verifies with
+		stillVerifies bool   // after the end
+		expires       bool
+		refusal       string
+	}{
+		"primary":                        {ca: primaryOf(root), trusted: root.Cert, stillVerifies: true},
+		"primary with a second root":     {ca: primaryOf(root, cross), trusted: oldRoot.Cert, stillVerifies: true},
+		"primary with path length 0":     {ca: consulCA{root: secondary.intermediate, key: secondary.key}, trusted: secondary.intermediate},
+		"secondary":                      {ca: secondary, trusted: root.Cert},
+		"secondary with a second root":   {ca: secondaryOf(t, root, year, cross), trusted: oldRoot.Cert},
+		"secondary that has renewed":     {ca: secondaryOf(t, root, year, expired.intermediate), trusted: root.Cert},
+		"secondary with the root's key":  {ca: secondary, configured: authority.Options{Cert: root.Cert, Key: root.Key}, trusted: root.Cert, stillVerifies: true},
+		"secondary that expires":         {ca: secondaryOf(t, root, 4*time.Minute), trusted: root.Cert, expires: true},
+		"secondary with an unsigned key": {ca: renewing, refusal: "the key does not belong"},
+		"secondary below another root":   {ca: orphan, refusal: "cannot sign certificates"},
+		"secondary that has expired":     {ca: expired, expires: true, refusal: "expired"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := test.ca.start(t, servertest.Options{Authority: authority.NewWith("", test.configured)})
+			if problems := n.Security.Problems(); (len(problems) > 0) != test.expires {
+				t.Errorf("the problems are %+v", problems)
+			}
+			if test.refusal != "" {
+				if wantError(t, finishTakeover(t, n), test.refusal); !n.State().MayRollBack() {
+					t.Error("the way back is closed")
+				}
+				return
+			}
+			for _, owner := range []tlsutil.Subject{{Service: "web"}, {Node: "c1"}, {Server: true}} {
+				issued := []byte(signFor(t, n, owner).CertPEM)
+				must(t, tlsutil.VerifyIssued(issued, test.trusted))
+				chain, err := tlsutil.ParseCertificates(slices.Concat(issued, test.trusted))
+				must(t, err)
+				must(t, chain[0].CheckSignatureFrom(chain[1]))
+			}
+			must(t, finishTakeover(t, n))
+			own := awaitOwnCA(t, n)
+			issued := []byte(signFor(t, n, tlsutil.Subject{Service: "web"}).CertPEM)
+			must(t, tlsutil.VerifyIssued(issued, []byte(own.RootCert)))
+			if err := tlsutil.VerifyIssued(issued, test.trusted); (err == nil) != test.stillVerifies {
+				t.Errorf("a program with the old CA: %v", err)
+			}
+			if authority.IsSecondary(own) || authority.ClusterID(own) != consulCluster {
+				t.Errorf("the new CA is %+v", own)
+			}
+		})
+	}
+}
+
+func TestIntermediateForASecondaryDatacenter(t *testing.T) {
+	t.Parallel()
+	root := newConsulRoot(t)
+	ask := func(n *servertest.Node, trustDomain string, names ...string) (cert string, err error) {
+		_, request := intermediateRequest(t, trustDomain, names...)
+		err = n.Call(t.Context(), wire.MethodConnectCASignIntermediate, &wire.SignRequest{CSR: request}, &cert)
+		return cert, err
+	}
+	var n *servertest.Node
+	for setting, lifetime := range map[any]time.Duration{nil: year, "216h": 216 * time.Hour, int64(3 * time.Hour): 3 * time.Hour} {
+		ca := primaryOf(root)
+		ca.settings = map[string]any{"IntermediateCertTTL": setting}
+		n = ca.start(t, servertest.Options{})
+		cert, err := ask(n, consulDomain)
+		must(t, err)
+		must(t, tlsutil.VerifyIssued([]byte(cert), root.Cert))
+		certs, err := tlsutil.ParseCertificates([]byte(cert))
+		must(t, err)
+		if c := certs[0]; !c.IsCA || !c.MaxPathLenZero || c.NotAfter.Sub(c.NotBefore) != lifetime+tlsutil.Backdate {
+			t.Errorf("with the setting %v: CA %t, path length %d, until %s", setting, c.IsCA, c.MaxPathLen, c.NotAfter)
+		}
+	}
+	_, err := ask(n, "other.consul")
+	wantError(t, err, "must have the URI spiffe://"+consulDomain)
+	_, err = ask(n, consulDomain, "server.dc1.consul")
+	wantError(t, err, "no other name")
+	_, err = ask(secondaryOf(t, root, year).start(t, servertest.Options{}), consulDomain)
+	wantError(t, err, "path length")
+	must(t, finishTakeover(t, n))
+	awaitOwnCA(t, n)
+	_, err = ask(n, consulDomain)
+	wantError(t, err, "signs no intermediate")
+}
+
+// No command replaces the CA of the primary datacenter while a secondary one signs below it, or is away since a restart.
+func TestPrimaryKeepsItsCAForASecondary(t *testing.T) {
+	t.Parallel()
+	root, other := newConsulRoot(t), newConsulRoot(t)
+	memory := secureplan.Memory{File: filepath.Join(t.TempDir(), "datacenters.json"), ForgetAfter: time.Hour}
+	seen, err := json.Marshal(map[string]any{"Areas": map[string]time.Time{"dc2": time.Now()}})
+	must(t, err)
+	must(t, os.WriteFile(memory.File, seen, 0o600))
+	primary := primaryOf(root).start(t, servertest.Options{Datacenters: memory, Hold: time.Millisecond})
+	secondary := secondaryOf(t, root, year).start(t, servertest.Options{Datacenter: "dc2"})
+	must(t, finishTakeover(t, primary))
+	refuses := func(reason string) {
+		t.Helper()
+		wantError(t, primary.Call(t.Context(), wire.MethodAuthorityRotateCA, &wire.RotateCARequest{}, &wire.CAChangeReply{}), reason)
+		wantError(t, primary.Security.ImportCA(t.Context(), slices.Concat(other.Cert, other.Key), wire.WriteRequest{}), reason)
+	}
+	refuses("dc2 does not answer")
+	primary.Router.SetServers("dc2", []rpc.Target{secondary.Target})
+	refuses("finish the takeover of dc2 first")
+	must(t, finishTakeover(t, secondary))
+	awaitOwnCA(t, secondary)
+	awaitOwnCA(t, primary)
+}
+
+// The index of a certificate rises in an idle cluster, and at the end of the takeover. Until then, Consul can go on from it.
+func TestIndexOfCertificates(t *testing.T) {
+	t.Parallel()
+	n := primaryOf(newConsulRoot(t)).start(t, servertest.Options{})
+	index := func() uint64 { return signFor(t, n, tlsutil.Subject{Service: "web"}).ModifyIndex }
+	_, err := n.Raft.ApplyEntry(t.Context(), fsm.AdvanceIndex())
+	must(t, err)
+	first := index()
+	synctest.Test(t, func(t *testing.T) {
+		untilRenewal, cancel := context.WithTimeout(t.Context(), 35*time.Hour)
+		defer cancel()
+		n.Security.Certificates.AdvanceIndex(untilRenewal)
+	})
+	renewed := index()
+	if renewed <= first || renewed > n.Raft.AppliedIndex() {
+		t.Errorf("the indexes are %d and %d, and that of the log is %d", first, renewed, n.Raft.AppliedIndex())
+	}
+	must(t, finishTakeover(t, n))
+	if last := index(); last <= renewed {
+		t.Errorf("the index falls from %d to %d", renewed, last)
+	}
+}
