@@ -1,7 +1,6 @@
 package rehearsal
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -38,23 +37,36 @@ type view map[string]bool
 // caller may read such keys. Listing keys would not show that, because a list may need another permission than a read.
 const unusedKey = "lictor-rehearsal"
 
+const ownToken = "/v1/acl/token/self"
+
+// gates are the paths at which the status alone shows whether the caller is admitted, each with its text for a view. Proxies ask such
+// paths, to decide about their own visitors.
+var gates = map[string]string{
+	"/v1/kv/" + unusedKey: "keys without a rule", ownToken: ownToken, "/v1/acl/roles": "/v1/acl/roles",
+	"/v1/acl/policy/" + wire.ACLManagementPolicy: "the policy global-management",
+}
+
 // viewOf asks an API what its caller may read.
 func viewOf(ctx context.Context, a API) (view, error) {
 	v := view{}
-	for _, q := range []question{{nodes, "/v1/catalog/nodes", ""},
-		{services, "/v1/catalog/services", ""}, {keys, "/v1/kv/" + unusedKey, ""}} {
+	questions := []question{{nodes, "/v1/catalog/nodes", ""}, {services, "/v1/catalog/services", ""}}
+	for path := range gates {
+		questions = append(questions, question{path: path})
+	}
+	for _, q := range questions {
 		var answer any
 		err := retry(ctx, func() (err error) {
 			answer, _, err = a.get(ctx, q.path, q.query)
 			return err
 		})
+		hasNoToken := q.path == ownToken && (status(err) == http.StatusForbidden || status(err) == http.StatusNotFound)
 		isRefused := status(err) == http.StatusForbidden && !isUnknownToken(err)
 		switch {
-		case isRefused: // the caller may read no object of this kind
+		case isRefused || hasNoToken:
 		case err != nil && status(err) != http.StatusNotFound:
 			return nil, fmt.Errorf("GET %s: %w", q.path, err)
-		case q.kind == keys:
-			v["keys without a rule"] = true // a 404 also shows that the caller may read the key
+		case q.kind == nil:
+			v[gates[q.path]] = true // a 404 also shows that the caller may read there
 		default:
 			for id := range q.kind.byID(answer) {
 				v[fmt.Sprintf("the %s %q", strings.TrimSuffix(q.kind.name, "s"), id)] = true
@@ -111,11 +123,11 @@ type viewDifference struct{ lost, gained []string }
 
 func (d viewDifference) size() int { return len(d.lost) + len(d.gained) }
 
-// defaultSecret returns the token that the asked agent uses for requests without one: its default token, or the anonymous one.
+// defaultSecret returns the default token of the asked agent, or "" if it has none.
 func (r *run) defaultSecret(ctx context.Context) string {
-	self, _, _ := r.cluster.withToken("").get(ctx, "/v1/acl/token/self", "") // without a default token, old releases refuse this
+	self, _, _ := r.cluster.withToken("").get(ctx, ownToken, "") // fails without a default token
 	token, _ := self.(object)
-	return cmp.Or(text(token, "SecretID"), wire.ACLAnonymousSecret)
+	return text(token, "SecretID")
 }
 
 // inferDefaultPolicy compares the views under the default policies "deny" and "allow", and returns the smaller difference.
@@ -135,7 +147,7 @@ func (r *run) inferDefaultPolicy(ctx context.Context, s *standby) (found viewDif
 // compareViews compares the cluster's view without a token with Lictor's view for a secret and a default policy. It ignores
 // objects that exist on only one side.
 func (r *run) compareViews(ctx context.Context, s *standby, secret string, defaultPolicy acl.Level) (d viewDifference, err error) {
-	enforcing, err := s.withDefaultPolicy(defaultPolicy)
+	enforcing, err := s.enforcing(defaultPolicy, secret)
 	if err != nil {
 		return d, err
 	}
@@ -145,7 +157,8 @@ func (r *run) compareViews(ctx context.Context, s *standby, secret string, defau
 	if err != nil {
 		return d, err
 	}
-	shownByLictor, err := viewOf(ctx, enforcing.withToken(secret))
+	suspects[gates[ownToken]] = true // the token of s.api is not in the state
+	shownByLictor, err := viewOf(ctx, enforcing)
 	if err != nil {
 		return d, err
 	}

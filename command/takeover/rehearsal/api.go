@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
+	"lictor/agent/server/security/certificates"
 	"lictor/command/cli"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
@@ -38,6 +39,9 @@ func status(err error) int {
 func isUnknownToken(err error) bool {
 	return status(err) == http.StatusForbidden && cli.IsKind(err, wire.ErrACLNotFound)
 }
+
+// isCADisabled reports whether the agent has refused a request because the cluster has connect.enabled = false.
+func isCADisabled(err error) bool { return cli.IsKind(err, certificates.ErrNoAuthority) }
 
 // get returns a decoded answer and its index. The read is consistent, so the answer is not older than a snapshot that was
 // saved before, and not newer than a snapshot that is saved afterwards.

@@ -99,7 +99,7 @@ var (
 // kindNames has the names of all kinds, in the order of the report.
 var kindNames = []string{
 	keys.name, nodes.name, services.name, health.name, checks.name, sessions.name, queries.name,
-	aclTokens.name, policies.name, roles.name, authMethods.name, bindingRules.name,
+	aclTokens.name, policies.name, roles.name, authMethods.name, bindingRules.name, filteredLists, signed.name,
 }
 
 // followUps returns the follow-up questions for the object of a list that has the given id.

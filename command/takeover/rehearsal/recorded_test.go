@@ -42,7 +42,7 @@ func TestRecordedClustersOfConsul(t *testing.T) {
 					w.WriteHeader(a.Status)
 					w.Write(a.Body)
 				default:
-					body, _, err := others.api.get(r.Context(), r.URL.Path, "")
+					body, _, err := others.api.get(r.Context(), r.URL.Path, r.URL.RawQuery)
 					if err != nil {
 						t.Errorf("%s: %v", question, err)
 					}
@@ -63,6 +63,9 @@ func TestRecordedClustersOfConsul(t *testing.T) {
 				if c.Same == 0 || c.Hidden > 0 || c.Changing > 0 && c.Kind != "tokens" { // one token has expired since
 					t.Errorf("%+v", c)
 				}
+			}
+			if name != "old-1.10" && countOf(r, signed.name).Same != 1 {
+				t.Errorf("no certificate was signed: %+v", r.Settings)
 			}
 			if len(r.Objects) < 7 {
 				t.Errorf("compared only %+v", r.Objects)

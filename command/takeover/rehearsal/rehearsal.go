@@ -1,6 +1,7 @@
 // Package rehearsal shows whether Lictor would give the same answers as a running cluster. It saves a snapshot of the cluster, restores
 // the snapshot into a server in this process (the "standby"), and sends the same requests ("questions") to both. It also compares the
-// settings of Consul's agents with what Lictor would do with those settings. It changes nothing in the cluster.
+// settings of Consul's agents with what Lictor would do with those settings, and lets the standby sign a certificate. It changes nothing in
+// the cluster.
 //
 // The cluster keeps changing during a rehearsal, so an object whose two answers differ is at first only a "suspect". If
 // there are suspects, a second snapshot is saved, so that all answers of the cluster lie between the two snapshots. A
@@ -199,7 +200,7 @@ func forEachQuestion(ctx context.Context, questions []question, fn func(context.
 	return g.Wait()
 }
 
-// askAll compares the lists of all objects, and then the details of the objects whose lists omit fields.
+// askAll compares the lists of all objects, and then the details of the objects whose lists omit fields, and some lists with filters.
 func (r *run) askAll(ctx context.Context, s *standby) error {
 	forACLs, err := r.aclQuestions(ctx, s)
 	if err != nil {
@@ -227,6 +228,7 @@ func (r *run) askAll(ctx context.Context, s *standby) error {
 	if err != nil {
 		return err
 	}
+	followUps = append(followUps, withFilters(slices.Concat(lists, followUps))...)
 	return forEachQuestion(ctx, followUps, func(ctx context.Context, q question) error {
 		_, err := r.ask(ctx, q, s)
 		return err
@@ -315,6 +317,12 @@ func (r *run) ask(ctx context.Context, q question, s *standby) ([]string, error)
 		} else {
 			err = nil
 		}
+	}
+	if refusesFilter := q.kind.name == filteredLists && status(err) != 0; refusesFilter {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.addNotAsked("%s: the cluster answers with status %d", q.kind.id(nil), status(err))
+		return nil, nil
 	}
 	if err != nil {
 		return nil, err

@@ -72,8 +72,11 @@ func newCluster(t *testing.T) *cluster {
 		s.ACLTokenSet(c.index, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{AccessorID: accessor, SecretID: secret}}})); err != nil {
 		t.Fatal(err)
 	}
-	var err error
-	if c.live, err = serve(machine.State, acl.Deny); err != nil {
+	methods, err := newServer(machine.State, acl.Deny)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if c.live, err = newHandler(methods, unrestrictedSecret); err != nil {
 		t.Fatal(err)
 	}
 	return c
@@ -139,6 +142,9 @@ func (c *cluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if r.URL.Query().Has("keys") {
 		path += "?keys"
+	}
+	if filter := r.URL.Query().Get("filter"); filter != "" {
+		path = filter
 	}
 	body := c.around(path, func() string {
 		switch path {
@@ -219,6 +225,7 @@ func TestTheSameAnswers(t *testing.T) {
 	want := []Count{
 		{Kind: "keys", Same: 2}, {Kind: "nodes", Same: 1}, {Kind: "services", Same: 1}, {Kind: "instances", Same: 1}, {Kind: "checks", Same: 1},
 		{Kind: "sessions", Same: 1}, {Kind: "queries", Same: 1}, {Kind: "tokens", Same: 1}, {Kind: "policies", Same: 1},
+		{Kind: "filtered lists", Same: 11},
 	}
 	if !r.Passed() || differences != nil || !slices.Equal(r.Objects, want) || c.snapshots != 1 || r.Snapshot.Index != c.index {
 		t.Errorf("after %d snapshots: %+v", c.snapshots, r)
@@ -241,6 +248,7 @@ func TestDifferences(t *testing.T) {
 		"the token of a query": {"/v1/query", secret, `hunter3`, "queries|q 00e27000...|Token|(not shown)|(not shown)"},
 		"a secret":             {"/v1/acl/token", secret, `hunter3`, "tokens|" + accessor + "|SecretID|(not shown)|(not shown)"},
 		"the rules":            {"/v1/acl/policy/", `write`, `read`, "policies|all|Rules|(not shown)|(not shown)"},
+		"a filter":             {"Checks.Status == passing", `"Node":"n1"`, `"Node":"n2"`, "filtered lists|/v1/health/service/web?filter=Checks.Status == passing|Selected|(not shown)|(not shown)"},
 		"a field that is lost": {"/v1/acl/token", `"Local"`, `"Legacy":true,"Local"`, "tokens|" + accessor + "|Legacy|true|empty"},
 
 		"a field of a later release":     {"/v1/acl/tokens", `"SecretID":"[^"]*",`, ``, ""},

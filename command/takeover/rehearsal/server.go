@@ -2,7 +2,6 @@ package rehearsal
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -18,6 +17,7 @@ import (
 	"lictor/agent/acl/tokens"
 	"lictor/agent/httpapi"
 	"lictor/agent/httpapi/inprocess"
+	"lictor/agent/identity/authority"
 	"lictor/agent/members"
 	"lictor/agent/server"
 	"lictor/agent/server/access"
@@ -32,9 +32,10 @@ import (
 // of a real server. It has no port, no gossip, no Raft and no leader duties. So it makes and accepts no connections, and
 // its state never changes. It runs no goroutines.
 type standby struct {
-	state *state.Store
-	api   API
-	info  Snapshot
+	state   *state.Store
+	methods *server.Methods
+	api     API // may read everything
+	info    Snapshot
 }
 
 // A rehearsal takes about this much memory for each byte of a snapshot, and for each of its records.
@@ -100,39 +101,60 @@ func restore(ctx context.Context, a *archive.Archive) (*standby, error) {
 	s := &standby{state: machine.State(),
 		info: Snapshot{Index: a.Meta.Index, Bytes: a.Meta.Size, RestoreSeconds: time.Since(begun).Seconds()}}
 	var err error
-	s.api, err = s.withDefaultPolicy(acl.Deny)
+	if s.methods, err = newServer(machine.State, acl.Deny); err != nil {
+		return nil, err
+	}
+	handler, err := newHandler(s.methods, unrestrictedSecret)
+	s.api = inProcess(handler)
 	return s, err
 }
 
-// withDefaultPolicy returns an API of the server that uses defaultPolicy as the default ACL policy.
-func (s *standby) withDefaultPolicy(defaultPolicy acl.Level) (API, error) {
-	handler, err := serve(func() *state.Store { return s.state }, defaultPolicy)
-	return API{Client: &http.Client{Transport: inprocess.RoundTripper(handler)}, URL: url.URL{Scheme: "http", Host: "localhost"}}, err
+// enforcing returns the API of an agent with a default ACL policy, and with a default token, which may be "".
+func (s *standby) enforcing(defaultPolicy acl.Level, defaultSecret string) (API, error) {
+	methods, err := newServer(func() *state.Store { return s.state }, defaultPolicy)
+	if err != nil {
+		return API{}, err
+	}
+	handler, err := newHandler(methods, defaultSecret)
+	return inProcess(handler), err
 }
 
-// serve returns the HTTP API of a server whose state is current(). Requests without a token get a random default token, which may read
-// everything. Requests with a token are checked against the tokens in the state, with defaultPolicy as the default ACL policy.
-func serve(current func() *state.Store, defaultPolicy acl.Level) (http.Handler, error) {
-	secret, dc := rand.Text(), datacenterOf(current())
-	s, err := server.New(server.Config{
+func inProcess(handler http.Handler) API {
+	return API{Client: &http.Client{Transport: inprocess.RoundTripper(handler)}, URL: url.URL{Scheme: "http", Host: "localhost"}}
+}
+
+// unrestrictedSecret is a token that may read everything at the servers of this file, which only this process can reach.
+const unrestrictedSecret = "the token of a rehearsal"
+
+// newServer returns the methods of a server whose state is current(). It checks tokens against those in the state.
+func newServer(current func() *state.Store, defaultPolicy acl.Level) (*server.Methods, error) {
+	cfg := server.Config{
 		AgentParts: server.AgentParts{Log: hclog.NewNullLogger(), Lookup: members.List(func() []serf.Member { return nil })},
-		Datacenter: dc, StandIn: server.RaftParts{Raft: readOnly{}, State: current},
+		Datacenter: datacenterOf(current()),
+		StandIn:    server.RaftParts{Raft: readOnly{}, State: current, AppliedIndex: func() uint64 { return 0 }},
 		ACL: access.Settings{Enabled: true, Default: defaultPolicy, AgentCaller: func(presented string) *acl.Caller {
-			if presented != secret {
+			if presented != unrestrictedSecret {
 				return nil
 			}
 			return acl.Unrestricted()
 		}},
-	})
+	}
+	cfg.Security.Authority, cfg.Security.Domain = authority.New("", ""), "consul"
+	s, err := server.New(cfg)
 	if err != nil {
 		return nil, err
 	}
+	return s.Methods, nil
+}
+
+// newHandler returns the HTTP API of a server. Requests without a token get defaultSecret.
+func newHandler(methods *server.Methods, defaultSecret string) (http.Handler, error) {
 	services, err := registry.New(registry.Config{})
 	if err != nil {
 		return nil, err
 	}
-	api, err := httpapi.New(httpapi.Config{Backend: &backend{methods: s.Methods, secret: secret, services: services},
-		Data: httpapi.Data{Datacenter: dc}})
+	api, err := httpapi.New(httpapi.Config{Backend: &backend{methods: methods, secret: defaultSecret, services: services},
+		Data: httpapi.Data{Datacenter: datacenterOf(methods.State())}})
 	if err != nil {
 		return nil, err
 	}
@@ -180,11 +202,11 @@ func (readOnly) Behind() bool                                             { retu
 func (readOnly) Age() time.Duration                                       { return 0 }
 func (readOnly) CaughtUp() bool                                           { return true }
 
-// backend stands in for the agent, as far as the HTTP API needs one to read the servers' data. Its default token may read everything.
+// backend stands in for the agent, as far as the HTTP API needs one to read the servers' data.
 type backend struct {
 	httpapi.Backend // nil, because a rehearsal sends no request about the agent itself
 	methods         *server.Methods
-	secret          string
+	secret          string             // of the default token
 	services        *registry.Registry // empty
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	"lictor/agent/acl/login"
 	"lictor/agent/config"
@@ -26,6 +27,7 @@ type Options struct {
 const (
 	keyAnonymous   = "anonymous"
 	keyAuthMethods = "auth-methods"
+	keyCA          = "ca"
 	keyFiles       = "files"
 )
 
@@ -39,16 +41,19 @@ type Setting struct {
 	FilesUnread    bool // an agent's files could not be read, so they may already follow Advice
 }
 
-// CompareSettings is the part of a rehearsal that compares the settings, and what a caller without a token sees. It fills in
-// Settings and NotAsked of the report. It saves and restores a snapshot only if the cluster has access control.
+// CompareSettings is the part of a rehearsal that compares the settings and what a caller without a token sees, and that signs. It fills in
+// Settings and NotAsked of the report. It saves and restores a snapshot only if the cluster has access control or a CA.
 func CompareSettings(ctx context.Context, cluster API, opts Options) (*Report, error) {
 	r := newRun(cluster, opts)
-	err := r.compareSettings(ctx, func() (*standby, error) { return r.newStandby(ctx, withExamination) })
+	err := r.compareSettings(ctx, sync.OnceValues(func() (*standby, error) { return r.newStandby(ctx, withExamination) }))
 	return &Report{Settings: r.report.Settings, NotAsked: r.report.NotAsked}, err
 }
 
 // compareSettings records the settings that differ. It calls getStandby only if it needs a server with the state of the cluster.
 func (r *run) compareSettings(ctx context.Context, getStandby func() (*standby, error)) error {
+	if err := r.trySigning(ctx, getStandby); err != nil {
+		return err
+	}
 	agents, err := r.consulAgents(ctx)
 	if err != nil || len(agents) == 0 {
 		return err

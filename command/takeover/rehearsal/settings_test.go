@@ -78,8 +78,8 @@ func (c *consulCluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case hasToken:
 		c.cluster.ServeHTTP(w, r)
 	default:
-		enforcing, _ := (&standby{state: c.machine.State()}).withDefaultPolicy(c.defaultPolicy) // newCluster has made such an API already
-		answer, _, err := enforcing.withToken(wire.ACLAnonymousSecret).get(r.Context(), path, "")
+		enforcing, _ := (&standby{state: c.machine.State()}).enforcing(c.defaultPolicy, "") // newCluster has made such an API already
+		answer, _, err := enforcing.get(r.Context(), path, "")
 		if err != nil {
 			http.Error(w, err.Error(), status(err))
 			return
@@ -146,6 +146,13 @@ func TestSettingsThatStop(t *testing.T) {
 		"Consul shows a service to everybody": {change: func(c *consulCluster) {
 			c.anonymous = strings.NewReplacer("{}", `{"web": [], "new": []}`).Replace
 		}, want: "anonymous []"},
+		"Consul admits everybody at a gate": {change: func(c *consulCluster) { c.answers[ownToken] = "{}" }, want: "anonymous []"},
+		"a CA without its key": {change: func(c *consulCluster) {
+			w := c.machine.State().Begin()
+			w.PutConsulObject(1, state.KindCARoot, "id", map[string]any{"ID": "id", "Active": true})
+			w.PutConsulObject(1, state.KindCAConfig, "", map[string]any{"Provider": "consul"})
+			w.Commit()
+		}, want: "ca []"},
 		"Consul hides a node from everybody": {change: func(c *consulCluster) {
 			permissive(c)
 			c.anonymous = strings.NewReplacer(`"n1"`, `"new"`).Replace

@@ -34,7 +34,8 @@ func (r *run) compareTokens(ctx context.Context, a *agent, nextConfig *config.Co
 	if !a.isContact {
 		return
 	}
-	if secret := r.defaultSecret(ctx); secret != wire.ACLAnonymousSecret && secret != string(nextConfig.ACL.Tokens.Default.Bytes()) {
+	harmless := []string{"", wire.ACLAnonymousSecret, string(nextConfig.ACL.Tokens.Default.Bytes())}
+	if secret := r.defaultSecret(ctx); !slices.Contains(harmless, secret) {
 		r.addSetting(a.name, config.Difference{
 			Key:    "acl.tokens.default",
 			Effect: "Consul has a default token that is not in its files, so DNS and programs without a token would lose its rights",
