@@ -44,12 +44,12 @@ func (m *secured) configure(a *harness.Agent) {
 		"primary_datacenter": "dc1", "acl": keys{"enabled": true, "default_policy": "deny", "tokens": tokens},
 	}
 	if a.Server {
-		cert, err := m.ca.Issue(time.Now().Add(100*24*time.Hour), harness.RoleName(true, "dc1"), "localhost")
+		cert, err := m.ca.Issue(time.Now().Add(100*24*time.Hour), harness.RoleName(true, a.Datacenter), "localhost")
 		must(m, err)
 		files["cert.pem"], files["key.pem"] = cert.CertPEM, cert.KeyPEM
 		tokens["master"] = rootToken
 		conf["cert_file"], conf["key_file"], conf["verify_incoming"] = "cert.pem", "key.pem", true
-		conf["auto_encrypt"], conf["connect"] = keys{"allow_tls": true}, keys{"enabled": true}
+		conf["auto_encrypt"], conf["connect"] = keys{"allow_tls": true}, keys{"enabled": true, "ca_config": keys{"csr_max_per_second": 0}}
 	}
 	b, err := json.Marshal(conf)
 	must(m, err)
