@@ -2,12 +2,10 @@ package members
 
 import (
 	"net/netip"
-	"regexp"
 	"slices"
 	"strconv"
 
 	"github.com/hashicorp/serf/serf"
-	"golang.org/x/mod/semver"
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -101,11 +99,8 @@ func (m Member) StreamsAll() bool { return m.IsLictor() || !m.hasReleaseAtLeast(
 // hasReleaseAtLeast reports whether the member announces this release or a later one. An announced release that cannot be parsed
 // counts as the latest.
 func (m Member) hasReleaseAtLeast(release string) bool {
-	announced := semver.MajorMinor("v" + releaseNumber.FindString(m.Release()))
-	return announced == "" || semver.Compare(announced, "v"+release) >= 0
+	return m.Release() == "" || version.Compare(m.Build, release) >= 0
 }
-
-var releaseNumber = regexp.MustCompile(`^\d+\.\d+`)
 
 // Alive returns whether the member is alive according to gossip.
 func (m Member) Alive() bool { return m.Status == serf.StatusAlive }

@@ -223,10 +223,7 @@ func CallerAddrs(tags map[string]string) (addrs []netip.Addr) {
 }
 
 // Release returns the release of Consul whose protocols the agent speaks.
-func (t Tags) Release() string {
-	release, _, _ := strings.Cut(t.Build, ":")
-	return release
-}
+func (t Tags) Release() string { return version.Release(t.Build) }
 
 // reserved are the tags that agents of Lictor and Consul set themselves.
 var reserved = []string{

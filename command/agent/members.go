@@ -220,7 +220,7 @@ func standardMembers(list []*api.AgentMember) string {
 		}
 		build := version.MemberBuild(tags.Build)
 		if cli.AsConsul { // scripts expect a bare version
-			build = tags.Release()
+			build, _, _ = strings.Cut(tags.Build, ":")
 		}
 		rows = append(rows, []string{
 			m.Name, memberAddr(m), statusName(m), kind,

@@ -3,11 +3,10 @@ package takeover
 import (
 	"fmt"
 
-	"golang.org/x/mod/semver"
-
 	"lictor/agent/members"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/snapshots/archive"
+	"lictor/version"
 )
 
 // This file checks, before the first server is replaced, whether Lictor can work with the servers' versions and serve their
@@ -19,8 +18,7 @@ const oldestConsul = "1.7"
 // checkVersions returns an error if a server's Consul release or Raft protocol is too old to work with Lictor's servers.
 func checkVersions(servers []takeoverServer) error {
 	for _, s := range servers {
-		release := "v" + s.release
-		if semver.IsValid(release) && semver.Compare(release, "v"+oldestConsul) < 0 {
+		if s.release != "" && version.Compare(s.release, oldestConsul) < 0 {
 			return fmt.Errorf("%s (%s) runs Consul %s: upgrade the servers to %s or later first",
 				s.Name, s.Address, s.release, oldestConsul)
 		}

@@ -166,3 +166,13 @@ func TestOldIntentions(t *testing.T) {
 		}
 	}
 }
+
+// Leaders of older releases have written the whole version from the gossip tag into the catalog.
+func TestReleaseWithASuffix(t *testing.T) {
+	t.Parallel()
+	for _, release := range []string{"1.20.0", "1.20.0dev", "1.20.0-rc1", "1.20.0rc1", "1.20.0+ent", "v1.20.0"} {
+		if s := ofRelease(t, release).State(); s.FromBefore("1.20") || !s.FromBefore("1.21") {
+			t.Errorf("%s does not count as 1.20", release)
+		}
+	}
+}

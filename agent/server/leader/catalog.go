@@ -16,6 +16,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
+	"lictor/version"
 )
 
 // This file writes one gossip member into the catalog: as alive, as failed or as gone. members.go decides when.
@@ -143,11 +144,11 @@ func (m *memberSync) registration(member members.Member, e catalogEntry, status,
 // isNodeUpToDate reports whether the catalog's node is up to date with the member. It compares the version only if the node
 // has one. Some of Consul's agents register their node without a version, and would remove it each time that the leader adds it.
 func (m *memberSync) isNodeUpToDate(member members.Member, n *wire.Node) bool {
-	version, hasVersion := n.Meta[versionMeta]
+	registered, hasVersion := n.Meta[versionMeta]
 	if !wire.SameName(n.ID, member.ID) || n.Address != memberAddr(member.Member) {
 		return false
 	}
-	return !hasVersion || version == member.Release()
+	return !hasVersion || version.Release(registered) == member.Release()
 }
 
 func sameCheck(c *wire.HealthCheck, status, output string) bool {
@@ -230,6 +231,8 @@ func (m *memberSync) serviceOf(server members.Member, e catalogEntry) *wire.Node
 	svc.Meta = maps.Clone(metaSource.Meta)
 	if !server.IsLictor() && svc.Meta != nil {
 		svc.Meta["version"] = server.Release()
+	} else if release := version.Release(svc.Meta["version"]); release != "" {
+		svc.Meta["version"] = release // older releases of Lictor have kept suffixes such as "dev"
 	}
 	return svc
 }

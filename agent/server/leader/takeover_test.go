@@ -130,3 +130,22 @@ func TestAnElectionFollowsALeaderOfConsul(t *testing.T) {
 		})
 	}
 }
+
+// The catalog gets the release of a Consul server as Consul's leader writes it.
+func TestTheCatalogHasTheBareRelease(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := servertest.NewRaftCluster(t)
+		a := c.First(nil)
+		expect.Eventually(t, "the server is registered", func() bool { return c.Node(a, "node-a") != nil })
+		foundByOldConsul(t, a)
+		m := c.LAN.MembersNamed("node-a")[0]
+		m.Tags = maps.Clone(m.Tags)
+		m.Tags["build"] = "2.1.0dev:"
+		c.LAN.Set(m, serf.EventMemberUpdate)
+		expect.Eventually(t, "the service and the node have the release", func() bool {
+			service := a.State().ServicesWithID("node-a", wire.ConsulService)[0]
+			return service.Meta["version"] == "2.1.0" && c.Node(a, "node-a").Meta["consul-version"] == "2.1.0"
+		})
+	})
+}

@@ -4,9 +4,9 @@ import (
 	"slices"
 
 	"github.com/hashicorp/go-memdb"
-	"golang.org/x/mod/semver"
 
 	"lictor/rpc/wire"
+	"lictor/version"
 )
 
 // This file finds out from the state whether the cluster is being taken over from Consul, and from which release. Consul writes no
@@ -87,18 +87,17 @@ func (s *Store) OldestServer() *wire.NodeService {
 	if len(instances) == 0 {
 		return nil
 	}
-	return slices.MinFunc(instances, func(a, b *wire.NodeService) int { return semver.Compare(releaseOf(a), releaseOf(b)) })
+	return slices.MinFunc(instances, func(a, b *wire.NodeService) int { return version.Compare(releaseOf(a), releaseOf(b)) })
 }
 
 // FromBefore reports whether the cluster may roll back to a release of Consul that is older than release, such as "1.10".
 func (s *Store) FromBefore(release string) bool {
 	oldest := s.OldestServer()
-	return oldest != nil && semver.Compare(releaseOf(oldest), "v"+release) < 0 && s.MayRollBack()
+	return oldest != nil && version.Compare(releaseOf(oldest), release) < 0 && s.MayRollBack()
 }
 
-// releaseOf returns the release of a server in the form of package semver. Very old servers register no release, which
-// sorts first.
-func releaseOf(server *wire.NodeService) string { return "v" + server.Meta["version"] }
+// releaseOf returns the version with which a server is registered. Very old servers have none, which sorts first.
+func releaseOf(server *wire.NodeService) string { return server.Meta["version"] }
 
 // ManagementToken is the key of the system metadata that has the secret that Consul's servers use among themselves.
 const ManagementToken = "server-management-token"
