@@ -150,7 +150,7 @@ type AutopilotHealth struct {
 	Servers          []AutopilotServerHealth
 }
 
-// AutopilotServerState is one server in AutopilotState.
+// AutopilotServerState is one server in AutopilotState. autopilot_form.go has its wire form.
 type AutopilotServerState struct {
 	ID          string
 	Name        string
@@ -166,6 +166,7 @@ type AutopilotServerState struct {
 	Status      string // leader, voter, non-voter, staging
 	Meta        map[string]string
 	NodeType    string
+	RaftVersion int
 }
 
 // AutopilotState is the reply of Operator.AutopilotState.

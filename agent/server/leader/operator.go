@@ -211,7 +211,7 @@ func (c *Operator) AutopilotState(ctx context.Context, _ *wire.DCSpecificRequest
 			ID: string(id), Name: s.Server.Name, Address: string(s.Server.Address), NodeStatus: string(s.Server.NodeStatus),
 			Version: s.Server.Version, LastContact: max(s.Stats.LastContact, 0), LastTerm: s.Stats.LastTerm, LastIndex: s.Stats.LastIndex,
 			Healthy: s.Health.Healthy && !c.l.rooms.isFull(id), StableSince: s.Health.StableSince.UTC().Truncate(time.Second),
-			Status: string(s.State), Meta: meta, NodeType: string(s.Server.NodeType),
+			Status: string(s.State), Meta: meta, NodeType: string(s.Server.NodeType), RaftVersion: s.Server.RaftVersion,
 		}
 	}
 	return nil
