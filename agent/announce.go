@@ -85,7 +85,7 @@ func (n *announcer) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
 	t.TLS = s.HasCA && s.HasCert
 	if kind == gossip.LAN {
 		t.WANPort = uint16(max(cfg.Ports.SerfWAN, 0)) // a negative port turns the WAN pool off
-		t.ElectionTimeout = electionTimeout(cfg)
+		t.ElectionTimeout, t.ExactChecks = electionTimeout(cfg), true
 		t.Backups = server.BackupSettings(cfg.Server.Backup).Encryption()
 	}
 	return t

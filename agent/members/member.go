@@ -75,6 +75,12 @@ func TakeWriteIDs(members []serf.Member, dc string) bool {
 	})
 }
 
+// TakeExactChecks reports whether all these servers announce Tags.ExactChecks. A failed server counts, because it applies the log when
+// it is back.
+func TakeExactChecks(servers []serf.Member) bool {
+	return !slices.ContainsFunc(servers, func(m serf.Member) bool { return m.Tags[exactChecksTag] != "1" && m.Status != serf.StatusLeft })
+}
+
 // HasAddr returns whether the member advertises ip.
 func HasAddr(m *serf.Member, ip netip.Addr) bool {
 	addr, ok := netip.AddrFromSlice(m.Addr)

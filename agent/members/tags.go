@@ -82,6 +82,8 @@ type Tags struct {
 	ElectionTimeout time.Duration
 	// WriteIDs means that the server knows write IDs (see rpc.WriteID).
 	WriteIDs bool
+	// ExactChecks means that the server knows wire.RegisterRequest.ExactChecks.
+	ExactChecks bool
 	// Compared says whether this server has the same state as the other servers. A server announces it only while its cluster is
 	// being taken over from Consul: see takeover.Manager.CompareState.
 	Compared string
@@ -95,6 +97,7 @@ const (
 	logFormatTag   = "lictor_log"
 	electionTag    = "lictor_elect"
 	writeIDsTag    = "lictor_id"
+	exactChecksTag = "lictor_chk"
 	comparedTag    = "lictor_state"
 	protectionsTag = "lictor_acl"
 	backupsTag     = "lictor_bak"
@@ -130,7 +133,7 @@ func ParseTags(m map[string]string) Tags {
 		RPCPort: parsePort(m["port"]), WANPort: parsePort(m["wan_join_port"]),
 		RaftProtocol: m["raft_vsn"], Bootstrap: m["bootstrap"] == "1", TLS: m["use_tls"] == "1",
 		ACLs: slices.Contains(aclsOn, m["acls"]), Protections: ParseProtections(m[protectionsTag]),
-		Backups: parseBackupEncryption(m[backupsTag]), WriteIDs: m[writeIDsTag] == "1",
+		Backups: parseBackupEncryption(m[backupsTag]), WriteIDs: m[writeIDsTag] == "1", ExactChecks: m[exactChecksTag] == "1",
 	}
 	t.Encryption, _ = ParseEncryption(m[EncryptionTag])
 	t.CallsFrom, t.AlsoFrom = parseOptional(m[callsFromTag], netip.ParseAddr), m[alsoFromTag]
@@ -191,6 +194,7 @@ func (t Tags) Map() map[string]string {
 	add("use_tls", "1", t.TLS)
 	add(electionTag, t.ElectionTimeout.String(), t.ElectionTimeout > 0)
 	add(writeIDsTag, "1", t.WriteIDs)
+	add(exactChecksTag, "1", t.ExactChecks)
 	add(comparedTag, t.Compared, t.Compared != "")
 	add(logFormatTag, strconv.Itoa(t.LogFormat), t.LogFormat > 0)
 	return m
@@ -239,7 +243,7 @@ func IsReserved(name string) bool {
 
 // Replace returns the next tags of an agent. The result has the tags of t, and those in currentTags that
 // an operator has set. If the result exceeds the size limit, exceededLimit is true, and Replace drops optional tags until the
-// rest fits, in this order: FailingSink, AdoptionKey, Backups, WriteIDs, AlsoFrom, Encryption, ElectionTimeout and Cluster.
+// rest fits, in this order: ExactChecks, FailingSink, AdoptionKey, Backups, WriteIDs, AlsoFrom, Encryption, ElectionTimeout and Cluster.
 func (t Tags) Replace(currentTags map[string]string) (m map[string]string, exceededLimit bool) {
 	m = t.Map()
 	for name, value := range currentTags {
@@ -247,7 +251,9 @@ func (t Tags) Replace(currentTags map[string]string) (m map[string]string, excee
 			m[name] = value
 		}
 	}
-	optionalTags := []string{failingSinkTag, adoptionKeyTag, backupsTag, writeIDsTag, alsoFromTag, EncryptionTag, electionTag, clusterTag}
+	optionalTags := []string{
+		exactChecksTag, failingSinkTag, adoptionKeyTag, backupsTag, writeIDsTag, alsoFromTag, EncryptionTag, electionTag, clusterTag,
+	}
 	for _, optional := range optionalTags {
 		if !fits(m) {
 			delete(m, optional)

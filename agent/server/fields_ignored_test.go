@@ -79,7 +79,6 @@ var ignoredFields = []*fieldList{
 	// Parts of objects
 	{"*", "CreateIndex *.CreateIndex", "the state store sets it"},
 	{"* -KVS.Apply -Txn.*", "ModifyIndex *.ModifyIndex", "the state store sets it, and there is no check-and-set"},
-	{"*", "*.ServiceName *.ServiceTags -*Identities.ServiceName", "the state store copies them from the service of the check"},
 	{"*", "*.Since", "the state store sets it"},
 	{"ACL.*", "Object.Hash Object.CreateTime Object.TemplatedPolicies.TemplateID", "the server sets them"},
 	{"ACL.TokenClone", "Object -Object.AccessorID -Object.Description", "the clone has the rest from the original"},
@@ -90,6 +89,7 @@ var ignoredFields = []*fieldList{
 		"PreparedQuery.ExecuteRemote", "Query -Query.Service -Query.DNS Query.Service.Failover Query.Service.Near",
 		"the first datacenter has found the query, filled in the template and chosen the token; it fails over, and only its distances are known",
 	},
+	{"Catalog.Register Txn.*", "ExactChecks Ops.Check.Exact", "only the leader sets it"},
 	{"Txn.Read", blocking, "a transaction does not block"},
 	{"Txn.Read", "Ops.Session.Verb", "no operation on a session is a read, so each is refused"},
 	{"Txn.Apply", "Ops.Node.Node.Datacenter", "a node is in the datacenter of the request"},

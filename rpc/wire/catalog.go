@@ -198,6 +198,9 @@ type RegisterRequest struct {
 	// SkipNodeUpdate leaves an existing node entry as it is.
 	SkipNodeUpdate bool
 	PeerName       string `json:",omitempty"`
+	// ExactChecks makes the servers store and compare the checks exactly as they are sent, as Consul does. Older releases of Lictor do
+	// not, and their log must keep its meaning. Only the leader sets the field, if all servers know it.
+	ExactChecks bool `json:"-" codec:",omitempty"`
 	WriteRequest
 	RaftIndex
 }

@@ -10,6 +10,7 @@ import (
 // MeshSettings are the settings of a service that only Consul's service mesh uses. Lictor
 // stores them and returns them to clients, and acts only on Ports. Most services
 // have none. The tag keys:"any" lets clients send unknown keys in a field (see package decode).
+// A codec tag with the name of its field overrides omitempty: for Consul, an empty list or map differs from none.
 type MeshSettings struct {
 	Proxy   *ProxySettings   `json:",omitempty" codec:",omitempty" keys:"any"`
 	Connect *ConnectSettings `json:",omitempty" codec:",omitempty" keys:"any"`
@@ -113,7 +114,7 @@ type AISettings struct {
 // AIAgent has the settings of a service that calls models and tools.
 type AIAgent struct {
 	Inference *struct {
-		Specialization []string `json:",omitempty"`
+		Specialization []string `json:",omitempty" codec:"Specialization"`
 		Vendor         string   `json:",omitempty"`
 	} `json:",omitempty"`
 	MCP *struct {
@@ -138,7 +139,7 @@ type ConnectSettings struct {
 
 // ProxySettings is the "proxy" block of a service that is a proxy or a gateway.
 type ProxySettings struct {
-	EnvoyExtensions        []EnvoyExtension `json:",omitempty"`
+	EnvoyExtensions        []EnvoyExtension `json:",omitempty" codec:"EnvoyExtensions"`
 	DestinationServiceName string           `json:",omitempty"`
 	DestinationServiceID   string           `json:",omitempty"`
 	LocalServiceAddress    string           `json:",omitempty"`
@@ -148,8 +149,8 @@ type ProxySettings struct {
 	Mode                   string
 	MutualTLSMode          string            `json:",omitempty"`
 	TransparentProxy       *TransparentProxy `json:",omitempty"`
-	Config                 map[string]any    `json:",omitempty" bexpr:"-"`
-	Upstreams              []ProxyUpstream   `json:",omitempty"`
+	Config                 map[string]any    `json:",omitempty" codec:"Config" bexpr:"-"`
+	Upstreams              []ProxyUpstream   `json:",omitempty" codec:"Upstreams"`
 	MeshGateway            MeshGateway
 	Expose                 ExposeSettings
 	AccessLogs             *AccessLogs `json:",omitempty"`
@@ -184,13 +185,13 @@ type ProxyUpstream struct {
 	LocalBindPort        int            `json:",omitempty"`
 	LocalBindSocketPath  string         `json:",omitempty"`
 	LocalBindSocketMode  string         `json:",omitempty"`
-	Config               map[string]any `json:",omitempty" bexpr:"-"`
+	Config               map[string]any `json:",omitempty" codec:"Config" bexpr:"-"`
 	MeshGateway          MeshGateway
 }
 
 type ExposeSettings struct {
 	Checks bool         `json:",omitempty"`
-	Paths  []ExposePath `json:",omitempty"`
+	Paths  []ExposePath `json:",omitempty" codec:"Paths"`
 }
 
 type ExposePath struct {

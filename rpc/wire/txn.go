@@ -42,6 +42,7 @@ type TxnServiceOp struct {
 type TxnCheckOp struct {
 	Verb  string
 	Check HealthCheck
+	Exact bool `json:"-" codec:",omitempty"` // see RegisterRequest.ExactChecks
 }
 
 // TxnSessionOp is an operation on a session. The only verb is delete.

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/go-uuid"
 
 	"lictor/agent/acl"
+	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
@@ -170,6 +171,8 @@ func completedCheck(c *wire.HealthCheck, node string) *wire.HealthCheck {
 	return &out
 }
 
+func (e *API) serversTakeExactChecks() bool { return members.TakeExactChecks(e.cfg.ServerMembers()) }
+
 func (e *API) register(ctx context.Context, original *wire.RegisterRequest, _ *wire.Empty) error {
 	ctx, a, release, err := e.beginCatalogWrite(ctx, original)
 	if err != nil {
@@ -191,6 +194,7 @@ func (e *API) register(ctx context.Context, original *wire.RegisterRequest, _ *w
 	for i, c := range req.Checks {
 		req.Checks[i] = completedCheck(c, req.Node)
 	}
+	req.ExactChecks = len(req.Checks) > 0 && e.serversTakeExactChecks()
 	_, err = e.calls.WriteAs(ctx, fsm.Register, &req, "raft apply failed")
 	return err
 }

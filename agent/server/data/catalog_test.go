@@ -258,3 +258,32 @@ func TestNear(t *testing.T) {
 		})
 	}
 }
+
+// An empty list in a check is a change only if all servers see it so.
+func TestExactChecksNeedAllServers(t *testing.T) {
+	t.Parallel()
+	_, nodes := servertest.StartCluster(t, "a")
+	n := nodes[0]
+	for tag, wantChange := range map[string]bool{"": false, "1": true} {
+		other := servertest.ServerMember("b", "b", "10.0.0.2:8300")
+		other.Tags["lictor_chk"] = tag
+		n.Raft.See(other)
+		node := "n" + tag
+		plain, empty := wire.HealthCheck{Node: node, CheckID: "c"}, wire.HealthCheck{Node: node, CheckID: "c", ServiceTags: []string{}}
+		write := func(method string, req any) uint64 {
+			if err := n.Methods.Call(t.Context(), method, req, nil); err != nil {
+				t.Fatal(err)
+			}
+			return n.Raft.FSM.State().ChecksWithID(node, "c")[0].ModifyIndex
+		}
+		for method, req := range map[string]any{ // the caller cannot choose the rule
+			"Catalog.Register": &wire.RegisterRequest{Node: node, SkipNodeUpdate: true, Check: &empty, ExactChecks: !wantChange},
+			"Txn.Apply":        &wire.TxnRequest{Ops: []*wire.TxnOp{{Check: &wire.TxnCheckOp{Verb: wire.VerbSet, Check: empty, Exact: !wantChange}}}},
+		} {
+			before := write("Catalog.Register", &wire.RegisterRequest{Node: node, Address: "10.0.0.9", Check: &plain})
+			if after := write(method, req); (after > before) != wantChange {
+				t.Errorf("%s, the other server announces %q: index %d, then %d", method, tag, before, after)
+			}
+		}
+	}
+}

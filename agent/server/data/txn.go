@@ -208,7 +208,7 @@ func (e *API) checkOp(op *wire.TxnOp) (*wire.TxnOp, error) {
 		return &wire.TxnOp{Service: &completed}, cmp.Or(required(completed.Node, errNoNode), err)
 	case op.Check != nil && isSetVerb(op.Check.Verb):
 		c := &op.Check.Check
-		completed := wire.TxnCheckOp{Verb: op.Check.Verb, Check: *completedCheck(c, c.Node)}
+		completed := wire.TxnCheckOp{Verb: op.Check.Verb, Check: *completedCheck(c, c.Node), Exact: e.serversTakeExactChecks()}
 		err := errors.Join(checkPlainName("Node", c.Node), checkHealthCheck(c, c.Node))
 		return &wire.TxnOp{Check: &completed}, cmp.Or(required(c.Node, errNoNode), err)
 	}

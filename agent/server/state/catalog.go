@@ -65,7 +65,7 @@ func (w *Write) EnsureRegistration(idx uint64, r *wire.RegisterRequest) error {
 		w.rules.ensureService(idx, cur, svc)
 	}
 	for _, c := range checks {
-		w.rules.ensureCheck(idx, cur, c)
+		w.rules.ensureCheck(idx, cur, c, r.ExactChecks)
 	}
 	return nil
 }
@@ -269,10 +269,19 @@ func (w *Write) hasChecks(service string) bool {
 // ensureCheck writes c and returns the check that is in the store afterwards. If c is
 // critical, the sessions that depend on it end. The service of c must exist. The store
 // takes ownership of c.
-func (w format2) ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck) *wire.HealthCheck {
+//
+// Consul keeps ServiceName and ServiceTags of a check without a service, and tells empty lists in the definition from none. Older
+// releases of Lictor do neither. The difference shows in ModifyIndex, and so decides whether a later cas succeeds. Consul's rule applies
+// if the log entry asks for it with exact, and as long as Consul may apply the same log.
+func (w format2) ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck, exact bool) *wire.HealthCheck {
+	same := identicalCheck
+	if followsConsul := exact || mayRollBack(w.Txn); !followsConsul {
+		same = sameCheck
+		c.ServiceName, c.ServiceTags = "", nil
+	}
 	w.attachCheck(node, c)
 	cur := w.check(node.Node, c.CheckID)
-	if cur == nil || !sameCheck(cur, c) {
+	if cur == nil || !same(cur, c) {
 		c.Since = w.failingSince(cur, c)
 		return w.putCheck(idx, cur, c)
 	}
@@ -286,7 +295,7 @@ func (w format2) ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck) *
 
 // attachCheck sets the fields of c that come from its node and its service.
 func (w *Write) attachCheck(node *wire.Node, c *wire.HealthCheck) {
-	c.Node, c.ServiceName, c.ServiceTags = node.Node, "", nil
+	c.Node = node.Node
 	if c.ServiceID != "" {
 		svc := w.service(node.Node, c.ServiceID)
 		c.ServiceName, c.ServiceTags = svc.Service, svc.Tags
@@ -330,6 +339,8 @@ func (w *Write) touchCheck(idx uint64, c *wire.HealthCheck) {
 	}
 	if c.ServiceID == "" { // a check of the node counts for the health of all its services
 		w.touchServicesOf(idx, node, scopeHealth)
+	}
+	if !namesService(c) {
 		return
 	}
 	// c counts for the health of its instance under the current name. In format 1, a rename updates the checks at once.
@@ -350,6 +361,9 @@ func (w *Write) touchCheck(idx uint64, c *wire.HealthCheck) {
 		w.touch(idx, scopeServicesGone)
 	}
 }
+
+// namesService reports whether c is listed among the checks of a service. The check of a node is, if it has a ServiceName.
+func namesService(c *wire.HealthCheck) bool { return c.ServiceID != "" || c.ServiceName != "" }
 
 // statusHasScope reports whether there is a scope for the checks with this status. Only the
 // known values have one, so that a client cannot fill the store with scopes.

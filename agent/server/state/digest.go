@@ -120,7 +120,7 @@ func replicatedService(svc wire.NodeService) *wire.NodeService {
 
 func replicatedCheck(c wire.HealthCheck) *wire.HealthCheck {
 	c.Type, c.Interval, c.Timeout, c.ExposedPort, c.Since = "", "", "", 0, ""
-	c.Node, c.ServiceName, c.ServiceTags = fold(c.Node), "", nil // these fields are only copies from the node and the service
+	c.Node, c.ServiceName, c.ServiceTags = fold(c.Node), "", nil // copies from the node and the service, which older releases may drop
 	return withoutIndexes(c)
 }
 

@@ -2,6 +2,7 @@ package state
 
 import (
 	"maps"
+	"reflect"
 	"slices"
 
 	"lictor/rpc/wire"
@@ -40,6 +41,12 @@ func similarService(a, b *wire.NodeService) bool {
 	return a.Kind == b.Kind && a.ID == b.ID && a.Service == b.Service && slices.Equal(a.Tags, b.Tags) &&
 		a.Address == b.Address && maps.Equal(a.TaggedAddresses, b.TaggedAddresses) && maps.Equal(a.Meta, b.Meta) &&
 		a.Port == b.Port && samePtr(a.Weights, b.Weights) && a.EnableTagOverride == b.EnableTagOverride && a.PeerName == b.PeerName
+}
+
+// identicalCheck is like sameCheck, and also distinguishes nil from empty in the definition.
+func identicalCheck(a, b *wire.HealthCheck) bool {
+	return sameCheck(a, b) && reflect.DeepEqual(a.Definition.Header, b.Definition.Header) &&
+		(a.Definition.ScriptArgs == nil) == (b.Definition.ScriptArgs == nil)
 }
 
 func sameCheck(a, b *wire.HealthCheck) bool {

@@ -21,7 +21,7 @@ type rules interface {
 	checkNodeName(cur *wire.Node, id string) error
 	ensureNode(idx uint64, n *wire.Node) *wire.Node
 	ensureService(idx uint64, node *wire.Node, svc *wire.NodeService) *wire.NodeService
-	ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck) *wire.HealthCheck
+	ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck, exact bool) *wire.HealthCheck
 	keepsChecksScopeOfOldName() bool
 	isSessionCheck(c *wire.HealthCheck) bool
 	deleteSessionInTxn(idx uint64, sess *wire.Session)
@@ -86,14 +86,15 @@ func (w format1) ensureService(idx uint64, node *wire.Node, svc *wire.NodeServic
 	}
 	if cur.Service != svc.Service || !slices.Equal(cur.Tags, svc.Tags) { // checks have copies of these fields
 		for _, c := range w.checksOf(node.Node, svc.ID) {
-			w.ensureCheck(idx, node, new(*c))
+			w.ensureCheck(idx, node, new(*c), false)
 		}
 	}
 	return svc
 }
 
 // A check without a type gets the type of its definition, and Since stays empty. Writing an unchanged check ends no session.
-func (w format1) ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck) *wire.HealthCheck {
+func (w format1) ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck, _ bool) *wire.HealthCheck {
+	c.ServiceName, c.ServiceTags = "", nil
 	w.attachCheck(node, c)
 	c.Type, c.Since = cmp.Or(c.Type, c.Definition.Kind()), ""
 	cur := w.check(node.Node, c.CheckID)

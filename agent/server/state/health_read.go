@@ -19,7 +19,7 @@ func (s *Store) NodeChecks(ws WatchSet, node string) (uint64, []*wire.HealthChec
 }
 
 // ServiceChecks returns the checks of the instances of a service, on nodes that have all
-// pairs of nodeMeta. It does not return the checks of the nodes themselves.
+// pairs of nodeMeta. It returns the check of a node only if that has the name of the service.
 func (s *Store) ServiceChecks(ws WatchSet, service string, nodeMeta map[string]string) (uint64, []*wire.HealthCheck) {
 	tx := s.read(ws)
 	name := fold(service)

@@ -236,7 +236,7 @@ func schema() *memdb.DBSchema {
 	tableChecks.define(s,
 		unique(byID, func(c *wire.HealthCheck) []byte { return key(fold(c.Node), fold(c.CheckID), c.CheckID) }),
 		nonUnique(byService, func(c *wire.HealthCheck) []byte { return key(fold(c.Node), fold(c.ServiceID)) }),
-		nonUnique(byName, func(c *wire.HealthCheck) []byte { return keyIf(c.ServiceID != "", fold(c.ServiceName)) }),
+		nonUnique(byName, func(c *wire.HealthCheck) []byte { return keyIf(namesService(c), fold(c.ServiceName)) }),
 		nonUnique(byStatus, func(c *wire.HealthCheck) []byte { return key(c.Status) }))
 	tableKVS.define(s, unique(byID, func(*keyTree) []byte { return key("") }))
 	tableTombstones.define(s, unique(byID, func(*tombstone) []byte { return key("") }))

@@ -312,7 +312,7 @@ func (r *Restore) fillScopes() (err error) {
 		fill(scopeCatalog+name, scopeHealth+name, scopeSvcChecks+name)
 	}
 	for c := range tableChecks.list(r.tx, byID) {
-		if c.ServiceID != "" {
+		if namesService(c) {
 			fill(scopeSvcChecks + fold(c.ServiceName))
 		}
 		if statusHasScope(c.Status) {

@@ -350,7 +350,7 @@ func (w *Write) checkOp(idx uint64, op *wire.TxnOp) (*wire.HealthCheck, error) {
 		if c.ServiceID != "" && w.service(c.Node, c.ServiceID) == nil {
 			return nil, wire.ErrMissingService
 		}
-		return w.rules.ensureCheck(idx, node, &c), nil
+		return w.rules.ensureCheck(idx, node, &c, op.Check.Exact), nil
 	}
 	return runVerb(op, op.Check.Verb, cur, c.ModifyIndex, set, func() { w.deleteCheck(idx, cur) })
 }

@@ -129,6 +129,7 @@ type register struct {
 	Checks          []check
 	Locality        *locality
 	SkipNodeUpdate  bool
+	ExactChecks     bool `log:"ours"`
 	PeerName        string
 }
 
@@ -339,6 +340,7 @@ type txnRequest struct {
 		Check *struct {
 			Verb  string `one:"get set cas delete delete-cas"`
 			Check check
+			Exact bool `log:"ours"`
 		}
 		Session *struct {
 			Verb    string `one:"delete"`
