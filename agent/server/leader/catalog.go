@@ -199,7 +199,7 @@ func (m *memberSync) taggedAddresses(member members.Member) map[string]string {
 // consulService returns the service "consul" of a server.
 func consulService(s members.Member) *wire.NodeService {
 	return &wire.NodeService{
-		ID: wire.ConsulService, Service: wire.ConsulService, Tags: []string{}, Port: int(s.RPCPort),
+		ID: wire.ConsulService, Service: wire.ConsulService, Port: int(s.RPCPort),
 		Weights: &wire.Weights{Passing: 1, Warning: 1},
 		Meta: map[string]string{
 			"non_voter":             "false",

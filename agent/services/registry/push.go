@@ -301,6 +301,9 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 	reg.mu.Unlock()
 	err := reg.withToken("service "+id, token, func(token string) error {
 		ns, attempt := *sent, *req // copies, because a server in this process may set empty fields
+		if ns.TaggedAddresses == nil {
+			ns.TaggedAddresses = map[string]wire.ServiceAddress{} // as Consul's agent sends it; for the servers, nil would be a change
+		}
 		attempt.Service, attempt.Token = &ns, token
 		return reg.registerRemote(ctx, &attempt, func() {
 			e.inCatalog = true

@@ -64,8 +64,7 @@ func (reg *Registry) newCheck(d *checks.Definition, savedResult *lastResult) *ch
 	e := &check{registry: reg, id: d.ID, key: keyOf(d.ID), service: keyOf(d.ServiceID), def: d}
 	hc := &wire.HealthCheck{
 		Node: reg.cfg.Node.Node, CheckID: d.ID, Name: d.Name, Status: cmp.Or(d.Status, wire.HealthCritical),
-		Notes: d.Notes, ServiceID: d.ServiceID,
-		ServiceTags: []string{}, Type: d.Kind(), Interval: durationText(d.Interval), Timeout: durationText(d.Timeout),
+		Notes: d.Notes, ServiceID: d.ServiceID, Type: d.Kind(), Interval: durationText(d.Interval), Timeout: durationText(d.Timeout),
 	}
 	e.hc = hc
 	if savedResult != nil {

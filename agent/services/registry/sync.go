@@ -221,9 +221,9 @@ func (reg *Registry) compareServicesLocked(catalogServices []*wire.NodeService, 
 			}
 			continue
 		}
-		if e.ns.EnableTagOverride && !slices.Equal(e.ns.Tags, normalized(r).Tags) {
+		if e.ns.EnableTagOverride && !slices.Equal(e.ns.Tags, r.Tags) {
 			ns := *e.ns
-			ns.Tags = normalized(r).Tags
+			ns.Tags = r.Tags
 			reg.setServiceLocked(e, &ns)
 		}
 		mustSend := !sameService(e.ns, r)
@@ -278,12 +278,6 @@ func (reg *Registry) compareChecksLocked(catalogChecks []*wire.HealthCheck, mayb
 // normalized returns a copy of ns in which unset fields have their default values.
 func normalized(ns *wire.NodeService) *wire.NodeService {
 	c := *ns
-	if c.Tags == nil {
-		c.Tags = []string{}
-	}
-	if len(c.Meta) == 0 {
-		c.Meta = nil // Consul's clients expect null in the catalog
-	}
 	if c.Weights == nil {
 		c.Weights = &wire.Weights{Passing: 1, Warning: 1}
 	}

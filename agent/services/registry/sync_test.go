@@ -736,3 +736,29 @@ func TestNothingIsWrittenAfterATakeover(t *testing.T) {
 		})
 	}
 }
+
+// Servers tell an empty list or map from none. The agent sends what Consul's agent sends, and accepts both forms in the catalog.
+func TestSyncSendsEmptyFieldsAsConsulDoes(t *testing.T) {
+	for _, given := range []wire.NodeService{{Service: "web"}, {Service: "web", Tags: []string{}, Meta: map[string]string{}}} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCatalog()
+			s := newRegistry(t, registry.Config{RPC: c})
+			must(t, s.RegisterService(&registry.Service{NodeService: given}, false))
+			must(t, s.RegisterCheck(&checks.Definition{Name: "disk", TTL: time.Hour}))
+			defer start(t, s)()
+			settle(t, c, "+node", "+service web", "+check disk")
+			c.with(func() {
+				web, disk := c.services["web"], c.checks["disk"]
+				if (web.Tags == nil) != (given.Tags == nil) || (web.Meta == nil) != (given.Meta == nil) || web.TaggedAddresses == nil {
+					t.Errorf("the service is %#v", web)
+				}
+				if disk.ServiceTags != nil || disk.Definition.Header != nil || disk.Definition.ScriptArgs != nil {
+					t.Errorf("the check is %#v", disk)
+				}
+				web.Tags, web.Meta, web.TaggedAddresses, disk.ServiceTags = []string{}, nil, nil, []string{}
+			})
+			time.Sleep(10 * time.Minute)
+			settle(t, c)
+		})
+	}
+}
