@@ -3,6 +3,7 @@ package enroll
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -38,7 +39,11 @@ func (a Agent) Introduce(ctx context.Context, servers Servers, intro Introductio
 	args := &wire.AutoConfigRequest{Datacenter: a.Datacenter, Node: a.Node, JWT: intro.Token, CSR: string(request)}
 	m, server, err := servers.tryEach(ctx, func(addr string) (*wire.Membership, error) {
 		var reply wire.AutoConfigReply
-		if err := rpc.CallJoining(ctx, servers.From, addr, intro.TLS, wire.MethodAutoConfigInitialConfiguration, args, &reply); err != nil {
+		err := rpc.CallJoining(ctx, servers.From, addr, intro.TLS, wire.MethodAutoConfigInitialConfiguration, args, &reply)
+		if isFromConsul(err) {
+			return nil, errConsulServer // not permanent: the next server may run Lictor
+		}
+		if err != nil {
 			return nil, err
 		}
 		m := &reply.Config // the same answer as an agent with a join token gets
@@ -52,6 +57,15 @@ func (a Agent) Introduce(ctx context.Context, servers Servers, intro Introductio
 		return nil, err
 	}
 	return m, a.startTrustAt(m)
+}
+
+var errConsulServer = errors.New("this server runs Consul, and auto_config does not work between Consul and Lictor: " +
+	"the servers must be replaced first (lictor takeover -servers-first). Until then, run Consul on this machine")
+
+// isFromConsul reports whether a call for auto_config has failed because the server runs Consul. The two programs encode the messages
+// differently, so a msgpack decoder fails. Its text is the only sign, and its case differs between versions of the library.
+func isFromConsul(err error) bool {
+	return err != nil && strings.Contains(strings.ToLower(err.Error()), "unrecognized descriptor byte")
 }
 
 // NamedRequest returns a new key, and a certificate request as auto_config and auto_encrypt send it. The request has

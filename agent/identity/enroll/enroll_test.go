@@ -81,6 +81,9 @@ func newFake(t *testing.T) *fake {
 			}
 			return f.answer(c, r.Request, role, true)
 		}},
+		"AutoConfig.InitialConfiguration": {Access: wire.AllowJoining, Handle: func(context.Context, *rpc.Call) error {
+			return wire.Error("codec.decoder: readContainerLen: Unrecognized descriptor byte: hex: 87, dec: 135") // as Consul answers
+		}},
 		"Secure.Adopt": {Access: wire.AllowJoining, Handle: func(_ context.Context, c *rpc.Call) error {
 			var r wire.AdoptRequest
 			if err := c.Decode(&r); err != nil {
@@ -399,5 +402,29 @@ func TestServerAt(t *testing.T) {
 		if got := enroll.ServerAt(join, 8300); got.Addr != want || got.Join != join {
 			t.Errorf("%s: %+v, want %s", join, got, want)
 		}
+	}
+}
+
+func TestAutoConfigWithServersOfConsul(t *testing.T) {
+	t.Parallel()
+	f := newFake(t)
+	trust, err := tlsutil.New(tlsutil.Config{
+		InternalRPC: tlsutil.Stanza{CAFile: filepath.Join(f.member.DataDir, "authority", "roots.pem"), VerifyOutgoing: true},
+		Datacenter:  "dc1", Domain: "consul",
+	}, nil)
+	must(t, err)
+	conf, err := trust.OutgoingRPC("dc1")
+	must(t, err)
+	var said strings.Builder
+	servers := enroll.Servers{
+		Find: func(context.Context) ([]enroll.Server, error) {
+			return []enroll.Server{{Addr: f.addr}, {Addr: f.addr}}, nil
+		},
+		Max: 1, Say: func(line string) { said.WriteString(line) },
+	}
+	client := enroll.Agent{DataDir: t.TempDir(), Node: "c1", Datacenter: "dc1", Domain: "consul"}
+	_, err = client.Introduce(t.Context(), servers, enroll.Introduction{Token: "token", TLS: conf})
+	if err == nil || !strings.Contains(err.Error(), "must be replaced first") || strings.Count(said.String(), "runs Consul") != 2 {
+		t.Errorf("%v, after: %s", err, &said)
 	}
 }
