@@ -91,8 +91,8 @@ func (t *takeover) findObstacle(servers []takeoverServer) error {
 				s.Name, s.Address, cli.Program, wire.ShellWord(s.id))
 		case t.rollback || !s.Lictor || s.State == wire.StateSame || s.State == wire.StateNotCompared:
 			// The server is no obstacle. Only the state of a Lictor server is checked, and not in a rollback.
-		case stateMismatch(s) != nil:
-			return stateMismatch(s)
+		case s.differs():
+			return stateMismatch(s, servers)
 		default:
 			return fmt.Errorf("nobody knows yet whether %s (%s) has the same state as the other servers: it says %q. "+
 				"Wait until it does, see its log, and run this command again",
@@ -151,8 +151,8 @@ func (t *takeover) awaitReplacement(ctx context.Context, id string) ([]takeoverS
 			return nil, fmt.Errorf("the server was removed from the cluster: start it again, and run this command again when it votes")
 		}
 		s := servers[i]
-		if err := stateMismatch(s); err != nil && !t.rollback {
-			return nil, err
+		if s.differs() && !t.rollback {
+			return nil, stateMismatch(s, servers)
 		}
 		// There is no comparison to wait for in a rollback, or if the cluster has a single server.
 		comparisonIsOver := t.rollback || s.State == wire.StateSame || s.State == wire.StateNotCompared || len(servers) == 1

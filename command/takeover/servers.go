@@ -66,14 +66,28 @@ func serversOf(c *cli.HTTPClient) ([]takeoverServer, error) {
 	return out, nil
 }
 
-// stateMismatch returns an error if a server has another state than the others.
-func stateMismatch(s takeoverServer) error {
-	objectCount, differs := strings.CutPrefix(s.State, wire.StateDiffers)
-	if !differs {
-		return nil
+func (s takeoverServer) differs() bool { return strings.HasPrefix(s.State, wire.StateDiffers) }
+
+// stateMismatch returns the error for s, which has another state than some of the servers. A comparison does not show which side is
+// right. So the error advises deleting the data of s only if no other server differs, and the others keep their quorum without s.
+func stateMismatch(s takeoverServer, servers []takeoverServer) error {
+	voters, soundVoters, othersDiffer := 0, 0, false
+	for _, other := range servers {
+		othersDiffer = othersDiffer || other.differs() && other.id != s.id
+		if other.Voter {
+			voters++
+		}
+		if other.Voter && other.Healthy && !other.differs() {
+			soundVoters++
+		}
+	}
+	advice := fmt.Sprintf("delete no data, because it is not known which servers are right. Save a snapshot (%s snapshot save), "+
+		"write or delete the objects that differ, and restart Lictor once more", cli.Program)
+	if !othersDiffer && soundVoters > voters/2 {
+		advice = fmt.Sprintf("do not use the data of this one server again, also not with Consul: stop it, remove it "+
+			"(consul operator raft remove-peer -id=%s), delete the folder raft in its data_dir, and start Consul there", wire.ShellWord(s.id))
 	}
 	return fmt.Errorf("%s has another state than the other servers: %s objects differ, and its log names some. "+
-		"Do not use its data again, also not with Consul: stop it, remove it "+
-		"(consul operator raft remove-peer -id=%s), delete the folder raft in its data_dir, and start "+
-		"Consul there", s.Name, objectCount, wire.ShellWord(s.id))
+		"To compare again, restart it with the latest release of Lictor. If the difference stays, %s",
+		s.Name, strings.TrimPrefix(s.State, wire.StateDiffers), advice)
 }

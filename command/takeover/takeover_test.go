@@ -217,3 +217,17 @@ func TestTakeoverRefusesOldServers(t *testing.T) {
 		}
 	}
 }
+
+// Data is deleted only on a server that is alone with its state, and that the cluster can do without.
+func TestAdviceForAnotherState(t *testing.T) {
+	t.Parallel()
+	for others, wantDeletion := range map[string]bool{"same same": true, "same": false, "same down": false, "same same same differs:1": false} {
+		servers := []takeoverServer{{id: "first", Voter: true, Healthy: true, State: "differs:1"}}
+		for state := range strings.FieldsSeq(others) {
+			servers = append(servers, takeoverServer{Voter: true, Healthy: state != "down", State: state})
+		}
+		if err := stateMismatch(servers[0], servers); strings.Contains(err.Error(), "delete the folder") != wantDeletion {
+			t.Errorf("the others are %q: %v", others, err)
+		}
+	}
+}

@@ -122,8 +122,8 @@ func (e *Manager) compareInRounds(ctx context.Context, announce func(result stri
 			e.announceUntilFinish(ctx, announce, wire.StateSame)
 			return
 		} else if len(persistent) > 0 {
-			e.log.Error("this server has another state than the others. Give it back to Consul: stop it, remove it from Raft (operator raft remove-peer), "+
-				"delete the folder raft in its data_dir, and start Consul there",
+			e.log.Error("this server has another state than the others. Replace no further server, and see "+
+				"docs/guides/moving.md, section 'When something goes wrong'",
 				"objects", len(persistent), "for_example", persistent[:min(len(persistent), 20)])
 			announce(wire.StateDiffers + strconv.Itoa(len(persistent)))
 			return
@@ -243,7 +243,6 @@ func ask[Reply any](c *comparison, method string, req any) *Reply {
 func (c *comparison) run() {
 	dc, options := c.cfg.Datacenter, wire.QueryOptions{AllowStale: true, Token: c.managementToken()}
 	all := &wire.DCSpecificRequest{Datacenter: dc, QueryOptions: options}
-	summarizeCatalog := c.catalogSummarizer()
 
 	keys := ask[wire.IndexedDirEntries](c, wire.MethodKVSList, &wire.KeyRequest{Datacenter: dc, QueryOptions: options})
 	compare(c, keys.Index, keys.Entries, (*state.Snapshot).Entries, func(k *wire.DirEntry) (string, objectSummary) {
@@ -252,7 +251,7 @@ func (c *comparison) run() {
 
 	nodes := ask[wire.IndexedNodes](c, wire.MethodCatalogListNodes, all)
 	compare(c, nodes.Index, nodes.Nodes, (*state.Snapshot).Nodes, func(n *wire.Node) (string, objectSummary) {
-		return "node " + n.Node, summarizeCatalog(n.RaftIndex, n.ID, n.Address)
+		return "node " + n.Node, summarizeCatalog(n.RaftIndex, n.ID, n.Address, n.TaggedAddresses, n.Meta)
 	})
 
 	dump := ask[wire.IndexedNodeDump](c, wire.MethodInternalNodeDump, all)
@@ -266,10 +265,10 @@ func (c *comparison) run() {
 	}
 	compare(c, dump.Index, services, (*state.Snapshot).Services, func(i *state.Instance) (string, objectSummary) {
 		s := i.Service
-		return "service " + s.ID + " on " + i.Node, summarizeCatalog(s.RaftIndex, s.Service, s.Port, s.Address, s.Tags)
+		return "service " + s.ID + " on " + i.Node, summarizeCatalog(s.RaftIndex, s.Service, s.Port, s.Address, s.Tags, s.Meta)
 	})
 	compare(c, dump.Index, checks, (*state.Snapshot).Checks, func(h *wire.HealthCheck) (string, objectSummary) {
-		return "check " + h.CheckID + " on " + h.Node, summarizeCatalog(h.RaftIndex, h.Name, h.Status, h.ServiceName)
+		return "check " + h.CheckID + " on " + h.Node, summarizeCatalog(h.RaftIndex, h.Name, h.Status, h.ServiceID, h.Notes, h.Output)
 	})
 
 	sessions := ask[wire.IndexedSessions](c, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: dc, QueryOptions: options})
@@ -389,16 +388,11 @@ type objectSummary struct {
 	sum      uint64 // hash of the fields that must be the same on all servers
 }
 
-// catalogSummarizer returns the function that summarizes nodes, services and checks. A Consul server before 1.10 gives them
-// new indexes when it starts from a snapshot. So the indexes differ even among those servers. For data from such a
-// release, they are left out of the hash.
-func (e *Manager) catalogSummarizer() func(wire.RaftIndex, ...any) objectSummary {
-	if !e.cfg.State().FromBefore("1.10") {
-		return summarize
-	}
-	return func(indexes wire.RaftIndex, parts ...any) objectSummary {
-		return objectSummary{indexes.ModifyIndex, summarize(wire.RaftIndex{}, parts...).sum}
-	}
+// summarizeCatalog is like summarize, for nodes, services and checks. Their indexes are left out of the hash, because they differ
+// among servers with the same content: Consul before 1.10 assigns new ones when it starts from a snapshot, and releases disagree on
+// whether an empty list in place of none is a change.
+func summarizeCatalog(indexes wire.RaftIndex, parts ...any) objectSummary {
+	return objectSummary{indexes.ModifyIndex, summarize(wire.RaftIndex{}, parts...).sum}
 }
 
 // compare compares the objects of one kind. theirObjects and theirIndex are from the other server's reply. Objects that have

@@ -159,3 +159,27 @@ func TestWhichDifferencesLast(t *testing.T) {
 		}
 	}
 }
+
+// Servers of older releases drop the name and the tags of a service from the check of a node, and so see no change in them.
+func TestOnlyTheContentOfTheCatalogIsCompared(t *testing.T) {
+	t.Parallel()
+	_, nodes := servertest.StartCluster(t, "a", "b")
+	takenOver(t, nodes...)
+	register := func(n *servertest.Node, idx uint64, c wire.HealthCheck) {
+		if err := storeRegistration(n.Raft.FSM.State(), idx, &wire.RegisterRequest{Node: "n", Address: "10.0.0.1", Check: &c}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, n := range nodes {
+		register(n, 1000, wire.HealthCheck{CheckID: "disk"})
+	}
+	register(nodes[1], 1001, wire.HealthCheck{CheckID: "disk", ServiceName: "web", ServiceTags: []string{}})
+	for _, n := range nodes {
+		register(n, 1002, wire.HealthCheck{CheckID: "load", Output: n.Raft.ID})
+	}
+	for _, n := range nodes {
+		if got, err := takeover.CompareOnce(t.Context(), n.Takeover); err != nil || !slices.Equal(got, []string{"check load on n"}) {
+			t.Errorf("these differ: %q, %v", got, err)
+		}
+	}
+}
