@@ -17,6 +17,7 @@ import (
 
 // If its server stops, a Lictor client waits for the next leader and retries, while a Consul client returns the error to
 // its caller. So the clients move to Lictor before the servers do, and move back to Consul after the servers.
+// order.go has the exception.
 
 // takeoverClient is a client agent that is alive.
 type takeoverClient struct {
@@ -79,6 +80,7 @@ func (t *takeover) awaitClients(ctx context.Context, servers []takeoverServer) (
 	}
 	t.say("\nFirst the clients, in any order, several at a time: those of Lictor ask again if their server stops. %s",
 		pending.text(t.in.Env.Terminal()))
+	t.warnOfUnknownOrder()
 	t.tellHowToReplace("each of them")
 	t.say("Waiting until they are back ... (to begin with the servers: %s takeover -servers-first)", cli.Program)
 	for lastCount := len(pending); ; {
@@ -114,8 +116,13 @@ func (t *takeover) tellClientsLeft() {
 	liveClients, _ := t.clients() // after an error the list is empty, and the hint is left out
 	pending := pendingClients{}
 	pending.update(liveClients, t.rollback, time.Now())
-	if len(pending) > 0 {
-		t.say("Replace the clients when you like, in any order, several at a time. %s", pending.text(t.in.Env.Terminal()))
-		t.tellHowToReplace("each of them")
+	if len(pending) == 0 {
+		return
 	}
+	when := "when you like"
+	if t.usesAutoConfig {
+		when = "now (with auto_config, each needs a valid intro token)"
+	}
+	t.say("Replace the clients %s, in any order, several at a time. %s", when, pending.text(t.in.Env.Terminal()))
+	t.tellHowToReplace("each of them")
 }

@@ -24,6 +24,9 @@ func (t *takeover) checkCluster(ctx context.Context) int {
 	if err != nil {
 		return t.in.Fail("Error asking for the settings of the agents: %s", t.explain(err))
 	}
+	if slices.ContainsFunc(report.Settings, func(s rehearsal.Setting) bool { return s.Key == "auto_config.enabled" }) {
+		t.usesAutoConfig = true
+	}
 	return t.conclude(report)
 }
 

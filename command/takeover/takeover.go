@@ -26,7 +26,7 @@ var takeoverCommand = &cli.Command{
 	About: "Guides you while you replace the agents of a running Consul cluster by Lictor, in place: " +
 		"with their configuration and their data. " +
 		"First it reads a snapshot of the cluster, says what Lictor would not serve, and names the settings that programs would notice. " +
-		"Then it waits while you replace the clients, in any order. " +
+		"Then it waits while you replace the clients, in any order. With auto_config, the clients come last. " +
 		"Then it names the next server, and what to type there, and waits until that server votes and has the same state as the others. " +
 		"Until the end, -back guides the other way.\n" +
 		"It talks to the HTTP API of any agent of the cluster. With access control it needs a token with the policy global-management. " +
@@ -92,6 +92,10 @@ type takeover struct {
 	serversFirst bool
 	options      rehearsal.Options
 
+	// These decide whether the clients or the servers come first; see order.go.
+	usesAutoConfig      bool
+	knowsServerSettings bool
+
 	// The "cleanup" is Autopilot's removal of dead servers; see cleanup.go.
 	keepCleanupOff     bool // this run has found the cleanup off while all servers ran Consul, and so does not turn it on
 	cleanupReminderDue bool // the cleanup may be off, and the operator has not been told how to turn it on
@@ -132,6 +136,7 @@ func (t *takeover) run(ctx context.Context) int {
 		t.say("This cluster runs Lictor. There is nothing to take over.")
 		return 0
 	}
+	t.findAutoConfig()
 	allRunConsul := !slices.ContainsFunc(servers, func(s takeoverServer) bool { return s.Lictor })
 	// Before the first server is replaced, check the releases, the data and the settings, and wait for the clients. A run that
 	// resumes a takeover skips this.
@@ -139,7 +144,7 @@ func (t *takeover) run(ctx context.Context) int {
 		if code := t.preflight(ctx, servers); code != 0 {
 			return code
 		}
-		if !t.serversFirst {
+		if !t.serversFirst && !t.usesAutoConfig {
 			if servers, err = t.awaitClients(ctx, servers); err != nil {
 				return t.reportStop(err)
 			}
@@ -151,6 +156,7 @@ func (t *takeover) run(ctx context.Context) int {
 		t.cleanupReminderDue = err == nil && !conf.CleanupDeadServers
 		return t.finish(servers)
 	}
+	t.tellOrder()
 	// Autopilot must not remove the servers that are stopped for their replacement; see cleanup.go.
 	if err := t.suspendCleanup(allRunConsul); err != nil {
 		return t.in.Fail("Error changing the configuration of Autopilot: %s", err)
