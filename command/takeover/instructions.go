@@ -7,8 +7,13 @@ import (
 // This file has the shell commands that the operator types to replace an agent. The agent must stop without leaving the
 // cluster, or it would lose its locks or its vote.
 
-// dropIn is the systemd drop-in file that makes Consul's unit start Lictor.
-const dropIn = "/etc/systemd/system/consul.service.d/lictor.conf"
+const (
+	// dropIn is the systemd drop-in file that makes Consul's unit start Lictor. systemd reads drop-ins in the order of their names,
+	// and the last ExecStart counts. This name comes after override.conf, and after names that begin with "zz-" or "zzz-".
+	dropIn = "/etc/systemd/system/consul.service.d/zzz_lictor.conf"
+	// olderDropIn is the file that older releases have named.
+	olderDropIn = "/etc/systemd/system/consul.service.d/lictor.conf"
+)
 
 // These shell commands switch Consul's systemd unit to the other program, without a graceful leave. Consul is stopped with SIGKILL,
 // because a Consul client leaves on SIGINT and SIGTERM. ExecStop is cleared, because some units run "consul leave" there.
@@ -22,6 +27,7 @@ const (
 		reloadUnits + " && sudo systemctl kill --kill-who=main --signal=KILL consul\n  " +
 		restartUnit
 	toConsul = `printf '[Service]\nExecStop=\nKillMode=process\nKillSignal=SIGQUIT\n' | ` + installDropIn + "\n  " +
+		"sudo rm -f " + olderDropIn + "\n  " +
 		reloadUnits + " && " + restartUnit + "\n  " +
 		"sudo rm " + dropIn + " && " + reloadUnits
 )
@@ -48,6 +54,6 @@ func (t *takeover) tellStillDown() {
 		return
 	}
 	t.say("It is still away. If you have restarted it, see there why Lictor does not run: "+
-		"journalctl -u consul -n 20, or the output of %s agent. To go back to Consul there: sudo rm %s && %s && %s",
-		cli.Program, dropIn, reloadUnits, restartUnit)
+		"journalctl -u consul -n 20, or the output of %s agent. To go back to Consul there: sudo rm -f %s %s && %s && %s",
+		cli.Program, dropIn, olderDropIn, reloadUnits, restartUnit)
 }

@@ -38,7 +38,7 @@ func TestTakeoverSaysWhereToLook(t *testing.T) {
 		if _, err := run.awaitReplacement(t.Context(), "1"); err != nil {
 			t.Fatal(err)
 		}
-		if out := ui.OutputWriter.String(); strings.Count(out, "journalctl -u consul -n 20") != 1 || !strings.Contains(out, "sudo rm "+dropIn) {
+		if out := ui.OutputWriter.String(); strings.Count(out, "journalctl -u consul -n 20") != 1 || !strings.Contains(out, "sudo rm -f "+dropIn) {
 			t.Error(out)
 		}
 	})

@@ -29,7 +29,7 @@ if [ -d /run/systemd/system ]; then
 	"$invoke" try-restart lictor.service ||
 		echo "lictor: the new version did not start. See: journalctl -u lictor" >&2
 	# preinstall.sh has chosen the signal for this one restart.
-	rm -f /run/systemd/system/lictor.service.d/upgrade.conf
+	rm -f /run/systemd/system/lictor.service.d/zzz_upgrade.conf
 	systemctl daemon-reload
 fi
 case "$1 $2" in

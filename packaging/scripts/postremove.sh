@@ -3,7 +3,7 @@
 # do not belong to the package. The state stays: on a server, it is the data of the cluster.
 set -e
 if [ "$1" = abort-upgrade ]; then
-	rm -f /run/systemd/system/lictor.service.d/upgrade.conf # of preinstall.sh
+	rm -f /run/systemd/system/lictor.service.d/zzz_upgrade.conf # of preinstall.sh
 fi
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload

@@ -25,11 +25,12 @@ restart_signal() {
 	fi
 }
 
-# postinstall.sh removes this drop-in after the restart. KillSignal is for systemd before 244.
+# postinstall.sh removes this drop-in after the restart. Its name makes systemd read it last.
+# KillSignal is for systemd before 244.
 unit=/usr/lib/systemd/system/lictor.service
 if [ -d /run/systemd/system ] && [ -e "$unit" ]; then
 	signal=$(restart_signal)
 	mkdir -p /run/systemd/system/lictor.service.d
 	printf '[Service]\nKillSignal=%s\nRestartKillSignal=%s\n' "$signal" "$signal" \
-		>/run/systemd/system/lictor.service.d/upgrade.conf
+		>/run/systemd/system/lictor.service.d/zzz_upgrade.conf
 fi
