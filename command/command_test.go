@@ -67,6 +67,7 @@ func TestOutputs(t *testing.T) {
 		{"members wan, extra arguments", "members -wan x y", &clitest.FakeAgent{MemberList: threeMembers()[1:2]}, 0, "*", "", "members wan"},
 		{"members filter", "members -filter Name==web", &clitest.FakeAgent{MemberList: threeMembers()}, 0, "*", "", "encryption"},
 		{"members filter by tag that one lacks", "members -filter Tags.segment==x", &clitest.FakeAgent{MemberList: threeMembers()}, 2, "", "", "members"},
+		{"members filter by unknown field", "members -filter Nmae==web", &clitest.FakeAgent{}, 1, "", "-filter=Nmae==web is not a filter expression such as ", ""},
 		{"members no match", "members -status left", &clitest.FakeAgent{MemberList: threeMembers()}, 2, "", "", "members"},
 		{"members bad regexp", "members -status [", &clitest.FakeAgent{}, 1, "", "-status=[ is not a regular expression: ", ""},
 		{"members bad filter", "members -filter ==", &clitest.FakeAgent{}, 1, "", "-filter=== is not a filter expression such as ", ""},

@@ -3,7 +3,6 @@ package agent
 import (
 	"cmp"
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"maps"
@@ -15,9 +14,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/consul/api"
-	"github.com/hashicorp/go-bexpr"
 	"github.com/hashicorp/serf/serf"
-	"github.com/mitchellh/pointerstructure"
 	"github.com/posener/complete"
 
 	"lictor/agent/members"
@@ -60,11 +57,8 @@ func (o *membersOptions) run(in *cli.Invocation) int {
 	if err != nil {
 		return in.Fail("-status=%s is not a regular expression: %s", o.status, err)
 	}
-	var evaluator *bexpr.Evaluator
-	if o.filter != "" {
-		if evaluator, err = filter.Parse(o.filter); err != nil {
-			return in.Fail("-filter=%s is not a filter expression such as 'Tags.dc == dc1': %s", o.filter, err)
-		}
+	if err := filter.Validate[*api.AgentMember](o.filter); err != nil {
+		return in.Fail("-filter=%s is not a filter expression such as 'Tags.dc == dc1': %s", o.filter, err)
 	}
 	c := in.Agent()
 	all, err := c.Members(in.Ctx, o.wan)
@@ -78,23 +72,11 @@ func (o *membersOptions) run(in *cli.Invocation) int {
 	if err != nil {
 		return in.Fail("Error retrieving members: %s", err)
 	}
-	var selected []*api.AgentMember
-	for _, m := range all {
-		if m == nil || !status.MatchString(statusName(m)) || !o.inSegment(m) {
-			continue
-		}
-		if evaluator != nil {
-			// A member without a tag that the expression uses does not match.
-			ok, err := evaluator.Evaluate(m)
-			lacksTag := errors.Is(err, pointerstructure.ErrNotFound) || errors.Is(err, pointerstructure.ErrInvalidKind)
-			if err != nil && !lacksTag {
-				return in.Fail("Error evaluating -filter: %s", err)
-			}
-			if err != nil || !ok {
-				continue
-			}
-		}
-		selected = append(selected, m)
+	selected, err := filter.List(o.filter, slices.DeleteFunc(slices.Clone(all), func(m *api.AgentMember) bool {
+		return m == nil || !status.MatchString(statusName(m)) || !o.inSegment(m)
+	}))
+	if err != nil {
+		return in.Fail("Error evaluating -filter: %s", err)
 	}
 	if len(selected) == 0 {
 		return 2
