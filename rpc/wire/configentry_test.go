@@ -65,6 +65,11 @@ func TestRecordedMeshCalls(t *testing.T) {
 // clientsRead checks that the client library reads an entry as the API shows it.
 func clientsRead(t *testing.T, e wire.ConfigEntry) {
 	t.Helper()
+	if e.Kind == api.ServiceDefaults {
+		if err := e.Fields.Into(&api.ServiceConfigEntry{}); err != nil {
+			t.Errorf("a filter cannot read %s: %v", e.Name, err)
+		}
+	}
 	e.Fields = wire.HideSecrets(e.Fields)
 	b, err := json.Marshal(e)
 	if err != nil {

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hashicorp/consul/api"
+
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
@@ -79,7 +81,7 @@ func hideEntries(a *call.Asker, r *wire.ConfigEntries) bool {
 func hideList(a *call.Asker, r *wire.ConfigEntryList) bool { return hideEntries(a, &r.ConfigEntries) }
 func hideAll(a *call.Asker, r *wire.AllConfigEntries) bool { return hideEntries(a, &r.ConfigEntries) }
 
-// entryFields are the fields of config entries that a filter can name.
+// entryFields are the fields that a filter can name in config entries of any kind.
 type entryFields struct {
 	Kind, Name, Protocol string
 	Meta                 map[string]string
@@ -87,9 +89,17 @@ type entryFields struct {
 
 // filterEntries applies a filter to config entries of one kind.
 func filterEntries(r *wire.ConfigEntryList, expr string) error {
-	byName := make(map[string]*entryFields, len(r.Entries))
+	if r.Kind == api.ServiceDefaults {
+		return filterEntriesAs[api.ServiceConfigEntry](r, expr)
+	}
+	return filterEntriesAs[entryFields](r, expr)
+}
+
+// filterEntriesAs applies a filter that can name the fields of T.
+func filterEntriesAs[T any](r *wire.ConfigEntryList, expr string) error {
+	byName := make(map[string]*T, len(r.Entries))
 	for _, e := range r.Entries {
-		byName[e.Name] = &entryFields{}
+		byName[e.Name] = new(T)
 		if err := e.Fields.Into(byName[e.Name]); err != nil {
 			return err
 		}

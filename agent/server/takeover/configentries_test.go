@@ -67,10 +67,21 @@ func TestMeshDataAsConsulShowsIt(t *testing.T) {
 			t.Errorf("%s may call %s: %t", source, destination, got.Allowed)
 		}
 	}
-	for expr, name := range map[string]string{"Protocol == tcp": "db", "Meta.a == b": "web"} {
+	for expr, name := range map[string]string{
+		"Protocol == tcp": "db", "Meta.a == b": "web", "MutualTLSMode != permissive and UpstreamConfig.Overrides is empty and Name == db": "db",
+	} {
 		req := &wire.ConfigEntryQuery{Kind: "service-defaults", QueryOptions: wire.QueryOptions{Filter: expr}}
 		if got := servertest.AnswerTo[wire.ConfigEntryList](t, e, "ConfigEntry.List", req).Entries; len(got) != 1 || got[0].Name != name {
 			t.Errorf("%s: %v", expr, got)
+		}
+	}
+	for expr, want := range map[string]int{
+		"Action == deny": 2, "hand in Description": 1, "Precedence != 9": 1, "SourceName == web and DestinationName matches `^d`": 1,
+		"SourceNS == default and DestinationNS == default and SourceType == consul and Meta is empty": 4,
+	} {
+		req := &wire.IntentionQuery{QueryOptions: wire.QueryOptions{Filter: expr}}
+		if got := servertest.AnswerTo[wire.IndexedIntentions](t, e, "Intention.List", req).Intentions; len(got) != want {
+			t.Errorf("%s: %d intentions, want %d", expr, len(got), want)
 		}
 	}
 	// A secondary datacenter of an old release must get no kind that it does not know.
