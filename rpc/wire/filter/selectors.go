@@ -27,6 +27,9 @@ func (s selection) follow(t reflect.Type, path []string) (valueTest, error) {
 	}
 	switch t.Kind() {
 	case reflect.Pointer:
+		if namesMainPort(t, path[0]) {
+			return s.followMainPort(path)
+		}
 		next, err := s.follow(deref(t), path)
 		return func(f *evaluator, v reflect.Value) bool { return next(f, indirect(v)) }, err
 	case reflect.Struct:
@@ -44,6 +47,24 @@ func (s selection) follow(t reflect.Type, path []string) (valueTest, error) {
 	upToFault := s.selector
 	upToFault.Path = upToFault.Path[:len(upToFault.Path)-len(path)+1]
 	return nil, fmt.Errorf("Selector %q is not valid", upToFault)
+}
+
+// instance is a service that may have several ports. Answers show the default one as its port, so filters compare that.
+type instance interface{ MainPort() int }
+
+func namesMainPort(t reflect.Type, field string) bool {
+	return t == reflect.TypeFor[*wire.NodeService]() && field == "Port" || t == reflect.TypeFor[*wire.ServiceNode]() && field == "ServicePort"
+}
+
+func (s selection) followMainPort(path []string) (valueTest, error) {
+	next, err := s.follow(reflect.TypeFor[int](), path[1:])
+	return func(f *evaluator, v reflect.Value) bool {
+		port := 0
+		if !v.IsNil() {
+			port = v.Interface().(instance).MainPort()
+		}
+		return next(f, reflect.ValueOf(port))
+	}, err
 }
 
 func (s selection) followKey(t reflect.Type, path []string) (valueTest, error) {

@@ -14,7 +14,7 @@ var instances = []wire.CheckServiceNode{
 	{
 		Node: &wire.Node{Node: "full", Locality: &wire.Locality{Zone: "a"}, RaftIndex: wire.RaftIndex{CreateIndex: 7}},
 		Service: &wire.NodeService{
-			Port: 80, Tags: []string{"v1", "eu"}, Meta: map[string]string{"v": "1"},
+			Tags: []string{"v1", "eu"}, Meta: map[string]string{"v": "1"},
 			TaggedAddresses: map[string]wire.ServiceAddress{"wan": {Address: "192.0.2.1", Port: 81}},
 			MeshSettings: wire.MeshSettings{
 				Connect: &wire.ConnectSettings{Native: true},
@@ -59,6 +59,10 @@ func TestAnyElementOfAListMayFit(t *testing.T) {
 		`Checks is empty`:                                  "bare",
 		`Service.Ports.Name == admin`:                      "full",
 	})
+}
+
+func TestPortIsTheDefaultOfSeveral(t *testing.T) {
+	wantNodes(t, map[string]string{`Service.Port == 80`: "full", `Service.Port == 82`: "", `Service.Port == 0`: "bare"})
 }
 
 func TestMissingKeys(t *testing.T) {
