@@ -261,6 +261,9 @@ func (p *prober) changes(method string, m examples, example any, f leafField, s 
 		}
 	}
 	values := []reflect.Value{otherValue(value.Type())}
+	if f.name() == "Filter" { // some methods ignore an invalid one
+		values = append(values, reflect.ValueOf(`Node == ""`))
+	}
 	if !value.IsZero() {
 		values = append(values, reflect.Zero(value.Type()))
 	}

@@ -70,14 +70,13 @@ func queryWithRights(ms *Methods, r Right, query untypedQuery) untypedQuery {
 				return 0, err
 			}
 		}
+		var idx uint64
+		var err error
 		if r.mayReadSome != nil && !r.mayReadSome(a, req) {
 			// The caller may read none of the data, and gets the answer of an empty cluster: see OnlyIf.
-			_, err := query(a, emptyStore(), nil, req, reply)
+			_, err = query(a, emptyStore(), nil, req, reply)
 			reply.Meta().SeesNothing = true
-			return 0, err
-		}
-		idx, err := query(a, s, ws, req, reply)
-		if err == nil || err == ErrNothing {
+		} else if idx, err = query(a, s, ws, req, reply); err == nil || err == ErrNothing {
 			r.hideUnreadable(a, req, reply)
 		}
 		if expr := req.Options().Filter; err == nil && expr != "" && r.filter != nil {

@@ -3,6 +3,7 @@ package call
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -77,6 +78,19 @@ func Shows[Reply any](hide func(a *Asker, reply *Reply) bool) Right {
 // Read methods without Filters ignore the expression.
 func Filters[Reply any](apply func(reply *Reply, expr string) error) Right {
 	return Right{filter: func(reply any, expr string) error { return apply(reply.(*Reply), expr) }}
+}
+
+// IgnoringBadFilters returns r for a method on which Consul does not filter. A program may send it the filter of another list, so an
+// invalid expression is no error.
+func (r Right) IgnoringBadFilters() Right {
+	apply := r.filter
+	r.filter = func(reply any, expr string) error {
+		if err := apply(reply, expr); !errors.Is(err, wire.ErrBadFilter) {
+			return err
+		}
+		return nil
+	}
+	return r
 }
 
 // Lists is Shows and Filters for a reply with one list. The caller gets the objects that mayRead permits.

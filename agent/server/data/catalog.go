@@ -227,7 +227,7 @@ func (e *API) listServices(
 ) (uint64, error) {
 	if !a.SeesSome(acl.Service, acl.Node) {
 		reply.Services, reply.SeesNothing = map[string][]string{}, true
-		return 0, nil
+		return 0, filter.Validate[*wire.ServiceNode](req.Filter)
 	}
 	if req.Filter != "" {
 		return e.filteredServices(a, s, ws, req, reply)
@@ -392,7 +392,7 @@ func (e *API) nodeServices(
 	idx, ns := readNode(s, ws, name, req.NodeOnly)
 	if ns == nil {
 		reply.Below = readableNodesBelow(a, s, req.Node)
-		return idx, call.ErrNothing
+		return idx, cmp.Or(filter.Validate[*wire.NodeService](req.Filter), call.ErrNothing)
 	}
 	services := ns.Services
 	if !a.SeesAll(acl.Service) {

@@ -10,7 +10,8 @@ import (
 // dumpMethods returns the methods with which the web pages and programs read much of the catalog at once.
 func (e *API) dumpMethods() []call.Method {
 	return []call.Method{
-		call.Read(e.calls, wire.MethodInternalNodeInfo, call.OnlyIf(seesAskedNode, readableNodeInfos), requireNodeName, e.nodeInfo),
+		call.Read(e.calls, wire.MethodInternalNodeInfo,
+			call.OnlyIf(seesAskedNode, readableNodeInfos.IgnoringBadFilters()), requireNodeName, e.nodeInfo),
 		call.Read(e.calls, wire.MethodInternalNodeDump,
 			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), readableNodeInfos), nil, e.nodeDump),
 		call.Read(e.calls, wire.MethodInternalServiceDump,

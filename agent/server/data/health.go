@@ -101,7 +101,7 @@ func (e *API) healthServiceNodes(
 	reply.Nodes = []wire.CheckServiceNode{}
 	if !seesInstancesOf(a, req) {
 		reply.SeesNothing = true
-		return 0, nil
+		return 0, filter.Validate[wire.CheckServiceNode](req.Filter)
 	}
 	// Two replies with the same Epoch and the same index are equal. So a caller that has cached a reply can ask for only these two
 	// numbers (IndexOnly). A reply that is sorted by distance gets no Epoch, because a change of a distance does not change the index.

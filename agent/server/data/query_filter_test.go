@@ -124,6 +124,18 @@ func TestFilterOnEveryList(t *testing.T) {
 	}
 }
 
+// Consul does not filter the reply about one node, so the filter of another list does no harm there.
+func TestFilterThatConsulIgnores(t *testing.T) {
+	e, _ := servertest.Alone(t)
+	fill(t, e)
+	for expr, want := range map[string]int{`Node == n1`: 1, `Node == n2`: 0, `ServicePort == 1`: 1} {
+		req := &wire.NodeSpecificRequest{Node: "n1", QueryOptions: wire.QueryOptions{Filter: expr}}
+		if got := servertest.AnswerTo[wire.IndexedNodeDump](t, e, "Internal.NodeInfo", req); len(got.Dump) != want {
+			t.Errorf("%s: %d nodes, want %d", expr, len(got.Dump), want)
+		}
+	}
+}
+
 func BenchmarkFilter(b *testing.B) {
 	e, _ := servertest.Alone(b)
 	for i := range 50 {

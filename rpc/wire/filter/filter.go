@@ -21,15 +21,15 @@ const maxFilterTime = 5 * time.Second
 var errFilterTime = fmt.Errorf("filter: the expression takes longer than %s; use fewer regular expressions", maxFilterTime)
 
 // List returns a new list with the elements that match the expression. Without an
-// expression it returns l. If the expression does not fit the type T, it returns an
-// error, even if l is empty.
+// expression it returns l. If the expression does not fit the type T, it returns l and
+// wire.ErrBadFilter, even if l is empty.
 func List[T any](expr string, l []T) ([]T, error) {
 	if expr == "" {
 		return l, nil
 	}
 	f, err := newEvaluator(expr, reflect.TypeFor[T]())
 	if err != nil {
-		return nil, err
+		return l, err
 	}
 	out := []T{}
 	for _, v := range l {
@@ -42,6 +42,12 @@ func List[T any](expr string, l []T) ([]T, error) {
 		}
 	}
 	return out, nil
+}
+
+// Validate returns the error of List for an answer without elements.
+func Validate[T any](expr string) error {
+	_, err := List[T](expr, nil)
+	return err
 }
 
 // Map returns a new map with the entries of m whose values match the expression. Without an
