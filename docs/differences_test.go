@@ -103,6 +103,12 @@ var rowOfReason = map[string]string{
 	"Lictor sends the method in capital letters":  "in capital letters",
 	"for the alias of a node without checks":      "the alias of a node without checks",
 
+	// Filters. reference/filters.md lists what only Lictor accepts.
+	"a filter can name more of the fields":    "more fields and headers",
+	"a text can be tested with is empty":      unnoticed,
+	"Consul closes the connection if one of":  unnoticed,
+	"Consul notices an invalid selector here": unnoticed,
+
 	// DNS.
 	"a name above others exists":                     "names above others",
 	"a name with SRV records exists":                 "types other than SRV",

@@ -1,0 +1,15 @@
+// Package filters_test sends each selector with each operator to each route that takes ?filter. The selectors are those of Consul's
+// documentation, and all others that the JSON of the answers has. One test compares the results with those of the real Consul. The
+// other one needs no Consul, and also covers the fields and routes that old releases lack.
+package filters_test
+
+import (
+	"os"
+	"testing"
+
+	"lictor/test/harness"
+)
+
+func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
+
+type object = map[string]any
