@@ -24,7 +24,8 @@ func SaveNew(path string, b []byte, mode fs.FileMode) error {
 		return err
 	}
 	_, err = f.Write(b)
-	if err := errors.Join(err, f.Chmod(mode), f.Sync(), f.Close()); err != nil {
+	_ = f.Chmod(mode) // a share may refuse that, and the file is then as private as the share permits
+	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		os.Remove(path)
 		return fmt.Errorf("write %s: %w", path, err)
 	}

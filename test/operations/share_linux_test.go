@@ -47,6 +47,7 @@ func TestShareWithoutModes(t *testing.T) {
 			for command, writesSecrets := range map[string]bool{
 				"keyring -install " + harness.OtherGossipKey: false,
 				"services register -name=web":                false,
+				"tls ca create":                              true,
 				"snapshot save backup":                       true,
 			} {
 				r, err := a.CLI(share, strings.Fields(command)...)
