@@ -107,7 +107,7 @@ func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTro
 		MayWriteNotes: func() bool { return raft.FSM != nil && raft.FSM.MayWriteNotes() }, AppliedIndex: raft.AppliedIndex,
 	}, m.calls)
 	m.Takeover = takeover.New(takeover.Config{
-		Server: server, Raft: raft.Operator, TrySigning: m.Security.Certificates.TrySigning,
+		Server: server, Raft: raft.Operator, FinishIfSigning: m.Security.FinishIfSigning,
 		Access: cfg.ACL.Enabled, AllowsByDefault: !cfg.ACL.Enabled || cfg.ACL.Default == acl.Write,
 	}, m.calls)
 	return m

@@ -67,7 +67,8 @@ func (t *takeover) tellOwnCA() {
 	_, _ = t.c.Raw().Query("/v1/connect/ca/roots", &cas, nil) // fails in a cluster without a CA
 	if slices.ContainsFunc(cas.Roots, func(r *wire.CARoot) bool { return r.Active && authority.IsSecondary(r) }) {
 		t.say("At the end, this datacenter gets a CA of its own, unless its servers have the root of the primary one in connect.ca_config. " +
-			"Programs that verify its services, or the HTTPS of its clients with auto_encrypt, then need its /v1/connect/ca/roots.")
+			"Services that use mutual TLS between datacenters then need the roots of both: /v1/connect/ca/roots?dc=NAME. " +
+			"Programs that verify the HTTPS of clients with auto_encrypt need the new root, too.")
 	}
 }
 

@@ -17,31 +17,58 @@ import (
 // Consul cluster. Until the operator finishes the takeover, a rollback to Consul must stay possible, so Consul's CA stays active.
 //
 // Consul keeps the private key of its CA in the Raft state, and so in the log and in all snapshots. That is the reason to replace the
-// CA, and also the way to recognize it. The state deletes Consul's keys when the last of Consul's CAs is dropped.
+// CA. The state deletes Consul's keys when the last of Consul's CAs is dropped.
 //
-// A secondary datacenter gets its own CA when its takeover is finished. The primary datacenter comes last: see checkNoSecondaries.
+// A secondary datacenter gets its own CA when its takeover is finished. The primary datacenter comes last: see secondaries.
+
+// FinishIfSigning calls finish, which ends the takeover, and makes sure that the datacenter signs certificates. If Consul's CA fails,
+// the way back stays open. The exception is a secondary datacenter that has not got an intermediate: Consul could not sign there either,
+// and only a CA of its own helps.
+func (e *Enforcer) FinishIfSigning(ctx context.Context, finish func() error) error {
+	err := e.Certificates.TrySigning(ctx)
+	hasNoCA := errors.Is(err, certificates.ErrNoAuthority) || errors.Is(err, certificates.ErrNoCA)
+	if err == nil || hasNoCA {
+		return finish()
+	}
+	if !errors.Is(err, wire.ErrNoCAKey) {
+		return fmt.Errorf("this datacenter cannot sign certificates: %w. Go back with lictor takeover -back, and repair the CA with Consul. "+
+			"If nothing needs the CA, restart the servers with connect.enabled = false", err)
+	}
+	if err := finish(); err != nil {
+		return err
+	}
+	if _, err := e.replaceConsulCA(ctx); err != nil {
+		return err
+	}
+	return e.Certificates.TrySigning(ctx)
+}
 
 // consulCARetry is how often the leader checks whether Consul's CA can be replaced.
 const consulCARetry = 10 * time.Second
 
-// replaceCAAfterTakeover calls replaceConsulCA when the operator has finished the takeover. It returns when the state does not have
-// the private key of the active CA, or when ctx ends.
+// replaceCAAfterTakeover calls replaceConsulCA when the operator has finished the takeover. It returns when the active CA is not
+// Consul's, or when ctx ends.
 func (e *Enforcer) replaceCAAfterTakeover(ctx context.Context) {
-	lastLogged := ""
+	var waitedFor []string
 	for ctx.Err() == nil && e.cfg.Authority != nil {
 		ws, s := state.NewWatchSet(), e.cfg.State()
 		root := certificates.ActiveRoot(s, ws) // while Consul's CA is active, the end of the takeover also wakes ws
-		hasOwnCA := root != nil && !certificates.KeyIsInState(s, root.ID)
+		hasOwnCA := root != nil && !certificates.IsFromConsul(s, root)
 		if hasOwnCA {
 			e.warnOfUnusedCA(root)
 			return
 		}
 		isTakeoverFinished := root != nil && !s.MayRollBack() // no rollback to Consul is possible
 		if isTakeoverFinished {
-			if _, err := e.replaceConsulCA(ctx); err != nil && ctx.Err() == nil && err.Error() != lastLogged {
-				lastLogged = err.Error()
-				e.log.Warn("the CA of Consul is not replaced yet, will try again", "reason", err)
+			waitFor := slices.Concat(e.secondaries(ctx))
+			if len(waitFor) == 0 {
+				if _, err := e.replaceConsulCA(ctx); err != nil && ctx.Err() == nil {
+					e.log.Warn("could not replace the CA of Consul, will try again", "error", err)
+				}
+			} else if !slices.Equal(waitFor, waitedFor) {
+				e.log.Info("the CA of Consul stays until other datacenters answer, and have finished their takeover", "datacenters", waitFor)
 			}
+			waitedFor = waitFor
 		}
 		ws.WatchFor(ctx, consulCARetry)
 	}
@@ -65,12 +92,8 @@ func (e *Enforcer) replaceConsulCA(ctx context.Context) (*wire.CARoot, error) {
 	if err != nil {
 		return nil, err
 	}
-	isConsulCA := certificates.KeyIsInState(e.cfg.State(), activeCA.ID)
-	if !isConsulCA {
+	if !certificates.IsFromConsul(e.cfg.State(), activeCA) {
 		return activeCA, nil
-	}
-	if err := e.checkNoSecondaries(ctx); err != nil {
-		return nil, err
 	}
 	if e.cfg.Authority.IsConfigured(activeCA) {
 		return e.keepConfiguredCA(ctx, activeCA)
@@ -97,9 +120,8 @@ func (e *Enforcer) replaceConsulCA(ctx context.Context) (*wire.CARoot, error) {
 // deletes the private key when no record of Consul is left.
 func (e *Enforcer) keepConfiguredCA(ctx context.Context, activeCA *wire.CARoot) (*wire.CARoot, error) {
 	configuredCA := e.cfg.Authority.Configured()
-	recordIsReplaced := configuredCA.ID == activeCA.ID // by an earlier call
-	if recordIsReplaced {
-		return activeCA, nil // the key is still in the state only because older CAs of Consul are not dropped yet
+	if configuredCA.ID == activeCA.ID { // Consul has copied the record from a primary datacenter that runs Lictor
+		return activeCA, nil
 	}
 	configuredCA.ExternalTrustDomain = authority.ClusterID(activeCA)
 	if !authority.IsSecondary(activeCA) { // a secondary datacenter stops using its intermediates
@@ -120,37 +142,46 @@ func (e *Enforcer) keepConfiguredCA(ctx context.Context, activeCA *wire.CARoot) 
 	return e.Certificates.Signer()
 }
 
-// secondaryTimeout is how long checkNoSecondaries waits for one datacenter.
-const secondaryTimeout = 10 * time.Second
+// secondaryTimeout is how long secondaries waits for one datacenter.
+const secondaryTimeout = 5 * time.Second
 
-// checkNoSecondaries returns an error if another datacenter may depend on the CA that Consul has left here. Such a datacenter runs Consul, or
-// can go back to it. At a change of the root, Consul asks for a new intermediate, which Lictor's CA does not sign.
-func (e *Enforcer) checkNoSecondaries(ctx context.Context) error {
+// secondaries returns the datacenters that sign below the CA that Consul has left here, and those that do not answer. A secondary runs Consul,
+// or can go back to it. At a change of the root, Consul drops its intermediate and asks for a new one, which Lictor's CA does not sign.
+func (e *Enforcer) secondaries(ctx context.Context, except ...string) (signing, silent []string) {
 	s := e.cfg.State()
 	root := certificates.ActiveRoot(s, nil)
-	isPrimary := root != nil && certificates.KeyIsInState(s, root.ID) && !authority.IsSecondary(root)
+	isPrimary := root != nil && certificates.IsFromConsul(s, root) && s.SharedCAKey(root) != "" && !authority.IsSecondary(root)
 	if !isPrimary {
-		return nil
+		return nil, nil
 	}
 	signsBelowRoot := func(r *wire.CARoot) bool {
 		return r.Active && authority.ClusterID(r) == authority.ClusterID(root) && authority.IsSecondary(r)
 	}
 	for _, dc := range e.Plan.Datacenters() {
+		if slices.ContainsFunc(except, func(name string) bool { return wire.SameName(name, dc) }) {
+			continue
+		}
 		var theirs wire.IndexedCARoots
 		callCtx, cancel := context.WithTimeout(ctx, secondaryTimeout)
 		err := e.calls.Call(callCtx, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc}, &theirs)
 		cancel()
 		if err != nil && !errors.Is(err, certificates.ErrNoAuthority) {
-			return fmt.Errorf("%w: %s does not answer (%v). If it is gone, remove its servers with lictor force-leave -wan", errSecondary, dc, err)
+			silent = append(silent, dc)
+		} else if slices.ContainsFunc(theirs.Roots, signsBelowRoot) {
+			signing = append(signing, dc)
 		}
-		if slices.ContainsFunc(theirs.Roots, signsBelowRoot) {
-			return fmt.Errorf("%w: finish the takeover of %s first", errSecondary, dc)
-		}
+	}
+	return signing, silent
+}
+
+// checkNoSecondaries returns an error for an operator who would take the CA from a secondary datacenter. One that does not answer may be
+// gone for good, and stops no command.
+func (e *Enforcer) checkNoSecondaries(ctx context.Context, except ...string) error {
+	if signing, _ := e.secondaries(ctx, except...); len(signing) > 0 {
+		return fmt.Errorf("other datacenters need the CA that Consul has left here: finish the takeover of %s first", listOf(signing))
 	}
 	return nil
 }
-
-var errSecondary = errors.New("the CA of Consul stays while another datacenter may need it")
 
 // consulCAWarning is how long before its expiry the CA that Consul has left is a problem.
 const consulCAWarning = 30 * 24 * time.Hour

@@ -16,6 +16,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	"lictor/agent/identity/authority"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/security/certificates"
@@ -176,6 +178,18 @@ func TestEachCAOfConsul(t *testing.T) {
 	}
 }
 
+// Consul stores the root of the primary datacenter even if that one refuses the intermediate.
+func TestSecondaryWithoutAnIntermediate(t *testing.T) {
+	t.Parallel()
+	n := consulCA{root: newConsulRoot(t).Cert}.start(t, servertest.Options{})
+	w := n.State().Begin()
+	w.DeleteConsulObject(3, state.KindCAKey, "earlier")
+	w.Commit()
+	wantError(t, n.Security.Certificates.TrySigning(t.Context()), wire.ErrNoCAKey.Error())
+	must(t, finishTakeover(t, n))
+	signFor(t, n, tlsutil.Subject{Service: "web"})
+}
+
 func TestIntermediateForASecondaryDatacenter(t *testing.T) {
 	t.Parallel()
 	root := newConsulRoot(t)
@@ -210,7 +224,7 @@ func TestIntermediateForASecondaryDatacenter(t *testing.T) {
 	wantError(t, err, "signs no intermediate")
 }
 
-// No command replaces the CA of the primary datacenter while a secondary one signs below it, or is away since a restart.
+// The primary datacenter keeps its CA while a secondary one signs below it. If that one is away, only an operator replaces the CA.
 func TestPrimaryKeepsItsCAForASecondary(t *testing.T) {
 	t.Parallel()
 	root, other := newConsulRoot(t), newConsulRoot(t)
@@ -218,20 +232,24 @@ func TestPrimaryKeepsItsCAForASecondary(t *testing.T) {
 	seen, err := json.Marshal(map[string]any{"Areas": map[string]time.Time{"dc2": time.Now()}})
 	must(t, err)
 	must(t, os.WriteFile(memory.File, seen, 0o600))
-	primary := primaryOf(root).start(t, servertest.Options{Datacenters: memory, Hold: time.Millisecond})
+	log := &expect.Log{}
+	primary := primaryOf(root).start(t, servertest.Options{Datacenters: memory, Hold: time.Millisecond, Log: hclog.New(&hclog.LoggerOptions{Output: log})})
 	secondary := secondaryOf(t, root, year).start(t, servertest.Options{Datacenter: "dc2"})
 	must(t, finishTakeover(t, primary))
-	refuses := func(reason string) {
-		t.Helper()
-		wantError(t, primary.Call(t.Context(), wire.MethodAuthorityRotateCA, &wire.RotateCARequest{}, &wire.CAChangeReply{}), reason)
-		wantError(t, primary.Security.ImportCA(t.Context(), slices.Concat(other.Cert, other.Key), wire.WriteRequest{}), reason)
-	}
-	refuses("dc2 does not answer")
+	stop := background(t, primary.Security.Lead)
+	expect.Eventually(t, "the leader waits", func() bool { return strings.Contains(log.String(), "the CA of Consul stays") })
+	stop()
 	primary.Router.SetServers("dc2", []rpc.Target{secondary.Target})
-	refuses("finish the takeover of dc2 first")
+	const refusal = "finish the takeover of dc2 first"
+	wantError(t, primary.Call(t.Context(), wire.MethodAuthorityRotateCA, &wire.RotateCARequest{}, &wire.CAChangeReply{}), refusal)
+	wantError(t, primary.Security.ImportCA(t.Context(), slices.Concat(other.Cert, other.Key), wire.WriteRequest{}), refusal)
 	must(t, finishTakeover(t, secondary))
 	awaitOwnCA(t, secondary)
 	awaitOwnCA(t, primary)
+
+	alone := primaryOf(root).start(t, servertest.Options{Datacenters: memory, Hold: time.Millisecond})
+	must(t, finishTakeover(t, alone))
+	must(t, alone.Security.ImportCA(t.Context(), slices.Concat(other.Cert, other.Key), wire.WriteRequest{}))
 }
 
 // The index of a certificate rises in an idle cluster, and at the end of the takeover. Until then, Consul can go on from it.

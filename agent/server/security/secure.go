@@ -212,6 +212,9 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 		if err := e.checkAgentsTrust(ctx, root); err != nil {
 			return err
 		}
+		if err := e.checkNoSecondaries(ctx, req.Except...); err != nil {
+			return err
+		}
 		if _, err := e.replaceConsulCA(ctx); err != nil {
 			return err
 		}

@@ -33,8 +33,8 @@ type Config struct {
 	Access bool // access control is on
 	// AllowsByDefault is true if access control is off, or permits what no rule denies. Intentions have the same default.
 	AllowsByDefault bool
-	// TrySigning signs a certificate with the CA that Consul has left, if there is one.
-	TrySigning func(context.Context) (tried bool, err error)
+	// FinishIfSigning calls finish, unless the datacenter would be left without a CA that signs.
+	FinishIfSigning func(ctx context.Context, finish func() error) error
 }
 
 // Manager answers the methods about a takeover, and compares the state of this server with that of the others.
@@ -104,13 +104,11 @@ func (e *Manager) finishTakeover(ctx context.Context, _ *wire.FinishTakeoverRequ
 	if len(notOnLictor) > 0 {
 		return fmt.Errorf("%w: %s", errConsulServers, strings.Join(notOnLictor, ", "))
 	}
-	if _, err := e.cfg.TrySigning(ctx); err != nil {
-		return fmt.Errorf("this datacenter cannot sign certificates: %w. Go back with lictor takeover -back, and repair the CA with Consul. "+
-			"If nothing needs the CA, restart the servers with connect.enabled = false", err)
-	}
-	if _, err := e.cfg.Consensus.ApplyEntry(ctx, fsm.FinishTakeover()); err != nil {
-		return err
-	}
-	e.log.Info("the takeover is finished: this cluster can use everything now, and no longer go back to Consul")
-	return nil
+	return e.cfg.FinishIfSigning(ctx, func() error {
+		if _, err := e.cfg.Consensus.ApplyEntry(ctx, fsm.FinishTakeover()); err != nil {
+			return err
+		}
+		e.log.Info("the takeover is finished: this cluster can use everything now, and no longer go back to Consul")
+		return nil
+	})
 }

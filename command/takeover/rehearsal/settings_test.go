@@ -147,10 +147,10 @@ func TestSettingsThatStop(t *testing.T) {
 			c.anonymous = strings.NewReplacer("{}", `{"web": [], "new": []}`).Replace
 		}, want: "anonymous []"},
 		"Consul admits everybody at a gate": {change: func(c *consulCluster) { c.answers[ownToken] = "{}" }, want: "anonymous []"},
-		"a CA without its key": {change: func(c *consulCluster) {
+		"a CA with a damaged key": {change: func(c *consulCluster) {
 			w := c.machine.State().Begin()
 			w.PutConsulObject(1, state.KindCARoot, "id", map[string]any{"ID": "id", "Active": true})
-			w.PutConsulObject(1, state.KindCAConfig, "", map[string]any{"Provider": "consul"})
+			w.PutConsulObject(1, state.KindCAKey, "id", map[string]any{"ID": "id", "PrivateKey": "damaged"})
 			w.Commit()
 		}, want: "ca []"},
 		"Consul hides a node from everybody": {change: func(c *consulCluster) {

@@ -5,6 +5,8 @@ import (
 	"errors"
 
 	"lictor/agent/config"
+	"lictor/agent/server/security/certificates"
+	"lictor/rpc/wire"
 )
 
 // This file lets Lictor sign a certificate with the CA in the snapshot. The certificate and its key never leave the process.
@@ -26,14 +28,18 @@ func (r *run) trySigning(ctx context.Context, getStandby func() (*standby, error
 	if err != nil {
 		return err
 	}
-	tried, err := s.methods.Security.Certificates.TrySigning(ctx)
-	switch {
+	if root := certificates.ActiveRoot(s.state, nil); root == nil || !certificates.IsFromConsul(s.state, root) {
+		return nil // the key of Lictor's CA is in no snapshot
+	}
+	switch err := s.methods.Security.Certificates.TrySigning(ctx); {
+	case errors.Is(err, wire.ErrNoCAKey):
+		r.addNotAsked("certificates: Consul has stored no key for its CA, so this datacenter signs none until the takeover is finished")
 	case err != nil:
 		r.addSetting("", config.Difference{
 			Key: keyCA, Effect: "Lictor could not sign the certificates of services, and of clients with auto_encrypt: " + err.Error(),
 			Advice: "Give the cluster a valid CA of the provider consul: consul connect ca set-config",
 		})
-	case tried:
+	default:
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.raiseResultLocked(signed, "", same)

@@ -149,9 +149,11 @@ func ConsulCAKeyPair(s *state.Store, id string) string {
 	return ""
 }
 
-// KeyIsInState reports whether the Raft state has the private key of the CA with this ID. That is so only for a CA that the cluster has
-// inherited from Consul, because Lictor keeps its keys in files.
-func KeyIsInState(s *state.Store, id string) bool { return ConsulCAKeyPair(s, id) != "" }
+// IsFromConsul reports whether root is a record that Consul has made. Lictor's record of the same certificate has another ID.
+func IsFromConsul(s *state.Store, root *wire.CARoot) bool {
+	_, records := s.ConsulObjects(nil, state.KindCARoot)
+	return slices.ContainsFunc(records, func(r *state.ConsulObject) bool { return r.Key == root.ID })
+}
 
 // signerFor returns the CA that signs the certificates of agents with this role. It is like MemberSigner, with one exception. A
 // server that issues certificates to client agents (auto_config, auto_encrypt) accepts client agents with a certificate from the

@@ -166,7 +166,7 @@ func (iss *Issuer) sign(ctx context.Context, rights *acl.Caller, req *wire.SignR
 	if err != nil {
 		return err
 	}
-	if r.Server && !KeyIsInState(iss.cfg.State(), root.ID) { // only a CA of Consul has its key in the Raft state
+	if r.Server && !IsFromConsul(iss.cfg.State(), root) {
 		return errNotConsulCA
 	}
 	var cert []byte

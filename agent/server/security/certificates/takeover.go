@@ -26,14 +26,18 @@ func (iss *Issuer) signIntermediate(_ context.Context, req *wire.SignRequest, re
 		return err
 	}
 	s := iss.cfg.State()
-	if !KeyIsInState(s, root.ID) {
+	if !IsFromConsul(s, root) {
 		return errOwnCA
 	}
 	cert, err := iss.cfg.Authority.IssueIntermediate(root, req.CSR, intermediateTTL(s))
 	if err != nil {
 		return err
 	}
-	iss.log.Info("issued an intermediate CA to a secondary datacenter that runs Consul")
+	issued, err := authority.Describe(cert, tlsutil.Subject{})
+	if err != nil {
+		return err
+	}
+	iss.log.Info("issued an intermediate CA to a secondary datacenter of Consul", "serial", issued.SerialNumber, "expires", issued.ValidBefore)
 	*reply = string(cert)
 	return nil
 }
@@ -58,26 +62,23 @@ func intermediateTTL(s *state.Store) time.Duration {
 	return defaultIntermediateTTL
 }
 
-// TrySigning signs the certificate of a service with the CA that Consul has left, verifies it as a program would, and discards it. tried is
-// false if the datacenter has no such CA.
-func (iss *Issuer) TrySigning(ctx context.Context) (tried bool, err error) {
+// TrySigning signs the certificate of a service, verifies it as a program would, and discards it. Without the private key, it returns
+// wire.ErrNoCAKey.
+func (iss *Issuer) TrySigning(ctx context.Context) error {
 	root, err := iss.Signer()
-	if err != nil || !iss.cfg.State().MayRollBack() {
-		return false, nil
-	}
-	if !iss.cfg.Authority.Has(root.ID) {
-		return true, errors.New("the data of Consul has no private key for its active root")
+	if err != nil {
+		return err
 	}
 	service := tlsutil.NamedRequest{Subject: tlsutil.Subject{Datacenter: iss.cfg.Datacenter, Service: "takeover"}}
 	_, request, err := tlsutil.NewNamedRequest(authority.TrustDomain(authority.ClusterID(root)), service)
 	if err != nil {
-		return true, err
+		return err
 	}
 	var issued wire.IssuedCert
 	if err := iss.sign(ctx, nil, &wire.SignRequest{CSR: string(request)}, &issued); err != nil {
-		return true, err
+		return err
 	}
-	return true, tlsutil.VerifyIssued([]byte(issued.CertPEM), []byte(root.RootCert))
+	return tlsutil.VerifyIssued([]byte(issued.CertPEM), []byte(root.RootCert))
 }
 
 // certificateIndex returns the index for a new certificate. A client of Consul wakes the programs that wait for a certificate when that
