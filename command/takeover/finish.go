@@ -31,6 +31,9 @@ func (t *takeover) finish(servers []takeoverServer) int {
 		t.tellClientsLeft()
 		return 0
 	}
+	if i := slices.IndexFunc(servers, takeoverServer.differs); i >= 0 {
+		return t.reportStop(stateMismatch(servers[i], servers))
+	}
 	t.say("\nAll servers run Lictor. The way back is open until you end the takeover: %s takeover -back", cli.Program)
 	t.tellClientsLeft()
 	if t.agentRunsConsul() {

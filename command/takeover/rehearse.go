@@ -42,6 +42,8 @@ func (t *takeover) rehearse(ctx context.Context) int {
 	// Print the report first, also if the rehearsal has not passed.
 	if !t.json {
 		t.tellRehearsal(report)
+		t.findAutoConfig()
+		t.tellOrder()
 	} else if status := t.in.PrintJSON(report, 2); status != 0 {
 		return status
 	}
