@@ -5,9 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"golang.org/x/mod/semver"
-
 	"lictor/agent/config/discover"
+	"lictor/version"
 )
 
 // This file lists the settings that mean something different in Lictor than in Consul. "lictor takeover -rehearse", "lictor
@@ -138,7 +137,7 @@ func anyValue(key string, matches func(string) bool) func(InForce) bool {
 
 // skipsNodeRules reports whether acl_enforce_version_8 = false has an effect. Consul ignores the key from release 1.8 on.
 func skipsNodeRules(s InForce) bool {
-	isOld := semver.Compare("v"+s.text(ReleaseKey), "v1.8") < 0
+	isOld := version.Compare(s.text(ReleaseKey), "1.8") < 0
 	return isOld && s.isOn(aclEnabled) && s.is("acl_enforce_version_8", "false")
 }
 
