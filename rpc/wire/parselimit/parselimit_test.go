@@ -89,6 +89,7 @@ var parsers = map[string][]string{
 // unchecked are the files that use such a parser without this package, with the reason.
 var unchecked = map[string]string{
 	"agent/acl/login/selector.go":            "filter.ParseTree has checked the regular expressions of the selector",
+	"rpc/wire/filter/operators.go":           "filter.ParseTree has checked the regular expressions of the filter",
 	"agent/config/parse_hcl.go":              "only the operator writes configuration files",
 	"agent/config/discover/keys.go":          "the pattern is from the configuration",
 	"agent/config/discover/clouds/google.go": "the pattern is from the configuration",
