@@ -17,7 +17,7 @@ const txnPath = "/v1/txn"
 const maxTxnOps = 128
 
 // txnWrites are the verbs that change something. Operations on nodes, services, checks and sessions use the same words as those on
-// keys. An unknown verb counts as a read, so that the servers refuse it without a Raft log entry.
+// keys. An unknown verb counts as a read, and the servers refuse it.
 var txnWrites = []wire.KVOp{wire.KVSet, wire.KVCAS, wire.KVLock, wire.KVUnlock, wire.KVDelete, wire.KVDeleteCAS, wire.KVDeleteTree}
 
 // txnBody is one operation of a transaction, as clients send it. Exactly one of its fields must be set.

@@ -187,13 +187,15 @@ func mayReleaseLock(op *wire.TxnOp) bool {
 var errEmptyOp = errors.New("operation is empty")
 
 // checkOp validates an operation, and returns it with the default values of its optional
-// fields. The state store checks the verb.
+// fields.
 func (e *API) checkOp(op *wire.TxnOp) (*wire.TxnOp, error) {
 	switch {
 	case op == nil || *op == (wire.TxnOp{}):
 		return nil, errEmptyOp
 	case peerOf(op) != "":
 		return op, wire.ErrNoPeering
+	case !hasKnownVerb(op):
+		return op, fmt.Errorf("unknown %s verb %.32q", kindOf(op), verbOf(op))
 	case op.KV != nil:
 		return op, e.checkKVOp(op.KV)
 	case op.Node != nil && isSetVerb(op.Node.Verb):
@@ -213,6 +215,19 @@ func (e *API) checkOp(op *wire.TxnOp) (*wire.TxnOp, error) {
 		return &wire.TxnOp{Check: &completed}, cmp.Or(required(c.Node, errNoNode), err)
 	}
 	return op, nil
+}
+
+// hasKnownVerb reports whether the verb of an operation exists for its kind of object. No other verb may reach the log: a server of
+// Consul panics when it applies one.
+func hasKnownVerb(op *wire.TxnOp) bool {
+	switch {
+	case op.KV != nil:
+		writes := []wire.KVOp{wire.KVSet, wire.KVCAS, wire.KVLock, wire.KVUnlock, wire.KVDelete, wire.KVDeleteCAS, wire.KVDeleteTree}
+		return state.OnlyReads(op) || slices.Contains(writes, op.KV.Verb)
+	case op.Session != nil:
+		return op.Session.Verb == wire.VerbDelete
+	}
+	return slices.Contains([]string{wire.VerbGet, wire.VerbSet, wire.VerbCAS, wire.VerbDelete, wire.VerbDeleteCAS}, verbOf(op))
 }
 
 func isSetVerb(verb string) bool { return verb == wire.VerbSet || verb == wire.VerbCAS }
@@ -298,4 +313,19 @@ func verbOf(op *wire.TxnOp) string {
 		return op.Check.Verb
 	}
 	return op.Session.Verb
+}
+
+// kindOf returns the name of the field that is set in an operation that is not empty.
+func kindOf(op *wire.TxnOp) string {
+	switch {
+	case op.KV != nil:
+		return "KV"
+	case op.Node != nil:
+		return "Node"
+	case op.Service != nil:
+		return "Service"
+	case op.Check != nil:
+		return "Check"
+	}
+	return "Session"
 }

@@ -25,6 +25,24 @@ func TestTxnHasABoundForItsOperations(t *testing.T) {
 	servertest.AnswerTo[wire.TxnResponse](t, e, "Txn.Apply", &wire.TxnRequest{Ops: ops[:128]})
 }
 
+// A follower that runs Consul would panic at such an entry.
+func TestTxnKeepsUnknownVerbsFromTheLog(t *testing.T) {
+	e, r := servertest.Alone(t)
+	write := &wire.TxnOp{KV: &wire.TxnKVOp{Verb: wire.KVSet, DirEnt: wire.DirEntry{Key: "k"}}}
+	for i, op := range []*wire.TxnOp{
+		{KV: &wire.TxnKVOp{Verb: "SET", DirEnt: wire.DirEntry{Key: "k"}}},
+		{Node: &wire.TxnNodeOp{Node: wire.Node{Node: "n"}}},
+		{Service: &wire.TxnServiceOp{Verb: "lock", Node: "n", Service: wire.NodeService{ID: "s"}}},
+		{Check: &wire.TxnCheckOp{Verb: "get-tree", Check: wire.HealthCheck{Node: "n", CheckID: "c"}}},
+		{Session: &wire.TxnSessionOp{Verb: wire.VerbGet}},
+	} {
+		reply := servertest.AnswerTo[wire.TxnResponse](t, e, "Txn.Apply", &wire.TxnRequest{Ops: []*wire.TxnOp{write, op}})
+		if len(reply.Errors) != 1 || reply.Errors[0].OpIndex != 1 || r.Applies != 0 {
+			t.Errorf("operation %d: the errors are %v, and the log has %d entries", i, reply.Errors, r.Applies)
+		}
+	}
+}
+
 // With several objects in one operation, the server could check the rights for one object, and write another.
 func TestTxnRefusesAnOperationWithSeveralObjects(t *testing.T) {
 	e, r := servertest.Alone(t)
@@ -145,7 +163,7 @@ func TestTxn(t *testing.T) {
 		t.Error("half of a transaction was done")
 	}
 
-	// The state machine refuses an unknown verb.
+	// An unknown verb is refused.
 	unknown := servertest.AnswerTo[wire.TxnResponse](t, e, "Txn.Apply", &wire.TxnRequest{Ops: []*wire.TxnOp{kv("steal", "a", "")}})
 	if len(unknown.Errors) != 1 {
 		t.Errorf("got %+v", unknown)
