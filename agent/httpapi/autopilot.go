@@ -54,7 +54,7 @@ func (a *API) autopilotSet(w http.ResponseWriter, r *request) error {
 	if err := a.callServers(r, wire.MethodOperatorAutopilotSetConfiguration, req, &applied); err != nil {
 		return err
 	}
-	return a.writeBool(w, r, applied)
+	return a.writeBool(w, r, applied || !req.CAS) // servers of Consul set their reply only for ?cas
 }
 
 // maxQuorum is the maximum of min_quorum. No cluster has that many servers.

@@ -82,17 +82,19 @@ func (a *API) parseReadOptions(r *request, kind readKind, o *wire.QueryOptions) 
 	o.UseCache = kind == cacheableRead && !a.cfg.Data.NoCache && r.q.flag("cached")
 	if v := r.q.get("max_stale"); v != "" {
 		d, err := time.ParseDuration(v)
-		if err != nil || d < 0 {
+		if err != nil {
 			return failure(http.StatusBadRequest, "Invalid max_stale value %.100q", v)
 		}
-		o.MaxStaleDuration, o.AllowStale = d, true
+		if d > 0 { // for the servers, 0 would mean no limit
+			o.MaxStaleDuration, o.AllowStale = d, true
+		}
 	}
 	switch {
 	case o.RequireConsistent && o.AllowStale:
 		return failure(http.StatusBadRequest, conflictFormat, "stale")
 	case o.RequireConsistent && r.q.flag("cached"):
 		return failure(http.StatusBadRequest, conflictFormat, "cached")
-	case o.RequireConsistent || o.AllowStale || r.q.flag("leader"): // the read has chosen its consistency
+	case o.RequireConsistent || o.AllowStale || r.q.flag("leader") || r.q.get("max_stale") != "": // the read has chosen its consistency
 	case kind >= discoveryRead && a.cfg.Data.DiscoveryMaxStale > 0:
 		o.AllowStale, o.MaxStaleDuration = true, a.cfg.Data.DiscoveryMaxStale
 	}

@@ -83,7 +83,7 @@ func intentionEnds(r *request) (*wire.IntentionEnds, error) {
 		return nil, failure(http.StatusBadRequest, "The parameters 'source' and 'destination' are required")
 	}
 	ends := &wire.IntentionEnds{
-		SourceNS: wire.DefaultNamespace, SourceName: intentionService(source), SourceType: "consul",
+		SourceNS: wire.DefaultNamespace, SourceName: intentionService(source), SourceType: cmp.Or(r.q.get("source-type"), "consul"),
 		DestinationNS: wire.DefaultNamespace, DestinationName: intentionService(destination),
 	}
 	if rest, ok := strings.CutPrefix(source, "peer:"); ok {

@@ -103,11 +103,11 @@ func (a *API) queryRun(w http.ResponseWriter, r *request, name string,
 	req.Source.Ip = clientAddr(r.Request)
 	req.Connect = r.q.flag("connect")
 	if v := r.q.get("limit"); v != "" {
-		n, err := strconv.ParseUint(v[:min(len(v), 100)], 10, 31)
+		n, err := strconv.ParseInt(v[:min(len(v), 100)], 10, 32)
 		if err != nil {
 			return failure(http.StatusInternalServerError, "Bad limit: %s", err)
 		}
-		req.Limit = int(n)
+		req.Limit = max(int(n), 0) // zero and less mean no limit
 	}
 	return run(w, r, req)
 }

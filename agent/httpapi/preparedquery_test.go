@@ -92,7 +92,7 @@ func TestPreparedQueryRequests(t *testing.T) {
 	if got := ask("GET", path+"geo/explain", "", 200); !strings.HasPrefix(got, `{"Query":{"ID":"","Name":"geo"`) {
 		t.Errorf("%s", got)
 	}
-	for _, limit := range []string{"x", "-1", "99999999999"} {
+	for _, limit := range []string{"x", "1.5", "99999999999"} {
 		if text := ask("GET", path+"geo/execute?limit="+limit, "", 500); !strings.HasPrefix(text, "Bad limit: ") {
 			t.Errorf("%s", text)
 		}

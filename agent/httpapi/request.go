@@ -207,13 +207,13 @@ func refuseUnsupported(p params, h http.Header) error {
 	return nil
 }
 
-// waitTime returns how long a blocking query may wait: ?wait, within the limits.
+// waitTime returns how long a blocking query may wait: ?wait, within the limits. Zero and less mean the default.
 func (a *API) waitTime(r *request) (time.Duration, error) {
 	wait, err := time.ParseDuration(cmp.Or(r.q.get("wait"), "0"))
-	if err != nil || wait < 0 {
+	if err != nil {
 		return 0, failure(http.StatusBadRequest, "Invalid wait time")
 	}
-	return min(cmp.Or(wait, a.cfg.Data.DefaultQueryTime), a.cfg.Data.MaxQueryTime), nil
+	return min(cmp.Or(max(wait, 0), a.cfg.Data.DefaultQueryTime), a.cfg.Data.MaxQueryTime), nil
 }
 
 // blockingParams returns ?index, or 0 if it was not given, and the waitTime.

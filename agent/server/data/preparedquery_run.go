@@ -72,9 +72,6 @@ func (e *API) explainQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 // executeQuery runs a query with the rights of the query's own token or, if it has none, of the caller's token. If this
 // datacenter has no instance that the token may see, executeQuery asks the datacenters of the query's failover.
 func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRequest, reply *wire.PreparedQueryExecuteResponse) error {
-	if req.Limit < 0 {
-		return fmt.Errorf("Bad limit: %d, must not be negative", req.Limit)
-	}
 	q, err := e.findQuery(req)
 	if err != nil {
 		return err
@@ -133,9 +130,6 @@ func filterQueryResult(a *call.Asker, q *wire.PreparedQuery, reply *wire.Prepare
 func (e *API) executeRemoteQuery(
 	ctx context.Context, req *wire.PreparedQueryExecuteRemoteRequest, reply *wire.PreparedQueryExecuteResponse,
 ) error {
-	if req.Limit < 0 {
-		return fmt.Errorf("Bad limit: %d, must not be negative", req.Limit)
-	}
 	a, err := e.calls.Asker(ctx, req)
 	if err != nil {
 		return err

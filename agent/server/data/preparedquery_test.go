@@ -106,7 +106,7 @@ func TestPreparedQueryMistakes(t *testing.T) {
 	}
 	for method, args := range map[string]any{
 		"PreparedQuery.Apply":   &wire.PreparedQueryRequest{Op: "frob"},
-		"PreparedQuery.Execute": &wire.PreparedQueryExecuteRequest{QueryIDOrName: "geo", Limit: -1},
+		"PreparedQuery.Execute": &wire.PreparedQueryExecuteRequest{},
 		"PreparedQuery.Explain": &wire.PreparedQueryExecuteRequest{},
 	} {
 		if err := e.Call(servertest.Context(t), method, args, nil); err == nil {
