@@ -83,6 +83,14 @@ func AppendList[T any](b []byte, list []T, appendItem func([]byte, T) []byte) []
 	return append(b, ']')
 }
 
+// appendListOr is like AppendList, but appends the JSON text ifNil for a nil list. An empty list that is not nil is always [].
+func appendListOr[T any](b []byte, list []T, ifNil string, appendItem func([]byte, T) []byte) []byte {
+	if list == nil {
+		return append(b, ifNil...)
+	}
+	return AppendList(b, list, appendItem)
+}
+
 // AppendStrings appends a list of strings.
 func AppendStrings(b []byte, list []string) []byte { return AppendList(b, list, appendString) }
 
@@ -269,11 +277,10 @@ func AppendServiceNode(b []byte, s *wire.ServiceNode) []byte {
 // AppendCheck appends a check.
 func AppendCheck(b []byte, c *wire.HealthCheck) []byte { return appendCheck(b, c, `[]`) }
 
-// AppendTxnCheck appends a check as the result of a transaction. There, a service without
-// tags has null instead of an empty list.
+// AppendTxnCheck appends a check as the result of a transaction. There, nil tags are null.
 func AppendTxnCheck(b []byte, c *wire.HealthCheck) []byte { return appendCheck(b, c, `null`) }
 
-// appendCheck appends a check. noTags is the JSON text for an empty ServiceTags.
+// appendCheck appends a check. noTags is the JSON text for nil ServiceTags.
 func appendCheck(b []byte, c *wire.HealthCheck, noTags string) []byte {
 	b = AppendField(b, `{"Node":`, c.Node)
 	b = AppendField(b, `,"CheckID":`, c.CheckID)
@@ -283,12 +290,7 @@ func appendCheck(b []byte, c *wire.HealthCheck, noTags string) []byte {
 	b = AppendField(b, `,"Output":`, c.Output)
 	b = AppendField(b, `,"ServiceID":`, c.ServiceID)
 	b = AppendField(b, `,"ServiceName":`, c.ServiceName)
-	b = append(b, `,"ServiceTags":`...)
-	if len(c.ServiceTags) == 0 {
-		b = append(b, noTags...)
-	} else {
-		b = AppendStrings(b, c.ServiceTags)
-	}
+	b = appendListOr(append(b, `,"ServiceTags":`...), c.ServiceTags, noTags, appendString)
 	b = AppendField(b, `,"Type":`, c.Type)
 	b = AppendField(b, `,"Interval":`, c.Interval)
 	b = AppendField(b, `,"Timeout":`, c.Timeout)
@@ -394,14 +396,9 @@ func AppendSession(b []byte, s *wire.Session) []byte {
 	b = AppendField(b, `,"Behavior":`, s.Behavior)
 	b = AppendField(b, `,"TTL":`, s.TTL)
 	b = AppendStrings(append(b, `,"NodeChecks":`...), s.NodeChecks)
-	b = append(b, `,"ServiceChecks":`...)
-	if len(s.ServiceChecks) == 0 {
-		b = append(b, `null`...)
-	} else {
-		b = AppendList(b, s.ServiceChecks, func(b []byte, c wire.ServiceCheckID) []byte {
-			b = AppendField(b, `{"ID":`, c.ID)
-			return append(AppendField(b, `,"Namespace":`, c.Namespace), '}')
-		})
-	}
+	b = appendListOr(append(b, `,"ServiceChecks":`...), s.ServiceChecks, `null`, func(b []byte, c wire.ServiceCheckID) []byte {
+		b = AppendField(b, `{"ID":`, c.ID)
+		return append(AppendField(b, `,"Namespace":`, c.Namespace), '}')
+	})
 	return appendIndexes(b, &s.RaftIndex)
 }
