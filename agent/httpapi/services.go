@@ -24,7 +24,7 @@ func (a *API) apiService(s *wire.NodeService) *api.AgentService {
 	w := s.WeightsOrDefault()
 	out := &api.AgentService{
 		Kind: api.ServiceKind(s.Kind), ID: s.ID, Service: s.Service, Tags: orEmpty(s.Tags), Meta: s.Meta,
-		Port: s.Port, Address: s.Address, SocketPath: s.SocketPath,
+		Port: s.MainPort(), Address: s.Address, SocketPath: s.SocketPath,
 		Weights: api.AgentWeights{Passing: w.Passing, Warning: w.Warning}, EnableTagOverride: s.EnableTagOverride,
 		CreateIndex: s.CreateIndex, ModifyIndex: s.ModifyIndex, Datacenter: a.cfg.Data.Datacenter, Locality: (*api.Locality)(s.Locality),
 	}
@@ -145,6 +145,9 @@ func (a *API) serviceRegister(w http.ResponseWriter, r *request) error {
 	svc, err := registry.ParseServiceRequest(serviceAsDefined(raw))
 	if err != nil {
 		return decodeFailed(err)
+	}
+	if svc.PortsDisagree() {
+		return failure(http.StatusBadRequest, "Invalid service: give either Port or Ports")
 	}
 	r.audit.Object("service", cmp.Or(svc.ID, svc.Service), "")
 	svc.Source = checks.SourceRemote

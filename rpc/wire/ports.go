@@ -19,6 +19,12 @@ func (s *NodeService) MainPort() int { return mainPort(s.Port, s.Ports) }
 // MainPort is like NodeService.MainPort.
 func (s *ServiceNode) MainPort() int { return mainPort(s.ServicePort, s.ServicePorts) }
 
+// PortsDisagree reports whether the service has a Port, and another default one in Ports. The two fields exclude each other, but a client
+// may send back an answer, which has the default port in both.
+func (s *NodeService) PortsDisagree() bool {
+	return len(s.Ports) > 0 && s.MainPort() != mainPort(0, s.Ports)
+}
+
 func mainPort(port int, ports []ServicePort) int {
 	if port != 0 {
 		return port
