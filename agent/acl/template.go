@@ -33,7 +33,7 @@ var (
 	readAgents   = Rule{Resource: Agent, Prefix: true, Level: Read}
 
 	serviceTemplate = &Template{
-		ID: wire.ACLReservedPrefix + "03", Name: "builtin/service", HasVariable: true,
+		ID: wire.ACLReservedPrefix + "03", Name: wire.ACLServiceTemplate, HasVariable: true,
 		Description: "Lets an instance of the service and its sidecar proxy register, and find other services",
 		rules: []Rule{
 			{Resource: Service, Name: namePlaceholder, Level: Write},

@@ -36,21 +36,21 @@ func (a *API) aclTable() []route {
 
 		{"/v1/acl/tokens", get, anyone, byServers, a.aclTokens},
 		{"/v1/acl/token", put, anyone, byServers, a.aclTokenCreate},
-		{tokenPath, getPutDelete, anyone, byServers, named("token ID", a.aclToken)},
+		{tokenPath, getPutDelete, anyone, byServers, namedOrNew("token ID", a.aclToken, a.aclTokenCreate)},
 		{"/v1/acl/policies", get, anyone, byServers, policies.list},
 		{"/v1/acl/policy", put, anyone, byServers, policies.create},
-		{"/v1/acl/policy/", getPutDelete, anyone, byServers, named("policy ID", policies.byID)},
+		{"/v1/acl/policy/", getPutDelete, anyone, byServers, namedOrNew("policy ID", policies.byID, policies.create)},
 		{"/v1/acl/policy/name/", get, anyone, byServers, named("policy name", policies.byName)},
 		{"/v1/acl/roles", get, anyone, byServers, roles.list},
 		{"/v1/acl/role", put, anyone, byServers, roles.create},
-		{"/v1/acl/role/", getPutDelete, anyone, byServers, named("role ID", roles.byID)},
+		{"/v1/acl/role/", getPutDelete, anyone, byServers, namedOrNew("role ID", roles.byID, roles.create)},
 		{"/v1/acl/role/name/", get, anyone, byServers, named("role name", roles.byName)},
 		{"/v1/acl/auth-methods", get, anyone, byServers, methods.list},
 		{"/v1/acl/auth-method", put, anyone, byServers, methods.create},
-		{"/v1/acl/auth-method/", getPutDelete, anyone, byServers, named("auth method ID", methods.byID)},
+		{"/v1/acl/auth-method/", getPutDelete, anyone, byServers, namedOrNew("auth method ID", methods.byID, methods.create)},
 		{"/v1/acl/binding-rules", get, anyone, byServers, rules.list},
 		{"/v1/acl/binding-rule", put, anyone, byServers, rules.create},
-		{"/v1/acl/binding-rule/", getPutDelete, anyone, byServers, named("binding rule ID", rules.byID)},
+		{"/v1/acl/binding-rule/", getPutDelete, anyone, byServers, namedOrNew("binding rule ID", rules.byID, rules.create)},
 		{"/v1/acl/templated-policies", get, anyone, aclRights, a.aclTemplates},
 		{"/v1/acl/templated-policy/name/", get, anyone, aclRights, named("templated policy Name", a.aclTemplate)},
 		{"/v1/acl/templated-policy/preview/", post, anyone, byHandler, named("templated policy Name", a.aclTemplatePreview)},
@@ -59,6 +59,17 @@ func (a *API) aclTable() []route {
 		rows[i].serve = a.withAccessControl(rows[i].serve)
 	}
 	return rows
+}
+
+// namedOrNew is like named, but gives a PUT without a name to create: the path that creates an object may end in a slash.
+func namedOrNew(description string, h, create handler) handler {
+	h = named(description, h)
+	return func(w http.ResponseWriter, r *request) error {
+		if r.Method == http.MethodPut && r.name() == "" {
+			return create(w, r)
+		}
+		return h(w, r)
+	}
 }
 
 // withAccessControl returns a handler that calls h if access control is on. Otherwise it answers with wire.ErrACLDisabled, which

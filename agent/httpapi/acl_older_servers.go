@@ -30,15 +30,5 @@ func (o *objects[T]) checkStored(r *request, req *wire.ACLSetRequest[T], stored 
 		strings.Join(convert(dropped, func(f wire.NewerFeature) string { return f.Name }), ", "), result)
 }
 
-// belongsToService reports whether a token belongs to a service. Older servers ignore ?servicename in a list of tokens, so this agent
-// applies that filter too.
-func belongsToService(t *wire.ACLToken, name string) bool {
-	isIdentity := func(s *wire.ACLServiceIdentity) bool { return s != nil && wire.SameName(s.ServiceName, name) }
-	isTemplate := func(p *wire.ACLTemplatedPolicy) bool {
-		return p != nil && p.TemplateVariables != nil && wire.SameName(p.TemplateVariables.Name, name)
-	}
-	return slices.ContainsFunc(t.ServiceIdentities, isIdentity) || slices.ContainsFunc(t.TemplatedPolicies, isTemplate)
-}
-
 var errNotExpanded = failure(http.StatusBadRequest,
 	"The servers run a release of Consul that cannot expand tokens. Leave out ?expanded, or upgrade the servers")

@@ -182,6 +182,9 @@ func TestAccessControlAPI(t *testing.T) {
 		{"PUT /v1/acl/binding-rule/" + accessor, rule, 200, rule},
 		{"PUT /v1/acl/binding-rule", "", 400, "BindingRule decoding failed: EOF"},
 
+		{"PUT /v1/acl/binding-rule/", "", 400, "BindingRule decoding failed: EOF"},
+		{"PUT /v1/acl/token", `{"ExpirationTTL":""}`, 400, "Token decoding failed: ExpirationTTL and ExpirationTime must not be empty: leave them out for a token that never expires"},
+
 		{"PUT /v1/acl/bootstrap", "", 200, `{"ID":"s3cret",` + token[1:]},
 		{"PUT /v1/acl/bootstrap", `{"BootstrapSecret":"` + other + `"}`, 200, `{"ID":"s3cret",` + token[1:]},
 		{"POST /v1/acl/login", `{"AuthMethod":"ci","BearerToken":"good","Meta":{"a":"b"}}`, 200, token},

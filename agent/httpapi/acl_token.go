@@ -1,6 +1,8 @@
 package httpapi
 
 import (
+	"cmp"
+	"encoding/json"
 	"errors"
 	"net/http"
 	"slices"
@@ -40,7 +42,7 @@ func (a *API) aclTokens(w http.ResponseWriter, r *request) error {
 	}
 	tokens := make([]tokenWithUse, 0, len(reply.Objects))
 	for _, t := range reply.Objects {
-		if req.ServiceName == "" || belongsToService(t, req.ServiceName) {
+		if req.ServiceName == "" || t.HasService(req.ServiceName) { // older servers of Consul ignore ServiceName
 			tokens = append(tokens, withUse(t, reply.Uses[t.AccessorID]))
 		}
 	}
@@ -59,13 +61,32 @@ func withUse(t *wire.ACLToken, use wire.ACLTokenUse) tokenWithUse {
 	return tokenWithUse{t, use, t.Rules, t.Legacy()}
 }
 
+var errOtherAccessor = failure(http.StatusBadRequest, "Token Accessor ID in URL and payload do not match")
+
 func (a *API) aclTokenCreate(w http.ResponseWriter, r *request) error {
-	var body tokenBody
-	if err := decodeObject(w, r, "Token", &body); err != nil {
+	b, err := readBody(w, r)
+	if err != nil {
 		return err
+	}
+	var body tokenBody
+	if err := cmp.Or(unmarshal(b, &body), refuseEmptyExpiration(b)); err != nil {
+		return failure(http.StatusBadRequest, "Token decoding failed: %.200s", err)
+	}
+	if isUpdateWithoutID := r.row.path == tokenPath && body.AccessorID != ""; isUpdateWithoutID {
+		return errOtherAccessor
 	}
 	const mustBeNew = true
 	return a.tokenObjects(wire.MethodACLTokenSet).set(w, r, &body.ACLToken, mustBeNew)
+}
+
+// refuseEmptyExpiration returns an error if a new token has an empty text as its lifetime. Elsewhere an empty duration counts as missing,
+// but here a script with an unset variable would get a token that never expires.
+func refuseEmptyExpiration(body []byte) error {
+	var sent struct{ ExpirationTTL, ExpirationTime any }
+	if json.Unmarshal(body, &sent) == nil && (sent.ExpirationTTL == "" || sent.ExpirationTime == "") {
+		return errors.New("ExpirationTTL and ExpirationTime must not be empty: leave them out for a token that never expires")
+	}
+	return nil
 }
 
 // tokenObjects returns the handlers that write tokens with setMethod, and that delete them. Tokens are read with handlers
@@ -100,7 +121,7 @@ func (a *API) aclToken(w http.ResponseWriter, r *request) error {
 		return a.tokenObjects(wire.MethodACLTokenClone).set(w, r, clone, mustBeNew)
 	}
 	if t.AccessorID != "" && t.AccessorID != id {
-		return failure(http.StatusBadRequest, "Token Accessor ID in URL and payload do not match")
+		return errOtherAccessor
 	}
 	t.AccessorID = id
 	const mustBeNew = false

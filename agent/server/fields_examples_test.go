@@ -325,7 +325,8 @@ func accessExamples() map[string]examples {
 	return map[string]examples{
 		"ACL.BootstrapTokens": partlyCalled(&wire.ACLBootstrapRequest{}),
 		"ACL.TokenSet": called[wire.ACLToken](
-			&wire.ACLSetRequest[wire.ACLToken]{Create: true, Object: wire.ACLToken{Policies: policies, Roles: roles, ACLIdentities: identities}}),
+			&wire.ACLSetRequest[wire.ACLToken]{Create: true, Object: wire.ACLToken{Policies: policies, Roles: roles, ACLIdentities: identities}},
+			&wire.ACLSetRequest[wire.ACLToken]{Object: wire.ACLToken{AccessorID: someToken}}),
 		"ACL.TokenClone":  called[wire.ACLToken](setting(wire.ACLToken{AccessorID: someToken})...),
 		"ACL.TokenDelete": deleting[wire.ACLToken](someToken),
 		"ACL.TokenRead": called[wire.ACLTokenReadReply](

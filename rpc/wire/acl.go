@@ -2,6 +2,7 @@ package wire
 
 import (
 	"encoding/json"
+	"slices"
 	"time"
 )
 
@@ -53,6 +54,18 @@ type ACLIdentities struct {
 	ServiceIdentities []*ACLServiceIdentity `json:",omitempty"`
 	NodeIdentities    []*ACLNodeIdentity    `json:",omitempty"`
 	TemplatedPolicies []*ACLTemplatedPolicy `json:",omitempty"`
+}
+
+// ACLServiceTemplate is the name of the template that gives the rights of a service identity.
+const ACLServiceTemplate = "builtin/service"
+
+// HasService reports whether a service identity, or the template that stands for one, names the service.
+func (i *ACLIdentities) HasService(name string) bool {
+	isIdentity := func(s *ACLServiceIdentity) bool { return s != nil && SameName(s.ServiceName, name) }
+	isTemplate := func(p *ACLTemplatedPolicy) bool {
+		return p != nil && p.TemplateName == ACLServiceTemplate && p.TemplateVariables != nil && SameName(p.TemplateVariables.Name, name)
+	}
+	return slices.ContainsFunc(i.ServiceIdentities, isIdentity) || slices.ContainsFunc(i.TemplatedPolicies, isTemplate)
 }
 
 // ACLToken is a token. SecretID is the secret that its holder sends, and AccessorID its public

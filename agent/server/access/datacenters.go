@@ -197,7 +197,7 @@ func (e *Control) tokenHome(t *wire.ACLToken) home {
 }
 
 func (e *Control) homeOfSet(s *state.Store, req *wire.ACLSetRequest[wire.ACLToken]) home {
-	if req.Create {
+	if createsToken(req) {
 		return e.tokenHome(&req.Object)
 	}
 	return e.homeOfClone(s, req)

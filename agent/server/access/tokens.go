@@ -42,7 +42,7 @@ func (e *Control) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACL
 	if err != nil {
 		return err
 	}
-	if req.Create {
+	if createsToken(req) {
 		err = completeToken(s, &t, time.Now())
 	} else {
 		err = keepImmutableFields(s, &t)
@@ -51,6 +51,11 @@ func (e *Control) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACL
 		return err
 	}
 	return e.writeToken(ctx, &t, reply)
+}
+
+// createsToken reports whether a request is for a new token. Agents of Consul do not set Create if the path ends in a slash.
+func createsToken(req *wire.ACLSetRequest[wire.ACLToken]) bool {
+	return req.Create || req.Object.AccessorID == ""
 }
 
 // completeToken fills in the fields of a new token that the request leaves out.
@@ -171,7 +176,7 @@ func (e *Control) tokenClone(ctx context.Context, req *wire.ACLSetRequest[wire.A
 	_, old := s.ACLToken(nil, req.Object.AccessorID)
 	switch {
 	case old == nil:
-		return fmt.Errorf("%w %.64q", wire.ErrNoSuchToken, req.Object.AccessorID)
+		return errNoToken
 	case old.AuthMethod != "":
 		return errors.New("Cannot clone a token created from an auth method")
 	case old.Legacy():

@@ -120,7 +120,7 @@ func selectsToken(r *wire.ACLListRequest, t *wire.ACLToken) bool {
 		r.Policy != "" && !hasLink(t.Policies, r.Policy),
 		r.Role != "" && !hasLink(t.Roles, r.Role),
 		r.AuthMethod != "" && t.AuthMethod != r.AuthMethod,
-		r.ServiceName != "" && !hasServiceIdentity(&t.ACLIdentities, r.ServiceName):
+		r.ServiceName != "" && !t.HasService(r.ServiceName):
 		return false
 	}
 	return true
@@ -128,11 +128,6 @@ func selectsToken(r *wire.ACLListRequest, t *wire.ACLToken) bool {
 
 func hasLink(links []wire.ACLLink, id string) bool {
 	return slices.ContainsFunc(links, func(l wire.ACLLink) bool { return fold(l.ID) == fold(id) })
-}
-
-// hasServiceIdentity reports whether the identities include a service identity with this name.
-func hasServiceIdentity(identities *wire.ACLIdentities, name string) bool {
-	return slices.ContainsFunc(identities.ServiceIdentities, func(s *wire.ACLServiceIdentity) bool { return fold(s.ServiceName) == fold(name) })
 }
 
 // ACLPolicies returns all policies.
