@@ -1,17 +1,16 @@
-package consul_test
+package consul
 
 import (
 	"strings"
 	"testing"
 
-	"lictor/test/consul"
 	"lictor/test/harness"
 )
 
 // A server without access control joins a server of the other program that has it. Only Lictor checks that, in either role.
 func TestServerWithoutAccessControlStaysOut(t *testing.T) {
 	t.Parallel()
-	release := consul.Find(t)
+	release := Find(t)
 	for name, tc := range map[string]struct {
 		leader, newcomer string // "" is Lictor
 		refusal          string

@@ -40,8 +40,9 @@ type Judge struct {
 	t       testing.TB
 	reasons []reason
 
-	mu   sync.Mutex     // guards used
-	used map[string]int // number of differences, by Reason.Why
+	mu      sync.Mutex          // guards the fields below
+	used    map[string]int      // number of differences, by Reason.Why
+	byPlace map[string][]reason // the reasons that match a Difference.Where: the same places recur in most answers
 }
 
 type reason struct {
@@ -52,7 +53,7 @@ type reason struct {
 // NewJudge returns a judge with the reasons that hold for a release. At the end of the test, it logs how often each of them
 // was needed.
 func NewJudge(t testing.TB, release Release, reasons []Reason) *Judge {
-	j := &Judge{t: t, used: map[string]int{}}
+	j := &Judge{t: t, used: map[string]int{}, byPlace: map[string][]reason{}}
 	for _, r := range reasons {
 		if r.Before != "" && !release.Before(r.Before) {
 			continue
@@ -98,10 +99,13 @@ func (j *Judge) Faults(request string, consul, lictor any) []Difference {
 }
 
 func (j *Judge) excuses(d Difference) bool {
-	for _, r := range j.reasons {
-		if p := r.patterns; p[1].MatchString(d.Where) && p[0].MatchString(d.Request) && p[2].MatchString(d.Consul) && p[3].MatchString(d.Lictor) {
-			j.mu.Lock()
-			defer j.mu.Unlock()
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.byPlace[d.Where] == nil {
+		j.byPlace[d.Where] = slices.DeleteFunc(slices.Clone(j.reasons), func(r reason) bool { return !r.patterns[1].MatchString(d.Where) })
+	}
+	for _, r := range j.byPlace[d.Where] {
+		if p := r.patterns; p[2].MatchString(d.Consul) && p[3].MatchString(d.Lictor) && p[0].MatchString(d.Request) {
 			j.used[r.why]++
 			return true
 		}

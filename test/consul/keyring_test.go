@@ -1,4 +1,4 @@
-package consul_test
+package consul
 
 import (
 	"bufio"
@@ -11,7 +11,6 @@ import (
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
-	"lictor/test/consul"
 	"lictor/test/harness"
 )
 
@@ -19,7 +18,7 @@ import (
 // Consul do not send these calls, so the test sends them from the agent's address.
 func TestKeysThroughAClientOfConsul(t *testing.T) {
 	t.Parallel()
-	release := consul.Find(t)
+	release := Find(t)
 	c := harness.New(t, t.TempDir())
 	c.CheckAtEnd()
 	s, theirs, ours := c.AddServer("s1"), c.AddClient("c1"), c.AddClient("c2")

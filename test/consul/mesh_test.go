@@ -1,11 +1,10 @@
-package consul_test
+package consul
 
 import (
 	"maps"
 	"syscall"
 	"testing"
 
-	"lictor/test/consul"
 	"lictor/test/harness"
 )
 
@@ -13,7 +12,7 @@ import (
 // after the server is exchanged.
 func TestKeptMeshData(t *testing.T) {
 	t.Parallel()
-	release := consul.Find(t)
+	release := Find(t)
 	c := harness.New(t, t.TempDir())
 	c.CheckAtEnd()
 	s, theirs, ours := c.AddServer("s1"), c.AddClient("c1"), c.AddClient("c2")
@@ -33,7 +32,7 @@ func TestKeptMeshData(t *testing.T) {
 	steps := readScripts(t, release, "mesh-read")
 	want, err := writer.play(steps)
 	harness.Must(t, err)
-	judge := consul.NewJudge(t, release, reasons)
+	judge := NewJudge(t, release, reasons)
 	check := func(pair string, client *harness.Agent) {
 		reader := newCaller(client, s, true)
 		maps.Copy(reader.values, writer.values)

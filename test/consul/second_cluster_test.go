@@ -1,17 +1,16 @@
-package consul_test
+package consul
 
 import (
 	"fmt"
 	"testing"
 
-	"lictor/test/consul"
 	"lictor/test/harness"
 )
 
 // A server of Consul creates its own cluster, and adds all servers in gossip to it. They must not take its log.
 func TestFollowerRefusesTheLeaderOfAnotherCluster(t *testing.T) {
 	t.Parallel()
-	release := consul.Find(t)
+	release := Find(t)
 	c := harness.New(t, t.TempDir())
 	first, second := c.AddServer("s1"), c.AddServer("s2")
 	harness.Must(t, first.Start("-bootstrap-expect=2"))

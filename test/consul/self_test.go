@@ -1,9 +1,8 @@
-package consul_test
+package consul
 
 import (
 	"testing"
 
-	"lictor/test/consul"
 	"lictor/test/harness"
 )
 
@@ -27,20 +26,20 @@ var unusualSettings = keys{
 	"discovery_max_stale": "21s", "check_update_interval": "22s", "check_output_max_size": 2300, "translate_wan_addrs": true,
 }
 
-var debugConfigReasons = []consul.Reason{
+var debugConfigReasons = []Reason{
 	{Consul: absent, Why: "Lictor has each setting under its key, and the names of later releases"},
 	{Where: `Telemetry\.(Circonus\w+|PrometheusOpts\.(\w+Definitions|Registerer)|DisableCompatOneNine|EnableHostMetrics|DisablePerTenancy\w+)`,
 		Lictor: absent, Why: "Lictor does not have this setting"},
 	{Where: `[^.]+|(ACLResolverSettings|Logging|TLS|UIConfig)\..*`, Lictor: absent, Why: "no known program reads this field"},
 	{Where: `Version|Revision|DataDir|PidFile`, Why: "each agent has its own"},
-	{Where: `RaftProtocol`, Consul: `0`, Before: described, Why: "later releases of Consul show the default"},
+	{Where: `RaftProtocol`, Consul: `0`, Before: Described, Why: "later releases of Consul show the default"},
 	{Where: `ConnectEnabled`, Lictor: `false`, Why: "there is no service mesh, and Nomad must not schedule jobs for one"},
 }
 
 // Monitoring programs and schedulers read settings from DebugConfig of /v1/agent/self. A field has the same value in both programs.
 func TestDebugConfig(t *testing.T) {
 	t.Parallel()
-	release := consul.Find(t)
+	release := Find(t)
 	var configs []any
 	for _, program := range []string{release.Program, ""} {
 		c := harness.New(t, t.TempDir())
@@ -53,5 +52,5 @@ func TestDebugConfig(t *testing.T) {
 		harness.Must(t, a.GetJSON("/v1/agent/self", &self))
 		configs = append(configs, new(caller).plain("", self.DebugConfig))
 	}
-	consul.NewJudge(t, release, debugConfigReasons).Check("GET /v1/agent/self", configs[0], configs[1])
+	NewJudge(t, release, debugConfigReasons).Check("GET /v1/agent/self", configs[0], configs[1])
 }

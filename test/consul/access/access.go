@@ -42,7 +42,7 @@ func New(t *testing.T, copyTokens bool) *Cluster {
 	c := &Cluster{Cluster: harness.New(t, t.TempDir()), TakesLocalTokens: map[*harness.Agent]bool{}, t: t, copyTokens: copyTokens}
 	c.CheckAtEnd()
 	c.Token(recovery)
-	c.provider, c.bearer = kubernetes(t)
+	c.provider, c.bearer = Kubernetes(t)
 	return c
 }
 

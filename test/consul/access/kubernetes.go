@@ -12,9 +12,9 @@ import (
 	"lictor/agent/acl/introtoken/tokentest"
 )
 
-// kubernetes starts a stand-in for the API of Kubernetes, the only provider of logins that Consul 1.7 has. It returns the Config
+// Kubernetes starts a stand-in for the API of Kubernetes, the only provider of logins that Consul 1.7 has. It returns the Config
 // of an auth method, and the credential of the service account web.
-func kubernetes(t *testing.T) (config Object, bearer string) {
+func Kubernetes(t *testing.T) (config Object, bearer string) {
 	bearer = tokentest.Sign(t, jose.ES256, tokentest.NewKey(t), tokentest.Valid("web", nil))
 	api := http.NewServeMux()
 	answer := func(w http.ResponseWriter, o Object) {

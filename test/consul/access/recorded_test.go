@@ -153,7 +153,7 @@ func newReplay(t *testing.T, root string) *replay {
 	var err error
 	r.key, err = rsa.GenerateKey(rand.Reader, 2048)
 	harness.Must(t, err)
-	r.provider, _ = kubernetes(t)
+	r.provider, _ = Kubernetes(t)
 	return r
 }
 

@@ -1,4 +1,4 @@
-package consul_test
+package consul
 
 import (
 	"encoding/json"
@@ -6,8 +6,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-
-	"lictor/test/consul"
 )
 
 // This file takes out of answers what differs between any two clusters, also of the same program.
@@ -35,7 +33,7 @@ func gist(text string) string {
 }
 
 // comparable returns an answer without the values that chance decides.
-func (c *caller) comparable(s step, a consul.Answer) consul.Answer {
+func (c *caller) comparable(s Step, a Answer) Answer {
 	for name, v := range a.Header {
 		a.Header[name] = fmt.Sprint(c.plain(name, v))
 	}
@@ -45,6 +43,12 @@ func (c *caller) comparable(s step, a consul.Answer) consul.Answer {
 		a.Body = "compressed"
 	}
 	a.Body = c.plain("", a.Body)
+	if lists, ok := a.Body.(map[string]any); ok && s.sorted {
+		for _, v := range lists {
+			list, _ := v.([]any)
+			slices.SortFunc(list, func(a, b any) int { return strings.Compare(text(a), text(b)) })
+		}
+	}
 	if s.onlyTypes {
 		a.Body = typesOf(a.Body)
 	}
