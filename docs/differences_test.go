@@ -118,8 +118,8 @@ var rowOfReason = map[string]string{
 	"for the alias of a node without checks":      "the alias of a node without checks",
 
 	// Filters. reference/filters.md lists what only Lictor accepts.
-	"a filter can name more of the fields":    "more fields and headers",
-	"a text can be tested with is empty":      unnoticed,
+	"a filter can name more of the fields":    "with undocumented fields",
+	"a text can be tested with is empty":      "`is empty` on a text",
 	"Consul closes the connection if one of":  unnoticed,
 	"Consul notices an invalid selector here": unnoticed,
 

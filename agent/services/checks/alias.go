@@ -45,7 +45,9 @@ func (c *alias) runLocal(ctx context.Context) {
 	for {
 		changed := c.opts.Registry.Changed(c.service) // taken first, so that no change is missed
 		if c.opts.AwaitsTarget == nil || !c.opts.AwaitsTarget() {
-			status, output := c.judge(c.opts.Registry.ChecksOf(c.service), c.opts.Registry.HasService)
+			status, output := c.judge(c.opts.Registry.ChecksOf(c.service), func() bool {
+				return c.service == "" || c.opts.Registry.HasService(c.service)
+			})
 			// Report only a new result, because the UpdateCheck below can itself wake this loop.
 			if current := (result{status, output}); current != reported {
 				reported = current
@@ -100,12 +102,11 @@ func (c *alias) judgeRemote(ctx context.Context, index uint64) (status, output s
 	if err != nil {
 		return "", "", 0, err
 	}
-	var serviceErr error // set if judge asks for the service, and that request fails
-	status, output = c.judge(list, func(id string) (has bool) {
-		has, serviceErr = c.remoteHasService(ctx, id)
-		return has
+	status, output = c.judge(list, func() (exists bool) {
+		exists, err = c.remoteTargetExists(ctx)
+		return exists
 	})
-	return status, output, nextIndex, serviceErr
+	return status, output, nextIndex, err
 }
 
 func (c *alias) fetchChecks(ctx context.Context, index uint64) ([]*wire.HealthCheck, uint64, error) {
@@ -118,8 +119,8 @@ func (c *alias) fetchChecks(ctx context.Context, index uint64) ([]*wire.HealthCh
 	return reply.HealthChecks, reply.Index, err
 }
 
-// remoteHasService reports whether the other node has the service.
-func (c *alias) remoteHasService(ctx context.Context, id string) (bool, error) {
+// remoteTargetExists reports whether the other node exists, and has the service if the alias names one.
+func (c *alias) remoteTargetExists(ctx context.Context) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, networkTimeout)
 	defer cancel()
 	req := wire.NodeSpecificRequest{Datacenter: c.opts.Datacenter, Node: c.node}
@@ -129,16 +130,16 @@ func (c *alias) remoteHasService(ctx context.Context, id string) (bool, error) {
 		return false, err
 	}
 	for other := range reply.NodeServices.Services {
-		if wire.SameName(other, id) {
+		if wire.SameName(other, c.service) {
 			return true, nil
 		}
 	}
-	return false, nil
+	return c.service == "", nil
 }
 
-// judge returns the worst status among the relevant checks in list. If the alias names a service that has no checks, judge calls
-// hasService, and a service that does not exist is critical.
-func (c *alias) judge(list []*wire.HealthCheck, hasService func(id string) bool) (status, output string) {
+// judge returns the worst status among the relevant checks in list. If the service or the node has no checks, judge calls
+// targetExists, and a target that does not exist is critical.
+func (c *alias) judge(list []*wire.HealthCheck, targetExists func() bool) (status, output string) {
 	status = wire.HealthPassing
 	targetHasCheck := false // the target is the service if the alias names one, and otherwise the node
 	for _, hc := range c.relevantChecks(list) {
@@ -157,8 +158,11 @@ func (c *alias) judge(list []*wire.HealthCheck, hasService func(id string) bool)
 			status, output = hc.Status, script.Clip(reason, c.opts.MaxOutput)
 		}
 	}
+	isGone := !targetHasCheck && !targetExists()
 	switch {
-	case c.service != "" && !targetHasCheck && !hasService(c.service):
+	case isGone && c.service == "":
+		return wire.HealthCritical, fmt.Sprintf("Node %s could not be found, or the token of this check may not read it", c.node)
+	case isGone:
 		return wire.HealthCritical, fmt.Sprintf("Service %s could not be found on node %s", c.service, cmp.Or(c.node, c.opts.Node))
 	case status != wire.HealthPassing:
 		return status, output

@@ -537,6 +537,22 @@ func TestAliasOfANodeIgnoresItsServices(t *testing.T) {
 	})
 }
 
+func TestAliasOfANodeWithoutChecks(t *testing.T) {
+	for service, want := range map[string]string{"web": "passing", "": "critical"} { // without a service, the servers have no such node
+		synctest.Test(t, func(t *testing.T) {
+			h, s := &recorder{}, &servers{index: 1, service: service}
+			c, err := checks.New(&checks.Definition{ID: "alias", AliasNode: "n2"}, checks.Options{Notify: h, Node: "n1", Registry: newRegistry(), RPC: s})
+			if err != nil {
+				t.Fatal(err)
+			}
+			go c.Run(t.Context())
+			if synctest.Wait(); h.last().status != want {
+				t.Errorf("%+v, want %s", h.last(), want)
+			}
+		})
+	}
+}
+
 func TestAliasOfAnotherNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, s := &recorder{}, &servers{changed: make(chan struct{}, 1)}
