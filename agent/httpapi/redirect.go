@@ -3,6 +3,7 @@ package httpapi
 import (
 	"net/http"
 	"net/url"
+	"path"
 	"slices"
 	"strings"
 )
@@ -39,6 +40,16 @@ func (a *API) meantPath(u *url.URL) *url.URL {
 		return nil
 	}
 	return target
+}
+
+// leavesFirstFolder reports whether ".." leads out of the first part of a path. nginx chooses its rules by the resolved path, but forwards the
+// written one. So /v1/kv/../../ui/ would pass a proxy that permits only the pages.
+func leavesFirstFolder(written string) bool {
+	if !strings.Contains(written, "/..") {
+		return false
+	}
+	_, rest, _ := strings.Cut(strings.TrimLeft(written, "/"), "/")
+	return strings.HasPrefix(path.Clean("./"+rest)+"/", "../")
 }
 
 // endsInRegisteredID reports whether a path ends in the ID of a service or a check of this agent. Such a path must not be cleaned,

@@ -76,6 +76,9 @@ func (a *API) dispatch(w *timedWriter, r *http.Request) error {
 	if err := a.admit(r, path); err != nil {
 		return err
 	}
+	if leavesFirstFolder(path) {
+		return failure(http.StatusBadRequest, `The path has so many ".." that a proxy would take it for a path outside the API`)
+	}
 	if cleanedURL := a.meantPath(r.URL); cleanedURL != nil {
 		return a.redirect(w, r, cleanedURL)
 	}
