@@ -1,6 +1,7 @@
 package data
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -22,6 +23,9 @@ const (
 	childOutputWait = time.Second
 	// childPoll is how often a command looks whether the processes that it has asked to stop still run.
 	childPoll = 50 * time.Millisecond
+	// killRounds is how often a command searches for processes and kills them. A process may start another one between the search and
+	// the signal. The number is limited, because a process of another user cannot be killed.
+	killRounds = 5
 	// ownSignalWait is how long a command waits for a stop signal of its own, after such a signal has ended its child.
 	ownSignalWait = time.Second
 )
@@ -60,15 +64,24 @@ func (c child) run(ctx context.Context, env *cli.Environment) error {
 		defer in.Close()
 		cmd.Stdin = in
 	}
+	groupWasSignaled := startWitness()
+	defer groupWasSignaled()
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	stopped := make(chan struct{})
+	exited, stopped := make(chan struct{}), make(chan struct{})
 	cancelStop := context.AfterFunc(ctx, func() {
 		defer close(stopped)
+		if errors.As(context.Cause(ctx), new(signalError)) {
+			time.Sleep(childPoll) // timeout(1) and systemd signal this process first, and then the others
+			if groupWasSignaled() {
+				c.awaitCleanup(exited)
+			}
+		}
 		c.stop(family)
 	})
 	err := cmd.Wait()
+	close(exited)
 	if endedByStopSignal(err) { // a signal for the whole group, such as Ctrl-C, may end the child before it ends ctx
 		sleep.For(ctx, ownSignalWait)
 	}
@@ -78,18 +91,35 @@ func (c child) run(ctx context.Context, env *cli.Environment) error {
 	return err
 }
 
+// gracePeriod returns a context that ends after childGrace, or with c.killCtx.
+func (c child) gracePeriod() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(cmp.Or(c.killCtx, context.Background()), childGrace)
+}
+
+// awaitCleanup gives the program a grace period to exit after a signal for the whole group. A further signal would end its cleanup.
+func (c child) awaitCleanup(exited <-chan struct{}) {
+	grace, cancel := c.gracePeriod()
+	defer cancel()
+	select {
+	case <-exited:
+	case <-grace.Done():
+	}
+}
+
 // stop asks the processes of f to exit, and kills those that still run when the grace period ends.
 func (c child) stop(f *family) {
-	grace, cancel := context.WithTimeout(context.Background(), childGrace)
+	grace, cancel := c.gracePeriod()
 	defer cancel()
-	if c.killCtx != nil {
-		defer context.AfterFunc(c.killCtx, cancel)()
-	}
+	f.findDescendants()
 	f.signal(syscall.SIGTERM)
 	for grace.Err() == nil && f.isRunning() {
 		sleep.For(grace, childPoll)
 	}
-	f.signal(syscall.SIGKILL)
+	for range killRounds {
+		if f.signal(syscall.SIGKILL); !f.isRunning() {
+			return
+		}
+	}
 }
 
 // killedBy returns the signal that has ended a program, or 0 if none has. err is the result of run.

@@ -14,3 +14,6 @@ func newFamily(cmd *exec.Cmd) *family { return &family{cmd} }
 
 func (f *family) signal(syscall.Signal) { _ = f.cmd.Process.Kill() }
 func (f *family) isRunning() bool       { return false }
+func (f *family) findDescendants()      {}
+
+func startWitness() func() bool { return func() bool { return false } }

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"os/exec"
 	"slices"
+	"sync"
 	"syscall"
 
 	"github.com/shirou/gopsutil/v4/process"
@@ -30,19 +31,19 @@ func newFamily(cmd *exec.Cmd) *family {
 	return f
 }
 
-// signal sends s to each process. The program is first, so that a shell does not go on to its next command.
+// signal sends s to each process of the latest search. The program is first, so that a shell does not go on to its next command.
 func (f *family) signal(s syscall.Signal) {
-	f.findDescendants()
 	_ = f.cmd.Process.Signal(s)
 	for _, pid := range f.descendants {
 		_ = syscall.Kill(pid, s)
 	}
 }
 
-// isRunning reports whether any process of the family runs.
+// isRunning searches again, and reports whether any process of the family runs.
 func (f *family) isRunning() bool {
+	programRuns := f.cmd.Process.Signal(syscall.Signal(0)) == nil // first, because it may start a process and exit during the search
 	f.findDescendants()
-	return len(f.descendants) > 0 || f.cmd.Process.Signal(syscall.Signal(0)) == nil
+	return programRuns || len(f.descendants) > 0
 }
 
 // findDescendants updates f.descendants. It finds none on a system that does not list its processes.
@@ -83,4 +84,19 @@ func processesOfSession() (found []*process.Process) {
 func isZombie(pid int) bool {
 	status, _ := (&process.Process{Pid: int32(pid)}).Status()
 	return slices.Contains(status, process.Zombie)
+}
+
+// startWitness starts an idle process in the group of this one, because a signal does not say whether it was sent to the whole group.
+// The result ends that process, and reports whether a signal has reached it. It reports false on a machine without a shell.
+func startWitness() (wasSignaled func() bool) {
+	cmd := exec.Command("/bin/sh", "-c", "trap 'exit 1' INT QUIT; read -r line; exit 0")
+	input, err := cmd.StdinPipe()
+	if err != nil || cmd.Start() != nil {
+		return func() bool { return false }
+	}
+	return sync.OnceValue(func() bool {
+		input.Close()
+		_ = cmd.Process.Signal(syscall.SIGCONT) // Ctrl-Z may have stopped it
+		return cmd.Wait() != nil
+	})
 }
