@@ -90,14 +90,17 @@ func (b *builder) detectAdvertiseAddr(bind netip.Addr) netip.Addr {
 		}
 	}
 	found := advertiseCandidates(addrs)
-	noNetwork := !slices.ContainsFunc(addrs, netip.Addr.IsGlobalUnicast)
+	// Here each interface counts. If the network is not up yet, an agent that fails is started again, but one with the loopback address
+	// stays cut off.
+	noNetwork := !slices.ContainsFunc(all, func(a interfaceAddr) bool { return a.Is4() == bind.Is4() && a.IsGlobalUnicast() })
 	switch {
 	case len(found) == 1:
 		return found[0]
 	case noNetwork:
 		return loopback
 	case len(found) == 0:
-		b.machineErrorf("%s is %s, and this machine has no %s address to advertise; "+
+		b.machineErrorf("%s is %s, and this machine has no %s address to advertise "+
+			"(the loopback interface and interfaces that are down do not count); "+
 			"set \"advertise_addr\" or \"bind_addr\" to the address that other agents connect to",
 			b.keyAt("bind_addr"), bind, kind)
 	default:
