@@ -124,7 +124,11 @@ func checkHealthCheck(c *wire.HealthCheck, node string) error {
 	case c.Node != "" && !wire.SameName(c.Node, node):
 		return fmt.Errorf("check %q is of node %q, and is registered for node %q", c.IDOrName(), c.Node, node)
 	}
-	return errors.Join(checkPlainName("Check.CheckID", c.IDOrName()), checkPlainName("Check.ServiceID", c.ServiceID), refusePeering(c.PeerName))
+	serviceErr := checkPlainName("Check.ServiceID", c.ServiceID)
+	if c.ServiceID == "" { // only then is ServiceName stored as it is sent
+		serviceErr = checkPlainName("Check.ServiceName", c.ServiceName)
+	}
+	return errors.Join(checkPlainName("Check.CheckID", c.IDOrName()), serviceErr, refusePeering(c.PeerName))
 }
 
 func checkRegister(req *wire.RegisterRequest) error {

@@ -29,6 +29,7 @@ func TestRegisterRefusesBadInput(t *testing.T) {
 		"NUL in a service":  {wire.RegisterRequest{Node: "n", Address: "x", Service: &wire.NodeService{Service: "w\x00"}}, "Invalid Service.Service: it must not contain control characters"},
 		"NUL in an ID":      {wire.RegisterRequest{Node: "n", Address: "x", Service: &wire.NodeService{Service: "w", ID: "\x00"}}, "Invalid Service.ID: it must not contain control characters"},
 		"NUL in a check":    {wire.RegisterRequest{Node: "n", Address: "x", Checks: []*wire.HealthCheck{nil, {CheckID: "\x7f"}}}, "Invalid Check.CheckID: it must not contain control characters"},
+		"ESC in its label":  {wire.RegisterRequest{Node: "n", Address: "x", Check: &wire.HealthCheck{CheckID: "c", ServiceName: "\x1b"}}, "Invalid Check.ServiceName: it must not contain control characters"},
 		"NUL in its target": {wire.RegisterRequest{Node: "n", Address: "x", Service: web, Check: &wire.HealthCheck{CheckID: "c", ServiceID: "\n"}}, "Invalid Check.ServiceID: it must not contain control characters"},
 	} {
 		t.Run(name, func(t *testing.T) { servertest.Refused(t, e, "Catalog.Register", &row.req, row.want) })
