@@ -110,6 +110,7 @@ func (c child) awaitCleanup(exited <-chan struct{}) {
 func (c child) stop(f *family) {
 	grace, cancel := c.gracePeriod()
 	defer cancel()
+	context.AfterFunc(grace, func() { _ = f.cmd.Process.Kill() }) // also if a search takes long on a busy machine
 	f.findDescendants()
 	f.signal(syscall.SIGTERM)
 	for grace.Err() == nil && f.isRunning() {
