@@ -146,7 +146,8 @@ func TestRehearsalSaysWhatDiffersAndWhatIsInTheWay(t *testing.T) {
 		}
 		body, err := s.Get(r.URL.RequestURI())
 		if err != nil {
-			t.Errorf("%s: %v", r.URL, err)
+			http.Error(w, err.Error(), http.StatusInternalServerError)
+			return
 		}
 		if r.URL.Path != "/v1/snapshot" {
 			body = []byte(changes.Replace(string(body)))
