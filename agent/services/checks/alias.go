@@ -65,18 +65,18 @@ func (c *alias) runLocal(ctx context.Context) {
 // runRemote follows checks of another node, with blocking queries. If the servers return an error, the check becomes critical
 // at once. If no server answers, it keeps its status for aliasPatience.
 func (c *alias) runRemote(ctx context.Context) {
-	index, backoff := uint64(0), aliasRetry
+	query, backoff := aliasQuery{}, aliasRetry
 	var failingSince time.Time // zero while the servers answer
 	for {
-		status, output, nextIndex, err := c.judgeRemote(ctx, index)
+		status, output, next, err := c.judgeRemote(ctx, query)
 		if ctx.Err() != nil {
 			return
 		}
 		if err == nil {
 			failingSince = time.Time{}
 			c.opts.Notify.UpdateCheck(c.id, status, output)
-			if nextIndex >= max(index, 1) { // otherwise the index went back or is 0: back off and restart from index 0
-				index, backoff = nextIndex, aliasRetry
+			if next.index >= max(query.index, 1) { // otherwise the index went back or is 0: back off and restart from index 0
+				query, backoff = next, aliasRetry
 				continue
 			}
 		} else {
@@ -86,7 +86,7 @@ func (c *alias) runRemote(ctx context.Context) {
 				c.opts.Notify.UpdateCheck(c.id, wire.HealthCritical, script.Clip(output, c.opts.MaxOutput))
 			}
 		}
-		index = 0
+		query = aliasQuery{}
 		if !sleep.For(ctx, backoff+rand.N(backoff)) {
 			return
 		}
@@ -96,24 +96,35 @@ func (c *alias) runRemote(ctx context.Context) {
 
 func (c *alias) unanswered(err error) bool { return c.opts.Unanswered != nil && c.opts.Unanswered(err) }
 
-// judgeRemote waits until the checks of the other node have changed after index, and returns the result with their new index.
-func (c *alias) judgeRemote(ctx context.Context, index uint64) (status, output string, nextIndex uint64, err error) {
-	list, nextIndex, err := c.fetchChecks(ctx, index)
+// aliasQuery says what a query for the checks of another node waits for. With the zero value, it does not wait.
+type aliasQuery struct {
+	index uint64
+	wait  time.Duration
+}
+
+// uncheckedWait replaces aliasWait for a target without checks, which can come and go without waking the query.
+const uncheckedWait = 10 * time.Second
+
+// judgeRemote waits until the checks of the other node have changed, and returns the result with the next query.
+func (c *alias) judgeRemote(ctx context.Context, query aliasQuery) (status, output string, next aliasQuery, err error) {
+	list, index, err := c.fetchChecks(ctx, query)
 	if err != nil {
-		return "", "", 0, err
+		return "", "", next, err
 	}
+	next = aliasQuery{index, aliasWait}
 	status, output = c.judge(list, func() (exists bool) {
+		next.wait = uncheckedWait
 		exists, err = c.remoteTargetExists(ctx)
 		return exists
 	})
-	return status, output, nextIndex, err
+	return status, output, next, err
 }
 
-func (c *alias) fetchChecks(ctx context.Context, index uint64) ([]*wire.HealthCheck, uint64, error) {
+func (c *alias) fetchChecks(ctx context.Context, query aliasQuery) ([]*wire.HealthCheck, uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, aliasWait+aliasWait/8)
 	defer cancel()
 	req := wire.NodeSpecificRequest{Datacenter: c.opts.Datacenter, Node: c.node}
-	req.AllowStale, req.MinQueryIndex, req.MaxQueryTime, req.Token = true, index, aliasWait, c.token
+	req.AllowStale, req.MinQueryIndex, req.MaxQueryTime, req.Token = true, query.index, query.wait, c.token
 	var reply wire.IndexedHealthChecks
 	err := c.opts.RPC.Call(ctx, wire.MethodHealthNodeChecks, &req, &reply)
 	return reply.HealthChecks, reply.Index, err

@@ -537,17 +537,24 @@ func TestAliasOfANodeIgnoresItsServices(t *testing.T) {
 	})
 }
 
-func TestAliasOfANodeWithoutChecks(t *testing.T) {
-	for service, want := range map[string]string{"web": "passing", "": "critical"} { // without a service, the servers have no such node
+// A node or a service without checks comes and goes, which does not change the index of the node's checks.
+func TestAliasOfATargetWithoutChecks(t *testing.T) {
+	for _, service := range []string{"web", ""} {
 		synctest.Test(t, func(t *testing.T) {
-			h, s := &recorder{}, &servers{index: 1, service: service}
-			c, err := checks.New(&checks.Definition{ID: "alias", AliasNode: "n2"}, checks.Options{Notify: h, Node: "n1", Registry: newRegistry(), RPC: s})
+			h, s := &recorder{}, &servers{index: 1}
+			c, err := checks.New(&checks.Definition{ID: "alias", AliasNode: "n2", AliasService: service},
+				checks.Options{Notify: h, Node: "n1", Registry: newRegistry(), RPC: s})
 			if err != nil {
 				t.Fatal(err)
 			}
 			go c.Run(t.Context())
-			if synctest.Wait(); h.last().status != want {
-				t.Errorf("%+v, want %s", h.last(), want)
+			for _, step := range []struct{ registered, want string }{{"", "critical"}, {"web", "passing"}, {"", "critical"}} {
+				s.mu.Lock()
+				s.service = step.registered // without a service, the servers have no such node
+				s.mu.Unlock()
+				if time.Sleep(11 * time.Second); h.last().status != step.want {
+					t.Errorf("alias of %q: %+v, want %s", service, h.last(), step.want)
+				}
 			}
 		})
 	}

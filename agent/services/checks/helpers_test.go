@@ -1,11 +1,13 @@
 package checks_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -87,18 +89,20 @@ func (s *servers) count() int {
 func (s *servers) Call(ctx context.Context, method string, args, reply any) error {
 	req := args.(*wire.NodeSpecificRequest)
 	if method == "Catalog.NodeServices" {
+		s.mu.Lock()
+		defer s.mu.Unlock()
 		if s.service != "" {
 			reply.(*wire.IndexedNodeServices).NodeServices = &wire.NodeServices{Services: map[string]*wire.NodeService{s.service: {ID: s.service}}}
 		}
 		return nil
 	}
-	for {
+	for hasWaited := false; ; {
 		s.mu.Lock()
 		if s.fail {
 			s.mu.Unlock()
 			return errors.New("no servers")
 		}
-		if s.index > req.MinQueryIndex {
+		if s.index > req.MinQueryIndex || hasWaited {
 			s.calls++
 			r := reply.(*wire.IndexedHealthChecks)
 			r.HealthChecks, r.Index = s.checks, s.index
@@ -110,6 +114,8 @@ func (s *servers) Call(ctx context.Context, method string, args, reply any) erro
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-s.changed:
+		case <-time.After(cmp.Or(req.MaxQueryTime, time.Hour)):
+			hasWaited = true
 		}
 	}
 }
