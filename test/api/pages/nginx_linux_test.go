@@ -155,10 +155,12 @@ func TestNginxForwardsNoAPI(t *testing.T) {
 		return resp.StatusCode
 	}
 	expect.Eventually(t, "nginx serves the pages", func() bool { return status("GET", "/cluster/") == http.StatusOK })
-	for _, path := range []string{
-		"/v1/kv/../../cluster/", "/v1/kv/%2e%2e/%2e%2e/cluster/", "/v1/kv/..%2f..%2fcluster/", "/cluster/../v1/kv/../../cluster/",
+	const byNginx, byAgent = http.StatusNotFound, http.StatusBadRequest
+	for path, refusal := range map[string]int{
+		"/v1/kv/../../cluster/": byNginx, "/v1/kv/%2e%2e/%2e%2e/cluster/": byNginx, "/v1/kv/..%2f..%2fcluster/": byNginx,
+		"/cluster/../v1/kv/../../cluster/": byAgent,
 	} {
-		if got := status("PUT", path); got != http.StatusNotFound {
+		if got := status("PUT", path); got != refusal {
 			t.Errorf("%s: status %d", path, got)
 		}
 	}
