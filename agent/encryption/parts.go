@@ -42,37 +42,47 @@ func (p *Parts) Brief() *wire.EncryptionReport {
 func (p *Parts) Report() *wire.EncryptionReport {
 	now := time.Now()
 	r := p.describe((*gossip.Pool).Traffic, now)
-	r.Troubles = p.gossipTroubles(p.LAN, gossip.LAN, now)
+	r.Troubles = p.Troubles()
+	if p.Accepted != nil {
+		for _, ip := range p.Accepted.WithoutPostQuantum() {
+			r.RPC.WithoutPostQuantum = append(r.RPC.WithoutPostQuantum, ip.String())
+		}
+	}
+	shortenReport(r, maxLocalText, maxLocalText)
+	return r
+}
+
+// Troubles returns the current troubles of this agent with its peers, the latest first. It needs the fields LAN, WAN, Dialled, Accepted
+// and IsEvicted only, and is cheap if there are no troubles.
+func (p *Parts) Troubles() []wire.EncryptionTrouble {
+	now := time.Now()
+	list := p.gossipTroubles(p.LAN, gossip.LAN, now)
 	peers := p.LAN.MembersAt
 	if p.WAN != nil {
 		peers = func(addr netip.Addr) []serf.Member {
 			return slices.Concat(p.LAN.MembersAt(addr), p.WAN.MembersAt(addr))
 		}
-		r.Troubles = append(r.Troubles, p.gossipTroubles(p.WAN, gossip.WAN, now)...)
+		list = append(list, p.gossipTroubles(p.WAN, gossip.WAN, now)...)
 	}
 	dialled := p.Dialled.Troubles()
 	outgoing := rpcTroubles(dialled, peers, now)
 	// Apart marks a trouble that partitions this agent from its cluster. One failing server does not do that.
-	if isCutOffFromServers(dialled, p.LAN.ServerMembers(), p.LAN.LocalMember().Name, now) {
+	if len(outgoing) > 0 && isCutOffFromServers(dialled, p.LAN.ServerMembers(), p.LAN.LocalMember().Name, now) {
 		for i := range outgoing {
 			outgoing[i].Apart = true
 		}
 	}
-	r.Troubles = append(r.Troubles, outgoing...)
+	list = append(list, outgoing...)
 	if p.Accepted != nil {
-		for _, ip := range p.Accepted.WithoutPostQuantum() {
-			r.RPC.WithoutPostQuantum = append(r.RPC.WithoutPostQuantum, ip.String())
-		}
 		incoming := rpcTroubles(p.Accepted.Troubles(), peers, now)
 		for i := range incoming {
 			incoming[i].Accepted = true
 		}
-		r.Troubles = append(r.Troubles, incoming...)
+		list = append(list, incoming...)
 	}
-	r.Troubles = slices.DeleteFunc(r.Troubles, func(t wire.EncryptionTrouble) bool { return t.Last == nil })
-	slices.SortStableFunc(r.Troubles, func(x, y wire.EncryptionTrouble) int { return cmp.Compare(x.Last.AgoSeconds, y.Last.AgoSeconds) })
-	shortenReport(r, maxLocalText, maxLocalText)
-	return r
+	list = slices.DeleteFunc(list, func(t wire.EncryptionTrouble) bool { return t.Last == nil })
+	slices.SortStableFunc(list, func(x, y wire.EncryptionTrouble) int { return cmp.Compare(x.Last.AgoSeconds, y.Last.AgoSeconds) })
+	return list
 }
 
 // describe returns the settings of this agent, and the counters of its traffic. readTraffic returns the counters of a gossip pool.
@@ -200,7 +210,7 @@ func rpcTroubles(list []rpc.Trouble, membersAt func(netip.Addr) []serf.Member, n
 			reason += ": " + t.Fix
 		}
 		out = append(out, wire.EncryptionTrouble{
-			Traffic: "rpc", Peer: t.Peer.String(), Node: clip(t.Name, maxText), Reason: reason, Count: uint64(max(t.Count, 0)),
+			Traffic: "rpc", Peer: t.Peer.String(), Node: clip(t.Name, maxText), Reason: reason, Fix: t.Fix, Count: uint64(max(t.Count, 0)),
 			Last: lastSeen(t.Time, netip.Addr{}, now),
 		})
 	}

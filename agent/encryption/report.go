@@ -78,6 +78,9 @@ func shortenReport(r *wire.EncryptionReport, textLimit, reasonLimit int) {
 	for i := range r.Troubles {
 		t := &r.Troubles[i]
 		t.Reason, t.Peer, t.Node = clipReason(t.Reason, reasonLimit), clip(t.Peer, textLimit), clip(t.Node, textLimit)
+		if reasonLimit == maxReason || !strings.HasSuffix(t.Reason, t.Fix) {
+			t.Fix = "" // an answer has no room to repeat the end of the reason
+		}
 	}
 	for i := range r.API {
 		r.API[i].Addr = clip(r.API[i].Addr, textLimit)

@@ -321,6 +321,8 @@ type EncryptionTrouble struct {
 	Apart bool `codec:"b,omitempty"`
 	// Accepted is true for an incoming connection: the peer has called this server. It is only set for rpc.
 	Accepted bool `codec:"a,omitempty"`
+	// Fix is the advice alone: Reason ends with ": " and Fix. It is empty if there is no advice, and in a report that came by gossip.
+	Fix string `codec:"f,omitempty" json:",omitempty"`
 }
 
 // EncryptionVerdict is the conclusion from all rows.
