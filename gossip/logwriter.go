@@ -62,6 +62,9 @@ const (
 // encryption, so memberlist has no key, and gives the warning for encrypted pools too.
 const linePublic = "memberlist: Binding to public address without encryption!"
 
+// lineUpdate begins Serf's line about a member's new tags. Each step of a cluster's encryption causes one for every member.
+const lineUpdate = "serf: EventMemberUpdate: "
+
 // routineLine matches the warnings and errors that are normal when this node or a peer stops or restarts. Serf logs a
 // separate line if a member stays down.
 var routineLine = regexp.MustCompile(`^serf: (Shutdown without a Leave|Failed to re-join any previously known node)$|` +
@@ -113,6 +116,9 @@ func (w *logWriter) Write(b []byte) (int, error) {
 	line = cmp.Or(lineWithUserInput.FindString(line), line)
 	if line == linePublic && w.link.encryption.Load().keys != nil {
 		return len(b), nil
+	}
+	if strings.HasPrefix(line, lineUpdate) {
+		level = hclog.Debug
 	}
 	// A routine line is lowered to Info only within generalLimit. Above that rate it keeps its level, so that the rate limits
 	// for warnings apply to it below.

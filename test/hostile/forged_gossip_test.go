@@ -154,6 +154,9 @@ func TestForgedGossip(t *testing.T) {
 	}
 	client := c.AddClient("client")
 	harness.Must(t, c.Strict(harness.MustCA(t, "CA"), harness.Keys{"bootstrap_expect": 3}))
+	for _, a := range c.Agents() {
+		a.Set(harness.Keys{"log_level": "debug"}) // for EventMemberUpdate
+	}
 	harness.Must(t, c.StartAll())
 	all := c.Agents()
 	lead := harness.LeaderOf(t, c)
