@@ -146,7 +146,7 @@ func TestOutputs(t *testing.T) {
 		{"misspelled command", "member -wan", nil, 127, "", "Unknown command \"member\". Did you mean \"lictor members\"?\n", ""},
 		{"command without its group", "list-peers", nil, 127, "", "Did you mean \"lictor operator raft list-peers\"?\n", ""},
 		{"command of several groups", "revoke", nil, 127, "", "Did you mean \"lictor authority revoke\" or \"lictor join-token revoke\"?\n", ""},
-		{"a command of Consul", "peering list", nil, 127, "", "Lictor does not have Consul's command \"peering\": it has no peering between clusters yet.\nAll commands: lictor help\n", ""},
+		{"a command of Consul", "peering list", nil, 127, "", "Lictor does not have Consul's command \"peering\": it has no peering between clusters.\nAll commands: lictor help\n", ""},
 		{"a command of Consul without a reason", "exec uptime", nil, 127, "", "Lictor does not have Consul's command \"exec\".\nAll commands: lictor help\n", ""},
 		{"a subcommand of Consul", "services export -name=web", nil, 1, "", "Lictor does not have Consul's command \"services export\"", ""},
 		{"flag where a subcommand is missing", "services -http-addr=x", nil, 1, "", "\"lictor services\" needs a subcommand before the flags.\nAll commands: lictor help services\n", ""},

@@ -84,7 +84,7 @@ func unknownCommand(group, word string, names []string) string {
 	suggestions := similarCommands(group, word, names)
 	switch {
 	case missing && feature != "":
-		text = fmt.Sprintf("Lictor does not have Consul's command %q: it has no %s yet.", typed, feature)
+		text = fmt.Sprintf("Lictor does not have Consul's command %q: it has no %s.", typed, feature)
 	case missing:
 		text = fmt.Sprintf("Lictor does not have Consul's command %q.", typed)
 	case strings.HasPrefix(word, "-"):

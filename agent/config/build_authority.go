@@ -18,7 +18,7 @@ func (b *builder) authority(a *Authority) {
 		b.errorf("%s must be 1h or more", b.keyAt(ttl))
 	}
 	if b.boolean("connect.enabled", false) {
-		b.warnf("%s: Lictor has no service mesh yet; this setting only gives the cluster a CA", b.keyAt("connect.enabled"))
+		b.warnf("%s: Lictor has no service mesh; this setting only gives the cluster a CA", b.keyAt("connect.enabled"))
 	}
 	b.caConfig(a)
 }

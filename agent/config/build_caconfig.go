@@ -44,7 +44,7 @@ func (b *builder) caConfigKeys() map[string]string {
 	known := caKeys
 	if provider := b.str("connect.ca_provider"); provider != "" && provider != "consul" {
 		known = anyProviderCAKeys
-		b.warnf("%s has no effect yet: the servers issue certificates from a CA of their own, and not from %.32q",
+		b.warnf("%s has no effect: the servers issue certificates from a CA of their own, and not from %.32q",
 			b.keyAt("connect.ca_provider"), provider)
 	}
 	userKeys := map[string]string{}
@@ -58,7 +58,7 @@ func (b *builder) caConfigKeys() map[string]string {
 		}
 		switch i := slices.IndexFunc(known, matchesKey); {
 		case i < 0:
-			b.warnf("%s has no effect yet", b.keyAt(caConfig+key))
+			b.warnf("%s has no effect", b.keyAt(caConfig+key))
 		case !n.obj[key].isEmpty():
 			userKeys[known[i]] = caConfig + key
 		}

@@ -44,7 +44,7 @@ func TestCAConfig(t *testing.T) {
 		"bits in quotes":    {text: connect(`private_key_bits = "384"`), want: CAOptions{KeyBits: 384}},
 		"a weak key":        {text: connect(`private_key_type = "rsa" private_key_bits = 512`), says: "not 512"},
 		"a short life":      {text: connect(`leaf_cert_ttl = "1m"`), says: "must be a duration of 1h or more"},
-		"without an effect": {text: connect(`csr_max_per_second = 5`), says: `"connect.ca_config.csr_max_per_second" has no effect yet`},
+		"without an effect": {text: connect(`csr_max_per_second = 5`), says: `"connect.ca_config.csr_max_per_second" has no effect`},
 		"no key":            {text: connect("root_cert = %q", ca.Cert), want: CAOptions{Cert: ca.Cert}, says: "needs \"connect.ca_config.private_key\""},
 		"the name of a file": {
 			text: connect(`private_key = "/etc/key.pem"`), want: CAOptions{Key: []byte("/etc/key.pem")}, says: "not the name of a file",

@@ -42,9 +42,9 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 	if n.kind == nullNode || emptyServiceDuration {
 		return false
 	}
-	if f.later { // the key is not implemented yet
+	if f.later { // the key is not implemented
 		if !silent && n.turnsSomethingOn() {
-			p.warnOnce(f.path, "%s: key %q has no effect yet", n.place, f.path)
+			p.warnOnce(f.path, "%s: key %q has no effect", n.place, f.path)
 		}
 		p.collectUnknownKeys(f, n, path)
 		return true // other mistakes below this key have no effect either

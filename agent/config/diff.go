@@ -37,7 +37,7 @@ func (b *builder) flatten() map[string]value {
 	walk = func(f *field, n *treeNode) {
 		for key, item := range n.obj {
 			switch child := f.children[key]; {
-			case child == nil || child.later || child.quiet: // unknown, not implemented yet, or without effect
+			case child == nil || child.later || child.quiet: // unknown, not implemented, or without effect
 			case child.kind == kindObject:
 				walk(child, item)
 			default:

@@ -104,7 +104,7 @@ func (p *problems) warnOfEmptied(f *field, merged, nextSource *treeNode) {
 			newValue = newString("", nextSource.place)
 		}
 		switch {
-		case child == nil, newValue == nil, child.later: // later: Lictor does not implement the key yet
+		case child == nil, newValue == nil, child.later: // later: Lictor does not implement the key
 		case child.isBlock():
 			p.warnOfEmptied(child, oldValue, newValue)
 		case child.protects && newValue.kind == stringNode && newValue.isEmpty() && !oldValue.isEmpty():

@@ -53,7 +53,7 @@ type field struct {
 	defaultValue *treeNode // the default; nil if there is none
 	limits       string    // the range of the value; "" if there is none
 	reload       bool      // a reload applies a change
-	later        bool      // not implemented yet; setting it gives a warning. Do not rename: test/upgrade/promise uses the field
+	later        bool      // not implemented; setting it gives a warning. Do not rename: test/upgrade/promise uses the field
 	quiet        bool      // has no effect, and gives no warning from problems.check
 	vital        bool      // a wrong value prevents the start: the key has the flag V, or an object around it has V or P
 	protects     bool      // the key is a security setting (flag P)
@@ -157,7 +157,7 @@ func (f *field) name() string { return f.path[strings.LastIndexByte(f.path, '.')
 // isBlock reports whether the schema has keys below f.
 func (f *field) isBlock() bool { return len(f.children) > 0 }
 
-// hasNoEffect reports whether f or an object around it is not implemented yet (flag "later").
+// hasNoEffect reports whether f or an object around it is not implemented (flag "later").
 func (f *field) hasNoEffect() bool {
 	if f == nil {
 		return false

@@ -14,7 +14,7 @@ package config
 //
 // Flags:
 //   - R: a reload applies a change.
-//   - later: the key and everything below it has no effect yet. Setting it gives a warning.
+//   - later: the key and everything below it has no effect. Setting it gives a warning.
 //   - quiet: the key has no effect, or only some values have. The schema gives no warning;
 //     unsupported.go adds one if it is needed.
 //   - V: the key and everything below it is vital: data or the agent's identity depend on it. A wrong

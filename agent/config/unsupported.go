@@ -2,7 +2,7 @@ package config
 
 import "strings"
 
-// Some settings of Consul have no effect in Lictor yet. If such a setting protects
+// Some settings of Consul have no effect in Lictor. If such a setting protects
 // something, the agent refuses to start: otherwise the operator would believe in a
 // protection that does not exist. Other settings give one warning, and only if they turn
 // something on.
@@ -50,6 +50,6 @@ func (b *builder) checkUnsupported() {
 		}
 	}
 	if !b.boolean("disable_remote_exec", true) {
-		b.warnf("%s has no effect yet: there is no remote execution", b.keyAt("disable_remote_exec"))
+		b.warnf("%s has no effect: there is no remote execution", b.keyAt("disable_remote_exec"))
 	}
 }

@@ -18,10 +18,10 @@ func TestWhatPeopleHaveStarts(t *testing.T) {
 			"addresses":{},"ports":{"dns":1,"http":2,"https":3,"serf_lan":4,"serf_wan":5,"server":6,"grpc":7,"grpc_tls":8},"acl":{"tokens":{}},
 			"connect":{"enabled":true,"ca_config":{"cluster_id":"11111111-2222-3333-4444-555555555555"}},"peering":{"enabled":true},"skip_leave_on_interrupt":true,"version":"1.21.4"}`,
 			[]string{
-				`key "connect.enabled": Lictor has no service mesh yet; this setting only gives the cluster a CA`,
-				`key "peering" has no effect yet`,
-				`key "ports.grpc" has no effect yet`,
-				`key "ports.grpc_tls" has no effect yet`,
+				`key "connect.enabled": Lictor has no service mesh; this setting only gives the cluster a CA`,
+				`key "peering" has no effect`,
+				`key "ports.grpc" has no effect`,
+				`key "ports.grpc_tls" has no effect`,
 				`key "ports.https": HTTPS is off, because it has no certificate; set "cert_file" and "key_file"`,
 			}},
 		"a package of many programs": {"a.json", `{"server":true,"bootstrap_expect":3,"disable_anonymous_signature":true,"disable_update_check":true,"rejoin_after_leave":true,
@@ -71,7 +71,7 @@ acl { enabled = true default_policy = "allow" down_policy = "extend-cache" token
 services { name = "a" port = 1 connect { sidecar_service {} } }
 services { name = "b" port = 2 connect { sidecar_service { proxy {} } } }
 services { name = "c" port = 3 check { alias_service = "a" interval = "10s" } }`,
-			[]string{`key "services.connect" has no effect yet`}},
+			[]string{`key "services.connect" has no effect`}},
 		"an audit log that is off": {"a.hcl", `audit { enabled = false sink "file" { type = "file" path = "/var/log/audit.json" } }`, nil},
 		"an audit log that nothing turns on": {"a.hcl", `audit { sink "file" { path = "/var/log/audit.json" } }`,
 			[]string{`key "audit.sink" has no effect, because "audit.enabled" is not set`}},
@@ -82,7 +82,7 @@ services { name = "c" port = 3 check { alias_service = "a" interval = "10s" } }`
 			[]string{`key "limits.request_limits.mode" has no effect, because neither "read_rate" nor "write_rate" is more than zero`}},
 		"a key that nobody sees grow old": {"a.json", `{"server":true,"encrypt_rotate_interval":"720h","disable_keyring_file":true}`,
 			[]string{`key "encrypt_rotate_interval" has no effect, because "disable_keyring_file" is true: without the file, no server knows how old the key is`}},
-		"remote execution": {"a.json", `{"disable_remote_exec":false}`, []string{`key "disable_remote_exec" has no effect yet: there is no remote execution`}},
+		"remote execution": {"a.json", `{"disable_remote_exec":false}`, []string{`key "disable_remote_exec" has no effect: there is no remote execution`}},
 		"coordinates":      {"a.json", `{"sync_coordinate_interval_min":"1s","sync_coordinate_rate_target":1000}`, nil},
 	} {
 		c, err := loadText(t, tc.file, tc.text)
