@@ -120,7 +120,8 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 // poolChange is the change of one pool's encryption by a reload.
 type poolChange struct {
 	*gossip.Change
-	kind gossip.Kind
+	kind          gossip.Kind
+	keyIsClusters bool // the operator has not set encrypt, and needs no advice about it
 }
 
 // preparePools prepares the change of the gossip keys and of the verify settings, in each pool.
@@ -143,7 +144,7 @@ func (r *reloading) preparePools() error {
 				return err
 			}
 		}
-		r.changes = append(r.changes, poolChange{c, kind})
+		r.changes = append(r.changes, poolChange{c, kind, config.ClusterKeepsGossipKey(r.old, r.next)})
 	}
 	return nil
 }
@@ -155,5 +156,7 @@ func (c poolChange) Describe(rep *wire.ReloadReport) {
 	if c.To == tlsutil.Plain && c.From != c.To {
 		rep.Warnings = append(rep.Warnings, fmt.Sprintf("%s%s: %s -> %s", securityLowered, name, c.From, c.To))
 	}
-	rep.Warnings = append(rep.Warnings, c.Notes()...)
+	if !c.keyIsClusters {
+		rep.Warnings = append(rep.Warnings, c.Notes()...)
+	}
 }

@@ -248,8 +248,8 @@ func (n *treeNode) dropOverridden(user *treeNode) {
 	}
 }
 
-// retryJoinIsFromCluster reports whether retry_join comes from the membership file.
-func (c *Config) retryJoinIsFromCluster() bool {
-	n := c.builder.tree.get("retry_join")
+// isFromCluster reports whether the value of key comes from the membership file.
+func (c *Config) isFromCluster(key string) bool {
+	n := c.builder.tree.get(key)
 	return n != nil && c.Member.File != "" && n.place.file == c.Member.File
 }

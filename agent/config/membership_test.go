@@ -112,8 +112,8 @@ func TestCertificateWithoutRoleIsReplaced(t *testing.T) {
 	}
 }
 
-// The agent updates its membership file when it renews its certificate. A reload after that does
-// not ask for a restart.
+// The agent updates its membership file when it renews its certificate, or gets a new gossip key. A reload after that
+// reports no change, and does not ask for a restart.
 func TestReloadAfterRenewal(t *testing.T) {
 	dir := memberDir(t, memberJSON)
 	read := func() *Config {
@@ -125,7 +125,8 @@ func TestReloadAfterRenewal(t *testing.T) {
 		return c
 	}
 	old := read()
-	if err := os.WriteFile(MembershipFile(dir), []byte(strings.ReplaceAll(memberJSON, "10.0.0.1", "10.0.0.2")), 0o600); err != nil {
+	renewed := strings.NewReplacer("10.0.0.1", "10.0.0.2", "cg8S", "AAAA").Replace(memberJSON)
+	if err := os.WriteFile(MembershipFile(dir), []byte(renewed), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	c, changed, restart, err := Reloaded(old, read())
@@ -134,6 +135,13 @@ func TestReloadAfterRenewal(t *testing.T) {
 	}
 	if _, changed, restart, err = Reloaded(c, read()); err != nil || len(changed)+len(restart) > 0 {
 		t.Errorf("again: changed %q, restart %q, %v", changed, restart, err)
+	}
+	own, err := loadArgs(t, testEnv(), "-data-dir", dir, "-server", "-encrypt=BBBBtVXbQJ0gPvMd9o7yrg==")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, changed, _, err = Reloaded(c, own); err != nil || !slices.Equal(changed, []string{"encrypt"}) {
+		t.Errorf("with the operator's own key: changed %q, %v", changed, err)
 	}
 }
 

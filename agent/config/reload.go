@@ -17,18 +17,18 @@ import (
 // It returns an error if this combination is not valid, or if next has new faults (invalid settings that a starting agent would run
 // without).
 func Reloaded(old, next *Config) (merged *Config, changed, restart []string, err error) {
-	const dropsEquivalents = true
-	return combine(old, next, dropsEquivalents)
+	const byOperator = true
+	return combine(old, next, byOperator)
 }
 
 // Followed is like Reloaded, for a result of old.Follow. Nobody reads a report of such a change, so changed may have keys whose new value has
 // the same effect, and so may restart for those in membershipKeys. Finding those takes a build for each key.
 func Followed(old, next *Config) (merged *Config, changed, restart []string, err error) {
-	const dropsEquivalents = false
-	return combine(old, next, dropsEquivalents)
+	const byOperator = false
+	return combine(old, next, byOperator)
 }
 
-func combine(old, next *Config, dropsEquivalents bool) (merged *Config, changed, restart []string, err error) {
+func combine(old, next *Config, byOperator bool) (merged *Config, changed, restart []string, err error) {
 	if err := next.newFaults(old); err != nil {
 		return nil, nil, nil, err
 	}
@@ -37,7 +37,13 @@ func combine(old, next *Config, dropsEquivalents bool) (merged *Config, changed,
 		// The agent has only recorded the current servers for its next start. That is no reason to ask the operator for a restart.
 		restart = slices.DeleteFunc(restart, func(key string) bool { return key == "retry_join" })
 	}
-	mergedBuilder := next.builder.withValuesFrom(old, restart...)
+	kept := slices.Clone(restart)
+	if byOperator && ClusterKeepsGossipKey(old, next) {
+		// The recorded key is for the next start. The keyring may be newer, and must not get back a key that was removed from it.
+		changed = slices.DeleteFunc(changed, func(key string) bool { return key == "encrypt" })
+		kept = append(kept, "encrypt")
+	}
+	mergedBuilder := next.builder.withValuesFrom(old, kept...)
 	merged = mergedBuilder.build()
 	if len(mergedBuilder.errs) > 0 {
 		return nil, nil, nil, fmt.Errorf(
@@ -47,10 +53,10 @@ func combine(old, next *Config, dropsEquivalents bool) (merged *Config, changed,
 
 	// Do not report a key whose old and new values have the same effect, such as a domain with and without the final dot.
 	changed = slices.DeleteFunc(changed, func(key string) bool {
-		return dropsEquivalents && mergedBuilder.withValuesFrom(old, key).buildsSameAs(merged)
+		return byOperator && mergedBuilder.withValuesFrom(old, key).buildsSameAs(merged)
 	})
 	restart = slices.DeleteFunc(restart, func(key string) bool {
-		isWorthABuild := dropsEquivalents || !slices.Contains(membershipKeys, key)
+		isWorthABuild := byOperator || !slices.Contains(membershipKeys, key)
 		return isWorthABuild && mergedBuilder.withValuesFrom(next, key).buildsSameAs(merged)
 	})
 
@@ -61,11 +67,17 @@ func combine(old, next *Config, dropsEquivalents bool) (merged *Config, changed,
 	return merged, changed, restart, nil
 }
 
+// ClusterKeepsGossipKey reports whether encrypt comes from the membership file in both configurations. The agent records there
+// which key the cluster uses, so a difference is no change by the operator.
+func ClusterKeepsGossipKey(old, next *Config) bool {
+	return old.isFromCluster("encrypt") && next.isFromCluster("encrypt")
+}
+
 // onlyAgentSetsRetryJoin reports whether next has the retry_join that the agent wrote into its membership file, and the operator
 // had set none in old. old may have no retry_join at all, if lictor secure made the agent a member while it was running.
 func onlyAgentSetsRetryJoin(old, next *Config) bool {
-	operatorHadSetNone := old.retryJoinIsFromCluster() || old.builder.tree.get("retry_join") == nil
-	return operatorHadSetNone && next.retryJoinIsFromCluster()
+	operatorHadSetNone := old.isFromCluster("retry_join") || old.builder.tree.get("retry_join") == nil
+	return operatorHadSetNone && next.isFromCluster("retry_join")
 }
 
 // keepStartupAddrs copies the addresses that a reload cannot change from old to c. It returns an entry for Reloaded's restart list
