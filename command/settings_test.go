@@ -111,13 +111,7 @@ var precedenceCases = []struct{ flags, variables, want string }{
 // The variables are those of the process, because the API module reads them, too.
 func TestAFlagWinsOverAnyVariable(t *testing.T) {
 	w := startWitnesses(t)
-	var all []*cli.Command
-	for _, factory := range commands(&cli.Environment{Defaults: w.usual}) {
-		c, _ := factory()
-		if c, ok := c.(*cli.Command); ok && slices.Contains([]cli.Reach{cli.AnAgent, cli.TheAPI, cli.TheServers}, c.Reaches) {
-			all = append(all, c)
-		}
-	}
+	all := connectingCommands(w.usual)
 	tried := map[string]bool{}
 	for _, tc := range precedenceCases {
 		prefixes := cli.EnvPrefixes

@@ -88,7 +88,7 @@ func startNode(t *testing.T, name string, withRPC bool) *neighbour {
 	return n
 }
 
-// On a machine with several agents, all commands use the same one, and changes name it.
+// On a machine with several agents, all commands use the same one, and changes name it if the user has not.
 func TestAllCommandsUseOneAgent(t *testing.T) {
 	production, mine := startNode(t, "production", true), startNode(t, "mine", true)
 	noRPC := startNode(t, "no-rpc", false)
@@ -103,9 +103,9 @@ func TestAllCommandsUseOneAgent(t *testing.T) {
 		"without a local RPC":           {none, noRPC, nil, noRPC, false},
 		"without an API":                {mine, none, nil, mine, false},
 		"the ports of two":              {production, noRPC, nil, noRPC, true},
-		"the address of an API":         {production, production, map[string]string{"CONSUL_HTTP_ADDR": noRPC.Addr}, noRPC, true},
+		"the address of an API":         {production, production, map[string]string{"CONSUL_HTTP_ADDR": noRPC.Addr}, noRPC, false},
 		"the address of the only API":   {mine, mine, map[string]string{"LICTOR_HTTP_ADDR": mine.Addr}, mine, false},
-		"the address of a local RPC":    {production, production, map[string]string{"LICTOR_RPC_ADDR": mine.rpc}, mine, true},
+		"the address of a local RPC":    {production, production, map[string]string{"LICTOR_RPC_ADDR": mine.rpc}, mine, false},
 		"the address of the only RPC":   {mine, mine, map[string]string{"LICTOR_RPC_ADDR": mine.rpc}, mine, false},
 		"a local RPC that is not there": {none, noRPC, map[string]string{"LICTOR_RPC_ADDR": none.rpc}, nil, false},
 	} {

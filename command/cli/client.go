@@ -235,6 +235,12 @@ func (f *TargetFlags) LocalRPC(getenv func(string) string) (t Target, err error)
 	return t, s.err
 }
 
+// hasAddress reports whether a flag or a variable gives the address of an agent.
+func (f *TargetFlags) hasAddress(getenv func(string) string) bool {
+	s := f.sources(getenv)
+	return s.choose(httpAddrSetting).value != "" || s.choose(rpcAddrSetting).value != ""
+}
+
 // socketURL returns the unix:// URL of an absolute path. It returns other addresses unchanged.
 func socketURL(addr string) string {
 	if strings.HasPrefix(addr, "/") {

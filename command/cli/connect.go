@@ -35,7 +35,7 @@ func (in *Invocation) dialAPI(ctx context.Context) (*HTTPClient, error) {
 	if err != nil {
 		return nil, err
 	}
-	h.Datacenter, h.OnlyAgent = in.datacenter, in.cmd.ChangesAgent
+	h.Datacenter, h.OnlyAgent = in.datacenter, in.needsNamedAgent()
 	return DialHTTP(ctx, h)
 }
 
@@ -65,7 +65,7 @@ func (in *Invocation) DialAgent(ctx context.Context) (AgentClient, Target, error
 		return nil, t, err
 	}
 	if t.HTTP != nil {
-		t.HTTP.OnlyAgent = in.cmd.ChangesAgent
+		t.HTTP.OnlyAgent = in.needsNamedAgent()
 	}
 	c, err := in.Env.Dial(ctx, t)
 	return c, t, err

@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
-	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -18,7 +17,7 @@ import (
 
 // Several agents can run on one machine. One of them may then have the default port of the local RPC, and another the
 // default port of the HTTP API. The functions in this file make all commands use the same agent, and print which agent a
-// command is about to change.
+// command is about to change. They look for other agents only if the user has given no address.
 
 // IdentifyTimeout limits a request to a local agent, because another program may have the port and never answer.
 const IdentifyTimeout = time.Second
@@ -75,7 +74,7 @@ func apiIsOfOtherAgent(ctx context.Context, t Target, h *HTTPTarget) bool {
 // If the agent gives no address, findAPI returns h, which has the default address. But another agent may listen there, so
 // findAPI fails instead in these cases:
 //   - The agent does not answer in time.
-//   - The agent is down, and the command would change it (h.OnlyAgent).
+//   - The agent is down, and a flag names it, or the command would change it (h.OnlyAgent).
 //   - The agent says that it serves no API.
 func findAPI(ctx context.Context, h *HTTPTarget) (*HTTPTarget, error) {
 	a, err := queryIdentity(ctx, *h.Agent)
@@ -129,29 +128,6 @@ func servesAPI(a *localrpc.Agent, addr string) bool {
 	})
 }
 
-// isOnThisMachine reports whether addr is the address of an HTTP API on this machine.
-func isOnThisMachine(addr string) bool {
-	if strings.HasPrefix(addr, "unix://") {
-		return true
-	}
-	if !strings.Contains(addr, "://") {
-		addr = "http://" + addr
-	}
-	u, err := url.Parse(addr)
-	if err != nil {
-		return false
-	}
-	// Dialing UDP sends nothing, but makes the kernel choose a source address. For an address of this machine, the source is
-	// that same address.
-	c, err := net.Dial("udp", net.JoinHostPort(u.Hostname(), "1"))
-	if err != nil {
-		return false
-	}
-	defer c.Close()
-	from, to := c.LocalAddr().(*net.UDPAddr), c.RemoteAddr().(*net.UDPAddr)
-	return to.IP.IsLoopback() || to.IP.Equal(from.IP)
-}
-
 // Identity returns the node name and the node ID of the agent that answers. Both are "" if the agent does not report them.
 func (h *HTTPClient) Identity() (name, id string) {
 	self, _ := h.Agent().Self()
@@ -160,67 +136,57 @@ func (h *HTTPClient) Identity() (name, id string) {
 	return name, id
 }
 
-// defaultAgentIDs asks the two default addresses of this machine for the node IDs of their agents. announceAgent uses the IDs to
-// find out whether an agent other than the command's own runs here. So the ID of the command's own agent may be left out, where
-// that saves a request. addr is the HTTP API that the command uses, or "" if it uses the local RPC.
-func (in *Invocation) defaultAgentIDs(ctx context.Context, addr string) []string {
-	if AsConsul { // announce nothing: scripts for Consul may read standard error together with the output
-		return nil
+// otherAgentHasDefaultRPC reports whether the default local RPC belongs to another agent than the HTTP API that c uses. If the user
+// has given an address, the choice is made: it calls nobody, and returns false.
+func (in *Invocation) otherAgentHasDefaultRPC(ctx context.Context, c *HTTPClient) bool {
+	if in.Target.hasAddress(in.Env.Getenv) {
+		return false
 	}
-	var ids []string
-	defaultHTTP := in.Env.Defaults.HTTP
 	a, err := IdentifyAgent(ctx, Target{RPCAddr: in.Env.Defaults.RPC})
-	if err == nil {
-		if servesAPI(a, addr) && servesAPI(a, defaultHTTP) { // the command's own agent has both default addresses
-			return nil
-		}
-		if a.ID != "" {
-			ids = append(ids, a.ID)
-		}
+	if err != nil || a.ID == "" || servesAPI(a, c.Addr) {
+		return false
 	}
-	if addr == defaultHTTP { // the agent at the default HTTP address is the one that the command uses
-		return ids
-	}
-	if id, _ := nodeIDAt(ctx, &HTTPTarget{Addr: defaultHTTP}); id != "" {
-		ids = append(ids, id)
-	}
-	return ids
+	_, id := c.Identity()
+	return id != "" && id != a.ID
 }
 
-// announceAgent prints which agent a command is about to change, if the command changes a single agent, or if other agents run on
-// this machine. It prints to standard error, because scripts read the output. variable is the environment variable that has
-// selected the agent, or "". localIDs is the result of defaultAgentIDs, and may include id.
-func (in *Invocation) announceAgent(localIDs []string, name, id, addr, variable string) {
+// announceAgent prints which agent a command is about to change. It prints to standard error, because scripts read the output.
+// variable is the environment variable that has selected the agent, or "".
+func (in *Invocation) announceAgent(preface, name, addr, variable string) {
 	if variable != "" {
 		addr += " (" + variable + ")"
 	}
-	switch {
-	case id != "" && slices.ContainsFunc(localIDs, func(other string) bool { return other != id }):
-		in.UI.Warn(Escape(fmt.Sprintf("Several agents run on this machine. This command goes to %s at %s.", name, addr)))
-	case name != "" && in.cmd.ChangesAgent && !AsConsul:
-		in.UI.Warn(Escape(fmt.Sprintf("This command goes to %s at %s.", name, addr)))
-	}
+	in.UI.Warn(Escape(fmt.Sprintf("%sThis command goes to %s at %s.", preface, name, addr)))
 }
 
-// announceHTTPAgent calls announceAgent for the agent whose API c uses.
+// announceHTTPAgent announces the agent whose API c uses, if the command changes a single agent, or if the user may have meant another.
 func (in *Invocation) announceHTTPAgent(ctx context.Context, c *HTTPClient) {
-	var localIDs []string
-	if isOnThisMachine(c.Addr) {
-		localIDs = in.defaultAgentIDs(ctx, strings.TrimPrefix(c.Addr, "http://"))
+	preface := ""
+	switch {
+	case AsConsul: // scripts for Consul may read standard error together with the output
+		return
+	case in.otherAgentHasDefaultRPC(ctx, c):
+		preface = "Several agents run on this machine. "
+	case !in.cmd.ChangesAgent:
+		return
 	}
-	alwaysAnnounces := in.cmd.ChangesAgent && !AsConsul
-	if len(localIDs) > 0 || alwaysAnnounces {
-		name, id := c.Identity()
-		in.announceAgent(localIDs, name, id, c.Addr, cmp.Or(in.addressVariable("HTTP_ADDR"), in.addressVariable("RPC_ADDR")))
+	if name, _ := c.Identity(); name != "" {
+		in.announceAgent(preface, name, c.Addr, cmp.Or(in.addressVariable("HTTP_ADDR"), in.addressVariable("RPC_ADDR")))
 	}
 }
 
-// announceRPCAgent calls announceAgent for the agent whose local RPC is at t.
+// announceRPCAgent announces the agent whose local RPC is at t, if the command changes a single agent.
 func (in *Invocation) announceRPCAgent(ctx context.Context, t Target) {
+	if AsConsul || !in.cmd.ChangesAgent {
+		return
+	}
 	if a, err := IdentifyAgent(ctx, t); err == nil {
-		in.announceAgent(in.defaultAgentIDs(ctx, ""), cmp.Or(a.Name, "the agent"), a.ID, t.RPCAddr, in.addressVariable("RPC_ADDR"))
+		in.announceAgent("", cmp.Or(a.Name, "the agent"), t.RPCAddr, in.addressVariable("RPC_ADDR"))
 	}
 }
+
+// needsNamedAgent reports whether the default HTTP API must not take the place of a local RPC that is down.
+func (in *Invocation) needsNamedAgent() bool { return in.cmd.ChangesAgent || in.Target.rpcAddr != "" }
 
 // addressVariable returns the full name of the environment variable that sets an address, such as LICTOR_HTTP_ADDR for the
 // name HTTP_ADDR. It returns "" if no such variable is set, or if a flag gives the address.
