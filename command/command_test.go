@@ -143,6 +143,7 @@ func TestOutputs(t *testing.T) {
 
 		{"no command", "", nil, 127, "", "Usage: lictor <command> [options] [arguments]\n\nRun an agent\n", ""},
 		{"unknown command", "nope", nil, 127, "", "Unknown command \"nope\".\nAll commands: lictor help\n", ""},
+		{"help topic", "connection", nil, 127, "", "Did you mean \"lictor help connection\"?\n", ""},
 		{"misspelled command", "member -wan", nil, 127, "", "Unknown command \"member\". Did you mean \"lictor members\"?\n", ""},
 		{"command without its group", "list-peers", nil, 127, "", "Did you mean \"lictor operator raft list-peers\"?\n", ""},
 		{"command of several groups", "revoke", nil, 127, "", "Did you mean \"lictor authority revoke\" or \"lictor join-token revoke\"?\n", ""},
@@ -210,7 +211,9 @@ func TestHelpOfEveryCommand(t *testing.T) {
 	for args, part := range map[string]string{
 		"tls cert create -h": "(default 365)",
 		"agent -h":           "\n\nAccepted, without effect\n\n  -grpc-port ",
-		"members -h":         "Any other flag for the HTTP API",
+		"members -h":         "\n\nFor -http-addr, -rpc-addr, -token and TLS, see: lictor help connection\n",
+		"help agent":         "\n\nUsual options\n\n  -dev\n",
+		"-h":                 "The manual: http://127.0.0.1:8500/ui/docs",
 	} {
 		if got := clitest.Run(t, nil, nil, strings.Fields(args)...); !strings.Contains(got.Out, part) {
 			t.Errorf("%s does not say %q:\n%s", args, part, got.Out)

@@ -2,12 +2,14 @@ package command
 
 import (
 	"flag"
+	"strings"
 	"testing"
 	"time"
 
 	hashicli "github.com/hashicorp/cli"
 
 	"lictor/command/cli"
+	"lictor/command/clitest"
 )
 
 // Each flag that accepts 36h, and is no free text, is a duration. The flags of the agent set keys of its configuration, and package
@@ -48,4 +50,28 @@ func TestEveryDurationFlagTakesDays(t *testing.T) {
 		t.Error("no flag takes a duration")
 	}
 	t.Logf("%d flags", tried)
+}
+
+// Each flag is explained once: in the help of its command, or in the topic that this help names.
+func TestHelpExplainsEveryFlagOnce(t *testing.T) {
+	topic := clitest.Run(t, nil, nil, "help", "connection").Out
+	for name, build := range commands(&cli.Environment{}) {
+		built, _ := build()
+		c, ok := built.(*cli.Command)
+		if !ok {
+			continue
+		}
+		help := c.Help()
+		if strings.HasSuffix(help, "lictor help connection") {
+			help += topic
+		}
+		_, in := c.NewInvocation()
+		in.Flags.VisitAll(func(f *flag.Flag) {
+			entry := "\n  -" + f.Name
+			n := strings.Count(help, entry+"=<") + strings.Count(help, entry+"\n     ")
+			if n != 1 && !strings.HasSuffix(f.Usage, "without effect") {
+				t.Errorf("%s -%s is explained %d times", name, f.Name, n)
+			}
+		})
+	}
 }

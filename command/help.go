@@ -57,7 +57,9 @@ func overview(commands map[string]hashicli.CommandFactory) string {
 		part(p.title, p.names)
 	}
 	part("More", slices.Sorted(maps.Keys(synopses)))
-	return strings.TrimRight(b.String(), "\n")
+	fmt.Fprintf(&b, "\nHow commands reach their agent: %s help %s\n", cli.Program, cli.ConnectionTopic)
+	fmt.Fprintf(&b, "The manual: http://%s/ui/docs on a running agent, or\n/usr/share/doc/lictor after installing a package.", cli.DefaultHTTPAddr)
+	return b.String()
 }
 
 // helpArgs rewrites "help kv get" to "kv get -help", and "kv help" to "kv -help".

@@ -71,6 +71,10 @@ func runWithFiles(ctx context.Context, args []string, stdin io.Reader, stdoutFil
 // Run is like Main, in the environment env. Help texts go to stdout, and errors of the command line to stderr.
 func Run(env *cli.Environment, args []string, stdout, stderr io.Writer) int {
 	env.UI = cli.EscapingUI{Ui: env.UI}
+	if slices.Equal(args, []string{"help", cli.ConnectionTopic}) {
+		fmt.Fprintln(stdout, cli.ConnectionHelp())
+		return 0
+	}
 	args = helpArgs(args)
 	if len(args) > 0 && slices.Contains(versionFlags, args[0]) {
 		args = append([]string{"version"}, args[1:]...)
@@ -125,7 +129,9 @@ func commands(env *cli.Environment) map[string]hashicli.CommandFactory {
 var aliases = map[string]string{"tls inspect": "tls cert inspect"}
 
 // suggestedCommands maps names that people know from other programs to the command to suggest.
-var suggestedCommands = map[string]string{"kv ls": "kv get -keys", "kv list": "kv get -keys"}
+var suggestedCommands = map[string]string{
+	"kv ls": "kv get -keys", "kv list": "kv get -keys", cli.ConnectionTopic: "help " + cli.ConnectionTopic,
+}
 
 // Features that Lictor does not have; see missingCommands.
 const (

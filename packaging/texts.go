@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	_ "embed"
+	"errors"
 	"fmt"
 	"regexp"
 	"strings"
@@ -34,8 +35,8 @@ var (
 	heading = regexp.MustCompile(`(?m)^(?:[A-Z].*|  \\-.*)$`)
 )
 
-// connectionHeading begins the last section of many help texts.
-const connectionHeading = "\nReaching the agent\n"
+// connectionTopic is the help text with the flags that most commands share.
+const connectionTopic = "connection"
 
 // manFrame is the manual page without the commands.
 //
@@ -46,8 +47,6 @@ var manFrame string
 // are printed, because they are made for 80 columns.
 func manPage(program, version string, date time.Time) ([]byte, error) {
 	var page strings.Builder
-	firstCommandWith := map[string]string{} // maps each text of the section "Reaching the agent" to the only command that prints it
-
 	var add func(command ...string) error
 	add = func(command ...string) error {
 		b, err := output(program, append([]string{"help"}, command...)...)
@@ -55,12 +54,8 @@ func manPage(program, version string, date time.Time) ([]byte, error) {
 			return err
 		}
 		title, text := strings.Join(command, " "), string(b)
-		if before, section, ok := strings.Cut(text, connectionHeading); ok {
-			if first := firstCommandWith[section]; first != "" {
-				text = before + connectionHeading + "\n  The same options as for lictor " + first + ".\n"
-			} else {
-				firstCommandWith[section] = title
-			}
+		if title == connectionTopic {
+			title = "help " + title
 		}
 		fmt.Fprintf(&page, ".SS %s\n.in 0\n.nf\n%s.fi\n", strings.ReplaceAll(strings.TrimSpace("lictor "+title), "-", `\-`), roff(text))
 		usage, _, _ := strings.Cut(text, "\n")
@@ -78,7 +73,7 @@ func manPage(program, version string, date time.Time) ([]byte, error) {
 		}
 		return nil
 	}
-	err := add()
+	err := errors.Join(add(), add(connectionTopic))
 	fill := strings.NewReplacer("@DATE@", date.Format(time.DateOnly), "@VERSION@", version, "@COMMANDS@\n", page.String())
 	return []byte(fill.Replace(manFrame)), err
 }

@@ -42,7 +42,11 @@ var agentCommand = &cli.Command{
 	Summary: "Run an agent",
 	Example: "agent -dev\nagent -config-dir=/etc/lictor.d\nagent -server -authority -data-dir=/var/lib/lictor\n" +
 		"agent -retry-join=10.0.0.1 -join-token-file=token -data-dir=/var/lib/lictor",
-	About: "Runs an agent until it is stopped. SIGHUP makes it reload its configuration. An interrupt or SIGTERM stops it; " +
+	About: "Runs an agent until it is stopped.",
+	UsualFlags: []string{
+		"dev", "config-dir", "data-dir", "server", "authority", "bootstrap-expect", "retry-join", "join-token-file", "bind", "client",
+	},
+	Details: "SIGHUP makes the agent reload its configuration. An interrupt or SIGTERM stops it; " +
 		"skip_leave_on_interrupt and leave_on_terminate decide whether it leaves the cluster first. " +
 		"SIGQUIT is for a restart: the agent stops and never leaves, so it keeps its services and locks if it is back within a few " +
 		"seconds. " +

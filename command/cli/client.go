@@ -149,23 +149,15 @@ func (f *TargetFlags) registerAgent(fs *flag.FlagSet) {
 		"auth `key` of the local RPC. Other users of this machine may see it in the process list: "+
 			"prefer -rpc-auth-file, LICTOR_RPC_AUTH or CONSUL_RPC_AUTH.")
 	fs.String("rpc-auth-file", "", "`file` that holds the auth key of the local RPC.")
-	f.registerHTTP(fs,
-		"`address` of an HTTP API to use instead of the local RPC: host:port, http://, https:// or unix://. "+
-			"Also LICTOR_HTTP_ADDR or CONSUL_HTTP_ADDR. Any other flag for the HTTP API, such as -token or -ca-file, selects the HTTP "+
-			"API too, at "+
-			DefaultHTTPAddr+" by default.")
+	f.registerAPI(fs)
 }
 
 // registerAPI registers the flags of the HTTP API.
 func (f *TargetFlags) registerAPI(fs *flag.FlagSet) {
-	f.registerHTTP(fs,
+	f.fs = fs
+	fs.StringVar(&f.httpAddr, "http-addr", "",
 		"`address` of the HTTP API: host:port, http://, https:// or unix://. Also LICTOR_HTTP_ADDR or CONSUL_HTTP_ADDR. The default is "+
 			DefaultHTTPAddr+".")
-}
-
-func (f *TargetFlags) registerHTTP(fs *flag.FlagSet, addrUsage string) {
-	f.fs = fs
-	fs.StringVar(&f.httpAddr, "http-addr", "", addrUsage)
 	fs.String("token", "",
 		"`token` that says what you may do. Other users of this machine may see it in the process list: "+
 			"prefer -token-file, LICTOR_HTTP_TOKEN or CONSUL_HTTP_TOKEN.")

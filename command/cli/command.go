@@ -45,6 +45,10 @@ type Command struct {
 	About   string
 	Example string // one or more command lines, without the program's name; the default is Name
 
+	// A command with a long help begins it with UsualFlags, in this order. Details continues About after them.
+	UsualFlags []string
+	Details    string
+
 	Reaches        Reach
 	Takes          ArgumentRule // nil if the command takes no arguments
 	HandlesSignals bool         // an interrupt does not end Invocation.Ctx

@@ -67,38 +67,74 @@ func (c *Command) Help() string {
 	for line := range strings.SplitSeq(cmp.Or(c.Example, c.Name), "\n") {
 		b.WriteString("\n  $ " + Program + " " + line)
 	}
-	// The flags are listed in three sections: the command's own, those without effect, and those that say how to reach the
-	// agent.
-	ownFlags, connectionFlags := &strings.Builder{}, &strings.Builder{}
-	var ignored []string // flags that are accepted but have no effect
+	var usual, other, ignored []string
+	for _, name := range c.UsualFlags {
+		usual = append(usual, flagHelp(in.Flags.Lookup(name)))
+	}
 	in.Flags.VisitAll(func(f *flag.Flag) {
-		if strings.HasSuffix(f.Usage, "accepted, without effect") {
+		isInTopic := c.Reaches != 0 && isTargetFlag(f.Name)
+		switch {
+		case strings.HasSuffix(f.Usage, "accepted, without effect"):
 			ignored = append(ignored, "-"+f.Name)
-			return
+		case !isInTopic && !slices.Contains(c.UsualFlags, f.Name):
+			other = append(other, flagHelp(f))
 		}
-		out := ownFlags
-		if c.Reaches != 0 && isTargetFlag(f.Name) {
-			out = connectionFlags
-		}
-		kind, text := flag.UnquoteUsage(f)
-		if kind != "" {
-			kind = "=<" + kind + ">"
-		}
-		if f.DefValue != "" && kind != "" && !slices.Contains(noDefault, f.DefValue) {
-			text += " (default " + f.DefValue + ")"
-		}
-		fmt.Fprintf(out, "\n  -%s%s\n%s", f.Name, kind, Indent(wrap(UpperFirst(text), 72), "     "))
 	})
-	if ownFlags.Len() > 0 {
-		b.WriteString("\n\nOptions\n" + ownFlags.String())
+	b.WriteString(section("Usual options", strings.Join(usual, "\n")))
+	b.WriteString(section("Details", wrap(c.Details, 76)))
+	b.WriteString(section("Options", strings.Join(other, "\n")))
+	b.WriteString(section("Accepted, without effect", wrap(strings.Join(ignored, " "), 76)))
+	if c.Reaches != 0 {
+		addresses := "-http-addr"
+		if c.Reaches == AnAgent {
+			addresses += ", -rpc-addr"
+		}
+		fmt.Fprintf(&b, "\n\nFor %s, -token and TLS, see: %s help %s", addresses, Program, ConnectionTopic)
 	}
-	if len(ignored) > 0 {
-		b.WriteString("\n\nAccepted, without effect\n\n" + Indent(wrap(strings.Join(ignored, " "), 76), "  "))
+	return b.String()
+}
+
+// ConnectionTopic is the argument of "lictor help" that prints ConnectionHelp.
+const ConnectionTopic = "connection"
+
+// ConnectionHelp explains the flags that say how to reach an agent.
+func ConnectionHelp() string {
+	fs := flag.NewFlagSet(ConnectionTopic, flag.ContinueOnError)
+	new(TargetFlags).registerAgent(fs)
+	var forHTTP, forRPC []string
+	fs.VisitAll(func(f *flag.Flag) {
+		if isForHTTP := TargetFlagNames[f.Name]; isForHTTP {
+			forHTTP = append(forHTTP, flagHelp(f))
+		} else {
+			forRPC = append(forRPC, flagHelp(f))
+		}
+	})
+	const about = "Most commands use the agent's HTTP API. Those whose help names -rpc-addr use its local RPC by default. " +
+		"Any flag for the HTTP API, or its address in a variable, makes them use the HTTP API instead. " +
+		"A token also works together with -rpc-addr.\n\n" +
+		"A flag wins over any variable, and LICTOR_ wins over CONSUL_."
+	return strings.TrimSpace(section("Reaching the agent", wrap(about, 76)) +
+		section("The HTTP API", strings.Join(forHTTP, "\n")) + section("The local RPC", strings.Join(forRPC, "\n")))
+}
+
+// section returns a part of a help text, or "" if it has no body.
+func section(title, body string) string {
+	if body == "" {
+		return ""
 	}
-	if connectionFlags.Len() > 0 {
-		b.WriteString("\n\nReaching the agent\n" + connectionFlags.String())
+	return "\n\n" + title + "\n\n" + Indent(body, "  ")
+}
+
+// flagHelp returns the name of a flag and, below it, its explanation.
+func flagHelp(f *flag.Flag) string {
+	kind, text := flag.UnquoteUsage(f)
+	if kind != "" {
+		kind = "=<" + kind + ">"
 	}
-	return strings.TrimRight(b.String(), "\n")
+	if f.DefValue != "" && kind != "" && !slices.Contains(noDefault, f.DefValue) {
+		text += " (default " + f.DefValue + ")"
+	}
+	return fmt.Sprintf("-%s%s\n%s", f.Name, kind, Indent(wrap(UpperFirst(text), 72), "   "))
 }
 
 // noDefault are default values that help texts leave out, because they mean "not set".

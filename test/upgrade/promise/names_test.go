@@ -41,6 +41,9 @@ var (
 // so each constant of the older release that looks like one is tried, too.
 func commandFacts(t *testing.T, r, old *release) facts {
 	found := facts{}
+	// In a release without this topic, the help of each command has these flags.
+	topic, _ := exec.CommandContext(t.Context(), r.program, "help", "connection").Output()
+	httpFlags, rpcFlags, _ := strings.Cut(string(topic), "\nThe local RPC\n")
 	var visit func(command string)
 	visit = func(command string) {
 		// An unknown command fails or prints the help of its group, and neither has the text below.
@@ -55,6 +58,12 @@ func commandFacts(t *testing.T, r, old *release) facts {
 		case strings.HasPrefix(usage, "Usage: ") && !strings.Contains(usage, "command>"):
 			found["command "+command] = true
 			_, options, _ := strings.Cut(help, "\nExample\n")
+			if strings.Contains(options, "\nFor -http-addr, ") {
+				options += httpFlags
+			}
+			if strings.Contains(options, "\nFor -http-addr, -rpc-addr, ") {
+				options += rpcFlags
+			}
 			for _, m := range flagName.FindAllStringSubmatch(strings.Join(helpFlags.FindAllString(options, -1), ""), -1) {
 				found["flag "+command+" "+m[1]] = true
 			}
