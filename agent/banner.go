@@ -1,5 +1,10 @@
 package agent
 
+import (
+	"net"
+	"strconv"
+)
+
 // Banner is the information in the start banner. It comes from the running listeners and
 // pools, not from the configuration. A port is -1 if nothing listens on it.
 type Banner struct {
@@ -11,6 +16,7 @@ type Banner struct {
 	LAN, WAN              int
 	GossipEncrypt         bool
 	RPCTLS, TLSIncoming   bool
+	Pages                 string // the URL of the web pages, with a final slash; only for a -dev agent
 }
 
 // Banner returns the information for the start banner. Start must have returned.
@@ -35,6 +41,9 @@ func (a *Agent) Banner() Banner {
 	if len(cfg.Network.Client) > 0 {
 		b.ClientAddr = cfg.Network.Client[0].String()
 	}
+	if cfg.Node.Dev && cfg.HTTP.UIPath != "" {
+		b.Pages = pagesURL(a.listeners.ofKind(listenHTTP), cfg.HTTP.UIPath)
+	}
 	m := a.lan.LocalMember()
 	b.ClusterAddr, b.LAN = m.Addr.String(), int(m.Port)
 	if a.wan != nil {
@@ -42,4 +51,20 @@ func (a *Agent) Banner() Banner {
 		b.GossipEncrypt = b.GossipEncrypt && a.wan.Encrypted()
 	}
 	return b
+}
+
+// pagesURL returns the URL at which a browser on this machine finds the web pages, or "" if no listener has a TCP port.
+func pagesURL(listeners []*listener, path string) string {
+	for _, l := range listeners {
+		addr, ok := l.Addr().(*net.TCPAddr)
+		if !ok {
+			continue
+		}
+		host := addr.IP.String()
+		if addr.IP.IsUnspecified() {
+			host = "localhost"
+		}
+		return "http://" + net.JoinHostPort(host, strconv.Itoa(addr.Port)) + path
+	}
+	return ""
 }

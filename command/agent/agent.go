@@ -425,5 +425,8 @@ func banner(b agent.Banner) string {
 	if crypto := version.Crypto(); crypto.InFIPSMode() {
 		text += fmt.Sprintf("%18s: %s\n", "Cryptography", crypto)
 	}
+	if b.Pages != "" {
+		text += fmt.Sprintf("%18s: %s\n%18s: %sdocs\n", "Web pages", b.Pages, "Manual", b.Pages)
+	}
 	return text + "\n==> Log data will now stream in as it occurs:"
 }

@@ -30,6 +30,8 @@ func TestDevAgent(t *testing.T) {
 		`Server: true \(bootstrap: (true|false)\)`,
 		`HTTP: 8500, HTTPS: 8501, DNS: 8600, RPC: 8400\)`,
 		`Gossip encrypt: true, RPC-TLS: true, TLS-Incoming: true`,
+		`Web pages: http://` + a.Addr(harness.HTTPPort) + `/ui/\n`,
+		`Manual: http://` + a.Addr(harness.HTTPPort) + `/ui/docs\n`,
 	} {
 		harness.WantLog(t, a, 0, line)
 	}
