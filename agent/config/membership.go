@@ -251,5 +251,8 @@ func (n *treeNode) dropOverridden(user *treeNode) {
 // isFromCluster reports whether the value of key comes from the membership file.
 func (c *Config) isFromCluster(key string) bool {
 	n := c.builder.tree.get(key)
-	return n != nil && c.Member.File != "" && n.place.file == c.Member.File
+	return n != nil && n.place.file == MembershipFile(c.builder.sources.user.stringAt("data_dir"))
 }
+
+// isFormer reports whether the agent has followed its cluster back to plaintext, and is not to join one.
+func (m Member) isFormer() bool { return m.File == "" && m.Step != "" && !m.Wanted() }

@@ -145,6 +145,26 @@ func TestReloadAfterRenewal(t *testing.T) {
 	}
 }
 
+// After the cluster has gone back to plaintext, the rest of the membership file is no reason for a restart.
+func TestReloadOfAFormerMember(t *testing.T) {
+	dir := memberDir(t, "{}")
+	old, err := loadArgs(t, testEnv(), "-data-dir", dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	const rest = `{"datacenter":"dc1","domain":"consul","retry_join":["10.0.0.1"],"cluster_step":"plain"}`
+	if err := os.WriteFile(MembershipFile(dir), []byte(rest), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	next, err := old.Follow()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, changed, restart, err := Reloaded(old, next); err != nil || len(changed)+len(restart) > 0 {
+		t.Errorf("changed %q, restart %q, %v", changed, restart, err)
+	}
+}
+
 func TestMembershipOfAnotherCluster(t *testing.T) {
 	dir := memberDir(t, memberJSON)
 	_, err := loadArgs(t, testEnv(), "-data-dir", dir, "-datacenter=dc1", "-domain=example.")

@@ -109,7 +109,9 @@ func (c *Config) sameAs(o *Config) bool {
 	x, y := *c, *o
 	// An agent with a membership file has joined its cluster. So ignore Member, which says how to join, for example with which token.
 	haveSameMembershipFile := x.Member.File != "" && x.Member.File == y.Member.File
-	if haveSameMembershipFile {
+	// The same holds after the cluster has gone back to plaintext, unless the agent is told to join again.
+	areFormerMembers := x.Member.isFormer() && y.Member.isFormer()
+	if haveSameMembershipFile || areFormerMembers {
 		x.Member, y.Member = Member{}, Member{}
 	}
 	return reflect.DeepEqual(&x, &y)
