@@ -158,11 +158,24 @@ func (k *Keeper) takeStep(ctx context.Context, r *wire.SecurePlanReply) error {
 			"and does not lower its encryption without a command: run lictor secure -to=%s",
 			plan.Step, plan.Target, cfg.Step, cfg.Step)
 	default:
+		if err := k.recordKeyInUse(); err != nil {
+			return err
+		}
 		if err := self.TakeStep(plan); err != nil {
 			return err
 		}
 	}
 	return k.useMembership(plan.Lowering)
+}
+
+// recordKeyInUse writes the primary gossip key into member.json. useMembership installs the key of that file, which must not be one
+// that an operator has removed from the keyring.
+func (k *Keeper) recordKeyInUse() error {
+	keys, _ := k.cfg.LAN.Keys()
+	if cfg := k.cfg.Settings(); cfg.Enrolled && len(keys) > 0 {
+		return cfg.Self.SaveGossipKey(keys[0])
+	}
+	return nil
 }
 
 // useMembership applies the settings that the cluster has decided, as a reload does. If mayLower is true, it may reduce the encryption.

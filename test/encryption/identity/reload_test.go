@@ -61,6 +61,11 @@ func TestReloadAfterChangesAtRunTime(t *testing.T) {
 	run("keyring -use=" + harness.GossipKey)
 	run("keyring -remove=" + ring[0])
 	reloadAfter("a rotation by hand")
+	change("secure -yes -to=sending -allow-lower-security")
+	if now, err := gossipRing(s); err != nil || slices.Contains(now, ring[0]) {
+		t.Errorf("a step of the cluster has brought back the removed key (%v)", err)
+	}
+	change("secure -yes")
 
 	run("authority rotate")
 	waitCAs(t, s)
