@@ -189,7 +189,11 @@ func (a *Agent) Authorize(ctx context.Context, secret string) (*acl.Caller, erro
 	if !a.cfg.Load().ACL.Enabled {
 		return acl.Unrestricted(), nil
 	}
-	return a.servers.Authorize(ctx, secret)
+	caller, err := a.servers.Authorize(ctx, secret)
+	if errors.Is(err, wire.ErrACLNotFound) {
+		a.checkup.noteFailedCall(err)
+	}
+	return caller, err
 }
 
 // useReportMode starts or stops report mode.

@@ -34,6 +34,7 @@ import (
 	"lictor/agent/services/watches"
 	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/audit"
+	"lictor/agent/telemetry/health"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
 	"lictor/rpc"
@@ -99,6 +100,7 @@ type Agent struct {
 	dns       dnsPart
 	events    *userevents.Ring
 	announcer *announcer
+	checkup   checkup
 	gatherer  *encryption.Gatherer // collects the encryption reports of the other agents
 	identity  *identity.Keeper
 	// autoEncrypt has the certificate of an agent with auto_encrypt.tls.
@@ -116,7 +118,7 @@ type Agent struct {
 // the data directory and the log are closed. The metric sinks belong to the process, and stay open.
 func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	a := &Agent{load: o.Load, onWait: o.Waits, adjustLAN: o.AdjustLAN, events: userevents.NewRing()}
-	a.announcer = newAnnouncer(a)
+	a.announcer, a.checkup.a = newAnnouncer(a), a
 	// The agent begins as a client of an unknown cluster. build replaces a.cluster, and on a server also the other three fields.
 	a.cluster = func() wire.ClusterIdentity { return wire.ClusterIdentity{} }
 	a.servers, a.reports, a.role = remoteServers{a}, clientReports{a}, clientRole{a}
@@ -349,6 +351,7 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.lifecycle.tasks.Go(func() { a.api.FollowCA(a.lifecycle.ctx, a.identity.RenewalDelay) })
 	a.lifecycle.Go("address of calls", a.announcer.callsFrom.follow)
 	a.lifecycle.Every(retagEvery, a.announcer.retagRequested, a.announcer.updater())
+	a.lifecycle.Every(health.Round, nil, a.checkup.examine)
 	a.lifecycle.Go("encryption for the web pages", a.gatherer.Run)
 	a.lifecycle.Go("services and checks", a.registry.Run)
 	a.lifecycle.Go("watches", a.watches.Run)

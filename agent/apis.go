@@ -2,6 +2,8 @@ package agent
 
 import (
 	"context"
+	"fmt"
+	"net"
 	"net/http"
 	"os"
 
@@ -10,6 +12,7 @@ import (
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
 	"lictor/agent/localrpc"
+	"lictor/agent/telemetry/health"
 	"lictor/agent/ui"
 	"lictor/internal/peercred"
 	"lictor/rpc/memory"
@@ -19,8 +22,13 @@ import (
 
 func (a *Agent) apiConfig(cfg *config.Config) httpapi.Config {
 	return httpapi.Config{
-		Backend:            a,
-		Log:                a.log.Named("http"),
+		Backend:         a,
+		Log:             a.log.Named("http"),
+		OwnProblems:     a.checkup.problems,
+		UnansweredSince: a.checkup.unanswered,
+		OnConnLimit: func(client net.Addr) {
+			a.checkup.note(health.ConnLimit, fmt.Errorf("the last one came from %s", client))
+		},
 		Audit:              a.audit,
 		TLS:                a.tls,
 		MaxConnsPerClient:  cfg.Limits.HTTPMaxConnsPerClient,

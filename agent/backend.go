@@ -197,7 +197,11 @@ func (a *Agent) RotateKeys(ctx context.Context, token string) (*wire.RotateKeysR
 // datacenter. The server forwards requests for other datacenters. The caller must not
 // change what reply points to, because it may be shared.
 func (a *Agent) RPC(ctx context.Context, method string, args, reply any) error {
-	return a.servers.Call(ctx, method, args, reply)
+	err := a.servers.Call(ctx, method, args, reply)
+	if err != nil {
+		a.checkup.noteFailedCall(err)
+	}
+	return err
 }
 
 // Snapshot saves or restores the state of a datacenter. For a save, the result has the archive, which the caller must close.

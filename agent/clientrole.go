@@ -27,6 +27,7 @@ const (
 
 func (r clientRole) run() {
 	r.a.lifecycle.Every(sendUsesEvery, nil, r.sendUses)
+	r.a.lifecycle.Go("answers of the servers", r.a.checkup.watchServers)
 	r.a.followHomeCluster()
 }
 

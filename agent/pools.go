@@ -74,6 +74,7 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 		ReconnectTimeout: cfg.Join.ReconnectTimeoutLAN,
 		KeyOf:            a.announcer.keyOf,
 		CallsFrom:        func(m gossip.Member) []netip.Addr { return members.CallerAddrs(m.Tags) },
+		Flagged:          members.AnnouncesFault,
 		Log:              a.log.Named("lan"),
 	}
 	fileName := "local" // begins the names of the pool's files

@@ -15,6 +15,7 @@ import (
 	"lictor/agent/identity"
 	"lictor/agent/members"
 	"lictor/agent/server"
+	"lictor/agent/telemetry/health"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -92,6 +93,7 @@ func (a *Agent) partsForServer() server.AgentParts {
 		RotateKeysEvery:   func() time.Duration { return a.cfg.Load().Gossip.RotateInterval },
 		Encryption:        a.encryptionRows, EncryptionOf: a.encryptionRowsOf, LocalEncryption: a.localRow, VerifyEncryption: a.verifyEncryptionAsJSON,
 		Subscribe: a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announcer.retagSoon, CloseRefused: a.closeRefused,
+		AgentProblems: a.checkup.problems, OnRequestLimit: func() { a.checkup.note(health.RequestLimit, nil) },
 	}
 	if a.dev != nil {
 		parts.DevCA = a.dev.CA

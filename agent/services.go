@@ -11,6 +11,7 @@ import (
 	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
 	"lictor/agent/services/registry"
+	"lictor/agent/telemetry/health"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -28,6 +29,7 @@ func (a *Agent) newRegistry(cfg *config.Config) (*registry.Registry, error) {
 		},
 		RPC:               serverRPC{a},
 		Unanswered:        unanswered,
+		OnNotSaved:        func(err error) { a.checkup.note(health.NotSaved, err) },
 		Tokens:            registryTokens{a},
 		MayRead:           registryTokens{a}.mayRead,
 		Log:               a.log.Named("registry"),

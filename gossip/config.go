@@ -60,6 +60,8 @@ type Config struct {
 	// CallsFrom returns the source addresses that a member announces for its outgoing connections, besides its
 	// advertised address. The result must depend on the tags alone. CallsFrom may be nil.
 	CallsFrom func(Member) []netip.Addr
+	// Flagged selects the members that Pool.FlaggedMembers returns. The result must depend on the tags alone. Flagged may be nil.
+	Flagged func(Member) bool
 	// Network opens the pool's sockets; nil: the host's network.
 	Network Network
 	// Simulation is nil, except in tests of very many agents.

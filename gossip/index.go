@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -21,6 +22,7 @@ import (
 type memberIndex struct {
 	list      func() []Member           // returns Serf's list, when all earlier events have been applied
 	callsFrom func(Member) []netip.Addr // see Config.CallsFrom; may be nil
+	isFlagged func(Member) bool         // see Config.Flagged; may be nil
 
 	serverChanges atomic.Uint64 // see Pool.ServerChanges
 	refreshMu     sync.Mutex    // held by refresh, so that many callers share one copy of the list
@@ -31,6 +33,7 @@ type memberIndex struct {
 	byAddr         map[netip.Addr][]*entry // by the advertised address
 	byCaller       map[netip.Addr][]*entry // by each address that callsFrom returns
 	servers        map[*entry]struct{}
+	flagged        map[*entry]struct{}
 	counts         [serf.StatusFailed + 1]int // the number of members, by status
 	stale          map[*entry]uint64          // entries whose status may be outdated, each with the number of its latest mark
 	lastMark       uint64                     // the number of the latest mark; it grows each time an entry is marked as stale
@@ -48,7 +51,8 @@ func newMemberIndex(list func() []Member, callsFrom func(Member) []netip.Addr) *
 		list: list, callsFrom: callsFrom,
 		byName: map[string][]*entry{}, byID: map[string][]*entry{},
 		byAddr: map[netip.Addr][]*entry{}, byCaller: map[netip.Addr][]*entry{},
-		servers: map[*entry]struct{}{}, stale: map[*entry]uint64{}, expectedLeaves: map[string]int{},
+		servers: map[*entry]struct{}{}, flagged: map[*entry]struct{}{},
+		stale: map[*entry]uint64{}, expectedLeaves: map[string]int{},
 	}
 }
 
@@ -81,6 +85,9 @@ func (x *memberIndex) add(m Member) {
 		x.servers[e] = struct{}{}
 		x.serverChanges.Add(1)
 	}
+	if x.isFlagged != nil && x.isFlagged(m) && isLive(m.Status) {
+		x.flagged[e] = struct{}{}
+	}
 	x.counts[m.Status]++
 	if x.isAboutToLeave(e) {
 		x.markStale(e)
@@ -99,6 +106,7 @@ func (x *memberIndex) remove(e *entry) {
 		x.serverChanges.Add(1)
 	}
 	x.counts[e.Status]--
+	delete(x.flagged, e)
 	delete(x.stale, e)
 }
 
@@ -267,6 +275,11 @@ func (p *Pool) ServerMembers() []Member {
 		}
 		return servers
 	})
+}
+
+// FlaggedMembers returns the members that Config.Flagged selects, and that have neither failed nor left, in no particular order.
+func (p *Pool) FlaggedMembers() []Member {
+	return p.index.lookUp(func() []*entry { return slices.Collect(maps.Keys(p.index.flagged)) })
 }
 
 // MembersNamed returns the members with a name. Upper and lower case do not matter, so there can be several.

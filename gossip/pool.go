@@ -111,6 +111,7 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 		outdatedEntries: make(chan pushState, 1), hadLeft: cfg.hadLeft(),
 	}
 	p.index = newMemberIndex(p.Members, cfg.CallsFrom)
+	p.index.isFlagged = cfg.Flagged
 	p.feed.events, p.feed.barrierRead = make(chan serf.Event, eventBuffer), make(chan struct{}, 1)
 	p.leave = sync.OnceValue(p.leaveOnce)
 	keys, untried, err := cfg.loadKeys(p.log)

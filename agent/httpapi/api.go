@@ -124,6 +124,11 @@ type Config struct {
 	Audit   *audit.Log            // nil: off
 	TLS     *tlsutil.Configurator // for HTTPS listeners
 
+	// These three functions may be nil.
+	OwnProblems     func() wire.Problems  // the problems that the agent finds in itself
+	UnansweredSince func() time.Time      // since when the agent's calls to its servers have had no answer
+	OnConnLimit     func(client net.Addr) // see listener.Config.OnLimit
+
 	MaxConnsPerClient  int // limits.http_max_conns_per_client
 	MaxConns           int // of all clients together; 0: 16384, which is also the maximum
 	HandshakeTimeout   time.Duration
@@ -256,7 +261,7 @@ func New(cfg Config) (*API, error) {
 	a.listeners = listener.NewGroup(listener.Config{
 		Handler: a.serveHTTP, Log: cfg.Log, TLS: cfg.TLS, OnServe: a.cache.Use, StopCtx: a.stopping, EndWaits: a.endWaits,
 		HeaderMemory: a.memory.headers, MaxHeaderBytes: cfg.MaxHeaderBytes,
-		MaxConnsPerClient: cfg.MaxConnsPerClient, MaxConns: cfg.MaxConns,
+		MaxConnsPerClient: cfg.MaxConnsPerClient, MaxConns: cfg.MaxConns, OnLimit: cfg.OnConnLimit,
 		HandshakeTimeout: cfg.HandshakeTimeout, HeaderTimeout: cfg.HeaderTimeout, IdleTimeout: cfg.IdleTimeout,
 		StallTimeout: cfg.StallTimeout, DrainTimeout: cfg.DrainTimeout,
 	})

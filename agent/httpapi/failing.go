@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
@@ -11,6 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"lictor/agent/telemetry/health"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
@@ -45,35 +47,55 @@ func (a *API) healthFailing(w http.ResponseWriter, r *request) error {
 //   - If there are still problems, that query sleeps for problemsInterval before it is answered.
 func (a *API) failingWithProblems(r *request, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
 	report, err := a.askProblems(r.Context(), r)
-	if err == nil && len(report.Problems) > 0 && req.MinQueryIndex > 0 { // pause in place of the blocking query
+	if err == nil && needsPolling(report) && req.MinQueryIndex > 0 { // pause in place of the blocking query
 		req.MinQueryIndex = 0
 		sleep.For(r.Context(), min(problemsInterval, req.MaxQueryTime))
 		report, err = a.askProblems(r.Context(), r)
 	}
-	if err != nil {
-		return nil, err
-	}
 	var reply *wire.IndexedFailing
-	if !report.Problems.StopWrites() {
+	if err == nil && !report.Problems.StopWrites() {
 		reply, report, err = a.readUntilProblems(r, req, report)
 	}
 	if err == nil && reply == nil { // writes fail, or a new problem has ended the read
 		reply, err = a.readDespiteProblems(r.Context(), req, report.Problems)
 	}
+	if isLimited(err) && r.q.flag("explain") {
+		report = a.addVisible(r.Context(), r, cmp.Or(report, &wire.ServerProblems{}), a.ownProblems(r))
+		if slices.ContainsFunc(report.Problems, func(p wire.Problem) bool { return p.Kind == wire.ProblemLimit }) {
+			reply, err = catalogNotRead(), nil
+		}
+	}
 	if err != nil {
 		return nil, err
 	}
-	reply.SetProblems(report.Problems)
+	reply.SetProblems(health.Combine(slices.Concat(report.Problems, report.Notices), &reply.Failing))
 	reply.ResultsFilteredByACLs = reply.ResultsFilteredByACLs || report.ResultsFilteredByACLs
-	if len(report.Problems) > 0 {
+	if needsPolling(report) {
 		reply.Index = 1
 	}
 	return reply, nil
 }
 
+// needsPolling reports whether the report has a problem whose end would not wake a blocking query.
+func needsPolling(report *wire.ServerProblems) bool {
+	return len(report.Problems.WithoutOwnField()) > 0
+}
+
+// differs reports whether a problem or a notice has begun or ended between two reports.
+func differs(a, b *wire.ServerProblems) bool {
+	same := func(x, y wire.Problem) bool { return x.ID() == y.ID() }
+	return !slices.EqualFunc(a.Problems, b.Problems, same) || !slices.EqualFunc(a.Notices, b.Notices, same)
+}
+
+func catalogNotRead() *wire.IndexedFailing {
+	return &wire.IndexedFailing{Failing: wire.Failing{
+		Nodes: []*wire.FailingNode{}, Services: []*wire.FailingService{}, CatalogNotRead: true, Unanswered: true,
+	}}
+}
+
 // readUntilProblems reads the failing checks from the catalog. The read can take long, because it is a blocking query or because
 // the leader hangs. Meanwhile readUntilProblems polls for problems. Usually it returns the reply and knownProblems. If there are then
-// more problems, or writes fail, or the servers stop answering, it gives up the read. It returns a nil reply, the latest problems and
+// other problems, or writes fail, or the servers stop answering, it gives up the read. It returns a nil reply, the latest problems and
 // no error.
 func (a *API) readUntilProblems(r *request, req wire.DCSpecificRequest, knownProblems *wire.ServerProblems) (
 	*wire.IndexedFailing, *wire.ServerProblems, error) {
@@ -87,7 +109,7 @@ func (a *API) readUntilProblems(r *request, req wire.DCSpecificRequest, knownPro
 			if err != nil {
 				continue // the read reports errors
 			}
-			if latest.Problems.StopWrites() || len(latest.Problems) > len(knownProblems.Problems) {
+			if latest.Problems.StopWrites() || differs(latest, knownProblems) {
 				newProblems = latest
 				cancel()
 			}
@@ -99,7 +121,7 @@ func (a *API) readUntilProblems(r *request, req wire.DCSpecificRequest, knownPro
 	switch {
 	case newProblems != nil:
 		return nil, newProblems, nil
-	case meansNoAnswer(err) && r.Context().Err() == nil: // the servers have stopped answering during the read
+	case health.MeansNoAnswer(err) && r.Context().Err() == nil: // the servers have stopped answering during the read
 		return nil, a.noAnswerProblem(r.Context(), r, err), nil
 	}
 	return reply, knownProblems, err
@@ -114,11 +136,8 @@ func (a *API) readDespiteProblems(ctx context.Context, req wire.DCSpecificReques
 	if !problems.StopWrites() {
 		return a.readFailing(ctx, req)
 	}
-	notRead := &wire.IndexedFailing{Failing: wire.Failing{
-		Nodes: []*wire.FailingNode{}, Services: []*wire.FailingService{}, CatalogNotRead: true, Unanswered: true,
-	}}
 	if kind := problems[0].Kind; kind == wire.ProblemNoServer || kind == wire.ProblemUnreachable {
-		return notRead, nil
+		return catalogNotRead(), nil
 	}
 	shortCtx, cancel := context.WithTimeout(ctx, lastResortTimeout)
 	defer cancel()
@@ -126,9 +145,9 @@ func (a *API) readDespiteProblems(ctx context.Context, req wire.DCSpecificReques
 	req.AllowStale = !req.RequireConsistent
 	req.HeadStart = lastResortHeadStart // after this time, other servers are asked too
 	reply, err := a.readFailing(shortCtx, req)
-	gaveUp := shortCtx.Err() != nil || meansNoAnswer(err)
+	gaveUp := shortCtx.Err() != nil || health.MeansNoAnswer(err)
 	if err != nil && gaveUp && ctx.Err() == nil {
-		return notRead, nil
+		return catalogNotRead(), nil
 	}
 	if err == nil && needsLeader {
 		reply.Unanswered = problems.LackLeader() || !reply.KnownLeader

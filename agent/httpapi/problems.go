@@ -4,19 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
-	"lictor/internal/plural"
+	"lictor/agent/telemetry/health"
 	"lictor/rpc/wire"
 )
 
-// This file asks the servers why writes fail. If no server answers, this agent describes that problem itself.
+// This file asks the servers for their problems. If no server answers, this agent describes that problem itself.
 
 const (
 	// A call first goes to one server. If that server has not answered after a head start, other servers are asked too. problemsTimeout
@@ -30,7 +28,7 @@ const (
 	lastResortHeadStart = lastResortTimeout / 4
 )
 
-// askProblems returns the problems of the servers. The call is routed like a write. With older servers and servers of Consul, it
+// askProblems returns the problems of the cluster. The call is routed like a write. With older servers and servers of Consul, it
 // finds out only whether a leader answers.
 //
 // If no server or no leader answers, askProblems returns that as a problem, and not as an error.
@@ -44,9 +42,9 @@ func (a *API) askProblems(ctx context.Context, r *request) (*wire.ServerProblems
 		reply, err = &wire.ServerProblems{}, a.tryLeader(shortCtx, req)
 	}
 	if err == nil {
-		return reply, nil
+		return a.addVisible(ctx, r, reply, a.ownProblems(r)), nil
 	}
-	noAnswer := shortCtx.Err() != nil || meansNoAnswer(err)
+	noAnswer := shortCtx.Err() != nil || health.MeansNoAnswer(err)
 	requestEnded := ctx.Err() != nil
 	if !noAnswer || requestEnded {
 		return nil, err
@@ -74,70 +72,54 @@ func (a *API) serverAnswers(ctx context.Context, req wire.DCSpecificRequest) boo
 	return a.cfg.Backend.RPC(ctx, wire.MethodStatusLeader, &req, &leader) == nil
 }
 
-// meansNoAnswer reports whether an error means that no server or no leader could be reached.
-func meansNoAnswer(err error) bool {
-	kinds := []error{wire.ErrNoServers, wire.ErrRemoteDCUnreachable, wire.ErrNoLeader, wire.ErrNotReady, context.DeadlineExceeded}
-	_, network := errors.AsType[net.Error](err)
-	return network || slices.ContainsFunc(kinds, func(kind error) bool { return errors.Is(err, kind) })
+// ownProblems returns the problems that this agent finds in itself, if the request is about its datacenter.
+func (a *API) ownProblems(r *request) wire.Problems {
+	if a.cfg.OwnProblems == nil || !a.isLocal(r.dc()) {
+		return nil
+	}
+	return a.cfg.OwnProblems()
 }
 
-// noAnswerProblem returns the problem for a call that has failed with err, reduced to what the caller's token may see.
-func (a *API) noAnswerProblem(ctx context.Context, r *request, err error) *wire.ServerProblems {
-	p := a.whyNoAnswer(r.dc(), err)
-	p.StopsWrites = true
+// addVisible adds to a report those of this agent's findings that the caller's token may see. They take precedence, because the
+// servers know only the symptoms of a client agent, and not their causes.
+func (a *API) addVisible(ctx context.Context, r *request, report *wire.ServerProblems, findings wire.Problems) *wire.ServerProblems {
+	if len(findings) == 0 {
+		return report
+	}
 	ctx, cancel := context.WithTimeout(ctx, lastResortTimeout)
 	defer cancel()
 	caller, authErr := a.cfg.Backend.Authorize(ctx, r.token())
 	tokenIsKnown := authErr == nil // without servers, this agent knows only the tokens in its cache
 	mayReadNode := func(node string) bool { return tokenIsKnown && caller.May(acl.Node, node, acl.Read) }
 	hasOperatorRead := tokenIsKnown && caller.May(acl.Operator, "", acl.Read)
-	visible, _ := wire.Problems{p}.For(mayReadNode, hasOperatorRead)
-	return &wire.ServerProblems{Problems: visible}
+	visible, _ := findings.For(mayReadNode, hasOperatorRead)
+	merged := &wire.ServerProblems{QueryMeta: report.QueryMeta}
+	merged.Problems, merged.Notices = health.Merge(visible, report.Problems, report.Notices).Split()
+	return merged
 }
 
-// whyNoAnswer describes why a call to the servers of the datacenter dc has failed with err, and gives advice. For its own datacenter,
-// this agent adds what gossip knows about the servers.
-func (a *API) whyNoAnswer(dc string, err error) wire.Problem {
-	if errors.Is(err, wire.ErrNoLeader) || errors.Is(err, wire.ErrNotReady) { // a server has answered, but has not described the problem
-		return wire.Problem{
-			Kind: wire.ProblemNoLeader, Text: string(wire.ErrNoLeader) + " answers.",
-			Advice: "More than half of the servers must run and reach each other. To see which do: lictor members",
-		}
+// noAnswerProblem returns the report for a call that has failed with err.
+func (a *API) noAnswerProblem(ctx context.Context, r *request, err error) *wire.ServerProblems {
+	facts := health.NoAnswer{Err: err, Node: a.cfg.Data.Node, Own: a.ownProblems(r)}
+	if !a.isLocal(r.dc()) {
+		facts.Datacenter = r.dc()
+	} else if a.cfg.UnansweredSince != nil {
+		facts.Since = a.cfg.UnansweredSince()
 	}
-	p := wire.Problem{Kind: wire.ProblemUnreachable, Detail: cause(err)}
-	if !a.isLocal(dc) {
-		p.Text = "No server of the datacenter " + dc + " answers this agent."
-		p.Advice = "Run lictor health in both datacenters, and check the network between their servers."
-		return p
-	}
-	if errors.Is(err, wire.ErrOtherCluster) {
-		p.Text, p.Advice = "The servers that run are of another cluster than this agent.", wire.OtherClusterAdvice
-		return p
-	}
-	someServerAlive := false
 	const wan = false
 	for _, m := range a.cfg.Backend.Members(wan) {
-		isServer := m.Tags["role"] == wire.ConsulService
-		if isServer && m.Status != serf.StatusLeft {
-			p.Others = append(p.Others, m.Name)
-			someServerAlive = someServerAlive || m.Status == serf.StatusAlive
+		if isServer := m.Tags["role"] == wire.ConsulService; isServer && m.Status != serf.StatusLeft {
+			facts.Servers = append(facts.Servers, m.Name)
+			facts.SomeAlive = facts.SomeAlive || m.Status == serf.StatusAlive
 		}
 	}
-	slices.Sort(p.Others)
-	p.Text = "No server answers this agent. It knows " + plural.List(p.Others) + "."
-	switch {
-	case len(p.Others) == 0:
-		return wire.Problem{
-			Kind: wire.ProblemNoServer, Text: wire.ProblemKinds[wire.ProblemNoServer],
-			Advice: "Join a cluster with lictor join ADDRESS, or with retry_join in the agent's configuration. " +
-				"If a join has failed, the agent's log says why.",
-		}
-	case someServerAlive:
-		p.Advice = "Check that the servers run, and that this agent can reach their RPC port (ports.server)."
-	default:
-		p.Advice = "The servers are down, or this agent is cut off. Check that they run, and check the network."
-	}
-	return p
+	slices.Sort(facts.Servers)
+	return a.addVisible(ctx, r, &wire.ServerProblems{}, facts.Problems())
+}
+
+// isLimited reports whether a rate limit of this agent or of a server has refused a call.
+func isLimited(err error) bool {
+	return errors.Is(err, wire.ErrRateLimited) || errors.Is(err, wire.ErrBusy) || errors.Is(err, wire.ErrLeaderBusy)
 }
 
 // unansweredError returns the error for a problem that has prevented a read. It begins like the error of any other read, because
@@ -152,17 +134,4 @@ func (a *API) unansweredError(dc string, p wire.Problem) error {
 		return wire.ErrRemoteDCUnreachable
 	}
 	return fmt.Errorf("%w: %s", wire.ErrNoServers, p.Text)
-}
-
-// cause returns what an error says beyond "no answer": why a connection or its handshake has failed.
-func cause(err error) string {
-	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
-		return op.Err.Error() // without the address, which differs from call to call
-	}
-	nothingNew := errors.Is(err, wire.ErrNoServers) || errors.Is(err, context.DeadlineExceeded) ||
-		errors.Is(err, wire.ErrRemoteDCUnreachable)
-	if nothingNew {
-		return ""
-	}
-	return strings.ReplaceAll(err.Error(), "rpc: ", "")
 }

@@ -58,6 +58,8 @@ type Tags struct {
 	Cluster wire.ClusterIdentity
 	// FailingSink is the name of an enforced audit sink that fails, so that the agent refuses all requests. A long name is cut.
 	FailingSink string
+	// Symptoms has the faults that a client agent finds in itself, separated by commas: see health.Announcement.
+	Symptoms string
 	// AdoptionKey is the fingerprint of the public key for which a client agent will request its first certificate: see AdoptionKeyOf.
 	// Only a client agent that started without a certificate from the cluster announces it.
 	AdoptionKey string
@@ -102,6 +104,7 @@ const (
 	protectionsTag = "lictor_acl"
 	backupsTag     = "lictor_bak"
 	failingSinkTag = "lictor_audit"
+	symptomsTag    = "lictor_bad"
 	adoptionKeyTag = "lictor_key"
 )
 
@@ -141,7 +144,7 @@ func ParseTags(m map[string]string) Tags {
 	t.ElectionTimeout = max(parseOptional(m[electionTag], time.ParseDuration), 0)
 	t.Expect = parseOptional(m["expect"], strconv.Atoi)
 	t.Cluster = wire.ParseClusterIdentity(m[clusterTag])
-	t.Compared, t.FailingSink = m[comparedTag], m[failingSinkTag]
+	t.Compared, t.FailingSink, t.Symptoms = m[comparedTag], m[failingSinkTag], m[symptomsTag]
 	t.LogFormat = parseOptional(m[logFormatTag], strconv.Atoi)
 	if key := m[adoptionKeyTag]; len(key) == base64.RawURLEncoding.EncodedLen(adoptionKeyBytes) {
 		t.AdoptionKey = key
@@ -177,6 +180,7 @@ func (t Tags) Map() map[string]string {
 	add(alsoFromTag, t.AlsoFrom, t.AlsoFrom != "")
 	add(clusterTag, t.Cluster.String(), t.Cluster.ID != "")
 	add(failingSinkTag, fmt.Sprintf("%.32s", t.FailingSink), t.FailingSink != "")
+	add(symptomsTag, t.Symptoms, t.Symptoms != "")
 	add(adoptionKeyTag, t.AdoptionKey, t.AdoptionKey != "")
 	add("rc_tm", t.ReconnectTimeout.String(), t.ReconnectTimeout > 0)
 	if t.Role != RoleServer {
@@ -243,7 +247,7 @@ func IsReserved(name string) bool {
 
 // Replace returns the next tags of an agent. The result has the tags of t, and those in currentTags that
 // an operator has set. If the result exceeds the size limit, exceededLimit is true, and Replace drops optional tags until the
-// rest fits, in this order: ExactChecks, FailingSink, AdoptionKey, Backups, WriteIDs, AlsoFrom, Encryption, ElectionTimeout and Cluster.
+// rest fits, the least important first.
 func (t Tags) Replace(currentTags map[string]string) (m map[string]string, exceededLimit bool) {
 	m = t.Map()
 	for name, value := range currentTags {
@@ -252,7 +256,7 @@ func (t Tags) Replace(currentTags map[string]string) (m map[string]string, excee
 		}
 	}
 	optionalTags := []string{
-		exactChecksTag, failingSinkTag, adoptionKeyTag, backupsTag, writeIDsTag, alsoFromTag, EncryptionTag, electionTag, clusterTag,
+		exactChecksTag, symptomsTag, failingSinkTag, adoptionKeyTag, backupsTag, writeIDsTag, alsoFromTag, EncryptionTag, electionTag, clusterTag,
 	}
 	for _, optional := range optionalTags {
 		if !fits(m) {

@@ -75,6 +75,10 @@ type AgentParts struct {
 	Monitor func(level string, json bool) (*logs.Stream, error)
 	// Info describes this agent.
 	Info func() wire.NodeStatus
+	// AgentProblems returns the problems that the agent finds in itself. It may be nil.
+	AgentProblems func() wire.Problems
+	// OnRequestLimit is called for each request that limits.request_limits refuses. It may be nil.
+	OnRequestLimit func()
 	// Announce makes the agent update its gossip tags soon.
 	Announce func()
 	// CloseRefused closes the connections to this agent that the current TLS settings would refuse.

@@ -78,7 +78,7 @@ func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTro
 	common := call.Config{
 		Server: server, AllServers: m.allServers, HasCertificate: m.hasServerCertificate,
 		ListKeys: cfg.ACL.ListKeys, Report: cfg.ACL.Report, CallRemote: m.Access.CallRemote, Refuse: m.checkDiskRoom,
-		FSM: raft.FSM, ReplayTxn: data.ReplayTxn,
+		FSM: raft.FSM, ReplayTxn: data.ReplayTxn, OnLimit: cfg.OnRequestLimit,
 		DefaultQueryTime: cfg.DefaultQueryTime, MaxQueryTime: cfg.MaxQueryTime,
 	}
 	if cfg.ACL.Enabled {

@@ -26,6 +26,7 @@ import (
 	"lictor/agent/server/snapshots/backup"
 	"lictor/agent/server/state"
 	"lictor/agent/telemetry"
+	"lictor/agent/telemetry/health"
 	"lictor/internal/loglimit"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -81,6 +82,8 @@ type Server struct {
 	stateComparison   atomic.Value     // the last result of takeover.Manager.CompareState, a string
 	warnings          loglimit.Limiter // limits the log lines of warnOfUnprotected
 	warnedOfConnLimit atomic.Bool      // warnOfFewConns has warned, and the limit is still too low
+
+	failingDatacenters atomic.Pointer[[]health.Datacenter] // set by watchDatacenters
 }
 
 // New starts Raft and builds all other parts, which Run starts. If it returns an error, nothing runs.
@@ -124,7 +127,7 @@ func (s *Server) startRaft(cfg *Config) error {
 	if cfg.LAN != nil { // it is nil in tests with simulated gossip, which has no keys to manage
 		lc.Duties = append(lc.Duties, func(ctx context.Context) { s.Security.Lead(ctx) })
 	}
-	lc.Problems = func() wire.Problems { return append(s.Verifier.Problems(), s.Security.Problems()...) }
+	lc.AddFacts = s.addFacts
 	s.Leader = leader.New(lc)
 
 	raft := RaftParts{Raft: s.Raft, State: machine.State, Duties: s.Leader, Operator: leader.NewOperator(s.Leader)}
@@ -194,6 +197,7 @@ func (s *Server) Run(tasks Tasks, ln net.Listener) {
 		s.Leader.MeasureProblems(ctx, telemetry.GaugeInterval)
 		return nil
 	})
+	tasks.Go("other datacenters", s.watchDatacenters)
 	tasks.Go("network areas", s.cfg.Areas.Run)
 	s.follow(tasks, "list of network areas", s.useAreas)
 	tasks.Go("CA key", s.Security.Certificates.FetchCAKey)

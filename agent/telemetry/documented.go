@@ -94,7 +94,7 @@ var documented = []metric{
 	{gauge, servers, "server.isLeader", "", "1 if this server is the leader, else 0."},
 	{gauge, servers, "server.writes_fail", "", "1 if a write through this server would fail, else 0."},
 	{gauge, servers, "server.problem", "",
-		"1 while lictor health on this server reports a problem of the kind and the server in the labels."},
+		"1 while lictor health on this server reports a problem or a notice with the kind and the agent in the labels."},
 	{gauge, leaders, "autopilot.healthy", "", "1 if all servers are healthy, else 0. Only the leader knows."},
 	{gauge, leaders, "autopilot.failure_tolerance", "", "How many servers may fail before there is no leader. Only the leader knows."},
 	{gauge, servers, "members.servers", "datacenter", "Live servers in the LAN pool."},

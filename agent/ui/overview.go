@@ -27,12 +27,9 @@ type overview struct {
 	Encryption *encryption.Conclusion // nil unless the visitor may see all members of the datacenter
 	ReportsAge string                 // the age of the agents' encryption reports that Encryption sums up; "" if it is based on gossip tags
 
-	Problems                wire.Problems
-	CatalogNotRead          bool                // the Problems have kept all servers from reading the catalog
-	Lost                    *losses             // servers that are gone without having left; nil if there are none
-	Backup                  *wire.BackupTrouble // nil unless a backup is overdue
-	Unprotected             []wire.UnprotectedServer
-	AuditSinks              []wire.FailingSink
+	Problems, Notices       wire.Problems
+	CatalogNotRead          bool    // the Problems have kept all servers from reading the catalog
+	Lost                    *losses // servers that are gone without having left; nil if there are none
 	Services, Nodes         []trouble
 	MoreServices, MoreNodes int // how many more fail than the page shows
 	// NodesNotRead is the number of failing nodes whose services were not read. Services lacks the services that fail only because
@@ -139,14 +136,11 @@ func withExplain(query url.Values) url.Values {
 func (u *UI) overview(v *visit) (any, error) {
 	p := &overview{}
 	var report struct {
-		Services, Nodes []trouble
-		NodesNotRead    int
-		Problems        wire.Problems
-		CatalogNotRead  bool
-		Lost            *losses
-		Backup          *wire.BackupTrouble
-		Unprotected     []wire.UnprotectedServer
-		AuditSinks      []wire.FailingSink
+		Services, Nodes   []trouble
+		NodesNotRead      int
+		Problems, Notices wire.Problems
+		CatalogNotRead    bool
+		Lost              *losses
 	}
 	if err := v.get(failingPath, withExplain(url.Values{}), &report); err != nil {
 		if statusOf(err) < http.StatusInternalServerError || !v.inOwnDatacenter() {
@@ -154,8 +148,11 @@ func (u *UI) overview(v *visit) (any, error) {
 		}
 		p.ServersError = err.Error() // gossip still knows something
 	}
-	p.Lost, p.Backup, p.Unprotected, p.AuditSinks = report.Lost, report.Backup, report.Unprotected, report.AuditSinks
-	p.Problems, p.CatalogNotRead = report.Problems, report.CatalogNotRead
+	p.Lost, p.Notices, p.CatalogNotRead = report.Lost, report.Notices, report.CatalogNotRead
+	// The lost servers have the same card as on the other pages.
+	p.Problems = slices.DeleteFunc(slices.Clone(report.Problems), func(problem wire.Problem) bool {
+		return problem.Kind == wire.ProblemLost && p.Lost.has(problem.Node)
+	})
 	// The API repeats the problems and the lost servers as entries of Services and Nodes. The page shows both separately, so drop those
 	// entries.
 	report.Services = slices.DeleteFunc(report.Services, func(t trouble) bool { return len(report.Problems) > 0 && t.OnlyProblems() })

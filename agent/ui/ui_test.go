@@ -248,11 +248,11 @@ func TestOverview(t *testing.T) {
 		a.answers["GET /v1/health/failing"] = fmt.Sprintf(`{"Nodes":[{"Node":"s3","Status":"critical","Checks":[{"CheckID":"_lost"}]}],"Lost":{"Servers":[{"Node":"s3","Since":%q}]}}`, begun.Format(time.RFC3339))
 		wants(t, ask(u, near, "GET", "", nil, nil), "s3 is gone <time", "since "+since{begun, time.Now().UTC()}.Clock()+"</time>; no other server may fail</h1>", "lictor force-leave s3")
 
-		a.answers["GET /v1/health/failing"] = fmt.Sprintf(`{"Backup":{"LastGood":%q,"Interval":"1h0m0s","Error":"the disk is full"}}`, begun.Format(time.RFC3339))
-		wants(t, ask(u, near, "GET", "", nil, nil), "There is no good backup <time", "the disk is full")
+		a.answers["GET /v1/health/failing"] = fmt.Sprintf(`{"Notices":[{"Text":"It is at risk.","Since":%q}]}`, begun.Format(time.RFC3339))
+		wants(t, ask(u, near, "GET", "", nil, nil), "Everything is healthy, with 1 notice", "<strong>It is at risk.</strong>  <time")
 
 		a.answers["GET /v1/health/failing"] = `{"Unanswered":true,"Problems":[{"Text":"s2 cannot write.","Advice":"Check it.","Detail":"read-only"}]}`
-		wants(t, ask(u, near, "GET", "", nil, nil), "Not all servers do their work", "<strong>s2 cannot write.</strong> Check it. <code>read-only</code>")
+		wants(t, ask(u, near, "GET", "", nil, nil), "The cluster has 1 problem", "<strong>s2 cannot write.</strong> Check it. <code>read-only</code>")
 
 		// Without the servers, gossip still says who is down.
 		a.answers["GET /v1/agent/members"] = `[{"Name":"s1","Addr":"192.0.2.1","Status":4,"Tags":{"role":"consul","port":"8300"}}]`

@@ -30,7 +30,7 @@ var membersCommand = &cli.Command{
 	Summary: "List the members of the cluster",
 	Example: "members -status=failed\nmembers -detailed -wan",
 	About: "Lists the members that the agent knows, and the status of each. " +
-		"If traffic with a member fails, the reason is printed below the table. " +
+		"Refused peers, and the problems that the command health shows, are printed below the table. " +
 		"The exit status is 2 if no member matches.",
 	Reaches:    cli.AnAgent,
 	FlagValues: complete.Flags{"-status": complete.PredictSet("alive", "leaving", "left", "failed")},
@@ -87,60 +87,76 @@ func (o *membersOptions) run(in *cli.Invocation) int {
 	} else {
 		in.UI.Output(standardMembers(selected))
 	}
-	for _, line := range o.troubles(in.Ctx, c, all, selected) {
+	for _, line := range o.notes(in, c, all, selected) {
 		in.UI.Error(line)
 	}
 	return 0
 }
 
-// The command reports failed traffic with a peer only if the last failure is newer than these limits. There is no limit for a
-// member with the status "failed".
-const (
-	maxTroubleAge          = time.Minute      // for a member
-	maxNonMemberTroubleAge = 10 * time.Minute // for an address that belongs to no member
-)
+// scriptWait is how long the command waits for the problems of the cluster if its output is no terminal. Scripts use the command to
+// see whether an agent lives, also while no server answers.
+const scriptWait = 500 * time.Millisecond
+
+// notes returns the lines below the table: the peers that this agent cannot talk to and, if the table has all members, the other
+// problems that lictor health shows.
+func (o *membersOptions) notes(in *cli.Invocation, c cli.AgentClient, all, selected []*api.AgentMember) []string {
+	lines, troubles := o.troubles(in.Ctx, c, all, selected)
+	if !o.showsAll() {
+		return lines
+	}
+	ctx := in.Ctx
+	if in.Env.Terminal().Width == 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, scriptWait)
+		defer cancel()
+	}
+	problems := slices.DeleteFunc(in.ProblemsIfKnown(ctx), func(p wire.Problem) bool {
+		return slices.ContainsFunc(troubles, func(t wire.EncryptionTrouble) bool { return t.Peer == p.Address })
+	})
+	return append(lines, cli.ProblemLines(problems, time.Now())...)
+}
 
 // troubles returns a line for each listed member with which the agent's gossip or RPC has failed, and for each refused peer
 // that is not a member. The caller prints the lines to standard error, because scripts parse the table. troubles returns
 // nil if the agent does not report such failures.
-func (o *membersOptions) troubles(ctx context.Context, c cli.AgentClient, all, selected []*api.AgentMember) []string {
+func (o *membersOptions) troubles(
+	ctx context.Context, c cli.AgentClient, all, selected []*api.AgentMember,
+) (lines []string, shown []wire.EncryptionTrouble) {
 	// The agent's report on its own encryption also lists the peers with which traffic has failed.
 	const onlySelf = true
 	status, err := c.Encryption(ctx, wire.EncryptionRequest{}, onlySelf)
 	if err != nil || status == nil || len(status.Rows) != 1 || status.Rows[0].Report == nil {
-		return nil
+		return nil, nil
 	}
-	var out []string
 	for _, t := range status.Rows[0].Report.Troubles {
-		// A failure without a time counts as old.
-		age := maxNonMemberTroubleAge
+		var age time.Duration
 		if t.Last != nil && t.Last.AgoSeconds >= 0 {
 			age = time.Duration(t.Last.AgoSeconds) * time.Second
 		}
-		if name := o.troubledPeerName(t, age, all, selected); name != "" {
-			out = append(out, cli.Escape(fmt.Sprintf("%s: %s with %s failed (%s, last %s ago): %s",
+		if name := o.troubledPeerName(t, all, selected); name != "" {
+			shown = append(shown, t)
+			lines = append(lines, cli.Escape(fmt.Sprintf("%s: %s with %s failed (%s, last %s ago): %s",
 				name, t.Traffic, t.Peer, plural.Count(t.Count, "time"), age, t.Reason)))
 		}
 	}
-	return out
+	return lines, shown
 }
 
-// troubledPeerName returns the name under which a failure is reported, or "" if it is not reported. age is the time since the
-// failure. all has the members of the pool, and selected has those in the table.
-func (o *membersOptions) troubledPeerName(t wire.EncryptionTrouble, age time.Duration, all, selected []*api.AgentMember) string {
+// troubledPeerName returns the name under which a failure is reported, or "" if it is not reported.
+// all has the members of the pool, and selected has those in the table.
+func (o *membersOptions) troubledPeerName(t wire.EncryptionTrouble, all, selected []*api.AgentMember) string {
 	isPeer := func(m *api.AgentMember) bool { return m != nil && m.Addr == t.Peer }
 	if isMember := slices.ContainsFunc(all, isPeer); isMember {
 		name := ""
 		for _, m := range selected {
-			stillMatters := serf.MemberStatus(m.Status) == serf.StatusFailed || age < maxTroubleAge
-			if isPeer(m) && stillMatters {
+			if isPeer(m) {
 				name = m.Name
 			}
 		}
 		return name
 	}
 	// A peer that is not a member is reported only if the table shows the whole LAN pool.
-	if !o.showsAll() || age >= maxNonMemberTroubleAge {
+	if !o.showsAll() {
 		return ""
 	}
 	if t.Node != "" { // a member of the WAN pool

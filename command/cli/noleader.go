@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"encoding/json"
 	"fmt"
 	"slices"
 
@@ -76,18 +75,6 @@ func (h *HTTPClient) whyCutOff() string {
 	return ""
 }
 
-// Problems returns the problems of the servers, and the raw answer that lists them. It returns nil if the request fails.
-func (h *HTTPClient) Problems(q *api.QueryOptions) (wire.Problems, json.RawMessage) {
-	q.Filter = `CheckID == ""` // matches no check, so the answer has only the problems
-	var body json.RawMessage
-	var f wire.Failing
-	_, err := h.Raw().Query(FailingPath, &body, WithProblems(q))
-	if err != nil || json.Unmarshal(body, &f) != nil {
-		return nil, nil
-	}
-	return f.Problems, body
-}
-
 // quorumAdvice returns a sentence that says how many servers are up, how many are needed to elect a leader, and what to do.
 // Gossip says which servers are up, and raftServers says which of them vote. raftServers is empty if the Raft configuration is unknown.
 func quorumAdvice(gossipMembers []*api.AgentMember, raftServers []*api.RaftServer) string {
@@ -152,15 +139,6 @@ func voterName(v *api.RaftServer) string {
 func serversUpText(up, total int) string {
 	return fmt.Sprintf("%d of %s %s up", up, plural.Count(total, "server"), plural.Pick(up, "is", "are"))
 }
-
-// WithProblems adds the parameter "explain" to a request for FailingPath. The agent then reports the problems of the servers
-// where it would otherwise return an error.
-func WithProblems(q *api.QueryOptions) *api.QueryOptions {
-	return q.WithContext(WithParameter("explain"))
-}
-
-// FailingPath is the route that lists the failing nodes and services, and the problems of the servers.
-const FailingPath = "/v1/health/failing"
 
 // IsServer reports whether a member announces itself as a server.
 func IsServer(m *api.AgentMember) bool { return m.Tags["role"] == members.RoleServer }

@@ -19,11 +19,12 @@ var healthCommand = &cli.Command{
 	Name:    "health",
 	Args:    "[SERVICE]",
 	Summary: "Show what is not healthy, since when, and why",
-	About: "Shows why writes fail, servers that are lost or do not follow the leader, backups that are overdue, and the nodes and " +
+	About: "Shows the problems of the cluster and what to do about each, and the nodes and " +
 		"services that have a check that fails, the worst and the newest first. With SERVICE, shows the instances of that service; " +
 		"with -node, the checks of that node and of what runs there.\n" +
 		"The exit status is 0 if everything passes, 2 if something fails or if the token may not read everything, and 1 if the agent " +
-		"or the leader could not be asked, or if there is no such service or node. Maintenance mode counts only with SERVICE or -node.",
+		"or the leader could not be asked, or if there is no such service or node. Maintenance mode counts only with SERVICE or -node. " +
+		"A notice says what works, but is at risk, and does not change the exit status.",
 	Example: "health\nhealth web\nhealth -node=web-3\nhealth -watch",
 	Reaches: cli.TheServers,
 	Names:   cli.NameSources{"1": cli.ServiceNames, "-node": cli.NodeNames},
@@ -137,9 +138,9 @@ func (o *healthOptions) ask(in *cli.Invocation, q *api.QueryOptions) (healthAnsw
 		// While writes fail, the checks in the catalog are out of date. Show only the problems.
 		return healthAnswer{body: problemsBody, parse: readProblems}, nil
 	case o.node != "":
-		return queryHealth(c, "/v1/internal/ui/node/"+o.node, q, readNodeHealth)
+		return queryHealth(c, "/v1/internal/ui/node/"+o.node, q, withStaleNodes(readNodeHealth, problems))
 	}
-	return queryHealth(c, "/v1/health/service/"+in.Args[0], q, readServiceHealth)
+	return queryHealth(c, "/v1/health/service/"+in.Args[0], q, withStaleNodes(readServiceHealth, problems))
 }
 
 func queryHealth(c *cli.HTTPClient, path string, q *api.QueryOptions, parse healthParser) (healthAnswer, error) {

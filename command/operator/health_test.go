@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"lictor/command/cli"
 	"lictor/command/clitest"
 	"lictor/rpc/wire"
 )
@@ -32,7 +33,10 @@ func TestHealth(t *testing.T) {
 		{Name: "services of unknown nodes", Args: clitest.Words("health"), Status: 2, Answers: map[string]string{"GET /v1/health/failing?explain": `{"Nodes":[{"Node":"a","Status":"critical"}],"NodesNotRead":1}`},
 			Out: "Not healthy: 1 node and at least 0 services\n\nNode  State     Since  Runs  Why\na     critical  -      -     -\n"},
 		{Name: "a lost server", Args: clitest.Words("health"), Status: 2, Answers: map[string]string{"GET /v1/health/failing?explain": `{"Nodes":[{"Node":"s3","Status":"critical","Checks":[{"CheckID":"_lost"}]}],"Lost":{"Servers":[{"Node":"s4","Back":true},{"Node":"s3"}]}}`},
-			Out: "s4 is back, and has no vote yet\ns3 is gone since -; no other server may fail.\nStart it again, or start a new server. If it is gone for good: lictor force-leave s3\n"},
+			Out: "s3 is gone since -; no other server may fail.\n  Start it again, or start a new server. If it is gone for good: lictor force-leave s3\n" +
+				"s4 is back, and has no vote yet; no other server may fail.\n  Wait until it has caught up.\n"},
+		{Name: "a notice", Args: clitest.Words("health"), Answers: map[string]string{"GET /v1/health/failing?explain": `{"Notices":[{"Severity":"notice","Text":"It is at risk.","Advice":"Mend it."}]}`},
+			Out: "Everything is healthy, with 1 notice.\n\nNotice: It is at risk.\n  Mend it.\n"},
 		{Name: "a problem of a follower", Args: clitest.Words("health"), Status: 2, Answers: map[string]string{"GET /v1/health/failing?explain": `{"Services":[{"Service":"consul","Status":"critical","Checks":[{"CheckID":"_problem"}]}],
 			"Problems":[{"Text":"s2 cannot write.","Advice":"Check it.","Detail":"read-only"}]}`}, Out: "s2 cannot write.\n  Why: read-only\n  Check it.\n"},
 		{Name: "writes fail", Args: clitest.Words("health"), Status: 2, Out: "Writes fail.\nThe disks are full.\n",
@@ -42,7 +46,7 @@ func TestHealth(t *testing.T) {
 		{Name: "no server", Args: clitest.Words("health"), Status: 1, Answers: map[string]string{"GET /v1/health/failing?explain": `{"Unanswered":true,"CatalogNotRead":true,"Problems":[{"Text":"No server.","StopsWrites":true}]}`},
 			Out: "Writes fail.\nNo server.\nThe state of nodes and services is not known.\n"},
 		{Name: "no backup", Args: clitest.Words("health"), Status: 2, Answers: map[string]string{"GET /v1/health/failing?explain": `{"Backup":{"Interval":"1h0m0s","Error":"the disk is full"}}`},
-			Out: "There is no good backup yet; one is due every 1h0m0s.\nWhy: the disk is full\n"},
+			Out: "There is no good backup yet; one is due every 1h0m0s.\n  Why: the disk is full\n  Remove the cause, which is also in the log of the leader. The leader tries again by itself.\n"},
 		{Name: "as JSON", Args: clitest.Words("health -json"), Status: 2, Answers: map[string]string{"GET /v1/health/failing?explain": `{"Services":[{"Status":"warning"}]}`}, Out: `{"Services":[{"Status":"warning"}]}` + "\n"},
 		{Name: "an error", Args: clitest.Words("health"), Status: 1, ErrOut: "Error asking for the health: Unexpected response code: 500 (boom)\n"},
 		{Name: "a service", Args: clitest.Words("health web"), Status: 2, Answers: map[string]string{"GET /v1/health/service/web": "[" + web("a", "passing") + "," + web("b", "warning") + "]"},
@@ -54,7 +58,7 @@ func TestHealth(t *testing.T) {
 			Out: "n/1 (192.0.2.1): 1 of 2 checks not healthy\n\nCheck  Service  State     Since  Why\nq      web      critical  -      q: reason\nup     -        passing   -      -\n"},
 		{Name: "no such node", Args: clitest.Words("health -node=x"), Status: 1, Answers: map[string]string{"GET /v1/internal/ui/node/x": "404 ", "GET /v1/health/failing": `{"Lost":{"Servers":[{"Node":"s3"}]}}`}, ErrOut: "~no such node. To list them"},
 		{Name: "the node is a lost server", Args: clitest.Words("health -node=s3"), Status: 2, Answers: map[string]string{"GET /v1/internal/ui/node/s3": "404 ", "GET /v1/health/failing": `{"Lost":{"Servers":[{"Node":"s3"}]}}`},
-			Out: "s3 is gone since -; no other server may fail.\nStart it again, or start a new server. If it is gone for good: lictor force-leave s3\n"},
+			Out: "s3 is gone since -; no other server may fail.\n  Start it again, or start a new server. If it is gone for good: lictor force-leave s3\n"},
 		{Name: "maintenance", Args: clitest.Words("health"), Answers: map[string]string{"GET /v1/health/failing?explain": `{"Services":[{"Service":"web","Status":"critical","Instances":2,"Failing":1,"Maintenance":1,"Checks":[` + stopped + `,` + reason + `]}]}`},
 			Out: "Everything that is not in maintenance is healthy.\n\nService  State        Since  Failing  On  Why\nweb      maintenance  -      1 of 2   a   Maintenance: new disk\n"},
 		{Name: "a failure beside maintenance", Args: clitest.Words("health"), Status: 2, Answers: map[string]string{"GET /v1/health/failing?explain": `{"Nodes":[{"Node":"a","Status":"critical","Checks":[` + reason + `]}],
@@ -102,7 +106,7 @@ web      critical  04:05:06 (10m)  2 of 5   web-2, web-3  alive: no answer …`
 	for ago, want := range map[time.Duration]string{
 		-time.Second: "04:15:07 (0s)", 59 * time.Second: "04:14:07 (59s)", 19 * time.Hour: "09:15:06 (19h)", 20 * time.Hour: "2001-02-02 08:15 (20h)", 72 * time.Hour: "2001-01-31 04:15 (3d)",
 	} {
-		if got := sinceText(now.Add(-ago).Format(time.RFC3339), now); got != want {
+		if got := cli.SinceText(now.Add(-ago).Format(time.RFC3339), now); got != want {
 			t.Errorf("%s ago: %q, want %q", ago, got, want)
 		}
 	}

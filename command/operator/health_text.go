@@ -22,7 +22,8 @@ import (
 
 // healthReport is what lictor health shows.
 type healthReport struct {
-	alerts          []string // lines about problems of the servers, lost or unprotected servers, missing backups and failing audit logs
+	alerts, notices []string // the lines about problems, and about notices
+	nodes           []string // the nodes that a report on one service or node is about
 	title           string
 	tables          []healthTable
 	onlyMaintenance bool // the report covers the whole datacenter, and everything that fails is in maintenance mode
@@ -83,6 +84,9 @@ func (r *healthReport) text(width int) string {
 		if len(t.rows) > 0 {
 			parts = append(parts, t.text(width))
 		}
+	}
+	if len(r.notices) > 0 {
+		parts = append(parts, strings.Join(r.notices, "\n"))
 	}
 	return strings.Join(parts, "\n\n")
 }
@@ -168,8 +172,17 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 	if err := json.Unmarshal(body, &f); err != nil {
 		return nil, err
 	}
-	alerts := slices.Concat(problemsText(f.Problems), lostText(f.Lost, now), backupText(f.Backup, now),
-		unprotectedText(f.Unprotected), auditText(f.AuditSinks))
+	problems, notices := cli.ProblemsOf(&f).Split()
+	r := failingReport(&f, cli.ProblemLines(problems, now), now)
+	r.notices = cli.ProblemLines(notices, now)
+	if len(notices) > 0 && r.exitStatus() == 0 {
+		r.title = strings.TrimSuffix(r.title, ".") + ", with " + plural.Count(len(notices), "notice") + "."
+	}
+	return r, nil
+}
+
+// failingReport returns the report on the checks in f, below the alerts.
+func failingReport(f *wire.Failing, alerts []string, now time.Time) *healthReport {
 	if f.CatalogNotRead {
 		alerts = append(alerts, "The state of nodes and services is not known.")
 	}
@@ -179,9 +192,9 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 	f.Nodes = slices.DeleteFunc(f.Nodes, func(n *wire.FailingNode) bool { return f.Lost != nil && n.OnlyLost() })
 	if len(f.Nodes)+len(f.Services) == 0 {
 		if len(alerts) > 0 {
-			return &healthReport{alerts: alerts, unanswered: f.Unanswered}, nil
+			return &healthReport{alerts: alerts, unanswered: f.Unanswered}
 		}
-		return &healthReport{title: "Everything is healthy."}, nil
+		return &healthReport{title: "Everything is healthy."}
 	}
 	nodes, services := failingNodesTable(f.Nodes, now), failingServicesTable(f.Services, now)
 	// Sort both tables, and count for the title what fails outside of maintenance mode. If the services of some nodes were not
@@ -204,7 +217,7 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 	case len(alerts) == 0:
 		r.title = "Everything that is not in maintenance is healthy."
 	}
-	return r, nil
+	return r
 }
 
 func failingNodesTable(list []*wire.FailingNode, now time.Time) healthTable {
@@ -213,7 +226,7 @@ func failingNodesTable(list []*wire.FailingNode, now time.Time) healthTable {
 		const preferMaintenance = false
 		n.Trouble = outageOrMaintenance(n.Trouble, preferMaintenance)
 		nodes.rows = append(nodes.rows, healthRow{Trouble: n.Trouble, names: n.Services,
-			cells: []string{n.Node, n.Status, sinceText(n.Since, now), "-", whyText(n.Trouble)}})
+			cells: []string{n.Node, n.Status, cli.SinceText(n.Since, now), "-", whyText(n.Trouble)}})
 	}
 	return nodes
 }
@@ -239,7 +252,7 @@ func failingServicesTable(list []*wire.FailingService, now time.Time) healthTabl
 		slices.Sort(nodeNames)
 		services.rows = append(services.rows, healthRow{
 			Trouble: s.Trouble, names: slices.Compact(nodeNames), totalNames: s.OnNodes,
-			cells: []string{s.Service, s.Status, sinceText(s.Since, now), failing, "-", whyText(s.Trouble)},
+			cells: []string{s.Service, s.Status, cli.SinceText(s.Since, now), failing, "-", whyText(s.Trouble)},
 		})
 	}
 	return services
@@ -271,100 +284,44 @@ func outageOrMaintenance(t wire.Trouble, preferMaintenance bool) wire.Trouble {
 	return t
 }
 
-// readLostServer reads the answer of cli.FailingPath for a node that the catalog does not have. If the node is a lost
-// server, the report has the alerts about lost servers. For any other node, it returns an error.
+// readLostServer reads the answer of cli.FailingPath for a node that the catalog does not have. It returns an error unless
+// the node has a problem, as a lost server does.
 func (o *healthOptions) readLostServer(body []byte, now time.Time) (*healthReport, error) {
 	var f wire.Failing
 	if err := json.Unmarshal(body, &f); err != nil {
 		return nil, err
 	}
-	if f.Lost != nil {
-		for _, s := range f.Lost.Servers {
-			if strings.EqualFold(s.Node, o.node) {
-				return &healthReport{alerts: lostText(f.Lost, now)}, nil
-			}
-		}
+	if problems := problemsAt(cli.ProblemsOf(&f), o.node); len(problems) > 0 {
+		return &healthReport{alerts: cli.ProblemLines(problems, now)}, nil
 	}
 	return nil, errors.New("there is no such node. To list them: " + cli.Program + " catalog nodes")
 }
 
+// problemsAt returns the problems of some nodes, without the notices.
+func problemsAt(all wire.Problems, nodes ...string) wire.Problems {
+	return slices.DeleteFunc(slices.Clone(all), func(p wire.Problem) bool {
+		return p.IsNotice() || !slices.ContainsFunc(nodes, func(node string) bool { return wire.SameName(node, p.Node) })
+	})
+}
+
+// withStaleNodes adds to the report of parse the problems that make the checks of its nodes out of date.
+func withStaleNodes(parse healthParser, all wire.Problems) healthParser {
+	staleKinds := []wire.ProblemKind{wire.ProblemRefused, wire.ProblemDisconnected, wire.ProblemUnsynced, wire.ProblemCertificate}
+	return func(body []byte, now time.Time) (*healthReport, error) {
+		r, err := parse(body, now)
+		if err == nil {
+			stale := slices.DeleteFunc(problemsAt(all, r.nodes...), func(p wire.Problem) bool { return !slices.Contains(staleKinds, p.Kind) })
+			r.alerts = cli.ProblemLines(stale, now)
+		}
+		return r, err
+	}
+}
+
 // readProblems reads only the problems from the answer of cli.FailingPath.
-func readProblems(body []byte, _ time.Time) (*healthReport, error) {
+func readProblems(body []byte, now time.Time) (*healthReport, error) {
 	var f wire.Failing
 	err := json.Unmarshal(body, &f)
-	return &healthReport{alerts: problemsText(f.Problems), unanswered: f.Unanswered}, err
-}
-
-// problemsText returns lines that say what is wrong with the servers, and what to do.
-func problemsText(problems wire.Problems) (lines []string) {
-	if problems.StopWrites() {
-		lines = append(lines, "Writes fail.")
-	}
-	for _, p := range problems {
-		lines = append(lines, cli.Escape(p.Text))
-		if p.Detail != "" {
-			lines = append(lines, "  Why: "+cli.Escape(p.Detail))
-		}
-		if p.Advice != "" {
-			lines = append(lines, "  "+cli.Escape(p.Advice))
-		}
-	}
-	return lines
-}
-
-// lostText returns a line for each lost server, and one that says what to do.
-func lostText(l *wire.Losses, now time.Time) (lines []string) {
-	if l == nil || len(l.Servers) == 0 {
-		return nil
-	}
-	var gone []string
-	for _, s := range l.Servers {
-		if s.Back {
-			lines = append(lines, cli.Escape(s.Node)+" is back, and has no vote yet")
-			continue
-		}
-		lines = append(lines, cli.Escape(s.Node)+" is gone since "+sinceText(s.Since, now))
-		gone = append(gone, cli.Escape(wire.ShellArgument(s.Node)))
-	}
-	lines[len(lines)-1] += "; " + l.Margin() + "."
-	switch {
-	case len(gone) == 1:
-		lines = append(lines, "Start it again, or start a new server. If it is gone for good: "+cli.Program+" force-leave "+gone[0])
-	case len(gone) > 1:
-		lines = append(lines, "Start them again, or start new servers. If one is gone for good: "+cli.Program+" force-leave NAME")
-	}
-	return lines
-}
-
-// backupText returns lines that say since when there is no backup, and why.
-func backupText(b *wire.BackupTrouble, now time.Time) []string {
-	if b == nil {
-		return nil
-	}
-	line := "There is no good backup yet"
-	if b.LastGood != "" {
-		line = "The last good backup is from " + sinceText(b.LastGood, now)
-	}
-	return []string{line + "; one is due every " + cli.Escape(b.Interval) + ".",
-		"Why: " + cli.Escape(cmp.Or(b.Error, "see the log of the leader"))}
-}
-
-// unprotectedText returns a line for each server with less protection than the others.
-func unprotectedText(servers []wire.UnprotectedServer) (lines []string) {
-	for _, s := range servers {
-		lines = append(lines,
-			cli.Escape(s.Node+" "+s.Complaint()+". Its configuration lacks: "+strings.Join(s.Lacks, ", ")))
-	}
-	return lines
-}
-
-// auditText returns a line for each agent whose enforced audit sink fails.
-func auditText(sinks []wire.FailingSink) (lines []string) {
-	for _, s := range sinks {
-		text := fmt.Sprintf("%s refuses all requests, because it cannot write to its enforced audit sink %q.", s.Node, s.Sink)
-		lines = append(lines, cli.Escape(text+" Its log says why."))
-	}
-	return lines
+	return &healthReport{alerts: cli.ProblemLines(f.Problems, now), unanswered: f.Unanswered}, err
 }
 
 // readServiceHealth returns the report on one service, with a row for each instance.
@@ -381,13 +338,15 @@ func readServiceHealth(body []byte, now time.Time) (*healthReport, error) {
 		return nil, errors.New("there is no such service. To list them: " + cli.Program + " catalog services")
 	}
 	t := healthTable{head: []string{"Instance", "Node", "State", "Since", "Why"}}
+	var nodes []string
 	for _, i := range instances {
+		nodes = append(nodes, i.Node.Node)
 		trouble := troubleOf(i.Checks)
 		t.rows = append(t.rows, healthRow{Trouble: trouble,
 			cells: []string{i.Service.ID, i.Node.Node, cmp.Or(trouble.Status, wire.HealthPassing),
-				sinceText(trouble.Since, now), whyText(trouble)}})
+				cli.SinceText(trouble.Since, now), whyText(trouble)}})
 	}
-	return &healthReport{title: instances[0].Service.Service + ": " + t.sortAndSummarize("instance"), tables: []healthTable{t}}, nil
+	return &healthReport{title: instances[0].Service.Service + ": " + t.sortAndSummarize("instance"), tables: []healthTable{t}, nodes: nodes}, nil
 }
 
 // readNodeHealth returns the report on one node, with a row for each check.
@@ -404,9 +363,10 @@ func readNodeHealth(body []byte, now time.Time) (*healthReport, error) {
 		trouble := troubleOf([]wire.FailingCheck{c})
 		t.rows = append(t.rows, healthRow{Trouble: trouble,
 			cells: []string{c.Name, cmp.Or(c.ServiceID, "-"), cmp.Or(trouble.Status, c.Status),
-				sinceText(trouble.Since, now), whyText(trouble)}})
+				cli.SinceText(trouble.Since, now), whyText(trouble)}})
 	}
-	return &healthReport{title: n.Node + " (" + n.Address + "): " + t.sortAndSummarize("check"), tables: []healthTable{t}}, nil
+	title := n.Node + " (" + n.Address + "): " + t.sortAndSummarize("check")
+	return &healthReport{title: title, tables: []healthTable{t}, nodes: []string{n.Node}}, nil
 }
 
 // troubleOf returns what is wrong with an instance or a node that has these checks. Maintenance mode takes precedence over
@@ -449,29 +409,6 @@ func (t *healthTable) sortAndSummarize(noun string) string {
 		return fmt.Sprintf("%d of %s in maintenance", maintenance, all)
 	}
 	return all + ", all healthy"
-}
-
-// sinceText formats a value of wire.HealthCheck.Since in the time zone of now, followed by its age.
-func sinceText(since string, now time.Time) string {
-	t, err := time.Parse(time.RFC3339, since)
-	if err != nil {
-		return "-"
-	}
-	t = t.In(now.Location())
-	layout, ago := time.TimeOnly, now.Sub(t)
-	if ago >= 20*time.Hour {
-		layout = "2006-01-02 15:04"
-	}
-	text := fmt.Sprintf("%dd", ago/(24*time.Hour))
-	switch {
-	case ago < time.Minute:
-		text = fmt.Sprintf("%ds", max(ago, 0)/time.Second)
-	case ago < time.Hour:
-		text = fmt.Sprintf("%dm", ago/time.Minute)
-	case ago < 48*time.Hour:
-		text = fmt.Sprintf("%dh", ago/time.Hour)
-	}
-	return t.Format(layout) + " (" + text + ")"
 }
 
 // whyText returns what the worst check says.

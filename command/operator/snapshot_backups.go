@@ -70,7 +70,7 @@ func backupsText(list *wire.BackupList, now time.Time) string {
 			where = strings.Join(b.Servers, ", ")
 		}
 		rows = append(rows, []string{
-			cli.Escape(b.Name), sinceText(b.Time.Format(time.RFC3339), now),
+			cli.Escape(b.Name), cli.SinceText(b.Time.Format(time.RFC3339), now),
 			strconv.FormatUint(b.Index, 10), cli.ByteText(int(b.Size)), madeBy(list, b), cli.Escape(where),
 		})
 	}
@@ -111,7 +111,7 @@ func (o *restoreOptions) openBackup(in *cli.Invocation, name string) (io.ReadClo
 		return nil, fmt.Errorf("Error restoring %s: %w", cli.Escape(name), errNoIdentity)
 	}
 	in.UI.Output(fmt.Sprintf("%s was made by %s at %s.", cli.Escape(name), madeBy(list, b),
-		sinceText(b.Time.Format(time.RFC3339), time.Now())))
+		cli.SinceText(b.Time.Format(time.RFC3339), time.Now())))
 	if !o.yes && !in.Confirm("Replace the servers' state with it? What was written since is lost.") {
 		return nil, errDeclined
 	}

@@ -19,11 +19,19 @@ groups:
           description: "lictor health on that server says why, and what to do."
 
       - alert: LictorServerProblem
-        expr: max by (datacenter, server, kind) (consul_server_problem{job="lictor"}) == 1
+        expr: max by (datacenter, server, kind) (consul_server_problem{job="lictor", kind!~"no-spare|elections|expiry|outsider|consul-key"}) == 1
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "The server {{ $labels.server }} of {{ $labels.datacenter }} has the problem {{ $labels.kind }}"
+          summary: "{{ $labels.server }} of {{ $labels.datacenter }} has the problem {{ $labels.kind }}"
+          description: "lictor health says what it means, and what to do."
+
+      - alert: LictorNotice
+        expr: max by (datacenter, kind) (consul_server_problem{job="lictor", kind=~"no-spare|elections|expiry|outsider|consul-key"}) == 1
+        for: 2m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ $labels.datacenter }} works, but is at risk: {{ $labels.kind }}"
           description: "lictor health says what it means, and what to do."
 
       - alert: LictorServerLost

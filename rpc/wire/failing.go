@@ -23,8 +23,9 @@ type Failing struct {
 	Unprotected []UnprotectedServer `json:",omitempty"`
 	// AuditSinks has the agents that refuse all requests, because they cannot write their audit log.
 	AuditSinks []FailingSink `json:",omitempty"`
-	// Problems say why writes fail, and which servers do not do their work.
+	// Problems has all that is broken, except for checks. Notices has what works, but is at risk.
 	Problems Problems `json:",omitempty"`
+	Notices  Problems `json:",omitempty" codec:",omitempty"`
 	// CatalogNotRead means that no server could read the catalog, because of the Problems. All data from the catalog is missing.
 	CatalogNotRead bool `json:",omitempty"`
 	// Unanswered means that this answer is incomplete or may be stale: the catalog was not read at all, or the request needs the

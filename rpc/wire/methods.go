@@ -128,7 +128,7 @@ var (
 	MethodHealthFailing          = row("Health.Failing", leader, repeatable, Reads, dataAccess, LictorMethod)
 	// Health.Servers is marked "leader" only so that callers ask the leader first. Any server answers it, because there may be no
 	// leader.
-	MethodHealthServers = row("Health.Servers", leader, repeatable, Reads, dataAccess, LictorMethod)
+	MethodHealthServers = row("Health.Servers", leader, repeatable, Uncounted, dataAccess, LictorMethod)
 
 	MethodKVSApply    = row("KVS.Apply", leader, withID, Writes, dataAccess, AnyProgram, "kvs", "apply")
 	MethodKVSGet      = row("KVS.Get", leader, repeatable, Reads, dataAccess, AnyProgram)

@@ -87,8 +87,10 @@ type RaftStats struct {
 	LastTerm    uint64
 	LastIndex   uint64
 	Room        int
-	// Problems are the problems that the server has detected on itself.
-	Problems Problems `codec:",omitempty"`
+	// Problems and Notices are those that the server knows. The leader knows all.
+	Problems, Notices Problems `codec:",omitempty"`
+	// Elections has the age of the most recent elections, by term.
+	Elections map[uint64]time.Duration `codec:",omitempty"`
 	// Reach says which members the server's gossip reaches, if it does not reach the leader. Otherwise it is 0.
 	Reach GossipReach `codec:",omitempty"`
 }

@@ -6,13 +6,19 @@ import (
 	"strings"
 )
 
-// Problem is a reason why writes fail, or why a server does not do its work. Servers keep problems in memory, because the
+// Problem is something that is broken in a cluster, or at risk. Agents derive problems from what they have in memory, because the
 // catalog may not be writable.
 type Problem struct {
-	Kind ProblemKind
-	// Node is the server that has the problem. It is "" if the problem is not that of one server.
-	Node string `json:",omitempty"`
-	// Others has all other servers that Text and Advice name.
+	Kind     ProblemKind
+	Severity Severity `json:",omitempty" codec:",omitempty"`
+	// The place of the problem is an agent (Node), another Datacenter, or the Address of a peer. All are "" if it is the whole cluster.
+	Node                string `json:",omitempty"`
+	Datacenter, Address string `json:",omitempty" codec:",omitempty"`
+	// Since is when the problem began or, if that is unknown, when it was first seen, in RFC 3339. Text may contain it.
+	Since string `json:",omitempty" codec:",omitempty"`
+	// More means that the list leaves out further problems of this kind.
+	More bool `json:",omitempty" codec:",omitempty"`
+	// Others has all other agents that Text and Advice name.
 	Others []string `json:",omitempty"`
 	// StopsWrites means that writes through the asked agent fail.
 	StopsWrites bool `json:",omitempty"`
@@ -21,6 +27,27 @@ type Problem struct {
 	// Detail is the error behind the problem. It may name files and addresses, so only operators get it.
 	Detail string `json:",omitempty"`
 }
+
+// ProblemID is the same for all descriptions of one problem.
+type ProblemID struct {
+	kind                      ProblemKind
+	node, datacenter, address string
+}
+
+// ID returns the kind and the place of the problem.
+func (p Problem) ID() ProblemID { return ProblemID{p.Kind, p.Node, p.Datacenter, p.Address} }
+
+// Severity says whether a Problem makes a cluster unhealthy.
+type Severity string
+
+// The values of Severity. Older releases set none, and have no notices.
+const (
+	SeverityCritical Severity = "critical"
+	SeverityNotice   Severity = "notice" // the cluster works, but is at risk
+)
+
+// IsNotice reports whether the cluster counts as healthy despite p.
+func (p Problem) IsNotice() bool { return cmp.Or(p.Severity, p.Kind.Severity()) == SeverityNotice }
 
 // ProblemKind names a kind of Problem for programs. It is also the label of the gauge server.problem.
 type ProblemKind string
@@ -35,25 +62,54 @@ func problemKind(kind ProblemKind, text string) ProblemKind {
 
 // The kinds of problems.
 var (
-	ProblemNoServer    = problemKind("no-server", "This agent knows no server.")
-	ProblemUnreachable = problemKind("unreachable", "No server answers this agent.")
-	ProblemNoLeader    = problemKind("no-leader", "There is no leader.")
-	ProblemCutOff      = problemKind("cut-off", "The asked server is cut off from other servers.")
-	ProblemNoMajority  = problemKind("no-majority", "The leader gets no answer from a majority of the servers.")
-	ProblemNotReady    = problemKind("not-ready", "The new leader has not committed and applied its log yet.")
-	ProblemStalled     = problemKind("stalled", "The leader commits nothing, although writes wait.")
-	ProblemDisk        = problemKind("disk", "A server cannot write its log.")
-	ProblemDiskFull    = problemKind("disk-full", "The disks of servers are full.")
-	ProblemDiskLow     = problemKind("disk-low", "The disk of a server is nearly full.")
-	ProblemSilent      = problemKind("silent", "A server does not answer the leader.")
-	ProblemGossip      = problemKind("gossip", "The gossip of a server does not reach the other servers.")
-	ProblemTwoClusters = problemKind("two-clusters", "The datacenter has servers of another cluster.")
-	ProblemKeptOut     = problemKind("kept-out", "The leader has not added a server to the cluster.")
-	ProblemBehind      = problemKind("behind", "A server does not keep up with the leader.")
-	ProblemDataDiffers = problemKind("data-differs", "Servers have different data.")
-	ProblemEviction    = problemKind("eviction", "An eviction is not finished, or has left a way in.")
-	ProblemConsulCA    = problemKind("consul-ca", "The CA that Consul has left expires.")
+	ProblemNoServer     = problemKind("no-server", "This agent knows no server.")
+	ProblemUnreachable  = problemKind("unreachable", "No server answers this agent.")
+	ProblemNoLeader     = problemKind("no-leader", "There is no leader.")
+	ProblemCutOff       = problemKind("cut-off", "The asked server is cut off from other servers.")
+	ProblemNoMajority   = problemKind("no-majority", "The leader gets no answer from a majority of the servers.")
+	ProblemNotReady     = problemKind("not-ready", "The new leader has not committed and applied its log yet.")
+	ProblemStalled      = problemKind("stalled", "The leader commits nothing, although writes wait.")
+	ProblemDisk         = problemKind("disk", "A server cannot write its log.")
+	ProblemDiskFull     = problemKind("disk-full", "The disks of servers are full.")
+	ProblemDiskLow      = problemKind("disk-low", "The disk of a server is nearly full.")
+	ProblemSilent       = problemKind("silent", "A server does not answer the leader.")
+	ProblemGossip       = problemKind("gossip", "The gossip of a server does not reach the other servers.")
+	ProblemTwoClusters  = problemKind("two-clusters", "The datacenter has servers of another cluster.")
+	ProblemKeptOut      = problemKind("kept-out", "The leader has not added a server to the cluster.")
+	ProblemBehind       = problemKind("behind", "A server does not keep up with the leader.")
+	ProblemDataDiffers  = problemKind("data-differs", "Servers have different data.")
+	ProblemEviction     = problemKind("eviction", "An eviction is not finished, or has left a way in.")
+	ProblemConsulCA     = problemKind("consul-ca", "The CA that Consul has left expires.")
+	ProblemLost         = problemKind("lost", "A server is gone without having left.")
+	ProblemBackup       = problemKind("backup", "A backup is overdue.")
+	ProblemUnprotected  = problemKind("unprotected", "A server protects the data less than the others.")
+	ProblemAudit        = problemKind("audit", "An agent cannot write its audit log, and refuses all requests.")
+	ProblemSlowWrites   = problemKind("slow-writes", "Each write takes more than a second.")
+	ProblemDatacenter   = problemKind("datacenter", "Another datacenter does not answer.")
+	ProblemReplication  = problemKind("replication", "Policies and tokens do not arrive from the primary datacenter.")
+	ProblemRefused      = problemKind("refused", "Gossip or RPC with a member is refused.")
+	ProblemDisconnected = problemKind("disconnected", "A client agent gossips, but reaches no server.")
+	ProblemUnsynced     = problemKind("unsynced", "The servers refuse services or checks of an agent.")
+	ProblemToken        = problemKind("token", "The servers do not know a token of an agent.")
+	ProblemDataDir      = problemKind("data-dir", "An agent cannot save its services and checks.")
+	ProblemLimit        = problemKind("limit", "An agent refuses requests because of a limit.")
+	ProblemCertificate  = problemKind("certificate", "A certificate of an agent has expired.")
+
+	ProblemNoSpare   = problemKind("no-spare", "The cluster stops if one more server fails.")
+	ProblemElections = problemKind("elections", "The leader changes often.")
+	ProblemExpiry    = problemKind("expiry", "A certificate of an agent expires soon.")
+	ProblemOutsider  = problemKind("outsider", "Gossip or RPC with a peer that is no member is refused.")
+	ProblemConsulKey = problemKind("consul-key", "The takeover is finished, but snapshots still have the key of Consul's CA.")
 )
+
+// Severity returns the severity of all problems of this kind.
+func (k ProblemKind) Severity() Severity {
+	switch k {
+	case ProblemNoSpare, ProblemElections, ProblemExpiry, ProblemOutsider, ProblemConsulKey:
+		return SeverityNotice
+	}
+	return SeverityCritical
+}
 
 // Problems is a list of problems.
 type Problems []Problem
@@ -61,12 +117,32 @@ type Problems []Problem
 // ServerProblems is the reply of Health.Servers.
 type ServerProblems struct {
 	Problems Problems
+	Notices  Problems `codec:",omitempty"`
 	QueryMeta
+}
+
+// Split separates the notices from the other problems. Each reply has a field for each, because older programs take every entry
+// of Problems for a failure.
+func (ps Problems) Split() (critical, notices Problems) {
+	for _, p := range ps {
+		if p.IsNotice() {
+			notices = append(notices, p)
+		} else {
+			critical = append(critical, p)
+		}
+	}
+	return critical, notices
 }
 
 // StopWrites reports whether one of the problems makes writes fail.
 func (ps Problems) StopWrites() bool {
 	return slices.ContainsFunc(ps, func(p Problem) bool { return p.StopsWrites })
+}
+
+// WithoutOwnField leaves out the problems that Failing also shows in a field of their own.
+func (ps Problems) WithoutOwnField() Problems {
+	kinds := []ProblemKind{ProblemLost, ProblemBackup, ProblemUnprotected, ProblemAudit}
+	return slices.DeleteFunc(slices.Clone(ps), func(p Problem) bool { return slices.Contains(kinds, p.Kind) })
 }
 
 // LackLeader reports whether one of the problems means that no leader answers reads.
@@ -75,26 +151,30 @@ func (ps Problems) LackLeader() bool {
 	return slices.ContainsFunc(ps, func(p Problem) bool { return p.StopsWrites && slices.Contains(kinds, p.Kind) })
 }
 
-// Sorted returns the problems in a new order: those that stop writes come first, and the others follow by node name. Of several
-// problems with the same kind and server, only the first is kept.
+// Sorted returns the problems in a new order: those that stop writes, the others by node name, and the notices. Of several
+// problems with the same ID, only the first is kept.
 func (ps Problems) Sorted() Problems {
 	var stopping, others Problems
-	for i, p := range ps {
-		same := func(earlier Problem) bool { return earlier.Kind == p.Kind && earlier.Node == p.Node }
+	seen := map[ProblemID]bool{}
+	for _, p := range ps {
 		switch {
-		case slices.ContainsFunc(ps[:i], same):
+		case seen[p.ID()]:
 		case p.StopsWrites:
 			stopping = append(stopping, p)
 		default:
 			others = append(others, p)
 		}
+		seen[p.ID()] = true
 	}
-	slices.SortStableFunc(others, func(a, b Problem) int { return strings.Compare(a.Node, b.Node) })
-	return append(stopping, others...)
+	slices.SortStableFunc(others, func(a, b Problem) int {
+		return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Address, b.Address))
+	})
+	critical, notices := others.Split()
+	return slices.Concat(stopping, critical, notices)
 }
 
-// For returns the problems as a caller may see them, and whether it has left any out. Every caller learns that writes fail, but
-// not the names of hidden servers. Only an operator gets the details.
+// For returns the problems as a caller may see them, and whether it has left out more than notices. Every caller learns that writes
+// fail, but not the names of hidden servers. Only an operator gets the details.
 func (ps Problems) For(mayReadNode func(node string) bool, isOperator bool) (visible Problems, hidSome bool) {
 	isHidden := func(node string) bool { return node != "" && !mayReadNode(node) }
 	for _, p := range ps {
@@ -106,11 +186,12 @@ func (ps Problems) For(mayReadNode func(node string) bool, isOperator bool) (vis
 			visible = append(visible, p)
 		case p.StopsWrites:
 			visible = append(visible, Problem{
-				Kind: p.Kind, StopsWrites: true, Text: cmp.Or(ProblemKinds[p.Kind], "A server has a problem."),
+				Kind: p.Kind, Severity: p.Severity, Since: p.Since, StopsWrites: true,
+				Text: cmp.Or(ProblemKinds[p.Kind], "A server has a problem."),
 				Advice: "To see more, ask with a token that has node:read for the servers. " +
 					"If yours has that right, this agent cannot check it: read the agent's log, or ask another server.",
 			})
-		default:
+		case !p.IsNotice():
 			hidSome = true
 		}
 	}
@@ -120,17 +201,19 @@ func (ps Problems) For(mayReadNode func(node string) bool, isOperator bool) (vis
 // ProblemHealth is the ID of the checks that SetProblems adds to Failing.Services. The catalog has no such check.
 const ProblemHealth = "_problem"
 
-// SetProblems sets f.Problems. It omits ProblemSilent for the servers in f.Lost (gone without a graceful leave), so call SetLost first.
-// If there are problems, and Services has no entry for ConsulService, it adds one. So a program that reads only Nodes and Services does
-// not consider the cluster healthy.
+// SetProblems sets f.Problems and f.Notices. It omits ProblemSilent for the servers in f.Lost (gone without a graceful leave), so call
+// SetLost first. If there are problems without a field of their own, and Services has no entry for ConsulService, it adds one. So a
+// program that reads only Nodes and Services does not consider the cluster healthy.
 func (f *Failing) SetProblems(ps Problems) {
-	f.Problems = slices.DeleteFunc(ps.Sorted(), func(p Problem) bool { return p.Kind == ProblemSilent && f.Lost.includes(p.Node) })
+	ps = slices.DeleteFunc(ps.Sorted(), func(p Problem) bool { return p.Kind == ProblemSilent && f.Lost.includes(p.Node) })
+	f.Problems, f.Notices = ps.Split()
+	asChecks := f.Problems.WithoutOwnField()
 	listed := slices.ContainsFunc(f.Services, func(s *FailingService) bool { return s.Service == ConsulService })
-	if len(f.Problems) == 0 || listed {
+	if len(asChecks) == 0 || listed {
 		return
 	}
 	servers := &FailingService{Service: ConsulService}
-	for _, p := range f.Problems {
+	for _, p := range asChecks {
 		check := FailingCheck{
 			Node: p.Node, CheckID: ProblemHealth, Name: "Servers", Status: HealthCritical, Output: p.Text, Notes: p.Advice,
 		}

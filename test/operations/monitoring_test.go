@@ -186,14 +186,17 @@ func TestAlertsFire(t *testing.T) {
 			input = append(input, harness.Keys{"series": series, "values": values})
 		}
 	}
+	kinds := map[wire.Severity]int{}
 	for kind := range wire.ProblemKinds {
+		kinds[kind.Severity()]++
 		add("consul_server_problem", fmt.Sprintf("kind=%q", kind))
 	}
 	add("consul_server_writes_fail", "")
 	input = append(input, harness.Keys{"series": `up{job="lictor", datacenter="dc2", instance="only"}`, "values": "0x12"}) // it does not start
 	firing := harness.Keys{"expr": `count by (alertname, server) (ALERTS{alertstate="firing"})`, "eval_time": "3m",
 		"exp_samples": []harness.Keys{
-			{"labels": `{alertname="LictorServerProblem", server="s1"}`, "value": len(wire.ProblemKinds)},
+			{"labels": `{alertname="LictorServerProblem", server="s1"}`, "value": kinds[wire.SeverityCritical]},
+			{"labels": `{alertname="LictorNotice"}`, "value": kinds[wire.SeverityNotice]},
 			{"labels": `{alertname="LictorWritesFail", server="s1"}`, "value": 1},
 			{"labels": `{alertname="LictorServersDiffer", server="s1"}`, "value": 1}, // the servers have compared twice, so it fires at once
 			{"labels": `{alertname="LictorServersDiffer", server="s2"}`, "value": 1},

@@ -3,6 +3,7 @@ package tokens
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -28,6 +29,15 @@ type Checker struct {
 func (c *Checker) isDead(slot Slot) bool {
 	dead := c.dead.Load()
 	return dead != nil && slices.Contains(*dead, slot)
+}
+
+// Err names the slots with a dead token, or returns nil.
+func (c *Checker) Err() error {
+	dead := c.dead.Load()
+	if dead == nil || len(*dead) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w, for the tokens %v", wire.ErrACLNotFound, *dead)
 }
 
 // Check asks the servers about each token. It must not be called from several goroutines.

@@ -113,7 +113,7 @@ func (l *limitListener) accept() {
 			l.deliver(accepted{err: err})
 			return
 		}
-		done, ok := l.group.conns.admitConn(c)
+		done, ok := l.group.admit(l.group.conns, c)
 		if !ok {
 			c.SetWriteDeadline(time.Now().Add(time.Second))
 			if !l.secure {

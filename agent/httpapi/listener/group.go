@@ -10,6 +10,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"net"
 	"net/http"
 	"sync"
 	"time"
@@ -37,6 +38,8 @@ type Config struct {
 	MaxHeaderBytes    int         // 0: 1 MiB
 	MaxConnsPerClient int         // 0: no limit
 	MaxConns          int         // of all clients together; 0: 16384, which is also the maximum
+	// OnLimit is called for each connection or stream that these two limits refuse. It may be nil.
+	OnLimit func(client net.Addr)
 
 	HandshakeTimeout time.Duration // 0: DefaultHandshakeTimeout
 	HeaderTimeout    time.Duration // for the header of a request to arrive; 0: 10s
@@ -87,7 +90,14 @@ func (g *Group) SetMaxConnsPerClient(n int) {
 // AdmitStream counts a request over HTTP/2 like a connection. It returns false if the client has too many requests. Otherwise the
 // caller must call done when the request ends.
 func (g *Group) AdmitStream(r *http.Request) (done func(), ok bool) {
-	return g.streams.admitConn(ConnOf(r).Conn)
+	return g.admit(g.streams, ConnOf(r).Conn)
+}
+
+func (g *Group) admit(limit *connLimit, c net.Conn) (done func(), ok bool) {
+	if done, ok = limit.admitConn(c); !ok && g.cfg.OnLimit != nil {
+		g.cfg.OnLimit(c.RemoteAddr())
+	}
+	return done, ok
 }
 
 // OpenConns returns how many connections count against the limits.

@@ -16,6 +16,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
+	"lictor/agent/telemetry/health"
 	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -448,13 +449,15 @@ func (e *Control) tokenReplicator() replicator[wire.ACLToken] {
 type replicationState struct {
 	mu        sync.Mutex // guards the fields below
 	status    wire.ACLReplicationStatus
-	succeeded map[string]bool // by kind: whether the last attempt succeeded; nil while replication does not run
+	succeeded map[string]bool          // by kind: whether the last attempt succeeded; nil while replication does not run
+	outages   map[string]health.Outage // by kind
 }
 
 func (c *replicationState) begin(replicatesTokens bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.status, c.succeeded = wire.ACLReplicationStatus{}, map[string]bool{"policies": false, "roles": false}
+	c.outages = map[string]health.Outage{}
 	if replicatesTokens {
 		c.succeeded["tokens"] = false
 	}
@@ -463,7 +466,7 @@ func (c *replicationState) begin(replicatesTokens bool) {
 func (c *replicationState) end() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.succeeded = nil
+	c.succeeded, c.outages = nil, nil
 }
 
 // recordAttempt records the result of an attempt. If err is nil, all objects up to the index idx are replicated.
@@ -471,6 +474,7 @@ func (c *replicationState) recordAttempt(kind string, idx uint64, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.succeeded[kind] = err == nil
+	c.outages[kind] = c.outages[kind].After(time.Now(), time.Now(), err)
 	if err != nil {
 		c.status.LastError, c.status.LastErrorMessage = time.Now(), err.Error()
 		return
@@ -484,6 +488,19 @@ func (c *replicationState) recordAttempt(kind string, idx uint64, err error) {
 	case "tokens":
 		c.status.ReplicatedTokenIndex = idx
 	}
+}
+
+// Replication returns the longest current outage of the replication on this leader, or nil.
+func (e *Control) Replication() (longest *health.Replication) {
+	c := &e.replication
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, o := range c.outages {
+		if o.Err != nil && (longest == nil || o.First.Before(longest.First)) {
+			longest = &health.Replication{Primary: e.cfg.Settings.PrimaryDatacenter, Outage: o}
+		}
+	}
+	return longest
 }
 
 // replicationStatus returns the status of replication in this datacenter. Running is false if the last attempt for any kind has

@@ -61,6 +61,9 @@ func (ms *Methods) Admit(method string, sender netip.Addr) error {
 	if !l.limits.Enforce {
 		return nil
 	}
+	if ms.cfg.OnLimit != nil {
+		ms.cfg.OnLimit()
+	}
 	kind, noun := wire.ErrBusy, "reads"
 	if m.Counted == wire.Writes {
 		noun = "writes"

@@ -148,7 +148,7 @@ var uncounted = map[string][]string{
 	},
 	"the last use of a token": {wire.MethodACLTokensUsed},
 	"the status of a server, its log and its encryption": {
-		wire.MethodStatusWriteMark,
+		wire.MethodStatusWriteMark, wire.MethodHealthServers,
 		wire.MethodStatusPing, wire.MethodStatusCallerAddress, wire.MethodStatusLeader, wire.MethodStatusPeers, wire.MethodAgentMonitor,
 		wire.MethodInternalAgentInfo, wire.MethodInternalStateEncryption, wire.MethodOperatorEncryptionStatements,
 		wire.MethodOperatorAreaTryTLS,

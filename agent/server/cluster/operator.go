@@ -20,7 +20,7 @@ type Operator interface {
 	Peers(ctx context.Context, req *wire.DCSpecificRequest, reply *[]string) error
 	RaftStats(ctx context.Context, req *wire.Empty, reply *wire.RaftStats) error
 	ProbeDisk(ctx context.Context, req *wire.Empty, reply *wire.Empty) error
-	// Diagnose returns why writes through this server fail, and which servers do not do their work.
+	// Diagnose returns the problems of the cluster, as this server sees them.
 	Diagnose(ctx context.Context) wire.Problems
 
 	RaftGetConfiguration(ctx context.Context, req *wire.DCSpecificRequest, reply *wire.RaftConfiguration) error

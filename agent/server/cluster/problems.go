@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"lictor/agent/acl"
@@ -52,13 +53,24 @@ func (e *admin) problems(ctx context.Context, req *wire.DCSpecificRequest, reply
 		if wire.RefusedByACLs(err) || !writesFail {
 			return err
 		}
-		seesNoNode, isOperator := func(string) bool { return false }, false
-		reply.Problems, _ = problems.For(seesNoNode, isOperator)
+		reply.Problems = withoutRights(problems)
+		return nil
+	}
+	if !a.SeesSome(acl.Node) {
+		reply.Problems = withoutRights(problems)
 		return nil
 	}
 	mayReadNode := func(node string) bool { return a.May(acl.Node, node, acl.Read) }
-	readsOperator := len(problems) > 0 && a.May(acl.Operator, "", acl.Read) // ask only if needed: report mode records each check
-	visible, hidSome := problems.For(mayReadNode, readsOperator)
-	reply.Problems, reply.ResultsFilteredByACLs = visible, hidSome && a.SeesSome(acl.Node)
+	hasDetail := slices.ContainsFunc(problems, func(p wire.Problem) bool { return p.Detail != "" })
+	readsOperator := hasDetail && a.May(acl.Operator, "", acl.Read) // ask only if needed: report mode records each check
+	problems, reply.ResultsFilteredByACLs = problems.For(mayReadNode, readsOperator)
+	reply.Problems, reply.Notices = problems.Split()
 	return nil
+}
+
+// withoutRights returns what a caller learns who may read no node: only that writes fail.
+func withoutRights(problems wire.Problems) wire.Problems {
+	seesNoNode, isOperator := func(string) bool { return false }, false
+	visible, _ := problems.For(seesNoNode, isOperator)
+	return slices.DeleteFunc(visible, func(p wire.Problem) bool { return !p.StopsWrites })
 }

@@ -191,7 +191,8 @@ func (n *Node) applyEntry(ctx context.Context, entry []byte, term uint64) (any, 
 	if len(entry) > warnEntrySize {
 		n.log.Warn("a large command holds up the others", "bytes", len(entry))
 	}
-	defer metrics.MeasureSince([]string{"consensus", "apply"}, time.Now())
+	begun := time.Now()
+	defer metrics.MeasureSince([]string{"consensus", "apply"}, begun)
 	timeout := enqueueTimeout
 	if deadline, ok := ctx.Deadline(); ok {
 		// The timeout must stay positive, because for Raft 0 means no limit at all.
@@ -203,6 +204,7 @@ func (n *Node) applyEntry(ctx context.Context, entry []byte, term uint64) (any, 
 		if term != anyTerm && !n.leadsIn(term) {
 			return raft.ErrNotLeader
 		}
+		defer n.slowWrites.record(begun) // also if the caller has given up
 		if fsm.InPieces(entry) {
 			future = raftchunking.ChunkingApply(entry, nil, timeout, n.raft.ApplyLog)
 		} else {

@@ -67,8 +67,9 @@ type Node struct {
 	transferring atomic.Bool         // a leadership transfer is running
 	diskWatch    diskWatch
 	stalledSince atomic.Pointer[time.Time] // since when this leader has made no progress; see WriteStall
-	resignedTerm atomic.Uint64             // the last term in which this server gave up leading; see stepDown
-	resignation  signal                    // raised when this server resigns
+	slowWrites   slowWrites
+	resignedTerm atomic.Uint64 // the last term in which this server gave up leading; see stepDown
+	resignation  signal        // raised when this server resigns
 
 	heartbeats    chan raft.RPC                   // from answerHeartbeat to receive, for Raft to answer
 	answered      chan *raft.AppendEntriesRequest // from answerHeartbeat to receive, answered already

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"slices"
 	"strconv"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -24,28 +22,8 @@ import (
 func raftID(id string) raft.ServerID { return raft.ServerID(id) }
 
 // pilot connects the library raft-autopilot with this server. Autopilot checks the health of the servers, promotes
-// stable ones to voters, and removes failed ones. For the health check it polls each server (FetchServerStats). Other
-// duties use the results of these polls too.
-type pilot struct {
-	l     *Leader
-	polls atomic.Pointer[map[raft.ServerID]pollResult] // for the servers of the last call of FetchServerStats; may be nil
-}
-
-// pollResult is the result of polling one server with Status.RaftStats, since this server became the leader.
-type pollResult struct {
-	stats      *autopilot.ServerStats // the last answer; nil if the server has given none
-	answeredAt time.Time              // when that answer arrived
-	missed     int                    // number of unanswered polls since then
-	err        error                  // why the last poll has failed; nil after an answer or a timeout
-
-	// These fields are from the last answer.
-	problems wire.Problems    // those that the server has detected on itself
-	reach    wire.GossipReach // which members answer its gossip pings; 0 if the leader does
-}
-
-// silent reports whether the server has missed three polls in a row. A single answer can be late. Polls are counted
-// instead of time, because the leader itself may have been stalled.
-func (p pollResult) silent() bool { return p.missed >= 3 }
+// stable ones to voters, and removes failed ones. For the health check it polls each server (FetchServerStats).
+type pilot struct{ l *Leader }
 
 var _ autopilot.ApplicationIntegration = (*pilot)(nil)
 
@@ -63,7 +41,7 @@ func (l *Leader) runAutopilot(ctx context.Context) {
 	l.autopilot.Start(ctx)
 	<-ctx.Done()
 	<-l.autopilot.Stop()
-	l.pilot.polls.Store(nil)
+	l.polled.Store(nil)
 }
 
 // AutopilotConfig implements autopilot.ApplicationIntegration.
@@ -79,16 +57,16 @@ func (p *pilot) AutopilotConfig() *autopilot.Config {
 }
 
 // NotifyState implements autopilot.ApplicationIntegration. After each health check, it also judges anew whether the voters have enough
-// free disk space (rooms).
+// free disk space.
 func (p *pilot) NotifyState(s *autopilot.State) {
-	isHealthy, tolerance := p.l.rooms.clusterHealth(s)
+	isHealthy, tolerance := p.l.lastPolls().clusterHealth(s)
 	healthy := float32(0)
 	if isHealthy {
 		healthy = 1
 	}
 	metrics.SetGauge([]string{"autopilot", "failure_tolerance"}, float32(tolerance))
 	metrics.SetGauge([]string{"autopilot", "healthy"}, healthy)
-	p.l.rooms.recompute(raftID(p.l.cfg.NodeID), s.Servers)
+	p.l.updateRoom(s.Servers)
 	signal(p.l.healthChecked)
 }
 
@@ -162,7 +140,7 @@ func (p *pilot) isPresumedAlive(id raft.ServerID, leadingSince time.Time, knownS
 // isReplaced reports whether a server that is not in gossip is silent, and has a replacement: another machine has
 // taken its name, or one of the known servers has joined since it was lost.
 func (p *pilot) isReplaced(id raft.ServerID, knownServers map[raft.ServerID]*autopilot.Server) bool {
-	if !p.lastPoll(id).silent() {
+	if !p.l.lastPolls()[id].silent() {
 		return false
 	}
 	lost := p.l.state().Lost()
@@ -185,94 +163,44 @@ func (p *pilot) isReplaced(id raft.ServerID, knownServers map[raft.ServerID]*aut
 
 // answeredRecently reports whether a server has recently answered FetchServerStats.
 func (p *pilot) answeredRecently(id raft.ServerID) bool {
-	poll := p.lastPoll(id)
-	return poll.stats != nil && time.Since(poll.answeredAt) < 10*p.l.cfg.Times.AutopilotHealth
+	poll := p.l.lastPolls()[id]
+	return poll.everAnswered() && time.Since(poll.answeredAt) < 10*p.l.cfg.Times.AutopilotHealth
 }
-
-func (p *pilot) lastPoll(id raft.ServerID) pollResult {
-	if polls := p.polls.Load(); polls != nil {
-		return (*polls)[id]
-	}
-	return pollResult{}
-}
-
-// Special values of wire.RaftStats.LastContact: for a server that has not heard from a leader, and for the leader
-// itself.
-const (
-	lastContactNever  = "never"
-	lastContactLeader = "0"
-)
 
 // FetchServerStats implements autopilot.ApplicationIntegration. It polls all servers at the same time, and returns the
 // answers that arrive before ctx ends.
 func (p *pilot) FetchServerStats(
 	ctx context.Context, servers map[raft.ServerID]*autopilot.Server,
 ) map[raft.ServerID]*autopilot.ServerStats {
-	statsByID, polls := map[raft.ServerID]*autopilot.ServerStats{}, map[raft.ServerID]pollResult{}
-	var mu sync.Mutex // guards statsByID and polls
-	var calls sync.WaitGroup
+	var list []raft.Server
 	for id, s := range servers {
-		calls.Go(func() {
-			poll := p.pollServer(ctx, s, p.lastPoll(id))
-			stats := poll.statsForAutopilot()
-			mu.Lock()
-			defer mu.Unlock()
-			polls[id] = poll
-			if stats != nil {
-				statsByID[id] = stats
-			}
-		})
+		list = append(list, raft.Server{ID: id, Address: s.Address})
 	}
-	calls.Wait()
-	p.polls.Store(&polls)
+	results := p.l.poll(ctx, list, p.l.lastPolls())
+	p.l.polled.Store(&results)
+	statsByID := map[raft.ServerID]*autopilot.ServerStats{}
+	for id, poll := range results {
+		if stats := poll.statsForAutopilot(); stats != nil {
+			statsByID[id] = stats
+		}
+	}
 	return statsByID
-}
-
-// pollServer polls a server once. previous is the result of the poll before.
-func (p *pilot) pollServer(ctx context.Context, s *autopilot.Server, previous pollResult) pollResult {
-	stats, answer, err := p.askStats(ctx, s)
-	if stats != nil {
-		return pollResult{stats: stats, answeredAt: time.Now(), problems: answer.Problems, reach: answer.Reach}
-	}
-	result := previous
-	result.missed++
-	result.err = unlessTimeout(err)
-	return result
 }
 
 // statsForAutopilot returns what autopilot is told about the server, or nil. Without a new answer, autopilot keeps the last
 // one, and would count the server as healthy for ever. So for a silent server, the result is the last answer with a LastContact
 // that grows.
 func (p pollResult) statsForAutopilot() *autopilot.ServerStats {
+	contact, err := time.ParseDuration(p.stats.LastContact)
 	switch {
-	case p.missed == 0:
-		return p.stats
-	case p.stats != nil && p.silent():
-		aged := *p.stats
-		aged.LastContact = time.Since(p.answeredAt)
-		return &aged
-	}
-	return nil
-}
-
-// askStats asks a server for the state of its log and disk. The first result is the part that autopilot needs, or nil if the server
-// does not answer. The second result is the whole answer. askStats also records in p.l.rooms whether the server's disk has free space.
-func (p *pilot) askStats(ctx context.Context, s *autopilot.Server) (*autopilot.ServerStats, wire.RaftStats, error) {
-	var stats wire.RaftStats
-	if string(s.ID) == p.l.cfg.NodeID {
-		stats = raftStats(p.l.cfg.Raft)
-	} else if err := p.l.cfg.Call(ctx, string(s.Address), wire.MethodStatusRaftStats, &wire.Empty{}, &stats); err != nil {
-		if ctx.Err() == nil {
-			p.l.log.Debug("could not get the status of a server", "server", s.Name, "error", err)
-		}
-		return nil, wire.RaftStats{}, err
-	}
-	p.l.rooms.set(s.ID, stats.Room)
-	contact, err := time.ParseDuration(stats.LastContact)
-	if err != nil { // the text is lastContactNever; a negative duration stands for "never"
+	case p.everAnswered() && p.silent():
+		contact = time.Since(p.answeredAt)
+	case !p.answeredLast():
+		return nil
+	case err != nil: // the text is lastContactNever; a negative duration stands for "never"
 		contact = -1
 	}
-	return &autopilot.ServerStats{LastContact: contact, LastTerm: stats.LastTerm, LastIndex: stats.LastIndex}, stats, nil
+	return &autopilot.ServerStats{LastContact: contact, LastTerm: p.stats.LastTerm, LastIndex: p.stats.LastIndex}
 }
 
 // RemoveFailedServer implements autopilot.ApplicationIntegration. A server that still answers RPCs is not removed,

@@ -140,7 +140,7 @@ func TestDiagnose(t *testing.T) {
 							all[0].put(t.Context())
 						}
 						if row.kind == "" {
-							wantNoProblems(t, "during the stalls", all)
+							wantNoProblems(t, "during the stalls", all, wire.ProblemSlowWrites)
 						}
 					}
 					sick, asked := all[row.sick[0]], all
@@ -188,10 +188,54 @@ func TestHandOverIsNoProblem(t *testing.T) {
 	})
 }
 
-func wantNoProblems(t *testing.T, when string, all []*faulty) {
+func TestSlowWritesAreReported(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		all := startFaulty(t, 1)
+		all[0].stalls.Store(true)
+		for range 5 {
+			all[0].put(t.Context())
+			time.Sleep(3 * time.Second)
+		}
+		wantOnly(t, all, wire.ProblemSlowWrites)
+		all[0].stalls.Store(false)
+		time.Sleep(20 * time.Second)
+		wantNoProblems(t, "without writes", all)
+	})
+}
+
+func TestElectionsAreReported(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		all := startFaulty(t, 3)
+		for range 4 {
+			wantNoProblems(t, "after few elections", all)
+			leads := all[slices.IndexFunc(all, func(m *faulty) bool { return m.IsLeader() })]
+			if err := leads.Duties.HandOver(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(10 * time.Second)
+		}
+		wantOnly(t, all, wire.ProblemElections)
+		time.Sleep(90 * time.Second)
+		wantNoProblems(t, "after the elections", all)
+	})
+}
+
+func wantOnly(t *testing.T, all []*faulty, kind wire.ProblemKind) {
 	t.Helper()
 	for _, m := range all {
-		if got := m.Duties.Diagnose(t.Context()); len(got) > 0 {
+		if got := m.Duties.Diagnose(t.Context()); len(got) != 1 || got[0].Kind != kind || got[0].Since == "" {
+			t.Errorf("%s reports %+v, want %s", m.ID, got, kind)
+		}
+	}
+}
+
+func wantNoProblems(t *testing.T, when string, all []*faulty, except ...wire.ProblemKind) {
+	t.Helper()
+	isExcepted := func(p wire.Problem) bool { return slices.Contains(except, p.Kind) }
+	for _, m := range all {
+		if got := slices.DeleteFunc(m.Duties.Diagnose(t.Context()), isExcepted); len(got) > 0 {
 			t.Fatalf("%s, %s reports %+v", when, m.ID, got)
 		}
 	}

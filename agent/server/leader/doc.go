@@ -28,15 +28,16 @@
 //
 // The servers of the cluster:
 //
+//	view.go          what Raft, gossip and the polls say about the servers
+//	poll.go          asks the servers for their state
 //	servers.go       adds servers to the Raft configuration, and removes them
 //	removal.go       refuses to remove a voter that the quorum needs
 //	protections.go   the security settings that a new server must have
-//	autopilot.go     connects the library raft-autopilot, and polls the servers
+//	autopilot.go     connects the library raft-autopilot
 //	pilotraft.go     keeps autopilot from bringing back a removed server
 //	promote.go       makes a stable server a voter
 //	lost.go          the record of servers that have failed and are not replaced yet
 //	silent.go        a critical check for voters that do not answer
-//	serverview.go    what Raft and gossip say about the servers
 //	identity.go      the identity of the cluster
 //	handover.go      chooses a successor, and transfers the leadership
 //	room.go          free disk space of the cluster
@@ -52,8 +53,8 @@
 // For operators:
 //
 //	operator.go      RPC methods about Raft and autopilot
-//	problems.go      the problems that a server knows of
-//	keptout.go       the servers that the leader does not add, and why
+//	facts.go         gives the view to the rules of package health
+//	elections.go     when the last leaders were elected
 //	diagnose.go      whether a write would succeed, and why not
 //	measure.go       metrics
 package leader

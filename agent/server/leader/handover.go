@@ -1,7 +1,9 @@
 package leader
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -38,30 +40,19 @@ func (l *Leader) HandOver(ctx context.Context) error {
 func (l *Leader) successor(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, successorTimeout)
 	defer cancel()
-	p := &pilot{l: l} // a new pilot, which has no results of earlier polls
-	knownServers, voters := p.KnownServers(), 0
-	otherVoters := map[raft.ServerID]*autopilot.Server{}
-	for _, s := range l.cfg.Raft.Servers() {
-		if s.Suffrage != raft.Voter {
-			continue
-		}
-		voters++
-		if server := knownServers[s.ID]; server != nil && server.NodeStatus == autopilot.NodeAlive && string(s.ID) != l.cfg.NodeID {
-			otherVoters[s.ID] = server
-		}
-	}
-	var bestID raft.ServerID
-	var bestIndex uint64
-	answers := p.FetchServerStats(ctx, otherVoters)
-	if len(answers) < quorum(voters) {
+	view := l.view()
+	knownServers := l.pilot.KnownServers()
+	candidates := slices.DeleteFunc(view.others(), func(s raft.Server) bool {
+		return s.Suffrage != raft.Voter || knownServers[s.ID] == nil || knownServers[s.ID].NodeStatus != autopilot.NodeAlive
+	})
+	results := l.poll(ctx, candidates, nil)
+	candidates = slices.DeleteFunc(candidates, func(s raft.Server) bool { return !results[s.ID].answeredLast() })
+	if len(candidates) < quorum(len(view.voters())) {
 		return ""
 	}
-	for id, stats := range answers {
-		room, bestRoom := l.rooms.get(id), l.rooms.get(bestID) // a lower value means more room
-		winsTie := room == bestRoom && stats.LastIndex > bestIndex
-		if bestID == "" || room < bestRoom || winsTie {
-			bestID, bestIndex = id, stats.LastIndex
-		}
-	}
-	return string(bestID)
+	best := slices.MinFunc(candidates, func(a, b raft.Server) int {
+		x, y := results[a.ID], results[b.ID]
+		return cmp.Or(cmp.Compare(x.room(), y.room()), cmp.Compare(y.stats.LastIndex, x.stats.LastIndex)) // a lower room is more room
+	})
+	return string(best.ID)
 }

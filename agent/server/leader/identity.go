@@ -2,14 +2,10 @@ package leader
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"slices"
 
 	"lictor/agent/members"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
-	"lictor/internal/plural"
 	"lictor/rpc/wire"
 )
 
@@ -64,27 +60,4 @@ func (l *Leader) mayBeForeign(s members.Member) bool {
 	allAreNamed := own.Named() && own.From != wire.FromUnnamed
 	lacksName := allAreNamed && s.Cluster.ID == ""
 	return lacksName || own.Excludes(s.Cluster)
-}
-
-// otherClusterProblems returns a problem on the leader if gossip has live servers of another cluster.
-func (l *Leader) otherClusterProblems() wire.Problems {
-	if !l.cfg.Raft.IsLeader() {
-		return nil
-	}
-	foreignServers := members.OtherServers(l.cfg.LAN.ServerMembers(), l.state().Identity(nil))
-	// Foreign servers that announce no identity are among the live servers that this leader has kept out of Raft.
-	for name, err := range l.keptOut() {
-		if errors.Is(err, errOtherCluster) {
-			foreignServers = append(foreignServers, name)
-		}
-	}
-	slices.Sort(foreignServers)
-	if len(foreignServers) == 0 {
-		return nil
-	}
-	return wire.Problems{{
-		Kind: wire.ProblemTwoClusters, Others: append(foreignServers, l.cfg.Node), Advice: wire.TwoClustersAdvice,
-		Text: fmt.Sprintf("There are two clusters: %s %s not in that of the leader %s.",
-			plural.List(foreignServers), plural.Pick(len(foreignServers), "is", "are"), l.cfg.Node),
-	}}
 }

@@ -21,7 +21,7 @@ import (
 func awaitProblem(t *testing.T, n *servertest.RaftServer, kind wire.ProblemKind, stopsWrites bool, says string) {
 	t.Helper()
 	expect.Eventually(t, fmt.Sprintf("%s reports %s with %q", n.ID, kind, says), func() bool {
-		got := n.Duties.Diagnose(t.Context())
+		got, _ := n.Duties.Diagnose(t.Context()).Split()
 		return len(got) == 1 && got[0].Kind == kind && got.StopWrites() == stopsWrites && strings.Contains(fmt.Sprint(got), says)
 	})
 }

@@ -17,6 +17,7 @@ import (
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
+	"lictor/agent/telemetry/health"
 	"lictor/gossip"
 	"lictor/rpc/wire"
 )
@@ -67,9 +68,8 @@ type Config struct {
 	Announced func() wire.ClusterIdentity
 	// Ended is called when all duties have returned. It may be nil.
 	Ended func()
-	// Problems returns the problems that other parts of the agent have found on this server. It must not block, and may be
-	// nil.
-	Problems func() wire.Problems
+	// AddFacts adds what the other parts of the agent know to this server's view. It must not block, and may be nil.
+	AddFacts func(*health.View)
 	Log      hclog.Logger
 
 	Times Times
@@ -124,7 +124,9 @@ type Leader struct {
 	sessions      *sessionTimers
 	tombstones    *tombstones
 	coords        *coordinates
-	rooms         *rooms // the free disk space of the servers
+	room          clusterRoom
+	polled        atomic.Pointer[polls] // see lastPolls
+	elections     elections
 	pilot         *pilot // connects autopilot with this server
 	pilotRaft     pilotRaft
 	autopilot     *autopilot.Autopilot
@@ -136,11 +138,13 @@ type Leader struct {
 	yieldTimes    []time.Time       // when this server has given the leadership to Consul; used only by yieldToConsul
 
 	addedAt      sync.Map                  // time.Time by server ID: when this leader added the server to the cluster
-	addErrors    sync.Map                  // error by server name: why this leader has not added the server; see keptout.go
+	addErrors    sync.Map                  // error by server name: why this leader has not added the server
 	lostMu       sync.Mutex                // held while the record of lost servers is changed, or a lost server is removed
 	leadingSince atomic.Pointer[time.Time] // when the duties began; nil while this server does not lead
 
 	behindSince atomic.Pointer[time.Time] // when this server was first seen to lag behind the leader; see staysBehind
+	// When each problem in the results of Problems and of Diagnose was first seen.
+	viewHistory, diagnosisHistory health.History
 }
 
 // New returns a Leader. It does nothing until Run is called.
@@ -149,8 +153,8 @@ func New(cfg Config) *Leader {
 	if cfg.Ended == nil {
 		cfg.Ended = func() {}
 	}
-	if cfg.Problems == nil {
-		cfg.Problems = func() wire.Problems { return nil }
+	if cfg.AddFacts == nil {
+		cfg.AddFacts = func(*health.View) {}
 	}
 	if cfg.Announced == nil {
 		cfg.Announced = func() wire.ClusterIdentity { return wire.NoCluster }
@@ -159,9 +163,11 @@ func New(cfg Config) *Leader {
 		cfg.Remote = func() []Gossip { return nil }
 	}
 	l := &Leader{
-		cfg: cfg, log: cfg.Log.Named("leader"), rooms: newRooms(),
+		cfg: cfg, log: cfg.Log.Named("leader"),
 		restart: make(chan struct{}, 1), healthChecked: make(chan struct{}, 1),
 	}
+	l.updateRoom(nil)
+	l.elections.byTerm = map[uint64]time.Time{}
 	l.reach.running = make(chan struct{}, 1)
 	l.sessions = &sessionTimers{l: l, writeSlots: make(chan struct{}, sessionWriters), ending: map[string]bool{}}
 	l.tombstones = &tombstones{l: l, wake: make(chan struct{}, 1)}
@@ -182,8 +188,9 @@ func (l *Leader) Run(ctx context.Context) error {
 	defer watchers.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	// These two tasks run on every server, whether it leads or not.
+	// These tasks run on every server, whether it leads or not.
 	watchers.Go(func() { l.watchConsulLeader(ctx) })
+	watchers.Go(func() { l.watchElections(ctx) })
 	watchers.Go(func() { l.watchGossip(ctx) })
 	l.cfg.Raft.Lead(ctx, func(ctx context.Context) {
 		for ctx.Err() == nil {

@@ -59,7 +59,7 @@ func (l *Leader) updateLostLocked(ctx context.Context, edit func(serverView, *st
 	lost := l.state().Lost()
 	lostBefore := slices.Clone(lost.Servers)
 	encodedBefore := lost.Change().Value // Change only encodes the record, for a log entry
-	view := serverView{Leader: l, peers: l.cfg.Raft.Servers(), members: l.gossipServers()}
+	view := l.view()
 	for _, p := range view.peers {
 		if view.isGone(string(p.ID)) {
 			view.addLost(&lost, p)
@@ -115,7 +115,7 @@ func (view serverView) addLost(lost *state.Lost, p raft.Server) {
 	if wasReplacement || hasLost(lost.Servers, id) || nameIsTaken {
 		return
 	}
-	lastAnswer := view.pilot.lastPoll(p.ID).answeredAt
+	lastAnswer := view.polls[p.ID].answeredAt
 	if addedAt, wasAdded := view.addedAt.Load(id); wasAdded && lastAnswer.IsZero() {
 		lastAnswer = addedAt.(time.Time)
 	}
@@ -201,7 +201,7 @@ func (view serverView) failureTolerance(lost state.Lost) int {
 			continue
 		}
 		// A new leader has not polled the voter yet, and trusts gossip.
-		if view.member(id).Alive() && view.pilot.lastPoll(raftID(id)).missed == 0 && !hasLost(lost.Servers, id) {
+		if view.member(id).Alive() && view.polls[raftID(id)].missed == 0 && !hasLost(lost.Servers, id) {
 			working++
 		}
 	}
@@ -214,7 +214,7 @@ func (view serverView) failureTolerance(lost state.Lost) int {
 func (l *Leader) removeFailed(ctx context.Context, id, name string) error {
 	l.lostMu.Lock()
 	defer l.lostMu.Unlock()
-	view := serverView{Leader: l, members: l.gossipServers()}
+	view := l.view()
 	m := view.member(id)
 	failedOnlyInGossip := m.Status == serf.StatusFailed && view.responds(id)
 	aliveOrLeaving := m.Answers()
@@ -253,7 +253,7 @@ func (l *Leader) forceOutReplacedServer(newcomer members.Member) {
 	if hasLost(lost.Servers, newcomer.ID) || len(l.state().ServicesWithID(newcomer.Name, wire.ConsulService)) > 0 {
 		return // the newcomer is a former server that has returned, and replaces no other
 	}
-	view := serverView{Leader: l, peers: l.cfg.Raft.Servers()}
+	view := l.view()
 	for _, s := range l.gossipServers() {
 		wasRemoved := s.Status == serf.StatusFailed && s.Datacenter == l.cfg.Datacenter && !view.inCluster(s.ID)
 		if wasRemoved && l.cfg.LAN.ForceLeave(s.Name, noPrune) == nil {
@@ -281,7 +281,7 @@ func (c *Operator) ForceLeave(ctx context.Context, req *wire.ForceLeaveRequest, 
 			*wasKnown = true
 		}
 	}
-	view := serverView{Leader: l, peers: l.cfg.Raft.Servers(), members: l.gossipServers()}
+	view := l.view()
 	removed := false
 	// First, remove the server from the Raft configuration, if gossip does not have it.
 	if view.inCluster(id) && view.member(id).Status == serf.StatusNone {

@@ -259,7 +259,11 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 	case serf.StatusAlive:
 		m.recordPresent(member.Member)
 		err = m.addServer(ctx, member) // does nothing for a client agent
-		m.recordAddResult(member.Name, err)
+		if err != nil {
+			m.addErrors.Store(member.Name, err)
+		} else {
+			m.addErrors.Delete(member.Name)
+		}
 		if isUnfitServer(err) {
 			err = nil // the server's settings keep it out of the cluster, so a retry would not help
 		}

@@ -31,29 +31,15 @@ type Operator struct {
 // NewOperator returns the Operator of the server that l belongs to.
 func NewOperator(l *Leader) *Operator { return &Operator{l: l, raft: l.cfg.Raft} }
 
-func raftStats(n *consensus.Node) wire.RaftStats {
-	s := wire.RaftStats{LastContact: lastContactNever, LastTerm: n.LastTerm(), LastIndex: n.LastIndex(), Room: int(n.Room())}
-	switch d := n.LastContact(); {
-	case n.IsLeader():
-		s.LastContact = lastContactLeader
-	case d < 1<<62: // LastContact returns math.MaxInt64 for "never"
-		s.LastContact = d.String()
-	}
-	return s
-}
-
 // Peers returns the addresses of the servers in the Raft configuration.
 func (c *Operator) Peers(_ context.Context, _ *wire.DCSpecificRequest, reply *[]string) error {
 	*reply = c.raft.Peers()
 	return nil
 }
 
-// RaftStats returns the state of this server's log and disk, and the problems that it knows. If this server's gossip does not
-// reach the leader, Reach says which members it does reach. The leader uses that to choose a successor.
+// RaftStats answers a poll.
 func (c *Operator) RaftStats(_ context.Context, _ *wire.Empty, reply *wire.RaftStats) error {
-	*reply = raftStats(c.raft)
-	reply.Problems = c.l.Problems()
-	reply.Reach = c.l.reachWithoutLeader()
+	*reply = c.l.raftStats()
 	return nil
 }
 
@@ -172,10 +158,10 @@ func (c *Operator) ServerHealth(ctx context.Context, _ *wire.DCSpecificRequest, 
 	if err != nil {
 		return err
 	}
-	healthy, tolerance := c.l.rooms.clusterHealth(state)
+	healthy, tolerance := c.l.lastPolls().clusterHealth(state)
 	*reply = wire.AutopilotHealth{Healthy: healthy, FailureTolerance: tolerance, Servers: []wire.AutopilotServerHealth{}}
 	for _, s := range state.Servers {
-		diskFull := c.l.rooms.isFull(s.Server.ID)
+		diskFull := c.l.lastPolls().isFull(s.Server.ID)
 		reply.Servers = append(reply.Servers, wire.AutopilotServerHealth{
 			ID: string(s.Server.ID), Name: s.Server.Name, Address: string(s.Server.Address),
 			SerfStatus: serfStatus[s.Server.NodeStatus], Version: s.Server.Version, Leader: s.State == autopilot.RaftLeader,
@@ -194,7 +180,7 @@ func (c *Operator) AutopilotState(ctx context.Context, _ *wire.DCSpecificRequest
 	if err != nil {
 		return err
 	}
-	healthy, tolerance := c.l.rooms.clusterHealth(state)
+	healthy, tolerance := c.l.lastPolls().clusterHealth(state)
 	*reply = wire.AutopilotState{
 		Healthy: healthy, FailureTolerance: tolerance, OptimisticFailureTolerance: tolerance,
 		Servers: map[string]*wire.AutopilotServerState{}, Leader: string(state.Leader), Voters: []string{},
@@ -210,7 +196,7 @@ func (c *Operator) AutopilotState(ctx context.Context, _ *wire.DCSpecificRequest
 		reply.Servers[string(id)] = &wire.AutopilotServerState{
 			ID: string(id), Name: s.Server.Name, Address: string(s.Server.Address), NodeStatus: string(s.Server.NodeStatus),
 			Version: s.Server.Version, LastContact: max(s.Stats.LastContact, 0), LastTerm: s.Stats.LastTerm, LastIndex: s.Stats.LastIndex,
-			Healthy: s.Health.Healthy && !c.l.rooms.isFull(id), StableSince: s.Health.StableSince.UTC().Truncate(time.Second),
+			Healthy: s.Health.Healthy && !c.l.lastPolls().isFull(id), StableSince: s.Health.StableSince.UTC().Truncate(time.Second),
 			Status: string(s.State), Meta: meta, NodeType: string(s.Server.NodeType), RaftVersion: s.Server.RaftVersion,
 		}
 	}

@@ -3,7 +3,6 @@ package leader
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"sync/atomic"
@@ -13,7 +12,6 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
-	"lictor/internal/plural"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
@@ -129,10 +127,9 @@ func (l *Leader) watchGossip(ctx context.Context) {
 // leader. All other voters report the reach 0 (see reachWithoutLeader). id is "" if there is no such voter.
 func (l *Leader) bestReach() (id string, level wire.GossipReach) {
 	for _, f := range l.cfg.Raft.Followers() {
-		poll := l.pilot.lastPoll(raftID(f.ID))
-		answeredLastPoll := poll.missed == 0
-		if f.Voter && answeredLastPoll && poll.reach > level {
-			id, level = f.ID, poll.reach
+		poll := l.lastPolls()[raftID(f.ID)]
+		if f.Voter && poll.answeredLast() && poll.stats.Reach > level {
+			id, level = f.ID, poll.stats.Reach
 		}
 	}
 	return id, level
@@ -193,7 +190,7 @@ func (l *Leader) pingVoters() reach {
 		member members.Member
 		ok     bool
 	}
-	view := serverView{Leader: l, peers: l.cfg.Raft.Servers(), members: l.gossipServers()}
+	view := l.view()
 	voters := slices.DeleteFunc(slices.Clone(view.peers), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
 	answers := make(chan answer, len(voters))
 	for _, s := range voters {
@@ -277,18 +274,4 @@ func (l *Leader) reachWithoutLeader() wire.GossipReach {
 		return r.level
 	}
 	return 0
-}
-
-// gossipProblems returns a problem if the gossip port of this server seems to be blocked.
-func (l *Leader) gossipProblems() wire.Problems {
-	r, name := l.reach.result(), l.cfg.Node
-	if !r.wasLowFor(blockedAfter) {
-		return nil
-	}
-	return wire.Problems{{
-		Kind: wire.ProblemGossip, Node: name, Others: r.silent,
-		Text: fmt.Sprintf("%s is in contact with the other servers, but its gossip gets no answer from %s.", name, plural.List(r.silent)),
-		Advice: fmt.Sprintf("Check that the gossip port %d is open from and to %s, for UDP and TCP, "+
-			"and that lictor members shows no refusals there.", l.cfg.Contacts.LocalMember().Port, name),
-	}}
 }

@@ -42,9 +42,9 @@ func (r *reconnector) reconnectMissing(ctx context.Context) bool {
 	// Without a leader, even servers that seem alive are tried. Gossip is slow to tell a server that it is cut off, and
 	// may never tell it that the other members have declared it failed.
 	leaderless := !r.cfg.Raft.IsLeader() && r.cfg.Raft.LastContact() >= contactLost
-	view := serverView{Leader: r.Leader, members: r.gossipServers()}
+	view := r.view()
 	missingServers := map[raft.ServerID]*reconnectState{}
-	for _, peer := range r.cfg.Raft.Servers() {
+	for _, peer := range view.peers {
 		m := view.member(string(peer.ID))
 		absent := m.Status == serf.StatusFailed || m.Status == serf.StatusNone
 		inDoubt := leaderless && m.Alive()

@@ -47,7 +47,7 @@ func (l *Leader) checkRemoval(ctx context.Context, id raft.ServerID) error {
 	if i < 0 || len(voters) == 1 { // Raft itself refuses to remove the only voter
 		return nil
 	}
-	view := serverView{Leader: l, members: l.gossipServers()}
+	view := l.view()
 	refusal := quorumError{server: view.nameOf(voters[i])}
 	remaining := slices.Delete(voters, i, i+1)
 

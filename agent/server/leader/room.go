@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -18,53 +17,24 @@ import (
 	"lictor/rpc/wire"
 )
 
-// rooms records how much room (free space) the disks of the servers have. The leader refuses writes unless a majority of the voters
-// has room for them. A single full disk does not stop the cluster: that server refuses entries, and catches up when it
-// has room again.
+// The leader refuses writes unless a majority of the voters has room (free disk space) for them. A single full disk does not stop the
+// cluster: that server refuses entries, and catches up when it has room again.
 //
 // A higher consensus.Room means a fuller disk: RoomEnough < RoomLow < RoomNone.
-type rooms struct {
-	// cluster[ownRoom] is the consensus.Room of the whole cluster, if this server has ownRoom. It is computed in advance for
-	// each possible value, so a change on this server's own disk takes effect at once. The room of the other servers is as old
-	// as autopilot's last check.
-	cluster [consensus.RoomNone + 1]atomic.Int32
 
-	mu       sync.Mutex // guards the fields below
-	byServer map[raft.ServerID]consensus.Room
-	// lowVoters has the names of the voters that have too little room.
-	lowVoters []string
-}
-
-func newRooms() *rooms {
-	r := &rooms{byServer: map[raft.ServerID]consensus.Room{}}
-	r.recompute("", nil)
-	return r
-}
-
-// set records the room that a server has reported. A server that does not answer keeps
-// its last value.
-func (r *rooms) set(id raft.ServerID, room int) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.byServer[id] = consensus.Room(min(max(room, 0), int(consensus.RoomNone)))
-}
-
-// get returns the room that a server has last reported.
-func (r *rooms) get(id raft.ServerID) consensus.Room {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.byServer[id]
-}
+// clusterRoom has the consensus.Room of the whole cluster for each room that this server may have. So a change on this server's own disk
+// takes effect at once. The room of the other servers is as old as the last poll.
+type clusterRoom [consensus.RoomNone + 1]atomic.Int32
 
 // isFull reports whether a server has reported too little room. Such a server does not count as healthy.
-func (r *rooms) isFull(id raft.ServerID) bool { return r.get(id) != consensus.RoomEnough }
+func (p polls) isFull(id raft.ServerID) bool { return p[id].room() != consensus.RoomEnough }
 
 // clusterHealth returns whether the cluster is healthy, and how many voters may fail. It corrects autopilot's own verdict, which
 // knows nothing of disks: a voter with a full disk refuses entries, so it cannot stand in for a voter that fails.
-func (r *rooms) clusterHealth(state *autopilot.State) (healthy bool, failureTolerance int) {
+func (p polls) clusterHealth(state *autopilot.State) (healthy bool, failureTolerance int) {
 	healthy, failureTolerance = state.Healthy, state.FailureTolerance
 	for id, s := range state.Servers {
-		if !r.isFull(id) {
+		if !p.isFull(id) {
 			continue
 		}
 		healthy = false
@@ -76,31 +46,21 @@ func (r *rooms) clusterHealth(state *autopilot.State) (healthy bool, failureTole
 	return healthy, max(failureTolerance, 0)
 }
 
-// recompute computes the room of the cluster from the room of the voters. self is the id of this server.
-func (r *rooms) recompute(self raft.ServerID, servers map[raft.ServerID]*autopilot.ServerState) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+// updateRoom computes the room of the cluster from the room of the voters.
+func (l *Leader) updateRoom(servers map[raft.ServerID]*autopilot.ServerState) {
 	var otherRooms []consensus.Room
 	failedVoters := 0 // voters that are not alive
-	r.lowVoters = nil
 	for id, s := range servers {
-		if !s.HasVotingRights() {
-			continue
-		}
-		if r.byServer[id] != consensus.RoomEnough {
-			r.lowVoters = append(r.lowVoters, s.Server.Name)
-		}
 		switch {
-		case id == self:
+		case !s.HasVotingRights() || string(id) == l.cfg.NodeID:
 		case s.Server.NodeStatus == autopilot.NodeAlive:
-			otherRooms = append(otherRooms, r.byServer[id])
+			otherRooms = append(otherRooms, l.lastPolls()[id].room())
 		default:
 			failedVoters++
 		}
 	}
-	slices.Sort(r.lowVoters)
 	for ownRoom := range consensus.RoomNone + 1 {
-		r.cluster[ownRoom].Store(int32(majorityRoom(append(slices.Clone(otherRooms), ownRoom), failedVoters)))
+		l.room[ownRoom].Store(int32(majorityRoom(append(slices.Clone(otherRooms), ownRoom), failedVoters)))
 	}
 }
 
@@ -113,20 +73,24 @@ func majorityRoom(rooms []consensus.Room, failedVoters int) consensus.Room {
 }
 
 // votersLowOnRoom returns the names of the servers that have too little room.
-func (r *rooms) votersLowOnRoom() []string {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return slices.Clone(r.lowVoters)
+func (view serverView) votersLowOnRoom() (names []string) {
+	for _, p := range view.peers {
+		if p.Suffrage == raft.Voter && view.polls.isFull(p.ID) {
+			names = append(names, view.nameOf(p))
+		}
+	}
+	slices.Sort(names)
+	return names
 }
 
 // Room returns how much room the cluster has for writes. Call it only on the leader.
 func (l *Leader) Room() consensus.Room {
-	return consensus.Room(l.rooms.cluster[l.cfg.Raft.Room()].Load())
+	return consensus.Room(l.room[l.cfg.Raft.Room()].Load())
 }
 
 // NoRoom returns the error for a write that is refused because the disks are full.
 func (l *Leader) NoRoom() error {
-	names := cmp.Or(strings.Join(l.rooms.votersLowOnRoom(), ", "), l.cfg.Node)
+	names := cmp.Or(strings.Join(l.view().votersLowOnRoom(), ", "), l.cfg.Node)
 	return fmt.Errorf("%w: make room on the disk that has the data_dir of %s, or delete what is not needed", wire.ErrNoRoom, names)
 }
 

@@ -31,12 +31,6 @@ func (l *Leader) askStatus(ctx context.Context, addr string) (s wire.NodeStatus,
 	return s, err
 }
 
-// askRaftStats asks the server at addr for the state of its log.
-func (l *Leader) askRaftStats(ctx context.Context, addr string) (stats wire.RaftStats, err error) {
-	err = l.cfg.Call(ctx, addr, wire.MethodStatusRaftStats, &wire.Empty{}, &stats)
-	return stats, err
-}
-
 // lacksStatusMethod reports whether an error of askStatus comes from the server itself. The callers then assume that the
 // server is running but does not know the method, as with Consul.
 func lacksStatusMethod(err error) bool {

@@ -37,9 +37,9 @@ func (l *Leader) updateVoterCheck(ctx context.Context, s wire.CheckServiceNode) 
 	peer, inRaftConfig := l.cfg.Raft.Server(s.Node.ID)
 	isVoter := inRaftConfig && peer.Suffrage == raft.Voter
 	hasCheck := slices.ContainsFunc(s.Checks, func(c *wire.HealthCheck) bool { return c.CheckID == wire.VoterHealth })
-	poll := l.pilot.lastPoll(raftID(s.Node.ID))
+	poll := l.lastPolls()[raftID(s.Node.ID)]
 	silent := isVoter && poll.silent()
-	mayClear := !isVoter || poll.stats != nil // a new leader keeps a voter's check until the voter has answered
+	mayClear := !isVoter || poll.everAnswered() // a new leader keeps a voter's check until the voter has answered
 	switch {
 	case silent && !hasCheck:
 		l.log.Warn("a server has a vote and does not answer", "server", s.Node.Node, "addr", peer.Address)

@@ -50,6 +50,7 @@ const consulCARetry = 10 * time.Second
 // Consul's, or when ctx ends.
 func (e *Enforcer) replaceCAAfterTakeover(ctx context.Context) {
 	var waitedFor []string
+	defer e.consulCAWaitsFor.Store(nil)
 	for ctx.Err() == nil && e.cfg.Authority != nil {
 		ws, s := state.NewWatchSet(), e.cfg.State()
 		root := certificates.ActiveRoot(s, ws) // while Consul's CA is active, the end of the takeover also wakes ws
@@ -69,6 +70,7 @@ func (e *Enforcer) replaceCAAfterTakeover(ctx context.Context) {
 				e.log.Info("the CA of Consul stays until other datacenters answer, and have finished their takeover", "datacenters", waitFor)
 			}
 			waitedFor = waitFor
+			e.consulCAWaitsFor.Store(&waitFor)
 		}
 		ws.WatchFor(ctx, consulCARetry)
 	}
@@ -201,5 +203,17 @@ func (e *Enforcer) expiringConsulCA() wire.Problems {
 		Kind:   wire.ProblemConsulCA,
 		Text:   "The CA that Consul has left signs no certificates after " + signer.NotAfter.UTC().Format(time.RFC3339) + ".",
 		Advice: "Finish the takeover before then, with lictor takeover, or go back to Consul.",
+	}}
+}
+
+// keptConsulCA returns a notice if the takeover is finished, and Consul's CA stays for the sake of other datacenters.
+func (e *Enforcer) keptConsulCA() wire.Problems {
+	waitsFor := e.consulCAWaitsFor.Load()
+	if waitsFor == nil || len(*waitsFor) == 0 {
+		return nil
+	}
+	return wire.Problems{{
+		Kind: wire.ProblemConsulKey, Text: wire.ProblemKinds[wire.ProblemConsulKey],
+		Advice: "The leader replaces that CA when these datacenters answer, and have finished their takeover: " + listOf(*waitsFor) + ".",
 	}}
 }

@@ -100,10 +100,11 @@ type Enforcer struct {
 	// encrypt.
 	reports *encryption.Collector
 
-	replacingCA sync.Mutex // held while Consul's CA is replaced
-	evictions   evictionLoop
-	turns       secureplan.Turns
-	term        term // what this server has learned since it became the leader
+	replacingCA      sync.Mutex               // held while Consul's CA is replaced
+	consulCAWaitsFor atomic.Pointer[[]string] // the datacenters that still need Consul's CA
+	evictions        evictionLoop
+	turns            secureplan.Turns
+	term             term // what this server has learned since it became the leader
 
 	lastRevoked atomic.Pointer[revokedList] // cache of revokedFingerprint
 }

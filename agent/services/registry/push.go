@@ -26,6 +26,18 @@ type refusal struct {
 	reason  string        // error of the servers, as it was logged
 	pause   time.Duration // pause before the next attempt; grows with each refusal
 	retryAt time.Time     // time of the next attempt
+	// harmless means that the agent may not write its node. Many clusters run like that: the leader registers the node, too.
+	harmless bool
+}
+
+// firstHarmful returns the first refusal that keeps a service or a check out of date, or nil.
+func firstHarmful(refused map[string]refusal) error {
+	for _, item := range slices.Sorted(maps.Keys(refused)) {
+		if r := refused[item]; !r.harmless {
+			return errors.New(item + ": " + r.reason)
+		}
+	}
+	return nil
 }
 
 // round is one attempt to send everything that is not in sync.
@@ -104,11 +116,12 @@ func (r *round) recordRefusal(item string, version any, err error) {
 	}
 	next := refusal{version: version, reason: err.Error(), pause: backoff(old.pause, r.maxPause)}
 	next.retryAt = time.Now().Add(jitter(next.pause))
+	b, isBlocked := errors.AsType[*blockedError](err)
+	next.harmless = isBlocked && b.key == "node"
 	r.refused[item] = next
-	var b *blockedError
 	switch {
 	case next.reason == old.reason: // it was logged in an earlier round
-	case errors.As(err, &b) && r.blocked < maxNamed:
+	case isBlocked && r.blocked < maxNamed:
 		r.blocked++
 		r.log.Warn(b.text, b.key, b.id, "accessorID", b.accessor, "error", b.error)
 	default:

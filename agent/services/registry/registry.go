@@ -67,6 +67,8 @@ type Config struct {
 	// Unanswered reports whether an RPC error means that no server handled the call, so that further calls would fail
 	// in the same way. If it is nil, no error is treated that way.
 	Unanswered func(error) bool
+	// OnNotSaved is called whenever a change cannot be written to DataDir.
+	OnNotSaved func(error)
 	Tokens     Tokens
 	// MayRead reports whether a token may read a check. An alias check shows the name and output of another check only
 	// if its token may read that check. If MayRead is nil, every check is readable. It may block, and is called without
@@ -133,6 +135,7 @@ type Registry struct {
 	unsentChecks      set[*check]
 	removedServices   map[key]removal
 	removedChecks     map[key]removal
+	syncErr           error                 // see Refusal
 	deadTokens        map[key]string        // names such as "service web", of the services and checks whose token the servers do not know
 	waiting           map[key]chan struct{} // the channels that Changed has returned, by service
 }

@@ -15,7 +15,7 @@ const (
 	syncInterval  = time.Minute // minimum time between two regular comparisons
 	syncThreshold = 128         // number of nodes above which the interval grows
 	syncFirst     = time.Second // pause before the first retry; doubles up to syncRetry
-	syncRetry     = 15 * time.Second
+	syncRetry     = 12 * time.Second
 	syncSoon      = 3 * time.Second // maximum delay of a comparison that was requested, in a small cluster
 	// syncShare, multiplied by the number of nodes, is the time over which the agents spread a cluster-wide comparison. The
 	// servers then get about 100 comparisons a second.

@@ -109,6 +109,9 @@ func (s *syncLoop) runRound(ctx context.Context, mustCompare bool) (err error) {
 func (s *syncLoop) recordFailure(err error) {
 	s.hasCompared = false
 	s.plan.onFailure()
+	if !s.reg.cfg.Unanswered(err) {
+		s.reg.setRefusal(err)
+	}
 	level := s.failing.Failed()
 	if line := level.String() + err.Error(); line != s.lastLogLine {
 		s.lastLogLine = line
@@ -124,10 +127,25 @@ func (s *syncLoop) recordSuccess() {
 	s.lastLogLine = ""
 	s.plan.onSuccess()
 	s.failing.End()
+	s.reg.setRefusal(firstHarmful(s.refused))
 	if len(s.refused) > 0 {
 		// Wait at least syncFirst, because each round visits all refused items.
 		s.retry.Reset(max(time.Until(nextRetry(s.refused)), syncFirst))
 	}
+}
+
+// Refusal returns why the servers refuse to bring this agent's entries in the catalog up to date, or nil. Servers that do not answer
+// refuse nothing.
+func (reg *Registry) Refusal() error {
+	reg.mu.Lock()
+	defer reg.mu.Unlock()
+	return reg.syncErr
+}
+
+func (reg *Registry) setRefusal(err error) {
+	reg.mu.Lock()
+	defer reg.mu.Unlock()
+	reg.syncErr = err
 }
 
 // Leave stops all updates of the catalog, for an agent that is about to leave gossip. The servers then remove its node

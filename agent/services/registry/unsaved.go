@@ -41,8 +41,17 @@ func (reg *Registry) saveLater(cause error, serviceIDs, checkIDs []string) error
 	for _, id := range checkIDs {
 		reg.outdated.checks.add(id)
 	}
+	reg.noteNotSaved(cause)
 	reg.log.Warn(ErrNotSaved.Error(), "services", serviceIDs, "checks", checkIDs, "error", cause)
 	return fmt.Errorf("%w: %w", ErrNotSaved, cause)
+}
+
+// noteNotSaved tells the agent of a failed write to the data directory, unless err is nil. It returns err.
+func (reg *Registry) noteNotSaved(err error) error {
+	if err != nil && reg.cfg.OnNotSaved != nil {
+		reg.cfg.OnNotSaved(err)
+	}
+	return err
 }
 
 // ignoreNotSaved returns err, or nil if err is ErrNotSaved, which saveLater has logged.
@@ -58,13 +67,13 @@ func (reg *Registry) saveOutdated() {
 	reg.registering.Lock()
 	defer reg.registering.Unlock()
 	for id := range reg.outdated.services {
-		reg.outdated.services.put(id, reg.saveService(id) != nil)
+		reg.outdated.services.put(id, reg.noteNotSaved(reg.saveService(id)) != nil)
 	}
 	for id := range reg.outdated.checks {
 		if _, err := reg.checkEntry(id); err != nil && len(reg.outdated.services) > 0 {
 			continue // a restart could bring back the service of this removed check, and it would look healthy
 		}
-		reg.outdated.checks.put(id, reg.saveCheck(id) != nil)
+		reg.outdated.checks.put(id, reg.noteNotSaved(reg.saveCheck(id)) != nil)
 	}
 }
 
@@ -88,7 +97,7 @@ func (reg *Registry) saveCheck(id string) error {
 func (reg *Registry) saveRegistration(svc *Service, defs []*checks.Definition, oldService string, droppedChecks []string) error {
 	err := reg.files.register(svc, defs, oldService, droppedChecks)
 	if err == nil || mustBeSaved(svc, defs) {
-		return err
+		return reg.noteNotSaved(err)
 	}
 	var serviceIDs []string
 	if svc != nil {

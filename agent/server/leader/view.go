@@ -9,11 +9,30 @@ import (
 	"lictor/agent/members"
 )
 
-// serverView is what Raft and gossip say about the servers at one moment.
+// serverView is what Raft, gossip and the polls say about the servers at one moment. The duties act on it, and package health
+// judges it (see facts).
 type serverView struct {
 	*Leader
 	peers   []raft.Server    // in the Raft configuration
 	members []members.Member // the servers in gossip
+	polls   polls
+}
+
+func (l *Leader) view() serverView {
+	return serverView{Leader: l, peers: l.cfg.Raft.Servers(), members: l.gossipServers(), polls: l.lastPolls()}
+}
+
+func quorum(voters int) int { return voters/2 + 1 }
+
+// others returns the other servers of the cluster. If this server is in no cluster, it returns the other live servers in gossip.
+func (view serverView) others() []raft.Server {
+	servers := slices.Clone(view.peers)
+	for _, m := range view.members {
+		if len(view.peers) == 0 && m.Alive() {
+			servers = append(servers, raft.Server{ID: raftID(m.ID), Address: raft.ServerAddress(m.RPCAddr.String()), Suffrage: raft.Nonvoter})
+		}
+	}
+	return slices.DeleteFunc(servers, func(s raft.Server) bool { return string(s.ID) == view.cfg.NodeID })
 }
 
 // member returns the gossip member with this ID. Its status is serf.StatusNone if gossip does not have it. A renamed
@@ -36,9 +55,7 @@ func (view serverView) inCluster(id string) bool {
 
 // responds reports whether a server has answered autopilot's last poll. It is always true for this server.
 func (view serverView) responds(id string) bool {
-	poll := view.pilot.lastPoll(raftID(id))
-	answeredLastPoll := poll.stats != nil && poll.missed == 0
-	return id == view.cfg.NodeID || answeredLastPoll
+	return id == view.cfg.NodeID || view.polls[raftID(id)].answeredLast()
 }
 
 // isGone reports whether gossip and autopilot's polls agree that a server of the cluster is gone. If gossip shows the
@@ -48,7 +65,7 @@ func (view serverView) isGone(id string) bool {
 	case serf.StatusFailed:
 		return !view.responds(id)
 	case serf.StatusNone: // gossip forgets failed members, for example when all agents restart
-		return view.pilot.lastPoll(raftID(id)).silent()
+		return view.polls[raftID(id)].silent()
 	}
 	return false
 }

@@ -1,0 +1,152 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/members"
+	"lictor/agent/telemetry/health"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+)
+
+// checkup collects what this agent observes about itself, for the rules of package health. While all is well, it makes no calls.
+type checkup struct {
+	a        *Agent
+	symptoms health.Symptoms
+	history  health.History
+	last     atomic.Pointer[checkupResult]
+
+	unansweredSince atomic.Pointer[time.Time] // nil if a server has answered the last call; see checkup_servers.go
+	metUnknownToken atomic.Bool               // a call has failed for an unknown token, which may be one of this agent's
+
+	// Only examine uses these fields.
+	announcement    health.Announcement
+	tokensCheckedAt time.Time
+}
+
+type checkupResult struct {
+	refusals  []health.Refusal
+	announced []health.Symptom
+}
+
+func (c *checkup) result() checkupResult {
+	if last := c.last.Load(); last != nil {
+		return *last
+	}
+	return checkupResult{}
+}
+
+// problems returns the problems of this agent, and of the peers that it cannot talk to.
+func (c *checkup) problems() wire.Problems {
+	now := time.Now()
+	self := health.Agent{Name: c.a.cfg.Load().Node.Name, Symptoms: c.symptoms.At(now), Refusals: c.result().refusals}
+	return c.history.Date(self.Problems(), now)
+}
+
+// note records that this agent has failed a request. err may be nil.
+func (c *checkup) note(symptom health.Symptom, err error) {
+	c.symptoms.Occurred(symptom, time.Now(), err)
+}
+
+// noteFailedCall examines the error of a call to the servers.
+func (c *checkup) noteFailedCall(err error) {
+	switch {
+	case errors.Is(err, wire.ErrACLNotFound):
+		c.metUnknownToken.Store(true)
+	case errors.Is(err, wire.ErrRateLimited) && !isRemote(err) && !c.a.cfg.Load().Node.Server:
+		c.note(health.RateLimit, nil)
+	}
+}
+
+func isRemote(err error) bool {
+	_, ok := errors.AsType[rpc.RemoteError](err)
+	return ok
+}
+
+// examine is one round.
+func (c *checkup) examine() {
+	a, now := c.a, time.Now()
+	next := checkupResult{refusals: c.refusals()}
+	var isolation error
+	if i := slices.IndexFunc(next.refusals, health.Refusal.Isolates); i >= 0 {
+		isolation = errors.New(next.refusals[i].Reason)
+	}
+	c.symptoms.Set(health.Refused, now, isolation)
+	c.symptoms.Set(health.Unsynced, now, a.registry.Refusal())
+	c.examineTokens(now)
+	c.examineCertificates(now)
+	if !a.cfg.Load().Node.Server { // the leader polls a server
+		var announcers []health.Agent
+		own := c.symptoms.At(now)
+		if len(own) > 0 {
+			announcers = members.WithSymptoms(a.lan.FlaggedMembers())
+		}
+		next.announced = c.announcement.Next(own, announcers, a.lan.NumAlive(), rand.Float64())
+	}
+	tagChanges := !slices.Equal(next.announced, c.result().announced)
+	c.last.Store(&next)
+	if tagChanges {
+		a.announcer.retagSoon()
+	}
+	c.problems() // so that the history sees each beginning and end
+}
+
+func (c *checkup) refusals() (list []health.Refusal) {
+	for _, t := range c.a.encryptionParts().Troubles() {
+		r, named := health.Refusal{EncryptionTrouble: t}, c.a.lan.MembersNamed(t.Node)
+		if c.a.wan != nil {
+			named = append(named, c.a.wan.MembersNamed(t.Node)...)
+		}
+		for _, m := range named {
+			r.Alive, r.Failed = r.Alive || m.Status == serf.StatusAlive, r.Failed || m.Status == serf.StatusFailed
+		}
+		list = append(list, r)
+	}
+	return list
+}
+
+// pausePerAgent spreads the calls that agents with a fault make to examine it. All of them together make 100 calls a second.
+const pausePerAgent = 10 * time.Millisecond
+
+// pause returns how long this agent waits between two such calls.
+func (c *checkup) pause(atLeast time.Duration) time.Duration {
+	return max(atLeast, time.Duration(c.a.lan.NumAlive())*pausePerAgent)
+}
+
+// tokenRecheck replaces checkTokensEvery while this agent's tokens are in doubt.
+const tokenRecheck = 10 * time.Second
+
+func (c *checkup) examineTokens(now time.Time) {
+	dead := c.a.access.checker.Err()
+	c.symptoms.Set(health.DeadToken, now, dead)
+	if now.Sub(c.tokensCheckedAt) >= c.pause(tokenRecheck) && (c.metUnknownToken.Swap(false) || dead != nil) {
+		c.tokensCheckedAt = now
+		signal(c.a.access.changed)
+	}
+}
+
+// examineCertificates leaves out the CAs, because a file may keep an old CA beside its successor.
+func (c *checkup) examineCertificates(now time.Time) {
+	var expired, expiring error
+	servesHTTPS := len(c.a.listeners.ofKind(listenHTTPS)) > 0
+	for _, e := range c.a.tls.OwnExpiries() {
+		describe := func() error {
+			return fmt.Errorf("the certificate for %s is valid until %s", e.Kind, e.NotAfter.UTC().Format(time.RFC3339))
+		}
+		switch inUse := e.Kind == "rpc" || e.Kind == "https" && servesHTTPS; {
+		case inUse && now.After(e.NotAfter):
+			expired = describe()
+		case inUse && !e.Issued && e.NotAfter.Sub(now) < c.a.tls.Thresholds().Soon():
+			expiring = describe()
+		}
+	}
+	c.symptoms.Set(health.Expired, now, expired)
+	c.symptoms.Set(health.Expiring, now, expiring)
+}

@@ -1,0 +1,71 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"lictor/agent/telemetry/health"
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+)
+
+// This file finds out whether a client agent is disconnected from its servers. A call without an answer only raises the suspicion,
+// because its caller may have given up, or it has waited for a leader.
+
+// noteAnswer records whether a server has answered a call.
+func (c *checkup) noteAnswer(err error) {
+	switch answered := err == nil || isRemote(err); {
+	case answered && c.unansweredSince.Load() != nil:
+		c.unansweredSince.Store(nil)
+	case !answered && !errors.Is(err, wire.ErrRateLimited):
+		c.unansweredSince.CompareAndSwap(nil, new(time.Now()))
+	}
+}
+
+// unanswered returns since when the calls of a client agent have had no answer, or the zero time.
+func (c *checkup) unanswered() time.Time {
+	if since := c.unansweredSince.Load(); since != nil {
+		return *since
+	}
+	return time.Time{}
+}
+
+// watchServers maintains the symptom health.Disconnected until ctx ends.
+func (c *checkup) watchServers(ctx context.Context) error {
+	var failure error
+	var triedAt time.Time
+	for sleep.For(ctx, health.Round) {
+		wasDisconnected := failure != nil
+		since := c.unanswered()
+		switch {
+		case since.IsZero():
+			failure = nil
+		case time.Since(triedAt) >= c.pause(health.Round):
+			triedAt = time.Now()
+			failure = c.tryServers(ctx)
+		}
+		c.symptoms.Set(health.Disconnected, since, failure)
+		if wasDisconnected && failure == nil {
+			c.a.registry.SyncSoon() // the catalog is out of date until then
+		}
+	}
+	return nil
+}
+
+const tryServerTimeout = 2 * time.Second
+
+// tryServers returns an error if gossip has live servers, and none of them answers.
+func (c *checkup) tryServers(ctx context.Context) (err error) {
+	req := &wire.DCSpecificRequest{Datacenter: c.a.cfg.Load().Node.Datacenter}
+	req.AllowStale = true
+	for _, server := range c.a.router.Servers(req.Datacenter) {
+		callCtx, cancel := context.WithTimeout(ctx, tryServerTimeout)
+		err = c.a.router.CallServer(callCtx, req.Datacenter, server.Addr, wire.MethodStatusLeader, req, new(string))
+		cancel()
+		if c.noteAnswer(err); c.unanswered().IsZero() {
+			return nil
+		}
+	}
+	return err
+}

@@ -1,0 +1,138 @@
+package health
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"lictor/rpc/wire"
+)
+
+// Agent is what an agent observes about itself. Of a client agent, the leader knows only the names of the symptoms.
+type Agent struct {
+	Name     string
+	Symptoms []Observation
+	Refusals []Refusal
+}
+
+// Symptom is a fault that an agent finds in itself. Its value stands in a gossip tag, so it is short, and never changes.
+type Symptom string
+
+// The symptoms.
+const (
+	Refused      Symptom = "tls"
+	Disconnected Symptom = "rpc"
+	Unsynced     Symptom = "sync"
+	DeadToken    Symptom = "token"
+	NotSaved     Symptom = "disk"
+	RateLimit    Symptom = "rate"
+	RequestLimit Symptom = "requests"
+	ConnLimit    Symptom = "conns"
+	Expired      Symptom = "expired"
+	Expiring     Symptom = "expires"
+)
+
+// symptomRules has the problem for each symptom. NODE stands for the name of the agent.
+var symptomRules = map[Symptom]struct {
+	kind         wire.ProblemKind
+	text, advice string
+}{
+	Refused: {wire.ProblemRefused,
+		"RPC between NODE and all servers is refused, so the catalog does not follow its services.",
+		"Run lictor health on NODE: it names the setting."},
+	Disconnected: {wire.ProblemDisconnected,
+		"NODE gossips, but no server answers its calls, so the catalog does not follow its services.",
+		"Check that NODE can reach the RPC port of the servers (ports.server)."},
+	Unsynced: {wire.ProblemUnsynced,
+		"The servers refuse services or checks of NODE, so the catalog lacks them, or has an old state.",
+		"Correct the token or the definition that the log of NODE names."},
+	DeadToken: {wire.ProblemToken,
+		"The servers do not know a token that NODE uses.",
+		"Give NODE another one with lictor acl set-agent-token."},
+	NotSaved: {wire.ProblemDataDir,
+		"NODE cannot save its services and checks.",
+		"Check the disk that has the data_dir of NODE."},
+	RateLimit: {wire.ProblemLimit,
+		"NODE refuses requests, because its callers exceed limits.rpc_rate.",
+		"Slow down the programs on NODE, or raise the limit."},
+	RequestLimit: {wire.ProblemLimit,
+		"NODE refuses requests, because its callers exceed limits.request_limits.",
+		"Slow down the callers that the log of NODE names, or raise the limit."},
+	ConnLimit: {wire.ProblemLimit,
+		"NODE refuses HTTP connections, because its callers exceed limits.http_max_conns_per_client, or the limit of open files.",
+		"Make the callers open fewer connections, or raise the limit."},
+	Expired: {wire.ProblemCertificate,
+		"A certificate of NODE has expired.",
+		"If you have made it, renew it, and reload NODE. If the servers have issued it, the log of NODE says why it is not renewed."},
+	Expiring: {wire.ProblemExpiry,
+		"A certificate of NODE expires soon.",
+		"Renew it with lictor tls cert renew, and reload NODE."},
+}
+
+// Observation is a symptom that an agent has.
+type Observation struct {
+	Symptom Symptom
+	Since   time.Time
+	Err     error
+}
+
+// Refusal is gossip or RPC with a peer that fails because of encryption or identity.
+type Refusal struct {
+	wire.EncryptionTrouble
+	// Alive and Failed are the status of the member at the peer's address. Both are false if there is none, or it has left.
+	Alive, Failed bool
+}
+
+func (r Refusal) isRPC() bool { return r.Traffic == "rpc" }
+
+// Isolates reports whether all calls of the agent to its servers are refused.
+func (r Refusal) Isolates() bool { return r.Apart && r.isRPC() }
+
+// harmsMember reports whether a member cannot work because of the refusal. An agent repeats its calls, so a single refused connection
+// comes from another program on the member's machine. The same holds for gossip, if the member stays alive.
+func (r Refusal) harmsMember() bool {
+	if r.isRPC() {
+		return r.Apart || r.Alive && r.Count > 1
+	}
+	return r.Failed || r.Apart && r.Node != ""
+}
+
+// Problems returns the problems of the agent, and of the peers that it cannot talk to.
+func (a Agent) Problems() (found wire.Problems) {
+	for _, r := range a.Refusals {
+		found = append(found, a.refusalProblem(r))
+	}
+	named := strings.NewReplacer("NODE", a.Name)
+	for _, o := range a.Symptoms {
+		if rule, known := symptomRules[o.Symptom]; known {
+			found = append(found, wire.Problem{
+				Kind: rule.kind, Node: a.Name, Since: timestamp(o.Since), Detail: errorText(o.Err),
+				Text: named.Replace(rule.text), Advice: named.Replace(rule.advice),
+			})
+		}
+	}
+	return Merge(found)
+}
+
+func (a Agent) refusalProblem(r Refusal) wire.Problem {
+	p := wire.Problem{
+		Kind: wire.ProblemRefused, Node: r.Node, Others: []string{a.Name},
+		Detail: strings.TrimRight(strings.TrimSuffix(r.Reason, r.Fix), ":;. "),
+		Advice: "Run lictor encryption status.",
+	}
+	if r.Fix != "" { // it speaks of "this agent" and "the peer"
+		p.Advice = a.Name + " advises: " + r.Fix
+	}
+	traffic := strings.NewReplacer("rpc", "RPC").Replace(r.Traffic)
+	switch {
+	case r.Isolates():
+		p.Node, p.Others = a.Name, nil
+		p.Text = strings.ReplaceAll(symptomRules[Refused].text, "NODE", a.Name)
+	case r.harmsMember():
+		p.Text = fmt.Sprintf("The %s between %s and %s is refused.", traffic, r.Node, a.Name)
+	default:
+		p.Kind, p.Address = wire.ProblemOutsider, r.Peer
+		p.Text = fmt.Sprintf("The %s between %s and a program at %s is refused.", traffic, a.Name, r.Peer)
+	}
+	return p
+}

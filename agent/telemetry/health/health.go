@@ -1,0 +1,110 @@
+// Package health decides what is wrong with a cluster. Its rules turn facts into one list of problems, which "lictor health", the
+// front page, "lictor members" and the gauge server.problem show. The rules use no clock, network or disk, and store nothing: a
+// problem ends when its facts do.
+//
+// The facts travel towards the leader:
+//
+//   - Each agent observes itself (Agent). What only the agent can know, such as a limit that its callers meet, is a Symptom.
+//   - A client agent announces its symptoms in a gossip tag, because it may be unable to call a server.
+//   - Each server judges its own View, and gives the result to the leader, which polls all servers.
+//   - The View of the leader also has the other servers, the announcements, and what the state records.
+//
+// Any other agent gets the leader's list with one call. If that fails, it explains why: see View.Leaderless and NoAnswer.
+package health
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"lictor/rpc/wire"
+)
+
+// View is what one server knows about its cluster at one moment.
+type View struct {
+	Self   Self
+	Others []Server // sorted by name; without a Raft configuration, these are the live servers in gossip
+	// LiveServers is the number of live servers in gossip, and BootstrapExpect is their highest bootstrap_expect.
+	LiveServers, BootstrapExpect int
+	Elections                    int          // how many there were within ElectionWindow
+	Datacenters                  []Datacenter // the other datacenters to which calls fail
+	// Found has the problems of this server's Agent, and of the long operations that it leads.
+	Found wire.Problems
+
+	// Only the leader has the fields below.
+
+	Writes       Writes
+	KeptOut      []KeptOut
+	OtherCluster []string // the live servers in gossip that belong to another cluster, sorted
+	Clients      []Agent  // those that announce symptoms
+	Replication  *Replication
+	Records      Records
+}
+
+// Problems applies all rules that need no call to another server.
+func (v View) Problems() wire.Problems {
+	own := slices.Concat(v.storageProblems(), v.gossipProblems(), v.datacenterProblems(), v.electionProblems(), v.Found)
+	if !v.Self.Leads {
+		return Merge(own)
+	}
+	all := slices.Concat(own, v.leaderProblems(), v.followerProblems(), v.admissionProblems(), v.replicationProblems(), v.Records.problems())
+	for _, c := range v.Clients {
+		all = append(all, c.Problems()...)
+	}
+	return Merge(all, v.spareProblems(all))
+}
+
+// causes has, for a kind of problem, the kinds that explain it if the same node has them.
+var causes = map[wire.ProblemKind][]wire.ProblemKind{
+	wire.ProblemSilent:       {wire.ProblemLost},
+	wire.ProblemDisconnected: {wire.ProblemRefused, wire.ProblemCertificate},
+	wire.ProblemUnsynced:     {wire.ProblemRefused, wire.ProblemDisconnected},
+	wire.ProblemOutsider:     {wire.ProblemRefused},
+}
+
+// maxPerKind limits the problems of one kind in a list. One mistake can affect all agents, and anybody with the gossip key can
+// announce any number of members.
+const maxPerKind = 10
+
+// Merge returns one sorted list with each cause once. If several lists have a problem, the first one describes it.
+func Merge(lists ...wire.Problems) (merged wire.Problems) {
+	all := slices.Concat(lists...).Sorted()
+	count, last := map[wire.ProblemKind]int{}, map[wire.ProblemKind]int{}
+	for _, p := range all {
+		explains := func(cause wire.Problem) bool {
+			return cause.Node == p.Node && slices.Contains(causes[p.Kind], cause.Kind)
+		}
+		switch {
+		case count[p.Kind] == maxPerKind:
+			merged[last[p.Kind]].More = true
+		case p.StopsWrites || p.Node == "" || !slices.ContainsFunc(all, explains):
+			if p.Severity == "" { // a newer server has set it, for a kind that may be unknown here
+				p.Severity = p.Kind.Severity()
+			}
+			count[p.Kind]++
+			last[p.Kind] = len(merged)
+			merged = append(merged, p)
+		}
+	}
+	return merged
+}
+
+// maxDetail limits the Detail of a problem, in characters. An error can quote the answer of any server in gossip.
+const maxDetail = 1000
+
+// errorText returns an error as the Detail of a problem.
+func errorText(err error) string {
+	if err == nil {
+		return ""
+	}
+	return fmt.Sprintf("%.*s", maxDetail, strings.ReplaceAll(err.Error(), "rpc: ", ""))
+}
+
+// timestamp returns t as the Since of a problem.
+func timestamp(t time.Time) string {
+	if t.IsZero() {
+		return ""
+	}
+	return t.UTC().Format(time.RFC3339)
+}

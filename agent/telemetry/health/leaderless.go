@@ -1,0 +1,207 @@
+package health
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+
+	"lictor/internal/plural"
+	"lictor/rpc/wire"
+)
+
+// This file has the rules for a server that has not reached a leader.
+
+// Leaderless returns why writes through this server fail, and the problems that the other servers have reported. The server must have
+// just polled the Others.
+func (v View) Leaderless() wire.Problems {
+	v.Others = slices.DeleteFunc(slices.Clone(v.Others), func(s Server) bool { return !s.Voter && !v.Self.HasNoConfig })
+	var reported wire.Problems
+	for _, s := range v.Others {
+		if s.PollErr != nil {
+			continue
+		}
+		if s.Name == v.Self.Leader && s.Leads { // the leader has answered after all
+			return s.Reported
+		}
+		reported = append(reported, s.Reported...)
+	}
+	reason := v.whyNoLeader()
+	reason.StopsWrites = true
+	// Without certificates, servers know each other only from gossip.
+	if slices.ContainsFunc(v.Others, func(s Server) bool { return errors.Is(s.PollErr, wire.ErrUnknownCaller) }) && reason.Node == v.Self.Name {
+		reason.Advice = fmt.Sprintf("The other servers do not see %s in gossip. Check its gossip port (ports.serf_lan), for UDP and TCP.", v.Self.Name)
+	}
+	return append(wire.Problems{reason}, reported...)
+}
+
+// whyNoLeader returns why this server has not reached a leader.
+func (v View) whyNoLeader() wire.Problem {
+	var stopped, silent []string // the voters that refuse connections, and those that do not answer at all
+	surelyStopped := true        // gossip agrees that none of the stopped voters is alive
+	for _, s := range v.Others {
+		switch {
+		case s.refused():
+			stopped = append(stopped, s.Name)
+			surelyStopped = surelyStopped && !s.InGossip
+		case s.PollErr != nil:
+			silent = append(silent, s.Name)
+		case s.Leads:
+			return v.noHeartbeats(s)
+		}
+	}
+	voters := v.voters()
+	answering := voters - len(stopped) - len(silent)
+	switch {
+	case v.Self.HasNoConfig || voters == 0:
+		return v.notBootstrapped(slices.Concat(stopped, silent))
+	case answering >= quorum(voters) && v.Self.FormerID != "" && !v.Self.Voter:
+		return v.changedID()
+	case answering >= quorum(voters):
+		return v.noElection(answering, voters, slices.Concat(stopped, silent))
+	case len(silent) > 0:
+		return v.cutOff(silent, stopped)
+	}
+	// There is no quorum, and every missing voter refuses connections.
+	advice := "Start " + plural.List(stopped) + "."
+	if !surelyStopped { // gossip is late, or a firewall rejects the connections
+		advice = "Connections to " + plural.List(stopped) + " are refused. " +
+			"If a server does not run, start it. If it runs, check the firewall."
+	}
+	return wire.Problem{
+		Kind: wire.ProblemNoLeader, Others: stopped, Advice: advice,
+		Text: fmt.Sprintf("%s: %s, %d %s needed.",
+			wire.ErrNoLeader, areUp(answering, voters), quorum(voters), plural.Pick(quorum(voters), "is", "are")),
+	}
+}
+
+// noHeartbeats returns the problem of a server that reaches the leader, but gets no heartbeats from it.
+func (v View) noHeartbeats(leading Server) wire.Problem {
+	if v.Self.DiskErr != nil { // to follow a new leader, a server must store the new term
+		return badDiskProblem(v.Self.Name, v.Self.DiskErr)
+	}
+	for _, p := range leading.Reported {
+		if p.Kind == wire.ProblemKeptOut && p.Node == v.Self.Name {
+			return p
+		}
+	}
+	leader := leading.Name
+	if v.Self.Addr == "" && leading.InGossip {
+		return wire.Problem{
+			Kind: wire.ProblemKeptOut, Node: v.Self.Name, Others: []string{leader},
+			Text:   fmt.Sprintf("%s is not in the cluster of the leader %s.", v.Self.Name, leader),
+			Advice: fmt.Sprintf("The leader adds a running server within a minute. If this lasts, read the logs of %s and %s.", leader, v.Self.Name),
+		}
+	}
+	p := wire.Problem{
+		Kind: wire.ProblemCutOff, Node: v.Self.Name, Others: []string{leader},
+		Text:   fmt.Sprintf("%s is cut off: it does not hear from the leader %s.", v.Self.Name, leader),
+		Advice: fmt.Sprintf("Check that %s can reach it at %s, and that lictor members lists it as alive there.", leader, v.Self.Addr),
+	}
+	if v.Self.Addr == "" {
+		p.Advice = "It was removed from the cluster. Make it join " + leader + " again, with lictor join."
+	}
+	return p
+}
+
+// cutOff returns the problem of a server that reaches no majority. The server cannot know whether the silent servers
+// are running.
+func (v View) cutOff(silent, stopped []string) wire.Problem {
+	p := wire.Problem{
+		Kind: wire.ProblemCutOff, Node: v.Self.Name, Others: slices.Concat(silent, stopped), Detail: v.pollFailure(),
+		Text: fmt.Sprintf("%s is cut off: it gets no answer from %s, and cannot reach a leader.", v.Self.Name, plural.List(silent)),
+		Advice: fmt.Sprintf("The cluster may work without %s: run lictor health on another server. Check the network, the firewalls, "+
+			"the TLS settings, and that the other machines are on.", v.Self.Name),
+	}
+	if len(stopped) > 0 {
+		p.Advice += " Connections to " + plural.List(stopped) + " are refused: check that the agent runs there."
+	}
+	return p
+}
+
+// noElection returns the problem of a server that reaches a majority, but no leader. missingVoters has the voters that do not
+// answer.
+func (v View) noElection(answering, voters int, missingVoters []string) wire.Problem {
+	if slices.Contains(missingVoters, v.Self.Leader) {
+		return wire.Problem{
+			Kind: wire.ProblemCutOff, Node: v.Self.Name, Others: []string{v.Self.Leader}, Detail: v.pollFailure(),
+			Text: fmt.Sprintf("%s gets no answer from the leader %s.", v.Self.Name, v.Self.Leader),
+			Advice: fmt.Sprintf("If %s is down, the others elect a leader soon. If this lasts, check the network between the two.",
+				v.Self.Leader),
+		}
+	}
+	p := wire.Problem{
+		Kind: wire.ProblemNoLeader, Others: missingVoters, Detail: v.pollFailure(),
+		Text:   fmt.Sprintf("%s: %s, which is enough to elect one.", wire.ErrNoLeader, areUp(answering, voters)),
+		Advice: "Try again in a few seconds. If this lasts, read the logs of the servers.",
+	}
+	if len(missingVoters) > 0 {
+		p.Advice += " The leader may also be out of reach: there is no answer from " + plural.List(missingVoters) + "."
+	}
+	return p
+}
+
+// changedID returns the problem of a server whose data was written under another node ID.
+func (v View) changedID() wire.Problem {
+	return wire.Problem{
+		Kind: wire.ProblemNoLeader, Node: v.Self.Name,
+		Text: fmt.Sprintf("%s: %s has no vote, because its node ID has changed.", wire.ErrNoLeader, v.Self.Name),
+		Advice: fmt.Sprintf("If this lasts, stop it, write %s into the file node-id in its data_dir (or into node_id, if that is set), "+
+			"and start it.", v.Self.FormerID),
+	}
+}
+
+// notBootstrapped returns the problem of a server that has never been in a cluster, and finds no leader. missingServers has the
+// servers that do not answer.
+func (v View) notBootstrapped(missingServers []string) wire.Problem {
+	p := wire.Problem{
+		Kind: wire.ProblemNoLeader, Node: v.Self.Name,
+		Text:   fmt.Sprintf("%s: %s is in no cluster yet.", wire.ErrNoLeader, v.Self.Name),
+		Advice: "Make it join the other servers. For a new cluster, set bootstrap_expect on every server to the number of servers.",
+	}
+	withData := slices.IndexFunc(v.Others, func(s Server) bool { return s.PollErr == nil && s.HasData })
+	switch {
+	case withData >= 0:
+		other := v.Others[withData].Name
+		p.Others, p.Detail = []string{other}, v.pollFailure()
+		p.Advice = fmt.Sprintf("%s is in a cluster, but no leader answers that could add %s. Run lictor health on %[1]s.", other, v.Self.Name)
+	case len(missingServers) > 0:
+		p.Kind, p.Others, p.Detail = wire.ProblemCutOff, missingServers, v.pollFailure()
+		p.Text = fmt.Sprintf("%s is in no cluster yet, and gets no answer from %s.", v.Self.Name, plural.List(missingServers))
+		p.Advice = "Check that the servers run, reach each other's RPC port (ports.server), and accept each other's certificates."
+	case v.LiveServers < v.BootstrapExpect:
+		p.Advice = areUp(v.LiveServers, v.BootstrapExpect) + ", and bootstrap_expect waits for all of them. Start the others, and make them join this one."
+	}
+	return p
+}
+
+// areUp returns a text such as "1 of 3 servers is up".
+func areUp(up, total int) string {
+	return fmt.Sprintf("%d of %s %s up", up, plural.Count(total, "server"), plural.Pick(up, "is", "are"))
+}
+
+// refused reports whether the server's machine has refused the connection. Then the network works, and the server is
+// probably not running. The error is matched by its text, because its number depends on the operating system.
+func (s Server) refused() bool {
+	text := errorText(s.PollErr)
+	return strings.Contains(text, "connection refused") || strings.Contains(text, "actively refused")
+}
+
+// unlessTimeout returns err, or nil if err only says that there was no answer in time.
+func unlessTimeout(err error) error {
+	if e, ok := errors.AsType[net.Error](err); ok && e.Timeout() {
+		return nil
+	}
+	return err
+}
+
+// pollFailure returns the first error that is neither a timeout nor a refused connection, such as a failed TLS handshake, or "".
+func (v View) pollFailure() string {
+	for _, s := range v.Others {
+		if unlessTimeout(s.PollErr) != nil && !s.refused() {
+			return errorText(s.PollErr)
+		}
+	}
+	return ""
+}

@@ -1,0 +1,121 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"lictor/agent/telemetry/health"
+	"lictor/rpc/wire"
+)
+
+// This file reads the list of the cluster's problems, and turns it into text.
+
+// Problems returns the problems and notices, and the raw answer that lists them. It returns nil if the request fails.
+func (h *HTTPClient) Problems(q *api.QueryOptions) (wire.Problems, json.RawMessage) {
+	q.Filter = `CheckID == ""` // matches no check, so the answer has only the problems
+	var body json.RawMessage
+	var f wire.Failing
+	_, err := h.Raw().Query(FailingPath, &body, WithProblems(q))
+	if err != nil || json.Unmarshal(body, &f) != nil {
+		return nil, nil
+	}
+	return ProblemsOf(&f), body
+}
+
+// ProblemsIfKnown asks the HTTP API of the agent that Agent has connected to. It prints nothing, and returns nil if there is no answer
+// before ctx ends.
+func (in *Invocation) ProblemsIfKnown(ctx context.Context) wire.Problems {
+	target, err := in.Target.HTTP(in.Env.Getenv)
+	if err != nil {
+		return nil
+	}
+	if _, overHTTP := in.client.(*HTTPClient); !overHTTP { // the agent knows the address of its API
+		localRPC, err := in.Target.resolve(in.Env.Getenv)
+		if _, overRPC := in.client.(*RPCClient); !overRPC || err != nil {
+			return nil
+		}
+		target.Agent = &localRPC
+	}
+	c, err := DialHTTP(ctx, target)
+	if err != nil {
+		return nil
+	}
+	defer c.Close()
+	problems, _ := c.Problems(in.QueryOptions())
+	return problems
+}
+
+// WithProblems adds the parameter "explain" to a request for FailingPath. The agent then reports the problems of the servers
+// where it would otherwise return an error.
+func WithProblems(q *api.QueryOptions) *api.QueryOptions {
+	return q.WithContext(WithParameter("explain"))
+}
+
+// FailingPath is the route that lists the failing nodes and services, and the problems of the servers.
+const FailingPath = "/v1/health/failing"
+
+// ProblemsOf returns the problems and notices in an answer of FailingPath, which may come from an older agent.
+func ProblemsOf(f *wire.Failing) wire.Problems {
+	return health.Combine(slices.Concat(f.Problems, f.Notices), f)
+}
+
+// ProblemLines returns lines that say what is wrong, since when, and what to do.
+func ProblemLines(problems wire.Problems, now time.Time) (lines []string) {
+	add := func(prefix, text string) {
+		if text != "" {
+			lines = append(lines, prefix+Escape(text))
+		}
+	}
+	if problems.StopWrites() {
+		add("", "Writes fail.")
+	}
+	for _, p := range problems {
+		prefix, text, since := "", p.Text, SinceText(p.Since, now)
+		if p.IsNotice() {
+			prefix = "Notice: "
+		}
+		switch {
+		case p.Since == "":
+			since = ""
+		case strings.Contains(text, p.Since):
+			text, since = strings.Replace(text, p.Since, since, 1), ""
+		}
+		add(prefix, text)
+		add("  Why: ", p.Detail)
+		add("  ", p.Advice)
+		add("  Since: ", since)
+		if p.More {
+			add("", "There are more problems of the kind "+string(p.Kind)+".")
+		}
+	}
+	return lines
+}
+
+// SinceText formats a value of wire.HealthCheck.Since in the time zone of now, followed by its age.
+func SinceText(since string, now time.Time) string {
+	t, err := time.Parse(time.RFC3339, since)
+	if err != nil {
+		return "-"
+	}
+	t = t.In(now.Location())
+	layout, ago := time.TimeOnly, now.Sub(t)
+	if ago >= 20*time.Hour {
+		layout = "2006-01-02 15:04"
+	}
+	text := fmt.Sprintf("%dd", ago/(24*time.Hour))
+	switch {
+	case ago < time.Minute:
+		text = fmt.Sprintf("%ds", max(ago, 0)/time.Second)
+	case ago < time.Hour:
+		text = fmt.Sprintf("%dm", ago/time.Minute)
+	case ago < 48*time.Hour:
+		text = fmt.Sprintf("%dh", ago/time.Hour)
+	}
+	return t.Format(layout) + " (" + text + ")"
+}
