@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"maps"
 	"strings"
 	"time"
 
@@ -91,11 +92,28 @@ func (m *merging) writeMetadata(format1 bool, lastIndex uint64) {
 		change := state.IdentityChange(m.current.identity.AfterRestore(m.saved.identity))
 		m.write(state.NewMetadata(change.Key, string(change.Value), raftIndex))
 	}
-	// If the two sides have different IDs for their backups, the snapshot is from another cluster (see state.Store.WasRestored).
 	mayWriteNotes := !m.mayRollBack && !format1 // see FSM.MayWriteNotes
-	if m.saved.backupsID != m.current.backupsID && !m.markedRestored && mayWriteNotes {
+	if hasBackups := m.saved.backupsID != "" || m.current.backupsID != ""; hasBackups && mayWriteNotes {
+		m.writeNotesForBackups(raftIndex)
+	}
+}
+
+// writeNotesForBackups records the restore, which makes a backup due, and the clusters that the data comes from.
+func (m *merging) writeNotesForBackups(raftIndex wire.RaftIndex) {
+	// A snapshot from before backups were turned on has no ID for them, and only its identity shows whose it is.
+	hasOwnIdentity := m.saved.identity.Named() && m.saved.identity.ID == m.current.identity.ID
+	isOwn := m.saved.backupsID == m.current.backupsID || (m.saved.backupsID == "" && hasOwnIdentity)
+	if !isOwn && !m.markedRestored {
 		m.write(state.NewMetadata(state.RestoredKey, "true", raftIndex))
 	}
+	sources := map[string]time.Time{}
+	maps.Copy(sources, m.saved.restores.Sources)
+	if m.saved.backupsID != "" {
+		sources[m.saved.backupsID] = time.Now().UTC()
+	}
+	delete(sources, m.current.backupsID)
+	change := state.Restores{Last: raftIndex.ModifyIndex, Sources: sources}.Change()
+	m.write(state.NewMetadata(change.Key, string(change.Value), raftIndex))
 }
 
 // indexSurvivesRestore reports whether the named index belongs to data that a restore does not change.
@@ -108,7 +126,7 @@ func indexSurvivesRestore(name string) bool {
 func objectSurvivesRestore(stored *state.ConsulObject) bool {
 	switch stored.MetadataKey() {
 	case state.ManagementToken, state.FinishedKey, state.LostKey, state.BackupsKey,
-		state.RestoredKey, state.IdentityKey, state.LeftBehindKey:
+		state.RestoredKey, state.RestoresKey, state.IdentityKey, state.LeftBehindKey:
 		return true
 	}
 	if strings.HasPrefix(stored.MetadataKey(), state.RosterPrefix) {
@@ -156,6 +174,7 @@ type mergeSide struct {
 	bootstrapIndex uint64 // the index of state.ACLBootstrapScope
 	anonymousToken *wire.ACLToken
 	backupsID      string // state.Backups.Cluster
+	restores       state.Restores
 	identity       wire.ClusterIdentity
 }
 
@@ -170,11 +189,13 @@ func (s *mergeSide) addACL(obj any) {
 	}
 }
 
-// readNote records the ID of the cluster's backups or the cluster's identity, if the object is the note that has it.
+// readNote records the ID of the cluster's backups, its restores or its identity, if the object is the note that has it.
 func (s *mergeSide) readNote(stored *state.ConsulObject) {
 	switch stored.MetadataKey() {
 	case state.BackupsKey:
 		s.backupsID = cmp.Or(s.backupsID, state.BackupsIn(stored).Cluster)
+	case state.RestoresKey:
+		s.restores = state.RestoresIn(stored)
 	case state.IdentityKey:
 		s.identity = state.IdentityIn(stored)
 	}
@@ -226,7 +247,7 @@ func (m *merging) addCurrent(current *state.Snapshot) {
 			m.createdByConsul = true
 		}
 		switch {
-		case stored.MetadataKey() == state.IdentityKey: // not kept here, because Merge writes a new identity at its end
+		case stored.MetadataKey() == state.IdentityKey, stored.MetadataKey() == state.RestoresKey: // Merge writes new ones at its end
 		case objectSurvivesRestore(stored) && stored.Kind == state.KindMetadata:
 			m.metadata = append(m.metadata, stored)
 		case objectSurvivesRestore(stored):

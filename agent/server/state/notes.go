@@ -11,15 +11,15 @@ import (
 // (a text under a key), and has no table of its own. Every release that reads format 2 (Consul's format of the log and the snapshots)
 // keeps unknown keys, so a new kind of note needs no new format.
 //
-// Backups have two notes, so that the two writers cannot overwrite each other: the leader writes BackupsKey, and a restore writes
-// RestoredKey.
+// Backups have several notes, so that the two writers cannot overwrite each other: the leader writes BackupsKey, and a restore writes
+// RestoredKey and RestoresKey.
 const (
 	FinishedKey = LictorPrefix + "only"             // an operator has finished the takeover
 	LostKey     = LictorPrefix + "lost/servers"     // see Lost
 	BackupsKey  = LictorPrefix + "backups/status"   // see Backups
 	IdentityKey = LictorPrefix + "cluster/identity" // see Store.Identity
 	RestoredKey = LictorPrefix + "backups/restored" // see WasRestored
-
+	RestoresKey = LictorPrefix + "backups/restores" // see Restores
 )
 
 // readNote decodes the note in k. The result is empty if k is nil or cannot be read: the next note then replaces it.
@@ -65,6 +65,7 @@ type Backups struct {
 	LastGood time.Time // when the last good backup was made
 	Newest   string    // the name of the last good backup
 	Target   string    // where that backup is stored, and to which key it is encrypted
+	Restore  uint64    `json:",omitempty"` // Restores.Last when that backup began
 
 	Error string // the error of the last attempt, or ""
 	Held  bool   // the leader makes no backups on purpose, and Error says why
@@ -82,6 +83,23 @@ func (b Backups) Change() MetadataChange { return noteChange(BackupsKey, b) }
 // WasRestored reports whether this cluster was restored from the snapshot of another cluster, and at least one of the
 // two made backups.
 func (s *Store) WasRestored() bool { return metadata(s.read(nil), nil, RestoredKey) != nil }
+
+// Restores is the note from which the backups learn about restores. It is part of the restored state, so no election or
+// restart can come between a restore and its note.
+type Restores struct {
+	Last uint64 // the Raft index of the last restore
+	// Sources has the clusters that the data comes from, by Backups.Cluster, each with the time at which its snapshot was restored.
+	Sources map[string]time.Time `json:",omitempty"`
+}
+
+// Restores returns the note about restores.
+func (s *Store) Restores() Restores { return RestoresIn(metadata(s.read(nil), nil, RestoresKey)) }
+
+// RestoresIn returns the note in the metadata with the key RestoresKey.
+func RestoresIn(k *ConsulObject) Restores { return readNote[Restores](k) }
+
+// Change returns the change that stores r.
+func (r Restores) Change() MetadataChange { return noteChange(RestoresKey, r) }
 
 // Identity returns the identity of the cluster, which is zero until a leader has written it.
 func (s *Store) Identity(ws WatchSet) wire.ClusterIdentity {

@@ -4,9 +4,9 @@
 // record it in a note in Raft (state.Backups), and delete old backups. The note lets the next leader continue the
 // schedule.
 //
-// Each file name contains an ID of the cluster, which a restore does not change. A cluster deletes only files with its
-// own ID. A new cluster that finds the backups of another cluster makes no backups until it is restored: its empty
-// state must not become the latest backup.
+// Each file name contains an ID of the cluster, which a restore does not change. A new cluster that finds the backups
+// of another cluster makes no backups until it is restored: its empty state must not become the latest backup. Each restore
+// is followed by a backup. The type retention decides which files a cluster deletes.
 package backup
 
 import (
@@ -163,7 +163,8 @@ var errCannotWriteNote = errors.New(
 	"backups begin when all servers run this release and the takeover from Consul has ended. Until then, use: lictor snapshot save")
 
 // step makes a backup if one is due, and returns how long to wait for the next step. A backup is due if the last good one is
-// older than the interval, if the last attempt has failed, or if the target (see Settings.target) has changed.
+// older than the interval, if the last attempt has failed, if the target (see Settings.target) has changed, or if a snapshot
+// was restored since.
 func (b *Backups) step(ctx context.Context, s Settings) time.Duration {
 	if !s.enabled() {
 		b.stepWithoutSettings(ctx)
@@ -182,7 +183,8 @@ func (b *Backups) step(ctx context.Context, s Settings) time.Duration {
 		age := time.Since(note.LastGood)
 		clockTolerance := retry
 		isRecent := age > -clockTolerance && age < s.Interval
-		if note.Target == s.target(ca) && note.Error == "" && isRecent {
+		followsRestore := note.Restore != b.cfg.State().Restores().Last
+		if note.Target == s.target(ca) && note.Error == "" && isRecent && !followsRestore {
 			// No backup is due. Look again within retryPause, so that a new CA does not wait for the end of the interval.
 			return min(s.Interval-age, retryPause)
 		}
@@ -293,6 +295,7 @@ func (b *Backups) attempt(ctx context.Context, s Settings, note state.Backups, c
 	limit := max(attemptTimeout, s.Interval)
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%s has not taken the backup within %s", s.destination(), limit))
 	defer cancel()
+	restores := b.cfg.State().Restores() // read before the snapshot is taken, so that a restore in between gets its own backup
 	newBackup := wire.Backup{Time: time.Now().UTC(), Cluster: note.Cluster, Encrypted: s.EncryptTo != "", Restored: b.cfg.State().WasRestored()}
 	var dest store
 	err := b.detach(ctx, func() (err error) {
@@ -315,13 +318,14 @@ func (b *Backups) attempt(ctx context.Context, s Settings, note state.Backups, c
 	}
 	// Writing the note also proves that this server is still the leader, before it deletes anything.
 	if err := b.updateNote(ctx, func(note *state.Backups) {
-		note.LastGood, note.Newest, note.Target = newBackup.Time, newBackup.Name, s.target(ca)
+		note.LastGood, note.Newest, note.Target, note.Restore = newBackup.Time, newBackup.Name, s.target(ca), restores.Last
 		note.Error, note.Held = "", false
 	}); err != nil {
 		return err
 	}
 	b.cfg.Log.Info("saved a backup and read it back", "to", s.destination(), "name", newBackup.Name, "bytes", newBackup.Size)
-	if err := b.detach(ctx, func() error { return b.prune(ctx, dest, newBackup, s.Keep) }); err != nil && !errors.Is(err, context.Canceled) {
+	rule := retention{newBackup: newBackup, keep: s.Keep, followsRestore: note.Restore != restores.Last, sources: restores.Sources}
+	if err := b.detach(ctx, func() error { return b.prune(ctx, dest, rule) }); err != nil && !errors.Is(err, context.Canceled) {
 		b.cfg.Log.Warn("could not delete old backups", "from", s.destination(), "error", err)
 	}
 	return nil

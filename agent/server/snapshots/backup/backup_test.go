@@ -57,8 +57,7 @@ func (c *cluster) elect() {
 		Datacenter: "dc1", Node: "s1", TempDir: c.t.TempDir(), MaxState: archive.MaxState, State: c.machine.State, Log: hclog.NewNullLogger(),
 		Save: func(context.Context) (uint64, io.ReadCloser, error) { return c.archived(c.snapshot()) },
 		WriteNote: func(_ context.Context, n state.Backups) error {
-			entry := fsm.MetadataEntry(n.Change())
-			c.machine.Apply(&raft.Log{Index: c.index.Add(1), Type: raft.LogCommand, Data: entry})
+			c.apply(n.Change())
 			return nil
 		},
 		MayWriteNote: func() bool { return true },
@@ -98,6 +97,12 @@ func (c *cluster) restore(saved []byte) {
 	must(c.t, c.machine.Restore(io.NopCloser(&merged)))
 }
 
+// restart loads the state from a snapshot, as a server does at its start.
+func (c *cluster) restart() {
+	must(c.t, c.machine.Restore(io.NopCloser(bytes.NewReader(c.snapshot()))))
+	c.elect()
+}
+
 // backUp makes a backup, although none is due, and returns the note.
 func (c *cluster) backUp(ctx context.Context) state.Backups {
 	must(c.t, c.updateNote(ctx, func(n *state.Backups) { n.Target = "" }))
@@ -108,7 +113,7 @@ func (c *cluster) backUp(ctx context.Context) state.Backups {
 func (c *cluster) latest() string {
 	list, err := c.list(c.t.Context(), c.s, &wire.SnapshotRequest{})
 	must(c.t, err)
-	name, _ := latest(list, c.machine.State().Backups())
+	name, _ := latest(list, c.machine.State().Backups(), c.machine.State().WasRestored())
 	return name
 }
 
@@ -301,7 +306,7 @@ func TestLatest(t *testing.T) {
 		for name := range strings.FieldsSeq(test.backups) {
 			list.Backups = append(list.Backups, wire.Backup{Name: name, Cluster: name[:1], Index: uint64(name[1]), Time: at(int(name[2] - '0')), Restored: len(name) > 3})
 		}
-		if got, err := latest(list, state.Backups{Cluster: "c", Since: at(5)}); got != test.want || (err != nil) != (got == "") {
+		if got, err := latest(list, state.Backups{Cluster: "c", Since: at(5)}, false); got != test.want || (err != nil) != (got == "") {
 			t.Errorf("%s: got %q and %v, want %q", test.why, got, err, test.want)
 		}
 	}

@@ -51,7 +51,7 @@ func (b *Backups) Answer(ctx context.Context, req *wire.SnapshotRequest) (io.Rea
 		}
 		note := b.cfg.State().Backups()
 		list.Cluster = note.Cluster
-		if list.Latest, err = latest(list, note); err != nil {
+		if list.Latest, err = latest(list, note, b.cfg.State().WasRestored()); err != nil {
 			list.NoLatest = err.Error()
 		}
 	}
@@ -184,8 +184,8 @@ func (b *Backups) addFromOtherServers(ctx context.Context, list *wire.BackupList
 // latest returns the name of the backup that "snapshot restore latest" uses. It chooses a cluster, and returns that cluster's
 // backup with the highest Raft index. The chosen cluster is this cluster if it has a backup, and otherwise the cluster that made
 // the most recent backup. latest returns an error if the choice is ambiguous. list.Backups must be sorted, the newest first.
-// note is what the leader has recorded in Raft about this cluster's backups.
-func latest(list *wire.BackupList, note state.Backups) (string, error) {
+// note is what the leader has recorded in Raft about this cluster's backups. For wasRestored, see state.Store.WasRestored.
+func latest(list *wire.BackupList, note state.Backups, wasRestored bool) (string, error) {
 	hasBackup := func(match func(wire.Backup) bool) bool { return slices.ContainsFunc(list.Backups, match) }
 	if len(list.Missing) > 0 && !hasBackup(func(x wire.Backup) bool { return x.Name == note.Newest }) {
 		return "", errors.New("a server whose folder could not be read may have the newest backup")
@@ -197,9 +197,11 @@ func latest(list *wire.BackupList, note state.Backups) (string, error) {
 	if hasBackup(func(x wire.Backup) bool { return x.Cluster == note.Cluster }) {
 		cluster = note.Cluster
 	}
-	ofCluster := slices.DeleteFunc(slices.Clone(list.Backups), func(x wire.Backup) bool { return x.Cluster != cluster })
-	byIndex := func(x, y wire.Backup) int { return cmp.Compare(x.Index, y.Index) }
-	first, last := slices.MinFunc(ofCluster, byIndex), slices.MaxFunc(ofCluster, byIndex)
+	ofCluster := madeBy(cluster, list.Backups)
+	first, last := ofCluster[0], ofCluster[len(ofCluster)-1]
+	if cluster == note.Cluster && wasRestored && !last.Restored {
+		return "", errors.New("this cluster has made no backup since it was restored from another one")
+	}
 	// Example of an ambiguous choice: cluster A is lost, and cluster B is started empty and is never restored. B has the newest
 	// backups, but the operator probably wants the data of A. last.Restored rules this out: it means that the chosen cluster was
 	// restored from a snapshot of another cluster.
@@ -208,9 +210,10 @@ func latest(list *wire.BackupList, note state.Backups) (string, error) {
 		switch {
 		case x.Cluster == cluster:
 		case cluster == note.Cluster:
-			// This cluster was chosen. It may be B if x was made before this cluster turned backups on (note.Since).
+			// This cluster was chosen. It may be B, unless x is from a trial restore of this cluster.
 			// checkFirstBackup prevents that situation only if it can see x at the time.
-			isAmbiguous = !last.Restored && x.Time.Before(note.Since)
+			mayBeTrial := x.Restored && !x.Time.Before(note.Since)
+			isAmbiguous = !last.Restored && !mayBeTrial
 		default:
 			// Another cluster was chosen. It must have been restored, and must not have run at the same time as the cluster of x.
 			isAmbiguous = !last.Restored || x.Time.After(first.Time)

@@ -1,0 +1,163 @@
+package backup
+
+import (
+	"context"
+	"io"
+	"os"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"lictor/agent/server/fsm"
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// stepOnce makes a backup only if one is due, and returns the name of the newest backup.
+func (c *cluster) stepOnce() string {
+	c.step(c.t.Context(), c.s)
+	return c.machine.State().Backups().Newest
+}
+
+func TestABackupFollowsEachRestore(t *testing.T) {
+	sources := map[string]func(c *cluster) []byte{
+		"its own snapshot":          (*cluster).snapshot,
+		"a cluster without backups": func(c *cluster) []byte { return newCluster(c.t, "").snapshot() },
+		"a cluster with backups": func(c *cluster) []byte {
+			other := newCluster(c.t, c.t.TempDir())
+			other.stepOnce()
+			return other.snapshot()
+		},
+	}
+	ways := map[string]func(c *cluster, saved []byte){
+		"with the same leader": (*cluster).restore,
+		"before an election":   func(c *cluster, saved []byte) { c.restore(saved); c.elect() },
+		"before a restart":     func(c *cluster, saved []byte) { c.restore(saved); c.restart() },
+		"during a backup": func(c *cluster, saved []byte) {
+			c.cfg.Save = func(context.Context) (uint64, io.ReadCloser, error) {
+				before := c.snapshot()
+				c.restore(saved)
+				return c.archived(before)
+			}
+			c.backUp(c.t.Context())
+			c.elect()
+		},
+	}
+	for source, save := range sources {
+		for way, restore := range ways {
+			t.Run(source+" "+way, func(t *testing.T) {
+				c := newCluster(t, t.TempDir())
+				c.s.Keep = 1
+				c.stepOnce()
+				saved := save(c)
+				for range 2 {
+					restore(c, saved)
+					before := c.machine.State().Backups().Newest
+					after := c.stepOnce()
+					if after == before || c.latest() != after || c.stepOnce() != after {
+						t.Fatalf("want one backup after %s. The folder has %q, and the latest is %q", before, c.listed(), c.latest())
+					}
+					wantNames(t, "the folder", c.listed(), []string{before, after}) // the restore can be undone
+				}
+			})
+		}
+	}
+}
+
+func TestTheEmptyStateIsNotTheLatestBackup(t *testing.T) {
+	for name, event := range map[string]func(c, lost *cluster){
+		"the old files come late":                func(c, lost *cluster) { must(t, os.CopyFS(c.s.Path, os.DirFS(lost.s.Path))) },
+		"the path is corrected":                  func(c, lost *cluster) { c.s.Path = lost.s.Path; c.stepOnce() },
+		"no backup has followed the restore yet": func(c, lost *cluster) { c.restore(lost.snapshot()) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c, lost := newCluster(t, t.TempDir()), newCluster(t, t.TempDir())
+			c.stepOnce()
+			time.Sleep(time.Minute) // the new cluster was started in advance, or its clock is behind
+			lost.stepOnce()
+			if event(c, lost); c.latest() != "" {
+				t.Errorf("%s: the latest is %s", name, c.latest())
+			}
+		})
+	}
+}
+
+func TestTheBackupsOfALostClusterExpire(t *testing.T) {
+	const month = 31 * 24 * time.Hour
+	restore := func(c, old *cluster) { c.restore(old.snapshot()) }
+	for _, test := range []struct {
+		name          string
+		event         func(c, old *cluster)
+		after         time.Duration
+		backups, left int // how many the new cluster makes, and how many of the three old ones stay
+	}{
+		{"without a restore", func(_, _ *cluster) {}, month, 2, 3},
+		{"soon after the restore", restore, month / 2, 3, 3},
+		{"with fewer backups than keep", restore, month, 1, 3},
+		{"long after the restore", restore, month, 2, 1},
+		{"after a second loss", func(c, old *cluster) {
+			between := newCluster(c.t, c.s.Path)
+			restore(between, old)
+			between.stepOnce()
+			restore(c, between)
+		}, month, 2, 1},
+		{"after the restore of a third cluster", func(c, _ *cluster) { restore(c, newCluster(c.t, "")) }, month, 2, 3},
+		{"after a trial beside the original", func(c, old *cluster) {
+			restore(c, old)
+			time.Sleep(time.Hour)
+			old.stepOnce()
+		}, month, 2, 3},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			dir := t.TempDir()
+			c, old := newCluster(t, dir), newCluster(t, dir)
+			old.s.Keep = 10
+			names := old.backUpTimes(3)
+			c.stepOnce()
+			test.event(c, old)
+			time.Sleep(test.after)
+			for range test.backups {
+				c.backUp(t.Context())
+			}
+			left := slices.DeleteFunc(c.listed(), func(name string) bool { return !slices.Contains(names, name) })
+			wantNames(t, test.name+", the folder", left, names[3-test.left:])
+		})
+	}
+}
+
+func (c *cluster) apply(change state.MetadataChange) {
+	c.machine.Apply(&raft.Log{Index: c.index.Add(1), Type: raft.LogCommand, Data: fsm.MetadataEntry(change)})
+}
+
+func TestANewClusterInTheBucketOfALostOne(t *testing.T) {
+	for name, kind := range map[string]behaviour{"plain": {}, "versions": {versioned: true}, "generations": {versioned: true, generations: true}} {
+		t.Run(name, func(t *testing.T) {
+			c, lost := newCluster(t, ""), newCluster(t, "")
+			bucket := lost.useStandIn("http://s3.test", kind)
+			old := lost.backUpTimes(3)
+			c.s, c.open = lost.s, lost.open
+			c.s.Keep = 1
+			c.apply(state.IdentityChange(wire.ClusterIdentity{ID: "c"}))
+			empty := c.snapshot()
+			c.stepOnce()
+			c.restore(empty)
+			if made := c.stepOnce(); made != "" || c.latest() != old[2] {
+				t.Fatalf("the empty cluster has made %q, and the latest is %q", made, c.latest())
+			}
+			c.restore(lost.snapshot())
+			own := c.stepOnce()
+			wantNames(t, "after the restore, the bucket", bucket.stored(), append(old, own))
+
+			later, _ := parseName("dc1", own)
+			later.Time = later.Time.Add(2 * lostAfter)
+			dest, err := c.open(t.Context(), c.s)
+			must(t, err)
+			must(t, c.write(t.Context(), dest, "", nil, &later))
+			must(t, c.prune(t.Context(), dest, retention{newBackup: later, keep: 1, sources: c.machine.State().Restores().Sources}))
+			wantNames(t, "long after the restore, the bucket", bucket.stored(), []string{old[2], later.Name})
+		})
+	}
+}
