@@ -42,6 +42,7 @@ func (r *release) writeImage(name string, p platform, binary string, licenses []
 		{name: "var/", mode: 0o755},
 		{name: "var/lib/", mode: 0o755},
 		{name: "var/lib/lictor/", mode: 0o700, uid: imageUser},
+		{name: "var/lib/lictor-backups/", mode: 0o700, uid: imageUser},
 	}); err != nil {
 		return err
 	}

@@ -33,9 +33,11 @@ contents:
   - { dst: /etc/lictor.d, type: dir, packager: rpm, file_info: { mode: 0750, group: lictor } }
   - { src: files/lictor.hcl, dst: /etc/lictor.d/lictor.hcl, type: config|noreplace, packager: rpm, file_info: { mode: 0640, group: lictor } }
   - { dst: /var/lib/lictor, type: dir, packager: rpm, file_info: { mode: 0700, owner: lictor, group: lictor } }
-  # postinstall.sh gives these two, and /etc/lictor.d, the modes and owners that they have in the .rpm.
+  - { dst: /var/lib/lictor-backups, type: dir, packager: rpm, file_info: { mode: 0700, owner: lictor, group: lictor } }
+  # postinstall.sh gives these three, and /etc/lictor.d, the modes and owners that they have in the .rpm.
   - { src: files/lictor.hcl, dst: /etc/lictor.d/lictor.hcl, type: config|noreplace, packager: deb, file_info: { mode: 0644 } }
   - { dst: /var/lib/lictor, type: dir, packager: deb, file_info: { mode: 0755 } }
+  - { dst: /var/lib/lictor-backups, type: dir, packager: deb, file_info: { mode: 0755 } }
   - { src: "${WORK}/lictor.1.gz", dst: /usr/share/man/man1/lictor.1.gz, expand: true, file_info: { mode: 0644 } }
   - { src: "${WORK}/completion.bash", dst: /usr/share/bash-completion/completions/lictor, expand: true, file_info: { mode: 0644 } }
   - { src: "${WORK}/completion.zsh", dst: /usr/share/zsh/vendor-completions/_lictor, packager: deb, expand: true, file_info: { mode: 0644 } }

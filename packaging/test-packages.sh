@@ -119,6 +119,7 @@ installed() {
 	owned /etc/lictor.d "750 root:lictor"
 	owned /etc/lictor.d/lictor.hcl "640 root:lictor"
 	owned /var/lib/lictor "700 lictor:lictor"
+	owned /var/lib/lictor-backups "700 lictor:lictor"
 	chroot "$root" setpriv --reuid=lictor --regid=lictor --clear-groups lictor validate -partial /etc/lictor.d
 	unit_works
 	local file page section variable

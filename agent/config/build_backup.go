@@ -51,7 +51,22 @@ func (b *builder) backup() (c Backup) {
 	b.read("backup.interval", &c.Interval)
 	b.read("backup.keep", &c.Keep)
 	b.checkBackup(c)
+	if dataDir := b.str("data_dir"); c.Path != "" && dataDir != "" && isInside(c.Path, dataDir) {
+		b.warnf("%s: the folder is inside data_dir, so emptying data_dir for a restore deletes the backups: "+
+			"move them to a folder such as /var/lib/lictor-backups", b.keyAt("backup.path"))
+	}
 	return c
+}
+
+// isInside reports whether path is dir or is below it. It follows symlinks only in dir: path may be on a network disk that
+// hangs, which must not stop an agent from starting.
+func isInside(path, dir string) bool {
+	absolute, _ := filepath.Abs(dir) // after an error here or in the next line, Rel fails
+	resolved, _ := filepath.EvalSymlinks(absolute)
+	return slices.ContainsFunc([]string{absolute, resolved}, func(dir string) bool {
+		relative, err := filepath.Rel(dir, path)
+		return err == nil && filepath.IsLocal(relative)
+	})
 }
 
 // checkBackup validates the backup settings. Its errors quote no value, because a secret may have been written into the

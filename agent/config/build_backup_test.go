@@ -3,6 +3,8 @@ package config
 import (
 	"crypto/fips140"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -43,6 +45,25 @@ func TestBackup(t *testing.T) {
 	} {
 		if _, err := load(block); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "SECRET") {
 			t.Errorf("%s: got %v, want %q", block, err, want)
+		}
+	}
+}
+
+func TestBackupsInsideDataDir(t *testing.T) {
+	dir, err := filepath.EvalSymlinks(t.TempDir())
+	link := filepath.Join(t.TempDir(), "link")
+	if err != nil || os.Symlink(dir, link) != nil {
+		t.Skip("this machine has no symlinks")
+	}
+	for path, want := range map[string]bool{
+		link: true, link + "/a/b/": true, dir + "/backups": true, link + "-backups": false, link + "/../backups": false,
+	} {
+		c, err := loadText(t, "a.hcl", fmt.Sprintf("server = true backup { path = %q }", path), "-data-dir="+link)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if strings.Contains(fmt.Sprint(c.Warnings), "inside data_dir") != want {
+			t.Errorf("%s: the warnings are %q", path, c.Warnings)
 		}
 	}
 }

@@ -18,6 +18,9 @@ data_dir = "/var/lib/lictor"
 # On a server:
 # server = true
 
+# On all servers: a backup every hour. Keep the folder outside data_dir, and copy it to another machine.
+# backup { path = "/var/lib/lictor-backups" }
+
 # On the first server of a new cluster, which makes the cluster's certificate authority and
 # gossip key. The other servers join it with "lictor join-token create -server".
 # authority { enabled = true }

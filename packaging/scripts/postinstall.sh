@@ -19,6 +19,7 @@ if [ "$1" = configure ]; then
 	protect 750 root:lictor /etc/lictor.d
 	protect 640 root:lictor /etc/lictor.d/lictor.hcl
 	protect 700 lictor:lictor /var/lib/lictor
+	protect 700 lictor:lictor /var/lib/lictor-backups
 	# This enables nothing. It notes which links to delete when the package is removed.
 	deb-systemd-helper update-state lictor.service || true
 fi

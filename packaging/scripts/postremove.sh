@@ -14,4 +14,7 @@ if [ "$1" = purge ]; then
 	if [ -d /var/lib/lictor ]; then
 		echo "lictor: the agent's state and private keys are still in /var/lib/lictor"
 	fi
+	if [ -d /var/lib/lictor-backups ]; then
+		echo "lictor: the backups are still in /var/lib/lictor-backups"
+	fi
 fi
