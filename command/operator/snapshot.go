@@ -29,6 +29,7 @@ var snapshotSaveCommand = &cli.Command{
 	About: "Saves the servers' state (nodes, services, checks, keys, sessions and ACLs) to a file, and verifies the file. " +
 		"It replaces an existing FILE, but only after the new snapshot is verified. " +
 		"The snapshot contains every value of the KV store and the secret of every ACL token, so only the file's owner may read it. " +
+		"It lacks the gossip key, and the private key of the cluster's own CA. " +
 		"FILE may be a named pipe, or - for the standard output. Consul can restore the snapshot, too: " +
 		"the command names the data that only Lictor uses.",
 	Example:    "snapshot save backup.snap\nsnapshot save -stale -append-filename=version,dc backup.snap",
@@ -53,8 +54,8 @@ var snapshotSaveCommand = &cli.Command{
 				return in.Fail("Error saving snapshot: %s", err)
 			}
 			in.UI.Output(fmt.Sprintf("Saved and verified snapshot to index %d", saved.index))
-			if saved.consulNote != "" && !cli.AsConsul {
-				in.UI.Output(saved.consulNote)
+			if saved.notes != "" && !cli.AsConsul {
+				in.UI.Output(saved.notes)
 			}
 			meta := saved.meta
 			// With -stale, warn how old the snapshot may be. If the program was called as consul, warn only if there is no
@@ -139,9 +140,9 @@ type savedSnapshot struct {
 	query  *api.QueryOptions
 
 	// receive sets these.
-	meta       *api.QueryMeta
-	index      uint64
-	consulNote string // the line that says what Consul could do with the snapshot; see consulCompatibility
+	meta  *api.QueryMeta
+	index uint64
+	notes string // see snapshotNotes
 }
 
 // receive writes a new snapshot to file, and verifies it.
@@ -160,7 +161,7 @@ func (s *savedSnapshot) receive(file *os.File) error {
 		return fmt.Errorf("verify the snapshot: %w", err)
 	}
 	s.meta, s.index = meta, a.Meta.Index
-	s.consulNote, err = consulCompatibility(a)
+	s.notes, err = snapshotNotes(a)
 	if err := errors.Join(err, a.Close()); err != nil {
 		return fmt.Errorf("verify the snapshot: %w", err)
 	}
@@ -218,9 +219,13 @@ var lictorData = []struct{ kind, name string }{
 	{"token-uses", "when tokens were last used"},
 }
 
-// consulCompatibility returns a line that says whether Consul can restore a snapshot, and which data Consul would not use. It returns
-// "" if Consul can use everything.
-func consulCompatibility(a *archive.Archive) (string, error) {
+// lacksCAKey is the line for a snapshot that has the certificate of the cluster's own CA.
+const lacksCAKey = "The snapshot lacks the private key of that CA. If agents have certificates from it, " +
+	"also keep a copy of a server's DATA_DIR/authority/ca-key.pem"
+
+// snapshotNotes returns lines that say whether Consul can restore a snapshot, which data Consul would not use, and what the
+// snapshot lacks. It returns "" if there is nothing to say.
+func snapshotNotes(a *archive.Archive) (string, error) {
 	if consulCanRestore := a.Shared; !consulCanRestore {
 		return "Consul cannot restore it: upgrade all servers of this cluster, and save it again", nil
 	}
@@ -234,7 +239,11 @@ func consulCompatibility(a *archive.Archive) (string, error) {
 	if len(names) == 0 {
 		return "", err
 	}
-	return "Consul can restore it, too, and will not use: " + strings.Join(names, ", "), nil
+	notes := "Consul can restore it, too, and will not use: " + strings.Join(names, ", ")
+	if kinds["ca"] {
+		notes += "\n" + lacksCAKey
+	}
+	return notes, nil
 }
 
 var snapshotRestoreCommand = &cli.Command{

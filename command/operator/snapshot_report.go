@@ -44,7 +44,8 @@ func restoreNotes(answer http.Header) (notes []string) {
 			"The local tokens, auth methods and binding rules are those of the snapshot. The rest comes from the primary datacenter.")
 	}
 	if r.OtherCA {
-		notes = append(notes, "The cluster has kept its own CA, and does not trust that of the snapshot.")
+		notes = append(notes, "The cluster has kept its own CA, and does not trust that of the snapshot. "+
+			"An agent that trusts only that CA needs a join token.")
 	}
 	return notes
 }

@@ -170,7 +170,8 @@ func TestSnapshotSaveSaysWhatConsulWillNotUse(t *testing.T) {
 	for records, line := range map[string]string{
 		"":                 "",
 		own("lictor/only"): "",
-		own("lictor/join-token/a") + own("lictor/join-token/b") + own("lictor/ca/roots"): "Consul can restore it, too, and will not use: the cluster's own CA, join tokens\n",
+		own("lictor/join-token/a") + own("lictor/join-token/b") + own("lictor/ca/roots"): "Consul can restore it, too, and will not use: the cluster's own CA, join tokens\n" + lacksCAKey + "\n",
+		own("lictor/join-token/a"): "Consul can restore it, too, and will not use: join tokens\n",
 	} {
 		var b bytes.Buffer
 		state := string(plain) + records

@@ -44,11 +44,15 @@ var authorityRotateCommand = &cli.Command{
 			}
 			if *finish {
 				lostItsCA.warn(in, reply.Away)
-				return in.Print("The cluster trusts only its new CA now.")
+				in.UI.Output("The cluster trusts only its new CA now.")
+			} else {
+				missesNewCA.warn(in, reply.Away)
+				in.UI.Output("The cluster has a new CA, and the agents renew their certificates now. To see how far they are: " +
+					cli.Program + " authority status")
 			}
-			missesNewCA.warn(in, reply.Away)
-			return in.Print("The cluster has a new CA, and the agents renew their certificates now. To see how far they are: " +
-				cli.Program + " authority status")
+			const replaced = true
+			in.UI.Warn(nextAfterNewCA(in, replaced))
+			return 0
 		}
 	},
 }

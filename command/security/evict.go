@@ -84,6 +84,7 @@ func evict(in *cli.Invocation, node string, confirmed, dryRun, force bool) int {
 	// they have missed the new CA too, and evictionText has named them already.
 	isNamed := func(a wire.AwayAgent) bool { return eviction.Server && a.Datacenter == eviction.Datacenter }
 	missesKey.warn(in, slices.DeleteFunc(eviction.GossipKey.Away, isNamed))
+	in.UI.Warn(nextAfterEviction(in, eviction.Server))
 	if !complete {
 		return 2
 	}

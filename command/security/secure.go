@@ -332,7 +332,21 @@ func (s *secureRun) finish(ctx context.Context, result *secureResult, dcs []stri
 	if s.json {
 		return max(code, s.in.PrintJSON(result, 2))
 	}
+	if s.target != wire.SecurePlain && !s.plan && s.usesOwnCA(ctx) {
+		const replaced = false
+		s.in.UI.Warn(nextAfterNewCA(s.in, replaced))
+		if len(dcs) > 1 {
+			s.in.UI.Warn("Each datacenter has its own CA and its own snapshots: save both in the others, too.")
+		}
+	}
 	return code
+}
+
+// usesOwnCA reports whether an agent is known to have a certificate from the cluster's CA.
+func (s *secureRun) usesOwnCA(ctx context.Context) bool {
+	var status httpapi.AuthorityStatus
+	_, err := s.c.Raw().Query("/v1/authority", &status, new(api.QueryOptions).WithContext(ctx))
+	return err == nil && slices.ContainsFunc(status.Agents, func(a httpapi.AuthorityAgent) bool { return a.Certificate == httpapi.CertificateIssued })
 }
 
 // proofSummary returns the verdict of a port test, with the failures. If there are no failures, it omits the sentences

@@ -116,7 +116,7 @@ func TestConsulRestoresASnapshotOfLictor(t *testing.T) {
 
 	saved := run(t, s, 0, []string{"snapshot", "save"}, "backup.snap")
 	const line = "\nConsul can restore it, too, and will not use: the cluster's own CA, the settings of lictor secure, join tokens, revoked certificates, network areas"
-	if !strings.Contains(saved.Stdout, line) || strings.Count(saved.Stdout, "\n") != 2 {
+	if !strings.Contains(saved.Stdout, line) || strings.Count(saved.Stdout, "\n") != 3 {
 		t.Errorf("snapshot save says:\n%s", saved.Stdout)
 	}
 	snapshot, err := os.ReadFile(filepath.Join(s.Dir, "backup.snap"))

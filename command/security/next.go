@@ -1,0 +1,52 @@
+package security
+
+import (
+	"github.com/hashicorp/consul/api"
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/members"
+	"lictor/command/cli"
+)
+
+// A restore into a new cluster needs the private key of the CA, and a snapshot that knows this CA. The commands that change
+// either one end with a text from this file. They print it to standard error, because programs read their standard output.
+
+// nextAfterNewCA says what to save when the cluster has begun to use a CA. replaced means that it has used another one before.
+func nextAfterNewCA(in *cli.Invocation, replaced bool) string {
+	text := "\nIf all servers are lost, a restore needs the private key of the CA."
+	if replaced {
+		text += " A copy of the old key does not help."
+	}
+	text += " Next:\n"
+	const wan = false
+	if lan, err := in.API().Members(in.Ctx, wan); err == nil && backupsCarryCAKey(lan) {
+		text += "1. The encrypted backups get the key within a minute. Check that they work:\n\t" + cli.Program + " snapshot list\n"
+	} else {
+		text += "1. No snapshot has the key. Copy this file from a server to a safe place:\n\tDATA_DIR/authority/ca-key.pem\n"
+	}
+	return text + "2. Save a snapshot that has this change:\n\t" + cli.Program + " snapshot save FILE"
+}
+
+// nextAfterEviction says what to save when a machine was shut out.
+func nextAfterEviction(in *cli.Invocation, caReplaced bool) string {
+	if caReplaced {
+		return nextAfterNewCA(in, caReplaced)
+	}
+	return "\nThe CA is unchanged, but a new cluster that is restored from an older snapshot lets the machine in again. Next:\n" +
+		"\t" + cli.Program + " snapshot save FILE"
+}
+
+// backupsCarryCAKey reports whether all servers have backup.encrypt_to. Only such backups contain the key of the CA.
+func backupsCarryCAKey(lan []*api.AgentMember) bool {
+	found := false
+	for _, m := range lan {
+		if !cli.IsServer(m) || serf.MemberStatus(m.Status) != serf.StatusAlive {
+			continue
+		}
+		if members.ParseTags(m.Tags).Backups != members.BackupsEncryptedByServer {
+			return false
+		}
+		found = true
+	}
+	return found
+}

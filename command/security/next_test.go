@@ -1,0 +1,67 @@
+package security
+
+import (
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/hashicorp/consul/api"
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/httpapi"
+	"lictor/agent/members"
+	"lictor/command/clitest"
+	"lictor/rpc/wire"
+)
+
+func TestCommandsSayWhatToSaveNext(t *testing.T) {
+	t.Parallel()
+	const copyKey, checkBackups, oldKey, save = "ca-key.pem", "snapshot list", "the old key", "snapshot save"
+	const issued, encrypted = httpapi.CertificateIssued, members.BackupsEncryptedByServer
+	for _, test := range []struct {
+		args        string
+		certificate string
+		backups     members.BackupEncryption // of the second server; the first one encrypts
+		says        string
+	}{
+		{"secure", issued, members.NoBackups, copyKey + save},
+		{"secure", issued, encrypted, checkBackups + save},
+		{"secure", httpapi.CertificateByHand, members.NoBackups, ""},
+		{"secure -plan", issued, members.NoBackups, ""},
+		{"secure -yes -json", issued, members.NoBackups, ""},
+		{"authority rotate", issued, members.BackupsEncryptedByBucket, oldKey + copyKey + save},
+		{"authority rotate -finish", issued, encrypted, oldKey + checkBackups + save},
+		{"evict -yes server", issued, members.BackupsInPlaintext, oldKey + copyKey + save},
+		{"evict -yes server", issued, encrypted, oldKey + checkBackups + save},
+		{"evict -yes client", issued, members.NoBackups, save},
+		{"evict -dry-run server", issued, members.NoBackups, ""},
+	} {
+		member := func(backups members.BackupEncryption) api.AgentMember {
+			return api.AgentMember{Status: int(serf.StatusAlive), Tags: members.Tags{Role: members.RoleServer, Backups: backups}.Map()}
+		}
+		routes := http.NewServeMux()
+		routes.Handle("/", &secureAgent{step: wire.SecureStrict, target: wire.SecureStrict})
+		for path, answer := range map[string]any{
+			"/v1/agent/members":         []api.AgentMember{member(encrypted), member(test.backups)},
+			"/v1/authority":             httpapi.AuthorityStatus{Agents: []httpapi.AuthorityAgent{{Certificate: test.certificate}}},
+			"/v1/operator/evict/server": httpapi.Eviction{Known: true, Server: true, GossipKey: &httpapi.KeyRotation{Done: true}},
+			"/v1/operator/evict/client": httpapi.Eviction{Known: true, GossipKey: &httpapi.KeyRotation{Done: true}},
+		} {
+			routes.HandleFunc(path, func(w http.ResponseWriter, _ *http.Request) { json.NewEncoder(w).Encode(answer) })
+		}
+		agent := httptest.NewServer(routes)
+		got := clitest.Run(t, nil, map[string]string{"LICTOR_HTTP_ADDR": agent.URL}, strings.Fields(test.args)...)
+		agent.Close()
+		says := ""
+		for _, part := range []string{oldKey, copyKey, checkBackups, save} {
+			if strings.Contains(got.ErrOut, part) {
+				says += part
+			}
+		}
+		if got.Status != 0 || says != test.says || strings.Contains(got.Out, "Next:") {
+			t.Errorf("%+v: %+v", test, got)
+		}
+	}
+}
