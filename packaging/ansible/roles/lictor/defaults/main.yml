@@ -11,7 +11,13 @@ lictor_found: false
 lictor_retry_join: "{{ groups.lictor_servers | map('extract', hostvars) | map(attribute='ansible_host', default='') | select | list
   or groups.lictor_servers }}"
 
-# More configuration, in HCL.
+# How long to wait until the cluster can spare a server that has to restart. Then the run stops.
+lictor_spare_seconds: 60
+
+# Whether to restart a server even if the cluster cannot spare it, or has no leader.
+lictor_force_restart: false
+
+# More configuration, in HCL. For the servers, for example: backup { path = "/var/lib/lictor-backups" }
 lictor_settings: ""
 
 # The environment of the commands that the role runs on the servers. If the cluster has access

@@ -11,26 +11,20 @@
     dest: "/var/cache/{{ lictor_package }}"
     mode: "0644"
 
-- name: Install the .deb
-  ansible.builtin.apt:
-    deb: "/var/cache/{{ lictor_package }}"
-  when: ansible_facts.pkg_mgr == 'apt'
+- name: See whether the server runs
+  ansible.builtin.command: systemctl is-active lictor
+  register: lictor_active
+  failed_when: false
+  changed_when: false
+  check_mode: false
+  when: lictor_is_server
 
-- name: Install the .rpm
-  ansible.builtin.dnf:
-    name: "/var/cache/{{ lictor_package }}"
-    disable_gpg_check: true # the package has no signature
-  when: ansible_facts.pkg_mgr != 'apt'
+- name: Protect the quorum
+  ansible.builtin.include_tasks: spare.yml
+  when: lictor_is_server and lictor_active.rc == 0 and not lictor_force_restart | bool
 
-- name: Write the configuration
-  ansible.builtin.template:
-    src: ansible.hcl.j2
-    dest: /etc/lictor.d/ansible.hcl
-    owner: root
-    group: lictor
-    mode: "0640"
-    validate: lictor validate -partial -config-format=hcl %s
-  register: lictor_configuration
+- name: Install the package and the configuration
+  ansible.builtin.import_tasks: install.yml
 
 - name: See whether the agent is a member of the cluster
   ansible.builtin.stat:
@@ -45,7 +39,7 @@
         argv: "{{ ['lictor', 'join-token', 'create', '-ttl=10m', '-node=' + inventory_hostname_short]
           + (['-server'] if lictor_is_server else []) }}"
       environment: "{{ lictor_environment }}"
-      delegate_to: "{{ groups.lictor_servers | first }}"
+      delegate_to: "{{ groups.lictor_servers | reject('eq', inventory_hostname) | first | default(inventory_hostname) }}"
       register: lictor_token
       changed_when: true
       no_log: true
@@ -64,35 +58,38 @@
     name: lictor
     enabled: true
     state: "{{ 'restarted' if lictor_configuration.changed else 'started' }}"
+  register: lictor_service
 
 - name: Delete the token
   ansible.builtin.file:
     path: /var/lib/lictor/join-token
     state: absent
 
-- name: Let the leader check the servers again, which it does every 2 seconds
-  ansible.builtin.pause:
-    seconds: 5
-  when: lictor_is_server
-
-- name: Wait until all servers are healthy
-  ansible.builtin.command: lictor operator autopilot state -format=json
+# These tasks wait only for this server. Another one may be down, and be repaired later in this run.
+- name: Wait for a server that was started
+  when: lictor_is_server and (lictor_service.changed or lictor_deb.changed or lictor_rpm.changed)
   environment: "{{ lictor_environment }}"
-  register: lictor_state
-  until: lictor_state.rc == 0 and (lictor_state.stdout | from_json).Healthy
-  retries: 60
-  delay: 5
-  changed_when: false
-  when: lictor_is_server
+  block:
+    - name: Let the leader check the servers again, which it does every 2 seconds
+      ansible.builtin.pause:
+        seconds: 5
 
-# After a slow restart, autopilot has removed the server, and calls the others healthy.
-- name: Wait until the server has its vote again
-  ansible.builtin.command: lictor health -json
-  environment: "{{ lictor_environment }}"
-  register: lictor_health
-  until: lictor_health.rc in [0, 2] and 'Lost' not in (lictor_health.stdout | from_json)
-  failed_when: lictor_health.rc not in [0, 2]
-  retries: 60
-  delay: 5
-  changed_when: false
-  when: lictor_is_server
+    - name: Wait until the server is healthy
+      ansible.builtin.command: lictor operator autopilot state -format=json
+      register: lictor_state
+      until: lictor_state.rc == 0 and inventory_hostname_short in
+        (lictor_state.stdout | from_json).Servers.values() | selectattr('Healthy') | map(attribute='Name')
+      retries: 60
+      delay: 5
+      changed_when: false
+
+    # After a slow restart, autopilot has removed the server, and it comes back without a vote.
+    - name: Wait until the server has its vote again
+      ansible.builtin.command: lictor health -json
+      register: lictor_health
+      until: lictor_health.rc in [0, 2] and inventory_hostname_short not in
+        (lictor_health.stdout | from_json).Lost.Servers | default([]) | map(attribute='Node')
+      failed_when: lictor_health.rc not in [0, 2]
+      retries: 60
+      delay: 5
+      changed_when: false
