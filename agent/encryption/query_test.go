@@ -140,7 +140,10 @@ func TestLargePoolIsGathered(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			s := simulate(agents, strictTag("client"))
 			s.loss = 0.02
-			if v, took := s.gather(t); !v.Strict || took > 5*time.Second || s.overflow > 0 || s.answers > agents*3/2 {
+			v, took := s.gather(t)
+			// Chance decides on the number of queries: among 5,000 agents, one may lose its answer three times.
+			const spread, perQuery = 2 * time.Second, time.Second + encryption.AnswerGap
+			if !v.Strict || took > spread+time.Duration(s.queries)*perQuery || s.overflow > 0 || s.answers > agents*3/2 {
 				t.Errorf("silent: %v", v.Silent)
 			}
 		})
