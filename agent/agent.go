@@ -284,6 +284,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 		NeedsACLs: cfg.ACL.Enabled && !cfg.Node.Server,
 		Remote:    func() []serf.Member { return append(a.Members(inWANPool), a.areas.Members()...) },
 	})
+	a.tls.UseSetup(a.setupWith)
 	a.openViews(cfg)
 	gather := encryption.Config{Node: a.lan.LocalMember().Name, LAN: a.lan, Self: a.encryptionReport, Log: a.log.Named("encryption")}
 	if a.wan != nil { // an interface with a nil pool would not be nil

@@ -3,11 +3,13 @@ package agent
 import (
 	"context"
 	"net/netip"
+	"slices"
 	"time"
 
 	"lictor/agent/encryption"
 	"lictor/agent/members"
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
 // This file reports this agent's own encryption state, and collects the reports of all other agents.
@@ -31,6 +33,28 @@ func (a *Agent) encryptionParts() *encryption.Parts {
 		parts.Areas = append(parts.Areas, wire.EncryptionArea{Datacenter: l.Area().PeerDatacenter, TLS: l.Encrypts()})
 	}
 	return parts
+}
+
+// isManaged reports whether this agent gets its gossip key and its encryption settings from the servers.
+func (a *Agent) isManaged() bool {
+	cfg := a.cfg.Load()
+	hasOnlyAutoConfig := cfg.AutoConfig.Enabled && cfg.Member.Step == "" // its servers may be set up by hand
+	return cfg.Member.File != "" && cfg.Member.Step != wire.SecurePlain.String() && !hasOnlyAutoConfig
+}
+
+// setupWith returns the setup that decides on the advice if RPC with a peer is refused.
+func (a *Agent) setupWith(peer netip.Addr) tlsutil.Setup {
+	isInOtherDatacenter := len(a.lan.MembersAt(peer))+len(a.lan.MembersCallingFrom(peer)) == 0 && a.directory.Name(peer) != ""
+	hasIssuedCertificate := func(s members.Member) bool { return s.Encryption.Issued }
+	switch {
+	case isInOtherDatacenter, a.dev != nil: // join tokens do not apply
+		return tlsutil.SetupByHand
+	case a.isManaged():
+		return tlsutil.SetupManaged
+	case slices.ContainsFunc(members.Servers(a.lan.ServerMembers()), hasIssuedCertificate):
+		return tlsutil.SetupOutside
+	}
+	return tlsutil.SetupByHand
 }
 
 // apiListeners describes the listeners of the HTTP API.

@@ -20,6 +20,7 @@ import (
 // network areas. The set is empty until the server has read its state.
 func (a *Agent) openPools(ctx context.Context, cfg *config.Config) (err error) {
 	lan := a.poolConfig(cfg, gossip.LAN)
+	lan.Managed = a.isManaged // a join token does not help a server of another datacenter, so the WAN pool has other advice
 	if a.adjustLAN != nil {
 		a.adjustLAN(&lan)
 	}

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync"
 
-	"lictor/agent/encryption"
 	"lictor/agent/encryption/proof"
 	"lictor/rpc/wire"
 )
@@ -51,7 +50,7 @@ func (a *Agent) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Repo
 	// Name the peers that this agent is cut off from. It cannot probe them, so the result must not claim to cover the whole
 	// cluster.
 	for _, t := range a.encryptionReport().Troubles {
-		if t.Apart && encryption.IsRecent(t.Last) {
+		if t.Apart {
 			pc.Apart = append(pc.Apart, strings.TrimSpace(t.Node+" "+t.Peer)+": "+t.Reason)
 		}
 	}

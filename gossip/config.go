@@ -62,6 +62,9 @@ type Config struct {
 	CallsFrom func(Member) []netip.Addr
 	// Flagged selects the members that Pool.FlaggedMembers returns. The result must depend on the tags alone. Flagged may be nil.
 	Flagged func(Member) bool
+	// Managed reports whether this node gets its key from the servers of its cluster. The advice for a refused peer is then a join
+	// token. Managed may be nil.
+	Managed func() bool
 	// Network opens the pool's sockets; nil: the host's network.
 	Network Network
 	// Simulation is nil, except in tests of very many agents.

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"net"
+	"net/netip"
 	"os"
 	"strings"
 	"time"
@@ -23,6 +24,11 @@ func (p *Pool) Answers(m Member) bool {
 	if _, err := p.serf().Memberlist().Ping(m.Name, net.UDPAddrFromAddrPort(addr)); err == nil {
 		return true
 	}
+	return p.answersOverTCP(addr, m.Name, deadline)
+}
+
+// answersOverTCP is the part of Answers that sends a ping over a stream.
+func (p *Pool) answersOverTCP(addr netip.AddrPort, name string, deadline time.Time) bool {
 	timeLeft := time.Until(deadline)
 	if timeLeft <= 0 {
 		return false
@@ -33,7 +39,7 @@ func (p *Pool) Answers(m Member) bool {
 	}
 	defer c.Close()
 	c.SetDeadline(deadline)
-	if _, err := c.Write(message(msgPing, pingMsg{Node: m.Name})); err != nil {
+	if _, err := c.Write(message(msgPing, pingMsg{Node: name})); err != nil {
 		return false
 	}
 	var kind [1]byte

@@ -112,7 +112,7 @@ func (p *Pool) observe(ev serf.Event) {
 		case serf.EventMemberJoin:
 			if m.Name != p.cfg.name() {
 				p.joined.note()
-				p.link.troubles.resolve(addrPort(&m).Addr())
+				p.link.troubles.End(addrPort(&m).Addr())
 			}
 		case serf.EventMemberReap:
 			p.loops.Go(func() { p.restoreIfAlive(m) })

@@ -4,8 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
-	"time"
 	"unicode"
 )
 
@@ -14,67 +14,23 @@ import (
 // of memberlist's errors, because memberlist has no error values for these cases. Tests compare each text with the source
 // of memberlist.
 
-// Reasons for which this node refuses a message. Every reason is a format string. Its first argument is the fingerprint
-// of this node's primary key.
-const (
-	reasonKey = "it is encrypted with a key that this agent does not have (or it is not of this cluster): " +
-		"our key is %s; compare the fingerprints with lictor encryption status on both ends"
-	reasonNoKey = "the peer's gossip is encrypted and this agent has no gossip key (key %s): set encrypt here"
-	reasonPlain = "the peer's gossip is plaintext and this agent (key %s) accepts only encrypted gossip: " +
-		"set encrypt and encrypt_verify_outgoing = true there, " +
-		"or encrypt_verify_incoming = false here while the cluster is being changed; " +
-		"or start it with a join token (on a server: lictor join-token create)"
-	reasonPlainKey = "a request to change gossip keys came in plaintext, and this agent (key %s) accepts only encrypted ones: " +
-		"set encrypt_verify_outgoing = true on the agent that the keyring command runs on"
-	reasonLabel = "it belongs to another cluster: its gossip carries the label %[2]s, and this agent's (key %[1]s) has none: " +
-		"join the right address, or take the label off there"
-)
-
-// Reasons for which an exchange failed that this node began.
-const (
-	reasonPeerKey = "the peer uses another gossip key than this agent: ours is %s; " +
-		"compare the fingerprints with lictor encryption status on both ends"
-	reasonClosed = "the peer closed the connection without an answer: its log says why (our key is %s); " +
-		"it may belong to another cluster, not allow our address (serf_lan_allowed_cidrs, serf_wan_allowed_cidrs), or be stopping"
-)
-
 // errorReasons maps the errors of memberlist to reasons. An entry matches if the error, in lower case, contains text. The
 // first matching entry is used.
-var errorReasons = []struct{ text, reason string }{
-	{
-		"remote error: remote state is encrypted and encryption is not configured",
-		"the peer has no gossip key, and this agent encrypts (key %s): " +
-			"set encrypt there, or encrypt_verify_outgoing = false here while the cluster is being changed",
-	},
-	{
-		"remote error: encryption is configured but remote state is not encrypted",
-		"the peer accepts only encrypted gossip, and this agent (key %s) sends plaintext: " +
-			"set encrypt_verify_outgoing = true here, or encrypt_verify_incoming = false there while the cluster is being changed",
-	},
-	{
-		"no installed keys could decrypt the message",
-		reasonPeerKey,
-	},
-	{
-		"remote state is encrypted and encryption is not configured",
-		"the peer accepts only encrypted gossip, and this agent has no gossip key (key %s): " +
-			"set encrypt here, or start this agent with a join token (on a server: lictor join-token create)",
-	},
-	{
-		"encryption is configured but remote state is not encrypted",
-		"the peer answers in plaintext, and this agent (key %s) accepts only encrypted gossip: " +
-			"set encrypt and encrypt_verify_outgoing = true there, " +
-			"or encrypt_verify_incoming = false here while the cluster is being changed",
-	},
-	{
-		"unacceptable label",
-		"the peer belongs to another cluster: its gossip carries a label (our key is %s)",
-	},
+var errorReasons = []struct {
+	text   string
+	reason *reason
+}{
+	{"remote error: remote state is encrypted and encryption is not configured", reasonPeerHasNoKey},
+	{"remote error: encryption is configured but remote state is not encrypted", reasonWeSendPlain},
+	{"no installed keys could decrypt the message", reasonPeerKey},
+	{"remote state is encrypted and encryption is not configured", reasonWeHaveNoKey},
+	{"encryption is configured but remote state is not encrypted", reasonPlainAnswer},
+	{"unacceptable label", reasonPeerLabel},
 }
 
-// reasonFor returns the reason for an error of memberlist, or "" if the error has nothing to
+// reasonFor returns the reason for an error of memberlist, or nil if the error has nothing to
 // do with encryption and the peer did not close the connection.
-func reasonFor(text string) string {
+func reasonFor(text string) *reason {
 	text = strings.TrimSpace(strings.ToLower(text))
 	for _, r := range errorReasons {
 		if strings.Contains(text, r.text) {
@@ -85,44 +41,61 @@ func reasonFor(text string) string {
 	if closedByPeer {
 		return reasonClosed
 	}
-	return ""
+	return nil
 }
 
 // explainJoin explains why a join failed. If one end has refused the other, the error has the explanation followed by
-// memberlist's own text, which may be only "EOF". explainJoin also records such a refusal as the latest failure with that peer
-// (see Trouble).
+// memberlist's own text, which may be only "EOF".
 func (p *Pool) explainJoin(err error) error {
-	reason := reasonFor(err.Error())
-	if reason == "" {
-		text := oneLineError{err}.Error()
-		if unreachable := explainUnreachable(text); unreachable != nil {
-			return unreachable
+	text := oneLineError{err}.Error()
+	r, peer := reasonFor(text), addrInJoinError(text)
+	hasNoAnswer := r == reasonClosed || isAnswerTimeout(text)
+	switch {
+	case strings.HasSuffix(text, errNotGossip.Error()):
+		return fmt.Errorf("%w: %s", errNotGossip, adviceGossipPort)
+	case hasNoAnswer && peer.IsValid() && !p.isGossipPort(peer):
+		return fmt.Errorf("the peer accepted the connection and sent no answer, so port %d may not be for gossip "+
+			"(if it is, the peer's log says why): %s", peer.Port(), adviceGossipPort)
+	case r == reasonClosed: // reportFailedStream has recorded all other reasons
+		p.link.recordTrouble(outgoingExchange, peer, r)
+	case r == nil:
+		return explainOther(err)
+	}
+	explanation, _ := p.link.explain(r, peer.Addr())
+	return &joinRefused{fmt.Errorf("%s (%w)", explanation, oneLineError{err}), peer, r}
+}
+
+// isGossipPort reports whether there is a reason to expect gossip at an address: this node has the same port, or a member has the
+// address. Network areas have no port of their own.
+func (p *Pool) isGossipPort(addr netip.AddrPort) bool {
+	hasAddr := func(m Member) bool { return m.Port == addr.Port() }
+	return p.cfg.Kind == Area || addr.Port() == p.link.self.Port() || slices.ContainsFunc(p.MembersAt(addr.Addr()), hasAddr)
+}
+
+// explainOther explains the failure of a join that is not about encryption.
+func explainOther(err error) error {
+	text := oneLineError{err}.Error()
+	if unreachable := explainUnreachable(text); unreachable != nil {
+		return unreachable
+	}
+	// Remove the prefix "failed to join ADDRESS: " from memberlist's text, because AddrError has the address already.
+	if _, rest, ok := strings.Cut(text, "1 error occurred: * failed to join "); ok {
+		if _, why, ok := strings.Cut(rest, ": "); ok {
+			return errors.New(why)
 		}
-		// Remove the prefix "failed to join ADDRESS: " from memberlist's text, because AddrError has the address already.
-		if _, rest, ok := strings.Cut(text, "1 error occurred: * failed to join "); ok {
-			if _, why, ok := strings.Cut(rest, ": "); ok {
-				return errors.New(why)
-			}
-		}
-		return oneLineError{err}
 	}
-	if reason == reasonPeerKey {
-		p.link.lastUnknownKey.Store(time.Now().UnixNano())
-	}
-	text := p.link.formatReason(reason)
-	peer := addrInJoinError(err.Error()).Addr()
-	if peer.IsValid() {
-		m, _ := p.link.index.memberAt(peer)
-		p.link.troubles.record(Trouble{Peer: peer, Name: m.Name, Reason: text, Began: true})
-	}
-	return &joinRefused{fmt.Errorf("%s (%w)", text, oneLineError{err}), peer, reason}
+	return oneLineError{err}
+}
+
+func isAnswerTimeout(text string) bool {
+	return strings.HasSuffix(text, ": i/o timeout") && !strings.Contains(text, ": dial tcp ") && !strings.Contains(text, "failed to resolve ")
 }
 
 // joinRefused is the error of a join that failed because one end refused the other.
 type joinRefused struct {
 	error
-	peer   netip.Addr // not valid if memberlist's error does not name it
-	reason string     // the format string of the reason, without its arguments
+	peer   netip.AddrPort // not valid if memberlist's error does not name it
+	reason *reason
 }
 
 func (e *joinRefused) Unwrap() error { return e.error }
@@ -179,14 +152,17 @@ func (e oneLineError) Error() string {
 }
 func (e oneLineError) Unwrap() error { return e.error }
 
-// reportFailedStream reports why a stream that this node opened got no answer, if either end
-// refused the other. While Join runs it reports nothing, because the caller of Join reports
-// failures.
-func (l *link) reportFailedStream(peer netip.Addr, addr string, err error) {
-	reason := reasonFor(err.Error())
-	isRefusal := reason != "" && reason != reasonClosed
-	if isRefusal && !l.joining() {
-		l.reportTrouble(outgoingExchange, peer, addr, reason)
+// reportFailedStream records and logs why a stream that this node opened got no answer, if either end refused the other. While Join
+// runs it logs nothing, because the caller of Join reports failures.
+func (l *link) reportFailedStream(peer refuser, err error) {
+	r := reasonFor(err.Error())
+	if isRefusal := r != nil && r != reasonClosed; !isRefusal {
+		return
+	}
+	l.lastRefuser.Store(&peer)
+	name, text := l.recordTrouble(outgoingExchange, peer.addr, r)
+	if !l.joining() {
+		l.logTrouble(outgoingExchange, peer.addr, r, name, text)
 	}
 }
 

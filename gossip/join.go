@@ -140,6 +140,7 @@ func (o RetryOptions) pause(round int) time.Duration {
 // form one pool.
 func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 	p.log.Info("joining", "pool", p.cfg.Kind.String(), "addrs", o.Addrs)
+	defer p.retrying.Store(nil)
 	failures := 0
 	alone := false                    // the latest round has reached only this agent, or had no address to try
 	var failureStreak loglimit.Streak // lowers the log level of the first failures, because the other agents may still be starting
@@ -167,6 +168,7 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 		if !alone {
 			failures++
 		}
+		p.retrying.Store(&failed)
 		level := failureStreak.Failed()
 		p.logJoinFailures(failed, level)
 		if o.Max > 0 && failures >= o.Max {
@@ -216,7 +218,7 @@ func (p *Pool) logJoinFailures(failed []AddrError, noAnswerLevel hclog.Level) {
 // allowJoinFailureLog is the rate limit for log lines about a failed join.
 func (p *Pool) allowJoinFailureLog(f AddrError) bool {
 	if refused, ok := errors.AsType[*joinRefused](f.Err); ok && refused.peer.IsValid() {
-		return p.link.allowOutgoingLog(refused.reason, refused.peer)
+		return p.link.allowOutgoingLog(refused.reason, refused.peer.Addr())
 	}
 	return p.link.limit.Allow("join", f.Addr)
 }

@@ -20,6 +20,7 @@ import (
 	"lictor/internal/connlimit"
 	"lictor/internal/loglimit"
 	"lictor/internal/sleep"
+	"lictor/tlsutil"
 )
 
 const (
@@ -42,6 +43,9 @@ type link struct {
 	joins         atomic.Int32        // running calls of Join; the link does not log their failures, because Join returns them
 	onStart       func()              // called when memberlist starts, before it uses its configuration
 	onMemberEntry func(pushState)     // called for each entry of an incoming member list
+
+	setupWith   func(peer netip.Addr) tlsutil.Setup // chooses the advice for a trouble
+	lastRefuser atomic.Pointer[refuser]             // nil before the first one
 
 	network        Network
 	tcp            net.Listener
@@ -103,8 +107,9 @@ func listen(ctx context.Context, cfg Config, keys *keys) (*link, error) {
 // newLink returns a link without sockets.
 func newLink(log hclog.Logger) *link {
 	l := &link{
-		log: log, limit: new(loglimit.Limiter), counts: newTrafficCounters(), troubles: newTroubles(),
+		log: log, limit: new(loglimit.Limiter), counts: newTrafficCounters(), troubles: new(troubles),
 		index:         newMemberIndex(nil, nil),
+		setupWith:     func(netip.Addr) tlsutil.Setup { return tlsutil.SetupByHand },
 		onStart:       func() {},
 		onMemberEntry: func(pushState) {},
 		packets:       make(chan *memberlist.Packet), streams: make(chan net.Conn),
@@ -188,7 +193,7 @@ func (l *link) readPackets() {
 			l.logImpossibleClaim()
 			continue
 		}
-		l.troubles.accepted(from.Addr().Unmap().WithZone(""))
+		l.troubles.accepted(netip.AddrPortFrom(from.Addr().Unmap().WithZone(""), from.Port()))
 		sendUnlessClosed(l, l.packets, &memberlist.Packet{Buf: msg, From: net.UDPAddrFromAddrPort(from), Timestamp: receivedAt})
 	}
 }
@@ -206,6 +211,7 @@ func (l *link) logImpossibleClaim() {
 // encryption a member accepts.
 func (l *link) receive(b []byte, from netip.AddrPort) []byte {
 	peer := from.Addr().Unmap().WithZone("")
+	sender := netip.AddrPortFrom(peer, from.Port())
 	if !l.permits(peer) {
 		if l.limit.Allow("cidr", peer.String()) {
 			l.log.Warn("gossip packet refused", "peer", from, "reason", reasonNotAllowed)
@@ -217,13 +223,13 @@ func (l *link) receive(b []byte, from netip.AddrPort) []byte {
 	}
 	// memberlist can label the packets of a cluster. This pool has no label, so a labeled packet is from another cluster.
 	if b[0] == msgLabel {
-		l.refuse(refusedLabel, peer, from.String(), reasonLabel, labelIn(b))
+		l.refuse(refusedLabel, sender, reasonLabel, labelIn(b))
 		return nil
 	}
 	e := l.encryption.Load()
 	if plain, err := e.open(b, nil); err == nil {
 		l.counts.add(sealedPacket, peer)
-		l.noteKeyUse(netip.AddrPortFrom(peer, from.Port()) == l.self, plain)
+		l.noteKeyUse(sender == l.self, plain)
 		return plain
 	}
 	// No key decrypts the packet. It is plaintext, or encrypted with an unknown key.
@@ -232,7 +238,7 @@ func (l *link) receive(b []byte, from netip.AddrPort) []byte {
 	mayChangeKeys := acceptsPlain && e.keys != nil && !everyMessage(b, changesNoKeys)
 	switch {
 	case mayChangeKeys: // a pool with keys accepts no plaintext request to change them: see keyfilter.go
-		l.refuse(refusedPlain, peer, from.String(), reasonPlainKey)
+		l.refuse(refusedPlain, sender, reasonPlainKey)
 	case acceptsPlain:
 		k := plainPacket
 		if isProbe(b) {
@@ -243,13 +249,13 @@ func (l *link) receive(b []byte, from netip.AddrPort) []byte {
 	case isPlain && isProbe(b): // "lictor encryption verify" expects the refusal, so it is not logged
 		l.counts.add(probed, peer)
 	case isPlain:
-		l.refuse(refusedPlain, peer, from.String(), reasonPlain)
+		l.refuse(refusedPlain, sender, reasonPlain)
 	case isWrongKeyProbe(b, nil):
 		l.noteRefusedProbe(peer, from.String())
 	case e.keys == nil:
-		l.refuse(refusedKey, peer, from.String(), reasonNoKey)
+		l.refuse(refusedKey, sender, reasonNoKey)
 	default:
-		l.refuse(refusedKey, peer, from.String(), reasonKey)
+		l.refuse(refusedKey, sender, reasonKey)
 	}
 	return nil
 }

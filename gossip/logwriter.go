@@ -129,7 +129,7 @@ func (w *logWriter) Write(b []byte) (int, error) {
 	// Match only the beginning of the line, because a peer may have chosen the rest.
 	if strings.HasPrefix(line, lineJoin) || strings.HasPrefix(line, linePushPull) || strings.HasPrefix(line, linePing) {
 		switch reasonFor(line) {
-		case "": // not a refusal: the line is logged below
+		case nil: // not a refusal: the line is logged below
 		case reasonClosed:
 			w.logPeerClosed(line)
 			return len(b), nil
@@ -165,7 +165,7 @@ func (w *logWriter) logPeerClosed(line string) {
 	if peer := addrInJoinError(line).Addr(); strings.HasPrefix(line, lineJoin) && !w.link.allowOutgoingLog(reasonClosed, peer) {
 		return
 	}
-	if w.limit.Allow(reasonClosed, exchange) {
+	if w.limit.Allow(reasonClosed.text, exchange) {
 		w.log.Warn("gossip with a peer failed", "reason", w.link.formatReason(reasonClosed), "library", line)
 	}
 }

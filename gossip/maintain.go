@@ -6,17 +6,22 @@ import "time"
 const maintainInterval = time.Second
 
 // maintain does the periodic work of the pool until the pool stops. It switches to the key that the other members use,
-// records that the keys are in use, and starts rejoin on request. It also restricts the mode of Serf's snapshot, which
+// records that the keys are in use, rechecks troubles, and starts rejoin on request. It also restricts the mode of Serf's snapshot, which
 // Serf replaces from time to time with a world-readable file.
 func (p *Pool) maintain() {
 	tick := time.NewTicker(maintainInterval)
 	defer tick.Stop()
+	recheck := time.NewTicker(recheckInterval)
+	defer recheck.Stop()
 	for {
 		select {
 		case <-p.stop:
 			return
 		case <-p.rejoinNow:
 			p.loops.Go(p.rejoin)
+			continue
+		case <-recheck.C:
+			p.recheckTroubles()
 			continue
 		case <-tick.C:
 		}

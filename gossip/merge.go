@@ -36,7 +36,7 @@ func (r *mergeRules) NotifyMerge(members []*serf.Member) error {
 			continue
 		}
 		if err := r.check(m, checkedByID); err != nil {
-			r.troubles.record(Trouble{Peer: addrPort(m).Addr(), Name: m.Name, Reason: oneLine(err.Error()), Unfit: true})
+			r.troubles.record(addrPort(m).Addr(), m.Name, refusal{text: oneLine(err.Error()), unfit: true})
 			if !r.joining() && r.limit.Allow("member", m.Addr.String()) {
 				r.log.Warn("member refused", "member", m.Name, "addr", m.Addr.String(), "reason", err)
 			}
@@ -85,15 +85,15 @@ func (r *mergeRules) checkNodeID(m *serf.Member, checkedByID map[string]*serf.Me
 	}
 	// Compare m with this agent, then with the other members of the same message, and then with the members of the pool.
 	if id == r.id && m.Name != r.name && addrPort(m) != r.addr {
-		return duplicateIDError(m, id, "this agent's ID")
+		return duplicateIDError(m, id, r.name, "this agent's ID")
 	}
 	if other, ok := checkedByID[id]; ok && areDifferentAgents(m, other) {
-		return duplicateIDError(m, id, fmt.Sprintf("member '%.128s'", other.Name))
+		return duplicateIDError(m, id, other.Name, fmt.Sprintf("member '%.128s'", other.Name))
 	}
 	checkedByID[id] = m
 	for _, other := range r.membersWithID(id) {
 		if other.Status == serf.StatusAlive && areDifferentAgents(m, &other) {
-			return duplicateIDError(m, id, fmt.Sprintf("member '%.128s'", other.Name))
+			return duplicateIDError(m, id, other.Name, fmt.Sprintf("member '%.128s'", other.Name))
 		}
 	}
 	return nil
@@ -101,7 +101,11 @@ func (r *mergeRules) checkNodeID(m *serf.Member, checkedByID map[string]*serf.Me
 
 // duplicateIDError returns the error for a node ID that two agents have. That happens when a machine is cloned with its
 // data directory.
-func duplicateIDError(m *serf.Member, id, other string) error {
+func duplicateIDError(m *serf.Member, id, otherName, other string) error {
+	// A server has one ID in both of its pools, and its name in the WAN pool ends with the datacenter.
+	if suffix := "." + m.Tags["dc"]; isServer(*m) && (m.Name == otherName+suffix || m.Name+suffix == otherName) {
+		return fmt.Errorf("Member '%.128s' is in the other pool of that server, so a join has mixed up LAN and WAN: %s", m.Name, adviceGossipPort)
+	}
 	return fmt.Errorf("Member '%.128s' has conflicting node ID '%.64s' with %s: "+
 		"delete data_dir/node-id on one of the two machines and restart its agent", m.Name, id, other)
 }

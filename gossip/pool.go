@@ -68,12 +68,13 @@ type Pool struct {
 	serfSettings     *serf.Config              // Serf reads this node's tags from it
 	local            localAddress              // guards this node's address in memberlist, which each change of tags writes
 
-	joined           joinTime      // when the pool first had other members
-	hadLeft          bool          // at the start, Serf's snapshot said that this node had left; see Config.hadLeft
-	mustAnnounceJoin atomic.Bool   // some member may list this node as leaving, so it must broadcast a new join intent
-	announcedJoin    atomic.Bool   // this node has broadcast a join intent to other members
-	joinLock         chan struct{} // a semaphore, held during each Serf join, and never released once this node leaves
-	rejoinNow        chan struct{} // a value makes the loop Pool.maintain start Pool.rejoin
+	joined           joinTime                    // when the pool first had other members
+	hadLeft          bool                        // at the start, Serf's snapshot said that this node had left; see Config.hadLeft
+	mustAnnounceJoin atomic.Bool                 // some member may list this node as leaving, so it must broadcast a new join intent
+	announcedJoin    atomic.Bool                 // this node has broadcast a join intent to other members
+	retrying         atomic.Pointer[[]AddrError] // the failed joins that RetryJoin will repeat; may be nil
+	joinLock         chan struct{}               // a semaphore, held during each Serf join, and never released once this node leaves
+	rejoinNow        chan struct{}               // a value makes the loop Pool.maintain start Pool.rejoin
 
 	leave        func() error  // calls leaveOnce, at most once
 	leaveStarted chan struct{} // closed when this node begins to leave
@@ -139,7 +140,7 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 			err = errors.Join(err, restoreFiles(files))
 		}
 	}()
-	p.link.index, p.link.keyOf = p.index, cfg.KeyOf
+	p.link.index, p.link.keyOf, p.link.setupWith = p.index, cfg.KeyOf, p.setupWith
 	p.advertised = netip.AddrPortFrom(cfg.announced().Addr().WithZone(""), cmp.Or(cfg.Advertise.Port(), p.link.self.Port()))
 	p.link.onMemberEntry = p.noteOwnEntry
 	p.link.untried.Store(untried)

@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"bufio"
 	"bytes"
 	"encoding/binary"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"lictor/internal/connlimit"
+	"lictor/tlsutil"
 )
 
 // stream is one TCP exchange. memberlist reads and writes plaintext messages, and the stream encrypts and decrypts them
@@ -21,6 +23,7 @@ import (
 // writer.
 type stream struct {
 	net.Conn
+	in       *bufio.Reader // reads Conn
 	link     *link
 	peer     netip.Addr
 	quotaKey quotaKey
@@ -38,8 +41,14 @@ const (
 	outgoingStream = false
 )
 
+// maxSmallMessage is the room for a ping or a refusal, in bytes. Each arrives in one piece.
+const maxSmallMessage = 1024
+
 func newStream(l *link, c net.Conn, key quotaKey, incoming bool) *stream {
-	return &stream{Conn: c, link: l, peer: connlimit.AddrPort(c.RemoteAddr()).Addr(), quotaKey: key, incoming: incoming}
+	return &stream{
+		Conn: c, in: bufio.NewReaderSize(c, maxSmallMessage), link: l,
+		peer: connlimit.AddrPort(c.RemoteAddr()).Addr(), quotaKey: key, incoming: incoming,
+	}
 }
 
 // Errors of streams. They are also sent to the peer, and have the texts of memberlist's
@@ -49,6 +58,9 @@ var (
 	errPlaintext = errors.New("encryption is configured but remote state is not encrypted")
 	errLabel     = errors.New("discarding stream with unacceptable label")
 )
+
+// errNotGossip means that the peer speaks another protocol, such as HTTP. No key or setting would help, so it is no Trouble.
+var errNotGossip = errors.New("what the peer sends is not gossip")
 
 // Write sends one message.
 func (s *stream) Write(b []byte) (int, error) {
@@ -67,12 +79,11 @@ func (s *stream) Read(b []byte) (int, error) {
 	if s.body == nil && s.receiveErr == nil {
 		s.body, s.receiveErr = s.receive()
 		switch {
-		case s.receiveErr == nil && s.incoming: // this node has accepted the peer's message
-			s.link.troubles.accepted(s.peer)
-		case s.receiveErr == nil: // the peer has answered this node
-			s.link.troubles.resolve(s.peer)
-		case !s.incoming: // on an incoming stream, receive has reported a refusal already
-			s.link.reportFailedStream(s.peer, s.RemoteAddr().String(), s.receiveErr)
+		case s.incoming: // receive has reported a refusal already
+		case s.receiveErr == nil:
+			s.link.troubles.answered(s.peer)
+		default:
+			s.link.reportFailedStream(refuser{connlimit.AddrPort(s.RemoteAddr()), s.hasManagedMark()}, s.receiveErr)
 		}
 	}
 	if s.receiveErr != nil {
@@ -85,16 +96,18 @@ func (s *stream) Read(b []byte) (int, error) {
 // plaintext message ends with the stream.
 func (s *stream) receive() (io.Reader, error) {
 	var head [frameHeader]byte
-	if _, err := io.ReadFull(s.Conn, head[:1]); err != nil {
+	if _, err := io.ReadFull(s.in, head[:1]); err != nil {
 		return nil, err
 	}
 	switch {
 	case head[0] == msgLabel:
 		return nil, s.refuse(refusedLabel, reasonLabel, errLabel, s.readLabel())
+	case !s.mayBeginWith(head[0]):
+		return nil, errNotGossip
 	case head[0] == msgPing && s.incoming:
 		return s.readPing()
 	case head[0] == msgError && !s.incoming: // the peer's refusal may be plaintext: it is only shown to the operator
-		return nil, remoteError(s.Conn)
+		return nil, remoteError(s.in)
 	case head[0] != msgEncrypted && s.link.encryption.Load().refusesPlaintext():
 		return nil, s.refuse(refusedPlain, reasonPlain, errPlaintext)
 	case head[0] == msgEncrypted:
@@ -105,13 +118,28 @@ func (s *stream) receive() (io.Reader, error) {
 	return filterStream(io.MultiReader(bytes.NewReader(head[:1]), plaintextReader{s}), s.link.onMemberEntry, s.link.logImpossibleClaim)
 }
 
+// mayBeginWith reports whether a byte is the type of a message that memberlist may send to this end of the stream.
+func (s *stream) mayBeginWith(kind byte) bool {
+	switch kind {
+	case msgAck, msgPushPull, msgCompressed, msgEncrypted, msgError:
+		return true
+	}
+	return s.incoming && kind < msgError
+}
+
+// hasManagedMark reports whether managedMark is all that has come after the peer's refusal. It does not block.
+func (s *stream) hasManagedMark() bool {
+	rest, _ := s.in.Peek(s.in.Buffered())
+	return len(rest) == 1 && rest[0] == managedMark
+}
+
 // readLabel reads the rest of a label, the prefix with which memberlist can tell clusters apart. The text reasonLabel quotes the result.
 func (s *stream) readLabel() string {
 	head := [2 + math.MaxUint8]byte{msgLabel}
-	if _, err := io.ReadFull(s.Conn, head[1:2]); err != nil {
+	if _, err := io.ReadFull(s.in, head[1:2]); err != nil {
 		return labelIn(nil)
 	}
-	n, _ := io.ReadFull(s.Conn, head[2:2+int(head[1])])
+	n, _ := io.ReadFull(s.in, head[2:2+int(head[1])])
 	return labelIn(head[:2+n])
 }
 
@@ -119,9 +147,9 @@ func (s *stream) readLabel() string {
 // gossip. A Probe (Pool.Probe) is Lictor's test of which encryption a member accepts. It is not memberlist's probe for failed
 // members.
 func (s *stream) readPing() (io.Reader, error) {
-	msg := make([]byte, 1, 1024)
+	msg := make([]byte, 1, maxSmallMessage)
 	msg[0] = msgPing
-	n, err := s.Conn.Read(msg[1:cap(msg)])
+	n, err := s.in.Read(msg[1:cap(msg)])
 	if err != nil {
 		return nil, err
 	}
@@ -146,7 +174,7 @@ func (s *stream) readPing() (io.Reader, error) {
 // is small enough to be the ping of Pool.Probe, the encryption test. That ping must not be counted as gossip under a wrong key.
 func (s *stream) readEncrypted(head [frameHeader]byte) (io.Reader, error) {
 	enc := s.link.encryption.Load()
-	if _, err := io.ReadFull(s.Conn, head[1:]); err != nil {
+	if _, err := io.ReadFull(s.in, head[1:]); err != nil {
 		return nil, err
 	}
 	n := binary.BigEndian.Uint32(head[1:])
@@ -156,7 +184,7 @@ func (s *stream) readEncrypted(head [frameHeader]byte) (io.Reader, error) {
 	if n > maxFrame {
 		return nil, fmt.Errorf("a message of %d bytes is larger than the limit of %d", n, maxFrame)
 	}
-	ciphertext, err := s.link.readWithinQuota(s.Conn, s.quotaKey, int64(n))
+	ciphertext, err := s.link.readWithinQuota(s.in, s.quotaKey, int64(n))
 	if err != nil {
 		return nil, err
 	}
@@ -188,7 +216,7 @@ func (s *stream) readEncrypted(head [frameHeader]byte) (io.Reader, error) {
 type plaintextReader struct{ s *stream }
 
 func (r plaintextReader) Read(b []byte) (int, error) {
-	n, err := r.s.Conn.Read(b)
+	n, err := r.s.in.Read(b)
 	r.s.plainBytes += int64(n)
 	switch {
 	case !r.s.link.buffered.reserve(r.s.quotaKey, int64(n)):
@@ -226,17 +254,27 @@ func remoteError(r io.Reader) error {
 // refuse ends a stream and reports the reason. On an outgoing stream it returns err, which the caller reports. On an incoming
 // stream it logs the reason, sends err to the peer, and returns io.EOF for memberlist. peerValues has the values from the
 // peer that the reason quotes.
-func (s *stream) refuse(k trafficKind, reason string, err error, peerValues ...any) error {
+func (s *stream) refuse(k trafficKind, r *reason, err error, peerValues ...any) error {
 	if !s.incoming {
 		s.link.counts.add(k, s.peer)
 		return err
 	}
-	s.link.refuse(k, s.peer, s.RemoteAddr().String(), reason, peerValues...)
+	s.link.refuse(k, connlimit.AddrPort(s.RemoteAddr()), r, peerValues...)
 	if k != refusedLabel { // memberlist does not answer other clusters either
-		s.Write(errorMessage(err.Error()))
+		s.writeRefusal(err)
 		s.linger()
 	}
 	return io.EOF
+}
+
+// writeRefusal tells the peer why this node refuses it.
+func (s *stream) writeRefusal(err error) {
+	msg := errorMessage(err.Error())
+	if e := s.link.encryption.Load(); e.encrypts() && s.link.setupWith(s.peer) == tlsutil.SetupManaged {
+		s.Conn.Write(append(e.keys.sealFrame(msg), managedMark))
+		return
+	}
+	s.Write(msg)
 }
 
 // Limits on what linger reads.

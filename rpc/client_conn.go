@@ -118,6 +118,11 @@ var serverStopped = tlsutil.Diagnosis{
 	Reason: "the server closed the connection: it has stopped, or its settings have changed",
 }
 
+// advise returns the diagnosis of a connection to t, with the fix that suits the cluster.
+func advise(conf *tlsutil.Configurator, t Target, d tlsutil.Diagnosis) tlsutil.Diagnosis {
+	return conf.Advise(d, parseIP(t.Addr), outgoingConn)
+}
+
 // explainDialError returns the error for the caller of a failed dial. It logs the failure, unless no TCP connection could be opened.
 func (p *Pool) explainDialError(t Target, err error) error {
 	if isDialError(err) {
@@ -125,7 +130,7 @@ func (p *Pool) explainDialError(t Target, err error) error {
 		p.counters.resolveTrouble(parseIP(t.Addr), allTroubles)
 		return unreached{fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, err)}
 	}
-	d := p.cfg.TLS.Diagnose(err, outgoingConn)
+	d := advise(p.cfg.TLS, t, p.cfg.TLS.Diagnose(err, outgoingConn))
 	if errors.Is(err, errLateRequest) {
 		d = errLateRequest.Diagnosis
 	}

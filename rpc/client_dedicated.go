@@ -148,6 +148,7 @@ func (c *dialledConn) Read(b []byte) (int, error) {
 		return n, err
 	}
 	e := c.explainEnd(err)
+	e.Diagnosis = advise(c.p.cfg.TLS, c.target, e.Diagnosis)
 	c.logRefusalOnce.Do(func() { c.p.logLost(c.target, e) })
 	if isAlert(err) { // the server has refused the connection, and has read no request
 		return n, e

@@ -40,6 +40,9 @@ func (p *prober) judge() {
 	theirCert := tlsutil.Judgement{Incoming: errNoServerCert, Outgoing: errNoServerCert, Hostname: errNoServerCert}
 	if r.AcceptsTLS {
 		theirCert = conf.Judge(p.chain, p.cfg.HTTPS, r.NameWanted)
+		if p.cfg.HTTPS && p.cfg.ClientAgent {
+			theirCert.Outgoing = conf.JudgeClientAPI(p.chain)
+		}
 	}
 	r.CertificateOK = theirCert.Outgoing == nil
 	if !r.CertificateOK {
@@ -110,7 +113,7 @@ func (p *prober) judgeUse(chainDiag, nameDiag tlsutil.Diagnosis) {
 	switch {
 	case !r.AcceptsTLS && r.AcceptsPlaintext:
 		refuse("it does not support TLS, which these settings require (verify_outgoing)",
-			"set cert_file, key_file and ca_file there, or verify_outgoing = false here until they are")
+			"set cert_file, key_file and ca_file there")
 	case r.TLSWhy != "":
 		refuse(r.TLSWhy, "")
 	case !theirCertOK:

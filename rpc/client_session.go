@@ -326,10 +326,10 @@ func (s *session) endReason(err error) (reason error, refused bool) {
 	wasClosed := func() bool { return errors.Is(*cause, io.EOF) || s.mux.IsClosed() }
 	switch {
 	case hasAlert:
-		return &endError{s.conf.Diagnose(*cause, outgoingConn), *cause}, !answered
+		return &endError{advise(s.conf, s.target, s.conf.Diagnose(*cause, outgoingConn)), *cause}, !answered
 	case !answered && wasClosed():
 		if s.tls == nil {
-			return &endError{refusedPlaintext, *cause}, false
+			return &endError{advise(s.conf, s.target, refusedPlaintext), *cause}, false
 		}
 		return &endError{tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: noAnswer}, *cause}, false
 	case hungUp(*cause):

@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/netip"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -177,6 +178,12 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 			if !strings.Contains(serverLog.String(), "node=web-7") {
 				t.Errorf("the server does not name the peer: %s", serverLog.String())
 			}
+			if said := serverLog.String() + poolLog.String(); strings.Contains(said, "= false") {
+				t.Errorf("the advice lowers security: %s", said)
+			}
+			if row.serverClock == 0 && row.ours == 0 {
+				defer wantJoinTokenAdvice(t, s, p, func() { call(t, p, target, row.method) }, serverTLS, poolTLS)
+			}
 			if row.noTrouble {
 				if tr := p.Troubles(); len(tr) != 0 {
 					t.Errorf("the pool keeps %+v", tr)
@@ -224,6 +231,19 @@ func call(t *testing.T, p *rpc.Pool, target rpc.Target, method string) error {
 		return err
 	}
 	return p.Call(ctx, target, method, echo{}, nil)
+}
+
+// wantJoinTokenAdvice repeats a refused call in a cluster whose servers issue the certificates. Neither end may then advise files.
+func wantJoinTokenAdvice(t *testing.T, s *rpc.Server, p *rpc.Pool, call func(), ends ...*tlsutil.Configurator) {
+	for _, end := range ends {
+		end.UseSetup(func(netip.Addr) tlsutil.Setup { return tlsutil.SetupOutside })
+	}
+	expect.Eventually(t, "both ends to advise a join token", func() bool {
+		call()
+		return !slices.ContainsFunc(append(s.Troubles(), p.Troubles()...), func(tr rpc.Trouble) bool {
+			return strings.Contains(tr.Fix, "_file") || strings.Contains(tr.Fix, "tls cert")
+		})
+	})
 }
 
 // A trouble is over once a connection works.

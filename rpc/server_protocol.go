@@ -23,7 +23,7 @@ import (
 var (
 	errNotTLS = tlsutil.Diagnosis{
 		Kind: tlsutil.KindPlaintext, Reason: "Non-TLS connection attempted with VerifyIncoming set",
-		Fix: "set verify_outgoing = true on the peer, or verify_incoming = false here while the cluster is being changed",
+		Fix: "set verify_outgoing = true on the peer, with ca_file, cert_file and key_file",
 	}.Err()
 	errNoFirstByte = errors.New("the connection ended before its first byte")
 	errHandshake   = errors.New("TLS handshake")
@@ -44,7 +44,7 @@ func (s *Server) negotiate(ctx context.Context, sc *serverConn, deadline time.Ti
 	}
 	plaintext := protocol != ByteTLS && protocol != ByteJoining
 	switch {
-	case plaintext && s.verifiesIncoming():
+	case plaintext && s.verifiesIncoming() && checkProtocol(protocol) == nil: // TLS would not help another protocol, such as gossip
 		return nil, 0, errNotTLS
 	case plaintext:
 		return sc.raw, protocol, checkProtocol(protocol)

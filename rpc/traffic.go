@@ -47,7 +47,10 @@ type Trouble struct {
 	//     enough, because other roles may make such calls too (see troubleScope).
 	//   - For a Pool: the peer accepts no TCP connection any more, so encryption is not why it cannot be reached.
 	//   - For a Server: the failure was only a test by Probe.
+	//   - The failures have stopped.
 	Over bool
+	// Lasting reports whether the failures have recurred for some seconds. A Probe or a change of settings does not do that.
+	Lasting bool
 }
 
 // Traffic returns a copy of the counts of accepted connections.

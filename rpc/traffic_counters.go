@@ -1,7 +1,6 @@
 package rpc
 
 import (
-	"cmp"
 	"net/netip"
 	"slices"
 	"sync"
@@ -10,6 +9,7 @@ import (
 	"github.com/hashicorp/go-metrics"
 
 	"lictor/internal/connlimit"
+	"lictor/internal/trouble"
 	"lictor/tlsutil"
 )
 
@@ -34,14 +34,13 @@ const (
 
 var kindNames = [numConnKinds]string{"none", "plaintext", "unverified", "verified"}
 
-// Limits of the tables of peers and of troubles. In a full table, a new peer replaces a peer of the same weight (see below) only if
+// Limits of the table of peers. In a full table, a new peer replaces a peer of the same weight (see below) only if
 // that peer has not been seen for staleAfter.
 const (
 	// maxPeers is the initial limit of the table of peers. The limit grows by one for each member or verified peer, at most by
 	// maxKnownPeers.
 	maxPeers      = 4096
 	maxKnownPeers = 65536
-	maxTroubles   = 1024
 	staleAfter    = 10 * time.Minute
 	// evictionSample is how many entries makeRoom examines to find one that can be replaced.
 	evictionSample = 16
@@ -61,12 +60,12 @@ type trafficCounters struct {
 	direction string                  // "in" or "out", a label of the metrics
 	nameOf    func(netip.Addr) string // returns the name of the member at an address, or ""; if nil, every peer counts as a member
 	since     time.Time
+	troubles  trouble.Table[tlsutil.Diagnosis]
 
-	mu       sync.Mutex // guards the fields below
-	total    Counts
-	peers    map[netip.Addr]*peerCounts  // by the result of the method key
-	troubles map[netip.Addr]*peerTrouble // by the result of the method key
-	open     [numConnKinds]int           // the number of open connections of each kind
+	mu    sync.Mutex // guards the fields below
+	total Counts
+	peers map[netip.Addr]*peerCounts // by the result of the method key
+	open  [numConnKinds]int          // the number of open connections of each kind
 	// knownPeers is how many entries of peers have ever got weightKnown, up to maxKnownPeers.
 	knownPeers int
 }
@@ -76,8 +75,6 @@ type evictionRank struct {
 	weight int
 	seen   time.Time
 }
-
-func (a *evictionRank) rank() *evictionRank { return a }
 
 // lessValuable reports whether a should be replaced before b.
 func (a *evictionRank) lessValuable(b *evictionRank) bool {
@@ -113,16 +110,10 @@ type peerCounts struct {
 // probeSpan is the longest time from the first refusal of a Probe to its end.
 const probeSpan = 10 * time.Second
 
-type peerTrouble struct {
-	evictionRank
-	Trouble
-	kind tlsutil.Kind
-}
-
 func newTrafficCounters(direction string, nameOf func(netip.Addr) string) *trafficCounters {
 	return &trafficCounters{
 		direction: direction, nameOf: nameOf, since: time.Now(),
-		peers: map[netip.Addr]*peerCounts{}, troubles: map[netip.Addr]*peerTrouble{},
+		peers: map[netip.Addr]*peerCounts{},
 	}
 }
 
@@ -146,7 +137,7 @@ func (tc *trafficCounters) key(ip netip.Addr) netip.Addr {
 }
 
 // makeRoom reports whether m has room for one more peer of the given weight. If m is full, makeRoom tries to remove an entry.
-func makeRoom[E interface{ rank() *evictionRank }](m map[netip.Addr]E, limit, weight int, now time.Time) bool {
+func makeRoom(m map[netip.Addr]*peerCounts, limit, weight int, now time.Time) bool {
 	if len(m) < limit {
 		return true
 	}
@@ -156,7 +147,7 @@ func makeRoom[E interface{ rank() *evictionRank }](m map[netip.Addr]E, limit, we
 		examined   int
 	)
 	for ip, e := range m { // the order is random
-		if a := e.rank(); victimRank == nil || a.lessValuable(victimRank) {
+		if a := &e.evictionRank; victimRank == nil || a.lessValuable(victimRank) {
 			victim, victimRank = ip, a
 		}
 		examined++
@@ -264,7 +255,7 @@ func (tc *trafficCounters) countProbe(ip netip.Addr, verified bool) (reclassifie
 			}
 			delete(e.refusedAt, kind)
 		}
-		tc.resolveTroubleLocked(ip, allButRoleTroubles)
+		tc.resolveTrouble(ip, allButRoleTroubles)
 	}
 	for _, c := range []*Counts{&tc.total, &e.Counts} {
 		c.Refused -= uint64(reclassified)
@@ -298,9 +289,11 @@ func (tc *trafficCounters) countRefused(ip netip.Addr, name string, d tlsutil.Di
 	// expected.
 	testsTLS := d.Kind == tlsutil.KindNoTLS && time.Since(e.plaintextPingAt) < probeSpan
 	tc.mu.Unlock()
-	tc.recordTrouble(ip, name, d)
-	if testsTLS {
+	switch {
+	case testsTLS: // so the refusal of the Probe's first connection was no trouble either
 		tc.resolveTrouble(ip, allButRoleTroubles)
+	case !expected:
+		tc.recordTrouble(ip, name, d)
 	}
 	return expected || testsTLS
 }
@@ -325,31 +318,10 @@ func (tc *trafficCounters) notePing(ip netip.Addr, k connKind) {
 
 // recordTrouble remembers why a connection failed. name may be "".
 func (tc *trafficCounters) recordTrouble(ip netip.Addr, name string, d tlsutil.Diagnosis) {
-	if !d.Kind.Encryption() || !ip.IsValid() {
-		return
+	if d.Kind.Encryption() {
+		d.Reason = clip(d.Reason, maxTroubleText)
+		tc.troubles.Record(trouble.Failure[tlsutil.Diagnosis]{Peer: ip, Name: name, Kind: string(d.Kind), Detail: d})
 	}
-	now := time.Now()
-	tc.mu.Lock()
-	defer tc.mu.Unlock()
-	key := tc.key(ip)
-	e := tc.troubles[key]
-	if e == nil {
-		weight := weightRefused
-		if tc.nameOf == nil || name != "" {
-			weight = weightKnown
-		}
-		if !makeRoom(tc.troubles, maxTroubles, weight, now) {
-			return
-		}
-		e = &peerTrouble{evictionRank: evictionRank{weight: weight}}
-		tc.troubles[key] = e
-	}
-	count := 1
-	if e.kind == d.Kind && !e.Over {
-		count += e.Count
-	}
-	e.seen, e.kind = now, d.Kind
-	e.Trouble = Trouble{Peer: ip, Name: name, Reason: clip(d.Reason, maxTroubleText), Fix: d.Fix, Time: now, Count: count}
 }
 
 // maxTroubleText limits how much of a reason is kept. Part of it may come from the peer.
@@ -368,21 +340,7 @@ const (
 
 // resolveTrouble marks the last trouble of a peer as over, if scope covers its kind.
 func (tc *trafficCounters) resolveTrouble(ip netip.Addr, scope troubleScope) {
-	tc.mu.Lock()
-	defer tc.mu.Unlock()
-	tc.resolveTroubleLocked(ip, scope)
-}
-
-func (tc *trafficCounters) resolveTroubleLocked(ip netip.Addr, scope troubleScope) {
-	for _, key := range []netip.Addr{ip, connlimit.Network(ip)} { // the key changes when the peer becomes a member
-		e := tc.troubles[key]
-		if e == nil || e.Peer != ip {
-			continue
-		}
-		if scope == allTroubles || e.kind != tlsutil.KindRole {
-			e.Over = true
-		}
-	}
+	tc.troubles.EndIf(ip, func(d tlsutil.Diagnosis) bool { return scope == allTroubles || d.Kind != tlsutil.KindRole })
 }
 
 func (tc *trafficCounters) traffic() Traffic {
@@ -399,13 +357,12 @@ func (tc *trafficCounters) traffic() Traffic {
 	return t
 }
 
-func (tc *trafficCounters) listTroubles() []Trouble {
-	tc.mu.Lock()
-	list := make([]Trouble, 0, len(tc.troubles))
-	for _, e := range tc.troubles {
-		list = append(list, e.Trouble)
+func (tc *trafficCounters) listTroubles() (list []Trouble) {
+	for _, e := range tc.troubles.List() {
+		list = append(list, Trouble{
+			Peer: e.Peer, Name: e.Name, Reason: e.Detail.Reason, Fix: e.Detail.Fix, Time: e.Last, Count: e.Count,
+			Over: e.Over, Lasting: e.Lasting(),
+		})
 	}
-	tc.mu.Unlock()
-	slices.SortFunc(list, func(a, b Trouble) int { return cmp.Or(b.Time.Compare(a.Time), a.Peer.Compare(b.Peer)) })
 	return list
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"lictor/internal/trouble"
 	"lictor/tlsutil"
 )
 
@@ -34,8 +35,8 @@ func TestFloodOfPeers(t *testing.T) {
 		l.countRefused(addr(i), "", refusal)
 	}
 	got := l.traffic()
-	if len(got.Peers) > maxPeers+2 || len(l.listTroubles()) > maxTroubles {
-		t.Errorf("%d peers and %d troubles, want at most %d and %d", len(got.Peers), len(l.listTroubles()), maxPeers+2, maxTroubles)
+	if len(got.Peers) > maxPeers+2 || len(l.listTroubles()) > trouble.MaxPeers {
+		t.Errorf("%d peers and %d troubles, want at most %d and %d", len(got.Peers), len(l.listTroubles()), maxPeers+2, trouble.MaxPeers)
 	}
 	if got.Total.Plaintext != flood/2+1 || got.Total.Refused != flood || got.Total.Verified != 1 {
 		t.Errorf("the total is %+v", got.Total)
@@ -166,26 +167,8 @@ func TestStalePeersGo(t *testing.T) {
 	}
 }
 
-func TestTroublesLatestFirst(t *testing.T) {
+func TestWhatEndsATroubleWithTheRole(t *testing.T) {
 	l := newTrafficCounters("out", nil)
-	for i := range 3 {
-		l.recordTrouble(addr(i), "n", tlsutil.Diagnosis{Kind: tlsutil.KindCA, Reason: "r", Fix: "f"})
-		l.troubles[addr(i)].Time = time.Unix(int64(i), 0)
-	}
-	list := l.listTroubles()
-	if len(list) != 3 || list[0].Peer != addr(2) || list[2].Peer != addr(0) {
-		t.Errorf("%+v", list)
-	}
-	// Another reason begins anew; the same goes on.
-	l.recordTrouble(addr(0), "n", tlsutil.Diagnosis{Kind: tlsutil.KindCA, Reason: "r2"})
-	if got := l.listTroubles()[0]; got.Count != 2 || got.Reason != "r2" {
-		t.Errorf("%+v, want the second of its kind", got)
-	}
-	l.recordTrouble(addr(0), "n", tlsutil.Diagnosis{Kind: tlsutil.KindDates, Reason: "r3"})
-	if got := l.listTroubles()[0]; got.Count != 1 {
-		t.Errorf("%+v, want the first of its kind", got)
-	}
-	l.resolveTrouble(addr(0), allButRoleTroubles)
 	l.recordTrouble(addr(0), "n", tlsutil.Diagnosis{Kind: tlsutil.KindRole, Reason: "r4"})
 	if l.resolveTrouble(addr(0), allButRoleTroubles); l.listTroubles()[0].Over {
 		t.Error("a call that works has ended a trouble with the role")

@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"net/netip"
 	"sync/atomic"
 	"time"
 
@@ -24,6 +25,7 @@ type Configurator struct {
 	peers     peerCerts
 	extraCAs  extraCAs
 	isRevoked atomic.Pointer[func(*x509.Certificate) bool] // nil until RefuseRevoked is called
+	setupWith atomic.Pointer[func(netip.Addr) Setup]       // nil until UseSetup is called
 	changed   chan struct{}                                // receives a value when WatchExpiry should check the certificates again
 }
 

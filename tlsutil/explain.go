@@ -67,7 +67,7 @@ var alerts = []struct {
 		"set cert_file and key_file here"}},
 	{"bad certificate", true, Diagnosis{KindRefused, "the peer refused our certificate", "its log says why"}},
 	{"unknown certificate authority", true, Diagnosis{KindCA, "the peer does not know the CA of our certificate",
-		"add that CA to ca_file on the peer, or sign our certificate with a CA that the peer has"}},
+		"sign our certificate with a CA that is in ca_file on the peer"}},
 	{"expired certificate", true, Diagnosis{KindDates,
 		"the peer says that our certificate has expired: compare the clocks, and its dates (tls cert inspect)",
 		"renew it (tls cert renew) and reload the agent, or correct the clock that is wrong"}},
@@ -155,7 +155,7 @@ func (d diagnoser) diagnose(err error) Diagnosis {
 			"check the address and the port, and which program listens there"}
 	case errors.Is(err, ErrNoCertificate):
 		return Diagnosis{KindNoTLS, "the peer uses TLS, but this agent has no certificate (cert_file, key_file)",
-			"set cert_file, key_file and ca_file here, or set verify_outgoing = false on the peer until that is done"}
+			"set cert_file, key_file and ca_file here"}
 	case errors.As(err, &opErr) && opErr.Op == "dial" && opErr.Timeout():
 		return Diagnosis{KindTimeout, "the peer did not accept the connection in time", ""}
 	case errors.As(err, &netErr) && netErr.Timeout():
@@ -217,6 +217,8 @@ func (d diagnoser) describeOurCert(diagnosis *Diagnosis) {
 	role, _ := roleOf(leaf.DNSNames, cfg.Datacenter, cfg.Domain)
 	isDistrusted := diagnosis.Kind == KindRefused || diagnosis.Kind == KindCA
 	switch {
+	case isClusterIssued(leaf) && (validAt(leaf, d.now) != nil || diagnosis.Kind == KindDates):
+		diagnosis.Fix = checkClocks
 	case validAt(leaf, d.now) != nil:
 		diagnosis.Fix = "renew our certificate (tls cert renew) and reload the agent, or correct the clock that is wrong"
 	case d.https && isDistrusted:
@@ -230,9 +232,12 @@ func (d diagnoser) describeOurCert(diagnosis *Diagnosis) {
 	}
 }
 
+// checkClocks is the fix for the dates of a certificate that the servers have issued.
+const checkClocks = "correct the clock that is wrong: the agent renews this certificate by itself"
+
 // noPostQuantum explains a refused key exchange while require_post_quantum is on.
 var noPostQuantum = Diagnosis{KindVersion, "the peer has no post-quantum key exchange, and require_post_quantum is on here",
-	"update the program on the peer, add X25519MLKEM768 to its tls_ecdh_curves, or set require_post_quantum = false here"}
+	"update the program on the peer, and add X25519MLKEM768 to its tls_ecdh_curves if that is set"}
 
 // noKeyExchange explains that a peer has offered none of the key exchanges that we permit.
 func (d diagnoser) noKeyExchange() Diagnosis {
@@ -245,7 +250,7 @@ func (d diagnoser) noKeyExchange() Diagnosis {
 	}
 	return Diagnosis{KindVersion,
 		"the peer accepts only key exchanges that this agent does not have, probably post-quantum ones (require_post_quantum)",
-		"update this program, or change require_post_quantum and tls_ecdh_curves on the peer"}
+		"update this program"}
 }
 
 // localError explains an error that crypto/tls found on our side.
@@ -257,7 +262,7 @@ func (d diagnoser) localError(text string) Diagnosis {
 			"give the client a certificate that our CA signed (-client-cert, -client-key)"}
 	case strings.Contains(text, "client didn't provide a certificate"):
 		return Diagnosis{KindNoCert, "the peer presented no certificate, but verify_incoming is on",
-			"set cert_file and key_file on the peer, or set verify_incoming = false here until all peers have certificates"}
+			"set cert_file and key_file on the peer"}
 	case strings.Contains(text, "unsupported protocol version"),
 		strings.Contains(text, "only unsupported versions"),
 		strings.Contains(text, "no supported versions"):
@@ -269,7 +274,7 @@ func (d diagnoser) localError(text string) Diagnosis {
 			minVersionNote = ", which is " + tls.VersionName(d.m.settings.MinVersion)
 		}
 		return Diagnosis{KindVersion, fmt.Sprintf("the peer supports only TLS versions below our tls_min_version%s: %s", minVersionNote, quoted),
-			"update the program on the peer, or lower tls_min_version here"}
+			"update the program on the peer"}
 	case strings.Contains(text, "no key exchanges supported by both"):
 		return d.noKeyExchange()
 	case strings.Contains(text, "cipher suite") && d.agentState != nil && d.m.settings.Curves != "":
@@ -310,13 +315,18 @@ func (d diagnoser) refusedPeerCert(err error, certs []*x509.Certificate) Diagnos
 			fmt.Sprintf("the peer's certificate does not have the required name %q: presented %s", hostname.Host, text),
 			"give the server a certificate with that name (tls cert create -server), or compare datacenter and domain on both sides"}
 	case errors.As(err, &unknown):
+		fix := "sign the peer's certificate with a CA that is in ca_file here"
+		if !d.incoming {
+			fix = "if the server's CA is yours, add it to ca_file here"
+		}
 		return Diagnosis{KindCA,
-			"the peer's certificate is not signed by our CA (certificate signed by unknown authority): presented " + text,
-			"add the CA that signed it to ca_file here, or sign the peer's certificate with a CA that is in ca_file here"}
+			"the peer's certificate is not signed by our CA (certificate signed by unknown authority): presented " + text, fix}
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		fix := "renew it there (tls cert renew) and reload that agent, or correct the clock that is wrong"
 		if invalid.Cert != nil && d.now.Before(invalid.Cert.NotBefore) {
 			fix = "it is not valid yet: correct the clock that is wrong"
+		} else if invalid.Cert != nil && isClusterIssued(invalid.Cert) {
+			fix = checkClocks
 		}
 		reason := fmt.Sprintf("the peer's certificate has expired or is not valid yet: our clock says %s, presented %s",
 			d.now.UTC().Format(time.RFC3339), text)

@@ -42,6 +42,17 @@ func (c *Configurator) AcceptsClients(ca []byte) bool {
 	return err == nil && slices.ContainsFunc(c.state.Load().clients.cas, certs[0].Equal)
 }
 
+// ClientCAs returns the CAs of AcceptClients that this server does not trust otherwise, as Trust identifies them.
+func (c *Configurator) ClientCAs() (list []string) {
+	st := c.state.Load()
+	for _, ca := range st.clients.cas {
+		if !slices.ContainsFunc(st.rpc.cas, ca.Equal) {
+			list = append(list, publicKeyID(ca))
+		}
+	}
+	return list
+}
+
 // store replaces the settings, and keeps the CAs of AcceptClients and TrustDatacenters.
 func (c *Configurator) store(st *state) {
 	c.extraCAs.mu.Lock()

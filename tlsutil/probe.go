@@ -3,6 +3,7 @@ package tlsutil
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"slices"
 )
 
@@ -89,6 +90,25 @@ func (v verifier) judge(certs []*x509.Certificate, https bool, serverName string
 		j.Hostname = check(namedServer)
 	}
 	return j
+}
+
+// JudgeClientAPI is like Judgement.Outgoing, for the HTTPS API of a client agent. Such an agent may present the certificate that the servers
+// have issued to it, whose CA need not be among our CAs for HTTPS.
+func (c *Configurator) JudgeClientAPI(certs []*x509.Certificate) error {
+	v := c.verifier(c.state.Load())
+	err := v.check(claim{as: asHTTPSServer, chain: certs})
+	if err == nil || len(certs) == 0 || !isClusterIssued(certs[0]) {
+		return err
+	}
+	if checkMemberCert(certs[0]) == errAutoEncrypt {
+		return Diagnosis{KindRole, errAutoEncrypt.Error(),
+			"set tls.https.cert_file and tls.https.key_file on it (lictor tls cert create -client)"}.Err()
+	}
+	err = v.check(claim{as: asClientAgentAPI, chain: certs})
+	if _, isUnknownCA := errors.AsType[x509.UnknownAuthorityError](err); isUnknownCA && !v.st.cfg.Server {
+		return Diagnosis{KindCA, "this agent does not know the CA that has issued it", "run the command on a server"}.Err()
+	}
+	return err
 }
 
 // JudgeOurs calls Judge for this agent's own certificate for internal RPC. The result shows which verify settings would

@@ -237,7 +237,7 @@ const autoEncryptUnit = "auto_encrypt"
 // errAutoEncrypt means that a peer has a certificate from auto_encrypt, which anyone can get.
 var errAutoEncrypt = Diagnosis{KindRole,
 	"the peer presented a certificate from auto_encrypt, which everybody who reaches a server can get",
-	"give it a certificate of its own (tls cert create), or let the agent join with a join token"}.Err()
+	"give it a certificate of its own (tls cert create)"}.Err()
 
 // ClientOfConsul reports whether a server of Consul has issued leaf to a client agent (auto_encrypt, auto_config), and
 // returns that agent. Such a certificate has no DNS name with a role: only its SPIFFE ID names the owner.

@@ -25,6 +25,7 @@ const (
 	asRenewingMember                      // asks for a new certificate
 	asJoinTarget                          // answers an agent that joins or renews, and gets that agent's secrets
 	asRemoteServer                        // calls from another datacenter, whose CAs may not be trusted for RPC yet
+	asClientAgentAPI                      // answers a probe of the HTTPS API of a client agent, with its certificate from the servers
 )
 
 // rule is what a purpose requires of a chain. Revocation is not a part of the rule, because it applies to every purpose.
@@ -46,6 +47,7 @@ var rules = [...]rule{
 	asRenewingMember:   {memberCAs, checkMemberCert, clientAuth, anyName, mayHaveExpired},
 	asJoinTarget:       {givenCAs, checkMemberCert, serverAuth, serverRole, validNow},
 	asRemoteServer:     {givenCAs, checkMemberCert, clientAuth, serverRole, validNow},
+	asClientAgentAPI:   {memberCAs, checkMemberCert, serverAuth, anyName, validNow},
 }
 
 const clientAuth, serverAuth = x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth

@@ -6,8 +6,6 @@ const AnswerGap = answerGap
 
 var (
 	Apart        = isPartition
-	Outdated     = isOutdated
-	RPCTroubles  = rpcTroubles
 	BoundLocal   = func(r *wire.EncryptionReport) { shortenReport(r, maxLocalText, maxLocalText) }
 	CountRPC     = countRPC
 	ReportGossip = reportGossip

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"lictor/internal/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -51,6 +50,8 @@ type agent struct {
 	refuses bool
 	// broken is true if Judge has found damage that is about the agent.
 	broken bool
+	// managed is true if the agent should get its key and its certificate from the servers.
+	managed bool
 }
 
 // Judge returns the state of each ladder, whether its next step is safe, and which agents
@@ -59,21 +60,22 @@ type agent struct {
 //
 // The time grows with the number of agents times the number of servers, and never with the pairs of all agents.
 func Judge(rows []wire.EncryptionRow, now time.Time) wire.EncryptionVerdict {
+	return JudgeSecured(rows, nil, now)
+}
+
+// JudgeSecured is like Judge. secure has the progress of "lictor secure" in each datacenter, which helps to choose the advice.
+func JudgeSecured(rows []wire.EncryptionRow, secure []wire.SecureSummary, now time.Time) wire.EncryptionVerdict {
 	agents := newAgents(rows)
+	markManaged(agents, secure)
 	var v wire.EncryptionVerdict
+	var gossipDamage, otherFailures []wire.EncryptionFinding
 	for _, p := range poolsOf(agents) {
 		v.Ladders = append(v.Ladders, p.judge())
-		v.Damage = append(v.Damage, p.damage()...)
+		gossipDamage = append(gossipDamage, p.damage()...)
 	}
 	r := newRPCTraffic(agents, now)
 	v.Ladders = append(v.Ladders, r.judge())
-	v.Damage = append(v.Damage, r.damage()...)
-	markBroken(agents, v.Damage)
-	// The damage so far follows from the settings. Failures that agents have recorded are damage too if they partition an agent,
-	// and otherwise only warnings.
-	partitions, otherFailures := troubles(agents)
-	markBroken(agents, partitions)
-	v.Damage = append(v.Damage, partitions...)
+	v.Damage, otherFailures = findCauses(agents, gossipDamage, r.damage())
 	v.Warnings = append(warnings(agents, now, majorityTime(rows, now)), otherFailures...)
 
 	v.Strict = len(agents) > 0 && len(v.Damage) == 0 && !slices.ContainsFunc(agents, func(a *agent) bool { return !a.strict() })
@@ -86,38 +88,6 @@ func Judge(rows []wire.EncryptionRow, now time.Time) wire.EncryptionVerdict {
 	}
 	v.Damage, v.Warnings, v.Silent = limitFindings(v.Damage), limitFindings(v.Warnings), limitFindings(v.Silent)
 	v.WithoutPostQuantum = r.withoutPostQuantum()
-	return v
-}
-
-// JudgeSecured is like Judge, for clusters that "lictor secure" may have encrypted. secure has the progress of each datacenter. An
-// agent that was down, or that the operator has named in -except, has neither a key nor a certificate. Judge would advise weaker
-// settings on the other agents, but the cluster has decided on their settings. So JudgeSecured replaces the damage of such an agent
-// with one finding that advises a join token.
-func JudgeSecured(rows []wire.EncryptionRow, secure []wire.SecureSummary, now time.Time) wire.EncryptionVerdict {
-	v := Judge(rows, now)
-	for i := range rows {
-		r := &rows[i]
-		encrypts := slices.ContainsFunc(secure, func(s wire.SecureSummary) bool {
-			return s.Datacenter == r.Datacenter && wire.ParseSecureStep(s.Step) >= wire.SecureSending
-		})
-		isLeftBehind := encrypts && r.Node != "" && r.Certificate == "" && tlsutil.ParsePosture(r.RPC) == tlsutil.Plain
-		if !isLeftBehind {
-			continue
-		}
-		isAboutAgent := func(f wire.EncryptionFinding) bool { return f.Node == r.Node && f.Datacenter == r.Datacenter }
-		first := slices.IndexFunc(v.Damage, isAboutAgent)
-		if first < 0 {
-			continue
-		}
-		create := "lictor join-token create"
-		if r.Server {
-			create += " -server"
-		}
-		v.Damage[first].Why = fmt.Sprintf("the others encrypt their traffic (lictor secure), and it cannot take part: start it with a "+
-			"join token (on a server: %s), or remove it (lictor force-leave -prune %s)", create, wire.ShellArgument(r.Node))
-		laterAboutOthers := slices.DeleteFunc(v.Damage[first+1:], isAboutAgent)
-		v.Damage = append(v.Damage[:first+1], laterAboutOthers...)
-	}
 	return v
 }
 
@@ -246,18 +216,6 @@ func (a *agent) lowest() tlsutil.Posture {
 	return lowest
 }
 
-// markBroken marks the agents about which damage has findings.
-func markBroken(agents []*agent, damage []wire.EncryptionFinding) {
-	type id struct{ node, dc string }
-	hasDamage := map[id]bool{}
-	for _, f := range damage {
-		hasDamage[id{f.Node, f.Datacenter}] = true
-	}
-	for _, a := range agents {
-		a.broken = a.broken || hasDamage[id{a.Node, a.Datacenter}]
-	}
-}
-
 // strength returns a sort key: the weakest agent has the lowest. The elements are, in order of importance: 1 if the agent has no
 // damage, its lowest posture, the sum of its postures, and the number of its other safeguards.
 func (a *agent) strength() []int {
@@ -359,41 +317,6 @@ func limitFindings(list []wire.EncryptionFinding) []wire.EncryptionFinding {
 	}
 	more := len(list) - maxFindings
 	return append(slices.Clip(list[:maxFindings]), wire.EncryptionFinding{Why: fmt.Sprintf("and %d more", more)})
-}
-
-// troubles returns the failures of the last minute that agents report. partitions has the failures that separate an agent from a peer
-// that it should see alive, unless known damage at the peer explains them. otherFailures has the rest.
-func troubles(agents []*agent) (partitions, otherFailures []wire.EncryptionFinding) {
-	brokenAt := map[string]bool{}
-	for _, a := range filter(agents, func(a *agent) bool { return a.broken }) {
-		brokenAt[a.host()] = true
-	}
-	for _, a := range agents {
-		if a.Report == nil {
-			continue
-		}
-		for _, t := range a.Report.Troubles {
-			if !IsRecent(t.Last) {
-				continue
-			}
-			when := ago(t.Last)
-			if t.Last.From != "" {
-				when += " from " + t.Last.From
-			}
-			peer := strings.TrimSpace(t.Node + " " + t.Peer)
-			// The reporting agent sets Apart if the failure partitions it from the peer or, for RPC, from all servers.
-			if t.Apart && t.Traffic == "rpc" {
-				partitions = append(partitions, a.finding("its RPC fails with every server. With %s, it last failed %s: %s", peer, when, t.Reason))
-			} else if t.Apart && !brokenAt[t.Peer] {
-				partitions = append(partitions, a.finding("its gossip with %s failed, and it does not see that agent as alive (last %s): %s",
-					peer, when, t.Reason))
-			} else {
-				otherFailures = append(otherFailures,
-					a.finding("%s with %s failed (%s, last %s): %s", t.Traffic, peer, plural.Count(t.Count, "time"), when, t.Reason))
-			}
-		}
-	}
-	return partitions, otherFailures
 }
 
 // host returns the agent's address without the port.

@@ -1,6 +1,7 @@
 package encryption
 
 import (
+	"fmt"
 	"slices"
 
 	"lictor/rpc/wire"
@@ -215,7 +216,7 @@ func (p *pool) blocks(nextPosture tlsutil.Posture, isPending bool) []wire.Encryp
 		}
 		if nextPosture == tlsutil.Sending && m.posture == tlsutil.Ready && m.refuses {
 			if behind := without(p.plainSenders, m); behind.size > 0 {
-				out = append(out, m.finding("it already refuses plaintext, which %s: set encrypt_verify_incoming = false on it first",
+				out = append(out, m.finding("it already refuses plaintext, which %s: take this step there first",
 					behind.subject("still sends", "still send")))
 			}
 		}
@@ -322,26 +323,32 @@ func (p *pool) damage() []wire.EncryptionFinding {
 			out = append(out, p.downReasons(m, traffic)...)
 			prefix = "it last reported " + m.posture.String() + ": "
 		}
-		if m.sendsPlaintext() {
-			if ahead := without(p.refusers, m); ahead.size > 0 {
-				out = append(out, m.finding("%sit sends plaintext, and %s its %s; set encrypt_verify_incoming = false on %s, or bring %s to sending",
-					prefix, ahead.subject("refuses", "refuse"), traffic, ahead.names(), m.name()))
-			}
-		}
-		if m.posture == tlsutil.Plain {
-			if ahead := without(p.encrypters, m); ahead.size > 0 {
-				out = append(out, m.finding("%sit has no key, and cannot read the encrypted %s of %s; put %s back to ready, or give %s the key",
-					prefix, traffic, ahead.names(), ahead.names(), m.name()))
-			}
-			continue
-		}
-		if senders := p.unreadableSenders(m); senders.size > 0 {
-			out = append(out, m.finding("%sit does not have the key that %s (%s), and cannot read that %s; give %s the key, "+
-				"with the keyring command or in its configuration",
-				prefix, senders.subject("encrypts with", "encrypt with"), senders.first[0].key, traffic, m.name()))
+		if why := m.gossipDamage(traffic, without(p.encrypters, m), without(p.refusers, m), p.unreadableSenders(m)); why != "" {
+			out = append(out, m.finding("%s%s", prefix, why))
 		}
 	}
 	return out
+}
+
+// gossipDamage returns the first reason why m cannot gossip with other members, with its advice, or "". Of those members, encrypters
+// encrypt what they send, refusers refuse plaintext, and unreadable encrypt with a key that m lacks.
+func (m *member) gossipDamage(traffic string, encrypters, refusers, unreadable group[*member]) string {
+	advice := m.advice
+	if isAboutOtherDatacenter := traffic != "gossip"; isAboutOtherDatacenter { // otherwise the LAN pool has the finding that counts
+		advice = func(byHand string) string { return byHand }
+	}
+	switch {
+	case m.posture == tlsutil.Plain && encrypters.size > 0:
+		return fmt.Sprintf("it has no key, and cannot read the encrypted %s of %s; %s",
+			traffic, encrypters.names(), advice("give it the key (encrypt)"))
+	case unreadable.size > 0:
+		return fmt.Sprintf("it does not have the key that %s (%s), and cannot read that %s; %s",
+			unreadable.subject("encrypts with", "encrypt with"), unreadable.first[0].key, traffic, advice("give it the key (encrypt)"))
+	case m.sendsPlaintext() && refusers.size > 0:
+		return fmt.Sprintf("it sends plaintext, and %s its %s; %s",
+			refusers.subject("refuses", "refuse"), traffic, advice("bring it to sending (encrypt, encrypt_verify_outgoing = true)"))
+	}
+	return ""
 }
 
 // downReasons explains why a member may only seem to be down: it refuses what others send, or
@@ -350,8 +357,8 @@ func (p *pool) downReasons(m *member, traffic string) []wire.EncryptionFinding {
 	if m.refuses {
 		if behind := without(p.plainSenders, m); behind.size > 0 {
 			return []wire.EncryptionFinding{m.finding("other agents see it as down, perhaps because it refuses plaintext, which %s; "+
-				"if it runs, set encrypt_verify_incoming = false on %s",
-				behind.subject("sends", "send"), m.name())}
+				"if it runs, bring %s to sending",
+				behind.subject("sends", "send"), behind.names())}
 		}
 	}
 	if m.posture < tlsutil.Sending || m.fetchesKeyLater() {

@@ -1,6 +1,7 @@
 package encryption
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -139,10 +140,12 @@ func Refuses(server, caller wire.EncryptionRow, now time.Time) string {
 // distrustingPeers returns the RPC peers of an agent that match, and that do not trust the CA of its certificate. It leaves out agents
 // that do not report which CAs they trust.
 func (r *rpcTraffic) distrustingPeers(a *agent, match func(*agent) bool) []*agent {
-	if a.CA == "" {
-		return nil
-	}
-	return r.matchingPeers(a, func(o *agent) bool { return len(o.Trusts) > 0 && match(o) && !o.accepts(a) })
+	return r.matchingPeers(a, func(o *agent) bool { return match(o) && o.distrusts(a) })
+}
+
+// distrusts reports whether the agent is known not to accept the CA of the certificate of peer.
+func (a *agent) distrusts(peer *agent) bool {
+	return peer.CA != "" && len(a.Trusts) > 0 && !a.accepts(peer)
 }
 
 // signerIsUnknown reports whether the agent lists the CAs that it trusts, but cannot tell which CA has signed its own certificate.
@@ -152,7 +155,9 @@ func (a *agent) signerIsUnknown() bool {
 
 // accepts returns whether the agent trusts a CA that verifies the certificate of peer.
 func (a *agent) accepts(peer *agent) bool {
-	return slices.ContainsFunc(a.Trusts, func(ca string) bool { return ca == peer.CA || slices.Contains(peer.OlderCAs, ca) })
+	verifies := func(ca string) bool { return ca == peer.CA || slices.Contains(peer.OlderCAs, ca) }
+	acceptsAsClient := !peer.Server && a.Report != nil && slices.ContainsFunc(a.Report.ClientCAs, verifies)
+	return acceptsAsClient || slices.ContainsFunc(a.Trusts, verifies)
 }
 
 // damage returns what fails now because some agents took a step too early, or because of
@@ -163,46 +168,52 @@ func (r *rpcTraffic) damage() []wire.EncryptionFinding {
 		if a.rpc == tlsutil.Unknown || a.TagMayLag {
 			continue
 		}
-		// refusers are the servers that require a certificate from this agent. diallers are the agents that call this agent only over
-		// TLS.
-		refusers := r.matchingPeers(a, func(o *agent) bool { return o.Server && o.refuses })
-		diallers := r.matchingPeers(a, func(o *agent) bool { return a.Server && o.rpc >= tlsutil.Sending })
-		switch {
-		case a.CertNotAfter.IsZero(): // it has no certificate
-			if len(refusers) > 0 {
-				out = append(out, a.finding("it has no certificate, and %s its RPC; set verify_incoming = false on %s, or give %s a certificate",
-					subject(refusers, "refuses", "refuse"), agentNames(refusers), a.name()))
-			}
-			if len(diallers) > 0 {
-				out = append(out, a.finding("it has no certificate, and %s only TLS: calls to it fail; give %s a certificate, or put %s back to ready",
-					subject(diallers, "dials", "dial"), a.name(), agentNames(diallers)))
-			}
-			continue
-		case a.CertNotAfter.Before(r.now):
-			all := slices.Concat(refusers, filter(diallers, func(o *agent) bool { return !o.Server || !o.refuses })) // each once
-			if len(all) > 0 {
-				out = append(out, a.finding("its certificate expired on %s: %s it", day(a.CertNotAfter), subject(all, "refuses", "refuse")))
-			}
-			continue
-		}
-		if a.Server && a.Certificate != "server" {
-			verifiers := r.matchingPeers(a, func(o *agent) bool { return o.rpc >= tlsutil.Sending && o.VerifyServerHostname })
-			if len(verifiers) > 0 {
-				out = append(out, a.finding("its certificate is not a server's (role %s), and %s host names: calls to it fail",
-					a.Certificate, subject(verifiers, "verifies", "verify")))
-			}
-		}
-		distrusting := r.distrustingPeers(a, func(o *agent) bool {
-			verifiesAsCaller := o.rpc >= tlsutil.Sending && a.Server
-			verifiesAsServer := o.refuses && o.Server
-			return verifiesAsCaller || verifiesAsServer
-		})
-		if len(distrusting) > 0 {
-			out = append(out, a.finding("%s not trust the CA of its certificate (%s), and %s RPC with it",
-				subject(distrusting, "does", "do"), a.CA, plural.Pick(len(distrusting), "refuses", "refuse")))
+		if why := a.rpcDamage(r.matchingPeers(a, func(*agent) bool { return true }), r.now); why != "" {
+			out = append(out, a.finding("%s", why))
 		}
 	}
 	return out
+}
+
+// rpcDamage returns the first reason why the agent's RPC with its peers fails, with its advice, or "".
+func (a *agent) rpcDamage(peers []*agent, now time.Time) string {
+	requiresCertificate := func(o *agent) bool { return o.Server && o.refuses }
+	dialsOnlyTLS := func(o *agent) bool { return a.Server && o.rpc >= tlsutil.Sending }
+	verifiers := filter(peers, func(o *agent) bool { return requiresCertificate(o) || dialsOnlyTLS(o) })
+	switch {
+	case len(verifiers) == 0:
+		return ""
+	case a.CertNotAfter.IsZero():
+		advice := a.advice("give it a certificate (ca_file, cert_file, key_file)")
+		if refusers := filter(verifiers, requiresCertificate); len(refusers) > 0 {
+			return fmt.Sprintf("it has no certificate, and %s its RPC; %s", subject(refusers, "refuses", "refuse"), advice)
+		}
+		return fmt.Sprintf("it has no certificate, and %s only TLS: calls to it fail; %s", subject(verifiers, "dials", "dial"), advice)
+	case a.CertNotAfter.Before(now):
+		advice := "renew it (lictor tls cert renew)"
+		if a.CertIssued {
+			advice = "it renews the certificate by itself when it reaches a server"
+		}
+		return fmt.Sprintf("its certificate expired on %s: %s it; %s", day(a.CertNotAfter), subject(verifiers, "refuses", "refuse"), advice)
+	}
+	nameVerifiers := filter(verifiers, func(o *agent) bool { return dialsOnlyTLS(o) && o.VerifyServerHostname })
+	if a.Certificate != "server" && len(nameVerifiers) > 0 {
+		return fmt.Sprintf("its certificate is not a server's (role %s), and %s host names: calls to it fail; %s", a.Certificate,
+			subject(nameVerifiers, "verifies", "verify"), a.advice("give it a new one (lictor tls cert create -server)"))
+	}
+	distrusting := filter(verifiers, func(o *agent) bool {
+		hasOwnFinding := !o.Server && a.affectsOthers() && a.refuses && a.distrusts(o) // a client that has another CA altogether
+		return o.distrusts(a) && !hasOwnFinding
+	})
+	if len(distrusting) == 0 {
+		return ""
+	}
+	advice := "if that CA is yours, add it to ca_file there"
+	if isOddClient := !a.Server && len(distrusting) == len(verifiers); isOddClient {
+		advice = a.advice("give it a certificate from the CA of the servers, and that CA in ca_file")
+	}
+	return fmt.Sprintf("%s not trust the CA of its certificate (%s), and %s RPC with it; %s",
+		subject(distrusting, "does", "do"), a.CA, plural.Pick(len(distrusting), "refuses", "refuse"), advice)
 }
 
 // matchingPeers returns the live RPC peers of an agent that match. Within a datacenter, two agents are peers if at least one is a

@@ -3,10 +3,8 @@ package encryption
 import (
 	"cmp"
 	"slices"
-	"strings"
 	"time"
 
-	"lictor/internal/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -16,18 +14,15 @@ import (
 // JudgePairwise returns the parts of a verdict that depend on pairs of agents.
 func JudgePairwise(rows []wire.EncryptionRow, now time.Time) (v wire.EncryptionVerdict) {
 	agents := newAgents(rows)
+	markManaged(agents, nil)
 	for _, p := range pairwisePools(agents) {
 		v.Ladders = append(v.Ladders, p.judge())
 		v.Damage = append(v.Damage, p.damage()...)
 	}
 	r := &pairwiseRPC{agents: agents, now: now}
 	v.Ladders = append(v.Ladders, r.judge())
-	v.Damage = append(v.Damage, r.damage()...)
-	apart, rest := pairwiseTroubles(agents, v.Damage)
-	v.Damage = append(v.Damage, apart...)
-	for _, a := range agents {
-		a.broken = a.isIn(v.Damage)
-	}
+	var rest []wire.EncryptionFinding
+	v.Damage, rest = findCauses(agents, v.Damage, r.damage())
 	v.Warnings = append(warnings(agents, now, majorityTime(rows, now)), rest...)
 	v.Damage, v.Warnings = limitFindings(v.Damage), limitFindings(v.Warnings)
 	return v
@@ -112,7 +107,7 @@ func (p *pairwisePool) blocks(next tlsutil.Posture, isPending bool) []wire.Encry
 		}
 		if next == tlsutil.Sending && m.posture == tlsutil.Ready && m.refuses {
 			if behind := p.othersThat(m, (*member).sendsPlaintext); len(behind) > 0 {
-				out = append(out, m.finding("it already refuses plaintext, which %s: set encrypt_verify_incoming = false on it first",
+				out = append(out, m.finding("it already refuses plaintext, which %s: take this step there first",
 					subject(behind, "still sends", "still send")))
 			}
 		}
@@ -152,26 +147,14 @@ func (p *pairwisePool) damage() []wire.EncryptionFinding {
 			out = append(out, p.downReasons(m, where)...)
 			seen = "it last reported " + m.posture.String() + ": "
 		}
-		if m.sendsPlaintext() {
-			if ahead := p.othersThat(m, func(o *member) bool { return o.refuses }); len(ahead) > 0 {
-				out = append(out, m.finding("%sit sends plaintext, and %s its %s; set encrypt_verify_incoming = false on %s, or bring %s to sending",
-					seen, subject(ahead, "refuses", "refuse"), where, agentNames(ahead), m.name()))
-			}
-		}
-		if m.posture == tlsutil.Plain {
-			if ahead := p.othersThat(m, func(o *member) bool { return o.posture >= tlsutil.Sending }); len(ahead) > 0 {
-				out = append(out, m.finding("%sit has no key, and cannot read the encrypted %s of %s; put %s back to ready, or give %s the key",
-					seen, where, agentNames(ahead), agentNames(ahead), m.name()))
-			}
-			continue
-		}
+		refusers := p.othersThat(m, func(o *member) bool { return o.refuses })
+		encrypters := p.othersThat(m, func(o *member) bool { return o.posture >= tlsutil.Sending })
 		lacks := p.othersThat(m, func(o *member) bool {
 			holds, certain := m.holds(o.key)
 			return o.posture >= tlsutil.Sending && !holds && certain
 		})
-		if len(lacks) > 0 {
-			out = append(out, m.finding("%sit does not have the key that %s (%s), and cannot read that %s; give %s the key, with the keyring command or in its configuration",
-				seen, subject(lacks, "encrypts with", "encrypt with"), lacks[0].key, where, m.name()))
+		if why := m.gossipDamage(where, groupOf(encrypters), groupOf(refusers), groupOf(lacks)); why != "" {
+			out = append(out, m.finding("%s%s", seen, why))
 		}
 	}
 	return out
@@ -180,8 +163,8 @@ func (p *pairwisePool) damage() []wire.EncryptionFinding {
 func (p *pairwisePool) downReasons(m *member, where string) []wire.EncryptionFinding {
 	if m.refuses {
 		if behind := p.othersThat(m, (*member).sendsPlaintext); len(behind) > 0 {
-			return []wire.EncryptionFinding{m.finding("other agents see it as down, perhaps because it refuses plaintext, which %s; if it runs, set encrypt_verify_incoming = false on %s",
-				subject(behind, "sends", "send"), m.name())}
+			return []wire.EncryptionFinding{m.finding("other agents see it as down, perhaps because it refuses plaintext, which %s; if it runs, bring %s to sending",
+				subject(behind, "sends", "send"), agentNames(behind))}
 		}
 	}
 	if m.posture < tlsutil.Sending || m.fetchesKeyLater() {
@@ -278,35 +261,8 @@ func (r *pairwiseRPC) damage() []wire.EncryptionFinding {
 		if a.rpc == tlsutil.Unknown {
 			continue
 		}
-		refusers := r.othersThat(a, func(o *agent) bool { return o.Server && o.refuses })
-		diallers := r.othersThat(a, func(o *agent) bool { return a.Server && o.rpc >= tlsutil.Sending })
-		switch {
-		case a.CertNotAfter.IsZero():
-			if len(refusers) > 0 {
-				out = append(out, a.finding("it has no certificate, and %s its RPC; set verify_incoming = false on %s, or give %s a certificate",
-					subject(refusers, "refuses", "refuse"), agentNames(refusers), a.name()))
-			}
-			if len(diallers) > 0 {
-				out = append(out, a.finding("it has no certificate, and %s only TLS: calls to it fail; give %s a certificate, or put %s back to ready",
-					subject(diallers, "dials", "dial"), a.name(), agentNames(diallers)))
-			}
-			continue
-		case a.CertNotAfter.Before(r.now):
-			all := slices.Concat(refusers, filter(diallers, func(o *agent) bool { return !o.Server || !o.refuses })) // each once
-			if len(all) > 0 {
-				out = append(out, a.finding("its certificate expired on %s: %s it", day(a.CertNotAfter), subject(all, "refuses", "refuse")))
-			}
-			continue
-		}
-		if a.Server && a.Certificate != "server" {
-			if verifiers := r.othersThat(a, func(o *agent) bool { return o.rpc >= tlsutil.Sending && o.VerifyServerHostname }); len(verifiers) > 0 {
-				out = append(out, a.finding("its certificate is not a server's (role %s), and %s host names: calls to it fail",
-					a.Certificate, subject(verifiers, "verifies", "verify")))
-			}
-		}
-		strangers := r.strangers(a, func(o *agent) bool { return o.rpc >= tlsutil.Sending && a.Server || o.refuses && o.Server })
-		if len(strangers) > 0 {
-			out = append(out, a.finding("%s not trust the CA of its certificate (%s), and %s RPC with it", subject(strangers, "does", "do"), a.CA, plural.Pick(len(strangers), "refuses", "refuse")))
+		if why := a.rpcDamage(r.othersThat(a, func(*agent) bool { return true }), r.now); why != "" {
+			out = append(out, a.finding("%s", why))
 		}
 	}
 	return out
@@ -325,35 +281,4 @@ func (a *agent) pairwisePlaintext(s *wire.EncryptionSeen, traffic string, known 
 	f := a.finding("it got plaintext %s %s from %s", traffic, ago(s), from)
 	f.EndsInSeconds = int64(recentPeriod/time.Second) + 1 - max(s.AgoSeconds, 0)
 	return f
-}
-
-func pairwiseTroubles(agents []*agent, damage []wire.EncryptionFinding) (apart, rest []wire.EncryptionFinding) {
-	for _, a := range agents {
-		if a.Report == nil {
-			continue
-		}
-		for _, t := range a.Report.Troubles {
-			if !IsRecent(t.Last) {
-				continue
-			}
-			when := ago(t.Last)
-			if t.Last.From != "" {
-				when += " from " + t.Last.From
-			}
-			known := slices.ContainsFunc(agents, func(o *agent) bool { return o.host() == t.Peer && o.isIn(damage) })
-			with := strings.TrimSpace(t.Node + " " + t.Peer)
-			if t.Apart && t.Traffic == "rpc" {
-				apart = append(apart, a.finding("its RPC fails with every server. With %s, it last failed %s: %s", with, when, t.Reason))
-			} else if t.Apart && !known {
-				apart = append(apart, a.finding("its gossip with %s failed, and it does not see that agent as alive (last %s): %s", with, when, t.Reason))
-			} else {
-				rest = append(rest, a.finding("%s with %s failed (%s, last %s): %s", t.Traffic, with, plural.Count(t.Count, "time"), when, t.Reason))
-			}
-		}
-	}
-	return apart, rest
-}
-
-func (a *agent) isIn(damage []wire.EncryptionFinding) bool {
-	return slices.ContainsFunc(damage, func(f wire.EncryptionFinding) bool { return f.Node == a.Node && f.Datacenter == a.Datacenter })
 }

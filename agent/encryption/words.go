@@ -43,6 +43,9 @@ type Line struct {
 // the verdict. program is the name of the command that the reader uses.
 func Words(s *wire.EncryptionStatus, program string) []Line {
 	w := words{program: program, secure: s.Secure}
+	w.isManaged = len(s.Secure) > 0 || slices.ContainsFunc(s.Rows, func(r wire.EncryptionRow) bool { return r.Server && r.CertIssued })
+	w.isBroken = len(s.Verdict.Damage) > 0
+	w.suggestSecure(&s.Verdict)
 	w.areas(s.Rows)
 	w.lines = append(w.lines, Progress(s.Secure, program)...)
 	w.verdict(&s.Verdict, s.Rows)
@@ -65,9 +68,11 @@ func Progress(secure []wire.SecureSummary, program string) []Line {
 
 // words collects the lines of Words.
 type words struct {
-	program string
-	secure  []wire.SecureSummary // empty if nobody has run "lictor secure"
-	lines   []Line
+	program   string
+	secure    []wire.SecureSummary // empty if nobody has run "lictor secure"
+	isManaged bool                 // servers give out keys and certificates
+	isBroken  bool                 // the verdict has damage, which comes with its own advice
+	lines     []Line
 }
 
 func (w *words) say(indent int, text string) { w.add(indent, Span{Text: text}) }
@@ -175,7 +180,7 @@ func serversReported(rows []wire.EncryptionRow) bool {
 
 func (w *words) verdict(v *wire.EncryptionVerdict, rows []wire.EncryptionRow) {
 	for i := range v.Ladders {
-		w.ladder(&v.Ladders[i], waitsForLAN(v, &v.Ladders[i]))
+		w.ladder(&v.Ladders[i], v)
 	}
 	switch n := len(v.WithoutPostQuantum); {
 	case n > 0:
@@ -186,18 +191,22 @@ func (w *words) verdict(v *wire.EncryptionVerdict, rows []wire.EncryptionRow) {
 		w.say(0, "All RPC over TLS has a post-quantum key exchange.")
 	}
 	w.fips(rows)
-	list := func(title string, mood Mood, findings []wire.EncryptionFinding) {
-		if len(findings) == 0 {
+	list := func(title string, mood Mood, lines []string) {
+		if len(lines) == 0 {
 			return
 		}
 		w.blankLine()
 		w.add(0, Span{title, mood})
-		for _, f := range findings {
-			w.say(1, FindingText(f))
+		for _, line := range lines {
+			w.say(1, line)
 		}
 	}
-	list("Broken now, because a step was taken too early, or because of a wrong key or certificate:", Bad, v.Damage)
-	list("Warnings:", Fair, v.Warnings)
+	list("Broken now, because a step was taken too early, or because of a wrong key or certificate:", Bad, findingLines(v.Damage))
+	var warnings []string
+	for _, f := range v.Warnings {
+		warnings = append(warnings, FindingText(f))
+	}
+	list("Warnings:", Fair, warnings)
 }
 
 // conclusion says whether the cluster is strict, and what that does not cover.
@@ -238,9 +247,14 @@ func (w *words) notStrict(v *wire.EncryptionVerdict, agents []*agent) {
 		lead = "Not everything is strict."
 	}
 	w.say(0, lead+" The lowest step is "+v.Weakest+".")
+}
+
+// suggestSecure names the short way for a cluster that does not encrypt yet. The settings for each step follow it.
+func (w *words) suggestSecure(v *wire.EncryptionVerdict) {
 	isPlain := func(l wire.EncryptionLadder) bool { return l.Step == tlsutil.Plain.String() }
-	if len(w.secure) == 0 && slices.ContainsFunc(v.Ladders, isPlain) {
+	if !w.isManaged && !w.isBroken && slices.ContainsFunc(v.Ladders, isPlain) {
 		w.say(0, "To take all steps with one command: "+w.program+" secure")
+		w.blankLine()
 	}
 }
 
@@ -295,9 +309,8 @@ func waitsForLAN(v *wire.EncryptionVerdict, l *wire.EncryptionLadder) bool {
 	})
 }
 
-// ladder says where one ladder stands, what its next step is, and whether that step is safe. mustWaitForLAN is the result of
-// waitsForLAN.
-func (w *words) ladder(l *wire.EncryptionLadder, mustWaitForLAN bool) {
+// ladder says where one ladder stands, what its next step is, and whether that step is safe.
+func (w *words) ladder(l *wire.EncryptionLadder, v *wire.EncryptionVerdict) {
 	name := "RPC"
 	if l.Traffic == "gossip" {
 		name = strings.TrimSpace("Gossip " + l.Pool + " " + l.Datacenter)
@@ -313,9 +326,19 @@ func (w *words) ladder(l *wire.EncryptionLadder, mustWaitForLAN bool) {
 		w.add(0, Span{name + ": strict, except for:", Fair})
 	default:
 		w.say(0, name+": "+ladderState(l))
-		w.nextStep(l, mustWaitForLAN)
+		if needsRepair := w.isManaged && w.isBroken && !w.isSecuring(); needsRepair {
+			w.say(1, "First repair what is broken, as described below.")
+			return
+		}
+		w.nextStep(l, waitsForLAN(v, l))
 	}
 	for _, f := range l.Blocks {
+		saysTheSame := func(d wire.EncryptionFinding) bool {
+			return f.Node != "" && d.Node == f.Node && d.Datacenter == f.Datacenter && strings.HasPrefix(d.Why, f.Why)
+		}
+		if slices.ContainsFunc(v.Damage, saysTheSame) {
+			f.Why = "broken now, see below"
+		}
 		w.say(2, FindingText(f))
 	}
 }
@@ -376,7 +399,7 @@ func secondsUntilSafe(blocks []wire.EncryptionFinding) (wait int64) {
 // not need other settings for it.
 func (w *words) howToTake(l *wire.EncryptionLadder) string {
 	switch {
-	case len(w.secure) == 0:
+	case !w.isManaged:
 		return "set " + l.Settings
 	case w.isSecuring():
 		return w.program + " secure takes it"

@@ -72,7 +72,6 @@ const mixedText = "Node               DC   Gossip             Key               
 	"\n" +
 	"It is unknown whether DNS and the local port of s1 are open to the network.\n" +
 	"Not everything is strict. The lowest step is datacenter dc2: it could not be asked.\n" +
-	"To take all steps with one command: lictor secure\n" +
 	"This covers only s1, which sees no other live agent. If there should be others, lictor members shows why they are missing.\n"
 
 func TestEncryptionStatus(t *testing.T) {
@@ -145,6 +144,7 @@ func TestWANWaitsForLAN(t *testing.T) {
 // the operator to change settings by hand.
 func TestEncryptionStatusOfSecure(t *testing.T) {
 	s := mixed()
+	s.Verdict.Damage = nil
 	s.Secure = []wire.SecureSummary{
 		{Datacenter: "dc1", Step: "ready", Target: "strict", Agents: 3, Taken: 2, Except: []string{"old"}, Waiting: []wire.SecureWaiting{{Node: "c2\x1b", Why: "it is down"}},
 			Outdated: []wire.SecureOutdated{{Node: "s1", Lines: []string{"a.hcl:1: set verify_incoming to true, or remove it"}}}},

@@ -199,6 +199,8 @@ type EncryptionReport struct {
 	Trusts   []string            `codec:"o,omitempty"`
 	CAKey    string              `codec:"k,omitempty"` // fingerprint of the cluster's CA if this server has its private key
 	Troubles []EncryptionTrouble `codec:"x,omitempty"` // traffic with peers that has failed because of encryption or identity
+	// ClientCAs are the CAs that a server trusts besides Trusts, only for client agents (auto_config, auto_encrypt).
+	ClientCAs []string `codec:"u,omitempty" json:",omitempty"`
 	// PlainPorts is nil in the report of an older version.
 	PlainPorts *EncryptionPlainPorts `codec:"p,omitempty" json:",omitempty"`
 	// Thresholds is nil if the agent has the default ones.

@@ -156,7 +156,7 @@ func TestGossipRefusals(t *testing.T) {
 	ready := server("s3", harness.Keys{"datacenter": "dc4", "encrypt": harness.GossipKey, "encrypt_verify_incoming": false,
 		"encrypt_verify_outgoing": false})
 
-	const whileChanging = `encrypt_verify_incoming = false here while the cluster is being changed`
+	const encryptThere = `set encrypt and encrypt_verify_outgoing = true there`
 	rows := []struct {
 		name           string
 		keys           harness.Keys
@@ -166,10 +166,10 @@ func TestGossipRefusals(t *testing.T) {
 	}{
 		{"plaintext", harness.Keys{}, s,
 			`the peer accepts only encrypted gossip, and this agent has no gossip key \(key none\): set encrypt here`,
-			`the peer's gossip is plaintext and this agent \(key ` + ours + `\) accepts only encrypted gossip: .*` + whileChanging, ""},
+			`the peer's gossip is plaintext and this agent \(key ` + ours + `\) accepts only encrypted gossip: ` + encryptThere, ""},
 		{"wrong-key", harness.Keys{"encrypt": harness.OtherGossipKey}, s,
-			`the peer uses another gossip key than this agent: ours is ` + theirs + `; compare the fingerprints`,
-			`it is encrypted with a key that this agent does not have .*: our key is ` + ours + `; compare the fingerprints`, ""},
+			`the peer uses another gossip key than this agent: ours is ` + theirs + `: compare the fingerprints`,
+			`it is encrypted with a key that this agent does not have .*: our key is ` + ours + `: compare the fingerprints`, ""},
 		{"one-step-behind", harness.Keys{"encrypt": harness.GossipKey, "encrypt_verify_incoming": false, "encrypt_verify_outgoing": false}, s,
 			`the peer accepts only encrypted gossip, and this agent \(key ` + ours + `\) sends plaintext: set encrypt_verify_outgoing = true here`,
 			`the peer's gossip is plaintext and this agent \(key ` + ours + `\) accepts only encrypted gossip`, ""},
@@ -177,9 +177,9 @@ func TestGossipRefusals(t *testing.T) {
 			`the peer has no gossip key, and this agent encrypts \(key ` + ours + `\): set encrypt there`,
 			`the peer's gossip is encrypted and this agent has no gossip key \(key none\): set encrypt here`, ""},
 		{"strict-to-ready", harness.Keys{"datacenter": "dc4", "encrypt": harness.GossipKey}, ready,
-			`the peer answers in plaintext, and this agent \(key ` + ours + `\) accepts only encrypted gossip: set .* there, or ` + whileChanging,
+			`the peer answers in plaintext, and this agent \(key ` + ours + `\) accepts only encrypted gossip: ` + encryptThere,
 			`the peer accepts only encrypted gossip, and this agent \(key ` + ours + `\) sends plaintext: set encrypt_verify_outgoing = true here`,
-			`the peer's gossip is plaintext and this agent \(key ` + ours + `\) accepts only encrypted gossip: set .* there, or ` + whileChanging},
+			`the peer's gossip is plaintext and this agent \(key ` + ours + `\) accepts only encrypted gossip: ` + encryptThere},
 		{"other-datacenter", harness.Keys{"encrypt": harness.GossipKey, "datacenter": "dc2"}, s,
 			`Member 's1' part of wrong datacenter 'dc1'; expected 'dc2'`,
 			`Member 'other-datacenter' part of wrong datacenter 'dc2'; expected 'dc1'`, ""},

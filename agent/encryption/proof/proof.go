@@ -433,8 +433,8 @@ func judgeHTTPS(r rpc.ProbeResult) Check {
 	case r.Behind != rpc.BehindHTTPS:
 		return Check{Probe: HTTPS, Saw: "not HTTPS", Why: fmt.Sprintf("behind its HTTPS address %s: %s", r.Addr, cmp.Or(r.Err, string(r.Behind)))}
 	case !r.CertificateOK:
-		return Check{Probe: HTTPS, Saw: "not verified",
-			Why: withReason("its certificate for HTTPS is not a server certificate from our CA", cmp.Or(r.CertificateWhy, r.TLSWhy))}
+		why := withReason("its certificate for HTTPS is not a server certificate from our CA", cmp.Or(r.CertificateWhy, r.TLSWhy))
+		return Check{Probe: HTTPS, Saw: "not verified", Why: withReason(why, r.Fix)}
 	}
 	return Check{Probe: HTTPS, Saw: "verified", OK: true}
 }

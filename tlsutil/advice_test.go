@@ -1,0 +1,108 @@
+package tlsutil
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"io"
+	"net/netip"
+	"net/url"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// issuedByCluster returns the certificate of a client agent, as the servers issue it. isOpen is for auto_encrypt.
+func issuedByCluster(t *testing.T, ca *Pair, isOpen bool) *Pair {
+	t.Helper()
+	key, keyPEM, err := newKey()
+	if err != nil {
+		t.Fatal(err)
+	}
+	template, err := CertRequest{Kind: RoleClient, Datacenter: "dc1", Domain: "consul", Days: 1, Open: isOpen}.template()
+	if err != nil {
+		t.Fatal(err)
+	}
+	template.URIs = []*url.URL{Subject{Node: "web", Datacenter: "dc1"}.URI("example.consul")}
+	cert, err := sign(ca, template, key.Public(), day)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &Pair{Cert: cert, Key: keyPEM}
+}
+
+// Each failure, on each end, in each setup.
+func TestAdviceSuitsTheCluster(t *testing.T) {
+	ca := mustCA(t)
+	issued, own := issuedByCluster(t, ca, false), mustIssue(t, ca, RoleServer, "dc1")
+	chain, _ := ParseCertificates(issued.Cert)
+	failures := []error{io.EOF, ErrStalled, tls.RecordHeaderError{}, errNoPeerCert, errNoCA, errService, errConsulServer, errAutoEncrypt,
+		noPostQuantum.Err(), Diagnosis{KindPlaintext, "plaintext", "set cert_file"}.Err()}
+	for _, a := range alerts {
+		failures = append(failures, errors.New("remote error: tls: "+a.text))
+	}
+	for _, text := range []string{"client didn't provide a certificate", "no supported versions", "no key exchanges supported by both", "cipher suite"} {
+		failures = append(failures, errors.New("tls: "+text))
+	}
+	for _, err := range []error{x509.UnknownAuthorityError{}, x509.HostnameError{},
+		x509.CertificateInvalidError{Cert: chain[0], Reason: x509.Expired}, x509.CertificateInvalidError{Reason: x509.IncompatibleUsage}} {
+		failures = append(failures, &tls.CertificateVerificationError{UnverifiedCertificates: chain, Err: err})
+	}
+	lowers, needsFiles := regexp.MustCompile(`false|lower tls_|change require_`), regexp.MustCompile(`_file|tls cert (create|renew)`)
+	for _, state := range []struct {
+		setup    Setup
+		cert     *Pair
+		hasToken bool
+	}{{SetupByHand, nil, false}, {SetupByHand, own, false}, {SetupManaged, own, false}, {SetupManaged, issued, true},
+		{SetupOutside, nil, true}, {SetupOutside, own, true}} {
+		c := mustNew(t, rpcConfig(ca.Cert, state.cert, false, true, false))
+		c.UseSetup(func(netip.Addr) Setup { return state.setup })
+		advise := func(err error, incoming bool) Diagnosis {
+			return c.Advise(c.Diagnose(err, incoming), netip.Addr{}, incoming)
+		}
+		for _, err := range failures {
+			for _, d := range []Diagnosis{advise(err, true), advise(err, false)} {
+				mayBeAboutOwnFiles := state.cert != issued && (d.Kind == KindDates || d.Kind == KindVersion)
+				isWrong := strings.Contains(d.Fix, "join token")
+				if state.hasToken {
+					isWrong = needsFiles.MatchString(d.Fix) && !mayBeAboutOwnFiles
+				}
+				if isWrong || lowers.MatchString(d.Fix) {
+					t.Errorf("setup %d: %s", state.setup, d)
+				}
+			}
+		}
+		if d := advise(ErrNoCertificate, true); state.cert == nil && strings.Contains(d.Fix, "join token") != state.hasToken || lowers.MatchString(d.Fix) {
+			t.Errorf("setup %d: %s", state.setup, d)
+		}
+		if d := advise(errRevoked, true); !strings.Contains(d.Fix, "if the machine is yours") {
+			t.Errorf("setup %d: %s", state.setup, d)
+		}
+	}
+}
+
+// The servers have certificates from an operator's CA, and issue those of client agents with another CA.
+func TestJudgeClientAPI(t *testing.T) {
+	manual, cluster := mustCA(t), mustCA(t)
+	cfg := rpcConfig(manual.Cert, mustIssue(t, manual, RoleServer, "dc1"), true, true, true)
+	cfg.HTTPS = cfg.InternalRPC
+	c := mustNew(t, cfg)
+	if err := c.AcceptClients(cluster.Cert); err != nil || len(c.ClientCAs()) != 1 {
+		t.Fatal(err, c.ClientCAs())
+	}
+	for name, row := range map[string]struct {
+		cert   *Pair
+		passes bool
+	}{
+		"made by hand":    {mustIssue(t, manual, RoleClient, "dc1"), true},
+		"auto_config":     {issuedByCluster(t, cluster, false), true},
+		"auto_encrypt":    {issuedByCluster(t, cluster, true), false},
+		"not an agent's":  {mustIssue(t, cluster, RoleClient, "dc1"), false},
+		"another cluster": {issuedByCluster(t, mustCA(t), false), false},
+	} {
+		chain, _ := ParseCertificates(row.cert.Cert)
+		if err := c.JudgeClientAPI(chain); (err == nil) != row.passes || err != nil && c.Diagnose(err, false).Fix == "" {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
