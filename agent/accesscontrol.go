@@ -191,7 +191,7 @@ func (a *Agent) Authorize(ctx context.Context, secret string) (*acl.Caller, erro
 	}
 	caller, err := a.servers.Authorize(ctx, secret)
 	if errors.Is(err, wire.ErrACLNotFound) {
-		a.checkup.noteFailedCall(err)
+		a.checkup.metUnknownToken.Store(true)
 	}
 	return caller, err
 }

@@ -25,6 +25,7 @@ func (a *Agent) apiConfig(cfg *config.Config) httpapi.Config {
 		Backend:         a,
 		Log:             a.log.Named("http"),
 		OwnProblems:     a.checkup.problems,
+		KnownProblems:   a.reports.KnownProblems,
 		UnansweredSince: a.checkup.unanswered,
 		OnConnLimit: func(client net.Addr) {
 			a.checkup.note(health.ConnLimit, fmt.Errorf("the last one came from %s", client))

@@ -199,7 +199,7 @@ func (a *Agent) RotateKeys(ctx context.Context, token string) (*wire.RotateKeysR
 func (a *Agent) RPC(ctx context.Context, method string, args, reply any) error {
 	err := a.servers.Call(ctx, method, args, reply)
 	if err != nil {
-		a.checkup.noteFailedCall(err)
+		a.checkup.noteFailedCall(method, err)
 	}
 	return err
 }

@@ -14,6 +14,7 @@ import (
 	"lictor/agent/telemetry/health"
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/version"
 )
 
 // checkup collects what this agent observes about itself, for the rules of package health. While all is well, it makes no calls.
@@ -55,13 +56,21 @@ func (c *checkup) note(symptom health.Symptom, err error) {
 	c.symptoms.Occurred(symptom, time.Now(), err)
 }
 
+// noteLimit records that a rate limit has refused a call. The calls of "lictor health" do not count: an operator who watches would keep
+// the problem alive.
+func (c *checkup) noteLimit(limit health.Symptom, method string) {
+	if method != wire.MethodHealthServers && method != wire.MethodHealthFailing {
+		c.note(limit, nil)
+	}
+}
+
 // noteFailedCall examines the error of a call to the servers.
-func (c *checkup) noteFailedCall(err error) {
+func (c *checkup) noteFailedCall(method string, err error) {
 	switch {
 	case errors.Is(err, wire.ErrACLNotFound):
 		c.metUnknownToken.Store(true)
-	case errors.Is(err, wire.ErrRateLimited) && !isRemote(err) && !c.a.cfg.Load().Node.Server:
-		c.note(health.RateLimit, nil)
+	case errors.Is(err, wire.ErrRateLimited) && !isRemote(err):
+		c.noteLimit(health.RateLimit, method)
 	}
 }
 
@@ -99,15 +108,23 @@ func (c *checkup) examine() {
 }
 
 func (c *checkup) refusals() (list []health.Refusal) {
+	node := c.a.cfg.Load().Node
 	for _, t := range c.a.encryptionParts().Troubles() {
 		r, named := health.Refusal{EncryptionTrouble: t}, c.a.lan.MembersNamed(t.Node)
 		if c.a.wan != nil {
 			named = append(named, c.a.wan.MembersNamed(t.Node)...)
 		}
 		for _, m := range named {
+			tags := members.ParseTags(m.Tags)
 			r.Alive, r.Failed = r.Alive || m.Status == serf.StatusAlive, r.Failed || m.Status == serf.StatusFailed
+			r.SaysItWorks = tags.Build == version.Tag() && !tags.HasSymptom(health.Refused) && !tags.HasSymptom(health.Disconnected)
 		}
-		list = append(list, r)
+		if isOneAgainstOne := node.Server && len(c.a.router.Servers(node.Datacenter)) < 2; isOneAgainstOne && r.Isolates() {
+			r.Apart = false // the other server may be at fault
+		}
+		if isEvicted := !r.Alive && t.Node != "" && c.a.reports.WasRevoked(t.Node); !isEvicted {
+			list = append(list, r)
+		}
 	}
 	return list
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"lictor/agent/members"
 	"lictor/agent/telemetry/health"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
@@ -53,19 +54,15 @@ func (c *checkup) watchServers(ctx context.Context) error {
 	return nil
 }
 
-const tryServerTimeout = 2 * time.Second
-
 // tryServers returns an error if gossip has live servers, and none of them answers.
-func (c *checkup) tryServers(ctx context.Context) (err error) {
-	req := &wire.DCSpecificRequest{Datacenter: c.a.cfg.Load().Node.Datacenter}
-	req.AllowStale = true
-	for _, server := range c.a.router.Servers(req.Datacenter) {
-		callCtx, cancel := context.WithTimeout(ctx, tryServerTimeout)
-		err = c.a.router.CallServer(callCtx, req.Datacenter, server.Addr, wire.MethodStatusLeader, req, new(string))
-		cancel()
-		if c.noteAnswer(err); c.unanswered().IsZero() {
-			return nil
-		}
+func (c *checkup) tryServers(ctx context.Context) error {
+	err := members.AskForLeader(ctx, c.a.router, c.a.cfg.Load().Node.Datacenter)
+	if errors.Is(err, wire.ErrNoLeader) {
+		err = nil
+	}
+	c.noteAnswer(err)
+	if c.unanswered().IsZero() || errors.Is(err, wire.ErrNoServers) {
+		return nil
 	}
 	return err
 }

@@ -11,6 +11,7 @@ import (
 	"lictor/agent/encryption"
 	"lictor/agent/members"
 	"lictor/agent/server"
+	"lictor/agent/telemetry/health"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -96,6 +97,10 @@ type clientReports struct{ a *Agent }
 
 func (r clientReports) AddStats(stats map[string]map[string]string) {
 	stats["consul"] = map[string]string{"known_servers": strconv.Itoa(len(members.Servers(r.a.lan.ServerMembers()))), "server": "false"}
+}
+
+func (r clientReports) KnownProblems() wire.Problems {
+	return health.Merge(r.a.checkup.problems(), health.Announced(members.WithSymptoms(r.a.lan.FlaggedMembers())))
 }
 
 func (r clientReports) WasRevoked(node string) bool { return r.a.identity.WasRevoked(node) }

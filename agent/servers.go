@@ -52,6 +52,7 @@ type roleReports interface {
 	AddEncryption(*encryption.Parts)
 	AddInventory(*wire.EncryptionInventory)
 	WasRevoked(node string) bool
+	KnownProblems() wire.Problems // the problems of the cluster that this agent knows without a call
 }
 
 // role runs, reloads and stops what only a server agent has, or what only a client agent has.
@@ -93,7 +94,7 @@ func (a *Agent) partsForServer() server.AgentParts {
 		RotateKeysEvery:   func() time.Duration { return a.cfg.Load().Gossip.RotateInterval },
 		Encryption:        a.encryptionRows, EncryptionOf: a.encryptionRowsOf, LocalEncryption: a.localRow, VerifyEncryption: a.verifyEncryptionAsJSON,
 		Subscribe: a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announcer.retagSoon, CloseRefused: a.closeRefused,
-		AgentProblems: a.checkup.problems, OnRequestLimit: func() { a.checkup.note(health.RequestLimit, nil) },
+		AgentProblems: a.checkup.problems, OnRequestLimit: func(method string) { a.checkup.noteLimit(health.RequestLimit, method) },
 	}
 	if a.dev != nil {
 		parts.DevCA = a.dev.CA

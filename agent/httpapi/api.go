@@ -124,8 +124,9 @@ type Config struct {
 	Audit   *audit.Log            // nil: off
 	TLS     *tlsutil.Configurator // for HTTPS listeners
 
-	// These three functions may be nil.
+	// These four functions may be nil.
 	OwnProblems     func() wire.Problems  // the problems that the agent finds in itself
+	KnownProblems   func() wire.Problems  // all problems that the agent knows without a call
 	UnansweredSince func() time.Time      // since when the agent's calls to its servers have had no answer
 	OnConnLimit     func(client net.Addr) // see listener.Config.OnLimit
 

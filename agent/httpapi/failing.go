@@ -24,6 +24,9 @@ import (
 // healthFailing answers with everything that is not healthy. A problem of the servers may prevent the read of the catalog, or the read
 // from the leader (reply.Unanswered). The answer is then an error, as for any other read. With ?explain, it is the list of problems.
 func (a *API) healthFailing(w http.ResponseWriter, r *request) error {
+	if r.q.flag("local") {
+		return a.writeJSON(w, r, a.knownProblems(r))
+	}
 	req := wire.DCSpecificRequest{Datacenter: r.dc()}
 	if err := a.parseReadOptions(r, discoveryRead, &req.QueryOptions); err != nil {
 		return err
@@ -38,6 +41,16 @@ func (a *API) healthFailing(w http.ResponseWriter, r *request) error {
 	}
 	setMeta(w.Header(), discoveryRead, reply.Meta())
 	return a.writeJSON(w, r, reply.Failing)
+}
+
+// knownProblems returns the answer for ?local, which costs the servers nothing.
+func (a *API) knownProblems(r *request) wire.Failing {
+	answer := catalogNotRead().Failing
+	if a.cfg.KnownProblems != nil && a.isLocal(r.dc()) {
+		report := a.addVisible(r.Context(), r, &wire.ServerProblems{}, a.cfg.KnownProblems())
+		answer.Problems, answer.Notices = report.Problems, report.Notices
+	}
+	return answer
 }
 
 // failingWithProblems reads the catalog, and adds the problems of the servers.

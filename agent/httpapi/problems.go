@@ -92,8 +92,12 @@ func (a *API) addVisible(ctx context.Context, r *request, report *wire.ServerPro
 	tokenIsKnown := authErr == nil // without servers, this agent knows only the tokens in its cache
 	mayReadNode := func(node string) bool { return tokenIsKnown && caller.May(acl.Node, node, acl.Read) }
 	hasOperatorRead := tokenIsKnown && caller.May(acl.Operator, "", acl.Read)
-	visible, _ := findings.For(mayReadNode, hasOperatorRead)
+	visible, hidSome := findings.For(mayReadNode, hasOperatorRead)
+	if seesNoNode := !tokenIsKnown || !caller.MaySome(acl.Node, "", acl.Read); seesNoNode {
+		visible, hidSome = health.WithoutRights(findings), false
+	}
 	merged := &wire.ServerProblems{QueryMeta: report.QueryMeta}
+	merged.ResultsFilteredByACLs = merged.ResultsFilteredByACLs || hidSome
 	merged.Problems, merged.Notices = health.Merge(visible, report.Problems, report.Notices).Split()
 	return merged
 }

@@ -178,3 +178,25 @@ func TestFailingFollowsProblems(t *testing.T) {
 		})
 	}
 }
+
+// An agent reports its own problems also if it may not call a server, or is told not to.
+func TestFailingWithoutCalls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, f := cachedAPI(t, Data{})
+		own := func() wire.Problems {
+			return wire.Problems{{Kind: wire.ProblemLimit, Node: "c1"}, {Kind: wire.ProblemExpiry, Node: "c1"}}
+		}
+		a.cfg.OwnProblems, a.cfg.KnownProblems = own, own
+		var calls atomic.Int64
+		a.cfg.Backend = intercepted{f, func(context.Context, string, any, any) (bool, error) {
+			calls.Add(1)
+			return true, wire.ErrRateLimited
+		}}
+		for query, wantCalls := range map[string]int64{"?explain": 1, "?local": 0} {
+			got, _ := getFailing(t, a, query)
+			if made := calls.Swap(0); len(got.Problems) != 1 || len(got.Notices) != 1 || !got.CatalogNotRead || made != wantCalls {
+				t.Errorf("%s, after %d calls: %+v", query, made, got)
+			}
+		}
+	})
+}

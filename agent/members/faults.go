@@ -24,6 +24,11 @@ func (t *Tags) SetSymptoms(symptoms []health.Symptom) {
 	t.Symptoms = strings.Join(names, ",")
 }
 
+// HasSymptom reports whether the agent announces a symptom.
+func (t Tags) HasSymptom(s health.Symptom) bool {
+	return slices.Contains(strings.Split(t.Symptoms, ","), string(s))
+}
+
 // WithSymptoms returns the live members that announce symptoms.
 func WithSymptoms(lan []serf.Member) (list []health.Agent) {
 	for _, m := range lan {

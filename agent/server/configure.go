@@ -78,7 +78,7 @@ type AgentParts struct {
 	// AgentProblems returns the problems that the agent finds in itself. It may be nil.
 	AgentProblems func() wire.Problems
 	// OnRequestLimit is called for each request that limits.request_limits refuses. It may be nil.
-	OnRequestLimit func()
+	OnRequestLimit func(method string)
 	// Announce makes the agent update its gossip tags soon.
 	Announce func()
 	// CloseRefused closes the connections to this agent that the current TLS settings would refuse.

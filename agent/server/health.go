@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -12,7 +11,6 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/telemetry/health"
 	"lictor/internal/sleep"
-	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -25,6 +23,11 @@ func (s *Server) addFacts(v *health.View) {
 	if failing := s.failingDatacenters.Load(); failing != nil {
 		v.Datacenters = *failing
 	}
+	var flagged []serf.Member
+	if s.cfg.LAN != nil {
+		flagged = s.cfg.LAN.FlaggedMembers()
+	}
+	v.Clients = members.WithSymptoms(flagged)
 	if !v.Self.Leads {
 		return
 	}
@@ -32,18 +35,14 @@ func (s *Server) addFacts(v *health.View) {
 	v.Records.Unprotected = members.Unprotected(s.cfg.ServerMembers(), plan)
 	v.Records.Backup = s.snapshots.Backups.Trouble()
 	v.Replication = s.Access.Replication()
-	if s.cfg.LAN != nil {
-		flagged := s.cfg.LAN.FlaggedMembers()
-		v.Clients, v.Records.AuditSinks = members.WithSymptoms(flagged), members.FailingSinks(flagged)
-	}
+	v.Records.AuditSinks = members.FailingSinks(flagged)
 }
 
-// Timing of the calls of watchDatacenters.
-const (
-	datacenterPause     = 5 * time.Second
-	datacenterTimeout   = 5 * time.Second
-	datacenterHeadStart = time.Second // after this time, another server of the datacenter is asked too
-)
+// KnownProblems returns the result of the last diagnosis, which is a few seconds old.
+func (s *Server) KnownProblems() wire.Problems { return s.Leader.LastDiagnosis() }
+
+// datacenterPause is the time between two rounds of watchDatacenters.
+const datacenterPause = 5 * time.Second
 
 // watchDatacenters regularly asks each other datacenter for its leader, until ctx ends. Gossip would take minutes to notice a cut link,
 // and says nothing about the RPC port. Every server asks, because every server forwards requests.
@@ -80,19 +79,9 @@ func (s *Server) otherDatacenters() (names []string) {
 	return slices.Compact(names)
 }
 
-// tryDatacenter makes one call, and records its result in dc.
+// tryDatacenter makes one attempt, and records its result in dc.
 func (s *Server) tryDatacenter(ctx context.Context, dc *health.Datacenter) {
-	ctx, cancel := context.WithTimeout(ctx, datacenterTimeout)
-	defer cancel()
-	req := &wire.DCSpecificRequest{Datacenter: dc.Name}
-	req.AllowStale, req.HeadStart = true, datacenterHeadStart
-	begun, leader := time.Now(), ""
-	err := s.cfg.Router.Call(ctx, wire.MethodStatusLeader, req, &leader, rpc.CallOptions{Datacenter: dc.Name})
-	switch {
-	case errors.Is(err, wire.ErrRateLimited): // the call was not made
-		return
-	case err == nil && leader == "":
-		err = wire.ErrNoLeader
-	}
+	begun := time.Now()
+	err := members.AskForLeader(ctx, s.cfg.Router, dc.Name)
 	dc.Outage = dc.After(begun, time.Now(), err)
 }

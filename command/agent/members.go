@@ -93,10 +93,6 @@ func (o *membersOptions) run(in *cli.Invocation) int {
 	return 0
 }
 
-// scriptWait is how long the command waits for the problems of the cluster if its output is no terminal. Scripts use the command to
-// see whether an agent lives, also while no server answers.
-const scriptWait = 500 * time.Millisecond
-
 // notes returns the lines below the table: the peers that this agent cannot talk to and, if the table has all members, the other
 // problems that lictor health shows.
 func (o *membersOptions) notes(in *cli.Invocation, c cli.AgentClient, all, selected []*api.AgentMember) []string {
@@ -104,13 +100,7 @@ func (o *membersOptions) notes(in *cli.Invocation, c cli.AgentClient, all, selec
 	if !o.showsAll() {
 		return lines
 	}
-	ctx := in.Ctx
-	if in.Env.Terminal().Width == 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, scriptWait)
-		defer cancel()
-	}
-	problems := slices.DeleteFunc(in.ProblemsIfKnown(ctx), func(p wire.Problem) bool {
+	problems := slices.DeleteFunc(in.ProblemsIfKnown(), func(p wire.Problem) bool {
 		return slices.ContainsFunc(troubles, func(t wire.EncryptionTrouble) bool { return t.Peer == p.Address })
 	})
 	return append(lines, cli.ProblemLines(problems, time.Now())...)

@@ -18,19 +18,34 @@ import (
 
 // Problems returns the problems and notices, and the raw answer that lists them. It returns nil if the request fails.
 func (h *HTTPClient) Problems(q *api.QueryOptions) (wire.Problems, json.RawMessage) {
+	return h.queryProblems(WithProblems(q))
+}
+
+func (h *HTTPClient) queryProblems(q *api.QueryOptions) (wire.Problems, json.RawMessage) {
 	q.Filter = `CheckID == ""` // matches no check, so the answer has only the problems
 	var body json.RawMessage
 	var f wire.Failing
-	_, err := h.Raw().Query(FailingPath, &body, WithProblems(q))
+	_, err := h.Raw().Query(FailingPath, &body, q)
 	if err != nil || json.Unmarshal(body, &f) != nil {
 		return nil, nil
 	}
 	return ProblemsOf(&f), body
 }
 
-// ProblemsIfKnown asks the HTTP API of the agent that Agent has connected to. It prints nothing, and returns nil if there is no answer
-// before ctx ends.
-func (in *Invocation) ProblemsIfKnown(ctx context.Context) wire.Problems {
+// localProblemsWait limits a request for the problems that the agent knows. An older agent asks the servers instead.
+const localProblemsWait = 500 * time.Millisecond
+
+// ProblemsIfKnown asks the HTTP API of the agent that Agent has connected to. It prints nothing, and returns nil if that fails.
+//
+// Without a terminal, it asks only for what that agent knows already. Scripts on all machines may test whether their agent lives. That
+// must neither load the servers, nor wait for them.
+func (in *Invocation) ProblemsIfKnown() wire.Problems {
+	ctx, parameter := in.Ctx, "explain"
+	if in.Env.Terminal().Width == 0 {
+		short, cancel := context.WithTimeout(ctx, localProblemsWait)
+		defer cancel()
+		ctx, parameter = short, "local"
+	}
 	target, err := in.Target.HTTP(in.Env.Getenv)
 	if err != nil {
 		return nil
@@ -47,7 +62,7 @@ func (in *Invocation) ProblemsIfKnown(ctx context.Context) wire.Problems {
 		return nil
 	}
 	defer c.Close()
-	problems, _ := c.Problems(in.QueryOptions())
+	problems, _ := c.queryProblems(in.QueryOptions().WithContext(WithParameter(parameter)))
 	return problems
 }
 

@@ -291,29 +291,34 @@ func (o *healthOptions) readLostServer(body []byte, now time.Time) (*healthRepor
 	if err := json.Unmarshal(body, &f); err != nil {
 		return nil, err
 	}
-	if problems := problemsAt(cli.ProblemsOf(&f), o.node); len(problems) > 0 {
+	isOther := func(p wire.Problem) bool { return p.IsNotice() || !wire.SameName(p.Node, o.node) }
+	if problems := slices.DeleteFunc(cli.ProblemsOf(&f), isOther); len(problems) > 0 {
 		return &healthReport{alerts: cli.ProblemLines(problems, now)}, nil
 	}
 	return nil, errors.New("there is no such node. To list them: " + cli.Program + " catalog nodes")
 }
 
-// problemsAt returns the problems of some nodes, without the notices.
-func problemsAt(all wire.Problems, nodes ...string) wire.Problems {
-	return slices.DeleteFunc(slices.Clone(all), func(p wire.Problem) bool {
-		return p.IsNotice() || !slices.ContainsFunc(nodes, func(node string) bool { return wire.SameName(node, p.Node) })
-	})
-}
-
-// withStaleNodes adds to the report of parse the problems that make the checks of its nodes out of date.
+// withStaleNodes adds to the report of parse the problems that make the checks of its nodes out of date. A problem that may concern only
+// other services or other nodes does not change the exit status.
 func withStaleNodes(parse healthParser, all wire.Problems) healthParser {
-	staleKinds := []wire.ProblemKind{wire.ProblemRefused, wire.ProblemDisconnected, wire.ProblemUnsynced, wire.ProblemCertificate}
 	return func(body []byte, now time.Time) (*healthReport, error) {
 		r, err := parse(body, now)
-		if err == nil {
-			stale := slices.DeleteFunc(problemsAt(all, r.nodes...), func(p wire.Problem) bool { return !slices.Contains(staleKinds, p.Kind) })
-			r.alerts = cli.ProblemLines(stale, now)
+		if err != nil {
+			return nil, err
 		}
-		return r, err
+		var certain, possible wire.Problems
+		for _, p := range all {
+			sendsNothing := p.Kind == wire.ProblemRefused || p.Kind == wire.ProblemDisconnected || p.Kind == wire.ProblemCertificate
+			isListed := slices.ContainsFunc(r.nodes, func(node string) bool { return wire.SameName(node, p.Node) })
+			switch {
+			case sendsNothing && isListed:
+				certain = append(certain, p)
+			case (sendsNothing || p.Kind == wire.ProblemUnsynced) && (isListed || p.More):
+				possible = append(possible, p)
+			}
+		}
+		r.alerts, r.notices = cli.ProblemLines(certain, now), cli.ProblemLines(possible, now)
+		return r, nil
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -31,13 +32,18 @@ func (c *Checker) isDead(slot Slot) bool {
 	return dead != nil && slices.Contains(*dead, slot)
 }
 
-// Err names the slots with a dead token, or returns nil.
+// Err names the slots with a dead token, or returns nil. It leaves out the replication token, which most agents never use.
 func (c *Checker) Err() error {
-	dead := c.dead.Load()
-	if dead == nil || len(*dead) == 0 {
+	var names []string
+	for _, s := range c.Slots.States() {
+		if s.Slot != Replication && c.isDead(s.Slot) {
+			names = append(names, "acl.tokens."+string(s.Slot))
+		}
+	}
+	if len(names) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w, for the tokens %v", wire.ErrACLNotFound, *dead)
+	return fmt.Errorf("%s: %w", strings.Join(names, ", "), wire.ErrACLNotFound)
 }
 
 // Check asks the servers about each token. It must not be called from several goroutines.

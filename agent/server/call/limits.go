@@ -62,7 +62,7 @@ func (ms *Methods) Admit(method string, sender netip.Addr) error {
 		return nil
 	}
 	if ms.cfg.OnLimit != nil {
-		ms.cfg.OnLimit()
+		ms.cfg.OnLimit(method)
 	}
 	kind, noun := wire.ErrBusy, "reads"
 	if m.Counted == wire.Writes {

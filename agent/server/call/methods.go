@@ -96,7 +96,7 @@ type Config struct {
 	DefaultQueryTime time.Duration // default_query_time; the default is 300s
 	MaxQueryTime     time.Duration // max_query_time; the default is 600s
 	// OnLimit is called for each request that the RequestLimits refuse. It may be nil.
-	OnLimit func()
+	OnLimit func(method string)
 }
 
 // Methods has the RPC methods of one server. It is safe for concurrent use after the last call of Add.

@@ -7,6 +7,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
+	"lictor/agent/telemetry/health"
 	"lictor/rpc/wire"
 )
 
@@ -53,11 +54,11 @@ func (e *admin) problems(ctx context.Context, req *wire.DCSpecificRequest, reply
 		if wire.RefusedByACLs(err) || !writesFail {
 			return err
 		}
-		reply.Problems = withoutRights(problems)
+		reply.Problems = health.WithoutRights(problems)
 		return nil
 	}
 	if !a.SeesSome(acl.Node) {
-		reply.Problems = withoutRights(problems)
+		reply.Problems = health.WithoutRights(problems)
 		return nil
 	}
 	mayReadNode := func(node string) bool { return a.May(acl.Node, node, acl.Read) }
@@ -66,11 +67,4 @@ func (e *admin) problems(ctx context.Context, req *wire.DCSpecificRequest, reply
 	problems, reply.ResultsFilteredByACLs = problems.For(mayReadNode, readsOperator)
 	reply.Problems, reply.Notices = problems.Split()
 	return nil
-}
-
-// withoutRights returns what a caller learns who may read no node: only that writes fail.
-func withoutRights(problems wire.Problems) wire.Problems {
-	seesNoNode, isOperator := func(string) bool { return false }, false
-	visible, _ := problems.For(seesNoNode, isOperator)
-	return slices.DeleteFunc(visible, func(p wire.Problem) bool { return !p.StopsWrites })
 }

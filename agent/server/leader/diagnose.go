@@ -32,8 +32,15 @@ func (l *Leader) Diagnose(ctx context.Context) wire.Problems {
 	if !reached {
 		problems = l.survey(ctx).Leaderless()
 	}
-	return l.diagnosisHistory.Date(health.Merge(problems, l.Problems()), time.Now())
+	problems = health.Merge(problems, l.Problems())
+	if ctx.Err() != nil { // all servers have seemed silent
+		return problems
+	}
+	return l.diagnosisHistory.Date(problems, time.Now())
 }
+
+// LastDiagnosis returns the last result of Diagnose, which MeasureProblems calls regularly.
+func (l *Leader) LastDiagnosis() wire.Problems { return l.diagnosisHistory.Last() }
 
 // awaitLeader returns the problems that the leader knows, or false if no leader has answered.
 func (l *Leader) awaitLeader(ctx context.Context) (problems wire.Problems, reached bool) {

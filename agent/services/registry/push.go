@@ -22,12 +22,22 @@ import (
 // refusal records that the servers refused to register or to remove an item: a service, a check or the node. The item
 // is retried with its own backoff, so that it does not delay other items.
 type refusal struct {
-	version any           // the refused version of the item (see sendEach); a newer version is sent at once
-	reason  string        // error of the servers, as it was logged
-	pause   time.Duration // pause before the next attempt; grows with each refusal
-	retryAt time.Time     // time of the next attempt
-	// harmless means that the agent may not write its node. Many clusters run like that: the leader registers the node, too.
-	harmless bool
+	version  any           // the refused version of the item (see sendEach); a newer version is sent at once
+	reason   string        // error of the servers, as it was logged
+	pause    time.Duration // pause before the next attempt; grows with each refusal
+	retryAt  time.Time     // time of the next attempt
+	harmless bool          // see isHarmless
+}
+
+// isHarmless reports whether the catalog is right about all services and checks, although the servers have refused an item.
+func isHarmless(version any, err error) bool {
+	switch item := version.(type) {
+	case *wire.Node: // many agents run without a token for it, because the leader registers the node too
+		return wire.RefusedByACLs(err)
+	case removal:
+		return !item.inCatalog
+	}
+	return false
 }
 
 // firstHarmful returns the first refusal that keeps a service or a check out of date, or nil.
@@ -117,7 +127,7 @@ func (r *round) recordRefusal(item string, version any, err error) {
 	next := refusal{version: version, reason: err.Error(), pause: backoff(old.pause, r.maxPause)}
 	next.retryAt = time.Now().Add(jitter(next.pause))
 	b, isBlocked := errors.AsType[*blockedError](err)
-	next.harmless = isBlocked && b.key == "node"
+	next.harmless = isHarmless(version, err)
 	r.refused[item] = next
 	switch {
 	case next.reason == old.reason: // it was logged in an earlier round
@@ -319,7 +329,7 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 		}
 		attempt.Service, attempt.Token = &ns, token
 		return reg.registerRemote(ctx, &attempt, func() {
-			e.inCatalog = true
+			e.inCatalog, e.accepted = true, true
 			if e.ns == sent { // the service has not changed since it was sent
 				reg.unsentServices.remove(e)
 			}
@@ -337,6 +347,7 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 // markSentLocked marks a check as in sync, unless it has changed since hc was sent. It also
 // stops the timer for a later update of the output.
 func (c *check) markSentLocked(hc *wire.HealthCheck) {
+	c.accepted = true
 	if c.hc == hc {
 		c.registry.unsentChecks.remove(c)
 		c.stopOutputTimerLocked()

@@ -371,7 +371,7 @@ func (reg *Registry) deregister(id string) error {
 	for _, check := range droppedChecks {
 		reg.dropCheckLocked(check)
 	}
-	reg.removedServices[k] = removal{id: id, token: svc.svc.Token}
+	reg.removedServices[k] = removal{id: id, token: svc.svc.Token, inCatalog: svc.accepted || svc.inCatalog}
 	delete(reg.services, k)
 	delete(reg.deadTokens, keyOf("service "+id))
 	reg.unsentServices.remove(svc)
@@ -425,6 +425,6 @@ func (reg *Registry) dropCheckLocked(id string) {
 		return
 	}
 	reg.forgetCheckLocked(e)
-	reg.removedChecks[e.key] = removal{id: e.id, token: e.def.Token, service: e.service}
+	reg.removedChecks[e.key] = removal{id: e.id, token: e.def.Token, service: e.service, inCatalog: e.accepted}
 	delete(reg.deadTokens, keyOf("check "+id))
 }

@@ -182,6 +182,7 @@ type service struct {
 	svc       *Service          // the registration, with all IDs set
 	ns        *wire.NodeService // the entry that the catalog should have
 	inCatalog bool              // the catalog has the service, maybe in an older version
+	accepted  bool              // the servers have accepted a version; ACLs may hide it from a comparison
 }
 
 // check is a registered check with its status. def and hc are immutable, but hc can be
@@ -198,6 +199,7 @@ type check struct {
 	unusable         bool         // the check cannot run; it is critical, with the reason as its output
 	cancel           context.CancelFunc
 	outputTimer      *time.Timer // sends a new output to the servers; nil if there is none to send
+	accepted         bool        // the servers have accepted a version
 	hadOutput        bool        // the check has reported an output before
 	undecided        bool        // loaded at startup and without enough results yet; may take its status from the catalog
 	undecidedResults int         // number of results while undecided
@@ -207,7 +209,8 @@ type check struct {
 // removal is a service or a check that the servers still have to remove.
 type removal struct {
 	id, token string
-	service   key // the service of a removed check
+	service   key  // the service of a removed check
+	inCatalog bool // the catalog is known to have the item
 }
 
 // New returns a registry with the services and checks of cfg and of the data directory. It logs and skips invalid

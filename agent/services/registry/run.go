@@ -16,7 +16,7 @@ import (
 const reapInterval = 30 * time.Second
 
 // saveAgainEvery is how often the agent tries to save the changes that it could not save.
-const saveAgainEvery = 30 * time.Second
+const saveAgainEvery = 10 * time.Second
 
 const kindMaintenance = "maintenance"
 

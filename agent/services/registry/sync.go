@@ -234,8 +234,8 @@ func (reg *Registry) compareServicesLocked(catalogServices []*wire.NodeService, 
 		inCatalog[k] = true
 		e := reg.services[k]
 		if e == nil {
-			if _, known := reg.removedServices[k]; !known && !wire.SameName(r.ID, wire.ConsulService) {
-				reg.removedServices[k] = removal{id: r.ID}
+			if !wire.SameName(r.ID, wire.ConsulService) {
+				reg.removedServices[k] = seenInCatalog(cmp.Or(reg.removedServices[k], removal{id: r.ID}))
 			}
 			continue
 		}
@@ -271,8 +271,8 @@ func (reg *Registry) compareChecksLocked(catalogChecks []*wire.HealthCheck, mayb
 		e := reg.checks[k]
 		if e == nil {
 			belongsToServers := wire.SameName(r.CheckID, wire.SerfHealth) || r.CheckID == wire.VoterHealth
-			if _, known := reg.removedChecks[k]; !known && !belongsToServers {
-				reg.removedChecks[k] = removal{id: r.CheckID, service: keyOf(r.ServiceID)}
+			if !belongsToServers {
+				reg.removedChecks[k] = seenInCatalog(cmp.Or(reg.removedChecks[k], removal{id: r.CheckID, service: keyOf(r.ServiceID)}))
 			}
 			continue
 		}
@@ -291,6 +291,11 @@ func (reg *Registry) compareChecksLocked(catalogChecks []*wire.HealthCheck, mayb
 			delete(reg.removedChecks, k)
 		}
 	}
+}
+
+func seenInCatalog(r removal) removal {
+	r.inCatalog = true
+	return r
 }
 
 // normalized returns a copy of ns in which unset fields have their default values.

@@ -218,3 +218,31 @@ func TestAgentWithoutRights(t *testing.T) {
 		}
 	})
 }
+
+// Refusal is an error exactly while the catalog is wrong about a service.
+func TestRefusal(t *testing.T) {
+	for name, row := range map[string]struct {
+		rights                 []string
+		registered, afterwards bool // whether there is a refusal with the service, and after its removal
+	}{
+		"all rights":            {[]string{"read", "node", "web"}, false, false},
+		"no right for the node": {[]string{"web"}, false, true},
+		"no rights":             {nil, true, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			g := &guarded{catalog: newCatalog(), tokens: map[string][]string{"": row.rights}}
+			reg := newRegistry(t, registry.Config{RPC: g})
+			defer start(t, reg)()
+			must(t, reg.RegisterService(service("web", &checks.Definition{TTL: time.Hour}), false))
+			time.Sleep(5 * time.Minute)
+			if err := reg.Refusal(); (err != nil) != row.registered {
+				t.Errorf("%s, with the service: %v", name, err)
+			}
+			must(t, reg.DeregisterService("web"))
+			time.Sleep(5 * time.Minute)
+			if err := reg.Refusal(); (err != nil) != row.afterwards {
+				t.Errorf("%s, after its removal: %v", name, err)
+			}
+		})
+	}
+}

@@ -48,7 +48,7 @@ var symptomRules = map[Symptom]struct {
 		"Correct the token or the definition that the log of NODE names."},
 	DeadToken: {wire.ProblemToken,
 		"The servers do not know a token that NODE uses.",
-		"Give NODE another one with lictor acl set-agent-token."},
+		"lictor info on NODE says which. Set another one with lictor acl set-agent-token."},
 	NotSaved: {wire.ProblemDataDir,
 		"NODE cannot save its services and checks.",
 		"Check the disk that has the data_dir of NODE."},
@@ -81,6 +81,8 @@ type Refusal struct {
 	wire.EncryptionTrouble
 	// Alive and Failed are the status of the member at the peer's address. Both are false if there is none, or it has left.
 	Alive, Failed bool
+	// SaysItWorks means that the member would report it if its own calls were refused, and does not.
+	SaysItWorks bool
 }
 
 func (r Refusal) isRPC() bool { return r.Traffic == "rpc" }
@@ -88,13 +90,14 @@ func (r Refusal) isRPC() bool { return r.Traffic == "rpc" }
 // Isolates reports whether all calls of the agent to its servers are refused.
 func (r Refusal) Isolates() bool { return r.Apart && r.isRPC() }
 
-// harmsMember reports whether a member cannot work because of the refusal. An agent repeats its calls, so a single refused connection
-// comes from another program on the member's machine. The same holds for gossip, if the member stays alive.
+// harmsMember reports whether a member cannot work because of the refusal. Otherwise the traffic may come from another program on the
+// member's machine.
 func (r Refusal) harmsMember() bool {
-	if r.isRPC() {
-		return r.Apart || r.Alive && r.Count > 1
+	if !r.isRPC() {
+		return r.Failed || r.Apart && r.Node != ""
 	}
-	return r.Failed || r.Apart && r.Node != ""
+	isIncoming := r.Accepted
+	return r.Alive && !(isIncoming && r.SaysItWorks)
 }
 
 // Problems returns the problems of the agent, and of the peers that it cannot talk to.

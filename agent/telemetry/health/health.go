@@ -6,8 +6,8 @@
 //
 //   - Each agent observes itself (Agent). What only the agent can know, such as a limit that its callers meet, is a Symptom.
 //   - A client agent announces its symptoms in a gossip tag, because it may be unable to call a server.
-//   - Each server judges its own View, and gives the result to the leader, which polls all servers.
-//   - The View of the leader also has the other servers, the announcements, and what the state records.
+//   - Each server judges its own View, which has these tags, and gives the result to the leader, which polls all servers.
+//   - The View of the leader also has the other servers, and what the state records.
 //
 // Any other agent gets the leader's list with one call. If that fails, it explains why: see View.Leaderless and NoAnswer.
 package health
@@ -29,6 +29,7 @@ type View struct {
 	LiveServers, BootstrapExpect int
 	Elections                    int          // how many there were within ElectionWindow
 	Datacenters                  []Datacenter // the other datacenters to which calls fail
+	Clients                      []Agent      // those that announce symptoms
 	// Found has the problems of this server's Agent, and of the long operations that it leads.
 	Found wire.Problems
 
@@ -37,22 +38,26 @@ type View struct {
 	Writes       Writes
 	KeptOut      []KeptOut
 	OtherCluster []string // the live servers in gossip that belong to another cluster, sorted
-	Clients      []Agent  // those that announce symptoms
 	Replication  *Replication
 	Records      Records
 }
 
 // Problems applies all rules that need no call to another server.
 func (v View) Problems() wire.Problems {
-	own := slices.Concat(v.storageProblems(), v.gossipProblems(), v.datacenterProblems(), v.electionProblems(), v.Found)
-	if !v.Self.Leads {
-		return Merge(own)
+	all := slices.Concat(v.storageProblems(), v.gossipProblems(), v.datacenterProblems(), v.electionProblems(), v.Found)
+	if v.Self.Leads {
+		all = slices.Concat(all, v.leaderProblems(), v.followerProblems(), v.admissionProblems(), v.replicationProblems(), v.Records.problems())
+		all = append(all, v.spareProblems(all)...)
 	}
-	all := slices.Concat(own, v.leaderProblems(), v.followerProblems(), v.admissionProblems(), v.replicationProblems(), v.Records.problems())
-	for _, c := range v.Clients {
-		all = append(all, c.Problems()...)
+	return Merge(all, Announced(v.Clients))
+}
+
+// Announced returns the problems of the client agents that announce symptoms.
+func Announced(clients []Agent) (found wire.Problems) {
+	for _, c := range clients {
+		found = append(found, c.Problems()...)
 	}
-	return Merge(all, v.spareProblems(all))
+	return found
 }
 
 // causes has, for a kind of problem, the kinds that explain it if the same node has them.
@@ -88,6 +93,13 @@ func Merge(lists ...wire.Problems) (merged wire.Problems) {
 		}
 	}
 	return merged
+}
+
+// WithoutRights returns what a caller learns who may read no node: only that writes fail.
+func WithoutRights(problems wire.Problems) wire.Problems {
+	seesNoNode, isOperator := func(string) bool { return false }, false
+	visible, _ := problems.For(seesNoNode, isOperator)
+	return slices.DeleteFunc(visible, func(p wire.Problem) bool { return !p.StopsWrites })
 }
 
 // maxDetail limits the Detail of a problem, in characters. An error can quote the answer of any server in gossip.

@@ -26,8 +26,8 @@ func TestProblemsOfTheCluster(t *testing.T) {
 	outage := func(d time.Duration, err error) Outage {
 		return Outage{}.After(start, start, err).After(start.Add(d), start.Add(d), err)
 	}
-	refuses := func(v *View, traffic, node string, count uint64, r Refusal) {
-		r.Traffic, r.Peer, r.Node, r.Count, r.Reason, r.Fix = traffic, "192.0.2.9", node, count, "unknown CA: set ca_file", "set ca_file"
+	refuses := func(v *View, traffic, node string, r Refusal) {
+		r.Traffic, r.Peer, r.Node, r.Accepted, r.Reason, r.Fix = traffic, "192.0.2.9", node, true, "unknown CA: set ca_file", "set ca_file"
 		v.Found = Agent{Name: "s1", Refusals: []Refusal{r}}.Problems()
 	}
 	announces := func(v *View, symptoms ...Symptom) { v.Clients = []Agent{withSymptoms("c1", symptoms...)} }
@@ -35,24 +35,25 @@ func TestProblemsOfTheCluster(t *testing.T) {
 		change     func(*View)
 		want, says string
 	}{
-		"one server":             {func(v *View) { v.Others = nil }, "", ""},
-		"one server of three":    {func(v *View) { v.Others, v.BootstrapExpect = nil, 3 }, "no-spare", "three servers"},
-		"two servers":            {func(v *View) { v.Others = v.Others[:1] }, "no-spare", "three servers"},
-		"a rolling restart":      {func(v *View) { v.Elections = 3 }, "", ""},
-		"five elections":         {func(v *View) { v.Elections = 5 }, "elections", ""},
-		"two slow writes":        {func(v *View) { v.Writes.Slow = 3 * time.Second }, "", ""},
-		"only slow writes":       {func(v *View) { v.Writes.Slow = slowLimit }, "slow-writes s1", ""},
-		"an election elsewhere":  {func(v *View) { v.Datacenters = []Datacenter{{"dc2", outage(5*time.Second, wire.ErrNoLeader)}} }, "", ""},
-		"no leader elsewhere":    {func(v *View) { v.Datacenters = []Datacenter{{"dc2", outage(time.Minute, wire.ErrNoLeader)}} }, "datacenter", "no leader"},
-		"no replication token":   {func(v *View) { v.Replication = &Replication{"dc2", outage(time.Minute, wire.ErrACLNotFound)} }, "replication", "set-agent-token"},
-		"an unknown primary":     {func(v *View) { v.Replication = &Replication{"dc2", outage(time.Minute, wire.ErrNoPath)} }, "replication", "retry_join_wan"},
-		"a refused member":       {func(v *View) { refuses(v, "rpc", "c1", 2, Refusal{Alive: true}) }, "refused c1", "s1 advises: set ca_file"},
-		"curl on a member":       {func(v *View) { refuses(v, "rpc", "c1", 1, Refusal{Alive: true}) }, "outsider c1", "192.0.2.9"},
-		"an evicted machine":     {func(v *View) { refuses(v, "rpc", "c1", 9, Refusal{}) }, "outsider c1", ""},
-		"a port scanner":         {func(v *View) { refuses(v, "gossip", "", 9, Refusal{}) }, "outsider", ""},
-		"a member's wrong key":   {func(v *View) { refuses(v, "gossip", "c1", 1, Refusal{Failed: true}) }, "refused c1", ""},
-		"a symptom of tomorrow":  {func(v *View) { announces(v, "new") }, "", ""},
-		"a cause with 3 effects": {func(v *View) { announces(v, Refused, Disconnected, Unsynced) }, "refused c1", ""},
+		"one server":               {func(v *View) { v.Others = nil }, "", ""},
+		"one server of three":      {func(v *View) { v.Others, v.BootstrapExpect = nil, 3 }, "no-spare", "three servers"},
+		"two servers":              {func(v *View) { v.Others = v.Others[:1] }, "no-spare", "three servers"},
+		"a rolling restart":        {func(v *View) { v.Elections = 3 }, "", ""},
+		"five elections":           {func(v *View) { v.Elections = 5 }, "elections", ""},
+		"two slow writes":          {func(v *View) { v.Writes.Slow = 3 * time.Second }, "", ""},
+		"only slow writes":         {func(v *View) { v.Writes.Slow = slowLimit }, "slow-writes s1", ""},
+		"an election elsewhere":    {func(v *View) { v.Datacenters = []Datacenter{{"dc2", outage(5*time.Second, wire.ErrNoLeader)}} }, "", ""},
+		"no leader elsewhere":      {func(v *View) { v.Datacenters = []Datacenter{{"dc2", outage(time.Minute, wire.ErrNoLeader)}} }, "datacenter", "no leader"},
+		"no replication token":     {func(v *View) { v.Replication = &Replication{"dc2", outage(time.Minute, wire.ErrACLNotFound)} }, "replication", "set-agent-token"},
+		"an unknown primary":       {func(v *View) { v.Replication = &Replication{"dc2", outage(time.Minute, wire.ErrNoPath)} }, "replication", "retry_join_wan"},
+		"a refused member":         {func(v *View) { refuses(v, "rpc", "c1", Refusal{Alive: true}) }, "refused c1", "s1 advises: set ca_file"},
+		"curl on a member":         {func(v *View) { refuses(v, "rpc", "c1", Refusal{Alive: true, SaysItWorks: true}) }, "outsider c1", "192.0.2.9"},
+		"an evicted machine":       {func(v *View) { refuses(v, "rpc", "c1", Refusal{}) }, "outsider c1", ""},
+		"a port scanner":           {func(v *View) { refuses(v, "gossip", "", Refusal{}) }, "outsider", ""},
+		"a member's wrong key":     {func(v *View) { refuses(v, "gossip", "c1", Refusal{Failed: true}) }, "refused c1", ""},
+		"a symptom of tomorrow":    {func(v *View) { announces(v, "new") }, "", ""},
+		"a cause with 3 effects":   {func(v *View) { announces(v, Refused, Disconnected, Unsynced) }, "refused c1", ""},
+		"under a leader of Consul": {func(v *View) { v.Self.Leads = false; announces(v, Unsynced) }, "unsynced c1", ""},
 		"a cut link": {func(v *View) {
 			cut := outage(time.Minute, wire.ErrRemoteDCUnreachable)
 			v.Datacenters, v.Replication = []Datacenter{{"dc2", cut}, {"dc3", cut}}, &Replication{"dc2", cut}

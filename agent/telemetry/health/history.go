@@ -2,28 +2,42 @@ package health
 
 import (
 	"cmp"
+	"slices"
 	"sync"
 	"time"
 
 	"lictor/rpc/wire"
 )
 
-// History remembers when each problem of a list was first seen. The zero value is ready to use, from any goroutine.
+// History remembers the last version of a list, and so when each of its problems was first seen. The zero value is ready to use, from
+// any goroutine.
 type History struct {
-	mu    sync.Mutex
-	since map[wire.ProblemID]string
+	mu   sync.Mutex
+	last wire.Problems
 }
 
-// Date sets Since in the problems that lack it, and returns them. It forgets all problems that the list does not have.
+// Date records the next version of the list. It sets Since in the problems that lack it, and returns them.
 func (h *History) Date(problems wire.Problems, now time.Time) wire.Problems {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	since := make(map[wire.ProblemID]string, len(problems))
-	for i := range problems {
-		p := &problems[i]
-		p.Since = cmp.Or(p.Since, h.since[p.ID()], timestamp(now))
-		since[p.ID()] = p.Since
+	for i, p := range problems {
+		problems[i].Since = cmp.Or(p.Since, sinceIn(h.last, p), timestamp(now))
 	}
-	h.since = since
+	h.last = slices.Clone(problems)
 	return problems
+}
+
+// Last returns the last result of Date.
+func (h *History) Last() wire.Problems {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Clone(h.last)
+}
+
+// sinceIn returns the beginning of p according to a list, or "" if the list lacks p.
+func sinceIn(list wire.Problems, p wire.Problem) string {
+	if i := slices.IndexFunc(list, func(other wire.Problem) bool { return other.ID() == p.ID() }); i >= 0 {
+		return list[i].Since
+	}
+	return ""
 }

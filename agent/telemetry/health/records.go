@@ -3,7 +3,6 @@ package health
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 
 	"lictor/rpc/wire"
@@ -25,9 +24,7 @@ func Combine(reported wire.Problems, read *wire.Failing) wire.Problems {
 	}
 	recorded := Records{read.Lost, read.Backup, read.Unprotected, read.AuditSinks}.problems()
 	for i, p := range recorded {
-		if j := slices.IndexFunc(reported, func(r wire.Problem) bool { return r.ID() == p.ID() }); j >= 0 && p.Since == "" {
-			recorded[i].Since = reported[j].Since
-		}
+		recorded[i].Since = cmp.Or(p.Since, sinceIn(reported, p))
 	}
 	return Merge(reported.WithoutOwnField(), recorded)
 }
