@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"maps"
 	"strings"
 	"time"
 
@@ -98,7 +97,7 @@ func (m *merging) writeMetadata(format1 bool, lastIndex uint64) {
 	}
 }
 
-// writeNotesForBackups records the restore, which makes a backup due, and the clusters that the data comes from.
+// writeNotesForBackups records the restore, which makes a backup due, and whether the data comes from another cluster.
 func (m *merging) writeNotesForBackups(raftIndex wire.RaftIndex) {
 	// A snapshot from before backups were turned on has no ID for them, and only its identity shows whose it is.
 	hasOwnIdentity := m.saved.identity.Named() && m.saved.identity.ID == m.current.identity.ID
@@ -106,13 +105,7 @@ func (m *merging) writeNotesForBackups(raftIndex wire.RaftIndex) {
 	if !isOwn && !m.markedRestored {
 		m.write(state.NewMetadata(state.RestoredKey, "true", raftIndex))
 	}
-	sources := map[string]time.Time{}
-	maps.Copy(sources, m.saved.restores.Sources)
-	if m.saved.backupsID != "" {
-		sources[m.saved.backupsID] = time.Now().UTC()
-	}
-	delete(sources, m.current.backupsID)
-	change := state.Restores{Last: raftIndex.ModifyIndex, Sources: sources}.Change()
+	change := state.Restores{Last: raftIndex.ModifyIndex}.Change()
 	m.write(state.NewMetadata(change.Key, string(change.Value), raftIndex))
 }
 
@@ -174,7 +167,6 @@ type mergeSide struct {
 	bootstrapIndex uint64 // the index of state.ACLBootstrapScope
 	anonymousToken *wire.ACLToken
 	backupsID      string // state.Backups.Cluster
-	restores       state.Restores
 	identity       wire.ClusterIdentity
 }
 
@@ -189,13 +181,11 @@ func (s *mergeSide) addACL(obj any) {
 	}
 }
 
-// readNote records the ID of the cluster's backups, its restores or its identity, if the object is the note that has it.
+// readNote records the ID of the cluster's backups or the cluster's identity, if the object is the note that has it.
 func (s *mergeSide) readNote(stored *state.ConsulObject) {
 	switch stored.MetadataKey() {
 	case state.BackupsKey:
 		s.backupsID = cmp.Or(s.backupsID, state.BackupsIn(stored).Cluster)
-	case state.RestoresKey:
-		s.restores = state.RestoresIn(stored)
 	case state.IdentityKey:
 		s.identity = state.IdentityIn(stored)
 	}

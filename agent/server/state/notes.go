@@ -88,15 +88,12 @@ func (s *Store) WasRestored() bool { return metadata(s.read(nil), nil, RestoredK
 // restart can come between a restore and its note.
 type Restores struct {
 	Last uint64 // the Raft index of the last restore
-	// Sources has the clusters that the data comes from, by Backups.Cluster, each with the time at which its snapshot was restored.
-	Sources map[string]time.Time `json:",omitempty"`
 }
 
 // Restores returns the note about restores.
-func (s *Store) Restores() Restores { return RestoresIn(metadata(s.read(nil), nil, RestoresKey)) }
-
-// RestoresIn returns the note in the metadata with the key RestoresKey.
-func RestoresIn(k *ConsulObject) Restores { return readNote[Restores](k) }
+func (s *Store) Restores() Restores {
+	return readNote[Restores](metadata(s.read(nil), nil, RestoresKey))
+}
 
 // Change returns the change that stores r.
 func (r Restores) Change() MetadataChange { return noteChange(RestoresKey, r) }

@@ -4,9 +4,9 @@
 // record it in a note in Raft (state.Backups), and delete old backups. The note lets the next leader continue the
 // schedule.
 //
-// Each file name contains an ID of the cluster, which a restore does not change. A new cluster that finds the backups
-// of another cluster makes no backups until it is restored: its empty state must not become the latest backup. Each restore
-// is followed by a backup. The type retention decides which files a cluster deletes.
+// Each file name contains an ID of the cluster, which a restore does not change. A cluster deletes only files with its
+// own ID. A new cluster that finds the backups of another cluster makes no backups until it is restored: its empty
+// state must not become the latest backup. Each restore is followed by a backup.
 package backup
 
 import (
@@ -324,8 +324,13 @@ func (b *Backups) attempt(ctx context.Context, s Settings, note state.Backups, c
 		return err
 	}
 	b.cfg.Log.Info("saved a backup and read it back", "to", s.destination(), "name", newBackup.Name, "bytes", newBackup.Size)
-	rule := retention{newBackup: newBackup, keep: s.Keep, followsRestore: note.Restore != restores.Last, sources: restores.Sources}
-	if err := b.detach(ctx, func() error { return b.prune(ctx, dest, rule) }); err != nil && !errors.Is(err, context.Canceled) {
+	keep := s.Keep
+	if followsRestore := note.Restore != restores.Last; followsRestore {
+		// The operator may have chosen the wrong snapshot, and need the other backups. There is still a limit, for a standby that
+		// is restored more often than its backups are due.
+		keep = max(keep, 2*keep) // the product may overflow
+	}
+	if err := b.detach(ctx, func() error { return b.prune(ctx, dest, newBackup, keep) }); err != nil && !errors.Is(err, context.Canceled) {
 		b.cfg.Log.Warn("could not delete old backups", "from", s.destination(), "error", err)
 	}
 	return nil

@@ -197,8 +197,9 @@ func latest(list *wire.BackupList, note state.Backups, wasRestored bool) (string
 	if hasBackup(func(x wire.Backup) bool { return x.Cluster == note.Cluster }) {
 		cluster = note.Cluster
 	}
-	ofCluster := madeBy(cluster, list.Backups)
-	first, last := ofCluster[0], ofCluster[len(ofCluster)-1]
+	ofCluster := slices.DeleteFunc(slices.Clone(list.Backups), func(x wire.Backup) bool { return x.Cluster != cluster })
+	byIndex := func(x, y wire.Backup) int { return cmp.Compare(x.Index, y.Index) }
+	first, last := slices.MinFunc(ofCluster, byIndex), slices.MaxFunc(ofCluster, byIndex)
 	if cluster == note.Cluster && wasRestored && !last.Restored {
 		return "", errors.New("this cluster has made no backup since it was restored from another one")
 	}

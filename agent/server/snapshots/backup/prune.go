@@ -13,9 +13,8 @@ import (
 // maxRefusals is the number of consecutive failed deletions after which removeEach stops trying every backup.
 const maxRefusals = 10
 
-// prune deletes the backups that the rule does not keep.
-func (b *Backups) prune(ctx context.Context, dest store, rule retention) error {
-	newBackup := rule.newBackup
+// prune deletes the oldest backups of this cluster, so that keepCount backups are left, including newBackup.
+func (b *Backups) prune(ctx context.Context, dest store, newBackup wire.Backup, keepCount int) error {
 	backups, _, err := b.listStore(ctx, dest)
 	if err != nil {
 		return err
@@ -23,9 +22,9 @@ func (b *Backups) prune(ctx context.Context, dest store, rule retention) error {
 	if !slices.ContainsFunc(backups, func(x wire.Backup) bool { return x.Name == newBackup.Name && x.Size == newBackup.Size }) {
 		return fmt.Errorf("the list lacks the new one, %s", newBackup.Name)
 	}
-	err = b.removeEach(ctx, rule.surplus(backups), func(name string) error { return dest.remove(ctx, name) })
+	err = b.removeEach(ctx, surplus(backups, newBackup, keepCount), func(name string) error { return dest.remove(ctx, name) })
 	if versioned, ok := dest.(*bucket); ok {
-		err = cmp.Or(err, b.pruneVersions(ctx, versioned, backups, rule))
+		err = cmp.Or(err, b.pruneVersions(ctx, versioned, backups, newBackup, keepCount))
 	}
 	return err
 }
@@ -33,12 +32,12 @@ func (b *Backups) prune(ctx context.Context, dest store, rule retention) error {
 // pruneVersions frees the space of deleted backups in a bucket with versioning. It removes the versions only of backups that
 // are too old to be kept. If somebody else has deleted a newer backup, its versions stay, because versioning exists to undo
 // such deletions.
-func (b *Backups) pruneVersions(ctx context.Context, dest *bucket, listed []wire.Backup, rule retention) error {
+func (b *Backups) pruneVersions(ctx context.Context, dest *bucket, listed []wire.Backup, newBackup wire.Backup, keepCount int) error {
 	deletedVersions, err := dest.listDeleted(ctx, b.namePrefix())
 	if err != nil {
 		return fmt.Errorf("list the old versions: %w", err)
 	}
-	// backups gets each backup once, whether it exists or is deleted, so that both kinds count toward rule.keep. listed is from
+	// backups gets each backup once, whether it exists or is deleted, so that both kinds count toward keepCount. listed is from
 	// before the deletions of prune, so it overlaps with deletedVersions.
 	backups := slices.DeleteFunc(slices.Clone(listed), func(x wire.Backup) bool { return deletedVersions[x.Name] != nil })
 	var unfinished []wire.Backup
@@ -55,9 +54,17 @@ func (b *Backups) pruneVersions(ctx context.Context, dest *bucket, listed []wire
 	}
 	// For a backup that still exists, deletedVersions has no entry, and remove does nothing.
 	remove := func(name string) error { return dest.removeVersions(ctx, name, deletedVersions[name]) }
-	onlyNewBackup := retention{newBackup: rule.newBackup, keep: 1}
-	return cmp.Or(b.removeEach(ctx, rule.surplus(backups), remove),
-		b.removeEach(ctx, onlyNewBackup.surplus(unfinished), remove))
+	const keepOnlyNewBackup = 1
+	return cmp.Or(b.removeEach(ctx, surplus(backups, newBackup, keepCount), remove),
+		b.removeEach(ctx, surplus(unfinished, newBackup, keepOnlyNewBackup), remove))
+}
+
+// surplus returns the backups to delete, the oldest first: those that the same cluster made before newBackup, except the newest
+// keepCount-1 of them. The Raft index gives their order, because the clocks of the servers may differ.
+func surplus(backups []wire.Backup, newBackup wire.Backup, keepCount int) []wire.Backup {
+	old := slices.DeleteFunc(slices.Clone(backups), func(x wire.Backup) bool { return x.Cluster != newBackup.Cluster || x.Index >= newBackup.Index })
+	slices.SortFunc(old, func(x, y wire.Backup) int { return cmp.Compare(x.Index, y.Index) })
+	return old[:max(0, len(old)-(keepCount-1))]
 }
 
 // removeEach calls remove for each backup, continues after a failure, and returns the first error. If the bucket must retain a

@@ -4,7 +4,6 @@ import (
 	"context"
 	"io"
 	"os"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -85,49 +84,6 @@ func TestTheEmptyStateIsNotTheLatestBackup(t *testing.T) {
 	}
 }
 
-func TestTheBackupsOfALostClusterExpire(t *testing.T) {
-	const month = 31 * 24 * time.Hour
-	restore := func(c, old *cluster) { c.restore(old.snapshot()) }
-	for _, test := range []struct {
-		name          string
-		event         func(c, old *cluster)
-		after         time.Duration
-		backups, left int // how many the new cluster makes, and how many of the three old ones stay
-	}{
-		{"without a restore", func(_, _ *cluster) {}, month, 2, 3},
-		{"soon after the restore", restore, month / 2, 3, 3},
-		{"with fewer backups than keep", restore, month, 1, 3},
-		{"long after the restore", restore, month, 2, 1},
-		{"after a second loss", func(c, old *cluster) {
-			between := newCluster(c.t, c.s.Path)
-			restore(between, old)
-			between.stepOnce()
-			restore(c, between)
-		}, month, 2, 1},
-		{"after the restore of a third cluster", func(c, _ *cluster) { restore(c, newCluster(c.t, "")) }, month, 2, 3},
-		{"after a trial beside the original", func(c, old *cluster) {
-			restore(c, old)
-			time.Sleep(time.Hour)
-			old.stepOnce()
-		}, month, 2, 3},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			dir := t.TempDir()
-			c, old := newCluster(t, dir), newCluster(t, dir)
-			old.s.Keep = 10
-			names := old.backUpTimes(3)
-			c.stepOnce()
-			test.event(c, old)
-			time.Sleep(test.after)
-			for range test.backups {
-				c.backUp(t.Context())
-			}
-			left := slices.DeleteFunc(c.listed(), func(name string) bool { return !slices.Contains(names, name) })
-			wantNames(t, test.name+", the folder", left, names[3-test.left:])
-		})
-	}
-}
-
 func (c *cluster) apply(change state.MetadataChange) {
 	c.machine.Apply(&raft.Log{Index: c.index.Add(1), Type: raft.LogCommand, Data: fsm.MetadataEntry(change)})
 }
@@ -151,13 +107,8 @@ func TestANewClusterInTheBucketOfALostOne(t *testing.T) {
 			own := c.stepOnce()
 			wantNames(t, "after the restore, the bucket", bucket.stored(), append(old, own))
 
-			later, _ := parseName("dc1", own)
-			later.Time = later.Time.Add(2 * lostAfter)
-			dest, err := c.open(t.Context(), c.s)
-			must(t, err)
-			must(t, c.write(t.Context(), dest, "", nil, &later))
-			must(t, c.prune(t.Context(), dest, retention{newBackup: later, keep: 1, sources: c.machine.State().Restores().Sources}))
-			wantNames(t, "long after the restore, the bucket", bucket.stored(), []string{old[2], later.Name})
+			later := c.backUp(t.Context()).Newest
+			wantNames(t, "after the next backup, the bucket", bucket.stored(), append(old, later))
 		})
 	}
 }
