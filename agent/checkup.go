@@ -137,8 +137,8 @@ func (c *checkup) pause(atLeast time.Duration) time.Duration {
 	return max(atLeast, time.Duration(c.a.lan.NumAlive())*pausePerAgent)
 }
 
-// tokenRecheck replaces checkTokensEvery while this agent's tokens are in doubt.
-const tokenRecheck = 10 * time.Second
+// tokenRecheck replaces checkTokensEvery while this agent's tokens are in doubt. It is so short that a second check precedes the symptom.
+const tokenRecheck = 3 * time.Second
 
 func (c *checkup) examineTokens(now time.Time) {
 	dead := c.a.access.checker.Err()

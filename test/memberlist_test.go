@@ -34,7 +34,7 @@ var copiesMembers = map[string][]string{
 		"server.bootstrap", "server.isUnused", "gossip.addConfiguredKey", "gossip.declareFailed", "gossip.rejoin", "gossip.pushPull",
 	},
 	"a server is lost or does not answer": {
-		"httpapi.whyNoAnswer", "leader.isResolved", "leader.someMemberAnswers", "leader.removeServersTurnedClients",
+		"httpapi.noAnswerProblem", "leader.isResolved", "leader.someMemberAnswers", "leader.removeServersTurnedClients",
 	},
 	"only in a small pool": {"encryption.Broken"},
 	"it returns the list to a caller, which is listed here": {

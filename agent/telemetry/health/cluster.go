@@ -65,7 +65,7 @@ func (v View) electionProblems() wire.Problems {
 	}
 	return wire.Problems{{
 		Kind:   wire.ProblemElections,
-		Text:   fmt.Sprintf("The leader has changed at least %d times in %.0f minutes.", ManyElections, ElectionWindow.Minutes()),
+		Text:   fmt.Sprintf("The leader has changed at least %s in %.0f minutes.", plural.Count(ManyElections, "time"), ElectionWindow.Minutes()),
 		Advice: "Unless you have restarted the servers, check their processors, their disks and the network between them.",
 	}}
 }
