@@ -26,7 +26,7 @@ export CGO_ENABLED GOFLAGS
 
 .PHONY: all run build release dist lint test test-all test-programs test-bare test-long test-consul test-nomad test-patroni test-backup \
         test-upgrade test-guides test-network test-network-short test-scale test-scale-short test-waves test-fips test-fips-short test-dist \
-        test-histories good-day race flaky screenshots short bench chaos simulate simulate-short soak fuzz fuzz-short cross clean
+        test-health test-histories good-day race flaky screenshots short bench chaos simulate simulate-short soak fuzz fuzz-short cross clean
 
 all: build
 
@@ -105,7 +105,7 @@ endif
 
 # Everything that is checked before a release, and not for each change. STAGES chooses some: make test-all STAGES="race cross"
 STAGES ?= test-programs test-bare test-long simulate-short test-consul test-nomad test-upgrade test-backup test-guides test-network-short \
-          test-scale-short test-histories cross test-dist race test-fips-short fuzz-short
+          test-health test-scale-short test-histories cross test-dist race test-fips-short fuzz-short
 
 test-all: export MAKE := $(MAKE)
 test-all:
@@ -192,7 +192,12 @@ NETWORK = -tags network -count 1 ./test/chaos/network
 
 test-network-short: RUN = ^TestFaults$$/^(leader-killed|leader-vanishes|clients-without-leader)$$/^acl$$
 test-network test-network-short: build
-	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(NETWORK) -run '$(RUN)'
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(NETWORK) -run '$(RUN)' -skip '^TestHealth$$'
+
+# On the same network: lictor health, the front page and the alerts name each fault, and are content with each working setup. It also
+# needs promtool and strace, and ends with a table of the times. RUN selects some rows: RUN=faults/disk, RUN=setups
+test-health: build
+	LICTOR_TEST_BIN=$(CURDIR)/bin $(GO) test -vet=off -timeout 1h -v -parallel 8 $(NETWORK) -run '^TestHealth$$/$(RUN)'
 
 # Three servers with thousands of client agents, which share one process and have simulated gossip (Linux). It prints what each change
 # of the whole cluster costs. AGENTS="500 5000" compares two sizes, and RUN selects some rows: RUN=token/gossip-key

@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -25,18 +24,6 @@ func onSmallDisk(t *testing.T, a *harness.Agent, size string) (dir func() string
 	harness.Must(t, os.MkdirAll(a.DataDir(), 0o700))
 	a.Wrap("unshare", "-m", "sh", "-c", mount, a.DataDir())
 	return func() string { return fmt.Sprintf("/proc/%d/root%s", a.Pid(), a.DataDir()) }
-}
-
-// fill writes a file into dir until its disk is full, and returns its name.
-func fill(t *testing.T, dir string) string {
-	t.Helper()
-	f, err := os.OpenFile(filepath.Join(dir, "of-somebody-else"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
-	harness.Must(t, err)
-	defer f.Close()
-	for block := make([]byte, 64<<10); err == nil; {
-		_, err = f.Write(block)
-	}
-	return f.Name()
 }
 
 // Large values that are written again and again do not fill the disk: the log is cut when
@@ -66,12 +53,12 @@ func TestFullDisk(t *testing.T) {
 
 	harness.Must(t, write("small", nil)) // the log has its next file, without which this server could not lead
 
-	full := fill(t, dir())
+	full := harness.FillDisk(t, dir())
 	var status *harness.StatusError
 	harness.Await(t, "writes to be refused", func() error {
 		err := write("small", []byte("x"))
 		if !errors.As(err, &status) {
-			fill(t, dir()) // a snapshot that was under way has made room
+			harness.FillDisk(t, dir()) // a snapshot that was under way has made room
 			return fmt.Errorf("the answer to a write is %v", err)
 		}
 		return nil
@@ -144,7 +131,7 @@ func TestOneFullDisk(t *testing.T) {
 	})
 	harness.Await(t, "a write", func() error { return write(0) })
 
-	full := fill(t, dir())
+	full := harness.FillDisk(t, dir())
 	harness.Await(t, "another server to lead", func() error {
 		if is, err := leads(); is || err != nil {
 			return errors.Join(err, errors.New("s1 leads"))
@@ -180,7 +167,7 @@ func TestMaintenanceOnAFullDisk(t *testing.T) {
 	a := c.AddClient("c1")
 	dir := onSmallDisk(t, a, "1m")
 	harness.Must(t, a.Start())
-	fill(t, dir())
+	harness.FillDisk(t, dir())
 	r, err := c.CLI(c.Dir, "maint", "-http-addr="+a.Addr(harness.HTTPPort), "-enable")
 	harness.Must(t, err)
 	if r.Code != 0 || !strings.Contains(r.Stderr, "not saved") {

@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -39,6 +41,8 @@ type setup struct {
 	joinTokens     bool // it is founded with -authority and join tokens; other clusters begin in plaintext, and get lictor secure
 	acl            bool // access control denies what no token permits
 	twoDatacenters bool
+	noWANPool      bool // the datacenters do not join each other
+	oneServer      bool
 }
 
 var (
@@ -58,6 +62,11 @@ type cluster struct {
 	remote           *harness.Agent   // the server of dc2, or nil
 	evicted          *harness.Agent   // is no longer expected to be a member
 
+	files   int         // counts the calls of set
+	env     []string    // for the commands of the operator
+	ca      *harness.CA // has signed the certificates that are made by hand
+	repairs []func()    // for undo
+
 	// The roles when the load began. c1 uses the leader, and c2 uses followers[0].
 	leader    *harness.Agent
 	followers []*harness.Agent
@@ -67,7 +76,10 @@ type cluster struct {
 func newCluster(t *testing.T, s setup) *cluster {
 	c := &cluster{Cluster: harness.NewNetwork(t, t.TempDir()), t: t, setup: s}
 	c.CheckAtEnd()
-	c.servers = []*harness.Agent{c.AddServer("s1"), c.AddServer("s2"), c.AddServer("s3")}
+	c.servers = []*harness.Agent{c.AddServer("s1")}
+	if !s.oneServer {
+		c.servers = append(c.servers, c.AddServer("s2"), c.AddServer("s3"))
+	}
 	c.clients = []*harness.Agent{c.AddClient("c1"), c.AddClient("c2")}
 	if s.twoDatacenters {
 		c.remote = c.AddServer("remote")
@@ -75,6 +87,7 @@ func newCluster(t *testing.T, s setup) *cluster {
 	}
 	if s.acl {
 		c.Token(managementToken)
+		c.env = []string{"LICTOR_HTTP_TOKEN=" + managementToken}
 	}
 	return c
 }
@@ -86,11 +99,12 @@ func (c *cluster) configure(a *harness.Agent, more map[string]any) {
 	for _, s := range c.servers {
 		serverIPs = append(serverIPs, s.IP)
 	}
-	switch a {
-	case c.remote:
+	switch {
+	case a == c.remote && c.noWANPool:
+	case a == c.remote:
 		conf["retry_join_wan"] = serverIPs
-	case c.servers[0]: // as in the guide, the first server has no retry_join
-	case c.servers[1], c.servers[2]:
+	case a == c.servers[0]: // as in the guide, the first server has no retry_join
+	case a.Server:
 		conf["retry_join"] = serverIPs[:1]
 	default:
 		conf["retry_join"] = serverIPs
@@ -108,10 +122,23 @@ func (c *cluster) configure(a *harness.Agent, more map[string]any) {
 	harness.Must(c.t, err)
 	harness.Must(c.t, a.Put(map[string][]byte{"agent.json": b}))
 	a.Bare = true
-	a.Flags("-config-file=agent.json")
+	harness.Must(c.t, os.MkdirAll(filepath.Join(a.Dir, settingsDir), 0o700))
+	a.Flags("-config-file=agent.json", "-config-dir="+settingsDir)
 }
 
-// startPlaintext starts all agents, and waits until the cluster is whole.
+// settingsDir has the files that set writes.
+const settingsDir = "settings"
+
+// set adds settings to the configuration of agents, for their next start or reload. Later settings win.
+func (c *cluster) set(hcl string, agents ...*harness.Agent) {
+	c.files++
+	for _, a := range agents {
+		harness.Must(c.t, os.MkdirAll(filepath.Join(a.Dir, settingsDir), 0o700))
+		harness.Must(c.t, a.Put(map[string][]byte{fmt.Sprintf("%s/%03d.hcl", settingsDir, c.files): []byte(hcl)}))
+	}
+}
+
+// startPlaintext starts all agents, without encryption unless set has configured it, and waits until the cluster is whole.
 func (c *cluster) startPlaintext() {
 	c.wire()
 	for _, a := range c.Agents() {
@@ -135,32 +162,38 @@ func (c *cluster) startWithJoinTokens() {
 	c.configure(founder, map[string]any{"authority": map[string]any{"enabled": true}})
 	c.launch(founder)
 	for _, a := range without(c.Agents(), founder) {
-		var token struct{ Token string }
-		c.await("a join token", func() error {
-			r, err := founder.CLIOnMachine("join-token", "create", "-format=json", fmt.Sprint("-server=", a.Server))
-			if err != nil || r.Code != 0 {
-				return errors.Join(err, errors.New(r.Stderr))
-			}
-			return json.Unmarshal([]byte(r.Stdout), &token)
-		})
-		harness.Must(c.t, a.Put(map[string][]byte{"token": []byte(token.Token)}))
+		c.giveJoinToken(a, founder)
 		c.configure(a, map[string]any{"join_token_file": "token"})
 		c.launch(a)
 	}
 	c.awaitStart()
 }
 
-// awaitStart waits until a new cluster is whole, and makes the token of the programs.
+// giveJoinToken makes a join token on a server, and puts it into the file "token" of an agent.
+func (c *cluster) giveJoinToken(a, server *harness.Agent) {
+	var token struct{ Token string }
+	c.await("a join token", func() error {
+		r, err := server.CLIOnMachine("join-token", "create", "-format=json", fmt.Sprint("-server=", a.Server))
+		if err != nil || r.Code != 0 {
+			return errors.Join(err, errors.New(r.Stderr))
+		}
+		return json.Unmarshal([]byte(r.Stdout), &token)
+	})
+	harness.Must(c.t, a.Put(map[string][]byte{"token": []byte(token.Token)}))
+}
+
+// awaitStart makes the token of the programs and of DNS, and waits until a new cluster is whole.
 func (c *cluster) awaitStart() {
 	for _, a := range c.Agents() {
 		harness.Must(c.t, a.Ready())
 	}
-	c.awaitWhole()
+	c.await("the cluster to be assembled", c.assembled)
 	if c.acl {
 		c.put(c.servers[0], "/v1/acl/policy", map[string]any{"Name": "program", "Rules": programRules})
 		c.put(c.servers[0], "/v1/acl/token", map[string]any{"SecretID": programToken, "Policies": []any{map[string]any{"Name": "program"}}})
 		c.Token(programToken)
 	}
+	c.awaitWhole()
 }
 
 // start starts all agents, and waits until the cluster is encrypted and whole.
@@ -186,10 +219,15 @@ func (c *cluster) launch(a *harness.Agent) {
 	})
 }
 
-// assignRoles notes who leads, and gives each client agent its server.
-func (c *cluster) assignRoles() {
+// findLeader notes who leads and who follows.
+func (c *cluster) findLeader() {
 	c.leader = c.awaitLeader(c.servers...)
 	c.followers = without(c.servers, c.leader)
+}
+
+// assignRoles notes who leads, and gives each client agent its server.
+func (c *cluster) assignRoles() {
+	c.findLeader()
 	c.steer(c.clients[0], c.leader)
 	c.steer(c.clients[1], c.followers[0])
 	c.t.Logf("%s leads and serves c1, %s serves c2", c.leader.Name, c.followers[0].Name)
@@ -278,7 +316,7 @@ func (c *cluster) awaitOblivion(away *harness.Agent) {
 
 // assembled returns an error unless all servers vote and all agents see each other alive.
 func (c *cluster) assembled() error {
-	names, err := voters(c.servers[1])
+	names, err := voters(c.servers[len(c.servers)/2])
 	if err != nil || len(names) != len(c.servers) {
 		return errors.Join(fmt.Errorf("the voters are %v", names), err)
 	}
@@ -288,7 +326,7 @@ func (c *cluster) assembled() error {
 			return err
 		}
 	}
-	if c.remote == nil {
+	if c.remote == nil || c.noWANPool {
 		return nil
 	}
 	servers := append(slices.Clone(c.servers), c.remote)
@@ -326,11 +364,7 @@ func (c *cluster) awaitWhole() {
 
 // lictor runs a command on the machine of an agent, as its operator. It may be called from any goroutine.
 func (c *cluster) lictor(a *harness.Agent, args ...string) (output string, err error) {
-	var env []string
-	if c.acl {
-		env = []string{"LICTOR_HTTP_TOKEN=" + managementToken}
-	}
-	r, err := a.CLIOnMachineWith(env, args...)
+	r, err := a.CLIOnMachineWith(c.env, args...)
 	output = r.Stdout + r.Stderr
 	if err == nil && r.Code != 0 {
 		err = fmt.Errorf("exit status %d", r.Code)

@@ -8,6 +8,7 @@
 //
 //	make test-network                      all faults
 //	make test-network-short                a few of them
+//	make test-health                       what lictor health says of each fault, and of each working setup
 //	make good-day DURATION=30m             counts elections while nothing fails
 //	go run ./test/bench failover           measures the times
 package network

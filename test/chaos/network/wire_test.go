@@ -56,7 +56,7 @@ func (c *cluster) wire() {
 		rules := fmt.Sprintf(`table ip machine {
 			chain test {
 				type nat hook prerouting priority dstnat
-				ip saddr %s meta l4proto { tcp, udp } th dport { 8500, 8600 } dnat to 127.0.0.1
+				ip saddr %s meta l4proto { tcp, udp } th dport { 8500, 8501, 8600 } dnat to 127.0.0.1
 			}
 			chain in { type filter hook input priority 0; }
 			chain out { type filter hook output priority 0; }
