@@ -66,6 +66,8 @@ type Backups struct {
 	Newest   string    // the name of the last good backup
 	Target   string    // where that backup is stored, and to which key it is encrypted
 	Restore  uint64    `json:",omitempty"` // Restores.Last when that backup began
+	// NewestFollowsRestore means that a restore has caused that backup.
+	NewestFollowsRestore bool `json:",omitempty"`
 
 	Error string // the error of the last attempt, or ""
 	Held  bool   // the leader makes no backups on purpose, and Error says why

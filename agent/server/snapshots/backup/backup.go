@@ -316,21 +316,26 @@ func (b *Backups) attempt(ctx context.Context, s Settings, note state.Backups, c
 	if err != nil {
 		return err
 	}
+	followsRestore := note.Restore != restores.Last
 	// Writing the note also proves that this server is still the leader, before it deletes anything.
 	if err := b.updateNote(ctx, func(note *state.Backups) {
 		note.LastGood, note.Newest, note.Target, note.Restore = newBackup.Time, newBackup.Name, s.target(ca), restores.Last
-		note.Error, note.Held = "", false
+		note.NewestFollowsRestore, note.Error, note.Held = followsRestore, "", false
 	}); err != nil {
 		return err
 	}
 	b.cfg.Log.Info("saved a backup and read it back", "to", s.destination(), "name", newBackup.Name, "bytes", newBackup.Size)
-	keep := s.Keep
-	if followsRestore := note.Restore != restores.Last; followsRestore {
-		// The operator may have chosen the wrong snapshot, and need the other backups. There is still a limit, for a standby that
-		// is restored more often than its backups are due.
-		keep = max(keep, 2*keep) // the product may overflow
+	deleteOld := func() error {
+		// An operator may try one backup after the other. Those attempts must not push out the backups that are still to try.
+		switch {
+		case !followsRestore:
+			return b.prune(ctx, dest, newBackup, s.Keep)
+		case note.NewestFollowsRestore && note.Target == s.target(ca) && note.Newest != newBackup.Name:
+			return dest.remove(ctx, note.Newest)
+		}
+		return nil
 	}
-	if err := b.detach(ctx, func() error { return b.prune(ctx, dest, newBackup, keep) }); err != nil && !errors.Is(err, context.Canceled) {
+	if err := b.detach(ctx, deleteOld); err != nil && !errors.Is(err, context.Canceled) {
 		b.cfg.Log.Warn("could not delete old backups", "from", s.destination(), "error", err)
 	}
 	return nil

@@ -52,14 +52,18 @@ func TestABackupFollowsEachRestore(t *testing.T) {
 				c.s.Keep = 1
 				c.stepOnce()
 				saved := save(c)
-				for range 2 {
+				var scheduled string // the last backup that no restore has caused
+				for attempt := range 3 {
 					restore(c, saved)
 					before := c.machine.State().Backups().Newest
+					if attempt == 0 || way == "during a backup" {
+						scheduled = before
+					}
 					after := c.stepOnce()
 					if after == before || c.latest() != after || c.stepOnce() != after {
 						t.Fatalf("want one backup after %s. The folder has %q, and the latest is %q", before, c.listed(), c.latest())
 					}
-					wantNames(t, "the folder", c.listed(), []string{before, after}) // the restore can be undone
+					wantNames(t, "the folder", c.listed(), []string{scheduled, after})
 				}
 			})
 		}
