@@ -332,7 +332,7 @@ func (s *secureRun) finish(ctx context.Context, result *secureResult, dcs []stri
 	if s.json {
 		return max(code, s.in.PrintJSON(result, 2))
 	}
-	if s.target != wire.SecurePlain && !s.plan && s.usesOwnCA(ctx) {
+	if code == 0 && s.target != wire.SecurePlain && !s.plan && s.usesOwnCA(ctx) {
 		const replaced = false
 		s.in.UI.Warn(nextAfterNewCA(s.in, replaced))
 		if len(dcs) > 1 {
