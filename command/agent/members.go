@@ -100,9 +100,16 @@ func (o *membersOptions) notes(in *cli.Invocation, c cli.AgentClient, all, selec
 	if !o.showsAll() {
 		return lines
 	}
-	problems := slices.DeleteFunc(in.ProblemsIfKnown(), func(p wire.Problem) bool {
-		return slices.ContainsFunc(troubles, func(t wire.EncryptionTrouble) bool { return t.Peer == p.Address })
-	})
+	var problems wire.Problems
+	for _, p := range in.ProblemsIfKnown() {
+		hasSameCause := func(t wire.EncryptionTrouble) bool { return t.Fix != "" && strings.HasSuffix(p.Advice, t.Fix) }
+		if slices.ContainsFunc(troubles, hasSameCause) { // the lines above have both
+			p.Detail, p.Advice = "", ""
+		}
+		if !slices.ContainsFunc(troubles, func(t wire.EncryptionTrouble) bool { return t.Peer == p.Address }) {
+			problems = append(problems, p)
+		}
+	}
 	return append(lines, cli.ProblemLines(problems, time.Now())...)
 }
 

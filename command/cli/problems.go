@@ -90,7 +90,7 @@ func ProblemLines(problems wire.Problems, now time.Time) (lines []string) {
 	if problems.StopWrites() {
 		add("", "Writes fail.")
 	}
-	for _, p := range problems {
+	for i, p := range problems {
 		prefix, text, since := "", p.Text, SinceText(p.Since, now)
 		if p.IsNotice() {
 			prefix = "Notice: "
@@ -102,6 +102,10 @@ func ProblemLines(problems wire.Problems, now time.Time) (lines []string) {
 			text, since = strings.Replace(text, p.Since, since, 1), ""
 		}
 		add(prefix, text)
+		isRefusal := p.Kind == wire.ProblemRefused || p.Kind == wire.ProblemOutsider
+		if isRefusal && p.Detail != "" && slices.ContainsFunc(problems[:i], func(above wire.Problem) bool { return above.Detail == p.Detail }) {
+			p.Detail, p.Advice = "as above", ""
+		}
 		add("  Why: ", p.Detail)
 		add("  ", p.Advice)
 		add("  Since: ", since)

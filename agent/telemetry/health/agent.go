@@ -124,18 +124,33 @@ func (a Agent) refusalProblem(r Refusal) wire.Problem {
 		Advice: "Run lictor encryption status.",
 	}
 	if r.Fix != "" { // it speaks of "this agent" and "the peer"
-		p.Advice = a.Name + " advises: " + r.Fix
+		p.Advice = a.Name + advises + r.Fix
 	}
 	traffic := strings.NewReplacer("rpc", "RPC").Replace(r.Traffic)
 	switch {
 	case r.Isolates():
 		p.Node, p.Others = a.Name, nil
 		p.Text = strings.ReplaceAll(symptomRules[Refused].text, "NODE", a.Name)
-	case r.harmsMember():
+	case r.harmsMember() && r.Node != a.Name:
 		p.Text = fmt.Sprintf("The %s between %s and %s is refused.", traffic, r.Node, a.Name)
 	default:
 		p.Kind, p.Address = wire.ProblemOutsider, r.Peer
 		p.Text = fmt.Sprintf("The %s between %s and a program at %s is refused.", traffic, a.Name, r.Peer)
 	}
 	return p
+}
+
+const advises = " advises: "
+
+// withRefusal gives the problem of an agent that reaches no server the cause and the advice of a refusal. own has the problems of that
+// agent, and concernsServers selects among them.
+func withRefusal(cutOff wire.Problem, own wire.Problems, concernsServers func(wire.Problem) bool) wire.Problem {
+	for _, p := range own {
+		isRefusal := p.Kind == wire.ProblemRefused || p.Kind == wire.ProblemOutsider
+		if _, fix, hasFix := strings.Cut(p.Advice, advises); isRefusal && hasFix && concernsServers(p) {
+			cutOff.Detail, cutOff.Advice = p.Detail, "Its traffic is refused: "+fix
+			break
+		}
+	}
+	return cutOff
 }

@@ -78,6 +78,21 @@ func TestProblemsOfTheCluster(t *testing.T) {
 	}
 }
 
+// An agent that is shut out leads with the advice for its refusal, and not with that for a broken network.
+func TestRefusalExplainsTheSilence(t *testing.T) {
+	t.Parallel()
+	refusedBy := func(peer string) wire.Problems {
+		trouble := wire.EncryptionTrouble{Traffic: "gossip", Peer: peer, Fix: "set encrypt"}
+		return Agent{Name: "s1", Refusals: []Refusal{{EncryptionTrouble: trouble}}}.Problems()
+	}
+	wantProblems(t, NoAnswer{Err: wire.ErrNoServers, Own: refusedBy("192.0.2.2")}.Problems()[:1], "no-server!", "set encrypt")
+	for peer, says := range map[string]string{"192.0.2.2": "set encrypt", "192.0.2.9": "can reach it"} {
+		v := healthyView()
+		v.Self.Addr, v.Others[0].Leads, v.Found = "192.0.2.1:8300", true, refusedBy(peer)
+		wantProblems(t, v.Leaderless(), "cut-off s1!", says)
+	}
+}
+
 func TestListStaysShort(t *testing.T) {
 	t.Parallel()
 	v := healthyView()

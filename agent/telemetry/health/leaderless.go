@@ -29,11 +29,22 @@ func (v View) Leaderless() wire.Problems {
 	}
 	reason := v.whyNoLeader()
 	reason.StopsWrites = true
+	if reason.Kind == wire.ProblemCutOff {
+		reason = withRefusal(reason, v.Found, v.concernsServer)
+	}
 	// Without certificates, servers know each other only from gossip.
 	if slices.ContainsFunc(v.Others, func(s Server) bool { return errors.Is(s.PollErr, wire.ErrUnknownCaller) }) && reason.Node == v.Self.Name {
 		reason.Advice = fmt.Sprintf("The other servers do not see %s in gossip. Check its gossip port (ports.serf_lan), for UDP and TCP.", v.Self.Name)
 	}
 	return append(wire.Problems{reason}, reported...)
+}
+
+// concernsServer reports whether the place of a problem is one of the servers.
+func (v View) concernsServer(p wire.Problem) bool {
+	return p.Kind == wire.ProblemRefused && p.Node == v.Self.Name || slices.ContainsFunc(v.Others, func(s Server) bool {
+		host, _, _ := net.SplitHostPort(s.Addr)
+		return p.Node == s.Name || p.Address != "" && p.Address == host
+	})
 }
 
 // whyNoLeader returns why this server has not reached a leader.

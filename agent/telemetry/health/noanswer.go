@@ -33,6 +33,11 @@ func MeansNoAnswer(err error) bool {
 // Problems returns why the call has failed, followed by the agent's own problems.
 func (n NoAnswer) Problems() wire.Problems {
 	reason := n.reason()
+	if reason.Kind != wire.ProblemNoLeader {
+		reason = withRefusal(reason, n.Own, func(p wire.Problem) bool {
+			return len(n.Servers) == 0 || p.Node == n.Node || slices.Contains(n.Servers, p.Node)
+		})
+	}
 	reason.StopsWrites, reason.Since = true, timestamp(n.Since)
 	repeatsReason := func(p wire.Problem) bool { return p.Kind == wire.ProblemDisconnected }
 	return Merge(wire.Problems{reason}, slices.DeleteFunc(slices.Clone(n.Own), repeatsReason))
@@ -64,13 +69,7 @@ func (n NoAnswer) reason() wire.Problem {
 }
 
 func (n NoAnswer) advice() string {
-	concernsServers := func(p wire.Problem) bool {
-		return p.Kind == wire.ProblemRefused && (p.Node == n.Node || slices.Contains(n.Servers, p.Node))
-	}
-	switch {
-	case slices.ContainsFunc(n.Own, concernsServers):
-		return "The servers run, but traffic with them is refused. Follow the advice that lictor health gives for that."
-	case n.SomeAlive:
+	if n.SomeAlive {
 		return "Check that the servers run, and that this agent can reach their RPC port (ports.server)."
 	}
 	return "The servers are down, or this agent is cut off. Check that they run, and check the network."
