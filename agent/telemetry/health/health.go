@@ -65,7 +65,7 @@ var causes = map[wire.ProblemKind][]wire.ProblemKind{
 	wire.ProblemSilent:       {wire.ProblemLost},
 	wire.ProblemDisconnected: {wire.ProblemRefused, wire.ProblemCertificate},
 	wire.ProblemUnsynced:     {wire.ProblemRefused, wire.ProblemDisconnected},
-	wire.ProblemOutsider:     {wire.ProblemRefused},
+	wire.ProblemOutsider:     {wire.ProblemRefused, wire.ProblemGossip},
 }
 
 // maxPerKind limits the problems of one kind in a list. One mistake can affect all agents, and anybody with the gossip key can

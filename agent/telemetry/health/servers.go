@@ -2,6 +2,7 @@ package health
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -178,6 +179,14 @@ func (v View) problemsOf(f Server) wire.Problems {
 		}}
 	}
 	found := slices.Clone(f.Reported)
+	// Without certificates, a server refuses the polls of a leader that its gossip has lost. So it cannot report that itself.
+	if errors.Is(f.PollErr, wire.ErrUnknownCaller) && !f.InGossip {
+		found = append(found, wire.Problem{
+			Kind: wire.ProblemGossip, Node: f.Name, Others: []string{v.Self.Name},
+			Text:   fmt.Sprintf("%s runs, but it and the leader %s do not see each other in gossip.", f.Name, v.Self.Name),
+			Advice: "Check that the gossip port (ports.serf_lan) is open from and to " + f.Name + ", for UDP and TCP.",
+		})
+	}
 	switch {
 	case f.DiskFull: // a server of an older release reports its room, but no problems
 		if !v.Writes.NoRoom { // otherwise leaderProblems reports the full disks
