@@ -26,7 +26,7 @@ export CGO_ENABLED GOFLAGS
 
 .PHONY: all run build release dist lint test test-all test-programs test-bare test-long test-consul test-nomad test-patroni test-backup \
         test-upgrade test-guides test-network test-network-short test-scale test-scale-short test-waves test-fips test-fips-short test-dist \
-        test-health test-histories good-day race flaky screenshots short bench chaos simulate simulate-short soak fuzz fuzz-short cross clean
+        test-ansible test-health test-histories good-day race flaky screenshots short bench chaos simulate simulate-short soak fuzz fuzz-short cross clean
 
 all: build
 
@@ -60,6 +60,10 @@ export MAINTAINER
 dist: release
 	rm -rf dist
 	$(GO) run -C packaging . -ldflags '-s -w $(LDFLAGS)' -maintainer "$$MAINTAINER" $(PLATFORMS)
+
+# Which servers the Ansible role restarts. It needs root, dpkg, ansible-core and python3-apt.
+test-ansible: build
+	packaging/test-ansible.sh bin/lictor
 
 # test-dist checks that a second make dist gives the same bytes. Then it installs, upgrades and
 # removes the packages in a copy of this machine's root. It needs root, on Debian or Ubuntu.

@@ -48,6 +48,8 @@ var breakages = []breakage{
 		kinds: "silent", ownKinds: serverAlone},
 	{name: "server-gossip-blocked", in: byHand, at: aFollower, begin: blockGossip, repair: reconnect,
 		kinds: "gossip"},
+	{name: "plain-server-gossip-blocked", in: plain, at: aFollower, begin: blockGossip, repair: reconnect,
+		kinds: "gossip"},
 	{name: "client-cut-off", in: plain, at: aClient, begin: isolate, repair: reconnect,
 		kinds: failedNode, ownKinds: clientAlone, alert: "LictorClientLost"},
 	{name: "client-rpc-blocked", in: byHand, at: aClient, begin: blockRPC, repair: reconnect,
