@@ -161,10 +161,15 @@ func (c *cluster) shows(a *harness.Agent, p problem) error {
 	}
 	health, healthErr := a.CLIOnMachineWith(c.env, "health")
 	members, membersErr := c.notesOfMembers(a)
+	membersErr = has("lictor members", members, membersErr)
+	ownRefusal := regexp.MustCompile(`(?m)^` + p.Node + `: (gossip|rpc) with \S+ failed`)
+	if p.Kind == "refused" && ownRefusal.MatchString(members) { // this line has more details, and stands in place of the text
+		membersErr = nil
+	}
 	page, pageErr := a.Get("/ui/")
 	return errors.Join(
 		has("lictor health", health.Stdout, healthErr),
-		has("lictor members", members, membersErr),
+		membersErr,
 		has("the front page", html.UnescapeString(htmlTag.ReplaceAllString(string(page), "")), pageErr),
 	)
 }
