@@ -96,6 +96,7 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 	}
 	if cfg.Member.File != "" { // the agent has enrolled, and got its gossip key from the cluster
 		pc.Keyring.Since = identitySettings(cfg).Self.KeySince()
+		pc.Keyring.KeyIsRecorded = config.ClusterKeepsGossipKey(cfg, cfg)
 	}
 	if a.dev != nil {
 		pc.Keyring.Key = a.dev.GossipKey

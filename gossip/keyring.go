@@ -30,6 +30,8 @@ import (
 type KeyringConfig struct {
 	// Key is the configured key, with which a new keyring starts. It may be nil if there is a keyring file.
 	Key []byte
+	// KeyIsRecorded means that no operator has set Key: the node has recorded it, and the keyring file may well be newer.
+	KeyIsRecorded bool
 	// Since is when the cluster began to use Key. It becomes the modification time of a new keyring file. Zero means now.
 	Since time.Time
 	// Path is the keyring file. If it is "", the keyring is kept in memory only.

@@ -108,7 +108,7 @@ func (c Config) loadKeys(log hclog.Logger) (_ *keys, untried bool, err error) {
 	if untried {
 		return newKeys(k.Key), true, nil
 	}
-	if !stored.has(k.Key) {
+	if !stored.has(k.Key) && !k.KeyIsRecorded {
 		log.Warn("encrypt is ignored: its key is not in the keyring file, whose keys other agents have used. "+
 			"Set encrypt to the key that is in use. "+
 			"To begin with encrypt instead, stop this agent, remove the file, and start it again",

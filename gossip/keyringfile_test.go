@@ -250,4 +250,8 @@ func TestMessagesAboutKeys(t *testing.T) {
 			t.Errorf("no %q in\n%s", want, log)
 		}
 	}
+	c.Keyring.KeyIsRecorded = true
+	if _, _, err := c.loadKeys(c.Log); err != nil || strings.Count(log.String(), "encrypt is ignored") != 1 {
+		t.Errorf("with a key that no operator has set: %v\n%s", err, log)
+	}
 }

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/hashicorp/go-hclog"
+
 	"lictor/gossip"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -68,6 +70,28 @@ func (k *Keeper) changeKeys(ctx context.Context, change *wire.KeyChange) error {
 		return nil
 	}
 	return k.cfg.Settings().Self.SaveGossipKey(key)
+}
+
+// removedKeyDuty takes a gossip key out of member.json after an operator has removed it from the keyring.
+func (k *Keeper) removedKeyDuty() *duty {
+	var present, compared string // the fingerprints of the keyring: at the last check, and at the last successful attempt
+	return &duty{
+		check: func() *need {
+			if present = fmt.Sprint(k.cfg.LAN.Fingerprints()); present == compared || !k.cfg.Settings().Enrolled {
+				return nil
+			}
+			return &need{backoff: insistent}
+		},
+		attempt: func(context.Context) error {
+			keys, _ := k.cfg.LAN.Keys()
+			err := k.cfg.Settings().Self.ReplaceRemovedGossipKey(keys)
+			if err == nil {
+				compared = present
+			}
+			return err
+		},
+		logFailure: k.logAt(hclog.Warn, "could not record the gossip key that is in use; will try again"),
+	}
 }
 
 // newGossipKey returns the gossip key with this fingerprint: from this agent, or from a server.

@@ -178,6 +178,16 @@ func (a Agent) SaveGossipKey(key []byte) error {
 	return a.editSettings(func(s *settings) { s.Encrypt = key })
 }
 
+// ReplaceRemovedGossipKey writes the first key of a keyring into the agent's settings, if those have a key that the keyring lacks.
+func (a Agent) ReplaceRemovedGossipKey(keyring [][]byte) error {
+	return a.editSettings(func(s *settings) {
+		isRecorded := func(key []byte) bool { return bytes.Equal(key, s.Encrypt) }
+		if len(s.Encrypt) > 0 && len(keyring) > 0 && !slices.ContainsFunc(keyring, isRecorded) {
+			s.Encrypt = keyring[0]
+		}
+	})
+}
+
 // editSettings applies edit to member.json. It creates the file if necessary.
 func (a Agent) editSettings(edit func(*settings)) error {
 	s, err := a.settings()

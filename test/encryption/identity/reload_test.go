@@ -1,6 +1,9 @@
 package identity
 
 import (
+	"errors"
+	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -53,7 +56,7 @@ func TestReloadAfterChangesAtRunTime(t *testing.T) {
 	change("secure -yes")
 	change("keyring -rotate")
 
-	// The membership file still has the key that is removed by hand.
+	// The membership file has the key that is removed by hand for some seconds more.
 	run("keyring -rotate")
 	ring, err := gossipRing(s)
 	harness.Must(t, err)
@@ -61,6 +64,13 @@ func TestReloadAfterChangesAtRunTime(t *testing.T) {
 	run("keyring -use=" + harness.GossipKey)
 	run("keyring -remove=" + ring[0])
 	reloadAfter("a rotation by hand")
+	harness.Await(t, "the membership file to follow the keyring", func() error {
+		text, err := os.ReadFile(filepath.Join(client.DataDir(), "authority", "member.json"))
+		if err == nil && !strings.Contains(string(text), harness.GossipKey) {
+			return errors.New("it has another key")
+		}
+		return err
+	})
 	change("secure -yes -to=sending -allow-lower-security")
 	if now, err := gossipRing(s); err != nil || slices.Contains(now, ring[0]) {
 		t.Errorf("a step of the cluster has brought back the removed key (%v)", err)
