@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 )
 
@@ -61,6 +62,7 @@ func (p *Pool) explainJoin(err error) error {
 	case r == nil:
 		return explainOther(err)
 	}
+	p.triedToJoin.Store(new(time.Now()))
 	explanation, _ := p.link.explain(r, peer.Addr())
 	return &joinRefused{fmt.Errorf("%s (%w)", explanation, oneLineError{err}), peer, r}
 }

@@ -73,6 +73,7 @@ type Pool struct {
 	mustAnnounceJoin atomic.Bool                 // some member may list this node as leaving, so it must broadcast a new join intent
 	announcedJoin    atomic.Bool                 // this node has broadcast a join intent to other members
 	retrying         atomic.Pointer[[]AddrError] // the failed joins that RetryJoin will repeat; may be nil
+	triedToJoin      atomic.Pointer[time.Time]   // the last refused join, or the start, at which Serf joins the members of its snapshot
 	joinLock         chan struct{}               // a semaphore, held during each Serf join, and never released once this node leaves
 	rejoinNow        chan struct{}               // a value makes the loop Pool.maintain start Pool.rejoin
 
@@ -141,6 +142,7 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 		}
 	}()
 	p.link.index, p.link.keyOf, p.link.setupWith = p.index, cfg.KeyOf, p.setupWith
+	p.triedToJoin.Store(new(time.Now()))
 	p.advertised = netip.AddrPortFrom(cfg.announced().Addr().WithZone(""), cmp.Or(cfg.Advertise.Port(), p.link.self.Port()))
 	p.link.onMemberEntry = p.noteOwnEntry
 	p.link.untried.Store(untried)

@@ -18,6 +18,8 @@ const (
 	recheckInterval = 5 * time.Second // well below trouble.Grace
 	recheckTimeout  = 3 * time.Second
 	maxRechecks     = 32 // in each interval
+	// recheckJoinFor is for how long a lone node pings a peer that has refused its join. The address may have been a mistake.
+	recheckJoinFor = time.Minute
 )
 
 // recheckTroubles starts one round of pings.
@@ -45,13 +47,14 @@ func (p *Pool) soughtAt(peer netip.Addr) netip.AddrPort {
 		}
 	}
 	// Clients leave failed members to the servers, so that the pings do not grow with the pool.
-	isLoneClient := !p.cfg.Server && p.NumAlive() <= 1
+	isAlone := p.cfg.Kind == LAN && p.NumAlive() <= 1 // to be alone is normal in other pools
 	for _, m := range p.MembersAt(peer) {
-		if m.Status == serf.StatusFailed && (p.cfg.Server || isLoneClient) {
+		if m.Status == serf.StatusFailed && (p.cfg.Server || isAlone) {
 			return addrPort(&m)
 		}
 	}
-	if last := p.link.lastRefuser.Load(); isLoneClient && last != nil && last.addr.Addr() == peer {
+	wantsToJoin := isAlone && time.Since(*p.triedToJoin.Load()) < recheckJoinFor
+	if last := p.link.lastRefuser.Load(); wantsToJoin && last != nil && last.addr.Addr() == peer {
 		return last.addr
 	}
 	return netip.AddrPort{}

@@ -41,12 +41,6 @@ func TestTroubleLastsAsLongAsItsCause(t *testing.T) {
 			go odd.RetryJoin(ctx, RetryOptions{Addrs: []string{server.cfg.Bind.String()}, Interval: time.Hour, Max: 2})
 			return odd
 		},
-		"a client has tried once": func(t *testing.T, server *Pool) *Pool {
-			reconfigure(t, server, "strict")
-			odd := open(t, calm("odd", nil))
-			odd.Join(t.Context(), []string{server.cfg.Bind.String()})
-			return odd
-		},
 	}
 	for cause, begin := range causes {
 		for name, end := range map[string]func(*testing.T, *Pool){
@@ -73,19 +67,27 @@ func TestTroubleLastsAsLongAsItsCause(t *testing.T) {
 	}
 }
 
-// A server that once tried to join another cluster leaves that cluster alone, and is not called back.
-func TestMistakenJoinIsNotRepeated(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		a, b := open(t, calm("server", nil)), open(t, calm("server", nil))
-		reconfigure(t, b, "strict")
-		a.Join(t.Context(), []string{b.cfg.Bind.String()})
-		time.Sleep(20 * time.Second)
-		for _, p := range []*Pool{a, b} {
-			if l := p.Troubles(); len(l) != 1 || l[0].Count != 1 || l[0].Lasting || !l[0].Over {
-				t.Errorf("%+v", l)
+// After one refused join, a lone agent keeps the trouble current for a minute. A member of a cluster leaves the peer alone at once.
+func TestMistakenJoinIsForgotten(t *testing.T) {
+	for name, isAlone := range map[string]bool{"server": true, "client": true, "member": false} {
+		synctest.Test(t, func(t *testing.T) {
+			t.Cleanup(func() { time.Sleep(time.Minute) }) // lets the timers of Serf end
+			a, b := open(t, calm(name, nil)), open(t, calm("server", nil))
+			if !isAlone {
+				join(t, a, open(t, calm("other", nil)))
 			}
-		}
-	})
+			reconfigure(t, b, "strict")
+			for range 2 {
+				a.Join(t.Context(), []string{b.cfg.Bind.String()})
+				if time.Sleep(recheckJoinFor); current(a) != isAlone || current(b) != isAlone || b.Troubles()[0].Lasting != isAlone {
+					t.Errorf("%s: %+v and %+v", name, a.Troubles(), b.Troubles())
+				}
+				if time.Sleep(21 * time.Second); current(a) || current(b) {
+					t.Errorf("%s, in the end: %+v and %+v", name, a.Troubles(), b.Troubles())
+				}
+			}
+		})
+	}
 }
 
 // That this node can read a peer does not show that the peer can read this node, or belongs into the pool.
