@@ -20,9 +20,9 @@ type reason struct {
 
 // Advice that several reasons share.
 const (
-	adviceSameKey      = "compare the fingerprints with lictor encryption status on both ends, and give both the same key"
+	adviceSameKey      = "compare the fingerprints with lictor encryption status on both ends, and give both the same key if both are yours"
 	adviceKeyHere      = "set encrypt here"
-	adviceEncryptThere = "set encrypt and encrypt_verify_outgoing = true there"
+	adviceEncryptThere = "set encrypt and encrypt_verify_outgoing = true there, if that machine is yours"
 	adviceGossipPort   = "join the gossip port of an agent (by default 8301, and 8302 with -wan)"
 )
 

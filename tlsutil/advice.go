@@ -28,18 +28,23 @@ const (
 
 // Advice returns what an operator should do. byHand is the advice for SetupByHand, and for SideNone.
 func (s Setup) Advice(lacking Side, byHand string) string {
-	const withToken = " with a join token (on a server: lictor join-token create), in place of its own keys and certificates"
+	const (
+		withToken = " with a join token (on a server: lictor join-token create, with -server if it is a server)"
+		inPlace   = ", in place of its own keys and certificates"
+		// A peer may be a stranger or a stolen machine, and a token would let it in.
+		startPeer = "if that machine is yours and was not evicted, start it"
+	)
 	switch {
 	case s == SetupByHand || lacking == SideNone:
 		return byHand
 	case s == SetupOutside:
-		return "start this agent" + withToken
+		return "start this agent" + withToken + inPlace
 	case lacking == SideHere:
 		return "if this lasts, start this agent" + withToken
 	case lacking == SidePeer:
-		return "start the peer" + withToken
+		return startPeer + withToken + inPlace
 	}
-	return "if this lasts, start the agent that is shut out" + withToken
+	return "if this lasts, one of the two has wrong keys; " + startPeer + withToken
 }
 
 // UseSetup tells Advise how to find the setup that applies between this agent and a peer. Without it, that is SetupByHand.

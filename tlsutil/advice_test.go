@@ -48,7 +48,7 @@ func TestAdviceSuitsTheCluster(t *testing.T) {
 		x509.CertificateInvalidError{Cert: chain[0], Reason: x509.Expired}, x509.CertificateInvalidError{Reason: x509.IncompatibleUsage}} {
 		failures = append(failures, &tls.CertificateVerificationError{UnverifiedCertificates: chain, Err: err})
 	}
-	lowers, needsFiles := regexp.MustCompile(`false|lower tls_|change require_`), regexp.MustCompile(`_file|tls cert (create|renew)`)
+	lowers, needsFiles := regexp.MustCompile(`false|lower tls_|change require_|add it to|shut out`), regexp.MustCompile(`_file|tls cert (create|renew)`)
 	for _, state := range []struct {
 		setup    Setup
 		cert     *Pair
@@ -67,6 +67,10 @@ func TestAdviceSuitsTheCluster(t *testing.T) {
 				if state.hasToken {
 					isWrong = needsFiles.MatchString(d.Fix) && !mayBeAboutOwnFiles
 				}
+				if strings.Contains(d.Fix, "join token") {
+					isGuarded := strings.Contains(d.Fix, "start this agent") || strings.Contains(d.Fix, "is yours and was not evicted")
+					isWrong = isWrong || !isGuarded || !strings.Contains(d.Fix, "-server")
+				}
 				if isWrong || lowers.MatchString(d.Fix) {
 					t.Errorf("setup %d: %s", state.setup, d)
 				}
@@ -77,6 +81,18 @@ func TestAdviceSuitsTheCluster(t *testing.T) {
 		}
 		if d := advise(errRevoked, true); !strings.Contains(d.Fix, "if the machine is yours") {
 			t.Errorf("setup %d: %s", state.setup, d)
+		}
+	}
+}
+
+func TestOnlyTheCAOfAnotherDatacenterIsToBeTrusted(t *testing.T) {
+	ca := mustCA(t)
+	c := mustNew(t, rpcConfig(ca.Cert, mustIssue(t, ca, RoleServer, "dc1"), true, true, true))
+	for dc, want := range map[string]string{"dc1": "a certificate from the cluster's CA", "dc2": "add it to ca_file"} {
+		chain, _ := ParseCertificates(mustIssue(t, mustCA(t), RoleServer, dc).Cert)
+		err := &tls.CertificateVerificationError{UnverifiedCertificates: chain, Err: x509.UnknownAuthorityError{}}
+		if d := c.Diagnose(err, false); !strings.Contains(d.Fix, want) {
+			t.Errorf("%s: %s", dc, d)
 		}
 	}
 }

@@ -227,8 +227,7 @@ func (d diagnoser) describeOurCert(diagnosis *Diagnosis) {
 		diagnosis.Fix = fmt.Sprintf("it is not the certificate of a server, and peers with verify_server_hostname require the name %s: "+
 			"make one with tls cert create -server", ServerName(cfg.Datacenter, cfg.Domain))
 	case diagnosis.Kind == KindRefused && d.incoming:
-		diagnosis.Fix = "the peer's log says why: our CA may be missing in its ca_file, " +
-			"its datacenter or domain may differ, or its clock may be wrong"
+		diagnosis.Fix = "run lictor encryption status on the peer, which shows the cause and the fix"
 	}
 }
 
@@ -315,12 +314,8 @@ func (d diagnoser) refusedPeerCert(err error, certs []*x509.Certificate) Diagnos
 			fmt.Sprintf("the peer's certificate does not have the required name %q: presented %s", hostname.Host, text),
 			"give the server a certificate with that name (tls cert create -server), or compare datacenter and domain on both sides"}
 	case errors.As(err, &unknown):
-		fix := "sign the peer's certificate with a CA that is in ca_file here"
-		if !d.incoming {
-			fix = "if the server's CA is yours, add it to ca_file here"
-		}
 		return Diagnosis{KindCA,
-			"the peer's certificate is not signed by our CA (certificate signed by unknown authority): presented " + text, fix}
+			"the peer's certificate is not signed by our CA (certificate signed by unknown authority): presented " + text, d.unknownCAFix(certs)}
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		fix := "renew it there (tls cert renew) and reload that agent, or correct the clock that is wrong"
 		if invalid.Cert != nil && d.now.Before(invalid.Cert.NotBefore) {
@@ -342,6 +337,20 @@ func (d diagnoser) refusedPeerCert(err error, certs []*x509.Certificate) Diagnos
 	}
 	return Diagnosis{KindHandshake,
 		fmt.Sprintf("the peer's certificate could not be verified: %.*q, presented %s", maxReason, err, text), ""}
+}
+
+// unknownCAFix returns the fix for a peer whose CA this agent does not trust. To trust a CA lets in all who have a certificate from it,
+// so that is advised only between datacenters, which may each have their own.
+func (d diagnoser) unknownCAFix(certs []*x509.Certificate) string {
+	if d.incoming {
+		return "sign the peer's certificate with a CA that is in ca_file here"
+	}
+	if st := d.agentState; st != nil && len(certs) > 0 {
+		if role, _ := roleOf(certs[0].DNSNames, st.cfg.Datacenter, st.cfg.Domain); role == RoleRemoteServer {
+			return "if the CA of that datacenter is yours, add it to ca_file here"
+		}
+	}
+	return "give the agent with the wrong CA (see lictor encryption status) a certificate from the cluster's CA, and that CA in ca_file"
 }
 
 // diagnosed is an error that contains its own diagnosis.

@@ -34,12 +34,12 @@ func (a *agent) advice(byHand string) string {
 	if a.Server {
 		create += " -server"
 	}
-	token := "start it with a join token (on a server: " + create + ")"
+	token := "if that machine is yours and was not evicted, start it with a join token (on a server: " + create + ")"
 	switch {
 	case !a.managed:
 		return byHand
 	case a.CertIssued: // it catches up by itself
-		return "if this lasts, " + token
+		return "if this lasts, and " + token
 	case !a.alive:
 		return token + ". If it is gone for good: lictor force-leave -prune " + wire.ShellArgument(a.Node)
 	}
@@ -58,6 +58,9 @@ type causes struct {
 	// The traffic for which there is a finding about an agent, and about an address.
 	ofAgent map[agentID]trafficSet
 	ofHost  map[string]trafficSet
+	// withHost is the traffic for which a finding quotes some agent's trouble with an address.
+	withHost map[string]trafficSet
+	isUp     map[string]bool // for the address of each agent, whether a live agent has it
 }
 
 // trafficSet is a set of the kinds of traffic that have separate settings.
@@ -72,9 +75,13 @@ const (
 // settings of the agents. The failures that agents have recorded add only what those do not explain: as damage if they partition an
 // agent, and otherwise as warnings.
 func findCauses(agents []*agent, gossipDamage, rpcDamage []wire.EncryptionFinding) (damage, warnings []wire.EncryptionFinding) {
-	c := causes{agents: map[agentID]*agent{}, ofAgent: map[agentID]trafficSet{}, ofHost: map[string]trafficSet{}}
+	c := causes{
+		agents: map[agentID]*agent{}, isUp: map[string]bool{},
+		ofAgent: map[agentID]trafficSet{}, ofHost: map[string]trafficSet{}, withHost: map[string]trafficSet{},
+	}
 	for _, a := range agents {
 		c.agents[a.id()] = a
+		c.isUp[a.host()] = c.isUp[a.host()] || a.alive
 	}
 	for _, f := range gossipDamage {
 		c.addDamage(f, inGossip)
@@ -118,6 +125,11 @@ func (c *causes) addTrouble(a *agent, t wire.EncryptionTrouble) {
 	if (c.ofAgent[a.id()]|c.ofHost[t.Peer])&traffic != 0 {
 		return
 	}
+	// Each agent that is cut off needs a repair of its own, unless it is the peer that the whole cluster has lost.
+	isUp, isMember := c.isUp[t.Peer]
+	if isAboutPeer := !t.Apart || isMember && !isUp; isAboutPeer && c.withHost[t.Peer]&traffic != 0 {
+		return
+	}
 	peer, when := strings.TrimSpace(t.Node+" "+t.Peer), ago(t.Last)
 	if t.Last.From != "" {
 		when += " from " + t.Last.From
@@ -137,7 +149,7 @@ func (c *causes) addTrouble(a *agent, t wire.EncryptionTrouble) {
 		c.warnings = append(c.warnings,
 			a.finding("%s with %s failed (%s, last %s): %s", t.Traffic, peer, plural.Count(t.Count, "time"), when, t.Reason))
 	}
-	c.ofHost[t.Peer] |= traffic // other agents have the same trouble with that peer
+	c.withHost[t.Peer] |= traffic
 }
 
 // findingLines returns findings in words. Agents with the same finding share a line.

@@ -2,6 +2,7 @@ package encryption_test
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -61,6 +62,38 @@ func TestOneCauseIsReportedOnce(t *testing.T) {
 			if strings.Contains(why, "join token") != wantsToken || strings.Contains(why, "false") || strings.Contains(why, " or ") {
 				t.Errorf("%s, managed %t: %s", name, isManaged, why)
 			}
+		}
+	}
+}
+
+func apartFrom(peer string) func(*wire.EncryptionRow) {
+	return func(r *wire.EncryptionRow) {
+		r.Report.Troubles = []wire.EncryptionTrouble{{Traffic: "gossip", Peer: peer, Apart: true, Last: &wire.EncryptionSeen{}}}
+	}
+}
+
+// The verdict names the agents that need a repair, and its advice weakens nobody.
+func TestWhoIsBroken(t *testing.T) {
+	strict := func(name string, more ...func(*wire.EncryptionRow)) wire.EncryptionRow {
+		return row(name, "strict", "strict", more...)
+	}
+	odd, apart := signed(otherCA, otherCA), apartFrom("10.0.0.1")
+	for name, c := range map[string]struct {
+		rows rows
+		want string
+	}{
+		"a server with another CA":    {rows{strict("s1"), strict("s2"), strict("s3", odd), strict("c4")}, "s3"},
+		"and a client with that CA":   {rows{strict("s1"), strict("s2"), strict("s3", odd), strict("c4", odd)}, "c4, s3"},
+		"a client breaks the tie":     {rows{strict("s1"), strict("s2", odd), strict("c4")}, "s2"},
+		"a tie":                       {rows{strict("s1"), strict("s2", odd)}, "s1, s2"},
+		"two are cut off from a peer": {rows{strict("s1"), strict("c2", apart), strict("c3", apart)}, "c2, c3"},
+		"all have lost a peer":        {rows{strict("c1", failed), strict("s2", apart), strict("s3", apart)}, "s2"},
+		"a lone client is refused":    {rows{row("c2", "plain", "plain", apart)}, "c2"},
+	} {
+		v := encryption.Judge(c.rows, now)
+		text := fmt.Sprint(encryption.Words(&wire.EncryptionStatus{Rows: c.rows, Verdict: v}, "lictor"))
+		if encryption.FindingNames(v.Damage) != c.want || regexp.MustCompile(`false|add it to|s3 does not trust`).MatchString(text) {
+			t.Errorf("%s: %s", name, text)
 		}
 	}
 }

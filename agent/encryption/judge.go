@@ -52,6 +52,8 @@ type agent struct {
 	broken bool
 	// managed is true if the agent should get its key and its certificate from the servers.
 	managed bool
+	// hasOddCA is true for a server whose CA the majority of its datacenter refuses.
+	hasOddCA bool
 }
 
 // Judge returns the state of each ladder, whether its next step is safe, and which agents
@@ -67,6 +69,7 @@ func Judge(rows []wire.EncryptionRow, now time.Time) wire.EncryptionVerdict {
 func JudgeSecured(rows []wire.EncryptionRow, secure []wire.SecureSummary, now time.Time) wire.EncryptionVerdict {
 	agents := newAgents(rows)
 	markManaged(agents, secure)
+	markOddCAs(agents)
 	var v wire.EncryptionVerdict
 	var gossipDamage, otherFailures []wire.EncryptionFinding
 	for _, p := range poolsOf(agents) {

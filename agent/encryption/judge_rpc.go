@@ -1,6 +1,7 @@
 package encryption
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -140,8 +141,34 @@ func Refuses(server, caller wire.EncryptionRow, now time.Time) string {
 // distrustingPeers returns the RPC peers of an agent that match, and that do not trust the CA of its certificate. It leaves out agents
 // that do not report which CAs they trust.
 func (r *rpcTraffic) distrustingPeers(a *agent, match func(*agent) bool) []*agent {
-	return r.matchingPeers(a, func(o *agent) bool { return match(o) && o.distrusts(a) })
+	return r.matchingPeers(a, func(o *agent) bool { return match(o) && o.distrusts(a) && a.mustSuit(o) })
 }
+
+// markOddCAs sets hasOddCA. The servers of a datacenter vote, and its clients break a tie.
+func markOddCAs(agents []*agent) {
+	voters := filter(agents, func(a *agent) bool { return a.affectsOthers() && a.rpc != tlsutil.Unknown && len(a.Trusts) > 0 })
+	for _, a := range filter(voters, func(a *agent) bool { return a.Server }) {
+		var servers, clients int // the votes against a, less those for it
+		for _, o := range voters {
+			if o.Datacenter != a.Datacenter {
+				continue
+			}
+			vote := -1
+			if o != a && o.rpc >= tlsutil.Sending && o.distrusts(a) {
+				vote = 1
+			}
+			if o.Server {
+				servers += vote
+			} else {
+				clients += vote
+			}
+		}
+		a.hasOddCA = cmp.Or(servers, clients) > 0
+	}
+}
+
+// mustSuit reports whether it counts against the agent that peer distrusts its CA. A peer with an odd CA has a finding of its own.
+func (a *agent) mustSuit(peer *agent) bool { return a.hasOddCA || !peer.hasOddCA }
 
 // distrusts reports whether the agent is known not to accept the CA of the certificate of peer.
 func (a *agent) distrusts(peer *agent) bool {
@@ -201,6 +228,7 @@ func (a *agent) rpcDamage(peers []*agent, now time.Time) string {
 		return fmt.Sprintf("its certificate is not a server's (role %s), and %s host names: calls to it fail; %s", a.Certificate,
 			subject(nameVerifiers, "verifies", "verify"), a.advice("give it a new one (lictor tls cert create -server)"))
 	}
+	verifiers = filter(verifiers, a.mustSuit)
 	distrusting := filter(verifiers, func(o *agent) bool {
 		hasOwnFinding := !o.Server && a.affectsOthers() && a.refuses && a.distrusts(o) // a client that has another CA altogether
 		return o.distrusts(a) && !hasOwnFinding
@@ -209,8 +237,13 @@ func (a *agent) rpcDamage(peers []*agent, now time.Time) string {
 		return ""
 	}
 	advice := "if that CA is yours, add it to ca_file there"
-	if isOddClient := !a.Server && len(distrusting) == len(verifiers); isOddClient {
-		advice = a.advice("give it a certificate from the CA of the servers, and that CA in ca_file")
+	const fromClusterCA = " a certificate from the cluster's CA, and that CA in ca_file"
+	isOddClient := !a.Server && len(distrusting) == len(verifiers)
+	isMutual := func(o *agent) bool { return o.Datacenter == a.Datacenter && a.distrusts(o) }
+	if isOddClient || a.hasOddCA {
+		advice = a.advice("give it" + fromClusterCA)
+	} else if slices.ContainsFunc(distrusting, isMutual) {
+		advice = "give the agent with the wrong CA" + fromClusterCA
 	}
 	return fmt.Sprintf("%s not trust the CA of its certificate (%s), and %s RPC with it; %s",
 		subject(distrusting, "does", "do"), a.CA, plural.Pick(len(distrusting), "refuses", "refuse"), advice)

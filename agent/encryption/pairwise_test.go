@@ -15,6 +15,7 @@ import (
 func JudgePairwise(rows []wire.EncryptionRow, now time.Time) (v wire.EncryptionVerdict) {
 	agents := newAgents(rows)
 	markManaged(agents, nil)
+	markOddCAs(agents)
 	for _, p := range pairwisePools(agents) {
 		v.Ladders = append(v.Ladders, p.judge())
 		v.Damage = append(v.Damage, p.damage()...)
@@ -241,7 +242,7 @@ func (r *pairwiseRPC) strangers(a *agent, match func(*agent) bool) []*agent {
 	if a.CA == "" {
 		return nil
 	}
-	return r.othersThat(a, func(o *agent) bool { return len(o.Trusts) > 0 && match(o) && !o.accepts(a) })
+	return r.othersThat(a, func(o *agent) bool { return len(o.Trusts) > 0 && match(o) && !o.accepts(a) && a.mustSuit(o) })
 }
 
 func (r *pairwiseRPC) talk(a, b *agent) bool {

@@ -45,12 +45,14 @@ func Words(s *wire.EncryptionStatus, program string) []Line {
 	w := words{program: program, secure: s.Secure}
 	w.isManaged = len(s.Secure) > 0 || slices.ContainsFunc(s.Rows, func(r wire.EncryptionRow) bool { return r.Server && r.CertIssued })
 	w.isBroken = len(s.Verdict.Damage) > 0
+	up := filter(newAgents(s.Rows), func(a *agent) bool { return a.alive })
+	w.isCutOff = len(up) == 1 && slices.ContainsFunc(s.Verdict.Damage, func(f wire.EncryptionFinding) bool { return f.Node == up[0].Node })
 	w.suggestSecure(&s.Verdict)
 	w.areas(s.Rows)
 	w.lines = append(w.lines, Progress(s.Secure, program)...)
 	w.verdict(&s.Verdict, s.Rows)
 	w.conclusion(s)
-	if up := filter(newAgents(s.Rows), func(a *agent) bool { return a.alive }); len(up) == 1 {
+	if len(up) == 1 {
 		w.say(0, "This covers only "+up[0].Node+", which sees no other live agent. If there should be others, "+
 			program+" members shows why they are missing.")
 	}
@@ -72,6 +74,7 @@ type words struct {
 	secure    []wire.SecureSummary // empty if nobody has run "lictor secure"
 	isManaged bool                 // servers give out keys and certificates
 	isBroken  bool                 // the verdict has damage, which comes with its own advice
+	isCutOff  bool                 // the only live agent is broken, so the steps of its cluster are unknown
 	lines     []Line
 }
 
@@ -326,7 +329,7 @@ func (w *words) ladder(l *wire.EncryptionLadder, v *wire.EncryptionVerdict) {
 		w.add(0, Span{name + ": strict, except for:", Fair})
 	default:
 		w.say(0, name+": "+ladderState(l))
-		if needsRepair := w.isManaged && w.isBroken && !w.isSecuring(); needsRepair {
+		if needsRepair := (w.isManaged && w.isBroken || w.isCutOff) && !w.isSecuring(); needsRepair {
 			w.say(1, "First repair what is broken, as described below.")
 			return
 		}

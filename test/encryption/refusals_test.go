@@ -156,7 +156,7 @@ func TestGossipRefusals(t *testing.T) {
 	ready := server("s3", harness.Keys{"datacenter": "dc4", "encrypt": harness.GossipKey, "encrypt_verify_incoming": false,
 		"encrypt_verify_outgoing": false})
 
-	const encryptThere = `set encrypt and encrypt_verify_outgoing = true there`
+	const encryptThere = `set encrypt and encrypt_verify_outgoing = true there, if that machine is yours`
 	rows := []struct {
 		name           string
 		keys           harness.Keys
@@ -344,7 +344,7 @@ func TestCallerRefusals(t *testing.T) {
 		{"wrong-ca", []harness.Keys{harness.TLSFiles, harness.VerifyKeys(false, true, true)}, harness.Issue(t, evil, "client.dc1.consul"),
 			[]*harness.CA{evil},
 			`the peer's certificate is not signed by our CA .*: presented names \["server\.dc1\.consul" "localhost"\], .*issuer "good CA"`,
-			`the peer refused our certificate .*the peer's log says why`},
+			`the peer refused our certificate .*run lictor encryption status on the peer`},
 		{"own-certificate-of-wrong-ca", []harness.Keys{harness.TLSFiles, harness.VerifyKeys(false, true, true)},
 			harness.Issue(t, evil, "client.dc1.consul"), []*harness.CA{good, evil},
 			`the peer does not know the CA of our certificate`,

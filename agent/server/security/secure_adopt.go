@@ -24,8 +24,8 @@ import (
 // "lictor secure" runs. This is called adopting an agent.
 
 var (
-	errNotAdopting = errors.New("the cluster gives certificates without a join token only while lictor secure runs: " +
-		"run it again, or use a join token (lictor join-token create)")
+	// errNotAdopting has no advice. The refusal of the caller's gossip or RPC has the one that suits the cluster.
+	errNotAdopting    = errors.New("the servers give first certificates on request only while lictor secure runs")
 	errNotIssuer      = errors.New("another server gives certificates now: ask again")
 	errNotMember      = errors.New("no live member with this name is at the address that asks")
 	errUnlistedServer = errors.New("this server was not in the cluster when lictor secure began: " +

@@ -93,6 +93,8 @@ func TestAdoptRefusesStrangers(t *testing.T) {
 		switch {
 		case row.want != "" && (err == nil || !strings.Contains(err.Error(), row.want) || reply.Membership.Certificate != "" || len(reply.CA) > 0):
 			t.Errorf("%s: %v, want %q", row.what, err, row.want)
+		case row.want == onlyNow && !strings.HasSuffix(err.Error(), onlyNow):
+			t.Errorf("%s: advice that may not suit the cluster: %v", row.what, err)
 		case row.want == "" && err != nil:
 			t.Errorf("%s: %v", row.what, err)
 		case row.want == "" && (reply.Membership.Certificate == "" || (len(reply.CA) > 0) != row.server):
