@@ -38,7 +38,7 @@ func (p *accessPart) token(slot tokens.Slot) string {
 	return secret
 }
 
-// checkTokensEvery is how often the agent checks that the servers know its tokens. It also checks when a token changes.
+// checkTokensEvery is the longest time between two checks that the servers know this agent's tokens. See also checkup.examineTokens.
 const checkTokensEvery = 5 * time.Minute
 
 // open creates the slots for this agent's own tokens, the resolver for the tokens of callers, and the checker.

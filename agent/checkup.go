@@ -17,7 +17,7 @@ import (
 	"lictor/version"
 )
 
-// checkup collects what this agent observes about itself, for the rules of package health. While all is well, it makes no calls.
+// checkup collects what this agent observes about itself, for the rules of package health.
 type checkup struct {
 	a        *Agent
 	symptoms health.Symptoms
@@ -129,7 +129,7 @@ func (c *checkup) refusals() (list []health.Refusal) {
 	return list
 }
 
-// pausePerAgent spreads the calls that agents with a fault make to examine it. All of them together make 100 calls a second.
+// pausePerAgent spreads the calls with which agents examine themselves. All of them together make at most 100 calls a second.
 const pausePerAgent = 10 * time.Millisecond
 
 // pause returns how long this agent waits between two such calls.
@@ -137,13 +137,22 @@ func (c *checkup) pause(atLeast time.Duration) time.Duration {
 	return max(atLeast, time.Duration(c.a.lan.NumAlive())*pausePerAgent)
 }
 
-// tokenRecheck replaces checkTokensEvery while this agent's tokens are in doubt. It is so short that a second check precedes the symptom.
-const tokenRecheck = 3 * time.Second
+const (
+	// tokenRecheck is the pause between two checks of tokens that are in doubt. It is so short that a second check precedes the symptom.
+	tokenRecheck = 3 * time.Second
+	// routineFactor is how much longer the pause is otherwise.
+	routineFactor = 5
+)
 
 func (c *checkup) examineTokens(now time.Time) {
 	dead := c.a.access.checker.Err()
 	c.symptoms.Set(health.DeadToken, now, dead)
-	if now.Sub(c.tokensCheckedAt) >= c.pause(tokenRecheck) && (c.metUnknownToken.Swap(false) || dead != nil) {
+	pause := c.pause(tokenRecheck)
+	if inDoubt := dead != nil || c.metUnknownToken.Load(); !inDoubt {
+		pause *= routineFactor
+	}
+	if now.Sub(c.tokensCheckedAt) >= pause {
+		c.metUnknownToken.Store(false)
 		c.tokensCheckedAt = now
 		signal(c.a.access.changed)
 	}

@@ -262,6 +262,7 @@ func (n *Node) awaitFollowers(ctx context.Context, term uint64, done func() bool
 type Follower struct {
 	ID     string
 	Voter  bool
+	Heard  bool          // the follower has answered in this term
 	Behind time.Duration // time since the follower last had all committed entries
 	Silent time.Duration // time since the follower last answered any message
 	Err    error         // why the follower has not accepted the last entries, or nil
@@ -281,7 +282,9 @@ func (n *Node) Followers() (list []Follower) {
 		f := n.followers.get(s.ID, term)
 		behind := time.Since(f.fresh.upToDateAt)
 		silent := min(time.Since(f.answered.at), behind)
-		list = append(list, Follower{ID: string(s.ID), Voter: s.Suffrage == raft.Voter, Behind: behind, Silent: silent, Err: f.err})
+		list = append(list, Follower{
+			ID: string(s.ID), Voter: s.Suffrage == raft.Voter, Heard: !f.answered.at.IsZero(), Behind: behind, Silent: silent, Err: f.err,
+		})
 	}
 	return list
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
 	"lictor/agent/server/consensus"
@@ -60,17 +61,18 @@ func (view serverView) selfFacts() health.Self {
 func (view serverView) serverFacts() (list []health.Server) {
 	followers := view.cfg.Raft.Followers()
 	for _, p := range view.others() {
-		poll := view.polls[p.ID]
+		poll, member := view.polls[p.ID], view.member(string(p.ID))
 		s := health.Server{
 			Name: view.nameOf(p), Addr: string(p.Address), Voter: p.Suffrage == raft.Voter,
-			InGossip: view.member(string(p.ID)).Alive(), PollErr: poll.err,
+			InGossip: member.Alive(), FailedInGossip: member.Status == serf.StatusFailed, PollErr: poll.err,
 		}
 		if !poll.silent() {
 			s.Leads, s.HasData, s.DiskFull = isFromLeader(poll.stats), poll.stats.LastIndex > 0, poll.room() == consensus.RoomNone
 			s.Reported = slices.Concat(poll.stats.Problems, poll.stats.Notices)
 		}
 		if i := slices.IndexFunc(followers, func(f consensus.Follower) bool { return f.ID == string(p.ID) }); i >= 0 {
-			s.Silent, s.Behind, s.AppendErr = followers[i].Silent, followers[i].Behind, followers[i].Err
+			f := followers[i]
+			s.Heard, s.Silent, s.Behind, s.AppendErr = f.Heard, f.Silent, f.Behind, f.Err
 		}
 		list = append(list, s)
 	}

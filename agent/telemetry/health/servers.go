@@ -2,7 +2,6 @@ package health
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -44,9 +43,10 @@ type Self struct {
 
 // Server is what a server knows about another one.
 type Server struct {
-	Name, Addr string
-	Voter      bool
-	InGossip   bool // gossip says that it is alive
+	Name, Addr     string
+	Voter          bool
+	InGossip       bool // gossip says that it is alive
+	FailedInGossip bool
 
 	// These fields have the result of the last poll.
 	PollErr                  error
@@ -54,6 +54,7 @@ type Server struct {
 	Reported                 wire.Problems
 
 	// Only a leader has these fields, from the replication of its log.
+	Heard          bool          // it has answered this leader
 	Silent, Behind time.Duration // the time since its last answer, and since it last had all committed entries
 	AppendErr      error         // can be much older than PollErr
 }
@@ -179,11 +180,11 @@ func (v View) problemsOf(f Server) wire.Problems {
 		}}
 	}
 	found := slices.Clone(f.Reported)
-	// Without certificates, a server refuses the polls of a leader that its gossip has lost. So it cannot report that itself.
-	if errors.Is(f.PollErr, wire.ErrUnknownCaller) && !f.InGossip {
+	// The follower needs much longer to notice that, and without certificates it then refuses the polls.
+	if onlyRaftWorks := f.FailedInGossip && f.Heard && f.Silent < MajorityLimit; onlyRaftWorks && len(v.Self.GossipMisses) == 0 {
 		found = append(found, wire.Problem{
 			Kind: wire.ProblemGossip, Node: f.Name, Others: []string{v.Self.Name},
-			Text:   fmt.Sprintf("%s runs, but it and the leader %s do not see each other in gossip.", f.Name, v.Self.Name),
+			Text:   fmt.Sprintf("%s follows the leader %s, but does not answer its gossip.", f.Name, v.Self.Name),
 			Advice: "Check that the gossip port (ports.serf_lan) is open from and to " + f.Name + ", for UDP and TCP.",
 		})
 	}

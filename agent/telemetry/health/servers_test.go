@@ -91,7 +91,7 @@ func TestProblemsOfEachCondition(t *testing.T) {
 		"a new server that catches up": {func(v *View, _, s3 *Server) {
 			s3.Voter, s3.Behind, s3.Silent = false, time.Hour, time.Hour
 		}, "no-spare", "has its vote"},
-		"blocked gossip in plaintext": {func(_ *View, s2, _ *Server) { s2.PollErr = wire.ErrUnknownCaller }, "gossip s2", "gossip port"},
+		"a blocked gossip port": {func(_ *View, s2, _ *Server) { s2.FailedInGossip, s2.Heard = true, true }, "gossip s2", "gossip port"},
 		"no majority": {func(_ *View, s2, s3 *Server) {
 			s2.Silent, s3.Silent = MajorityLimit, MajorityLimit
 		}, "no-majority s1!", "from s2 and s3"},
