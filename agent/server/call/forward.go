@@ -92,6 +92,7 @@ func (c LeaderCall) blocks() bool { return c.Read != nil && c.Read.MinQueryIndex
 //
 //   - If the retries end, and an attempt has failed with raft.ErrLeadershipLost, the caller gets the error of that attempt.
 //   - Otherwise, if the retries end early so that the caller can try another server, the caller gets wire.ErrNoLeader.
+//   - If this server could not connect to the leader, another agent gets wire.ErrNoLeader with that error.
 //   - If the error says that nothing was done, but an earlier attempt may have written, the caller gets wire.ErrOutcomeUnknown instead.
 //   - If raft.ErrLeadershipLost ends a call that may not be retried, wire.ErrOutcomeUnknown is added to that error.
 //
@@ -129,6 +130,9 @@ func (ms *Methods) retryAtLeader(ctx context.Context, c LeaderCall, runLocally f
 			return cmp.Or[error](leadershipLost, wire.ErrNoLeader)
 		}
 		if !hold.waitFor(ctx, ms.cfg.Router.HoldTimeout, leaderChanged) {
+			if rpc.NotSent(err) && ctx.Value(overNetworkKey{}) != nil {
+				err = fmt.Errorf("%w: %w", wire.ErrNoLeader, err) // another server may reach the leader
+			}
 			return cmp.Or(leadershipLost, err)
 		}
 	}

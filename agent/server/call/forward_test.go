@@ -73,3 +73,24 @@ func TestAServerThatIsBehindGivesCallsBack(t *testing.T) {
 		t.Errorf("got %v, want an error after which the caller asks another server", err)
 	}
 }
+
+// A server that still hears of its leader, but cannot connect to it, lets the caller ask another server after its hold timeout.
+func TestAServerWithoutAConnectionGivesCallsBack(t *testing.T) {
+	c := &servertest.Cluster{}
+	n := servertest.StartNode(t, c, "a", servertest.Options{Hold: time.Millisecond, NoMonitor: true})
+	refusing := servertest.NewFakeRaft(t, &servertest.Cluster{}, "refusing")
+	refusing.Addr = "127.0.0.1:1"
+	c.Lead(refusing)
+	for name, row := range map[string]struct {
+		method string
+		req    any
+	}{
+		"a write":          {wire.MethodKVSApply, someWrite},
+		"a read":           {wire.MethodKVSGet, &wire.KeyRequest{Key: "a"}},
+		"a blocking query": {wire.MethodKVSGet, &wire.KeyRequest{Key: "a", QueryOptions: wire.QueryOptions{MinQueryIndex: 1}}},
+	} {
+		if err := n.Pool.Call(servertest.Context(t), n.Target, row.method, row.req, nil); !rpc.Retryable(err) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
