@@ -49,7 +49,7 @@ var breakages = []breakage{
 	{name: "server-gossip-blocked", in: byHand, at: aFollower, begin: blockGossip, repair: reconnect,
 		kinds: "gossip"},
 	{name: "plain-server-gossip-blocked", in: plain, at: aFollower, begin: blockGossip, repair: reconnect,
-		kinds: "gossip"},
+		kinds: "gossip", ownKinds: "cut-off"}, // the leader refuses its calls, long before its own gossip gives the others up
 	{name: "client-cut-off", in: plain, at: aClient, begin: isolate, repair: reconnect,
 		kinds: failedNode, ownKinds: clientAlone, alert: "LictorClientLost"},
 	{name: "client-rpc-blocked", in: byHand, at: aClient, begin: blockRPC, repair: reconnect,
