@@ -74,7 +74,7 @@ test-dist:
 	mv dist/SHA256SUMS bin/SHA256SUMS
 	$(MAKE) --no-print-directory dist PLATFORMS=$(HERE)
 	cmp bin/SHA256SUMS dist/SHA256SUMS
-	packaging/test-packages.sh dist/*.deb dist/*.rpm dist/*.oci.tar
+	packaging/test-packages.sh dist/*.deb dist/*.rpm dist/lictor_*.oci.tar
 
 run: build
 	./bin/lictor agent -dev

@@ -12,10 +12,11 @@ import (
 
 // entry is a file in an archive. If its name ends in a slash, it is a folder.
 type entry struct {
-	name string
-	mode os.FileMode
-	uid  int // also the group
-	data []byte
+	name     string
+	mode     os.FileMode
+	uid, gid int
+	data     []byte
+	link     string // the target, if the file is a symbolic link
 }
 
 // writeArchive writes what a user needs without a package: name.tar.gz, or name.zip for
@@ -55,7 +56,10 @@ func (r *release) writeArchive(name string, p platform, binary string, licenses 
 func writeTar(w io.Writer, date time.Time, entries []entry) error {
 	t := tar.NewWriter(w)
 	for _, e := range entries {
-		h := &tar.Header{Name: e.name, Mode: int64(e.mode), Uid: e.uid, Gid: e.uid, Size: int64(len(e.data)), ModTime: date}
+		h := &tar.Header{Name: e.name, Mode: int64(e.mode), Uid: e.uid, Gid: e.gid, Size: int64(len(e.data)), ModTime: date}
+		if e.link != "" {
+			h.Typeflag, h.Linkname = tar.TypeSymlink, e.link
+		}
 		if err := t.WriteHeader(h); err != nil {
 			return err
 		}

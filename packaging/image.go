@@ -1,36 +1,28 @@
 package main
 
 import (
-	"bytes"
-	"compress/gzip"
-	"crypto/sha256"
-	"encoding/json"
+	"encoding/pem"
+	"errors"
 	"fmt"
-	"io"
 	"os"
-	"time"
+	"path/filepath"
+	"slices"
+
+	"golang.org/x/crypto/x509roots/fallback/bundle"
 )
 
-// imageUser is the user and the group that the agent runs as in a container.
-const imageUser = 65532
-
-// imageName is the name of the image, without its tag. Docker downloads a missing image from the
-// host that the name begins with. Without "localhost/", Docker would ask a public registry, where
-// the name may belong to somebody else.
-const imageName = "localhost/lictor"
-
-// writeImage writes a container image as a tar archive in the OCI image layout. The image
-// has only the program and its folders. The file manifest.json is for versions of Docker
-// that do not read this layout.
-func (r *release) writeImage(name string, p platform, binary string, licenses []byte) error {
+// writeImages writes the container images lictor and lictor-consul. Neither has another program than Lictor.
+func (r *release) writeImages(p platform, binary string, licenses []byte) error {
 	program, err := os.ReadFile(binary)
 	if err != nil {
 		return err
 	}
-	var files, layer bytes.Buffer
-	if err := writeTar(&files, r.date, []entry{
+	license, err := os.ReadFile(filepath.Join(repository, "LICENSE"))
+	if err != nil {
+		return err
+	}
+	shared := []entry{
 		{name: "etc/", mode: 0o755},
-		{name: "etc/lictor.d/", mode: 0o750, uid: imageUser},
 		{name: "tmp/", mode: 0o1777},
 		{name: "usr/", mode: 0o755},
 		{name: "usr/bin/", mode: 0o755},
@@ -38,65 +30,87 @@ func (r *release) writeImage(name string, p platform, binary string, licenses []
 		{name: "usr/share/", mode: 0o755},
 		{name: "usr/share/doc/", mode: 0o755},
 		{name: "usr/share/doc/lictor/", mode: 0o755},
+		{name: "usr/share/doc/lictor/LICENSE", mode: 0o644, data: license},
 		{name: "usr/share/doc/lictor/THIRD-PARTY-LICENSES", mode: 0o644, data: licenses},
 		{name: "var/", mode: 0o755},
 		{name: "var/lib/", mode: 0o755},
-		{name: "var/lib/lictor/", mode: 0o700, uid: imageUser},
-		{name: "var/lib/lictor-backups/", mode: 0o700, uid: imageUser},
-	}); err != nil {
-		return err
 	}
-	z := gzip.NewWriter(&layer)
-	if _, err := z.Write(files.Bytes()); err != nil {
-		return err
-	}
-	if err := z.Close(); err != nil {
-		return err
-	}
-
-	var image []entry
-	// addBlob adds b to the image. It returns the OCI descriptor that refers to b, and the path of b in the archive.
-	addBlob := func(mediaType string, b []byte) (descriptor map[string]any, path string) {
-		sum := fmt.Sprintf("%x", sha256.Sum256(b))
-		path = "blobs/sha256/" + sum
-		image = append(image, entry{name: path, mode: 0o644, data: b})
-		return map[string]any{"mediaType": mediaType, "digest": "sha256:" + sum, "size": len(b)}, path
-	}
-	layerBlob, layerName := addBlob("application/vnd.oci.image.layer.v1.tar+gzip", layer.Bytes())
-	config, configName := addBlob("application/vnd.oci.image.config.v1+json", encode(map[string]any{
-		"created":      r.date.Format(time.RFC3339),
-		"os":           p.os,
-		"architecture": p.arch,
-		"config": map[string]any{
-			"User":       fmt.Sprintf("%d:%d", imageUser, imageUser),
-			"Entrypoint": []string{installedPath},
-			"Cmd":        []string{"agent", "-config-dir=/etc/lictor.d", "-data-dir=/var/lib/lictor"},
-			"Volumes":    map[string]any{"/var/lib/lictor": struct{}{}},
-		},
-		"rootfs": map[string]any{"type": "layers", "diff_ids": []string{fmt.Sprintf("sha256:%x", sha256.Sum256(files.Bytes()))}},
-	}))
-	const manifestType = "application/vnd.oci.image.manifest.v1+json"
-	manifest, _ := addBlob(manifestType, encode(map[string]any{
-		"schemaVersion": 2, "mediaType": manifestType, "config": config, "layers": []any{layerBlob},
-	}))
-	manifest["platform"] = map[string]any{"os": p.os, "architecture": p.arch}
-	tagged := imageName + ":" + r.version
-	manifest["annotations"] = map[string]any{"org.opencontainers.image.ref.name": r.version, "io.containerd.image.name": tagged}
-	image = append(image,
-		entry{name: "oci-layout", mode: 0o644, data: encode(map[string]any{"imageLayoutVersion": "1.0.0"})},
-		entry{name: "index.json", mode: 0o644, data: encode(map[string]any{"schemaVersion": 2, "manifests": []any{manifest}})},
-		entry{name: "manifest.json", mode: 0o644, data: encode([]any{map[string]any{
-			"Config": configName, "RepoTags": []string{tagged}, "Layers": []string{layerName},
-		}})},
-	)
-	return createFile(name, func(w io.Writer) error { return writeTar(w, r.date, image) })
+	return errors.Join(r.writeImage(p, lictorImage(shared)), r.writeImage(p, consulImage(shared)))
 }
 
-// encode returns v as JSON. It is for values that can always be encoded.
-func encode(v any) []byte {
-	b, err := json.Marshal(v)
-	if err != nil {
-		panic(err)
+// lictorImage has the folders of the package lictor, and never runs as root.
+func lictorImage(shared []entry) image {
+	const id = 65532 // the user and the group
+	return image{
+		name: "lictor",
+		files: slices.Concat(shared, []entry{
+			{name: "etc/lictor.d/", mode: 0o750, uid: id, gid: id},
+			{name: "var/lib/lictor/", mode: 0o700, uid: id, gid: id},
+			{name: "var/lib/lictor-backups/", mode: 0o700, uid: id, gid: id},
+		}),
+		config: map[string]any{
+			"User":       fmt.Sprintf("%d:%d", id, id),
+			"Entrypoint": []string{installedPath},
+			"Cmd":        []string{"agent", "-config-dir=/etc/lictor.d", "-data-dir=/var/lib/lictor"},
+			"Volumes":    set("/var/lib/lictor"),
+		},
 	}
-	return b
+}
+
+// consulImage has the folders, the user and the commands of Consul's image. Package lictor/command/container is its entry point.
+func consulImage(shared []entry) image {
+	const uid, gid = 100, 1000
+	// A new volume gets the mode of its folder in the image, and the container may run as any user.
+	const forAnyUser = 0o1777
+	return image{
+		name: "lictor-consul",
+		files: slices.Concat(shared, []entry{
+			{name: "bin/", mode: 0o755},
+			{name: "bin/consul", mode: 0o777, link: "../usr/bin/lictor"},
+			{name: "consul/", mode: 0o755, uid: uid, gid: gid},
+			{name: "consul/config/", mode: 0o755, uid: uid, gid: gid},
+			{name: "consul/data/", mode: forAnyUser, uid: uid, gid: gid},
+			{name: "etc/group", mode: 0o644, data: fmt.Appendf(nil, "root:x:0:\nconsul:x:%d:\nnobody:x:65534:\n", gid)},
+			{name: "etc/passwd", mode: 0o644, data: fmt.Appendf(nil,
+				"root:x:0:0::/root:/sbin/nologin\nconsul:x:%d:%d::/home/consul:/sbin/nologin\nnobody:x:65534:65534::/:/sbin/nologin\n", uid, gid)},
+			{name: "etc/ssl/", mode: 0o755},
+			{name: "etc/ssl/certs/", mode: 0o755},
+			{name: "etc/ssl/certs/ca-certificates.crt", mode: 0o644, data: publicCAs()},
+			{name: "home/", mode: 0o755},
+			{name: "home/consul/", mode: 0o755, uid: uid, gid: gid},
+			{name: "root/", mode: 0o700},
+			{name: "usr/local/", mode: 0o755},
+			{name: "usr/local/bin/", mode: 0o755},
+			{name: "usr/local/bin/docker-entrypoint.sh", mode: 0o777, link: "../../bin/lictor"},
+			{name: "var/lib/lictor-backups/", mode: 0o700, uid: uid, gid: gid},
+		}),
+		config: map[string]any{
+			"Entrypoint":   []string{"docker-entrypoint.sh"},
+			"Cmd":          []string{"agent", "-dev", "-client", "0.0.0.0"},
+			"Env":          []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LICTOR_DEV_PLAINTEXT=true"},
+			"Volumes":      set("/consul/data"),
+			"ExposedPorts": set("8300/tcp", "8301/tcp", "8301/udp", "8302/tcp", "8302/udp", "8500/tcp", "8600/tcp", "8600/udp"),
+		},
+	}
+}
+
+// publicCAs returns the CAs that Mozilla trusts, in PEM. It leaves out those that are trusted only under a condition, which
+// PEM cannot express. They come from a module and not from this machine, so that all machines build the same image.
+func publicCAs() []byte {
+	text := []byte("# The root certificates of Mozilla's NSS (MPL-2.0). Source: the Go module golang.org/x/crypto/x509roots/fallback\n")
+	for root := range bundle.Roots() {
+		if root.Constraint == nil {
+			text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate})...)
+		}
+	}
+	return text
+}
+
+// set returns the form that a set has in an image configuration.
+func set(members ...string) map[string]struct{} {
+	s := map[string]struct{}{}
+	for _, m := range members {
+		s[m] = struct{}{}
+	}
+	return s
 }

@@ -157,12 +157,12 @@ func (r *release) build(p platform) error {
 	if err := r.writePackages(name, p, work, licenses); err != nil {
 		return err
 	}
-	return r.writeImage(name+".oci.tar", p, binary, licenses)
+	return r.writeImages(p, binary, licenses)
 }
 
 // writeChecksums writes SHA256SUMS, which "sha256sum -c" reads.
 func writeChecksums(dir string) error {
-	files, err := filepath.Glob(filepath.Join(dir, "lictor_*"))
+	files, err := filepath.Glob(filepath.Join(dir, "lictor*"))
 	if err != nil {
 		return err
 	}
