@@ -5,6 +5,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -60,6 +61,8 @@ type Options struct {
 	// Waits is called if Start has to wait for the servers. The log then says why. It may be
 	// nil.
 	Waits func()
+	// Previous is the agent that has stopped with ErrStartAgain, or nil.
+	Previous *Agent
 	// AdjustLAN changes the settings of the LAN pool before it is opened. It is nil, except in tests that simulate gossip.
 	AdjustLAN func(*gossip.Config)
 }
@@ -75,7 +78,8 @@ type Agent struct {
 	log       *logs.Log
 	audit     *audit.Log // nil if it is off
 	metrics   *telemetry.Sinks
-	dev       *identity.Dev // nil unless the agent runs with -dev
+	dev       *identity.Dev // nil unless the agent runs with -dev, and makes its own keys
+	earlier   devMemory
 	tls       *tlsutil.Configurator
 	listeners *listeners
 	lan       *gossip.Pool
@@ -117,7 +121,7 @@ type Agent struct {
 // checks everything that can be checked without binding a port. If it returns an error,
 // the data directory and the log are closed. The metric sinks belong to the process, and stay open.
 func New(cfg *config.Config, o Options) (_ *Agent, err error) {
-	a := &Agent{load: o.Load, onWait: o.Waits, adjustLAN: o.AdjustLAN, events: userevents.NewRing()}
+	a := &Agent{load: o.Load, onWait: o.Waits, adjustLAN: o.AdjustLAN, earlier: o.Previous.memoryForRestart(), events: userevents.NewRing()}
 	a.announcer, a.checkup.a = newAnnouncer(a), a
 	// The agent begins as a client of an unknown cluster. build replaces a.cluster, and on a server also the other three fields.
 	a.cluster = func() wire.ClusterIdentity { return wire.ClusterIdentity{} }
@@ -160,11 +164,11 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 		a.log.Named("telemetry")); err != nil {
 		return nil, err
 	}
-	id := datadir.IDSettings{Configured: cfg.Node.ID, FromHost: !cfg.Node.DisableHostNodeID}
+	id := datadir.IDSettings{Configured: cmp.Or(cfg.Node.ID, a.earlier.nodeID), FromHost: !cfg.Node.DisableHostNodeID}
 	if a.nodeID, err = datadir.NodeID(cfg.Node.StateDir(), id); err != nil {
 		return nil, fmt.Errorf("node_id: %w", err)
 	}
-	if cfg.Node.Dev {
+	if cfg.Node.DevKeys {
 		if a.dev, err = newDevIdentity(cfg); err != nil {
 			return nil, fmt.Errorf("dev certificates: %w", err)
 		}

@@ -84,6 +84,9 @@ func (a *Agent) Join(ctx context.Context, addrs []string, wan bool) (int, error)
 		a.log.Warn("join failed", "pool", kind, "addr", wire.Redact(f.Addr), "error", wire.RedactIf(f.Err.Error(), isFromCaller))
 		errs = append(errs, fmt.Errorf("%s: %w", f.Addr, f.Err))
 	}
+	if !wan && a.metOtherCluster(failed) {
+		errs = append(errs, errDevIsolated)
+	}
 	return joined, errors.Join(errs...)
 }
 

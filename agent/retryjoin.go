@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"slices"
 
 	"lictor/agent/config"
 	"lictor/agent/config/discover"
@@ -24,7 +25,7 @@ func (a *Agent) startJoining(cfg *config.Config) {
 		}
 	}
 	retry("retry_join", a.lan, a.lacksLocalServers, j.CloudLAN, gossip.RetryOptions{
-		Addrs: j.RetryLAN, Interval: j.RetryIntervalLAN, Max: j.RetryMaxLAN, Tried: func() { a.triedJoin.Store(true) },
+		Addrs: slices.Concat(a.earlier.servers, j.RetryLAN), Interval: j.RetryIntervalLAN, Max: j.RetryMaxLAN, Check: a.checkJoinRound,
 	})
 	retry("retry_join_wan", a.wan, a.lacksRemoteServers, j.CloudWAN, gossip.RetryOptions{
 		Addrs: j.RetryWAN, Interval: j.RetryIntervalWAN, Max: j.RetryMaxWAN,
@@ -32,6 +33,19 @@ func (a *Agent) startJoining(cfg *config.Config) {
 	if a.wan != nil {
 		a.lifecycle.Go("WAN flood", func(ctx context.Context) error { return gossip.Flood(ctx, a.lan, a.wan) })
 	}
+}
+
+// checkJoinRound takes the result of one round of retry_join. It returns an error if more rounds cannot help.
+func (a *Agent) checkJoinRound(answered int, failed []gossip.AddrError) error {
+	if a.metOtherCluster(failed) {
+		return errDevIsolated
+	}
+	// Each -dev server would found a cluster, so one that is started a moment too early waits for the agent that it is to join.
+	cfg := a.cfg.Load()
+	if waitsForAnswer := cfg.Node.Dev && !cfg.IsolatedDev(); answered > 0 || !waitsForAnswer {
+		a.triedJoin.Store(true)
+	}
+	return nil
 }
 
 // lacksLocalServers reports whether a client agent has no server to call, or a server has no leader.

@@ -72,7 +72,7 @@ func raftConfig(cfg *config.Config) server.RaftConfig {
 	raft := cfg.Server.Raft
 	return server.RaftConfig{
 		Address:         netip.AddrPortFrom(cfg.Network.AdvertiseLAN, uint16(cfg.Ports.Server)).String(),
-		Dev:             cfg.Node.Dev,
+		Dev:             cfg.IsolatedDev(),
 		PreVoteDisabled: raft.PrevoteDisabled,
 		SegmentSize:     raft.SegmentSizeMB << 20,
 		NoLogCache:      raft.DisableLogCache,

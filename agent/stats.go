@@ -2,7 +2,9 @@ package agent
 
 import (
 	"fmt"
+	"math"
 	"runtime"
+	"runtime/debug"
 	"strconv"
 	"strings"
 
@@ -35,6 +37,9 @@ func (a *Agent) Stats() map[string]map[string]string {
 		"serf_lan":   a.lan.Stats(),
 		"encryption": encryptionStats(a.tls.RPC(), a.encryptionReport()),
 		"acl":        a.aclStats(),
+	}
+	if limit := debug.SetMemoryLimit(-1); limit < math.MaxInt64 { // -1 only reads the limit
+		stats["runtime"]["memory_limit"] = strconv.FormatInt(limit, 10)
 	}
 	a.reports.AddStats(stats)
 	stats["consul"]["acl"] = "disabled"

@@ -26,6 +26,12 @@ type AddrError struct {
 func (e AddrError) Error() string { return e.Addr + ": " + e.Err.Error() }
 func (e AddrError) Unwrap() error { return e.Err }
 
+// Refused reports whether an agent has answered, and the join has failed because its encryption does not fit ours.
+func (e AddrError) Refused() bool {
+	_, ok := errors.AsType[*joinRefused](e.Err)
+	return ok
+}
+
 // Join joins the pool through each address, and returns how many answered. An address is
 // "host", "host:port" or "name/host:port". The default port is the pool's own. If a join
 // fails because of encryption, the error says so. Join waits at most for the stream
@@ -94,6 +100,8 @@ type RetryOptions struct {
 	Interval time.Duration // between rounds; see pause
 	Max      int           // rounds that may fail; 0: no limit
 	Tried    func()        // called after each round, when the members that have answered are known; may be nil
+	// Check is like Tried, and gets the result of the round. If it returns an error, RetryJoin ends with that error.
+	Check func(answered int, failed []AddrError) error
 }
 
 // candidates returns the addresses for one round: those of o.Addrs, and up to maxFound random ones from o.Find. It removes this
@@ -155,6 +163,11 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 		}
 		if o.Tried != nil {
 			o.Tried()
+		}
+		if o.Check != nil {
+			if err := o.Check(n, failed); err != nil {
+				return err
+			}
 		}
 		if n > 0 && p.NumAlive() > 1 {
 			p.log.Info("joined", "pool", p.cfg.Kind.String(), "contacted", n)

@@ -56,6 +56,8 @@ func (b *builder) member(c *Config) Member {
 		b.errorf("%s cannot be used with -dev and a join token, which make a client agent; "+
 			"for another server, use -data-dir in place of -dev",
 			b.keyAt("server"))
+	case b.dev && m.CreatesCluster && !c.Node.DevKeys:
+		b.errorf("%s cannot be used with -dev in plaintext; leave -dev out, or set %s=false", b.keyAt(enabled), devPlaintextVariable)
 	case b.dev && m.CreatesCluster:
 		b.warnf("%s has no effect with -dev, which encrypts without it", b.keyAt(enabled))
 		m.CreatesCluster = false

@@ -122,7 +122,7 @@ func (b *builder) authorization(c *Config) *introtoken.Config {
 		b.warnf("%s: a token is good for any node name, because no entry of \"claim_assertions\" compares a claim with ${node}",
 			b.keyAt(static))
 	}
-	if !b.dev && c.TLS.InternalRPC.CertFile == "" && !c.Member.Wanted() {
+	if !c.Node.DevKeys && c.TLS.InternalRPC.CertFile == "" && !c.Member.Wanted() {
 		b.warnf("%s has no effect, because this server has no certificate: set \"cert_file\" and \"key_file\"", b.keyAt(enabled))
 	}
 	return a

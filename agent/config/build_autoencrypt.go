@@ -58,9 +58,9 @@ func (b *builder) autoEncrypt(c *Config) {
 		a.TLS, a.Fallback = false, true
 	case a.TLS && len(c.Join.RetryLAN)+len(c.Join.CloudLAN) == 0:
 		b.machineErrorf("%s needs \"retry_join\", the addresses of the servers that issue the certificate", b.keyAt(tlsKey))
-	case a.AllowTLS && !b.dev && !hasCert:
+	case a.AllowTLS && !c.Node.DevKeys && !hasCert:
 		b.warnf("%s has no effect, because this server has no certificate: set \"cert_file\" and \"key_file\"", b.keyAt(allowKey))
-	case a.AllowTLS && !b.dev && !rpc.VerifyIncoming:
+	case a.AllowTLS && !c.Node.DevKeys && !rpc.VerifyIncoming:
 		b.warnf("%s is true, but \"verify_incoming\" is not: this server also accepts agents without a certificate", b.keyAt(allowKey))
 	}
 }

@@ -96,6 +96,7 @@ type Node struct {
 	Server            bool   `key:"server"`
 	PidFile           string `key:"pid_file"`
 	Dev               bool   // -dev: keep everything in memory and write nothing
+	DevKeys           bool   // -dev: make the gossip key and the certificates that the configuration lacks
 }
 
 // StateDir returns the folder for everything that must survive a restart. It returns ""

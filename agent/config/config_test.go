@@ -53,12 +53,20 @@ func loadText(t testing.TB, name, text string, args ...string) (*Config, error) 
 
 func loadArgs(t testing.TB, e env, args ...string) (*Config, error) {
 	t.Helper()
+	return loadWithVariables(t, e, nil, args...)
+}
+
+func loadWithVariables(t testing.TB, e env, variables map[string]string, args ...string) (*Config, error) {
+	t.Helper()
 	var f Flags
 	fs := flag.NewFlagSet("agent", flag.ContinueOnError)
 	fs.SetOutput(io.Discard)
 	f.Register(fs)
 	if err := fs.Parse(args); err != nil {
 		t.Fatal(err)
+	}
+	if err := f.ReadEnvironment(func(name string) string { return variables[name] }); err != nil {
+		return nil, err
 	}
 	return load(f, e)
 }

@@ -21,11 +21,13 @@ server = true
 log_level = "DEBUG"
 enable_debug = true
 disable_keyring_file = true
-ports { https = 8501 }
 performance { raft_multiplier = 1 }
 gossip_lan { gossip_interval = "100ms" probe_interval = "100ms" probe_timeout = "100ms" suspicion_mult = 3 }
 gossip_wan { gossip_interval = "100ms" probe_interval = "100ms" probe_timeout = "100ms" suspicion_mult = 3 }
 `
+
+// devHTTPSHCL is added to devHCL, unless the agent runs in plaintext.
+const devHTTPSHCL = `ports { https = 8501 }`
 
 // devMemberHCL overrides devHCL if the agent joins another -dev agent. The port is the RPC port of that agent.
 const devMemberHCL = `

@@ -30,6 +30,10 @@ type Flags struct {
 	IntroToken Secret
 
 	set []setting // the given flags that set a key of the configuration, in the order given
+
+	// ReadEnvironment sets these.
+	local        localConfig
+	devPlaintext bool // a -dev agent makes no keys
 }
 
 // setting is the value of a flag that sets a key.
@@ -131,8 +135,8 @@ func (f *Flags) Register(fs *flag.FlagSet) {
 	fs.Func("config-dir", "Read all configuration files in this `folder`."+repeat, addPath)
 	fs.StringVar(&f.Format, "config-format", "", "Read every configuration file as this `format`: hcl or json.")
 	fs.BoolVar(&f.Dev, "dev", false,
-		"Run a server for development. It uses encryption, and writes nothing to disk. If its ports are taken, it uses others. "+
-			"With a join token, run a client agent that joins another -dev agent.")
+		"Run a server for development. It writes nothing to disk, and uses encryption unless LICTOR_DEV_PLAINTEXT is true. "+
+			"If its ports are taken, it uses others. With a join token, run a client agent that joins another -dev agent.")
 	fs.Func("hcl", "Use this `fragment` of HCL configuration. It takes precedence over files and flags."+repeat, func(v string) error {
 		f.HCL = append(f.HCL, v)
 		return nil

@@ -49,7 +49,7 @@ func Load(f Flags) (*Config, error) { return load(f, realEnv()) }
 func LoadPaths(paths []string, format string) (*Config, error) {
 	e := realEnv()
 	e.mayBeOtherMachine, e.membership = true, membershipIgnored // the membership file of another machine is not here
-	return load(Flags{Paths: paths, Format: format}, e)
+	return load(Flags{Paths: paths, Format: format, local: readLocalConfig(os.Getenv)}, e)
 }
 
 // LoadPathsAsMember is like LoadPaths, but adds the settings that the agent got from its cluster. They are in the membership file in
@@ -58,7 +58,7 @@ func LoadPathsAsMember(paths []string, format string) (*Config, error) {
 	e := realEnv()
 	e.mayBeOtherMachine = true // the agent may get its addresses from flags
 	e.membership = membershipIfReadable
-	return load(Flags{Paths: paths, Format: format}, e)
+	return load(Flags{Paths: paths, Format: format, local: readLocalConfig(os.Getenv)}, e)
 }
 
 // load merges the user's settings in this order: flags that set lists, files, the other flags, and -hcl. It then does what
@@ -73,13 +73,20 @@ func load(f Flags, e env) (*Config, error) {
 	user := newObject(place{file: "flags"})              // what the files and the flags say
 	const listFlags, otherFlags = true, false
 	p.mergeSource(user, f.tree(listFlags))
+	if f.local.isOutside(f.Paths) && !e.mayBeOtherMachine {
+		p.warnf("the variable %s is set: its settings apply, unless a file or a flag changes them", localConfigVariable)
+		src := f.local.source()
+		p.mergeText(user, src.path, src.format, src.data)
+	}
 	var files, dirs []string
 	for _, path := range f.Paths {
 		if info, err := os.Stat(path); err == nil && info.IsDir() {
 			dirs = append(dirs, path)
 		}
-		for _, src := range p.readPath(path, format) {
-			files = append(files, src.path)
+		for _, src := range p.readPath(path, format, f.local) {
+			if !src.isVariable {
+				files = append(files, src.path)
+			}
 			p.mergeText(user, src.path, src.format, src.data)
 		}
 	}
@@ -110,7 +117,7 @@ func load(f Flags, e env) (*Config, error) {
 		}
 		user.put("data_dir", newString(f.DevDir, place{file: "flag -dev"}))
 	}
-	return p.finish(sources{user: user, files: files, dirs: dirs, dev: f.Dev, devMember: f.DevDir != "",
+	return p.finish(sources{user: user, files: files, dirs: dirs, dev: f.Dev, devMember: f.DevDir != "", devPlaintext: f.devPlaintext,
 		devPortOffset: f.DevPorts, env: e, joinToken: f.JoinToken, introToken: f.IntroToken, faults: slices.Clip(p.faults)})
 }
 
@@ -120,6 +127,7 @@ type sources struct {
 	files, dirs           []string
 	dev                   bool
 	devMember             bool // this is a -dev agent that joins another agent
+	devPlaintext          bool // a -dev agent makes no keys
 	devPortOffset         int  // how far a -dev agent moves its default ports: see Config.UseFreePorts
 	env                   env
 	joinToken, introToken Secret
@@ -136,6 +144,9 @@ func (p *problems) finish(src sources) (*Config, error) {
 	root := clone(defaults())
 	if src.dev {
 		p.mergeSource(root, builtIn(devHCL))
+		if !src.devPlaintext {
+			p.mergeSource(root, builtIn(devHTTPSHCL))
+		}
 		movePorts(root, src.devPortOffset)
 	}
 	if src.devMember {
@@ -212,10 +223,14 @@ func (p *problems) mergeText(root *treeNode, name, format string, data []byte) {
 type source struct {
 	path, format string
 	data         []byte
+	isVariable   bool // path is the name of an environment variable
 }
 
 // readPath reads a file, or the files in a folder sorted by name. It does not read subfolders.
-func (p *problems) readPath(path, format string) []source {
+func (p *problems) readPath(path, format string, local localConfig) []source {
+	if local.replaces(path) {
+		return []source{local.source()}
+	}
 	info, err := os.Stat(path)
 	if err != nil {
 		p.cannotRead("open failed on %s: %w", path, withoutPath(err))
@@ -235,10 +250,19 @@ func (p *problems) readPath(path, format string) []source {
 		p.cannotRead("open failed on %s: %w", path, withoutPath(err))
 		return nil
 	}
-	var out []source
+	var names []string
 	for _, entry := range entries {
-		full := filepath.Join(path, entry.Name())
+		names = append(names, entry.Name())
+	}
+	if i, exists := slices.BinarySearch(names, localConfigFile); !exists && local.isIn(path) {
+		names = slices.Insert(names, i, localConfigFile)
+	}
+	var out []source
+	for _, name := range names {
+		full := filepath.Join(path, name)
 		switch info, err := os.Stat(full); {
+		case local.replaces(full):
+			out = append(out, local.source())
 		case err != nil:
 			p.cannotRead("open failed on %s: %w", full, withoutPath(err))
 		case info.IsDir():
@@ -269,7 +293,7 @@ func (p *problems) read(out []source, path, format string) []source {
 			path, maxFileBytes>>20)
 		return out
 	}
-	return append(out, source{path, format, data})
+	return append(out, source{path: path, format: format, data: data})
 }
 
 // withoutPath returns the cause of err without the path, because our messages already contain

@@ -24,7 +24,7 @@ func CheckMachine(c *Config) (warnings []string, err error) {
 
 func checkMachine(c *Config, e env, now time.Time) (warnings []string, err error) {
 	var errs []error
-	if !c.Node.Dev || usesFiles(c.TLS.InternalRPC) || usesFiles(c.TLS.HTTPS) {
+	if !c.Node.DevKeys || usesFiles(c.TLS.InternalRPC) || usesFiles(c.TLS.HTTPS) {
 		var tlsErr error
 		warnings, tlsErr = tlsutil.Check(c.TLSUtil(), now)
 		errs = append(errs, tlsErr)

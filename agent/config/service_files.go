@@ -41,7 +41,7 @@ func ServiceIDs(paths []string) (ids []string, err error) {
 func readServices(paths []string, trim func(service *treeNode)) *builder {
 	b := &builder{problems: &problems{forRegistration: true}, tree: newObject(place{})}
 	for _, path := range paths {
-		for _, src := range b.readPath(path, "") {
+		for _, src := range b.readPath(path, "", localConfig{}) {
 			top, err := b.parse(src.path, src.format, src.data)
 			if top == nil && err == nil {
 				err = fmt.Errorf("%s: the file is empty", src.path)

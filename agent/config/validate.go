@@ -133,7 +133,10 @@ func (b *builder) checkBootstrap(n Node, s *ServerOptions) {
 // depend on the TLS and join settings.
 func (b *builder) checkCombinations(c *Config) {
 	b.checkListeners(c)
-	getsCertificateLater := b.dev || c.Member.Wanted() || b.boolean("auto_encrypt.tls", false)
+	if c.Node.Dev {
+		b.checkDev(c)
+	}
+	getsCertificateLater := c.Node.DevKeys || c.Member.Wanted() || b.boolean("auto_encrypt.tls", false)
 	if !getsCertificateLater {
 		b.checkTLS(c)
 		b.checkTLSForChecks(c)

@@ -57,6 +57,8 @@ type AgentParts struct {
 	Resolver *tokens.Resolver // asks the primary datacenter about tokens
 	Report   *acl.Report
 
+	// Rejoins is set if the agent has no data_dir, and joins the servers that it knew before it started again.
+	Rejoins bool
 	// DevCA is the CA of an agent with -dev, and nil otherwise.
 	DevCA *authority.Authority
 	// StoredRevocations returns the revocations that came with the last certificate of the agent. It may be nil.

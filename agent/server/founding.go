@@ -28,7 +28,7 @@ const (
 // because opening the pool writes the Serf snapshot by which hasGossiped recognizes an earlier run.
 func (a AgentParts) bootstrap(s Settings) consensus.Bootstrap {
 	b := consensus.Bootstrap{Alone: s.Bootstrap || s.Raft.Dev, Expect: s.BootstrapExpect}
-	hasRetryJoin, gossipedBefore := s.HasRetryJoin, hasGossiped(s.DataDir)
+	hasRetryJoin, gossipedBefore := s.HasRetryJoin || a.Rejoins, hasGossiped(s.DataDir)
 	if nobodyToAsk := b.Alone && !hasRetryJoin && !gossipedBefore; nobodyToAsk {
 		return b
 	}

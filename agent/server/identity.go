@@ -177,7 +177,7 @@ func (s *Server) foreignServers() []members.Member {
 func (s *Server) isLoneFounder() bool {
 	ownCluster := s.log.Cluster()
 	beganEmpty := ownCluster.Named() && ownCluster.From == "" // From would name the earlier cluster that the data came from
-	return beganEmpty && s.cfg.Leader.Bootstrap && s.log.dataDir != "" && len(s.Raft.Servers()) == 1
+	return beganEmpty && s.cfg.Leader.Bootstrap && len(s.Raft.Servers()) == 1
 }
 
 // mayYield reports whether this server can give up its cluster without a loss. The state shows that only when the whole log is applied.
@@ -230,7 +230,7 @@ func (s *Server) findServerToJoin(ctx context.Context, foreignServers []members.
 // discardLogIfYielding discards the log of a server that gives up its cluster. Raft has stopped, so no write can follow
 // the last check that the cluster is unused.
 func (s *Server) discardLogIfYielding() {
-	if !s.yieldsCluster.Load() || !s.isUnused() {
+	if s.log.dataDir == "" || !s.yieldsCluster.Load() || !s.isUnused() {
 		return
 	}
 	if err := consensus.Discard(s.log.dataDir, admission.RecordFile(s.log.dataDir)); err != nil {

@@ -22,6 +22,7 @@ import (
 	"lictor/agent/telemetry/logs"
 	"lictor/command/agent/winservice"
 	"lictor/command/cli"
+	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 	"lictor/version"
 )
@@ -97,6 +98,10 @@ func runAgent(ctx context.Context, in *cli.Invocation, flags *config.Flags, sign
 	clouds.BypassProxy()
 	takeJoinToken(in, flags)
 	super := takeSupervisor(in)
+	if err := flags.ReadEnvironment(in.Env.Getenv); err != nil {
+		return in.Fail("==> %s", err)
+	}
+	memory.LimitHeap()
 	removeDir, err := makeDevDir(in, flags)
 	if err != nil {
 		return in.Fail("==> %s", err)
@@ -148,20 +153,20 @@ func (r *agentRun) nodeBuilder(firstConfig *config.Config, load func() (*config.
 		r.stdout.Release("")
 		r.super.notifyWaiting("Waiting for the servers")
 	}
-	isRestart := false
+	var previous *agent.Agent
 	return func() (node, error) {
 		cfg := firstConfig
-		if isRestart {
+		if previous != nil {
 			var err error
 			if cfg, err = load(); err != nil {
 				return nil, err
 			}
 		}
-		isRestart = true
-		n, err := agent.New(cfg, agent.Options{Output: r.stdout, Program: cli.Program, Load: load, Waits: onWaiting})
+		n, err := agent.New(cfg, agent.Options{Output: r.stdout, Program: cli.Program, Load: load, Waits: onWaiting, Previous: previous})
 		if err != nil {
 			return nil, err
 		}
+		previous = n
 		log.SetOutput(n.LibraryLog())
 		return n, nil
 	}

@@ -37,7 +37,7 @@ func avoidUsedPorts(in *cli.Invocation, flags *config.Flags, cfg *config.Config)
 	case len(l.HTTP) > 0:
 		say("To send commands to this agent: export LICTOR_HTTP_ADDR=" + wire.ShellWord(l.HTTP[0]))
 	}
-	if cfg.Node.Dev {
+	if cfg.IsolatedDev() {
 		say(fmt.Sprintf("To join the first -dev agent in place of running alone: %s agent -dev -join-token=$(%s join-token create)",
 			cli.Program, cli.Program))
 	}

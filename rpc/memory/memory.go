@@ -3,8 +3,10 @@ package memory
 
 import (
 	"io/fs"
+	"math"
 	"os"
 	"path"
+	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -26,6 +28,23 @@ func Read() (Size, error) {
 		return Size{}, err
 	}
 	return limit(os.DirFS("/"), Size{Total: machine.Total, Free: machine.Available}), nil
+}
+
+// LimitHeap tells the garbage collector the limit of this process's control groups, unless GOMEMLIMIT is set. The collector then
+// works harder near that limit, so that the kernel does not kill the process for its garbage. Go obeys a limit of CPU by itself.
+func LimitHeap() {
+	if os.Getenv("GOMEMLIMIT") == "" {
+		debug.SetMemoryLimit(heapLimit(os.DirFS("/")))
+	}
+}
+
+// heapLimit leaves a tenth of the limit for the program's code, the kernel's buffers and health checks.
+func heapLimit(root fs.FS) int64 {
+	const unlimited = 1 << 62 // cgroup v1 has a larger number where v2 has "max"
+	if total := limit(root, Size{Total: unlimited}).Total; total < unlimited {
+		return int64(total - total/10)
+	}
+	return math.MaxInt64
 }
 
 // One budget for requests is the memory divided by shareOfMemory, and at most maxShare. There are three such budgets: two in the HTTP

@@ -1,6 +1,7 @@
 package memory
 
 import (
+	"math"
 	"testing"
 	"testing/fstest"
 )
@@ -42,6 +43,16 @@ func TestLimitOfContainers(t *testing.T) {
 		}
 		if got := limit(root, machine); got != c.want {
 			t.Errorf("%s: %+v, want %+v", name, got, c.want)
+		}
+	}
+}
+
+func TestLimitOfTheHeap(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]int64{"1000": 900, "max": math.MaxInt64, "9223372036854771712": math.MaxInt64} {
+		root := fstest.MapFS{"proc/self/cgroup": {Data: []byte("0::/")}, "sys/fs/cgroup/memory.max": {Data: []byte(text)}}
+		if got := heapLimit(root); got != want {
+			t.Errorf("under the limit %s: %d, want %d", text, got, want)
 		}
 	}
 }

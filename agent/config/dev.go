@@ -1,0 +1,37 @@
+package config
+
+// DevJoinAdvice says how -dev agents form a cluster.
+const DevJoinAdvice = "Start it with -join-token, from \"lictor join-token create\" at the other agent. " +
+	"For a test cluster without encryption, start all agents with " + devPlaintextVariable + "=true"
+
+// IsolatedDev reports whether c is for a -dev agent that makes its own gossip key or its own certificate for RPC. No other server
+// has these, so the agent stays the only server of its cluster.
+func (c *Config) IsolatedDev() bool {
+	return c.Node.DevKeys && (c.Gossip.Encrypt.Empty() || !usesFiles(c.TLS.InternalRPC))
+}
+
+// checkDev says what a -dev agent cannot join, and what it does not encrypt. A -dev server that can join others gets the setting
+// bootstrap: it founds a cluster only if it finds none.
+func (b *builder) checkDev(c *Config) {
+	if c.IsolatedDev() {
+		if len(c.Join.RetryLAN)+len(c.Join.CloudLAN) > 0 {
+			b.warnf("this -dev agent makes its own keys, so it stops if retry_join leads to another cluster. %s", DevJoinAdvice)
+		}
+		return
+	}
+	c.Server.Bootstrap = c.Node.Server
+	plainGossip, plainRPC := c.Gossip.Encrypt.Empty() || !c.Gossip.VerifyOutgoing, !c.TLS.InternalRPC.VerifyOutgoing
+	traffic := ""
+	switch {
+	case plainGossip && plainRPC:
+		traffic = "gossip and RPC"
+	case plainGossip:
+		traffic = "gossip"
+	case plainRPC:
+		traffic = "RPC"
+	}
+	if traffic != "" && !c.Node.DevKeys {
+		b.warnf("this -dev agent sends %s in plaintext, as Consul's does; with %s=false, it makes keys and encrypts",
+			traffic, devPlaintextVariable)
+	}
+}
