@@ -24,6 +24,7 @@ import (
 	"lictor/command/acl"
 	"lictor/command/agent"
 	"lictor/command/cli"
+	"lictor/command/container"
 	"lictor/command/data"
 	"lictor/command/operator"
 	"lictor/command/security"
@@ -35,7 +36,21 @@ import (
 // a second one kills the process. The commands agent, lock and watch handle signals themselves.
 // If a signal has ended the wait for a lock, Main does not return, but lets that signal end the process.
 func Main(ctx context.Context, args []string) int {
-	return runWithFiles(ctx, args, os.Stdin, os.Stdout, os.Stderr)
+	return container.WithReaper(func() int {
+		if container.IsEntryPoint() {
+			return container.Enter(args, isFirstWord)
+		}
+		return runWithFiles(ctx, args, os.Stdin, os.Stdout, os.Stderr)
+	})
+}
+
+// isFirstWord reports whether a command line of this program or of Consul may begin with word.
+func isFirstWord(word string) bool {
+	if strings.HasPrefix(word, "-") {
+		return slices.Contains(versionFlags, word) || slices.Contains(topFlags, strings.TrimLeft(word, "-"))
+	}
+	_, isMissing := missingCommands[word]
+	return word == "help" || isMissing || commands(&cli.Environment{})[word] != nil
 }
 
 // runWithFiles is like Main, with the given standard streams.

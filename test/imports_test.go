@@ -93,6 +93,7 @@ var arrows = []struct {
 	{"lictor/command/clitest", []string{"lictor/command/cli", "lictor/agent", "lictor/rpc"}, "the tests of every subject import it"},
 	{"lictor/command/agent/winservice", nil, "the service manager starts a process, whatever it does"},
 	{"lictor/command/agent", belowCommands, "one subject does not know another"},
+	{"lictor/command/container", []string{"lictor/agent/config"}, "the entry point of the image starts a command, and knows none"},
 	{"lictor/command/data", belowCommands, "one subject does not know another"},
 	{"lictor/command/acl", belowCommands, "one subject does not know another"},
 	{"lictor/command/security", belowCommands, "one subject does not know another"},

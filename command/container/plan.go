@@ -1,0 +1,150 @@
+package container
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+
+	"lictor/agent/config"
+)
+
+// The folders and the user of the image: see packaging/image.go.
+const (
+	defaultDataDir = "/consul/data"
+	backupDir      = "/var/lib/lictor-backups"
+	defaultUID     = 100
+	defaultGID     = 1000
+)
+
+// programs maps the names of this program to its paths in the image.
+var programs = map[string]string{"consul": "/bin/consul", "lictor": "/usr/bin/lictor"}
+
+// plan is what the entry point does for one command.
+type plan struct {
+	args    []string // the command line, with the program's name
+	program string   // the path of this program, or "" if args name another program
+
+	user            *user    // the user to run as; nil keeps the current one
+	folders         []string // the folders to give to user
+	privilegedPorts bool     // user may listen on ports below 1024
+}
+
+type user struct{ uid, gid int }
+
+// surroundings are the facts about the container that a plan depends on.
+type surroundings struct {
+	isRoot    bool
+	isCommand func(word string) bool // whether word may follow the name of this program
+	lookupEnv func(name string) (string, bool)
+	addrsOf   func(networkInterface string) ([]netip.Addr, error)
+}
+
+// plan returns the plan for the container's command. Another program than this one gets no flags, and keeps the user.
+func (s surroundings) plan(args []string) (plan, error) {
+	switch {
+	case len(args) == 0 || s.isCommand(args[0]):
+		args = slices.Concat([]string{"consul"}, args)
+	case strings.HasPrefix(args[0], "-"):
+		args = slices.Concat([]string{"consul", "agent"}, args)
+	}
+	p := plan{args: args, program: programs[args[0]]}
+	if p.program == "" {
+		return p, nil
+	}
+	if s.isRoot && !s.isSet("CONSUL_DISABLE_PERM_MGMT") {
+		uid, uidErr := s.id("CONSUL_UID", defaultUID)
+		gid, gidErr := s.id("CONSUL_GID", defaultGID)
+		if err := cmp.Or(uidErr, gidErr); err != nil {
+			return plan{}, err
+		}
+		p.user = &user{uid, gid}
+	}
+	if len(args) < 2 || args[1] != "agent" {
+		return p, nil
+	}
+	addrFlags, err := s.addrFlags()
+	if err != nil {
+		return plan{}, err
+	}
+	dataDir, configDir := cmp.Or(s.getenv("CONSUL_DATA_DIR"), defaultDataDir), config.ImageConfigDir(s.getenv)
+	// The user's flags come last, so that they take precedence.
+	p.args = slices.Concat(args[:2], []string{"-data-dir=" + dataDir, "-config-dir=" + configDir}, addrFlags, args[2:])
+	if p.user != nil {
+		p.folders, p.privilegedPorts = []string{dataDir, configDir, backupDir}, s.isSet("CONSUL_ALLOW_PRIVILEGED_PORTS")
+	}
+	return p, nil
+}
+
+func (s surroundings) getenv(name string) string {
+	value, _ := s.lookupEnv(name)
+	return value
+}
+
+// isSet reports whether a variable exists. The documentation of Consul's image turns its switches on with an empty value.
+func (s surroundings) isSet(name string) bool {
+	_, ok := s.lookupEnv(name)
+	return ok
+}
+
+// id returns the number of a user or a group from a variable.
+func (s surroundings) id(variable string, byDefault int) (int, error) {
+	text := s.getenv(variable)
+	if text == "" {
+		return byDefault, nil
+	}
+	id, err := strconv.ParseUint(text, 10, 31)
+	if err != nil {
+		return 0, fmt.Errorf("%s must be a number such as %d, not %q", variable, byDefault, text)
+	}
+	return int(id), nil
+}
+
+// addrFlags returns -bind and -client for the network interfaces that variables name. It prefers IPv4.
+func (s surroundings) addrFlags() (flags []string, _ error) {
+	for _, v := range []struct{ variable, flag string }{{"CONSUL_BIND_INTERFACE", "-bind="}, {"CONSUL_CLIENT_INTERFACE", "-client="}} {
+		name := s.getenv(v.variable)
+		if name == "" {
+			continue
+		}
+		addrs, err := s.addrsOf(name)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", v.variable, err)
+		}
+		i := slices.IndexFunc(addrs, netip.Addr.Is4)
+		if i < 0 {
+			i = slices.IndexFunc(addrs, func(a netip.Addr) bool { return !a.IsLinkLocalUnicast() })
+		}
+		if i < 0 {
+			return nil, fmt.Errorf("%s: the network interface %q has no address", v.variable, name)
+		}
+		flags = append(flags, v.flag+addrs[i].String())
+	}
+	return flags, nil
+}
+
+// interfaceAddrs returns the addresses of a network interface. If there is no such interface, the error lists those that exist.
+func interfaceAddrs(name string) (addrs []netip.Addr, _ error) {
+	interfaces, err := net.Interfaces()
+	if err != nil {
+		return nil, err
+	}
+	var names []string
+	for _, i := range interfaces {
+		names = append(names, i.Name)
+	}
+	i := slices.Index(names, name)
+	if i < 0 {
+		return nil, fmt.Errorf("there is no network interface %q; this container has: %s", name, strings.Join(names, ", "))
+	}
+	networks, err := interfaces[i].Addrs()
+	for _, n := range networks {
+		if prefix, err := netip.ParsePrefix(n.String()); err == nil {
+			addrs = append(addrs, prefix.Addr())
+		}
+	}
+	return addrs, err
+}
