@@ -12,7 +12,7 @@ import (
 )
 
 // documentSources are the files and folders of the repository that a release has for its readers.
-var documentSources = []string{"README.md", "CHANGELOG.md", "SECURITY.md", "CONTRIBUTING.md", "docs", "packaging/ansible"}
+var documentSources = []string{"README.md", "CHANGELOG.md", "SECURITY.md", "CONTRIBUTING.md", "docs", "packaging/ansible", "packaging/Containerfile"}
 
 // relativeLink finds the target of a link in Markdown, if it is another file.
 var relativeLink = regexp.MustCompile(`\]\([^):#\s]+[)#]`)
