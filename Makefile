@@ -56,25 +56,31 @@ PLATFORMS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64 freebsd/amd64 fre
 # The packages name somebody to write to: by default the committer of the last commit.
 MAINTAINER ?= $(shell git log -1 --format='%cn <%ce>' 2>/dev/null)
 export MAINTAINER
+PACKAGING = $(GO) run -C packaging . -ldflags '-s -w $(LDFLAGS)' -maintainer "$$MAINTAINER"
+# The fingerprint of a key of gpg, which then signs SHA256SUMS and the packages. gpg asks for the passphrase itself.
+# Only the command line sets it: in the environment of a build server, this name often holds a private key.
+SIGNING_KEY =
 
 dist: release
 	rm -rf dist
-	$(GO) run -C packaging . -ldflags '-s -w $(LDFLAGS)' -maintainer "$$MAINTAINER" $(PLATFORMS)
+	$(PACKAGING) -signing-key '$(SIGNING_KEY)' $(PLATFORMS)
 
-# Which servers the Ansible role restarts. It needs root, dpkg, ansible-core and python3-apt.
+# Which servers the Ansible role restarts, and which packages it refuses. It needs root, dpkg, gpg, ansible-core and python3-apt.
 test-ansible: build
 	packaging/test-ansible.sh bin/lictor
 
-# test-dist checks that a second make dist gives the same bytes. Then it installs, upgrades and
+# test-dist checks that a second make dist gives the same bytes, and verifies a signed release. Then it installs, upgrades and
 # removes the packages in a copy of this machine's root. It needs root, on Debian or Ubuntu.
 test-dist: HERE = linux/$(shell $(GO) env GOARCH)
 test-dist:
 	$(GO) vet -C packaging .
+	$(GO) test -C packaging .
 	$(MAKE) --no-print-directory dist PLATFORMS=$(HERE)
 	mv dist/SHA256SUMS bin/SHA256SUMS
 	$(MAKE) --no-print-directory dist PLATFORMS=$(HERE)
 	cmp bin/SHA256SUMS dist/SHA256SUMS
-	packaging/test-packages.sh dist/*.deb dist/*.rpm dist/lictor_*.oci.tar
+	packaging/test-signatures.sh $(HERE) $(PACKAGING)
+	packaging/test-packages.sh dist/lictor_*.deb dist/lictor_*.rpm dist/lictor_*.oci.tar
 
 run: build
 	./bin/lictor agent -dev

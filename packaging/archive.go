@@ -6,7 +6,7 @@ import (
 	"compress/gzip"
 	"io"
 	"os"
-	"path/filepath"
+	"slices"
 	"time"
 )
 
@@ -19,27 +19,26 @@ type entry struct {
 	link     string // the target, if the file is a symbolic link
 }
 
+// inFolder returns entries as they are named in a folder, whose name ends in a slash.
+func inFolder(folder string, entries []entry) []entry {
+	moved := slices.Clone(entries)
+	for i := range moved {
+		moved[i].name = folder + moved[i].name
+	}
+	return moved
+}
+
 // writeArchive writes what a user needs without a package: name.tar.gz, or name.zip for
 // Windows.
-func (r *release) writeArchive(name string, p platform, binary string, licenses []byte) error {
+func (r *release) writeArchive(name string, p platform, binary string, legal []entry) error {
 	program, err := os.ReadFile(binary)
 	if err != nil {
 		return err
 	}
-	license, err := os.ReadFile(filepath.Join(repository, "LICENSE"))
-	if err != nil {
-		return err
-	}
-	entries := []entry{
+	entries := slices.Concat([]entry{
 		{name: "lictor", mode: 0o755, data: program},
 		{name: "lictor.1", mode: 0o644, data: r.manPage},
-		{name: "LICENSE", mode: 0o644, data: license},
-		{name: "THIRD-PARTY-LICENSES", mode: 0o644, data: licenses},
-	}
-	for _, d := range r.documents {
-		d.name = "doc/" + d.name
-		entries = append(entries, d)
-	}
+	}, legal, inFolder("doc/", r.documents))
 	if p.os == "windows" {
 		entries[0].name = "lictor.exe"
 		return createFile(name+".zip", func(w io.Writer) error { return writeZip(w, r.date, entries) })

@@ -5,19 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 
 	"golang.org/x/crypto/x509roots/fallback/bundle"
 )
 
 // writeImages writes the container images lictor and lictor-consul. Neither has another program than Lictor.
-func (r *release) writeImages(p platform, binary string, licenses []byte) error {
+func (r *release) writeImages(p platform, binary string, legal []entry) error {
 	program, err := os.ReadFile(binary)
-	if err != nil {
-		return err
-	}
-	license, err := os.ReadFile(filepath.Join(repository, "LICENSE"))
 	if err != nil {
 		return err
 	}
@@ -30,11 +25,10 @@ func (r *release) writeImages(p platform, binary string, licenses []byte) error 
 		{name: "usr/share/", mode: 0o755},
 		{name: "usr/share/doc/", mode: 0o755},
 		{name: "usr/share/doc/lictor/", mode: 0o755},
-		{name: "usr/share/doc/lictor/LICENSE", mode: 0o644, data: license},
-		{name: "usr/share/doc/lictor/THIRD-PARTY-LICENSES", mode: 0o644, data: licenses},
 		{name: "var/", mode: 0o755},
 		{name: "var/lib/", mode: 0o755},
 	}
+	shared = append(shared, inFolder("usr/share/doc/lictor/", legal)...)
 	return errors.Join(r.writeImage(p, lictorImage(shared)), r.writeImage(p, consulImage(shared)))
 }
 

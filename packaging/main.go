@@ -1,7 +1,7 @@
 // Command packaging makes the files of a release: archives, Linux packages, container
-// images, bills of materials and checksums. "make dist" runs it.
+// images, bills of materials, checksums and signatures. "make dist" runs it.
 //
-// The same source gives the same bytes: all times in the files are the date of the commit.
+// The same source gives the same bytes: all times in the files are the date of the commit. Only signatures have the real time.
 package main
 
 import (
@@ -28,6 +28,7 @@ type release struct {
 	out        string // the folder for the finished files
 	ldflags    string
 	maintainer string // a name and a mail address
+	signingKey string // names a key of gpg; without one, nothing is signed
 	documents  []entry
 	manPage    []byte
 	shells     map[string][]byte // the completion script of each shell
@@ -37,31 +38,31 @@ type release struct {
 type platform struct{ os, arch string }
 
 func main() {
-	out := flag.String("out", "../dist", "Write the files to this `folder`.")
+	var r release
+	flag.StringVar(&r.out, "out", "../dist", "Write the files to this `folder`.")
 	program := flag.String("program", "../bin/lictor", "Take the version and the help texts from this `file`, which runs on this machine.")
-	ldflags := flag.String("ldflags", "", "Build with these `flags` for the linker.")
-	maintainer := flag.String("maintainer", "", "Write this `contact` into the packages: NAME <ADDRESS>.")
+	flag.StringVar(&r.ldflags, "ldflags", "", "Build with these `flags` for the linker.")
+	flag.StringVar(&r.maintainer, "maintainer", "", "Write this `contact` into the packages: NAME <ADDRESS>.")
+	flag.StringVar(&r.signingKey, "signing-key", "", "Sign the checksums and the packages with the key of gpg that has this `fingerprint`.")
 	flag.Usage = func() {
 		fmt.Fprintln(os.Stderr, "Usage: packaging [options] OS/ARCH...")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
-	if err := run(*out, *program, *ldflags, *maintainer, flag.Args()); err != nil {
+	if err := r.run(*program, flag.Args()); err != nil {
 		fmt.Fprintln(os.Stderr, "packaging:", err)
 		os.Exit(1)
 	}
 }
 
-func run(out, program, ldflags, maintainer string, platforms []string) error {
-	if contact, err := mail.ParseAddress(maintainer); err != nil || contact.Name == "" {
-		return fmt.Errorf("the maintainer %q is not a name with a mail address: make dist MAINTAINER='NAME <ADDRESS>'", maintainer)
+func (r *release) run(program string, platforms []string) error {
+	if contact, err := mail.ParseAddress(r.maintainer); err != nil || contact.Name == "" {
+		return fmt.Errorf("the maintainer %q is not a name with a mail address: make dist MAINTAINER='NAME <ADDRESS>'", r.maintainer)
 	}
-	r, err := newRelease(program)
-	if err != nil {
+	if err := r.describe(program); err != nil {
 		return err
 	}
-	r.out, r.ldflags, r.maintainer = out, ldflags, maintainer
-	if err := os.MkdirAll(out, 0o755); err != nil {
+	if err := os.MkdirAll(r.out, 0o755); err != nil {
 		return err
 	}
 	for _, name := range platforms {
@@ -74,46 +75,46 @@ func run(out, program, ldflags, maintainer string, platforms []string) error {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 	}
-	return writeChecksums(out)
+	return r.writeChecksums()
 }
 
-// newRelease asks program for its version, its help texts and its completion scripts.
-func newRelease(program string) (*release, error) {
+// describe asks program for its version, its help texts and its completion scripts.
+func (r *release) describe(program string) error {
 	program, err := filepath.Abs(program)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	// The completion scripts contain the program's path without links. See completion.
 	if program, err = filepath.EvalSymlinks(program); err != nil {
-		return nil, err
+		return err
 	}
 	b, err := output(program, "version", "-format=json")
 	if err != nil {
-		return nil, err
+		return err
 	}
 	var v struct {
 		Version, Prerelease string
 		BuildDate           time.Time
 	}
 	if err := json.Unmarshal(b, &v); err != nil {
-		return nil, fmt.Errorf("version of %s: %w", program, err)
+		return fmt.Errorf("version of %s: %w", program, err)
 	}
-	r := &release{version: v.Version, date: v.BuildDate.UTC(), shells: map[string][]byte{}}
+	r.version, r.date, r.shells = v.Version, v.BuildDate.UTC(), map[string][]byte{}
 	if v.Prerelease != "" {
 		r.version += "-" + v.Prerelease
 	} else if err := checkChangelog(v.Version); err != nil {
-		return nil, err
+		return err
 	}
 	for _, shell := range []string{"bash", "zsh", "fish"} {
 		if r.shells[shell], err = completion(program, shell); err != nil {
-			return nil, err
+			return err
 		}
 	}
 	if r.documents, err = documents(); err != nil {
-		return nil, err
+		return err
 	}
 	r.manPage, err = manPage(program, r.version, r.date)
-	return r, err
+	return err
 }
 
 // checkChangelog returns an error if CHANGELOG.md has no section about a version.
@@ -140,29 +141,26 @@ func (r *release) build(p platform) error {
 	if err := compile.Run(); err != nil {
 		return fmt.Errorf("go build: %w", err)
 	}
-	licenses, err := licenses(env)
+	name := filepath.Join(r.out, fmt.Sprintf("lictor_%s_%s_%s", r.version, p.os, p.arch))
+	legal, err := r.legalFiles(name+".cdx.json", binary, env)
 	if err != nil {
 		return err
 	}
-	name := filepath.Join(r.out, fmt.Sprintf("lictor_%s_%s_%s", r.version, p.os, p.arch))
-	if err := r.writeArchive(name, p, binary, licenses); err != nil {
-		return err
-	}
-	if err := r.writeSBOM(name+".cdx.json", binary); err != nil {
+	if err := r.writeArchive(name, p, binary, legal); err != nil {
 		return err
 	}
 	if p.os != "linux" {
 		return nil
 	}
-	if err := r.writePackages(name, p, work, licenses); err != nil {
+	if err := r.writePackages(name, p, work, legal); err != nil {
 		return err
 	}
-	return r.writeImages(p, binary, licenses)
+	return r.writeImages(p, binary, legal)
 }
 
-// writeChecksums writes SHA256SUMS, which "sha256sum -c" reads.
-func writeChecksums(dir string) error {
-	files, err := filepath.Glob(filepath.Join(dir, "lictor*"))
+// writeChecksums writes SHA256SUMS, which "sha256sum -c" reads, and its signature.
+func (r *release) writeChecksums() error {
+	files, err := filepath.Glob(filepath.Join(r.out, "lictor*"))
 	if err != nil {
 		return err
 	}
@@ -174,7 +172,16 @@ func writeChecksums(dir string) error {
 		}
 		fmt.Fprintf(&sums, "%x  %s\n", sha256.Sum256(b), filepath.Base(name))
 	}
-	return os.WriteFile(filepath.Join(dir, "SHA256SUMS"), []byte(sums.String()), 0o644)
+	if r.signingKey != "" {
+		signature, err := r.sign(strings.NewReader(sums.String()))
+		if err != nil {
+			return err
+		}
+		if err := os.WriteFile(filepath.Join(r.out, "SHA256SUMS.sig"), signature, 0o644); err != nil {
+			return err
+		}
+	}
+	return os.WriteFile(filepath.Join(r.out, "SHA256SUMS"), []byte(sums.String()), 0o644)
 }
 
 // output runs a program and returns what it writes to standard output.

@@ -1,109 +1,109 @@
 package main
 
 import (
-	"bytes"
 	"debug/buildinfo"
-	"encoding/json"
 	"fmt"
-	"io"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
-	"slices"
 	"strings"
-	"time"
 )
 
-// writeSBOM writes the bill of materials of a program, in CycloneDX's JSON. It lists the
-// modules that the toolchain has recorded in the program.
-func (r *release) writeSBOM(name, binary string) error {
-	info, err := buildinfo.ReadFile(binary)
-	if err != nil {
-		return err
-	}
-	type component struct {
-		Type    string `json:"type"`
-		Ref     string `json:"bom-ref"`
-		Name    string `json:"name"`
-		Version string `json:"version"`
-		PURL    string `json:"purl"`
-	}
-	module := func(kind, path, version string) component {
-		purl := "pkg:golang/" + path + "@" + strings.ReplaceAll(version, "+", "%2B")
-		return component{kind, purl, path, version, purl}
-	}
-	components := []component{module("library", "std", strings.TrimPrefix(info.GoVersion, "go"))}
-	for _, m := range info.Deps {
-		if m.Replace != nil {
-			m = m.Replace
-		}
-		components = append(components, module("library", m.Path, m.Version))
-	}
-	return createFile(name, func(w io.Writer) error {
-		e := json.NewEncoder(w)
-		e.SetIndent("", "  ")
-		return e.Encode(map[string]any{
-			"bomFormat":   "CycloneDX",
-			"specVersion": "1.6",
-			"version":     1,
-			"metadata": map[string]any{
-				"timestamp": r.date.Format(time.RFC3339),
-				"component": module("application", info.Main.Path, r.version),
-			},
-			"components": components,
-		})
-	})
+// module is a Go module that is linked into the program, or the standard library.
+type module struct {
+	path, version string
+	sum           string // as in go.sum; the standard library has none
+	notices       []notice
 }
 
-// licenseFile matches the files of a module that must be passed on with the program.
-var licenseFile = regexp.MustCompile(`(?i)^(licen[cs]e|copying|notice|copyright)`)
-
-// licenses returns the licenses of Go and of all modules in the program, for the platform
-// in env. Equal texts appear only once.
-func licenses(env []string) ([]byte, error) {
-	list := exec.Command("go", "list", "-deps", "-f", "{{with .Module}}{{if not .Main}}{{.Path}} {{.Dir}}{{end}}{{end}}", ".")
-	list.Dir, list.Env, list.Stderr = repository, env, os.Stderr
-	modules, err := list.Output()
-	if err != nil {
-		return nil, fmt.Errorf("go list: %w", err)
-	}
-	root, err := output("go", "env", "GOROOT")
+// legalFiles returns the files that go wherever the program goes: its license, the licenses of its modules, and its bill of
+// materials. It also writes the bill of materials to sbomPath. env is the environment in which the program was built.
+func (r *release) legalFiles(sbomPath, binary string, env []string) ([]entry, error) {
+	license, err := os.ReadFile(filepath.Join(repository, "LICENSE"))
 	if err != nil {
 		return nil, err
 	}
-	lines := strings.Split(strings.TrimSpace(string(modules)), "\n")
-	lines = append(lines, "Go "+strings.TrimSpace(string(root)))
-	slices.Sort(lines)
-	modulesByText := map[string][]string{}
-	for _, line := range slices.Compact(lines) {
-		path, dir, _ := strings.Cut(line, " ")
-		files, err := os.ReadDir(dir)
+	program, err := os.ReadFile(binary)
+	if err != nil {
+		return nil, err
+	}
+	modules, err := linkedModules(binary, env)
+	if err != nil {
+		return nil, err
+	}
+	sbom, err := r.billOfMaterials(program, modules)
+	if err != nil {
+		return nil, err
+	}
+	return []entry{
+		{name: "LICENSE", mode: 0o644, data: license},
+		{name: "THIRD-PARTY-LICENSES", mode: 0o644, data: thirdPartyLicenses(modules)},
+		{name: "lictor.cdx.json", mode: 0o644, data: sbom},
+	}, os.WriteFile(sbomPath, sbom, 0o644)
+}
+
+// linkedModules returns the modules that the toolchain has recorded in a program, which was built with env.
+func linkedModules(binary string, env []string) ([]module, error) {
+	info, err := buildinfo.ReadFile(binary)
+	if err != nil {
+		return nil, err
+	}
+	folders, err := moduleFolders(env)
+	if err != nil {
+		return nil, err
+	}
+	std, err := standardLibrary(info.GoVersion)
+	if err != nil {
+		return nil, err
+	}
+	modules := []module{std}
+	for _, m := range info.Deps {
+		folder := folders[m.Path]
+		if m.Replace != nil {
+			m = m.Replace
+		}
+		notices, err := readNotices(os.DirFS(folder.root), folder.packages)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("module %s %s: %w", m.Path, m.Version, err)
 		}
-		found := false
-		for _, f := range files {
-			if f.IsDir() || !licenseFile.MatchString(f.Name()) {
-				continue
-			}
-			b, err := os.ReadFile(filepath.Join(dir, f.Name()))
-			if err != nil {
-				return nil, err
-			}
-			modulesByText[string(b)] = append(modulesByText[string(b)], path)
-			found = true
-		}
-		if !found {
-			return nil, fmt.Errorf("%s has no license file", path)
-		}
+		modules = append(modules, module{m.Path, m.Version, m.Sum, notices})
 	}
-	var all bytes.Buffer
-	for _, text := range slices.SortedFunc(maps.Keys(modulesByText), func(a, b string) int {
-		return strings.Compare(modulesByText[a][0]+a, modulesByText[b][0]+b)
-	}) {
-		fmt.Fprintf(&all, "==== %s\n\n%s\n\n", strings.Join(modulesByText[text], ", "), strings.TrimSpace(text))
+	return modules, nil
+}
+
+// standardLibrary describes Go's own code. Its subfolders are left out: they repeat Go's license, or have that of BoringSSL,
+// which is not linked without cgo.
+func standardLibrary(goVersion string) (module, error) {
+	root, err := output("go", "env", "GOROOT")
+	if err != nil {
+		return module{}, err
 	}
-	return all.Bytes(), nil
+	notices, err := readNotices(os.DirFS(strings.TrimSpace(string(root))), nil)
+	if err != nil {
+		return module{}, fmt.Errorf("GOROOT: %w", err)
+	}
+	return module{path: "std", version: strings.TrimPrefix(goVersion, "go"), notices: notices}, nil
+}
+
+// moduleFolder is where the source of a module is on this machine.
+type moduleFolder struct {
+	root     string
+	packages []string // the folders of the linked packages, relative to root
+}
+
+// moduleFolders returns the folder of each module that the program imports, by the module's path.
+func moduleFolders(env []string) (map[string]moduleFolder, error) {
+	list := exec.Command("go", "list", "-deps", "-f", "{{with .Module}}{{.Path}} {{$.ImportPath}} {{.Dir}}{{end}}", ".")
+	list.Dir, list.Env, list.Stderr = repository, env, os.Stderr
+	out, err := list.Output()
+	if err != nil {
+		return nil, fmt.Errorf("go list: %w", err)
+	}
+	folders := map[string]moduleFolder{}
+	for line := range strings.Lines(string(out)) {
+		path, rest, _ := strings.Cut(strings.TrimSpace(line), " ")
+		importPath, root, _ := strings.Cut(rest, " ")
+		folders[path] = moduleFolder{root, append(folders[path].packages, "."+strings.TrimPrefix(importPath, path))}
+	}
+	return folders, nil
 }

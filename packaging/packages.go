@@ -22,11 +22,9 @@ import (
 
 // writePackages writes name.deb and name.rpm, as nfpm.yaml describes them. workDir is the
 // folder with the program; the other generated files are added to it.
-func (r *release) writePackages(name string, p platform, workDir string, licenses []byte) error {
-	generated := map[string][]byte{
-		"lictor.1.gz": compressed(r.manPage), "changelog.gz": compressed(r.debianChangelog()), "doc/THIRD-PARTY-LICENSES": licenses,
-	}
-	for _, d := range r.documents {
+func (r *release) writePackages(name string, p platform, workDir string, legal []entry) error {
+	generated := map[string][]byte{"lictor.1.gz": compressed(r.manPage), "changelog.gz": compressed(r.debianChangelog())}
+	for _, d := range slices.Concat(r.documents, legal) {
 		generated["doc/"+d.name] = d.data
 	}
 	for shell, script := range r.shells {
@@ -59,6 +57,9 @@ func (r *release) writePackages(name string, p platform, workDir string, license
 			return err
 		}
 		info.MTime = r.date
+		if r.signingKey != "" {
+			info.Deb.Signature.SignFn, info.RPM.Signature.SignFn = r.sign, r.sign
+		}
 		packager, err := nfpm.Get(format)
 		if err != nil {
 			return err

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the Ansible role against three servers, and checks which of them each run restarts. Each server is a copy of this
 # machine's root that is thrown away, with a real agent and a stand-in for systemctl. The test has a network of its own.
-# It needs root, dpkg, ansible-core and python3-apt, and takes several minutes.
+# It needs root, dpkg, gpg, ansible-core and python3-apt, and takes several minutes.
 #
 #   packaging/test-ansible.sh bin/lictor
 set -euo pipefail
@@ -28,6 +28,18 @@ for version in 1 2; do
 	dpkg-deb --build deb "lictor_${version}_linux_$arch.deb" >/dev/null
 done
 cp "$program" lictor
+
+# The release is signed. Version 3 is changed afterwards.
+export GNUPGHOME=$work/gnupg
+mkdir -m 700 "$GNUPGHOME"
+for name in release stranger; do
+	gpg --batch --quiet --passphrase '' --quick-generate-key "$name@example.com" ed25519 sign
+	gpg --armor --export "$name@example.com" >$name.asc
+done
+cp lictor_{2,3}"_linux_$arch.deb"
+sha256sum lictor_*.deb >SHA256SUMS
+gpg --batch --local-user release@example.com --detach-sign SHA256SUMS
+cp lictor_{1,3}"_linux_$arch.deb"
 
 cat >systemctl <<'END'
 #!/bin/bash
@@ -73,14 +85,17 @@ play() {
 	shift 2
 	: >started
 	LC_ALL=C.UTF-8 ANSIBLE_HOME=$work/ansible ANSIBLE_REMOTE_TMP=$work/tmp ANSIBLE_PIPELINING=true ANSIBLE_GATHER_SUBSET=min \
-		ansible-playbook -i hosts.ini -c local -e "ansible_become=false lictor_packages=$work lictor_version=1" "$@" \
-		"$packaging/ansible/site.yml" </dev/null >log 2>&1 || { grep -om1 'cannot spare' log || echo failed; } >>started
+		ansible-playbook -i hosts.ini -c local -e "ansible_become=false lictor_packages=$work lictor_version=1" \
+		-e "lictor_signing_key=$work/release.asc" "$@" "$packaging/ansible/site.yml" </dev/null >log 2>&1 ||
+		{ grep -Eom1 'cannot spare|is not signed|does not match' log || echo failed; } >>started
 	got=$(xargs <started)
 	[ "$got" = "$want" ] || { tail -n 30 s?.log log; echo "FAIL: got \"$got\", not \"$want\""; exit 1; } >&2
 }
 
 add_server 1
-play "a first install" "s1" -e lictor_found=true
+play "another key" "is not signed" -e "lictor_signing_key=$work/stranger.asc"
+play "a changed package" "does not match" -e lictor_version=3
+play "a first install, without a key" "s1" -e "lictor_found=true lictor_signing_key="
 add_server 2
 add_server 3
 play "a single server restarts, and gets two more" "s1 s2 s3"

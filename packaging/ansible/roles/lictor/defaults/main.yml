@@ -4,6 +4,10 @@
 # The folder with the packages on the machine that runs Ansible. "make dist" fills it.
 lictor_packages: "{{ playbook_dir }}/../../dist"
 
+# The file with the public key that has signed the release, as "gpg --armor --export" writes it. The machine that runs Ansible
+# needs gpg and gpgv for it. Without a key, a .deb is not verified, and an .rpm is installed only if rpm has its key already.
+lictor_signing_key: ""
+
 # Whether the first server creates a new cluster, if it is not a member of one.
 lictor_found: false
 

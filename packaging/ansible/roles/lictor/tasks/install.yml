@@ -7,11 +7,20 @@
   register: lictor_deb
 
 - name: Install the .rpm
-  ansible.builtin.dnf:
-    name: "/var/cache/{{ lictor_package }}"
-    disable_gpg_check: true # the package has no signature
   when: ansible_facts.pkg_mgr != 'apt'
-  register: lictor_rpm
+  block:
+    - name: Let dnf verify and install the package
+      ansible.builtin.dnf:
+        name: "/var/cache/{{ lictor_package }}"
+      register: lictor_rpm
+  rescue:
+    - name: Say why dnf has failed
+      ansible.builtin.fail:
+        msg: "{{ [lictor_rpm.msg] + ([] if lictor_signing_key else [advice]) }}"
+      vars:
+        advice: >-
+          The role installs only signed .rpm files. Build them with make dist SIGNING_KEY=FINGERPRINT,
+          and set lictor_signing_key to the file with the public key.
 
 - name: Write the configuration
   ansible.builtin.template:

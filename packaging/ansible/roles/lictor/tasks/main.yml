@@ -11,6 +11,15 @@
     dest: "/var/cache/{{ lictor_package }}"
     mode: "0644"
 
+- name: Verify the package
+  ansible.builtin.include_tasks: verify.yml
+  when: lictor_signing_key | length > 0
+
+- name: Say that the package is not verified
+  ansible.builtin.debug:
+    msg: "{{ lictor_package }} is not verified, because lictor_signing_key is not set."
+  when: lictor_signing_key | length == 0 and ansible_facts.pkg_mgr == 'apt'
+
 - name: See whether the server runs
   ansible.builtin.command: systemctl is-active lictor
   register: lictor_active
