@@ -254,8 +254,9 @@ func (m *memberSync) registerAlive(ctx context.Context, member members.Member) e
 	if isUpToDate {
 		return nil
 	}
-	if name, isRenamed := m.renamed(member); isRenamed && m.isAlive(name, member.ID) {
-		return errAmbiguousNode // the agent registers its new name itself
+	// An agent registers its new name itself, and that may reach the leader before gossip has the name.
+	if name, isRenamed := m.renamed(member); isRenamed && (m.isAlive(name, member.ID) || !m.recordLeft(name)) {
+		return errAmbiguousNode
 	}
 	if err := m.markReplacedNodeFailed(ctx, member, e); err != nil {
 		return err

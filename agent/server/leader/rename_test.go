@@ -128,6 +128,17 @@ func TestRenamedMachineKeepsItsServices(t *testing.T) {
 			m.fails("new")
 			return "old"
 		},
+		"gossip is late": func(m machine) string {
+			m.registers("new")
+			m.c.LAN.Set(m.member("old"), serf.EventMemberUpdate)
+			passes := m.c.LAN.Passes()
+			for m.c.LAN.Passes() == passes {
+				time.Sleep(time.Millisecond)
+			}
+			synctest.Wait()
+			m.c.LAN.Set(m.member("new"), serf.EventMemberJoin)
+			return "new"
+		},
 		"off": func(m machine) string {
 			m.starts("new")
 			m.fails("old")
