@@ -67,8 +67,7 @@ func (a AgentParts) peersOf(ctx context.Context, dc, addr string) (peers []strin
 }
 
 // candidates returns the live servers in gossip. If a server lacks a protection (a setting of access control) that another server
-// has, package admission is about to stop the less protected server. That server is listed without Expect and Alone, so it is still
-// asked whether it is in a cluster, but takes no part in a bootstrap.
+// has, package admission is about to stop the less protected server. That server is listed as unfit.
 func (a AgentParts) candidates() (list []consensus.Candidate) {
 	liveServers := members.Servers(members.Live(a.ServerMembers()))
 	var requiredProtections members.Protections
@@ -76,11 +75,10 @@ func (a AgentParts) candidates() (list []consensus.Candidate) {
 		requiredProtections |= s.Has()
 	}
 	for _, s := range liveServers {
-		c := consensus.Candidate{ID: s.ID, Name: s.Name, Addr: s.RPCAddr.String(), Empty: s.Cluster == wire.NoCluster}
-		if hasAllProtections := s.Lacks()&requiredProtections == 0; hasAllProtections {
-			c.Expect, c.Alone = s.Expect, s.Bootstrap
-		}
-		list = append(list, c)
+		list = append(list, consensus.Candidate{
+			ID: s.ID, Name: s.Name, Addr: s.RPCAddr.String(), Expect: s.Expect, Alone: s.Bootstrap,
+			Empty: s.Cluster == wire.NoCluster, Unfit: s.Lacks()&requiredProtections != 0,
+		})
 	}
 	return list
 }

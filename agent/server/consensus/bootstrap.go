@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -105,11 +106,8 @@ func (n *Node) bootstrap() {
 // it is done, or else the reason why it has to be called again.
 func (n *Node) tryBootstrap(ctx context.Context, knownClusterMembers map[string]bool) (waitReason string) {
 	candidates := n.cfg.Bootstrap.Servers()
-	if waitReason := n.lookForCluster(ctx, candidates, knownClusterMembers); waitReason != "" {
-		return waitReason
-	}
 	voters, waitReason := n.initialServers(candidates)
-	if waitReason != "" {
+	if waitReason = cmp.Or(n.lookForCluster(ctx, candidates, voters, knownClusterMembers), waitReason); waitReason != "" {
 		return waitReason
 	}
 	servers := raft.Configuration{}
@@ -130,10 +128,12 @@ func (n *Node) tryBootstrap(ctx context.Context, knownClusterMembers map[string]
 }
 
 // initialServers returns the servers of the first Raft configuration, or the reason why this server must not write that
-// configuration. Only the server with the lowest id writes it, and replicates it to the other servers. If each server wrote its
+// configuration. Of the servers with bootstrap_expect, only the one with the lowest id writes it. If each server wrote its
 // own configuration, two servers that see different members would create two clusters with the same name.
 func (n *Node) initialServers(candidates []Candidate) (voters []Candidate, waitReason string) {
 	b, ownID := n.cfg.Bootstrap, n.cfg.NodeID
+	candidates = slices.DeleteFunc(slices.Clone(candidates), func(s Candidate) bool { return s.Unfit })
+	slices.SortFunc(candidates, func(a, b Candidate) int { return strings.Compare(a.ID, b.ID) })
 	for _, s := range candidates {
 		// A server with the setting bootstrap (Alone) takes precedence over servers with bootstrap_expect. If two servers have
 		// bootstrap, the lower id takes precedence.
@@ -152,10 +152,14 @@ func (n *Node) initialServers(candidates []Candidate) (voters []Candidate, waitR
 			return nil, s.Name + " has another bootstrap_expect"
 		}
 	}
+	for _, s := range candidates { // servers without the setting count too, as they do with Consul
+		if s.Expect == 0 && len(voters) < b.Expect {
+			voters = append(voters, s)
+		}
+	}
 	if len(voters) < b.Expect {
 		return nil, fmt.Sprintf("%d of the %d servers that bootstrap_expect waits for are there", len(voters), b.Expect)
 	}
-	slices.SortFunc(voters, func(a, b Candidate) int { return strings.Compare(a.ID, b.ID) })
 	if voters[0].ID != ownID {
 		return nil, voters[0].Name + " has the lowest id, and will found the cluster"
 	}
@@ -167,7 +171,7 @@ func (n *Node) initialServers(candidates []Candidate) (voters []Candidate, waitR
 //
 // knownClusterMembers is kept between calls. It has the names of the servers that were in a cluster when they last answered. Such
 // a server may be down only for a moment, while an operator repairs its cluster, so it still prevents a bootstrap.
-func (n *Node) lookForCluster(ctx context.Context, candidates []Candidate, knownClusterMembers map[string]bool) (waitReason string) {
+func (n *Node) lookForCluster(ctx context.Context, candidates, voters []Candidate, knownClusterMembers map[string]bool) (waitReason string) {
 	for _, s := range candidates {
 		if s.ID == n.cfg.NodeID {
 			continue
@@ -177,8 +181,7 @@ func (n *Node) lookForCluster(ctx context.Context, candidates []Candidate, known
 		cancel()
 		// A server that does not answer can be ignored only if it announces that it has no data, and is not needed for the
 		// bootstrap.
-		isInitialVoter := !n.cfg.Bootstrap.Alone && s.Expect != 0
-		mustAnswer := isInitialVoter || !s.Empty
+		mustAnswer := slices.Contains(voters, s) || !s.Empty
 		if err != nil && mustAnswer {
 			return s.Name + " does not say whether it is in a cluster: " + err.Error()
 		}

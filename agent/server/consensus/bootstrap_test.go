@@ -200,3 +200,23 @@ func TestBootstrapIsRepeatedAfterAFailedWrite(t *testing.T) {
 		}
 	}
 }
+
+// Often only one server has bootstrap_expect. The others count toward its number, whichever id is the lowest.
+func TestServersWithoutANumberCount(t *testing.T) {
+	t.Parallel()
+	for _, numbers := range [][]int{{3, 0, 0}, {0, 0, 3}, {0, 3, 3}, {3, 0, 3}} {
+		t.Run(fmt.Sprint(numbers), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				nw := newNetwork(t)
+				var all []*server
+				for i, n := range numbers {
+					all = append(all, nw.start(fmt.Sprint("server-", i), "", nw.bootstraps(n)))
+					time.Sleep(time.Second)
+				}
+				if peers := leader(t, all...).Peers(); len(peers) != len(all) {
+					t.Errorf("the cluster has the servers %q", peers)
+				}
+			})
+		})
+	}
+}

@@ -143,6 +143,7 @@ type Candidate struct {
 	Expect         int  // its bootstrap_expect, or 0
 	Alone          bool // whether it bootstraps a cluster of its own
 	Empty          bool // whether it announces that it has no data
+	Unfit          bool // it is asked whether it is in a cluster, but takes no part in a bootstrap
 }
 
 // Errors that callers can test for. After ErrLeadershipLost, the caller cannot know whether a

@@ -188,7 +188,7 @@ func TestServersThatDisagreeBootstrapNothing(t *testing.T) {
 	for name, other := range map[string]consensus.Candidate{
 		"another number":         {ID: "z", Name: "z", Addr: "127.0.0.1:1", Expect: 3},
 		"a cluster of its own":   {ID: "z", Name: "z", Addr: "127.0.0.1:1", Alone: true},
-		"no number":              {ID: "z", Name: "z", Addr: "127.0.0.1:1"},
+		"no number, no answer":   {ID: "z", Name: "z", Addr: "127.0.0.1:1", Empty: true},
 		"does not answer":        {ID: "z", Name: "z", Addr: "127.0.0.1:1", Expect: 2},
 		"the lower id founds it": {ID: "A", Name: "A", Addr: "127.0.0.1:1", Expect: 2},
 	} {
