@@ -207,7 +207,7 @@ func (s *Server) isUnused() bool {
 // findServerToJoin returns the name of a server whose cluster this server must join, or "". That cluster must be larger or
 // older than this one. Gossip can be forged, so the other server is asked directly for its peers.
 func (s *Server) findServerToJoin(ctx context.Context, foreignServers []members.Member) string {
-	if !s.mayYield() {
+	if len(foreignServers) == 0 || !s.mayYield() {
 		return ""
 	}
 	ownCluster, ownAddrs := s.log.Cluster(), s.Raft.Peers()

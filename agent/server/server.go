@@ -128,6 +128,7 @@ func (s *Server) startRaft(cfg *Config) error {
 		lc.Duties = append(lc.Duties, func(ctx context.Context) { s.Security.Lead(ctx) })
 	}
 	lc.AddFacts = s.addFacts
+	lc.Yields = func(ctx context.Context) bool { return s.findServerToJoin(ctx, s.foreignServers()) != "" }
 	s.Leader = leader.New(lc)
 
 	raft := RaftParts{Raft: s.Raft, State: machine.State, Duties: s.Leader, Operator: leader.NewOperator(s.Leader)}

@@ -39,10 +39,12 @@ const (
 )
 
 // NewClusterID returns a ClusterIdentity.ID. It is short, because the tags of a member have little room.
+// It begins with the time in 1/256 seconds, so the older of two clusters has the lower ID.
 func NewClusterID() string {
-	var random [3]byte
+	var random [2]byte
 	rand.Read(random[:])
-	return fmt.Sprintf("%08x%x", uint32(time.Now().Unix()), random)
+	now := time.Now()
+	return fmt.Sprintf("%08x%02x%x", uint32(now.Unix()), now.Nanosecond()/(1e9/256), random)
 }
 
 // ParseClusterIdentity reads the result of String.

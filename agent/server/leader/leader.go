@@ -66,6 +66,8 @@ type Config struct {
 	Duties []func(ctx context.Context)
 	// Announced returns the identity of the cluster that this server announces. It may be nil.
 	Announced func() wire.ClusterIdentity
+	// Yields reports whether this server is about to give up its empty cluster for another one. It may be nil.
+	Yields func(context.Context) bool
 	// Ended is called when all duties have returned. It may be nil.
 	Ended func()
 	// AddFacts adds what the other parts of the agent know to this server's view. It must not block, and may be nil.

@@ -67,6 +67,9 @@ func (l *Leader) askIntent(ctx context.Context, id string) intent {
 // errOtherCluster means that a server is in another cluster.
 var errOtherCluster = errors.New("it has a cluster of its own")
 
+// errYields keeps a new server out of a cluster that is about to be given up. With two servers, that cluster would stay.
+var errYields = errors.New("this server is about to join another cluster")
+
 // errStillAnswers means that a server has left according to gossip, but still answers.
 var errStillAnswers = errors.New("it answers, and does not say that it leaves")
 
@@ -118,6 +121,9 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 		return errOtherCluster
 	}
 	if !inRaftConfig {
+		if m.cfg.Yields != nil && m.cfg.Yields(ctx) {
+			return errYields
+		}
 		if err := m.checkNewcomer(ctx, s, status); err != nil {
 			return err
 		}
@@ -293,7 +299,7 @@ func couldBeFormerServer(addr string, peers, ownPeers []string) bool {
 	return len(ownPeers) > 1
 }
 
-// recordLeft records when gossip first said that a member has left, and reports whether that was at least Times.Retry ago. If the
+// recordLeft records when gossip first said that a member is gone, and reports whether that was at least Times.Retry ago. If the
 // message was wrong, the member has then had the time to refute it.
 func (m *memberSync) recordLeft(name string) (leftLongAgo bool) {
 	m.mu.Lock()
