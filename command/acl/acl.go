@@ -35,7 +35,9 @@ type aclKind[T, E any] struct {
 	read       aclRead[T]
 	readByName aclRead[T] // nil if the objects have no names beside their IDs
 	remove     func(*api.ACL, string, *api.WriteOptions) (*api.WriteMeta, error)
-	list       func(*api.ACL, *api.QueryOptions) ([]E, *api.QueryMeta, error)
+	list       aclList[E]
+	// defineList registers flags that shorten the list, and returns the function that obeys them. It may be nil.
+	defineList func(*flag.FlagSet) aclList[E]
 
 	// define registers the flags that set the fields of an object. The argument update is true for the update command, and
 	// false for the create command.
@@ -259,9 +261,12 @@ func (k *aclKind[T, E]) listCommand() *cli.Command {
 	name := k.name()
 	pluralName := plural.Of(name)
 	return k.command("list", "List the "+pluralName, "Lists the "+pluralName+" of the cluster.", "", func(fs *flag.FlagSet) cli.Action {
-		out := aclFormatFlags(fs)
+		out, list := aclFormatFlags(fs), k.list
+		if k.defineList != nil {
+			list = k.defineList(fs)
+		}
 		return func(in *cli.Invocation) int {
-			entries, _, err := k.list(in.API().ACL(), in.QueryOptions())
+			entries, _, err := list(in.API().ACL(), in.QueryOptions())
 			if err != nil {
 				return in.Fail("Failed to retrieve the %s list: %s", name, err)
 			}
@@ -275,6 +280,9 @@ func (k *aclKind[T, E]) listCommand() *cli.Command {
 		}
 	})
 }
+
+// aclList fetches the entries of a list.
+type aclList[E any] func(*api.ACL, *api.QueryOptions) ([]E, *api.QueryMeta, error)
 
 // aclIndent is the indentation of JSON in Consul's acl commands.
 const aclIndent = 4

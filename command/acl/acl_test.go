@@ -398,6 +398,7 @@ func TestLogin(t *testing.T) {
 		{Name: "login without a sink", Args: clitest.Words("login -method=ci -bearer-token-file=x"), Status: 1, ErrOut: "~Missing required '-token-sink-file' flag"},
 		{Name: "login refused", Args: args(sink + "2"), Status: 1, ErrOut: "Error logging in: Unexpected response code: 500 (boom)\n"},
 		{Name: "logout", Args: clitest.Words("logout -token=x"), Answers: login, Asked: []string{"POST /v1/acl/logout"}},
+		{Name: "rules of a method", Args: clitest.Words("acl binding-rule list -method ci"), Status: 1, ErrOut: "~boom", Asked: []string{"GET /v1/acl/binding-rules?authmethod=ci"}},
 		{Name: "logout refused", Args: clitest.Words("logout -token=x"), Status: 1, ErrOut: "Error destroying token: Unexpected response code: 500 (boom)\n"},
 	})
 	b, err := os.ReadFile(sink)

@@ -17,8 +17,9 @@ func aclBindingRules() *aclKind[api.ACLBindingRule, *api.ACLBindingRule] {
 		id:     func(r *api.ACLBindingRule) string { return r.ID },
 		create: (*api.ACL).BindingRuleCreate, update: (*api.ACL).BindingRuleUpdate, read: (*api.ACL).BindingRuleRead,
 		remove: (*api.ACL).BindingRuleDelete,
-		list: func(a *api.ACL, q *api.QueryOptions) ([]*api.ACLBindingRule, *api.QueryMeta, error) {
-			return a.BindingRuleList("", q)
+		list:   listBindingRules(new("")),
+		defineList: func(fs *flag.FlagSet) aclList[*api.ACLBindingRule] {
+			return listBindingRules(fs.String("method", "", "List only the rules of the auth method with this `name`."))
 		},
 		define: defineBindingRule, required: []string{"method", "bind-name"},
 		fixedFields: func(r *api.ACLBindingRule) *api.ACLBindingRule {
@@ -28,6 +29,12 @@ func aclBindingRules() *aclKind[api.ACLBindingRule, *api.ACLBindingRule] {
 		about:   "A binding rule says which rights people and programs get that log in with an auth method.",
 		example: "-method=ci -bind-type=service -bind-name='ci-${value.project}' -selector='value.ref==main'",
 		values:  complete.Flags{"-bind-type": complete.PredictSet("service", "node", "role", "policy", "templated-policy")},
+	}
+}
+
+func listBindingRules(method *string) aclList[*api.ACLBindingRule] {
+	return func(a *api.ACL, q *api.QueryOptions) ([]*api.ACLBindingRule, *api.QueryMeta, error) {
+		return a.BindingRuleList(*method, q)
 	}
 }
 
