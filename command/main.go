@@ -37,8 +37,8 @@ import (
 // If a signal has ended the wait for a lock, Main does not return, but lets that signal end the process.
 func Main(ctx context.Context, args []string) int {
 	return container.WithReaper(func() int {
-		if container.IsEntryPoint() {
-			return container.Enter(args, isFirstWord)
+		if status, isStandIn := container.StandIn(args, isFirstWord); isStandIn {
+			return status
 		}
 		return runWithFiles(ctx, args, os.Stdin, os.Stdout, os.Stderr)
 	})

@@ -73,6 +73,8 @@ func consulImage(shared []entry) image {
 			{name: "home/", mode: 0o755},
 			{name: "home/consul/", mode: 0o755, uid: uid, gid: gid},
 			{name: "root/", mode: 0o700},
+			{name: "sbin/", mode: 0o755},
+			{name: "sbin/ip", mode: 0o777, link: "../usr/bin/lictor"},
 			{name: "usr/local/", mode: 0o755},
 			{name: "usr/local/bin/", mode: 0o755},
 			{name: "usr/local/bin/docker-entrypoint.sh", mode: 0o777, link: "../../bin/lictor"},

@@ -7,11 +7,26 @@
 package container
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 )
 
-// IsEntryPoint reports whether this program was called as the entry point of the image.
-func IsEntryPoint() bool { return filepath.Base(os.Args[0]) == entryPoint }
+// StandIn does the work of another program, if this one was called by the name of one that the image lacks. isCommand reports
+// whether a word may follow the name of this program.
+func StandIn(args []string, isCommand func(word string) bool) (status int, isStandIn bool) {
+	switch filepath.Base(os.Args[0]) {
+	case "docker-entrypoint.sh":
+		return enter(args, isCommand), true
+	case "ip":
+		return ipRoute(args), true
+	}
+	return 0, false
+}
 
-const entryPoint = "docker-entrypoint.sh"
+const moreProgramsAdvice = "For sh, curl, wget and others, build an image with Lictor's Containerfile"
+
+func fail(status int, err error) int {
+	fmt.Fprintln(os.Stderr, "==>", err)
+	return status
+}

@@ -13,9 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Enter runs the container's command, and returns its exit status. If the command is one of this program, it replaces this process,
-// so Enter returns only if that fails. isCommand reports whether a word may follow the name of this program.
-func Enter(args []string, isCommand func(word string) bool) int {
+// enter runs the container's command, and returns its exit status. If the command is one of this program, it replaces this process,
+// so enter returns only if that fails.
+func enter(args []string, isCommand func(word string) bool) int {
 	p, err := surroundings{isRoot: os.Geteuid() == 0, isCommand: isCommand, lookupEnv: os.LookupEnv, addrsOf: interfaceAddrs}.plan(args)
 	switch {
 	case err != nil:
@@ -24,11 +24,6 @@ func Enter(args []string, isCommand func(word string) bool) int {
 		return supervise(p.args)
 	}
 	return fail(1, p.exec())
-}
-
-func fail(status int, err error) int {
-	fmt.Fprintln(os.Stderr, "==>", err)
-	return status
 }
 
 // exec replaces this process by the program of the plan.
@@ -71,7 +66,7 @@ func supervise(args []string) int {
 	switch err := cmd.Start(); {
 	case errors.Is(err, exec.ErrNotFound), errors.Is(err, fs.ErrNotExist):
 		return fail(statusNotFound, fmt.Errorf("cannot run %q: it is no command of consul, and this image lacks the program or its "+
-			"interpreter. For sh, curl and wget, build an image with Lictor's Containerfile", args[0]))
+			"interpreter. %s", args[0], moreProgramsAdvice))
 	case err != nil:
 		return fail(statusCannotRun, err)
 	}

@@ -2,15 +2,10 @@
 
 package container
 
-import (
-	"fmt"
-	"os"
-)
+import "errors"
 
-// Enter fails, because the image is for Linux.
-func Enter([]string, func(string) bool) int {
-	fmt.Fprintln(os.Stderr, entryPoint+" works only on Linux")
-	return 1
+func enter([]string, func(string) bool) int {
+	return fail(1, errors.New("the entry point works only on Linux"))
 }
 
 // WithReaper returns the result of main.
