@@ -65,6 +65,9 @@ const linePublic = "memberlist: Binding to public address without encryption!"
 // lineUpdate begins Serf's line about a member's new tags. Each step of a cluster's encryption causes one for every member.
 const lineUpdate = "serf: EventMemberUpdate: "
 
+// lineResolve is what remains of memberlist's warning about a name. The caller of Join reports the failure with the name.
+const lineResolve = "memberlist: failed to resolve"
+
 // routineLine matches the warnings and errors that are normal when this node or a peer stops or restarts. Serf logs a
 // separate line if a member stays down.
 var routineLine = regexp.MustCompile(`^serf: (Shutdown without a Leave|Failed to re-join any previously known node)$|` +
@@ -117,7 +120,7 @@ func (w *logWriter) Write(b []byte) (int, error) {
 	if line == linePublic && w.link.encryption.Load().keys != nil {
 		return len(b), nil
 	}
-	if strings.HasPrefix(line, lineUpdate) {
+	if strings.HasPrefix(line, lineUpdate) || line == lineResolve {
 		level = hclog.Debug
 	}
 	// A routine line is lowered to Info only within generalLimit. Above that rate it keeps its level, so that the rate limits
