@@ -117,7 +117,7 @@ func TestLogLinesOfTheLibraries(t *testing.T) {
 		{line: say("Refuting a dead", "n2"), running: rejoinTime, level: "warn"},
 		{line: say("Failed push/pull merge", "Member 'n2' is refused", from), level: "debug", hidden: "from="},
 		{line: say("Failed push/pull merge", timeout, from), level: "warn", hidden: "from="},
-		{line: "[WARN] memberlist: " + say("failed to resolve %s", secret, timeout), level: "warn", hidden: secret},
+		{line: "[WARN] memberlist: " + say("failed to resolve %s", secret, timeout), level: "debug", hidden: secret},
 		{line: say("TCP-first lookup", secret, timeout), level: "debug", hidden: secret},
 		{line: say("messageUserEventType", secret), level: "debug", hidden: secret},
 		{line: say("messageQueryType", secret), level: "debug", hidden: secret},
