@@ -115,7 +115,7 @@ func TestCommands(t *testing.T) {
 			writes(c)
 			c.wantOwner("100:1000", "/tmp/consul/node-id")
 		}},
-		// The library behind these templates looks for the program ip, which the image lacks.
+		// The library behind these templates runs the program ip.
 		{"GetPrivateIP", `command: [-dev, "-bind={{ GetPrivateIP }}"]`, "", prints("consul members", ` 172\.`)},
 		{"GetDefaultInterfaces", `command: [-dev, '-bind={{ GetDefaultInterfaces | attr "address" }}']`, "", prints("consul members", ` 172\.`)},
 	})
@@ -128,6 +128,10 @@ func TestImageOfTheContainerfile(t *testing.T) {
 				c.awaitHealthy()
 				c.wantRights(100, 1000, 0)
 			}},
+		{"ip of the distribution", `command: [-dev, '-bind={{ GetDefaultInterfaces | attr "address" }}']`, "", func(c *container) {
+			c.awaitExec("consul members", ` 172\.`)
+			c.wantExec("/sbin/ip addr", "eth0")
+		}},
 		{"user by name", server + `, user: consul, read_only: true`, "", runsAs(100, 1000)},
 		{"script that calls the entry point", `entrypoint: sh -c 'exec docker-entrypoint.sh agent ` + serverFlags + `'`, "", runsAs(100, 1000)},
 		{"script that calls consul", `command: sh -c 'consul agent -dev & wait', environment: {CONSUL_LOCAL_CONFIG: '{"node_name": "from-variable"}'}`, "",

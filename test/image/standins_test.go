@@ -73,6 +73,7 @@ var shellImage = shared(func(t *testing.T, dir string) *image {
 		writeFile(t, root+"/sbin/"+name, "#!/bin/sh\n"+script+"\n")
 		harness.Must(t, os.Chmod(root+"/sbin/"+name, 0o755))
 	}
+	harness.Must(t, os.Symlink("/bin/busybox", root+"/sbin/ip")) // as in Alpine
 	buildah("commit", base, "localhost/base")
 	buildah("tag", buildah("pull", "--quiet", "oci-archive:"+os.Getenv("LICTOR_TEST_IMAGE")), "localhost/lictor-consul:test")
 	buildah("build", "--pull-never", "--isolation=chroot", "--build-arg=BASE=localhost/base", "--build-arg=VERSION=test",
