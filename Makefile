@@ -26,7 +26,7 @@ export CGO_ENABLED GOFLAGS
 
 .PHONY: all run build release dist lint test test-all test-programs test-bare test-long test-consul test-nomad test-patroni test-backup \
         test-upgrade test-guides test-network test-network-short test-scale test-scale-short test-waves test-fips test-fips-short test-dist \
-        test-ansible test-health test-histories good-day race flaky screenshots short bench chaos simulate simulate-short soak fuzz fuzz-short cross clean
+        test-image test-ansible test-health test-histories good-day race flaky screenshots short bench chaos simulate simulate-short soak fuzz fuzz-short cross clean
 
 all: build
 
@@ -70,7 +70,7 @@ test-ansible: build
 	packaging/test-ansible.sh bin/lictor
 
 # test-dist checks that a second make dist gives the same bytes, and verifies a signed release. Then it installs, upgrades and
-# removes the packages in a copy of this machine's root. It needs root, on Debian or Ubuntu.
+# removes the packages in a copy of this machine's root, and runs the images. It needs root, on Debian or Ubuntu.
 test-dist: HERE = linux/$(shell $(GO) env GOARCH)
 test-dist:
 	$(GO) vet -C packaging .
@@ -81,6 +81,13 @@ test-dist:
 	cmp bin/SHA256SUMS dist/SHA256SUMS
 	packaging/test-signatures.sh $(HERE) $(PACKAGING)
 	packaging/test-packages.sh dist/lictor_*.deb dist/lictor_*.rpm dist/lictor_*.oci.tar
+	packaging/test-consul-package.sh dist "$$LICTOR_TEST_CONSUL"
+	$(MAKE) --no-print-directory test-image
+
+# Runs the images that make dist has written. It needs root and runc.
+test-image:
+	LICTOR_TEST_IMAGE=$$(echo $(CURDIR)/dist/lictor-consul_*_linux_$$($(GO) env GOARCH).oci.tar) \
+	  $(GO) test -tags image -vet=off -count 1 -timeout 30m ./test/image -run '$(RUN)'
 
 run: build
 	./bin/lictor agent -dev
@@ -141,9 +148,11 @@ bin/programs/%:
 	@command -v micromamba >/dev/null || { echo "Install micromamba to get $*, or name your own copy: see docs/development.md"; exit 1; }
 	micromamba create -y -q -p $(CURDIR)/$@ -c conda-forge $(subst -,=,$*) || { rm -rf $@; exit 1; }
 
+test-consul test-dist test-image: export LICTOR_TEST_CONSUL := $(or $(LICTOR_TEST_CONSUL),$(CURDIR)/$(CONSUL)/bin/consul)
+test-consul test-dist test-image: $(if $(LICTOR_TEST_CONSUL),,$(CONSUL))
+
 # The tests with the real Consul, which make test skips unless the variable is set.
-test-consul: export LICTOR_TEST_CONSUL := $(or $(LICTOR_TEST_CONSUL),$(CURDIR)/$(CONSUL)/bin/consul)
-test-consul: $(if $(LICTOR_TEST_CONSUL),,$(CONSUL))
+test-consul:
 	@$(MAKE) --no-print-directory test PKG=./test/consul/...
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALONE) ./test/upgrade -run '^TestTakeoverIsNoLeave$$'
 
@@ -319,8 +328,8 @@ soak:
 lint:
 	@unformatted=$$(gofmt -l *.go $(filter-out bin/ dist/,$(filter %/,$(wildcard */)))) || exit; \
 	 if [ -n "$$unformatted" ]; then echo "not gofmt-ed:"; echo "$$unformatted"; exit 1; fi
-	$(GO) vet -tags network,scale ./...
-	$(GO) tool staticcheck -tags network,scale ./...
+	$(GO) vet -tags network,scale,image ./...
+	$(GO) tool staticcheck -tags network,scale,image ./...
 
 # Every fuzz target of every package, one after the other.
 fuzz-short: FUZZTIME = 5000x

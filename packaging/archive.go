@@ -52,6 +52,19 @@ func (r *release) writeArchive(name string, p platform, binary string, legal []e
 	})
 }
 
+// writeConsulZip writes a zip with the one file consul, for roles that unpack Consul's zip into a folder of programs.
+func (r *release) writeConsulZip(p platform, binary string) error {
+	program, err := os.ReadFile(binary)
+	if err != nil {
+		return err
+	}
+	consul := entry{name: "consul", mode: 0o755, data: program}
+	if p.os == "windows" {
+		consul.name += ".exe"
+	}
+	return createFile(r.fileName("lictor-consul", p)+".zip", func(w io.Writer) error { return writeZip(w, r.date, []entry{consul}) })
+}
+
 func writeTar(w io.Writer, date time.Time, entries []entry) error {
 	t := tar.NewWriter(w)
 	for _, e := range entries {

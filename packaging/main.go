@@ -141,21 +141,32 @@ func (r *release) build(p platform) error {
 	if err := compile.Run(); err != nil {
 		return fmt.Errorf("go build: %w", err)
 	}
-	name := filepath.Join(r.out, fmt.Sprintf("lictor_%s_%s_%s", r.version, p.os, p.arch))
-	legal, err := r.legalFiles(name+".cdx.json", binary, env)
+	name := r.fileName("lictor", p)
+	legal, err := r.legalFiles(name, binary, env)
 	if err != nil {
 		return err
 	}
 	if err := r.writeArchive(name, p, binary, legal); err != nil {
 		return err
 	}
+	if err := r.writeConsulZip(p, binary); err != nil {
+		return err
+	}
 	if p.os != "linux" {
 		return nil
 	}
-	if err := r.writePackages(name, p, work, legal); err != nil {
+	if err := r.writePackages("lictor", "nfpm.yaml", p, work, legal); err != nil {
+		return err
+	}
+	if err := r.writePackages("lictor-consul", "lictor-consul/nfpm.yaml", p, work, legal); err != nil {
 		return err
 	}
 	return r.writeImages(p, binary, legal)
+}
+
+// fileName returns the path of the files of a product for p, without their ending.
+func (r *release) fileName(product string, p platform) string {
+	return filepath.Join(r.out, fmt.Sprintf("%s_%s_%s_%s", product, r.version, p.os, p.arch))
 }
 
 // writeChecksums writes SHA256SUMS, which "sha256sum -c" reads, and its signature.

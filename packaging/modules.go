@@ -2,6 +2,7 @@ package main
 
 import (
 	"debug/buildinfo"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -17,8 +18,9 @@ type module struct {
 }
 
 // legalFiles returns the files that go wherever the program goes: its license, the licenses of its modules, and its bill of
-// materials. It also writes the bill of materials to sbomPath. env is the environment in which the program was built.
-func (r *release) legalFiles(sbomPath, binary string, env []string) ([]entry, error) {
+// materials. It also writes them beside the archives, after the prefix name, because the zip of lictor-consul has only the program.
+// env is the environment in which the program was built.
+func (r *release) legalFiles(name, binary string, env []string) ([]entry, error) {
 	license, err := os.ReadFile(filepath.Join(repository, "LICENSE"))
 	if err != nil {
 		return nil, err
@@ -35,11 +37,18 @@ func (r *release) legalFiles(sbomPath, binary string, env []string) ([]entry, er
 	if err != nil {
 		return nil, err
 	}
+	notices := thirdPartyLicenses(modules)
+	if err := errors.Join(
+		os.WriteFile(name+".cdx.json", sbom, 0o644),
+		os.WriteFile(name+".licenses.txt", fmt.Appendf(nil, "%s\n%s", license, notices), 0o644),
+	); err != nil {
+		return nil, err
+	}
 	return []entry{
 		{name: "LICENSE", mode: 0o644, data: license},
-		{name: "THIRD-PARTY-LICENSES", mode: 0o644, data: thirdPartyLicenses(modules)},
+		{name: "THIRD-PARTY-LICENSES", mode: 0o644, data: notices},
 		{name: "lictor.cdx.json", mode: 0o644, data: sbom},
-	}, os.WriteFile(sbomPath, sbom, 0o644)
+	}, nil
 }
 
 // linkedModules returns the modules that the toolchain has recorded in a program, which was built with env.

@@ -1,5 +1,5 @@
-# The .deb and the .rpm. The program in this folder sets VERSION, ARCH, MAINTAINER and WORK, the
-# folder with the generated files.
+# The .deb and the .rpm of lictor. The program in this folder adds the files of shared.yaml. It sets NAME, VERSION, ARCH,
+# MAINTAINER and WORK, the folder with the generated files.
 name: lictor
 version: ${VERSION}
 arch: ${ARCH}
@@ -38,13 +38,4 @@ contents:
   - { src: files/lictor.hcl, dst: /etc/lictor.d/lictor.hcl, type: config|noreplace, packager: deb, file_info: { mode: 0644 } }
   - { dst: /var/lib/lictor, type: dir, packager: deb, file_info: { mode: 0755 } }
   - { dst: /var/lib/lictor-backups, type: dir, packager: deb, file_info: { mode: 0755 } }
-  - { src: "${WORK}/lictor.1.gz", dst: /usr/share/man/man1/lictor.1.gz, expand: true, file_info: { mode: 0644 } }
-  - { src: "${WORK}/completion.bash", dst: /usr/share/bash-completion/completions/lictor, expand: true, file_info: { mode: 0644 } }
-  - { src: "${WORK}/completion.zsh", dst: /usr/share/zsh/vendor-completions/_lictor, packager: deb, expand: true, file_info: { mode: 0644 } }
-  - { src: "${WORK}/completion.zsh", dst: /usr/share/zsh/site-functions/_lictor, packager: rpm, expand: true, file_info: { mode: 0644 } }
-  - { src: "${WORK}/completion.fish", dst: /usr/share/fish/vendor_completions.d/lictor.fish, expand: true, file_info: { mode: 0644 } }
-  - { src: "${WORK}/doc/", dst: /usr/share/doc/lictor, expand: true, file_info: { mode: 0644 } }
-  - { src: ../LICENSE, dst: /usr/share/doc/lictor/copyright, packager: rpm, file_info: { mode: 0644 } }
-  - { src: files/copyright, dst: /usr/share/doc/lictor/copyright, packager: deb, file_info: { mode: 0644 } }
-  - { src: "${WORK}/changelog.gz", dst: /usr/share/doc/lictor/changelog.gz, packager: deb, expand: true, file_info: { mode: 0644 } }
   - { src: files/lintian-overrides, dst: /usr/share/lintian/overrides/lictor, packager: deb, file_info: { mode: 0644 } }

@@ -20,10 +20,10 @@ import (
 	_ "github.com/goreleaser/nfpm/v2/rpm"
 )
 
-// writePackages writes name.deb and name.rpm, as nfpm.yaml describes them. workDir is the
-// folder with the program; the other generated files are added to it.
-func (r *release) writePackages(name string, p platform, workDir string, legal []entry) error {
-	generated := map[string][]byte{"lictor.1.gz": compressed(r.manPage), "changelog.gz": compressed(r.debianChangelog())}
+// writePackages writes the .deb and the .rpm of the package name, as the file description and shared.yaml describe them. workDir is
+// the folder with the program; the other generated files are added to it.
+func (r *release) writePackages(name, description string, p platform, workDir string, legal []entry) error {
+	generated := map[string][]byte{"lictor.1.gz": compressed(r.manPage), "changelog.gz": compressed(r.debianChangelog(name))}
 	for _, d := range slices.Concat(r.documents, legal) {
 		generated["doc/"+d.name] = d.data
 	}
@@ -36,11 +36,17 @@ func (r *release) writePackages(name string, p platform, workDir string, legal [
 			return err
 		}
 	}
-	variables := map[string]string{"VERSION": r.version, "ARCH": p.arch, "MAINTAINER": r.maintainer, "WORK": workDir}
-	config, err := nfpm.ParseFileWithEnvMapping("nfpm.yaml", func(key string) string { return variables[key] })
+	variables := map[string]string{"NAME": name, "VERSION": r.version, "ARCH": p.arch, "MAINTAINER": r.maintainer, "WORK": workDir}
+	lookUp := func(key string) string { return variables[key] }
+	config, err := nfpm.ParseFileWithEnvMapping(description, lookUp)
 	if err != nil {
 		return err
 	}
+	shared, err := nfpm.ParseFileWithEnvMapping("shared.yaml", lookUp)
+	if err != nil {
+		return err
+	}
+	config.Contents = append(config.Contents, shared.Contents...)
 	// rpm removes only the folders that a package names.
 	folders := map[string]bool{}
 	for _, d := range r.documents {
@@ -64,7 +70,7 @@ func (r *release) writePackages(name string, p platform, workDir string, legal [
 		if err != nil {
 			return err
 		}
-		if err := createFile(name+"."+format, func(w io.Writer) error { return packager.Package(info, w) }); err != nil {
+		if err := createFile(r.fileName(name, p)+"."+format, func(w io.Writer) error { return packager.Package(info, w) }); err != nil {
 			return err
 		}
 	}
@@ -72,9 +78,9 @@ func (r *release) writePackages(name string, p platform, workDir string, legal [
 }
 
 // debianChangelog returns the changelog that Debian asks of each package, in Debian's format.
-func (r *release) debianChangelog() []byte {
-	return fmt.Appendf(nil, "lictor (%s) stable; urgency=medium\n\n  * The changes are in /usr/share/doc/lictor/CHANGELOG.md.\n\n -- %s  %s\n",
-		strings.Replace(r.version, "-", "~", 1), r.maintainer, r.date.Format(time.RFC1123Z))
+func (r *release) debianChangelog(name string) []byte {
+	return fmt.Appendf(nil, "%s (%s) stable; urgency=medium\n\n  * The changes are in /usr/share/doc/lictor/CHANGELOG.md.\n\n -- %s  %s\n",
+		name, strings.Replace(r.version, "-", "~", 1), r.maintainer, r.date.Format(time.RFC1123Z))
 }
 
 // compressed returns b as "gzip -9n" writes it.

@@ -1,6 +1,8 @@
 package takeover
 
 import (
+	"os"
+
 	"lictor/command/cli"
 )
 
@@ -22,23 +24,57 @@ const (
 	reloadUnits   = "sudo systemctl daemon-reload"
 	restartUnit   = "sudo systemctl restart consul"
 
+	killConsulAndRestart = reloadUnits + " && sudo systemctl kill --kill-who=main --signal=KILL consul\n  " + restartUnit
+
 	toLictor = `printf '[Service]\nExecStart=\nExecStart=%s agent -config-dir=/etc/consul.d\nExecStop=\nKillMode=process\nRestartKillSignal=SIGQUIT\n' ` +
-		`"$(command -v lictor)" | ` + installDropIn + "\n  " +
-		reloadUnits + " && sudo systemctl kill --kill-who=main --signal=KILL consul\n  " +
-		restartUnit
+		`"$(command -v lictor)" | ` + installDropIn + "\n  " + killConsulAndRestart
+	// toLictorAsConsul is for a machine whose program consul is Lictor already. Its unit may still be one that a role has written.
+	toLictorAsConsul = `printf '[Service]\nExecStop=\nKillMode=process\nRestartKillSignal=SIGQUIT\n' | ` + installDropIn + "\n  " +
+		killConsulAndRestart
 	toConsul = `printf '[Service]\nExecStop=\nKillMode=process\nKillSignal=SIGQUIT\n' | ` + installDropIn + "\n  " +
 		"sudo rm -f " + olderDropIn + "\n  " +
 		reloadUnits + " && " + restartUnit + "\n  " +
 		"sudo rm " + dropIn + " && " + reloadUnits
 )
 
+// These shell commands exchange the packages consul and lictor-consul. Each package stops the agent when it is removed, before the other
+// one can prevent that. With SYSTEMD_OFFLINE, systemctl ignores the stop.
+const (
+	keepingTheAgent = "sudo env SYSTEMD_OFFLINE=1 "
+
+	installLictorConsul = keepingTheAgent + "apt install ./lictor-consul_*.deb\n  " +
+		keepingTheAgent + "dnf install --allowerasing ./lictor-consul_*.rpm"
+	reinstallConsul = keepingTheAgent + "apt install -o Dpkg::Options::=--force-confold consul=VERSION\n  " +
+		keepingTheAgent + "dnf install --allowerasing consul-VERSION"
+)
+
+// isInstalledAsConsul reports whether this machine has the package lictor-consul, or calls this program consul, as its zip does.
+func isInstalledAsConsul() bool {
+	_, err := os.Stat("/usr/share/lictor-consul")
+	return err == nil || cli.AsConsul
+}
+
+// tellHowToReinstallConsul says what must come before a restart can bring Consul back. The command cannot see how Lictor is installed
+// on another machine, and this machine may have gone back already. So it always says this.
+func (t *takeover) tellHowToReinstallConsul() {
+	t.say("If Lictor has replaced the program consul there, first put back the VERSION of Consul that ran before. "+
+		"With the package lictor-consul, type one of these:\n  %s", reinstallConsul)
+}
+
 // tellHowToReplace says what to type on a machine, so that it runs the other program.
 func (t *takeover) tellHowToReplace(machine string) {
 	oldProgram, newProgram, signal := "consul", cli.Program, "KILL"
 	if t.rollback {
 		oldProgram, newProgram, signal = newProgram, oldProgram, "QUIT"
+		t.tellHowToReinstallConsul()
 		t.say("On %s:\n  %s", machine, toConsul)
 	} else {
+		if t.installedAsConsul {
+			t.say("With the package lictor-consul: if it is not installed there yet, type one of these. Consul keeps running.\n  %s",
+				installLictorConsul)
+			t.say("On %s, if that package or its zip has replaced the program consul:\n  %s", machine, toLictorAsConsul)
+			t.say("The next commands are only for a machine that has the program lictor beside Consul.")
+		}
 		t.say("If Consul has other arguments than -config-dir=/etc/consul.d (see systemctl cat consul), write those into ExecStart below.")
 		t.say("On %s, if Consul's configuration is in /etc/consul.d:\n  %s", machine, toLictor)
 	}
@@ -56,4 +92,5 @@ func (t *takeover) tellStillDown() {
 	t.say("It is still away. If you have restarted it, see there why Lictor does not run: "+
 		"journalctl -u consul -n 20, or the output of %s agent. To go back to Consul there: sudo rm -f %s %s && %s && %s",
 		cli.Program, dropIn, olderDropIn, reloadUnits, restartUnit)
+	t.tellHowToReinstallConsul()
 }

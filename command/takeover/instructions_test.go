@@ -5,6 +5,10 @@ import (
 	"path"
 	"strings"
 	"testing"
+
+	hashicli "github.com/hashicorp/cli"
+
+	"lictor/command/cli"
 )
 
 func TestTheDropInIsReadLast(t *testing.T) {
@@ -19,6 +23,32 @@ func TestTheDropInIsReadLast(t *testing.T) {
 	}
 }
 
+func TestInstructionsFitTheInstallation(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		run  takeover
+		want []string
+	}{
+		"beside Consul":   {takeover{}, []string{toLictor}},
+		"as consul":       {takeover{installedAsConsul: true}, []string{installLictorConsul, toLictorAsConsul, toLictor}},
+		"back":            {takeover{rollback: true}, []string{reinstallConsul, toConsul}},
+		"back, as consul": {takeover{rollback: true, installedAsConsul: true}, []string{reinstallConsul, toConsul}},
+	} {
+		ui := hashicli.NewMockUi()
+		c.run.in = &cli.Invocation{UI: ui}
+		c.run.tellHowToReplace("that machine")
+		var commands string
+		for line := range strings.Lines(ui.OutputWriter.String()) {
+			if strings.HasPrefix(line, "  ") {
+				commands += line
+			}
+		}
+		if want := strings.Join(c.want, "\n  "); strings.TrimSpace(commands) != want {
+			t.Errorf("%s: got\n%s\nwant\n  %s", name, commands, want)
+		}
+	}
+}
+
 func TestTheGuideHasTheSameCommands(t *testing.T) {
 	t.Parallel()
 	guide, err := os.ReadFile("../../docs/guides/moving.md")
@@ -28,7 +58,7 @@ func TestTheGuideHasTheSameCommands(t *testing.T) {
 	oneLine := func(text string) string {
 		return strings.Join(strings.Fields(strings.ReplaceAll(text, "\\\n", "")), " ")
 	}
-	for _, commands := range []string{toLictor, toConsul} {
+	for _, commands := range []string{toLictor, toConsul, toLictorAsConsul, installLictorConsul, reinstallConsul} {
 		if !strings.Contains(oneLine(string(guide)), oneLine(commands)) {
 			t.Errorf("the guide lacks:\n%s", commands)
 		}

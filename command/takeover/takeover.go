@@ -52,7 +52,7 @@ var takeoverCommand = &cli.Command{
 		fs.BoolVar(&t.json, "json", false,
 			"Print only the servers and how far each one is, as JSON, and change nothing. With -rehearse: print its result as JSON.")
 		return func(in *cli.Invocation) int {
-			t.in = in
+			t.in, t.installedAsConsul = in, isInstalledAsConsul()
 			hasOtherMode := t.snapshotFile != "" || t.rollback
 			if *rehearse && hasOtherMode {
 				return in.Misuse("-rehearse cannot be used with -check or -back")
@@ -91,6 +91,8 @@ type takeover struct {
 	yes, json    bool
 	serversFirst bool
 	options      rehearsal.Options
+
+	installedAsConsul bool // on this machine, and so probably on the others; see instructions.go
 
 	// These decide whether the clients or the servers come first; see order.go.
 	usesAutoConfig      bool

@@ -29,7 +29,8 @@ import (
 // The Ansible role restarts the unit of the package. packaging/test-packages.sh tests which signal an upgrade of the package uses.
 var waysToRestart = []struct{ file, expr string }{
 	{"packaging/files/lictor.service", `(?m)^RestartKillSignal=SIG(\w+)\n(?:#.*\n)*KillMode=mixed$`},
-	{"docs/guides/install.md", `--stop-signal=SIG(\w+)`},
+	{"docs/guides/containers.md", `--stop-signal=SIG(\w+)`},
+	{"packaging/lictor-consul/consul.service", `(?m)^RestartKillSignal=SIG(\w+)\nKillMode=process$`},
 	{"packaging/scripts/preinstall.sh", `echo SIG(QUIT|KILL)`},
 	{"docs/guides/install.md", `(?m)^RestartKillSignal=SIG(\w+)\nKillMode=mixed$`},
 	{"docs/guides/servers.md", `kill -([A-Z]+) `},
@@ -84,7 +85,7 @@ func TestRestartIsNoLeave(t *testing.T) {
 // After a crash, systemd must start the agent before lictor lock gives up, which takes three seconds. With so short a pause, the
 // default start limit would leave the agent stopped after five failed starts.
 func TestUnitsRestartSoonAfterACrash(t *testing.T) {
-	for _, file := range []string{"packaging/files/lictor.service", "docs/guides/install.md"} {
+	for _, file := range []string{"packaging/files/lictor.service", "packaging/lictor-consul/consul.service", "docs/guides/install.md"} {
 		text, err := os.ReadFile(filepath.Join("../..", file))
 		harness.Must(t, err)
 		harness.WantMatch(t, file, string(text), `(?ms)^StartLimitIntervalSec=0$.*^\[Service\]$.*^RestartSec=1$`)

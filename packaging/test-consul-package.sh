@@ -1,0 +1,233 @@
+#!/usr/bin/env bash
+# Installs lictor-consul over a stand-in for Consul's package, in which the real Consul runs, takes that agent over, and goes back.
+# It types the commands of the guide and of "lictor takeover". Each case has a network and a copy of this machine's root, which are
+# thrown away. It needs root, apt, rpm and unzip, and dnf for the .rpm.
+#
+#   packaging/test-consul-package.sh dist /path/to/consul
+set -euo pipefail
+umask 022
+
+fail() { echo "FAIL: $*" >&2; tail -n 25 /test/*.log >&2 || true; exit 1; }
+
+# step runs a command. Then it compares the signals and starts of the agent with the first argument.
+step() {
+	: >events
+	"${@:2}" </dev/null >step.log 2>&1 || fail "${*:2}"
+	[ "$(xargs <events)" = "$1" ] || fail "${*:2}: the agent has seen \"$(xargs <events)\", not \"$1\""
+}
+
+await() {
+	local deadline=$((SECONDS + 120))
+	until "$@" >await.log 2>&1; do
+		((SECONDS < deadline)) || fail "waiting for: $*"
+		sleep .2
+	done
+}
+
+sudo() { "$@"; }
+
+# exchange installs a package with the line of the guide that ends in a text.
+exchange() {
+	local line
+	line=$(grep -o "sudo env .* $manager install .*$2" moving.md)
+	eval "${line% *} -y ./$1.$format"
+}
+to_lictor() { exchange lictor-consul "\.$format"; }
+to_consul() { exchange consul VERSION; }
+
+upgrade() {
+	if [ "$format" = deb ]; then dpkg --install lictor-consul.deb; else rpm --upgrade --replacepkgs lictor-consul.rpm; fi
+}
+
+# machine prints what no exchange of the packages may change. rpm leaves Consul's samples as .rpmnew, which no agent reads.
+machine() {
+	id consul
+	stat -c '%n %a %u:%g' /etc/consul.d /opt/consul
+	readlink "$enabled"
+	find /etc/consul.d /opt/consul/node-id -type f ! -name '*.rpmnew' ! -name '*.dpkg-dist' -printf '%p %m %U:%G\n' -exec sha256sum {} \; | sort
+}
+enabled=/etc/systemd/system/multi-user.target.wants/consul.service
+unchanged() { machine | diff before - || fail "$1 has changed the machine"; }
+
+start_agent() {
+	cat >/etc/consul.d/agent.hcl <<-END
+		data_dir = "/opt/consul"
+		server = true
+		bootstrap = true
+		bind_addr = "127.0.0.1"
+		disable_update_check = true
+		performance { raft_multiplier = 1 }
+	END
+	chown consul: /etc/consul.d/agent.hcl
+	mkdir -p "${enabled%/*}"
+	ln -s /usr/lib/systemd/system/consul.service "$enabled"
+	step start systemctl start consul
+	await consul kv put kept yes
+}
+
+# over_consul replaces the package of a running Consul, whose configuration files are unchanged, changed or deleted.
+over_consul() {
+	step "" "$manager" install -y "./consul.$format"
+	case $1 in
+	changed) echo '# My line' | tee -a /etc/consul.d/consul.{hcl,env} >/dev/null && chmod 600 /etc/consul.d/consul.hcl ;;
+	deleted) rm /etc/consul.d/consul.{hcl,env} ;;
+	esac
+	start_agent
+	machine >before
+	step "" to_lictor
+	unchanged "the installation"
+	step "" consul members
+}
+
+# guided starts lictor takeover, and sets restart to the first commands that it prints for systemd.
+guided() {
+	: >takeover.log
+	lictor takeover "$@" </dev/null >takeover.log 2>&1 &
+	await grep 'Waiting until it is back' takeover.log
+	grep -q 'package lictor-consul' takeover.log || fail "takeover does not name the package"
+	restart=$(awk '/^  printf/ { found = 1 } found && !/^  / { exit } found' takeover.log)
+}
+
+there_and_back() {
+	over_consul "$1"
+	step "" upgrade # Consul still runs
+	step "" systemctl daemon-reload
+	step "" systemctl reload consul
+	step "" lictor takeover -rehearse
+	guided
+	step "SIGKILL start" eval "$restart"
+	await grep 'All servers run Lictor' takeover.log
+	step "SIGQUIT start" upgrade
+	await consul kv get kept
+	unchanged "the upgrade"
+
+	guided -back
+	step "" to_consul
+	step "SIGQUIT start" eval "$restart"
+	await grep 'All servers run Consul again' takeover.log
+	await consul kv get kept
+	[ "$format" = rpm ] || step "" apt purge -y lictor-consul
+	unchanged "the way back"
+	! find /usr/{bin,share,share/doc} -maxdepth 1 -name 'lictor*' | grep . || fail "these files are left"
+	[ -z "$(dpkg-divert --list '/etc/consul.d/*')" ] || fail "a diversion is left"
+}
+
+only_the_packages() {
+	over_consul "$1"
+	step "" to_consul
+	[ "$format $1" != "rpm deleted" ] || rm /etc/consul.d/consul.{hcl,env} # as the guide says
+	unchanged "the way back"
+}
+
+purge_of_consul() {
+	over_consul changed
+	[ "$1" = running ] || step SIGTERM systemctl stop consul # only then can the user be deleted
+	step "" apt purge -y consul
+	unchanged "the purge"
+	step "" to_consul
+	unchanged "the way back"
+}
+
+# Without the variable of the guide, Consul's package stops its agent. Nothing else may happen.
+without_the_guide() {
+	step "" dpkg --install consul.deb
+	start_agent
+	machine >before
+	step SIGTERM "$@" ./lictor-consul.deb
+	unchanged "the installation"
+}
+
+new_machine() {
+	step "" "$manager" install -y "./lictor-consul.$format"
+	[ "$(stat -c '%a %U' /etc/consul.d{,/consul.hcl,/consul.env} /opt/consul | xargs)" = "750 consul 640 consul 640 consul 750 consul" ] ||
+		fail "wrong modes or owners"
+	step "" ls /usr/share/doc/{lictor/{THIRD-PARTY-LICENSES,lictor.cdx.json},lictor-consul/copyright}
+	unzip -p lictor-consul.zip consul | cmp - /usr/bin/consul
+	if command -v systemd-analyze >/dev/null; then
+		step "" systemd-analyze verify --man=no consul.service
+		! grep consul step.log || fail "systemd-analyze verify has objections"
+	fi
+	start_agent
+	step "" systemctl reload consul
+	step "SIGQUIT start" systemctl restart consul
+	await consul kv get kept
+	# A role has written a unit for Consul.
+	printf '[Service]\nRestartKillSignal=\nKillSignal=SIGINT\n' | install -D /dev/stdin /etc/systemd/system/consul.service.d/role.conf
+	step "SIGQUIT start" upgrade
+	await consul kv get kept
+	machine >before
+	step SIGINT "$manager" remove -y lictor-consul
+	unchanged "the removal"
+}
+
+over_both_packages() {
+	step "" "$manager" install -y "./lictor.$format"
+	over_consul changed
+	[ /usr/bin/lictor -ef /usr/bin/consul ] || fail "lictor and consul are different programs"
+}
+
+# prepare_copy keeps the package managers away from the repositories and habits of this machine.
+prepare_copy() {
+	rm -rf /usr/sbin/policy-rc.d /etc/dpkg/dpkg.cfg.d/* /etc/apt/sources.list* /etc/yum.repos.d /var/lib/man-db/auto-update \
+		/etc/consul.d /opt/consul
+	mkdir -p /run/systemd/system
+	install systemctl /bin/systemctl
+	install -m 666 /dev/null agent.log
+	manager=apt
+	if [ "$format" = rpm ]; then
+		manager=dnf
+		rpm --install base.rpm 2>step.log
+	fi
+}
+
+# in_copy runs a command in the folder /test of a copy of the root. What it writes goes to memory.
+in_copy() {
+	unshare --mount --net --pid --kill-child bash -ec '
+		ip link set lo up
+		mount -t tmpfs tmpfs copy
+		mkdir copy/{changes,internal,root}
+		mount -t overlay overlay -o lowerdir=/,upperdir=copy/changes,workdir=copy/internal copy/root
+		mount --rbind /dev copy/root/dev
+		mount -t proc proc copy/root/proc
+		cp -r test copy/root/
+		exec chroot copy/root env --chdir=/test PATH=/usr/sbin:/usr/bin:/sbin:/bin "$@"' - "$@"
+}
+
+if [ "$1" = -case ]; then
+	format=$2
+	prepare_copy
+	"${@:3}"
+	exit
+fi
+
+run() { echo "$*"; in_copy ./test-consul-package.sh -case "$@"; }
+
+packaging=$(dirname "$(realpath "$0")") dist=$(realpath "$1") consul=$(realpath "$2") work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+cd "$work"
+mkdir copy test
+cp "$packaging"/{test-consul-package.sh,lictor-consul/testdata/systemctl,../docs/guides/moving.md} test/
+for file in lictor.{deb,rpm} lictor-consul.{deb,rpm,zip}; do cp "$dist/${file%.*}"_*."${file#*.}" "test/$file"; done
+(cd test && HOME=$work "$packaging/lictor-consul/testdata/stand-ins.sh" "$consul") >log 2>&1 || fail "$(cat log)"
+
+[[ $(unzip -Z1 test/lictor-consul.zip) = consul && $(unzip -Z test/lictor-consul.zip consul) = -rwxr-xr-x* ]] ||
+	fail "the zip must have the program consul and nothing else"
+for format in deb rpm; do
+	if [ $format = rpm ] && ! command -v dnf >/dev/null; then
+		echo "There is no program dnf on this machine: the .rpm of lictor-consul is not tested."
+		continue
+	fi
+	run $format new_machine
+	run $format there_and_back changed
+	run $format only_the_packages unchanged
+	run $format only_the_packages deleted
+	run $format over_both_packages
+done
+run deb purge_of_consul running
+run deb purge_of_consul stopped
+run deb without_the_guide dpkg --install
+run deb without_the_guide apt install -y --purge
+if command -v lintian >/dev/null; then
+	lintian --allow-root --fail-on error,warning test/lictor-consul.deb || fail "lintian has objections"
+fi
+echo "lictor-consul replaces Consul's package, and the way back works."
