@@ -8,8 +8,8 @@ PATH=$PATH:/usr/sbin:/sbin
 
 missing=
 for pair in bindfs:bindfs buildah:buildah busybox:busybox-static chromium:chromium curl:curl dig:bind9-dnsutils gcc:build-essential \
-	git:git ip:iproute2 lintian:lintian nft:nftables \
-	nginx:nginx prometheus:prometheus rpm:rpm runc:runc strace:strace systemd-analyze:systemd zsh:zsh; do
+	dnf:dnf git:git gpg:gnupg gpgv:gpgv ip:iproute2 lintian:lintian nft:nftables \
+	nginx:nginx prometheus:prometheus rpm:rpm runc:runc strace:strace systemd-analyze:systemd unzip:unzip zsh:zsh; do
 	command -v "${pair%:*}" >/dev/null || missing="$missing ${pair#*:}"
 done
 if [ -n "$missing" ] && [ "${1:-}" = -install ]; then

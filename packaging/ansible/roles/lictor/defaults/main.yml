@@ -5,7 +5,7 @@
 lictor_packages: "{{ playbook_dir }}/../../dist"
 
 # The file with the public key that has signed the release, as "gpg --armor --export" writes it. The machine that runs Ansible
-# needs gpg and gpgv for it. Without a key, a .deb is not verified, and an .rpm is installed only if rpm has its key already.
+# needs gpg and gpgv for it. Without a key, the role does not verify the packages.
 lictor_signing_key: ""
 
 # Whether the first server creates a new cluster, if it is not a member of one.

@@ -6,21 +6,20 @@
   when: ansible_facts.pkg_mgr == 'apt'
   register: lictor_deb
 
-- name: Install the .rpm
+- name: See whether the .rpm is new
+  ansible.builtin.dnf:
+    name: "/var/cache/{{ lictor_package }}"
+  check_mode: true
   when: ansible_facts.pkg_mgr != 'apt'
-  block:
-    - name: Let dnf verify and install the package
-      ansible.builtin.dnf:
-        name: "/var/cache/{{ lictor_package }}"
-      register: lictor_rpm
-  rescue:
-    - name: Say why dnf has failed
-      ansible.builtin.fail:
-        msg: "{{ [lictor_rpm.msg] + ([] if lictor_signing_key else [advice]) }}"
-      vars:
-        advice: >-
-          The role installs only signed .rpm files. Build them with make dist SIGNING_KEY=FINGERPRINT,
-          and set lictor_signing_key to the file with the public key.
+  register: lictor_rpm
+
+# The module can only demand a signature, or turn the check off. The command obeys the machine's settings if there is no key.
+- name: Install the .rpm
+  ansible.builtin.command:
+    argv: "{{ ['dnf', 'install', '--assumeyes', '/var/cache/' + lictor_package]
+      + (['--setopt=localpkg_gpgcheck=1'] if lictor_signing_key else []) }}"
+  when: lictor_rpm.changed
+  changed_when: true
 
 - name: Write the configuration
   ansible.builtin.template:

@@ -18,7 +18,7 @@
 - name: Say that the package is not verified
   ansible.builtin.debug:
     msg: "{{ lictor_package }} is not verified, because lictor_signing_key is not set."
-  when: lictor_signing_key | length == 0 and ansible_facts.pkg_mgr == 'apt'
+  when: lictor_signing_key | length == 0
 
 - name: See whether the server runs
   ansible.builtin.command: systemctl is-active lictor
