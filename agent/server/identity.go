@@ -153,7 +153,11 @@ func (s *Server) watchOtherClusters(ctx context.Context) error {
 		}
 		serverNames := strings.Join(members.OtherServers(s.cfg.ServerMembers(), s.log.Cluster()), ", ")
 		if serverNames != loggedServers && serverNames != "" {
-			s.cfg.Log.Error("gossip has servers of another cluster. "+wire.TwoClustersAdvice, "servers", serverNames)
+			advice := wire.TwoClustersAdvice
+			if s.log.dataDir == "" {
+				advice = "A -dev agent gives up its cluster only if it is alone and empty: start it again with -retry-join."
+			}
+			s.cfg.Log.Error("gossip has servers of another cluster. "+advice, "servers", serverNames)
 		}
 		loggedServers = serverNames
 		select {
