@@ -112,6 +112,7 @@ type Agent struct {
 
 	cfg       atomic.Pointer[config.Config]
 	triedJoin atomic.Bool  // each address of retry_join was tried
+	joinedAll atomic.Bool  // each of them has answered in the latest round
 	verifying sync.Mutex   // held while VerifyEncryption runs
 	proofs    proof.Latest // the latest results of VerifyEncryption
 	lifecycle lifecycle

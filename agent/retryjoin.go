@@ -40,6 +40,7 @@ func (a *Agent) checkJoinRound(answered int, failed []gossip.AddrError) error {
 	if a.metOtherCluster(failed) {
 		return errDevIsolated
 	}
+	a.joinedAll.Store(len(failed) == 0)
 	// Each -dev server would found a cluster, so one that is started a moment too early waits for the agent that it is to join.
 	cfg := a.cfg.Load()
 	if waitsForAnswer := cfg.Node.Dev && !cfg.IsolatedDev(); answered > 0 || !waitsForAnswer {

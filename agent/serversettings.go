@@ -23,6 +23,7 @@ func serverSettings(cfg *config.Config) server.Settings {
 		Bootstrap:       cfg.Server.Bootstrap,
 		BootstrapExpect: cfg.Server.BootstrapExpect,
 		HasRetryJoin:    len(cfg.Join.RetryLAN)+len(cfg.Join.CloudLAN) > 0,
+		PlaintextDev:    cfg.Node.Dev && !cfg.Node.DevKeys,
 		Raft:            raftConfig(cfg),
 		Autopilot: wire.AutopilotConfig{
 			CleanupDeadServers: pilot.CleanupDeadServers, LastContactThreshold: pilot.LastContactThreshold,

@@ -100,8 +100,15 @@ type RetryOptions struct {
 	Interval time.Duration // between rounds; see pause
 	Max      int           // rounds that may fail; 0: no limit
 	Tried    func()        // called after each round, when the members that have answered are known; may be nil
-	// Check is like Tried, and gets the result of the round. If it returns an error, RetryJoin ends with that error.
+	// Check gets the result of each round, also in StayJoined. If it returns an error, the joining ends with it. It may be nil.
 	Check func(answered int, failed []AddrError) error
+}
+
+func (o RetryOptions) check(answered int, failed []AddrError) error {
+	if o.Check == nil {
+		return nil
+	}
+	return o.Check(answered, failed)
 }
 
 // candidates returns the addresses for one round: those of o.Addrs, and up to maxFound random ones from o.Find. It removes this
@@ -164,10 +171,8 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 		if o.Tried != nil {
 			o.Tried()
 		}
-		if o.Check != nil {
-			if err := o.Check(n, failed); err != nil {
-				return err
-			}
+		if err := o.check(n, failed); err != nil {
+			return err
 		}
 		if n > 0 && p.NumAlive() > 1 {
 			p.log.Info("joined", "pool", p.cfg.Kind.String(), "contacted", n)
@@ -212,8 +217,11 @@ func (p *Pool) StayJoined(ctx context.Context, o RetryOptions, lacksServers func
 			continue
 		}
 		addrs, _ := p.candidates(ctx, o) // it has logged the error
-		if _, failed := p.Join(ctx, addrs); ctx.Err() == nil && !p.Leaving() {
+		if n, failed := p.Join(ctx, addrs); ctx.Err() == nil && !p.Leaving() {
 			p.logJoinFailures(failed, hclog.Debug)
+			if err := o.check(n, failed); err != nil {
+				return err
+			}
 		}
 	}
 	return nil

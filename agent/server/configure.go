@@ -44,8 +44,8 @@ type AgentParts struct {
 	Conns  *rpc.Pool
 	// Lookup finds the members of the LAN pool.
 	members.Lookup
-	// TriedJoin reports whether the agent has tried each address of retry_join.
-	TriedJoin func() bool
+	// TriedJoin reports whether the agent has tried each address of retry_join, and JoinedAll whether each one has answered.
+	TriedJoin, JoinedAll func() bool
 
 	// OpenLog does not need the fields below.
 
@@ -227,6 +227,7 @@ func (a AgentParts) securitySettings(s Settings) (settings security.Settings, er
 		Settings:        s.Certificates,
 		Datacenters:     secureplan.Memory{ForgetAfter: s.ReconnectTimeoutWAN},
 		Source:          s.Source,
+		PlaintextDev:    s.PlaintextDev,
 		RotateKeysEvery: a.RotateKeysEvery,
 		Encryption:      a.Encryption, EncryptionOf: a.EncryptionOf, LocalEncryption: a.LocalEncryption, VerifyEncryption: a.VerifyEncryption,
 	}

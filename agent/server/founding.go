@@ -34,6 +34,9 @@ func (a AgentParts) bootstrap(s Settings) consensus.Bootstrap {
 	}
 	begun := time.Now()
 	b.Servers = a.candidates
+	if hasRetryJoin {
+		b.ReachedAll = a.JoinedAll
+	}
 	b.Peers = func(ctx context.Context, addr string) ([]string, error) { return a.peersOf(ctx, s.Datacenter, addr) }
 	b.Searching = func() string {
 		switch waited := time.Since(begun); {

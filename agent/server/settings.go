@@ -40,6 +40,7 @@ type Settings struct {
 	Bootstrap       bool // this server may create a cluster alone
 	BootstrapExpect int
 	HasRetryJoin    bool
+	PlaintextDev    bool // -dev without keys
 
 	Raft         RaftConfig // without the fields NodeID, DataDir, Bootstrap and Settings
 	Autopilot    wire.AutopilotConfig

@@ -120,3 +120,14 @@ func TestEncryptedDevAgentNamesJoinTokens(t *testing.T) {
 	harness.WantLog(t, first, 0, "EventMemberJoin: "+agents[2].Name) // both have obeyed -encrypt
 	awaitWrite(t, first)
 }
+
+func TestSecureRefusesPlaintextDevAgent(t *testing.T) {
+	t.Parallel()
+	a := devAgents(t, 1, true)[0]
+	harness.Must(t, a.Start())
+	awaitWrite(t, a)
+	r, err := a.CLI(a.Dir, "secure", "-yes")
+	if err != nil || r.Code == 0 || !strings.Contains(r.Stdout+r.Stderr, "LICTOR_DEV_PLAINTEXT=false") {
+		t.Errorf("%+v, %v", r, err)
+	}
+}

@@ -160,6 +160,11 @@ func (n *Node) initialServers(candidates []Candidate) (voters []Candidate, waitR
 	if len(voters) < b.Expect {
 		return nil, fmt.Sprintf("%d of the %d servers that bootstrap_expect waits for are there", len(voters), b.Expect)
 	}
+	// A server without the setting may also be a replacement, which waits for a cluster whose other servers are down.
+	if hasServerWithoutNumber := voters[len(voters)-1].Expect == 0; hasServerWithoutNumber && b.ReachedAll != nil && !b.ReachedAll() {
+		return nil, "an address of retry_join has not answered, and may have a cluster. " +
+			"To found one without it, give all servers bootstrap_expect"
+	}
 	if voters[0].ID != ownID {
 		return nil, voters[0].Name + " has the lowest id, and will found the cluster"
 	}

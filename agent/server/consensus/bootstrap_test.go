@@ -201,7 +201,8 @@ func TestBootstrapIsRepeatedAfterAFailedWrite(t *testing.T) {
 	}
 }
 
-// Often only one server has bootstrap_expect. The others count toward its number, whichever id is the lowest.
+// Often only one server has bootstrap_expect. The others count toward its number, whichever id is the lowest. But they do not
+// while a server of retry_join is missing, which may have the data.
 func TestServersWithoutANumberCount(t *testing.T) {
 	t.Parallel()
 	for _, numbers := range [][]int{{3, 0, 0}, {0, 0, 3}, {0, 3, 3}, {3, 0, 3}} {
@@ -209,10 +210,18 @@ func TestServersWithoutANumberCount(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				nw := newNetwork(t)
 				var all []*server
+				var reachedAll atomic.Bool
 				for i, n := range numbers {
-					all = append(all, nw.start(fmt.Sprint("server-", i), "", nw.bootstraps(n)))
+					all = append(all, nw.start(fmt.Sprint("server-", i), "", func(c *consensus.Config) {
+						nw.bootstraps(n)(c)
+						c.Bootstrap.ReachedAll = reachedAll.Load
+					}))
 					time.Sleep(time.Second)
 				}
+				if slices.ContainsFunc(all, func(s *server) bool { return len(s.Peers()) > 0 }) {
+					t.Fatal("a cluster was founded while a server was missing")
+				}
+				reachedAll.Store(true)
 				if peers := leader(t, all...).Peers(); len(peers) != len(all) {
 					t.Errorf("the cluster has the servers %q", peers)
 				}

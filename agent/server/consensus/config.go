@@ -132,6 +132,8 @@ type Bootstrap struct {
 	Servers func() []Candidate
 	// Searching returns why the result of Servers may still be incomplete, or "" once it is complete. It may be nil.
 	Searching func() string
+	// ReachedAll reports whether each address of retry_join has answered. It is nil if there are none.
+	ReachedAll func() bool
 	// Peers asks the server at addr for its Raft peers (Status.Peers). Required
 	// with Servers.
 	Peers func(ctx context.Context, addr string) ([]string, error)

@@ -168,6 +168,9 @@ func (e *Enforcer) issuingCA() (*wire.CARoot, error) {
 	if err := e.calls.RefuseDuringTakeover(wire.MethodSecureSet); err != nil {
 		return nil, err
 	}
+	if e.cfg.PlaintextDev {
+		return nil, errors.New("a -dev agent cannot store keys: start it with LICTOR_DEV_PLAINTEXT=false, which encrypts, or without -dev")
+	}
 	root, err := e.Certificates.Signer()
 	if errors.Is(err, certificates.ErrNoAuthority) {
 		err = errors.New("the servers have no CA, because connect.enabled is false: " +

@@ -66,7 +66,8 @@ type Settings struct {
 	certificates.Settings
 	Datacenters secureplan.Memory // how this server remembers other datacenters across a restart
 
-	Source netip.Addr // the source address of outgoing connections; the zero address means any
+	PlaintextDev bool       // the server runs with -dev, and has made no keys
+	Source       netip.Addr // the source address of outgoing connections; the zero address means any
 	// RotateKeysEvery returns encrypt_rotate_interval; 0 means never. It may be nil.
 	RotateKeysEvery func() time.Duration
 
