@@ -1,7 +1,9 @@
 package config
 
 import (
+	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -14,7 +16,8 @@ import (
 // may replace the image's entry point, and the settings in them may protect the cluster.
 
 const (
-	localConfigVariable  = "CONSUL_LOCAL_CONFIG"
+	// LocalConfigVariable may hold secrets.
+	LocalConfigVariable  = "CONSUL_LOCAL_CONFIG"
 	devPlaintextVariable = "LICTOR_DEV_PLAINTEXT"
 )
 
@@ -45,7 +48,7 @@ type localConfig struct {
 const localConfigFile = "local.json"
 
 func readLocalConfig(getenv func(string) string) localConfig {
-	text := strings.TrimRight(getenv(localConfigVariable), " \t\r\n")
+	text := strings.TrimRight(getenv(LocalConfigVariable), " \t\r\n")
 	return localConfig{text: NewSecret([]byte(text)), dir: ImageConfigDir(getenv)}
 }
 
@@ -70,5 +73,15 @@ func (l localConfig) isOutside(paths []string) bool {
 }
 
 func (l localConfig) source() source {
-	return source{path: localConfigVariable, format: "json", data: l.text.Bytes(), isVariable: true}
+	return source{path: LocalConfigVariable, format: "json", data: l.text.Bytes(), isVariable: true}
+}
+
+// replaceFile returns the source that takes the place of the file at path. It warns if that hides other settings.
+func (p *problems) replaceFile(path string, l localConfig) source {
+	src := l.source()
+	text, err := os.ReadFile(path)
+	if !errors.Is(err, os.ErrNotExist) && !bytes.Equal(bytes.TrimSpace(text), bytes.TrimSpace(src.data)) {
+		p.warnf("%s: not read, because %s takes its place; rename the file if its settings are to apply", path, LocalConfigVariable)
+	}
+	return src
 }

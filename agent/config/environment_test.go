@@ -26,13 +26,13 @@ func TestPlaceOfLocalConfig(t *testing.T) {
 		isNamed                    bool
 	}{
 		"among the files":            {text, fresh, fresh, "a variable z", false},
-		"in place of an older file":  {text, used, used + "/", "a variable z", false},
+		"in place of an older file":  {text, used, used + "/", "a variable z", true},
 		"as a file that is named":    {text, fresh, fresh + "/local.json", "variable", false},
 		"before another folder":      {text, fresh, used, "variable a local z", true},
 		"without the image's folder": {text, fresh + "/none", used, "variable a local z", true},
 		"blank":                      {" \n", used, used, "a local z", false},
 	} {
-		variables := map[string]string{localConfigVariable: c.text, "CONSUL_CONFIG_DIR": c.imageDir}
+		variables := map[string]string{LocalConfigVariable: c.text, "CONSUL_CONFIG_DIR": c.imageDir}
 		cfg, err := loadWithVariables(t, testEnv(), variables, "-data-dir", t.TempDir(), "-config-dir", c.path)
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
@@ -40,10 +40,10 @@ func TestPlaceOfLocalConfig(t *testing.T) {
 		if got := strings.Join(cfg.Join.RetryLAN, " "); got != c.want {
 			t.Errorf("%s: read %q, want %q", name, got, c.want)
 		}
-		if strings.Contains(strings.Join(cfg.Warnings, "\n"), localConfigVariable) != c.isNamed {
+		if strings.Contains(strings.Join(cfg.Warnings, "\n"), LocalConfigVariable) != c.isNamed {
 			t.Errorf("%s: warnings %q", name, cfg.Warnings)
 		}
-		if slices.Contains(cfg.RunTime.Files, localConfigVariable) {
+		if slices.Contains(cfg.RunTime.Files, LocalConfigVariable) {
 			t.Errorf("%s: the variable counts as a file", name)
 		}
 	}
@@ -51,11 +51,11 @@ func TestPlaceOfLocalConfig(t *testing.T) {
 
 func TestBadVariablesAreNamedAndNotShown(t *testing.T) {
 	for _, c := range [][2]string{
-		{localConfigVariable, `{"encrypt": "s3cret"`},
-		{localConfigVariable, `{"encrypt": "s3cret"}`},
-		{localConfigVariable, `'{"encrypt": "s3cret"}'`},
-		{localConfigVariable, `{"encript": "s3cret"}`},
-		{localConfigVariable, `s3cret`},
+		{LocalConfigVariable, `{"encrypt": "s3cret"`},
+		{LocalConfigVariable, `{"encrypt": "s3cret"}`},
+		{LocalConfigVariable, `'{"encrypt": "s3cret"}'`},
+		{LocalConfigVariable, `{"encript": "s3cret"}`},
+		{LocalConfigVariable, `s3cret`},
 		{devPlaintextVariable, `s3cret`},
 	} {
 		_, err := loadWithVariables(t, testEnv(), map[string]string{c[0]: c[1]}, "-dev")

@@ -73,8 +73,8 @@ func load(f Flags, e env) (*Config, error) {
 	user := newObject(place{file: "flags"})              // what the files and the flags say
 	const listFlags, otherFlags = true, false
 	p.mergeSource(user, f.tree(listFlags))
-	if f.local.isOutside(f.Paths) && !e.mayBeOtherMachine {
-		p.warnf("the variable %s is set: its settings apply, unless a file or a flag changes them", localConfigVariable)
+	if f.local.isOutside(f.Paths) {
+		p.warnf("the variable %s is set: its settings apply, unless a file or a flag changes them", LocalConfigVariable)
 		src := f.local.source()
 		p.mergeText(user, src.path, src.format, src.data)
 	}
@@ -229,7 +229,7 @@ type source struct {
 // readPath reads a file, or the files in a folder sorted by name. It does not read subfolders.
 func (p *problems) readPath(path, format string, local localConfig) []source {
 	if local.replaces(path) {
-		return []source{local.source()}
+		return []source{p.replaceFile(path, local)}
 	}
 	info, err := os.Stat(path)
 	if err != nil {
@@ -262,7 +262,7 @@ func (p *problems) readPath(path, format string, local localConfig) []source {
 		full := filepath.Join(path, name)
 		switch info, err := os.Stat(full); {
 		case local.replaces(full):
-			out = append(out, local.source())
+			out = append(out, p.replaceFile(full, local))
 		case err != nil:
 			p.cannotRead("open failed on %s: %w", full, withoutPath(err))
 		case info.IsDir():

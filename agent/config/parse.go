@@ -45,7 +45,7 @@ func (p *problems) parseText(name, format string, text []byte) (*treeNode, error
 		return top, err
 	}
 	top, err := parseJSON(name, text)
-	if err != nil && !isJSON {
+	if isFile := name != LocalConfigVariable; err != nil && !isJSON && isFile {
 		if _, hclErr := parseHCL(name, text); hclErr == nil {
 			return nil, fmt.Errorf("%s: contains HCL, not JSON: let the name of the file end in .hcl%s",
 				name, p.flagAdvice(", or set the flag -config-format=hcl"))

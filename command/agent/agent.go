@@ -101,6 +101,7 @@ func runAgent(ctx context.Context, in *cli.Invocation, flags *config.Flags, sign
 	if err := flags.ReadEnvironment(in.Env.Getenv); err != nil {
 		return in.Fail("==> %s", err)
 	}
+	os.Unsetenv(config.LocalConfigVariable) // checks and watches must not inherit it
 	memory.LimitHeap()
 	removeDir, err := makeDevDir(in, flags)
 	if err != nil {
