@@ -78,7 +78,7 @@ func consulImage(shared []entry) image {
 			{name: "usr/local/", mode: 0o755},
 			{name: "usr/local/bin/", mode: 0o755},
 			{name: "usr/local/bin/docker-entrypoint.sh", mode: 0o777, link: "../../bin/lictor"},
-			{name: "var/lib/lictor-backups/", mode: 0o700, uid: uid, gid: gid},
+			{name: "var/lib/lictor-backups/", mode: forAnyUser, uid: uid, gid: gid},
 		}),
 		config: map[string]any{
 			"Entrypoint":   []string{"docker-entrypoint.sh"},

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -71,12 +72,30 @@ func (s surroundings) plan(args []string) (plan, error) {
 		return plan{}, err
 	}
 	dataDir, configDir := cmp.Or(s.getenv("CONSUL_DATA_DIR"), defaultDataDir), config.ImageConfigDir(s.getenv)
+	folderFlags := []string{"-data-dir=" + dataDir}
+	if !namesConfigDir(args, configDir) { // the agent would read the folder twice, and run each watch twice
+		folderFlags = append(folderFlags, "-config-dir="+configDir)
+	}
 	// The user's flags come last, so that they take precedence.
-	p.args = slices.Concat(args[:2], []string{"-data-dir=" + dataDir, "-config-dir=" + configDir}, addrFlags, args[2:])
+	p.args = slices.Concat(args[:2], folderFlags, addrFlags, args[2:])
 	if p.user != nil {
 		p.folders, p.privilegedPorts = []string{dataDir, configDir, backupDir}, s.isSet("CONSUL_ALLOW_PRIVILEGED_PORTS")
 	}
 	return p, nil
+}
+
+// namesConfigDir reports whether args have the flag -config-dir with the value dir.
+func namesConfigDir(args []string, dir string) bool {
+	for i, arg := range args {
+		name, value, hasValue := strings.Cut(arg, "=")
+		if !hasValue && i+1 < len(args) {
+			value = args[i+1]
+		}
+		if (name == "-config-dir" || name == "--config-dir") && path.Clean(value) == path.Clean(dir) {
+			return true
+		}
+	}
+	return false
 }
 
 func (s surroundings) getenv(name string) string {

@@ -19,6 +19,8 @@ func TestPlans(t *testing.T) {
 	}{
 		{false, "", "agent -dev", agent + " -dev"},
 		{false, "", "consul agent -data-dir=/x", agent + " -data-dir=/x"},
+		{false, "", "agent -config-dir /consul/config/", "consul agent -data-dir=/consul/data -config-dir /consul/config/"},
+		{false, "", "agent -config-dir=/more", agent + " -config-dir=/more"},
 		{false, "", "-server", agent + " -server"},
 		{false, "", "-v", "consul -v"},
 		{false, "", "", "consul"},

@@ -78,6 +78,10 @@ func (t *takeover) tellHowToReplace(machine string) {
 		t.say("If Consul has other arguments than -config-dir=/etc/consul.d (see systemctl cat consul), write those into ExecStart below.")
 		t.say("On %s, if Consul's configuration is in /etc/consul.d:\n  %s", machine, toLictor)
 	}
+	if t.installedAsConsul {
+		t.say("With Compose, change the image of that one SERVICE, and type: "+
+			"docker compose kill -s %s SERVICE && docker compose up -d --no-deps SERVICE", signal)
+	}
 	t.say("Without systemd: pkill -%s -f '^[^ ]*%s agent', and as soon as it has ended, %s agent with the same arguments. "+
 		"Do not use %s leave, or another signal: the agent may leave the cluster, and lose its locks or its vote.", signal, oldProgram, newProgram, oldProgram)
 }

@@ -5,6 +5,7 @@ package image
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -138,4 +139,25 @@ func TestClusterOpensTheVolumesOfConsul(t *testing.T) {
 	c.step("new image", c.recreate)
 	harness.WantMatch(t, "the node ID", readFile(t, c.container("server1").path(idFile)), id)
 	c.step("restart of the leader", c.restartLeader)
+}
+
+func TestClusterIsReplacedOneByOneAndBack(t *testing.T) {
+	t.Parallel()
+	consul := consulImage(t)
+	c := clusterOfTheManual(t, consul)
+	replace := func(signal string, names ...string) {
+		for _, name := range names {
+			c.step(name+" after "+signal, func() {
+				old := c.container(name)
+				old.signal(signal)
+				old.wait()
+				c.containers = slices.DeleteFunc(c.containers, func(other *container) bool { return other == old })
+				c.create(name, old.hostNumber).start()
+			})
+		}
+	}
+	c.image = dropInImage(t)
+	replace("KILL", "client", "server1", "server2", "server3")
+	c.image = consul
+	replace("QUIT", "server1", "server2", "server3", "client")
 }
