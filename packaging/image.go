@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime/debug"
 	"slices"
 
 	"golang.org/x/crypto/x509roots/fallback/bundle"
@@ -75,6 +76,7 @@ func consulImage(shared []entry) image {
 			{name: "root/", mode: 0o700},
 			{name: "sbin/", mode: 0o755},
 			{name: "sbin/ip", mode: 0o777, link: "../usr/bin/lictor"},
+			{name: "usr/share/doc/lictor/CA-CERTIFICATES-LICENSE", mode: 0o644, data: publicCAsNotice()},
 			{name: "usr/local/", mode: 0o755},
 			{name: "usr/local/bin/", mode: 0o755},
 			{name: "usr/local/bin/docker-entrypoint.sh", mode: 0o777, link: "../../bin/lictor"},
@@ -93,13 +95,23 @@ func consulImage(shared []entry) image {
 // publicCAs returns the CAs that Mozilla trusts, in PEM. It leaves out those that are trusted only under a condition, which
 // PEM cannot express. They come from a module and not from this machine, so that all machines build the same image.
 func publicCAs() []byte {
-	text := []byte("# The root certificates of Mozilla's NSS (MPL-2.0). Source: the Go module golang.org/x/crypto/x509roots/fallback\n")
+	var text []byte
 	for root := range bundle.Roots() {
 		if root.Constraint == nil {
 			text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate})...)
 		}
 	}
 	return text
+}
+
+// publicCAsNotice returns the license and the source of publicCAs.
+func publicCAsNotice() []byte {
+	const module = "golang.org/x/crypto/x509roots/fallback"
+	build, _ := debug.ReadBuildInfo() // each program that is built from a module has it
+	i := slices.IndexFunc(build.Deps, func(m *debug.Module) bool { return m.Path == module })
+	return fmt.Appendf(nil, "/etc/ssl/certs/ca-certificates.crt has the root certificates of Mozilla's NSS.\n"+
+		"Their license is the MPL-2.0, whose text is in THIRD-PARTY-LICENSES. To get the source:\n\n"+
+		"  go mod download -json %s@%s\n", module, build.Deps[i].Version)
 }
 
 // set returns the form that a set has in an image configuration.

@@ -5,7 +5,7 @@
 #   packaging/test-signatures.sh linux/amd64 go run -C packaging . -maintainer 'NAME <ADDRESS>'
 set -euo pipefail
 
-guide=$PWD/docs/guides/install.md unsigned=$PWD/dist work=$(mktemp -d)
+guide=$PWD/docs/guides/install.md by_role=$PWD/packaging/ansible/roles/lictor/files/signed-sums.sh unsigned=$PWD/dist work=$(mktemp -d)
 export GNUPGHOME=$work/gnupg
 trap 'gpgconf --kill gpg-agent; rm -rf "$work"' EXIT
 fail() { echo "FAIL: $*" >&2; exit 1; }
@@ -67,4 +67,8 @@ passes "" 'cp "$work/stranger.asc" lictor.asc'
 passes "" 'cp "$unsigned"/* .'
 cd "$work/signed"
 sha256sum lictor[_-]* | sort | cmp - <(sort SHA256SUMS) || fail "SHA256SUMS does not list all files"
+sh "$by_role" lictor.asc SHA256SUMS | cmp - SHA256SUMS
+sed 's/^:-/-/' "$GNUPGHOME"/openpgp-revocs.d/*.rev | gpg --batch --quiet --import
+gpg --armor --export release@example.com >lictor.asc
+! (by_guide 'gpg --dearmor' || sh "$by_role" lictor.asc SHA256SUMS) >/dev/null 2>&1 || fail "a revoked key is accepted"
 echo "The signatures are verified, and changed files are refused."
