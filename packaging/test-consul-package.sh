@@ -97,7 +97,7 @@ there_and_back() {
 	guided
 	step "SIGKILL start" eval "$restart"
 	await grep 'All servers run Lictor' takeover.log
-	step "SIGQUIT start" upgrade
+	step "" upgrade
 	await consul kv get kept
 	unchanged "the upgrade"
 
@@ -151,13 +151,16 @@ new_machine() {
 	step "" systemctl reload consul
 	step "SIGQUIT start" systemctl restart consul
 	await consul kv get kept
-	# A role has written a unit for Consul.
-	printf '[Service]\nRestartKillSignal=\nKillSignal=SIGINT\n' | install -D /dev/stdin /etc/systemd/system/consul.service.d/role.conf
-	step "SIGQUIT start" upgrade
-	await consul kv get kept
+	step "" upgrade
+	[ -z "$(dpkg-divert --list '/etc/consul.d/*')" ] || fail "a file is diverted, although Consul's package is not there"
+	provides=$(if [ "$format" = deb ]; then dpkg-deb --field lictor-consul.deb Provides; else rpm -q --provides lictor-consul; fi)
+	[[ $provides = *"= $(consul version | sed -n '1s/^Consul v\([0-9.]*\).*/\1/p')"* ]] || fail "the package provides $provides"
 	machine >before
-	step SIGINT "$manager" remove -y lictor-consul
+	step SIGTERM "$manager" remove -y lictor-consul
 	unchanged "the removal"
+	rm -r /opt/consul && mkdir -p /opt/consul/lost+found
+	step "" "$manager" install -y "./lictor-consul.$format"
+	[ "$(stat -c %U /opt/consul)" = consul ] || fail "the agent cannot write to a new disk"
 }
 
 over_both_packages() {

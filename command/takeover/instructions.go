@@ -44,8 +44,8 @@ const (
 
 	installLictorConsul = keepingTheAgent + "apt install ./lictor-consul_*.deb\n  " +
 		keepingTheAgent + "dnf install --allowerasing ./lictor-consul_*.rpm"
-	reinstallConsul = keepingTheAgent + "apt install -o Dpkg::Options::=--force-confold consul=VERSION\n  " +
-		keepingTheAgent + "dnf install --allowerasing consul-VERSION"
+	reinstallConsul = keepingTheAgent + "apt install -o Dpkg::Options::=--force-confold consul=VERSION && " + reloadUnits + "\n  " +
+		keepingTheAgent + "dnf install --allowerasing consul-VERSION && " + reloadUnits
 )
 
 // isInstalledAsConsul reports whether this machine has the package lictor-consul, or calls this program consul, as its zip does.
@@ -84,6 +84,9 @@ func (t *takeover) tellHowToReplace(machine string) {
 	}
 	t.say("Without systemd: pkill -%s -f '^[^ ]*%s agent', and as soon as it has ended, %s agent with the same arguments. "+
 		"Do not use %s leave, or another signal: the agent may leave the cluster, and lose its locks or its vote.", signal, oldProgram, newProgram, oldProgram)
+	if t.rollback && !cli.AsConsul {
+		t.say("If Lictor runs under the name consul there, write that name in the pattern of pkill.")
+	}
 }
 
 // tellStillDown says where to look if the next server does not come back.

@@ -12,7 +12,6 @@ description: |-
   A cluster agent with encrypted and authenticated traffic. It replaces the
   package consul, and keeps its configuration and its data.
 license: Apache-2.0
-provides: [consul]
 conflicts: [consul, lictor]
 rpm:
   buildhost: localhost
@@ -21,10 +20,12 @@ deb:
   triggers: { interest_noawait: [/etc/consul.d] } # runs postinstall.sh after a purge of Consul's package
 overrides:
   deb:
+    provides: [consul (= 2.0.0)] # what "consul version" says
     depends: [passwd]
     replaces: [consul, lictor] # not for rpm, where an ordinary "dnf upgrade" would then replace them
     scripts: { preinstall: lictor-consul/preinstall-deb.sh }
   rpm:
+    provides: [consul = 2.0.0]
     depends: [shadow-utils]
     scripts: { preinstall: lictor-consul/preinstall-rpm.sh }
 
