@@ -13,7 +13,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -151,6 +150,11 @@ func (l layout) start() (*cluster, error) {
 	}
 	defer logFile.Close()
 	c := &cluster{client: l.client}
+	abort := func(cause error) error {
+		c.stop()
+		logged, _ := os.ReadFile(logFile.Name())
+		return fmt.Errorf("start a cluster of %s: %w\n%s", l.bin, cause, logged)
+	}
 	for i, ip := range append(slices.Clone(l.servers), l.client) {
 		name := fmt.Sprintf("server%d", i+1)
 		if ip == l.client {
@@ -158,19 +162,23 @@ func (l layout) start() (*cluster, error) {
 		}
 		cmd, err := l.startAgent(folder, name, ip, logFile)
 		if err != nil {
-			c.stop()
-			return nil, err
+			return nil, abort(err)
 		}
 		c.agents, c.ips = append(c.agents, cmd), append(c.ips, ip)
+		err = await(func() error { // so that the next agent joins with its first attempt
+			_, err := ask("GET", "http://"+ip+":8500/v1/agent/members", "")
+			return err
+		})
+		if err != nil {
+			return nil, abort(err)
+		}
 	}
 	err = await(func() (err error) {
 		c.leader, err = c.currentLeader()
 		return err
 	})
 	if err != nil {
-		c.stop()
-		logged, _ := os.ReadFile(logFile.Name())
-		return nil, fmt.Errorf("start a cluster of %s: %w\n%s", l.bin, err, logged)
+		return nil, abort(err)
 	}
 	for _, ip := range l.servers {
 		if ip != c.leader {
@@ -183,7 +191,7 @@ func (l layout) start() (*cluster, error) {
 func (l layout) startAgent(folder, name, ip string, logFile *os.File) (*exec.Cmd, error) {
 	conf := map[string]any{
 		"node_name": name, "data_dir": filepath.Join(folder, name), "bind_addr": ip, "client_addr": ip,
-		"retry_join": l.servers, "retry_interval": "500ms", "encrypt": l.key, "log_level": "WARN", "disable_update_check": true,
+		"retry_join": l.servers, "encrypt": l.key, "log_level": "WARN", "disable_update_check": true,
 		"verify_incoming": true, "verify_outgoing": true, "verify_server_hostname": true, "ca_file": "consul-agent-ca.pem",
 		"limits": map[string]any{"http_max_conns_per_client": 10000},
 	}
@@ -386,29 +394,26 @@ func once(client *http.Client, w work, addr string) error {
 	return nil
 }
 
-// cpu is the time that processes have used, user and system, to the kernel's
-// tick of 10 ms.
+// cpu returns the time for which the threads of processes have run. /proc/PID/stat counts in steps of 10 ms, which is too coarse for an
+// idle agent.
 func cpu(processes []*exec.Cmd) (time.Duration, error) {
-	const tick = 10 * time.Millisecond
 	var sum time.Duration
 	for _, p := range processes {
-		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.Process.Pid))
-		if err != nil {
-			return 0, err
+		pattern := fmt.Sprintf("/proc/%d/task/*/schedstat", p.Process.Pid)
+		threads, _ := filepath.Glob(pattern)
+		if len(threads) == 0 {
+			return 0, fmt.Errorf("there is no %s", pattern)
 		}
-		// The fields after the name, which is in brackets: the state is the first,
-		// utime and stime are the 12th and 13th.
-		_, rest, ok := strings.Cut(string(b), ") ")
-		fields := strings.Fields(rest)
-		if !ok || len(fields) < 13 {
-			return 0, errors.New("no times in /proc/PID/stat")
-		}
-		for _, f := range fields[11:13] {
-			n, err := strconv.ParseInt(f, 10, 64)
+		for _, file := range threads {
+			b, err := os.ReadFile(file)
 			if err != nil {
 				return 0, err
 			}
-			sum += time.Duration(n) * tick
+			var ran time.Duration
+			if _, err := fmt.Sscan(string(b), &ran); err != nil {
+				return 0, fmt.Errorf("%s: %w", file, err)
+			}
+			sum += ran
 		}
 	}
 	return sum, nil

@@ -12,7 +12,6 @@ package main
 import (
 	"bufio"
 	"bytes"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -77,7 +76,7 @@ func main() {
 			printRows(nil)
 			return failover(printRow)
 		}
-	case "starts": // size, memory and start alone
+	case "starts": // size and start alone
 		run = only(starts)
 	case "soak":
 		run = func() error {
@@ -338,21 +337,14 @@ func build() (dir, bin string, err error) {
 	return dir, bin, nil
 }
 
-// idleTime is how long an idle agent runs before its memory counts. By then it has collected its garbage, which Go does at least
-// every two minutes, and has done all that it does regularly.
-const idleTime = 150 * time.Second
-
-// starts measures how large the binary is, how fast agents are there, and what they
-// hold when idle.
+// starts measures how large the binary is, and how fast agents are there.
 func starts(dir, bin, key string) ([]row, error) {
-	const times, mebi, mega = 7, 1 << 20, 1e6
+	const times, mega = 7, 1e6
 	st, err := os.Stat(bin)
 	if err != nil {
 		return nil, err
 	}
 	var ready, answers []float64
-	var serverPid int
-	var serverRSS, clientRSS float64
 	for i := range times {
 		server, ms, err := start(dir, bin, "server", serverIP, key)
 		if err != nil {
@@ -365,30 +357,17 @@ func starts(dir, bin, key string) ([]row, error) {
 			continue
 		}
 		defer stop(server)
-		serverPid = server.Process.Pid
 	}
-	for i := range times {
+	for range times {
 		client, ms, err := start(dir, bin, "client", clientIP, key)
 		if err != nil {
 			return nil, err
 		}
 		answers = append(answers, ms)
-		if i == 0 {
-			time.Sleep(idleTime)
-			var serverErr, clientErr error
-			serverRSS, serverErr = resident(serverPid)
-			clientRSS, clientErr = resident(client.Process.Pid)
-			err = errors.Join(serverErr, clientErr)
-		}
 		stop(client)
-		if err != nil {
-			return nil, err
-		}
 	}
 	return []row{
 		{"size of the stripped binary", "MB", float64(st.Size()) / mega, 0, 0, 34},
-		{"resident memory of an idle server", "MiB", serverRSS / mebi, 0, 0, 45},
-		{"resident memory of an idle client agent", "MiB", clientRSS / mebi, 0, 0, 33},
 		{"start of a single new server until it has taken a write (median of 7)", "ms", median(ready), 0, 0, 300},
 		{"start of a client agent until its API answers (median of 7)", "ms", median(answers), 0, 0, 100},
 	}, nil
@@ -467,17 +446,22 @@ func settled(pid int) (float64, error) {
 	return last[len(last)-1], nil
 }
 
-func resident(pid int) (float64, error) {
+func resident(pid int) (float64, error) { return memoryField(pid, "VmRSS") }
+
+// anonymous returns the resident memory without the pages of the program and of other files, which the kernel can drop at any time.
+func anonymous(pid int) (float64, error) { return memoryField(pid, "RssAnon") }
+
+func memoryField(pid int, name string) (float64, error) {
 	f, err := os.Open(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
 		return 0, err
 	}
 	defer f.Close()
 	for sc := bufio.NewScanner(f); sc.Scan(); {
-		if rest, ok := strings.CutPrefix(sc.Text(), "VmRSS:"); ok {
+		if rest, ok := strings.CutPrefix(sc.Text(), name+":"); ok {
 			kb, err := strconv.ParseFloat(strings.TrimSpace(strings.TrimSuffix(strings.TrimSpace(rest), "kB")), 64)
 			return kb * 1024, err
 		}
 	}
-	return 0, errors.New("no VmRSS in /proc")
+	return 0, fmt.Errorf("no %s in /proc", name)
 }

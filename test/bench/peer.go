@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// This file compares Lictor with a peer: a release of Consul, or another build of Lictor. Each program runs three servers
+// This file compares Lictor with peers: releases of Consul, or other builds of Lictor. Each program runs three servers
 // and a client agent with the same configuration, and gets the same requests, in turns.
 
 // peerRow is one row of the comparison.
@@ -22,37 +22,46 @@ type peerRow struct {
 	name       string // selects the row on the command line
 	what, unit string
 	maxRatio   float64 // the aim, or 0
-	maxValue   float64 // the aim in the row's unit, or 0
 }
 
 func peerRows(keys int) []peerRow {
 	return []peerRow{
-		{"read", "KV read at the leader", "µs", 0.5, 0},
-		{"consistent", "KV read with `?consistent` at the leader", "µs", 0.5, 0},
-		{"write", "KV write at the leader", "µs", 0.5, 0},
-		{"client-write", "KV write through the client agent", "µs", 0.5, 0},
-		{"health", fmt.Sprintf("health of %d instances through the client agent", healthInstances), "µs", 0.5, 0},
-		{"dns", "DNS at the client agent: A, SRV, node, unknown name", "µs", 0.5, 0},
-		{"txn", fmt.Sprintf("transaction that writes %d of %s keys", keysPerTxn, withCommas(keys)), "µs", 0.5, 0},
-		{"snapshot", "snapshot of these keys", "ms", 0.5, 0},
-		{"memory", "memory of a server after writing them", "MiB", 0.4, 0},
-		{"idle-client", "memory of an idle client agent", "MiB", 0, 33},
-		{"idle-server", "memory of an idle server", "MiB", 0, 45},
-		{"size", "size of the program", "MB", 0, 0},
+		{"read", "KV read at the leader", "µs", 0.5},
+		{"stale", "KV read with `?stale` at a follower", "µs", 0.5},
+		{"consistent", "KV read with `?consistent` at the leader", "µs", 0.5},
+		{"client-read", "KV read through the client agent", "µs", 0.5},
+		{"write", "KV write at the leader", "µs", 0.5},
+		{"client-write", "KV write through the client agent", "µs", 0.5},
+		{"members", "`/v1/agent/members` at the client agent", "µs", 0.5},
+		{"health", fmt.Sprintf("health of %d instances through the client agent", healthInstances), "µs", 0.5},
+		{"dns", "DNS at the client agent: A, SRV, node, unknown name", "µs", 0.5},
+		{"txn", fmt.Sprintf("transaction that writes %d of %s keys", keysPerTxn, withCommas(keys)), "µs", 0.5},
+		{"snapshot", "snapshot of these keys", "ms", 0.5},
+		{"memory", "memory of a server after writing them", "MiB", 0.4},
+		{"cpu-leader", "a second of an idle leader", "ms", 0.7},
+		{"cpu-follower", "a second of an idle follower", "ms", 0.7},
+		{"cpu-client", "a second of an idle client agent", "ms", 0.7},
+		{"idle-server", "anonymous memory of an idle server", "MiB", 0},
+		{"idle-client", "anonymous memory of an idle client agent", "MiB", 0},
+		{"failover", "failover: from killing the leader to the next write", "ms", 0.5},
+		{"size", "size of the program", "MB", 0},
 	}
 }
 
-// contender is one of the two programs, with what was measured of it.
+// contender is one of the programs, with what was measured of it.
 type contender struct {
 	title   string
-	layout  layout             // without addresses
-	figures map[string]float64 // by the name of the row
+	layout  layout               // without addresses
+	size    float64              // of the program, in MB
+	figures map[string]float64   // of the present run, by the name of the row
+	runs    []map[string]float64 // the figures of the finished runs
 }
 
-// comparison is one run of the part peer.
+// comparison is the part peer.
 type comparison struct {
-	contenders []*contender // Lictor, then the peer
+	contenders []*contender // Lictor, then the peers
 	selected   []string     // names of rows; empty means all
+	runs       int
 	rounds     int
 	keys       int
 }
@@ -67,7 +76,7 @@ func comparePeer(args []string) error {
 	if err != nil {
 		return err
 	}
-	peer, err := findPeer()
+	peers, err := findPeers()
 	if err != nil {
 		return err
 	}
@@ -82,7 +91,7 @@ func comparePeer(args []string) error {
 	if err != nil {
 		return err
 	}
-	for _, program := range []string{bin, peer} {
+	for _, program := range append([]string{bin}, peers...) {
 		next, err := newContender(layout{dir: dir, bin: program, key: key, flags: agentFlags})
 		if err != nil {
 			return err
@@ -90,34 +99,44 @@ func comparePeer(args []string) error {
 		c.contenders = append(c.contenders, next)
 	}
 	c.contenders[0].title = "Lictor"
-	// The idle clusters wait while the other rows are measured.
-	var idle []*cluster
-	if c.wants("idle-client", "idle-server") {
-		var stop func()
-		if idle, stop, err = c.startBoth(); err != nil {
+	for run := range c.runs {
+		for _, program := range c.contenders {
+			program.figures = map[string]float64{"size": program.size}
+		}
+		if err := c.measure(); err != nil {
 			return err
 		}
-		defer stop()
-	}
-	idleEnds := time.Now().Add(idleTime)
-	if err := c.measureRequests(); err != nil {
-		return err
-	}
-	if err := c.measureKeys(); err != nil {
-		return err
-	}
-	for i, cl := range idle {
-		time.Sleep(time.Until(idleEnds))
-		figures := c.contenders[i].figures
-		if figures["idle-client"], err = cl.meanMemory(cl.client); err != nil {
-			return err
-		}
-		if figures["idle-server"], err = cl.meanMemory(cl.servers()...); err != nil {
-			return err
+		for _, program := range c.contenders {
+			progress("run %d: %s: %v", run+1, program.layout.bin, program.figures)
+			program.runs = append(program.runs, program.figures)
 		}
 	}
 	c.print(os.Stdout)
 	return nil
+}
+
+// measure is one run, with new clusters.
+func (c *comparison) measure() error {
+	if !c.wants(idleRows...) {
+		return c.measureBusy()
+	}
+	idle, stop, err := c.startAll() // these clusters wait while the other rows are measured
+	if err != nil {
+		return err
+	}
+	defer stop()
+	started := time.Now()
+	if err := c.measureBusy(); err != nil {
+		return err
+	}
+	return c.measureIdle(idle, started)
+}
+
+func (c *comparison) measureBusy() error {
+	if err := c.measureRequests(); err != nil {
+		return err
+	}
+	return c.measureKeys()
 }
 
 func parseComparison(args []string) (c *comparison, agentFlags []string, err error) {
@@ -127,19 +146,20 @@ func parseComparison(args []string) (c *comparison, agentFlags []string, err err
 	}
 	c = &comparison{}
 	flags := flag.NewFlagSet("peer", flag.ExitOnError)
+	flags.IntVar(&c.runs, "runs", 1, "how often everything is measured, each time with new clusters")
 	flags.IntVar(&c.rounds, "rounds", rounds, "how often each program is measured in a row of requests or snapshots")
 	flags.IntVar(&c.keys, "keys", manyKeys, "how many keys the rows txn, snapshot and memory write")
 	hcl := flags.String("hcl", "", "further configuration for all agents, such as 'enable_debug = true'")
 	flags.Usage = func() {
-		fmt.Fprintln(flags.Output(), "usage: LICTOR_BENCH_PEER=/path/to/consul go run ./test/bench peer [FLAGS] [ROW...]")
+		fmt.Fprintln(flags.Output(), "usage: LICTOR_BENCH_PEER=/path/to/consul[:...] go run ./test/bench peer [FLAGS] [ROW...]")
 		fmt.Fprintln(flags.Output(), "rows:", strings.Join(names, " "))
 		flags.PrintDefaults()
 	}
 	if err := flags.Parse(args); err != nil {
 		return nil, nil, err
 	}
-	if c.rounds < 1 || c.keys < keysPerTxn {
-		return nil, nil, fmt.Errorf("-rounds must be at least 1, and -keys at least %d", keysPerTxn)
+	if c.runs < 1 || c.rounds < 1 || c.keys < keysPerTxn {
+		return nil, nil, fmt.Errorf("-runs and -rounds must be at least 1, and -keys at least %d", keysPerTxn)
 	}
 	c.selected = flags.Args()
 	for _, name := range c.selected {
@@ -153,17 +173,22 @@ func parseComparison(args []string) (c *comparison, agentFlags []string, err err
 	return c, agentFlags, nil
 }
 
-// findPeer returns the peer's absolute path, because agents run in another folder.
-func findPeer() (string, error) {
-	name := os.Getenv("LICTOR_BENCH_PEER")
-	if name == "" {
-		return "", errors.New("set LICTOR_BENCH_PEER to the program of Consul, or to another build of Lictor")
+// findPeers returns absolute paths, because agents run in another folder.
+func findPeers() (paths []string, err error) {
+	for _, name := range filepath.SplitList(os.Getenv("LICTOR_BENCH_PEER")) {
+		path, err := exec.LookPath(name)
+		if err == nil {
+			path, err = filepath.Abs(path)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("LICTOR_BENCH_PEER: %w", err)
+		}
+		paths = append(paths, path)
 	}
-	path, err := exec.LookPath(name)
-	if err != nil {
-		return "", fmt.Errorf("LICTOR_BENCH_PEER: %w", err)
+	if len(paths) == 0 {
+		return nil, errors.New("set LICTOR_BENCH_PEER to the program of Consul, or to another build of Lictor")
 	}
-	return filepath.Abs(path)
+	return paths, nil
 }
 
 // reserveSubnet returns the first three bytes of loopback addresses that no other cluster of this program uses.
@@ -189,31 +214,34 @@ func newContender(l layout) (*contender, error) {
 		return nil, fmt.Errorf("%s version: %w", l.bin, err)
 	}
 	title, _, _ := strings.Cut(string(version), "\n") // "Consul v1.7.3"
-	return &contender{
-		title:   strings.Replace(title, " v", " ", 1),
-		layout:  l,
-		figures: map[string]float64{"size": float64(info.Size()) / 1e6},
-	}, nil
+	return &contender{title: strings.Replace(title, " v", " ", 1), layout: l, size: float64(info.Size()) / 1e6}, nil
 }
 
-// print writes the table in Markdown. A figure that misses its aim is bold.
+// print writes a table for each peer, in Markdown. Its figures are medians of the runs. A ratio that misses its aim is bold.
 func (c *comparison) print(w io.Writer) {
-	lictor, peer := c.contenders[0], c.contenders[1]
-	fmt.Fprintf(w, "| | %s | %s | ratio | aim |\n| --- | --- | --- | --- | --- |\n", lictor.title, peer.title)
-	for _, r := range peerRows(c.keys) {
-		if !c.wants(r.name) {
-			continue
+	lictor := c.contenders[0]
+	for _, peer := range c.contenders[1:] {
+		fmt.Fprintf(w, "\n| | %s | %s | ratio | range | aim |\n| --- | --- | --- | --- | --- | --- |\n", lictor.title, peer.title)
+		for _, r := range peerRows(c.keys) {
+			if c.wants(r.name) {
+				r.print(w, lictor, peer)
+			}
 		}
-		ours, theirs := lictor.figures[r.name], peer.figures[r.name]
-		value, ratio, aim := withUnit(ours, r.unit), fmt.Sprintf("%.2f", ours/theirs), "-"
-		switch {
-		case r.maxRatio > 0:
-			ratio, aim = boldIf(ours/theirs > r.maxRatio, ratio), fmt.Sprint(r.maxRatio)
-		case r.maxValue > 0:
-			value, aim = boldIf(ours > r.maxValue, value), fmt.Sprint(r.maxValue, " ", r.unit)
-		}
-		fmt.Fprintf(w, "| %s | %s | %s | %s | %s |\n", r.what, value, withUnit(theirs, r.unit), ratio, aim)
 	}
+}
+
+func (r peerRow) print(w io.Writer, lictor, peer *contender) {
+	var ours, theirs, ratios []float64
+	for i := range lictor.runs {
+		our, their := lictor.runs[i][r.name], peer.runs[i][r.name]
+		ours, theirs, ratios = append(ours, our), append(theirs, their), append(ratios, our/their)
+	}
+	ratio, aim := fmt.Sprintf("%.2f", median(ratios)), "-"
+	if r.maxRatio > 0 {
+		ratio, aim = boldIf(median(ratios) > r.maxRatio, ratio), fmt.Sprint(r.maxRatio)
+	}
+	fmt.Fprintf(w, "| %s | %s | %s | %s | %.2f to %.2f | %s |\n",
+		r.what, withUnit(median(ours), r.unit), withUnit(median(theirs), r.unit), ratio, slices.Min(ratios), slices.Max(ratios), aim)
 }
 
 func boldIf(bold bool, text string) string {
@@ -255,18 +283,23 @@ func (c *contender) start() (cl *cluster, stop func(), err error) {
 	return cl, func() { cl.stop(); reservation.Close() }, nil
 }
 
-// startBoth starts a cluster of each program, in the order of the contenders.
-func (c *comparison) startBoth() (clusters []*cluster, stop func(), err error) {
-	ours, stopOurs, err := c.contenders[0].start()
-	if err != nil {
-		return nil, nil, err
+// startAll starts a cluster of each program, in the order of the contenders.
+func (c *comparison) startAll() (clusters []*cluster, stop func(), err error) {
+	var stops []func()
+	stop = func() {
+		for _, stopOne := range stops {
+			stopOne()
+		}
 	}
-	theirs, stopTheirs, err := c.contenders[1].start()
-	if err != nil {
-		stopOurs()
-		return nil, nil, err
+	for _, program := range c.contenders {
+		cl, stopOne, err := program.start()
+		if err != nil {
+			stop()
+			return nil, nil, err
+		}
+		clusters, stops = append(clusters, cl), append(stops, stopOne)
 	}
-	return []*cluster{ours, theirs}, func() { stopOurs(); stopTheirs() }, nil
+	return clusters, stop, nil
 }
 
 // cpuDuring returns the processor time that all agents take while do runs.
@@ -297,11 +330,11 @@ func (c *cluster) servers() []string {
 	return slices.DeleteFunc(slices.Clone(c.ips), func(ip string) bool { return ip == c.client })
 }
 
-// meanMemory returns the mean resident memory of the agents with these addresses, in MiB.
-func (c *cluster) meanMemory(ips ...string) (float64, error) {
+// meanMemory returns the mean memory of the agents with these addresses, in MiB.
+func (c *cluster) meanMemory(memoryOf func(pid int) (float64, error), ips ...string) (float64, error) {
 	var sum float64
 	for _, ip := range ips {
-		bytes, err := resident(c.process(ip).Process.Pid)
+		bytes, err := memoryOf(c.process(ip).Process.Pid)
 		if err != nil {
 			return 0, err
 		}

@@ -41,7 +41,7 @@ func (c *comparison) measureKeysOf(program *contender) error {
 		return fmt.Errorf("txn: %w", err)
 	}
 	program.figures["txn"] = float64(used.Microseconds()) / float64(txns)
-	if program.figures["memory"], err = cl.meanMemory(cl.servers()...); err != nil {
+	if program.figures["memory"], err = cl.meanMemory(resident, cl.servers()...); err != nil {
 		return err
 	}
 	progress("%s: txn: %.0f µs, memory: %.0f MiB", program.title, program.figures["txn"], program.figures["memory"])
@@ -86,18 +86,7 @@ func (c *cluster) writeKeys(txns int) error {
 	if err := senders.Wait(); err != nil {
 		return err
 	}
-	if err := storeValue(c); err != nil {
-		return err
-	}
-	for _, ip := range c.servers() {
-		err := await(func() error {
-			return expect("GET", "http://"+ip+":8500/v1/kv/bench?stale", "", valueField(storedValue), 1)
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+	return storeValue(c)
 }
 
 // verifyKeys reads the keys of every tenth transaction from a follower.

@@ -30,15 +30,18 @@ var requestRows = []struct {
 	prepare func(*cluster) error // may be nil
 	call    caller
 }{
-	{"read", storeValue, reader("")},
-	{"consistent", storeValue, reader("?consistent")},
+	{"read", storeValue, reader(leaderOf, "")},
+	{"stale", storeValue, reader(followerOf, "?stale")},
+	{"consistent", storeValue, reader(leaderOf, "?consistent")},
+	{"client-read", storeValue, reader(clientOf, "")},
 	{"write", nil, writer(leaderOf)},
 	{"client-write", nil, writer(clientOf)},
+	{"members", nil, membersReader},
 	{"health", registerInstances, healthReader},
 	{"dns", (*cluster).fillDNS, resolver},
 }
 
-// measureRequests runs the clusters of both programs side by side. One is idle during the turn of the other.
+// measureRequests runs the clusters of all programs side by side. Each is idle during the turns of the others.
 func (c *comparison) measureRequests() error {
 	var names []string
 	for _, r := range requestRows {
@@ -47,7 +50,7 @@ func (c *comparison) measureRequests() error {
 	if !c.wants(names...) {
 		return nil
 	}
-	clusters, stop, err := c.startBoth()
+	clusters, stop, err := c.startAll()
 	if err != nil {
 		return err
 	}
@@ -134,13 +137,25 @@ func valueField(value string) string {
 
 var storedValue = strings.Repeat("v", 100)
 
+// storeValue returns when all servers have the key that readers ask for.
 func storeValue(c *cluster) error {
-	return expect("PUT", "http://"+c.leader+":8500/v1/kv/bench", storedValue, "true", 1)
+	if err := expect("PUT", "http://"+c.leader+":8500/v1/kv/bench", storedValue, "true", 1); err != nil {
+		return err
+	}
+	for _, ip := range c.servers() {
+		err := await(func() error {
+			return expect("GET", "http://"+ip+":8500/v1/kv/bench?stale", "", valueField(storedValue), 1)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
-func reader(query string) caller {
+func reader(at func(*cluster) string, query string) caller {
 	return func(c *cluster, _ int, more func() bool) error {
-		url, want := "http://"+c.leader+":8500/v1/kv/bench"+query, valueField(storedValue)
+		url, want := "http://"+at(c)+":8500/v1/kv/bench"+query, valueField(storedValue)
 		for more() {
 			if err := expect("GET", url, "", want, 1); err != nil {
 				return err
@@ -169,6 +184,15 @@ func writer(at func(*cluster) string) caller {
 		}
 		return expect("GET", url, "", valueField(value), 1)
 	}
+}
+
+func membersReader(c *cluster, _ int, more func() bool) error {
+	for more() {
+		if err := expect("GET", "http://"+c.client+":8500/v1/agent/members", "", `"Status":1,`, len(c.agents)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func registerInstances(c *cluster) error {
