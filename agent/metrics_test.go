@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -9,12 +10,15 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/consul/api"
 	"github.com/miekg/dns"
 	dto "github.com/prometheus/client_model/go"
+
+	"lictor/internal/sleep"
 )
 
 // dashboards has the metrics that people's dashboards for Consul draw, by their kind in Prometheus: what a
@@ -96,7 +100,6 @@ func TestDashboardsHaveTheirMetrics(t *testing.T) {
 		}
 	}
 
-	useEverything(t, n, secret)
 	missing := map[string]bool{}
 	for _, names := range dashboards {
 		for name := range strings.FieldsSeq(names) {
@@ -107,7 +110,6 @@ func TestDashboardsHaveTheirMetrics(t *testing.T) {
 		delete(missing, name)
 	}
 	seen := func(key string) {
-		key, _, _ = strings.Cut(key, ";") // labels
 		key = strings.NewReplacer(".", "_", "-", "_").Replace(strings.TrimPrefix(key, "consul."))
 		delete(missing, key)
 		for name := range missing { // gauges have the name of this machine first
@@ -116,21 +118,23 @@ func TestDashboardsHaveTheirMetrics(t *testing.T) {
 			}
 		}
 	}
-	for end := time.Now().Add(30 * time.Second); len(missing) > 0 && time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
-		for _, i := range n.metrics.Memory.Data() {
-			i.RLock()
-			for key := range i.Gauges {
-				seen(key)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var reading sync.WaitGroup
+	reading.Go(func() { // all the time, because a summary has only one interval
+		for len(missing) > 0 && sleep.For(ctx, 100*time.Millisecond) {
+			summary := n.metrics.Memory.Summary()
+			for _, gauge := range summary.Gauges {
+				seen(gauge.Name)
 			}
-			for key := range i.Counters {
-				seen(key)
+			for _, values := range slices.Concat(summary.Counters, summary.Samples) {
+				seen(values.Name)
 			}
-			for key := range i.Samples {
-				seen(key)
-			}
-			i.RUnlock()
 		}
-	}
+	})
+	useEverything(t, n, secret)
+	defer time.AfterFunc(time.Minute, cancel).Stop()
+	reading.Wait()
 	if len(missing) > 0 {
 		t.Errorf("nothing reports %q", slices.Sorted(maps.Keys(missing)))
 	}

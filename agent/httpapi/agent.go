@@ -128,29 +128,19 @@ func (a *API) agentMetrics(w http.ResponseWriter, r *request) error {
 		promhttp.HandlerFor(a.cfg.Prometheus, options).ServeHTTP(w, r.Request)
 		return nil
 	}
-	summary, err := a.cfg.Metrics.DisplayMetrics(w, r.Request)
-	if err != nil {
-		return err
-	}
-	return a.writeJSON(w, r, summary)
+	return a.writeJSON(w, r, a.cfg.Metrics.Summary())
 }
 
 func (a *API) agentMetricsStream(w http.ResponseWriter, r *request) error {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(http.StatusOK)
-	http.NewResponseController(w).Flush() // send the header now, because the first metrics may take a while
-	a.cfg.Metrics.Stream(r.Context(), flushEncoder{w})
-	return nil
-}
-
-// flushEncoder sends each value that the metrics sink streams to it at once, as a line of JSON.
-type flushEncoder struct{ w http.ResponseWriter }
-
-func (e flushEncoder) Encode(v any) error {
-	if err := json.NewEncoder(e.w).Encode(v); err != nil {
-		return err
+	for http.NewResponseController(w).Flush() == nil { // first the header, because the metrics may take a while
+		summary, ok := a.cfg.Metrics.NextSummary(r.Context())
+		if !ok || json.NewEncoder(w).Encode(summary) != nil {
+			break
+		}
 	}
-	return http.NewResponseController(e.w).Flush()
+	return nil
 }
 
 // memberOf returns a gossip member in the format of the API.

@@ -117,6 +117,14 @@ type SelfConfig struct {
 	BuildDate         string
 }
 
+// Metrics has the metrics of the agent, added up over intervals.
+type Metrics interface {
+	// Summary returns the last interval.
+	Summary() metrics.MetricsSummary
+	// NextSummary waits for the end of the present interval. It returns false if ctx ends first.
+	NextSummary(ctx context.Context) (metrics.MetricsSummary, bool)
+}
+
 // Config configures an API.
 type Config struct {
 	Backend Backend
@@ -151,7 +159,7 @@ type Config struct {
 	// SocketOwners get rights on a unix socket: the user is an operator, and the group may do all that does not concern gossip keys or tokens.
 	SocketOwners peercred.SocketOwners
 
-	Metrics    *metrics.InmemSink
+	Metrics    Metrics
 	Prometheus prometheus.Gatherer // nil: off
 
 	// Proofs has the latest results of "encryption verify". The API adds the results that it gets from servers. It may be nil.

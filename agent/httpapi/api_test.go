@@ -21,13 +21,13 @@ import (
 	"time"
 
 	"github.com/hashicorp/consul/api"
-	"github.com/hashicorp/go-metrics"
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/encryption/proof"
 	"lictor/agent/httpapi/listener"
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
+	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/logs"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -181,7 +181,7 @@ func serve(t testing.TB, cfg Config, secure bool) (*API, string) {
 		cfg.Backend = newFake(t, 3)
 	}
 	cfg.Data.Datacenter, cfg.Data.Node = "dc1", "node-0"
-	cfg.Metrics = metrics.NewInmemSink(time.Second, time.Minute)
+	cfg.Metrics = &telemetry.Memory{}
 	a, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -539,7 +539,7 @@ func FuzzPath(f *testing.F) {
 	for _, p := range []string{"/v1/agent/self", "/v1/agent/join/%00", "//", "/v1/event/fire/..%2f", "/v1/agent/force-leave/a?prune=%zz"} {
 		f.Add(p, "GET")
 	}
-	a, err := New(Config{Backend: agreeing(f), Metrics: metrics.NewInmemSink(time.Second, time.Minute)})
+	a, err := New(Config{Backend: agreeing(f), Metrics: &telemetry.Memory{}})
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -7,14 +7,13 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/hashicorp/go-metrics"
+	"lictor/agent/telemetry"
 )
 
 // BenchmarkBodies measures requests that programs send all the time, as client libraries write them.
 func BenchmarkBodies(b *testing.B) {
-	a, err := New(Config{Backend: agreeing(b), Metrics: metrics.NewInmemSink(time.Second, time.Minute)})
+	a, err := New(Config{Backend: agreeing(b), Metrics: &telemetry.Memory{}})
 	if err != nil {
 		b.Fatal(err)
 	}

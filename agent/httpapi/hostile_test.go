@@ -19,9 +19,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/go-metrics"
-
 	"lictor/agent/httpapi/listener"
+	"lictor/agent/telemetry"
 	"lictor/rpc/wire"
 )
 
@@ -336,7 +335,7 @@ func FuzzBody(f *testing.F) {
 		f.Add([]byte(s), byte(i+1))
 	}
 	h := &heard{fake: newFake(f, 1)}
-	a, err := New(Config{Backend: h, Metrics: metrics.NewInmemSink(time.Second, time.Minute)})
+	a, err := New(Config{Backend: h, Metrics: &telemetry.Memory{}})
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -29,10 +29,8 @@ func TestMetricsOfRaft(t *testing.T) {
 			t.Fatal(err)
 		}
 		got := 0
-		for _, interval := range sinks.Memory.Data() {
-			if counter, ok := interval.Counters["p.raft.apply"]; ok {
-				got += counter.Count
-			}
+		if counter := sinks.Memory.recent(counterSeries)["p.raft.apply"]; counter != nil {
+			got = counter.Count
 		}
 		if got != want {
 			t.Errorf("with %s blocked, %d writes are counted, want %d", blocked, got, want)

@@ -8,7 +8,6 @@ package telemetry
 import (
 	"fmt"
 	"sync"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/go-metrics"
@@ -20,19 +19,13 @@ import (
 	"lictor/version"
 )
 
-// The length of an interval of the in-memory metrics, and how long intervals are kept.
-const (
-	interval  = 10 * time.Second
-	retention = time.Minute
-)
-
 // GaugeInterval is how often gauges are set again, so that every interval of the in-memory metrics has a value. Reading
 // the runtime.* metrics stops the world each time.
 const GaugeInterval = interval / 2
 
 // Sinks holds the destinations of this agent's metrics.
 type Sinks struct {
-	Memory    *metrics.InmemSink
+	Memory    *Memory
 	Dogstatsd *Dogstatsd // nil without dogstatsd_addr
 
 	global *metrics.Metrics
@@ -48,7 +41,7 @@ type Agent struct {
 // Open opens the metric sinks and makes them global for the process, because the libraries report to the global sinks.
 // Unreachable receivers are reported to log.
 func Open(cfg config.Telemetry, agent Agent, log hclog.Logger) (*Sinks, error) {
-	t := &Sinks{Memory: metrics.NewInmemSink(interval, retention)}
+	t := &Sinks{Memory: &Memory{}}
 	out := &cleaner{sinks: metrics.FanoutSink{t.Memory}}
 	mc := metrics.DefaultConfig(cfg.Prefix)
 	if !cfg.DisableHostname {

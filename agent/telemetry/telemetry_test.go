@@ -47,10 +47,8 @@ func TestEncryptionGauges(t *testing.T) {
 		},
 	})
 	got := map[string]float32{}
-	for _, interval := range m.Memory.Data() {
-		for key, g := range interval.Gauges {
-			got[key] = g.Value
-		}
+	for key, g := range m.Memory.recent(gaugeSeries) {
+		got[key] = g.last
 	}
 	if got["p.runtime.alloc_bytes"] == 0 {
 		t.Error("the first interval has no runtime metrics")
@@ -154,11 +152,9 @@ func TestGaugesWithTheNameOfTheMachine(t *testing.T) {
 	if v := value("p_autopilot_healthy"); !math.IsNaN(v) {
 		t.Errorf("healthy is still %v after the end", v)
 	}
-	for _, i := range s.Memory.Data() { // JSON has no NaN
-		for name, g := range i.Gauges {
-			if math.IsNaN(float64(g.Value)) {
-				t.Errorf("%s has no value in memory", name)
-			}
+	for name, g := range s.Memory.recent(gaugeSeries) {
+		if math.IsNaN(float64(g.last)) { // JSON has no NaN
+			t.Errorf("%s has no value in memory", name)
 		}
 	}
 }
