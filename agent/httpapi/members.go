@@ -2,8 +2,8 @@ package httpapi
 
 import (
 	"encoding/json"
-	"maps"
 	"net/http"
+	"reflect"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/reads"
 )
 
 // memberCache keeps the last member list with its JSON. Serf's list has no version, but
@@ -21,27 +22,41 @@ type memberCache struct {
 }
 
 type encodedMembers struct {
-	members []serf.Member
-	json    []byte
+	byName map[string]*serf.Member // Serf lists the members in a new order each time
+	answer reads.Answer
 }
 
-// encode returns the JSON of members. It reuses the JSON of the last call if nothing has
-// changed.
-func (c *memberCache) encode(members []serf.Member) ([]byte, error) {
-	if e := c.last.Load(); e != nil && slices.EqualFunc(e.members, members, sameMember) {
-		return e.json, nil
+// encode returns the JSON of members. It reuses the answer of the last call if nothing has changed.
+func (c *memberCache) encode(members []serf.Member) (*reads.Answer, error) {
+	if last := c.last.Load(); last != nil && last.equals(members) {
+		return &last.answer, nil
 	}
 	b, err := json.Marshal(convert(members, memberOf))
 	if err != nil {
 		return nil, err
 	}
-	c.last.Store(&encodedMembers{members: members, json: b})
-	return b, nil
+	encoded := &encodedMembers{byName: make(map[string]*serf.Member, len(members)), answer: reads.Answer{Body: b}}
+	for i := range members {
+		encoded.byName[members[i].Name] = &members[i]
+	}
+	c.last.Store(encoded)
+	return &encoded.answer, nil
 }
 
-func sameMember(a, b serf.Member) bool {
-	return a.Name == b.Name && a.Status == b.Status && a.Port == b.Port && a.Addr.Equal(b.Addr) &&
-		a.ProtocolCur == b.ProtocolCur && a.DelegateCur == b.DelegateCur && maps.Equal(a.Tags, b.Tags)
+func (e *encodedMembers) equals(members []serf.Member) bool {
+	isChanged := func(m serf.Member) bool {
+		known := e.byName[m.Name]
+		return known == nil || !sameMember(known, &m)
+	}
+	return len(members) == len(e.byName) && !slices.ContainsFunc(members, isChanged)
+}
+
+func sameMember(a, b *serf.Member) bool {
+	versions := func(m *serf.Member) [6]uint8 {
+		return [...]uint8{m.ProtocolMin, m.ProtocolMax, m.ProtocolCur, m.DelegateMin, m.DelegateMax, m.DelegateCur}
+	}
+	// Serf hands out the same map until the tags change. Unlike maps.Equal, DeepEqual does not read such a map.
+	return a.Status == b.Status && a.Port == b.Port && a.Addr.Equal(b.Addr) && versions(a) == versions(b) && reflect.DeepEqual(a.Tags, b.Tags)
 }
 
 // visibleMembers returns the members that the caller may read, and sets the header that says whether some are left out. The names of
@@ -71,11 +86,11 @@ func (a *API) agentMembers(w http.ResponseWriter, r *request) error {
 	}
 	if r.URL.RawQuery == "" && c.SeesAll(acl.Node) { // the whole LAN pool, whose JSON is cached
 		const wan = false
-		b, err := a.members.encode(a.cfg.Backend.Members(wan))
+		answer, err := a.members.encode(a.cfg.Backend.Members(wan))
 		if err != nil {
 			return err
 		}
-		return a.writeEncoded(w, r, http.StatusOK, b)
+		return a.writeAnswer(w, r, answer)
 	}
 	wan, segment := r.q.flag("wan"), r.q.get("segment")
 	switch {
