@@ -141,11 +141,15 @@ func readBody(w http.ResponseWriter, r *request) ([]byte, error) {
 	if r.Body == http.NoBody {
 		return nil, nil
 	}
-	b := make([]byte, 0, max(min(r.ContentLength+1, firstBufferSize), bytes.MinRead))
+	size := int64(bytes.MinRead)
+	if isKnown := r.ContentLength > 0; isKnown {
+		size = min(r.ContentLength, firstBufferSize-1) + 1 // the read that finds the end needs room too
+	}
+	b := make([]byte, 0, size)
 	for {
 		n, err := r.Body.Read(b[len(b):cap(b)])
 		b = b[:len(b)+n]
-		var status statusError
+		status, hasStatus := errors.AsType[statusError](err)
 		switch {
 		case err == io.EOF:
 			http.NewResponseController(w).SetReadDeadline(time.Time{})
@@ -154,7 +158,7 @@ func readBody(w http.ResponseWriter, r *request) ([]byte, error) {
 				return nil, err
 			}
 			return b, r.awaitWorkMemoryForBody(b)
-		case errors.As(err, &status):
+		case hasStatus:
 			return nil, status
 		case err != nil:
 			return nil, failure(http.StatusBadRequest, "Request body could not be read")

@@ -239,8 +239,7 @@ func setUnknownMeta(h http.Header) { setMeta(h, plainRead, &wire.QueryMeta{}) }
 // rpcError adds an HTTP status to an error of an RPC call. The status is 500 unless the
 // client can do something about the error.
 func rpcError(err error) error {
-	var status statusError
-	if err == nil || errors.As(err, &status) {
+	if _, hasStatus := errors.AsType[statusError](err); err == nil || hasStatus {
 		return err
 	}
 	for _, row := range [...]struct {

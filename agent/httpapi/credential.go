@@ -149,8 +149,8 @@ func refusesAgent(err error) bool {
 // It also removes the suffix "decided by agent" if it names this agent. The client knows which agent it has asked, and some
 // clients compare the whole text.
 func (a *API) explainRefusal(r *request, err error) error {
-	var status statusError
-	if !errors.As(err, &status) {
+	status, hasStatus := errors.AsType[statusError](err)
+	if !hasStatus {
 		return err
 	}
 	isAboutToken := errors.Is(err, errLacksPermission) || errors.Is(err, wire.ErrACLNotFound)
