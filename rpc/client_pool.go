@@ -371,7 +371,7 @@ func (p *Pool) start(t Target, conf *tls.Config) (*session, error) {
 		dialled: dialled, lastUsed: time.Now(),
 	}
 	s.conn.onGoAway = func() { s.drain(p.cfg.DrainGrace) }
-	s.mux, err = newMux(p.base, &frameConn{Conn: s.conn}, muxConfig(p.log, 10*time.Second), yamux.Client)
+	s.mux, err = newMux(p.base, s.conn, muxConfig(p.log, 10*time.Second), yamux.Client)
 	if err != nil {
 		conn.Close()
 		return nil, err

@@ -22,6 +22,7 @@ import (
 // past, before yamux begins to close.
 type mux struct {
 	*yamux.Session
+	conn  *batchConn
 	ended atomic.Bool // the connection has failed or is being closed
 	// connErr is the first error that a read or a write on the connection has returned.
 	connErr      atomic.Pointer[error]
@@ -45,7 +46,8 @@ type startSession func(io.ReadWriteCloser, *yamux.Config) (*yamux.Session, error
 func newMux(ctx context.Context, conn net.Conn, conf *yamux.Config, start startSession) (*mux, error) {
 	m := &mux{started: time.Now(), streams: map[*muxStream]struct{}{}}
 	conf.EnableKeepAlive = false // yamux's keep-alive would close the session without unblocking the streams first
-	session, err := start(&muxConn{conn, m}, conf)
+	m.conn = &batchConn{Conn: &muxConn{conn, m}}
+	session, err := start(m.conn, conf)
 	if err != nil {
 		return nil, err
 	}

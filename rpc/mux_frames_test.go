@@ -45,14 +45,14 @@ func emptyTimerPool() {
 	runtime.GC()
 }
 
-// frameConn joins the two writes of yamux for a data frame, and frameWatch understands what yamux sends.
+// batchConn joins the two writes of yamux for a data frame, and frameWatch understands what yamux sends.
 func TestFramesOfYamux(t *testing.T) {
 	emptyTimerPool()
 	defer emptyTimerPool()
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		tap, conf := &tappedConn{Conn: near}, muxConfig(hclog.NewNullLogger(), time.Minute)
-		client, err := yamux.Client(&frameConn{Conn: tap}, conf)
+		client, err := yamux.Client(&batchConn{Conn: tap}, conf)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -27,7 +27,7 @@ var (
 
 // backpressureConn is the connection under a server's yamux session. It counts the unread bytes of all streams.
 type backpressureConn struct {
-	frameConn
+	net.Conn
 	s          *Server
 	ctx        context.Context // ends when the connection is closed
 	end        context.CancelFunc
@@ -41,7 +41,7 @@ type backpressureConn struct {
 func newBackpressureConn(ctx context.Context, s *Server, sc *serverConn, conn net.Conn) *backpressureConn {
 	ctx, end := context.WithCancel(ctx)
 	return &backpressureConn{
-		frameConn: frameConn{Conn: conn}, s: s, ctx: ctx, end: end, streamRead: make(chan struct{}, 1),
+		Conn: conn, s: s, ctx: ctx, end: end, streamRead: make(chan struct{}, 1),
 		memory: Reservation{Budget: s.budget, Peer: sc.budgetAddr(sc.peer())},
 	}
 }
@@ -68,7 +68,7 @@ func (c *backpressureConn) Read(p []byte) (int, error) {
 // Close also interrupts catchUp, because a closing session waits for its reading goroutine.
 func (c *backpressureConn) Close() error {
 	c.end()
-	return c.frameConn.Close()
+	return c.Conn.Close()
 }
 
 // catchUp waits until the unread bytes are few enough, or it has reserved memory for them. That takes milliseconds if the

@@ -79,10 +79,14 @@ func (sc *serverConn) finish(ctx context.Context) {
 	}
 }
 
-// whenIdle returns a channel that is closed when the calls in progress have ended, or nil if there are none.
+// whenIdle returns a channel that is closed when the calls in progress have ended, or else when their answers have been
+// written. It returns nil if there is nothing to wait for.
 func (sc *serverConn) whenIdle() <-chan struct{} {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
+	if sc.active == 0 && sc.session != nil {
+		return sc.session.conn.whenWritten()
+	}
 	if sc.active > 0 && sc.idle == nil {
 		sc.idle = make(chan struct{})
 	}

@@ -1,0 +1,110 @@
+package rpc
+
+import (
+	"encoding/binary"
+	"net"
+	"sync"
+	"sync/atomic"
+)
+
+// batchConn is the connection under a yamux session. It sends the frames of concurrent calls in one write. yamux makes two writes for
+// each frame, and each write costs a TLS record, a system call, and a wake-up of the peer.
+//
+// No frame waits for others: a batch has what was queued before its goroutine got a processor, or while the previous batch was written.
+//
+// Write returns before a small data frame is written, as if the socket's buffer were larger by two batches. It waits for every other
+// frame, so closing a stream sends the stream's data. Closing the connection does not: see whenWritten.
+type batchConn struct {
+	net.Conn
+	header []byte // the header of a data frame that waits for its body; only Write uses it
+	closed atomic.Bool
+
+	mu      sync.Mutex    // guards the fields below
+	queued  []byte        // the next batch
+	spare   []byte        // an empty buffer for the batch after that
+	written chan struct{} // closed when the write of the newest batch has ended; nil unless writeBatches runs
+	err     error         // of the first write that failed
+}
+
+// fullBatch is the size from which a batch takes no more frames. It is the size of a TLS record.
+const fullBatch = 16 << 10
+
+// Write takes the header or the body of a frame. Only the session's sending goroutine may call it.
+func (c *batchConn) Write(p []byte) (int, error) {
+	isBody := len(c.header) > 0
+	if !isBody && announcesBody(p) {
+		c.header = append(c.header, p...)
+		return len(p), nil
+	}
+	written, batchSize := c.enqueue(c.header, p)
+	c.header = c.header[:0]
+	if !isBody || batchSize >= fullBatch {
+		<-written
+	}
+	if err := c.failure(); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+func announcesBody(header []byte) bool {
+	return len(header) == frameHeader && header[frameTypeAt] == frameData && binary.BigEndian.Uint32(header[frameLengthAt:]) > 0
+}
+
+// enqueue adds a frame to the next batch, and makes sure that writeBatches runs.
+func (c *batchConn) enqueue(header, rest []byte) (written <-chan struct{}, batchSize int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.written == nil {
+		go c.writeBatches()
+	}
+	if len(c.queued) == 0 {
+		c.written = make(chan struct{})
+	}
+	c.queued = withRoom(c.queued, len(header)+len(rest))
+	c.queued = append(append(c.queued, header...), rest...)
+	return c.written, len(c.queued)
+}
+
+// writeBatches returns when no frame is queued. After a failed write, it discards the frames.
+func (c *batchConn) writeBatches() {
+	c.mu.Lock()
+	for len(c.queued) > 0 {
+		batch, written, err := c.queued, c.written, c.err
+		c.queued, c.spare = c.spare, nil
+		c.mu.Unlock()
+		if err == nil {
+			_, err = c.Conn.Write(batch)
+		}
+		c.mu.Lock()
+		c.spare, c.err = shrinkBuffer(batch), err
+		close(written)
+	}
+	c.written = nil
+	hasFailed := c.err != nil
+	c.mu.Unlock()
+	if hasFailed {
+		c.Close() // yamux may never write again, so its read must fail
+	}
+}
+
+// Close closes the connection once, although both yamux and writeBatches call it.
+func (c *batchConn) Close() error {
+	if c.closed.Swap(true) {
+		return nil
+	}
+	return c.Conn.Close()
+}
+
+func (c *batchConn) failure() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.err
+}
+
+// whenWritten returns a channel that is closed when the queued frames have been written, or nil if there are none.
+func (c *batchConn) whenWritten() <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.written
+}

@@ -1,0 +1,111 @@
+package rpc
+
+import (
+	"bytes"
+	"encoding/binary"
+	"io"
+	"math/rand/v2"
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// writeFrame writes a frame as yamux does. Without a body, it is no data frame.
+func writeFrame(w io.Writer, body []byte) error {
+	header := make([]byte, frameHeader)
+	binary.BigEndian.PutUint32(header[frameLengthAt:], uint32(len(body)))
+	if len(body) == 0 {
+		header[frameTypeAt] = frameGoAway
+	}
+	_, err := w.Write(header)
+	if err == nil && len(body) > 0 {
+		_, err = w.Write(body)
+	}
+	return err
+}
+
+// The connection is closed right after a frame that is no data frame, so that frame must have sent everything.
+func TestBatchesKeepAllBytesInOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		var want bytes.Buffer
+		go func() {
+			conn, source := &batchConn{Conn: near}, rand.NewChaCha8([32]byte{})
+			defer conn.Close()
+			both, random := io.MultiWriter(&want, conn), rand.New(source)
+			for range 1000 {
+				body := make([]byte, random.IntN(2<<random.IntN(17)))
+				source.Read(body)
+				writeFrame(both, body)
+				clear(body) // yamux uses its buffer again
+			}
+			writeFrame(both, nil)
+		}()
+		if got, err := io.ReadAll(far); err != nil || !bytes.Equal(got, want.Bytes()) {
+			t.Errorf("%d bytes were sent, and %d other bytes have arrived: %v", want.Len(), len(got), err)
+		}
+	})
+}
+
+func TestBatchesForAPeerThatDoesNotRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const frameSize = 128
+		near, far := net.Pipe()
+		conn := &batchConn{Conn: near}
+		var accepted atomic.Int64
+		go func() { // the test fails if this goroutine does not end
+			for writeFrame(conn, make([]byte, frameSize-frameHeader)) == nil {
+				accepted.Add(frameSize)
+				time.Sleep(time.Millisecond)
+			}
+		}()
+		time.Sleep(time.Second)
+		if n := accepted.Load(); n > 2*fullBatch {
+			t.Errorf("%d bytes are queued", n)
+		}
+		for _, want := range []int{frameSize, fullBatch} {
+			if n, err := far.Read(make([]byte, 2*fullBatch)); n != want {
+				t.Errorf("a write of %d bytes, want %d: %v", n, want, err)
+			}
+		}
+		time.Sleep(time.Second)
+		conn.Close()
+	})
+}
+
+func TestFailedBatchClosesTheConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, _ := net.Pipe()
+		conn := &batchConn{Conn: near}
+		conn.SetWriteDeadline(time.Now().Add(time.Second))
+		if err := writeFrame(conn, []byte("a call")); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := conn.Read(make([]byte, 1)); err != io.ErrClosedPipe {
+			t.Errorf("the read has ended with %v", err)
+		}
+		if err := writeFrame(conn, []byte("the next call")); !isTimeout(err) {
+			t.Errorf("the next write has ended with %v", err)
+		}
+	})
+}
+
+// A server that stops must not close a slow connection while the answer to its last call is queued.
+func TestQueuedAnswerKeepsAConnectionBusy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		sc := &serverConn{session: &mux{conn: &batchConn{Conn: near}}}
+		writeFrame(sc.session.conn, []byte("an answer"))
+		idle := sc.whenIdle()
+		far.Read(make([]byte, fullBatch))
+		if idle == nil {
+			t.Fatal("the connection is idle before the answer is written")
+		}
+		<-idle
+		if sc.whenIdle() != nil {
+			t.Error("the connection is still busy")
+		}
+	})
+}
