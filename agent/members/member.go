@@ -23,15 +23,36 @@ type Member struct {
 
 // Parse reads the tags of a member.
 func Parse(m serf.Member) Member {
-	t := ParseTags(m.Tags)
-	out := Member{Member: m, Tags: t}
-	addr, ok := netip.AddrFromSlice(m.Addr)
-	_, protocolErr := strconv.Atoi(t.Protocol)
-	hasServerTags := protocolErr == nil && t.Role == RoleServer && t.Datacenter != "" && t.Build != "" && t.RPCPort != 0
-	if ok && hasServerTags {
-		out.RPCAddr = netip.AddrPortFrom(addr.Unmap(), t.RPCPort)
+	return Member{Member: m, Tags: ParseTags(m.Tags), RPCAddr: rpcAddr(m)}
+}
+
+// rpcAddr returns the address of a server's RPC port. It returns the zero value if m lacks the tags of a server.
+func rpcAddr(m serf.Member) netip.AddrPort {
+	if m.Tags["role"] != RoleServer {
+		return netip.AddrPort{}
 	}
-	return out
+	addr, hasAddr := netip.AddrFromSlice(m.Addr)
+	port := parsePort(m.Tags["port"])
+	_, protocolErr := strconv.Atoi(m.Tags["vsn"])
+	hasServerTags := protocolErr == nil && m.Tags["dc"] != "" && m.Tags["build"] != "" && port != 0
+	if !hasAddr || !hasServerTags {
+		return netip.AddrPort{}
+	}
+	return netip.AddrPortFrom(addr.Unmap(), port)
+}
+
+// ServerAddr returns the RPC address of the server with this node ID, or "" unless it is alive or leaving. It runs for each Raft message,
+// so it reads only the tags that it needs.
+func ServerAddr(members []serf.Member, id string) string {
+	for _, m := range members {
+		if m.Tags["id"] != id || !answers(m.Status) {
+			continue
+		}
+		if addr := rpcAddr(m); addr.IsValid() {
+			return addr.String()
+		}
+	}
+	return ""
 }
 
 // Servers returns the members that have an RPCAddr, in the same order.

@@ -50,7 +50,7 @@ const (
 // also used without a confirmation if another server seems to have taken the configured address.
 func (r *raftAddrs) find(id, configuredAddr string) (string, bool) {
 	servers := r.members()
-	gossipAddr := gossipedAddr(servers, id)
+	gossipAddr := members.ServerAddr(servers, id)
 	switch {
 	case gossipAddr == "":
 		return "", false
@@ -62,20 +62,6 @@ func (r *raftAddrs) find(id, configuredAddr string) (string, bool) {
 		return gossipAddr, true // the other server must not get the Raft messages for the server id
 	}
 	return configuredAddr, true
-}
-
-// gossipedAddr returns the address that the server id has in gossip, or "" unless it is alive or leaving. It runs for each Raft
-// message, so it does not parse the tags of other servers.
-func gossipedAddr(servers []gossip.Member, id string) (addr string) {
-	for _, m := range servers {
-		if m.Tags["id"] != id {
-			continue
-		}
-		if s := members.Parse(m); s.RPCAddr.IsValid() && s.Answers() {
-			addr = s.RPCAddr.String()
-		}
-	}
-	return addr
 }
 
 // claimedByOther reports whether gossip shows a server other than id at addr.
