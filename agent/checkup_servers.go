@@ -36,7 +36,7 @@ func (c *checkup) unanswered() time.Time {
 func (c *checkup) watchServers(ctx context.Context) error {
 	var failure error
 	var triedAt time.Time
-	for sleep.For(ctx, health.Round) {
+	for sleep.Tick(ctx, health.Round) {
 		wasDisconnected := failure != nil
 		since := c.unanswered()
 		switch {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"lictor/internal/sleep"
 	"lictor/tlsutil"
 )
 
@@ -46,14 +47,12 @@ func (l *lifecycle) Go(name string, run func(context.Context) error) {
 // nil.
 func (l *lifecycle) Every(interval time.Duration, trigger <-chan struct{}, fn func()) {
 	l.tasks.Go(func() {
-		tick := time.NewTicker(interval)
-		defer tick.Stop()
 		for l.ctx.Err() == nil { // select may pick a pending tick although the agent has stopped
 			fn()
 			select {
 			case <-l.ctx.Done():
 			case <-trigger:
-			case <-tick.C:
+			case <-time.After(sleep.Aligned(interval)):
 			}
 		}
 	})

@@ -212,7 +212,7 @@ func (p *Pool) StayJoined(ctx context.Context, o RetryOptions, lacksServers func
 	if err := p.RetryJoin(ctx, o); err != nil {
 		return err
 	}
-	for sleep.For(ctx, o.Interval) {
+	for sleep.Tick(ctx, o.Interval) {
 		if p.Leaving() || !p.inRandomSample(seekers) || !lacksServers() {
 			continue
 		}

@@ -1,6 +1,10 @@
 package gossip
 
-import "time"
+import (
+	"time"
+
+	"lictor/internal/sleep"
+)
 
 // maintainInterval is how often the pool checks its snapshot file and its keys.
 const maintainInterval = time.Second
@@ -9,9 +13,9 @@ const maintainInterval = time.Second
 // records that the keys are in use, rechecks troubles, and starts rejoin on request. It also restricts the mode of Serf's snapshot, which
 // Serf replaces from time to time with a world-readable file.
 func (p *Pool) maintain() {
-	tick := time.NewTicker(maintainInterval)
+	tick := time.NewTimer(sleep.Aligned(maintainInterval))
 	defer tick.Stop()
-	recheck := time.NewTicker(recheckInterval)
+	recheck := time.NewTimer(sleep.Aligned(recheckInterval))
 	defer recheck.Stop()
 	for {
 		select {
@@ -21,9 +25,11 @@ func (p *Pool) maintain() {
 			p.loops.Go(p.rejoin)
 			continue
 		case <-recheck.C:
+			recheck.Reset(sleep.Aligned(recheckInterval))
 			p.recheckTroubles()
 			continue
 		case <-tick.C:
+			tick.Reset(sleep.Aligned(maintainInterval))
 		}
 		_ = restrictToOwner(p.cfg.SnapshotPath) // as in secureDir
 		p.followKeyOfOtherMembers()

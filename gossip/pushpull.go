@@ -3,6 +3,8 @@ package gossip
 import (
 	"math/rand/v2"
 	"time"
+
+	"lictor/internal/sleep"
 )
 
 // This file makes sure that members know each other soon after many have joined at once.
@@ -49,7 +51,7 @@ func (p *Pool) pushPullAfterJoins() {
 		case <-p.stop:
 			return
 		case <-timer.C:
-			timer.Reset(countInterval)
+			timer.Reset(sleep.Aligned(countInterval))
 		}
 		isDue := joins.recordCount(p.NumAlive())
 		// guard.checkOwnStatusTime and Reconnect set mustAnnounceJoin if a member may list this node as leaving. A join

@@ -21,18 +21,12 @@ import (
 func (s *Server) Run(ctx context.Context) error {
 	stop := s.cache.run(ctx)
 	defer stop()
-	tick := time.NewTicker(flushEvery)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			s.counters.flush()
-			return nil
-		case <-tick.C:
-			s.counters.flush()
-			s.cache.expire(s.now())
-		}
+	for sleep.Tick(ctx, flushEvery) {
+		s.counters.flush()
+		s.cache.expire(s.now())
 	}
+	s.counters.flush()
+	return nil
 }
 
 // Serve answers queries on l until ctx ends. It closes l. When it returns, everything

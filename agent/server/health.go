@@ -48,7 +48,7 @@ const datacenterPause = 5 * time.Second
 // and says nothing about the RPC port. Every server asks, because every server forwards requests.
 func (s *Server) watchDatacenters(ctx context.Context) error {
 	var failing []health.Datacenter
-	for sleep.For(ctx, datacenterPause) {
+	for sleep.Tick(ctx, datacenterPause) {
 		var all []health.Datacenter
 		for _, name := range s.otherDatacenters() {
 			dc := health.Datacenter{Name: name}

@@ -1,29 +1,23 @@
-package sleep_test
+package sleep
 
 import (
-	"context"
 	"testing"
-	"testing/synctest"
 	"time"
-
-	"lictor/internal/sleep"
 )
 
-func TestFor(t *testing.T) {
-	for _, c := range []struct {
-		sleep, waited time.Duration
-		completed     bool
-	}{
-		{sleep: time.Second, waited: time.Second, completed: true},
-		{sleep: time.Hour, waited: time.Minute},
+func TestAligned(t *testing.T) {
+	const ms = time.Millisecond
+	for period, step := range map[time.Duration]time.Duration{
+		125 * ms: 125 * ms, 250 * ms: 250 * ms, 1500 * ms: 500 * ms, time.Second: time.Second, time.Hour: time.Second,
+		0: 1, 5 * ms: 1, 100 * ms: 1, 1100 * ms: 1,
 	} {
-		synctest.Test(t, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-			defer cancel()
-			begun := time.Now()
-			if completed := sleep.For(ctx, c.sleep); completed != c.completed || time.Since(begun) != c.waited {
-				t.Errorf("For(%s) = %t after %s, want %t after %s", c.sleep, completed, time.Since(begun), c.completed, c.waited)
+		for now := time.Duration(0); now < 3*time.Second; now += 7 * ms {
+			if pause := aligned(now, period); (now+pause)%step != 0 || (pause-period).Abs() > step/2 {
+				t.Fatalf("at %s, a period of %s becomes %s", now, period, pause)
 			}
-		})
+		}
+		if pause := aligned(-time.Hour-ms, period); pause != period {
+			t.Errorf("on a simulated clock, a period of %s becomes %s", period, pause)
+		}
 	}
 }

@@ -89,7 +89,7 @@ func (ms *Methods) Monitor(ctx context.Context) error {
 	var following sync.WaitGroup
 	defer following.Wait()
 	following.Go(func() { ms.followLeader(ctx) })
-	for sleep.For(ctx, monitorEvery) {
+	for sleep.Tick(ctx, monitorEvery) {
 		ms.Observe(ctx)
 	}
 	return nil

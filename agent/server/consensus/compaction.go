@@ -14,6 +14,8 @@ import (
 
 	"github.com/hashicorp/go-metrics"
 	"github.com/hashicorp/raft"
+
+	"lictor/internal/sleep"
 )
 
 // This file compacts the log by its size. Raft counts only entries, so a log of large entries could fill the disk
@@ -85,7 +87,7 @@ const (
 // new snapshot is smaller, and the log gets shorter.
 func (n *Node) manageDiskSpace() {
 	j := n.store.journal
-	tick := time.NewTicker(diskCheckEvery)
+	tick := time.NewTimer(sleep.Aligned(diskCheckEvery))
 	defer tick.Stop()
 	room := RoomEnough
 	earliestSnapshot := time.Now()
@@ -111,6 +113,7 @@ func (n *Node) manageDiskSpace() {
 				earliestSnapshot = time.Now().Add(max(fullDiskSnapshotPause, 10*took))
 			}
 		case <-tick.C:
+			tick.Reset(sleep.Aligned(diskCheckEvery))
 			room = n.checkDiskSpace(room)
 		}
 	}

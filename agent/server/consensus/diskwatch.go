@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"lictor/internal/sleep"
 )
 
 const (
@@ -130,7 +132,7 @@ func (n *Node) probeDisk() {
 		case done := <-disk.probeRequests:
 			probe()
 			close(done)
-		case <-time.After(probeEvery):
+		case <-time.After(sleep.Aligned(probeEvery)):
 			if !disk.wroteSinceProbe.Swap(false) {
 				probe()
 			}

@@ -10,6 +10,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/go-metrics"
 	"github.com/hashicorp/raft"
+
+	"lictor/internal/sleep"
 )
 
 // This file replaces data that is damaged on the disk while the server runs.
@@ -160,7 +162,7 @@ const (
 
 // heal replaces what is found damaged, until the node stops.
 func (n *Node) heal() {
-	tick := time.NewTicker(verifyVoteEvery)
+	tick := time.NewTimer(sleep.Aligned(verifyVoteEvery))
 	defer tick.Stop()
 	var retry <-chan time.Time // nil unless the last attempt has failed
 	pause := healRetry
@@ -169,6 +171,7 @@ func (n *Node) heal() {
 		case <-n.runCtx.Done():
 			return
 		case <-tick.C:
+			tick.Reset(sleep.Aligned(verifyVoteEvery))
 			n.store.verifyVote()
 			continue
 		case <-n.store.damage.found:

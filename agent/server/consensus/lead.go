@@ -214,15 +214,13 @@ func (n *Node) AwaitOtherLeader(ctx context.Context) error {
 
 // pollUntil calls done at this interval until it returns true, ctx ends, or this server stops.
 func (n *Node) pollUntil(ctx context.Context, interval time.Duration, done func() bool) error {
-	tick := time.NewTicker(interval)
-	defer tick.Stop()
 	for !done() {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-n.runCtx.Done():
 			return ErrShutdown
-		case <-tick.C:
+		case <-time.After(sleep.Aligned(interval)):
 		}
 	}
 	return nil

@@ -66,8 +66,8 @@ func (n *Node) awaitLease(ctx context.Context) error {
 	return n.awaitFollowers(ctx, term, func() bool { return n.holdsLeaseIn(term) || n.quorumConfirmed(term).number > lastBeforeCall })
 }
 
-// The lease needs frequent responses. A leader sends its commit index to each follower every 50 to 100 ms, and Raft's
-// heartbeats are ten times rarer. But while one AppendEntries request waits for a slow disk or for a lost packet, Raft
+// The lease needs frequent responses. A leader sends its commit index to each follower at least every 150 ms, and Raft's
+// heartbeats are far rarer. But while one AppendEntries request waits for a slow disk or for a lost packet, Raft
 // sends no further one to that follower. The leader fills such gaps with extra heartbeats, which use another
 // connection, and which a follower answers without its disk.
 const (
@@ -91,7 +91,7 @@ func (n *Node) keepLease(ctx context.Context) {
 	for n.ownElectionTimeout() > 0 {
 		interval := n.ownElectionTimeout() / heartbeatsPerTimeout
 		round := interval / 2
-		if !sleep.For(ctx, round) {
+		if !sleep.Tick(ctx, round) {
 			return
 		}
 		term := n.raft.CurrentTerm()

@@ -66,7 +66,7 @@ func (n *Node) resignForBetterServer(ctx context.Context) {
 		}
 		select {
 		case <-hangChanged:
-		case <-time.After(resignGrace):
+		case <-time.After(sleep.Aligned(resignGrace)):
 		case <-ctx.Done():
 		}
 	}

@@ -6,9 +6,9 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"time"
 
 	"lictor/agent/server/fsm"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -50,15 +50,8 @@ func (l *Leader) UpdateCoordinate(req *wire.CoordinateUpdateRequest) {
 func (c *coordinates) run(ctx context.Context) {
 	c.replace(map[coordinateKey]*wire.Coordinate{})
 	defer c.replace(nil)
-	tick := time.NewTicker(c.l.cfg.Times.CoordinateFlush)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			c.flush(ctx)
-		}
+	for sleep.Tick(ctx, c.l.cfg.Times.CoordinateFlush) {
+		c.flush(ctx)
 	}
 }
 

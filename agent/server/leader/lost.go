@@ -34,7 +34,7 @@ import (
 
 // watchLost keeps the record of lost servers up to date until ctx ends.
 func (l *Leader) watchLost(ctx context.Context) {
-	for sleep.For(ctx, l.cfg.Times.AutopilotHealth) {
+	for sleep.Tick(ctx, l.cfg.Times.AutopilotHealth) {
 		if err := l.updateLost(ctx, nil); err != nil && ctx.Err() == nil {
 			l.log.Warn("could not note which servers are lost, will try again", "error", err)
 		}

@@ -107,7 +107,7 @@ func (l *Leader) MeasureProblems(ctx context.Context, interval time.Duration) {
 		metrics.SetGaugeWithLabels([]string{"server", "problem"}, value, labels)
 	}
 	var previous map[series]bool // the problems of the last round
-	for sleep.For(ctx, interval) {
+	for sleep.Tick(ctx, interval) {
 		problems := l.Diagnose(ctx)
 		if ctx.Err() != nil {
 			return

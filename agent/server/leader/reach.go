@@ -98,7 +98,7 @@ func (l *Leader) watchGossip(ctx context.Context) {
 	rejoin := &reconnector{Leader: l}
 	defer rejoin.attempts.Wait()
 	var lastHandOver time.Time // when this server last tried to hand over
-	for sleep.For(ctx, gossipRound) {
+	for sleep.Tick(ctx, gossipRound) {
 		if l.cfg.Contacts.Withdrawn() {
 			continue
 		}

@@ -104,7 +104,7 @@ const (
 // handOverIfDiskFull makes another server the leader if this server has less room than the
 // cluster. A leader needs room, because it must write each entry itself.
 func (l *Leader) handOverIfDiskFull(ctx context.Context) {
-	for wait := roomCheckEvery; sleep.For(ctx, wait); {
+	for wait := roomCheckEvery; sleep.Tick(ctx, wait); {
 		wait = roomCheckEvery
 		if l.cfg.Raft.Room() <= l.Room() { // a lower value means more room
 			continue

@@ -17,7 +17,7 @@ import (
 
 // markSilentVoters adds and removes these checks until ctx ends.
 func (l *Leader) markSilentVoters(ctx context.Context) {
-	for sleep.For(ctx, l.cfg.Times.AutopilotHealth) {
+	for sleep.Tick(ctx, l.cfg.Times.AutopilotHealth) {
 		if l.state().MayRollBack() {
 			continue // a leader of Consul would never remove the check
 		}

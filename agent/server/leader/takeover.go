@@ -67,7 +67,7 @@ func (l *Leader) watchConsulLeader(ctx context.Context) {
 	goneLeader := "" // the id of the leader that was found gone, until a leader is heard from again
 	for sleep.For(ctx, leaderSilence/2) {
 		if inTakeover := l.state().MayRollBack(); !inTakeover {
-			sleep.For(ctx, l.cfg.Times.Retry) // check again later: a server that has just started may not have the state yet
+			sleep.Tick(ctx, l.cfg.Times.Retry) // check again later: a server that has just started may not have the state yet
 			continue
 		}
 		if l.cfg.Raft.LastContact() < leaderSilence {

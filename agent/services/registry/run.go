@@ -31,7 +31,7 @@ func (reg *Registry) Run(ctx context.Context) error {
 	reg.mu.Unlock()
 	reg.tasks.Go(func() { reg.reap(ctx) })
 	reg.tasks.Go(func() {
-		for sleep.For(ctx, saveAgainEvery) {
+		for sleep.Tick(ctx, saveAgainEvery) {
 			reg.saveOutdated()
 		}
 	})
