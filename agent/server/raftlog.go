@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -62,6 +63,12 @@ func NewLog(rc consensus.Config, settings LogSettings, log hclog.Logger) (*RaftL
 	rc.FSM, rc.CheckSnapshot, rc.CheckEntry, rc.Log = machine, fsm.CheckSnapshot, fsm.CheckEntry, log.Named("raft")
 	rc.Bolt.MayRollBack = func() bool { return machine.State().MayRollBack() }
 	rc.Bolt.NeedsFreelist = func() bool { return needsFreelist(machine.State()) }
+	rc.LastContactThreshold = func() time.Duration {
+		if _, autopilot := machine.State().AutopilotConfig(); autopilot != nil {
+			return autopilot.LastContactThreshold
+		}
+		return 0
+	}
 	l := &RaftLog{FSM: machine, dataDir: rc.DataDir, configuredProtections: settings.Access.Has}
 	if err := l.checkData(&rc, settings); err != nil {
 		return nil, err

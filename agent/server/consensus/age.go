@@ -124,7 +124,7 @@ func (n *Node) Age() time.Duration {
 	return max(time.Since(previous.Contact), 0)
 }
 
-// behindAfter is the Age from which a follower counts as behind. A leader sends its commit index every 100 ms.
+// behindAfter is the Age from which a follower counts as behind. A leader sends its commit index at least every 150 ms.
 const behindAfter = 3 * time.Second
 
 // Behind reports whether another server leads, and this server does not keep up with it or cannot write to its disk.

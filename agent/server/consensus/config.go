@@ -52,6 +52,8 @@ type Config struct {
 	// ProbeDisk calls Node.ProbeDisk on the server at addr, or returns errors.ErrUnsupported if that server has no such method.
 	// If it is nil, a leader whose disk hangs knows of no better server, and stays.
 	ProbeDisk func(ctx context.Context, addr string) error
+	// LastContactThreshold returns the silence after which autopilot counts a follower as unhealthy. It may be nil.
+	LastContactThreshold func() time.Duration
 
 	Bootstrap Bootstrap
 	Settings  Settings
@@ -239,6 +241,7 @@ func (c *Config) raft(log hclog.Logger) *raft.Config {
 		// shorten them, and the lease is as long as Raft permits.
 		lastResort := heartbeatTimeout * max(multiplier, consulMultiplier)
 		rc.HeartbeatTimeout, rc.ElectionTimeout, rc.LeaderLeaseTimeout = lastResort, lastResort, lastResort
+		rc.CommitTimeout = commitTimeout / 2 // an idle leader adds a pause: see idle.go
 	}
 	if c.Dev {
 		rc.HeartbeatTimeout, rc.ElectionTimeout = devHeartbeat, devHeartbeat

@@ -77,6 +77,7 @@
 //
 //	stream.go         connections and their deadlines
 //	transport.go      outgoing messages
+//	idle.go           an idle leader sends fewer messages
 //	receive.go        incoming messages, which the next four files filter
 //	foreign.go        refuses messages from another cluster
 //	ahead.go          skips entries that the follower's snapshot covers

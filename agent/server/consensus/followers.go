@@ -37,6 +37,7 @@ type follower struct {
 	answered    sentMessage // the newest message that the follower has answered without reporting a later term
 	accepted    sentMessage // the newest entries or snapshot that the follower has accepted
 	match       uint64      // up to this index, the follower's log equals the leader's
+	committed   uint64      // up to this index, the follower knows that its log is committed
 	advancedAt  time.Time   // the last progress: match grew, or Raft went back to find where the two logs agree
 	installing  bool        // a snapshot is being sent
 	unreachable bool        // the last heartbeat has failed
@@ -110,6 +111,7 @@ func (fs *followers) recordAppendResult(
 			f.err = err
 		case resp.Success:
 			f.accept(sent, lastIndexOf(req))
+			f.committed = min(req.LeaderCommitIndex, f.match)
 			f.snapshotPause = 0
 			f.fresh.recordCommit(req.LeaderCommitIndex, sent.at, func(index uint64) bool { return f.match >= index })
 		case resp.NoRetryBackoff: // the follower's log differs, and Raft tries earlier entries

@@ -63,6 +63,8 @@ type Node struct {
 	standsByCampaign atomic.Bool
 
 	followers    followers
+	lastStored   atomic.Uint64 // the index of the last entry that was stored; set before logGrew is raised, unlike Raft's last index
+	logGrew      signal
 	writeGate    *semaphore.Weighted // lets a leadership transfer stop all writes; see writeGateSize
 	transferring atomic.Bool         // a leadership transfer is running
 	diskWatch    diskWatch
@@ -126,9 +128,6 @@ func (n *Node) Start() (err error) {
 	tc := &raft.NetworkTransportConfig{
 		Stream: n.streams, MaxPool: transportPool, Timeout: transportTimeout,
 		Logger: raftLogger{cfg.Log.Named("transport"), time.Now()},
-		// No pipeline: with two messages in flight, Raft may never again send entries to a follower that has refused a message,
-		// and the leader cannot even be shut down. See github.com/hashicorp/raft/issues/612.
-		MaxRPCsInFlight: 1,
 	}
 	if cfg.Resolve != nil {
 		tc.ServerAddressProvider = resolver{n}

@@ -63,6 +63,10 @@ func (w *raftWrites) StoreLogs(entries []*raft.Log) error {
 			// Raft steps down after this error, so waiting is no choice. A resignation spares the others their election timeout.
 			w.n.resign(startedRaft.CurrentTerm(), cannotWrite(err))
 		}
+		if err == nil && len(entries) > 0 {
+			w.n.lastStored.Store(entries[len(entries)-1].Index)
+			w.n.logGrew.raise()
+		}
 		return err
 	}
 	changesServers := slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == raft.LogConfiguration })
