@@ -45,31 +45,55 @@ func TestNoWorseThanWaiting(t *testing.T) {
 	for _, day := range badDays() {
 		t.Run(day.name(), func(t *testing.T) {
 			t.Parallel()
-			acting, waiting := sumOfRuns(t, day, false), sumOfRuns(t, day, true)
-			t.Logf("%-36s without a leader %6.1f s / %6.1f s, failed requests %4d / %4d, terms %3d / %3d", day.name(),
-				float64(acting[leaderlessTicks])*tick.Seconds(), float64(waiting[leaderlessTicks])*tick.Seconds(),
-				acting[failedRequests], waiting[failedRequests], acting[termsBegun], waiting[termsBegun])
-			for _, harm := range []string{leaderlessTicks, failedRequests} {
-				// A seed does not fix the time of each sync and packet, so two clusters that both wait differ a little too.
-				noise := waiting[harm]/10 + int(*comparedSeeds)*faultsPerBadDay
-				if acting[harm] > waiting[harm]+noise {
-					t.Errorf("%d %s, and %d in the passive cluster", acting[harm], harm, waiting[harm])
-				}
+			c := comparison{day: day, acting: map[string]int{}, waiting: map[string]int{}}
+			c.addSeeds(t, *comparedSeeds)
+			for len(c.excessHarms()) > 0 && c.seeds < conclusiveSeeds {
+				c.addSeeds(t, c.seeds)
+			}
+			t.Logf("%-36s without a leader %6.1f s / %6.1f s, failed requests %4d / %4d, terms %3d / %3d, seeds %d", day.name(),
+				float64(c.acting[leaderlessTicks])*tick.Seconds(), float64(c.waiting[leaderlessTicks])*tick.Seconds(),
+				c.acting[failedRequests], c.waiting[failedRequests], c.acting[termsBegun], c.waiting[termsBegun], c.seeds)
+			for _, harm := range c.excessHarms() {
+				t.Errorf("%d %s, and %d in the passive cluster", c.acting[harm], harm, c.waiting[harm])
 			}
 		})
 	}
 }
 
-func sumOfRuns(t *testing.T, day badDay, passive bool) map[string]int {
-	sum := newTally()
-	for seed := *firstSeed; seed < *firstSeed+*comparedSeeds; seed++ {
-		result, err := runInChild(seed, "-bad-day="+day.name(), fmt.Sprint("-passive=", passive))
-		if err != nil {
-			t.Fatalf("seed %d, passive %t: %v", seed, passive, err)
+// conclusiveSeeds is the number of seeds from which an excess is no chance. On the slowest disks, the failed requests of five seeds
+// differ by 12 % (one standard deviation) between two clusters that behave alike.
+const conclusiveSeeds = 80
+
+// comparison has the sums of groupEvents over the runs of both clusters.
+type comparison struct {
+	day             badDay
+	seeds           uint64
+	acting, waiting map[string]int
+}
+
+func (c *comparison) addSeeds(t *testing.T, n uint64) {
+	for range n {
+		seed := *firstSeed + c.seeds
+		for passive, sums := range map[bool]map[string]int{false: c.acting, true: c.waiting} {
+			result, err := runInChild(seed, "-bad-day="+c.day.name(), fmt.Sprint("-passive=", passive))
+			if err != nil {
+				t.Fatalf("seed %d, passive %t: %v", seed, passive, err)
+			}
+			for event, count := range result.Counts[groupEvents] {
+				sums[event] += count
+			}
 		}
-		sum.merge(result)
+		c.seeds++
 	}
-	return sum.Counts[groupEvents]
+}
+
+// excessHarms returns the harms of which the acting cluster has more than the passive one, beyond a margin.
+func (c *comparison) excessHarms() []string {
+	return slices.DeleteFunc([]string{leaderlessTicks, failedRequests}, func(harm string) bool {
+		// A seed does not fix the time of each sync and packet, so two clusters that both wait differ a little too.
+		noise := c.waiting[harm]/10 + int(c.seeds)*faultsPerBadDay
+		return c.acting[harm] <= c.waiting[harm]+noise
+	})
 }
 
 // badDay is one kind of fault on one kind of disks.
