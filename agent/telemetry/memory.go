@@ -1,7 +1,6 @@
 package telemetry
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"math"
@@ -20,11 +19,11 @@ const interval = 10 * time.Second
 // Memory is the sink that the HTTP API reads. It gives the same summaries as metrics.InmemSink, which allocates up to a dozen times for
 // each value, only to build its name. Memory allocates once for each metric and interval. The zero value is ready to use.
 type Memory struct {
-	mu                sync.Mutex // guards the fields below, and what they point to
+	mu                sync.Mutex // guards the fields below, and the totals of the present interval
 	current, previous *totals    // nil until there has been such an interval
 }
 
-// totals has the metrics of one interval.
+// totals has the metrics of one interval. After its end, they do not change and need no lock.
 type totals struct {
 	start  time.Time
 	byKind [numKinds]map[string]*series // by the result of appendID
@@ -124,9 +123,14 @@ func (m *Memory) advanceLocked() *totals {
 // Summary returns the metrics of the last complete interval, or those of the first interval while it lasts.
 func (m *Memory) Summary() metrics.MetricsSummary {
 	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.advanceLocked()
-	return cmp.Or(m.previous, m.current).summary()
+	present := m.advanceLocked()
+	complete := m.previous
+	if complete == nil {
+		defer m.mu.Unlock()
+		return present.summary()
+	}
+	m.mu.Unlock()
+	return complete.summary()
 }
 
 // NextSummary waits for the end of the present interval, and returns its metrics. It returns false if ctx ends first.
@@ -142,7 +146,7 @@ func (m *Memory) NextSummary(ctx context.Context) (metrics.MetricsSummary, bool)
 			return metrics.MetricsSummary{}, false
 		}
 	}
-	return awaited.summary(), true // needs no lock, because a past interval does not change
+	return awaited.summary(), true
 }
 
 func (t *totals) summary() metrics.MetricsSummary {
