@@ -14,7 +14,7 @@ import (
 // would delay the last write on all followers. So the timer is short, and a pause precedes it while there is nothing to tell.
 
 const (
-	// idleInterval is the mean time between two such messages. The pauses of all followers end together with a round of keepLease.
+	// idleInterval is the mean time between two such messages. It is aligned, so that the pauses of all followers end in one wake-up.
 	idleInterval = 125 * time.Millisecond
 	// maxIdlePause and Raft's timer together last at most 150 ms. Autopilot, and the usual alert on raft.leader.lastContact, permit 200 ms.
 	maxIdlePause = 100 * time.Millisecond
@@ -32,9 +32,9 @@ func (t *transport) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-// pauseWhileIdle pauses if a follower knows that the whole log is committed. A new entry ends the pause.
+// pauseWhileIdle pauses if a follower knows that the whole log is committed. Node.idleEnded ends the pause.
 func (n *Node) pauseWhileIdle(id raft.ServerID) {
-	logGrew := n.logGrew.next()
+	idleEnded := n.idleEnded.next()
 	f := n.followers.get(id, n.raft.CurrentTerm())
 	if f.committed < n.lastStored.Load() {
 		return
@@ -45,7 +45,7 @@ func (n *Node) pauseWhileIdle(id raft.ServerID) {
 	}
 	select {
 	case <-time.After(min(sleep.Aligned(idleInterval), longest-time.Since(f.accepted.at))):
-	case <-logGrew:
+	case <-idleEnded:
 	case <-n.runCtx.Done():
 	}
 }

@@ -74,3 +74,17 @@ func TestIdlePauseDelaysNoWrite(t *testing.T) {
 		}
 	})
 }
+
+func TestIdlePauseDelaysNoTransfer(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		lead, follower := idleTrio(t, time.Minute)
+		for follower.Age() > time.Millisecond { // until a pause has just begun
+			time.Sleep(time.Millisecond)
+		}
+		begun := time.Now()
+		if err := lead.TransferLeadership(t.Context(), follower.cfg.NodeID); err != nil || time.Since(begun) > 50*time.Millisecond {
+			t.Errorf("the transfer has taken %s: %v", time.Since(begun), err)
+		}
+	})
+}

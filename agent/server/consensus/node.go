@@ -63,8 +63,8 @@ type Node struct {
 	standsByCampaign atomic.Bool
 
 	followers    followers
-	lastStored   atomic.Uint64 // the index of the last entry that was stored; set before logGrew is raised, unlike Raft's last index
-	logGrew      signal
+	lastStored   atomic.Uint64       // the index of the last entry that was stored; set before idleEnded is raised, unlike Raft's last index
+	idleEnded    signal              // raised by a new entry, and by a leadership transfer; see pauseWhileIdle
 	writeGate    *semaphore.Weighted // lets a leadership transfer stop all writes; see writeGateSize
 	transferring atomic.Bool         // a leadership transfer is running
 	diskWatch    diskWatch

@@ -54,8 +54,8 @@ func (l *Leader) yieldToConsul(ctx context.Context) bool {
 // would notice after 5 to 10 seconds, which is longer than requests wait for a leader.
 
 const (
-	// leaderSilence is how long a follower waits before it checks whether its leader is gone. A leader sends a message
-	// every 100 ms.
+	// leaderSilence is how long a follower waits before it checks whether its leader is gone. A leader of Consul sends a
+	// message every 100 ms.
 	leaderSilence = 300 * time.Millisecond
 	// electionStagger is the delay between the elections of two servers, so that they do not split the vote.
 	electionStagger = 700 * time.Millisecond
