@@ -43,8 +43,8 @@ func (l *lifecycle) Go(name string, run func(context.Context) error) {
 	})
 }
 
-// Every calls fn immediately, then at each interval and whenever trigger is signaled, until the agent stops. trigger may be
-// nil.
+// Every calls fn immediately, and again after each pause of about interval, until the agent stops. A signal on trigger, which may be
+// nil, ends the pause.
 func (l *lifecycle) Every(interval time.Duration, trigger <-chan struct{}, fn func()) {
 	l.tasks.Go(func() {
 		for l.ctx.Err() == nil { // select may pick a pending tick although the agent has stopped
