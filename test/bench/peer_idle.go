@@ -32,6 +32,9 @@ func (c *comparison) measureIdle(clusters []*cluster, started time.Time) (err er
 		if figures["idle-server"], err = cl.meanMemory(anonymous, cl.servers()...); err != nil {
 			return err
 		}
+		if !c.wants("failover") {
+			continue
+		}
 		if figures["failover"], err = cl.killLeader(); err != nil {
 			return fmt.Errorf("failover: %s: %w", c.contenders[i].title, err)
 		}
