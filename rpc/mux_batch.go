@@ -12,12 +12,15 @@ import (
 //
 // No frame waits for others: a batch has what was queued before its goroutine got a processor, or while the previous batch was written.
 //
-// Write returns before a small data frame is written, as if the socket's buffer were larger by two batches. It waits for every other
+// Write may return before a small data frame is written, as if the socket's buffer were larger by two batches. It waits for every other
 // frame, so closing a stream sends the stream's data. Closing the connection does not: see whenWritten.
 type batchConn struct {
 	net.Conn
-	header []byte // the header of a data frame that waits for its body; only Write uses it
 	closed atomic.Bool
+
+	// Only Write uses these fields.
+	header     []byte // the header of a data frame that waits for its body
+	lastStream uint32 // the stream of the last data frame
 
 	mu      sync.Mutex    // guards the fields below
 	queued  []byte        // the next batch
@@ -36,9 +39,16 @@ func (c *batchConn) Write(p []byte) (int, error) {
 		c.header = append(c.header, p...)
 		return len(p), nil
 	}
-	written, batchSize := c.enqueue(c.header, p)
+	othersMayFollow := isBody && c.switchesStream()
+	written, batchSize, needsWriter := c.enqueue(c.header, p)
 	c.header = c.header[:0]
-	if !isBody || batchSize >= fullBatch {
+	mustWait := !othersMayFollow || batchSize >= fullBatch
+	switch {
+	case needsWriter && mustWait:
+		c.writeBatches()
+	case needsWriter:
+		go c.writeBatches()
+	case mustWait:
 		<-written
 	}
 	if err := c.failure(); err != nil {
@@ -51,19 +61,25 @@ func announcesBody(header []byte) bool {
 	return len(header) == frameHeader && header[frameTypeAt] == frameData && binary.BigEndian.Uint32(header[frameLengthAt:]) > 0
 }
 
-// enqueue adds a frame to the next batch, and makes sure that writeBatches runs.
-func (c *batchConn) enqueue(header, rest []byte) (written <-chan struct{}, batchSize int) {
+// switchesStream records the stream of c.header, and reports whether the last data frame had another one. Calls that come one after the
+// other use the same stream. They gain nothing from a batch, so they are spared its goroutine.
+func (c *batchConn) switchesStream() bool {
+	last := c.lastStream
+	c.lastStream = binary.BigEndian.Uint32(c.header[frameStreamAt:])
+	return c.lastStream != last
+}
+
+// enqueue adds a frame to the next batch. If needsWriter is true, the caller must run writeBatches.
+func (c *batchConn) enqueue(header, rest []byte) (written <-chan struct{}, batchSize int, needsWriter bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.written == nil {
-		go c.writeBatches()
-	}
+	needsWriter = c.written == nil
 	if len(c.queued) == 0 {
 		c.written = make(chan struct{})
 	}
 	c.queued = withRoom(c.queued, len(header)+len(rest))
 	c.queued = append(append(c.queued, header...), rest...)
-	return c.written, len(c.queued)
+	return c.written, len(c.queued), needsWriter
 }
 
 // writeBatches returns when no frame is queued. After a failed write, it discards the frames.

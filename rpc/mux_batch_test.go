@@ -13,8 +13,9 @@ import (
 )
 
 // writeFrame writes a frame as yamux does. Without a body, it is no data frame.
-func writeFrame(w io.Writer, body []byte) error {
+func writeFrame(w io.Writer, stream uint32, body []byte) error {
 	header := make([]byte, frameHeader)
+	binary.BigEndian.PutUint32(header[frameStreamAt:], stream)
 	binary.BigEndian.PutUint32(header[frameLengthAt:], uint32(len(body)))
 	if len(body) == 0 {
 		header[frameTypeAt] = frameGoAway
@@ -38,10 +39,10 @@ func TestBatchesKeepAllBytesInOrder(t *testing.T) {
 			for range 1000 {
 				body := make([]byte, random.IntN(2<<random.IntN(17)))
 				source.Read(body)
-				writeFrame(both, body)
+				writeFrame(both, random.Uint32N(5), body)
 				clear(body) // yamux uses its buffer again
 			}
-			writeFrame(both, nil)
+			writeFrame(both, 0, nil)
 		}()
 		if got, err := io.ReadAll(far); err != nil || !bytes.Equal(got, want.Bytes()) {
 			t.Errorf("%d bytes were sent, and %d other bytes have arrived: %v", want.Len(), len(got), err)
@@ -56,7 +57,7 @@ func TestBatchesForAPeerThatDoesNotRead(t *testing.T) {
 		conn := &batchConn{Conn: near}
 		var accepted atomic.Int64
 		go func() { // the test fails if this goroutine does not end
-			for writeFrame(conn, make([]byte, frameSize-frameHeader)) == nil {
+			for stream := uint32(1); writeFrame(conn, stream, make([]byte, frameSize-frameHeader)) == nil; stream++ {
 				accepted.Add(frameSize)
 				time.Sleep(time.Millisecond)
 			}
@@ -75,18 +76,30 @@ func TestBatchesForAPeerThatDoesNotRead(t *testing.T) {
 	})
 }
 
+func TestFramesOfOneCallerAreNotQueued(t *testing.T) {
+	near, far := net.Pipe()
+	defer near.Close()
+	go io.Copy(io.Discard, far)
+	conn := &batchConn{Conn: near}
+	for i := range 100 {
+		if err := writeFrame(conn, 1, []byte("a call")); err != nil || i > 0 && conn.whenWritten() != nil {
+			t.Fatalf("frame %d is not written: %v", i, err)
+		}
+	}
+}
+
 func TestFailedBatchClosesTheConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, _ := net.Pipe()
 		conn := &batchConn{Conn: near}
 		conn.SetWriteDeadline(time.Now().Add(time.Second))
-		if err := writeFrame(conn, []byte("a call")); err != nil {
+		if err := writeFrame(conn, 1, []byte("a call")); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := conn.Read(make([]byte, 1)); err != io.ErrClosedPipe {
 			t.Errorf("the read has ended with %v", err)
 		}
-		if err := writeFrame(conn, []byte("the next call")); !isTimeout(err) {
+		if err := writeFrame(conn, 2, []byte("the next call")); !isTimeout(err) {
 			t.Errorf("the next write has ended with %v", err)
 		}
 	})
@@ -97,7 +110,7 @@ func TestQueuedAnswerKeepsAConnectionBusy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		sc := &serverConn{session: &mux{conn: &batchConn{Conn: near}}}
-		writeFrame(sc.session.conn, []byte("an answer"))
+		writeFrame(sc.session.conn, 1, []byte("an answer"))
 		idle := sc.whenIdle()
 		far.Read(make([]byte, fullBatch))
 		if idle == nil {

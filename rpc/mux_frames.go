@@ -7,6 +7,7 @@ import "encoding/binary"
 const (
 	frameHeader   = 12
 	frameTypeAt   = 1
+	frameStreamAt = 4
 	frameLengthAt = 8
 	frameData     = 0
 	frameGoAway   = 3
