@@ -153,10 +153,17 @@ func TestFollowerFarBehindCatchesUpBySnapshot(t *testing.T) {
 		}
 		return nil
 	}))
-	p, meta, err := e.KV().Get("before", stale)
-	if err != nil || p == nil || string(p.Value) != "before"+filler || meta.KnownLeader {
-		t.Errorf("a stale read without a leader: %+v, %v", meta, err)
-	}
+	// A follower that has had only a snapshot from its leader waits for the election timeout, which is longer than the write has waited.
+	harness.Must(t, harness.Poll("the follower to give up its leader", func() error {
+		p, meta, err := e.KV().Get("before", stale)
+		if err != nil || p == nil || string(p.Value) != "before"+filler {
+			t.Fatalf("a stale read without a leader: %+v, %v", meta, err)
+		}
+		if meta.KnownLeader {
+			return errors.New("it still knows a leader")
+		}
+		return nil
+	}))
 	harness.Must(t, lead.Start())
 	harness.Must(t, harness.Poll("writes to go on", write))
 }
