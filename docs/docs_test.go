@@ -58,7 +58,7 @@ func TestWrap(t *testing.T) {
 }
 
 var (
-	notText  = regexp.MustCompile(`^\s*(\||#+ |> |$)`)
+	notText  = regexp.MustCompile(`^\s*(\||#+ |> |<!--|$)`)
 	listItem = regexp.MustCompile(`^\s*([-*]|\d+\.) `)
 	// word is what stays on one line: code and links are never broken.
 	word = regexp.MustCompile("(?:``.+?``|`[^`]+`|\\[[^\\]]*\\]\\([^)]*\\)|\\S)+")
