@@ -1,4 +1,4 @@
-// Package sleep waits for a time, or until a context ends.
+// Package sleep has the ways to wait: for a time, between two attempts (Backoff and Jitter), and for an event (Signal).
 package sleep
 
 import (
