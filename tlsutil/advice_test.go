@@ -48,7 +48,7 @@ func TestAdviceSuitsTheCluster(t *testing.T) {
 		x509.CertificateInvalidError{Cert: chain[0], Reason: x509.Expired}, x509.CertificateInvalidError{Reason: x509.IncompatibleUsage}} {
 		failures = append(failures, &tls.CertificateVerificationError{UnverifiedCertificates: chain, Err: err})
 	}
-	lowers, needsFiles := regexp.MustCompile(`false|lower tls_|change require_|add it to|shut out`), regexp.MustCompile(`_file|tls cert (create|renew)`)
+	lowers, needsFiles := regexp.MustCompile(`false|lower tls_|change require_|add it to|shut out|loses? contact`), regexp.MustCompile(`_file|tls cert (create|renew)`)
 	for _, state := range []struct {
 		setup    Setup
 		cert     *Pair

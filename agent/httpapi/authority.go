@@ -238,7 +238,7 @@ const (
 	changeCA           = "change its CA"
 	revokeCertificates = "revoke its certificates"
 	manageJoinTokens   = "manage its join tokens" // with a join token for a server, a client agent could become a server
-	evictMachine       = "shut out a machine"
+	evictMachine       = "evict a machine"
 )
 
 // onlyOnServers returns a handler that calls h if this agent is a server. A client agent refuses the request without asking the servers,

@@ -177,7 +177,7 @@ func TestRoutesOfServersOnAClientAgent(t *testing.T) {
 		"PUT /v1/authority/join-token":      "manage its join tokens",
 		"DELETE /v1/authority/join-token/x": "manage its join tokens",
 		"GET /v1/authority/join-tokens":     "manage its join tokens",
-		"PUT /v1/operator/evict/n":          "shut out a machine",
+		"PUT /v1/operator/evict/n":          "evict a machine",
 	} {
 		answerHas(t, addr, request, 403, "only the servers of a datacenter "+what)
 	}

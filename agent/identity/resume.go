@@ -207,7 +207,7 @@ func (r *resumption) followToken(ctx context.Context, token *authority.JoinToken
 		return join(err)
 	case errors.Is(err, tlsutil.ErrOtherCluster):
 		r.Say(ignoresToken)
-		r.Say("Warning: the join token names another CA than that of the server that has answered. If that server was shut out " +
+		r.Say("Warning: the join token names another CA than that of the server that has answered. If that server was evicted " +
 			"(lictor evict), name another server in retry_join, and restart this agent")
 	default:
 		r.Say(fmt.Sprintf("This agent has joined its cluster already, and does not use the new join token, "+

@@ -10,7 +10,7 @@ import (
 var authorityRevokeCommand = &cli.Command{
 	Name:    "authority revoke",
 	Args:    "NODE",
-	Summary: "Shut out a machine: revoke the certificates of its agent",
+	Summary: "Revoke the certificates of an agent",
 	Example: "authority revoke web-1",
 	About: "Revokes all certificates that the agent with this node name has now, and the join tokens that it has used. " +
 		"The servers refuse these certificates at once, close their connections, and do not renew them. " +

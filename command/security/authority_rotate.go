@@ -22,7 +22,7 @@ var authorityRotateCommand = &cli.Command{
 	Reaches: cli.TheAPI,
 	Define: func(fs *flag.FlagSet) cli.Action {
 		finish := fs.Bool("finish", false, "End the change of the CA: drop the old one now.")
-		force := fs.Bool("force", false, "With -finish, drop the old CA even if agents need it. They are then shut out.")
+		force := fs.Bool("force", false, "With -finish, drop the old CA even if agents need it. They then lose contact with the cluster.")
 		return func(in *cli.Invocation) int {
 			if *force && !*finish {
 				return in.Misuse("-force needs -finish")
@@ -38,7 +38,7 @@ var authorityRotateCommand = &cli.Command{
 			case cli.IsKind(err, wire.ErrOldCANeeded):
 				return in.Fail("Error changing the CA: %s\nNothing was changed. Start agents that are away, or remove them: "+
 					"%s force-leave NODE. "+
-					"With -force, all that are named are shut out, and need a join token.", in.Reason(err), cli.Program)
+					"With -force, all that are named lose contact with the cluster, and need a join token.", in.Reason(err), cli.Program)
 			default:
 				return in.Fail("Error changing the CA: %s", in.Reason(err))
 			}

@@ -25,7 +25,7 @@ var (
 	missesSteps = awayAdvice{
 		withCert:    "An agent with a certificate from the cluster takes the steps by itself when it is back.",
 		withoutCert: "An agent without a certificate from the cluster needs a join token if the others begin to encrypt without it.",
-		lateClient:  lateClientAdvice + " If you do not know it, shut it out: " + cli.Program + " evict NODE.",
+		lateClient:  lateClientAdvice + " If you do not know it, evict it: " + cli.Program + " evict NODE.",
 	}
 	// missesLowering is for "lictor secure" if it lowers the encryption.
 	missesLowering = sameAdviceForAll("An agent that is left out keeps its encryption, and may not understand the others when it is back.")
@@ -45,7 +45,7 @@ var (
 	// lostItsCA is for the end of a change of the CA, when the old CA is dropped.
 	lostItsCA = awayAdvice{
 		withCert:    "An agent with a certificate from the cluster gets a new one by itself. If it has last run an older release, start it with a join token.",
-		withoutCert: "An agent without a certificate from the new CA is shut out. Start it with a join token.",
+		withoutCert: "An agent without a certificate from the new CA loses contact with the cluster. Start it with a join token.",
 	}
 )
 

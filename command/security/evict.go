@@ -20,7 +20,7 @@ import (
 var evictCommand = &cli.Command{
 	Name:    "evict",
 	Args:    "NODE",
-	Summary: "Shut out a machine that was stolen or broken into",
+	Summary: "Evict a machine that was stolen or broken into",
 	Example: "evict web-7\nevict -dry-run web-7",
 	About: "Makes everything useless that the machine knows. Its certificates and join tokens are revoked, and its connections are " +
 		"closed. " +
@@ -59,24 +59,24 @@ func evict(in *cli.Invocation, node string, confirmed, dryRun, force bool) int {
 	}
 	if !isMember {
 		in.UI.Warn(cli.EscapeText("No member has the name " + node +
-			". Unless you have shut it out before, check the spelling: " + cli.Program + " members"))
+			". Unless you have evicted it before, check the spelling: " + cli.Program + " members"))
 	}
 	agentName, _ := c.Identity()
 	talksToClientAgent := slices.ContainsFunc(members, func(m *api.AgentMember) bool { return m.Name == agentName && !cli.IsServer(m) })
 	if talksToClientAgent {
-		return in.Fail("Only a server can shut out a machine. Run the same command on one.")
+		return in.Fail("Only a server can evict a machine. Run the same command on one.")
 	}
 	in.UI.Output(cli.EscapeText(evictionPlan(node, isServer)))
 	if dryRun {
 		return 0
 	}
-	if !confirmed && !in.Confirm("\nShut out "+cli.Escape(node)+" now?") {
+	if !confirmed && !in.Confirm("\nEvicted "+cli.Escape(node)+" now?") {
 		in.UI.Output("Nothing was changed.")
 		return 1
 	}
 	eviction, err := awaitEviction(in, c, node, force)
 	if err != nil {
-		return in.Fail("Error shutting out %s: %s", node, in.Reason(err))
+		return in.Fail("Error evicting %s: %s", node, in.Reason(err))
 	}
 	text, complete := evictionText(node, eviction)
 	in.UI.Output(cli.EscapeText(text))
@@ -115,7 +115,7 @@ func awaitEviction(in *cli.Invocation, c *cli.HTTPClient, node string, force boo
 
 // evictionPlan says what the command evict does.
 func evictionPlan(node string, server bool) string {
-	lines := []string{"To shut out " + node + ":",
+	lines := []string{"To evict" + node + ":",
 		"  revoke its certificates and the join tokens that it has used or that are for many agents, and close its connections"}
 	if server {
 		lines = append(lines, "  make a new CA, because this server has the key of the present one, and give every agent a new certificate")

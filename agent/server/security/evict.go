@@ -160,7 +160,7 @@ func (e *Enforcer) addEviction(ctx context.Context, req *wire.EvictRequest) erro
 			return nil, errEvictSelf
 		}
 		if running := e.runningMembers(goal.Keys); len(running) > 1 && !req.Force && !isOpen {
-			return nil, fmt.Errorf("the certificates of several running members have this name, and all would be shut out: %s. "+
+			return nil, fmt.Errorf("the certificates of several running members have this name, and all would be evicted: %s. "+
 				"Run this command with -force, and give the others join tokens", listOf(running))
 		}
 		goal.Force = req.Force
@@ -238,13 +238,13 @@ func (e *Enforcer) awaitRevocation(ctx context.Context, node string) error {
 		return s.Revocation(node) != nil
 	}
 	if !state.Await(ctx, e.cfg.State, revoked) {
-		return fmt.Errorf("the leader says that %s is shut out, but this server has not heard of that: "+
+		return fmt.Errorf("the leader says that %s is evicted, but this server has not heard of that: "+
 			"stop that machine, and run the command again", node)
 	}
 	return nil
 }
 
-var errEvictSelf = errors.New("a server cannot shut itself out: run the command on another server")
+var errEvictSelf = errors.New("a server cannot evict itself: run the command on another server")
 
 // ensureOtherLeader waits until a server other than node is the leader. If node leads, it is asked to transfer the leadership. If
 // node has just died, the other servers need time to notice that and to elect a leader.
@@ -260,7 +260,7 @@ func (e *Enforcer) ensureOtherLeader(ctx context.Context, node string, caller wi
 			return nil
 		case !transferRequested:
 			transferRequested = true
-			e.log.Info("the leader is to be shut out, so another server becomes the leader", "node", node)
+			e.log.Info("the leader is to be evicted, so another server becomes the leader", "node", node)
 			transferCtx, stop := e.calls.WhileLeader(ctx, leaderID, leaderCheck) // the request must not reach the next leader
 			transfer := &wire.TransferLeaderRequest{WriteRequest: caller}
 			transferErr = e.calls.Call(transferCtx, wire.MethodOperatorTransferLeader, transfer, &wire.TransferLeaderResponse{})
@@ -274,7 +274,7 @@ func (e *Enforcer) ensureOtherLeader(ctx context.Context, node string, caller wi
 		select {
 		case <-ctx.Done():
 			if leaderAddr == "" {
-				return fmt.Errorf("nobody can be shut out without a leader: %w", wire.ErrNoLeader)
+				return fmt.Errorf("no machine can be evicted without a leader: %w", wire.ErrNoLeader)
 			}
 			return fmt.Errorf("%s is the leader, and no other server has taken its place in %s: "+
 				"stop it, or block its port 8300, and run the command again: %w", node, handOverWait, errors.Join(transferErr, ctx.Err()))

@@ -14,7 +14,7 @@ func whatRemains(goal *wire.Eviction) string {
 	revoked := "the certificates of " + goal.Node + " are revoked, but "
 	switch {
 	case !goal.Revoked:
-		return goal.Node + " is not shut out yet"
+		return goal.Node + " is not evicted yet"
 	case goal.HadCAKey && !goal.CAReplaced:
 		return revoked + "the cluster still has the CA whose key the machine knows"
 	case !goal.KeyChanged:

@@ -131,7 +131,7 @@ func TestStuckEviction(t *testing.T) {
 	c.leader.Raft.Operators.Removing = func() error { return errors.New("no quorum") }
 	for range 2 {
 		_, err := c.evict(t.Context(), "c", false)
-		wantError(t, err, "c is not shut out yet: no quorum")
+		wantError(t, err, "c is not evicted yet: no quorum")
 	}
 	if problems := c.leader.Security.Problems(); len(problems) != 1 || problems[0].Detail != "no quorum" {
 		t.Errorf("the problems are %+v", problems)

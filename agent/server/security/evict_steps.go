@@ -83,7 +83,7 @@ func (s *evictionStep) revokeOne(ctx context.Context, goal wire.Eviction) error 
 	if _, isAnnounced := s.term.announced.LoadOrStore(goal.Node, true); !isAnnounced {
 		const coalesce = false
 		if err := s.cfg.LAN.UserEvent(wire.EvictedEvent, []byte(goal.Node), coalesce); err != nil {
-			s.log.Warn("could not tell the members who is shut out", "error", err)
+			s.log.Warn("could not tell the members which machine is evicted", "error", err)
 		}
 	}
 	if goal.HadCAKey && !sleep.For(ctx, drainWait) { // let the calls finish that the evicted server is forwarding
@@ -336,7 +336,7 @@ func (s *evictionStep) close(ctx context.Context, goal wire.Eviction, done *wire
 			return err
 		}
 	}
-	s.log.Info("shut out a machine", "node", goal.Node, "server", goal.Result.Server)
+	s.log.Info("evicted a machine", "node", goal.Node, "server", goal.Result.Server)
 	return s.changeEvictions(ctx, func(open []wire.Eviction) ([]wire.Eviction, error) {
 		return slices.DeleteFunc(open, func(other wire.Eviction) bool { return reflect.DeepEqual(other, goal) }), nil
 	})

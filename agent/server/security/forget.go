@@ -56,7 +56,7 @@ func (e *Enforcer) announceLeave(node string) {
 		}
 		const prune = false
 		if err := p.ForceLeave(m.Name, prune); err != nil {
-			e.log.Debug("could not tell others that a machine was shut out", "member", m.Name, "error", err)
+			e.log.Debug("could not tell others that a machine was evicted", "member", m.Name, "error", err)
 		}
 	}
 }

@@ -17,7 +17,7 @@ func TestNoJoinTokenWhileCAIsReplaced(t *testing.T) {
 	a.closeRoster()
 	for name, n := range map[string]*servertest.Node{"leader": a.leader, "follower": a.follower} {
 		err := n.Call(servertest.Context(t), wire.MethodAuthorityCreateToken, &wire.CreateJoinTokenRequest{}, &wire.CreateJoinTokenReply{})
-		if err == nil || !strings.Contains(err.Error(), "a server is being shut out") {
+		if err == nil || !strings.Contains(err.Error(), "a server is being evicted") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

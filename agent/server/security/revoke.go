@@ -133,7 +133,7 @@ func (e *Enforcer) raftServersOf(ctx context.Context, node string, keys []string
 	}), err
 }
 
-var errRevokesLeader = errors.New("this server is the leader, and would shut itself out: " +
+var errRevokesLeader = errors.New("this server is the leader, and would revoke its own certificate: " +
 	"transfer the leadership first (lictor operator raft transfer-leader)")
 
 // removeServer removes a machine from the Raft configuration, so that it does not count for the quorum.

@@ -32,7 +32,7 @@ var (
 		"run lictor secure again, and check the list of servers")
 	errAlreadyIssued = errors.New("gossip still says that this server has a certificate: ask again")
 	errNotVerified   = errors.New("only an agent whose certificate the servers verify can ask for one with a role in this way")
-	errBeingEvicted  = errors.New("this machine is being shut out (lictor evict)")
+	errBeingEvicted  = errors.New("this machine is being evicted (lictor evict)")
 	errHasRole       = errors.New("the agent has a certificate with a role already")
 	errOtherKey      = errors.New("somebody at the same address has got the certificate for this name already. " +
 		"If that was not this agent, the machine has another user who must not have it: run lictor evict with the name")

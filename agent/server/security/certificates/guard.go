@@ -17,7 +17,7 @@ import (
 // agent. So the roster is closed meanwhile: members renew their certificates, and servers fetch the new key, by their rows. Nobody else
 // gets anything. That does not prevent what the thief could do before, such as writing data.
 
-var errRosterClosed = errors.New("a server is being shut out, and its CA is replaced: ask again")
+var errRosterClosed = errors.New("a server is being evicted, and its CA is replaced: ask again")
 
 // checkRosterOpen returns an error if the certificate of a caller may be forged.
 func (iss *Issuer) checkRosterOpen() error {

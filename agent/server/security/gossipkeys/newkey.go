@@ -24,7 +24,7 @@ var errNoKeyProof = errors.New("the new gossip key is only for agents that have 
 var errNoNewKey = errors.New("this server does not have the new gossip key: ask again")
 
 // errShutOut means that an operator has evicted the caller's machine.
-var errShutOut = errors.New("this machine was shut out (lictor evict): if it is yours, let its agent join again with a new join token")
+var errShutOut = errors.New("this machine was evicted (lictor evict): if it is yours, let its agent join again with a new join token")
 
 // giveGossipKey gives the new gossip key to an agent that has an agent's certificate and proves that it has a current gossip key.
 // req.Key and plan.Keys.Key are fingerprints: only the reply has the key itself.

@@ -382,10 +382,11 @@ func refuseToShutOut(away []wire.AwayAgent) error {
 	for _, a := range away {
 		switch {
 		case a.Node == "":
-			return fmt.Errorf("the gossip key was not changed, because no server of datacenter %s answers, and it would be shut out. %s",
+			return fmt.Errorf("the gossip key was not changed, because no server of datacenter %s answers, "+
+				"and it would lose contact with the cluster. %s",
 				a.Datacenter, byHand)
 		case a.Server && !a.CatchesUp:
-			return fmt.Errorf("the gossip key was not changed, because the server %s in %s is away, and would be shut out: "+
+			return fmt.Errorf("the gossip key was not changed, because the server %s in %s is away, and would lose contact with the cluster: "+
 				"start it, or remove it (lictor force-leave %s). %s",
 				call.Printable(a.Node), a.Datacenter, wire.ShellArgument(a.Node), byHand)
 		}
