@@ -146,7 +146,7 @@ func (n *announcer) replaceTags(current map[string]string, tags members.Tags) ma
 	next, someTagsDropped := tags.Replace(current)
 	postureDropped := someTagsDropped && tags.Encryption.Known() && next[members.EncryptionTag] == ""
 	if postureDropped && !n.warnedNoRoom.Swap(true) {
-		n.a.log.Warn("the gossip tags have no room for this agent's encryption posture, so other agents do not see it",
+		n.a.log.Warn("the gossip tags have no room for this agent's encryption step, so other agents do not see it",
 			"tag", members.EncryptionTag)
 	}
 	return next

@@ -169,7 +169,7 @@ func (c *Change) apply() error {
 		p.configuredKey = c.conf.Key
 	}
 	if c.From != c.To {
-		p.log.Info("posture changed", "pool", p.cfg.Kind.String(), "from", c.From, "to", c.To, "key", next.fingerprint())
+		p.log.Info("encryption step changed", "pool", p.cfg.Kind.String(), "from", c.From, "to", c.To, "key", next.fingerprint())
 	}
 	if c.From != c.To || hasNewKey {
 		p.rejoinSoon()

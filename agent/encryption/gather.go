@@ -257,12 +257,12 @@ func memberRow(m serf.Member, tags members.Tags) wire.EncryptionRow {
 	}
 	t := tags.Encryption
 	if !t.Known() {
-		r.Source, r.Note = wire.EncryptionFromNothing, "it announces no posture: an older build, or an agent of another kind"
+		r.Source, r.Note = wire.EncryptionFromNothing, "it announces no encryption step: an older build, or an agent of another kind"
 		if _, announced := m.Tags[members.EncryptionTag]; announced {
-			r.Note = "the posture it announces cannot be read: a newer build?"
+			r.Note = "the encryption step that it announces cannot be read: a newer build?"
 		}
 		if m.Status == serf.StatusFailed {
-			r.Note = "it is down, and announced no posture"
+			r.Note = "it is down, and announced no encryption step"
 		}
 		return r
 	}

@@ -222,7 +222,7 @@ func TestGatherBounds(t *testing.T) {
 	rows, _ := g.Rows(t.Context())
 	want := map[string]string{
 		"a": "report ", "b": "tag it did not answer in time; this is what it last announced", "down": "tag it is down; this is what it last announced",
-		"lost": "none it is down, and announced no posture", "bare": "none it announces no posture: an older build, or an agent of another kind",
+		"lost": "none it is down, and announced no encryption step", "bare": "none it announces no encryption step: an older build, or an agent of another kind",
 	}
 	for _, r := range rows {
 		if got := r.Source + " " + r.Note; got != want[r.Node] {
