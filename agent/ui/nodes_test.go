@@ -40,10 +40,10 @@ func TestEachListOfServersNamesALostOne(t *testing.T) {
 	a.answers["GET /v1/health/failing"] = `{"Lost":{"Servers":[{"Node":"old"}]}}`
 	for _, page := range []string{"", "cluster", "nodes", "nodes/old"} {
 		w := ask(u, near, "GET", page, nil, nil)
-		wants(t, w, "old is gone; no other server may fail", "for good: <code>lictor force-leave old")
+		wants(t, w, "old is lost; no other server may fail", "will not come back: <code>lictor force-leave old")
 		lacks(t, w, "Agents that have left")
 	}
-	lacks(t, ask(u, near, "GET", "nodes/c1", nil, nil), "is gone")
+	lacks(t, ask(u, near, "GET", "nodes/c1", nil, nil), "is lost")
 	wants(t, ask(u, near, "GET", "cluster?dc=dc2", nil, nil), "on an agent of dc2: <code>lictor force-leave")
 }
 

@@ -246,7 +246,7 @@ func TestOverview(t *testing.T) {
 		wants(t, ask(u, near, "GET", "", nil, nil), "At least 1 service and 1 node are not healthy", "what runs on 7 of the nodes")
 
 		a.answers["GET /v1/health/failing"] = fmt.Sprintf(`{"Nodes":[{"Node":"s3","Status":"critical","Checks":[{"CheckID":"_lost"}]}],"Lost":{"Servers":[{"Node":"s3","Since":%q}]}}`, begun.Format(time.RFC3339))
-		wants(t, ask(u, near, "GET", "", nil, nil), "s3 is gone <time", "since "+since{begun, time.Now().UTC()}.Clock()+"</time>; no other server may fail</h1>", "lictor force-leave s3")
+		wants(t, ask(u, near, "GET", "", nil, nil), "s3 is lost <time", "since "+since{begun, time.Now().UTC()}.Clock()+"</time>; no other server may fail</h1>", "lictor force-leave s3")
 
 		a.answers["GET /v1/health/failing"] = fmt.Sprintf(`{"Notices":[{"Text":"It is at risk.","Since":%q}]}`, begun.Format(time.RFC3339))
 		wants(t, ask(u, near, "GET", "", nil, nil), "Everything is healthy, with 1 notice", "<strong>It is at risk.</strong>  <time")

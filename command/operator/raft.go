@@ -58,7 +58,7 @@ var raftRemovePeerCommand = &cli.Command{
 	Name:    "operator raft remove-peer",
 	Summary: "Remove a lost server from the Raft configuration",
 	About: "Removes a server from the Raft configuration, by its id or its address. " +
-		"Use it for a server that is lost for good and that Autopilot has not removed. " +
+		"Use it for a server that will not come back and that Autopilot has not removed. " +
 		"Stop the server first: one that still runs is added again.",
 	Example: "operator raft remove-peer -id=673f5fe3-0c2a-4bef-9571-c9ddbbc7a1c5\noperator raft remove-peer -address=10.0.0.3:8300",
 	Reaches: cli.TheServers,

@@ -38,8 +38,8 @@ groups:
         expr: max by (datacenter, server) (consul_members_server_lost_seconds{job="lictor"}) > 120
         labels: { severity: critical }
         annotations:
-          summary: "The server {{ $labels.server }} of {{ $labels.datacenter }} is gone for {{ $value | humanizeDuration }}"
-          description: "Start it, or start a new server. If it is gone for good: lictor force-leave {{ $labels.server }}"
+          summary: "The server {{ $labels.server }} of {{ $labels.datacenter }} has been lost for {{ $value | humanizeDuration }}"
+          description: "Start it, or start a new server. If it will not come back: lictor force-leave {{ $labels.server }}"
 
       - alert: LictorServersDiffer
         expr: max by (datacenter, server) (consul_server_problem{job="lictor", kind="data-differs"}) == 1
@@ -108,7 +108,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Client agents of {{ $labels.datacenter }} are gone without having left: {{ $value }}"
-          description: "lictor health names them. If one is gone for good: lictor force-leave NAME"
+          description: "lictor health names them. If one will not come back: lictor force-leave NAME"
 
       - alert: LictorAgentNotScraped
         expr: up{job="lictor"} == 0

@@ -52,7 +52,7 @@ func (f *Failing) SetLost(l Losses) {
 		}
 		c := FailingCheck{
 			Node: s.Node, CheckID: LostHealth, Name: "Lost server", Status: HealthCritical, Since: s.Since,
-			Output: "it is gone; " + l.Margin(),
+			Output: "it is lost; " + l.Margin(),
 		}
 		if s.Back {
 			c.Status, c.Output = HealthWarning, "it is back, and has no vote yet; "+l.Margin()

@@ -76,7 +76,7 @@ lictor kv put greeting hello`)
 
 	harness.WantMatch(t, "autopilot", r.follow(s1, "before-maintenance.snap"), `Failure Tolerance: *1`)
 	r.follow(s1, "systemctl stop")
-	r.until(s2, "lictor health || true", "server-1 is gone")
+	r.until(s2, "lictor health || true", "server-1 is lost")
 	prometheus.finds(`ALERTS{alertname="LictorServerLost", alertstate="firing", server="server-1"}`)
 	for _, q := range dashboardQueries(t) {
 		if strings.Contains(q.expr, "dns") {

@@ -92,7 +92,7 @@ func tooOldError(cfg *Config, lastRun time.Time) error {
 		"If the clock is wrong, set it. "+
 		"If all servers were off, or the clock was wrong before, keep the data: "+
 		"start each server once with server_rejoin_age_max = \"%dh\". "+
-		"If the other servers are lost for good, recover as %s says. "+
+		"If the other servers will not come back, recover as %s says. "+
 		"Only if the other servers run and have a leader, move the folder %s away, and this server joins them as a new one. "+
 		"That loses all data that no other server has",
 		ErrTooOld, lastRun.UTC().Format(time.RFC3339), filepath.Join(cfg.DataDir, metadataFile), now.UTC().Format(time.RFC3339),

@@ -14,7 +14,7 @@ import (
 
 // This file recovers a cluster that has lost its quorum for good. peersInfoText explains the procedure to the operator.
 
-const peersInfoText = `If a majority of the servers is lost for good, the others cannot elect a leader.
+const peersInfoText = `If a majority of the servers will not come back, the others cannot elect a leader.
 To recover, stop every server that is left, and write the same file peers.json
 into this folder of each:
 

@@ -83,7 +83,7 @@ func (l *Leader) updateLostLocked(ctx context.Context, edit func(serverView, *st
 	}
 	for _, s := range lost.Servers {
 		if !hasLost(lostBefore, s.ID) {
-			l.log.Warn("a server is gone; "+lost.Margin(), "server", s.Node, "addr", s.Address)
+			l.log.Warn("a server is lost; "+lost.Margin(), "server", s.Node, "addr", s.Address)
 		}
 	}
 	for _, s := range lostBefore {

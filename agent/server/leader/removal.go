@@ -25,7 +25,7 @@ type quorumError struct {
 
 func (e quorumError) Error() string {
 	return fmt.Sprintf("without %s the cluster would have no quorum, because %s. "+
-		"First start or repair %s, or remove a server that is gone for good with: lictor operator raft remove-peer",
+		"First start or repair %s, or remove a server that will not come back with: lictor operator raft remove-peer",
 		e.server, plural.List(e.unable), plural.Pick(len(e.unable), "that server", "those servers"))
 }
 

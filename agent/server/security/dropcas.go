@@ -94,7 +94,7 @@ func (e *Enforcer) keepOnlyCA(ctx context.Context, activeCA *wire.CARoot) error 
 		return nil, errOtherChange
 	})
 	if err == nil {
-		e.log.Info("the old CAs are gone; the cluster trusts only certificates from the new one", "name", activeCA.Name, "id", activeCA.ID)
+		e.log.Info("dropped the old CAs; the cluster trusts only certificates from the new one", "name", activeCA.Name, "id", activeCA.ID)
 	}
 	return err
 }

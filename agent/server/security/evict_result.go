@@ -155,7 +155,7 @@ func (e *Enforcer) openWaysIn(goal *wire.Eviction, sharedTokens []string) (ways 
 	if _, plan := e.cfg.State().SecurePlan(nil); plan != nil {
 		for _, dc := range plan.Datacenters {
 			if isForgotten := !slices.Contains(e.Plan.Datacenters(), dc.Name); isForgotten && goal.Result.Server {
-				wayIn("The old CA, which datacenter %s trusts until it is back. If it is gone for good: lictor secure -except=%[1]s", dc.Name)
+				wayIn("The old CA, which datacenter %s trusts until it is back. If it will not come back: lictor secure -except=%[1]s", dc.Name)
 			}
 			if roster.Overlap(roster.Fingerprints(dc.CAs), goal.StolenCAs) {
 				wayIn("The key of a CA that datacenter %s still uses: run lictor authority rotate there, and then with -finish", dc.Name)

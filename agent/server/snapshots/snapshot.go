@@ -366,7 +366,7 @@ func allowsFollower(req *wire.SnapshotRequest) bool {
 // errUnknownState means that the state of this server may lack acknowledged writes, and that it cannot tell which.
 var errUnknownState = errors.New("this server has heard from no leader since its start, " +
 	"and does not know which entries of its log are committed. A snapshot could lack acknowledged writes. " +
-	"Start the other servers. If they are lost for good, do what the file raft/peers.info in data_dir says, and save the snapshot then")
+	"Start the other servers. If they will not come back, do what the file raft/peers.info in data_dir says, and save the snapshot then")
 
 // isForThisDatacenter reports whether a request is for this server's datacenter.
 func (s *Snapshots) isForThisDatacenter(req *wire.SnapshotRequest) bool {

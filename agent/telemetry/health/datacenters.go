@@ -55,7 +55,7 @@ func (v View) datacenterProblems() (found wire.Problems) {
 			p.Others, p.Detail = []string{v.Self.Name}, connectionError(dc.Err)
 			p.Text = fmt.Sprintf("No server of the datacenter %s answers %s.", dc.Name, v.Self.Name)
 			p.Advice = "Check that its servers run, and the network to their ports (ports.server, ports.serf_wan). " +
-				"If it is gone for good, remove each of its servers with lictor force-leave -wan, or delete its network area."
+				"If it will not come back, remove each of its servers with lictor force-leave -wan, or delete its network area."
 		}
 		found = append(found, p)
 	}

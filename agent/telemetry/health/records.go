@@ -58,8 +58,8 @@ func (r Records) problems() (found wire.Problems) {
 func lostProblem(s wire.LostServer, margin string) wire.Problem {
 	p := wire.Problem{
 		Kind: wire.ProblemLost, Node: s.Node, Since: s.Since,
-		Text:   fmt.Sprintf("%s is gone since %s; %s.", s.Node, cmp.Or(s.Since, "-"), margin),
-		Advice: "Start it again, or start a new server. If it is gone for good: lictor force-leave " + wire.ShellArgument(s.Node),
+		Text:   fmt.Sprintf("%s is lost since %s; %s.", s.Node, cmp.Or(s.Since, "-"), margin),
+		Advice: "Start it again, or start a new server. If it will not come back: lictor force-leave " + wire.ShellArgument(s.Node),
 	}
 	if s.Back {
 		p.Text, p.Advice = s.Node+" is back, and has no vote yet; "+margin+".", "Wait until it has caught up."

@@ -39,7 +39,7 @@ func (b *Backups) checkOtherServers(s Settings) error {
 	best, server := members.BestBackupEncryption(b.cfg.ServerMembers(), b.cfg.Node)
 	if missingSetting := s.Encryption().Lacks(best); missingSetting != "" {
 		return fmt.Errorf("%w: the leader, %s, lacks %s, which %s has. Give all servers the same backup block, "+
-			"or force-leave that server if it is gone for good", errLessEncrypted, b.cfg.Node, missingSetting, server)
+			"or force-leave that server if it will not come back", errLessEncrypted, b.cfg.Node, missingSetting, server)
 	}
 	return nil
 }
