@@ -184,7 +184,7 @@ var groups = map[string]string{
 	"kv":                   "Read and write the key-value store",
 	"operator":             "Manage the servers: Raft, Autopilot, network areas, usage",
 	"operator area":        "Link datacenters in pairs, over the port of server RPC",
-	"operator autopilot":   "Configure how failed servers are removed and new ones added",
+	"operator autopilot":   "Configure how servers that are down are removed, and new ones added",
 	"operator raft":        "List and remove servers, and change the leader",
 	"operator usage":       "Count the registered services",
 	"services":             "Register services with an agent, or remove them",

@@ -119,7 +119,7 @@ func TestAuthorityStatus(t *testing.T) {
 		if got := agent.Certificate + " " + trusts; got != want[agent.Node] || agent.Server != (agent.Node == "issued") {
 			t.Errorf("%s: %q, want %q", agent.Node, got, want[agent.Node])
 		}
-		if strings.Contains(agent.NeedsOldCA, "it is away") != (agent.Node == "lost") {
+		if strings.Contains(agent.NeedsOldCA, "it is down") != (agent.Node == "lost") {
 			t.Errorf("%s needs the old CA because %q", agent.Node, agent.NeedsOldCA)
 		}
 	}

@@ -97,7 +97,7 @@ func (k *Keeper) lateAdoptionDuty() *duty {
 		}
 		return &need{backoff: patient}
 	}
-	const failed = "the cluster may have begun to encrypt while this agent was away, but no server has given it a certificate"
+	const failed = "the cluster may have begun to encrypt while this agent was down, but no server has given it a certificate"
 	return &duty{check: check, attempt: k.adoptLate, logFailure: k.logAt(hclog.Info, failed)}
 }
 
@@ -116,7 +116,7 @@ func (k *Keeper) adoptLate(ctx context.Context) error {
 		}
 		err = k.adoptee(cfg).AdoptLate(ctx, cfg.Source, server.Addr, k.cfg.TLS.Roots(), retryJoin)
 		if err == nil {
-			k.log.Info("the cluster has begun to encrypt while this agent was away, and has given it its certificate now")
+			k.log.Info("the cluster has begun to encrypt while this agent was down, and has given it its certificate now")
 			const mayLowerEncryption = false
 			if err := k.useMembership(mayLowerEncryption); err != nil {
 				return err

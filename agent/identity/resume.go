@@ -126,10 +126,10 @@ func (r *resumption) renewIfNeeded(ctx context.Context, found enroll.Findings, c
 	m, err := r.renew(quickCtx, found, leaveKeysToKeeper)
 	switch now := time.Now(); {
 	case m != nil && r.isLaterStep(m.Step):
-		r.Say(fmt.Sprintf("The cluster has taken the step %q of its encryption while this agent was off. The agent follows", m.Step))
+		r.Say(fmt.Sprintf("The cluster has taken the step %q of its encryption while this agent was down. The agent follows", m.Step))
 		return true, nil
 	case m != nil:
-		r.Say("The cluster has changed its CA or revoked certificates while this agent was off. The agent has a new certificate")
+		r.Say("The cluster has changed its CA or revoked certificates while this agent was down. The agent has a new certificate")
 		return true, nil
 	case now.After(cert.NotAfter):
 		r.Say(fmt.Sprintf("The certificate of this agent expired at %s. Renewing it", cert.NotAfter.UTC().Format(time.RFC3339)))

@@ -90,7 +90,7 @@ func (k *Keeper) followRoster(reply *wire.SecurePlanReply) (askAgain bool) {
 		k.statements.inDoubt.Store(true)
 	}
 	if err := k.statements.advance(self, trust, next, wasMisled); err != nil {
-		k.log.Warn("this agent may need a join token if it is off while a server is evicted", "error", err)
+		k.log.Warn("this agent may need a join token if it is down while a server is evicted", "error", err)
 		return false
 	}
 	wasCutShort := len(reply.Statements) >= roster.MaxOffered && !next.Equal(trust)

@@ -15,7 +15,7 @@ import (
 var autopilotGetConfigCommand = &cli.Command{
 	Name:    "operator autopilot get-config",
 	Summary: "Show the configuration of Autopilot",
-	About:   "Prints the configuration of Autopilot, which removes dead servers and decides when new ones may vote.",
+	About:   "Prints the configuration of Autopilot, which removes servers that are down and decides when new ones may vote.",
 	Reaches: cli.TheServers,
 	Action: func(in *cli.Invocation) int {
 		conf, err := in.API().Operator().AutopilotGetConfiguration(in.QueryOptions())
@@ -38,12 +38,12 @@ var autopilotSetConfigCommand = &cli.Command{
 		"-last-contact-threshold=500ms",
 	Reaches: cli.TheServers,
 	Define: func(fs *flag.FlagSet) cli.Action {
-		cleanup := fs.Bool("cleanup-dead-servers", false, "Remove dead servers when new ones join: true or false.")
+		cleanup := fs.Bool("cleanup-dead-servers", false, "Remove servers that are down when new ones join: true or false.")
 		lastContact := cli.DurationFlag(fs, "last-contact-threshold", 0,
 			"A server is unhealthy after this `duration` without contact with the leader.")
 		trailing := fs.Uint64("max-trailing-logs", 0,
 			"A server is unhealthy if it is more than this `number` of log entries behind the leader.")
-		minQuorum := fs.Uint("min-quorum", 0, "Do not remove dead servers if fewer than this `number` of servers would be left.")
+		minQuorum := fs.Uint("min-quorum", 0, "Do not remove servers that are down if fewer than this `number` of servers would be left.")
 		stabilization := cli.DurationFlag(fs, "server-stabilization-time", 0,
 			"A new server may vote after it has been healthy for this `duration`.")
 		zoneTag := fs.String("redundancy-zone-tag", "",

@@ -14,8 +14,8 @@ var authorityRotateCommand = &cli.Command{
 	About: "Makes a new CA, which signs new certificates from then on. The old CA signs the new one, so no agent refuses another one. " +
 		"All agents that have their certificate from the servers renew it within minutes, and trust both CAs.\n" +
 		"The servers drop the old CA when the last certificate from it has expired, which takes about a month because of machines that " +
-		"are switched off. To drop it earlier, use -finish. " +
-		"If agents still need the old CA or are away, -finish names them and changes nothing: " +
+		"are down. To drop it earlier, use -finish. " +
+		"If agents still need the old CA or are down, -finish names them and changes nothing: " +
 		"give those with certificates that were made by hand a join token, or new certificates. " +
 		"An agent that has left must then join again with a join token.\n" +
 		"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
@@ -36,7 +36,7 @@ var authorityRotateCommand = &cli.Command{
 			switch {
 			case err == nil, err == io.EOF: // the body is empty if no agent is away
 			case cli.IsKind(err, wire.ErrOldCANeeded):
-				return in.Fail("Error changing the CA: %s\nNothing was changed. Start agents that are away, or remove them: "+
+				return in.Fail("Error changing the CA: %s\nNothing was changed. Start agents that are down, or remove them: "+
 					"%s force-leave NODE. "+
 					"With -force, all that are named lose contact with the cluster, and need a join token.", in.Reason(err), cli.Program)
 			default:

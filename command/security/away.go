@@ -39,7 +39,7 @@ var (
 	// missesNewCA is for the beginning of a change of the CA.
 	missesNewCA = awayAdvice{
 		withCert:    "An agent with a certificate from the cluster renews it when it is back. Until then, -finish keeps the old CA.",
-		withoutCert: "An agent without a certificate from the cluster gets none by itself. While it is away, -finish keeps the old CA.",
+		withoutCert: "An agent without a certificate from the cluster gets none by itself. While it is down, -finish keeps the old CA.",
 		lateClient:  lateClientAdvice + " Until then, -finish keeps the old CA.",
 	}
 	// lostItsCA is for the end of a change of the CA, when the old CA is dropped.
@@ -78,7 +78,7 @@ func (a awayAdvice) text(term cli.Terminal, away []wire.AwayAgent) string {
 	var lines []string
 	for _, advice := range []string{a.withoutCert, a.lateClient, a.withCert} {
 		if names := groups[advice]; len(names) > 0 {
-			lines = append(lines, "Away: "+term.SomeOf(names)+". "+advice)
+			lines = append(lines, "Down: "+term.SomeOf(names)+". "+advice)
 			delete(groups, advice) // print each group once, even if two kinds of agents get the same advice
 		}
 	}

@@ -40,7 +40,7 @@ func TestCommandsNameWhoIsAway(t *testing.T) {
 
 func TestSecureWithALostServer(t *testing.T) {
 	t.Parallel()
-	const named, inTheWay = "Away: s3 (server in dc1). ", "it is down. Start it"
+	const named, inTheWay = "Down: s3 (server in dc1). ", "it is down. Start it"
 	for name, c := range map[string]struct {
 		args       string
 		step       wire.SecureStep

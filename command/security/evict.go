@@ -182,7 +182,7 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 	complete = complete && len(e.WaysIn) == 0
 	addList(node+" can still get in if it has one of these:", e.WaysIn)
 	addList("These agents have no certificate from the new CA. Give each of them a join token:", e.Rejoin)
-	addList("These members are away, and get a new certificate by themselves. If you do not expect one of them back, evict it too:", e.ComeBack)
+	addList("These members are down, and get a new certificate by themselves. If you do not expect one of them back, evict it too:", e.ComeBack)
 	addList("These members have joined during the eviction. If you do not know one of them, evict it too:", e.Admitted)
 	if e.GossipKey.Done {
 		others := plural.Pick(e.GossipKey.Agents, "The other agent uses", "All "+plural.Count(e.GossipKey.Agents, "other agent")+" use")
@@ -202,7 +202,7 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 	if e.Removed {
 		lines = append(lines, node+" is no longer in the member list, nor in the catalog.")
 	} else {
-		lines = append(lines, node+" is still in the member list, because the others have not noticed yet that it is gone. To remove it: "+
+		lines = append(lines, node+" is still in the member list, because the others have not noticed yet that it is down. To remove it: "+
 			cli.Program+" force-leave -prune "+wire.ShellArgument(node))
 	}
 	return strings.Join(lines, "\n"), complete

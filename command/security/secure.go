@@ -245,7 +245,7 @@ func (s *secureRun) confirm(ctx context.Context, cluster *clusterState) bool {
 	case cluster.reached(s.target) && cluster.unfinished: // the servers have not completed an earlier change to this target
 		question = "Finish the change now? [y/N] "
 	case cluster.reached(s.target) && s.api == "": // the only change is that -except names a datacenter
-		question = fmt.Sprintf("Do without %s from now on? Nobody waits for it any more, nor trusts its CA if it is off. [y/N] ",
+		question = fmt.Sprintf("Do without %s from now on? Nobody waits for it any more, nor trusts its CA if it is down. [y/N] ",
 			strings.Join(cluster.nonAgentNames(s.except), ", "))
 	case cluster.reached(s.target):
 		question = "Change the API of all agents now? [y/N] "

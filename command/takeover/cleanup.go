@@ -68,7 +68,7 @@ func (t *takeover) restoreCleanup() error {
 	}
 	changed, err := t.setCleanup(cleanupOn)
 	if changed {
-		t.say("Autopilot removes dead servers again (cleanup_dead_servers). If you had turned that off yourself:\n  %s",
+		t.say("Autopilot again removes servers that are down (cleanup_dead_servers). If you had turned that off yourself:\n  %s",
 			t.cleanupCommand(cleanupOff))
 	}
 	return err
@@ -82,11 +82,11 @@ func (t *takeover) remindOfCleanup() {
 	t.cleanupReminderDue = false
 	if t.keepCleanupOff {
 		// An earlier run may have exited before any server was replaced. Then the setting is not the operator's choice after all.
-		t.say("Autopilot does not remove dead servers (cleanup_dead_servers). It was off before this command. "+
+		t.say("Autopilot does not remove servers that are down (cleanup_dead_servers). It was off before this command. "+
 			"If an earlier run has turned it off, wait until no server is being replaced, and run:\n  %s", t.cleanupCommand(cleanupOn))
 		return
 	}
-	t.say("Autopilot does not remove dead servers (cleanup_dead_servers). The end of the takeover turns it on. "+
+	t.say("Autopilot does not remove servers that are down (cleanup_dead_servers). The end of the takeover turns it on. "+
 		"To do that yourself, wait until no server is being replaced, and run:\n  %s", t.cleanupCommand(cleanupOn))
 }
 

@@ -92,11 +92,11 @@ func (t *takeover) tellHowToReplace(machine string) {
 // tellStillDown says where to look if the next server does not come back.
 func (t *takeover) tellStillDown() {
 	if t.rollback {
-		t.say("It is still away. If you have restarted it, see there why Consul does not run: " +
+		t.say("It is still down. If you have restarted it, see there why Consul does not run: " +
 			"journalctl -u consul -n 20, or the output of consul agent.")
 		return
 	}
-	t.say("It is still away. If you have restarted it, see there why Lictor does not run: "+
+	t.say("It is still down. If you have restarted it, see there why Lictor does not run: "+
 		"journalctl -u consul -n 20, or the output of %s agent. To go back to Consul there: sudo rm -f %s %s && %s && %s",
 		cli.Program, dropIn, olderDropIn, reloadUnits, restartUnit)
 	t.tellHowToReinstallConsul()

@@ -8,7 +8,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No server of {{ $labels.datacenter }} says that it leads"
-          description: "Without a leader, writes fail. Start the servers that are off: more than half of them must run."
+          description: "Without a leader, writes fail. Start the servers that are down: more than half of them must run."
 
       - alert: LictorWritesFail
         expr: consul_server_writes_fail{job="lictor"} == 1
@@ -107,7 +107,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Client agents of {{ $labels.datacenter }} are gone without having left: {{ $value }}"
+          summary: "Client agents of {{ $labels.datacenter }} are down without having left: {{ $value }}"
           description: "lictor health names them. If one will not come back: lictor force-leave NAME"
 
       - alert: LictorAgentNotScraped

@@ -138,7 +138,7 @@ func (r *EncryptionRow) NeedsOtherCA(ca string) string {
 	trusts := r.TrustsCA(ca)
 	switch {
 	case r.IsAway():
-		return "it is away, and may have no certificate from the new CA"
+		return "it is down, and may have no certificate from the new CA"
 	case r.CA != "" && r.CA != ca:
 		return signedByOtherCA
 	case trusts == nil:

@@ -80,7 +80,7 @@ var (
 	ProblemDataDiffers  = problemKind("data-differs", "Servers have different data.")
 	ProblemEviction     = problemKind("eviction", "An eviction is not finished, or has left a way in.")
 	ProblemConsulCA     = problemKind("consul-ca", "The CA that Consul has left expires.")
-	ProblemLost         = problemKind("lost", "A server is gone without having left.")
+	ProblemLost         = problemKind("lost", "A server is down without having left.")
 	ProblemBackup       = problemKind("backup", "A backup is overdue.")
 	ProblemUnprotected  = problemKind("unprotected", "A server protects the data less than the others.")
 	ProblemAudit        = problemKind("audit", "An agent cannot write its audit log, and refuses all requests.")

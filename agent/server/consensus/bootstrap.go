@@ -198,7 +198,7 @@ func (n *Node) lookForCluster(ctx context.Context, candidates, voters []Candidat
 	}
 	// A name that is still in the map belongs to a server that gossip has stopped listing as alive. One is enough.
 	for name := range knownClusterMembers {
-		return name + " is in a cluster, and is off now. If that cluster will not come back, restart this server"
+		return name + " is in a cluster, and is down now. If that cluster will not come back, restart this server"
 	}
 	return ""
 }

@@ -90,7 +90,7 @@ func tooOldError(cfg *Config, lastRun time.Time) error {
 	days := (now.Unix()-lastRun.Unix())/(24*60*60) + 2
 	return fmt.Errorf("consensus: %w: it last ran at %s (%s), the clock says %s, and server_rejoin_age_max is %s. Nothing was changed. "+
 		"If the clock is wrong, set it. "+
-		"If all servers were off, or the clock was wrong before, keep the data: "+
+		"If all servers were down, or the clock was wrong before, keep the data: "+
 		"start each server once with server_rejoin_age_max = \"%dh\". "+
 		"If the other servers will not come back, recover as %s says. "+
 		"Only if the other servers run and have a leader, move the folder %s away, and this server joins them as a new one. "+

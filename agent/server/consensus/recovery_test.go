@@ -130,7 +130,7 @@ func TestAServerThatWasOff(t *testing.T) {
 				if _, again := open(week); !errors.Is(again, consensus.ErrTooOld) || !maps.Equal(before, tree(t, dir)) {
 					t.Fatalf("%s: the refusal has changed a file, and the second start gives %v", name, again)
 				}
-				for _, want := range []string{file, "the clock", "If all servers were off", "loses", `server_rejoin_age_max = "384h"`} {
+				for _, want := range []string{file, "the clock", "If all servers were down", "loses", `server_rejoin_age_max = "384h"`} {
 					if !strings.Contains(err.Error(), want) {
 						t.Errorf("%s: the error lacks %q: %v", name, want, err)
 					}

@@ -69,12 +69,12 @@ func (c *startCheck) decide(dir string, log Store) (*raft.Configuration, error) 
 	isOtherVoter := func(s raft.Server) bool { return s.Suffrage == raft.Voter && string(s.ID) != c.cfg.NodeID }
 	switch {
 	case hasPeersFile:
-		c.cfg.Log.Warn("this server was off for longer than server_rejoin_age_max, and starts because of peers.json",
+		c.cfg.Log.Warn("this server was down for longer than server_rejoin_age_max, and starts because of peers.json",
 			"last_seen", c.staleSince)
 	case slices.ContainsFunc(oldServers, isOtherVoter):
 		return nil, tooOldError(c.cfg, c.staleSince)
 	case len(oldServers) > 0:
-		c.cfg.Log.Warn("this server was off for longer than server_rejoin_age_max, and starts because no other server has a vote",
+		c.cfg.Log.Warn("this server was down for longer than server_rejoin_age_max, and starts because no other server has a vote",
 			"last_seen", c.staleSince)
 	}
 	return peers, c.postponedChecked()

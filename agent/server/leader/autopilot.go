@@ -208,11 +208,11 @@ func (p pollResult) statsForAutopilot() *autopilot.ServerStats {
 func (p *pilot) RemoveFailedServer(s *autopilot.Server) {
 	go func() {
 		if p.l.askIntent(context.Background(), string(s.ID)) != intentGone {
-			p.l.log.Info("not removing a server that has failed as gossip says: it answers", "server", s.Name, "id", s.ID)
+			p.l.log.Info("not removing a server that gossip lists as failed: it answers", "server", s.Name, "id", s.ID)
 			return
 		}
 		if err := p.l.removeFailed(context.Background(), string(s.ID), s.Name); err != nil {
-			p.l.log.Warn("could not remove a failed server, will try again", "server", s.Name, "error", err)
+			p.l.log.Warn("could not remove a server that is down, will try again", "server", s.Name, "error", err)
 		}
 	}()
 }

@@ -224,7 +224,7 @@ func (l *Leader) removeFailed(ctx context.Context, id, name string) error {
 	if err := l.updateLostLocked(ctx, nil); err != nil {
 		return err
 	}
-	l.log.Info("removing a failed server", "server", name, "id", id)
+	l.log.Info("removing a server that is down", "server", name, "id", id)
 	defer l.forceLeaveRemotePools(name)
 	if !l.cfg.FSM.MayWriteNotes() && m.Status == serf.StatusFailed && m.IsLictor() {
 		// The state cannot have the record (see updateLostLocked), so a failed Lictor server stays in gossip to show the loss.

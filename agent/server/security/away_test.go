@@ -234,7 +234,7 @@ var clusterChanges = map[string]clusterChange{
 				expect.Eventually(t, "the old CA is gone", func() bool { return c.cas() == 1 })
 				return
 			}
-			expect.Eventually(t, "the log says who needs the old CA", func() bool { return strings.Contains(c.log.Tail(60), "absentee (it is away") })
+			expect.Eventually(t, "the log says who needs the old CA", func() bool { return strings.Contains(c.log.Tail(60), "absentee (it is down") })
 		},
 	},
 	"evict a client": {wire.MethodSecureKeyPhase, nil, func(_ *testing.T, c *awayCluster) {

@@ -75,7 +75,7 @@ func (s *evictionStep) nameDependents(ctx context.Context, goal *wire.Eviction) 
 		switch {
 		case !mustAsk(&a), a.IsAway() && comesBack:
 		case a.IsAway():
-			r.Rejoin = append(r.Rejoin, a.Node+" (it is away, and the cluster has no record of its key)")
+			r.Rejoin = append(r.Rejoin, a.Node+" (it is down, and the cluster has no record of its key)")
 		case accepts(&a) != "":
 			r.OldCAs = append(r.OldCAs, a.Node+" ("+accepts(&a)+")")
 		}

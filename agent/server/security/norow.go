@@ -98,7 +98,7 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 		}
 		if len(missing) == 0 && !force {
 			for _, node := range e.notBackFromUpgrade(hasRow) {
-				missing = append(missing, node+" (it must be upgraded first, and is off now)")
+				missing = append(missing, node+" (it must be upgraded first, and is down now)")
 			}
 		}
 		if len(missing) == 0 {

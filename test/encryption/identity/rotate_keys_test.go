@@ -167,7 +167,7 @@ func TestNewKeyNamesAClientThatIsDown(t *testing.T) {
 	for _, args := range [][]string{{"keyring", "-rotate"}, {"evict", "-yes", stolen.Name}} {
 		r, err := s.CLI(c.Dir, args...)
 		harness.Must(t, err)
-		if r.Code != 0 || !strings.Contains(r.Stderr, "Away: c1 (client in dc1)") {
+		if r.Code != 0 || !strings.Contains(r.Stderr, "Down: c1 (client in dc1)") {
 			t.Errorf("%s: exit status %d\n%s%s", args[0], r.Code, r.Stdout, r.Stderr)
 		}
 	}

@@ -220,7 +220,7 @@ func (iss *Issuer) AgeRows(ctx context.Context) {
 	interval := max(min(ageEvery, iss.cfg.RenewExpiredFor/4), time.Second)
 	for sleep.For(ctx, interval) {
 		if err := iss.ageRowsBy(ctx, interval); err != nil && ctx.Err() == nil {
-			iss.log.Warn("could not record which members are away; will try again", "error", err)
+			iss.log.Warn("could not record which members are down; will try again", "error", err)
 		}
 	}
 }

@@ -386,7 +386,7 @@ func refuseToShutOut(away []wire.AwayAgent) error {
 				"and it would lose contact with the cluster. %s",
 				a.Datacenter, byHand)
 		case a.Server && !a.CatchesUp:
-			return fmt.Errorf("the gossip key was not changed, because the server %s in %s is away, and would lose contact with the cluster: "+
+			return fmt.Errorf("the gossip key was not changed, because the server %s in %s is down, and would lose contact with the cluster: "+
 				"start it, or remove it (lictor force-leave %s). %s",
 				call.Printable(a.Node), a.Datacenter, wire.ShellArgument(a.Node), byHand)
 		}

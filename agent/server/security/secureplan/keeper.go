@@ -63,7 +63,7 @@ func New(cfg Config, calls *call.Methods) *Keeper {
 	}
 	if err := k.seen.open(cfg.WAN != nil); err != nil {
 		k.log.Warn("could not read which other datacenters there are; "+
-			"changes of the gossip key and of the CA may not wait for those that are off", "error", err)
+			"changes of the gossip key and of the CA may not wait for those that are down", "error", err)
 	}
 	return k
 }
