@@ -34,7 +34,7 @@ func (t *takeover) finish(servers []takeoverServer) int {
 	if i := slices.IndexFunc(servers, takeoverServer.differs); i >= 0 {
 		return t.reportStop(stateMismatch(servers[i], servers))
 	}
-	t.say("\nAll servers run Lictor. The way back is open until you end the takeover: %s takeover -back", cli.Program)
+	t.say("\nAll servers run Lictor. You can roll back until you end the takeover: %s takeover -back", cli.Program)
 	t.tellClientsLeft()
 	if t.agentRunsConsul() {
 		t.in.Fail("The agent that answers this command runs Consul, which cannot end the takeover. To end it, ask a server:\n  %s",
@@ -50,7 +50,7 @@ func (t *takeover) finish(servers []takeoverServer) int {
 		confirmed := t.in.Confirm("End the takeover, and stay with Lictor? Then you can use secure, evict, join tokens and areas, and only a " +
 			"snapshot leads back to Consul.")
 		if !confirmed {
-			t.say("Stay as long as you like: the way back is still open. To end the takeover, run the same command again.")
+			t.say("Stay as long as you like: you can still roll back. To end the takeover, run the same command again.")
 			return 0
 		}
 	}

@@ -97,7 +97,7 @@ func (t *takeover) tellStillDown() {
 		return
 	}
 	t.say("It is still down. If you have restarted it, see there why Lictor does not run: "+
-		"journalctl -u consul -n 20, or the output of %s agent. To go back to Consul there: sudo rm -f %s %s && %s && %s",
+		"journalctl -u consul -n 20, or the output of %s agent. To roll back to Consul there: sudo rm -f %s %s && %s && %s",
 		cli.Program, dropIn, olderDropIn, reloadUnits, restartUnit)
 	t.tellHowToReinstallConsul()
 }

@@ -45,7 +45,7 @@ var takeoverCommand = &cli.Command{
 		})
 		rehearse := fs.Bool("rehearse", false,
 			"Only show whether Lictor would give the same answers: restore a snapshot of the cluster on this machine, and compare.")
-		fs.BoolVar(&t.rollback, "back", false, "Guide the way back to Consul.")
+		fs.BoolVar(&t.rollback, "back", false, "Roll back to Consul, server by server.")
 		fs.BoolVar(&t.serversFirst, "servers-first", false,
 			"Do not wait for the clients. Requests through clients of Consul can fail while a server stops.")
 		fs.BoolVar(&t.yes, "yes", false, "End the takeover without asking when all servers run Lictor.")
@@ -132,7 +132,7 @@ func (t *takeover) run(ctx context.Context) int {
 	cannotRollBack := t.rollback && t.leaderRefusesRollback(servers)
 	if cannotRollBack || t.hasEnded(ctx, servers) {
 		if t.rollback {
-			t.in.Fail("This cluster stays with Lictor: its servers cannot go back to Consul.")
+			t.in.Fail("This cluster stays with Lictor: its servers cannot roll back to Consul.")
 			return 2
 		}
 		t.say("This cluster runs Lictor. There is nothing to take over.")

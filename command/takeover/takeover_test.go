@@ -154,9 +154,9 @@ func TestTakeoverOfAFinishedCluster(t *testing.T) {
 	}{
 		"finished":                      {"", secure(""), "takeover", "There is nothing to take over"},
 		"finished a moment ago":         {wire.StateSame, secure(""), "takeover", "There is nothing to take over"},
-		"finished, and back":            {"", secure(""), "takeover -back", "cannot go back"},
+		"finished, and back":            {"", secure(""), "takeover -back", "cannot roll back"},
 		"finished, without a CA":        {"", secure("the servers have no CA"), "takeover", "There is nothing to take over"},
-		"a server has just started":     {"", secure(string(wire.ErrMayRollBack)), "takeover", "The way back is open"},
+		"a server has just started":     {"", secure(string(wire.ErrMayRollBack)), "takeover", "You can roll back"},
 		"an agent of Consul answers":    {wire.StateSame, nil, "takeover", "lictor takeover -http-addr=http://10.0.0.1:"},
 		"secure, at an agent of Consul": {wire.StateSame, nil, "secure", "run lictor takeover first"},
 	} {

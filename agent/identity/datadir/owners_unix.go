@@ -148,7 +148,7 @@ func checkOwner(dir string, euid int) error {
 		name, sudo = u.Username, u.Username
 	}
 	return fmt.Errorf("%s has the data of Consul, which belongs to the user %s, and this agent runs as root: "+
-		"%s could not read its files on the way back. Nothing was changed. "+
+		"%s could not read its files if you roll back. Nothing was changed. "+
 		"Start it with: sudo -u %s lictor agent, and the same arguments (systemd: User=%s; in a container: --user %s). "+
 		"If root is to keep the data, run first: chown -R root %s",
 		dir, name, name, wire.ShellWord(sudo), name, id, wire.ShellWord(dir))

@@ -165,7 +165,7 @@ func (f *FSM) logSkipped(index uint64, t MessageType) {
 	switch {
 	case isPeering(t):
 		f.log.Error("passed over a log entry about cluster peering, which this program does not have: "+
-			"if this cluster goes back to Consul, make the peering again there",
+			"if this cluster rolls back to Consul, make the peering again there",
 			"index", index)
 	case t == featureGates:
 		f.log.Debug("passed over a log entry about feature gates, which this program does not have", "index", index)

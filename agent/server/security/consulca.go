@@ -31,7 +31,7 @@ func (e *Enforcer) FinishIfSigning(ctx context.Context, finish func() error) err
 		return finish()
 	}
 	if !errors.Is(err, wire.ErrNoCAKey) {
-		return fmt.Errorf("this datacenter cannot sign certificates: %w. Go back with lictor takeover -back, and repair the CA with Consul. "+
+		return fmt.Errorf("this datacenter cannot sign certificates: %w. Roll back with lictor takeover -back, and repair the CA with Consul. "+
 			"If nothing needs the CA, restart the servers with connect.enabled = false", err)
 	}
 	if err := finish(); err != nil {
@@ -202,7 +202,7 @@ func (e *Enforcer) expiringConsulCA() wire.Problems {
 	return wire.Problems{{
 		Kind:   wire.ProblemConsulCA,
 		Text:   "The CA that Consul has left signs no certificates after " + signer.NotAfter.UTC().Format(time.RFC3339) + ".",
-		Advice: "Finish the takeover before then, with lictor takeover, or go back to Consul.",
+		Advice: "Finish the takeover before then, with lictor takeover, or roll back to Consul.",
 	}}
 }
 
