@@ -703,7 +703,7 @@ func TestReloadOfAWrongGossipKey(t *testing.T) {
 		t.Fatal("two keys, and they joined")
 	}
 	r := n.reloads(keys{"encrypt": otherKey})
-	has(t, r.Warnings, "gossip LAN: this node encrypts with key "+gossip.Fingerprint(n.key(otherKey))+" now, and has forgotten "+gossip.Fingerprint(n.key(testKey)))
+	has(t, r.Warnings, "gossip LAN: this agent encrypts with key "+gossip.Fingerprint(n.key(otherKey))+" now, and has forgotten "+gossip.Fingerprint(n.key(testKey)))
 	if _, err := n.Join(t.Context(), []string{other.ip}, false); err != nil {
 		t.Error(err)
 	}
@@ -725,7 +725,7 @@ func TestReloadOfAWrongGossipKeyBeforeItIsSentWith(t *testing.T) {
 	for _, key := range []string{testKey, otherKey, testKey} { // there and back: the keyring has both by then
 		r := n.reloads(ready, keys{"encrypt": key})
 		has(t, r.Unchanged, "gossip LAN: ready", "gossip WAN: ready")
-		has(t, r.Warnings, "gossip LAN: this node encrypts with key "+fp(key)+" now")
+		has(t, r.Warnings, "gossip LAN: this agent encrypts with key "+fp(key)+" now")
 		for _, pool := range []*gossip.Pool{n.lan, n.wan} {
 			if primary, _ := pool.Fingerprints(); primary != fp(key) {
 				t.Errorf("the primary key is %s, not %s", primary, fp(key))
@@ -747,7 +747,7 @@ func TestReloadOfTheGossipKey(t *testing.T) {
 	}
 	fp := func(text string) string { return gossip.Fingerprint(n.key(text)) }
 	r := n.reloads(keys{"encrypt": otherKey})
-	has(t, r.Warnings, "gossip LAN: key "+fp(otherKey)+" is in the keyring, but this node still encrypts with "+fp(testKey))
+	has(t, r.Warnings, "gossip LAN: key "+fp(otherKey)+" is in the keyring, but this agent still encrypts with "+fp(testKey))
 	if primary, others := n.lan.Fingerprints(); primary != fp(testKey) || !slices.Contains(others, fp(otherKey)) {
 		t.Errorf("the keyring has %s and %s", primary, others)
 	}

@@ -52,7 +52,7 @@ type Change struct {
 func (p *Pool) Prepare(k KeyringConfig) (*Change, error) {
 	k.Path = p.cfg.Keyring.Path
 	if state := p.serf().State(); state != serf.SerfAlive {
-		return nil, fmt.Errorf("gossip: the %s pool cannot be changed, because this node has left it", p.cfg.Kind)
+		return nil, fmt.Errorf("gossip: the %s pool cannot be changed, because this agent has left it", p.cfg.Kind)
 	}
 	p.keyMu.Lock()
 	defer p.keyMu.Unlock()
@@ -233,7 +233,7 @@ func (c *Change) addConfiguredKey(next *encryption, wasEncrypting bool) (untried
 		return untried, nil
 	case untried: // no other member relies on the current keys, so the new key replaces them
 		if next.keys != nil {
-			c.note("this node encrypts with key %s now, and has forgotten %s, which no other agent has used",
+			c.note("this agent encrypts with key %s now, and has forgotten %s, which no other agent has used",
 				Fingerprint(key), next.fingerprint())
 		}
 		next.keys = newKeys(key)
@@ -247,12 +247,12 @@ func (c *Change) addConfiguredKey(next *encryption, wasEncrypting bool) (untried
 	next.follower = new(keyFollower) // detects when all other members encrypt with a key that is not our primary key
 	membersMayLackKey := wasEncrypting && len(p.otherLiveMembers()) > 0
 	if membersMayLackKey {
-		c.note("key %s is in the keyring, but this node still encrypts with %s. "+
+		c.note("key %s is in the keyring, but this agent still encrypts with %s. "+
 			"It changes when all other members encrypt with the new key. To change them all now: lictor keyring -use KEY",
 			Fingerprint(key), Fingerprint(oldPrimary))
 		return false, nil
 	}
-	c.note("this node encrypts with key %s now. It can still decrypt gossip under %s", Fingerprint(key), Fingerprint(oldPrimary))
+	c.note("this agent encrypts with key %s now. It can still decrypt gossip under %s", Fingerprint(key), Fingerprint(oldPrimary))
 	next.keys, err = next.keys.withPrimary(key)
 	return false, err
 }

@@ -59,7 +59,7 @@ func (p *Pool) followKeyOfOtherMembers() {
 			"pool", p.cfg.Kind.String(), "key", Fingerprint(key), "error", err)
 		return
 	}
-	p.log.Info("this node encrypts with another of its gossip keys now, as all other members do",
+	p.log.Info("this agent encrypts with another of its gossip keys now, as all other members do",
 		"pool", p.cfg.Kind.String(), "key", Fingerprint(key))
 	p.rejoinSoon()
 }

@@ -79,7 +79,7 @@ func (p *Pool) checkKeyUnused(key []byte, relay uint8) error {
 			n, plural.Count(r.NumNodes, "node"), plural.Pick(n, "encrypts", "encrypt"))
 	}
 	if err != nil {
-		return fmt.Errorf("cannot tell whether every node has stopped using the key: %w", err)
+		return fmt.Errorf("cannot tell whether every agent has stopped using the key: %w", err)
 	}
 	return nil
 }

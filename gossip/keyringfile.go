@@ -159,14 +159,14 @@ func (c Config) loadKeysFromDisk(log hclog.Logger) (_ *keys, untried bool, err e
 	case markErr != nil:
 		keyEvidence = markErr.Error()
 	case mark != "" && mark != markPlaintext:
-		keyEvidence = fmt.Sprintf("%s says that this node had one (fingerprint %.16q)", c.markerPath(), mark)
+		keyEvidence = fmt.Sprintf("%s says that this agent had one (fingerprint %.16q)", c.markerPath(), mark)
 	case c.hadKey():
-		keyEvidence = c.HadKeyPath + " says that this node had one"
+		keyEvidence = c.HadKeyPath + " says that this agent had one"
 	}
 	hadKey := keyEvidence != ""
 	switch {
 	case k.AllowPlaintext && hadKey:
-		log.Warn("GOSSIP IS PLAINTEXT because encrypt_allow_plaintext says so, although this node had a key",
+		log.Warn("GOSSIP IS PLAINTEXT because encrypt_allow_plaintext says so, although this agent had a key",
 			"pool", c.Kind.String(), "was", keyEvidence)
 		return nil, false, nil
 	case k.AllowPlaintext:
@@ -189,7 +189,7 @@ func (c Config) loadKeysFromDisk(log hclog.Logger) (_ *keys, untried bool, err e
 	}
 	if hadKey {
 		return nil, false, fmt.Errorf("%w: encrypt is not set, but %s; "+
-			"set encrypt, or encrypt_allow_plaintext = true to lower the security of this node to plaintext gossip",
+			"set encrypt, or encrypt_allow_plaintext = true to lower the security of this agent to plaintext gossip",
 			ErrKeyMissing, keyEvidence)
 	}
 	return nil, false, nil

@@ -24,7 +24,7 @@ const lastJoinTimeout = 2 * time.Second
 func (p *Pool) leaveOnce() (err error) {
 	defer func() {
 		if r := recover(); r != nil {
-			err = fmt.Errorf("gossip: the %s pool stopped while this node was leaving it (%v)", p.cfg.Kind, r)
+			err = fmt.Errorf("gossip: the %s pool stopped while this agent was leaving it (%v)", p.cfg.Kind, r)
 		}
 	}()
 	close(p.leaveStarted)

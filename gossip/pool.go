@@ -44,7 +44,7 @@ func isServer(m Member) bool { return m.Tags["role"] == "consul" }
 var ErrNoMember = errors.New("gossip: no such member")
 
 var (
-	errLeaving     = errors.New("gossip: this node leaves the pool, or has left it")
+	errLeaving     = errors.New("gossip: this agent leaves the pool, or has left it")
 	errTagsIgnored = errors.New("gossip: the pool has not accepted the new tags: the agent's log has the reason")
 	errTagsTooLong = fmt.Errorf("Encoded length of tags exceeds limit of %d bytes", memberlist.MetaMaxSize) // Serf's text
 )

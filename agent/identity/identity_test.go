@@ -25,7 +25,7 @@ func TestAdviceAfterRefusal(t *testing.T) {
 	}{
 		{wire.ErrTokenRole, true, "Start it without -server, or make a new token on a server of the cluster: lictor join-token create -server"},
 		{wire.ErrTokenRole, false, "Start it with -server, or make a new token on a server of the cluster: lictor join-token create"},
-		{wire.ErrTokenNode, false, "This node has the name web1."},
+		{wire.ErrTokenNode, false, "This agent has the name web1."},
 		{wire.ErrTokenUsed, false, "Make a new token on a server of the cluster: lictor join-token create"},
 	} {
 		if got := adviceAfterRefusal(row.err, enroll.Agent{Node: "web1", Server: row.server}); !strings.Contains(got, row.want) {

@@ -197,7 +197,7 @@ func adviceAfterRefusal(err error, self enroll.Agent) string {
 	case errors.Is(err, wire.ErrTokenRole):
 		return "The token is for a server, and this agent is a client. Start it with -server, or make " + newTokenAdvice
 	case errors.Is(err, wire.ErrTokenNode):
-		return fmt.Sprintf("This node has the name %s. Start it with the name that the token is for (-node), or make %s", self.Node, newTokenAdvice)
+		return fmt.Sprintf("This agent has the name %s. Start it with the name that the token is for (-node), or make %s", self.Node, newTokenAdvice)
 	}
 	return "Make " + newTokenAdvice
 }

@@ -255,7 +255,7 @@ func (u *UI) downloadReport(v *visit) error {
 	r := report.Make(report.Source{From: u.cfg.Node + "." + u.cfg.Datacenter, Status: &status,
 		Verify: func(dc string) (p *proof.Report, err error) {
 			if err := v.checkMayWrite(); err != nil {
-				return nil, errors.New("the visitor of the web page had not logged in, and was not on the agent's machine")
+				return nil, errors.New("the visitor of the web pages had not logged in, and was not on the agent's machine")
 			}
 			p = &proof.Report{}
 			return p, v.call(http.MethodPut, "/v1/operator/encryption/verify", url.Values{"dc": {dc}}, "", p)

@@ -121,7 +121,7 @@ func TestBadInputWhileRunning(t *testing.T) {
 	for i, a := range []*harness.Agent{s1, c1} {
 		f.config(a, strict, tlsOn, keys{"encrypt": shortKey})
 		said, err := []way{byCommand, byAPI}[i](a, false)
-		if want := `key [0-9a-f]{16} is in the keyring, but this node still encrypts with [0-9a-f]{16}`; err != nil || !regexp.MustCompile(want).MatchString(said) {
+		if want := `key [0-9a-f]{16} is in the keyring, but this agent still encrypts with [0-9a-f]{16}`; err != nil || !regexp.MustCompile(want).MatchString(said) {
 			t.Errorf("%s, another key: %v, %q, want something like %q", a.Name, err, said, want)
 		}
 		if strings.Contains(said, shortKey) || strings.Contains(said, guideKey) {

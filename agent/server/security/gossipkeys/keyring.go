@@ -152,7 +152,7 @@ func (k *Manager) run(ctx context.Context, req *wire.KeyringRequest) []*wire.Key
 	for _, r := range responses {
 		n := nodesEncryptingWith(r, req.Key)
 		if r.Error != "" {
-			r.Error = "nothing was removed, because it is not known whether every node has stopped using the key: " + r.Error
+			r.Error = "nothing was removed, because it is not known whether every agent has stopped using the key: " + r.Error
 		} else if n > 0 {
 			r.Error = fmt.Sprintf("Removing the primary key is not allowed: %d of %s %s with it",
 				n, plural.Count(r.NumNodes, "node"), plural.Pick(n, "encrypts", "encrypt"))
