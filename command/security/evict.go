@@ -70,7 +70,7 @@ func evict(in *cli.Invocation, node string, confirmed, dryRun, force bool) int {
 	if dryRun {
 		return 0
 	}
-	if !confirmed && !in.Confirm("\nEvicted "+cli.Escape(node)+" now?") {
+	if !confirmed && !in.Confirm("\nEvict "+cli.Escape(node)+" now?") {
 		in.UI.Output("Nothing was changed.")
 		return 1
 	}
