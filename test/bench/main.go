@@ -1,4 +1,4 @@
-// Command bench measures what docs/benchmarks.md holds and prints it as a table:
+// Command bench measures the figures of README.md and docs/benchmarks.md, and prints a table:
 // each figure beside the floor that was measured in the same run. Run it with
 // make bench, on Linux.
 //

@@ -43,7 +43,7 @@ type outage struct {
 	failedWrites int64         // of the callers without a timeout
 }
 
-// figure is a row of docs/benchmarks.md.
+// figure is a time in docs/benchmarks.md.
 type figure struct {
 	what string
 	aim  float64 // seconds
