@@ -15,12 +15,15 @@ import (
 	"lictor/agent/config"
 )
 
-const differencesPage = "reference/differences.md"
+const (
+	differencesPage  = "reference/differences.md"      // what most users can notice
+	smallDifferences = "../test/consul/differences.md" // all other rows
+)
 
-// unnoticed stands for the words of the page if a reason is about no difference that a user could rely on.
+// unnoticed stands for the words of a row if a reason is about no difference that a user could rely on.
 const unnoticed = ""
 
-// rowOfReason has, for the beginning of each reason in test/consul, words of the row of the page that explains it.
+// rowOfReason has, for the beginning of each reason in test/consul, words of the row that explains it.
 var rowOfReason = map[string]string{
 	// The HTTP API.
 	"an agent says more about itself":                  "more about the agent",
@@ -138,18 +141,19 @@ var rowOfReason = map[string]string{
 	"behind a host name":                             "TTL of records behind a host name",
 }
 
-func readDifferences(t *testing.T) string {
+func readDifferences(t *testing.T, file string) string {
 	t.Helper()
-	page, err := os.ReadFile(differencesPage)
+	page, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return string(page)
 }
 
-// A reason for which the tests with Consul accept a difference has a row on the page.
+// A reason for which the tests with Consul accept a difference has a row in one of the two files.
 func TestDifferencesHaveAllReasons(t *testing.T) {
-	page, used := readDifferences(t), map[string]bool{}
+	rows := readDifferences(t, differencesPage) + readDifferences(t, smallDifferences)
+	used := map[string]bool{}
 	for _, why := range lastingReasons(t) {
 		covered := false
 		for beginning := range rowOfReason {
@@ -158,22 +162,22 @@ func TestDifferencesHaveAllReasons(t *testing.T) {
 			}
 		}
 		if !covered {
-			t.Errorf("describe this in %s, and add it to rowOfReason: %s", differencesPage, why)
+			t.Errorf("describe this in %s or %s, and add it to rowOfReason: %s", differencesPage, smallDifferences, why)
 		}
 	}
 	for beginning, words := range rowOfReason {
 		if !used[beginning] {
-			t.Errorf("no test has the reason %q: remove it from rowOfReason, and its row from the page", beginning)
+			t.Errorf("no test has the reason %q: remove it from rowOfReason, and remove its row", beginning)
 		}
-		if !strings.Contains(page, words) {
-			t.Errorf("%s lacks %q", differencesPage, words)
+		if !strings.Contains(rows, words) {
+			t.Errorf("neither %s nor %s has %q", differencesPage, smallDifferences, words)
 		}
 	}
 }
 
 // Each setting that a takeover compares stands in the section that says whether it stops one.
 func TestDifferencesHaveAllSettings(t *testing.T) {
-	page := readDifferences(t)
+	page := readDifferences(t, differencesPage)
 	for _, d := range config.KnownDifferences() {
 		heading := map[bool]string{true: "## Settings that stop a takeover", false: "## Other settings"}[d.Stops()]
 		_, section, _ := strings.Cut(page, heading)

@@ -41,7 +41,7 @@ var addressCases = []struct{ nodeTags, address, serviceTags, local, translated s
 	{"", "h.test", "lan_ipv4 10.2.0.4", "10.2.0.4 h.test. 10.2.0.4", ""},
 	{"", "10.2.0.9", "wan 192.0.2.1 wan_ipv6 2001:db8::6", "10.2.0.9 - 10.2.0.9", "192.0.2.1 2001:db8::6 2001:db8::6"},
 
-	// See docs/reference/differences.md.
+	// See test/consul/differences.md.
 	{"lan_ipv6 fd01::6 wan 192.0.2.1", "", "", "10.1.0.9 fd01::6 fd01::6", "192.0.2.1 - 192.0.2.1"},
 	{"", "", "lan_ipv4 10.2.0.4 wan 192.0.2.1", "10.2.0.4 - 10.2.0.4", "192.0.2.1 - 192.0.2.1"},
 	{"", "", "lan_ipv6 fd02::6 wan_ipv4 192.0.2.4", "10.1.0.9 fd02::6 fd02::6", "192.0.2.4 fd02::6 192.0.2.4"},

@@ -23,7 +23,7 @@ func TestTranslationOfEachTag(t *testing.T) {
 		{tags{"wan": "192.0.2.1", "wan_ipv4": "192.0.2.4"}, "192.0.2.4", 81},
 		{tags{"wan_ipv4": "192.0.2.4", "wan_ipv6": "2001:db8::6"}, "2001:db8::6", 80},
 
-		// Consul shows the same for the rows above. For the others, see docs/reference/differences.md.
+		// Consul shows the same for the rows above. For the others, see test/consul/differences.md.
 		{tags{"wan": ""}, "10.0.0.9", 81},
 		{tags{"wan": "192.0.2.1", "lan_ipv4": "10.0.0.4"}, "192.0.2.1", 81},
 	} {
