@@ -29,7 +29,7 @@ sudo() { "$@"; }
 # exchange installs a package with the line of the guide that ends in a text.
 exchange() {
 	local line
-	line=$(grep -o "sudo env .* $manager install .*$2" moving.md)
+	line=$(grep -ho "sudo env .* $manager install .*$2" moving-by-hand.md rollback.md)
 	eval "${line% *} -y ./$1.$format"
 }
 to_lictor() { exchange lictor-consul "\.$format"; }
@@ -209,7 +209,7 @@ packaging=$(dirname "$(realpath "$0")") dist=$(realpath "$1") consul=$(realpath 
 trap 'rm -rf "$work"' EXIT
 cd "$work"
 mkdir copy test
-cp "$packaging"/{test-consul-package.sh,lictor-consul/testdata/systemctl,../docs/guides/moving.md} test/
+cp "$packaging"/{test-consul-package.sh,lictor-consul/testdata/systemctl,../docs/guides/{moving-by-hand,rollback}.md} test/
 for file in lictor.{deb,rpm} lictor-consul.{deb,rpm,zip}; do cp "$dist/${file%.*}"_*."${file#*.}" "test/$file"; done
 (cd test && HOME=$work "$packaging/lictor-consul/testdata/stand-ins.sh" "$consul") >log 2>&1 || fail "$(cat log)"
 

@@ -51,16 +51,21 @@ func TestInstructionsFitTheInstallation(t *testing.T) {
 
 func TestTheGuideHasTheSameCommands(t *testing.T) {
 	t.Parallel()
-	guide, err := os.ReadFile("../../docs/guides/moving.md")
-	if err != nil {
-		t.Fatal(err)
-	}
 	oneLine := func(text string) string {
 		return strings.Join(strings.Fields(strings.ReplaceAll(text, "\\\n", "")), " ")
 	}
-	for _, commands := range []string{toLictor, toConsul, toLictorAsConsul, installLictorConsul, reinstallConsul} {
-		if !strings.Contains(oneLine(string(guide)), oneLine(commands)) {
-			t.Errorf("the guide lacks:\n%s", commands)
+	for page, printed := range map[string][]string{
+		"moving-by-hand.md": {toLictor, toLictorAsConsul, installLictorConsul},
+		"rollback.md":       {toConsul, reinstallConsul},
+	} {
+		guide, err := os.ReadFile("../../docs/guides/" + page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, commands := range printed {
+			if !strings.Contains(oneLine(string(guide)), oneLine(commands)) {
+				t.Errorf("%s lacks:\n%s", page, commands)
+			}
 		}
 	}
 }

@@ -34,8 +34,10 @@ var waysToRestart = []struct{ file, expr string }{
 	{"packaging/scripts/preinstall.sh", `echo SIG(QUIT|KILL)`},
 	{"docs/guides/install.md", `(?m)^RestartKillSignal=SIG(\w+)\nKillMode=mixed$`},
 	{"docs/guides/servers.md", `kill -([A-Z]+) `},
-	{"docs/guides/moving.md", `ExecStop=\\nKillMode=process\\n(?:Restart)?KillSignal=SIG(\w+)`},
-	{"docs/guides/moving.md", `(?:--signal=|pkill -)([A-Z]+) `},
+	{"docs/guides/moving-by-hand.md", `ExecStop=\\nKillMode=process\\n(?:Restart)?KillSignal=SIG(\w+)`},
+	{"docs/guides/moving-by-hand.md", `(?:--signal=|pkill -)([A-Z]+) `},
+	{"docs/guides/rollback.md", `ExecStop=\\nKillMode=process\\n(?:Restart)?KillSignal=SIG(\w+)`},
+	{"docs/guides/rollback.md", `(?:--signal=|pkill -)([A-Z]+) `},
 	{"command/takeover/instructions.go", `KillMode=process\\n(?:Restart)?KillSignal=SIG(\w+)`},
 	{"command/takeover/instructions.go", `(?:--signal=|signal :?= .*")([A-Z]+)`},
 }
