@@ -13,6 +13,9 @@ import (
 var (
 	makeAssignment = regexp.MustCompile(`(?m)^(\w+) *\??= *(.*)$`)
 	makeReference  = regexp.MustCompile(`\$\(\w+\)`)
+	makeInclude    = regexp.MustCompile(`(?m)^include \S+$`)
+	ruleWithRecipe = regexp.MustCompile(`(?m)^([\w -]+):.*\n(?:if.*\n)?\t`)
+	helpComment    = regexp.MustCompile(`(?m)^## ([\w-]+): `)
 	// A -run pattern is an argument of go test, or the value of RUN for one target.
 	runArgument  = regexp.MustCompile(` -run '([^']*)'`)
 	runOfTarget  = regexp.MustCompile(`(?m)^([\w-]+): RUN = (.*)$`)
@@ -61,14 +64,34 @@ func TestMakefileFindsItsTests(t *testing.T) {
 	}
 }
 
-// readMakefile returns the Makefile with its continued lines joined, and its variables expanded.
+func TestHelpHasEachTarget(t *testing.T) {
+	makefile := readMakefile(t)
+	names := func(expr *regexp.Regexp) (found []string) {
+		for _, match := range expr.FindAllStringSubmatch(makefile, -1) {
+			found = append(found, strings.Fields(match[1])...)
+		}
+		slices.Sort(found)
+		return found
+	}
+	if targets, listed := names(ruleWithRecipe), names(helpComment); !slices.Equal(targets, listed) {
+		t.Errorf("each target needs one comment \"## TARGET: what it does\"\ntargets:  %v\ncomments: %v", targets, listed)
+	}
+}
+
+// readMakefile returns the Makefile with the files that it includes, its continued lines joined, and its variables expanded.
 func readMakefile(t *testing.T) string {
 	t.Helper()
-	file, err := os.ReadFile("../Makefile")
-	if err != nil {
-		t.Fatal(err)
+	read := func(name string) string {
+		file, err := os.ReadFile(filepath.Join("..", name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(file)
 	}
-	return expandVariables(strings.ReplaceAll(string(file), "\\\n", " "))
+	makefile := makeInclude.ReplaceAllStringFunc(read("Makefile"), func(line string) string {
+		return read(strings.TrimPrefix(line, "include "))
+	})
+	return expandVariables(strings.ReplaceAll(makefile, "\\\n", " "))
 }
 
 // expandVariables replaces the references to plain variables by their default values. It leaves the functions of make as they are.

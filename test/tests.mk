@@ -1,0 +1,250 @@
+# The tests that take long, or need other programs. The Makefile includes this file, so paths begin at the top of the repository.
+
+.PHONY: test-programs test-bare test-long test-consul test-nomad test-backup test-upgrade test-patroni test-guides \
+        test-histories test-network test-network-short test-health test-scale test-scale-short test-waves good-day test-fips \
+        test-fips-short flaky short bench screenshots chaos simulate simulate-short soak fuzz fuzz-short cross
+
+# The packages of whole agents run few tests at once, because they run side by side (harness.ShareMachine). ALONE is for a single one.
+ALONE    = -parallel 4
+
+## test-programs: fails if tests would skip themselves for lack of a program, root or namespaces
+test-programs:
+	@sh test/programs.sh
+
+## test-bare: runs make test without a C compiler, git and /dev/shm
+test-bare:
+	@bash test/bare.sh $(MAKE) --no-print-directory test
+
+## test-long: runs all tests in their full forms, with the long ones
+# harness.Long marks the tests that make test leaves out.
+test-long: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALL)
+
+# Other programs come from conda-forge, unless their variable names one: LICTOR_TEST_CONSUL=/path/to/consul make test-consul
+# This release of Consul has the license MPL-2.0.
+CONSUL    = bin/programs/consul-1.7.3
+NOMAD     = bin/programs/nomad-1.11.3
+SEAWEEDFS = bin/programs/seaweedfs-4.18
+
+bin/programs/%:
+	@command -v micromamba >/dev/null || { echo "Install micromamba to get $*, or name your own copy: see docs/development.md"; exit 1; }
+	micromamba create -y -q -p $(CURDIR)/$@ -c conda-forge $(subst -,=,$*) || { rm -rf $@; exit 1; }
+
+test-consul test-dist test-image: export LICTOR_TEST_CONSUL := $(or $(LICTOR_TEST_CONSUL),$(CURDIR)/$(CONSUL)/bin/consul)
+test-consul test-dist test-image: $(if $(LICTOR_TEST_CONSUL),,$(CONSUL))
+
+## test-consul: compares Lictor with the real Consul, and takes over its clusters
+# The tests with the real Consul, which make test skips unless the variable is set.
+test-consul:
+	@$(MAKE) --no-print-directory test PKG=./test/consul/...
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALONE) ./test/upgrade -run '^TestTakeoverIsNoLeave$$'
+
+## test-nomad: lets Nomad run a job with a workload identity
+# Nomad gets namespaces of its own, so this needs Linux, unshare and ip.
+test-nomad: export LICTOR_TEST_NOMAD := $(or $(LICTOR_TEST_NOMAD),$(CURDIR)/$(NOMAD)/bin/nomad)
+test-nomad: build $(if $(LICTOR_TEST_NOMAD),,$(NOMAD))
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test/api -run '^TestNomad$$'
+
+## test-backup: restores backups from a real server with the protocol of S3, and from folders
+test-backup: export LICTOR_TEST_SEAWEEDFS := $(or $(LICTOR_TEST_SEAWEEDFS),$(CURDIR)/$(SEAWEEDFS)/bin/weed)
+test-backup: build $(if $(LICTOR_TEST_SEAWEEDFS),,$(SEAWEEDFS))
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALONE) ./test/operations -run '^TestBackupIn'
+
+# For each of the older commits: an upgrade from it, agent by agent, and a check that nothing is gone which programs may use.
+# It builds these commits, so it needs the history.
+OLD ?= 8190aae 7cecea04 74cbb9f8
+
+# Without the build tag hashicorpmetrics, the metrics of Raft 1.7.3 would not reach these releases.
+bin/old/%/lictor: test/upgrade/source.sh
+	rm -rf $(@D) && mkdir -p $(@D)/src
+	GO='$(GO)' sh test/upgrade/source.sh $* $(@D)/src
+	$(GO) build -C $(@D)/src -tags hashicorpmetrics -buildvcs=false -o ../lictor .
+	rm -rf $(@D)/src
+
+## test-upgrade: upgrades running clusters from older commits (OLD), and checks that nothing is gone
+test-upgrade: build $(OLD:%=bin/old/%/lictor)
+	@for commit in $(OLD); do \
+	  echo "From $$commit:"; \
+	  LICTOR_TEST_BIN=$(CURDIR)/bin LICTOR_TEST_OLD=$(CURDIR)/bin/old/$$commit/lictor LICTOR_TEST_OLD_COMMIT=$$commit $(PROGRESS) \
+	    $(TESTS) ./test/upgrade ./test/encryption/identity ./test/upgrade/promise \
+	    -run '^(TestUpgradeWithAccessControl|TestEncryptionWithMixedVersions|TestUpgradeIsNoLeave|TestUpgradeToRoster|TestLongLivedCluster|TestNothingIsGone)$$' || exit 1; \
+	done
+
+# Patroni keeps its primary while all agents are upgraded from the last of OLD, and while the leader dies DEATHS times. It takes
+# some minutes, and skips itself without Debian's packages patroni, python3-consul and postgresql.
+DEATHS ?= 20
+
+## test-patroni: checks that Patroni keeps its primary through an upgrade and deaths of the leader
+test-patroni: build bin/old/$(lastword $(OLD))/lictor
+	LICTOR_TEST_BIN=$(CURDIR)/bin LICTOR_TEST_OLD=$(CURDIR)/bin/old/$(lastword $(OLD))/lictor \
+	  $(GO) test -count 1 -timeout 1h -v ./test/upgrade -run '^TestPatroni$$' -deaths $(DEATHS)
+
+## test-guides: types the commands of the guides for operators into real agents
+# Most of the time goes to waiting.
+test-guides: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test/operations -run '^TestOperatorGuides$$' -guides
+
+# Each history has a seed of its own, from SEED upwards.
+HISTORIES ?= 300
+EVENTS ?= 12
+
+## test-histories: takes clusters through random evictions, rotations and restarts
+test-histories: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALONE) -timeout 0 ./test/encryption/histories -run '^TestHistories$$' \
+	  -histories $(HISTORIES) -events $(EVENTS) -seed $(SEED)
+
+# Clusters with default timers on a virtual network, while servers die and packets are lost. It needs Linux with user namespaces,
+# iproute2 and nftables. The tag keeps these tests out of make test and make race. RUN selects some: RUN=Faults/leader-killed
+NETWORK = -tags network -count 1 ./test/chaos/network
+
+## test-network: kills, freezes and cuts off servers on a virtual network
+## test-network-short: runs three faults of test-network
+test-network-short: RUN = ^TestFaults$$/^(leader-killed|leader-vanishes|clients-without-leader)$$/^acl$$
+test-network test-network-short: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(NETWORK) -run '$(RUN)' -skip '^TestHealth$$'
+
+## test-health: checks that lictor health, the front page and the alerts name each fault within 30 seconds
+# On the same network: lictor health, the front page and the alerts name each fault, and are content with each working setup. It also
+# needs promtool and strace, and ends with a table of the times. RUN selects some rows: RUN=faults/disk, RUN=setups
+test-health: build
+	LICTOR_TEST_BIN=$(CURDIR)/bin $(GO) test -vet=off -timeout 1h -v -parallel 8 $(NETWORK) -run '^TestHealth$$/$(RUN)'
+
+# Three servers with thousands of client agents, which share one process and have simulated gossip (Linux). It prints what each change
+# of the whole cluster costs. AGENTS="500 5000" compares two sizes, and RUN selects some rows: RUN=token/gossip-key
+AGENTS ?= 5000
+
+## test-scale: prints what each change costs in a cluster with 5,000 clients (AGENTS)
+test-scale: build
+	LICTOR_TEST_BIN=$(CURDIR)/bin $(GO) test -tags scale -vet=off -count 1 -timeout 0 -v ./test/scale -run '^TestScale$$/./$(RUN)' \
+	  -agents '$(AGENTS)' $(ARGS)
+
+## test-scale-short: runs some rows of test-scale with 100 clients
+test-scale-short:
+	@$(MAKE) --no-print-directory test-scale AGENTS=100 RUN='token/(status|gossip-key|vanish)'
+
+# Real gossip on a simulated network and clock. MEMBERS=200,600 compares two sizes. 1,500 members need GOMEMLIMIT=8GiB.
+MEMBERS ?= 200
+
+test-scale: $(if $(filter .,$(RUN)),test-waves)
+
+## test-waves: prints how long each kind of change keeps gossip busy
+test-waves:
+	$(GO) test -tags scale -vet=off -count 1 -timeout 0 -v ./gossip -run '^TestWaves$$' -members '$(MEMBERS)'
+
+# Counts the elections in three clusters in which no server fails: on a busy machine, with 20 % packet loss, and with 100 ms delay.
+# RUN selects some of them: RUN='loss|delay'
+DURATION ?= 30m
+
+## good-day: counts the elections in clusters in which no server fails
+good-day: build
+	LICTOR_TEST_BIN=$(CURDIR)/bin $(GO) test -timeout 0 -v $(NETWORK) -run '^TestGoodDay$$/($(RUN))' -good-day $(DURATION)
+
+## test-fips: runs test-long with only the algorithms that FIPS 140-3 approves
+# The same tests where Go refuses each algorithm that FIPS 140-3 does not approve, in them and in all agents that they start.
+# A test that needs such an algorithm skips itself, and says which. They have the frozen module of a release:
+# the toolchain's own takes its entropy from the clock, and panics in tests whose clock stands still.
+test-fips test-fips-short: export GOFIPS140 = $(FIPS_MODULE)
+test-fips: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -exec 'env GODEBUG=fips140=only' $(ALL)
+
+## test-fips-short: runs test-fips for the packages that encrypt, and make keys and certificates
+# The part of make test-fips for make test-all: the packages that encrypt, and make keys and certificates. It needs neither the program nor
+# gotestsum, which Go would compile again for the frozen module.
+test-fips-short:
+	$(GO) test -vet=off -short -exec 'env GODEBUG=fips140=only' ./tlsutil ./gossip ./agent/identity/authority ./agent/identity/roster
+
+# The same tests N times, while something else takes one processor and keeps the disk busy. At the
+# end it lists the slowest tests, and how often each one failed.
+N ?= 20
+
+## flaky: runs test-long N times on a busy machine, and lists how often each test failed
+flaky: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) -busy $(N) $(TESTS) -ldflags '-s -w' $(ALL)
+
+## short: tests the program's own packages with a plain go test
+short:
+	$(GO) test ./agent/... ./command/... ./gossip/... ./rpc/... ./tlsutil/...
+
+## bench: measures what the program costs
+# With LICTOR_BENCH_PEER=/path/to/consul, it prints one table that compares the two programs.
+bench:
+ifdef LICTOR_BENCH_PEER
+	@$(GO) run ./test/bench peer
+else
+	$(GO) run ./test/bench
+	$(GO) test -run '^$$' -bench Packet -benchtime 200x -count 3 ./gossip
+endif
+
+## screenshots: takes pictures of all web pages
+# Pictures of all web pages, wide and on a phone: with failures, a lost server, 200 clients and two
+# datacenters. Some are for docs/pictures. It needs Chromium.
+screenshots:
+	mkdir -p bin/screenshots
+	$(GO) test -count 1 -timeout 30m ./test/api/pages -run '^TestScreenshots$$' -screenshots $(CURDIR)/bin/screenshots
+
+# A long run of the fault tests; make test-long has a short one of them. TURNS is how often a
+# cluster goes from plaintext to strict, or back, while its agents are killed.
+FAULTS ?= 200
+TURNS ?= 20
+SEED ?= 1
+
+## chaos: kills and pauses whole agents, and checks that no data is lost
+chaos:
+	$(RACE) $(GO) test -race -timeout 4h -v ./test/chaos -faults $(FAULTS) -seed $(SEED)
+	$(RACE) $(GO) test -race -timeout 1h -v ./test/encryption/upshift -run '^TestSecureRandomKills$$' -turns $(TURNS)
+
+## simulate: injects 100,000 faults into servers on a simulated clock, network and disk
+## simulate-short: runs simulate with 1,000 faults
+# Servers on a simulated clock, network and disk, on all processors. Each run has a hundred faults and a seed of its own,
+# from SEED upwards. make test has two runs. Then SEEDS runs of each kind of pause and stall are compared with a cluster that only waits.
+simulate: FAULTS = 100000
+simulate: SEEDS = 20
+simulate-short: FAULTS = 1000
+simulate-short: SEEDS = 5
+simulate simulate-short:
+	$(GO) test -count 1 -timeout 0 -v ./test/chaos/simulation -run '^(TestSimulation|TestNoWorseThanWaiting)$$' \
+	  -faults $(FAULTS) -seeds $(SEEDS) -seed $(SEED)
+
+# Many reloads of everything that can be reloaded, 50 changes of the gossip key while servers die, the guide's upshifts with a wait at
+# each step until it is called safe, the memory of agents after very many different DNS
+# names and under large requests and snapshots, and how soon agents that start together
+# see each other: 80 real ones, and a thousand over a simulated network. make test-long and
+# make bench run small parts of it.
+RELOADS ?= 200
+NAMES ?= 10000000
+
+## soak: runs many reloads, changes of the gossip key and starts, and watches the memory
+soak:
+	$(RACE) $(GO) test -race -timeout 15m -v ./test/encryption/upshift -run '^TestClimbByReload$$' -patient
+	$(RACE) $(GO) test -race -timeout 1h -v ./test/encryption -run '^TestReloads$$' -reloads $(RELOADS)
+	$(RACE) $(GO) test -race -timeout 1h -v ./test/encryption/identity -run '^TestRotateKeysUnderFire$$' -rotations 50
+	$(GO) run ./test/bench soak $(NAMES)
+	$(GO) test -timeout 15m -v ./test/hostile -run '^(TestMemoryOfRequests|TestHostileSnapshots)$$' -queries 1500 -state 750 -honest 300
+	$(GO) test -count 5 -timeout 15m -v ./test/operations -run '^TestAgentsStartTogether$$' -together 80
+	$(GO) test -count 20 -timeout 15m -v ./gossip -run '^TestManyMembersStartTogether$$' -within 20s
+	$(GO) test -timeout 2h -v ./gossip -run '^TestManyMembersStartTogether$$' -starting 1000 -within 2s
+
+# A count of inputs and not a time: up to Go 1.26 the end of a time can fail a target
+# for nothing (golang.org/issue/75804).
+FUZZTIME ?= 100000x
+
+## fuzz: gives each fuzz target 100,000 new inputs (FUZZTIME)
+## fuzz-short: runs fuzz with 5,000 inputs
+# Every fuzz target of every package, one after the other.
+fuzz-short: FUZZTIME = 5000x
+fuzz fuzz-short:
+	@$(GO) list -f '{{.Dir}}{{range .TestGoFiles}} {{.}}{{end}}{{range .XTestGoFiles}} {{.}}{{end}}' ./... | \
+	while read -r dir files; do \
+	  for f in $$files; do \
+	    for target in $$(sed -n 's/^func \(Fuzz[A-Za-z0-9_]*\)(.*/\1/p' "$$dir/$$f"); do \
+	      (cd "$$dir" && $(GO) test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 100x .) || exit 1; \
+	    done; \
+	  done; \
+	done
+
+## cross: compiles and vets for Linux, macOS, FreeBSD and Windows
+cross:
+	@for os in linux darwin freebsd windows; do \
+	  echo "build $$os/amd64"; GOOS=$$os GOARCH=amd64 $(GO) build -o /dev/null . || exit 1; \
+	  GOOS=$$os GOARCH=amd64 $(GO) vet ./agent/... ./command/... ./gossip/... ./rpc/... ./tlsutil/... || exit 1; \
+	done
