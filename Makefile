@@ -19,7 +19,7 @@ override CGO_ENABLED := 0
 override GOFLAGS := $(strip -trimpath $(filter-out -trimpath,$(or $(GOFLAGS),$(shell $(GO) env GOFLAGS))))
 export CGO_ENABLED GOFLAGS
 
-.PHONY: all build run test race lint test-all clean help
+.PHONY: all build run test race lint docs test-all clean help
 
 all: build
 
@@ -69,12 +69,22 @@ race:
 	$(RACE) $(GO) build -race -ldflags '-s -w' -o bin/race/lictor .
 	@$(RACE) LICTOR_TEST_BIN=$(CURDIR)/bin/race $(PROGRESS) $(TESTS) -race -p 1 -exec $(CURDIR)/test/race.sh $(ALL)
 
+SOURCE_FOLDERS = $(filter-out bin/ dist/,$(filter %/,$(wildcard */)))
+
 ## lint: runs gofmt, go vet and staticcheck
 lint:
-	@unformatted=$$(gofmt -l *.go $(filter-out bin/ dist/,$(filter %/,$(wildcard */)))) || exit; \
+	@unformatted=$$(gofmt -l *.go $(SOURCE_FOLDERS)) || exit; \
 	 if [ -n "$$unformatted" ]; then echo "not gofmt-ed:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet -tags network,scale,image ./...
 	$(GO) tool staticcheck -tags network,scale,image ./...
+
+MANUAL_PACKAGES = $(sort $(dir $(shell grep -rl --include='*_test.go' '^func TestManual' $(SOURCE_FOLDERS:%/=./%))))
+
+## docs: writes the generated tables of the manual, and wraps its pages
+# Two packages may write the same page, so one runs at a time. test/harness/manual says how a test makes a table.
+docs:
+	LICTOR_WRITE_DOCS=1 $(GO) test -vet=off -count 1 -p 1 -run '^TestManual' $(MANUAL_PACKAGES)
+	$(GO) test -vet=off -count 1 ./docs -run '^TestWidth$$' -wrap
 
 STAGES ?= test-programs test-bare test-long simulate-short test-consul test-nomad test-upgrade test-backup test-guides test-network-short \
           test-health test-scale-short test-histories cross test-dist race test-fips-short fuzz-short
