@@ -50,6 +50,8 @@ LONGEST = ./test/encryption/identity ./test/encryption/upshift ./test/access ./t
 ALL      = $(if $(filter ./...,$(PKG)),$(LONGEST)) $(PKG)
 TESTS    = $(GO) test -json -vet=off -count 1 -timeout 30m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1))
 PROGRESS = GORACE=atexit_sleep_ms=20 GO='$(GO)' sh test/run.sh
+# go test -v for a stage of test-all, which learns from test/run.sh whether a test has run.
+VERBOSE_TESTS = $(PROGRESS) -v $(GO) test -json
 
 ## test: runs all but the long tests, or all of one package: PKG=./gossip RUN=TestJoin
 test:

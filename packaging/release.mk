@@ -42,7 +42,7 @@ test-ansible: build
 test-dist: HERE = linux/$(shell $(GO) env GOARCH)
 test-dist:
 	$(GO) vet -C packaging .
-	$(GO) test -C packaging .
+	$(PROGRESS) -v $(GO) test -C packaging -json .
 	$(MAKE) --no-print-directory dist PLATFORMS=$(HERE)
 	mv dist/SHA256SUMS bin/SHA256SUMS
 	$(MAKE) --no-print-directory dist PLATFORMS=$(HERE)
@@ -56,4 +56,4 @@ test-dist:
 # It needs root and runc.
 test-image:
 	LICTOR_TEST_IMAGE=$$(echo $(CURDIR)/dist/lictor-consul_*_linux_$$($(GO) env GOARCH).oci.tar) \
-	  $(GO) test -tags image -vet=off -count 1 -timeout 30m ./test/image -run '$(RUN)'
+	  $(VERBOSE_TESTS) -tags image -vet=off -count 1 -timeout 30m ./test/image -run '$(RUN)'

@@ -217,7 +217,7 @@ for file in lictor.{deb,rpm} lictor-consul.{deb,rpm,zip}; do cp "$dist/${file%.*
 	fail "the zip must have the program consul and nothing else"
 for format in deb rpm; do
 	if [ $format = rpm ] && ! command -v dnf >/dev/null; then
-		echo "There is no program dnf on this machine: the .rpm of lictor-consul is not tested."
+		echo "SKIPPED: there is no program dnf on this machine: the .rpm of lictor-consul is not tested."
 		continue
 	fi
 	run $format new_machine

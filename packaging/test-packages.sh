@@ -208,7 +208,7 @@ rm "$root/usr/sbin/policy-rc.d"
 echo "The .deb is installed, upgraded, removed and purged correctly."
 
 if ! command -v rpm >/dev/null; then
-	echo "There is no program rpm on this machine: the .rpm is not tested."
+	echo "SKIPPED: there is no program rpm on this machine: the .rpm is not tested."
 	exit
 fi
 cp "$rpm" "$root/test/lictor.rpm"

@@ -2,12 +2,15 @@
 # Runs a "go test -json" command, and shows its results with gotestsum. The exit status is 1 if a run failed.
 #
 #	test/run.sh COMMAND...          one run
+#	test/run.sh -v COMMAND...       one run that shows all output of the tests, and has its files on the usual disk
 #	test/run.sh -busy N COMMAND...  N runs, while something else takes a processor and keeps the disk busy
 #
-# A single run keeps its temporary files in memory, unless TMPDIR is set.
+# The first form keeps its temporary files in memory, unless TMPDIR is set.
+# If no test has run, the script prints a line that begins with "SKIPPED: ", which test/all.sh looks for.
 set -u
 
-gotestsum() { "${GO:-go}" tool -modfile=test/tools.mod gotestsum "$@"; }
+# Only the tests get GOFIPS140. With it, Go would compile gotestsum a second time.
+gotestsum() { GOFIPS140= "${GO:-go}" tool -modfile=test/tools.mod gotestsum "$@"; }
 tmp=$(mktemp -d) || exit
 memory=
 trap 'rm -rf "$tmp" ${memory:+"$memory"}' EXIT # this ends the loops in the background, too
@@ -31,6 +34,9 @@ if [ "$1" = -busy ]; then
 	shift 2
 	while running; do :; done >/dev/null 2>&1 &
 	while running; do dd if=/dev/urandom of="$tmp/disk" bs=1048576 count=8 conv=fsync,notrunc; done >/dev/null 2>&1 &
+elif [ "$1" = -v ]; then
+	format=standard-verbose
+	shift
 else
 	[ -n "${TMPDIR:-}" ] || use_memory 2>/dev/null
 	# gotestsum prints a line when a package ends, and some take minutes.
@@ -46,15 +52,18 @@ while [ "$run" -lt "$runs" ]; do
 	run=$((run + 1))
 	[ "$runs" = 1 ] || echo "run $run of $runs"
 	gotestsum --format "$format" --format-hide-empty-pkg --hide-summary skipped --jsonfile "$tmp/$run.json" \
-		--ignore-non-json-output-lines --raw-command -- "$@" && passed=$((passed + 1))
+		--ignore-non-json-output-lines --raw-command -- env GOFIPS140="${GOFIPS140:-}" "$@" && passed=$((passed + 1))
 done
 cat "$tmp"/*.json >"$tmp/all"
 
 mkdir -p bin
 gotestsum --format none --hide-summary failed,errors --no-color --raw-command -- cat "$tmp/all" 2>/dev/null >bin/skipped.txt
-if grep -q '^=== SKIP: ' bin/skipped.txt; then
+if [ "$passed" = "$runs" ] && ! awk -f "$(dirname "$0")/ran.awk" "$tmp/all"; then
+	cat bin/skipped.txt
+	echo "SKIPPED: no test has run in: $*"
+elif grep -q '^=== SKIP: ' bin/skipped.txt; then
 	echo "The skipped tests are long, or need another program. bin/skipped.txt has each one with its reason."
-	echo "docs/development.md says which of them make test-all runs, and has the targets for the others."
+	echo "make test-all runs most of them, and make help lists the targets for the others."
 fi
 
 if [ "$runs" != 1 ]; then

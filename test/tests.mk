@@ -77,7 +77,7 @@ DEATHS ?= 20
 ## test-patroni: checks that Patroni keeps its primary through an upgrade and deaths of the leader
 test-patroni: build bin/old/$(lastword $(OLD))/lictor
 	LICTOR_TEST_BIN=$(CURDIR)/bin LICTOR_TEST_OLD=$(CURDIR)/bin/old/$(lastword $(OLD))/lictor \
-	  $(GO) test -count 1 -timeout 1h -v ./test/upgrade -run '^TestPatroni$$' -deaths $(DEATHS)
+	  $(VERBOSE_TESTS) -count 1 -timeout 1h ./test/upgrade -run '^TestPatroni$$' -deaths $(DEATHS)
 
 ## test-guides: types the commands of the guides for operators into real agents
 # Most of the time goes to waiting.
@@ -107,7 +107,7 @@ test-network test-network-short: build
 # On the same network: lictor health, the front page and the alerts name each fault, and are content with each working setup. It also
 # needs promtool and strace, and ends with a table of the times. RUN selects some rows: RUN=faults/disk, RUN=setups
 test-health: build
-	LICTOR_TEST_BIN=$(CURDIR)/bin $(GO) test -vet=off -timeout 1h -v -parallel 8 $(NETWORK) -run '^TestHealth$$/$(RUN)'
+	LICTOR_TEST_BIN=$(CURDIR)/bin $(VERBOSE_TESTS) -vet=off -timeout 1h -parallel 8 $(NETWORK) -run '^TestHealth$$/$(RUN)'
 
 # Three servers with thousands of client agents, which share one process and have simulated gossip (Linux). It prints what each change
 # of the whole cluster costs. AGENTS="500 5000" compares two sizes, and RUN selects some rows: RUN=token/gossip-key
@@ -115,7 +115,7 @@ AGENTS ?= 5000
 
 ## test-scale: prints what each change costs in a cluster with 5,000 clients (AGENTS)
 test-scale: build
-	LICTOR_TEST_BIN=$(CURDIR)/bin $(GO) test -tags scale -vet=off -count 1 -timeout 0 -v ./test/scale -run '^TestScale$$/./$(RUN)' \
+	LICTOR_TEST_BIN=$(CURDIR)/bin $(VERBOSE_TESTS) -tags scale -vet=off -count 1 -timeout 0 ./test/scale -run '^TestScale$$/./$(RUN)' \
 	  -agents '$(AGENTS)' $(ARGS)
 
 ## test-scale-short: runs some rows of test-scale with 100 clients
@@ -129,7 +129,7 @@ test-scale: $(if $(filter .,$(RUN)),test-waves)
 
 ## test-waves: prints how long each kind of change keeps gossip busy
 test-waves:
-	$(GO) test -tags scale -vet=off -count 1 -timeout 0 -v ./gossip -run '^TestWaves$$' -members '$(MEMBERS)'
+	$(VERBOSE_TESTS) -tags scale -vet=off -count 1 -timeout 0 ./gossip -run '^TestWaves$$' -members '$(MEMBERS)'
 
 # Counts the elections in three clusters in which no server fails: on a busy machine, with 20 % packet loss, and with 100 ms delay.
 # RUN selects some of them: RUN='loss|delay'
@@ -137,7 +137,7 @@ DURATION ?= 30m
 
 ## good-day: counts the elections in clusters in which no server fails
 good-day: build
-	LICTOR_TEST_BIN=$(CURDIR)/bin $(GO) test -timeout 0 -v $(NETWORK) -run '^TestGoodDay$$/($(RUN))' -good-day $(DURATION)
+	LICTOR_TEST_BIN=$(CURDIR)/bin $(VERBOSE_TESTS) -timeout 0 $(NETWORK) -run '^TestGoodDay$$/($(RUN))' -good-day $(DURATION)
 
 ## test-fips: runs test-long with only the algorithms that FIPS 140-3 approves
 # The same tests where Go refuses each algorithm that FIPS 140-3 does not approve, in them and in all agents that they start.
@@ -148,10 +148,9 @@ test-fips: build
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -exec 'env GODEBUG=fips140=only' $(ALL)
 
 ## test-fips-short: runs test-fips for the packages that encrypt, and make keys and certificates
-# The part of make test-fips for make test-all: the packages that encrypt, and make keys and certificates. It needs neither the program nor
-# gotestsum, which Go would compile again for the frozen module.
+# It does not need the program, which Go would compile again for the frozen module.
 test-fips-short:
-	$(GO) test -vet=off -short -exec 'env GODEBUG=fips140=only' ./tlsutil ./gossip ./agent/identity/authority ./agent/identity/roster
+	@$(PROGRESS) $(GO) test -json -vet=off -short -exec 'env GODEBUG=fips140=only' ./tlsutil ./gossip ./agent/identity/authority ./agent/identity/roster
 
 # The same tests N times, while something else takes one processor and keeps the disk busy. At the
 # end it lists the slowest tests, and how often each one failed.
@@ -180,7 +179,7 @@ endif
 # datacenters. Some are for docs/pictures. It needs Chromium.
 screenshots:
 	mkdir -p bin/screenshots
-	$(GO) test -count 1 -timeout 30m ./test/api/pages -run '^TestScreenshots$$' -screenshots $(CURDIR)/bin/screenshots
+	$(VERBOSE_TESTS) -count 1 -timeout 30m ./test/api/pages -run '^TestScreenshots$$' -screenshots $(CURDIR)/bin/screenshots
 
 # A long run of the fault tests; make test-long has a short one of them. TURNS is how often a
 # cluster goes from plaintext to strict, or back, while its agents are killed.
@@ -202,7 +201,7 @@ simulate: SEEDS = 20
 simulate-short: FAULTS = 1000
 simulate-short: SEEDS = 5
 simulate simulate-short:
-	$(GO) test -count 1 -timeout 0 -v ./test/chaos/simulation -run '^(TestSimulation|TestNoWorseThanWaiting)$$' \
+	$(VERBOSE_TESTS) -count 1 -timeout 0 ./test/chaos/simulation -run '^(TestSimulation|TestNoWorseThanWaiting)$$' \
 	  -faults $(FAULTS) -seeds $(SEEDS) -seed $(SEED)
 
 # Many reloads of everything that can be reloaded, 50 changes of the gossip key while servers die, the guide's upshifts with a wait at
@@ -237,7 +236,7 @@ fuzz fuzz-short:
 	while read -r dir files; do \
 	  for f in $$files; do \
 	    for target in $$(sed -n 's/^func \(Fuzz[A-Za-z0-9_]*\)(.*/\1/p' "$$dir/$$f"); do \
-	      (cd "$$dir" && $(GO) test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 100x .) || exit 1; \
+	      $(VERBOSE_TESTS) -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 100x "$$dir" || exit 1; \
 	    done; \
 	  done; \
 	done

@@ -1,0 +1,24 @@
+# Reads the events of "go test -json", and exits with 0 if a test has run and passed.
+#
+# Go lets a test pass whose subtests were all skipped, or were all left out by -run. So only a test without subtests counts, and only in a
+# package in which -run has selected something.
+
+function field(name,    rest) {
+	if (!match($0, "\"" name "\":\"")) return ""
+	rest = substr($0, RSTART + RLENGTH)
+	return substr(rest, 1, index(rest, "\",") - 1)
+}
+
+/"Output":"testing: warning: no tests to run/ && field("Test") == "" { nothing_selected[field("Package")] = 1 }
+
+/"Action":"(pass|skip)"/ && field("Test") != "" {
+	package = field("Package")
+	test = field("Test")
+	if (field("Action") == "pass") passed[package, test] = package
+	while (sub("/[^/]*$", "", test)) has_subtests[package, test] = 1
+}
+
+END {
+	for (key in passed) if (!(key in has_subtests) && !(passed[key] in nothing_selected)) exit 0
+	exit 1
+}
