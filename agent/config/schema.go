@@ -88,7 +88,10 @@ var schema = sync.OnceValue(func() *field {
 // load adds the keys of a table to the root f, each with a prefix. See schemaTable for the format.
 func (f *field) load(prefix, table string) {
 	for line := range strings.Lines(strings.TrimSpace(table)) {
-		words := strings.Fields(line)
+		if isForManual := line[0] == '\t' || line[0] == '#' || line[0] == '\n'; isForManual {
+			continue
+		}
+		words := strings.Fields(strings.TrimSuffix(line, "&\n"))
 		key := &field{path: prefix + words[0], kind: valueKind(words[1])}
 		for _, word := range words[2:] {
 			switch {
