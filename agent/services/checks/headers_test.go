@@ -8,7 +8,7 @@ import (
 )
 
 func TestManualListsTheHeadersAfterARedirect(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/reference/configuration.md")
+	page, err := os.ReadFile("../../../docs/reference/definitions.md")
 	if err != nil {
 		t.Fatal(err)
 	}
