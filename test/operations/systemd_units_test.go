@@ -21,7 +21,7 @@ var (
 	serviceBlock  = regexp.MustCompile("(?s)```ini\n([^`]*\\[Service\\][^`]*)```")
 	printedDropIn = regexp.MustCompile(`printf '(\[Service\][^']*)'`)
 	reloadLine    = regexp.MustCompile(`(?m)^ *ExecReload=(.*)$`)
-	programPath   = regexp.MustCompile(`/usr(/local)?/bin/lictor|%%?s`)
+	programPath   = regexp.MustCompile(`/usr(/local)?/bin/(lictor|consul)|%%?s`)
 )
 
 // shippedUnits returns all units and drop-ins, with the path of the program that is tested.
@@ -29,7 +29,7 @@ func shippedUnits(t *testing.T, c *harness.Cluster, help string) (units []unitTe
 	add := func(from, text string) {
 		units = append(units, unitText{from, programPath.ReplaceAllLiteralString(text, filepath.Join(c.BinDir(), "lictor"))})
 	}
-	for _, pattern := range []string{"../../packaging/files/*.service", "../../*.md", "../../docs/*/*.md", "../../command/takeover/*.go"} {
+	for _, pattern := range []string{"../../packaging/*/*.service", "../../*.md", "../../docs/*/*.md", "../../command/takeover/*.go"} {
 		files, err := filepath.Glob(pattern)
 		harness.Must(t, err)
 		for _, file := range slices.DeleteFunc(files, func(name string) bool { return strings.HasSuffix(name, "_test.go") }) {
