@@ -90,6 +90,20 @@ lictor kv put greeting hello`)
 	prometheus.finds(`absent(ALERTS{severity="critical"})`)
 	r.allFollowed()
 
+	r.open("quorum.md")
+	for _, s := range []*harness.Agent{s2, s3} {
+		s.Kill()
+		harness.Must(t, os.RemoveAll(s.DataDir()))
+	}
+	r.follow(s1, "systemctl stop")
+	r.follow(s1, "peers.json")
+	r.follow(s1, "systemctl start")
+	r.until(s1, r.block("list-peers"), `server-1 .* leader`)
+	r.until(client, "lictor kv get greeting", "hello")
+	r.addServers(s1, s2, s3)
+	r.until(s1, "lictor health", "Everything is healthy")
+	r.allFollowed()
+
 	r.open("restore.md")
 	r.follow(s1, "snapshot save")
 	r.sh(client, "lictor kv put later lost")
@@ -156,7 +170,7 @@ func (r *guideReader) open(guide string) {
 	harness.Must(r.t, err)
 	r.text = string(b)
 	for _, m := range sample.FindAllStringSubmatch(r.text, -1) {
-		if _, known := r.unread[m[2]]; m[1] == "sh" && !known && guide != "servers.md" { // other tests show the rest of that one
+		if _, known := r.unread[m[2]]; m[1] == "sh" && !known {
 			r.unread[m[2]] = true
 		}
 	}
