@@ -176,7 +176,8 @@ func (r *resumption) newJoinToken() *authority.JoinToken {
 	}
 	if file := r.cfg.Self.FileThatRulesOut(token.CAHash); file != "" {
 		r.Say(fmt.Sprintf("This agent ignores the join token, because the token names a CA that the cluster has dropped. "+
-			"If the cluster has that CA again, from a backup, delete %s and restart the agent", file))
+			"Make a new token. Only if the cluster has that CA again, from a backup, and nobody has stolen its key, "+
+			"delete %s and restart the agent", file))
 		return nil
 	}
 	return token
