@@ -10,15 +10,11 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
 	"lictor/test/harness"
 )
-
-// program finds the Go files in a guide. The first line of each has its name.
-var program = regexp.MustCompile("(?ms)^```go\n// ([a-z]+\\.go)\n(.*?)^```")
 
 // The two programs of the guide talk to each other. A third service, and a caller without a
 // certificate, are refused.
@@ -31,12 +27,8 @@ func TestMutualTLSGuide(t *testing.T) {
 	harness.Configure(t, a, harness.Keys{"retry_join": []string{s.IP}})
 	harness.Must(t, c.StartAll())
 
-	text, err := os.ReadFile("../../docs/guides/mutual-tls.md")
-	harness.Must(t, err)
 	dir := t.TempDir()
-	for _, m := range program.FindAllStringSubmatch(string(text), -1) {
-		harness.Must(t, os.WriteFile(filepath.Join(dir, m[1]), []byte(m[2]), 0o600))
-	}
+	harness.Must(t, os.CopyFS(dir, os.DirFS("../../docs/examples/mutual-tls")))
 	run := func(name string, args ...string) *exec.Cmd {
 		t.Helper()
 		build := exec.Command("go", "build", "-ldflags=-s -w", "-o", name, name+".go", "identity.go")
