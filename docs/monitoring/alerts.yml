@@ -1,4 +1,9 @@
 # Alert rules for Prometheus. ../guides/monitoring.md has the scrape job that they need.
+#
+# They assume three or more servers, an encrypted cluster, and the default telemetry.metrics_prefix and authority.certificate_ttl.
+# - With a single server, remove LictorNoServerMayFail. In a cluster that stays unencrypted, remove LictorAcceptsPlaintext.
+# - With another certificate_ttl, change two numbers of days: the 1 in LictorCertificateEnds to a third of it, and the 3 in
+#   LictorCertificateNeedsRenewal to all of it.
 groups:
   - name: lictor
     rules:

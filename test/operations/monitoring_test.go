@@ -22,14 +22,18 @@ const (
 	dashboardFile = "../../docs/monitoring/dashboard.json"
 )
 
-// The alert rules and the dashboard use only metrics and labels that agents serve, and the guide names each alert.
+// The alert rules and the dashboard use only metrics and labels that agents serve, each alert says what to do, and the guide
+// names the critical ones.
 func TestMonitoringFiles(t *testing.T) {
 	t.Parallel()
 	guide, err := os.ReadFile("../../docs/guides/monitoring.md")
 	harness.Must(t, err)
 	alerts := alertQueries(t)
 	for _, q := range alerts {
-		if !strings.Contains(string(guide), "| `"+q.name+"` |") {
+		if !strings.Contains(q.text, "description: ") {
+			t.Errorf("the alert %s does not say what to do", q.name)
+		}
+		if strings.Contains(q.text, "severity: critical") && !strings.Contains(string(guide), "| `"+q.name+"` |") {
 			t.Errorf("monitoring.md does not describe the alert %s", q.name)
 		}
 	}
