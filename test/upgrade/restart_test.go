@@ -32,12 +32,12 @@ var waysToRestart = []struct{ file, expr string }{
 	{"docs/guides/containers.md", `--stop-signal=SIG(\w+)`},
 	{"packaging/lictor-consul/consul.service", `(?m)^RestartKillSignal=SIG(\w+)\nKillMode=process$`},
 	{"packaging/scripts/preinstall.sh", `echo SIG(QUIT|KILL)`},
-	{"docs/guides/install.md", `(?m)^RestartKillSignal=SIG(\w+)\nKillMode=mixed$`},
-	{"docs/guides/servers.md", `kill -([A-Z]+) `},
 	{"docs/guides/moving-by-hand.md", `ExecStop=\\nKillMode=process\\n(?:Restart)?KillSignal=SIG(\w+)`},
 	{"docs/guides/moving-by-hand.md", `(?:--signal=|pkill -)([A-Z]+) `},
 	{"docs/guides/rollback.md", `ExecStop=\\nKillMode=process\\n(?:Restart)?KillSignal=SIG(\w+)`},
 	{"docs/guides/rollback.md", `(?:--signal=|pkill -)([A-Z]+) `},
+	{"docs/guides/install.md", `KillSignal=SIG(\w+)`},
+	{"docs/guides/maintenance.md", `kill -([A-Z]+) `},
 	{"command/takeover/instructions.go", `KillMode=process\\n(?:Restart)?KillSignal=SIG(\w+)`},
 	{"command/takeover/instructions.go", `(?:--signal=|signal :?= .*")([A-Z]+)`},
 }
@@ -87,7 +87,7 @@ func TestRestartIsNoLeave(t *testing.T) {
 // After a crash, systemd must start the agent before lictor lock gives up, which takes three seconds. With so short a pause, the
 // default start limit would leave the agent stopped after five failed starts.
 func TestUnitsRestartSoonAfterACrash(t *testing.T) {
-	for _, file := range []string{"packaging/files/lictor.service", "packaging/lictor-consul/consul.service", "docs/guides/install.md"} {
+	for _, file := range []string{"packaging/files/lictor.service", "packaging/lictor-consul/consul.service"} {
 		text, err := os.ReadFile(filepath.Join("../..", file))
 		harness.Must(t, err)
 		harness.WantMatch(t, file, string(text), `(?ms)^StartLimitIntervalSec=0$.*^\[Service\]$.*^RestartSec=1$`)
