@@ -12,13 +12,19 @@ import (
 )
 
 // documentSources are the files and folders of the repository that a release has for its readers.
-var documentSources = []string{"README.md", "CHANGELOG.md", "SECURITY.md", "CONTRIBUTING.md", "docs", "packaging/ansible", "packaging/Containerfile"}
+var documentSources = []string{
+	"README.md", "CHANGELOG.md", "SECURITY.md", "CONTRIBUTING.md", "docs",
+	"packaging/ansible", "packaging/Containerfile", "packaging/files/lictor.service",
+}
 
 // relativeLink finds the target of a link in Markdown, if it is another file.
 var relativeLink = regexp.MustCompile(`\]\([^):#\s]+[)#]`)
 
 // releasePath returns the name that a file of the repository has among the documents of a release.
 func releasePath(name string) string {
+	if name == "docs/README.md" { // the project's README takes that name
+		return "manual.md"
+	}
 	return strings.TrimPrefix(strings.TrimPrefix(name, "docs/"), "packaging/")
 }
 
@@ -29,7 +35,8 @@ func documents() ([]entry, error) {
 	var names []string
 	for _, top := range documentSources {
 		if err := fs.WalkDir(source, top, func(name string, d fs.DirEntry, err error) error {
-			if err == nil && !d.IsDir() && path.Ext(name) != ".go" {
+			isPackageSource := path.Dir(name) == "docs" && path.Ext(name) == ".go"
+			if err == nil && !d.IsDir() && !isPackageSource {
 				names = append(names, name)
 			}
 			return err

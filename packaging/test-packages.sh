@@ -123,14 +123,14 @@ installed() {
 	chroot "$root" setpriv --reuid=lictor --regid=lictor --clear-groups lictor validate -partial /etc/lictor.d
 	unit_works
 	local file page section variable
-	for file in README.md guides/servers.md reference/cli.md monitoring/alerts.yml monitoring/dashboard.json; do
+	for file in README.md manual.md guides/servers.md reference/cli.md monitoring/alerts.yml monitoring/dashboard.json; do
 		owned "/usr/share/doc/lictor/$file" "644 root:root"
 	done
 	grep -q '^  go mod download -json github.com/hashicorp/raft@v' "$root/usr/share/doc/lictor/THIRD-PARTY-LICENSES" ||
 		fail "THIRD-PARTY-LICENSES does not say how to get the source of Raft"
 	grep -q "$(sha256sum <"$root/usr/bin/lictor" | cut -c-64)" "$root/usr/share/doc/lictor/lictor.cdx.json" ||
 		fail "the bill of materials is not that of the program"
-	grep -q '](guides/servers.md' "$root/usr/share/doc/lictor/README.md" || fail "the README has no link to the installed guides"
+	grep -q '](manual.md' "$root/usr/share/doc/lictor/README.md" || fail "the README has no link to the installed guides"
 	page=$(zcat "$root/usr/share/man/man1/lictor.1.gz")
 	for section in SYNOPSIS ENVIRONMENT FILES "SEE ALSO"; do
 		grep -qx ".SH $section" <<<"$page" || fail "the manual page has no $section"

@@ -2,6 +2,7 @@ package ui
 
 import (
 	"bytes"
+	"cmp"
 	"html/template"
 	"io/fs"
 	"net/http"
@@ -22,12 +23,10 @@ import (
 // not follow a link from a web page to a local file, and often runs on another machine.
 
 type guidesPage struct {
-	Guides, Reference []guideLink // the table of contents; empty if the page shows a document
-	Title             string
-	Text              template.HTML
+	Title      string
+	Text       template.HTML
+	IsContents bool
 }
-
-type guideLink struct{ File, Title string }
 
 // Subject returns the title for the browser's tab.
 func (p *guidesPage) Subject() string { return p.Title }
@@ -43,8 +42,9 @@ func (s pageData) Guide() string {
 // guides returns the table of contents if file is "", and otherwise the document as HTML. Files that are not Markdown, such as images,
 // are sent as they are.
 func (u *UI) guides(v *visit, file string) (any, error) {
-	if file == "" {
-		return &guidesPage{Guides: guidesIn("guides"), Reference: guidesIn("reference")}, nil
+	file = cmp.Or(file, docs.Contents)
+	if to, ok := docs.Moved[file]; ok {
+		return redirect(u.pageURL("docs", to, v.dc)), nil
 	}
 	source, err := docs.Files.ReadFile(file)
 	if err != nil {
@@ -59,7 +59,7 @@ func (u *UI) guides(v *visit, file string) (any, error) {
 	v.resolveLinks(tree, path.Dir(file))
 	var b bytes.Buffer
 	err = markdown.Renderer().Render(&b, source, tree)
-	return &guidesPage{Title: titleOf(source), Text: template.HTML(b.String())}, err
+	return &guidesPage{Title: titleOf(source), Text: template.HTML(b.String()), IsContents: file == docs.Contents}, err
 }
 
 // resolveLinks rewrites each link between documents to the URL of the target's page. A link to a file that is not built
@@ -87,15 +87,6 @@ func (v *visit) resolveLinks(parent ast.Node, folder string) {
 		parent.ReplaceChild(parent, link, words)
 		n = words
 	}
-}
-
-func guidesIn(folder string) (list []guideLink) {
-	files, _ := fs.Glob(docs.Files, folder+"/*.md") // only a wrong pattern is an error
-	for _, file := range files {
-		source, _ := docs.Files.ReadFile(file)
-		list = append(list, guideLink{file, titleOf(source)})
-	}
-	return list
 }
 
 // titleOf returns the heading in the first line of a text.

@@ -33,11 +33,35 @@ func TestGuidesCanBeFollowed(t *testing.T) {
 	if !seen["/ui/docs/guides/servers.md"] || !seen["/ui/docs/reference/cli.md"] {
 		t.Errorf("the links lead only to %v", seen)
 	}
-	wants(t, ask(u, near, "GET", "docs/guides/web-pages.md?dc=dc2", nil, nil), "<title>Web pages · Guides", "<table>", `<h2 id="settings">`, `href="/ui/docs/reference/http-api.md?dc=dc2#browsers"`)
+	wants(t, ask(u, near, "GET", "docs/guides/web-pages.md?dc=dc2", nil, nil), "<title>Use the web pages · Manual", `<h2 id="behind-a-proxy">`)
+	wants(t, ask(u, near, "GET", "docs/guides/servers.md?dc=dc2", nil, nil), "<table>", `href="/ui/docs/guides/install.md?dc=dc2#ports"`)
+	wants(t, ask(u, near, "GET", "docs", nil, nil), `<h2 id="start">`, `<h2 id="when-it-breaks">`)
 	if w := ask(u, near, "GET", "docs/pictures/overview-healthy.png", nil, nil); w.Header().Get("Content-Type") != "image/png" {
 		t.Errorf("a picture: %d %v", w.Code, w.Header())
 	}
 	for _, none := range []string{"docs/guides", "docs/none.md", "docs?name=../go.mod"} {
 		wants(t, ask(u, near, "GET", none, nil, nil), "There is no such guide")
+	}
+}
+
+// releasedPages are the pages of the manual in released versions. People have links to them.
+const releasedPages = `benchmarks guides/access-control guides/audit guides/backups guides/certificates guides/containers guides/dns
+	guides/encryption guides/encryption-by-hand guides/first-cluster guides/install guides/join-tokens
+	guides/key-rotation guides/maintenance guides/monitoring guides/moving guides/mutual-tls guides/programs
+	guides/refusals guides/restore guides/servers guides/upgrade guides/web-pages reference/access-control
+	reference/cli reference/configuration reference/data reference/differences reference/dns
+	reference/encryption-tests reference/failover reference/filters reference/http-api reference/limits
+	reference/restores reference/roster reference/security`
+
+func TestLinksToReleasedPagesWork(t *testing.T) {
+	u, _ := pagesOf(t, twoDatacenters())
+	for page := range strings.FieldsSeq(releasedPages) {
+		w := ask(u, near, "GET", "docs/"+page+".md", nil, nil)
+		if w.Code == http.StatusFound {
+			w = ask(u, near, "GET", strings.TrimPrefix(w.Header().Get("Location"), "/ui/"), nil, nil)
+		}
+		if w.Code != http.StatusOK {
+			t.Errorf("%s: %d", page, w.Code)
+		}
 	}
 }

@@ -100,15 +100,15 @@ func New(cfg Config) *UI {
 	rand.Read(u.formKey[:])
 	u.pages = []*page{
 		{Name: "", Title: "Overview", load: withoutSubpages(u.overview), act: u.prove,
-			watch: watchFailing, refresh: 10 * time.Second, guide: "web-pages.md"},
-		{Name: "services", Title: "Services", load: u.services, watch: watchServices, refresh: 30 * time.Second, guide: "dns.md"},
-		{Name: "nodes", Title: "Nodes", load: u.nodes, watch: watchNodes, refresh: 10 * time.Second, guide: "web-pages.md"},
+			watch: watchFailing, refresh: 10 * time.Second, guide: "outages.md"},
+		{Name: "services", Title: "Services", load: u.services, watch: watchServices, refresh: 30 * time.Second, guide: "services.md"},
+		{Name: "nodes", Title: "Nodes", load: u.nodes, watch: watchNodes, refresh: 10 * time.Second, guide: "maintenance.md"},
 		{Name: "cluster", Title: "Cluster", load: withoutSubpages(u.cluster), watch: watchNodes, refresh: 10 * time.Second, guide: "servers.md"},
-		{Name: "keys", Title: "Keys", load: u.keys, act: u.changeKey, watch: watchKeys, refresh: 30 * time.Second, guide: "web-pages.md"},
+		{Name: "keys", Title: "Keys", load: u.keys, act: u.changeKey, watch: watchKeys, refresh: 30 * time.Second, guide: "keys.md"},
 		{Name: "encryption", Title: "Encryption", load: withoutSubpages(u.encryption),
 			act: u.actOnEncryption, refresh: 5 * time.Second, guide: "encryption.md"},
-		{Name: "access", Title: "Access", load: u.access, act: u.changeAccess, guide: "access-control.md"},
-		{Name: "docs", Title: "Guides", load: u.guides},
+		{Name: "access", Title: "Access", load: u.access, act: u.changeAccess, guide: "tokens.md"},
+		{Name: "docs", Title: "Manual", load: u.guides},
 	}
 	for _, p := range u.pages {
 		file := "templates/" + cmp.Or(p.Name, "overview") + ".html"
@@ -181,7 +181,14 @@ func (u *UI) serveUnknown(w http.ResponseWriter, v *visit) {
 		u.fail(w, v, u.pages[0], errNoPage)
 		return
 	}
-	w.Header().Set("Location", location) // http.Redirect would clean the path, and so change a KV key that has "//"
+	redirect(location).send(w)
+}
+
+// redirect is the URL to which a page sends the browser in place of HTML.
+type redirect string
+
+func (to redirect) send(w http.ResponseWriter) {
+	w.Header().Set("Location", string(to)) // http.Redirect would clean the path, and so change a KV key that has "//"
 	w.WriteHeader(http.StatusFound)
 }
 
@@ -239,11 +246,14 @@ func (d download) send(w http.ResponseWriter) {
 
 func (u *UI) show(w http.ResponseWriter, v *visit, p *page, subpath string) {
 	s, err := u.load(v, p, subpath)
-	if d, ok := s.Content.(download); ok {
-		d.send(w)
-		return
+	switch content := s.Content.(type) {
+	case download:
+		content.send(w)
+	case redirect:
+		content.send(w)
+	default:
+		u.write(w, s, statusOf(err))
 	}
-	u.write(w, s, statusOf(err))
 }
 
 // denied reports whether err is a refusal, which another token might have avoided.
