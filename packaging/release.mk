@@ -23,6 +23,8 @@ MAINTAINER ?= $(shell git log -1 --format='%cn <%ce>' 2>/dev/null)
 export MAINTAINER
 PACKAGING = $(GO) run -C packaging . -ldflags '-s -w $(LDFLAGS)' -maintainer "$$MAINTAINER"
 # The fingerprint of a key of gpg, which then signs SHA256SUMS and the packages. gpg asks for the passphrase itself.
+# It needs GPG_TTY=$(tty) for that, or without a terminal "pinentry-mode loopback" and "passphrase-file FILE" in gpg.conf. Use an RSA
+# key, which all versions of rpm verify. "gpg --armor --export FINGERPRINT >lictor.asc" writes the public key.
 # Only the command line sets it: in the environment of a build server, this name often holds a private key.
 SIGNING_KEY =
 
