@@ -50,6 +50,8 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
+// What we rely on in Serf: the lines "leave" and "alive:" of its snapshot.
+// Why: it does not tell whether this node had left before its start.
 func TestWithdrawn(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		co, _ := config("other", keyA)
@@ -128,6 +130,9 @@ func awaitPushPulls(pools []*Pool, knows func(*Pool) bool) {
 func hasStopped(p *Pool) bool { return p.serf().State() == serf.SerfShutdown }
 
 // A member restarts with another address, while the others have it as alive, as suspect, as failed or as left.
+//
+// What we rely on in memberlist: UpdateNode announces a member again, and its alive delegate comes before DeadNodeReclaimTime.
+// Why: it refuses the new address of a member for the same time as another machine with that name.
 func TestAMemberMoves(t *testing.T) {
 	t.Parallel()
 	for _, role := range []string{"server", "WAN server", "client", "plaintext client"} {

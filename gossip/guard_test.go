@@ -73,6 +73,9 @@ func TestLeaveAtTheTimeOfTheJoin(t *testing.T) {
 }
 
 // Serf joins again at once when guard gives it a leave of this node with the time of its join. No push/pull is needed.
+//
+// What we rely on in Serf: which leave a member contradicts, and the leaves that it makes up in a push/pull.
+// Why: without our code, a member that is back would be seen as leaving for ever.
 func TestSerfContradictsALeaveAtOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c, _ := config("a", keyA)
@@ -198,6 +201,9 @@ func TestLeaveDuringAJoin(t *testing.T) {
 }
 
 // A member that leaves is seen as left, at whichever moment another one exchanges lists with it.
+//
+// What we rely on in Serf: a push/pull turns the time of a leave into a join.
+// Why: without our code, a member that has left would be seen as failed.
 func TestPushPullDuringALeave(t *testing.T) {
 	for after := time.Duration(0); after < 500*time.Millisecond; after += 100 * time.Millisecond {
 		t.Run("after "+after.String(), func(t *testing.T) {

@@ -103,6 +103,9 @@ func compareWithSerf(t *testing.T, p *Pool, r *rand.Rand) {
 	}
 }
 
+// What we rely on in Serf: it sends each member event to Config.EventCh under the lock of its list, and only intents change a status
+// without an event.
+// Why: it can only copy its whole list, and drops events behind that channel.
 func TestIndexEqualsSerf(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		p, r := indexed(t), rand.New(rand.NewPCG(1, 2))

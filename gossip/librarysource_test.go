@@ -26,6 +26,12 @@ const (
 )
 
 // Our types of messages have the libraries' numbers, and our structs begin with their fields, in their order: see decode.
+//
+// What we rely on in Serf: the types and fields of its messages.
+// Why: it believes every message, also one that prunes a live member or overflows its clocks.
+//
+// What we rely on in memberlist: the types and fields of its messages.
+// Why: it shows no delegate an incarnation, and the highest one cannot be contradicted.
 func TestMessagesOfTheLibraries(t *testing.T) {
 	t.Parallel()
 	type clockMsg struct{ LTime uint64 } // as guard reads it
@@ -77,6 +83,9 @@ func TestMessagesOfTheLibraries(t *testing.T) {
 }
 
 // The log treats each line that it knows as it should, in the words that the libraries have.
+//
+// What we rely on in Serf and memberlist: the texts of their errors and log lines.
+// Why: they have no error values, log normal steps as faults, and quote what users type.
 func TestLogLinesOfTheLibraries(t *testing.T) {
 	t.Parallel()
 	lists, serfs := library.Read(t, memberlistPath), library.Read(t, serfPath)

@@ -46,6 +46,9 @@ func noise(n int) []byte {
 }
 
 // Every kind of packet, at its largest, fits through an MTU of 1280 with IPv6.
+//
+// What we rely on in memberlist: what it adds to UDPBufferSize, and that its checksum is optional.
+// Why: full packets must fit through an MTU of 1280, and the largest event must still be sent.
 func TestPacketsFitThroughTunnels(t *testing.T) {
 	t.Parallel()
 	// fire sends events with these sizes of payload at once, and waits for all of them at the other member.

@@ -110,6 +110,12 @@ func simulatePlain(t *testing.T, test func(*testing.T)) {
 }
 
 // A pool and a plain Serf understand each other's encrypted packets and streams, and change each other's keys.
+//
+// What we rely on in Serf: its queries about keys.
+// Why: it asks only once, does not name who is silent, and cannot get a keyring while it runs.
+//
+// What we rely on in memberlist: the format of its encryption, and one Write for each message of a stream.
+// Why: it reads its settings for encryption only when it starts.
 func TestKeysOfAPlainSerf(t *testing.T) {
 	simulatePlain(t, func(t *testing.T) {
 		c, _ := config("pool", keyA)
@@ -215,6 +221,9 @@ func (mergeAll) NotifyMerge([]*serf.Member) error { return nil }
 
 // When memberlist first asks its transport for the address, Serf has set its delegates, and nothing runs yet. Both libraries use
 // what is put into their configuration then.
+//
+// What we rely on in Serf and memberlist: their delegates and EventCh can be replaced in the first call of FinalAdvertiseAddr.
+// Why: Serf overwrites the delegates, and has no way to check a message first.
 func TestDelegatesCanBeReplacedWhileSerfStarts(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		conf, transport := plainConfig(t, "a", nil)

@@ -31,6 +31,9 @@ type ignoreEvents struct{ memberlist.EventDelegate }
 func (ignoreEvents) NotifyUpdate(*memberlist.Node) {}
 
 // New tags are in force on this node even if it cannot send the news. memberlist reports them to its event delegate before it waits.
+//
+// What we rely on in memberlist: it calls NotifyUpdate for new tags before it waits for the broadcast.
+// Why: Serf reads the address of this node without memberlist's lock.
 func TestTagsAreSetBeforeTheNewsIsSent(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		pools := []*Pool{openQuiet(t, "quiet"), openQuiet(t, "other")}

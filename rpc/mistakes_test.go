@@ -66,6 +66,9 @@ var bareEnd = regexp.MustCompile(`(reason=|: )"?(EOF|unexpected EOF|read tcp [^ 
 
 // Deliberate mistakes between a server and a pool: each end says what was shown,
 // what was wanted and what to change, and keeps it for who asks.
+//
+// What we rely on in crypto/tls: the texts of its errors and alerts.
+// Why: it has no error values for most reasons why a handshake fails.
 func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 	good, evil := newCA(t), newCA(t)
 	both := append(append([]byte{}, good.pair.Cert...), evil.pair.Cert...)

@@ -46,6 +46,9 @@ func emptyTimerPool() {
 }
 
 // batchConn joins the two writes of yamux for a data frame, and frameWatch understands what yamux sends.
+//
+// What we rely on in yamux: it writes the header and the body of a frame separately, and a stream holds 256 KiB.
+// Why: each write costs a TLS record and a system call. It reports neither unread bytes nor that the peer takes no more streams.
 func TestFramesOfYamux(t *testing.T) {
 	emptyTimerPool()
 	defer emptyTimerPool()

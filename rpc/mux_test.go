@@ -27,6 +27,9 @@ func (c stuckConn) Close() error {
 
 // However a session ends, whoever waits on its streams is told before the connection is
 // closed. yamux alone would run these reads and writes in loops until then.
+//
+// What we rely on in yamux: a deadline ends a read or write that waits while the session closes.
+// Why: without our code, each of them would run in a loop without a pause. See https://github.com/hashicorp/yamux/pull/176.
 func TestWaitsEndBeforeTheConnectionIsClosed(t *testing.T) {
 	for name, end := range map[string]func(m *mux, peer net.Conn){
 		"closed here":  func(m *mux, _ net.Conn) { go m.Close() },

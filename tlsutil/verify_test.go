@@ -77,6 +77,8 @@ wildcard of dc2's CA          | ok     -       ok     CA     CA     name   ok   
 remote of dc3's CA            | ok     -       ok     CA     CA     name   CA     CA     name   CA      no
 `
 
+// What we rely on in crypto/tls: it sends the alerts for an unknown CA and an expired certificate only if it builds the chain itself.
+// Why: every error of our verifier becomes the alert "bad certificate".
 func TestEveryCertificateAtEveryDoor(t *testing.T) {
 	t.Parallel()
 	pki := newTestPKI(t)

@@ -11,6 +11,9 @@ import (
 )
 
 // After closeGently, net/http keeps the connection open for a moment, so that the client can read its answer.
+//
+// What we rely on in net/http: it waits before it closes a connection on which a MaxBytesReader has met its limit.
+// Why: without our code, a client that still sends would get a reset, and never read the refusal.
 func TestCloseGently(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -11,6 +11,9 @@ import (
 )
 
 // The header of a request may be as large as in Consul. Above that, the answer says what to do.
+//
+// What we rely on in net/http: its answer with the status 431 is one Write, and ends with the connection.
+// Why: the answer does not say which setting to change.
 func TestLargeHeader(t *testing.T) {
 	t.Parallel()
 	_, addr := serve(t, Config{Backend: newFake(t, 1)}, false)

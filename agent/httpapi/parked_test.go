@@ -134,6 +134,9 @@ func (c *caller) want(index string) {
 }
 
 // A parked request is answered after the next change, and its connection stays open.
+//
+// What we rely on in net/http: a hijacked connection can be accepted again, and keeps the bytes that were read ahead.
+// Why: a request that waits in a handler takes 30 KiB.
 func TestParkedRequests(t *testing.T) {
 	t.Parallel()
 	v := viewing(t, Config{})

@@ -73,6 +73,9 @@ func serfSize(t *testing.T, tags map[string]string) int {
 
 // A server's tags have room for a posture even if all its names have the maximum length.
 // Fits notices tags that Serf would refuse.
+//
+// What we rely on in Serf: the size of encoded tags, and the keys of its counters.
+// Why: tags must fit before they are set, and each name of an event would be a metric.
 func TestFitsTags(t *testing.T) {
 	long := map[string]string{
 		"role": "consul", "dc": strings.Repeat("d", 64), "segment": "", "id": "673f5fe3-0c2a-4bef-9571-c9ddbbc7a1c5",

@@ -10,6 +10,9 @@ import (
 )
 
 // What Raft reports arrives with the prefix, and obeys the filter.
+//
+// What we rely on in Raft: it reports to armon/go-metrics, and measures pre-votes as votes.
+// Why: without our code, its metrics would be missing. See https://github.com/hashicorp/raft/issues/676.
 func TestMetricsOfRaft(t *testing.T) {
 	for blocked, want := range map[string]int{"p.other": 1, "p.raft": 0} {
 		cfg := config.Telemetry{Prefix: "p", FilterDefault: true, BlockedPrefixes: []string{blocked}}

@@ -151,6 +151,9 @@ var waits = []struct {
 
 // Whatever waits for a server, and however that goes silent, the wait ends at another server in time. Nothing but the silence tells
 // the client: gossip says that all servers are alive, and the leader stays.
+//
+// What we rely on in yamux: it answers pings by itself, and takes its timers from a pool that all sessions share.
+// Why: Consul's servers have no other ping that may be sent each second. A timer cannot leave its synctest bubble.
 func TestEveryWaitLeavesASilentServer(t *testing.T) {
 	for name, setup := range map[string]setup{"plaintext": {}, "TLS to another datacenter": {tls: true, remote: true}} {
 		for _, silence := range silences {

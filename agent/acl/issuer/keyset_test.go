@@ -23,6 +23,9 @@ import (
 )
 
 // A key that cannot be read neither hides the other keys of its set, nor keeps a withdrawn key valid.
+//
+// What we rely on in go-oidc: it asks for a key set with a GET without credentials, and reads each key with go-jose.
+// Why: it refuses the whole set for one key that it cannot read.
 func TestUnreadableKeyInASet(t *testing.T) {
 	t.Parallel()
 	var published atomic.Pointer[[]any]

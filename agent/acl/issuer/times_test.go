@@ -14,6 +14,9 @@ import (
 )
 
 // Each of exp, iat and nbf is missing, long ago, now, or far ahead. A refusal blames the clocks only if they can be the reason.
+//
+// What we rely on in cap: it judges the times of a JWT after the signature, and makes up those that are missing.
+// Why: its error is the same as for a wrong clock.
 func TestEveryCombinationOfTimes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		key := tokentest.NewKey(t)

@@ -17,6 +17,9 @@ func scriptedLeader(t *testing.T, nw *network, dir string) *scripted {
 }
 
 // The leader has not got the answers of a follower, which has a newer snapshot meanwhile.
+//
+// What we rely on in Raft: it accepts an AppendEntries without entries and without a previous one, and a leader believes each success.
+// Why: without our code, a follower would refuse entries that its snapshot has, and then install an older snapshot.
 func TestAFollowerIsAheadOfWhatItsLeaderBelieves(t *testing.T) {
 	kinds(t, func(t *testing.T, dir string) {
 		l := scriptedLeader(t, newNetwork(t), dir)

@@ -29,6 +29,9 @@ func TestAnEntryForOneTermIsProposedInNoOther(t *testing.T) {
 }
 
 // The proposals wait for Raft's main loop, which waits for the disk, while another server leads.
+//
+// What we rely on in Raft: it refuses the proposals that wait when it steps down.
+// Why: a proposal cannot name its term, and a write with an ID must not enter the log in a later one.
 func TestAWaitingProposalEndsWithItsTerm(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

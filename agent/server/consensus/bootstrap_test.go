@@ -109,6 +109,9 @@ func TestOneFirstServerBootstraps(t *testing.T) {
 }
 
 // A leader still has the address of a server that has bootstrapped another cluster since. That one keeps its own log.
+//
+// What we rely on in Raft: messages name their sender in RPCHeader.ID and Addr, older ones in Leader or Candidate.
+// Why: they do not name their cluster, so a server would mix the logs of two.
 func TestMessagesOfAnotherClusterAreRefused(t *testing.T) {
 	t.Parallel()
 	for _, role := range []string{"leader", "follower"} {

@@ -35,6 +35,10 @@ func awaitSuccessor(t *testing.T, old *frail, among []*frail) (*frail, time.Dura
 	return nil, 0
 }
 
+// What we rely on in Raft: a heartbeat without a sender makes it a follower without a leader; after a TimeoutNow, it stays a candidate
+// unless the term is later.
+// Why: it has no method to give up a leader or to step down, and keeps a leader whose disk hangs. See
+// https://github.com/hashicorp/raft/issues/503.
 func TestHowSoonALeaderIsReplaced(t *testing.T) {
 	t.Parallel()
 	const ms = time.Millisecond
@@ -254,6 +258,8 @@ func TestACampaignGoesOnAfterALostElection(t *testing.T) {
 	})
 }
 
+// What we rely on in Raft: it counts no further failure while AppendEntries blocks, and sends heartbeats meanwhile.
+// Why: without our code, it would pause for up to 10 s after a follower is back.
 func TestAFollowerThatReturnsGetsTheLogAtOnce(t *testing.T) {
 	t.Parallel()
 	for _, away := range []time.Duration{time.Second, 25 * time.Second, 32 * time.Second, time.Minute} {

@@ -131,6 +131,9 @@ func TestNewServersCatchUpAtOnce(t *testing.T) {
 
 // A server that starts without a leader has the state that it had when it stopped, and says how old
 // that is. After a crash it does not know how far it was, and says that its state is of no use.
+//
+// What we rely on in Raft: a follower applies its log when it gets an AppendEntries without a leader.
+// Why: Raft does not store what is committed, so a server that starts without a leader would have older data than before.
 func TestStartWithoutLeader(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

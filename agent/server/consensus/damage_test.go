@@ -145,6 +145,12 @@ func remove(t *testing.T, path string) {
 }
 
 // The error about a damaged file names the file, and no file is changed.
+//
+// What we rely on in Raft: the names and files of snapshots.
+// Why: it skips a damaged snapshot, and never removes an unfinished one.
+//
+// What we rely on in raft-wal: the format of its files and of wal-meta.db.
+// Why: it verifies only the last batch, and would return a damaged entry.
 func TestDamageIsFoundNamedAndLeftAlone(t *testing.T) {
 	t.Parallel()
 	old, _ := oldData(t)

@@ -91,6 +91,10 @@ func (s badSector) GetLog(index uint64, entry *raft.Log) error {
 }
 
 // A new server gets the right data from a leader whose files are damaged, and the leader can start again.
+//
+// What we rely on in Raft: it sends the newest snapshot for an entry that is not found, and raises its applied index only after it has read
+// the entries.
+// Why: it panics if it cannot read an entry that it has to apply, and never replaces a damaged one.
 func TestDamageOfARunningLeaderHeals(t *testing.T) {
 	t.Parallel()
 	const beforeValue = 4 // index, term, type and length, of one byte each

@@ -26,6 +26,9 @@ func idleTrio(t *testing.T, threshold time.Duration) (lead, follower *server) {
 }
 
 // The figures include Raft's heartbeats, of which there are up to two a second.
+//
+// What we rely on in Raft: it asks for a pipeline after each accepted message, before it starts CommitTimeout.
+// Why: an idle leader pauses there. Raft has one timer for a new commit index and for a known one.
 func TestIdleLeaderSendsFewMessages(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {

@@ -51,6 +51,9 @@ func (d *disk) usage(string) (free, total uint64, err error) {
 
 // After a few large entries a snapshot is taken, and the entries in it are deleted from the
 // disk. A follower that was away still gets their contents.
+//
+// What we rely on in raft-wal: the name of a file begins with the index of its first entry.
+// Why: it does not tell the size of the log, which decides about snapshots.
 func TestTheLogIsCutByItsBytes(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -12,6 +12,8 @@ import (
 	"lictor/agent/server/consensus"
 )
 
+// What we rely on in Raft: meta.json has a CRC-64 of the state.
+// Why: it verifies neither that file, nor the state as it is sent.
 func TestASnapshotChangesWhileItIsRead(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

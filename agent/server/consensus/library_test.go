@@ -80,6 +80,9 @@ func TestServersWithoutPreVoteElectALeader(t *testing.T) {
 }
 
 // Raft takes a TimeoutNow without a sender as the order to stand for election. It tells the last term of its log only in Stats.
+//
+// What we rely on in Raft: a TimeoutNow without a sender starts an election, and Stats has last_log_term.
+// Why: it has no method for either.
 func TestStandAndLastTerm(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -100,6 +103,9 @@ func TestStandAndLastTerm(t *testing.T) {
 
 // Raft reads a snapshot in its main loop, from the connection of the request and without a deadline. A leader that stops in the
 // middle of one does not block the server.
+//
+// What we rely on in Raft: it reads a request and writes the answer by turns, without deadlines.
+// Why: without our code, a leader that stops in the middle of a snapshot would block the follower.
 func TestALeaderStopsInTheMiddleOfASnapshot(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

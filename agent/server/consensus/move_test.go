@@ -95,6 +95,8 @@ func TestTheLogMovesWhenTheTakeoverIsFinished(t *testing.T) {
 	})
 }
 
+// What we rely on in Raft: its term and vote are the keys CurrentTerm, LastVoteTerm and LastVoteCand.
+// Why: BoltDB and raft-wal encode numbers differently, so each key is copied by its type.
 func TestTheMoveKeepsAllKeysOfRaft(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -142,6 +144,8 @@ func hasFreelist(file []byte) bool {
 	return number(meta[freelistAt:]) != math.MaxUint64
 }
 
+// What we rely on in bbolt: DB.NoFreelistSync may change between two writes.
+// Why: whether the list is needed depends on the state, which is known only after the file is open.
 func TestNoFreelistSync(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ set, oldConsul, stored bool }{{false, false, true}, {true, false, false}, {true, true, true}} {

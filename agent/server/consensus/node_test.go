@@ -100,6 +100,9 @@ func TestAServerTakesUpWhatIsOnItsDisk(t *testing.T) {
 }
 
 // The log can read back the largest command that it accepts. It refuses larger ones.
+//
+// What we rely on in raft-wal: it reads entries of up to 64 MiB.
+// Why: it writes larger ones, which its reader in Consul would take for damage.
 func TestACommandThatTheLogCouldNotHoldIsRefused(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -14,6 +14,9 @@ import (
 )
 
 // Each line whose level raftLogger lowers is a warning or an error in the source of Raft.
+//
+// What we rely on in Raft: the texts of its warnings and errors, and of "cannot take snapshot now".
+// Why: it logs normal steps as faults, and has no error value for that refusal.
 func TestLogLinesOfRaft(t *testing.T) {
 	t.Parallel()
 	theirs := library.Read(t, "github.com/hashicorp/raft").Texts("Warn", "Error")

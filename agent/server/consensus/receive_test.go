@@ -64,6 +64,9 @@ func (s *addressee) votesFor(name string, term, lastTerm uint64) bool {
 	return resp.Granted
 }
 
+// What we rely on in Raft: heartbeats work through Transport.Consumer too, and one of the same term changes only the last contact.
+// Why: its own path for them changes the term outside the main loop, so servers can apply different entries. See
+// https://github.com/hashicorp/raft/issues/695.
 func TestHeartbeatsChangeNothingOutsideTheMainLoop(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -103,6 +106,9 @@ func TestHeartbeatsChangeNothingOutsideTheMainLoop(t *testing.T) {
 }
 
 // A leader sends a limited number of entries at once. Those behind them may be of an earlier leader.
+//
+// What we rely on in Raft: a follower takes its commit index from LeaderCommitIndex alone.
+// Why: without our code, it would apply entries of an earlier leader that stand behind those of the message.
 func TestOnlyEntriesThatWereComparedAreApplied(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -117,6 +123,9 @@ func TestOnlyEntriesThatWereComparedAreApplied(t *testing.T) {
 }
 
 // Each write that a new leader causes fails once. The follower has to take the same message when it is repeated.
+//
+// What we rely on in Raft: a write may take any time, and may end its goroutine at a stop.
+// Why: it panics if it cannot store the term, and refuses all entries after a failed write that follows a truncation.
 func TestAFollowerSurvivesEachFailedWrite(t *testing.T) {
 	t.Parallel()
 	for _, failing := range []string{"CurrentTerm", "delete", "entries"} {
@@ -140,6 +149,9 @@ func TestAFollowerSurvivesEachFailedWrite(t *testing.T) {
 }
 
 // A vote takes two writes. Whichever of them is lost, a candidate with too short a log gets no vote.
+//
+// What we rely on in Raft: it stores a vote as LastVoteTerm and then LastVoteCand.
+// Why: after a crash between the two, a candidate with too short a log would get the vote.
 func TestHalfAVoteIsNoVote(t *testing.T) {
 	t.Parallel()
 	for _, lost := range []string{"LastVoteTerm", "LastVoteCand"} {
@@ -207,6 +219,9 @@ func TestASnapshotTakesNothingBackWhileTheLogIsUnreadable(t *testing.T) {
 }
 
 // The candidate has been added by entries that this server lacks. A server that was removed has no more entries than this one.
+//
+// What we rely on in Raft: it uses the id of a candidate only to look it up among its servers.
+// Why: it refuses a voter that it does not know yet, which may be the only one that can win.
 func TestACandidateWithALongerLogMayBeUnknown(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -334,6 +334,9 @@ func TestARecoveryIsInterrupted(t *testing.T) {
 }
 
 // The name of a snapshot has the time, and Raft takes the last name. The snapshot of a recovery has to win over one of the same entry.
+//
+// What we rely on in Raft: of two snapshots of the same entry, it takes the one with the later time in its name.
+// Why: after the clock was set back, peers.json would have no effect.
 func TestARecoveryWhileTheClockIsBehind(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

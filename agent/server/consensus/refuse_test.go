@@ -62,6 +62,9 @@ func (u *unsteady) start(t *testing.T, nw *network, lead *server) {
 }
 
 // A follower that could not write an entry gets it again, and all later ones.
+//
+// What we rely on in Raft: it works without a pipeline if the transport refuses one.
+// Why: a pipeline can block for ever after a follower has refused an entry. See https://github.com/hashicorp/raft/issues/612.
 func TestFollowersThatRefusedGetTheRest(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

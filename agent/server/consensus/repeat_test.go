@@ -82,6 +82,9 @@ func (l *scripted) has(want ...string) {
 
 // After a snapshot, the leader repeats messages whose answers it did not get. The server accepts them, keeps
 // what it has acknowledged, and does not need the snapshot again.
+//
+// What we rely on in Raft: after a snapshot it reads only the term of its last entry, and clears the log with DeleteRange after Restore.
+// Why: without our code, a follower would delete entries that it has acknowledged, and get the same snapshot again and again.
 func TestRepeatedAfterSnapshot(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -113,6 +116,9 @@ func TestRepeatedAfterSnapshot(t *testing.T) {
 }
 
 // A snapshot that was held up arrives when the server has more. It takes back neither the state nor a change of the servers.
+//
+// What we rely on in Raft: its main loop takes a message only when it has finished the one before.
+// Why: it installs a snapshot that was held up over a newer state, and forgets later changes of the servers.
 func TestALateSnapshotTakesNothingBack(t *testing.T) {
 	t.Parallel()
 	for name, goesOn := range map[string]func(*scripted){

@@ -82,6 +82,10 @@ func kinds(t *testing.T, test func(t *testing.T, dir string)) {
 }
 
 // A server that dies during a restore has its old data when it comes back, and accepts writes.
+//
+// What we rely on in Raft: a restore reads and writes its snapshot in the main loop, then restores the state, and only then deletes the
+// log.
+// Why: the next start has to undo a restore that was cut off.
 func TestARestoreIsCutOff(t *testing.T) {
 	kinds(t, func(t *testing.T, dir string) {
 		nw := newNetwork(t)
@@ -172,6 +176,9 @@ func TestALeaderDiesDuringARestore(t *testing.T) {
 
 // The leader has restored a snapshot, and is cut off before the others get it. They go on without it. When the old leader hears of that,
 // it stops, and it gets their state at its next start.
+//
+// What we rely on in Raft: all messages with entries pass through Transport.Consumer.
+// Why: Raft takes the snapshot of a restore for committed, even if no other server got it.
 func TestTheOthersDoNotGetARestore(t *testing.T) {
 	t.Parallel()
 	for _, restarts := range []bool{false, true} {
@@ -295,6 +302,9 @@ func TestARestoreFailsWhenItsSnapshotIsWritten(t *testing.T) {
 }
 
 // Raft panics if it is stopped while the state machine restores an operator's snapshot.
+//
+// What we rely on in Raft: it raises its applied index when the state machine has restored an operator's snapshot.
+// Why: it panics if it is stopped before that.
 func TestAServerStopsDuringARestore(t *testing.T) {
 	kinds(t, func(t *testing.T, dir string) {
 		nw := newNetwork(t)

@@ -43,6 +43,9 @@ func TestAStoppedNodeLeavesNothingRunning(t *testing.T) {
 }
 
 // Raft waits for its calls to other servers before it closes its transport. A stop must not wait until those time out.
+//
+// What we rely on in Raft: its transport may be closed while it stops.
+// Why: without our code, it would wait 10 s for a call to a silent server.
 func TestAStopDoesNotWaitForASilentServer(t *testing.T) {
 	t.Parallel()
 	for name, dial := range map[string]func(context.Context, string) (net.Conn, error){

@@ -25,6 +25,9 @@ var uselessFollowers = map[string]func(*frail){
 }
 
 // A transfer to such a server fails, holds up no write, and leaves nothing behind, even if the leadership is lost in the middle of it.
+//
+// What we rely on in Raft: TimeoutNow starts an election, whoever sends it.
+// Why: after its own transfer was interrupted, a leader refuses all writes. See https://github.com/hashicorp/raft/issues/696.
 func TestTransfersToAServerThatHangs(t *testing.T) {
 	t.Parallel()
 	for name, breaks := range uselessFollowers {
@@ -112,6 +115,8 @@ func TestNothingWasDoneIsTrue(t *testing.T) {
 	}
 }
 
+// What we rely on in Raft: VerifyLeader sends heartbeats at once.
+// Why: it counts servers without a vote, and answers that are older than the read.
 func TestVerifyLeaderCountsOnlyNewAnswersOfVoters(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -230,6 +235,9 @@ func TestASnapshotDuringATransfer(t *testing.T) {
 }
 
 // Raft ends a restore with an entry, which it refuses if the server has stopped leading. The state is replaced by then.
+//
+// What we rely on in Raft: a restore that has stored its snapshot gives it to the state machine before it returns.
+// Why: it can return ErrNotLeader after that, as if nothing was done.
 func TestADeposedLeaderDoesNotDenyItsRestore(t *testing.T) {
 	t.Parallel()
 	for range 4 { // Raft chooses at random between the entry and the message that deposes it

@@ -10,6 +10,9 @@ import (
 )
 
 // The follower accepts each snapshot, because it has that state already, and refuses the entries after the snapshot.
+//
+// What we rely on in Raft: it sends a follower nothing but heartbeats while InstallSnapshot blocks.
+// Why: an accepted snapshot resets its backoff, so a follower that refuses entries would get the snapshot every 10 ms.
 func TestASnapshotThatDoesNotHelpIsRepeatedSlowly(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

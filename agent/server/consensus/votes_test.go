@@ -30,6 +30,8 @@ func (c forgotten) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
+// What we rely on in Raft: a repeated request for a vote gets the same answer.
+// Why: it asks once, on a connection that may be dead, and perhaps only after it has stored its own vote.
 func TestDeadConnectionsDoNotDelayAnElection(t *testing.T) {
 	t.Parallel()
 	for name, err := range map[string]error{"silent": nil, "reset": net.ErrClosed} {

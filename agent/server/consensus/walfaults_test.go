@@ -267,6 +267,10 @@ var crashKinds = []crashKind{
 }
 
 // A crash at any operation of the disk loses nothing that was acknowledged, and the log goes on.
+//
+// What we rely on in raft-wal: a write that fails leaves its entries in memory as they were, a second instance can open the files, and
+// DeleteRange waits for a rotation.
+// Why: it does not finish a rotation after a crash or an error, and keeps the remains of a batch.
 func TestCrashAtEveryWriteOfTheLog(t *testing.T) {
 	t.Parallel()
 	for _, how := range crashKinds {
@@ -379,6 +383,9 @@ func TestStopLeavesTheLogComplete(t *testing.T) {
 }
 
 // Whichever bit of the files changes, a read returns the right entry or an error. A change within the frame of an entry is found.
+//
+// What we rely on in raft-wal: where its writer puts each frame.
+// Why: it reads entries without a checksum.
 func TestEveryByteOfTheLogIsVerified(t *testing.T) {
 	t.Parallel()
 	r := newLogTrial(t, "")

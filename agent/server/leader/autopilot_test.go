@@ -15,6 +15,9 @@ import (
 
 // Autopilot promotes the servers that it saw some seconds ago. It must not bring back one that was removed since, or whose removal
 // waits for Raft: without an answer from that server, the cluster would have no leader.
+//
+// What we rely on in Raft: GetConfiguration has a change by the time that its future returns.
+// Why: it reports the index of the configuration as 0, so prevIndex cannot keep a removed server from being promoted.
 func TestAutopilotDoesNotBringServersBack(t *testing.T) {
 	t.Parallel()
 	for name, remove := range map[string]func(*testing.T, *leader.Leader) error{

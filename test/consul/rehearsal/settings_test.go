@@ -135,6 +135,9 @@ func TestDefaults(t *testing.T) {
 const advisedLine = `acl { default_policy = "allow" }`
 
 // A cluster has access control, and no default policy. Each step of a takeover stops with the line to add, and goes on with it.
+//
+// What we rely on in Serf: an agent keeps serf/local.snapshot open for writing.
+// Why: nothing else says which process is the agent of Consul with a data_dir.
 func TestDefaultPolicyStopsEachStep(t *testing.T) {
 	t.Parallel()
 	release, c := consul.Find(t), newCluster(t)

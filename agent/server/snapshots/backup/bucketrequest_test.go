@@ -48,6 +48,9 @@ func bucketWith(t *testing.T, s Settings, env map[string]string, client answerin
 var signatureScope = regexp.MustCompile(`Credential=\w+/\d+/([^,]+)`)
 
 // Amazon's client is the oracle for where a request goes, and for what it is signed.
+//
+// What we rely on in Amazon's SDK: its rules for the addresses of S3 work without its client, and call the signature "sigv4".
+// Why: the client would add 5 MB to the program.
 func TestAddressesAreThoseOfAmazonsClient(t *testing.T) {
 	profile := filepath.Join(t.TempDir(), "config")
 	must(t, os.WriteFile(profile, []byte("[default]\nservices = own\n[services own]\ns3 =\n  endpoint_url = https://file.test\n"), 0o600))

@@ -34,6 +34,8 @@ func newIdentity(t *testing.T) *age.X25519Identity {
 	return id
 }
 
+// What we rely on in age: an identity gets all stanzas of the header, also those of unknown types.
+// Why: the key of the CA must not be in the decrypted snapshot.
 func TestTheKeyOfTheCA(t *testing.T) {
 	first, second, stranger := newIdentity(t), newIdentity(t), newIdentity(t)
 	hybrid, err := age.GenerateHybridIdentity()
