@@ -1,3 +1,5 @@
+// This path is no address, so "go install PATH@latest" cannot work. That would need the new path here, in all imports, in
+// test/imports_test.go, in the tests that build programs and in the -X flags of the Makefile, a tag such as v0.1.0, and no replace line.
 module lictor
 
 go 1.26.7

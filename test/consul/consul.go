@@ -3,6 +3,13 @@
 //
 // A test sends the same requests to both programs, and gives the answers to a Judge. A difference is a fault, unless a
 // Reason says why it stays.
+//
+// The tests take any release, and 1.7.3 by default. Where old and new releases differ, Lictor answers as the new ones do, and the Reason
+// names the release up to which it holds. With a release that nobody has tried, expect differences that need a Reason. The tests in docs
+// compare the reasons with docs/reference/differences.md.
+//
+// In this package, the requests in testdata/*.txt must get the same status, headers and fields from each pair of server and client, and
+// from two datacenters.
 package consul
 
 import (

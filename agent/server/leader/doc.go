@@ -13,6 +13,13 @@
 //   - In a takeover, Lictor replaces the servers of a running Consul cluster. Until the operator finishes the takeover,
 //     the cluster may roll back to Consul (state.Store.MayRollBack).
 //
+// # When a member fails
+//
+// Serf marks the member as failed, and the leader notes its name. It checks the noted members in rounds, so that Raft batches the
+// writes, and all members every minute, or at once if events were lost. After it has made sure that its own gossip works, and has pinged
+// the member, it writes the check serfHealth as critical. The node and its services stay in the catalog, but the store ends the sessions
+// that depend on the check, and DNS leaves out the services. A server is first recorded as lost, and autopilot decides about its removal.
+//
 // # Map of the source files
 //
 // Begin with leader.go, which starts and stops the duties.

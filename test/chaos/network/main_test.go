@@ -11,6 +11,18 @@
 //	make test-health                       what lictor health says of each fault, and of each working setup
 //	make good-day DURATION=30m             counts elections while nothing fails
 //	go run ./test/bench failover           measures the times
+//
+// TestFaults runs each row of faults_test.go on an encrypted cluster three times: as it is, with access control, and with a second
+// datacenter from which programs (package load) use the first. RUN=Faults/leader-frozen selects one row. All callers must have success
+// while the fault lasts, no read may fail, and no lock may be lost. A write may fail only with the error that its outcome is unknown, and
+// not at all if the leader is killed or frozen. After the fault, the cluster must become whole by itself.
+//
+// changes_test.go runs lictor secure, a change of the CA and lictor evict while a server is down. gossip_test.go has a leader without
+// gossip, a first server without retry_join, and paths with a small MTU. The cluster "busy" of TestGoodDay takes the whole machine.
+//
+// The tests assert states, and leave times to the benchmarks. A request that fails while the machine is too busy is only logged, so run
+// them on a quiet machine. They need no root, but skip themselves without user namespaces, unshare, iproute2 and nftables. The bridge drops
+// packets, and the test itself delays them, because many kernels lack netem.
 package network
 
 import (

@@ -11,6 +11,38 @@
 // Start with run_test.go. The table of faults is in faults_test.go, and the checks are in checks_test.go, appliedlog_test.go,
 // history_test.go, linearize_test.go and invariants_test.go. waiting_test.go compares with a cluster that only waits.
 // Gossip, RPC, TLS and autopilot are not simulated: test/chaos has whole agents.
+//
+// # A run
+//
+// A run has five rounds of twenty faults that overlap. After each round the cluster must recover by itself. Beside the promises, the run
+// checks that no term falls, and that an index and a term name one entry. 100,000 faults take about ten minutes on two processors.
+//
+// The files are real ones in memory, behind consensus.Wrappers, which delay and fail writes, and take back what was not synced when the
+// power fails. A transaction of bbolt and the completion of a snapshot count as atomic, and raft.db is not simulated.
+//
+// A run that fails prints its seed, its faults, the end of the servers' logs, and the command that repeats it. It keeps a folder with the
+// whole logs, the servers' files and the goroutines. To go on after a failure, and leave out some kinds of faults:
+//
+//	go test ./test/chaos/simulation -v -faults 5000 -keep-going -without=restore,flipped-bit
+//
+// # No worse than waiting
+//
+// The same pauses, stalls and deaths hit a cluster with default settings and a passive one, which has Consul's timers and never resigns.
+// Over SEEDS seeds of each fault on each speed of disks, the first must have no more time without a leader and no more failed requests. The
+// margin for chance is a tenth, plus 50 ms and one request for each fault. While a sum exceeds it, further seeds are added, up to 80. A
+// single fault can still end just after an election has begun. The timers of a paused server go on here.
+//
+// # Changing package consensus
+//
+// Its code must not hold a mutex while it waits for the network or for a write of Wrappers.Log: the simulated clock would stand still, and
+// the run would fail after five minutes.
+//
+// To check that the simulation finds faults, take a correction out. Each of these should fail within some hundred faults:
+//
+//   - If the log does not finish a rotation after a crash, a voter does not follow.
+//   - If resign does nothing, no write succeeds within 5 s after the leader's disk hangs.
+//   - If SetHeartbeatHandler installs Raft's handler, a term falls.
+//   - If TransferLeadership calls Raft's transfer, no write succeeds within a minute.
 package simulation
 
 import (

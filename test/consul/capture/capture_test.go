@@ -1,4 +1,6 @@
 // Package capture compares what the program says about encryption with the packets between agents.
+//
+// It tries each pair of programs, roles and neighbouring steps, and needs CAP_NET_RAW.
 package capture
 
 import (

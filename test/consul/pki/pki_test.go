@@ -8,6 +8,9 @@
 //	LICTOR_TEST_CONSUL=/path/to/consul go test ./test/consul/pki -v -steps -setup=wildcard@servers,expired@client:reloaded
 //
 // A failure names the fewest oddities that show it, in the form that -setup takes.
+//
+// Each setup has two servers, a client, and a server of a second datacenter. Where only Consul works, the reason must name the attack that
+// Lictor's refusal prevents. Lictor must accept no peer that Consul refuses.
 package pki_test
 
 import (

@@ -5,6 +5,17 @@
 //
 // A thief is an unmodified agent that runs on the files of an evicted machine. The seed alone decides the events of a history.
 // Timing, and which server leads, can differ between two runs.
+//
+// The events are admissions, stops, kills, starts, new leaders, new gossip keys and CAs, evictions, restores, renames, new addresses,
+// copied data directories and jumps of the clock. One history in four has a second datacenter. A thief must read no new data, and have no
+// current gossip key. An honest agent must read new data and be alive in gossip, also if an evicted server is first in its retry_join. A
+// failure prints the seed, the events and the logs.
+//
+//	make test-histories                        300 histories of 12 events; make test has two short ones
+//	make test-histories SEED=17 HISTORIES=1    repeats one
+//
+// The servers keep a quorum except during restarts, and no history evicts a majority of the servers that a stopped agent knows. Thieves
+// forge nothing. A clock jumps only at the start of an agent, and only on linux/amd64.
 package histories
 
 import (

@@ -3,6 +3,15 @@
 //
 // No list of these is written by hand. Each is read from both programs, or from both source trees, as a set of facts such as
 // "flag kv get -recurse". The facts of the older release must be a subset of today's.
+//
+//   - Commands and flags come from the help texts. Configuration keys, with their effect and their reload, come from the schema.
+//   - For routes, an agent answers OPTIONS for each path in the older code.
+//   - JSON fields and their types come from the answers to testdata/tour.txt, and from the Go types that are encoded or decoded. A hidden
+//     secret counts as gone.
+//   - Metrics and their labels come from a scrape after that tour, and those of rare events from the code.
+//   - apidiff compares the exported names.
+//
+// A wrong result that was corrected gets a row with its reason in exceptions_test.go.
 package promise
 
 import (
