@@ -27,7 +27,7 @@ NOMAD     = bin/programs/nomad-1.11.3
 SEAWEEDFS = bin/programs/seaweedfs-4.18
 
 bin/programs/%:
-	@command -v micromamba >/dev/null || { echo "Install micromamba to get $*, or name your own copy: see docs/development.md"; exit 1; }
+	@command -v micromamba >/dev/null || { echo "Install micromamba to get $*, or name your copy: docs/development/testing.md"; exit 1; }
 	micromamba create -y -q -p $(CURDIR)/$@ -c conda-forge $(subst -,=,$*) || { rm -rf $@; exit 1; }
 
 test-consul test-dist test-image: export LICTOR_TEST_CONSUL := $(or $(LICTOR_TEST_CONSUL),$(CURDIR)/$(CONSUL)/bin/consul)

@@ -32,7 +32,7 @@ const (
 // RaftProtocol is the version of the Raft protocol that servers speak.
 const RaftProtocol = "3"
 
-// LogFormat is the newest format of log entries and snapshots that servers read (see docs/development.md).
+// LogFormat is the newest format of log entries and snapshots that servers read (see docs/development/formats.md).
 const LogFormat = 2
 
 // Tags is what the gossip tags of an agent say.

@@ -12,7 +12,7 @@ import (
 	"lictor/test/harness/datadirs"
 )
 
-// Each archive in testdata/formats is the data_dir of a server of one stored format (see docs/development.md), with what its
+// Each archive in testdata/formats is the data_dir of a server of one stored format (see docs/development/formats.md), with what its
 // API answered before it stopped. Half of the data is in a snapshot, and half in the log. Every release must open them all.
 func TestStoredFormatsOpen(t *testing.T) {
 	t.Parallel()

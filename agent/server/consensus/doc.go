@@ -17,7 +17,7 @@
 //     the disk is full.
 //   - Verified storage. A node does not start with damaged files, and replaces data that is damaged while it runs.
 //   - A known age of the state, also after a restart without a leader.
-//   - Workarounds for faults of the libraries. docs/development.md lists each behaviour of a library that this
+//   - Workarounds for faults of the libraries. docs/development/libraries.md lists each behaviour of a library that this
 //     package relies on, with the test that fails if it changes.
 //
 // # Terms

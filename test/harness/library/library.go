@@ -1,5 +1,5 @@
 // Package library reads the source of a library in the version that is being built. Tests compare it with the texts, numbers and
-// fields that the library does not export, and that Lictor has to know. See "What we rely on in libraries" in docs/development.md.
+// fields that the library does not export, and that Lictor has to know. See docs/development/libraries.md.
 package library
 
 import (
