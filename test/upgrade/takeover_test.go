@@ -158,12 +158,12 @@ func TestTakeOverAServerWithABoltLog(t *testing.T) {
 	if r, err := s.CLI(s.Dir, "takeover", "-yes", "-http-addr="+s.Addr(harness.HTTPPort)); err != nil || r.Code != 0 {
 		t.Fatalf("%+v, %v", r, err)
 	}
-	harness.Await(t, "the log to leave raft.db", func() error {
-		if _, err := os.Stat(filepath.Join(data, "raft", "raft.db")); !os.IsNotExist(err) {
-			return fmt.Errorf("the file is there: %v", err)
-		}
-		return nil
-	})
+	_, err := s.Stop(syscall.SIGINT)
+	harness.Must(t, err)
+	harness.Must(t, s.Start())
+	if _, err := os.Stat(filepath.Join(data, "raft", "raft.db")); !os.IsNotExist(err) {
+		t.Errorf("raft.db is still there after a restart: %v", err)
+	}
 	s.Kill()
 	harness.Must(t, s.Start())
 	harness.Await(t, "a leader", func() error { _, err := s.Do(http.MethodDelete, "/v1/kv/where", nil); return err })

@@ -9,6 +9,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"sync"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/raft"
@@ -18,11 +19,13 @@ import (
 
 // boltLog is the log, the term and the vote in one BoltDB file, raft.db. Older releases of Consul use this format and can read
 // no other. A server that finds such a file keeps using it while the cluster may roll back to Consul. After that, the log moves
-// to raft-wal (see move.go).
+// to raft-wal at a restart (see move.go).
 type boltLog struct {
-	db      *bbolt.DB
-	memory  boltMemory // checksums of the entries, and a copy of the term and the vote (see boltcheck.go)
-	started bool       // the node has started, so Close may change the file
+	db       *bbolt.DB
+	settings BoltSettings
+	writing  sync.Mutex // held while entries and their checksums are stored or deleted
+	memory   boltMemory // checksums of the entries, and a copy of the term and the vote (see boltcheck.go)
+	started  bool       // the node has started, so Close may change the file
 }
 
 // BoltSettings are for a server that finds a raft.db.
@@ -56,6 +59,14 @@ func (s BoltSettings) skipsFreelist() bool {
 		return false
 	}
 	return s.NeedsFreelist == nil || !s.NeedsFreelist()
+}
+
+// warnIfFreelistIsNeeded warns if NoFreelistSync has no effect. The state can tell that only after this server has caught up.
+func (n *Node) warnIfFreelistIsNeeded() {
+	if s := n.cfg.Bolt; n.store.bolt() != nil && s.NoFreelistSync && !s.skipsFreelist() {
+		n.log.Warn("no_freelist_sync has no effect until the takeover is finished: " +
+			"after a crash, Consul before 1.11 could not open raft.db")
+	}
 }
 
 // openBolt opens raft.db in dir. snapshotIndex is the last index of the newest snapshot. The commands after that index have yet
@@ -149,32 +160,6 @@ func (b *boltLog) Close() error {
 	return errors.Join(err, b.db.Close())
 }
 
-// entryOverhead is about the size of a stored entry without data.
-const entryOverhead = 64
-
-// readConsecutive returns the first run of consecutive entries between the indexes first and last, and its size. It stops
-// at a gap, or after about maxBytes bytes. Each entry is read in its own transaction, because a write that enlarges the
-// file waits for all open transactions.
-func (b *boltLog) readConsecutive(first, last uint64, maxBytes int) (entries []*raft.Log, size int, err error) {
-	for index := first; index <= last && size < maxBytes; {
-		e := new(raft.Log)
-		err := readEntry(b, index, e)
-		switch {
-		case err == raft.ErrLogNotFound && len(entries) > 0: // a gap ends the run
-			return entries, size, nil
-		case err == raft.ErrLogNotFound: // a gap before the run is skipped
-			index = b.memory.nextIndex(index)
-			continue
-		case err != nil:
-			return nil, 0, err
-		}
-		entries = append(entries, e)
-		size += entryOverhead + len(e.Data) + len(e.Extensions)
-		index++
-	}
-	return entries, size, nil
-}
-
 // FirstIndex implements raft.LogStore.
 func (b *boltLog) FirstIndex() (uint64, error) { return b.edgeIndex((*bbolt.Cursor).First) }
 
@@ -196,6 +181,8 @@ func (b *boltLog) StoreLog(e *raft.Log) error { return b.StoreLogs([]*raft.Log{e
 
 // StoreLogs implements raft.LogStore.
 func (b *boltLog) StoreLogs(entries []*raft.Log) error {
+	b.writing.Lock()
+	defer b.writing.Unlock()
 	sums := make(map[uint64]uint32, len(entries))
 	err := b.update(func(tx *bbolt.Tx) error {
 		for _, e := range entries {
@@ -218,6 +205,8 @@ func (b *boltLog) StoreLogs(entries []*raft.Log) error {
 
 // DeleteRange implements raft.LogStore.
 func (b *boltLog) DeleteRange(first, last uint64) error {
+	b.writing.Lock()
+	defer b.writing.Unlock()
 	// The checksums are removed first, so that GetLog reports these entries as not found, and not as damaged. They are put back if
 	// the deletion fails.
 	sums := b.memory.takeSums(first, last)

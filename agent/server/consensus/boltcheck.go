@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"maps"
-	"math"
 	"sync"
 
 	"github.com/hashicorp/raft"
@@ -65,25 +64,28 @@ func (m *boltMemory) takeSums(first, last uint64) map[uint64]uint32 {
 	return taken
 }
 
-// nextIndex returns the lowest index above index that the log has, or math.MaxUint64 if there is none.
-func (m *boltMemory) nextIndex(index uint64) uint64 {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	next := uint64(math.MaxUint64)
-	for i := range m.sums {
-		if i > index {
-			next = min(next, i)
+// firstAfterGap returns the lowest index from which the log has every entry up to last.
+func (m *boltMemory) firstAfterGap(last uint64) uint64 {
+	for first := last; ; first-- {
+		if _, ok := m.sumOf(first - 1); !ok {
+			return first
 		}
 	}
-	return next
 }
 
 func (b *boltLog) view(read func(*bbolt.Tx) error) error {
 	return guardBolt(boltFile, func() error { return b.db.View(read) })
 }
 
+// update runs a write. It decides each time whether the list of free pages is stored, because old releases of Consul need that list
+// only while the cluster may roll back.
 func (b *boltLog) update(write func(*bbolt.Tx) error) error {
-	return guardBolt(boltFile, func() error { return b.db.Update(write) })
+	return guardBolt(boltFile, func() error {
+		return b.db.Update(func(tx *bbolt.Tx) error {
+			b.db.NoFreelistSync = b.settings.skipsFreelist() // bbolt runs one write at a time, and reads the field when it commits
+			return write(tx)
+		})
+	})
 }
 
 // GetLog implements raft.LogStore.

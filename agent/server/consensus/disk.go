@@ -90,10 +90,14 @@ type diskLimits struct {
 	floor   uint64 // RoomNone
 }
 
-// limits returns the current limits. A number in Settings.MinFreeDisk is the reserve on a disk of any size, and 0 means no limits.
-func (d *disk) limits() diskLimits {
+// limits returns the current limits.
+func (d *disk) limits() diskLimits { return d.limitsFor(d.nextSnapshot()) }
+
+// limitsFor returns the limits if the next snapshot has this size. A number in Settings.MinFreeDisk is the reserve on a disk of any
+// size, and 0 means no limits.
+func (d *disk) limitsFor(snapshotSize uint64) diskLimits {
 	forLog := 3 * d.sizeUnit
-	needed := forLog + d.nextSnapshot()
+	needed := forLog + snapshotSize
 	switch minFree := d.minFree.Load(); minFree {
 	case 0:
 		return diskLimits{}

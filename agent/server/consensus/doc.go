@@ -43,7 +43,7 @@
 //	raftReads, raftWrites  handle failed reads and writes, and watch the disk
 //	entryCache             keeps the newest entries in memory
 //	journal                counts bytes, and keeps the log consistent with the newest snapshot
-//	walLog                 raft-wal; or movableLog, which begins with raft.db (boltLog)
+//	walLog                 raft-wal; or boltLog, for raft.db
 //
 // # Map of the source files
 //
@@ -96,8 +96,7 @@
 //	walmeta.go        wal-meta.db: the list of those files, the term and the vote
 //	bolt.go           boltLog: raft.db
 //	boltcheck.go      verifies what is read from raft.db
-//	move.go           moves the log from raft.db to raft-wal while Raft runs
-//	movable.go        movableLog: switches between the two
+//	move.go           moves the log from raft.db to raft-wal at a start
 //
 // Snapshots:
 //

@@ -14,7 +14,8 @@ import (
 // endRecord is the content of the file end.json, which a node writes when it shuts down. If the log is shorter at the
 // next start, entries were lost. Without this file, the loss of the last entries would look like a torn write.
 type endRecord struct {
-	LastIndex uint64 `json:"last_index"`
+	LastIndex  uint64 `json:"last_index"`
+	LogMayMove bool   `json:"log_may_move,omitzero"` // see Node.logMayMove
 	progress
 }
 
@@ -26,7 +27,7 @@ type progress struct {
 	Contact time.Time `json:"last_contact,omitzero"`
 }
 
-// checkEnd returns an error if the log has become shorter than end.json says. Otherwise it sets st.previousRun from that file.
+// checkEnd returns an error if the log has become shorter than end.json says. Otherwise it sets st.previousRun and st.logMayMove.
 // lastIndex and lastTerm describe the last entry of the log. A shorter log is accepted in two cases:
 //   - The newest snapshot, which ends at snapshotIndex, covers the missing entries.
 //   - The last entry has a later term than end.json. Lictor deletes end.json at each start, so this is taken as a sign that
@@ -47,17 +48,19 @@ func (st *storage) checkEnd(lastIndex, lastTerm, snapshotIndex uint64) error {
 	usedByConsulSince := end.Term != 0 && lastTerm > end.Term
 	if max(lastIndex, snapshotIndex) < end.LastIndex && !usedByConsulSince {
 		logName := walDir
-		if st.movable != nil {
+		if st.bolt() != nil {
 			logName = boltFile
 		}
 		return logShortenedError(st.dir, filepath.Join(st.dir, logName), lastIndex, end.LastIndex)
 	}
 	st.previousRun = end.progress
+	// A log with another end was replaced or used by Consul since, and may belong to a new takeover.
+	st.logMayMove = end.LogMayMove && lastIndex == end.LastIndex
 	return nil
 }
 
 // closeCleanly closes the log and writes end.json.
-func (st *storage) closeCleanly(p progress) error {
+func (st *storage) closeCleanly(p progress, logMayMove bool) error {
 	if st.dir == "" {
 		return nil
 	}
@@ -67,6 +70,6 @@ func (st *storage) closeCleanly(p progress) error {
 	if err != nil {
 		return err // write no end.json: a failed truncation may have reached the disk, and made the log shorter than lastIndex
 	}
-	b, _ := json.Marshal(endRecord{lastIndex, p})
+	b, _ := json.Marshal(endRecord{lastIndex, logMayMove, p})
 	return atomicfile.Write(filepath.Join(st.dir, endFile), b, 0o600)
 }

@@ -3,7 +3,6 @@
 package consensus
 
 import (
-	"context"
 	"os"
 	"path/filepath"
 	"strings"
@@ -35,12 +34,12 @@ func TestLinkedFoldersStay(t *testing.T) {
 			s.vote()
 			s.store(1, 40)
 			s.takeSnapshot(20)
-			stopped, stop := context.WithCancel(t.Context())
-			stop()
-			if err := s.moveLog(stopped); err == nil || folder.HasFiles(filepath.Join(s.dir, walDir)) {
-				t.Fatalf("a move that was stopped has left files, or has not failed: %v", err)
+			s.store(42, 42) // the gap makes the move fail
+			if err := s.moveLog(); err == nil || folder.HasFiles(filepath.Join(s.dir, walDir)) {
+				t.Fatalf("the move has left files, or has not failed: %v", err)
 			}
-			noError(t, s.moveLog(t.Context()))
+			s.drop(42, 42)
+			noError(t, s.moveLog())
 			noError(t, s.acknowledged()(s.storage))
 			if info, err := os.Stat(target); err != nil || info.Mode().Perm() != 0o700 {
 				t.Errorf("other users can read the target: %v", err)
@@ -91,15 +90,15 @@ func TestLinkedFolderOfOtherPrograms(t *testing.T) {
 func TestTheMoveWaitsForAnEmptyLinkedFolder(t *testing.T) {
 	t.Parallel()
 	s := newBoltServer(t)
-	old := filepath.Join(s.linkToOtherDisk("raft/wal"), "old.wal")
+	old := filepath.Join(s.linkToOtherDisk("raft/wal"), "00000000000000000001-0000000000000000.wal")
 	noError(t, os.WriteFile(old, nil, 0o600))
 	s.vote()
 	s.store(1, 5)
-	if err := s.moveLog(t.Context()); err == nil || !strings.Contains(err.Error(), "move them away") {
+	if err := s.moveLog(); err == nil || !strings.Contains(err.Error(), "move them away") {
 		t.Errorf("the error is %v", err)
 	}
 	noError(t, os.Remove(old))
-	noError(t, s.moveLog(t.Context()))
+	noError(t, s.moveLog())
 }
 
 // A full disk counts, whichever of the folders is on it. /proc stands for a disk without free bytes.

@@ -2,17 +2,16 @@ package consensus
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -20,8 +19,6 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/hashicorp/raft-wal/types"
 	"go.etcd.io/bbolt"
-
-	"lictor/test/harness/expect"
 )
 
 func noError(t *testing.T, err error) {
@@ -61,12 +58,51 @@ func newBoltServer(t *testing.T) *boltServer {
 		return errors.Join(errEntries, errState)
 	}))
 	noError(t, db.Close())
-	s.storage, err = openStorage(s.cfg)
-	noError(t, err)
+	s.start()
 	t.Cleanup(func() { s.close() })
-	_, err = s.prepareStart()
-	noError(t, err)
 	return s
+}
+
+// start opens the storage, and returns the warnings.
+func (s *boltServer) start() string {
+	s.Helper()
+	warnings := make(logLines, 100)
+	s.cfg.Log = hclog.New(&hclog.LoggerOptions{Level: hclog.Warn, Output: warnings})
+	st, err := openStorage(s.cfg)
+	noError(s.T, err)
+	s.storage = st
+	_, err = s.prepareStart()
+	noError(s.T, err)
+	var all strings.Builder
+	for len(warnings) > 0 {
+		all.WriteString(<-warnings)
+	}
+	return all.String()
+}
+
+type logLines chan string
+
+func (l logLines) Write(line []byte) (int, error) {
+	l <- string(line)
+	return len(line), nil
+}
+
+// stop stops a server whose takeover is finished.
+func (s *boltServer) stop() { noError(s.T, s.closeCleanly(progress{}, true)) }
+
+// moveLog restarts the server. If the log has not moved, the error has the warnings.
+func (s *boltServer) moveLog() error {
+	s.stop()
+	if warnings := s.start(); s.bolt() != nil {
+		return errors.New(warnings)
+	}
+	return nil
+}
+
+func bounds(log raft.LogStore) (first, last uint64, err error) {
+	first, errFirst := log.FirstIndex()
+	last, errLast := log.LastIndex()
+	return first, last, errors.Join(errFirst, errLast)
 }
 
 func (s *boltServer) vote() {
@@ -85,12 +121,12 @@ func (s *boltServer) store(first, last uint64) {
 		}
 		batch = append(batch, s.entries[i])
 	}
-	noError(s.T, s.movable.StoreLogs(batch))
+	noError(s.T, s.files.StoreLogs(batch))
 }
 
 func (s *boltServer) drop(first, last uint64) {
 	maps.DeleteFunc(s.entries, func(i uint64, _ *raft.Log) bool { return first <= i && i <= last })
-	noError(s.T, s.movable.DeleteRange(first, last))
+	noError(s.T, s.files.DeleteRange(first, last))
 }
 
 func (s *boltServer) takeSnapshot(index uint64) {
@@ -186,68 +222,39 @@ func (w watchedMeta) SetStable(key, value []byte) error {
 	return w.around(string(key), func() error { return w.MetaStore.SetStable(key, value) })
 }
 
-// moveCases has logs, and what Raft does while they move. Each function of meanwhile is called when a round begins or ends.
-var moveCases = map[string]struct {
-	before    func(*boltServer)
-	meanwhile []func(*boltServer)
-}{
-	"a new file":      {before: func(*boltServer) {}},
-	"only a snapshot": {before: func(s *boltServer) { s.vote(); s.takeSnapshot(9) }},
-	"gaps": {before: func(s *boltServer) {
+// moveCases has functions that write the log before it moves.
+var moveCases = map[string]func(*boltServer){
+	"a new file":      func(*boltServer) {},
+	"only a snapshot": func(s *boltServer) { s.vote(); s.takeSnapshot(9) },
+	"gaps": func(s *boltServer) {
 		s.vote()
 		s.store(1, 3)
 		s.store(10, 11)
 		s.takeSnapshot(19)
 		s.store(20, 22)
-	}},
-	"a log that ends before the snapshot": {before: func(s *boltServer) { s.vote(); s.store(1, 3); s.takeSnapshot(9) }},
-	"an unused wal": {before: func(s *boltServer) {
+	},
+	"a log that ends before the snapshot": func(s *boltServer) { s.vote(); s.store(1, 3); s.takeSnapshot(9) },
+	"an unused wal": func(s *boltServer) {
 		s.vote()
 		s.store(1, 3)
 		noError(s.T, os.Mkdir(filepath.Join(s.dir, walDir), 0o700))
 		noError(s.T, os.WriteFile(filepath.Join(s.dir, walDir, "00000000000000000001-0000000000000000.wal"), []byte("other"), 0o600))
-	}},
-	"Raft appends, votes and compacts": {
-		before: func(s *boltServer) { s.vote(); s.store(1, 20) },
-		meanwhile: []func(*boltServer){
-			func(s *boltServer) { s.store(21, 22) },
-			func(s *boltServer) { s.takeSnapshot(15); s.drop(1, 10) },
-			func(s *boltServer) { s.store(23, 23) },
-			func(s *boltServer) { s.vote(); s.store(24, 25) },
-		},
 	},
-	"a new leader replaces entries": {
-		before: func(s *boltServer) { s.vote(); s.store(1, 12) },
-		meanwhile: []func(*boltServer){
-			func(*boltServer) {},
-			func(s *boltServer) { s.vote(); s.drop(11, 12); s.store(11, 13) },
-			func(s *boltServer) { s.drop(13, 13) },
-			func(s *boltServer) { s.vote(); s.drop(9, 12) },
-		},
-	},
-	"the leader sends a snapshot": {
-		before: func(s *boltServer) { s.vote(); s.store(1, 3) },
-		meanwhile: []func(*boltServer){
-			func(*boltServer) {},
-			func(s *boltServer) { s.takeSnapshot(50); s.drop(1, 3); s.store(51, 52) },
-		},
-	},
+	"a compacted log":  func(s *boltServer) { s.vote(); s.store(1, 35); s.takeSnapshot(15); s.drop(1, 10) },
+	"replaced entries": func(s *boltServer) { s.vote(); s.store(1, 12); s.vote(); s.drop(9, 12); s.store(9, 10) },
 }
 
 // The server is killed after each step of the move, and after each write of raft-wal. What is left has all that was acknowledged,
-// and the next start completes the move.
+// and a later start completes the move.
 func TestACrashAtEveryStepOfTheMove(t *testing.T) {
 	t.Parallel()
-	for name, c := range moveCases {
+	for name, writeLog := range moveCases {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := newBoltServer(t)
-			c.before(s)
+			writeLog(s)
 			hadWAL := s.exists(walDir)
-			type crash struct {
-				after, dir string
-				check      func(*storage) error
-			}
+			type crash struct{ after, dir string }
 			var mu sync.Mutex // raft-wal creates files in a goroutine of its own
 			var crashes []crash
 			stopped := false
@@ -258,7 +265,7 @@ func TestACrashAtEveryStepOfTheMove(t *testing.T) {
 				if stopped {
 					return err
 				}
-				left := crash{what, t.TempDir(), s.acknowledged()}
+				left := crash{what, t.TempDir()}
 				if err := os.CopyFS(left.dir, os.DirFS(s.cfg.DataDir)); err != nil {
 					t.Error(err)
 				}
@@ -266,26 +273,20 @@ func TestACrashAtEveryStepOfTheMove(t *testing.T) {
 				return err
 			})
 			record.watch(&s.cfg.Wrap)
-			meanwhile := c.meanwhile
-			s.cfg.Wrap.MoveStep = func(step string) {
-				record(step, func() error {
-					if strings.HasPrefix(step, "a round") && len(meanwhile) > 0 {
-						meanwhile[0](s)
-						meanwhile = meanwhile[1:]
-					}
-					return nil
-				})
-			}
-			noError(t, s.moveLog(t.Context()))
+			s.cfg.Wrap.MoveStep = func(step string) { record(step, func() error { return nil }) }
+			noError(t, s.moveLog())
 			record("", func() error { stopped = true; return nil })
-			if len(meanwhile) > 0 {
-				t.Errorf("the move has ended before the last %d changes", len(meanwhile))
-			}
 			noError(t, s.acknowledged()(s.storage))
 			noError(t, restrictToOwner(s.dir, func(path string, _ fs.FileMode) error { return fmt.Errorf("others may read %s", path) }))
 			for i, left := range crashes {
-				if err := startAndMove(left.dir, left.check, hadWAL); err != nil {
-					t.Errorf("crash %d, after %q: %v", i, left.after, err)
+				// Releases that moved the log while Raft ran have left the same files, but no end.json.
+				withoutEnd := t.TempDir()
+				noError(t, os.CopyFS(withoutEnd, os.DirFS(left.dir)))
+				noError(t, ignoreMissing(os.Remove(filepath.Join(withoutEnd, "raft", endFile))))
+				for _, dir := range []string{left.dir, withoutEnd} {
+					if err := startAndMove(t, dir, s.acknowledged(), hadWAL); err != nil {
+						t.Errorf("crash %d, after %q: %v", i, left.after, err)
+					}
 				}
 			}
 			t.Logf("%d crashes", len(crashes))
@@ -294,20 +295,17 @@ func TestACrashAtEveryStepOfTheMove(t *testing.T) {
 }
 
 // startAndMove opens the data that a crash has left, completes the move, and writes an entry.
-func startAndMove(dir string, check func(*storage) error, hadWAL bool) error {
-	cfg := storageConfig(dir)
-	cfg.SegmentSize = 64 << 10
-	st, err := openStorage(cfg)
-	if err != nil {
+func startAndMove(t *testing.T, dir string, check func(*storage) error, hadWAL bool) error {
+	st := &boltServer{T: t, cfg: storageConfig(dir)}
+	st.cfg.SegmentSize = 64 << 10
+	st.start()
+	defer func() { st.close() }()
+	if err := check(st.storage); err != nil {
 		return err
 	}
-	defer st.close()
-	_, err = st.prepareStart()
-	if err := errors.Join(err, check(st)); err != nil {
-		return err
-	}
-	if st.movable != nil {
-		if err := errors.Join(st.moveLog(context.Background()), check(st)); err != nil {
+	if st.bolt() != nil {
+		err := st.moveLog()
+		if err := errors.Join(err, check(st.storage)); err != nil {
 			return fmt.Errorf("the second move: %w", err)
 		}
 	}
@@ -340,11 +338,11 @@ func TestAFailureAtEveryWriteOfTheMove(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			if writes++; writes > good {
-				return errors.New("the disk fails")
+				return syscall.ENOSPC
 			}
 			return write()
 		}).watch(&s.cfg.Wrap)
-		err := s.moveLog(t.Context())
+		err := s.moveLog()
 		noError(t, s.acknowledged()(s.storage))
 		if err == nil {
 			t.Logf("%d failures", good)
@@ -361,26 +359,24 @@ func TestAFailureAtEveryWriteOfTheMove(t *testing.T) {
 
 func TestAMoveThatCannotSucceed(t *testing.T) {
 	t.Parallel()
-	for want, prepare := range map[string]func(*boltServer, context.CancelFunc){
-		"the disk is full": func(s *boltServer, _ context.CancelFunc) {
-			s.journal.disk.minFree.Store(100 << 20)
-			s.journal.disk.usage = func(string) (free, total uint64, err error) {
-				files, _ := walFiles(s.dir)
-				return 100<<20 + uint64(3-len(files))*s.journal.disk.fileSize, 1 << 40, nil
+	for want, prepare := range map[string]func(*boltServer){
+		"the disk is full": func(s *boltServer) {
+			s.cfg.Settings.MinFreeDisk = 100 << 20
+			s.cfg.DiskUsage = func(dir string) (free, total uint64, err error) {
+				files, _ := walFiles(dir)
+				return uint64(100<<20 + (3-len(files))*s.cfg.SegmentSize), 1 << 40, nil
 			}
 		},
-		"lacks entry 41":   func(s *boltServer, _ context.CancelFunc) { s.store(42, 43) },
-		"context canceled": func(_ *boltServer, stop context.CancelFunc) { stop() },
+		"lacks entry 41":  func(s *boltServer) { s.store(42, 43) },
+		"was interrupted": func(s *boltServer) { noError(s.T, os.WriteFile(filepath.Join(s.dir, movingFile), nil, 0o600)) },
 	} {
 		t.Run(want, func(t *testing.T) {
 			t.Parallel()
 			s := newBoltServer(t)
 			s.vote()
 			s.store(1, 40)
-			ctx, stop := context.WithCancel(t.Context())
-			defer stop()
-			prepare(s, stop)
-			if err := s.moveLog(ctx); err == nil || !strings.Contains(err.Error(), want) {
+			prepare(s)
+			if err := s.moveLog(); err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("the error is %v", err)
 			}
 			if !s.exists(boltFile) || s.exists(walDir) || s.exists(movingFile) {
@@ -391,43 +387,30 @@ func TestAMoveThatCannotSucceed(t *testing.T) {
 	}
 }
 
-// waitsIn reports whether a goroutine waits for a lock in the function with this name.
-func waitsIn(function string) bool {
-	stacks := make([]byte, 1<<20)
-	goroutines := strings.Split(string(stacks[:runtime.Stack(stacks, true)]), "\n\n")
-	return slices.ContainsFunc(goroutines, func(g string) bool { return strings.Contains(g, "Mutex.Lock") && strings.Contains(g, function) })
-}
-
-// To grow its file, bbolt waits for all reads, and lets no new one begin. So a read that begins another one would stop all writes for good.
-func TestRaftDBGrowsWhileTheMoveMeetsADamagedEntry(t *testing.T) {
-	s := newBoltServer(t)
-	s.store(1, 3)
-	bolt := s.movable.bolt
-	bolt.memory.mu.Lock()
-	bolt.memory.sums[1]++
-	read, written := make(chan error, 1), make(chan error, 1)
-	go func() {
-		_, _, err := bolt.readConsecutive(1, 3, moveBatch)
-		read <- err
-	}()
-	expect.Eventually(t, "the move to read", func() bool { return waitsIn("(*boltLog).readConsecutive") })
-	go func() { written <- bolt.StoreLog(&raft.Log{Index: 4, Data: make([]byte, 1<<20)}) }()
-	expect.Eventually(t, "Raft to write", func() bool { return waitsIn("(*boltLog).StoreLogs") })
-	bolt.memory.mu.Unlock()
-	expect.Eventually(t, "both to end", func() bool { return len(read) > 0 && len(written) > 0 })
-	noError(t, <-written)
-	if err := <-read; !errors.Is(err, ErrCorrupt) {
-		t.Errorf("the read has the error %v", err)
-	}
-}
-
-// raft.db has the index of an entry twice: as its key, and in its value.
-func TestTheMoveReportsADamagedKey(t *testing.T) {
+// end.json permits the move only of the log that it describes.
+func TestALogThatConsulHasUsedSinceStays(t *testing.T) {
 	t.Parallel()
 	s := newBoltServer(t)
 	s.store(1, 3)
-	noError(t, s.movable.bolt.db.Update(func(tx *bbolt.Tx) error { return tx.Bucket(boltEntries).Delete(boltKey(2)) }))
-	if err := s.moveLog(t.Context()); !errors.Is(err, ErrCorrupt) || !s.damage.has(partLog) {
+	s.stop()
+	consul, err := openBolt(s.dir, 0, s.cfg.CheckEntry)
+	noError(t, err)
+	noError(t, errors.Join(consul.StoreLog(&raft.Log{Index: 4}), consul.Close()))
+	s.start()
+	if !s.exists(boltFile) || s.exists(walDir) {
+		t.Error("the log has moved")
+	}
+}
+
+// The move is the first to read an entry that a snapshot covers.
+func TestTheMoveReportsADamagedEntry(t *testing.T) {
+	t.Parallel()
+	s := newBoltServer(t)
+	s.vote()
+	s.store(1, 5)
+	s.takeSnapshot(4)
+	noError(t, s.bolt().db.Update(func(tx *bbolt.Tx) error { return tx.Bucket(boltEntries).Put(boltKey(2), []byte("x")) }))
+	if err := s.moveLog(); err == nil || !s.damage.has(partLog) {
 		t.Errorf("the error is %v, and the log waits to be healed: %t", err, s.damage.has(partLog))
 	}
 }

@@ -25,8 +25,8 @@ func hasBolt(dir string) bool {
 	return err == nil
 }
 
-// Of three servers, one has chosen raft.db, and one is off when the takeover is finished.
-func TestTheLogMovesWhenTheTakeoverIsFinished(t *testing.T) {
+// Of three servers, one has chosen raft.db, and one is down when the takeover is finished.
+func TestTheLogMovesAtARestartAfterTheTakeover(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		nw := newNetwork(t)
@@ -73,20 +73,33 @@ func TestTheLogMovesWhenTheTakeoverIsFinished(t *testing.T) {
 		for i, dir := range dirs {
 			all[i] = start(i, dir)
 		}
-		expectBolt("while the way back is open", true, true, true)
-
-		nw.stop(all[2])
-		full.Store(true)
-		leader(t, all[:2]...).put(t, "finished")
-		expectBolt("without room", true, true, true)
-		full.Store(false)
-		expectBolt("with room", false, true, true)
-		leader(t, all[:2]...).put(t, "moved")
-		all[2] = start(2, dirs[2])
-		expectBolt("when all are back", false, true, false)
-
+		restart := func(servers ...int) {
+			for _, i := range servers {
+				expect.Eventually(t, "the server to catch up", all[i].CaughtUp)
+				nw.stop(all[i])
+				all[i] = start(i, dirs[i])
+			}
+		}
 		nw.stop(all[0])
 		all[0] = start(0, dirs[0])
+		expectBolt("after a stop before the server has caught up", true, true, true)
+		restart(0, 1, 2)
+		expectBolt("while the cluster may roll back", true, true, true)
+
+		nw.stop(all[2])
+		leader(t, all[:2]...).put(t, "finished")
+		expectBolt("without a restart", true, true, true)
+		full.Store(true)
+		restart(0, 1)
+		expectBolt("on a full disk", true, true, true)
+		full.Store(false)
+		restart(0, 1)
+		expectBolt("with free space", false, true, true)
+		leader(t, all[:2]...).put(t, "moved")
+		all[2] = start(2, dirs[2])
+		expectBolt("when all are back", false, true, true)
+		restart(0, 2)
+		expectBolt("after the next restart", false, true, false)
 		leader(t, all...).put(t, "restarted")
 		want := []string{"founded by Consul", "finished", "moved", "restarted"}
 		for _, s := range all {
@@ -102,15 +115,18 @@ func TestTheMoveKeepsAllKeysOfRaft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir, nw := t.TempDir(), newNetwork(t)
 		makeBolt(t, dir)
-		var finished atomic.Bool
 		s := leader(t, nw.start("a", dir, func(c *consensus.Config) {
 			alone(c)
-			c.Bolt.MayRollBack = func() bool { return !finished.Load() }
+			c.Bolt.MayRollBack = func() bool { return false }
 		}))
-		before := keysIn(t, filepath.Join(copyTree(t, dir), "raft", "raft.db"), "conf")
-		finished.Store(true)
-		expect.Eventually(t, "the move", func() bool { return !hasBolt(dir) })
+		expect.Eventually(t, "the server to catch up", s.CaughtUp)
 		nw.stop(s)
+		before := keysIn(t, filepath.Join(dir, "raft", "raft.db"), "conf")
+		node, err := consensus.New(s.cfg) // without Start, so that Raft writes no key itself
+		if err != nil {
+			t.Fatal(err)
+		}
+		node.Shutdown()
 		after := keysIn(t, filepath.Join(dir, "raft", "wal", metadb.FileName), metadb.StableBucket)
 		if len(before) == 0 || !slices.Equal(before, after) {
 			t.Errorf("raft.db had the keys %q, and wal has %q", before, after)

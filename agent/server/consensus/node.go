@@ -99,7 +99,8 @@ const (
 )
 
 // New opens the log and the snapshots. It does not contact other servers. If New or Start
-// returns an error, the log and the snapshots on disk are unchanged, except for what storage.prepareStart has cleaned up.
+// returns an error, the log and the snapshots on disk are unchanged, except for what storage.prepareStart has cleaned up,
+// and for the move of the log out of raft.db (see move.go).
 func New(cfg Config) (*Node, error) {
 	if err := cfg.check(); err != nil {
 		return nil, err
@@ -150,7 +151,6 @@ func (n *Node) Start() (err error) {
 	if cfg.DataDir != "" {
 		n.tasks.Go(n.refreshLastSeen)
 		n.tasks.Go(n.manageDiskSpace)
-		n.tasks.Go(n.moveLog)
 		n.tasks.Go(n.heal)
 		n.tasks.Go(n.probeDisk)
 		n.tasks.Go(n.reportDisk)
@@ -350,7 +350,7 @@ func (n *Node) Shutdown() {
 		n.trans.Close()
 		n.unpooled.Close()
 		n.tasks.Wait()
-		if err := n.store.closeCleanly(progress); err != nil {
+		if err := n.store.closeCleanly(progress, n.logMayMove()); err != nil {
 			n.log.Warn("the log was not closed cleanly", "error", err)
 		}
 		if err := writeLastSeen(n.cfg.DataDir); err != nil {

@@ -20,13 +20,13 @@ type storage struct {
 	dir         string              // DATA/raft, or "" if everything is in memory
 	logs        raft.LogStore       // the journal, usually with a cache in front of it
 	journal     *journal            // the layer between Raft and the files of the log; nil if dir is ""
-	movable     *movableLog         // nil unless this server has started with raft.db
 	peers       *raft.Configuration // the servers in peers.json; nil without that file
 	stable      raft.StableStore
 	snaps       *snapshots
 	files       logFiles // nil if dir is ""
 	damage      *damage  // the damaged parts that wait to be healed (see heal.go); nil if dir is ""
 	previousRun progress // how far this server had applied its log when it stopped; zero after a crash
+	logMayMove  bool     // the takeover was finished when this server stopped (see move.go)
 	abandoned   []string // folders of the snapshots whose restore is undone (see abandoned.go)
 	discardLog  bool     // the log continues an abandoned snapshot, so prepareStart deletes it
 	// restoring is set from the beginning of a restore until a majority has its snapshot. It survives a restart.
@@ -67,7 +67,7 @@ func openStorage(cfg *Config) (_ *storage, err error) {
 		return nil, err
 	}
 	_, err = os.Lstat(filepath.Join(st.dir, boltFile))
-	hasRaftDB := err == nil // an older Consul has written the log, which then stays in raft.db for now (see move.go)
+	hasRaftDB := err == nil // an older Consul has written the log (see move.go)
 	if !hasRaftDB && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("consensus: %w", err)
 	}
@@ -89,12 +89,11 @@ func openStorage(cfg *Config) (_ *storage, err error) {
 	if err != nil {
 		return nil, err
 	}
-	st.movable, _ = diskLog.(*movableLog)
 	st.files, st.close = diskLog, diskLog.Close
 	st.damage = newDamage(cfg.Log)
 	defer func() {
 		if err != nil {
-			diskLog.Close()
+			st.close()
 		}
 	}()
 	// Check that no entries are missing: neither between the newest snapshot and the log, nor at the end of the log.
@@ -131,7 +130,10 @@ func openStorage(cfg *Config) (_ *storage, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := st.stackStores(cfg, diskLog, disk, snapshotStore, metas); err != nil {
+	if err := st.moveLogIfDue(cfg, disk, metas); err != nil {
+		return nil, err
+	}
+	if err := st.stackStores(cfg, disk, snapshotStore, metas); err != nil {
 		return nil, err
 	}
 	return st, nil
@@ -167,8 +169,8 @@ func (st *storage) openSnapshots(cfg *Config, snapshotIndex, firstLogIndex, last
 }
 
 // stackStores builds the stores that Raft uses on top of the open files: the journal, the cache and the snapshot store.
-func (st *storage) stackStores(cfg *Config, log logFiles, d *disk, snapshotStore raft.SnapshotStore, metas []*raft.SnapshotMeta) (err error) {
-	store := wrapped[Store](cfg.Wrap.Log, log)
+func (st *storage) stackStores(cfg *Config, d *disk, snapshotStore raft.SnapshotStore, metas []*raft.SnapshotMeta) (err error) {
+	store := wrapped[Store](cfg.Wrap.Log, st.files)
 	st.journal, err = newJournal(st.dir, store, d, st.damage, metas)
 	if err != nil {
 		return fmt.Errorf("consensus: %w", err)
@@ -209,7 +211,18 @@ func openLog(dir string, hasRaftDB bool, snapshotIndex uint64, cfg *Config, d *d
 		bolt.Close()
 		return nil, err
 	}
-	return newMovableLog(dir, bolt, cfg, d), nil
+	if hasUnusedWAL(dir) {
+		cfg.Log.Warn("the folder wal is not used, because there is a raft.db. If an old Consul was started here by mistake and has "+
+			"created raft.db, stop this server and move that file away", "folder", filepath.Join(dir, walDir))
+	}
+	bolt.settings = cfg.Bolt
+	return bolt, nil
+}
+
+// bolt returns the log if it is in raft.db, and otherwise nil.
+func (st *storage) bolt() *boltLog {
+	bolt, _ := st.files.(*boltLog)
+	return bolt
 }
 
 // logFiles has the log, the term and the vote on disk.
@@ -242,8 +255,8 @@ func (st *storage) prepareStart() (undo func(), err error) {
 	if st.dir == "" {
 		return func() {}, nil
 	}
-	if st.movable != nil {
-		st.movable.bolt.started = true // from now on, Close may change raft.db
+	if bolt := st.bolt(); bolt != nil {
+		bolt.started = true // from now on, Close may change raft.db
 	}
 	if err := st.removeLeftovers(); err != nil {
 		return nil, fmt.Errorf("consensus: %w", err)
@@ -276,7 +289,10 @@ func (st *storage) prepareStart() (undo func(), err error) {
 // removeLeftovers deletes half-written snapshots, and the remains of an unfinished move of the log.
 func (st *storage) removeLeftovers() error {
 	halfWritten, err := pathsWithSuffix(filepath.Join(st.dir, snapshotDir), unfinishedSuffix)
-	err = errors.Join(err, cleanUpMove(st.dir))
+	// An unfinished copy that cannot be deleted does not stop the start, because raft.db is the log. The next move reports it.
+	if moveErr := cleanUpMove(st.dir); st.bolt() == nil {
+		err = errors.Join(err, moveErr)
+	}
 	for _, dir := range halfWritten {
 		if isSnapshot(filepath.Base(dir)) {
 			err = errors.Join(err, os.RemoveAll(dir))

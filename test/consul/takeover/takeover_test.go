@@ -198,14 +198,6 @@ func TestStay(t *testing.T) {
 	if !m.cleanup() {
 		t.Error("autopilot's cleanup is off after the end")
 	}
-	for _, s := range m.servers {
-		poll(t, "the log of "+s.Name+" to leave raft.db", func() error {
-			if _, err := os.Stat(filepath.Join(s.DataDir(), "raft", "raft.db")); !os.IsNotExist(err) {
-				return fmt.Errorf("the file is there: %v", err)
-			}
-			return nil
-		})
-	}
 	poll(t, "the second built-in policy", func() error { _, err := s.Get("/v1/acl/policy/00000000-0000-0000-0000-000000000002"); return err })
 
 	m.exchange(lictor, m.clients...)
@@ -220,6 +212,9 @@ func TestStay(t *testing.T) {
 	m.write(m.client, http.MethodPut, "/v1/kv/restarted", "")
 	m.same()
 	for _, s := range m.servers {
+		if _, err := os.Stat(filepath.Join(s.DataDir(), "raft", "raft.db")); !os.IsNotExist(err) {
+			t.Errorf("%s still has raft.db after a restart: %v", s.Name, err)
+		}
 		m.enforces(s)
 		roots, err := m.roots(s)
 		must(t, err)
