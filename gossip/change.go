@@ -172,7 +172,7 @@ func (c *Change) apply() error {
 		p.log.Info("encryption step changed", "pool", p.cfg.Kind.String(), "from", c.From, "to", c.To, "key", next.fingerprint())
 	}
 	if c.From != c.To || hasNewKey {
-		p.rejoinSoon()
+		p.noteEncryptionChange()
 	}
 	return nil
 }

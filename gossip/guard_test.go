@@ -108,7 +108,7 @@ func TestOutdatedListOfLeftMembers(t *testing.T) {
 		if got := status(a, "b"); got != serf.StatusLeaving {
 			t.Fatalf("b is seen as %v, so this test shows nothing", got)
 		}
-		a.pushPull(false)
+		a.reconnectFor(listsDiffer)
 		expect.Eventually(t, "b to be seen as alive", func() bool { return status(a, "b") == serf.StatusAlive })
 	})
 }
@@ -146,7 +146,7 @@ func TestEventsOfTheFirstMinute(t *testing.T) {
 		if err := a.UserEvent("deploy", nil, false); err != nil {
 			t.Fatal(err)
 		}
-		b.pushPull(true)
+		b.reconnectFor(joinUnannounced)
 		expect.Eventually(t, "b to hear of the event", func() bool {
 			for len(heard.C) > 0 {
 				if e, ok := (<-heard.C).(serf.UserEvent); ok && e.Name == "deploy" {
@@ -184,7 +184,7 @@ func TestLeaveDuringAJoin(t *testing.T) {
 		a, b := open(t, ca), open(t, cb)
 		join(t, b, a)
 		slow.by.Store(int64(time.Hour))
-		go b.pushPull(true)
+		go b.reconnectFor(joinUnannounced)
 		synctest.Wait()
 		begun := time.Now()
 		if err := b.Leave(t.Context()); err != nil {
@@ -218,7 +218,7 @@ func TestPushPullDuringALeave(t *testing.T) {
 				go func() { left <- b.Leave(t.Context()) }()
 				synctest.Wait()
 				time.Sleep(after)
-				a.pushPull(false)
+				a.reconnectFor(listsDiffer)
 				if err := <-left; err != nil {
 					t.Fatal(err)
 				}

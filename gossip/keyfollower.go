@@ -61,5 +61,5 @@ func (p *Pool) followKeyOfOtherMembers() {
 	}
 	p.log.Info("this agent encrypts with another of its gossip keys now, as all other members do",
 		"pool", p.cfg.Kind.String(), "key", Fingerprint(key))
-	p.rejoinSoon()
+	p.noteEncryptionChange()
 }

@@ -152,7 +152,7 @@ func (p *Pool) replaceKeysUnless(oursIsNewer func() bool, keyring [][]byte, chan
 	if err != nil || !changed {
 		return false, err
 	}
-	p.rejoinSoon()
+	p.noteEncryptionChange()
 	if path := p.cfg.Keyring.Path; path != "" {
 		backdate(path, changedAt) // the keys are no newer than the other agent's
 	}

@@ -27,7 +27,7 @@ func TestFewMembersTryAFailedOne(t *testing.T) {
 			node := &memberlist.Node{Name: failed.cfg.Node, Addr: simulatedAddr(1).Addr().AsSlice(), Port: simulatedAddr(1).Port()}
 			p.memberlistConfig.Events.NotifyJoin(node)
 			p.memberlistConfig.Events.NotifyLeave(node)
-			p.rejoin()
+			p.reconnectFor(encryptionChanged)
 			if tries := network.streams.Load(); tries != want {
 				t.Errorf("one of %d members tries %d times, want %d", size, tries, want)
 			}

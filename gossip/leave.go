@@ -93,9 +93,7 @@ func (p *Pool) verifyLeave(m Member) {
 	}
 	p.link.joins.Add(1) // suppresses the warning about a failed exchange if the member has really left
 	defer p.link.joins.Add(-1)
-	if _, err := p.serf().Memberlist().Join([]string{memberAddr(m)}); err != nil {
-		p.log.Debug("a member that is said to have left does not answer", "member", m.Name, "error", oneLineError{err})
-	}
+	p.pushPull(m, withoutJoinIntent)
 }
 
 // restoreIfAlive adds a member that Serf has reaped back to Serf's list, if the member is alive. It builds its own

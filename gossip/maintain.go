@@ -10,7 +10,7 @@ import (
 const maintainInterval = time.Second
 
 // maintain does the periodic work of the pool until the pool stops. It switches to the key that the other members use,
-// records that the keys are in use, rechecks troubles, and starts rejoin on request. It also restricts the mode of Serf's snapshot, which
+// records that the keys are in use, and rechecks troubles. It also restricts the mode of Serf's snapshot, which
 // Serf replaces from time to time with a world-readable file.
 func (p *Pool) maintain() {
 	tick := time.NewTimer(sleep.Aligned(maintainInterval))
@@ -21,9 +21,6 @@ func (p *Pool) maintain() {
 		select {
 		case <-p.stop:
 			return
-		case <-p.rejoinNow:
-			p.loops.Go(p.rejoin)
-			continue
 		case <-recheck.C:
 			recheck.Reset(sleep.Aligned(recheckInterval))
 			p.recheckTroubles()

@@ -138,7 +138,7 @@ func (p *Pool) announceMove() {
 			} else {
 				p.declareFailed(oldEntry)
 			}
-			p.pushPull(withoutJoinIntent)
+			p.reconnectFor(listsDiffer)
 			if !cloneAnswers { // Serf's vote on the name reads this node's entry without a lock
 				p.local.write(p.updateNode)
 			}

@@ -68,14 +68,14 @@ type Pool struct {
 	serfSettings     *serf.Config              // Serf reads this node's tags from it
 	local            localAddress              // guards this node's address in memberlist, which each change of tags writes
 
-	joined           joinTime                    // when the pool first had other members
-	hadLeft          bool                        // at the start, Serf's snapshot said that this node had left; see Config.hadLeft
-	mustAnnounceJoin atomic.Bool                 // some member may list this node as leaving, so it must broadcast a new join intent
-	announcedJoin    atomic.Bool                 // this node has broadcast a join intent to other members
-	retrying         atomic.Pointer[[]AddrError] // the failed joins that RetryJoin will repeat; may be nil
-	triedToJoin      atomic.Pointer[time.Time]   // the last refused join, or the start, at which Serf joins the members of its snapshot
-	joinLock         chan struct{}               // a semaphore, held during each Serf join, and never released once this node leaves
-	rejoinNow        chan struct{}               // a value makes the loop Pool.maintain start Pool.rejoin
+	joined            joinTime                    // when the pool first had other members
+	hadLeft           bool                        // at the start, Serf's snapshot said that this node had left; see Config.hadLeft
+	mustAnnounceJoin  atomic.Bool                 // some member may list this node as leaving, so it must broadcast a new join intent
+	announcedJoin     atomic.Bool                 // this node has broadcast a join intent to other members
+	retrying          atomic.Pointer[[]AddrError] // the failed joins that RetryJoin will repeat; may be nil
+	triedToJoin       atomic.Pointer[time.Time]   // the last refused join, or the start, at which Serf joins the members of its snapshot
+	joinLock          chan struct{}               // a semaphore, held during each Serf join, and never released once this node leaves
+	encryptionChanges chan struct{}               // see noteEncryptionChange
 
 	leave        func() error  // calls leaveOnce, at most once
 	leaveStarted chan struct{} // closed when this node begins to leave
@@ -109,7 +109,7 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	p := &Pool{
 		cfg: cfg, log: cfg.Log, configuredKey: cfg.Keyring.Key,
 		joinLock: make(chan struct{}, 1), leaveStarted: make(chan struct{}),
-		rejoinNow: make(chan struct{}, 1), stop: make(chan struct{}),
+		encryptionChanges: make(chan struct{}, 1), stop: make(chan struct{}),
 		outdatedEntries: make(chan pushState, 1), hadLeft: cfg.hadLeft(),
 	}
 	p.index = newMemberIndex(p.Members, cfg.CallsFrom)
@@ -156,13 +156,8 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	p.started.Store(s)
 	p.link.serve()
 	p.loops.Go(p.maintain)
-	if cfg.Simulation == nil { // a simulation loses no announcements of members, so it needs no extra push/pulls
-		p.loops.Go(p.pushPullAfterJoins)
-	}
+	p.loops.Go(p.keepConnected)
 	p.loops.Go(p.announceMove)
-	if !cfg.Server {
-		p.loops.Go(p.seekServers)
-	}
 	primary, _ := p.Fingerprints()
 	p.log.Info("pool started", "pool", cfg.Kind.String(), "addr", cfg.Bind, "posture", p.Posture(), "key", primary)
 	return p, nil
@@ -185,7 +180,12 @@ func (p *Pool) Members() []Member {
 
 // otherLiveMembers returns the other members that are alive, in random order.
 func (p *Pool) otherLiveMembers() []Member {
-	list := slices.DeleteFunc(p.Members(), func(m Member) bool { return m.Status != serf.StatusAlive || m.Name == p.cfg.name() })
+	return slices.DeleteFunc(p.shuffledOthers(p.Members()), func(m Member) bool { return m.Status != serf.StatusAlive })
+}
+
+// shuffledOthers removes this node from list, and shuffles the rest in place.
+func (p *Pool) shuffledOthers(list []Member) []Member {
+	list = slices.DeleteFunc(list, func(m Member) bool { return m.Name == p.cfg.name() })
 	rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
 	return list
 }

@@ -31,12 +31,13 @@ var copiesMembers = map[string][]string{
 		"security.probeUnmanaged",
 	},
 	"this agent starts, or changes its own address or keys": {
-		"server.bootstrap", "server.isUnused", "gossip.addConfiguredKey", "gossip.declareFailed", "gossip.rejoin", "gossip.pushPull",
+		"server.bootstrap", "server.isUnused", "gossip.addConfiguredKey", "gossip.declareFailed",
 	},
 	"a server is lost or does not answer": {
 		"httpapi.noAnswerProblem", "leader.isResolved", "leader.someMemberAnswers", "leader.removeServersTurnedClients",
 	},
-	"only in a small pool": {"encryption.Broken"},
+	"a push/pull follows, which sends the whole list": {"gossip.membersFor"},
+	"only in a small pool":                            {"encryption.Broken"},
 	"it returns the list to a caller, which is listed here": {
 		"agent.Members", "secureplan.Members", "gossip.Members", "gossip.otherLiveMembers",
 	},
