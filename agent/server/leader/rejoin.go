@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -18,10 +19,12 @@ import (
 // Serf retries only one failed member every 30 s, and never a member that has left or that it has forgotten in a
 // restart. A server knows better which members it needs: the servers of its Raft configuration. Even a server that
 // autopilot has removed while it was down still has them all in its own configuration.
+//
+// This is a step of watchGossip, and not of the pool's own loop (gossip/reconnect.go), because it needs Raft and RPC.
 
-// maxReconnectPause limits the pause between two exchanges of member lists with a server that answers pings, but is
-// still missing from gossip.
-const maxReconnectPause = 30 * time.Second
+// reconnectBackoff has the pauses between the exchanges of member lists with a server that answers pings, but is still missing from
+// gossip.
+var reconnectBackoff = sleep.Backoff{First: gossipRound, Limit: 30 * time.Second}
 
 // reconnector restores gossip with the servers of the Raft configuration. Only the goroutine of watchGossip uses it.
 type reconnector struct {
@@ -82,7 +85,7 @@ func (r *reconnector) attempt(ctx context.Context, s *reconnectState, peer raft.
 	if time.Now().Before(s.nextExchange) {
 		return
 	}
-	s.pause = min(max(2*s.pause, gossipRound), maxReconnectPause)
+	s.pause = reconnectBackoff.After(s.pause)
 	s.nextExchange = time.Now().Add(s.pause)
 	if err := r.cfg.Contacts.Reconnect(ctx, m); err != nil && ctx.Err() == nil {
 		r.log.Debug("could not restore gossip with a server", "addr", peer.Address, "error", err)
