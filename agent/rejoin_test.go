@@ -11,7 +11,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// An operator shuts out a machine, and gets it back. Its agent joins again with a new token, on the same data
+// An operator evicts a machine, and gets it back. Its agent joins again with a new token, on the same data
 // directory. Until it needs the token, it ignores it.
 func TestJoinAgain(t *testing.T) {
 	t.Parallel()

@@ -140,7 +140,7 @@ func (c *causes) addTrouble(a *agent, t wire.EncryptionTrouble) {
 		return
 	case t.Apart:
 		a.broken = true
-		if !a.Server { // a client that is shut out fails with each peer that it tries
+		if !a.Server { // a client that is refused fails with each peer that it tries
 			c.ofAgent[a.id()] |= inGossip
 		}
 		c.damage = append(c.damage,

@@ -42,7 +42,7 @@ var evictCommand = &cli.Command{
 	},
 }
 
-// evict prints what it will do, asks for confirmation, and has the servers shut out the node. It returns the exit status,
+// evict prints what it will do, asks for confirmation, and has the servers evict the node. It returns the exit status,
 // which is 2 if the machine may still have a valid secret.
 func evict(in *cli.Invocation, node string, confirmed, dryRun, force bool) int {
 	c := in.API()
@@ -94,7 +94,7 @@ func evict(in *cli.Invocation, node string, confirmed, dryRun, force bool) int {
 // evictionNoticeInterval is the interval at which the command evict says that it is still waiting.
 const evictionNoticeInterval = 15 * time.Second
 
-// awaitEviction makes the cluster shut out a machine, and waits for the result.
+// awaitEviction makes the cluster evict a machine, and waits for the result.
 func awaitEviction(in *cli.Invocation, c *cli.HTTPClient, node string, force bool) (*httpapi.Eviction, error) {
 	var eviction httpapi.Eviction
 	result := make(chan error, 1)

@@ -7,7 +7,7 @@ import (
 	"lictor/agent/httpapi"
 )
 
-// An agent that is to be shut out has chosen its name itself.
+// An agent that is to be evicted has chosen its name itself.
 func TestEvictQuotesNamesInCommands(t *testing.T) {
 	text, _ := evictionText("$(id)", &httpapi.Eviction{Known: true, GossipKey: &httpapi.KeyRotation{}})
 	for _, want := range []string{"lictor evict -force '$(id)'", "lictor force-leave -prune '$(id)'"} {

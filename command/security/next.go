@@ -27,7 +27,7 @@ func nextAfterNewCA(in *cli.Invocation, replaced bool) string {
 	return text + "2. Save a snapshot that has this change:\n\t" + cli.Program + " snapshot save FILE"
 }
 
-// nextAfterEviction says what to save when a machine was shut out.
+// nextAfterEviction says what to save when a machine was evicted.
 func nextAfterEviction(in *cli.Invocation, caReplaced bool) string {
 	if caReplaced {
 		return nextAfterNewCA(in, caReplaced)

@@ -132,7 +132,7 @@ const signedByOtherCA = "its certificate is from another CA"
 
 // NeedsOtherCA is used before the cluster drops all CAs but the one with the fingerprint ca. It returns why this agent is not
 // ready for that, or "" if it is ready. There are two kinds of reasons:
-//   - The agent would be shut out, or might be, because it depends on another CA.
+//   - The agent would lose contact with the cluster, or might, because it depends on another CA.
 //   - The agent is a server without the private key of ca. The key could be lost if only other servers have it.
 func (r *EncryptionRow) NeedsOtherCA(ca string) string {
 	trusts := r.TrustsCA(ca)

@@ -281,7 +281,7 @@ type RotateKeysReply struct {
 	Away    []AwayAgent
 }
 
-// EvictRequest shuts out a machine that was stolen or broken into.
+// EvictRequest evicts a machine that was stolen or broken into.
 type EvictRequest struct {
 	Datacenter string
 	Node       string

@@ -10,7 +10,7 @@ import (
 )
 
 // A machine was stolen with its key and its certificate, and its agent runs on. The steps
-// of the guide on changing the key shut it out.
+// of the guide on changing the key take its access away.
 func TestStolenMachine(t *testing.T) {
 	t.Parallel()
 	old, next := harness.MustCA(t, "old CA"), harness.MustCA(t, "new CA")

@@ -215,7 +215,7 @@ func (c *cluster) testEvictClient(t *testing.T) {
 	})
 }
 
-// testEvictServer shuts out the server that was killed.
+// testEvictServer evicts the server that was killed.
 func (c *cluster) testEvictServer(t *testing.T) {
 	i := slices.IndexFunc(c.servers.Agents(), func(s *harness.Agent) bool { return !s.Up() })
 	if i < 0 {

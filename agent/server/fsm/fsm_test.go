@@ -644,7 +644,7 @@ func TestMergeKeepsWhoBelongs(t *testing.T) {
 }
 
 // All servers were lost. The operator founds a new cluster with the old CA, and restores a backup. A machine whose certificate
-// was revoked stays shut out. The revocations of a cluster with another CA have no meaning here.
+// was revoked stays revoked. The revocations of a cluster with another CA have no meaning here.
 func TestMergeKeepsRevocationsOfTheSameCA(t *testing.T) {
 	t.Parallel()
 	now := time.Unix(1e9, 0).UTC()

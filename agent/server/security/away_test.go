@@ -180,8 +180,8 @@ var clusterChanges = map[string]clusterChange{
 		func(t *testing.T, c *awayCluster) {
 			var reply wire.RotateKeysReply
 			err := c.leader.Call(t.Context(), wire.MethodSecureRotateKeys, &wire.RotateKeysRequest{}, &reply)
-			switch shutsOutServer := c.server && !c.issued; {
-			case shutsOutServer:
+			switch serverLosesContact := c.server && !c.issued; {
+			case serverLosesContact:
 				c.wantMentioned(err, true)
 			case err != nil:
 				t.Error(err)
@@ -257,7 +257,7 @@ var clusterChanges = map[string]clusterChange{
 	}},
 }
 
-// Each change of the whole cluster names the agents that are away, and does not shut out a server by surprise.
+// Each change of the whole cluster names the agents that are away, and no server loses contact by surprise.
 func TestChangesWhileAgentsAreAway(t *testing.T) {
 	t.Parallel()
 	for name, change := range clusterChanges {
@@ -314,7 +314,7 @@ func TestKeyChangeThroughGossipWhileADatacenterIsAway(t *testing.T) {
 	}
 }
 
-// The cluster forgets a machine that it has shut out. A repeated eviction still knows it, and never a wrong name.
+// The cluster forgets a machine that it has evicted. A repeated eviction still knows it, and never a wrong name.
 func TestRepeatedEvictionKnowsTheMachine(t *testing.T) {
 	t.Parallel()
 	a := startAuthority(t, openPool(t, gossip.LAN), nil, strict(servertest.Client("web", "10.0.0.5")))

@@ -17,7 +17,7 @@ import (
 	"lictor/tlsutil"
 )
 
-// A server is shut out, and the leader dies as soon as the old CA is gone. Another server can issue certificates then. It
+// A server is evicted, and the leader dies as soon as the old CA is gone. Another server can issue certificates then. It
 // has got the key of the new CA before that, but has given it to nobody: the thief can make certificates from the old CA.
 func TestEvictLeavesNoCAWithoutKey(t *testing.T) {
 	t.Parallel()

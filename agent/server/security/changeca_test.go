@@ -477,7 +477,7 @@ func TestEndOfATakeoverReplacesTheCA(t *testing.T) {
 		return roots.ActiveRootID != old.ID
 	})
 	if len(roots.Roots) != 2 || roots.TrustDomain != authority.TrustDomain(old.ExternalTrustDomain) || certificates.ConsulCAKeyPair(store(), roots.ActiveRootID) != "" {
-		t.Fatalf("the cluster is another one, or its clients are shut out: %+v", roots)
+		t.Fatalf("the cluster is another one, or its clients are refused: %+v", roots)
 	}
 	active := roots.Roots[slices.IndexFunc(roots.Roots, func(r *wire.CARoot) bool { return r.Active })]
 	rows := func(ca string) *[]wire.EncryptionRow {

@@ -13,11 +13,11 @@ import (
 )
 
 // This file has the last stage of a change of the CA (see changeca.go): it drops the old CAs, so that only the active CA remains. That
-// shuts out every agent that still depends on an old CA. So the leader first asks the agents and the other datacenters. It drops old
+// cuts off every agent that still depends on an old CA. So the leader first asks the agents and the other datacenters. It drops old
 // CAs when an operator asks for that, or by itself after some time.
 
-// finishCAChange calls dropOldCAs for an operator. The reply names the agents that were away, because a forced drop may have shut them
-// out.
+// finishCAChange calls dropOldCAs for an operator. The reply names the agents that were away, because a forced drop may have cut them
+// off.
 func (e *Enforcer) finishCAChange(ctx context.Context, req *wire.DropOldCAsRequest, reply *wire.CAChangeReply) error {
 	if len(e.Certificates.OlderCAs()) > 0 {
 		reply.Away = e.Plan.Away()

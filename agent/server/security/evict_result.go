@@ -127,7 +127,7 @@ func (e *Enforcer) stillOpen(goal *wire.Eviction) []string {
 		shared = slices.DeleteFunc(e.sharedTokens(goal), func(accessor string) bool { return !slices.Contains(goal.SharedTokens, accessor) })
 	}
 	ways := e.openWaysIn(goal, shared)
-	// Only a repeated eviction asks the agents again, and that would shut out a new member with this name.
+	// Only a repeated eviction asks the agents again, and that would evict a new member with this name.
 	if len(goal.Result.OldCAs) > 0 && e.wasEvictedSinceJoin(goal.Node) {
 		ways = append(ways, fmt.Sprintf("The old CA, which still counted at %s. To look again: lictor evict %s",
 			listOf(goal.Result.OldCAs), wire.ShellArgument(goal.Node)))

@@ -108,7 +108,7 @@ func (s *evictionStep) revokeOne(ctx context.Context, goal wire.Eviction) error 
 	return s.record(ctx, []wire.Eviction{goal}, "", func(stored *wire.Eviction) { stored.Result = result })
 }
 
-// With these settings, no machine can be shut out.
+// With these settings, no machine can be evicted.
 var (
 	errAcceptsAnybody   = errors.New("the servers accept callers without a certificate, or gossip without a key. Run lictor secure first")
 	errCertifiesAnybody = errors.New("everybody who reaches a server gets the certificate of a client. " +

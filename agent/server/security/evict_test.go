@@ -38,7 +38,7 @@ func (a *authorityCluster) plan() wire.SecurePlan {
 	return wire.SecurePlan{}
 }
 
-// evict shuts out a node. Meanwhile it runs the leader's duties, and stands in for the agents that take the new gossip key.
+// evict runs the eviction of a node. Meanwhile it runs the leader's duties, and stands in for the agents that take the new gossip key.
 func (a *authorityCluster) evict(ctx context.Context, node string, force bool) (*wire.EvictReply, error) {
 	defer background(a.t, a.leader.Security.Lead)()
 	defer repeat(a.t, func() { followKeyChange(a.t, a.leader, a.lan) })()
@@ -126,7 +126,7 @@ func TestEvictWithInventedMember(t *testing.T) {
 }
 
 // The stolen server leads, and lies in gossip about its port or its ID. Another server must lead first: this one would
-// only say that it shuts itself out.
+// only say that it evicts itself.
 func TestEvictFindsTheLeader(t *testing.T) {
 	t.Parallel()
 	a := startAuthority(t, openPool(t, gossip.LAN), nil, servertest.Client("plain", "10.0.0.7"))
@@ -176,7 +176,7 @@ func TestEvictDeadLeader(t *testing.T) {
 	}
 }
 
-// The leader says that it has shut out a machine, and has done nothing. The server that was asked does not believe it.
+// The leader says that it has evicted a machine, and has done nothing. The server that was asked does not believe it.
 func TestLeaderOnlySaysThatItEvicts(t *testing.T) {
 	t.Parallel()
 	a := startAuthority(t, openPool(t, gossip.LAN), nil)
@@ -273,7 +273,7 @@ func TestKeyChangeDoesNotWaitForAgentWithoutKey(t *testing.T) {
 	}
 }
 
-// While a cluster changes its encryption, nobody can be shut out. Another datacenter must not keep it in that state.
+// While a cluster changes its encryption, nobody can be evicted. Another datacenter must not keep it in that state.
 func TestOtherDatacenterBeginsNoChange(t *testing.T) {
 	t.Parallel()
 	a := startAuthority(t, nil, nil)
@@ -387,7 +387,7 @@ func TestKeyChangeThatIsOverElsewhere(t *testing.T) {
 	})
 }
 
-// Two machines were shut out. One has joined again, and is off for a moment. Only the other one is forgotten.
+// Two machines were evicted. One has joined again, and is off for a moment. Only the other one is forgotten.
 func TestMachineThatIsBackIsNotForgotten(t *testing.T) {
 	t.Parallel()
 	a := startAuthority(t, openPool(t, gossip.LAN), nil)

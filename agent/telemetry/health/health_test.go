@@ -78,7 +78,7 @@ func TestProblemsOfTheCluster(t *testing.T) {
 	}
 }
 
-// An agent that is shut out leads with the advice for its refusal, and not with that for a broken network.
+// An agent that is refused leads with the advice for its refusal, and not with that for a broken network.
 func TestRefusalExplainsTheSilence(t *testing.T) {
 	t.Parallel()
 	refusedBy := func(peer string) wire.Problems {

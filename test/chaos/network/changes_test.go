@@ -55,7 +55,7 @@ func TestNewCAWhileAServerIsAway(t *testing.T) {
 		c.await("-finish to name "+away.Name, func() error {
 			out, err := c.lictor(operator, "authority", "rotate", "-finish")
 			if err == nil {
-				c.t.Fatalf("-finish has shut out %s:\n%s", away.Name, out)
+				c.t.Fatalf("-finish has cut off %s:\n%s", away.Name, out)
 			}
 			if strings.Contains(out, away.Name) {
 				return nil

@@ -32,7 +32,7 @@ const (
 
 func (b breakage) is(t trait) bool { return b.traits&t != 0 }
 
-// What an agent says if it is the one that is shut out.
+// What an agent says if it is the one that is refused.
 const (
 	clientAlone = "unreachable no-server"
 	serverAlone = "cut-off no-leader kept-out"

@@ -18,7 +18,7 @@ import (
 	"lictor/tlsutil"
 )
 
-// Two datacenters have become strict with lictor secure. Machines of the first one are shut out, and hide in
+// Two datacenters have become strict with lictor secure. Machines of the first one are evicted, and hide in
 // gossip before that. Servers of the second one must not trust them either, and both change the gossip key.
 func TestEvictInTwoDatacenters(t *testing.T) {
 	harness.Long(t)

@@ -39,7 +39,7 @@ type thief struct {
 	keys   [][]byte
 	gossip *gossip.Pool // a member with the first of the keys, which has joined nobody
 	held   []net.Conn   // opened before the eviction
-	loot   [][]byte     // certificates with their keys, which it has got while it was shut out
+	loot   [][]byte     // certificates with their keys, which it has got while it was evicted
 }
 
 func steal(t *testing.T, c *harness.Cluster, from *harness.Agent, token string) *thief {
@@ -226,7 +226,7 @@ func awaitCAKey(t *testing.T, s *harness.Agent) {
 	})
 }
 
-// evictOne starts servers and clients that have joined with tokens. It shuts out the last one of them,
+// evictOne starts servers and clients that have joined with tokens. It evicts the last one of them,
 // while all others are in use, with a command on the first one. See thief for what that must achieve.
 func evictOne(t *testing.T, servers, clients int, before func(*harness.Agent), during func(*thief) (stop func())) (*thief, []*harness.Agent) {
 	c := harness.NewChecked(t)
@@ -334,7 +334,7 @@ func TestEvictClient(t *testing.T) {
 	})
 }
 
-// The leader was stolen, with the private key of the CA. While it is shut out, the thief makes certificates
+// The leader was stolen, with the private key of the CA. While it is evicted, the thief makes certificates
 // with that key, and tries to exchange them for new ones.
 func TestEvictLeader(t *testing.T) {
 	t.Parallel()

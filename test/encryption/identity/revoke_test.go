@@ -88,7 +88,7 @@ func TestRevokedClient(t *testing.T) {
 	}
 	refused := func(when string) {
 		t.Helper()
-		harness.Await(t, "the client to be shut out "+when, func() error {
+		harness.Await(t, "the client to be refused "+when, func() error {
 			if client.RPC() == nil {
 				return errors.New("its calls are answered")
 			}
@@ -99,17 +99,17 @@ func TestRevokedClient(t *testing.T) {
 		}
 	}
 	refused("now")
-	shutOut := func() error {
+	wantRefusal := func() error {
 		if use() == nil {
 			return errors.New("the stolen certificate is accepted")
 		}
 		return nil
 	}
-	harness.Await(t, "the API of another client agent to refuse the certificate", shutOut)
+	harness.Await(t, "the API of another client agent to refuse the certificate", wantRefusal)
 	_, err = other.Stop(syscall.SIGINT)
 	harness.Must(t, err)
 	harness.Must(t, other.Start())
-	harness.Must(t, shutOut())
+	harness.Must(t, wantRefusal())
 	_, err = c.OK(c.Dir, "snapshot", "restore", api, "old.snap")
 	harness.Must(t, err)
 	refused("after a restore")
@@ -158,7 +158,7 @@ func TestRevokedServer(t *testing.T) {
 	}
 	_, err := c.OK(c.Dir, "authority", "revoke", api, "s2")
 	harness.Must(t, err)
-	harness.Await(t, "the server to be shut out", func() error {
+	harness.Await(t, "the server to be refused", func() error {
 		if addr := leaderOf(s2); addr != "" {
 			return errors.New("its leader is " + addr)
 		}

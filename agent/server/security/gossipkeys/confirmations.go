@@ -70,7 +70,7 @@ func (k *Manager) phaseProgress(change *wire.KeyChange) *wire.KeyPhaseReply {
 	for _, m := range k.cfg.Plan.Members() {
 		takesPart := m.Status == serf.StatusAlive
 		if m.Status == serf.StatusFailed {
-			takesPart = wouldBeShutOut(change, outlook, new(members.Parse(m)))
+			takesPart = wouldLoseContact(change, outlook, new(members.Parse(m)))
 		}
 		if !takesPart || change.Lacks(k.cfg.Datacenter, m.Name) { // Lacks: the change evicts this member
 			continue
@@ -94,9 +94,9 @@ func (k *Manager) phaseProgress(change *wire.KeyChange) *wire.KeyPhaseReply {
 	return reply
 }
 
-// wouldBeShutOut reports whether a phase would remove the only key that a failed member can have. The phase must then wait for
+// wouldLoseContact reports whether a phase would remove the only key that a failed member can have. The phase must then wait for
 // the member. A change that evicts a stolen machine does not wait for failed members, because the attacker has the old key, too.
-func wouldBeShutOut(change *wire.KeyChange, outlook *secureplan.Outlook, m *members.Member) bool {
+func wouldLoseContact(change *wire.KeyChange, outlook *secureplan.Outlook, m *members.Member) bool {
 	isEviction := len(change.Without) > 0
 	if change.Phase != wire.KeysRemove || isEviction {
 		return false

@@ -23,8 +23,8 @@ var errNoKeyProof = errors.New("the new gossip key is only for agents that have 
 // errNoNewKey means that the caller or this server does not know the latest key change yet.
 var errNoNewKey = errors.New("this server does not have the new gossip key: ask again")
 
-// errShutOut means that an operator has evicted the caller's machine.
-var errShutOut = errors.New("this machine was evicted (lictor evict): if it is yours, let its agent join again with a new join token")
+// errEvicted means that an operator has evicted the caller's machine.
+var errEvicted = errors.New("this machine was evicted (lictor evict): if it is yours, let its agent join again with a new join token")
 
 // giveGossipKey gives the new gossip key to an agent that has an agent's certificate and proves that it has a current gossip key.
 // req.Key and plan.Keys.Key are fingerprints: only the reply has the key itself.
@@ -40,7 +40,7 @@ func (k *Manager) giveGossipKey(ctx context.Context, peer rpc.Peer, req *wire.Go
 	case !hasAgentCertificate || pool == nil || !pool.Proves(req.Claim(), req.Proof):
 		err = errNoKeyProof
 	case plan != nil && k.isLeftOut(id, &plan.Keys), k.isEvictedKey(id.KeyID):
-		err = errShutOut
+		err = errEvicted
 	}
 	if err != nil {
 		k.refusals.Log("get the new gossip key", peer.IP().String(), err)

@@ -366,7 +366,7 @@ func (k *Manager) rotateOverGossip(ctx context.Context, reply *wire.RotateKeysRe
 			reply.Away = append(reply.Away, r.Away...)
 		}
 		if s.op == wire.KeyringList {
-			if err := refuseToShutOut(reply.Away); err != nil {
+			if err := checkServersKeepContact(reply.Away); err != nil {
 				return err
 			}
 		}
@@ -375,9 +375,9 @@ func (k *Manager) rotateOverGossip(ctx context.Context, reply *wire.RotateKeysRe
 	return nil
 }
 
-// refuseToShutOut returns an error if a server is down, and could not get a new gossip key when it is back. An entry without a node
+// checkServersKeepContact returns an error if a server is down, and could not get a new gossip key when it is back. An entry without a node
 // name stands for a whole datacenter.
-func refuseToShutOut(away []wire.AwayAgent) error {
+func checkServersKeepContact(away []wire.AwayAgent) error {
 	const byHand = "To go on without it: lictor keyring -install, -use and -remove"
 	for _, a := range away {
 		switch {

@@ -115,7 +115,7 @@ func (o *Outlook) CanFetchMissedKey(m *members.Member) bool {
 	return o.IsCertified(m) || o.PlanImpliesCertificate(m)
 }
 
-// HasNoKey reports whether a member can be treated as having no gossip key, so that removing the old key cannot shut it out. The
+// HasNoKey reports whether a member can be treated as having no gossip key, so that removing the old key cannot cut it off. The
 // member's tag must show no key. If the tag may be outdated, the member may have got a key since, and the result depends on the plan:
 //
 //   - With a plan, it is true. Such a key came with a certificate, with which the member can fetch the next key.
