@@ -125,9 +125,9 @@ func (p *Pool) send(ctx context.Context, t Target, req clientRequest) (err error
 		deadline = time.Now().Add(time.Duration(p.callTimeout.Load()) + longestWait(req.args))
 	}
 	// A write that is lost in a dead connection is in doubt, so the server must first prove that it is alive. A call
-	// that only tests the connection (probe) always pings, to measure the round trip time.
-	if !waiter.repeatable || req.id != nil || waiter.probe {
-		if err := e.confirmAlive(ctx, deadline, waiter.probe); err != nil {
+	// that only tests the connection always pings, to measure the round trip time.
+	if !waiter.repeatable || req.id != nil || waiter.testsConn {
+		if err := e.confirmAlive(ctx, deadline, waiter.testsConn); err != nil {
 			return notSent{p.failCall(ctx, s, cs, method, err)}
 		}
 	}

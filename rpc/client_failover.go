@@ -83,7 +83,7 @@ func (r *Router) switchToWorkingServer(ctx context.Context, silentServer Target)
 // queryLeader returns the address of the leader as t knows it, or "". It returns an error if t does not answer, or is stopping.
 func (r *Router) queryLeader(ctx context.Context, t Target) (addr string, err error) {
 	req := newRequest(wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: t.Datacenter}, &addr)
-	req.probe = true
+	req.testsConn = true
 	err = r.pool.call(ctx, t, req)
 	if isRemote(err) && !errors.Is(err, wire.ErrStopping) {
 		return "", nil

@@ -338,7 +338,7 @@ func (m *livenessMonitor) hasCalls() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for call := range m.calls {
-		if !call.probe {
+		if !call.testsConn {
 			return true
 		}
 	}

@@ -24,8 +24,8 @@ type callTraits struct {
 	// canFailOver means that the caller can go on with another server. If the connection is silent and another one works, such a call
 	// is interrupted with errSilentServer, provided that it is unsent or repeatable.
 	canFailOver bool
-	// probe means that the call only tests the connection. The router does not search another server for it.
-	probe bool
+	// testsConn means that the call only tests the connection. The router does not search another server for it.
+	testsConn bool
 }
 
 // newRequest begins a call. Only it and withWriteID decide whether the call is repeatable. The retry policy, the pool and the failover

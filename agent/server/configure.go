@@ -157,7 +157,7 @@ func (a AgentParts) raftConfig(s Settings) consensus.Config {
 		err := a.Router.CallServer(ctx, dc, addr, wire.MethodStatusRaftStats, &wire.Empty{}, &stats)
 		return stats.LastIndex, err
 	}
-	rc.ProbeDisk = func(ctx context.Context, addr string) error {
+	rc.CheckDisk = func(ctx context.Context, addr string) error {
 		runsLictor := func(m members.Member) bool { return m.RPCAddr.String() == addr && m.IsLictor() }
 		if !slices.ContainsFunc(members.Servers(a.ServerMembers()), runsLictor) {
 			return errors.ErrUnsupported

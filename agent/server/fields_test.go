@@ -36,7 +36,7 @@ func TestEveryFieldOfARequestCounts(t *testing.T) {
 	t.Parallel()
 	source := readSource(t)
 	synctest.Test(t, func(t *testing.T) {
-		p := &prober{t: t}
+		p := &fieldTester{t: t}
 		p.reset()
 		methods := requestExamples()
 		for name := range p.server.Table() {
@@ -208,8 +208,8 @@ const (
 	withoutLeader // a stale read
 )
 
-// prober calls the methods of a server that has the objects of fillForFields. It runs in fake time.
-type prober struct {
+// fieldTester calls the methods of a server that has the objects of fillForFields. It runs in fake time.
+type fieldTester struct {
 	t      *testing.T
 	server *server.Methods
 	raft   *servertest.FakeRaft
@@ -217,10 +217,10 @@ type prober struct {
 	calls  int
 }
 
-func (p *prober) reset() { p.server, p.raft = fillForFields(p.t) }
+func (p *fieldTester) reset() { p.server, p.raft = fillForFields(p.t) }
 
 // hasEffect reports whether another value of a field changes the outcome of one of the examples.
-func (p *prober) hasEffect(method string, m examples, f leafField) bool {
+func (p *fieldTester) hasEffect(method string, m examples, f leafField) bool {
 	byDistance := map[int][]any{}
 	for _, request := range m.requests {
 		_, _, made := f.reach(request)
@@ -241,7 +241,7 @@ func (p *prober) hasEffect(method string, m examples, f leafField) bool {
 	return false
 }
 
-func (p *prober) changes(method string, m examples, example any, f leafField, s situation) bool {
+func (p *fieldTester) changes(method string, m examples, example any, f leafField, s situation) bool {
 	request, value, _ := f.reach(example)
 	if r, ok := request.(wire.WithToken); ok {
 		r.SetToken(cmp.Or(r.RequestToken(), servertest.RootSecret))
@@ -274,7 +274,7 @@ func (p *prober) changes(method string, m examples, example any, f leafField, s 
 }
 
 // outcomes returns all outcomes that a request can have.
-func (p *prober) outcomes(method string, m examples, request any, s situation) string {
+func (p *fieldTester) outcomes(method string, m examples, request any, s situation) string {
 	calls := 1
 	if m.shuffles {
 		calls = 32 // there are two orders
@@ -300,7 +300,7 @@ func withoutRandomIDs(text string) string {
 
 // outcome calls a method, and describes all that a caller can notice: the answer, whether the server has waited or asked its
 // followers, and the state after a write. It undoes the write.
-func (p *prober) outcome(method string, m examples, request any, s situation) string {
+func (p *fieldTester) outcome(method string, m examples, request any, s situation) string {
 	p.calls++
 	r := p.raft
 	if s == withoutLeader {

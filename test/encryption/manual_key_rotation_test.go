@@ -46,7 +46,7 @@ func TestKeyRotationUnderLoad(t *testing.T) {
 		})
 	}
 
-	probe := c.StartProbe()
+	observer := c.StartObserver()
 	programs := load.Start(t, all[1], all[3])
 	stopEvents, events := fireEvents(all[1:5])
 	keyring := func(flag, key string) {
@@ -91,11 +91,11 @@ func TestKeyRotationUnderLoad(t *testing.T) {
 		if events.Load() == 0 {
 			return errors.New("no event yet")
 		}
-		return probe.HasSamples()
+		return observer.HasSamples()
 	})
 	stopEvents()
 	programs.Stop()
-	if err := probe.Stop(); err != nil {
+	if err := observer.Stop(); err != nil {
 		t.Error(err)
 	}
 

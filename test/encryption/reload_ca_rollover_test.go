@@ -75,7 +75,7 @@ func TestReloadCARollover(t *testing.T) {
 	harness.Await(t, "the first RPC", client.RPC)
 
 	oldCert, newCert := harness.Issue(t, oldCA, "client.dc1.consul"), harness.Issue(t, newerCA, "client.dc1.consul")
-	probe, programs := c.StartProbe(), load.Start(t, client)
+	observer, programs := c.StartObserver(), load.Start(t, client)
 	held := hold(t, s1.Addr(harness.RPCPort), oldCert)
 
 	for i, a := range agents { // 1: trust both
@@ -102,7 +102,7 @@ func TestReloadCARollover(t *testing.T) {
 		t.Errorf("a certificate of the new CA is not trusted: %v", err)
 	}
 	programs.Stop()
-	if err := probe.Stop(); err != nil {
+	if err := observer.Stop(); err != nil {
 		t.Error(err)
 	}
 

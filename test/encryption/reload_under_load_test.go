@@ -186,7 +186,7 @@ func TestReloadTurnsTLSOnAndOff(t *testing.T) {
 	writes := func() error { _, err := client.Do("PUT", "/v1/kv/a", []byte("x")); return err }
 	harness.Await(t, "a leader", writes)
 	give(t, c, ca)
-	probe, programs := c.StartProbe(), load.Start(t, client)
+	observer, programs := c.StartObserver(), load.Start(t, client)
 	plain := hold(t, s1.Addr(harness.RPCPort), nil)
 
 	step := func(bySignal bool, parts ...harness.Keys) {
@@ -242,7 +242,7 @@ func TestReloadTurnsTLSOnAndOff(t *testing.T) {
 	hold(t, s1.Addr(harness.RPCPort), nil).Close()
 
 	programs.Stop()
-	if err := probe.Stop(); err != nil {
+	if err := observer.Stop(); err != nil {
 		t.Error(err)
 	}
 }
@@ -270,7 +270,7 @@ func TestReloadEncryptsGossip(t *testing.T) {
 	}
 	harness.Must(t, c.StartAll())
 	harness.Await(t, "the first RPC", client.RPC)
-	probe, programs := c.StartProbe(), load.Start(t, client)
+	observer, programs := c.StartObserver(), load.Start(t, client)
 	fired := 0
 	fire := func(a *harness.Agent) {
 		t.Helper()
@@ -328,7 +328,7 @@ func TestReloadEncryptsGossip(t *testing.T) {
 	}
 	everywhere()
 	programs.Stop()
-	if err := probe.Stop(); err != nil {
+	if err := observer.Stop(); err != nil {
 		t.Error(err)
 	}
 	for _, a := range agents {
@@ -423,12 +423,12 @@ func TestReloads(t *testing.T) {
 			return err
 		})
 	}
-	probe, programs := c.StartProbe(), load.Start(t, client)
+	observer, programs := c.StartObserver(), load.Start(t, client)
 	for i := range *reloads / 2 * 2 {
 		turn(i + 1)
 	}
 	programs.Stop()
-	if err := probe.Stop(); err != nil {
+	if err := observer.Stop(); err != nil {
 		t.Error(err)
 	}
 	for _, a := range agents {

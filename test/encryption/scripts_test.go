@@ -33,14 +33,14 @@ import (
 //	                          (stop is testscript's own: it ends the script)
 //	restart NAME...           a rolling restart: stop, start, wait till all see all, next
 //	members                   waits until all running agents see each other alive
-//	probe start | stop        watches members and RPCs five times a second, and runs the load unless -short; stop fails on what it saw
+//	observer start | stop     watches members and RPCs five times a second, and runs the load unless -short; stop fails on what it saw
 //	on NAME COMMAND...        runs a command with the agent's local RPC as its default
 //	until REGEXP NAME COMMAND...
 //	                          repeats that until its output matches
 //	get NAME PATH             asks the agent's HTTP or HTTPS API
 //	put NAME PATH [BODY]
 //	log NAME REGEXP           waits for a line in its log; negated, there must be none now
-//	apicert CERT KEY          what get, put and the probe present to an HTTPS API
+//	apicert CERT KEY          what get, put and the observer present to an HTTPS API
 func TestScripts(t *testing.T) {
 	scripts, err := filepath.Glob("testdata/*/*.txtar")
 	if err != nil || len(scripts) == 0 {
@@ -58,10 +58,10 @@ func TestScripts(t *testing.T) {
 
 // script is what the commands of one script share.
 type script struct {
-	c     *harness.Cluster
-	t     testing.TB
-	probe *harness.Probe
-	load  *load.Load // runs with the probe, except under -short
+	c        *harness.Cluster
+	t        testing.TB
+	observer *harness.Observer
+	load     *load.Load // runs with the observer, except under -short
 
 	negated bool // the command that runs has ! before it
 }
@@ -87,22 +87,22 @@ func setupScript(env *testscript.Env) error {
 type scriptFunc func(s *script, ts *testscript.TestScript, args []string) error
 
 var scriptCmds = map[string]func(ts *testscript.TestScript, neg bool, args []string){
-	"server":  command(1, (*script).server),
-	"client":  command(1, (*script).client),
-	"config":  command(1, (*script).config),
-	"set":     command(3, (*script).set),
-	"start":   command(1, (*script).start),
-	"refuses": command(2, (*script).refuses),
-	"halt":    command(1, (*script).halt),
-	"restart": command(1, (*script).restart),
-	"members": command(0, (*script).members),
-	"probe":   command(1, (*script).probing),
-	"apicert": command(2, (*script).apiCert),
-	"until":   command(3, (*script).until),
-	"on":      mayFail(2, (*script).on),
-	"get":     mayFail(2, (*script).get),
-	"put":     mayFail(2, (*script).put),
-	"log":     mayFail(2, (*script).log),
+	"server":   command(1, (*script).server),
+	"client":   command(1, (*script).client),
+	"config":   command(1, (*script).config),
+	"set":      command(3, (*script).set),
+	"start":    command(1, (*script).start),
+	"refuses":  command(2, (*script).refuses),
+	"halt":     command(1, (*script).halt),
+	"restart":  command(1, (*script).restart),
+	"members":  command(0, (*script).members),
+	"observer": command(1, (*script).observing),
+	"apicert":  command(2, (*script).apiCert),
+	"until":    command(3, (*script).until),
+	"on":       mayFail(2, (*script).on),
+	"get":      mayFail(2, (*script).get),
+	"put":      mayFail(2, (*script).put),
+	"log":      mayFail(2, (*script).log),
 }
 
 // command is a script command that must succeed.
@@ -254,29 +254,29 @@ func (s *script) halt(_ *testscript.TestScript, args []string) error {
 
 func (s *script) members(*testscript.TestScript, []string) error { return s.c.WaitMembers() }
 
-func (s *script) probing(ts *testscript.TestScript, args []string) error {
+func (s *script) observing(ts *testscript.TestScript, args []string) error {
 	switch {
-	case args[0] == "start" && s.probe == nil:
+	case args[0] == "start" && s.observer == nil:
 		if !testing.Short() {
 			clients := slices.DeleteFunc(s.c.Running(), func(a *harness.Agent) bool { return a.Server })
 			s.load = load.Start(s.t, clients...)
 		}
-		s.probe = s.c.StartProbe()
+		s.observer = s.c.StartObserver()
 		ts.Defer(func() {
-			if s.probe != nil {
-				s.probe.Stop()
+			if s.observer != nil {
+				s.observer.Stop()
 			}
 		})
 		return nil
-	case args[0] == "stop" && s.probe != nil:
+	case args[0] == "stop" && s.observer != nil:
 		if s.load != nil {
 			s.load.Stop()
 		}
-		p := s.probe
-		s.probe = nil
+		p := s.observer
+		s.observer = nil
 		return p.Stop()
 	}
-	return fmt.Errorf("probe start, then probe stop")
+	return fmt.Errorf("observer start, then observer stop")
 }
 
 func (s *script) apiCert(ts *testscript.TestScript, args []string) error {

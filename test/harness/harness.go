@@ -265,7 +265,7 @@ func (c *Cluster) Agent(name string) (*Agent, error) {
 	return nil, fmt.Errorf("no agent %q", name)
 }
 
-// APICert sets the certificate and key that Get and the probes present to the
+// APICert sets the certificate and key that Get and an Observer present to the
 // HTTPS API.
 func (c *Cluster) APICert(certFile, keyFile string) {
 	c.mu.Lock()

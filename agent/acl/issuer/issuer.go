@@ -314,8 +314,8 @@ func isFetchError(err error) bool {
 // Ask asks the issuer for its keys. It returns a *KeysError if that fails.
 func (v *Verifier) Ask(ctx context.Context) error {
 	// No known key has signed this token, so the library fetches the keys.
-	probeToken := encode(fmt.Sprintf(`{"alg":%q,"kid":"lictor"}`, v.expected.SigningAlgorithms[0])) + "." + encode("{}") + "." + encode("x")
-	_, err := v.Claims(ctx, probeToken)
+	dummyToken := encode(fmt.Sprintf(`{"alg":%q,"kid":"lictor"}`, v.expected.SigningAlgorithms[0])) + "." + encode("{}") + "." + encode("x")
+	_, err := v.Claims(ctx, dummyToken)
 	if _, ok := errors.AsType[*KeysError](err); ok {
 		return err
 	}

@@ -28,9 +28,9 @@ import (
 
 const (
 	monitorEvery = 250 * time.Millisecond
-	// probeTimeout is how long a server may take to confirm that it leads. Stale reads wait at most this long for a leader that
+	// confirmLeaderTimeout is how long a server may take to confirm that it leads. Stale reads wait at most this long for a leader that
 	// hangs, which leaves a DNS query enough time for the answer from this server's own state.
-	probeTimeout = 2 * time.Second
+	confirmLeaderTimeout = 2 * time.Second
 	// OutdatedAfter is the Consensus.Age at which the state of a server is too old for a stream.
 	OutdatedAfter = 10 * time.Second
 	// cutOffAfter is the Consensus.Age at which a server without a leader counts as cut off. Most elections have ended by then.
@@ -218,7 +218,7 @@ func (ms *Methods) confirmsLeadership(ctx context.Context, s peer) bool {
 	if s == (peer{}) {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, confirmLeaderTimeout)
 	defer cancel()
 	var stats wire.RaftStats
 	err := ms.cfg.Router.CallServer(ctx, ms.cfg.Datacenter, s.addr, wire.MethodStatusRaftStats, &wire.Empty{}, &stats)

@@ -13,13 +13,13 @@ import (
 )
 
 // Operator answers the methods about Raft and autopilot. *leader.Operator implements it. It does not
-// forward calls. This package calls it only on the leader, except for Peers, RaftStats, ProbeDisk, Diagnose,
+// forward calls. This package calls it only on the leader, except for Peers, RaftStats, CheckDisk, Diagnose,
 // RaftGetConfiguration and AutopilotGetConfiguration.
 type Operator interface {
 	// Peers returns the addresses of the servers in the Raft configuration.
 	Peers(ctx context.Context, req *wire.DCSpecificRequest, reply *[]string) error
 	RaftStats(ctx context.Context, req *wire.Empty, reply *wire.RaftStats) error
-	ProbeDisk(ctx context.Context, req *wire.Empty, reply *wire.Empty) error
+	CheckDisk(ctx context.Context, req *wire.Empty, reply *wire.Empty) error
 	// Diagnose returns the problems of the cluster, as this server sees them.
 	Diagnose(ctx context.Context) wire.Problems
 
@@ -44,7 +44,7 @@ func (e *admin) statusMethods() []call.Method {
 		call.Routed(e.calls, wire.MethodStatusLeader, call.Free, nil, e.leader),
 		call.Routed(e.calls, wire.MethodStatusPeers, call.Free, nil, operator(e, Operator.Peers)),
 		call.Unary(e.calls, wire.MethodStatusRaftStats, call.Free, operator(e, Operator.RaftStats)), // only for servers
-		call.Unary(e.calls, wire.MethodStatusProbeDisk, call.Free, operator(e, Operator.ProbeDisk)), // only for servers
+		call.Unary(e.calls, wire.MethodStatusProbeDisk, call.Free, operator(e, Operator.CheckDisk)), // only for servers
 	}
 }
 

@@ -104,7 +104,7 @@ type frail struct {
 	sendsLarge               valve        // holds up only the requests above largeMessage
 	delay                    atomic.Int64 // of each request to it and each answer, in nanoseconds
 	received                 atomic.Int64 // bytes of the requests to it
-	lacksProbe               atomic.Bool  // it does not know ProbeDisk
+	lacksDiskCheck           atomic.Bool  // it does not know CheckDisk
 	timeouts                 sync.Map     // the election timeouts that it knows of other servers, if they are not its own; by id
 }
 
@@ -163,12 +163,12 @@ func frailCluster(t *testing.T, voters, nonVoters, multiplier int) (lead *frail,
 			}
 			s.disk.use(c)
 			byAddr.Store(c.Address, s)
-			c.ProbeDisk = func(ctx context.Context, addr string) error {
+			c.CheckDisk = func(ctx context.Context, addr string) error {
 				to, _ := byAddr.Load(addr)
-				if to.(*frail).lacksProbe.Load() {
+				if to.(*frail).lacksDiskCheck.Load() {
 					return errors.ErrUnsupported
 				}
-				return to.(*frail).ProbeDisk(ctx)
+				return to.(*frail).CheckDisk(ctx)
 			}
 			dial := c.Dial
 			c.Dial = func(ctx context.Context, addr string) (net.Conn, error) {

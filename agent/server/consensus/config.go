@@ -49,9 +49,9 @@ type Config struct {
 	// LastIndex asks the leader at addr for the last index of its log (Status.RaftStats), to
 	// find out when this server has caught up. If LastIndex is nil, the server only has to apply its own log.
 	LastIndex func(ctx context.Context, addr string) (uint64, error)
-	// ProbeDisk calls Node.ProbeDisk on the server at addr, or returns errors.ErrUnsupported if that server has no such method.
+	// CheckDisk calls Node.CheckDisk on the server at addr, or returns errors.ErrUnsupported if that server has no such method.
 	// If it is nil, a leader whose disk hangs knows of no better server, and stays.
-	ProbeDisk func(ctx context.Context, addr string) error
+	CheckDisk func(ctx context.Context, addr string) error
 	// LastContactThreshold returns the silence after which autopilot counts a follower as unhealthy. It may be nil.
 	LastContactThreshold func() time.Duration
 

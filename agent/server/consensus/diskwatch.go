@@ -16,12 +16,12 @@ const (
 	// hangsAfter is the time after which a sync counts as hanging. It is long enough to tolerate a disk that stalls for two seconds,
 	// and short enough that another server can lead and accept writes within five seconds.
 	hangsAfter = 2500 * time.Millisecond
-	// syncsPerValue is how often bbolt syncs to store the term, a part of the vote, or a probe. A write of entries has one sync.
+	// syncsPerValue is how often bbolt syncs to store the term, a part of the vote, or a disk check. A write of entries has one sync.
 	syncsPerValue = 2
 	// minDiskSpeed is the speed, in bytes per second, from which the extra time for a large write is computed.
 	minDiskSpeed = 4 << 20
-	// probeEvery is how often a server writes to its disk if Raft does not.
-	probeEvery = 5 * time.Second
+	// idleWriteEvery is how often a server writes to its disk if Raft does not.
+	idleWriteEvery = 5 * time.Second
 )
 
 var errDiskHangs = errors.New("a write to its disk hangs")
@@ -31,8 +31,8 @@ type diskWatch struct {
 	hangChanged signal       // raised when a write begins to hang, and when it ends
 	hanging     atomic.Int32 // number of writes that hang
 
-	probeRequests   chan chan<- struct{} // from ProbeDisk to probeDisk, which closes the request after the probe
-	wroteSinceProbe atomic.Bool          // a write has succeeded since the last probe
+	checkRequests   chan chan<- struct{} // from CheckDisk to runDiskChecks, which closes the request after the disk check
+	wroteSinceCheck atomic.Bool          // a write has succeeded since the last disk check
 
 	mu            sync.Mutex       // guards the fields below
 	lastSyncs     [3]time.Duration // the newest comes first
@@ -81,13 +81,13 @@ type writeKind int
 
 const (
 	entriesWrite writeKind = iota // it has added log entries
-	otherWrite                    // the term, the vote, a truncation of the log, or a probe
+	otherWrite                    // the term, the vote, a truncation of the log, or a disk check
 )
 
 // recordResult records the result of a write, and returns err. After an entriesWrite has failed, only another entriesWrite clears
 // the failure, because entries can fail while the term and the vote can still be written.
 func (d *diskWatch) recordResult(kind writeKind, err error) error {
-	d.wroteSinceProbe.Store(err == nil)
+	d.wroteSinceCheck.Store(err == nil)
 	d.mu.Lock()
 	if kind == entriesWrite || !d.entriesFailed {
 		d.failure = err
@@ -114,27 +114,27 @@ func (n *Node) DiskTrouble() error {
 	return nil
 }
 
-// probeKey is the key in the stable store that probeDisk writes. It is never read.
-var probeKey = []byte("LastProbe")
+// diskCheckKey is the key in the stable store that runDiskChecks writes. It is never read.
+var diskCheckKey = []byte("LastProbe")
 
-// probeDisk writes to the disk while Raft does not, so that a fault is known before a client's write meets it. It also serves ProbeDisk.
+// runDiskChecks writes to the disk while Raft does not, so that a fault is known before a client's write meets it. It also serves CheckDisk.
 // It runs until this server stops.
-func (n *Node) probeDisk() {
+func (n *Node) runDiskChecks() {
 	disk := &n.diskWatch
-	probe := func() {
+	check := func() {
 		disk.recordResult(otherWrite, disk.timed(syncsPerValue, n.timeLimit(hangsAfter), func() error {
-			return n.store.stable.SetUint64(probeKey, uint64(time.Now().Unix()))
+			return n.store.stable.SetUint64(diskCheckKey, uint64(time.Now().Unix()))
 		}))
-		disk.wroteSinceProbe.Store(false) // the probe's own write must not suppress the next probe
+		disk.wroteSinceCheck.Store(false) // the disk check's own write must not suppress the next disk check
 	}
 	for {
 		select {
-		case done := <-disk.probeRequests:
-			probe()
+		case done := <-disk.checkRequests:
+			check()
 			close(done)
-		case <-time.After(sleep.Aligned(probeEvery)):
-			if !disk.wroteSinceProbe.Swap(false) {
-				probe()
+		case <-time.After(sleep.Aligned(idleWriteEvery)):
+			if !disk.wroteSinceCheck.Swap(false) {
+				check()
 			}
 		case <-n.runCtx.Done():
 			return
@@ -142,13 +142,13 @@ func (n *Node) probeDisk() {
 	}
 }
 
-// ProbeDisk writes to the disk, and then returns DiskTrouble. It does not wait for a disk that hangs. A leader that cannot commit asks
+// CheckDisk writes to the disk, and then returns DiskTrouble. It does not wait for a disk that hangs. A leader that cannot commit asks
 // for this, because a follower that gets no entries does not know whether its disk works.
-func (n *Node) ProbeDisk(ctx context.Context) error {
+func (n *Node) CheckDisk(ctx context.Context) error {
 	if n.cfg.DataDir == "" {
 		return nil
 	}
-	requests, done := n.diskWatch.probeRequests, make(chan struct{})
+	requests, done := n.diskWatch.checkRequests, make(chan struct{})
 	for {
 		hangChanged := n.diskWatch.hangChanged.next()
 		if n.diskWatch.hangs() {

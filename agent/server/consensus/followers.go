@@ -44,8 +44,8 @@ type follower struct {
 	fresh       freshness   // when the follower last had all committed entries
 	err         error       // why the last entries or snapshot were not accepted
 
-	roundTrip time.Duration              // of the last heartbeat
-	probe     *raft.AppendEntriesRequest // the heartbeat for a consistent read that is in flight, or nil (see verifyleader.go)
+	roundTrip     time.Duration              // of the last heartbeat
+	readHeartbeat *raft.AppendEntriesRequest // the heartbeat for a consistent read that is in flight, or nil (see verifyleader.go)
 
 	snapshotIndex uint64        // the last index of the last snapshot that the follower has accepted
 	snapshotPause time.Duration // the wait before that snapshot is sent again; 0 if the follower has accepted entries since
@@ -104,8 +104,8 @@ func (fs *followers) recordAppendResult(
 			}
 			f.unreachable = err != nil
 			f.roundTrip = time.Since(sent.at)
-			if f.probe == req {
-				f.probe = nil
+			if f.readHeartbeat == req {
+				f.readHeartbeat = nil
 			}
 		case err != nil:
 			f.err = err

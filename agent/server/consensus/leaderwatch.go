@@ -112,7 +112,7 @@ func (n *Node) awaitLeaderLoss() (lastMessage *contact, timeout time.Duration) {
 	// The wait has two parts, each with its own timer. If this process was paused, the first timer fires as soon as it resumes.
 	// The last part then gives the process time to read the messages that have arrived meanwhile.
 	lastPart := ownTimeout / 4
-	var probedFor time.Time // the value of silentSince at the last probe
+	var checkedFor time.Time // the value of silentSince at the last disk check
 	for {
 		portRefused, changed := n.leaderWatch.portRefused.next(), n.leaderChanges.next()
 		lastMessage = n.leaderContact.Load()
@@ -128,15 +128,15 @@ func (n *Node) awaitLeaderLoss() (lastMessage *contact, timeout time.Duration) {
 		}
 		timeout = n.electionTimeout()
 		silenceLimit := max(timeout, ownTimeout)
-		needsProbe := timeout > 0 && probedFor != silentSince && n.canLead()
-		if !needsProbe {
+		needsDiskCheck := timeout > 0 && checkedFor != silentSince && n.canLead()
+		if !needsDiskCheck {
 			silenceLimit = n.patience(silenceLimit)
 		}
 		firstPartLeft := silenceLimit - lastPart - time.Since(silentSince)
-		if firstPartLeft <= 0 && needsProbe {
+		if firstPartLeft <= 0 && needsDiskCheck {
 			// Whatever has silenced the leader may have hit all disks, and a follower that gets no entries would not know.
-			_ = n.ProbeDisk(n.runCtx) // the result reaches patience and canLead
-			probedFor = silentSince
+			_ = n.CheckDisk(n.runCtx) // the result reaches patience and canLead
+			checkedFor = silentSince
 			continue
 		}
 		if firstPartLeft <= 0 {
@@ -177,14 +177,14 @@ func noLeaderHeartbeat(term uint64) raft.RPC {
 	return oneWayRPC(&raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}, Term: term})
 }
 
-// A process that exits closes its connections a moment before its listener, so the leader's port is probed several
+// A process that exits closes its connections a moment before its listener, so the leader's port is dialled several
 // times, with growing pauses.
 const (
-	firstPortProbeAfter = 10 * time.Millisecond
-	portProbes          = 3
+	firstPortDialAfter = 10 * time.Millisecond
+	portDials          = 3
 )
 
-// watchConnections probes the leader's port each time an incoming Raft connection has ended. It returns when the node
+// watchConnections dials the leader's port each time an incoming Raft connection has ended. It returns when the node
 // stops.
 func (n *Node) watchConnections() {
 	for {
@@ -203,8 +203,8 @@ func (n *Node) watchConnections() {
 // leaderPortRefuses reports whether the leader's port refuses a connection. It returns false if a newer message than
 // lastMessage arrives.
 func (n *Node) leaderPortRefuses(lastMessage *contact) bool {
-	for i := range portProbes {
-		pause := firstPortProbeAfter << (2 * i) // four times as long each time
+	for i := range portDials {
+		pause := firstPortDialAfter << (2 * i) // four times as long each time
 		if !sleep.For(n.runCtx, pause) || n.leaderContact.Load() != lastMessage {
 			return false
 		}

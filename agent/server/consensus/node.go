@@ -114,7 +114,7 @@ func New(cfg Config) (*Node, error) {
 		leadershipChanged: make(chan struct{}), decisionLock: semaphore.NewWeighted(1),
 	}
 	n.writeGate = semaphore.NewWeighted(writeGateSize)
-	n.diskWatch.probeRequests = make(chan chan<- struct{})
+	n.diskWatch.checkRequests = make(chan chan<- struct{})
 	n.leaderWatch.configure(&cfg)
 	n.heartbeats, n.answered, n.received = make(chan raft.RPC, 1), make(chan *raft.AppendEntriesRequest, 1), make(chan raft.RPC)
 	n.runCtx, n.cancel = context.WithCancel(context.Background())
@@ -152,7 +152,7 @@ func (n *Node) Start() (err error) {
 		n.tasks.Go(n.refreshLastSeen)
 		n.tasks.Go(n.manageDiskSpace)
 		n.tasks.Go(n.heal)
-		n.tasks.Go(n.probeDisk)
+		n.tasks.Go(n.runDiskChecks)
 		n.tasks.Go(n.reportDisk)
 	}
 	if n.isOnlyVoter() {

@@ -16,7 +16,7 @@ import (
 //   - An election that has begun gets the time that it needs (see election).
 
 // electionSyncs is how many syncs follow each other from the loss of a leader to the first acknowledged write. There are four values: a
-// probe, the term, and the two parts of the vote. Then the new leader and a follower store four entries each: what the old leader has
+// disk check, the term, and the two parts of the vote. Then the new leader and a follower store four entries each: what the old leader has
 // left, Raft's no-op, the barrier, and the write.
 const electionSyncs = 4*syncsPerValue + 4*2
 

@@ -30,7 +30,7 @@ func TestSlowDisksElectInOneTerm(t *testing.T) {
 					term := lead.Raft().CurrentTerm()
 					lead.kill()
 					next, took := awaitSuccessor(t, lead, followers)
-					const writes = 3 + 1 // a probe of the disk may come between them
+					const writes = 3 + 1 // a disk check may come between them
 					if terms := next.Raft().CurrentTerm() - term; terms != 1 || took > writes*write {
 						t.Errorf("the election took %d terms and %s", terms, took)
 					}

@@ -163,7 +163,7 @@ func (n *Node) deliver(rpc raft.RPC) error {
 }
 
 // deliverDespiteDisk is deliver while the disk hangs. It passes only heartbeats of the current term, and only if Raft's
-// main loop is free. The loop can be free because the hanging write may be that of probeDisk, and Raft would then start
+// main loop is free. The loop can be free because the hanging write may be that of runDiskChecks, and Raft would then start
 // an election if it got no heartbeats.
 func (n *Node) deliverDespiteDisk(rpc raft.RPC) error {
 	m, ok := rpc.Command.(*raft.AppendEntriesRequest)

@@ -88,7 +88,7 @@ func (n *Node) commitObstacle(term uint64) error {
 func (n *Node) othersCanElectWithin(ctx context.Context, limit time.Duration) bool {
 	voters, neededBesideSelf := n.otherVoters()
 	quorum := neededBesideSelf + 1
-	if n.cfg.ProbeDisk == nil || n.cfg.Passive || len(voters) < quorum {
+	if n.cfg.CheckDisk == nil || n.cfg.Passive || len(voters) < quorum {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit*syncsPerValue/electionSyncs)
@@ -96,7 +96,7 @@ func (n *Node) othersCanElectWithin(ctx context.Context, limit time.Duration) bo
 	oneDiskWorks := make(chan struct{})
 	reportWorkingDisk := sync.OnceFunc(func() { close(oneDiskWorks) })
 	return n.enoughAgree(ctx, voters, quorum, func(s raft.Server) bool {
-		err := n.cfg.ProbeDisk(ctx, n.currentAddress(s))
+		err := n.cfg.CheckDisk(ctx, n.currentAddress(s))
 		if err == nil {
 			reportWorkingDisk()
 		}

@@ -68,7 +68,7 @@ func TestALeaderWithABadDiskIsReplaced(t *testing.T) {
 	}
 }
 
-// Nobody writes, so only the probe can find the fault.
+// Nobody writes, so only the disk check can find the fault.
 func TestAnIdleLeaderWithABadDiskIsReplaced(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{"hangs", "fails"} {
@@ -84,7 +84,7 @@ func TestALeaderWithABadDiskIsReplacedDuringAnUpgrade(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		old, others := frailCluster(t, 3, 0, 0)
-		others[0].lacksProbe.Store(true)
+		others[0].lacksDiskCheck.Store(true)
 		old.disk.shut()
 		frailLeader(t, others...).put(t, "second")
 	})
@@ -151,7 +151,7 @@ func TestALeaderStaysIfNobodyCanDoBetter(t *testing.T) {
 				lead, others := frailCluster(t, c.voters, 0, 0)
 				all, term := append([]*frail{lead}, others...), lead.Raft().CurrentTerm()
 				for i, s := range all {
-					s.lacksProbe.Store(slices.Contains(c.older, i))
+					s.lacksDiskCheck.Store(slices.Contains(c.older, i))
 					switch {
 					case slices.Contains(c.hanging, i):
 						s.disk.shut()

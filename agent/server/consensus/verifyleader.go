@@ -60,17 +60,17 @@ const askAllAfter = 10 * time.Millisecond
 // or messages with entries.
 //
 // Heartbeats are most of what a consistent read costs beyond an ordinary read. So confirmTerm sends them only to as many voters
-// as a quorum needs. Such a heartbeat is called a probe. If the probes do not confirm the term soon, confirmTerm calls Raft's
+// as a quorum needs. If these heartbeats do not confirm the term soon, confirmTerm calls Raft's
 // VerifyLeader for its side effects: Raft sends heartbeats to all servers, and steps down if it finds a later term.
 func (n *Node) confirmTerm(ctx context.Context, term uint64) error {
 	if !n.leadsIn(term) {
 		return wire.ErrNoLeader
 	}
 	lastBeforeCall := n.followers.lastSentNumber() // a message with a higher number is sent after this call began
-	probe := n.heartbeat(term)
+	heartbeat := n.heartbeat(term)
 	voters, needed := n.otherVoters()
-	for _, s := range n.followers.assignProbe(probe, voters, needed) {
-		go n.outgoing.AppendEntries(s.ID, s.Address, probe, &raft.AppendEntriesResponse{}) // records its result in n.followers
+	for _, s := range n.followers.assignHeartbeat(heartbeat, voters, needed) {
+		go n.outgoing.AppendEntries(s.ID, s.Address, heartbeat, &raft.AppendEntriesResponse{}) // records its result in n.followers
 	}
 	askAll := time.AfterFunc(askAllAfter, func() { n.raft.VerifyLeader() })
 	err := n.awaitFollowers(ctx, term, func() bool { return n.quorumConfirmed(term).number > lastBeforeCall })
@@ -82,23 +82,23 @@ func (n *Node) confirmTerm(ctx context.Context, term uint64) error {
 	return err
 }
 
-// assignProbe chooses at most maxVoters voters, and records that probe is in flight to them. The caller must send it.
-// assignProbe prefers the voters that have answered their last heartbeat fastest, and skips voters that are unreachable or have
-// another probe in flight. It modifies the slice voters in place.
-func (fs *followers) assignProbe(probe *raft.AppendEntriesRequest, voters []raft.Server, maxVoters int) []raft.Server {
+// assignHeartbeat chooses at most maxVoters voters, and records that heartbeat is in flight to them. The caller must send it.
+// assignHeartbeat prefers the voters that have answered their last heartbeat fastest, and skips voters that are unreachable or have
+// another such heartbeat in flight. It modifies the slice voters in place.
+func (fs *followers) assignHeartbeat(heartbeat *raft.AppendEntriesRequest, voters []raft.Server, maxVoters int) []raft.Server {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	if probe.Term != fs.term {
+	if heartbeat.Term != fs.term {
 		return nil
 	}
 	voters = slices.DeleteFunc(voters, func(s raft.Server) bool {
 		f := fs.byID[s.ID]
-		return f == nil || f.unreachable || f.probe != nil
+		return f == nil || f.unreachable || f.readHeartbeat != nil
 	})
 	slices.SortFunc(voters, func(a, b raft.Server) int { return cmp.Compare(fs.byID[a.ID].roundTrip, fs.byID[b.ID].roundTrip) })
 	voters = voters[:min(maxVoters, len(voters))]
 	for _, s := range voters {
-		fs.byID[s.ID].probe = probe
+		fs.byID[s.ID].readHeartbeat = heartbeat
 	}
 	return voters
 }

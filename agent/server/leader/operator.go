@@ -43,9 +43,9 @@ func (c *Operator) RaftStats(_ context.Context, _ *wire.Empty, reply *wire.RaftS
 	return nil
 }
 
-// ProbeDisk returns when this server has written to its disk, or an error if it cannot.
-func (c *Operator) ProbeDisk(ctx context.Context, _, _ *wire.Empty) error {
-	return c.raft.ProbeDisk(ctx)
+// CheckDisk returns when this server has written to its disk, or an error if it cannot.
+func (c *Operator) CheckDisk(ctx context.Context, _, _ *wire.Empty) error {
+	return c.raft.CheckDisk(ctx)
 }
 
 // Diagnose returns the problems of the cluster, as this server sees them.

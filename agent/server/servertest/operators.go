@@ -47,7 +47,7 @@ func (o *Operators) RaftStats(_ context.Context, _ *wire.Empty, reply *wire.Raft
 	return nil
 }
 
-func (o *Operators) ProbeDisk(context.Context, *wire.Empty, *wire.Empty) error { return nil }
+func (o *Operators) CheckDisk(context.Context, *wire.Empty, *wire.Empty) error { return nil }
 
 func (o *Operators) Diagnose(ctx context.Context) wire.Problems {
 	if o.Diagnosing != nil {

@@ -85,7 +85,7 @@ func (c *RaftCluster) Call(ctx context.Context, addr, method string, _, reply an
 		*reply.(*wire.NodeStatus) = wire.NodeStatus{ID: n.ID, Place: place}
 		return nil
 	case "Status.ProbeDisk":
-		return leader.NewOperator(n.Duties).ProbeDisk(ctx, nil, nil)
+		return leader.NewOperator(n.Duties).CheckDisk(ctx, nil, nil)
 	case "Status.RaftStats":
 		return leader.NewOperator(n.Duties).RaftStats(context.Background(), nil, reply.(*wire.RaftStats))
 	}
@@ -100,7 +100,7 @@ func (c *RaftCluster) Start(id string, change func(*consensus.Config, *leader.Co
 	log := hclog.New(&hclog.LoggerOptions{Level: hclog.Debug, Output: n.Log})
 	cc := consensus.Config{
 		NodeID: id, Address: n.Addr,
-		ProbeDisk: func(ctx context.Context, addr string) error { return c.Call(ctx, addr, "Status.ProbeDisk", nil, nil) },
+		CheckDisk: func(ctx context.Context, addr string) error { return c.Call(ctx, addr, "Status.ProbeDisk", nil, nil) },
 		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 			c.Mu.Lock()
 			n := c.Nodes[addr]

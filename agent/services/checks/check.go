@@ -1,6 +1,6 @@
-// Package checks runs health checks. A check probes its target at an interval and passes
+// Package checks runs health checks. A check tests its target at an interval and passes
 // the result to a Notifier. Each kind of check that runs at an interval has a row in the
-// table probes.
+// table periodicKinds.
 //
 // A check connects to any address and runs any program that its author chose, with the privileges of the agent. So the
 // permission to register checks is also the permission to reach whatever the agent can reach. The response of a target
@@ -24,7 +24,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Notifier receives the result of every probe. UpdateCheck is called from the goroutine
+// Notifier receives the result of every run. UpdateCheck is called from the goroutine
 // of the check, or from that of a caller of Reporter.Report.
 type Notifier interface {
 	UpdateCheck(checkID, status, output string)
@@ -32,7 +32,7 @@ type Notifier interface {
 
 // Check is a health check that can run.
 type Check interface {
-	// Run probes the target until ctx ends. When it returns, nothing of the check is
+	// Run tests the target until ctx ends. When it returns, nothing of the check is
 	// running any more, except for a program that cannot be killed.
 	Run(ctx context.Context)
 }
@@ -86,8 +86,8 @@ type Options struct {
 	// LastStatus is the status of the check before the agent restarted, or "". If it is set, the status changes only
 	// after as many consecutive results as the thresholds of the definition require.
 	LastStatus string
-	// ProbeAtOnce skips the pause before the first probe.
-	ProbeAtOnce bool
+	// RunAtOnce skips the pause before the first run.
+	RunAtOnce bool
 	// FirstTTL is how long a TTL check waits for its first report. 0 means its TTL.
 	FirstTTL time.Duration
 }
@@ -101,26 +101,26 @@ const (
 	programTimeout = 30 * time.Second
 	networkTimeout = 10 * time.Second
 
-	// stopTimeout is how long a probe may take to end after its timeout. Programs are killed then.
+	// stopTimeout is how long a run may take to end after its timeout. Programs are killed then.
 	stopTimeout = 3 * time.Second
 )
 
-// probe tests the target of c once. ctx ends at the timeout of the check. The output is
+// runFunc tests the target of c once. ctx ends at the timeout of the check. The output is
 // already limited in size, because only the kind of check knows which part to leave out.
-type probe func(c *periodic, ctx context.Context) (status, output string)
+type runFunc func(c *periodic, ctx context.Context) (status, output string)
 
-// probes has the kinds of checks that run at an interval, with their default timeouts.
-var probes = map[string]struct {
-	probe   probe
+// periodicKinds has the kinds of checks that run at an interval, with their default timeouts.
+var periodicKinds = map[string]struct {
+	run     runFunc
 	timeout time.Duration
 }{
-	KindScript:    {(*periodic).probeScript, programTimeout},
-	KindOSService: {(*periodic).probeOSService, programTimeout},
-	KindHTTP:      {(*periodic).probeHTTP, networkTimeout},
-	KindTCP:       {(*periodic).probeTCP, networkTimeout},
-	KindUDP:       {(*periodic).probeUDP, networkTimeout},
-	KindGRPC:      {(*periodic).probeGRPC, networkTimeout},
-	KindH2Ping:    {(*periodic).probeH2Ping, networkTimeout},
+	KindScript:    {(*periodic).runScript, programTimeout},
+	KindOSService: {(*periodic).runOSService, programTimeout},
+	KindHTTP:      {(*periodic).runHTTP, networkTimeout},
+	KindTCP:       {(*periodic).runTCP, networkTimeout},
+	KindUDP:       {(*periodic).runUDP, networkTimeout},
+	KindGRPC:      {(*periodic).runGRPC, networkTimeout},
+	KindH2Ping:    {(*periodic).runH2Ping, networkTimeout},
 }
 
 // New returns the check that d defines, or the reason why it cannot run. The check does
@@ -152,32 +152,32 @@ func New(d *Definition, o Options) (Check, error) {
 	case kind == KindOSService && runtime.GOOS != "linux":
 		return nil, errors.New("os_service checks are not supported by this agent on " + runtime.GOOS)
 	default:
-		return newPeriodic(d, o, probes[kind].timeout, probes[kind].probe), nil
+		return newPeriodic(d, o, periodicKinds[kind].timeout, periodicKinds[kind].run), nil
 	}
 }
 
-// result is what a probe returns.
+// result is what a run returns.
 type result struct{ status, output string }
 
-// periodic is a check that probes its target at an interval.
+// periodic is a check that tests its target at an interval.
 type periodic struct {
 	def               *Definition
 	opts              Options
-	probe             probe
+	run               runFunc
 	interval, timeout time.Duration
 	filter            *secretFilter // hides the secrets of the definition in outputs
 
 	// Only the goroutine of Run uses these.
 	passes, failures int         // consecutive results
-	running          chan result // receives the result of the probe that runs; nil if none does
+	running          chan result // receives the result of the run in progress; nil if there is none
 }
 
-func newPeriodic(d *Definition, o Options, timeout time.Duration, p probe) *periodic {
+func newPeriodic(d *Definition, o Options, timeout time.Duration, p runFunc) *periodic {
 	if d.Interval < minInterval {
 		o.Log.Warn("raising the interval of a check to the minimum", "interval", d.Interval, "minimum", minInterval)
 	}
 	c := &periodic{
-		def: d, opts: o, probe: p, interval: max(d.Interval, minInterval),
+		def: d, opts: o, run: p, interval: max(d.Interval, minInterval),
 		timeout: cmp.Or(max(d.Timeout, 0), timeout), filter: d.newSecretFilter(),
 	}
 	// Set the counters as if the last status had just been confirmed, so that only a change needs consecutive results.
@@ -192,11 +192,11 @@ func newPeriodic(d *Definition, o Options, timeout time.Duration, p probe) *peri
 	return c
 }
 
-// Run waits a random part of the interval before the first probe, so that the checks of
+// Run waits a random part of the interval before the first run, so that the checks of
 // many agents do not all run at the same moment.
 func (c *periodic) Run(ctx context.Context) {
 	pause := rand.N(c.interval)
-	if c.opts.ProbeAtOnce {
+	if c.opts.RunAtOnce {
 		pause = 0
 	}
 	for ; ; pause = c.interval {
@@ -210,29 +210,29 @@ func (c *periodic) Run(ctx context.Context) {
 }
 
 func (c *periodic) runOnce(ctx context.Context) {
-	probeCtx, cancel := context.WithTimeout(ctx, c.timeout)
+	runCtx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	probed := c.awaitProbe(probeCtx)
+	outcome := c.awaitRun(runCtx)
 	if ctx.Err() != nil {
 		return // the check was stopped, so the result means nothing
 	}
-	status, reachedThreshold := c.count(probed.status)
+	status, reachedThreshold := c.count(outcome.status)
 	if !reachedThreshold {
-		c.opts.Log.Debug("ignoring a result that has not repeated often enough", "status", probed.status)
+		c.opts.Log.Debug("ignoring a result that has not repeated often enough", "status", outcome.status)
 		return
 	}
-	c.opts.Notify.UpdateCheck(c.def.ID, status, c.filter.Replace(probed.output))
+	c.opts.Notify.UpdateCheck(c.def.ID, status, c.filter.Replace(outcome.output))
 }
 
-// awaitProbe runs a probe and returns its result. A program that hangs in the kernel, or belongs to another user, cannot be
-// killed. awaitProbe gives up on such a probe stopTimeout after ctx has ended, and later calls start no new probe until it has
+// awaitRun runs the check once and returns its result. A program that hangs in the kernel, or belongs to another user, cannot be
+// killed. awaitRun gives up on such a run stopTimeout after ctx has ended, and later calls start no new run until it has
 // ended.
-func (c *periodic) awaitProbe(ctx context.Context) result {
+func (c *periodic) awaitRun(ctx context.Context) result {
 	if c.running == nil {
 		running := make(chan result, 1)
 		c.running = running
 		go func() {
-			status, output := c.probe(c, ctx)
+			status, output := c.run(c, ctx)
 			running <- result{status, output}
 		}()
 	}
@@ -242,7 +242,7 @@ func (c *periodic) awaitProbe(ctx context.Context) result {
 		return r
 	case <-ctx.Done():
 	}
-	// The time is over, and the probe is being stopped. Wait a little longer for its own result.
+	// The time is over, and the run is being stopped. Wait a little longer for its own result.
 	select {
 	case r := <-c.running:
 		c.running = nil
@@ -256,10 +256,10 @@ func (c *periodic) timedOut() string { return fmt.Sprintf("Timed out (%s) runnin
 
 // count counts one more result, and returns the new status of the check. reachedThreshold is false if the result has not repeated
 // often enough to set the status. A warning is counted as a pass, because the target has answered.
-func (c *periodic) count(probeStatus string) (status string, reachedThreshold bool) {
-	if probeStatus != wire.HealthCritical {
+func (c *periodic) count(runStatus string) (status string, reachedThreshold bool) {
+	if runStatus != wire.HealthCritical {
 		c.passes, c.failures = c.passes+1, 0
-		return probeStatus, c.passes >= c.def.SuccessBeforePassing
+		return runStatus, c.passes >= c.def.SuccessBeforePassing
 	}
 	c.passes, c.failures = 0, c.failures+1
 	switch {

@@ -52,7 +52,7 @@ func (h *recorder) count() int {
 	return len(h.all)
 }
 
-// ask creates the check that text defines, and probes its target once.
+// ask creates the check that text defines, and tests its target once.
 func ask(t testing.TB, text string, o checks.Options) result {
 	t.Helper()
 	d, err := parse(t, text)
@@ -341,7 +341,7 @@ func TestIntervalAndThresholds(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			h, at := &recorder{}, 0
 			d := &checks.Definition{ID: "x", Interval: 10 * time.Second, SuccessBeforePassing: tc.pass, FailuresBeforeWarning: tc.warn, FailuresBeforeCritical: tc.crit}
-			check := checks.NewProbe(d, checks.Options{Notify: h}, time.Second, func(context.Context) (string, string) {
+			check := checks.NewFunc(d, checks.Options{Notify: h}, time.Second, func(context.Context) (string, string) {
 				at++
 				return tc.found[at-1], ""
 			})
@@ -369,7 +369,7 @@ func TestIntervalAndThresholds(t *testing.T) {
 func TestStoppedCheckReportsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := &recorder{}
-		check := checks.NewProbe(&checks.Definition{ID: "x", Interval: time.Second}, checks.Options{Notify: h}, time.Hour,
+		check := checks.NewFunc(&checks.Definition{ID: "x", Interval: time.Second}, checks.Options{Notify: h}, time.Hour,
 			func(ctx context.Context) (string, string) { <-ctx.Done(); return "critical", "" })
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
@@ -385,14 +385,14 @@ func TestStoppedCheckReportsNothing(t *testing.T) {
 
 // A program can hang in the kernel, for example on a network file system that is gone, or belong to a user whose
 // programs the agent may not kill.
-func TestProbeThatCannotBeStopped(t *testing.T) {
+func TestRunThatCannotBeStopped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := &recorder{}
-		probes, hangs := 0, make(chan struct{})
+		runs, hangs := 0, make(chan struct{})
 		d := &checks.Definition{ID: "x", Interval: 10 * time.Second, Timeout: 5 * time.Second, FailuresBeforeCritical: 2}
-		check := checks.NewProbe(d, checks.Options{Notify: h}, time.Hour, func(context.Context) (string, string) {
-			probes++
-			if probes > 1 {
+		check := checks.NewFunc(d, checks.Options{Notify: h}, time.Hour, func(context.Context) (string, string) {
+			runs++
+			if runs > 1 {
 				<-hangs
 			}
 			return wire.HealthPassing, ""
@@ -402,8 +402,8 @@ func TestProbeThatCannotBeStopped(t *testing.T) {
 		go func() { defer close(stopped); check.Run(ctx) }()
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if got := h.last(); got.status != wire.HealthCritical || !strings.Contains(got.output, "Timed out (5s)") || probes != 2 {
-			t.Errorf("%+v after %d probes", got, probes)
+		if got := h.last(); got.status != wire.HealthCritical || !strings.Contains(got.output, "Timed out (5s)") || runs != 2 {
+			t.Errorf("%+v after %d runs", got, runs)
 		}
 		hangs <- struct{}{}
 		time.Sleep(11 * time.Second)
@@ -427,7 +427,7 @@ func TestProbeThatCannotBeStopped(t *testing.T) {
 func TestIntervalIsRaised(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := &recorder{}
-		check := checks.NewProbe(&checks.Definition{ID: "x", Interval: time.Nanosecond}, checks.Options{Notify: h, Log: quiet()}, time.Second,
+		check := checks.NewFunc(&checks.Definition{ID: "x", Interval: time.Nanosecond}, checks.Options{Notify: h, Log: quiet()}, time.Second,
 			func(context.Context) (string, string) { return "passing", "" })
 		ctx, cancel := context.WithCancel(t.Context())
 		go check.Run(ctx)

@@ -46,49 +46,49 @@ func (c *periodic) dial(ctx context.Context, network, addr string, useTLS bool, 
 	return secure, nil
 }
 
-// failure returns the status and output of a probe that failed.
-func (c *periodic) failure(ctx context.Context, probeName string, err error) (string, string) {
+// failure returns the status and output of a run that failed.
+func (c *periodic) failure(ctx context.Context, action string, err error) (string, string) {
 	var netErr net.Error
 	connTimedOut := errors.As(err, &netErr) && netErr.Timeout() // the connection's deadline can expire just before ctx does
 	if connTimedOut || errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return wire.HealthCritical, probeName + ": " + c.timedOut()
+		return wire.HealthCritical, action + ": " + c.timedOut()
 	}
-	return wire.HealthCritical, probeName + ": " + c.filter.shorten(err.Error())
+	return wire.HealthCritical, action + ": " + c.filter.shorten(err.Error())
 }
 
-// probeTCP passes if it can connect, with a TLS handshake if the
+// runTCP passes if it can connect, with a TLS handshake if the
 // definition asks for it.
-func (c *periodic) probeTCP(ctx context.Context) (status, output string) {
-	probeName := "TCP connect " + c.def.TCP
+func (c *periodic) runTCP(ctx context.Context) (status, output string) {
+	action := "TCP connect " + c.def.TCP
 	conn, err := c.dial(ctx, "tcp", c.def.TCP, c.def.TCPUseTLS)
 	if err != nil {
-		return c.failure(ctx, probeName, err)
+		return c.failure(ctx, action, err)
 	}
 	conn.Close()
-	return wire.HealthPassing, probeName + ": Success"
+	return wire.HealthPassing, action + ": Success"
 }
 
-// probeUDP sends an empty datagram. It is critical if the system reports an error, for example that the port is closed. No answer
+// runUDP sends an empty datagram. It is critical if the system reports an error, for example that the port is closed. No answer
 // counts as passing, because most services do not answer a message that they do not understand.
-func (c *periodic) probeUDP(ctx context.Context) (status, output string) {
-	probeName := "UDP connect " + c.def.UDP
+func (c *periodic) runUDP(ctx context.Context) (status, output string) {
+	action := "UDP connect " + c.def.UDP
 	conn, err := (&net.Dialer{}).DialContext(ctx, "udp", c.def.UDP)
 	if err != nil {
-		return c.failure(ctx, probeName, err)
+		return c.failure(ctx, action, err)
 	}
 	defer conn.Close()
 	// A deadline in the past interrupts the Read below when ctx ends.
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	if _, err := conn.Write(nil); err != nil {
-		return c.failure(ctx, probeName, err)
+		return c.failure(ctx, action, err)
 	}
 	_, err = conn.Read(make([]byte, 64<<10)) // Windows reports an error if the datagram does not fit
 	switch {
 	case err == nil:
-		return wire.HealthPassing, probeName + ": Success"
+		return wire.HealthPassing, action + ": Success"
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return wire.HealthPassing, probeName + ": Success (no answer, and no word that the port is closed)"
+		return wire.HealthPassing, action + ": Success (no answer, and no word that the port is closed)"
 	}
-	return c.failure(ctx, probeName, err)
+	return c.failure(ctx, action, err)
 }

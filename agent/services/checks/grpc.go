@@ -31,9 +31,9 @@ const (
 
 var grpcStates = map[uint64]string{0: "UNKNOWN", 1: "SERVING", 2: "NOT_SERVING", 3: "SERVICE_UNKNOWN"}
 
-// probeGRPC passes if the target answers SERVING.
-func (c *periodic) probeGRPC(ctx context.Context) (status, output string) {
-	probeName := "gRPC check " + c.def.GRPC
+// runGRPC passes if the target answers SERVING.
+func (c *periodic) runGRPC(ctx context.Context) (status, output string) {
+	action := "gRPC check " + c.def.GRPC
 	addr, service := splitGRPC(c.def.GRPC)
 	network := "tcp"
 	if name, ok := strings.CutPrefix(addr, "unix:"); ok {
@@ -41,7 +41,7 @@ func (c *periodic) probeGRPC(ctx context.Context) (status, output string) {
 	}
 	conn, err := c.dial(ctx, network, addr, c.def.GRPCUseTLS, "h2")
 	if err != nil {
-		return c.failure(ctx, probeName, err)
+		return c.failure(ctx, action, err)
 	}
 	defer conn.Close()
 	target := url.URL{Scheme: "http", Host: grpcAuthority(addr, conn.RemoteAddr()), Path: grpcMethod}
@@ -51,11 +51,11 @@ func (c *periodic) probeGRPC(ctx context.Context) (status, output string) {
 	state, err := grpcHealth(ctx, http2Over(conn), target.String(), service)
 	switch {
 	case err != nil:
-		return c.failure(ctx, probeName, unwrapURL(err))
+		return c.failure(ctx, action, unwrapURL(err))
 	case state != grpcServing:
-		return wire.HealthCritical, probeName + ": the service is " + cmp.Or(grpcStates[state], fmt.Sprint(state))
+		return wire.HealthCritical, action + ": the service is " + cmp.Or(grpcStates[state], fmt.Sprint(state))
 	}
-	return wire.HealthPassing, probeName + ": success"
+	return wire.HealthPassing, action + ": success"
 }
 
 // grpcAuthority returns the host and port for the URL of a call. The port comes from peer, because addr may have the name of a port.

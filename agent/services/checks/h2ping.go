@@ -16,18 +16,18 @@ import (
 // h2MaxFrame is the maximum size of a frame that the target may send.
 const h2MaxFrame = 16 << 10
 
-// probeH2Ping passes if the target answers an HTTP/2 ping.
-func (c *periodic) probeH2Ping(ctx context.Context) (status, output string) {
-	probeName := "HTTP2 ping " + c.def.H2Ping
+// runH2Ping passes if the target answers an HTTP/2 ping.
+func (c *periodic) runH2Ping(ctx context.Context) (status, output string) {
+	action := "HTTP2 ping " + c.def.H2Ping
 	conn, err := c.dial(ctx, "tcp", c.def.H2Ping, c.def.H2PingUseTLS, "h2")
 	if err != nil {
-		return c.failure(ctx, probeName, err)
+		return c.failure(ctx, action, err)
 	}
 	defer conn.Close()
 	if err := h2Ping(conn); err != nil {
-		return c.failure(ctx, probeName, err)
+		return c.failure(ctx, action, err)
 	}
-	return wire.HealthPassing, probeName + ": Success"
+	return wire.HealthPassing, action + ": Success"
 }
 
 // h2Ping opens an HTTP/2 connection, sends a ping and waits for the answer. The deadline

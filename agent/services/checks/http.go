@@ -35,14 +35,14 @@ const (
 // operator, although both may come from the same machine.
 const Mark = "X-Lictor-Health-Check"
 
-// probeHTTP passes for a 2xx status, warns for 429, and is critical
+// runHTTP passes for a 2xx status, warns for 429, and is critical
 // for all others.
-func (c *periodic) probeHTTP(ctx context.Context) (status, output string) {
+func (c *periodic) runHTTP(ctx context.Context) (status, output string) {
 	method := cmp.Or(strings.ToUpper(c.def.Method), http.MethodGet)
-	probeName := "HTTP " + method + " " + c.def.HTTP
+	action := "HTTP " + method + " " + c.def.HTTP
 	req, err := c.def.request(ctx, method)
 	if err != nil {
-		return wire.HealthCritical, probeName + ": cannot create the request"
+		return wire.HealthCritical, action + ": cannot create the request"
 	}
 	tr := &http.Transport{
 		Proxy:                  http.ProxyFromEnvironment,
@@ -70,18 +70,18 @@ func (c *periodic) probeHTTP(ctx context.Context) (status, output string) {
 		if redirectedTo != "" && mayQuoteAnswer(err) {
 			err = fmt.Errorf("no valid answer from %s after a redirect", redirectedTo)
 		}
-		return c.failure(ctx, probeName, err)
+		return c.failure(ctx, action, err)
 	}
 	defer resp.Body.Close()
 	statusLine := c.filter.shorten(resp.Status)
-	text := fmt.Sprintf("%s: %s Output: ", probeName, statusLine)
+	text := fmt.Sprintf("%s: %s Output: ", action, statusLine)
 	out := script.NewOutput(c.opts.MaxOutput)
 	size, err := io.Copy(out, io.LimitReader(resp.Body, maxBody))
 	// A timeout while the body is read makes the check critical, unless the page is large. After any other error in the body,
 	// the status code decides.
 	hangs := err != nil && ctx.Err() != nil && size < largePage
 	if hangs {
-		return wire.HealthCritical, fmt.Sprintf("%s: %s: the status was %s, but the page did not end", probeName, c.timedOut(), statusLine)
+		return wire.HealthCritical, fmt.Sprintf("%s: %s: the status was %s, but the page did not end", action, c.timedOut(), statusLine)
 	}
 	// Do not show the body after a redirect away from the target: the target has chosen the new address, and perhaps only the
 	// agent can reach that address.

@@ -81,7 +81,7 @@ func TestPageThatIsTooLargeForTheTimeout(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if status, output := checks.Probe(ctx, check); status != "passing" {
+	if status, output := checks.Result(ctx, check); status != "passing" {
 		t.Errorf("%s: %.150q", status, output)
 	}
 }

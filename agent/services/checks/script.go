@@ -10,9 +10,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// probeScript runs a program. It passes for exit status 0, warns for
+// runScript runs a program. It passes for exit status 0, warns for
 // 1, and is critical for all others.
-func (c *periodic) probeScript(ctx context.Context) (status, output string) {
+func (c *periodic) runScript(ctx context.Context) (status, output string) {
 	r, err := script.Command{Args: c.def.Args, MaxOutput: c.opts.MaxOutput}.Run(ctx)
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
@@ -31,9 +31,9 @@ func (c *periodic) probeScript(ctx context.Context) (status, output string) {
 	return wire.HealthCritical, r.Output
 }
 
-// probeOSService asks systemd for the state of a unit. It passes if
+// runOSService asks systemd for the state of a unit. It passes if
 // the unit is active, warns while it starts or reloads, and is critical otherwise.
-func (c *periodic) probeOSService(ctx context.Context) (status, output string) {
+func (c *periodic) runOSService(ctx context.Context) (status, output string) {
 	return c.unitState(ctx, []string{"systemctl", "is-active", "--", c.def.OSService})
 }
 

@@ -48,7 +48,7 @@ func TestOutputsHaveNoSecretsOfTheirDefinition(t *testing.T) {
 	}
 }
 
-// Truncation can cut a secret at any byte, and a probe can put its own text before the truncated part.
+// Truncation can cut a secret at any byte, and a run can put its own text before the truncated part.
 func TestTruncatedOutputsHaveNoPartOfASecret(t *testing.T) {
 	for _, secret := range []string{"0123456789-CANARY", "01ä23€45-CANARY"} {
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, secret) }))
@@ -62,9 +62,9 @@ func TestTruncatedOutputsHaveNoPartOfASecret(t *testing.T) {
 			}
 			for _, before := range []string{"", "timed out\n\n"} { // as for scripts
 				var published lastOutput
-				probe := func(context.Context) (string, string) { return "critical", before + script.Clip(secret, kept) }
+				run := func(context.Context) (string, string) { return "critical", before + script.Clip(secret, kept) }
 				d := &checks.Definition{Args: []string{"program", "--token=" + secret}}
-				checks.Once(t.Context(), checks.NewProbe(d, checks.Options{Notify: &published}, time.Minute, probe))
+				checks.Once(t.Context(), checks.NewFunc(d, checks.Options{Notify: &published}, time.Minute, run))
 				if published.text != before+want {
 					t.Errorf("script: %q", published.text)
 				}

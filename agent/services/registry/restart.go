@@ -19,10 +19,10 @@ import (
 //
 // A TTL check has its last report on disk. The other checks get their status from a file that the agent writes when it
 // stops. That file is missing after a crash, or after Consul or an earlier release has run. Then the status comes from
-// the catalog. A check is "undecided" from the start until it has a status from one of these sources, or from its own probes.
+// the catalog. A check is "undecided" from the start until it has a status from one of these sources, or from its own runs.
 //
 // Normally, the first read of the catalog decides all checks. But ACLs may hide a check's entry from the agent. Such a check is
-// "withheld": it stays undecided, and is not sent to the servers, until its first probe has ended or maxWithheld has passed.
+// "withheld": it stays undecided, and is not sent to the servers, until its first run has ended or maxWithheld has passed.
 
 const (
 	// shortRestart is the longest downtime after which the saved statuses are still trusted. After a longer downtime
@@ -41,7 +41,7 @@ type lastResult struct {
 	Status, Output string
 
 	ttlLeft    time.Duration // of a TTL check
-	maybeStale bool          // the result may be very old, so the check probes at once, and its first result sets the status
+	maybeStale bool          // the result may be very old, so the check runs at once, and its first result sets the status
 }
 
 // storedStatuses is the content of the file that the agent writes when it stops.
@@ -151,22 +151,22 @@ func (reg *Registry) resumeFromCatalogLocked(catalogChecks []*wire.HealthCheck, 
 	}
 }
 
-// resumeFromEntryLocked gives the undecided check e the result that its entry in the catalog has. If e has probed already, it takes
+// resumeFromEntryLocked gives the undecided check e the result that its entry in the catalog has. If e has run already, it takes
 // that result only if the entry is recent and has another status.
 func (reg *Registry) resumeFromEntryLocked(e *check, entry, serfHealth *wire.HealthCheck) {
 	// serfHealth changes when the node fails and returns. The indexes do not tell whether the node was down for a moment or for months.
 	nodeWasDownSinceEntry := entry.ModifyIndex < serfHealth.ModifyIndex
 	// If the servers were down together with the node, serfHealth has not changed, and only longDowntime shows the outage.
 	maybeStale := reg.longDowntime || nodeWasDownSinceEntry
-	hasProbed := e.undecidedResults > 0
+	hasRun := e.undecidedResults > 0
 	entryAddsNothing := maybeStale || entry.Status == e.hc.Status
-	if hasProbed && entryAddsNothing {
+	if hasRun && entryAddsNothing {
 		return
 	}
 	reg.resumeLocked(e, lastResult{Status: entry.Status, Output: entry.Output, maybeStale: maybeStale})
 }
 
-// withholdUndecidedLocked is for checks whose status in the catalog the agent may not read. They probe at once, and stay
+// withholdUndecidedLocked is for checks whose status in the catalog the agent may not read. They run at once, and stay
 // undecided until they have a result. Meanwhile, push sends neither them nor their services to the servers, so the catalog keeps the
 // status that it has.
 func (reg *Registry) withholdUndecidedLocked() {
@@ -190,7 +190,7 @@ func (reg *Registry) withholdUndecidedLocked() {
 	})
 }
 
-// withholdLocked registers an undecided copy of e that probes at once.
+// withholdLocked registers an undecided copy of e that runs at once.
 func (reg *Registry) withholdLocked(e *check) {
 	reg.resumeLocked(e, lastResult{Status: e.hc.Status, maybeStale: true})
 	reg.checks[e.key].undecided = true

@@ -17,7 +17,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// never is an interval whose first probe comes later than the end of a test.
+// never is an interval whose first run comes later than the end of a test.
 const never = 1000000 * time.Hour
 
 var errNoServer = errors.New("no server answers")
@@ -394,12 +394,12 @@ func TestTTLOutlastsASlowStart(t *testing.T) {
 	})
 }
 
-// After a crash, a probe can end before a server has said which status the check had.
+// After a crash, a run can end before a server has said which status the check had.
 func TestThresholdsHoldBeforeAServerAnswers(t *testing.T) {
 	const passing, critical = wire.HealthPassing, wire.HealthCritical
 	for name, tc := range map[string]struct {
 		was, program string
-		probes       time.Duration
+		runs         time.Duration
 		want         string
 	}{
 		"one failure":     {passing, "no-such-program", 1, passing},
@@ -414,7 +414,7 @@ func TestThresholdsHoldBeforeAServerAnswers(t *testing.T) {
 				r.catalog.fail = errNoServer
 				r.start()
 				defer r.stop()
-				time.Sleep(tc.probes * def.Interval)
+				time.Sleep(tc.runs * def.Interval)
 				r.catalog.with(func() { r.catalog.fail = nil })
 				time.Sleep(def.Interval)
 				r.wantAlways("after the answer", tc.want)
@@ -457,7 +457,7 @@ func TestWithheldCheckHidesNoFailure(t *testing.T) {
 	}
 }
 
-// A check that replaces a withheld check probes at once too. Otherwise it would be sent as critical before its first probe.
+// A check that replaces a withheld check runs at once too. Otherwise it would be sent as critical before its first run.
 func TestWithheldCheckIsReplaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newWithheld(t)

@@ -47,7 +47,7 @@ func (reg *Registry) Run(ctx context.Context) error {
 }
 
 // StopChecks stops all checks, which keep their status. The agent calls it before it closes its ports, because some
-// checks probe these ports and would fail.
+// checks connect to these ports and would fail.
 func (reg *Registry) StopChecks() {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
@@ -115,9 +115,9 @@ func (e *check) runnerOptions(savedResult *lastResult) checks.Options {
 	}
 	o.FirstTTL = savedResult.ttlLeft
 	if savedResult.maybeStale {
-		o.ProbeAtOnce = true // without a LastStatus, the first probe replaces the saved status
+		o.RunAtOnce = true // without a LastStatus, the first run replaces the saved status
 	} else {
-		o.LastStatus = savedResult.Status // stays until enough probes in a row have another result
+		o.LastStatus = savedResult.Status // stays until enough runs in a row have another result
 	}
 	return o
 }

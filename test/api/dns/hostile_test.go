@@ -37,15 +37,15 @@ func wantSilence(t testing.TB, p *place, conn net.Conn, m *dns.Msg) {
 	harness.Must(t, err)
 	_, err = conn.Write(b)
 	harness.Must(t, err)
-	probe := question("svcip.service.consul.", dns.TypeA)
-	probe.Id = m.Id + 1
-	b, err = probe.Pack()
+	sentinel := question("svcip.service.consul.", dns.TypeA)
+	sentinel.Id = m.Id + 1
+	b, err = sentinel.Pack()
 	harness.Must(t, err)
 	_, err = conn.Write(b)
 	harness.Must(t, err)
 	conn.SetReadDeadline(time.Now().Add(patience))
 	buf := make([]byte, dns.MaxMsgSize)
-	if _, err := conn.Read(buf); err != nil || binary.BigEndian.Uint16(buf) != probe.Id {
+	if _, err := conn.Read(buf); err != nil || binary.BigEndian.Uint16(buf) != sentinel.Id {
 		t.Errorf("it was answered (%v)", err)
 	}
 }
@@ -126,9 +126,9 @@ func malformed(t *testing.T, p *place) {
 			binary.BigEndian.PutUint16(b, uint16(len(names)-1))
 		}
 		// Over UDP a query follows on the same socket, so there is always an answer.
-		probe := question("svcip.service.consul.", dns.TypeA)
-		probe.Id = 0x1234
-		pb, err := probe.Pack()
+		sentinel := question("svcip.service.consul.", dns.TypeA)
+		sentinel.Id = 0x1234
+		pb, err := sentinel.Pack()
 		harness.Must(t, err)
 		if len(b) < 16<<10 {
 			_, err = conn.Write(b)
@@ -143,7 +143,7 @@ func malformed(t *testing.T, p *place) {
 				t.Fatalf("%s: the query after it: %v", what, err)
 			}
 			id := binary.BigEndian.Uint16(buf)
-			if id == probe.Id {
+			if id == sentinel.Id {
 				break
 			}
 			if int(id) >= len(names) {

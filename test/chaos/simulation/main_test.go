@@ -176,11 +176,11 @@ func runInChild(seed uint64, flags ...string) (*tally, error) {
 // fastFolder returns a folder in memory, or "" for the usual temporary folder. The libraries sync their real files.
 func fastFolder() string {
 	const shared = "/dev/shm"
-	probe, err := os.MkdirTemp(shared, "lictor-")
+	trialDir, err := os.MkdirTemp(shared, "lictor-")
 	if err != nil {
 		return ""
 	}
-	os.Remove(probe)
+	os.Remove(trialDir)
 	return shared
 }
 

@@ -175,12 +175,12 @@ func (c *cluster) config(p *process) consensus.Config {
 			}
 			return peer.LastIndex(), nil
 		},
-		ProbeDisk: func(ctx context.Context, addr string) error {
+		CheckDisk: func(ctx context.Context, addr string) error {
 			peer, err := c.reach(ctx, p, addr)
 			if err != nil {
 				return err
 			}
-			return peer.ProbeDisk(ctx)
+			return peer.CheckDisk(ctx)
 		},
 		Bootstrap: consensus.Bootstrap{
 			Expect: c.voters, Servers: c.candidates,

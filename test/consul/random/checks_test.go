@@ -296,15 +296,15 @@ func (c *clinic) judgeCourses() {
 	c.discharge()
 }
 
-// course is a page that answers with one code after the other. An agent begins a probe only after it has judged the one
-// before, so the page asks the agent for the status of the check when it is probed.
+// course is a page that answers with one code after the other. An agent begins a run only after it has judged the one
+// before, so the page asks the agent for the status of the check when it is requested.
 type course struct {
 	agent *harness.Agent
 	id    string
 	codes []int
 
 	mu   sync.Mutex // guards seen
-	seen []string   // the status before each probe
+	seen []string   // the status before each run
 }
 
 func (co *course) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -320,7 +320,7 @@ func (co *course) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // wait returns the status of the check after each of the codes.
 func (co *course) wait() (statuses []string, err error) {
-	err = harness.Poll("the probes of "+co.id, func() error {
+	err = harness.Poll("the runs of "+co.id, func() error {
 		co.mu.Lock()
 		defer co.mu.Unlock()
 		if len(co.seen) <= len(co.codes) {

@@ -152,14 +152,14 @@ func answering(t *testing.T, host, text string) string {
 // targets returns the keys of a service for each target. The name begins with the kind.
 func (p *programs) targets(t *testing.T) map[string]object {
 	host, _, _ := net.SplitHostPort(p.plain)
-	probe := func(keys ...any) object {
+	periodic := func(keys ...any) object {
 		ch := object{"interval": "1s", "timeout": ample}
 		for i := 0; i < len(keys); i += 2 {
 			ch[keys[i].(string)] = keys[i+1]
 		}
 		return ch
 	}
-	one := func(keys ...any) object { return object{"check": probe(keys...)} }
+	one := func(keys ...any) object { return object{"check": periodic(keys...)} }
 	page := func(path string, keys ...any) object { return one(append(keys, "http", "http://"+p.plain+path)...) }
 	moved := func(code int, to string, keys ...any) object {
 		return page(fmt.Sprint("/redirect/", code, "?to=", url.QueryEscape(to)), keys...)
@@ -253,8 +253,8 @@ func (p *programs) targets(t *testing.T) map[string]object {
 		"script-hangs":              one("args", []string{"sleep", "5"}, "timeout", hasty),
 		"ttl-passing":               {"checks": []any{ttl("a", "passing")}},
 		"ttl-same-id":               {"checks": []any{ttl("a", "passing"), ttl("a", "passing")}},
-		"ttl-default-ids":           {"check": object{"ttl": "1h"}, "checks": []any{probe("http", well)}},
-		"ttl-beside-wrong-check":    {"checks": []any{ttl("a", "passing"), probe("tcp", host)}},
+		"ttl-default-ids":           {"check": object{"ttl": "1h"}, "checks": []any{periodic("http", well)}},
+		"ttl-beside-wrong-check":    {"checks": []any{ttl("a", "passing"), periodic("tcp", host)}},
 		"alias-of-node":             {"check": object{"alias_node": serverName}},
 		"alias-of-well-service":     {"check": object{"alias_service": "file-ttl-passing"}},
 		"alias-of-sick-service":     {"check": object{"alias_service": "file-tcp-without-port"}},

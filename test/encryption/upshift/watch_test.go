@@ -16,12 +16,12 @@ import (
 )
 
 // watch looks at a cluster twice a second while it is changed, besides the
-// harness's own probe: at the WAN pool, at calls that carry marker, also to the
+// harness's own observer: at the WAN pool, at calls that carry marker, also to the
 // other datacenter, and every two seconds at whether anything is said to be broken.
 type watch struct {
-	f     *fleet
-	probe *harness.Probe
-	load  *load.Load
+	f        *fleet
+	observer *harness.Observer
+	load     *load.Load
 
 	mu    sync.Mutex // guards fired
 	fired []fired
@@ -49,18 +49,18 @@ func (f *fleet) watchWith(o load.Options) *watch {
 
 // watchIdle watches a cluster that no program uses.
 func (f *fleet) watchIdle() *watch {
-	w := &watch{f: f, probe: f.StartProbe()}
+	w := &watch{f: f, observer: f.StartObserver()}
 	agents := f.Agents()
 	for i, a := range agents {
-		w.probe.Watch(a, 500*time.Millisecond, "API", func(a *harness.Agent) error { return w.call(a, a) })
+		w.observer.Watch(a, 500*time.Millisecond, "API", func(a *harness.Agent) error { return w.call(a, a) })
 		if o := slices.IndexFunc(agents, func(o *harness.Agent) bool { return o.Server && o.Datacenter != a.Datacenter }); o >= 0 {
-			w.probe.Watch(a, 500*time.Millisecond, "other datacenter", func(a *harness.Agent) error { return w.call(a, agents[o]) })
+			w.observer.Watch(a, 500*time.Millisecond, "other datacenter", func(a *harness.Agent) error { return w.call(a, agents[o]) })
 		}
 		if a.Server {
-			w.probe.Watch(a, 500*time.Millisecond, "WAN", w.wan)
+			w.observer.Watch(a, 500*time.Millisecond, "WAN", w.wan)
 		}
 		if i < 2 {
-			w.probe.Watch(a, 2*time.Second, "status", w.whole)
+			w.observer.Watch(a, 2*time.Second, "status", w.whole)
 		}
 	}
 	return w
@@ -93,9 +93,9 @@ func (w *watch) wan(a *harness.Agent) error {
 // whole asks whether anything is said to be broken, or refused, between agents that are up.
 func (w *watch) whole(a *harness.Agent) error {
 	var s wire.EncryptionStatus
-	before := w.probe.Epochs()
+	before := w.observer.Epochs()
 	err := a.GetJSON("/v1/operator/encryption", &s)
-	if after := w.probe.Epochs(); !maps.Equal(before, after) {
+	if after := w.observer.Epochs(); !maps.Equal(before, after) {
 		return harness.ErrNoSample
 	}
 	s.Verdict.Damage = slices.DeleteFunc(s.Verdict.Damage, func(f wire.EncryptionFinding) bool {
@@ -136,7 +136,7 @@ func (w *watch) stop(t testing.TB) {
 		}
 	}
 	w.load.Stop()
-	if err := w.probe.Stop(); err != nil {
+	if err := w.observer.Stop(); err != nil {
 		t.Error(err)
 	}
 }

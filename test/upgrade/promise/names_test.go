@@ -83,11 +83,11 @@ func commandFacts(t *testing.T, r, old *release) facts {
 // keyFacts reads the schema of the configuration. The program in testdata/keys prints it, with the help of a file that the
 // compiler adds to the package config. The source tree does not change.
 func keyFacts(t *testing.T, r *release) facts {
-	probe, err := filepath.Abs(filepath.Join("testdata", "keys"))
+	sources, err := filepath.Abs(filepath.Join("testdata", "keys"))
 	harness.Must(t, err)
 	replace, err := json.Marshal(map[string]any{"Replace": map[string]string{
-		filepath.Join(r.dir, "agent", "config", "printkeys.go"): filepath.Join(probe, "printkeys.go.txt"),
-		filepath.Join(r.dir, "printkeys", "main.go"):            filepath.Join(probe, "main.go.txt"),
+		filepath.Join(r.dir, "agent", "config", "printkeys.go"): filepath.Join(sources, "printkeys.go.txt"),
+		filepath.Join(r.dir, "printkeys", "main.go"):            filepath.Join(sources, "main.go.txt"),
 	}})
 	harness.Must(t, err)
 	overlay := filepath.Join(t.TempDir(), "overlay.json")
