@@ -24,7 +24,7 @@ type announcer struct {
 	a              *Agent
 	retagRequested chan struct{} // signaled to update the tags at once
 	callsFrom      *callerAddrs  // the source addresses of this agent's calls; see calleraddr.go
-	warnedNoRoom   atomic.Bool   // the warning that the posture does not fit into the tags was logged
+	warnedTagsFull atomic.Bool   // the warning that the posture does not fit into the tags was logged
 	lanSize        atomic.Int64  // size of the LAN pool at the last update
 	// adoptionKey identifies the private key for which a client agent will request its first certificate.
 	adoptionKey identity.AdoptionKey
@@ -145,7 +145,7 @@ func (n *announcer) retag(cfg *config.Config) error {
 func (n *announcer) replaceTags(current map[string]string, tags members.Tags) map[string]string {
 	next, someTagsDropped := tags.Replace(current)
 	postureDropped := someTagsDropped && tags.Encryption.Known() && next[members.EncryptionTag] == ""
-	if postureDropped && !n.warnedNoRoom.Swap(true) {
+	if postureDropped && !n.warnedTagsFull.Swap(true) {
 		n.a.log.Warn("the gossip tags have no room for this agent's encryption step, so other agents do not see it",
 			"tag", members.EncryptionTag)
 	}

@@ -122,8 +122,8 @@ type firstBytes struct {
 
 func (c *firstBytes) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	if room := 32 - len(c.first); room > 0 {
-		c.first = append(c.first, b[:min(n, room)]...)
+	if missing := 32 - len(c.first); missing > 0 {
+		c.first = append(c.first, b[:min(n, missing)]...)
 	}
 	return n, err
 }

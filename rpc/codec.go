@@ -107,7 +107,7 @@ func (o *outBuf) enlarge(n int) error {
 			return o.err
 		}
 	}
-	o.b = withRoom(o.b, size-len(o.b))
+	o.b = withCapacity(o.b, size-len(o.b))
 	return nil
 }
 
@@ -135,8 +135,8 @@ const (
 // sharedBuffers is a pool of buffers of sharedBufferSize bytes.
 var sharedBuffers = sync.Pool{New: func() any { return new([sharedBufferSize]byte) }}
 
-// withRoom returns b with room for n more bytes.
-func withRoom(b []byte, n int) []byte {
+// withCapacity returns b with room for n more bytes.
+func withCapacity(b []byte, n int) []byte {
 	need := len(b) + n
 	if need <= cap(b) {
 		return b

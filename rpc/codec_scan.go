@@ -258,7 +258,7 @@ func readObject(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func(), s
 			dst = shrinkBuffer(dst) // drops the part that was kept so far
 		}
 		if keeping {
-			dst = append(withRoom(dst, n), b[:n]...)
+			dst = append(withCapacity(dst, n), b[:n]...)
 		}
 		br.Discard(n) // the bytes are buffered
 		if done || err != nil {

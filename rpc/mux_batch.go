@@ -77,7 +77,7 @@ func (c *batchConn) enqueue(header, rest []byte) (written <-chan struct{}, batch
 	if len(c.queued) == 0 {
 		c.written = make(chan struct{})
 	}
-	c.queued = withRoom(c.queued, len(header)+len(rest))
+	c.queued = withCapacity(c.queued, len(header)+len(rest))
 	c.queued = append(append(c.queued, header...), rest...)
 	return c.written, len(c.queued), needsWriter
 }

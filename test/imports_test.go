@@ -151,16 +151,16 @@ func TestImportsPointDown(t *testing.T) {
 			ours[p.ImportPath] = p
 		}
 	}
-	rooms := map[string]map[string]bool{} // by the folder that they are in
+	subfolders := map[string]map[string]bool{} // by the folder that they are in
 	used := make([]bool, len(arrows))
 	for path, p := range ours {
-		for room := path; strings.Contains(room, "/") && path != "lictor/docs"; { // the manual is no room of the code
-			folder := room[:strings.LastIndex(room, "/")]
-			if rooms[folder] == nil {
-				rooms[folder] = map[string]bool{}
+		for sub := path; strings.Contains(sub, "/") && path != "lictor/docs"; { // the manual is no part of the code
+			folder := sub[:strings.LastIndex(sub, "/")]
+			if subfolders[folder] == nil {
+				subfolders[folder] = map[string]bool{}
 			}
-			rooms[folder][room] = true
-			room = folder
+			subfolders[folder][sub] = true
+			sub = folder
 		}
 		if slices.Contains(unwanted, path[strings.LastIndex(path, "/")+1:]) {
 			t.Errorf("%s: a package has a sentence of its own; this name is none", path)
@@ -191,7 +191,7 @@ func TestImportsPointDown(t *testing.T) {
 			}
 		}
 	}
-	for folder, in := range rooms {
+	for folder, in := range subfolders {
 		if len(in) > 12 {
 			t.Errorf("%s has %d folders, and nobody sees through more than a dozen: put together what belongs together", folder, len(in))
 		}

@@ -61,8 +61,8 @@ func possibleIssuers(leaf *x509.Certificate, candidates []*x509.Certificate) []*
 	found := []*x509.Certificate{leaf}
 	for i := 0; i < len(found); i++ {
 		for _, ca := range candidates {
-			hasRoom := len(found[1:]) < maxIntermediates
-			if hasRoom && bytes.Equal(ca.RawSubject, found[i].RawIssuer) && !slices.ContainsFunc(found, ca.Equal) {
+			withinLimit := len(found[1:]) < maxIntermediates
+			if withinLimit && bytes.Equal(ca.RawSubject, found[i].RawIssuer) && !slices.ContainsFunc(found, ca.Equal) {
 				found = append(found, ca)
 			}
 		}

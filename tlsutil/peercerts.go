@@ -62,8 +62,8 @@ func (c *Configurator) RecordPeer(addr netip.Addr, cs *tls.ConnectionState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	_, recorded := p.certs[k]
-	needsRoom := !recorded && len(p.certs) >= maxPeerCerts
-	if needsRoom {
+	isFull := !recorded && len(p.certs) >= maxPeerCerts
+	if isFull {
 		evicted := p.dropOldestLocked(now) || p.dropOneLocked(isLessUrgent)
 		if !evicted {
 			return

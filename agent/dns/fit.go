@@ -94,7 +94,7 @@ func (s *Server) chooseHosts(ctx context.Context, q *query, p *packedAnswer, ttl
 			m.Extra = append(m.Extra, t.records()...)
 		}
 	}
-	if room := q.maxSize() - q.optSize(); !fits(m, room) {
+	if sizeLimit := q.maxSize() - q.optSize(); !fits(m, sizeLimit) {
 		m.Extra = m.Extra[:lenWithoutTXT]
 	}
 	droppedAnswers := s.dropUntilFits(q, m)
@@ -147,36 +147,36 @@ func withOwner(rr dns.RR, owner string) dns.RR {
 	return c
 }
 
-// fits reports whether m has at most room bytes. It tries the uncompressed length first,
+// fits reports whether m has at most sizeLimit bytes. It tries the uncompressed length first,
 // which is faster to compute.
-func fits(m *dns.Msg, room int) bool {
+func fits(m *dns.Msg, sizeLimit int) bool {
 	if !m.Compress {
-		return m.Len() <= room
+		return m.Len() <= sizeLimit
 	}
 	m.Compress = false
 	n := m.Len()
 	m.Compress = true
-	return n <= room || m.Len() <= room
+	return n <= sizeLimit || m.Len() <= sizeLimit
 }
 
 // dropUntilFits removes records from m until it fits: first the additional and authority sections,
 // then answers from the end. It reports whether it removed answers.
 func (s *Server) dropUntilFits(q *query, m *dns.Msg) (droppedAnswers bool) {
-	room := q.maxSize() - q.optSize()
-	if fits(m, room) {
+	sizeLimit := q.maxSize() - q.optSize()
+	if fits(m, sizeLimit) {
 		return false
 	}
 	if len(m.Answer) > 0 {
 		m.Ns = nil
 	}
 	m.Extra = nil
-	if fits(m, room) {
+	if fits(m, sizeLimit) {
 		return false
 	}
 	answers := m.Answer
 	n := sort.Search(len(answers), func(n int) bool {
 		m.Answer = answers[:n+1]
-		return !fits(m, room)
+		return !fits(m, sizeLimit)
 	})
 	m.Answer = answers[:n]
 	return true

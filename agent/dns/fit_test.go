@@ -72,14 +72,14 @@ func TestAnswerSizes(t *testing.T) {
 				withEDNS(m, tc.edns)
 			}
 			answer := r.ask(m, tc.network)
-			room := 65535
+			sizeLimit := 65535
 			if tc.network == "udp" {
-				room = max(512, int(tc.edns))
+				sizeLimit = max(512, int(tc.edns))
 			}
 			if raw, err := answer.Pack(); err != nil {
 				t.Error(err)
-			} else if answer.Compress = true; answer.Len() > room {
-				t.Errorf("%d bytes (%d), %d are allowed", answer.Len(), len(raw), room)
+			} else if answer.Compress = true; answer.Len() > sizeLimit {
+				t.Errorf("%d bytes (%d), %d are allowed", answer.Len(), len(raw), sizeLimit)
 			}
 			if n := len(answer.Answer); tc.answers >= 0 && n != tc.answers || tc.answers < 0 && n < -tc.answers {
 				t.Errorf("%d answers, want %d", n, tc.answers)

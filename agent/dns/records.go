@@ -184,8 +184,8 @@ func txtStrings(text string) []string {
 func shuffled(n, count int) []int {
 	count = min(count, n)
 	if count < n/4 { // few out of many: most draws are new, and no list of n numbers is needed
-		var room [64]uint64
-		out, drawn := make([]int, 0, count), newBitset(n, room[:])
+		var buf [64]uint64
+		out, drawn := make([]int, 0, count), newBitset(n, buf[:])
 		for len(out) < count {
 			if i := rand.IntN(n); drawn.add(i) {
 				out = append(out, i)

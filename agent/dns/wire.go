@@ -110,12 +110,12 @@ func (m bitset) add(n int) bool {
 // remaining room goes to the addresses of their targets. The metadata of the nodes is added only if all picked candidates and
 // all addresses are in the message.
 func (s *Server) assemble(q *query, p *packedAnswer, buf []byte) ([]byte, error) {
-	var nameRoom [256]byte
-	n, err := dns.PackDomainName(q.Name, nameRoom[:], 0, nil, false)
+	var nameBuf [256]byte
+	n, err := dns.PackDomainName(q.Name, nameBuf[:], 0, nil, false)
 	if err != nil {
 		return nil, err
 	}
-	w := writer{compress: !q.settings.DisableCompression, question: nameRoom[:n], room: q.maxSize() - q.optSize()}
+	w := writer{compress: !q.settings.DisableCompression, question: nameBuf[:n], sizeLimit: q.maxSize() - q.optSize()}
 	count, size := w.plan(p, q.tcp)
 	reportsOmissions := count < p.eligible && q.settings.EnableTruncate
 	nothingFits := count == 0 && len(p.picked) > 0
@@ -145,11 +145,11 @@ func (s *Server) assemble(q *query, p *packedAnswer, buf []byte) ([]byte, error)
 
 // writer writes one message.
 type writer struct {
-	b        []byte
-	compress bool
-	question []byte // name in the question, in wire format
-	room     int    // maximum size of the message without the OPT record
-	arCount  int    // number of records written to the additional section so far
+	b         []byte
+	compress  bool
+	question  []byte // name in the question, in wire format
+	sizeLimit int    // maximum size of the message without the OPT record
+	arCount   int    // number of records written to the additional section so far
 }
 
 // answersOffset returns the offset of the first answer record, which follows the header and the question.
@@ -215,7 +215,7 @@ func (w *writer) measure(p *packedAnswer, withAddresses bool) (count, size int) 
 		if withAddresses && c.addrs != nil && seen.add(c.addrs.id) {
 			candidateSize += len(c.addrs.rrs)*w.extraOwnerSize(p, c.addrs.owner, offset+w.ownerSize()+targetOffset) + c.addrs.size
 		}
-		if size+candidateSize > w.room {
+		if size+candidateSize > w.sizeLimit {
 			return i, size
 		}
 		size += candidateSize
@@ -299,7 +299,7 @@ func (w *writer) writeExtras(p *packedAnswer, count int, kind extraKind) (allFit
 			w.writeOwner(p, e.owner, ownerAt)
 			w.b = append(w.b, rr...)
 		}
-		if len(w.b) > w.room {
+		if len(w.b) > w.sizeLimit {
 			w.b = w.b[:groupStart]
 			return false
 		}

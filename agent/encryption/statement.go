@@ -194,8 +194,8 @@ func (c *Collector) Take(s wire.EncryptionStatement) bool {
 	n, expected := r.counts[s.Node]
 	isWeak := len(Weaknesses(&s.Report)) > 0
 	isFirstWeak := isWeak && !r.weak[s.Node] // forged statements that say strict must not keep out the true one
-	hasRoom := n < maxStatements || isFirstWeak
-	if !expected || !hasRoom {
+	withinLimit := n < maxStatements || isFirstWeak
+	if !expected || !withinLimit {
 		return false
 	}
 	r.weak[s.Node] = r.weak[s.Node] || isWeak

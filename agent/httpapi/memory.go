@@ -73,9 +73,9 @@ type requestMemory struct {
 	work, body  rpc.Reservation // in the budgets memory.work and memory.bodies
 	waitTimeout time.Duration   // how long to wait for other requests to release memory
 
-	answerSize      int   // the bytes that the handler last tried to reserve for its answer
-	noRoomForAnswer error // why that reservation failed; nil if it succeeded, or if none was needed
-	waited          bool  // serveWhenMemoryIsFree has reserved memory for the answer, and runs the handler again
+	answerSize int   // the bytes that the handler last tried to reserve for its answer
+	answerErr  error // why that reservation failed; nil if it succeeded, or if none was needed
+	waited     bool  // serveWhenMemoryIsFree has reserved memory for the answer, and runs the handler again
 }
 
 func (a *API) newRequestMemory(r *http.Request) requestMemory {
@@ -115,8 +115,8 @@ func (r *request) reserveForAnswer(n int) error {
 		return nil
 	}
 	r.memory.answerSize = n
-	r.memory.noRoomForAnswer = r.reserveWorkMemory(n)
-	return r.memory.noRoomForAnswer
+	r.memory.answerErr = r.reserveWorkMemory(n)
+	return r.memory.answerErr
 }
 
 // needsReservation reports whether an answer of n bytes must reserve memory. For small answers, the limit on connections is enough.

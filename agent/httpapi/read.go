@@ -89,8 +89,8 @@ func (a *API) writeReserved(w http.ResponseWriter, r *request, answer *reads.Ans
 		reserve := func(shared *rpc.Reservation) error {
 			*shared = rpc.Reservation{Budget: r.memory.work.Budget, Peer: r.memory.work.Peer}
 			r.memory.answerSize = len(answer.Body)
-			r.memory.noRoomForAnswer = r.growReservation(shared, len(answer.Body))
-			return r.memory.noRoomForAnswer
+			r.memory.answerErr = r.growReservation(shared, len(answer.Body))
+			return r.memory.answerErr
 		}
 		if err := answer.Hold(reserve); err != nil {
 			return err

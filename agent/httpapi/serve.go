@@ -269,12 +269,12 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 	} else {
 		err = a.authorizeAndHandle(w, req)
 	}
-	if req.memory.noRoomForAnswer == nil {
+	if req.memory.answerErr == nil {
 		return err
 	}
 	// The handler has written nothing, because there was no memory for its answer (see reserveForAnswer). err only repeats that.
 	if !req.isRead() { // a request that may have changed something must not run twice
-		return req.memory.noRoomForAnswer
+		return req.memory.answerErr
 	}
 	return a.serveWhenMemoryIsFree(w, req)
 }

@@ -40,16 +40,16 @@ func TestPrettyAnswersWithoutMemory(t *testing.T) {
 	text := strconv.Quote(strings.Repeat("x", reads.LargeAnswer))
 	compact, indented := "["+text+"]", "[\n    "+text+"\n]\n"
 	for _, method := range []string{http.MethodGet, http.MethodPut, http.MethodPost, http.MethodDelete} {
-		for room, want := range map[int64]string{1: compact, 1 << 20: indented} {
+		for budget, want := range map[int64]string{1: compact, 1 << 20: indented} {
 			w, r := httptest.NewRecorder(), &request{Request: httptest.NewRequest(method, "/", nil), q: params{{name: "pretty"}}}
-			r.memory.work.Budget = rpc.NewBudget(room, room)
+			r.memory.work.Budget = rpc.NewBudget(budget, budget)
 			err := a.writeEncoded(w, r, http.StatusOK, []byte(compact))
-			mustWait := method == http.MethodGet && room == 1
+			mustWait := method == http.MethodGet && budget == 1
 			if mustWait {
 				want = ""
 			}
-			if (err != nil) != mustWait || (r.memory.noRoomForAnswer != nil) != mustWait || w.Body.String() != want {
-				t.Errorf("%s with room for %d bytes: got %d bytes, want %d: %v", method, room, w.Body.Len(), len(want), err)
+			if (err != nil) != mustWait || (r.memory.answerErr != nil) != mustWait || w.Body.String() != want {
+				t.Errorf("%s with room for %d bytes: got %d bytes, want %d: %v", method, budget, w.Body.Len(), len(want), err)
 			}
 		}
 	}

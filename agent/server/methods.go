@@ -27,10 +27,10 @@ import (
 // it only while this server is the leader.
 type Duties interface {
 	data.Duties
-	// Room returns how much disk space the servers have left. NoRoom returns the error for a write that is refused for
+	// DiskPressure returns how full the servers' disks are. DiskFullError returns the error for a write that is refused for
 	// lack of space.
-	Room() consensus.Room
-	NoRoom() error
+	DiskPressure() consensus.DiskPressure
+	DiskFullError() error
 }
 
 // RaftParts has what the methods need of Raft and of the leader.
@@ -77,7 +77,7 @@ func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTro
 	m.Access = access.New(access.Config{Server: server, Settings: cfg.ACL})
 	common := call.Config{
 		Server: server, AllServers: m.allServers, HasCertificate: m.hasServerCertificate,
-		ListKeys: cfg.ACL.ListKeys, Report: cfg.ACL.Report, CallRemote: m.Access.CallRemote, Refuse: m.checkDiskRoom,
+		ListKeys: cfg.ACL.ListKeys, Report: cfg.ACL.Report, CallRemote: m.Access.CallRemote, Refuse: m.checkDiskSpace,
 		FSM: raft.FSM, ReplayTxn: data.ReplayTxn, OnLimit: cfg.OnRequestLimit,
 		DefaultQueryTime: cfg.DefaultQueryTime, MaxQueryTime: cfg.MaxQueryTime,
 	}
@@ -153,18 +153,18 @@ func (m *Methods) hasServerCertificate() bool {
 	return m.cfg.TLS.RPC().CertRole == tlsutil.RoleServer
 }
 
-// checkDiskRoom returns an error if the disks of the servers have no room for the write msg. While the room is low, only writes
-// that make the state larger are refused. With no room, all writes are refused.
-func (m *Methods) checkDiskRoom(msg any) error {
-	switch m.raft.Duties.Room() {
-	case consensus.RoomEnough:
+// checkDiskSpace returns an error if the disks of the servers have no room for the write msg. Under high pressure, only writes
+// that make the state larger are refused. Under critical pressure, all writes are refused.
+func (m *Methods) checkDiskSpace(msg any) error {
+	switch m.raft.Duties.DiskPressure() {
+	case consensus.PressureNone:
 		return nil
-	case consensus.RoomLow:
+	case consensus.PressureHigh:
 		if _, isSeal := msg.(*fsm.TombstoneRequest); isSeal || !data.Grows(m.State(), msg) {
 			return nil
 		}
 	}
-	return m.raft.Duties.NoRoom()
+	return m.raft.Duties.DiskFullError()
 }
 
 func (m *Methods) remoteGossip() (pools []*gossip.Pool) {

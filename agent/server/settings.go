@@ -82,11 +82,11 @@ type PortLimits struct {
 }
 
 // Sizes for the limit of a request's body. The limit is at least minBody. If larger
-// values or transactions are allowed, it is their size plus bodyRoom for the rest of the
+// values or transactions are allowed, it is their size plus bodyOverhead for the rest of the
 // request.
 const (
-	minBody  = 1 << 20
-	bodyRoom = 256 << 10
+	minBody      = 1 << 20
+	bodyOverhead = 256 << 10
 )
 
 // requestMemory is the lowest memory limit for one peer address, in multiples of the largest request. A request needs
@@ -95,7 +95,7 @@ const requestMemory = 4
 
 // rpcLimits combines the configured limits with those that follow from the machine's memory.
 func rpcLimits(l PortLimits) rpc.Limits {
-	bodyBytes := max(minBody, l.LargestValue+bodyRoom)
+	bodyBytes := max(minBody, l.LargestValue+bodyOverhead)
 	totalMemory := memory.ForRequests()
 	perPeer := max(totalMemory/4, requestMemory*int64(bodyBytes))
 	conns := memory.Conns()

@@ -368,14 +368,14 @@ func TestAllBlockingQueriesAreInWaits(t *testing.T) {
 		listed = append(listed, q.method)
 	}
 	files, err := filepath.Glob("*.go")
-	rooms, err2 := filepath.Glob("*/*.go")
+	inSubfolders, err2 := filepath.Glob("*/*.go")
 	if err := errors.Join(err, err2); err != nil {
 		t.Fatal(err)
 	}
 	made := regexp.MustCompile(`\b(?:call\.Read|call\.ReadAs|readMethod|tokenListMethod)\([\w.]+, wire\.Method(\w+)`)
 	inCode := strings.NewReplacer(wire.MethodTakeoverMeshData, "TakeoverMeshData", ".", "") // that one has another name on the wire
 	found := 0
-	for _, file := range append(files, rooms...) {
+	for _, file := range append(files, inSubfolders...) {
 		source, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)

@@ -62,8 +62,8 @@ func (v *visit) drawDistances(isServer map[string]bool) *distances {
 	for _, drawingServers := range []bool{false, true} { // servers are drawn last, on top
 		for _, c := range coords {
 			drawable := c.Coord != nil && len(c.Coord.Vec) > 1
-			hasRoom := drawingServers || len(drawn) < maxPoints
-			if isServer[c.Node] == drawingServers && drawable && hasRoom {
+			withinLimit := drawingServers || len(drawn) < maxPoints
+			if isServer[c.Node] == drawingServers && drawable && withinLimit {
 				d.Points = append(d.Points, point{Name: c.Node, Server: drawingServers})
 				drawn = append(drawn, c.Coord)
 			}

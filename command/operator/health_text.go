@@ -97,7 +97,7 @@ func (t healthTable) text(width int) string {
 	if width > 0 {
 		rows = rows[:min(len(rows), maxHealthRows)]
 	}
-	// First lay out the table with an empty last column. Then append the reason to each line, shortened to the room that is
+	// First lay out the table with an empty last column. Then append the reason to each line, shortened to the width that is
 	// left.
 	reasonColumn := len(t.head) - 1
 	cells := [][]string{append(slices.Clone(t.head[:reasonColumn]), "")}
@@ -112,11 +112,11 @@ func (t healthTable) text(width int) string {
 	lines[0] += t.head[reasonColumn]
 	for i, row := range rows {
 		line, reason := lines[i+1], row.cells[reasonColumn]
-		room := width - utf8.RuneCountInString(line)
-		switch short := shortReason(reason, room); {
+		maxWidth := width - utf8.RuneCountInString(line)
+		switch short := shortReason(reason, maxWidth); {
 		case width == 0:
 			line += cli.Escape(strings.Join(strings.Fields(reason), " "))
-		case utf8.RuneCountInString(short) <= max(room, 1):
+		case utf8.RuneCountInString(short) <= max(maxWidth, 1):
 			line += short
 		default:
 			line = strings.TrimRight(line, " ") + "\n  " + cutMiddle(shortReason(reason, width-2), width-2)
@@ -140,16 +140,16 @@ var reasonShortcuts = []struct {
 	{regexp.MustCompile(`\b\w+://([^/\s"]+)/[^\s"]*[^\s":]`), "$1/…"},
 }
 
-// shortReason returns the first line of reason. It applies reasonShortcuts until the line fits into room characters. The result
+// shortReason returns the first line of reason. It applies reasonShortcuts until the line fits into maxWidth characters. The result
 // may still be longer than that.
-func shortReason(reason string, room int) string {
+func shortReason(reason string, maxWidth int) string {
 	short, _, hasMoreLines := strings.Cut(reason, "\n")
 	short = cli.Escape(strings.TrimSpace(short))
 	if hasMoreLines {
 		short += " …"
 	}
 	for _, s := range reasonShortcuts {
-		if utf8.RuneCountInString(short) > room {
+		if utf8.RuneCountInString(short) > maxWidth {
 			short = s.pattern.ReplaceAllString(short, s.replacement)
 		}
 	}

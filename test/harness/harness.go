@@ -99,7 +99,7 @@ func Parallel(n int) {
 }
 
 // ShareMachine is Parallel for the packages that go test runs side by side, and that start a cluster in almost every test. Each runs
-// only a few tests at once, and fewer if the long tests are among them. awaitRoom holds tests back if that is still too much.
+// only a few tests at once, and fewer if the long tests are among them. awaitCapacity holds tests back if that is still too much.
 func ShareMachine() {
 	flag.Parse()
 	if testing.Short() {
@@ -140,7 +140,7 @@ func New(t testing.TB, dir string) *Cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	awaitRoom(t)
+	awaitCapacity(t)
 	prefix, taken, err := freePrefix()
 	expect.Supported(t, err)
 	c := &Cluster{Dir: dir, Logs: logreader.Reader{Sparse: true}, t: t, prefix: prefix, bin: bin}

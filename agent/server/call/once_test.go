@@ -185,10 +185,10 @@ func TestALateCopyChangesNothing(t *testing.T) {
 	}
 }
 
-func TestASecondCopyMayDeleteAMissingKeyWithLittleRoom(t *testing.T) {
+func TestASecondCopyMayDeleteAMissingKeyUnderDiskPressure(t *testing.T) {
 	t.Parallel()
 	e, r := servertest.Alone(t)
-	r.Locked(func() { r.Space = consensus.RoomLow })
+	r.Locked(func() { r.Pressure = consensus.PressureHigh })
 	deleteKey := &wire.KVSRequest{Op: wire.KVDelete, DirEnt: wire.DirEntry{Key: "k"}}
 	if _, err := sendCopy(t.Context(), e, rpc.WriteID{InDoubt: true}, deleteKey); err != nil {
 		t.Error(err)

@@ -89,7 +89,7 @@ func (n *Node) manageDiskSpace() {
 	j := n.store.journal
 	tick := time.NewTimer(sleep.Aligned(diskCheckEvery))
 	defer tick.Stop()
-	room := RoomEnough
+	pressure := PressureNone
 	earliestSnapshot := time.Now()
 	for {
 		due := j.snapshotDue
@@ -109,35 +109,35 @@ func (n *Node) manageDiskSpace() {
 				n.log.Warn("could not take a snapshot to shorten the log, trying again", "error", err)
 				earliestSnapshot = time.Now().Add(max(failedSnapshotPause, 10*took))
 				j.requestSnapshot()
-			case n.Room() != RoomEnough:
+			case n.DiskPressure() != PressureNone:
 				earliestSnapshot = time.Now().Add(max(fullDiskSnapshotPause, 10*took))
 			}
 		case <-tick.C:
 			tick.Reset(sleep.Aligned(diskCheckEvery))
-			room = n.checkDiskSpace(room)
+			pressure = n.checkDiskSpace(pressure)
 		}
 	}
 }
 
-// checkDiskSpace measures the disk and returns its Room. It logs a change from lastRoom. If the disk is nearly full and the log
+// checkDiskSpace measures the disk and returns its DiskPressure. It logs a change from lastPressure. If the disk is nearly full and the log
 // has grown, it requests a snapshot.
-func (n *Node) checkDiskSpace(lastRoom Room) Room {
+func (n *Node) checkDiskSpace(lastPressure DiskPressure) DiskPressure {
 	j := n.store.journal
-	j.disk.measure(0) // updates the room and the free bytes; its error matters only to a write
-	room, free := n.Room(), j.disk.free.Load()
+	j.disk.measure(0) // updates the pressure and the free bytes; its error matters only to a write
+	pressure, free := n.DiskPressure(), j.disk.free.Load()
 	metrics.SetGauge([]string{"raft", "disk_free"}, float32(free))
-	if room != RoomEnough && j.bytesSinceSnapshot.Load() > 0 {
+	if pressure != PressureNone && j.bytesSinceSnapshot.Load() > 0 {
 		j.requestSnapshot()
 	}
 	switch {
-	case room == lastRoom:
-	case room == RoomEnough:
+	case pressure == lastPressure:
+	case pressure == PressureNone:
 		n.log.Info("the disk of data_dir has room again", "free_mb", free>>20)
 	default:
 		n.log.Error("the disk of data_dir is nearly full: make room on it, or the servers must refuse writes",
 			"free_mb", free>>20, "dir", j.disk.dir)
 	}
-	return room
+	return pressure
 }
 
 // shortenLog takes a snapshot and deletes the part of the log that is no longer needed. For this one snapshot, it lowers Raft's
@@ -180,13 +180,13 @@ func (n *Node) tune(change func(*tuning)) error {
 	return n.raft.ReloadConfig(effective)
 }
 
-// Room returns how much room this server's disk has. It is RoomEnough for a node without a
+// DiskPressure returns how full this server's disk is. It is PressureNone for a node without a
 // data directory.
-func (n *Node) Room() Room {
+func (n *Node) DiskPressure() DiskPressure {
 	if n.store.journal == nil {
-		return RoomEnough
+		return PressureNone
 	}
-	return Room(n.store.journal.disk.room.Load())
+	return DiskPressure(n.store.journal.disk.pressure.Load())
 }
 
 // DiskRunsLow reports whether the free space on this server's disk is near its reserve, or below it.

@@ -87,7 +87,7 @@ type Settings struct {
 	SnapshotThreshold uint64        // raft_snapshot_threshold; 16384 entries
 	SnapshotInterval  time.Duration // raft_snapshot_interval; 30s
 	TrailingLogs      uint64        // raft_trailing_logs; 10240 entries
-	MinFreeDisk       int64         // raft_min_free_disk_mb, in bytes, or AsMuchAsNeeded; 0 means no limit (see Node.Room)
+	MinFreeDisk       int64         // raft_min_free_disk_mb, in bytes, or AsMuchAsNeeded; 0 means no limit (see Node.DiskPressure)
 }
 
 func (s Settings) withDefaults() Settings {

@@ -11,18 +11,18 @@ import (
 
 // This file measures the free space on the disk of the log. A server with a full disk can write neither its log nor the snapshot
 // that would shorten the log. So a part of the disk, the reserve, is kept free: the writes of clients are refused once the free
-// space falls below it (see Room).
+// space falls below it (see DiskPressure).
 
-// Room says which writes the free space on the disk of the log allows. A higher value means less free space.
-type Room int32
+// DiskPressure says which writes the free space on the disk of the log allows. A higher value means less free space.
+type DiskPressure int32
 
 const (
-	RoomEnough Room = iota // all writes are allowed
-	RoomLow                // writes that make the state larger are refused
-	RoomNone               // all writes of clients are refused; only Raft itself can write
+	PressureNone     DiskPressure = iota // all writes are allowed
+	PressureHigh                         // writes that make the state larger are refused
+	PressureCritical                     // all writes of clients are refused; only Raft itself can write
 )
 
-// errNoRoom means that the disk has no room for the log or a snapshot. Raft retries the
+// errNoRoom means that the disk has no space for the log or a snapshot. Raft retries the
 // write.
 var errNoRoom = errors.New("the disk is full: make room on it")
 
@@ -40,7 +40,7 @@ type disk struct {
 	nextSnapshot func() uint64
 
 	minFree     atomic.Int64  // Settings.MinFreeDisk
-	room        atomic.Int32  // the Room at the last measurement
+	pressure    atomic.Int32  // the DiskPressure at the last measurement
 	free        atomic.Uint64 // free bytes at the last measurement
 	nearReserve atomic.Bool   // see Node.DiskRunsLow
 }
@@ -86,8 +86,8 @@ const AsMuchAsNeeded = -1
 // diskLimits has numbers of free bytes. Each limit applies if fewer bytes are free.
 type diskLimits struct {
 	warning uint64 // operators are warned
-	reserve uint64 // RoomLow
-	floor   uint64 // RoomNone
+	reserve uint64 // PressureHigh
+	floor   uint64 // PressureCritical
 }
 
 // limits returns the current limits.
@@ -110,31 +110,31 @@ func (d *disk) limitsFor(snapshotSize uint64) diskLimits {
 	}
 }
 
-// roomFor returns the room on a disk with this many free bytes.
-func (l diskLimits) roomFor(free uint64) Room {
+// pressureFor returns the pressure on a disk with this many free bytes.
+func (l diskLimits) pressureFor(free uint64) DiskPressure {
 	switch {
 	case free < l.floor:
-		return RoomNone
+		return PressureCritical
 	case free < l.reserve:
-		return RoomLow
+		return PressureHigh
 	}
-	return RoomEnough
+	return PressureNone
 }
 
-// measure records the free space. It returns errNoRoom unless there is room for a write of writeSize bytes, for another file
+// measure records the free space. It returns errNoRoom unless there is space for a write of writeSize bytes, for another file
 // of the log, and for the bytes that may be written until the next measurement. That limit does not depend on the reserve, and
 // applies to Raft's own writes too.
 //
-// A disk that cannot be measured is assumed to have room: if something is wrong with it, writing to it will fail.
+// A disk that cannot be measured is assumed to have space: if something is wrong with it, writing to it will fail.
 func (d *disk) measure(writeSize int64) error {
 	free, _, err := d.usage(d.dir)
 	if err != nil {
-		d.room.Store(int32(RoomEnough))
+		d.pressure.Store(int32(PressureNone))
 		d.nearReserve.Store(false)
 		return nil
 	}
 	limits := d.limits()
-	d.room.Store(int32(limits.roomFor(free)))
+	d.pressure.Store(int32(limits.pressureFor(free)))
 	d.nearReserve.Store(free < limits.warning)
 	d.free.Store(free)
 	if free < d.fileSize+uint64(writeSize)+measureEveryBytes {

@@ -210,7 +210,7 @@ func (j *journal) StoreLogs(entries []*raft.Log) error {
 	if j.unmeasured.Add(size) >= measureEveryBytes {
 		if err := j.disk.measure(size); err != nil {
 			// These bytes were not written. If they counted, the next small entry would be
-			// refused too. Raft's own entries are small, and measure keeps room for them.
+			// refused too. Raft's own entries are small, and measure keeps space for them.
 			j.unmeasured.Add(-size)
 			return err
 		}
@@ -257,7 +257,7 @@ func (j *journal) snapshotAfterBytes() int64 {
 }
 
 // nextSnapshotBytes estimates the bytes that the next snapshot has yet to write. It assumes that the state has kept its size: the
-// length of the log says nothing about that, because entries may overwrite each other. The warning leaves room for twice the size.
+// length of the log says nothing about that, because entries may overwrite each other. The warning leaves space for twice the size.
 func (j *journal) nextSnapshotBytes() uint64 {
 	return uint64(max(j.snapshotSize.Load()-j.partialSnapshot.Load(), 0))
 }

@@ -125,18 +125,18 @@ func TestAReloadChangesTheReserve(t *testing.T) {
 			alone(c)
 			c.DiskUsage = newDisk(150<<20, 8<<30).usage
 		})
-		for minFree, want := range map[int64]consensus.Room{
-			0: consensus.RoomEnough, consensus.AsMuchAsNeeded: consensus.RoomLow, 1 << 30: consensus.RoomNone,
+		for minFree, want := range map[int64]consensus.DiskPressure{
+			0: consensus.PressureNone, consensus.AsMuchAsNeeded: consensus.PressureHigh, 1 << 30: consensus.PressureCritical,
 		} {
 			if err := s.Reload(consensus.Settings{MinFreeDisk: minFree}); err != nil {
 				t.Fatal(err)
 			}
-			expect.Eventually(t, "the new reserve to apply", func() bool { return s.Room() == want && s.DiskRunsLow() == (minFree != 0) })
+			expect.Eventually(t, "the new reserve to apply", func() bool { return s.DiskPressure() == want && s.DiskRunsLow() == (minFree != 0) })
 		}
 	})
 }
 
-// A server whose disk is full refuses entries. It accepts them again when there is room.
+// A server whose disk is full refuses entries. It accepts them again when there is space.
 func TestAFullDiskStopsNoServerForGood(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -151,7 +151,7 @@ func TestAFullDiskStopsNoServerForGood(t *testing.T) {
 		if _, err := s.ApplyEntry(t.Context(), large); err == nil {
 			t.Error("an entry was written to a full disk")
 		}
-		leader(t, s) // the server can still become leader, because Raft's own entries have room
+		leader(t, s) // the server can still become leader, because Raft's own entries have space
 		d.free.Store(50 << 30)
 		expect.Eventually(t, "writes to go on", func() bool {
 			_, err := s.ApplyEntry(t.Context(), large)

@@ -7,7 +7,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A snapshot must leave room for the log. The disk is measured once for each measureEveryBytes, and not for each write.
+// A snapshot must leave space for the log. The disk is measured once for each measureEveryBytes, and not for each write.
 func TestASnapshotStopsBeforeTheDiskIsFull(t *testing.T) {
 	t.Parallel()
 	const total = 1 << 30

@@ -13,7 +13,7 @@ import (
 	"lictor/test/harness/expect"
 )
 
-// fullDisk has no room for a new file while full is set.
+// fullDisk has no space for a new file while full is set.
 type fullDisk struct {
 	types.VFS
 	full *atomic.Bool
@@ -26,7 +26,7 @@ func (d fullDisk) Create(dir, name string, size uint64) (types.WritableFile, err
 	return d.VFS.Create(dir, name, size)
 }
 
-// The disk fills just when the log needs its next file. When there is room again, writes go on, with or without a restart.
+// The disk fills just when the log needs its next file. When there is space again, writes go on, with or without a restart.
 func TestTheNextFileOfTheLogDoesNotFit(t *testing.T) {
 	t.Parallel()
 	for _, restarts := range []bool{false, true} {

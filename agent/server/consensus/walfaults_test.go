@@ -154,8 +154,8 @@ func (r *logTrial) start() error {
 			return fmt.Errorf("%s: %s, %v", segment.FileName(si), what, err)
 		}
 	}
-	roomy := func(string) (uint64, uint64, error) { return 1 << 40, 1 << 40, nil }
-	w, err := openWAL("raft", newDisk("raft", 1<<10, roomy), hclog.NewNullLogger(), r.disk.wrappers())
+	largeDisk := func(string) (uint64, uint64, error) { return 1 << 40, 1 << 40, nil }
+	w, err := openWAL("raft", newDisk("raft", 1<<10, largeDisk), hclog.NewNullLogger(), r.disk.wrappers())
 	if err != nil {
 		return err
 	}

@@ -66,7 +66,7 @@ func (p *pilot) NotifyState(s *autopilot.State) {
 	}
 	metrics.SetGauge([]string{"autopilot", "failure_tolerance"}, float32(tolerance))
 	metrics.SetGauge([]string{"autopilot", "healthy"}, healthy)
-	p.l.updateRoom(s.Servers)
+	p.l.updatePressure(s.Servers)
 	signal(p.l.healthChecked)
 }
 

@@ -9,7 +9,6 @@
 //
 //   - A server is in the cluster if it is in the Raft configuration. It is in gossip if the LAN pool lists it.
 //   - A poll is the call of Status.RaftStats with which autopilot regularly checks each server.
-//   - Room is free disk space (see consensus.Room).
 //   - In a takeover, Lictor replaces the servers of a running Consul cluster. Until the operator finishes the takeover,
 //     the cluster may roll back to Consul (state.Store.MayRollBack).
 //
@@ -47,7 +46,7 @@
 //	silent.go        a critical check for voters that do not answer
 //	identity.go      the identity of the cluster
 //	handover.go      chooses a successor, and transfers the leadership
-//	room.go          free disk space of the cluster
+//	diskpressure.go  free disk space of the cluster
 //
 // Other duties:
 //

@@ -6,7 +6,7 @@ import autopilot "github.com/hashicorp/raft-autopilot"
 const PingsAtOnce = pingsAtOnce
 
 // Majority exports majority.
-var Majority = majorityRoom
+var Majority = majorityPressure
 
 // TakeSessionSlots makes sessions wait whose time is over, until the result is called.
 func (l *Leader) TakeSessionSlots() (free func()) {

@@ -35,7 +35,7 @@ func (l *Leader) HandOver(ctx context.Context) error {
 	return nil
 }
 
-// successor returns the id of the best new leader among the other voters that answer: the voter with the most room on
+// successor returns the id of the best new leader among the other voters that answer: the voter with the least pressure on
 // its disk, and among equals the voter with the longest log. It returns "" if the voters that answer are not a quorum.
 func (l *Leader) successor(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, successorTimeout)
@@ -52,7 +52,7 @@ func (l *Leader) successor(ctx context.Context) string {
 	}
 	best := slices.MinFunc(candidates, func(a, b raft.Server) int {
 		x, y := results[a.ID], results[b.ID]
-		return cmp.Or(cmp.Compare(x.room(), y.room()), cmp.Compare(y.stats.LastIndex, x.stats.LastIndex)) // a lower room is more room
+		return cmp.Or(cmp.Compare(x.pressure(), y.pressure()), cmp.Compare(y.stats.LastIndex, x.stats.LastIndex))
 	})
 	return string(best.ID)
 }

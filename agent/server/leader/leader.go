@@ -126,7 +126,7 @@ type Leader struct {
 	sessions      *sessionTimers
 	tombstones    *tombstones
 	coords        *coordinates
-	room          clusterRoom
+	pressure      clusterPressure
 	polled        atomic.Pointer[polls] // see lastPolls
 	elections     elections
 	pilot         *pilot // connects autopilot with this server
@@ -168,7 +168,7 @@ func New(cfg Config) *Leader {
 		cfg: cfg, log: cfg.Log.Named("leader"),
 		restart: make(chan struct{}, 1), healthChecked: make(chan struct{}, 1),
 	}
-	l.updateRoom(nil)
+	l.updatePressure(nil)
 	l.elections.byTerm = map[uint64]time.Time{}
 	l.reach.running = make(chan struct{}, 1)
 	l.sessions = &sessionTimers{l: l, writeSlots: make(chan struct{}, sessionWriters), ending: map[string]bool{}}

@@ -28,7 +28,7 @@ func isFromLeader(stats wire.RaftStats) bool { return stats.LastContact == lastC
 func (l *Leader) raftStats() wire.RaftStats {
 	n := l.cfg.Raft
 	s := wire.RaftStats{
-		LastContact: lastContactNever, LastTerm: n.LastTerm(), LastIndex: n.LastIndex(), Room: int(n.Room()),
+		LastContact: lastContactNever, LastTerm: n.LastTerm(), LastIndex: n.LastIndex(), Room: int(n.DiskPressure()),
 		Reach: l.reachWithoutLeader(), Elections: l.elections.ages(),
 	}
 	switch d := n.LastContact(); {
@@ -71,9 +71,9 @@ func (p pollResult) answeredLast() bool { return p.everAnswered() && p.missed ==
 // instead of time, because the leader itself may have been stalled.
 func (p pollResult) silent() bool { return p.missed >= 3 }
 
-// room returns the room in the last answer.
-func (p pollResult) room() consensus.Room {
-	return consensus.Room(min(max(p.stats.Room, 0), int(consensus.RoomNone)))
+// pressure returns the pressure in the last answer.
+func (p pollResult) pressure() consensus.DiskPressure {
+	return consensus.DiskPressure(min(max(p.stats.Room, 0), int(consensus.PressureCritical)))
 }
 
 // poll polls servers at the same time, until ctx ends. previous has the results of the poll before, and may be nil.

@@ -50,8 +50,8 @@ func (c *Cluster) SkipTo(index uint64) {
 	c.index = index
 }
 
-// ErrNoRoom is the result of FakeRaft.NoRoom.
-var ErrNoRoom = errors.New("no room")
+// ErrDiskFull is the result of FakeRaft.DiskFullError.
+var ErrDiskFull = errors.New("no room")
 
 // FakeRaft is a server's view of the cluster. It is a call.Consensus and a
 // server.Duties.
@@ -80,8 +80,8 @@ type FakeRaft struct {
 	AfterApply  func()                   // called before Apply returns, without the lock
 	Sessions    map[string]time.Duration // the TTLs of the sessions that have a timer, by ID
 	Coordinates []*wire.CoordinateUpdateRequest
-	Space       consensus.Room // result of Room
-	members     []serf.Member  // the members that this server sees in gossip
+	Pressure    consensus.DiskPressure // result of DiskPressure
+	members     []serf.Member          // the members that this server sees in gossip
 	Operators   Operators
 }
 
@@ -312,11 +312,11 @@ func (n *FakeRaft) RenewSession(id string, ttl time.Duration) (renewed bool) {
 	return renewed
 }
 
-func (n *FakeRaft) Room() (room consensus.Room) {
-	n.Locked(func() { room = n.Space })
-	return room
+func (n *FakeRaft) DiskPressure() (pressure consensus.DiskPressure) {
+	n.Locked(func() { pressure = n.Pressure })
+	return pressure
 }
-func (n *FakeRaft) NoRoom() error          { return ErrNoRoom }
+func (n *FakeRaft) DiskFullError() error   { return ErrDiskFull }
 func (n *FakeRaft) ClearSession(id string) { n.Locked(func() { delete(n.Sessions, id) }) }
 func (n *FakeRaft) UpdateCoordinate(req *wire.CoordinateUpdateRequest) {
 	n.Locked(func() { n.Coordinates = append(n.Coordinates, req) })

@@ -61,11 +61,11 @@ type Server struct {
 
 // Writes is what a leader knows about its writes.
 type Writes struct {
-	Ready    bool          // the leader has committed and applied its log
-	Stall    time.Duration // how long writes have waited without progress
-	Slow     time.Duration // for how long each write has taken more than a second
-	NoRoom   bool          // some or all writes are refused, because a majority of the voters lacks disk space
-	LowDisks []string      // the voters that have too little disk space
+	Ready     bool          // the leader has committed and applied its log
+	Stall     time.Duration // how long writes have waited without progress
+	Slow      time.Duration // for how long each write has taken more than a second
+	DisksFull bool          // some or all writes are refused, because a majority of the voters lacks disk space
+	LowDisks  []string      // the voters that have too little disk space
 }
 
 func (v View) voters() (n int) {
@@ -90,13 +90,13 @@ func (v View) storageProblems() wire.Problems {
 		p := badDiskProblem(v.Self.Name, v.Self.DiskErr)
 		p.StopsWrites = v.Self.Leads || onlyVoter
 		return wire.Problems{p}
-	case v.Self.DiskFull && !v.Writes.NoRoom:
-		// This server's own disk is full. If the whole cluster lacks room, leaderProblems reports the full disks
+	case v.Self.DiskFull && !v.Writes.DisksFull:
+		// This server's own disk is full. If the whole cluster lacks disk space, leaderProblems reports the full disks
 		// instead.
 		return wire.Problems{fullDiskProblem(v.Self.Name)}
 	case v.Self.Behind && v.Self.Voter:
 		return wire.Problems{behindProblem(v.Self.Name, nil)}
-	case v.Self.DiskLow && !v.Writes.NoRoom:
+	case v.Self.DiskLow && !v.Writes.DisksFull:
 		return wire.Problems{lowDiskProblem(v.Self.Name)}
 	}
 	return nil
@@ -104,14 +104,14 @@ func (v View) storageProblems() wire.Problems {
 
 // leaderProblems returns why this leader takes no writes, or only slowly.
 func (v View) leaderProblems() (found wire.Problems) {
-	if v.Writes.NoRoom {
-		votersLowOnRoom := v.Writes.LowDisks
-		if len(votersLowOnRoom) == 0 { // autopilot has not checked the servers yet
-			votersLowOnRoom = []string{v.Self.Name}
+	if v.Writes.DisksFull {
+		votersLowOnDisk := v.Writes.LowDisks
+		if len(votersLowOnDisk) == 0 { // autopilot has not checked the servers yet
+			votersLowOnDisk = []string{v.Self.Name}
 		}
 		found = append(found, wire.Problem{
-			Kind: wire.ProblemDiskFull, Others: votersLowOnRoom, StopsWrites: true,
-			Text:   fmt.Sprintf("Writes are refused, because the disk is nearly full on %s.", plural.List(votersLowOnRoom)),
+			Kind: wire.ProblemDiskFull, Others: votersLowOnDisk, StopsWrites: true,
+			Text:   fmt.Sprintf("Writes are refused, because the disk is nearly full on %s.", plural.List(votersLowOnDisk)),
 			Advice: "Make room on the disk that has the data_dir, or delete what is not needed.",
 		})
 	}
@@ -189,8 +189,8 @@ func (v View) problemsOf(f Server) wire.Problems {
 		})
 	}
 	switch {
-	case f.DiskFull: // a server of an older release reports its room, but no problems
-		if !v.Writes.NoRoom { // otherwise leaderProblems reports the full disks
+	case f.DiskFull: // a server of an older release reports its disk pressure, but no problems
+		if !v.Writes.DisksFull { // otherwise leaderProblems reports the full disks
 			found = append(found, fullDiskProblem(f.Name))
 		}
 	case f.Voter && f.Behind >= BehindLimit:

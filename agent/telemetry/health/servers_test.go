@@ -81,9 +81,9 @@ func TestProblemsOfEachCondition(t *testing.T) {
 		}, "disk s2!, silent s3!", ""},
 		"a full disk of an older server": {func(_ *View, s2, _ *Server) { s2.DiskFull = true }, "disk-full s2, no-spare", ""},
 		"no room in the cluster": {func(v *View, _, _ *Server) {
-			v.Writes.NoRoom, v.Writes.LowDisks = true, []string{"s2", "s3"}
+			v.Writes.DisksFull, v.Writes.LowDisks = true, []string{"s2", "s3"}
 		}, "disk-full!", "on s2 and s3"},
-		"no room on a new leader": {func(v *View, _, _ *Server) { v.Writes.NoRoom, v.Self.DiskFull = true, true }, "disk-full!", "on s1"},
+		"no room on a new leader": {func(v *View, _, _ *Server) { v.Writes.DisksFull, v.Self.DiskFull = true, true }, "disk-full!", "on s1"},
 		"a silent voter":          {func(_ *View, s2, _ *Server) { s2.Silent = silentLimit }, "silent s2, no-spare", "at 192.0.2.2:8300"},
 		"a voter that stores nothing": {func(_ *View, _, s3 *Server) {
 			s3.Behind, s3.AppendErr = BehindLimit, broken

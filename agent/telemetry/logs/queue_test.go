@@ -17,9 +17,9 @@ type reader struct {
 	stuck chan struct{} // nil, or writes wait until it is closed
 	slow  time.Duration
 
-	mu   sync.Mutex
-	room int // if it is not 0, writes fail beyond this size
-	text strings.Builder
+	mu       sync.Mutex
+	capacity int // if it is not 0, writes fail beyond this size
+	text     strings.Builder
 }
 
 func (r *reader) Write(p []byte) (int, error) {
@@ -29,7 +29,7 @@ func (r *reader) Write(p []byte) (int, error) {
 	time.Sleep(r.slow)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if free := r.room - r.text.Len(); r.room > 0 && len(p) > free {
+	if free := r.capacity - r.text.Len(); r.capacity > 0 && len(p) > free {
 		r.text.Write(p[:free])
 		return free, syscall.ENOSPC
 	}
@@ -92,7 +92,7 @@ func TestStuckOutput(t *testing.T) {
 // The other outputs hear of a full disk once, and a short failure loses and repeats nothing.
 func TestFailingOutput(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		disk, other := &reader{room: 10}, &reader{}
+		disk, other := &reader{capacity: 10}, &reader{}
 		l := open(t, Options{Output: &reader{}})
 		l.add("log_file", disk)
 		l.add("syslog", other)
@@ -103,7 +103,7 @@ func TestFailingOutput(t *testing.T) {
 			t.Errorf("the other output has %q", got)
 		}
 		disk.mu.Lock()
-		disk.room = 0
+		disk.capacity = 0
 		disk.mu.Unlock()
 		time.Sleep(time.Minute)
 		if got := disk.String(); got != other.String() || !strings.Contains(got, "works again") {
@@ -114,20 +114,20 @@ func TestFailingOutput(t *testing.T) {
 
 func TestCloseWaitsOnlyForReadersThatWork(t *testing.T) {
 	for name, tt := range map[string]struct {
-		stuck bool
-		slow  time.Duration
-		room  int
-		lines int
-		takes time.Duration
+		stuck    bool
+		slow     time.Duration
+		capacity int
+		lines    int
+		takes    time.Duration
 	}{
 		"slow":     {slow: time.Second, lines: 8, takes: 8 * time.Second},
 		"too slow": {slow: 1500 * time.Millisecond, lines: 6, takes: flushTimeout},
 		"stuck":    {stuck: true, takes: flushStall},
-		"full":     {room: 4, lines: 2},
+		"full":     {capacity: 4, lines: 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := &reader{slow: tt.slow, room: tt.room}
+				r := &reader{slow: tt.slow, capacity: tt.capacity}
 				if tt.stuck {
 					r.stuck = make(chan struct{})
 					defer close(r.stuck)

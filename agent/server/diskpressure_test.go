@@ -9,9 +9,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// While the servers have little room, deletes are still accepted, and so are updates of the
+// While the servers have little disk space, deletes are still accepted, and so are updates of the
 // status of checks.
-func TestWritesWithLittleRoom(t *testing.T) {
+func TestWritesUnderDiskPressure(t *testing.T) {
 	e, r := servertest.Alone(t)
 	servertest.Register(t, e, "n1", "web")
 	servertest.Set(t, e, "a", "1")
@@ -43,13 +43,13 @@ func TestWritesWithLittleRoom(t *testing.T) {
 		{"Catalog.Register", status(true, "c-web"), false},
 		{"Catalog.Deregister", &wire.DeregisterRequest{Node: "n1", ServiceID: "web"}, false},
 	}
-	for _, room := range []consensus.Room{consensus.RoomNone, consensus.RoomLow, consensus.RoomEnough} {
-		r.Locked(func() { r.Space = room })
+	for _, pressure := range []consensus.DiskPressure{consensus.PressureCritical, consensus.PressureHigh, consensus.PressureNone} {
+		r.Locked(func() { r.Pressure = pressure })
 		for i, row := range rows {
-			want := room == consensus.RoomNone || room == consensus.RoomLow && row.grows
+			want := pressure == consensus.PressureCritical || pressure == consensus.PressureHigh && row.grows
 			err := e.Call(servertest.Context(t), row.method, row.req, nil)
-			if refused := errors.Is(err, servertest.ErrNoRoom); refused != want {
-				t.Errorf("room %d, row %d, %s: %v, want it to be refused: %t", room, i, row.method, err, want)
+			if refused := errors.Is(err, servertest.ErrDiskFull); refused != want {
+				t.Errorf("pressure %d, row %d, %s: %v, want it to be refused: %t", pressure, i, row.method, err, want)
 			}
 		}
 	}

@@ -21,44 +21,44 @@ const (
 	// The load is the average of loadSamples samples, which are loadSampleEvery apart.
 	loadSamples     = 10
 	loadSampleEvery = 20 * time.Millisecond
-	// maxRoomWait limits the wait, because the other clusters may belong to tests that wait for this one.
-	maxRoomWait = time.Minute
+	// maxCapacityWait limits the wait, because the other clusters may belong to tests that wait for this one.
+	maxCapacityWait = time.Minute
 )
 
-var room struct {
+var admitted struct {
 	entrance sync.Mutex // held by the test that is next
 
 	mu    sync.Mutex // guards tests
 	tests []string   // the name of the test of each cluster
 }
 
-// awaitRoom waits until the machine has room for a cluster of t, and counts that cluster until t is done. A test that has a cluster
+// awaitCapacity waits until the machine has capacity for a cluster of t, and counts that cluster until t is done. A test that has a cluster
 // already, or whose parent has one, does not wait.
-func awaitRoom(t testing.TB) {
+func awaitCapacity(t testing.TB) {
 	name := t.Name()
 	isOwn := func(test string) bool { return strings.HasPrefix(name+"/", test+"/") }
 	if !slices.ContainsFunc(testsWithClusters(), isOwn) {
-		end := time.Now().Add(maxRoomWait)
-		room.entrance.Lock()
-		defer room.entrance.Unlock()
+		end := time.Now().Add(maxCapacityWait)
+		admitted.entrance.Lock()
+		defer admitted.entrance.Unlock()
 		for len(testsWithClusters()) > 0 && time.Now().Before(end) && isOverloaded() {
 		}
 	}
-	room.mu.Lock()
-	defer room.mu.Unlock()
-	room.tests = append(room.tests, name)
+	admitted.mu.Lock()
+	defer admitted.mu.Unlock()
+	admitted.tests = append(admitted.tests, name)
 	t.Cleanup(func() {
-		room.mu.Lock()
-		defer room.mu.Unlock()
-		i := slices.Index(room.tests, name)
-		room.tests = slices.Delete(room.tests, i, i+1)
+		admitted.mu.Lock()
+		defer admitted.mu.Unlock()
+		i := slices.Index(admitted.tests, name)
+		admitted.tests = slices.Delete(admitted.tests, i, i+1)
 	})
 }
 
 func testsWithClusters() []string {
-	room.mu.Lock()
-	defer room.mu.Unlock()
-	return slices.Clone(room.tests)
+	admitted.mu.Lock()
+	defer admitted.mu.Unlock()
+	return slices.Clone(admitted.tests)
 }
 
 // isOverloaded measures the load of the machine, which takes a moment. It returns false on systems other than Linux.
