@@ -20,7 +20,7 @@ const firstCoordinateDelay = time.Second
 func (a *Agent) sendCoordinates(ctx context.Context) error {
 	httpCfg, warnedOfACLs := a.cfg.Load().HTTP, false
 	for minInterval := firstCoordinateDelay; ; minInterval = httpCfg.CoordinateInterval {
-		if !awaitTurn(ctx, minInterval, httpCfg.CoordinateRate, a.lan.NumAlive) {
+		if !awaitNextUpdate(ctx, minInterval, httpCfg.CoordinateRate, a.lan.NumAlive) {
 			return nil
 		}
 		cfg := a.cfg.Load()
@@ -45,10 +45,10 @@ func (a *Agent) sendCoordinates(ctx context.Context) error {
 	}
 }
 
-// awaitTurn waits for one to two intervals, and returns false if ctx ends first. The interval is countAgents()/rate seconds,
+// awaitNextUpdate waits for one to two intervals, and returns false if ctx ends first. The interval is countAgents()/rate seconds,
 // so that the whole cluster sends at most rate reports per second, but not shorter than minInterval. It is recomputed after
 // each wait, because an agent that has just started knows no other members yet.
-func awaitTurn(ctx context.Context, minInterval time.Duration, rate float64, countAgents func() int) bool {
+func awaitNextUpdate(ctx context.Context, minInterval time.Duration, rate float64, countAgents func() int) bool {
 	begun, intervals := time.Now(), 1+rand.Float64()
 	for {
 		interval := max(minInterval.Seconds(), float64(countAgents())/rate)

@@ -11,7 +11,7 @@ func TestTheFirstCoordinateWaitsForTheSizeOfTheCluster(t *testing.T) {
 	for agents, interval := range map[int]time.Duration{3: time.Second, 6400: 100 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			begun := time.Now()
-			awaitTurn(t.Context(), time.Second, 64, func() int {
+			awaitNextUpdate(t.Context(), time.Second, 64, func() int {
 				if time.Since(begun) == 0 {
 					return 1
 				}

@@ -37,7 +37,7 @@ type round struct {
 	unknownSince time.Time // since when all attempts were refused as those of an unknown caller
 }
 
-// attempt is one turn of the retry loop.
+// attempt is one iteration of the retry loop.
 type attempt struct {
 	begun      time.Time
 	server     Target // zero if there is none
@@ -146,7 +146,7 @@ func (c *routedCall) takeStep(ctx context.Context, next step, a attempt) error {
 		c.holdEnd, c.skipsLeader = time.Now().Add(r.opts.HoldTimeout), false
 		return nil
 	case resume:
-		r.awaitTurnToDial(ctx, c.dc, c.query.options.WaitEnd)
+		r.awaitRedial(ctx, c.dc, c.query.options.WaitEnd)
 		c.query.beginOutage(r.opts.HoldTimeout)
 		return c.startAfresh(ctx)
 	case findLeader:

@@ -50,7 +50,7 @@ const (
 	backOff                    // try again after a pause, until the hold timeout has passed
 	tryNext                    // try the next server at once, and back off when all have been tried
 	move                       // try again at once, with a new hold timeout
-	resume                     // start afresh when it is this agent's turn to dial
+	resume                     // start afresh when this agent may dial
 	findLeader                 // start afresh at a server that has a leader, if there is one
 )
 

@@ -53,7 +53,7 @@ type Router struct {
 	remoteLeaderAskedAt map[string]time.Time
 	// leaderlessAt has the time at which a majority of the voters last had no leader, by datacenter.
 	leaderlessAt map[string]time.Time
-	turnToDial   time.Time // the random time at which this agent may dial after it has lost a server: see awaitTurnToDial
+	redialAt     time.Time // the random time at which this agent may dial after it has lost a server: see awaitRedial
 }
 
 // NewRouter returns a router for an agent of localDC. The caller calls Run. The router registers itself with the pool, which

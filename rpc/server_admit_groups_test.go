@@ -163,8 +163,8 @@ func TestAClientAtTheAddressOfAServerIsAMember(t *testing.T) {
 	})
 }
 
-// takeTurns takes all turns of a group for a time.
-func (p port) takeTurns(g peerGroup, d time.Duration) {
+// takeSlots takes all handshake slots of a group for a time.
+func (p port) takeSlots(g peerGroup, d time.Duration) {
 	handshakes := p.conns[g].handshakes
 	for range cap(handshakes) {
 		handshakes <- struct{}{}
@@ -187,7 +187,7 @@ func TestHandshakesTakeTurns(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			p, begun := newPort(t, Limits{}), time.Now()
-			p.takeTurns(row.busy, busy)
+			p.takeSlots(row.busy, busy)
 			if err := p.ping(p.dial(nth(row.from, 1)), row.role); err != nil || time.Since(begun) != row.waits {
 				t.Errorf("%+v: the call returned %v after %s", row, err, time.Since(begun))
 			}
@@ -198,7 +198,7 @@ func TestHandshakesTakeTurns(t *testing.T) {
 func TestAHandshakeGivesUpItsWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, begun := newPort(t, Limits{MaxConnsPerClient: 1}), time.Now()
-		p.takeTurns(groupMembers, time.Minute)
+		p.takeSlots(groupMembers, time.Minute)
 		err := p.ping(p.dial(nth(clientNet, 1)), tlsutil.RoleClient)
 		if !hungUp(err) || time.Since(begun) != maxPermitWait {
 			t.Errorf("the call returned %v after %s", err, time.Since(begun))
@@ -234,14 +234,14 @@ func (c *stallingConn) step(do func([]byte) (int, error), p []byte) (int, error)
 func (c *stallingConn) Read(p []byte) (int, error)  { return c.step(c.Conn.Read, p) }
 func (c *stallingConn) Write(p []byte) (int, error) { return c.step(c.Conn.Write, p) }
 
-func TestAPeerThatStallsHasNoTurn(t *testing.T) {
+func TestAPeerThatStallsHasNoSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPort(t, Limits{})
 		for steps := range 8 {
 			go p.secure(&stallingConn{p.dial(nth(strangerNet, 1)), t.Context(), steps}, tlsutil.RoleClient).Handshake()
 			synctest.Wait()
 			if len(p.conns[groupUnknown].handshakes) > 0 {
-				t.Fatalf("a peer that stalls after %d steps has a turn", steps)
+				t.Fatalf("a peer that stalls after %d steps has a slot", steps)
 			}
 		}
 	})

@@ -153,7 +153,7 @@ func (a *API) pace(r *request, o *wire.QueryOptions) {
 	a.joinPacing(r, o)
 	if r.pacing.IsPaced() && o.MinQueryIndex > 0 {
 		deadline := time.Now().Add(o.MaxQueryTime)
-		r.pacing.AwaitTurn(r.Context())
+		r.pacing.AwaitResume(r.Context())
 		reads.WaitUntil(o, deadline) // does not wait: it only shortens o.MaxQueryTime
 	}
 }

@@ -66,7 +66,7 @@ func (a *API) answerFromView(w http.ResponseWriter, r *request, read reads.Read,
 	if mayPark && a.park(w, r, service, minIndex, deadline) {
 		return true, nil
 	}
-	r.pacing.AwaitTurn(r.Context())
+	r.pacing.AwaitResume(r.Context())
 	revision, err := a.cfg.Views.Get(r.Context(), service, minIndex, time.Until(deadline))
 	if r.Context().Err() != nil { // the agent stops: answer now, as if the wait were over
 		const lowestIndex, noWait = 1, 0 // Get returns the current instances at once

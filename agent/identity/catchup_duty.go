@@ -67,9 +67,9 @@ func (t *doubts) check() *need {
 	}
 	trust, plan := k.statements.get(cfg.Self), k.answers.plan()
 	t.metOtherKey = cfg.isMember() && k.cfg.LAN.MetOtherKey(t.keysSince)
-	// While the key changes, the statement may come before the agent's turn.
-	mayAwaitTurn := plan != nil && plan.Keys.Phase != wire.KeysSettled && !t.metOtherKey
-	missesKey := cfg.isMember() && trust.Current.MissesGossipKey(k.cfg.LAN.Fingerprints()) && !mayAwaitTurn
+	// While the key changes, the statement may come before the agent's slot.
+	mayAwaitSlot := plan != nil && plan.Keys.Phase != wire.KeysSettled && !t.metOtherKey
+	missesKey := cfg.isMember() && trust.Current.MissesGossipKey(k.cfg.LAN.Fingerprints()) && !mayAwaitSlot
 	hasOwnReason := missesKey || k.statements.inDoubt.Load() || t.doubtsFork(trust, now)
 	isCutOff := k.answers.missingFor() > cutOffAfter // without a leader, all agents are
 	t.mustAsk = hasOwnReason || isCutOff

@@ -12,7 +12,7 @@
 // The steps are, in this order: plain, servers (the servers have certificates), ready (all agents have certificates), sending (agents
 // encrypt what they send), and strict (agents refuse plaintext). A plan is "settled" when all agents have taken its target step.
 //
-// When all client agents react to the same event, each waits for its "turn": a random moment within a window. The window grows by one
+// When all client agents react to the same event, each waits for its time slot: a random moment within a window. The window grows by one
 // "share" for each agent, which is the time that the servers need for that agent's work. See spread.go.
 package identity
 

@@ -24,7 +24,7 @@ type duty struct {
 
 	need     need // the last one
 	attempts int  // how many were made for that need
-	turn     turn
+	slot     timeSlot
 	// pause is the backoff after the last attempt, and pausedUntil its end. Both outlive a need, so that one that comes and goes backs off too.
 	pause       time.Duration
 	pausedUntil time.Time
@@ -37,7 +37,7 @@ type need struct {
 	cause   string
 	backoff backoff
 	share   time.Duration // what an attempt costs the servers: see spread.go
-	// isCommon means that all agents get this need at the same moment, so that the first attempt waits for a turn too.
+	// isCommon means that all agents get this need at the same moment, so that the first attempt waits for a slot too.
 	isCommon bool
 	// hasDeadline means that the cluster does not wait for longer than the window of share, so that no retry may either.
 	hasDeadline bool
@@ -142,14 +142,14 @@ func (k *Keeper) CheckNow() {
 func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err error) {
 	n := d.check()
 	if n == nil {
-		d.turn, d.attempts = turn{}, 0
+		d.slot, d.attempts = timeSlot{}, 0
 		return checkEvery, nil
 	}
 	k.schedule(d, *n)
-	if wait := max(time.Until(d.turn.at), time.Until(d.pausedUntil)); wait > 0 {
+	if wait := max(time.Until(d.slot.at), time.Until(d.pausedUntil)); wait > 0 {
 		return wait, nil
 	}
-	if k.postpone(ctx, &d.turn, n.share) {
+	if k.postpone(ctx, &d.slot, n.share) {
 		return 0, nil
 	}
 
@@ -159,11 +159,11 @@ func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err e
 	err = d.attempt(ctx)
 	d.attempts++
 	d.pause = n.backoff.after(d.pause)
-	d.pausedUntil, d.turn = time.Now().Add(jitter(d.pause)), turn{}
+	d.pausedUntil, d.slot = time.Now().Add(jitter(d.pause)), timeSlot{}
 	retryAt := d.pausedUntil
 	if again := d.check(); again != nil && again.cause == n.cause {
-		retryAt = retryAt.Add(k.retryTurn(ctx, again, d.attempts))
-		d.turn.at, d.need = retryAt, *again
+		retryAt = retryAt.Add(k.retrySlot(ctx, again, d.attempts))
+		d.slot.at, d.need = retryAt, *again
 	} else {
 		d.attempts = 0
 	}
@@ -173,30 +173,30 @@ func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err e
 	return 0, err
 }
 
-// retryTurn returns the wait for a turn after so many attempts.
-func (k *Keeper) retryTurn(ctx context.Context, n *need, attempts int) time.Duration {
+// retrySlot returns the wait for a slot after so many attempts.
+func (k *Keeper) retrySlot(ctx context.Context, n *need, attempts int) time.Duration {
 	if n.hasDeadline {
 		return k.spreadDelay(n.share)
 	}
-	return k.nextTurn(ctx, shareAfterFailures(n.share, attempts))
+	return k.nextSlot(ctx, shareAfterFailures(n.share, attempts))
 }
 
-// schedule records the present need of a duty, and gives the duty a turn. News keep a first turn that has not come yet, unless they are more
+// schedule records the present need of a duty, and gives the duty a slot. News keep a first slot that has not come yet, unless they are more
 // urgent: drawing again and again would crowd the agents at the beginning of the window.
 func (k *Keeper) schedule(d *duty, n need) {
 	if n.cause != d.need.cause {
 		if d.attempts > 0 {
-			d.turn = turn{}
+			d.slot = timeSlot{}
 		}
 		d.attempts, d.pause, d.pausedUntil = 0, 0, time.Time{}
 	}
 	isMoreUrgent := n.share < d.need.share || (d.need.isCommon && !n.isCommon)
-	if d.turn.at.IsZero() || isMoreUrgent {
+	if d.slot.at.IsZero() || isMoreUrgent {
 		delay := n.delay
 		if n.isCommon {
 			delay += k.spreadDelay(n.share)
 		}
-		d.turn.scheduleWithin(delay)
+		d.slot.scheduleWithin(delay)
 	}
 	d.need = n
 }

@@ -100,7 +100,7 @@ func TestRenewalsAfterAChangeOfTrust(t *testing.T) {
 	}
 }
 
-// renewalsAfter tells a client agent the news, all before its turn, and counts its renewals.
+// renewalsAfter tells a client agent the news, all before its slot, and counts its renewals.
 func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (renewals int) {
 	cfg.CAFile = cfg.Self.CAsFile()
 	conf, err := tlsutil.New(tlsutil.Config{Datacenter: "dc1", Domain: "consul"}, hclog.NewNullLogger())

@@ -16,8 +16,8 @@ import (
 // thousands of queries at once, and changes that follow each other cost one answer. That time counts towards the wait for a step of the plan.
 //
 // The rate can be too high for small or busy servers. Their handshakes would time out and be repeated, and they would never catch up.
-// So when its turn for a handshake has come, an agent pings its server. If the answer is late, the agent asks for another turn. Those
-// turns follow each other without a gap, so the last agents do not wait as if thousands were left.
+// So when its slot for a handshake has come, an agent pings its server. If the answer is late, the agent asks for another slot. Those
+// slots follow each other without a gap, so the last agents do not wait as if thousands were left.
 
 // A share is the part of the window for one agent: the time that the servers get for its work.
 const (
@@ -70,15 +70,15 @@ func (k *Keeper) newsShare() time.Duration {
 	return min(callShare, maxNewsDelay/time.Duration(max(k.cfg.LAN.NumAlive()-spreadThreshold, 1)))
 }
 
-// turnTimeout limits how long an agent waits until its server names a turn.
-const turnTimeout = 3 * time.Second
+// slotTimeout limits how long an agent waits until its server names a slot.
+const slotTimeout = 3 * time.Second
 
-// nextTurn returns how long this agent waits before it comes back to work that was postponed or has failed. Only the servers know how many
-// others still have that work, so the agent's server names the turn. Without an answer, the agent assumes that all have.
-func (k *Keeper) nextTurn(ctx context.Context, share time.Duration) time.Duration {
+// nextSlot returns how long this agent waits before it comes back to work that was postponed or has failed. Only the servers know how many
+// others still have that work, so the agent's server names the slot. Without an answer, the agent assumes that all have.
+func (k *Keeper) nextSlot(ctx context.Context, share time.Duration) time.Duration {
 	window := k.window(share)
 	if isWorthACall := window > time.Second && k.answers.missingFor() == 0; isWorthACall {
-		ctx, cancel := context.WithTimeout(ctx, turnTimeout)
+		ctx, cancel := context.WithTimeout(ctx, slotTimeout)
 		defer cancel()
 		servers := max(len(k.cfg.Router.Servers(k.cfg.Settings().Self.Datacenter)), 1) // each has a queue of its own
 		req, wait := &wire.TurnRequest{Length: share * time.Duration(servers), MaxWait: window}, time.Duration(0)
@@ -93,34 +93,34 @@ func (k *Keeper) nextTurn(ctx context.Context, share time.Duration) time.Duratio
 	return k.spreadDelay(min(share, surveyShare))
 }
 
-// maxPostponements is how often an agent postpones its turn. Without a limit, a server could keep its agents from following the cluster.
+// maxPostponements is how often an agent postpones its slot. Without a limit, a server could keep its agents from following the cluster.
 const maxPostponements = 16
 
-// postponedShare is the least share of a postponed turn, for each postponement so far. A turn costs a ping and a call even if the agent lets it pass.
+// postponedShare is the least share of a postponed slot, for each postponement so far. A slot costs a ping and a call even if the agent lets it pass.
 // At a steady rate, those alone could keep very busy servers lagging.
 const postponedShare = 2 * time.Millisecond
 
-// turn is the moment at which an agent may make an attempt. The zero value means that it has none.
-type turn struct {
+// timeSlot is the moment at which an agent may make an attempt. The zero value means that it has none.
+type timeSlot struct {
 	at            time.Time
 	postponements int // how often the agent has postponed this work
 }
 
-// postpone is called when a turn has come. If the work needs a handshake and the server lags, it moves the turn, and returns true. For less
-// work, a ping for each turn would cost a lagging server more than the work itself.
-func (k *Keeper) postpone(ctx context.Context, t *turn, share time.Duration) bool {
+// postpone is called when a slot has come. If the work needs a handshake and the server lags, it moves the slot, and returns true. For less
+// work, a ping for each slot would cost a lagging server more than the work itself.
+func (k *Keeper) postpone(ctx context.Context, t *timeSlot, share time.Duration) bool {
 	if share <= callShare || k.window(share) == 0 || t.postponements == maxPostponements || !k.serverLags(ctx) {
 		return false
 	}
 	t.postponements++
-	wait := k.nextTurn(ctx, max(share, postponedShare*time.Duration(t.postponements)))
+	wait := k.nextSlot(ctx, max(share, postponedShare*time.Duration(t.postponements)))
 	t.at = time.Now().Add(wait)
 	return true
 }
 
-// scheduleWithin sets the turn to maxDelay from now, unless an earlier turn is set already. So a plan that keeps changing does not
-// postpone the turn again and again.
-func (t *turn) scheduleWithin(maxDelay time.Duration) {
+// scheduleWithin sets the slot to maxDelay from now, unless an earlier slot is set already. So a plan that keeps changing does not
+// postpone the slot again and again.
+func (t *timeSlot) scheduleWithin(maxDelay time.Duration) {
 	if latest := time.Now().Add(maxDelay); t.at.IsZero() || latest.Before(t.at) {
 		t.at = latest
 	}

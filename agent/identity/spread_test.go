@@ -40,7 +40,7 @@ func TestSpreadKeepsTheRate(t *testing.T) {
 
 // slowServers is a model of servers that do the agents' work in the order of arrival.
 type slowServers struct {
-	turns [3]secureplan.Turns
+	slots [3]secureplan.TimeSlots
 
 	mu        sync.Mutex // guards the fields below
 	busyUntil time.Time
@@ -64,7 +64,7 @@ func (s *slowServers) serve(t *testing.T, c *simulatedClient, agents int, n need
 		return wait >= lag
 	}
 	c.cfg.Call = func(_ context.Context, _ string, args, reply any) error {
-		*reply.(*time.Duration) = s.turns[rand.N(len(s.turns))].Take(args.(*wire.TurnRequest))
+		*reply.(*time.Duration) = s.slots[rand.N(len(s.slots))].Take(args.(*wire.TurnRequest))
 		return nil
 	}
 	var running sync.WaitGroup

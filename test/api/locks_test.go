@@ -66,8 +66,8 @@ func (h *holders) hold(client *api.Client, stop chan struct{}, newLock func(sess
 	}
 }
 
-// turn waits until the lock has gone round.
-func (h *holders) turn() {
+// awaitHandovers waits until the lock has gone round.
+func (h *holders) awaitHandovers() {
 	h.t.Helper()
 	from := h.entered.Load()
 	harness.Must(h.t, harness.Poll("the "+h.what+" to go round", func() error {
@@ -105,14 +105,14 @@ func TestLocksThroughLeaderChanges(t *testing.T) {
 		})
 	}
 	for range 2 {
-		lock.turn()
-		semaphore.turn()
+		lock.awaitHandovers()
+		semaphore.awaitHandovers()
 		lead := leader(t, servers, nil)
 		lead.Kill()
 		leader(t, servers, lead)
 		harness.Must(t, lead.Start())
 	}
-	lock.turn()
-	semaphore.turn()
+	lock.awaitHandovers()
+	semaphore.awaitHandovers()
 	end()
 }

@@ -168,9 +168,9 @@ type Change interface {
 	Leave() (answerNow bool)
 }
 
-// Pause delays a parked request: it begins to wait for its Change only when AwaitTurn has returned. See reads.Pacer.
+// Pause delays a parked request: it begins to wait for its Change only when AwaitResume has returned. See reads.Pacer.
 type Pause interface {
-	AwaitTurn(ctx context.Context)
+	AwaitResume(ctx context.Context)
 	Leave()
 }
 
@@ -188,7 +188,7 @@ func (p Parkable) Wait(credentialCtx context.Context, change Change, pause Pause
 func (c *Conn) wait(credentialCtx context.Context, change Change, pause Pause) {
 	defer c.listener.parking.tasks.Done()
 	defer pause.Leave()
-	pause.AwaitTurn(c.listener.group.cfg.StopCtx)
+	pause.AwaitResume(c.listener.group.cfg.StopCtx)
 	// Every reason to end the wait ends the Read below: the wait time is its deadline, the other events move the deadline into the
 	// past, and a client that hangs up causes another error.
 	change.Notify(func() { c.SetReadDeadline(pastTime) })

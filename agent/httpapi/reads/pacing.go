@@ -43,9 +43,9 @@ type queryGroup struct {
 
 // PacingSlot is the membership of one request in a group. The methods of a nil slot do nothing.
 type PacingSlot struct {
-	pacer *Pacer
-	path  string
-	turn  <-chan struct{} // closed when the request may go on; nil if the group was not paused
+	pacer   *Pacer
+	path    string
+	resumed <-chan struct{} // closed when the request may go on; nil if the group was not paused
 }
 
 // Enter adds a caller to the group of a path. The caller must call Leave on the result.
@@ -132,15 +132,15 @@ func (p *PacingSlot) Leave() {
 }
 
 // IsPaced reports whether the request arrived during a pause of its group.
-func (p *PacingSlot) IsPaced() bool { return p != nil && p.turn != nil }
+func (p *PacingSlot) IsPaced() bool { return p != nil && p.resumed != nil }
 
-// AwaitTurn returns when the request may go on, or when ctx ends.
-func (p *PacingSlot) AwaitTurn(ctx context.Context) {
+// AwaitResume returns when the request may go on, or when ctx ends.
+func (p *PacingSlot) AwaitResume(ctx context.Context) {
 	if !p.IsPaced() {
 		return
 	}
 	select {
-	case <-p.turn:
+	case <-p.resumed:
 	case <-ctx.Done():
 	}
 }

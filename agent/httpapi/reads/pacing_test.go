@@ -26,7 +26,7 @@ func TestSlowRoundsHaveLongPauses(t *testing.T) {
 				time.Sleep(cost)
 				p.Leave()
 			}
-			if again.AwaitTurn(t.Context()); time.Since(begin) != want {
+			if again.AwaitResume(t.Context()); time.Since(begin) != want {
 				t.Errorf("if an answer takes %s, the pause is %s, want %s", cost, time.Since(begin), want)
 			}
 		})

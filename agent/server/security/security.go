@@ -104,7 +104,7 @@ type Enforcer struct {
 	replacingCA      sync.Mutex               // held while Consul's CA is replaced
 	consulCAWaitsFor atomic.Pointer[[]string] // the datacenters that still need Consul's CA
 	evictions        evictionLoop
-	turns            secureplan.Turns
+	slots            secureplan.TimeSlots
 	term             term // what this server has learned since it became the leader
 
 	lastRevoked atomic.Pointer[revokedList] // cache of revokedFingerprint

@@ -108,7 +108,7 @@ func (h *history) check() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	byKey := map[string][]keyOperation{}
-	turns := map[string]int{}
+	writesOfKey := map[string]int{}
 	for _, op := range slices.SortedFunc(slices.Values(h.ops), func(a, b *operation) int { return cmp.Compare(a.applied, b.applied) }) {
 		writes := op.inputs[0].kind != opRead
 		end, out := op.answered, op.answer
@@ -124,10 +124,10 @@ func (h *history) check() error {
 		}
 		for _, in := range op.inputs {
 			byKey[in.key] = append(byKey[in.key], keyOperation{
-				input: in, out: out, number: op.number, began: op.began, call: op.call, end: end, turn: turns[in.key],
+				input: in, out: out, number: op.number, began: op.began, call: op.call, end: end, position: writesOfKey[in.key],
 			})
 			if writes {
-				turns[in.key]++
+				writesOfKey[in.key]++
 			}
 		}
 	}

@@ -18,7 +18,7 @@ type keyOperation struct {
 	number    uint64
 	began     time.Time
 	call, end int64 // events of the history
-	turn      int   // of a write: how many writes of the key were applied before it
+	position  int   // of a write: how many writes of the key were applied before it
 }
 
 // register is the model of one key, with check-and-set and a lock.
@@ -45,7 +45,7 @@ func (r register) step(op keyOperation) (bool, register) {
 	if !permitted {
 		next = r.content
 	}
-	return op.turn == r.writes && permitted != op.out.conditionFailed, register{next, r.writes + 1}
+	return op.position == r.writes && permitted != op.out.conditionFailed, register{next, r.writes + 1}
 }
 
 // linearize orders the operations of a key as far as it can. They are linearizable if none is left.
@@ -93,7 +93,7 @@ func explain(ordered, left []keyOperation) string {
 func randomOperations(d dice) (ops []keyOperation) {
 	var now register
 	for i := range int64(10) {
-		op := keyOperation{number: uint64(i + 1), turn: now.writes, call: 2*i + d.Int64N(9), out: output{content: now.content}}
+		op := keyOperation{number: uint64(i + 1), position: now.writes, call: 2*i + d.Int64N(9), out: output{content: now.content}}
 		op.end = op.call + 1 + d.Int64N(6)
 		op.kind, op.session = pick(d, opRead, opRead, opRead, opPut, opCAS, opLock, opUnlock, opRestore), pick(d, sessions...)
 		op.expected.writer = pick(d, 0, now.writer)

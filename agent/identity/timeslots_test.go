@@ -24,7 +24,7 @@ type planSource struct {
 	confirmed int
 }
 
-// stepPlan gives an agent the turns of a step with handshakes. The agent is an exception, so it need not be able to take the step.
+// stepPlan gives an agent the slots of a step with handshakes. The agent is an exception, so it need not be able to take the step.
 var stepPlan = wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecureStrict, Except: []string{"c1"}}
 
 // followKeyChange adds a change of the gossip key to plan, and makes c follow it.
@@ -90,7 +90,7 @@ func (s *planSource) counts() (queries, confirmations int) {
 	return s.queries, s.confirmed
 }
 
-// forEachWait runs test for each size of a cluster, with a quick and with a lagging server. The turns are random, so it repeats each case.
+// forEachWait runs test for each size of a cluster, with a quick and with a lagging server. The slots are random, so it repeats each case.
 func forEachWait(t *testing.T, test func(*testing.T, *simulatedClient)) {
 	for _, agents := range []int{3, 5000, 50_000} {
 		for _, lags := range []bool{false, true} {
@@ -119,7 +119,7 @@ func TestForcedKeyChangeIsFollowedInTime(t *testing.T) {
 }
 
 // A phase of a key change is one call or two, so an agent does not wait for a lagging server.
-func TestKeyChangeTakesOneTurn(t *testing.T) {
+func TestKeyChangeTakesOneSlot(t *testing.T) {
 	t.Parallel()
 	forEachWait(t, func(t *testing.T, c *simulatedClient) {
 		source := followKeyChange(t, c, wire.SecurePlan{}, nil)
@@ -166,7 +166,7 @@ func TestNewsIsSpread(t *testing.T) {
 	}
 }
 
-// While an agent waits for its first turn, another one, or a retry, it learns of revocations, and drops a plan that has been replaced.
+// While an agent waits for its first slot, another one, or a retry, it learns of revocations, and drops a plan that has been replaced.
 func TestWaitingAgentWatchesThePlan(t *testing.T) {
 	t.Parallel()
 	for _, refusal := range []error{nil, wire.ErrNoLeader} {
@@ -188,15 +188,15 @@ func TestWaitingAgentWatchesThePlan(t *testing.T) {
 	}
 }
 
-// A server that always lags delays its agents, but does not stop them. A turn costs it no query for the plan.
-func TestTurnsEnd(t *testing.T) {
+// A server that always lags delays its agents, but does not stop them. A slot costs it no query for the plan.
+func TestPostponementsEnd(t *testing.T) {
 	t.Parallel()
 	forEachWait(t, func(t *testing.T, c *simulatedClient) {
 		source, window := followKeyChange(t, c, stepPlan, nil), spreadWindow(c.cfg.LAN.NumAlive(), adoptionShare)
 		time.Sleep(window + time.Second)
 		yields := c.lags.Load() && window > 0
 		if _, n := source.counts(); (n == 0) != yields {
-			t.Errorf("%d confirmations after the first turn", n)
+			t.Errorf("%d confirmations after the first slot", n)
 		}
 		rest := maxPostponements * (maxSpread + time.Second)
 		time.Sleep(rest)
@@ -207,7 +207,7 @@ func TestTurnsEnd(t *testing.T) {
 	})
 }
 
-// A duty that lets turns pass, or that fails, does not hold up the others.
+// A duty that lets slots pass, or that fails, does not hold up the others.
 func TestDutiesDoNotWaitForEachOther(t *testing.T) {
 	t.Parallel()
 	simulateClient(t, 5000, func(t *testing.T, c *simulatedClient) {
