@@ -109,7 +109,7 @@ func (c *checkup) examine() {
 
 func (c *checkup) refusals() (list []health.Refusal) {
 	node := c.a.cfg.Load().Node
-	for _, t := range c.a.encryptionParts().Troubles() {
+	for _, t := range c.a.encryptionParts().Faults() {
 		r, named := health.Refusal{EncryptionTrouble: t}, c.a.lan.MembersNamed(t.Node)
 		if c.a.wan != nil {
 			named = append(named, c.a.wan.MembersNamed(t.Node)...)

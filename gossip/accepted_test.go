@@ -13,7 +13,7 @@ import (
 // rulesFor returns the rules of a node in dc1 that knows no members. Its name is also its ID.
 func rulesFor(kind Kind, self string) *mergeRules {
 	return &mergeRules{
-		kind: kind, dc: "dc1", id: self, name: self, log: hclog.NewNullLogger(), limit: new(loglimit.Limiter), troubles: new(troubles),
+		kind: kind, dc: "dc1", id: self, name: self, log: hclog.NewNullLogger(), limit: new(loglimit.Limiter), faults: new(faultTable),
 		joining: func() bool { return false }, membersWithID: func(string) []serf.Member { return nil },
 	}
 }

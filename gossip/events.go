@@ -96,7 +96,7 @@ func (l *subscribers) send(ev serf.Event) {
 }
 
 // observe lets the pool itself react to member events. It tracks members that change their address (moved.go). It records
-// when the first other member joined, and marks earlier failures of traffic with a joining member as over (trouble.go). It also checks
+// when the first other member joined, and marks earlier failures of traffic with a joining member as over (faults.go). It also checks
 // that a member that is reported as left or reaped is really gone (leave.go).
 //
 // observe must not call memberlist, which may hold its lock until this event has been read. So the checks run in their own
@@ -112,7 +112,7 @@ func (p *Pool) observe(ev serf.Event) {
 		case serf.EventMemberJoin:
 			if m.Name != p.cfg.name() {
 				p.joined.note()
-				p.link.troubles.End(addrPort(&m).Addr())
+				p.link.faults.End(addrPort(&m).Addr())
 			}
 		case serf.EventMemberReap:
 			p.loops.Go(func() { p.restoreIfAlive(m) })

@@ -58,7 +58,7 @@ func (p *Pool) explainJoin(err error) error {
 		return fmt.Errorf("the peer accepted the connection and sent no answer, so port %d may not be for gossip "+
 			"(if it is, the peer's log says why): %s", peer.Port(), adviceGossipPort)
 	case r == reasonClosed: // reportFailedStream has recorded all other reasons
-		p.link.recordTrouble(outgoingExchange, peer, r)
+		p.link.recordFault(outgoingExchange, peer, r)
 	case r == nil:
 		return explainOther(err)
 	}
@@ -162,9 +162,9 @@ func (l *link) reportFailedStream(peer refuser, err error) {
 		return
 	}
 	l.lastRefuser.Store(&peer)
-	name, text := l.recordTrouble(outgoingExchange, peer.addr, r)
+	name, text := l.recordFault(outgoingExchange, peer.addr, r)
 	if !l.joining() {
-		l.logTrouble(outgoingExchange, peer.addr, r, name, text)
+		l.logFault(outgoingExchange, peer.addr, r, name, text)
 	}
 }
 

@@ -37,14 +37,14 @@ type link struct {
 	allowed       []netip.Prefix
 	limit         *loglimit.Limiter
 	counts        *trafficCounters
-	troubles      *troubles           // for each peer, the last time that it refused this node or was refused
+	faults        *faultTable         // for each peer, the last time that it refused this node or was refused
 	index         *memberIndex        // empty until a pool sets it
 	keyOf         func(Member) string // returns the fingerprint of the gossip key that a member announces; may be nil
 	joins         atomic.Int32        // running calls of Join; the link does not log their failures, because Join returns them
 	onStart       func()              // called when memberlist starts, before it uses its configuration
 	onMemberEntry func(pushState)     // called for each entry of an incoming member list
 
-	setupWith   func(peer netip.Addr) tlsutil.Setup // chooses the advice for a trouble
+	setupWith   func(peer netip.Addr) tlsutil.Setup // chooses the advice for a fault
 	lastRefuser atomic.Pointer[refuser]             // nil before the first one
 
 	network        Network
@@ -107,7 +107,7 @@ func listen(ctx context.Context, cfg Config, keys *keys) (*link, error) {
 // newLink returns a link without sockets.
 func newLink(log hclog.Logger) *link {
 	l := &link{
-		log: log, limit: new(loglimit.Limiter), counts: newTrafficCounters(), troubles: new(troubles),
+		log: log, limit: new(loglimit.Limiter), counts: newTrafficCounters(), faults: new(faultTable),
 		index:         newMemberIndex(nil, nil),
 		setupWith:     func(netip.Addr) tlsutil.Setup { return tlsutil.SetupByHand },
 		onStart:       func() {},
@@ -193,7 +193,7 @@ func (l *link) readPackets() {
 			l.logImpossibleClaim()
 			continue
 		}
-		l.troubles.accepted(netip.AddrPortFrom(from.Addr().Unmap().WithZone(""), from.Port()))
+		l.faults.accepted(netip.AddrPortFrom(from.Addr().Unmap().WithZone(""), from.Port()))
 		sendUnlessClosed(l, l.packets, &memberlist.Packet{Buf: msg, From: net.UDPAddrFromAddrPort(from), Timestamp: receivedAt})
 	}
 }

@@ -10,7 +10,7 @@ import (
 const maintainInterval = time.Second
 
 // maintain does the periodic work of the pool until the pool stops. It switches to the key that the other members use,
-// records that the keys are in use, and rechecks troubles. It also restricts the mode of Serf's snapshot, which
+// records that the keys are in use, and rechecks faults. It also restricts the mode of Serf's snapshot, which
 // Serf replaces from time to time with a world-readable file.
 func (p *Pool) maintain() {
 	tick := time.NewTimer(sleep.Aligned(maintainInterval))
@@ -23,7 +23,7 @@ func (p *Pool) maintain() {
 			return
 		case <-recheck.C:
 			recheck.Reset(sleep.Aligned(recheckInterval))
-			p.recheckTroubles()
+			p.recheckFaults()
 			continue
 		case <-tick.C:
 			tick.Reset(sleep.Aligned(maintainInterval))

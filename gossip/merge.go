@@ -22,7 +22,7 @@ type mergeRules struct {
 	addr     netip.AddrPort // the address that this node announces
 	log      hclog.Logger
 	limit    *loglimit.Limiter
-	troubles *troubles   // records the last failure with each peer
+	faults   *faultTable // records the last failure with each peer
 	joining  func() bool // reports whether Join is running; its caller then reports the failures
 	// membersWithID returns the members of the pool that have the given node ID.
 	membersWithID func(id string) []serf.Member
@@ -36,7 +36,7 @@ func (r *mergeRules) NotifyMerge(members []*serf.Member) error {
 			continue
 		}
 		if err := r.check(m, checkedByID); err != nil {
-			r.troubles.record(addrPort(m).Addr(), m.Name, refusal{text: oneLine(err.Error()), unfit: true})
+			r.faults.record(addrPort(m).Addr(), m.Name, refusal{text: oneLine(err.Error()), unfit: true})
 			if !r.joining() && r.limit.Allow("member", m.Addr.String()) {
 				r.log.Warn("member refused", "member", m.Name, "addr", m.Addr.String(), "reason", err)
 			}

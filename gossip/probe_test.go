@@ -158,7 +158,7 @@ func TestProbesAreNotCountedAsRefusals(t *testing.T) {
 				}
 			}
 			if tr := member.Troubles(); len(tr) != 0 {
-				t.Errorf("%s: troubles %+v", rung, tr)
+				t.Errorf("%s: faults %+v", rung, tr)
 			}
 		}
 	})

@@ -9,21 +9,21 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-// This file keeps troubles up to date. Joins and Serf's reconnects are 30 s or more apart, and in between neither end would know whether
+// This file keeps faults up to date. Joins and Serf's reconnects are 30 s or more apart, and in between neither end would know whether
 // a refusal lasts. So a node that is still trying to reach a peer pings it. Both ends then see the refusal again, or see that it is over.
 //
 // A ping only goes to an address that this node dials anyway, and never to the source of a refused message.
 
 const (
-	recheckInterval = 5 * time.Second // well below trouble.Grace
+	recheckInterval = 5 * time.Second // well below peerfault.Grace
 	recheckTimeout  = 3 * time.Second
 	maxRechecks     = 32 // in each interval
 	// recheckJoinFor is for how long a lone node pings a peer that has refused its join. The address may have been a mistake.
 	recheckJoinFor = time.Minute
 )
 
-// recheckTroubles starts one round of pings.
-func (p *Pool) recheckTroubles() {
+// recheckFaults starts one round of pings.
+func (p *Pool) recheckFaults() {
 	var addrs []netip.AddrPort
 	for _, t := range slices.Backward(p.Troubles()) { // the oldest first, so that each has its turn
 		if pingCanTell := !t.Over && !t.Unfit; pingCanTell && len(addrs) < maxRechecks {

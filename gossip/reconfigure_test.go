@@ -358,7 +358,7 @@ func TestReconfigureWrongKey(t *testing.T) {
 		if tr := pools[0].Troubles(); !slices.ContainsFunc(tr, func(tr Trouble) bool {
 			return tr.Peer == odd.cfg.Bind.Addr() && strings.Contains(tr.Reason, "key")
 		}) {
-			t.Errorf("troubles: %+v", tr)
+			t.Errorf("faults: %+v", tr)
 		}
 		seen := watch(t, odd)
 		if err := pools[0].UserEvent("while it was away", nil, false); err != nil {

@@ -53,7 +53,7 @@ func (p *Pool) serfConfig(events chan<- serf.Event) *serf.Config {
 	sc.MinQueueDepth, sc.QueueDepthWarning = minQueueDepth, queueDepthWarning
 	sc.Merge = &mergeRules{
 		kind: c.Kind, dc: c.Datacenter, peer: c.Peer, id: c.NodeID, name: c.name(), addr: c.announced(),
-		log: p.log, limit: p.link.limit, troubles: p.link.troubles, membersWithID: p.index.membersWithID, joining: p.link.joining,
+		log: p.log, limit: p.link.limit, faults: p.link.faults, membersWithID: p.index.membersWithID, joining: p.link.joining,
 	}
 	sc.ReconnectTimeoutOverride = reconnectOverride{}
 	// If another member has the same name, a client that has just joined stops. A server

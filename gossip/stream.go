@@ -74,14 +74,14 @@ func (s *stream) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// Read reads the message, decrypted. The first call also updates link.troubles, the record of why gossip with a peer fails.
+// Read reads the message, decrypted. The first call also updates link.faults, the record of why gossip with a peer fails.
 func (s *stream) Read(b []byte) (int, error) {
 	if s.body == nil && s.receiveErr == nil {
 		s.body, s.receiveErr = s.receive()
 		switch {
 		case s.incoming: // receive has reported a refusal already
 		case s.receiveErr == nil:
-			s.link.troubles.answered(s.peer)
+			s.link.faults.answered(s.peer)
 		default:
 			s.link.reportFailedStream(refuser{connlimit.AddrPort(s.RemoteAddr()), s.hasManagedMark()}, s.receiveErr)
 		}

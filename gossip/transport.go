@@ -91,7 +91,7 @@ func (l *link) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (
 	if err != nil {
 		// Mark any earlier refusal between this node and the peer as over: the peer is now absent because it is unreachable.
 		if peer, parseErr := netip.ParseAddrPort(a.Addr); parseErr == nil {
-			l.troubles.End(peer.Addr().Unmap().WithZone(""))
+			l.faults.End(peer.Addr().Unmap().WithZone(""))
 		}
 		return nil, err
 	}

@@ -127,7 +127,7 @@ func advise(conf *tlsutil.Configurator, t Target, d tlsutil.Diagnosis) tlsutil.D
 func (p *Pool) explainDialError(t Target, err error) error {
 	if isDialError(err) {
 		// The server accepts no TCP connection. Mark its earlier TLS refusals as over, so that they are not shown as the reason.
-		p.counters.resolveTrouble(parseIP(t.Addr), allTroubles)
+		p.counters.resolveFault(parseIP(t.Addr), allFaults)
 		return unreached{fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, err)}
 	}
 	d := advise(p.cfg.TLS, t, p.cfg.TLS.Diagnose(err, outgoingConn))
@@ -143,7 +143,7 @@ func (p *Pool) explainDialError(t Target, err error) error {
 
 // warn logs a failed connection to t with its reason and fix. The routine reason serverStopped is logged at the level Info.
 func (p *Pool) warn(msg string, t Target, d tlsutil.Diagnosis) {
-	line := []any{"server", t.Name, "addr", t.Addr, "reason", clip(d.Reason, maxTroubleText)}
+	line := []any{"server", t.Name, "addr", t.Addr, "reason", clip(d.Reason, maxFaultText)}
 	if d.Fix != "" {
 		line = append(line, "fix", d.Fix)
 	}

@@ -101,7 +101,7 @@ func (p *Pool) dialWithoutWatchdog(ctx context.Context, t Target, protocol byte,
 		return nil, p.explainDialError(t, err)
 	}
 	d := &dialledConn{p: p, target: t, protocol: protocol, plaintext: tlsConn == nil, watchedConn: watchedConn{Conn: conn}}
-	p.count(&d.watchedConn, t, tlsConn != nil, allTroubles)
+	p.count(&d.watchedConn, t, tlsConn != nil, allFaults)
 	return d, nil
 }
 

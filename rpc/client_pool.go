@@ -222,7 +222,7 @@ func (p *Pool) open(e *poolEntry, key serverKey, t Target) {
 	var err error
 	e.s, err = p.connect(t)
 	if err == nil {
-		p.count(e.s.conn, t, e.s.tls != nil, allButRoleTroubles)
+		p.count(e.s.conn, t, e.s.tls != nil, allButRoleFaults)
 		e.monitor.connected(e.s)
 	} else {
 		p.health.noteFailure(t, err, p.pacing.nodes.Load())
@@ -344,14 +344,14 @@ func (p *Pool) isForbiddenPlaintext(s *session) bool {
 
 // count adds a connection to the traffic counters, where it counts as open until it closes. The first answer on the connection proves
 // that the server accepts this agent, and marks the last recorded failure with that server as over, if scope covers it (see Trouble).
-func (p *Pool) count(c *watchedConn, t Target, overTLS bool, scope troubleScope) {
+func (p *Pool) count(c *watchedConn, t Target, overTLS bool, scope faultScope) {
 	ip, k := parseIP(t.Addr), kindPlaintext
 	if overTLS {
 		k = kindVerified // the pool verifies every server that it calls over TLS
 	}
 	p.counters.countOpened(ip, k)
 	c.whenClosed(func() { p.counters.move(k, kindNone) })
-	c.onAnswer = func() { p.counters.resolveTrouble(ip, scope) }
+	c.onAnswer = func() { p.counters.resolveFault(ip, scope) }
 }
 
 // start dials t and starts a session on the connection.

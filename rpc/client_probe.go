@@ -159,7 +159,7 @@ func (p *prober) recordIfUnreachable(o outcome) bool {
 	if p.r.Reachable {
 		return false
 	}
-	description := "no connection: " + clip(o.err.Error(), maxTroubleText)
+	description := "no connection: " + clip(o.err.Error(), maxFaultText)
 	if isTimeout(o.err) {
 		description = "no connection: the host did not answer in time"
 	}

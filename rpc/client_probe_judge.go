@@ -20,8 +20,8 @@ func (p *prober) judge() {
 	now := conf.Now()
 	for _, c := range p.chain[:min(len(p.chain), maxChain)] {
 		r.Chain = append(r.Chain, CertSummary{
-			Subject: clip(c.Subject.String(), maxTroubleText), Names: c.DNSNames[:min(len(c.DNSNames), maxChain)], Role: conf.RoleText(c),
-			Issuer: clip(c.Issuer.String(), maxTroubleText), Serial: c.SerialNumber.Text(16),
+			Subject: clip(c.Subject.String(), maxFaultText), Names: c.DNSNames[:min(len(c.DNSNames), maxChain)], Role: conf.RoleText(c),
+			Issuer: clip(c.Issuer.String(), maxFaultText), Serial: c.SerialNumber.Text(16),
 			NotBefore: c.NotBefore.UTC(), NotAfter: c.NotAfter.UTC(), DaysLeft: daysLeft(c.NotAfter, now),
 		})
 	}

@@ -79,7 +79,7 @@ func TestProbeOfServers(t *testing.T) {
 					t.Errorf("the server counts %+v, want a probe and two refusals", counts)
 				}
 				if tr := s.Troubles(); len(tr) != 1 || !tr[0].Over {
-					t.Errorf("the server keeps the trouble %+v", tr)
+					t.Errorf("the server keeps the fault %+v", tr)
 				}
 				return
 			}
@@ -88,7 +88,7 @@ func TestProbeOfServers(t *testing.T) {
 			}
 			for _, tr := range s.Troubles() {
 				if !tr.Over {
-					t.Errorf("the server keeps the trouble %+v", tr)
+					t.Errorf("the server keeps the fault %+v", tr)
 				}
 			}
 			if !r.CertificateOK || !r.NameOK || r.NameWanted != "server.dc1.consul" || !r.CertAccepted || r.Version != "TLS 1.3" || r.Curve == "" || !strings.HasPrefix(r.CipherSuite, "TLS_") {
@@ -114,7 +114,7 @@ func TestRefusedProbeOfNobody(t *testing.T) {
 		t.Errorf("the server counts %+v, want three refusals", c)
 	}
 	if tr := s.Troubles(); len(tr) != 1 || tr[0].Over {
-		t.Errorf("the server keeps %+v, want one trouble", tr)
+		t.Errorf("the server keeps %+v, want one fault", tr)
 	}
 }
 

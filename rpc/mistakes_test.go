@@ -87,7 +87,7 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 		method               string        // "" is Status.Ping, "raft" a Raft connection
 		serverSays, poolSays string
 		serverFix, poolFix   string
-		noTrouble            bool // on the pool's end: its call was answered
+		noFault              bool // on the pool's end: its call was answered
 	}{
 		{name: "plaintext to a strict server", server: server(true), client: tlsutil.Stanza{},
 			serverSays: `Non-TLS connection attempted with VerifyIncoming set`, serverFix: `verify_outgoing = true on the peer`,
@@ -128,7 +128,7 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 		{name: "Raft with a certificate of an unknown CA", server: server(true), client: withCA(evil.stanza(evil.issue(t, tlsutil.RoleServer, "dc1"), false, true, true), both), method: "raft",
 			serverSays: `not signed by our CA`, serverFix: `ca_file here`,
 			poolSays: `does not know the CA of our certificate`, poolFix: `ca_file on the peer`},
-		{name: "a server's method with a client's certificate", server: server(true), client: client, method: "For.Server", noTrouble: true,
+		{name: "a server's method with a client's certificate", server: server(true), client: client, method: "For.Server", noFault: true,
 			serverSays: `For.Server may be called by server`, serverFix: `tls cert create -server`,
 			poolSays: `Permission denied: For.Server may be called by server, and this connection is client`},
 	}
@@ -159,7 +159,7 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 			if !regexp.MustCompile(row.poolSays).MatchString(strings.ReplaceAll(err.Error(), `\"`, `"`)) || bareEnd.MatchString(err.Error()) {
 				t.Errorf("the caller is told %q, want %q", err, row.poolSays)
 			}
-			check := func(end string, log *book, says, fix string, troubles []rpc.Trouble) {
+			check := func(end string, log *book, says, fix string, faults []rpc.Trouble) {
 				t.Helper()
 				lines := regexp.MustCompile(`(?m)^.*`+says+`.*$`).FindAllString(log.String(), -1)
 				if len(lines) != 1 {
@@ -167,10 +167,10 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 				} else if !regexp.MustCompile(fix).MatchString(lines[0]) || bareEnd.MatchString(lines[0]) {
 					t.Errorf("%s logged %s\nwant the fix %q", end, lines[0], fix)
 				}
-				if len(troubles) != 1 {
-					t.Fatalf("%s has troubles %+v, want one", end, troubles)
+				if len(faults) != 1 {
+					t.Fatalf("%s has faults %+v, want one", end, faults)
 				}
-				tr := troubles[0]
+				tr := faults[0]
 				if !regexp.MustCompile(says).MatchString(tr.Reason) || !regexp.MustCompile(fix).MatchString(tr.Fix) || tr.Peer.String() != "127.0.0.1" ||
 					tr.Name == "" || tr.Count < 1 || tr.Over || time.Since(tr.Time) > time.Minute {
 					t.Errorf("%s keeps %+v\nwant %q and %q", end, tr, says, fix)
@@ -187,7 +187,7 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 			if row.serverClock == 0 && row.ours == 0 {
 				defer wantJoinTokenAdvice(t, s, p, func() { call(t, p, target, row.method) }, serverTLS, poolTLS)
 			}
-			if row.noTrouble {
+			if row.noFault {
 				if tr := p.Troubles(); len(tr) != 0 {
 					t.Errorf("the pool keeps %+v", tr)
 				}
@@ -249,8 +249,8 @@ func wantJoinTokenAdvice(t *testing.T, s *rpc.Server, p *rpc.Pool, call func(), 
 	})
 }
 
-// A trouble is over once a connection works.
-func TestTroubleIsOver(t *testing.T) {
+// A fault is over once a connection works.
+func TestFaultIsOver(t *testing.T) {
 	good := newCA(t)
 	serverTLS, _ := clocked(t, good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
 	s, target := serve(t, rpc.ServerConfig{TLS: serverTLS})
@@ -279,7 +279,7 @@ func TestTroubleIsOver(t *testing.T) {
 }
 
 // A server that has stopped is not unreachable because it once refused a connection.
-func TestTroubleIsOverWhenTheServerStops(t *testing.T) {
+func TestFaultIsOverWhenTheServerStops(t *testing.T) {
 	good := newCA(t)
 	poolTLS, _ := clocked(t, good.stanza(nil, false, true, true), "dc1")
 	p := pool(t, poolTLS)
@@ -288,9 +288,9 @@ func TestTroubleIsOverWhenTheServerStops(t *testing.T) {
 	if call(t, p, target, "") == nil {
 		t.Fatal("a caller without a certificate was let in")
 	}
-	expect.Eventually(t, "a trouble", func() bool { list := p.Troubles(); return len(list) == 1 && !list[0].Over })
+	expect.Eventually(t, "a fault", func() bool { list := p.Troubles(); return len(list) == 1 && !list[0].Over })
 	target.Addr = "127.0.0.1:0" // nothing can listen there, while another test could get the port of a stopped server
-	expect.Eventually(t, "the trouble to be over", func() bool { return call(t, p, target, "") != nil && p.Troubles()[0].Over })
+	expect.Eventually(t, "the fault to be over", func() bool { return call(t, p, target, "") != nil && p.Troubles()[0].Over })
 }
 
 // What an end that is not ours may do wrong, as the other end sees it.
@@ -392,8 +392,8 @@ func TestMistakesOfOthers(t *testing.T) {
 	})
 }
 
-// What has nothing to do with encryption is no trouble of this kind.
-func TestOtherFailuresAreNoTrouble(t *testing.T) {
+// What has nothing to do with encryption is no fault of this kind.
+func TestOtherFailuresAreNoFault(t *testing.T) {
 	s, target := serve(t, rpc.ServerConfig{})
 	p := pool(t, nil)
 	var remote rpc.RemoteError
@@ -419,7 +419,7 @@ func TestOtherFailuresAreNoTrouble(t *testing.T) {
 		t.Fatal("nobody answered")
 	}
 	if a, b := s.Troubles(), p.Troubles(); len(a) != 0 || len(b) != 0 {
-		t.Errorf("troubles: %+v, %+v", a, b)
+		t.Errorf("faults: %+v, %+v", a, b)
 	}
 	if a, b := s.Traffic().Total, p.Traffic().Total; a.Refused != 0 || b.Refused != 0 || a.Plaintext != 1 || b.Plaintext != 1 {
 		t.Errorf("counts: %+v, %+v", a, b)

@@ -211,7 +211,7 @@ func (s *Server) handle(ctx context.Context, sc *serverConn) {
 		err = c.serve(ctx)
 		c.w.release()
 	case ByteMux:
-		sc.countAccepted(allButRoleTroubles) // also marks the peer's last recorded failure as over, unless it was about the peer's role
+		sc.countAccepted(allButRoleFaults) // also marks the peer's last recorded failure as over, unless it was about the peer's role
 		err = s.serveSession(ctx, sc, conn)
 	case ByteRaft, ByteSnapshot, ByteGossip:
 		s.handOver(sc, conn, protocol, cancelCloseOnStop)

@@ -127,14 +127,14 @@ func kindOf(p *Peer) connKind {
 
 // countAccepted counts the connection as accepted, and marks the peer's last recorded failure as over, if scope covers it (see
 // Trouble). It does neither if the connection is already counted.
-func (sc *serverConn) countAccepted(scope troubleScope) {
+func (sc *serverConn) countAccepted(scope faultScope) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	sc.onlyPinged = false
 	if sc.counted == kindNone {
 		sc.counted = kindOf(sc.identified.Load())
 		sc.s.counters.countOpened(sc.ip, sc.counted)
-		sc.s.counters.resolveTrouble(sc.ip, scope)
+		sc.s.counters.resolveFault(sc.ip, scope)
 	}
 }
 
@@ -158,7 +158,7 @@ func (sc *serverConn) noteMethod(method string) {
 		return
 	}
 	if method != wire.MethodStatusPing {
-		sc.countAccepted(allButRoleTroubles)
+		sc.countAccepted(allButRoleFaults)
 		return
 	}
 	sc.mu.Lock()

@@ -135,7 +135,7 @@ func (s *Server) handOver(sc *serverConn, conn net.Conn, protocol byte, cancelCl
 		}
 		sc.handedOver.Store(true)
 		sc.markRequested()
-		sc.countAccepted(allTroubles)
+		sc.countAccepted(allFaults)
 		cancelCloseOnStop()
 		closed := make(chan struct{})
 		serve(&handedConn{Conn: conn, done: sync.OnceFunc(func() { close(closed) })}, peer)

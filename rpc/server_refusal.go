@@ -171,7 +171,7 @@ func (s *Server) allow(peer Peer, method string, allowed wire.Access) error {
 	name := s.counters.name(peer.IP())
 	d := s.diagnoseRole(fmt.Sprintf("%s may be called by %s", method, allowed), peer)
 	d = s.cfg.TLS.Advise(d, peer.IP(), incomingConn)
-	s.counters.recordTrouble(peer.IP(), name, d)
+	s.counters.recordFault(peer.IP(), name, d)
 	s.logDiagnosis("access", peer.Addr, name, "call refused", d, "method", method, "peer", peer.String(), "allowed", allowed.String())
 	return fmt.Errorf("%w: %s may be called by %s, and this connection is %s", wire.ErrPermissionDenied, method, allowed, peer.Classes())
 }

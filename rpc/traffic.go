@@ -33,7 +33,7 @@ type Traffic struct {
 	Peers map[netip.Addr]Counts
 }
 
-// Trouble describes the last failure of a connection with a peer that had to do with
+// Trouble describes a fault by the last failure of a connection with a peer that had to do with
 // encryption or identity.
 type Trouble struct {
 	Peer   netip.Addr
@@ -44,7 +44,7 @@ type Trouble struct {
 	Count  int // number of failures in a row that had the same tlsutil.Kind
 	// Over means that Reason is outdated, for one of these causes:
 	//   - A later connection with the peer has worked. If the failure was about a role, a connection for ordinary calls is not
-	//     enough, because other roles may make such calls too (see troubleScope).
+	//     enough, because other roles may make such calls too (see faultScope).
 	//   - For a Pool: the peer accepts no TCP connection any more, so encryption is not why it cannot be reached.
 	//   - For a Server: the failure was only a test by Probe.
 	//   - The failures have stopped.
@@ -72,9 +72,9 @@ func (s *Server) WithoutPostQuantum() []netip.Addr {
 	return slices.Compact(out)
 }
 
-// Troubles returns the last trouble of each peer that connected, the latest first. The
+// Troubles returns the last fault of each peer that connected, the latest first. The
 // number of peers is limited.
-func (s *Server) Troubles() []Trouble { return s.counters.listTroubles() }
+func (s *Server) Troubles() []Trouble { return s.counters.listFaults() }
 
-// Troubles returns the last trouble of each server that was dialled, the latest first.
-func (p *Pool) Troubles() []Trouble { return p.counters.listTroubles() }
+// Troubles returns the last fault of each server that was dialled, the latest first.
+func (p *Pool) Troubles() []Trouble { return p.counters.listFaults() }

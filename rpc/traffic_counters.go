@@ -9,11 +9,11 @@ import (
 	"github.com/hashicorp/go-metrics"
 
 	"lictor/internal/connlimit"
-	"lictor/internal/trouble"
+	"lictor/internal/peerfault"
 	"lictor/tlsutil"
 )
 
-// This file counts the connections of a Server or a Pool, in total and for each peer, and remembers the last trouble of each
+// This file counts the connections of a Server or a Pool, in total and for each peer, and remembers the last fault of each
 // peer: a failure that had to do with encryption or identity. traffic.go has the exported view. The tables are bounded, because any
 // host can connect.
 //
@@ -60,7 +60,7 @@ type trafficCounters struct {
 	direction string                  // "in" or "out", a label of the metrics
 	nameOf    func(netip.Addr) string // returns the name of the member at an address, or ""; if nil, every peer counts as a member
 	since     time.Time
-	troubles  trouble.Table[tlsutil.Diagnosis]
+	faults    peerfault.Table[tlsutil.Diagnosis]
 
 	mu    sync.Mutex // guards the fields below
 	total Counts
@@ -255,7 +255,7 @@ func (tc *trafficCounters) countProbe(ip netip.Addr, verified bool) (reclassifie
 			}
 			delete(e.refusedAt, kind)
 		}
-		tc.resolveTrouble(ip, allButRoleTroubles)
+		tc.resolveFault(ip, allButRoleFaults)
 	}
 	for _, c := range []*Counts{&tc.total, &e.Counts} {
 		c.Refused -= uint64(reclassified)
@@ -290,10 +290,10 @@ func (tc *trafficCounters) countRefused(ip netip.Addr, name string, d tlsutil.Di
 	testsTLS := d.Kind == tlsutil.KindNoTLS && time.Since(e.plaintextPingAt) < probeSpan
 	tc.mu.Unlock()
 	switch {
-	case testsTLS: // so the refusal of the Probe's first connection was no trouble either
-		tc.resolveTrouble(ip, allButRoleTroubles)
+	case testsTLS: // so the refusal of the Probe's first connection was no fault either
+		tc.resolveFault(ip, allButRoleFaults)
 	case !expected:
-		tc.recordTrouble(ip, name, d)
+		tc.recordFault(ip, name, d)
 	}
 	return expected || testsTLS
 }
@@ -316,31 +316,31 @@ func (tc *trafficCounters) notePing(ip netip.Addr, k connKind) {
 	}
 }
 
-// recordTrouble remembers why a connection failed. name may be "".
-func (tc *trafficCounters) recordTrouble(ip netip.Addr, name string, d tlsutil.Diagnosis) {
+// recordFault remembers why a connection failed. name may be "".
+func (tc *trafficCounters) recordFault(ip netip.Addr, name string, d tlsutil.Diagnosis) {
 	if d.Kind.Encryption() {
-		d.Reason = clip(d.Reason, maxTroubleText)
-		tc.troubles.Record(trouble.Failure[tlsutil.Diagnosis]{Peer: ip, Name: name, Kind: string(d.Kind), Detail: d})
+		d.Reason = clip(d.Reason, maxFaultText)
+		tc.faults.Record(peerfault.Failure[tlsutil.Diagnosis]{Peer: ip, Name: name, Kind: string(d.Kind), Detail: d})
 	}
 }
 
-// maxTroubleText limits how much of a reason is kept. Part of it may come from the peer.
-const maxTroubleText = 1 << 10
+// maxFaultText limits how much of a reason is kept. Part of it may come from the peer.
+const maxFaultText = 1 << 10
 
-// troubleScope says which troubles of a peer are over after a connection has worked.
-type troubleScope bool
+// faultScope says which faults of a peer are over after a connection has worked.
+type faultScope bool
 
 const (
-	// allButRoleTroubles is for a connection that carries ordinary calls. A peer whose certificate has a role that does not permit
-	// Raft can still make such calls, so they do not prove that a trouble with its role is over.
-	allButRoleTroubles troubleScope = false
-	// allTroubles is for a connection of another protocol, such as Raft, and for a server that accepts no TCP connection any more.
-	allTroubles troubleScope = true
+	// allButRoleFaults is for a connection that carries ordinary calls. A peer whose certificate has a role that does not permit
+	// Raft can still make such calls, so they do not prove that a fault with its role is over.
+	allButRoleFaults faultScope = false
+	// allFaults is for a connection of another protocol, such as Raft, and for a server that accepts no TCP connection any more.
+	allFaults faultScope = true
 )
 
-// resolveTrouble marks the last trouble of a peer as over, if scope covers its kind.
-func (tc *trafficCounters) resolveTrouble(ip netip.Addr, scope troubleScope) {
-	tc.troubles.EndIf(ip, func(d tlsutil.Diagnosis) bool { return scope == allTroubles || d.Kind != tlsutil.KindRole })
+// resolveFault marks the last fault of a peer as over, if scope covers its kind.
+func (tc *trafficCounters) resolveFault(ip netip.Addr, scope faultScope) {
+	tc.faults.EndIf(ip, func(d tlsutil.Diagnosis) bool { return scope == allFaults || d.Kind != tlsutil.KindRole })
 }
 
 func (tc *trafficCounters) traffic() Traffic {
@@ -357,8 +357,8 @@ func (tc *trafficCounters) traffic() Traffic {
 	return t
 }
 
-func (tc *trafficCounters) listTroubles() (list []Trouble) {
-	for _, e := range tc.troubles.List() {
+func (tc *trafficCounters) listFaults() (list []Trouble) {
+	for _, e := range tc.faults.List() {
 		list = append(list, Trouble{
 			Peer: e.Peer, Name: e.Name, Reason: e.Detail.Reason, Fix: e.Detail.Fix, Time: e.Last, Count: e.Count,
 			Over: e.Over, Lasting: e.Lasting(),

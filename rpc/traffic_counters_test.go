@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"lictor/internal/trouble"
+	"lictor/internal/peerfault"
 	"lictor/tlsutil"
 )
 
@@ -25,7 +25,7 @@ func TestFloodOfPeers(t *testing.T) {
 	})
 	refusal := tlsutil.Diagnosis{Kind: tlsutil.KindCA, Reason: "because"}
 	l.countOpened(member, kindPlaintext)
-	l.recordTrouble(member, "web-1", refusal)
+	l.recordFault(member, "web-1", refusal)
 	l.countOpened(verified, kindVerified)
 	const flood = 3 * maxPeers
 	for i := range flood {
@@ -35,8 +35,8 @@ func TestFloodOfPeers(t *testing.T) {
 		l.countRefused(addr(i), "", refusal)
 	}
 	got := l.traffic()
-	if len(got.Peers) > maxPeers+2 || len(l.listTroubles()) > trouble.MaxPeers {
-		t.Errorf("%d peers and %d troubles, want at most %d and %d", len(got.Peers), len(l.listTroubles()), maxPeers+2, trouble.MaxPeers)
+	if len(got.Peers) > maxPeers+2 || len(l.listFaults()) > peerfault.MaxPeers {
+		t.Errorf("%d peers and %d faults, want at most %d and %d", len(got.Peers), len(l.listFaults()), maxPeers+2, peerfault.MaxPeers)
 	}
 	if got.Total.Plaintext != flood/2+1 || got.Total.Refused != flood || got.Total.Verified != 1 {
 		t.Errorf("the total is %+v", got.Total)
@@ -44,15 +44,15 @@ func TestFloodOfPeers(t *testing.T) {
 	if got.Peers[member].Plaintext != 1 || got.Peers[verified].Verified != 1 {
 		t.Errorf("the member has %+v, the verified peer %+v", got.Peers[member], got.Peers[verified])
 	}
-	if !hasTrouble(l, member) {
-		t.Error("the trouble of the member was dropped")
+	if !hasFault(l, member) {
+		t.Error("the fault of the member was dropped")
 	}
 
 	// A member that comes late finds a place all the same.
 	late := netip.MustParseAddr("192.0.2.3")
 	l.countOpened(late, kindVerified)
-	l.recordTrouble(late, "web-2", refusal)
-	if got := l.traffic(); got.Peers[late].Verified != 1 || len(got.Peers) > maxPeers+3 || !hasTrouble(l, late) {
+	l.recordFault(late, "web-2", refusal)
+	if got := l.traffic(); got.Peers[late].Verified != 1 || len(got.Peers) > maxPeers+3 || !hasFault(l, late) {
 		t.Errorf("the late one has %+v among %d", got.Peers[late], len(got.Peers))
 	}
 }
@@ -112,8 +112,8 @@ func TestRefusedProbes(t *testing.T) {
 		if c := got.Peers[prober]; c.Refused != row.left {
 			t.Errorf("%s: of the prober %+v, want %d refused", name, c, row.left)
 		}
-		if tr := l.listTroubles(); len(row.refused) > 0 && tr[0].Over != (row.from == prober && row.verified) {
-			t.Errorf("%s: the trouble is %+v", name, tr[0])
+		if tr := l.listFaults(); len(row.refused) > 0 && tr[0].Over != (row.from == prober && row.verified) {
+			t.Errorf("%s: the fault is %+v", name, tr[0])
 		}
 	}
 }
@@ -138,8 +138,8 @@ func TestOnlyTheTestsOfAProbeAreExpected(t *testing.T) {
 	want(1, tlsutil.KindNoCert, false)
 }
 
-func hasTrouble(l *trafficCounters, ip netip.Addr) bool {
-	for _, t := range l.listTroubles() {
+func hasFault(l *trafficCounters, ip netip.Addr) bool {
+	for _, t := range l.listFaults() {
 		if t.Peer == ip {
 			return true
 		}
@@ -167,13 +167,13 @@ func TestStalePeersGo(t *testing.T) {
 	}
 }
 
-func TestWhatEndsATroubleWithTheRole(t *testing.T) {
+func TestWhatEndsAFaultWithTheRole(t *testing.T) {
 	l := newTrafficCounters("out", nil)
-	l.recordTrouble(addr(0), "n", tlsutil.Diagnosis{Kind: tlsutil.KindRole, Reason: "r4"})
-	if l.resolveTrouble(addr(0), allButRoleTroubles); l.listTroubles()[0].Over {
-		t.Error("a call that works has ended a trouble with the role")
+	l.recordFault(addr(0), "n", tlsutil.Diagnosis{Kind: tlsutil.KindRole, Reason: "r4"})
+	if l.resolveFault(addr(0), allButRoleFaults); l.listFaults()[0].Over {
+		t.Error("a call that works has ended a fault with the role")
 	}
-	if l.resolveTrouble(addr(0), allTroubles); !l.listTroubles()[0].Over {
+	if l.resolveFault(addr(0), allFaults); !l.listFaults()[0].Over {
 		t.Error("a Raft connection that works has not")
 	}
 }

@@ -160,7 +160,7 @@ func TestHandedConnectionsAreCounted(t *testing.T) {
 	}
 }
 
-// Operators ask for the counts and troubles of an agent while others connect to it, and while it calls
+// Operators ask for the counts and faults of an agent while others connect to it, and while it calls
 // servers itself. Here the race detector looks at all of that together.
 func TestReportsWhileOthersConnect(t *testing.T) {
 	authority := newCA(t)
@@ -177,7 +177,7 @@ func TestReportsWhileOthersConnect(t *testing.T) {
 		}
 		for _, tr := range append(s.Troubles(), p.Troubles()...) {
 			if tr.Reason == "" || tr.Count == 0 || !tr.Peer.IsLoopback() {
-				t.Errorf("half a trouble: %+v", tr)
+				t.Errorf("half a fault: %+v", tr)
 			}
 		}
 	}

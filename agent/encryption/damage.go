@@ -58,7 +58,7 @@ type causes struct {
 	// The traffic for which there is a finding about an agent, and about an address.
 	ofAgent map[agentID]trafficSet
 	ofHost  map[string]trafficSet
-	// withHost is the traffic for which a finding quotes some agent's trouble with an address.
+	// withHost is the traffic for which a finding quotes some agent's fault with an address.
 	withHost map[string]trafficSet
 	isUp     map[string]bool // for the address of each agent, whether a live agent has it
 }
@@ -93,8 +93,8 @@ func findCauses(agents []*agent, gossipDamage, rpcDamage []wire.EncryptionFindin
 	for _, apart := range []bool{true, false} { // a partition explains what the peers report
 		for _, a := range reporting {
 			for _, t := range a.Report.Troubles {
-				if t.Apart == apart && IsRecent(t.Last) { // older releases also report troubles that are over
-					c.addTrouble(a, t)
+				if t.Apart == apart && IsRecent(t.Last) { // older releases also report faults that are over
+					c.addFault(a, t)
 				}
 			}
 		}
@@ -116,8 +116,8 @@ func (c *causes) addDamage(f wire.EncryptionFinding, traffic trafficSet) {
 	c.damage, a.broken = append(c.damage, f), true
 }
 
-// addTrouble adds a failure that an agent has recorded, unless a finding about either end explains it.
-func (c *causes) addTrouble(a *agent, t wire.EncryptionTrouble) {
+// addFault adds a failure that an agent has recorded, unless a finding about either end explains it.
+func (c *causes) addFault(a *agent, t wire.EncryptionTrouble) {
 	traffic := inGossip
 	if t.Traffic == "rpc" {
 		traffic = inRPC

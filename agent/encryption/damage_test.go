@@ -44,10 +44,10 @@ func TestOneCauseIsReportedOnce(t *testing.T) {
 			for _, n := range []string{"1", "2", "3"} {
 				s := row("s"+n, "strict", "strict")
 				s.CertIssued = isManaged
-				trouble := wire.EncryptionTrouble{Traffic: fault.traffic, Peer: "10.0.0.9", Last: &wire.EncryptionSeen{}}
-				s.Report.Troubles = []wire.EncryptionTrouble{trouble}
-				trouble.Peer, trouble.Apart = "10.0.0."+n, true
-				fault.client.Report.Troubles = append(fault.client.Report.Troubles, trouble)
+				reported := wire.EncryptionTrouble{Traffic: fault.traffic, Peer: "10.0.0.9", Last: &wire.EncryptionSeen{}}
+				s.Report.Troubles = []wire.EncryptionTrouble{reported}
+				reported.Peer, reported.Apart = "10.0.0."+n, true
+				fault.client.Report.Troubles = append(fault.client.Report.Troubles, reported)
 				all = append(all, s)
 			}
 			v := encryption.Judge(all, now)

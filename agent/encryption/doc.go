@@ -8,7 +8,7 @@
 //
 // A row (wire.EncryptionRow) has what is known about one agent: its report, or else its gossip tag. A row without a node name
 // stands for a datacenter that could not be asked. Damage is traffic that fails now because the settings of agents do not match. A
-// trouble is a failed exchange with a peer that an agent has recorded. A tag lags if it may be hours out of date, as the tags of client
+// fault is a failed exchange with a peer that an agent has recorded. A tag lags if it may be hours out of date, as the tags of client
 // agents in a large pool do (see members.TagsMayLag).
 //
 // Tags and reports are what agents say about themselves. Anybody who holds the gossip key, or who can send plaintext to an agent

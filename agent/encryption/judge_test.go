@@ -430,20 +430,20 @@ func TestWarnings(t *testing.T) {
 
 // An agent that is separated from others cannot know their state.
 func TestJudgeApart(t *testing.T) {
-	trouble := wire.EncryptionTrouble{Traffic: "gossip", Peer: "10.0.0.9", Reason: "the peer uses another key", Apart: true, Last: &wire.EncryptionSeen{AgoSeconds: 4}}
+	fault := wire.EncryptionTrouble{Traffic: "gossip", Peer: "10.0.0.9", Reason: "the peer uses another key", Apart: true, Last: &wire.EncryptionSeen{AgoSeconds: 4}}
 	of := func(t wire.EncryptionTrouble) rows {
 		return rows{row("c1", "strict", "strict", func(r *wire.EncryptionRow) { r.Report.Troubles = []wire.EncryptionTrouble{t} })}
 	}
-	v := encryption.Judge(of(trouble), now)
+	v := encryption.Judge(of(fault), now)
 	want(t, "damage", v.Damage, "c1: its gossip with 10.0.0.9 failed, and it does not see that agent as alive (last 4 s ago): the peer uses another key")
 	want(t, "warnings", v.Warnings)
 	if v.Strict {
 		t.Error("it is strict")
 	}
 	// An agent is not named again if its damage is already explained.
-	v = encryption.Judge(append(of(trouble), row("s9", "ready", "strict", failed)), now)
+	v = encryption.Judge(append(of(fault), row("s9", "ready", "strict", failed)), now)
 	want(t, "damage", v.Damage, "s9: it last reported ready: it sends plaintext, and c1 refuses")
-	old, stranger := trouble, trouble
+	old, stranger := fault, fault
 	old.Last, stranger.Apart = &wire.EncryptionSeen{AgoSeconds: 61}, false
 	for _, tr := range []wire.EncryptionTrouble{old, stranger} {
 		if v := encryption.Judge(of(tr), now); !v.Strict || len(v.Damage) > 0 {

@@ -29,7 +29,7 @@ type Parts struct {
 	IsEvicted func(name string) bool
 }
 
-// Brief describes how this agent encrypts now, without its troubles and without the gossip counters of each peer.
+// Brief describes how this agent encrypts now, without its faults and without the gossip counters of each peer.
 // It is enough for gossip tags and metrics.
 func (p *Parts) Brief() *wire.EncryptionReport {
 	return p.describe((*gossip.Pool).TotalTraffic, time.Now())
@@ -39,7 +39,7 @@ func (p *Parts) Brief() *wire.EncryptionReport {
 func (p *Parts) Report() *wire.EncryptionReport {
 	now := time.Now()
 	r := p.describe((*gossip.Pool).Traffic, now)
-	r.Troubles = p.troubles(withBrief)
+	r.Troubles = p.faults(withBrief)
 	if p.Accepted != nil {
 		for _, ip := range p.Accepted.WithoutPostQuantum() {
 			r.RPC.WithoutPostQuantum = append(r.RPC.WithoutPostQuantum, ip.String())

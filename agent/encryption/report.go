@@ -24,13 +24,13 @@ const (
 	MaxAnswer = 820
 
 	maxPeers        = 16
-	maxTroubles     = 16 // failed exchanges with peers
+	maxFaults       = 16 // failed exchanges with peers
 	maxCertificates = 8
 	maxListeners    = 8
 	maxKeys         = 8
 	maxRoots        = 8
 	maxText         = 200     // bytes of a name or an address
-	maxReason       = 280     // bytes of the reason for a trouble, which ends with the setting to change
+	maxReason       = 280     // bytes of the reason for a fault, which ends with the setting to change
 	maxLocalText    = 1 << 11 // bytes of any text in a report that is shown on the agent that has made it
 )
 
@@ -56,7 +56,7 @@ func shortenReport(r *wire.EncryptionReport, textLimit, reasonLimit int) {
 	r.FIPS = clip(r.FIPS, textLimit)
 	r.API = truncate(plainAPIFirst(r.API), maxListeners, &r.Cut)
 	r.Certificates = truncate(r.Certificates, maxCertificates, &r.Cut)
-	r.Troubles = truncate(r.Troubles, maxTroubles, &r.Cut)
+	r.Troubles = truncate(r.Troubles, maxFaults, &r.Cut)
 	if len(r.Trusts) > maxRoots || len(r.ClientCAs) > maxRoots {
 		r.Trusts, r.ClientCAs = nil, nil // a shortened list would look complete
 	}

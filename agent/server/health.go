@@ -33,7 +33,7 @@ func (s *Server) addFacts(v *health.View) {
 	}
 	_, plan := s.State().SecurePlan(nil)
 	v.Records.Unprotected = members.Unprotected(s.cfg.ServerMembers(), plan)
-	v.Records.Backup = s.snapshots.Backups.Trouble()
+	v.Records.Backup = s.snapshots.Backups.Problem()
 	v.Replication = s.Access.Replication()
 	v.Records.AuditSinks = members.FailingSinks(flagged)
 }

@@ -66,9 +66,9 @@ type Methods struct {
 	relayedPlan atomic.Pointer[wire.SecurePlanReply]
 }
 
-// newMethods builds the RPC methods of a server. It starts no goroutines. backupTrouble reports when backups are configured,
+// newMethods builds the RPC methods of a server. It starts no goroutines. backupProblem reports when backups are configured,
 // but are not being made.
-func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTrouble) *Methods {
+func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTrouble) *Methods {
 	m, log := &Methods{cfg: cfg, raft: raft}, cfg.Log.Named("server")
 	server := call.Server{
 		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, Router: cfg.Router, Consensus: raft.Raft,
@@ -95,7 +95,7 @@ func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTro
 		Server: server, Duties: raft.Duties, Access: m.Access, Remote: cfg.remotePools,
 		SessionTTLMin: cfg.SessionTTLMin, NoStreaming: cfg.NoStreaming, Subscribe: cfg.Subscribe,
 		FailoverNext: cfg.FailoverNext, FailoverTotal: cfg.FailoverTotal,
-		BackupTrouble: backupTrouble,
+		BackupProblem: backupProblem,
 	}, m.calls)
 	cluster.New(cluster.Config{
 		Server: server, Node: cfg.ACL.Node, TLS: cfg.TLS, LAN: cfg.LAN, Areas: cfg.Areas,

@@ -133,7 +133,7 @@ func (s *Server) startRaft(cfg *Config) error {
 
 	raft := RaftParts{Raft: s.Raft, State: machine.State, Duties: s.Leader, Operator: leader.NewOperator(s.Leader)}
 	raft.FSM, raft.AppliedIndex = machine, s.Raft.AppliedIndex
-	s.Methods = newMethods(*cfg, raft, func() *wire.BackupTrouble { return s.snapshots.Backups.Trouble() })
+	s.Methods = newMethods(*cfg, raft, func() *wire.BackupTrouble { return s.snapshots.Backups.Problem() })
 
 	sc := cfg.Snapshots
 	sc.Datacenter, sc.NodeID, sc.Log = cfg.Datacenter, cfg.NodeID, cfg.Log

@@ -30,13 +30,13 @@ type overview struct {
 	Problems, Notices       wire.Problems
 	CatalogNotRead          bool    // the Problems have kept all servers from reading the catalog
 	Lost                    *losses // servers that are gone without having left; nil if there are none
-	Services, Nodes         []trouble
+	Services, Nodes         []unhealthy
 	MoreServices, MoreNodes int // how many more fail than the page shows
 	// NodesNotRead is the number of failing nodes whose services were not read. Services lacks the services that fail only because
 	// they run on these nodes.
 	NodesNotRead int
 
-	Maintenance     []trouble // nodes, then services. None of them is in Nodes or Services
+	Maintenance     []unhealthy // nodes, then services. None of them is in Nodes or Services
 	MoreMaintenance int
 }
 
@@ -56,19 +56,19 @@ func (p *overview) Worst() string {
 	return "fair"
 }
 
-// trouble is a node or a service that is not healthy, as the API shows it.
-type trouble struct {
+// unhealthy is a node or a service that is not healthy, as the API shows it.
+type unhealthy struct {
 	Node, Service string
 	wire.Trouble
 	Instances, Failing int
 	Maintenance        int // the number of instances in maintenance mode; separateMaintenance subtracts it from Failing
 }
 
-func (t trouble) Class() string { return stateClasses[t.Status] }
+func (t unhealthy) Class() string { return stateClasses[t.Status] }
 
 // separateMaintenance splits failing nodes or services into the unplanned outages, the worst first, and the entries that fail only
 // because of maintenance mode. An entry with both kinds of checks is an outage, and keeps only the unplanned checks.
-func separateMaintenance(all []trouble) (outages, planned []trouble) {
+func separateMaintenance(all []unhealthy) (outages, planned []unhealthy) {
 	for _, t := range all {
 		// Older servers do not mark the checks that maintenance mode covers. If such a server has left out some checks of a service,
 		// an unplanned failure may be among them.
@@ -94,13 +94,13 @@ func separateMaintenance(all []trouble) (outages, planned []trouble) {
 			outages = append(outages, t)
 		}
 	}
-	slices.SortStableFunc(outages, func(a, b trouble) int { return byState(a.Status, b.Status) })
+	slices.SortStableFunc(outages, func(a, b unhealthy) int { return byState(a.Status, b.Status) })
 	return outages, planned
 }
 
 // asMaintenance returns t with only the checks that maintenance mode covers. There must be at least one. All failing instances count as
 // in maintenance.
-func (t trouble) asMaintenance() trouble {
+func (t unhealthy) asMaintenance() unhealthy {
 	t.Status = wire.HealthMaint
 	t.Checks = slices.DeleteFunc(t.Checks, func(c wire.FailingCheck) bool { return !c.Maintenance })
 	t.Since = t.Checks[0].Since
@@ -108,15 +108,15 @@ func (t trouble) asMaintenance() trouble {
 	return t
 }
 
-// maxReasons is how many checks the front page shows of one node or service, so that all troubles fit on a screen.
+// maxReasons is how many checks the front page shows of one node or service, so that all of them fit on a screen.
 const maxReasons = 3
 
 // Reasons returns the first checks that fail, and More the number of the others.
-func (t trouble) Reasons() []check { return checksOf(t.Trouble)[:min(len(t.Checks), maxReasons)] }
-func (t trouble) More() int        { return max(0, len(t.Checks)-maxReasons) + t.MoreChecks }
+func (t unhealthy) Reasons() []check { return checksOf(t.Trouble)[:min(len(t.Checks), maxReasons)] }
+func (t unhealthy) More() int        { return max(0, len(t.Checks)-maxReasons) + t.MoreChecks }
 
-// maxTroubles is how many services and how many nodes the front page shows.
-const maxTroubles = 50
+// maxUnhealthy is how many services and how many nodes the front page shows.
+const maxUnhealthy = 50
 
 const failingPath = "/v1/health/failing"
 
@@ -136,7 +136,7 @@ func withExplain(query url.Values) url.Values {
 func (u *UI) overview(v *visit) (any, error) {
 	p := &overview{}
 	var report struct {
-		Services, Nodes   []trouble
+		Services, Nodes   []unhealthy
 		NodesNotRead      int
 		Problems, Notices wire.Problems
 		CatalogNotRead    bool
@@ -155,15 +155,15 @@ func (u *UI) overview(v *visit) (any, error) {
 	})
 	// The API repeats the problems and the lost servers as entries of Services and Nodes. The page shows both separately, so drop those
 	// entries.
-	report.Services = slices.DeleteFunc(report.Services, func(t trouble) bool { return len(report.Problems) > 0 && t.OnlyProblems() })
-	report.Nodes = slices.DeleteFunc(report.Nodes, func(t trouble) bool {
+	report.Services = slices.DeleteFunc(report.Services, func(t unhealthy) bool { return len(report.Problems) > 0 && t.OnlyProblems() })
+	report.Nodes = slices.DeleteFunc(report.Nodes, func(t unhealthy) bool {
 		return report.Lost != nil && len(t.Checks) == 1 && t.Checks[0].CheckID == wire.LostHealth
 	})
 	nodeOutages, plannedNodes := separateMaintenance(report.Nodes)
 	serviceOutages, plannedServices := separateMaintenance(report.Services)
-	p.Nodes, p.MoreNodes = head(nodeOutages, maxTroubles)
-	p.Services, p.MoreServices = head(serviceOutages, maxTroubles)
-	p.Maintenance, p.MoreMaintenance = head(append(plannedNodes, plannedServices...), maxTroubles)
+	p.Nodes, p.MoreNodes = head(nodeOutages, maxUnhealthy)
+	p.Services, p.MoreServices = head(serviceOutages, maxUnhealthy)
+	p.Maintenance, p.MoreMaintenance = head(append(plannedNodes, plannedServices...), maxUnhealthy)
 	p.NodesNotRead = report.NodesNotRead
 	var leader string
 	// If writes fail, further requests would block on the servers.
@@ -215,8 +215,8 @@ func (p *overview) countMembers(members []serf.Member, leaderAddr string) {
 // addFailedMembers lists the members that gossip knows as failed, for a page that could not read the catalog.
 func (p *overview) addFailedMembers(members []serf.Member) {
 	for _, m := range members {
-		if m.Status == serf.StatusFailed && len(p.Nodes) < maxTroubles {
-			down := trouble{Node: m.Name}
+		if m.Status == serf.StatusFailed && len(p.Nodes) < maxUnhealthy {
+			down := unhealthy{Node: m.Name}
 			const maxChecks = 1
 			down.Add(wire.FailingCheck{Node: m.Name, Name: "gossip", Status: wire.HealthCritical, Output: "it does not answer"}, maxChecks)
 			p.Nodes = append(p.Nodes, down)

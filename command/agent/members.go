@@ -96,27 +96,27 @@ func (o *membersOptions) run(in *cli.Invocation) int {
 // notes returns the lines below the table: the peers that this agent cannot talk to and, if the table has all members, the other
 // problems that lictor health shows.
 func (o *membersOptions) notes(in *cli.Invocation, c cli.AgentClient, all, selected []*api.AgentMember) []string {
-	lines, troubles := o.troubles(in.Ctx, c, all, selected)
+	lines, faults := o.faults(in.Ctx, c, all, selected)
 	if !o.showsAll() {
 		return lines
 	}
 	var problems wire.Problems
 	for _, p := range in.ProblemsIfKnown() {
 		hasSameCause := func(t wire.EncryptionTrouble) bool { return t.Fix != "" && strings.HasSuffix(p.Advice, t.Fix) }
-		if slices.ContainsFunc(troubles, hasSameCause) { // the lines above have both
+		if slices.ContainsFunc(faults, hasSameCause) { // the lines above have both
 			p.Detail, p.Advice = "", ""
 		}
-		if !slices.ContainsFunc(troubles, func(t wire.EncryptionTrouble) bool { return t.Peer == p.Address }) {
+		if !slices.ContainsFunc(faults, func(t wire.EncryptionTrouble) bool { return t.Peer == p.Address }) {
 			problems = append(problems, p)
 		}
 	}
 	return append(lines, cli.ProblemLines(problems, time.Now())...)
 }
 
-// troubles returns a line for each listed member with which the agent's gossip or RPC has failed, and for each refused peer
-// that is not a member. The caller prints the lines to standard error, because scripts parse the table. troubles returns
+// faults returns a line for each listed member with which the agent's gossip or RPC has failed, and for each refused peer
+// that is not a member. The caller prints the lines to standard error, because scripts parse the table. faults returns
 // nil if the agent does not report such failures.
-func (o *membersOptions) troubles(
+func (o *membersOptions) faults(
 	ctx context.Context, c cli.AgentClient, all, selected []*api.AgentMember,
 ) (lines []string, shown []wire.EncryptionTrouble) {
 	// The agent's report on its own encryption also lists the peers with which traffic has failed.
@@ -130,7 +130,7 @@ func (o *membersOptions) troubles(
 		if t.Last != nil && t.Last.AgoSeconds >= 0 {
 			age = time.Duration(t.Last.AgoSeconds) * time.Second
 		}
-		if name := o.troubledPeerName(t, all, selected); name != "" {
+		if name := o.faultyPeerName(t, all, selected); name != "" {
 			shown = append(shown, t)
 			lines = append(lines, cli.Escape(fmt.Sprintf("%s: %s with %s failed (%s, last %s ago): %s",
 				name, t.Traffic, t.Peer, plural.Count(t.Count, "time"), age, t.Reason)))
@@ -139,9 +139,9 @@ func (o *membersOptions) troubles(
 	return lines, shown
 }
 
-// troubledPeerName returns the name under which a failure is reported, or "" if it is not reported.
+// faultyPeerName returns the name under which a failure is reported, or "" if it is not reported.
 // all has the members of the pool, and selected has those in the table.
-func (o *membersOptions) troubledPeerName(t wire.EncryptionTrouble, all, selected []*api.AgentMember) string {
+func (o *membersOptions) faultyPeerName(t wire.EncryptionTrouble, all, selected []*api.AgentMember) string {
 	isPeer := func(m *api.AgentMember) bool { return m != nil && m.Addr == t.Peer }
 	if isMember := slices.ContainsFunc(all, isPeer); isMember {
 		name := ""

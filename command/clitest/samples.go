@@ -26,8 +26,8 @@ func InUTF16(text string) string {
 // KeyA and KeyB are gossip keys.
 const KeyA, KeyB = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=", "BBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBA="
 
-// TroubledStatus returns the encryption status of an agent that has refused traffic from several addresses.
-func TroubledStatus() *wire.EncryptionStatus {
+// StatusWithRefusals returns the encryption status of an agent that has refused traffic from several addresses.
+func StatusWithRefusals() *wire.EncryptionStatus {
 	return &wire.EncryptionStatus{Rows: []wire.EncryptionRow{{Node: "me", Report: &wire.EncryptionReport{Troubles: []wire.EncryptionTrouble{
 		{Traffic: "gossip", Peer: "10.0.0.3", Count: 2, Reason: "the peer's gossip is plaintext\x1b[2J",
 			Last: &wire.EncryptionSeen{AgoSeconds: 3600}},

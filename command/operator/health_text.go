@@ -346,10 +346,10 @@ func readServiceHealth(body []byte, now time.Time) (*healthReport, error) {
 	var nodes []string
 	for _, i := range instances {
 		nodes = append(nodes, i.Node.Node)
-		trouble := troubleOf(i.Checks)
-		t.rows = append(t.rows, healthRow{Trouble: trouble,
-			cells: []string{i.Service.ID, i.Node.Node, cmp.Or(trouble.Status, wire.HealthPassing),
-				cli.SinceText(trouble.Since, now), whyText(trouble)}})
+		worst := failingOf(i.Checks)
+		t.rows = append(t.rows, healthRow{Trouble: worst,
+			cells: []string{i.Service.ID, i.Node.Node, cmp.Or(worst.Status, wire.HealthPassing),
+				cli.SinceText(worst.Since, now), whyText(worst)}})
 	}
 	return &healthReport{title: instances[0].Service.Service + ": " + t.sortAndSummarize("instance"), tables: []healthTable{t}, nodes: nodes}, nil
 }
@@ -365,18 +365,18 @@ func readNodeHealth(body []byte, now time.Time) (*healthReport, error) {
 	}
 	t := healthTable{head: []string{"Check", "Service", "State", "Since", "Why"}}
 	for _, c := range n.Checks {
-		trouble := troubleOf([]wire.FailingCheck{c})
-		t.rows = append(t.rows, healthRow{Trouble: trouble,
-			cells: []string{c.Name, cmp.Or(c.ServiceID, "-"), cmp.Or(trouble.Status, c.Status),
-				cli.SinceText(trouble.Since, now), whyText(trouble)}})
+		worst := failingOf([]wire.FailingCheck{c})
+		t.rows = append(t.rows, healthRow{Trouble: worst,
+			cells: []string{c.Name, cmp.Or(c.ServiceID, "-"), cmp.Or(worst.Status, c.Status),
+				cli.SinceText(worst.Since, now), whyText(worst)}})
 	}
 	title := n.Node + " (" + n.Address + "): " + t.sortAndSummarize("check")
 	return &healthReport{title: title, tables: []healthTable{t}, nodes: []string{n.Node}}, nil
 }
 
-// troubleOf returns what is wrong with an instance or a node that has these checks. Maintenance mode takes precedence over
+// failingOf returns what is wrong with an instance or a node that has these checks. Maintenance mode takes precedence over
 // other states.
-func troubleOf(checks []wire.FailingCheck) (t wire.Trouble) {
+func failingOf(checks []wire.FailingCheck) (t wire.Trouble) {
 	for _, c := range checks {
 		if c.Status != wire.HealthPassing {
 			c.Maintenance = wire.IsMaintenance(c.CheckID)

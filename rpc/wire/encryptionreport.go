@@ -318,7 +318,7 @@ type EncryptionTrouble struct {
 	Reason  string          `codec:"r"`           // ends with the setting to change
 	Last    *EncryptionSeen `codec:"l"`
 	Count   uint64          `codec:"n"`
-	// Apart is true if the trouble partitions the agent from its cluster. For gossip, the agent is cut off from a member that it
+	// Apart is true if the fault partitions the agent from its cluster. For gossip, the agent is cut off from a member that it
 	// should see as alive, so its member list is incomplete. For rpc, all its calls to servers fail.
 	Apart bool `codec:"b,omitempty"`
 	// Accepted is true for an incoming connection: the peer has called this server. It is only set for rpc.

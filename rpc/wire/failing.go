@@ -221,9 +221,9 @@ func (t *Trouble) compare(other *Trouble) int {
 }
 
 // worstFirst returns the values of a map in the order of Failing.
-func worstFirst[T any](byName map[string]T, trouble func(T) *Trouble) []T {
+func worstFirst[T any](byName map[string]T, checksOf func(T) *Trouble) []T {
 	names := slices.SortedFunc(maps.Keys(byName), func(a, b string) int {
-		return cmp.Or(trouble(byName[a]).compare(trouble(byName[b])), strings.Compare(a, b))
+		return cmp.Or(checksOf(byName[a]).compare(checksOf(byName[b])), strings.Compare(a, b))
 	})
 	list := make([]T, len(names))
 	for i, name := range names {

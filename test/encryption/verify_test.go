@@ -145,7 +145,7 @@ func TestEncryptionVerify(t *testing.T) {
 			t.Errorf("%s counts %+v and %+v, want probes and no refusal", row.Node, lan, conns)
 		}
 		if len(row.Report.Troubles) > 0 {
-			t.Errorf("%s has troubles: %+v", row.Node, row.Report.Troubles)
+			t.Errorf("%s has faults: %+v", row.Node, row.Report.Troubles)
 		}
 	}
 	harness.WantLog(t, s1, marks[s1], `INFO.*connections refused, as they should be`)

@@ -130,6 +130,6 @@ const behindAfter = 3 * time.Second
 // Behind reports whether another server leads, and this server does not keep up with it or cannot write to its disk.
 // Clients should then use another server. While there is no leader, Behind returns false.
 func (n *Node) Behind() bool {
-	lags := n.Age() > behindAfter || n.DiskTrouble() != nil
+	lags := n.Age() > behindAfter || n.DiskFault() != nil
 	return lags && n.recentLeaderContact() != nil
 }

@@ -90,7 +90,7 @@ func (n *Node) campaignRank(lostContact *contact) int {
 // canLead reports whether this server has a vote, and could store a new term.
 func (n *Node) canLead() bool {
 	self, known := n.Server(n.cfg.NodeID)
-	return known && self.Suffrage == raft.Voter && n.DiskTrouble() == nil
+	return known && self.Suffrage == raft.Voter && n.DiskFault() == nil
 }
 
 // winsPreVote asks the other voters for pre-votes, and reports whether a majority would vote for this server in term+1.

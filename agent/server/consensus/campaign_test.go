@@ -118,7 +118,7 @@ func TestNoElectionWhileTheLeaderWorks(t *testing.T) {
 			v.open()
 		}
 	}
-	for name, trouble := range map[string]func(c cluster){
+	for name, fault := range map[string]func(c cluster){
 		"the disks of all followers stall": func(c cluster) { stall(2*time.Second, &c.followers[0].disk.valve, &c.followers[1].disk.valve) },
 		"the disk of the leader stalls":    func(c cluster) { stall(2*time.Second, &c.lead.disk.valve) },
 		"the leader pauses":                func(c cluster) { stall(700*time.Millisecond, &c.lead.sends) },
@@ -138,10 +138,10 @@ func TestNoElectionWhileTheLeaderWorks(t *testing.T) {
 				lead, followers := frailCluster(t, 3, 0, 0)
 				term := lead.Raft().CurrentTerm()
 				for i := range 5 {
-					troubled := begin(func() error { trouble(cluster{lead, followers}); return nil })
+					faultEnded := begin(func() error { fault(cluster{lead, followers}); return nil })
 					synctest.Wait()
 					lead.put(t, fmt.Sprint("entry ", i))
-					<-troubled
+					<-faultEnded
 					time.Sleep(time.Second)
 				}
 				for _, s := range append(followers, lead) {
@@ -309,7 +309,7 @@ func TestLeaderChangedWakesThoseWhoWait(t *testing.T) {
 					}))
 				}
 				fault(lead)
-				lead.beginWrite(t, "trouble")
+				lead.beginWrite(t, "fault")
 				for _, done := range woken {
 					if err := <-done; err != nil {
 						t.Error(err)

@@ -101,8 +101,8 @@ func cannotWrite(err error) error { return fmt.Errorf("it cannot write to its di
 
 func (d *diskWatch) hangs() bool { return d.hanging.Load() > 0 }
 
-// DiskTrouble returns nil, or why this server cannot write its log: a write hangs, or the last one has failed.
-func (n *Node) DiskTrouble() error {
+// DiskFault returns nil, or why this server cannot write its log: a write hangs, or the last one has failed.
+func (n *Node) DiskFault() error {
 	n.diskWatch.mu.Lock()
 	defer n.diskWatch.mu.Unlock()
 	switch {
@@ -142,7 +142,7 @@ func (n *Node) runDiskChecks() {
 	}
 }
 
-// CheckDisk writes to the disk, and then returns DiskTrouble. It does not wait for a disk that hangs. A leader that cannot commit asks
+// CheckDisk writes to the disk, and then returns DiskFault. It does not wait for a disk that hangs. A leader that cannot commit asks
 // for this, because a follower that gets no entries does not know whether its disk works.
 func (n *Node) CheckDisk(ctx context.Context) error {
 	if n.cfg.DataDir == "" {
@@ -158,7 +158,7 @@ func (n *Node) CheckDisk(ctx context.Context) error {
 		case requests <- done:
 			requests = nil
 		case <-done:
-			return n.DiskTrouble()
+			return n.DiskFault()
 		case <-hangChanged:
 		case <-ctx.Done():
 			return ctx.Err()
@@ -168,19 +168,19 @@ func (n *Node) CheckDisk(ctx context.Context) error {
 	}
 }
 
-// reportDisk logs when trouble with the disk begins and ends. It has its own goroutine, because the agent's log file
+// reportDisk logs when a fault of the disk begins and ends. It has its own goroutine, because the agent's log file
 // may be on the disk that hangs.
 func (n *Node) reportDisk() {
 	reported := false
 	n.pollUntil(n.runCtx, time.Second, func() bool {
-		trouble := n.DiskTrouble()
+		fault := n.DiskFault()
 		switch {
-		case trouble != nil && !reported:
-			n.log.Error("this server cannot store writes: repair the disk of data_dir", "dir", n.cfg.DataDir, "reason", trouble)
-		case trouble == nil && reported:
+		case fault != nil && !reported:
+			n.log.Error("this server cannot store writes: repair the disk of data_dir", "dir", n.cfg.DataDir, "reason", fault)
+		case fault == nil && reported:
 			n.log.Info("the disk of data_dir works again")
 		}
-		reported = trouble != nil
+		reported = fault != nil
 		return false
 	})
 }

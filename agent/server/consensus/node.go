@@ -218,8 +218,8 @@ func (n *Node) start(rc *raft.Config) (err error) {
 // not name the cause. If no cause is recorded, it returns err.
 func (n *Node) explainStartError(err error) error {
 	switch {
-	case n.DiskTrouble() != nil:
-		return fmt.Errorf("consensus: this server does not start, because %w; repair the disk that has %s", n.DiskTrouble(), n.store.dir)
+	case n.DiskFault() != nil:
+		return fmt.Errorf("consensus: this server does not start, because %w; repair the disk that has %s", n.DiskFault(), n.store.dir)
 	case n.store.snaps.openErr != nil:
 		return n.store.snaps.openErr
 	case n.machine.restoreErr != nil:

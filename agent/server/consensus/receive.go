@@ -207,7 +207,7 @@ func (n *Node) inspect(message any) error {
 		}
 		n.standsByCampaign.Store(false)
 		// With a bad disk, this server could not store the new term. The leader can then ask another server.
-		return n.DiskTrouble()
+		return n.DiskFault()
 	}
 	return nil
 }

@@ -74,7 +74,7 @@ func (n *Node) resignForBetterServer(ctx context.Context) {
 
 // commitObstacle returns why this leader cannot commit, or nil.
 func (n *Node) commitObstacle(term uint64) error {
-	if err := n.DiskTrouble(); err != nil {
+	if err := n.DiskFault(); err != nil {
 		return err
 	}
 	if stall := n.WriteStall(); stall > n.timeLimit(stallLimit) && !n.isVoterCatchingUp(term, n.raft.CommitIndex()) {

@@ -55,8 +55,8 @@ func TestALeaderWithABadDiskIsReplaced(t *testing.T) {
 			if stats := old.Stats(); stats["state"] != "Follower" || stats["last_contact"] == "0" {
 				t.Errorf("the old leader reports the state %s and the last contact %s", stats["state"], stats["last_contact"])
 			}
-			if !old.Behind() || old.Age() < 20*time.Second || old.DiskTrouble() == nil {
-				t.Errorf("the old leader: behind %v, age %s, disk %v", old.Behind(), old.Age(), old.DiskTrouble())
+			if !old.Behind() || old.Age() < 20*time.Second || old.DiskFault() == nil {
+				t.Errorf("the old leader: behind %v, age %s, disk %v", old.Behind(), old.Age(), old.DiskFault())
 			}
 			old.heal()
 			allHave(t, "second", old)
@@ -98,13 +98,13 @@ func TestTheOnlyServerWithABadDisk(t *testing.T) {
 		fault(&only.disk)
 		only.beginWrite(t, "unsure")
 		time.Sleep(20 * time.Second)
-		if only.DiskTrouble() == nil {
-			t.Error("it sees no trouble")
+		if only.DiskFault() == nil {
+			t.Error("it sees no fault")
 		}
 		only.heal()
 		frailLeader(t, only).put(t, "second")
 		synctest.Wait()
-		if err := only.DiskTrouble(); err != nil {
+		if err := only.DiskFault(); err != nil {
 			t.Error(err)
 		}
 	})
@@ -335,8 +335,8 @@ func TestAnIdleFollowerWhoseDiskHangsKeepsItsLeader(t *testing.T) {
 		_, others := frailCluster(t, 3, 0, 1)
 		others[0].disk.shut()
 		time.Sleep(20 * time.Second)
-		if state, trouble := others[0].Raft().State(), others[0].DiskTrouble(); state != raft.Follower || trouble == nil {
-			t.Errorf("state %s, disk %v", state, trouble)
+		if state, fault := others[0].Raft().State(), others[0].DiskFault(); state != raft.Follower || fault == nil {
+			t.Errorf("state %s, disk %v", state, fault)
 		}
 	})
 }

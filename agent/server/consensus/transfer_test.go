@@ -157,7 +157,7 @@ func TestNoTransferToAnIdleServerWithABadDisk(t *testing.T) {
 		lead, others := frailCluster(t, 3, 0, 5)
 		sick, term := others[0], lead.Raft().CurrentTerm()
 		sick.disk.fail()
-		expect.Eventually(t, "the disk check fails", func() bool { return sick.DiskTrouble() != nil })
+		expect.Eventually(t, "the disk check fails", func() bool { return sick.DiskFault() != nil })
 		if err := lead.TransferLeadership(t.Context(), sick.cfg.NodeID); err == nil || !strings.Contains(err.Error(), errDisk.Error()) {
 			t.Errorf("the transfer: %v", err)
 		}

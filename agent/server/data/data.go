@@ -55,8 +55,8 @@ type Config struct {
 	// FailoverNext is how long a prepared query waits for one datacenter before it also asks the next. The default is
 	// 1s. FailoverTotal is the timeout for all datacenters together; the default is 7s.
 	FailoverNext, FailoverTotal time.Duration
-	// BackupTrouble tells Health.Failing whether configured backups are not being made. The function may be nil.
-	BackupTrouble func() *wire.BackupTrouble
+	// BackupProblem tells Health.Failing whether configured backups are not being made. The function may be nil.
+	BackupProblem func() *wire.BackupTrouble
 }
 
 // API answers the methods of this package. It is safe for concurrent use.

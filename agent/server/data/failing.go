@@ -51,8 +51,8 @@ func (e *API) healthFailing(
 	hidSinks := len(reply.AuditSinks) < len(sinks)
 	reply.ResultsFilteredByACLs = hidChecks || hidLostServers || hidSinks
 
-	if e.cfg.BackupTrouble != nil && !reply.SeesNothing {
-		reply.Backup = e.cfg.BackupTrouble()
+	if e.cfg.BackupProblem != nil && !reply.SeesNothing {
+		reply.Backup = e.cfg.BackupProblem()
 		if reply.Backup != nil && !a.May(acl.Operator, "", acl.Read) {
 			reply.Backup.Error = "" // the error text names folders and buckets
 		}

@@ -35,7 +35,7 @@ func (view serverView) selfFacts() health.Self {
 	n := view.cfg.Raft
 	self := health.Self{
 		Name: view.cfg.Node, Leads: n.IsLeader(), HasNoConfig: len(view.peers) == 0, Behind: view.staysBehind(),
-		DiskErr: n.DiskTrouble(), DiskFull: n.DiskPressure() == consensus.PressureCritical, DiskLow: n.DiskRunsLow(),
+		DiskErr: n.DiskFault(), DiskFull: n.DiskPressure() == consensus.PressureCritical, DiskLow: n.DiskRunsLow(),
 	}
 	member := view.member(view.cfg.NodeID)
 	_, leaderID := n.Leader()

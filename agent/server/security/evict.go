@@ -109,24 +109,24 @@ func (e *Enforcer) evictHere(ctx context.Context, req *wire.EvictRequest, reply 
 			return e.evictHere(ctx, req, reply)
 		}
 		for _, goal := range open[i:] {
-			if trouble := e.evictions.troubleSince(request, goal); trouble != nil && roster.HasName(goal.Names, req.Node) {
-				return e.reportStuck(ctx, goal, trouble, reply)
+			if obstacle := e.evictions.obstacleSince(request, goal); obstacle != nil && roster.HasName(goal.Names, req.Node) {
+				return e.reportStuck(ctx, goal, obstacle, reply)
 			}
 		}
-		ws.WatchFor(ctx, troubleCheck)
+		ws.WatchFor(ctx, obstacleCheck)
 	}
 }
 
 // reportStuck answers for an eviction that cannot go on now. If the cluster's settings let anybody in, it gives up an eviction that is forced,
-// or whose name is probably mistyped. The errors do not wrap trouble: its kind could make callers retry, or believe that nothing was done.
-func (e *Enforcer) reportStuck(ctx context.Context, goal wire.Eviction, trouble error, reply *wire.EvictReply) error {
-	if pending, waitsForAgents := errors.AsType[*pendingError](trouble); waitsForAgents {
+// or whose name is probably mistyped. The errors do not wrap obstacle: its kind could make callers retry, or believe that nothing was done.
+func (e *Enforcer) reportStuck(ctx context.Context, goal wire.Eviction, obstacle error, reply *wire.EvictReply) error {
+	if pending, waitsForAgents := errors.AsType[*pendingError](obstacle); waitsForAgents {
 		*reply = e.resultOf(&goal)
 		reply.Keys, reply.OldCAs = cmp.Or(pending.keys, reply.Keys), pending.oldCAs
 		return nil
 	}
 	next := "The leader goes on by itself when it can: see lictor health"
-	switch letsAnybodyIn := errors.Is(trouble, errAcceptsAnybody) || errors.Is(trouble, errCertifiesAnybody); {
+	switch letsAnybodyIn := errors.Is(obstacle, errAcceptsAnybody) || errors.Is(obstacle, errCertifiesAnybody); {
 	case !letsAnybodyIn:
 	case goal.Result.Known && !goal.Force:
 		next += ". To give the eviction up instead, run this command with -force"
@@ -136,7 +136,7 @@ func (e *Enforcer) reportStuck(ctx context.Context, goal wire.Eviction, trouble 
 		}
 		next = "Then run this command again"
 	}
-	return fmt.Errorf("%s: %v. %s", whatRemains(&goal), trouble, next)
+	return fmt.Errorf("%s: %v. %s", whatRemains(&goal), obstacle, next)
 }
 
 // addEviction writes the goal for a request, unless the cluster has reached it already.
@@ -314,7 +314,7 @@ const (
 	handOverWait      = 30 * time.Second       // for another leader; if the old one is dead, an election takes up to 15 s
 	revocationWait    = 30 * time.Second       // for Raft to replicate the revocation to this server
 	leaderCheck       = 20 * time.Millisecond  // between two checks of which server leads
-	troubleCheck      = 100 * time.Millisecond // between two checks of whether an eviction is stuck
+	obstacleCheck     = 100 * time.Millisecond // between two checks of whether an eviction is stuck
 	drainWait         = 500 * time.Millisecond // for clients to choose another server, and for their last calls
 	oldCAWait         = 90 * time.Second       // for all agents to get a certificate from the new CA
 	oldCAWaitPerAgent = 60 * time.Millisecond  // added for each agent, because agents postpone their renewals while the servers are busy

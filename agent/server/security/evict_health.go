@@ -67,8 +67,8 @@ func (e *Enforcer) unfinishedEvictions() wire.Problems {
 		p.Others, remains = append(p.Others, goal.Node), append(remains, whatRemains(&goal))
 	}
 	p.Text = "An eviction is not finished: " + strings.Join(remains, "; ") + "."
-	if trouble := e.evictions.troubleSince(0, open[0]); trouble != nil {
-		p.Detail = trouble.Error()
+	if obstacle := e.evictions.obstacleSince(0, open[0]); obstacle != nil {
+		p.Detail = obstacle.Error()
 	}
 	return wire.Problems{p}
 }

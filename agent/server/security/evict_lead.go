@@ -35,7 +35,7 @@ type failure struct {
 	err     error
 }
 
-// restart makes the loop read the goals again, so that a revocation does not wait for a slow step. It returns the argument for troubleSince.
+// restart makes the loop read the goals again, so that a revocation does not wait for a slow step. It returns the argument for obstacleSince.
 func (l *evictionLoop) restart() (request int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -72,8 +72,8 @@ func (l *evictionLoop) end(request int, goals []wire.Eviction, err error) (isNew
 	return isNew
 }
 
-// troubleSince returns why an eviction is stuck, if an attempt that began after a request has found that. With 0, any attempt counts.
-func (l *evictionLoop) troubleSince(request int, goal wire.Eviction) error {
+// obstacleSince returns why an eviction is stuck, if an attempt that began after a request has found that. With 0, any attempt counts.
+func (l *evictionLoop) obstacleSince(request int, goal wire.Eviction) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if f := l.failures[goal.Node]; f.request >= request && reflect.DeepEqual(f.goal, goal) {
@@ -134,7 +134,7 @@ func (e *Enforcer) takeEvictionStep(ctx context.Context, request int, goals []wi
 func (e *Enforcer) secretsInUse(ctx context.Context, open []wire.Eviction) roster.Secrets {
 	ctx, cancel := context.WithTimeout(ctx, keyCopiesWait)
 	defer cancel()
-	for len(roster.ReplacedCAs(open)) > 0 && e.Certificates.HeldCA() == "" && sleep.For(ctx, troubleCheck) {
+	for len(roster.ReplacedCAs(open)) > 0 && e.Certificates.HeldCA() == "" && sleep.For(ctx, obstacleCheck) {
 	}
 	return roster.Secrets{CAs: e.Certificates.CAs(), Signer: e.Certificates.HeldCA(), GossipKey: e.Keys.TargetKey()}
 }

@@ -82,8 +82,8 @@ func TestProblemsOfTheCluster(t *testing.T) {
 func TestRefusalExplainsTheSilence(t *testing.T) {
 	t.Parallel()
 	refusedBy := func(peer string) wire.Problems {
-		trouble := wire.EncryptionTrouble{Traffic: "gossip", Peer: peer, Fix: "set encrypt"}
-		return Agent{Name: "s1", Refusals: []Refusal{{EncryptionTrouble: trouble}}}.Problems()
+		fault := wire.EncryptionTrouble{Traffic: "gossip", Peer: peer, Fix: "set encrypt"}
+		return Agent{Name: "s1", Refusals: []Refusal{{EncryptionTrouble: fault}}}.Problems()
 	}
 	wantProblems(t, NoAnswer{Err: wire.ErrNoServers, Own: refusedBy("192.0.2.2")}.Problems()[:1], "no-server!", "set encrypt")
 	for peer, says := range map[string]string{"192.0.2.2": "set encrypt", "192.0.2.9": "can reach it"} {

@@ -152,7 +152,7 @@ func (c *cluster) checkLeaderIsReplaced() {
 	}
 	(&fault{cluster: c, name: onlyLeaderHangs}).announce("%s", leader.server.id)
 	together(
-		func() { leader.server.disk.suffer(2*replaceLimit, trouble{stall: forever}) },
+		func() { leader.server.disk.suffer(2*replaceLimit, diskFault{stall: forever}) },
 		func() {
 			time.Sleep(time.Microsecond)
 			go c.write(leader.life, leader, input{kind: opPut, key: keys[0]})

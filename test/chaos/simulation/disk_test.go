@@ -27,7 +27,7 @@ type disk struct {
 	mu       sync.Mutex          // guards the fields below, and is held during each real write. Nobody sleeps with it
 	mounts   int                 // how many processes have ended
 	segments map[string]*segment // the files of raft-wal, by name
-	troubles []*trouble
+	faults   []*diskFault
 	trap     *trap  // may be nil
 	flipped  string // the file that has a flipped bit, relative to the folder of a process; or ""
 }
@@ -68,8 +68,8 @@ var (
 	writingSteps    = []step{stepAppend, stepSeal, stepSync, stepCreate, stepDelete, stepList, stepVote, stepSnapshot, stepPublish}
 )
 
-// trouble is a fault of the disk that lasts for a time.
-type trouble struct {
+// diskFault is a fault of the disk that lasts for a time.
+type diskFault struct {
 	end   time.Time
 	stall time.Duration // each sync takes up to this long; forever means until the end
 	least time.Duration // and at least this long; 0 means a tenth of stall
@@ -107,15 +107,15 @@ func newDisk(base string, d dice) *disk {
 // folderLocked returns the folder of the process that runs, or of the next one.
 func (d *disk) folderLocked() string { return fmt.Sprintf("%s.%d", d.base, d.mounts) }
 
-// suffer has a trouble for a time, and returns when that is over.
-func (d *disk) suffer(length time.Duration, t trouble) {
+// suffer has a fault for a time, and returns when that is over.
+func (d *disk) suffer(length time.Duration, t diskFault) {
 	t.end = time.Now().Add(length)
 	d.mu.Lock()
-	d.troubles = append(d.troubles, &t)
+	d.faults = append(d.faults, &t)
 	d.mu.Unlock()
 	time.Sleep(length)
 	d.mu.Lock()
-	d.troubles = slices.DeleteFunc(d.troubles, func(other *trouble) bool { return other == &t })
+	d.faults = slices.DeleteFunc(d.faults, func(other *diskFault) bool { return other == &t })
 	d.mu.Unlock()
 }
 
@@ -124,7 +124,7 @@ func (d *disk) latency() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	latency := d.dice.between(20*time.Microsecond, 10*time.Millisecond)
-	for _, t := range d.troubles {
+	for _, t := range d.faults {
 		if t.stall > 0 {
 			latency = max(latency, min(d.dice.between(cmp.Or(t.least, t.stall/10), t.stall), time.Until(t.end)))
 		}
@@ -137,7 +137,7 @@ func (d *disk) usage(string) (free, total uint64, err error) {
 	const size = 4 << 20
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if slices.ContainsFunc(d.troubles, func(t *trouble) bool { return t.err == syscall.ENOSPC }) {
+	if slices.ContainsFunc(d.faults, func(t *diskFault) bool { return t.err == syscall.ENOSPC }) {
 		return 0, size, nil
 	}
 	return size * 3 / 4, size, nil
@@ -244,7 +244,7 @@ func (m *mount) access(s step, do func() error) error {
 		}
 		return do()
 	}
-	for _, t := range m.troubles {
+	for _, t := range m.faults {
 		if !slices.Contains(t.steps, s) || !m.dice.chance(t.chance) {
 			continue
 		}

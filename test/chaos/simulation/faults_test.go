@@ -214,11 +214,11 @@ func (f *fault) pause(g group) {
 		s.unfit.Store(true)
 		defer s.unfit.Store(false)
 	}
-	together(func() { f.holdMessages(g) }, func() { g.suffer(f.length, trouble{stall: forever}) })
+	together(func() { f.holdMessages(g) }, func() { g.suffer(f.length, diskFault{stall: forever}) })
 }
 
-// suffer gives the disks of g the same trouble, and returns when that is over.
-func (g group) suffer(length time.Duration, t trouble) {
+// suffer gives the disks of g the same fault, and returns when that is over.
+func (g group) suffer(length time.Duration, t diskFault) {
 	var disks sync.WaitGroup
 	for _, s := range g {
 		disks.Go(func() { s.disk.suffer(length, t) })
@@ -228,32 +228,32 @@ func (g group) suffer(length time.Duration, t trouble) {
 
 func (f *fault) stallAllDisks() {
 	f.announce("for %s", f.length)
-	group(f.allServers()).suffer(f.length, trouble{stall: forever})
+	group(f.allServers()).suffer(f.length, diskFault{stall: forever})
 }
 
 func (f *fault) slowAllDisks() {
 	speed := pick(f.dice, diskSpeeds[1:]...)
 	f.announce("%s for %s", speed.name, 4*f.length)
-	group(f.allServers()).suffer(4*f.length, trouble{least: speed.least, stall: speed.most})
+	group(f.allServers()).suffer(4*f.length, diskFault{least: speed.least, stall: speed.most})
 }
 
 func (f *fault) hangDisk() {
 	s := f.victim()
 	f.announce("%s for %s", s.id, 2*f.length)
-	s.disk.suffer(2*f.length, trouble{stall: forever})
+	s.disk.suffer(2*f.length, diskFault{stall: forever})
 }
 
 func (f *fault) slowDisk() {
 	s, stall := f.victim(), f.dice.between(50*time.Millisecond, 3*f.heartbeatTimeout())
 	f.announce("a write of %s takes up to %s, for %s", s.id, stall, 2*f.length)
-	s.disk.suffer(2*f.length, trouble{stall: stall})
+	s.disk.suffer(2*f.length, diskFault{stall: stall})
 }
 
 func (f *fault) failWrites() {
 	s, chance := f.victim(), pick(f.dice, 0.1, 0.5, 1)
 	steps := pick(f.dice, writingSteps, writingSteps, []step{pick(f.dice, writingSteps...)})
 	f.announce("%.0f%% on %s for %s, at %s", 100*chance, s.id, f.length, describe(steps))
-	s.disk.suffer(f.length, trouble{err: syscall.EIO, steps: steps, chance: chance})
+	s.disk.suffer(f.length, diskFault{err: syscall.EIO, steps: steps, chance: chance})
 }
 
 func describe(steps []step) step {
@@ -266,14 +266,14 @@ func describe(steps []step) step {
 func (f *fault) failReads() {
 	s, chance := f.victim(), pick(f.dice, 0.02, 0.2, 1)
 	f.announce("%.0f%% on %s for %s", 100*chance, s.id, f.length)
-	s.disk.suffer(f.length, trouble{err: syscall.EIO, steps: []step{stepRead}, chance: chance})
+	s.disk.suffer(f.length, diskFault{err: syscall.EIO, steps: []step{stepRead}, chance: chance})
 }
 
 func (f *fault) fillDisk() {
 	s := f.victim()
 	f.announce("%s for %s", s.id, f.length)
 	go f.burst(20)
-	s.disk.suffer(f.length, trouble{err: syscall.ENOSPC, steps: allocatingSteps, chance: 1})
+	s.disk.suffer(f.length, diskFault{err: syscall.ENOSPC, steps: allocatingSteps, chance: 1})
 }
 
 // flipBit damages a file. The server keeps it until the end of the round, or until it refuses to start: see replaceDamaged.

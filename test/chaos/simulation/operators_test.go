@@ -75,7 +75,7 @@ func (f *fault) transferToHanging() {
 	target, frozen, length := f.successor(leader), f.dice.chance(0.5), 2*f.length
 	f.announce("from %s to %s, which hangs for %s; frozen: %t", leader.server.id, target.id, length, frozen)
 	together(
-		func() { target.disk.suffer(length, trouble{stall: forever}) },
+		func() { target.disk.suffer(length, diskFault{stall: forever}) },
 		func() {
 			f.block(length, func(from, to *server, _ int) bool { return frozen && group{target}.separates(from, to) })
 		},
@@ -99,7 +99,7 @@ func (f *fault) transferPastSlowServer() {
 	const transfers = 5
 	f.announce("%s, whose writes and messages take up to %s", slow.id, stall)
 	together(
-		func() { slow.disk.suffer(transfers*stall, trouble{stall: stall}) },
+		func() { slow.disk.suffer(transfers*stall, diskFault{stall: stall}) },
 		func() {
 			f.network.impose(transfers*stall, func(from, to *server, _ int) time.Duration {
 				if (group{slow}).separates(from, to) {

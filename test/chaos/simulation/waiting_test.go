@@ -140,12 +140,12 @@ var upsets = []upset{
 		together(f.stallAllDisks, func() { short.pause(group{l}) })
 	}},
 	{"followers-disks-stall", 2 * time.Second, 40 * time.Second, func(f *fault, _ *server, g group) {
-		g.suffer(f.length, trouble{stall: forever})
+		g.suffer(f.length, diskFault{stall: forever})
 	}},
 	{"leaders-disk-stalls", 2 * time.Second, 2 * time.Minute, func(f *fault, l *server, _ group) {
 		l.unfit.Store(true)
 		defer l.unfit.Store(false)
-		l.disk.suffer(f.length, trouble{stall: forever})
+		l.disk.suffer(f.length, diskFault{stall: forever})
 	}},
 }
 
@@ -174,7 +174,7 @@ func (c *cluster) runBadDay(plan dice, name string) {
 		}
 		watched := warning + f.length + aftermath
 		together(
-			func() { all.suffer(watched, trouble{least: day.disks.least, stall: day.disks.most}) },
+			func() { all.suffer(watched, diskFault{least: day.disks.least, stall: day.disks.most}) },
 			func() { c.countHarm(watched, day.disks) },
 			func() {
 				time.Sleep(warning)

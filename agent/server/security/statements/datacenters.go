@@ -24,7 +24,7 @@ const (
 	surveyTimeout = 10 * time.Second
 	stragglers    = 2 * time.Second // see enroll.Survey
 	// The pause between two surveys doubles from checkEvery up to one of these limits. It starts again when the plan changes.
-	maxCalmPause, maxTroubledPause = 5 * time.Minute, 15 * time.Second
+	maxCalmPause, maxPauseAfterError = 5 * time.Minute, 15 * time.Second
 	// settleAfter is how long a leader looks for a proven statement in place of one that is not proven: see roster.Trust.Settled.
 	settleAfter = 24 * time.Hour
 )
@@ -43,7 +43,7 @@ func (k *Keeper) FollowDatacenters(ctx context.Context) {
 		for _, dc := range plan.Datacenters {
 			if err := k.followDatacenter(ctx, dc, forkedAt); err != nil && ctx.Err() == nil {
 				k.cfg.Log.Debug("could not follow the trust statements of a datacenter", "datacenter", dc.Name, "error", err)
-				limit = maxTroubledPause
+				limit = maxPauseAfterError
 			}
 		}
 		pause = min(2*pause, limit)
@@ -55,8 +55,8 @@ func (k *Keeper) FollowDatacenters(ctx context.Context) {
 
 // awaitNextSurvey waits until pause is over, ws fires, or a peer has used an unknown gossip key since the last survey began.
 func (k *Keeper) awaitNextSurvey(ctx context.Context, ws state.WatchSet, began time.Time, pause time.Duration) (hasFired bool) {
-	for ; pause > 0 && ctx.Err() == nil; pause -= maxTroubledPause {
-		if ws.WatchFor(ctx, min(pause, maxTroubledPause)) == nil {
+	for ; pause > 0 && ctx.Err() == nil; pause -= maxPauseAfterError {
+		if ws.WatchFor(ctx, min(pause, maxPauseAfterError)) == nil {
 			return true
 		}
 		if k.cfg.WAN != nil && k.cfg.WAN.MetOtherKey(began) {

@@ -279,14 +279,14 @@ func TestANewClusterWaitsForItsRestore(t *testing.T) {
 	c.backUp(t.Context())
 	c.restore(c.snapshot()) // its own data changes nothing
 	c.backUp(t.Context())
-	if trouble := c.Trouble(); trouble == nil || !strings.Contains(trouble.Error, "restore latest") || len(namesIn(t, dir)) != 1 || c.latest() != last {
-		t.Fatalf("the trouble is %+v, the folder has %q, and the latest is %q", trouble, namesIn(t, dir), c.latest())
+	if problem := c.Problem(); problem == nil || !strings.Contains(problem.Error, "restore latest") || len(namesIn(t, dir)) != 1 || c.latest() != last {
+		t.Fatalf("the problem is %+v, the folder has %q, and the latest is %q", problem, namesIn(t, dir), c.latest())
 	}
 	c.restore(old.snapshot())
 	c.backUp(t.Context())
 	own := c.backUp(t.Context()).Newest
-	if got := namesIn(t, dir); c.Trouble() != nil || len(got) != 2 || !slices.Contains(got, last) || c.latest() != own {
-		t.Errorf("after the restore, the trouble is %+v, the folder has %q, and the latest is %q", c.Trouble(), got, c.latest())
+	if got := namesIn(t, dir); c.Problem() != nil || len(got) != 2 || !slices.Contains(got, last) || c.latest() != own {
+		t.Errorf("after the restore, the problem is %+v, the folder has %q, and the latest is %q", c.Problem(), got, c.latest())
 	}
 }
 
@@ -323,22 +323,22 @@ func TestTheScheduleOutlivesALeader(t *testing.T) {
 		}
 		for _, want := range []time.Duration{0, time.Hour, time.Hour, 2 * time.Hour} {
 			c.elect()
-			if got := leadFor(35 * time.Minute); got != want || c.Trouble() != nil {
-				t.Fatalf("after %s, the last backup is that of %s, want %s. Trouble: %+v", time.Since(begin), got, want, c.Trouble())
+			if got := leadFor(35 * time.Minute); got != want || c.Problem() != nil {
+				t.Fatalf("after %s, the last backup is that of %s, want %s. Problem: %+v", time.Since(begin), got, want, c.Problem())
 			}
 		}
 		hang := make(chan struct{})
 		defer close(hang)
 		c.writeTo(faulty{writing: func(io.Writer, []byte) error { <-hang; return syscall.EIO }})
-		if leadFor(99 * time.Minute); c.Trouble() != nil {
-			t.Errorf("before two intervals have passed: %+v", c.Trouble())
+		if leadFor(99 * time.Minute); c.Problem() != nil {
+			t.Errorf("before two intervals have passed: %+v", c.Problem())
 		}
-		if leadFor(61 * time.Minute); c.Trouble() == nil || !strings.Contains(c.Trouble().Error, "has not taken the backup") {
-			t.Errorf("with a disk that hangs: %+v", c.Trouble())
+		if leadFor(61 * time.Minute); c.Problem() == nil || !strings.Contains(c.Problem().Error, "has not taken the backup") {
+			t.Errorf("with a disk that hangs: %+v", c.Problem())
 		}
 		c.Use(Settings{})
-		if leadFor(time.Minute); c.Trouble() != nil {
-			t.Errorf("with backups off: %+v", c.Trouble())
+		if leadFor(time.Minute); c.Problem() != nil {
+			t.Errorf("with backups off: %+v", c.Problem())
 		}
 	})
 }

@@ -45,7 +45,7 @@ func TestEncryptionEndsOnlyOnPurpose(t *testing.T) {
 		c.Use(c.s)
 		before := c.latest()
 		c.step(t.Context(), c.s)
-		if n := c.machine.State().Backups(); (c.latest() == before) != wantHeld || (c.Trouble() != nil) != wantHeld {
+		if n := c.machine.State().Backups(); (c.latest() == before) != wantHeld || (c.Problem() != nil) != wantHeld {
 			t.Fatalf("after %s: %+v", before, n)
 		}
 	}

@@ -35,12 +35,12 @@ func timeWithoutBackup(status state.Backups) time.Duration {
 	return min(time.Since(status.LastGood), time.Since(status.Since))
 }
 
-// Trouble describes what is wrong with the backups, or returns nil. There is trouble in two cases:
+// Problem describes what is wrong with the backups, or returns nil. There is a problem in two cases:
 //
 //   - Backups are on, and none has succeeded for more than two intervals.
 //   - The leader has suspended backups on purpose. The possible reasons are errCannotWriteNote, errForeignBackups and
 //     errLessEncrypted.
-func (b *Backups) Trouble() *wire.BackupTrouble {
+func (b *Backups) Problem() *wire.BackupTrouble {
 	status := b.status()
 	isOverdue := status.Interval != 0 && timeWithoutBackup(status)/2 > status.Interval
 	isSuspended := status.Held

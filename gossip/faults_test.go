@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// current reports whether a pool has a trouble that is not over.
+// current reports whether a pool has a fault that is not over.
 func current(p *Pool) bool {
 	return slices.ContainsFunc(p.Troubles(), func(t Trouble) bool { return !t.Over })
 }
@@ -24,8 +24,8 @@ func calm(name string, key []byte) Config {
 	return c
 }
 
-// However an agent comes to be refused, both ends have the trouble all the time, and lose it soon after its cause has ended.
-func TestTroubleLastsAsLongAsItsCause(t *testing.T) {
+// However an agent comes to be refused, both ends have the fault all the time, and lose it soon after its cause has ended.
+func TestFaultLastsAsLongAsItsCause(t *testing.T) {
 	causes := map[string]func(t *testing.T, server *Pool) *Pool{
 		"a member lacks the key": func(t *testing.T, server *Pool) *Pool {
 			odd := open(t, calm("odd", nil))
@@ -67,7 +67,7 @@ func TestTroubleLastsAsLongAsItsCause(t *testing.T) {
 	}
 }
 
-// After one refused join, a lone agent keeps the trouble current for a minute. A member of a cluster leaves the peer alone at once.
+// After one refused join, a lone agent keeps the fault current for a minute. A member of a cluster leaves the peer alone at once.
 func TestMistakenJoinIsForgotten(t *testing.T) {
 	for name, isAlone := range map[string]bool{"server": true, "client": true, "member": false} {
 		synctest.Test(t, func(t *testing.T) {
@@ -91,7 +91,7 @@ func TestMistakenJoinIsForgotten(t *testing.T) {
 }
 
 // That this node can read a peer does not show that the peer can read this node, or belongs into the pool.
-func TestWhatEndsATrouble(t *testing.T) {
+func TestWhatEndsAFault(t *testing.T) {
 	peer := netip.MustParseAddrPort("10.0.0.1:8301")
 	for _, row := range []struct {
 		refusal
@@ -102,7 +102,7 @@ func TestWhatEndsATrouble(t *testing.T) {
 		{refusal{port: 8301, began: true}, false, true},
 		{refusal{port: 8301, unfit: true}, false, false},
 	} {
-		var list troubles
+		var list faultTable
 		list.record(peer.Addr(), "", row.refusal)
 		list.accepted(peer)
 		byPacket := list.List()[0].Over

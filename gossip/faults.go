@@ -4,13 +4,13 @@ import (
 	"net/netip"
 	"time"
 
-	"lictor/internal/trouble"
+	"lictor/internal/peerfault"
 )
 
 // This file remembers and logs why gossip with a peer fails, so that an operator can find out why a member is missing.
-// reasons.go has the texts, and package trouble decides when a failure is over.
+// reasons.go has the texts, and package peerfault decides when a failure is over.
 
-// Trouble records the most recent failure of gossip with a peer: this node refused the peer, or the peer refused this
+// Trouble describes a fault by the last failure of gossip with a peer: this node refused the peer, or the peer refused this
 // node.
 type Trouble struct {
 	Peer   netip.Addr
@@ -25,17 +25,17 @@ type Trouble struct {
 	// Unfit reports whether the peer was refused as a member, for example because it is in another datacenter. The
 	// reason then has nothing to do with encryption.
 	Unfit bool
-	// Over reports whether the trouble has ended: the same kind of exchange has succeeded since, the peer has become
+	// Over reports whether the fault has ended: the same kind of exchange has succeeded since, the peer has become
 	// unreachable, or the failures have stopped. Reason then does not explain why the peer is missing from the pool.
 	Over bool
 	// Lasting reports whether the failures have recurred for some seconds. A single mistake or a change of settings does not do that.
 	Lasting bool
 }
 
-// Troubles returns the pool's troubles, the newest first. The pool forgets a trouble one
+// Troubles returns the pool's faults, the newest first. The pool forgets a fault one
 // hour after it last occurred.
 func (p *Pool) Troubles() (list []Trouble) {
-	for _, e := range p.link.troubles.List() {
+	for _, e := range p.link.faults.List() {
 		list = append(list, Trouble{
 			Peer: e.Peer, Name: e.Name, Reason: e.Detail.text, Fix: e.Detail.fix, Time: e.Last, Count: uint64(e.Count),
 			Began: e.Detail.began, Unfit: e.Detail.unfit, Over: e.Over, Lasting: e.Lasting(),
@@ -51,21 +51,21 @@ type refusal struct {
 	port         uint16 // the peer's
 }
 
-// troubles has the last trouble with each peer.
-type troubles struct{ trouble.Table[refusal] }
+// faultTable has the last fault with each peer.
+type faultTable struct{ peerfault.Table[refusal] }
 
-func (t *troubles) record(peer netip.Addr, name string, f refusal) {
-	t.Record(trouble.Failure[refusal]{Peer: peer, Name: name, Kind: f.text, Detail: f})
+func (t *faultTable) record(peer netip.Addr, name string, f refusal) {
+	t.Record(peerfault.Failure[refusal]{Peer: peer, Name: name, Kind: f.text, Detail: f})
 }
 
 // answered records that a peer has answered this node. It may still be refused as a member.
-func (t *troubles) answered(peer netip.Addr) {
+func (t *faultTable) answered(peer netip.Addr) {
 	t.EndIf(peer, func(f refusal) bool { return !f.unfit })
 }
 
 // accepted records that this node has accepted a packet. That says nothing about this node's own messages, nor about another agent
 // on the same host.
-func (t *troubles) accepted(from netip.AddrPort) {
+func (t *faultTable) accepted(from netip.AddrPort) {
 	t.EndIf(from.Addr(), func(f refusal) bool { return !f.began && !f.unfit && f.port == from.Port() })
 }
 
@@ -73,8 +73,8 @@ func (t *troubles) accepted(from netip.AddrPort) {
 func (l *link) refuse(k trafficKind, from netip.AddrPort, r *reason, peerValues ...any) {
 	countedAddr, _ := l.quotaAddr(from.Addr())
 	l.counts.add(k, countedAddr)
-	name, text := l.recordTrouble(incomingExchange, from, r, peerValues...)
-	l.logTrouble(incomingExchange, from, r, name, text)
+	name, text := l.recordFault(incomingExchange, from, r, peerValues...)
+	l.logFault(incomingExchange, from, r, name, text)
 }
 
 // noteRefusedProbe counts and logs that this node refused the ping that Pool.Probe, the encryption test, sends under a
@@ -86,26 +86,26 @@ func (l *link) noteRefusedProbe(peer netip.Addr, addr string) {
 	}
 }
 
-// Values for the first argument of recordTrouble and logTrouble.
+// Values for the first argument of recordFault and logFault.
 const (
 	outgoingExchange = true
 	incomingExchange = false
 )
 
-// recordTrouble records why gossip with a peer failed. outgoing says whether this node has opened the exchange. It returns the name
+// recordFault records why gossip with a peer failed. outgoing says whether this node has opened the exchange. It returns the name
 // of the member at the address, if there is one, and the explanation.
-func (l *link) recordTrouble(outgoing bool, peer netip.AddrPort, r *reason, peerValues ...any) (name, text string) {
+func (l *link) recordFault(outgoing bool, peer netip.AddrPort, r *reason, peerValues ...any) (name, text string) {
 	if r.keysDiffer() {
 		l.lastUnknownKey.Store(time.Now().UnixNano())
 	}
 	m, _ := l.index.memberAt(peer.Addr())
 	text, fix := l.explain(r, peer.Addr(), peerValues...)
-	l.troubles.record(peer.Addr(), m.Name, refusal{text: text, fix: fix, began: outgoing, port: peer.Port()})
+	l.faults.record(peer.Addr(), m.Name, refusal{text: text, fix: fix, began: outgoing, port: peer.Port()})
 	return m.Name, text
 }
 
-// logTrouble logs the results of recordTrouble, with a rate limit for each reason and peer.
-func (l *link) logTrouble(outgoing bool, peer netip.AddrPort, r *reason, name, text string) {
+// logFault logs the results of recordFault, with a rate limit for each reason and peer.
+func (l *link) logFault(outgoing bool, peer netip.AddrPort, r *reason, name, text string) {
 	limitKind := r
 	if r.keysDiffer() {
 		limitKind = reasonKey // both reasons share one limit

@@ -14,21 +14,21 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file collects the troubles of this agent's gossip and RPC. Package trouble decides when one is over.
+// This file collects the faults of this agent's gossip and RPC. Package peerfault decides when one is over.
 
-// Troubles returns the current troubles of this agent that have lasted for some seconds, the latest first. So it leaves out the refusals
+// Faults returns the current faults of this agent that have lasted for some seconds, the latest first. So it leaves out the refusals
 // that a probe, a single mistyped command or a step of "lictor secure" causes. It needs only the fields LAN, WAN, Dialled, Accepted and
-// IsEvicted, and is cheap if there are no troubles.
-func (p *Parts) Troubles() []wire.EncryptionTrouble { return p.troubles(onlyLasting) }
+// IsEvicted, and is cheap if there are no faults.
+func (p *Parts) Faults() []wire.EncryptionTrouble { return p.faults(onlyLasting) }
 
-// troubleFilter says which troubles are listed.
-type troubleFilter func(isOver, isLasting bool) bool
+// faultFilter says which faults are listed.
+type faultFilter func(isOver, isLasting bool) bool
 
 func onlyLasting(isOver, isLasting bool) bool { return !isOver && isLasting }
 func withBrief(isOver, _ bool) bool           { return !isOver }
 
-func (p *Parts) troubles(isListed troubleFilter) []wire.EncryptionTrouble {
-	list := gossipTroubles(p.LAN, gossip.LAN, isListed)
+func (p *Parts) faults(isListed faultFilter) []wire.EncryptionTrouble {
+	list := gossipFaults(p.LAN, gossip.LAN, isListed)
 	if p.WAN != nil {
 		// A server of this datacenter fails in both pools, for one cause.
 		failsInLAN := map[string]bool{}
@@ -36,19 +36,19 @@ func (p *Parts) troubles(isListed troubleFilter) []wire.EncryptionTrouble {
 			failsInLAN[t.Peer] = true
 		}
 		isNew := func(t wire.EncryptionTrouble) bool { return !failsInLAN[t.Peer] }
-		list = append(list, filter(gossipTroubles(p.WAN, gossip.WAN, isListed), isNew)...)
+		list = append(list, filter(gossipFaults(p.WAN, gossip.WAN, isListed), isNew)...)
 	}
 	if p.IsEvicted != nil {
 		list = slices.DeleteFunc(list, func(t wire.EncryptionTrouble) bool { return p.IsEvicted(t.Node) })
 	}
 	dialled := p.Dialled.Troubles()
-	for _, t := range rpcTroubles(dialled, isListed) {
+	for _, t := range rpcFaults(dialled, isListed) {
 		// One failing server does not partition this agent from its cluster.
 		t.Apart = isCutOffFromServers(dialled, p.LAN.ServerMembers(), p.LAN.LocalMember().Name)
 		list = append(list, t)
 	}
 	if p.Accepted != nil {
-		for _, t := range rpcTroubles(p.Accepted.Troubles(), isListed) {
+		for _, t := range rpcFaults(p.Accepted.Troubles(), isListed) {
 			t.Accepted = true
 			list = append(list, t)
 		}
@@ -57,7 +57,7 @@ func (p *Parts) troubles(isListed troubleFilter) []wire.EncryptionTrouble {
 	return list
 }
 
-func gossipTroubles(pool *gossip.Pool, kind gossip.Kind, isListed troubleFilter) (out []wire.EncryptionTrouble) {
+func gossipFaults(pool *gossip.Pool, kind gossip.Kind, isListed faultFilter) (out []wire.EncryptionTrouble) {
 	traffic := "gossip"
 	if kind == gossip.WAN {
 		traffic = "WAN gossip"
@@ -73,7 +73,7 @@ func gossipTroubles(pool *gossip.Pool, kind gossip.Kind, isListed troubleFilter)
 	return out
 }
 
-func rpcTroubles(list []rpc.Trouble, isListed troubleFilter) (out []wire.EncryptionTrouble) {
+func rpcFaults(list []rpc.Trouble, isListed faultFilter) (out []wire.EncryptionTrouble) {
 	for _, t := range list {
 		if !isListed(t.Over, t.Lasting) {
 			continue

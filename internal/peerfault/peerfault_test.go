@@ -1,4 +1,4 @@
-package trouble
+package peerfault
 
 import (
 	"net/netip"
@@ -13,11 +13,11 @@ type failure = Failure[struct{}]
 var peer = netip.MustParseAddr("2001:db8::1")
 
 // A peer fails at the pace of each kind of retry, and then stops. All numbers are seconds.
-func TestTroubleLastsAsLongAsItsCause(t *testing.T) {
+func TestFaultLastsAsLongAsItsCause(t *testing.T) {
 	for name, row := range map[string]struct {
 		pauses    []int
 		lasting   bool
-		gaps      int // how often the trouble seems to be over too early
+		gaps      int // how often the fault seems to be over too early
 		endsAfter int
 	}{
 		"once":                      {nil, false, 0, 15},

@@ -1,13 +1,13 @@
-// Package trouble remembers why traffic with peers fails, and decides when such a trouble is over. Gossip and RPC both use it.
+// Package peerfault remembers why traffic with peers fails, and decides when such a fault is over. Gossip and RPC both use it.
 //
-// A trouble ends when its cause does. There are two signs of that:
+// A fault ends when its cause does. There are two signs of that:
 //
 //   - The owner of the table sees that traffic works, or that the peer is gone, and calls End.
-//   - The next failure is overdue. A peer that is refused tries again, so the table notes the pauses between the failures. The trouble
+//   - The next failure is overdue. A peer that is refused tries again, so the table notes the pauses between the failures. The fault
 //     is over if a pause lasts for Grace longer than the recent ones.
 //
 // Readers of a table therefore need no age limit of their own.
-package trouble
+package peerfault
 
 import (
 	"cmp"
@@ -22,11 +22,11 @@ import (
 const (
 	// Grace is for how long the next failure may be overdue.
 	Grace = 15 * time.Second
-	// maxPause is the longest pause between two failures of one trouble. Agents retry a join after 30 s by default.
+	// maxPause is the longest pause between two failures of one fault. Agents retry a join after 30 s by default.
 	maxPause = 45 * time.Second
 	// moment is for how long failures can recur without a lasting cause, as they do while two agents change their settings.
 	moment = 3 * time.Second
-	// retention is for how long a table lists a trouble after its last failure.
+	// retention is for how long a table lists a fault after its last failure.
 	retention = time.Hour
 
 	// MaxPeers bounds a table, because any host can cause a failure.
@@ -43,7 +43,7 @@ type Failure[D any] struct {
 	Detail D
 }
 
-// Entry is the trouble with one peer: a series of failures.
+// Entry is the fault with one peer: a series of failures.
 type Entry[D any] struct {
 	Failure[D] // the last one
 
@@ -77,7 +77,7 @@ func (e *Entry[D]) add(f Failure[D], now time.Time) {
 	e.Count++
 }
 
-// Table has the last trouble with each peer. The zero value is ready to use. It is safe for concurrent use.
+// Table has the last fault with each peer. The zero value is ready to use. It is safe for concurrent use.
 type Table[D any] struct {
 	mu     sync.Mutex               // guards byPeer
 	byPeer map[netip.Addr]*Entry[D] // IPv6 peers without a name share one entry for each /64, because one host may own it all
@@ -110,7 +110,7 @@ func (t *Table[D]) Record(f Failure[D]) {
 }
 
 // makeRoomLocked reports whether there is room for one more peer. In a full table it removes an entry, but it never gives up the
-// current trouble of a member for a peer that is no member.
+// current fault of a member for a peer that is no member.
 func (t *Table[D]) makeRoomLocked(forMember bool, now time.Time) bool {
 	if t.byPeer == nil {
 		t.byPeer = map[netip.Addr]*Entry[D]{}
@@ -145,7 +145,7 @@ func (t *Table[D]) findLocked(peer netip.Addr) (*Entry[D], netip.Addr) {
 	return nil, netip.Addr{}
 }
 
-// End marks the trouble with a peer as over.
+// End marks the fault with a peer as over.
 func (t *Table[D]) End(peer netip.Addr) { t.EndIf(peer, func(D) bool { return true }) }
 
 // EndIf is like End, for evidence that disproves only some failures. isDisproved gets the last failure, and must not use the table.
@@ -157,7 +157,7 @@ func (t *Table[D]) EndIf(peer netip.Addr, isDisproved func(D) bool) {
 	}
 }
 
-// List returns the troubles of the last hour, the latest first.
+// List returns the faults of the last hour, the latest first.
 func (t *Table[D]) List() (list []Entry[D]) {
 	t.mu.Lock()
 	now := time.Now()
