@@ -48,6 +48,9 @@ type Protection string
 
 // The kinds of protection. Encrypted and Partly need evidence that the member encrypts what it sends: its own report, or its answer
 // to a test. A TLS handshake is no such evidence, because it shows only what a port accepts.
+//
+// Partly means that the member encrypts, but accepts plaintext too. For RPC, all its callers must be known to use TLS: a server that
+// answers calls in plaintext is Plaintext. Unknown means that there is no evidence either way.
 const (
 	Plaintext      Protection = "plaintext"
 	Partly         Protection = "partly encrypted"

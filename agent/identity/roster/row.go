@@ -6,6 +6,16 @@
 //   - trust.go: which statements a member believes.
 //   - eviction.go: the leader's next step after a machine was stolen.
 //
+// A member is an agent with a certificate from the cluster. It keeps its identity key, in authority/member.pem, for as long as it is a
+// member. Its row has its names, its role, its join token, and the CAs whose key it has had. A server that joins again as a client deletes
+// the key of the CA, but the roster still records that the machine has had it. Agents with hand-made certificates or auto_encrypt, and
+// agents of Consul, have no row. A restore keeps the rows of the running cluster; a new cluster with the old CA takes those of the snapshot.
+//
+// Statements are numbered, and a majority of the servers in one statement sign the next. They have no secrets, and everybody who reaches
+// the RPC port can read them. A member stores the newest one, and asks all servers that it knows for later ones: when it is refused, when
+// it meets an unknown gossip key, and at its start, which a silent server delays by up to three seconds. Datacenters that "lictor secure"
+// has encrypted follow each other's statements in the same way. A new join token overrules the statements that a member has followed.
+//
 // The rules do not help a member that reaches only the thief, or whose last known servers were stolen in their majority. They cannot
 // tell a perfect copy of a machine from the machine.
 package roster
