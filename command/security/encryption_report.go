@@ -23,6 +23,7 @@ var encryptionReportCommand = &cli.Command{
 		"It runs the tests of encryption verify in each datacenter, and says what is in plaintext and what could not be tested. " +
 		"It has no secrets.\n" +
 		"With access control, it needs operator:read, and operator:write for the tests.\n" +
+		"-since refuses the report of another cluster. Do not redirect the output to the file of -since: the shell empties it first.\n" +
 		"The exit status is 0 if the document was written, whatever it says.",
 	Reaches:    cli.AnAgent,
 	FlagValues: complete.Flags{"-since": complete.PredictFiles("*.json")},

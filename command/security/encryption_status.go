@@ -25,6 +25,8 @@ var encryptionStatusCommand = &cli.Command{
 		"Prints which step of the encryption guide the cluster has reached, " +
 		"whether the next step is safe, and which agents have to change first. This command believes what agents report; " +
 		"encryption verify tests their ports.\n" +
+		"In the table, +1 after a key means that the agent can decrypt with one more key, and \"names\" means that it verifies the " +
+		"names of servers.\n" +
 		"The exit status is 0 if everything between agents is strict and plain HTTP is closed to other machines, " +
 		"2 if that is not so or unknown, and 1 if the agent could not be asked. " +
 		"With -wait, it is 0 if all agents have reached the step, and 2 if they have not in time.",

@@ -27,6 +27,8 @@ var evictCommand = &cli.Command{
 		"All other agents get a new gossip key over TLS, which the machine cannot read. " +
 		"If it was a server, the cluster gets a new CA, too, because every server has the key of the CA. " +
 		"Then the machine is removed from the member list and from the catalog. The leader finishes that even if the command is interrupted.\n" +
+		"NODE is any name that the machine has had. If the machine is the leader, another server becomes the leader first.\n" +
+		"The exit status is 1 if the eviction cannot continue yet, and 2 if the machine may still have a valid secret.\n" +
 		"If the machine is yours again, start its agent with a new join token. It keeps its data directory.\n" +
 		"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
 	Reaches: cli.TheAPI,
