@@ -62,3 +62,14 @@ func TestNoValueIsDroppedWithoutAWord(t *testing.T) {
 		}
 	}
 }
+
+func TestKeyWithoutEffectMayChangeItsType(t *testing.T) {
+	for first, second := range map[string]string{
+		`peering = true`: `peering { enabled = true }`,
+		`ui_config { dashboard_url_templates = "a" }`: `ui_config { dashboard_url_templates { service = "a" } }`,
+	} {
+		if _, err := loadText(t, "a.hcl", first, "-hcl", second); err != nil {
+			t.Errorf("%s: %v", first, err)
+		}
+	}
+}

@@ -221,7 +221,8 @@ func merge(f *field, dst, src *treeNode) {
 		value := src.obj[key]
 		child := f.children[key]
 		old := dst.obj[key]
-		if old == nil || child == nil {
+		// The type of a key without effect is not checked, so an object may follow a value that is none.
+		if old == nil || child == nil || value.kind == objectNode && old.kind != objectNode {
 			dst.set(key, clone(value))
 			continue
 		}
