@@ -234,13 +234,13 @@ func (b *builder) tagAddrs(n *Network, name, key string, addr netip.Addr) {
 // advertisedForVersion returns the address at a key for one IP version, such as advertise_addr_ipv6. It returns the zero Addr
 // if the key is not set or is wrong. A wrong value is not an error but a fault (see Config.Faults): the agent runs without this address.
 func (b *builder) advertisedForVersion(key, version string, hasVersion func(netip.Addr) bool) netip.Addr {
-	errsBefore := len(b.errs)
+	before := len(b.found)
 	a := b.advertised(key, func() netip.Addr { return netip.Addr{} })
-	malformed := len(b.errs) > errsBefore
+	isMalformed := len(b.found[before:].with(fatal)) > 0
 	usable := hasVersion(a) && !a.IsUnspecified()
 	unsuitable := a.IsValid() && !usable
-	if malformed || unsuitable {
-		b.errs = b.errs[:errsBefore] // the fault replaces the errors that b.advertised has added
+	if isMalformed || unsuitable {
+		b.found = b.found[:before] // the fault replaces the errors that b.advertised has added
 		b.faultAndReset(key, "must be an %s address that other agents can connect to", version)
 		return netip.Addr{}
 	}

@@ -10,8 +10,7 @@ import (
 )
 
 // This file checks the keys and value types of one source against the schema, before the sources are merged. The
-// builder checks ranges and combinations of settings later. A mistake is either an error, which prevents the start,
-// or a fault, with which the agent still starts.
+// builder checks ranges and combinations of settings later. severity.go says what follows from each mistake.
 
 // The values of the parameter silent.
 const (
@@ -35,7 +34,7 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 	}
 	// An empty security setting is an error only if the key is Lictor's own, because files of Consul must still load.
 	if f.lictorOnly && f.protects && !f.isBlock() && n.isEmpty() {
-		p.errorf("%s: key %q is empty; give it a value, or remove it", n.place, path)
+		p.report(lostProtection, f, "%s: key %q is empty; give it a value, or remove it", n.place, path)
 		return false
 	}
 	emptyServiceDuration := n.kind == stringNode && n.str == "" && f.kind == kindDuration && f.inService()
@@ -44,7 +43,7 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 	}
 	if f.later { // the key is not implemented
 		if !silent && n.turnsSomethingOn() {
-			p.warnOnce(f.path, "%s: key %q has no effect", n.place, f.path)
+			p.reportOnce(f.path, ignoredKey, f, "%s: key %q has no effect", n.place, f.path)
 		}
 		p.collectUnknownKeys(f, n, path)
 		return true // other mistakes below this key have no effect either
@@ -53,12 +52,12 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 	// HCL and YAML read an unquoted 0660 as the number 432, and the mode "432" is world-writable. An unquoted 660 is
 	// safe to read as "660": the highest octal mode, 0777, is 511, so a number from 600 on was written without a leading zero.
 	if f.isFileMode() && n.kind == intNode && n.number < 600 {
-		p.errorf("%s: key %q must be permissions in quotes, such as \"0600\"", n.place, path)
+		p.report(malformed, f, "%s: key %q must be permissions in quotes, such as \"0600\"", n.place, path)
 		return false
 	}
 	writtenKind := n.kind
 	if converted := n.convert(f.kind); converted {
-		p.faultf("reads it as one", "%s: key %q wants %s, not %s", n.place, path, kinds[f.kind].wants, writtenKind)
+		p.report(convertible, f, "%s: key %q wants %s, not %s", n.place, path, kinds[f.kind].wants, writtenKind)
 	}
 	switch {
 	case f.kind == kindAny:
@@ -78,21 +77,18 @@ func (p *problems) checkType(f *field, n *treeNode, path string) bool {
 	want := kinds[f.kind]
 	switch {
 	case f.kind == kindMap && n.repeatedBlocks:
-		p.errorf("%s: key %q is written more than once in one file", n.place, path)
+		p.report(malformed, f, "%s: key %q is written more than once in one file", n.place, path)
 		return false
 	case f.kind == kindInt && n.kind == intNode, f.kind == kindInt && n.kind == floatNode && n.fromJSON:
 		if n.number > math.MaxInt32 || n.number < math.MinInt32 {
-			p.outOfRangef(f, "%s: key %q is out of range", n.place, path)
+			p.report(outOfRange, f, "%s: key %q is out of range", n.place, path)
 			return false
 		}
 		*n = *newInt(int64(n.number), n.place) // like Consul, which reads 8500.5 as 8500
 	case n.kind == want.node, n.kind == intNode && f.kind == kindFloat: // the type is right
 	case f.kind == kindOneOrList && n.kind == stringNode: // the type is right
-	case f.isDefinition():
-		p.faultf(runsWithout, "%s: key %q wants %s, not %s", n.place, path, want.wants, n.kind)
-		return false
 	default:
-		p.invalidValuef(f, "%s: key %q wants %s, not %s", n.place, path, want.wants, n.kind)
+		p.report(wrongType, f, "%s: key %q wants %s, not %s", n.place, path, want.wants, n.kind)
 		return false
 	}
 	return true
@@ -121,30 +117,29 @@ func (p *problems) checkContent(f *field, n *treeNode, path string, silent bool)
 func (p *problems) checkDuration(f *field, n *treeNode, path string) bool {
 	switch d, err := time.ParseDuration(n.str); {
 	case err != nil:
-		p.invalidValuef(f, "%s: key %q wants %s", n.place, path, kinds[kindDuration].wants)
+		p.report(wrongType, f, "%s: key %q wants %s", n.place, path, kinds[kindDuration].wants)
 	case d < 0 && !f.inService():
-		p.outOfRangef(f, "%s: key %q must not be negative", n.place, path)
+		p.report(outOfRange, f, "%s: key %q must not be negative", n.place, path)
 	default:
 		return true
 	}
 	return false
 }
 
-// checkItems checks a list of objects. Errors in a service, a check or a watch become faults: an invalid check is kept as
+// checkItems checks a list of objects. It carries out the fallbacks for definitions: an invalid check is kept as
 // critical, and an invalid service or watch is removed. path returns the name of an item for messages.
 func (p *problems) checkItems(f *field, n *treeNode, path func(int) string, silent bool) {
 	var valid []*treeNode
 	for i, item := range n.list {
 		item.index = i
-		errsBefore := len(p.errs)
+		before := len(p.found)
 		p.checkObject(f, item, path(i), silent)
-		if f.isCheck() && item.kind == objectNode {
-			p.keepCritical(item, errsBefore) // turns the check's errors into faults, so the step below finds none
+		inItem := p.found[before:]
+		if cause := inItem.causeOf(keepsCritical); cause != nil && f.isCheck() {
+			item.fault = withoutPlace(cause.Error())
 		}
-		if f.isDefinition() {
-			if hadErrors := p.demoteToFaults(errsBefore); hadErrors {
-				continue
-			}
+		if f.isDefinition() && inItem.causeOf(dropsDefinition) != nil {
+			continue
 		}
 		valid = append(valid, item)
 	}
@@ -226,7 +221,7 @@ func (p *problems) checkStrings(f *field, n *treeNode, path string) {
 		item.index = i
 		skipped := item.kind == nullNode && !f.protects // in a security setting, a skipped item could lift a restriction
 		if item.kind != stringNode && !skipped {
-			p.invalidItemf(f, "%s: key \"%s[%d]\" wants a string, not %s", item.place, path, i, item.kind)
+			p.report(wrongItem, f, "%s: key \"%s[%d]\" wants a string, not %s", item.place, path, i, item.kind)
 		}
 	}
 	n.list = slices.DeleteFunc(n.list, func(item *treeNode) bool { return item.kind != stringNode })
@@ -241,7 +236,7 @@ func (p *problems) checkMap(f *field, n *treeNode, path string) {
 			continue
 		}
 		if item.kind != nullNode {
-			p.invalidItemf(f, "%s: key %.128q wants a string, not %s", item.place, path+"."+key, item.kind)
+			p.report(wrongItem, f, "%s: key %.128q wants a string, not %s", item.place, path+"."+key, item.kind)
 		}
 		n.remove(key)
 	}
@@ -251,11 +246,11 @@ func (p *problems) checkMap(f *field, n *treeNode, path string) {
 // valid, and puts these keys in lower case. It returns false if n is not an object.
 func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) bool {
 	if n.kind == listNode && n.repeatedBlocks {
-		p.errorf("%s: key %q is written more than once in one file", n.place, path)
+		p.report(malformed, f, "%s: key %q is written more than once in one file", n.place, path)
 		return false
 	}
 	if n.kind != objectNode {
-		p.errorf("%s: key %q wants an object, not %s", n.place, path, n.kind)
+		p.report(malformed, f, "%s: key %q wants an object, not %s", n.place, path, n.kind)
 		return false
 	}
 	prefix := path
@@ -268,7 +263,8 @@ func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) 
 		value, name := values[key], strings.ToLower(key)
 		child := f.children[name]
 		if child == nil && n.hasLabel {
-			p.errorf("%s: unknown key %.128q: the block %q must not have a label; write its name inside, as in name = \"web\"",
+			p.report(forbiddenKey, f.unknownChild(),
+				"%s: unknown key %.128q: the block %q must not have a label; write its name inside, as in name = \"web\"",
 				value.place, prefix+key, path)
 			continue
 		}
@@ -279,14 +275,8 @@ func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) 
 				continue
 			}
 		}
-		errsBefore := len(p.errs)
 		if p.check(child, value, prefix+name, silent) {
 			n.set(name, value)
-		}
-		// Set these errors aside, because a later source may turn the audit log off: see judgeAudit.
-		if child.path == "audit.sink" {
-			p.auditErrs = append(p.auditErrs, p.errs[errsBefore:]...)
-			p.errs = p.errs[:errsBefore]
 		}
 	}
 	return true

@@ -77,7 +77,7 @@ type Config struct {
 	// with the suggested change. These lines have no effect.
 	Outdated []string
 
-	faults   []fault          // the faults whose texts are in Faults
+	faults   mistakes         // the faults whose texts are in Faults
 	settings map[string]value // by key, for Diff and DebugMap
 	builder  *builder         // built this Config; Reloaded uses it again
 }

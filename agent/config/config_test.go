@@ -648,12 +648,7 @@ func fuzz(t *testing.T, format, head string, data []byte) {
 		root := newObject(place{})
 		p.mergeText(root, "a."+format, format, []byte(text))
 		p.fillLegacyTLS(root)
-		for _, err := range p.errs {
-			if strings.Contains(err.Error(), "CANARY") {
-				t.Errorf("leaks: %v", err)
-			}
-		}
-		if said := strings.Join(append(p.warnings, faultTexts(p.faults)...), "\n"); strings.Contains(said, "CANARY") {
+		if said := fmt.Sprint(p.found); strings.Contains(said, "CANARY") {
 			t.Errorf("leaks: %s", said)
 		}
 	}

@@ -41,7 +41,7 @@ func (c *Config) UseFreePorts() (*Config, int, error) {
 			return c, 0, nil
 		}
 		var err error
-		if next, err = (&problems{faults: src.faults}).finish(src); err != nil {
+		if next, err = (&problems{found: slices.Clone(src.faults)}).finish(src); err != nil {
 			return nil, 0, err
 		}
 		next.Warnings = c.Warnings // includes the warnings from reading the files

@@ -1,65 +1,104 @@
 package config
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 )
 
-// An agent that does not start is an outage, so most mistakes in its files are only faults. For a fault, the agent logs
-// an error and runs without the setting or the definition. The validate command reports faults as errors.
-//
-// A mistake prevents the start only if running would lose something: a protection that the user relies on, data, or the
-// identity that other agents know. Such keys are "essential". schemaTable marks them with P (protecting) or V (vital).
-
-// fault is a mistake in the configuration that does not prevent the start.
-type fault struct {
-	mistake error
-	// fallback says what a starting agent does instead, such as "runs without it". If it is "", the mistake's text says that.
-	fallback string
+// mistake is something wrong in the configuration. Its text must not contain the value of a secret.
+type mistake struct {
+	err error
+	consequence
 }
-
-// The fallbacks of several faults.
-const (
-	runsWithout   = "runs without it"
-	usesDefault   = "uses the default"
-	keepsCritical = "keeps the check critical"
-)
 
 // String returns the text for the log of a starting agent: the mistake and the fallback. A reload and the registration of service
-// files use no fallback, but fail. So they report f.mistake, and do not call String.
-func (f fault) String() string {
-	if f.fallback == "" {
-		return f.mistake.Error()
+// files use no fallback, but fail. So they report m.err, and do not call String.
+func (m mistake) String() string {
+	if m.fallback == "" {
+		return m.err.Error()
 	}
-	return f.mistake.Error() + "; the agent " + f.fallback
+	return m.err.Error() + "; the agent " + m.fallback
 }
 
-func faultTexts(faults []fault) (texts []string) {
-	for _, f := range faults {
-		texts = append(texts, f.String())
+// mistakes are in the order in which they were found.
+type mistakes []mistake
+
+func (all mistakes) with(s severity) mistakes {
+	return slices.DeleteFunc(slices.Clone(all), func(m mistake) bool { return m.severity != s })
+}
+
+func (all mistakes) texts(s severity) (texts []string) {
+	for _, m := range all.with(s) {
+		texts = append(texts, m.String())
 	}
 	return texts
 }
 
-// problems collects errors, faults and warnings. They must not contain the value of a secret.
+// joined returns the mistakes of one severity as an error without the fallbacks, or nil.
+func (all mistakes) joined(s severity) error {
+	var errs []error
+	for _, m := range all.with(s) {
+		errs = append(errs, m.err)
+	}
+	return errors.Join(errs...)
+}
+
+// causeOf returns the first mistake that has this fallback, or nil.
+func (all mistakes) causeOf(fallback string) error {
+	for _, m := range all {
+		if m.fallback == fallback {
+			return m.err
+		}
+	}
+	return nil
+}
+
+// problems collects the mistakes in a configuration.
 type problems struct {
-	errs             []error
-	faults           []fault
-	faultsAreErrors  bool // the validate command reads the files
-	forRegistration  bool // a command reads definitions to register them: unknown keys are errors
-	warnings         []string
+	found            mistakes
+	faultsAreErrors  bool             // the validate command reads the files
+	forRegistration  bool             // a command reads definitions to register them: unknown keys are errors
 	unprotected      []string         // see Config.Unprotected
-	reported         map[string]bool  // the topics that warnOnce and errorOnce have reported
+	reported         map[string]bool  // the topics that markReported has seen
 	sourceUnreadable bool             // a source could not be read, so other keys may seem to be missing
 	outdated         []string         // see Config.Outdated
 	emptySources     []string         // the sources that contain nothing
 	guesses          map[string]guess // cache for unknownKey, by parent object and key
 	unknown          []unknown        // keys that judgeUnknown judges when all sources are read
 	strays           []stray          // keys that judgeStrays judges when all sources are read
-	auditErrs        []error          // mistakes that do not matter if the audit log is turned off; see judgeAudit
+}
+
+// report adds a mistake at the key f, and returns the consequence that the table severities gives it.
+func (p *problems) report(kind mistakeKind, f *field, format string, args ...any) consequence {
+	c := kind.consequenceAt(f)
+	p.add(c, format, args...)
+	return c
+}
+
+// reportOnce is like report, but adds only one mistake for each topic.
+func (p *problems) reportOnce(topic string, kind mistakeKind, f *field, format string, args ...any) {
+	if p.markReported(topic) {
+		p.report(kind, f, format, args...)
+	}
+}
+
+func (p *problems) add(c consequence, format string, args ...any) {
+	p.found = append(p.found, mistake{fmt.Errorf(format, args...), c})
+}
+
+// judge decides what depends on other settings. user has the settings of all sources.
+func (p *problems) judge(user *treeNode) {
+	p.judgeUnknown(user)
+	for i, m := range p.found {
+		if m.needsAudit && isTurnedOff(schema().lookup("audit"), user) {
+			p.found[i] = mistake{fmt.Errorf("%w (the audit log is off)", m.err), consequence{severity: warning}}
+		}
+	}
+	if len(p.found.with(fatal)) == 0 { // such a mistake may be about the same key as a stray
+		p.judgeStrays(user)
+	}
 }
 
 // cannotRead adds an error about a source that could not be read.
@@ -69,11 +108,11 @@ func (p *problems) cannotRead(format string, args ...any) {
 }
 
 func (p *problems) errorf(format string, args ...any) {
-	p.errs = append(p.errs, fmt.Errorf(format, args...))
+	p.add(consequence{severity: fatal}, format, args...)
 }
 
 func (p *problems) warnf(format string, args ...any) {
-	p.warnings = append(p.warnings, fmt.Sprintf(format, args...))
+	p.add(consequence{severity: warning}, format, args...)
 }
 
 // unprotectedf adds a warning about a protection that has no effect until another key is set. The agent starts, because
@@ -114,68 +153,18 @@ func isBelow(path string, keys []string) bool {
 
 // faultf adds a fault. format and args describe the mistake.
 func (p *problems) faultf(fallback, format string, args ...any) {
-	p.faults = append(p.faults, fault{fmt.Errorf(format, args...), fallback})
+	p.add(faultThat(fallback), format, args...)
 }
 
 // err returns all errors, and the faults if they count as errors.
 func (p *problems) err() error {
-	all := slices.Clip(p.errs)
+	all := []error{p.found.joined(fatal)}
 	if p.faultsAreErrors {
-		for _, f := range p.faults {
-			all = append(all, errors.New(f.String()))
+		for _, text := range p.found.texts(fault) {
+			all = append(all, errors.New(text))
 		}
 	}
 	return errors.Join(all...)
-}
-
-// invalidValuef reports an invalid value of the key f. That is an error if f is essential, and otherwise a fault.
-func (p *problems) invalidValuef(f *field, format string, args ...any) {
-	if f.isEssential() {
-		p.errorf(format, args...)
-	} else {
-		p.faultf(usesDefault, format, args...)
-	}
-}
-
-// outOfRangef reports a number that is too large, or a negative duration. That is an error if f is vital or only Lictor has it, and
-// otherwise a fault. A fault is enough even for a protecting key: Consul reads such a value as "no limit", and the default is
-// stricter than that.
-func (p *problems) outOfRangef(f *field, format string, args ...any) {
-	if f.vital || f.lictorOnly {
-		p.errorf(format, args...)
-	} else {
-		p.faultf(usesDefault, format, args...)
-	}
-}
-
-// invalidItemf reports an invalid item of the list or map f. That is an error if f is essential, and otherwise a fault.
-func (p *problems) invalidItemf(f *field, format string, args ...any) {
-	if f.isEssential() {
-		p.errorf(format, args...)
-	} else {
-		p.faultf(runsWithout, format, args...)
-	}
-}
-
-// demoteToFaults turns the errors p.errs[first:], which are all about one definition, into faults: the agent runs without
-// that definition. It reports whether there were any such errors.
-func (p *problems) demoteToFaults(first int) bool {
-	errs := slices.Clone(p.errs[first:])
-	p.errs = p.errs[:first]
-	for _, err := range errs {
-		p.faultf("runs without this definition", "%w", err)
-	}
-	return len(errs) > 0
-}
-
-// keepCritical turns the errors p.errs[first:] into faults of the health check n. The check stays registered as critical,
-// because its service would look healthy without the check.
-func (p *problems) keepCritical(n *treeNode, first int) {
-	for _, err := range p.errs[first:] {
-		p.faultf(keepsCritical, "%w", err)
-		n.fault = cmp.Or(n.fault, withoutPlace(err.Error()))
-	}
-	p.errs = p.errs[:first]
 }
 
 // faultAndReset adds a fault about the value of key, and puts the default in its place.
@@ -231,7 +220,7 @@ func (b *builder) filterPairs(key string, accept func(name, value string) error)
 // newFaults returns an error if c has faults that old does not have. A reload refuses new faults, because the running
 // agent can keep its previous settings.
 func (c *Config) newFaults(old *Config) error {
-	text := func(f fault) string { return withoutPlace(f.mistake.Error()) } // the line may have moved
+	text := func(f mistake) string { return withoutPlace(f.err.Error()) } // the line may have moved
 	known := map[string]bool{}
 	for _, f := range old.faults {
 		known[text(f)] = true
@@ -239,7 +228,7 @@ func (c *Config) newFaults(old *Config) error {
 	var added []error
 	for _, f := range c.faults {
 		if !known[text(f)] {
-			added = append(added, f.mistake)
+			added = append(added, f.err)
 		}
 	}
 	return errors.Join(added...)

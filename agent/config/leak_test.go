@@ -32,7 +32,7 @@ func TestNoOutputHasAMisplacedSecret(t *testing.T) {
 			p.mergeText(user, "a.json", "json", []byte(text))
 			p.mergeText(user, "b.json", "json", []byte(`{"data_dir":"/x"}`))
 			_, _ = p.finish(sources{user: user, env: testEnv()})
-			if said := fmt.Sprint(p.errs, faultTexts(p.faults), p.warnings); strings.Contains(said, canary) {
+			if said := fmt.Sprint(p.found); strings.Contains(said, canary) {
 				t.Errorf("%s: %s", text, said)
 			}
 		}

@@ -100,9 +100,7 @@ func load(f Flags, e env) (*Config, error) {
 			p.cannotRead("%s: the file is empty", name)
 		}
 	}
-	p.judgeUnknown(user)
-	p.judgeAudit(user)
-	p.judgeStrays(user)
+	p.judge(user)
 	p.fillLegacyTLS(user)
 	p.fillOldKeys(user)
 	// An empty "encrypt" must not replace the gossip key that the agent got from its cluster.
@@ -118,7 +116,7 @@ func load(f Flags, e env) (*Config, error) {
 		user.put("data_dir", newString(f.DevDir, place{file: "flag -dev"}))
 	}
 	return p.finish(sources{user: user, files: files, dirs: dirs, dev: f.Dev, devMember: f.DevDir != "", devPlaintext: f.devPlaintext,
-		devPortOffset: f.DevPorts, env: e, joinToken: f.JoinToken, introToken: f.IntroToken, faults: slices.Clip(p.faults)})
+		devPortOffset: f.DevPorts, env: e, joinToken: f.JoinToken, introToken: f.IntroToken, faults: p.found.with(fault)})
 }
 
 // sources has the user's settings, and where they were read from.
@@ -131,7 +129,7 @@ type sources struct {
 	devPortOffset         int  // how far a -dev agent moves its default ports: see Config.UseFreePorts
 	env                   env
 	joinToken, introToken Secret
-	faults                []fault // faults found while reading the sources
+	faults                mistakes // faults found while reading the sources
 }
 
 // finish builds the configuration from these layers. Each overrides the earlier ones:
@@ -176,17 +174,15 @@ func (p *problems) finish(src sources) (*Config, error) {
 	joining := Member{Token: src.joinToken, File: m.file, Step: m.step, API: m.api, Unreadable: unreadable}
 	b := &builder{problems: p, tree: root, defaults: withoutUser, env: src.env, dev: standaloneDev, joining: joining, sources: src}
 	// build ranges over maps, so sort the messages that it adds. The earlier messages keep the order of the files.
-	errsBefore, faultsBefore, warningsBefore := len(p.errs), len(p.faults), len(p.warnings)
+	before := len(p.found)
 	c := b.build()
-	slices.SortStableFunc(p.errs[errsBefore:], func(x, y error) int { return strings.Compare(x.Error(), y.Error()) })
-	slices.SortFunc(p.faults[faultsBefore:], func(x, y fault) int { return strings.Compare(x.String(), y.String()) })
-	slices.Sort(p.warnings[warningsBefore:])
+	slices.SortStableFunc(p.found[before:], func(x, y mistake) int { return strings.Compare(x.String(), y.String()) })
 	if err := p.err(); err != nil {
 		return nil, err
 	}
 	c.RunTime.Files, c.RunTime.Dirs = src.files, src.dirs
-	c.faults, c.Faults = p.faults, faultTexts(p.faults)
-	c.Warnings, c.Outdated, c.Missing, c.Unprotected = p.warnings, p.outdated, b.missing, p.unprotected
+	c.faults, c.Faults = p.found.with(fault), p.found.texts(fault)
+	c.Warnings, c.Outdated, c.Missing, c.Unprotected = p.found.texts(warning), p.outdated, b.missing, p.unprotected
 	c.settings, c.builder = b.flatten(), b
 	return c, nil
 }
@@ -194,7 +190,7 @@ func (p *problems) finish(src sources) (*Config, error) {
 // Follow builds the configuration again, with the cluster's latest decisions. It reads the agent's membership file, but
 // not the user's files, because an operator may be in the middle of editing them.
 func (c *Config) Follow() (*Config, error) {
-	p := &problems{faults: c.builder.sources.faults, faultsAreErrors: c.builder.env.mayBeOtherMachine}
+	p := &problems{found: slices.Clone(c.builder.sources.faults), faultsAreErrors: c.builder.env.mayBeOtherMachine}
 	return p.finish(c.builder.sources)
 }
 

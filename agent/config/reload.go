@@ -1,7 +1,6 @@
 package config
 
 import (
-	"errors"
 	"fmt"
 	"reflect"
 	"slices"
@@ -45,10 +44,10 @@ func combine(old, next *Config, byOperator bool) (merged *Config, changed, resta
 	}
 	mergedBuilder := next.builder.withValuesFrom(old, kept...)
 	merged = mergedBuilder.build()
-	if len(mergedBuilder.errs) > 0 {
+	if err := mergedBuilder.err(); err != nil {
 		return nil, nil, nil, fmt.Errorf(
 			"the new settings cannot be combined with the current values of those that need a restart (%s); restart the agent: %w",
-			strings.Join(restart, ", "), errors.Join(mergedBuilder.errs...))
+			strings.Join(restart, ", "), err)
 	}
 
 	// Do not report a key whose old and new values have the same effect, such as a domain with and without the final dot.
@@ -101,7 +100,7 @@ func (c *Config) keepStartupAddrs(old *Config) (restart []string) {
 
 // buildsSameAs builds a configuration, and reports whether it is valid and has the same effect as c.
 func (b *builder) buildsSameAs(c *Config) bool {
-	return b.build().sameAs(c) && len(b.errs) == 0
+	return b.build().sameAs(c) && b.err() == nil
 }
 
 // sameAs reports whether a running agent behaves the same with c as with o.

@@ -67,9 +67,8 @@ func (n *treeNode) items() []*treeNode {
 	return []*treeNode{n}
 }
 
-// reportReplaced adds a message that oldValue is lost, because its key appears again with newValue. Losing a single value is
-// a warning. Losing a list or an object is a fault: a mistake that does not prevent the start. But if the lost list or object has
-// a security setting, it is an error. f is the schema of the key, or nil for a free-form key.
+// reportReplaced adds a message that oldValue is lost, because its key appears again with newValue.
+// f is the schema of the key, or nil for a free-form key.
 func (p *problems) reportReplaced(f *field, oldValue, newValue *treeNode, path string) {
 	const twice = "%s: key %.128q is written twice"
 	wantsList := f != nil && f.kind == kindList
@@ -77,12 +76,14 @@ func (p *problems) reportReplaced(f *field, oldValue, newValue *treeNode, path s
 	case oldValue.kind == nullNode, oldValue.isListOrObject() && len(oldValue.list)+len(oldValue.keys) == 0,
 		reflect.DeepEqual(oldValue.raw(nil), newValue.raw(nil)):
 		// Nothing is lost: the dropped value is empty, or equal to the last one.
-	case !oldValue.isListOrObject() && !wantsList: // a later file would replace a single value in the same way
-		p.warnf(twice+"; the agent ignores the one at %s", newValue.place, path, oldValue.place)
+	case !oldValue.isListOrObject() && !wantsList:
+		p.report(repeatedValue, f, twice+"; the agent ignores the one at %s", newValue.place, path, oldValue.place)
 	case oldValue.protects(path):
-		p.errorf(twice+", and the one at %s would not count: join them", newValue.place, path, oldValue.place)
+		p.report(lostProtection, f, twice+", and the one at %s would not count: join them", newValue.place, path, oldValue.place)
 	default:
-		p.faultf("ignores the one at "+oldValue.place.String(), twice+": join them", newValue.place, path)
+		c := repeatedBlock.consequenceAt(f)
+		c.fallback = "ignores the one at " + oldValue.place.String()
+		p.add(c, twice+": join them", newValue.place, path)
 	}
 }
 
@@ -108,7 +109,8 @@ func (p *problems) warnOfEmptied(f *field, merged, nextSource *treeNode) {
 		case child.isBlock():
 			p.warnOfEmptied(child, oldValue, newValue)
 		case child.protects && newValue.kind == stringNode && newValue.isEmpty() && !oldValue.isEmpty():
-			p.warnf("%s: an empty or missing value removes the value of %q that is set at %s", newValue.place, child.path, oldValue.place)
+			p.report(doubtfulProtection, child,
+				"%s: an empty or missing value removes the value of %q that is set at %s", newValue.place, child.path, oldValue.place)
 		}
 	}
 }

@@ -214,3 +214,11 @@ func (f *field) isCheck() bool {
 	}
 	return f.name() == "check" || f.name() == "checks"
 }
+
+// inCheck reports whether f is a key of a health check.
+func (f *field) inCheck() bool { return f.parent != nil && f.parent.isCheck() }
+
+func (f *field) inAuditSink() bool { return isBelow(f.path, []string{"audit.sink"}) }
+
+// unknownChild returns a field that stands for any key that the block f does not have.
+func (f *field) unknownChild() *field { return &field{path: f.path + ".?", parent: f} }

@@ -18,7 +18,7 @@ func ServiceFiles(paths []string) (services []*registry.Service, warnings []stri
 	b := readServices(paths, func(*treeNode) {})
 	services = b.services(Health{EnableLocalScripts: true}, nil) // the agent decides whether script checks are allowed
 	b.warnOfSharedIDs(services, nil)
-	return services, b.warnings, b.refusals()
+	return services, b.found.texts(warning), b.refusals()
 }
 
 // ServiceIDs is like ServiceFiles, but reads only the IDs, so that a service can be deregistered even if its definition
@@ -90,9 +90,5 @@ func (n *treeNode) keepOnly(keys ...string) {
 
 // refusals returns the errors and the faults as one error, because a registration refuses both.
 func (p *problems) refusals() error {
-	all := slices.Clip(p.errs)
-	for _, f := range p.faults {
-		all = append(all, f.mistake)
-	}
-	return errors.Join(all...)
+	return errors.Join(p.found.joined(fatal), p.found.joined(fault))
 }

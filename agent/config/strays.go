@@ -111,12 +111,8 @@ func isGossipKey(text string) bool {
 	return err == nil && slices.Contains([]int{16, 24, 32}, len(raw))
 }
 
-// judgeStrays adds an error for each stray that costs a protection. If the key may be data, or has another value in its right
-// place, it adds only a warning. user has the settings of all sources.
+// judgeStrays reports the strays that may cost a protection. user has the settings of all sources.
 func (p *problems) judgeStrays(user *treeNode) {
-	if len(p.errs) > 0 { // these errors may be about the same keys
-		return
-	}
 	for _, s := range p.strays {
 		const text = "%s: key %.128q does not set %q (is a closing brace in the wrong place?)"
 		userValue := user.get(s.intended.path)
@@ -129,9 +125,10 @@ func (p *problems) judgeStrays(user *treeNode) {
 		case isTurnedOff(s.intended, user): // the key would have no effect in its right place either
 		case userValue != nil && reflect.DeepEqual(userValue.raw(nil), s.value.raw(nil)): // the right place has the same value
 		case s.mayBeData, userValue != nil:
-			p.warnOnce("stray "+s.path, text, s.value.place, s.path, s.intended.path)
+			p.reportOnce("stray "+s.path, doubtfulProtection, s.intended, text, s.value.place, s.path, s.intended.path)
 		default:
-			p.errorf(text+": the agent would run without this protection; move the key, or remove it", s.value.place, s.path, s.intended.path)
+			p.report(lostProtection, s.intended, text+": the agent would run without this protection; move the key, or remove it",
+				s.value.place, s.path, s.intended.path)
 		}
 	}
 }

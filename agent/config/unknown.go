@@ -15,8 +15,7 @@ import (
 // dot.
 //
 // It returns the known key to read in its place, or "" to drop the value. A known key is returned only in a service or a
-// check: for the spelling of the HTTP API, and for an unmistakable typo. Otherwise one wrong letter would remove the service from
-// the catalog.
+// check: for the spelling of the HTTP API, and for an unmistakable typo.
 //
 // A key that Consul has removed is not an error, because it has no effect in Consul either. The exception is "script" in a
 // check.
@@ -24,17 +23,17 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 	if name := parent.keyForAPISpelling(key); name != "" {
 		return name
 	}
-	at, path := value.place, prefix+key
+	f, at, path := parent.unknownChild(), value.place, prefix+key
 	replacement, removed := removedKeys[prefix+strings.ToLower(key)]
 	switch {
 	case strings.EqualFold(key, "script") && parent.isCheck():
-		p.errorf("%s: key %q was removed; use \"args\"", at, path)
+		p.report(forbiddenKey, f, "%s: key %q was removed; use \"args\"", at, path)
 		return ""
 	case removed && replacement == "":
-		p.warnf("%s: key %q was removed from Consul, and has no effect", at, path)
+		p.report(ignoredKey, f, "%s: key %q was removed from Consul, and has no effect", at, path)
 		return ""
 	case removed:
-		p.faultf(runsWithout, "%s: key %q was removed; use %q", at, path, replacement)
+		p.report(replacedKey, f, "%s: key %q was removed; use %q", at, path, replacement)
 		return ""
 	}
 	meant := p.cachedNearest(parent, key)
@@ -44,27 +43,32 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 	case p.forRegistration && slices.Contains([]string{"namespace", "partition"}, u.key) && isDefault:
 		return ""
 	case p.forRegistration:
-		p.errorf("%s%s", u, u.hint)
+		p.report(forbiddenKey, f, "%s%s", u, u.hint)
 		return ""
 	case parent.isCheck() && value.boolean && slices.Contains([]string{"tls", "ssl", "usetls", "usessl"}, strings.ReplaceAll(u.key, "_", "")):
-		p.faultf(runsWithout, `%s (for TLS, write "tcp_use_tls", "grpc_use_tls", or a URL with https)`, u)
+		p.report(replacedKey, f, `%s (for TLS, write "tcp_use_tls", "grpc_use_tls", or a URL with https)`, u)
 		return ""
-	case meant.mistyped && parent.inService() && meant.sibling:
-		p.faultf("reads it as that key", "%s%s", u, u.hint)
-		return meant.path
-	case meant.mistyped && parent.inService():
-		p.faultf(runsWithout, "%s%s", u, u.hint)
-	case meant.mistyped && parent.inDefinition(): // in a watch
-		p.errorf("%s%s", u, u.hint)
 	case parent.lictorOnly && !meant.sibling: // only Lictor has this object, so the key is not from a later Consul
-		p.errorf("%s%s: %q has only the keys %s", u, u.hint, parent.path, strings.Join(slices.Sorted(maps.Keys(parent.children)), ", "))
+		known := strings.Join(slices.Sorted(maps.Keys(parent.children)), ", ")
+		p.report(forbiddenKey, f, "%s%s: %q has only the keys %s", u, u.hint, parent.path, known)
 		return ""
-	case meant.mistyped, parent.lictorOnly:
-		p.errorf("%s%s", u, u.hint)
+	case parent.lictorOnly:
+		p.report(forbiddenKey, f, "%s%s", u, u.hint)
 		return ""
+	case meant.mistyped:
+		kind := misplacedKey
+		if meant.sibling {
+			kind = misspeltKey
+		}
+		switch c := p.report(kind, f, "%s%s", u, u.hint); {
+		case c.fallback == readsAsMeant:
+			return meant.path
+		case c.severity == fatal:
+			return ""
+		}
 	}
-	// The key is no typo, or is a typo in a service, a check or a watch. It may be a misplaced security setting, which
-	// judgeUnknown decides when all sources are read.
+	// The agent would start without the key. But it may be a misplaced security setting, which judgeUnknown decides when all
+	// sources are read.
 	p.unknown = append(p.unknown, u)
 	return ""
 }
@@ -103,32 +107,22 @@ func (p *problems) collectUnknownKeys(f *field, n *treeNode, path string) {
 func (p *problems) judgeUnknown(user *treeNode) {
 	for _, u := range p.unknown {
 		const remove = "to run without it, remove the key"
+		f := u.parent.unknownChild()
 		inLimits := u.parent.path == "limits"
 		switch intended := u.misplaced(user); {
 		case intended != nil && u.key == intended.name():
-			p.errorf("%s (did you mean %q?): it may protect something, but not in this place; %s", u, intended.path, remove)
+			p.report(lostProtection, f, "%s (did you mean %q?): it may protect something, but not in this place; %s", u, intended.path, remove)
 		case intended != nil:
-			p.errorf("%s%s: it may protect something, because it contains %q; %s", u, u.hint, intended.name(), remove)
+			p.report(lostProtection, f, "%s%s: it may protect something, because it contains %q; %s", u, u.hint, intended.name(), remove)
 		case u.parent.hasNoEffect(), u.meant.mistyped: // problems.check or unknownKey has reported it
 		case inLimits && user.stringAt(requestLimitsMode) == RequestsEnforcing:
-			p.errorf("%s%s: it may be a limit, which this version would not enforce; %s, or set %q to %q",
+			p.report(lostProtection, f, "%s%s: it may be a limit, which this version would not enforce; %s, or set %q to %q",
 				u, u.hint, remove, requestLimitsMode, RequestsPermissive)
 		case u.mayProtect() && !isTurnedOff(u.parent, user):
-			p.errorf("%s%s: it may protect something, and this version cannot do that; %s", u, u.hint, remove)
+			p.report(lostProtection, f, "%s%s: it may protect something, and this version cannot do that; %s", u, u.hint, remove)
 		default:
-			p.warnOnce(u.parent.path+" "+u.key, "%s has no effect%s", u, u.hint)
+			p.reportOnce(u.parent.path+" "+u.key, ignoredKey, f, "%s has no effect%s", u, u.hint)
 		}
 	}
 	p.unknown = nil
-}
-
-// judgeAudit judges the mistakes in the sinks of "audit". They are errors unless a source turns the log off.
-func (p *problems) judgeAudit(user *treeNode) {
-	if !isTurnedOff(schema().lookup("audit"), user) {
-		p.errs = append(p.errs, p.auditErrs...)
-		return
-	}
-	for _, err := range p.auditErrs {
-		p.warnf("%s (the audit log is off)", err)
-	}
 }

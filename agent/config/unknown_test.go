@@ -35,14 +35,14 @@ func TestKeysOfLaterReleases(t *testing.T) {
 			for _, file := range []string{"a.json", "a.hcl"} { // HCL may contain JSON
 				p, user := &problems{}, newObject(place{})
 				p.mergeText(user, file, strings.TrimPrefix(file, "a."), []byte(text))
-				p.judgeUnknown(user)
-				p.judgeAudit(user)
-				said := fmt.Sprint(p.errs)
+				p.judge(user)
+				errs, faults, warnings := p.found.texts(fatal), p.found.texts(fault), p.found.texts(warning)
+				said := fmt.Sprint(errs)
 				if !refused {
-					said = fmt.Sprint(p.warnings)
+					said = fmt.Sprint(warnings)
 				}
-				if !strings.Contains(said, "unknown key") || !strings.Contains(said, key) || refused != (len(p.errs) > 0) || len(p.faults) > 0 {
-					t.Errorf("%s: errors %q, faults %q, warnings %q", text, p.errs, p.faults, p.warnings)
+				if !strings.Contains(said, "unknown key") || !strings.Contains(said, key) || refused != (len(errs) > 0) || len(faults) > 0 {
+					t.Errorf("%s: errors %q, faults %q, warnings %q", text, errs, faults, warnings)
 				}
 			}
 		}
