@@ -21,7 +21,7 @@ import (
 // builder builds a Config from the merged sources. The type of each value has already been checked; builder checks ranges, and
 // settings that depend on each other.
 //
-// A mistake is reported in one of these ways (see faults.go):
+// A mistake is reported in one of these ways (see mistakes.go):
 //   - errorf prevents the start.
 //   - faultAndReset lets the agent start. It replaces the value in the tree with its default, so a caller that reads the key
 //     again gets a valid value.
