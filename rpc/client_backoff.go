@@ -1,8 +1,9 @@
 package rpc
 
 import (
-	"math/rand/v2"
 	"time"
+
+	"lictor/internal/sleep"
 )
 
 // This file makes the client agents of a large cluster dial less often while the servers cannot finish their handshakes in time. A handshake
@@ -14,11 +15,11 @@ import (
 
 const (
 	// The pause between two dials is random, and at most backoffPerNode for each node beyond backoffMinNodes. So all servers together get about
-	// 200 dials a second. If even those dials stall, the maximum pause doubles, up to maxBackoffDoublings times.
-	backoffMinNodes     = 500
-	backoffPerNode      = 10 * time.Millisecond
-	maxBackoff          = 2 * time.Minute
-	maxBackoffDoublings = 2
+	// 200 dials a second. If even those dials stall, the maximum pause doubles, up to maxBackoffPerNode.
+	backoffMinNodes   = 500
+	backoffPerNode    = 10 * time.Millisecond
+	maxBackoff        = 2 * time.Minute
+	maxBackoffPerNode = 4 * backoffPerNode
 )
 
 // dialBackoff spaces the dials to servers whose handshakes have stalled. Any answer of a server resets it.
@@ -29,10 +30,10 @@ type dialBackoff struct {
 
 // pause begins the next pause, whose length is random.
 func (b *dialBackoff) pause(nodes int64) {
-	pausePerNode := backoffPerNode << min(b.pauses, maxBackoffDoublings)
-	longest := min(pausePerNode*time.Duration(max(nodes-backoffMinNodes, 0)), maxBackoff)
-	b.nextDialAt = time.Now().Add(rand.N(longest + 1))
 	b.pauses++
+	pausePerNode := sleep.Backoff{First: backoffPerNode, Limit: maxBackoffPerNode}.Nth(b.pauses)
+	longest := min(pausePerNode*time.Duration(max(nodes-backoffMinNodes, 0)), maxBackoff)
+	b.nextDialAt = time.Now().Add(sleep.Jitter(longest, 0, 1))
 }
 
 // permitDial returns nil if t may be dialled now, and otherwise the error of its stalled handshake. During a backoff, a

@@ -3,7 +3,6 @@ package rpc
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -59,7 +58,7 @@ func (r *Router) failOver(monitor *livenessMonitor, check *livenessCheck) {
 // nodes.
 func pauseAfterFailedSearch(nodes int) time.Duration {
 	spread := min(time.Duration(nodes)*searchPausePerNode, maxSearchSpread)
-	return searchPause + rand.N(spread+1)
+	return searchPause + sleep.Jitter(spread, 0, 1)
 }
 
 // switchToWorkingServer looks for a server that answers in the datacenter of silentServer, and reports whether it has found one.

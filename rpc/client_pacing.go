@@ -2,9 +2,10 @@ package rpc
 
 import (
 	"context"
-	"math/rand/v2"
 	"sync/atomic"
 	"time"
+
+	"lictor/internal/sleep"
 )
 
 // This file slows the liveness checks of a client agent in a large cluster. Thousands of agents that ping every second would keep the
@@ -81,7 +82,7 @@ func (p *pacing) dialWait() time.Duration {
 
 // reconnectPause returns how long a blocking query waits before it replaces a connection that a server has closed. The pause is
 // random. Up to 1,000 nodes it is 0, because dialWait then equals silentAfter.
-func (p *pacing) reconnectPause() time.Duration { return rand.N(p.dialWait() - silentAfter + 1) }
+func (p *pacing) reconnectPause() time.Duration { return sleep.Jitter(p.dialWait()-silentAfter, 0, 1) }
 
 // searchStagger returns how long the search for a working server waits before it also asks the next server. It keeps the clients of a
 // failed server from all connecting to all other servers.

@@ -3,7 +3,7 @@ package rpc
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
+	"math"
 	"slices"
 	"time"
 
@@ -29,7 +29,7 @@ type routedCall struct {
 // round is the state of the retries. A blocking query begins a new round each time that it has waited at a server.
 type round struct {
 	holdEnd      time.Time     // the end of the hold timeout
-	pause        time.Duration // the longest time for the next pause
+	pause        time.Duration // the last one, without its jitter
 	demotions    int
 	moves        int
 	skipsLeader  bool      // after a failure, the leader is not preferred
@@ -78,7 +78,7 @@ func (r *Router) callWithRetries(ctx context.Context, dc string, req clientReque
 }
 
 func (r *Router) newRound() round {
-	return round{holdEnd: time.Now().Add(r.opts.HoldTimeout), pause: r.opts.HoldTimeout / 16}
+	return round{holdEnd: time.Now().Add(r.opts.HoldTimeout)}
 }
 
 // try picks a server and sends the call.
@@ -161,8 +161,9 @@ func (c *routedCall) takeStep(ctx context.Context, next step, a attempt) error {
 // backOff pauses, and returns false if the hold timeout has passed or ctx ends. The pause is random and doubles each time, so that
 // agents that have lost the same server do not all come back at the same moment. The failed attempt counts as a part of the pause.
 func (c *routedCall) backOff(ctx context.Context, attemptTook time.Duration) bool {
-	pause, timeLeft := c.pause/2+rand.N(c.pause/2+1)-attemptTook, time.Until(c.holdEnd)
-	c.pause *= 2
+	backoff := sleep.Backoff{First: c.router.opts.HoldTimeout / 16, Limit: math.MaxInt64} // only holdEnd limits a pause
+	c.pause = backoff.After(c.pause)
+	pause, timeLeft := sleep.Jitter(c.pause, 0.5, 1)-attemptTook, time.Until(c.holdEnd)
 	return timeLeft > 0 && sleep.For(ctx, min(pause, timeLeft))
 }
 

@@ -301,21 +301,22 @@ const (
 // FollowLeader it also keeps track of the leader. It returns when ctx ends.
 func (r *Router) Run(ctx context.Context) error {
 	var askAgain <-chan time.Time // nil unless the query for the leader must be repeated
-	backoff := findLeaderPause
+	backoff := sleep.Backoff{First: findLeaderPause, Limit: maxFindLeaderPause}
+	var pause time.Duration
 	refreshLeader := func() {
 		if done := r.askLeader(ctx); done {
-			askAgain, backoff = nil, findLeaderPause
+			askAgain, pause = nil, 0
 			return
 		}
-		askAgain = time.After(backoff + rand.N(backoff))
-		backoff = min(2*backoff, maxFindLeaderPause)
+		pause = backoff.After(pause)
+		askAgain = time.After(sleep.Jitter(pause, 1, 2))
 	}
 	var rebalanceDue <-chan time.Time // nil if the next change of server is not scheduled yet
 	lastRebalance := time.Now()
 	for {
 		if rebalanceDue == nil {
 			interval := r.rebalanceInterval()
-			rebalanceDue = time.After(time.Until(lastRebalance.Add(interval + rand.N(interval/2+1))))
+			rebalanceDue = time.After(time.Until(lastRebalance.Add(sleep.Jitter(interval, 1, 1.5))))
 		}
 		select {
 		case <-ctx.Done():

@@ -114,7 +114,7 @@ func (r *Router) leaveCutOffServer(ctx context.Context, dc string, q *blockingQu
 		r.prefer(dc, r.target(dc, found))
 		return true
 	}
-	o.LeaveAfter = min(2*o.LeaveAfter, maxLeaveAfter)
+	o.LeaveAfter = sleep.Backoff{First: minLeaveAfter, Limit: maxLeaveAfter}.After(o.LeaveAfter)
 	if errors.Is(a.err, wire.ErrCutOffStale) { // the query permits stale data, so it needs no leader
 		return true
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"math/rand/v2"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -12,6 +11,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/yamux"
+
+	"lictor/internal/sleep"
 )
 
 // mux is a yamux session, at either end of a connection.
@@ -60,7 +61,7 @@ func newMux(ctx context.Context, conn net.Conn, conf *yamux.Config, start startS
 // returns when the session ends.
 func (m *mux) watch(ctx context.Context, interval time.Duration) {
 	defer context.AfterFunc(ctx, func() { m.Close() })()
-	interval -= rand.N(interval / 8) // so that one end pings first, and the other need not
+	interval = sleep.Jitter(interval, 7.0/8, 1) // so that one end pings first, and the other need not
 	for lastPing := time.Now(); ; {
 		select {
 		case <-m.CloseChan():

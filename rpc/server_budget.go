@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"sync"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -14,12 +15,12 @@ import (
 // limit for one address shrinks, so that a few greedy peers leave room for the other peers. Its methods may be called from
 // any goroutine.
 type Budget struct {
-	peerLimit, totalLimit int64 // the limits in bytes: for one address, and in total
+	peerLimit, totalLimit int64        // the limits in bytes: for one address, and in total
+	freed                 sleep.Signal // raised by free
 
 	mu    sync.Mutex           // guards the fields below
 	total int64                // the reserved bytes of all addresses
 	held  map[netip.Addr]int64 // the reserved bytes of each address
-	freed chan struct{}        // closed by the next call of free; nil if no goroutine waits
 }
 
 // NewBudget returns a budget with limits in bytes, for one address and in total.
@@ -58,20 +59,7 @@ func (b *Budget) free(peer netip.Addr, n int64) {
 	if b.held[peer] == 0 {
 		delete(b.held, peer)
 	}
-	if b.freed != nil {
-		close(b.freed)
-		b.freed = nil
-	}
-}
-
-// nextFree returns a channel that is closed by the next call of free.
-func (b *Budget) nextFree() <-chan struct{} {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.freed == nil {
-		b.freed = make(chan struct{})
-	}
-	return b.freed
+	b.freed.Raise()
 }
 
 // unreservedBytes is the memory that a request may use without being counted. Most requests
@@ -119,7 +107,7 @@ func (r *Reservation) limit() int64 {
 func (r *Reservation) Wait(ctx context.Context, n int64) error {
 	n = min(n, r.Budget.peerLimit) // more than that would never be granted
 	for {
-		freed := r.Budget.nextFree()
+		freed := r.Budget.freed.Next()
 		err := r.Cover(n)
 		if err == nil {
 			return nil

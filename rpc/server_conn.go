@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -39,13 +40,13 @@ type serverConn struct {
 	// verify_incoming is then turned on and the connection drains, the role stays, so that calls in progress can finish.
 	trustsAddr atomic.Bool
 
-	mu         sync.Mutex    // guards the fields below
-	onlyPinged bool          // the peer has called only Status.Ping so far
-	counted    connKind      // how the open connection is counted; kindNone if it is not
-	conn       net.Conn      // raw, or TLS over it; nil until the handshake has ended
-	session    *mux          // nil unless the connection carries a yamux session
-	active     int           // number of calls in progress
-	idle       chan struct{} // closed when active becomes 0; nil if no goroutine waits
+	mu         sync.Mutex   // guards the fields below
+	onlyPinged bool         // the peer has called only Status.Ping so far
+	counted    connKind     // how the open connection is counted; kindNone if it is not
+	conn       net.Conn     // raw, or TLS over it; nil until the handshake has ended
+	session    *mux         // nil unless the connection carries a yamux session
+	active     int          // number of calls in progress
+	idle       sleep.Signal // raised when active becomes 0
 }
 
 // establish sets the connection after the handshake, and identifies the peer.
@@ -231,9 +232,8 @@ func (sc *serverConn) endCall() {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	sc.active--
-	if sc.active == 0 && sc.idle != nil {
-		close(sc.idle)
-		sc.idle = nil
+	if sc.active == 0 {
+		sc.idle.Raise()
 	}
 }
 

@@ -84,11 +84,11 @@ func (sc *serverConn) finish(ctx context.Context) {
 func (sc *serverConn) whenIdle() <-chan struct{} {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	if sc.active == 0 && sc.session != nil {
+	switch {
+	case sc.active > 0:
+		return sc.idle.Next()
+	case sc.session != nil:
 		return sc.session.conn.whenWritten()
 	}
-	if sc.active > 0 && sc.idle == nil {
-		sc.idle = make(chan struct{})
-	}
-	return sc.idle
+	return nil
 }
