@@ -144,7 +144,7 @@ func (o RetryOptions) pause(round int) time.Duration {
 	if o.Max > 0 || o.Find != nil || round > shortPauses {
 		return o.Interval
 	}
-	return min(o.Interval, time.Second<<max(0, round-1))
+	return sleep.Backoff{First: time.Second, Limit: o.Interval}.Nth(round)
 }
 
 // RetryJoin tries to join through the addresses until another agent answers. It returns nil when it has joined or when

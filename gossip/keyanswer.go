@@ -4,11 +4,12 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"time"
 
 	"github.com/hashicorp/serf/serf"
+
+	"lictor/internal/sleep"
 )
 
 // This file answers the queries that manage the keyrings of all members (keyquery.go sends them). Serf could answer
@@ -103,7 +104,7 @@ const answerSpacing = 400 * time.Microsecond
 func (p *Pool) delayAnswer(q *serf.Query) {
 	longest := min(time.Duration(p.NumAlive())*answerSpacing, time.Until(q.Deadline())/2)
 	select {
-	case <-time.After(rand.N(max(longest, 1))):
+	case <-time.After(sleep.Jitter(longest, 0, 1)):
 	case <-p.link.lifetime.Done():
 	}
 }
