@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -19,12 +20,12 @@ import (
 // caller uses many objects, the report keeps only prefixes of their names. It is safe for concurrent use, and the zero value is
 // ready.
 type Report struct {
-	on atomic.Bool
+	on      atomic.Bool
+	toggled sleep.Signal // raised when on changes
 
 	mu      sync.Mutex // guards the fields below
 	groups  map[useGroup]*useCounts
-	dropped int           // how many uses were not recorded because of maxUseGroups
-	toggled chan struct{} // see Toggled; nil if nobody has asked for it
+	dropped int // how many uses were not recorded because of maxUseGroups
 }
 
 // useGroup has everything about a use except the name of the object.
@@ -53,7 +54,7 @@ const (
 func (r *Report) Start() {
 	if !r.on.Swap(true) {
 		r.reset()
-		r.notifyToggled()
+		r.toggled.Raise()
 	}
 }
 
@@ -66,28 +67,12 @@ func (r *Report) reset() {
 // Stop ends report mode. The report can still be read.
 func (r *Report) Stop() {
 	if r.on.Swap(false) {
-		r.notifyToggled()
+		r.toggled.Raise()
 	}
 }
 
 // Toggled returns a channel that is closed when report mode next begins or ends.
-func (r *Report) Toggled() <-chan struct{} {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.toggled == nil {
-		r.toggled = make(chan struct{})
-	}
-	return r.toggled
-}
-
-func (r *Report) notifyToggled() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.toggled != nil {
-		close(r.toggled)
-		r.toggled = nil
-	}
-}
+func (r *Report) Toggled() <-chan struct{} { return r.toggled.Next() }
 
 // Observer returns the function for Caller.Observe, or nil if report mode is off or r is nil.
 func (r *Report) Observer() func(c *Caller, p Permission, allowed bool) {
