@@ -2,7 +2,6 @@ package dns
 
 import (
 	"context"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -260,7 +259,8 @@ func (c *cache) clear() { c.dropIf(func(*cacheEntry) bool { return true }) }
 
 // keepFresh waits for changes with blocking queries, and stores the new data in the entry.
 func (s *Server) keepFresh(ctx context.Context, entry *cacheEntry) {
-	pause := refreshPause
+	backoff := sleep.Backoff{First: refreshPause, Limit: refreshMaxPause}
+	var pause time.Duration
 	for {
 		oldData := entry.data.Load()
 		query := readOptions{minIndex: oldData.index, rights: oldData.rights, wait: refreshWait}
@@ -281,11 +281,11 @@ func (s *Server) keepFresh(ctx context.Context, entry *cacheEntry) {
 			return
 		case err != nil:
 			oldData.unreachableSince.CompareAndSwap(0, s.now().UnixNano())
-			wait = pause/2 + rand.N(pause/2)
-			pause = min(2*pause, refreshMaxPause)
+			pause = backoff.After(pause)
+			wait = sleep.Jitter(pause, 0.5, 1)
 		default:
 			s.cache.replace(entry, oldData, d) // even if the index is the same: the token's permissions may have changed
-			pause = refreshPause
+			pause = 0
 			if d.index == oldData.index {
 				wait = refreshPause // in case the server does not block
 			}
