@@ -2,7 +2,6 @@ package leaf
 
 import (
 	"context"
-	"math/rand/v2"
 	"strings"
 	"time"
 
@@ -19,21 +18,21 @@ func (c *Certs) Follow(ctx context.Context, delay func() time.Duration) {
 	case <-ctx.Done():
 		return
 	}
-	for pause := minPause; sleep.For(ctx, pause+rand.N(pause)); {
+	for pause := followBackoff.First; sleep.For(ctx, sleep.Jitter(pause, 1, 2)); {
 		current, err := c.fetchCAs(ctx, known.Index)
 		if err != nil {
-			pause = min(2*pause, maxPause)
+			pause = followBackoff.After(pause)
 			continue
 		}
 		if signers(current) != signers(known) && sleep.For(ctx, delay()) {
 			c.outdate()
 		}
-		known, pause = current, minPause
+		known, pause = current, followBackoff.First
 	}
 }
 
 // The pause between two queries of Follow grows with each error.
-const minPause, maxPause = 100 * time.Millisecond, 5 * time.Second
+var followBackoff = sleep.Backoff{First: 100 * time.Millisecond, Limit: 5 * time.Second}
 
 // fetchCAs returns the CAs of the datacenter. It waits for a change after the index, unless that is 0.
 func (c *Certs) fetchCAs(ctx context.Context, after uint64) (*wire.IndexedCARoots, error) {

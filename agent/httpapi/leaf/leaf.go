@@ -7,10 +7,10 @@ package leaf
 
 import (
 	"context"
-	"math/rand/v2"
 	"sync"
 	"time"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/flight"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -49,9 +49,9 @@ type Certs struct {
 	firstIssue sync.Once
 	firstCAs   chan *wire.IndexedCARoots // gives Follow the CAs from before the first certificate
 
-	mu        sync.Mutex // guards certs, entry.lastUsed, and caChanged
+	mu        sync.Mutex // guards certs and entry.lastUsed
 	certs     map[string]*entry
-	caChanged chan struct{} // outdate closes and replaces it
+	caChanged sleep.Signal // outdate raises it while it holds mu
 }
 
 type entry struct {
@@ -62,7 +62,7 @@ type entry struct {
 
 // New returns an empty set of certificates.
 func New(cfg Config) *Certs {
-	return &Certs{cfg: cfg, certs: map[string]*entry{}, caChanged: make(chan struct{}), firstCAs: make(chan *wire.IndexedCARoots, 1)}
+	return &Certs{cfg: cfg, certs: map[string]*entry{}, firstCAs: make(chan *wire.IndexedCARoots, 1)}
 }
 
 // outdate marks all certificates for renewal, because the CA has changed. The next request for a certificate gets a new one, and
@@ -75,8 +75,7 @@ func (c *Certs) outdate() {
 		due.renewAt = time.Time{}
 		c.certs[name] = &due
 	}
-	close(c.caChanged)
-	c.caChanged = make(chan struct{})
+	c.caChanged.Raise()
 }
 
 // Request asks for the certificate of a service.
@@ -94,9 +93,7 @@ type Request struct {
 func (c *Certs) Get(ctx context.Context, r Request) (*Cert, error) {
 	timeout := time.After(r.Wait)
 	for {
-		c.mu.Lock()
-		caChanged := c.caChanged
-		c.mu.Unlock()
+		caChanged := c.caChanged.Next()
 		e, err := c.getOrRenew(ctx, r.Service, r.Token)
 		if err != nil {
 			return nil, err
@@ -120,7 +117,7 @@ func (c *Certs) Get(ctx context.Context, r Request) (*Cert, error) {
 func (c *Certs) getOrRenew(ctx context.Context, service, token string) (*entry, error) {
 	now := time.Now()
 	c.mu.Lock()
-	old, caChanged := c.certs[service], c.caChanged
+	old, caChanged := c.certs[service], c.caChanged.Next()
 	if old != nil {
 		old.lastUsed = now
 	}
@@ -138,8 +135,7 @@ func (c *Certs) getOrRenew(ctx context.Context, service, token string) (*entry, 
 				cert.ModifyIndex = max(cert.ModifyIndex, old.cert.ModifyIndex+1)
 			}
 			half := max(cert.ValidBefore.Sub(now)/2, 0) // never negative, even if the clock of this machine is ahead
-			jitter := rand.N(half/4 + 1)
-			next.cert, next.renewAt = cert, now.Add(half+jitter)
+			next.cert, next.renewAt = cert, now.Add(sleep.Jitter(half, 1, 1.25))
 		case old != nil && now.Before(old.cert.ValidBefore):
 			next.cert, next.renewAt = old.cert, now.Add(min(retryPause, old.cert.ValidBefore.Sub(now)))
 		default:
@@ -170,12 +166,12 @@ func (c *Certs) issue(ctx context.Context, service, token string) (*Cert, error)
 	return cert, nil
 }
 
-// store stores the entry of a service. At maxCerts, it first evicts the least recently used entry. caChanged is the value of
+// store stores the entry of a service. At maxCerts, it first evicts the least recently used entry. caChanged is the channel of
 // c.caChanged from before the certificate was requested.
-func (c *Certs) store(service string, e *entry, caChanged chan struct{}) {
+func (c *Certs) store(service string, e *entry, caChanged <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if caChanged != c.caChanged { // the CA has changed meanwhile, so the old CA may have signed the certificate
+	if caChanged != c.caChanged.Next() { // the CA has changed meanwhile, so the old CA may have signed the certificate
 		e.renewAt = time.Time{}
 	}
 	if _, known := c.certs[service]; !known && len(c.certs) >= maxCerts {

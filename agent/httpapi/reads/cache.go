@@ -4,7 +4,6 @@ import (
 	"container/list"
 	"context"
 	"errors"
-	"math/rand/v2"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -114,7 +113,7 @@ type cacheEntry struct {
 	// restoredAt is the highest index that a restore may have undone. A caller whose index is above that of answer, but not above
 	// restoredAt, has outdated data and must not wait (wire.RolledBack).
 	restoredAt uint64
-	changed    chan struct{} // closed and replaced when one of the fields above changes
+	changed    sleep.Signal // raised when one of the fields above changes
 
 	// The following fields are for the entries of Volatile reads, which are not refreshed in the background: see confirm.
 	confirmAskedAt time.Time     // when the servers were last asked whether the rights behind answer still hold
@@ -165,7 +164,7 @@ func (c *Cache) drop(e *cacheEntry, err error) {
 	e.cancel()
 	e.err = err
 	if err != nil {
-		e.wake()
+		e.changed.Raise()
 	}
 }
 
@@ -183,15 +182,10 @@ func (c *Cache) updateGauge() {
 	metrics.SetGauge([]string{"cache", "entries_count"}, float32(len(c.entries)))
 }
 
-func (e *cacheEntry) wake() {
-	close(e.changed)
-	e.changed = make(chan struct{})
-}
-
 // add creates an entry. If refresh is not nil, it runs refresh to keep the entry fresh.
 // If the cache is full, the oldest entries are dropped. The caller must hold c.mu.
 func (c *Cache) add(key string, rights uint64, refresh func(context.Context, *cacheEntry)) *cacheEntry {
-	e := &cacheEntry{key: key, rights: rights, changed: make(chan struct{})}
+	e := &cacheEntry{key: key, rights: rights}
 	var ctx context.Context
 	ctx, e.cancel = context.WithCancel(c.ctx)
 	e.element = c.recent.PushFront(e)
@@ -258,7 +252,7 @@ func (c *Cache) put(e *cacheEntry, answer *Answer) {
 	e.confirmAskedAt = time.Now()
 	e.answer, e.fetchedAt = answer, time.Now()
 	e.err, e.lostAt = nil, time.Time{}
-	e.wake()
+	e.changed.Raise()
 	if e.isDropped() {
 		return
 	}
@@ -300,7 +294,7 @@ func (c *Cache) refresh(ctx context.Context, e *cacheEntry, read Read, maxWait t
 	o := read.Req.Options()
 	o.AllowStale, o.MaxStaleDuration = true, 0   // any server may answer
 	o.MinQueryIndex, o.MaxQueryTime = 0, maxWait // the first read does not block
-	backoff := RefreshPause
+	backoff, failures := sleep.Backoff{First: RefreshPause, Limit: RefreshMaxPause}, 0
 	var limiter *rate.Limiter
 	for {
 		if p := c.fetchRate.Load(); limiter == nil || limiter.Limit() != p.limit || limiter.Burst() != p.burst {
@@ -318,13 +312,13 @@ func (c *Cache) refresh(ctx context.Context, e *cacheEntry, read Read, maxWait t
 		case err != nil:
 			c.recordFailure(e, err)
 			o.MinQueryIndex = 0 // the servers may come back with an older state
-			pause = backoff/2 + rand.N(backoff/2)
-			backoff = min(2*backoff, RefreshMaxPause)
+			failures++
+			pause = sleep.Jitter(backoff.Nth(failures), 0.5, 1)
 		default:
 			if got.Meta.Index <= o.MinQueryIndex {
 				pause = RefreshPause // nothing new: avoid a tight loop with a server that does not block
 			}
-			backoff = RefreshPause
+			failures = 0
 			o.MinQueryIndex, o.KnownRights = got.Meta.Index, got.Meta.Rights // the next read waits until one of them changes
 			o.MaxQueryTime = maxWait
 			if accessControl && got.Meta.Rights == 0 {
@@ -355,7 +349,7 @@ func (c *Cache) wait(ctx context.Context, e *cacheEntry, minIndex uint64,
 	for firstRound := true; ; firstRound = false {
 		c.mu.Lock()
 		answer, err = e.answer, e.err
-		changed, lostAt, dropped := e.changed, e.lostAt, e.isDropped()
+		changed, lostAt, dropped := e.changed.Next(), e.lostAt, e.isDropped()
 		if firstRound {
 			resetsAtStart = e.resets
 		}

@@ -13,11 +13,11 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"math/rand/v2"
 	"time"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -83,4 +83,4 @@ func WaitUntil(o *wire.QueryOptions, deadline time.Time) {
 }
 
 // WithJitter adds up to a sixteenth to a wait, as the servers do, so that callers do not all come back at once.
-func WithJitter(wait time.Duration) time.Duration { return wait + rand.N(wait/16+1) }
+func WithJitter(wait time.Duration) time.Duration { return sleep.Jitter(wait, 1, 1+1.0/16) }

@@ -5,7 +5,7 @@ package views
 type Ticket struct {
 	set     *Set
 	e       *entry
-	changed <-chan struct{} // the value of view.changed when the ticket was made
+	changed <-chan struct{} // the channel of view.changed when the ticket was made
 	resets  int             // the value of view.resets when the ticket was made
 	wake    func()
 }
@@ -18,7 +18,7 @@ func (s *Set) Queue(service Service, minIndex uint64) *Ticket {
 		return nil
 	}
 	e.mu.Lock()
-	t := &Ticket{set: s, e: e, changed: e.changed, resets: e.resets}
+	t := &Ticket{set: s, e: e, changed: e.changed.Next(), resets: e.resets}
 	waits := e.latest != nil && !e.unavailable && !e.hasNewsLocked(minIndex)
 	e.awaited = max(e.awaited, minIndex)
 	e.mu.Unlock()
@@ -38,7 +38,7 @@ func (t *Ticket) Notify(wake func()) {
 	}
 	t.e.mu.Lock()
 	defer t.e.mu.Unlock()
-	if t.e.changed != t.changed {
+	if t.e.changed.Next() != t.changed {
 		wake()
 		return
 	}

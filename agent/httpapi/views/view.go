@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"reflect"
 	"slices"
 	"sync"
@@ -22,29 +21,29 @@ import (
 type view struct {
 	lostAfter time.Duration // how long the view stays available without a server; from Config.LostAfter
 
-	mu          sync.Mutex    // guards the fields below
-	changed     chan struct{} // closed and replaced when a field below changes
-	latest      *Revision     // nil until a server has answered
-	resets      int           // counts the resets: restores of the servers, and changes of the token's rights
-	restoredAt  uint64        // highest index that a restore may have undone: see wire.RolledBack
-	awaited     uint64        // highest minIndex that a caller has asked for since the last wakeLocked
-	lostSince   time.Time     // when the view lost its server; zero while it has one
-	unavailable bool          // the view cannot answer, so callers have to ask the servers
-	timer       *time.Timer   // sets unavailable when the view has had no server for lostAfter
+	mu          sync.Mutex   // guards the fields below
+	changed     sleep.Signal // raised when a field below changes
+	latest      *Revision    // nil until a server has answered
+	resets      int          // counts the resets: restores of the servers, and changes of the token's rights
+	restoredAt  uint64       // highest index that a restore may have undone: see wire.RolledBack
+	awaited     uint64       // highest minIndex that a caller has asked for since the last wakeLocked
+	lostSince   time.Time    // when the view lost its server; zero while it has one
+	unavailable bool         // the view cannot answer, so callers have to ask the servers
+	timer       *time.Timer  // sets unavailable when the view has had no server for lostAfter
 
 	queue map[*Ticket]struct{} // the callers that wait with a callback, and not on changed
 }
 
 func newView(lostAfter time.Duration) *view {
-	v := &view{lostAfter: lostAfter, changed: make(chan struct{}), lostSince: time.Now(), queue: map[*Ticket]struct{}{}}
+	v := &view{lostAfter: lostAfter, lostSince: time.Now(), queue: map[*Ticket]struct{}{}}
 	v.timer = time.AfterFunc(lostAfter, v.setUnavailable)
 	return v
 }
 
 // wakeLocked wakes all callers that wait.
 func (v *view) wakeLocked() {
-	close(v.changed)
-	v.changed, v.awaited = make(chan struct{}), 0
+	v.changed.Raise()
+	v.awaited = 0
 	for t := range v.queue {
 		t.wake()
 	}
@@ -156,7 +155,7 @@ func (v *view) get(ctx context.Context, minIndex, rights uint64, wait time.Durat
 	resets := -1 // v.resets at the start of the wait; the first round sets it
 	for timedOut := false; ; {
 		v.mu.Lock()
-		latest, changed, unavailable, lost := v.latest, v.changed, v.unavailable, v.lostSince
+		latest, changed, unavailable, lost := v.latest, v.changed.Next(), v.unavailable, v.lostSince
 		if resets < 0 {
 			resets = v.resets
 		}
@@ -221,7 +220,8 @@ var (
 
 // run keeps a view up to date until ctx ends.
 func (s *Set) run(ctx context.Context, service Service, v *view) {
-	pause := firstPause
+	backoff := sleep.Backoff{First: firstPause, Limit: maxPause}
+	pause := backoff.First
 	f := subscription{set: s, service: service, view: v}
 	for {
 		err := f.follow(ctx)
@@ -252,10 +252,10 @@ func (s *Set) run(ctx context.Context, service Service, v *view) {
 		} else {
 			f.attempt++
 		}
-		if !sleep.For(ctx, rand.N(pause)) {
+		if !sleep.For(ctx, sleep.Jitter(pause, 0, 1)) {
 			return
 		}
-		pause = min(2*pause, maxPause)
+		pause = backoff.After(pause)
 	}
 }
 
@@ -285,7 +285,7 @@ func (f *subscription) follow(ctx context.Context) error {
 	defer cancel()
 	snapshotTimer := time.AfterFunc(snapshotTimeout, cancel)
 	defer snapshotTimer.Stop()
-	streamTimer := time.AfterFunc(minStreamTime+rand.N(minStreamTime), cancel)
+	streamTimer := time.AfterFunc(sleep.Jitter(minStreamTime, 1, 2), cancel)
 	defer streamTimer.Stop()
 	// The request never has an index. With one, a server without news would not answer,
 	// and the view could not tell it from a server that hangs.
