@@ -88,7 +88,8 @@ func (i *issued) apply(tc *tlsutil.Config, cfg *Settings, verify VerifyIncoming)
 // be nil.
 func (e *AutoEncrypt) First(ctx context.Context, cfg *Settings, onWait func()) error {
 	find := retryJoinServers(cfg, nil).Find
-	for pause := time.Second; ; pause = min(2*pause, cfg.RetryInterval) {
+	backoff := sleep.Backoff{First: time.Second, Limit: cfg.RetryInterval}
+	for pause := backoff.First; ; pause = backoff.After(pause) {
 		next, err := e.askForCertificate(ctx, cfg, find)
 		if err == nil {
 			return e.use(cfg, next)

@@ -111,7 +111,7 @@ func (t *doubts) doubtsFork(trust roster.Trust, now time.Time) bool {
 		return false
 	}
 	if last := trust.Forks[len(trust.Forks)-1].At.Ref(); last != t.fork {
-		t.fork, t.forkedAt, t.nextDoubt = last, now, now.Add(patient.first+t.k.spreadDelay(surveyShare))
+		t.fork, t.forkedAt, t.nextDoubt = last, now, now.Add(patient.First+t.k.spreadDelay(surveyShare))
 	}
 	if now.Sub(t.forkedAt) > settleAfter {
 		const wasMisled = false

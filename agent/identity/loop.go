@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"lictor/internal/sleep"
 )
 
 // This file is the agent's loop. It compares what the agent has with what its cluster has, and closes each gap. No part of this package
@@ -35,7 +37,7 @@ type need struct {
 	// cause identifies the news that the agent must follow. Another cause resets the backoff, so it must not depend on anything that an
 	// unauthenticated peer or gossip says.
 	cause   string
-	backoff backoff
+	backoff sleep.Backoff // begins anew when no attempt was needed for its longest pause
 	share   time.Duration // what an attempt costs the servers: see spread.go
 	// isCommon means that all agents get this need at the same moment, so that the first attempt waits for a slot too.
 	isCommon bool
@@ -44,28 +46,17 @@ type need struct {
 	delay       time.Duration // a fixed wait before the first attempt
 }
 
-// backoff describes the pauses between attempts. They begin anew when no attempt was needed for the longest pause.
-type backoff struct {
-	first, longest time.Duration
-	growth         float64
-}
-
 var (
 	// eager is for work on which an operator's command waits.
-	eager = backoff{200 * time.Millisecond, 5 * time.Second, 1.15}
+	eager = sleep.Backoff{First: 200 * time.Millisecond, Limit: 5 * time.Second, Growth: 1.15}
 	// insistent is like eager, for work that costs a handshake.
-	insistent = backoff{500 * time.Millisecond, 10 * time.Minute, 1.25}
+	insistent = sleep.Backoff{First: 500 * time.Millisecond, Limit: 10 * time.Minute, Growth: 1.25}
 	// patient is for work that can wait, or that other machines can cause.
-	patient = backoff{10 * time.Second, 5 * time.Minute, 2}
+	patient = sleep.Backoff{First: 10 * time.Second, Limit: 5 * time.Minute}
 )
 
 // every returns a backoff whose pauses do not grow.
-func every(pause time.Duration) backoff { return backoff{pause, pause, 1} }
-
-// after returns the pause that follows last, which is 0 before the first one.
-func (b backoff) after(last time.Duration) time.Duration {
-	return min(max(time.Duration(float64(last)*b.growth), b.first), b.longest)
-}
+func every(pause time.Duration) sleep.Backoff { return sleep.Backoff{First: pause, Limit: pause} }
 
 // checkEvery is how often the agent checks its duties if nothing wakes it. Gossip does not, and a timer for the end of the certificate would
 // stop while the machine is suspended.
@@ -153,13 +144,13 @@ func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err e
 		return 0, nil
 	}
 
-	if time.Since(d.pausedUntil) > n.backoff.longest && d.attempts == 0 {
+	if time.Since(d.pausedUntil) > n.backoff.Limit && d.attempts == 0 {
 		d.pause = 0
 	}
 	err = d.attempt(ctx)
 	d.attempts++
-	d.pause = n.backoff.after(d.pause)
-	d.pausedUntil, d.slot = time.Now().Add(jitter(d.pause)), timeSlot{}
+	d.pause = n.backoff.After(d.pause)
+	d.pausedUntil, d.slot = time.Now().Add(sleep.Jitter(d.pause, 0.5, 1.5)), timeSlot{}
 	retryAt := d.pausedUntil
 	if again := d.check(); again != nil && again.cause == n.cause {
 		retryAt = retryAt.Add(k.retrySlot(ctx, again, d.attempts))

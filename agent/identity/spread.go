@@ -2,9 +2,9 @@ package identity
 
 import (
 	"context"
-	"math/rand/v2"
 	"time"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -51,10 +51,7 @@ func (k *Keeper) window(share time.Duration) time.Duration {
 
 // spreadDelay returns how long this agent waits before work that all agents do at the same event.
 func (k *Keeper) spreadDelay(share time.Duration) time.Duration {
-	if window := k.window(share); window > 0 {
-		return rand.N(window)
-	}
-	return 0
+	return sleep.Jitter(k.window(share), 0, 1)
 }
 
 // RenewalDelay returns how long this agent waits after a change of the CA, before it renews the certificates of its services.
@@ -126,14 +123,14 @@ func (t *timeSlot) scheduleWithin(maxDelay time.Duration) {
 	}
 }
 
-// maxDoublings limits how often shareAfterFailures doubles a share.
-const maxDoublings = 2
+// maxShareFactor limits how much shareAfterFailures lets a share grow.
+const maxShareFactor = 4
 
 // shareAfterFailures returns the share for the attempt after some failures. Each failure doubles the share. The shares are estimates,
 // and slower servers get more work than they can do before the agents time out. If the agents then came back at the same rate, the
 // servers would never catch up.
 func shareAfterFailures(share time.Duration, failures int) time.Duration {
-	return share << min(failures, maxDoublings)
+	return sleep.Backoff{First: share, Limit: maxShareFactor * share}.Nth(failures + 1)
 }
 
 // shareOf returns the share for the work that a new version of the plan causes on a client agent. ownStep is the agent's step.
@@ -162,6 +159,3 @@ func waitsForServers(plan *wire.SecurePlan) bool {
 	}
 	return plan.Step == wire.SecureServers
 }
-
-// jitter returns a random time around pause, so that agents that have failed together do not try again together.
-func jitter(pause time.Duration) time.Duration { return pause/2 + rand.N(pause) }

@@ -94,7 +94,7 @@ type planWatch struct {
 func (w *planWatch) round(ctx context.Context) time.Duration {
 	k := w.k
 	if k.hasConsulServer() {
-		return jitter(checkEvery) // Consul's servers do not know the method, and the cluster has no plan yet
+		return sleep.Jitter(checkEvery, 0.5, 1.5) // Consul's servers do not know the method, and the cluster has no plan yet
 	}
 	// A server may add up to a sixteenth to the wait of a blocking query, as jitter.
 	ctx, cancel := context.WithTimeout(ctx, planWait+planWait/16+k.cfg.Router.HoldTimeout())
@@ -103,9 +103,9 @@ func (w *planWatch) round(ctx context.Context) time.Duration {
 	reply, err := k.queryPlan(ctx, member, w.index, w.queryWait())
 	switch {
 	case wire.LacksMethod(err) && k.hasConsulServer(): // an agent that has just started did not know the servers before the call
-		return jitter(checkEvery)
+		return sleep.Jitter(checkEvery, 0.5, 1.5)
 	case wire.LacksMethod(err):
-		return jitter(noMethodWait)
+		return sleep.Jitter(noMethodWait, 0.5, 1.5)
 	case err != nil:
 		return w.retry()
 	}
@@ -141,8 +141,8 @@ func (k *Keeper) isUrgent(last, next *wire.SecurePlanReply) bool {
 }
 
 func (w *planWatch) retry() time.Duration {
-	w.pause = eager.after(w.pause)
-	return jitter(w.pause) + w.k.spreadDelay(reconnectShare)
+	w.pause = eager.After(w.pause)
+	return sleep.Jitter(w.pause, 0.5, 1.5) + w.k.spreadDelay(reconnectShare)
 }
 
 // serverMayLag reports whether the agent should ignore a plan, because it has seen a newer one. No server lags for long. If older plans keep
@@ -165,7 +165,7 @@ func (w *planWatch) queryWait() time.Duration {
 	// Until it has an answer, the agent assumes that it is cut off. And a blocking query would not show that the servers have come back with
 	// an older state.
 	case k.answers.missingFor() > 0:
-		return eager.first
+		return eager.First
 	// A server queries its own state. During a partition that state does not change, so a long query would hide the partition.
 	case k.cfg.Server != nil && (k.cfg.Settings().mayMissSteps() || k.answers.plan().Changes()):
 		return planStale / 2

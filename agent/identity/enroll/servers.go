@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"math/rand/v2"
 	"net"
 	"net/netip"
 	"slices"
@@ -140,8 +139,7 @@ func (s Servers) tryEach(ctx context.Context, fn func(addr string) (*wire.Member
 		if s.Max > 0 && round >= s.Max {
 			return nil, noServer, fmt.Errorf("no server has answered in %s: %w", plural.Count(round, "round"), cmp.Or(otherClusterErr, lastErr))
 		}
-		pause := s.pause(round)
-		pause += time.Duration((rand.Float64() - 0.5) * float64(pause)) // agents that have failed together must not try again together
+		pause := sleep.Jitter(s.pause(round), 0.5, 1.5)
 		s.Say(fmt.Sprintf("Trying again in %s", pause.Round(100*time.Millisecond)))
 		if !sleep.For(ctx, pause) {
 			return nil, noServer, context.Cause(ctx)
@@ -211,5 +209,5 @@ func (s Servers) pause(round int) time.Duration {
 	if s.Max > 0 || round > 6 {
 		return s.Interval
 	}
-	return min(s.Interval, time.Second<<(round-1))
+	return sleep.Backoff{First: time.Second, Limit: s.Interval}.Nth(round)
 }
