@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/go-uuid"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/parselimit"
 )
@@ -27,11 +28,11 @@ const version = 1
 type Ring struct {
 	mu      sync.Mutex // guards the fields below
 	ring    []wire.UserEvent
-	changed chan struct{} // closed and replaced when an event arrives
+	changed sleep.Signal // raised when an event arrives
 }
 
 // NewRing returns an empty Ring.
-func NewRing() *Ring { return &Ring{changed: make(chan struct{})} }
+func NewRing() *Ring { return &Ring{} }
 
 // Add adds an event, and drops the oldest if there are too many.
 func (e *Ring) Add(ev wire.UserEvent) {
@@ -41,8 +42,7 @@ func (e *Ring) Add(ev wire.UserEvent) {
 		e.ring = append(e.ring[:0], e.ring[1:]...)
 	}
 	e.ring = append(e.ring, ev)
-	close(e.changed)
-	e.changed = make(chan struct{})
+	e.changed.Raise()
 }
 
 // List returns a copy, oldest first.
@@ -53,11 +53,7 @@ func (e *Ring) List() []wire.UserEvent {
 }
 
 // Changed returns a channel that is closed when the next event arrives.
-func (e *Ring) Changed() <-chan struct{} {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return e.changed
-}
+func (e *Ring) Changed() <-chan struct{} { return e.changed.Next() }
 
 // maxDepth is the maximum nesting of an encoded event. A valid event is flat.
 const maxDepth = 4
