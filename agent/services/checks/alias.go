@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -15,13 +14,14 @@ import (
 )
 
 const (
-	aliasWait     = 10 * time.Minute // the wait time of one blocking query
-	aliasRetry    = time.Second      // the first backoff; it doubles up to aliasRetryMax
-	aliasRetryMax = time.Minute
+	aliasWait = 10 * time.Minute // the wait time of one blocking query
 	// aliasPatience is how long a check keeps its status while no server answers. The server may be restarting, and an
 	// agent that has just started knows no servers yet.
 	aliasPatience = 30 * time.Second
 )
+
+// aliasBackoff spaces the queries after a failure.
+var aliasBackoff = sleep.Backoff{First: time.Second, Limit: time.Minute}
 
 // alias copies the worst status among the checks of a service or a node. It reads the
 // checks of its own agent directly and those of other nodes from the servers.
@@ -65,7 +65,8 @@ func (c *alias) runLocal(ctx context.Context) {
 // runRemote follows checks of another node, with blocking queries. If the servers return an error, the check becomes critical
 // at once. If no server answers, it keeps its status for aliasPatience.
 func (c *alias) runRemote(ctx context.Context) {
-	query, backoff := aliasQuery{}, aliasRetry
+	var query aliasQuery
+	var pause time.Duration
 	var failingSince time.Time // zero while the servers answer
 	for {
 		status, output, next, err := c.judgeRemote(ctx, query)
@@ -76,7 +77,7 @@ func (c *alias) runRemote(ctx context.Context) {
 			failingSince = time.Time{}
 			c.opts.Notify.UpdateCheck(c.id, status, output)
 			if next.index >= max(query.index, 1) { // otherwise the index went back or is 0: back off and restart from index 0
-				query, backoff = next, aliasRetry
+				query, pause = next, 0
 				continue
 			}
 		} else {
@@ -87,10 +88,10 @@ func (c *alias) runRemote(ctx context.Context) {
 			}
 		}
 		query = aliasQuery{}
-		if !sleep.For(ctx, backoff+rand.N(backoff)) {
+		pause = aliasBackoff.After(pause)
+		if !sleep.For(ctx, sleep.Jitter(pause, 1, 2)) {
 			return
 		}
-		backoff = min(2*backoff, aliasRetryMax)
 	}
 }
 

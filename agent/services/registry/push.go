@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/go-metrics"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -124,8 +125,9 @@ func (r *round) recordRefusal(item string, version any, err error) {
 	if old.version != version {
 		old.pause = 0
 	}
-	next := refusal{version: version, reason: err.Error(), pause: backoff(old.pause, r.maxPause)}
-	next.retryAt = time.Now().Add(jitter(next.pause))
+	backoff := sleep.Backoff{First: syncFirst, Limit: r.maxPause}
+	next := refusal{version: version, reason: err.Error(), pause: backoff.After(old.pause)}
+	next.retryAt = time.Now().Add(sleep.Jitter(next.pause, 1, 2))
 	b, isBlocked := errors.AsType[*blockedError](err)
 	next.harmless = isHarmless(version, err)
 	r.refused[item] = next

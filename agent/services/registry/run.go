@@ -3,7 +3,6 @@ package registry
 import (
 	"cmp"
 	"context"
-	"math/rand/v2"
 	"strings"
 	"time"
 
@@ -225,8 +224,7 @@ func (e *check) sendOutputLaterLocked() {
 	if e.outputTimer != nil || reg.checksCtx == nil {
 		return
 	}
-	d := reg.cfg.UpdateDelay
-	e.outputTimer = time.AfterFunc(d/2+rand.N(d), func() {
+	e.outputTimer = time.AfterFunc(sleep.Jitter(reg.cfg.UpdateDelay, 0.5, 1.5), func() {
 		reg.mu.Lock()
 		defer reg.mu.Unlock()
 		if reg.checks[e.key] == e && e.outputTimer != nil {

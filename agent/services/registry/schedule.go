@@ -4,6 +4,8 @@ import (
 	"math"
 	"math/rand/v2"
 	"time"
+
+	"lictor/internal/sleep"
 )
 
 // This file schedules the anti-entropy runs, in which the agent compares its services and checks with the catalog. The
@@ -32,12 +34,6 @@ func intervalFactor(n int) int {
 
 // spread returns the time window over which a cluster of n nodes spreads work that every agent must do.
 func spread(n int) time.Duration { return max(syncSoon, time.Duration(n)*syncShare) }
-
-// jitter returns a random duration between d and 2d.
-func jitter(d time.Duration) time.Duration { return d + rand.N(d) }
-
-// backoff returns the next pause between attempts, which is twice the last one, up to a limit.
-func backoff(pause, limit time.Duration) time.Duration { return min(max(2*pause, syncFirst), limit) }
 
 // schedule has the time of the next comparison. Only the goroutine of sync uses it.
 type schedule struct {
@@ -99,14 +95,14 @@ func (s *schedule) onClusterRequest() {
 // changes. The first change cancels that extra delay.
 func (s *schedule) onChange() {
 	if !s.unsent && !s.failingSince.IsZero() {
-		s.planWithin(jitter(s.pause))
+		s.planWithin(sleep.Jitter(s.pause, 1, 2))
 	}
 	s.unsent = true
 }
 
 // onCompared plans the next regular comparison.
 func (s *schedule) onCompared() {
-	s.planAfter(jitter(syncInterval * time.Duration(intervalFactor(s.nodes()))))
+	s.planAfter(sleep.Jitter(syncInterval*time.Duration(intervalFactor(s.nodes())), 1, 2))
 }
 
 // onSuccess ends the backoff, after the servers have answered all calls of a round.
@@ -117,11 +113,11 @@ func (s *schedule) onFailure() {
 	if s.failingSince.IsZero() {
 		s.failingSince = time.Now()
 	}
-	s.pause = backoff(s.pause, syncRetry)
-	delay := jitter(s.pause)
+	s.pause = sleep.Backoff{First: syncFirst, Limit: syncRetry}.After(s.pause)
+	delay := sleep.Jitter(s.pause, 1, 2)
 	if !s.unsent {
-		// In a small cluster this adds nothing. The 1 is there because rand.N panics for 0.
-		delay += rand.N(spread(s.nodes()) - syncSoon + 1)
+		// In a small cluster this adds nothing.
+		delay += sleep.Jitter(spread(s.nodes())-syncSoon, 0, 1)
 	}
 	s.planAfter(delay)
 }
