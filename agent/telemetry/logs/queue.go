@@ -9,6 +9,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/go-metrics"
+
+	"lictor/internal/sleep"
 )
 
 const (
@@ -46,7 +48,7 @@ type Queue struct {
 	givenUp  bool         // Flush timed out, and nothing has been written since
 	paused   bool         // lines are queued but not written: see Hold
 	closed   bool
-	progress chan struct{} // created by a caller that waits for the next write, and closed after that write
+	progress sleep.Signal // raised after each write
 }
 
 // line is one write to the output: a single line, or a batch of lines if the queue joins them.
@@ -225,10 +227,7 @@ func (q *Queue) advance(err error) bool {
 		q.lines = q.lines[1:]
 		q.givenUp = false
 	}
-	if q.progress != nil {
-		close(q.progress)
-		q.progress = nil
-	}
+	q.progress.Raise()
 	return len(q.lines) > 0
 }
 
@@ -270,10 +269,7 @@ func (q *Queue) nextWriteLocked() <-chan struct{} {
 	if q.failure != nil {
 		q.retryNow()
 	}
-	if q.progress == nil {
-		q.progress = make(chan struct{})
-	}
-	return q.progress
+	return q.progress.Next()
 }
 
 func (q *Queue) retryNow() {
