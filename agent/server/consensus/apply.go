@@ -112,7 +112,7 @@ func (n *Node) withWriteGate(write func() error) error {
 
 // asLeader runs a call that only the leader's Raft can answer. If this server resigns meanwhile, it returns ErrLeadershipLost at once.
 func (n *Node) asLeader(ctx context.Context, call func() error) error {
-	resigned := n.resignation.next()
+	resigned := n.resignation.Next()
 	switch {
 	case n.stopped():
 		return ErrShutdown

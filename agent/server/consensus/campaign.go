@@ -2,7 +2,6 @@ package consensus
 
 import (
 	"context"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -40,11 +39,12 @@ func (n *Node) campaign(lostContact *contact, electionTimeout time.Duration) {
 	})
 	// roundLength is the timeout for the pre-votes of one round. The pause before the first round depends on this server's
 	// rank. Later pauses are random, and grow slowly, so that a server that cannot win does not fill the logs of the others.
-	roundLength, begun := electionTimeout, time.Now()
+	rounds := sleep.Backoff{First: electionTimeout, Limit: longestRound * electionTimeout}
+	roundLength, begun := rounds.First, time.Now()
 	pause := time.Duration(n.campaignRank(lostContact)) * stagger
 	for sleep.For(ctx, pause) && n.electionTimeout() > 0 {
 		longestPause := min(max(electionTimeout, time.Since(begun)/10), longestRound*electionTimeout)
-		pause = longestPause/2 + rand.N(longestPause/2)
+		pause = sleep.Jitter(longestPause, 0.5, 1)
 		term := n.raft.CurrentTerm()
 		mayStartElection := func() bool {
 			return ctx.Err() == nil && n.raft.CurrentTerm() == term && n.canLead() && !n.isElectionPending()
@@ -58,14 +58,14 @@ func (n *Node) campaign(lostContact *contact, electionTimeout time.Duration) {
 		if n.winsPreVote(ctx, term, roundLength, isFirstRound) && mayStartElection() && n.supports(n.self().Address) {
 			n.startElectionAfter(term)
 		}
-		roundLength = min(2*roundLength, longestRound*electionTimeout) // slow disks and networks need longer for a pre-vote
+		roundLength = rounds.After(roundLength) // slow disks and networks need longer for a pre-vote
 	}
 }
 
 // awaitLeaderAfter waits until Raft leads on this server, a leader has sent a newer message than lostContact, or ctx ends.
 func (n *Node) awaitLeaderAfter(ctx context.Context, lostContact *contact) {
 	for {
-		changed := n.leaderChanges.next()
+		changed := n.leaderChanges.Next()
 		if n.leaderContact.Load() != lostContact || n.raft.State() == raft.Leader {
 			return
 		}
@@ -108,7 +108,8 @@ func (n *Node) winsPreVote(ctx context.Context, term uint64, timeout time.Durati
 	voters, votesNeeded := n.otherVoters()
 	return n.enoughAgree(ctx, voters, votesNeeded, func(s raft.Server) bool {
 		granted := askForPreVote(s)
-		for pause := firstPreVoteRetry; retryRefusals && !granted && sleep.For(ctx, pause); pause *= 2 {
+		backoff := sleep.Backoff{First: firstPreVoteRetry, Limit: timeout}
+		for pause := backoff.First; retryRefusals && !granted && sleep.For(ctx, pause); pause = backoff.After(pause) {
 			granted = askForPreVote(s)
 		}
 		return granted

@@ -28,7 +28,7 @@ var errDiskHangs = errors.New("a write to its disk hangs")
 
 // diskWatch measures the disk, and detects that it hangs or fails. It watches the writes to the log, the term and the vote.
 type diskWatch struct {
-	hangChanged signal       // raised when a write begins to hang, and when it ends
+	hangChanged sleep.Signal // raised when a write begins to hang, and when it ends
 	hanging     atomic.Int32 // number of writes that hang
 
 	checkRequests   chan chan<- struct{} // from CheckDisk to runDiskChecks, which closes the request after the disk check
@@ -47,14 +47,14 @@ func (d *diskWatch) timed(syncs int, limitPerSync time.Duration, write func() er
 	timer := time.AfterFunc(time.Duration(syncs)*limitPerSync, func() {
 		defer close(counted)
 		d.hanging.Add(1)
-		d.hangChanged.raise()
+		d.hangChanged.Raise()
 	})
 	defer func() {
 		d.recordSync(time.Since(begun) / time.Duration(syncs))
 		if !timer.Stop() {
 			<-counted
 			d.hanging.Add(-1)
-			d.hangChanged.raise()
+			d.hangChanged.Raise()
 		}
 	}()
 	return write()
@@ -150,7 +150,7 @@ func (n *Node) CheckDisk(ctx context.Context) error {
 	}
 	requests, done := n.diskWatch.checkRequests, make(chan struct{})
 	for {
-		hangChanged := n.diskWatch.hangChanged.next()
+		hangChanged := n.diskWatch.hangChanged.Next()
 		if n.diskWatch.hangs() {
 			return errDiskHangs
 		}

@@ -60,7 +60,6 @@
 //	catchup.go        bringing the state up to date after a restart
 //	age.go            how stale the state is
 //	raftlog.go        lowers the level of Raft's routine log lines
-//	signal.go         wakes the goroutines that wait for an event
 //
 // Elections and leadership:
 //

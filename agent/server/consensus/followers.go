@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -17,7 +18,7 @@ import (
 // does not export it. The transport numbers each outgoing message and reports the result here. The lease, VerifyLeader,
 // leadership transfers and resignations all rely on these records. The records are reset when a new term begins.
 type followers struct {
-	changed signal // raised after each result, and when a period of leadership ends
+	changed sleep.Signal // raised after each result, and when a period of leadership ends
 
 	mu         sync.Mutex // guards the fields below
 	term       uint64
@@ -75,7 +76,7 @@ func (fs *followers) recordSendSnapshot(id raft.ServerID, term uint64) sentMessa
 
 // update changes what is known about a server, unless the message was sent in an earlier term.
 func (fs *followers) update(id raft.ServerID, sent sentMessage, change func(*follower)) {
-	defer fs.changed.raise()
+	defer fs.changed.Raise()
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	if sent.term != fs.term {
@@ -136,7 +137,7 @@ func (fs *followers) recordInstallResult(
 		case resp.Success:
 			f.accept(sent, req.LastLogIndex)
 			// The pause doubles each time that the same snapshot is sent again (see delayRepeatedSnapshot).
-			f.snapshotPause = min(max(2*f.pauseBeforeSnapshot(req.LastLogIndex), minSnapshotPause), maxSnapshotPause)
+			f.snapshotPause = snapshotBackoff.After(f.pauseBeforeSnapshot(req.LastLogIndex))
 			f.snapshotIndex = req.LastLogIndex
 		default:
 			f.err = errRefused
@@ -144,11 +145,8 @@ func (fs *followers) recordInstallResult(
 	})
 }
 
-// Limits of the backoff for a repeated snapshot. The upper one is about that of Raft's backoff for refused entries.
-const (
-	minSnapshotPause = 100 * time.Millisecond
-	maxSnapshotPause = 10 * time.Second
-)
+// snapshotBackoff delays a repeated snapshot. Its limit is about that of Raft's backoff for refused entries.
+var snapshotBackoff = sleep.Backoff{First: 100 * time.Millisecond, Limit: 10 * time.Second}
 
 // pauseBeforeSnapshot returns how long to wait before the follower gets the snapshot that ends at index.
 func (f *follower) pauseBeforeSnapshot(index uint64) time.Duration {
@@ -243,7 +241,7 @@ func (n *Node) quorumStored(term uint64) uint64 {
 // follower. It returns wire.ErrNoLeader if this server stops leading in this term.
 func (n *Node) awaitFollowers(ctx context.Context, term uint64, done func() bool) error {
 	for {
-		changed := n.followers.changed.next()
+		changed := n.followers.changed.Next()
 		switch {
 		case !n.leadsIn(term):
 			return wire.ErrNoLeader

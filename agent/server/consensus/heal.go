@@ -153,19 +153,18 @@ func (n *Node) haltAfterReadError(err error) {
 		"the leader fills it again", err, n.store.dir))
 }
 
-// Intervals of heal.
-const (
-	verifyVoteEvery = 5 * time.Second
-	healRetry       = time.Second // after the first failure; it doubles with each one
-	healRetryMax    = time.Minute
-)
+// verifyVoteEvery is how often heal verifies the stored vote.
+const verifyVoteEvery = 5 * time.Second
+
+// healBackoff spaces the attempts to replace damaged data.
+var healBackoff = sleep.Backoff{First: time.Second, Limit: time.Minute}
 
 // heal replaces what is found damaged, until the node stops.
 func (n *Node) heal() {
 	tick := time.NewTimer(sleep.Aligned(verifyVoteEvery))
 	defer tick.Stop()
 	var retry <-chan time.Time // nil unless the last attempt has failed
-	pause := healRetry
+	var pause time.Duration
 	for {
 		select {
 		case <-n.runCtx.Done():
@@ -181,12 +180,12 @@ func (n *Node) heal() {
 		err := n.replaceDamaged()
 		if err == nil || n.stopped() {
 			retry = nil
-			pause = healRetry
+			pause = 0
 			continue
 		}
 		n.log.Warn("could not replace the damaged data yet, trying again", "error", err)
+		pause = healBackoff.After(pause)
 		retry = time.After(max(pause, 2*time.Since(begin)))
-		pause = min(2*pause, healRetryMax)
 	}
 }
 

@@ -34,7 +34,7 @@ func (t *transport) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress
 
 // pauseWhileIdle pauses if a follower knows that the whole log is committed. Node.idleEnded ends the pause.
 func (n *Node) pauseWhileIdle(id raft.ServerID) {
-	idleEnded := n.idleEnded.next()
+	idleEnded := n.idleEnded.Next()
 	f := n.followers.get(id, n.raft.CurrentTerm())
 	if f.committed < n.lastStored.Load() {
 		return

@@ -42,12 +42,12 @@ func (n *Node) watchLeadership() {
 // Both isLeader and the result can be true. Raft's channel keeps only the last change, so this means that the leadership
 // was lost and won again. The next call then starts a new period.
 func (n *Node) runUntilLeadershipChange(isLeader bool) bool {
-	defer n.followers.changed.raise()
+	defer n.followers.changed.Raise()
 	var leaderTasks sync.WaitGroup
 	defer leaderTasks.Wait()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	resigned := n.resignation.next()
+	resigned := n.resignation.Next()
 	if isLeader && n.IsLeader() {
 		leaderTasks.Go(func() { n.establishLeadership(ctx) })
 		leaderTasks.Go(func() { n.watchProgress(ctx) })
@@ -77,7 +77,7 @@ func (n *Node) establishLeadership(ctx context.Context) {
 			}
 			n.age.recordUpToDate(begun)
 			n.readyTerm.Store(term)
-			n.leaderChanges.raise()
+			n.leaderChanges.Raise()
 			break
 		}
 		if ctx.Err() != nil || errors.Is(err, ErrShutdown) {
@@ -99,8 +99,7 @@ func (n *Node) setLeadership(l *leadership) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.leadership = l
-	close(n.leadershipChanged)
-	n.leadershipChanged = make(chan struct{})
+	n.leadershipChanged.Raise()
 }
 
 // Lead calls duties each time this server has become the leader and has applied everything
@@ -111,7 +110,7 @@ func (n *Node) Lead(ctx context.Context, duties func(context.Context)) {
 	var last *leadership
 	for {
 		n.mu.Lock()
-		current, changed := n.leadership, n.leadershipChanged
+		current, changed := n.leadership, n.leadershipChanged.Next()
 		n.mu.Unlock()
 		if current != nil && current != last {
 			last = current
@@ -178,7 +177,7 @@ func (n *Node) leaderID(addr raft.ServerAddress, id raft.ServerID) raft.ServerID
 
 // LeaderChanged returns a channel that is closed when the result of Leader, IsLeader or ReadyForConsistentReads may
 // have changed. Call LeaderChanged before those methods, so that no change is missed.
-func (n *Node) LeaderChanged() <-chan struct{} { return n.leaderChanges.next() }
+func (n *Node) LeaderChanged() <-chan struct{} { return n.leaderChanges.Next() }
 
 // PreviousLeader returns the id of the last leader that was not this server, or "" if none is known.
 func (n *Node) PreviousLeader() string {
@@ -196,9 +195,9 @@ func (n *Node) observeLeaderChange(o *raft.Observation) bool {
 		if id := n.leaderID(l.LeaderAddr, l.LeaderID); id != "" && string(id) != n.cfg.NodeID {
 			n.otherLeader.Store(&id)
 		}
-		n.leaderChanges.raise()
+		n.leaderChanges.Raise()
 	case raft.RaftState:
-		n.leaderChanges.raise()
+		n.leaderChanges.Raise()
 	}
 	return false
 }

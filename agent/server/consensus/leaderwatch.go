@@ -27,7 +27,7 @@ type leaderWatch struct {
 	timeout        atomic.Int64            // this server's election timeout; 0 if it leaves elections to Raft's timers
 	assumedTimeout atomic.Int64            // see Settings.assumedTimeout
 	refusingLeader atomic.Pointer[contact] // the last message of a leader whose port has since refused a connection
-	portRefused    signal                  // raised when refusingLeader is set
+	portRefused    sleep.Signal            // raised when refusingLeader is set
 	lostLeader     atomic.Pointer[contact] // the last message of the leader that this server last gave up on
 	// forgottenLeader is the last real message of the leader that giveUpLeader has made Raft forget. It is cleared when this
 	// server leads. giveUpLeader uses a fake heartbeat, which Raft counts as contact with a leader. So lastContact returns the
@@ -88,7 +88,7 @@ func (n *Node) watchLeader() {
 // awaitFollowing waits until this server's Raft is not in the leader state. It returns false if the node stops.
 func (n *Node) awaitFollowing() bool {
 	for {
-		changed := n.leaderChanges.next()
+		changed := n.leaderChanges.Next()
 		if n.raft.State() != raft.Leader {
 			return !n.stopped()
 		}
@@ -114,7 +114,7 @@ func (n *Node) awaitLeaderLoss() (lastMessage *contact, timeout time.Duration) {
 	lastPart := ownTimeout / 4
 	var checkedFor time.Time // the value of silentSince at the last disk check
 	for {
-		portRefused, changed := n.leaderWatch.portRefused.next(), n.leaderChanges.next()
+		portRefused, changed := n.leaderWatch.portRefused.Next(), n.leaderChanges.Next()
 		lastMessage = n.leaderContact.Load()
 		if lastMessage != nil && lastMessage.at.After(silentSince) {
 			silentSince = lastMessage.at
@@ -179,10 +179,9 @@ func noLeaderHeartbeat(term uint64) raft.RPC {
 
 // A process that exits closes its connections a moment before its listener, so the leader's port is dialled several
 // times, with growing pauses.
-const (
-	firstPortDialAfter = 10 * time.Millisecond
-	portDials          = 3
-)
+const portDials = 3
+
+var portDialBackoff = sleep.Backoff{First: 10 * time.Millisecond, Limit: 160 * time.Millisecond, Growth: 4}
 
 // watchConnections dials the leader's port each time an incoming Raft connection has ended. It returns when the node
 // stops.
@@ -195,7 +194,7 @@ func (n *Node) watchConnections() {
 		}
 		if lastMessage := n.recentLeaderContact(); lastMessage != nil && n.leaderPortRefuses(lastMessage) {
 			n.leaderWatch.refusingLeader.Store(lastMessage)
-			n.leaderWatch.portRefused.raise()
+			n.leaderWatch.portRefused.Raise()
 		}
 	}
 }
@@ -204,7 +203,7 @@ func (n *Node) watchConnections() {
 // lastMessage arrives.
 func (n *Node) leaderPortRefuses(lastMessage *contact) bool {
 	for i := range portDials {
-		pause := firstPortDialAfter << (2 * i) // four times as long each time
+		pause := portDialBackoff.Nth(i + 1)
 		if !sleep.For(n.runCtx, pause) || n.leaderContact.Load() != lastMessage {
 			return false
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 	"golang.org/x/sync/semaphore"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/flight"
 )
 
@@ -55,7 +56,7 @@ type Node struct {
 
 	created       time.Time                     // when New was called; see mayOweLease
 	otherLeader   atomic.Pointer[raft.ServerID] // the last leader that was not this server
-	leaderChanges signal                        // see LeaderChanged
+	leaderChanges sleep.Signal                  // see LeaderChanged
 	leaderWatch   leaderWatch
 	election      election
 	leaseMessage  atomic.Pointer[sentMessage] // the last result of quorumConfirmed; the leader's lease begins when that message was sent
@@ -64,14 +65,14 @@ type Node struct {
 
 	followers    followers
 	lastStored   atomic.Uint64       // the index of the last entry that was stored; set before idleEnded is raised, unlike Raft's last index
-	idleEnded    signal              // raised by a new entry, and by a leadership transfer; see pauseWhileIdle
+	idleEnded    sleep.Signal        // raised by a new entry, and by a leadership transfer; see pauseWhileIdle
 	writeGate    *semaphore.Weighted // lets a leadership transfer stop all writes; see writeGateSize
 	transferring atomic.Bool         // a leadership transfer is running
 	diskWatch    diskWatch
 	stalledSince atomic.Pointer[time.Time] // since when this leader has made no progress; see WriteStall
 	slowWrites   slowWrites
 	resignedTerm atomic.Uint64 // the last term in which this server gave up leading; see stepDown
-	resignation  signal        // raised when this server resigns
+	resignation  sleep.Signal  // raised when this server resigns
 
 	heartbeats    chan raft.RPC                   // from answerHeartbeat to receive, for Raft to answer
 	answered      chan *raft.AppendEntriesRequest // from answerHeartbeat to receive, answered already
@@ -87,9 +88,9 @@ type Node struct {
 	// Raft, which takes it for contact with a leader. So LastContact ignores any contact up to this time.
 	replayEndedAt atomic.Int64
 
-	mu                sync.Mutex    // guards the fields below
-	leadership        *leadership   // nil unless this server leads
-	leadershipChanged chan struct{} // closed and replaced when leadership changes
+	mu                sync.Mutex   // guards the fields below
+	leadership        *leadership  // nil unless this server leads
+	leadershipChanged sleep.Signal // raised when leadership changes
 }
 
 const (
@@ -111,7 +112,7 @@ func New(cfg Config) (*Node, error) {
 	}
 	n := &Node{
 		cfg: cfg, log: cfg.Log, store: store, created: time.Now(),
-		leadershipChanged: make(chan struct{}), decisionLock: semaphore.NewWeighted(1),
+		decisionLock: semaphore.NewWeighted(1),
 	}
 	n.writeGate = semaphore.NewWeighted(writeGateSize)
 	n.diskWatch.checkRequests = make(chan chan<- struct{})

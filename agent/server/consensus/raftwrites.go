@@ -65,7 +65,7 @@ func (w *raftWrites) StoreLogs(entries []*raft.Log) error {
 		}
 		if err == nil && len(entries) > 0 {
 			w.n.lastStored.Store(entries[len(entries)-1].Index)
-			w.n.idleEnded.raise()
+			w.n.idleEnded.Raise()
 		}
 		return err
 	}

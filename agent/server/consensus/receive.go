@@ -148,7 +148,7 @@ func (n *Node) interceptPreVoteResponse(candidate raft.ServerAddress, respChan c
 // keep its entries in memory.
 func (n *Node) deliver(rpc raft.RPC) error {
 	for {
-		hangChanged := n.diskWatch.hangChanged.next()
+		hangChanged := n.diskWatch.hangChanged.Next()
 		if n.diskWatch.hangs() && !n.cfg.Passive {
 			return n.deliverDespiteDisk(rpc)
 		}
@@ -250,7 +250,7 @@ func (n *Node) recordLeaderContact(m *raft.AppendEntriesRequest) {
 	n.leaderContact.Store(&contact{raft.ServerAddress(addr), raft.ServerID(id), m.Term, time.Now()})
 	// The result of Leader may change with the first message, with a new term, or when a leader that this server had given up on is back.
 	if last == nil || m.Term > last.term || last == n.leaderWatch.lostLeader.Load() {
-		n.leaderChanges.raise()
+		n.leaderChanges.Raise()
 	}
 }
 

@@ -55,7 +55,7 @@ func (n *Node) timeLimit(limit time.Duration) time.Duration {
 func (n *Node) resignForBetterServer(ctx context.Context) {
 	unhinderedAt := time.Now()
 	for ctx.Err() == nil {
-		term, hangChanged := n.raft.CurrentTerm(), n.diskWatch.hangChanged.next()
+		term, hangChanged := n.raft.CurrentTerm(), n.diskWatch.hangChanged.Next()
 		waited := max(n.WriteStall(), hangsAfter+time.Since(unhinderedAt))
 		if n.commitObstacle(term) == nil {
 			unhinderedAt = time.Now()
@@ -123,9 +123,9 @@ func (n *Node) stepDown(term uint64) bool {
 	if !n.leadsIn(term) || n.resignedTerm.Swap(term) == term {
 		return false
 	}
-	n.resignation.raise()
-	n.leaderChanges.raise()
-	n.followers.changed.raise()
+	n.resignation.Raise()
+	n.leaderChanges.Raise()
+	n.followers.changed.Raise()
 	go func() { // as long as Raft leads, it refuses all candidates
 		select {
 		case n.received <- noLeaderHeartbeat(term):

@@ -20,7 +20,7 @@ import (
 func (n *Node) Restore(ctx context.Context, meta *raft.SnapshotMeta, merge func() (io.Reader, int64, error), onRestored func()) error {
 	n.restoreLock.Lock()
 	term := n.raft.CurrentTerm()
-	resigned := n.resignation.next()
+	resigned := n.resignation.Next()
 	// merge needs all committed entries in the state. Also, Raft refuses a restore while a configuration change is not
 	// committed.
 	err := n.Barrier(ctx)

@@ -95,7 +95,7 @@ func addresses(servers []raft.Server) string {
 // entries that the log had when the call began.
 func (n *Node) awaitSuccessor(ctx context.Context, term uint64, candidates []raft.Server) (raft.Server, error) {
 	lastBeforeCall, lastIndex := n.followers.lastSentNumber(), n.raft.LastIndex()
-	n.idleEnded.raise()
+	n.idleEnded.Raise()
 	found := -1
 	err := n.awaitFollowers(ctx, term, func() bool {
 		found = slices.IndexFunc(candidates, func(s raft.Server) bool {

@@ -16,6 +16,7 @@ import (
 
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/fsm"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -27,8 +28,8 @@ type Cluster struct {
 	elections uint64    // number of calls of Lead
 	Leader    *FakeRaft // nil if there is none
 	nodes     []*FakeRaft
-	// leaderChanged is closed by Lead. It is nil if nobody has asked for it.
-	leaderChanged chan struct{}
+
+	leaderChanged sleep.Signal // raised by Lead
 }
 
 // Lead makes a node the leader. If n is nil, there is no leader.
@@ -37,10 +38,7 @@ func (c *Cluster) Lead(n *FakeRaft) {
 	defer c.mu.Unlock()
 	c.Leader = n
 	c.elections++
-	if c.leaderChanged != nil {
-		close(c.leaderChanged)
-		c.leaderChanged = nil
-	}
+	c.leaderChanged.Raise()
 }
 
 // SkipTo gives the next entry the Raft index after index. It is for stores that a test has filled without the log.
@@ -140,14 +138,7 @@ func (n *FakeRaft) Leader() (addr, id string) {
 	return n.Cluster.Leader.Addr, n.Cluster.Leader.ID
 }
 
-func (n *FakeRaft) LeaderChanged() <-chan struct{} {
-	n.Cluster.mu.Lock()
-	defer n.Cluster.mu.Unlock()
-	if n.Cluster.leaderChanged == nil {
-		n.Cluster.leaderChanged = make(chan struct{})
-	}
-	return n.Cluster.leaderChanged
-}
+func (n *FakeRaft) LeaderChanged() <-chan struct{} { return n.Cluster.leaderChanged.Next() }
 
 // Apply encodes a request into log entries, and applies them. A request may need no entry, or several. If the leadership ends
 // after the first entry, the request may have taken effect in part, and the error is consensus.ErrLeadershipLost.
