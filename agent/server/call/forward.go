@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -292,9 +291,9 @@ func (ms *Methods) WhileLeader(ctx context.Context, id string, interval time.Dur
 // Hold is the backoff of a call that is retried until a timeout. The zero value is ready to
 // use. The time starts with the first call of Wait.
 type Hold struct {
-	end   time.Time
-	max   time.Duration // longest pause
-	pause time.Duration // next pause
+	end     time.Time
+	backoff sleep.Backoff
+	pause   time.Duration // the last one, without its jitter
 }
 
 // firstPause is short, because an election takes only some tens of milliseconds if all
@@ -311,19 +310,19 @@ func (h *Hold) Wait(ctx context.Context, timeout func() time.Duration) bool {
 func (h *Hold) waitFor(ctx context.Context, timeout func() time.Duration, wake <-chan struct{}) bool {
 	if h.end.IsZero() {
 		t := timeout()
-		h.end, h.max, h.pause = time.Now().Add(t), t/16, firstPause
+		h.end, h.backoff = time.Now().Add(t), sleep.Backoff{First: firstPause, Limit: max(t/16, firstPause)}
 	}
 	remaining := time.Until(h.end)
 	if remaining <= 0 || ctx.Err() != nil {
 		return false
 	}
-	pause := min(h.pause/2+rand.N(h.pause/2+1), remaining)
-	h.pause = min(2*h.pause, max(h.max, firstPause))
+	h.pause = h.backoff.After(h.pause)
+	pause := min(sleep.Jitter(h.pause, 0.5, 1), remaining)
 	select {
 	case <-ctx.Done():
 		return false
 	case <-wake:
-		h.pause = firstPause
+		h.pause = 0
 	case <-time.After(pause):
 	}
 	return true

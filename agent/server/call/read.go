@@ -5,13 +5,13 @@ import (
 	"context"
 	"errors"
 	"math"
-	"math/rand/v2"
 	"time"
 
 	"github.com/hashicorp/go-metrics"
 
 	"lictor/agent/acl"
 	"lictor/agent/server/state"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -316,7 +316,7 @@ func (ms *Methods) blockingQuery(
 	ms.countBlocking(1)
 	defer ms.countBlocking(-1)
 	wait := ms.waitTime(o)
-	waitCtx, cancel := context.WithTimeout(ctx, wait+rand.N(wait/waitJitter+1))
+	waitCtx, cancel := context.WithTimeout(ctx, sleep.Jitter(wait, 1, 1+1.0/waitJitter))
 	defer cancel()
 	recheckRights := func(ctx context.Context) (*acl.Caller, error) {
 		a, err := resolveCaller(ctx, ms.cfg.State(), nil)

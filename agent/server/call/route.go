@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"math/rand/v2"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -22,11 +22,7 @@ import (
 var errMoved = errors.New("the read must go to another server")
 
 // If the relay fails to answer a stale blocking query, the query waits on this server for a pause, and is then relayed again.
-// The pause doubles each time.
-const (
-	firstRelayPause = time.Second
-	maxRelayPause   = 16 * time.Second
-)
+var relayBackoff = sleep.Backoff{First: time.Second, Limit: 16 * time.Second}
 
 // hasMeta is a reply that has wire.QueryMeta.
 type hasMeta interface{ Meta() *wire.QueryMeta }
@@ -45,7 +41,7 @@ type read struct {
 func route(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, reply any) error {
 	leaveAfter := req.Options().LeaveAfter // withWaitEnd clears the field
 	req = withWaitEnd(ms, req)
-	for pause := firstRelayPause; ; pause = min(2*pause, maxRelayPause) {
+	for pause := relayBackoff.First; ; pause = relayBackoff.After(pause) {
 		attempt, stop := ms.attemptContext(ctx, req.Options(), leaveAfter)
 		err := routeOnce(attempt, ms, r, req, reply, pause)
 		if err != nil && attempt.Err() != nil && ctx.Err() == nil {
@@ -150,7 +146,7 @@ func routeOnce(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, r
 		return errMoved
 	}
 	clearReply(reply)
-	untilNextRelayAttempt, cancel := context.WithTimeout(relay.ctx, pause+rand.N(pause))
+	untilNextRelayAttempt, cancel := context.WithTimeout(relay.ctx, sleep.Jitter(pause, 1, 2))
 	defer cancel()
 	return r.answerLocally(ctx, untilNextRelayAttempt.Done(), req, reply)
 }
