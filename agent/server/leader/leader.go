@@ -19,6 +19,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/agent/telemetry/health"
 	"lictor/gossip"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -273,7 +274,8 @@ func (l *Leader) seedCA(ctx context.Context) {
 	if l.cfg.CARoot == nil {
 		return
 	}
-	for pause := l.cfg.Times.Retry; ctx.Err() == nil; pause = min(2*pause, seedRetryMax) {
+	backoff := sleep.Backoff{First: l.cfg.Times.Retry, Limit: seedRetryMax}
+	for pause := backoff.First; ctx.Err() == nil; pause = backoff.After(pause) {
 		ws := state.NewWatchSet()
 		_, roots := l.state().CARoots(ws) // if there is no CA, ws also fires at the end of a takeover
 		if len(roots) > 0 {

@@ -71,22 +71,23 @@ func (l *Leader) reconcileMembers(ctx context.Context) {
 	var retry <-chan time.Time
 	// The backoff doubles while checks fail, so that one server that cannot be added does not cause full rounds all the
 	// time.
-	backoff := l.cfg.Times.Retry
+	backoff := sleep.Backoff{First: l.cfg.Times.Retry, Limit: l.cfg.Times.Reconcile}
+	pause := backoff.First
 	fullRound := func() {
 		if m.checkAll(ctx) {
-			backoff = l.cfg.Times.Retry
+			pause = backoff.First
 			return
 		}
 		if retry == nil {
-			retry = time.After(backoff)
+			retry = time.After(pause)
 		}
-		backoff = min(2*backoff, l.cfg.Times.Reconcile)
+		pause = backoff.After(pause)
 	}
 	eventRound := func() {
 		if !m.checkChanged(ctx) {
 			// Reset the backoff: the retry for a new event must not wait because another check fails all the time.
-			backoff = l.cfg.Times.Retry
-			retry = time.After(backoff)
+			pause = backoff.First
+			retry = time.After(pause)
 		}
 	}
 	fullRound()

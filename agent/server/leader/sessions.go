@@ -121,8 +121,9 @@ func (s *sessionTimers) expire(id string, t **time.Timer) {
 	defer s.unmarkEnding(id)
 	err := s.destroy(ctx, id)
 	<-s.writeSlots
+	backoff := sleep.Backoff{First: s.l.cfg.Times.SessionRetry, Limit: sessionRetryMax}
 	// If ctx ends, the next leader ends the session.
-	for wait := s.l.cfg.Times.SessionRetry; err != nil && ctx.Err() == nil; wait = min(2*wait, sessionRetryMax) {
+	for wait := backoff.First; err != nil && ctx.Err() == nil; wait = backoff.After(wait) {
 		s.l.log.Warn("could not end a session whose time is over", "session", id, "error", err)
 		if sleep.For(ctx, wait) {
 			err = s.destroy(ctx, id)
