@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -129,8 +128,8 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 					"If the server that had the key is lost, run lictor authority rotate", "error", err)
 			}
 		}
-		ws.WatchFor(ctx, pause/2+rand.N(pause/2))
-		pause = min(2*pause, keyRetryMax)
+		ws.WatchFor(ctx, sleep.Jitter(pause, 0.5, 1))
+		pause = sleep.Backoff{Limit: keyRetryMax}.After(pause)
 	}
 	return nil
 }

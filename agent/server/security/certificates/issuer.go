@@ -21,6 +21,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/gossip"
 	"lictor/internal/loglimit"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -84,8 +85,8 @@ type Issuer struct {
 	calls       *call.Methods
 	lastSigner  atomic.Pointer[hashedCA] // cache of SignerHash
 	joins       joinQueue
-	changingRow sync.Mutex                    // held while a row is read, changed and written
-	serverAdded atomic.Pointer[chan struct{}] // see ServerAdded
+	changingRow sync.Mutex   // held while a row is read, changed and written
+	serverAdded sleep.Signal // see ServerAdded
 }
 
 // New returns an Issuer, and adds its methods to calls. It starts no goroutines.
@@ -99,7 +100,6 @@ func New(cfg Config, calls *call.Methods) *Issuer {
 		cfg.Authority.SetConsulCALookup(func(id string) string { return ConsulCAKeyPair(cfg.State(), id) })
 	}
 	iss := &Issuer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
-	iss.serverAdded.Store(new(make(chan struct{})))
 	iss.joins.writeLock = make(chan struct{}, 1)
 	createToken := call.Routed(calls, wire.MethodAuthorityCreateToken,
 		call.Needs(mayCreateJoinToken), iss.checkCreateToken, iss.createToken)

@@ -64,7 +64,7 @@ func MustEnlist(s *state.Store, m *wire.MemberState) bool {
 }
 
 // ServerAdded returns a channel that is closed when this server has written the next new row of a server.
-func (iss *Issuer) ServerAdded() <-chan struct{} { return *iss.serverAdded.Load() }
+func (iss *Issuer) ServerAdded() <-chan struct{} { return iss.serverAdded.Next() }
 
 // Admit writes the row of an agent that is about to get its first certificate. keyHash is the PublicKeyHash of its key, and token the ID
 // of its join token, or "". On a follower, Admit does nothing, and the agent enlists later.
@@ -95,7 +95,7 @@ func (iss *Issuer) addRow(ctx context.Context, row wire.RosterRow) error {
 	}
 	err := iss.calls.WriteNotes(ctx, state.RowChange(&row))
 	if row.Server {
-		close(*iss.serverAdded.Swap(new(make(chan struct{}))))
+		iss.serverAdded.Raise()
 	}
 	return err
 }

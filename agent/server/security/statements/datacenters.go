@@ -12,6 +12,7 @@ import (
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/state"
 	"lictor/gossip"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -39,14 +40,14 @@ func (k *Keeper) FollowDatacenters(ctx context.Context) {
 			ws.WatchCtx(ctx)
 			continue
 		}
-		began, limit := time.Now(), maxCalmPause
+		began, backoff := time.Now(), sleep.Backoff{First: checkEvery, Limit: maxCalmPause}
 		for _, dc := range plan.Datacenters {
 			if err := k.followDatacenter(ctx, dc, forkedAt); err != nil && ctx.Err() == nil {
 				k.cfg.Log.Debug("could not follow the trust statements of a datacenter", "datacenter", dc.Name, "error", err)
-				limit = maxPauseAfterError
+				backoff.Limit = maxPauseAfterError
 			}
 		}
-		pause = min(2*pause, limit)
+		pause = backoff.After(pause)
 		if planChanged := k.awaitNextSurvey(ctx, ws, began, pause); planChanged {
 			pause = checkEvery
 		}

@@ -14,6 +14,7 @@ import (
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/state"
 	"lictor/internal/loglimit"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -33,11 +34,12 @@ const (
 // Lead publishes a statement whenever its facts change. It returns when ctx ends.
 func (k *Keeper) Lead(ctx context.Context) {
 	var failures loglimit.Streak
-	lastInputs, pause, due := inputs{}, checkEvery, time.Now()
+	backoff := sleep.Backoff{First: checkEvery, Limit: maxPause}
+	lastInputs, pause, due := inputs{}, backoff.First, time.Now()
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
 		if in := k.inputs(ctx, ws); in != lastInputs {
-			lastInputs, pause, due = in, checkEvery, time.Now()
+			lastInputs, pause, due = in, backoff.First, time.Now()
 		}
 		if !time.Now().Before(due) {
 			if err := k.Publish(ctx); err == nil {
@@ -45,7 +47,7 @@ func (k *Keeper) Lead(ctx context.Context) {
 			} else if ctx.Err() == nil {
 				k.cfg.Log.Log(failures.Failed(), "could not complete a trust statement; will try again", "error", err)
 			}
-			due, pause = time.Now().Add(pause), min(2*pause, maxPause)
+			due, pause = time.Now().Add(pause), backoff.After(pause)
 		}
 		ws.WatchFor(ctx, min(pause/quickChecks, checkEvery))
 	}
