@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -34,9 +33,10 @@ const (
 	copyPause = 500 * time.Millisecond
 	// maxSampledTokens is how many replicated tokens checkPrimary looks for in the primary datacenter.
 	maxSampledTokens = 256
-	// The backoff after a failure grows from copyRetry to copyRetryMax.
-	copyRetry, copyRetryMax = time.Second, 15 * time.Second
 )
+
+// copyBackoff spaces the attempts after a failure.
+var copyBackoff = sleep.Backoff{First: time.Second, Limit: 15 * time.Second}
 
 // replicator describes how the objects of one kind are replicated.
 type replicator[T any] struct {
@@ -93,7 +93,7 @@ func (e *Control) replicate(ctx context.Context) {
 
 // replicateKind replicates the objects of one kind until ctx ends, with a backoff after failures.
 func replicateKind[T any](ctx context.Context, e *Control, c replicator[T]) {
-	pause, failed := copyRetry, false
+	failures := 0
 	for knownIndex := uint64(0); ctx.Err() == nil; {
 		idx, err := replicateOnce(ctx, e, c, knownIndex)
 		if ctx.Err() != nil {
@@ -102,20 +102,20 @@ func replicateKind[T any](ctx context.Context, e *Control, c replicator[T]) {
 		e.replication.recordAttempt(c.kind, idx, err)
 		measureCopy(c.kind, idx, err)
 		if err == nil {
-			if failed {
+			if failures > 0 {
 				e.log.Info("copies "+c.kind+" from the primary datacenter again", "datacenter", e.cfg.Settings.PrimaryDatacenter)
 			}
-			knownIndex, pause, failed = idx, copyRetry, false
+			knownIndex, failures = idx, 0
 			sleep.For(ctx, copyPause)
 			continue
 		}
-		if !failed {
+		if failures == 0 {
 			e.log.Warn("cannot copy "+c.kind+" from the primary datacenter, and goes on with those that it has; it tries again",
 				"datacenter", e.cfg.Settings.PrimaryDatacenter, "error", err)
 		}
-		knownIndex, failed = 0, true
-		sleep.For(ctx, pause/2+rand.N(pause/2))
-		pause = min(2*pause, copyRetryMax)
+		knownIndex = 0
+		failures++
+		sleep.For(ctx, sleep.Jitter(copyBackoff.Nth(failures), 0.5, 1))
 	}
 }
 
