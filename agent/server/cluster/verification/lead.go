@@ -72,7 +72,7 @@ func (s *schedule) next(r round, differs bool) time.Duration {
 	if r.complete {
 		s.retry = 0
 	} else {
-		s.retry = min(max(2*s.retry, firstRetry), s.interval)
+		s.retry = sleep.Backoff{First: firstRetry, Limit: s.interval}.After(s.retry)
 		pause = s.retry
 	}
 	if isNewDifference {
