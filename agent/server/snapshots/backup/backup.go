@@ -24,6 +24,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/server/state"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -227,7 +228,7 @@ func (b *Backups) recordSchedule(ctx context.Context, interval time.Duration) er
 func (b *Backups) nextUploadPause(interval time.Duration) time.Duration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.uploadPause = min(max(2*b.uploadPause, retryPause), interval, maxUploadPause)
+	b.uploadPause = sleep.Backoff{First: retryPause, Limit: min(interval, maxUploadPause)}.After(b.uploadPause)
 	return b.uploadPause
 }
 
