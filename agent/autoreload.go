@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lictor/agent/config"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -63,11 +64,8 @@ func watchedFiles(cfg *config.Config) map[string]fileState {
 	return states
 }
 
-// After a failed reload, the backoff starts at firstReloadPause and doubles up to longestReloadPause.
-const (
-	firstReloadPause   = 5 * time.Second
-	longestReloadPause = 5 * time.Minute
-)
+// reloadBackoff spaces the retries of a failed reload.
+var reloadBackoff = sleep.Backoff{First: 5 * time.Second, Limit: 5 * time.Minute}
 
 // autoReload returns a function that reloads the configuration if a file has changed since the last reload. To avoid
 // reading a half-written file, the function waits until the files are unchanged between two calls. It retries a failed
@@ -92,7 +90,7 @@ func (a *Agent) autoReload(clock func() time.Time) func() {
 			return
 		}
 		if _, err := a.Reload(a.lifecycle.ctx, wire.ReloadRequest{}); err != nil { // Reload has logged it
-			backoff = min(max(2*backoff, firstReloadPause), longestReloadPause)
+			backoff = reloadBackoff.After(backoff)
 		} else {
 			backoff = 0
 		}

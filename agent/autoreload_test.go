@@ -78,12 +78,12 @@ func TestAutoReloadTriesAgain(t *testing.T) {
 	n.put(keys{"ca_file": n.path("ca.pem")}) // is not watched until a reload has succeeded
 	after(0, 0)
 	after(0, 1)
-	after(firstReloadPause-time.Second, 1)
+	after(reloadBackoff.First-time.Second, 1)
 	after(time.Second, 2)
 	n.issue(t)
-	after(firstReloadPause, 2)
-	after(firstReloadPause, 2)
-	after(longestReloadPause, 2)
+	after(reloadBackoff.First, 2)
+	after(reloadBackoff.First, 2)
+	after(reloadBackoff.Limit, 2)
 	if reloads := strings.Count(n.log.String(), "configuration reloaded"); reloads != 1 || !n.tls.RPC().HasCA {
 		t.Errorf("%d reloads have succeeded, and the settings are %+v", reloads, n.tls.RPC())
 	}

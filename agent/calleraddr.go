@@ -87,18 +87,20 @@ func pauseIfSpreading(ctx context.Context, announcedAt time.Time) bool {
 
 // follow keeps the addresses up to date. It returns when ctx ends.
 func (c *callerAddrs) follow(ctx context.Context) error {
-	lastConfirmed, backoff := time.Now(), callerAddrRetry
+	backoff := sleep.Backoff{First: callerAddrRetry, Limit: callerAddrEvery}
+	lastConfirmed, failures := time.Now(), 0
 	for ctx.Err() == nil {
 		pause := callerAddrEvery
 		switch _, err := c.ask(ctx, rpc.Target{}); {
 		case err == nil, errors.Is(err, wire.ErrNoMethod): // servers of Consul and of older releases lack the method
-			backoff = callerAddrRetry
+			failures = 0
 		case errors.Is(err, wire.ErrNoServers): // no server was called
 			pause = callerAddrRetry
 		case c.a.cfg.Load().Node.Server: // Raft cannot use Introduce, and waits for this answer
 			pause = callerAddrRetry
 		default:
-			pause, backoff = backoff, min(2*backoff, callerAddrEvery)
+			failures++
+			pause = backoff.Nth(failures)
 		}
 		if time.Since(lastConfirmed) >= callerAddrEvery {
 			c.confirm(ctx)
