@@ -65,6 +65,16 @@ func TestCallersOfMembersHaveAReason(t *testing.T) {
 
 // callersOfMembers returns the functions in the product code below a folder that ask for all members, as PACKAGE.FUNCTION.
 func callersOfMembers(t *testing.T, folder string) (found []string) {
+	eachProductFunction(t, folder, func(name string, function *ast.FuncDecl) {
+		if callsMembers(function) {
+			found = append(found, name)
+		}
+	})
+	return found
+}
+
+// eachProductFunction calls visit for each function in the product code below a folder. The name is PACKAGE.FUNCTION.
+func eachProductFunction(t *testing.T, folder string, visit func(name string, function *ast.FuncDecl)) {
 	err := fs.WalkDir(os.DirFS(".."), folder, func(name string, _ fs.DirEntry, err error) error {
 		isProduct := path.Ext(name) == ".go" && !strings.HasSuffix(name, "_test.go") && !strings.Contains(name, "/servertest/")
 		if err != nil || !isProduct {
@@ -75,8 +85,8 @@ func callersOfMembers(t *testing.T, folder string) (found []string) {
 			return err
 		}
 		for _, decl := range file.Decls {
-			if function, ok := decl.(*ast.FuncDecl); ok && callsMembers(function) {
-				found = append(found, file.Name.Name+"."+function.Name.Name)
+			if function, ok := decl.(*ast.FuncDecl); ok {
+				visit(file.Name.Name+"."+function.Name.Name, function)
 			}
 		}
 		return nil
@@ -84,7 +94,6 @@ func callersOfMembers(t *testing.T, folder string) (found []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return found
 }
 
 // membersOfAPool matches the method where it is passed on as a value. Only the name of the receiver tells it from a field.
