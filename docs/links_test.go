@@ -1,6 +1,7 @@
 package docs_test
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -26,11 +27,7 @@ func TestLinks(t *testing.T) {
 				if m[1] != "" {
 					target = filepath.Join(filepath.Dir(page), m[1])
 				}
-				if _, err := os.Stat(target); err != nil {
-					t.Errorf("%s: %v", page, err)
-				} else if anchor != "" && !slices.Contains(anchors(prose(t, target)), anchor) {
-					t.Errorf("%s: %s has no heading #%s", page, target, anchor)
-				}
+				checkLink(t, page, target, anchor)
 			}
 		}
 	}
@@ -52,4 +49,43 @@ func anchors(page string) (names []string) {
 		names = append(names, strings.ReplaceAll(notInAnchor.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-"))
 	}
 	return names
+}
+
+var (
+	pageName   = regexp.MustCompile(`\b((?:guides|reference|development)/[a-zA-Z-]+\.md)(?:#([a-z0-9_-]+))?`)
+	namesPages = regexp.MustCompile(`\.(go|html|hcl|sh|mk|yml)$`)
+)
+
+// Messages, comments and scripts name a page by its file, so that this test notices when the page or its heading moves.
+func TestPagesThatTheCodeNames(t *testing.T) {
+	root := os.DirFS("..")
+	for _, folder := range []string{"agent", "command", "gossip", "internal", "packaging", "rpc", "test", "tlsutil"} {
+		err := fs.WalkDir(root, folder, func(file string, _ fs.DirEntry, err error) error {
+			if err != nil || !namesPages.MatchString(file) {
+				return err
+			}
+			text, err := fs.ReadFile(root, file)
+			for line := range strings.Lines(string(text)) {
+				if strings.Contains(line, ".md") { // much faster than the expression
+					for _, m := range pageName.FindAllStringSubmatch(line, -1) {
+						checkLink(t, file, m[1], m[2])
+					}
+				}
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// checkLink fails the test unless the file target exists, and has the heading anchor. anchor may be "".
+func checkLink(t *testing.T, from, target, anchor string) {
+	t.Helper()
+	if _, err := os.Stat(target); err != nil {
+		t.Errorf("%s: %v", from, err)
+	} else if anchor != "" && !slices.Contains(anchors(prose(t, target)), anchor) {
+		t.Errorf("%s: %s has no heading #%s", from, target, anchor)
+	}
 }

@@ -335,7 +335,7 @@ func Renew(ca *Pair, oldCert []byte, days int) ([]byte, error) {
 	leaf := certs[0]
 	if leaf.IsCA {
 		return nil, errors.New("this is the certificate of a CA, which cannot be renewed; " +
-			"make a new CA with tls ca create, and see the certificates guide for how to replace the old one")
+			"make a new CA with tls ca create, and see guides/own-certificates.md#replace-your-ca in the manual")
 	}
 	t := &x509.Certificate{RawSubject: leaf.RawSubject, ExtraExtensions: subjectExtensions(leaf)}
 	renewed, err := sign(ca, t, leaf.PublicKey, inDays(days))

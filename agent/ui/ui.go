@@ -107,7 +107,7 @@ func New(cfg Config) *UI {
 		{Name: "keys", Title: "Keys", load: u.keys, act: u.changeKey, watch: watchKeys, refresh: 30 * time.Second, guide: "keys.md"},
 		{Name: "encryption", Title: "Encryption", load: withoutSubpages(u.encryption),
 			act: u.actOnEncryption, refresh: 5 * time.Second, guide: "encryption.md"},
-		{Name: "access", Title: "Access", load: u.access, act: u.changeAccess, guide: "tokens.md"},
+		{Name: "access", Title: "Access", load: u.access, act: u.changeAccess, guide: "access-control.md"},
 		{Name: "docs", Title: "Manual", load: u.guides},
 	}
 	for _, p := range u.pages {

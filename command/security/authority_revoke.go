@@ -29,7 +29,7 @@ var authorityRevokeCommand = &cli.Command{
 		}
 		in.UI.Output(cli.EscapeText("The servers refuse all certificates that " + node + " had until now.\n" +
 			"The machine still knows the gossip key, and can read and send gossip. Change the key next: " +
-			"see \"When a machine was stolen\" in the guide on key rotation."))
+			"see guides/stolen-machine.md in the manual."))
 		if reply.ByHand {
 			in.UI.Warn("The cluster accepts certificates that were made by hand. One without the name of the node, " +
 				"or one that is dated in the future, cannot be revoked: change the CA then.")

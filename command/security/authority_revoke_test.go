@@ -9,7 +9,7 @@ import (
 func TestAuthorityRevoke(t *testing.T) {
 	const put = "PUT /v1/authority/revoke/web-1"
 	const done = "The servers refuse all certificates that web-1 had until now.\n" +
-		"The machine still knows the gossip key, and can read and send gossip. Change the key next: see \"When a machine was stolen\" in the guide on key rotation.\n"
+		"The machine still knows the gossip key, and can read and send gossip. Change the key next: see guides/stolen-machine.md in the manual.\n"
 	clitest.RunAPICases(t, []clitest.APICase{
 		{Name: "known", Args: clitest.Words("authority revoke web-1"), Answers: map[string]string{put: `{"Known":true}`}, Out: done, Asked: []string{put}},
 		{Name: "unknown", Args: clitest.Words("authority revoke web-1"), Answers: map[string]string{put: `{"Known":false}`}, Out: done, ErrOut: "~check the spelling"},

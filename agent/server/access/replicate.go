@@ -238,7 +238,7 @@ func (e *Control) checkPrimary(ctx context.Context) error {
 	}
 	return fmt.Errorf("datacenter %s has none of the tokens that this one has copied, so it has lost its data or is another cluster; "+
 		"the copies stay as they are: "+
-		"restore a snapshot of %s there, or see \"Several datacenters\" in the guide to access control", dc, dc)
+		"restore a snapshot of %s there, or see guides/lost-primary.md in the manual", dc, dc)
 }
 
 func isAnonymous(t *wire.ACLToken) bool { return t.AccessorID == wire.ACLAnonymousAccessor }

@@ -123,7 +123,7 @@ func (e *Manager) compareInRounds(ctx context.Context, announce func(result stri
 			return
 		} else if len(persistent) > 0 {
 			e.log.Error("this server has another state than the others. Replace no further server, and see "+
-				"docs/guides/moving.md, section 'When something goes wrong'",
+				"guides/moving.md#when-something-goes-wrong in the manual",
 				"objects", len(persistent), "for_example", persistent[:min(len(persistent), 20)])
 			announce(wire.StateDiffers + strconv.Itoa(len(persistent)))
 			return
