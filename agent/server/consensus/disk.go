@@ -22,9 +22,9 @@ const (
 	PressureCritical                     // all writes of clients are refused; only Raft itself can write
 )
 
-// errNoRoom means that the disk has no space for the log or a snapshot. Raft retries the
+// errNoSpace means that the disk has no space for the log or a snapshot. Raft retries the
 // write.
-var errNoRoom = errors.New("the disk is full: make room on it")
+var errNoSpace = errors.New("the disk is full: make room on it")
 
 // disk is the disk that holds the log. Its methods may be called from any goroutine.
 type disk struct {
@@ -121,7 +121,7 @@ func (l diskLimits) pressureFor(free uint64) DiskPressure {
 	return PressureNone
 }
 
-// measure records the free space. It returns errNoRoom unless there is space for a write of writeSize bytes, for another file
+// measure records the free space. It returns errNoSpace unless there is space for a write of writeSize bytes, for another file
 // of the log, and for the bytes that may be written until the next measurement. That limit does not depend on the reserve, and
 // applies to Raft's own writes too.
 //
@@ -138,7 +138,7 @@ func (d *disk) measure(writeSize int64) error {
 	d.nearReserve.Store(free < limits.warning)
 	d.free.Store(free)
 	if free < d.fileSize+uint64(writeSize)+measureEveryBytes {
-		return fmt.Errorf("%w: %d MB are free in %s", errNoRoom, free>>20, d.dir)
+		return fmt.Errorf("%w: %d MB are free in %s", errNoSpace, free>>20, d.dir)
 	}
 	return nil
 }

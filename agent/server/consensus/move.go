@@ -107,7 +107,7 @@ func (m *move) run() error {
 
 // prepare creates an empty log in the folder wal.
 func (m *move) prepare() error {
-	if err := m.checkRoom(); err != nil {
+	if err := m.checkFreeSpace(); err != nil {
 		return err
 	}
 	if err := m.setAsideUnused(); err != nil {
@@ -183,9 +183,9 @@ func ignoreMissing(err error) error {
 	return err
 }
 
-// checkRoom returns an error if the next write to the copy could leave so little disk space that this server refuses
+// checkFreeSpace returns an error if the next write to the copy could leave so little disk space that this server refuses
 // writes. That write may need two new files.
-func (m *move) checkRoom() error {
+func (m *move) checkFreeSpace() error {
 	free, _, err := m.disk.usage(m.dir)
 	if err != nil {
 		return nil // as in disk.measure, a disk that cannot be measured is assumed to have room
@@ -193,7 +193,7 @@ func (m *move) checkRoom() error {
 	reserve := m.disk.limitsFor(uint64(m.snapshot.Size)).reserve
 	mustStayFree := max(reserve, m.disk.fileSize+measureEveryBytes) // for the writes of clients, and for those of Raft
 	if free < mustStayFree+2*m.disk.fileSize {
-		return fmt.Errorf("%w: %d MB are free, and the move needs room for a second copy of the log", errNoRoom, free>>20)
+		return fmt.Errorf("%w: %d MB are free, and the move needs room for a second copy of the log", errNoSpace, free>>20)
 	}
 	return nil
 }
@@ -211,7 +211,7 @@ func (m *move) copyEntries() error {
 	}
 	for next <= last {
 		batch, err := m.readBatch(next, last)
-		if err := errors.Join(err, m.checkRoom()); err != nil {
+		if err := errors.Join(err, m.checkFreeSpace()); err != nil {
 			return err
 		}
 		if err := m.target.StoreLogs(batch); err != nil {

@@ -22,7 +22,7 @@ func TestASnapshotStopsBeforeTheDiskIsFull(t *testing.T) {
 	if _, err := sink.Write(make([]byte, measureEveryBytes-1)); err != nil {
 		t.Fatalf("before the next measurement: %v", err)
 	}
-	if n, err := sink.Write([]byte{0}); n != 0 || !errors.Is(err, errNoRoom) {
+	if n, err := sink.Write([]byte{0}); n != 0 || !errors.Is(err, errNoSpace) {
 		t.Errorf("with room only for the log: wrote %d bytes, error %v", n, err)
 	}
 }
