@@ -34,7 +34,7 @@ var keptTexts = []string{
 
 // readByUsers matches the files whose words are checked. Of a Go file only the strings count, and of any other file all text.
 var (
-	readByUsers = regexp.MustCompile(`^(agent|command|gossip|internal|rpc|tlsutil)/.*\.(go|html)$|^docs/monitoring/`)
+	readByUsers = regexp.MustCompile(`^(agent|command|gossip|internal|rpc|tlsutil)/.*\.(go|html)$|^docs/(monitoring|guides|reference)/|^(docs/)?(README|benchmarks)\.md$`)
 	onlyInTests = regexp.MustCompile(`_test\.go$|test/|/testdata/`)
 )
 
