@@ -339,7 +339,7 @@ performance.leave_drain_time d =5s
 autopilot o
 autopilot.cleanup_dead_servers b =true &
 autopilot.min_quorum i =0 0..
-	Remove failed servers, but keep this many.
+	Remove servers that are down, but keep this many.
 autopilot.last_contact_threshold d =200ms >0 &
 autopilot.max_trailing_logs i =250 0..
 	How far a healthy server may lag.
