@@ -15,6 +15,7 @@ import (
 
 	"lictor/agent/acl/introtoken/tokentest"
 	"lictor/rpc"
+	"lictor/test/harness/expect"
 )
 
 // If the primary datacenter hangs, a server of another one goes on answering, by the default policy here.
@@ -40,11 +41,7 @@ func TestPrimaryHangs(t *testing.T) {
 		queries.Go(func() { ask("example.com.", time.Second) })
 	}
 	queries.Wait()
-	for end := time.Now().Add(30 * time.Second); ask("n.node.consul.", 4*time.Second) != dns.RcodeSuccess; time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("DNS does not answer")
-		}
-	}
+	expect.Eventually(t, "DNS answers", func() bool { return ask("n.node.consul.", 4*time.Second) == dns.RcodeSuccess })
 	req, err := http.NewRequest(http.MethodPut, "http://"+n.ip+":8500/v1/kv/a", strings.NewReader("b"))
 	if err != nil {
 		t.Fatal(err)
@@ -86,13 +83,10 @@ func TestObjectsComeBackAsWritten(t *testing.T) {
 		}
 		return resp.StatusCode, answer
 	}
-	for end := time.Now().Add(30 * time.Second); ; time.Sleep(10 * time.Millisecond) {
-		if status, _ := send(http.MethodGet, "token/self", ""); status == http.StatusOK {
-			break
-		} else if time.Now().After(end) {
-			t.Fatalf("status %d", status)
-		}
-	}
+	expect.Eventually(t, "the management token works", func() bool {
+		status, _ := send(http.MethodGet, "token/self", "")
+		return status == http.StatusOK
+	})
 	key, err := json.Marshal(tokentest.PublicPEM(t, tokentest.NewKey(t)))
 	if err != nil {
 		t.Fatal(err)

@@ -277,15 +277,10 @@ func newJoined(t *testing.T, server bool) (s *node, stop func(), n *node) {
 func (n *node) joinToken(server bool) string {
 	n.t.Helper()
 	var token wire.CreateJoinTokenReply
-	for end := time.Now().Add(30 * time.Second); ; time.Sleep(10 * time.Millisecond) {
-		err := n.RPC(n.t.Context(), "Authority.CreateToken", &wire.CreateJoinTokenRequest{Server: server}, &token)
-		if err == nil {
-			return token.Token
-		}
-		if time.Now().After(end) {
-			n.t.Fatal(err)
-		}
-	}
+	expect.Eventually(n.t, "the server makes a join token", func() bool {
+		return n.RPC(n.t.Context(), "Authority.CreateToken", &wire.CreateJoinTokenRequest{Server: server}, &token) == nil
+	})
+	return token.Token
 }
 
 // findServer waits until n knows a server from gossip.

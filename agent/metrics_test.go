@@ -19,6 +19,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"lictor/internal/sleep"
+	"lictor/test/harness/expect"
 )
 
 // dashboards has the metrics that people's dashboards for Consul draw, by their kind in Prometheus: what a
@@ -153,13 +154,10 @@ func useEverything(t *testing.T, n *node, secret string) {
 			t.Fatal(err)
 		}
 	}
-	for end := time.Now().Add(30 * time.Second); ; time.Sleep(20 * time.Millisecond) {
-		if _, err := c.KV().Put(&api.KVPair{Key: "a"}, nil); err == nil {
-			break
-		} else if time.Now().After(end) {
-			t.Fatal(err)
-		}
-	}
+	expect.Eventually(t, "the server accepts a write", func() bool {
+		_, err := c.KV().Put(&api.KVPair{Key: "a"}, nil)
+		return err == nil
+	})
 	first := func(v any, _ any, err error) (any, error) { return v, err }
 	must(first(c.KV().Get("a", &api.QueryOptions{RequireConsistent: true})))
 	for _, verb := range []api.KVOp{api.KVSet, api.KVGet} {

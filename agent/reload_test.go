@@ -718,9 +718,7 @@ func TestReloadOfAWrongGossipKeyBeforeItIsSentWith(t *testing.T) {
 	if _, err := startNode(t, false, keys{"encrypt": testKey, "node_name": "m"}, ready).Join(t.Context(), []string{n.ip}, false); err != nil {
 		t.Fatal(err)
 	}
-	for n.lan.NumAlive() < 2 {
-		time.Sleep(5 * time.Millisecond)
-	}
+	expect.Eventually(t, "the server knows the client", func() bool { return n.lan.NumAlive() >= 2 })
 	fp := func(text string) string { return gossip.Fingerprint(n.key(text)) }
 	for _, key := range []string{testKey, otherKey, testKey} { // there and back: the keyring has both by then
 		r := n.reloads(ready, keys{"encrypt": key})
@@ -742,9 +740,7 @@ func TestReloadOfTheGossipKey(t *testing.T) {
 	if _, err := startNode(t, false, keys{"encrypt": testKey, "node_name": "m"}).Join(t.Context(), []string{n.ip}, false); err != nil {
 		t.Fatal(err)
 	}
-	for n.lan.NumAlive() < 2 {
-		time.Sleep(5 * time.Millisecond)
-	}
+	expect.Eventually(t, "the server knows the client", func() bool { return n.lan.NumAlive() >= 2 })
 	fp := func(text string) string { return gossip.Fingerprint(n.key(text)) }
 	r := n.reloads(keys{"encrypt": otherKey})
 	has(t, r.Warnings, "gossip LAN: key "+fp(otherKey)+" is in the keyring, but this agent still encrypts with "+fp(testKey))

@@ -1,11 +1,13 @@
 package agent
 
 import (
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
 	"testing"
-	"time"
+
+	"lictor/test/harness/expect"
 )
 
 // Reloads turn limits.request_limits on and off. Clients of the API learn that they have to wait.
@@ -15,7 +17,7 @@ func TestRequestLimits(t *testing.T) {
 	// send repeats a request until the answer is what it should be. The agent itself sends requests, too.
 	send := func(method, path string, status int, text string) {
 		t.Helper()
-		for end := time.Now().Add(30 * time.Second); ; time.Sleep(50 * time.Millisecond) {
+		expect.Eventually(t, fmt.Sprintf("%s %s answers %d %s", method, path, status, text), func() bool {
 			req, err := http.NewRequest(method, "http://"+n.ip+":8500"+path, strings.NewReader("b"))
 			if err != nil {
 				t.Fatal(err)
@@ -26,13 +28,8 @@ func TestRequestLimits(t *testing.T) {
 			}
 			body, err := io.ReadAll(resp.Body)
 			resp.Body.Close()
-			if err == nil && resp.StatusCode == status && strings.Contains(string(body), text) {
-				return
-			}
-			if time.Now().After(end) {
-				t.Fatalf("%s %s: %s: %s, want %d %s", method, path, resp.Status, body, status, text)
-			}
-		}
+			return err == nil && resp.StatusCode == status && strings.Contains(string(body), text)
+		})
 	}
 	limits := func(mode string) keys {
 		return keys{"limits": keys{"request_limits": keys{"mode": mode, "read_rate": 1e-4, "write_rate": 1e-4}}}

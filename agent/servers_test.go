@@ -7,6 +7,7 @@ import (
 
 	"lictor/agent/server"
 	"lictor/agent/server/fsm"
+	"lictor/test/harness/expect"
 )
 
 // server returns the server of n, which must be a server agent.
@@ -15,11 +16,7 @@ func (n *node) server() *server.Server { return n.servers.(localServer).Server }
 // lead waits until n, the only server, is the leader.
 func (n *node) lead() {
 	n.t.Helper()
-	for end := time.Now().Add(30 * time.Second); !n.server().Raft.ReadyForConsistentReads(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(end) {
-			n.t.Fatal("no leader")
-		}
-	}
+	expect.Eventually(n.t, "the server leads", func() bool { return n.server().Raft.ReadyForConsistentReads() })
 }
 
 // The leader of a Consul cluster adds this server and sends it log entries that it does

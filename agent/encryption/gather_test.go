@@ -19,6 +19,7 @@ import (
 	"lictor/agent/members"
 	"lictor/gossip"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 func openPool(t *testing.T, node string, tags map[string]string) *gossip.Pool {
@@ -81,12 +82,7 @@ func TestGather(t *testing.T) {
 			t.Fatal(failed)
 		}
 	}
-	for deadline := time.Now().Add(time.Minute); me.NumAlive() < 5; {
-		if time.Now().After(deadline) {
-			t.Fatal("the agents do not find each other")
-		}
-		time.Sleep(10 * time.Millisecond)
-	}
+	expect.Eventually(t, "the agents find each other", func() bool { return me.NumAlive() >= 5 })
 	// The query and its answer are one packet each. Either may be late on a busy machine.
 	rows, err := g.Rows(t.Context())
 	answered := func(r wire.EncryptionRow) bool { return r.Node == name && r.Report != nil }

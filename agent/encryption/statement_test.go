@@ -15,6 +15,7 @@ import (
 	"lictor/agent/members"
 	"lictor/gossip"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // The collector asks client agents for statements. It accepts only statements for the
@@ -26,12 +27,7 @@ func TestCollect(t *testing.T) {
 	if n, failed := second.Join(t.Context(), []string{fmt.Sprintf("%s:%d", m.Addr, m.Port)}); n != 1 {
 		t.Fatal(failed)
 	}
-	for deadline := time.Now().Add(time.Minute); first.NumAlive() < 2; {
-		if time.Now().After(deadline) {
-			t.Fatal("the agents do not find each other")
-		}
-		time.Sleep(10 * time.Millisecond)
-	}
+	expect.Eventually(t, "the agents find each other", func() bool { return first.NumAlive() >= 2 })
 	collector := encryption.NewCollector(first, "the server", hclog.NewNullLogger())
 	var before wire.EncryptionStatement // of the previous round
 	for name, pool := range map[string]*gossip.Pool{"first": first, "second": second} {

@@ -13,6 +13,7 @@ import (
 
 	"lictor/agent/httpapi/reads"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // cachedAPI runs an API without a listener, in a synctest bubble.
@@ -55,13 +56,7 @@ func TestCacheIsBounded(t *testing.T) {
 	if n, b := a.cache.Size(); n > reads.CacheEntries || b > reads.CacheBytes || n < reads.CacheEntries/2 {
 		t.Errorf("%d entries, %d bytes", n, b)
 	}
-	// The cache no longer refreshes dropped entries.
-	for end := time.Now().Add(patience); f.waits() > reads.CacheEntries; {
-		if time.Now().After(end) {
-			t.Fatalf("%d questions in the background", f.waits())
-		}
-		time.Sleep(time.Millisecond)
-	}
+	expect.Eventually(t, "the cache no longer refreshes dropped entries", func() bool { return f.waits() <= reads.CacheEntries })
 }
 
 // With use_cache=false, there are no entries.

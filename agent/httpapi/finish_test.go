@@ -68,11 +68,7 @@ func TestFinish(t *testing.T) {
 		}
 	})
 	<-busy
-	for deadline := time.Now().Add(time.Minute); l.Running() < 2; time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("nobody waits")
-		}
-	}
+	expect.Eventually(t, "two requests are running", func() bool { return l.Running() >= 2 })
 	l.Finish(t.Context())
 	ended(t, done)
 	clients.Wait()

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"lictor/agent/httpapi/listener"
+	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
 
@@ -81,13 +82,7 @@ func TestRetireLetsAnswersEnd(t *testing.T) {
 		events <- err
 	}()
 	<-begun
-	deadline := time.Now().Add(time.Minute)
-	for l.api.listeners.OpenConns() == 0 {
-		if time.Now().After(deadline) {
-			t.Fatal("nobody came")
-		}
-		time.Sleep(time.Millisecond)
-	}
+	expect.Eventually(t, "the connection is accepted", func() bool { return l.api.listeners.OpenConns() > 0 })
 	l.Retire()
 	if c, err := net.Dial("tcp", addr); err == nil {
 		c.Close()
@@ -171,13 +166,7 @@ func TestRetireLetsHandshakesEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer raw.Close()
-	deadline := time.Now().Add(time.Minute)
-	for l.api.listeners.OpenConns() == 0 {
-		if time.Now().After(deadline) {
-			t.Fatal("nobody came")
-		}
-		time.Sleep(time.Millisecond)
-	}
+	expect.Eventually(t, "the connection is accepted", func() bool { return l.api.listeners.OpenConns() > 0 })
 	l.Retire()
 	c := tls.Client(raw, &tls.Config{InsecureSkipVerify: true})
 	if _, err := io.WriteString(c, "GET /v1/agent/self HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); err != nil {

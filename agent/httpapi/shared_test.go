@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"lictor/agent/httpapi/reads"
+	"lictor/test/harness/expect"
 )
 
 // Many callers wait for the same large list. They share one question to the servers and one answer, and each
@@ -76,26 +77,14 @@ func TestSharedAnswerWithoutItsFirstCaller(t *testing.T) {
 	do(t, "GET", "http://"+addr+"/v1/kv/k?recurse", "")
 	waiting := func(want int) {
 		t.Helper()
-		for end := time.Now().Add(patience); ; time.Sleep(time.Millisecond) {
-			n := f.waits()
-			if n == want {
-				return
-			}
-			if time.Now().After(end) {
-				t.Fatalf("%d calls wait, want %d", n, want)
-			}
-		}
+		expect.Eventually(t, fmt.Sprint(want, " calls wait"), func() bool { return f.waits() == want })
 	}
 	first := dialAndSend(t, addr, "GET /v1/kv/k?recurse&index="+index+" HTTP/1.1\r\nHost: x\r\n\r\n")
 	waiting(1)
 	second := dialAndSend(t, addr, "GET /v1/kv/k?recurse&index="+index+" HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	before := f.count("KVS.List")
 	first.Close()
-	for end := time.Now().Add(patience); f.count("KVS.List") == before; time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("nobody asks the servers any more")
-		}
-	}
+	expect.Eventually(t, "the second caller asks the servers", func() bool { return f.count("KVS.List") > before })
 	waiting(1)
 	f.change()
 	if b, err := io.ReadAll(second); err != nil || !strings.HasPrefix(string(b), "HTTP/1.1 200") || !strings.Contains(string(b), "k/large") {

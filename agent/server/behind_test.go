@@ -284,9 +284,7 @@ func TestWaitingQueriesMove(t *testing.T) {
 						t.Errorf("%s: %v", q.method, err)
 					}
 				})
-				for s.reads[m.first].Load() == before && !t.Failed() {
-					time.Sleep(100 * time.Microsecond)
-				}
+				expect.Eventually(t, "the query arrives", func() bool { return s.reads[m.first].Load() != before || t.Failed() })
 			}
 			if n := waiting.Load(); n != int64(len(waits)) {
 				t.Fatalf("%d of %d queries wait", n, len(waits))

@@ -12,6 +12,7 @@ import (
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // cutOff takes the leader away from a server, whoever leads. It returns when the server has noticed that.
@@ -149,9 +150,7 @@ func TestForwardedQueryOutlivesItsConnections(t *testing.T) {
 	reads := s.reads[s.a].Load()
 	go func() { done <- follower.Call(servertest.Context(t), wire.MethodKVSGet, req, nil) }()
 	for range 2 {
-		for s.reads[s.a].Load() == reads && len(done) == 0 {
-			time.Sleep(time.Millisecond)
-		}
+		expect.Eventually(t, "the query reaches the leader", func() bool { return s.reads[s.a].Load() != reads || len(done) > 0 })
 		time.Sleep(hold + 150*time.Millisecond) // the query counts as having waited, and an earlier hold timeout is over
 		reads = s.reads[s.a].Load()
 		s.a.Listener.Cut()

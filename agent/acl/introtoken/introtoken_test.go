@@ -17,6 +17,7 @@ import (
 	"lictor/agent/acl/introtoken"
 	"lictor/agent/acl/introtoken/tokentest"
 	"lictor/agent/acl/issuer"
+	"lictor/test/harness/expect"
 )
 
 type claims = tokentest.Claims
@@ -209,11 +210,12 @@ func TestKeysFromTheIssuer(t *testing.T) {
 			t.Errorf("%s: the issuer is down: %v", name, err)
 		}
 		up.Store(true)
-		err := v.Verify(t.Context(), good, "web-1")
+		var err error
 		// The library may give the answer of the failed request once more.
-		for end := time.Now().Add(time.Minute); errors.As(err, &keys) && time.Now().Before(end); err = v.Verify(t.Context(), good, "web-1") {
-			time.Sleep(10 * time.Millisecond)
-		}
+		expect.Eventually(t, name+": the verifier gets the keys", func() bool {
+			err = v.Verify(t.Context(), good, "web-1")
+			return !errors.As(err, &keys)
+		})
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 		}

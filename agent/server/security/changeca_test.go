@@ -404,11 +404,7 @@ func TestOldCAGoesByItself(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() { done <- first.Security.ExpireCAs(ctx) }()
-	for end := time.Now().Add(servertest.Patience); caCount(t, first) > 1; time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("the old CA is still there")
-		}
-	}
+	expect.Eventually(t, "the leader drops the old CA", func() bool { return caCount(t, first) <= 1 })
 	cancel()
 	if err := <-done; err != nil {
 		t.Error(err)

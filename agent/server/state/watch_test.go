@@ -10,6 +10,7 @@ import (
 
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // Readers wait for one key after the other, while a writer creates them. Nobody waits for a key that is
@@ -70,9 +71,7 @@ func TestWaitersLeave(t *testing.T) {
 		s.KVSList(ws, fmt.Sprint(i%50))
 		readers.Go(func() { ws.WatchCtx(ctx) })
 	}
-	for s.Waiting() < 100 {
-		time.Sleep(time.Millisecond)
-	}
+	expect.Eventually(t, "all readers wait", func() bool { return s.Waiting() >= 100 })
 	cancel()
 	readers.Wait()
 	if n := s.Waiting(); n != 0 {
