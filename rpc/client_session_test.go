@@ -2,12 +2,14 @@ package rpc_test
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"testing"
 	"time"
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // After a burst of calls, an agent gives the server its streams back, although a blocking query keeps the session open.
@@ -27,12 +29,10 @@ func TestIdleStreamsAreClosed(t *testing.T) {
 	defer p.Close()
 	ctx := withTimeout(t)
 	awaitStreams := func(most int) {
-		for open := s.Stats().Streams; open == 0 || open > most; open = s.Stats().Streams {
-			if ctx.Err() != nil {
-				t.Fatalf("%d streams are open, want 1 to %d", open, most)
-			}
-			time.Sleep(10 * time.Millisecond)
-		}
+		expect.Eventually(t, fmt.Sprintf("1 to %d streams are open", most), func() bool {
+			open := s.Stats().Streams
+			return open > 0 && open <= most
+		})
 	}
 	go p.Call(ctx, target, "Slow.Wait", echo{}, nil)
 	awaitStreams(1)

@@ -260,9 +260,7 @@ func TestFaultIsOver(t *testing.T) {
 		t.Fatal("a caller without a certificate was let in")
 	}
 	// The server may record the refusal after the caller has seen it.
-	for end := time.Now().Add(patience); len(s.Troubles()) == 0 && time.Now().Before(end); {
-		time.Sleep(time.Millisecond)
-	}
+	expect.Eventually(t, "the server records the refusal", func() bool { return len(s.Troubles()) > 0 })
 	err := poolTLS.Update(tlsutil.Config{InternalRPC: good.stanza(good.issue(t, tlsutil.RoleClient, "dc1"), false, true, true), Datacenter: "dc1", Domain: "consul"})
 	if err != nil {
 		t.Fatal(err)

@@ -8,6 +8,7 @@ import (
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
 
@@ -132,9 +133,7 @@ func TestVerifyIncomingTurnedOnUnderACall(t *testing.T) {
 		t.Errorf("a call between the change and the look at the connections: %v", err)
 	}
 	s.Recheck()
-	for s.Stats().Conns > 0 {
-		time.Sleep(5 * time.Millisecond)
-	}
+	expect.Eventually(t, "the server closes the plaintext connection", func() bool { return s.Stats().Conns == 0 })
 	if err := call(); err == nil {
 		t.Error("a new plaintext connection was accepted")
 	}

@@ -20,6 +20,7 @@ import (
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
 
@@ -539,11 +540,7 @@ func TestSilenceBeforeTheBody(t *testing.T) {
 		}
 		closed(t, stream)
 	})
-	for end := time.Now().Add(patience); s.Stats().Conns > 0; time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("still open: %+v", s.Stats())
-		}
-	}
+	expect.Eventually(t, "all connections are closed", func() bool { return s.Stats().Conns == 0 })
 }
 
 // A server that hangs up on every connection, as one does that has too many, is

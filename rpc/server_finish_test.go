@@ -66,9 +66,8 @@ func TestNoCallIsLostWhenServersFinish(t *testing.T) {
 		})
 	}
 	for range 4 {
-		for from := calls.Load(); calls.Load() < from+500 && !t.Failed(); {
-			time.Sleep(time.Millisecond)
-		}
+		from := calls.Load()
+		expect.Eventually(t, "500 more calls succeed", func() bool { return calls.Load() >= from+500 || t.Failed() })
 		used := r.Servers("dc1")[0]
 		for i := range targets {
 			if targets[i] == used {
