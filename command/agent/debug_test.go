@@ -14,10 +14,11 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
-	"time"
 
 	"lictor/command/clitest"
+	"lictor/test/harness/expect"
 )
 
 // debugAgent is an HTTP API whose streams do not end by themselves. When all paths in
@@ -117,20 +118,20 @@ func debugRun(t *testing.T, d *debugAgent, files []string, args ...string) clite
 	t.Cleanup(srv.Close)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	d.then = func() {
-		go func() {
-			for _, name := range files {
-				for ctx.Err() == nil {
-					if info, err := os.Stat(name); err == nil && info.Size() > 0 {
-						break
-					}
-					time.Sleep(time.Millisecond)
-				}
-			}
-			cancel()
-		}()
+	var requested atomic.Bool
+	d.then = func() { requested.Store(true) }
+	env := map[string]string{"LICTOR_HTTP_ADDR": srv.URL, "LICTOR_HTTP_TOKEN": "t0ken"}
+	ended := make(chan clitest.Outcome, 1)
+	go func() { ended <- clitest.RunWithInput(ctx, nil, "", env, append([]string{"debug"}, args...)...) }()
+	isEmpty := func(name string) bool {
+		info, err := os.Stat(name)
+		return err != nil || info.Size() == 0
 	}
-	return clitest.RunWithInput(ctx, nil, "", map[string]string{"LICTOR_HTTP_ADDR": srv.URL, "LICTOR_HTTP_TOKEN": "t0ken"}, append([]string{"debug"}, args...)...)
+	expect.Eventually(t, "the command ends, or captures everything", func() bool {
+		return len(ended) > 0 || requested.Load() && !slices.ContainsFunc(files, isEmpty)
+	})
+	cancel()
+	return <-ended
 }
 
 func TestDebug(t *testing.T) {

@@ -7,7 +7,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
+
+	"lictor/test/harness/expect"
 )
 
 func TestMain(m *testing.M) { os.Exit(WithReaper(m.Run)) }
@@ -34,8 +35,7 @@ func TestReapsOnlyOrphans(t *testing.T) {
 		if parseErr != nil || cmd.ProcessState.ExitCode() != 7 {
 			t.Fatalf("the command printed %q, and ended with: %v", output, err)
 		}
-		for syscall.Kill(orphan, 0) == nil { // a zombie still accepts signals
-			time.Sleep(time.Millisecond)
-		}
+		// A zombie still accepts signals.
+		expect.Eventually(t, "the orphan is reaped", func() bool { return syscall.Kill(orphan, 0) != nil })
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"lictor/command/cli"
 	"lictor/command/clitest"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 const failingAnswer = `{"Nodes":[{"Node":"web-3","Status":"critical","Since":"2001-02-03T04:05:06Z","Checks":[{"Node":"web-3","Name":"alive","Status":"critical","Output":"no answer\nmore"}],"Services":["api","web"]}],
@@ -163,18 +164,24 @@ func TestHealthHidden(t *testing.T) {
 	}
 }
 
+// watchHealth runs health -watch, and interrupts it after a number of requests.
+func watchHealth(t *testing.T, api *clitest.FakeAPI, requests int) clitest.Outcome {
+	t.Helper()
+	ctx, interrupt := context.WithCancel(t.Context())
+	ended := make(chan clitest.Outcome, 1)
+	go func() {
+		ended <- clitest.RunWithInput(ctx, nil, "", map[string]string{"LICTOR_HTTP_ADDR": api.Addr}, "health", "-watch")
+	}()
+	expect.Eventually(t, "the command sends its requests", func() bool { return len(api.Requests()) >= requests || len(ended) > 0 })
+	interrupt()
+	return <-ended
+}
+
 // The end of -watch says nothing about the health.
 func TestHealthWatchInterrupted(t *testing.T) {
 	t.Parallel()
 	api := clitest.ServeAPI(t, map[string]string{"GET /v1/health/failing?explain": failingAnswer})
-	ctx, stop := context.WithCancel(t.Context())
-	go func() {
-		for len(api.Requests()) < 1 {
-			time.Sleep(time.Millisecond)
-		}
-		stop()
-	}()
-	if got := clitest.RunWithInput(ctx, nil, "", map[string]string{"LICTOR_HTTP_ADDR": api.Addr}, "health", "-watch"); got.Status != 0 || got.ErrOut != "" {
+	if got := watchHealth(t, api, 1); got.Status != 0 || got.ErrOut != "" {
 		t.Errorf("%+v", got)
 	}
 }
@@ -183,14 +190,7 @@ func TestHealthWatchInterrupted(t *testing.T) {
 func TestHealthWatch(t *testing.T) {
 	t.Parallel()
 	api := clitest.ServeAPI(t, map[string]string{"GET /v1/health/failing?explain": `{"Nodes":[],"Services":[]}`, "GET /v1/health/failing?index=7&wait=10000ms&explain": `{"Nodes":[],"Services":[]}`})
-	ctx, stop := context.WithCancel(t.Context())
-	go func() {
-		for len(api.Requests()) < 3 {
-			time.Sleep(10 * time.Millisecond)
-		}
-		stop()
-	}()
-	got := clitest.RunWithInput(ctx, nil, "", map[string]string{"LICTOR_HTTP_ADDR": api.Addr}, "health", "-watch")
+	got := watchHealth(t, api, 3)
 	if got.Out != "Everything is healthy.\n" || got.Status != 0 {
 		t.Errorf("%+v", got)
 	}
@@ -201,14 +201,7 @@ func TestHealthWatchShowsRecovery(t *testing.T) {
 	t.Parallel()
 	// The blocking query has no answer here, so every second request fails.
 	api := clitest.ServeAPI(t, map[string]string{"GET /v1/health/failing?explain": `{}`, "GET /v1/health/failing?wait=10000ms&explain": `{}`})
-	ctx, stop := context.WithCancel(t.Context())
-	go func() {
-		for len(api.Requests()) < 4 && ctx.Err() == nil {
-			time.Sleep(10 * time.Millisecond)
-		}
-		stop()
-	}()
-	got := clitest.RunWithInput(ctx, nil, "", map[string]string{"LICTOR_HTTP_ADDR": api.Addr}, "health", "-watch")
+	got := watchHealth(t, api, 4)
 	if strings.Count(got.Out, "Everything is healthy.\n") < 2 || got.ErrOut == "" {
 		t.Errorf("%+v", got)
 	}
