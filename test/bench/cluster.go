@@ -165,7 +165,7 @@ func (l layout) start() (*cluster, error) {
 			return nil, abort(err)
 		}
 		c.agents, c.ips = append(c.agents, cmd), append(c.ips, ip)
-		err = await(func() error { // so that the next agent joins with its first attempt
+		err = within(time.Minute, func() error { // so that the next agent joins with its first attempt
 			_, err := ask("GET", "http://"+ip+":8500/v1/agent/members", "")
 			return err
 		})
@@ -173,7 +173,7 @@ func (l layout) start() (*cluster, error) {
 			return nil, abort(err)
 		}
 	}
-	err = await(func() (err error) {
+	err = within(time.Minute, func() (err error) {
 		c.leader, err = c.currentLeader()
 		return err
 	})
@@ -233,16 +233,6 @@ func (c *cluster) currentLeader() (string, error) {
 	return ip, err
 }
 
-// await calls try until it succeeds. After a minute it returns the last error.
-func await(try func() error) error {
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {
-		err := try()
-		if err == nil || time.Now().After(deadline) {
-			return err
-		}
-	}
-}
-
 // process is the agent of an address.
 func (c *cluster) process(ip string) *exec.Cmd { return c.agents[slices.Index(c.ips, ip)] }
 
@@ -274,13 +264,13 @@ func (c *cluster) fill() error {
 			return err
 		}
 	}
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
+	return within(time.Minute, func() error {
 		b, err := ask("GET", "http://"+c.follower+":8500/v1/health/service/bench?stale", "")
-		if err == nil && bytes.Count(b, []byte(`"ServiceID":"bench"`)) == 50 {
-			return nil
+		if err != nil || bytes.Count(b, []byte(`"ServiceID":"bench"`)) != 50 {
+			return errors.New("the follower did not get the services")
 		}
-	}
-	return errors.New("the follower did not get the services")
+		return nil
+	})
 }
 
 func ask(method, url, body string) ([]byte, error) {
@@ -315,13 +305,11 @@ func startFloor(body []byte) (*exec.Cmd, error) {
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-		if _, err := ask("GET", "http://"+floorAddr, ""); err == nil {
-			return cmd, nil
-		}
+	if err := within(10*time.Second, func() error { _, err := ask("GET", "http://"+floorAddr, ""); return err }); err != nil {
+		stop(cmd)
+		return nil, fmt.Errorf("the floor's server does not answer: %w", err)
 	}
-	stop(cmd)
-	return nil, errors.New("the floor's server does not answer")
+	return cmd, nil
 }
 
 // serveFloor is what startFloor starts.

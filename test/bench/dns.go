@@ -134,12 +134,9 @@ func (c *cluster) registerForDNS(service string, instances int, mix []dnsQuestio
 		}
 	}
 	for _, ip := range c.ips {
-		err := errors.New("no answer")
-		for deadline := time.Now().Add(time.Minute); err != nil; time.Sleep(100 * time.Millisecond) {
-			if time.Now().After(deadline) {
-				return fmt.Errorf("the DNS of %s has no services: %w", ip, err)
-			}
-			_, _, err = sampleDNS(net.JoinHostPort(ip, dnsPort), mix)
+		err := within(time.Minute, func() error { _, _, err := sampleDNS(net.JoinHostPort(ip, dnsPort), mix); return err })
+		if err != nil {
+			return fmt.Errorf("the DNS of %s has no services: %w", ip, err)
 		}
 	}
 	return nil
@@ -271,13 +268,11 @@ func startDNSFloor(mix []dnsQuestion, answers [][]byte) (*exec.Cmd, error) {
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-		if _, _, err = sampleDNS(floorDNSAddr, mix); err == nil {
-			return cmd, nil
-		}
+	if err := within(10*time.Second, func() error { _, _, err := sampleDNS(floorDNSAddr, mix); return err }); err != nil {
+		stop(cmd)
+		return nil, fmt.Errorf("the floor's server does not answer: %w", err)
 	}
-	stop(cmd)
-	return nil, fmt.Errorf("the floor's server does not answer: %w", err)
+	return cmd, nil
 }
 
 // serveDNSFloor is what startDNSFloor starts.

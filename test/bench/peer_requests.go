@@ -143,7 +143,7 @@ func storeValue(c *cluster) error {
 		return err
 	}
 	for _, ip := range c.servers() {
-		err := await(func() error {
+		err := within(time.Minute, func() error {
 			return expect("GET", "http://"+ip+":8500/v1/kv/bench?stale", "", valueField(storedValue), 1)
 		})
 		if err != nil {

@@ -112,19 +112,20 @@ func (w waiters) measure(dir, bin, key string) (got waitCost, err error) {
 
 // waitedIndex is the index of the service, once the client agent knows its server.
 func waitedIndex() (string, error) {
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {
+	var index string
+	err := within(time.Minute, func() error {
 		resp, err := http.Get("http://" + clientIP + ":8500" + waitedPath)
 		if err != nil {
-			return "", err
+			return err
 		}
 		resp.Body.Close()
-		switch {
-		case resp.StatusCode == http.StatusOK:
-			return resp.Header.Get("X-Consul-Index"), nil
-		case time.Now().After(deadline):
-			return "", errors.New("the client agent does not reach its server: " + resp.Status)
+		if resp.StatusCode != http.StatusOK {
+			return errors.New("the client agent does not reach its server: " + resp.Status)
 		}
-	}
+		index = resp.Header.Get("X-Consul-Index")
+		return nil
+	})
+	return index, err
 }
 
 // waitAgain asks for the next change of the service after index, and again after each
