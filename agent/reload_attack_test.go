@@ -3,12 +3,17 @@ package agent
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/hashicorp/serf/serf"
+
 	"lictor/gossip"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // If the WAN pool cannot change to another key, the LAN pool does not keep it either.
@@ -63,21 +68,30 @@ func TestReloadsWhileLeaving(t *testing.T) {
 		put(keys{"encrypt": testKey, "encrypt_verify_incoming": false, "encrypt_verify_outgoing": false})
 	})
 	loop(func() { put(keys{"encrypt_allow_plaintext": true}) })
+	var reloads, joins atomic.Int64
 	for range 2 {
-		loop(func() { _, _ = m.Reload(t.Context(), wire.ReloadRequest{AllowLowerSecurity: true}) })
+		loop(func() {
+			_, _ = m.Reload(t.Context(), wire.ReloadRequest{AllowLowerSecurity: true})
+			reloads.Add(1)
+		})
 	}
-	loop(func() { _, _ = m.Join(t.Context(), []string{n.ip}, false) })
+	loop(func() {
+		_, _ = m.Join(t.Context(), []string{n.ip}, false)
+		joins.Add(1)
+	})
 	loop(func() { _, _ = m.VerifyEncryption(t.Context(), false) })
 	loop(func() { _, _ = m.Encryption(t.Context(), wire.EncryptionRequest{}, true) })
 	time.Sleep(1500 * time.Millisecond)
 	if err := m.Leave(t.Context()); err != nil {
 		t.Error(err)
 	}
-	time.Sleep(500 * time.Millisecond)
-	for _, member := range n.lan.Members() {
-		if member.Name == "m" && member.Status.String() == "alive" {
-			t.Error("it is back after its leave")
-		}
+	isAlive := func(member serf.Member) bool { return member.Name == "m" && member.Status == serf.StatusAlive }
+	expect.Eventually(t, "the server hears of the leave", func() bool { return !slices.ContainsFunc(n.lan.Members(), isAlive) })
+	reloads.Store(0)
+	joins.Store(0)
+	expect.Eventually(t, "reloads and joins go on after the leave", func() bool { return min(reloads.Load(), joins.Load()) >= 20 })
+	if slices.ContainsFunc(n.lan.Members(), isAlive) {
+		t.Error("it is back after its leave")
 	}
 	ended := make(chan struct{})
 	go func() { m.Shutdown(); close(stop); workers.Wait(); close(ended) }()

@@ -176,7 +176,15 @@ func TestKeyQueriesHoldUpNothing(t *testing.T) {
 	if most > goroutines+2500 { // Serf itself starts one for each query, which ends at once
 		t.Errorf("%d goroutines, %d before", most, goroutines)
 	}
-	time.Sleep(100 * time.Millisecond)
+	// The pool answers queries about keys in order, and drops them while its queue is full.
+	expect.Eventually(t, "the pool answers a query that follows the flood", func() bool {
+		q, err := p.Query(serf.InternalQueryPrefix+keyQueries["list"], nil, &serf.QueryParam{Timeout: 50 * time.Millisecond})
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, answered := <-q.ResponseCh()
+		return answered
+	})
 	if after, err := os.Stat(c.Keyring.Path); err != nil || !os.SameFile(before, after) {
 		t.Errorf("the keyring file was written again without a new key: %v", err)
 	}
