@@ -209,7 +209,7 @@ func (n *node) expire() {
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	time.Sleep(time.Until(cert.NotAfter))
+	time.Sleep(time.Until(cert.NotAfter)) // real time: the lifetime of the certificate
 }
 
 // The server with the CA renews its own certificate if it was off for too long.

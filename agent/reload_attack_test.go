@@ -81,7 +81,7 @@ func TestReloadsWhileLeaving(t *testing.T) {
 	})
 	loop(func() { _, _ = m.VerifyEncryption(t.Context(), false) })
 	loop(func() { _, _ = m.Encryption(t.Context(), wire.EncryptionRequest{}, true) })
-	time.Sleep(1500 * time.Millisecond)
+	time.Sleep(1500 * time.Millisecond) // real time: the length of the load before the leave
 	if err := m.Leave(t.Context()); err != nil {
 		t.Error(err)
 	}

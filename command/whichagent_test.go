@@ -32,7 +32,7 @@ type neighbour struct {
 
 func (n *neighbour) Describe() *localrpc.Agent {
 	if n.slow.Swap(false) {
-		time.Sleep(cli.IdentifyTimeout + 100*time.Millisecond)
+		time.Sleep(cli.IdentifyTimeout + 100*time.Millisecond) // real time: an agent that answers too late
 	}
 	return &localrpc.Agent{Name: n.name, ID: "id of " + n.name, HTTP: []string{strings.TrimPrefix(n.Addr, "http://")}}
 }

@@ -49,7 +49,7 @@ func TestEverythingWhileReconfiguring(t *testing.T) {
 				}
 				f(i)
 				ran.Add(1)
-				time.Sleep(time.Millisecond)
+				time.Sleep(time.Millisecond) // real time: the pace of the load
 			}
 		})
 	}
@@ -64,7 +64,7 @@ func TestEverythingWhileReconfiguring(t *testing.T) {
 		if p.Encrypted() {
 			change(p, k)
 		}
-		time.Sleep(4 * time.Millisecond)
+		time.Sleep(4 * time.Millisecond) // real time: keys change less often than steps
 	})
 	loop(func(int) { p.Join(ctx, []string{addr}) })
 	loop(func(i int) { p.SetTags(map[string]string{"i": fmt.Sprint(i)}) })
@@ -93,7 +93,7 @@ func TestEverythingWhileReconfiguring(t *testing.T) {
 		s.Close()
 	})
 	loop(func(int) { p.Probe(ctx, b.LocalMember()) })
-	time.Sleep(500 * time.Millisecond)
+	time.Sleep(500 * time.Millisecond) // real time: the length of the load
 	select {
 	case <-p.Done():
 		t.Error("the pool has stopped")
@@ -106,6 +106,7 @@ func TestEverythingWhileReconfiguring(t *testing.T) {
 	workers.Go(func() { p.Shutdown() })
 	workers.Go(func() { p.Shutdown() })
 	ended := make(chan struct{})
+	// Real time: the length of the load while the pool stops.
 	go func() { time.Sleep(100 * time.Millisecond); close(stop); workers.Wait(); close(ended) }()
 	select {
 	case <-ended:

@@ -38,7 +38,7 @@ func TestInterruptedQueriesKeepTheirDeadline(t *testing.T) {
 						if calls.Add(1) > 1 {
 							return c.Reply(req.MaxQueryTime)
 						}
-						time.Sleep(waited)
+						time.Sleep(waited) // real time: the query waits for longer than the hold timeout
 						return interrupt(p)
 					}},
 				}})
@@ -71,7 +71,7 @@ func TestQueryWaitsForAnotherDatacenter(t *testing.T) {
 			if calls.Add(1) > 1 {
 				return c.Reply(nil)
 			}
-			time.Sleep(200 * time.Millisecond)
+			time.Sleep(200 * time.Millisecond) // real time: how long the query waits before the restart
 			servers := r.Servers("dc2")
 			r.SetServers("dc2", nil)
 			time.AfterFunc(100*time.Millisecond, func() { r.SetServers("dc2", servers) })

@@ -338,7 +338,7 @@ func TestADatacenterThatIsSilent(t *testing.T) {
 	defer ln.Close()
 	go func() {
 		if first, err := ln.Accept(); err == nil {
-			time.Sleep(rpc.SlowDialWait) // in place of the dial timeout
+			time.Sleep(rpc.SlowDialWait) // real time: a silent peer, in place of the dial timeout
 			first.Close()
 		}
 	}()

@@ -86,7 +86,7 @@ type slowListener struct {
 }
 
 func (l *slowListener) Close() error {
-	time.Sleep(100 * time.Millisecond)
+	time.Sleep(100 * time.Millisecond) // real time: a slow listener
 	defer l.closed.Store(true)
 	return l.Listener.Close()
 }

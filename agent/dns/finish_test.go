@@ -66,7 +66,7 @@ func TestFinishLate(t *testing.T) {
 	finished := make(chan struct{})
 	go func() { defer close(finished); l.Finish(t.Context()) }()
 	<-l.finishCtx.Done()
-	time.Sleep(3 * drainTime)
+	time.Sleep(3 * drainTime) // real time: how long the process gets no processor
 	if err := newServer(t, filled(true)).Serve(t.Context(), l); err != nil {
 		t.Fatal(err)
 	}

@@ -94,7 +94,7 @@ func TestQueriesOfAClosingPort(t *testing.T) {
 						if args.(wire.ReadRequest).Options().MinQueryIndex > 0 {
 							<-ctx.Done()
 						}
-						time.Sleep(10 * time.Millisecond) // the network
+						time.Sleep(10 * time.Millisecond) // real time: the delay of the network
 						return true, ctx.Err()
 					}}
 					l, addr, _, _ := retirable(t, Config{Backend: servers, DrainTimeout: patience}, false)

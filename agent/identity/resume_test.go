@@ -121,7 +121,7 @@ func startWith(t *testing.T, cfg *Settings, token *authority.JoinToken) (said st
 func TestRejoinWithSlowServer(t *testing.T) {
 	t.Parallel()
 	s := startIssuer(t, func(ctx context.Context) error {
-		sleep.For(ctx, quickTimeout)
+		sleep.For(ctx, quickTimeout) // real time: a slow server
 		return wire.ErrRevoked
 	})
 	if said := startWith(t, s.newMember(t), s.token); !strings.Contains(said, "Joined datacenter") {

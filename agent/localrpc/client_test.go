@@ -97,7 +97,7 @@ func (f *fakeAgent) keepLogging(t *testing.T) {
 	writer.Go(func() {
 		for t.Context().Err() == nil {
 			f.log.Error("a line")
-			sleep.For(t.Context(), 10*time.Millisecond)
+			sleep.For(t.Context(), 10*time.Millisecond) // real time: the pace of the log
 		}
 	})
 }

@@ -151,7 +151,8 @@ func TestForwardedQueryOutlivesItsConnections(t *testing.T) {
 	go func() { done <- follower.Call(servertest.Context(t), wire.MethodKVSGet, req, nil) }()
 	for range 2 {
 		expect.Eventually(t, "the query reaches the leader", func() bool { return s.reads[s.a].Load() != reads || len(done) > 0 })
-		time.Sleep(hold + 150*time.Millisecond) // the query counts as having waited, and an earlier hold timeout is over
+		// Real time: the query counts as having waited, and an earlier hold timeout is over.
+		time.Sleep(hold + 150*time.Millisecond)
 		reads = s.reads[s.a].Load()
 		s.a.Listener.Cut()
 	}

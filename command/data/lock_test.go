@@ -258,7 +258,7 @@ func TestLockUnderASupervisor(t *testing.T) {
 				if err := cmd.Process.Signal(tt.signal); err != nil {
 					t.Fatal(err)
 				}
-				time.Sleep(10 * time.Millisecond)
+				time.Sleep(10 * time.Millisecond) // real time: the pace at which the supervisor repeats its signal
 			}
 			_ = cmd.Wait() // ProcessState says how it has ended
 			if syscall.Kill(pid, 0) == nil {

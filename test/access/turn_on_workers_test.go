@@ -41,7 +41,7 @@ func (w *worker) write() *api.WriteOptions { return &api.WriteOptions{Token: *w.
 // run repeats a step. A step may fail only if the program's agent restarts meanwhile.
 func (w *worker) run(ctx context.Context, step func() error) {
 	for ctx.Err() == nil {
-		time.Sleep(4 * harness.Pace) // a step is a few requests
+		time.Sleep(4 * harness.Pace) // real time: the pace of the load, with a few requests in a step
 		up, epoch := w.agent.State()
 		if !up {
 			continue

@@ -226,6 +226,7 @@ var expiry = withdrawal{name: "the token expires", grant: func(w *vaults) grant 
 		lifetime = "2m" // all answers have to be opened before the token expires
 	}
 	token := w.token(harness.Keys{"Policies": w.policy(), "ExpirationTTL": lifetime})
+	// Real time: the lifetime of the token.
 	return grant{token: token.SecretID, withdraw: func() { time.Sleep(time.Until(*token.ExpirationTime)) }}
 }}
 
@@ -560,10 +561,11 @@ func (w *vaults) tryOnce(how withdrawal, headStart, patience time.Duration) (cas
 		bystanders = append(bystanders, done)
 	}
 	cases = len(open)
-	time.Sleep(headStart)
+	time.Sleep(headStart) // real time: nothing shows that a request has begun to wait (see try)
 	g.withdraw()
 
 	var faults []error
+	// Real time: unlike harness.Poll, the first attempt gives up early.
 	for end := time.Now().Add(patience); len(open) > 0 && time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
 		faults = nil
 		open = slices.DeleteFunc(open, func(a openAnswer) bool {

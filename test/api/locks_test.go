@@ -38,7 +38,7 @@ func (h *holders) hold(client *api.Client, stop chan struct{}, newLock func(sess
 		}
 		session, _, err := client.Session().CreateNoChecks(&api.SessionEntry{LockDelay: time.Millisecond}, nil)
 		if err != nil { // there is no leader just now
-			time.Sleep(harness.Pace)
+			time.Sleep(harness.Pace) // real time: the pace of the load
 			continue
 		}
 		l, err := newLock(session)

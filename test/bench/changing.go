@@ -136,7 +136,7 @@ func calm(agents []*exec.Cmd) error {
 		if err != nil {
 			return err
 		}
-		time.Sleep(time.Second)
+		time.Sleep(time.Second) // real time: the length of a measurement
 		after, err := cpu(agents)
 		if each := (after - before) / time.Duration(len(agents)); err == nil && each > 10*time.Millisecond {
 			err = fmt.Errorf("each agent still takes %s of processor time a second", each)

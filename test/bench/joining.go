@@ -120,7 +120,7 @@ func joinTogether(dir, bin string) (seconds, each float64, err error) {
 
 // within calls do until it returns nil, for at most d.
 func within(d time.Duration, do func() error) error {
-	for end := time.Now().Add(d); ; time.Sleep(100 * time.Millisecond) {
+	for end := time.Now().Add(d); ; time.Sleep(100 * time.Millisecond) { // real time: the pause between two attempts
 		if err := do(); err == nil || time.Now().After(end) {
 			return err
 		}

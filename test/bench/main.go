@@ -416,7 +416,7 @@ func start(dir, bin, kind, ip, key string) (*exec.Cmd, float64, error) {
 		if _, err := ask(method, "http://"+ip+":8500"+path, ""); err == nil {
 			return cmd, float64(time.Since(begin).Microseconds()) / 1e3, nil
 		}
-		time.Sleep(time.Millisecond)
+		time.Sleep(time.Millisecond) // real time: the resolution of the measurement
 	}
 	stop(cmd)
 	return nil, 0, fmt.Errorf("the %s's API did not answer:\n%s", kind, log.String())
@@ -433,7 +433,7 @@ func settled(pid int) (float64, error) {
 	const window, attempts = 5, 60
 	var last []float64
 	for range attempts {
-		time.Sleep(time.Second)
+		time.Sleep(time.Second) // real time: the interval between samples
 		v, err := resident(pid)
 		if err != nil {
 			return 0, err

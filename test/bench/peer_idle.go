@@ -20,7 +20,7 @@ const idleWindow = 30 * time.Second
 
 // measureIdle needs clusters that have been idle since started. It ends by killing their leaders.
 func (c *comparison) measureIdle(clusters []*cluster, started time.Time) (err error) {
-	time.Sleep(idleTime - idleWindow - time.Since(started))
+	time.Sleep(idleTime - idleWindow - time.Since(started)) // real time: the age at which agents are measured
 	if err := c.measureIdleCPU(clusters); err != nil {
 		return err
 	}
@@ -55,7 +55,7 @@ func (c *comparison) measureIdleCPU(clusters []*cluster) (err error) {
 			}
 		}
 	}
-	time.Sleep(idleWindow)
+	time.Sleep(idleWindow) // real time: the length of the measurement
 	for i, cl := range clusters {
 		figures := c.contenders[i].figures
 		for k, agent := range cl.agents {

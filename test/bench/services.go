@@ -114,6 +114,7 @@ func (c *serviceHost) each(method, path string) error {
 
 // await waits until the catalog has so many checks of the last service that are passing.
 func (c *serviceHost) await(checks int) error {
+	// Real time: the requests go to the agent that is measured, so they are rarer than those of within.
 	for deadline := time.Now().Add(30 * time.Minute); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
 		var list []struct{}
 		b, err := ask(http.MethodGet, serviceHostAPI+"health/checks/"+serviceID(c.n-1)+"?filter=Status==passing", "")

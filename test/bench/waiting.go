@@ -163,7 +163,7 @@ func quiet(processes []*exec.Cmd) (time.Duration, error) {
 	const pause, idle = time.Second, 20 * time.Millisecond
 	last, err := cpu(processes)
 	for range 60 {
-		time.Sleep(pause)
+		time.Sleep(pause) // real time: the length of a measurement
 		now, err := cpu(processes)
 		if err != nil || now-last <= idle {
 			return now, err

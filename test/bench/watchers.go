@@ -133,7 +133,7 @@ func watchersCost(agents []*exec.Cmd, ip string, n int) (cost, write float64, er
 			return 0, 0, err
 		}
 		writes = append(writes, time.Since(begin).Seconds()*1e3)
-		time.Sleep(changeInterval - time.Since(begin))
+		time.Sleep(changeInterval - time.Since(begin)) // real time: the pace of the load
 	}
 	after, err := quiet(agents)
 	fmt.Fprintf(os.Stderr, "%d callers at %s: %d answers about %d changes\n", n, ip, answers.Load(), watchedChanges)

@@ -150,7 +150,7 @@ func (c *client) newSession(ctx context.Context) bool {
 
 // run does operations until ctx ends.
 func (c *client) run(ctx context.Context, keys []string, lockKey string) {
-	for ; ctx.Err() == nil; time.Sleep(harness.Pace) {
+	for ; ctx.Err() == nil; time.Sleep(harness.Pace) { // real time: the pace of the load
 		key := keys[c.random.IntN(len(keys))]
 		switch c.random.IntN(5) {
 		case 0:

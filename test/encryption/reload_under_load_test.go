@@ -81,7 +81,7 @@ func apiClients(a *harness.Agent) (stop func() (plain, secure int64, err error))
 					return
 				default:
 				}
-				time.Sleep(harness.Pace)
+				time.Sleep(harness.Pace) // real time: the pace of the load
 				err := ask("http://"+a.Addr(harness.HTTPPort), &plain)
 				// A connection that the system has made as the port closes, and that nobody has
 				// taken yet, is reset: that, too, is a port that is closed.

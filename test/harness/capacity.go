@@ -72,7 +72,7 @@ func isOverloaded() bool {
 			return false
 		}
 		sum += runnable
-		time.Sleep(loadSampleEvery)
+		time.Sleep(loadSampleEvery) // real time: the interval between samples
 	}
 	return sum > loadSamples*runnablePerCPU*runtime.NumCPU()
 }

@@ -61,7 +61,7 @@ func Poll(what string, ok func() error) error {
 		if time.Now().After(deadline) {
 			return fmt.Errorf("waited %s for %s: %w", Patience, what, err)
 		}
-		time.Sleep(min(max(pollEvery, time.Since(begin)), pollRarely))
+		time.Sleep(min(max(pollEvery, time.Since(begin)), pollRarely)) // real time: the pause between two looks
 	}
 }
 

@@ -30,7 +30,7 @@ type pulse struct {
 
 func (p *pulse) beat() {
 	for before := time.Now(); ; {
-		time.Sleep(pulseEvery)
+		time.Sleep(pulseEvery) // real time: a sleep that ends late shows a busy machine
 		now := time.Now()
 		if now.Sub(before) > pulseEvery+late {
 			p.mu.Lock()
@@ -44,7 +44,7 @@ func (p *pulse) beat() {
 // Busy reports whether the machine may have been too busy for the agents shortly before since, or
 // at any time from then until now. What was seen meanwhile proves nothing against them.
 func Busy(since time.Time) bool {
-	time.Sleep(pulseEvery) // a beat that should come now may be the late one
+	time.Sleep(pulseEvery) // real time: a beat that should come now may be the late one
 	heart.mu.Lock()
 	defer heart.mu.Unlock()
 	return heart.last.After(since.Add(-consequences))

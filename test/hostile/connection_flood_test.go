@@ -67,7 +67,7 @@ func writes(a *harness.Agent, prefix string) (stop func() (int64, error)) {
 				return
 			}
 			n.Add(1)
-			time.Sleep(harness.Pace)
+			time.Sleep(harness.Pace) // real time: the pace of the load
 		}
 	}()
 	return func() (int64, error) {

@@ -222,7 +222,7 @@ func TestForgedGossip(t *testing.T) {
 	})
 
 	// By then the client is no newcomer either, which would have to give way.
-	time.Sleep(time.Until(forgotten.Add(3 * time.Second)))
+	time.Sleep(time.Until(forgotten.Add(3 * time.Second))) // real time: Serf's delay of a prune has to pass
 	t.Run("name conflict", func(t *testing.T) {
 		ghosts := newGhosts(t, c, client)
 		mark := client.Log().Mark()

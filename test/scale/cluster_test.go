@@ -174,7 +174,7 @@ func (c *cluster) startAll(ctx context.Context, t *testing.T, lights []*light, t
 // because the others make their keys. It also returns when ctx ends.
 func awaitProcessor(ctx context.Context) {
 	for runnableGoroutines() > 16 && ctx.Err() == nil {
-		time.Sleep(time.Millisecond)
+		time.Sleep(time.Millisecond) // real time: this throttles the load, so it looks often and has no deadline
 	}
 }
 

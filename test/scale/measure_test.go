@@ -133,13 +133,13 @@ func (c *cluster) profile(t *testing.T, name string) (stop func()) {
 		for n := 0; profiling.Err() == nil; n++ {
 			b, _, err := leader.Request(context.Background(), http.MethodGet, "/debug/pprof/profile?seconds=3", nil)
 			if err != nil { // the leader is overloaded, or was killed
-				time.Sleep(time.Second)
+				time.Sleep(time.Second) // real time: the backoff after a failure
 				continue
 			}
 			os.WriteFile(fmt.Sprintf("%s.leader-%03d.pprof", base, n), b, 0o644)
 		}
 	})
-	time.Sleep(pollEvery) // for the first piece to begin
+	time.Sleep(pollEvery) // real time: nothing shows that the leader has begun the first piece
 	harness.Must(t, pprof.StartCPUProfile(own))
 	return func() {
 		pprof.StopCPUProfile()

@@ -78,7 +78,7 @@ func testOverloadedCluster(t *testing.T, results *table) {
 }
 
 func (c *cluster) testIdle(t *testing.T) {
-	c.measure(t, "idle", 0, func(context.Context) { time.Sleep(*idleTime) })
+	c.measure(t, "idle", 0, func(context.Context) { time.Sleep(*idleTime) }) // real time: the length of the measurement
 	c.noteFootprint(t)
 }
 
@@ -243,7 +243,7 @@ func (c *cluster) testServersFrozen(t *testing.T) {
 	}
 	c.measure(t, "all servers are frozen for 40 s: all connected", 0, func(ctx context.Context) {
 		signalAll(syscall.SIGSTOP)
-		time.Sleep(frozenFor)
+		time.Sleep(frozenFor) // real time: the length of the fault
 		signalAll(syscall.SIGCONT)
 		c.awaitConnected(ctx, t, "witness-of-freeze")
 	})

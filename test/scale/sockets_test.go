@@ -76,7 +76,7 @@ func (p *sharedPort) acceptStreams() {
 			return
 		}
 		if err != nil { // the process is out of files
-			time.Sleep(10 * time.Millisecond)
+			time.Sleep(10 * time.Millisecond) // real time: the backoff after a failure
 			continue
 		}
 		s := p.socketAt(c.LocalAddr().(*net.TCPAddr).AddrPort().Addr().Unmap())

@@ -271,7 +271,8 @@ func (nw *network) stop(s *server) {
 	delete(nw.by, s.addr)
 	nw.mu.Unlock()
 	s.ln.Close()
-	time.Sleep(time.Millisecond) // Raft takes the commands that it has got. It would never answer them after its end.
+	// Real time: nothing shows when Raft has taken its queued commands, which it would never answer after Shutdown.
+	time.Sleep(time.Millisecond)
 	s.Shutdown()
 }
 

@@ -37,7 +37,7 @@ func (s *server) dies(t *testing.T) (left string) {
 // restore starts a restore, and returns its result.
 func (s *server) restore(t *testing.T, state string) error {
 	t.Helper()
-	time.Sleep(time.Millisecond) // it is part of a snapshot's name
+	time.Sleep(time.Millisecond) // simulated time: the millisecond is part of a snapshot's name
 	return s.Restore(t.Context(), &raft.SnapshotMeta{Version: raft.SnapshotVersionMax}, func() (io.Reader, int64, error) {
 		return strings.NewReader(state), int64(len(state)), nil
 	}, func() {})

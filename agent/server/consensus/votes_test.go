@@ -26,7 +26,7 @@ func (c forgotten) Write(b []byte) (int, error) {
 	if c.dead() {
 		return len(b), c.err
 	}
-	time.Sleep(5 * time.Millisecond) // messages overlap, so the pool gets several connections
+	time.Sleep(5 * time.Millisecond) // simulated time: messages overlap, so the pool gets several connections
 	return c.Conn.Write(b)
 }
 

@@ -45,7 +45,7 @@ func (c *losing) add(name, id string) {
 	c.servers[id] = n
 	c.LAN.Set(servertest.ServerMember(name, id, n.Addr), serf.EventMemberJoin)
 	expect.Eventually(c.t, id+" has a vote", func() bool { return slices.Contains(c.IDs(c.lead, true), id) })
-	time.Sleep(100 * time.Millisecond) // it has answered the leader since
+	time.Sleep(100 * time.Millisecond) // simulated time: the server has answered the leader since
 }
 
 func (c *losing) member(id string, status serf.MemberStatus) serf.Member {
@@ -82,9 +82,9 @@ func (c *losing) settles(want string) {
 		return text
 	}
 	for end := time.Now().Add(10 * time.Second); now() != want && time.Now().Before(end); {
-		time.Sleep(10 * time.Millisecond)
+		time.Sleep(10 * time.Millisecond) // simulated time: the pause between two looks
 	}
-	time.Sleep(200 * time.Millisecond)
+	time.Sleep(200 * time.Millisecond) // simulated time: the cluster has to stay as it is
 	if got := now(); got != want {
 		c.t.Fatalf("the cluster is %s, want %s", got, want)
 	}

@@ -56,7 +56,7 @@ func background(t testing.TB, task func(context.Context)) (stop func()) {
 // repeat calls step again and again in the background.
 func repeat(t testing.TB, step func()) (stop func()) {
 	return background(t, func(ctx context.Context) {
-		for sleep.For(ctx, 10*time.Millisecond) {
+		for sleep.For(ctx, 10*time.Millisecond) { // real time: the pace of the background task
 			step()
 		}
 	})

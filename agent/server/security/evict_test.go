@@ -165,7 +165,7 @@ func TestEvictDeadLeader(t *testing.T) {
 	const election = 3 * time.Second // longer than the hold timeout of the servers in these tests
 	time.AfterFunc(election/2, func() { a.c.Lead(nil) })
 	background(t, func(ctx context.Context) {
-		if sleep.For(ctx, election) {
+		if sleep.For(ctx, election) { // real time: the length of the election
 			a.c.Lead(a.follower.Raft)
 			a.follower.Security.Lead(ctx)
 		}

@@ -173,7 +173,7 @@ func (c *RaftCluster) Stop(n *RaftServer) {
 	c.Mu.Unlock()
 	n.ln.Close()
 	// Let Raft handle the commands that it has received. After Shutdown it would never answer them.
-	time.Sleep(time.Millisecond)
+	time.Sleep(time.Millisecond) // real time: nothing shows when Raft has taken them
 	n.Shutdown()
 }
 

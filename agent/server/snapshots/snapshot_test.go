@@ -353,7 +353,7 @@ func (c *farConn) CloseWrite() error { return nil }
 
 func (c *farConn) Read(p []byte) (int, error) {
 	defer c.ends.Do(func() { c.Conn.CloseWrite() })
-	time.Sleep(time.Millisecond)
+	time.Sleep(time.Millisecond) // real time: a slow client
 	return c.Conn.Read(p)
 }
 

@@ -26,7 +26,7 @@ func (r *reader) Write(p []byte) (int, error) {
 	if r.stuck != nil {
 		<-r.stuck
 	}
-	time.Sleep(r.slow)
+	time.Sleep(r.slow) // simulated time: a slow output
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if free := r.capacity - r.text.Len(); r.capacity > 0 && len(p) > free {

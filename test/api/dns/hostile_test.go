@@ -364,7 +364,7 @@ func slowClients(t *testing.T, p *place) {
 		defer c.Close()
 		c.Write([]byte{0, 250})
 		for range int(patience / time.Second) {
-			time.Sleep(time.Second) // the client is slow: this is what is tested
+			time.Sleep(time.Second) // real time: a slow client
 			if _, err := c.Write([]byte{0}); err != nil {
 				drip <- nil
 				return

@@ -76,7 +76,7 @@ func leaderLost(t *testing.T, p *place) {
 						return
 					}
 					asked.Add(1)
-					time.Sleep(harness.Pace)
+					time.Sleep(harness.Pace) // real time: the pace of the load
 				}
 			})
 		}

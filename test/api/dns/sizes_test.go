@@ -399,7 +399,7 @@ func reloadsUnderLoad(t *testing.T, p *place) {
 					t.Errorf("over %s: %v, %s", network, err, r)
 					return
 				}
-				time.Sleep(harness.Pace)
+				time.Sleep(harness.Pace) // real time: the pace of the load
 			}
 		})
 	}

@@ -58,7 +58,7 @@ func (l *callers) recovery(deadline time.Time) error {
 				if time.Now().After(deadline) {
 					return one.Stalled(since)
 				}
-				time.Sleep(2 * harness.Pace)
+				time.Sleep(2 * harness.Pace) // real time: unlike harness.Poll, this wait ends at the caller's deadline
 			}
 		}
 	}

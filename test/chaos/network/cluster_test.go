@@ -311,7 +311,7 @@ func (c *cluster) awaitOblivion(away *harness.Agent) {
 	c.t.Helper()
 	const gossipToTheDead = 30 * time.Second // for so long, memberlist goes on gossiping to a failed member
 	c.awaitRemoval(away)
-	time.Sleep(gossipToTheDead)
+	time.Sleep(gossipToTheDead) // real time: the length of the fault
 }
 
 // assembled returns an error unless all servers vote and all agents see each other alive.

@@ -52,8 +52,8 @@ func (c *cluster) delay(d time.Duration) {
 		relays.Go(func() { receiveFrames(port, ports, d, queue) })
 		relays.Go(func() {
 			for f := range queue {
-				time.Sleep(time.Until(f.due))
-				f.to.Write(f.bytes) // a network may lose a packet
+				time.Sleep(time.Until(f.due)) // real time: the delay of the network
+				f.to.Write(f.bytes)           // a network may lose a packet
 			}
 		})
 	}

@@ -45,7 +45,7 @@ func TestGoodDay(t *testing.T) {
 			})
 			before, begun := c.term(), time.Now()
 			hinder(c)
-			time.Sleep(*goodDay)
+			time.Sleep(*goodDay) // real time: the length of the measurement
 			elections := c.term() - before
 			fmt.Printf("%s: %d elections and %d failed requests in %s; the longest time without a write was %.1f s\n",
 				name, elections, failed.Load(), *goodDay, l.local.Gap(begun, load.Write).Seconds())

@@ -69,7 +69,7 @@ func deposeLeaders(stop, bringBack action) action {
 	const reign = 8 * time.Second // servers count elections in memory, and a restarted one has to hear of them before the others die
 	return func(c *cluster, _ *harness.Agent) {
 		for range 5 {
-			time.Sleep(reign)
+			time.Sleep(reign) // real time: the pace of the faults
 			leader := c.awaitLeader(c.servers...)
 			stop(c, leader)
 			c.awaitLeader(without(c.servers, leader)...)
@@ -133,7 +133,7 @@ func registerOnFullDisk(c *cluster, a *harness.Agent) {
 	var program sync.WaitGroup
 	c.t.Cleanup(program.Wait)
 	program.Go(func() {
-		for port := 1; sleep.For(c.t.Context(), roundPause); port++ {
+		for port := 1; sleep.For(c.t.Context(), roundPause); port++ { // real time: the pace of the load
 			a.Do(http.MethodPut, registerPath, fmt.Appendf(nil, `{"Name": "moving", "Port": %d}`, port)) // it fails while the disk is full
 		}
 	})
@@ -157,7 +157,7 @@ func letCertificateExpire(c *cluster, a *harness.Agent) {
 		_, err := c.lictor(a, "reload")
 		return err
 	})
-	time.Sleep(lifetime)
+	time.Sleep(lifetime) // real time: the lifetime of the certificate
 	c.forgetConnections(a)
 }
 
@@ -252,6 +252,6 @@ func useUpConnections(c *cluster, a *harness.Agent) {
 		harness.Must(c.t, err)
 		fmt.Fprintf(conn, "GET /v1/kv/never?index=1000000000&wait=10m HTTP/1.1\r\nHost: %s\r\n\r\n", a.IP)
 		c.repairs = append(c.repairs, func() { conn.Close() })
-		time.Sleep(harness.Pace)
+		time.Sleep(harness.Pace) // real time: the pace of the connections
 	}
 }

@@ -49,7 +49,7 @@ func (c *cluster) startPrograms() *programs {
 	for _, a := range p.agents {
 		registerService(c, a)
 		running.Go(func() {
-			for sleep.For(c.t.Context(), roundPause) {
+			for sleep.For(c.t.Context(), roundPause) { // real time: the pace of the load
 				begun := time.Now()
 				p.record(a, begun, round(c.t.Context(), a, c.twoDatacenters))
 			}
@@ -98,7 +98,7 @@ func awaitValue(ctx context.Context, a *harness.Agent, path, value string) error
 		if err != nil || strings.Contains(string(answer), value) {
 			return err
 		}
-		if !sleep.For(ctx, roundPause) {
+		if !sleep.For(ctx, roundPause) { // real time: the pace of the load
 			return errors.New("the answer is stale")
 		}
 	}

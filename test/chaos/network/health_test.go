@@ -122,7 +122,7 @@ func (c *cluster) eventually(what string, ok func() error) bool {
 	err := harness.Poll(what, func() error {
 		err := ok()
 		if err != nil {
-			time.Sleep(askEvery)
+			time.Sleep(askEvery) // real time: fewer questions than Poll alone would ask
 		}
 		return err
 	})
@@ -157,7 +157,7 @@ func (c *cluster) inTime(what string, since time.Time, ok func() error) string {
 // keeps fails the test unless ok returns nil from now until the end.
 func (c *cluster) keeps(what string, end time.Time, ok func() error) {
 	for since := time.Now(); time.Now().Before(end); {
-		time.Sleep(3 * askEvery)
+		time.Sleep(3 * askEvery) // real time: the interval between samples
 		if err := ok(); err != nil {
 			c.failUnlessBusy(since, fmt.Errorf("%s has not lasted: %w", what, err))
 			c.eventually(what+" to return", ok)

@@ -221,7 +221,7 @@ func (c *cluster) measureIdle() {
 	for _, g := range groups {
 		before = append(before, c.usage(g.agents))
 	}
-	time.Sleep(idleSpan)
+	time.Sleep(idleSpan) // real time: the length of the measurement
 	for i, g := range groups {
 		after, seconds := c.usage(g.agents), idleSpan.Seconds()*float64(len(g.agents))
 		printFigure("processor time of "+g.what, (after.cpu-before[i].cpu).Seconds()*1e3/seconds, "ms/s", g.cpuAim)

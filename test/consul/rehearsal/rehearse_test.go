@@ -117,7 +117,7 @@ func TestRehearsalOfAClusterInUse(t *testing.T) {
 					t.Errorf("%s %s: %v", method, path, err)
 					return
 				}
-				time.Sleep(harness.Pace)
+				time.Sleep(harness.Pace) // real time: the pace of the load
 			}
 		})
 	}

@@ -128,7 +128,7 @@ func expire(t *testing.T, s *harness.Agent, file string, names ...string) (key [
 	old, err := own.Issue(ca, pub, authority.Member{Role: tlsutil.RoleClient, Datacenter: "dc1", Domain: "consul", Node: "c1", DNSNames: names}, time.Second)
 	harness.Must(t, err)
 	harness.Must(t, os.WriteFile(file, append(old, key...), 0o600))
-	time.Sleep(time.Second) // until it has expired
+	time.Sleep(time.Second) // real time: the lifetime of the certificate
 	return key
 }
 

@@ -104,7 +104,7 @@ func TestRotateKeysUnderFire(t *testing.T) {
 			_, err := steady.Do("PUT", "/v1/operator/keyring/rotate", nil)
 			rotated <- err
 		}()
-		<-time.After(time.Duration(random.IntN(150)) * time.Millisecond) // any phase
+		time.Sleep(time.Duration(random.IntN(150)) * time.Millisecond) // real time: the leader dies in a random phase
 		leader.Kill()
 		harness.Must(t, leader.Start())
 		harness.Must(t, off.Start())

@@ -18,7 +18,7 @@ func (f *fleet) kill(random *rand.Rand, n int, state func() error) {
 	var back sync.WaitGroup
 	defer back.Wait()
 	for range n {
-		time.Sleep(time.Duration(random.IntN(400)) * time.Millisecond) // a random moment is what this test is about
+		time.Sleep(time.Duration(random.IntN(400)) * time.Millisecond) // real time: the fault comes at a random moment
 		up := f.Running()
 		if len(up) == 0 {
 			continue
@@ -28,7 +28,7 @@ func (f *fleet) kill(random *rand.Rand, n int, state func() error) {
 		f.t.Logf("killed %s: %v", a.Name, state())
 		away := time.Duration(random.IntN(3000)) * time.Millisecond
 		back.Go(func() {
-			time.Sleep(away)
+			time.Sleep(away) // real time: the length of the fault
 			if err := errors.Join(a.Launch(), a.Ready()); err != nil {
 				f.t.Error(err)
 			}

@@ -145,7 +145,8 @@ func TestSecureIssuerGone(t *testing.T) {
 	leader(t, servers)
 	secure(t, clients[0], "strict")
 	hasBegun := func(s *harness.Agent) bool { return strings.Contains(s.Log().String(), "to=servers") }
-	for begin := time.Now(); !slices.ContainsFunc(servers, hasBegun); time.Sleep(time.Millisecond) { // Poll may miss the moment
+	// Real time: harness.Poll looks too rarely, and may miss the moment.
+	for begin := time.Now(); !slices.ContainsFunc(servers, hasBegun); time.Sleep(time.Millisecond) {
 		if time.Since(begin) > harness.Patience {
 			t.Fatal("the leader has not taken the first step")
 		}

@@ -14,6 +14,7 @@ const Patience = 30 * time.Second
 // Eventually waits until ok returns true. It fails the test if that takes longer than Patience.
 func Eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
+	// Real time: the pause between two looks, unless the caller runs in a synctest bubble.
 	for end := time.Now().Add(Patience); !ok(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("it did not happen: %s", what)

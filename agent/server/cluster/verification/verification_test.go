@@ -205,7 +205,7 @@ func TestComparisonWhileWritesGoOn(t *testing.T) {
 	tasks.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
 			servertest.Set(t, leader.Methods, "counter", fmt.Sprint(i))
-			time.Sleep(50 * time.Microsecond)
+			time.Sleep(50 * time.Microsecond) // real time: the pace of the load
 		}
 	})
 	for complete := 0; complete < 30; {
