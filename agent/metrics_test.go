@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -10,7 +9,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -18,7 +16,6 @@ import (
 	"github.com/miekg/dns"
 	dto "github.com/prometheus/client_model/go"
 
-	"lictor/internal/sleep"
 	"lictor/test/harness/expect"
 )
 
@@ -119,26 +116,44 @@ func TestDashboardsHaveTheirMetrics(t *testing.T) {
 			}
 		}
 	}
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	var reading sync.WaitGroup
-	reading.Go(func() { // all the time, because a summary has only one interval
-		for len(missing) > 0 && sleep.For(ctx, 100*time.Millisecond) {
-			summary := n.metrics.Memory.Summary()
-			for _, gauge := range summary.Gauges {
-				seen(gauge.Name)
-			}
-			for _, values := range slices.Concat(summary.Counters, summary.Samples) {
-				seen(values.Name)
-			}
-		}
-	})
 	useEverything(t, n, secret)
-	defer time.AfterFunc(time.Minute, cancel).Stop()
-	reading.Wait()
-	if len(missing) > 0 {
-		t.Errorf("nothing reports %q", slices.Sorted(maps.Keys(missing)))
+	defer func() {
+		if len(missing) > 0 {
+			t.Errorf("nothing reports %q", slices.Sorted(maps.Keys(missing)))
+		}
+	}()
+	expect.Eventually(t, "all metrics are reported", func() bool {
+		for _, name := range reportedMetrics(t, n) {
+			seen(name)
+		}
+		return len(missing) == 0
+	})
+}
+
+// reportedMetrics returns the names of the metrics that have got a value. Prometheus shows a value at once, and the summary in memory
+// up to an interval later. But only the summary tells a reported 0 from a metric that was never reported.
+func reportedMetrics(t *testing.T, n *node) (names []string) {
+	t.Helper()
+	families, err := n.metrics.Gatherer().Gather()
+	if err != nil {
+		t.Fatal(err)
 	}
+	hasValue := func(m *dto.Metric) bool {
+		return m.GetGauge().GetValue() > 0 || m.GetCounter().GetValue() > 0 || m.GetSummary().GetSampleCount() > 0
+	}
+	for _, f := range families {
+		if name, ours := strings.CutPrefix(f.GetName(), "consul_"); ours && slices.ContainsFunc(f.GetMetric(), hasValue) {
+			names = append(names, name)
+		}
+	}
+	summary := n.metrics.Memory.Summary()
+	for _, counter := range summary.Counters {
+		names = append(names, counter.Name)
+	}
+	for _, gauge := range summary.Gauges {
+		names = append(names, gauge.Name)
+	}
+	return names
 }
 
 // useEverything uses the agent in all the ways that its metrics measure.
