@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/consul/api"
@@ -130,8 +131,8 @@ func TestDashboardsHaveTheirMetrics(t *testing.T) {
 	})
 }
 
-// reportedMetrics returns the names of the metrics that have got a value. Prometheus shows a value at once, and the summary in memory
-// up to an interval later. But only the summary tells a reported 0 from a metric that was never reported.
+// reportedMetrics returns the names of the metrics that have got a value. Prometheus has all values since the start, and a summary in
+// memory has one interval. But only the summary tells a reported 0 from a metric that was never reported.
 func reportedMetrics(t *testing.T, n *node) (names []string) {
 	t.Helper()
 	families, err := n.metrics.Gatherer().Gather()
@@ -146,13 +147,17 @@ func reportedMetrics(t *testing.T, n *node) (names []string) {
 			names = append(names, name)
 		}
 	}
-	summary := n.metrics.Memory.Summary()
-	for _, counter := range summary.Counters {
-		names = append(names, counter.Name)
+	readSummary := func(*testing.T) {
+		summary := n.metrics.Memory.Summary()
+		for _, counter := range summary.Counters {
+			names = append(names, counter.Name)
+		}
+		for _, gauge := range summary.Gauges {
+			names = append(names, gauge.Name)
+		}
 	}
-	for _, gauge := range summary.Gauges {
-		names = append(names, gauge.Name)
-	}
+	readSummary(t)
+	synctest.Test(t, readSummary) // the bubble has another date, which ends the present interval at once
 	return names
 }
 
